@@ -129,8 +129,9 @@ func newLimiter(o Options) *Limiter {
 func (l *Limiter) connect(client *redisclient.Client) {
 	_, isCluster := client.UniversalClient.(*redis.ClusterClient)
 	l.redis = &remote{
-		client: client.UniversalClient, epoch: &l.epoch, isCluster: isCluster, digest: scriptDigest(), timeout: l.timeout,
-		prefix: l.prefix, breaker: l.breaker, metrics: l.metrics, store: l.store, now: l.now, conditions: l.conditions,
+		client: client.UniversalClient, epoch: &l.epoch, isCluster: isCluster, digest: scriptDigest(),
+		timeout: l.timeout, dialTimeout: client.DialTimeout, prefix: l.prefix,
+		breaker: l.breaker, metrics: l.metrics, store: l.store, now: l.now, conditions: l.conditions,
 	}
 	l.batcher = newBatcher(l.redis.send, l.redis.drop)
 }

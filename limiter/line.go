@@ -11,8 +11,6 @@ import (
 	"time"
 
 	"github.com/redis/go-redis/v9"
-
-	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 )
 
 // maxLine is the number of requests that can wait for the tokens of a bucket on each node. When one of them leaves, all others may move.
@@ -271,7 +269,7 @@ func (l *Limiter) listen() {
 		channel := l.redis.client.Subscribe(l.ctx, prefix+"line")
 		defer channel.Close()
 		var refused redis.Error
-		if _, err := channel.ReceiveTimeout(l.ctx, redisclient.DialTimeout); errors.As(err, &refused) {
+		if _, err := channel.ReceiveTimeout(l.ctx, l.redis.dialTimeout); errors.As(err, &refused) {
 			l.log.Warn().Err(err).Msg("limiter: redis sends no messages, so requests in a line wait although others have left it")
 			return
 		}

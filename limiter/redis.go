@@ -14,8 +14,6 @@ import (
 	"time"
 
 	"github.com/redis/go-redis/v9"
-
-	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 )
 
 const (
@@ -31,18 +29,19 @@ var script string
 
 // remote runs the script in Redis. Its methods block, so requests do not call them.
 type remote struct {
-	client     redis.UniversalClient
-	epoch      *atomic.Int64 // see [Limiter.wallTime]
-	isCluster  bool          // the buckets of a query can be on several servers, so each needs its own call
-	digest     string
-	timeout    time.Duration
-	prefix     string       // of all keys
-	lastProbe  atomic.Int64 // number of the last one
-	breaker    *breaker
-	metrics    *metrics
-	store      *store
-	now        func() int64
-	conditions func() conditions
+	client      redis.UniversalClient
+	epoch       *atomic.Int64 // see [Limiter.wallTime]
+	isCluster   bool          // the buckets of a query can be on several servers, so each needs its own call
+	digest      string
+	timeout     time.Duration
+	dialTimeout time.Duration // also for replies that no request waits for
+	prefix      string        // of all keys
+	lastProbe   atomic.Int64  // number of the last one
+	breaker     *breaker
+	metrics     *metrics
+	store       *store
+	now         func() int64
+	conditions  func() conditions
 }
 
 // call is one run of the script. The client must not repeat it, because the tokens would be taken twice.
@@ -54,7 +53,7 @@ func (call) NoRetry() bool { return true }
 // send decides queries with one write to Redis. It waits longer than their requests, because a late reply still says what Redis has
 // charged, and because the connection stays open. On a busy machine, new connections would make more replies late.
 func (r *remote) send(batch []*query) {
-	ctx, cancel := context.WithTimeout(context.Background(), max(r.timeout, redisclient.DialTimeout))
+	ctx, cancel := context.WithTimeout(context.Background(), r.dialTimeout)
 	defer cancel()
 	var calls []call
 	ends := make([]int, len(batch)) // of the calls of each query
@@ -274,7 +273,7 @@ func (r *remote) probeScript(ctx context.Context) error {
 // prepare opens a connection for each worker, loads the script and reads the time. It ignores errors, which the checks will see
 // as well.
 func (r *remote) prepare(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, redisclient.DialTimeout)
+	ctx, cancel := context.WithTimeout(ctx, r.dialTimeout)
 	defer cancel()
 	var all sync.WaitGroup
 	for range batchWorkers {
@@ -289,7 +288,7 @@ func (r *remote) prepare(ctx context.Context) {
 
 // evictionPolicy returns how Redis deletes buckets when its memory is full. It returns "" if Redis does not, or does not say.
 func (r *remote) evictionPolicy(ctx context.Context) string {
-	ctx, cancel := context.WithTimeout(ctx, redisclient.DialTimeout)
+	ctx, cancel := context.WithTimeout(ctx, r.dialTimeout)
 	defer cancel()
 	memory := r.client.InfoMap(ctx, "memory") // unlike CONFIG GET, it needs no right to read the password of Redis
 	policy := memory.Item("Memory", "maxmemory_policy")

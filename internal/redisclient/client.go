@@ -19,12 +19,11 @@ import (
 )
 
 const (
-	// DialTimeout is also the timeout for the first commands on a connection, and for replies that no request waits for.
-	DialTimeout = 100 * time.Millisecond
 	// MinConns is how many connections stay open, also when they are not used. There can be twice as many.
 	MinConns = 4
 
-	keepAlive = 30 * time.Second
+	minDialTimeout = 100 * time.Millisecond
+	keepAlive      = 30 * time.Second
 	// clusterReload is how often the client reads which server of a Redis Cluster has which buckets. It gets no
 	// message when a server fails.
 	clusterReload = time.Second
@@ -37,6 +36,8 @@ type Client struct {
 	redis.UniversalClient
 	Prefix  string        // of all keys
 	Timeout time.Duration // for a call
+	// DialTimeout is also the timeout for the first commands on a connection, and for replies that no request waits for.
+	DialTimeout time.Duration
 }
 
 // DialFunc opens a connection.
@@ -53,24 +54,27 @@ func New(cfg Config, dial DialFunc) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Client{UniversalClient: client, Prefix: cfg.KeyPrefix + ":", Timeout: cfg.timeout()}, nil
+	return &Client{UniversalClient: client, Prefix: cfg.KeyPrefix + ":", Timeout: cfg.timeout(), DialTimeout: cfg.dialTimeout()}, nil
 }
+
+// dialTimeout grows with the timeout of a call. Otherwise, no setting could make a distant or busy Redis usable.
+func (c Config) dialTimeout() time.Duration { return max(c.timeout(), minDialTimeout) }
 
 func connect(cfg Config, dial DialFunc) (redis.UniversalClient, error) {
 	encryption, err := cfg.TLS.config()
 	if err != nil {
 		return nil, err
 	}
+	timeout := cfg.dialTimeout() // of a connection; contexts have the shorter one
 	if dial == nil {
-		dial = (&net.Dialer{Timeout: DialTimeout, KeepAlive: keepAlive}).DialContext
+		dial = (&net.Dialer{Timeout: timeout, KeepAlive: keepAlive}).DialContext
 	}
-	timeout := max(cfg.timeout(), DialTimeout) // of a connection; contexts have the shorter one
 	o := &redis.UniversalOptions{
 		Addrs: cfg.addresses(), MasterName: cfg.MasterName, DB: cfg.DB, Protocol: 2,
 		Username: cfg.Username, Password: string(cfg.Password),
 		SentinelUsername: cfg.SentinelUsername, SentinelPassword: string(cfg.SentinelPassword),
-		Dialer: safeDialer(dial, encryption), TLSConfig: encryption,
-		MaxRetries: -1, DialerRetries: 1, DialTimeout: DialTimeout,
+		Dialer: safeDialer(dial, encryption, timeout), TLSConfig: encryption,
+		MaxRetries: -1, DialerRetries: 1, DialTimeout: timeout,
 		ReadTimeout: timeout, WriteTimeout: timeout, PoolTimeout: cfg.timeout(), ContextTimeoutEnabled: true,
 		PoolSize: 2 * MinConns, MinIdleConns: MinConns,
 		PipelinePoolSize: -1, // pipelines use the prepared connections
@@ -93,7 +97,7 @@ func connect(cfg Config, dial DialFunc) (redis.UniversalClient, error) {
 }
 
 // safeDialer adds TLS, if it is configured, and checks replies.
-func safeDialer(dial DialFunc, encryption *tls.Config) DialFunc {
+func safeDialer(dial DialFunc, encryption *tls.Config, timeout time.Duration) DialFunc {
 	return func(ctx context.Context, network, addr string) (net.Conn, error) {
 		conn, err := dial(ctx, network, addr)
 		if err != nil {
@@ -105,7 +109,7 @@ func safeDialer(dial DialFunc, encryption *tls.Config) DialFunc {
 				own.ServerName, _, _ = net.SplitHostPort(addr)
 			}
 			encrypted := tls.Client(conn, own)
-			ctx, cancel := context.WithTimeout(ctx, DialTimeout)
+			ctx, cancel := context.WithTimeout(ctx, timeout)
 			defer cancel()
 			if err := encrypted.HandshakeContext(ctx); err != nil {
 				_ = conn.Close()

@@ -2,6 +2,7 @@ package redisclient
 
 import (
 	"bufio"
+	"context"
 	"fmt"
 	"io"
 	"net"
@@ -10,6 +11,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/alicebob/miniredis/v2"
 	"github.com/redis/go-redis/v9"
@@ -181,4 +183,26 @@ func TestTooLargeRepliesAreRejected(t *testing.T) {
 	f("$8388608\r\n", true)
 	f("$8388609\r\n", false)
 	f("*1\r\n$99999999999999999999999999\r\n", false)
+}
+
+func TestLongTimeoutAlsoAppliesToConnecting(t *testing.T) {
+	t.Parallel()
+	cfg := DefaultConfig()
+	cfg.Addrs, cfg.TimeoutMS = []string{"redis.test:6379"}, 5000
+	start, deadlines := time.Now(), make(chan time.Time, 1)
+	client, err := New(cfg, func(ctx context.Context, _, _ string) (net.Conn, error) {
+		deadline, _ := ctx.Deadline()
+		select {
+		case deadlines <- deadline:
+		default:
+		}
+		return nil, net.ErrClosed
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	if got := (<-deadlines).Sub(start); got < cfg.timeout() {
+		t.Errorf("connecting may take %s, want %s", got, cfg.timeout())
+	}
 }
