@@ -32,6 +32,7 @@ type breaker struct {
 	opened  chan struct{} // receives a value when the breaker opens
 	onOpen  func(cause error)
 
+	silence  silence
 	state    atomic.Int32
 	openedAt atomic.Int64 // when the last outage began
 
@@ -111,6 +112,20 @@ func (b *breaker) close(now int64) {
 	b.inRow = 0
 	b.closedAt = now
 	b.state.Store(breakerClosed)
+}
+
+// silence notices a hanging Redis before the breaker opens. Until then, every request would wait for the whole timeout.
+type silence struct {
+	repliedAt atomic.Int64 // when Redis last replied, in time or not
+	lateAt    atomic.Int64 // when a request last waited for the whole timeout
+	waiting   atomic.Int64 // requests that wait for a reply
+}
+
+// lasts reports whether a request has just timed out without a reply to any call, and another one is waiting. This one is enough to
+// find out whether Redis is back.
+func (s *silence) lasts(now, timeout int64) bool {
+	lateAt := s.lateAt.Load()
+	return now-lateAt < timeout && s.repliedAt.Load() <= lateAt-timeout && s.waiting.Load() > 0
 }
 
 const (

@@ -86,15 +86,23 @@ func (b *bucket) waitTime(it *item, now int64) int64 {
 	}
 	missing := times(it.interval, it.cost) - it.fillTime - max(it.wait, 0)
 	until := b.redis.fullAt + missing + times(it.interval, b.pending)
-	if it.leaseSize > 0 && b.limit.Kind == TokenBucket && b.redis.fullAt+missing > b.redis.readAt {
-		// The bucket was empty. If all nodes asked for every single token, each would cost a call.
-		until = max(until, b.redis.readAt+min(emptyTime, it.fillTime/2))
+	if b.wasEmptyAndBusy(it) {
+		// If all nodes asked for every single token, each would cost a call.
+		until = max(until, b.redis.readAt+it.emptyTime())
 	}
 	if wait := until - b.limit.clock(now); wait > rounding {
 		return wait
 	}
 	return 0
 }
+
+// wasEmptyAndBusy reports whether a busy token bucket had too few tokens for the item in the last response of Redis.
+func (b *bucket) wasEmptyAndBusy(it *item) bool {
+	return it.leaseSize > 0 && b.limit.Kind == TokenBucket && b.redis.fullAt+times(it.interval, it.cost)-it.fillTime > b.redis.readAt
+}
+
+// emptyTime is shorter for a small bucket, which would otherwise be full before the next call.
+func (it *item) emptyTime() int64 { return min(emptyTime, it.fillTime/2) }
 
 func (b *bucket) denyCacheTime() int64 {
 	if b.limit.Kind == Concurrency {
@@ -155,6 +163,10 @@ func (b *bucket) update(it *item, at int64, answer *itemReply, c conditions) {
 	b.redis.nodes = answer.nodes
 	b.members = b.nodes(c)
 	b.fullAt = b.redis.fullAt + times(b.debt, b.members)
+	if b.members > 1 && b.wasEmptyAndBusy(it) {
+		// Other nodes take what is refilled until the next call. If that call fails, this node must not admit these tokens again.
+		b.fullAt += it.emptyTime()
+	}
 	if b.limit.Kind == Concurrency && (it.taken != 0 || !it.isRetry && b.limit.Wait == 0) {
 		b.redis.readAt = 0 // without a line, only a second rejection is remembered, because requests can end at any time
 	}

@@ -14,6 +14,7 @@ type conditions struct {
 	members      int   // number of nodes
 	withoutRedis int   // number of other nodes without Redis
 	alone        bool  // this node must not use Redis
+	isSilent     bool  // Redis seems to hang, see [silence]
 	redisAt      int64 // when it could last use Redis
 }
 
@@ -68,6 +69,8 @@ func (l *Limiter) askRedis(ctx context.Context, q *query) {
 	}
 	q.timer.Reset(timeout)
 	defer q.timer.Stop()
+	l.breaker.silence.waiting.Add(1)
+	defer l.breaker.silence.waiting.Add(-1)
 	isLate := true
 	isQueued := l.batcher.add(q) // false: too many wait for Redis
 	if isQueued {
@@ -87,6 +90,7 @@ func (l *Limiter) askRedis(ctx context.Context, q *query) {
 		l.redis.drop(q)
 	}
 	if isLate && timeout == l.timeout {
+		l.breaker.silence.lateAt.Store(l.now())
 		l.breaker.fail(1, errLate, l.now())
 	}
 }
@@ -129,10 +133,7 @@ func (s *store) decideWithoutCall(q *query, c conditions) bool {
 			b.returnLease(c) // this node may use these tokens, and its part of the others
 		}
 		s.hasDebts = true
-		s.decideAloneLocked(q, c)
-		for i := range q.items {
-			s.addDebtLocked(q, &q.items[i])
-		}
+		s.decideWithDebtsLocked(q, c)
 		return true
 	}
 	rejected, needsCall := false, false
@@ -146,6 +147,9 @@ func (s *store) decideWithoutCall(q *query, c conditions) bool {
 	case rejected:
 		q.source = SourceDeny
 		return true
+	case needsCall && c.isSilent && q.canSkipCall():
+		s.decideWithDebtsLocked(q, c)
+		return true
 	case needsCall:
 		q.state.Store(waiting)
 		q.reserve(c)
@@ -157,6 +161,25 @@ func (s *store) decideWithoutCall(q *query, c conditions) bool {
 		if it.decidedBy == byLease {
 			it.useLease(c.now)
 			q.fetchMoreLocked(it, c)
+		}
+	}
+	return true
+}
+
+// decideWithDebtsLocked decides a query that is not sent to Redis. A later call charges its tokens.
+func (s *store) decideWithDebtsLocked(q *query, c conditions) {
+	s.decideAloneLocked(q, c)
+	for i := range q.items {
+		s.addDebtLocked(q, &q.items[i])
+	}
+}
+
+// canSkipCall reports whether the query may be decided alone although Redis could still reply in time. Exact limits, such as strict
+// ones, always wait.
+func (q *query) canSkipCall() bool {
+	for i := range q.items {
+		if l := q.items[i].limit; !l.canLease() || l.OnRedisDown == DownClosed {
+			return false
 		}
 	}
 	return true

@@ -37,6 +37,7 @@ type cluster struct {
 
 	mu       sync.Mutex
 	admitted []time.Time
+	timedOut int // checks that waited for the whole timeout
 	late     int // checks that took longer than the timeout
 }
 
@@ -127,6 +128,9 @@ func (c *cluster) request(i int, b []limiter.Bucket) {
 	defer c.mu.Unlock()
 	if d.Allowed {
 		c.admitted = append(c.admitted, time.Now())
+	}
+	if took >= timeout() {
+		c.timedOut++
 	}
 	if took > timeout() {
 		c.late++
@@ -300,6 +304,26 @@ func TestClusterAdmitsLimitWithoutRedis(t *testing.T) {
 	f("out of memory", even(), .95, .4, func(c *cluster) func() {
 		c.redis.SetError("OOM command not allowed when used memory > 'maxmemory'.")
 		return func() { c.redis.SetError("") }
+	})
+}
+
+// When Redis hangs, few requests wait for it. The nodes admit what was refilled while these waited, but no token twice.
+func TestClusterAdmitsLimitWhenRedisBeginsToHang(t *testing.T) {
+	limiter.WithFaults(t, func(t *testing.T) {
+		const rate, demand = 1000, 3000
+		c, b := newCluster(t), limiter.Bucket{Limit: limit(rate, rate)}
+		c.load(2*time.Second, demand, even(), b)
+		down := time.Now()
+		c.faults(limiter.Lose, nil)
+		c.load(500*time.Millisecond, demand, even(), b)
+		c.requests.Wait()
+		c.expectMode(limiter.ModeLocal)
+		if got, most := c.excess(down, rate), 1.1*rate*timeout().Seconds(); got > most {
+			t.Errorf("the outage admits %.0f more than the rate, want at most %.0f", got, most)
+		}
+		if most := int(1.5 * demand * timeout().Seconds()); c.timedOut > most {
+			t.Errorf("%d requests waited for the whole timeout, want at most %d", c.timedOut, most)
+		}
 	})
 }
 

@@ -165,7 +165,10 @@ func (l *Limiter) conditionsAt(now int64) conditions {
 		redisAt = l.breaker.openedAt.Load()
 	}
 	withoutRedis := min(int(l.size.withoutRedis.Load()), members-1)
-	return conditions{now: now, members: members, withoutRedis: withoutRedis, alone: alone, redisAt: redisAt}
+	return conditions{
+		now: now, members: members, withoutRedis: withoutRedis, alone: alone, redisAt: redisAt,
+		isSilent: l.breaker.silence.lasts(now, int64(l.timeout)),
+	}
 }
 
 // Mode returns [ModeRedis] if Redis decides. After an outage, Redis must first learn what was admitted without it.

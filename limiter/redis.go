@@ -76,6 +76,7 @@ func (r *remote) send(batch []*query) {
 			r.metrics.countCall(err)
 			if len(values) > 0 {
 				r.learnTime(values[0], sent)
+				r.breaker.silence.repliedAt.Store(r.now())
 			}
 			answer.add(items, values, err)
 		}
