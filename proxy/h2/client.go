@@ -165,12 +165,12 @@ func (c *conn) hasRoomFor(req *fasthttp.Request) bool {
 
 // SendBody sends a body while it is read. It ends early if the response is complete. timeout limits the time without progress.
 func (s *ClientStream) SendBody(body io.Reader, timeout time.Duration) error {
-	buffer := bufferPool.Get().(*[maxFrame]byte)
-	defer bufferPool.Put(buffer)
+	buffer := smallBuffers.Get().(*[]byte)
+	defer smallBuffers.Put(buffer)
 	for {
-		n, err := body.Read(buffer[:])
+		n, err := body.Read(*buffer)
 		if n > 0 {
-			if err := s.send(buffer[:n], false, timeout); err != nil {
+			if err := s.send((*buffer)[:n], false, timeout); err != nil {
 				return err
 			}
 		}

@@ -3,7 +3,17 @@ package h2
 import (
 	"encoding/binary"
 	"runtime"
+	"sync"
 )
+
+// largeOutput is the size of an output buffer for large bodies: what may wait, one more frame, and room for headers.
+const largeOutput = maxQueued + 2*maxFrame
+
+// largeOutputs are shared by all connections. A new buffer for each response would cost more than sending it, and one for each connection
+// would make idle ones expensive.
+//
+//nolint:gochecknoglobals // a pool holds no state
+var largeOutputs = sync.Pool{New: func() any { return new([largeOutput]byte) }}
 
 // The methods that append need the lock.
 
@@ -60,6 +70,25 @@ func (c *conn) appendBlock(stream uint32, block []byte, endStream bool) {
 	}
 }
 
+// growOutput moves the output to a large buffer if it gets longer than a frame with n more bytes.
+func (c *conn) growOutput(n int) {
+	if size := len(c.output) + n; size > max(cap(c.output), maxFrame) && cap(c.output) < largeOutput {
+		small := c.output
+		c.output = append(largeOutputs.Get().(*[largeOutput]byte)[:0], small...)
+		c.recycle(small)
+	}
+}
+
+// recycle keeps a small buffer for the next output, and returns a large one to the pool.
+func (c *conn) recycle(buffer []byte) {
+	switch {
+	case cap(buffer) == largeOutput:
+		largeOutputs.Put((*[largeOutput]byte)(buffer[:largeOutput]))
+	case cap(buffer) <= maxQueued:
+		c.spare = buffer
+	}
+}
+
 // flush writes the output.
 func (c *conn) flush() error {
 	c.writing.Lock()
@@ -68,20 +97,17 @@ func (c *conn) flush() error {
 	defer c.mu.Unlock()
 	for len(c.output) > 0 && c.err == nil {
 		frames := c.output
-		c.output = c.spare[:0]
+		c.output, c.spare = c.spare[:0], nil
 		c.mu.Unlock()
 		_, err := c.net.Write(frames)
 		c.mu.Lock()
-		c.spare = frames
+		c.recycle(frames)
 		if err != nil && c.err == nil {
 			c.err = err
 		}
 		c.wakeWriters()
 	}
 	c.willFlush = false
-	if cap(c.spare) > 4*maxFrame {
-		c.spare = nil
-	}
 	return c.err
 }
 

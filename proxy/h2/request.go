@@ -174,12 +174,13 @@ func (s *Stream) respond(resp *fasthttp.Response, isHead bool) error {
 
 // sendStream sends a body while it is read.
 func (s *Stream) sendStream(resp *fasthttp.Response) error {
-	buffer := bufferPool.Get().(*[maxFrame]byte)
-	defer bufferPool.Put(buffer)
+	buffers := buffersFor(resp.Header.ContentLength())
+	buffer := buffers.Get().(*[]byte)
+	defer buffers.Put(buffer)
 	for {
-		n, err := resp.BodyStream().Read(buffer[:])
+		n, err := resp.BodyStream().Read(*buffer)
 		if n > 0 {
-			if err := s.send(buffer[:n], false, s.conn.WriteTimeout); err != nil {
+			if err := s.send((*buffer)[:n], false, s.conn.WriteTimeout); err != nil {
 				return err
 			}
 		}

@@ -61,7 +61,18 @@ func (c *conn) newStream(id uint32) stream {
 }
 
 //nolint:gochecknoglobals // a pool holds no state
-var bufferPool = sync.Pool{New: func() any { return new([maxFrame]byte) }}
+var (
+	smallBuffers = sync.Pool{New: func() any { return new(make([]byte, maxFrame)) }}
+	largeBuffers = sync.Pool{New: func() any { return new(make([]byte, maxQueued)) }}
+)
+
+// buffersFor returns the buffers for reading a body of this length. If it is unknown, they are small: thousands of event streams may wait.
+func buffersFor(length int) *sync.Pool {
+	if length > maxQueued {
+		return &largeBuffers
+	}
+	return &smallBuffers
+}
 
 // send sends a part of the body. It waits until the other side accepts it, at most for a timeout without progress.
 func (s *stream) send(data []byte, isLast bool, timeout time.Duration) error {
@@ -120,6 +131,7 @@ func (s *stream) appendData(data []byte, isLast bool) (rest []byte, isDone bool,
 		if isLast && int(n) == len(data) {
 			flags, s.sentAll = flagEndStream, true
 		}
+		c.growOutput(frameHeaderSize + int(n))
 		c.output = append(appendFrameHeader(c.output, int(n), frameData, flags, s.id), data[:n]...)
 		if data = data[n:]; len(data) == 0 {
 			return nil, true, nil
