@@ -1,0 +1,112 @@
+//go:build unix
+
+package rawsock
+
+import (
+	"io"
+	"net"
+	"os"
+	"sync"
+	"syscall"
+)
+
+// conn is a TCP connection. It has the same behaviour and the same errors as [net.TCPConn].
+type conn struct {
+	net.Conn
+
+	raw         syscall.RawConn
+	read, write operation
+}
+
+// operation is a Read or a Write in progress. It is a part of the connection, so that it needs no allocation.
+type operation struct {
+	mu     sync.Mutex
+	try    func(fd uintptr) bool // false: wait until the socket is ready, and try again
+	buffer []byte
+	done   int   // bytes
+	err    error // of the system call
+}
+
+// Wrap returns a connection that uses raw calls. A connection that is not a [net.TCPConn] is returned as it is.
+func Wrap(c net.Conn) net.Conn {
+	socket, ok := c.(*net.TCPConn)
+	if !ok {
+		return c
+	}
+	raw, err := socket.SyscallConn()
+	if err != nil {
+		return c
+	}
+	wrapped := &conn{Conn: socket, raw: raw}
+	wrapped.read.try, wrapped.write.try = wrapped.read.tryRead, wrapped.write.tryWrite
+	return wrapped
+}
+
+// Read implements [net.Conn].
+func (c *conn) Read(b []byte) (int, error) {
+	if len(b) == 0 {
+		return c.Conn.Read(b)
+	}
+	n, err := c.read.run(c.raw.Read, b)
+	switch {
+	case err != nil:
+		return 0, c.opError("read", err)
+	case n == 0:
+		return 0, io.EOF
+	}
+	return n, nil
+}
+
+// Write implements [net.Conn].
+func (c *conn) Write(b []byte) (int, error) {
+	n, err := c.write.run(c.raw.Write, b)
+	if err != nil {
+		return n, c.opError("write", err)
+	}
+	return n, nil
+}
+
+// opError returns the error that package net would return.
+func (c *conn) opError(op string, err error) error {
+	if waiting, ok := err.(*net.OpError); ok { //nolint:errorlint // a timeout or a closed connection, directly from package net
+		waiting.Op = op
+		return waiting
+	}
+	return &net.OpError{Op: op, Net: "tcp", Source: c.LocalAddr(), Addr: c.RemoteAddr(), Err: os.NewSyscallError(op, err)}
+}
+
+// run runs the operation. repeat is the method of [syscall.RawConn] that calls try until it returns true.
+func (o *operation) run(repeat func(func(fd uintptr) bool) error, b []byte) (int, error) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.buffer, o.done, o.err = b, 0, nil
+	if err := repeat(o.try); err != nil {
+		o.err = err
+	}
+	o.buffer = nil // an idle connection must not keep it in memory
+	return o.done, o.err
+}
+
+func (o *operation) tryRead(fd uintptr) bool {
+	for {
+		if o.done, o.err = read(fd, o.buffer); o.err != syscall.EINTR { //nolint:errorlint // not wrapped
+			return o.err != syscall.EAGAIN //nolint:errorlint // not wrapped
+		}
+	}
+}
+
+func (o *operation) tryWrite(fd uintptr) bool {
+	for o.done < len(o.buffer) {
+		switch n, err := Write(fd, o.buffer[o.done:]); err { //nolint:errorlint // not wrapped
+		case nil:
+			o.done += n
+		case syscall.EINTR:
+		case syscall.EAGAIN:
+			return false
+		default:
+			o.err = err
+			return true
+		}
+	}
+	return true
+}
