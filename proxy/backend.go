@@ -18,6 +18,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/internal/rawsock"
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 )
 
@@ -117,9 +118,9 @@ func (b *backend) dial(addr string, remaining time.Duration) (net.Conn, error) {
 	}
 	b.wasConnected.Store(true)
 	if !b.pool.key.tls {
-		return newConn(raw, raw), nil
+		return newConn(rawsock.Wrap(raw), raw), nil
 	}
-	tlsConn := tls.Client(raw, b.pool.tlsConfig)
+	tlsConn := tls.Client(rawsock.Wrap(raw), b.pool.tlsConfig)
 	if err := tlsConn.HandshakeContext(ctx); err != nil {
 		_ = raw.Close()
 		return nil, fmt.Errorf("TLS handshake with %s failed: %w", addr, err)

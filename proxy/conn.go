@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"crypto/tls"
 	"errors"
 	"net"
 	"sync/atomic"
@@ -17,7 +18,7 @@ var errEarlyResponse = errors.New("response received before the request was comp
 // conn is a pooled upstream connection. It is used by one goroutine at a time.
 type conn struct {
 	net.Conn
-	socket     net.Conn        // the TCP connection; same as Conn without TLS
+	socket     net.Conn        // the TCP connection below Conn
 	raw        syscall.RawConn // nil if the socket does not support it
 	peek       func(fd uintptr) bool
 	wasIdle    bool // result of peek
@@ -36,7 +37,8 @@ type conn struct {
 }
 
 func newConn(c, socket net.Conn) *conn {
-	out := &conn{Conn: c, socket: socket, isTLS: c != socket}
+	_, isTLS := c.(*tls.Conn)
+	out := &conn{Conn: c, socket: socket, isTLS: isTLS}
 	if s, ok := socket.(syscall.Conn); ok {
 		// Without raw access, isIdle always returns true.
 		out.raw, _ = s.SyscallConn()
@@ -60,12 +62,17 @@ func (c *conn) Abort() {
 
 // Read applies readTimeout.
 func (c *conn) Read(b []byte) (int, error) {
-	if c.readTimeout > 0 {
-		if err := c.SetReadDeadline(time.Now().Add(c.readTimeout)); err != nil {
-			return 0, err
-		}
+	if err := c.renewReadDeadline(); err != nil {
+		return 0, err
 	}
 	return c.Conn.Read(b)
+}
+
+func (c *conn) renewReadDeadline() error {
+	if c.readTimeout <= 0 {
+		return nil
+	}
+	return c.SetReadDeadline(time.Now().Add(c.readTimeout))
 }
 
 // hasBufferedTLSData reports whether the TLS layer holds unread data, which is not visible on the

@@ -5,6 +5,8 @@ package proxy
 import (
 	"os"
 	"syscall"
+
+	"github.com/go-api-gateway-pro/gateway/internal/rawsock"
 )
 
 // isIdle reports whether the connection is open and has no unread input. It neither blocks nor
@@ -25,8 +27,13 @@ func (c *conn) isIdle() bool {
 
 func hasNoInput(fd uintptr) bool {
 	var b [1]byte
-	_, _, err := syscall.Recvfrom(int(fd), b[:], syscall.MSG_PEEK|syscall.MSG_DONTWAIT)
-	return err == syscall.EAGAIN || err == syscall.EWOULDBLOCK || err == syscall.EINTR
+	_, err := rawsock.Peek(fd, b[:])
+	return isNotReady(err)
+}
+
+// isNotReady reports whether a system call has done nothing, and can be repeated.
+func isNotReady(err error) bool {
+	return err == syscall.EAGAIN || err == syscall.EINTR //nolint:errorlint // not wrapped
 }
 
 // requestWrite is the state of writeRequest.
@@ -72,9 +79,9 @@ func (c *conn) writeOnce(fd uintptr) bool {
 		r.err = errNotIdle
 		return true
 	}
-	n, err := syscall.Write(int(fd), r.text)
-	r.sent = max(n, 0)
-	if err != nil && err != syscall.EAGAIN && err != syscall.EINTR {
+	n, err := rawsock.Write(fd, r.text)
+	r.sent = n
+	if err != nil && !isNotReady(err) {
 		r.err = os.NewSyscallError("write", err)
 	}
 	return !isIdle || err != nil || r.sent < len(r.text)

@@ -193,19 +193,31 @@ func (r *responseBody) Read(p []byte) (int, error) {
 	case errors.Is(err, io.EOF):
 		r.ended = true
 		r.source.copyTrailers(&r.ex.Response.Header)
-	case r.ex.abort.happened():
-		err = context.Canceled
 	default:
-		r.ex.BodyErr = fmt.Errorf("response broke off: %w", err)
+		err = r.brokeOff(err)
 	}
 	return n, err
+}
+
+// brokeOff notes that reading has failed, unless the client has caused that by leaving. It returns the error for the reader.
+func (r *responseBody) brokeOff(err error) error {
+	if r.ex.abort.happened() {
+		return context.Canceled
+	}
+	r.ex.BodyErr = fmt.Errorf("response broke off: %w", err)
+	return err
 }
 
 // SupportsBodyWriteTo makes fasthttp use WriteTo.
 func (r *responseBody) SupportsBodyWriteTo() bool { return true }
 
-// WriteTo copies the body with a larger buffer than fasthttp uses.
+// WriteTo copies the body with a larger buffer than fasthttp uses, or lets the kernel copy it.
 func (r *responseBody) WriteTo(w io.Writer) (int64, error) {
+	if client, ok := w.(io.ReaderFrom); ok {
+		if body := r.spliceable(); body != nil {
+			return client.ReadFrom(body)
+		}
+	}
 	buffer := copyBuffers.Get().(*[copyBufferSize]byte)
 	defer copyBuffers.Put(buffer)
 	written := int64(0)

@@ -42,8 +42,9 @@ type Conn struct {
 
 	listener *listener
 	socket   *net.TCPConn
-	ip       netip.Addr // of the client
-	limitKey netip.Addr // counts the connections of one client; zero: not counted
+	records  *recordBatcher // below TLS; nil: there is none
+	ip       netip.Addr     // of the client
+	limitKey netip.Addr     // counts the connections of one client; zero: not counted
 
 	uncounted netip.Addr // limitKey before StayOpen
 
@@ -214,7 +215,29 @@ func (c *Conn) Write(b []byte) (int, error) {
 	if err := c.SetWriteDeadline(time.Now().Add(c.listener.writeTimeout)); err != nil {
 		return 0, err
 	}
+	if c.records != nil {
+		c.records.expect(len(b))
+	}
 	return c.Conn.Write(b)
+}
+
+// splicer is a body that the kernel can copy to a socket. If SpliceTo returns 0 and no error, the body must be read instead.
+type splicer interface {
+	SpliceTo(client *net.TCPConn, size int64, timeout time.Duration) (int64, error)
+}
+
+// ReadFrom sends a body of known length, which fasthttp passes as an [io.LimitedReader]. Without TLS, the kernel may copy it.
+func (c *Conn) ReadFrom(r io.Reader) (int64, error) {
+	if limited, ok := r.(*io.LimitedReader); ok && c.listener.tls == nil {
+		if body, ok := limited.R.(splicer); ok {
+			if n, err := body.SpliceTo(c.socket, limited.N, c.listener.writeTimeout); n > 0 || err != nil {
+				return n, err
+			}
+		}
+	}
+	buffer := copyBuffers.Get().(*[copyBufferSize]byte)
+	defer copyBuffers.Put(buffer)
+	return io.CopyBuffer(struct{ io.Writer }{c}, r, buffer[:]) // with c itself, it would call ReadFrom again
 }
 
 // CloseWrite ends this side of the connection. The client can still send.
@@ -249,8 +272,8 @@ func (c *Conn) Close() error {
 
 // linger reads what the client still sends. It ends early if other clients wait for a file descriptor, or if the node stops.
 func (c *Conn) linger() {
-	buffer := lingerBuffers.Get().(*[lingerBuffer]byte)
-	defer lingerBuffers.Put(buffer)
+	buffer := copyBuffers.Get().(*[copyBufferSize]byte)
+	defer copyBuffers.Put(buffer)
 	start := time.Now()
 	last := start // when data arrived
 	for now := start; now.Sub(start) < lingerTime && now.Sub(last) < lingerPause; now = time.Now() {
@@ -267,10 +290,10 @@ func (c *Conn) linger() {
 	}
 }
 
-const lingerBuffer = 32 << 10
+const copyBufferSize = 32 << 10
 
 //nolint:gochecknoglobals // a pool holds no state
-var lingerBuffers = sync.Pool{New: func() any { return new([lingerBuffer]byte) }}
+var copyBuffers = sync.Pool{New: func() any { return new([copyBufferSize]byte) }}
 
 // abort closes the socket and aborts the request in progress.
 func (c *Conn) abort() {

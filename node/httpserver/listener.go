@@ -16,6 +16,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/go-api-gateway-pro/gateway/internal/rawsock"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
@@ -99,19 +100,20 @@ func (l *listener) Accept() (net.Conn, error) {
 
 // newConn wraps a socket. It returns nil if its client has too many connections.
 func (l *listener) newConn(socket *net.TCPConn) net.Conn {
-	conn := &Conn{Conn: socket, socket: socket, listener: l, ip: remoteIP(socket)}
+	conn := &Conn{Conn: rawsock.Wrap(socket), socket: socket, listener: l, ip: remoteIP(socket)}
 	if !l.track(conn) {
 		l.rejects.counter.Inc()
 		l.reject(socket)
 		return nil
 	}
 	if l.acceptsProxyHeader != nil && l.acceptsProxyHeader(conn.ip) {
-		conn.Conn = &proxiedConn{TCPConn: socket, conn: conn}
+		conn.Conn = &proxiedConn{Conn: conn.Conn, conn: conn}
 	}
 	if l.tls == nil {
 		return conn
 	}
-	conn.Conn = tls.Server(conn.Conn, l.tls)
+	conn.records = &recordBatcher{Conn: conn.Conn}
+	conn.Conn = tls.Server(conn.records, l.tls)
 	return tlsConn{conn}
 }
 

@@ -15,7 +15,7 @@ const proxyHeaderSize = 256
 // proxiedConn is a connection from a load balancer. It can begin with a header of the PROXY protocol, which contains the address of
 // the client.
 type proxiedConn struct {
-	*net.TCPConn
+	net.Conn
 
 	conn       *Conn
 	headerRead bool
@@ -34,11 +34,11 @@ func (c *proxiedConn) Read(b []byte) (int, error) {
 		return c.rest.Read(b)
 	}
 	c.rest = nil
-	return c.TCPConn.Read(b)
+	return c.Conn.Read(b)
 }
 
 func (c *proxiedConn) readHeader() error {
-	c.rest = bufio.NewReaderSize(c.TCPConn, proxyHeaderSize)
+	c.rest = bufio.NewReaderSize(c.Conn, proxyHeaderSize)
 	if _, err := c.rest.Peek(1); err != nil { // otherwise, a closed connection would look like one without a header
 		return err
 	}

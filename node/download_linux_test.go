@@ -1,0 +1,138 @@
+package node_test
+
+import (
+	"bufio"
+	"bytes"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+)
+
+// The kernel copies the downloads of these tests.
+
+const (
+	downloadSize    = 2<<20 + 1
+	downloadRequest = "GET /open/file HTTP/1.1\r\nHost: a\r\n\r\n"
+)
+
+func beginDownload(t *testing.T, r *bufio.Reader) *http.Response {
+	t.Helper()
+	resp, err := http.ReadResponse(r, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return resp
+}
+
+func TestDownloadsKeepBothConnections(t *testing.T) {
+	t.Parallel()
+	n, upstream := start(t, streamRoutes)
+	file := make([]byte, downloadSize)
+	rand.Read(file)
+	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Length", fmt.Sprint(downloadSize))
+		w.Header().Set("X-Connection", r.RemoteAddr)
+		w.Write(file)
+	})
+	_, r := dial(t, n, strings.Repeat(downloadRequest, 3))
+	connections := map[string]bool{}
+	for range 3 {
+		resp := beginDownload(t, r)
+		connections[resp.Header.Get("X-Connection")] = true
+		if got, err := io.ReadAll(resp.Body); err != nil || !bytes.Equal(got, file) {
+			t.Fatalf("got %d bytes and %v, want the file", len(got), err)
+		}
+	}
+	if len(connections) != 1 {
+		t.Errorf("%d connections to the upstream, want 1", len(connections))
+	}
+	testutil.Eventually(t, "the log has the size", func() bool { return n.Log.Line(fmt.Sprintf(`"bytes_out":%d}`, downloadSize)) != "" })
+}
+
+func TestDownloadBreaksOff(t *testing.T) {
+	t.Parallel()
+	f := func(cause string, idleTimeoutMS int, end func(*http.Request)) {
+		t.Helper()
+		n, upstream := start(t, fmt.Sprintf(`routes: [{path: "/open/*", upstream: "${UPSTREAM}", idle_timeout_ms: %d}]`, idleTimeoutMS))
+		upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
+			w.Header().Set("Content-Length", fmt.Sprint(downloadSize))
+			w.Write(make([]byte, downloadSize/2))
+			end(r)
+		})
+		_, r := dial(t, n, downloadRequest)
+		if _, err := io.Copy(io.Discard, beginDownload(t, r).Body); !errors.Is(err, io.ErrUnexpectedEOF) {
+			t.Errorf("%s: got %v, want an incomplete body", cause, err)
+		}
+		testutil.Eventually(t, "the log says "+cause, func() bool { return n.Log.Line("response broke off", cause) != "" })
+	}
+	f("unexpected EOF", 60_000, func(*http.Request) {})
+	f("timeout", 100, func(r *http.Request) { <-r.Context().Done() })
+}
+
+func TestDownloadEndsIfClientDoesNotRead(t *testing.T) {
+	t.Parallel()
+	n, upstream := start(t, streamRoutes, "write_timeout_ms: 100")
+	ended := make(chan error, 1)
+	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Length", fmt.Sprint(1<<30))
+		_, err := io.Copy(w, &measuredBody{size: 1 << 30})
+		ended <- err
+	})
+	dial(t, n, downloadRequest)
+	if <-ended == nil {
+		t.Error("the upstream could send everything")
+	}
+}
+
+// openPipes returns the number of pipes of which this process has both ends.
+func openPipes() (pipes int) {
+	files, _ := filepath.Glob("/proc/self/fd/*")
+	ends := map[string]int{}
+	for _, file := range files {
+		name, _ := os.Readlink(file)
+		if ends[name]++; strings.HasPrefix(name, "pipe:") && ends[name] == 2 {
+			pipes++
+		}
+	}
+	return pipes
+}
+
+// It is not parallel, because it counts file descriptors.
+func TestSlowDownloadsUseFewPipes(t *testing.T) {
+	const downloads, maxPipes = 40, 32
+	n, upstream := start(t, streamRoutes, "write_timeout_ms: 60000")
+	resume := make(chan struct{})
+	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Length", fmt.Sprint(downloadSize))
+		w.Write([]byte("x"))
+		http.NewResponseController(w).Flush()
+		<-resume
+		w.Write(make([]byte, downloadSize-1))
+	})
+	before := openPipes()
+	var bodies []io.Reader
+	for range downloads {
+		_, r := dial(t, n, downloadRequest)
+		body := beginDownload(t, r).Body
+		body.Read(make([]byte, 1))
+		bodies = append(bodies, body)
+	}
+	if got := openPipes() - before; got <= 0 || got > maxPipes {
+		t.Errorf("%d pipes, want 1 to %d", got, maxPipes)
+	}
+	close(resume)
+	for _, body := range bodies {
+		if _, err := io.Copy(io.Discard, body); err != nil {
+			t.Error(err)
+		}
+	}
+	testutil.Eventually(t, "the pipes are closed", func() bool { return openPipes() <= before })
+}

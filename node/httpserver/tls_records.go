@@ -1,0 +1,63 @@
+package httpserver
+
+import (
+	"net"
+	"sync"
+	"sync/atomic"
+)
+
+const (
+	// maxRecordBatch is the most bytes of records in one write. It is enough for all that an HTTP/2 connection sends at once.
+	maxRecordBatch = 96 << 10
+	// recordOverhead is the least that TLS adds to the content of a record: 5 bytes of header and 16 of authentication tag.
+	recordOverhead = 21
+)
+
+// recordBatcher is the connection below TLS. It sends the records of one write together. crypto/tls would make a system call for each
+// record, which has at most 16 KiB.
+//
+// Example: expect(40000) is followed by records with 16,384, 16,384 and 7,232 bytes of content. The third one sends all three. So they are
+// sent before the write to TLS returns, and TLS sees errors and timeouts as usual.
+type recordBatcher struct {
+	net.Conn
+
+	expected atomic.Int64 // bytes of content that are still to come; 0 or less: records are sent at once
+	batch    []byte       // from recordBatches; nil: no record waits. crypto/tls calls Write with a lock
+}
+
+//nolint:gochecknoglobals // a pool holds no state
+var recordBatches = sync.Pool{New: func() any { return new([maxRecordBatch]byte) }}
+
+// expect announces a write of n bytes to TLS.
+func (r *recordBatcher) expect(n int) { r.expected.Store(int64(n)) }
+
+// Write takes one record.
+func (r *recordBatcher) Write(record []byte) (int, error) {
+	isLast := r.expected.Add(-int64(max(len(record)-recordOverhead, 0))) <= 0
+	if len(r.batch)+len(record) > maxRecordBatch {
+		if err := r.flush(); err != nil {
+			return 0, err
+		}
+	}
+	if r.batch == nil {
+		if isLast {
+			return r.Conn.Write(record)
+		}
+		r.batch = recordBatches.Get().(*[maxRecordBatch]byte)[:0]
+	}
+	r.batch = append(r.batch, record...)
+	if isLast {
+		return len(record), r.flush()
+	}
+	return len(record), nil
+}
+
+func (r *recordBatcher) flush() error {
+	if r.batch == nil {
+		return nil
+	}
+	_, err := r.Conn.Write(r.batch)
+	recordBatches.Put((*[maxRecordBatch]byte)(r.batch[:maxRecordBatch]))
+	r.batch = nil
+	return err
+}

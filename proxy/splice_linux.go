@@ -1,0 +1,129 @@
+package proxy
+
+import (
+	"cmp"
+	"errors"
+	"io"
+	"net"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+const (
+	// minSpliced is the size of a body from which on a pipe saves more than it costs.
+	minSpliced = 1 << 20
+	// pipeSize is how many bytes the kernel moves at once.
+	pipeSize = 256 << 10
+	// maxPipes is how many downloads are spliced at the same time. Others are copied. A pipe needs two file descriptors, and slow
+	// clients must not use up those that are reserved for upstreams.
+	maxPipes = 32
+)
+
+// splicedBody is a download that the kernel can copy from the upstream to the client, through a pipe. See splice(2). The connection of the
+// client decides: it calls SpliceTo, or reads the body as usual.
+type splicedBody struct {
+	body   *responseBody
+	source *http1Body
+	left   int64 // bytes that the upstream has still to send
+}
+
+// spliceable returns the body as a [splicedBody], or nil if it is small, encrypted or chunked, or if the gateway must see its content.
+func (r *responseBody) spliceable() io.Reader {
+	source, ok := r.source.(*http1Body)
+	if !ok || source.conn.isTLS || source.conn.raw == nil || r.ex.OnBody != nil {
+		return nil
+	}
+	if left := int64(source.parsed.Header.ContentLength()) - r.ex.BytesSent; left >= minSpliced {
+		return &splicedBody{body: r, source: source, left: left}
+	}
+	return nil
+}
+
+// Read implements [io.Reader].
+func (s *splicedBody) Read(p []byte) (int, error) {
+	if s.left == 0 {
+		return 0, io.EOF // fasthttp has not seen the spliced bytes, and would wait for them
+	}
+	n, err := s.body.Read(p)
+	s.left -= int64(n)
+	return n, err
+}
+
+// SpliceTo sends the rest of the body, which must have size bytes. timeout limits the time in which the client receives nothing. It
+// returns 0 and no error if the body must be read instead.
+func (s *splicedBody) SpliceTo(client *net.TCPConn, size int64, timeout time.Duration) (int64, error) {
+	pipes := &s.body.ex.upstream.backends.pipes
+	defer pipes.Add(-1)
+	var pipe [2]int
+	if pipes.Add(1) > maxPipes || size != s.left || unix.Pipe2(pipe[:], unix.O_CLOEXEC|unix.O_NONBLOCK) != nil {
+		return 0, nil
+	}
+	defer unix.Close(pipe[0])
+	defer unix.Close(pipe[1])
+	if _, err := unix.FcntlInt(uintptr(pipe[1]), unix.F_SETPIPE_SZ, pipeSize); err != nil {
+		return 0, nil // the user has too many pipes, and a small one is slower than copying
+	}
+	for s.left > 0 {
+		n, err := s.fill(pipe[1])
+		if err != nil {
+			return size - s.left, s.body.brokeOff(err)
+		}
+		s.body.ex.BytesSent += int64(n)
+		if err := drain(pipe[0], client, n, timeout); err != nil {
+			return size - s.left, err
+		}
+		s.left -= int64(n)
+	}
+	s.body.ended = true
+	return size, nil
+}
+
+// fill moves the next part of the body into an empty pipe.
+func (s *splicedBody) fill(pipe int) (int, error) {
+	c, reader, most := s.source.conn, s.source.reader, int(min(s.left, pipeSize))
+	if early, _ := reader.Peek(min(reader.Buffered(), most)); len(early) > 0 { // it was read together with the header
+		n, err := unix.Write(pipe, early)
+		if err != nil {
+			return 0, err
+		}
+		return reader.Discard(n)
+	}
+	if err := c.renewReadDeadline(); err != nil {
+		return 0, err
+	}
+	return whenReady(c.raw.Read, func(socket int) (int, error) { return splice(socket, pipe, most) })
+}
+
+// drain moves n bytes from a pipe to the client.
+func drain(pipe int, client *net.TCPConn, n int, timeout time.Duration) error {
+	raw, err := client.SyscallConn()
+	for n > 0 && err == nil {
+		_ = client.SetWriteDeadline(time.Now().Add(timeout)) // if the connection is closed, the write fails too
+		var moved int
+		moved, err = whenReady(raw.Write, func(socket int) (int, error) { return splice(pipe, socket, n) })
+		n -= moved
+	}
+	return err
+}
+
+// whenReady repeats move until the socket is ready for it. repeat is a method of [syscall.RawConn].
+func whenReady(repeat func(func(uintptr) bool) error, move func(socket int) (int, error)) (n int, err error) {
+	waitErr := repeat(func(socket uintptr) bool {
+		n, err = move(int(socket))
+		return !errors.Is(err, syscall.EAGAIN)
+	})
+	return n, cmp.Or(waitErr, err)
+}
+
+func splice(from, to, most int) (int, error) {
+	for {
+		switch n, err := unix.Splice(from, nil, to, nil, most, unix.SPLICE_F_NONBLOCK); {
+		case n > 0:
+			return int(n), nil
+		case !errors.Is(err, syscall.EINTR):
+			return 0, cmp.Or(err, io.ErrUnexpectedEOF)
+		}
+	}
+}
