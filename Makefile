@@ -116,9 +116,12 @@ RATE     ?= 600
 bench-soak: ## run a cluster under load and faults for DURATION=30m at RATE=600/s
 	$(EXPERIMENT) ./tests/bench/soak -args -duration $(DURATION) -rate $(RATE) -results $(CURDIR)/docs/soak.md
 
+# The last commit with ordinary socket calls. BEFORE= leaves this comparison out.
+BEFORE ?= 0034c7543660
+
 .PHONY: bench-proxies
-bench-proxies: ## compare CPU and latency with nginx, haproxy, Caddy and Traefik (5 minutes)
-	go run ./tests/bench/proxies -write docs/performance.md
+bench-proxies: ## compare CPU and latency with nginx, haproxy, Caddy and Traefik (15 minutes)
+	go run ./tests/bench/proxies -before '$(BEFORE)' -write docs/performance.md
 
 .PHONY: bench-scale
 bench-scale: ## measure scaling with nodes, routes, users and connections (9 minutes)

@@ -83,6 +83,22 @@ func bindProcess(core int) error {
 	return nil
 }
 
+// WithUpstream returns the same environment with another upstream.
+func (e *Env) WithUpstream(addr string) *Env {
+	other := *e
+	other.Upstream = addr
+	return &other
+}
+
+// Certificate is a certificate for 127.0.0.1, in PEM files.
+type Certificate struct{ File, KeyFile string }
+
+// Certificate writes a new certificate.
+func (e *Env) Certificate() *Certificate {
+	file, keyFile := testutil.WriteCertificate(e.tb, e.tb.TempDir(), "localhost")
+	return &Certificate{file, keyFile}
+}
+
 // Addr returns a free address.
 func (e *Env) Addr() string {
 	e.tb.Helper()
@@ -106,13 +122,30 @@ func (e *Env) Build(pkg string) string {
 		return binary
 	}
 	binary := filepath.Join(e.dir, filepath.Base(pkg))
+	e.build(".", pkg, binary)
+	e.binaries[pkg] = binary
+	return binary
+}
+
+// BuildCommit builds the gateway of another commit, and returns the path of the binary.
+func (e *Env) BuildCommit(commit string) string {
+	e.tb.Helper()
+	dir := e.tb.TempDir()
+	if out, err := exec.Command("sh", "-c", `git archive "$0" | tar -x -C "$1"`, commit, dir).CombinedOutput(); err != nil {
+		e.tb.Fatalf("cannot read commit %s: %v: %s", commit, err, out)
+	}
+	binary := filepath.Join(dir, "gateway")
+	e.build(dir, "./cmd/gateway", binary)
+	return binary
+}
+
+func (e *Env) build(module, pkg, binary string) {
+	e.tb.Helper()
 	tags := "nethttpomithttp2"
 	if pkg == "./cmd/echo" {
 		tags = ""
 	}
-	e.Go("build", "-tags", tags, "-pgo", "cmd/gateway/default.pgo", "-trimpath", "-ldflags", "-s -w", "-o", binary, pkg)
-	e.binaries[pkg] = binary
-	return binary
+	e.Go("build", "-C", module, "-tags", tags, "-pgo", "cmd/gateway/default.pgo", "-trimpath", "-ldflags", "-s -w -funcalign 1", "-o", binary, pkg)
 }
 
 // Go runs the go command on all cores, and returns its output.
@@ -127,10 +160,15 @@ func (e *Env) Go(args ...string) string {
 	return string(out)
 }
 
+// NginxForwards is a location that forwards to the upstream. It does not write large responses to files, which would cost more.
+const NginxForwards = `location / {
+  proxy_pass http://up; proxy_http_version 1.1; proxy_set_header Connection ""; proxy_max_temp_file_size 0; client_max_body_size 0;
+}`
+
 // NginxProxy returns the command of an nginx that forwards to the upstream and does nothing else.
 func (e *Env) NginxProxy(addr string) []string {
 	e.tb.Helper()
-	return e.Nginx(addr, `location / { proxy_pass http://up; proxy_http_version 1.1; proxy_set_header Connection ""; }`)
+	return e.Nginx(addr, NginxForwards)
 }
 
 // StartEcho starts the echo server, which also responds to gRPC, and returns its address.

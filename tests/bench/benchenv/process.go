@@ -13,6 +13,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
@@ -57,6 +59,17 @@ func (e *Env) start(core int, addr string, command []string) *Proxy {
 	return p
 }
 
+// KeepCoreBusy starts a process that computes all the time on the core of the proxies, as another container could.
+func (e *Env) KeepCoreBusy() (stop func()) {
+	e.tb.Helper()
+	cmd := exec.Command("taskset", "-c", strconv.Itoa(proxyCore), "sh", "-c", "while :; do :; done")
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	if err := cmd.Start(); err != nil {
+		e.tb.Fatal(err)
+	}
+	return (&Proxy{cmd: cmd}).Stop
+}
+
 // Stop ends the process. It may be called again.
 func (p *Proxy) Stop() {
 	_ = p.cmd.Process.Kill()
@@ -79,8 +92,12 @@ func (p *Proxy) CPU() (all, kernel time.Duration) {
 		p.tb.Fatalf("cannot read the processor time of a proxy: %v", err)
 	}
 	_, rest, _ := strings.Cut(string(text), ") ") // the name before may contain spaces
-	times := ticks(p.tb, strings.Fields(rest)[11:13])
-	return times[0] + times[1], times[1]
+	var exact unix.Timespec                       // ticks are too coarse for a second of little load
+	clock := int32(^p.cmd.Process.Pid<<3 | 2)     // as clock_getcpuclockid(3) computes it
+	if err := unix.ClockGettime(clock, &exact); err != nil {
+		p.tb.Fatalf("cannot read the processor time of a proxy: %v", err)
+	}
+	return time.Duration(exact.Nano()), ticks(p.tb, strings.Fields(rest)[12:13])[0]
 }
 
 // MiB returns the resident memory of the process.

@@ -26,6 +26,12 @@ func SpreadOf[T any](measurements []T, figure func(T) float64) Spread {
 	return Spread{values[len(values)/2], values[0], values[len(values)-1]}
 }
 
+// Quartiles returns the median and the range of the middle half. There is at least one value.
+func Quartiles(values []float64) Spread {
+	sorted, n := slices.Sorted(slices.Values(values)), len(values)
+	return Spread{sorted[n/2], sorted[n/4], sorted[n-1-n/4]}
+}
+
 // Format writes the median and, in brackets, the range. layout is that of one value, such as "%.1f".
 func (s Spread) Format(layout string) string {
 	return fmt.Sprintf(layout+" ("+layout+"–"+layout+")", s.Median, s.Low, s.High)

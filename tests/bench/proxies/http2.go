@@ -30,17 +30,14 @@ func http2Loads() []http2Load {
 }
 
 // compareHTTP2 returns a table of the gateway beside nginx. Both only forward.
-func compareHTTP2(tb testing.TB, env *benchenv.Env, rounds int, seconds float64) string {
-	if _, err := exec.LookPath("h2load"); err != nil {
-		return "\nHTTP/2 and gRPC: h2load is not installed\n"
-	}
+func compareHTTP2(tb testing.TB, env *benchenv.Env) string {
 	var b strings.Builder
 	b.WriteString("\n| CPU per request, µs | nginx | gateway | gateway to nginx | target |\n|---|---|---|---|---|\n")
 	grpc := env.StartEcho()
 	message := env.File("message", "\x00\x00\x00\x00\x07\n\x05hello")
 	for _, load := range http2Loads() {
-		upstream, location := "http://"+env.Upstream, `location / { proxy_pass http://up; proxy_http_version 1.1; proxy_set_header Connection ""; }`
-		args := []string{"-c", strconv.Itoa(load.connections), "-m", strconv.Itoa(load.streams), "-D", fmt.Sprint(max(int(seconds), 1))}
+		upstream, location := "http://"+env.Upstream, benchenv.NginxForwards
+		args := []string{"-c", strconv.Itoa(load.connections), "-m", strconv.Itoa(load.streams), "-D", fmt.Sprint(duration().Milliseconds(), "ms")}
 		if load.isGRPC {
 			upstream, location = "h2c://"+grpc, "location / { grpc_pass grpc://"+grpc+"; }"
 			args = append(args, "-d", message, "-H", "content-type: application/grpc", "-H", "te: trailers")
@@ -48,11 +45,11 @@ func compareHTTP2(tb testing.TB, env *benchenv.Env, rounds int, seconds float64)
 		addr := env.Addr()
 		nginx := env.StartProxy(addr, env.Nginx(addr+" http2", location)...)
 		addr = env.Addr()
-		gateway := env.StartProxy(addr, bareGateway(env, addr, upstream)...)
+		gateway := env.StartProxy(addr, bareGateway(env, nil, upstream)(addr)...)
 		var rivals, own, ratios []float64
-		for range rounds {
-			rivals = append(rivals, measureHTTP2(tb, nginx, args))
-			own = append(own, measureHTTP2(tb, gateway, args))
+		for range roundsOr(5) {
+			rivals = append(rivals, measureHTTP2(tb, nginx, append(args, "http://"+nginx.Addr+"/route/0/x")))
+			own = append(own, measureHTTP2(tb, gateway, append(args, "http://"+gateway.Addr+"/route/0/x")))
 			ratios = append(ratios, own[len(own)-1]/rivals[len(rivals)-1])
 		}
 		nginx.Stop()
@@ -70,7 +67,7 @@ var succeeded = regexp.MustCompile(`(\d+) succeeded, 0 failed, 0 errored`)
 func measureHTTP2(tb testing.TB, p *benchenv.Proxy, args []string) float64 {
 	tb.Helper()
 	before, _ := p.CPU()
-	out, err := exec.Command("h2load", append(args, "http://"+p.Addr+"/route/0/x")...).CombinedOutput()
+	out, err := exec.Command("h2load", args...).CombinedOutput()
 	after, _ := p.CPU()
 	match := succeeded.FindSubmatch(out)
 	if err != nil || match == nil {

@@ -25,7 +25,7 @@ func writeProfile(tb testing.TB, env *benchenv.Env) {
 		resp := harness.Request(tb, "GET", url, "")
 		written <- os.WriteFile(*profile, []byte(resp.Body), 0o644)
 	}()
-	p.measure(tb, duration+2) // longer than the profile
+	p.measure(tb, duration+2, 0) // longer than the profile
 	if err := <-written; err != nil {
 		tb.Fatal(err)
 	}

@@ -30,3 +30,14 @@ func TestVerdictsCompareWithinARound(t *testing.T) {
 		t.Errorf("table without the median and range of the gateway's CPU time:\n%s", got)
 	}
 }
+
+func TestRatiosHaveQuartilesAndTargets(t *testing.T) {
+	t.Parallel()
+	table, missed := ratioTable([]row{{
+		figure{"CPU", []comparison{{nameFull, nameNginx, 2.5}, {nameFull, nameBefore, 1}, {nameFull, nameLua, 1}}},
+		map[string][]float64{nameFull: {50, 20, 90, 40, 10}, nameNginx: {10, 10, 30, 10, 10}, nameBefore: {50, 20, 90, 40, 10}},
+	}})
+	if !strings.Contains(table, "| 3.00 (2.00–4.00) | ≤ 2.50, missed |") || strings.Contains(table, nameLua) || len(missed) != 1 {
+		t.Errorf("missed %q, want only the target beside nginx:\n%s", missed, table)
+	}
+}

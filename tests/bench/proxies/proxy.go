@@ -4,9 +4,13 @@ package main
 
 import (
 	"fmt"
+	"os"
 	"os/exec"
+	"slices"
 	"strings"
+	"testing"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/bench/benchenv"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
@@ -19,46 +23,126 @@ type proxy struct {
 }
 
 const (
-	nameNginx   = "nginx, bare proxy_pass"
-	nameFull    = "gateway, everything on"
-	nameNaive   = "naive gateway, three limits in turn"
-	nameTraefik = "traefik, one limit in Redis"
+	nameNginx       = "nginx, bare"
+	nameHAProxy     = "haproxy, bare"
+	nameCaddy       = "caddy, bare"
+	nameBareTraefik = "traefik, bare"
+	nameBare        = "gateway, bare"
+	nameLua         = "nginx with Lua, one limit in Redis"
+	nameTraefik     = "traefik, one limit in Redis"
+	nameNaive       = "naive gateway, three limits in turn"
+	nameFull        = "gateway, everything on"
+	nameBefore      = "earlier gateway, everything on"
 )
 
-// startProxies starts the proxies that are installed and returns the names of the others.
-func startProxies(env *benchenv.Env) (running []proxy, missing []string) {
-	start := func(name string, command func(addr string) []string) {
-		addr := env.Addr()
-		args := command(addr)
-		if _, err := exec.LookPath(args[0]); err != nil {
-			missing = append(missing, name)
-			return
-		}
-		running = append(running, proxy{name, env.StartProxy(addr, args...), name == nameNaive})
+// command returns the command line of a proxy that listens on addr, or nil if a part of it is not installed.
+type command func(addr string) []string
+
+// startIfInstalled returns one proxy or none.
+func startIfInstalled(env *benchenv.Env, name string, c command) []proxy {
+	addr := env.Addr()
+	args := c(addr)
+	if args == nil || !isInstalled(args[0]) {
+		return nil
 	}
-	start(nameNginx, env.NginxProxy)
-	start("haproxy, bare", func(addr string) []string { return haproxy(env, addr) })
-	start("fasthttp, bare proxy loop", func(addr string) []string {
-		return []string{env.Build("./tests/bench/proxies/minimal"), addr, env.Upstream}
-	})
-	start("gateway, bare", func(addr string) []string { return bareGateway(env, addr, "http://"+env.Upstream) })
-	running = append(running, proxy{nameFull, env.StartGateway(benchenv.Gateway{}), true})
-	start(nameNaive, func(addr string) []string {
-		return []string{env.Build("./tests/bench/proxies/naive"), addr, env.Upstream, env.Redis.Addr, harness.Secret}
-	})
-	start("caddy, bare", func(addr string) []string { return caddy(env, addr) })
-	start("traefik, bare", func(addr string) []string { return traefik(env, addr, "") })
-	start(nameTraefik, func(addr string) []string {
-		return traefik(env, addr, `{rateLimit: {average: 100000, burst: 100000, redis: {endpoints: ["`+env.Redis.Addr+`"]}}}`)
-	})
-	return running, missing
+	return []proxy{{name, env.StartProxy(addr, args...), name == nameNaive}}
 }
 
-func haproxy(env *benchenv.Env, addr string) []string {
-	return []string{"haproxy", "-db", "-f", env.File("haproxy.cfg", `
+func isInstalled(program string) bool {
+	_, err := exec.LookPath(program)
+	return err == nil
+}
+
+// startForwarders starts the proxies that only forward. With a certificate, they speak HTTP/2 over TLS.
+func startForwarders(tb testing.TB, env *benchenv.Env, cert *benchenv.Certificate) []proxy {
+	proxies := slices.Concat(
+		startIfInstalled(env, nameNginx, nginx(env, cert)),
+		startIfInstalled(env, nameBare, bareGateway(env, cert, "http://"+env.Upstream)),
+		startIfInstalled(env, nameHAProxy, haproxy(env, cert)),
+		startIfInstalled(env, nameCaddy, caddy(env, cert)),
+		startIfInstalled(env, nameBareTraefik, traefik(env, cert, "")),
+	)
+	client, scheme := newClient(nil), "http"
+	defer client.CloseIdleConnections()
+	if cert != nil {
+		scheme = "https"
+	}
+	for _, p := range proxies { // Traefik responds by itself until it has read its configuration
+		testutil.Eventually(tb, p.name+" forwards", func() bool {
+			return get(client, bytesURL(scheme, p, benchenv.ResponseBytes), benchenv.ResponseBytes) == nil
+		})
+	}
+	return proxies
+}
+
+// startProxies starts all proxies that are installed.
+func startProxies(tb testing.TB, env *benchenv.Env) []proxy {
+	limit := `{rateLimit: {average: 100000, burst: 100000, redis: {endpoints: ["` + env.Redis.Addr + `"]}}}`
+	return slices.Concat(
+		startForwarders(tb, env, nil),
+		startIfInstalled(env, "fasthttp, bare proxy loop", func(addr string) []string {
+			return []string{env.Build("./tests/bench/proxies/minimal"), addr, env.Upstream}
+		}),
+		startIfInstalled(env, nameLua, nginxWithLua(env)),
+		startIfInstalled(env, nameTraefik, traefik(env, nil, limit)),
+		startIfInstalled(env, nameNaive, func(addr string) []string {
+			return []string{env.Build("./tests/bench/proxies/naive"), addr, env.Upstream, env.Redis.Addr, harness.Secret}
+		}),
+		[]proxy{{nameFull, env.StartGateway(benchenv.Gateway{}), true}},
+	)
+}
+
+func stopAll(proxies []proxy) {
+	for _, p := range proxies {
+		p.Stop()
+	}
+}
+
+func nginx(env *benchenv.Env, cert *benchenv.Certificate) command {
+	if cert == nil {
+		return env.NginxProxy
+	}
+	return func(addr string) []string {
+		return env.Nginx(addr+" ssl http2", fmt.Sprintf("ssl_protocols TLSv1.3; ssl_certificate %s; ssl_certificate_key %s; %s",
+			cert.File, cert.KeyFile, benchenv.NginxForwards))
+	}
+}
+
+// nginxWithLua has the cheapest shared limit that people build: one counter in Redis for each address and second. It needs the Debian
+// packages libnginx-mod-http-lua and lua-nginx-redis.
+func nginxWithLua(env *benchenv.Env) command {
+	return func(addr string) []string {
+		const modules = "/usr/lib/nginx/modules/"
+		for _, file := range []string{modules + "ngx_http_lua_module.so", "/usr/share/lua/5.1/nginx/redis.lua"} {
+			if _, err := os.Stat(file); err != nil {
+				return nil
+			}
+		}
+		host, port, _ := strings.Cut(env.Redis.Addr, ":")
+		limit := fmt.Sprintf(`access_by_lua_block {
+  local redis, key = require("nginx.redis"):new(), ngx.var.remote_addr .. ":" .. ngx.time()
+  assert(redis:connect(%q, %s))
+  local count = assert(redis:incr(key))
+  if count == 1 then redis:expire(key, 2) end
+  redis:set_keepalive(60000, 128)
+  if count > 1000000 then return ngx.exit(429) end
+} `, host, port)
+		return append(env.Nginx(addr, limit+benchenv.NginxForwards),
+			"-g", "load_module "+modules+"ndk_http_module.so; load_module "+modules+"ngx_http_lua_module.so;")
+	}
+}
+
+func haproxy(env *benchenv.Env, cert *benchenv.Certificate) command {
+	return func(addr string) []string {
+		bind := addr
+		if cert != nil {
+			bind += " ssl alpn h2 crt " + cert.File
+		}
+		return []string{"haproxy", "-db", "-f", env.File("haproxy-"+addr+".cfg", `
 global
   nbthread 1
   maxconn 1000
+  ssl-load-extra-del-ext
 defaults
   mode http
   timeout connect 5s
@@ -66,41 +150,62 @@ defaults
   timeout server 30s
   http-reuse always
 frontend in
-  bind `+addr+`
+  bind `+bind+`
   default_backend up
 backend up
   server one `+env.Upstream+`
 `)}
-}
-
-func caddy(env *benchenv.Env, addr string) []string {
-	host, port, _ := strings.Cut(addr, ":")
-	config := env.File("Caddyfile", "{\n  admin off\n  auto_https off\n}\nhttp://:"+port+" {\n  bind "+host+"\n  reverse_proxy "+env.Upstream+"\n}\n")
-	return []string{"caddy", "run", "--adapter", "caddyfile", "--config", config}
-}
-
-// traefik returns the command of a traefik whose route has one middleware, or none.
-func traefik(env *benchenv.Env, addr, middleware string) []string {
-	text := fmt.Sprintf(`
-http:
-  routers: {all: {rule: "PathPrefix(%s)", service: up}}
-  services: {up: {loadBalancer: {servers: [{url: "http://%s"}]}}}
-`, "`/`", env.Upstream)
-	if middleware != "" {
-		text = strings.Replace(text, "service: up}", "service: up, middlewares: [limit]}", 1) + "  middlewares: {limit: " + middleware + "}\n"
 	}
-	config := env.File("traefik-"+addr+".yaml", text)
-	return []string{"traefik", "--entrypoints.web.address=" + addr, "--providers.file.filename=" + config, "--log.level=ERROR"}
 }
 
-// bareGateway returns the command of a gateway that only forwards.
-func bareGateway(env *benchenv.Env, addr, upstream string) []string {
-	host, port, _ := strings.Cut(addr, ":")
-	config := fmt.Sprintf(`
-server: {host: %q, port: %s}
+func caddy(env *benchenv.Env, cert *benchenv.Certificate) command {
+	return func(addr string) []string {
+		host, port, _ := strings.Cut(addr, ":")
+		site := "http://:" + port + " {\n"
+		if cert != nil {
+			site = "https://:" + port + " {\n  tls " + cert.File + " " + cert.KeyFile + "\n"
+		}
+		config := "{\n  admin off\n  auto_https off\n}\n" + site + "  bind " + host + "\n  reverse_proxy " + env.Upstream + "\n}\n"
+		return []string{"caddy", "run", "--adapter", "caddyfile", "--config", env.File("Caddyfile-"+port, config)}
+	}
+}
+
+// traefik has a route with one middleware, or none.
+func traefik(env *benchenv.Env, cert *benchenv.Certificate, middleware string) command {
+	return func(addr string) []string {
+		var options, rest string
+		if middleware != "" {
+			options, rest = ", middlewares: [limit]", "  middlewares: {limit: "+middleware+"}\n"
+		}
+		if cert != nil {
+			options += ", tls: {}"
+			rest += fmt.Sprintf("tls: {stores: {default: {defaultCertificate: {certFile: %q, keyFile: %q}}}}\n", cert.File, cert.KeyFile)
+		}
+		config := env.File("traefik-"+addr+".yaml", fmt.Sprintf(`
+http:
+  routers: {all: {rule: "PathPrefix(%s)", service: up%s}}
+  services: {up: {loadBalancer: {servers: [{url: "http://%s"}]}}}
+%s`, "`/`", options, env.Upstream, rest))
+		return []string{
+			"traefik", "--entrypoints.web.address=" + addr, "--providers.file.filename=" + config, "--log.level=ERROR", "--global.checknewversion=false",
+		}
+	}
+}
+
+// bareGateway only forwards.
+func bareGateway(env *benchenv.Env, cert *benchenv.Certificate, upstream string) command {
+	return func(addr string) []string {
+		host, port, _ := strings.Cut(addr, ":")
+		encryption := ""
+		if cert != nil {
+			encryption = fmt.Sprintf(", tls: {cert_file: %q, key_file: %q}", cert.File, cert.KeyFile)
+		}
+		config := fmt.Sprintf(`
+server: {host: %q, port: %s, body_limit_bytes: 16777216%s}
 admin: {port: 0}
 log: {access: "off"}
 routes: [{path: "/route/0/*", upstream: %q}]
-`, host, port, upstream)
-	return []string{env.Build("./cmd/gateway"), "-config", env.File("bare-"+port+".yaml", config)}
+`, host, port, encryption, upstream)
+		return []string{env.Build("./cmd/gateway"), "-config", env.File("bare-"+port+".yaml", config)}
+	}
 }
