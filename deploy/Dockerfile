@@ -7,7 +7,8 @@ ARG BUILDPLATFORM=${BUILDPLATFORM:-linux}
 FROM --platform=$BUILDPLATFORM $GO_IMAGE AS build
 WORKDIR /src
 ARG GOPROXY= TARGETOS TARGETARCH
-ENV CGO_ENABLED=0 GOOS=$TARGETOS GOARCH=$TARGETARCH GOFLAGS="-trimpath -buildvcs=false -pgo=/src/default.pgo"
+# Without inlining, the DNS library of memberlist is smaller.
+ENV CGO_ENABLED=0 GOOS=$TARGETOS GOARCH=$TARGETARCH GOFLAGS="-trimpath -buildvcs=false -pgo=/src/default.pgo -gcflags=github.com/miekg/dns=-l"
 
 # Compiling the dependencies takes most of the time. They have their own layer, which is rebuilt only when go.mod or the
 # profile changes. A package that is missing here is compiled below.
