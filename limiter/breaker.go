@@ -115,14 +115,16 @@ func (b *breaker) close(now int64) {
 }
 
 // silence notices a hanging Redis before the breaker opens. Until then, every request would wait for the whole timeout.
+//
+// Example: the timeout is 50 ms, and Redis hangs from 0 ms on. All requests of the first 50 ms wait. From then on, one at a time waits, and
+// the node decides the others at once. The breaker opens after about 250 ms.
 type silence struct {
 	repliedAt atomic.Int64 // when Redis last replied, in time or not
 	lateAt    atomic.Int64 // when a request last waited for the whole timeout
 	waiting   atomic.Int64 // requests that wait for a reply
 }
 
-// lasts reports whether a request has just timed out without a reply to any call, and another one is waiting. This one is enough to
-// find out whether Redis is back.
+// lasts reports whether a request has just timed out without a reply to any call, and another request is still waiting for Redis.
 func (s *silence) lasts(now, timeout int64) bool {
 	lateAt := s.lateAt.Load()
 	return now-lateAt < timeout && s.repliedAt.Load() <= lateAt-timeout && s.waiting.Load() > 0

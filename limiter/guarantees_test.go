@@ -327,6 +327,31 @@ func TestClusterAdmitsLimitWhenRedisBeginsToHang(t *testing.T) {
 	})
 }
 
+// Redis replies after a short stall. Exact limits wait for that, also if another request has just timed out.
+func TestExactLimitsWaitForSilentRedis(t *testing.T) {
+	t.Parallel()
+	f := func(name string, change func(*limiter.Limit), want limiter.Source) {
+		t.Run(name, func(t *testing.T) {
+			limiter.WithFaults(t, func(t *testing.T) {
+				c, own := newClusterOf(t, 1), limit(rate, burst)
+				own.ID = "own"
+				change(own)
+				time.AfterFunc(timeout()*3/2, c.nodes[0].link.HoldReplies())
+				for range 2 { // the first one times out, and the second one still waits
+					c.requests.Go(func() { c.request(0, []limiter.Bucket{hot()}) })
+					time.Sleep(timeout() * 3 / 5)
+				}
+				if d := c.nodes[0].limiter.Load().Check(t.Context(), []limiter.Bucket{{Limit: own}}); d.Source != want || !d.Allowed {
+					t.Errorf("got %+v, want an admission by %s", d, want)
+				}
+			})
+		})
+	}
+	f("ordinary", func(*limiter.Limit) {}, limiter.SourceLocal)
+	f("strict", func(l *limiter.Limit) { l.Strict = true }, limiter.SourceRedis)
+	f("closed", func(l *limiter.Limit) { l.OnRedisDown = limiter.DownClosed }, limiter.SourceRedis)
+}
+
 // While requests wait in line, the cluster admits the rate with Redis, without it, and after its return.
 func TestClusterAdmitsLimitWithLine(t *testing.T) {
 	limiter.WithFaults(t, func(t *testing.T) {

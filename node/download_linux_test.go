@@ -87,6 +87,7 @@ func TestDownloadEndsIfClientDoesNotRead(t *testing.T) {
 		ended <- err
 	})
 	dial(t, n, downloadRequest)
+	testutil.Eventually(t, "the download ends", func() bool { return len(ended) > 0 })
 	if <-ended == nil {
 		t.Error("the upstream could send everything")
 	}

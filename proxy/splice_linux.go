@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	// minSpliced is the size of a body from which on a pipe saves more than it costs.
+	// minSpliced is the size of the smallest body that is worth a pipe.
 	minSpliced = 1 << 20
 	// pipeSize is how many bytes the kernel moves at once.
 	pipeSize = 256 << 10
@@ -21,8 +21,10 @@ const (
 	maxPipes = 32
 )
 
-// splicedBody is a download that the kernel can copy from the upstream to the client, through a pipe. See splice(2). The connection of the
-// client decides: it calls SpliceTo, or reads the body as usual.
+// splicedBody is a download that the kernel can copy from the upstream to the client, through a pipe. See splice(2).
+//
+// [responseBody.WriteTo] passes it to fasthttp, which passes it to the method ReadFrom of the client's connection. That method calls SpliceTo,
+// or Read if the client has TLS. TestSlowDownloadsUseFewPipes fails if a new version of fasthttp breaks this chain.
 type splicedBody struct {
 	body   *responseBody
 	source *http1Body
@@ -55,15 +57,19 @@ func (s *splicedBody) Read(p []byte) (int, error) {
 // returns 0 and no error if the body must be read instead.
 func (s *splicedBody) SpliceTo(client *net.TCPConn, size int64, timeout time.Duration) (int64, error) {
 	pipes := &s.body.ex.upstream.backends.pipes
+	inUse := pipes.Add(1)
 	defer pipes.Add(-1)
+	if inUse > maxPipes || size != s.left {
+		return 0, nil
+	}
 	var pipe [2]int
-	if pipes.Add(1) > maxPipes || size != s.left || unix.Pipe2(pipe[:], unix.O_CLOEXEC|unix.O_NONBLOCK) != nil {
+	if unix.Pipe2(pipe[:], unix.O_CLOEXEC|unix.O_NONBLOCK) != nil {
 		return 0, nil
 	}
 	defer unix.Close(pipe[0])
 	defer unix.Close(pipe[1])
 	if _, err := unix.FcntlInt(uintptr(pipe[1]), unix.F_SETPIPE_SZ, pipeSize); err != nil {
-		return 0, nil // the user has too many pipes, and a small one is slower than copying
+		return 0, nil // fs.pipe-user-pages-soft is reached, and a small pipe is slower than copying
 	}
 	for s.left > 0 {
 		n, err := s.fill(pipe[1])

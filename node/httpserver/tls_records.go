@@ -9,7 +9,8 @@ import (
 const (
 	// maxRecordBatch is the most bytes of records in one write. It is enough for all that an HTTP/2 connection sends at once.
 	maxRecordBatch = 96 << 10
-	// recordOverhead is the least that TLS adds to the content of a record: 5 bytes of header and 16 of authentication tag.
+	// recordOverhead is the least that TLS adds to the content of a record: 5 bytes of header and 16 of authentication tag. With a higher
+	// number, the last record of a write would not be sent.
 	recordOverhead = 21
 )
 
@@ -22,7 +23,7 @@ type recordBatcher struct {
 	net.Conn
 
 	expected atomic.Int64 // bytes of content that are still to come; 0 or less: records are sent at once
-	batch    []byte       // from recordBatches; nil: no record waits. crypto/tls calls Write with a lock
+	batch    []byte       // from recordBatches; nil: no record waits. crypto/tls never calls Write concurrently
 }
 
 //nolint:gochecknoglobals // a pool holds no state

@@ -165,8 +165,8 @@ func (c *conn) hasRoomFor(req *fasthttp.Request) bool {
 
 // SendBody sends a body while it is read. It ends early if the response is complete. timeout limits the time without progress.
 func (s *ClientStream) SendBody(body io.Reader, timeout time.Duration) error {
-	buffer := smallBuffers.Get().(*[]byte)
-	defer smallBuffers.Put(buffer)
+	buffer := smallReadBuffers.Get().(*[]byte)
+	defer smallReadBuffers.Put(buffer)
 	for {
 		n, err := body.Read(*buffer)
 		if n > 0 {

@@ -70,7 +70,7 @@ func (c *conn) appendBlock(stream uint32, block []byte, endStream bool) {
 	}
 }
 
-// growOutput moves the output to a large buffer if it gets longer than a frame with n more bytes.
+// growOutput makes room for n more bytes. Output that is longer than a frame moves to a large buffer.
 func (c *conn) growOutput(n int) {
 	if size := len(c.output) + n; size > max(cap(c.output), maxFrame) && cap(c.output) < largeOutput {
 		small := c.output

@@ -62,16 +62,17 @@ func (c *conn) newStream(id uint32) stream {
 
 //nolint:gochecknoglobals // a pool holds no state
 var (
-	smallBuffers = sync.Pool{New: func() any { return new(make([]byte, maxFrame)) }}
-	largeBuffers = sync.Pool{New: func() any { return new(make([]byte, maxQueued)) }}
+	smallReadBuffers = sync.Pool{New: func() any { return new(make([]byte, maxFrame)) }}
+	largeReadBuffers = sync.Pool{New: func() any { return new(make([]byte, maxQueued)) }}
 )
 
-// buffersFor returns the buffers for reading a body of this length. If it is unknown, they are small: thousands of event streams may wait.
+// buffersFor returns the buffers for reading a body of this length. Bodies of unknown length get small ones, because thousands of
+// event streams may be waiting.
 func buffersFor(length int) *sync.Pool {
 	if length > maxQueued {
-		return &largeBuffers
+		return &largeReadBuffers
 	}
-	return &smallBuffers
+	return &smallReadBuffers
 }
 
 // send sends a part of the body. It waits until the other side accepts it, at most for a timeout without progress.

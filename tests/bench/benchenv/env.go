@@ -145,7 +145,8 @@ func (e *Env) build(module, pkg, binary string) {
 	if pkg == "./cmd/echo" {
 		tags = ""
 	}
-	e.Go("build", "-C", module, "-tags", tags, "-pgo", "cmd/gateway/default.pgo", "-trimpath", "-ldflags", "-s -w -funcalign 1", "-o", binary, pkg)
+	e.Go("build", "-C", module, "-tags", tags, "-pgo", "cmd/gateway/default.pgo", "-trimpath",
+		"-gcflags=github.com/miekg/dns=-l", "-ldflags", "-s -w -funcalign 1", "-o", binary, pkg)
 }
 
 // Go runs the go command on all cores, and returns its output.

@@ -71,7 +71,7 @@ func roundsOr(usual int) int {
 	return cmp.Or(*rounds, usual)
 }
 
-// duration returns that of one measurement.
+// duration returns how long one measurement takes.
 func duration() time.Duration {
 	if *quick {
 		return 200 * time.Millisecond
@@ -137,7 +137,7 @@ func measure(tb testing.TB, proxies []proxy, rounds int, seconds float64) *resul
 		for _, p := range proxies {
 			r.add(p.name, p.measure(tb, seconds, 0))
 		}
-		slices.Reverse(proxies) // so that each follows the others equally often
+		slices.Reverse(proxies) // so that none is always first
 		tb.Logf("round %d of %d", round+1, rounds)
 	}
 	return r

@@ -24,6 +24,7 @@ type proxy struct {
 
 const (
 	nameNginx       = "nginx, bare"
+	nameTunedNginx  = "nginx, large buffers"
 	nameHAProxy     = "haproxy, bare"
 	nameCaddy       = "caddy, bare"
 	nameBareTraefik = "traefik, bare"
@@ -56,7 +57,7 @@ func isInstalled(program string) bool {
 // startForwarders starts the proxies that only forward. With a certificate, they speak HTTP/2 over TLS.
 func startForwarders(tb testing.TB, env *benchenv.Env, cert *benchenv.Certificate) []proxy {
 	proxies := slices.Concat(
-		startIfInstalled(env, nameNginx, nginx(env, cert)),
+		startIfInstalled(env, nameNginx, nginx(env, cert, "")),
 		startIfInstalled(env, nameBare, bareGateway(env, cert, "http://"+env.Upstream)),
 		startIfInstalled(env, nameHAProxy, haproxy(env, cert)),
 		startIfInstalled(env, nameCaddy, caddy(env, cert)),
@@ -98,13 +99,16 @@ func stopAll(proxies []proxy) {
 	}
 }
 
-func nginx(env *benchenv.Env, cert *benchenv.Certificate) command {
-	if cert == nil {
-		return env.NginxProxy
-	}
+// largeBuffers make nginx much faster with large bodies. By default, it reads 4 KiB at a time.
+const largeBuffers = `proxy_buffer_size 128k; proxy_buffers 4 128k; ssl_buffer_size 64k; http2_chunk_size 16k; `
+
+func nginx(env *benchenv.Env, cert *benchenv.Certificate, settings string) command {
 	return func(addr string) []string {
+		if cert == nil {
+			return env.Nginx(addr, settings+benchenv.NginxForwards)
+		}
 		return env.Nginx(addr+" ssl http2", fmt.Sprintf("ssl_protocols TLSv1.3; ssl_certificate %s; ssl_certificate_key %s; %s",
-			cert.File, cert.KeyFile, benchenv.NginxForwards))
+			cert.File, cert.KeyFile, settings+benchenv.NginxForwards))
 	}
 }
 

@@ -33,7 +33,7 @@ type comparison struct {
 
 // besideNginx returns the only figure of a scenario in which the gateway just forwards.
 func besideNginx(name string, most float64) []figure {
-	return []figure{{name, []comparison{{nameBare, nameNginx, most}}}}
+	return []figure{{name, []comparison{{nameBare, nameNginx, most}, {nameBare, nameTunedNginx, 0}}}}
 }
 
 // transfers returns the scenarios with large bodies, event streams and distant clients.
@@ -41,6 +41,8 @@ func transfers(tb testing.TB, env *benchenv.Env) []scenario {
 	content := env.WithUpstream(startContentServer(tb))
 	cert := env.Certificate()
 	plain, encrypted, small := startForwarders(tb, content, nil), startForwarders(tb, content, cert), startForwarders(tb, env, cert)
+	plain = append(plain, startIfInstalled(content, nameTunedNginx, nginx(content, nil, largeBuffers))...)
+	encrypted = append(encrypted, startIfInstalled(content, nameTunedNginx, nginx(content, cert, largeBuffers))...)
 	one := func(measure func(testing.TB, proxy) float64) func(proxy) []float64 {
 		return func(p proxy) []float64 { return []float64{measure(tb, p)} }
 	}
@@ -100,7 +102,7 @@ func (s scenario) run(tb testing.TB) []row {
 				rows[i].values[p.name] = append(rows[i].values[p.name], value)
 			}
 		}
-		slices.Reverse(proxies) // so that each follows the others equally often
+		slices.Reverse(proxies) // so that none is always first
 	}
 	tb.Logf("measured %s", s.figures[0].name)
 	return rows
@@ -115,7 +117,7 @@ func compareScenarios(tb testing.TB, env *benchenv.Env, before string) (text str
 		scenarios := slices.Concat(transfers(tb, env), smallRequests(tb, env, before))
 		var rows []row
 		for _, s := range scenarios {
-			if strings.Contains(s.figures[0].name, *only) {
+			if slices.ContainsFunc(s.figures, func(f figure) bool { return strings.Contains(f.name, *only) }) {
 				rows = append(rows, s.run(tb)...)
 			}
 		}
@@ -136,7 +138,7 @@ func compareScenarios(tb testing.TB, env *benchenv.Env, before string) (text str
 
 // medianTable has a column for each proxy. A cell is empty if its proxy was not measured.
 func medianTable(rows []row) string {
-	names := []string{nameNginx, nameHAProxy, nameCaddy, nameBareTraefik, nameBare, nameLua, nameFull}
+	names := []string{nameNginx, nameTunedNginx, nameHAProxy, nameCaddy, nameBareTraefik, nameBare, nameLua, nameFull}
 	var b strings.Builder
 	fmt.Fprintf(&b, "| median | %s |\n|---|%s\n", strings.Join(names, " | "), strings.Repeat("---|", len(names)))
 	for _, r := range rows {
