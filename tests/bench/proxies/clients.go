@@ -13,6 +13,7 @@ import (
 	"net/http/httptest"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -36,12 +37,10 @@ func startContentServer(tb testing.TB) string {
 			_, err = w.Write(zeros[:min(left, len(zeros))])
 		}
 	})
-	mux.HandleFunc("/route/0/events/{n}", func(w http.ResponseWriter, r *http.Request) {
+	mux.HandleFunc("/route/0/events", func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "text/event-stream")
 		w.Header().Set("X-Accel-Buffering", "no") // for nginx
-		ticks := time.Tick(eventInterval)
-		for left, _ := strconv.Atoi(r.PathValue("n")); left > 0; left-- {
-			<-ticks
+		for ticks := time.Tick(eventInterval); r.Context().Err() == nil; <-ticks {
 			_, _ = io.WriteString(w, event) // the client counts what arrives
 			_ = http.NewResponseController(w).Flush()
 		}
@@ -106,21 +105,30 @@ func responsesOverTLS(size int) func(testing.TB, proxy) float64 {
 	}
 }
 
-// receiveEvents returns the microseconds of CPU per event.
+// receiveEvents returns the microseconds of CPU per event. Opening the streams does not count.
 func receiveEvents(tb testing.TB, p proxy) float64 {
-	client, events := newClient(nil), int(2*duration()/eventInterval)
-	defer client.CloseIdleConnections()
-	cpu := p.cpuDuring(func() {
-		var streams sync.WaitGroup
-		for i := range time.Duration(eventStreams) {
-			streams.Go(func() {
-				time.Sleep(i * eventInterval / eventStreams)
-				check(tb, p, get(client, fmt.Sprintf("http://%s/route/0/events/%d", p.Addr, events), events*len(event)))
-			})
+	client := newClient(nil)
+	var received byteCounter
+	for range eventStreams {
+		resp, err := client.Get("http://" + p.Addr + "/route/0/events")
+		if err != nil || resp.StatusCode != http.StatusOK {
+			tb.Fatalf("%s: cannot open an event stream: %v, %v", p.name, resp, err)
 		}
-		streams.Wait()
-	})
-	return float64(cpu.Microseconds()) / float64(events*eventStreams)
+		defer resp.Body.Close()
+		go io.Copy(&received, resp.Body) //nolint:errcheck // it ends with Close
+	}
+	time.Sleep(duration() / 4)
+	received.Store(0)
+	cpu := p.cpuDuring(func() { time.Sleep(duration()) })
+	return float64(cpu.Microseconds()) / float64(received.Load()/int64(len(event)))
+}
+
+type byteCounter struct{ atomic.Int64 }
+
+// Write implements [io.Writer].
+func (c *byteCounter) Write(b []byte) (int, error) {
+	c.Add(int64(len(b)))
+	return len(b), nil
 }
 
 // download returns the milliseconds of CPU per GiB.
