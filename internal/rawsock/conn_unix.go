@@ -3,6 +3,7 @@
 package rawsock
 
 import (
+	"errors"
 	"io"
 	"net"
 	"os"
@@ -12,7 +13,7 @@ import (
 
 // conn is a TCP connection. It has the same behaviour and the same errors as [net.TCPConn].
 type conn struct {
-	net.Conn
+	*net.TCPConn
 
 	raw         syscall.RawConn
 	read, write operation
@@ -37,7 +38,7 @@ func Wrap(c net.Conn) net.Conn {
 	if err != nil {
 		return c
 	}
-	wrapped := &conn{Conn: socket, raw: raw}
+	wrapped := &conn{TCPConn: socket, raw: raw}
 	wrapped.read.try, wrapped.write.try = wrapped.read.tryRead, wrapped.write.tryWrite
 	return wrapped
 }
@@ -45,7 +46,7 @@ func Wrap(c net.Conn) net.Conn {
 // Read implements [net.Conn].
 func (c *conn) Read(b []byte) (int, error) {
 	if len(b) == 0 {
-		return c.Conn.Read(b)
+		return c.TCPConn.Read(b)
 	}
 	n, err := c.read.run(c.raw.Read, b)
 	switch {
@@ -97,11 +98,11 @@ func (o *operation) tryRead(fd uintptr) bool {
 
 func (o *operation) tryWrite(fd uintptr) bool {
 	for o.done < len(o.buffer) {
-		switch n, err := Write(fd, o.buffer[o.done:]); err { //nolint:errorlint // not wrapped
-		case nil:
+		switch n, err := Write(fd, o.buffer[o.done:]); {
+		case err == nil:
 			o.done += n
-		case syscall.EINTR:
-		case syscall.EAGAIN:
+		case errors.Is(err, syscall.EINTR):
+		case errors.Is(err, syscall.EAGAIN):
 			return false
 		default:
 			o.err = err
