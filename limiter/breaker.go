@@ -117,7 +117,7 @@ func (b *breaker) close(now int64) {
 // silence notices a hanging Redis before the breaker opens. Until then, every request would wait for the whole timeout.
 //
 // Example: the timeout is 50 ms, and Redis hangs from 0 ms on. All requests of the first 50 ms wait. From then on, one at a time waits, and
-// the node decides the others at once. The breaker opens after about 250 ms.
+// the node decides the others at once. The breaker opens after about 300 ms.
 type silence struct {
 	repliedAt atomic.Int64 // when Redis last replied, in time or not
 	lateAt    atomic.Int64 // when a request last waited for the whole timeout

@@ -91,6 +91,7 @@ func TestDownloadEndsIfClientDoesNotRead(t *testing.T) {
 	if <-ended == nil {
 		t.Error("the upstream could send everything")
 	}
+	testutil.Eventually(t, "the log names the setting", func() bool { return n.Log.Line("response is incomplete", "write_timeout_ms") != "" })
 }
 
 // openPipes returns the number of pipes of which this process has both ends.

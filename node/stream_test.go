@@ -701,3 +701,24 @@ func TestHTTP10ClientsGetUnchunkedStreams(t *testing.T) {
 		t.Errorf("got %d, %v and %d more bytes, %v", resp.StatusCode, resp.Header, len(rest), err)
 	}
 }
+
+func TestSmallPartOfBodyWithLengthIsSentAtOnce(t *testing.T) {
+	t.Parallel()
+	n, upstream := start(t, streamRoutes)
+	received := make(chan struct{})
+	defer close(received)
+	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Length", "200000")
+		_, _ = io.WriteString(w, "first")
+		_ = http.NewResponseController(w).Flush()
+		<-received
+	})
+	_, r := dial(t, n, "GET /open/x HTTP/1.1\r\nHost: a\r\n\r\n")
+	resp, err := http.ReadResponse(r, nil)
+	if err == nil {
+		_, err = io.ReadFull(resp.Body, make([]byte, len("first")))
+	}
+	if err != nil {
+		t.Error(err)
+	}
+}

@@ -94,7 +94,7 @@ type Exchange struct {
 	Interim InterimSender
 	// OnBody is called with each part of a streamed response that is read. nil: nothing is called.
 	OnBody func(part []byte)
-	// BytesSent is the size of a streamed response. BodyErr is set if the upstream ended it early.
+	// BytesSent is the size of a streamed response. BodyErr is set if it ended early.
 	// Both are valid after the stream is closed.
 	BytesSent int64
 	BodyErr   error

@@ -25,6 +25,9 @@ const (
 	maxRest = 64 << 20
 )
 
+// errIncomplete is only for bodies of known length. It is normal that a client ends an event stream.
+var errIncomplete = errors.New("response is incomplete: the client has disconnected, or read nothing for server.write_timeout_ms")
+
 // receive reads a response. If its body is to be streamed, it reads only the header.
 func receive(r *bufio.Reader, c *conn, ex *Exchange) attemptResult {
 	if err := readFinalHead(ex, r, c); err != nil {
@@ -143,6 +146,7 @@ func readWhole(resp *fasthttp.Response, r *bufio.Reader) error {
 type responseBody struct {
 	ex       *Exchange
 	source   bodySource
+	size     int // in bytes; -1: unknown
 	ended    bool
 	isClosed bool
 
@@ -177,7 +181,8 @@ func streamBody(c *conn, r *bufio.Reader, ex *Exchange, release func(reuse bool)
 
 // setBody makes source the body of the response.
 func setBody(ex *Exchange, source bodySource) {
-	ex.Response.SetBodyStream(&responseBody{ex: ex, source: source}, max(ex.Response.Header.ContentLength(), -1))
+	size := max(ex.Response.Header.ContentLength(), -1)
+	ex.Response.SetBodyStream(&responseBody{ex: ex, source: source, size: size}, size)
 	ex.Response.ImmediateHeaderFlush = true // the first byte of the body may take long
 }
 
@@ -217,6 +222,8 @@ func (r *responseBody) WriteTo(w io.Writer) (int64, error) {
 		if body := r.spliceable(); body != nil {
 			return client.ReadFrom(body)
 		}
+		// With Write, small parts of a body of known length would wait in the buffer of fasthttp.
+		return client.ReadFrom(struct{ io.Reader }{r})
 	}
 	buffer := copyBuffers.Get().(*[copyBufferSize]byte)
 	defer copyBuffers.Put(buffer)
@@ -249,6 +256,9 @@ func (r *responseBody) Close() error {
 		return nil
 	}
 	r.isClosed = true
+	if sent := r.ex.BytesSent; sent > 0 && sent < int64(r.size) && r.ex.BodyErr == nil {
+		r.ex.BodyErr = errIncomplete
+	}
 	if r.needsRest && !r.ended {
 		r.readRest()
 	}

@@ -37,7 +37,7 @@ func (r *responseBody) spliceable() io.Reader {
 	if !ok || source.conn.isTLS || source.conn.raw == nil || r.ex.OnBody != nil {
 		return nil
 	}
-	if left := int64(source.parsed.Header.ContentLength()) - r.ex.BytesSent; left >= minSpliced {
+	if left := int64(r.size) - r.ex.BytesSent; left >= minSpliced {
 		return &splicedBody{body: r, source: source, left: left}
 	}
 	return nil

@@ -71,14 +71,16 @@ func smallRequests(tb testing.TB, env *benchenv.Env, before string) []scenario {
 	partial := fmt.Sprintf("30 %% load (%.0f/s): ", rate)
 	return []scenario{
 		{
-			[]figure{{partial + "CPU per request, µs", beside(0.8)}, {partial + "p50, ms", nil}, {partial + "p99, ms", beside(1)}}, proxies, 9,
+			[]figure{{partial + "CPU per request, µs", beside(0.8)}, {partial + "p50, ms", nil}, {partial + "p99, ms", beside(1)}},
+			proxies, 9,
 			func(p proxy) []float64 {
 				m := p.measure(tb, duration().Seconds(), rate)
 				return []float64{m.cpu, benchenv.Milliseconds(m.P50), benchenv.Milliseconds(m.P99)}
 			},
 		},
 		{
-			[]figure{{"full load: CPU per request, µs", beside(1)}}, proxies, 9,
+			[]figure{{"full load: CPU per request, µs", beside(1)}},
+			proxies, 9,
 			func(p proxy) []float64 { return []float64{p.measure(tb, duration().Seconds(), 0).cpu} },
 		},
 	}
