@@ -174,11 +174,13 @@ func (s *store) decideWithDebtsLocked(q *query, c conditions) {
 	}
 }
 
-// canSkipCall reports whether the query may be decided alone although Redis could still reply in time. Exact limits, such as strict
-// ones, always wait.
+// canSkipCall reports whether the query may be decided alone although Redis could still reply in time. Other nodes may admit the same
+// tokens until the debt is reported. So it is at most what is refilled in busyTime, and exact limits always wait.
 func (q *query) canSkipCall() bool {
 	for i := range q.items {
-		if l := q.items[i].limit; !l.canLease() || l.OnRedisDown == DownClosed {
+		it, l := &q.items[i], q.items[i].limit
+		isSharedRate := l.Kind == TokenBucket && l.canLease() && cmp.Or(l.OnRedisDown, DownShare) == DownShare
+		if !isSharedRate || it.bucket.debt+times(l.interval(), it.cost) > busyTime {
 			return false
 		}
 	}

@@ -349,6 +349,8 @@ func TestExactLimitsWaitForSilentRedis(t *testing.T) {
 	}
 	f("ordinary", func(*limiter.Limit) {}, limiter.SourceLocal)
 	f("strict", func(l *limiter.Limit) { l.Strict = true }, limiter.SourceRedis)
+	f("low rate", func(l *limiter.Limit) { l.Period = time.Hour }, limiter.SourceRedis)
+	f("open", func(l *limiter.Limit) { l.OnRedisDown = limiter.DownOpen }, limiter.SourceRedis)
 	f("closed", func(l *limiter.Limit) { l.OnRedisDown = limiter.DownClosed }, limiter.SourceRedis)
 }
 
