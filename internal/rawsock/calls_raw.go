@@ -3,7 +3,9 @@
 package rawsock
 
 import (
+	"sync/atomic"
 	"syscall"
+	"time"
 	"unsafe"
 )
 
@@ -24,6 +26,7 @@ func Peek(fd uintptr, b []byte) (int, error) {
 
 // call makes a system call that cannot block: it fails for anything but a socket, and MSG_DONTWAIT also applies to blocking sockets.
 func call(number, fd uintptr, b []byte, flags uintptr) (int, error) {
+	limitMonitorSleep()
 	size := uintptr(min(len(b), maxRawBytes))
 	// The pointer must be converted inside the arguments. Only then does the compiler keep b in place during the call.
 	n, _, errno := syscall.RawSyscall6(number, fd, uintptr(unsafe.Pointer(unsafe.SliceData(b))), size, flags|syscall.MSG_DONTWAIT, 0, 0)
@@ -31,4 +34,22 @@ func call(number, fd uintptr, b []byte, flags uintptr) (int, error) {
 		return 0, errno
 	}
 	return int(n), nil
+}
+
+// maxMonitorSleep is the time for which the runtime lets a goroutine run before it is the turn of others.
+const maxMonitorSleep = 10 * time.Millisecond
+
+//nolint:gochecknoglobals // a process has one monitor thread
+var hasMonitorTimer atomic.Bool
+
+// limitMonitorSleep makes sure that the monitor thread runs within maxMonitorSleep. That thread also interrupts goroutines that run for too
+// long. While it slept, a client that flooded one connection stopped all others for up to 250 ms.
+//
+// The monitor thread sleeps until the next timer that it knows. So this function starts a timer, and wakes it once with an ordinary call.
+func limitMonitorSleep() {
+	if hasMonitorTimer.Load() || hasMonitorTimer.Swap(true) {
+		return
+	}
+	time.AfterFunc(maxMonitorSleep, func() { hasMonitorTimer.Store(false) })
+	_, _, _ = syscall.Syscall(syscall.SYS_GETPID, 0, 0, 0)
 }

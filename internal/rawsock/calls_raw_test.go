@@ -1,0 +1,28 @@
+//go:build linux && (amd64 || arm64) && !race
+
+package rawsock
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+)
+
+// It is not parallel, because all calls share the timer.
+func TestMonitorThreadHasTimerAfterEachCall(t *testing.T) {
+	c, _ := connect(t)
+	testutil.Eventually(t, "the timer of other tests has ended", func() bool { return !hasMonitorTimer.Load() })
+	synctest.Test(t, func(t *testing.T) {
+		for range 2 {
+			if c.Write([]byte("x")); !hasMonitorTimer.Load() {
+				t.Error("the monitor thread can sleep for long after a call")
+			}
+			time.Sleep(maxMonitorSleep)
+			if synctest.Wait(); hasMonitorTimer.Load() {
+				t.Error("the next call would not wake the monitor thread")
+			}
+		}
+	})
+}
