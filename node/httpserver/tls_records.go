@@ -2,8 +2,9 @@ package httpserver
 
 import (
 	"net"
-	"sync"
 	"sync/atomic"
+
+	"github.com/go-api-gateway-pro/gateway/internal/membudget"
 )
 
 const (
@@ -23,11 +24,12 @@ type recordBatcher struct {
 	net.Conn
 
 	expected atomic.Int64 // bytes of content that are still to come; 0 or less: records are sent at once
-	batch    []byte       // from recordBatches; nil: no record waits. crypto/tls never calls Write concurrently
+	size     int          // of the records in batch
+	batch    *[]byte      // from recordBatches; nil: no record waits. crypto/tls never calls Write concurrently
 }
 
-//nolint:gochecknoglobals // a pool holds no state
-var recordBatches = sync.Pool{New: func() any { return new([maxRecordBatch]byte) }}
+//nolint:gochecknoglobals // a pool is shared by nature
+var recordBatches = membudget.Buffers{Size: maxRecordBatch, Max: 128} // 12 MiB
 
 // expect announces a write of n bytes to TLS.
 func (r *recordBatcher) expect(n int) { r.expected.Store(int64(n)) }
@@ -35,18 +37,18 @@ func (r *recordBatcher) expect(n int) { r.expected.Store(int64(n)) }
 // Write takes one record.
 func (r *recordBatcher) Write(record []byte) (int, error) {
 	isLast := r.expected.Add(-int64(max(len(record)-recordOverhead, 0))) <= 0
-	if len(r.batch)+len(record) > maxRecordBatch {
+	if r.batch != nil && r.size+len(record) > maxRecordBatch {
 		if err := r.flush(); err != nil {
 			return 0, err
 		}
 	}
-	if r.batch == nil {
-		if isLast {
-			return r.Conn.Write(record)
-		}
-		r.batch = recordBatches.Get().(*[maxRecordBatch]byte)[:0]
+	if r.batch == nil && !isLast && len(record) <= maxRecordBatch {
+		r.batch = recordBatches.Get()
 	}
-	r.batch = append(r.batch, record...)
+	if r.batch == nil {
+		return r.Conn.Write(record)
+	}
+	r.size += copy((*r.batch)[r.size:], record)
 	if isLast {
 		return len(record), r.flush()
 	}
@@ -54,11 +56,8 @@ func (r *recordBatcher) Write(record []byte) (int, error) {
 }
 
 func (r *recordBatcher) flush() error {
-	if r.batch == nil {
-		return nil
-	}
-	_, err := r.Conn.Write(r.batch)
-	recordBatches.Put((*[maxRecordBatch]byte)(r.batch[:maxRecordBatch]))
-	r.batch = nil
+	_, err := r.Conn.Write((*r.batch)[:r.size])
+	recordBatches.Put(r.batch)
+	r.batch, r.size = nil, 0
 	return err
 }

@@ -165,8 +165,8 @@ func (c *conn) hasRoomFor(req *fasthttp.Request) bool {
 
 // SendBody sends a body while it is read. It ends early if the response is complete. timeout limits the time without progress.
 func (s *ClientStream) SendBody(body io.Reader, timeout time.Duration) error {
-	buffer := smallReadBuffers.Get().(*[]byte)
-	defer smallReadBuffers.Put(buffer)
+	buffer := getReadBuffer(-1)
+	defer putReadBuffer(buffer)
 	for {
 		n, err := body.Read(*buffer)
 		if n > 0 {

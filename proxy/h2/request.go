@@ -174,9 +174,8 @@ func (s *Stream) respond(resp *fasthttp.Response, isHead bool) error {
 
 // sendStream sends a body while it is read.
 func (s *Stream) sendStream(resp *fasthttp.Response) error {
-	buffers := buffersFor(resp.Header.ContentLength())
-	buffer := buffers.Get().(*[]byte)
-	defer buffers.Put(buffer)
+	buffer := getReadBuffer(resp.Header.ContentLength())
+	defer putReadBuffer(buffer)
 	for {
 		n, err := resp.BodyStream().Read(*buffer)
 		if n > 0 {

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"golang.org/x/net/http2/hpack"
+
+	"github.com/go-api-gateway-pro/gateway/internal/membudget"
 )
 
 // maxQueued is how much output may wait for the other side before streams wait too.
@@ -60,19 +62,29 @@ func (c *conn) newStream(id uint32) stream {
 	return stream{conn: c, id: id, remaining: -1, window: streamWindow, readable: make(chan struct{}, 1), writable: make(chan struct{}, 1)}
 }
 
-//nolint:gochecknoglobals // a pool holds no state
+//nolint:gochecknoglobals // a pool is shared by nature
 var (
 	smallReadBuffers = sync.Pool{New: func() any { return new(make([]byte, maxFrame)) }}
-	largeReadBuffers = sync.Pool{New: func() any { return new(make([]byte, maxQueued)) }}
+	largeReadBuffers = membudget.Buffers{Size: maxQueued, Max: 128} // 8 MiB
 )
 
-// buffersFor returns the buffers for reading a body of this length. Bodies of unknown length get small ones, because thousands of
-// event streams may be waiting.
-func buffersFor(length int) *sync.Pool {
+// getReadBuffer returns a buffer for reading a body of this length. Bodies of unknown length get a small one, because thousands of event
+// streams may be waiting.
+func getReadBuffer(length int) *[]byte {
 	if length > maxQueued {
-		return &largeReadBuffers
+		if buffer := largeReadBuffers.Get(); buffer != nil {
+			return buffer
+		}
 	}
-	return &smallReadBuffers
+	return smallReadBuffers.Get().(*[]byte)
+}
+
+func putReadBuffer(buffer *[]byte) {
+	if len(*buffer) == largeReadBuffers.Size {
+		largeReadBuffers.Put(buffer)
+	} else {
+		smallReadBuffers.Put(buffer)
+	}
 }
 
 // send sends a part of the body. It waits until the other side accepts it, at most for a timeout without progress.

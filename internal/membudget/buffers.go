@@ -1,0 +1,33 @@
+package membudget
+
+import (
+	"sync"
+	"sync/atomic"
+)
+
+// Buffers is a pool of buffers that only make something faster. Their number is limited, because clients that do not read keep theirs.
+type Buffers struct {
+	Size int   // of a buffer, in bytes
+	Max  int32 // buffers in use
+
+	inUse atomic.Int32
+	pool  sync.Pool
+}
+
+// Get returns a buffer, or nil if too many are in use. The caller must then do without.
+func (b *Buffers) Get() *[]byte {
+	if b.inUse.Add(1) > b.Max {
+		b.inUse.Add(-1)
+		return nil
+	}
+	if buffer, ok := b.pool.Get().(*[]byte); ok {
+		return buffer
+	}
+	return new(make([]byte, b.Size))
+}
+
+// Put returns a buffer from Get.
+func (b *Buffers) Put(buffer *[]byte) {
+	b.pool.Put(buffer)
+	b.inUse.Add(-1)
+}

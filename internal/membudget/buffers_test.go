@@ -1,0 +1,16 @@
+package membudget
+
+import "testing"
+
+func TestBuffersAreLimited(t *testing.T) {
+	t.Parallel()
+	b := Buffers{Size: 8, Max: 2}
+	for range 2 {
+		first, second, third := b.Get(), b.Get(), b.Get()
+		if first == nil || second == nil || first == second || len(*first) != 8 || third != nil {
+			t.Fatalf("got %v, %v and %v, want two buffers of 8 bytes", first, second, third)
+		}
+		b.Put(first)
+		b.Put(second)
+	}
+}
