@@ -147,7 +147,7 @@ func (s *store) decideWithoutCall(q *query, c conditions) bool {
 	case rejected:
 		q.source = SourceDeny
 		return true
-	case needsCall && c.isSilent && q.canSkipCall():
+	case needsCall && c.isSilent && q.canSkipCall(c):
 		s.decideWithDebtsLocked(q, c)
 		return true
 	case needsCall:
@@ -176,12 +176,15 @@ func (s *store) decideWithDebtsLocked(q *query, c conditions) {
 
 // canSkipCall reports whether the query may be decided alone although Redis could still reply in time. Other nodes may admit the same
 // tokens until the debt is reported. So it is at most what is refilled in busyTime, and exact limits always wait.
-func (q *query) canSkipCall() bool {
+func (q *query) canSkipCall(c conditions) bool {
 	for i := range q.items {
 		it, l := &q.items[i], q.items[i].limit
 		isSharedRate := l.Kind == TokenBucket && l.canLease() && cmp.Or(l.OnRedisDown, DownShare) == DownShare
 		if !isSharedRate || it.bucket.debt+times(l.interval(), it.cost) > busyTime {
 			return false
+		}
+		if !it.bucket.wasEmptyAndBusy(it) && it.bucket.offer(it, 0, c).Allowed == 0 {
+			return false // the client may be above the share of this node, but below its limit
 		}
 	}
 	return true
