@@ -15,6 +15,9 @@ const (
 	slotTime = 15 * time.Second
 	// slotRenewal is the time between two renewals.
 	slotRenewal = 5 * time.Second
+	// lineSlotTime is slotTime for limits with a line, which would stand still for so long. Their slots are renewed after lineRenewal. It
+	// is node_seconds in limit.lua.
+	lineSlotTime = 3 * time.Second
 	// slotRetry is the pause before a request without a slot asks once more. A client that sends one request after the other
 	// can be faster than the message that its last one has ended.
 	slotRetry = 2 * time.Millisecond
@@ -44,7 +47,7 @@ type heldItem struct {
 type slots struct {
 	held    map[string]heldSlot // those in progress, by name
 	ended   []heldSlot          // of which Redis must learn that they have ended
-	started []heldSlot          // that have waited, and of which Redis must learn that this node has let them start
+	started []heldSlot          // in slots of limits with a line, which the next report renews
 	early   map[string]bool     // names of those that Redis has started before this node knew that they wait
 	changed chan struct{}       // has a value if ended or started is not empty
 }
@@ -204,7 +207,7 @@ func (s *store) holdSlotsLocked(q *query, now int64) {
 }
 
 func (s *store) holdLocked(it *item, now int64) {
-	s.held[it.slot] = heldSlot{bucket: it.bucket, name: it.slot, since: now}
+	s.held[it.slot] = heldSlot{bucket: it.bucket, hasLine: it.limit.hasLineForSlots(), name: it.slot, since: now}
 	it.bucket.inProgress++
 }
 
@@ -264,6 +267,8 @@ func (l *Limiter) runSlots(ctx context.Context) {
 		case <-renewal.C:
 			l.reportSlots(ctx, true)
 		case <-line.C:
+			l.store.markLineSlots()
+			l.reportSlots(ctx, false)
 			l.renewLines(false)
 		}
 	}
@@ -317,7 +322,6 @@ func (s *store) returnSlots(ended []heldSlot) {
 func (r *remote) reportSlots(ctx context.Context, ended, held []heldSlot, now time.Time) error {
 	ctx, cancel := context.WithTimeout(ctx, r.timeout)
 	defer cancel()
-	until := now.Add(slotTime).Sub(redisRateEpoch()).Seconds()
 	_, err := r.client.Pipelined(ctx, func(p redis.Pipeliner) error {
 		for _, s := range ended {
 			p.ZRem(ctx, s.bucket.key, s.name)
@@ -326,7 +330,11 @@ func (r *remote) reportSlots(ctx context.Context, ended, held []heldSlot, now ti
 			}
 		}
 		for _, s := range held {
-			p.ZAdd(ctx, s.bucket.key, redis.Z{Score: until, Member: s.name})
+			until := now.Add(slotTime)
+			if s.hasLine {
+				until = now.Add(lineSlotTime)
+			}
+			p.ZAdd(ctx, s.bucket.key, redis.Z{Score: until.Sub(redisRateEpoch()).Seconds(), Member: s.name})
 			p.Expire(ctx, s.bucket.key, slotTime)
 		}
 		return nil

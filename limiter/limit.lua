@@ -52,7 +52,7 @@ local tolerance = 0.000001
 -- After this time without a renewal, a request has ended.
 local slot_seconds = 15
 
--- Nodes with requests in a line call at least every second. After this time without a call, a node was killed.
+-- Nodes with requests in a line, or in its slots, call at least every second. After this time without a call, a node was killed.
 local node_seconds = 3
 
 -- No request waits for longer.
@@ -129,11 +129,11 @@ local function start_next(b, in_progress)
 end
 
 -- Returns how many requests are before this one.
-local function count_before(b, has_line)
+local function count_before(b)
   delete_expired(b.key, now)
   -- No node writes a later time. Such requests would never end.
   local in_progress = redis.call("ZCOUNT", b.key, now, now + 2 * slot_seconds)
-  if not has_line then
+  if not b.has_line then
     return in_progress
   end
   delete_expired(b.line_key, unix_micros - longest_wait_micros)
@@ -153,7 +153,7 @@ local function add_request(b, waits)
     redis.call("ZADD", b.nodes_key, now + node_seconds, string.match(b.slot, "^[^:]*"))
     redis.call("EXPIRE", b.nodes_key, slot_seconds)
   else
-    redis.call("ZADD", b.key, now + slot_seconds, b.slot)
+    redis.call("ZADD", b.key, now + (b.has_line and node_seconds or slot_seconds), b.slot)
     redis.call("EXPIRE", b.key, slot_seconds)
   end
 end
@@ -170,7 +170,8 @@ for i = 1, #KEYS / 3 do
   }
   if b.slot ~= "" then
     b.line_key, b.nodes_key, b.fill_time = b.returned_key, b.leases_key, fill_time
-    b.charged = count_before(b, tonumber(wait) > 0) * interval
+    b.has_line = tonumber(wait) > 0
+    b.charged = count_before(b) * interval
   else
     if b.keep == 0 then
       b.clock = now

@@ -84,6 +84,18 @@ func (s *store) startEarlyLocked(q *query, now int64) {
 	}
 }
 
+// markLineSlots lets the next report renew the slots of all limits with a line.
+func (s *store) markLineSlots() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.started = s.started[:0] // those that are still held are added again
+	for _, slot := range s.held {
+		if slot.hasLine {
+			s.started = append(s.started, slot)
+		}
+	}
+}
+
 // renewLines tells Redis that requests of this node still wait for slots. If a message was lost, it lets them start. It asks for the first
 // request of each line, and for the next one if that starts. If all is true, it asks for all, because Redis may have lost the lines.
 func (l *Limiter) renewLines(all bool) {

@@ -161,6 +161,24 @@ func TestSlotLineOfKilledNode(t *testing.T) {
 	})
 }
 
+// The line moves soon if a killed node had all slots. Requests of a live node keep theirs for as long as they take.
+func TestSlotsOfKilledNodeDoNotStopTheLine(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		r := NewFakeRedis(t)
+		killed := newWithoutProber(t, r, nil)
+		s := newSlotLine(t, 1, time.Minute, newTest(t, r.Use), newTest(t, r.Use))
+		killed.Check(t.Context(), []Bucket{{Limit: s.limit, Key: "ann"}})
+		start := time.Now()
+		s.send(t.Context(), 0, 20*time.Second)
+		s.send(t.Context(), 1, 20*time.Second)
+		s.all.Wait()
+		if took := time.Since(start); took > 45*time.Second || s.most != 1 || len(s.started) != 2 {
+			t.Errorf("%d requests in %s, %d at once; want 2 within 45 s, one after the other", len(s.started), took, s.most)
+		}
+	})
+}
+
 // Requests that wait are served during an outage and after it, also if Redis has lost its data.
 func TestSlotLineDuringOutage(t *testing.T) {
 	WithFaults(t, func(t *testing.T) {
