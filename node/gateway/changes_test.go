@@ -1,6 +1,7 @@
 package gateway_test
 
 import (
+	"net/http"
 	"strings"
 	"testing"
 
@@ -44,4 +45,18 @@ func TestWhatFunctionsCanChange(t *testing.T) {
 	if got.Method != "POST" || got.URI != "/change/x?a=1" || got.Body != "changed" || got.Headers["X-Added"] == nil || got.Headers["X-Removed"] != nil || got.Headers["Content-Encoding"] != nil {
 		t.Errorf("the upstream got %+v, want only changed headers and another body", got)
 	}
+}
+
+func TestFunctionReadsResponseThatBreaksOff(t *testing.T) {
+	t.Parallel()
+	n, upstream := start(t, gateway.Middleware{"reads": func(c fiber.Ctx) error {
+		err := c.Next()
+		c.Response().Body()
+		return err
+	}}, "")
+	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Length", "200000")
+		w.Write(make([]byte, 100_000))
+	})
+	n.Get("/reads/x").CheckProblem(t, 502, "upstream-failed")
 }

@@ -2,6 +2,7 @@ package pipeline
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -164,7 +165,15 @@ func (b *upstreamBody) Read(p []byte) (int, error) {
 	}
 	n, err := b.source.Read(p)
 	if b.isLimited && b.err == nil {
-		b.err = b.call.memory.reserve(n)
+		// After an error, fasthttp makes its text the body. The client must not get that with the status of the upstream.
+		switch {
+		case err == nil, errors.Is(err, io.EOF):
+			b.err = b.call.memory.reserve(n)
+		case errors.Is(err, context.Canceled):
+			b.err = err
+		default:
+			b.err = fmt.Errorf("%w: response broke off: %w", problem.UpstreamFailed, err)
+		}
 	}
 	if b.err != nil {
 		return 0, b.err
