@@ -13,6 +13,9 @@ const (
 	// recordOverhead is the least that TLS adds to the content of a record: 5 bytes of header and 16 of authentication tag. With a higher
 	// number, the last record of a write would not be sent.
 	recordOverhead = 21
+	// maxAlert is more than an alert has. An alert never begins a batch: after a failed write, no record follows it, and the buffer
+	// would be lost.
+	maxAlert = 512
 )
 
 // recordBatcher is the connection below TLS. It sends the records of one write together. crypto/tls would make a system call for each
@@ -42,7 +45,7 @@ func (r *recordBatcher) Write(record []byte) (int, error) {
 			return 0, err
 		}
 	}
-	if r.batch == nil && !isLast && len(record) <= maxRecordBatch {
+	if r.batch == nil && !isLast && len(record) > maxAlert && len(record) <= maxRecordBatch {
 		r.batch = recordBatches.Get()
 	}
 	if r.batch == nil {

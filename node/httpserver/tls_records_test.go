@@ -61,6 +61,10 @@ func TestTLSRecordsAreSentTogether(t *testing.T) {
 			if _, err := conn.Write([]byte("x")); err == nil {
 				t.Error("the connection continues although records are missing")
 			}
+			conn.Write(make([]byte, 64<<10))
+			if server.Close(); records.batch != nil {
+				t.Error("the closed connection keeps a buffer")
+			}
 		})
 	}
 	f(tls.VersionTLS13, tls.TLS_AES_128_GCM_SHA256)
