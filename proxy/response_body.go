@@ -26,7 +26,7 @@ const (
 )
 
 // errIncomplete is only for bodies of known length. It is normal that a client ends an event stream.
-var errIncomplete = errors.New("response is incomplete: the client has disconnected, or read nothing for server.write_timeout_ms")
+var errIncomplete = errors.New("response is incomplete: usually the client has disconnected, or read nothing for server.write_timeout_ms")
 
 // receive reads a response. If its body is to be streamed, it reads only the header.
 func receive(r *bufio.Reader, c *conn, ex *Exchange) attemptResult {
@@ -218,7 +218,9 @@ func (r *responseBody) SupportsBodyWriteTo() bool { return true }
 
 // WriteTo copies the body with a larger buffer than fasthttp uses, or lets the kernel copy it.
 func (r *responseBody) WriteTo(w io.Writer) (int64, error) {
-	if client, ok := w.(io.ReaderFrom); ok {
+	// Over HTTP/2, the end can come long after the last byte. A client that had that byte could find its slot still in use.
+	_, isHTTP1 := r.source.(*http1Body)
+	if client, ok := w.(io.ReaderFrom); ok && isHTTP1 {
 		if body := r.spliceable(); body != nil {
 			return client.ReadFrom(body)
 		}
