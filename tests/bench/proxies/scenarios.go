@@ -71,7 +71,7 @@ func smallRequests(tb testing.TB, env *benchenv.Env, before string) []scenario {
 	partial := fmt.Sprintf("30 %% load (%.0f/s): ", rate)
 	return []scenario{
 		{
-			[]figure{{partial + "CPU per request, µs", beside(0.8)}, {partial + "p50, ms", nil}, {partial + "p99, ms", beside(1)}},
+			[]figure{{partial + "CPU per request, µs", beside(0.8)}, {partial + "p50, ms", beside(0)}, {partial + "p99, ms", beside(1)}},
 			proxies, 9,
 			func(p proxy) []float64 {
 				m := p.measure(tb, duration().Seconds(), rate)
