@@ -78,16 +78,12 @@ func TestChangesReachAllCaches(t *testing.T) {
 }
 
 // A thousand clients want the same page at the same moment, and then the upstream dies.
+// It is not parallel: beside other tests and with the race detector, clients run into timeouts.
 func TestCacheUnderLoad(t *testing.T) {
-	t.Parallel()
 	nodes, upstream, requests := startCaches(t)
-	clients := 1000
-	if testing.Short() {
-		clients = 100 // with the race detector, so many take longer than the timeouts for connecting and reading
-	}
 	loadAll := func(name string) {
 		var all sync.WaitGroup
-		for i := range clients {
+		for i := range 1000 {
 			all.Go(func() {
 				if got := nodes[i%3].Get("/news"); got.Status != 200 || got.Body != "/news" {
 					t.Errorf("%s: got %d %s", name, got.Status, got.Body)
