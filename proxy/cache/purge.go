@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	mathrand "math/rand/v2"
 	"net/netip"
 	"slices"
 	"strings"
@@ -150,8 +151,9 @@ func (c *Cache) purge(p KnownPurge) (removed int) {
 
 // message is what the nodes send each other.
 type message struct {
-	Purges  []KnownPurge `json:"purges,omitempty"`
-	Changed []urlID      `json:"changed,omitempty"` // URLs to which somebody has sent a POST or the like
+	Purges   []KnownPurge `json:"purges,omitempty"`
+	Changed  []urlID      `json:"changed,omitempty"`   // URLs to which somebody has sent a POST or the like
+	ChangeID uint64       `json:"change_id,omitempty"` // random, so that each node applies Changed once
 }
 
 // SetBroadcast sets the function that sends a message to all nodes, which pass it to Merge. Call it before the first request.
@@ -197,8 +199,10 @@ func (c *Cache) Merge(text []byte) error {
 			c.purge(p)
 		}
 	}
-	for _, id := range m.Changed {
-		c.invalidate(id)
+	if len(m.Changed) > 0 && c.rememberChange(m.ChangeID) {
+		for _, id := range m.Changed {
+			c.invalidate(id)
+		}
 	}
 	return nil
 }
@@ -224,6 +228,8 @@ const (
 	changedPause = 100 * time.Millisecond
 	// maxChanged is how many changed URLs fit into a message, a quarter of them by one client. The others only change on this node, until their lifetime ends.
 	maxChanged = 100
+	// maxChangeIDs is how many messages about changed URLs a node remembers: those that 100 nodes can send in a second.
+	maxChangeIDs = 1000
 )
 
 // changedURLs collects the URLs that other nodes must remove.
@@ -232,6 +238,7 @@ type changedURLs struct {
 	ids       []urlID
 	memory    *membudget.Budget // one byte for each of ids, so that one client cannot use up the message
 	timer     *time.Timer       // nil: none is running
+	applied   []uint64          // the IDs of the latest messages from other nodes
 }
 
 func (l *changedURLs) stop() {
@@ -240,7 +247,7 @@ func (l *changedURLs) stop() {
 	}
 }
 
-// invalidateEverywhere removes the responses to a URL that has changed. A message that other nodes miss is not repeated.
+// invalidateEverywhere removes the responses to a URL that has changed. A full sync does not repair a lost message.
 func (c *Cache) invalidateEverywhere(id urlID, client netip.Addr) {
 	c.invalidate(id)
 	c.mu.Lock()
@@ -258,7 +265,22 @@ func (c *Cache) sendChanged() {
 	ids := c.changed.ids
 	c.changed.ids, c.changed.memory, c.changed.timer = nil, membudget.New(maxChanged), nil
 	c.mu.Unlock()
-	c.broadcast(message{Changed: ids})
+	c.broadcast(message{Changed: ids, ChangeID: mathrand.Uint64()})
+}
+
+// rememberChange returns false if the message is known. Gossip repeats each message, and a repetition would remove the response that was
+// stored after the change.
+func (c *Cache) rememberChange(id uint64) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if slices.Contains(c.changed.applied, id) {
+		return false
+	}
+	if len(c.changed.applied) == maxChangeIDs {
+		c.changed.applied = c.changed.applied[1:]
+	}
+	c.changed.applied = append(c.changed.applied, id)
+	return true
 }
 
 // invalidate removes the responses to a URL, also those that are being received.

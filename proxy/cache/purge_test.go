@@ -279,6 +279,36 @@ func TestChangedURLsOnAllNodes(t *testing.T) {
 	})
 }
 
+// Gossip repeats each message. A response that was stored after the change must stay.
+func TestRepeatedChangeIsAppliedOnce(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		nodes := connectNodes(2, false)
+		a, b := nodes[0], nodes[1]
+		messages := make(chan []byte, 1)
+		a.cache.SetBroadcast(func(message []byte) { messages <- message })
+		isStoredAfter := func(message []byte) bool {
+			_, _, _ = send(t, b, "GET /items/1")
+			if err := b.cache.Merge(message); err != nil {
+				t.Error(err)
+			}
+			return isStored(t, b, "/items/1")
+		}
+		for change := range 2 {
+			_, _, _ = send(t, a, "POST /items/1")
+			message := <-messages
+			if isStoredAfter(message) {
+				t.Errorf("change %d: the old response is still stored", change)
+			}
+			if !isStoredAfter(message) {
+				t.Errorf("change %d: the repeated message removes the new response", change)
+			}
+		}
+		a.cache.Close()
+		b.cache.Close()
+	})
+}
+
 func FuzzMerge(f *testing.F) {
 	f.Add([]byte(`{"purges":[{"id":"a","path":"/*"}],"changed":["00112233445566778899aabbccddeeff"]}`))
 	f.Add([]byte(`{"purges":[{"id":"","all":true}],"changed":["0"]}`))
