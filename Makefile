@@ -4,8 +4,8 @@ VERSION ?= $(shell (git describe --tags --dirty 2>/dev/null || echo 1.0.0-rc.1) 
 COMMIT  ?= $(shell git rev-parse --short=12 HEAD 2>/dev/null)
 # The gateway has its own HTTP/2, so that of net/http is left out.
 TAGS     = -tags nethttpomithttp2
-# Without inlining, the DNS library of memberlist is smaller. No request uses it.
-GCFLAGS  = -gcflags=github.com/miekg/dns=-l
+# The file turns inlining off in libraries that no request uses. That makes the binary smaller.
+GCFLAGS := $(shell cat cmd/gateway/gcflags.txt)
 PGO      = cmd/gateway/default.pgo
 LIBRARY  = github.com/go-api-gateway-pro/gateway/node/gateway
 # -funcalign makes the binary smaller.
