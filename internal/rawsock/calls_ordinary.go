@@ -4,7 +4,8 @@ package rawsock
 
 import "syscall"
 
-func read(fd uintptr, b []byte) (int, error) {
+// Read reads from a socket without waiting. It returns 0 and no error at the end of the input.
+func Read(fd uintptr, b []byte) (int, error) {
 	n, err := syscall.Read(int(fd), b)
 	return max(n, 0), err
 }

@@ -12,7 +12,8 @@ import (
 // maxRawBytes is the largest buffer for a raw call. The garbage collector has to wait for the end of such a call, so it must be short.
 const maxRawBytes = 128 << 10
 
-func read(fd uintptr, b []byte) (int, error) { return call(syscall.SYS_RECVFROM, fd, b, 0) }
+// Read reads from a socket without waiting. It returns 0 and no error at the end of the input.
+func Read(fd uintptr, b []byte) (int, error) { return call(syscall.SYS_RECVFROM, fd, b, 0) }
 
 // Write writes to a socket without waiting. It may write only a part of b.
 func Write(fd uintptr, b []byte) (int, error) {
@@ -40,16 +41,31 @@ func call(number, fd uintptr, b []byte, flags uintptr) (int, error) {
 const maxMonitorSleep = 10 * time.Millisecond
 
 //nolint:gochecknoglobals // a process has one monitor thread
-var hasMonitorTimer atomic.Bool
+var (
+	hasMonitorTimer atomic.Bool
+	hasRecentCall   atomic.Bool // since the timer was started
+)
 
 // limitMonitorSleep makes sure that the monitor thread runs within maxMonitorSleep. That thread also interrupts goroutines that run for too
 // long. While it slept, a client that flooded one connection stopped all others for up to 250 ms.
 //
-// The monitor thread sleeps until the next timer that it knows. So this function starts a timer, and wakes it once with an ordinary call.
+// The monitor thread sleeps until the next timer that it knows. So a timer runs as long as there are calls. After a pause, one ordinary call
+// wakes the thread, so that it sees the new timer.
 func limitMonitorSleep() {
+	if !hasRecentCall.Load() {
+		hasRecentCall.Store(true)
+	}
 	if hasMonitorTimer.Load() || hasMonitorTimer.Swap(true) {
 		return
 	}
-	time.AfterFunc(maxMonitorSleep, func() { hasMonitorTimer.Store(false) })
+	time.AfterFunc(maxMonitorSleep, renewMonitorTimer)
 	_, _, _ = syscall.Syscall(syscall.SYS_GETPID, 0, 0, 0)
+}
+
+func renewMonitorTimer() {
+	if hasRecentCall.Swap(false) {
+		time.AfterFunc(maxMonitorSleep, renewMonitorTimer)
+	} else {
+		hasMonitorTimer.Store(false)
+	}
 }

@@ -19,7 +19,14 @@ func TestMonitorThreadHasTimerAfterEachCall(t *testing.T) {
 			if c.Write([]byte("x")); !hasMonitorTimer.Load() {
 				t.Error("the monitor thread can sleep for long after a call")
 			}
-			time.Sleep(maxMonitorSleep)
+			for range 3 {
+				time.Sleep(maxMonitorSleep)
+				if synctest.Wait(); !hasMonitorTimer.Load() {
+					t.Error("calls without a pause wake the monitor thread")
+				}
+				c.Write([]byte("x"))
+			}
+			time.Sleep(2 * maxMonitorSleep)
 			if synctest.Wait(); hasMonitorTimer.Load() {
 				t.Error("the next call would not wake the monitor thread")
 			}

@@ -90,7 +90,7 @@ func (o *operation) run(repeat func(func(fd uintptr) bool) error, b []byte) (int
 
 func (o *operation) tryRead(fd uintptr) bool {
 	for {
-		if o.done, o.err = read(fd, o.buffer); o.err != syscall.EINTR { //nolint:errorlint // not wrapped
+		if o.done, o.err = Read(fd, o.buffer); o.err != syscall.EINTR { //nolint:errorlint // not wrapped
 			return o.err != syscall.EAGAIN //nolint:errorlint // not wrapped
 		}
 	}
