@@ -2,6 +2,8 @@
 
 package proxy
 
+import "io"
+
 // isIdle cannot inspect sockets on this platform.
 func (c *conn) isIdle() bool { return true }
 
@@ -12,3 +14,5 @@ func (c *conn) writeRequest(b []byte) (int, error) {
 	c.wrote = n > 0
 	return n, err
 }
+
+func (r *responseBody) relayChunks(io.Writer) (int64, error) { return 0, nil }

@@ -167,6 +167,7 @@ type http1Body struct {
 	reader  *bufio.Reader
 	parsed  *fasthttp.Response // its body stream decodes the framing
 	release func(reuse bool)
+	wasRead bool // the body stream may be in the middle of a chunk
 }
 
 // streamBody sets the rest of the response on c as the body stream of ex.Response.
@@ -189,10 +190,7 @@ func setBody(ex *Exchange, source bodySource) {
 // Read returns available data without filling p.
 func (r *responseBody) Read(p []byte) (int, error) {
 	n, err := r.source.Read(p)
-	r.ex.BytesSent += int64(n)
-	if r.ex.OnBody != nil {
-		r.ex.OnBody(p[:n])
-	}
+	r.count(p[:n])
 	switch {
 	case err == nil:
 	case errors.Is(err, io.EOF):
@@ -202,6 +200,14 @@ func (r *responseBody) Read(p []byte) (int, error) {
 		err = r.brokeOff(err)
 	}
 	return n, err
+}
+
+// count must be called for each part of the body.
+func (r *responseBody) count(part []byte) {
+	r.ex.BytesSent += int64(len(part))
+	if r.ex.OnBody != nil {
+		r.ex.OnBody(part)
+	}
 }
 
 // brokeOff notes that reading has failed, unless the client has caused that by leaving. It returns the error for the reader.
@@ -227,9 +233,12 @@ func (r *responseBody) WriteTo(w io.Writer) (int64, error) {
 		// With Write, small parts of a body of known length would wait in the buffer of fasthttp.
 		return client.ReadFrom(struct{ io.Reader }{r})
 	}
+	written, err := r.relayChunks(w)
+	if err != nil {
+		return written, err
+	}
 	buffer := copyBuffers.Get().(*[copyBufferSize]byte)
 	defer copyBuffers.Put(buffer)
-	written := int64(0)
 	for {
 		n, err := r.Read(buffer[:])
 		if n > 0 {
@@ -285,7 +294,10 @@ func (r *responseBody) readRest() {
 }
 
 // Read implements [io.Reader].
-func (b *http1Body) Read(p []byte) (int, error) { return b.parsed.BodyStream().Read(p) }
+func (b *http1Body) Read(p []byte) (int, error) {
+	b.wasRead = true
+	return b.parsed.BodyStream().Read(p)
+}
 
 // copyTrailers copies the trailer fields to the client's response.
 func (b *http1Body) copyTrailers(to *fasthttp.ResponseHeader) { copyTrailers(&b.parsed.Header, to) }
