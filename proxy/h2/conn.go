@@ -48,6 +48,7 @@ type conn struct {
 
 	begun   chan error    // has the result of the first frame
 	frames  atomic.Uint32 // that were received
+	hasRoom chan struct{} // has a value when the output may have room, see offerRoom
 	writing sync.Mutex    // held while the output is written; locked before mu
 
 	mu            sync.Mutex // guards the fields below and the state of all streams
@@ -75,7 +76,7 @@ type conn struct {
 func newConn(nc net.Conn, limits Limits) *conn {
 	c := &conn{
 		Limits: limits, net: nc, reader: bufio.NewReaderSize(nc, 4<<10), begun: make(chan error, 1), streams: map[uint32]*stream{},
-		sendWindow: defaultWindow, initialWindow: defaultWindow, maxRequests: maxStreams,
+		sendWindow: defaultWindow, initialWindow: defaultWindow, maxRequests: maxStreams, hasRoom: make(chan struct{}, 1),
 	}
 	c.encoder = hpack.NewEncoder(&c.encoded)
 	return c

@@ -104,8 +104,9 @@ func (c *conn) flush() error {
 		c.recycle(frames)
 		if err != nil && c.err == nil {
 			c.err = err
+			c.wakeWriters()
 		}
-		c.wakeWriters()
+		c.offerRoom()
 	}
 	c.willFlush = false
 	return c.err
@@ -132,6 +133,14 @@ func (c *conn) unlockAndFlush() {
 	}
 	c.mu.Unlock()
 	_ = c.flush() // after an error, the next read fails as well
+}
+
+// offerRoom wakes the stream that has waited longest for room in the output. That stream must call offerRoom again, also if it adds nothing,
+// or cause a flush. Waking all streams would waste CPU time, because one large body fills the room. The connection is locked.
+func (c *conn) offerRoom() {
+	if len(c.output) < maxQueued {
+		wake(c.hasRoom)
+	}
 }
 
 func (c *conn) wakeWriters() {

@@ -91,14 +91,14 @@ func putReadBuffer(buffer *[]byte) {
 func (s *stream) send(data []byte, isLast bool, timeout time.Duration) error {
 	deadline := time.Now().Add(timeout)
 	for {
-		rest, isDone, err := s.appendData(data, isLast)
-		if err != nil || isDone {
+		rest, needs, err := s.appendData(data, isLast)
+		if err != nil || needs == nil {
 			return err
 		}
 		if len(rest) < len(data) {
 			data, deadline = rest, time.Now().Add(timeout)
 		}
-		if !waitUntil(s.writable, deadline) {
+		if !waitUntil(needs, s.writable, deadline) {
 			err := s.timeoutError()
 			s.conn.resetBecause(streamError{s.id, cancelled}, err)
 			return err
@@ -118,12 +118,14 @@ func (s *stream) timeoutError() error {
 	return os.ErrDeadlineExceeded
 }
 
-// appendData appends as much to the output as the other side accepts, and returns the rest.
-func (s *stream) appendData(data []byte, isLast bool) (rest []byte, isDone bool, err error) {
+// appendData appends as much to the output as the other side accepts, and returns the rest. needs is what the rest must wait for, or nil
+// if there is none.
+func (s *stream) appendData(data []byte, isLast bool) (rest []byte, needs <-chan struct{}, err error) {
 	c := s.conn
 	c.mu.Lock()
 	defer func() {
-		if !isDone || !isLast {
+		c.offerRoom()
+		if err != nil || needs != nil || !isLast {
 			c.flushSoon() // the rest may take long
 			c.mu.Unlock()
 			return
@@ -132,11 +134,14 @@ func (s *stream) appendData(data []byte, isLast bool) (rest []byte, isDone bool,
 	}()
 	for {
 		if s.err != nil || c.err != nil {
-			return nil, false, errors.Join(s.err, c.err)
+			return nil, nil, errors.Join(s.err, c.err)
 		}
 		n := max(min(int64(len(data)), maxFrame, s.sendWindow, c.sendWindow), 0)
-		if len(data) > 0 && (n == 0 || len(c.output) >= maxQueued) {
-			return data, false, nil
+		if len(data) > 0 && n == 0 {
+			return data, s.writable, nil // a larger window
+		}
+		if len(data) > 0 && len(c.output) >= maxQueued {
+			return data, c.hasRoom, nil
 		}
 		s.sendWindow -= n
 		c.sendWindow -= n
@@ -147,7 +152,7 @@ func (s *stream) appendData(data []byte, isLast bool) (rest []byte, isDone bool,
 		c.growOutput(frameHeaderSize + int(n))
 		c.output = append(appendFrameHeader(c.output, int(n), frameData, flags, s.id), data[:n]...)
 		if data = data[n:]; len(data) == 0 {
-			return nil, true, nil
+			return nil, nil, nil
 		}
 	}
 }
@@ -162,12 +167,13 @@ func (s *stream) lockForHeader(timeout time.Duration) error {
 		if err == nil && len(c.output) < maxQueued {
 			return nil
 		}
+		c.offerRoom()
 		c.flushSoon()
 		c.mu.Unlock()
 		if err != nil {
 			return err
 		}
-		if !waitUntil(s.writable, deadline) {
+		if !waitUntil(c.hasRoom, s.writable, deadline) {
 			s.reset(cancelled)
 			return os.ErrDeadlineExceeded
 		}
@@ -228,7 +234,7 @@ func (s *stream) Read(p []byte) (int, error) {
 		if n > 0 || err != nil || len(p) == 0 {
 			return n, err
 		}
-		if !waitUntil(s.readable, deadline) {
+		if !waitUntil(s.readable, nil, deadline) {
 			return 0, os.ErrDeadlineExceeded
 		}
 	}
@@ -259,8 +265,8 @@ func (s *stream) readReceived(p []byte) (n int, deadline time.Time, err error) {
 	return 0, s.readDeadline, s.err
 }
 
-// waitUntil returns false if the deadline comes first. Zero is none.
-func waitUntil(ready <-chan struct{}, deadline time.Time) bool {
+// waitUntil waits for one of two channels. It returns false if the deadline comes first. Zero is none.
+func waitUntil(ready, alsoReady <-chan struct{}, deadline time.Time) bool {
 	var expired <-chan time.Time
 	if !deadline.IsZero() {
 		timer := time.NewTimer(time.Until(deadline))
@@ -269,6 +275,8 @@ func waitUntil(ready <-chan struct{}, deadline time.Time) bool {
 	}
 	select {
 	case <-ready:
+		return true
+	case <-alsoReady:
 		return true
 	case <-expired:
 		return false
