@@ -354,6 +354,25 @@ func TestExactLimitsWaitForSilentRedis(t *testing.T) {
 	f("closed", func(l *limiter.Limit) { l.OnRedisDown = limiter.DownClosed }, limiter.SourceRedis)
 }
 
+// During a short stall, a client uses half of its burst on one of three nodes. That is more than the share of this node.
+func TestShortStallRejectsNoClientBelowItsLimit(t *testing.T) {
+	limiter.WithFaults(t, func(t *testing.T) {
+		c, own := newClusterOf(t, 3), limit(1000, 90)
+		own.ID = "own"
+		time.Sleep(2 * time.Second) // the first node learns of the others
+		time.AfterFunc(timeout()*3/2, c.nodes[0].link.HoldReplies())
+		for range 2 { // the first one times out, and the second one still waits
+			c.requests.Go(func() { c.request(0, []limiter.Bucket{hot()}) })
+			time.Sleep(timeout() * 3 / 5)
+		}
+		for i := range 45 {
+			if d := c.nodes[0].limiter.Load().Check(t.Context(), []limiter.Bucket{{Limit: own}}); !d.Allowed {
+				t.Errorf("request %d: got %+v, want an admission", i+1, d)
+			}
+		}
+	})
+}
+
 // While requests wait in line, the cluster admits the rate with Redis, without it, and after its return.
 func TestClusterAdmitsLimitWithLine(t *testing.T) {
 	limiter.WithFaults(t, func(t *testing.T) {
