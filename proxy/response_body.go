@@ -3,6 +3,7 @@ package proxy
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -223,38 +224,25 @@ func (r *responseBody) brokeOff(err error) error {
 func (r *responseBody) SupportsBodyWriteTo() bool { return true }
 
 // WriteTo copies the body with a larger buffer than fasthttp uses, or lets the kernel copy it.
-func (r *responseBody) WriteTo(w io.Writer) (int64, error) {
-	// Over HTTP/2, the end can come long after the last byte. A client that had that byte could find its slot still in use.
-	_, isHTTP1 := r.source.(*http1Body)
-	if client, ok := w.(io.ReaderFrom); ok && isHTTP1 {
-		if body := r.spliceable(); body != nil {
-			return client.ReadFrom(body)
-		}
-		// With Write, small parts of a body of known length would wait in the buffer of fasthttp.
-		return client.ReadFrom(struct{ io.Reader }{r})
+func (r *responseBody) WriteTo(w io.Writer) (written int64, err error) {
+	_, isHTTP2 := r.source.(*http2Body)
+	// fasthttp has ReadFrom for a body of known length. With Write, small parts of that would wait in its buffer.
+	switch client, hasReadFrom := w.(io.ReaderFrom); {
+	case !hasReadFrom:
+		written, err = r.relayChunks(w)
+	case isHTTP2:
+		// The end of the stream can come long after the last byte. A client that had this byte could find its slot still in use.
+		written, err = client.ReadFrom(io.LimitReader(r, int64(r.size)-r.ex.BytesSent-1))
+	default:
+		return client.ReadFrom(cmp.Or[io.Reader](r.spliceable(), struct{ io.Reader }{r}))
 	}
-	written, err := r.relayChunks(w)
 	if err != nil {
 		return written, err
 	}
 	buffer := copyBuffers.Get().(*[copyBufferSize]byte)
 	defer copyBuffers.Put(buffer)
-	for {
-		n, err := r.Read(buffer[:])
-		if n > 0 {
-			k, writeErr := w.Write(buffer[:n])
-			written += int64(k)
-			if writeErr != nil {
-				return written, writeErr
-			}
-		}
-		if errors.Is(err, io.EOF) {
-			return written, nil
-		}
-		if err != nil {
-			return written, err
-		}
-	}
+	rest, err := io.CopyBuffer(struct{ io.Writer }{w}, struct{ io.Reader }{r}, buffer[:]) // without ReadFrom and WriteTo
+	return written + rest, err
 }
 
 //nolint:gochecknoglobals // a pool is shared by nature and holds no state

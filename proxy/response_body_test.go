@@ -2,10 +2,12 @@ package proxy
 
 import (
 	"bufio"
+	"bytes"
 	"errors"
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"strconv"
 	"testing"
 )
 
@@ -130,4 +132,28 @@ func TestClosingAnHTTP2ResponseTwice(t *testing.T) {
 		t.Errorf("got %v for a second request at the same time, want %v", err, ErrNoBackend)
 	}
 	_ = second.Response.CloseBodyStream()
+}
+
+// bufferingClient is a client connection as fasthttp passes it for a body of known length. What it gets with Write waits in a buffer.
+type bufferingClient struct{ sent, buffered bytes.Buffer }
+
+func (c *bufferingClient) Write(p []byte) (int, error)         { return c.buffered.Write(p) }
+func (c *bufferingClient) ReadFrom(r io.Reader) (int64, error) { return c.sent.ReadFrom(r) }
+
+// Over HTTP/2, the stream can end long after its last byte. Until then, the request still has its slot.
+func TestOnlyLastByteWaitsForEndOfHTTP2Stream(t *testing.T) {
+	t.Parallel()
+	const size = 2 * maxBufferedBody
+	url, _ := http2Upstream(t, false, func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Length", strconv.Itoa(size))
+		_, _ = w.Write(make([]byte, size))
+	})
+	ex := newExchange(t, get("/"))
+	forward(t, newTestBackends(t, Options{}).Upstream(configFor(url)), ex)
+	defer ex.Response.CloseBodyStream()
+	var client bufferingClient
+	n, err := ex.Response.BodyStream().(io.WriterTo).WriteTo(&client)
+	if n != size || err != nil || client.sent.Len() != size-1 || client.buffered.Len() != 1 {
+		t.Errorf("got %d and %v; %d bytes were sent at once, and %d waited, want only the last one", n, err, client.sent.Len(), client.buffered.Len())
+	}
 }
