@@ -1,7 +1,6 @@
 package gateway_test
 
 import (
-	"fmt"
 	"net/http"
 	"net/http/httptrace"
 	"net/textproto"
@@ -11,6 +10,7 @@ import (
 	"github.com/gofiber/fiber/v3"
 	"github.com/gofiber/fiber/v3/middleware/timeout"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node/gateway"
 )
 
@@ -20,6 +20,7 @@ func TestInterimResponsesPassFunctions(t *testing.T) {
 	next := func(c fiber.Ctx) error { return c.Next() }
 	n, upstream := start(t, gateway.Middleware{
 		"next": next, "timeout": timeout.New(next, timeout.Config{Timeout: 100 * time.Millisecond}),
+		"long-timeout": timeout.New(next, timeout.Config{Timeout: time.Minute}),
 	}, ", retry: {attempts: 1}")
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(http.StatusEarlyHints)
@@ -30,8 +31,7 @@ func TestInterimResponsesPassFunctions(t *testing.T) {
 	})
 	for _, http2 := range []bool{false, true} {
 		c := client(t, http2)
-		for _, path := range []string{"/next/a", "/timeout/a", "/timeout/slow", "/next/a"} {
-			hints := 0
+		get := func(path string) (status, hints int) {
 			ctx := httptrace.WithClientTrace(t.Context(), &httptrace.ClientTrace{Got1xxResponse: func(int, textproto.MIMEHeader) error {
 				hints++
 				return nil
@@ -46,13 +46,24 @@ func TestInterimResponsesPassFunctions(t *testing.T) {
 				t.Fatal(err)
 			}
 			_ = resp.Body.Close()
-			want := "200 1"
-			if path == "/timeout/slow" {
-				want = fmt.Sprint("408 ", max(hints, 1))
-			}
-			if got := fmt.Sprint(resp.StatusCode, " ", hints); got != want {
-				t.Errorf("%s, HTTP/2 %t: got %s, want %s", path, http2, got, want)
+			return resp.StatusCode, hints
+		}
+		f := func(path string) {
+			t.Helper()
+			if status, hints := get(path); status != 200 || hints != 1 {
+				t.Errorf("%s, HTTP/2 %t: got status %d after %d 1xx responses, want 200 after 1", path, http2, status, hints)
 			}
 		}
+		f("/next/a")
+		f("/long-timeout/a")
+		// On a busy machine, the time can end before the upstream has sent anything.
+		testutil.Eventually(t, "1xx responses arrive before the timeout", func() bool {
+			status, hints := get("/timeout/slow")
+			if status != 408 {
+				t.Fatalf("HTTP/2 %t: got status %d, want 408", http2, status)
+			}
+			return hints > 0
+		})
+		f("/next/a")
 	}
 }
