@@ -7,6 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
@@ -102,14 +103,17 @@ routes: [{path: "/login", upstream: "${UPSTREAM}", rate_limit: {key_by: "header:
 	upstream := harness.StartUpstream(t)
 	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusUnauthorized) })
 	n := harness.Start(t, config, "UPSTREAM="+upstream.URL)
+	var lastGuessAt time.Time
 	for i := range 5 {
+		lastGuessAt = time.Now()
 		n.Get("/login", "Authorization", wrongPassword)
 		if i == 3 {
 			reload(t, n, config+"log: {access: all}\n")
 		}
 	}
-	if got := n.Get("/login").Header.Get("Retry-After"); got != "3000" {
-		t.Errorf("after five guesses, the caller can try again in %q seconds, want 3000", got)
+	got, _ := strconv.Atoi(n.Get("/login").Header.Get("Retry-After")) // 0 if it is missing
+	if passed := int(time.Since(lastGuessAt).Seconds()); got < 3000-passed || got > 3000 {
+		t.Errorf("%d s after the fifth guess, the caller can try again in %d s, want a block of 3000 s", passed, got)
 	}
 }
 
