@@ -82,8 +82,8 @@ func TestGuessesAreBlockedOnAllNodes(t *testing.T) {
 	}
 }
 
+// It is not parallel: beside other tests, Redis can need more than the longest redis.timeout_ms. Then each node counts for itself.
 func TestParallelGuessesAreBlocked(t *testing.T) {
-	t.Parallel()
 	login, checked, _ := startLogin(t, harness.StartRedis(t).Addr, 3)
 	var all sync.WaitGroup
 	for i := range 50 {
@@ -111,8 +111,8 @@ func TestGuessesAreBlockedWithoutRedis(t *testing.T) {
 }
 
 // People who log in at the same time from one address wait for each other, and nobody is rejected.
+// It is not parallel, because all logins must get their turn within ten seconds.
 func TestParallelLoginsWait(t *testing.T) {
-	t.Parallel()
 	login, _, _ := startLogin(t, harness.StartRedis(t).Addr, 3)
 	var all sync.WaitGroup
 	for i := range 60 {
