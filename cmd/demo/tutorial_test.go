@@ -52,7 +52,7 @@ func TestTutorials(t *testing.T) {
 			{want: []string{"X-Greeting: Hello alice"}},
 		}},
 		"cache": {page: "docs/cache.md", adminToken: adminToken, steps: []step{
-			{want: []string{`200 gateway; `}},
+			{want: []string{`(200 gateway; .*\n){3}`}}, // the later steps need the page on all nodes
 			{command: "fail public", result: "upstream public responds with 503", want: []string{`200 gateway; .*detail=`, `503 `}},
 			{want: []string{`"removed_here": ?[1-9]`}},
 		}},
