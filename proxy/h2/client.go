@@ -119,7 +119,7 @@ const (
 func (c *Client) Open(req *fasthttp.Request, scheme string, timeout time.Duration) *ClientStream {
 	conn := c.conn
 	conn.mu.Lock()
-	if !conn.hasRoomFor(req) {
+	if !conn.roomAvailableFor(req) {
 		conn.mu.Unlock()
 		return nil
 	}
@@ -146,9 +146,9 @@ func (c *Client) Open(req *fasthttp.Request, scheme string, timeout time.Duratio
 	return s
 }
 
-// hasRoomFor reports whether the request can be sent now. Its body must not have to wait until the server has read those of other
+// roomAvailableFor reports whether the request can be sent now. Its body must not have to wait until the server has read those of other
 // requests. The connection is locked.
-func (c *conn) hasRoomFor(req *fasthttp.Request) bool {
+func (c *conn) roomAvailableFor(req *fasthttp.Request) bool {
 	// Some servers end a connection after 100 resets. Others finish requests that were reset before they begin new ones.
 	if c.resetCount > min(c.maxRequests, maxStreams)/2 {
 		c.ending = true

@@ -46,10 +46,10 @@ type conn struct {
 	opener    sender                 // who has opened the connection
 	proxied   map[netip.Addr]*sender // clients of a proxy; nil: the opener sends all requests
 
-	begun   chan error    // has the result of the first frame
-	frames  atomic.Uint32 // that were received
-	hasRoom chan struct{} // has a value when the output may have room, see offerRoom
-	writing sync.Mutex    // held while the output is written; locked before mu
+	begun         chan error    // has the result of the first frame
+	frames        atomic.Uint32 // that were received
+	roomAvailable chan struct{} // has a value when the output may have room, see offerRoom
+	writing       sync.Mutex    // held while the output is written; locked before mu
 
 	mu            sync.Mutex // guards the fields below and the state of all streams
 	streams       map[uint32]*stream
@@ -76,7 +76,7 @@ type conn struct {
 func newConn(nc net.Conn, limits Limits) *conn {
 	c := &conn{
 		Limits: limits, net: nc, reader: bufio.NewReaderSize(nc, 4<<10), begun: make(chan error, 1), streams: map[uint32]*stream{},
-		sendWindow: defaultWindow, initialWindow: defaultWindow, maxRequests: maxStreams, hasRoom: make(chan struct{}, 1),
+		sendWindow: defaultWindow, initialWindow: defaultWindow, maxRequests: maxStreams, roomAvailable: make(chan struct{}, 1),
 	}
 	c.encoder = hpack.NewEncoder(&c.encoded)
 	return c

@@ -98,6 +98,7 @@ func (c *conn) flush() error {
 	for len(c.output) > 0 && c.err == nil {
 		frames := c.output
 		c.output, c.spare = c.spare[:0], nil
+		c.offerRoom()
 		c.mu.Unlock()
 		_, err := c.net.Write(frames)
 		c.mu.Lock()
@@ -106,7 +107,6 @@ func (c *conn) flush() error {
 			c.err = err
 			c.wakeWriters()
 		}
-		c.offerRoom()
 	}
 	c.willFlush = false
 	return c.err
@@ -135,11 +135,11 @@ func (c *conn) unlockAndFlush() {
 	_ = c.flush() // after an error, the next read fails as well
 }
 
-// offerRoom wakes the stream that has waited longest for room in the output. That stream must call offerRoom again, also if it adds nothing,
-// or cause a flush. Waking all streams would waste CPU time, because one large body fills the room. The connection is locked.
+// offerRoom wakes the first stream that waits for room in the output. That stream must wake the next one, by calling offerRoom or by causing
+// a flush. Waking all streams would waste CPU time, because one large body fills the output. The connection is locked.
 func (c *conn) offerRoom() {
 	if len(c.output) < maxQueued {
-		wake(c.hasRoom)
+		wake(c.roomAvailable)
 	}
 }
 

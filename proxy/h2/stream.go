@@ -91,14 +91,14 @@ func putReadBuffer(buffer *[]byte) {
 func (s *stream) send(data []byte, isLast bool, timeout time.Duration) error {
 	deadline := time.Now().Add(timeout)
 	for {
-		rest, needs, err := s.appendData(data, isLast)
-		if err != nil || needs == nil {
+		rest, waitFor, err := s.appendData(data, isLast)
+		if err != nil || waitFor == nil {
 			return err
 		}
 		if len(rest) < len(data) {
 			data, deadline = rest, time.Now().Add(timeout)
 		}
-		if !waitUntil(needs, s.writable, deadline) {
+		if !waitUntil(waitFor, s.writable, deadline) {
 			err := s.timeoutError()
 			s.conn.resetBecause(streamError{s.id, cancelled}, err)
 			return err
@@ -118,14 +118,14 @@ func (s *stream) timeoutError() error {
 	return os.ErrDeadlineExceeded
 }
 
-// appendData appends as much to the output as the other side accepts, and returns the rest. needs is what the rest must wait for, or nil
-// if there is none.
-func (s *stream) appendData(data []byte, isLast bool) (rest []byte, needs <-chan struct{}, err error) {
+// appendData appends as much to the output as the other side accepts, and returns the rest. waitFor signals when the rest can be
+// sent. It is nil if nothing is left.
+func (s *stream) appendData(data []byte, isLast bool) (rest []byte, waitFor <-chan struct{}, err error) {
 	c := s.conn
 	c.mu.Lock()
 	defer func() {
 		c.offerRoom()
-		if err != nil || needs != nil || !isLast {
+		if err != nil || waitFor != nil || !isLast {
 			c.flushSoon() // the rest may take long
 			c.mu.Unlock()
 			return
@@ -141,7 +141,7 @@ func (s *stream) appendData(data []byte, isLast bool) (rest []byte, needs <-chan
 			return data, s.writable, nil // a larger window
 		}
 		if len(data) > 0 && len(c.output) >= maxQueued {
-			return data, c.hasRoom, nil
+			return data, c.roomAvailable, nil
 		}
 		s.sendWindow -= n
 		c.sendWindow -= n
@@ -173,7 +173,7 @@ func (s *stream) lockForHeader(timeout time.Duration) error {
 		if err != nil {
 			return err
 		}
-		if !waitUntil(c.hasRoom, s.writable, deadline) {
+		if !waitUntil(c.roomAvailable, s.writable, deadline) {
 			s.reset(cancelled)
 			return os.ErrDeadlineExceeded
 		}
@@ -265,7 +265,7 @@ func (s *stream) readReceived(p []byte) (n int, deadline time.Time, err error) {
 	return 0, s.readDeadline, s.err
 }
 
-// waitUntil waits for one of two channels. It returns false if the deadline comes first. Zero is none.
+// waitUntil waits for one of two channels. It returns false if the deadline comes first. A zero deadline means no limit.
 func waitUntil(ready, alsoReady <-chan struct{}, deadline time.Time) bool {
 	var expired <-chan time.Time
 	if !deadline.IsZero() {

@@ -53,3 +53,23 @@ func onlyLetters(r rune) rune {
 	}
 	return r
 }
+
+// The output has room as soon as a write begins. After the write, a download may have filled it again.
+func TestWaitingStreamGetsRoomDuringAWrite(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		client, server := net.Pipe()
+		defer client.Close()
+		c := newConn(server, testLimits)
+		c.sendWindow, c.output, c.willFlush = 1<<30, make([]byte, maxQueued), true // full until the test flushes it
+		waiting := c.newStream(1)
+		waiting.sendWindow = 1
+		sent := make(chan error, 1)
+		go func() { sent <- waiting.send([]byte("x"), false, time.Minute) }()
+		synctest.Wait()
+		go c.flush() // its write lasts, because the client does not read
+		if synctest.Wait(); len(sent) == 0 {
+			t.Error("the stream still waits although the output is empty, so another one can fill it first")
+		}
+	})
+}
