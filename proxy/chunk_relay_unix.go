@@ -11,8 +11,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/rawsock"
 )
 
-// maxRelayWait is the longest time until a [chunkRelay] makes an ordinary read. If an upstream dies right after a chunk, the socket reports
-// both together, and only the next read finds the error. See TestStreamBreaksOffRightAfterAChunk.
+// maxRelayWait is how long a [chunkRelay] runs before it makes an ordinary read. A chunk and a close that arrive together cause only one
+// wake-up, and only the next read finds the close. See TestStreamBreaksOffRightAfterAChunk.
 const maxRelayWait = time.Second
 
 // chunkRelay passes on small chunks, such as the events of a stream, with one read each.
@@ -30,7 +30,7 @@ type chunkRelay struct {
 	socket    uintptr
 	hasSocket bool  // onReadable is running
 	written   int64 // bytes
-	err       error // of the client
+	writeErr  error
 }
 
 // relayChunks writes as much of the body as a [chunkRelay] can. Unless it fails, the caller must read the rest.
@@ -45,9 +45,10 @@ func (r *responseBody) relayChunks(client io.Writer) (written int64, err error) 
 		if _, err := source.reader.Peek(1); isTimeout(err) { // the ordinary read, with the idle timeout
 			return relay.written, r.brokeOff(err)
 		}
-		_ = c.SetReadDeadline(time.Now().Add(min(maxRelayWait, c.readTimeout/10))) // if the connection is closed, the read fails too
+		wait := min(maxRelayWait, c.readTimeout/10) // so that the idle timeout is at most a tenth late
+		_ = c.SetReadDeadline(time.Now().Add(wait)) // if the connection is closed, the read fails too
 		if err := c.raw.Read(onReadable); !isTimeout(err) {
-			return relay.written, relay.err // other errors of the upstream happen again when the rest is read
+			return relay.written, relay.writeErr // if the upstream has failed, reading the rest fails too
 		}
 	}
 }
@@ -56,22 +57,21 @@ func (r *responseBody) relayChunks(client io.Writer) (written int64, err error) 
 func (r *chunkRelay) onReadable(socket uintptr) (isDone bool) {
 	r.socket, r.hasSocket = socket, true
 	defer func() { r.hasSocket = false }()
-	reader := r.source.reader
-	for mayHaveMore := true; r.sendChunks(); mayHaveMore = reader.Buffered() >= bufferSize {
-		if !mayHaveMore {
-			return false
-		}
-		reader.Reset(r) // it is empty
-		if _, err := reader.Peek(1); err != nil {
-			return !isNotReady(err)
-		}
+	if !r.sendChunks() { // from the ordinary read
+		return true
 	}
-	return true
+	reader := r.source.reader
+	reader.Reset(r) // from now on, it reads through the relay. Its buffer is empty, so nothing is lost
+	if _, err := reader.Peek(1); err != nil {
+		return !isNotReady(err)
+	}
+	// Only a read that does not fill the buffer has emptied the socket. And an upstream that sends so much gains nothing from the relay.
+	return reader.Buffered() >= bufferSize || !r.sendChunks()
 }
 
 // sendChunks sends the whole chunks that were read. It returns false if something else is left, or if the client has failed.
 func (r *chunkRelay) sendChunks() bool {
-	for reader := r.source.reader; reader.Buffered() > 0 && r.err == nil; {
+	for reader := r.source.reader; reader.Buffered() > 0 && r.writeErr == nil; {
 		buffered, _ := reader.Peek(reader.Buffered()) // does not block
 		data, rest := cutChunk(buffered)
 		if len(data) == 0 {
@@ -79,11 +79,11 @@ func (r *chunkRelay) sendChunks() bool {
 		}
 		r.body.count(data)
 		var n int
-		n, r.err = r.client.Write(data)
+		n, r.writeErr = r.client.Write(data)
 		r.written += int64(n)
 		_, _ = reader.Discard(len(buffered) - len(rest)) // cannot fail
 	}
-	return r.err == nil
+	return r.writeErr == nil
 }
 
 // cutChunk returns the data of the first chunk in b, and what follows it. There is no data if the chunk is incomplete, unusual or the last one.

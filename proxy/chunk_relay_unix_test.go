@@ -12,7 +12,7 @@ import (
 	"testing"
 )
 
-// chunkedResponse is a response whose upstream the test plays, and whose client it is.
+// chunkedResponse is a response for which the test acts as both the upstream and the client.
 type chunkedResponse struct {
 	*Exchange
 	upstream *net.TCPConn

@@ -57,7 +57,8 @@ func (c *conn) resetOnClose() {
 // Abort closes the connection. Any goroutine can call it. It never blocks, because the caller may hold a lock that all clients need.
 func (c *conn) Abort() {
 	c.resetOnClose()
-	// Close waits while a chunkRelay writes to a slow client. Closing the TLS connection would also wait for its close_notify alert.
+	// Close runs in a goroutine, because it waits while a chunkRelay writes to a slow client. See TestAbortDoesNotWaitForASlowClient.
+	// Closing the TLS connection instead could block on its close_notify alert.
 	go c.socket.Close() //nolint:errcheck // the connection is not used again
 }
 

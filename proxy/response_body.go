@@ -203,7 +203,7 @@ func (r *responseBody) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// count must be called for each part of the body.
+// count adds a part of the body to BytesSent, and passes it to OnBody.
 func (r *responseBody) count(part []byte) {
 	r.ex.BytesSent += int64(len(part))
 	if r.ex.OnBody != nil {
@@ -231,7 +231,7 @@ func (r *responseBody) WriteTo(w io.Writer) (written int64, err error) {
 	case !hasReadFrom:
 		written, err = r.relayChunks(w)
 	case isHTTP2:
-		// The end of the stream can come long after the last byte. A client that had this byte could find its slot still in use.
+		// The last byte is held back until the stream ends. Otherwise, the client's next request could find its concurrency slot still in use.
 		written, err = client.ReadFrom(io.LimitReader(r, int64(r.size)-r.ex.BytesSent-1))
 	default:
 		return client.ReadFrom(cmp.Or[io.Reader](r.spliceable(), struct{ io.Reader }{r}))

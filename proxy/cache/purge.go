@@ -247,7 +247,7 @@ func (l *changedURLs) stop() {
 	}
 }
 
-// invalidateEverywhere removes the responses to a URL that has changed. A full sync does not repair a lost message.
+// invalidateEverywhere removes the responses to a URL that has changed. A node that misses the message keeps its response until that expires.
 func (c *Cache) invalidateEverywhere(id urlID, client netip.Addr) {
 	c.invalidate(id)
 	c.mu.Lock()
