@@ -19,8 +19,8 @@ import (
 )
 
 const (
-	clusterTimeout = time.Minute           // for nodes to find each other
-	checkInterval  = 20 * time.Millisecond // while waiting for that
+	clusterTimeout = time.Minute            // for nodes to find each other
+	checkInterval  = 100 * time.Millisecond // while waiting for that
 )
 
 // demo is the running cluster. Only printf and the load balancer may be used concurrently.
@@ -160,25 +160,25 @@ func (d *demo) waitForCluster(ctx context.Context) error {
 	defer cancel()
 	ticker := time.NewTicker(checkInterval)
 	defer ticker.Stop()
-	for !d.isComplete(ctx) {
-		select {
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		case <-ticker.C:
+	for _, m := range d.running() {
+		for err := d.checkView(ctx, m); err != nil; err = d.checkView(ctx, m) {
+			select {
+			case <-ctx.Done():
+				return fmt.Errorf("%w: %w", context.Cause(ctx), err)
+			case <-ticker.C:
+			}
 		}
 	}
 	return nil
 }
 
-func (d *demo) isComplete(ctx context.Context) bool {
-	running := d.running()
-	for _, m := range running {
-		v, err := d.fetchView(ctx, m)
-		if err != nil || len(v.Members) != len(running) || !hasAllConfigs(v) {
-			return false
-		}
+// checkView returns an error unless a node knows all running nodes and their configurations.
+func (d *demo) checkView(ctx context.Context, m *member) error {
+	v, err := d.fetchView(ctx, m)
+	if err == nil && (len(v.Members) != len(d.running()) || !hasAllConfigs(v)) {
+		return fmt.Errorf("node %d knows %d members, or not all of their configurations", m.number, len(v.Members))
 	}
-	return true
+	return err
 }
 
 func (d *demo) running() []*member {

@@ -133,7 +133,7 @@ const maxView = 1 << 20
 
 // fetchView reads the view from the admin port of a node. It may be called concurrently.
 func (d *demo) fetchView(ctx context.Context, m *member) (dashboard.View, error) {
-	ctx, cancel := context.WithTimeout(ctx, 2*time.Second) // the node may wait for others for one
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Second) // the node may wait for others for one, and the machine may be busy
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+m.addrs.admin+"/cluster", nil)
 	if err != nil {
