@@ -3,6 +3,7 @@ package node_test
 import (
 	"fmt"
 	"net"
+	"net/http"
 	"strings"
 	"sync"
 	"testing"
@@ -83,24 +84,29 @@ func TestLineOfOneCaller(t *testing.T) {
 // The upstream gets no request whose client has given up just before its turn, because the client may send it again.
 func TestRequestOfDisconnectedClientIsNotSent(t *testing.T) {
 	t.Parallel()
-	n, upstream := start(t, `routes: [{path: "/x", upstream: "${UPSTREAM}", rate_limits: [{key_by: ip, rps: 5, burst: 1, wait_ms: 60000}]}]`)
-	for isQuick := false; !isQuick; {
-		n.Get("/x")
-		before := upstream.Count()
+	n, upstream := start(t, `routes: [{path: "/*", upstream: "${UPSTREAM}", rate_limits: [{key_by: ip, rps: 5, burst: 1, wait_ms: 60000}]}]`)
+	var received sync.Map
+	upstream.Handle(func(_ http.ResponseWriter, r *http.Request) { received.Store(r.URL.Path, true) })
+	var path, line string
+	attempts := 0
+	// On a busy machine, the turn can come before the client has left, or before the gateway has read the request.
+	testutil.Eventually(t, "a client leaves while its request waits", func() bool {
+		attempts++
+		path = fmt.Sprint("/", attempts)
+		earliestTurn := time.Now().Add(200 * time.Millisecond)
+		n.Get("/first")
 		client, err := net.Dial("tcp", n.Addr)
 		if err != nil {
 			t.Fatal(err)
 		}
-		sentAt := time.Now()
-		fmt.Fprint(client, "GET /x HTTP/1.1\r\nHost: a\r\n\r\n") // it waits for 200 ms
+		fmt.Fprintf(client, "GET %s HTTP/1.1\r\nHost: a\r\n\r\n", path)
 		_ = client.Close()
-		if isQuick = time.Since(sentAt) < 100*time.Millisecond; !isQuick {
-			continue // this machine is busy
-		}
-		waitForLog(t, n, `"status":499`)
-		if got := upstream.Count(); got != before {
-			t.Errorf("the upstream got the request")
-		}
+		hasLeftInTime := time.Now().Before(earliestTurn)
+		line = waitForLog(t, n, fmt.Sprintf(`"path":%q`, path))
+		return hasLeftInTime && strings.Contains(line, `"limit_wait_ms":`)
+	})
+	if _, wasSent := received.Load(path); wasSent || !strings.Contains(line, `"status":499`) {
+		t.Errorf("the upstream got the request: %t; the log has %s", wasSent, line)
 	}
 }
 

@@ -89,7 +89,9 @@ func TestClusterShowsStatusOfEachNode(t *testing.T) {
 			return false
 		}
 		got = cluster.Members[i]
-		return got["rps"] != 0.0 && got["p99_ms"] != 0.0 && got["mode"] == "redis"
+		rps, _ := got["rps"].(float64) // null if the status has not arrived in time
+		p99, _ := got["p99_ms"].(float64)
+		return rps > 0 && p99 > 0 && got["mode"] == "redis"
 	})
 	want := []string{
 		"address", "responses_429", "config", "draining", "drifted", "errors_5xx", "health_score", "history", "mode", "name", "p99_ms", "rps",
