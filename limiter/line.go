@@ -50,9 +50,8 @@ func turnOf(it *item, answer *itemReply, now int64) turn {
 
 // place is that of a request in the line of one bucket.
 type place struct {
-	query   *query
-	item    *item
-	askedAt int64 // when Redis was last asked for its slot
+	query *query
+	item  *item
 }
 
 // Turn is that of a request that waits in line.

@@ -1,6 +1,9 @@
 package limiter
 
-import "time"
+import (
+	"slices"
+	"time"
+)
 
 // lineRenewal is the time between two calls of a node whose requests wait for slots. It is much shorter than node_seconds in limit.lua.
 const lineRenewal = time.Second
@@ -98,19 +101,23 @@ func (s *store) markLineSlots() {
 
 // renewLines tells Redis that requests of this node still wait for slots. If a message was lost, it lets them start. It asks for the first
 // request of each line, and for the next one if that starts. If all is true, it asks for all, because Redis may have lost the lines.
+//
+// No slots are renewed meanwhile, so it does not ask for requests that arrive later. See TestChangingLineDoesNotStopRenewals.
 func (l *Limiter) renewLines(all bool) {
 	c := l.conditions()
-	for c.alone || l.breaker.closed() {
-		calls := l.store.lineQueries(all, c)
-		if len(calls) == 0 {
-			return
+	waiting := l.store.placesToRenew(all, c)
+	for len(waiting) > 0 && l.breaker.closed() {
+		some := waiting[:min(len(waiting), slotsPerCall)]
+		l.redis.send(l.store.lineQueries(some, c))
+		waiting = waiting[len(some):]
+		if !all && l.now()-c.now < int64(lineRenewal) {
+			waiting = append(waiting, l.store.placesAfterStarted(some)...)
 		}
-		l.redis.send(calls)
 	}
 }
 
-// lineQueries returns the next calls of renewLines, or none if this node decides alone. c.now identifies the renewal.
-func (s *store) lineQueries(all bool, c conditions) (calls []*query) {
+// placesToRenew returns the first request of each line for slots, or all of them. It returns none if this node decides alone.
+func (s *store) placesToRenew(all bool, c conditions) (waiting []place) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	clear(s.early) // their requests have left before they were in line
@@ -119,25 +126,44 @@ func (s *store) lineQueries(all bool, c conditions) (calls []*query) {
 			s.startNextLocked(line[0].item.bucket, c)
 			continue
 		}
-		for i := range line {
-			p := &line[i]
-			if !p.item.turn.needsSlot || all && p.askedAt == c.now {
-				continue
-			}
-			if p.askedAt != c.now && len(calls) < slotsPerCall {
-				p.askedAt = c.now
-				calls = append(calls, p.ask(c))
-			}
-			if !all {
-				break
+		for _, p := range line {
+			if p.needsSlot() {
+				if waiting = append(waiting, p); !all {
+					break
+				}
 			}
 		}
+	}
+	return waiting
+}
+
+// placesAfterStarted returns the next request in the line of each one that has started.
+func (s *store) placesAfterStarted(asked []place) (next []place) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, p := range asked {
+		line := s.lines[p.item.bucket.key]
+		if i := slices.IndexFunc(line, place.needsSlot); i >= 0 && !p.needsSlot() {
+			next = append(next, line[i])
+		}
+	}
+	return next
+}
+
+func (p place) needsSlot() bool { return p.item.turn.needsSlot }
+
+// lineQueries returns a call for each request. If one has left meanwhile, compareSlotsLocked removes it from Redis again.
+func (s *store) lineQueries(waiting []place, c conditions) (calls []*query) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, p := range waiting {
+		calls = append(calls, p.ask(c))
 	}
 	return calls
 }
 
 // ask returns a call that repeats the place of a request in its line. It changes nothing in Redis if the request has one already.
-func (p *place) ask(c conditions) *query {
+func (p place) ask(c conditions) *query {
 	q := newQuery()
 	q.state.Store(inBackground)
 	it := q.appendItem(item{limit: p.item.bucket.limit, bucket: p.item.bucket, decidedBy: byRedis}) // a reload may have changed the limit

@@ -179,6 +179,39 @@ func TestSlotsOfKilledNodeDoNotStopTheLine(t *testing.T) {
 	})
 }
 
+// comeAndLeave sends a request each 10 ms for some time. Each client leaves after 105 ms.
+func (s *slotLine) comeAndLeave(d time.Duration) {
+	for range d / (10 * time.Millisecond) {
+		ctx, leave := context.WithCancel(s.t.Context())
+		time.AfterFunc(105*time.Millisecond, leave)
+		s.send(ctx, 0, time.Second)
+		wait(10 * time.Millisecond)
+	}
+}
+
+// A line can have another first request after each call of Redis. The node must still find the time to renew its slots.
+func TestChangingLineDoesNotStopRenewals(t *testing.T) {
+	WithFaults(t, func(t *testing.T) {
+		r := NewFakeRedis(t)
+		l := newTest(t, r.Use)
+		changing, other := newSlotLine(t, 1, time.Minute, l), newSlotLine(t, 1, time.Minute, l)
+		other.limit.ID = "other"
+		changing.send(t.Context(), 0, 10*time.Second)
+		other.send(t.Context(), 0, 10*time.Second)
+		synctest.Wait()
+		r.Replies(func(b []byte) ([]byte, bool) {
+			time.Sleep(20 * time.Millisecond)
+			return b, true
+		})
+		changing.comeAndLeave(lineSlotTime + 2*lineRenewal)
+		other.send(t.Context(), 1, time.Second)
+		changing.all.Wait()
+		if other.all.Wait(); other.most != 1 {
+			t.Errorf("%d requests at once in another limit, want 1", other.most)
+		}
+	})
+}
+
 // Requests that wait are served during an outage and after it, also if Redis has lost its data.
 func TestSlotLineDuringOutage(t *testing.T) {
 	WithFaults(t, func(t *testing.T) {
