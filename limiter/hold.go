@@ -249,7 +249,7 @@ func (l *Limiter) newSlot() string {
 	return l.slotPrefix + strconv.FormatUint(l.slots.Add(1), 36)
 }
 
-// runSlots lets Redis know which requests are in progress, until ctx ends. This is the only goroutine that does so, because a
+// runSlots lets Redis know which requests are in progress, until ctx ends. While the breaker is closed, no other goroutine does so, because a
 // renewal must not overtake the message that the request has ended.
 func (l *Limiter) runSlots(ctx context.Context) {
 	renewal, line := time.NewTicker(slotRenewal), time.NewTicker(lineRenewal)

@@ -355,4 +355,5 @@ func (l *Limiter) prepareRedis(ctx context.Context) {
 		l.log.Warn().Str("maxmemory_policy", policy).
 			Msg("limiter: redis may evict buckets, which fills them; set maxmemory-policy noeviction")
 	}
+	l.restoreLineSlots(ctx)
 }

@@ -1,6 +1,7 @@
 package limiter
 
 import (
+	"context"
 	"slices"
 	"time"
 )
@@ -91,10 +92,30 @@ func (s *store) startEarlyLocked(q *query, now int64) {
 func (s *store) markLineSlots() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.started = s.started[:0] // those that are still held are added again
+	s.started = s.lineSlotsLocked() // it has all of the earlier ones that are still held
+}
+
+func (s *store) lineSlots() []heldSlot {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.lineSlotsLocked()
+}
+
+func (s *store) lineSlotsLocked() (held []heldSlot) {
 	for _, slot := range s.held {
 		if slot.hasLine {
-			s.started = append(s.started, slot)
+			held = append(held, slot)
+		}
+	}
+	return held
+}
+
+// restoreLineSlots renews the slots of limits with a line before the breaker closes. Even after a short outage, Redis would give them to
+// others. It cannot overtake the message that a request has ended, because runSlots sends none while the breaker is open.
+func (l *Limiter) restoreLineSlots(ctx context.Context) {
+	for some := range slices.Chunk(l.store.lineSlots(), slotsPerCall) {
+		if l.breaker.closed() || l.redis.reportSlots(ctx, nil, some, l.wallTime(l.now())) != nil {
+			return // runSlots renews them
 		}
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strconv"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -208,6 +209,31 @@ func TestChangingLineDoesNotStopRenewals(t *testing.T) {
 		changing.all.Wait()
 		if other.all.Wait(); other.most != 1 {
 			t.Errorf("%d requests at once in another limit, want 1", other.most)
+		}
+	})
+}
+
+// Redis forgets the slots during an outage of three seconds. It must learn of them before it decides again, also if the node has many debts.
+func TestSlotsAreRenewedBeforeAnOutageEnds(t *testing.T) {
+	WithFaults(t, func(t *testing.T) {
+		r := NewFakeRedis(t)
+		l := newTest(t, func(o *Options) {
+			r.Use(o)
+			o.Rand = func() float64 { return 0 } // the pause between two probes is openMin
+		})
+		s := newSlotLine(t, 1, time.Minute, l)
+		s.send(t.Context(), 0, 20*time.Second)
+		synctest.Wait()
+		r.Requests(Lose)
+		s.comeAndLeave(lineSlotTime)
+		rate := perSecond("r", ScopeUser, 1, 100)
+		for i := range 5 * debtorsPerCall {
+			admitted(t, l, 1, Bucket{Limit: rate, Key: strconv.Itoa(i)})
+		}
+		r.Requests(nil)
+		s.comeAndLeave(time.Second)
+		if s.all.Wait(); s.most != 1 || l.Mode() != ModeRedis {
+			t.Errorf("%d requests at once and mode %s, want 1 and Redis", s.most, l.Mode())
 		}
 	})
 }
