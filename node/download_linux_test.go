@@ -11,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
@@ -75,6 +76,28 @@ func TestDownloadBreaksOff(t *testing.T) {
 	}
 	f("unexpected EOF", 60_000, func(*http.Request) {})
 	f("timeout", 100, func(r *http.Request) { <-r.Context().Done() })
+}
+
+// The kernel does not splice beyond a byte of TCP urgent data. That byte is no part of the body.
+func TestDownloadWithUrgentData(t *testing.T) {
+	t.Parallel()
+	n, upstream := start(t, streamRoutes)
+	file := make([]byte, downloadSize)
+	rand.Read(file)
+	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
+		c, _, _ := http.NewResponseController(w).Hijack()
+		defer c.Close()
+		fmt.Fprintf(c, "HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s", downloadSize, file[:downloadSize-100])
+		raw, _ := c.(syscall.Conn).SyscallConn()
+		raw.Write(func(socket uintptr) bool {
+			return !errors.Is(syscall.Sendto(int(socket), []byte("!"), syscall.MSG_OOB, nil), syscall.EAGAIN)
+		})
+		c.Write(file[downloadSize-100:])
+	})
+	_, r := dial(t, n, downloadRequest)
+	if got, err := io.ReadAll(beginDownload(t, r).Body); err != nil || !bytes.Equal(got, file) {
+		t.Errorf("got %d bytes and %v, want the file", len(got), err)
+	}
 }
 
 func TestDownloadEndsIfClientDoesNotRead(t *testing.T) {

@@ -86,7 +86,7 @@ func (s *splicedBody) SpliceTo(client *net.TCPConn, size int64, timeout time.Dur
 	return size, nil
 }
 
-// fill moves the next part of the body into an empty pipe.
+// fill moves the next part of the body into an empty pipe. If it has only read that part, it returns 0 and no error.
 func (s *splicedBody) fill(pipe int) (int, error) {
 	c, reader, most := s.source.conn, s.source.reader, int(min(s.left, pipeSize))
 	if early, _ := reader.Peek(min(reader.Buffered(), most)); len(early) > 0 { // it was read together with the header
@@ -99,7 +99,19 @@ func (s *splicedBody) fill(pipe int) (int, error) {
 	if err := c.renewReadDeadline(); err != nil {
 		return 0, err
 	}
-	return whenReady(c.raw.Read, func(socket int) (int, error) { return splice(socket, pipe, most) })
+	n, err := whenReady(c.raw.Read, func(socket int) (int, error) {
+		n, err := splice(socket, pipe, most)
+		if (errors.Is(err, syscall.EAGAIN) || errors.Is(err, io.ErrUnexpectedEOF)) && !hasNoInput(uintptr(socket)) {
+			return 0, nil // only an ordinary read gets past TCP urgent data, see TestDownloadWithUrgentData
+		}
+		return n, err
+	})
+	if n == 0 && err == nil {
+		if _, err = reader.Peek(1); errors.Is(err, io.EOF) {
+			err = io.ErrUnexpectedEOF
+		}
+	}
+	return n, err
 }
 
 // drain moves n bytes from a pipe to the client.
