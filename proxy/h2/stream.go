@@ -89,21 +89,46 @@ func putReadBuffer(buffer *[]byte) {
 
 // send sends a part of the body. It waits until the other side accepts it, at most for a timeout without progress.
 func (s *stream) send(data []byte, isLast bool, timeout time.Duration) error {
-	deadline := time.Now().Add(timeout)
+	limit := s.newWaitLimit(timeout)
 	for {
 		rest, waitFor, err := s.appendData(data, isLast)
 		if err != nil || waitFor == nil {
 			return err
 		}
 		if len(rest) < len(data) {
-			data, deadline = rest, time.Now().Add(timeout)
+			data, limit = rest, s.newWaitLimit(timeout)
 		}
-		if !waitUntil(waitFor, s.writable, deadline) {
+		if !s.waitToSend(waitFor, &limit) {
 			err := s.timeoutError()
 			s.conn.resetBecause(streamError{s.id, cancelled}, err)
 			return err
 		}
 	}
+}
+
+// waitLimit is how long a stream waits until it can send.
+type waitLimit struct {
+	timeout  time.Duration
+	deadline time.Time
+	parts    uint32 // of the connection, when the deadline was set
+}
+
+func (s *stream) newWaitLimit(timeout time.Duration) waitLimit {
+	return waitLimit{timeout: timeout, deadline: time.Now().Add(timeout), parts: s.conn.parts.Load()}
+}
+
+// waitToSend returns true when it is worth trying again, and false after the timeout. Time in which other streams send does not count: on a
+// slow link, the last of 100 downloads waits for many seconds, although the client reads all the time.
+func (s *stream) waitToSend(ready <-chan struct{}, limit *waitLimit) bool {
+	if waitUntil(ready, s.writable, limit.deadline) {
+		return true
+	}
+	c := s.conn
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	isBehindOthers := (s.sendWindow > 0 || ready == c.roomAvailable) && c.parts.Load() != limit.parts
+	*limit = s.newWaitLimit(limit.timeout)
+	return isBehindOthers
 }
 
 // ErrWindowInUse means that a body could not be sent in time, because the other side has not read those of other streams.
@@ -143,6 +168,7 @@ func (s *stream) appendData(data []byte, isLast bool) (rest []byte, waitFor <-ch
 		if len(data) > 0 && len(c.output) >= maxQueued {
 			return data, c.roomAvailable, nil
 		}
+		c.parts.Add(1)
 		s.sendWindow -= n
 		c.sendWindow -= n
 		flags := uint8(0)
@@ -160,11 +186,12 @@ func (s *stream) appendData(data []byte, isLast bool) (rest []byte, waitFor <-ch
 // lockForHeader locks the connection when there is room for a header in the output. Large headers of many streams would otherwise look
 // as if the other side did not read. If it returns an error, the connection is not locked.
 func (s *stream) lockForHeader(timeout time.Duration) error {
-	c, deadline := s.conn, time.Now().Add(timeout)
+	c, limit := s.conn, s.newWaitLimit(timeout)
 	for {
 		c.mu.Lock()
 		err := errors.Join(s.err, c.err)
 		if err == nil && len(c.output) < maxQueued {
+			c.parts.Add(1)
 			return nil
 		}
 		c.offerRoom()
@@ -173,7 +200,7 @@ func (s *stream) lockForHeader(timeout time.Duration) error {
 		if err != nil {
 			return err
 		}
-		if !waitUntil(c.roomAvailable, s.writable, deadline) {
+		if !s.waitToSend(c.roomAvailable, &limit) {
 			s.reset(cancelled)
 			return os.ErrDeadlineExceeded
 		}

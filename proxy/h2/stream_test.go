@@ -2,8 +2,11 @@ package h2
 
 import (
 	"bytes"
+	"errors"
 	"io"
+	"maps"
 	"net"
+	"os"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -72,4 +75,57 @@ func TestWaitingStreamGetsRoomDuringAWrite(t *testing.T) {
 			t.Error("the stream still waits although the output is empty, so another one can fill it first")
 		}
 	})
+}
+
+// slowLink sends 100 kB/s to a client that returns the window of the connection for all that it gets.
+type slowLink struct {
+	net.Conn
+	conn *conn
+}
+
+func (l *slowLink) Write(b []byte) (int, error) {
+	time.Sleep(time.Duration(len(b)) * time.Second / 100_000)
+	l.conn.mu.Lock()
+	defer l.conn.mu.Unlock()
+	if l.conn.sendWindow < defaultWindow {
+		l.conn.sendWindow += int64(len(b))
+		l.conn.wakeWriters()
+	}
+	return len(b), nil
+}
+
+func (*slowLink) SetReadDeadline(time.Time) error { return nil }
+
+// On a slow link, 50 downloads wait for each other much longer than the timeout. Only a stream that the client does not read ends.
+func TestWaitingBehindOtherStreamsIsNoTimeout(t *testing.T) {
+	t.Parallel()
+	const downloads, timeout = 50, 5 * time.Second
+	f := func(name string, window int64) {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				link := &slowLink{}
+				c := newConn(link, testLimits)
+				link.conn, c.sendWindow = c, window
+				var running sync.WaitGroup
+				errs := make([]error, downloads+1)
+				for i := range errs {
+					s := new(c.newStream(uint32(2*i + 1)))
+					c.streams[s.id], s.sendWindow = s, int64(min(i, 1))<<30 // the first one has no window
+				}
+				for _, s := range maps.Clone(c.streams) {
+					running.Go(func() { errs[s.id/2] = s.send(make([]byte, 2*maxQueued), false, timeout) })
+				}
+				running.Wait()
+				time.Sleep(timeout) // the last write ends
+				if !errors.Is(errs[0], os.ErrDeadlineExceeded) {
+					t.Errorf("the stream without a window: got %v, want a timeout", errs[0])
+				}
+				if err := errors.Join(errs[1:]...); err != nil {
+					t.Errorf("the other streams: %v", err)
+				}
+			})
+		})
+	}
+	f("the socket is full", 1<<30)
+	f("the window of the connection is used up", defaultWindow)
 }
