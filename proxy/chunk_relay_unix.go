@@ -11,9 +11,13 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/rawsock"
 )
 
-// maxRelayWait is how long a [chunkRelay] runs before it makes an ordinary read. A chunk and a close that arrive together cause only one
-// wake-up, and only the next read finds the close. See TestStreamBreaksOffRightAfterAChunk.
-const maxRelayWait = time.Second
+const (
+	// maxRelayWait is the longest pause after which a [chunkRelay] makes an ordinary read. A chunk and a close that arrive together cause only
+	// one wake-up, and only the next read finds the close. See TestStreamBreaksOffRightAfterAChunk.
+	maxRelayWait = time.Second
+	// readsPerDeadline is after how many reads the relay moves that deadline. Moving it costs CPU time, but reaching it costs more.
+	readsPerDeadline = 8
+)
 
 // chunkRelay passes on small chunks, such as the events of a stream, with one read each.
 //
@@ -28,7 +32,8 @@ type chunkRelay struct {
 	client io.Writer
 
 	socket    uintptr
-	hasSocket bool  // onReadable is running
+	hasSocket bool // onReadable is running
+	reads     int
 	written   int64 // bytes
 	writeErr  error
 }
@@ -39,18 +44,24 @@ func (r *responseBody) relayChunks(client io.Writer) (written int64, err error) 
 	if !ok || source.wasRead || source.parsed.Header.ContentLength() != -1 || source.conn.isTLS || source.conn.raw == nil {
 		return 0, nil
 	}
-	relay, c := &chunkRelay{body: r, source: source, client: client}, source.conn
+	relay := &chunkRelay{body: r, source: source, client: client}
 	onReadable := relay.onReadable
 	for {
 		if _, err := source.reader.Peek(1); isTimeout(err) { // the ordinary read, with the idle timeout
 			return relay.written, r.brokeOff(err)
 		}
-		wait := min(maxRelayWait, c.readTimeout/10) // so that the idle timeout is at most a tenth late
-		_ = c.SetReadDeadline(time.Now().Add(wait)) // if the connection is closed, the read fails too
-		if err := c.raw.Read(onReadable); !isTimeout(err) {
+		relay.moveDeadline()
+		if err := source.conn.raw.Read(onReadable); !isTimeout(err) {
 			return relay.written, relay.writeErr // if the upstream has failed, reading the rest fails too
 		}
 	}
+}
+
+// moveDeadline sets the time of the next ordinary read.
+func (r *chunkRelay) moveDeadline() {
+	c := r.source.conn
+	wait := min(maxRelayWait, c.readTimeout/10) // so that the idle timeout is at most a tenth late
+	_ = c.SetReadDeadline(time.Now().Add(wait)) // if the connection is closed, the read fails too
 }
 
 // onReadable is called at once, and again when something has arrived. It returns false to wait for that.
@@ -64,6 +75,9 @@ func (r *chunkRelay) onReadable(socket uintptr) (isDone bool) {
 	reader.Reset(r) // from now on, it reads through the relay. Its buffer is empty, so nothing is lost
 	if _, err := reader.Peek(1); err != nil {
 		return !isNotReady(err)
+	}
+	if r.reads++; r.reads%readsPerDeadline == 0 {
+		r.moveDeadline()
 	}
 	// Only a read that does not fill the buffer has emptied the socket. And an upstream that sends so much gains nothing from the relay.
 	return reader.Buffered() >= bufferSize || !r.sendChunks()

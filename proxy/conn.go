@@ -59,7 +59,7 @@ func (c *conn) Abort() {
 	c.resetOnClose()
 	// Close runs in a goroutine, because it waits while a chunkRelay writes to a slow client. See TestAbortDoesNotWaitForASlowClient.
 	// Closing the TLS connection instead could block on its close_notify alert.
-	go c.socket.Close() //nolint:errcheck // the connection is not used again
+	go c.socket.Close()
 }
 
 // Read applies readTimeout.
