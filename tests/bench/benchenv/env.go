@@ -184,8 +184,8 @@ func (e *Env) StartEcho() string {
 	return addr
 }
 
-// Nginx returns the command of an nginx with one location. listen is host:port and options.
-func (e *Env) Nginx(listen, location string) []string {
+// Nginx returns the command of an nginx with one location. listen is host:port and options. directives are for the block http.
+func (e *Env) Nginx(listen, location string, directives ...string) []string {
 	e.tb.Helper()
 	_, port, _ := strings.Cut(listen, ":")
 	name := "nginx-" + strings.Fields(port)[0]
@@ -193,10 +193,10 @@ func (e *Env) Nginx(listen, location string) []string {
 worker_processes 1; daemon off; master_process off; pid %[1]s/%[2]s.pid; error_log %[1]s/%[2]s.log crit;
 events { worker_connections 1024; }
 http {
-  access_log off; keepalive_requests 1000000;
+  access_log off; keepalive_requests 1000000; %[6]s
   client_body_temp_path %[1]s/t1; proxy_temp_path %[1]s/t2; fastcgi_temp_path %[1]s/t3; uwsgi_temp_path %[1]s/t4; scgi_temp_path %[1]s/t5;
   upstream up { server %[3]s; keepalive 128; keepalive_requests 1000000; }
   server { listen %[4]s; %[5]s }
-}`, e.dir, name, e.Upstream, listen, location))
+}`, e.dir, name, e.Upstream, listen, location, strings.Join(directives, " ")))
 	return []string{"nginx", "-c", config, "-p", e.dir}
 }

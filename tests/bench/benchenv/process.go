@@ -114,6 +114,21 @@ func (p *Proxy) MiB() float64 {
 	return float64(pages*os.Getpagesize()) / (1 << 20)
 }
 
+// PeakMiB returns the most resident memory that the process has had.
+func (p *Proxy) PeakMiB() float64 {
+	p.tb.Helper()
+	text, err := os.ReadFile(p.path("status"))
+	if err != nil {
+		p.tb.Fatalf("cannot read the memory of a proxy: %v", err)
+	}
+	_, rest, _ := strings.Cut(string(text), "VmHWM:")
+	kib, err := strconv.Atoi(strings.Fields(rest)[0])
+	if err != nil {
+		p.tb.Fatal(err)
+	}
+	return float64(kib) / (1 << 10)
+}
+
 // ProxyCoreTime returns how long the core of the proxies has been busy since the machine started.
 // Time that the hypervisor gave to other machines counts too.
 func ProxyCoreTime(tb testing.TB) time.Duration {

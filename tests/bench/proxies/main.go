@@ -5,6 +5,7 @@
 //
 //	go run ./tests/bench/proxies                    all proxies that are installed
 //	go run ./tests/bench/proxies -http2             HTTP/2 and gRPC, beside nginx only
+//	go run ./tests/bench/proxies -cache             the cache: hits beside nginx, purges, memory, a hanging upstream
 //	go run ./tests/bench/proxies -only event        one scenario, on a quiet and on a busy core
 //	go run ./tests/bench/proxies -against BINARY    this working tree beside another build of the gateway
 //	go run ./tests/bench/proxies -profile FILE      a CPU profile of the gateway, for the compiler
@@ -37,6 +38,7 @@ var (
 	quick   = flag.Bool("quick", false, "one short round, without a verdict")
 	write   = flag.String("write", "", "`file` in which to replace the table")
 	http2   = flag.Bool("http2", false, "only HTTP/2 and gRPC, beside nginx")
+	cache   = flag.Bool("cache", false, "only the cache")
 	only    = flag.String("only", "", "only the scenarios whose name contains this `text`; \":\" is all")
 	before  = flag.String("before", "", "`commit` of an earlier gateway, for the scenarios")
 	against = flag.String("against", "", "`binary` of another build of the gateway")
@@ -54,6 +56,8 @@ func main() {
 			compareBuilds(tb, env)
 		case *http2:
 			fmt.Print(compareHTTP2(tb, env))
+		case *cache:
+			measureCache(tb, env)
 		case *only != "":
 			tables, _ := compareScenarios(tb, env, buildBefore(env))
 			fmt.Print(tables)

@@ -1,0 +1,185 @@
+//go:build linux
+
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/bench/benchenv"
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+)
+
+const (
+	cacheMiB   = 256 // the default
+	cacheToken = "a-token-for-the-admin-port"
+)
+
+// cacheBench measures the cache of the gateway.
+type cacheBench struct {
+	tb    testing.TB
+	env   *benchenv.Env
+	hangs atomic.Bool // the upstream does not respond
+}
+
+// cacheNode is a gateway with a cache.
+type cacheNode struct {
+	*benchenv.Proxy
+	admin, gossip string // host:port
+}
+
+// measureCache prints a table, and fails if a figure misses its target.
+func measureCache(tb testing.TB, env *benchenv.Env) {
+	b := &cacheBench{tb: tb}
+	upstream := httptest.NewServer(b)
+	tb.Cleanup(upstream.Close)
+	b.env = env.WithUpstream(upstream.Listener.Addr().String())
+	fmt.Print(benchenv.Conditions("go run ./tests/bench/proxies -cache"), "\n| | measured | target |\n|---|---|---|\n")
+	f := func(name string, value, most float64) {
+		fmt.Printf("| %s | %s | ≤ %g |\n", name, threeDigits(value), most)
+		if value > most && !*quick {
+			tb.Errorf("missed target: %s", name)
+		}
+	}
+	f("CPU per hit of 1 KiB, beside `proxy_cache` of nginx", b.hitBesideNginx(1<<10), 1)
+	f("the same with 16 KiB", b.hitBesideNginx(16<<10), 1.1)
+	f("slowest of 20 purges on three nodes, ms", b.purge(), 100)
+	f(fmt.Sprintf("most memory with a cache of %d MiB: invented URLs and 1,000 large bodies at once, MiB", cacheMiB), b.memory(), 1.5*cacheMiB+60)
+	f("p99 while the upstream hangs, after the first timeout, ms", b.hangingUpstream(), 10)
+}
+
+// ServeHTTP is the upstream. The query has the size and the lifetime of the response.
+func (b *cacheBench) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if b.hangs.Load() {
+		<-r.Context().Done()
+		return
+	}
+	size, _ := strconv.Atoi(r.FormValue("bytes")) // 0 if it is missing
+	w.Header().Set("Cache-Control", "max-age="+cmp.Or(r.FormValue("seconds"), "600"))
+	w.Header().Set("Content-Length", strconv.Itoa(size))
+	_, _ = w.Write(make([]byte, size)) // the client checks what arrives
+}
+
+// startNode starts a node whose route has a timeout. join is the gossip address of another one, or empty.
+func (b *cacheBench) startNode(timeout time.Duration, join string) cacheNode {
+	addr, n := b.env.Addr(), cacheNode{admin: b.env.Addr(), gossip: b.env.Addr()}
+	port := func(addr string) string { return strings.TrimPrefix(addr, "127.0.0.1:") }
+	config := b.env.File("cache-"+addr+".yaml", fmt.Sprintf(`
+server: {host: 127.0.0.1, port: %s, cache_bytes: %d, trusted_proxies: [127.0.0.1]}
+admin: {port: %s, token: %q}
+cluster: {bind: %q, join: [%q]}
+log: {access: "off"}
+routes: [{path: "/*", upstream: "http://%s", timeout_ms: %d, cache: {stale_if_error_s: 3600}}]
+`, port(addr), cacheMiB<<20, port(n.admin), cacheToken, n.gossip, join, b.env.Upstream, timeout.Milliseconds()))
+	n.Proxy = b.env.StartProxy(addr, b.env.Build("./cmd/gateway"), "-config", config)
+	return n
+}
+
+// load sends so many requests per second; 0: as many as possible.
+func (b *cacheBench) load(p *benchenv.Proxy, d time.Duration, rate float64, path func() string) benchenv.Latency {
+	request := func(int) []byte { return []byte("GET " + path() + " HTTP/1.1\r\nHost: " + p.Addr + "\r\n\r\n") }
+	return benchenv.Load{Addrs: []string{p.Addr}, Rate: rate, Duration: d, Request: request}.Run(b.tb)
+}
+
+func (b *cacheBench) hitBesideNginx(size int) float64 {
+	addr, path := b.env.Addr(), fmt.Sprint("/page?bytes=", size)
+	nginx := b.env.StartProxy(addr, b.env.Nginx(addr, "proxy_cache pages; "+benchenv.NginxForwards, "proxy_cache_path pages keys_zone=pages:1m;")...)
+	defer nginx.Stop()
+	gateway := b.startNode(time.Minute, "")
+	defer gateway.Stop()
+	cpu := func(p *benchenv.Proxy) float64 {
+		harness.Request(b.tb, "GET", "http://"+p.Addr+path, "") // it is stored
+		var hits int
+		used := proxy{Proxy: p}.cpuDuring(func() { hits = b.load(p, duration(), 0, func() string { return path }).Requests })
+		return used.Seconds() / float64(hits)
+	}
+	var ratios []float64
+	for range roundsOr(7) {
+		ratios = append(ratios, cpu(gateway.Proxy)/cpu(nginx))
+	}
+	return benchenv.Quartiles(ratios).Median
+}
+
+// purge returns the longest time in milliseconds until no node has had the page.
+func (b *cacheBench) purge() (slowest float64) {
+	first := b.startNode(time.Minute, "")
+	nodes := []cacheNode{first, b.startNode(time.Minute, first.gossip), b.startNode(time.Minute, first.gossip)}
+	admin := func(method, path, body string) string {
+		return harness.Request(b.tb, method, "http://"+first.admin+path, body, "Authorization", "Bearer "+cacheToken).Body
+	}
+	isHit := func(n cacheNode) bool {
+		return strings.Contains(harness.Request(b.tb, "GET", "http://"+n.Addr+"/page", "").Header.Get("Cache-Status"), "hit")
+	}
+	testutil.Eventually(b.tb, "the cluster has three members", func() bool { return strings.Count(admin("GET", "/cluster", ""), `"uptime_s"`) == 3 })
+	for range roundsOr(20) {
+		for _, n := range nodes {
+			testutil.Eventually(b.tb, "the page is stored", func() bool { return isHit(n) })
+		}
+		start := time.Now()
+		admin("POST", "/cache/purge", `{"path": "/page"}`)
+		for _, n := range nodes {
+			testutil.Eventually(b.tb, "the page is purged", func() bool { return !isHit(n) })
+		}
+		slowest = max(slowest, benchenv.Milliseconds(time.Since(start)))
+	}
+	for _, n := range nodes {
+		n.Stop()
+	}
+	return slowest
+}
+
+// memory returns the most memory of the process in MiB.
+func (b *cacheBench) memory() float64 {
+	n, urls := b.startNode(time.Minute, ""), 0
+	defer n.Stop()
+	b.load(n.Proxy, 15*duration(), 0, func() string {
+		urls++
+		return fmt.Sprintf("/invented/%d?bytes=2000", urls)
+	})
+	const size = 2 << 20
+	var downloads sync.WaitGroup
+	for i := range 1000 {
+		client := newClient(nil)
+		client.Transport = forwardedFor{client.Transport, fmt.Sprintf("192.0.2.%d", i%250)}
+		downloads.Go(func() {
+			if err := get(client, fmt.Sprintf("http://%s/large/%d?bytes=%d", n.Addr, i, size), size); err != nil {
+				b.tb.Error(err)
+			}
+		})
+	}
+	downloads.Wait()
+	return n.PeakMiB()
+}
+
+// forwardedFor sends requests as a proxy does for a client. A single client would only get a part of the memory.
+type forwardedFor struct {
+	next   http.RoundTripper
+	client string
+}
+
+// RoundTrip implements [http.RoundTripper].
+func (f forwardedFor) RoundTrip(r *http.Request) (*http.Response, error) {
+	r.Header.Set("X-Forwarded-For", f.client)
+	return f.next.RoundTrip(r)
+}
+
+// hangingUpstream returns the p99 in milliseconds. The load fails for any response but a 200.
+func (b *cacheBench) hangingUpstream() float64 {
+	const path = "/page?bytes=1024&seconds=1"
+	n := b.startNode(2*time.Second, "")
+	defer n.Stop()
+	harness.Request(b.tb, "GET", "http://"+n.Addr+path, "")
+	b.hangs.Store(true)
+	time.Sleep(2 * time.Second)                             // the page is stale
+	harness.Request(b.tb, "GET", "http://"+n.Addr+path, "") // the first timeout
+	return benchenv.Milliseconds(b.load(n.Proxy, 10*duration(), 2000, func() string { return path }).P99)
+}
