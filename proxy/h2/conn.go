@@ -48,7 +48,7 @@ type conn struct {
 
 	begun         chan error    // has the result of the first frame
 	frames        atomic.Uint32 // that were received
-	parts         atomic.Uint32 // headers and frames of bodies that were added to the output
+	sentBytes     atomic.Int64  // of all bodies
 	roomAvailable chan struct{} // has a value when the output may have room, see offerRoom
 	writing       sync.Mutex    // held while the output is written; locked before mu
 

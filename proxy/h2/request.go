@@ -151,7 +151,7 @@ func (s *Stream) respond(resp *fasthttp.Response, isHead bool) error {
 		resp.Header.Del(fasthttp.HeaderContentLength) // it is allowed, but Go's client then expects a body
 	}
 	isEmpty := !hasBody || !resp.IsBodyStream() && len(resp.Body()) == 0
-	if err := s.lockForHeader(c.WriteTimeout); err != nil {
+	if err := s.lockForHeader(); err != nil {
 		return err
 	}
 	c.appendBlock(s.id, c.encodeResponse(&resp.Header), isEmpty)

@@ -108,28 +108,37 @@ func (s *stream) send(data []byte, isLast bool, timeout time.Duration) error {
 
 // waitLimit is how long a stream waits until it can send.
 type waitLimit struct {
-	timeout  time.Duration
-	deadline time.Time
-	parts    uint32 // of the connection, when the deadline was set
+	timeout   time.Duration
+	deadline  time.Time
+	sentBytes int64 // of the connection, when the deadline was set
 }
 
 func (s *stream) newWaitLimit(timeout time.Duration) waitLimit {
-	return waitLimit{timeout: timeout, deadline: time.Now().Add(timeout), parts: s.conn.parts.Load()}
+	return waitLimit{timeout: timeout, deadline: time.Now().Add(timeout), sentBytes: s.conn.sentBytes.Load()}
 }
 
-// waitToSend returns true when it is worth trying again, and false after the timeout. Time in which other streams send does not count: on a
-// slow link, the last of 100 downloads waits for many seconds, although the client reads all the time.
+// waitToSend returns true when it is worth trying again, and false after the timeout.
+//
+// For a response, the time in which other streams send does not count: on a slow link, the last of 100 downloads waits for many seconds,
+// although the client reads all the time. A request keeps its timeout, because the other streams belong to other clients.
 func (s *stream) waitToSend(ready <-chan struct{}, limit *waitLimit) bool {
+	c, isResponse := s.conn, s.conn.server != nil
+	if isResponse && ready == c.roomAvailable {
+		s.waitForRoom()
+		return true
+	}
 	if waitUntil(ready, s.writable, limit.deadline) {
 		return true
 	}
-	c := s.conn
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	isBehindOthers := (s.sendWindow > 0 || ready == c.roomAvailable) && c.parts.Load() != limit.parts
+	isBehindOthers := s.sendWindow > 0 && c.sentBytes.Load() != limit.sentBytes
 	*limit = s.newWaitLimit(limit.timeout)
-	return isBehindOthers
+	return isResponse && isBehindOthers
 }
+
+// waitForRoom is for responses. It needs no timeout, because each write to the client has one. With a timer, the stream would lose its turn.
+func (s *stream) waitForRoom() { waitUntil(s.conn.roomAvailable, s.writable, time.Time{}) }
 
 // ErrWindowInUse means that a body could not be sent in time, because the other side has not read those of other streams.
 var ErrWindowInUse = errors.New("the bodies of other requests use up the window of the connection")
@@ -168,7 +177,7 @@ func (s *stream) appendData(data []byte, isLast bool) (rest []byte, waitFor <-ch
 		if len(data) > 0 && len(c.output) >= maxQueued {
 			return data, c.roomAvailable, nil
 		}
-		c.parts.Add(1)
+		c.sentBytes.Add(n)
 		s.sendWindow -= n
 		c.sendWindow -= n
 		flags := uint8(0)
@@ -185,13 +194,12 @@ func (s *stream) appendData(data []byte, isLast bool) (rest []byte, waitFor <-ch
 
 // lockForHeader locks the connection when there is room for a header in the output. Large headers of many streams would otherwise look
 // as if the other side did not read. If it returns an error, the connection is not locked.
-func (s *stream) lockForHeader(timeout time.Duration) error {
-	c, limit := s.conn, s.newWaitLimit(timeout)
+func (s *stream) lockForHeader() error {
+	c := s.conn
 	for {
 		c.mu.Lock()
 		err := errors.Join(s.err, c.err)
 		if err == nil && len(c.output) < maxQueued {
-			c.parts.Add(1)
 			return nil
 		}
 		c.offerRoom()
@@ -200,10 +208,7 @@ func (s *stream) lockForHeader(timeout time.Duration) error {
 		if err != nil {
 			return err
 		}
-		if !s.waitToSend(c.roomAvailable, &limit) {
-			s.reset(cancelled)
-			return os.ErrDeadlineExceeded
-		}
+		s.waitForRoom()
 	}
 }
 

@@ -43,7 +43,7 @@ func TestStreamsGetRoomInTurn(t *testing.T) {
 		})
 	}
 	body := func(s *stream) { _ = s.send([]byte("first"), false, time.Minute) }
-	header := func(s *stream) { _ = s.lockForHeader(time.Minute) }
+	header := func(s *stream) { _ = s.lockForHeader() }
 	f("it sends", body, func(*stream) {}, "firstsecond")
 	f("it has no window", body, func(s *stream) { s.sendWindow = 0 }, "second")
 	f("it was reset", body, func(s *stream) { s.err = net.ErrClosed }, "second")
@@ -105,7 +105,7 @@ func TestWaitingBehindOtherStreamsIsNoTimeout(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				link := &slowLink{}
 				c := newConn(link, testLimits)
-				link.conn, c.sendWindow = c, window
+				link.conn, c.server, c.sendWindow = c, &Server{}, window
 				var running sync.WaitGroup
 				errs := make([]error, downloads+1)
 				for i := range errs {
@@ -128,4 +128,32 @@ func TestWaitingBehindOtherStreamsIsNoTimeout(t *testing.T) {
 	}
 	f("the socket is full", 1<<30)
 	f("the window of the connection is used up", defaultWindow)
+}
+
+// Each stream here waits for the window of its connection, while another one sends something.
+func TestOtherStreamsDoNotExtendEveryWait(t *testing.T) {
+	t.Parallel()
+	const timeout = 5 * time.Second
+	f := func(name string, server *Server, progress func(*stream)) {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c := newConn(&slowLink{}, testLimits)
+				c.server, c.sendWindow, c.willFlush = server, 0, true // nothing is written
+				waiting, other := c.newStream(1), c.newStream(3)
+				waiting.sendWindow, other.sendWindow = 1, 1
+				time.AfterFunc(timeout/2, func() { progress(&other) })
+				start := time.Now()
+				if err := waiting.send([]byte("x"), false, timeout); err == nil || time.Since(start) != timeout {
+					t.Errorf("got %v after %s, want an error after %s", err, time.Since(start), timeout)
+				}
+			})
+		})
+	}
+	f("a response without a body", &Server{}, func(s *stream) { _ = s.send(nil, false, timeout) })
+	f("the request of another client", nil, func(s *stream) {
+		s.conn.mu.Lock()
+		s.conn.sendWindow = 1
+		s.conn.mu.Unlock()
+		_ = s.send([]byte("x"), false, timeout)
+	})
 }
