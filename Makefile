@@ -104,7 +104,7 @@ bench: ## run the Go benchmarks (BENCHTIME=1s)
 EXPERIMENT = go test -run '^$$' -bench . -benchtime 1x -timeout 0
 
 .PHONY: bench-accuracy
-bench-accuracy: ## measure how exactly a cluster keeps its limits, also under faults (5 minutes)
+bench-accuracy: ## measure how exactly a cluster keeps its limits, also under faults (20 minutes)
 	$(EXPERIMENT) ./tests/bench/accuracy -args -results RESULTS.md
 
 .PHONY: bench-faults
