@@ -8,17 +8,16 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"sync"
 
 	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/internal/membudget"
 )
 
 const (
 	// maxBufferedBody is the size up to which responses of known length are buffered. Such a
 	// response is either complete or an error.
 	maxBufferedBody = 64 << 10
-	// copyBufferSize is the size of the buffer for streamed bodies.
-	copyBufferSize = 32 << 10
 	// maxResponseHeader is the maximum size of response headers. It is much larger than the default for
 	// request headers, because responses can repeat what the client has sent.
 	maxResponseHeader = 256 << 10
@@ -239,14 +238,9 @@ func (r *responseBody) WriteTo(w io.Writer) (written int64, err error) {
 	if err != nil {
 		return written, err
 	}
-	buffer := copyBuffers.Get().(*[copyBufferSize]byte)
-	defer copyBuffers.Put(buffer)
-	rest, err := io.CopyBuffer(struct{ io.Writer }{w}, struct{ io.Reader }{r}, buffer[:]) // without ReadFrom and WriteTo
+	rest, err := membudget.Copy(w, r)
 	return written + rest, err
 }
-
-//nolint:gochecknoglobals // a pool is shared by nature and holds no state
-var copyBuffers = sync.Pool{New: func() any { return new([copyBufferSize]byte) }}
 
 // Close releases the connection. One over HTTP/1.1 can be used again if the body was read completely. A second call does nothing.
 // Otherwise, two clients could get the same connection.
@@ -268,10 +262,9 @@ func (r *responseBody) Close() error {
 func (r *responseBody) readRest() {
 	ctx, cancel := context.WithTimeout(r.ex.upstream.backends.ctx, r.ex.upstream.idleTimeout)
 	defer cancel()
-	buffer := copyBuffers.Get().(*[copyBufferSize]byte)
-	defer copyBuffers.Put(buffer)
+	buffer := make([]byte, bufferSize)
 	for read := 0; read < maxRest && ctx.Err() == nil; {
-		n, err := r.source.Read(buffer[:])
+		n, err := r.source.Read(buffer)
 		read += n
 		r.ex.OnBody(buffer[:n])
 		if err != nil {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/internal/membudget"
 	"github.com/go-api-gateway-pro/gateway/proxy/h2"
 )
 
@@ -235,9 +236,7 @@ func (c *Conn) ReadFrom(r io.Reader) (int64, error) {
 			}
 		}
 	}
-	buffer := copyBuffers.Get().(*[copyBufferSize]byte)
-	defer copyBuffers.Put(buffer)
-	return io.CopyBuffer(struct{ io.Writer }{c}, r, buffer[:]) // with c itself, it would call ReadFrom again
+	return membudget.Copy(c, r)
 }
 
 // CloseWrite ends this side of the connection. The client can still send.
@@ -272,8 +271,8 @@ func (c *Conn) Close() error {
 
 // linger reads what the client still sends. It ends early if other clients wait for a file descriptor, or if the node stops.
 func (c *Conn) linger() {
-	buffer := copyBuffers.Get().(*[copyBufferSize]byte)
-	defer copyBuffers.Put(buffer)
+	buffer := lingerBuffers.Get().(*[lingerBufferSize]byte)
+	defer lingerBuffers.Put(buffer)
 	start := time.Now()
 	last := start // when data arrived
 	for now := start; now.Sub(start) < lingerTime && now.Sub(last) < lingerPause; now = time.Now() {
@@ -290,10 +289,10 @@ func (c *Conn) linger() {
 	}
 }
 
-const copyBufferSize = 32 << 10
+const lingerBufferSize = 32 << 10
 
 //nolint:gochecknoglobals // a pool holds no state
-var copyBuffers = sync.Pool{New: func() any { return new([copyBufferSize]byte) }}
+var lingerBuffers = sync.Pool{New: func() any { return new([lingerBufferSize]byte) }}
 
 // abort closes the socket and aborts the request in progress.
 func (c *Conn) abort() {

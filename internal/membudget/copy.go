@@ -1,0 +1,55 @@
+package membudget
+
+import (
+	"errors"
+	"io"
+	"sync"
+)
+
+const smallCopyBuffer = 8 << 10
+
+//nolint:gochecknoglobals // a pool is shared by nature
+var (
+	smallCopyBuffers = sync.Pool{New: func() any { return new([smallCopyBuffer]byte) }}
+	largeCopyBuffers = Buffers{Size: 64 << 10, Max: 64} // 4 MiB
+)
+
+// Copy copies src to dst, and passes each part on at once. Unlike [io.Copy], it only calls Read and Write.
+//
+// It has a large buffer only while src has much to send, and only if one is free. So thousands of event streams or slow downloads need little
+// memory.
+func Copy(dst io.Writer, src io.Reader) (written int64, err error) {
+	small := smallCopyBuffers.Get().(*[smallCopyBuffer]byte)
+	defer smallCopyBuffers.Put(small)
+	var large *[]byte
+	releaseLarge := func() {
+		if large != nil {
+			largeCopyBuffers.Put(large)
+			large = nil
+		}
+	}
+	defer releaseLarge()
+	for {
+		buffer := small[:]
+		if large != nil {
+			buffer = *large
+		}
+		n, readErr := src.Read(buffer)
+		if n > 0 {
+			sent, err := dst.Write(buffer[:n])
+			if written += int64(sent); err != nil {
+				return written, err
+			}
+		}
+		switch {
+		case errors.Is(readErr, io.EOF):
+			return written, nil
+		case readErr != nil:
+			return written, readErr
+		case n < smallCopyBuffer/2:
+			releaseLarge()
+		case large == nil:
+			large = largeCopyBuffers.Get()
+		}
+	}
+}
