@@ -132,6 +132,40 @@ func TestCachePassesStreamsOn(t *testing.T) {
 	}
 }
 
+// Small parts of a body with a length do not wait for more. A video player can begin, and a page can load its style sheets.
+func TestCachePassesSmallPartsOn(t *testing.T) {
+	t.Parallel()
+	n, upstream := start(t, `routes: [{path: "/*", upstream: "${UPSTREAM}", cache: {}}]`)
+	const first, size = "<head>", 100_000
+	sendRest := make(chan struct{})
+	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Cache-Control", strings.TrimPrefix(r.URL.Path, "/"))
+		w.Header().Set("Content-Length", strconv.Itoa(size))
+		_, _ = io.WriteString(w, first)
+		_ = http.NewResponseController(w).Flush()
+		select {
+		case <-sendRest:
+			_, _ = w.Write(make([]byte, size-len(first)))
+		case <-t.Context().Done():
+		}
+	})
+	for _, path := range []string{"/private", "/max-age=60"} {
+		_, reader := dial(t, n, "GET "+path+" HTTP/1.1\r\nHost: shop.example\r\n\r\n")
+		resp, err := http.ReadResponse(reader, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := io.CopyN(io.Discard, resp.Body, int64(len(first))); err != nil {
+			t.Fatalf("%s: the first part has not arrived: %v", path, err)
+		}
+		sendRest <- struct{}{}
+		if rest, err := io.ReadAll(resp.Body); len(rest) != size-len(first) || err != nil {
+			t.Errorf("%s: got %d more bytes and %v, want %d", path, len(rest), err, size-len(first))
+		}
+		testutil.Eventually(t, "the log has the size", func() bool { return n.Log.Line(path, fmt.Sprintf(`"bytes_out":%d`, size)) != "" })
+	}
+}
+
 // cacheClient sends requests to a page, whose response says which request it is for. The table has the answers of the upstream, by path.
 type cacheClient struct {
 	t     *testing.T

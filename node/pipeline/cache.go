@@ -141,7 +141,7 @@ func (req *request) changedByMiddleware() string {
 	return req.middleware.changedHeaders()
 }
 
-// watchedBody counts what the client receives, and finds the real cost. It does for the cache what package proxy does for other responses.
+// watchedBody counts what the client receives. It does for the cache what package proxy does for other responses.
 type watchedBody struct {
 	cache.Body
 
@@ -149,9 +149,9 @@ type watchedBody struct {
 }
 
 // Read implements [io.Reader].
-func (b *watchedBody) Read(p []byte) (n int, err error) {
-	n, err = b.Body.Read(p)
-	b.note(p[:n], err)
+func (b *watchedBody) Read(p []byte) (int, error) {
+	n, err := b.Body.Read(p)
+	b.note(int64(n), err)
 	return n, err
 }
 
@@ -160,27 +160,17 @@ func (b *watchedBody) SupportsBodyWriteTo() bool { return true }
 
 // WriteTo implements [io.WriterTo].
 func (b *watchedBody) WriteTo(w io.Writer) (int64, error) {
-	return b.Body.WriteTo(writerFunc(func(p []byte) (int, error) {
-		n, err := w.Write(p)
-		b.note(p[:n], nil)
-		return n, err
-	}))
+	n, err := b.Body.WriteTo(w)
+	b.note(n, nil)
+	return n, err
 }
 
-func (b *watchedBody) note(part []byte, err error) {
-	b.exchange.BytesSent += int64(len(part))
-	if b.exchange.OnBody != nil {
-		b.exchange.OnBody(part)
-	}
+func (b *watchedBody) note(sent int64, err error) {
+	b.exchange.BytesSent += sent
 	if err != nil && !errors.Is(err, io.EOF) {
 		b.exchange.BodyErr = err
 	}
 }
-
-type writerFunc func([]byte) (int, error)
-
-// Write implements [io.Writer].
-func (f writerFunc) Write(p []byte) (int, error) { return f(p) }
 
 func newCachePolicy(route string, c *config.Cache) *cache.Policy {
 	return &cache.Policy{Route: route, StaleIfError: time.Duration(c.StaleIfErrorS) * time.Second, MaxBody: c.MaxBodyBytes, Vary: c.Vary}

@@ -18,6 +18,7 @@ type body struct {
 	abort   func()                   // ends a Read of source
 	onClose func()                   // is called once
 	from    *fasthttp.ResponseHeader // has the trailers of the upstream after source has ended
+	size    int                      // of a body that the cache receives, in bytes; 0: unknown, or it is not stored
 
 	mu       sync.Mutex
 	grown    sync.Cond
@@ -144,8 +145,15 @@ func (b *body) next(limit int) ([]byte, error) {
 // SupportsBodyWriteTo makes fasthttp use WriteTo.
 func (b *body) SupportsBodyWriteTo() bool { return true }
 
-// WriteTo implements [io.WriterTo]. It does not copy what is in memory, and lets source choose its buffer.
+// WriteTo implements [io.WriterTo]. It lets source choose how to send the rest.
 func (b *body) WriteTo(w io.Writer) (written int64, err error) {
+	// With Write, small parts of a body of known length would wait in the buffer of fasthttp. The last byte should wait there until the
+	// response is stored, so that the client's next request is a hit.
+	if client, ok := w.(io.ReaderFrom); ok && b.size > 0 {
+		if written, err = client.ReadFrom(io.LimitReader(b, int64(b.size)-1)); err != nil {
+			return written, err
+		}
+	}
 	for {
 		part, err := b.next(partSize)
 		switch {

@@ -167,7 +167,7 @@ func (c *Cache) newBody(f *fetch) *body {
 func (c *Cache) receiveBody(f *fetch, e *entry, limit int) {
 	defer c.releaseMemory(f)
 	f.body, f.partial = c.newBody(f), e
-	f.body.data = make([]byte, 0, f.reserved+bytes.MinRead)
+	f.body.data, f.body.size = make([]byte, 0, f.reserved+bytes.MinRead), f.reserved
 	c.publish(f)
 	if e.lifetime == 0 {
 		c.markUnlessValidated(f, e)
