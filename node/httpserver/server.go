@@ -1,6 +1,7 @@
 package httpserver
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -251,7 +252,7 @@ func (s *Server) Shutdown(ctx context.Context) {
 	s.listener.closeIdle()
 	http2 := make(chan error, 1)
 	go func() { http2 <- s.http2.Shutdown(ctx) }()
-	if err := errors.Join(s.http.ShutdownWithContext(ctx), <-http2); err != nil {
+	if err := cmp.Or(s.http.ShutdownWithContext(ctx), <-http2); err != nil {
 		s.log.Warn().Err(err).Msg("drain timeout exceeded, aborting requests in progress")
 	}
 	s.listener.closeAll()

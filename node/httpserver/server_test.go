@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"strings"
 	"testing"
 
 	"github.com/rs/zerolog"
@@ -60,5 +61,30 @@ func TestHTTP2ClientBehindLoadBalancer(t *testing.T) {
 	_ = resp.Body.Close()
 	if got := (<-clients).String(); got != "203.0.113.0" {
 		t.Errorf("the stream uses the memory of %s, want that of the client and its network", got)
+	}
+}
+
+// HTTP/1.1 and HTTP/2 miss the same deadline.
+func TestDrainTimeoutIsLoggedWithOneCause(t *testing.T) {
+	t.Parallel()
+	logs := &testutil.Buffer{}
+	s := newServer(t, func(o *Options) { o.Log = zerolog.New(logs) })
+	arrived := make(chan struct{})
+	s.http.Handler = func(*fasthttp.RequestCtx) {
+		arrived <- struct{}{}
+		<-t.Context().Done()
+	}
+	go s.Serve()
+	const settings, get = "\x00\x00\x00\x04\x00\x00\x00\x00\x00", "\x00\x00\x06\x01\x05\x00\x00\x00\x01\x82\x86\x84\x01\x01a"
+	for _, request := range []string{"GET / HTTP/1.1\r\nHost: a\r\n\r\n", h2.Preface + settings + get} {
+		_, _ = io.WriteString(dial(t, s.Addr()), request)
+		<-arrived
+	}
+	s.StopAccepting(t.Context())
+	ctx, cancel := context.WithTimeout(t.Context(), 0)
+	defer cancel()
+	s.Shutdown(ctx)
+	if line := logs.Line("drain timeout exceeded"); strings.Count(line, "context deadline exceeded") != 1 {
+		t.Errorf("the log line is %q, want the cause once", line)
 	}
 }
