@@ -6,6 +6,7 @@ import (
 	"io"
 	"net/http"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -216,6 +217,54 @@ func TestStopFlushesTheAccessLog(t *testing.T) {
 	n.Stop()
 	if n.Log.Line("the-last-one") == "" {
 		t.Error("the line of the last request is lost")
+	}
+}
+
+// endlessRoutes are for [beginResponse].
+const endlessRoutes = `
+routes:
+  - {path: "/open/*", upstream: "${UPSTREAM}"}
+  - {path: "/cached/*", upstream: "${UPSTREAM}", cache: {}}
+`
+
+// beginResponse sends the beginning of the response that the query describes, and waits until the gateway aborts the request.
+func beginResponse(w http.ResponseWriter, r *http.Request) {
+	query := r.URL.Query()
+	if query.Has("events") {
+		w.Header().Set("Content-Type", "text/event-stream")
+	}
+	if query.Has("length") {
+		w.Header().Set("Content-Length", query.Get("length"))
+	}
+	size, _ := strconv.Atoi(query.Get("send"))
+	_, _ = w.Write(make([]byte, size))
+	w.(http.Flusher).Flush()
+	<-r.Context().Done()
+}
+
+func TestAccessLogNamesTheShutdownThatEndsAResponse(t *testing.T) {
+	t.Parallel()
+	n, upstream := start(t, endlessRoutes, "drain_timeout_ms: 4000")
+	upstream.Handle(beginResponse)
+	var paths []string
+	for protocol, client := range map[string]*http.Client{"http1": {Transport: &http.Transport{}}, "http2": http2Client(t, nil)} {
+		for _, route := range []string{"open", "cached"} {
+			for _, query := range []string{"events&send=1", "send=1", "length=100000&send=1", "length=100000"} {
+				path := fmt.Sprintf("/%s/%s/%d", route, protocol, len(paths))
+				resp, err := client.Get(n.URL(path + "?" + query))
+				if err != nil {
+					t.Fatal(err)
+				}
+				defer resp.Body.Close()
+				paths = append(paths, path)
+			}
+		}
+	}
+	n.Stop()
+	for _, path := range paths {
+		if line := n.Log.Line(`"path":"` + path + `"`); !strings.Contains(line, `"status":200`) || !strings.Contains(line, "drain_timeout_ms") {
+			t.Errorf("%s: the log line is %q, want an error with the setting", path, line)
+		}
 	}
 }
 

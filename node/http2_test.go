@@ -242,4 +242,7 @@ func TestHTTP2Drain(t *testing.T) {
 	if resp := <-result; resp.Status != 200 || resp.Body != "done" {
 		t.Errorf("got %+v, want the response of the upstream", resp)
 	}
+	if line := n.Log.Line("/open/x"); line == "" || strings.Contains(line, `"error"`) {
+		t.Errorf("the log line is %q, want one without an error", line)
+	}
 }

@@ -199,15 +199,17 @@ func (n *Node) drain(ctx context.Context) error {
 	case <-time.After(milliseconds(n.pipeline.Snapshot().Config.Server.DrainDelayMS)):
 	case <-ctx.Done():
 	}
+	var reserved time.Duration // for the steps after the last request
 	if deadline, ok := ctx.Deadline(); ok {
-		remaining := time.Until(deadline)
+		reserved = min(time.Until(deadline)/4, teardownTime)
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, remaining-min(remaining/4, teardownTime))
+		ctx, cancel = context.WithDeadline(ctx, deadline.Add(-reserved))
 		defer cancel()
 	}
 	n.server.StopAccepting(ctx)
 	n.backends.CloseTunnels()
 	n.server.Shutdown(ctx)
+	n.pipeline.WaitForRequests(reserved / 4) // otherwise, the log closes before aborted requests have written their lines
 	return nil
 }
 

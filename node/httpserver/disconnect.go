@@ -2,7 +2,10 @@ package httpserver
 
 import (
 	"sync"
+	"sync/atomic"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/proxy/h2"
 )
 
 const (
@@ -17,6 +20,8 @@ type Aborter interface{ Abort() }
 
 // disconnectCheck aborts the request in progress when its client has disconnected.
 type disconnectCheck struct {
+	byShutdown atomic.Bool // see [Conn.IsClosedByShutdown]
+
 	mu       sync.Mutex
 	request  Aborter // nil: no request is in progress
 	aborted  bool    // the client has disconnected
@@ -40,6 +45,14 @@ func (c *Conn) HasDisconnected() bool {
 	c.disconnect.mu.Lock()
 	defer c.disconnect.mu.Unlock()
 	return c.disconnect.aborted || !c.isStream && peerClosed(c.socket)
+}
+
+// IsClosedByShutdown reports whether [Server.Shutdown] has closed the connection while it was in use.
+func (c *Conn) IsClosedByShutdown() bool {
+	if stream, ok := c.Conn.(*h2.Stream); ok {
+		c = stream.Conn().(http2Conn).Conn
+	}
+	return c.disconnect.byShutdown.Load()
 }
 
 func (c *Conn) abortOnDisconnect(request Aborter, start time.Time, longest time.Duration) {

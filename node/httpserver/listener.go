@@ -347,6 +347,7 @@ func (l *listener) closeAll() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for conn := range l.open {
+		conn.disconnect.byShutdown.Store(true) // first, because the request can end as soon as the socket is closed
 		conn.abort()
 	}
 }

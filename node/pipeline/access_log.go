@@ -3,6 +3,7 @@ package pipeline
 import (
 	"bytes"
 	"cmp"
+	"errors"
 	"math/rand/v2"
 	"strconv"
 	"time"
@@ -10,6 +11,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/telemetry"
 )
+
+var errShutdown = errors.New("response is incomplete: the node has stopped, see server.drain_timeout_ms")
 
 // writeAccessLog writes one line, if the configuration asks for it. The documentation promises the order of the fields.
 func (req *request) writeAccessLog(took time.Duration) {
@@ -51,10 +54,19 @@ func (req *request) writeAccessLog(took time.Duration) {
 	if rateLimit.Shadow != nil {
 		line = line.Str("limit_shadow", rateLimit.Shadow.ID)
 	}
-	if err := cmp.Or(req.outcome.err, req.exchange.BodyErr); err != nil {
+	if err := req.loggedError(); err != nil {
 		line = line.Str("error", telemetry.Sanitize(err.Error()))
 	}
 	line.Send()
+}
+
+// loggedError returns why the request has failed or its response has ended early, or nil.
+func (req *request) loggedError() error {
+	// To the other parts, a shutdown looks like a client that has left. WebSockets are closed without waiting, which is their normal end.
+	if req.client.conn.IsClosedByShutdown() && req.exchange.Tunnel == nil {
+		return errShutdown
+	}
+	return cmp.Or(req.outcome.err, req.exchange.BodyErr)
 }
 
 // loggedPath returns the path that the client requested. Forwarding changes the path of the request itself.

@@ -4,6 +4,7 @@ import (
 	"math"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -110,5 +111,12 @@ func (req *request) releaseInflight() {
 		if counter != nil {
 			counter.release()
 		}
+	}
+}
+
+// WaitForRequests waits until the requests to routes have ended and are logged, at most for the timeout.
+func (p *Pipeline) WaitForRequests(timeout time.Duration) {
+	for start := time.Now(); p.inflight.node.count.Load() > 0 && time.Since(start) < timeout; {
+		time.Sleep(time.Millisecond)
 	}
 }
