@@ -2,6 +2,7 @@ package node_test
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/tls"
 	"fmt"
 	"io"
@@ -245,4 +246,51 @@ func TestHTTP2Drain(t *testing.T) {
 	if line := n.Log.Line("/open/x"); line == "" || strings.Contains(line, `"error"`) {
 		t.Errorf("the log line is %q, want one without an error", line)
 	}
+}
+
+func TestHTTP2ResponseThatEndsEarlyIsLogged(t *testing.T) {
+	t.Parallel()
+	// The client accepts window bytes. Without a write timeout, it resets the stream when it has the header and these bytes.
+	f := func(path string, window uint32, writeTimeout string, wantError bool) {
+		t.Helper()
+		n, upstream := start(t, strings.ReplaceAll(endlessRoutes, `"/open/*", upstream: "${`, `"/open/*", upstream: "${HTTP2_`), "write_timeout_ms: "+cmp.Or(writeTimeout, "60000"))
+		upstream.Handle(beginResponse)
+		conn, received := dial(t, n, http2.ClientPreface)
+		defer conn.Close()
+		var block bytes.Buffer
+		encoder, framer := hpack.NewEncoder(&block), http2.NewFramer(conn, received)
+		for _, field := range [][2]string{{":method", "GET"}, {":scheme", "http"}, {":authority", "a"}, {":path", path}} {
+			_ = encoder.WriteField(hpack.HeaderField{Name: field[0], Value: field[1]})
+		}
+		_ = framer.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: window})
+		_ = framer.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: block.Bytes(), EndStream: true, EndHeaders: true})
+		_ = framer.WriteWindowUpdate(0, 1<<20)
+		for left := window; writeTimeout == ""; {
+			frame, err := framer.ReadFrame()
+			if err != nil {
+				t.Fatalf("%s: %v", path, err)
+			}
+			h := frame.Header()
+			if h.Type == http2.FrameData {
+				left -= h.Length
+			}
+			if h.StreamID == 1 && left == 0 {
+				_ = framer.WriteRSTStream(1, http2.ErrCodeCancel)
+				break
+			}
+		}
+		if line := waitForLog(t, n, `"status":200`); strings.Contains(line, `"error"`) != wantError {
+			t.Errorf("%s: the log line is %s, want an error: %t", path, line, wantError)
+		}
+	}
+	f("/open/x?length=100000", 0, "", true)
+	f("/open/x", 0, "", true)
+	f("/open/x?send=1", 0, "", true)
+	f("/open/x?send=1", 0, "200", true)
+	f("/open/x?events&send=1", 0, "200", true)
+	f("/cached/x?length=100000&send=1", 0, "200", true)
+
+	f("/open/x?events", 0, "", false)
+	f("/open/x?send=1", 1, "", false)
+	f("/open/x?length=70000&send=70000", 70000, "", false)
 }

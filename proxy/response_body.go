@@ -25,8 +25,8 @@ const (
 	maxRest = 64 << 20
 )
 
-// errIncomplete is only for bodies of known length. It is normal that a client ends an event stream.
-var errIncomplete = errors.New("response is incomplete: usually the client has disconnected, or read nothing for server.write_timeout_ms")
+// ErrIncomplete means that the client has not received the whole body. It is normal that a client ends an event stream, so that is no error.
+var ErrIncomplete = errors.New("response is incomplete: usually the client has disconnected, or read nothing for server.write_timeout_ms")
 
 // receive reads a response. If its body is to be streamed, it reads only the header.
 func receive(r *bufio.Reader, c *conn, ex *Exchange) attemptResult {
@@ -250,7 +250,7 @@ func (r *responseBody) Close() error {
 	}
 	r.isClosed = true
 	if sent := r.ex.BytesSent; sent > 0 && sent < int64(r.size) && r.ex.BodyErr == nil {
-		r.ex.BodyErr = errIncomplete
+		r.ex.BodyErr = ErrIncomplete
 	}
 	if r.needsRest && !r.ended {
 		r.readRest()

@@ -2,6 +2,7 @@ package httpserver
 
 import (
 	"bytes"
+	"errors"
 	"io"
 	"time"
 
@@ -73,5 +74,24 @@ func (s *Server) serveStream(stream *h2.Stream, ctx *fasthttp.RequestCtx) {
 	default:
 		defer s.listener.uncount(conn)
 		s.http.Handler(ctx)
+	}
+}
+
+// IsResponseIncomplete reports whether a streamed response over HTTP/2 has ended early. It is normal that a client ends a body of unknown
+// length after its first byte, and an event stream at any time.
+func (c *Conn) IsResponseIncomplete(h *fasthttp.ResponseHeader) bool {
+	stream, ok := c.Conn.(*h2.Stream)
+	if !ok {
+		return false
+	}
+	switch sent, err := stream.Sent(); {
+	case err == nil:
+		return false
+	case isTimeout(err), errors.Is(err, h2.ErrWindowInUse):
+		return true
+	case h.ContentLength() >= 0:
+		return sent < int64(h.ContentLength()) // a client that has all bytes need not wait for the end of the stream
+	default:
+		return sent == 0 && !bytes.HasPrefix(h.ContentType(), []byte("text/event-stream"))
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/limiter"
+	"github.com/go-api-gateway-pro/gateway/proxy"
 	"github.com/go-api-gateway-pro/gateway/telemetry"
 )
 
@@ -66,7 +67,11 @@ func (req *request) loggedError() error {
 	if req.client.conn.IsClosedByShutdown() && req.exchange.Tunnel == nil {
 		return errShutdown
 	}
-	return cmp.Or(req.outcome.err, req.exchange.BodyErr)
+	err := cmp.Or(req.outcome.err, req.exchange.BodyErr)
+	if err == nil && req.client.conn.IsResponseIncomplete(&req.ctx.Response.Header) {
+		return proxy.ErrIncomplete
+	}
+	return err
 }
 
 // loggedPath returns the path that the client requested. Forwarding changes the path of the request itself.

@@ -22,6 +22,7 @@ type Stream struct {
 	ctx        *fasthttp.RequestCtx
 	isTooLarge bool // its header
 	isBlocked  bool
+	sendErr    error // why the response has ended early
 
 	// expectsContinue is true if the client waits for a response with status 100 before it sends the body.
 	expectsContinue bool
@@ -36,6 +37,10 @@ func (s *Stream) IsTooLarge() bool { return s.isTooLarge }
 // IsBlocked reports whether the client behind a proxy has cancelled too many requests. The handler must reject this one. If the stream
 // were reset instead, the proxy could try again, or take the gateway for broken.
 func (s *Stream) IsBlocked() bool { return s.isBlocked }
+
+// Sent returns how many bytes of the response body were sent, and the error if the response has ended early. It is for the Close methods
+// of the request's user values, which run after the response.
+func (s *Stream) Sent() (size int64, err error) { return s.sentSize, s.sendErr }
 
 // OnAbort calls f when the client resets the stream or disconnects. It calls it at once if that has happened.
 func (s *Stream) OnAbort(f func()) {
@@ -97,7 +102,7 @@ func (s *Stream) run() {
 	if ctx.Response.ConnectionClose() {
 		c.announceEnd()
 	}
-	if err := s.respond(&ctx.Response, ctx.IsHead()); err == nil {
+	if s.sendErr = s.respond(&ctx.Response, ctx.IsHead()); s.sendErr == nil {
 		s.linger()
 	}
 	s.end()

@@ -46,6 +46,7 @@ type stream struct {
 	consumed     int          // bytes that the other side may send again
 	bodyEnded    bool         // the other side sends nothing more
 	sendWindow   int64
+	sentSize     int64 // bytes of the body
 	sentAll      bool
 	readDeadline time.Time
 	err          error // why the stream has ended early
@@ -178,6 +179,7 @@ func (s *stream) appendData(data []byte, isLast bool) (rest []byte, waitFor <-ch
 			return data, c.roomAvailable, nil
 		}
 		c.sentBytes.Add(n)
+		s.sentSize += n
 		s.sendWindow -= n
 		c.sendWindow -= n
 		flags := uint8(0)
