@@ -10,6 +10,7 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node"
@@ -90,6 +91,31 @@ func TestStopWaitsForRequestsInFlight(t *testing.T) {
 		t.Errorf("status %d", got)
 	}
 	<-stopped
+}
+
+// nginx forwards requests with HTTP/1.0 by default. It would take the end of the connection for the end of the body.
+func TestStopWaitsForStreamsToHTTP10Clients(t *testing.T) {
+	t.Parallel()
+	n, upstream := start(t, streamRoutes, "drain_timeout_ms: 600000")
+	stopped := make(chan struct{})
+	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
+		sendEvent(w, "first")
+		select {
+		case <-stopped:
+		case <-time.After(time.Second): // a node that does not wait stops sooner
+		}
+		sendEvent(w, "last")
+	})
+	_, r := dial(t, n, "GET /open/x HTTP/1.0\r\nHost: a\r\n\r\n")
+	resp, err := http.ReadResponse(r, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	n.Stop()
+	close(stopped)
+	if body, err := io.ReadAll(resp.Body); string(body) != "firstlast" || err != nil {
+		t.Errorf("got %q, %v", body, err)
+	}
 }
 
 // The collector accepts connections but never responds.

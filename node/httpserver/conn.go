@@ -321,6 +321,8 @@ func (c *Conn) EndRequest(bodyUnread bool) {
 type hijackState struct {
 	mu      sync.Mutex
 	abandon func()
+
+	delaysShutdown atomic.Bool
 }
 
 // Hijack lets use take over the connection after the response headers. If it never gets that far, because the

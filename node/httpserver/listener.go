@@ -341,6 +341,18 @@ func (l *listener) stopAccepting() {
 	_ = l.SetDeadline(time.Now().Add(handshakeTime))
 }
 
+// isShutdownDelayed reports whether a connection of [Conn.DelayShutdown] is open.
+func (l *listener) isShutdownDelayed() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for conn := range l.open {
+		if conn.hijack.delaysShutdown.Load() {
+			return true
+		}
+	}
+	return false
+}
+
 // closeAll closes all connections and aborts their requests.
 func (l *listener) closeAll() {
 	l.rejects.running.Wait()

@@ -32,6 +32,9 @@ const (
 
 	// firstRequestGrace is how long a new connection may take to send its first request while the server stops.
 	firstRequestGrace = 100 * time.Millisecond
+
+	// shutdownCheckPause is the time between two looks at the open connections while the server stops.
+	shutdownCheckPause = 100 * time.Millisecond
 )
 
 // Options configure a [Server].
@@ -252,10 +255,26 @@ func (s *Server) Shutdown(ctx context.Context) {
 	s.listener.closeIdle()
 	http2 := make(chan error, 1)
 	go func() { http2 <- s.http2.Shutdown(ctx) }()
-	if err := cmp.Or(s.http.ShutdownWithContext(ctx), <-http2); err != nil {
+	if err := cmp.Or(s.http.ShutdownWithContext(ctx), <-http2, s.waitForHijacked(ctx)); err != nil {
 		s.log.Warn().Err(err).Msg("drain timeout exceeded, aborting requests in progress")
 	}
 	s.listener.closeAll()
+}
+
+// DelayShutdown makes [Server.Shutdown] wait until the connection is closed. It is for a response that is sent with [Hijack], for which
+// fasthttp does not wait.
+func (c *Conn) DelayShutdown() { c.hijack.delaysShutdown.Store(true) }
+
+// waitForHijacked waits for the connections of [Conn.DelayShutdown].
+func (s *Server) waitForHijacked(ctx context.Context) error {
+	for s.listener.isShutdownDelayed() {
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(shutdownCheckPause):
+		}
+	}
+	return nil
 }
 
 // Close closes the port at once.

@@ -119,6 +119,7 @@ func (req *request) streamToHTTP10() {
 	resp.Header.Del("Transfer-Encoding")
 	resp.Header.SetContentLength(-2) // fasthttp: until the connection closes
 	req.ctx.HijackSetNoResponse(true)
+	req.client.conn.DelayShutdown()
 	httpserver.Hijack(req.ctx, func(client net.Conn) {
 		defer resp.CloseBodyStream() //nolint:errcheck // the client sees an incomplete body
 		if _, err := resp.Header.WriteTo(client); err == nil {
