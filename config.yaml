@@ -14,7 +14,7 @@ server:
   host: "${GATEWAY_HOST:-0.0.0.0}"
   port: ${PORT:-8080}              # 0 selects a free port
   read_timeout_ms: 5000            # for the request headers, and for each pause in the body
-  write_timeout_ms: 5000           # for each write to the client
+  write_timeout_ms: 5000           # in which a client must receive a part of its response
   idle_timeout_ms: 75000           # keep-alive; longer than that of the load balancer
   drain_delay_ms: ${DRAIN_DELAY_MS:-2000}      # during shutdown, /ready fails for this time before the port closes
   drain_timeout_ms: ${DRAIN_TIMEOUT_MS:-130000} # drain_delay_ms, the longest request and 5 s

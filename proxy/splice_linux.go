@@ -4,9 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"io"
-	"net"
 	"syscall"
-	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -53,9 +51,9 @@ func (s *splicedBody) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// SpliceTo sends the rest of the body, which must have size bytes. timeout limits the time in which the client receives nothing. It
+// SpliceTo sends the rest of the body, which must have size bytes. writeRaw is [syscall.RawConn.Write] of the client, with its timeout. SpliceTo
 // returns 0 and no error if the body must be read instead.
-func (s *splicedBody) SpliceTo(client *net.TCPConn, size int64, timeout time.Duration) (int64, error) {
+func (s *splicedBody) SpliceTo(writeRaw func(func(uintptr) bool) error, size int64) (int64, error) {
 	pipes := &s.body.ex.upstream.backends.pipes
 	inUse := pipes.Add(1)
 	defer pipes.Add(-1)
@@ -77,7 +75,7 @@ func (s *splicedBody) SpliceTo(client *net.TCPConn, size int64, timeout time.Dur
 			return size - s.left, s.body.brokeOff(err)
 		}
 		s.body.ex.BytesSent += int64(n)
-		if err := drain(pipe[0], client, n, timeout); err != nil {
+		if err := drain(pipe[0], writeRaw, n); err != nil {
 			return size - s.left, err
 		}
 		s.left -= int64(n)
@@ -115,12 +113,10 @@ func (s *splicedBody) fill(pipe int) (int, error) {
 }
 
 // drain moves n bytes from a pipe to the client.
-func drain(pipe int, client *net.TCPConn, n int, timeout time.Duration) error {
-	raw, err := client.SyscallConn()
+func drain(pipe int, writeRaw func(func(uintptr) bool) error, n int) (err error) {
 	for n > 0 && err == nil {
-		_ = client.SetWriteDeadline(time.Now().Add(timeout)) // if the connection is closed, the write fails too
 		var moved int
-		moved, err = whenReady(raw.Write, func(socket int) (int, error) { return splice(pipe, socket, n) })
+		moved, err = whenReady(writeRaw, func(socket int) (int, error) { return splice(pipe, socket, n) })
 		n -= moved
 	}
 	return err

@@ -31,7 +31,7 @@ const (
 
 // Conn is a client connection.
 //
-// Each write has the write timeout, so that a response may take as long as its client keeps reading.
+// A response may take as long as its client keeps reading, see [timedSocket].
 //
 // If the connection is closed while the client still sends, as after a 413, Close first reads the rest. An immediate close would reset
 // the connection, and a client that sends everything before it reads would never see the response (RFC 9112 section 9.6).
@@ -43,6 +43,7 @@ type Conn struct {
 
 	listener *listener
 	socket   *net.TCPConn
+	timed    timedSocket    // the socket with the write timeout
 	records  *recordBatcher // below TLS; nil: there is none
 	ip       netip.Addr     // of the client
 	limitKey netip.Addr     // counts the connections of one client; zero: not counted
@@ -213,7 +214,10 @@ func (c *Conn) waitForNextRequest() bool {
 
 // Write writes with the write timeout.
 func (c *Conn) Write(b []byte) (int, error) {
-	if err := c.SetWriteDeadline(time.Now().Add(c.listener.writeTimeout)); err != nil {
+	if c.isStream {
+		return c.Conn.Write(b)
+	}
+	if err := c.timed.setTimeout(c.timed.timeout); err != nil {
 		return 0, err
 	}
 	if c.records != nil {
@@ -224,14 +228,14 @@ func (c *Conn) Write(b []byte) (int, error) {
 
 // splicer is a body that the kernel can copy to a socket. If SpliceTo returns 0 and no error, the body must be read instead.
 type splicer interface {
-	SpliceTo(client *net.TCPConn, size int64, timeout time.Duration) (int64, error)
+	SpliceTo(writeRaw func(try func(socket uintptr) bool) error, size int64) (int64, error)
 }
 
 // ReadFrom sends a body of known length, which fasthttp passes as an [io.LimitedReader]. Without TLS, the kernel may copy it.
 func (c *Conn) ReadFrom(r io.Reader) (int64, error) {
 	if limited, ok := r.(*io.LimitedReader); ok && c.listener.tls == nil {
 		if body, ok := limited.R.(splicer); ok {
-			if n, err := body.SpliceTo(c.socket, limited.N, c.listener.writeTimeout); n > 0 || err != nil {
+			if n, err := body.SpliceTo(c.timed.writeRaw, limited.N); n > 0 || err != nil {
 				return n, err
 			}
 		}

@@ -100,7 +100,9 @@ func (l *listener) Accept() (net.Conn, error) {
 
 // newConn wraps a socket. It returns nil if its client has too many connections.
 func (l *listener) newConn(socket *net.TCPConn) net.Conn {
-	conn := &Conn{Conn: rawsock.Wrap(socket), socket: socket, listener: l, ip: remoteIP(socket)}
+	conn := &Conn{socket: socket, listener: l, ip: remoteIP(socket)}
+	conn.timed = timedSocket{Conn: rawsock.Wrap(socket), tcp: socket, timeout: l.writeTimeout, progress: sendProgress}
+	conn.Conn = &conn.timed
 	if !l.track(conn) {
 		l.rejects.counter.Inc()
 		l.reject(socket)

@@ -25,6 +25,16 @@ func setAckTimeout(conn *net.TCPConn, timeout time.Duration) {
 	})
 }
 
+// sendProgress returns how many bytes the client has acknowledged in all, and for how long the kernel could send nothing.
+func sendProgress(conn *net.TCPConn) (received uint64, pause time.Duration) {
+	control(conn, func(fd int) {
+		if info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
+			received, pause = info.Bytes_acked, time.Duration(info.Last_data_sent)*time.Millisecond
+		}
+	})
+	return received, pause
+}
+
 // tcpEstablished is TCP_ESTABLISHED of the kernel. In any other state the other side has closed the connection.
 const tcpEstablished = 1
 

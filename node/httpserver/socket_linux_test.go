@@ -38,3 +38,22 @@ func TestUnreadResponseNeedsLittleMemory(t *testing.T) {
 		return err == nil && !strings.Contains(string(sockets), socket)
 	})
 }
+
+func TestKernelReportsProgress(t *testing.T) {
+	t.Parallel()
+	l := newServer(t, nil).listener
+	dial(t, l.Addr().String())
+	accepted, err := l.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer accepted.Close()
+	if _, err := accepted.Write(make([]byte, minProgress)); err != nil {
+		t.Fatal(err)
+	}
+	s := &unwrap(accepted).timed
+	testutil.Eventually(t, "the client has acknowledged the bytes, and a pause has begun", func() bool {
+		received, pause := s.progress(s.tcp)
+		return received == minProgress && pause > 0
+	})
+}

@@ -1,0 +1,71 @@
+package httpserver
+
+import (
+	"net"
+	"sync/atomic"
+	"time"
+)
+
+// minProgress is how many bytes a client must receive within the write timeout. With 5 seconds that is 26 kbit/s, less than GPRS has.
+const minProgress = 16 << 10
+
+// timedSocket is a client's socket with the write timeout. It lies below TLS, because TLS cannot continue after a timeout.
+//
+// The kernel only wakes a blocked write when half of maxUnsent was sent. At 100 kbit/s that takes 10 seconds, although the client receives all
+// the time. So after a timeout, the socket asks the kernel what the client has received.
+type timedSocket struct {
+	net.Conn
+
+	tcp      *net.TCPConn
+	timeout  time.Duration
+	progress func(*net.TCPConn) (received uint64, pause time.Duration) // see sendProgress
+
+	deadline atomic.Int64 // of the last write, in Unix nanoseconds
+	received uint64       // bytes, at the last timeout
+}
+
+// setTimeout lets the next writes wait for so long.
+func (s *timedSocket) setTimeout(timeout time.Duration) error {
+	deadline := time.Now().Add(timeout)
+	s.deadline.Store(deadline.UnixNano())
+	return s.SetWriteDeadline(deadline)
+}
+
+// Write waits as long as the client makes progress.
+func (s *timedSocket) Write(b []byte) (written int, err error) {
+	for {
+		n, err := s.Conn.Write(b[written:])
+		if written += n; err == nil || !s.extendTimeout(err) {
+			return written, err
+		}
+	}
+}
+
+// writeRaw calls try until it returns true, as [syscall.RawConn.Write] does. It waits as long as the client makes progress.
+func (s *timedSocket) writeRaw(try func(socket uintptr) bool) error {
+	raw, err := s.tcp.SyscallConn()
+	if err != nil {
+		return err
+	}
+	_ = s.setTimeout(s.timeout) // if the connection is closed, the write fails too
+	for {
+		if err := raw.Write(try); err == nil || !s.extendTimeout(err) {
+			return err
+		}
+	}
+}
+
+// extendTimeout reports whether a write that has failed can continue.
+//
+// Example: the timeout is 5 s. The client has received 40 KiB since the last timeout, but nothing for 2 s. The write can wait for 3 more.
+func (s *timedSocket) extendTimeout(err error) bool {
+	if !isTimeout(err) || time.Now().UnixNano() < s.deadline.Load() { // an earlier deadline interrupts a WebSocket
+		return false
+	}
+	received, pause := s.progress(s.tcp)
+	if received < s.received+minProgress {
+		return false
+	}
+	s.received = received
+	return s.setTimeout(s.timeout-pause) == nil
+}

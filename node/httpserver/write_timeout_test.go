@@ -1,0 +1,63 @@
+package httpserver
+
+import (
+	"net"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// slowClient returns a socket whose client receives so many bytes each second, until it stops.
+func slowClient(t *testing.T, bytesPerSecond int, stopAfter time.Duration) *timedSocket {
+	t.Helper()
+	server, client := net.Pipe()
+	t.Cleanup(func() { client.Close() })
+	start := time.Now()
+	go func() {
+		buffer := make([]byte, bytesPerSecond)
+		for time.Sleep(time.Second / 2); time.Since(start) < stopAfter; time.Sleep(time.Second) {
+			if _, err := client.Read(buffer); err != nil {
+				return
+			}
+		}
+	}()
+	return &timedSocket{Conn: server, timeout: 5 * time.Second, progress: func(*net.TCPConn) (uint64, time.Duration) {
+		active := min(time.Since(start), stopAfter)
+		return uint64(bytesPerSecond) * uint64(active/time.Second), time.Since(start) - active
+	}}
+}
+
+func TestWriteWaitsWhileTheClientReceives(t *testing.T) {
+	t.Parallel()
+	const size = 100_000
+	f := func(name string, bytesPerSecond int, stopAfter time.Duration, wantBytes int, wantTime time.Duration) {
+		t.Helper()
+		synctest.Test(t, func(t *testing.T) {
+			s, start := slowClient(t, bytesPerSecond, stopAfter), time.Now()
+			s.setTimeout(s.timeout)
+			n, err := s.Write(make([]byte, size))
+			if took := time.Since(start); n != wantBytes || isTimeout(err) != (n < size) || took != wantTime {
+				t.Errorf("%s: wrote %d bytes in %s (error %v), want %d in %s", name, n, took, err, wantBytes, wantTime)
+			}
+			time.Sleep(stopAfter) // until the client ends
+		})
+	}
+	f("40 kbit/s", 5000, 20*time.Second, size, 19500*time.Millisecond)
+	f("nothing", 5000, 0, 0, 5*time.Second)
+	f("it stops after 9 seconds", 5000, 9*time.Second, 45_000, 14*time.Second)
+	f("a few bytes to keep the connection", 100, 5*time.Second, 500, 5*time.Second)
+}
+
+// The end of a WebSocket interrupts its writes.
+func TestEarlierDeadlineEndsAWrite(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s, start := slowClient(t, 20_000, 2*time.Second), time.Now()
+		s.setTimeout(s.timeout)
+		time.AfterFunc(2*time.Second, func() { s.SetDeadline(time.Unix(1, 0)) })
+		if _, err := s.Write(make([]byte, 100_000)); !isTimeout(err) || time.Since(start) != 2*time.Second {
+			t.Errorf("got %v after %s, want a timeout after 2s", err, time.Since(start))
+		}
+		time.Sleep(time.Second) // until the client ends
+	})
+}
