@@ -202,11 +202,18 @@ func (s *Stream) sendStream(resp *fasthttp.Response) error {
 	}
 }
 
+// sendTrailers ends the response. What is encoded must be sent, because it changes the compression table of the connection. Otherwise, later
+// responses get the fields of other ones, see TestResetBeforeTrailers.
 func (s *Stream) sendTrailers(h *fasthttp.ResponseHeader) error {
 	c := s.conn
-	c.mu.Lock()
+	if len(h.PeekTrailerKeys()) == 0 {
+		return s.send(nil, true, c.WriteTimeout)
+	}
+	if err := s.lockForHeader(); err != nil {
+		return err
+	}
 	trailers := c.encodeTrailers(h)
-	if len(trailers) == 0 || s.err != nil {
+	if len(trailers) == 0 {
 		c.mu.Unlock()
 		return s.send(nil, true, c.WriteTimeout)
 	}
