@@ -143,7 +143,11 @@ func TestHTTP2StreamsCountAsConnections(t *testing.T) {
 	send(t, c, "GET", n.URL("/"), nil) // opens the one connection that all use
 	var all sync.WaitGroup
 	for range 4 { // and the connection itself
-		all.Go(func() { send(t, c, "GET", n.URL("/open/x"), nil) })
+		all.Go(func() {
+			for send(t, c, "GET", n.URL("/open/x"), nil).Status == http.StatusTooManyRequests {
+				t.Log("the first request still counts") // for a moment after its response
+			}
+		})
 	}
 	for range 4 {
 		<-arrived

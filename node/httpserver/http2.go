@@ -56,7 +56,8 @@ func (c http2Conn) Read(b []byte) (int, error) {
 // SetReadDeadline implements [net.Conn].
 func (c http2Conn) SetReadDeadline(t time.Time) error { return c.Conn.Conn.SetReadDeadline(t) }
 
-// serveStream responds to a request of an HTTP/2 connection. It counts as a connection of its client.
+// serveStream responds to a request of an HTTP/2 connection. It counts as a connection of its client until the response was sent,
+// because a client that does not read keeps the response in memory.
 func (s *Server) serveStream(stream *h2.Stream, ctx *fasthttp.RequestCtx) {
 	parent := stream.Conn().(http2Conn).Conn
 	conn := &Conn{Conn: stream, listener: s.listener, ip: parent.ip, isStream: true}
@@ -66,14 +67,26 @@ func (s *Server) serveStream(stream *h2.Stream, ctx *fasthttp.RequestCtx) {
 	} else {
 		ctx.Init2(conn, nil, false)
 	}
-	switch {
-	case stream.IsTooLarge():
+	if !s.listener.count(conn) {
+		s.rejectStream(stream, ctx)
+		return
+	}
+	stream.AfterResponse(func() { s.listener.uncount(conn) })
+	if stream.IsTooLarge() {
 		s.respondInvalid(ctx, problem.HeadersTooLarge)
-	case !s.listener.count(conn):
+		return
+	}
+	s.http.Handler(ctx)
+}
+
+// rejectStream responds with 429. A client can leave that unread too, so streams beyond maxRejecting are reset.
+func (s *Server) rejectStream(stream *h2.Stream, ctx *fasthttp.RequestCtx) {
+	select {
+	case s.listener.rejects.sem <- struct{}{}:
+		stream.AfterResponse(func() { <-s.listener.rejects.sem })
 		s.respondInvalid(ctx, problem.TooManyConnections)
 	default:
-		defer s.listener.uncount(conn)
-		s.http.Handler(ctx)
+		stream.Refuse()
 	}
 }
 

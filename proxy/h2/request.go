@@ -22,7 +22,8 @@ type Stream struct {
 	ctx        *fasthttp.RequestCtx
 	isTooLarge bool // its header
 	isBlocked  bool
-	sendErr    error // why the response has ended early
+	sendErr    error  // why the response has ended early
+	afterSend  func() // nil: nothing is called
 
 	// expectsContinue is true if the client waits for a response with status 100 before it sends the body.
 	expectsContinue bool
@@ -52,6 +53,12 @@ func (s *Stream) OnAbort(f func()) {
 		f()
 	}
 }
+
+// AfterResponse calls f when the response was sent, or has failed. That can be long after the handler has returned. Only the handler may call it.
+func (s *Stream) AfterResponse(f func()) { s.afterSend = f }
+
+// Refuse resets the stream, and tells the client that it can send the request again.
+func (s *Stream) Refuse() { s.reset(refusedStream) }
 
 // openStream prepares the handler for a request. startHandlers runs it.
 func (c *conn) openStream(b *headerBlock) error {
@@ -104,6 +111,9 @@ func (s *Stream) run() {
 	}
 	if s.sendErr = s.respond(&ctx.Response, ctx.IsHead()); s.sendErr == nil {
 		s.linger()
+	}
+	if s.afterSend != nil {
+		s.afterSend()
 	}
 	s.end()
 	_ = ctx.Response.CloseBodyStream() // before the handler releases what belongs to the request
