@@ -302,6 +302,7 @@ func (c *Cache) end(f *fetch) {
 	defer c.mu.Unlock()
 	c.releaseLocked(f)
 	delete(c.running, f)
+	f.old = nil // a slow client keeps the fetch in memory
 	f.isOver = true
 }
 

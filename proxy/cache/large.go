@@ -51,8 +51,12 @@ func (l *largeBodies) canSend(e *entry, client netip.Addr) bool {
 
 // send makes body, which is a part of e, that of a response.
 func (l *largeBodies) send(e *entry, body []byte, req *Request, resp *fasthttp.Response) {
-	if len(body) <= maxWhole {
+	if len(e.body) <= maxWhole {
 		resp.SetBodyRaw(body)
+		return
+	}
+	if len(body) <= maxWhole {
+		resp.SetBody(body) // a copy, because a small range would keep the whole body in memory
 		return
 	}
 	l.mu.Lock()

@@ -11,9 +11,7 @@ import (
 
 // respond responds to a request with an entry.
 func (c *Cache) respond(e *entry, r *Request, resp *fasthttp.Response, now time.Time) {
-	if body := e.respond(r.HTTP, resp, now); r.HTTP.Header.IsHead() {
-		resp.SetBodyRaw(body) // only for Content-Length
-	} else {
+	if body := e.respond(r.HTTP, resp, now); !r.HTTP.Header.IsHead() {
 		c.sending.send(e, body, r, resp)
 	}
 }
