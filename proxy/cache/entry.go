@@ -80,16 +80,20 @@ func (e *entry) setHeader(h *fasthttp.ResponseHeader) {
 func (e *entry) setBody(body []byte) {
 	e.body = body
 	e.header.SetContentLength(len(body))
-	e.size = entryOverhead + cap(body) + len(e.variant)
+	e.size = entryOverhead + cap(body) + len(e.variant) + len(e.etag) + cap(e.tags)*tagOverhead
+	for _, tag := range e.tags {
+		e.size += len(tag) + 1 // they are parts of a copy of their header
+	}
 	for name, value := range e.header.All() {
 		e.size += len(name) + len(value) + headerOverhead
 	}
 }
 
-// What Go needs for an entry and for each header, besides the text.
+// What Go needs for an entry, for each header and for each tag, besides the text.
 const (
 	entryOverhead  = 1024
 	headerOverhead = 64
+	tagOverhead    = 16
 )
 
 // headersOfOneRequest describe the request to which the upstream has responded. Others must not see them: they would get the quota of another

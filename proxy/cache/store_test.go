@@ -2,6 +2,7 @@ package cache
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/valyala/fasthttp"
@@ -99,4 +100,21 @@ func (f benchmarkFetch) Fetch(InterimSender) error {
 	h.SetContentType("application/json")
 	f.response.SetBody(make([]byte, 1<<10))
 	return nil
+}
+
+// Content management systems send hundreds of tags. They need several times the memory of their header.
+func TestTagsCountForTheSize(t *testing.T) {
+	t.Parallel()
+	const tags, tag = 500, "node:1234 "
+	sizeWith := func(name string) int {
+		var h fasthttp.ResponseHeader
+		h.Set(name, strings.Repeat(tag, tags))
+		var e entry
+		e.setHeader(&h)
+		e.setBody(nil)
+		return e.size
+	}
+	if got, want := sizeWith("Cache-Tag")-sizeWith("Other-Tag"), tags*(len(tag)+16); got < want {
+		t.Errorf("the tags count as %d bytes, want at least %d for their strings", got, want)
+	}
 }
