@@ -89,27 +89,41 @@ func (c *conn) recycle(buffer []byte) {
 	}
 }
 
-// flush writes the output.
+// flush writes the output until there is none.
 func (c *conn) flush() error {
+	for {
+		c.writeOutput()
+		c.mu.Lock()
+		err := c.err
+		if len(c.output) == 0 || err != nil {
+			c.willFlush = false
+			c.mu.Unlock()
+			return err
+		}
+		c.mu.Unlock()
+	}
+}
+
+// writeOutput writes the output that is there now. After an error, the next read fails as well.
+func (c *conn) writeOutput() {
 	c.writing.Lock()
 	defer c.writing.Unlock()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for len(c.output) > 0 && c.err == nil {
-		frames := c.output
-		c.output, c.spare = c.spare[:0], nil
-		c.offerRoom()
-		c.mu.Unlock()
-		_, err := c.net.Write(frames)
-		c.mu.Lock()
-		c.recycle(frames)
-		if err != nil && c.err == nil {
-			c.err = err
-			c.wakeWriters()
-		}
+	if len(c.output) == 0 || c.err != nil {
+		return
 	}
-	c.willFlush = false
-	return c.err
+	frames := c.output
+	c.output, c.spare = c.spare[:0], nil
+	c.offerRoom()
+	c.mu.Unlock()
+	_, err := c.net.Write(frames)
+	c.mu.Lock()
+	c.recycle(frames)
+	if err != nil && c.err == nil {
+		c.err = err
+		c.wakeWriters()
+	}
 }
 
 // flushSoon lets another goroutine write the output. Those that can run now add theirs first, so that one system call writes
@@ -132,7 +146,7 @@ func (c *conn) unlockAndFlush() {
 		return
 	}
 	c.mu.Unlock()
-	_ = c.flush() // after an error, the next read fails as well
+	c.writeOutput() // with flush, this stream would not end before a download that begins now, see TestStreamDoesNotWriteForLaterOnes
 }
 
 // offerRoom wakes the first stream that waits for room in the output. That stream must wake the next one, by calling offerRoom or by causing

@@ -157,3 +157,31 @@ func TestOtherStreamsDoNotExtendEveryWait(t *testing.T) {
 		_ = s.send([]byte("x"), false, timeout)
 	})
 }
+
+// busyLink is a connection on which a download fills the output again during each write.
+type busyLink struct {
+	net.Conn
+	conn   *conn
+	writes int
+}
+
+func (l *busyLink) Write(b []byte) (int, error) {
+	l.conn.mu.Lock()
+	defer l.conn.mu.Unlock()
+	if l.writes++; l.writes < 100 {
+		l.conn.output, l.conn.willFlush = append(l.conn.output, "download"...), true // as after flushSoon
+	}
+	return len(b), nil
+}
+
+// The only stream of a connection writes its end itself. It must not go on writing for a download, which can be that of another client behind a proxy.
+// It would keep its concurrency slot until that download ends.
+func TestStreamDoesNotWriteForLaterOnes(t *testing.T) {
+	t.Parallel()
+	link := &busyLink{}
+	link.conn = newConn(link, testLimits)
+	s := link.conn.newStream(1)
+	if err := s.send(nil, true, time.Minute); err != nil || link.writes != 1 {
+		t.Errorf("got %v after %d writes, want one", err, link.writes)
+	}
+}
