@@ -59,6 +59,9 @@ func (e *entry) canReplaceError(now time.Time) bool { return -e.ttl(now) < e.sta
 func (e *entry) setHeader(h *fasthttp.ResponseHeader) {
 	h.CopyTo(&e.header)
 	for _, name := range headersOfOneRequest() {
+		for _, value := range h.PeekAll(name) {
+			e.size += len(value) // fasthttp keeps the memory of a deleted header
+		}
 		e.header.Del(name)
 	}
 	e.header.Del("Age")
@@ -80,7 +83,7 @@ func (e *entry) setHeader(h *fasthttp.ResponseHeader) {
 func (e *entry) setBody(body []byte) {
 	e.body = body
 	e.header.SetContentLength(len(body))
-	e.size = entryOverhead + cap(body) + len(e.variant) + len(e.etag) + cap(e.tags)*tagOverhead
+	e.size += entryOverhead + cap(body) + len(e.variant) + len(e.etag) + cap(e.tags)*tagOverhead
 	for _, tag := range e.tags {
 		e.size += len(tag) + 1 // they are parts of a copy of their header
 	}

@@ -118,3 +118,15 @@ func TestTagsCountForTheSize(t *testing.T) {
 		t.Errorf("the tags count as %d bytes, want at least %d for their strings", got, want)
 	}
 }
+
+func TestRemovedHeadersCountForTheSize(t *testing.T) {
+	t.Parallel()
+	const length = 8 << 10
+	var h fasthttp.ResponseHeader
+	h.Set("Server-Timing", strings.Repeat("a", length))
+	var e entry
+	e.setHeader(&h)
+	if e.setBody(nil); e.size < length {
+		t.Errorf("the entry counts as %d bytes, but keeps %d", e.size, length)
+	}
+}
