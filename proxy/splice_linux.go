@@ -75,10 +75,10 @@ func (s *splicedBody) SpliceTo(writeRaw func(func(uintptr) bool) error, size int
 			return size - s.left, s.body.brokeOff(err)
 		}
 		s.body.ex.BytesSent += int64(n)
-		if err := drain(pipe[0], writeRaw, n); err != nil {
+		sent, err := drain(pipe[0], writeRaw, n)
+		if s.left -= int64(sent); err != nil {
 			return size - s.left, err
 		}
-		s.left -= int64(n)
 	}
 	s.body.ended = true
 	return size, nil
@@ -112,14 +112,14 @@ func (s *splicedBody) fill(pipe int) (int, error) {
 	return n, err
 }
 
-// drain moves n bytes from a pipe to the client.
-func drain(pipe int, writeRaw func(func(uintptr) bool) error, n int) (err error) {
-	for n > 0 && err == nil {
+// drain moves n bytes from a pipe to the client. After an error, it returns how many it has moved.
+func drain(pipe int, writeRaw func(func(uintptr) bool) error, n int) (sent int, err error) {
+	for sent < n && err == nil {
 		var moved int
-		moved, err = whenReady(writeRaw, func(socket int) (int, error) { return splice(pipe, socket, n) })
-		n -= moved
+		moved, err = whenReady(writeRaw, func(socket int) (int, error) { return splice(pipe, socket, n-sent) })
+		sent += moved
 	}
-	return err
+	return sent, err
 }
 
 // whenReady repeats move until the socket is ready for it. repeat is a method of [syscall.RawConn].
