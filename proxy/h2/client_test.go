@@ -287,3 +287,28 @@ func TestSilentServerGetsNoFurtherRequests(t *testing.T) {
 		}
 	})
 }
+
+// Bytes beyond content-length are no part of the body. A reader that passed them on would break the protocol itself.
+func TestBodyEndsAtItsDeclaredLength(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		here, there := net.Pipe()
+		defer there.Close()
+		c := NewClient(here, testLimits)
+		go func() { _, _ = io.Copy(io.Discard, there) }()
+		s := c.Open(newRequest("GET", "/", ""), "http", time.Minute)
+		defer s.Close()
+		var block bytes.Buffer
+		encoder, framer := hpack.NewEncoder(&block), http2.NewFramer(there, nil)
+		_ = encoder.WriteField(hpack.HeaderField{Name: ":status", Value: "200"})
+		_ = encoder.WriteField(hpack.HeaderField{Name: "content-length", Value: "4"})
+		_ = framer.WriteSettings()
+		_ = framer.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: block.Bytes(), EndHeaders: true})
+		_ = framer.WriteData(1, false, []byte("bo"))
+		_ = framer.WriteData(1, true, []byte("dy and more"))
+		synctest.Wait()
+		if body, err := io.ReadAll(s); string(body) != "bo" || err == nil {
+			t.Errorf("got %q and %v, want the first frame and an error", body, err)
+		}
+	})
+}

@@ -237,13 +237,13 @@ func (s *stream) receive(f *frame, size int) error {
 	if s.body.Len()+s.consumed+size > s.window {
 		return streamError{s.id, flowControlError}
 	}
-	s.body.Write(f.payload)
-	s.consumed += size - len(f.payload) // padding
 	if s.remaining >= 0 {
 		if s.remaining -= int64(len(f.payload)); s.remaining < 0 {
 			return streamError{s.id, protocolError}
 		}
 	}
+	s.body.Write(f.payload)             // after the check, or a reader would get the surplus; see TestBodyEndsAtItsDeclaredLength
+	s.consumed += size - len(f.payload) // padding
 	if f.has(flagEndStream) {
 		return s.endBody()
 	}
