@@ -166,6 +166,27 @@ func TestCachePassesSmallPartsOn(t *testing.T) {
 	}
 }
 
+// The status is 200, so only the error in the log shows that the upstream has failed.
+func TestCacheLogsBodiesThatBreakOff(t *testing.T) {
+	t.Parallel()
+	n, upstream := start(t, `routes: [{path: "/*", upstream: "${UPSTREAM}", cache: {}}]`)
+	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
+		control, length, hasLength := strings.Cut(r.URL.Path[1:], "/")
+		w.Header().Set("Cache-Control", control)
+		if hasLength {
+			w.Header().Set("Content-Length", length)
+		}
+		sendEvent(w, "first")
+		panic(http.ErrAbortHandler)
+	})
+	for _, path := range []string{"/private", "/private/100000", "/private/2000000", "/max-age=60", "/max-age=60/100000"} {
+		dial(t, n, "GET "+path+" HTTP/1.1\r\nHost: shop.example\r\n\r\n")
+		if line := waitForLog(t, n, `"path":"`+path+`"`); !strings.Contains(line, `"error":"response broke off: unexpected EOF"`) {
+			t.Errorf("the log line is %s, want the error of the upstream", line)
+		}
+	}
+}
+
 // cacheClient sends requests to a page, whose response says which request it is for. The table has the answers of the upstream, by path.
 type cacheClient struct {
 	t     *testing.T

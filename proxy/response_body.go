@@ -28,6 +28,9 @@ const (
 // ErrIncomplete means that the client has not received the whole body. It is normal that a client ends an event stream, so that is no error.
 var ErrIncomplete = errors.New("response is incomplete: usually the client has disconnected, or read nothing for server.write_timeout_ms")
 
+// ErrBrokeOff means that the upstream has failed in the middle of a streamed body.
+var ErrBrokeOff = errors.New("response broke off")
+
 // receive reads a response. If its body is to be streamed, it reads only the header.
 func receive(r *bufio.Reader, c *conn, ex *Exchange) attemptResult {
 	if err := readFinalHead(ex, r, c); err != nil {
@@ -215,8 +218,8 @@ func (r *responseBody) brokeOff(err error) error {
 	if r.ex.abort.happened() {
 		return context.Canceled
 	}
-	r.ex.BodyErr = fmt.Errorf("response broke off: %w", err)
-	return err
+	r.ex.BodyErr = fmt.Errorf("%w: %w", ErrBrokeOff, err)
+	return r.ex.BodyErr
 }
 
 // SupportsBodyWriteTo makes fasthttp use WriteTo.

@@ -151,7 +151,10 @@ type watchedBody struct {
 // Read implements [io.Reader].
 func (b *watchedBody) Read(p []byte) (int, error) {
 	n, err := b.Body.Read(p)
-	b.note(int64(n), err)
+	b.exchange.BytesSent += int64(n)
+	if err != nil && !errors.Is(err, io.EOF) {
+		b.exchange.BodyErr = err
+	}
 	return n, err
 }
 
@@ -161,15 +164,11 @@ func (b *watchedBody) SupportsBodyWriteTo() bool { return true }
 // WriteTo implements [io.WriterTo].
 func (b *watchedBody) WriteTo(w io.Writer) (int64, error) {
 	n, err := b.Body.WriteTo(w)
-	b.note(n, nil)
-	return n, err
-}
-
-func (b *watchedBody) note(sent int64, err error) {
-	b.exchange.BytesSent += sent
-	if err != nil && !errors.Is(err, io.EOF) {
+	b.exchange.BytesSent += n
+	if errors.Is(err, proxy.ErrBrokeOff) { // other errors are those of the client, which may end an event stream at any time
 		b.exchange.BodyErr = err
 	}
+	return n, err
 }
 
 func newCachePolicy(route string, c *config.Cache) *cache.Policy {

@@ -172,7 +172,7 @@ func (b *upstreamBody) Read(p []byte) (int, error) {
 		case errors.Is(err, context.Canceled):
 			b.err = err
 		default:
-			b.err = fmt.Errorf("%w: response broke off: %w", problem.UpstreamFailed, err)
+			b.err = fmt.Errorf("%w: %w", problem.UpstreamFailed, err)
 		}
 	}
 	if b.err != nil {
