@@ -2,6 +2,7 @@ package node_test
 
 import (
 	"bufio"
+	"context"
 	"crypto/tls"
 	"errors"
 	"flag"
@@ -13,6 +14,7 @@ import (
 	"runtime"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -700,6 +702,33 @@ func TestHTTP10ClientsGetUnchunkedStreams(t *testing.T) {
 	if err != nil || len(rest) != 2000 || len(resp.TransferEncoding) > 0 || resp.StatusCode != 200 {
 		t.Errorf("got %d, %v and %d more bytes, %v", resp.StatusCode, resp.Header, len(rest), err)
 	}
+}
+
+// After an ordinary close, half a body would look complete. An nginx in front of the gateway could store it for everybody.
+func TestHTTP10ClientsNoticeStreamsThatBreakOff(t *testing.T) {
+	t.Parallel()
+	f := func(cause string, end func(n *harness.Node, breakOff func())) {
+		t.Helper()
+		n, upstream := start(t, streamRoutes, "drain_timeout_ms: 2000")
+		broken, breakOff := context.WithCancel(t.Context())
+		defer breakOff()
+		upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
+			sendEvent(w, "first")
+			<-broken.Done()
+			panic(http.ErrAbortHandler)
+		})
+		_, r := dial(t, n, "GET /open/x HTTP/1.0\r\nHost: a\r\n\r\n")
+		resp, err := http.ReadResponse(r, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		end(n, breakOff)
+		if body, err := io.ReadAll(resp.Body); !errors.Is(err, syscall.ECONNRESET) {
+			t.Errorf("%s: got %q and %v, want a reset", cause, body, err)
+		}
+	}
+	f("the upstream fails", func(_ *harness.Node, breakOff func()) { breakOff() })
+	f("the node stops", func(n *harness.Node, _ func()) { n.Stop() })
 }
 
 func TestSmallPartOfBodyWithLengthIsSentAtOnce(t *testing.T) {

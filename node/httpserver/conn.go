@@ -243,6 +243,17 @@ func (c *Conn) ReadFrom(r io.Reader) (int64, error) {
 	return membudget.Copy(c, r)
 }
 
+// SendUntilClose calls send for a response whose body ends with the connection. If send fails, or if a shutdown closes the connection
+// first, the client gets a reset. After an ordinary close, the body would look complete.
+func (c *Conn) SendUntilClose(send func() error) {
+	_ = c.socket.SetLinger(0) // if the connection is closed, send fails too
+	if send() != nil {
+		_ = c.socket.Close() // without the close_notify of TLS, which also means that the body is complete
+		return
+	}
+	_ = c.socket.SetLinger(-1)
+}
+
 // CloseWrite ends this side of the connection. The client can still send.
 func (c *Conn) CloseWrite() error {
 	if secure, ok := c.Conn.(*tls.Conn); ok {

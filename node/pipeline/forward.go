@@ -115,16 +115,19 @@ func (req *request) startWebSocket() {
 // streamToHTTP10 sends a body of unknown length to a client that does not know chunked encoding. The end of the
 // connection is the end of the body.
 func (req *request) streamToHTTP10() {
-	resp := &req.ctx.Response
+	resp, conn := &req.ctx.Response, req.client.conn
 	resp.Header.Del("Transfer-Encoding")
 	resp.Header.SetContentLength(-2) // fasthttp: until the connection closes
 	req.ctx.HijackSetNoResponse(true)
-	req.client.conn.DelayShutdown()
+	conn.DelayShutdown()
 	httpserver.Hijack(req.ctx, func(client net.Conn) {
 		defer resp.CloseBodyStream() //nolint:errcheck // the client sees an incomplete body
-		if _, err := resp.Header.WriteTo(client); err == nil {
-			_ = resp.BodyWriteTo(client) // without a buffer, which would delay events
-		}
+		conn.SendUntilClose(func() error {
+			if _, err := resp.Header.WriteTo(client); err != nil {
+				return err
+			}
+			return resp.BodyWriteTo(client) // without a buffer, which would delay events
+		})
 	}, func() {
 		_ = resp.CloseBodyStream()
 		req.finish()
