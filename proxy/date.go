@@ -53,5 +53,5 @@ func addDate(h *fasthttp.ResponseHeader, now time.Time) {
 		old.CopyTo(h)
 		return
 	}
-	copyTrailers(&old, h)
+	CopyTrailers(&old, h)
 }

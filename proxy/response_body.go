@@ -284,9 +284,10 @@ func (b *http1Body) Read(p []byte) (int, error) {
 }
 
 // copyTrailers copies the trailer fields to the client's response.
-func (b *http1Body) copyTrailers(to *fasthttp.ResponseHeader) { copyTrailers(&b.parsed.Header, to) }
+func (b *http1Body) copyTrailers(to *fasthttp.ResponseHeader) { CopyTrailers(&b.parsed.Header, to) }
 
-func copyTrailers(from, to *fasthttp.ResponseHeader) {
+// CopyTrailers adds the trailer fields of one response to another one.
+func CopyTrailers(from, to *fasthttp.ResponseHeader) {
 	for _, key := range from.PeekTrailerKeys() {
 		if to.AddTrailerBytes(key) != nil {
 			continue // not allowed as a trailer

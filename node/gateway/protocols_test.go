@@ -65,3 +65,34 @@ func TestMiddlewareDoesNotHoldBackStreams(t *testing.T) {
 		_ = conn.Close()
 	}
 }
+
+// Trailers arrive after the functions have returned. By then, the response is another one than that which the cache has filled.
+func TestTrailersPassMiddlewareAndCache(t *testing.T) {
+	t.Parallel()
+	n, upstream := start(t, gateway.Middleware{"passes": func(c fiber.Ctx) error { return c.Next() }}, ", cache: {}")
+	hasHeader := make(chan struct{})
+	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Cache-Control", r.URL.RawQuery)
+		w.Header().Set("Trailer", "X-Sum")
+		w.(http.Flusher).Flush()
+		<-hasHeader
+		_, _ = io.WriteString(w, "body")
+		w.Header().Set("X-Sum", "42")
+	})
+	http2 := &http.Transport{Protocols: new(http.Protocols)}
+	http2.Protocols.SetUnencryptedHTTP2(true)
+	for protocol, transport := range map[string]*http.Transport{"http1": {}, "http2": http2} {
+		for _, control := range []string{"private", "max-age=60"} {
+			resp, err := (&http.Client{Transport: transport}).Get(n.URL("/passes/" + protocol + "?" + control))
+			if err != nil {
+				t.Fatal(err)
+			}
+			hasHeader <- struct{}{}
+			if body, err := io.ReadAll(resp.Body); string(body) != "body" || strings.Join(resp.Trailer["X-Sum"], ",") != "42" {
+				t.Errorf("%s, %s: got %q, %v and the trailers %v", protocol, control, body, err, resp.Trailer)
+			}
+			_ = resp.Body.Close()
+		}
+		transport.CloseIdleConnections()
+	}
+}

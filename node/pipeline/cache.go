@@ -76,7 +76,7 @@ func (req *request) describeToCache(fetch **cacheFetch) *cache.Request {
 			*fetch = f
 			return f
 		},
-		WatchBody: func(body cache.Body) cache.Body { return &watchedBody{body, &req.exchange} },
+		WatchBody: func(body cache.Body) cache.Body { return &watchedBody{body, &req.exchange, &req.ctx.Response} },
 	}
 	if req.acceptsInterim() {
 		lookup.Interim = req
@@ -146,13 +146,16 @@ type watchedBody struct {
 	cache.Body
 
 	exchange *proxy.Exchange
+	response *fasthttp.Response // has the trailers after the end of the body
 }
 
 // Read implements [io.Reader].
 func (b *watchedBody) Read(p []byte) (int, error) {
 	n, err := b.Body.Read(p)
 	b.exchange.BytesSent += int64(n)
-	if err != nil && !errors.Is(err, io.EOF) {
+	if errors.Is(err, io.EOF) {
+		b.passTrailers()
+	} else if err != nil {
 		b.exchange.BodyErr = err
 	}
 	return n, err
@@ -165,10 +168,20 @@ func (b *watchedBody) SupportsBodyWriteTo() bool { return true }
 func (b *watchedBody) WriteTo(w io.Writer) (int64, error) {
 	n, err := b.Body.WriteTo(w)
 	b.exchange.BytesSent += n
-	if errors.Is(err, proxy.ErrBrokeOff) { // other errors are those of the client, which may end an event stream at any time
+	if err == nil {
+		b.passTrailers()
+	} else if errors.Is(err, proxy.ErrBrokeOff) { // other errors are those of the client, which may end an event stream at any time
 		b.exchange.BodyErr = err
 	}
 	return n, err
+}
+
+// passTrailers is needed on routes with middleware, where the client gets a copy of the response that the cache has filled.
+func (b *watchedBody) passTrailers() {
+	if to := b.exchange.Response; to != nil && to != b.response {
+		proxy.CopyTrailers(&b.response.Header, &to.Header)
+		b.response = to
+	}
 }
 
 func newCachePolicy(route string, c *config.Cache) *cache.Policy {
