@@ -145,10 +145,10 @@ func (b *body) next(limit int) ([]byte, error) {
 // SupportsBodyWriteTo makes fasthttp use WriteTo.
 func (b *body) SupportsBodyWriteTo() bool { return true }
 
-// WriteTo implements [io.WriterTo]. It lets source choose how to send the rest.
+// WriteTo implements [io.WriterTo]. It sends what the cache has received. If the client reads directly, source sends the rest.
 func (b *body) WriteTo(w io.Writer) (written int64, err error) {
-	// With Write, small parts of a body of known length would wait in the buffer of fasthttp. The last byte should wait there until the
-	// response is stored, so that the client's next request is a hit.
+	// ReadFrom sends small parts at once, while Write leaves them in the buffer of fasthttp. See TestCachePassesSmallPartsOn.
+	// The last byte goes through Write. So it waits until the response is stored, and the client's next request is a hit.
 	if client, ok := w.(io.ReaderFrom); ok && b.size > 0 {
 		if written, err = client.ReadFrom(io.LimitReader(b, int64(b.size)-1)); err != nil {
 			return written, err
