@@ -150,7 +150,7 @@ func (b *body) WriteTo(w io.Writer) (written int64, err error) {
 	// ReadFrom sends small parts at once, while Write leaves them in the buffer of fasthttp. See TestCachePassesSmallPartsOn.
 	// The last byte goes through Write. So it waits until the response is stored, and the client's next request is a hit.
 	if client, ok := w.(io.ReaderFrom); ok && b.size > 0 {
-		if written, err = client.ReadFrom(io.LimitReader(b, int64(b.size)-1)); err != nil {
+		if written, err = client.ReadFrom(io.LimitReader(b, int64(b.size-b.read-1))); err != nil {
 			return written, err
 		}
 	}

@@ -322,6 +322,39 @@ func (p *parts) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
+// The last byte waits until the response is stored, also if a function has read the beginning of the body.
+func TestLastByteIsNotSentAtOnce(t *testing.T) {
+	t.Parallel()
+	const body = "0123456789"
+	for _, alreadyRead := range []int{0, 3} {
+		g := newGateway(8<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
+			resp.Header.Set("Cache-Control", "max-age=60")
+			resp.SetBodyStream(strings.NewReader(body), len(body))
+			return nil
+		})
+		_, resp, _ := send(t, g, "GET")
+		_, _ = io.ReadFull(resp.BodyStream(), make([]byte, alreadyRead))
+		var w bufferedClient
+		if err := resp.BodyWriteTo(&w); err != nil || w.sent != body[alreadyRead:9] || w.String() != "9" {
+			t.Errorf("after %d bytes: %q was sent at once and %q waits (error %v), want that 9 waits", alreadyRead, w.sent, w.String(), err)
+		}
+		g.cache.Close()
+	}
+}
+
+// bufferedClient is like the writer of fasthttp: ReadFrom sends at once, and Write fills a buffer.
+type bufferedClient struct {
+	strings.Builder
+
+	sent string
+}
+
+func (c *bufferedClient) ReadFrom(r io.Reader) (int64, error) {
+	all, err := io.ReadAll(r)
+	c.sent += string(all)
+	return int64(len(all)), err
+}
+
 // A slow client keeps a body in memory, also after the cache has removed it. So only half of the memory is used for such bodies,
 // and a quarter of that by one client.
 func TestMemoryForSlowClients(t *testing.T) {
