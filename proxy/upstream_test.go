@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"errors"
+	"fmt"
 	"strings"
 	"sync"
 	"testing"
@@ -58,7 +59,8 @@ func TestSameKeySameBackend(t *testing.T) {
 	u := newTestBackends(t, Options{}).Upstream(configFor("", balance("hash"), func(c *UpstreamConfig) { c.HashBy = "user" },
 		several(WeightedURL{a.url, 1, false}, WeightedURL{b.url, 1, false})))
 	used := map[string]string{}
-	for _, user := range []string{"alice", "bob", "carol", "dave", "erin", "frank", "grace", "heidi", "ivan", "judy", "alice", "bob", "carol"} {
+	for i := range 50 {
+		user := fmt.Sprint("user-", i%40) // the ports are random, and ten users would all have the same backend in one of 512 runs
 		ex := newExchange(t, get("/"))
 		ex.Client.User = user
 		res := forward(t, u, ex)
