@@ -35,13 +35,13 @@ func TestCopyHasALargeBufferOnlyForLargeParts(t *testing.T) {
 		}
 	}
 	const event, much = 100, 1 << 20
-	f([]int{event, event}, 8, 8)
-	f([]int{much, much, much}, 8, 64, 64)
-	f([]int{much, event, event}, 8, 64, 8)
+	f([]int{event, event}, 16, 16)
+	f([]int{much, much, much}, 16, 64, 64)
+	f([]int{much, event, event}, 16, 64, 16)
 	for range largeCopyBuffers.Max {
 		defer largeCopyBuffers.Put(largeCopyBuffers.Get())
 	}
-	f([]int{much, much}, 8, 8)
+	f([]int{much, much}, 16, 16)
 }
 
 func TestCopyEnds(t *testing.T) {
