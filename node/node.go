@@ -232,3 +232,10 @@ func (n *Node) CachedBytes() int {
 	}
 	return n.cache.Stats().Bytes
 }
+
+// SetFragmentation tells the cache how many bytes lie unused between the objects in the heap.
+func (n *Node) SetFragmentation(bytes int) {
+	if n.cache != nil {
+		n.cache.SetFragmentation(bytes)
+	}
+}

@@ -7,16 +7,23 @@ import (
 	"runtime/metrics"
 )
 
+// cacheMemory is the cache of a node.
+type cacheMemory interface {
+	CachedBytes() int
+	SetFragmentation(bytes int)
+}
+
 // adjustGC keeps the garbage collector from doubling the memory of the cache, until ctx ends. By default, Go lets the heap grow to twice what
 // is in use, so a full cache of 256 MiB would need more than 512.
-func adjustGC(ctx context.Context, cachedBytes func() int) {
+func adjustGC(ctx context.Context, cache cacheMemory) {
 	usual := int(readMetric("/gc/gogc:percent"))
 	if usual <= 0 {
 		return // GOGC=off
 	}
 	var afterCollection func(percent int)
 	afterCollection = func(percent int) {
-		next := gcPercent(usual, int(readMetric("/gc/heap/live:bytes")), cachedBytes())
+		cache.SetFragmentation(int(readMetric("/memory/classes/heap/unused:bytes")))
+		next := gcPercent(usual, int(readMetric("/gc/heap/live:bytes")), cache.CachedBytes())
 		if next != percent {
 			debug.SetGCPercent(next)
 		}
@@ -27,16 +34,18 @@ func adjustGC(ctx context.Context, cachedBytes func() int) {
 	afterCollection(usual)
 }
 
+const minGrowth = 8 << 20
+
 // gcPercent returns by how much the heap may grow between two collections, as GOGC does. Only memory beyond 1.25 times the cache counts,
-// so the process stays near 1.5 times its size, also with many connections. But at least an eighth of the cache counts, or collections would be
-// too frequent.
+// so the process stays near 1.5 times its size, also with many connections. But at least an eighth of the cache and minGrowth count, or
+// collections would be too frequent.
 //
 // Example: the cache has 256 MiB. If 300 MiB are in use, the heap may grow by 32. If 400 are in use, it may grow by 80, which is 20 %.
 func gcPercent(usual, live, cached int) int {
 	if live == 0 {
 		return usual // there was no collection yet
 	}
-	return min(usual, max(1, usual*max(live-cached-cached/4, cached/8)/live))
+	return min(usual, max(1, usual*max(live-cached-cached/4, cached/8, minGrowth)/live))
 }
 
 func readMetric(name string) uint64 {

@@ -44,6 +44,7 @@ type store struct {
 	mu        sync.Mutex
 	items     map[urlID]*list.Element
 	segments  [2]segment
+	lost      int // bytes of max that cannot be used, see [Cache.SetFragmentation]
 	evictions int
 }
 
@@ -124,15 +125,24 @@ func (s *store) remove(e *list.Element) {
 // evict moves resources from the second to the first segment, and removes the oldest ones there, until both have the right size.
 func (s *store) evict() {
 	once, again := &s.segments[0], &s.segments[1]
-	for again.size > s.max/5*4 {
+	room := s.max - s.lost
+	for again.size > room/5*4 {
 		oldest := again.recent.Back()
 		s.remove(oldest)
 		s.add(oldest.Value.(*item), 0)
 	}
-	for once.size+again.size > s.max {
+	for once.size+again.size > room {
 		s.remove(once.recent.Back())
 		s.evictions++
 	}
+}
+
+// setLost makes the store smaller by so many bytes. An eighth of it remains, so the largest resource still fits.
+func (s *store) setLost(bytes int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.lost = min(max(bytes, 0), s.max-s.max/maxShare)
+	s.evict()
 }
 
 func (s *store) delete(id urlID) {
