@@ -20,8 +20,8 @@ import (
 )
 
 const (
-	cacheMiB   = 256 // the default
-	cacheToken = "a-token-for-the-admin-port"
+	defaultCacheMiB = 256
+	cacheToken      = "a-token-for-the-admin-port"
 )
 
 // cacheBench measures the cache of the gateway.
@@ -53,7 +53,16 @@ func measureCache(tb testing.TB, env *benchenv.Env) {
 	f("CPU per hit of 1 KiB, beside `proxy_cache` of nginx", b.hitBesideNginx(1<<10), 1)
 	f("the same with 16 KiB", b.hitBesideNginx(16<<10), 1.1)
 	f("slowest of 20 purges on three nodes, ms", b.purge(), 100)
-	f(fmt.Sprintf("most memory with a cache of %d MiB: invented URLs and 1,000 large bodies at once, MiB", cacheMiB), b.memory(), 1.5*cacheMiB+60)
+	for _, mib := range []int{32, 64, 128, defaultCacheMiB} {
+		withURLs, withBodies := b.memory(mib)
+		most, thenBodies := 1.5*float64(mib)+60, "the same, and then 1,000 large bodies at once"
+		f(fmt.Sprintf("most memory with a cache of %d MiB and invented URLs, MiB", mib), withURLs, most)
+		if mib < 128 { // see "Memory" in docs/cache.md
+			fmt.Printf("| %s | %s | none; %g is too little for so many connections |\n", thenBodies, threeDigits(withBodies), most)
+			continue
+		}
+		f(thenBodies, withBodies, most)
+	}
 	f("p99 while the upstream hangs, after the first timeout, ms", b.hangingUpstream(), 10)
 }
 
@@ -70,11 +79,11 @@ func (b *cacheBench) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 // startNode starts a node whose route has a timeout. join is the gossip address of another one, or empty.
-func (b *cacheBench) startNode(timeout time.Duration, join string) cacheNode {
+func (b *cacheBench) startNode(cacheMiB int, timeout time.Duration, join string) cacheNode {
 	addr, n := b.env.Addr(), cacheNode{admin: b.env.Addr(), gossip: b.env.Addr()}
 	port := func(addr string) string { return strings.TrimPrefix(addr, "127.0.0.1:") }
 	config := b.env.File("cache-"+addr+".yaml", fmt.Sprintf(`
-server: {host: 127.0.0.1, port: %s, cache_bytes: %d, trusted_proxies: [127.0.0.1]}
+server: {host: 127.0.0.1, port: %s, cache_bytes: %d, write_timeout_ms: 60000, trusted_proxies: [127.0.0.1]}
 admin: {port: %s, token: %q}
 cluster: {bind: %q, join: [%q]}
 log: {access: "off"}
@@ -94,7 +103,7 @@ func (b *cacheBench) hitBesideNginx(size int) float64 {
 	addr, path := b.env.Addr(), fmt.Sprint("/page?bytes=", size)
 	nginx := b.env.StartProxy(addr, b.env.Nginx(addr, "proxy_cache pages; "+benchenv.NginxForwards, "proxy_cache_path pages keys_zone=pages:1m;")...)
 	defer nginx.Stop()
-	gateway := b.startNode(time.Minute, "")
+	gateway := b.startNode(defaultCacheMiB, time.Minute, "")
 	defer gateway.Stop()
 	cpu := func(p *benchenv.Proxy) float64 {
 		harness.Request(b.tb, "GET", "http://"+p.Addr+path, "") // it is stored
@@ -111,8 +120,8 @@ func (b *cacheBench) hitBesideNginx(size int) float64 {
 
 // purge returns the longest time in milliseconds until no node has had the page.
 func (b *cacheBench) purge() (slowest float64) {
-	first := b.startNode(time.Minute, "")
-	nodes := []cacheNode{first, b.startNode(time.Minute, first.gossip), b.startNode(time.Minute, first.gossip)}
+	first := b.startNode(defaultCacheMiB, time.Minute, "")
+	nodes := []cacheNode{first, b.startNode(defaultCacheMiB, time.Minute, first.gossip), b.startNode(defaultCacheMiB, time.Minute, first.gossip)}
 	admin := func(method, path, body string) string {
 		return harness.Request(b.tb, method, "http://"+first.admin+path, body, "Authorization", "Bearer "+cacheToken).Body
 	}
@@ -138,18 +147,20 @@ func (b *cacheBench) purge() (slowest float64) {
 }
 
 // memory returns the most memory of the process in MiB.
-func (b *cacheBench) memory() float64 {
-	n, urls := b.startNode(time.Minute, ""), 0
+func (b *cacheBench) memory(cacheMiB int) (withURLs, withBodies float64) {
+	n, urls := b.startNode(cacheMiB, time.Minute, ""), 0
 	defer n.Stop()
 	b.load(n.Proxy, 15*duration(), 0, func() string {
 		urls++
 		return fmt.Sprintf("/invented/%d?bytes=2000", urls)
 	})
+	withURLs = n.PeakMiB()
 	const size = 2 << 20
-	var downloads sync.WaitGroup
+	var begun, downloads sync.WaitGroup
+	begun.Add(1000)
 	for i := range 1000 {
 		client := newClient(nil)
-		client.Transport = forwardedFor{client.Transport, fmt.Sprintf("192.0.2.%d", i%250)}
+		client.Transport = parallelClient{client.Transport, fmt.Sprintf("192.0.2.%d", i%250), &begun}
 		downloads.Go(func() {
 			if err := get(client, fmt.Sprintf("http://%s/large/%d?bytes=%d", n.Addr, i, size), size); err != nil {
 				b.tb.Error(err)
@@ -157,25 +168,28 @@ func (b *cacheBench) memory() float64 {
 		})
 	}
 	downloads.Wait()
-	return n.PeakMiB()
+	return withURLs, n.PeakMiB()
 }
 
-// forwardedFor sends requests as a proxy does for a client. A single client would only get a part of the memory.
-type forwardedFor struct {
+// parallelClient sends one request as a proxy does for a client. A single client would only get a part of the memory.
+type parallelClient struct {
 	next   http.RoundTripper
 	client string
+	begun  *sync.WaitGroup // of all clients
 }
 
-// RoundTrip implements [http.RoundTripper].
-func (f forwardedFor) RoundTrip(r *http.Request) (*http.Response, error) {
-	r.Header.Set("X-Forwarded-For", f.client)
-	return f.next.RoundTrip(r)
+// RoundTrip implements [http.RoundTripper]. It returns when all clients have the header of their response, so no download ends before.
+func (p parallelClient) RoundTrip(r *http.Request) (*http.Response, error) {
+	defer p.begun.Wait()
+	defer p.begun.Done()
+	r.Header.Set("X-Forwarded-For", p.client)
+	return p.next.RoundTrip(r)
 }
 
 // hangingUpstream returns the p99 in milliseconds. The load fails for any response but a 200.
 func (b *cacheBench) hangingUpstream() float64 {
 	const path = "/page?bytes=1024&seconds=1"
-	n := b.startNode(2*time.Second, "")
+	n := b.startNode(defaultCacheMiB, 2*time.Second, "")
 	defer n.Stop()
 	harness.Request(b.tb, "GET", "http://"+n.Addr+path, "")
 	b.hangs.Store(true)
