@@ -25,14 +25,26 @@ func setAckTimeout(conn *net.TCPConn, timeout time.Duration) {
 	})
 }
 
-// sendProgress returns how many bytes the client has acknowledged in all, and for how long the kernel could send nothing.
+// sendProgress returns how many bytes the client has received in all, and for how long it has received nothing.
 func sendProgress(conn *net.TCPConn) (received uint64, pause time.Duration) {
 	control(conn, func(fd int) {
 		if info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
-			received, pause = info.Bytes_acked, time.Duration(info.Last_data_sent)*time.Millisecond
+			received, pause = progressOf(info)
 		}
 	})
 	return received, pause
+}
+
+// progressOf also counts the packets behind a lost one (SACK). On a slow link with a long queue, that one needs seconds to arrive again, and
+// Bytes_acked stands still for so long. See TestProgressOnLinkWithLongQueue.
+func progressOf(info *unix.TCPInfo) (received uint64, pause time.Duration) {
+	behindLoss := uint64(info.Sacked) * uint64(info.Snd_mss)
+	unacked := max(info.Bytes_sent-info.Bytes_retrans, info.Bytes_acked) - info.Bytes_acked // tiny packets must not count as full ones
+	pauseMS := info.Last_data_sent                                                          // a client that does not read still responds to probes
+	if info.Unacked > 0 {
+		pauseMS = info.Last_ack_recv // the queue still delivers what was sent seconds ago
+	}
+	return info.Bytes_acked + min(behindLoss, unacked), time.Duration(pauseMS) * time.Millisecond
 }
 
 // tcpEstablished is TCP_ESTABLISHED of the kernel. In any other state the other side has closed the connection.

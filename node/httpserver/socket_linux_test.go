@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
@@ -56,4 +58,22 @@ func TestKernelReportsProgress(t *testing.T) {
 		received, pause := s.progress(s.tcp)
 		return received == minProgress && pause > 0
 	})
+}
+
+// The numbers are those of a link with 40 kbit/s and a queue of 6 seconds. Its downloads broke off at the first lost packet.
+func TestProgressOnLinkWithLongQueue(t *testing.T) {
+	t.Parallel()
+	f := func(name string, info unix.TCPInfo, want uint64, wantPause time.Duration) {
+		t.Helper()
+		info.Bytes_acked, info.Snd_mss, info.Last_data_sent, info.Last_ack_recv = 40_000, 1448, 3000, 200
+		if got, pause := progressOf(&info); got != want || pause != wantPause {
+			t.Errorf("%s: got %d bytes and a pause of %s, want %d and %s", name, got, pause, want, wantPause)
+		}
+	}
+	const lastAck = 200 * time.Millisecond
+	f("packets in the queue", unix.TCPInfo{Bytes_sent: 86_000, Unacked: 32}, 40_000, lastAck)
+	f("packets behind a lost one", unix.TCPInfo{Bytes_sent: 112_000, Bytes_retrans: 20_000, Unacked: 36, Sacked: 17}, 40_000+17*1448, lastAck)
+	f("packets of one byte", unix.TCPInfo{Bytes_sent: 40_040, Bytes_retrans: 4, Unacked: 36, Sacked: 17}, 40_036, lastAck)
+	f("the client only responds to probes", unix.TCPInfo{Bytes_sent: 40_000}, 40_000, 3*time.Second)
+	f("Linux before 4.19 has no Bytes_sent", unix.TCPInfo{Unacked: 36, Sacked: 17}, 40_000, lastAck)
 }
