@@ -2,6 +2,7 @@ package httpserver
 
 import (
 	"net"
+	"os"
 	"sync/atomic"
 	"time"
 )
@@ -20,15 +21,26 @@ type timedSocket struct {
 	timeout  time.Duration
 	progress func(*net.TCPConn) (received uint64, pause time.Duration) // see sendProgress
 
-	deadline atomic.Int64 // of the last write, in Unix nanoseconds
-	received uint64       // bytes, at the last timeout
+	deadline      atomic.Int64 // of the last write, in Unix nanoseconds
+	isInterrupted atomic.Bool  // see SetDeadline
+	received      uint64       // bytes, at the last timeout
+}
+
+// SetDeadline implements [net.Conn]. A deadline in the past interrupts a WebSocket, so the write timeout must not replace it.
+func (s *timedSocket) SetDeadline(t time.Time) error {
+	s.isInterrupted.Store(!t.IsZero() && time.Until(t) < 0)
+	return s.Conn.SetDeadline(t)
 }
 
 // setTimeout lets the next writes wait for so long.
 func (s *timedSocket) setTimeout(timeout time.Duration) error {
 	deadline := time.Now().Add(timeout)
 	s.deadline.Store(deadline.UnixNano())
-	return s.SetWriteDeadline(deadline)
+	err := s.SetWriteDeadline(deadline)
+	if s.isInterrupted.Load() { // checked after the deadline was set, because SetDeadline can run at the same time
+		return os.ErrDeadlineExceeded
+	}
+	return err
 }
 
 // Write waits as long as the client makes progress.
@@ -59,7 +71,7 @@ func (s *timedSocket) writeRaw(try func(socket uintptr) bool) error {
 //
 // Example: the timeout is 5 s. The client has received 40 KiB since the last timeout, but nothing for 2 s. The write can wait for 3 more.
 func (s *timedSocket) extendTimeout(err error) bool {
-	if !isTimeout(err) || time.Now().UnixNano() < s.deadline.Load() { // an earlier deadline interrupts a WebSocket
+	if !isTimeout(err) || time.Now().UnixNano() < s.deadline.Load() { // TLS has a deadline of its own for close_notify
 		return false
 	}
 	received, pause := s.progress(s.tcp)

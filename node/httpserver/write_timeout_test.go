@@ -61,3 +61,19 @@ func TestEarlierDeadlineEndsAWrite(t *testing.T) {
 		time.Sleep(time.Second) // until the client ends
 	})
 }
+
+// A WebSocket can be interrupted just before it writes. A shutdown would wait for that write as long as the client receives.
+func TestWriteAfterInterruptionFails(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s, start := slowClient(t, 5000, 20*time.Second), time.Now()
+		conn := &Conn{timed: timedSocket{Conn: s.Conn, timeout: s.timeout, progress: s.progress}}
+		conn.Conn = &conn.timed
+		conn.SetDeadline(time.Unix(1, 0))
+		if _, err := conn.Write(make([]byte, 100_000)); !isTimeout(err) || time.Since(start) != 0 {
+			t.Errorf("got %v after %s, want a timeout at once", err, time.Since(start))
+		}
+		s.Close()
+		time.Sleep(time.Second) // until the client ends
+	})
+}
