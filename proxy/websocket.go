@@ -109,6 +109,9 @@ func (t *Tunnel) copyOneWay(from io.Reader, source, to net.Conn, count *atomic.I
 			t.lastActivity.Store(time.Now().UnixNano())
 			count.Add(int64(n))
 			_ = to.SetWriteDeadline(time.Now().Add(t.idleTimeout))
+			if t.interrupted.Load() { // the new deadline may have replaced that of interrupt
+				return false
+			}
 			if _, err := to.Write(buffer[:n]); err != nil {
 				return false
 			}

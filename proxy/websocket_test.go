@@ -1,0 +1,31 @@
+package proxy
+
+import (
+	"net"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// interruptingReader interrupts its tunnel just before it returns data.
+type interruptingReader struct{ tunnel *Tunnel }
+
+func (r interruptingReader) Read(b []byte) (int, error) {
+	r.tunnel.interrupt()
+	return len(b), nil
+}
+
+// A shutdown would wait for the idle timeout if the upstream does not read.
+func TestInterruptedTunnelDoesNotWrite(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		client, _ := net.Pipe()
+		upstream, _ := net.Pipe()
+		tunnel, start := &Tunnel{client: client, upstream: newConn(upstream, upstream), idleTimeout: time.Minute}, time.Now()
+		tunnel.copyOneWay(interruptingReader{tunnel}, client, tunnel.upstream, new(atomic.Int64))
+		if took := time.Since(start); took != 0 {
+			t.Errorf("the tunnel has ended after %s", took)
+		}
+	})
+}
