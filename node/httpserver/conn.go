@@ -280,8 +280,21 @@ func (c *Conn) Close() error {
 	if c.bodyUnread.Load() && c.CloseWrite() == nil {
 		c.linger()
 	}
+	c.waitUntilSent()
 	setAckTimeout(c.socket, c.listener.writeTimeout)
 	return c.Conn.Close()
+}
+
+// waitUntilSent waits for the end of the response as a write does. The timeout of setAckTimeout would also drop a client that keeps reading
+// with a small window, see TestCloseWaitsForASlowClient. It does not wait while the node stops, because fasthttp then closes idle connections
+// one after the other.
+func (c *Conn) waitUntilSent() {
+	if c.timed.isInterrupted.Load() || !hasUnsent(c.socket) || c.listener.stopping.Load() || c.listener.isFull() {
+		return
+	}
+	_ = c.CloseWrite()        // with TLS, this only sends close_notify
+	_ = c.socket.CloseWrite() // the kernel wakes the write when the client acknowledges this
+	_ = c.timed.writeRaw(func(uintptr) bool { return !hasUnsent(c.socket) })
 }
 
 // linger reads what the client still sends. It ends early if other clients wait for a file descriptor, or if the node stops.

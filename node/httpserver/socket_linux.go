@@ -47,6 +47,15 @@ func progressOf(info *unix.TCPInfo) (received uint64, pause time.Duration) {
 	return info.Bytes_acked + min(behindLoss, unacked), time.Duration(pauseMS) * time.Millisecond
 }
 
+// hasUnsent reports whether the kernel stores bytes that it has not sent yet.
+func hasUnsent(conn *net.TCPConn) (has bool) {
+	control(conn, func(fd int) {
+		info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
+		has = err == nil && info.Notsent_bytes > 0 && info.State != unix.BPF_TCP_CLOSE // after a reset, the number stays
+	})
+	return has
+}
+
 // tcpEstablished is TCP_ESTABLISHED of the kernel. In any other state the other side has closed the connection.
 const tcpEstablished = 1
 

@@ -2,9 +2,12 @@ package httpserver
 
 import (
 	"fmt"
+	"io"
+	"net"
 	"net/netip"
 	"os"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -76,4 +79,38 @@ func TestProgressOnLinkWithLongQueue(t *testing.T) {
 	f("packets of one byte", unix.TCPInfo{Bytes_sent: 40_040, Bytes_retrans: 4, Unacked: 36, Sacked: 17}, 40_036, lastAck)
 	f("the client only responds to probes", unix.TCPInfo{Bytes_sent: 40_000}, 40_000, 3*time.Second)
 	f("Linux before 4.19 has no Bytes_sent", unix.TCPInfo{Unacked: 36, Sacked: 17}, 40_000, lastAck)
+}
+
+// The kernel drops a closed connection after the timeout of setAckTimeout, even if a client with a small window keeps reading.
+func TestCloseWaitsForASlowClient(t *testing.T) {
+	t.Parallel()
+	const size = 100_000
+	l := newServer(t, func(o *Options) { o.WriteTimeout = time.Minute }).listener
+	dialer := net.Dialer{Control: func(_, _ string, raw syscall.RawConn) error {
+		return raw.Control(func(fd uintptr) { unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUF, 16<<10) })
+	}}
+	client, err := dialer.Dial("tcp", l.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	conn, err := l.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	unwrap(conn).socket.SetWriteBuffer(2 * size)
+	if _, err := conn.Write(make([]byte, size)); err != nil {
+		t.Fatal(err)
+	}
+	closed := make(chan error, 1)
+	go func() { closed <- conn.Close() }()
+	select {
+	case <-closed:
+		t.Fatal("the socket was closed before the end of the response was sent")
+	case <-time.After(100 * time.Millisecond):
+	}
+	if n, err := io.Copy(io.Discard, client); n != size || err != nil {
+		t.Errorf("received %d bytes: %v", n, err)
+	}
+	testutil.Eventually(t, "Close has returned", func() bool { return len(closed) == 1 })
 }

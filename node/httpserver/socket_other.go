@@ -14,5 +14,7 @@ func setAckTimeout(*net.TCPConn, time.Duration) {}
 // sendProgress returns nothing, so on this system each write must end within the timeout.
 func sendProgress(*net.TCPConn) (received uint64, pause time.Duration) { return 0, 0 }
 
+func hasUnsent(*net.TCPConn) bool { return false }
+
 // peerClosed returns false: on this system it is only noticed when the response is written.
 func peerClosed(*net.TCPConn) bool { return false }

@@ -22,7 +22,7 @@ type timedSocket struct {
 	progress func(*net.TCPConn) (received uint64, pause time.Duration) // see sendProgress
 
 	deadline      atomic.Int64 // of the last write, in Unix nanoseconds
-	isInterrupted atomic.Bool  // see SetDeadline
+	isInterrupted atomic.Bool  // by SetDeadline or by the timeout
 	received      uint64       // bytes, at the last timeout
 }
 
@@ -75,7 +75,8 @@ func (s *timedSocket) extendTimeout(err error) bool {
 		return false
 	}
 	received, pause := s.progress(s.tcp)
-	if received < s.received+minProgress {
+	if received < s.received+minProgress || pause >= s.timeout {
+		s.isInterrupted.Store(true)
 		return false
 	}
 	s.received = received
