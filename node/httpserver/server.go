@@ -42,7 +42,7 @@ type Options struct {
 	Addr         string      // host:port
 	TLS          *tls.Config // nil: no TLS
 	ReadTimeout  time.Duration
-	WriteTimeout time.Duration // of each write
+	WriteTimeout time.Duration // see timedSocket
 	IdleTimeout  time.Duration // between two requests
 
 	MaxHeaderBytes    int
