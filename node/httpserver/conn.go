@@ -217,7 +217,7 @@ func (c *Conn) Write(b []byte) (int, error) {
 	if c.isStream {
 		return c.Conn.Write(b)
 	}
-	if err := c.timed.setTimeout(c.timed.timeout); err != nil {
+	if err := c.timed.renewTimeout(); err != nil {
 		return 0, err
 	}
 	if c.records != nil {

@@ -101,7 +101,7 @@ func (l *listener) Accept() (net.Conn, error) {
 // newConn wraps a socket. It returns nil if its client has too many connections.
 func (l *listener) newConn(socket *net.TCPConn) net.Conn {
 	conn := &Conn{socket: socket, listener: l, ip: remoteIP(socket)}
-	conn.timed = timedSocket{Conn: rawsock.Wrap(socket), tcp: socket, timeout: l.writeTimeout, progress: sendProgress}
+	conn.timed = timedSocket{Conn: rawsock.Wrap(socket), tcp: socket, openedAt: time.Now(), timeout: l.writeTimeout, progress: sendProgress}
 	conn.Conn = &conn.timed
 	if !l.track(conn) {
 		l.rejects.counter.Inc()

@@ -42,7 +42,7 @@ func TestTLSRecordsAreSentTogether(t *testing.T) {
 			if err := server.Handshake(); err != nil {
 				t.Fatal(err)
 			}
-			conn := &Conn{Conn: server, records: records, timed: timedSocket{Conn: records, timeout: time.Second}}
+			conn := &Conn{Conn: server, records: records, timed: timedSocket{Conn: records, openedAt: time.Now(), timeout: time.Second}}
 			for _, c := range []struct{ size, mostWrites int }{{1, 1}, {5000, 1}, {1 << 20, 15}, {16<<10 + 1, 2}, {64 << 10, 1}, {1, 1}} {
 				sent, got := make([]byte, c.size), make([]byte, c.size)
 				rand.Read(sent)

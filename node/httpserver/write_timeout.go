@@ -18,10 +18,11 @@ type timedSocket struct {
 	net.Conn
 
 	tcp      *net.TCPConn
+	openedAt time.Time
 	timeout  time.Duration
 	progress func(*net.TCPConn) (received uint64, pause time.Duration) // see sendProgress
 
-	deadline      atomic.Int64 // of the last write, in Unix nanoseconds
+	deadline      atomic.Int64 // of writes, in nanoseconds after openedAt; 0: it is not that of setTimeout
 	isInterrupted atomic.Bool  // by SetDeadline or by the timeout
 	received      uint64       // bytes, at the last timeout
 }
@@ -29,14 +30,29 @@ type timedSocket struct {
 // SetDeadline implements [net.Conn]. A deadline in the past interrupts a WebSocket, so the write timeout must not replace it.
 func (s *timedSocket) SetDeadline(t time.Time) error {
 	s.isInterrupted.Store(!t.IsZero() && time.Until(t) < 0)
+	s.deadline.Store(0)
 	return s.Conn.SetDeadline(t)
+}
+
+// SetWriteDeadline implements [net.Conn]. Such a deadline is never extended. TLS sets one for its close_notify.
+func (s *timedSocket) SetWriteDeadline(t time.Time) error {
+	s.deadline.Store(0)
+	return s.Conn.SetWriteDeadline(t)
+}
+
+// renewTimeout is called before each write. Moving a deadline costs CPU time, so it adds a sixteenth, and does nothing while that lasts.
+func (s *timedSocket) renewTimeout() error {
+	if time.Duration(s.deadline.Load())-time.Since(s.openedAt) >= s.timeout && !s.isInterrupted.Load() {
+		return nil
+	}
+	return s.setTimeout(s.timeout + s.timeout/16)
 }
 
 // setTimeout lets the next writes wait for so long.
 func (s *timedSocket) setTimeout(timeout time.Duration) error {
 	deadline := time.Now().Add(timeout)
-	s.deadline.Store(deadline.UnixNano())
-	err := s.SetWriteDeadline(deadline)
+	s.deadline.Store(int64(deadline.Sub(s.openedAt)))
+	err := s.Conn.SetWriteDeadline(deadline)
 	if s.isInterrupted.Load() { // checked after the deadline was set, because SetDeadline can run at the same time
 		return os.ErrDeadlineExceeded
 	}
@@ -59,7 +75,7 @@ func (s *timedSocket) writeRaw(try func(socket uintptr) bool) error {
 	if err != nil {
 		return err
 	}
-	_ = s.setTimeout(s.timeout) // if the connection is closed, the write fails too
+	_ = s.renewTimeout() // if the connection is closed, the write fails too
 	for {
 		if err := raw.Write(try); err == nil || !s.extendTimeout(err) {
 			return err
@@ -71,7 +87,7 @@ func (s *timedSocket) writeRaw(try func(socket uintptr) bool) error {
 //
 // Example: the timeout is 5 s. The client has received 40 KiB since the last timeout, but nothing for 2 s. The write can wait for 3 more.
 func (s *timedSocket) extendTimeout(err error) bool {
-	if !isTimeout(err) || time.Now().UnixNano() < s.deadline.Load() { // TLS has a deadline of its own for close_notify
+	if !isTimeout(err) || s.deadline.Load() == 0 {
 		return false
 	}
 	received, pause := s.progress(s.tcp)

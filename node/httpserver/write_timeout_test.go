@@ -21,7 +21,7 @@ func slowClient(t *testing.T, bytesPerSecond int, stopAfter time.Duration) *time
 			}
 		}
 	}()
-	return &timedSocket{Conn: server, timeout: 5 * time.Second, progress: func(*net.TCPConn) (uint64, time.Duration) {
+	return &timedSocket{Conn: server, openedAt: start, timeout: 5 * time.Second, progress: func(*net.TCPConn) (uint64, time.Duration) {
 		active := min(time.Since(start), stopAfter)
 		return uint64(bytesPerSecond) * uint64(active/time.Second), time.Since(start) - active
 	}}
@@ -67,7 +67,7 @@ func TestWriteAfterInterruptionFails(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s, start := slowClient(t, 5000, 20*time.Second), time.Now()
-		conn := &Conn{timed: timedSocket{Conn: s.Conn, timeout: s.timeout, progress: s.progress}}
+		conn := &Conn{timed: timedSocket{Conn: s.Conn, openedAt: s.openedAt, timeout: s.timeout, progress: s.progress}}
 		conn.Conn = &conn.timed
 		conn.SetDeadline(time.Unix(1, 0))
 		if _, err := conn.Write(make([]byte, 100_000)); !isTimeout(err) || time.Since(start) != 0 {
@@ -76,4 +76,27 @@ func TestWriteAfterInterruptionFails(t *testing.T) {
 		s.Close()
 		time.Sleep(time.Second) // until the client ends
 	})
+}
+
+func TestEachWriteHasTheWholeTimeout(t *testing.T) {
+	t.Parallel()
+	f := func(name string, sinceLastWrite func(*timedSocket)) {
+		t.Helper()
+		synctest.Test(t, func(t *testing.T) {
+			s := slowClient(t, 1, 0)
+			s.renewTimeout()
+			sinceLastWrite(s)
+			start := time.Now()
+			s.renewTimeout()
+			_, err := s.Write([]byte("x"))
+			if took := time.Since(start); !isTimeout(err) || took < s.timeout || took > s.timeout+s.timeout/16 {
+				t.Errorf("%s: got %v after %s, want a timeout after %s or a little later", name, err, took, s.timeout)
+			}
+		})
+	}
+	f("a short pause", func(*timedSocket) { time.Sleep(300 * time.Millisecond) })
+	f("a longer pause", func(*timedSocket) { time.Sleep(400 * time.Millisecond) })
+	f("a pause beyond the deadline", func(*timedSocket) { time.Sleep(time.Minute) })
+	f("fasthttp has removed the deadline", func(s *timedSocket) { s.SetDeadline(time.Time{}) })
+	f("a WebSocket has set another one", func(s *timedSocket) { s.SetWriteDeadline(time.Now().Add(time.Hour)) })
 }
