@@ -233,7 +233,7 @@ func (n *Node) CachedBytes() int {
 	return n.cache.Stats().Bytes
 }
 
-// SetFragmentation tells the cache how many bytes lie unused between the objects in the heap.
+// SetFragmentation calls [cache.Cache.SetFragmentation], if the node has a cache.
 func (n *Node) SetFragmentation(bytes int) {
 	if n.cache != nil {
 		n.cache.SetFragmentation(bytes)

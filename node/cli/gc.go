@@ -34,11 +34,12 @@ func adjustGC(ctx context.Context, cache cacheMemory) {
 	afterCollection(usual)
 }
 
+// minGrowth is how many bytes the heap may grow at least. Without it, a nearly empty cache would cause many collections.
 const minGrowth = 8 << 20
 
 // gcPercent returns by how much the heap may grow between two collections, as GOGC does. Only memory beyond 1.25 times the cache counts,
-// so the process stays near 1.5 times its size, also with many connections. But at least an eighth of the cache and minGrowth count, or
-// collections would be too frequent.
+// so the process stays near 1.5 times its size, also with many connections. But at least an eighth of the cache counts, or collections would be
+// too frequent.
 //
 // Example: the cache has 256 MiB. If 300 MiB are in use, the heap may grow by 32. If 400 are in use, it may grow by 80, which is 20 %.
 func gcPercent(usual, live, cached int) int {

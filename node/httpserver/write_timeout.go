@@ -40,7 +40,9 @@ func (s *timedSocket) SetWriteDeadline(t time.Time) error {
 	return s.Conn.SetWriteDeadline(t)
 }
 
-// renewTimeout is called before each write. Moving a deadline costs CPU time, so it adds a sixteenth, and does nothing while that lasts.
+// renewTimeout is called before each write. Moving a deadline costs CPU time, so it only does that if less than the timeout is left.
+//
+// Example: the timeout is 5 s. The deadline moves to 5.3 s from now, and the writes of the next 0.3 s leave it there.
 func (s *timedSocket) renewTimeout() error {
 	if time.Duration(s.deadline.Load())-time.Since(s.openedAt) >= s.timeout && !s.isInterrupted.Load() {
 		return nil

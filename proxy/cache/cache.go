@@ -80,8 +80,8 @@ func (c *Cache) Stats() Stats { return c.responses.stats() }
 // usualFragmentation is how many bytes of gaps a busy node can have without a cache.
 const usualFragmentation = 16 << 20
 
-// SetFragmentation tells the cache how many bytes lie unused between the objects in the heap. Go never moves objects, so one stored response can
-// keep a block of memory with 50 others in use. A client can arrange that with paths of many lengths. So gaps beyond the usual ones, and beyond an
+// SetFragmentation sets the size of the gaps between the objects in the heap. Go never moves objects, so one stored response can
+// keep a whole block of memory in use. A client can arrange that with paths of many lengths. So gaps beyond the usual ones, and beyond an
 // eighth of MaxBytes, count as stored responses.
 //
 // Example: MaxBytes is 256 MiB. With gaps of 100 MiB, the cache stores 256 - (100 - 16 - 32) = 204 MiB.

@@ -55,13 +55,9 @@ func measureCache(tb testing.TB, env *benchenv.Env) {
 	f("slowest of 20 purges on three nodes, ms", b.purge(), 100)
 	for _, mib := range []int{32, 64, 128, defaultCacheMiB} {
 		withURLs, withBodies := b.memory(mib)
-		most, thenBodies := 1.5*float64(mib)+60, "the same, and then 1,000 large bodies at once"
+		most := 1.5*float64(mib) + 60
 		f(fmt.Sprintf("most memory with a cache of %d MiB and invented URLs, MiB", mib), withURLs, most)
-		if mib < 128 { // see "Memory" in docs/cache.md
-			fmt.Printf("| %s | %s | none; %g is too little for so many connections |\n", thenBodies, threeDigits(withBodies), most)
-			continue
-		}
-		f(thenBodies, withBodies, most)
+		f("the same, and then 1,000 large bodies at once", withBodies, most)
 	}
 	f("p99 while the upstream hangs, after the first timeout, ms", b.hangingUpstream(), 10)
 }
