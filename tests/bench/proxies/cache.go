@@ -59,6 +59,7 @@ func measureCache(tb testing.TB, env *benchenv.Env) {
 		f(fmt.Sprintf("most memory with a cache of %d MiB and invented URLs, MiB", mib), withURLs, most)
 		f("the same, and then 1,000 large bodies at once", withBodies, most)
 	}
+	fmt.Printf("| 1,000 large bodies at once through a proxy of only Fiber, without a cache, MiB | %s | |\n", threeDigits(b.memoryOfFiber()))
 	f("p99 while the upstream hangs, after the first timeout, ms", b.hangingUpstream(), 10)
 }
 
@@ -151,6 +152,21 @@ func (b *cacheBench) memory(cacheMiB int) (withURLs, withBodies float64) {
 		return fmt.Sprintf("/invented/%d?bytes=2000", urls)
 	})
 	withURLs = n.PeakMiB()
+	b.downloadAtOnce(n.Proxy)
+	return withURLs, n.PeakMiB()
+}
+
+// memoryOfFiber returns the most memory of a proxy without features, in MiB.
+func (b *cacheBench) memoryOfFiber() float64 {
+	addr := b.env.Addr()
+	p := b.env.StartProxy(addr, b.env.Build("./tests/bench/proxies/plainfiber"), addr, b.env.Upstream)
+	defer p.Stop()
+	b.downloadAtOnce(p)
+	return p.PeakMiB()
+}
+
+// downloadAtOnce loads 1,000 large bodies.
+func (b *cacheBench) downloadAtOnce(p *benchenv.Proxy) {
 	const size = 2 << 20
 	var begun, downloads sync.WaitGroup
 	begun.Add(1000)
@@ -158,13 +174,12 @@ func (b *cacheBench) memory(cacheMiB int) (withURLs, withBodies float64) {
 		client := newClient(nil)
 		client.Transport = parallelClient{client.Transport, fmt.Sprintf("192.0.2.%d", i%250), &begun}
 		downloads.Go(func() {
-			if err := get(client, fmt.Sprintf("http://%s/large/%d?bytes=%d", n.Addr, i, size), size); err != nil {
+			if err := get(client, fmt.Sprintf("http://%s/large/%d?bytes=%d", p.Addr, i, size), size); err != nil {
 				b.tb.Error(err)
 			}
 		})
 	}
 	downloads.Wait()
-	return withURLs, n.PeakMiB()
 }
 
 // parallelClient sends one request as a proxy does for a client. A single client would only get a part of the memory.

@@ -34,7 +34,7 @@ import (
 
 var (
 	rounds  = flag.Int("rounds", 0, "number of `rounds` (default 1 to 9, with -against 20)")
-	seconds = flag.Float64("seconds", 0, "`duration` of one measurement (default 1; some take twice as long)")
+	seconds = flag.Float64("seconds", 0, "`duration` of one measurement (default 1; some take up to 15 times as long)")
 	quick   = flag.Bool("quick", false, "one short round, without a verdict")
 	write   = flag.String("write", "", "`file` in which to replace the table")
 	http2   = flag.Bool("http2", false, "only HTTP/2 and gRPC, beside nginx")

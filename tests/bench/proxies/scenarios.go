@@ -74,7 +74,7 @@ func smallRequests(tb testing.TB, env *benchenv.Env, before string) []scenario {
 			[]figure{{partial + "CPU per request, µs", beside(0.8)}, {partial + "p50, ms", beside(0)}, {partial + "p99, ms", beside(1)}},
 			proxies, 9,
 			func(p proxy) []float64 {
-				m := p.measure(tb, duration().Seconds(), rate)
+				m := p.measure(tb, 4*duration().Seconds(), rate) // in one second, a single pause of 10 ms decides the p99
 				return []float64{m.cpu, benchenv.Milliseconds(m.P50), benchenv.Milliseconds(m.P99)}
 			},
 		},
