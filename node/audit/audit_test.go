@@ -1,0 +1,69 @@
+package audit
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/rs/zerolog"
+	"go.yaml.in/yaml/v3"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+)
+
+func TestEachNodeLogsEachChangeOnce(t *testing.T) {
+	t.Parallel()
+	now := time.Unix(1_700_000_000, 0)
+	start := func(name string) (*Log, *testutil.Buffer) {
+		lines := &testutil.Buffer{}
+		return New(Options{Self: name, Now: func() time.Time { return now }, Log: zerolog.New(lines).Level(zerolog.ErrorLevel)}), lines
+	}
+	first, firstLines := start("first")
+	second, secondLines := start("second")
+	var messages [][]byte
+	first.SetBroadcast(func(message []byte) {
+		messages = append(messages, message)
+		_ = second.Merge(message)
+	})
+	const changes = maxChanges + 10
+	for i := range changes {
+		first.Record(Change{Who: "ann", Action: "add_key", Subject: fmt.Sprint(i), New: strings.Repeat("é", maxText)})
+		now = now.Add(time.Second)
+	}
+	later, laterLines := start("later")
+	future := fmt.Sprintf(`[{"id": "x", "at": %q}]`, now.Add(time.Hour).Format(time.RFC3339))
+	for _, l := range []*Log{first, second, later} {
+		for _, message := range append(messages, []byte(future)) {
+			if err := l.Merge(message); err != nil {
+				t.Fatal(err)
+			}
+		}
+		recent := l.Recent()
+		if c := recent[0]; len(recent) != maxChanges || c.Subject != fmt.Sprint(changes-1) || c.Through != "first" || len(c.New) > maxText {
+			t.Errorf("%s has %d changes, and the first is %.200v", l.options.Self, len(recent), fmt.Sprint(c))
+		}
+	}
+	for lines, want := range map[*testutil.Buffer]int{firstLines: changes, secondLines: changes, laterLines: 0} {
+		if got := strings.Count(lines.String(), "changed by an administrator"); got != want {
+			t.Errorf("got %d lines, want %d", got, want)
+		}
+	}
+}
+
+func TestDiff(t *testing.T) {
+	t.Parallel()
+	f := func(before, after, wantRemoved, wantAdded string) {
+		t.Helper()
+		var a, b map[string]any
+		if yaml.Unmarshal([]byte(before), &a) != nil || yaml.Unmarshal([]byte(after), &b) != nil {
+			t.Fatal("invalid YAML")
+		}
+		if removed, added := Diff(a, b); removed != wantRemoved || added != wantAdded {
+			t.Errorf("got %q and %q, want %q and %q", removed, added, wantRemoved, wantAdded)
+		}
+	}
+	f(`{a: {b: 1, c: 2}}`, `{a: {b: 3, c: 2}}`, "a.b: 1", "a.b: 3")
+	f(`{routes: [{path: /b}]}`, `{routes: [{path: /a, stream: false}, {path: /b}]}`, "", "routes[/a].path: /a")
+	f(`{routes: [{path: /a, auth: true}, {path: /a, auth: true}]}`, `{routes: [{path: /a, auth: true}, {path: /a}]}`, "routes[/a #2].auth: true", "")
+}
