@@ -8,7 +8,7 @@
 # and with Docker Compose, which sets the variables.
 
 # --- Settings of this node. They can differ between nodes. Changes need a restart, except for
-# --- trusted_proxies, proxy_protocol, ipv6_prefix, max_in_flight, drain_* and secret_key.
+# --- trusted_proxies, proxy_protocol, ipv6_prefix, max_in_flight, drain_*, secret_key, and who may use the admin port.
 
 server:
   host: "${GATEWAY_HOST:-0.0.0.0}"
@@ -48,7 +48,11 @@ admin:
   host: "${ADMIN_HOST:-127.0.0.1}"
   port: ${ADMIN_PORT:-9901}        # 0 selects a free port
   hosts: ["${ADMIN_HOSTS:-}"]      # allowed Host headers, besides IP addresses, localhost and host
-  token: "${ADMIN_TOKEN:-}"        # empty: loopback only and read-only
+  token: "${ADMIN_TOKEN:-}"        # has the role admin. Without it and tokens: loopback only and read-only
+  # Named administrators with the role viewer, operator or admin. Create one with gateway -new-admin NAME -role ROLE.
+  tokens: []                       # e.g. [{name: "ann", hash: "sha256:…", role: operator}]
+  user_header: ""                  # in which a single sign-on proxy names a person, e.g. X-Forwarded-Email
+  trusted_proxies: []              # may send that header, and X-Forwarded-For
 
 redis:
   addrs: ["${REDIS_ADDR:-}"]       # host:port; empty: each node has its own buckets
@@ -106,7 +110,7 @@ jwt:
   forward_token: true              # false: upstreams do not receive the token
 
 # Clients can send an API key in X-API-Key, or as a bearer token, instead of a JWT. Create one with gateway -new-key NAME. The keys can also be in
-# a file beside this one, which then replaces this section.
+# a file beside this one, which then replaces this section. gateway -add-key NAME adds one to a running cluster instead.
 api_keys_file: ""
 # This example is a placeholder: no key has this hash.
 api_keys:

@@ -9,6 +9,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/go-api-gateway-pro/gateway/auth/revocation"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
@@ -18,8 +19,8 @@ const (
 	// APIKeyHeader is the header for API keys. It is never forwarded to upstreams.
 	APIKeyHeader = "X-API-Key"
 
-	// apiKeyIssuer stands for all API keys in the key issuers of routes.
-	apiKeyIssuer = "api_keys"
+	// APIKeyIssuer stands for all API keys in the key issuers of routes.
+	APIKeyIssuer = "api_keys"
 
 	hashPrefix = "sha256:"
 )
@@ -101,11 +102,14 @@ func isAPIKeyName(s string) bool {
 			return false
 		}
 	}
-	return s != "" && len(s) <= 64
+	return strings.Trim(s, ".") != "" && len(s) <= 64 // DELETE /keys/.. cannot be sent
 }
 
-func (k APIKey) sum() (sum [sha256.Size]byte, err error) {
-	digits, found := strings.CutPrefix(string(k.Hash), hashPrefix)
+func (k APIKey) sum() ([sha256.Size]byte, error) { return ParseHash(k.Hash) }
+
+// ParseHash parses the hash of an API key or an admin token.
+func ParseHash(hash secret.String) (sum [sha256.Size]byte, err error) {
+	digits, found := strings.CutPrefix(string(hash), hashPrefix)
 	raw, err := hex.DecodeString(digits)
 	if !found || err != nil || len(raw) != len(sum) {
 		return sum, errors.New("hash: must be sha256: and 64 hexadecimal digits (printf %s KEY | sha256sum)")
@@ -137,32 +141,63 @@ func (v *Verifier) newAPIKeys(keys []APIKey) (apiKeyring, error) {
 		if err != nil {
 			return nil, fmt.Errorf("api key %q: %w", k.Name, err)
 		}
-		first := v.issuers[0] // its forward_claims and user_claim apply to API keys too
-		if ring[sum], err = v.principalOf(k.claims(first.userClaim), first, apiKeyIssuer); err != nil {
+		if ring[sum], err = v.principalOfKey(k); err != nil {
 			return nil, fmt.Errorf("api key %q: %w", k.Name, err)
 		}
 	}
 	return ring, nil
 }
 
-// HasAPIKey reports whether one of these values of the Authorization header contains a known API key. Other servers must not
-// see such a header.
-func (v *Verifier) HasAPIKey(authorization [][]byte) bool {
-	return slices.ContainsFunc(authorization, func(value []byte) bool {
-		token, ok := cutBearer(value)
-		if !ok || isJWT(token) {
-			return false
-		}
-		_, known := v.apiKeys[sha256.Sum256(token)]
-		return known
-	})
+func (v *Verifier) principalOfKey(k APIKey) (Principal, error) {
+	first := v.issuers[0] // its forward_claims and user_claim apply to API keys too
+	return v.principalOf(k.claims(first.userClaim), first, APIKeyIssuer)
 }
 
-// verify returns the principal of a key. It does not allocate.
-func (r apiKeyring) verify(presented []byte) (Principal, error) {
-	p, found := r[sha256.Sum256(presented)]
-	if !found {
-		return Principal{}, errUnknownKey
+// HasAPIKeys reports whether there is any API key.
+func (v *Verifier) HasAPIKeys() bool { return len(v.apiKeys) > 0 || !v.storedKeys.isEmpty() }
+
+// IsAPIKey reports whether this is an API key of the gateway, even one that has expired. Other servers must not see it.
+func (v *Verifier) IsAPIKey(presented []byte) bool {
+	sum := sha256.Sum256(presented)
+	_, isConfigured := v.apiKeys[sum]
+	return isConfigured || v.storedKeys.find(sum) != nil
+}
+
+// IsBearerAPIKey is [Verifier.IsAPIKey] for the value of an Authorization header.
+func (v *Verifier) IsBearerAPIKey(authorization []byte) bool {
+	token, ok := cutBearer(authorization)
+	return ok && !isJWT(token) && v.IsAPIKey(token)
+}
+
+// verifyAPIKey returns the principal of a key. Only the first use of a key allocates.
+func (v *Verifier) verifyAPIKey(presented []byte) (p Principal, err error) {
+	sum, now := sha256.Sum256(presented), v.now()
+	p, isConfigured := v.apiKeys[sum]
+	if !isConfigured {
+		p, err = v.verifyStoredKey(sum, now)
 	}
-	return p, nil
+	if err == nil && v.storedKeys != nil {
+		v.storedKeys.Uses.record(strings.TrimPrefix(p.User, revocation.APIKeyUser), now.Unix())
+	}
+	return p, err
+}
+
+func (v *Verifier) verifyStoredKey(sum [sha256.Size]byte, now time.Time) (Principal, error) {
+	k := v.storedKeys.find(sum)
+	switch {
+	case k == nil:
+		return Principal{}, errUnknownKey
+	case k.isWithdrawn():
+		return Principal{}, fmt.Errorf("%w: the API key %s was deleted", ErrOutdated, k.Name)
+	case !k.ExpiresAt.IsZero() && !now.Before(k.ExpiresAt):
+		return Principal{}, fmt.Errorf("%w: the API key %s has expired", ErrOutdated, k.Name)
+	}
+	if p, err := v.keyCache.get(sum[:], 0, now); err == nil {
+		return p, nil
+	}
+	p, err := v.principalOfKey(k.config())
+	if err == nil {
+		v.keyCache.put(string(sum[:]), cachedToken{principal: p, validUntil: now.Add(24 * time.Hour)})
+	}
+	return p, err
 }

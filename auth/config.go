@@ -111,8 +111,8 @@ func (c Config) keyProblems() []error {
 			problems = append(problems, errors.New("jwks_url: must be an https URL without user and password"))
 		}
 	}
-	if c.Name == apiKeyIssuer || c.Name == certificateIssuer {
-		problems = append(problems, fmt.Errorf("name: must not be %s or %s, which have a meaning of their own, got %q", apiKeyIssuer, certificateIssuer, c.Name))
+	if c.Name == APIKeyIssuer || c.Name == certificateIssuer {
+		problems = append(problems, fmt.Errorf("name: must not be %s or %s, which have a meaning of their own, got %q", APIKeyIssuer, certificateIssuer, c.Name))
 	}
 	if c.Cookie != "" && !httptoken.IsValid(c.Cookie) {
 		problems = append(problems, fmt.Errorf("cookie: must be a cookie's name, got %q", c.Cookie))

@@ -206,7 +206,7 @@ func (l Issuers) Names() []string {
 			names = append(names, c.Name)
 		}
 	}
-	return append(names, apiKeyIssuer, certificateIssuer)
+	return append(names, APIKeyIssuer, certificateIssuer)
 }
 
 // ClaimHeaders returns the headers that carry claims. They must be removed from all client

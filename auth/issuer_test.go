@@ -63,7 +63,7 @@ func TestIssuersValidate(t *testing.T) {
 	f(func(i Issuers) { i[1].Issuer = i[0].Issuer }, `jwt[1].issuer: must differ from the other entries and not be empty, got "https://staff.example"`)
 	f(func(i Issuers) { i[1].Cookie = "session" }, `jwt[1].cookie: must be that of jwt[0] (""), got "session"`)
 	f(func(i Issuers) { i[1].ForwardToken = false }, `jwt[1].forward_token: must be that of jwt[0] (true), got false`)
-	f(func(i Issuers) { i[1].Name = apiKeyIssuer }, "jwt[1].name: must not be api_keys or client_certificates")
+	f(func(i Issuers) { i[1].Name = APIKeyIssuer }, "jwt[1].name: must not be api_keys or client_certificates")
 	f(func(i Issuers) { i[1].LeewayS = -1 }, "jwt[1].leeway_s: must be between 0 and 300, got -1")
 	if err := (Issuers{}).Validate(); err == nil {
 		t.Error("an empty list is accepted")

@@ -191,7 +191,7 @@ func TestValidateAPIKeys(t *testing.T) {
 func TestRevokedTokensAreRejected(t *testing.T) {
 	t.Parallel()
 	at := newClock()
-	revocations := revocation.New(revocation.Options{Now: at.now})
+	revocations := revocation.New(at.now)
 	v, err := NewVerifier(Issuers{testConfig()}, Options{Now: at.now, Keys: newTestKeyring(t, nil), Revocations: revocations})
 	if err != nil {
 		t.Fatal(err)

@@ -49,6 +49,8 @@ type Options struct {
 	Revocations *revocation.List
 	// APIKeys are accepted in addition to tokens.
 	APIKeys []APIKey
+	// StoredKeys are accepted too. nil: none.
+	StoredKeys *KeyStore
 	// Claims lists the claims that are available through [Principal.Claim].
 	Claims []string
 	// Requirements lists the requirements of all routes, see [Policy.Require].
@@ -63,7 +65,9 @@ type Verifier struct {
 	issuers      []*issuer    // at least one
 	sources      keys.Sources // of all issuers
 	apiKeys      apiKeyring
-	claimNames   []string // see Options.Claims
+	storedKeys   *KeyStore
+	keyCache     *tokenCache // principals of storedKeys, by hash
+	claimNames   []string    // see Options.Claims
 	requirements []Requirement
 	now          func() time.Time
 	cache        *tokenCache
@@ -84,6 +88,8 @@ func NewVerifier(issuers Issuers, opts Options) (*Verifier, error) {
 		now:          opts.Now,
 		cache:        newTokenCache(),
 		certificates: newTokenCache(),
+		storedKeys:   opts.StoredKeys,
+		keyCache:     newTokenCache(),
 		revocations:  opts.Revocations,
 		decisions:    opts.Decisions,
 	}
@@ -110,7 +116,7 @@ func (v *Verifier) authenticate(kind credentialKind, secret []byte) (Principal, 
 	case credentialNone:
 		return Principal{}, ErrMissing
 	case apiKey:
-		return v.apiKeys.verify(secret)
+		return v.verifyAPIKey(secret)
 	case clientCertificate:
 		p, err := v.verifyCertificate(secret)
 		if err == nil && v.revocations.Contain(p.User, p.tokenID, p.issuedAt) {

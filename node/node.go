@@ -14,12 +14,10 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/rs/zerolog"
 
-	"github.com/go-api-gateway-pro/gateway/auth/revocation"
 	"github.com/go-api-gateway-pro/gateway/cluster"
 	"github.com/go-api-gateway-pro/gateway/cluster/push"
 	"github.com/go-api-gateway-pro/gateway/internal/certfile"
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
-	"github.com/go-api-gateway-pro/gateway/internal/sealed"
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/admin"
@@ -55,8 +53,7 @@ type Node struct {
 	limiter          *limiter.Limiter
 	backends         *proxy.Backends // upstream connections and circuit breakers
 	cache            *cache.Cache    // responses of upstreams; nil: none
-	sharedValues     *sealed.Store   // in Redis; nil without Redis or cluster.secret_key
-	revocations      *revocation.List
+	shared           sharedLists
 	pipeline         *pipeline.Pipeline
 	certificates     *certificates.Manager // nil: all certificates are files
 	certificateFiles []*certfile.Reloader
@@ -116,13 +113,12 @@ func newNodeName() string {
 // server.drain_timeout_ms, and releases everything.
 func (n *Node) Run(ctx context.Context) error {
 	background, running := n.background.ctx, &n.background.running
-	n.revocations.Load()
+	running.Go(func() { n.cluster.Join(background) })
+	n.loadSharedLists(ctx)
 	if n.certificates != nil {
 		n.certificates.Load()
 		running.Go(func() { n.certificates.Run(background) })
 	}
-	running.Go(func() { n.revocations.Run(background) })
-	running.Go(func() { n.cluster.Join(background) })
 	running.Go(func() { n.reloader.watch(background) })
 	running.Go(func() { n.server.WatchDisconnects(background) })
 	running.Go(func() { n.dashboard.Run(background, n.admin.Publish) })

@@ -89,11 +89,11 @@ func (n *Node) newCertificateManager() (*certificates.Manager, error) {
 	if len(cfg.Server.TLS.ACME.Domains) == 0 {
 		return nil, nil //nolint:nilnil // there is none
 	}
-	if n.sharedValues == nil {
+	if n.shared.store == nil {
 		return nil, errors.New("redis.addrs and cluster.secret_key are required")
 	}
 	return certificates.New(certificates.Options{
-		Config: cfg.Server.TLS.ACME, Values: n.sharedValues, Locks: redisclient.Values{Client: n.redis}, Key: cfg.Cluster.SecretKey[0], Log: n.log,
+		Config: cfg.Server.TLS.ACME, Values: n.shared.store, Locks: redisclient.Values{Client: n.redis}, Key: cfg.Cluster.SecretKey[0], Log: n.log,
 	})
 }
 

@@ -2,7 +2,6 @@
 package revocation
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -15,10 +14,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/rs/zerolog"
-
 	"github.com/go-api-gateway-pro/gateway/internal/jsonlist"
-	"github.com/go-api-gateway-pro/gateway/internal/sealed"
 )
 
 const (
@@ -27,11 +23,9 @@ const (
 	// margin is how much longer than its token a revocation is kept: for leeway_s, and for clocks that differ.
 	margin = 10 * time.Minute
 
-	maxNameLength    = 512                  // bytes of a token ID or a user
-	maxTime          = 366 * 24 * time.Hour // how far in the future the tokens may expire
-	defaultTime      = 30 * 24 * time.Hour  // if the expiry of the tokens is unknown
-	syncTime         = time.Minute
-	firstSyncTimeout = time.Second
+	maxNameLength = 512                  // bytes of a token ID or a user
+	maxTime       = 366 * 24 * time.Hour // how far in the future the tokens may expire
+	defaultTime   = 30 * 24 * time.Hour  // if the expiry of the tokens is unknown
 )
 
 // Prefixes of users who have no token. Tokens with such a user are rejected.
@@ -58,12 +52,10 @@ type Revocation struct {
 
 func (v Revocation) isInForce() bool { return v.Before.After(v.WithdrawnAt) }
 
-// List has the tokens that are refused before they expire. All nodes share them by gossip. Redis keeps them while no node
-// is running. It is a cluster.State and safe for concurrent use.
+// List has the tokens that are refused before they expire. It is a cluster.State and safe for concurrent use.
 type List struct {
-	options   Options
+	now       func() time.Time
 	broadcast func([]byte)
-	syncNow   chan struct{} // has a value if the store must be updated at once
 
 	count   atomic.Int32 // of entries; saves the lock while there are none
 	mu      sync.RWMutex // guards entries
@@ -73,16 +65,9 @@ type List struct {
 // revokedName has one of the fields of a [Revocation].
 type revokedName struct{ tokenID, user string }
 
-// Options configure a [List].
-type Options struct {
-	Now   func() time.Time
-	Log   zerolog.Logger
-	Store sealed.Values // nil: revocations end with the last node
-}
-
 // New returns an empty list. See also [List.SetBroadcast] and [List.Run].
-func New(o Options) *List {
-	return &List{options: o, broadcast: func([]byte) {}, syncNow: make(chan struct{}, 1), entries: map[revokedName]Revocation{}}
+func New(now func() time.Time) *List {
+	return &List{now: now, broadcast: func([]byte) {}, entries: map[revokedName]Revocation{}}
 }
 
 // SetBroadcast sets the function that sends a message to all nodes. Call it before the first request.
@@ -92,7 +77,7 @@ func (r *List) SetBroadcast(broadcast func([]byte)) { r.broadcast = broadcast }
 // client certificates 366 days. The result contains the times that apply. The error says which field is wrong, or is
 // [ErrTooMany].
 func (r *List) Revoke(v Revocation) (Revocation, error) {
-	now := r.options.Now().UTC().Truncate(time.Second) // as in tokens, so that the user can log in again at once
+	now := r.now().UTC().Truncate(time.Second) // as in tokens, so that the user can log in again at once
 	if v.Until.IsZero() {
 		v.Until = now.Add(defaultTime)
 		if strings.HasPrefix(v.User, CertificateUser) {
@@ -103,7 +88,7 @@ func (r *List) Revoke(v Revocation) (Revocation, error) {
 		return Revocation{}, err
 	}
 	if strings.HasPrefix(v.User, APIKeyUser) {
-		return Revocation{}, fmt.Errorf("user: must not be an API key, which is revoked by removing it from the configuration, got %q", v.User)
+		return Revocation{}, fmt.Errorf("user: must not be an API key, which is refused after DELETE /keys/NAME or after its removal from the configuration, got %q", v.User)
 	}
 	v.Before = later(now, r.find(v).WithdrawnAt.Add(time.Second))
 	v.Until = v.Until.Add(margin)
@@ -115,7 +100,7 @@ func (r *List) Withdraw(v Revocation) (Revocation, error) {
 	if v = r.find(v); !v.isInForce() {
 		return Revocation{}, ErrNotRevoked
 	}
-	v.WithdrawnAt = later(r.options.Now().UTC().Truncate(time.Second), v.Before)
+	v.WithdrawnAt = later(r.now().UTC().Truncate(time.Second), v.Before)
 	return r.decide(v)
 }
 
@@ -130,8 +115,15 @@ func (r *List) decide(v Revocation) (Revocation, error) {
 		return Revocation{}, err
 	}
 	r.broadcast(message)
-	r.SyncSoon()
 	return v, nil
+}
+
+// Describe says what holds now for the same token or user, for people.
+func (r *List) Describe(v Revocation) string {
+	if v = r.find(v); v.isInForce() {
+		return "revoked until " + v.Until.UTC().Format(time.RFC3339)
+	}
+	return "accepted"
 }
 
 // find returns what is known about the same token or user.
@@ -165,7 +157,7 @@ func (r *List) All() []Revocation {
 
 // all returns what has not expired, always in the same order.
 func (r *List) all() []Revocation {
-	now := r.options.Now()
+	now := r.now()
 	r.mu.RLock()
 	all := make([]Revocation, 0, len(r.entries))
 	for _, v := range r.entries {
@@ -198,7 +190,7 @@ func (r *List) Contain(user, tokenID string, issuedAt time.Time) bool {
 func (r *List) merge(list []Revocation) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	fits, now := true, r.options.Now()
+	fits, now := true, r.now()
 	latest := now.Add(maxTime + 2*margin) // Until includes the margin, and clocks differ
 	for _, v := range list {
 		if v.check(now, latest) != nil {
@@ -247,73 +239,28 @@ func (r *List) Merge(message []byte) error {
 	return nil
 }
 
-// Load reads the revocations of the store, for at most a second. Call it before the first request.
-func (r *List) Load() {
-	ctx, cancel := context.WithTimeout(context.Background(), firstSyncTimeout)
-	defer cancel()
-	r.sync(ctx)
-}
-
-// Run keeps this list and the store equal until ctx ends. It also forgets what has expired.
+// Run forgets what has expired, until ctx ends.
 func (r *List) Run(ctx context.Context) {
-	ticker := time.NewTicker(syncTime)
+	ticker := time.NewTicker(time.Minute)
 	defer ticker.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-ticker.C:
-		case <-r.syncNow:
+			r.forgetExpired()
 		}
-		r.forgetExpired()
-		r.sync(ctx)
 	}
 }
 
 func (r *List) forgetExpired() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	now := r.options.Now()
+	now := r.now()
 	for name, v := range r.entries {
 		if !v.Until.After(now) {
 			delete(r.entries, name)
 		}
 	}
 	r.count.Store(int32(len(r.entries)))
-}
-
-// SyncSoon updates the store now instead of within a minute. Call it when the store has other keys.
-func (r *List) SyncSoon() {
-	select {
-	case r.syncNow <- struct{}{}:
-	default: // it is about to happen
-	}
-}
-
-// storedName is the name of all revocations in the store.
-const storedName = "revocations"
-
-// sync adds what only the store knows to this list, and what only this list knows to the store. If another node writes at the same
-// time, the next sync adds what was lost.
-func (r *List) sync(ctx context.Context) {
-	if r.options.Store == nil {
-		return
-	}
-	stored, err := r.options.Store.Get(ctx, storedName)
-	if errors.Is(err, sealed.ErrUnreadable) {
-		r.options.Log.Warn().Err(err).Msg("ignoring the revocations in Redis")
-		err = nil
-	}
-	if stored == nil {
-		stored = []byte("[]") // so that an empty list never replaces what may be readable with another key
-	}
-	if err == nil {
-		err = r.Merge(stored)
-	}
-	if own, _ := r.MarshalBinary(); err == nil && !bytes.Equal(own, stored) {
-		err = r.options.Store.Put(ctx, storedName, own)
-	}
-	if err != nil && ctx.Err() == nil {
-		r.options.Log.Warn().Err(err).Int("revocations", len(r.All())).Msg("cannot store revocations in Redis, trying again in a minute")
-	}
 }

@@ -43,8 +43,17 @@ func newClock() *clock { return &clock{time: time.Unix(1_700_000_000, 0)} }
 
 func (c *clock) now() time.Time { return c.time }
 
-func newTestList(at *clock, store sealed.Values) *List {
-	return New(Options{Now: at.now, Log: zerolog.Nop(), Store: store})
+const storedName = "revocations"
+
+// testList is a list with its copy in a store.
+type testList struct {
+	*List
+	*sealed.Mirror
+}
+
+func newTestList(at *clock, store sealed.Values) testList {
+	list := New(at.now)
+	return testList{list, sealed.NewMirror(storedName, list, store, zerolog.Nop())}
 }
 
 // An element that this version cannot read does not affect the others.
@@ -117,9 +126,9 @@ func TestRevocationsAreSharedAndStored(t *testing.T) {
 	if got := len(second.All()); got != 2 {
 		t.Errorf("the other node has %d revocations, want 2", got)
 	}
-	first.Load()
+	first.Sync()
 	restarted := newTestList(at, store)
-	restarted.Load()
+	restarted.Sync()
 	if got := len(restarted.All()); got != 2 {
 		t.Errorf("after a restart of all nodes, there are %d revocations, want 2", got)
 	}
@@ -133,7 +142,7 @@ func TestRevocationsAreSharedAndStored(t *testing.T) {
 	if got := restarted.All(); len(got) != 1 || got[0].User != "bob" || len(restarted.entries) != 1 {
 		t.Errorf("after the token has expired, there are the revocations %v, want that of bob", got)
 	}
-	if restarted.Load(); strings.Contains(string(store.values[storedName]), `"jti"`) {
+	if restarted.Sync(); strings.Contains(string(store.values[storedName]), `"jti"`) {
 		t.Errorf("the store still has %s, want only that of bob", store.values[storedName])
 	}
 }
@@ -154,13 +163,13 @@ func TestRevocationsSurviveKeyChange(t *testing.T) {
 		if err := encrypted.UseKeys(keys); err != nil {
 			t.Fatal(err)
 		}
-		running.sync(t.Context())
+		running.Sync()
 		only, err := sealed.New(store, keys[:1])
 		if err != nil {
 			t.Fatal(err)
 		}
 		restarted := newTestList(at, only)
-		if restarted.Load(); len(restarted.All()) != 1 {
+		if restarted.Sync(); len(restarted.All()) != 1 {
 			t.Errorf("after step %d, a restarted node has the revocations %v, want that of bob", step, restarted.All())
 		}
 	}
@@ -180,10 +189,10 @@ func TestForgedRevocationsAreIgnored(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	forger.Load()
+	forger.Sync()
 	forged := store.values[storedName]
 	r := newTestList(at, encrypted)
-	if r.Load(); len(r.All()) != 0 {
+	if r.Sync(); len(r.All()) != 0 {
 		t.Errorf("a node has read %d forged revocations", len(r.All()))
 	}
 	if string(store.values[storedName]) != string(forged) {
@@ -192,9 +201,9 @@ func TestForgedRevocationsAreIgnored(t *testing.T) {
 	if _, err := r.Revoke(Revocation{User: "bob"}); err != nil {
 		t.Error(err)
 	}
-	r.Load()
+	r.Sync()
 	restarted := newTestList(at, encrypted)
-	if restarted.Load(); len(restarted.All()) != 1 {
+	if restarted.Sync(); len(restarted.All()) != 1 {
 		t.Errorf("after a restart, there are %d revocations, want that of bob", len(restarted.All()))
 	}
 }
@@ -241,7 +250,7 @@ func checkDecisions(t *testing.T, name Revocation, ahead time.Duration) {
 	at, atOther := newClock(), newClock()
 	atOther.time = at.time.Add(ahead)
 	var messages [][]byte
-	nodes := []*List{newTestList(at, nil), newTestList(atOther, nil)}
+	nodes := []testList{newTestList(at, nil), newTestList(atOther, nil)}
 	for i, n := range nodes {
 		n.SetBroadcast(func(message []byte) {
 			messages = append(messages, message)

@@ -1,12 +1,16 @@
 package admin
 
 import (
+	"cmp"
+	"context"
+	"fmt"
 	"net"
 	"net/http"
 	"net/netip"
 	"net/url"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/rs/zerolog"
@@ -19,56 +23,85 @@ const contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 
 // maxLoginBytes bounds the body of a login.
 const maxLoginBytes = 4 << 10
 
-// authenticator checks the admin token, the session cookie and the Host header.
+// authenticator finds out who sends a request, and checks the Host header.
 type authenticator struct {
 	names    []string // allowed in the Host header, besides IP addresses and localhost
-	token    token
+	access   func() *Access
+	compiled atomic.Pointer[accounts]
 	guesses  *guesses
-	sessions *sessions
+	now      func() time.Time
 	log      zerolog.Logger
 }
 
 func newAuthenticator(opts Options) *authenticator {
 	name, _, _ := net.SplitHostPort(opts.Addr)
 	return &authenticator{
-		names:    append([]string{name}, opts.Hosts...),
-		token:    newToken(opts.Token),
-		guesses:  newGuesses(),
-		sessions: newSessions(opts.Token, opts.Now),
+		names: append([]string{name}, opts.Hosts...), access: opts.Access, guesses: newGuesses(), now: opts.Now,
 		// An attacker who guesses tokens must not fill the log.
 		log: opts.Log.Sample(&zerolog.BurstSampler{Burst: 5, Period: time.Second}),
 	}
 }
 
-// requireAuth rejects requests with a Host header that is not allowed, and requests without the token.
+// accounts returns those of the running configuration.
+func (a *authenticator) accounts() *accounts {
+	access, compiled := a.access(), a.compiled.Load()
+	if compiled == nil || compiled.Access != access {
+		compiled = compileAccounts(access)
+		a.compiled.Store(compiled)
+	}
+	return compiled
+}
+
+// personKey is the key of the [person] in the context of a request.
+type personKey struct{}
+
+func personOf(r *http.Request) person {
+	p, _ := r.Context().Value(personKey{}).(person)
+	return p
+}
+
+// requireAuth rejects requests with a Host header that is not allowed, and requests from unknown people.
 func (a *authenticator) requireAuth(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		secureHeaders(w.Header())
 		isRead := r.Method == http.MethodGet || r.Method == http.MethodHead
-		method := a.authenticate(r)
-		if r.ContentLength != 0 && (method == authNone || !a.token.set) {
-			limitBodyTime(w) // clients without the token must not occupy all connections
+		p := a.authenticate(r)
+		if r.ContentLength != 0 && (p.Role != Admin || p.Method == authOpen) {
+			limitBodyTime(w) // only pushes are large, and slow bodies must not occupy all connections
 		}
 		switch {
 		case !a.acceptsHost(r.Host):
 			http.Error(w, "Host must be an IP address, localhost, admin.host or one of admin.hosts", http.StatusMisdirectedRequest)
-		case !a.token.set && !isRead:
+		case p.Method == authOpen && !isRead:
 			http.Error(w, "read-only without admin.token", http.StatusForbidden)
 		case r.URL.Path == "/login", isRead && strings.HasPrefix(r.URL.Path, pagePath):
 			next.ServeHTTP(w, r) // the files are not secret, and the login page needs them
-		case method == authNone && isRead && strings.Contains(r.Header.Get("Accept"), "text/html"):
+		case p.Method == authUnknown && isRead && strings.Contains(r.Header.Get("Accept"), "text/html"):
 			redirect(w, r, "login")
-		case method == authNone:
+		case p.Method == authUnknown:
 			w.Header().Set("WWW-Authenticate", `Bearer realm="admin"`)
 			http.Error(w, "admin token required", http.StatusUnauthorized)
 		case strings.HasPrefix(r.URL.Path, "/debug/") && isFromOtherSite(r):
 			http.Error(w, "profiles are not for other websites", http.StatusForbidden)
-		case method == authCookie && !isRead && !isSameOrigin(r):
+		case p.Method != authToken && !isRead && !isSameOrigin(r): // browsers send cookies for every website, also those of a proxy
 			http.Error(w, "Origin must be this page's own", http.StatusForbidden)
 		default:
-			next.ServeHTTP(w, r)
+			next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), personKey{}, p)))
 		}
 	})
+}
+
+// requireRole rejects requests from people with a lower role.
+func (a *authenticator) requireRole(role Role, next http.HandlerFunc) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		p := personOf(r)
+		if p.Role.includes(role) {
+			next(w, r)
+			return
+		}
+		a.log.Warn().Str("who", p.Name).Stringer("address", a.accounts().clientIP(r)).Str("endpoint", r.Pattern).Msg("administrator lacks a role")
+		http.Error(w, fmt.Sprintf("this needs the role %s in admin.tokens, but %q has %s", role, p.Name, cmp.Or(p.Role, "none")), http.StatusForbidden)
+	}
 }
 
 // limitBodyTime limits the time for the body of a request.
@@ -88,32 +121,27 @@ func secureHeaders(h http.Header) {
 	h.Set("Cross-Origin-Opener-Policy", "same-origin")
 }
 
-// authMethod is how a request was authenticated.
-type authMethod int
-
-const (
-	authNone authMethod = iota
-	authToken
-	authCookie
-)
-
-// authenticate checks the Authorization header, or the cookie if there is no such header. If no admin token is configured,
-// everyone has read access.
-func (a *authenticator) authenticate(r *http.Request) authMethod {
-	if !a.token.set {
-		return authToken
+// authenticate uses the first of these that a request has: the header of a trusted proxy, the Authorization header, the cookie. If there is no
+// account, everyone can read everything.
+func (a *authenticator) authenticate(r *http.Request) person {
+	accounts := a.accounts()
+	if !accounts.NeedsLogin() {
+		return person{Role: Admin, Method: authOpen}
+	}
+	if p, found := accounts.namedByProxy(r); found {
+		return p
 	}
 	if header := r.Header.Get("Authorization"); header != "" {
 		scheme, given, _ := strings.Cut(header, " ")
-		if strings.EqualFold(scheme, "Bearer") && a.checkToken(r, given) {
-			return authToken
+		if !strings.EqualFold(scheme, "Bearer") {
+			return person{}
 		}
-		return authNone
+		return a.checkToken(r, given).person(authToken)
 	}
-	if cookie, err := r.Cookie(sessionCookie); err == nil && a.sessions.valid(cookie.Value) {
-		return authCookie
+	if cookie, err := r.Cookie(sessionCookie); err == nil {
+		return accounts.withSession(cookie.Value, a.now()).person(authCookie)
 	}
-	return authNone
+	return person{}
 }
 
 // acceptsHost rejects names that the DNS of an attacker could resolve to this port.
@@ -147,13 +175,15 @@ func (a *authenticator) login(w http.ResponseWriter, r *http.Request) {
 	}
 	limitBodyTime(w)
 	r.Body = http.MaxBytesReader(w, r.Body, maxLoginBytes)
-	if !a.checkToken(r, r.PostFormValue("token")) {
+	token := r.PostFormValue("token")
+	account := a.checkToken(r, token)
+	if account == nil {
 		w.Header().Set("Content-Type", contentTypes[".html"])
 		w.WriteHeader(http.StatusUnauthorized)
 		_, _ = w.Write(loginFailedPage()) // fails only if the client has disconnected
 		return
 	}
-	setCookie(w, r, a.sessions.issue(), int(sessionTTL/time.Second))
+	setCookie(w, r, account.newSession(token, a.now()), int(sessionTTL/time.Second))
 	redirect(w, r, "./")
 }
 

@@ -25,7 +25,7 @@ type testPort struct {
 
 func newTestPort(token string) *testPort {
 	d := &testPort{now: time.Unix(1_700_000_000, 0)}
-	d.auth = newAuthenticator(Options{Addr: "gateway.internal:9901", Hosts: []string{"gateway.example"}, Token: token, Log: zerolog.New(&d.logs), Now: func() time.Time { return d.now }})
+	d.auth = newAuthenticator(Options{Addr: "gateway.internal:9901", Hosts: []string{"gateway.example"}, Access: withToken(token), Log: zerolog.New(&d.logs), Now: func() time.Time { return d.now }})
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /login", page("login.html"))
 	mux.HandleFunc("GET "+pagePath+"{file}", pageFile)
@@ -55,14 +55,14 @@ func (d *testPort) send(method, path, form string, headers ...string) *http.Resp
 }
 
 const (
-	ownOrigin = "Origin: http://127.0.0.1:9901"
-	secret2   = "another-token-for-the-test"
+	ownOrigin  = "Origin: http://127.0.0.1:9901"
+	otherToken = "another-token-for-the-test"
 )
 
 // logIn returns the Cookie header of a new session.
 func (d *testPort) logIn(t *testing.T) string {
 	t.Helper()
-	resp := d.send("POST", "/login", url.Values{"token": {secret}}.Encode(), ownOrigin)
+	resp := d.send("POST", "/login", url.Values{"token": {adminToken}}.Encode(), ownOrigin)
 	cookies := resp.Cookies()
 	if resp.StatusCode != http.StatusSeeOther || len(cookies) != 1 {
 		t.Fatalf("login answers %d with cookies %v", resp.StatusCode, cookies)
@@ -86,7 +86,7 @@ func TestOtherWebsitesCannotStartProfiles(t *testing.T) {
 
 func TestLogin(t *testing.T) {
 	t.Parallel()
-	d := newTestPort(secret)
+	d := newTestPort(adminToken)
 	f := func(want int, token, origin string) {
 		t.Helper()
 		resp := d.send("POST", "/login", url.Values{"token": {token}}.Encode(), origin)
@@ -94,23 +94,23 @@ func TestLogin(t *testing.T) {
 			t.Errorf("token %.8q, %s: %d with cookies %v, want %d", token, origin, resp.StatusCode, resp.Cookies(), want)
 		}
 	}
-	f(303, secret, ownOrigin)
+	f(303, adminToken, ownOrigin)
 	f(401, "", ownOrigin)
-	f(401, secret2, ownOrigin)
-	f(401, secret+"x", ownOrigin)
-	f(401, secret+strings.Repeat("x", maxLoginBytes), ownOrigin)
-	f(403, secret, "Origin: https://evil.example")
-	f(403, secret, "Origin: null")
-	f(403, secret, "X-No-Origin: 1")
-	if strings.Contains(d.logs.String(), secret) || strings.Contains(d.logs.String(), secret2) {
+	f(401, otherToken, ownOrigin)
+	f(401, adminToken+"x", ownOrigin)
+	f(401, adminToken+strings.Repeat("x", maxLoginBytes), ownOrigin)
+	f(403, adminToken, "Origin: https://evil.example")
+	f(403, adminToken, "Origin: null")
+	f(403, adminToken, "X-No-Origin: 1")
+	if strings.Contains(d.logs.String(), adminToken) || strings.Contains(d.logs.String(), otherToken) {
 		t.Errorf("the log holds a token: %s", d.logs.String())
 	}
 
-	cookie := d.send("POST", "/login", url.Values{"token": {secret}}.Encode(), ownOrigin).Cookies()[0]
-	if !cookie.HttpOnly || cookie.SameSite != http.SameSiteStrictMode || cookie.Path != "" || cookie.Secure || strings.Contains(cookie.Value, secret) {
+	cookie := d.send("POST", "/login", url.Values{"token": {adminToken}}.Encode(), ownOrigin).Cookies()[0]
+	if !cookie.HttpOnly || cookie.SameSite != http.SameSiteStrictMode || cookie.Path != "" || cookie.Secure || strings.Contains(cookie.Value, adminToken) {
 		t.Errorf("cookie is %v", cookie)
 	}
-	tls := d.send("POST", "/login", url.Values{"token": {secret}}.Encode(), "Host: gateway.internal", "Origin: https://gateway.internal")
+	tls := d.send("POST", "/login", url.Values{"token": {adminToken}}.Encode(), "Host: gateway.internal", "Origin: https://gateway.internal")
 	if c := tls.Cookies(); len(c) != 1 || !c[0].Secure {
 		t.Errorf("behind TLS the cookie is %v", c)
 	}
@@ -118,7 +118,7 @@ func TestLogin(t *testing.T) {
 
 func TestSession(t *testing.T) {
 	t.Parallel()
-	d := newTestPort(secret)
+	d := newTestPort(adminToken)
 	cookie := d.logIn(t)
 	f := func(want int, method string, headers ...string) {
 		t.Helper()
@@ -133,10 +133,10 @@ func TestSession(t *testing.T) {
 	f(403, "POST", cookie, "Origin: http://127.0.0.1:9902")
 	f(403, "POST", cookie, "Origin: null")
 	f(403, "DELETE", cookie, "Origin: http://localhost:9901")
-	f(200, "POST", cookie, "Authorization: Bearer "+secret)
+	f(200, "POST", cookie, "Authorization: Bearer "+adminToken)
 	f(401, "GET", cookie, "Authorization: Bearer wrong") // the cookie is ignored
 	f(401, "GET", cookie+"x")
-	f(401, "GET", "Cookie: "+sessionCookie+"="+secret)
+	f(401, "GET", "Cookie: "+sessionCookie+"="+adminToken)
 	f(401, "GET", "Cookie: "+sessionCookie+"=")
 	d.now = d.now.Add(sessionTTL - time.Second)
 	f(200, "GET", cookie)
@@ -145,10 +145,10 @@ func TestSession(t *testing.T) {
 
 	d.now = d.now.Add(-time.Minute)
 	f(200, "GET", cookie)
-	if resp := newTestPort(secret).send("GET", "/cluster", "", cookie); resp.StatusCode != 200 {
+	if resp := newTestPort(adminToken).send("GET", "/cluster", "", cookie); resp.StatusCode != 200 {
 		t.Errorf("a session of another node with the same token: %d", resp.StatusCode)
 	}
-	if resp := newTestPort(secret2).send("GET", "/cluster", "", cookie); resp.StatusCode != 401 {
+	if resp := newTestPort(otherToken).send("GET", "/cluster", "", cookie); resp.StatusCode != 401 {
 		t.Errorf("a session of a node with another token: %d", resp.StatusCode)
 	}
 	out := d.send("POST", "/logout", "", d.logIn(t), ownOrigin)
@@ -160,7 +160,7 @@ func TestSession(t *testing.T) {
 // All redirects are relative, because a proxy may serve the port under a prefix.
 func TestBrowsersAreRedirectedToTheLogin(t *testing.T) {
 	t.Parallel()
-	d := newTestPort(secret)
+	d := newTestPort(adminToken)
 	f := func(path, want string) {
 		t.Helper()
 		resp := d.send("GET", path, "", "Accept: text/html,*/*;q=0.8")
@@ -172,7 +172,7 @@ func TestBrowsersAreRedirectedToTheLogin(t *testing.T) {
 	f("/cluster", "login")
 	f("/debug/pprof/", "../../login")
 	f("//evil.example/", "../../login")
-	if to := d.send("POST", "/login", url.Values{"token": {secret}}.Encode(), ownOrigin).Header.Get("Location"); to != "./" {
+	if to := d.send("POST", "/login", url.Values{"token": {adminToken}}.Encode(), ownOrigin).Header.Get("Location"); to != "./" {
 		t.Errorf("the login redirects to %q", to)
 	}
 	if to := d.send("POST", "/logout", "", d.logIn(t), ownOrigin).Header.Get("Location"); to != "login" {
@@ -219,9 +219,9 @@ func TestReadOnlyWithoutToken(t *testing.T) {
 
 func TestEveryResponseHasSecurityHeaders(t *testing.T) {
 	t.Parallel()
-	d := newTestPort(secret)
+	d := newTestPort(adminToken)
 	for _, resp := range []*http.Response{
-		d.send("GET", "/login", ""), d.send("GET", "/cluster", ""), d.send("GET", "/cluster", "", "Authorization: Bearer "+secret),
+		d.send("GET", "/login", ""), d.send("GET", "/cluster", ""), d.send("GET", "/cluster", "", "Authorization: Bearer "+adminToken),
 		d.send("GET", "/", "", "Host: evil.example"), d.send("POST", "/login", "token=x", ownOrigin),
 	} {
 		for name, want := range map[string]string{
@@ -240,10 +240,10 @@ func TestEveryResponseHasSecurityHeaders(t *testing.T) {
 // Somebody who tries many tokens must not fill the log.
 func TestFailedLoginsAreLoggedAtALimitedRate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := newTestPort(secret)
+		d := newTestPort(adminToken)
 		for second := 1; second <= 3; second++ {
 			for range 10 {
-				d.send("GET", "/cluster", "", "Authorization: Bearer "+secret2)
+				d.send("GET", "/cluster", "", "Authorization: Bearer "+otherToken)
 			}
 			if got, want := strings.Count(d.logs.String(), "wrong admin token"), 5*second; got != want {
 				t.Errorf("%d lines after %d s, want %d", got, second, want)

@@ -1,20 +1,17 @@
 package admin
 
 import (
-	"encoding/json"
-	"io"
+	"fmt"
 	"net/http"
 
+	"github.com/go-api-gateway-pro/gateway/node/audit"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
 )
 
 // purge responds to POST /cache/purge.
 func (s *Server) purge(w http.ResponseWriter, r *http.Request) {
 	var purge cache.Purge
-	body := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxRequestBytes))
-	body.DisallowUnknownFields()
-	if err := body.Decode(&purge); err != nil || body.Decode(&struct{}{}) != io.EOF {
-		s.reject(w, http.StatusBadRequest, fieldError{"", `body must be one JSON object such as {"path": "/items/*"}`})
+	if !s.readJSON(w, r, &purge, `{"path": "/items/*"}`) {
 		return
 	}
 	removed, err := s.opts.Purge(purge)
@@ -22,6 +19,6 @@ func (s *Server) purge(w http.ResponseWriter, r *http.Request) {
 		s.reject(w, http.StatusBadRequest, fieldError{"", err.Error()})
 		return
 	}
-	s.opts.Log.Warn().Str("path", purge.Path).Str("tag", purge.Tag).Bool("all", purge.All).Int("urls", removed).Msg("cache purged by operator")
+	s.record(r, audit.Change{Action: "purge", Subject: purge.String(), Old: fmt.Sprintf("%d URLs on this node", removed), New: "none"})
 	s.writeJSON(w, http.StatusOK, map[string]int{"removed_here": removed})
 }

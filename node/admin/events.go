@@ -8,7 +8,7 @@ import (
 )
 
 const (
-	// maxSubscribers is how many pages can be open on one node.
+	// maxSubscribers is how many pages one person can open on one node.
 	maxSubscribers = 32
 	// sendTimeout is how long a page may take to receive one event.
 	sendTimeout = 5 * time.Second
@@ -20,14 +20,14 @@ type broadcaster struct {
 	render func() any
 	done   chan struct{} // closed when the port closes
 
-	mu          sync.Mutex // guards the fields below
-	subscribers int
-	message     []byte        // nil: not rendered yet
-	changed     chan struct{} // closed when message is outdated
+	mu          sync.Mutex     // guards the fields below
+	subscribers map[string]int // by name
+	message     []byte         // nil: not rendered yet
+	changed     chan struct{}  // closed when message is outdated
 }
 
 func newBroadcaster(render func() any) *broadcaster {
-	return &broadcaster{render: render, done: make(chan struct{}), changed: make(chan struct{})}
+	return &broadcaster{render: render, done: make(chan struct{}), changed: make(chan struct{}), subscribers: map[string]int{}}
 }
 
 // publish marks the current message as outdated.
@@ -53,42 +53,45 @@ func (b *broadcaster) current() (message []byte, changed <-chan struct{}, err er
 	return b.message, b.changed, nil
 }
 
-// subscribe returns false if too many pages are open.
-func (b *broadcaster) subscribe() bool {
+// subscribe returns false if a person has too many open pages.
+func (b *broadcaster) subscribe(name string) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.subscribers >= maxSubscribers {
+	if b.subscribers[name] >= maxSubscribers {
 		return false
 	}
-	b.subscribers++
+	b.subscribers[name]++
 	return true
 }
 
-func (b *broadcaster) unsubscribe() {
+func (b *broadcaster) unsubscribe(name string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.subscribers--
+	if b.subscribers[name]--; b.subscribers[name] == 0 {
+		delete(b.subscribers, name)
+	}
 }
 
 // Publish sends the state to all open pages. It does not wait for them, and costs nothing if there are none.
 func (s *Server) Publish() { s.broadcaster.publish() }
 
 // events responds to GET /events with the whole state after each change. It ends when the client disconnects or is too
-// slow, when its session ends, and when the port closes.
+// slow, when its session ends or its role changes, and when the port closes.
 func (s *Server) events(w http.ResponseWriter, r *http.Request) {
-	if !s.broadcaster.subscribe() {
+	p := personOf(r)
+	if !s.broadcaster.subscribe(p.Name) {
 		w.Header().Set("Retry-After", "5")
 		http.Error(w, "too many pages are open on this node", http.StatusServiceUnavailable)
 		return
 	}
-	defer s.broadcaster.unsubscribe()
+	defer s.broadcaster.unsubscribe(p.Name)
 	w.Header().Set("Content-Type", "text/event-stream")
 	w.Header().Set("X-Accel-Buffering", "no") // otherwise nginx buffers the events
 	if r.Method == http.MethodHead {
 		return
 	}
 	out := http.NewResponseController(w)
-	for s.auth.authenticate(r) != authNone {
+	for s.auth.authenticate(r) == p {
 		message, changed, err := s.broadcaster.current()
 		if err != nil {
 			s.opts.Log.Error().Err(err).Msg("cannot encode the state of the cluster")

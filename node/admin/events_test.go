@@ -80,7 +80,7 @@ func (l *listener) next() (n int, ok bool) {
 // counting starts a server whose state is the number of times that it was composed.
 func counting(t *testing.T, token string) (*Server, *atomic.Int64) {
 	composed := new(atomic.Int64)
-	return startWith(t, Options{Token: token, Page: func() any { return map[string]int64{"n": composed.Add(1)} }}), composed
+	return startWith(t, Options{Access: withToken(token), Page: func() any { return map[string]int64{"n": composed.Add(1)} }}), composed
 }
 
 // A state is composed once for all clients, and not at all without clients.
@@ -144,13 +144,13 @@ func TestStreamEndsWithItsSession(t *testing.T) {
 	clock := &atomic.Int64{}
 	clock.Store(1_700_000_000)
 	now := func() time.Time { return time.Unix(clock.Load(), 0) }
-	s, err := New(Options{Addr: "127.0.0.1:0", Token: secret, Log: zerolog.Nop(), Now: now, Page: func() any { return map[string]int{"n": 1} }})
+	s, err := New(Options{Addr: "127.0.0.1:0", Access: withToken(adminToken), Log: zerolog.Nop(), Now: now, Page: func() any { return map[string]int{"n": 1} }})
 	if err != nil {
 		t.Fatal(err)
 	}
 	s.Serve()
 	defer s.Close(context.Background())
-	l := listen(t, s, "Cookie: "+sessionCookie+"="+s.auth.sessions.issue())
+	l := listen(t, s, "Cookie: "+sessionCookie+"="+s.auth.accounts().withToken(adminToken).newSession(adminToken, now()))
 	if _, ok := l.next(); !ok {
 		t.Fatal("no state in an open session")
 	}

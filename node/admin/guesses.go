@@ -32,21 +32,21 @@ func (g *guesses) turn(client netip.Addr) chan struct{} {
 	return g.turns[maphash.Comparable(g.seed, client)%uint64(len(g.turns))]
 }
 
-// checkToken reports whether a client has the admin token.
-func (a *authenticator) checkToken(r *http.Request, given string) bool {
+// checkToken returns the account of a token, or nil.
+func (a *authenticator) checkToken(r *http.Request, given string) *tokenAccount {
 	turn := a.guesses.turn(clientAddr(r.RemoteAddr))
 	select {
 	case turn <- struct{}{}:
 	case <-r.Context().Done(): // the client has disconnected
-		return false
+		return nil
 	}
-	if a.token.matches(given) {
+	if account := a.accounts().withToken(given); account != nil {
 		<-turn
-		return true
+		return account
 	}
 	time.AfterFunc(guessPause, func() { <-turn }) // also if the client does not wait for the response
 	a.log.Warn().Str("peer", r.RemoteAddr).Msg("wrong admin token")
-	return false
+	return nil
 }
 
 // clientAddr returns the address under which a client is counted. The addresses of an IPv6 network count as one.

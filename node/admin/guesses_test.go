@@ -17,7 +17,7 @@ import (
 func TestGuessesAreSlowedDown(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		d := newTestPort(secret)
+		d := newTestPort(adminToken)
 		const attacker, attempts = "203.0.113.1:1", 100
 		other := attacker
 		for i := 2; d.turn(other) == d.turn(attacker); i++ { // few addresses share one
@@ -27,7 +27,7 @@ func TestGuessesAreSlowedDown(t *testing.T) {
 		var guessing sync.WaitGroup
 		for range attempts {
 			guessing.Go(func() {
-				if got := d.login(attacker, secret2); got != http.StatusUnauthorized {
+				if got := d.login(attacker, otherToken); got != http.StatusUnauthorized {
 					t.Errorf("a wrong token: got status %d, want 401", got)
 				}
 			})
@@ -36,7 +36,7 @@ func TestGuessesAreSlowedDown(t *testing.T) {
 		f := func(who, from string, longest time.Duration) {
 			t.Helper()
 			start := time.Now()
-			if got := d.login(from, secret); got != http.StatusSeeOther || time.Since(start) > longest {
+			if got := d.login(from, adminToken); got != http.StatusSeeOther || time.Since(start) > longest {
 				t.Errorf("%s: got status %d after %v, want 303 after at most %v", who, got, time.Since(start), longest)
 			}
 		}

@@ -1,13 +1,13 @@
 package admin
 
 import (
-	"encoding/json"
 	"fmt"
-	"io"
 	"math"
 	"net/http"
+	"strings"
 
 	"github.com/go-api-gateway-pro/gateway/limiter"
+	"github.com/go-api-gateway-pro/gateway/node/audit"
 )
 
 // maxReturn is the largest number of tokens that can be returned at once: that of the highest quota.
@@ -19,10 +19,7 @@ func (s *Server) limit(w http.ResponseWriter, r *http.Request) {
 		Return int `json:"return"`
 	}
 	if r.Method == http.MethodPost {
-		body := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxRequestBytes))
-		body.DisallowUnknownFields()
-		if err := body.Decode(&request); err != nil || body.Decode(&struct{}{}) != io.EOF {
-			s.reject(w, http.StatusBadRequest, fieldError{"", `body must be one JSON object such as {"return": 500}`})
+		if !s.readJSON(w, r, &request, `{"return": 500}`) {
 			return
 		}
 		if request.Return < 1 || request.Return > maxReturn {
@@ -40,9 +37,15 @@ func (s *Server) limit(w http.ResponseWriter, r *http.Request) {
 		s.reject(w, http.StatusBadRequest, fieldError{"key", "must be the user, address or value that is limited, got nothing"})
 		return
 	}
-	state := s.opts.Return(limiter.Bucket{Limit: limit, Key: key}, request.Return)
+	bucket := limiter.Bucket{Limit: limit, Key: key}
+	state := s.opts.Return(bucket, 0)
 	if request.Return > 0 {
-		s.opts.Log.Warn().Str("limit", name).Str("key", key).Int("tokens", request.Return).Msg("tokens returned by operator")
+		usedBefore := state.Used
+		state = s.opts.Return(bucket, request.Return)
+		s.record(r, audit.Change{
+			Action: "return_tokens", Subject: strings.TrimSpace(name + " " + key),
+			Old: fmt.Sprint(usedBefore, " used"), New: fmt.Sprintf("%d used, %d returned", state.Used, request.Return),
+		})
 	}
 	s.writeJSON(w, http.StatusOK, map[string]any{
 		"limit": name, "key": key, "capacity": state.Capacity, "used": state.Used, "remaining": state.Remaining,

@@ -12,11 +12,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/node/audit"
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 )
-
-// maxRequestBytes bounds the body of a request, except for config pushes.
-const maxRequestBytes = 4 << 10
 
 // Override is the state that an operator sets for a circuit breaker.
 type Override struct {
@@ -25,10 +23,11 @@ type Override struct {
 	Hold    time.Duration // 0 for auto
 }
 
-// fieldError is an error in one field of a request.
-type fieldError struct {
-	Field string `json:"field"`
-	Text  string `json:"error"`
+func (o Override) String() string {
+	if o.State == breaker.Auto.String() {
+		return o.State
+	}
+	return fmt.Sprintf("%s for %d s", o.State, int(o.Hold.Seconds()))
 }
 
 // override responds to POST /cluster/breakers.
@@ -43,13 +42,13 @@ func (s *Server) override(w http.ResponseWriter, r *http.Request) {
 		s.reject(w, http.StatusBadRequest, errs...)
 		return
 	}
-	switch err := s.opts.Override(o); {
+	switch was, err := s.opts.Override(o); {
 	case errors.Is(err, breaker.ErrUnknownBackend):
 		s.reject(w, http.StatusNotFound, fieldError{"backend", fmt.Sprintf("must be one that GET /cluster lists, got %q", o.Backend)})
 	case err != nil:
 		s.reject(w, http.StatusConflict, fieldError{"", err.Error()})
 	default:
-		s.opts.Log.Warn().Str("backend", o.Backend).Str("state", o.State).Dur("for", o.Hold).Msg("breaker overridden by operator")
+		s.record(r, audit.Change{Action: "override_breaker", Subject: o.Backend, Old: was, New: o.String()})
 		s.writeJSON(w, http.StatusOK, map[string]any{"backend": o.Backend, "state": o.State, "for_s": int(o.Hold.Seconds())})
 	}
 }
@@ -91,15 +90,4 @@ func parseOverride(body []byte) (Override, []fieldError) {
 	}
 	o.Hold = time.Duration(seconds) * time.Second
 	return o, errs
-}
-
-// reject responds with one or more errors.
-func (s *Server) reject(w http.ResponseWriter, status int, errs ...fieldError) {
-	body, err := json.Marshal(map[string]any{"status": status, "errors": errs})
-	if err != nil {
-		s.opts.Log.Error().Err(err).Msg("cannot encode an error response")
-	}
-	w.Header().Set("Content-Type", "application/problem+json")
-	w.WriteHeader(status)
-	_, _ = w.Write(append(body, '\n')) // fails only if the client has disconnected
 }

@@ -9,40 +9,32 @@ import (
 	"testing"
 	"time"
 
-	"github.com/rs/zerolog"
-
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 )
 
 func TestOverride(t *testing.T) {
 	t.Parallel()
 	var got []Override
-	s, err := New(Options{
-		Addr: "127.0.0.1:0", Token: secret, Log: zerolog.Nop(),
-		Cluster: func() any { return nil }, Config: func() any { return nil },
-		Override: func(o Override) error {
+	s := startWith(t, Options{
+		Access: withToken(adminToken),
+		Override: func(o Override) (string, error) {
 			got = append(got, o)
 			switch o.Backend {
 			case "unknown":
-				return fmt.Errorf("cannot override: %w", breaker.ErrUnknownBackend)
+				return "", fmt.Errorf("cannot override: %w", breaker.ErrUnknownBackend)
 			case "full":
-				return errors.New("cannot override: too many")
+				return "", errors.New("cannot override: too many")
 			}
-			return nil
+			return "auto", nil
 		},
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	s.Serve()
-	t.Cleanup(func() { _ = s.Close(t.Context()) })
 	post := func(body string, status int, want ...string) {
 		t.Helper()
 		req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+s.Addr()+"/cluster/breakers", strings.NewReader(body))
 		if err != nil {
 			t.Fatal(err)
 		}
-		req.Header.Set("Authorization", "Bearer "+secret)
+		req.Header.Set("Authorization", "Bearer "+adminToken)
 		resp, err := http.DefaultClient.Do(req)
 		if err != nil {
 			t.Fatal(err)

@@ -15,7 +15,7 @@ func TestPages(t *testing.T) {
 	t.Parallel()
 	reference := regexp.MustCompile(`(?:href|src|action)="([^"]*)"`)
 	imported := regexp.MustCompile(`from "\./([^"]*)"`)
-	d := newTestPort(secret)
+	d := newTestPort(adminToken)
 	there := func(from, file string) {
 		t.Helper()
 		if resp := d.send("GET", pagePath+file, ""); resp.StatusCode != 200 || resp.Header.Get("Content-Type") != contentTypes[path.Ext(file)] {
@@ -65,8 +65,8 @@ func TestPageRequiresTheToken(t *testing.T) {
 		}
 	}
 	f(start(t, ""), 200, "<h1>Gateway cluster</h1>")
-	f(start(t, secret), 401, "admin token required")
-	if resp, _ := get(t, start(t, secret), "/events", ""); resp.StatusCode != http.StatusUnauthorized {
+	f(start(t, adminToken), 401, "admin token required")
+	if resp, _ := get(t, start(t, adminToken), "/events", ""); resp.StatusCode != http.StatusUnauthorized {
 		t.Errorf("events without a token: %d", resp.StatusCode)
 	}
 }

@@ -1,80 +1,76 @@
 package admin
 
 import (
-	"bytes"
-	"crypto/hmac"
+	"crypto/aes"
+	"crypto/cipher"
 	"crypto/pbkdf2"
 	"crypto/sha256"
-	"crypto/subtle"
 	"encoding/base64"
 	"encoding/binary"
+	"strings"
 	"sync"
 	"time"
 )
 
+// A session cookie has the name of an account, and encrypted after it the end of the session and the token. So a session is valid on all nodes that
+// know the token, also after a restart, and it ends when the token is removed. Nothing is stored. The price is that a single session cannot be ended.
+//
+// The key is derived from the hash of the token. A signature with it would not be enough: anyone who reads the hash in the configuration could log in.
 const (
 	sessionCookie = "gateway_admin"
 	sessionTTL    = 8 * time.Hour
 )
 
-// token is the hash of the admin token.
-type token struct {
-	set bool
-	sum [sha256.Size]byte
-}
-
-func newToken(secret string) token {
-	return token{set: secret != "", sum: sha256.Sum256([]byte(secret))}
-}
-
-// matches compares hashes in constant time, so that neither the token nor its length leaks.
-func (t token) matches(given string) bool {
-	sum := sha256.Sum256([]byte(given))
-	return t.set && subtle.ConstantTimeCompare(sum[:], t.sum[:]) == 1
-}
-
 // pbkdf2Iterations makes guessing the token from a stolen cookie slow: each guess takes so many hashes. A node needs them
-// once, which takes some tens of milliseconds.
+// once for each account, which takes some tens of milliseconds.
 const pbkdf2Iterations = 200_000
 
-// sessions creates and checks session cookies. A cookie contains the time when the session ends, signed with a key that is
-// derived from the admin token. So sessions are valid on all nodes with the same token and after restarts, and a new token
-// ends all of them. Nothing is stored. The price is that a single session cannot be revoked.
-type sessions struct {
-	key func() []byte // derived when it is first needed
-	now func() time.Time
+// sessionCipher returns the cipher for the sessions of one token. It is derived when it is first needed.
+type sessionCipher func() cipher.AEAD
+
+func newSessionCipher(hash [sha256.Size]byte) sessionCipher {
+	return sync.OnceValue(func() cipher.AEAD {
+		key := must(pbkdf2.Key(sha256.New, string(hash[:]), []byte("gateway admin session"), pbkdf2Iterations, sha256.Size))
+		return must(cipher.NewGCMWithRandomNonce(must(aes.NewCipher(key))))
+	})
 }
 
-func newSessions(token string, now func() time.Time) *sessions {
-	return &sessions{now: now, key: sync.OnceValue(func() []byte {
-		key, err := pbkdf2.Key(sha256.New, token, []byte("gateway admin session"), pbkdf2Iterations, sha256.Size)
-		if err != nil {
-			panic("BUG: cannot derive the key of sessions: " + err.Error())
-		}
-		return key
-	})}
-}
-
-// issue returns the value of a new session.
-func (s *sessions) issue() string {
-	var end [8]byte
-	binary.BigEndian.PutUint64(end[:], uint64(s.now().Add(sessionTTL).Unix()))
-	return base64.RawURLEncoding.EncodeToString(s.sign(end[:]))
-}
-
-// valid reports whether a cookie belongs to a session that has not ended.
-func (s *sessions) valid(value string) bool {
-	raw, err := base64.RawURLEncoding.DecodeString(value)
-	if err != nil || len(raw) != 8+sha256.Size {
-		return false
+func must[T any](value T, err error) T {
+	if err != nil {
+		panic("BUG: cannot derive the key of sessions: " + err.Error())
 	}
-	end := int64(binary.BigEndian.Uint64(raw[:8]))
-	return hmac.Equal(raw, s.sign(raw[:8])) && s.now().Before(time.Unix(end, 0))
+	return value
 }
 
-// sign returns the end of a session with its signature.
-func (s *sessions) sign(end []byte) []byte {
-	mac := hmac.New(sha256.New, s.key())
-	mac.Write(end)
-	return mac.Sum(bytes.Clone(end)) // Sum appends, which could overwrite what follows end
+// newSession returns the value of a cookie.
+func (a *tokenAccount) newSession(token string, now time.Time) string {
+	content := append(binary.BigEndian.AppendUint64(nil, uint64(now.Add(sessionTTL).Unix())), token...)
+	return a.cookiePrefix() + base64.RawURLEncoding.EncodeToString(a.sessions().Seal(nil, nil, content, nil))
+}
+
+func (a *tokenAccount) cookiePrefix() string {
+	return base64.RawURLEncoding.EncodeToString([]byte(a.name)) + "."
+}
+
+// withSession returns the account of a cookie whose session has not ended, or nil.
+func (a *accounts) withSession(cookie string, now time.Time) *tokenAccount {
+	for _, account := range a.byHash {
+		text, hasName := strings.CutPrefix(cookie, account.cookiePrefix())
+		if !hasName {
+			continue
+		}
+		encrypted, err := base64.RawURLEncoding.DecodeString(text)
+		if err != nil {
+			return nil
+		}
+		content, err := account.sessions().Open(nil, nil, encrypted, nil)
+		if err != nil || len(content) < 8 {
+			continue // the name can have several tokens
+		}
+		endAt, token := time.Unix(int64(binary.BigEndian.Uint64(content)), 0), string(content[8:])
+		if now.Before(endAt) && a.withToken(token) == account {
+			return account
+		}
+	}
+	return nil
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
+	"github.com/go-api-gateway-pro/gateway/node/admin"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 )
 
@@ -33,6 +34,16 @@ func PrintToken(w io.Writer, path, user, issuer string, lookup strictyaml.Lookup
 		return fmt.Errorf("cannot sign a token: %w", err)
 	}
 	_, err = fmt.Fprintln(w, token)
+	return err
+}
+
+// printNewAdmin prints a new admin token and its line for the configuration. The line contains only the hash of the token.
+func printNewAdmin(w io.Writer, name string, role admin.Role) error {
+	token, entry := auth.NewAPIKey(name)
+	if err := (admin.Account{Name: name, Hash: entry.Hash, Role: role}).Validate(); err != nil {
+		return err
+	}
+	_, err := fmt.Fprintf(w, "token, shown only now:\n%s\nline for admin.tokens:\n- {name: %q, hash: %q, role: %s}\n", token, name, string(entry.Hash), role)
 	return err
 }
 

@@ -15,9 +15,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/cluster"
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
-	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
 	"github.com/go-api-gateway-pro/gateway/limiter"
+	"github.com/go-api-gateway-pro/gateway/node/admin"
 	"github.com/go-api-gateway-pro/gateway/node/certificates"
 	"github.com/go-api-gateway-pro/gateway/node/configfile"
 	"github.com/go-api-gateway-pro/gateway/node/forwardauth"
@@ -93,10 +93,11 @@ type Certificate struct {
 
 // Admin configures the admin port. Without a token it must listen on loopback.
 type Admin struct {
-	Host  string        `yaml:"host"`  // an IP address, or a host name
-	Port  int           `yaml:"port"`  // 0 picks a free one
-	Hosts []string      `yaml:"hosts"` // more names allowed in the Host header, such as that of a proxy
-	Token secret.String `yaml:"token"`
+	Host  string   `yaml:"host"`  // an IP address, or a host name
+	Port  int      `yaml:"port"`  // 0 picks a free one
+	Hosts []string `yaml:"hosts"` // more names allowed in the Host header, such as that of a proxy
+
+	admin.Access `yaml:",inline"`
 }
 
 // CORS configures the CORS headers. It is off if AllowOrigins is empty.
@@ -204,7 +205,7 @@ func (c *Config) Locate(err error) error {
 // Hash identifies the sections that all nodes share, see [configfile.Hash].
 func (c *Config) Hash() string { return c.hash }
 
-// Redacted returns the configuration with "***" instead of secrets. [secret.String] does that.
+// Redacted returns the configuration with "***" instead of secrets. The type secret.String does that.
 func (c *Config) Redacted() map[string]any {
 	text, err := yaml.Marshal(*c)
 	if err != nil {

@@ -12,6 +12,7 @@ import (
 func RestartRequired(running, next *Config) []string {
 	reloadable := []string{
 		"server.trusted_proxies", "server.proxy_protocol", "server.ipv6_prefix", "server.max_in_flight", "server.drain_delay_ms", "server.drain_timeout_ms",
+		"admin.token", "admin.tokens", "admin.user_header", "admin.trusted_proxies",
 	}
 	wasEncrypted, isEncrypted := len(running.Cluster.SecretKey) > 0, len(next.Cluster.SecretKey) > 0
 	if wasEncrypted == isEncrypted { // keys can be rotated, but encryption cannot be switched on or off

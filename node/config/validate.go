@@ -51,9 +51,9 @@ func (c *Config) validate() error {
 // validateTogether checks settings that depend on several sections.
 func (c *Config) validateTogether() error {
 	var errs []error
-	if c.authenticates() && !c.JWT.VerifiesTokens() && len(c.APIKeys) == 0 && c.Server.TLS.ClientCAFile == "" {
+	if c.needsCredentials() && !c.JWT.VerifiesTokens() && len(c.APIKeys) == 0 && c.Server.TLS.ClientCAFile == "" {
 		errs = append(errs, errors.New("jwt.secret: must be set when a route has auth_required or auth_optional, "+
-			"unless public_key_file, jwks_url, api_keys or server.tls.client_ca_file is set"))
+			"unless public_key_file, jwks_url, api_keys or server.tls.client_ca_file is set, or the route has issuers: [api_keys]"))
 	}
 	allowed := c.JWT.Names()
 	errs = append(errs, c.validateACME())
@@ -95,8 +95,11 @@ func (c *Config) validateACME() error {
 	return errors.Join(errs...)
 }
 
-func (c *Config) authenticates() bool {
-	return slices.ContainsFunc(c.Routes, func(r Route) bool { return r.Authenticates() })
+// needsCredentials reports whether the configuration must say how to verify clients.
+func (c *Config) needsCredentials() bool {
+	return slices.ContainsFunc(c.Routes, func(r Route) bool {
+		return r.Authenticates() && !slices.Equal(r.Issuers, []string{auth.APIKeyIssuer}) // such keys can be added later
+	})
 }
 
 // Matches returns the paths, methods and hosts of all routes for the router.
@@ -207,14 +210,11 @@ func (t ServerTLS) ClientCAs() (*x509.CertPool, error) { return certfile.ReadRoo
 
 // Validate returns all errors of the section.
 func (a Admin) Validate() error {
-	errs := []error{ipOrHostName("host", a.Host), check.Between("port", a.Port, 0, 65535)}
+	errs := []error{ipOrHostName("host", a.Host), check.Between("port", a.Port, 0, 65535), a.Access.Validate()}
 	addr, err := netip.ParseAddr(a.Host)
 	loopback := a.Host == "localhost" || err == nil && addr.IsLoopback()
-	if a.Token == "" && !loopback {
-		errs = append(errs, fmt.Errorf("token: must be set when host is not loopback, got none with host %q", a.Host))
-	}
-	if a.Token != "" && len(a.Token) < 16 {
-		errs = append(errs, fmt.Errorf("token: must have at least 16 characters, got %d", len(a.Token)))
+	if !a.NeedsLogin() && !loopback {
+		errs = append(errs, fmt.Errorf("token: must be set when host is not loopback, got none with host %q, and no tokens", a.Host))
 	}
 	for i, name := range a.Hosts {
 		errs = append(errs, ipOrHostName(fmt.Sprintf("hosts[%d]", i), name))

@@ -15,10 +15,12 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/rs/zerolog"
 
+	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/cluster"
 	"github.com/go-api-gateway-pro/gateway/cluster/push"
 	"github.com/go-api-gateway-pro/gateway/internal/metric"
 	"github.com/go-api-gateway-pro/gateway/limiter"
+	"github.com/go-api-gateway-pro/gateway/node/audit"
 	"github.com/go-api-gateway-pro/gateway/node/certificates"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline"
 	"github.com/go-api-gateway-pro/gateway/proxy"
@@ -38,6 +40,8 @@ type Options struct {
 	Pushes       func() []push.Report // the newest first
 	Config       func() ConfigStatus
 	Certificates func() []certificates.Expiry // of this node
+	Keys         func() []auth.ListedKey
+	Changes      func() []audit.Change // the newest first
 }
 
 // Dashboard collects what the cluster page shows. It is safe for concurrent use.

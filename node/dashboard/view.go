@@ -1,13 +1,16 @@
 package dashboard
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/cluster"
 	"github.com/go-api-gateway-pro/gateway/cluster/push"
 	"github.com/go-api-gateway-pro/gateway/limiter"
+	"github.com/go-api-gateway-pro/gateway/node/audit"
 	"github.com/go-api-gateway-pro/gateway/node/certificates"
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 )
@@ -16,7 +19,6 @@ import (
 type View struct {
 	Self         string                `json:"self"`
 	Now          time.Time             `json:"now"`      // the clock of all times below
-	Writable     bool                  `json:"writable"` // the admin port has a token, so breakers can be overridden
 	Warnings     []string              `json:"warnings"` // what must change before production
 	Members      []Member              `json:"members"`
 	Breakers     []Breaker             `json:"breakers"`
@@ -28,6 +30,27 @@ type View struct {
 	Certificates []certificates.Expiry `json:"certificates"`
 	Callers      []Caller              `json:"callers"` // that are closest to a limit, as far as this node knows
 	Events       []Event               `json:"events"`  // the newest first
+	Changes      []audit.Change        `json:"changes"` // by administrators, the newest first
+	Keys         Keys                  `json:"keys"`
+}
+
+// Keys are the API keys.
+type Keys struct {
+	Total  int              `json:"total"`
+	Recent []auth.ListedKey `json:"recent"` // that were last used or added
+}
+
+// maxShownKeys is how many keys the page shows. GET /keys has all.
+const maxShownKeys = 50
+
+func newKeys(all []auth.ListedKey) Keys {
+	activeAt := func(k *auth.ListedKey) time.Time { return cmp.Or(k.LastUsedAt, k.CreatedAt) }
+	slices.SortFunc(all, func(a, b auth.ListedKey) int {
+		return cmp.Or(activeAt(&b).Compare(activeAt(&a)), cmp.Compare(a.Name, b.Name))
+	})
+	recent := all[:min(len(all), maxShownKeys)]
+	slices.SortStableFunc(recent, func(a, b auth.ListedKey) int { return cmp.Compare(a.Name, b.Name) }) // so that rows stay in their place
+	return Keys{Total: len(all), Recent: recent}
 }
 
 // Member is one node.
@@ -82,10 +105,10 @@ func (d *Dashboard) View() View {
 	cfg, statuses, members := o.Pipeline.Snapshot().Config, d.statuses.current(), o.Cluster.Members()
 	latest, histories, events := d.history.snapshot()
 	view := View{
-		Self: o.Cluster.Name(), Now: o.Now().UTC(), Writable: cfg.Admin.Token != "", Warnings: append([]string{}, cfg.Warnings()...),
+		Self: o.Cluster.Name(), Now: o.Now().UTC(), Warnings: append([]string{}, cfg.Warnings()...),
 		Members: []Member{}, Breakers: []Breaker{}, Pushes: o.Pushes(), Events: events,
-		Certificates: o.Certificates(),
-		Redis:        Redis{Configured: len(cfg.Redis.Addrs) > 0, Decisions: map[string]uint64{}},
+		Certificates: o.Certificates(), Changes: o.Changes(), Keys: newKeys(o.Keys()),
+		Redis: Redis{Configured: len(cfg.Redis.Addrs) > 0, Decisions: map[string]uint64{}},
 	}
 	majority := majorityHash(members, statuses)
 	for _, m := range members {

@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 )
 
@@ -138,7 +139,7 @@ func securityRequirements(cfg *config.Config, r *config.Route) []map[string][]st
 	if cfg.JWT.VerifiesTokens() {
 		accepted = append(accepted, map[string][]string{"bearer": {}})
 	}
-	if len(cfg.APIKeys) > 0 {
+	if len(cfg.APIKeys) > 0 || slices.Contains(r.Issuers, auth.APIKeyIssuer) {
 		accepted = append(accepted, map[string][]string{"apiKey": {}})
 	}
 	if r.AuthOptional {

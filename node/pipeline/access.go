@@ -63,7 +63,8 @@ func (p *Pipeline) compileAuth(s *Snapshot, access []accessRules) error {
 		requirements, access[i].auth.Require = auth.InternRequirement(requirements, required)
 	}
 	verifier, err := auth.NewVerifier(cfg.JWT, auth.Options{
-		Now: p.options.Now, Keys: p.options.Keys, Revocations: p.options.Revocations, APIKeys: cfg.APIKeys, Claims: s.limitClaims, Requirements: requirements, Decisions: p.decisions,
+		Now: p.options.Now, Keys: p.options.Keys, Revocations: p.options.Revocations, APIKeys: cfg.APIKeys, StoredKeys: p.options.APIKeys,
+		Claims: s.limitClaims, Requirements: requirements, Decisions: p.decisions,
 	})
 	if err != nil {
 		return fmt.Errorf("cannot use jwt: %w", err)

@@ -3,6 +3,7 @@ package pipeline
 import (
 	"bytes"
 	"errors"
+	"slices"
 
 	"github.com/valyala/fasthttp"
 
@@ -64,13 +65,27 @@ func readCredentials(h *fasthttp.RequestHeader, cookie string) (auth.Credentials
 	return c, nil
 }
 
-// headersToRemove returns the names of headers that another server must not receive from the client. They include Authorization
-// if that contains an API key, also on routes without authentication.
-func (req *request) headersToRemove(names []string) []string {
-	if len(req.snapshot.Config.APIKeys) > 0 && req.snapshot.verifier.HasAPIKey(req.ctx.Request.Header.PeekAll(fasthttp.HeaderAuthorization)) {
-		return req.snapshot.tokenHeaders
+// headersToRemove returns the names of headers that the upstream must not receive from the client. They include every header with an API key of the
+// gateway, also on routes without authentication. Other keys may be those of the upstream, so adding the first key must not remove them.
+func (req *request) headersToRemove(removesToken bool) []string {
+	s := req.snapshot
+	removesToken = removesToken || req.hasBearerAPIKey()
+	hasKey := s.verifier.HasAPIKeys() && slices.ContainsFunc(req.ctx.Request.Header.PeekAll(auth.APIKeyHeader), s.verifier.IsAPIKey)
+	switch {
+	case hasKey && removesToken:
+		return s.secretHeaders
+	case hasKey:
+		return s.keyHeaders
+	case removesToken:
+		return s.tokenHeaders
 	}
-	return names
+	return s.privateHeaders
+}
+
+// hasBearerAPIKey reports whether the header Authorization contains an API key of the gateway.
+func (req *request) hasBearerAPIKey() bool {
+	v := req.snapshot.verifier
+	return v.HasAPIKeys() && slices.ContainsFunc(req.ctx.Request.Header.PeekAll(fasthttp.HeaderAuthorization), v.IsBearerAPIKey)
 }
 
 // onlyValue returns the value of a header that may be sent once, and nil if it is absent.

@@ -60,6 +60,8 @@ func (req *request) respondItself() error {
 
 // describe describes the request to package proxy. request and response can be copies of those of the client.
 func (req *request) describe(ex *proxy.Exchange, request *fasthttp.Request, response *fasthttp.Response) {
+	jwt := req.snapshot.Config.JWT
+	removesToken := req.route.access.auth.Verifier != nil && !jwt.ForwardToken()
 	*ex = proxy.Exchange{
 		Request:    request,
 		Response:   response,
@@ -70,14 +72,11 @@ func (req *request) describe(ex *proxy.Exchange, request *fasthttp.Request, resp
 		GRPC:       req.grpc(),
 		RequestID:  req.id,
 		Trace:      req.span.SpanContext(),
-		Remove:     req.headersToRemove(req.snapshot.privateHeaders),
+		Remove:     req.headersToRemove(removesToken),
 		Headers:    ex.Headers[:0],
 	}
-	if jwt := req.snapshot.Config.JWT; req.route.access.auth.Verifier != nil && !jwt.ForwardToken() {
-		ex.Remove = req.snapshot.tokenHeaders
-		if cookie := jwt.Cookie(); cookie != "" {
-			removeCookie(&request.Header, cookie)
-		}
+	if removesToken && jwt.Cookie() != "" {
+		removeCookie(&request.Header, jwt.Cookie())
 	}
 	for _, h := range req.client.principal.Headers {
 		ex.Headers = append(ex.Headers, proxy.Header(h))

@@ -19,10 +19,14 @@ func (req *request) askAuthService() (denied bool, err error) {
 	if service == nil {
 		return false, nil
 	}
+	remove := req.snapshot.identityHeaders
+	if req.hasBearerAPIKey() {
+		remove = req.headersToRemove(true)
+	}
 	header, start := &req.ctx.Request.Header, req.pipeline.options.Now()
 	question := forwardauth.Question{
 		Header: header, Method: string(header.Method()), URI: req.path + queryOf(header.RequestURI()), Client: req.proxyClient(),
-		Identity: req.client.principal.Headers, Remove: req.headersToRemove(req.snapshot.identityHeaders),
+		Identity: req.client.principal.Headers, Remove: remove,
 		OnStart: func(exchange *proxy.Exchange) {
 			exchange.RequestID, exchange.Trace = req.id, req.span.SpanContext()
 			req.client.conn.AbortOnDisconnect(exchange, start)

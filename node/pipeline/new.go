@@ -33,6 +33,7 @@ type Options struct {
 	Backends    *proxy.Backends
 	Keys        *keys.Keyring
 	Revocations *revocation.List
+	APIKeys     *auth.KeyStore
 	Registry    *prometheus.Registry
 	Middleware  Middleware
 	Cache       *cache.Cache // nil: none

@@ -42,8 +42,10 @@ type Snapshot struct {
 	planClaim   int      // index of that one
 
 	identityHeaders []string // the gateway sets these, so clients may not
-	privateHeaders  []string // the same and X-API-Key, which upstreams must not see
+	privateHeaders  []string // the same, and X-API-Key if the configuration has keys
 	tokenHeaders    []string // the same and Authorization, if upstreams must not see it
+	keyHeaders      []string // identityHeaders and X-API-Key
+	secretHeaders   []string // the same and Authorization
 
 	cors    *cors
 	openapi func() ([]byte, error) // generated at the first request
@@ -132,9 +134,11 @@ func (p *Pipeline) Compile(cfg *config.Config) (*Snapshot, error) {
 // compileRemovedHeaders lists the headers that are removed from the requests of clients.
 func (s *Snapshot) compileRemovedHeaders() {
 	s.identityHeaders = s.Config.IdentityHeaders()
-	s.privateHeaders = slices.Clone(s.identityHeaders)
+	s.keyHeaders = append(slices.Clone(s.identityHeaders), auth.APIKeyHeader)
+	s.secretHeaders = append(slices.Clone(s.keyHeaders), fasthttp.HeaderAuthorization)
+	s.privateHeaders = s.identityHeaders
 	if len(s.Config.APIKeys) > 0 {
-		s.privateHeaders = append(s.privateHeaders, auth.APIKeyHeader)
+		s.privateHeaders = s.keyHeaders
 	}
 	s.tokenHeaders = append(slices.Clone(s.privateHeaders), fasthttp.HeaderAuthorization)
 }

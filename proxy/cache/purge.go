@@ -60,6 +60,8 @@ func (p Purge) String() string {
 		return "everything"
 	case p.Tag != "":
 		return "tag " + p.Tag
+	case p.Route != "":
+		return "route " + p.Route
 	default:
 		return p.Path
 	}

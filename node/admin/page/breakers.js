@@ -10,11 +10,13 @@ const states = {
 const labels = { open: "Open", closed: "Close", auto: "Auto" };
 const order = { open: 0, half_open: 1, suspect: 2, closed: 3 };
 
-export function breakers(state) {
-  byId("hold").hidden = !state.writable;
-  byId("read-only").hidden = state.writable;
+export function breakers(state, me) {
+  const writable = me.method !== "open" && me.role !== "viewer";
+  byId("hold").hidden = !writable;
+  byId("read-only").hidden = writable;
+  text(byId("read-only"), me.method === "open" ? "Read-only: set admin.token to override breakers from here." : "Overrides need the role operator.");
   const sorted = [...state.breakers].sort((a, b) => order[a.state] - order[b.state] || a.backend.localeCompare(b.backend));
-  each(byId("breakers"), sorted, (b) => b.backend, row, (tr, b) => fill(tr.parts, b, state));
+  each(byId("breakers"), sorted, (b) => b.backend, row, (tr, b) => fill(tr.parts, b, state, writable));
 }
 
 function row(b) {
@@ -39,7 +41,7 @@ function row(b) {
   return tr;
 }
 
-function fill(parts, b, state) {
+function fill(parts, b, state, writable) {
   badge(parts.state, ...(states[b.state] ?? ["info", "?", b.state]));
   text(parts.cached, b.from_cache ? `${count(b.from_cache.requests)} requests answered from the cache since ${clock(b.from_cache.since).slice(0, 5)}` : "");
   text(parts.by, b.by.map((name) => (name === state.self ? `${name} (this node)` : name)).join(", ") || "–");
@@ -48,7 +50,7 @@ function fill(parts, b, state) {
   const forced = b.override?.state ?? "auto";
   for (const [mode, button] of Object.entries(parts.buttons)) {
     attribute(button, "aria-pressed", mode === forced ? "true" : "false");
-    button.disabled = !state.writable;
+    button.disabled = !writable;
   }
   text(parts.forced, b.override ? `forced ${forced} for ${duration(between(state.now, b.override.until))} more, by ${b.override.by}` : "");
 }

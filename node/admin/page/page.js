@@ -1,6 +1,7 @@
 // The cluster page. Each state that arrives updates the whole page.
 import { attribute, each, el, text } from "./dom.js";
 import { between, clock, count, duration, measure } from "./format.js";
+import { changes, keys } from "./administration.js";
 import { breakers } from "./breakers.js";
 import { members } from "./members.js";
 import { callers, decisions, routes } from "./routes.js";
@@ -88,16 +89,18 @@ function title(state) {
   document.title = `${problems > 0 ? "▲ " : ""}Gateway cluster, ${state.members.length} members`;
 }
 
-function show(state) {
+function show(state, me) {
   link("live", "● live");
-  text(byId("self"), `seen from ${state.self}`);
-  byId("logout").hidden = !state.writable;
+  text(byId("self"), `seen from ${state.self}${me.name ? ` by ${me.name} (${me.role})` : ""}`);
+  byId("logout").hidden = me.method !== "cookie";
   title(state);
   warnings(state);
   summary(state);
   members(state);
-  breakers(state);
+  breakers(state, me);
   routes(state);
+  keys(state);
+  changes(state);
   callers(state);
   decisions(state);
   pushes(state);

@@ -5,7 +5,7 @@ const retryInterval = 1000; // ms
 const timeout = 4000; // ms; a state is sent every second
 
 /**
- * Calls onState for each state, and onLost(since, why) when the connection is lost.
+ * Calls onState(state, me) for each state, and onLost(since, why) when the connection is lost. me is who has logged in.
  */
 export function listen(onState, onLost) {
   let source = null;
@@ -29,21 +29,35 @@ export function listen(onState, onLost) {
   const open = () => {
     source = new EventSource("events");
     source.onerror = fail;
-    source.onmessage = (message) => {
+    const opened = source;
+    let me = null; // the node ends the stream if that changes
+    source.onmessage = async (message) => {
       wait();
+      const person = await (me ??= whoami());
+      if (source !== opened) return;
+      if (person === null) return fail();
       lost = null;
-      onState(JSON.parse(message.data));
+      onState(JSON.parse(message.data), person);
     };
     wait();
   };
   open();
 }
 
+/** Returns the name and role of the user, or null after an error. */
+async function whoami() {
+  try {
+    return await (await fetch("whoami", { cache: "no-store" })).json();
+  } catch {
+    return null;
+  }
+}
+
 /** Finds out why there are no events. After an expired session, the user has to log in again. */
 async function reason() {
   try {
     const response = await fetch("events", { method: "HEAD", cache: "no-store", headers: { Accept: "text/event-stream" } });
-    if (response.status === 401) return "login";
+    if (response.status === 401 || response.status === 403) return "login";
     if (response.status === 503) return "full";
   } catch {
     // The node cannot be reached, which the page already shows.

@@ -1,0 +1,123 @@
+package admin
+
+import (
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"unicode"
+
+	"github.com/go-api-gateway-pro/gateway/auth"
+	"github.com/go-api-gateway-pro/gateway/auth/clientip"
+	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
+	"github.com/go-api-gateway-pro/gateway/internal/secret"
+)
+
+// Role says what a person may do. Each role includes those before it.
+type Role string
+
+// The roles.
+const (
+	Viewer   Role = "viewer"   // sees the page and the figures
+	Operator Role = "operator" // overrides breakers, returns tokens, purges and revokes
+	Admin    Role = "admin"    // changes the configuration and API keys
+)
+
+func (r Role) includes(other Role) bool {
+	order := []Role{Viewer, Operator, Admin}
+	return slices.Index(order, r) >= slices.Index(order, other)
+}
+
+const (
+	// sharedTokenName is the name of everybody who has admin.token.
+	sharedTokenName = "admin.token"
+	// everybody is the name of the entry for all other people that a proxy names.
+	everybody = "*"
+	// maxNameLength is that of an email address.
+	maxNameLength = 254
+)
+
+// Access is the part of the section admin that says who may use the port. It can change without a restart.
+type Access struct {
+	Token  secret.String `yaml:"token"` // has the role admin
+	Tokens []Account     `yaml:"tokens"`
+	// UserHeader contains the name of a person that a single sign-on proxy has verified.
+	UserHeader string `yaml:"user_header"`
+	// TrustedProxies may send UserHeader and X-Forwarded-For. Those of the data port are not trusted here: they often are whole networks.
+	TrustedProxies []string `yaml:"trusted_proxies"`
+}
+
+// Account is a person or a program that may use the port.
+type Account struct {
+	Name string `yaml:"name"`
+	// Hash is that of the token, as for API keys. Without it, the account is for the person that UserHeader names.
+	Hash secret.String `yaml:"hash"`
+	Role Role          `yaml:"role"`
+}
+
+// NeedsLogin reports whether clients must say who they are. Otherwise, the port is read-only.
+func (a *Access) NeedsLogin() bool { return a.Token != "" || len(a.Tokens) > 0 }
+
+// Validate returns all errors. They contain no hashes, because someone may have entered the token itself.
+func (a *Access) Validate() error {
+	_, err := clientip.ParseNetworks("trusted_proxies", a.TrustedProxies)
+	errs := []error{err, a.validateUserHeader()}
+	if a.Token != "" && len(a.Token) < 16 {
+		errs = append(errs, fmt.Errorf("token: must have at least 16 characters, got %d", len(a.Token)))
+	}
+	hashes, people := map[[sha256.Size]byte]bool{sha256.Sum256([]byte(a.Token)): true}, map[string]bool{}
+	for i, account := range a.Tokens {
+		path := fmt.Sprintf("tokens[%d]", i)
+		errs = append(errs, check.Section(path, account.Validate()))
+		sum, err := auth.ParseHash(account.Hash)
+		switch {
+		case account.Hash == "" && a.UserHeader == "":
+			errs = append(errs, fmt.Errorf("%s.hash: must be set unless user_header is; gateway -new-admin NAME creates one", path))
+		case account.Hash == "" && people[account.Name]:
+			errs = append(errs, fmt.Errorf("%s.name: must differ from the others without a hash, got %q again", path, account.Name))
+		case account.Hash == "":
+			people[account.Name] = true
+		case err == nil && hashes[sum]:
+			errs = append(errs, fmt.Errorf("%s.hash: must differ from the others and from admin.token, got the same token again", path))
+		default:
+			hashes[sum] = true
+		}
+	}
+	return errors.Join(errs...)
+}
+
+func (a *Access) validateUserHeader() error {
+	switch {
+	case a.UserHeader == "":
+		return nil
+	case len(a.TrustedProxies) == 0:
+		return errors.New("trusted_proxies: must have the address of the proxy that sends user_header, got none")
+	case !slices.ContainsFunc(a.Tokens, func(account Account) bool { return account.Hash == "" }):
+		return errors.New("tokens: must have a name and a role without a hash for the people that user_header names, got none")
+	case !httptoken.IsValid(a.UserHeader):
+		return fmt.Errorf("user_header: must be the name of a header, got %q", a.UserHeader)
+	}
+	return nil
+}
+
+// Validate returns all errors of an account.
+func (a Account) Validate() error {
+	errs := []error{check.OneOf("role", string(a.Role), string(Viewer), string(Operator), string(Admin))}
+	if !isName(a.Name) {
+		errs = append(errs, fmt.Errorf("name: must be 1 to %d printable characters, and not %s, got %.300q", maxNameLength, sharedTokenName, a.Name))
+	}
+	if a.Name == everybody && a.Hash != "" {
+		errs = append(errs, errors.New(`name: must not be "*" for a token`))
+	}
+	if _, err := auth.ParseHash(a.Hash); err != nil && a.Hash != "" {
+		errs = append(errs, err)
+	}
+	return errors.Join(errs...)
+}
+
+func isName(name string) bool {
+	isHidden := func(r rune) bool { return !unicode.IsPrint(r) || r == unicode.ReplacementChar }
+	return name != "" && name != sharedTokenName && len(name) <= maxNameLength && !strings.ContainsFunc(name, isHidden)
+}

@@ -1,0 +1,189 @@
+package admin
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/auth"
+	"github.com/go-api-gateway-pro/gateway/auth/revocation"
+	"github.com/go-api-gateway-pro/gateway/internal/secret"
+	"github.com/go-api-gateway-pro/gateway/limiter"
+)
+
+func hashOf(token string) secret.String {
+	return secret.String(fmt.Sprintf("sha256:%x", sha256.Sum256([]byte(token))))
+}
+
+// team has a token for each role, which is the name of the role. 192.0.2.1 is a single sign-on proxy.
+func team() *Access {
+	return &Access{UserHeader: "X-Email", TrustedProxies: []string{"192.0.2.1"}, Tokens: []Account{
+		{"vera", hashOf("viewer"), Viewer}, {"otto", hashOf("operator"), Operator}, {"ada", hashOf("admin"), Admin}, {"ann@example.com", "", Admin},
+	}}
+}
+
+func startTeam(t *testing.T, access func() *Access) *Server {
+	t.Helper()
+	return startWith(t, Options{
+		Access: access, Cluster: func() any { return nil }, Page: func() any { return map[string]int{"n": 1} },
+		FindLimit: func(string) *limiter.Limit { return nil }, Revoked: revocation.New(time.Now), Keys: auth.NewKeyStore(time.Now), CanKeepKeys: true,
+	})
+}
+
+// sendFrom sends a request from an address; headers are "Name: value".
+func sendFrom(s *Server, from, request, body string, headers ...string) *httptest.ResponseRecorder {
+	method, path, _ := strings.Cut(request, " ")
+	req := httptest.NewRequest(method, "http://127.0.0.1:9901"+path, strings.NewReader(body))
+	req.RemoteAddr = from + ":1"
+	for _, h := range headers {
+		name, value, _ := strings.Cut(h, ": ")
+		req.Header.Add(name, value)
+	}
+	w := httptest.NewRecorder()
+	s.http.Handler.ServeHTTP(w, req)
+	return w
+}
+
+func TestRoles(t *testing.T) {
+	t.Parallel()
+	access := team()
+	s := startTeam(t, func() *Access { return access })
+	tooLarge := strings.Repeat("x", 2<<20) // so nothing is changed
+	needs := map[Role][]string{
+		Viewer: {"GET /", "GET /whoami", "GET /cluster", "GET /config", "GET /keys", "GET /limits/a", "GET /auth/revocations", "HEAD /events"},
+		Operator: {
+			"POST /cluster/breakers", "POST /limits/a", "POST /cache/purge", "POST /auth/revocations", "DELETE /auth/revocations",
+			"GET /debug/pprof/", "GET /debug/pprof/heap", "GET /debug/pprof/cmdline", "GET /debug/pprof/profile?seconds=99",
+		},
+		Admin: {"POST /cluster/config", "POST /cluster/rollback", "POST /keys", "DELETE /keys/a"},
+	}
+	order := []Role{Viewer, Operator, Admin}
+	for i, needed := range order {
+		for _, request := range needs[needed] {
+			for j, role := range order {
+				got := sendFrom(s, "192.0.2.9", request, tooLarge, "Authorization: Bearer "+string(role)).Code
+				if (got == http.StatusForbidden) != (j < i) || got == http.StatusUnauthorized {
+					t.Errorf("%s as %s: got status %d, but it needs the role %s", request, role, got, needed)
+				}
+			}
+		}
+	}
+}
+
+func TestSingleSignOn(t *testing.T) {
+	t.Parallel()
+	access := team()
+	s := startTeam(t, func() *Access { return access })
+	const proxy, ann = "192.0.2.1", "X-Email: ann@example.com"
+	f := func(want int, from, request string, headers ...string) {
+		t.Helper()
+		if got := sendFrom(s, from, request, `{"user": "eve"}`, headers...); got.Code != want {
+			t.Errorf("%s from %s with %q: got %d %s, want %d", request, from, headers, got.Code, got.Body, want)
+		}
+	}
+	f(200, proxy, "GET /cluster", ann)
+	f(200, proxy, "GET /cluster", ann, "Authorization: Bearer a-token-of-the-identity-provider")
+	f(200, proxy, "GET /cluster", "Authorization: Bearer viewer")
+	f(401, proxy, "GET /cluster")
+	f(401, proxy, "GET /cluster", "X-Email: ")
+	f(401, proxy, "GET /cluster", ann, "X-Email: eve@example.com")
+	f(401, "192.0.2.9", "GET /cluster", ann, "X-Forwarded-For: "+proxy)
+	f(403, proxy, "GET /cluster", "X-Email: eve@example.com")
+	f(403, proxy, "GET /cluster", "X-Email: ada") // the name of a token
+	f(403, proxy, "POST /auth/revocations", ann)
+	f(403, proxy, "POST /auth/revocations", ann, "Origin: https://evil.example")
+	f(200, proxy, "POST /auth/revocations", ann, ownOrigin, "X-Forwarded-For: 10.0.0.1, 203.0.113.7")
+	f(200, "192.0.2.9", "DELETE /auth/revocations", "Authorization: Bearer operator", ann, "X-Forwarded-For: 10.0.0.1")
+	var got []string
+	for _, c := range s.opts.Audit.Recent() {
+		got = append(got, c.Who+" "+c.Address)
+	}
+	if want := "[otto 192.0.2.9 ann@example.com 203.0.113.7]"; fmt.Sprint(got) != want {
+		t.Errorf("got changes by %v, want %s", got, want)
+	}
+
+	access = team()
+	access.Tokens = append(access.Tokens, Account{Name: everybody, Role: Viewer})
+	f(200, proxy, "GET /cluster", "X-Email: eve@example.com")
+	f(403, proxy, "POST /auth/revocations", "X-Email: eve@example.com", ownOrigin)
+	f(401, proxy, "GET /cluster", "X-Email: "+sharedTokenName)
+}
+
+// Hashes may be in a repository that many people can read.
+func TestHashIsNotEnoughToLogIn(t *testing.T) {
+	t.Parallel()
+	accounts, now := compileAccounts(team()), time.Now()
+	ada := accounts.withToken("admin")
+	for token, want := range map[string]*tokenAccount{"admin": ada, "viewer": nil, string(hashOf("admin")): nil, "": nil} {
+		if got := accounts.withSession(ada.newSession(token, now), now); got != want {
+			t.Errorf("a session that was made with %q belongs to %v, want %v", token, got, want)
+		}
+	}
+}
+
+func TestSessionFollowsItsAccount(t *testing.T) {
+	t.Parallel()
+	var access atomic.Pointer[Access]
+	access.Store(team())
+	s := startTeam(t, access.Load)
+	login := sendFrom(s, "192.0.2.9", "POST /login", "token=operator", ownOrigin, "Content-Type: application/x-www-form-urlencoded")
+	cookie := "Cookie: " + sessionCookie + "=" + login.Result().Cookies()[0].Value
+	f := func(want string) {
+		t.Helper()
+		if got := sendFrom(s, "192.0.2.9", "GET /whoami", "", cookie).Body.String(); !strings.Contains(got, want) {
+			t.Errorf("got %s, want %s", got, want)
+		}
+	}
+	f(`"role": "operator"`)
+	page := listen(t, s, cookie)
+	if _, ok := page.next(); !ok {
+		t.Fatal("the page gets no state")
+	}
+	access.Store(&Access{Tokens: []Account{{"otto", hashOf("next"), Admin}, {"otto", hashOf("operator"), Viewer}}})
+	f(`"role": "viewer"`)
+	s.Publish()
+	if _, ok := page.next(); ok {
+		t.Error("the page continues with the old role")
+	}
+	access.Store(&Access{Tokens: []Account{{"otto", hashOf("next"), Admin}}})
+	f("admin token required")
+}
+
+func TestViewerCannotTakeAllPages(t *testing.T) {
+	t.Parallel()
+	access := team()
+	s := startTeam(t, func() *Access { return access })
+	for range maxSubscribers {
+		listen(t, s, "Authorization: Bearer viewer")
+	}
+	listen(t, s, "Authorization: Bearer operator")
+}
+
+func TestAccessErrors(t *testing.T) {
+	t.Parallel()
+	f := func(change func(*Access), want string) {
+		t.Helper()
+		a := team()
+		change(a)
+		if got := fmt.Sprint(a.Validate()); !strings.HasPrefix(got, want) || strings.Contains(got, "the-token-itself") {
+			t.Errorf("got %s, want %s", got, want)
+		}
+	}
+	f(func(*Access) {}, "<nil>")
+	f(func(a *Access) { a.Tokens[1].Name = "vera" }, "<nil>")
+	f(func(a *Access) { a.Tokens[0].Role = "" }, `tokens[0].role: must be one of viewer, operator, admin, got ""`)
+	f(func(a *Access) { a.Tokens[0].Name = "a\n" }, "tokens[0].name: must be 1 to 254 printable")
+	f(func(a *Access) { a.Tokens[0].Name = everybody }, `tokens[0].name: must not be "*"`)
+	f(func(a *Access) { a.Tokens[0].Hash = "the-token-itself" }, "tokens[0].hash: must be sha256:")
+	f(func(a *Access) { a.Tokens[1].Hash = hashOf("viewer") }, "tokens[1].hash: must differ")
+	f(func(a *Access) { a.Tokens = append(a.Tokens, a.Tokens[3]) }, "tokens[4].name: must differ")
+	f(func(a *Access) { a.UserHeader = "" }, "tokens[3].hash: must be set unless user_header is")
+	f(func(a *Access) { a.UserHeader = "a b" }, "user_header: must be the name of a header")
+	f(func(a *Access) { a.TrustedProxies = nil }, "trusted_proxies: must have the address")
+	f(func(a *Access) { a.Tokens = a.Tokens[:3] }, "tokens: must have a name and a role without a hash")
+}

@@ -1,0 +1,109 @@
+package admin
+
+import (
+	"crypto/sha256"
+	"net/http"
+	"net/netip"
+
+	"github.com/go-api-gateway-pro/gateway/auth"
+	"github.com/go-api-gateway-pro/gateway/auth/clientip"
+)
+
+// person is who sends a request. It is the response of GET /whoami.
+type person struct {
+	Name   string     `json:"name"`
+	Role   Role       `json:"role"` // "": none, the person may do nothing
+	Method authMethod `json:"method"`
+}
+
+// authMethod is how a person was recognized.
+type authMethod string
+
+const (
+	authUnknown authMethod = ""
+	authOpen    authMethod = "open" // the port needs no login
+	authToken   authMethod = "token"
+	authCookie  authMethod = "cookie"
+	authProxy   authMethod = "proxy"
+)
+
+// accounts is a compiled [Access]. It never changes.
+type accounts struct {
+	*Access
+
+	// byHash has the accounts with a token. The lookup is safe against timing attacks, because attackers cannot choose the hash of their input.
+	byHash  map[[sha256.Size]byte]*tokenAccount
+	roles   map[string]Role // of the people that a proxy names
+	proxies *clientip.Resolver
+}
+
+// tokenAccount is an account with a token.
+type tokenAccount struct {
+	name     string
+	role     Role
+	sessions sessionCipher
+}
+
+// person returns an unknown person if a is nil.
+func (a *tokenAccount) person(method authMethod) person {
+	if a == nil {
+		return person{}
+	}
+	return person{Name: a.name, Role: a.role, Method: method}
+}
+
+// compileAccounts compiles settings that are valid.
+func compileAccounts(access *Access) *accounts {
+	a := &accounts{Access: access, byHash: map[[sha256.Size]byte]*tokenAccount{}, roles: map[string]Role{}}
+	a.proxies, _ = clientip.NewResolver(access.TrustedProxies, clientip.DefaultIPv6Prefix)
+	add := func(sum [sha256.Size]byte, name string, role Role) {
+		a.byHash[sum] = &tokenAccount{name: name, role: role, sessions: newSessionCipher(sum)}
+	}
+	if access.Token != "" {
+		add(sha256.Sum256([]byte(access.Token)), sharedTokenName, Admin)
+	}
+	for _, account := range access.Tokens {
+		if account.Hash == "" {
+			a.roles[account.Name] = account.Role
+		} else if sum, err := auth.ParseHash(account.Hash); err == nil {
+			add(sum, account.Name, account.Role)
+		}
+	}
+	return a
+}
+
+// withToken returns the account of a token, or nil.
+func (a *accounts) withToken(token string) *tokenAccount {
+	return a.byHash[sha256.Sum256([]byte(token))]
+}
+
+// namedByProxy returns the person that a trusted proxy names, if there is one. Accounts with a token do not count here. Otherwise, somebody who can
+// choose a user name at the identity provider could take that of a script.
+func (a *accounts) namedByProxy(r *http.Request) (p person, found bool) {
+	names := r.Header.Values(a.UserHeader)
+	if len(names) == 0 || !a.proxies.IsTrustedProxy(peerAddr(r)) {
+		return person{}, false
+	}
+	if len(names) > 1 || !isName(names[0]) { // the proxy may have kept one of the client
+		return person{}, true
+	}
+	role, isListed := a.roles[names[0]]
+	if !isListed {
+		role = a.roles[everybody]
+	}
+	return person{Name: names[0], Role: role, Method: authProxy}, true
+}
+
+// clientIP returns the address of a client behind the trusted proxies.
+func (a *accounts) clientIP(r *http.Request) netip.Addr {
+	var lines [][]byte
+	for _, line := range r.Header.Values("X-Forwarded-For") {
+		lines = append(lines, []byte(line))
+	}
+	return a.proxies.ClientIP(peerAddr(r), lines)
+}
+
+func peerAddr(r *http.Request) netip.Addr {
+	peer, _ := netip.ParseAddrPort(r.RemoteAddr) // package net has written it
+	return peer.Addr()
+}

@@ -1,0 +1,78 @@
+package admin
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+
+	"github.com/go-api-gateway-pro/gateway/internal/check"
+)
+
+// maxRequestBytes bounds the body of a request, except for config pushes.
+const maxRequestBytes = 4 << 10
+
+// readJSON decodes the body of a request. If it is not like the example, readJSON responds and returns false.
+func (s *Server) readJSON(w http.ResponseWriter, r *http.Request, into any, example string) bool {
+	body := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxRequestBytes))
+	body.DisallowUnknownFields()
+	err := body.Decode(into)
+	if err == nil && body.Decode(&struct{}{}) == io.EOF {
+		return true
+	}
+	problem := fieldError{"", "body must be one JSON object such as " + example}
+	if wrong, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
+		problem.Field = wrong.Field
+	} else if _, ok := errors.AsType[*http.MaxBytesError](err); ok {
+		problem.Text = fmt.Sprintf("body must be at most %d bytes", maxRequestBytes)
+	} else if err != nil && err != io.EOF {
+		problem.Text += ": " + strings.TrimPrefix(err.Error(), "json: ")
+	}
+	s.reject(w, http.StatusBadRequest, problem)
+	return false
+}
+
+// serveJSON returns a handler that responds with the current value.
+func (s *Server) serveJSON(value func() any) http.HandlerFunc {
+	return func(w http.ResponseWriter, _ *http.Request) { s.writeJSON(w, http.StatusOK, value()) }
+}
+
+func (s *Server) writeJSON(w http.ResponseWriter, status int, value any) {
+	body, err := json.MarshalIndent(value, "", "  ")
+	if err != nil {
+		s.opts.Log.Error().Err(err).Msg("cannot encode an admin response")
+		http.Error(w, "internal error", http.StatusInternalServerError)
+		return
+	}
+	w.Header().Set("Content-Type", "application/json")
+	w.WriteHeader(status)
+	_, _ = w.Write(append(body, '\n')) // fails only if the client has disconnected
+}
+
+// fieldError is an error in one field of a request.
+type fieldError struct {
+	Field string `json:"field"`
+	Text  string `json:"error"`
+}
+
+// fieldErrors converts joined errors that begin with the name of a field.
+func fieldErrors(err error) (errs []fieldError) {
+	for _, e := range check.Flatten(err) {
+		field, text, _ := strings.Cut(e.Error(), ": ")
+		errs = append(errs, fieldError{field, text})
+	}
+	return errs
+}
+
+// reject responds with one or more errors.
+func (s *Server) reject(w http.ResponseWriter, status int, errs ...fieldError) {
+	body, err := json.Marshal(map[string]any{"status": status, "errors": errs})
+	if err != nil {
+		s.opts.Log.Error().Err(err).Msg("cannot encode an error response")
+	}
+	w.Header().Set("Content-Type", "application/problem+json")
+	w.WriteHeader(status)
+	_, _ = w.Write(append(body, '\n')) // fails only if the client has disconnected
+}

@@ -1,0 +1,191 @@
+package integration
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/echoserver"
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+)
+
+func addKey(t *testing.T, n *harness.Node, body string) string {
+	t.Helper()
+	var added struct{ Key string }
+	resp := n.AdminRequest("POST", "/keys", body)
+	if resp.JSON(t, &added); resp.Status != 201 {
+		t.Fatalf("POST /keys %s: got %d %s", body, resp.Status, resp.Body)
+	}
+	return added.Key
+}
+
+func deleteKey(t *testing.T, n *harness.Node, name string) {
+	t.Helper()
+	if resp := n.AdminRequest("DELETE", "/keys/"+name, ""); resp.Status != 200 {
+		t.Fatalf("DELETE /keys/%s: got %d %s", name, resp.Status, resp.Body)
+	}
+}
+
+// awaitKey waits until all nodes respond so to a key.
+func awaitKey(t *testing.T, key string, status int, nodes ...*harness.Node) {
+	t.Helper()
+	for i, n := range nodes {
+		testutil.Eventually(t, fmt.Sprintf("node %d responds with status %d", i, status), func() bool { return n.Get("/private", "X-API-Key", key).Status == status })
+	}
+}
+
+func TestKeysWorkWithoutRedisAndAfterRestart(t *testing.T) {
+	t.Parallel()
+	redis := harness.StartRedis(t)
+	config := revocationConfig(t, redis)
+	nodes := harness.StartCluster(t, 2, config)
+	stays, leaks := addKey(t, nodes[0], `{"name": "stays"}`), addKey(t, nodes[1], `{"name": "leaks"}`)
+	awaitKey(t, leaks, 200, nodes...)
+	awaitKey(t, stays, 200, nodes...)
+
+	redis.Stop()
+	deleteKey(t, nodes[0], "leaks")
+	awaitKey(t, leaks, 401, nodes...)
+	late := addKey(t, nodes[1], `{"name": "late"}`)
+	joining := config
+	joining.Join = nodes[0].Cluster().Own().Address
+	nodes = append(nodes, startNode(t, joining, joining.YAML()))
+	awaitKey(t, stays, 200, nodes...)
+	awaitKey(t, late, 200, nodes...)
+
+	redis.Start()
+	harness.WaitForRedis(t, nodes...)
+	for _, n := range nodes {
+		n.Stop()
+	}
+	if stored := redis.Client.Get(t.Context(), "gateway:value:api_keys").Val(); stored == "" || strings.Contains(stored, "stays") {
+		t.Errorf("Redis has %q, want an encrypted list", stored)
+	}
+	n := startNode(t, config, config.YAML())
+	for key, want := range map[string]int{stays: 200, late: 200, leaks: 401} {
+		if got := n.Get("/private", "X-API-Key", key).Status; got != want {
+			t.Errorf("after a restart of all nodes: got status %d, want %d", got, want)
+		}
+	}
+	var list []struct {
+		Name       string
+		LastUsedAt string `json:"last_used_at"`
+	}
+	resp := n.AdminRequest("GET", "/keys", "")
+	if resp.JSON(t, &list); len(list) != 2 || list[0].Name != "late" || list[0].LastUsedAt == "" || strings.Contains(resp.Body, "sha256") {
+		t.Errorf("got %s, want late and stays with their last use, and without hashes", resp.Body)
+	}
+	if cluster := n.AdminRequest("GET", "/cluster", "").Body; !strings.Contains(cluster, `"action": "delete_key"`) {
+		t.Errorf("the changes are lost: %s", cluster)
+	}
+}
+
+func TestAddedKeyHasScopeAndPlanAndStaysSecret(t *testing.T) {
+	t.Parallel()
+	upstream := harness.StartUpstream(t)
+	config := revocationConfig(t, harness.StartRedis(t))
+	config.More = "plans: {default: [{quota: 5, per: month}], pro: [{quota: 777, per: month}]}"
+	config.Routes = []string{
+		fmt.Sprintf(`path: "/orders", upstream: %q, auth_required: true, issuers: [api_keys], require: {scope: orders}`, upstream.URL),
+		fmt.Sprintf(`path: "/public", upstream: %q`, upstream.URL),
+	}
+	n := startNode(t, config, strings.Replace(config.YAML(), harness.Secret, "", 1))
+	key, other := addKey(t, n, `{"name": "shop", "scope": "orders", "claims": {"plan": "pro"}}`), addKey(t, n, `{"name": "other"}`)
+	if resp := n.Get("/orders", "X-API-Key", key); resp.Status != 200 || !strings.Contains(resp.Header.Get("Ratelimit-Policy"), "q=777") {
+		t.Errorf("got status %d and %v, want the plan pro", resp.Status, resp.Header)
+	}
+	if got := n.Get("/orders", "X-API-Key", other).Status; got != 403 {
+		t.Errorf("a key without the scope: got status %d, want 403", got)
+	}
+	deleteKey(t, n, "other")
+	for _, headers := range [][]string{
+		{"X-API-Key", key}, {"Authorization", "Bearer " + key}, {"X-API-Key", key, "Authorization", "Bearer " + key}, {"X-API-Key", key, "X-API-Key", other},
+	} {
+		for _, path := range []string{"/orders", "/public"} {
+			if body := n.Get(path, headers...).Body; strings.Contains(body, key) || strings.Contains(body, other) {
+				t.Errorf("%s with %s: the upstream has received a key: %s", path, headers[0], body)
+			}
+		}
+	}
+	var received echoserver.Answer
+	if n.Get("/public", "X-API-Key", "of-the-upstream").JSON(t, &received); fmt.Sprint(received.Headers["X-Api-Key"]) != "[of-the-upstream]" {
+		t.Errorf("the upstream has not received its own key: %v", received.Headers)
+	}
+	if text := n.Log.String() + n.AdminRequest("GET", "/cluster", "").Body; strings.Contains(text, key) {
+		t.Error("the log or the page contains the key")
+	}
+}
+
+func TestKeyErrors(t *testing.T) {
+	t.Parallel()
+	config := revocationConfig(t, harness.StartRedis(t))
+	config.More = fmt.Sprintf(`api_keys: [{name: file, hash: "sha256:%x"}]`, sha256.Sum256([]byte("a")))
+	n := startNode(t, config, config.YAML())
+	f := func(method, path, body string, status int, want string) {
+		t.Helper()
+		if resp := n.AdminRequest(method, path, body); resp.Status != status || !strings.Contains(resp.Body, want) {
+			t.Errorf("%s %s %s: got %d %s, want %d with %s", method, path, body, resp.Status, resp.Body, status, want)
+		}
+	}
+	f("POST", "/keys", `{}`, 400, `"field":"name"`)
+	f("POST", "/keys", `{"name": "file"}`, 409, "must differ")
+	f("POST", "/keys", `{"name": "a", "scopes": "b"}`, 400, `unknown field \"scopes\"`)
+	f("POST", "/keys", `{"name": "a", "claims": {"rpm": 60}}`, 400, `"field":"claims`)
+	f("POST", "/keys", `{"name": "a", "expires_at": "2001-01-01T00:00:00Z"}`, 400, "must be in the future")
+	f("DELETE", "/keys/file", "", 409, "in the configuration")
+	f("DELETE", "/keys/a", "", 404, "GET /keys")
+	config.Redis = ""
+	n = startNode(t, config, config.YAML())
+	f("POST", "/keys", `{"name": "a"}`, 409, "redis.addrs and cluster.secret_key must be set")
+}
+
+// Each kind of change is one line in the log of every node, and one row of its page.
+func TestEveryChangeIsRecordedOnAllNodes(t *testing.T) {
+	t.Parallel()
+	upstream := harness.StartUpstream(t)
+	config := revocationConfig(t, harness.StartRedis(t))
+	config.Routes = []string{fmt.Sprintf(`path: "/a", upstream: %q, timeout_ms: 5001, cache: {}, rate_limit: {name: daily, quota: 9, per: month, key_by: global}`, upstream.URL)}
+	nodes := harness.StartCluster(t, 2, config)
+	n := nodes[0]
+	ann := fmt.Sprintf(`tokens: [{name: ann, hash: "sha256:%x", role: admin}], token:`, sha256.Sum256([]byte("token-of-ann")))
+	n.Replace(strings.Replace(config.YAML(), "token:", ann, 1))
+	if err := n.Gateway.Reload(); err != nil {
+		t.Fatal(err)
+	}
+	n.Token = "token-of-ann"
+	n.Get("/a")
+	count := 0
+	f := func(method, path, body, want string) {
+		t.Helper()
+		if resp := n.AdminRequest(method, path, body); resp.Status > 299 {
+			t.Fatalf("%s %s: got %d %s", method, path, resp.Status, resp.Body)
+		}
+		count++
+		for _, node := range nodes {
+			testutil.Eventually(t, "the node logs "+want, func() bool { return strings.Count(node.Log.String(), "changed by an administrator") == count })
+			var page struct{ Changes []map[string]string }
+			node.AdminRequest("GET", "/cluster", "").JSON(t, &page)
+			c := page.Changes[0]
+			line := node.Log.Line(c["id"])
+			got := fmt.Sprintf("%s|%s|%s|%s", c["action"], c["subject"], c["old"], c["new"])
+			if len(page.Changes) != count || !regexp.MustCompile("^"+want).MatchString(got) || !strings.Contains(line, `"who":"ann","address":"127.0.0.1"`) {
+				t.Errorf("got %s and the line %s, want %s", got, line, want)
+			}
+		}
+	}
+	f("POST", "/cluster/breakers", `{"backend": "`+upstream.Addr+`", "state": "open", "for_s": 600}`, `override_breaker\|`+upstream.Addr+`\|auto\|open for 600 s`)
+	f("POST", "/limits/daily", `{"return": 1}`, `return_tokens\|daily\|1 used\|0 used, 1 returned`)
+	f("POST", "/cache/purge", `{"route": "/a"}`, `purge\|route /a\|\d URLs on this node\|none`)
+	f("POST", "/auth/revocations", `{"user": "eve"}`, `revoke\|user eve\|accepted\|revoked until 2`)
+	f("DELETE", "/auth/revocations", `{"user": "eve"}`, `withdraw_revocation\|user eve\|revoked until .*\|accepted`)
+	f("POST", "/keys", `{"name": "shop", "scope": "a"}`, `add_key\|shop\|none\|.*"scope":"a"`)
+	f("DELETE", "/keys/shop", "", `delete_key\|shop\|.*"scope":"a".*\|none`)
+	const before, after = `routes\[/a\].timeout_ms: 5001`, `routes\[/a\].timeout_ms: 9001`
+	next := strings.NewReplacer("timeout_ms: 5001", "timeout_ms: 9001", harness.Secret, "another-"+harness.Secret).Replace(config.YAML())
+	next = regexp.MustCompile(`(admin|cluster): .*`).ReplaceAllString(next, "") // they differ between the nodes
+	f("POST", "/cluster/config", next, `push\|configuration \w+\|`+before+`\|`+after+`$`) // without the secret
+	f("POST", "/cluster/rollback", "", `rollback\|configuration \w+\|`+after+`\|`+before+`$`)
+}
