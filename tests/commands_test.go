@@ -28,6 +28,7 @@ func TestDocumentedCommandsAreTested(t *testing.T) {
 		{"docs/operations.md", "Health and status", "tests/containers/commands_test.go"},
 		{"README.md", "Use it for your services", "tests/release_test.go"},
 		{"docs/operations.md", "Running a cluster", "tests/release_test.go"},
+		{"docs/administration.md", "Tutorial", "tests/release_test.go"},
 		{"docs/tuning.md", "Tutorial", "tests/release_test.go"},
 	} {
 		if !strings.Contains(read(t, s.test), s.page) {

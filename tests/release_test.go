@@ -74,6 +74,8 @@ func TestCommandsOfGuides(t *testing.T) {
 	example, _, _ = strings.Cut(example, "```")
 	setup := "cat >my.yaml <<'EOF'\n" + example + "EOF\nbin/echo -addr 127.0.0.1:9000 >echo.log &\n"
 	f("../README.md", "Use it for your services", setup, `"X-User-Id"`)
+	f("../docs/administration.md", "Tutorial", "", `200 OK\s+Ratelimit-Policy: .*q=100000`, `shop +admin +20\S+ +20\S+ +plan=pro +orders:read\n`,
+		`deleted shop\nHTTP/1.1 401`, `"who":"ann".*"add_key".*\n.*"who":"ann".*"delete_key"`)
 	f("../docs/tuning.md", "Tutorial", "", `\d+ 200\n`, `gomaxprocs_threads 1\n`, `gomemlimit_bytes 2\.097152e\+08\n`)
 }
 

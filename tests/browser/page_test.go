@@ -163,9 +163,11 @@ func TestPageFitsEveryWindow(t *testing.T) {
 	defer stopLoad()
 	c.changeConfig()
 	c.openBreaker()
+	c.addKey()
 	p := openPage(t, "http://"+c.nodes[0].Admin+"/")
 	p.logIn()
 	p.waitFor("the open breaker", has(c.breakerRow(), "open"))
+	p.waitFor("the key", has("#keys", "shop"))
 	p.waitFor("two configurations", has("#summary", "2, drift"))
 	p.waitFor("an exhausted limit", `document.querySelector('[data-route="/catalog/*"] .bar.error')`)
 	if *screenshots != "" {
