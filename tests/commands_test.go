@@ -21,6 +21,7 @@ func TestDocumentedCommandsAreTested(t *testing.T) {
 		{"docs/cache.md", "", "cmd/demo/tutorial_test.go"},
 		{"docs/functions.md", "", "tests/functions_test.go"},
 		{"docs/limits.md", "", "cmd/demo/tutorial_test.go"},
+		{"docs/migration/kong.md", "API keys", "tests/integration/migration_test.go"},
 		{"docs/push.md", "Tutorial", "cmd/demo/tutorial_test.go"},
 		{"docs/tutorial.md", "", "cmd/demo/tutorial_test.go"},
 		{"docs/kubernetes.md", "", "tests/kubernetes/commands_test.go"},

@@ -1,0 +1,103 @@
+package config
+
+import (
+	"errors"
+	"os"
+	"reflect"
+	"regexp"
+	"strings"
+	"testing"
+)
+
+// In the tables of docs/migration, all code in the columns about this gateway is a key or a valid setting. A setting in a column
+// of defaults changes nothing.
+func TestMigrationTables(t *testing.T) {
+	t.Parallel()
+	for _, page := range []string{"kong.md", "traefik.md", "nginx.md"} {
+		text, err := os.ReadFile("../../docs/migration/" + page)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for title, atLeast := range map[string]int{"this gateway": 50, "default of this gateway": 4, "what to do": 0} {
+			found := codeInLastColumn(string(text), title)
+			if len(found) < atLeast {
+				t.Errorf("%s has only %d keys in the columns %q", page, len(found), title)
+			}
+			for _, code := range found {
+				if err := checkDocumented(code, strings.HasPrefix(title, "default")); err != nil {
+					t.Errorf("%s: `%s`: %v", page, code, err)
+				}
+			}
+		}
+	}
+}
+
+func TestWrongKeysInMigrationTablesAreFound(t *testing.T) {
+	t.Parallel()
+	for _, code := range []string{
+		"strip_path", "server.tls.cert", "retry.attempts.max", "tls.cert_file", "retry: {tries: 1}", "balance: least_conn",
+		"rate_limit: {quota: 5, per: year}",
+	} {
+		if checkDocumented(code, false) == nil {
+			t.Errorf("`%s` is accepted", code)
+		}
+	}
+	for _, code := range []string{"timeout_ms: 60000", "server: {read_timeout_ms: 60000}"} {
+		if checkDocumented(code, false) != nil || checkDocumented(code, true) == nil {
+			t.Errorf("`%s` must be valid, but not the default", code)
+		}
+	}
+}
+
+// codeInLastColumn returns the code in the last column of all tables in which it has this title.
+func codeInLastColumn(page, title string) (found []string) {
+	code := regexp.MustCompile("`([^`]+)`")
+	for table := range strings.SplitSeq(page, "\n\n") {
+		if head, _, _ := strings.Cut(table, "\n"); !strings.HasSuffix(head, "| "+title+" |") {
+			continue
+		}
+		for row := range strings.Lines(table) {
+			cells := strings.Split(row, "|")
+			for _, match := range code.FindAllStringSubmatch(cells[len(cells)-2], -1) {
+				found = append(found, match[1])
+			}
+		}
+	}
+	return found
+}
+
+// checkDocumented checks a key such as retry.attempts, or a setting such as "retry: {attempts: 1}". Both can belong to a route or to
+// the top of the file.
+func checkDocumented(code string, isDefault bool) error {
+	if !strings.Contains(code, ":") {
+		key := strings.ReplaceAll(code, ".", ": {") + ": null" + strings.Repeat("}", strings.Count(code, "."))
+		_, inRoute := decode([]byte("routes: [{"+key+"}]"), env(), &Config{})
+		_, atTop := decode([]byte(key), env(), &Config{})
+		if inRoute == nil || atTop == nil {
+			return nil
+		}
+		return errors.Join(inRoute, atTop)
+	}
+	required := `path: "/*", upstream: "http://a"`
+	if strings.HasPrefix(code, "respond:") || strings.HasPrefix(code, "upstreams:") {
+		required = `path: "/*"`
+	}
+	parse := func(top, route string) (*Config, error) {
+		return Parse([]byte("jwt: {secret: a}\nroutes: [{<<: {"+required+"}, "+route+"}]\n"+top), env())
+	}
+	got, inRoute := parse("", code)
+	if inRoute != nil {
+		var atTop error
+		if got, atTop = parse(code, ""); atTop != nil {
+			return errors.Join(inRoute, atTop)
+		}
+	}
+	if !isDefault {
+		return nil
+	}
+	defaults, err := parse("", "")
+	if err == nil && !reflect.DeepEqual(got.Redacted(), defaults.Redacted()) {
+		err = errors.New("is not the default")
+	}
+	return err
+}

@@ -1,0 +1,366 @@
+package integration
+
+import (
+	"cmp"
+	"fmt"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/echoserver"
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+)
+
+const (
+	mebibyte = 1 << 20
+
+	acmeKey       = "X-API-Key: example-key-of-acme"
+	secondAcmeKey = "X-API-Key: second-key-of-acme"
+	guestKey      = "X-API-Key: example-key-of-guest"
+	session       = "Cookie: session=ann"
+)
+
+// The example of docs/migration/kong.md behaves as the page says.
+func TestMigrationFromKong(t *testing.T) {
+	t.Parallel()
+	e := newMigrationExample(t)
+	e.startGateway(documentedExample(t, "migration/kong.md", "After", "yaml"))
+
+	e.get("/catalog/a?fail=1&reset=1").reaches("catalog", "/catalog/a?fail=1&reset=1") // a retry
+	e.get("/catalog/b?fail=1").hasStatus(503)                                          // no retry
+	e.get("/catalog", "Origin: https://shop.example.com").reaches("catalog", "/catalog").
+		clientGets("Access-Control-Allow-Origin", "https://shop.example.com")
+	e.send("OPTIONS", "/catalog", 0, "Origin: https://shop.example.com", "Access-Control-Request-Method: GET").hasStatus(204)
+	e.get("/catalog", "X-Consumer-Username: acme", "X-Consumer-ID: 1").
+		upstreamGets("X-Consumer-Username", "").upstreamGets("X-Consumer-ID", "1")
+	e.get("/catalogue").hasStatus(404)
+	e.send("POST", "/catalog", 0).hasStatus(405)
+	e.get("/catalog/../orders").hasStatus(400)
+	e.get("/metrics").hasStatus(404)
+
+	e.get("/orders/7").hasStatus(401)
+	e.get("/orders/7", "apikey: example-key-of-acme").hasStatus(401)
+	e.get("/orders/7?apikey=example-key-of-acme").hasStatus(401)
+	e.get("/orders/7", guestKey).hasStatus(403)
+	e.send("POST", "/orders", mebibyte+1, acmeKey).hasStatus(413)
+
+	// Both keys of the consumer share five requests.
+	e.get("/orders/7", acmeKey, "X-Consumer-Username: root", "X-Consumer-Groups: admins").reaches("orders", "/v1/7").
+		upstreamGets("X-Consumer-Username", "acme").upstreamGets("X-Consumer-Groups", "").upstreamGets("X-API-Key", "").
+		clientGets("X-RateLimit-Remaining", "4").clientGets("X-RateLimit-Remaining-Minute", "").clientGets("RateLimit-Remaining", "")
+	e.get("/orders/7", "Authorization: Bearer example-key-of-acme").reaches("orders", "/v1/7")
+	e.send("POST", "/orders/7", mebibyte, acmeKey).reaches("orders", "/v1/7")
+	e.get("/orders", secondAcmeKey).reaches("orders", "/v1/")
+	e.get("/orders/", secondAcmeKey).reaches("orders", "/v1/")
+	e.get("/orders/7", secondAcmeKey).hasStatus(429).clientGets("Retry-After", "12")
+	e.elapsed.Add(int64(12 * time.Second))
+	e.get("/orders/7", acmeKey).hasStatus(200)
+	e.get("/orders/7", acmeKey).hasStatus(429)
+}
+
+// The commands of the page convert the keys of Kong, and its nginx lets clients keep the header of Kong.
+func TestMigrationOfAPIKeys(t *testing.T) {
+	t.Parallel()
+	harness.Require(t, "API keys of Kong", "sh", "sha256sum", "nginx")
+	e, dir := newMigrationExample(t), t.TempDir()
+	write := func(name, text string) {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	// Editors can omit the last line break.
+	write("keys.txt", strings.TrimSpace(documentedExample(t, "migration/kong.md", "API keys", "text")))
+	cmd := exec.CommandContext(t.Context(), "sh", "-ec", strings.Join(harness.CommandBlocks(t, "../../docs/migration/kong.md", "API keys"), ""))
+	cmd.Dir = dir
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Fatalf("cannot convert the keys: %v\n%s", err, out)
+	}
+	after := documentedExample(t, "migration/kong.md", "After", "yaml")
+	withFile := regexp.MustCompile(`(?m)^api_keys:\n( .*\n)+`).ReplaceAllString(after, "api_keys_file: keys.yaml\n")
+	if withFile == after {
+		t.Fatal("the example has no section api_keys")
+	}
+	write("config.yaml", e.localGateway(withFile))
+	gateway := harness.StartFile(t, filepath.Join(dir, "config.yaml"))
+	e.startNginx(strings.ReplaceAll(documentedExample(t, "migration/kong.md", "API keys", "nginx"), "gateway:8000", gateway.Addr))
+
+	e.get("/orders/7", "apikey: example-key-of-acme").reaches("orders", "/v1/7").
+		upstreamGets("X-Consumer-Username", "acme").upstreamGets("apikey", "")
+	e.get("/orders/7", secondAcmeKey).upstreamGets("X-Consumer-Username", "acme")
+	e.get("/orders/7", guestKey).hasStatus(403)
+	e.get("/orders/7", "apikey: unknown").hasStatus(401)
+}
+
+// The example of docs/migration/traefik.md behaves as the page says.
+func TestMigrationFromTraefik(t *testing.T) {
+	t.Parallel()
+	e := newMigrationExample(t)
+	e.startGateway(documentedExample(t, "migration/traefik.md", "After", "yaml"))
+
+	e.get("/basket", "X-Debug: 1", "X-User: root").reaches("shop", "/basket").upstreamGets("Host", "shop.example.com").
+		upstreamGets("X-Debug", "").upstreamGets("X-User", "").clientGets("X-Frame-Options", "DENY")
+	e.send("POST", "/upload", 4*mebibyte+1).reaches("shop", "/upload")
+	e.get("/apiary").reaches("shop", "/apiary")
+	e.get("/internal/users").hasStatus(403)
+	e.get("//internal/users").hasStatus(400)
+	e.get("/a/../basket").hasStatus(400)
+	e.get("/basket", "Host: other.example.com").hasStatus(404)
+	e.get("/metrics", "Host: other.example.com").hasStatus(404)
+
+	e.checkShares("/api/users", map[string]int{"api-1": 3, "api-2": 1}, session)
+	e.get("/api/users", session, "X-User: root", "X-Tenant: acme").reaches("api", "/users").
+		upstreamGets("X-User", "ann").upstreamGets("X-Forwarded-Prefix", "/api")
+	if got := *e.loginHeader.Load(); got.Get("X-Forwarded-Uri") != "/api/users" || got.Get("X-Tenant") != "" {
+		t.Errorf("the login service received %v, want the path with its prefix, and no X-Tenant", got)
+	}
+	e.get("/api/a?status=503", session).hasStatus(503)
+	if got := e.upstreams["api-1"].CountPath("/a") + e.upstreams["api-2"].CountPath("/a"); got != 1 {
+		t.Errorf("a request with status 503 was sent %d times, want once", got)
+	}
+	e.upstreams["api-1"].Stop()
+	for range 4 { // the rest of the burst
+		e.get("/api/users", session).reaches("api-2", "/users")
+	}
+	e.get("/api/limited", session).hasStatus(429)
+	if e.upstreams["login"].Count() != 11 {
+		t.Errorf("the login service received %d requests, want 11, with the one above the limit", e.upstreams["login"].Count())
+	}
+	e.elapsed.Add(int64(2 * time.Second))
+	e.get("/api/users").hasStatus(401)
+	e.get("/api/users", session).hasStatus(200)
+}
+
+// nginx and the gateway give the same results with the examples of docs/migration/nginx.md, except where the page says so.
+func TestMigrationFromNginx(t *testing.T) {
+	t.Parallel()
+	t.Run("nginx", func(t *testing.T) {
+		t.Parallel()
+		harness.Require(t, "migration from nginx", "nginx")
+		e := newMigrationExample(t)
+		e.startNginx(documentedExample(t, "migration/nginx.md", "Before", "nginx"))
+
+		e.get("/api/orders").hasStatus(301)
+		e.get("/internal").hasStatus(301)
+		e.get("//internal/users").hasStatus(403)
+		e.get("/INTERNAL/users").reaches("shop", "/INTERNAL/users")
+		e.get("/login/").reaches("shop", "/login/")
+		e.get("/a/../basket").hasStatus(200)
+		e.get("/basket", "Host: other.example.com").hasStatus(200)
+		e.get("/basket", "X_Debug: 1", "X-User: root").upstreamGets("X_Debug", "").upstreamGets("X-User", "root")
+		e.get("/account/me", "Cookie: session=expired").hasStatus(500)
+		checkSameAsNginx(e)
+	})
+	t.Run("gateway", func(t *testing.T) {
+		t.Parallel()
+		e := newMigrationExample(t)
+		e.startGateway(documentedExample(t, "migration/nginx.md", "After", "yaml"))
+
+		e.get("/api/orders").reaches("orders", "/v2")
+		e.get("/internal").hasStatus(403)
+		e.get("//internal/users").hasStatus(400)
+		e.get("/INTERNAL/users").hasStatus(400)
+		e.get("/login/").hasStatus(400)
+		e.get("/a/../basket").hasStatus(400)
+		e.get("/basket", "Host: other.example.com").hasStatus(404)
+		e.get("/basket", "X_Debug: 1", "X-User: root").upstreamGets("X_Debug", "1").upstreamGets("X-User", "")
+		e.get("/account/me", "Cookie: session=expired").hasStatus(302).clientGets("Location", "https://login.example.com/")
+		checkSameAsNginx(e)
+	})
+}
+
+func checkSameAsNginx(e *migrationExample) {
+	e.get("/basket?a=1", "X-Forwarded-For: 10.0.0.1").reaches("shop", "/basket?a=1").clientGets("X-Frame-Options", "DENY").
+		upstreamGets("Host", "shop.example.com").upstreamGets("X-Forwarded-For", "127.0.0.1")
+	e.get("/metrics").reaches("shop", "/metrics")
+	e.get("/jobs").hasStatus(301).clientGets("Location", "https://jobs.example.com/").clientGets("X-Frame-Options", "DENY")
+	e.get("/internal/users", "X-Forwarded-For: 10.0.0.1").hasStatus(403).clientGets("X-Frame-Options", "DENY")
+	e.get("/account/me").hasStatus(401)
+	e.get("/account/me", session, "X-User: root").reaches("shop", "/account/me").
+		upstreamGets("X-User", "ann").upstreamGets("Host", "shop.example.com")
+
+	for range 5 {
+		e.send("POST", "/login", 10).reaches("shop", "/login")
+	}
+	e.send("POST", "/login", 10).hasStatus(429)
+
+	e.send("POST", "/upload", mebibyte).reaches("shop", "/upload")
+	e.send("POST", "/upload", mebibyte+1).hasStatus(413)
+	e.send("POST", "/api/orders/", 2*mebibyte).reaches("orders", "/v2/")
+	e.send("POST", "/api/orders/", 2*mebibyte+1).hasStatus(413)
+
+	e.get("/api/orders/7?a=1").reaches("orders", "/v2/7?a=1")
+	e.checkShares("/api/orders/7", map[string]int{"orders-1": 3, "orders-2": 1})
+	e.upstreams["orders-1"].Stop()
+	e.checkShares("/api/orders/7", map[string]int{"orders-2": 4})
+	e.upstreams["orders-2"].Stop()
+	e.get("/api/orders/7").reaches("orders-3", "/v2/7")
+}
+
+// The example for ingress-nginx behaves as its annotations are documented.
+func TestMigrationFromIngressNginx(t *testing.T) {
+	t.Parallel()
+	page, err := os.ReadFile("../../docs/migration/nginx.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, after, _ := strings.Cut(string(page), "\n### After\n\n```yaml\n")
+	after, _, _ = strings.Cut(after, "```")
+	e := newMigrationExample(t)
+	e.startGateway("server:\n  port: 8080\n" + after)
+
+	e.get("/ordersX").hasStatus(404)
+	e.send("POST", "/orders", 2*mebibyte+1).hasStatus(413)
+	e.get("/orders").reaches("orders", "/").upstreamGets("Host", "shop.example.com")
+	e.get("/orders/").reaches("orders", "/")
+	for range 9 {
+		e.get("/orders/7").reaches("orders", "/7")
+	}
+	e.get("/orders/7").hasStatus(429)
+}
+
+// migrationExample is a proxy that runs an example of docs/migration, with an upstream for each host name in it.
+type migrationExample struct {
+	t           *testing.T
+	addr        string
+	upstreams   map[string]*harness.Upstream
+	loginHeader atomic.Pointer[http.Header] // of the last request to the login service
+	elapsed     atomic.Int64                // ns; the clock of the gateway moves only by this, so limits are exact on a busy machine
+}
+
+func newMigrationExample(t *testing.T) *migrationExample {
+	return &migrationExample{t: t, upstreams: map[string]*harness.Upstream{}}
+}
+
+// withUpstreams replaces each NAME:8080 by the address of an echo service with this name.
+func (e *migrationExample) withUpstreams(config string) string {
+	return regexp.MustCompile(`[\w.-]+:8080`).ReplaceAllStringFunc(config, func(host string) string {
+		name := strings.TrimSuffix(host, ":8080")
+		if e.upstreams[name] == nil {
+			handler := echoserver.New(name).ServeHTTP
+			if name == "login" {
+				handler = e.serveLogin
+			}
+			e.upstreams[name] = harness.StartUpstream(e.t)
+			e.upstreams[name].Handle(handler)
+		}
+		return e.upstreams[name].Addr
+	})
+}
+
+func (e *migrationExample) serveLogin(w http.ResponseWriter, r *http.Request) {
+	e.loginHeader.Store(new(r.Header.Clone()))
+	switch r.Header.Get("Cookie") {
+	case "session=ann":
+		w.Header().Set("X-User", "ann")
+	case "session=expired":
+		http.Redirect(w, r, "https://login.example.com/", http.StatusFound)
+	default:
+		w.WriteHeader(http.StatusUnauthorized)
+	}
+}
+
+// localGateway returns a configuration that listens on free ports of 127.0.0.1. Its login service may be slow.
+func (e *migrationExample) localGateway(config string) string {
+	config = regexp.MustCompile(`(?m)^  port: \d+$`).ReplaceAllString(config, "  host: 127.0.0.1\n  port: 0\n  drain_delay_ms: 0")
+	config = strings.ReplaceAll(config, "forward_auth: {", "forward_auth: {timeout_ms: 60000, ")
+	return e.withUpstreams(config) + "admin: {port: 0}\n"
+}
+
+func (e *migrationExample) startGateway(config string) {
+	start := time.Now()
+	now := func() time.Time { return start.Add(time.Duration(e.elapsed.Load())) }
+	e.addr = harness.StartWithClock(e.t, e.localGateway(config), now).Addr
+}
+
+func (e *migrationExample) startNginx(config string) {
+	config = e.withUpstreams(config)
+	e.addr = testutil.Loopback(testutil.Ports(e.t, 1)[0])
+	config = "client_body_temp_path body;\nproxy_temp_path proxy;\n" + strings.ReplaceAll(config, "listen 80;", "listen "+e.addr+";")
+	startProxy(e.t, e.addr, nginxConfig(config), "nginx", nginxArgs()...)
+}
+
+func (e *migrationExample) get(path string, headers ...string) exchange {
+	e.t.Helper()
+	return e.send("GET", path, 0, headers...)
+}
+
+// send sends a request whose path nobody has cleaned. The host is shop.example.com, unless the first header is another one.
+func (e *migrationExample) send(method, path string, bodyBytes int, headers ...string) exchange {
+	e.t.Helper()
+	if len(headers) == 0 || !strings.HasPrefix(headers[0], "Host:") {
+		headers = append([]string{"Host: shop.example.com"}, headers...)
+	}
+	head := fmt.Sprintf("%s %s HTTP/1.1\r\n%s\r\nContent-Length: %d\r\n\r\n", method, path, strings.Join(headers, "\r\n"), bodyBytes)
+	return exchange{e.t, method + " " + path, harness.RequestRaw(e.t, e.addr, head+strings.Repeat("x", bodyBytes))}
+}
+
+// checkShares sends four requests, and compares how many each upstream has got.
+func (e *migrationExample) checkShares(path string, want map[string]int, headers ...string) {
+	e.t.Helper()
+	got := map[string]int{}
+	for range 4 {
+		got[e.get(path, headers...).answer().Name]++
+	}
+	if fmt.Sprint(got) != fmt.Sprint(want) {
+		e.t.Errorf("requests for %s went to %v, want %v", path, got, want)
+	}
+}
+
+// exchange is a request and its response. Its checks can be chained.
+type exchange struct {
+	t       *testing.T
+	request string
+	resp    harness.Response
+}
+
+func (x exchange) hasStatus(want int) exchange {
+	x.t.Helper()
+	if x.resp.Status != want {
+		x.t.Errorf("%s: got status %d and %.200q, want %d", x.request, x.resp.Status, x.resp.Body, want)
+	}
+	return x
+}
+
+// answer returns what the upstream has received.
+func (x exchange) answer() (answer echoserver.Answer) {
+	x.t.Helper()
+	x.hasStatus(http.StatusOK).resp.JSON(x.t, &answer)
+	return answer
+}
+
+// reaches checks the beginning of the upstream's name, and the URI that it has received.
+func (x exchange) reaches(upstream, uri string) exchange {
+	x.t.Helper()
+	if got := x.answer(); !strings.HasPrefix(got.Name, upstream) || got.URI != uri {
+		x.t.Errorf("%s: %q received %q, want %s to receive %s", x.request, got.Name, got.URI, upstream, uri)
+	}
+	return x
+}
+
+func (x exchange) upstreamGets(header, want string) exchange {
+	x.t.Helper()
+	answer := x.answer()
+	got := strings.Join(http.Header(answer.Headers).Values(header), ", ")
+	if header == "Host" {
+		got = answer.Host
+	}
+	if got != want {
+		x.t.Errorf("%s: the upstream received %s: %q, want %s", x.request, header, got, cmp.Or(want, "none"))
+	}
+	return x
+}
+
+func (x exchange) clientGets(header, want string) exchange {
+	x.t.Helper()
+	if got := strings.Join(x.resp.Header.Values(header), ", "); got != want {
+		x.t.Errorf("%s: the client received %s: %q, want %s", x.request, header, got, cmp.Or(want, "none"))
+	}
+	return x
+}
