@@ -122,7 +122,7 @@ bench-soak: ## run a cluster under load and faults for DURATION=30m at RATE=600/
 BEFORE ?= 0034c7543660
 
 .PHONY: bench-proxies
-bench-proxies: ## compare CPU and latency with nginx, haproxy, Caddy and Traefik (22 minutes)
+bench-proxies: ## compare CPU and latency with nginx, haproxy, Caddy and Traefik (about half an hour)
 	go run ./tests/bench/proxies -before '$(BEFORE)' -write docs/performance.md
 
 .PHONY: bench-scale
