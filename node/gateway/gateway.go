@@ -13,6 +13,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/pipeline"
 )
 
+const module = "github.com/go-api-gateway-pro/gateway"
+
 //nolint:gochecknoglobals // set by the linker for releases
 var version, commit string
 
@@ -27,11 +29,15 @@ func Main(m Middleware) {
 	os.Exit(cli.Run(os.Args[1:], os.Stdout, os.Stderr, program))
 }
 
-// versionOf returns the version of this library in somebody's program. A copy on their machine has none.
+// versionOf returns the version of this module, as `go install` has built it or as a library in somebody's program. A copy on their
+// machine has none: only a module that Go has downloaded has a checksum.
 func versionOf(program *debug.BuildInfo, ok bool) string {
 	if ok {
+		if program.Main.Path == module && program.Main.Sum != "" {
+			return strings.TrimPrefix(program.Main.Version, "v")
+		}
 		for _, library := range program.Deps {
-			if library.Path == "github.com/go-api-gateway-pro/gateway" && library.Replace == nil {
+			if library.Path == module && library.Replace == nil {
 				return strings.TrimPrefix(library.Version, "v")
 			}
 		}

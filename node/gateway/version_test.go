@@ -24,3 +24,15 @@ func TestVersionOf(t *testing.T) {
 		}
 	}
 }
+
+func TestVersionOfInstalledProgram(t *testing.T) {
+	t.Parallel()
+	for want, main := range map[string]debug.Module{
+		"1.2.3": {Path: module, Version: "v1.2.3", Sum: "h1:a"}, // go install
+		"dev":   {Path: module, Version: "v1.2.3+dirty"},        // go build in a clone
+	} {
+		if got := versionOf(&debug.BuildInfo{Main: main}, true); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}
