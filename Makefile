@@ -1,6 +1,6 @@
 # All commands of the project. `make` lists them.
 
-VERSION ?= $(shell (git describe --tags --dirty 2>/dev/null || echo 1.0.0-rc.1) | sed s/^v//)
+VERSION ?= $(shell (git describe --tags --dirty 2>/dev/null || echo 1.0.0) | sed s/^v//)
 COMMIT  ?= $(shell git rev-parse --short=12 HEAD 2>/dev/null)
 # The gateway has its own HTTP/2, so that of net/http is left out.
 TAGS     = -tags nethttpomithttp2
@@ -146,6 +146,8 @@ pgo: ## update cmd/gateway/default.pgo, the CPU profile for compiler optimizatio
 
 # The first use compiles it, which takes some minutes.
 GOLANGCI = go run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.14.0
+# It also gives each run: block to shellcheck.
+ACTIONLINT = go run github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
 
 .PHONY: fmt
 fmt: ## format all Go files as make lint wants them
@@ -156,13 +158,14 @@ LARGE = ./tests/applications ./tests/browser ./tests/containers
 
 .PHONY: lint
 lint: export GOFLAGS = -pgo=off # compiled as for make test
-lint: ## run golangci-lint (with go vet) and shellcheck
+lint: ## run golangci-lint (with go vet), shellcheck and actionlint
 	$(GOLANGCI) run $(filter-out $(LARGE),$(patsubst github.com/go-api-gateway-pro/gateway/%,./%,$(shell go list ./...)))
 	$(GOLANGCI) run --fast-only $(LARGE)
 	cd tests/kubernetes && $(GOLANGCI) run --fast-only
 	cd tests/interop && $(GOLANGCI) run --fast-only
 	@command -v shellcheck >/dev/null || { echo "shellcheck is missing: install it with your package manager"; exit 1; }
-	shellcheck tests/run.sh tests/load/run.sh .ci/run deploy/rolling.sh deploy/release-image.sh
+	shellcheck tests/run.sh tests/load/run.sh .ci/run deploy/rolling.sh deploy/release-image.sh deploy/release-chart.sh
+	$(ACTIONLINT) .github/workflows/*.yml
 
 .PHONY: vuln
 vuln: ## search for known vulnerabilities
@@ -171,7 +174,7 @@ vuln: ## search for known vulnerabilities
 PLATFORMS ?= linux/amd64 linux/arm64 darwin/amd64 darwin/arm64
 
 .PHONY: release
-release: ## build archives for PLATFORMS, images, a bill of materials and notes in dist/
+release: ## build archives for PLATFORMS, images, the Helm chart, a bill of materials and notes in dist/
 	@rm -rf dist && mkdir -p dist
 	@set -e; for platform in $(PLATFORMS); do \
 	  os=$${platform%/*} arch=$${platform#*/} name=gateway-$(VERSION)-$${platform%/*}-$${platform#*/}; \
@@ -184,6 +187,7 @@ release: ## build archives for PLATFORMS, images, a bill of materials and notes 
 	  cp LICENSE README.md config.yaml dist/$$name/; \
 	  tar -C dist --owner=0 --group=0 --sort=name --mtime='@$(EPOCH)' -cf - $$name | gzip -n >dist/$$name.tar.gz; rm -r dist/$$name; \
 	done
+	@deploy/release-chart.sh $(VERSION) dist/gateway-$(VERSION).tgz
 	@go run github.com/CycloneDX/cyclonedx-gomod/cmd/cyclonedx-gomod@v1.10.0 app -json -licenses -main cmd/gateway -output dist/gateway-$(VERSION).cdx.json .
 	@awk '/^## / { n++ } n == 1 && !/^## /' CHANGELOG.md | sed 's#](docs/#](https://github.com/go-api-gateway-pro/gateway/blob/v$(VERSION)/docs/#g' >dist/NOTES.md
 	@cd dist && sha256sum * >SHA256SUMS && cat SHA256SUMS

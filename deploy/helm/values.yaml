@@ -1,7 +1,7 @@
-# Settings of the chart. helm install gateway deploy/helm --set image.repository=REGISTRY/gateway
+# Settings of the chart. docs/kubernetes.md shows how to install it.
 
 image:
-  repository: gateway              # make docker builds it
+  repository: ghcr.io/go-api-gateway-pro/gateway
   tag: ""                          # empty: the version of the chart
   pullPolicy: IfNotPresent
 

@@ -3,6 +3,7 @@ package containers
 import (
 	"cmp"
 	"encoding/json"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -11,6 +12,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
@@ -46,6 +48,28 @@ func TestRelease(t *testing.T) {
 	}
 	t.Cleanup(func() { docker(t, "rmi", match[1]) })
 	testImage(t, match[1])
+	testInstallLine(t, match[1])
+}
+
+// testInstallLine runs the line for Docker of the installation guide, with this image instead of the published one.
+func testInstallLine(t *testing.T, image string) {
+	t.Helper()
+	name, addr := "installtest"+strconv.Itoa(os.Getpid()), testutil.Loopback(testutil.Ports(t, 1)[0])
+	line := documented(t, "docs/install.md", "docker run ")
+	line = regexp.MustCompile(`ghcr\.io/\S+`).ReplaceAllString(line, image)
+	line = strings.NewReplacer("--name gateway", "--name "+name, "127.0.0.1:8080", addr).Replace(line)
+	t.Cleanup(func() { docker(t, "rm", "-f", name) })
+	if out, err := exec.Command("sh", "-c", line).CombinedOutput(); err != nil {
+		t.Fatalf("%s: %v\n%s", line, err, out)
+	}
+	testutil.Eventually(t, "the container responds to /api/status", func() bool {
+		resp, err := http.Get("http://" + addr + "/api/status")
+		if err != nil {
+			return false
+		}
+		defer resp.Body.Close()
+		return resp.StatusCode == http.StatusOK
+	})
 }
 
 func onlyFile(t *testing.T, dir, pattern string) string {

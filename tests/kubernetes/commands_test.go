@@ -22,9 +22,9 @@ func TestDocumentedCommandsMatchManifests(t *testing.T) {
 	allowed := regexp.MustCompile(`^(` + strings.Join([]string{
 		`docker build .* --target gateway -t ` + local + ` .*`,
 		`docker build .* --target echo .*`,
-		`docker tag ` + local + ` ` + c.Image,
-		`docker push ` + c.Image,
-		`helm (install|upgrade) gateway deploy/helm --namespace gateway .*`,
+		`docker tag ` + local + ` registry.example.com/` + local,
+		`docker push registry.example.com/` + local,
+		`helm (install|upgrade) gateway ` + regexp.QuoteMeta(installLine(t)[3]) + ` --namespace gateway .*`,
 		`kubectl apply -f deploy/kubernetes/production/namespace.yaml`,
 		`kubectl apply -k deploy/kubernetes/(base|production)`,
 		`kubectl -n gateway create secret generic gateway( --from-literal=\S+)+`,

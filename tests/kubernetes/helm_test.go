@@ -18,7 +18,12 @@ import (
 
 // renderChart returns the objects of the Helm chart with some other values.
 func renderChart(values map[string]any) (*objects, error) {
-	chart, err := loader.Load("../../deploy/helm")
+	return renderChartAt("../../deploy/helm", values)
+}
+
+// renderChartAt is like renderChart for a directory or an archive.
+func renderChartAt(path string, values map[string]any) (*objects, error) {
+	chart, err := loader.Load(path)
 	if err != nil {
 		return nil, err
 	}

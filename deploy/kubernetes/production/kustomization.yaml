@@ -6,7 +6,7 @@ resources:
   - ../base
   - autoscaler.yaml
 images:
-  - {name: gateway, newName: registry.example.com/gateway, newTag: "1.0.0"}
+  - {name: gateway, newName: ghcr.io/go-api-gateway-pro/gateway, newTag: "1.0.0"}
 patches:
   # The Secret is created separately. The placeholders must not overwrite it.
   - patch: |
