@@ -83,8 +83,8 @@ func (n *Node) Ready() Ready {
 
 // Member is one node in the response of /cluster.
 type Member struct {
-	Name, Address, Mode string
-	Config              struct {
+	Name, Address, Mode, Version string
+	Config                       struct {
 		Version      int
 		Hash, Result string
 		LoadedAt     time.Time `json:"loaded_at"`

@@ -42,7 +42,11 @@ func Main(m interface{ Run() int }) {
 // Command returns the gateway's command line, ready to start. Its environment is clean except for
 // env, so that variables of a developer's shell change nothing.
 func Command(env []string, args ...string) *exec.Cmd {
-	cmd := exec.Command(os.Args[0], args...)
+	return command(os.Args[0], env, args...)
+}
+
+func command(program string, env []string, args ...string) *exec.Cmd {
+	cmd := exec.Command(program, args...)
 	cmd.Env = append([]string{"PATH=" + os.Getenv("PATH"), "HOME=" + os.Getenv("HOME"), "GOCOVERDIR=" + os.Getenv("GOCOVERDIR"), runAsGateway + "=1"}, env...)
 	return cmd
 }
@@ -70,8 +74,21 @@ func Run(tb testing.TB, env []string, args ...string) Output {
 // as its TestMain.
 func StartProcess(tb testing.TB, config string, env ...string) *Node {
 	tb.Helper()
-	n := newNode(tb, config)
-	n.startProcess(&n.Log, env)
+	return newNode(tb, config).startAndWait(os.Args[0], env)
+}
+
+// StartProgram is like [StartProcess] with a configuration file that exists already. program is the path of a gateway, such as an
+// older release. os.Args[0] is the current one.
+func StartProgram(tb testing.TB, program, path string, env ...string) *Node {
+	tb.Helper()
+	return newNodeWithFile(tb, path).startAndWait(program, env)
+}
+
+// startAndWait returns when the process has logged its addresses.
+func (n *Node) startAndWait(program string, env []string) *Node {
+	tb := n.tb
+	tb.Helper()
+	n.startProcess(program, &n.Log, env)
 	testutil.Eventually(tb, "the node logs its addresses", func() bool {
 		var line struct{ Addr, Admin string }
 		_ = json.Unmarshal([]byte(n.Log.Line(`"message":"serving"`)), &line) // "" until it serves
@@ -90,14 +107,14 @@ func StartProcessWithLog(tb testing.TB, c Config, log *os.File) *Node {
 	tb.Helper()
 	n := newNode(tb, c.YAML())
 	n.Addr, n.Admin, n.Token = testutil.Loopback(c.Port), testutil.Loopback(c.AdminPort), c.Token
-	n.startProcess(log, nil)
+	n.startProcess(os.Args[0], log, nil)
 	testutil.Eventually(tb, "the node listens on "+n.Addr, func() bool { return isListening(n.Addr) || n.hasStopped() })
 	return n
 }
 
-func (n *Node) startProcess(log io.Writer, env []string) {
+func (n *Node) startProcess(program string, log io.Writer, env []string) {
 	n.tb.Helper()
-	n.process = Command(env, "-config", n.File)
+	n.process = command(program, env, "-config", n.File)
 	n.process.Stdout, n.process.Stderr = log, log
 	if err := n.process.Start(); err != nil {
 		n.tb.Fatalf("cannot start a node: %v", err)
