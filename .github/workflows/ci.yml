@@ -16,14 +16,14 @@ jobs:
     timeout-minutes: 30
     env: {TESTCONTAINERS_RYUK_DISABLED: "true", CGO_ENABLED: "0", RELEASE_BINARY: bin/gateway}
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@d23441a48e516b6c34aea4fa41551a30e30af803 # v6.1.0
         with: {fetch-depth: 0}
-      - uses: actions/setup-go@v6
+      - uses: actions/setup-go@924ae3a1cded613372ab5595356fb5720e22ba16 # v6.5.0
         with: {go-version: "1.26", check-latest: true}  # go.mod would select 1.26.0
-      - uses: actions/setup-node@v6
+      - uses: actions/setup-node@249970729cb0ef3589644e2896645e5dc5ba9c38 # v6.5.0
         with: {node-version: "24"}
       - name: Install the programs that tests start
-        run: sudo apt-get update -qq && sudo apt-get install -y -qq redis-server nginx-light caddy lua5.4 shellcheck wrk apache2 subversion libapache2-mod-svn cadaver docker-registry skopeo python3-django jupyter-notebook
+        run: sudo apt-get update -qq && sudo apt-get install -y -qq redis-server nginx-light haproxy caddy lua5.4 shellcheck wrk nghttp2-client apache2 subversion libapache2-mod-svn cadaver docker-registry skopeo python3-django jupyter-notebook
       - run: make lint
       - run: make build
       - run: make release PLATFORMS=linux/amd64
@@ -47,13 +47,14 @@ jobs:
           - {image: "redis:8", server: redis-server}
           - {image: "valkey/valkey:9", server: valkey-server}
     steps:
-      - uses: actions/checkout@v6
-      - uses: actions/setup-go@v6
+      - uses: actions/checkout@d23441a48e516b6c34aea4fa41551a30e30af803 # v6.1.0
+        with: {fetch-depth: 0}  # the upgrade test builds the last release
+      - uses: actions/setup-go@924ae3a1cded613372ab5595356fb5720e22ba16 # v6.5.0
         with: {go-version: "1.26", check-latest: true}  # go.mod would select 1.26.0
       - name: Copy the server out of its image
         run: sudo docker cp "$(docker create ${{ matrix.image }}):/usr/local/bin/${{ matrix.server }}" /usr/local/bin/
       - name: Install the other programs that these tests start
-        run: sudo apt-get update -qq && sudo apt-get install -y -qq nginx-light caddy lua5.4
+        run: sudo apt-get update -qq && sudo apt-get install -y -qq nginx-light haproxy caddy lua5.4
       - run: tests/run.sh ./limiter ./tests/integration ./tests/nodes
 
   fuzz:
@@ -61,8 +62,8 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v6
-      - uses: actions/setup-go@v6
+      - uses: actions/checkout@d23441a48e516b6c34aea4fa41551a30e30af803 # v6.1.0
+      - uses: actions/setup-go@924ae3a1cded613372ab5595356fb5720e22ba16 # v6.5.0
         with: {go-version: "1.26", check-latest: true}  # go.mod would select 1.26.0
       - run: make fuzz FUZZTIME=2m
       - run: go test ./cluster/push -run TestRandomFaults -seeds 2000

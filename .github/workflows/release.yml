@@ -9,10 +9,12 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@d23441a48e516b6c34aea4fa41551a30e30af803 # v6.1.0
         with: {fetch-depth: 0}
-      - uses: actions/setup-go@v6
+      - uses: actions/setup-go@924ae3a1cded613372ab5595356fb5720e22ba16 # v6.5.0
         with: {go-version: "1.26", check-latest: true}  # go.mod would select 1.26.0
+      - name: Check that the tag is the newest version in the changelog
+        run: test "$(awk '/^## / { print "v" $2; exit }' CHANGELOG.md)" = "$GITHUB_REF_NAME"
       - run: make release
       - name: Publish the image for two architectures
         run: |
@@ -23,5 +25,6 @@ jobs:
             --build-arg VERSION="$version" --build-arg COMMIT="${GITHUB_SHA::12}" \
             --sbom=true --provenance=true --push -t "ghcr.io/${GITHUB_REPOSITORY,,}:$version" .
         env: {GH_TOKEN: "${{ github.token }}"}
-      - run: gh release create "$GITHUB_REF_NAME" --verify-tag --notes-file dist/NOTES.md dist/*
+      - name: Publish the archives, the Helm chart and the checksums
+        run: gh release create "$GITHUB_REF_NAME" --verify-tag --notes-file dist/NOTES.md dist/*
         env: {GH_TOKEN: "${{ github.token }}"}
