@@ -38,6 +38,7 @@ type Options struct {
 	Log     io.Writer         // JSON lines; nil: standard output
 	Now     func() time.Time  // nil: time.Now
 	Version string
+	Commit  string // from which the program was built
 	// Middleware has the functions that routes can name.
 	Middleware pipeline.Middleware
 }

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"mime"
-	"runtime/debug"
 	"strings"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -65,20 +64,8 @@ func (f MetricsFormat) writeFamily(w io.Writer, family *dto.MetricFamily) (err e
 
 // RegisterBuildInfo registers gateway_build_info with the version, commit and Go version as labels.
 // It panics if the metric is already registered.
-func RegisterBuildInfo(reg prometheus.Registerer, version, goVersion string) {
-	labels := prometheus.Labels{"version": version, "commit": commit(), "goversion": goVersion}
+func RegisterBuildInfo(reg prometheus.Registerer, version, commit, goVersion string) {
+	labels := prometheus.Labels{"version": version, "commit": commit, "goversion": goVersion}
 	info := metric.Gauge(prometheus.WrapRegistererWith(labels, reg), "gateway_build_info", "Always 1. The labels contain the version.")
 	info.Set(1)
-}
-
-// commit returns the Git commit of the binary, or "unknown".
-func commit() string {
-	if info, ok := debug.ReadBuildInfo(); ok {
-		for _, s := range info.Settings {
-			if s.Key == "vcs.revision" {
-				return s.Value
-			}
-		}
-	}
-	return "unknown"
 }

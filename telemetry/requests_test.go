@@ -152,8 +152,8 @@ func BenchmarkObserve(b *testing.B) {
 func TestBuildInfo(t *testing.T) {
 	t.Parallel()
 	reg := prometheus.NewRegistry()
-	RegisterBuildInfo(reg, "v1.2.3", "go1.26")
-	if got := series(t, reg, `gateway_build_info{commit="unknown",goversion="go1.26",version="v1.2.3"} 1`); len(got) != 1 {
+	RegisterBuildInfo(reg, "v1.2.3", "a26e2f0b2f54", "go1.26")
+	if got := series(t, reg, `gateway_build_info{commit="a26e2f0b2f54",goversion="go1.26",version="v1.2.3"} 1`); len(got) != 1 {
 		t.Errorf("got %q", series(t, reg, "gateway"))
 	}
 }
@@ -161,7 +161,7 @@ func TestBuildInfo(t *testing.T) {
 func TestMetricsErrors(t *testing.T) {
 	t.Parallel()
 	reg := prometheus.NewRegistry()
-	RegisterBuildInfo(reg, "v1", "go1")
+	RegisterBuildInfo(reg, "v1", "unknown", "go1")
 	if err := NegotiateMetrics("").Write(failingWriter{}, reg); err == nil {
 		t.Error("a failed write returns no error")
 	}

@@ -24,7 +24,7 @@ const runAsGateway = "HARNESS_RUN_AS_GATEWAY"
 // built, and the race detector and the coverage profile see these processes too.
 func Main(m interface{ Run() int }) {
 	if os.Getenv(runAsGateway) != "" {
-		os.Exit(cli.Run(os.Args[1:], os.Stdout, os.Stderr, cli.Program{Version: "test"}))
+		os.Exit(cli.Run(os.Args[1:], os.Stdout, os.Stderr, cli.Program{Version: "test", Commit: "0123456789ab"}))
 	}
 	if testing.CoverMode() != "" {
 		// Otherwise the processes print a warning. Their data is not used.
