@@ -95,7 +95,8 @@ otel:
 jwt:
   name: ""                         # for the key issuers of routes; only needed in a list
   # Key for the HS algorithms. Change it: with GATEWAY_ENV=production, the gateway rejects this one.
-  secret: "${JWT_SECRET:-change-me-in-production}"
+  # Tokens with any secret of the list are accepted, so you can change it without rejected users. -token signs with the first.
+  secret: ["${JWT_SECRET:-change-me-in-production}", "${JWT_SECOND_SECRET:-}"]
   # Keys for the other algorithms: a PEM file, in which a line "kid: NAME" above a key sets its ID, or a
   # JWKS URL. Changes are loaded automatically.
   public_key_file: ""

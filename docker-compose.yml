@@ -110,6 +110,7 @@ services:
       CLUSTER_LABEL:
       DRAIN_DELAY_MS:
       DRAIN_TIMEOUT_MS:
+      JWT_SECOND_SECRET:
       JWT_SECRET:
       LOG_ACCESS:
       LOG_ACCESS_SAMPLE:

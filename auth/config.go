@@ -24,8 +24,8 @@ const DevSecret = "change-me-in-production"
 type Config struct {
 	// Name identifies the entry in the key issuers of routes. It is only needed if there are several.
 	Name string `yaml:"name"`
-	// Secret is the key for the HMAC algorithms (HS256, HS384, HS512).
-	Secret secret.String `yaml:"secret"`
+	// Secret has the keys for the HMAC algorithms (HS256, HS384, HS512). Each of them verifies tokens, and [SignToken] uses the first.
+	Secret secret.List `yaml:"secret"`
 	// PublicKeyFile contains PEM public keys. A line "kid: NAME" above a key sets its ID. Changes
 	// are detected within 5 s.
 	PublicKeyFile string `yaml:"public_key_file"`
@@ -69,7 +69,7 @@ func (c *Config) SetDefaults() { *c = DefaultConfig() }
 
 // verifiesTokens reports whether any keys are configured.
 func (c Config) verifiesTokens() bool {
-	return c.Secret != "" || c.PublicKeyFile != "" || c.JWKSURL != ""
+	return len(c.Secret) > 0 || c.PublicKeyFile != "" || c.JWKSURL != ""
 }
 
 func (c Config) problems() []error {
@@ -102,8 +102,13 @@ func (c Config) algorithmProblems() []error {
 
 func (c Config) keyProblems() []error {
 	var problems []error
-	if strings.Contains(string(c.Secret), "-----BEGIN ") {
-		problems = append(problems, errors.New("secret: must not be a PEM key, which belongs in public_key_file"))
+	for i, key := range c.Secret {
+		switch path := check.Element("secret", i, len(c.Secret)); {
+		case key == "": // anyone could sign tokens with it
+			problems = append(problems, errors.New(path+": must not be empty in a list"))
+		case strings.Contains(string(key), "-----BEGIN "):
+			problems = append(problems, errors.New(path+": must not be a PEM key, which belongs in public_key_file"))
+		}
 	}
 	if c.JWKSURL != "" {
 		u, err := url.Parse(c.JWKSURL)
@@ -143,19 +148,17 @@ func (c Config) forwardProblems() []error {
 	return problems
 }
 
-// weakSecretReason returns why the secret is unsafe for production. It returns "" if the secret is
+// weakSecretReason returns why a secret is unsafe for production. It returns "" if the secret is
 // strong or no HMAC algorithm is used. The result never contains the secret.
-func (c Config) weakSecretReason() string {
+func (c Config) weakSecretReason(key secret.String) string {
 	shortest := keys.MinSecret(c.Algorithms)
 	switch {
 	case !slices.ContainsFunc(c.Algorithms, keys.IsHMAC):
 		return ""
-	case c.Secret == "":
-		return "is empty, so every token is rejected"
-	case c.Secret == DevSecret:
+	case key == DevSecret:
 		return "is the public default"
-	case len(c.Secret) < shortest:
-		return fmt.Sprintf("is shorter than %d bytes (%d)", shortest, len(c.Secret))
+	case len(key) < shortest:
+		return fmt.Sprintf("is shorter than %d bytes (%d)", shortest, len(key))
 	}
 	return ""
 }

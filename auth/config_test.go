@@ -38,7 +38,9 @@ func TestConfigValidate(t *testing.T) {
 	const needsPublic = "algorithms: must list one for public keys, such as RS256, got HS256"
 	f(func(c *Config) { c.JWKSURL = "https://id.example/keys" }, needsPublic)
 	f(func(c *Config) { c.PublicKeyFile = "keys.pem" }, needsPublic)
-	f(func(c *Config) { c.Secret = "-----BEGIN PUBLIC KEY-----" }, "secret: must not be a PEM key, which belongs in public_key_file")
+	f(func(c *Config) { c.Secret = secret.List{"-----BEGIN PUBLIC KEY-----"} }, "secret: must not be a PEM key, which belongs in public_key_file")
+	f(func(c *Config) { c.Secret = secret.List{testSecret, "-----BEGIN PUBLIC KEY-----"} }, "secret[1]: must not be a PEM key, which belongs in public_key_file")
+	f(func(c *Config) { c.Secret = secret.List{testSecret, ""} }, "secret[1]: must not be empty in a list")
 	url := func(text string) func(*Config) {
 		return func(c *Config) { c.JWKSURL, c.Algorithms = text, []string{"RS256"} }
 	}
@@ -81,11 +83,10 @@ func TestWeakSecretReason(t *testing.T) {
 	t.Parallel()
 	f := func(key secret.String, want string, algorithms ...string) {
 		t.Helper()
-		if got := (Config{Secret: key, Algorithms: algorithms}).weakSecretReason(); got != want {
+		if got := (Config{Algorithms: algorithms}).weakSecretReason(key); got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}
-	f("", "is empty, so every token is rejected", "HS256")
 	f(DevSecret, "is the public default", "HS256")
 	f(secret.String(strings.Repeat("k", 31)), "is shorter than 32 bytes (31)", "HS256")
 	f(secret.String(strings.Repeat("k", 32)), "", "HS256")

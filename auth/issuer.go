@@ -15,9 +15,9 @@ import (
 
 // issuer verifies the tokens of one entry of jwt.
 type issuer struct {
-	name            string // see Config.Name
-	iss             string // required iss claim; empty: any
-	secret          []byte // for HMAC algorithms; empty: none
+	name            string                 // see Config.Name
+	iss             string                 // required iss claim; empty: any
+	secrets         jwt.VerificationKeySet // for HMAC algorithms; can be empty
 	sources         keys.Sources
 	userClaim       string
 	forwardedClaims []forwardedClaim
@@ -27,8 +27,12 @@ type issuer struct {
 
 func newIssuer(c Config, sources keys.Sources, now func() time.Time) *issuer {
 	leeway := time.Duration(c.LeewayS) * time.Second
+	var secrets jwt.VerificationKeySet
+	for _, key := range c.Secret {
+		secrets.Keys = append(secrets.Keys, []byte(key))
+	}
 	return &issuer{
-		name: c.Name, iss: c.Issuer, secret: []byte(c.Secret), sources: sources, userClaim: c.UserClaim, forwardedClaims: sortedForwardedClaims(c.ForwardClaims),
+		name: c.Name, iss: c.Issuer, secrets: secrets, sources: sources, userClaim: c.UserClaim, forwardedClaims: sortedForwardedClaims(c.ForwardClaims),
 		leeway: leeway, parser: newParser(c, leeway, now),
 	}
 }
@@ -101,10 +105,10 @@ func (i *issuer) keysFor(token *jwt.Token) (any, error) {
 		return nil, errors.New("kid is not a string")
 	}
 	if !keys.IsAsymmetric(algorithm) {
-		if len(i.secret) == 0 {
+		if len(i.secrets.Keys) == 0 {
 			return nil, keys.ErrNoKey
 		}
-		return i.secret, nil
+		return i.secrets, nil
 	}
 	found, err := i.sources.Find(algorithm, id)
 	if err != nil {
@@ -150,7 +154,7 @@ func (l Issuers) path(i int, field string) string {
 }
 
 // Validate returns all problems joined. Each starts with "jwt." or "jwt[i].". It does not check the strength of secrets, see
-// [Issuers.WeakSecret].
+// [Issuers.WeakSecrets].
 func (l Issuers) Validate() error {
 	if len(l) == 0 {
 		return errors.New("jwt: must have an entry, got an empty list")
@@ -236,23 +240,29 @@ func (l Issuers) CheckKeyFiles() error {
 	return nil
 }
 
-// WeakSecret returns the path of a secret that is unsafe for production, and the reason. Both are empty if there is none. They
-// never contain the secret.
-func (l Issuers) WeakSecret() (path, reason string) {
+// WeakSecret is a secret that is unsafe for production. Its fields never contain the secret.
+type WeakSecret struct{ Path, Reason string }
+
+// WeakSecrets checks every secret of every entry, because each one verifies tokens.
+func (l Issuers) WeakSecrets() []WeakSecret {
+	var weak []WeakSecret
 	for i, c := range l {
-		if reason := c.weakSecretReason(); c.Secret != "" && reason != "" {
-			return l.path(i, "secret"), reason
+		for n, key := range c.Secret {
+			if reason := c.weakSecretReason(key); reason != "" {
+				weak = append(weak, WeakSecret{Path: check.Element(l.path(i, "secret"), n, len(c.Secret)), Reason: reason})
+			}
 		}
 	}
-	return "", ""
+	return weak
 }
 
-// InsecureJWKS returns the path of a jwks_url without TLS, and "" if there is none.
-func (l Issuers) InsecureJWKS() string {
+// InsecureJWKS returns the path of each jwks_url without TLS.
+func (l Issuers) InsecureJWKS() []string {
+	var paths []string
 	for i, c := range l {
 		if c.hasInsecureJWKS() {
-			return l.path(i, "jwks_url")
+			paths = append(paths, l.path(i, "jwks_url"))
 		}
 	}
-	return ""
+	return paths
 }

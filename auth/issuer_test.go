@@ -7,12 +7,14 @@ import (
 
 	"github.com/golang-jwt/jwt/v5"
 	"github.com/google/go-cmp/cmp"
+
+	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
 func twoIssuers() Issuers {
 	staff, partners := testConfig(), testConfig()
 	staff.Name, staff.Issuer = "staff", "https://staff.example"
-	partners.Name, partners.Issuer, partners.Secret = "partners", "https://partners.example", "another secret of more than thirty-two bytes"
+	partners.Name, partners.Issuer, partners.Secret = "partners", "https://partners.example", secret.List{"another secret of more than thirty-two bytes"}
 	partners.UserClaim, partners.ForwardClaims = "company", map[string]string{"company": "X-Company", "sub": "X-User-ID"}
 	return Issuers{staff, partners}
 }
@@ -28,7 +30,7 @@ func TestIssuerOfTokenSelectsKeys(t *testing.T) {
 	f := func(issuer any, signedBy int, wantUser string) {
 		t.Helper()
 		claims := claimsAt(at, jwt.MapClaims{"iss": issuer, "company": "acme"})
-		p, err := verify(v, sign(t, jwt.SigningMethodHS256, []byte(issuers[signedBy].Secret), claims))
+		p, err := verify(v, sign(t, jwt.SigningMethodHS256, []byte(issuers[signedBy].Secret[0]), claims))
 		if p.User != wantUser || wantUser == "" && !errors.Is(err, ErrInvalid) {
 			t.Errorf("issuer %v, signed by %s: got user %q and error %v", issuer, issuers[signedBy].Name, p.User, err)
 		}

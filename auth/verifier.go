@@ -213,7 +213,7 @@ func isJWT(token []byte) bool { return bytes.Count(token, []byte(".")) == 2 }
 // SignToken creates a token for development and tests. An entry must have a secret and an HMAC algorithm; the first one is
 // used.
 func SignToken(issuers Issuers, subject string, ttl time.Duration, now time.Time) (string, error) {
-	entry := slices.IndexFunc(issuers, func(c Config) bool { return c.Secret != "" && slices.ContainsFunc(c.Algorithms, keys.IsHMAC) })
+	entry := slices.IndexFunc(issuers, func(c Config) bool { return len(c.Secret) > 0 && slices.ContainsFunc(c.Algorithms, keys.IsHMAC) })
 	if entry < 0 {
 		return "", errors.New("cannot sign token: jwt.secret and an HMAC algorithm such as HS256 are required")
 	}
@@ -230,7 +230,7 @@ func SignToken(issuers Issuers, subject string, ttl time.Duration, now time.Time
 		claims["aud"] = c.Audience
 	}
 	method := jwt.GetSigningMethod(c.Algorithms[slices.IndexFunc(c.Algorithms, keys.IsHMAC)])
-	signed, err := jwt.NewWithClaims(method, claims).SignedString([]byte(c.Secret))
+	signed, err := jwt.NewWithClaims(method, claims).SignedString([]byte(c.Secret[0]))
 	if err != nil {
 		return "", fmt.Errorf("cannot sign token: %w", err)
 	}

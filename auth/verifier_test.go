@@ -15,6 +15,7 @@ import (
 	"github.com/rs/zerolog"
 
 	"github.com/go-api-gateway-pro/gateway/auth/keys"
+	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
 const testSecret = "a secret of more than thirty-two bytes"
@@ -28,7 +29,7 @@ func (c *clock) now() time.Time { return c.time }
 
 func testConfig() Config {
 	c := DefaultConfig()
-	c.Secret = testSecret
+	c.Secret = secret.List{testSecret}
 	return c
 }
 

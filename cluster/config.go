@@ -6,6 +6,8 @@ import (
 	"net"
 	"net/netip"
 	"strconv"
+
+	"github.com/go-api-gateway-pro/gateway/cluster/transport"
 )
 
 const maxLabel = 255 // bytes; the packet header has one byte for the length
@@ -38,7 +40,7 @@ func DefaultConfig() Config {
 
 // Validate returns all errors. Each starts with the name of the key. They never contain the secret key.
 func (c Config) Validate() error {
-	return errors.Join(c.checkBind(), c.checkAdvertise(), c.checkJoin(), c.SecretKey.Validate(), c.checkLabel())
+	return errors.Join(c.checkBind(), c.checkAdvertise(), c.checkJoin(), transport.ValidateKeys(c.SecretKey), c.checkLabel())
 }
 
 func (c Config) checkBind() error {

@@ -26,7 +26,7 @@ func (p *Peer) UseKeys(keys Keys) error {
 	if (len(p.options.Config.SecretKey) == 0) != (len(keys) == 0) {
 		return ErrEncryptionFixed
 	}
-	if err := keys.Validate(); err != nil {
+	if err := transport.ValidateKeys(keys); err != nil {
 		return err
 	}
 	changed, err := p.keys.Replace(keys)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
+	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
 const testSecret = "a-secret-that-is-long-enough-for-a-test"
@@ -37,7 +38,7 @@ func BenchmarkChain(b *testing.B) {
 
 func benchmarkToken(b *testing.B) string {
 	cfg := auth.DefaultConfig()
-	cfg.Secret = testSecret
+	cfg.Secret = secret.List{testSecret}
 	token, err := auth.SignToken(auth.Issuers{cfg}, "alice", time.Hour, time.Now())
 	if err != nil {
 		b.Fatal(err)

@@ -23,6 +23,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/auth/keys"
+	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/tests/testkeys"
 )
 
@@ -96,7 +97,7 @@ func (i *keyServer) RoundTrip(r *http.Request) (*http.Response, error) {
 func (i *keyServer) verifier(change func(*auth.Config)) *auth.Verifier {
 	i.tb.Helper()
 	c := auth.DefaultConfig()
-	c.Secret, c.Algorithms, c.JWKSURL = testSecret, []string{"ES256", "HS256"}, jwksURL
+	c.Secret, c.Algorithms, c.JWKSURL = secret.List{testSecret}, []string{"ES256", "HS256"}, jwksURL
 	if change != nil {
 		change(&c)
 	}

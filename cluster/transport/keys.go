@@ -15,6 +15,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
@@ -27,21 +28,14 @@ const (
 
 // Keys are the secrets that members of the cluster share. Members prove with the first one that they belong to the
 // cluster, and accept others that use any of them. Each has at least 16 bytes. Errors and logs never contain a key.
-type Keys []secret.String
+type Keys = secret.List
 
-// OneOrMany lets the configuration contain a single key instead of a list.
-func (Keys) OneOrMany() {}
-
-// Validate returns an error for each invalid key.
-func (k Keys) Validate() error {
+// ValidateKeys returns an error for each invalid key.
+func ValidateKeys(k Keys) error {
 	var errs []error
 	for i, key := range k {
-		path := "secret_key"
-		if len(k) > 1 {
-			path = fmt.Sprintf("secret_key[%d]", i)
-		}
 		if len(key) < minKey {
-			errs = append(errs, fmt.Errorf("%s: must be at least %d bytes, got %d", path, minKey, len(key)))
+			errs = append(errs, fmt.Errorf("%s: must be at least %d bytes, got %d", check.Element("secret_key", i, len(k)), minKey, len(key)))
 		}
 	}
 	return errors.Join(errs...)
@@ -49,7 +43,7 @@ func (k Keys) Validate() error {
 
 // tlsConfig returns the TLS configuration of all gossip connections, or nil without keys. Both sides show a certificate,
 // which is derived from the key, so that only those who have the key can create it.
-func (k Keys) tlsConfig() (*tls.Config, error) {
+func tlsConfig(k Keys) (*tls.Config, error) {
 	if len(k) == 0 {
 		return nil, nil
 	}
@@ -106,7 +100,7 @@ func (k *Keyring) Replace(keys Keys) (changed bool, err error) {
 	if slices.Equal(k.keys, keys) {
 		return false, nil
 	}
-	conf, err := keys.tlsConfig()
+	conf, err := tlsConfig(keys)
 	if err != nil {
 		return false, err
 	}

@@ -508,7 +508,7 @@ func TestRedactedHidesSecrets(t *testing.T) {
 	if text := cmp.Diff(nil, shown); strings.Contains(text, "planted") || strings.Contains(text, "b1a57ed0") || !strings.Contains(text, "***") {
 		t.Errorf("a secret is shown: %s", text)
 	}
-	if cfg.JWT[0].Secret != "planted-secret" || cfg.Cluster.SecretKey[1] != "planted-second-key" || !strings.Contains(string(cfg.APIKeys[0].Hash), "b1a57ed0") {
+	if cfg.JWT[0].Secret[0] != "planted-secret" || cfg.Cluster.SecretKey[1] != "planted-second-key" || !strings.Contains(string(cfg.APIKeys[0].Hash), "b1a57ed0") {
 		t.Error("redacting changed the running configuration")
 	}
 }

@@ -93,10 +93,10 @@ const (
 
 // rejectWeakSecrets turns the security warnings into errors, for production.
 func (c *Config) rejectWeakSecrets() error {
-	if path, reason := c.JWT.WeakSecret(); reason != "" {
-		return errors.New(path + ": must be strong when GATEWAY_ENV=production: " + reason)
+	for _, weak := range c.JWT.WeakSecrets() {
+		return errors.New(weak.Path + ": must be strong when GATEWAY_ENV=production: " + weak.Reason)
 	}
-	if path := c.JWT.InsecureJWKS(); path != "" {
+	for _, path := range c.JWT.InsecureJWKS() {
 		return errors.New(path + ": must be https when GATEWAY_ENV=production, got http")
 	}
 	if c.Admin.Token == devAdminToken {
@@ -109,21 +109,18 @@ func (c *Config) rejectWeakSecrets() error {
 }
 
 // HasWeakSecret reports whether others could sign tokens.
-func (c *Config) HasWeakSecret() bool {
-	path, _ := c.JWT.WeakSecret()
-	return path != ""
-}
+func (c *Config) HasWeakSecret() bool { return len(c.JWT.WeakSecrets()) > 0 }
 
 // Warnings lists what is valid, but probably not intended, or must change before production.
 func (c *Config) Warnings() []string {
 	warnings := []string{}
-	if path, reason := c.JWT.WeakSecret(); reason != "" {
-		warnings = append(warnings, path+" is weak, it "+reason+": anyone can sign tokens. Change it before production.")
+	for _, weak := range c.JWT.WeakSecrets() {
+		warnings = append(warnings, weak.Path+" is weak, it "+weak.Reason+": anyone can sign tokens. Change it before production.")
 	}
 	for _, err := range c.ignoredAPIKeys {
 		warnings = append(warnings, err.Error()+": this key is ignored.")
 	}
-	if path := c.JWT.InsecureJWKS(); path != "" {
+	for _, path := range c.JWT.InsecureJWKS() {
 		warnings = append(warnings, path+" is not https: an attacker on the network can replace the keys.")
 	}
 	hasRedis := slices.ContainsFunc(c.Redis.Addrs, func(addr string) bool { return addr != "" })

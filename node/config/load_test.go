@@ -27,6 +27,8 @@ func TestWeakSecretIsRejectedInProduction(t *testing.T) {
 	f("jwt: {secret: weak-one}", "", "<nil>")
 	f("jwt: {secret: "+strong+", algorithms: [HS512]}", "production", "jwt.secret: must be strong when GATEWAY_ENV=production: is shorter than 64 bytes")
 	f("jwt: {secret: "+strong+"}", "production", "<nil>")
+	f("jwt: {secret: ["+strong+", weak-one]}", "production", "jwt.secret[1]: must be strong when GATEWAY_ENV=production: is shorter than 32 bytes (8)")
+	f("jwt: {secret: ["+strong+", '']}", "", "jwt.secret[1]: must not be empty in a list")
 	f("admin: {token: "+devAdminToken+"}", "", "<nil>")
 	f("admin: {token: "+devAdminToken+"}", "production", "admin.token: must not be the public default when GATEWAY_ENV=production")
 	f("cluster: {secret_key: "+devClusterKey+"}", "production", "cluster.secret_key: must not be the public default when GATEWAY_ENV=production")
@@ -53,6 +55,7 @@ func TestWarnings(t *testing.T) {
 		service = "forward_auth: {url: 'http://login'}"
 		warning = "routes[0] has a limit for each user, but no authentication"
 	)
+	f("jwt: {secret: [a-secret-of-more-than-thirty-two-bytes, short]}", "jwt.secret[1] is weak")
 	f(public+"}]", warning)
 	f(service+"\n"+public+"}]", "")
 	f(public+", middleware: [names_the_user]}]", "")

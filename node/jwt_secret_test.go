@@ -1,0 +1,72 @@
+package node_test
+
+import (
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/node/cli"
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+)
+
+const (
+	oldSecret = "the-old-secret-of-more-than-thirty-two-bytes"
+	newSecret = "the-new-secret-of-more-than-thirty-two-bytes"
+)
+
+// bearerOf returns an Authorization header with a token that is signed with this secret.
+func bearerOf(t *testing.T, secret string) string {
+	t.Helper()
+	return "Bearer " + harness.SignToken(t, "HS256", secret, map[string]any{"iss": "api-gateway", "sub": "alice", "exp": time.Now().Add(time.Hour).Unix()})
+}
+
+// The steps are those of "Changing the secret" in docs/authentication.md. Each step sends the same tokens, so the node has them in its cache.
+func TestJWTSecretChangesWithoutRejectedUsers(t *testing.T) {
+	t.Parallel()
+	file := func(secret string) string {
+		return configFile("jwt: {secret: " + secret + "}\nroutes: [{path: /me, auth_required: true, respond: {body: ok}}]")
+	}
+	n := harness.Start(t, file(oldSecret))
+	oldToken, newToken, otherToken := bearerOf(t, oldSecret), bearerOf(t, newSecret), bearerOf(t, harness.Secret)
+	f := func(secret string, wantOld, wantNew int) (printed string) {
+		t.Helper()
+		reload(t, n, file(secret))
+		for token, want := range map[string]int{oldToken: wantOld, newToken: wantNew, otherToken: 401} {
+			if got := n.Get("/me", "Authorization", token).Status; got != want {
+				t.Errorf("%s: got status %d, want %d", secret, got, want)
+			}
+		}
+		if shown := n.AdminRequest("GET", "/config", "").Body; !strings.Contains(shown, `"***"`) || strings.Contains(shown, "thirty-two") {
+			t.Errorf("%s: /config does not hide the secrets: %s", secret, shown)
+		}
+		var token strings.Builder
+		if err := cli.PrintToken(&token, n.File, "alice", "", func(string) (string, bool) { return "", false }); err != nil {
+			t.Fatal(err)
+		}
+		return "Bearer " + strings.TrimSpace(token.String())
+	}
+	f(oldSecret, 200, 401)
+	printedBefore := f("["+oldSecret+", "+newSecret+"]", 200, 200)
+	printedAfter := f("["+newSecret+", "+oldSecret+"]", 200, 200)
+	f(newSecret, 401, 200)
+	if before, after := n.Get("/me", "Authorization", printedBefore).Status, n.Get("/me", "Authorization", printedAfter).Status; before != 401 || after != 200 {
+		t.Errorf("tokens of -token get %d and %d, want 401 and 200, because the first secret signs them", before, after)
+	}
+}
+
+// With Docker Compose, both secrets come from .env.
+func TestExampleConfigurationAcceptsASecondSecret(t *testing.T) {
+	t.Parallel()
+	example, err := os.ReadFile("../config.yaml")
+	if err != nil {
+		t.Fatal(err)
+	}
+	n := harness.Start(t, string(example), "JWT_SECRET="+oldSecret, "JWT_SECOND_SECRET="+newSecret,
+		"GATEWAY_HOST=127.0.0.1", "PORT=0", "ADMIN_PORT=0", "DRAIN_DELAY_MS=0", "USERS_UPSTREAM="+harness.StartUpstream(t).URL)
+	for secret, want := range map[string]int{oldSecret: 200, newSecret: 200, harness.Secret: 401} {
+		if got := n.Get("/api/users/1", "Authorization", bearerOf(t, secret)).Status; got != want {
+			t.Errorf("%s: got status %d, want %d", secret, got, want)
+		}
+	}
+}
