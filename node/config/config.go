@@ -162,11 +162,11 @@ func (c *Config) applyDefaults() {
 
 // Parse decodes and checks a configuration. The error joins all problems. [LoadText] checks more.
 func Parse(text []byte, lookup strictyaml.Lookup) (*Config, error) {
-	return parseConfig(text, lookup, func(*Config) {})
+	return parseConfig(text, lookup, func(*Config) error { return nil })
 }
 
-// parseConfig changes the configuration before it is checked.
-func parseConfig(text []byte, lookup strictyaml.Lookup, change func(*Config)) (*Config, error) {
+// parseConfig calls prepare before it checks the configuration. prepare can change it, and its problems are reported with the others.
+func parseConfig(text []byte, lookup strictyaml.Lookup, prepare func(*Config) error) (*Config, error) {
 	if len(bytes.TrimSpace(text)) == 0 {
 		return nil, &strictyaml.Problem{Text: "must hold a configuration, got an empty file"} // some editors write an empty file first
 	}
@@ -176,8 +176,8 @@ func parseConfig(text []byte, lookup strictyaml.Lookup, change func(*Config)) (*
 	if source != nil { // it is YAML
 		cfg.applyDefaults()
 		cfg.inheritAccess(source)
-		change(&cfg)
-		errs = source.Add(errs, strictyaml.Problems(cfg.validate()))
+		further := prepare(&cfg)
+		errs = source.Add(errs, strictyaml.Problems(errors.Join(cfg.validate(), further)))
 	}
 	if len(errs) > 0 {
 		return nil, errors.Join(errs...)

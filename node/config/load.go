@@ -55,19 +55,14 @@ func load(text []byte, lookup strictyaml.Lookup, change func(*Config)) (*Config,
 	if lookup == nil {
 		lookup = os.LookupEnv
 	}
-	c, err := parseConfig(text, lookup, change)
-	if err != nil {
-		return nil, err
-	}
-	if err := c.JWT.CheckKeyFiles(); err != nil {
-		return nil, c.Locate(err)
-	}
-	if environment, _ := lookup("GATEWAY_ENV"); environment == "production" {
-		if err := c.rejectWeakSecrets(); err != nil {
-			return nil, c.Locate(err)
+	environment, _ := lookup("GATEWAY_ENV")
+	return parseConfig(text, lookup, func(c *Config) error {
+		change(c)
+		if environment != "production" {
+			return c.JWT.CheckKeyFiles()
 		}
-	}
-	return c, nil
+		return errors.Join(c.JWT.CheckKeyFiles(), c.rejectWeakSecrets())
+	})
 }
 
 // Relocate replaces the positions in a merged text by those in the pushed text.
@@ -91,21 +86,22 @@ const (
 	devClusterKey = "development-only-gossip-key"
 )
 
-// rejectWeakSecrets turns the security warnings into errors, for production.
+// rejectWeakSecrets turns the security warnings into errors, for production. The error joins all of them.
 func (c *Config) rejectWeakSecrets() error {
+	var errs []error
 	for _, weak := range c.JWT.WeakSecrets() {
-		return errors.New(weak.Path + ": must be strong when GATEWAY_ENV=production: " + weak.Reason)
+		errs = append(errs, errors.New(weak.Path+": must be strong when GATEWAY_ENV=production: "+weak.Reason))
 	}
 	for _, path := range c.JWT.InsecureJWKS() {
-		return errors.New(path + ": must be https when GATEWAY_ENV=production, got http")
+		errs = append(errs, errors.New(path+": must be https when GATEWAY_ENV=production, got http"))
 	}
 	if c.Admin.Token == devAdminToken {
-		return errors.New("admin.token: must not be the public default when GATEWAY_ENV=production")
+		errs = append(errs, errors.New("admin.token: must not be the public default when GATEWAY_ENV=production"))
 	}
 	if slices.Contains(c.Cluster.SecretKey, devClusterKey) {
-		return errors.New("cluster.secret_key: must not be the public default when GATEWAY_ENV=production")
+		errs = append(errs, errors.New("cluster.secret_key: must not be the public default when GATEWAY_ENV=production"))
 	}
-	return nil
+	return errors.Join(errs...)
 }
 
 // HasWeakSecret reports whether others could sign tokens.

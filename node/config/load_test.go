@@ -2,6 +2,7 @@ package config
 
 import (
 	"fmt"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -36,6 +37,27 @@ func TestWeakSecretIsRejectedInProduction(t *testing.T) {
 	f("jwt: {jwks_url: http://id.example/keys, algorithms: [RS256]}", "production", "jwt.jwks_url: must be https when GATEWAY_ENV=production")
 	f("jwt: {jwks_url: http://id.example/keys, algorithms: [RS256]}", "", "<nil>")
 	f("jwt: {public_key_file: /does/not/exist, algorithms: [RS256]}", "", "jwt.public_key_file: ")
+}
+
+// Otherwise, an operator learns of the next reason only at the next start.
+func TestProductionReportsEveryReasonAtOnce(t *testing.T) {
+	t.Parallel()
+	_, err := LoadText([]byte(`
+server: {port: -1}
+admin: {token: `+devAdminToken+`}
+cluster: {secret_key: `+devClusterKey+`}
+jwt:
+  - {name: a, issuer: a, secret: `+auth.DevSecret+`}
+  - {name: b, issuer: b, algorithms: [RS256], jwks_url: "http://b.example/keys"}
+  - {name: c, issuer: c, algorithms: [RS256], jwks_url: "http://c.example/keys", public_key_file: /does/not/exist}
+`), func(name string) (string, bool) { return "production", name == "GATEWAY_ENV" })
+	for path, line := range map[string]int{
+		"server.port": 2, "admin.token": 3, "cluster.secret_key": 4, "jwt[0].secret": 6, "jwt[1].jwks_url": 7, "jwt[2].jwks_url": 8, "jwt[2].public_key_file": 8,
+	} {
+		if want := fmt.Sprintf(`(?m)^%s: .*\(line %d\)$`, regexp.QuoteMeta(path), line); !regexp.MustCompile(want).MatchString(fmt.Sprint(err)) {
+			t.Errorf("%s in line %d is not among the errors:\n%v", path, line, err)
+		}
+	}
 }
 
 func TestWarnings(t *testing.T) {
