@@ -80,7 +80,7 @@ cluster:
 
 log:
   level: "${LOG_LEVEL:-info}"      # debug | info | warn | error
-  access: "${LOG_ACCESS:-all}"     # all | errors (4xx, 5xx) | off
+  access: "${LOG_ACCESS:-all}"     # all | errors (4xx, 5xx) | off; successful health checks and scrapes need level debug
   access_sample: ${LOG_ACCESS_SAMPLE:-1}   # share of successful requests that are logged
 
 otel:

@@ -86,8 +86,8 @@ func TestAccessLogFields(t *testing.T) {
 	f("no-route", map[string]any{"status": 404, "method": "DELETE", "route": "unmatched", "path": "/nowhere"}, "error")
 	n.Get("/dead", "X-Request-ID", "dead")
 	f("dead", map[string]any{"status": 502, "upstream": "127.0.0.1:1", "tries": 1}, "error")
-	n.Get("/health", "X-Request-ID", "health")
-	f("health", map[string]any{"status": 200, "route": "/health"})
+	n.Get("/openapi.json", "X-Request-ID", "builtin")
+	f("builtin", map[string]any{"status": 200, "route": "/openapi.json"})
 	n.Get("/shadow")
 	n.Get("/shadow", "X-Request-ID", "shadow")
 	f("shadow", map[string]any{"status": 200, "limit": "allowed"}, "limit_shadow")
@@ -191,6 +191,34 @@ func TestAccessLogSettings(t *testing.T) {
 	f("access_sample: 1", "good", "bad", "worse")
 }
 
+// Load balancers and Prometheus would otherwise fill the log of a gateway without traffic.
+func TestAccessLogLeavesOutSuccessfulProbes(t *testing.T) {
+	t.Parallel()
+	f := func(sections string, want ...string) {
+		t.Helper()
+		n, _ := start(t, sections)
+		for _, path := range []string{"/health", "/ready", "/metrics"} {
+			n.Get(path)
+		}
+		harness.Request(t, "POST", n.URL("/ready"), "")
+		n.Stop() // writes all lines
+		var got []string
+		for line := range strings.Lines(n.Log.String()) {
+			if strings.Contains(line, `"bytes_out"`) {
+				_, values := parseLine(t, line)
+				got = append(got, fmt.Sprint(values["path"], " ", values["status"]))
+			}
+		}
+		if slices.Sort(got); !slices.Equal(got, want) {
+			t.Errorf("%s: lines of %q, want %q", sections, got, want)
+		}
+	}
+	f("routes: []", "/ready 405")
+	f("log: {level: debug}", "/health 200", "/metrics 200", "/ready 200", "/ready 405")
+	f(`routes: [{path: /health, upstream: "${UPSTREAM}"}]`, "/health 200", "/ready 405")
+	f(`jwt: {jwks_url: "http://127.0.0.1:1/keys", algorithms: [RS256]}`, "/ready 405", "/ready 503")
+}
+
 func TestBlockedLogWriterDoesNotBlockRequests(t *testing.T) {
 	t.Parallel()
 	reader, log := io.Pipe() // every write blocks until the reader is closed
@@ -276,7 +304,7 @@ func TestDroppedLogLinesAreCounted(t *testing.T) {
 	// Up to one full queue is being written while the next one fills.
 	const queue, surplus, batch = 8192, 100, 100
 	for range 2*queue/batch + 2 {
-		_, _ = io.WriteString(conn, strings.Repeat("GET /health HTTP/1.1\r\nHost: a\r\n\r\n", batch))
+		_, _ = io.WriteString(conn, strings.Repeat("GET /nowhere HTTP/1.1\r\nHost: a\r\n\r\n", batch))
 		for range batch {
 			resp, err := http.ReadResponse(r, nil)
 			if err != nil {

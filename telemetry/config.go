@@ -72,6 +72,12 @@ func (c LogConfig) LogsAccess(status int, rand func() float64) bool {
 	return c.Access == AccessAll && (c.AccessSample >= 1 || rand() < c.AccessSample)
 }
 
+// LogsProbes reports whether successful health checks and scrapes of metrics are in the access log.
+func (c LogConfig) LogsProbes() bool {
+	level, _ := c.level()
+	return level == zerolog.DebugLevel
+}
+
 // TraceConfig configures tracing.
 type TraceConfig struct {
 	// Endpoint is the OTLP/HTTP address of the collector: host:port or an http or https URL. The

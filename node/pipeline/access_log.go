@@ -17,8 +17,8 @@ var errShutdown = errors.New("response is incomplete: the node has stopped, see 
 
 // writeAccessLog writes one line, if the configuration asks for it. The documentation promises the order of the fields.
 func (req *request) writeAccessLog(took time.Duration) {
-	status := req.status()
-	if !req.snapshot.Config.Log.LogsAccess(status, rand.Float64) {
+	status, settings := req.status(), &req.snapshot.Config.Log
+	if !settings.LogsAccess(status, rand.Float64) || req.outcome.isProbe && !settings.LogsProbes() {
 		return
 	}
 	rateLimit := &req.outcome.rateLimit

@@ -79,6 +79,7 @@ func (req *request) respondBuiltin(endpoint builtin) error {
 	if err != nil {
 		return err
 	}
+	req.outcome.isProbe = page.status == http.StatusOK && (req.path == "/health" || req.path == "/ready" || req.path == "/metrics")
 	page.setHeaders(req.ctx.Response.Header.Set)
 	req.ctx.Response.SetStatusCode(page.status)
 	req.ctx.Response.SetBodyRaw(page.body)

@@ -67,6 +67,7 @@ type outcome struct {
 	upstream  proxy.Result
 	cache     cache.Outcome // empty: the route has no cache
 	err       error         // the cause; clients get a problem without details
+	isProbe   bool          // a health check or a scrape of metrics, which has succeeded
 }
 
 // Labels of requests without a route.
