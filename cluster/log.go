@@ -49,7 +49,7 @@ func (r *rejections) add(reason, cause string) {
 	if reason == rejectedLabel {
 		log = &r.label
 	}
-	log.Warn().Str("reason", reason).Str("cause", cause).Msg("rejected gossip from unknown peer (rate-limited log)")
+	log.Warn().Str("reason", reason).Str("cause", cause).Msg("rejected gossip from a peer with another key, label or version (rate-limited log)")
 }
 
 // logWriter converts the log lines of memberlist, such as "[WARN] memberlist: text", into log events. memberlist reports

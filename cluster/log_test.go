@@ -9,7 +9,10 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/hashicorp/memberlist"
 	"github.com/rs/zerolog"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 func TestLogWriter(t *testing.T) {
@@ -63,6 +66,38 @@ func TestLogWriterCountsRejectedPeers(t *testing.T) {
 			t.Errorf("got %d lines, want 1", got)
 		}
 	})
+}
+
+// startWithLog starts a peer whose log the test can read.
+func startWithLog(t *testing.T, o Options) (*Peer, *testutil.Buffer) {
+	t.Helper()
+	logs := &testutil.Buffer{}
+	o.Log = zerolog.New(logs)
+	return start(t, o), logs
+}
+
+func waitForLine(t *testing.T, logs *testutil.Buffer, parts ...string) {
+	t.Helper()
+	testutil.Eventually(t, fmt.Sprintf("the log has a line with %q", parts), func() bool { return logs.Line(parts...) != "" })
+}
+
+// A peer with the right key is rejected if it speaks another protocol, such as the plain one of memberlist.
+func TestLogNamesAnotherVersionAsCause(t *testing.T) {
+	t.Parallel()
+	conf := memberlist.DefaultLANConfig()
+	conf.BindAddr, conf.BindPort, conf.Label, conf.LogOutput = "127.0.0.1", 0, "test", io.Discard
+	other, err := memberlist.Create(conf)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer other.Shutdown()
+	p, logs := startWithLog(t, options("home", other.LocalNode().Address()))
+	if _, err := other.Join([]string{p.Addr()}); err == nil {
+		t.Fatal("the peer with another protocol has joined")
+	}
+	join(t, p)
+	waitForLine(t, logs, "rejected gossip from a peer with another key, label or version", "a version with another gossip protocol")
+	waitForLine(t, logs, "cannot join peer", "a version with another gossip protocol")
 }
 
 func newWriter(out io.Writer, m *metrics) logWriter {

@@ -31,7 +31,7 @@ const (
 
 // Reasons for [RejectFunc].
 const (
-	RejectedKey  = "key"  // without a known key
+	RejectedKey  = "key"  // without a known key, or with another protocol
 	RejectedBusy = "busy" // too many connections without a handshake
 )
 
@@ -133,7 +133,16 @@ func handshakeError(addr string, err error) error {
 	if unknown := (x509.UnknownAuthorityError{}); errors.As(err, &unknown) {
 		return fmt.Errorf("%s has another cluster.secret_key", addr)
 	}
-	return fmt.Errorf("cannot authenticate %s: %w", addr, err)
+	return fmt.Errorf("cannot authenticate %s: %w", addr, explainHandshake(err))
+}
+
+// explainHandshake adds the possible causes if the other side does not speak TLS. Then it does not help to compare the keys.
+func explainHandshake(err error) error {
+	_, isOtherProtocol := errors.AsType[tls.RecordHeaderError](err)
+	if isOtherProtocol || errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) {
+		return fmt.Errorf("%w; it may have no cluster.secret_key, or run a version with another gossip protocol", err)
+	}
+	return err
 }
 
 // sourceAddr returns the address of the port without its number, or nil if the port is open on all addresses. On a
@@ -204,7 +213,7 @@ func (t *Transport) serve(socket net.Conn, handshakeDone func()) {
 	case err != nil:
 		_ = socket.Close()
 		if !brokeOff(err) && t.ctx.Err() == nil {
-			t.onReject(RejectedKey, fmt.Sprintf("%s: %s", socket.RemoteAddr(), err))
+			t.onReject(RejectedKey, fmt.Sprintf("%s: %s", socket.RemoteAddr(), explainHandshake(err)))
 		}
 	case kind == packetConn:
 		t.receivePackets(conn, conf)
@@ -236,7 +245,7 @@ func (t *Transport) handshake(conn net.Conn, conf *tls.Config) (_ net.Conn, kind
 		return nil, 0, err
 	}
 	if kind = first[0]; kind != packetConn && kind != streamConn {
-		return nil, 0, errors.New("not gossip, or encrypted although this node has no cluster.secret_key")
+		return nil, 0, errors.New("not gossip, a version with another gossip protocol, or encrypted although this node has no cluster.secret_key")
 	}
 	return conn, kind, conn.SetDeadline(time.Time{})
 }
