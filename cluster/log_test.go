@@ -100,6 +100,44 @@ func TestLogNamesAnotherVersionAsCause(t *testing.T) {
 	waitForLine(t, logs, "cannot join peer", "a version with another gossip protocol")
 }
 
+func TestLogTellsCrashFromLeave(t *testing.T) {
+	t.Parallel()
+	p, logs := startWithLog(t, options("home"))
+	generation := p.table.reset()
+	f := func(name string, stop func(), want ...string) {
+		t.Helper()
+		p.table.record(generation, node(name))
+		stop()
+		p.table.record(generation, node("after-"+name))
+		waitForLine(t, logs, "after-"+name)
+		for _, level := range want {
+			message := map[string]string{"info": "member left", "warn": "member lost"}[level]
+			if logs.Line(`"member":"`+name, `"level":"`+level, message) == "" {
+				t.Errorf("%s: the log has no %q at level %s:\n%s", name, message, level, logs)
+			}
+		}
+		if got := logs.Count(`"member":"`+name, `"member l`); got != len(want) {
+			t.Errorf("%s: got %d lines, want %d:\n%s", name, got, len(want), logs)
+		}
+	}
+	f("crashes", func() { p.table.remove(generation, "crashes") }, "warn")
+	f("leaves", func() {
+		p.table.markLeaving("leaves")
+		p.table.remove(generation, "leaves")
+	}, "info")
+	f("drains", func() {
+		draining := node("drains")
+		draining.Meta = meta{Facts: Facts{Draining: true}}.encode()
+		p.table.record(generation, draining)
+		p.table.remove(generation, "drains")
+		p.table.markLeaving("drains")
+	}, "info")
+	f("late", func() {
+		p.table.remove(generation, "late")
+		p.table.markLeaving("late")
+	}, "warn", "info")
+}
+
 func newWriter(out io.Writer, m *metrics) logWriter {
 	return newLogWriter(zerolog.New(out), newRejections(zerolog.New(out), m.rejected))
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
+	"github.com/rs/zerolog"
 )
 
 const (
@@ -60,8 +61,9 @@ type entry struct {
 func (e entry) isDeparting() bool { return e.leaving || e.member.Draining }
 
 type lostMember struct {
-	addr string
-	at   time.Time
+	addr        string
+	at          time.Time
+	wasDraining bool
 }
 
 // memberSnapshot is not modified after it is stored.
@@ -78,9 +80,18 @@ type memberSnapshot struct {
 
 type change struct {
 	member Member
-	joined bool
+	event  memberEvent
 	size   int
 }
+
+// memberEvent is what has happened to a member. Its value is the message in the log.
+type memberEvent string
+
+const (
+	memberJoined memberEvent = "member joined"
+	memberLeft   memberEvent = "member left" // it has said that it stops
+	memberLost   memberEvent = "member lost" // it has not: it has crashed, hangs or cannot be reached
+)
 
 func newMemberTable(self Member, now func() time.Time) *memberTable {
 	t := &memberTable{
@@ -133,7 +144,7 @@ func (t *memberTable) record(generation int, n *memberlist.Node) {
 	delete(t.left, e.member.Address)
 	t.publishLocked()
 	if !seen {
-		t.emitChangeLocked(e.member, true)
+		t.emitChangeLocked(e.member, memberJoined)
 	}
 }
 
@@ -147,7 +158,11 @@ func (t *memberTable) remove(generation int, name string) {
 	}
 	t.deleteLocked(e)
 	t.publishLocked()
-	t.emitChangeLocked(e.member, false)
+	if e.isDeparting() {
+		t.emitChangeLocked(e.member, memberLeft)
+	} else {
+		t.emitChangeLocked(e.member, memberLost)
+	}
 }
 
 // deleteLocked deletes a member. Its address is kept in left if it has announced that it leaves, and otherwise in lost.
@@ -157,7 +172,7 @@ func (t *memberTable) deleteLocked(e entry) {
 	case e.leaving:
 		t.addLeftLocked(e.member.Address)
 	case len(t.lost) < maxLost:
-		t.lost[e.member.Name] = lostMember{addr: e.member.Address, at: t.now()}
+		t.lost[e.member.Name] = lostMember{addr: e.member.Address, at: t.now(), wasDraining: e.member.Draining}
 	}
 }
 
@@ -169,6 +184,9 @@ func (t *memberTable) markLeaving(name string) {
 		t.departed++
 		delete(t.lost, name)
 		t.addLeftLocked(l.addr)
+		if !l.wasDraining {
+			t.emitChangeLocked(Member{Name: name, Address: l.addr}, memberLeft) // corrects "member lost"
+		}
 	}
 	if e, seen := t.known[name]; seen {
 		if !e.isDeparting() {
@@ -299,26 +317,26 @@ func countOthers(addrs []string, set map[string]bool) (count int) {
 	return count
 }
 
-func (t *memberTable) emitChangeLocked(m Member, joined bool) {
+func (t *memberTable) emitChangeLocked(m Member, event memberEvent) {
 	select {
-	case t.changes <- change{member: m, joined: joined, size: len(t.known)}:
+	case t.changes <- change{member: m, event: event, size: len(t.known)}:
 	default: // gossip must not wait for the log
 	}
 }
 
-// logChanges logs joins and leaves. It runs outside of the lock of memberlist.
+// logChanges logs who joins, leaves or is lost. It runs outside of the lock of memberlist.
 func (p *Peer) logChanges() {
 	for {
 		select {
 		case <-p.ctx.Done():
 			return
 		case c := <-p.table.changes:
-			text := "member left"
-			if c.joined {
-				text = "member joined"
+			level := zerolog.InfoLevel
+			if c.event == memberLost {
+				level = zerolog.WarnLevel
 			}
-			p.log.Info().Str("member", c.member.Name).Str("address", c.member.Address).
-				Str("version", c.member.Version).Int("members", c.size).Msg(text)
+			p.log.WithLevel(level).Str("member", c.member.Name).Str("address", c.member.Address).
+				Str("version", c.member.Version).Int("members", c.size).Msg(string(c.event))
 		}
 	}
 }
