@@ -11,6 +11,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/rs/zerolog"
 )
 
 const (
@@ -19,7 +21,8 @@ const (
 	initialRetryInterval = time.Second     // doubles up to rejoinInterval, because DNS may not be ready at the start
 	joinTimeout          = 5 * time.Second // of Join; the attempts continue in the background
 	lookupTimeout        = 3 * time.Second
-	maxJoining           = 8 // concurrent attempts
+	startupTime          = 30 * time.Second // in which it is normal that peers do not respond, because they start too
+	maxJoining           = 8                // concurrent attempts
 )
 
 // Join contacts the configured peers. It returns after the first attempt, after five seconds, or when ctx ends. Then it
@@ -79,7 +82,7 @@ type joiner struct {
 	setSynced func()
 
 	mu      sync.Mutex      // guards failing
-	failing map[string]bool // peers whose last attempt failed, so that only the first failure is logged as a warning
+	failing map[string]bool // peers whose last attempt failed; true: that was logged as a warning
 }
 
 func newJoiner(p *Peer) *joiner {
@@ -170,7 +173,7 @@ func (j *joiner) forgetOthers(contacted []string) (failing int) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	maps.DeleteFunc(j.failing, func(peer string, _ bool) bool {
-		return !slices.Contains(contacted, peer) && !slices.Contains(j.peers, peer)
+		return !slices.Contains(contacted, peer) && (isAddr(peer) || !slices.Contains(j.peers, peer))
 	})
 	return len(j.failing)
 }
@@ -197,7 +200,9 @@ func (j *joiner) resolvePeers(ctx context.Context) (addrs []netip.AddrPort) {
 		if ctx.Err() != nil {
 			return nil
 		}
-		j.recordResult(peer, err)
+		if !isAddr(peer) { // otherwise this would delete the result of the last attempt, and each failure would be logged
+			j.recordResult(peer, err)
+		}
 		allResolved = allResolved && err == nil
 		addrs = append(addrs, found...)
 	}
@@ -218,12 +223,13 @@ func (j *joiner) others(addrs []netip.AddrPort) []string {
 	return slices.Compact(out)
 }
 
-// recordResult counts and logs a failure. Repeated failures are logged at debug level.
+// recordResult counts and logs a failure. During startupTime it is no warning. Repeated failures are logged at debug level.
 func (j *joiner) recordResult(peer string, err error) {
+	isStarting := j.p.table.now().Sub(j.p.started) < startupTime
 	j.mu.Lock()
-	failedBefore := j.failing[peer]
+	hasWarned, failedBefore := j.failing[peer]
 	if err != nil {
-		j.failing[peer] = true
+		j.failing[peer] = !isStarting
 	} else {
 		delete(j.failing, peer)
 	}
@@ -232,11 +238,20 @@ func (j *joiner) recordResult(peer string, err error) {
 		return
 	}
 	j.p.metrics.joinFailures.Inc()
-	event := j.p.log.Warn()
-	if failedBefore {
-		event = j.p.log.Debug()
+	level := zerolog.DebugLevel
+	switch {
+	case !isStarting && !hasWarned:
+		level = zerolog.WarnLevel
+	case !failedBefore:
+		level = zerolog.InfoLevel
 	}
-	event.Err(err).Str("peer", peer).Msg("cannot join peer, retrying")
+	j.p.log.WithLevel(level).Err(err).Str("peer", peer).Msg("cannot join peer, retrying")
+}
+
+// isAddr reports whether a peer is an ip:port, and not a name.
+func isAddr(peer string) bool {
+	_, err := netip.ParseAddrPort(peer)
+	return err == nil
 }
 
 // lookup returns all addresses of a host:port.

@@ -6,8 +6,10 @@ import (
 	"io"
 	"log"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/hashicorp/memberlist"
 	"github.com/rs/zerolog"
@@ -136,6 +138,27 @@ func TestLogTellsCrashFromLeave(t *testing.T) {
 		p.table.remove(generation, "late")
 		p.table.markLeaving("late")
 	}, "warn", "info")
+}
+
+// When all nodes start together, the first ones cannot reach the others yet.
+func TestFailedJoinIsNoWarningAtTheStart(t *testing.T) {
+	t.Parallel()
+	var elapsed atomic.Int64
+	o, started := options("first", "127.0.0.1:1"), time.Now()
+	o.Now = func() time.Time { return started.Add(time.Duration(elapsed.Load())) }
+	p, logs := startWithLog(t, o)
+	f := func(infos, warnings int) {
+		t.Helper()
+		before := count(t, p.metrics.joinFailures)
+		testutil.Eventually(t, "more attempts fail", func() bool { return count(t, p.metrics.joinFailures) >= before+3 })
+		if logs.Count("cannot join peer", `"level":"info"`) != infos || logs.Count("cannot join peer", `"level":"warn"`) != warnings {
+			t.Errorf("want %d lines at level info and %d at warn:\n%s", infos, warnings, logs)
+		}
+	}
+	join(t, p)
+	f(1, 0)
+	elapsed.Store(int64(30 * time.Second))
+	f(1, 1)
 }
 
 func newWriter(out io.Writer, m *metrics) logWriter {
