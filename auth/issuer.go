@@ -23,9 +23,11 @@ type issuer struct {
 	forwardedClaims []forwardedClaim
 	leeway          time.Duration
 	parser          *jwt.Parser
+	settings        issuerSettings
 }
 
-func newIssuer(c Config, sources keys.Sources, now func() time.Time) *issuer {
+// newIssuer returns the issuer of an entry. path is the beginning of its keys in the configuration, such as "jwt[1].".
+func newIssuer(c Config, path string, sources keys.Sources, now func() time.Time) *issuer {
 	leeway := time.Duration(c.LeewayS) * time.Second
 	var secrets jwt.VerificationKeySet
 	for _, key := range c.Secret {
@@ -33,7 +35,7 @@ func newIssuer(c Config, sources keys.Sources, now func() time.Time) *issuer {
 	}
 	return &issuer{
 		name: c.Name, iss: c.Issuer, secrets: secrets, sources: sources, userClaim: c.UserClaim, forwardedClaims: sortedForwardedClaims(c.ForwardClaims),
-		leeway: leeway, parser: newParser(c, leeway, now),
+		leeway: leeway, parser: newParser(c, leeway, now), settings: newIssuerSettings(c, path),
 	}
 }
 

@@ -93,12 +93,12 @@ func NewVerifier(issuers Issuers, opts Options) (*Verifier, error) {
 		revocations:  opts.Revocations,
 		decisions:    opts.Decisions,
 	}
-	for _, c := range issuers {
+	for i, c := range issuers {
 		sources, err := opts.Keys.Open(c.PublicKeyFile, c.JWKSURL, v.sources)
 		if err != nil {
 			return nil, fmt.Errorf("cannot verify tokens: public_key_file: %w", err)
 		}
-		v.issuers = append(v.issuers, newIssuer(c, sources, opts.Now))
+		v.issuers = append(v.issuers, newIssuer(c, issuers.path(i, ""), sources, opts.Now))
 		v.sources = append(v.sources, sources...)
 	}
 	var err error
@@ -158,7 +158,7 @@ func (v *Verifier) verify(token string, keyGeneration uint64) (Principal, error)
 		if name, _ := claims.GetIssuer(); issuer.iss != "" && issuer.iss != name {
 			return Principal{}, fmt.Errorf("%w: the issuer %.80q is not configured", ErrInvalid, name)
 		}
-		return Principal{}, ErrUnavailable
+		return Principal{}, issuer.settings.explain(parsed, ErrUnavailable)
 	}
 	if errors.Is(err, jwt.ErrTokenExpired) { // the library checks claims only if the signature is valid
 		_, until := issuer.validity(claims)
@@ -166,7 +166,7 @@ func (v *Verifier) verify(token string, keyGeneration uint64) (Principal, error)
 		return Principal{}, errExpired
 	}
 	if err != nil {
-		return Principal{}, fmt.Errorf("%w: %w", ErrInvalid, err)
+		return Principal{}, fmt.Errorf("%w: %w", ErrInvalid, issuer.settings.explain(parsed, err))
 	}
 	// RFC 7515 requires rejecting tokens with unknown critical extensions. None are supported.
 	if _, critical := parsed.Header["crit"]; critical {

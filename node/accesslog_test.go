@@ -79,7 +79,7 @@ func TestAccessLogFields(t *testing.T) {
 		n.Get("/users/1", "X-Request-ID", id, "Authorization", "Bearer "+harness.Token(t, "alice"))
 	}
 	f("allowed", map[string]any{"status": 200, "limit": "allowed", "limit_source": "local", "user": "alice"})
-	f("denied", map[string]any{"status": 429, "limit": "denied", "limit_source": "local", "user": "alice", "tries": 0, "upstream": ""}, "error")
+	f("denied", map[string]any{"status": 429, "limit": "denied", "limit_source": "local", "user": "alice", "tries": 0, "upstream": ""}, "limit_name", "limit_key", "error")
 	n.Get("/users/1", "X-Request-ID", "no-token")
 	f("no-token", map[string]any{"status": 401, "limit": "allowed", "limit_source": "local", "user": ""}, "error")
 	harness.Request(t, "DELETE", n.URL("/nowhere"), "", "X-Request-ID", "no-route")

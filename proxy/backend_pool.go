@@ -191,6 +191,12 @@ func (s *poolSettings) mergeRoute(c UpstreamConfig, a address) {
 	}
 }
 
+func (p *backendPool) currentSettings() poolSettings {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.settings
+}
+
 // applySettings changes the settings. Health checks only restart if their settings changed.
 func (p *backendPool) applySettings(s poolSettings) {
 	p.mu.Lock()

@@ -2,12 +2,15 @@ package proxy
 
 import (
 	"errors"
+	"fmt"
 	"net/netip"
 	"sync"
 	"time"
 
 	"github.com/valyala/fasthttp"
 	"go.opentelemetry.io/otel/trace"
+
+	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 )
 
 // Errors of [Upstream.Forward]. Each error wraps exactly one of them, or context.Canceled if the
@@ -36,10 +39,16 @@ type OpenError struct {
 	Upstream string
 	// RetryAfter is the time until the next probe, at least 1 s.
 	RetryAfter time.Duration
+
+	settings breaker.Config
 }
 
 func (e *OpenError) Error() string {
-	return "cannot forward to " + e.Upstream + ": " + ErrCircuitOpen.Error()
+	text := fmt.Sprintf("cannot forward to %s: %v, breaker.failures is %d, breaker.open_ms is %d", e.Upstream, ErrCircuitOpen, e.settings.Failures, e.settings.OpenMS)
+	if e.settings.FailureRatio > 0 {
+		text += fmt.Sprintf(", breaker.failure_ratio is %g", e.settings.FailureRatio)
+	}
+	return text
 }
 
 // Unwrap returns [ErrCircuitOpen].

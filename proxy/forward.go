@@ -131,7 +131,7 @@ func (f *forwardCall) run() error {
 // and the result of the last attempt stands.
 func (f *forwardCall) pickNext() (*candidate, breaker.Ticket, error) {
 	if f.result.Tries == 0 && !f.began.Before(f.deadline) {
-		return nil, breaker.Ticket{}, fmt.Errorf("cannot forward to %s before the first attempt: %w", f.Name(), ErrTimeout)
+		return nil, breaker.Ticket{}, fmt.Errorf("cannot forward to %s before the first attempt: %w", f.Name(), f.timeoutError())
 	}
 	set, err := f.waitForCandidates(f.ctx, f.deadline)
 	f.candidateSet = set
@@ -153,7 +153,7 @@ func (u *Upstream) openError(set *candidateSet) error {
 	for _, c := range set.all {
 		wait = min(wait, c.breaker.RetryAt().Sub(u.backends.options.Now()))
 	}
-	return &OpenError{Upstream: u.Name(), RetryAfter: max(wait, time.Second)}
+	return &OpenError{Upstream: u.Name(), RetryAfter: max(wait, time.Second), settings: u.upstreams[0].pool.currentSettings().breaker}
 }
 
 func (f *forwardCall) wasTried(b *backend) bool {
@@ -244,18 +244,35 @@ func (f *forwardCall) finalError() error {
 	case answered:
 		return nil
 	case timedOut:
-		kind = fmt.Errorf("%w, timeout_ms is %d", ErrTimeout, f.config.TimeoutMS)
+		kind = f.timeoutError()
 	case noFreeConn:
-		kind = ErrNoBackend
+		limits := f.current.pool.currentSettings().connections
+		kind = fmt.Errorf("%w, connections.max is %d, connections.wait_ms is %d", ErrNoBackend, limits.Max, limits.WaitMS)
 		if time.Until(f.deadline) <= 0 {
-			kind = ErrTimeout
+			kind = f.timeoutError()
 		}
 	case clientLimited:
-		kind = ErrClientLimit
+		limit := f.current.pool.currentSettings().connections.maxPerClient()
+		return fmt.Errorf("cannot forward to %s: %w, connections.max_per_client is %d", f.result.Upstream, ErrClientLimit, limit)
 	case clientBodyFailed, requestTooLarge:
 		return fmt.Errorf("cannot forward to %s: %w", f.result.Upstream, f.last.err)
 	case aborted:
 		kind = context.Canceled
 	}
 	return fmt.Errorf("cannot forward to %s: %w (%s): %w", f.result.Upstream, kind, f.last.outcome, f.last.err)
+}
+
+// timeoutError returns [ErrTimeout] with the setting whose time has passed.
+func (f *forwardCall) timeoutError() error {
+	now := time.Now()
+	if end, ok := f.ctx.Deadline(); ok && !now.Before(end) && end.Before(cmp.Or(f.ex.Deadline, f.began.Add(f.timeout))) {
+		return fmt.Errorf("%w, grpc-timeout of the client or the time limit of a function is shorter than timeout_ms", ErrTimeout)
+	}
+	switch {
+	case f.config.Retry.TryTimeoutMS > 0 && !f.isUpload && now.Before(f.deadline):
+		return fmt.Errorf("%w, retry.try_timeout_ms is %d", ErrTimeout, f.config.Retry.TryTimeoutMS)
+	case f.isUpload:
+		return fmt.Errorf("%w, timeout_ms is %d, and idle_timeout_ms is %d during the upload", ErrTimeout, f.config.TimeoutMS, f.config.IdleTimeoutMS)
+	}
+	return fmt.Errorf("%w, timeout_ms is %d", ErrTimeout, f.config.TimeoutMS)
 }

@@ -160,6 +160,36 @@ func (l *RateLimit) String() string {
 	return fmt.Sprintf("%d %s per %s%s, burst %d", limit.Rate, what, l.unit(), each, limit.Capacity)
 }
 
+// Settings returns the keys that decide when the limit rejects a request, as in "{key_by: user, rps: 100, burst: 150}".
+func (l *RateLimit) Settings() string {
+	keyBy := strings.Join(l.KeyBy, ", ")
+	if len(l.KeyBy) > 1 {
+		keyBy = "[" + keyBy + "]"
+	}
+	text := "{key_by: " + keyBy
+	for _, s := range []struct {
+		key   string
+		value any
+	}{
+		{"rps", l.RPS},
+		{"rate", l.Rate},
+		{"quota", l.Quota},
+		{"concurrency", l.Concurrency},
+		{"per", l.Per},
+		{"burst", l.Burst},
+		{"cost", l.Cost},
+		{"cost_from", l.CostFrom},
+		{"block_s", l.BlockS},
+		{"number_from", l.NumberFrom},
+		{"wait_ms", l.WaitMS},
+	} {
+		if s.value != 0 && s.value != "" {
+			text += fmt.Sprintf(", %s: %v", s.key, s.value)
+		}
+	}
+	return text + "}"
+}
+
 // idSuffix returns the part of the ID that distinguishes the limits of a route or plan.
 func (l *RateLimit) idSuffix() string {
 	if l.Name != "" {

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/rs/zerolog"
 
 	"github.com/go-api-gateway-pro/gateway/internal/rawsock"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
@@ -68,6 +69,7 @@ type connLimits struct {
 // rejects are the connections of clients that already have too many.
 type rejects struct {
 	counter prometheus.Counter
+	log     zerolog.Logger // writes few lines, because one client can open thousands of connections per second
 	sem     chan struct{}
 	running sync.WaitGroup
 }
@@ -104,7 +106,7 @@ func (l *listener) newConn(socket *net.TCPConn) net.Conn {
 	conn.timed = timedSocket{Conn: rawsock.Wrap(socket), tcp: socket, openedAt: time.Now(), timeout: l.writeTimeout, progress: sendProgress}
 	conn.Conn = &conn.timed
 	if !l.track(conn) {
-		l.rejects.counter.Inc()
+		l.recordRejected(conn)
 		l.reject(socket)
 		return nil
 	}
@@ -155,12 +157,22 @@ func (l *listener) countLocked(conn *Conn, key netip.Addr) bool {
 func (l *listener) count(conn *Conn) bool {
 	key := l.limits.addr(conn.ip)
 	l.mu.Lock()
-	defer l.mu.Unlock()
-	if !l.countLocked(conn, key) {
-		l.rejects.counter.Inc()
-		return false
+	isCounted := l.countLocked(conn, key)
+	l.mu.Unlock()
+	if !isCounted {
+		l.recordRejected(conn)
 	}
-	return true
+	return isCounted
+}
+
+// recordRejected counts and logs a connection above the limit of its client. Without a request, the access log has no line for it.
+func (l *listener) recordRejected(conn *Conn) {
+	l.rejects.counter.Inc()
+	if line := l.rejects.log.Warn(); line.Enabled() {
+		line.Stringer("client_ip", conn.ip).
+			Err(fmt.Errorf("%w: server.max_connections_per_client is %d", problem.TooManyConnections, l.limits.perClient)).
+			Msg("connection rejected (rate-limited log)")
+	}
 }
 
 // uncount returns the key under which the connection was counted.

@@ -101,8 +101,10 @@ func Listen(server *fasthttp.Server, o Options) (*Server, error) {
 	s.listener = &listener{
 		TCPListener: port.(*net.TCPListener), tls: o.TLS, writeTimeout: o.WriteTimeout,
 		limits: connLimits{total: MaxClientConns(), perClient: o.MaxConnsPerClient, addr: o.LimitAddr}, acceptsProxyHeader: o.AcceptsProxyHeader,
-		rejects: rejects{sem: make(chan struct{}, maxRejecting), counter: metric.Counter(o.Registerer,
-			"gateway_connections_rejected_total", "Connections closed because their client had too many.")},
+		rejects: rejects{
+			sem: make(chan struct{}, maxRejecting), log: o.Log.Sample(&zerolog.BurstSampler{Burst: 1, Period: time.Second}),
+			counter: metric.Counter(o.Registerer, "gateway_connections_rejected_total", "Connections closed because their client had too many."),
+		},
 		serveConn:  func(conn net.Conn) { _ = server.ServeConn(conn) }, // it responds to what fails
 		serveHTTP2: s.serveHTTP2, closeIdleHTTP2: s.http2.CloseIdle,
 		open: map[*Conn]struct{}{}, perClient: map[netip.Addr]int{}, parked: map[*Conn]struct{}{},

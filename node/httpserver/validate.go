@@ -2,12 +2,20 @@ package httpserver
 
 import (
 	"bytes"
+	"fmt"
 	"strings"
 
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
+)
+
+// Causes for the access log. They do not quote the request, which may contain secrets.
+var (
+	errRequestLine = fmt.Errorf("%w: the method, the target or the host is invalid", problem.BadRequest)
+	errHeaderLine  = fmt.Errorf("%w: a header line is invalid", problem.BadRequest)
+	errTwoLengths  = fmt.Errorf("%w: the request has both Content-Length and Transfer-Encoding", problem.BadRequest)
 )
 
 // validate rejects requests that fasthttp accepts but that another server may read differently. The gateway
@@ -18,7 +26,7 @@ func validate(r *fasthttp.Request) error {
 		return problem.HTTPVersion
 	}
 	if !httptoken.IsValid(h.Method()) || !isValidHost(h.Host()) || !isValidTarget(h.RequestURI(), h.Host()) && !IsServerOptions(h) {
-		return problem.BadRequest
+		return errRequestLine
 	}
 	if HasTrailers(h) {
 		return problem.Trailers
@@ -98,7 +106,7 @@ func validateHeaderLines(raw []byte) error {
 	for len(raw) > 0 {
 		end := bytes.IndexByte(raw, '\n')
 		if end < 1 || raw[end-1] != '\r' {
-			return problem.BadRequest
+			return errHeaderLine
 		}
 		line := raw[:end-1]
 		raw = raw[end+1:]
@@ -107,7 +115,7 @@ func validateHeaderLines(raw []byte) error {
 		}
 		name := line[:max(0, bytes.IndexByte(line, ':'))]
 		if len(name) == 0 || bytes.ContainsAny(name, " \t") {
-			return problem.BadRequest
+			return errHeaderLine
 		}
 		switch len(name) {
 		case len("Content-Length"):
@@ -117,7 +125,7 @@ func validateHeaderLines(raw []byte) error {
 		}
 	}
 	if hasLength && hasEncoding {
-		return problem.BadRequest
+		return errTwoLengths
 	}
 	return nil
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/forwardauth"
+	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
 // accessRules decide who may use a route. They are compared with ==, so that the comparison includes each new field, or does not
@@ -25,11 +26,35 @@ type addressRules struct{ allow, deny clientip.Networks }
 // isPublic reports whether everybody may use the route.
 func (a *accessRules) isPublic() bool { return *a == accessRules{} }
 
-// allowsIP reports whether a client may use the route: it is not denied, and it is allowed if the route has a list.
-func (a *accessRules) allowsIP(ip netip.Addr) bool {
-	rules := a.addresses
-	return rules == nil || !rules.deny.Contain(ip) && (len(rules.allow) == 0 || rules.allow.Contain(ip))
+// checkAddress returns an error if a client is denied, or if the route has a list of allowed clients without it.
+func (r *Route) checkAddress(ip netip.Addr) error {
+	rules := r.access.addresses
+	if rules == nil {
+		return nil
+	}
+	for _, network := range rules.deny {
+		if network.Contains(ip) {
+			return &deniedError{route: r.refusals.path, network: network}
+		}
+	}
+	if len(rules.allow) > 0 && !rules.allow.Contain(ip) {
+		return r.refusals.notAllowed
+	}
+	return nil
 }
+
+// deniedError is the refusal of one element of deny. It is not created in advance, because the list can have thousands.
+type deniedError struct {
+	route   string
+	network netip.Prefix
+}
+
+func (e *deniedError) Error() string {
+	return problem.AddressDenied.Code + ": " + e.route + ".deny has " + e.network.String()
+}
+
+// Unwrap returns the problem.
+func (e *deniedError) Unwrap() error { return problem.AddressDenied }
 
 // compileAccess compiles the rules of each route, in the order of the routes.
 func (p *Pipeline) compileAccess(s *Snapshot) ([]accessRules, error) {

@@ -23,7 +23,7 @@ func (req *request) writeAccessLog(took time.Duration) {
 	}
 	rateLimit := &req.outcome.rateLimit
 	limit := "allowed"
-	if rateLimit.Source != limiter.SourceNone && !rateLimit.Allowed {
+	if rateLimit.Source != limiter.SourceNone && !rateLimit.Allowed || req.outcome.denied.name != "" {
 		limit = "denied"
 	}
 	in, out := req.bodySizes()
@@ -55,6 +55,9 @@ func (req *request) writeAccessLog(took time.Duration) {
 	if rateLimit.Shadow != nil {
 		line = line.Str("limit_shadow", rateLimit.Shadow.ID)
 	}
+	if name := req.outcome.denied.name; name != "" {
+		line = line.Str("limit_name", name).Str("limit_key", telemetry.Sanitize(req.loggedKey()))
+	}
 	if err := req.loggedError(); err != nil {
 		line = line.Str("error", telemetry.Sanitize(err.Error()))
 	}
@@ -67,7 +70,7 @@ func (req *request) loggedError() error {
 	if req.client.conn.IsClosedByShutdown() && req.exchange.Tunnel == nil {
 		return errShutdown
 	}
-	err := cmp.Or(req.outcome.err, req.exchange.BodyErr)
+	err := cmp.Or(req.outcome.refusal, req.outcome.err, req.exchange.BodyErr)
 	if err == nil && req.client.conn.IsResponseIncomplete(&req.ctx.Response.Header) {
 		return proxy.ErrIncomplete
 	}

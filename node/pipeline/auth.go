@@ -25,7 +25,7 @@ func (req *request) authenticate() error {
 		credentials.Certificate = req.client.conn.ClientCertificate()
 	}
 	if decision, err := req.checkAuthBlock(); err != nil && !req.route.access.auth.IsKnown(credentials) {
-		req.outcome.rateLimit = decision
+		req.refuseAddress(decision)
 		return err
 	}
 	start := req.pipeline.options.Now()
@@ -40,7 +40,7 @@ func (req *request) authenticate() error {
 	if err == nil || errors.Is(err, auth.ErrOutdated) { // clients log in again after a 401, but not after a 429
 		return err
 	}
-	return req.chargeFailedAuth(err, fasthttp.StatusUnauthorized)
+	return req.chargeFailedAuth(req.route.refusals.explainAuth(err), fasthttp.StatusUnauthorized)
 }
 
 // readCredentials rejects requests with two credentials of the same kind, because the upstream might read the other

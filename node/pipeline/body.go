@@ -48,7 +48,7 @@ func (req *request) prepareBody() error {
 	}
 	r := &req.ctx.Request
 	if httpserver.IsBodyWithheld(r) {
-		return problem.BodyTooLarge // for the configuration that was in use when the request arrived
+		return req.route.refusals.bodyTooLarge // for the configuration that was in use when the request arrived
 	}
 	size, rules, format := bodySize(r), &req.route.body, req.grpc()
 	messages, isGRPCStream := messageLimit{}, req.route.acceptsStreams(format)
@@ -57,13 +57,13 @@ func (req *request) prepareBody() error {
 	}
 	if !r.IsBodyStream() {
 		if !messages.accept(r.Body()) {
-			return problem.BodyTooLarge
+			return req.route.refusals.bodyTooLarge
 		}
 		return nil
 	}
 	body := &req.body
 	*body = requestBody{
-		source: r.BodyStream(), header: &r.Header, conn: req.client.conn,
+		source: r.BodyStream(), header: &r.Header, conn: req.client.conn, refusals: req.route.refusals,
 		size: size, maxBytes: int64(req.route.maxBodySize(format)), messages: messages, start: time.Now(), buffered: body.buffered[:0],
 		idleTimeout: time.Duration(req.snapshot.Config.Server.ReadTimeoutMS) * time.Millisecond,
 	}
@@ -88,9 +88,10 @@ func (req *request) prepareBody() error {
 
 // requestBody is a streamed request body. It bounds the size, and the time that the client may take.
 type requestBody struct {
-	source io.Reader
-	header *fasthttp.RequestHeader
-	conn   *httpserver.Conn
+	source   io.Reader
+	header   *fasthttp.RequestHeader
+	conn     *httpserver.Conn
+	refusals *routeRefusals
 
 	size     int // -1: unknown
 	maxBytes int64
@@ -159,7 +160,7 @@ func (b *requestBody) readClient(p []byte) (int, error) {
 	case b.stopped.Load():
 		return 0, errStopped
 	case b.read > b.maxBytes, !b.messages.accept(p[:n]):
-		return 0, &proxy.BodyError{Err: problem.BodyTooLarge}
+		return 0, &proxy.BodyError{Err: b.refusals.bodyTooLarge}
 	case err == nil:
 		return n, nil
 	case errors.Is(err, io.EOF) && (b.size < 0 || b.read == int64(b.size)):
@@ -168,10 +169,12 @@ func (b *requestBody) readClient(p []byte) (int, error) {
 			return 0, &proxy.BodyError{Err: problem.Trailers}
 		}
 		return n, io.EOF
-	case !time.Now().Before(deadline):
-		return 0, &proxy.BodyError{Err: problem.RequestTimeout}
+	case time.Now().Before(deadline):
+		return 0, &proxy.BodyError{Err: b.refusals.server.explain(classifyBodyError(err))}
+	case b.noMinRate:
+		return 0, &proxy.BodyError{Err: b.refusals.streamTimeout}
 	}
-	return 0, &proxy.BodyError{Err: classifyBodyError(err)}
+	return 0, &proxy.BodyError{Err: b.refusals.server.bodyTimeout}
 }
 
 // deadline returns when the next read must be complete.

@@ -73,7 +73,7 @@ func (req *request) respondBuiltin(endpoint builtin) error {
 	req.label = req.path
 	req.span = req.span.WithoutRecording() // health checks and scrapes would hide the requests of clients
 	if req.method != http.MethodGet && req.method != http.MethodHead {
-		return problem.MethodNotAllowed
+		return errBuiltinMethod
 	}
 	page, err := endpoint(string(req.ctx.Request.Header.Peek("Accept")))
 	if err != nil {

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net/url"
 
-	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
 
@@ -31,7 +30,7 @@ func (req *request) checkDestination(route *Route) error {
 	mayUse := func(i int) bool { return req.snapshot.Routes[i].isAsOpenAs(route, h) }
 	i, err := req.snapshot.router.Match(req.method, req.host, path)
 	if err != nil || !mayUse(i) || req.snapshot.lenient.IsAmbiguous(req.method, req.host, path, mayUse) {
-		return problem.AmbiguousPath
+		return route.refusals.ambiguousPath
 	}
 	h.Set("Destination", (&url.URL{Scheme: target.Scheme, Host: target.Host}).String()+path)
 	return nil

@@ -1,6 +1,7 @@
 package pipeline
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -83,7 +84,12 @@ func (req *request) admits(descriptor map[string]string, hits int) bool {
 		}
 	}
 	req.outcome.rateLimit = limiter.Decision{}
-	return len(req.buckets) == 0 || req.charge(req.buckets) == nil
+	if len(req.buckets) == 0 {
+		return true
+	}
+	err := req.charge(req.buckets)
+	req.outcome.refusal = cmp.Or(err, req.outcome.refusal) // the log names the last limit that has rejected a descriptor
+	return err == nil
 }
 
 // takeKeys copies the keys of the limit from the descriptor to the headers. It returns false if one is missing, or if the limit has

@@ -10,7 +10,6 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/limiter"
-	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
 const (
@@ -100,7 +99,7 @@ func (req *request) checkAuthBlock() (denied limiter.Decision, err error) {
 		return limiter.Decision{}, nil
 	}
 	denied.Join(&req.outcome.rateLimit)
-	return denied, problem.RateLimited
+	return denied, errAuthBlocked
 }
 
 // chargeFailedAuth charges a failed authentication to a limit per IP address only, so that unauthenticated traffic
@@ -121,7 +120,11 @@ func (req *request) chargeFailedAuth(cause error, status int) error {
 			size := len(header.Peek(fasthttp.HeaderAuthorization)) + len(header.Peek(fasthttp.HeaderCookie))
 			req.pipeline.authBlocks.addGuesses(req.buckets[0].Key, 1+size/guessBytes, req.outcome.rateLimit, req.pipeline.options.Now())
 		}
-		return problem.RateLimited
+		req.refuseAddress(req.outcome.rateLimit)
+		if req.outcome.rateLimit.Source == limiter.SourceClosed {
+			return err
+		}
+		return req.route.refusals.failedLogins
 	}
 	return cause
 }

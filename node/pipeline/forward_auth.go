@@ -3,6 +3,7 @@ package pipeline
 import (
 	"bytes"
 	"cmp"
+	"errors"
 	"fmt"
 
 	"github.com/valyala/fasthttp"
@@ -35,10 +36,12 @@ func (req *request) askAuthService() (denied bool, err error) {
 	if decision, err := req.checkAuthBlock(); err != nil {
 		known := false
 		if req.service, known = service.Recall(question); !known {
-			req.outcome.rateLimit = decision
+			req.refuseAddress(decision)
 			return false, err
 		}
-	} else if req.service, err = service.Ask(req.span.Context(), question); err != nil {
+	} else if req.service, err = service.Ask(req.span.Context(), question); errors.Is(err, forwardauth.ErrUnavailable) {
+		return false, fmt.Errorf("%w; %s", err, req.route.refusals.authServiceSettings)
+	} else if err != nil {
 		return false, err
 	}
 	if req.service.Denial != nil {
@@ -68,6 +71,7 @@ func (req *request) deny(answer *fasthttp.Response) error {
 			return err
 		}
 	}
+	req.outcome.refusal = req.route.refusals.authService
 	switch {
 	case req.grpc() == "":
 		answer.CopyTo(&req.ctx.Response)

@@ -10,7 +10,6 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/metric"
 	"github.com/go-api-gateway-pro/gateway/node/httpserver"
-	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
 // inflightCounter counts requests in progress. It survives reloads, so the limit is an argument.
@@ -91,7 +90,7 @@ func (req *request) acquireInflight() error {
 	limits := req.pipeline.inflight
 	if !limits.node.tryAcquire(req.snapshot.Config.Server.MaxInFlight) {
 		limits.rejected.WithLabelValues("node").Inc()
-		return problem.Overloaded
+		return req.snapshot.refusals.overloaded
 	}
 	req.inflight[0] = &limits.node
 	return req.acquireRouteInflight()
@@ -100,7 +99,7 @@ func (req *request) acquireInflight() error {
 func (req *request) acquireRouteInflight() error {
 	if !req.route.inflight.tryAcquire(req.route.maxInFlight) {
 		req.pipeline.inflight.rejected.WithLabelValues("route").Inc()
-		return problem.Overloaded
+		return req.route.refusals.overloaded
 	}
 	req.inflight[1] = req.route.inflight
 	return nil

@@ -21,18 +21,17 @@ const firstBuffer = 64 << 10
 // fieldSize is how much memory fasthttp needs for a field of a form, in bytes. A client can send one in two bytes.
 const fieldSize = 150
 
-var errNoMemory = errors.New("the bodies that functions read need more than server.max_buffered_bytes, or a quarter of it for one client")
-
 // memoryShare is the part of a budget that one request uses.
 type memoryShare struct {
-	budget *membudget.Budget
-	client netip.Addr
-	bytes  int
+	budget   *membudget.Budget
+	client   netip.Addr
+	bytes    int
+	refusals *serverRefusals
 }
 
 func (m *memoryShare) reserve(n int) error {
 	if !m.budget.Reserve(m.client, n) {
-		return fmt.Errorf("%w: %w", problem.Overloaded, errNoMemory)
+		return m.refusals.noMemory
 	}
 	m.bytes += n
 	return nil
@@ -94,7 +93,7 @@ func (b *clientBody) readAll() error {
 		return errStopped
 	}
 	if 2*b.source.size > b.call.memory.budget.PerClient() {
-		return fmt.Errorf("%w: %w", problem.BodyTooLarge, errNoMemory)
+		return b.call.memory.refusals.bodyAboveMemory
 	}
 	defer b.call.timeLimit.pause()()
 	for {
@@ -127,7 +126,7 @@ func (b *clientBody) reserveFields() error {
 
 func (b *clientBody) reserve(n int) error {
 	if b.reserved += n; b.reserved > b.call.memory.budget.PerClient() {
-		return fmt.Errorf("%w: %w", problem.BodyTooLarge, errNoMemory)
+		return b.call.memory.refusals.bodyAboveMemory
 	}
 	return b.call.memory.reserve(n)
 }

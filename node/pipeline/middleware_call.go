@@ -65,7 +65,7 @@ func newMiddlewareCall(req *request) *middlewareCall {
 	call.forwarded.Init2(req.ctx.Conn(), nil, false)
 	call.copy.Init2(newMiddlewareConn(req.ctx.Conn()), nil, false)
 	call.copy.SetRemoteAddr(net.TCPAddrFromAddrPort(netip.AddrPortFrom(req.client.ip, 0)))
-	call.memory = &memoryShare{budget: req.pipeline.bodyMemory, client: req.snapshot.LimitAddr(req.client.ip)}
+	call.memory = &memoryShare{budget: req.pipeline.bodyMemory, client: req.snapshot.LimitAddr(req.client.ip), refusals: req.snapshot.refusals}
 	call.copy.SetUserValue(middlewareKey{}, call)
 	call.copy.SetUserValue(identityKey{}, identity{user: req.client.principal.User})
 	req.client.conn.AbortOnDisconnect(abortFunc(call.timeLimit.cancel), req.start)
@@ -174,7 +174,7 @@ func (call *middlewareCall) fail(err error) {
 	case call.nextErr != nil && errors.Is(err, call.nextErr):
 		call.err = err
 	case call.timeLimit.isUp.Load() && errors.Is(err, context.Canceled):
-		call.err = fmt.Errorf("%w, timeout_ms counts the time of middleware %s", proxy.ErrTimeout, call.failure.name)
+		call.err = fmt.Errorf("%w, timeout_ms is %d and counts the time of middleware %s", proxy.ErrTimeout, call.timeLimit.timeout.Milliseconds(), call.failure.name)
 	case call.timeLimit.ctx.Err() != nil && errors.Is(err, context.Canceled):
 		call.err = err // the client has disconnected
 	default:
@@ -206,7 +206,8 @@ func (call *middlewareCall) endForwarding(start time.Time, err error) {
 // prepareForwarding copies what the functions may have changed: headers, the body and the user.
 func (call *middlewareCall) prepareForwarding() error {
 	if call.timeLimit.isUp.Load() {
-		return fmt.Errorf("%w before the request was forwarded, timeout_ms counts the time of the middleware", proxy.ErrTimeout)
+		return fmt.Errorf("%w before the request was forwarded, timeout_ms is %d and counts the time of the middleware",
+			proxy.ErrTimeout, call.timeLimit.timeout.Milliseconds())
 	}
 	if err := call.requestBody.err; err != nil {
 		return err

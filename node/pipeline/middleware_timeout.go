@@ -12,13 +12,14 @@ import (
 type timeLimit struct {
 	ctx      context.Context // ends with the time, with the response, or when the client has disconnected
 	cancel   context.CancelFunc
+	timeout  time.Duration
 	deadline time.Time
 	timer    *time.Timer
 	isUp     atomic.Bool
 }
 
 func newTimeLimit(parent context.Context, timeout time.Duration) *timeLimit {
-	t := &timeLimit{deadline: time.Now().Add(timeout)}
+	t := &timeLimit{timeout: timeout, deadline: time.Now().Add(timeout)}
 	t.ctx, t.cancel = context.WithCancel(parent)
 	t.timer = time.AfterFunc(timeout, func() {
 		t.isUp.Store(true)

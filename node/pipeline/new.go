@@ -1,6 +1,7 @@
 package pipeline
 
 import (
+	"hash/maphash"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -56,6 +57,7 @@ type Pipeline struct {
 
 	cacheMetrics cacheMetrics
 
+	keySeed    maphash.Seed // see [request.loggedKey]
 	authBlocks authBlocks
 	gathering  sync.Mutex // held while metrics are collected
 	snapshot   atomic.Pointer[Snapshot]
@@ -64,7 +66,7 @@ type Pipeline struct {
 
 // New returns a pipeline. It needs a configuration before it can handle requests: see [Pipeline.Use].
 func New(o Options, cfg *config.Config) *Pipeline {
-	p := &Pipeline{options: o, inflight: newInflightLimits(o.Registry), decisions: auth.NewDecisions(o.Registry)}
+	p := &Pipeline{options: o, inflight: newInflightLimits(o.Registry), decisions: auth.NewDecisions(o.Registry), keySeed: maphash.MakeSeed()}
 	metric.BoolFunc(o.Registry, "gateway_draining",
 		"Whether the node is stopping (1) and only finishes requests in progress.", p.IsDraining)
 	p.middlewareDuration = metric.HistogramVec(o.Registry, "gateway_middleware_duration_seconds",

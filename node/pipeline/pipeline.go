@@ -5,10 +5,10 @@
 //
 // To add a step, write a method of request that returns an error of package problem to reject the request, and call
 // it in process. [problemOf] translates the errors of other packages. Unknown errors become a 500.
+// If a setting causes the error, add a refusal that names it: see refusal.go.
 package pipeline
 
 import (
-	"fmt"
 	"runtime/debug"
 
 	"github.com/valyala/fasthttp"
@@ -112,7 +112,7 @@ func (req *request) findRoute() error {
 		return err
 	}
 	if !route.allowAmbiguousPath && req.snapshot.isAmbiguous(req, route) {
-		return problem.AmbiguousPath
+		return route.refusals.ambiguousPath
 	}
 	if err := req.checkDestination(route); err != nil {
 		return err
@@ -129,13 +129,13 @@ func (req *request) findRoute() error {
 // too large, or if too many requests are in progress. That happens before anything is charged to the client.
 func (req *request) checkAdmission() error {
 	if req.client.conn.IsBlocked() {
-		return fmt.Errorf("%w: the client has cancelled too many requests", problem.RateLimited)
+		return errCancelledTooMany
 	}
-	if !req.route.access.allowsIP(req.client.ip) {
-		return problem.AddressDenied
+	if err := req.route.checkAddress(req.client.ip); err != nil {
+		return err
 	}
 	if bodySize(&req.ctx.Request) > req.route.maxBodySize(req.grpc()) {
-		return problem.BodyTooLarge
+		return req.route.refusals.bodyTooLarge
 	}
 	return req.acquireInflight()
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
@@ -30,6 +31,7 @@ type Limit struct {
 	// failures are the status codes that count; nil: the limit counts all requests.
 	failures []int
 	parallel *limiter.Limit // see [Limit.parallelGuesses]
+	refusals limitRefusals
 }
 
 // limitKey is a part of the key of a bucket: the address, the user, or a header or claim of the request.
@@ -42,8 +44,8 @@ type limitKey struct {
 // ByIPID is the ID under which requests without the key of the limit are counted.
 func (l *Limit) ByIPID() string { return l.byIP.ID }
 
-// newLimit compiles a limit. owner is the ID of its route or plan.
-func newLimit(owner string, c *config.RateLimit, claims []string) *Limit {
+// newLimit compiles a limit. owner is the ID of its route or plan, and path is its place in the configuration.
+func newLimit(owner, path string, c *config.RateLimit, claims []string) *Limit {
 	l := &Limit{Limit: c.Limit(owner), Config: c, cost: c.Tokens(), number: -1, failures: c.FailureCodes()}
 	if _, claim, found := strings.Cut(c.NumberFrom, ":"); found {
 		l.number = slices.Index(claims, claim)
@@ -55,6 +57,7 @@ func newLimit(owner string, c *config.RateLimit, claims []string) *Limit {
 		scope, name, _ := strings.Cut(key, ":")
 		l.keys = append(l.keys, limitKey{scope: scope, header: name, claim: slices.Index(claims, name)})
 	}
+	l.refusals = newLimitRefusals(l, path)
 	return l
 }
 
@@ -161,7 +164,7 @@ type limitCompiler struct {
 func newLimitCompiler(s *Snapshot) *limitCompiler {
 	c := &limitCompiler{claims: s.limitClaims, known: map[string]bool{}}
 	if global := s.Config.GlobalRateLimit; global != nil {
-		c.global = newLimit("global", global, nil)
+		c.global = newLimit("global", "global_rate_limit", global, nil)
 	}
 	return c
 }
@@ -180,11 +183,14 @@ func (c *limitCompiler) compile(r *Route, cfg *config.Route, id string) {
 	r.failedAuthLimit = &limiter.Limit{
 		ID: failedAuthID, Name: limiter.ScopeIP, Scope: limiter.ScopeIP, Rate: failedAuthRPS, Capacity: failedAuthRPS, Period: time.Second,
 	}
-	for _, limit := range cfg.RateLimits {
-		l := newLimit(id, &limit, c.claims)
+	r.refusals.failedLogins = errFailedLogins
+	for i := range cfg.RateLimits {
+		path := check.Element(r.refusals.path+".rate_limit", i, len(cfg.RateLimits))
+		l := newLimit(id, path, &cfg.RateLimits[i], c.claims)
 		r.Limits = append(r.Limits, l)
 		if l.Scope == limiter.ScopeIP && len(l.keys) == 1 && l.Kind == limiter.TokenBucket && l.CostFrom == "" && !l.Shadow {
 			r.failedAuthLimit = &l.Limit
+			r.refusals.failedLogins = refusal(problem.RateLimited, "too many failed logins; %s", l.describe(path))
 		}
 	}
 	for _, l := range r.Limits {
@@ -214,7 +220,7 @@ func (c *limitCompiler) compilePlans(configured map[string]config.RateLimits) ma
 			if scope := cfg.KeyBy.Scope(); cfg.Quota == 0 && cfg.Concurrency == 0 || scope != limiter.ScopeUser && scope != limiter.ScopeClaim {
 				owner += ":" + name
 			}
-			l := newLimit(owner, cfg, c.claims)
+			l := newLimit(owner, check.Element("plans."+name, i, len(configured[name])), cfg, c.claims)
 			plans[name] = append(plans[name], l)
 			c.add(l)
 		}
@@ -316,7 +322,7 @@ func (req *request) charge(buckets []limiter.Bucket) error {
 	req.outcome.rateLimit = decision
 	switch {
 	case decision.Turn != nil:
-		err := req.waitForTurn(ctx, decision.Turn)
+		err := req.waitForTurn(ctx, decision.Turn, buckets)
 		if err != nil && req.middleware != nil {
 			req.refundGlobalLimit() // it was charged before the middleware
 		}
@@ -324,12 +330,6 @@ func (req *request) charge(buckets []limiter.Bucket) error {
 	case decision.Allowed:
 		return nil
 	}
-	switch decision.Limit.Kind {
-	case limiter.Quota:
-		return problem.QuotaExceeded
-	case limiter.Concurrency:
-		return problem.ConcurrencyExceeded
-	default:
-		return problem.RateLimited
-	}
+	denied := slices.IndexFunc(buckets, func(b limiter.Bucket) bool { return b.Limit == decision.Limit })
+	return req.refuseByLimit(&buckets[denied])
 }

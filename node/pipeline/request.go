@@ -67,7 +67,9 @@ type outcome struct {
 	upstream  proxy.Result
 	cache     cache.Outcome // empty: the route has no cache
 	err       error         // the cause; clients get a problem without details
-	isProbe   bool          // a health check or a scrape of metrics, which has succeeded
+	refusal   error         // the cause if the response is that of an authorization service, or one for Envoy
+	denied    deniedBucket
+	isProbe   bool // a health check or a scrape of metrics, which has succeeded
 }
 
 // Labels of requests without a route.
@@ -204,7 +206,7 @@ func (p *Pipeline) RespondInvalid(ctx *fasthttp.RequestCtx, err error) {
 	req.start, req.id, req.method, req.label = p.options.Now(), newRequestID(), "OTHER", labelUnmatched
 	req.client.ip = req.client.conn.IP()
 	req.span = p.options.Tracing.Start("", "", false)
-	req.respondWithError(err)
+	req.respondWithError(req.snapshot.refusals.explain(err))
 	ctx.Response.Header.Set("X-Request-Id", req.id)
 	req.metrics().Observe(req.method, req.status(), 0, "")
 	req.writeAccessLog(0)

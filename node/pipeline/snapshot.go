@@ -47,8 +47,9 @@ type Snapshot struct {
 	keyHeaders      []string // identityHeaders and X-API-Key
 	secretHeaders   []string // the same and Authorization
 
-	cors    *cors
-	openapi func() ([]byte, error) // generated at the first request
+	refusals *serverRefusals
+	cors     *cors
+	openapi  func() ([]byte, error) // generated at the first request
 }
 
 // Route is a route with everything that a request on it needs.
@@ -64,6 +65,7 @@ type Route struct {
 	headers         map[string]string // of a variant: the requests that use it instead of its base
 	variants        []*Route          // the first that fits is used instead of this route
 	access          accessRules
+	refusals        *routeRefusals
 	failedAuthLimit *limiter.Limit
 	upstream        *proxy.Upstream // nil: the gateway responds itself
 	respond         *config.Respond
@@ -101,6 +103,7 @@ func (p *Pipeline) Compile(cfg *config.Config) (*Snapshot, error) {
 		return nil, err
 	}
 	s := &Snapshot{Config: cfg, router: routes, lenient: router.NewLenient(cfg.Matches()), addresses: addresses, cors: newCORS(cfg.CORS), limitClaims: cfg.LimitClaims()}
+	s.refusals = newServerRefusals(&cfg.Server)
 	s.compileRemovedHeaders()
 	access, err := p.compileAccess(s)
 	if err != nil {
@@ -113,7 +116,7 @@ func (p *Pipeline) Compile(cfg *config.Config) (*Snapshot, error) {
 		if err != nil {
 			return nil, err
 		}
-		route.access = access[i]
+		route.access, route.refusals = access[i], newRouteRefusals(s, i, route.body.maxBytes)
 		limits.compile(route, &cfg.Routes[i], id)
 		s.Routes = append(s.Routes, route)
 		s.MaxBodyBytes = max(s.MaxBodyBytes, route.maxBodySize(proxy.GRPCWebText))

@@ -5,20 +5,20 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/limiter"
-	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
 // waitForTurn waits until an admitted request can start. Meanwhile, the request does not count for max_in_flight of its route,
 // which protects the upstream.
-func (req *request) waitForTurn(ctx context.Context, turn *limiter.Turn) error {
+func (req *request) waitForTurn(ctx context.Context, turn *limiter.Turn, buckets []limiter.Bucket) error {
 	p, client := req.pipeline, req.snapshot.LimitAddr(req.client.ip)
 	if !p.waiting.add(client, maxOpenPerClient(req.snapshot.Config.Server.MaxInFlight)) {
 		turn.Leave()
-		return fmt.Errorf("%w: too many requests wait for their turn", problem.Overloaded)
+		return req.snapshot.refusals.tooManyWaiting
 	}
 	defer p.waiting.remove(client)
 	ctx, cancel := context.WithCancel(ctx)
@@ -41,9 +41,9 @@ func (req *request) waitForTurn(ctx context.Context, turn *limiter.Turn) error {
 	switch {
 	case errors.Is(err, limiter.ErrTooLong):
 		req.outcome.rateLimit.Allowed, req.outcome.rateLimit.RetryAfter = false, time.Second // nobody knows when others end
-		return problem.ConcurrencyExceeded
+		return req.refuseByLimit(&buckets[slices.IndexFunc(buckets, isSlotLine)])
 	case errors.Is(err, limiter.ErrStops):
-		return fmt.Errorf("%w: %w", problem.Overloaded, err)
+		return req.snapshot.refusals.stopping
 	case err != nil:
 		return fmt.Errorf("%w while the request waited for its turn", context.Canceled)
 	}

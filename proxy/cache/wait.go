@@ -9,7 +9,7 @@ import (
 )
 
 // ErrNotStored means that the client only wants a stored response, and there is none. The status is 504.
-var ErrNotStored = errors.New("the response is not in the cache")
+var ErrNotStored = errors.New("the response is not in the cache, and the request has Cache-Control: only-if-cached")
 
 // maxWaits is how often a request waits for the response to another one. If that does not fit twice, it is forwarded.
 const maxWaits = 2

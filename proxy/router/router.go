@@ -15,7 +15,7 @@ var ErrNoRoute = errors.New("no route")
 type MethodError struct{ Allow []string }
 
 func (e *MethodError) Error() string {
-	return "method not allowed, allowed: " + strings.Join(e.Allow, ", ")
+	return "method not allowed, methods of the routes for this path: " + strings.Join(e.Allow, ", ")
 }
 
 // Match is the part of a route that the router uses.
