@@ -80,8 +80,9 @@ cluster:
 
 log:
   level: "${LOG_LEVEL:-info}"      # debug | info | warn | error
-  access: "${LOG_ACCESS:-all}"     # all | errors (4xx, 5xx) | off; successful health checks and scrapes need level debug
+  access: "${LOG_ACCESS:-all}"     # all | errors (4xx, 5xx) | off
   access_sample: ${LOG_ACCESS_SAMPLE:-1}   # share of successful requests that are logged
+  skip_probes: true                # no lines for successful health checks and scrapes; the default is false
 
 otel:
   endpoint: "${OTEL_ENDPOINT:-}"   # OTLP/HTTP collector, e.g. jaeger:4318; empty: no traces

@@ -86,8 +86,8 @@ func TestAccessLogFields(t *testing.T) {
 	f("no-route", map[string]any{"status": 404, "method": "DELETE", "route": "unmatched", "path": "/nowhere"}, "error")
 	n.Get("/dead", "X-Request-ID", "dead")
 	f("dead", map[string]any{"status": 502, "upstream": "127.0.0.1:1", "tries": 1}, "error")
-	n.Get("/openapi.json", "X-Request-ID", "builtin")
-	f("builtin", map[string]any{"status": 200, "route": "/openapi.json"})
+	n.Get("/health", "X-Request-ID", "health")
+	f("health", map[string]any{"status": 200, "route": "/health"})
 	n.Get("/shadow")
 	n.Get("/shadow", "X-Request-ID", "shadow")
 	f("shadow", map[string]any{"status": 200, "limit": "allowed"}, "limit_shadow")
@@ -213,10 +213,11 @@ func TestAccessLogLeavesOutSuccessfulProbes(t *testing.T) {
 			t.Errorf("%s: lines of %q, want %q", sections, got, want)
 		}
 	}
-	f("routes: []", "/ready 405")
-	f("log: {level: debug}", "/health 200", "/metrics 200", "/ready 200", "/ready 405")
-	f(`routes: [{path: /health, upstream: "${UPSTREAM}"}]`, "/health 200", "/ready 405")
-	f(`jwt: {jwks_url: "http://127.0.0.1:1/keys", algorithms: [RS256]}`, "/ready 405", "/ready 503")
+	const skip = "log: {skip_probes: true}\n"
+	f(skip, "/ready 405")
+	f("routes: []", "/health 200", "/metrics 200", "/ready 200", "/ready 405")
+	f(skip+`routes: [{path: /health, upstream: "${UPSTREAM}"}]`, "/health 200", "/ready 405")
+	f(skip+`jwt: {jwks_url: "http://127.0.0.1:1/keys", algorithms: [RS256]}`, "/ready 405", "/ready 503")
 }
 
 func TestBlockedLogWriterDoesNotBlockRequests(t *testing.T) {

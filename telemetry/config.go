@@ -31,6 +31,8 @@ type LogConfig struct {
 	// AccessSample is the fraction of successful requests (status below 400) to log, 0 to 1. Errors
 	// are always logged.
 	AccessSample float64 `yaml:"access_sample"`
+	// SkipProbes leaves successful health checks and scrapes of metrics out of the access log.
+	SkipProbes bool `yaml:"skip_probes"`
 }
 
 // DefaultLogConfig logs all requests, and messages from level info.
@@ -70,12 +72,6 @@ func (c LogConfig) LogsAccess(status int, rand func() float64) bool {
 		return c.Access != AccessOff
 	}
 	return c.Access == AccessAll && (c.AccessSample >= 1 || rand() < c.AccessSample)
-}
-
-// LogsProbes reports whether successful health checks and scrapes of metrics are in the access log.
-func (c LogConfig) LogsProbes() bool {
-	level, _ := c.level()
-	return level == zerolog.DebugLevel
 }
 
 // TraceConfig configures tracing.

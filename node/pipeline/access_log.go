@@ -18,7 +18,7 @@ var errShutdown = errors.New("response is incomplete: the node has stopped, see 
 // writeAccessLog writes one line, if the configuration asks for it. The documentation promises the order of the fields.
 func (req *request) writeAccessLog(took time.Duration) {
 	status, settings := req.status(), &req.snapshot.Config.Log
-	if !settings.LogsAccess(status, rand.Float64) || req.outcome.isProbe && !settings.LogsProbes() {
+	if !settings.LogsAccess(status, rand.Float64) || req.outcome.isProbe && settings.SkipProbes {
 		return
 	}
 	rateLimit := &req.outcome.rateLimit

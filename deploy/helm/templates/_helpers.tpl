@@ -40,6 +40,7 @@ cluster:
   advertise: "${CLUSTER_ADVERTISE}"
   join: ["{{ .Release.Name }}-gossip:7946"]
   secret_key: ["${CLUSTER_SECRET_KEY}", "${CLUSTER_SECRET_KEY_OTHER:-}"]  # the second one is for key changes
+log: {skip_probes: true}
 {{- end }}
 
 {{- define "gateway.config" -}}

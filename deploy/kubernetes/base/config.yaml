@@ -25,6 +25,8 @@ cluster:
   join: ["gateway-gossip:7946"]
   secret_key: ["${CLUSTER_SECRET_KEY}", "${CLUSTER_SECRET_KEY_OTHER:-}"]  # the second one is for key changes
 
+log: {skip_probes: true}
+
 otel:
   endpoint: "${OTEL_ENDPOINT:-}"
 
