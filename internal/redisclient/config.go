@@ -107,7 +107,8 @@ func (c Config) validateMode(fail func(string, ...any)) {
 	switch c.Mode {
 	case ModeStandalone:
 		if n > 1 {
-			fail("addrs: must be at most one address in mode %s, got %d", ModeStandalone, n)
+			fail("addrs: must be at most one address in mode %s, got %d; for a replica, use mode %s with the addresses of three sentinels",
+				ModeStandalone, n, ModeSentinel)
 		}
 	case ModeSentinel:
 		if n > 0 && c.MasterName == "" {

@@ -36,7 +36,8 @@ func TestConfigValidate(t *testing.T) {
 	f(func(c *Config) { c.Addrs = []string{"redis"} }, `addrs[0]: must be host:port with a port from 1 to 65535, got "redis"`)
 	f(func(c *Config) { c.Addrs = []string{"redis:0"} }, `addrs[0]: must be host:port with a port from 1 to 65535, got "redis:0"`)
 	f(func(c *Config) { c.Addrs = []string{":6379"} }, `addrs[0]: must be host:port with a port from 1 to 65535, got ":6379"`)
-	f(func(c *Config) { c.Addrs = []string{"a:1", "b:1"} }, `addrs: must be at most one address in mode standalone, got 2`)
+	f(func(c *Config) { c.Addrs = []string{"a:1", "b:1"} },
+		`addrs: must be at most one address in mode standalone, got 2; for a replica, use mode sentinel with the addresses of three sentinels`)
 	f(func(c *Config) { c.Username = "u" }, `password: must not be empty when username is set`)
 	f(func(c *Config) { c.DB = -1 }, `db: must be from 0 to 1048576, got -1`)
 	f(func(c *Config) { c.KeyPrefix = strings.Repeat("x", 129) }, `key_prefix: must be at most 128 bytes, got 129`)
