@@ -10,13 +10,15 @@ ARG GOPROXY= TARGETOS TARGETARCH
 ENV CGO_ENABLED=0 GOOS=$TARGETOS GOARCH=$TARGETARCH GOFLAGS="-trimpath -buildvcs=false -pgo=/src/default.pgo"
 
 # Compiling the dependencies takes most of the time. They have their own layer, which is rebuilt only when go.mod or the
-# profile changes. A package that is missing here is compiled below.
+# profile changes. A package that is missing here is compiled below. The list must reach every module, so that a
+# rebuild needs no network (TestDockerfileDownloadsAllModulesFirst).
 COPY go.mod go.sum cmd/gateway/default.pgo cmd/gateway/gcflags.txt ./
 RUN go build -tags nethttpomithttp2 $(cat gcflags.txt) \
         github.com/MicahParks/jwkset github.com/fsnotify/fsnotify github.com/go-redis/redis_rate/v10 \
         github.com/gofiber/fiber/v3 golang.org/x/crypto/acme github.com/hashicorp/memberlist github.com/prometheus/client_golang/prometheus/collectors \
         github.com/prometheus/common/expfmt github.com/rs/zerolog github.com/swaggest/swgui/v5/static \
-        go.opentelemetry.io/otel/sdk/trace go.opentelemetry.io/proto/slim/otlp/collector/trace/v1
+        go.opentelemetry.io/otel/sdk/trace go.opentelemetry.io/proto/slim/otlp/collector/trace/v1 \
+        github.com/dunglas/httpsfv github.com/golang-jwt/jwt/v5 github.com/pires/go-proxyproto go.yaml.in/yaml/v3
 
 COPY . .
 ARG VERSION=dev COMMIT=

@@ -76,3 +76,26 @@ func TestComposePassesVariablesOn(t *testing.T) {
 		}
 	}
 }
+
+// The first layer of the Dockerfile downloads all modules, so that a rebuild after a change of the code needs no network.
+func TestDockerfileDownloadsAllModulesFirst(t *testing.T) {
+	t.Parallel()
+	modules := func(packages ...string) []string {
+		args := []string{"list", "-buildvcs=false", "-pgo=off", "-deps", "-f", "{{with .Module}}{{if not .Main}}{{.Path}}{{end}}{{end}}"}
+		cmd := exec.Command("go", append(args, packages...)...)
+		cmd.Dir, cmd.Env = "..", append(os.Environ(), "GOOS=linux")
+		out, err := cmd.Output()
+		if err != nil {
+			t.Fatalf("go list %v: %v", packages, err)
+		}
+		return slices.Compact(slices.Sorted(strings.FieldsSeq(string(out))))
+	}
+	_, layer, _ := strings.Cut(read(t, "deploy/Dockerfile"), "$(cat gcflags.txt)")
+	layer, _, _ = strings.Cut(layer, "\n\n")
+	downloaded := modules(strings.Fields(strings.ReplaceAll(layer, `\`, ""))...)
+	for _, needed := range modules("./cmd/gateway", "./cmd/echo") {
+		if !slices.Contains(downloaded, needed) {
+			t.Errorf("the first layer of deploy/Dockerfile compiles no package of %s", needed)
+		}
+	}
+}
