@@ -33,7 +33,7 @@ give_up() {
     for container in $(new_containers); do
         [ "$(health "$container")" = healthy ] && continue
         docker logs --tail 20 "$container" >&2 || true
-        docker stop -t 50 "$container" >/dev/null
+        docker stop -t 140 "$container" >/dev/null
         docker rm "$container" >/dev/null
     done
     exit 1
@@ -58,6 +58,6 @@ project=$(echo "$old" | head -n 1 | xargs docker inspect --format '{{index .Conf
 for id in $old; do
     compose up -d --no-deps --no-recreate --scale gateway=$((count + 1)) gateway
     wait_until_healthy
-    docker stop -t 50 "$id" >/dev/null # drains; the same time as stop_grace_period
+    docker stop -t 140 "$id" >/dev/null # drains; the same time as stop_grace_period
     docker rm "$id" >/dev/null
 done
