@@ -16,6 +16,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/term"
 	"github.com/go-api-gateway-pro/gateway/node"
 	"github.com/go-api-gateway-pro/gateway/node/gateway"
+	"github.com/go-api-gateway-pro/gateway/tests/echoserver"
 )
 
 const (
@@ -78,7 +79,7 @@ func (d *demo) startParts(ctx context.Context, stderr io.Writer) (err error) {
 	if d.public, err = d.startUpstream("public", d.addrs.public); err != nil {
 		return err
 	}
-	login, err := serve(d.addrs.login, newLoginService(), d.log)
+	login, err := serve(d.addrs.login, echoserver.NewLoginService(), d.log)
 	if err != nil {
 		return fmt.Errorf("cannot start the login service: %w", err)
 	}

@@ -16,6 +16,7 @@ import (
 	"net/http"
 	"os"
 	"os/signal"
+	"sync"
 	"syscall"
 	"time"
 
@@ -30,6 +31,7 @@ const (
 
 type options struct {
 	addr, name  string
+	loginAddr   string // empty: no login service
 	healthcheck bool
 }
 
@@ -55,6 +57,17 @@ func run(ctx context.Context, args []string, log io.Writer) error {
 		return fmt.Errorf("cannot listen on %s (set -addr or ECHO_ADDR): %w", o.addr, err)
 	}
 	fmt.Fprintf(log, "echo: %s listens on http://%s\n", o.name, ln.Addr())
+	if o.loginAddr != "" {
+		login := &http.Server{Handler: echoserver.NewLoginService(), ReadHeaderTimeout: headerTimeout}
+		loginListener, err := net.Listen("tcp", o.loginAddr)
+		if err != nil {
+			return errors.Join(fmt.Errorf("cannot listen on %s (set -login-addr or ECHO_LOGIN_ADDR): %w", o.loginAddr, err), ln.Close())
+		}
+		var serving sync.WaitGroup
+		serving.Go(func() { _ = login.Serve(loginListener) }) // always returns an error
+		defer serving.Wait()
+		defer login.Close()
+	}
 	return serve(ctx, ln, o.name)
 }
 
@@ -64,12 +77,16 @@ func parse(args []string, out io.Writer) (options, error) {
 	flags.SetOutput(out)
 	flags.StringVar(&o.addr, "addr", cmp.Or(os.Getenv("ECHO_ADDR"), "127.0.0.1:9001"), "`host:port` to listen on (ECHO_ADDR)")
 	flags.StringVar(&o.name, "name", cmp.Or(os.Getenv("ECHO_NAME"), "echo"), "name in the responses (ECHO_NAME)")
+	flags.StringVar(&o.loginAddr, "login-addr", os.Getenv("ECHO_LOGIN_ADDR"), "`host:port` of an example login service; ignored with GATEWAY_ENV=production (ECHO_LOGIN_ADDR)")
 	flags.BoolVar(&o.healthcheck, "healthcheck", false, "check the server at -addr and exit with 0 or 1")
 	if err := flags.Parse(args); err != nil {
 		return options{}, err
 	}
 	if flags.NArg() > 0 {
 		return options{}, fmt.Errorf("cannot use argument %q: only flags are allowed", flags.Arg(0))
+	}
+	if os.Getenv("GATEWAY_ENV") == "production" {
+		o.loginAddr = "" // everybody could log in as any user
 	}
 	return o, nil
 }

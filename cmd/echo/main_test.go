@@ -17,7 +17,7 @@ import (
 func TestParse(t *testing.T) {
 	f := func(env map[string]string, args string, want options) {
 		t.Helper()
-		for _, key := range []string{"ECHO_ADDR", "ECHO_NAME"} {
+		for _, key := range []string{"ECHO_ADDR", "ECHO_NAME", "ECHO_LOGIN_ADDR", "GATEWAY_ENV"} {
 			t.Setenv(key, env[key])
 		}
 		got, err := parse(strings.Fields(args), io.Discard)
@@ -32,6 +32,8 @@ func TestParse(t *testing.T) {
 	f(nil, "", options{addr: "127.0.0.1:9001", name: "echo"})
 	f(env, "", options{addr: "0.0.0.0:8080", name: "users"})
 	f(env, "-addr :1 -name a -healthcheck", options{addr: ":1", name: "a", healthcheck: true})
+	f(map[string]string{"ECHO_LOGIN_ADDR": ":2"}, "", options{addr: "127.0.0.1:9001", name: "echo", loginAddr: ":2"})
+	f(map[string]string{"ECHO_LOGIN_ADDR": ":2", "GATEWAY_ENV": "production"}, "", options{addr: "127.0.0.1:9001", name: "echo"})
 }
 
 func TestParseErrors(t *testing.T) {

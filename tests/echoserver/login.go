@@ -1,4 +1,4 @@
-package main
+package echoserver
 
 import (
 	"crypto/hmac"
@@ -19,7 +19,8 @@ const sessionCookie = "demo_session"
 // loginService is an example for forward_auth. The gateway asks /check about each request.
 type loginService struct{ key []byte }
 
-func newLoginService() http.Handler {
+// NewLoginService returns the login service of the shipped configuration. Everybody can log in with any name.
+func NewLoginService() http.Handler {
 	s := loginService{make([]byte, 32)}
 	_, _ = rand.Read(s.key) // never fails
 	mux := http.NewServeMux()
