@@ -33,7 +33,7 @@ services:
     user: "101:101"
     mem_limit: 256m
     tmpfs: ["/tmp", "/run:uid=101,gid=101", "/var/cache/nginx:uid=101,gid=101", "/var/lib/nginx:uid=101,gid=101"]
-    volumes: ["./deploy/nginx/default.conf:/etc/nginx/conf.d/default.conf:ro"]
+    volumes: ["./deploy/nginx:/etc/nginx/conf.d:ro"]  # the directory, so that a reload sees a replaced file
     # The gateways trust X-Forwarded-For only from this address (TRUSTED_PROXIES below). Clients on this machine
     # have the address of the bridge, so that must not be trusted.
     networks: {default: {ipv4_address: 172.28.255.10}}
@@ -103,10 +103,10 @@ services:
       OTEL_SAMPLE_RATIO: ${OTEL_SAMPLE_RATIO:-1}
       USERS_UPSTREAM: ${USERS_UPSTREAM:-http://users-service:8080}
       PUBLIC_UPSTREAM: ${PUBLIC_UPSTREAM:-http://public-service:8080}
+      LOGIN_UPSTREAM: ${LOGIN_UPSTREAM:-http://users-service:9003}
       GRPC_UPSTREAM: ${GRPC_UPSTREAM:-h2c://users-service:8080}
       # Without a value, config.yaml has the default.
       ADMIN_HOSTS:
-      LOGIN_UPSTREAM:
       CLUSTER_LABEL:
       DRAIN_DELAY_MS:
       DRAIN_TIMEOUT_MS:
@@ -126,20 +126,26 @@ services:
     build: {<<: *build, target: echo}
     expose: ["8080"]
     mem_limit: 128m
-    environment: {ECHO_NAME: users-service, GOMEMLIMIT: 115MiB}
+    environment:
+      ECHO_NAME: users-service
+      GOMEMLIMIT: 115MiB
+      # The example login service for /login and /api/account. It asks for no password, so it is off in production.
+      ECHO_LOGIN_ADDR: 0.0.0.0:9003
+      GATEWAY_ENV: ${GATEWAY_ENV:-development}
 
   public-service:
     <<: *echo
     environment: {ECHO_NAME: public-service, GOMEMLIMIT: 115MiB}
 
-  # Rate limits need no persistence. With noeviction, a full Redis rejects writes and the gateways use local
+  # Quotas and revoked tokens stay in a volume. With noeviction, a full Redis rejects writes and the gateways use local
   # limits. Otherwise it would delete buckets, which are then full again.
   redis:
     <<: *common
     image: redis:7-alpine
-    command: ["redis-server", "--save", "", "--appendonly", "no", "--protected-mode", "no",
+    command: ["redis-server", "--save", "", "--appendonly", "yes", "--protected-mode", "no",
               "--maxmemory", "256mb", "--maxmemory-policy", "noeviction", "--requirepass", "${REDIS_PASSWORD:-}"]
-    user: "999:1000"
+    user: "999:1000"  # the owner of /data in the image
+    volumes: ["redis-data:/data"]
     healthcheck:
       test: ["CMD", "redis-cli", "ping"]
       interval: 5s
@@ -217,5 +223,6 @@ volumes:
   # In memory. It belongs to the user of the config service.
   config:
     driver_opts: {type: tmpfs, device: tmpfs, o: "size=4m,mode=0755,uid=65532,gid=65532"}
+  redis-data:
   prometheus-data:
   grafana-data:

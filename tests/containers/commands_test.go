@@ -56,3 +56,16 @@ func (s *stack) testCommands(t *testing.T) {
 		}
 	})
 }
+
+// testNginxReload replaces the configuration of nginx, as editors do.
+func (s *stack) testNginxReload(t *testing.T) {
+	s.replace("deploy/nginx/default.conf", `return 200 "ok\n"`, `return 200 "reloaded"`)
+	s.run(strings.Replace(documented(t, "docs/operations.md", "docker compose exec nginx"), " exec ", " exec -T ", 1))
+	testutil.Eventually(t, "nginx uses the new file", func() bool {
+		return s.exec("nginx", "wget -qO- http://127.0.0.1/nginx-health || true") == "reloaded"
+	})
+	// Old workers close their idle connections, and the next tests must not have one of these.
+	testutil.Eventually(t, "the old workers have ended", func() bool {
+		return !strings.Contains(s.exec("nginx", "ps"), "shutting down")
+	})
+}

@@ -24,6 +24,7 @@ func TestComposeStack(t *testing.T) {
 	t.Run("parallel", func(t *testing.T) {
 		for name, test := range map[string]func(*stack, *testing.T){
 			"documented commands":                           (*stack).testCommands,
+			"login service":                                 (*stack).testLogin,
 			"gRPC through nginx":                            (*stack).testGRPC,
 			"clients cannot forge headers of nginx":         (*stack).testForgedHeaders,
 			"only nginx is reachable from other machines":   (*stack).testPublishedPorts,
@@ -39,6 +40,7 @@ func TestComposeStack(t *testing.T) {
 			})
 		}
 	})
+	t.Run("nginx reloads a replaced file", s.testNginxReload)
 	t.Run("image", func(t *testing.T) {
 		testImage(t, docker(t, "inspect", "--format", "{{.Image}}", s.containers("gateway")[0]))
 	})
@@ -79,6 +81,18 @@ func (s *stack) testGRPC(t *testing.T) {
 	if err := callGRPC(client, s.published("nginx", "81")); err != nil {
 		t.Error(err)
 	}
+}
+
+// testLogin uses the routes of config.yaml that need a login service.
+func (s *stack) testLogin(t *testing.T) {
+	login := harness.Request(t, "POST", s.URL+"/login", "user=bob", "Content-Type", "application/x-www-form-urlencoded")
+	cookie, _, _ := strings.Cut(login.Header.Get("Set-Cookie"), ";")
+	if login.Status != http.StatusSeeOther || cookie == "" {
+		t.Fatalf("got status %d and the cookie %q, want 303 and a session", login.Status, cookie)
+	}
+	testutil.Eventually(t, "the upstream learns the user", func() bool { // the login service has only a second
+		return strings.Contains(harness.Request(t, "GET", s.URL+"/api/account/me", "", "Cookie", cookie).Body, `"X-User":["bob"]`)
+	})
 }
 
 // testForgedHeaders sends headers that the gateways accept from nginx only.

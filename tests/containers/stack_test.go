@@ -41,7 +41,22 @@ type stack struct {
 // startStack starts three gateways and the services that they need.
 func startStack(t *testing.T) *stack {
 	t.Helper()
-	s := &stack{t: t, dir: t.TempDir(), project: fmt.Sprintf("gatewaytest%d", os.Getpid()), subnet: freeSubnet()}
+	s := newStack(t, "gatewaytest", 0)
+	s.run(documented(t, "README.md", "docker compose up"))
+	s.URL, s.adminURL = s.published("nginx", "80"), s.published("nginx", "9901")
+	testutil.Eventually(t, "nginx forwards requests to a gateway", func() bool { return isReady(s.URL) })
+	// On a busy machine, the program that publishes ports on this machine closes some connections. So the tests
+	// connect to the container, if its network is reachable from here.
+	if direct := "http://" + s.address(s.containers("nginx")[0]); isReady(direct) {
+		s.URL, s.adminURL = direct, direct+":9901"
+	}
+	return s
+}
+
+// newStack prepares a project without starting it. Projects that run at the same time need different names and numbers, 0 or 1.
+func newStack(t *testing.T, name string, number int) *stack {
+	t.Helper()
+	s := &stack{t: t, dir: t.TempDir(), project: fmt.Sprint(name, os.Getpid()), subnet: freeSubnet(number)}
 	s.env = append(os.Environ(), "COMPOSE_PROJECT_NAME="+s.project, "ADMIN_TOKEN="+adminToken, "JWT_SECRET="+harness.Secret,
 		"VERSION="+newVersion, "HEALTH_TIMEOUT=600")
 	s.copyFiles()
@@ -51,14 +66,10 @@ func startStack(t *testing.T) *stack {
 		t.Fatal(err)
 	}
 	t.Cleanup(s.stop)
-	s.run(documented(t, "README.md", "docker compose up"))
-	s.URL, s.adminURL = s.published("nginx", "80"), s.published("nginx", "9901")
-	testutil.Eventually(t, "nginx forwards requests to a gateway", func() bool { return isReady(s.URL) })
-	// On a busy machine, the program that publishes ports on this machine closes some connections. So the tests
-	// connect to the container, if its network is reachable from here.
-	if direct := "http://" + s.address(s.containers("nginx")[0]); isReady(direct) {
-		s.URL, s.adminURL = direct, direct+":9901"
-	}
+	// Not every image of Redis has a /data that belongs to its user. Docker keeps the owner of a volume that is not empty.
+	volume := s.project + "_redis-data"
+	docker(t, "volume", "create", "--label", "com.docker.compose.project="+s.project, "--label", "com.docker.compose.volume=redis-data", volume)
+	docker(t, "run", "--rm", "--network", "none", "-v", volume+":/data", "--entrypoint", "sh", image("redis"), "-c", "touch /data/.keep && chown 999:1000 /data")
 	return s
 }
 
@@ -150,18 +161,18 @@ func (s *stack) adaptCompose() {
 		"\n  prometheus-data:\n", "\n  prometheus-data: {driver_opts: {type: tmpfs, device: tmpfs, o: 'uid=65534'}}\n",
 		"interval: 5s", "interval: 1h", "interval: 1s", "interval: 3s", // no test waits for these health checks, except for the last
 		"retries: 10", "retries: 1000")
-	s.replace("deploy/nginx/default.conf", "proxy_connect_timeout 1s", "proxy_connect_timeout 2s",
+	s.replace("deploy/nginx/default.conf", "proxy_connect_timeout 100ms", "proxy_connect_timeout 2s",
 		"proxy_next_upstream_timeout 5s", "proxy_next_upstream_timeout 60s",
-		"grpc_connect_timeout 1s", "grpc_connect_timeout 2s", "grpc_next_upstream_timeout 5s", "grpc_next_upstream_timeout 60s")
+		"grpc_connect_timeout 100ms", "grpc_connect_timeout 2s", "grpc_next_upstream_timeout 5s", "grpc_next_upstream_timeout 60s")
 	s.replace("deploy/prometheus/prometheus.yml", "interval: 5s", "interval: 1s")
 }
 
 // freeSubnet returns the first half of the addresses of an IPv4 network that this machine does not
-// use.
-func freeSubnet() string {
+// use. The numbers 0 and 1 never get the same one.
+func freeSubnet(number int) string {
 	inUse, _ := net.InterfaceAddrs() // none: Docker checks it too
 	for i := os.Getpid(); ; i++ {
-		subnet := fmt.Sprintf("10.%d.", 100+i%150)
+		subnet := fmt.Sprintf("10.%d.", 100+i%75*2+number)
 		if !slices.ContainsFunc(inUse, func(a net.Addr) bool { return strings.HasPrefix(a.String(), subnet) }) {
 			return subnet
 		}

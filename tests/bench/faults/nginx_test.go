@@ -63,7 +63,7 @@ func (n *nginx) write(nodes []harness.Config) {
 	}
 	text := string(file)
 	for _, change := range [][2]string{
-		{"resolver 127.0.0.11 valid=2s ipv6=off;", ""},
+		{"resolver 127.0.0.11 valid=1s ipv6=off;", ""},
 		{"listen 80 default_server", "listen " + n.addr},
 		{"listen 9901;", "listen " + testutil.Loopback(testutil.Ports(n.tb, 1)[0]) + ";"},
 		{"listen 81 ", "listen " + testutil.Loopback(testutil.Ports(n.tb, 1)[0]) + " "},

@@ -1,0 +1,64 @@
+package integration
+
+import (
+	"net"
+	"os"
+	"runtime"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+)
+
+// The address of a removed container does not respond. The nginx of Docker Compose must soon try another gateway.
+func TestNginxSkipsRemovedGatewayQuickly(t *testing.T) {
+	t.Parallel()
+	harness.Require(t, "nginx of Docker Compose", "nginx")
+	if runtime.GOOS != "linux" {
+		harness.NotRun(t, "nginx of Docker Compose", "not Linux")
+	}
+	file, err := os.ReadFile("../../deploy/nginx/default.conf")
+	if err != nil {
+		t.Fatal(err)
+	}
+	addrs := testutil.Addresses(testutil.Ports(t, 3))
+	config := strings.NewReplacer("listen 80 ", "listen "+addrs[0]+" ", "listen 81 http2 ", "listen "+addrs[1]+" ", "listen 9901;", "listen "+addrs[2]+";",
+		" gateway:8080;", " gateway;", " gateway:9901;", " gateway;").Replace(string(file))
+	// Every request tries the removed gateway first.
+	config += "upstream gateway { server " + silentAddress(t) + " max_fails=0; server " + harness.StartUpstream(t).Addr + " max_fails=0 backup; }\n"
+	startProxy(t, addrs[2], nginxConfig(config), "nginx", nginxArgs()...)
+	for i, port := range []string{"HTTP", "gRPC", "the admin port"} {
+		// A busy machine makes some requests slow. A long connect timeout makes all of them slow.
+		testutil.Eventually(t, "a request for "+port+" is served within 300 ms", func() bool {
+			start := time.Now()
+			status := harness.Request(t, "GET", "http://"+addrs[i]+"/a", "").Status
+			return status == 200 && time.Since(start) < 300*time.Millisecond
+		})
+	}
+}
+
+// silentAddress returns an address at which attempts to connect get no response, because its listen queue is full.
+func silentAddress(t *testing.T) string {
+	t.Helper()
+	listener, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = listener.Close() })
+	raw, err := listener.SyscallConn()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if controlErr := raw.Control(func(fd uintptr) { err = syscall.Listen(int(fd), 0) }); controlErr != nil || err != nil {
+		t.Fatal(controlErr, err)
+	}
+	conn, err := net.Dial("tcp", listener.Addr().String()) // the queue holds one
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = conn.Close() })
+	return listener.Addr().String()
+}
