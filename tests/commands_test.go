@@ -21,6 +21,7 @@ func TestDocumentedCommandsAreTested(t *testing.T) {
 		{"docs/cache.md", "", "cmd/demo/tutorial_test.go"},
 		{"docs/functions.md", "", "tests/functions_test.go"},
 		{"docs/limits.md", "", "cmd/demo/tutorial_test.go"},
+		{"docs/machines.md", "", "tests/machines/guide_test.go"},
 		{"docs/migration/kong.md", "API keys", "tests/integration/migration_test.go"},
 		{"docs/push.md", "Tutorial", "cmd/demo/tutorial_test.go"},
 		{"docs/tutorial.md", "", "cmd/demo/tutorial_test.go"},
@@ -47,6 +48,8 @@ func TestDocumentedCommandsAreTested(t *testing.T) {
 		"docker compose up --build --scale gateway=3",
 		"docker compose up -d --scale gateway=5",
 		"docker compose exec gateway /gateway -config /etc/gateway/config.yaml -token alice",
+		"docker compose exec nginx nginx -s reload",
+		"docker compose down",
 	)
 	notRun := []string{ // with the reason
 		"make run",          // the tests of cmd/demo run the same program, with free ports

@@ -1,0 +1,56 @@
+package machines
+
+import (
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+)
+
+func TestMain(m *testing.M) { harness.Main(m) }
+
+// require skips a test that this machine cannot run.
+func require(t *testing.T, part string, programs ...string) {
+	t.Helper()
+	if testing.Short() {
+		t.Skip("it tests files, so a second run with the race detector finds nothing new")
+	}
+	if runtime.GOOS != "linux" {
+		harness.NotRun(t, part, "not Linux")
+	}
+	harness.Require(t, part, programs...)
+}
+
+func read(t *testing.T, path string) string {
+	t.Helper()
+	text, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
+}
+
+// write creates a file and its directories.
+func write(t *testing.T, path, text string) {
+	t.Helper()
+	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// replace changes texts. Each must occur: otherwise the original has changed, and the test must follow.
+func replace(t *testing.T, text string, pairs ...string) string {
+	t.Helper()
+	for i := 0; i < len(pairs); i += 2 {
+		if !strings.Contains(text, pairs[i]) {
+			t.Fatalf("the test replaces %q, which is not in\n%s", pairs[i], text)
+		}
+	}
+	return strings.NewReplacer(pairs...).Replace(text)
+}
