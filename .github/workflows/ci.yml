@@ -23,7 +23,7 @@ jobs:
       - uses: actions/setup-node@249970729cb0ef3589644e2896645e5dc5ba9c38 # v6.5.0
         with: {node-version: "24"}
       - name: Install the programs that tests start
-        run: sudo apt-get update -qq && sudo apt-get install -y -qq redis-server nginx-light haproxy caddy lua5.4 shellcheck wrk nghttp2-client apache2 subversion libapache2-mod-svn cadaver docker-registry skopeo python3-django jupyter-notebook
+        run: sudo apt-get update -qq && sudo apt-get install -y -qq redis-server nginx-light haproxy caddy lua5.4 shellcheck wrk nghttp2-client apache2 subversion libapache2-mod-svn cadaver docker-registry skopeo python3-django jupyter-notebook prometheus prometheus-alertmanager gettext-base openssl
       - run: make lint
       - run: make build
       - run: make release PLATFORMS=linux/amd64
