@@ -27,8 +27,6 @@ const (
 	// closes idle connections first, and no request is sent on a connection that the server is
 	// closing.
 	maxIdle = 4 * time.Second
-	// bufferSize is enough for most headers. Large cookies and tokens exceed the usual 4 KiB.
-	bufferSize = 16 << 10
 )
 
 // backend is one address of an upstream.
@@ -71,8 +69,6 @@ func newBackend(p *backendPool, ip netip.Addr) *backend {
 		DialTimeout:         b.dial,
 		MaxConns:            math.MaxInt32, // limited by conns
 		MaxIdleConnDuration: p.backends.options.maxIdle,
-		ReadBufferSize:      bufferSize,
-		WriteBufferSize:     bufferSize,
 		ConnPoolStrategy:    fasthttp.LIFO,
 	}
 	b.breaker = p.newBreaker(b.name)

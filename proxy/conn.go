@@ -7,6 +7,8 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"github.com/valyala/fasthttp"
 )
 
 // errNotIdle means that the upstream has closed the connection, or sent something, since the last response.
@@ -25,7 +27,6 @@ type conn struct {
 	isTLS      bool
 	usedBefore bool
 	wrote      bool
-	isWhole    bool // the next Write is a whole request
 	request    requestWrite
 	// readTimeout and writeTimeout limit every single read or write. They replace the request deadline
 	// while a body is streamed, because streams may take any time. 0 disables them.
@@ -89,22 +90,26 @@ func (c *conn) hasBufferedTLSData(deadline time.Time) bool {
 	return n > 0 || !isTimeout(err) || c.SetReadDeadline(deadline) != nil
 }
 
+// writeRequest writes a request with its body.
+func (c *conn) writeRequest(request *fasthttp.Request) error {
+	w := acquireWriter(c)
+	defer releaseWriter(w)
+	if err := request.Write(w); err != nil {
+		return err
+	}
+	return w.Flush()
+}
+
 // Write records whether any bytes were sent. A partial TLS record does not count, because the
 // upstream cannot decrypt it.
 func (c *conn) Write(b []byte) (int, error) {
-	switch {
-	case c.writeTimeout > 0:
+	if c.writeTimeout > 0 {
 		if err := c.SetWriteDeadline(time.Now().Add(c.writeTimeout)); err != nil {
 			return 0, err
 		}
 		if c.responded.Load() { // checked after the deadline was set, see endUpload
 			return 0, errEarlyResponse
 		}
-	case c.wrote || c.isTLS || c.raw == nil:
-	case c.isWhole:
-		return c.writeRequest(b)
-	case c.usedBefore && !c.isIdle():
-		return 0, errNotIdle
 	}
 	n, err := c.Conn.Write(b)
 	if n > 0 {

@@ -2,17 +2,17 @@
 
 package proxy
 
-import "io"
+import (
+	"io"
+
+	"github.com/valyala/fasthttp"
+)
 
 // isIdle cannot inspect sockets on this platform.
 func (c *conn) isIdle() bool { return true }
 
 type requestWrite struct{}
 
-func (c *conn) writeRequest(b []byte) (int, error) {
-	n, err := c.Conn.Write(b)
-	c.wrote = n > 0
-	return n, err
-}
+func (c *conn) writeAndWait(request *fasthttp.Request) error { return c.writeRequest(request) }
 
 func (r *responseBody) relayChunks(io.Writer) (int64, error) { return 0, nil }

@@ -3,8 +3,9 @@
 package proxy
 
 import (
-	"os"
 	"syscall"
+
+	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/internal/rawsock"
 )
@@ -36,53 +37,46 @@ func isNotReady(err error) bool {
 	return err == syscall.EAGAIN || err == syscall.EINTR //nolint:errorlint // not wrapped
 }
 
-// requestWrite is the state of writeRequest.
+// requestWrite is the state of writeAndWait.
 type requestWrite struct {
-	text  []byte
-	sent  int
-	done  bool
-	err   error
-	write func(fd uintptr) bool
+	request *fasthttp.Request // nil: it was handled
+	err     error
+	write   func(fd uintptr) bool
 }
 
-// writeRequest checks that the connection is idle, writes a whole request and waits for the response. Without the wait, the first
-// read would come too early and be a wasted system call. This saves 5 % of the CPU time of a request.
-func (c *conn) writeRequest(b []byte) (int, error) {
+// writeAndWait checks that the connection is idle, writes a request without a body stream, and waits for the response. Without the wait, the
+// first read would come too early and be a wasted system call. This saves 5 % of the CPU time of a request. And the wait needs no buffer.
+func (c *conn) writeAndWait(request *fasthttp.Request) error {
+	if c.isTLS || c.raw == nil {
+		return c.writeRequest(request)
+	}
 	r := &c.request
 	if r.write == nil {
 		r.write = c.writeOnce
 	}
-	r.text, r.sent, r.done, r.err = b, 0, false, nil
-	err := c.raw.Read(r.write) // an error while waiting, such as a timeout, is also that of the next read
-	r.text, c.wrote = nil, r.sent > 0
-	if r.err != nil || r.sent == len(b) {
-		return r.sent, r.err
+	r.request = request
+	err := c.raw.Read(r.write)
+	if r.request != nil {
+		r.request = nil
+		return err
 	}
-	if !r.done {
-		return 0, err
-	}
-	n, err := c.Conn.Write(b[r.sent:])
-	c.wrote = c.wrote || n > 0
-	return r.sent + n, err
+	return r.err // an error while waiting, such as a timeout, is also that of the next read
 }
 
 // writeOnce is called at once, and again when something has arrived. It returns false to wait for that. The write belongs between
 // the check and the wait: then the response cannot arrive unnoticed.
 func (c *conn) writeOnce(fd uintptr) bool {
 	r := &c.request
-	if r.done {
+	request := r.request
+	if request == nil {
 		return true
 	}
-	r.done = true
+	r.request = nil
 	isIdle := hasNoInput(fd)
 	if !isIdle && c.usedBefore {
 		r.err = errNotIdle
 		return true
 	}
-	n, err := rawsock.Write(fd, r.text)
-	r.sent = n
-	if err != nil && !isNotReady(err) {
-		r.err = os.NewSyscallError("write", err)
-	}
-	return !isIdle || err != nil || r.sent < len(r.text)
+	r.err = c.writeRequest(request)
+	return !isIdle || r.err != nil
 }

@@ -280,7 +280,11 @@ func (r *responseBody) readRest() {
 // Read implements [io.Reader].
 func (b *http1Body) Read(p []byte) (int, error) {
 	b.wasRead = true
-	return b.parsed.BodyStream().Read(p)
+	n, err := b.parsed.BodyStream().Read(p)
+	if b.reader.Buffered() == 0 && b.parsed.Header.ContentLength() >= 0 {
+		releaseBuffer(b.reader, b.conn) // there are no chunks to parse, and a slow client would keep it for long
+	}
+	return n, err
 }
 
 // copyTrailers copies the trailer fields to the client's response.

@@ -130,10 +130,9 @@ func (b *backend) roundTripHTTP1(ex *Exchange, deadline time.Time) attemptResult
 			b.client.CloseConn(pooled)
 			return attemptResult{outcome: aborted, err: context.Canceled}
 		}
-		reader := b.client.AcquireReader(c)
-		result := b.sendAndReceive(c, reader, ex, deadline)
+		result, reader := b.sendAndReceive(c, ex, deadline)
 		if errors.Is(result.err, errNotIdle) && ex.abort.detach() { // nothing was sent
-			b.client.ReleaseReader(reader)
+			releaseReader(reader)
 			b.client.CloseConn(pooled)
 			b.client.CloseIdleConnections()
 			continue
@@ -141,7 +140,7 @@ func (b *backend) roundTripHTTP1(ex *Exchange, deadline time.Time) attemptResult
 		c.usedBefore = true
 		if result.connInUse {
 			b.handOver(c, reader, ex, func(reuse bool) {
-				if b.client.ReleaseReader(reader); reuse {
+				if releaseReader(reader); reuse {
 					b.client.ReleaseConn(pooled)
 				} else {
 					b.client.CloseConn(pooled)
@@ -160,7 +159,7 @@ func (b *backend) roundTripHTTP1(ex *Exchange, deadline time.Time) attemptResult
 }
 
 // prepare sets the deadline and checks that a reused connection is still open and has no unread
-// input. Leftover bytes would be parsed as the next response. Without TLS, Write checks this for
+// input. Leftover bytes would be parsed as the next response. Without TLS, writeAndWait checks this for
 // requests that are not streamed.
 func (c *conn) prepare(deadline time.Time, isUpload bool) bool {
 	err := c.SetDeadline(deadline)
@@ -174,7 +173,7 @@ func (c *conn) prepare(deadline time.Time, isUpload bool) bool {
 // reused.
 func (b *backend) finish(c *conn, reader *bufio.Reader, ex *Exchange, result attemptResult) bool {
 	c.notReusable = c.notReusable || reader.Buffered() > 0
-	b.client.ReleaseReader(reader)
+	releaseReader(reader)
 	if result.outcome != answered {
 		c.resetOnClose()
 	}
@@ -222,8 +221,8 @@ func notConnected(err error, deadline time.Time) attemptResult {
 	return attemptResult{outcome: o, err: err}
 }
 
-// sendAndReceive writes the request to c and reads the response.
-func (b *backend) sendAndReceive(c *conn, reader *bufio.Reader, ex *Exchange, deadline time.Time) attemptResult {
+// sendAndReceive writes the request to c and reads the response. The caller must release the reader.
+func (b *backend) sendAndReceive(c *conn, ex *Exchange, deadline time.Time) (result attemptResult, reader *bufio.Reader) {
 	b.pool.backends.clearResponse(ex.Response)
 	ex.Response.SkipBody = ex.Request.Header.IsHead()
 	c.wrote = false
@@ -231,38 +230,27 @@ func (b *backend) sendAndReceive(c *conn, reader *bufio.Reader, ex *Exchange, de
 	mayHaveResponse := false
 	isUpload := ex.Request.IsBodyStream() // false after it was written
 	if isUpload {
+		reader = acquireReader(c)
 		mayHaveResponse, err = b.upload(c, reader, ex, deadline)
 	} else {
-		err = b.write(c, ex)
+		err = c.writeAndWait(ex.Request)
+		reader = acquireReader(c) // only now, so that requests to a slow upstream need less memory
 	}
 	if failed, ok := errors.AsType[*BodyError](err); ok {
-		return attemptResult{outcome: clientBodyFailed, err: failed}
+		return attemptResult{outcome: clientBodyFailed, err: failed}, reader
 	}
 	if err != nil && !mayHaveResponse {
 		o := failedBeforeResponse
 		if !c.wrote {
 			o = failedBeforeWrite
 		}
-		return connError(o, c, isUpload, err)
+		return connError(o, c, isUpload, err), reader
 	}
 	c.notReusable = err != nil // the upstream has not received the whole request
 	if _, readErr := reader.Peek(1); readErr != nil {
-		return connError(failedBeforeResponse, c, isUpload, cmp.Or(err, readErr))
+		return connError(failedBeforeResponse, c, isUpload, cmp.Or(err, readErr)), reader
 	}
-	return receive(reader, c, ex)
-}
-
-func (b *backend) write(c *conn, ex *Exchange) error {
-	w := b.client.AcquireWriter(c)
-	defer b.client.ReleaseWriter(w)
-	isUpload := ex.Request.IsBodyStream() // false after it was written
-	if err := ex.Request.Write(w); err != nil {
-		return err
-	}
-	c.isWhole = !isUpload
-	err := w.Flush()
-	c.isWhole = false
-	return err
+	return receive(reader, c, ex), reader
 }
 
 // upload sends a streamed body. At the same time it waits for the response, because an upstream can reject a request before it
@@ -276,7 +264,7 @@ func (b *backend) upload(c *conn, reader *bufio.Reader, ex *Exchange, deadline t
 	c.writeTimeout = ex.upstream.idleTimeout
 	c.responded.Store(false)
 	early := c.watchForEarlyResponse(reader, ex)
-	err = b.write(c, ex)
+	err = c.writeRequest(ex.Request)
 	early.isSent.Store(true)
 	c.writeTimeout = 0
 	deadline = deadline.Add(time.Since(began))

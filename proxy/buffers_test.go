@@ -1,0 +1,83 @@
+//go:build unix
+
+package proxy
+
+import (
+	"bufio"
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"runtime"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+)
+
+func TestBodyWithLengthReleasesItsBuffer(t *testing.T) {
+	t.Parallel()
+	text := strings.Repeat("0123456789", maxBufferedBody/5)
+	f := func(name, response string, wantBuffer bool) {
+		t.Helper()
+		upstream := startTestServer(t, always("HTTP/1.1 200 OK\r\n"+response))
+		u := newTestBackends(t, Options{}).Upstream(configFor(upstream.url))
+		for range 2 {
+			ex := newExchange(t, get("/"))
+			forward(t, u, ex)
+			body := ex.Response.BodyStream().(*responseBody)
+			if got, err := io.ReadAll(body); err != nil || string(got) != text {
+				t.Errorf("%s: got %d bytes and %v, want the text", name, len(got), err)
+			}
+			if size := body.source.(*http1Body).reader.Size(); size >= bufferSize != wantBuffer {
+				t.Errorf("%s: the buffer has %d bytes", name, size)
+			}
+			_ = ex.Response.CloseBodyStream()
+		}
+		if upstream.connections() != 1 {
+			t.Errorf("%s: %d connections, want 1", name, upstream.connections())
+		}
+	}
+	withLength := fmt.Sprintf("Content-Length: %d\r\n\r\n%s", len(text), text)
+	f("with a length", withLength, false)
+	f("after a large header", "X-Large: "+strings.Repeat("x", 2*bufferSize)+"\r\n"+withLength, false)
+	f("chunked", fmt.Sprintf("Transfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n0\r\n\r\n", len(text), text), true)
+}
+
+// liveHeap returns the bytes that are in use, without those in pools.
+func liveHeap() int {
+	runtime.GC()
+	runtime.GC()
+	var stats runtime.MemStats
+	runtime.ReadMemStats(&stats)
+	return int(stats.HeapAlloc)
+}
+
+// It is not parallel, because it measures the heap.
+func TestWaitingRequestsHaveNoBuffers(t *testing.T) {
+	const requests = 50
+	l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	u := newTestBackends(t, Options{}).Upstream(configFor("http://"+l.Addr().String(), attempts(0)))
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	before := liveHeap()
+	for range requests {
+		ex := newExchange(t, get("/"))
+		defer ex.Abort()
+		wg.Go(func() { _, _ = u.Forward(context.Background(), ex) }) // until Abort
+		c, err := l.Accept()
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+		if _, err := readHead(bufio.NewReader(c)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	testutil.Eventually(t, "a request needs less than a buffer", func() bool { return liveHeap()-before < requests*bufferSize })
+}
