@@ -14,8 +14,8 @@ const (
 	minSpliced = 1 << 20
 	// pipeSize is how many bytes the kernel moves at once.
 	pipeSize = 256 << 10
-	// maxPipes is how many downloads are spliced at the same time. Others are copied. A pipe needs two file descriptors, and slow
-	// clients must not use up those that are reserved for upstreams.
+	// maxPipes is how many downloads are spliced at the same time. Others use a [socketCopy]. A pipe needs two file descriptors, and
+	// slow clients must not use up those that are reserved for upstreams.
 	maxPipes = 32
 )
 
@@ -54,34 +54,53 @@ func (s *splicedBody) Read(p []byte) (int, error) {
 // SpliceTo sends the rest of the body, which must have size bytes. writeRaw is [syscall.RawConn.Write] of the client, with its timeout. SpliceTo
 // returns 0 and no error if the body must be read instead.
 func (s *splicedBody) SpliceTo(writeRaw func(func(uintptr) bool) error, size int64) (int64, error) {
+	if size != s.left {
+		return 0, nil
+	}
+	var err error
+	if pipe, ok := s.openPipe(); ok {
+		defer s.closePipe(pipe)
+		err = s.sendThrough(pipe, writeRaw)
+	} else {
+		err = s.sendWithoutPipe(writeRaw)
+	}
+	s.body.ended = err == nil
+	return size - s.left, err
+}
+
+// openPipe returns false if too many pipes are open.
+func (s *splicedBody) openPipe() (pipe [2]int, ok bool) {
 	pipes := &s.body.ex.upstream.backends.pipes
-	inUse := pipes.Add(1)
-	defer pipes.Add(-1)
-	if inUse > maxPipes || size != s.left {
-		return 0, nil
+	if pipes.Add(1) > maxPipes || unix.Pipe2(pipe[:], unix.O_CLOEXEC|unix.O_NONBLOCK) != nil {
+		pipes.Add(-1)
+		return pipe, false
 	}
-	var pipe [2]int
-	if unix.Pipe2(pipe[:], unix.O_CLOEXEC|unix.O_NONBLOCK) != nil {
-		return 0, nil
-	}
-	defer unix.Close(pipe[0])
-	defer unix.Close(pipe[1])
 	if _, err := unix.FcntlInt(uintptr(pipe[1]), unix.F_SETPIPE_SZ, pipeSize); err != nil {
-		return 0, nil // fs.pipe-user-pages-soft is reached, and a small pipe is slower than copying
+		s.closePipe(pipe)
+		return pipe, false // fs.pipe-user-pages-soft is reached, and a small pipe is slower than copying
 	}
+	return pipe, true
+}
+
+func (s *splicedBody) closePipe(pipe [2]int) {
+	_, _ = unix.Close(pipe[0]), unix.Close(pipe[1])
+	s.body.ex.upstream.backends.pipes.Add(-1)
+}
+
+// sendThrough sends the rest of the body through a pipe.
+func (s *splicedBody) sendThrough(pipe [2]int, writeRaw func(func(uintptr) bool) error) error {
 	for s.left > 0 {
 		n, err := s.fill(pipe[1])
 		if err != nil {
-			return size - s.left, s.body.brokeOff(err)
+			return s.body.brokeOff(err)
 		}
 		s.body.ex.BytesSent += int64(n)
 		sent, err := drain(pipe[0], writeRaw, n)
 		if s.left -= int64(sent); err != nil {
-			return size - s.left, err
+			return err
 		}
 	}
-	s.body.ended = true
-	return size, nil
+	return nil
 }
 
 // fill moves the next part of the body into an empty pipe. If it has only read that part, it returns 0 and no error.
