@@ -3,6 +3,7 @@ package admin
 import (
 	"crypto/sha256"
 	"fmt"
+	"io"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -186,4 +187,26 @@ func TestAccessErrors(t *testing.T) {
 	f(func(a *Access) { a.UserHeader = "a b" }, "user_header: must be the name of a header")
 	f(func(a *Access) { a.TrustedProxies = nil }, "trusted_proxies: must have the address")
 	f(func(a *Access) { a.Tokens = a.Tokens[:3] }, "tokens: must have a name and a role without a hash")
+}
+
+// onRead is a body that calls a function when it is read.
+type onRead func()
+
+func (f onRead) Read([]byte) (int, error) { f(); return 0, io.EOF }
+
+// Otherwise, an administrator could open a request, and finish it days after the removal of the token.
+func TestRemovedPersonCannotFinishARequest(t *testing.T) {
+	t.Parallel()
+	access := team()
+	s := startTeam(t, func() *Access { return access })
+	for _, path := range []string{"/keys", "/cluster/rollback"} { // without Options.Rollback, the second one would panic
+		access = team()
+		removeAdmin := onRead(func() { access = &Access{Tokens: team().Tokens[:1]} })
+		req := httptest.NewRequest(http.MethodPost, "http://127.0.0.1"+path, io.MultiReader(removeAdmin, strings.NewReader(`{"name": "late"}`)))
+		req.Header.Set("Authorization", "Bearer admin")
+		w := httptest.NewRecorder()
+		if s.http.Handler.ServeHTTP(w, req); w.Code != http.StatusBadRequest || len(s.opts.Keys.List()) > 0 {
+			t.Fatalf("%s: got status %d and the keys %v, want 400 and none", path, w.Code, s.opts.Keys.List())
+		}
+	}
 }

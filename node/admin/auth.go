@@ -3,7 +3,9 @@ package admin
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"net/netip"
@@ -86,9 +88,28 @@ func (a *authenticator) requireAuth(next http.Handler) http.Handler {
 		case p.Method != authToken && !isRead && !isSameOrigin(r): // browsers send cookies for every website, also those of a proxy
 			http.Error(w, "Origin must be this page's own", http.StatusForbidden)
 		default:
-			next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), personKey{}, p)))
+			known := r.WithContext(context.WithValue(r.Context(), personKey{}, p))
+			known.Body = checkedBody{r.Body, func() bool { return a.authenticate(r) == p }}
+			next.ServeHTTP(w, known)
 		}
 	})
+}
+
+// checkedBody fails at its end if the sender has lost the role in the meantime. Otherwise, an administrator could open a request, and
+// finish it days after the removal of the token.
+type checkedBody struct {
+	io.ReadCloser
+
+	isSamePerson func() bool
+}
+
+// Read implements [io.Reader].
+func (b checkedBody) Read(to []byte) (int, error) {
+	n, err := b.ReadCloser.Read(to)
+	if err == io.EOF && !b.isSamePerson() {
+		return 0, errors.New("the login has ended")
+	}
+	return n, err
 }
 
 // requireRole rejects requests from people with a lower role.
