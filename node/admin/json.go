@@ -7,6 +7,7 @@ import (
 	"io"
 	"net/http"
 	"strings"
+	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 )
@@ -34,9 +35,27 @@ func (s *Server) readJSON(w http.ResponseWriter, r *http.Request, into any, exam
 	return false
 }
 
-// serveJSON returns a handler that responds with the current value.
+const (
+	// maxResponses is how many lists one person receives at the same time. Each can keep megabytes in memory until it was read.
+	maxResponses = 4
+	// responseTimeout is how long a client may take to read one.
+	responseTimeout = 45 * time.Second
+)
+
+// serveJSON returns a handler that responds with the current value. It waits while the person receives too many others.
 func (s *Server) serveJSON(value func() any) http.HandlerFunc {
-	return func(w http.ResponseWriter, _ *http.Request) { s.writeJSON(w, http.StatusOK, value()) }
+	return func(w http.ResponseWriter, r *http.Request) {
+		stored, _ := s.responses.LoadOrStore(personOf(r), make(chan struct{}, maxResponses))
+		slots := stored.(chan struct{})
+		select {
+		case slots <- struct{}{}:
+			defer func() { <-slots }()
+		case <-r.Context().Done(): // the client has disconnected
+			return
+		}
+		_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(responseTimeout)) // net/http supports it
+		s.writeJSON(w, http.StatusOK, value())
+	}
 }
 
 func (s *Server) writeJSON(w http.ResponseWriter, status int, value any) {

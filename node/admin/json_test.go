@@ -1,0 +1,57 @@
+package admin
+
+import (
+	"net/http"
+	"net/http/httptest"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// stalledClient reads nothing, so a write only ends at its deadline.
+type stalledClient struct {
+	*httptest.ResponseRecorder
+
+	deadline time.Time
+}
+
+func (c *stalledClient) SetWriteDeadline(t time.Time) error { c.deadline = t; return nil }
+
+func (c *stalledClient) Write([]byte) (int, error) {
+	if c.deadline.IsZero() {
+		c.deadline = time.Now().Add(24 * time.Hour)
+	}
+	time.Sleep(time.Until(c.deadline))
+	return 0, http.ErrHandlerTimeout
+}
+
+// A viewer who did not read 120 lists of 10,000 keys has made a node use 780 MB.
+func TestSlowReaderKeepsFewResponsesInMemory(t *testing.T) {
+	t.Parallel()
+	access := team()
+	var rendered atomic.Int32
+	s := startWith(t, Options{Access: func() *Access { return access }, Cluster: func() any { return rendered.Add(1) }})
+	synctest.Test(t, func(t *testing.T) {
+		s.auth.guesses = newGuesses() // its channels must belong to this bubble
+		get := func(token string) {
+			req := httptest.NewRequest(http.MethodGet, "http://127.0.0.1/cluster", nil)
+			req.Header.Set("Authorization", "Bearer "+token)
+			s.http.Handler.ServeHTTP(&stalledClient{ResponseRecorder: httptest.NewRecorder()}, req)
+		}
+		expect := func(when string, want int32) {
+			if synctest.Wait(); rendered.Load() != want {
+				t.Errorf("%s: got %d responses, want %d", when, rendered.Load(), want)
+			}
+		}
+		for range 8 {
+			go get("viewer")
+		}
+		expect("for one person", 4)
+		go get("admin")
+		expect("with another person", 5)
+		time.Sleep(time.Minute)
+		expect("after the timeout", 9)
+		time.Sleep(48 * time.Hour) // until all have ended
+	})
+}
