@@ -23,7 +23,7 @@ const (
 	// margin is how much longer than its token a revocation is kept: for leeway_s, and for clocks that differ.
 	margin = 10 * time.Minute
 
-	maxNameLength = 512                  // bytes of a token ID or a user
+	maxNameLength = 512                  // bytes of a token ID or a user, in JSON
 	maxTime       = 366 * 24 * time.Hour // how far in the future the tokens may expire
 	defaultTime   = 30 * 24 * time.Hour  // if the expiry of the tokens is unknown
 )
@@ -135,11 +135,14 @@ func (r *List) find(v Revocation) Revocation {
 
 // check returns an error unless the tokens expire between now and latest.
 func (v Revocation) check(now, latest time.Time) error {
+	// JSON needs 6 bytes for a "<". With 7,000 such names, the full state was too large for gossip, and no node could join.
+	quoted, _ := json.Marshal(v.TokenID + v.User)
+	length := len(quoted) - len(`""`)
 	switch {
 	case (v.TokenID == "") == (v.User == ""):
 		return errors.New("jti: must be given unless user is, and not both")
-	case len(v.TokenID)+len(v.User) > maxNameLength:
-		return fmt.Errorf("jti, user: must have at most %d bytes, got %d", maxNameLength, len(v.TokenID)+len(v.User))
+	case length > maxNameLength:
+		return fmt.Errorf("jti, user: must have at most %d bytes, got %d in JSON", maxNameLength, length)
 	case !v.Until.After(now):
 		return fmt.Errorf("exp: must be in the future, got %s", v.Until.UTC().Format(time.RFC3339))
 	case v.Until.After(latest):

@@ -81,6 +81,7 @@ func TestRevokeChecksInput(t *testing.T) {
 	f(Revocation{}, "jti: must be given unless user is")
 	f(Revocation{TokenID: "a", User: "b"}, "jti: must be given unless user is")
 	f(Revocation{TokenID: strings.Repeat("a", maxNameLength+1)}, "jti, user: must have at most 512 bytes, got 513")
+	f(Revocation{TokenID: strings.Repeat("<", 100)}, "jti, user: must have at most 512 bytes, got 600")
 	f(Revocation{TokenID: "a", Until: at.time}, "exp: must be in the future, got 2023-")
 	f(Revocation{TokenID: "a", Until: at.time.Add(2 * maxTime)}, "exp: must be at most a year from now, got 2025-")
 	f(Revocation{TokenID: "a", Until: at.time.Add(maxTime + time.Second)}, "exp: must be at most a year from now, got 2024-")
