@@ -90,7 +90,9 @@ func (m *Mirror) sync(ctx context.Context) {
 		stored = []byte("[]") // so that an empty list never replaces what may be readable with another key
 	}
 	if err == nil {
-		err = m.list.Merge(stored)
+		if err := m.list.Merge(stored); err != nil { // the list is full, but its withdrawals must still be stored
+			m.log.Error().Err(err).Msg("dropping a part of a value in Redis")
+		}
 	}
 	if own, _ := m.list.MarshalBinary(); err == nil && !bytes.Equal(own, stored) {
 		err = m.store.Put(ctx, m.name, own)

@@ -81,3 +81,19 @@ func TestMirrorStoresEveryChange(t *testing.T) {
 		expect("after the end", "[503]", 0)
 	})
 }
+
+// fullList has no room for what the store has.
+type fullList struct{ counter }
+
+func (*fullList) Merge([]byte) error { return errors.New("there is no room") }
+
+// Otherwise, a key that is deleted from a full list would work again after a restart.
+func TestFullListIsStored(t *testing.T) {
+	t.Parallel()
+	list, store, log := &fullList{}, &countingStore{}, &testutil.Buffer{}
+	store.value.Store([]byte("[7]"))
+	NewMirror("list", list, store, zerolog.New(log)).Sync()
+	if got := fmt.Sprintf("%s", store.value.Load()); got != "[0]" || !strings.Contains(log.String(), "there is no room") {
+		t.Errorf("the store has %s and the log %q, want [0] and the error", got, log)
+	}
+}
