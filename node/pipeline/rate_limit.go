@@ -2,6 +2,8 @@ package pipeline
 
 import (
 	"cmp"
+	"crypto/sha256"
+	"encoding/hex"
 	"maps"
 	"math"
 	"slices"
@@ -36,9 +38,22 @@ type Limit struct {
 
 // limitKey is a part of the key of a bucket: the address, the user, or a header or claim of the request.
 type limitKey struct {
-	scope  string
-	header string
-	claim  int // index in the claims of a principal
+	scope    string
+	header   string
+	isSecret bool // the header has credentials
+	claim    int  // index in the claims of a principal
+}
+
+// isSecretHeader recognizes names such as Authorization, Cookie, X-API-Key and Private-Token.
+func isSecretHeader(name string) bool {
+	isPart := func(part string) bool { return strings.Contains(strings.ToLower(name), part) }
+	return slices.ContainsFunc([]string{"authorization", "cookie", "key", "token", "secret", "session", "password", "jwt"}, isPart)
+}
+
+// hideSecret returns what stands for credentials in the key of a bucket. Viewers, the audit log and Redis see these keys.
+func hideSecret(value []byte) string {
+	sum := sha256.Sum256(value)
+	return string(hex.AppendEncode(append(make([]byte, 0, 64), "hash:"...), sum[:16]))
 }
 
 // ByIPID is the ID under which requests without the key of the limit are counted.
@@ -55,7 +70,7 @@ func newLimit(owner, path string, c *config.RateLimit, claims []string) *Limit {
 	l.byIP.ID = "ip:" + l.ID
 	for _, key := range c.KeyBy {
 		scope, name, _ := strings.Cut(key, ":")
-		l.keys = append(l.keys, limitKey{scope: scope, header: name, claim: slices.Index(claims, name)})
+		l.keys = append(l.keys, limitKey{scope: scope, header: name, isSecret: isSecretHeader(name), claim: slices.Index(claims, name)})
 	}
 	l.refusals = newLimitRefusals(l, path)
 	return l
@@ -109,7 +124,11 @@ func (k *limitKey) of(req *request) string {
 	case limiter.ScopeUser:
 		return req.client.principal.User
 	case limiter.ScopeHeader:
-		return string(req.ctx.Request.Header.Peek(k.header))
+		value := req.ctx.Request.Header.Peek(k.header)
+		if k.isSecret && len(value) > 0 {
+			return hideSecret(value)
+		}
+		return string(value)
 	}
 	return req.client.principal.Claim(k.claim)
 }

@@ -189,3 +189,31 @@ func TestEveryChangeIsRecordedOnAllNodes(t *testing.T) {
 	f("POST", "/cluster/config", next, `push\|configuration \w+\|`+before+`\|`+after+`$`) // without the secret
 	f("POST", "/cluster/rollback", "", `rollback\|configuration \w+\|`+after+`\|`+before+`$`)
 }
+
+// The page, the audit log and Redis have the names of buckets.
+func TestLimitByHeaderDoesNotRevealKeys(t *testing.T) {
+	t.Parallel()
+	redis := harness.StartRedis(t)
+	config := revocationConfig(t, redis)
+	config.Routes = []string{
+		`path: "/private", auth_required: true, respond: {status: 200}, rate_limit: {name: a, key_by: "header:X-API-Key", quota: 1, per: month}`,
+		`path: "/bearer", auth_required: true, respond: {status: 200}, rate_limit: {key_by: [ip, "header:authorization"], quota: 1, per: month}`,
+	}
+	n := startNode(t, config, config.YAML())
+	harness.WaitForRedis(t, n)
+	key, other := addKey(t, n, `{"name": "shop"}`), addKey(t, n, `{"name": "other"}`)
+	for i, k := range []string{key, other, key} {
+		if got := n.Get("/private", "X-API-Key", k).Status; (got == 429) != (i == 2) {
+			t.Errorf("request %d: got status %d, want one request for each key", i, got)
+		}
+		n.Get("/bearer", "Authorization", "Bearer "+k)
+	}
+	page, names := n.AdminRequest("GET", "/cluster", "").Body, fmt.Sprint(redis.Client.Keys(t.Context(), "*").Val())
+	if strings.Contains(page, key) || strings.Contains(names, key) {
+		t.Errorf("the page or Redis contains the key: %s", names)
+	}
+	hash := fmt.Sprintf("hash:%.16x", sha256.Sum256([]byte(key)))
+	if used := n.AdminRequest("GET", "/limits/a?key="+hash, "").Body; !strings.Contains(page, hash) || !strings.Contains(used, `"used": 1`) {
+		t.Errorf("an operator cannot find the bucket %s: %s", hash, used)
+	}
+}
