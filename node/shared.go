@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
@@ -54,19 +55,19 @@ func (n *Node) share(name string, list sealed.List) func([]byte) {
 	}
 }
 
-// sharedListsTimeout is how long a node that starts while Redis is away waits for the lists of another member.
+// sharedListsTimeout is how long a node that starts waits for the lists of another member.
 const sharedListsTimeout = 2 * time.Second
 
-// loadSharedLists reads the lists from Redis, or else from another member. Without them, the node would refuse valid API keys, and accept revoked
+// loadSharedLists reads the lists from Redis and from the other members. Without them, the node would refuse valid API keys, and accept revoked
 // tokens.
 func (n *Node) loadSharedLists(ctx context.Context) {
-	for _, mirror := range n.shared.mirrors {
-		if !mirror.Sync() {
-			ctx, cancel := context.WithTimeout(ctx, sharedListsTimeout)
-			defer cancel()
-			n.cluster.WaitForSync(ctx)
-			break
-		}
+	isRedisAway := slices.ContainsFunc(n.shared.mirrors, func(m *sealed.Mirror) bool { return !m.Sync() })
+	ctx, cancel := context.WithTimeout(ctx, sharedListsTimeout)
+	defer cancel()
+	if isRedisAway {
+		n.cluster.WaitForSync(ctx)
+	} else if n.shared.store != nil {
+		n.cluster.Join(ctx) // waits for the first attempt, because Redis can be empty or behind after a failover
 	}
 	for _, mirror := range n.shared.mirrors {
 		n.background.running.Go(func() { mirror.Run(n.background.ctx) })

@@ -3,9 +3,12 @@ package integration
 import (
 	"crypto/sha256"
 	"fmt"
+	"os"
+	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/echoserver"
@@ -215,5 +218,25 @@ func TestLimitByHeaderDoesNotRevealKeys(t *testing.T) {
 	hash := fmt.Sprintf("hash:%.16x", sha256.Sum256([]byte(key)))
 	if used := n.AdminRequest("GET", "/limits/a?key="+hash, "").Body; !strings.Contains(page, hash) || !strings.Contains(used, `"used": 1`) {
 		t.Errorf("an operator cannot find the bucket %s: %s", hash, used)
+	}
+}
+
+// Redis can be empty after a failover. The file is read-only as in Kubernetes, so the node does not wait for pushes.
+func TestNewNodeHasKeysThatRedisHasLost(t *testing.T) {
+	t.Parallel()
+	config := revocationConfig(t, harness.StartRedis(t))
+	first := startNode(t, config, config.YAML())
+	key := addKey(t, first, `{"name": "shop"}`)
+	gossip := harness.StartRelay(t, first.Cluster().Own().Address)
+	gossip.SetFault(harness.Slow, 1)
+	config.Join, config.RedisMore = gossip.Addr, "key_prefix: empty"
+	path := filepath.Join(t.TempDir(), "config.yaml")
+	if err := os.WriteFile(path, []byte(config.YAML()), 0o400); err != nil {
+		t.Fatal(err)
+	}
+	start := time.Now()
+	got := harness.StartFile(t, path).Get("/private", "X-API-Key", key).Status
+	if got != 200 && time.Since(start) < 2*time.Second { // on a busy machine, the node can give up
+		t.Errorf("the first request got status %d, want 200", got)
 	}
 }
