@@ -70,6 +70,9 @@ func (n *Node) loadSharedLists(ctx context.Context) {
 		n.cluster.Join(ctx) // waits for the first attempt, because Redis can be empty or behind after a failover
 	}
 	for _, mirror := range n.shared.mirrors {
+		if isRedisAway {
+			mirror.SyncSoon() // those after the first failure have not tried yet, and would wait for a minute
+		}
 		n.background.running.Go(func() { mirror.Run(n.background.ctx) })
 	}
 	n.background.running.Go(func() { n.shared.revocations.Run(n.background.ctx) })

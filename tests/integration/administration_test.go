@@ -240,3 +240,24 @@ func TestNewNodeHasKeysThatRedisHasLost(t *testing.T) {
 		t.Errorf("the first request got status %d, want 200", got)
 	}
 }
+
+// The revocations are read first. When that had failed, the keys were only read a minute later.
+func TestKeysWorkSoonAfterRedisIsBack(t *testing.T) {
+	t.Parallel()
+	redis := harness.StartRedis(t)
+	config, relay := revocationConfig(t, redis), harness.StartRelay(t, redis.Addr)
+	config.Redis = relay.Addr
+	n := startNode(t, config, config.YAML())
+	key := addKey(t, n, `{"name": "shop"}`)
+	testutil.Eventually(t, "Redis has the key", func() bool { return redis.Client.Exists(t.Context(), "gateway:value:api_keys").Val() == 1 })
+	n.Stop()
+	relay.Close()
+	start := time.Now()
+	n = startNode(t, config, config.YAML())
+	awaitKey(t, key, 401, n)
+	relay.Open()
+	testutil.Eventually(t, "the node has the key", func() bool { return strings.Contains(n.AdminRequest("GET", "/keys", "").Body, "shop") })
+	if status, took := n.Get("/private", "X-API-Key", key).Status, time.Since(start); status != 200 || took >= time.Minute {
+		t.Errorf("got status %d after %s, want 200 in less than a minute", status, took)
+	}
+}
