@@ -39,12 +39,10 @@ func NewMirror(name string, list List, store Values, log zerolog.Logger) *Mirror
 	return &Mirror{name: name, list: list, store: store, log: log.With().Str("value", name).Logger(), syncNow: make(chan struct{}, 1)}
 }
 
-// Sync makes the list and the store equal, and reports whether it has succeeded within a second. Call it before the first request.
-// It must not be called while [Mirror.Run] runs.
+// Sync makes the list and the store equal, and reports whether it has succeeded. Each call of the store can take a second. Call it before
+// the first request. It must not be called while [Mirror.Run] runs.
 func (m *Mirror) Sync() bool {
-	ctx, cancel := context.WithTimeout(context.Background(), syncTimeout)
-	defer cancel()
-	m.sync(ctx)
+	m.sync(syncTimeout)
 	return !m.failed
 }
 
@@ -61,7 +59,7 @@ func (m *Mirror) Run(ctx context.Context) {
 		case <-time.After(interval):
 		case <-m.syncNow:
 		}
-		m.sync(context.WithoutCancel(ctx)) // the client of the store has timeouts
+		m.sync(syncInterval) // the client of the store has shorter timeouts
 		select {
 		case <-ctx.Done():
 		case <-time.After(minPause):
@@ -80,7 +78,9 @@ func (m *Mirror) SyncSoon() {
 
 // sync adds what only the store knows to the list, and what only the list knows to the store. If another node writes at the same
 // time, the next sync adds what was lost.
-func (m *Mirror) sync(ctx context.Context) {
+func (m *Mirror) sync(timeout time.Duration) {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
 	stored, err := m.store.Get(ctx, m.name)
 	if errors.Is(err, ErrUnreadable) {
 		m.log.Warn().Err(err).Msg("ignoring a value in Redis")
@@ -95,6 +95,8 @@ func (m *Mirror) sync(ctx context.Context) {
 		}
 	}
 	if own, _ := m.list.MarshalBinary(); err == nil && !bytes.Equal(own, stored) {
+		ctx, cancel := context.WithTimeout(context.Background(), timeout) // merging a long list may have used up the first one
+		defer cancel()
 		err = m.store.Put(ctx, m.name, own)
 	}
 	if err != nil && !m.failed {

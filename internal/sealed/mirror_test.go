@@ -36,7 +36,10 @@ func (s *countingStore) Get(context.Context, string) ([]byte, error) {
 	return value, nil
 }
 
-func (s *countingStore) Put(_ context.Context, _ string, value []byte) error {
+func (s *countingStore) Put(ctx context.Context, _ string, value []byte) error {
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
 	s.puts.Add(1)
 	s.value.Store(value)
 	return nil
@@ -96,4 +99,20 @@ func TestFullListIsStored(t *testing.T) {
 	if got := fmt.Sprintf("%s", store.value.Load()); got != "[0]" || !strings.Contains(log.String(), "there is no room") {
 		t.Errorf("the store has %s and the log %q, want [0] and the error", got, log)
 	}
+}
+
+// slowList is like 20,000 API keys on a tenth of a processor.
+type slowList struct{ counter }
+
+func (*slowList) Merge([]byte) error { time.Sleep(2 * syncTimeout); return nil }
+
+// Otherwise, a key that is deleted just before a node stops would work again.
+func TestSlowListIsStored(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		store := &countingStore{}
+		if !NewMirror("list", &slowList{}, store, zerolog.Nop()).Sync() || store.puts.Load() != 1 {
+			t.Error("the list was not stored")
+		}
+	})
 }
