@@ -188,7 +188,7 @@ func TestEveryChangeIsRecordedOnAllNodes(t *testing.T) {
 	f("DELETE", "/keys/shop", "", `delete_key\|shop\|.*"scope":"a".*\|none`)
 	const before, after = `routes\[/a\].timeout_ms: 5001`, `routes\[/a\].timeout_ms: 9001`
 	next := strings.NewReplacer("timeout_ms: 5001", "timeout_ms: 9001", harness.Secret, "another-"+harness.Secret).Replace(config.YAML())
-	next = regexp.MustCompile(`(admin|cluster): .*`).ReplaceAllString(next, "") // they differ between the nodes
+	next = regexp.MustCompile(`(admin|cluster): .*`).ReplaceAllString(next, "")           // they differ between the nodes
 	f("POST", "/cluster/config", next, `push\|configuration \w+\|`+before+`\|`+after+`$`) // without the secret
 	f("POST", "/cluster/rollback", "", `rollback\|configuration \w+\|`+after+`\|`+before+`$`)
 }
