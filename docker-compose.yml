@@ -142,10 +142,11 @@ services:
   redis:
     <<: *common
     image: redis:7-alpine
-    command: ["redis-server", "--save", "", "--appendonly", "yes", "--protected-mode", "no",
+    command: ["redis-server", "--save", "", "--appendonly", "yes", "--dir", "/tmp", "--protected-mode", "no",
               "--maxmemory", "256mb", "--maxmemory-policy", "noeviction", "--requirepass", "${REDIS_PASSWORD:-}"]
-    user: "999:1000"  # the owner of /data in the image
-    volumes: ["redis-data:/data"]
+    user: "999:1000"
+    # A new volume gets the permissions of its directory in the image. The owner of /data differs between images, but all can write to /tmp.
+    volumes: ["redis-data:/tmp"]
     healthcheck:
       test: ["CMD", "redis-cli", "ping"]
       interval: 5s

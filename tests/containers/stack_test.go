@@ -66,10 +66,6 @@ func newStack(t *testing.T, name string, number int) *stack {
 		t.Fatal(err)
 	}
 	t.Cleanup(s.stop)
-	// Not every image of Redis has a /data that belongs to its user. Docker keeps the owner of a volume that is not empty.
-	volume := s.project + "_redis-data"
-	docker(t, "volume", "create", "--label", "com.docker.compose.project="+s.project, "--label", "com.docker.compose.volume=redis-data", volume)
-	docker(t, "run", "--rm", "--network", "none", "-v", volume+":/data", "--entrypoint", "sh", image("redis"), "-c", "touch /data/.keep && chown 999:1000 /data")
 	return s
 }
 
