@@ -31,6 +31,8 @@ redis:
   timeout_ms: 50
   fallback: {min_members: 3}
 
+log: {skip_probes: true}
+
 jwt: {secret: "${JWT_SECRET}", issuer: "api-gateway"}
 
 plans:
