@@ -37,6 +37,7 @@ func TestDocumentedCommandsAreTested(t *testing.T) {
 		{"README.md", "Use it for your services", "tests/release_test.go"},
 		{"docs/operations.md", "Running a cluster", "tests/release_test.go"},
 		{"docs/administration.md", "Tutorial", "tests/release_test.go"},
+		{"SECURITY.md", "When a secret has leaked", "tests/machines/recovery_test.go"},
 		{"docs/tuning.md", "Tutorial", "tests/release_test.go"},
 	} {
 		if !strings.Contains(read(t, s.test), s.page) {

@@ -35,8 +35,7 @@ type deployment struct {
 // TestThreeMachines follows the guide with the real programs. Then the machine of the master fails, and finally all machines.
 func TestThreeMachines(t *testing.T) {
 	t.Parallel()
-	require(t, "the guide for three machines",
-		"haproxy", "redis-server", "redis-cli", "prometheus", "prometheus-alertmanager", "amtool", "envsubst", "openssl", "curl")
+	requireGuide(t)
 	d := deploy(t)
 	d.checkLoadBalancers()
 	d.checkMonitoring()
@@ -88,7 +87,14 @@ func TestThreeMachines(t *testing.T) {
 	}
 }
 
-func deploy(t *testing.T) *deployment {
+func requireGuide(t *testing.T) {
+	t.Helper()
+	require(t, "the guide for three machines",
+		"haproxy", "redis-server", "redis-cli", "prometheus", "prometheus-alertmanager", "amtool", "envsubst", "openssl", "curl")
+}
+
+// deploy follows the guide. config has pairs of an old and a new text in config.yaml.
+func deploy(t *testing.T, config ...string) *deployment {
 	t.Helper()
 	d := &deployment{t: t}
 	receiver := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
@@ -105,6 +111,7 @@ func deploy(t *testing.T) *deployment {
 		"rules.yml":        {"for: 30s", "for: 0s"},
 		"alertmanager.yml": {"https://alerts.example.com", receiver.URL, "group_wait: 10s", "group_wait: 0s\n  group_interval: 1s"},
 	}
+	changes["config.yaml"] = append(changes["config.yaml"], config...)
 	s := newSetup(t, changes)
 	// Prometheus also gets the variant with TLS, as a second job.
 	withTLS := regexp.MustCompile("(?s)```yaml\nscrape_configs:\n(.*?)```").FindStringSubmatch(read(t, guide))[1]

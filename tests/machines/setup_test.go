@@ -29,6 +29,7 @@ type machine struct {
 	*setup
 	root, address string
 	running       map[string]*exec.Cmd // by the name of the service
+	gatewayLog    testutil.Buffer      // of all its starts
 }
 
 // newSetup chooses the ports and creates the certificate.
@@ -55,7 +56,7 @@ func (s *setup) newMachine(number int) *machine {
 	write(s.t, m.path("site.pem"), s.site)
 	write(s.t, m.path("secrets.env"), s.secrets)
 	gateway := harness.Command(nil)
-	script := "#!/bin/sh\nexec env -i '" + strings.Join(append(gateway.Env, gateway.Path), "' '") + `' "$@"`
+	script := "#!/bin/sh\nexec env -i ADMIN_TOKEN=\"$ADMIN_TOKEN\" '" + strings.Join(append(gateway.Env, gateway.Path), "' '") + `' "$@"`
 	if err := os.WriteFile(m.path("gateway"), []byte(script), 0o700); err != nil {
 		s.t.Fatal(err)
 	}
@@ -94,10 +95,16 @@ func (m *machine) adapt(text string) string {
 // root: packages, users and systemctl. [machine.start] starts the programs instead.
 func (m *machine) follow(sections ...string) string {
 	m.t.Helper()
-	script := "export ADDRESS=10.0.0.11\n. ./secrets.env\n"
+	var script string
 	for _, section := range sections {
 		script += strings.Join(harness.CommandBlocks(m.t, guide, section), "")
 	}
+	return m.run(script)
+}
+
+// run is like [machine.follow] for any commands.
+func (m *machine) run(script string) string {
+	script = "export ADDRESS=10.0.0.11 PATH=/usr/local/bin:$PATH\n. ./secrets.env\n" + script
 	cmd := exec.Command("sh", "-ec", m.adapt(needsRoot.ReplaceAllString(script, "")))
 	cmd.Dir = m.root
 	out, err := cmd.CombinedOutput()
@@ -157,8 +164,11 @@ func (m *machine) start(services ...string) {
 	m.t.Helper()
 	for _, service := range services {
 		cmd, port := m.command(service)
-		var log testutil.Buffer
-		cmd.Stdout, cmd.Stderr = &log, &log
+		log := &testutil.Buffer{}
+		if service == "gateway" {
+			log = &m.gatewayLog
+		}
+		cmd.Stdout, cmd.Stderr = log, log
 		if err := cmd.Start(); err != nil {
 			m.t.Fatal(err)
 		}
