@@ -31,13 +31,13 @@ func TestShippedConfigIsValid(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	cfg, err := Parse(text, env())
-	if err != nil {
+	if _, err := Parse(text, env()); err != nil {
 		t.Fatalf("the shipped config.yaml is rejected: %v", err)
 	}
 	// An administrator would turn the login on, so that example is a comment.
 	example := regexp.MustCompile(`tokens: \[\] +# e\.g\.`).ReplaceAllString(string(text), "tokens:")
-	if cfg, err = Parse([]byte(strings.ReplaceAll(example, "sha256:…", "sha256:"+strings.Repeat("0", 64))), env()); err != nil {
+	cfg, err := Parse([]byte(strings.ReplaceAll(example, "sha256:…", "sha256:"+strings.Repeat("0", 64))), env())
+	if err != nil {
 		t.Fatalf("the example of admin.tokens is rejected: %v", err)
 	}
 	documented := map[string]bool{}
