@@ -81,6 +81,14 @@ func TestExitCodes(t *testing.T) {
 	f(1, "-config", valid, "-token", "alice") // there is no secret
 	f(1, "-config", invalid+".missing", "-healthcheck")
 	f(1, "-push", valid, "-to", "127.0.0.1:1")
+	f(0, "-new-admin", "ann@example.com", "-role", "operator")
+	f(1, "-new-admin", "ann", "-role", "root")
+	f(1, "-keys", "-to", "127.0.0.1:1")
+	f(2, "-delete-key", "")
+	f(2, "-add-key", "a", "-delete-key", "a")
+	f(2, "-add-key", "a", "-expires", "soon")
+	f(2, "-add-key", "a", "-claim", "pro")
+	f(2, "-new-key", "a", "-scope", "orders") // the key would not have it
 	f(2, "-nope")
 	f(2, "-check")
 	f(2, "argument")
