@@ -47,6 +47,7 @@ func TestPageBehindSingleSignOn(t *testing.T) {
 		t.Fatal(err)
 	}
 	section := regexp.MustCompile("(?s)```yaml\nadmin:\n(.*?)```").FindSubmatch(guide)[1]
+	section = regexp.MustCompile(`10\.0\.0\.\d+`).ReplaceAll(section, []byte("127.0.0.1"))
 	upstream := harness.StartUpstream(t)
 	text := harness.Config{Routes: []string{`path: "/a", upstream: "` + upstream.URL + `"`}}.YAML()
 	n := harness.Start(t, strings.Replace(text, regexp.MustCompile(`admin: .*`).FindString(text), "admin:\n  port: 0\n"+string(section), 1))
