@@ -2,6 +2,8 @@ package proxy
 
 import (
 	"bufio"
+	"bytes"
+	"io"
 	"sync"
 )
 
@@ -14,6 +16,8 @@ const bufferSize = 16 << 10
 var (
 	readers = sync.Pool{New: func() any { return bufio.NewReaderSize(nil, bufferSize) }}
 	writers = sync.Pool{New: func() any { return bufio.NewWriterSize(nil, bufferSize) }}
+	// largeReaders are for large headers only. In one pool, they would replace all small readers. See TestStreamsDoNotGetLargeBuffers.
+	largeReaders = sync.Pool{New: func() any { return bufio.NewReaderSize(nil, maxResponseHeader) }}
 )
 
 func acquireReader(c *conn) *bufio.Reader {
@@ -22,16 +26,29 @@ func acquireReader(c *conn) *bufio.Reader {
 	return r
 }
 
+// releaseReader returns r to the pool for its size. There is no pool for a reader after [releaseBuffer].
 func releaseReader(r *bufio.Reader) {
-	if r.Size() >= bufferSize { // see releaseBuffer
+	switch r.Size() {
+	case bufferSize:
 		readers.Put(r)
+	case maxResponseHeader:
+		largeReaders.Put(r)
 	}
+}
+
+// growBuffer gives r a buffer for the largest header. What it has already read from c stays in it.
+func growBuffer(r *bufio.Reader, c *conn) {
+	read, _ := r.Peek(r.Buffered()) // does not block
+	other := largeReaders.Get().(*bufio.Reader)
+	other.Reset(io.MultiReader(bytes.NewReader(bytes.Clone(read)), c))
+	*r, *other = *other, *r
+	releaseReader(other)
 }
 
 // releaseBuffer releases the buffer of r, which must be empty. After that, r reads directly from c.
 func releaseBuffer(r *bufio.Reader, c *conn) {
 	if r.Size() >= bufferSize {
-		readers.Put(new(*r))
+		releaseReader(new(*r))
 		*r = *bufio.NewReaderSize(c, 0) // it gets 16 bytes, and larger reads bypass them
 	}
 }

@@ -45,6 +45,33 @@ func TestBodyWithLengthReleasesItsBuffer(t *testing.T) {
 	f("chunked", fmt.Sprintf("Transfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n0\r\n\r\n", len(text), text), true)
 }
 
+// An event stream keeps its buffer for hours. It must not get the large one that another upstream has needed for a header.
+func TestStreamsDoNotGetLargeBuffers(t *testing.T) {
+	t.Parallel()
+	const header = "HTTP/1.1 200 OK\r\nX-Large: %s\r\nContent-Length: %d\r\n\r\n%s"
+	backends := newTestBackends(t, Options{})
+	streams := backends.Upstream(configFor(startTestServer(t, always("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")).url))
+	f := func(bodySize int) {
+		t.Helper()
+		response := fmt.Sprintf(header, strings.Repeat("x", 2*bufferSize), bodySize, strings.Repeat("x", bodySize))
+		large := backends.Upstream(configFor(startTestServer(t, always(response)).url))
+		for range 10 { // a pool does not always return the buffer that it got last
+			first, second := newExchange(t, get("/")), newExchange(t, get("/"))
+			forward(t, large, first)
+			if got := len(first.Response.Body()); got != bodySize {
+				t.Fatalf("got %d bytes, want %d", got, bodySize)
+			}
+			forward(t, streams, second)
+			t.Cleanup(func() { _ = second.Response.CloseBodyStream() })
+			if size := second.Response.BodyStream().(*responseBody).source.(*http1Body).reader.Size(); size != bufferSize {
+				t.Fatalf("the buffer of the stream has %d bytes, want %d", size, bufferSize)
+			}
+		}
+	}
+	f(1)
+	f(2 * maxBufferedBody) // it releases the buffer early
+}
+
 // liveHeap returns the bytes that are in use, without those in pools.
 func liveHeap() int {
 	runtime.GC()

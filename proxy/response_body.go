@@ -74,12 +74,6 @@ func readFinalHead(ex *Exchange, r *bufio.Reader, c *conn) error {
 	return errors.New("too many 1xx responses")
 }
 
-// growBuffer gives r a buffer for the largest header. What it has already read from c stays in it.
-func growBuffer(r *bufio.Reader, c *conn) {
-	read, _ := r.Peek(r.Buffered()) // does not block
-	*r = *bufio.NewReaderSize(io.MultiReader(bytes.NewReader(bytes.Clone(read)), c), maxResponseHeader)
-}
-
 // shouldBuffer reports whether to read the whole body now. That applies to small bodies, and to
 // chunked ones that have already arrived completely.
 func shouldBuffer(size int, r *bufio.Reader) bool {
