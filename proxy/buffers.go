@@ -45,11 +45,12 @@ func growBuffer(r *bufio.Reader, c *conn) {
 	releaseReader(other)
 }
 
-// releaseBuffer releases the buffer of r, which must be empty. After that, r reads directly from c.
+// releaseBuffer returns the buffer of r to its pool. The buffer must be empty. r stays usable, and then reads directly from c.
+// It changes r in place, because the body stream of fasthttp points to it.
 func releaseBuffer(r *bufio.Reader, c *conn) {
 	if r.Size() >= bufferSize {
 		releaseReader(new(*r))
-		*r = *bufio.NewReaderSize(c, 0) // it gets 16 bytes, and larger reads bypass them
+		*r = *bufio.NewReaderSize(c, 0) // bufio's smallest buffer has 16 bytes, and larger reads bypass it
 	}
 }
 

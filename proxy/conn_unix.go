@@ -39,13 +39,16 @@ func isNotReady(err error) bool {
 
 // requestWrite is the state of writeAndWait.
 type requestWrite struct {
-	request *fasthttp.Request // nil: it was handled
+	request *fasthttp.Request // nil once writeOnce has run
 	err     error
 	write   func(fd uintptr) bool
 }
 
-// writeAndWait checks that the connection is idle, writes a request without a body stream, and waits for the response. Without the wait, the
-// first read would come too early and be a wasted system call. This saves 5 % of the CPU time of a request. And the wait needs no buffer.
+// writeAndWait checks that the connection is idle, writes a request, and waits until the response begins to arrive. The request must not have
+// a body stream. With TLS, it only writes.
+//
+// An ordinary read right after the write would find nothing. Avoiding that system call saves 5 % of the CPU time of a request.
+// The request also needs no read buffer while it waits.
 func (c *conn) writeAndWait(request *fasthttp.Request) error {
 	if c.isTLS || c.raw == nil {
 		return c.writeRequest(request)
@@ -56,15 +59,17 @@ func (c *conn) writeAndWait(request *fasthttp.Request) error {
 	}
 	r.request = request
 	err := c.raw.Read(r.write)
-	if r.request != nil {
+	if r.request != nil { // writeOnce has not run: the connection is closed, or the deadline has passed
 		r.request = nil
 		return err
 	}
-	return r.err // an error while waiting, such as a timeout, is also that of the next read
+	return r.err // if the wait has failed, for example with a timeout, the caller's read fails in the same way
 }
 
-// writeOnce is called at once, and again when something has arrived. It returns false to wait for that. The write belongs between
-// the check and the wait: then the response cannot arrive unnoticed.
+// writeOnce is the callback for [syscall.RawConn.Read]. The first call writes the request, and returns false to wait for input. The second
+// call ends the wait.
+//
+// The write must be inside the callback. RawConn.Read forgets earlier input when it starts, so it would miss a fast response and time out.
 func (c *conn) writeOnce(fd uintptr) bool {
 	r := &c.request
 	request := r.request

@@ -276,7 +276,7 @@ func (b *http1Body) Read(p []byte) (int, error) {
 	b.wasRead = true
 	n, err := b.parsed.BodyStream().Read(p)
 	if b.reader.Buffered() == 0 && b.parsed.Header.ContentLength() >= 0 {
-		releaseBuffer(b.reader, b.conn) // there are no chunks to parse, and a slow client would keep it for long
+		releaseBuffer(b.reader, b.conn) // only chunks need the buffer, and a slow client would hold it for a long time
 	}
 	return n, err
 }

@@ -17,16 +17,16 @@ const socketCopySize = 64 << 10
 //nolint:gochecknoglobals // a pool is shared by nature
 var socketCopyBuffers = sync.Pool{New: func() any { return new([socketCopySize]byte) }}
 
-// socketCopy copies a download that has no pipe. It has no buffer while it waits for the upstream or the client, so thousands of downloads
-// share a few large buffers. For that, it removes bytes from the socket of the upstream only after the client's socket has accepted them.
+// socketCopy copies a download when no pipe is free, see maxPipes. It holds no buffer while it waits, so thousands of downloads share a few.
+// That works because it only peeks at the upstream's socket. It removes bytes there after the client's socket has accepted them.
 //
-// Example: it peeks at 64 KiB, and can write 20. It discards these 20. The other 44 stay in the kernel until the client is ready.
+// Example: it peeks at 64 KiB, and the client accepts 20 KiB. It discards these 20 KiB. The other 44 KiB stay in the kernel for the next peek.
 type socketCopy struct {
 	download *splicedBody
 	writeRaw func(func(uintptr) bool) error
-	tryWrite func(client uintptr) bool // onWritable, which would otherwise be allocated for each part
+	tryWrite func(client uintptr) bool // onWritable, stored to avoid an allocation for each write
 
-	upstream          uintptr // the socket, while onReadable is running
+	upstream          uintptr // file descriptor; valid only while onReadable is running
 	readErr, writeErr error
 }
 
@@ -40,6 +40,7 @@ func (s *splicedBody) sendWithoutPipe(writeRaw func(func(uintptr) bool) error) e
 	c := &socketCopy{download: s, writeRaw: writeRaw}
 	c.tryWrite = c.onWritable
 	for onReadable := c.onReadable; s.left > 0 && c.writeErr == nil; {
+		// Each part gets a new deadline, so the time that a slow client takes does not count against the upstream.
 		_ = upstream.renewReadDeadline() // if the connection is closed, the read fails too
 		if err := upstream.raw.Read(onReadable); err != nil || c.readErr != nil {
 			return s.body.brokeOff(cmp.Or(err, c.readErr))
@@ -51,7 +52,7 @@ func (s *splicedBody) sendWithoutPipe(writeRaw func(func(uintptr) bool) error) e
 // sendBuffered sends the part of the body that was read together with the header.
 func (s *splicedBody) sendBuffered(writeRaw func(func(uintptr) bool) error) error {
 	for reader := s.source.reader; reader.Buffered() > 0; {
-		early, _ := reader.Peek(reader.Buffered()) // does not block, and is less than minSpliced
+		early, _ := reader.Peek(reader.Buffered()) // does not block. No buffer holds minSpliced bytes, so all of this is body
 		sent, err := whenReady(writeRaw, func(client int) (int, error) { return rawsock.Write(uintptr(client), early) })
 		if s.count(sent); err != nil {
 			return err
@@ -66,7 +67,7 @@ func (s *splicedBody) count(sent int) {
 	s.left -= int64(sent)
 }
 
-// onReadable copies one part. It returns false to wait for the upstream.
+// onReadable copies one part, and waits for the client if necessary. It returns false to wait for the upstream.
 func (c *socketCopy) onReadable(upstream uintptr) (isDone bool) {
 	c.upstream, c.readErr = upstream, nil
 	if err := c.writeRaw(c.tryWrite); err != nil {
@@ -94,7 +95,7 @@ func (c *socketCopy) onWritable(client uintptr) (isDone bool) {
 	}
 	c.download.count(sent)
 	if n, _ := rawsock.Discard(c.upstream, buffer[:sent]); n < sent {
-		c.readErr = io.ErrUnexpectedEOF // never EAGAIN, or the client would get these bytes twice
+		c.readErr = io.ErrUnexpectedEOF // a retry would send these bytes to the client twice
 	}
 	return true
 }

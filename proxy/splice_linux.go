@@ -103,7 +103,8 @@ func (s *splicedBody) sendThrough(pipe [2]int, writeRaw func(func(uintptr) bool)
 	return nil
 }
 
-// fill moves the next part of the body into an empty pipe. If it has only read that part, it returns 0 and no error.
+// fill moves the next part of the body into an empty pipe. It returns 0 and no error if it had to read that part into the buffer instead.
+// The next call then moves it.
 func (s *splicedBody) fill(pipe int) (int, error) {
 	c, reader, most := s.source.conn, s.source.reader, int(min(s.left, pipeSize))
 	if early, _ := reader.Peek(min(reader.Buffered(), most)); len(early) > 0 { // it was read together with the header

@@ -66,7 +66,9 @@ func readCredentials(h *fasthttp.RequestHeader, cookie string) (auth.Credentials
 }
 
 // headersToRemove returns the names of headers that the upstream must not receive from the client. They include every header with an API key of the
-// gateway, also on routes without authentication. Other keys may be those of the upstream, so adding the first key must not remove them.
+// gateway, also on routes without authentication.
+//
+// An unknown X-API-Key may be meant for the upstream. It is only removed if the configuration has api_keys. So POST /keys cannot break such a route.
 func (req *request) headersToRemove(removesToken bool) []string {
 	s := req.snapshot
 	removesToken = removesToken || req.hasBearerAPIKey()

@@ -80,8 +80,8 @@ func (req *request) refuseAddress(denied limiter.Decision) {
 	}
 }
 
-// loggedKey returns the key of the bucket that has rejected the request. A header can contain an API key, a cookie or a password, so a
-// fingerprint replaces its value. Its seed is random. Otherwise, whoever reads the log could try passwords until one has this fingerprint.
+// loggedKey returns the key of the bucket that has rejected the request. It replaces header values by fingerprints, because they can be API
+// keys, cookies or passwords. Fingerprints use a random seed, so that readers of the log cannot test guessed passwords against them.
 func (req *request) loggedKey() string {
 	denied := &req.outcome.denied
 	if !slices.ContainsFunc(denied.keys, func(key limitKey) bool { return key.scope == limiter.ScopeHeader }) {

@@ -50,7 +50,7 @@ func isSecretHeader(name string) bool {
 	return slices.ContainsFunc([]string{"authorization", "cookie", "key", "token", "secret", "session", "password", "jwt"}, isPart)
 }
 
-// hideSecret returns what stands for credentials in the key of a bucket. Viewers, the audit log and Redis see these keys.
+// hideSecret returns the hash that replaces credentials in the key of a bucket. These keys appear on the admin port, in the audit log and in Redis.
 func hideSecret(value []byte) string {
 	sum := sha256.Sum256(value)
 	return string(hex.AppendEncode(append(make([]byte, 0, 64), "hash:"...), sum[:16]))

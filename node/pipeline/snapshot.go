@@ -42,10 +42,10 @@ type Snapshot struct {
 	planClaim   int      // index of that one
 
 	identityHeaders []string // the gateway sets these, so clients may not
-	privateHeaders  []string // the same, and X-API-Key if the configuration has keys
-	tokenHeaders    []string // the same and Authorization, if upstreams must not see it
+	privateHeaders  []string // identityHeaders, and X-API-Key if the configuration has keys
+	tokenHeaders    []string // privateHeaders and Authorization
 	keyHeaders      []string // identityHeaders and X-API-Key
-	secretHeaders   []string // the same and Authorization
+	secretHeaders   []string // keyHeaders and Authorization
 
 	refusals *serverRefusals
 	cors     *cors
