@@ -56,10 +56,10 @@ func TestRoles(t *testing.T) {
 	s := startTeam(t, func() *Access { return access })
 	tooLarge := strings.Repeat("x", 2<<20) // so nothing is changed
 	needs := map[Role][]string{
-		Viewer: {"GET /", "GET /whoami", "GET /cluster", "GET /config", "GET /keys", "GET /limits/a", "GET /auth/revocations", "HEAD /events"},
+		Viewer: {"GET /", "GET /whoami", "GET /cluster", "GET /keys", "GET /limits/a", "GET /auth/revocations", "HEAD /events"},
 		Operator: {
 			"POST /cluster/breakers", "POST /limits/a", "POST /cache/purge", "POST /auth/revocations", "DELETE /auth/revocations",
-			"GET /debug/pprof/", "GET /debug/pprof/heap", "GET /debug/pprof/cmdline", "GET /debug/pprof/profile?seconds=99",
+			"GET /config", "GET /debug/pprof/", "GET /debug/pprof/heap", "GET /debug/pprof/cmdline", "GET /debug/pprof/profile?seconds=99",
 		},
 		Admin: {"POST /cluster/config", "POST /cluster/rollback", "POST /keys", "DELETE /keys/a"},
 	}
