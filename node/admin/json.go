@@ -53,6 +53,10 @@ func (s *Server) serveJSON(value func() any) http.HandlerFunc {
 		case <-r.Context().Done(): // the client has disconnected
 			return
 		}
+		if s.auth.authenticate(r) != personOf(r) { // the wait can take minutes, see TestRemovedPersonGetsNoResponseThatHasWaited
+			http.Error(w, "the login has ended", http.StatusUnauthorized)
+			return
+		}
 		_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(responseTimeout)) // net/http supports it
 		s.writeJSON(w, http.StatusOK, value())
 	}

@@ -55,3 +55,25 @@ func TestSlowReaderKeepsFewResponsesInMemory(t *testing.T) {
 		time.Sleep(48 * time.Hour) // until all have ended
 	})
 }
+
+// A client can make its requests wait for many minutes, by not reading the responses before them.
+func TestRemovedPersonGetsNoResponseThatHasWaited(t *testing.T) {
+	t.Parallel()
+	var access atomic.Pointer[Access]
+	access.Store(team())
+	s := startWith(t, Options{Access: access.Load, Cluster: func() any { return nil }})
+	synctest.Test(t, func(t *testing.T) {
+		s.auth.guesses = newGuesses() // its channels must belong to this bubble
+		for range maxResponses {
+			req := httptest.NewRequest(http.MethodGet, "http://127.0.0.1/cluster", nil)
+			req.Header.Set("Authorization", "Bearer operator")
+			go s.http.Handler.ServeHTTP(&stalledClient{ResponseRecorder: httptest.NewRecorder()}, req)
+		}
+		synctest.Wait()
+		time.AfterFunc(time.Second, func() { access.Store(&Access{Tokens: team().Tokens[:1]}) })
+		if got := sendFrom(s, "192.0.2.9", "GET /config", "", "Authorization: Bearer operator"); got.Code != http.StatusUnauthorized {
+			t.Errorf("got %d %s, want 401", got.Code, got.Body)
+		}
+		time.Sleep(time.Minute) // until all have ended
+	})
+}
