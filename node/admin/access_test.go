@@ -199,7 +199,7 @@ func TestRemovedPersonCannotFinishARequest(t *testing.T) {
 	t.Parallel()
 	access := team()
 	s := startTeam(t, func() *Access { return access })
-	for _, path := range []string{"/keys", "/cluster/rollback"} { // without Options.Rollback, the second one would panic
+	for _, path := range []string{"/keys", "/cluster/breakers", "/cluster/rollback"} { // without Options.Rollback, the last one would panic
 		access = team()
 		removeAdmin := onRead(func() { access = &Access{Tokens: team().Tokens[:1]} })
 		req := httptest.NewRequest(http.MethodPost, "http://127.0.0.1"+path, io.MultiReader(removeAdmin, strings.NewReader(`{"name": "late"}`)))

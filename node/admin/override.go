@@ -33,8 +33,12 @@ func (o Override) String() string {
 // override responds to POST /cluster/breakers.
 func (s *Server) override(w http.ResponseWriter, r *http.Request) {
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxRequestBytes))
-	if err != nil {
+	if _, isTooLarge := errors.AsType[*http.MaxBytesError](err); isTooLarge {
 		s.reject(w, http.StatusRequestEntityTooLarge, fieldError{"", fmt.Sprintf("body must be at most %d bytes", maxRequestBytes)})
+		return
+	}
+	if err != nil {
+		s.reject(w, http.StatusBadRequest, fieldError{"", "cannot read the body: " + err.Error()})
 		return
 	}
 	o, errs := parseOverride(body)
