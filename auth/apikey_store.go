@@ -211,7 +211,7 @@ func (s *KeyStore) MarshalBinary() ([]byte, error) {
 
 // Merge adds the keys and withdrawals of another node.
 func (s *KeyStore) Merge(message []byte) error {
-	if len(message) > concurrentBytes { // a large full state is mostly equal, and comparing is 20 times faster than decoding
+	if len(message) > concurrentBytes { // a large full state is mostly equal, and comparing is cheaper than decoding
 		if own, _ := s.MarshalBinary(); bytes.Equal(own, message) {
 			return nil
 		}
