@@ -10,6 +10,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
@@ -252,6 +253,54 @@ routes:
 	if got := c.n.Get("/users/all", ann...).Status; got != 429 {
 		t.Errorf("a stored page above the limit: got status %d, want 429", got)
 	}
+}
+
+// An upstream that lists a credential in Vary means "for this user". It cannot know in which header the gateway has found the user.
+func TestCacheVariesByUser(t *testing.T) {
+	t.Parallel()
+	service := startAuthService(t, func(w http.ResponseWriter, r *http.Request) { w.Header().Set("X-Shop", r.Header.Get("Cookie")) })
+	const public = "Cache-Control: public, max-age=60|Vary: "
+	c := startCacheClient(t, `
+jwt: {secret: "`+harness.Secret+`", cookie: token, forward_claims: {tenant: X-Tenant}}
+api_keys: [{name: ann, hash: "`+keyHash("key-of-ann-key-of-ann")+`"}, {name: bob, hash: "`+keyHash("key-of-bob-key-of-bob")+`"}]
+routes:
+  - {path: "/service", upstream: "${UPSTREAM}", cache: {}, forward_auth: {url: "`+service+`", timeout_ms: 60000, response_headers: [X-Shop]}}
+  - {path: "/*", upstream: "${UPSTREAM}", auth_optional: true, cache: {}}
+`, map[string]string{
+		"/authorization": public + "Authorization", "/key": public + "x-api-key", "/cookie": public + "Cookie", "/tenant": public + "X-Tenant",
+		"/language": public + "Accept-Language", "/service": public + "Authorization",
+	})
+	pages := 0
+	f := func(name string, isShared bool, path string, first, second []string) {
+		t.Helper()
+		pages++
+		path += "?" + strconv.Itoa(pages)
+		a, b, again := c.n.Get(path, first...), c.n.Get(path, second...), c.n.Get(path, first...)
+		if a.Status != 200 || b.Status != 200 || (a.Body == b.Body) != isShared {
+			t.Errorf("%s: got %d %s, then %d %s; want the same response: %t", name, a.Status, a.Body, b.Status, b.Body, isShared)
+		}
+		if again.Body != a.Body {
+			t.Errorf("%s: the first client got %s, and later %s; want its stored response", name, a.Body, again.Body)
+		}
+	}
+	ann, bob := []string{"X-API-Key", "key-of-ann-key-of-ann"}, []string{"X-API-Key", "key-of-bob-key-of-bob"}
+	token := func(user, tenant string) string {
+		claims := map[string]any{"iss": "api-gateway", "sub": user, "tenant": tenant, "exp": time.Now().Add(time.Hour).Unix()}
+		return harness.SignToken(t, "HS256", harness.Secret, claims)
+	}
+	bearer := func(token string, more ...string) []string { return append(more, "Authorization", "Bearer "+token) }
+	f("API keys", false, "/authorization", ann, bob)
+	f("a key, then nobody", false, "/authorization", ann, nil)
+	f("nobody, then a key", false, "/authorization", nil, ann)
+	f("keys as bearer tokens", false, "/key", bearer(ann[1]), bearer(bob[1]))
+	f("tokens in cookies", false, "/authorization", []string{"Cookie", "token=" + token("ann", "a")}, []string{"Cookie", "token=" + token("bob", "a")})
+	f("the same cookie beside other keys", false, "/cookie", append(ann, "Cookie", "a=1"), append(bob, "Cookie", "a=1"))
+	f("one user in two tenants", false, "/cookie", bearer(token("ann", "a")), bearer(token("ann", "b")))
+	f("nobody, then a tenant", false, "/tenant", nil, bearer(token("ann", "a")))
+	f("a forged tenant", false, "/tenant", bearer(token("ann", "a"), "X-Tenant", "a"), bearer(token("bob", "b"), "X-Tenant", "a"))
+	f("headers of an authorization service", false, "/service", []string{"Cookie", "a"}, []string{"Cookie", "b"})
+	f("visitors", true, "/authorization", nil, []string{"Cookie", "statistics=1"})
+	f("a page for all users", true, "/language", ann, bob)
 }
 
 // A trusted proxy passes on what its clients send. Applications build links from such headers, so others must not get the same response.

@@ -69,7 +69,7 @@ func (req *request) describeToCache(fetch **cacheFetch) *cache.Request {
 	lookup := &cache.Request{
 		HTTP: &req.ctx.Request, Scheme: req.scheme(), Host: req.host, Path: req.path, Route: req.route.cacheID + req.changedByMiddleware(),
 		IsProxied: req.client.isProxied, IsAuthenticated: req.client.principal.User != "" || req.route.access.authService != nil,
-		Policy: req.route.cache, Client: req.snapshot.LimitAddr(req.client.ip), MaxWait: req.route.timeout,
+		Identity: req.cacheIdentity(), Policy: req.route.cache, Client: req.snapshot.LimitAddr(req.client.ip), MaxWait: req.route.timeout,
 		NewFetcher: func(request *fasthttp.Request, response *fasthttp.Response) cache.Fetcher {
 			f := &cacheFetch{pipeline: req.pipeline, ctx: req.span.Context(), upstream: req.route.upstream, done: make(chan struct{})}
 			req.describe(&f.exchange, request, response)
@@ -82,6 +82,28 @@ func (req *request) describeToCache(fetch **cacheFetch) *cache.Request {
 		lookup.Interim = req
 	}
 	return lookup
+}
+
+// cacheIdentity returns the value for [cache.Request.Identity]. It is empty for visitors.
+func (req *request) cacheIdentity() string {
+	if req.route.cache == nil {
+		return "" // nothing is stored
+	}
+	var stack [256]byte
+	identity := stack[:0]
+	add := func(name, value string) {
+		if value != "" {
+			identity = append(append(append(append(identity, name...), '='), value...), '\n')
+		}
+	}
+	for _, h := range req.client.principal.Headers {
+		add(h.Name, h.Value)
+	}
+	for _, h := range req.service.Headers {
+		add(h.Name, h.Value)
+	}
+	add("", req.client.principal.User)
+	return string(identity)
 }
 
 // cacheFetch is a request to the upstream that does not end with its client, because others wait for the response.
@@ -184,8 +206,10 @@ func (b *watchedBody) passTrailers() {
 	}
 }
 
-func newCachePolicy(route string, c *config.Cache) *cache.Policy {
-	return &cache.Policy{Route: route, StaleIfError: time.Duration(c.StaleIfErrorS) * time.Second, MaxBody: c.MaxBodyBytes, Vary: c.Vary}
+func newCachePolicy(route string, c *config.Cache, identityHeaders []string) *cache.Policy {
+	return &cache.Policy{
+		Route: route, StaleIfError: time.Duration(c.StaleIfErrorS) * time.Second, MaxBody: c.MaxBodyBytes, Vary: c.Vary, IdentityHeaders: identityHeaders,
+	}
 }
 
 // newCacheID returns a value that changes with everything that decides what the upstream receives. It is a hash, because request headers can

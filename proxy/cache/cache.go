@@ -180,7 +180,7 @@ func (r *resource) find(req *requestInfo, h *fasthttp.RequestHeader) *entry {
 	var variant []byte
 	for _, e := range r.variants {
 		if variant == nil || !slices.Equal(vary, e.vary) {
-			vary, variant = e.vary, appendVariant(append(append(stack[:0], req.route...), '\n'), e.vary, h)
+			vary, variant = e.vary, req.appendVariant(stack[:0], e.vary, h)
 		}
 		if string(variant) == e.variant && (e.isShared || !req.hasCredentials) {
 			return e

@@ -23,7 +23,7 @@
 //
 // newEntry decides that, and names the reason if a response is not stored. Responses without a lifetime are stored too, but they only replace
 // errors, and nobody else gets them. If a request has credentials, the response must say public, s-maxage or must-revalidate. That holds for
-// storing and for using it.
+// storing and for using it. If such a response lists a credential in Vary, each user gets a variant of their own.
 //
 // # Stale responses
 //

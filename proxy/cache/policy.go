@@ -17,6 +17,8 @@ type Policy struct {
 	MaxBody      int // larger bodies are not stored; in bytes
 	// Vary lists request headers that select a variant, for upstreams that forget to send Vary.
 	Vary []string
+	// IdentityHeaders are those with which the gateway tells the upstream about the user, in canonical spelling.
+	IdentityHeaders []string
 }
 
 // These are the reasons why a response is not stored. They are the detail in Cache-Status.
@@ -65,7 +67,7 @@ func newEntry(req *requestInfo, selecting *fasthttp.RequestHeader, h *fasthttp.R
 	}
 	e := &entry{
 		route: req.policy.Route, receivedAt: now, initialAge: initialAge(h, sentAt, now), lifetime: lifetime, isShared: isShared,
-		vary: vary, variant: string(appendVariant([]byte(req.route+"\n"), vary, selecting)),
+		vary: vary, variant: string(req.appendVariant(nil, vary, selecting)),
 	}
 	e.setStaleTimes(&d, req.policy)
 	switch {
@@ -162,5 +164,8 @@ func varyOf(p *Policy, selecting *fasthttp.RequestHeader, h *fasthttp.ResponseHe
 		names = append(names, fasthttp.HeaderAcceptEncoding)
 	}
 	slices.Sort(names)
+	if slices.ContainsFunc(names, p.namesUser) {
+		names = append(names, varyIdentity)
+	}
 	return slices.Compact(names), isAny
 }

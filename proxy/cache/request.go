@@ -23,7 +23,10 @@ type Request struct {
 	// IsAuthenticated means that the gateway knows the user, or has asked another service about the request. The cache recognizes the usual
 	// headers for credentials itself.
 	IsAuthenticated bool
-	Policy          *Policy
+	// Identity is the user, with all that the gateway tells the upstream about them. If Vary lists a credential or one of
+	// [Policy.IdentityHeaders], only requests with the same Identity get the response.
+	Identity string
+	Policy   *Policy
 	// Client is the address under which the memory for large bodies is counted. Each can have a quarter of it.
 	Client netip.Addr
 	// MaxWait is how long the client waits for the response to somebody else.
@@ -46,6 +49,7 @@ type Request struct {
 type requestInfo struct {
 	id             urlID
 	path, route    string
+	identity       string
 	policy         *Policy
 	client         netip.Addr
 	hasCredentials bool
@@ -92,7 +96,7 @@ func (r *Request) setBodyStream(resp *fasthttp.Response, body Body, size int) {
 func (r *Request) prepare() {
 	names := readHeaderNames(r)
 	r.requestInfo = requestInfo{
-		id: r.urlID(names.forwarded), path: r.Path, route: r.Route, policy: r.Policy, client: r.Client,
+		id: r.urlID(names.forwarded), path: r.Path, route: r.Route, identity: r.Identity, policy: r.Policy, client: r.Client,
 		hasCredentials: r.IsAuthenticated || names.hasCredentials,
 	}
 	r.mustBypass, r.isUnshared, r.stale = names.mustBypass, false, nil

@@ -40,12 +40,25 @@ func dependsOnGateway(names []string, client, upstream *fasthttp.RequestHeader) 
 	return false
 }
 
-// appendVariant appends the values of the named headers, in a form that is equal for requests that select the same variant.
-func appendVariant(b []byte, names []string, h *fasthttp.RequestHeader) []byte {
+// varyIdentity stands for [Request.Identity] in a list of header names. It is the last one, because its value can have several lines.
+const varyIdentity = ":identity"
+
+// namesUser reports whether a response that varies by this header is meant for one user. Comparing the header is not enough: an upstream that
+// lists Authorization does not know that the gateway has found the user in X-API-Key. See TestCacheVariesByUser.
+func (p *Policy) namesUser(name string) bool {
+	return isCredential(appendLower(nil, []byte(name))) || slices.Contains(p.IdentityHeaders, name)
+}
+
+// appendVariant appends the route and the values of the named headers, in a form that is equal for requests that select the same variant.
+func (r *requestInfo) appendVariant(b []byte, names []string, h *fasthttp.RequestHeader) []byte {
+	b = append(append(b, r.route...), '\n')
 	for _, name := range names {
-		if name == fasthttp.HeaderAcceptEncoding {
+		switch name {
+		case varyIdentity:
+			b = append(b, r.identity...)
+		case fasthttp.HeaderAcceptEncoding:
 			b = appendEncodings(b, h)
-		} else {
+		default:
 			b = appendValues(b, name, h)
 		}
 		b = append(b, '\n')

@@ -139,12 +139,12 @@ func (c *Cache) newFetch(req *Request, old *entry, waitKey string, now time.Time
 
 // waitKey is equal for requests that can wait for each other. If responses to the URL are known, it includes the headers that select a variant.
 func (r *Request) waitKey(stored *resource, h *fasthttp.RequestHeader) string {
-	id := r.markID()
-	key := append(append(id[:], r.Route...), '\n')
+	var vary []string
 	if stored != nil && len(stored.variants) > 0 {
-		key = appendVariant(key, stored.variants[0].vary, h)
+		vary = stored.variants[0].vary
 	}
-	return string(key)
+	id := r.markID()
+	return string(r.appendVariant(id[:], vary, h))
 }
 
 // respondFirst responds to the client that has caused a fetch.
