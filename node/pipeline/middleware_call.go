@@ -8,6 +8,8 @@ import (
 	"net"
 	"net/netip"
 	"runtime"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -222,9 +224,15 @@ func (call *middlewareCall) prepareForwarding() error {
 	call.headers = keptHeaders(&call.copy.Response.Header)
 
 	original := &req.ctx.Request
-	from.Header.CopyTo(&to.Header)
-	proxy.RemoveAliases(&to.Header)
-	keepCookies(&original.Header, &to.Header)
+	proxy.RemoveAliases(&from.Header)
+	// CopyTo would also copy that fasthttp has parsed the cookies. Then PeekAll would not find those of setCookies, but the upstream would get
+	// them. See TestFunctionsHideNoCookies.
+	for name, value := range from.Header.All() {
+		if string(name) != fasthttp.HeaderCookie {
+			to.Header.AddBytesKV(name, value)
+		}
+	}
+	setCookies(&to.Header, cookiesToForward(&original.Header, &from.Header))
 	to.Header.SetMethodBytes(original.Header.Method())
 	to.SetRequestURIBytes(original.Header.RequestURI())
 	to.Header.SetHostBytes(original.Header.Host())
@@ -235,18 +243,19 @@ func (call *middlewareCall) prepareForwarding() error {
 	return nil
 }
 
-// keepCookies forwards the cookies of the client unchanged, unless a function has changed them. When a function reads a cookie, fasthttp
+// cookiesToForward returns the cookies as the client has sent them, unless a function has changed them. When a function reads a cookie, fasthttp
 // parses them all, and loses what it does not understand, such as JSON.
-func keepCookies(original, to *fasthttp.RequestHeader) {
-	cookies := bytes.Join(original.PeekAll(fasthttp.HeaderCookie), []byte("; "))
-	if len(cookies) == 0 {
-		return
+func cookiesToForward(original, afterFunctions *fasthttp.RequestHeader) []byte {
+	sent, now := bytes.Join(original.PeekAll(fasthttp.HeaderCookie), []byte("; ")), afterFunctions.Peek(fasthttp.HeaderCookie)
+	if len(sent) == 0 {
+		return now
 	}
 	var parsed fasthttp.RequestHeader
-	parsed.SetBytesV(fasthttp.HeaderCookie, cookies)
-	if bytes.Equal(parsed.Peek(fasthttp.HeaderCookie), to.Peek(fasthttp.HeaderCookie)) {
-		setCookies(to, cookies)
+	parsed.SetBytesV(fasthttp.HeaderCookie, sent)
+	if bytes.Equal(parsed.Peek(fasthttp.HeaderCookie), now) {
+		return sent
 	}
+	return now
 }
 
 // setForwardedBody forwards the body of the client, unless a function has replaced it. Fiber changes the parts of forms when it
@@ -270,19 +279,29 @@ func (call *middlewareCall) setForwardedBody() (isReplaced bool) {
 	return false
 }
 
-// changedHeaders returns the request headers that functions have set, changed or removed.
+// changedHeaders returns the request headers that functions have added, changed or removed, each with all its values. Comparing single lines
+// would let a client pass off one of its own as the change of a function, see TestCacheKeyHasChangesOfFunctions.
 func (call *middlewareCall) changedHeaders() string {
-	var changed []byte
-	now := &call.copy.Request.Header
-	for name, value := range now.All() {
-		if !bytes.Equal(call.original.PeekBytes(name), value) {
-			changed = append(append(append(append(changed, '\n'), name...), '='), value...)
+	before, after := linesByName(&call.original), linesByName(&call.copy.Request.Header)
+	var changed []string
+	for name, lines := range after {
+		if lines != before[name] {
+			changed = append(changed, lines)
 		}
 	}
-	for name := range call.original.All() {
-		if len(now.PeekBytes(name)) == 0 {
-			changed = append(append(changed, '\n'), name...)
+	for name := range before {
+		if after[name] == "" {
+			changed = append(changed, "\n"+name)
 		}
 	}
-	return string(changed)
+	slices.Sort(changed)
+	return strings.Join(changed, "")
+}
+
+func linesByName(h *fasthttp.RequestHeader) map[string]string {
+	lines := make(map[string]string, h.Len())
+	for name, value := range h.All() {
+		lines[string(name)] += "\n" + string(name) + "=" + string(value)
+	}
+	return lines
 }
