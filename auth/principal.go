@@ -18,6 +18,8 @@ import (
 type Principal struct {
 	// User is the value of the user claim. It is never empty.
 	User string
+	// Issuer is the name of the issuer. Two of them can have users with the same name.
+	Issuer string
 	// Headers are the forwarded claims, sorted by claim.
 	Headers []Header
 
@@ -69,7 +71,7 @@ func (v *Verifier) principalOf(claims map[string]any, settings *issuer, issuerNa
 	if user == "" {
 		return Principal{}, fmt.Errorf("%w: claim %q is missing or names no user", ErrInvalid, settings.userClaim)
 	}
-	p := Principal{User: user}
+	p := Principal{User: user, Issuer: issuerName}
 	for _, name := range v.claimNames {
 		text, _ := scalarText(claims[name])
 		p.claimValues = append(p.claimValues, text)

@@ -10,7 +10,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
@@ -255,54 +254,6 @@ routes:
 	}
 }
 
-// An upstream that lists a credential in Vary means "for this user". It cannot know in which header the gateway has found the user.
-func TestCacheVariesByUser(t *testing.T) {
-	t.Parallel()
-	service := startAuthService(t, func(w http.ResponseWriter, r *http.Request) { w.Header().Set("X-Shop", r.Header.Get("Cookie")) })
-	const public = "Cache-Control: public, max-age=60|Vary: "
-	c := startCacheClient(t, `
-jwt: {secret: "`+harness.Secret+`", cookie: token, forward_claims: {tenant: X-Tenant}}
-api_keys: [{name: ann, hash: "`+keyHash("key-of-ann-key-of-ann")+`"}, {name: bob, hash: "`+keyHash("key-of-bob-key-of-bob")+`"}]
-routes:
-  - {path: "/service", upstream: "${UPSTREAM}", cache: {}, forward_auth: {url: "`+service+`", timeout_ms: 60000, response_headers: [X-Shop]}}
-  - {path: "/*", upstream: "${UPSTREAM}", auth_optional: true, cache: {}}
-`, map[string]string{
-		"/authorization": public + "Authorization", "/key": public + "x-api-key", "/cookie": public + "Cookie", "/tenant": public + "X-Tenant",
-		"/language": public + "Accept-Language", "/service": public + "Authorization",
-	})
-	pages := 0
-	f := func(name string, isShared bool, path string, first, second []string) {
-		t.Helper()
-		pages++
-		path += "?" + strconv.Itoa(pages)
-		a, b, again := c.n.Get(path, first...), c.n.Get(path, second...), c.n.Get(path, first...)
-		if a.Status != 200 || b.Status != 200 || (a.Body == b.Body) != isShared {
-			t.Errorf("%s: got %d %s, then %d %s; want the same response: %t", name, a.Status, a.Body, b.Status, b.Body, isShared)
-		}
-		if again.Body != a.Body {
-			t.Errorf("%s: the first client got %s, and later %s; want its stored response", name, a.Body, again.Body)
-		}
-	}
-	ann, bob := []string{"X-API-Key", "key-of-ann-key-of-ann"}, []string{"X-API-Key", "key-of-bob-key-of-bob"}
-	token := func(user, tenant string) string {
-		claims := map[string]any{"iss": "api-gateway", "sub": user, "tenant": tenant, "exp": time.Now().Add(time.Hour).Unix()}
-		return harness.SignToken(t, "HS256", harness.Secret, claims)
-	}
-	bearer := func(token string, more ...string) []string { return append(more, "Authorization", "Bearer "+token) }
-	f("API keys", false, "/authorization", ann, bob)
-	f("a key, then nobody", false, "/authorization", ann, nil)
-	f("nobody, then a key", false, "/authorization", nil, ann)
-	f("keys as bearer tokens", false, "/key", bearer(ann[1]), bearer(bob[1]))
-	f("tokens in cookies", false, "/authorization", []string{"Cookie", "token=" + token("ann", "a")}, []string{"Cookie", "token=" + token("bob", "a")})
-	f("the same cookie beside other keys", false, "/cookie", append(ann, "Cookie", "a=1"), append(bob, "Cookie", "a=1"))
-	f("one user in two tenants", false, "/cookie", bearer(token("ann", "a")), bearer(token("ann", "b")))
-	f("nobody, then a tenant", false, "/tenant", nil, bearer(token("ann", "a")))
-	f("a forged tenant", false, "/tenant", bearer(token("ann", "a"), "X-Tenant", "a"), bearer(token("bob", "b"), "X-Tenant", "a"))
-	f("headers of an authorization service", false, "/service", []string{"Cookie", "a"}, []string{"Cookie", "b"})
-	f("visitors", true, "/authorization", nil, []string{"Cookie", "statistics=1"})
-	f("a page for all users", true, "/language", ann, bob)
-}
-
 // A trusted proxy passes on what its clients send. Applications build links from such headers, so others must not get the same response.
 func TestCacheBehindTrustedProxy(t *testing.T) {
 	t.Parallel()
@@ -326,6 +277,43 @@ func TestCacheBehindTrustedProxy(t *testing.T) {
 	n.Get("/page", "X-Forwarded-Server", "proxy")
 	if status := n.Get("/page", "X-Forwarded-Server", "proxy").Header.Get("Cache-Status"); !strings.Contains(status, "; hit") {
 		t.Errorf("behind Traefik, which always sends its name: got Cache-Status %q, want a hit", status)
+	}
+	harness.Request(t, "DELETE", n.URL("/page"), "", "X-Forwarded-Server", "other proxy")
+	if isHit(n.Get("/page", "X-Forwarded-Server", "proxy")) {
+		t.Error("the page is still stored after a DELETE through another proxy")
+	}
+}
+
+// Upstreams can tell the spellings of a path apart, but operators cannot.
+func TestCacheStoresSpellingsApartAndPurgesThemTogether(t *testing.T) {
+	t.Parallel()
+	const token = "an-admin-token-of-at-least-32-characters"
+	upstream := harness.StartUpstream(t)
+	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("Cache-Control", "max-age=600") })
+	config := strings.Replace(configFile(`routes: [{path: "/*", upstream: "${UPSTREAM}", cache: {}}]`), "admin: {", "admin: {token: "+token+", ", 1)
+	n := harness.Start(t, config, "UPSTREAM="+upstream.URL)
+	n.Token = token
+	hits := func(paths ...string) (count int) {
+		for _, path := range paths {
+			if isHit(harness.RequestRaw(t, n.Addr, "GET "+path+" HTTP/1.1\r\nHost: a\r\n\r\n")) {
+				count++
+			}
+		}
+		return count
+	}
+	for purged, paths := range map[string][]string{
+		"/a/b": {"/a/b", "/a%2Fb"}, "/c%40d": {"/c@d", "/c%40d"}, "/e/*": {"/e/f", "/e%2Ff"}, "/café": {"/caf%c3%a9"}, "/%2A": {"/*", "/%2A"},
+	} {
+		if first, second := hits(paths...), hits(paths...); first != 0 || second != len(paths) {
+			t.Errorf("%s: got %d hits and then %d, want each to be stored by itself", paths, first, second)
+		}
+		resp := n.AdminRequest("POST", "/cache/purge", `{"path": "`+purged+`"}`)
+		if got := hits(paths...); got != 0 {
+			t.Errorf("%s: got %d hits after the purge of %s: %s", paths, got, purged, resp.Body)
+		}
+	}
+	if got := n.Metrics().Sum("gateway_cache_purges_total"); got != 5 {
+		t.Errorf("gateway_cache_purges_total is %g, want 5", got)
 	}
 }
 
@@ -367,6 +355,10 @@ func TestCacheAfterReload(t *testing.T) {
 	reload(t, n, configFile(strings.Replace(config, "first", "second", 1)))
 	if got := n.Get("/page").Body; got != "second" {
 		t.Errorf("got the response to key %q after a change of the key", got)
+	}
+	reload(t, n, configFile(strings.NewReplacer("first", "second", "cache: {}", "cache: {vary: [X-Shop]}").Replace(config)))
+	if isHit(n.Get("/page", "X-Shop", "b")) {
+		t.Error("got a hit for another shop after vary was added")
 	}
 }
 

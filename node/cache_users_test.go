@@ -35,12 +35,77 @@ const (
 	publicPage = "?Cache-Control=public,max-age=600"
 )
 
-func isHit(resp harness.Response) bool { return strings.Contains(resp.Header.Get("Cache-Status"), "; hit") }
+func isHit(resp harness.Response) bool {
+	return strings.Contains(resp.Header.Get("Cache-Status"), "; hit")
+}
 
 func userToken(t *testing.T, issuer, user, tenant string) string {
 	t.Helper()
 	claims := map[string]any{"iss": issuer, "sub": user, "tenant": tenant, "exp": time.Now().Add(time.Hour).Unix()}
 	return harness.SignToken(t, "HS256", harness.Secret, claims)
+}
+
+// An upstream that lists a credential in Vary means "for this user". It cannot know in which header the gateway has found the user.
+func TestCacheVariesByUser(t *testing.T) {
+	t.Parallel()
+	service := startAuthService(t, func(w http.ResponseWriter, r *http.Request) { w.Header().Set("X-Shop", r.Header.Get("Cookie")) })
+	const issuer = `cookie: token, forward_claims: {sub: X-User-ID, tenant: X-Tenant}, secret: "` + harness.Secret + `"`
+	n := startWithFunctions(t, `
+jwt: [{name: staff, issuer: staff, `+issuer+`}, {name: partners, issuer: partners, `+issuer+`}]
+api_keys: [{name: ann, hash: "`+keyHash("key-of-ann-key-of-ann")+`"}, {name: bob, hash: "`+keyHash("key-of-bob-key-of-bob")+`"}]
+routes:
+  - {path: "/service", upstream: "${UPSTREAM}", cache: {}, forward_auth: {url: "`+service+`", timeout_ms: 60000, response_headers: [X-Shop]}}
+  - {path: "/http2", upstream: "${HTTP2_UPSTREAM}", auth_optional: true, cache: {}}
+  - {path: "/*", upstream: "${UPSTREAM}", auth_optional: true, cache: {}}
+`, nil)
+	h2 := http2Client(t, nil)
+	clients := []func(path string, headers ...string) harness.Response{
+		n.Get, func(path string, headers ...string) harness.Response {
+			return send(t, h2, "GET", n.URL(path), nil, headers...)
+		},
+	}
+	paths, pages := []string{"/http1", "/http2"}, 0
+	f := func(name string, isShared bool, vary string, first, second []string) {
+		t.Helper()
+		for _, path := range paths {
+			for _, get := range clients {
+				pages++
+				url := fmt.Sprint(path, publicPage, "&echo=X-Request-Id&Vary=", vary, "&Page=", pages)
+				a, b, again := get(url, first...), get(url, second...), get(url, first...)
+				if a.Status != 200 || b.Status != 200 || (a.Body == b.Body) != isShared {
+					t.Errorf("%s, %s: got %d %s, then %d %s; want the same response: %t", name, url, a.Status, a.Body, b.Status, b.Body, isShared)
+				}
+				if again.Body != a.Body {
+					t.Errorf("%s, %s: the first client got %s, want its stored response", name, url, again.Header.Get("Cache-Status"))
+				}
+			}
+		}
+	}
+	key := func(user string, more ...string) []string {
+		return append(more, "X-API-Key", "key-of-"+user+"-key-of-"+user)
+	}
+	bearer := func(token string, more ...string) []string { return append(more, "Authorization", "Bearer "+token) }
+	cookie := func(token string) []string { return []string{"Cookie", "token=" + token} }
+	ann, bob, colleague := userToken(t, "staff", "ann", "a"), userToken(t, "staff", "bob", "b"), userToken(t, "staff", "eve", "a")
+	f("API keys", false, "Authorization", key("ann"), key("bob"))
+	f("a key, then a visitor", false, "Authorization", key("ann"), nil)
+	f("a visitor, then a key", false, "Authorization", nil, key("ann"))
+	f("keys as bearer tokens", false, "x-api-key", bearer(key("ann")[1]), bearer(key("bob")[1]))
+	f("tokens in cookies", false, "Authorization", cookie(ann), cookie(colleague))
+	f("one name at two issuers", false, "Authorization", cookie(ann), cookie(userToken(t, "partners", "ann", "a")))
+	f("the same cookie beside two keys", false, "Cookie", key("ann", "Cookie", "a=1"), key("bob", "Cookie", "a=1"))
+	f("one user in two tenants", false, "Cookie", bearer(ann), bearer(userToken(t, "staff", "ann", "b")))
+	f("the header with the user", false, "X-User-ID", bearer(ann), bearer(colleague))
+	f("two tenants", false, "X-Tenant", bearer(ann), bearer(bob))
+	f("two users of a tenant", true, "X-Tenant", bearer(ann), bearer(colleague))
+	f("a visitor, then a tenant", false, "X-Tenant", nil, bearer(ann))
+	f("a forged tenant", false, "X-Tenant", bearer(ann, "X-Tenant", "a"), bearer(bob, "X-Tenant", "a"))
+	f("a visitor with a forged tenant", false, "X-Tenant", bearer(ann), []string{"X-Tenant", "a"})
+	f("visitors", true, "Authorization", nil, []string{"Cookie", "statistics=1"})
+	f("a page for all users", true, "Accept-Language", key("ann"), key("bob"))
+	paths = []string{"/service"}
+	f("users of an authorization service", false, "Authorization", []string{"Cookie", "a"}, []string{"Cookie", "b"})
+	f("a header of that service", false, "X-Shop", []string{"Cookie", "a"}, []string{"Cookie", "b"})
 }
 
 // The steps after a function must see the cookies that the upstream gets.

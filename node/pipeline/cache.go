@@ -90,19 +90,20 @@ func (req *request) cacheIdentity() string {
 		return "" // nothing is stored
 	}
 	var stack [256]byte
-	identity := stack[:0]
+	identity, user := stack[:0], &req.client.principal
 	add := func(name, value string) {
 		if value != "" {
-			identity = append(append(append(append(identity, name...), '='), value...), '\n')
+			identity = append(append(append(append(identity, name...), ": "...), value...), '\n')
 		}
 	}
-	for _, h := range req.client.principal.Headers {
+	add(":issuer", user.Issuer)
+	add(":user", user.User)
+	for _, h := range user.Headers {
 		add(h.Name, h.Value)
 	}
 	for _, h := range req.service.Headers {
 		add(h.Name, h.Value)
 	}
-	add("", req.client.principal.User)
 	return string(identity)
 }
 
@@ -206,16 +207,15 @@ func (b *watchedBody) passTrailers() {
 	}
 }
 
-func newCachePolicy(route string, c *config.Cache, identityHeaders []string) *cache.Policy {
-	return &cache.Policy{
-		Route: route, StaleIfError: time.Duration(c.StaleIfErrorS) * time.Second, MaxBody: c.MaxBodyBytes, Vary: c.Vary, IdentityHeaders: identityHeaders,
-	}
+func newCachePolicy(route string, c *config.Cache) *cache.Policy {
+	return &cache.Policy{Route: route, StaleIfError: time.Duration(c.StaleIfErrorS) * time.Second, MaxBody: c.MaxBodyBytes, Vary: c.Vary}
 }
 
-// newCacheID returns a value that changes with everything that decides what the upstream receives. It is a hash, because request headers can
-// contain secrets. Other changes of the configuration keep the stored responses.
+// newCacheID returns a value that changes with everything that decides what the upstream receives, and with cache.vary. It is a hash, because
+// request headers can contain secrets. Other changes of the configuration keep the stored responses.
 func newCacheID(routeID string, c *config.Route) string {
-	text := fmt.Sprintf("%s %q %v %q %q %t %+v %v", routeID, c.URL, c.Upstreams, c.Rewrite, c.StripPrefix, c.PreserveHost, c.TLS, proxy.CompileHeaderRules(c.RequestHeaders))
+	text := fmt.Sprintf("%s %q %v %q %q %t %+v %v %q",
+		routeID, c.URL, c.Upstreams, c.Rewrite, c.StripPrefix, c.PreserveHost, c.TLS, proxy.CompileHeaderRules(c.RequestHeaders), c.Cache.Vary)
 	hash := sha256.Sum256([]byte(text))
 	return string(hash[:])
 }

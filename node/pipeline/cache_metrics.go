@@ -19,6 +19,7 @@ func newCacheMetrics(registry prometheus.Registerer, responses *cache.Cache) cac
 		metric.GaugeFunc(registry, "gateway_cache_bytes", "Memory of stored responses.", func() float64 { return float64(responses.Stats().Bytes) })
 		metric.GaugeFunc(registry, "gateway_cache_urls", "URLs with a stored response.", func() float64 { return float64(responses.Stats().URLs) })
 		metric.CounterFunc(registry, "gateway_cache_evictions_total", "URLs that were removed because the memory was full.", func() float64 { return float64(responses.Stats().Evictions) })
+		metric.CounterFunc(registry, "gateway_cache_purges_total", "Purges that this node has applied, also those from other nodes.", func() float64 { return float64(responses.Stats().Purges) })
 	}
 	return cacheMetrics{
 		requests:     metric.CounterVec(registry, "gateway_cache_requests_total", "Requests on routes with a cache, by where the response came from.", "route", "result"),

@@ -355,11 +355,11 @@ func (c *bufferedClient) ReadFrom(r io.Reader) (int64, error) {
 	return int64(len(all)), err
 }
 
-// A slow client keeps a body in memory, also after the cache has removed it. So only half of the memory is used for such bodies,
+// A slow client keeps a body in memory, also after the cache has removed it. So only a quarter of the memory is used for such bodies,
 // and a quarter of that by one client.
 func TestMemoryForSlowClients(t *testing.T) {
 	t.Parallel()
-	g := newGateway(8<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
+	g := newGateway(16<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
 		resp.Header.Set("Cache-Control", "max-age=86400")
 		resp.SetBodyStream(strings.NewReader(strings.Repeat("a", 200<<10)), 200<<10)
 		return nil
@@ -381,11 +381,11 @@ func TestMemoryForSlowClients(t *testing.T) {
 			}
 		}
 		if hits += ofClient; ofClient > 5 {
-			t.Errorf("client %d gets %d bodies of 200 KiB from the memory of 8 MiB, want 5", address, ofClient)
+			t.Errorf("client %d gets %d bodies of 200 KiB from the memory of 16 MiB, want 5", address, ofClient)
 		}
 	}
 	if hits != 20 {
-		t.Errorf("%d bodies of 200 KiB are being sent from the memory of 8 MiB, want 20", hits)
+		t.Errorf("%d bodies of 200 KiB are being sent from the memory of 16 MiB, want 20", hits)
 	}
 	if outcome, _, _ := send(t, g, "GET /0"); outcome != cache.Hit {
 		t.Errorf("another client wants the same body, and got a %s", outcome)

@@ -1,7 +1,6 @@
 package cache
 
 import (
-	"slices"
 	"sync"
 	"time"
 
@@ -11,10 +10,8 @@ import (
 )
 
 const (
-	// maxVariants limits the responses to one URL that differ in the headers of Vary. The one that was used least is replaced.
-	maxVariants = 16
-	// unsharedTime is how long requests for a URL do not wait for each other after a response that cannot be shared.
-	unsharedTime = time.Minute
+	// forwardTime is how long requests for a URL are forwarded after a response that cannot be shared.
+	forwardTime = time.Minute
 	// failingTime is how long requests get a stale response at once after the upstream has failed, if that took as long.
 	failingTime = time.Second
 )
@@ -33,7 +30,7 @@ type Cache struct {
 	options   Options
 	responses *store
 	receiving *membudget.Budget // for bodies that are being received
-	sending   largeBodies
+	sending   *largeBodies
 	fetches   sync.WaitGroup
 
 	mu      sync.Mutex          // held while a response is stored, so that a request sees either the response or its fetch
@@ -47,7 +44,7 @@ type Cache struct {
 func New(o Options) *Cache {
 	return &Cache{
 		options: o, responses: newStore(o.MaxBytes), receiving: membudget.New(o.MaxBytes / maxShare),
-		sending: largeBodies{memory: membudget.New(o.MaxBytes / 2), entries: map[*entry]*sentEntry{}},
+		sending: newLargeBodies(o.MaxBytes / 4),
 		shared:  map[string]*fetch{}, running: map[*fetch]struct{}{},
 		purges: purgeList{syncedAt: time.Now()}, changed: changedURLs{broadcast: func([]byte) {}, memory: membudget.New(maxChanged)},
 	}
@@ -70,12 +67,18 @@ func (c *Cache) Close() {
 
 // Stats describes the memory of a cache.
 type Stats struct {
-	URLs, Bytes int
-	Evictions   int // since the start
+	URLs, Bytes       int
+	Evictions, Purges int // since the start
 }
 
 // Stats returns the current state.
-func (c *Cache) Stats() Stats { return c.responses.stats() }
+func (c *Cache) Stats() Stats {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	stats := c.responses.stats()
+	stats.Purges = c.purges.applied
+	return stats
+}
 
 // usualFragmentation is how many bytes of gaps a busy node can have without a cache.
 const usualFragmentation = 16 << 20
@@ -100,7 +103,7 @@ func (c *Cache) Lookup(req *Request, resp *fasthttp.Response) Result {
 		return Result{Outcome: Bypass, MustForward: true, forwarded: reason}
 	}
 	now := time.Now()
-	if e := c.responses.get(req.id).find(&req.requestInfo, &req.HTTP.Header); e != nil && e.isFresh(now) && c.sending.canSend(e, req.Client) {
+	if e := c.responses.get(req.id).find(&req.requestInfo, &req.HTTP.Header); e != nil && e.isFresh(now) && c.sending.canHold(e, req.Client) {
 		return c.respondHit(e, req, resp, now)
 	}
 	return Result{}
@@ -125,25 +128,44 @@ func (c *Cache) AfterForward(req *Request, resp *fasthttp.Response, result Resul
 	if err == nil {
 		result.status = status
 	}
-	switch now := time.Now(); {
-	case result.Outcome == Bypass:
+	if result.Outcome == Bypass {
 		if err == nil && status < fasthttp.StatusBadRequest && isUnsafe(string(req.HTTP.Header.Method())) {
 			c.invalidateEverywhere(req.id, req.Client)
 		}
+		return result
+	}
+	now, stale := time.Now(), c.responses.peek(req.id).findAgain(req)
+	switch {
 	case c.isFailure(err, status):
-		if e := req.stale; e != nil && e.canReplaceError(now) {
+		if stale != nil && stale.canReplaceError(now) {
 			c.markFailing(&req.requestInfo, req.forwardedAt, now)
 			failed := result
-			result = c.respondStale(e, req, resp, now, detailStaleIfError)
+			result = c.respondStale(stale, req, resp, now, detailStaleIfError)
 			result.Failure, result.status, result.forwarded = err, failed.status, forwardedIf(failed.status != 0)
 		}
-	case err == nil && req.isUnshared:
-		if e, _ := newEntry(&req.requestInfo, &req.HTTP.Header, &resp.Header, now, now); e != nil && e.isFresh(now) {
-			c.mark(&req.requestInfo, func(r *resource) { r.unsharedUntil = time.Time{} })
-		}
+	case err == nil && req.isNotWorthStoring:
+		result.Detail = c.checkForwarded(req, resp, stale, now)
 	}
 	return result
 }
+
+// checkForwarded returns why a forwarded response could not have been stored. If it is worth storing, the next requests try that.
+func (c *Cache) checkForwarded(req *Request, resp *fasthttp.Response, stale *entry, now time.Time) (reason string) {
+	e, reason := newEntry(&req.requestInfo, &req.HTTP.Header, &resp.Header, now, now)
+	switch size := resp.Header.ContentLength(); {
+	case e == nil:
+		return reason
+	case size > c.maxBody(req.policy):
+		return reasonSize
+	case e.isFresh(now), size >= 0 && !stale.isRecentFallback(now): // without a lifetime and a size, it may be an endless stream
+		c.mark(&req.requestInfo, func(r *resource) { r.marks.storableUntil = now.Add(forwardTime) })
+		return ""
+	}
+	return reasonNoLifetime
+}
+
+// maxBody returns the size of the largest body that is stored, in bytes.
+func (c *Cache) maxBody(p *Policy) int { return min(p.MaxBody, c.receiving.PerClient()) }
 
 // forwardedIf returns the reason for asking the upstream although a response is stored. It is empty if the upstream has not responded.
 func forwardedIf(hasResponded bool) string {
@@ -170,50 +192,18 @@ func (c *Cache) isFailure(err error, status int) bool {
 	return status >= fasthttp.StatusInternalServerError
 }
 
-// find returns the newest stored response for a request, fresh or not, or nil.
-func (r *resource) find(req *requestInfo, h *fasthttp.RequestHeader) *entry {
-	if r == nil {
-		return nil
-	}
-	var stack [256]byte
-	var vary []string
-	var variant []byte
-	for _, e := range r.variants {
-		if variant == nil || !slices.Equal(vary, e.vary) {
-			vary, variant = e.vary, req.appendVariant(stack[:0], e.vary, h)
-		}
-		if string(variant) == e.variant && (e.isShared || !req.hasCredentials) {
-			return e
-		}
-	}
-	return nil
-}
-
-// limitVariants removes the response that was used least if there are too many, but not the new one. So nobody can displace a popular one with
-// invented values.
-func (r *resource) limitVariants() {
-	if len(r.variants) <= maxVariants {
-		return
-	}
-	least := 1
-	for i, e := range r.variants[1:] {
-		if e.uses.Load() <= r.variants[least].uses.Load() {
-			least = i + 1 // of equal ones, the oldest
-		}
-	}
-	r.variants = slices.Delete(r.variants, least, least+1)
-}
-
-// mark changes what the cache knows about a URL besides the responses.
+// mark changes what the cache knows about a URL besides the responses. change can also remove responses.
 func (c *Cache) mark(req *requestInfo, change func(*resource)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	next := resource{path: req.path}
-	if r := c.responses.peek(req.markID()); r != nil {
-		next = *r
+	old := c.responses.peek(req.markID())
+	if old == nil {
+		old = &resource{path: req.path}
 	}
-	change(&next)
-	c.responses.set(req.markID(), &next)
+	next := *old
+	if change(&next); next.marks != old.marks || len(next.variants) != len(old.variants) {
+		c.responses.set(req.markID(), &next)
+	}
 }
 
 // store adds the response of a fetch. It returns false if that was purged since the request was sent.
@@ -225,15 +215,17 @@ func (c *Cache) store(f *fetch, e *entry) bool {
 	}
 	next := &resource{path: f.request.path, variants: []*entry{e}}
 	if r := c.responses.peek(f.request.id); r != nil {
+		next.marks = r.marks
 		for _, other := range r.variants {
-			if slices.Equal(other.vary, e.vary) && other.variant == e.variant {
+			if other.variant == e.variant {
 				e.uses.Store(other.uses.Load() + 1)
+				e.client = other.client
 			} else {
 				next.variants = append(next.variants, other)
 			}
 		}
 	}
-	next.limitVariants()
+	next.limitVariants(c.options.MaxBytes / maxShare)
 	c.responses.set(f.request.id, next)
 	return true
 }

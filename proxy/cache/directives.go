@@ -16,13 +16,18 @@ const maxNumber = 1 << 31
 
 // directives are those of Cache-Control that matter to a shared cache. Times are in seconds, and -1 if they are absent.
 type directives struct {
-	noStore, noCache, private, public, mustRevalidate, mustUnderstand, onlyIfCached bool
+	noStore, noCache, private, public, mustRevalidate, proxyRevalidate, mustUnderstand, onlyIfCached bool
 
 	maxAge, sharedMaxAge, staleWhileRevalidate, staleIfError int64
 }
 
 func noDirectives() directives {
 	return directives{maxAge: -1, sharedMaxAge: -1, staleWhileRevalidate: -1, staleIfError: -1}
+}
+
+// allowsCredentials reports whether requests with credentials can share the response (RFC 9111 section 3.5).
+func (d *directives) allowsCredentials() bool {
+	return d.public || d.sharedMaxAge >= 0 || d.mustRevalidate
 }
 
 // parseDirectives parses all lines of Cache-Control. Of two times the shorter one counts, and an invalid one is 0.
@@ -48,8 +53,10 @@ func (d *directives) set(name, value string) {
 		d.private = true
 	case "public":
 		d.public = true
-	case "must-revalidate", "proxy-revalidate":
+	case "must-revalidate":
 		d.mustRevalidate = true
+	case "proxy-revalidate":
+		d.proxyRevalidate = true
 	case "must-understand":
 		d.mustUnderstand = true
 	case "only-if-cached":

@@ -23,12 +23,12 @@
 //
 // newEntry decides that, and names the reason if a response is not stored. Responses without a lifetime are stored too, but they only replace
 // errors, and nobody else gets them. If a request has credentials, the response must say public, s-maxage or must-revalidate. That holds for
-// storing and for using it. If such a response lists a credential in Vary, each user gets a variant of their own.
+// storing and for using it. If such a response lists a credential in Vary, each user that the gateway knows gets a variant.
 //
 // # Stale responses
 //
 // The upstream allows them with stale-while-revalidate and stale-if-error, and [Policy] allows them unless the upstream forbids it. After a
-// failure that took a second or more, clients get the stale response at once, and the upstream is asked in the background, by one request at a time.
+// failure that took a second or more, clients get the stale response at once, and the upstream is asked in the background, by two requests at a time at most.
 // Otherwise, everybody would wait for an upstream that hangs.
 //
 // # What clients cannot do to each other
@@ -36,16 +36,17 @@
 //   - A slow client: the cache receives the body at the speed of the upstream.
 //   - A client that disconnects: the request to the upstream continues while others wait for it.
 //   - A client that causes an error, for example with too many connections: the others try again.
-//   - A response that cannot be shared: the others ask the upstream themselves, all at the same time. For a minute, nobody waits for this URL.
+//   - A response that cannot be shared: the others ask the upstream themselves, all at the same time. Nobody waits for this URL again
+//     until a response can be shared. See marks.
 //   - Users with private pages do not affect others. What is known about a URL is kept apart for requests with credentials.
 //   - Invented URLs displace each other, but not the popular ones. See store.
-//   - Invented values for headers in Vary: a URL has at most 16 variants, and popular ones stay.
+//   - Invented values for headers in Vary: a URL has at most 16 variants, and a client that has caused four only displaces its own.
 //   - Headers with which the upstream sees another request than the cache: such requests are forwarded, see isDeceptive.
 //   - Errors that one client causes: they do not replace a page, see isError.
 //   - Many large bodies at the same time: they need at most an eighth of the memory while they are received, and a client a quarter of that. Beyond
 //     it, responses are passed on, but not stored.
-//   - Slow clients: large bodies that are being sent need at most half of the memory, and those of a client a quarter of that. Beyond it, requests are
-//     forwarded.
+//   - Slow clients: large bodies that are being sent need at most a quarter of the memory, and those of a client a quarter of that. Beyond it,
+//     requests are forwarded.
 //
 // # Purge
 //

@@ -2,6 +2,8 @@ package cache
 
 import (
 	"bytes"
+	"net/netip"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -30,9 +32,10 @@ type entry struct {
 
 	isShared bool // the upstream allows to use it for requests with credentials
 	route    string
+	client   netip.Addr // who has caused the first response for this variant
 	tags     []string
 	vary     []string // names of request headers
-	variant  string   // the route and their values
+	variant  string   // the route, and these names with their values
 }
 
 // age returns how long ago the response was created (RFC 9111 section 4.2.3).
@@ -54,6 +57,14 @@ func (e *entry) canRevalidateLater(now time.Time) bool { return -e.ttl(now) < e.
 
 // canReplaceError reports whether a stale response can be used because the upstream fails.
 func (e *entry) canReplaceError(now time.Time) bool { return -e.ttl(now) < e.staleIfError }
+
+// hasValidator reports whether the upstream can confirm the response with a 304.
+func (e *entry) hasValidator() bool { return len(e.etag)+len(e.lastModified) > 0 }
+
+// isRecentFallback reports whether the response can only replace errors, and is too new to be stored again. e can be nil.
+func (e *entry) isRecentFallback(now time.Time) bool {
+	return e != nil && e.lifetime == 0 && !e.hasValidator() && now.Sub(e.receivedAt) < forwardTime
+}
 
 // setHeader adds the header, without what only one client may see.
 func (e *entry) setHeader(h *fasthttp.ResponseHeader) {
@@ -134,7 +145,11 @@ func (e *entry) update(req *requestInfo, selecting *fasthttp.RequestHeader, conf
 		replaced[string(name)] = true
 	}
 	for name, value := range old.All() {
-		if !replaced[string(name)] {
+		// Vary only grows. A 304 often lacks that of the page, and a page for one user would become everybody's.
+		isLostVary := string(name) == fasthttp.HeaderVary && !slices.ContainsFunc(merged.PeekAll(fasthttp.HeaderVary), func(line []byte) bool {
+			return bytes.Equal(line, value)
+		})
+		if !replaced[string(name)] || isLostVary {
 			merged.AddBytesKV(name, value)
 		}
 	}
@@ -149,5 +164,5 @@ func (e *entry) update(req *requestInfo, selecting *fasthttp.RequestHeader, conf
 
 // headersOfBody are those that a 304 does not change, because the stored body stays the same.
 func headersOfBody() []string {
-	return []string{"Content-Length", "Content-Encoding", "Content-Range", "Content-Type", "Transfer-Encoding", "Set-Cookie"}
+	return []string{"Content-Length", "Content-Encoding", "Content-Range", "Content-Type", "Transfer-Encoding"}
 }

@@ -17,6 +17,7 @@ type fetch struct {
 	response  fasthttp.Response
 	fetcher   Fetcher
 	old       *entry // which the upstream can confirm, or nil
+	holdsOld  bool   // it counts in Cache.sending
 	waitKey   string // in Cache.shared; empty: nobody waits
 	isRetry   bool   // it runs in the background, because the upstream has failed before
 	sentAt    time.Time
@@ -88,7 +89,7 @@ func (c *Cache) run(f *fetch) {
 		c.publish(f)
 	case f.status == fasthttp.StatusNotModified && f.old != nil:
 		f.complete, f.reason = f.old.update(&f.request, &f.selecting, &f.response.Header, f.sentAt, now)
-		if f.reason == "" && dependsOnGateway(f.complete.vary, &f.selecting, &f.upstream.Header) {
+		if f.reason == "" && f.dependsOnGateway(f.complete.vary) {
 			f.reason = reasonVary
 		}
 		if f.reason == "" {
@@ -107,13 +108,13 @@ func (c *Cache) receive(f *fetch, now time.Time) {
 	f.response.Header.CopyTo(&f.header)
 	var e *entry
 	e, f.reason = newEntry(&f.request, &f.selecting, &f.header, f.sentAt, now)
-	if e != nil && dependsOnGateway(e.vary, &f.selecting, &f.upstream.Header) {
+	if e != nil && f.dependsOnGateway(e.vary) {
 		e, f.reason = nil, reasonVary
 	}
 	if e != nil && isError(f.status) && f.old != nil && !isError(f.old.status) && f.old.canReplaceError(now) {
 		e, f.reason = nil, reasonStatus
 	}
-	limit := min(f.request.policy.MaxBody, c.receiving.PerClient())
+	limit := c.maxBody(f.request.policy)
 	size := max(f.header.ContentLength(), 0)
 	if !f.response.IsBodyStream() {
 		size = len(f.response.Body())
@@ -170,7 +171,7 @@ func (c *Cache) receiveBody(f *fetch, e *entry, limit int) {
 	f.body.data, f.body.size = make([]byte, 0, f.reserved+bytes.MinRead), f.reserved
 	c.publish(f)
 	if e.lifetime == 0 {
-		c.markUnlessValidated(f, e)
+		c.mark(&f.request, func(r *resource) { r.marks.isUnshared, r.marks.forwardUntil = true, f.sentAt.Add(forwardTime) }) // until it is stored
 		c.releaseOthers(f)
 	}
 	data, err := f.body.receive(func(received int) bool {
@@ -205,9 +206,7 @@ func (c *Cache) share(f *fetch, e *entry) {
 	if !c.store(f, e) {
 		return
 	}
-	if e.lifetime == 0 {
-		c.markUnlessValidated(f, e)
-	}
+	c.mark(&f.request, func(r *resource) { r.marks = marks{isUnshared: e.lifetime == 0, storableUntil: r.marks.storableUntil} })
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if !f.isReleased {
@@ -215,19 +214,11 @@ func (c *Cache) share(f *fetch, e *entry) {
 	}
 }
 
-// markUnlessValidated lets requests pass to the upstream if the stored response only replaces errors. With a validator, the cache asks whether
-// it has changed instead.
-func (c *Cache) markUnlessValidated(f *fetch, e *entry) {
-	if len(e.etag)+len(e.lastModified) == 0 {
-		c.mark(&f.request, func(r *resource) { r.unsharedUntil = f.sentAt.Add(unsharedTime) })
-	}
-}
-
 // markUnshared remembers that the response cannot be shared. An older one is removed, because it is outdated. But a client with a request that
 // fails cannot remove a page for others, nor can a user with a private page, because [requestInfo.markID] is another one.
 func (c *Cache) markUnshared(f *fetch, now time.Time) {
 	c.mark(&f.request, func(r *resource) {
-		r.unsharedUntil = now.Add(unsharedTime)
+		r.marks.isUnshared, r.marks.forwardUntil = true, now.Add(forwardTime)
 		if old := r.find(&f.request, &f.selecting); old != nil && !isError(f.status) {
 			r.variants = slices.DeleteFunc(slices.Clone(r.variants), func(e *entry) bool { return e == old })
 		}
@@ -238,17 +229,21 @@ func (c *Cache) markUnshared(f *fetch, now time.Time) {
 // ask the upstream themselves: one client may have caused it.
 func (c *Cache) markFailing(req *requestInfo, sentAt, now time.Time) {
 	if now.Sub(sentAt) >= failingTime {
-		c.mark(req, func(r *resource) { r.failingUntil = now.Add(failingTime) })
+		c.mark(req, func(r *resource) { r.marks.failingUntil = now.Add(failingTime) })
 	}
 }
 
-// noteFailure calls markFailing, unless the clients are the reason.
+// noteFailure marks the URL, unless the clients are the reason.
 func (c *Cache) noteFailure(f *fetch, now time.Time) {
 	c.mu.Lock()
 	isAborted := f.isAborted
 	c.mu.Unlock()
-	if f.old != nil && !isAborted && c.isFailure(f.err, f.status) {
+	switch {
+	case isAborted, !c.isFailure(f.err, f.status):
+	case f.old != nil:
 		c.markFailing(&f.request, f.sentAt, now)
+	case f.request.hasCredentials: // the page may be private, and fail for this user only
+		c.mark(&f.request, func(r *resource) { r.marks.isUnshared = true })
 	}
 }
 
@@ -302,7 +297,10 @@ func (c *Cache) end(f *fetch) {
 	defer c.mu.Unlock()
 	c.releaseLocked(f)
 	delete(c.running, f)
-	f.old = nil // a slow client keeps the fetch in memory
+	if f.holdsOld {
+		c.sending.release(f.old, f.request.client)
+	}
+	f.old, f.holdsOld = nil, false // a slow client keeps the fetch in memory
 	f.isOver = true
 }
 

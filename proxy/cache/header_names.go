@@ -14,8 +14,9 @@ type headerNames struct {
 	// mustBypass means that the upstream may see another request than the cache, see isDeceptive. Otherwise, an attacker could replace the stored
 	// response to another one.
 	mustBypass bool
-	// forwarded has the headers of a trusted proxy, which can change links and redirects in the response.
-	forwarded []byte
+	// These are the headers of a trusted proxy, which can change links and redirects in the response. A POST must remove a page also if it comes
+	// through another proxy, so only those that name the URL are part of it.
+	ofURL, ofVariant []byte
 }
 
 func readHeaderNames(r *Request) (names headerNames) {
@@ -31,11 +32,19 @@ func readHeaderNames(r *Request) (names headerNames) {
 		name = appendLower(stack[:0], name)
 		names.hasCredentials = names.hasCredentials || isCredential(name)
 		names.mustBypass = names.mustBypass || isDeceptive(name, value)
-		if r.IsProxied && isForwarded(name) {
-			names.forwarded = append(append(append(append(names.forwarded, '\n'), name...), '='), value...)
+		switch {
+		case !r.IsProxied, !isForwarded(name):
+		case isInURL(string(name)):
+			names.ofURL = appendLine(names.ofURL, name, value)
+		default:
+			names.ofVariant = appendLine(names.ofVariant, name, value)
 		}
 	}
 	return names
+}
+
+func appendLine(b, name, value []byte) []byte {
+	return append(append(append(append(b, '\n'), name...), '='), value...)
 }
 
 func appendLower(b, text []byte) []byte {
@@ -94,4 +103,13 @@ func isForwarded(name []byte) bool {
 		return true
 	}
 	return bytes.HasPrefix(name, []byte("x-forwarded-"))
+}
+
+// isInURL reports whether a header is part of the URL that the upstream sees.
+func isInURL(name string) bool {
+	switch name {
+	case "host", "x-forwarded-host", "x-forwarded-proto", "x-forwarded-port", "x-forwarded-prefix":
+		return true
+	}
+	return false
 }

@@ -1,9 +1,11 @@
 package cache
 
 import (
+	"errors"
 	"io"
 	"net/netip"
 	"sync"
+	"weak"
 
 	"github.com/valyala/fasthttp"
 
@@ -17,71 +19,115 @@ const (
 	partSize = 32 << 10
 )
 
-// largeBodies limits the memory for large bodies that are being sent. A slow client keeps one in memory, even after the store has removed it.
+// largeBodies limits the memory for large bodies that are being sent or renewed. A slow client keeps one in memory, even after the store has
+// removed it. A body counts once in the total, and once for each client that holds it. A client can have a quarter of the memory.
 type largeBodies struct {
-	memory *membudget.Budget
+	max int // bytes
 
-	mu      sync.Mutex
-	entries map[*entry]*sentEntry
+	mu       sync.Mutex
+	holders  map[*entry]map[netip.Addr]int // the number of requests of each client
+	used     int                           // bytes
+	byClient map[netip.Addr]int            // bytes
 }
 
-// sentEntry is an entry that clients receive now.
-type sentEntry struct {
-	clients  int
-	first    netip.Addr // who has reserved the memory
-	reserved int        // bytes; 0 if there was too little, but the upstream fails
+func newLargeBodies(maxBytes int) *largeBodies {
+	return &largeBodies{max: maxBytes, holders: map[*entry]map[netip.Addr]int{}, byClient: map[netip.Addr]int{}}
 }
 
-// canSend reports whether there is memory to send the body of an entry. The body counts once, however many clients receive it.
-func (l *largeBodies) canSend(e *entry, client netip.Addr) bool {
+// canHold reports whether hold would succeed.
+func (l *largeBodies) canHold(e *entry, client netip.Addr) bool {
 	if len(e.body) <= maxWhole {
 		return true
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.entries[e] != nil {
-		return true
-	}
-	hasMemory := l.memory.Reserve(client, e.size)
-	if hasMemory {
-		l.memory.Release(client, e.size)
-	}
-	return hasMemory
+	return l.fits(e, client)
 }
 
-// send makes body, which is a part of e, that of a response.
-func (l *largeBodies) send(e *entry, body []byte, req *Request, resp *fasthttp.Response) {
+func (l *largeBodies) fits(e *entry, client netip.Addr) bool {
+	clients := l.holders[e]
+	return clients[client] > 0 || l.byClient[client]+e.size <= l.max/4 && (clients != nil || l.used+e.size <= l.max)
+}
+
+// hold counts a large body until release. It returns false if the body is small, or if there is too little memory.
+func (l *largeBodies) hold(e *entry, client netip.Addr) bool {
 	if len(e.body) <= maxWhole {
-		resp.SetBodyRaw(body)
-		return
-	}
-	if len(body) <= maxWhole {
-		resp.SetBody(body) // a copy, because a small range would keep the whole body in memory
-		return
+		return false
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	sent := l.entries[e]
-	if sent == nil {
-		sent = &sentEntry{first: req.Client}
-		if l.memory.Reserve(req.Client, e.size) {
-			sent.reserved = e.size
-		}
-		l.entries[e] = sent
+	if !l.fits(e, client) {
+		return false
 	}
-	sent.clients++
-	req.setBodyStream(resp, &largeBody{rest: body, onClose: sync.OnceFunc(func() { l.remove(e) })}, len(body))
+	if l.holders[e] == nil {
+		l.holders[e] = map[netip.Addr]int{}
+		l.used += e.size
+	}
+	if l.holders[e][client]++; l.holders[e][client] == 1 {
+		l.byClient[client] += e.size
+	}
+	return true
 }
 
-func (l *largeBodies) remove(e *entry) {
+func (l *largeBodies) release(e *entry, client netip.Addr) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	sent := l.entries[e]
-	if sent.clients--; sent.clients == 0 {
-		l.memory.Release(sent.first, sent.reserved)
-		delete(l.entries, e)
+	clients := l.holders[e]
+	if clients[client]--; clients[client] > 0 {
+		return
+	}
+	delete(clients, client)
+	if l.byClient[client] -= e.size; l.byClient[client] == 0 {
+		delete(l.byClient, client)
+	}
+	if len(clients) == 0 {
+		delete(l.holders, e)
+		l.used -= e.size
 	}
 }
+
+// send makes e.body[from:to] the body of a response.
+func (l *largeBodies) send(e *entry, from, to int, req *Request, resp *fasthttp.Response) {
+	switch client := req.Client; {
+	case len(e.body) <= maxWhole:
+		resp.SetBodyRaw(e.body[from:to])
+	case to-from <= maxWhole:
+		resp.SetBody(e.body[from:to]) // a copy, because a small range would keep the whole body in memory
+	case l.hold(e, client):
+		req.setBodyStream(resp, &largeBody{rest: e.body[from:to], onClose: sync.OnceFunc(func() { l.release(e, client) })}, to-from)
+	default:
+		req.setBodyStream(resp, &weakBody{entry: weak.Make(e), from: from, to: to}, to-from)
+	}
+}
+
+// weakBody sends a stored body without keeping it in memory. So clients still get it if the upstream fails while [largeBodies] is full. It
+// breaks off after the store has removed the entry.
+type weakBody struct {
+	entry    weak.Pointer[entry]
+	from, to int // the part that is left
+}
+
+var errRemoved = errors.New("the response was removed from the cache while it was being sent")
+
+// Read implements [io.Reader].
+func (b *weakBody) Read(p []byte) (int, error) {
+	if b.from == b.to {
+		return 0, io.EOF
+	}
+	e := b.entry.Value()
+	if e == nil {
+		return 0, errRemoved
+	}
+	n := copy(p, e.body[b.from:b.to])
+	b.from += n
+	return n, nil
+}
+
+// WriteTo implements [io.WriterTo]. It writes copies, because a write to a slow client would keep the whole body in memory.
+func (b *weakBody) WriteTo(w io.Writer) (int64, error) { return membudget.Copy(w, b) }
+
+// Close implements [io.Closer].
+func (b *weakBody) Close() error { return nil }
 
 // largeBody sends a stored body in parts.
 type largeBody struct {

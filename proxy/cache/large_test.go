@@ -1,9 +1,13 @@
 package cache_test
 
 import (
+	"errors"
+	"fmt"
 	"io"
+	"net/netip"
 	"runtime"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -58,4 +62,87 @@ func TestSlowClientsKeepNoUncountedBodies(t *testing.T) {
 	f("a range behind the end", 0, "GET\nRange: bytes=999999-")
 	f("HEAD", 0, "HEAD")
 	f("a newer response", time.Hour, "GET")
+}
+
+// largePages is an upstream with pages of 200 KiB, which takes a second. A client can hold five of them.
+func largePages(isDown *atomic.Bool) *gateway {
+	g := newGateway(16<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
+		if time.Sleep(time.Second); isDown.Load() {
+			return errors.New("connection refused")
+		}
+		resp.Header.Set("Cache-Control", "max-age=600")
+		resp.SetBodyString(strings.Repeat("a", 200<<10))
+		return nil
+	})
+	g.policy.StaleIfError = time.Hour
+	return g
+}
+
+// holdFivePages uses up the share of a client, which does not read its responses.
+func holdFivePages(t *testing.T, g *gateway) {
+	t.Helper()
+	for i := range 10 {
+		_, _, _ = send(t, g, fmt.Sprint("GET /held/", i/2))
+	}
+}
+
+func TestClientsThatWaitHoldNoMoreThanOthers(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g := largePages(new(atomic.Bool))
+		defer g.cache.Close()
+		holdFivePages(t, g)
+		if n := count(connectMany(g, 2)); n[cache.Miss] != 2 {
+			t.Errorf("got %v, want the second request to be forwarded", n)
+		}
+	})
+}
+
+// Otherwise, a client could join the downloads of others, and keep their memory in use after they have left.
+func TestJoiningADownloadCounts(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g := largePages(new(atomic.Bool))
+		defer g.cache.Close()
+		joined := 0
+		for i := range byte(10) {
+			request := fmt.Sprint("GET /", i)
+			g.client = netip.AddrFrom4([4]byte{192, 0, 2, i})
+			_, _, _ = send(t, g, request)
+			_, visitor, _ := send(t, g, request)
+			g.client = netip.MustParseAddr("198.51.100.1")
+			if outcome, _, _ := send(t, g, request); outcome == cache.Hit {
+				joined++
+			}
+			_ = visitor.CloseBodyStream()
+		}
+		if joined != 5 {
+			t.Errorf("one client holds %d bodies, want 5", joined)
+		}
+	})
+}
+
+// A client that has used up its share still gets stale responses. But it cannot keep them in memory.
+func TestStaleBodiesBeyondTheShare(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var isDown atomic.Bool
+		g := largePages(&isDown)
+		defer g.cache.Close()
+		_, _, _ = send(t, g, "GET")
+		holdFivePages(t, g)
+		isDown.Store(true)
+		time.Sleep(15 * time.Minute)
+		outcome, whole, _ := send(t, g, "GET")
+		_, unread, _ := send(t, g, "GET")
+		if runtime.GC(); outcome != cache.Stale || len(whole.Body()) != 200<<10 {
+			t.Errorf("got a %s with %d bytes, want the whole stale response", outcome, len(whole.Body()))
+		}
+		if _, err := g.cache.Purge(cache.Purge{All: true}); err != nil {
+			t.Fatal(err)
+		}
+		if runtime.GC(); unread.BodyWriteTo(io.Discard) == nil {
+			t.Error("the body is still in memory")
+		}
+	})
 }

@@ -17,8 +17,6 @@ type Policy struct {
 	MaxBody      int // larger bodies are not stored; in bytes
 	// Vary lists request headers that select a variant, for upstreams that forget to send Vary.
 	Vary []string
-	// IdentityHeaders are those with which the gateway tells the upstream about the user, in canonical spelling.
-	IdentityHeaders []string
 }
 
 // These are the reasons why a response is not stored. They are the detail in Cache-Status.
@@ -39,15 +37,16 @@ const (
 // newEntry decides whether a response can be stored, and for how long. Otherwise it returns the reason. The entry still needs
 // a header and a body. selecting is the header of the request as the client has sent it.
 func newEntry(req *requestInfo, selecting *fasthttp.RequestHeader, h *fasthttp.ResponseHeader, sentAt, now time.Time) (*entry, string) {
+	general := parseDirectives(h.PeekAll("Cache-Control"))
 	d, isTargeted := parseTargetedDirectives(h.PeekAll("Cdn-Cache-Control"))
 	if !isTargeted {
-		d = parseDirectives(h.PeekAll("Cache-Control"))
+		d = general
 	}
 	if d.mustUnderstand {
 		d.noStore = !isUnderstood(h.StatusCode())
 	}
 	lifetime, isExplicit := freshnessLifetime(&d, h, now, isTargeted)
-	isShared := d.public || d.sharedMaxAge >= 0 || d.mustRevalidate || isTargeted && isExplicit
+	isShared := d.allowsCredentials() || general.allowsCredentials() && !general.private
 	vary, isVaryAny := varyOf(req.policy, selecting, h)
 	switch {
 	case d.noStore:
@@ -66,7 +65,7 @@ func newEntry(req *requestInfo, selecting *fasthttp.RequestHeader, h *fasthttp.R
 		return nil, reasonStream
 	}
 	e := &entry{
-		route: req.policy.Route, receivedAt: now, initialAge: initialAge(h, sentAt, now), lifetime: lifetime, isShared: isShared,
+		route: req.policy.Route, client: req.client, receivedAt: now, initialAge: initialAge(h, sentAt, now), lifetime: lifetime, isShared: isShared,
 		vary: vary, variant: string(req.appendVariant(nil, vary, selecting)),
 	}
 	e.setStaleTimes(&d, req.policy)
@@ -89,7 +88,7 @@ func (e *entry) setStaleTimes(d *directives, p *Policy) {
 	switch {
 	case d.staleIfError >= 0:
 		e.staleIfError = seconds(d.staleIfError)
-	case !d.mustRevalidate && d.sharedMaxAge < 0: // RFC 9111 section 5.2.2.10: s-maxage forbids it too
+	case !d.mustRevalidate && !d.proxyRevalidate && d.sharedMaxAge < 0: // RFC 9111 section 5.2.2.10: s-maxage forbids it too
 		e.staleIfError = p.StaleIfError
 	}
 }
@@ -164,8 +163,5 @@ func varyOf(p *Policy, selecting *fasthttp.RequestHeader, h *fasthttp.ResponseHe
 		names = append(names, fasthttp.HeaderAcceptEncoding)
 	}
 	slices.Sort(names)
-	if slices.ContainsFunc(names, p.namesUser) {
-		names = append(names, varyIdentity)
-	}
 	return slices.Compact(names), isAny
 }

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	mathrand "math/rand/v2"
 	"net/netip"
+	"net/url"
 	"slices"
 	"strings"
 	"time"
@@ -50,6 +51,9 @@ func (p Purge) Check() error {
 	if p.Path != "" && p.Path[0] != '/' {
 		return fmt.Errorf("path of the purge must begin with /, got %q", p.Path)
 	}
+	if strings.Contains(strings.TrimSuffix(p.Path, "/*"), "*") {
+		return fmt.Errorf("path of the purge can have * only as its last segment, as in /items/*, got %q. Write %%2A for the character", p.Path)
+	}
 	return nil
 }
 
@@ -72,10 +76,18 @@ func (p Purge) matches(path string, tags []string) bool {
 		return p.All || slices.Contains(tags, p.Tag)
 	}
 	if base, ok := strings.CutSuffix(p.Path, "/*"); ok {
-		rest, isBelow := strings.CutPrefix(path, base)
+		rest, isBelow := strings.CutPrefix(path, unescapePath(base))
 		return isBelow && (rest == "" || rest[0] == '/')
 	}
-	return path == p.Path
+	return path == unescapePath(p.Path)
+}
+
+// unescapePath returns the same text for all spellings of a path, such as /a@b and /a%40b. They are stored apart, but purged together.
+func unescapePath(path string) string {
+	if unescaped, err := url.PathUnescape(path); err == nil {
+		return unescaped
+	}
+	return path
 }
 
 // KnownPurge is a purge that this node has applied.
@@ -90,6 +102,7 @@ type KnownPurge struct {
 // purgeList has the purges of the last ten minutes. Others repeat one for five minutes after they have learned it, so it can arrive late.
 type purgeList struct {
 	known    []KnownPurge
+	applied  int       // since the start
 	syncedAt time.Time // when another node has last sent something
 }
 
@@ -99,6 +112,7 @@ func (l *purgeList) add(p KnownPurge, now time.Time) (KnownPurge, bool) {
 		return p, false
 	}
 	p.learnedAt = now
+	l.applied++
 	l.known = append(slices.DeleteFunc(l.known, func(old KnownPurge) bool { return now.Sub(old.learnedAt) > 2*repeatTime }), p)
 	if len(l.known) > maxPurges {
 		p = KnownPurge{Purge: Purge{All: true}, ID: rand.Text(), By: p.By, learnedAt: now}

@@ -44,6 +44,7 @@ func TestPurge(t *testing.T) {
 		{purge: cache.Purge{Tag: "2"}, kept: "/items/1 /items/1/parts?a=b /items /itemsx"},
 		{purge: cache.Purge{Tag: "items"}, kept: ""},
 		{purge: cache.Purge{}, kept: strings.Join(paths, " "), err: true},
+		{purge: cache.Purge{Path: "/items*"}, kept: strings.Join(paths, " "), err: true},
 		{purge: cache.Purge{Path: "items"}, kept: strings.Join(paths, " "), err: true},
 		{purge: cache.Purge{Path: "/items", Tag: "2"}, kept: strings.Join(paths, " "), err: true},
 		{purge: cache.Purge{Tag: strings.Repeat("a", 513)}, kept: strings.Join(paths, " "), err: true},

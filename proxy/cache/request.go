@@ -23,8 +23,8 @@ type Request struct {
 	// IsAuthenticated means that the gateway knows the user, or has asked another service about the request. The cache recognizes the usual
 	// headers for credentials itself.
 	IsAuthenticated bool
-	// Identity is the user, with all that the gateway tells the upstream about them. If Vary lists a credential or one of
-	// [Policy.IdentityHeaders], only requests with the same Identity get the response.
+	// Identity has a line "Name: value" for each thing that the gateway knows about the user, such as the headers that it sets for the upstream. It
+	// selects variants as the headers of the client do.
 	Identity string
 	Policy   *Policy
 	// Client is the address under which the memory for large bodies is counted. Each can have a quarter of it.
@@ -38,17 +38,20 @@ type Request struct {
 	// WatchBody can replace a streamed body of the response by one that passes all calls on. nil: it is not called.
 	WatchBody func(Body) Body
 
-	requestInfo        // set by Lookup
-	mustBypass  bool   // see headerNames
-	isUnshared  bool   // requests for the URL do not wait for each other
-	stale       *entry // can replace an error
-	forwardedAt time.Time
+	requestInfo      // set by Lookup
+	mustBypass  bool // see headerNames
+
+	// These are for [Cache.AfterForward].
+	isNotWorthStoring bool   // that is why the request is forwarded
+	staleVariant      string // of the entry that can replace an error. The entry itself would stay in memory while the upstream hangs
+	forwardedAt       time.Time
 }
 
 // requestInfo is what the cache needs of a request after its client has left, and after forwarding has changed the headers.
 type requestInfo struct {
 	id             urlID
-	path, route    string
+	path           string // for purges, see unescapePath
+	route          string // with the headers of a trusted proxy that select a variant
 	identity       string
 	policy         *Policy
 	client         netip.Addr
@@ -96,10 +99,10 @@ func (r *Request) setBodyStream(resp *fasthttp.Response, body Body, size int) {
 func (r *Request) prepare() {
 	names := readHeaderNames(r)
 	r.requestInfo = requestInfo{
-		id: r.urlID(names.forwarded), path: r.Path, route: r.Route, identity: r.Identity, policy: r.Policy, client: r.Client,
+		id: r.urlID(names.ofURL), path: unescapePath(r.Path), route: r.Route + string(names.ofVariant), identity: r.Identity, policy: r.Policy, client: r.Client,
 		hasCredentials: r.IsAuthenticated || names.hasCredentials,
 	}
-	r.mustBypass, r.isUnshared, r.stale = names.mustBypass, false, nil
+	r.mustBypass, r.isNotWorthStoring, r.staleVariant = names.mustBypass, false, ""
 }
 
 // urlID identifies the URL as the upstream sees it.

@@ -11,13 +11,13 @@ import (
 
 // respond responds to a request with an entry.
 func (c *Cache) respond(e *entry, r *Request, resp *fasthttp.Response, now time.Time) {
-	if body := e.respond(r.HTTP, resp, now); !r.HTTP.Header.IsHead() {
-		c.sending.send(e, body, r, resp)
+	if from, to := e.respond(r.HTTP, resp, now); !r.HTTP.Header.IsHead() {
+		c.sending.send(e, from, to, r, resp)
 	}
 }
 
-// respond fills in the header for the whole response, one range of it, or a 304. It returns the body.
-func (e *entry) respond(r *fasthttp.Request, resp *fasthttp.Response, now time.Time) []byte {
+// respond fills in the header for the whole response, one range of it, or a 304. It returns the part of the body to send.
+func (e *entry) respond(r *fasthttp.Request, resp *fasthttp.Response, now time.Time) (from, to int) {
 	resp.ResetBody()
 	e.header.CopyTo(&resp.Header)
 	if age := int64(e.age(now) / time.Second); age > 0 || now.After(e.receivedAt) {
@@ -26,10 +26,10 @@ func (e *entry) respond(r *fasthttp.Request, resp *fasthttp.Response, now time.T
 	}
 	switch {
 	case e.status != fasthttp.StatusOK:
-		return e.body
+		return 0, len(e.body)
 	case e.isNotModified(&r.Header):
 		respondNotModified(resp)
-		return nil
+		return 0, 0
 	}
 	return e.respondRange(&r.Header, resp)
 }
@@ -62,11 +62,11 @@ func withoutWeak(tag []byte) []byte { return bytes.TrimPrefix(tag, []byte("W/"))
 
 // respondRange responds with the range that the client asks for. If it asks for several ones, or for none, it gets the whole body, as RFC 9110
 // section 14.2 allows.
-func (e *entry) respondRange(h *fasthttp.RequestHeader, resp *fasthttp.Response) []byte {
+func (e *entry) respondRange(h *fasthttp.RequestHeader, resp *fasthttp.Response) (from, to int) {
 	from, to, isValid := parseRange(h.Peek("Range"), len(e.body))
 	switch {
 	case !isValid, !h.IsGet(), !e.meetsIfRange(h.Peek("If-Range")):
-		return e.body
+		return 0, len(e.body)
 	case from == to:
 		setStatus(resp, fasthttp.StatusRequestedRangeNotSatisfiable)
 		resp.Header.Set("Content-Range", "bytes */"+strconv.Itoa(len(e.body)))
@@ -75,7 +75,7 @@ func (e *entry) respondRange(h *fasthttp.RequestHeader, resp *fasthttp.Response)
 		setStatus(resp, fasthttp.StatusPartialContent)
 		resp.Header.SetContentRange(from, to-1, len(e.body))
 	}
-	return e.body[from:to]
+	return from, to
 }
 
 // parseRange returns the part body[from:to] that a Range header selects in a body of this size. It is empty if the range lies behind the end.

@@ -189,6 +189,10 @@ func TestWhatIsUsedAgain(t *testing.T) {
 		{"an unusual name for credentials before", "GET\nPrivate-Token: a", ok("Cache-Control: max-age=60"), 0, "GET", cache.Miss},
 		{"a browser", "GET\nSec-Fetch-User: ?1\nUser-Agent: a", ok("Cache-Control: max-age=60"), 0, "GET", cache.Hit},
 		{"a user, and a public response", "GET\nAuthorization: a", ok("Cache-Control: public, max-age=60"), 0, "GET\nAuthorization: b", cache.Hit},
+		{"a user, and proxy-revalidate", "GET\nAuthorization: a", ok("Cache-Control: max-age=60, proxy-revalidate"), 0, "GET", cache.Miss},
+		{"a user, and a lifetime for the gateway", "GET\nAuthorization: a", ok("CDN-Cache-Control: max-age=60"), 0, "GET", cache.Miss},
+		{"the same with public", "GET\nAuthorization: a", ok("CDN-Cache-Control: max-age=60", "Cache-Control: public"), 0, "GET", cache.Hit},
+		{"a user's page that looks like a file", "GET /account/x.css\nCookie: a=b", ok("Cache-Control: max-age=60"), 0, "GET /account/x.css", cache.Miss},
 		{"a user, and s-maxage", "GET\nCookie: a=b", ok("Cache-Control: s-maxage=60"), 0, "GET", cache.Hit},
 		{"a user, and must-revalidate", "GET\nX-API-Key: a", ok("Cache-Control: max-age=60, must-revalidate"), 0, "GET", cache.Hit},
 	} {

@@ -19,8 +19,16 @@ func newURLID(key []byte) urlID {
 type resource struct {
 	path     string
 	variants []*entry // the newest first
+	marks    marks
+}
 
-	unsharedUntil time.Time // until then, requests do not wait for each other
+// marks are what the latest responses have shown about a URL.
+type marks struct {
+	isUnshared   bool      // the last one was of no use to others, so requests do not wait for each other
+	forwardUntil time.Time // until then, requests are forwarded, which is cheaper than a fetch that stores nothing
+	// storableUntil overrules forwardUntil, because a forwarded response could have been stored. Otherwise, a client whose own responses
+	// cannot be stored would keep those of all others out.
+	storableUntil time.Time
 	failingUntil  time.Time // until then, requests get a stale response at once
 }
 

@@ -2,11 +2,71 @@ package cache
 
 import (
 	"bytes"
+	"cmp"
 	"slices"
 	"strings"
 
 	"github.com/valyala/fasthttp"
 )
+
+// maxVariants limits the responses to one URL that differ in the headers of Vary.
+const maxVariants = 16
+
+// find returns the newest stored response for a request, fresh or not, or nil. A page is preferred to an error: one client may have caused
+// that, and it often lacks the Vary of the page.
+func (r *resource) find(req *requestInfo, h *fasthttp.RequestHeader) (found *entry) {
+	if r == nil {
+		return nil
+	}
+	var stack [256]byte
+	var vary []string
+	var variant []byte
+	for _, e := range r.variants {
+		if variant == nil || !slices.Equal(vary, e.vary) {
+			vary, variant = e.vary, req.appendVariant(stack[:0], e.vary, h)
+		}
+		if string(variant) != e.variant || req.hasCredentials && !e.isShared {
+			continue
+		}
+		if !isError(e.status) {
+			return e
+		}
+		found = cmp.Or(found, e)
+	}
+	return found
+}
+
+// findAgain does the same for a request that was forwarded, which has changed its headers.
+func (r *resource) findAgain(req *Request) *entry {
+	if r == nil {
+		return nil
+	}
+	for _, e := range r.variants {
+		if e.variant == req.staleVariant && (e.isShared || !req.hasCredentials) {
+			return e
+		}
+	}
+	return nil
+}
+
+// limitVariants removes the responses that were used least until the others fit, but never the new one. A client that has caused a quarter of the
+// variants only displaces its own, however often it uses them.
+func (r *resource) limitVariants(maxBytes int) {
+	for len(r.variants) > maxVariants || len(r.variants) > 1 && r.size() > maxBytes {
+		candidates := r.variants[1:]
+		own := slices.DeleteFunc(slices.Clone(candidates), func(e *entry) bool { return e.client != r.variants[0].client })
+		if len(own) >= maxVariants/4 {
+			candidates = own
+		}
+		least := candidates[0]
+		for _, e := range candidates {
+			if e.uses.Load() <= least.uses.Load() {
+				least = e // of equal ones, the oldest
+			}
+		}
+		r.variants = slices.DeleteFunc(r.variants, func(e *entry) bool { return e == least })
+	}
+}
 
 // parseVary returns the names of the request headers that select a variant, sorted and in fasthttp's spelling. isAny means that no other
 // request gets the same response.
@@ -25,43 +85,46 @@ func parseVary(lines [][]byte) (names []string, isAny bool) {
 	return names, false
 }
 
-// dependsOnGateway reports whether a listed header has another value for the upstream than the client has sent, such as the name of the user. Then
-// the next request cannot be compared with this one. What is part of the URL does not count.
-func dependsOnGateway(names []string, client, upstream *fasthttp.RequestHeader) bool {
+// dependsOnGateway reports whether a listed header has another value for the upstream than the client has sent, such as the ID of the request. Then
+// the next request cannot be compared with this one. What is part of the URL or of the identity does not count.
+func (f *fetch) dependsOnGateway(names []string) bool {
 	for _, name := range names {
-		switch name {
-		case "Host", "X-Forwarded-Host", "X-Forwarded-Proto", "X-Forwarded-Port", "X-Forwarded-Prefix":
+		if value := f.upstream.Header.Peek(name); len(value) == 0 || bytes.Equal(value, f.selecting.Peek(name)) {
 			continue
 		}
-		if value := upstream.Peek(name); len(value) > 0 && !bytes.Equal(value, client.Peek(name)) {
+		if name = strings.ToLower(name); !isInURL(name) && !strings.Contains("\n"+strings.ToLower(f.request.identity), "\n"+name+": ") {
 			return true
 		}
 	}
 	return false
 }
 
-// varyIdentity stands for [Request.Identity] in a list of header names. It is the last one, because its value can have several lines.
-const varyIdentity = ":identity"
-
-// namesUser reports whether a response that varies by this header is meant for one user. Comparing the header is not enough: an upstream that
-// lists Authorization does not know that the gateway has found the user in X-API-Key. See TestCacheVariesByUser.
-func (p *Policy) namesUser(name string) bool {
-	return isCredential(appendLower(nil, []byte(name))) || slices.Contains(p.IdentityHeaders, name)
-}
-
-// appendVariant appends the route and the values of the named headers, in a form that is equal for requests that select the same variant.
+// appendVariant appends the route and the named headers, in a form that is equal for requests that select the same variant.
 func (r *requestInfo) appendVariant(b []byte, names []string, h *fasthttp.RequestHeader) []byte {
 	b = append(append(b, r.route...), '\n')
 	for _, name := range names {
-		switch name {
-		case varyIdentity:
-			b = append(b, r.identity...)
-		case fasthttp.HeaderAcceptEncoding:
+		b = append(append(b, name...), ':')
+		if name == fasthttp.HeaderAcceptEncoding {
 			b = appendEncodings(b, h)
-		default:
+		} else {
 			b = appendValues(b, name, h)
 		}
-		b = append(b, '\n')
+		b = r.appendIdentity(append(b, '\n'), name)
+	}
+	return b
+}
+
+// appendIdentity appends the part of [Request.Identity] that a name in Vary selects. A credential selects all of it: an upstream that lists
+// Authorization means "for this user", and does not know that the gateway has found the user in X-API-Key. See TestCacheVariesByUser.
+func (r *requestInfo) appendIdentity(b []byte, name string) []byte {
+	var stack [64]byte
+	if r.identity == "" || isCredential(appendLower(stack[:0], []byte(name))) {
+		return append(b, r.identity...)
+	}
+	for line := range strings.Lines(r.identity) {
+		if header, _, _ := strings.Cut(line, ": "); strings.EqualFold(header, name) {
+			b = append(b, line...)
+		}
 	}
 	return b
 }

@@ -3,6 +3,7 @@ package cache
 import (
 	"context"
 	"errors"
+	"net/netip"
 	"time"
 
 	"github.com/valyala/fasthttp"
@@ -69,7 +70,9 @@ func (c *Cache) forward(req *Request, p plan) Result {
 	if p.onlyIfCached {
 		return Result{Outcome: Miss, Err: ErrNotStored, forwarded: "request"}
 	}
-	req.stale, req.forwardedAt = p.entry, time.Now()
+	if req.forwardedAt = time.Now(); p.entry != nil {
+		req.staleVariant = p.entry.variant
+	}
 	return Result{Outcome: Miss, MustForward: true, Detail: p.detail, forwarded: whyForwarded(p.entry)}
 }
 
@@ -86,34 +89,38 @@ func (c *Cache) plan(req *Request) plan {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	h := &req.HTTP.Header
-	stored, marks := c.responses.peek(req.id), c.responses.peek(req.markID())
-	if marks == nil {
-		marks = &resource{}
+	stored, marks := c.responses.peek(req.id), marks{}
+	if r := c.responses.peek(req.markID()); r != nil {
+		marks = r.marks
 	}
 	p := plan{now: time.Now(), entry: stored.find(&req.requestInfo, h)}
 	waitKey := req.waitKey(stored, h)
 	running, e := c.shared[waitKey], p.entry
 	isFailing := p.now.Before(marks.failingUntil) || running != nil && running.isRetry
-	req.isUnshared = p.now.Before(marks.unsharedUntil)
 	client := parseDirectives(h.PeekAll("Cache-Control"))
 	p.onlyIfCached = client.onlyIfCached
 	switch {
-	case e != nil && !c.sending.canSend(e, req.Client):
+	case e != nil && !c.sending.canHold(e, req.Client):
 		p.step, p.detail = forwardItself, reasonMemory
 	case e != nil && e.isFresh(p.now):
 		p.step = respondFresh
-	case e != nil && (e.canRevalidateLater(p.now) || isFailing && e.canReplaceError(p.now)):
-		p.step, p.detail = renewLater, detailRevalidating
-		if isFailing {
-			p.detail = detailStaleIfError
+	case e != nil && isFailing && (e.canRevalidateLater(p.now) || e.canReplaceError(p.now)):
+		p.step, p.detail = renewLater, detailStaleIfError
+		if key := c.retryKey(waitKey, req.Client); key != "" {
+			p.fetch = c.newFetch(req, e, key, p.now)
+			p.fetch.isRetry, p.fetch.isAbandoned = true, true // no client reads its body
 		}
+	case e != nil && e.canRevalidateLater(p.now):
+		p.step, p.detail = renewLater, detailRevalidating
 		if running == nil {
 			p.fetch = c.newFetch(req, e, waitKey, p.now)
-			p.fetch.isRetry, p.fetch.isAbandoned = isFailing, true // no client reads its body
+			p.fetch.isAbandoned = true
 		}
-	case req.isUnshared, h.IsHead(), e == nil && req.mustForward(), client.noStore, client.onlyIfCached:
+	case h.IsHead(), e == nil && req.mustForward(), client.noStore, client.onlyIfCached:
 		p.step = forwardItself
-	case e != nil && e.lifetime == 0: // the upstream must confirm it for each client
+	case (p.now.Before(marks.forwardUntil) || e.isRecentFallback(p.now)) && !p.now.Before(marks.storableUntil):
+		p.step, req.isNotWorthStoring = forwardItself, true
+	case marks.isUnshared, e != nil && e.lifetime == 0: // each client needs an answer of its own
 		p.step, p.fetch = startFetch, c.newFetch(req, e, "", p.now)
 	case running != nil:
 		p.step, p.fetch = waitForFetch, running
@@ -124,12 +131,27 @@ func (c *Cache) plan(req *Request) plan {
 	return p
 }
 
+// retryKey returns the waitKey for the next request to a failing upstream, or "" if enough are running. Two clients can have one each. With a
+// single one, a client whose own requests hang would keep the stale response in place for all others.
+func (c *Cache) retryKey(waitKey string, client netip.Addr) (free string) {
+	for _, key := range []string{waitKey + "second", waitKey} {
+		switch running := c.shared[key]; {
+		case running == nil:
+			free = key
+		case running.request.client == client:
+			return ""
+		}
+	}
+	return free
+}
+
 // newFetch returns a fetch with one client. Others can wait for it if it has a waitKey.
 func (c *Cache) newFetch(req *Request, old *entry, waitKey string, now time.Time) *fetch {
 	f := &fetch{
 		request: req.requestInfo, old: old, waitKey: waitKey, sentAt: now, clients: 1,
 		interim: make(interimQueue, maxUnreadInterim), ready: make(chan struct{}), done: make(chan struct{}),
 	}
+	f.holdsOld = old != nil && c.sending.hold(old, req.Client)
 	c.running[f] = struct{}{}
 	if waitKey != "" {
 		c.shared[waitKey] = f
@@ -223,9 +245,15 @@ func (c *Cache) respondOther(ctx context.Context, req *Request, resp *fasthttp.R
 		if (&resource{variants: []*entry{f.stored}}).find(&req.requestInfo, &req.HTTP.Header) == nil {
 			return Result{}, false // it is for other values of Vary
 		}
+		if !c.sending.canHold(f.stored, req.Client) {
+			return c.forward(req, plan{entry: f.stored, detail: reasonMemory}), true
+		}
 		c.respond(f.stored, req, resp, now)
 		return Result{Outcome: Collapsed, forwarded: whyForwarded(p.entry), status: f.status}, true
 	case f.err != nil && c.isFailure(f.err, 0):
+		if req.hasCredentials { // the page may be private, and fail for the other user only
+			return c.forward(req, p), true
+		}
 		return Result{Outcome: Collapsed, Err: f.err, forwarded: whyForwarded(p.entry)}, true
 	case f.err != nil, f.reason == "" && f.stored == nil:
 		return Result{}, false // because of the first client, or because the response broke off or was purged
