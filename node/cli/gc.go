@@ -37,16 +37,19 @@ func adjustGC(ctx context.Context, cache cacheMemory) {
 // minGrowth is how many bytes the heap may grow at least. Without it, a nearly empty cache would cause many collections.
 const minGrowth = 8 << 20
 
-// gcPercent returns by how much the heap may grow between two collections, as GOGC does. Only memory beyond 1.25 times the cache counts,
-// so the process stays near 1.5 times its size, also with many connections. But at least an eighth of the cache counts, or collections would be
-// too frequent.
+// maxUncounted is about the memory of 1,000 downloads, in bytes.
+const maxUncounted = 128 << 20
+
+// gcPercent returns by how much the heap may grow between two collections, as GOGC does. The cache does not count, and neither do twice as many other
+// bytes, up to maxUncounted. So the process stays near 1.5 times the size of the cache, also with many connections. But at least an eighth of
+// the cache counts, or collections would be too frequent.
 //
-// Example: the cache has 256 MiB. If 300 MiB are in use, the heap may grow by 32. If 400 are in use, it may grow by 80, which is 20 %.
+// Example: the cache has 256 MiB. If 400 MiB are in use, the heap may grow by 32. If 480 are in use, it may grow by 96, which is 20 %.
 func gcPercent(usual, live, cached int) int {
 	if live == 0 {
 		return usual // there was no collection yet
 	}
-	return min(usual, max(1, usual*max(live-cached-cached/4, cached/8, minGrowth)/live))
+	return min(usual, max(1, usual*max(live-cached-min(2*cached, maxUncounted), cached/8, minGrowth)/live))
 }
 
 func readMetric(name string) uint64 {
