@@ -151,7 +151,7 @@ routes:
 	f("/page", "shop of ann", false, "X-Name", "ann")
 	f("/page", "shop of bob", false, "X-Name", "bob")
 	f("/page", "shop of ann", true, "X-Name", "ann")
-	f("/page", "shop of bob|shop of ann", false, "X-Name", "bob", "X-Shop", "shop of bob", "X-Shop", "shop of ann")
+	f("/page", "shop of bob, shop of ann", false, "X-Name", "bob", "X-Shop", "shop of bob", "X-Shop", "shop of ann")
 	// Here, the function changes nothing.
 	f("/listed", "shop of ann", false, "X-Name", "ann", "X-Shop", "shop of ann")
 	f("/listed", "shop of bob", false, "X-Name", "bob", "X-Shop", "shop of bob")

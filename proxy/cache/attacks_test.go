@@ -1,8 +1,10 @@
 package cache_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net/netip"
 	"strconv"
 	"strings"
@@ -53,15 +55,33 @@ func TestNobodyKeepsAPageOutOfTheCache(t *testing.T) {
 	}
 }
 
-// The error has a lifetime, and is stored for more requests than the page, because it lacks its Vary.
+// The error has a lifetime, and its variant also fits the visitors.
 func TestErrorDoesNotHideAPage(t *testing.T) {
 	t.Parallel()
-	g := obedient("max-age=600|Vary: Accept-Language")
+	for _, attack := range []string{
+		"Accept-Language: xx\nRespond: 400 Bad Request|Cache-Control: max-age=600",
+		"Accept-Language: de\nAuthorization: wrong\nRespond: 401 Unauthorized|Cache-Control: public, max-age=600|Vary: Accept-Language",
+	} {
+		g := obedient("max-age=600|Vary: Accept-Language")
+		_, _, _ = send(t, g, "GET\nAccept-Language: de")
+		_, _, _ = send(t, g, "GET\n"+attack)
+		if outcome, resp, _ := send(t, g, "GET\nAccept-Language: de"); outcome != cache.Hit || resp.StatusCode() != 200 {
+			t.Errorf("%q: a visitor got a %s with status %d, want the page", attack, outcome, resp.StatusCode())
+		}
+		g.cache.Close()
+	}
+}
+
+// Two lines select the same variant as one. An upstream that reads only one of them would store its page for those who want the other.
+func TestUpstreamGetsRepeatedHeadersInOneLine(t *testing.T) {
+	t.Parallel()
+	upstream := &script{}
+	g := newGateway(1<<20, upstream.forward)
 	defer g.cache.Close()
-	_, _, _ = send(t, g, "GET\nAccept-Language: de")
-	_, _, _ = send(t, g, "GET\nAccept-Language: xx\nRespond: 400 Bad Request|Cache-Control: max-age=600")
-	if outcome, resp, _ := send(t, g, "GET\nAccept-Language: de"); outcome != cache.Hit || resp.StatusCode() != 200 {
-		t.Errorf("a visitor got a %s with status %d, want the page", outcome, resp.StatusCode())
+	_, _, _ = send(t, g, "GET\nAccept-Language: de\nCookie: a={\"b\":1}\nAccept-Language: EN\nAccept-Language: fr")
+	h := &upstream.requests[0].Header
+	if got := fmt.Sprintf("%s|%s", h.Peek("Accept-Language"), h.Peek("Cookie")); got != `de, en, fr|a={"b":1}` {
+		t.Errorf("the upstream got %s", got)
 	}
 }
 
@@ -84,6 +104,91 @@ func TestInventedVariantsDisplaceEachOther(t *testing.T) {
 		}
 		g.cache.Close()
 	}
+}
+
+// The attacker comes first, and its variants are used more often than new ones of visitors.
+func TestInventedVariantsMakeRoom(t *testing.T) {
+	t.Parallel()
+	g := obedient("max-age=600")
+	defer g.cache.Close()
+	for i := range 160 {
+		_, _, _ = send(t, g, fmt.Sprint("GET\nOrigin: https://", i%16))
+	}
+	for i, want := range []cache.Outcome{cache.Miss, cache.Miss, cache.Hit, cache.Hit} {
+		g.client = netip.AddrFrom4([4]byte{192, 0, 2, byte(i)})
+		if outcome, _, _ := send(t, g, fmt.Sprint("GET\nOrigin: https://shop-", i%2)); outcome != want {
+			t.Errorf("visitor %d got a %s, want a %s", i, outcome, want)
+		}
+	}
+}
+
+// withoutLength returns a gateway whose upstream needs a second for the header, and 30 more for a body of 80,000 bytes without a length.
+func withoutLength(cacheControl string) *gateway {
+	var isAborted atomic.Bool
+	g := newGateway(4<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
+		time.Sleep(time.Second)
+		resp.Header.Set("Cache-Control", cacheControl)
+		resp.SetBodyStream(io.MultiReader(&stream{parts: []string{"a", strings.Repeat("b", 79_999)}, end: io.EOF}, endOf{&isAborted}), -1)
+		return nil
+	})
+	g.abort = func() { isAborted.Store(true) }
+	g.policy.StaleIfError = time.Hour
+	return g
+}
+
+// endOf is the end of a body, which breaks off if its request was aborted.
+type endOf struct{ isAborted *atomic.Bool }
+
+func (e endOf) Read([]byte) (int, error) {
+	if e.isAborted.Swap(false) {
+		return 0, context.Canceled
+	}
+	return 0, io.EOF
+}
+
+func TestDisconnectKeepsNoPageOut(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g := withoutLength("max-age=0")
+		defer g.cache.Close()
+		_, attacker, _ := send(t, g, "GET")
+		_ = attacker.CloseBodyStream()
+		time.Sleep(40 * time.Second)
+		_, visitor, _ := send(t, g, "GET")
+		if _ = visitor.Body(); g.cache.Stats().Bytes < 80_000 {
+			t.Errorf("the page of the next visitor is not stored: %s", visitor.Header.Peek("Cache-Status"))
+		}
+	})
+}
+
+// The client has its 304, so none of its limits counts the request any more.
+func TestBodyWithoutLengthEndsWithItsClient(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g := withoutLength("max-age=600")
+		defer g.cache.Close()
+		_, resp, _ := send(t, g, "GET\nIf-None-Match: *")
+		if time.Sleep(time.Minute); resp.StatusCode() != 304 || g.cache.Stats().Bytes > 0 {
+			t.Errorf("got status %d, and %d bytes are stored; want a 304, and an aborted request", resp.StatusCode(), g.cache.Stats().Bytes)
+		}
+	})
+}
+
+func TestNobodyWaitsAgainForABodyThatWasTooLarge(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g := withoutLength("max-age=600")
+		g.policy.MaxBody = 70_000
+		defer g.cache.Close()
+		_, first, _ := send(t, g, "GET")
+		_ = first.Body()
+		for i, c := range connectMany(g, 3) {
+			if <-c.done; c.took != time.Second {
+				t.Errorf("client %d got its header after %s, want 1s", i, c.took)
+			}
+			_ = c.response.Body()
+		}
+	})
 }
 
 // What a 304 lacks or adds must not make a personal response everybody's.
@@ -165,19 +270,22 @@ func TestHangingClientDoesNotFreezeAPage(t *testing.T) {
 	})
 }
 
-// The request is forwarded, because the stored response only replaces errors.
+// With the first Cache-Control, the request is forwarded. With the second one, it goes through a fetch.
 func TestPurgedResponseReplacesNoError(t *testing.T) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		g := hangsForOne("public, max-age=0")
-		defer g.cache.Close()
-		<-connect(g).done
-		clients := connectMany(g, 1, "Cookie", "slow")
-		if _, err := g.cache.Purge(cache.Purge{All: true}); err != nil {
-			t.Fatal(err)
-		}
-		if n := count(clients); n["error"] != 1 || g.cache.Stats().Purges != 1 {
-			t.Errorf("got %v after %d purges, want the error after one", n, g.cache.Stats().Purges)
-		}
-	})
+	for _, cacheControl := range []string{"public, max-age=0", "public, max-age=1"} {
+		synctest.Test(t, func(t *testing.T) {
+			g := hangsForOne(cacheControl)
+			defer g.cache.Close()
+			<-connect(g).done
+			time.Sleep(time.Second)
+			clients := connectMany(g, 2, "Cookie", "slow")
+			if _, err := g.cache.Purge(cache.Purge{All: true}); err != nil {
+				t.Fatal(err)
+			}
+			if n := count(clients); n["error"] != 2 {
+				t.Errorf("%s: got %v, want the error for both clients", cacheControl, n)
+			}
+		})
+	}
 }

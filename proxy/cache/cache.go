@@ -103,7 +103,7 @@ func (c *Cache) Lookup(req *Request, resp *fasthttp.Response) Result {
 		return Result{Outcome: Bypass, MustForward: true, forwarded: reason}
 	}
 	now := time.Now()
-	if e := c.responses.get(req.id).find(&req.requestInfo, &req.HTTP.Header); e != nil && e.isFresh(now) && c.sending.canHold(e, req.Client) {
+	if e := c.responses.get(req.id, req.Client).find(&req.requestInfo, &req.HTTP.Header); e != nil && e.isFresh(now) && c.sending.canHold(e.body, req.Client) {
 		return c.respondHit(e, req, resp, now)
 	}
 	return Result{}
@@ -134,7 +134,7 @@ func (c *Cache) AfterForward(req *Request, resp *fasthttp.Response, result Resul
 		}
 		return result
 	}
-	now, stale := time.Now(), c.responses.peek(req.id).findAgain(req)
+	now, stale := time.Now(), c.findStale(req)
 	switch {
 	case c.isFailure(err, status):
 		if stale != nil && stale.canReplaceError(now) {
@@ -147,6 +147,14 @@ func (c *Cache) AfterForward(req *Request, resp *fasthttp.Response, result Resul
 		result.Detail = c.checkForwarded(req, resp, stale, now)
 	}
 	return result
+}
+
+// findStale returns the stored response that was found before the upstream was asked. It is nil if that was purged in the meantime.
+func (c *Cache) findStale(req *Request) *entry {
+	if e := c.responses.peek(req.id).variant(req.staleVariant); e != nil && (e.isShared || !req.hasCredentials) {
+		return e
+	}
+	return nil
 }
 
 // checkForwarded returns why a forwarded response could not have been stored. If it is worth storing, the next requests try that.
@@ -202,7 +210,7 @@ func (c *Cache) mark(req *requestInfo, change func(*resource)) {
 	}
 	next := *old
 	if change(&next); next.marks != old.marks || len(next.variants) != len(old.variants) {
-		c.responses.set(req.markID(), &next)
+		c.responses.set(req.markID(), &next, req.client)
 	}
 }
 
@@ -226,6 +234,6 @@ func (c *Cache) store(f *fetch, e *entry) bool {
 		}
 	}
 	next.limitVariants(c.options.MaxBytes / maxShare)
-	c.responses.set(f.request.id, next)
+	c.responses.set(f.request.id, next, f.request.client)
 	return true
 }

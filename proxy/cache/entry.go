@@ -16,7 +16,7 @@ type entry struct {
 	// header is only copied. All other methods of fasthttp write to it, even those that read.
 	header fasthttp.ResponseHeader
 	status int
-	body   []byte
+	body   *storedBody
 	size   int // memory that the entry needs, roughly
 
 	etag, lastModified []byte
@@ -38,6 +38,9 @@ type entry struct {
 	variant  string   // the route, and these names with their values
 }
 
+// storedBody is the body of an entry, and of those that replace it after a 304.
+type storedBody struct{ data []byte }
+
 // age returns how long ago the response was created (RFC 9111 section 4.2.3).
 func (e *entry) age(now time.Time) time.Duration { return e.initialAge + max(now.Sub(e.receivedAt), 0) }
 
@@ -58,6 +61,11 @@ func (e *entry) canRevalidateLater(now time.Time) bool { return -e.ttl(now) < e.
 // canReplaceError reports whether a stale response can be used because the upstream fails.
 func (e *entry) canReplaceError(now time.Time) bool { return -e.ttl(now) < e.staleIfError }
 
+// outranks reports whether e is a page that can still be used, and other is an error. One client may have caused that. e can be nil.
+func (e *entry) outranks(other *entry, now time.Time) bool {
+	return e != nil && isError(other.status) && !isError(e.status) && e.canReplaceError(now)
+}
+
 // hasValidator reports whether the upstream can confirm the response with a 304.
 func (e *entry) hasValidator() bool { return len(e.etag)+len(e.lastModified) > 0 }
 
@@ -76,7 +84,7 @@ func (e *entry) setHeader(h *fasthttp.ResponseHeader) {
 		e.header.Del(name)
 	}
 	e.header.Del("Age")
-	e.status, e.tags = h.StatusCode(), append(parseTags(h), routeTag(e.route))
+	e.tags = append(parseTags(h), routeTag(e.route))
 	e.etag, e.lastModified = bytes.Clone(h.Peek("Etag")), bytes.Clone(h.Peek("Last-Modified"))
 	sentAt, _, hasDate := singleDate(h, "Date")
 	modifiedAt, _, isValid := singleDate(h, "Last-Modified")
@@ -91,10 +99,10 @@ func (e *entry) setHeader(h *fasthttp.ResponseHeader) {
 }
 
 // setBody completes the entry.
-func (e *entry) setBody(body []byte) {
+func (e *entry) setBody(body *storedBody) {
 	e.body = body
-	e.header.SetContentLength(len(body))
-	e.size += entryOverhead + cap(body) + len(e.variant) + len(e.etag) + cap(e.tags)*tagOverhead
+	e.header.SetContentLength(len(body.data))
+	e.size += entryOverhead + cap(body.data) + len(e.variant) + len(e.etag) + cap(e.tags)*tagOverhead
 	for _, tag := range e.tags {
 		e.size += len(tag) + 1 // they are parts of a copy of their header
 	}
@@ -155,7 +163,7 @@ func (e *entry) update(req *requestInfo, selecting *fasthttp.RequestHeader, conf
 	}
 	next, reason := newEntry(req, selecting, &merged, sentAt, now)
 	if next == nil {
-		next = &entry{route: e.route, receivedAt: now}
+		next = &entry{status: e.status, route: e.route, receivedAt: now}
 	}
 	next.setHeader(&merged)
 	next.setBody(e.body)

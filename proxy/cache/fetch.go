@@ -51,6 +51,8 @@ type fetch struct {
 // start prepares the request to the upstream for a client, and sends it.
 func (c *Cache) start(f *fetch, req *Request) {
 	req.HTTP.CopyTo(&f.upstream)
+	req.HTTP.Header.CopyTo(&f.selecting)
+	joinLines(&f.selecting, &f.upstream.Header)
 	if languages := f.upstream.Header.Peek(fasthttp.HeaderAcceptLanguage); len(languages) > 0 {
 		canonicalizeLanguages(languages)
 	}
@@ -89,7 +91,7 @@ func (c *Cache) run(f *fetch) {
 		c.publish(f)
 	case f.status == fasthttp.StatusNotModified && f.old != nil:
 		f.complete, f.reason = f.old.update(&f.request, &f.selecting, &f.response.Header, f.sentAt, now)
-		if f.reason == "" && f.dependsOnGateway(f.complete.vary) {
+		if f.reason == "" && f.isAmbiguous(f.complete.vary) {
 			f.reason = reasonVary
 		}
 		if f.reason == "" {
@@ -108,10 +110,10 @@ func (c *Cache) receive(f *fetch, now time.Time) {
 	f.response.Header.CopyTo(&f.header)
 	var e *entry
 	e, f.reason = newEntry(&f.request, &f.selecting, &f.header, f.sentAt, now)
-	if e != nil && f.dependsOnGateway(e.vary) {
+	if e != nil && f.isAmbiguous(e.vary) {
 		e, f.reason = nil, reasonVary
 	}
-	if e != nil && isError(f.status) && f.old != nil && !isError(f.old.status) && f.old.canReplaceError(now) {
+	if e != nil && (f.old.outranks(e, now) || c.responses.peek(f.request.id).variant(e.variant).outranks(e, now)) {
 		e, f.reason = nil, reasonStatus
 	}
 	limit := c.maxBody(f.request.policy)
@@ -134,7 +136,7 @@ func (c *Cache) receive(f *fetch, now time.Time) {
 		c.receiveBody(f, e, limit)
 	default:
 		e.setHeader(&f.header)
-		e.setBody(bytes.Clone(f.response.Body()))
+		e.setBody(&storedBody{bytes.Clone(f.response.Body())})
 		f.complete = e
 		c.share(f, e)
 		c.publish(f)
@@ -171,25 +173,31 @@ func (c *Cache) receiveBody(f *fetch, e *entry, limit int) {
 	f.body.data, f.body.size = make([]byte, 0, f.reserved+bytes.MinRead), f.reserved
 	c.publish(f)
 	if e.lifetime == 0 {
-		c.mark(&f.request, func(r *resource) { r.marks.isUnshared, r.marks.forwardUntil = true, f.sentAt.Add(forwardTime) }) // until it is stored
+		c.markEndless(f, f.sentAt.Add(forwardTime))
 		c.releaseOthers(f)
 	}
+	isAboveLimit := false
 	data, err := f.body.receive(func(received int) bool {
 		if received <= f.reserved {
 			return true
 		}
 		next := min(limit, max(2*received, minReserved)) // the buffer grows in the same way
-		if received > limit || !c.receiving.Reserve(f.request.client, next-f.reserved) {
+		if isAboveLimit = received > limit; isAboveLimit || !c.receiving.Reserve(f.request.client, next-f.reserved) {
 			return false
 		}
 		f.reserved = next
 		return true
 	})
-	if err == nil && len(f.response.Header.PeekTrailerKeys()) == 0 {
+	switch {
+	case isAboveLimit:
+		c.markUnshared(f, time.Now())
+	case err != nil && e.lifetime == 0:
+		c.markEndless(f, time.Time{}) // otherwise a client could keep the page out by disconnecting
+	case err == nil && len(f.response.Header.PeekTrailerKeys()) == 0:
 		if cap(data) > len(data)+len(data)/4+bytes.MinRead {
 			data = bytes.Clone(data)
 		}
-		e.setBody(data)
+		e.setBody(&storedBody{data})
 		c.share(f, e)
 	}
 	c.end(f)
@@ -214,12 +222,20 @@ func (c *Cache) share(f *fetch, e *entry) {
 	}
 }
 
-// markUnshared remembers that the response cannot be shared. An older one is removed, because it is outdated. But a client with a request that
-// fails cannot remove a page for others, nor can a user with a private page, because [requestInfo.markID] is another one.
+// markEndless forwards other requests while a body without a lifetime is being received. It may be a stream that never ends.
+func (c *Cache) markEndless(f *fetch, until time.Time) {
+	c.mark(&f.request, func(r *resource) { r.marks.isUnshared, r.marks.forwardUntil = true, until })
+}
+
+// markUnshared remembers that the response cannot be shared. An older one is removed, because it is outdated. But a client cannot remove a page
+// for others with an error or an odd request, nor can a user with a private page, because [requestInfo.markID] is another one.
 func (c *Cache) markUnshared(f *fetch, now time.Time) {
 	c.mark(&f.request, func(r *resource) {
-		r.marks.isUnshared, r.marks.forwardUntil = true, now.Add(forwardTime)
-		if old := r.find(&f.request, &f.selecting); old != nil && !isError(f.status) {
+		if r.marks.isUnshared = true; isError(f.status) {
+			return
+		}
+		r.marks.forwardUntil = now.Add(forwardTime)
+		if old := r.find(&f.request, &f.selecting); old != nil && f.reason != reasonVary && f.reason != reasonStream {
 			r.variants = slices.DeleteFunc(slices.Clone(r.variants), func(e *entry) bool { return e == old })
 		}
 	})
@@ -298,7 +314,7 @@ func (c *Cache) end(f *fetch) {
 	c.releaseLocked(f)
 	delete(c.running, f)
 	if f.holdsOld {
-		c.sending.release(f.old, f.request.client)
+		c.sending.release(f.old.body, f.request.client)
 	}
 	f.old, f.holdsOld = nil, false // a slow client keeps the fetch in memory
 	f.isOver = true

@@ -21,7 +21,9 @@ type headerNames struct {
 
 func readHeaderNames(r *Request) (names headerNames) {
 	h := &r.HTTP.Header
-	if len(h.PeekAll(fasthttp.HeaderCookie)) > 0 { // iterating would change the cookies
+	if len(h.PeekAll(fasthttp.HeaderCookie)) > 0 {
+		// Iterating changes the cookies, and omits those that fasthttp cannot parse, such as JSON.
+		names.hasCredentials = true
 		copied := fasthttp.AcquireRequest()
 		defer fasthttp.ReleaseRequest(copied)
 		h.CopyTo(&copied.Header)

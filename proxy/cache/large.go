@@ -25,85 +25,85 @@ type largeBodies struct {
 	max int // bytes
 
 	mu       sync.Mutex
-	holders  map[*entry]map[netip.Addr]int // the number of requests of each client
-	used     int                           // bytes
-	byClient map[netip.Addr]int            // bytes
+	holders  map[*storedBody]map[netip.Addr]int // the number of requests of each client
+	used     int                                // bytes
+	byClient map[netip.Addr]int                 // bytes
 }
 
 func newLargeBodies(maxBytes int) *largeBodies {
-	return &largeBodies{max: maxBytes, holders: map[*entry]map[netip.Addr]int{}, byClient: map[netip.Addr]int{}}
+	return &largeBodies{max: maxBytes, holders: map[*storedBody]map[netip.Addr]int{}, byClient: map[netip.Addr]int{}}
 }
 
 // canHold reports whether hold would succeed.
-func (l *largeBodies) canHold(e *entry, client netip.Addr) bool {
-	if len(e.body) <= maxWhole {
+func (l *largeBodies) canHold(b *storedBody, client netip.Addr) bool {
+	if len(b.data) <= maxWhole {
 		return true
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.fits(e, client)
+	return l.fits(b, client)
 }
 
-func (l *largeBodies) fits(e *entry, client netip.Addr) bool {
-	clients := l.holders[e]
-	return clients[client] > 0 || l.byClient[client]+e.size <= l.max/4 && (clients != nil || l.used+e.size <= l.max)
+func (l *largeBodies) fits(b *storedBody, client netip.Addr) bool {
+	clients := l.holders[b]
+	return clients[client] > 0 || l.byClient[client]+cap(b.data) <= l.max/4 && (clients != nil || l.used+cap(b.data) <= l.max)
 }
 
 // hold counts a large body until release. It returns false if the body is small, or if there is too little memory.
-func (l *largeBodies) hold(e *entry, client netip.Addr) bool {
-	if len(e.body) <= maxWhole {
+func (l *largeBodies) hold(b *storedBody, client netip.Addr) bool {
+	if len(b.data) <= maxWhole {
 		return false
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if !l.fits(e, client) {
+	if !l.fits(b, client) {
 		return false
 	}
-	if l.holders[e] == nil {
-		l.holders[e] = map[netip.Addr]int{}
-		l.used += e.size
+	if l.holders[b] == nil {
+		l.holders[b] = map[netip.Addr]int{}
+		l.used += cap(b.data)
 	}
-	if l.holders[e][client]++; l.holders[e][client] == 1 {
-		l.byClient[client] += e.size
+	if l.holders[b][client]++; l.holders[b][client] == 1 {
+		l.byClient[client] += cap(b.data)
 	}
 	return true
 }
 
-func (l *largeBodies) release(e *entry, client netip.Addr) {
+func (l *largeBodies) release(b *storedBody, client netip.Addr) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	clients := l.holders[e]
+	clients := l.holders[b]
 	if clients[client]--; clients[client] > 0 {
 		return
 	}
 	delete(clients, client)
-	if l.byClient[client] -= e.size; l.byClient[client] == 0 {
+	if l.byClient[client] -= cap(b.data); l.byClient[client] == 0 {
 		delete(l.byClient, client)
 	}
 	if len(clients) == 0 {
-		delete(l.holders, e)
-		l.used -= e.size
+		delete(l.holders, b)
+		l.used -= cap(b.data)
 	}
 }
 
-// send makes e.body[from:to] the body of a response.
-func (l *largeBodies) send(e *entry, from, to int, req *Request, resp *fasthttp.Response) {
+// send makes b.data[from:to] the body of a response.
+func (l *largeBodies) send(b *storedBody, from, to int, req *Request, resp *fasthttp.Response) {
 	switch client := req.Client; {
-	case len(e.body) <= maxWhole:
-		resp.SetBodyRaw(e.body[from:to])
+	case len(b.data) <= maxWhole:
+		resp.SetBodyRaw(b.data[from:to])
 	case to-from <= maxWhole:
-		resp.SetBody(e.body[from:to]) // a copy, because a small range would keep the whole body in memory
-	case l.hold(e, client):
-		req.setBodyStream(resp, &largeBody{rest: e.body[from:to], onClose: sync.OnceFunc(func() { l.release(e, client) })}, to-from)
+		resp.SetBody(b.data[from:to]) // a copy, because a small range would keep the whole body in memory
+	case l.hold(b, client):
+		req.setBodyStream(resp, &largeBody{rest: b.data[from:to], onClose: sync.OnceFunc(func() { l.release(b, client) })}, to-from)
 	default:
-		req.setBodyStream(resp, &weakBody{entry: weak.Make(e), from: from, to: to}, to-from)
+		req.setBodyStream(resp, &weakBody{stored: weak.Make(b), from: from, to: to}, to-from)
 	}
 }
 
 // weakBody sends a stored body without keeping it in memory. So clients still get it if the upstream fails while [largeBodies] is full. It
-// breaks off after the store has removed the entry.
+// breaks off after the store has removed the body.
 type weakBody struct {
-	entry    weak.Pointer[entry]
+	stored   weak.Pointer[storedBody]
 	from, to int // the part that is left
 }
 
@@ -114,11 +114,11 @@ func (b *weakBody) Read(p []byte) (int, error) {
 	if b.from == b.to {
 		return 0, io.EOF
 	}
-	e := b.entry.Value()
-	if e == nil {
+	stored := b.stored.Value()
+	if stored == nil {
 		return 0, errRemoved
 	}
-	n := copy(p, e.body[b.from:b.to])
+	n := copy(p, stored.data[b.from:b.to])
 	b.from += n
 	return n, nil
 }

@@ -146,3 +146,23 @@ func TestStaleBodiesBeyondTheShare(t *testing.T) {
 		}
 	})
 }
+
+func TestConfirmedBodyCountsOnce(t *testing.T) {
+	t.Parallel()
+	g := newGateway(16<<20, func(r *fasthttp.Request, resp *fasthttp.Response) error {
+		resp.Header.Set("Cache-Control", "no-cache")
+		resp.Header.Set("Etag", `"a"`)
+		if len(r.Header.Peek("If-None-Match")) > 0 {
+			resp.SetStatusCode(fasthttp.StatusNotModified)
+		} else {
+			resp.SetBodyString(strings.Repeat("a", 200<<10))
+		}
+		return nil
+	})
+	defer g.cache.Close()
+	for i := range 20 {
+		if _, unread, _ := send(t, g, "GET"); !strings.HasSuffix(string(unread.Header.Peek("Cache-Status")), "stored") {
+			t.Fatalf("download %d of the same body: got %s", i, unread.Header.Peek("Cache-Status"))
+		}
+	}
+}

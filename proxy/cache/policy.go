@@ -65,7 +65,8 @@ func newEntry(req *requestInfo, selecting *fasthttp.RequestHeader, h *fasthttp.R
 		return nil, reasonStream
 	}
 	e := &entry{
-		route: req.policy.Route, client: req.client, receivedAt: now, initialAge: initialAge(h, sentAt, now), lifetime: lifetime, isShared: isShared,
+		status: h.StatusCode(), route: req.policy.Route, client: req.client, isShared: isShared,
+		receivedAt: now, initialAge: initialAge(h, sentAt, now), lifetime: lifetime,
 		vary: vary, variant: string(req.appendVariant(nil, vary, selecting)),
 	}
 	e.setStaleTimes(&d, req.policy)

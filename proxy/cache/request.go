@@ -41,9 +41,9 @@ type Request struct {
 	requestInfo      // set by Lookup
 	mustBypass  bool // see headerNames
 
-	// These are for [Cache.AfterForward].
+	// These are set by Fetch.
 	isNotWorthStoring bool   // that is why the request is forwarded
-	staleVariant      string // of the entry that can replace an error. The entry itself would stay in memory while the upstream hangs
+	staleVariant      string // see [Cache.findStale]
 	forwardedAt       time.Time
 }
 

@@ -12,7 +12,7 @@ import (
 // respond responds to a request with an entry.
 func (c *Cache) respond(e *entry, r *Request, resp *fasthttp.Response, now time.Time) {
 	if from, to := e.respond(r.HTTP, resp, now); !r.HTTP.Header.IsHead() {
-		c.sending.send(e, from, to, r, resp)
+		c.sending.send(e.body, from, to, r, resp)
 	}
 }
 
@@ -26,7 +26,7 @@ func (e *entry) respond(r *fasthttp.Request, resp *fasthttp.Response, now time.T
 	}
 	switch {
 	case e.status != fasthttp.StatusOK:
-		return 0, len(e.body)
+		return 0, len(e.body.data)
 	case e.isNotModified(&r.Header):
 		respondNotModified(resp)
 		return 0, 0
@@ -63,17 +63,17 @@ func withoutWeak(tag []byte) []byte { return bytes.TrimPrefix(tag, []byte("W/"))
 // respondRange responds with the range that the client asks for. If it asks for several ones, or for none, it gets the whole body, as RFC 9110
 // section 14.2 allows.
 func (e *entry) respondRange(h *fasthttp.RequestHeader, resp *fasthttp.Response) (from, to int) {
-	from, to, isValid := parseRange(h.Peek("Range"), len(e.body))
+	from, to, isValid := parseRange(h.Peek("Range"), len(e.body.data))
 	switch {
 	case !isValid, !h.IsGet(), !e.meetsIfRange(h.Peek("If-Range")):
-		return 0, len(e.body)
+		return 0, len(e.body.data)
 	case from == to:
 		setStatus(resp, fasthttp.StatusRequestedRangeNotSatisfiable)
-		resp.Header.Set("Content-Range", "bytes */"+strconv.Itoa(len(e.body)))
+		resp.Header.Set("Content-Range", "bytes */"+strconv.Itoa(len(e.body.data)))
 		resp.Header.SetContentLength(0)
 	default:
 		setStatus(resp, fasthttp.StatusPartialContent)
-		resp.Header.SetContentRange(from, to-1, len(e.body))
+		resp.Header.SetContentRange(from, to-1, len(e.body.data))
 	}
 	return from, to
 }

@@ -3,6 +3,7 @@ package cache
 import (
 	"container/list"
 	"crypto/sha256"
+	"net/netip"
 	"sync"
 	"time"
 )
@@ -43,18 +44,25 @@ func (r *resource) size() int {
 
 const resourceOverhead = 512
 
-// store keeps resources up to a total size. Those that were used only once are in the first segment, all others in the second one. The second
-// segment can have four fifths of the memory, and the first one can have what the second does not need. So requests for invented URLs only
-// displace each other, not the popular responses.
+// store keeps resources up to a total size, in three segments: by whether they were used once, again by the same client, or by several clients.
+// The last segment can have three fifths of the memory, the last two together four fifths, and the first one what the others do not need. So
+// requests for invented URLs only displace each other, not the popular responses, even if their client repeats them.
 type store struct {
 	max int // bytes
 
 	mu        sync.Mutex
 	items     map[urlID]*list.Element
-	segments  [2]segment
+	segments  [3]segment
 	lost      int // bytes of max that cannot be used, see [Cache.SetFragmentation]
 	evictions int
 }
+
+// These are the segments.
+const (
+	usedOnce = iota
+	usedAgain
+	usedBySeveral
+)
 
 type segment struct {
 	recent list.List // of *item; the one that was used last is at the front
@@ -66,6 +74,7 @@ type item struct {
 	resource *resource
 	size     int
 	segment  int
+	client   netip.Addr // who has used it first
 }
 
 func newStore(maxBytes int) *store { return &store{items: map[urlID]*list.Element{}, max: maxBytes} }
@@ -81,7 +90,7 @@ func (s *store) peek(id urlID) *resource {
 }
 
 // get returns the resource of a URL, or nil.
-func (s *store) get(id urlID) *resource {
+func (s *store) get(id urlID, client netip.Addr) *resource {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	e := s.items[id]
@@ -89,23 +98,28 @@ func (s *store) get(id urlID) *resource {
 		return nil
 	}
 	it := e.Value.(*item)
-	if it.segment == 1 {
-		s.segments[1].recent.MoveToFront(e)
+	to := usedAgain
+	if client != it.client {
+		to = usedBySeveral
+	}
+	if it.segment >= to {
+		s.segments[it.segment].recent.MoveToFront(e)
 		return it.resource
 	}
 	s.remove(e)
-	s.add(it, 1)
+	s.add(it, to)
 	s.evict()
 	return it.resource
 }
 
 // set adds or replaces a resource. It is not stored if it needs more than an eighth of the memory.
-func (s *store) set(id urlID, r *resource) {
+func (s *store) set(id urlID, r *resource, client netip.Addr) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	it := &item{id: id, resource: r, size: r.size()}
+	it := &item{id: id, resource: r, size: r.size(), client: client}
 	if e := s.items[id]; e != nil {
-		it.segment = e.Value.(*item).segment
+		old := e.Value.(*item)
+		it.segment, it.client = old.segment, old.client
 		s.remove(e)
 	}
 	if it.size <= s.max/maxShare {
@@ -130,19 +144,30 @@ func (s *store) remove(e *list.Element) {
 	delete(s.items, it.id)
 }
 
-// evict moves resources from the second to the first segment, and removes the oldest ones there, until both have the right size.
+// evict moves the oldest resources down by one segment, and removes those of the first one, until all have the right size.
 func (s *store) evict() {
-	once, again := &s.segments[0], &s.segments[1]
+	once, again, several := &s.segments[usedOnce], &s.segments[usedAgain], &s.segments[usedBySeveral]
 	room := s.max - s.lost
-	for again.size > room/5*4 {
-		oldest := again.recent.Back()
+	moveDown := func(from *segment) {
+		oldest := from.recent.Back()
 		s.remove(oldest)
-		s.add(oldest.Value.(*item), 0)
+		it := oldest.Value.(*item)
+		s.add(it, it.segment-1)
 	}
-	for once.size+again.size > room {
+	for several.size > room/5*3 {
+		moveDown(several)
+	}
+	for again.size+several.size > room/5*4 {
+		moveDown(again)
+	}
+	for s.size() > room {
 		s.remove(once.recent.Back())
 		s.evictions++
 	}
+}
+
+func (s *store) size() int {
+	return s.segments[usedOnce].size + s.segments[usedAgain].size + s.segments[usedBySeveral].size
 }
 
 // setLost makes the store smaller by so many bytes. An eighth of it remains, so the largest resource still fits.
@@ -177,5 +202,5 @@ func (s *store) deleteFunc(match func(*resource) bool) (removed int) {
 func (s *store) stats() Stats {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return Stats{URLs: len(s.items), Bytes: s.segments[0].size + s.segments[1].size, Evictions: s.evictions}
+	return Stats{URLs: len(s.items), Bytes: s.size(), Evictions: s.evictions}
 }

@@ -2,6 +2,7 @@ package cache
 
 import (
 	"fmt"
+	"net/netip"
 	"strings"
 	"testing"
 
@@ -19,11 +20,11 @@ func TestInventedURLsDoNotDisplacePopularOnes(t *testing.T) {
 	t.Parallel()
 	s := newStore(1 << 20)
 	for i := range 100 {
-		s.set(urlOf(i), resourceOf(4<<10))
-		s.get(urlOf(i))
+		s.set(urlOf(i), resourceOf(4<<10), netip.Addr{})
+		s.get(urlOf(i), netip.Addr{})
 	}
 	for i := 100; i < 10_000; i++ {
-		s.set(urlOf(i), resourceOf(4<<10))
+		s.set(urlOf(i), resourceOf(4<<10), netip.Addr{})
 		if size := s.stats().Bytes; size > 1<<20 {
 			t.Fatalf("the store has %d bytes, want at most %d", size, 1<<20)
 		}
@@ -35,13 +36,28 @@ func TestInventedURLsDoNotDisplacePopularOnes(t *testing.T) {
 	}
 }
 
+// One client can ask for its invented URLs as often as it likes.
+func TestRepeatedURLsDoNotDisplaceThoseOfSeveralClients(t *testing.T) {
+	t.Parallel()
+	s, attacker := newStore(1<<20), netip.MustParseAddr("198.51.100.1")
+	s.set(urlOf(0), resourceOf(4<<10), netip.MustParseAddr("192.0.2.1"))
+	s.get(urlOf(0), netip.MustParseAddr("192.0.2.2"))
+	for i := 1; i < 1000; i++ {
+		s.set(urlOf(i), resourceOf(4<<10), attacker)
+		s.get(urlOf(i), attacker)
+	}
+	if s.peek(urlOf(0)) == nil {
+		t.Error("the URL of two clients was displaced")
+	}
+}
+
 // What was popular once makes room for what is popular now.
 func TestPopularURLsChange(t *testing.T) {
 	t.Parallel()
 	s := newStore(1 << 20)
 	for i := range 1000 {
-		s.set(urlOf(i), resourceOf(4<<10))
-		s.get(urlOf(i))
+		s.set(urlOf(i), resourceOf(4<<10), netip.Addr{})
+		s.get(urlOf(i), netip.Addr{})
 	}
 	if s.peek(urlOf(0)) != nil || s.peek(urlOf(999)) == nil {
 		t.Error("the store keeps the oldest URL instead of the newest one")
@@ -62,9 +78,9 @@ func TestFragmentationCountsAsStoredResponses(t *testing.T) {
 		}
 		for range 300 {
 			urls++
-			c.responses.set(urlOf(urls), resourceOf(1<<20))
+			c.responses.set(urlOf(urls), resourceOf(1<<20), netip.Addr{})
 			if urls%2 == 0 {
-				c.responses.get(urlOf(urls))
+				c.responses.get(urlOf(urls), netip.Addr{})
 			}
 		}
 		if got := c.Stats().Bytes >> 20; got != wantMiB {
@@ -80,11 +96,11 @@ func TestFragmentationCountsAsStoredResponses(t *testing.T) {
 func TestLargeResourcesAreNotStored(t *testing.T) {
 	t.Parallel()
 	s := newStore(1 << 20)
-	s.set(urlOf(1), resourceOf(1<<17))
+	s.set(urlOf(1), resourceOf(1<<17), netip.Addr{})
 	if s.peek(urlOf(1)) == nil {
 		t.Error("an eighth of the memory is not stored")
 	}
-	s.set(urlOf(1), resourceOf(1<<17+1))
+	s.set(urlOf(1), resourceOf(1<<17+1), netip.Addr{})
 	if s.peek(urlOf(1)) != nil || s.stats().Bytes != 0 {
 		t.Error("the old response is still stored after a larger one")
 	}
@@ -137,7 +153,7 @@ func TestTagsCountForTheSize(t *testing.T) {
 		h.Set(name, strings.Repeat(tag, tags))
 		var e entry
 		e.setHeader(&h)
-		e.setBody(nil)
+		e.setBody(&storedBody{})
 		return e.size
 	}
 	if got, want := sizeWith("Cache-Tag")-sizeWith("Other-Tag"), tags*(len(tag)+16); got < want {
@@ -152,7 +168,7 @@ func TestRemovedHeadersCountForTheSize(t *testing.T) {
 	h.Set("Server-Timing", strings.Repeat("a", length))
 	var e entry
 	e.setHeader(&h)
-	if e.setBody(nil); e.size < length {
+	if e.setBody(&storedBody{}); e.size < length {
 		t.Errorf("the entry counts as %d bytes, but keeps %d", e.size, length)
 	}
 }

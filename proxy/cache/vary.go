@@ -3,6 +3,7 @@ package cache
 import (
 	"bytes"
 	"cmp"
+	"net/netip"
 	"slices"
 	"strings"
 
@@ -36,26 +37,25 @@ func (r *resource) find(req *requestInfo, h *fasthttp.RequestHeader) (found *ent
 	return found
 }
 
-// findAgain does the same for a request that was forwarded, which has changed its headers.
-func (r *resource) findAgain(req *Request) *entry {
+// variant returns the stored response with this [entry.variant], or nil.
+func (r *resource) variant(key string) *entry {
 	if r == nil {
 		return nil
 	}
 	for _, e := range r.variants {
-		if e.variant == req.staleVariant && (e.isShared || !req.hasCredentials) {
+		if e.variant == key {
 			return e
 		}
 	}
 	return nil
 }
 
-// limitVariants removes the responses that were used least until the others fit, but never the new one. A client that has caused a quarter of the
-// variants only displaces its own, however often it uses them.
+// limitVariants removes the responses that were used least until the others fit, but never the new one. If a client has caused a quarter of the
+// variants or more, its own go first, however often it uses them.
 func (r *resource) limitVariants(maxBytes int) {
 	for len(r.variants) > maxVariants || len(r.variants) > 1 && r.size() > maxBytes {
 		candidates := r.variants[1:]
-		own := slices.DeleteFunc(slices.Clone(candidates), func(e *entry) bool { return e.client != r.variants[0].client })
-		if len(own) >= maxVariants/4 {
+		if own := ofLargestClient(candidates); len(own) >= maxVariants/4 {
 			candidates = own
 		}
 		least := candidates[0]
@@ -66,6 +66,17 @@ func (r *resource) limitVariants(maxBytes int) {
 		}
 		r.variants = slices.DeleteFunc(r.variants, func(e *entry) bool { return e == least })
 	}
+}
+
+// ofLargestClient returns the entries of the client that has caused most of them.
+func ofLargestClient(entries []*entry) (most []*entry) {
+	byClient := map[netip.Addr][]*entry{}
+	for _, e := range entries {
+		if byClient[e.client] = append(byClient[e.client], e); len(byClient[e.client]) > len(most) {
+			most = byClient[e.client]
+		}
+	}
+	return most
 }
 
 // parseVary returns the names of the request headers that select a variant, sorted and in fasthttp's spelling. isAny means that no other
@@ -85,10 +96,13 @@ func parseVary(lines [][]byte) (names []string, isAny bool) {
 	return names, false
 }
 
-// dependsOnGateway reports whether a listed header has another value for the upstream than the client has sent, such as the ID of the request. Then
-// the next request cannot be compared with this one. What is part of the URL or of the identity does not count.
-func (f *fetch) dependsOnGateway(names []string) bool {
+// isAmbiguous reports whether the upstream may have read another value of a listed header than the one that selects the variant. The gateway
+// replaces some headers, such as the ID of the request. What is part of the URL or of the identity does not count.
+func (f *fetch) isAmbiguous(names []string) bool {
 	for _, name := range names {
+		if len(f.selecting.PeekAll(name)) > 1 {
+			return true // cookies, see joinLines
+		}
 		if value := f.upstream.Header.Peek(name); len(value) == 0 || bytes.Equal(value, f.selecting.Peek(name)) {
 			continue
 		}
@@ -129,18 +143,35 @@ func (r *requestInfo) appendIdentity(b []byte, name string) []byte {
 	return b
 }
 
+// spaces are those of HTTP. TrimSpace also removes those of Unicode, so a value that the upstream does not know would select the variant of a
+// known one.
+const spaces = " \t"
+
 // appendValues ignores spaces around commas, and how many lines the header has.
 func appendValues(b []byte, name string, h *fasthttp.RequestHeader) []byte {
 	begin := len(b)
 	for _, line := range h.PeekAll(name) {
 		for value := range bytes.SplitSeq(line, []byte(",")) {
-			b = append(append(b, ','), bytes.TrimSpace(value)...)
-			if name == fasthttp.HeaderAcceptLanguage {
-				canonicalizeLanguages(b[begin:])
-			}
+			b = append(append(b, ','), bytes.Trim(value, spaces)...)
 		}
 	}
+	if name == fasthttp.HeaderAcceptLanguage {
+		canonicalizeLanguages(b[begin:]) // once, see BenchmarkLongAcceptLanguage
+	}
 	return b
+}
+
+// joinLines turns each repeated header of from into one line of to. Both select the same variant, but many upstreams read only the first or
+// the last line. It skips cookies, which have another separator. Iterating changes those of from.
+func joinLines(from, to *fasthttp.RequestHeader) {
+	seen := make(map[string]int, from.Len())
+	for name := range from.All() {
+		if seen[string(name)]++; seen[string(name)] == 2 {
+			joined := bytes.Join(from.PeekAll(string(name)), []byte(", ")) // Del changes the order of the lines in to
+			to.DelBytes(name)
+			to.SetBytesKV(name, joined)
+		}
+	}
 }
 
 // canonicalizeLanguages writes languages as browsers do, such as de, de-DE and zh-Hans. The upstream gets them in this form too: many applications
@@ -169,12 +200,12 @@ func appendEncodings(b []byte, h *fasthttp.RequestHeader) []byte {
 	var array [8]string
 	accepted := array[:0]
 	for _, line := range h.PeekAll(fasthttp.HeaderAcceptEncoding) {
-		for value := range strings.SplitSeq(strings.ToLower(string(line)), ",") {
+		for value := range strings.SplitSeq(string(appendLower(nil, line)), ",") {
 			encoding, weight, _ := strings.Cut(value, ";")
 			if isZeroWeight(weight) {
 				encoding = value // not omitted, because many upstreams ignore the weight, and send what the client does not want
 			}
-			accepted = append(accepted, strings.TrimSpace(encoding))
+			accepted = append(accepted, strings.Trim(encoding, spaces))
 		}
 	}
 	slices.Sort(accepted)
@@ -186,6 +217,6 @@ func appendEncodings(b []byte, h *fasthttp.RequestHeader) []byte {
 
 // isZeroWeight reports whether a parameter such as "q=0.0" forbids an encoding.
 func isZeroWeight(parameter string) bool {
-	weight, ok := strings.CutPrefix(strings.TrimSpace(parameter), "q=")
+	weight, ok := strings.CutPrefix(strings.Trim(parameter, spaces), "q=")
 	return ok && strings.Trim(weight, "0.") == ""
 }

@@ -1,6 +1,11 @@
 package cache
 
-import "testing"
+import (
+	"strings"
+	"testing"
+
+	"github.com/valyala/fasthttp"
+)
 
 func TestCanonicalizeLanguages(t *testing.T) {
 	t.Parallel()
@@ -12,5 +17,14 @@ func TestCanonicalizeLanguages(t *testing.T) {
 		if canonicalizeLanguages(got); string(got) != want {
 			t.Errorf("%q became %q, want %q", in, got, want)
 		}
+	}
+}
+
+// The time must grow with the number of values, not with its square.
+func BenchmarkLongAcceptLanguage(b *testing.B) {
+	var h fasthttp.RequestHeader
+	h.Set(fasthttp.HeaderAcceptLanguage, strings.Repeat("a,", 8000))
+	for b.Loop() {
+		appendValues(nil, fasthttp.HeaderAcceptLanguage, &h)
 	}
 }

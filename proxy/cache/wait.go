@@ -43,6 +43,9 @@ const (
 func (c *Cache) Fetch(ctx context.Context, req *Request, resp *fasthttp.Response) Result {
 	for range maxWaits {
 		p := c.plan(req)
+		if p.entry != nil {
+			req.staleVariant = p.entry.variant
+		}
 		switch p.step {
 		case respondFresh:
 			return c.respondHit(p.entry, req, resp, p.now)
@@ -70,9 +73,7 @@ func (c *Cache) forward(req *Request, p plan) Result {
 	if p.onlyIfCached {
 		return Result{Outcome: Miss, Err: ErrNotStored, forwarded: "request"}
 	}
-	if req.forwardedAt = time.Now(); p.entry != nil {
-		req.staleVariant = p.entry.variant
-	}
+	req.forwardedAt = time.Now()
 	return Result{Outcome: Miss, MustForward: true, Detail: p.detail, forwarded: whyForwarded(p.entry)}
 }
 
@@ -100,7 +101,7 @@ func (c *Cache) plan(req *Request) plan {
 	client := parseDirectives(h.PeekAll("Cache-Control"))
 	p.onlyIfCached = client.onlyIfCached
 	switch {
-	case e != nil && !c.sending.canHold(e, req.Client):
+	case e != nil && !c.sending.canHold(e.body, req.Client):
 		p.step, p.detail = forwardItself, reasonMemory
 	case e != nil && e.isFresh(p.now):
 		p.step = respondFresh
@@ -151,7 +152,7 @@ func (c *Cache) newFetch(req *Request, old *entry, waitKey string, now time.Time
 		request: req.requestInfo, old: old, waitKey: waitKey, sentAt: now, clients: 1,
 		interim: make(interimQueue, maxUnreadInterim), ready: make(chan struct{}), done: make(chan struct{}),
 	}
-	f.holdsOld = old != nil && c.sending.hold(old, req.Client)
+	f.holdsOld = old != nil && c.sending.hold(old.body, req.Client)
 	c.running[f] = struct{}{}
 	if waitKey != "" {
 		c.shared[waitKey] = f
@@ -191,7 +192,9 @@ func (c *Cache) respondFirst(ctx context.Context, req *Request, resp *fasthttp.R
 	case f.partial != nil && f.status == fasthttp.StatusOK && f.partial.isNotModified(&req.HTTP.Header):
 		f.header.CopyTo(&resp.Header)
 		respondNotModified(resp)
-		c.keep(f)
+		if f.body.size > 0 { // a body without a length may never end, and no limit of the client would count it
+			c.keep(f)
+		}
 		c.abandon(f)
 	case f.body != nil:
 		f.header.CopyTo(&resp.Header)
@@ -212,10 +215,14 @@ func disconnected(ctx context.Context, p plan) Result {
 func (c *Cache) replaceError(req *Request, resp *fasthttp.Response, p plan, now time.Time) (Result, bool) {
 	f := p.fetch
 	hasFailed := f.err != nil || f.reason != "" && f.status >= fasthttp.StatusInternalServerError
-	if !hasFailed || !c.isFailure(f.err, f.status) || p.entry == nil || !p.entry.canReplaceError(now) {
+	if !hasFailed || !c.isFailure(f.err, f.status) {
 		return Result{}, false
 	}
-	result := c.respondStale(p.entry, req, resp, now, detailStaleIfError)
+	stale := c.findStale(req)
+	if stale == nil || !stale.canReplaceError(now) {
+		return Result{}, false
+	}
+	result := c.respondStale(stale, req, resp, now, detailStaleIfError)
 	result.Failure, result.status, result.forwarded = f.err, f.status, forwardedIf(f.status != 0)
 	return result, true
 }
@@ -231,8 +238,8 @@ func (c *Cache) respondOther(ctx context.Context, req *Request, resp *fasthttp.R
 	case <-ctx.Done():
 		return disconnected(ctx, p), true
 	case now := <-timer.C:
-		if p.entry != nil && p.entry.canReplaceError(now) {
-			return c.respondStale(p.entry, req, resp, now, detailStaleIfError), true
+		if stale := c.findStale(req); stale != nil && stale.canReplaceError(now) {
+			return c.respondStale(stale, req, resp, now, detailStaleIfError), true
 		}
 		return c.forward(req, p), true
 	}
@@ -245,8 +252,9 @@ func (c *Cache) respondOther(ctx context.Context, req *Request, resp *fasthttp.R
 		if (&resource{variants: []*entry{f.stored}}).find(&req.requestInfo, &req.HTTP.Header) == nil {
 			return Result{}, false // it is for other values of Vary
 		}
-		if !c.sending.canHold(f.stored, req.Client) {
-			return c.forward(req, plan{entry: f.stored, detail: reasonMemory}), true
+		if !c.sending.canHold(f.stored.body, req.Client) {
+			req.staleVariant, p.detail = f.stored.variant, reasonMemory
+			return c.forward(req, p), true
 		}
 		c.respond(f.stored, req, resp, now)
 		return Result{Outcome: Collapsed, forwarded: whyForwarded(p.entry), status: f.status}, true
