@@ -213,7 +213,7 @@ func isComplete(response []byte) (bool, error) {
 		return false, nil
 	}
 	if !bytes.HasPrefix(header, []byte("HTTP/1.1 200 ")) {
-		return false, fmt.Errorf("response is not a 200: %.100q", header)
+		return false, fmt.Errorf("response is not a 200: %.500q", header)
 	}
 	_, rest, _ := bytes.Cut(bytes.ToLower(header), []byte("\r\ncontent-length: ")) // haproxy writes lower case
 	digits, _, _ := bytes.Cut(rest, []byte("\r\n"))

@@ -21,6 +21,7 @@ import (
 
 const (
 	defaultCacheMiB = 256
+	largeBody       = 2 << 20 // bytes
 	cacheToken      = "a-token-for-the-admin-port"
 )
 
@@ -28,6 +29,7 @@ const (
 type cacheBench struct {
 	tb    testing.TB
 	env   *benchenv.Env
+	zeros []byte      // for bodies
 	hangs atomic.Bool // the upstream does not respond
 }
 
@@ -39,7 +41,7 @@ type cacheNode struct {
 
 // measureCache prints a table, and fails if a figure misses its target.
 func measureCache(tb testing.TB, env *benchenv.Env) {
-	b := &cacheBench{tb: tb}
+	b := &cacheBench{tb: tb, zeros: make([]byte, largeBody)}
 	upstream := httptest.NewServer(b)
 	tb.Cleanup(upstream.Close)
 	b.env = env.WithUpstream(upstream.Listener.Addr().String())
@@ -54,16 +56,18 @@ func measureCache(tb testing.TB, env *benchenv.Env) {
 	f("the same with 16 KiB", b.hitBesideNginx(16<<10), 1.1)
 	f("slowest of 20 purges on three nodes, ms", b.purge(), 100)
 	for _, mib := range []int{32, 64, 128, defaultCacheMiB} {
-		withURLs, withBodies := b.memory(mib)
+		withURLs, withBodies := b.memory(mib, nil)
 		most := 1.5*float64(mib) + 60
 		f(fmt.Sprintf("most memory with a cache of %d MiB and invented URLs, MiB", mib), withURLs, most)
-		f("the same, and then 1,000 large bodies at once", withBodies, most)
+		f("the same, and also 1,000 large bodies at once", withBodies, most)
 	}
+	_, overTLS := b.memory(defaultCacheMiB, env.Certificate())
+	f("the same with HTTP/2 over TLS, and bodies without a length", overTLS, 1.5*defaultCacheMiB+60)
 	fmt.Printf("| 1,000 large bodies at once through a proxy of only Fiber, without a cache, MiB | %s | |\n", threeDigits(b.memoryOfFiber()))
 	f("p99 while the upstream hangs, after the first timeout, ms", b.hangingUpstream(), 10)
 }
 
-// ServeHTTP is the upstream. The query has the size and the lifetime of the response.
+// ServeHTTP is the upstream. The query has the size and the lifetime of the response, and whether it is chunked.
 func (b *cacheBench) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if b.hangs.Load() {
 		<-r.Context().Done()
@@ -71,21 +75,23 @@ func (b *cacheBench) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	size, _ := strconv.Atoi(r.FormValue("bytes")) // 0 if it is missing
 	w.Header().Set("Cache-Control", "max-age="+cmp.Or(r.FormValue("seconds"), "600"))
-	w.Header().Set("Content-Length", strconv.Itoa(size))
-	_, _ = w.Write(make([]byte, size)) // the client checks what arrives
+	if r.FormValue("chunked") != "true" {
+		w.Header().Set("Content-Length", strconv.Itoa(size))
+	}
+	_, _ = w.Write(b.zeros[:size]) // the client checks what arrives
 }
 
-// startNode starts a node whose route has a timeout. join is the gossip address of another one, or empty.
-func (b *cacheBench) startNode(cacheMiB int, timeout time.Duration, join string) cacheNode {
+// startNode starts a node whose route has a timeout. join is the gossip address of another one, or empty. cert can be nil.
+func (b *cacheBench) startNode(cacheMiB int, timeout time.Duration, join string, cert *benchenv.Certificate) cacheNode {
 	addr, n := b.env.Addr(), cacheNode{admin: b.env.Addr(), gossip: b.env.Addr()}
 	port := func(addr string) string { return strings.TrimPrefix(addr, "127.0.0.1:") }
 	config := b.env.File("cache-"+addr+".yaml", fmt.Sprintf(`
-server: {host: 127.0.0.1, port: %s, cache_bytes: %d, write_timeout_ms: 60000, trusted_proxies: [127.0.0.1]}
+server: {host: 127.0.0.1, port: %s, cache_bytes: %d, write_timeout_ms: 60000, trusted_proxies: [127.0.0.1]%s}
 admin: {port: %s, token: %q}
 cluster: {bind: %q, join: [%q]}
 log: {access: "off"}
-routes: [{path: "/*", upstream: "http://%s", timeout_ms: %d, cache: {stale_if_error_s: 3600}}]
-`, port(addr), cacheMiB<<20, port(n.admin), cacheToken, n.gossip, join, b.env.Upstream, timeout.Milliseconds()))
+routes: [{path: "/*", upstream: "http://%s", timeout_ms: %d, connections: {max: 2048}, cache: {stale_if_error_s: 3600}}]
+`, port(addr), cacheMiB<<20, tlsSetting(cert), port(n.admin), cacheToken, n.gossip, join, b.env.Upstream, timeout.Milliseconds()))
 	n.Proxy = b.env.StartProxy(addr, b.env.Build("./cmd/gateway"), "-config", config)
 	return n
 }
@@ -100,7 +106,7 @@ func (b *cacheBench) hitBesideNginx(size int) float64 {
 	addr, path := b.env.Addr(), fmt.Sprint("/page?bytes=", size)
 	nginx := b.env.StartProxy(addr, b.env.Nginx(addr, "proxy_cache pages; "+benchenv.NginxForwards, "proxy_cache_path pages keys_zone=pages:1m;")...)
 	defer nginx.Stop()
-	gateway := b.startNode(defaultCacheMiB, time.Minute, "")
+	gateway := b.startNode(defaultCacheMiB, time.Minute, "", nil)
 	defer gateway.Stop()
 	cpu := func(p *benchenv.Proxy) float64 {
 		harness.Request(b.tb, "GET", "http://"+p.Addr+path, "") // it is stored
@@ -117,8 +123,8 @@ func (b *cacheBench) hitBesideNginx(size int) float64 {
 
 // purge returns the longest time in milliseconds until no node has had the page.
 func (b *cacheBench) purge() (slowest float64) {
-	first := b.startNode(defaultCacheMiB, time.Minute, "")
-	nodes := []cacheNode{first, b.startNode(defaultCacheMiB, time.Minute, first.gossip), b.startNode(defaultCacheMiB, time.Minute, first.gossip)}
+	first := b.startNode(defaultCacheMiB, time.Minute, "", nil)
+	nodes := []cacheNode{first, b.startNode(defaultCacheMiB, time.Minute, first.gossip, nil), b.startNode(defaultCacheMiB, time.Minute, first.gossip, nil)}
 	admin := func(method, path, body string) string {
 		return harness.Request(b.tb, method, "http://"+first.admin+path, body, "Authorization", "Bearer "+cacheToken).Body
 	}
@@ -143,17 +149,37 @@ func (b *cacheBench) purge() (slowest float64) {
 	return slowest
 }
 
-// memory returns the most memory of the process in MiB.
-func (b *cacheBench) memory(cacheMiB int) (withURLs, withBodies float64) {
-	n, urls := b.startNode(cacheMiB, time.Minute, ""), 0
+// memory returns the most memory of the process in MiB. With a certificate, it measures the most expensive downloads.
+func (b *cacheBench) memory(cacheMiB int, cert *benchenv.Certificate) (withURLs, withBodies float64) {
+	n := b.startNode(cacheMiB, time.Minute, "", cert)
 	defer n.Stop()
-	b.load(n.Proxy, 15*duration(), 0, func() string {
-		urls++
-		return fmt.Sprintf("/invented/%d?bytes=2000", urls)
-	})
+	var urls atomic.Int64
+	path := func() string { return fmt.Sprintf("/invented/%d?bytes=2000", urls.Add(1)) }
+	large, inventURLs := "http://"+n.Addr+"/large?", func(d time.Duration) { b.load(n.Proxy, d, 0, path) }
+	if cert != nil {
+		large, inventURLs = "https://"+n.Addr+"/large?chunked=true&", func(d time.Duration) { b.loadOverTLS(n.Proxy, 2*d, path) }
+	}
+	inventURLs(15 * duration())
 	withURLs = n.PeakMiB()
-	b.downloadAtOnce(n.Proxy)
+	b.downloadAtOnce(large, func() { inventURLs(5 * duration()) })
 	return withURLs, n.PeakMiB()
+}
+
+// loadOverTLS sends as many requests as possible, for bodies of 2,000 bytes.
+func (b *cacheBench) loadOverTLS(p *benchenv.Proxy, d time.Duration, path func() string) {
+	client, end := newClient(nil), time.Now().Add(d)
+	var streams sync.WaitGroup
+	for range 16 {
+		streams.Go(func() {
+			for time.Now().Before(end) {
+				if err := get(client, "https://"+p.Addr+path(), 2000); err != nil {
+					b.tb.Error(err)
+					return
+				}
+			}
+		})
+	}
+	streams.Wait()
 }
 
 // memoryOfFiber returns the most memory of a proxy without features, in MiB.
@@ -161,46 +187,52 @@ func (b *cacheBench) memoryOfFiber() float64 {
 	addr := b.env.Addr()
 	p := b.env.StartProxy(addr, b.env.Build("./tests/bench/proxies/plainfiber"), addr, b.env.Upstream)
 	defer p.Stop()
-	b.downloadAtOnce(p)
+	b.downloadAtOnce("http://"+addr+"/large?", func() {})
 	return p.PeakMiB()
 }
 
-// downloadAtOnce loads 1,000 large bodies.
-func (b *cacheBench) downloadAtOnce(p *benchenv.Proxy) {
-	const size = 2 << 20
+// downloadAtOnce loads 1,000 large bodies, whose URLs begin with base. It calls meanwhile when all have begun, and none has ended.
+func (b *cacheBench) downloadAtOnce(base string, meanwhile func()) {
 	var begun, downloads sync.WaitGroup
+	mayRead := make(chan struct{})
+	defer downloads.Wait()
+	defer close(mayRead)
 	begun.Add(1000)
 	for i := range 1000 {
 		client := newClient(nil)
-		client.Transport = parallelClient{client.Transport, fmt.Sprintf("192.0.2.%d", i%250), &begun}
+		client.Transport.(*http.Transport).HTTP2 = &http.HTTP2Config{MaxReceiveBufferPerStream: 64 << 10} // or it would hold the whole body
+		client.Transport = parallelClient{client.Transport, fmt.Sprintf("192.0.2.%d", i%250), &begun, mayRead}
 		downloads.Go(func() {
-			if err := get(client, fmt.Sprintf("http://%s/large/%d?bytes=%d", p.Addr, i, size), size); err != nil {
+			if err := get(client, fmt.Sprintf("%sbytes=%d&file=%d", base, largeBody, i), largeBody); err != nil {
 				b.tb.Error(err)
 			}
 		})
 	}
-	downloads.Wait()
+	begun.Wait()
+	meanwhile()
 }
 
 // parallelClient sends one request as a proxy does for a client. A single client would only get a part of the memory.
 type parallelClient struct {
-	next   http.RoundTripper
-	client string
-	begun  *sync.WaitGroup // of all clients
+	next    http.RoundTripper
+	client  string
+	begun   *sync.WaitGroup // of all clients
+	mayRead <-chan struct{}
 }
 
-// RoundTrip implements [http.RoundTripper]. It returns when all clients have the header of their response, so no download ends before.
+// RoundTrip implements [http.RoundTripper]. It returns when the client may read the body.
 func (p parallelClient) RoundTrip(r *http.Request) (*http.Response, error) {
-	defer p.begun.Wait()
-	defer p.begun.Done()
 	r.Header.Set("X-Forwarded-For", p.client)
-	return p.next.RoundTrip(r)
+	resp, err := p.next.RoundTrip(r)
+	p.begun.Done()
+	<-p.mayRead
+	return resp, err
 }
 
 // hangingUpstream returns the p99 in milliseconds. The load fails for any response but a 200.
 func (b *cacheBench) hangingUpstream() float64 {
 	const path = "/page?bytes=1024&seconds=1"
-	n := b.startNode(defaultCacheMiB, 2*time.Second, "")
+	n := b.startNode(defaultCacheMiB, 2*time.Second, "", nil)
 	defer n.Stop()
 	harness.Request(b.tb, "GET", "http://"+n.Addr+path, "")
 	b.hangs.Store(true)

@@ -200,16 +200,20 @@ http:
 func bareGateway(env *benchenv.Env, cert *benchenv.Certificate, upstream string) command {
 	return func(addr string) []string {
 		host, port, _ := strings.Cut(addr, ":")
-		encryption := ""
-		if cert != nil {
-			encryption = fmt.Sprintf(", tls: {cert_file: %q, key_file: %q}", cert.File, cert.KeyFile)
-		}
 		config := fmt.Sprintf(`
 server: {host: %q, port: %s, body_limit_bytes: 16777216%s}
 admin: {port: 0}
 log: {access: "off"}
 routes: [{path: "/route/0/*", upstream: %q}]
-`, host, port, encryption, upstream)
+`, host, port, tlsSetting(cert), upstream)
 		return []string{env.Build("./cmd/gateway"), "-config", env.File("bare-"+port+".yaml", config)}
 	}
+}
+
+// tlsSetting returns what follows the other keys of the gateway's section server. It is empty without a certificate.
+func tlsSetting(cert *benchenv.Certificate) string {
+	if cert == nil {
+		return ""
+	}
+	return fmt.Sprintf(", tls: {cert_file: %q, key_file: %q}", cert.File, cert.KeyFile)
 }
