@@ -285,12 +285,12 @@ func (call *middlewareCall) changedHeaders() string {
 	before, after := linesByName(&call.original), linesByName(&call.copy.Request.Header)
 	var changed []string
 	for name, lines := range after {
-		if lines != before[name] {
-			changed = append(changed, lines)
+		if !bytes.Equal(lines, before[name]) {
+			changed = append(changed, string(lines))
 		}
 	}
 	for name := range before {
-		if after[name] == "" {
+		if after[name] == nil {
 			changed = append(changed, "\n"+name)
 		}
 	}
@@ -298,10 +298,10 @@ func (call *middlewareCall) changedHeaders() string {
 	return strings.Join(changed, "")
 }
 
-func linesByName(h *fasthttp.RequestHeader) map[string]string {
-	lines := make(map[string]string, h.Len())
+func linesByName(h *fasthttp.RequestHeader) map[string][]byte {
+	lines := make(map[string][]byte, h.Len())
 	for name, value := range h.All() {
-		lines[string(name)] += "\n" + string(name) + "=" + string(value)
+		lines[string(name)] = append(append(append(append(lines[string(name)], '\n'), name...), '='), value...)
 	}
 	return lines
 }

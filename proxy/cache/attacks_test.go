@@ -88,7 +88,7 @@ func TestUpstreamGetsRepeatedHeadersInOneLine(t *testing.T) {
 // An attacker invents origins, and asks for each more often than visitors ask for the page. Large variants reach the limit of a URL first.
 func TestInventedVariantsDisplaceEachOther(t *testing.T) {
 	t.Parallel()
-	for _, size := range []int{10, 20 << 10} {
+	for _, size := range []int{10, 20 << 10, 28 << 10} {
 		g := newGateway(1<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
 			resp.Header.Set("Cache-Control", "max-age=600")
 			resp.SetBody(make([]byte, size))
@@ -209,8 +209,10 @@ func TestConfirmedResponsesStayPersonal(t *testing.T) {
 			}
 		})
 	}
-	f("a shorter Vary", "Authorization", "Vary: Origin", "")
-	f("a cookie", "Origin", "Set-Cookie: session=ann", "session=ann")
+	const public = "Cache-Control: public, max-age=60|"
+	f("a shorter Vary", "Authorization", public+"Vary: Origin", "")
+	f("a cookie", "Origin", public+"Set-Cookie: session=ann", "session=ann")
+	f("a header of the user, without public", "Origin", "X-Account: ann", "")
 }
 
 // hangsForOne returns a gateway whose upstream times out for requests with the cookie "slow". The body counts the other responses.
@@ -245,6 +247,94 @@ func TestPrivatePageHangsForOneUser(t *testing.T) {
 			time.Sleep(time.Hour)
 		}
 	})
+}
+
+// connectFrom is [connectMany] for the client with this last byte of its address.
+func connectFrom(g *gateway, address byte, n int, headers ...string) []*client {
+	from := *g
+	from.client = netip.AddrFrom4([4]byte{192, 0, 2, address})
+	return connectMany(&from, n, headers...)
+}
+
+// The upstream needs a second. It closes the connection or sends a 400 if a request asks for that, and for all requests while isDown.
+func TestErrorOfOneClient(t *testing.T) {
+	t.Parallel()
+	f := func(name string, isStale, isDown bool, attack string, wantErrors int, wantRequests int32) {
+		synctest.Test(t, func(t *testing.T) {
+			var requests atomic.Int32
+			g := obedient("max-age=60")
+			defer g.cache.Close()
+			forward := g.forward
+			g.forward = func(r *fasthttp.Request, resp *fasthttp.Response) error {
+				requests.Add(1)
+				if time.Sleep(time.Second); isDown {
+					return errors.New("connection refused")
+				}
+				return forward(r, resp)
+			}
+			if isStale {
+				count(connectFrom(g, 2, 1))
+				time.Sleep(time.Minute)
+			}
+			attacker := connectFrom(g, 1, 1, "Respond", attack)
+			if isStale {
+				count(attacker)
+			}
+			requests.Store(0)
+			visitors := append(connectFrom(g, 2, 10), connectFrom(g, 3, 10)...)
+			if n := count(visitors); n["error"] != wantErrors || requests.Load() != wantRequests {
+				t.Errorf("%s: visitors got %v with %d requests, want %d errors with %d", name, n, requests.Load(), wantErrors, wantRequests)
+			}
+		})
+	}
+	f("a closed connection", false, false, "nothing", 0, 1)
+	f("a 400 before the page is renewed", true, false, "400 Bad Request", 0, 1)
+	f("the upstream is down for everybody", false, true, "nothing", 20, 1)
+}
+
+// The attacker has used up its share of the memory, so its response cannot be stored.
+func TestClientWithoutMemoryKeepsNoPageOut(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g := newGateway(4<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
+			time.Sleep(time.Second)
+			resp.Header.Set("Cache-Control", "max-age=600")
+			resp.SetBodyStream(strings.NewReader(strings.Repeat("a", 100_000)), 100_000)
+			return nil
+		})
+		defer g.cache.Close()
+		g.client = netip.MustParseAddr("198.51.100.1")
+		_, unread, _ := send(t, g, "GET /other")
+		clients := append(connectMany(g, 1), connectFrom(g, 1, 10)...)
+		if n := count(clients); n[cache.Collapsed] != 9 {
+			t.Errorf("got %v, want one request for all visitors", n)
+		}
+		for _, c := range clients {
+			_ = c.response.CloseBodyStream()
+		}
+		_ = unread.CloseBodyStream()
+	})
+}
+
+// The upstream would time out after 30 seconds.
+func TestHangIsNoticedWhenClientsGiveUp(t *testing.T) {
+	t.Parallel()
+	for patience, want := range map[time.Duration]cache.Outcome{2 * time.Second: cache.Miss, 10 * time.Second: cache.Stale} {
+		synctest.Test(t, func(t *testing.T) {
+			g := hangsForOne("public, max-age=1")
+			defer g.cache.Close()
+			<-connect(g).done
+			time.Sleep(time.Second)
+			first := connect(g, "Cookie", "slow")
+			time.Sleep(patience)
+			first.disconnect()
+			time.Sleep(time.Second)
+			if outcome, _, _ := send(t, g, "GET\nCookie: other"); outcome != want {
+				t.Errorf("a client has given up after %s, and the next one got a %s, want a %s", patience, outcome, want)
+			}
+			time.Sleep(time.Minute)
+		})
+	}
 }
 
 func TestHangingClientDoesNotFreezeAPage(t *testing.T) {

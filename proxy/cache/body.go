@@ -100,6 +100,16 @@ func (b *body) sendTo(ctx context.Context, req *Request, resp *fasthttp.Response
 	resp.ImmediateHeaderFlush = true // the first byte may take long
 }
 
+// skip waits until the cache has received the body, or until the client disconnects.
+func (b *body) skip(ctx context.Context) {
+	defer context.AfterFunc(ctx, b.disconnect)()
+	for {
+		if part, _ := b.next(b.size); len(part) == 0 {
+			return
+		}
+	}
+}
+
 // disconnect ends a Read that waits for the upstream.
 func (b *body) disconnect() {
 	b.mu.Lock()

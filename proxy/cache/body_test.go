@@ -267,7 +267,8 @@ func TestBodiesWithoutReader(t *testing.T) {
 		})
 		g.abort = func() { t.Error("the request was aborted, although the cache needs the response") }
 		defer g.cache.Close()
-		for _, test := range []struct {
+		began := time.Now()
+		for i, test := range []struct {
 			headers string
 			want    cache.Outcome
 			status  int
@@ -278,10 +279,13 @@ func TestBodiesWithoutReader(t *testing.T) {
 			{"If-None-Match: \"b\"", cache.Hit, 200},
 		} {
 			outcome, resp, err := send(t, g, "GET\n"+test.headers)
+			if g.cache.Stats().Bytes < 80_000 {
+				t.Error("the client has its response before the body has arrived, so its limits do not count the request")
+			}
 			if outcome != test.want || err != nil || resp.StatusCode() != test.status || test.status == 200 && len(resp.Body()) != 80_000 {
 				t.Errorf("got a %s with status %d and %d bytes (error %v), want a %s with %d", outcome, resp.StatusCode(), len(resp.Body()), err, test.want, test.status)
 			}
-			time.Sleep(40 * time.Second)
+			time.Sleep(time.Duration(i+1)*40*time.Second - time.Since(began))
 		}
 		isPrivate.Store(true)
 		time.Sleep(40 * time.Second)

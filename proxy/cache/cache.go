@@ -1,6 +1,9 @@
 package cache
 
 import (
+	"bytes"
+	"context"
+	"errors"
 	"sync"
 	"time"
 
@@ -12,8 +15,11 @@ import (
 const (
 	// forwardTime is how long requests for a URL are forwarded after a response that cannot be shared.
 	forwardTime = time.Minute
-	// failingTime is how long requests get a stale response at once after the upstream has failed, if that took as long.
+	// failingTime is how long a failure must have taken so that the next requests get a stale response at once.
 	failingTime = time.Second
+	// givenUpTime is how long clients must have waited so that their disconnect counts as a failure. Few wait for the whole timeout of a route, so
+	// a hanging upstream would never be noticed. It is longer than failingTime, because people also leave pages that are only slow.
+	givenUpTime = 5 * time.Second
 )
 
 // Options configure a [Cache].
@@ -143,6 +149,8 @@ func (c *Cache) AfterForward(req *Request, resp *fasthttp.Response, result Resul
 			result = c.respondStale(stale, req, resp, now, detailStaleIfError)
 			result.Failure, result.status, result.forwarded = err, failed.status, forwardedIf(failed.status != 0)
 		}
+	case errors.Is(err, context.Canceled) && stale != nil && now.Sub(req.forwardedAt) >= givenUpTime:
+		c.markFailing(&req.requestInfo, req.forwardedAt, now)
 	case err == nil && req.isNotWorthStoring:
 		result.Detail = c.checkForwarded(req, resp, stale, now)
 	}
@@ -160,16 +168,21 @@ func (c *Cache) findStale(req *Request) *entry {
 // checkForwarded returns why a forwarded response could not have been stored. If it is worth storing, the next requests try that.
 func (c *Cache) checkForwarded(req *Request, resp *fasthttp.Response, stale *entry, now time.Time) (reason string) {
 	e, reason := newEntry(&req.requestInfo, &req.HTTP.Header, &resp.Header, now, now)
-	switch size := resp.Header.ContentLength(); {
+	switch {
 	case e == nil:
 		return reason
-	case size > c.maxBody(req.policy):
+	case resp.Header.ContentLength() > c.maxBody(req.policy):
 		return reasonSize
-	case e.isFresh(now), size >= 0 && !stale.isRecentFallback(now): // without a lifetime and a size, it may be an endless stream
+	case e.isFresh(now), !mayBeEndless(&resp.Header) && !stale.isRecentFallback(now):
 		c.mark(&req.requestInfo, func(r *resource) { r.marks.storableUntil = now.Add(forwardTime) })
 		return ""
 	}
 	return reasonNoLifetime
+}
+
+// mayBeEndless reports whether a response has no length, and is no page or document.
+func mayBeEndless(h *fasthttp.ResponseHeader) bool {
+	return h.ContentLength() < 0 && !bytes.HasPrefix(h.ContentType(), []byte("text/html")) && !bytes.HasPrefix(h.ContentType(), []byte("application/json"))
 }
 
 // maxBody returns the size of the largest body that is stored, in bytes.

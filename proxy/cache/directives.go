@@ -19,6 +19,8 @@ type directives struct {
 	noStore, noCache, private, public, mustRevalidate, proxyRevalidate, mustUnderstand, onlyIfCached bool
 
 	maxAge, sharedMaxAge, staleWhileRevalidate, staleIfError int64
+
+	isTargeted bool // they are from CDN-Cache-Control
 }
 
 func noDirectives() directives {
@@ -160,6 +162,8 @@ func (d *directives) setTargeted(name string, value any) bool {
 		switch name {
 		case "max-age", "s-maxage", "stale-while-revalidate", "stale-if-error":
 			return false
+		case "private", "no-cache": // with field names
+			d.set(name, "")
 		}
 	}
 	return true

@@ -77,11 +77,11 @@ func (e *entry) isRecentFallback(now time.Time) bool {
 // setHeader adds the header, without what only one client may see.
 func (e *entry) setHeader(h *fasthttp.ResponseHeader) {
 	h.CopyTo(&e.header)
-	for _, name := range headersOfOneRequest() {
-		for _, value := range h.PeekAll(name) {
+	for name, value := range h.All() {
+		if isOfOneRequest(string(name)) {
 			e.size += len(value) // fasthttp keeps the memory of a deleted header
+			e.header.DelBytes(name)
 		}
-		e.header.Del(name)
 	}
 	e.header.Del("Age")
 	e.tags = append(parseTags(h), routeTag(e.route))
@@ -118,12 +118,15 @@ const (
 	tagOverhead    = 16
 )
 
-// headersOfOneRequest describe the request to which the upstream has responded. Others must not see them: they would get the quota of another
-// user.
-func headersOfOneRequest() []string {
-	return []string{
-		"Ratelimit", "Ratelimit-Policy", "X-Ratelimit-Limit", "X-Ratelimit-Remaining", "X-Ratelimit-Reset", "X-Request-Id", "Server-Timing",
+// isOfOneRequest reports whether a header describes the request to which the upstream has responded. Others must not see it: they would get the
+// quota of another user.
+func isOfOneRequest(name string) bool {
+	switch name {
+	case "X-Request-Id", "Server-Timing", "Authentication-Info":
+		return true
 	}
+	name = strings.TrimPrefix(name, "X-")
+	return strings.HasPrefix(name, "Ratelimit") || strings.HasPrefix(name, "Rate-Limit")
 }
 
 // parseTags returns the tags for [Purge].
@@ -162,6 +165,9 @@ func (e *entry) update(req *requestInfo, selecting *fasthttp.RequestHeader, conf
 		}
 	}
 	next, reason := newEntry(req, selecting, &merged, sentAt, now)
+	if _, isShared := responseDirectives(confirmed); next != nil && req.hasCredentials && !isShared {
+		next, reason = nil, reasonCredentials // its headers may be personal, although the stored ones are not
+	}
 	if next == nil {
 		next = &entry{status: e.status, route: e.route, receivedAt: now}
 	}

@@ -32,7 +32,7 @@ var errOfClient = errors.New("this client has too many connections")
 func newGateway(maxBytes int, forward func(*fasthttp.Request, *fasthttp.Response) error) *gateway {
 	return &gateway{
 		cache: cache.New(cache.Options{
-			MaxBytes: maxBytes, IsClientError: func(err error) bool { return errors.Is(err, errOfClient) },
+			MaxBytes: maxBytes, IsClientError: func(err error) bool { return errors.Is(err, errOfClient) || errors.Is(err, context.Canceled) },
 		}),
 		policy:  cache.Policy{MaxBody: maxBytes},
 		forward: forward,

@@ -230,36 +230,43 @@ func (c *Cache) markEndless(f *fetch, until time.Time) {
 // markUnshared remembers that the response cannot be shared. An older one is removed, because it is outdated. But a client cannot remove a page
 // for others with an error or an odd request, nor can a user with a private page, because [requestInfo.markID] is another one.
 func (c *Cache) markUnshared(f *fetch, now time.Time) {
+	if isError(f.status) {
+		c.markError(f)
+		return
+	}
 	c.mark(&f.request, func(r *resource) {
-		if r.marks.isUnshared = true; isError(f.status) {
-			return
-		}
-		r.marks.forwardUntil = now.Add(forwardTime)
+		r.marks = marks{isUnshared: true, forwardUntil: now.Add(forwardTime), storableUntil: r.marks.storableUntil}
 		if old := r.find(&f.request, &f.selecting); old != nil && f.reason != reasonVary && f.reason != reasonStream {
 			r.variants = slices.DeleteFunc(slices.Clone(r.variants), func(e *entry) bool { return e == old })
 		}
 	})
 }
 
-// markFailing lets the next requests use a stale response at once, so that they do not wait for an upstream that hangs. After a quick error, they
-// ask the upstream themselves: one client may have caused it.
-func (c *Cache) markFailing(req *requestInfo, sentAt, now time.Time) {
-	if now.Sub(sentAt) >= failingTime {
-		c.mark(req, func(r *resource) { r.marks.failingUntil = now.Add(failingTime) })
+// markError lets requests not wait for each other, unless the URL has had responses that can be shared. Then one client may have caused the error.
+func (c *Cache) markError(f *fetch) {
+	if stored := c.responses.peek(f.request.id); stored == nil || len(stored.variants) == 0 {
+		c.mark(&f.request, func(r *resource) { r.marks.isUnshared = true })
 	}
 }
 
-// noteFailure marks the URL, unless the clients are the reason.
+// markFailing lets the next requests use a stale response at once, so that they do not wait for an upstream that hangs. That lasts as long as
+// the request has taken, or until the next response. After a quick error, they ask the upstream themselves: one client may have caused it.
+func (c *Cache) markFailing(req *requestInfo, sentAt, now time.Time) {
+	if took := now.Sub(sentAt); took >= failingTime {
+		c.mark(req, func(r *resource) { r.marks.failingUntil = now.Add(took) })
+	}
+}
+
+// noteFailure marks the URL after a fetch without a response, or with a status from 500.
 func (c *Cache) noteFailure(f *fetch, now time.Time) {
 	c.mu.Lock()
 	isAborted := f.isAborted
 	c.mu.Unlock()
-	switch {
-	case isAborted, !c.isFailure(f.err, f.status):
-	case f.old != nil:
+	switch isFailure := c.isFailure(f.err, f.status); {
+	case f.old != nil && (isFailure && !isAborted || isAborted && now.Sub(f.sentAt) >= givenUpTime):
 		c.markFailing(&f.request, f.sentAt, now)
-	case f.request.hasCredentials: // the page may be private, and fail for this user only
-		c.mark(&f.request, func(r *resource) { r.marks.isUnshared = true })
+	case f.request.hasCredentials && isFailure && !isAborted: // the page may be private, and fail for this user only
+		c.markError(f)
 	}
 }
 

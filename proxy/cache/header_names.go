@@ -19,6 +19,9 @@ type headerNames struct {
 	ofURL, ofVariant []byte
 }
 
+// maxHeaderLines is the limit of Apache. Requests with more lines are forwarded, because the cache copies and compares them several times.
+const maxHeaderLines = 100
+
 func readHeaderNames(r *Request) (names headerNames) {
 	h := &r.HTTP.Header
 	if len(h.PeekAll(fasthttp.HeaderCookie)) > 0 {
@@ -30,10 +33,12 @@ func readHeaderNames(r *Request) (names headerNames) {
 		h = &copied.Header
 	}
 	var stack [64]byte
+	lines := 0
 	for name, value := range h.All() {
 		name = appendLower(stack[:0], name)
 		names.hasCredentials = names.hasCredentials || isCredential(name)
-		names.mustBypass = names.mustBypass || isDeceptive(name, value)
+		lines++
+		names.mustBypass = names.mustBypass || lines > maxHeaderLines || isDeceptive(name, value)
 		switch {
 		case !r.IsProxied, !isForwarded(name):
 		case isInURL(string(name)):
@@ -59,13 +64,13 @@ func appendLower(b, text []byte) []byte {
 	return b
 }
 
-// isCredential recognizes names such as Authorization, X-API-Key, Private-Token and X-Remote-User. Those with Sec- are of browsers, which send
-// Sec-Fetch-User with each click on a link.
+// isCredential recognizes names such as Authorization, X-API-Key, Private-Token, X-Remote-User and Ssl-Client-Subject-Dn. Those with Sec- are of
+// browsers, which send Sec-Fetch-User with each click on a link.
 func isCredential(name []byte) bool {
 	if bytes.HasPrefix(name, []byte("sec-")) {
 		return false
 	}
-	for _, part := range []string{"cookie", "auth", "token", "key", "session", "jwt", "-cert", "-user"} {
+	for _, part := range []string{"cookie", "auth", "token", "key", "session", "jwt", "cert", "-user", "user-id", "secret", "passw", "signature", "ssl-client"} {
 		if bytes.Contains(name, []byte(part)) {
 			return true
 		}

@@ -37,16 +37,11 @@ const (
 // newEntry decides whether a response can be stored, and for how long. Otherwise it returns the reason. The entry still needs
 // a header and a body. selecting is the header of the request as the client has sent it.
 func newEntry(req *requestInfo, selecting *fasthttp.RequestHeader, h *fasthttp.ResponseHeader, sentAt, now time.Time) (*entry, string) {
-	general := parseDirectives(h.PeekAll("Cache-Control"))
-	d, isTargeted := parseTargetedDirectives(h.PeekAll("Cdn-Cache-Control"))
-	if !isTargeted {
-		d = general
-	}
+	d, isShared := responseDirectives(h)
 	if d.mustUnderstand {
 		d.noStore = !isUnderstood(h.StatusCode())
 	}
-	lifetime, isExplicit := freshnessLifetime(&d, h, now, isTargeted)
-	isShared := d.allowsCredentials() || general.allowsCredentials() && !general.private
+	lifetime, isExplicit := freshnessLifetime(&d, h, now)
 	vary, isVaryAny := varyOf(req.policy, selecting, h)
 	switch {
 	case d.noStore:
@@ -79,6 +74,17 @@ func newEntry(req *requestInfo, selecting *fasthttp.RequestHeader, h *fasthttp.R
 	return nil, reasonNoLifetime
 }
 
+// responseDirectives returns the directives that apply to the gateway, and whether requests with credentials can share the response.
+func responseDirectives(h *fasthttp.ResponseHeader) (d directives, isShared bool) {
+	general := parseDirectives(h.PeekAll("Cache-Control"))
+	d, isTargeted := parseTargetedDirectives(h.PeekAll("Cdn-Cache-Control"))
+	if !isTargeted {
+		return general, general.allowsCredentials()
+	}
+	d.isTargeted = true
+	return d, d.allowsCredentials() || general.allowsCredentials() && !general.private
+}
+
 // setStaleTimes decides how long the response can be used after its lifetime.
 func (e *entry) setStaleTimes(d *directives, p *Policy) {
 	if d.noCache {
@@ -98,13 +104,13 @@ func seconds(n int64) time.Duration { return time.Duration(n) * time.Second }
 
 // freshnessLifetime returns how long the upstream allows to use a response (RFC 9111 section 4.2.1). It never guesses: isExplicit is false if
 // the upstream says nothing.
-func freshnessLifetime(d *directives, h *fasthttp.ResponseHeader, now time.Time, isTargeted bool) (lifetime time.Duration, isExplicit bool) {
+func freshnessLifetime(d *directives, h *fasthttp.ResponseHeader, now time.Time) (lifetime time.Duration, isExplicit bool) {
 	switch {
 	case d.sharedMaxAge >= 0:
 		return seconds(d.sharedMaxAge), true
 	case d.maxAge >= 0:
 		return seconds(d.maxAge), true
-	case isTargeted:
+	case d.isTargeted:
 		return 0, false
 	}
 	expires, isPresent, isValid := singleDate(h, "Expires")

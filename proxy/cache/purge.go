@@ -95,11 +95,13 @@ type KnownPurge struct {
 	Purge
 	ID string `json:"id"` // so that each node applies it once
 	By string `json:"by"` // the node that received it from an operator
+	// AgeS is how old it was when the message was sent, in seconds. Without it, new nodes would repeat it to those that have forgotten it, forever.
+	AgeS int64 `json:"age_s,omitempty"`
 
 	learnedAt time.Time
 }
 
-// purgeList has the purges of the last ten minutes. Others repeat one for five minutes after they have learned it, so it can arrive late.
+// purgeList has the purges of the last ten minutes. Others repeat one for five minutes, so it can arrive late.
 type purgeList struct {
 	known    []KnownPurge
 	applied  int       // since the start
@@ -193,7 +195,7 @@ func (c *Cache) MarshalBinary() ([]byte, error) {
 	defer c.mu.Unlock()
 	var m message
 	for _, p := range c.purges.known {
-		if time.Since(p.learnedAt) < repeatTime {
+		if p.AgeS = max(p.AgeS, 0) + int64(time.Since(p.learnedAt)/time.Second); p.AgeS < int64(repeatTime/time.Second) {
 			m.Purges = append(m.Purges, p)
 		}
 	}

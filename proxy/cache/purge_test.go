@@ -328,3 +328,21 @@ func FuzzMerge(f *testing.F) {
 		}
 	})
 }
+
+// Otherwise, a purge would travel from each new node to the next one, and back to those that have forgotten it.
+func TestPurgeIsRepeatedForFiveMinutesInAll(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		nodes := connectNodes(3, true)
+		if _, err := nodes[0].cache.Purge(cache.Purge{All: true}); err != nil {
+			t.Fatal(err)
+		}
+		for i, want := range []int{1, 0} {
+			time.Sleep(4 * time.Minute)
+			fullSync(t, nodes[i], nodes[i+1])
+			if got := nodes[i+1].cache.Stats().Purges; got != want {
+				t.Errorf("after %d minutes, a new node has applied %d purges, want %d", 4*(i+1), got, want)
+			}
+		}
+	})
+}

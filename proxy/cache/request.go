@@ -10,7 +10,7 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// Request describes a request of a client to the cache.
+// Request describes a request of a client to the cache. It can be used once.
 type Request struct {
 	// HTTP is the request as the client has sent it, with its whole body. The cache does not change it.
 	HTTP *fasthttp.Request
@@ -42,8 +42,10 @@ type Request struct {
 	mustBypass  bool // see headerNames
 
 	// These are set by Fetch.
-	isNotWorthStoring bool   // that is why the request is forwarded
-	staleVariant      string // see [Cache.findStale]
+	waits             int        // for the responses to others
+	failedClient      netip.Addr // whose request has failed while this one waited
+	isNotWorthStoring bool       // that is why the request is forwarded
+	staleVariant      string     // see [Cache.findStale]
 	forwardedAt       time.Time
 }
 
@@ -102,7 +104,7 @@ func (r *Request) prepare() {
 		id: r.urlID(names.ofURL), path: unescapePath(r.Path), route: r.Route + string(names.ofVariant), identity: r.Identity, policy: r.Policy, client: r.Client,
 		hasCredentials: r.IsAuthenticated || names.hasCredentials,
 	}
-	r.mustBypass, r.isNotWorthStoring, r.staleVariant = names.mustBypass, false, ""
+	r.mustBypass = names.mustBypass
 }
 
 // urlID identifies the URL as the upstream sees it.

@@ -76,7 +76,7 @@ func TestStoredHeaders(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newGateway(1<<20, (&script{responses: []string{
 			"200 OK\nCache-Control: max-age=60\nDate: " + date(0) + "\nX-Own: 1\nX-Own: 2\nContent-Type: text/css\nContent-Encoding: br\nServer: nginx\n" +
-				"Age: 7\nRateLimit: \"a\";r=5\nX-Request-Id: 1\nServer-Timing: db\nCache-Status: cdn; hit",
+				"Age: 7\nRateLimit: \"a\";r=5\nX-Request-Id: 1\nServer-Timing: db\nX-RateLimit-Used: 3\nAuthentication-Info: a\nCache-Status: cdn; hit",
 		}}).forward)
 		defer g.cache.Close()
 		_, first, _ := send(t, g, "GET")
@@ -90,6 +90,8 @@ func TestStoredHeaders(t *testing.T) {
 			{"Server", "nginx", "nginx"},
 			{"Age", "7", "10"},
 			{"Ratelimit", "\"a\";r=5", ""}, // it is the quota of somebody else
+			{"X-Ratelimit-Used", "3", ""},
+			{"Authentication-Info", "a", ""},
 			{"X-Request-Id", "1", ""},
 			{"Server-Timing", "db", ""},
 			{"Cache-Status", "cdn; hit gateway; fwd=uri-miss; fwd-status=200; stored", "cdn; hit gateway; hit; ttl=50"},

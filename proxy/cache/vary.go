@@ -55,7 +55,7 @@ func (r *resource) variant(key string) *entry {
 func (r *resource) limitVariants(maxBytes int) {
 	for len(r.variants) > maxVariants || len(r.variants) > 1 && r.size() > maxBytes {
 		candidates := r.variants[1:]
-		if own := ofLargestClient(candidates); len(own) >= maxVariants/4 {
+		if own := ofLargestClient(candidates); len(own) > 1 && 4*len(own) >= len(candidates) {
 			candidates = own
 		}
 		least := candidates[0]
@@ -101,7 +101,7 @@ func parseVary(lines [][]byte) (names []string, isAny bool) {
 func (f *fetch) isAmbiguous(names []string) bool {
 	for _, name := range names {
 		if len(f.selecting.PeekAll(name)) > 1 {
-			return true // cookies, see joinLines
+			return true // see joinLines
 		}
 		if value := f.upstream.Header.Peek(name); len(value) == 0 || bytes.Equal(value, f.selecting.Peek(name)) {
 			continue
@@ -162,11 +162,12 @@ func appendValues(b []byte, name string, h *fasthttp.RequestHeader) []byte {
 }
 
 // joinLines turns each repeated header of from into one line of to. Both select the same variant, but many upstreams read only the first or
-// the last line. It skips cookies, which have another separator. Iterating changes those of from.
+// the last line. It skips the headers of proxies, which select by their lines, and cookies, which have another separator. Iterating changes
+// the cookies of from.
 func joinLines(from, to *fasthttp.RequestHeader) {
 	seen := make(map[string]int, from.Len())
 	for name := range from.All() {
-		if seen[string(name)]++; seen[string(name)] == 2 {
+		if seen[string(name)]++; seen[string(name)] == 2 && !isForwarded(appendLower(nil, name)) {
 			joined := bytes.Join(from.PeekAll(string(name)), []byte(", ")) // Del changes the order of the lines in to
 			to.DelBytes(name)
 			to.SetBytesKV(name, joined)

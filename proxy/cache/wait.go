@@ -12,7 +12,7 @@ import (
 // ErrNotStored means that the client only wants a stored response, and there is none. The status is 504.
 var ErrNotStored = errors.New("the response is not in the cache, and the request has Cache-Control: only-if-cached")
 
-// maxWaits is how often a request waits for the response to another one. If that does not fit twice, it is forwarded.
+// maxWaits is how often a request waits for the response to another one. If that does not fit twice, it asks the upstream itself.
 const maxWaits = 2
 
 // plan is what to do with a request that [Cache.Lookup] could not answer.
@@ -41,7 +41,7 @@ const (
 //
 // ctx ends when the client disconnects. It must not end before the response was sent, because its body can still be on the way.
 func (c *Cache) Fetch(ctx context.Context, req *Request, resp *fasthttp.Response) Result {
-	for range maxWaits {
+	for {
 		p := c.plan(req)
 		if p.entry != nil {
 			req.staleVariant = p.entry.variant
@@ -60,12 +60,12 @@ func (c *Cache) Fetch(ctx context.Context, req *Request, resp *fasthttp.Response
 			c.start(p.fetch, req)
 			return c.respondFirst(ctx, req, resp, p)
 		case waitForFetch:
+			req.waits++
 			if result, isFinal := c.respondOther(ctx, req, resp, p); isFinal {
 				return result
 			}
 		}
 	}
-	return c.forward(req, plan{})
 }
 
 // forward lets the caller forward the request.
@@ -121,7 +121,7 @@ func (c *Cache) plan(req *Request) plan {
 		p.step = forwardItself
 	case (p.now.Before(marks.forwardUntil) || e.isRecentFallback(p.now)) && !p.now.Before(marks.storableUntil):
 		p.step, req.isNotWorthStoring = forwardItself, true
-	case marks.isUnshared, e != nil && e.lifetime == 0: // each client needs an answer of its own
+	case marks.isUnshared, e != nil && e.lifetime == 0, req.waits >= maxWaits: // the client needs an answer of its own
 		p.step, p.fetch = startFetch, c.newFetch(req, e, "", p.now)
 	case running != nil:
 		p.step, p.fetch = waitForFetch, running
@@ -162,7 +162,7 @@ func (c *Cache) newFetch(req *Request, old *entry, waitKey string, now time.Time
 
 // waitKey is equal for requests that can wait for each other. If responses to the URL are known, it includes the headers that select a variant.
 func (r *Request) waitKey(stored *resource, h *fasthttp.RequestHeader) string {
-	var vary []string
+	vary := r.Policy.Vary
 	if stored != nil && len(stored.variants) > 0 {
 		vary = stored.variants[0].vary
 	}
@@ -192,8 +192,8 @@ func (c *Cache) respondFirst(ctx context.Context, req *Request, resp *fasthttp.R
 	case f.partial != nil && f.status == fasthttp.StatusOK && f.partial.isNotModified(&req.HTTP.Header):
 		f.header.CopyTo(&resp.Header)
 		respondNotModified(resp)
-		if f.body.size > 0 { // a body without a length may never end, and no limit of the client would count it
-			c.keep(f)
+		if f.body.size > 0 { // one without a length may never end
+			f.body.skip(ctx) // before the response, because afterwards no limit of the client would count the request
 		}
 		c.abandon(f)
 	case f.body != nil:
@@ -241,7 +241,8 @@ func (c *Cache) respondOther(ctx context.Context, req *Request, resp *fasthttp.R
 		if stale := c.findStale(req); stale != nil && stale.canReplaceError(now) {
 			return c.respondStale(stale, req, resp, now, detailStaleIfError), true
 		}
-		return c.forward(req, p), true
+		req.waits = maxWaits
+		return Result{}, false
 	}
 	now := time.Now()
 	if result, ok := c.replaceError(req, resp, p, now); ok {
@@ -249,29 +250,28 @@ func (c *Cache) respondOther(ctx context.Context, req *Request, resp *fasthttp.R
 	}
 	switch {
 	case f.stored != nil && f.stored.isFresh(now):
-		if (&resource{variants: []*entry{f.stored}}).find(&req.requestInfo, &req.HTTP.Header) == nil {
-			return Result{}, false // it is for other values of Vary
+		if (&resource{variants: []*entry{f.stored}}).find(&req.requestInfo, &req.HTTP.Header) != nil && c.sending.canHold(f.stored.body, req.Client) {
+			c.respond(f.stored, req, resp, now)
+			return Result{Outcome: Collapsed, forwarded: whyForwarded(p.entry), status: f.status}, true
 		}
-		if !c.sending.canHold(f.stored.body, req.Client) {
-			req.staleVariant, p.detail = f.stored.variant, reasonMemory
-			return c.forward(req, p), true
-		}
-		c.respond(f.stored, req, resp, now)
-		return Result{Outcome: Collapsed, forwarded: whyForwarded(p.entry), status: f.status}, true
 	case f.err != nil && c.isFailure(f.err, 0):
-		if req.hasCredentials { // the page may be private, and fail for the other user only
-			return c.forward(req, p), true
+		if req.sharesError(f.request.client) {
+			return Result{Outcome: Collapsed, Err: f.err, forwarded: whyForwarded(p.entry)}, true
 		}
-		return Result{Outcome: Collapsed, Err: f.err, forwarded: whyForwarded(p.entry)}, true
-	case f.err != nil, f.reason == "" && f.stored == nil:
-		return Result{}, false // because of the first client, or because the response broke off or was purged
+	case f.stored != nil, f.reason != "" && f.reason != reasonMemory:
+		req.waits = maxWaits // the next response would be of no use either
 	}
-	return c.forward(req, p), true
+	return Result{}, false
 }
 
-// keep lets a fetch continue without its clients.
-func (c *Cache) keep(f *fetch) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	f.clients++
+// sharesError reports whether a request gets the error of the fetch of a client, instead of trying again. One client can cause errors, for
+// example with headers that the upstream refuses. So others only get the error of the second client in a row, and users only their own.
+func (r *Request) sharesError(client netip.Addr) bool {
+	if r.hasCredentials {
+		r.waits = maxWaits // the page may be private
+		return false
+	}
+	before := r.failedClient
+	r.failedClient = client
+	return client == r.Client || before.IsValid() && before != client
 }
