@@ -34,8 +34,8 @@ func adjustGC(ctx context.Context, cache cacheMemory) {
 	afterCollection(usual)
 }
 
-// minGrowth is how many bytes the heap may grow at least. Without it, a nearly empty cache would cause many collections.
-const minGrowth = 8 << 20
+// minGrowth is how many bytes the heap may grow at least, as with Go's smallest heap. Without it, a nearly empty cache would cause many collections.
+const minGrowth = 4 << 20
 
 // maxUncounted is about the memory of 1,000 downloads, in bytes.
 const maxUncounted = 128 << 20

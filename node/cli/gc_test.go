@@ -21,9 +21,9 @@ func TestGCPercent(t *testing.T) {
 	f("no cache", 100, 320, 0, 100)
 	f("many connections", 100, 480, 256, 20)
 	f("another GOGC", 200, 480, 256, 40)
-	f("1,000 downloads beside a small cache", 100, 80, 32, 10)
+	f("1,000 downloads beside a small cache", 100, 80, 32, 5)
 	f("little else", 100, 300, 256, 10)
-	f("a small cache", 100, 16, 15, 50)
+	f("a small cache", 100, 16, 15, 25)
 	f("filled since the last collection", 100, 10, 256, 100)
 	f("no collection yet", 100, 0, 0, 100)
 }

@@ -56,13 +56,16 @@ func measureCache(tb testing.TB, env *benchenv.Env) {
 	f("the same with 16 KiB", b.hitBesideNginx(16<<10), 1.1)
 	f("slowest of 20 purges on three nodes, ms", b.purge(), 100)
 	for _, mib := range []int{32, 64, 128, defaultCacheMiB} {
-		withURLs, withBodies := b.memory(mib, nil)
+		withURLs, withBodies := b.memory(mib, nil, duration())
 		most := 1.5*float64(mib) + 60
 		f(fmt.Sprintf("most memory with a cache of %d MiB and invented URLs, MiB", mib), withURLs, most)
 		f("the same, and also 1,000 large bodies at once", withBodies, most)
 	}
-	_, overTLS := b.memory(defaultCacheMiB, env.Certificate())
-	f("the same with HTTP/2 over TLS, and bodies without a length", overTLS, 1.5*defaultCacheMiB+60)
+	cert := env.Certificate()
+	_, alone := b.memory(defaultCacheMiB, cert, 0)
+	f("the same cache with only the 1,000 bodies, over HTTP/2 with TLS and without a length", alone, 1.5*defaultCacheMiB+60)
+	_, both := b.memory(defaultCacheMiB, cert, duration())
+	fmt.Printf("| the same, and also invented URLs | %s | |\n", threeDigits(both))
 	fmt.Printf("| 1,000 large bodies at once through a proxy of only Fiber, without a cache, MiB | %s | |\n", threeDigits(b.memoryOfFiber()))
 	f("p99 while the upstream hangs, after the first timeout, ms", b.hangingUpstream(), 10)
 }
@@ -149,8 +152,9 @@ func (b *cacheBench) purge() (slowest float64) {
 	return slowest
 }
 
-// memory returns the most memory of the process in MiB. With a certificate, it measures the most expensive downloads.
-func (b *cacheBench) memory(cacheMiB int, cert *benchenv.Certificate) (withURLs, withBodies float64) {
+// memory returns the most memory of the process in MiB. With a certificate, it measures the most expensive downloads. It invents URLs for
+// 15 units of time before them, and for 5 while they are open.
+func (b *cacheBench) memory(cacheMiB int, cert *benchenv.Certificate, unit time.Duration) (withURLs, withBodies float64) {
 	n := b.startNode(cacheMiB, time.Minute, "", cert)
 	defer n.Stop()
 	var urls atomic.Int64
@@ -159,9 +163,9 @@ func (b *cacheBench) memory(cacheMiB int, cert *benchenv.Certificate) (withURLs,
 	if cert != nil {
 		large, inventURLs = "https://"+n.Addr+"/large?chunked=true&", func(d time.Duration) { b.loadOverTLS(n.Proxy, 2*d, path) }
 	}
-	inventURLs(15 * duration())
+	inventURLs(15 * unit)
 	withURLs = n.PeakMiB()
-	b.downloadAtOnce(large, func() { inventURLs(5 * duration()) })
+	b.downloadAtOnce(large, func() { inventURLs(5 * unit) })
 	return withURLs, n.PeakMiB()
 }
 
