@@ -151,6 +151,7 @@ func TestIdentityHeaderTricks(t *testing.T) {
 	f("other case", "x-uSER-iD: mallory")
 	f("twice", "X-User-ID: mallory", "X-User-ID: mallory")
 	f("underscores", "X_User_ID: mallory")
+	f("dots, which PHP reads as dashes", "X.User.ID: mallory")
 	f("one underscore", "X-User_ID: mallory")
 	f("a claim that the token does not have", "X-Tenant: mallory")
 	f("named in Connection", "Connection: X-User-ID", "X-User-ID: mallory")

@@ -192,12 +192,12 @@ func RemoveConnectionOptions(h *fasthttp.RequestHeader) {
 func RemoveAliases(h *fasthttp.RequestHeader) {
 	var names []string
 	for name := range h.All() {
-		if bytes.IndexByte(name, '_') >= 0 {
+		if httptoken.MayBeAlias(name) {
 			names = append(names, string(name))
 		}
 	}
 	for _, name := range names {
-		if len(h.Peek(strings.ReplaceAll(name, "_", "-"))) > 0 {
+		if len(h.Peek(normalizeName(name))) > 0 {
 			h.Del(name)
 		}
 	}
@@ -253,9 +253,9 @@ func (ex *Exchange) ownedHeader(key []byte) string {
 	return ""
 }
 
-// isAlias detects confusable names: many servers treat - and _ in header names as equal.
+// isAlias detects confusable names: many servers treat -, _ and . in header names as equal.
 func (u *Upstream) isAlias(key []byte, ex *Exchange) bool {
-	if bytes.IndexByte(key, '_') < 0 {
+	if !httptoken.MayBeAlias(key) {
 		return false
 	}
 	name := normalizeName(string(key))
@@ -274,7 +274,7 @@ func (u *Upstream) isAlias(key []byte, ex *Exchange) bool {
 }
 
 func normalizeName(name string) string {
-	return strings.ReplaceAll(strings.ToLower(name), "_", "-")
+	return strings.ReplaceAll(strings.ReplaceAll(strings.ToLower(name), "_", "-"), ".", "-")
 }
 
 // cleanResponse removes hop-by-hop headers, and what is no valid HTTP: names that are no tokens, and control

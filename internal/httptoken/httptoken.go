@@ -1,6 +1,8 @@
 // Package httptoken checks names of headers, cookies and methods.
 package httptoken
 
+import "bytes"
+
 // IsValid reports whether s is a token (RFC 9110 section 5.6.2).
 func IsValid[T string | []byte](s T) bool {
 	for i := range len(s) {
@@ -9,6 +11,11 @@ func IsValid[T string | []byte](s T) bool {
 		}
 	}
 	return len(s) > 0
+}
+
+// MayBeAlias reports whether servers can take the name of a header for another one. Many read _ as -, and PHP also a dot.
+func MayBeAlias(name []byte) bool {
+	return bytes.IndexByte(name, '_') >= 0 || bytes.IndexByte(name, '.') >= 0
 }
 
 var allowed = func() (table [256]bool) { //nolint:gochecknoglobals // a constant table

@@ -5,6 +5,8 @@ import (
 	"strings"
 
 	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
 )
 
 // headerNames is what the names of the request headers tell about a request. All headers count, because a client could hide a cookie behind an empty
@@ -87,7 +89,7 @@ func isDeceptive(name, value []byte) bool {
 	case "connection":
 		return removesHeaders(value)
 	}
-	return bytes.IndexByte(name, '_') >= 0 // many applications cannot distinguish Accept_Language and Accept-Language
+	return httptoken.MayBeAlias(name)
 }
 
 // removesHeaders reports whether a Connection header lists others, which the upstream does not get then.
