@@ -40,9 +40,9 @@ const minGrowth = 4 << 20
 // maxUncounted is about the memory of 1,000 downloads, in bytes.
 const maxUncounted = 128 << 20
 
-// gcPercent returns by how much the heap may grow between two collections, as GOGC does. The cache does not count, and neither do twice as many other
-// bytes, up to maxUncounted. So the process stays near 1.5 times the size of the cache, also with many connections. But at least an eighth of
-// the cache counts, or collections would be too frequent.
+// gcPercent returns by how much the heap may grow between two collections, as GOGC does. The cache does not count. Other memory counts only above
+// twice the cache, or above maxUncounted if that is less. So the process stays near 1.5 times the size of the cache, also with many connections.
+// But at least an eighth of the cache counts, or collections would be too frequent.
 //
 // Example: the cache has 256 MiB. If 400 MiB are in use, the heap may grow by 32. If 480 are in use, it may grow by 96, which is 20 %.
 func gcPercent(usual, live, cached int) int {

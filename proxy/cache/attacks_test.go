@@ -212,7 +212,21 @@ func TestConfirmedResponsesStayPersonal(t *testing.T) {
 	const public = "Cache-Control: public, max-age=60|"
 	f("a shorter Vary", "Authorization", public+"Vary: Origin", "")
 	f("a cookie", "Origin", public+"Set-Cookie: session=ann", "session=ann")
-	f("a header of the user, without public", "Origin", "X-Account: ann", "")
+}
+
+// Many handlers send a 304 with little more than the ETag. It renews the page, but its other headers may be those of the user.
+func TestUsersRenewAPublicPage(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g := obedient(`public, max-age=60|Etag: "a"`)
+		defer g.cache.Close()
+		_, _, _ = send(t, g, "GET")
+		time.Sleep(time.Minute)
+		_, _, _ = send(t, g, "GET\nCookie: ann\nRespond: 304 Not Modified|X-Account: ann")
+		if outcome, resp, _ := send(t, g, "GET\nCookie: bob"); outcome != cache.Hit || len(resp.Header.Peek("X-Account")) > 0 {
+			t.Errorf("another user got a %s with %s, want a hit without the account", outcome, &resp.Header)
+		}
+	})
 }
 
 // hangsForOne returns a gateway whose upstream times out for requests with the cookie "slow". The body counts the other responses.

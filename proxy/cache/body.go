@@ -100,8 +100,8 @@ func (b *body) sendTo(ctx context.Context, req *Request, resp *fasthttp.Response
 	resp.ImmediateHeaderFlush = true // the first byte may take long
 }
 
-// skip waits until the cache has received the body, or until the client disconnects.
-func (b *body) skip(ctx context.Context) {
+// waitUntilReceived is for a client that does not read the body. It also returns when that disconnects.
+func (b *body) waitUntilReceived(ctx context.Context) {
 	defer context.AfterFunc(ctx, b.disconnect)()
 	for {
 		if part, _ := b.next(b.size); len(part) == 0 {

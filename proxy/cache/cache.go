@@ -15,11 +15,10 @@ import (
 const (
 	// forwardTime is how long requests for a URL are forwarded after a response that cannot be shared.
 	forwardTime = time.Minute
-	// failingTime is how long a failure must have taken so that the next requests get a stale response at once.
-	failingTime = time.Second
-	// givenUpTime is how long clients must have waited so that their disconnect counts as a failure. Few wait for the whole timeout of a route, so
-	// a hanging upstream would never be noticed. It is longer than failingTime, because people also leave pages that are only slow.
-	givenUpTime = 5 * time.Second
+	// minFailureTime is how long a failure must have taken so that the next requests get a stale response at once.
+	minFailureTime = time.Second
+	// minDisconnectTime is the same for clients that give up. It is longer, because people also leave pages that are only slow.
+	minDisconnectTime = 5 * time.Second
 )
 
 // Options configure a [Cache].
@@ -149,12 +148,20 @@ func (c *Cache) AfterForward(req *Request, resp *fasthttp.Response, result Resul
 			result = c.respondStale(stale, req, resp, now, detailStaleIfError)
 			result.Failure, result.status, result.forwarded = err, failed.status, forwardedIf(failed.status != 0)
 		}
-	case errors.Is(err, context.Canceled) && stale != nil && now.Sub(req.forwardedAt) >= givenUpTime:
-		c.markFailing(&req.requestInfo, req.forwardedAt, now)
+	case errors.Is(err, context.Canceled):
+		c.noteDisconnect(req, req.forwardedAt)
 	case err == nil && req.isNotWorthStoring:
 		result.Detail = c.checkForwarded(req, resp, stale, now)
 	}
 	return result
+}
+
+// noteDisconnect counts it as a failure if a client has waited long for a page that is stored. Few wait for the whole timeout of a route, so a
+// hanging upstream would not be noticed otherwise.
+func (c *Cache) noteDisconnect(req *Request, waitingSince time.Time) {
+	if now := time.Now(); req.staleVariant != "" && now.Sub(waitingSince) >= minDisconnectTime {
+		c.markFailing(&req.requestInfo, waitingSince, now)
+	}
 }
 
 // findStale returns the stored response that was found before the upstream was asked. It is nil if that was purged in the meantime.
@@ -180,9 +187,9 @@ func (c *Cache) checkForwarded(req *Request, resp *fasthttp.Response, stale *ent
 	return reasonNoLifetime
 }
 
-// mayBeEndless reports whether a response has no length, and is no page or document.
+// mayBeEndless reports whether a response has no length, and is no page. Even JSON can be a stream, as for the watches of Kubernetes.
 func mayBeEndless(h *fasthttp.ResponseHeader) bool {
-	return h.ContentLength() < 0 && !bytes.HasPrefix(h.ContentType(), []byte("text/html")) && !bytes.HasPrefix(h.ContentType(), []byte("application/json"))
+	return h.ContentLength() < 0 && !bytes.HasPrefix(h.ContentType(), []byte("text/html"))
 }
 
 // maxBody returns the size of the largest body that is stored, in bytes.

@@ -151,6 +151,9 @@ func (e *entry) update(req *requestInfo, selecting *fasthttp.RequestHeader, conf
 	for _, name := range headersOfBody() {
 		merged.Del(name)
 	}
+	if _, isShared := responseDirectives(confirmed); req.hasCredentials && !isShared {
+		removePersonalHeaders(confirmed, &merged)
+	}
 	replaced := map[string]bool{}
 	for name := range merged.All() {
 		replaced[string(name)] = true
@@ -165,15 +168,24 @@ func (e *entry) update(req *requestInfo, selecting *fasthttp.RequestHeader, conf
 		}
 	}
 	next, reason := newEntry(req, selecting, &merged, sentAt, now)
-	if _, isShared := responseDirectives(confirmed); next != nil && req.hasCredentials && !isShared {
-		next, reason = nil, reasonCredentials // its headers may be personal, although the stored ones are not
-	}
 	if next == nil {
 		next = &entry{status: e.status, route: e.route, receivedAt: now}
 	}
 	next.setHeader(&merged)
 	next.setBody(e.body)
 	return next, reason
+}
+
+// removePersonalHeaders is for a 304 to a user that does not allow sharing itself. Only those of its headers are left in to that decide whether
+// and for how long the response is stored.
+func removePersonalHeaders(confirmed, to *fasthttp.ResponseHeader) {
+	for name := range confirmed.All() {
+		switch string(name) {
+		case "Date", "Age", "Expires", "Cache-Control", "Cdn-Cache-Control", "Vary", "Set-Cookie":
+		default:
+			to.DelBytes(name)
+		}
+	}
 }
 
 // headersOfBody are those that a 304 does not change, because the stored body stays the same.

@@ -12,7 +12,7 @@ import (
 // fetch is one request to the upstream. It runs in a goroutine of its own, so it does not end with the client that has caused it.
 type fetch struct {
 	request   requestInfo
-	selecting fasthttp.RequestHeader // as the client has sent it; forwarding changes that of upstream
+	selecting fasthttp.RequestHeader // what start makes of that of the client; forwarding changes that of upstream
 	upstream  fasthttp.Request
 	response  fasthttp.Response
 	fetcher   Fetcher
@@ -51,7 +51,7 @@ type fetch struct {
 // start prepares the request to the upstream for a client, and sends it.
 func (c *Cache) start(f *fetch, req *Request) {
 	req.HTTP.CopyTo(&f.upstream)
-	req.HTTP.Header.CopyTo(&f.selecting)
+	req.HTTP.Header.CopyTo(&f.selecting) // for now, as a copy that joinLines may change
 	joinLines(&f.selecting, &f.upstream.Header)
 	if languages := f.upstream.Header.Peek(fasthttp.HeaderAcceptLanguage); len(languages) > 0 {
 		canonicalizeLanguages(languages)
@@ -173,7 +173,7 @@ func (c *Cache) receiveBody(f *fetch, e *entry, limit int) {
 	f.body.data, f.body.size = make([]byte, 0, f.reserved+bytes.MinRead), f.reserved
 	c.publish(f)
 	if e.lifetime == 0 {
-		c.markEndless(f, f.sentAt.Add(forwardTime))
+		c.forwardOthers(f, f.sentAt.Add(forwardTime)) // it may be a stream that never ends
 		c.releaseOthers(f)
 	}
 	isAboveLimit := false
@@ -192,7 +192,7 @@ func (c *Cache) receiveBody(f *fetch, e *entry, limit int) {
 	case isAboveLimit:
 		c.markUnshared(f, time.Now())
 	case err != nil && e.lifetime == 0:
-		c.markEndless(f, time.Time{}) // otherwise a client could keep the page out by disconnecting
+		c.forwardOthers(f, time.Time{}) // no longer; otherwise a client could keep the page out by disconnecting
 	case err == nil && len(f.response.Header.PeekTrailerKeys()) == 0:
 		if cap(data) > len(data)+len(data)/4+bytes.MinRead {
 			data = bytes.Clone(data)
@@ -222,8 +222,8 @@ func (c *Cache) share(f *fetch, e *entry) {
 	}
 }
 
-// markEndless forwards other requests while a body without a lifetime is being received. It may be a stream that never ends.
-func (c *Cache) markEndless(f *fetch, until time.Time) {
+// forwardOthers sets until when other requests for the URL are forwarded.
+func (c *Cache) forwardOthers(f *fetch, until time.Time) {
 	c.mark(&f.request, func(r *resource) { r.marks.isUnshared, r.marks.forwardUntil = true, until })
 }
 
@@ -231,7 +231,8 @@ func (c *Cache) markEndless(f *fetch, until time.Time) {
 // for others with an error or an odd request, nor can a user with a private page, because [requestInfo.markID] is another one.
 func (c *Cache) markUnshared(f *fetch, now time.Time) {
 	if isError(f.status) {
-		c.markError(f)
+		c.mark(&f.request, func(r *resource) { r.marks.failingUntil = time.Time{} }) // the upstream responds again
+		c.stopWaitingAfterError(f)
 		return
 	}
 	c.mark(&f.request, func(r *resource) {
@@ -242,9 +243,11 @@ func (c *Cache) markUnshared(f *fetch, now time.Time) {
 	})
 }
 
-// markError lets requests not wait for each other, unless the URL has had responses that can be shared. Then one client may have caused the error.
-func (c *Cache) markError(f *fetch) {
-	if stored := c.responses.peek(f.request.id); stored == nil || len(stored.variants) == 0 {
+// stopWaitingAfterError lets requests not wait for each other, unless the URL has had a response that they can share. Then one client may have
+// caused the error.
+func (c *Cache) stopWaitingAfterError(f *fetch) {
+	isShared := func(e *entry) bool { return e.lifetime > 0 && (e.isShared || !f.request.hasCredentials) }
+	if stored := c.responses.peek(f.request.id); stored == nil || !slices.ContainsFunc(stored.variants, isShared) {
 		c.mark(&f.request, func(r *resource) { r.marks.isUnshared = true })
 	}
 }
@@ -252,21 +255,22 @@ func (c *Cache) markError(f *fetch) {
 // markFailing lets the next requests use a stale response at once, so that they do not wait for an upstream that hangs. That lasts as long as
 // the request has taken, or until the next response. After a quick error, they ask the upstream themselves: one client may have caused it.
 func (c *Cache) markFailing(req *requestInfo, sentAt, now time.Time) {
-	if took := now.Sub(sentAt); took >= failingTime {
+	if took := now.Sub(sentAt); took >= minFailureTime {
 		c.mark(req, func(r *resource) { r.marks.failingUntil = now.Add(took) })
 	}
 }
 
-// noteFailure marks the URL after a fetch without a response, or with a status from 500.
+// noteFailure marks the URL after a fetch without a response, or with a status from 500, unless the clients are the reason.
 func (c *Cache) noteFailure(f *fetch, now time.Time) {
 	c.mu.Lock()
 	isAborted := f.isAborted
 	c.mu.Unlock()
-	switch isFailure := c.isFailure(f.err, f.status); {
-	case f.old != nil && (isFailure && !isAborted || isAborted && now.Sub(f.sentAt) >= givenUpTime):
+	switch {
+	case isAborted, !c.isFailure(f.err, f.status):
+	case f.old != nil:
 		c.markFailing(&f.request, f.sentAt, now)
-	case f.request.hasCredentials && isFailure && !isAborted: // the page may be private, and fail for this user only
-		c.markError(f)
+	case f.request.hasCredentials: // the page may be private, and fail for this user only
+		c.stopWaitingAfterError(f)
 	}
 }
 

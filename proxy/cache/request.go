@@ -42,8 +42,9 @@ type Request struct {
 	mustBypass  bool // see headerNames
 
 	// These are set by Fetch.
-	waits             int        // for the responses to others
-	failedClient      netip.Addr // whose request has failed while this one waited
+	mustNotWait       bool       // for the response to another request
+	failure           error      // of the request for which this one has waited
+	failedClient      netip.Addr // of that request
 	isNotWorthStoring bool       // that is why the request is forwarded
 	staleVariant      string     // see [Cache.findStale]
 	forwardedAt       time.Time

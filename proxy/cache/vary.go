@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/valyala/fasthttp"
 )
@@ -13,8 +14,8 @@ import (
 // maxVariants limits the responses to one URL that differ in the headers of Vary.
 const maxVariants = 16
 
-// find returns the newest stored response for a request, fresh or not, or nil. A page is preferred to an error: one client may have caused
-// that, and it often lacks the Vary of the page.
+// find returns the newest stored response for a request, fresh or not, or nil. A page that can still be used is preferred to an error:
+// one client may have caused that, and it often lacks the Vary of the page.
 func (r *resource) find(req *requestInfo, h *fasthttp.RequestHeader) (found *entry) {
 	if r == nil {
 		return nil
@@ -29,7 +30,7 @@ func (r *resource) find(req *requestInfo, h *fasthttp.RequestHeader) (found *ent
 		if string(variant) != e.variant || req.hasCredentials && !e.isShared {
 			continue
 		}
-		if !isError(e.status) {
+		if !isError(e.status) && (found == nil || e.outranks(found, time.Now())) {
 			return e
 		}
 		found = cmp.Or(found, e)
@@ -50,8 +51,8 @@ func (r *resource) variant(key string) *entry {
 	return nil
 }
 
-// limitVariants removes the responses that were used least until the others fit, but never the new one. If a client has caused a quarter of the
-// variants or more, its own go first, however often it uses them.
+// limitVariants removes the responses that were used least until the others fit, but never the new one. If a client has caused several and
+// a quarter of the others, its own go first, however often it uses them.
 func (r *resource) limitVariants(maxBytes int) {
 	for len(r.variants) > maxVariants || len(r.variants) > 1 && r.size() > maxBytes {
 		candidates := r.variants[1:]

@@ -12,7 +12,7 @@ import (
 // ErrNotStored means that the client only wants a stored response, and there is none. The status is 504.
 var ErrNotStored = errors.New("the response is not in the cache, and the request has Cache-Control: only-if-cached")
 
-// maxWaits is how often a request waits for the response to another one. If that does not fit twice, it asks the upstream itself.
+// maxWaits is how often a request waits for the response to another one, at most. Then it asks the upstream itself.
 const maxWaits = 2
 
 // plan is what to do with a request that [Cache.Lookup] could not answer.
@@ -41,7 +41,8 @@ const (
 //
 // ctx ends when the client disconnects. It must not end before the response was sent, because its body can still be on the way.
 func (c *Cache) Fetch(ctx context.Context, req *Request, resp *fasthttp.Response) Result {
-	for {
+	for waits := 0; ; waits++ {
+		req.mustNotWait = req.mustNotWait || waits == maxWaits
 		p := c.plan(req)
 		if p.entry != nil {
 			req.staleVariant = p.entry.variant
@@ -60,7 +61,6 @@ func (c *Cache) Fetch(ctx context.Context, req *Request, resp *fasthttp.Response
 			c.start(p.fetch, req)
 			return c.respondFirst(ctx, req, resp, p)
 		case waitForFetch:
-			req.waits++
 			if result, isFinal := c.respondOther(ctx, req, resp, p); isFinal {
 				return result
 			}
@@ -121,7 +121,7 @@ func (c *Cache) plan(req *Request) plan {
 		p.step = forwardItself
 	case (p.now.Before(marks.forwardUntil) || e.isRecentFallback(p.now)) && !p.now.Before(marks.storableUntil):
 		p.step, req.isNotWorthStoring = forwardItself, true
-	case marks.isUnshared, e != nil && e.lifetime == 0, req.waits >= maxWaits: // the client needs an answer of its own
+	case marks.isUnshared, e != nil && e.lifetime == 0, req.mustNotWait: // the client needs an answer of its own
 		p.step, p.fetch = startFetch, c.newFetch(req, e, "", p.now)
 	case running != nil:
 		p.step, p.fetch = waitForFetch, running
@@ -135,7 +135,8 @@ func (c *Cache) plan(req *Request) plan {
 // retryKey returns the waitKey for the next request to a failing upstream, or "" if enough are running. Two clients can have one each. With a
 // single one, a client whose own requests hang would keep the stale response in place for all others.
 func (c *Cache) retryKey(waitKey string, client netip.Addr) (free string) {
-	for _, key := range []string{waitKey + "second", waitKey} {
+	secondKey := waitKey + "second" // no request waits under it
+	for _, key := range []string{secondKey, waitKey} {
 		switch running := c.shared[key]; {
 		case running == nil:
 			free = key
@@ -175,7 +176,7 @@ func (c *Cache) respondFirst(ctx context.Context, req *Request, resp *fasthttp.R
 	f := p.fetch
 	if !f.interim.passTo(ctx, req.Interim, f.ready) {
 		c.abandon(f)
-		return disconnected(ctx, p)
+		return c.disconnected(ctx, req, p)
 	}
 	now := time.Now()
 	if result, ok := c.replaceError(req, resp, p, now); ok {
@@ -193,7 +194,7 @@ func (c *Cache) respondFirst(ctx context.Context, req *Request, resp *fasthttp.R
 		f.header.CopyTo(&resp.Header)
 		respondNotModified(resp)
 		if f.body.size > 0 { // one without a length may never end
-			f.body.skip(ctx) // before the response, because afterwards no limit of the client would count the request
+			f.body.waitUntilReceived(ctx) // before the response, because afterwards no limit of the client would count the request
 		}
 		c.abandon(f)
 	case f.body != nil:
@@ -207,7 +208,8 @@ func (c *Cache) respondFirst(ctx context.Context, req *Request, resp *fasthttp.R
 	return result
 }
 
-func disconnected(ctx context.Context, p plan) Result {
+func (c *Cache) disconnected(ctx context.Context, req *Request, p plan) Result {
+	c.noteDisconnect(req, p.now)
 	return Result{Outcome: Miss, Err: context.Cause(ctx), forwarded: whyForwarded(p.entry)}
 }
 
@@ -236,13 +238,13 @@ func (c *Cache) respondOther(ctx context.Context, req *Request, resp *fasthttp.R
 	select {
 	case <-f.done:
 	case <-ctx.Done():
-		return disconnected(ctx, p), true
+		return c.disconnected(ctx, req, p), true
 	case now := <-timer.C:
 		if stale := c.findStale(req); stale != nil && stale.canReplaceError(now) {
 			return c.respondStale(stale, req, resp, now, detailStaleIfError), true
 		}
-		req.waits = maxWaits
-		return Result{}, false
+		req.mustNotWait = true
+		return Result{Outcome: Collapsed, Err: req.failure, forwarded: whyForwarded(p.entry)}, req.failure != nil
 	}
 	now := time.Now()
 	if result, ok := c.replaceError(req, resp, p, now); ok {
@@ -258,20 +260,20 @@ func (c *Cache) respondOther(ctx context.Context, req *Request, resp *fasthttp.R
 		if req.sharesError(f.request.client) {
 			return Result{Outcome: Collapsed, Err: f.err, forwarded: whyForwarded(p.entry)}, true
 		}
-	case f.stored != nil, f.reason != "" && f.reason != reasonMemory:
-		req.waits = maxWaits // the next response would be of no use either
+		if req.mustNotWait = req.hasCredentials; !req.mustNotWait {
+			req.failure, req.failedClient = f.err, f.request.client
+		}
+	case f.reason == reasonMemory, isError(f.status) && p.entry != nil:
+		// The first client may be the reason, so the others try together.
+	case f.stored != nil, f.reason != "":
+		req.mustNotWait = true // the next response would be of no use either
 	}
 	return Result{}, false
 }
 
 // sharesError reports whether a request gets the error of the fetch of a client, instead of trying again. One client can cause errors, for
-// example with headers that the upstream refuses. So others only get the error of the second client in a row, and users only their own.
+// example with headers that the upstream refuses. So it must be the request's own client, or the second one in a row. Requests with credentials
+// share no errors, because their page may be private.
 func (r *Request) sharesError(client netip.Addr) bool {
-	if r.hasCredentials {
-		r.waits = maxWaits // the page may be private
-		return false
-	}
-	before := r.failedClient
-	r.failedClient = client
-	return client == r.Client || before.IsValid() && before != client
+	return !r.hasCredentials && (client == r.Client || r.failure != nil && r.failedClient != client)
 }

@@ -1,0 +1,214 @@
+package cache_test
+
+import (
+	"errors"
+	"io"
+	"net/netip"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/proxy/cache"
+)
+
+// Clients wait as long as the upstream may take. So their second wait ends a moment before the second request fails.
+func TestUpstreamHangsWithoutAStoredPage(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var requests atomic.Int32
+		g := newGateway(1<<20, func(*fasthttp.Request, *fasthttp.Response) error {
+			requests.Add(1)
+			time.Sleep(time.Minute + time.Millisecond)
+			return errors.New("timed out")
+		})
+		defer g.cache.Close()
+		all := connectFrom(g, 1, 1)
+		time.Sleep(time.Second)
+		for i := range 100 {
+			all = append(all, connectFrom(g, byte(2+i), 1)...)
+		}
+		count(all)
+		var longest time.Duration
+		for _, c := range all {
+			longest = max(longest, c.took)
+		}
+		if requests.Load() > 2 || longest > 2*time.Minute {
+			t.Errorf("got %d requests to the upstream, and a wait of %s; want two requests, and two timeouts at most", requests.Load(), longest)
+		}
+	})
+}
+
+func TestStaleResponsesEndWhenTheUpstreamResponds(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g := obedient("public, max-age=1")
+		defer g.cache.Close()
+		forward := g.forward
+		g.forward = func(r *fasthttp.Request, resp *fasthttp.Response) error {
+			if len(r.Header.Peek("Hang")) > 0 {
+				time.Sleep(2 * time.Minute)
+				return errors.New("timed out")
+			}
+			return forward(r, resp)
+		}
+		_, _, _ = send(t, g, "GET\nAuthorization: a")
+		time.Sleep(time.Second)
+		_, _, _ = send(t, g, "GET\nAuthorization: a\nHang: 1")
+		stale := 0
+		for range 200 {
+			if _, resp, _ := send(t, g, "GET\nAuthorization: revoked\nRespond: 401 Unauthorized"); resp.StatusCode() == 200 {
+				stale++
+			}
+			time.Sleep(time.Second)
+		}
+		if stale > 1 {
+			t.Errorf("stale 200 for %d s, although the upstream answers each request with 401", stale)
+		}
+	})
+}
+
+// The stored page of the visitors is of no use to them.
+func TestUsersWithErrorsWaitForEachOtherOnce(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g := newGateway(1<<20, func(r *fasthttp.Request, resp *fasthttp.Response) error {
+			switch string(r.Header.Peek("Cookie")) {
+			case "slow":
+				time.Sleep(30 * time.Second)
+				return errors.New("timed out")
+			case "other":
+				resp.SetStatusCode(403)
+			}
+			return nil // no Cache-Control
+		})
+		g.policy.StaleIfError = time.Hour
+		defer g.cache.Close()
+		_, _, _ = send(t, g, "GET")
+		for round := range 3 {
+			slow := connectMany(g, 1, "Cookie", "slow")
+			other := connect(g, "Cookie", "other")
+			if <-other.done; round > 0 && other.took > 0 {
+				t.Errorf("round %d: another user waited %s", round, other.took)
+			}
+			count(slow)
+		}
+	})
+}
+
+// Somebody is always waiting, so the request to the upstream is never aborted.
+func TestHangOfABusyPageIsNoticed(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var hangs atomic.Bool
+		g := newGateway(1<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
+			if hangs.Load() {
+				time.Sleep(55 * time.Second)
+				return errors.New("timed out")
+			}
+			resp.Header.Set("Cache-Control", "max-age=1")
+			return nil
+		})
+		g.policy.StaleIfError = time.Hour
+		defer g.cache.Close()
+		_, _, _ = send(t, g, "GET")
+		time.Sleep(time.Second)
+		hangs.Store(true)
+		var all []*client
+		for i := range 40 {
+			c := connectFrom(g, byte(i), 1)[0]
+			time.AfterFunc(10*time.Second, c.disconnect)
+			all = append(all, c)
+			time.Sleep(time.Second)
+		}
+		if n := count(all); n["error"] > 11 {
+			t.Errorf("one visitor per second, each gives up after 10 s: %v", n)
+		}
+		time.Sleep(5 * time.Minute)
+	})
+}
+
+func TestExpiredPageHidesNoError(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g := obedient("max-age=1|Vary: Accept-Language")
+		defer g.cache.Close()
+		_, _, _ = send(t, g, "GET")
+		time.Sleep(2 * time.Hour)
+		misses := 0
+		for range 100 {
+			if o, _, _ := send(t, g, "GET\nRespond: 503 Service Unavailable|Cache-Control: max-age=600"); o != cache.Hit {
+				misses++
+			}
+		}
+		if misses != 1 {
+			t.Errorf("%d upstream requests for an error with max-age=600", misses)
+		}
+	})
+}
+
+func TestEndlessStreamsLeaveMemoryForPages(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var writers []*io.PipeWriter
+		g := newGateway(4<<20, func(r *fasthttp.Request, resp *fasthttp.Response) error {
+			if string(r.URI().Path()) == "/page" {
+				resp.Header.Set("Cache-Control", "max-age=60")
+				resp.SetBodyStream(strings.NewReader(strings.Repeat("a", 100_000)), 100_000)
+				return nil
+			}
+			from, to := io.Pipe()
+			writers = append(writers, to)
+			go func() { _, _ = io.WriteString(to, "{}\n") }()
+			resp.Header.SetContentType("application/json")
+			resp.SetBodyStream(from, -1)
+			return nil
+		})
+		g.policy.StaleIfError = time.Hour
+		defer g.cache.Close()
+		var open []*fasthttp.Response
+		for i := range 20 {
+			g.client = netip.AddrFrom4([4]byte{192, 0, 2, byte(i)})
+			_, resp, _ := send(t, g, "GET /watch")
+			open = append(open, resp)
+			synctest.Wait()
+		}
+		g.client = netip.MustParseAddr("198.51.100.1")
+		_, page, _ := send(t, g, "GET /page")
+		if status := string(page.Header.Peek("Cache-Status")); !strings.Contains(status, "stored") {
+			t.Errorf("with 20 open streams, a page gets %s", status)
+		}
+		_ = page.Body()
+		for _, w := range writers {
+			_ = w.Close()
+		}
+		for _, r := range open {
+			_ = r.Body()
+		}
+	})
+}
+
+func TestVisitorsTryTogetherAfterTheErrorStatusOfOneClient(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var requests atomic.Int32
+		g := obedient("max-age=60")
+		defer g.cache.Close()
+		forward := g.forward
+		g.forward = func(r *fasthttp.Request, resp *fasthttp.Response) error {
+			requests.Add(1)
+			time.Sleep(time.Second)
+			return forward(r, resp)
+		}
+		count(connectFrom(g, 2, 1))
+		time.Sleep(time.Minute)
+		connectFrom(g, 1, 1, "Respond", "400 Bad Request")
+		requests.Store(0)
+		if count(connectFrom(g, 2, 100)); requests.Load() != 1 {
+			t.Errorf("%d upstream requests for 100 visitors", requests.Load())
+		}
+	})
+}
