@@ -28,8 +28,8 @@
 // # Stale responses
 //
 // The upstream allows them with stale-while-revalidate and stale-if-error, and [Policy] allows them unless the upstream forbids it. After a
-// failure that took a second or more, clients get the stale response at once, and the upstream is asked in the background, by two requests at a time at most.
-// Otherwise, everybody would wait for an upstream that hangs.
+// failure that took a second or more, clients get the stale response at once, and the upstream is asked in the background, by at most two
+// requests at a time. Otherwise, everybody would wait for an upstream that hangs.
 //
 // # What clients cannot do to each other
 //

@@ -176,8 +176,8 @@ func (e *entry) update(req *requestInfo, selecting *fasthttp.RequestHeader, conf
 	return next, reason
 }
 
-// removePersonalHeaders is for a 304 to a user that does not allow sharing itself. Only those of its headers are left in to that decide whether
-// and for how long the response is stored.
+// removePersonalHeaders removes the headers of a 304 from a copy of it, except those that decide about storing. The 304 was for a user and
+// does not say public, so it may contain a token.
 func removePersonalHeaders(confirmed, to *fasthttp.ResponseHeader) {
 	for name := range confirmed.All() {
 		switch string(name) {

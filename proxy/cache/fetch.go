@@ -12,7 +12,7 @@ import (
 // fetch is one request to the upstream. It runs in a goroutine of its own, so it does not end with the client that has caused it.
 type fetch struct {
 	request   requestInfo
-	selecting fasthttp.RequestHeader // what start makes of that of the client; forwarding changes that of upstream
+	selecting fasthttp.RequestHeader // the client's, in canonical form; forwarding changes that of upstream
 	upstream  fasthttp.Request
 	response  fasthttp.Response
 	fetcher   Fetcher
