@@ -23,6 +23,15 @@ func limitedConfig(redis string, upstream *harness.Upstream) harness.Config {
 	return harness.Config{Redis: redis, Routes: []string{`path: "/limited", ` + route, `path: "/other", ` + route}}
 }
 
+// waitForDivisor waits until the limiters know all nodes. They count them every 100 ms, and a node that loses Redis before that takes itself
+// for the only one.
+func waitForDivisor(t *testing.T, nodes []*harness.Node) {
+	t.Helper()
+	for _, n := range nodes {
+		testutil.Eventually(t, n.Addr+" divides its limits by all nodes", func() bool { return n.Metrics().Sum("gateway_limiter_divisor") == float64(len(nodes)) })
+	}
+}
+
 // loseRedis sends the requests after which nodes notice that Redis is unavailable. They are admitted.
 func loseRedis(t *testing.T, nodes ...*harness.Node) {
 	t.Helper()
@@ -130,6 +139,7 @@ func TestPeersReserveShareForNodeWithoutRedis(t *testing.T) {
 	config.Redis, config.Bind, config.Join = relay.Addr, "127.0.0.1:0", peers[0].Cluster().Own().Address
 	lost := harness.Start(t, config.YAML())
 	harness.WaitForMembers(t, append(peers, lost))
+	waitForDivisor(t, append(peers, lost))
 	waitForReserved := func(shares float64) {
 		t.Helper()
 		for _, n := range peers {
@@ -164,6 +174,7 @@ func TestIsolatedNodeEnforcesItsShare(t *testing.T) {
 	}
 	harness.WaitForMembers(t, nodes)
 	harness.WaitForRedis(t, nodes...)
+	waitForDivisor(t, nodes)
 
 	gossip.Isolate(last)
 	relay.Close()
