@@ -225,7 +225,7 @@ func (call *middlewareCall) prepareForwarding() error {
 
 	original := &req.ctx.Request
 	proxy.RemoveAliases(&from.Header)
-	// CopyTo would also copy that fasthttp has parsed the cookies. Then PeekAll would not find those of setCookies, but the upstream would get
+	// CopyTo would keep fasthttp's flag for parsed cookies. With that flag, PeekAll misses the cookies of setCookies, although the upstream gets
 	// them. See TestFunctionsHideNoCookies.
 	for name, value := range from.Header.All() {
 		if string(name) != fasthttp.HeaderCookie {

@@ -36,8 +36,8 @@
 //   - A slow client: the cache receives the body at the speed of the upstream.
 //   - A client that disconnects: the request to the upstream continues while others wait for it.
 //   - A client that causes an error, for example with too many connections: the others try again. See Request.sharesError.
-//   - A response that cannot be shared: the others ask the upstream themselves, all at the same time. Nobody waits for this URL again
-//     until a response can be shared. See marks.
+//   - A response that cannot be shared: the others ask the upstream themselves, all at the same time. Later requests do not wait for each
+//     other, until a response can be shared. See marks.
 //   - Users with private pages do not affect others. What is known about a URL is kept apart for requests with credentials.
 //   - Invented URLs displace each other, but not the popular ones. See store.
 //   - Invented values for headers in Vary: a URL has at most 16 variants, and those of a client that has caused a quarter go first.

@@ -135,7 +135,7 @@ func (c *Cache) plan(req *Request) plan {
 // retryKey returns the waitKey for the next request to a failing upstream, or "" if enough are running. Two clients can have one each. With a
 // single one, a client whose own requests hang would keep the stale response in place for all others.
 func (c *Cache) retryKey(waitKey string, client netip.Addr) (free string) {
-	secondKey := waitKey + "second" // no request waits under it
+	secondKey := waitKey + "second" // for the second client
 	for _, key := range []string{secondKey, waitKey} {
 		switch running := c.shared[key]; {
 		case running == nil:

@@ -65,7 +65,7 @@ func measureCache(tb testing.TB, env *benchenv.Env) {
 	_, alone := b.memory(defaultCacheMiB, cert, 0)
 	f("the same cache with only the 1,000 bodies, over HTTP/2 with TLS and without a length", alone, 1.5*defaultCacheMiB+60)
 	_, both := b.memory(defaultCacheMiB, cert, duration())
-	fmt.Printf("| the same, and also invented URLs | %s | |\n", threeDigits(both))
+	f("the same, and also invented URLs", both, 1.5*defaultCacheMiB+60)
 	fmt.Printf("| 1,000 large bodies at once through a proxy of only Fiber, without a cache, MiB | %s | |\n", threeDigits(b.memoryOfFiber()))
 	f("p99 while the upstream hangs, after the first timeout, ms", b.hangingUpstream(), 10)
 }
