@@ -67,11 +67,11 @@ type conn struct {
 	encoder       *hpack.Encoder
 	encoded       bytes.Buffer
 	output        []byte // frames that were not written yet
-	spare         []byte // the buffer that is not in use
-	willFlush     bool   // a goroutine is about to write the output
-	announced     bool   // the other side knows that the connection will end
-	ending        bool   // no new streams
-	err           error  // why the connection has ended
+	buffers       outputBuffers
+	willFlush     bool  // a goroutine is about to write the output
+	announced     bool  // the other side knows that the connection will end
+	ending        bool  // no new streams
+	err           error // why the connection has ended
 }
 
 func newConn(nc net.Conn, limits Limits) *conn {

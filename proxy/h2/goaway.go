@@ -58,6 +58,8 @@ func (c *conn) close(err error) {
 	_ = c.flush() // the last response may not be written yet
 	c.mu.Lock()
 	c.err = net.ErrClosed
+	returnOutput(c.buffers.queued)
+	c.output, c.buffers.queued = nil, nil
 	c.mu.Unlock()
 	_ = c.net.Close()
 }

@@ -2,18 +2,31 @@ package h2
 
 import (
 	"encoding/binary"
+	"math"
 	"runtime"
-	"sync"
+
+	"github.com/go-api-gateway-pro/gateway/internal/membudget"
 )
 
-// largeOutput is the size of an output buffer for large bodies: what may wait, one more frame, and room for headers.
-const largeOutput = maxQueued + 2*maxFrame
+// maxOwnOutput is how many bytes of output a connection keeps in a buffer of its own. For more, it borrows one until the output is written. So
+// idle connections need little memory.
+const maxOwnOutput = 4 << 10
 
-// largeOutputs are shared by all connections. A new buffer for each response would cost more than sending it, and one for each connection
-// would make idle ones expensive.
-//
-//nolint:gochecknoglobals // a pool holds no state
-var largeOutputs = sync.Pool{New: func() any { return new([largeOutput]byte) }}
+//nolint:gochecknoglobals // a pool is shared by nature
+var (
+	// largeOutputs hold what may wait, one more frame, and headers. A slow client keeps two of them.
+	largeOutputs = membudget.Buffers{Size: maxQueued + 2*maxFrame, Max: 128} // 12 MiB
+	// smallOutputs hold one frame and headers. A connection borrows one at most, and only if no large one is free.
+	smallOutputs = membudget.Buffers{Size: maxFrame + 2<<10, Max: math.MaxInt32}
+)
+
+// outputBuffers is the memory for the output of a connection.
+type outputBuffers struct {
+	spare       []byte  // the connection's own buffer that is not in use
+	queued      *[]byte // borrowed for the output; nil: that is in a buffer of the connection
+	writing     *[]byte // the same for the write in progress
+	isExhausted bool    // a stream waits for the end of a write, because it has found no buffer
+}
 
 // The methods that append need the lock.
 
@@ -70,22 +83,33 @@ func (c *conn) appendBlock(stream uint32, block []byte, endStream bool) {
 	}
 }
 
-// growOutput makes room for n more bytes. Output that is longer than a frame moves to a large buffer.
-func (c *conn) growOutput(n int) {
-	if size := len(c.output) + n; size > max(cap(c.output), maxFrame) && cap(c.output) < largeOutput {
-		small := c.output
-		c.output = append(largeOutputs.Get().(*[largeOutput]byte)[:0], small...)
-		c.recycle(small)
+// growOutput makes room for a frame of n bytes. It returns false if the stream must wait for a write.
+func (c *conn) growOutput(n int) bool {
+	b := &c.buffers
+	if len(c.output)+n <= max(cap(c.output), maxOwnOutput) {
+		return true
 	}
+	if b.queued == nil {
+		if b.queued = largeOutputs.Get(); b.queued == nil && b.writing == nil {
+			b.queued = smallOutputs.Get()
+		}
+		if b.queued != nil {
+			c.output, b.spare = append((*b.queued)[:0], c.output...), c.output
+			return true
+		}
+	}
+	b.isExhausted = true
+	return false
 }
 
-// recycle keeps a small buffer for the next output, and returns a large one to the pool.
-func (c *conn) recycle(buffer []byte) {
+// returnOutput returns a borrowed buffer to its pool. It accepts nil.
+func returnOutput(buffer *[]byte) {
 	switch {
-	case cap(buffer) == largeOutput:
-		largeOutputs.Put((*[largeOutput]byte)(buffer[:largeOutput]))
-	case cap(buffer) <= maxQueued:
-		c.spare = buffer
+	case buffer == nil:
+	case len(*buffer) == largeOutputs.Size:
+		largeOutputs.Put(buffer)
+	default:
+		smallOutputs.Put(buffer)
 	}
 }
 
@@ -113,13 +137,22 @@ func (c *conn) writeOutput() {
 	if len(c.output) == 0 || c.err != nil {
 		return
 	}
-	frames := c.output
-	c.output, c.spare = c.spare[:0], nil
+	frames, b := c.output, &c.buffers
+	c.output, b.spare = b.spare[:0], nil
+	b.writing, b.queued = b.queued, nil
 	c.offerRoom()
 	c.mu.Unlock()
 	_, err := c.net.Write(frames)
 	c.mu.Lock()
-	c.recycle(frames)
+	if b.writing == nil && cap(frames) <= 2*maxOwnOutput { // append can have doubled it
+		b.spare = frames
+	}
+	returnOutput(b.writing)
+	b.writing = nil
+	if b.isExhausted {
+		b.isExhausted = false
+		c.offerRoom()
+	}
 	if err != nil && c.err == nil {
 		c.err = err
 		c.wakeWriters()
@@ -152,7 +185,7 @@ func (c *conn) unlockAndFlush() {
 // offerRoom wakes the first stream that waits for room in the output. That stream must wake the next one, by calling offerRoom or by causing
 // a flush. Waking all streams would waste CPU time, because one large body fills the output. The connection is locked.
 func (c *conn) offerRoom() {
-	if len(c.output) < maxQueued {
+	if len(c.output) < maxQueued && !c.buffers.isExhausted {
 		wake(c.roomAvailable)
 	}
 }

@@ -30,7 +30,7 @@ func TestLargeResponsesReuseBuffers(t *testing.T) {
 	if got := (after.TotalAlloc - before.TotalAlloc) / responses; got > maxFrame {
 		t.Errorf("a response allocates %d bytes, want less than a frame", got)
 	}
-	if got := cap(c.output) + cap(c.spare); got > maxFrame {
+	if got := cap(c.output) + cap(c.buffers.spare); got > maxFrame {
 		t.Errorf("the idle connection keeps %d bytes, want less than a frame", got)
 	}
 }

@@ -175,7 +175,7 @@ func (s *stream) appendData(data []byte, isLast bool) (rest []byte, waitFor <-ch
 		if len(data) > 0 && n == 0 {
 			return data, s.writable, nil // a larger window
 		}
-		if len(data) > 0 && len(c.output) >= maxQueued {
+		if len(data) > 0 && (len(c.output) >= maxQueued || !c.growOutput(frameHeaderSize+int(n))) {
 			return data, c.roomAvailable, nil
 		}
 		c.sentBytes.Add(n)
@@ -186,7 +186,6 @@ func (s *stream) appendData(data []byte, isLast bool) (rest []byte, waitFor <-ch
 		if isLast && int(n) == len(data) {
 			flags, s.sentAll = flagEndStream, true
 		}
-		c.growOutput(frameHeaderSize + int(n))
 		c.output = append(appendFrameHeader(c.output, int(n), frameData, flags, s.id), data[:n]...)
 		if data = data[n:]; len(data) == 0 {
 			return nil, nil, nil

@@ -185,3 +185,43 @@ func TestStreamDoesNotWriteForLaterOnes(t *testing.T) {
 		t.Errorf("got %v after %d writes, want one", err, link.writes)
 	}
 }
+
+// It is not parallel, because it uses up the large buffers.
+func TestSlowClientsShareFewLargeBuffers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		body := bytes.Repeat([]byte("x"), 4*maxQueued)
+		var conns []*conn
+		var clients []net.Conn
+		for range 200 {
+			client, server := net.Pipe()
+			c := newConn(server, testLimits)
+			c.sendWindow = 1 << 30
+			for _, id := range []uint32{1, 3} {
+				s := c.newStream(id)
+				s.sendWindow, c.streams[id] = 1<<30, &s
+				go func() { _ = s.send(body, false, time.Minute) }() // the test checks what arrives
+				synctest.Wait()
+			}
+			conns, clients = append(conns, c), append(clients, client)
+		}
+		if b := conns[199].buffers; b.queued != nil || len(*b.writing) != smallOutputs.Size {
+			t.Error("the last connection has more than one small buffer")
+		}
+		_ = clients[199].SetReadDeadline(time.Now().Add(time.Second))
+		if got, _ := io.ReadAll(clients[199]); bytes.Count(got, []byte("x")) != 2*len(body) { // until the deadline
+			t.Errorf("without a large buffer, %d bytes have arrived, want two bodies of %d", len(got), len(body))
+		}
+		for i, c := range conns {
+			_ = clients[i].Close()
+			synctest.Wait()
+			c.close(io.EOF)
+		}
+		for i := range largeOutputs.Max {
+			buffer := largeOutputs.Get()
+			if buffer == nil {
+				t.Fatalf("%d large buffers are free after all connections have ended, want %d", i, largeOutputs.Max)
+			}
+			defer largeOutputs.Put(buffer)
+		}
+	})
+}
