@@ -34,10 +34,10 @@ type Upstream struct {
 // of the upstream label in metrics.
 func (u *Upstream) Name() string { return u.upstreams[0].pool.name }
 
-// IsOpen reports whether the breakers of all addresses are open.
+// IsOpen reports whether the breakers of all addresses are open, so that only probes are sent.
 func (u *Upstream) IsOpen() bool {
-	all, now := u.loadCandidates().all, u.backends.options.Now()
-	return len(all) > 0 && !slices.ContainsFunc(all, func(c *candidate) bool { return !c.breaker.RetryAt().After(now) })
+	all := u.loadCandidates().all
+	return len(all) > 0 && !slices.ContainsFunc(all, func(c *candidate) bool { return !c.breaker.IsOpen() })
 }
 
 // HasBackend reports whether requests can go to a backend, by its name in [Backends.Breakers].

@@ -108,6 +108,19 @@ func (g *Group) statusLocked(s *backendState, now time.Time) Status {
 	return out
 }
 
+// IsOpen reports whether the breaker admits no requests except probes.
+func (b *Breaker) IsOpen() bool {
+	if b.AdmitsAll() {
+		return false
+	}
+	b.group.mu.Lock()
+	defer b.group.mu.Unlock()
+	if o := b.backend.override; o.isInForce(b.group.options.Now()) {
+		return o.mode == ForceOpen
+	}
+	return b.state == Open || b.state == HalfOpen
+}
+
 // RetryAt returns when the breaker admits the next request. It is zero unless the breaker is open.
 func (b *Breaker) RetryAt() time.Time {
 	g := b.group
