@@ -52,6 +52,28 @@ func TestCacheRespondsWhileUpstreamIsDown(t *testing.T) {
 	}
 }
 
+// The probe of the circuit breaker hangs until the test ends.
+func TestCacheRespondsDuringAProbe(t *testing.T) {
+	t.Parallel()
+	n, upstream := start(t, `routes: [{path: "/*", upstream: "${UPSTREAM}", cache: {}, timeout_ms: 600000, breaker: {failures: 1, open_ms: 100}}]`)
+	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write([]byte("the page")) })
+	n.Get("/page")
+	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusBadGateway) })
+	testutil.Eventually(t, "the breaker is open", func() bool { return n.Get("/other").Status == 503 })
+	var isProbing atomic.Bool
+	upstream.Handle(func(_ http.ResponseWriter, r *http.Request) {
+		isProbing.Store(true)
+		select {
+		case <-r.Context().Done():
+		case <-t.Context().Done():
+		}
+	})
+	testutil.Eventually(t, "clients get the page during a probe", func() bool {
+		hasBegun, got := isProbing.Load(), n.Get("/page")
+		return hasBegun && got.Body == "the page" && strings.Contains(got.Header.Get("Cache-Status"), "detail=circuit-open")
+	})
+}
+
 // Clients get the whole body, whether it is stored or not, and from memory too.
 func TestCacheSendsWholeBodies(t *testing.T) {
 	t.Parallel()

@@ -34,6 +34,7 @@ func (req *request) respondThroughCache() error {
 	lookup := req.describeToCache(&fetch)
 	result := responses.Lookup(lookup, resp)
 	if result.Outcome == "" {
+		lookup.IsUpstreamFailing = req.route.upstream.IsOpen()
 		result = responses.Fetch(req.untilDisconnect(), lookup, resp)
 		if fetch != nil {
 			req.outcome.upstream = fetch.resultSoFar()

@@ -78,9 +78,9 @@ func TestUpstreamGetsRepeatedHeadersInOneLine(t *testing.T) {
 	upstream := &script{}
 	g := newGateway(1<<20, upstream.forward)
 	defer g.cache.Close()
-	_, _, _ = send(t, g, "GET\nAccept-Language: de\nCookie: a={\"b\":1}\nAccept-Language: EN\nAccept-Language: fr")
+	_, _, _ = send(t, g, "GET\nAccept-Language: de ,it\nCookie: a={\"b\":1}\nAccept-Language: EN\nAccept-Language: fr")
 	h := &upstream.requests[0].Header
-	if got := fmt.Sprintf("%s|%s", h.Peek("Accept-Language"), h.Peek("Cookie")); got != `de, en, fr|a={"b":1}` {
+	if got := fmt.Sprintf("%s|%s", h.Peek("Accept-Language"), h.Peek("Cookie")); got != `de,it,en,fr|a={"b":1}` {
 		t.Errorf("the upstream got %s", got)
 	}
 }

@@ -2,8 +2,10 @@ package cache
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
+	"net/netip"
 	"sync"
 	"time"
 
@@ -12,19 +14,13 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/membudget"
 )
 
-const (
-	// forwardTime is how long requests for a URL are forwarded after a response that cannot be shared.
-	forwardTime = time.Minute
-	// minFailureTime is how long a failure must have taken so that the next requests get a stale response at once.
-	minFailureTime = time.Second
-	// minDisconnectTime is the same for clients that give up. It is longer, because people also leave pages that are only slow.
-	minDisconnectTime = 5 * time.Second
-)
-
 // Options configure a [Cache].
 type Options struct {
 	MaxBytes int    // memory for all responses
 	Self     string // the name of this node
+	// MaxPerClient is how many requests of one client can wait for a fetch or receive a large body from memory. Further ones are forwarded. These
+	// requests use no connection to the upstream, so behind a load balancer nothing else keeps a client from filling the node. 0: no limit.
+	MaxPerClient int
 	// IsClientError reports whether a [Fetcher] has failed because of its client, such as one with too many connections. Then others that have
 	// waited try again.
 	IsClientError func(error) bool
@@ -36,6 +32,7 @@ type Cache struct {
 	responses *store
 	receiving *membudget.Budget // for bodies that are being received
 	sending   *largeBodies
+	open      openRequests
 	fetches   sync.WaitGroup
 
 	mu      sync.Mutex          // held while a response is stored, so that a request sees either the response or its fetch
@@ -49,9 +46,10 @@ type Cache struct {
 func New(o Options) *Cache {
 	return &Cache{
 		options: o, responses: newStore(o.MaxBytes), receiving: membudget.New(o.MaxBytes / maxShare),
-		sending: newLargeBodies(o.MaxBytes / 4),
-		shared:  map[string]*fetch{}, running: map[*fetch]struct{}{},
-		purges: purgeList{syncedAt: time.Now()}, changed: changedURLs{broadcast: func([]byte) {}, memory: membudget.New(maxChanged)},
+		sending: newLargeBodies(o.MaxBytes / 4), open: openRequests{max: o.MaxPerClient, byClient: map[netip.Addr]int{}},
+		shared: map[string]*fetch{}, running: map[*fetch]struct{}{},
+		purges:  purgeList{startedAt: time.Now(), syncedAt: time.Now()},
+		changed: changedURLs{broadcast: func([]byte) {}, memory: membudget.New(maxChanged)},
 	}
 }
 
@@ -108,8 +106,10 @@ func (c *Cache) Lookup(req *Request, resp *fasthttp.Response) Result {
 		return Result{Outcome: Bypass, MustForward: true, forwarded: reason}
 	}
 	now := time.Now()
-	if e := c.responses.get(req.id, req.Client).find(&req.requestInfo, &req.HTTP.Header); e != nil && e.isFresh(now) && c.sending.canHold(e.body, req.Client) {
-		return c.respondHit(e, req, resp, now)
+	if e := c.responses.get(req.id, req.Client).find(&req.requestInfo, &req.HTTP.Header); e != nil {
+		if e.noteRequest(req.Client); e.isFresh(now) && c.canSend(e.body, req.Client) {
+			return c.respondHit(e, req, resp, now)
+		}
 	}
 	return Result{}
 }
@@ -142,11 +142,11 @@ func (c *Cache) AfterForward(req *Request, resp *fasthttp.Response, result Resul
 	now, stale := time.Now(), c.findStale(req)
 	switch {
 	case c.isFailure(err, status):
-		if stale != nil && stale.canReplaceError(now) {
+		if stale != nil && stale.canReplaceError(now) && (len(stale.body.data) <= maxWhole || !c.open.hasTooMany(req.Client)) {
 			c.markFailing(&req.requestInfo, req.forwardedAt, now)
 			failed := result
 			result = c.respondStale(stale, req, resp, now, detailStaleIfError)
-			result.Failure, result.status, result.forwarded = err, failed.status, forwardedIf(failed.status != 0)
+			result.status, result.forwarded = failed.status, forwardedIf(failed.status != 0)
 		}
 	case errors.Is(err, context.Canceled):
 		c.noteDisconnect(req, req.forwardedAt)
@@ -154,14 +154,6 @@ func (c *Cache) AfterForward(req *Request, resp *fasthttp.Response, result Resul
 		result.Detail = c.checkForwarded(req, resp, stale, now)
 	}
 	return result
-}
-
-// noteDisconnect counts it as a failure if a client has waited long for a page that is stored. Few wait for the whole timeout of a route, so a
-// hanging upstream would not be noticed otherwise.
-func (c *Cache) noteDisconnect(req *Request, waitingSince time.Time) {
-	if now := time.Now(); req.staleVariant != "" && now.Sub(waitingSince) >= minDisconnectTime {
-		c.markFailing(&req.requestInfo, waitingSince, now)
-	}
 }
 
 // findStale returns the stored response that was found before the upstream was asked. It is nil if that was purged in the meantime.
@@ -206,7 +198,7 @@ func forwardedIf(hasResponded bool) string {
 // isUnsafe reports whether a method can change the resource (RFC 9110 section 9.2.1).
 func isUnsafe(method string) bool {
 	switch method {
-	case "GET", "HEAD", "OPTIONS", "TRACE", "CONNECT", "PROPFIND", "REPORT", "SEARCH":
+	case "GET", "HEAD", "OPTIONS", "TRACE", "CONNECT", "PROPFIND", "QUERY", "REPORT", "SEARCH":
 		return false
 	}
 	return true
@@ -220,20 +212,6 @@ func (c *Cache) isFailure(err error, status int) bool {
 	return status >= fasthttp.StatusInternalServerError
 }
 
-// mark changes what the cache knows about a URL besides the responses. change can also remove responses.
-func (c *Cache) mark(req *requestInfo, change func(*resource)) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	old := c.responses.peek(req.markID())
-	if old == nil {
-		old = &resource{path: req.path}
-	}
-	next := *old
-	if change(&next); next.marks != old.marks || len(next.variants) != len(old.variants) {
-		c.responses.set(req.markID(), &next, req.client)
-	}
-}
-
 // store adds the response of a fetch. It returns false if that was purged since the request was sent.
 func (c *Cache) store(f *fetch, e *entry) bool {
 	c.mu.Lock()
@@ -241,19 +219,8 @@ func (c *Cache) store(f *fetch, e *entry) bool {
 	if f.isOutdated || c.purges.removed(f.request.path, e.tags, f.sentAt) {
 		return false
 	}
-	next := &resource{path: f.request.path, variants: []*entry{e}}
-	if r := c.responses.peek(f.request.id); r != nil {
-		next.marks = r.marks
-		for _, other := range r.variants {
-			if other.variant == e.variant {
-				e.uses.Store(other.uses.Load() + 1)
-				e.client = other.client
-			} else {
-				next.variants = append(next.variants, other)
-			}
-		}
-	}
-	next.limitVariants(c.options.MaxBytes / maxShare)
+	next := cmp.Or(c.responses.peek(f.request.id), &resource{path: f.request.path}).with(e, &f.request, &f.selecting)
+	next.limitVariants(e, c.options.MaxBytes/maxShare)
 	c.responses.set(f.request.id, next, f.request.client)
 	return true
 }

@@ -37,10 +37,12 @@
 //   - A client that disconnects: the request to the upstream continues while others wait for it.
 //   - A client that causes an error, for example with too many connections: the others try again. See Request.sharesError.
 //   - A response that cannot be shared: the others ask the upstream themselves, all at the same time. Later requests do not wait for each
-//     other, until a response can be shared. See marks.
+//     other, until a response can be shared. If others use a stored page, that takes two clients. See marks.
 //   - Users with private pages do not affect others. What is known about a URL is kept apart for requests with credentials.
 //   - Invented URLs displace each other, but not the popular ones. See store.
-//   - Invented values for headers in Vary: a URL has at most 16 variants, and those of a client that has caused a quarter go first.
+//   - Invented values for headers in Vary: a URL has at most 16 variants, and those of a client that has caused a quarter go first. They
+//     neither displace popular pages nor hide them.
+//   - Many requests that wait, or do not read: see [Options.MaxPerClient].
 //   - Headers with which the upstream sees another request than the cache: such requests are forwarded, see isDeceptive.
 //   - Errors that one client causes: they do not replace a page, see isError.
 //   - Many large bodies at the same time: they need at most an eighth of the memory while they are received, and a client a quarter of that. Beyond
@@ -51,6 +53,6 @@
 // # Purge
 //
 // [Cache.Purge] removes responses on all nodes. A [Cache] is a state that the nodes share: a node that has missed the message gets the purges of the
-// last five minutes with the next full sync. A node that was alone for longer empties its cache. A response that was requested before a purge is
-// not stored after it.
+// last five minutes with the next full sync. A node that was alone for longer empties its cache, and so does one that has missed an older
+// purge. A response that was requested before a purge is not stored after it.
 package cache

@@ -11,7 +11,7 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// entry is a stored response. Only uses is modified after it was stored, so any number of requests can use it at the same time.
+// entry is a stored response. Only uses and isPopular are modified after it was stored, so any number of requests can use it at the same time.
 type entry struct {
 	// header is only copied. All other methods of fasthttp write to it, even those that read.
 	header fasthttp.ResponseHeader
@@ -28,7 +28,8 @@ type entry struct {
 	lifetime                           time.Duration // how old a fresh response can be
 	staleWhileRevalidate, staleIfError time.Duration // after the lifetime
 
-	uses atomic.Int64 // how often it, and those that it has replaced, was a hit or renewed
+	uses      atomic.Int64 // how often it, and those that it has replaced, was a hit or renewed
+	isPopular atomic.Bool  // a second client has asked for it, or for one that it has replaced
 
 	isShared bool // the upstream allows to use it for requests with credentials
 	route    string
@@ -40,6 +41,13 @@ type entry struct {
 
 // storedBody is the body of an entry, and of those that replace it after a 304.
 type storedBody struct{ data []byte }
+
+// noteRequest is called for each client that asks for the response, fresh or not.
+func (e *entry) noteRequest(client netip.Addr) {
+	if client != e.client && !e.isPopular.Load() {
+		e.isPopular.Store(true)
+	}
+}
 
 // age returns how long ago the response was created (RFC 9111 section 4.2.3).
 func (e *entry) age(now time.Time) time.Duration { return e.initialAge + max(now.Sub(e.receivedAt), 0) }

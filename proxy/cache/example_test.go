@@ -25,6 +25,8 @@ type gateway struct {
 	interimSender cache.InterimSender
 	// client is the address of whoever sends the next request.
 	client netip.Addr
+	// isUpstreamFailing is what a circuit breaker says.
+	isUpstreamFailing bool
 }
 
 var errOfClient = errors.New("this client has too many connections")
@@ -32,7 +34,8 @@ var errOfClient = errors.New("this client has too many connections")
 func newGateway(maxBytes int, forward func(*fasthttp.Request, *fasthttp.Response) error) *gateway {
 	return &gateway{
 		cache: cache.New(cache.Options{
-			MaxBytes: maxBytes, IsClientError: func(err error) bool { return errors.Is(err, errOfClient) || errors.Is(err, context.Canceled) },
+			MaxBytes: maxBytes, MaxPerClient: 1024,
+			IsClientError: func(err error) bool { return errors.Is(err, errOfClient) || errors.Is(err, context.Canceled) },
 		}),
 		policy:  cache.Policy{MaxBody: maxBytes},
 		forward: forward,
@@ -43,7 +46,7 @@ func newGateway(maxBytes int, forward func(*fasthttp.Request, *fasthttp.Response
 func (g *gateway) respond(ctx context.Context, r *fasthttp.Request, resp *fasthttp.Response) (cache.Result, error) {
 	req := cache.Request{
 		HTTP: r, Scheme: "http", Host: string(r.Host()), Path: string(r.URI().Path()), Route: "1", Policy: &g.policy, MaxWait: time.Minute,
-		NewFetcher: g.newFetch, Interim: g.interimSender, Client: g.client,
+		NewFetcher: g.newFetch, Interim: g.interimSender, Client: g.client, IsUpstreamFailing: g.isUpstreamFailing,
 	}
 	result := g.cache.Lookup(&req, resp)
 	if result.Outcome == "" {

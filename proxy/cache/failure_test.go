@@ -212,3 +212,99 @@ func TestVisitorsTryTogetherAfterTheErrorStatusOfOneClient(t *testing.T) {
 		}
 	})
 }
+
+// The upstream sends the beginning of the page, as many that render it do. Then it hangs for a while, and closes the connection.
+func TestUpstreamFailsInTheBody(t *testing.T) {
+	t.Parallel()
+	for _, pause := range []time.Duration{0, 50 * time.Second, 5 * time.Minute} {
+		synctest.Test(t, func(t *testing.T) {
+			var requests atomic.Int32
+			g := newGateway(4<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
+				resp.Header.Set("Cache-Control", "max-age=1")
+				if requests.Add(1) > 1 {
+					from, to := io.Pipe()
+					time.AfterFunc(pause, func() { to.CloseWithError(errors.New("connection reset")) })
+					resp.SetBodyStream(from, -1)
+				}
+				return nil
+			})
+			g.policy.StaleIfError = time.Hour
+			defer g.cache.Close()
+			_, _, _ = send(t, g, "GET")
+			var all []*client
+			for i := range byte(100) {
+				time.Sleep(2 * time.Second)
+				all = append(all, connectFrom(g, i, 1)...)
+			}
+			if n := count(all); n[cache.Stale] != 99 || all[99].took > 0 {
+				t.Errorf("pause of %s: got %v, and the last client waited %s; want the stored page for all but the first", pause, n, all[99].took)
+			}
+			time.Sleep(time.Hour) // until the upstream has given up
+		})
+	}
+}
+
+// The application hangs, but the server in front of it still refuses a bad request at once.
+func TestQuickErrorHidesNoHang(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g := hangsForOne("public, max-age=1")
+		defer g.cache.Close()
+		forward := g.forward
+		g.forward = func(r *fasthttp.Request, resp *fasthttp.Response) error {
+			if len(r.Header.Peek("Origin")) > 0 {
+				resp.SetStatusCode(400)
+				return nil
+			}
+			return forward(r, resp)
+		}
+		count(connectFrom(g, 2, 1))
+		time.Sleep(time.Second)
+		count(connectFrom(g, 2, 1, "Cookie", "slow"))
+		count(connectFrom(g, 1, 1, "Cookie", "bad", "Origin", "https://evil.example"))
+		next := connectFrom(g, 3, 1, "Cookie", "slow")
+		if count(next); next[0].took > 0 {
+			t.Errorf("the next visitor waited %s", next[0].took)
+		}
+		time.Sleep(time.Minute) // until the upstream has given up
+	})
+}
+
+// The request of the first client breaks. The second one succeeds, but its body takes longer than the others wait.
+func TestSlowBodyAfterTheErrorOfOneClient(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g := newGateway(4<<20, func(r *fasthttp.Request, resp *fasthttp.Response) error {
+			if time.Sleep(time.Second); len(r.Header.Peek("Bad")) > 0 {
+				return errors.New("connection reset")
+			}
+			resp.Header.Set("Cache-Control", "max-age=600")
+			from, to := io.Pipe()
+			time.AfterFunc(70*time.Second, func() { _ = to.Close() })
+			resp.SetBodyStream(from, -1)
+			return nil
+		})
+		defer g.cache.Close()
+		connectFrom(g, 1, 1, "Bad", "1")
+		if n := count(append(connectFrom(g, 2, 1), connectFrom(g, 3, 1)...)); n["error"] > 0 {
+			t.Errorf("visitors got %v", n)
+		}
+	})
+}
+
+// The request to the upstream may be the probe of a circuit breaker.
+func TestNobodyWaitsForAFailingUpstream(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g := hangsForOne("public, max-age=1")
+		defer g.cache.Close()
+		<-connect(g).done
+		time.Sleep(time.Second)
+		g.isUpstreamFailing = true
+		visitor := connect(g, "Cookie", "slow")
+		if <-visitor.done; visitor.outcome != cache.Stale || visitor.took > 0 {
+			t.Errorf("got a %s after %s, want a stale response at once", visitor.outcome, visitor.took)
+		}
+		time.Sleep(time.Minute) // until the upstream has given up
+	})
+}

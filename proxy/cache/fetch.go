@@ -2,8 +2,8 @@ package cache
 
 import (
 	"bytes"
+	"context"
 	"errors"
-	"slices"
 	"time"
 
 	"github.com/valyala/fasthttp"
@@ -53,8 +53,9 @@ func (c *Cache) start(f *fetch, req *Request) {
 	req.HTTP.CopyTo(&f.upstream)
 	req.HTTP.Header.CopyTo(&f.selecting) // for now, as a copy that joinLines may change
 	joinLines(&f.selecting, &f.upstream.Header)
-	if languages := f.upstream.Header.Peek(fasthttp.HeaderAcceptLanguage); len(languages) > 0 {
-		canonicalizeLanguages(languages)
+	if hasHeader(&f.upstream, fasthttp.HeaderAcceptLanguage) {
+		canonical := appendValues(nil, fasthttp.HeaderAcceptLanguage, &f.upstream.Header)
+		f.upstream.Header.SetBytesV(fasthttp.HeaderAcceptLanguage, bytes.TrimPrefix(canonical, []byte(",")))
 	}
 	f.upstream.Header.CopyTo(&f.selecting)
 	h := &f.upstream.Header
@@ -191,8 +192,8 @@ func (c *Cache) receiveBody(f *fetch, e *entry, limit int) {
 	switch {
 	case isAboveLimit:
 		c.markUnshared(f, time.Now())
-	case err != nil && e.lifetime == 0:
-		c.forwardOthers(f, time.Time{}) // no longer; otherwise a client could keep the page out by disconnecting
+	case err != nil:
+		c.noteBrokenBody(f, e, err)
 	case err == nil && len(f.response.Header.PeekTrailerKeys()) == 0:
 		if cap(data) > len(data)+len(data)/4+bytes.MinRead {
 			data = bytes.Clone(data)
@@ -219,58 +220,6 @@ func (c *Cache) share(f *fetch, e *entry) {
 	defer c.mu.Unlock()
 	if !f.isReleased {
 		f.stored = e
-	}
-}
-
-// forwardOthers sets until when other requests for the URL are forwarded.
-func (c *Cache) forwardOthers(f *fetch, until time.Time) {
-	c.mark(&f.request, func(r *resource) { r.marks.isUnshared, r.marks.forwardUntil = true, until })
-}
-
-// markUnshared remembers that the response cannot be shared. An older one is removed, because it is outdated. But a client cannot remove a page
-// for others with an error or an odd request, nor can a user with a private page, because [requestInfo.markID] is another one.
-func (c *Cache) markUnshared(f *fetch, now time.Time) {
-	if isError(f.status) {
-		c.mark(&f.request, func(r *resource) { r.marks.failingUntil = time.Time{} }) // the upstream responds again
-		c.stopWaitingAfterError(f)
-		return
-	}
-	c.mark(&f.request, func(r *resource) {
-		r.marks = marks{isUnshared: true, forwardUntil: now.Add(forwardTime), storableUntil: r.marks.storableUntil}
-		if old := r.find(&f.request, &f.selecting); old != nil && f.reason != reasonVary && f.reason != reasonStream {
-			r.variants = slices.DeleteFunc(slices.Clone(r.variants), func(e *entry) bool { return e == old })
-		}
-	})
-}
-
-// stopWaitingAfterError lets requests not wait for each other, unless the URL has had a response that they can share. Then one client may have
-// caused the error.
-func (c *Cache) stopWaitingAfterError(f *fetch) {
-	isShared := func(e *entry) bool { return e.lifetime > 0 && (e.isShared || !f.request.hasCredentials) }
-	if stored := c.responses.peek(f.request.id); stored == nil || !slices.ContainsFunc(stored.variants, isShared) {
-		c.mark(&f.request, func(r *resource) { r.marks.isUnshared = true })
-	}
-}
-
-// markFailing lets the next requests use a stale response at once, so that they do not wait for an upstream that hangs. That lasts as long as
-// the request has taken, or until the next response. After a quick error, they ask the upstream themselves: one client may have caused it.
-func (c *Cache) markFailing(req *requestInfo, sentAt, now time.Time) {
-	if took := now.Sub(sentAt); took >= minFailureTime {
-		c.mark(req, func(r *resource) { r.marks.failingUntil = now.Add(took) })
-	}
-}
-
-// noteFailure marks the URL after a fetch without a response, or with a status from 500, unless the clients are the reason.
-func (c *Cache) noteFailure(f *fetch, now time.Time) {
-	c.mu.Lock()
-	isAborted := f.isAborted
-	c.mu.Unlock()
-	switch {
-	case isAborted, !c.isFailure(f.err, f.status):
-	case f.old != nil:
-		c.markFailing(&f.request, f.sentAt, now)
-	case f.request.hasCredentials: // the page may be private, and fail for this user only
-		c.stopWaitingAfterError(f)
 	}
 }
 
@@ -359,11 +308,54 @@ func (c *Cache) abandon(f *fetch) {
 	c.leave(f)
 }
 
+// hasResponse reports whether the header of the response has arrived.
+func (f *fetch) hasResponse() bool { return isClosed(f.ready) && f.err == nil }
+
 func isClosed(done <-chan struct{}) bool {
 	select {
 	case <-done:
 		return true
 	default:
 		return false
+	}
+}
+
+// maxUnreadInterim is how many 1xx responses wait for a slow client. The others are dropped.
+const maxUnreadInterim = 8
+
+// InterimSender passes on 1xx responses of the upstream. They are never stored.
+type InterimSender interface {
+	// SendInterim gets a header of its own.
+	SendInterim(h *fasthttp.ResponseHeader)
+}
+
+// interimQueue has the 1xx responses of a fetch for its first client. The fetch does not wait until they are sent.
+type interimQueue chan *fasthttp.ResponseHeader
+
+// SendInterim implements [InterimSender].
+func (q interimQueue) SendInterim(h *fasthttp.ResponseHeader) {
+	select {
+	case q <- h:
+	default:
+	}
+}
+
+// passTo passes the responses to the client, which can be nil, until the final one is ready. It returns false if ctx ends before.
+func (q interimQueue) passTo(ctx context.Context, client InterimSender, ready <-chan struct{}) bool {
+	if client == nil {
+		client = make(interimQueue) // drops them
+	}
+	for {
+		select {
+		case h := <-q:
+			client.SendInterim(h)
+		case <-ctx.Done():
+			return false
+		case <-ready:
+			for len(q) > 0 { // nothing is added any more
+				client.SendInterim(<-q)
+			}
+			return true
+		}
 	}
 }

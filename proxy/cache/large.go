@@ -19,6 +19,34 @@ const (
 	partSize = 32 << 10
 )
 
+// openRequests counts the requests for [Options.MaxPerClient].
+type openRequests struct {
+	max int // 0: no limit
+
+	mu       sync.Mutex
+	byClient map[netip.Addr]int
+}
+
+func (o *openRequests) add(client netip.Addr, n int) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.byClient[client] += n; o.byClient[client] == 0 {
+		delete(o.byClient, client)
+	}
+}
+
+// hasTooMany is false for an invalid address, which stands for all clients of a load balancer that does not name them.
+func (o *openRequests) hasTooMany(client netip.Addr) bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.max > 0 && client.IsValid() && o.byClient[client] >= o.max
+}
+
+// canSend reports whether a client can get a stored body without using more than its share of the memory.
+func (c *Cache) canSend(b *storedBody, client netip.Addr) bool {
+	return len(b.data) <= maxWhole || !c.open.hasTooMany(client) && c.sending.canHold(b, client)
+}
+
 // largeBodies limits the memory for large bodies that are being sent or renewed. A slow client keeps one in memory, even after the store has
 // removed it. A body counts once in the total, and once for each client that holds it. A client can have a quarter of the memory.
 type largeBodies struct {
@@ -36,9 +64,6 @@ func newLargeBodies(maxBytes int) *largeBodies {
 
 // canHold reports whether hold would succeed.
 func (l *largeBodies) canHold(b *storedBody, client netip.Addr) bool {
-	if len(b.data) <= maxWhole {
-		return true
-	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.fits(b, client)
@@ -87,16 +112,21 @@ func (l *largeBodies) release(b *storedBody, client netip.Addr) {
 }
 
 // send makes b.data[from:to] the body of a response.
-func (l *largeBodies) send(b *storedBody, from, to int, req *Request, resp *fasthttp.Response) {
+func (c *Cache) send(b *storedBody, from, to int, req *Request, resp *fasthttp.Response) {
 	switch client := req.Client; {
 	case len(b.data) <= maxWhole:
 		resp.SetBodyRaw(b.data[from:to])
 	case to-from <= maxWhole:
 		resp.SetBody(b.data[from:to]) // a copy, because a small range would keep the whole body in memory
-	case l.hold(b, client):
-		req.setBodyStream(resp, &largeBody{rest: b.data[from:to], onClose: sync.OnceFunc(func() { l.release(b, client) })}, to-from)
+	case c.sending.hold(b, client):
+		c.open.add(client, 1)
+		req.setBodyStream(resp, &largeBody{rest: b.data[from:to], onClose: sync.OnceFunc(func() {
+			c.sending.release(b, client)
+			c.open.add(client, -1)
+		})}, to-from)
 	default:
-		req.setBodyStream(resp, &weakBody{stored: weak.Make(b), from: from, to: to}, to-from)
+		c.open.add(client, 1)
+		req.setBodyStream(resp, &weakBody{stored: weak.Make(b), from: from, to: to, onClose: sync.OnceFunc(func() { c.open.add(client, -1) })}, to-from)
 	}
 }
 
@@ -105,6 +135,7 @@ func (l *largeBodies) send(b *storedBody, from, to int, req *Request, resp *fast
 type weakBody struct {
 	stored   weak.Pointer[storedBody]
 	from, to int // the part that is left
+	onClose  func()
 }
 
 var errRemoved = errors.New("the response was removed from the cache while it was being sent")
@@ -127,7 +158,10 @@ func (b *weakBody) Read(p []byte) (int, error) {
 func (b *weakBody) WriteTo(w io.Writer) (int64, error) { return membudget.Copy(w, b) }
 
 // Close implements [io.Closer].
-func (b *weakBody) Close() error { return nil }
+func (b *weakBody) Close() error {
+	b.onClose()
+	return nil
+}
 
 // largeBody sends a stored body in parts.
 type largeBody struct {

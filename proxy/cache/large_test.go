@@ -166,3 +166,34 @@ func TestConfirmedBodyCountsOnce(t *testing.T) {
 		}
 	}
 }
+
+func TestOneClientCannotFillTheNode(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var isDown atomic.Bool
+		g := largePages(&isDown)
+		defer g.cache.Close()
+		f := func(name string, address byte, outcome cache.Outcome, want int) []*client {
+			t.Helper()
+			var clients []*client
+			for range 1100 {
+				clients = append(clients, connectFrom(g, address, 1)...)
+				time.Sleep(time.Microsecond)
+			}
+			if n := count(clients); n[outcome] != want {
+				t.Errorf("%s: got %v, want %d times %s", name, n, want, outcome)
+			}
+			return clients
+		}
+		unread := f("requests that wait", 1, cache.Collapsed, 1024)
+		f("the same client again", 1, cache.Hit, 0)
+		f("another client", 2, cache.Hit, 1024)
+		isDown.Store(true)
+		time.Sleep(time.Hour)
+		f("the upstream is down", 1, cache.Stale, 0)
+		for _, c := range unread {
+			_ = c.response.CloseBodyStream()
+		}
+		f("the client has read its responses", 1, cache.Stale, 1025) // one has not waited
+	})
+}

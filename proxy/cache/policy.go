@@ -162,7 +162,7 @@ func isError(status int) bool {
 // varyOf returns the names of the request headers that select a variant.
 func varyOf(p *Policy, selecting *fasthttp.RequestHeader, h *fasthttp.ResponseHeader) (names []string, isAny bool) {
 	names, isAny = parseVary(append(h.PeekAll("Vary"), []byte(strings.Join(p.Vary, ","))))
-	if string(h.Peek("Access-Control-Allow-Origin")) != "*" {
+	if string(h.Peek("Access-Control-Allow-Origin")) != "*" || string(selecting.Peek("Origin")) == "*" { // the upstream may just repeat it
 		names = append(names, "Origin") // many upstreams only list it if the request has one. Then browsers would refuse the stored response
 	}
 	// nginx only lists it with gzip_vary. If a client accepts gzip and gets no compressed body, the upstream does not compress this one for anybody.

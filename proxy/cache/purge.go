@@ -21,6 +21,8 @@ const (
 	repeatTime = 5 * time.Minute
 	// maxPurges limits what the nodes tell each other. If there are more, one purge of everything replaces them.
 	maxPurges = 256
+	// maxForgotten is of how many older purges a node remembers the ID. That is more than the nodes can repeat.
+	maxForgotten = 4 * maxPurges
 	// maxSelector limits the path or tag of a purge, in bytes.
 	maxSelector = 512
 )
@@ -103,24 +105,39 @@ type KnownPurge struct {
 
 // purgeList has the purges of the last ten minutes. Others repeat one for five minutes, so it can arrive late.
 type purgeList struct {
-	known    []KnownPurge
-	applied  int       // since the start
-	syncedAt time.Time // when another node has last sent something
+	known     []KnownPurge
+	forgotten []KnownPurge // those before, the oldest first; without what they select
+	applied   int          // since the start
+	startedAt time.Time    // of the cache; it never changes
+	syncedAt  time.Time    // when another node has last sent something
 }
 
 // add returns false if the purge is known. If there are too many, it returns one that removes everything.
 func (l *purgeList) add(p KnownPurge, now time.Time) (KnownPurge, bool) {
-	if slices.ContainsFunc(l.known, func(known KnownPurge) bool { return known.ID == p.ID }) {
+	isSame := func(other KnownPurge) bool { return other.ID == p.ID }
+	if slices.ContainsFunc(l.known, isSame) || slices.ContainsFunc(l.forgotten, isSame) {
 		return p, false
 	}
 	p.learnedAt = now
 	l.applied++
-	l.known = append(slices.DeleteFunc(l.known, func(old KnownPurge) bool { return now.Sub(old.learnedAt) > 2*repeatTime }), p)
+	l.known = append(l.known, p)
+	for now.Sub(l.known[0].learnedAt) > 2*repeatTime {
+		l.forgetOldest()
+	}
 	if len(l.known) > maxPurges {
+		for len(l.known) > 0 {
+			l.forgetOldest()
+		}
 		p = KnownPurge{Purge: Purge{All: true}, ID: rand.Text(), By: p.By, learnedAt: now}
-		l.known = append(l.known[:0], p)
+		l.known = append(l.known, p)
 	}
 	return p, true
+}
+
+func (l *purgeList) forgetOldest() {
+	oldest := l.known[0]
+	oldest.Purge, l.known = Purge{}, l.known[1:]
+	l.forgotten = append(l.forgotten[max(len(l.forgotten)+1-maxForgotten, 0):], oldest)
 }
 
 // removed reports whether a response was purged after its request was sent.
@@ -169,9 +186,11 @@ func (c *Cache) purge(p KnownPurge) (removed int) {
 
 // message is what the nodes send each other.
 type message struct {
-	Purges   []KnownPurge `json:"purges,omitempty"`
-	Changed  []urlID      `json:"changed,omitempty"`   // URLs to which somebody has sent a POST or the like
-	ChangeID uint64       `json:"change_id,omitempty"` // random, so that each node applies Changed once
+	Purges []KnownPurge `json:"purges,omitempty"`
+	// Earlier is the latest purge that is not repeated any more, without what it selects. A node that does not know it may have missed others too.
+	Earlier  *KnownPurge `json:"earlier,omitempty"`
+	Changed  []urlID     `json:"changed,omitempty"`   // URLs to which somebody has sent a POST or the like
+	ChangeID uint64      `json:"change_id,omitempty"` // random, so that each node applies Changed once
 }
 
 // SetBroadcast sets the function that sends a message to all nodes, which pass it to Merge. Call it before the first request.
@@ -194,9 +213,13 @@ func (c *Cache) MarshalBinary() ([]byte, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	var m message
-	for _, p := range c.purges.known {
-		if p.AgeS = max(p.AgeS, 0) + int64(time.Since(p.learnedAt)/time.Second); p.AgeS < int64(repeatTime/time.Second) {
+	for _, p := range slices.Concat(c.purges.forgotten, c.purges.known) {
+		p.AgeS = max(p.AgeS, 0) + int64(time.Since(p.learnedAt)/time.Second)
+		switch isRecent := p.AgeS < int64(repeatTime/time.Second); {
+		case isRecent && p.Purge != Purge{}:
 			m.Purges = append(m.Purges, p)
+		case !isRecent && (m.Earlier == nil || p.AgeS <= m.Earlier.AgeS):
+			m.Earlier = &KnownPurge{ID: p.ID, By: p.By, AgeS: p.AgeS}
 		}
 	}
 	return json.Marshal(m)
@@ -212,6 +235,10 @@ func (c *Cache) Merge(text []byte) error {
 		return errors.New("the message of another cache is too long")
 	}
 	c.clearAfterIsolation()
+	if p := m.Earlier; p != nil && seconds(p.AgeS) < time.Since(c.purges.startedAt) {
+		// This node may have been cut off together with others. Those that know the ID ignore this purge when it is repeated.
+		m.Purges = append(m.Purges, KnownPurge{Purge: Purge{All: true}, ID: p.ID, By: p.By})
+	}
 	for _, p := range m.Purges {
 		if p.Check() == nil && p.ID != "" && len(p.ID+p.By) <= maxSelector {
 			c.purge(p)

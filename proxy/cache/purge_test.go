@@ -346,3 +346,37 @@ func TestPurgeIsRepeatedForFiveMinutesInAll(t *testing.T) {
 		}
 	})
 }
+
+// Two nodes still hear from each other, so neither is alone.
+func TestNodesThatWereCutOffTogetherLearnOfAPurge(t *testing.T) {
+	t.Parallel()
+	for _, minutes := range []int{6, 60} {
+		synctest.Test(t, func(t *testing.T) {
+			nodes := connectNodes(4, true)
+			a, b, c, d := nodes[0], nodes[1], nodes[2], nodes[3]
+			time.Sleep(time.Second)
+			_, _ = a.cache.Purge(cache.Purge{Path: "/items/1"})
+			for range minutes {
+				time.Sleep(time.Minute)
+				for _, pair := range [][2]*gateway{{a, b}, {b, a}, {c, d}, {d, c}} {
+					fullSync(t, pair[0], pair[1])
+				}
+			}
+			_, _ = a.cache.Purge(cache.Purge{Path: "/other"})
+			young := newGateway(1<<20, tagged)
+			nodes = append(nodes, young)
+			for _, g := range nodes {
+				_, _, _ = send(t, g, "GET /items/1")
+				defer g.cache.Close()
+			}
+			for _, pair := range [][2]*gateway{{a, c}, {c, d}, {d, a}, {d, b}, {a, young}} {
+				fullSync(t, pair[0], pair[1])
+			}
+			for i, g := range nodes {
+				if want := g != c && g != d; isStored(t, g, "/items/1") != want {
+					t.Errorf("after %d minutes, node %d has the page: %t, want %t", minutes, i, !want, want)
+				}
+			}
+		})
+	}
+}

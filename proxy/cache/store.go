@@ -5,7 +5,6 @@ import (
 	"crypto/sha256"
 	"net/netip"
 	"sync"
-	"time"
 )
 
 // urlID identifies a URL on all nodes. It is a hash that nobody can imitate, so two URLs never share a resource.
@@ -19,18 +18,8 @@ func newURLID(key []byte) urlID {
 // resource is what the cache knows about one URL. It is replaced, never modified.
 type resource struct {
 	path     string
-	variants []*entry // the newest first
+	variants []*entry // the oldest first
 	marks    marks
-}
-
-// marks are what the latest responses have shown about a URL.
-type marks struct {
-	isUnshared   bool      // the last one was of no use to others, so requests do not wait for each other
-	forwardUntil time.Time // until then, requests are forwarded, which is cheaper than a fetch that stores nothing
-	// storableUntil overrules forwardUntil, because a forwarded response could have been stored. Otherwise, a client whose own responses
-	// cannot be stored would keep those of all others out.
-	storableUntil time.Time
-	failingUntil  time.Time // until then, requests get a stale response at once
 }
 
 // size returns the memory that a resource needs, roughly.
@@ -47,6 +36,8 @@ const resourceOverhead = 512
 // store keeps resources up to a total size, in three segments: by whether they were used once, again by the same client, or by several clients.
 // The last segment can have three fifths of the memory, the last two together four fifths, and the first one what the others do not need. So
 // requests for invented URLs only displace each other, not the popular responses, even if their client repeats them.
+//
+// Invented variants of a popular URL must not displace others either. So they are an item of their own in the first segment.
 type store struct {
 	max int // bytes
 
@@ -69,12 +60,20 @@ type segment struct {
 	size   int
 }
 
+func (s *segment) add(it *item) *list.Element {
+	s.size += it.size
+	return s.recent.PushFront(it)
+}
+
+func (s *segment) remove(e *list.Element) { s.size -= s.recent.Remove(e).(*item).size }
+
 type item struct {
 	id       urlID
-	resource *resource
+	resource *resource // nil: the item stands for the rare variants of another one
 	size     int
 	segment  int
-	client   netip.Addr // who has used it first
+	client   netip.Addr    // who has used it first
+	rare     *list.Element // of the item for the variants that only one client has used; nil: none
 }
 
 func newStore(maxBytes int) *store { return &store{items: map[urlID]*list.Element{}, max: maxBytes} }
@@ -116,13 +115,13 @@ func (s *store) get(id urlID, client netip.Addr) *resource {
 func (s *store) set(id urlID, r *resource, client netip.Addr) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	it := &item{id: id, resource: r, size: r.size(), client: client}
+	it := &item{id: id, resource: r, client: client}
 	if e := s.items[id]; e != nil {
 		old := e.Value.(*item)
 		it.segment, it.client = old.segment, old.client
 		s.remove(e)
 	}
-	if it.size <= s.max/maxShare {
+	if r.size() <= s.max/maxShare {
 		s.add(it, it.segment)
 		s.evict()
 	}
@@ -132,38 +131,63 @@ func (s *store) set(id urlID, r *resource, client netip.Addr) {
 const maxShare = 8
 
 func (s *store) add(it *item, to int) {
-	it.segment = to
-	s.segments[to].size += it.size
-	s.items[it.id] = s.segments[to].recent.PushFront(it)
+	it.segment, it.size = to, it.resource.size()
+	if to == usedBySeveral {
+		if rare := it.size - it.resource.popular().size(); rare > 0 {
+			it.size, it.rare = it.size-rare, s.segments[usedOnce].add(&item{id: it.id, size: rare})
+		}
+	}
+	s.items[it.id] = s.segments[to].add(it)
 }
 
 func (s *store) remove(e *list.Element) {
 	it := e.Value.(*item)
-	s.segments[it.segment].recent.Remove(e)
-	s.segments[it.segment].size -= it.size
+	s.segments[it.segment].remove(e)
+	if it.rare != nil {
+		s.segments[usedOnce].remove(it.rare)
+		it.rare = nil
+	}
 	delete(s.items, it.id)
+}
+
+// removeRare removes the variants of a popular URL that only one client has used.
+func (s *store) removeRare(it *item) {
+	s.segments[usedOnce].remove(it.rare)
+	it.resource, it.rare = it.resource.popular(), nil
+	s.segments[it.segment].size += it.resource.size() - it.size // some may have become popular
+	it.size = it.resource.size()
 }
 
 // evict moves the oldest resources down by one segment, and removes those of the first one, until all have the right size.
 func (s *store) evict() {
 	once, again, several := &s.segments[usedOnce], &s.segments[usedAgain], &s.segments[usedBySeveral]
-	room := s.max - s.lost
-	moveDown := func(from *segment) {
-		oldest := from.recent.Back()
-		s.remove(oldest)
-		it := oldest.Value.(*item)
-		s.add(it, it.segment-1)
+	for room := s.max - s.lost; ; {
+		switch {
+		case several.size > room/5*3:
+			s.moveDown(several.recent.Back())
+		case again.size+several.size > room/5*4:
+			s.moveDown(again.recent.Back())
+		case s.size() <= room:
+			return
+		default:
+			s.evictOldest(once.recent.Back())
+		}
 	}
-	for several.size > room/5*3 {
-		moveDown(several)
+}
+
+func (s *store) moveDown(e *list.Element) {
+	it := e.Value.(*item)
+	s.remove(e)
+	s.add(it, it.segment-1)
+}
+
+func (s *store) evictOldest(e *list.Element) {
+	if it := e.Value.(*item); it.resource == nil {
+		s.removeRare(s.items[it.id].Value.(*item))
+		return
 	}
-	for again.size+several.size > room/5*4 {
-		moveDown(again)
-	}
-	for s.size() > room {
-		s.remove(once.recent.Back())
-		s.evictions++
-	}
+	s.remove(e)
+	s.evictions++
 }
 
 func (s *store) size() int {

@@ -12,7 +12,9 @@ import (
 func urlOf(i int) urlID { return newURLID(fmt.Appendf(nil, "http://shop.example/items/%d", i)) }
 
 func resourceOf(size int) *resource {
-	return &resource{variants: []*entry{{size: size - resourceOverhead}}}
+	e := &entry{size: size - resourceOverhead}
+	e.isPopular.Store(true) // as soon as its URL is
+	return &resource{variants: []*entry{e}}
 }
 
 // Requests for invented URLs only displace each other.

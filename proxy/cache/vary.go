@@ -2,11 +2,9 @@ package cache
 
 import (
 	"bytes"
-	"cmp"
 	"net/netip"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/valyala/fasthttp"
 )
@@ -14,9 +12,9 @@ import (
 // maxVariants limits the responses to one URL that differ in the headers of Vary.
 const maxVariants = 16
 
-// find returns the newest stored response for a request, fresh or not, or nil. A page that can still be used is preferred to an error:
-// one client may have caused that, and it often lacks the Vary of the page.
-func (r *resource) find(req *requestInfo, h *fasthttp.RequestHeader) (found *entry) {
+// find returns the stored response for a request, fresh or not, or nil. If several fit, it is the oldest one. The others were sent for requests
+// with other headers, and may only fit because they lack the Vary of the page. Otherwise, one client could hide a page, see TestNobodyHidesAPage.
+func (r *resource) find(req *requestInfo, h *fasthttp.RequestHeader) *entry {
 	if r == nil {
 		return nil
 	}
@@ -27,15 +25,48 @@ func (r *resource) find(req *requestInfo, h *fasthttp.RequestHeader) (found *ent
 		if variant == nil || !slices.Equal(vary, e.vary) {
 			vary, variant = e.vary, req.appendVariant(stack[:0], e.vary, h)
 		}
-		if string(variant) != e.variant || req.hasCredentials && !e.isShared {
-			continue
-		}
-		if !isError(e.status) && (found == nil || e.outranks(found, time.Now())) {
+		if string(variant) == e.variant && (e.isShared || !req.hasCredentials) {
 			return e
 		}
-		found = cmp.Or(found, e)
 	}
-	return found
+	return nil
+}
+
+// fits reports whether a request can get the response.
+func (e *entry) fits(req *requestInfo, h *fasthttp.RequestHeader) bool {
+	return (&resource{variants: []*entry{e}}).find(req, h) != nil
+}
+
+// with returns the resource after a new response to a request. That replaces its own variant, and all others that the request could get. If it
+// has a longer Vary than one of those, it only comes before it, because other clients still need that one.
+func (r *resource) with(e *entry, req *requestInfo, h *fasthttp.RequestHeader) *resource {
+	next := &resource{path: r.path, marks: r.marks}
+	addOnce := func() {
+		if !slices.Contains(next.variants, e) {
+			next.variants = append(next.variants, e)
+		}
+	}
+	for _, old := range r.variants {
+		switch {
+		case old.variant == e.variant:
+			e.client = old.client
+			e.uses.Store(old.uses.Load() + 1)
+			e.isPopular.Store(old.isPopular.Load())
+			addOnce()
+		case !old.fits(req, h):
+			next.variants = append(next.variants, old)
+		case !slices.ContainsFunc(old.vary, func(name string) bool { return !slices.Contains(e.vary, name) }):
+			addOnce()
+			next.variants = append(next.variants, old)
+		}
+	}
+	addOnce()
+	return next
+}
+
+// popular returns the resource without the variants that only one client has used.
+func (r *resource) popular() *resource {
+	return &resource{path: r.path, marks: r.marks, variants: slices.DeleteFunc(slices.Clone(r.variants), func(e *entry) bool { return !e.isPopular.Load() })}
 }
 
 // variant returns the stored response with this [entry.variant], or nil.
@@ -53,15 +84,15 @@ func (r *resource) variant(key string) *entry {
 
 // limitVariants removes the responses that were used least until the others fit, but never the new one. If a client has caused several and
 // a quarter of the others, its own go first, however often it uses them.
-func (r *resource) limitVariants(maxBytes int) {
+func (r *resource) limitVariants(added *entry, maxBytes int) {
 	for len(r.variants) > maxVariants || len(r.variants) > 1 && r.size() > maxBytes {
-		candidates := r.variants[1:]
+		candidates := slices.DeleteFunc(slices.Clone(r.variants), func(e *entry) bool { return e == added })
 		if own := ofLargestClient(candidates); len(own) > 1 && 4*len(own) >= len(candidates) {
 			candidates = own
 		}
 		least := candidates[0]
 		for _, e := range candidates {
-			if e.uses.Load() <= least.uses.Load() {
+			if e.uses.Load() < least.uses.Load() {
 				least = e // of equal ones, the oldest
 			}
 		}
@@ -152,6 +183,10 @@ const spaces = " \t"
 func appendValues(b []byte, name string, h *fasthttp.RequestHeader) []byte {
 	begin := len(b)
 	for _, line := range h.PeekAll(name) {
+		if name == fasthttp.HeaderCookie {
+			b = append(append(b, '\r'), line...) // it is no list, and can have any number of commas
+			continue
+		}
 		for value := range bytes.SplitSeq(line, []byte(",")) {
 			b = append(append(b, ','), bytes.Trim(value, spaces)...)
 		}
@@ -202,10 +237,10 @@ func appendEncodings(b []byte, h *fasthttp.RequestHeader) []byte {
 	var array [8]string
 	accepted := array[:0]
 	for _, line := range h.PeekAll(fasthttp.HeaderAcceptEncoding) {
-		for value := range strings.SplitSeq(string(appendLower(nil, line)), ",") {
+		for value := range strings.SplitSeq(string(line), ",") {
 			encoding, weight, _ := strings.Cut(value, ";")
-			if isZeroWeight(weight) {
-				encoding = value // not omitted, because many upstreams ignore the weight, and send what the client does not want
+			if !isPositiveWeight(weight) {
+				encoding = value // upstreams disagree on what gzip;q=0 and "identity; gzip" mean, so these get a variant of their own
 			}
 			accepted = append(accepted, strings.Trim(encoding, spaces))
 		}
@@ -217,8 +252,11 @@ func appendEncodings(b []byte, h *fasthttp.RequestHeader) []byte {
 	return b
 }
 
-// isZeroWeight reports whether a parameter such as "q=0.0" forbids an encoding.
-func isZeroWeight(parameter string) bool {
-	weight, ok := strings.CutPrefix(strings.Trim(parameter, spaces), "q=")
-	return ok && strings.Trim(weight, "0.") == ""
+// isPositiveWeight reports whether a parameter is a weight from q=0.001 to q=1.0 (RFC 9110 section 12.4.2).
+func isPositiveWeight(parameter string) bool {
+	digits, isFraction := strings.CutPrefix(strings.TrimPrefix(parameter, " "), "q=0.")
+	if !isFraction {
+		return digits == "q=1" || digits == "q=1.0"
+	}
+	return len(digits) <= 3 && strings.Trim(digits, "0123456789") == "" && strings.Trim(digits, "0") != ""
 }

@@ -84,24 +84,34 @@ func whyForwarded(e *entry) string {
 	return "uri-miss"
 }
 
+// selection is what the headers of a request select in a resource.
+type selection struct {
+	of      *resource
+	entry   *entry
+	waitKey string
+}
+
+func (r *Request) selectIn(stored *resource) selection {
+	return selection{stored, stored.find(&r.requestInfo, &r.HTTP.Header), r.waitKey(stored)}
+}
+
 // plan decides what to do. It looks at the stored responses and at the fetches in one step, so that one of them has the response of a fetch that
 // ends at this moment.
 func (c *Cache) plan(req *Request) plan {
+	h := &req.HTTP.Header
+	// Long headers take time, so they are read before the lock that all requests need.
+	client, selected := parseDirectives(h.PeekAll("Cache-Control")), req.selectIn(c.responses.peek(req.id))
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	h := &req.HTTP.Header
-	stored, marks := c.responses.peek(req.id), marks{}
-	if r := c.responses.peek(req.markID()); r != nil {
-		marks = r.marks
+	if stored := c.responses.peek(req.id); stored != selected.of {
+		selected = req.selectIn(stored)
 	}
-	p := plan{now: time.Now(), entry: stored.find(&req.requestInfo, h)}
-	waitKey := req.waitKey(stored, h)
-	running, e := c.shared[waitKey], p.entry
-	isFailing := p.now.Before(marks.failingUntil) || running != nil && running.isRetry
-	client := parseDirectives(h.PeekAll("Cache-Control"))
-	p.onlyIfCached = client.onlyIfCached
+	e, waitKey, marks := selected.entry, selected.waitKey, c.marksFor(&req.requestInfo)
+	p, running := plan{now: time.Now(), entry: e, onlyIfCached: client.onlyIfCached}, c.shared[waitKey]
+	isFailing := req.IsUpstreamFailing || p.now.Before(marks.failingUntil) ||
+		running != nil && (running.isRetry || p.now.Sub(running.sentAt) > req.MaxWait) // the upstream can also hang in the middle of the body
 	switch {
-	case e != nil && !c.sending.canHold(e.body, req.Client):
+	case e != nil && !c.canSend(e.body, req.Client):
 		p.step, p.detail = forwardItself, reasonMemory
 	case e != nil && e.isFresh(p.now):
 		p.step = respondFresh
@@ -111,7 +121,7 @@ func (c *Cache) plan(req *Request) plan {
 			p.fetch = c.newFetch(req, e, key, p.now)
 			p.fetch.isRetry, p.fetch.isAbandoned = true, true // no client reads its body
 		}
-	case e != nil && e.canRevalidateLater(p.now):
+	case e != nil && e.canRevalidateLater(p.now) && !marks.isChanged:
 		p.step, p.detail = renewLater, detailRevalidating
 		if running == nil {
 			p.fetch = c.newFetch(req, e, waitKey, p.now)
@@ -123,7 +133,10 @@ func (c *Cache) plan(req *Request) plan {
 		p.step, req.isNotWorthStoring = forwardItself, true
 	case marks.isUnshared, e != nil && e.lifetime == 0, req.mustNotWait: // the client needs an answer of its own
 		p.step, p.fetch = startFetch, c.newFetch(req, e, "", p.now)
+	case running != nil && c.open.hasTooMany(req.Client):
+		p.step, p.detail = forwardItself, reasonMemory
 	case running != nil:
+		c.open.add(req.Client, 1)
 		p.step, p.fetch = waitForFetch, running
 		running.clients++
 	default:
@@ -162,13 +175,13 @@ func (c *Cache) newFetch(req *Request, old *entry, waitKey string, now time.Time
 }
 
 // waitKey is equal for requests that can wait for each other. If responses to the URL are known, it includes the headers that select a variant.
-func (r *Request) waitKey(stored *resource, h *fasthttp.RequestHeader) string {
+func (r *Request) waitKey(stored *resource) string {
 	vary := r.Policy.Vary
 	if stored != nil && len(stored.variants) > 0 {
 		vary = stored.variants[0].vary
 	}
 	id := r.markID()
-	return string(r.appendVariant(id[:], vary, h))
+	return string(r.appendVariant(id[:], vary, &r.HTTP.Header))
 }
 
 // respondFirst responds to the client that has caused a fetch.
@@ -225,7 +238,7 @@ func (c *Cache) replaceError(req *Request, resp *fasthttp.Response, p plan, now 
 		return Result{}, false
 	}
 	result := c.respondStale(stale, req, resp, now, detailStaleIfError)
-	result.Failure, result.status, result.forwarded = f.err, f.status, forwardedIf(f.status != 0)
+	result.status, result.forwarded = f.status, forwardedIf(f.status != 0)
 	return result, true
 }
 
@@ -233,18 +246,13 @@ func (c *Cache) replaceError(req *Request, resp *fasthttp.Response, p plan, now 
 func (c *Cache) respondOther(ctx context.Context, req *Request, resp *fasthttp.Response, p plan) (result Result, isFinal bool) {
 	f := p.fetch
 	defer c.leave(f)
-	timer := time.NewTimer(req.MaxWait)
-	defer timer.Stop()
-	select {
-	case <-f.done:
-	case <-ctx.Done():
+	err := f.wait(ctx, req.MaxWait)
+	c.open.add(req.Client, -1)
+	switch {
+	case errors.Is(err, errWaitedTooLong):
+		return c.respondAfterTimeout(req, resp, p)
+	case err != nil:
 		return c.disconnected(ctx, req, p), true
-	case now := <-timer.C:
-		if stale := c.findStale(req); stale != nil && stale.canReplaceError(now) {
-			return c.respondStale(stale, req, resp, now, detailStaleIfError), true
-		}
-		req.mustNotWait = true
-		return Result{Outcome: Collapsed, Err: req.failure, forwarded: whyForwarded(p.entry)}, req.failure != nil
 	}
 	now := time.Now()
 	if result, ok := c.replaceError(req, resp, p, now); ok {
@@ -252,7 +260,8 @@ func (c *Cache) respondOther(ctx context.Context, req *Request, resp *fasthttp.R
 	}
 	switch {
 	case f.stored != nil && f.stored.isFresh(now):
-		if (&resource{variants: []*entry{f.stored}}).find(&req.requestInfo, &req.HTTP.Header) != nil && c.sending.canHold(f.stored.body, req.Client) {
+		if f.stored.fits(&req.requestInfo, &req.HTTP.Header) && c.canSend(f.stored.body, req.Client) {
+			f.stored.noteRequest(req.Client)
 			c.respond(f.stored, req, resp, now)
 			return Result{Outcome: Collapsed, forwarded: whyForwarded(p.entry), status: f.status}, true
 		}
@@ -269,6 +278,32 @@ func (c *Cache) respondOther(ctx context.Context, req *Request, resp *fasthttp.R
 		req.mustNotWait = true // the next response would be of no use either
 	}
 	return Result{}, false
+}
+
+var errWaitedTooLong = errors.New("the response to another client has not arrived in time")
+
+// wait returns nil when the clients other than the first one can continue.
+func (f *fetch) wait(ctx context.Context, timeout time.Duration) error {
+	timer := time.NewTimer(timeout)
+	defer timer.Stop()
+	select {
+	case <-f.done:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-timer.C:
+		return errWaitedTooLong
+	}
+}
+
+// respondAfterTimeout responds with a stale response, or with an error if the fetch before has failed too. Otherwise, isFinal is false.
+func (c *Cache) respondAfterTimeout(req *Request, resp *fasthttp.Response, p plan) (result Result, isFinal bool) {
+	if stale, now := c.findStale(req), time.Now(); stale != nil && stale.canReplaceError(now) {
+		return c.respondStale(stale, req, resp, now, detailStaleIfError), true
+	}
+	req.mustNotWait = true
+	hasFailedTwice := req.failure != nil && req.sharesError(p.fetch.request.client) && !p.fetch.hasResponse()
+	return Result{Outcome: Collapsed, Err: req.failure, forwarded: whyForwarded(p.entry)}, hasFailedTwice
 }
 
 // sharesError reports whether a request gets the error of the fetch of a client, instead of trying again. One client can cause errors, for

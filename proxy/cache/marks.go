@@ -1,0 +1,152 @@
+package cache
+
+import (
+	"errors"
+	"net/netip"
+	"slices"
+	"time"
+)
+
+const (
+	// forwardTime is how long requests for a URL are forwarded after a response that cannot be shared.
+	forwardTime = time.Minute
+	// minFailureTime is how long a failure must have taken so that the next requests get a stale response at once.
+	minFailureTime = time.Second
+	// minDisconnectTime is the same for clients that give up. It is longer, because people also leave pages that are only slow.
+	minDisconnectTime = 5 * time.Second
+)
+
+// marks are what the latest responses have shown about a URL.
+type marks struct {
+	isUnshared   bool      // the last one was of no use to others, so requests do not wait for each other
+	isChanged    bool      // the upstream does not send the stored page any more, so that can only replace errors
+	forwardUntil time.Time // until then, requests are forwarded, which is cheaper than a fetch that stores nothing
+	// onlyFor is the one client for which the fields above hold, see [Cache.markUnshared]. Invalid: they hold for all.
+	onlyFor netip.Addr
+	// storableUntil overrules forwardUntil, because a forwarded response could have been stored. Otherwise, a client whose own responses
+	// cannot be stored would keep those of all others out.
+	storableUntil time.Time
+	failingUntil  time.Time // until then, requests get a stale response at once
+}
+
+// marksFor returns the marks that hold for a request.
+func (c *Cache) marksFor(req *requestInfo) marks {
+	r := c.responses.get(req.markID(), req.client) // counts as a use, or invented URLs would displace the marks for users
+	switch {
+	case r == nil:
+		return marks{}
+	case r.marks.onlyFor.IsValid() && r.marks.onlyFor != req.client:
+		return marks{storableUntil: r.marks.storableUntil, failingUntil: r.marks.failingUntil}
+	}
+	return r.marks
+}
+
+// mark changes what the cache knows about a URL besides the responses. change can also remove responses.
+func (c *Cache) mark(req *requestInfo, change func(*resource)) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	old := c.responses.peek(req.markID())
+	if old == nil {
+		old = &resource{path: req.path}
+	}
+	next := *old
+	if change(&next); next.marks != old.marks || len(next.variants) != len(old.variants) {
+		c.responses.set(req.markID(), &next, req.client)
+	}
+}
+
+// forwardOthers sets until when other requests for the URL are forwarded.
+func (c *Cache) forwardOthers(f *fetch, until time.Time) {
+	c.mark(&f.request, func(r *resource) {
+		r.marks = marks{isUnshared: true, forwardUntil: until, storableUntil: r.marks.storableUntil, failingUntil: r.marks.failingUntil}
+	})
+}
+
+// markUnshared remembers that the response cannot be shared, and removes the older one.
+//
+// One client can cause such a response, for example a redirect with an odd header. So if others use the page, the mark only holds for that
+// client, and the page stays until a second client gets such a response too. A user with a private page removes nothing, because
+// [requestInfo.markID] is another one.
+func (c *Cache) markUnshared(f *fetch, now time.Time) {
+	isUsedByOthers := c.hasPage(&f.request, func(e *entry) bool { return e.client != f.request.client || e.isPopular.Load() })
+	if isError(f.status) {
+		if !isUsedByOthers {
+			c.mark(&f.request, func(r *resource) { r.marks.failingUntil = time.Time{} }) // the upstream responds again
+		}
+		c.stopWaitingAfterError(f)
+		return
+	}
+	c.mark(&f.request, func(r *resource) {
+		next := marks{isUnshared: true, isChanged: true, forwardUntil: now.Add(forwardTime), storableUntil: r.marks.storableUntil}
+		if isUsedByOthers && (!r.marks.isChanged || r.marks.onlyFor == f.request.client) {
+			next.onlyFor, next.failingUntil = f.request.client, r.marks.failingUntil
+		} else if old := r.find(&f.request, &f.selecting); old != nil && outdatesPage(f.reason) {
+			r.variants = slices.DeleteFunc(slices.Clone(r.variants), func(e *entry) bool { return e == old })
+		}
+		r.marks = next
+	})
+}
+
+// outdatesPage reports whether a response that is not stored for this reason shows that the stored one is outdated. A cookie does not: many
+// applications start a session for each visitor who has none.
+func outdatesPage(reason string) bool {
+	return reason != reasonVary && reason != reasonStream && reason != reasonSetCookie
+}
+
+// hasPage reports whether the URL has a matching response that requests like this one can get, with any headers.
+func (c *Cache) hasPage(req *requestInfo, match func(*entry) bool) bool {
+	r := c.responses.peek(req.id)
+	return r != nil && slices.ContainsFunc(r.variants, func(e *entry) bool { return (e.isShared || !req.hasCredentials) && match(e) })
+}
+
+// stopWaitingAfterError lets requests not wait for each other, unless the URL has had a response that they can share. Then one client may have
+// caused the error.
+func (c *Cache) stopWaitingAfterError(f *fetch) {
+	if !c.hasPage(&f.request, func(e *entry) bool { return e.lifetime > 0 }) {
+		c.mark(&f.request, func(r *resource) { r.marks.isUnshared = true })
+	}
+}
+
+// markFailing lets the next requests use a stale response at once, so that they do not wait for an upstream that hangs. That lasts as long as
+// the request has taken, or until the next response. After a quick error, they ask the upstream themselves: one client may have caused it.
+func (c *Cache) markFailing(req *requestInfo, sentAt, now time.Time) {
+	if took := now.Sub(sentAt); took >= minFailureTime {
+		c.mark(req, func(r *resource) { r.marks.failingUntil = now.Add(took) })
+	}
+}
+
+// noteFailure marks the URL after a fetch without a response, or with a status from 500, unless the clients are the reason.
+func (c *Cache) noteFailure(f *fetch, now time.Time) {
+	switch {
+	case c.isAborted(f), !c.isFailure(f.err, f.status):
+	case f.old != nil:
+		c.markFailing(&f.request, f.sentAt, now)
+	case f.request.hasCredentials: // the page may be private, and fail for this user only
+		c.stopWaitingAfterError(f)
+	}
+}
+
+// noteBrokenBody marks the URL after the cache has not received the whole body for e. The header was already sent to the first client, so a stale
+// response comes too late for it. The next clients get one at once, also after a quick failure.
+func (c *Cache) noteBrokenBody(f *fetch, e *entry, err error) {
+	if e.lifetime == 0 {
+		c.forwardOthers(f, time.Time{}) // no longer; otherwise a client could keep the page out by disconnecting
+	}
+	if f.old != nil && !errors.Is(err, errTooLarge) && !c.isAborted(f) && c.isFailure(err, 0) {
+		c.mark(&f.request, func(r *resource) { r.marks.failingUntil = time.Now().Add(forwardTime) })
+	}
+}
+
+func (c *Cache) isAborted(f *fetch) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return f.isAborted
+}
+
+// noteDisconnect counts it as a failure if a client has waited long for a page that is stored. Few wait for the whole timeout of a route, so a
+// hanging upstream would not be noticed otherwise.
+func (c *Cache) noteDisconnect(req *Request, waitingSince time.Time) {
+	if now := time.Now(); req.staleVariant != "" && now.Sub(waitingSince) >= minDisconnectTime {
+		c.markFailing(&req.requestInfo, waitingSince, now)
+	}
+}

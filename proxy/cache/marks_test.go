@@ -1,0 +1,164 @@
+package cache_test
+
+import (
+	"fmt"
+	"net/netip"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/proxy/cache"
+)
+
+// sendFrom is [send] for the client with this last byte of its address. It waits for requests in the background.
+func sendFrom(t *testing.T, g *gateway, address byte, text string) (cache.Outcome, *fasthttp.Response) {
+	t.Helper()
+	g.client = netip.AddrFrom4([4]byte{192, 0, 2, address})
+	outcome, resp, _ := send(t, g, text)
+	synctest.Wait()
+	return outcome, resp
+}
+
+func TestTwoClientsRemoveAPage(t *testing.T) {
+	t.Parallel()
+	f := func(response string, clients []byte, isKept bool) {
+		synctest.Test(t, func(t *testing.T) {
+			g := obedient("max-age=5")
+			defer g.cache.Close()
+			sendFrom(t, g, 1, "GET")
+			for _, address := range clients {
+				time.Sleep(2 * time.Minute)
+				sendFrom(t, g, address, "GET\nRespond: "+response)
+			}
+			if outcome, _ := sendFrom(t, g, 9, "GET\nRespond: nothing"); (outcome == cache.Stale) != isKept {
+				t.Errorf("%s for the clients %v: the page replaces an error: %t, want %t", response, clients, !isKept, isKept)
+			}
+		})
+	}
+	for _, response := range []string{"302 Found", "404 Not Found", "200 OK|Cache-Control: private"} {
+		f(response, []byte{2, 2, 2}, true)
+		f(response, []byte{2, 3}, false)
+		f(response, []byte{1}, false) // nobody else has used the page
+	}
+	f("200 OK|Cache-Control: max-age=5|Set-Cookie: session=new", []byte{2, 3}, true)
+}
+
+func TestOneClientDoesNotEndWaiting(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var requests atomic.Int32
+		g := obedient("max-age=60")
+		defer g.cache.Close()
+		forward := g.forward
+		g.forward = func(r *fasthttp.Request, resp *fasthttp.Response) error {
+			requests.Add(1)
+			time.Sleep(time.Second)
+			return forward(r, resp)
+		}
+		count(connectFrom(g, 2, 1))
+		time.Sleep(time.Minute)
+		count(connectFrom(g, 1, 1, "Origin", "https://evil.example", "Respond", "302 Found"))
+		requests.Store(0)
+		if count(connectFrom(g, 2, 100)); requests.Load() != 1 {
+			t.Errorf("the upstream got %d requests for 100 visitors, want 1", requests.Load())
+		}
+	})
+}
+
+// A user cannot remove a public page. But after two have found that it is gone, users do not get it any more.
+func TestDeletedPageIsNotRenewedLater(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g := obedient("public, max-age=60, stale-while-revalidate=3000")
+		defer g.cache.Close()
+		sendFrom(t, g, 1, "GET\nCookie: a=b")
+		for i, step := range []struct{ address, status int }{{2, 200}, {2, 410}, {3, 200}, {4, 410}} {
+			time.Sleep(2 * time.Minute)
+			if _, resp := sendFrom(t, g, byte(step.address), "GET\nCookie: a=b\nRespond: 410 Gone"); resp.StatusCode() != step.status {
+				t.Errorf("request %d: got status %d, want %d", i, resp.StatusCode(), step.status)
+			}
+		}
+	})
+}
+
+// The response to the attacker lacks the Vary of the page, or has a longer one. The visitor comes back when the upstream is down.
+func TestNobodyHidesAPage(t *testing.T) {
+	t.Parallel()
+	f := func(page, attack string) {
+		synctest.Test(t, func(t *testing.T) {
+			const visit = "GET\nAccept-Language: de\nAccept-Encoding: gzip"
+			g := obedient("max-age=60|X-Page: yes|" + page)
+			defer g.cache.Close()
+			sendFrom(t, g, 1, visit)
+			time.Sleep(time.Minute)
+			sendFrom(t, g, 2, "GET\n"+attack+"|Cache-Control: max-age=600")
+			if _, resp := sendFrom(t, g, 1, visit+"\nRespond: nothing"); string(resp.Header.Peek("X-Page")) != "yes" {
+				t.Errorf("%q: the visitor got %s", attack, &resp.Header)
+			}
+		})
+	}
+	f("Content-Encoding: gzip", "Accept-Encoding: gzip, other\nRespond: 200 OK")
+	f("Vary: Accept-Language", "Accept-Language: xx\nAccept-Encoding: gzip\nRespond: 400 Bad Request")
+	f("Vary: Accept-Language", "Accept-Language: xx\nAccept-Encoding: gzip\nRespond: 404 Not Found")
+	f("Access-Control-Allow-Origin: *", "Origin: https://evil.example\nAccept-Encoding: gzip\nRespond: 200 OK")
+}
+
+// The old response must not hide the new one, whether that has a longer Vary or a shorter one.
+func TestUpstreamChangesItsVary(t *testing.T) {
+	t.Parallel()
+	for _, vary := range []string{"", "A, B", "B"} {
+		synctest.Test(t, func(t *testing.T) {
+			g := obedient("max-age=60|Vary: A")
+			defer g.cache.Close()
+			sendFrom(t, g, 1, "GET")
+			time.Sleep(time.Minute)
+			sendFrom(t, g, 1, "GET\nRespond: 200 OK|Cache-Control: max-age=60|Vary: "+vary)
+			if outcome, _ := sendFrom(t, g, 2, "GET"); outcome != cache.Hit {
+				t.Errorf("Vary: %s: got a %s, want a hit", vary, outcome)
+			}
+		})
+	}
+}
+
+func TestInventedVariantsDoNotDisplacePopularPages(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const pages = 50
+		g := newGateway(4<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
+			resp.Header.Set("Cache-Control", "max-age=600")
+			resp.SetBody(make([]byte, 20<<10))
+			return nil
+		})
+		defer g.cache.Close()
+		for i := range 2 * pages {
+			sendFrom(t, g, byte(i%2), fmt.Sprint("GET /", i/2))
+		}
+		for i := range 15 * pages {
+			sendFrom(t, g, 9, fmt.Sprintf("GET /%d\nOrigin: https://%d", i/15, i))
+		}
+		for i := range pages {
+			if outcome, _ := sendFrom(t, g, 1, fmt.Sprint("GET /", i)); outcome != cache.Hit {
+				t.Fatalf("page %d is a %s, want a hit", i, outcome)
+			}
+		}
+		if stats := g.cache.Stats(); stats.Bytes > 4<<20 || stats.URLs != pages {
+			t.Errorf("the cache has %d URLs with %d bytes, want %d with at most 4 MiB", stats.URLs, stats.Bytes, pages)
+		}
+	})
+}
+
+// Comparing their items with those of each variant would take milliseconds.
+func TestLongListsAreForwarded(t *testing.T) {
+	t.Parallel()
+	g := obedient("public, max-age=60")
+	defer g.cache.Close()
+	for name, want := range map[string]cache.Outcome{"Accept-Encoding": cache.Bypass, "Cookie": cache.Miss} {
+		if outcome, _, _ := send(t, g, "GET\n"+name+": "+strings.Repeat("a,", 300)); outcome != want {
+			t.Errorf("%s: got a %s, want a %s", name, outcome, want)
+		}
+	}
+}
