@@ -152,6 +152,7 @@ func TestIdentityHeaderTricks(t *testing.T) {
 	f("twice", "X-User-ID: mallory", "X-User-ID: mallory")
 	f("underscores", "X_User_ID: mallory")
 	f("dots, which PHP reads as dashes", "X.User.ID: mallory")
+	f("other characters, which lighttpd reads as dashes", "X~User!ID: mallory")
 	f("one underscore", "X-User_ID: mallory")
 	f("a claim that the token does not have", "X-Tenant: mallory")
 	f("named in Connection", "Connection: X-User-ID", "X-User-ID: mallory")

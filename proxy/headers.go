@@ -273,8 +273,14 @@ func (u *Upstream) isAlias(key []byte, ex *Exchange) bool {
 	return slices.ContainsFunc(ex.Remove, same) || slices.ContainsFunc(ex.Headers, func(h Header) bool { return same(h.Name) })
 }
 
+// normalizeName returns the same text for all names that a server can take for each other, see [httptoken.MayBeAlias].
 func normalizeName(name string) string {
-	return strings.ReplaceAll(strings.ReplaceAll(strings.ToLower(name), "_", "-"), ".", "-")
+	return strings.Map(func(r rune) rune {
+		if r > unicode.MaxASCII || !httptoken.IsAlphanumeric(byte(r)) {
+			return '-'
+		}
+		return unicode.ToLower(r)
+	}, name)
 }
 
 // cleanResponse removes hop-by-hop headers, and what is no valid HTTP: names that are no tokens, and control

@@ -91,6 +91,7 @@ func TestIdentityHeaders(t *testing.T) {
 	f("x-user-id: mallory", "X-USER-ID: mallory")
 	f("X_User_ID: mallory")
 	f("X.User.ID: mallory")
+	f("X~User!ID: mallory")
 	f("X-User_Id: mallory")
 	f("Connection: X-User-ID", "X-User-ID: mallory")
 	f("X-Role: mallory")

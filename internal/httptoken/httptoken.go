@@ -1,8 +1,6 @@
 // Package httptoken checks names of headers, cookies and methods.
 package httptoken
 
-import "bytes"
-
 // IsValid reports whether s is a token (RFC 9110 section 5.6.2).
 func IsValid[T string | []byte](s T) bool {
 	for i := range len(s) {
@@ -13,10 +11,19 @@ func IsValid[T string | []byte](s T) bool {
 	return len(s) > 0
 }
 
-// MayBeAlias reports whether servers can take the name of a header for another one. Many read _ as -, and PHP also a dot.
+// MayBeAlias reports whether servers can take the name of a header for another one. Many read _ as -, PHP also a dot, and lighttpd everything
+// that is no letter or digit.
 func MayBeAlias(name []byte) bool {
-	return bytes.IndexByte(name, '_') >= 0 || bytes.IndexByte(name, '.') >= 0
+	for _, c := range name {
+		if c != '-' && !IsAlphanumeric(c) {
+			return true
+		}
+	}
+	return false
 }
+
+// IsAlphanumeric reports whether c is a letter or a digit of ASCII.
+func IsAlphanumeric(c byte) bool { return 'a' <= c|0x20 && c|0x20 <= 'z' || '0' <= c && c <= '9' }
 
 var allowed = func() (table [256]bool) { //nolint:gochecknoglobals // a constant table
 	for _, c := range []byte("!#$%&'*+-.^_`|~0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ") {
