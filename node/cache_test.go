@@ -448,3 +448,22 @@ func TestOnlyFailuresCountAsStaleIfError(t *testing.T) {
 		t.Errorf("%g stale responses count as failures, want 0", got)
 	}
 }
+
+func TestCacheAndTheOrderOfForwardedHeaders(t *testing.T) {
+	t.Parallel()
+	n, upstream := start(t, `routes: [{path: "/*", upstream: "${UPSTREAM}", cache: {}}]`, "trusted_proxies: [127.0.0.1]")
+	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Cache-Control", "max-age=600")
+		_, _ = fmt.Fprint(w, r.Header.Get("X-Forwarded-Proto"), "://", r.Header.Get("X-Forwarded-Host"))
+	})
+	get := func(path int, lines string) harness.Response {
+		return harness.RequestRaw(t, n.Addr, fmt.Sprintf("GET /%d HTTP/1.1\r\nHost: shop\r\nConnection: close\r\n%s\r\n", path, lines))
+	}
+	const hosts, protos = "X-Forwarded-Host: shop.example\r\nX-Forwarded-Host: internal\r\n", "X-Forwarded-Proto: https\r\nX-Forwarded-Proto: http\r\n"
+	for i, own := range []string{"If-None-Match: \"x\"\r\n", "A: 1\r\nA: 1\r\n"} {
+		get(i, own+hosts+protos)
+		if got := get(i, protos+hosts); !isHit(got) || got.Body != "https://shop.example" {
+			t.Errorf("after %q, a visitor got the page for %s with %s, want a hit for https://shop.example", own, got.Body, got.Header.Get("Cache-Status"))
+		}
+	}
+}

@@ -180,6 +180,9 @@ func (e *entry) update(req *requestInfo, selecting *fasthttp.RequestHeader, conf
 		next = &entry{status: e.status, route: e.route, receivedAt: now}
 	}
 	next.setHeader(&merged)
+	tags := slices.Concat(e.tags, next.tags) // a 304 may lack some, but the body stays the same
+	slices.Sort(tags)
+	next.tags = slices.Compact(tags)
 	next.setBody(e.body)
 	return next, reason
 }

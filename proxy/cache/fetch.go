@@ -51,8 +51,7 @@ type fetch struct {
 // start prepares the request to the upstream for a client, and sends it.
 func (c *Cache) start(f *fetch, req *Request) {
 	req.HTTP.CopyTo(&f.upstream)
-	req.HTTP.Header.CopyTo(&f.selecting) // for now, as a copy that joinLines may change
-	joinLines(&f.selecting, &f.upstream.Header)
+	unjoined := joinLines(&req.HTTP.Header, &f.upstream.Header)
 	if hasHeader(&f.upstream, fasthttp.HeaderAcceptLanguage) {
 		canonical := appendValues(nil, fasthttp.HeaderAcceptLanguage, &f.upstream.Header)
 		f.upstream.Header.SetBytesV(fasthttp.HeaderAcceptLanguage, bytes.TrimPrefix(canonical, []byte(",")))
@@ -64,6 +63,7 @@ func (c *Cache) start(f *fetch, req *Request) {
 	for _, name := range conditions() {
 		h.Del(name)
 	}
+	restoreOrder(&req.HTTP.Header, h, unjoined)
 	if f.old != nil && !f.old.isRecent {
 		setIfPresent(h, "If-None-Match", f.old.etag)
 		setIfPresent(h, "If-Modified-Since", f.old.lastModified)

@@ -380,3 +380,14 @@ func TestNodesThatWereCutOffTogetherLearnOfAPurge(t *testing.T) {
 		})
 	}
 }
+
+func TestConfirmedResponseKeepsItsTags(t *testing.T) {
+	t.Parallel()
+	g := obedient(`no-cache|Etag: "a"|Surrogate-Key: shop item-42`)
+	defer g.cache.Close()
+	_, _, _ = send(t, g, "GET")
+	_, _, _ = send(t, g, "GET\nRespond: 304 Not Modified|Surrogate-Key: shop")
+	if removed, _ := g.cache.Purge(cache.Purge{Tag: "item-42"}); removed != 1 {
+		t.Errorf("the purge has removed %d URLs, want 1", removed)
+	}
+}

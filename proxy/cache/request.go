@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"io"
 	"net/netip"
+	"slices"
 	"strings"
 	"time"
 
@@ -192,11 +193,15 @@ func readHeaderNames(r *Request) (names headerNames) {
 		switch {
 		case string(name) == "via":
 			names.ofVariant = appendLine(names.ofVariant, name, nil) // nginx does not compress for such requests, and does not say so
-		case !r.IsProxied, !isForwarded(name):
-		case isInURL(string(name)):
-			names.ofURL = appendLine(names.ofURL, name, value)
-		default:
+		case r.IsProxied && isForwarded(name) && !isInURL(string(name)):
 			names.ofVariant = appendLine(names.ofVariant, name, value)
+		}
+	}
+	if r.IsProxied {
+		for _, name := range headersOfURL() { // in a fixed order, because Go's HTTP/2 client sends them in a random one
+			for _, value := range h.PeekAll(name) {
+				names.ofURL = appendLine(names.ofURL, []byte(name), value)
+			}
 		}
 	}
 	return names
@@ -264,11 +269,10 @@ func isForwarded(name []byte) bool {
 	return bytes.HasPrefix(name, []byte("x-forwarded-"))
 }
 
-// isInURL reports whether a header is part of the URL that the upstream sees.
-func isInURL(name string) bool {
-	switch name {
-	case "host", "x-forwarded-host", "x-forwarded-proto", "x-forwarded-port", "x-forwarded-prefix":
-		return true
-	}
-	return false
+// headersOfURL lists the headers of a proxy that are part of the URL that the upstream sees.
+func headersOfURL() []string {
+	return []string{"x-forwarded-host", "x-forwarded-proto", "x-forwarded-port", "x-forwarded-prefix"}
 }
+
+// isInURL reports whether a header is part of that URL.
+func isInURL(name string) bool { return name == "host" || slices.Contains(headersOfURL(), name) }

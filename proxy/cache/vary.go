@@ -198,15 +198,34 @@ func appendValues(b []byte, name string, h *fasthttp.RequestHeader) []byte {
 }
 
 // joinLines turns each repeated header of from into one line of to. Both select the same variant, but many upstreams read only the first or
-// the last line. It skips the headers of proxies, which select by their lines, and cookies, which have another separator. Iterating changes
-// the cookies of from.
-func joinLines(from, to *fasthttp.RequestHeader) {
-	seen := make(map[string]int, from.Len())
-	for name := range from.All() {
-		if seen[string(name)]++; seen[string(name)] == 2 && !isForwarded(appendLower(nil, name)) {
-			joined := bytes.Join(from.PeekAll(string(name)), []byte(", ")) // Del changes the order of the lines in to
+// the last line. It skips cookies, which have another separator. It returns the repeated headers of proxies, which select by their lines.
+func joinLines(from, to *fasthttp.RequestHeader) (unjoined []string) {
+	var copied fasthttp.RequestHeader // iterating changes the cookies, and 16 KB of them can need 600 KB until the header is freed
+	from.CopyTo(&copied)
+	seen := make(map[string]int, copied.Len())
+	for name := range copied.All() {
+		switch seen[string(name)]++; {
+		case seen[string(name)] != 2:
+		case isForwarded(appendLower(nil, name)):
+			unjoined = append(unjoined, string(name))
+		default:
+			joined := bytes.Join(copied.PeekAll(string(name)), []byte(", "))
 			to.DelBytes(name)
 			to.SetBytesKV(name, joined)
+		}
+	}
+	return unjoined
+}
+
+// restoreOrder gives the lines of the named headers the order that they have in from. Del moves the last line into the gap, so a client could
+// choose which X-Forwarded-Host comes first.
+func restoreOrder(from, to *fasthttp.RequestHeader, names []string) {
+	for _, name := range names {
+		to.Del(name)
+	}
+	for _, name := range names {
+		for _, line := range from.PeekAll(name) {
+			to.AddBytesV(name, line)
 		}
 	}
 }
