@@ -215,7 +215,7 @@ func (c *Cache) share(f *fetch, e *entry) {
 	if !c.store(f, e) {
 		return
 	}
-	c.mark(&f.request, func(r *resource) { r.marks = marks{isUnshared: e.lifetime == 0, storableUntil: r.marks.storableUntil} })
+	c.markStored(f, e)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if !f.isReleased {

@@ -18,27 +18,32 @@ const (
 
 // marks are what the latest responses have shown about a URL.
 type marks struct {
-	isUnshared   bool      // the last one was of no use to others, so requests do not wait for each other
-	isChanged    bool      // the upstream does not send the stored page any more, so that can only replace errors
-	forwardUntil time.Time // until then, requests are forwarded, which is cheaper than a fetch that stores nothing
-	// onlyFor is the one client for which the fields above hold, see [Cache.markUnshared]. Invalid: they hold for all.
-	onlyFor netip.Addr
+	sharing
+
 	// storableUntil overrules forwardUntil, because a forwarded response could have been stored. Otherwise, a client whose own responses
 	// cannot be stored would keep those of all others out.
 	storableUntil time.Time
-	failingUntil  time.Time // until then, requests get a stale response at once
+	failingUntil  time.Time  // until then, requests get a stale response at once
+	hangsFor      netip.Addr // the client of the last fetch that has failed slowly; nobody waits for its next one
+}
+
+// sharing says what to do because responses cannot be shared. It is zero while they can.
+type sharing struct {
+	isUnshared   bool       // the last one was of no use to others, so requests do not wait for each other
+	isChanged    bool       // the upstream does not send the stored page any more, so that can only replace errors
+	forwardUntil time.Time  // until then, requests are forwarded, which is cheaper than a fetch that stores nothing
+	onlyFor      netip.Addr // the one client for which all this holds, see [Cache.markUnshared]; invalid: it holds for all
 }
 
 // marksFor returns the marks that hold for a request.
-func (c *Cache) marksFor(req *requestInfo) marks {
-	r := c.responses.get(req.markID(), req.client) // counts as a use, or invented URLs would displace the marks for users
-	switch {
-	case r == nil:
-		return marks{}
-	case r.marks.onlyFor.IsValid() && r.marks.onlyFor != req.client:
-		return marks{storableUntil: r.marks.storableUntil, failingUntil: r.marks.failingUntil}
+func (c *Cache) marksFor(req *requestInfo) (m marks) {
+	if r := c.responses.get(req.markID(), req.client); r != nil { // with peek, invented URLs would displace the marks for users
+		m = r.marks
 	}
-	return r.marks
+	if m.onlyFor.IsValid() && m.onlyFor != req.client {
+		m.sharing = sharing{}
+	}
+	return m
 }
 
 // mark changes what the cache knows about a URL besides the responses. change can also remove responses.
@@ -55,11 +60,19 @@ func (c *Cache) mark(req *requestInfo, change func(*resource)) {
 	}
 }
 
+// markStored is called after the response of a fetch was stored.
+func (c *Cache) markStored(f *fetch, e *entry) {
+	c.mark(&f.request, func(r *resource) {
+		r.marks.sharing, r.marks.failingUntil = sharing{isUnshared: e.lifetime == 0}, time.Time{}
+		if r.marks.hangsFor == f.request.client {
+			r.marks.hangsFor = netip.Addr{}
+		}
+	})
+}
+
 // forwardOthers sets until when other requests for the URL are forwarded.
 func (c *Cache) forwardOthers(f *fetch, until time.Time) {
-	c.mark(&f.request, func(r *resource) {
-		r.marks = marks{isUnshared: true, forwardUntil: until, storableUntil: r.marks.storableUntil, failingUntil: r.marks.failingUntil}
-	})
+	c.mark(&f.request, func(r *resource) { r.marks.sharing = sharing{isUnshared: true, forwardUntil: until} })
 }
 
 // markUnshared remembers that the response cannot be shared, and removes the older one.
@@ -77,13 +90,16 @@ func (c *Cache) markUnshared(f *fetch, now time.Time) {
 		return
 	}
 	c.mark(&f.request, func(r *resource) {
-		next := marks{isUnshared: true, isChanged: true, forwardUntil: now.Add(forwardTime), storableUntil: r.marks.storableUntil}
-		if isUsedByOthers && (!r.marks.isChanged || r.marks.onlyFor == f.request.client) {
-			next.onlyFor, next.failingUntil = f.request.client, r.marks.failingUntil
-		} else if old := r.find(&f.request, &f.selecting); old != nil && outdatesPage(f.reason) {
+		isFirst := isUsedByOthers && (!r.marks.isChanged || r.marks.onlyFor == f.request.client)
+		r.marks.sharing = sharing{isUnshared: true, isChanged: true, forwardUntil: now.Add(forwardTime)}
+		if isFirst {
+			r.marks.onlyFor = f.request.client
+			return
+		}
+		r.marks.failingUntil = time.Time{}
+		if old := r.find(&f.request, &f.selecting); old != nil && outdatesPage(f.reason) {
 			r.variants = slices.DeleteFunc(slices.Clone(r.variants), func(e *entry) bool { return e == old })
 		}
-		r.marks = next
 	})
 }
 
@@ -117,8 +133,13 @@ func (c *Cache) markFailing(req *requestInfo, sentAt, now time.Time) {
 
 // noteFailure marks the URL after a fetch without a response, or with a status from 500, unless the clients are the reason.
 func (c *Cache) noteFailure(f *fetch, now time.Time) {
+	if c.isAborted(f) || !c.isFailure(f.err, f.status) {
+		return
+	}
+	if now.Sub(f.sentAt) >= minFailureTime {
+		c.mark(&f.request, func(r *resource) { r.marks.hangsFor = f.request.client })
+	}
 	switch {
-	case c.isAborted(f), !c.isFailure(f.err, f.status):
 	case f.old != nil:
 		c.markFailing(&f.request, f.sentAt, now)
 	case f.request.hasCredentials: // the page may be private, and fail for this user only

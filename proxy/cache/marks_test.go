@@ -162,3 +162,19 @@ func TestLongListsAreForwarded(t *testing.T) {
 		}
 	}
 }
+
+// The page allows no stale response. The attacker is first each time that it expires.
+func TestVisitorsWaitOnceForAHangingClient(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g := hangsForOne("s-maxage=10")
+		defer g.cache.Close()
+		for round, want := range []time.Duration{30 * time.Second, 0, 0} {
+			attacker, visitor := connectFrom(g, 1, 1, "Cookie", "slow"), connectFrom(g, 2, 1, "Cookie", "other")
+			if count(append(attacker, visitor...)); visitor[0].took != want {
+				t.Errorf("round %d: the visitor waited %s, want %s", round, visitor[0].took, want)
+			}
+			time.Sleep(time.Minute)
+		}
+	})
+}

@@ -173,6 +173,7 @@ func TestWhatIsUsedAgain(t *testing.T) {
 		{"an encoding in a parameter, which nginx accepts", "GET\nAccept-Encoding: identity; gzip", ok("Cache-Control: max-age=60", "Content-Encoding: gzip"), 0, "GET\nAccept-Encoding: identity", cache.Miss},
 		{"nginx does not compress for proxies", "GET\nAccept-Encoding: gzip\nVia: 1.1 a", ok("Cache-Control: max-age=60"), 0, "GET\nAccept-Encoding: gzip", cache.Miss},
 		{"another proxy", "GET\nVia: 1.1 a", ok("Cache-Control: max-age=60"), 0, "GET\nVia: 1.1 b", cache.Hit},
+		{"a tab after an encoding", "GET\nAccept-Encoding: gzip\t, br", ok("Cache-Control: max-age=60", "Vary: Accept-Encoding"), 0, "GET\nAccept-Encoding: gzip, br", cache.Miss},
 		{"an invalid weight", "GET\nAccept-Encoding: gzip;q=x", ok("Cache-Control: max-age=60", "Vary: Accept-Encoding"), 0, "GET\nAccept-Encoding: gzip", cache.Miss},
 		{"an encoding in upper case, which many upstreams do not know", "GET\nAccept-Encoding: GZIP", ok("Cache-Control: max-age=60", "Vary: Accept-Encoding"), 0, "GET\nAccept-Encoding: gzip", cache.Miss},
 		{"an upstream that repeats the origin *", "GET\nOrigin: *", ok("Cache-Control: max-age=60", "Access-Control-Allow-Origin: *"), 0, "GET\nOrigin: https://shop.example", cache.Miss},

@@ -261,7 +261,7 @@ func appendEncodings(b []byte, h *fasthttp.RequestHeader) []byte {
 			if !isPositiveWeight(weight) {
 				encoding = value // upstreams disagree on what gzip;q=0 and "identity; gzip" mean, so these get a variant of their own
 			}
-			accepted = append(accepted, strings.Trim(encoding, spaces))
+			accepted = append(accepted, strings.TrimPrefix(encoding, " ")) // nginx does not find gzip beside a tab
 		}
 	}
 	slices.Sort(accepted)

@@ -139,6 +139,8 @@ func (c *Cache) plan(req *Request) plan {
 		c.open.add(req.Client, 1)
 		p.step, p.fetch = waitForFetch, running
 		running.clients++
+	case marks.hangsFor.IsValid() && marks.hangsFor == req.Client:
+		p.step, p.fetch = startFetch, c.newFetch(req, e, "", p.now)
 	default:
 		p.step, p.fetch = startFetch, c.newFetch(req, e, waitKey, p.now)
 	}
