@@ -12,12 +12,15 @@ import (
 // idle connections need little memory.
 const maxOwnOutput = 4 << 10
 
+// smallFrame is the payload of a frame while no large buffer is free, as in nginx. With its header, a larger one would need two records of TLS.
+const smallFrame = 8 << 10
+
 //nolint:gochecknoglobals // a pool is shared by nature
 var (
 	// largeOutputs hold what may wait, one more frame, and headers. A slow client keeps two of them.
 	largeOutputs = membudget.Buffers{Size: maxQueued + 2*maxFrame, Max: 128} // 12 MiB
-	// smallOutputs hold one frame and headers. A connection borrows one at most, and only if no large one is free.
-	smallOutputs = membudget.Buffers{Size: maxFrame + 2<<10, Max: math.MaxInt32}
+	// smallOutputs hold one small frame and headers. A connection borrows one at most, and only if no large one is free.
+	smallOutputs = membudget.Buffers{Size: smallFrame + 1<<10, Max: math.MaxInt32}
 )
 
 // outputBuffers is the memory for the output of a connection.
@@ -83,23 +86,26 @@ func (c *conn) appendBlock(stream uint32, block []byte, endStream bool) {
 	}
 }
 
-// growOutput makes room for a frame of n bytes. It returns false if the stream must wait for a write.
-func (c *conn) growOutput(n int) bool {
+// growOutput makes room for a frame with up to n bytes of a body, and returns how many fit. With 0, the stream must wait for a write.
+func (c *conn) growOutput(n int) int {
 	b := &c.buffers
-	if len(c.output)+n <= max(cap(c.output), maxOwnOutput) {
-		return true
+	if len(c.output) >= maxQueued {
+		return 0
+	}
+	if len(c.output)+frameHeaderSize+n <= max(cap(c.output), maxOwnOutput) {
+		return n
 	}
 	if b.queued == nil {
 		if b.queued = largeOutputs.Get(); b.queued == nil && b.writing == nil {
-			b.queued = smallOutputs.Get()
+			b.queued, n = smallOutputs.Get(), min(n, smallFrame)
 		}
 		if b.queued != nil {
 			c.output, b.spare = append((*b.queued)[:0], c.output...), c.output
-			return true
+			return n
 		}
 	}
 	b.isExhausted = true
-	return false
+	return 0
 }
 
 // returnOutput returns a borrowed buffer to its pool. It accepts nil.

@@ -175,8 +175,10 @@ func (s *stream) appendData(data []byte, isLast bool) (rest []byte, waitFor <-ch
 		if len(data) > 0 && n == 0 {
 			return data, s.writable, nil // a larger window
 		}
-		if len(data) > 0 && (len(c.output) >= maxQueued || !c.growOutput(frameHeaderSize+int(n))) {
-			return data, c.roomAvailable, nil
+		if len(data) > 0 {
+			if n = int64(c.growOutput(int(n))); n == 0 {
+				return data, c.roomAvailable, nil
+			}
 		}
 		c.sentBytes.Add(n)
 		s.sentSize += n
