@@ -16,7 +16,7 @@ import (
 
 // Options configure a [Cache].
 type Options struct {
-	MaxBytes int    // memory for all responses
+	MaxBytes int    // memory for all responses; an eighth of it is for those that are being received
 	Self     string // the name of this node
 	// MaxPerClient is how many requests of one client can wait for a fetch or receive a large body from memory. Further ones are forwarded. These
 	// requests use no connection to the upstream, so behind a load balancer nothing else keeps a client from filling the node. 0: no limit.
@@ -44,8 +44,9 @@ type Cache struct {
 
 // New returns an empty cache.
 func New(o Options) *Cache {
+	receiving := o.MaxBytes / maxShare
 	return &Cache{
-		options: o, responses: newStore(o.MaxBytes), receiving: membudget.New(o.MaxBytes / maxShare),
+		options: o, responses: newStore(o.MaxBytes - receiving), receiving: membudget.New(receiving),
 		sending: newLargeBodies(o.MaxBytes / 4), open: openRequests{max: o.MaxPerClient, byClient: map[netip.Addr]int{}},
 		shared: map[string]*fetch{}, running: map[*fetch]struct{}{},
 		purges:  purgeList{startedAt: time.Now(), syncedAt: time.Now()},
@@ -90,7 +91,7 @@ const usualFragmentation = 16 << 20
 // keep a whole block of memory in use. A client can arrange that with paths of many lengths. So gaps beyond the usual ones, and beyond an
 // eighth of MaxBytes, count as stored responses.
 //
-// Example: MaxBytes is 256 MiB. With gaps of 100 MiB, the cache stores 256 - (100 - 16 - 32) = 204 MiB.
+// Example: MaxBytes is 256 MiB. With gaps of 100 MiB, the cache stores 100 - 16 - 32 = 52 MiB less.
 func (c *Cache) SetFragmentation(bytes int) {
 	c.responses.setLost(bytes - usualFragmentation - c.options.MaxBytes/8)
 }
@@ -220,7 +221,7 @@ func (c *Cache) store(f *fetch, e *entry) bool {
 		return false
 	}
 	next := cmp.Or(c.responses.peek(f.request.id), &resource{path: f.request.path}).with(e, &f.request, &f.selecting)
-	next.limitVariants(e, c.options.MaxBytes/maxShare)
+	next.limitVariants(e, c.responses.max/maxShare)
 	c.responses.set(f.request.id, next, f.request.client)
 	return true
 }

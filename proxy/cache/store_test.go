@@ -89,10 +89,10 @@ func TestFragmentationCountsAsStoredResponses(t *testing.T) {
 			t.Errorf("gaps of %d MiB: the full cache has %d MiB, want %d", gapsMiB, got, wantMiB)
 		}
 	}
-	f(48, 256)
-	f(100, 204)
-	f(1000, 32)
-	f(0, 256)
+	f(48, 224)
+	f(100, 172)
+	f(1000, 28)
+	f(0, 224)
 }
 
 func TestLargeResourcesAreNotStored(t *testing.T) {
