@@ -12,15 +12,12 @@ import (
 // idle connections need little memory.
 const maxOwnOutput = 4 << 10
 
-// smallFrame is the payload of a frame while no large buffer is free, as in nginx. With its header, a larger one would need two records of TLS.
-const smallFrame = 8 << 10
-
 //nolint:gochecknoglobals // a pool is shared by nature
 var (
 	// largeOutputs hold what may wait, one more frame, and headers. A slow client keeps two of them.
-	largeOutputs = membudget.Buffers{Size: maxQueued + 2*maxFrame, Max: 128} // 12 MiB
-	// smallOutputs hold one small frame and headers. A connection borrows one at most, and only if no large one is free.
-	smallOutputs = membudget.Buffers{Size: smallFrame + 1<<10, Max: math.MaxInt32}
+	largeOutputs = membudget.Buffers{Size: maxQueued + 2*maxFrame, Max: 64} // 6 MiB
+	// smallOutputs hold what fits into one record of TLS. A connection borrows one at most, and only if no large one is free.
+	smallOutputs = membudget.Buffers{Size: 16 << 10, Max: math.MaxInt32}
 )
 
 // outputBuffers is the memory for the output of a connection.
@@ -96,8 +93,9 @@ func (c *conn) growOutput(n int) int {
 		return n
 	}
 	if b.queued == nil {
-		if b.queued = largeOutputs.Get(); b.queued == nil && b.writing == nil {
-			b.queued, n = smallOutputs.Get(), min(n, smallFrame)
+		b.queued = largeOutputs.Get()
+		if room := smallOutputs.Size - len(c.output) - frameHeaderSize; b.queued == nil && b.writing == nil && room > 0 {
+			b.queued, n = smallOutputs.Get(), min(n, room)
 		}
 		if b.queued != nil {
 			c.output, b.spare = append((*b.queued)[:0], c.output...), c.output
