@@ -254,6 +254,7 @@ func TestQuickErrorHidesNoHang(t *testing.T) {
 		g.forward = func(r *fasthttp.Request, resp *fasthttp.Response) error {
 			if len(r.Header.Peek("Origin")) > 0 {
 				resp.SetStatusCode(400)
+				resp.Header.SetBytesV("Cache-Control", r.Header.Peek("Respond"))
 				return nil
 			}
 			return forward(r, resp)
@@ -262,6 +263,7 @@ func TestQuickErrorHidesNoHang(t *testing.T) {
 		time.Sleep(time.Second)
 		count(connectFrom(g, 2, 1, "Cookie", "slow"))
 		count(connectFrom(g, 1, 1, "Cookie", "bad", "Origin", "https://evil.example"))
+		count(connectFrom(g, 1, 1, "Cookie", "bad", "Origin", "https://evil.example", "Respond", "public, max-age=60"))
 		next := connectFrom(g, 3, 1, "Cookie", "slow")
 		if count(next); next[0].took > 0 {
 			t.Errorf("the next visitor waited %s", next[0].took)

@@ -24,7 +24,7 @@ type marks struct {
 	// cannot be stored would keep those of all others out.
 	storableUntil time.Time
 	failingUntil  time.Time  // until then, requests get a stale response at once
-	hangsFor      netip.Addr // the client of the last fetch that has failed slowly; nobody waits for its next one
+	hangsFor      netip.Addr // the client of the last fetch that has failed slowly; no other client waits for its fetches
 }
 
 // sharing says what to do because responses cannot be shared. It is zero while they can.
@@ -63,9 +63,8 @@ func (c *Cache) mark(req *requestInfo, change func(*resource)) {
 // markStored is called after the response of a fetch was stored.
 func (c *Cache) markStored(f *fetch, e *entry) {
 	c.mark(&f.request, func(r *resource) {
-		r.marks.sharing, r.marks.failingUntil = sharing{isUnshared: e.lifetime == 0}, time.Time{}
-		if r.marks.hangsFor == f.request.client {
-			r.marks.hangsFor = netip.Addr{}
+		if r.marks.sharing = (sharing{isUnshared: e.lifetime == 0}); !isError(e.status) { // a web server can send errors while its application hangs
+			r.marks.failingUntil = time.Time{}
 		}
 	})
 }
@@ -89,15 +88,18 @@ func (c *Cache) markUnshared(f *fetch, now time.Time) {
 		c.stopWaitingAfterError(f)
 		return
 	}
+	old := c.responses.peek(f.request.id).find(&f.request, &f.selecting)
+	isChanged := old != nil && outdatesPage(f.reason)
 	c.mark(&f.request, func(r *resource) {
-		isFirst := isUsedByOthers && (!r.marks.isChanged || r.marks.onlyFor == f.request.client)
-		r.marks.sharing = sharing{isUnshared: true, isChanged: true, forwardUntil: now.Add(forwardTime)}
-		if isFirst {
+		before := r.marks.sharing
+		r.marks.sharing = sharing{isUnshared: true, isChanged: isChanged, forwardUntil: now.Add(forwardTime)}
+		isSecond := !before.forwardUntil.IsZero() && before.onlyFor != f.request.client && (before.isChanged || !isChanged)
+		if isUsedByOthers && !isSecond {
 			r.marks.onlyFor = f.request.client
 			return
 		}
 		r.marks.failingUntil = time.Time{}
-		if old := r.find(&f.request, &f.selecting); old != nil && outdatesPage(f.reason) {
+		if isChanged {
 			r.variants = slices.DeleteFunc(slices.Clone(r.variants), func(e *entry) bool { return e == old })
 		}
 	})

@@ -174,7 +174,26 @@ func TestVisitorsWaitOnceForAHangingClient(t *testing.T) {
 			if count(append(attacker, visitor...)); visitor[0].took != want {
 				t.Errorf("round %d: the visitor waited %s, want %s", round, visitor[0].took, want)
 			}
+			count(connectFrom(g, 1, 1, "Cookie", "quick", "Origin", "https://evil.example"))
 			time.Sleep(time.Minute)
 		}
 	})
+}
+
+// The first client only gets a cookie, or has never had the page.
+func TestOtherResponsesDoNotHelpToRemoveAPage(t *testing.T) {
+	t.Parallel()
+	for _, other := range []string{"Respond: 200 OK|Set-Cookie: session=new", "Origin: https://other.example\nRespond: 302 Found"} {
+		synctest.Test(t, func(t *testing.T) {
+			g := obedient("max-age=5")
+			defer g.cache.Close()
+			for i, request := range []string{"GET", "GET\n" + other, "GET\nRespond: 302 Found"} {
+				sendFrom(t, g, byte(i), request)
+				time.Sleep(2 * time.Minute)
+			}
+			if outcome, _ := sendFrom(t, g, 9, "GET\nRespond: nothing"); outcome != cache.Stale {
+				t.Errorf("%q: got a %s, want the stale page", other, outcome)
+			}
+		})
+	}
 }

@@ -133,18 +133,27 @@ func (c *Cache) plan(req *Request) plan {
 		p.step, req.isNotWorthStoring = forwardItself, true
 	case marks.isUnshared, e != nil && e.lifetime == 0, req.mustNotWait: // the client needs an answer of its own
 		p.step, p.fetch = startFetch, c.newFetch(req, e, "", p.now)
-	case running != nil && c.open.hasTooMany(req.Client):
-		p.step, p.detail = forwardItself, reasonMemory
-	case running != nil:
-		c.open.add(req.Client, 1)
-		p.step, p.fetch = waitForFetch, running
-		running.clients++
-	case marks.hangsFor.IsValid() && marks.hangsFor == req.Client:
-		p.step, p.fetch = startFetch, c.newFetch(req, e, "", p.now)
 	default:
-		p.step, p.fetch = startFetch, c.newFetch(req, e, waitKey, p.now)
+		if running == nil && marks.hangsFor.IsValid() && marks.hangsFor == req.Client {
+			waitKey += "hangs" // only its own requests wait for it
+		}
+		c.joinOrStart(&p, req, waitKey)
 	}
 	return p
+}
+
+// joinOrStart plans to wait for a fetch, or to start one for which others can wait.
+func (c *Cache) joinOrStart(p *plan, req *Request, waitKey string) {
+	switch running := c.shared[waitKey]; {
+	case running == nil:
+		p.step, p.fetch = startFetch, c.newFetch(req, p.entry, waitKey, p.now)
+	case c.open.hasTooMany(req.Client):
+		p.step, p.detail = forwardItself, reasonMemory
+	default:
+		p.step, p.fetch = waitForFetch, running
+		running.clients++
+		c.open.add(req.Client, 1)
+	}
 }
 
 // retryKey returns the waitKey for the next request to a failing upstream, or "" if enough are running. Two clients can have one each. With a
