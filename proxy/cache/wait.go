@@ -108,8 +108,7 @@ func (c *Cache) plan(req *Request) plan {
 	}
 	e, waitKey, marks := selected.entry, selected.waitKey, c.marksFor(&req.requestInfo)
 	p, running := plan{now: time.Now(), entry: e, onlyIfCached: client.onlyIfCached}, c.shared[waitKey]
-	isFailing := req.IsUpstreamFailing || p.now.Before(marks.failingUntil) ||
-		running != nil && (running.isRetry || p.now.Sub(running.sentAt) > req.MaxWait) // the upstream can also hang in the middle of the body
+	isFailing := req.IsUpstreamFailing || p.now.Before(marks.failingUntil) || running.isFailing(p.now, req.MaxWait)
 	switch {
 	case e != nil && !c.canSend(e.body, req.Client):
 		p.step, p.detail = forwardItself, reasonMemory
@@ -140,6 +139,11 @@ func (c *Cache) plan(req *Request) plan {
 		c.joinOrStart(&p, req, waitKey)
 	}
 	return p
+}
+
+// isFailing reports whether a fetch follows a failure, or should have ended already. The upstream can also hang in the middle of a body. f can be nil.
+func (f *fetch) isFailing(now time.Time, timeout time.Duration) bool {
+	return f != nil && (f.isRetry || now.Sub(f.sentAt) > timeout)
 }
 
 // joinOrStart plans to wait for a fetch, or to start one for which others can wait.

@@ -5,6 +5,7 @@ package main
 import (
 	"cmp"
 	"fmt"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"strconv"
@@ -56,17 +57,22 @@ func measureCache(tb testing.TB, env *benchenv.Env) {
 	f("the same with 16 KiB", b.hitBesideNginx(16<<10), 1.1)
 	f("slowest of 20 purges on three nodes, ms", b.purge(), 100)
 	for _, mib := range []int{32, 64, 128, defaultCacheMiB} {
-		withURLs, withBodies := b.memory(mib, nil, duration())
+		withURLs, withBodies := b.memory(mib, nil, duration(), stallStream)
 		most := 1.5*float64(mib) + 60
 		f(fmt.Sprintf("most memory with a cache of %d MiB and invented URLs, MiB", mib), withURLs, most)
 		f("the same, and also 1,000 large bodies at once", withBodies, most)
 	}
 	cert := env.Certificate()
-	_, alone := b.memory(defaultCacheMiB, cert, 0)
+	_, alone := b.memory(defaultCacheMiB, cert, 0, stallStream)
 	f("the same cache with only the 1,000 bodies, over HTTP/2 with TLS and without a length", alone, 1.5*defaultCacheMiB+60)
-	_, both := b.memory(defaultCacheMiB, cert, duration())
+	_, both := b.memory(defaultCacheMiB, cert, duration(), stallStream)
 	f("the same, and also invented URLs", both, 1.5*defaultCacheMiB+60)
-	fmt.Printf("| 1,000 large bodies at once through a proxy of only Fiber, without a cache, MiB | %s | |\n", threeDigits(b.memoryOfFiber()))
+	_, both = b.memory(defaultCacheMiB, cert, duration(), stallSocket)
+	f("the same with clients that do not read their sockets", both, 1.5*defaultCacheMiB+60)
+	fmt.Printf("| 1,000 large bodies at once through a proxy of only Fiber, without a cache, MiB | %s | |\n", threeDigits(b.memoryOfFiber(upstream.URL)))
+	secure := httptest.NewTLSServer(b)
+	tb.Cleanup(secure.Close)
+	fmt.Printf("| the same from an upstream with TLS | %s | |\n", threeDigits(b.memoryOfFiber(secure.URL)))
 	f("p99 while the upstream hangs, after the first timeout, ms", b.hangingUpstream(), 10)
 }
 
@@ -154,7 +160,7 @@ func (b *cacheBench) purge() (slowest float64) {
 
 // memory returns the most memory of the process in MiB. With a certificate, it measures the most expensive downloads. It invents URLs for
 // 15 units of time before them, and for 5 while they are open.
-func (b *cacheBench) memory(cacheMiB int, cert *benchenv.Certificate, unit time.Duration) (withURLs, withBodies float64) {
+func (b *cacheBench) memory(cacheMiB int, cert *benchenv.Certificate, unit time.Duration, stall stall) (withURLs, withBodies float64) {
 	n := b.startNode(cacheMiB, time.Minute, "", cert)
 	defer n.Stop()
 	var urls atomic.Int64
@@ -165,7 +171,7 @@ func (b *cacheBench) memory(cacheMiB int, cert *benchenv.Certificate, unit time.
 	}
 	inventURLs(15 * unit)
 	withURLs = n.PeakMiB()
-	b.downloadAtOnce(large, func() { inventURLs(5 * unit) })
+	b.downloadAtOnce(large, stall, func() { inventURLs(5 * unit) })
 	return withURLs, n.PeakMiB()
 }
 
@@ -187,24 +193,23 @@ func (b *cacheBench) loadOverTLS(p *benchenv.Proxy, d time.Duration, path func()
 }
 
 // memoryOfFiber returns the most memory of a proxy without features, in MiB.
-func (b *cacheBench) memoryOfFiber() float64 {
+func (b *cacheBench) memoryOfFiber(upstreamURL string) float64 {
 	addr := b.env.Addr()
-	p := b.env.StartProxy(addr, b.env.Build("./tests/bench/proxies/plainfiber"), addr, b.env.Upstream)
+	p := b.env.StartProxy(addr, b.env.Build("./tests/bench/proxies/plainfiber"), addr, upstreamURL)
 	defer p.Stop()
-	b.downloadAtOnce("http://"+addr+"/large?", func() {})
+	b.downloadAtOnce("http://"+addr+"/large?", stallStream, func() {})
 	return p.PeakMiB()
 }
 
 // downloadAtOnce loads 1,000 large bodies, whose URLs begin with base. It calls meanwhile when all have begun, and none has ended.
-func (b *cacheBench) downloadAtOnce(base string, meanwhile func()) {
+func (b *cacheBench) downloadAtOnce(base string, stall stall, meanwhile func()) {
 	var begun, downloads sync.WaitGroup
 	mayRead := make(chan struct{})
 	defer downloads.Wait()
 	defer close(mayRead)
 	begun.Add(1000)
 	for i := range 1000 {
-		client := newClient(nil)
-		client.Transport.(*http.Transport).HTTP2 = &http.HTTP2Config{MaxReceiveBufferPerStream: 64 << 10} // or it would hold the whole body
+		client := stall(mayRead)
 		client.Transport = parallelClient{client.Transport, fmt.Sprintf("192.0.2.%d", i%250), &begun, mayRead}
 		downloads.Go(func() {
 			if err := get(client, fmt.Sprintf("%sbytes=%d&file=%d", base, largeBody, i), largeBody); err != nil {
@@ -214,6 +219,38 @@ func (b *cacheBench) downloadAtOnce(base string, meanwhile func()) {
 	}
 	begun.Wait()
 	meanwhile()
+}
+
+// stall returns a client that receives only the beginning of a body until mayRead is closed.
+type stall func(mayRead <-chan struct{}) *http.Client
+
+// stallStream is a client with a small window for HTTP/2. With a large one, it would hold the whole body.
+func stallStream(<-chan struct{}) *http.Client {
+	client := newClient(nil)
+	client.Transport.(*http.Transport).HTTP2 = &http.HTTP2Config{MaxReceiveBufferPerStream: 64 << 10}
+	return client
+}
+
+// stallSocket is a client with a large window on a slow link, such as a browser on a phone. Writes of the gateway block.
+func stallSocket(mayRead <-chan struct{}) *http.Client {
+	return newClient(func(c *net.TCPConn) net.Conn { return &stalledConn{Conn: c, mayRead: mayRead} })
+}
+
+type stalledConn struct {
+	net.Conn
+
+	mayRead  <-chan struct{}
+	received int // bytes
+}
+
+// Read implements [net.Conn].
+func (c *stalledConn) Read(p []byte) (int, error) {
+	if c.received > 100<<10 {
+		<-c.mayRead
+	}
+	n, err := c.Conn.Read(p)
+	c.received += n
+	return n, err
 }
 
 // parallelClient sends one request as a proxy does for a client. A single client would only get a part of the memory.
