@@ -8,7 +8,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/membudget"
 )
 
-// maxOwnOutput is how many bytes of output a connection keeps in a buffer of its own. For more, it borrows one until the output is written. So
+// maxOwnOutput is up to how many bytes of output a connection grows a buffer of its own. For more, it borrows one until the output is written. So
 // idle connections need little memory.
 const maxOwnOutput = 4 << 10
 
@@ -25,7 +25,7 @@ type outputBuffers struct {
 	spare       []byte  // the connection's own buffer that is not in use
 	queued      *[]byte // borrowed for the output; nil: that is in a buffer of the connection
 	writing     *[]byte // the same for the write in progress
-	isExhausted bool    // a stream waits for the end of a write, because it has found no buffer
+	isExhausted bool    // streams must wait for the end of a write, because no buffer has room for them
 }
 
 // The methods that append need the lock.
@@ -144,6 +144,8 @@ func (c *conn) writeOutput() {
 	frames, b := c.output, &c.buffers
 	c.output, b.spare = b.spare[:0], nil
 	b.writing, b.queued = b.queued, nil
+	// A stream that is woken and finds no buffer would lose its turn, see TestStreamsTakeTurnsWithOneLargeBuffer.
+	b.isExhausted = b.isExhausted || b.writing != nil && !largeOutputs.HasFree()
 	c.offerRoom()
 	c.mu.Unlock()
 	_, err := c.net.Write(frames)
@@ -187,7 +189,8 @@ func (c *conn) unlockAndFlush() {
 }
 
 // offerRoom wakes the first stream that waits for room in the output. That stream must wake the next one, by calling offerRoom or by causing
-// a flush. Waking all streams would waste CPU time, because one large body fills the output. The connection is locked.
+// a flush. Waking all streams would waste CPU time, because one large body fills the output. While the buffers are exhausted, the end of the
+// write calls it again. The connection is locked.
 func (c *conn) offerRoom() {
 	if len(c.output) < maxQueued && !c.buffers.isExhausted {
 		wake(c.roomAvailable)

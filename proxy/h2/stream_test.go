@@ -225,3 +225,29 @@ func TestSlowClientsShareFewLargeBuffers(t *testing.T) {
 		}
 	})
 }
+
+// delayedConn is a connection on which each write takes 10 ms.
+type delayedConn struct{ net.Conn }
+
+func (delayedConn) Write(b []byte) (int, error) {
+	time.Sleep(10 * time.Millisecond)
+	return len(b), nil
+}
+
+// It is not parallel, because it uses up the large buffers.
+func TestStreamsTakeTurnsWithOneLargeBuffer(t *testing.T) {
+	for range largeOutputs.Max - 1 {
+		defer largeOutputs.Put(largeOutputs.Get())
+	}
+	synctest.Test(t, func(t *testing.T) {
+		c := newConn(delayedConn{}, testLimits)
+		large, small := c.newStream(1), c.newStream(3)
+		c.sendWindow, large.sendWindow, small.sendWindow = 1<<30, 1<<30, 1<<30
+		go func() { _ = large.send(make([]byte, 16<<20), false, time.Minute) }() // it needs seconds
+		time.Sleep(105 * time.Millisecond)
+		if err := small.send(make([]byte, 20<<10), false, time.Second); err != nil {
+			t.Errorf("a small body beside a large one: %v", err)
+		}
+		time.Sleep(time.Minute)
+	})
+}
