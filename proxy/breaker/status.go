@@ -108,17 +108,23 @@ func (g *Group) statusLocked(s *backendState, now time.Time) Status {
 	return out
 }
 
-// IsOpen reports whether the breaker admits no requests except probes.
+// maxProbeDelay is how long a probe can be due until nothing is known about the backend any more.
+const maxProbeDelay = time.Minute
+
+// IsOpen reports whether the breaker admits no requests except probes. It is false after a time without requests, in which the backend may
+// have returned.
 func (b *Breaker) IsOpen() bool {
 	if b.AdmitsAll() {
 		return false
 	}
-	b.group.mu.Lock()
-	defer b.group.mu.Unlock()
-	if o := b.backend.override; o.isInForce(b.group.options.Now()) {
+	g := b.group
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	now := g.options.Now()
+	if o := b.backend.override; o.isInForce(now) {
 		return o.mode == ForceOpen
 	}
-	return b.state == Open || b.state == HalfOpen
+	return b.state == HalfOpen || b.state == Open && now.Sub(b.clusterProbeScheduleLocked(now).at) < maxProbeDelay
 }
 
 // RetryAt returns when the breaker admits the next request. It is zero unless the breaker is open.

@@ -143,6 +143,7 @@ func (c *Cache) AfterForward(req *Request, resp *fasthttp.Response, result Resul
 	now, stale := time.Now(), c.findStale(req)
 	switch {
 	case c.isFailure(err, status):
+		// A client with too many open requests gets the error. Otherwise, it could open any number while the upstream is down.
 		if stale != nil && stale.canReplaceError(now) && (len(stale.body.data) <= maxWhole || !c.open.hasTooMany(req.Client)) {
 			c.markFailing(&req.requestInfo, req.forwardedAt, now)
 			failed := result

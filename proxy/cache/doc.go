@@ -15,7 +15,8 @@
 //
 //   - An entry is a stored response. A variant is one of several entries for a URL, which differ in the request headers that Vary lists.
 //   - An entry is fresh until its lifetime is over, then it is stale. Only the upstream decides about the lifetime. It is never guessed.
-//   - A resource has the variants of a URL, and what else is known about it.
+//   - A page is an entry that is no error. An entry is popular if a second client has asked for it, and rare otherwise.
+//   - A resource has the variants of a URL, and marks: what the latest responses have shown about it.
 //   - A fetch is one request to the upstream, for which any number of clients can wait.
 //   - Shared responses are those that somebody else may get.
 //

@@ -40,7 +40,10 @@ type entry struct {
 }
 
 // storedBody is the body of an entry, and of those that replace it after a 304.
-type storedBody struct{ data []byte }
+type storedBody struct {
+	data []byte
+	tags []string // with which it has arrived
+}
 
 // noteRequest is called for each client that asks for the response, fresh or not.
 func (e *entry) noteRequest(client netip.Addr) {
@@ -68,6 +71,11 @@ func (e *entry) canRevalidateLater(now time.Time) bool { return -e.ttl(now) < e.
 
 // canReplaceError reports whether a stale response can be used because the upstream fails.
 func (e *entry) canReplaceError(now time.Time) bool { return -e.ttl(now) < e.staleIfError }
+
+// isAbandoned reports whether the response has been of no use for a minute, not even as a stale one, and nobody has renewed it.
+func (e *entry) isAbandoned(now time.Time) bool {
+	return -e.ttl(now) > max(e.staleIfError, e.staleWhileRevalidate)+time.Minute
+}
 
 // outranks reports whether e is a page that can still be used, and other is an error. One client may have caused that. e can be nil.
 func (e *entry) outranks(other *entry, now time.Time) bool {
@@ -180,7 +188,7 @@ func (e *entry) update(req *requestInfo, selecting *fasthttp.RequestHeader, conf
 		next = &entry{status: e.status, route: e.route, receivedAt: now}
 	}
 	next.setHeader(&merged)
-	tags := slices.Concat(e.tags, next.tags) // a 304 may lack some, but the body stays the same
+	tags := slices.Concat(e.body.tags, next.tags) // a 304 may lack some, but the body stays the same
 	slices.Sort(tags)
 	next.tags = slices.Compact(tags)
 	next.setBody(e.body)

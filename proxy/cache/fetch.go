@@ -114,7 +114,7 @@ func (c *Cache) receive(f *fetch, now time.Time) {
 	if e != nil && f.isAmbiguous(e.vary) {
 		e, f.reason = nil, reasonVary
 	}
-	if e != nil && (f.old.outranks(e, now) || c.responses.peek(f.request.id).variant(e.variant).outranks(e, now)) {
+	if e != nil && c.isOutranked(f, e, now) {
 		e, f.reason = nil, reasonStatus
 	}
 	limit := c.maxBody(f.request.policy)
@@ -137,11 +137,17 @@ func (c *Cache) receive(f *fetch, now time.Time) {
 		c.receiveBody(f, e, limit)
 	default:
 		e.setHeader(&f.header)
-		e.setBody(&storedBody{bytes.Clone(f.response.Body())})
+		e.setBody(&storedBody{bytes.Clone(f.response.Body()), e.tags})
 		f.complete = e
 		c.share(f, e)
 		c.publish(f)
 	}
+}
+
+// isOutranked reports whether the response of a fetch is an error that would replace a page. That can have been stored in the meantime.
+func (c *Cache) isOutranked(f *fetch, e *entry, now time.Time) bool {
+	r := c.responses.peek(f.request.id)
+	return isError(e.status) && (f.old.outranks(e, now) || r.variant(e.variant).outranks(e, now) || r.find(&f.request, &f.selecting).outranks(e, now))
 }
 
 // refuse passes a response that is not stored to the first client. The others ask the upstream themselves.
@@ -198,7 +204,7 @@ func (c *Cache) receiveBody(f *fetch, e *entry, limit int) {
 		if cap(data) > len(data)+len(data)/4+bytes.MinRead {
 			data = bytes.Clone(data)
 		}
-		e.setBody(&storedBody{data})
+		e.setBody(&storedBody{data, e.tags})
 		c.share(f, e)
 	}
 	c.end(f)

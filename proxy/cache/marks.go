@@ -5,6 +5,8 @@ import (
 	"net/netip"
 	"slices"
 	"time"
+
+	"github.com/valyala/fasthttp"
 )
 
 const (
@@ -23,14 +25,21 @@ type marks struct {
 	// storableUntil overrules forwardUntil, because a forwarded response could have been stored. Otherwise, a client whose own responses
 	// cannot be stored would keep those of all others out.
 	storableUntil time.Time
-	failingUntil  time.Time  // until then, requests get a stale response at once
-	hangsFor      netip.Addr // the client of the last fetch that has failed slowly; no other client waits for its fetches
+	failingUntil  time.Time // until then, requests get a stale response at once
+	// changedFor is the first client that has got another response instead of a stored page. After the second one, isChanged is set. Then
+	// stored pages are only used while the upstream fails.
+	changedFor netip.Addr
+	isChanged  bool
+	hangsFor   netip.Addr // the client of the last fetch that has failed slowly; others do not join the fetches that it waits for
+}
+
+func (m *marks) isChangedFor(client netip.Addr) bool {
+	return m.isChanged || client.IsValid() && m.changedFor == client
 }
 
 // sharing says what to do because responses cannot be shared. It is zero while they can.
 type sharing struct {
 	isUnshared   bool       // the last one was of no use to others, so requests do not wait for each other
-	isChanged    bool       // the upstream does not send the stored page any more, so that can only replace errors
 	forwardUntil time.Time  // until then, requests are forwarded, which is cheaper than a fetch that stores nothing
 	onlyFor      netip.Addr // the one client for which all this holds, see [Cache.markUnshared]; invalid: it holds for all
 }
@@ -63,7 +72,8 @@ func (c *Cache) mark(req *requestInfo, change func(*resource)) {
 // markStored is called after the response of a fetch was stored.
 func (c *Cache) markStored(f *fetch, e *entry) {
 	c.mark(&f.request, func(r *resource) {
-		if r.marks.sharing = (sharing{isUnshared: e.lifetime == 0}); !isError(e.status) { // a web server can send errors while its application hangs
+		r.marks.sharing, r.marks.changedFor, r.marks.isChanged = sharing{isUnshared: e.lifetime == 0}, netip.Addr{}, false
+		if !isError(e.status) { // a web server can send errors while its application hangs
 			r.marks.failingUntil = time.Time{}
 		}
 	})
@@ -88,27 +98,39 @@ func (c *Cache) markUnshared(f *fetch, now time.Time) {
 		c.stopWaitingAfterError(f)
 		return
 	}
-	old := c.responses.peek(f.request.id).find(&f.request, &f.selecting)
-	isChanged := old != nil && outdatesPage(f.reason)
+	client := f.request.client
+	isEnough := !isUsedByOthers || !client.IsValid() // an invalid address stands for many clients
 	c.mark(&f.request, func(r *resource) {
-		before := r.marks.sharing
-		r.marks.sharing = sharing{isUnshared: true, isChanged: isChanged, forwardUntil: now.Add(forwardTime)}
-		isSecond := !before.forwardUntil.IsZero() && before.onlyFor != f.request.client && (before.isChanged || !isChanged)
-		if isUsedByOthers && !isSecond {
-			r.marks.onlyFor = f.request.client
+		// forwardUntil stays set until a response is stored, so it tells whether another client has had such a response since then.
+		isSecond := !r.marks.forwardUntil.IsZero() && r.marks.onlyFor != client
+		if r.marks.sharing = (sharing{isUnshared: true, forwardUntil: now.Add(forwardTime)}); isEnough || isSecond {
+			r.marks.failingUntil = time.Time{}
+		} else {
+			r.marks.onlyFor = client
+		}
+	})
+	if old := c.responses.peek(f.request.id).find(&f.request, &f.selecting); old != nil && f.outdates(old) {
+		c.markChanged(&f.request, old, isEnough)
+	}
+}
+
+// markChanged removes a page if one client isEnough, or if another one has found a changed page before.
+func (c *Cache) markChanged(req *requestInfo, page *entry, isEnough bool) {
+	c.mark(req, func(r *resource) {
+		if m := &r.marks; !isEnough && !m.isChanged && (!m.changedFor.IsValid() || m.changedFor == req.client) {
+			m.changedFor = req.client
 			return
 		}
-		r.marks.failingUntil = time.Time{}
-		if isChanged {
-			r.variants = slices.DeleteFunc(slices.Clone(r.variants), func(e *entry) bool { return e == old })
-		}
+		r.marks.isChanged = true
+		r.variants = slices.DeleteFunc(slices.Clone(r.variants), func(e *entry) bool { return e == page })
 	})
 }
 
-// outdatesPage reports whether a response that is not stored for this reason shows that the stored one is outdated. A cookie does not: many
-// applications start a session for each visitor who has none.
-func outdatesPage(reason string) bool {
-	return reason != reasonVary && reason != reasonStream && reason != reasonSetCookie
+// outdates reports whether a response that is not stored shows that a page has changed. A cookie alone does not: many applications start a
+// session for each visitor who has none.
+func (f *fetch) outdates(page *entry) bool {
+	hasOtherStatus := f.status != page.status && f.status != fasthttp.StatusNotModified
+	return hasOtherStatus || f.reason != reasonVary && f.reason != reasonStream && f.reason != reasonSetCookie
 }
 
 // hasPage reports whether the URL has a matching response that requests like this one can get, with any headers.
@@ -153,7 +175,7 @@ func (c *Cache) noteFailure(f *fetch, now time.Time) {
 // response comes too late for it. The next clients get one at once, also after a quick failure.
 func (c *Cache) noteBrokenBody(f *fetch, e *entry, err error) {
 	if e.lifetime == 0 {
-		c.forwardOthers(f, time.Time{}) // no longer; otherwise a client could keep the page out by disconnecting
+		c.forwardOthers(f, time.Time{}) // ends the forwarding, or a client could keep the page out by disconnecting
 	}
 	if f.old != nil && !errors.Is(err, errTooLarge) && !c.isAborted(f) && c.isFailure(err, 0) {
 		c.mark(&f.request, func(r *resource) { r.marks.failingUntil = time.Now().Add(forwardTime) })

@@ -39,7 +39,7 @@ func TestTwoClientsRemoveAPage(t *testing.T) {
 			}
 		})
 	}
-	for _, response := range []string{"302 Found", "404 Not Found", "200 OK|Cache-Control: private"} {
+	for _, response := range []string{"302 Found", "404 Not Found", "200 OK|Cache-Control: private", "301 Moved|Set-Cookie: a=b"} {
 		f(response, []byte{2, 2, 2}, true)
 		f(response, []byte{2, 3}, false)
 		f(response, []byte{1}, false) // nobody else has used the page
@@ -196,4 +196,89 @@ func TestOtherResponsesDoNotHelpToRemoveAPage(t *testing.T) {
 			}
 		})
 	}
+}
+
+// The upstream has dropped a header from its Vary, and nobody asks for the first variant again.
+func TestOldVariantDoesNotEndWaiting(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g := obedient("max-age=60")
+		defer g.cache.Close()
+		forward := g.forward
+		g.forward = func(r *fasthttp.Request, resp *fasthttp.Response) error {
+			time.Sleep(time.Second)
+			return forward(r, resp)
+		}
+		sendFrom(t, g, 1, "GET\nUser-Agent: once\nRespond: 200 OK|Cache-Control: max-age=60|Vary: User-Agent")
+		sendFrom(t, g, 1, "GET")
+		time.Sleep(time.Minute)
+		if n := count(append(connectMany(g, 1, "User-Agent", "a"), connect(g, "User-Agent", "b"))); n[cache.Collapsed] != 1 {
+			t.Errorf("got %v, want one request for both", n)
+		}
+	})
+}
+
+// Between the visitors, a client asks for a variant that was never stored.
+func TestOtherResponsesDoNotKeepADeletedPage(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g := obedient("max-age=60, stale-while-revalidate=3000")
+		defer g.cache.Close()
+		sendFrom(t, g, 1, "GET")
+		for i, want := range []int{200, 200, 404} {
+			time.Sleep(2 * time.Minute)
+			if _, resp := sendFrom(t, g, byte(2+i), "GET\nRespond: 404 Not Found"); resp.StatusCode() != want {
+				t.Errorf("visitor %d got status %d, want %d", i, resp.StatusCode(), want)
+			}
+			sendFrom(t, g, 9, "GET\nOrigin: https://other.example\nRespond: 404 Not Found")
+		}
+	})
+}
+
+func TestAbandonedVariantHidesNoPage(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g := obedient("max-age=60")
+		defer g.cache.Close()
+		sendFrom(t, g, 1, "GET")
+		time.Sleep(2 * time.Hour)
+		sendFrom(t, g, 2, "GET\nAccept-Encoding: gzip") // the body is not compressed, so it is for all
+		if outcome, _ := sendFrom(t, g, 1, "GET"); outcome != cache.Hit {
+			t.Errorf("got a %s, want a hit", outcome)
+		}
+	})
+}
+
+// The page was stored while the request for the error was running.
+func TestLateErrorReplacesNoPage(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g := obedient("public, max-age=600|Vary: Accept-Language")
+		defer g.cache.Close()
+		forward := g.forward
+		g.forward = func(r *fasthttp.Request, resp *fasthttp.Response) error {
+			time.Sleep(time.Duration(len(r.Header.Peek("Cookie"))) * time.Second)
+			return forward(r, resp)
+		}
+		attacker := connectFrom(g, 1, 1, "Cookie", "slow", "Respond", "400 Bad Request|Cache-Control: public, max-age=600")
+		sendFrom(t, g, 2, "GET")
+		count(attacker)
+		if _, resp := sendFrom(t, g, 2, "GET"); resp.StatusCode() != 200 {
+			t.Errorf("the visitor got status %d", resp.StatusCode())
+		}
+	})
+}
+
+func TestInventedURLsDoNotDisplacePagesOfUsers(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g := obedient("public, max-age=600|Vary: Authorization")
+		defer g.cache.Close()
+		for i := range 1000 {
+			if outcome, _ := sendFrom(t, g, byte(i%2), fmt.Sprint("GET /me\nAuthorization: ", i%2)); i > 1 && outcome != cache.Hit {
+				t.Fatalf("request %d is a %s, want a hit", i, outcome)
+			}
+			sendFrom(t, g, 9, fmt.Sprint("GET /invented/", i))
+		}
+	})
 }

@@ -21,8 +21,8 @@ const (
 	repeatTime = 5 * time.Minute
 	// maxPurges limits what the nodes tell each other. If there are more, one purge of everything replaces them.
 	maxPurges = 256
-	// maxForgotten is of how many older purges a node remembers the ID. That is more than the nodes can repeat.
-	maxForgotten = 4 * maxPurges
+	// maxOldIDs is how many IDs of older purges a node keeps. That is more than the nodes can repeat.
+	maxOldIDs = 4 * maxPurges
 	// maxSelector limits the path or tag of a purge, in bytes.
 	maxSelector = 512
 )
@@ -101,43 +101,55 @@ type KnownPurge struct {
 	AgeS int64 `json:"age_s,omitempty"`
 
 	learnedAt time.Time
+	wasMissed bool // this node has only learned of it from message.Earlier
 }
+
+// ageS returns how old the purge is now, in seconds.
+func (p KnownPurge) ageS() int64 { return max(p.AgeS, 0) + int64(time.Since(p.learnedAt)/time.Second) }
 
 // purgeList has the purges of the last ten minutes. Others repeat one for five minutes, so it can arrive late.
 type purgeList struct {
 	known     []KnownPurge
-	forgotten []KnownPurge // those before, the oldest first; without what they select
-	applied   int          // since the start
-	startedAt time.Time    // of the cache; it never changes
-	syncedAt  time.Time    // when another node has last sent something
+	oldIDs    []string   // of those before, the oldest first
+	earlier   KnownPurge // the latest of those; its ID is empty if there is none
+	applied   int        // since the start
+	startedAt time.Time  // of the cache; it never changes
+	syncedAt  time.Time  // when another node has last sent something
 }
 
 // add returns false if the purge is known. If there are too many, it returns one that removes everything.
 func (l *purgeList) add(p KnownPurge, now time.Time) (KnownPurge, bool) {
-	isSame := func(other KnownPurge) bool { return other.ID == p.ID }
-	if slices.ContainsFunc(l.known, isSame) || slices.ContainsFunc(l.forgotten, isSame) {
+	if l.knows(p.ID) {
 		return p, false
 	}
 	p.learnedAt = now
 	l.applied++
 	l.known = append(l.known, p)
-	for now.Sub(l.known[0].learnedAt) > 2*repeatTime {
-		l.forgetOldest()
+	for ; now.Sub(l.known[0].learnedAt) > 2*repeatTime; l.known = l.known[1:] {
+		l.forget(l.known[0])
 	}
 	if len(l.known) > maxPurges {
-		for len(l.known) > 0 {
-			l.forgetOldest()
+		for _, replaced := range l.known {
+			l.rememberID(replaced.ID)
 		}
 		p = KnownPurge{Purge: Purge{All: true}, ID: rand.Text(), By: p.By, learnedAt: now}
-		l.known = append(l.known, p)
+		l.known = append(l.known[:0], p)
 	}
 	return p, true
 }
 
-func (l *purgeList) forgetOldest() {
-	oldest := l.known[0]
-	oldest.Purge, l.known = Purge{}, l.known[1:]
-	l.forgotten = append(l.forgotten[max(len(l.forgotten)+1-maxForgotten, 0):], oldest)
+func (l *purgeList) knows(id string) bool {
+	return slices.Contains(l.oldIDs, id) || slices.ContainsFunc(l.known, func(p KnownPurge) bool { return p.ID == id })
+}
+
+func (l *purgeList) forget(p KnownPurge) {
+	if l.rememberID(p.ID); l.earlier.ID == "" || p.ageS() <= l.earlier.ageS() {
+		l.earlier = p
+	}
+}
+
+func (l *purgeList) rememberID(id string) {
+	l.oldIDs = append(l.oldIDs[max(len(l.oldIDs)+1-maxOldIDs, 0):], id)
 }
 
 // removed reports whether a response was purged after its request was sent.
@@ -187,10 +199,11 @@ func (c *Cache) purge(p KnownPurge) (removed int) {
 // message is what the nodes send each other.
 type message struct {
 	Purges []KnownPurge `json:"purges,omitempty"`
-	// Earlier is the latest purge that is not repeated any more, without what it selects. A node that does not know it may have missed others too.
-	Earlier  *KnownPurge `json:"earlier,omitempty"`
-	Changed  []urlID     `json:"changed,omitempty"`   // URLs to which somebody has sent a POST or the like
-	ChangeID uint64      `json:"change_id,omitempty"` // random, so that each node applies Changed once
+	// Earlier has purges that are not repeated any more, without what they select: the latest one, and those that the sender has just found to
+	// have missed. A node that does not know one was cut off, and may have missed others too.
+	Earlier  []KnownPurge `json:"earlier,omitempty"`
+	Changed  []urlID      `json:"changed,omitempty"`   // URLs to which somebody has sent a POST or the like
+	ChangeID uint64       `json:"change_id,omitempty"` // random, so that each node applies Changed once
 }
 
 // SetBroadcast sets the function that sends a message to all nodes, which pass it to Merge. Call it before the first request.
@@ -213,14 +226,21 @@ func (c *Cache) MarshalBinary() ([]byte, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	var m message
-	for _, p := range slices.Concat(c.purges.forgotten, c.purges.known) {
-		p.AgeS = max(p.AgeS, 0) + int64(time.Since(p.learnedAt)/time.Second)
-		switch isRecent := p.AgeS < int64(repeatTime/time.Second); {
-		case isRecent && p.Purge != Purge{}:
+	addEarlier := func(p KnownPurge) { m.Earlier = append(m.Earlier, KnownPurge{ID: p.ID, By: p.By, AgeS: p.ageS()}) }
+	latest := c.purges.earlier
+	for _, p := range c.purges.known {
+		switch {
+		case seconds(p.ageS()) < repeatTime:
+			p.AgeS = p.ageS()
 			m.Purges = append(m.Purges, p)
-		case !isRecent && (m.Earlier == nil || p.AgeS <= m.Earlier.AgeS):
-			m.Earlier = &KnownPurge{ID: p.ID, By: p.By, AgeS: p.AgeS}
+		case p.wasMissed && time.Since(p.learnedAt) < repeatTime:
+			addEarlier(p)
+		case latest.ID == "" || p.ageS() <= latest.ageS():
+			latest = p
 		}
+	}
+	if latest.ID != "" {
+		addEarlier(latest)
 	}
 	return json.Marshal(m)
 }
@@ -231,13 +251,14 @@ func (c *Cache) Merge(text []byte) error {
 	if err := json.Unmarshal(text, &m); err != nil {
 		return fmt.Errorf("cannot decode the message of another cache: %w", err)
 	}
-	if len(m.Purges) > maxPurges || len(m.Changed) > maxChanged {
+	if len(m.Purges)+len(m.Earlier) > maxPurges+1 || len(m.Changed) > maxChanged {
 		return errors.New("the message of another cache is too long")
 	}
 	c.clearAfterIsolation()
-	if p := m.Earlier; p != nil && seconds(p.AgeS) < time.Since(c.purges.startedAt) {
-		// This node may have been cut off together with others. Those that know the ID ignore this purge when it is repeated.
-		m.Purges = append(m.Purges, KnownPurge{Purge: Purge{All: true}, ID: p.ID, By: p.By})
+	for _, p := range m.Earlier {
+		if p.ID != "" && len(p.ID+p.By) <= maxSelector {
+			c.mergeEarlier(KnownPurge{Purge: Purge{All: true}, ID: p.ID, By: p.By, AgeS: p.AgeS, learnedAt: time.Now(), wasMissed: true})
+		}
 	}
 	for _, p := range m.Purges {
 		if p.Check() == nil && p.ID != "" && len(p.ID+p.By) <= maxSelector {
@@ -250,6 +271,19 @@ func (c *Cache) Merge(text []byte) error {
 		}
 	}
 	return nil
+}
+
+// mergeEarlier removes everything if this node has missed an earlier purge. A node that has started after it only passes it on to others.
+func (c *Cache) mergeEarlier(p KnownPurge) {
+	if seconds(p.AgeS) < time.Since(c.purges.startedAt) {
+		c.purge(p)
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.purges.knows(p.ID) {
+		c.purges.forget(p)
+	}
 }
 
 // clearAfterIsolation removes everything if this node was alone for so long that it may have missed a purge. The other nodes keep their responses.

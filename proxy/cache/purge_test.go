@@ -347,7 +347,7 @@ func TestPurgeIsRepeatedForFiveMinutesInAll(t *testing.T) {
 	})
 }
 
-// Two nodes still hear from each other, so neither is alone.
+// Two nodes still hear from each other, so neither is alone. They learn of the purge from a node that has started after it.
 func TestNodesThatWereCutOffTogetherLearnOfAPurge(t *testing.T) {
 	t.Parallel()
 	for _, minutes := range []int{6, 60} {
@@ -369,7 +369,7 @@ func TestNodesThatWereCutOffTogetherLearnOfAPurge(t *testing.T) {
 				_, _, _ = send(t, g, "GET /items/1")
 				defer g.cache.Close()
 			}
-			for _, pair := range [][2]*gateway{{a, c}, {c, d}, {d, a}, {d, b}, {a, young}} {
+			for _, pair := range [][2]*gateway{{a, young}, {young, c}, {c, d}, {d, a}, {d, b}, {d, young}} {
 				fullSync(t, pair[0], pair[1])
 			}
 			for i, g := range nodes {

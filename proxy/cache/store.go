@@ -4,6 +4,7 @@ import (
 	"container/list"
 	"crypto/sha256"
 	"net/netip"
+	"slices"
 	"sync"
 )
 
@@ -18,7 +19,7 @@ func newURLID(key []byte) urlID {
 // resource is what the cache knows about one URL. It is replaced, never modified.
 type resource struct {
 	path     string
-	variants []*entry // the oldest first
+	variants []*entry // in the order of precedence, see [resource.find]
 	marks    marks
 }
 
@@ -97,6 +98,9 @@ func (s *store) get(id urlID, client netip.Addr) *resource {
 		return nil
 	}
 	it := e.Value.(*item)
+	if it.rare != nil && slices.ContainsFunc(it.resource.variants, func(v *entry) bool { return v.client == client && !v.isPopular.Load() }) {
+		s.segments[usedOnce].recent.MoveToFront(it.rare) // probably a page for one user
+	}
 	to := usedAgain
 	if client != it.client {
 		to = usedBySeveral
@@ -127,7 +131,7 @@ func (s *store) set(id urlID, r *resource, client netip.Addr) {
 	}
 }
 
-// maxShare is the part of the memory that one resource can have, and that all bodies can need while they are received: an eighth.
+// maxShare is the part of the store that one resource can have, and the part of the whole cache for bodies that are being received: an eighth.
 const maxShare = 8
 
 func (s *store) add(it *item, to int) {

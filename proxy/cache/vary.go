@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/valyala/fasthttp"
 )
@@ -12,24 +13,28 @@ import (
 // maxVariants limits the responses to one URL that differ in the headers of Vary.
 const maxVariants = 16
 
-// find returns the stored response for a request, fresh or not, or nil. If several fit, it is the oldest one. The others were sent for requests
-// with other headers, and may only fit because they lack the Vary of the page. Otherwise, one client could hide a page, see TestNobodyHidesAPage.
-func (r *resource) find(req *requestInfo, h *fasthttp.RequestHeader) *entry {
+// find returns the stored response for a request, fresh or not, or nil. If several fit, it is the first one that is not abandoned. The later ones
+// were sent for requests with other headers, and may only fit because they lack the Vary of the page. So one client cannot hide a page with
+// such a response, see TestNobodyHidesAPage.
+func (r *resource) find(req *requestInfo, h *fasthttp.RequestHeader) (found *entry) {
 	if r == nil {
 		return nil
 	}
 	var stack [256]byte
 	var vary []string
 	var variant []byte
-	for _, e := range r.variants {
+	for i, e := range r.variants {
 		if variant == nil || !slices.Equal(vary, e.vary) {
 			vary, variant = e.vary, req.appendVariant(stack[:0], e.vary, h)
 		}
-		if string(variant) == e.variant && (e.isShared || !req.hasCredentials) {
-			return e
+		if string(variant) != e.variant || req.hasCredentials && !e.isShared {
+			continue
+		}
+		if found = e; i == len(r.variants)-1 || !e.isAbandoned(time.Now()) {
+			break
 		}
 	}
-	return nil
+	return found
 }
 
 // fits reports whether a request can get the response.
@@ -37,8 +42,10 @@ func (e *entry) fits(req *requestInfo, h *fasthttp.RequestHeader) bool {
 	return (&resource{variants: []*entry{e}}).find(req, h) != nil
 }
 
-// with returns the resource after a new response to a request. That replaces its own variant, and all others that the request could get. If it
-// has a longer Vary than one of those, it only comes before it, because other clients still need that one.
+// with returns the resource after a new response to a request. The response takes the place of the same variant, or else comes last. Other
+// responses that the request could get would hide it. So they are removed, or it comes before them if it only adds names to their Vary.
+//
+// Example: the request could get a page with "Vary: A". A response with "Vary: B" removes that. One with "Vary: A, B" comes before it.
 func (r *resource) with(e *entry, req *requestInfo, h *fasthttp.RequestHeader) *resource {
 	next := &resource{path: r.path, marks: r.marks}
 	addOnce := func() {
@@ -55,13 +62,17 @@ func (r *resource) with(e *entry, req *requestInfo, h *fasthttp.RequestHeader) *
 			addOnce()
 		case !old.fits(req, h):
 			next.variants = append(next.variants, old)
-		case !slices.ContainsFunc(old.vary, func(name string) bool { return !slices.Contains(e.vary, name) }):
+		case containsAll(e.vary, old.vary):
 			addOnce()
 			next.variants = append(next.variants, old)
 		}
 	}
 	addOnce()
 	return next
+}
+
+func containsAll(names, wanted []string) bool {
+	return !slices.ContainsFunc(wanted, func(name string) bool { return !slices.Contains(names, name) })
 }
 
 // popular returns the resource without the variants that only one client has used.
@@ -93,7 +104,7 @@ func (r *resource) limitVariants(added *entry, maxBytes int) {
 		least := candidates[0]
 		for _, e := range candidates {
 			if e.uses.Load() < least.uses.Load() {
-				least = e // of equal ones, the oldest
+				least = e // of equal ones, the first
 			}
 		}
 		r.variants = slices.DeleteFunc(r.variants, func(e *entry) bool { return e == least })

@@ -92,7 +92,8 @@ type selection struct {
 }
 
 func (r *Request) selectIn(stored *resource) selection {
-	return selection{stored, stored.find(&r.requestInfo, &r.HTTP.Header), r.waitKey(stored)}
+	e := stored.find(&r.requestInfo, &r.HTTP.Header)
+	return selection{stored, e, r.waitKey(stored, e)}
 }
 
 // plan decides what to do. It looks at the stored responses and at the fetches in one step, so that one of them has the response of a fetch that
@@ -120,7 +121,7 @@ func (c *Cache) plan(req *Request) plan {
 			p.fetch = c.newFetch(req, e, key, p.now)
 			p.fetch.isRetry, p.fetch.isAbandoned = true, true // no client reads its body
 		}
-	case e != nil && e.canRevalidateLater(p.now) && !marks.isChanged:
+	case e != nil && e.canRevalidateLater(p.now) && !marks.isChangedFor(req.Client):
 		p.step, p.detail = renewLater, detailRevalidating
 		if running == nil {
 			p.fetch = c.newFetch(req, e, waitKey, p.now)
@@ -134,7 +135,7 @@ func (c *Cache) plan(req *Request) plan {
 		p.step, p.fetch = startFetch, c.newFetch(req, e, "", p.now)
 	default:
 		if running == nil && marks.hangsFor.IsValid() && marks.hangsFor == req.Client {
-			waitKey += "hangs" // only its own requests wait for it
+			waitKey += "hangs" // others have the usual key, so they do not join this fetch
 		}
 		c.joinOrStart(&p, req, waitKey)
 	}
@@ -190,10 +191,13 @@ func (c *Cache) newFetch(req *Request, old *entry, waitKey string, now time.Time
 }
 
 // waitKey is equal for requests that can wait for each other. If responses to the URL are known, it includes the headers that select a variant.
-func (r *Request) waitKey(stored *resource) string {
+// e is the one that the request has found, or nil.
+func (r *Request) waitKey(stored *resource, e *entry) string {
 	vary := r.Policy.Vary
-	if stored != nil && len(stored.variants) > 0 {
-		vary = stored.variants[0].vary
+	if e != nil {
+		vary = e.vary
+	} else if stored != nil && len(stored.variants) > 0 {
+		vary = stored.variants[len(stored.variants)-1].vary
 	}
 	id := r.markID()
 	return string(r.appendVariant(id[:], vary, &r.HTTP.Header))
