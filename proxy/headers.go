@@ -253,7 +253,7 @@ func (ex *Exchange) ownedHeader(key []byte) string {
 	return ""
 }
 
-// isAlias detects confusable names: many servers treat -, _ and . in header names as equal.
+// isAlias detects confusable names: many servers treat -, _ and other special characters in header names as equal.
 func (u *Upstream) isAlias(key []byte, ex *Exchange) bool {
 	if !httptoken.MayBeAlias(key) {
 		return false

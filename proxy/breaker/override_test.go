@@ -48,3 +48,33 @@ func TestReplacedOverrideDoesNotReturn(t *testing.T) {
 		}
 	}
 }
+
+func TestIsOpen(t *testing.T) {
+	t.Parallel()
+	now := time.Unix(1_000_000, 0)
+	g := NewGroup(Options{Self: "a", Now: func() time.Time { return now }, Members: func() []string { return []string{"a"} }})
+	b := g.Add(Backend{Name: backend, Config: testConfig()})
+	f := func(name string, want bool) {
+		t.Helper()
+		if b.IsOpen() != want {
+			t.Errorf("%s: got %t, want %t", name, !want, want)
+		}
+	}
+	f("at the start", false)
+	for ticket, ok := b.Admit(); ok; ticket, ok = b.Admit() {
+		b.Done(ticket, Failure)
+	}
+	f("after failures", true)
+	now = b.RetryAt().Add(time.Second)
+	f("a probe is due", true)
+	now = now.Add(maxProbeDelay)
+	f("no request has come since then", false)
+	b.Admit()
+	f("during the probe", true)
+	for _, mode := range []Mode{ForceClosed, ForceOpen} {
+		if err := g.Override(backend, mode, time.Minute); err != nil {
+			t.Fatal(err)
+		}
+		f("with an override", mode == ForceOpen)
+	}
+}

@@ -108,7 +108,7 @@ func (g *Group) statusLocked(s *backendState, now time.Time) Status {
 	return out
 }
 
-// maxProbeDelay is how long a probe can be due until nothing is known about the backend any more.
+// maxProbeDelay is for how long [Breaker.IsOpen] stays true while a probe is due, but no request comes.
 const maxProbeDelay = time.Minute
 
 // IsOpen reports whether the breaker admits no requests except probes. It is false after a time without requests, in which the backend may

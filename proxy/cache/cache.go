@@ -221,7 +221,7 @@ func (c *Cache) store(f *fetch, e *entry) bool {
 	if f.isOutdated || c.purges.removed(f.request.path, e.tags, f.sentAt) {
 		return false
 	}
-	next := cmp.Or(c.responses.peek(f.request.id), &resource{path: f.request.path}).with(e, &f.request, &f.selecting)
+	next := cmp.Or(c.responses.peek(f.request.id), &resource{path: f.request.path}).withResponse(e, &f.request, &f.selecting)
 	next.limitVariants(e, c.responses.max/maxShare)
 	c.responses.set(f.request.id, next, f.request.client)
 	return true

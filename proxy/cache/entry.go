@@ -42,7 +42,7 @@ type entry struct {
 // storedBody is the body of an entry, and of those that replace it after a 304.
 type storedBody struct {
 	data []byte
-	tags []string // with which it has arrived
+	tags []string // of the response that had this body
 }
 
 // noteRequest is called for each client that asks for the response, fresh or not.
@@ -72,8 +72,8 @@ func (e *entry) canRevalidateLater(now time.Time) bool { return -e.ttl(now) < e.
 // canReplaceError reports whether a stale response can be used because the upstream fails.
 func (e *entry) canReplaceError(now time.Time) bool { return -e.ttl(now) < e.staleIfError }
 
-// isAbandoned reports whether the response has been of no use for a minute, not even as a stale one, and nobody has renewed it.
-func (e *entry) isAbandoned(now time.Time) bool {
+// isObsolete reports whether the response has been too old for any use, also as a stale one, for more than a minute.
+func (e *entry) isObsolete(now time.Time) bool {
 	return -e.ttl(now) > max(e.staleIfError, e.staleWhileRevalidate)+time.Minute
 }
 

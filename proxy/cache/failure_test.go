@@ -194,15 +194,9 @@ func TestEndlessStreamsLeaveMemoryForPages(t *testing.T) {
 func TestVisitorsTryTogetherAfterTheErrorStatusOfOneClient(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		var requests atomic.Int32
 		g := obedient("max-age=60")
 		defer g.cache.Close()
-		forward := g.forward
-		g.forward = func(r *fasthttp.Request, resp *fasthttp.Response) error {
-			requests.Add(1)
-			time.Sleep(time.Second)
-			return forward(r, resp)
-		}
+		requests := delayUpstream(g)
 		count(connectFrom(g, 2, 1))
 		time.Sleep(time.Minute)
 		connectFrom(g, 1, 1, "Respond", "400 Bad Request")

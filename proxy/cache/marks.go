@@ -99,25 +99,25 @@ func (c *Cache) markUnshared(f *fetch, now time.Time) {
 		return
 	}
 	client := f.request.client
-	isEnough := !isUsedByOthers || !client.IsValid() // an invalid address stands for many clients
+	oneIsEnough := !isUsedByOthers || !client.IsValid() // an invalid address stands for many clients
 	c.mark(&f.request, func(r *resource) {
-		// forwardUntil stays set until a response is stored, so it tells whether another client has had such a response since then.
+		// forwardUntil stays set until a response is stored, so it shows that such a response has come before this one.
 		isSecond := !r.marks.forwardUntil.IsZero() && r.marks.onlyFor != client
-		if r.marks.sharing = (sharing{isUnshared: true, forwardUntil: now.Add(forwardTime)}); isEnough || isSecond {
+		if r.marks.sharing = (sharing{isUnshared: true, forwardUntil: now.Add(forwardTime)}); oneIsEnough || isSecond {
 			r.marks.failingUntil = time.Time{}
 		} else {
 			r.marks.onlyFor = client
 		}
 	})
 	if old := c.responses.peek(f.request.id).find(&f.request, &f.selecting); old != nil && f.outdates(old) {
-		c.markChanged(&f.request, old, isEnough)
+		c.markChanged(&f.request, old, oneIsEnough)
 	}
 }
 
-// markChanged removes a page if one client isEnough, or if another one has found a changed page before.
-func (c *Cache) markChanged(req *requestInfo, page *entry, isEnough bool) {
+// markChanged removes a page that has changed. Unless oneIsEnough, a second client must confirm that first.
+func (c *Cache) markChanged(req *requestInfo, page *entry, oneIsEnough bool) {
 	c.mark(req, func(r *resource) {
-		if m := &r.marks; !isEnough && !m.isChanged && (!m.changedFor.IsValid() || m.changedFor == req.client) {
+		if m := &r.marks; !oneIsEnough && !m.isChanged && (!m.changedFor.IsValid() || m.changedFor == req.client) {
 			m.changedFor = req.client
 			return
 		}

@@ -23,6 +23,17 @@ func sendFrom(t *testing.T, g *gateway, address byte, text string) (cache.Outcom
 	return outcome, resp
 }
 
+// delayUpstream lets each response take a second. It returns the number of requests.
+func delayUpstream(g *gateway) *atomic.Int32 {
+	requests, forward := new(atomic.Int32), g.forward
+	g.forward = func(r *fasthttp.Request, resp *fasthttp.Response) error {
+		requests.Add(1)
+		time.Sleep(time.Second)
+		return forward(r, resp)
+	}
+	return requests
+}
+
 func TestTwoClientsRemoveAPage(t *testing.T) {
 	t.Parallel()
 	f := func(response string, clients []byte, isKept bool) {
@@ -50,15 +61,9 @@ func TestTwoClientsRemoveAPage(t *testing.T) {
 func TestOneClientDoesNotEndWaiting(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		var requests atomic.Int32
 		g := obedient("max-age=60")
 		defer g.cache.Close()
-		forward := g.forward
-		g.forward = func(r *fasthttp.Request, resp *fasthttp.Response) error {
-			requests.Add(1)
-			time.Sleep(time.Second)
-			return forward(r, resp)
-		}
+		requests := delayUpstream(g)
 		count(connectFrom(g, 2, 1))
 		time.Sleep(time.Minute)
 		count(connectFrom(g, 1, 1, "Origin", "https://evil.example", "Respond", "302 Found"))
@@ -204,11 +209,7 @@ func TestOldVariantDoesNotEndWaiting(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := obedient("max-age=60")
 		defer g.cache.Close()
-		forward := g.forward
-		g.forward = func(r *fasthttp.Request, resp *fasthttp.Response) error {
-			time.Sleep(time.Second)
-			return forward(r, resp)
-		}
+		delayUpstream(g)
 		sendFrom(t, g, 1, "GET\nUser-Agent: once\nRespond: 200 OK|Cache-Control: max-age=60|Vary: User-Agent")
 		sendFrom(t, g, 1, "GET")
 		time.Sleep(time.Minute)
@@ -235,7 +236,7 @@ func TestOtherResponsesDoNotKeepADeletedPage(t *testing.T) {
 	})
 }
 
-func TestAbandonedVariantHidesNoPage(t *testing.T) {
+func TestObsoleteVariantHidesNoPage(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		g := obedient("max-age=60")

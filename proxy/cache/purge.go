@@ -142,6 +142,7 @@ func (l *purgeList) knows(id string) bool {
 	return slices.Contains(l.oldIDs, id) || slices.ContainsFunc(l.known, func(p KnownPurge) bool { return p.ID == id })
 }
 
+// forget keeps only the ID of a purge, unless it is the latest of the old ones.
 func (l *purgeList) forget(p KnownPurge) {
 	if l.rememberID(p.ID); l.earlier.ID == "" || p.ageS() <= l.earlier.ageS() {
 		l.earlier = p

@@ -161,7 +161,7 @@ type headerNames struct {
 	// response to another one.
 	mustBypass bool
 	// These are the headers of a trusted proxy, which can change links and redirects in the response. A POST must remove a page also if it comes
-	// through another proxy, so only those that name the URL are part of it. Via selects a variant too, whoever sends it.
+	// through another proxy, so only those that name the URL are part of it. Via selects a variant too, also that of a client.
 	ofURL, ofVariant []byte
 }
 

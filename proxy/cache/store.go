@@ -99,7 +99,7 @@ func (s *store) get(id urlID, client netip.Addr) *resource {
 	}
 	it := e.Value.(*item)
 	if it.rare != nil && slices.ContainsFunc(it.resource.variants, func(v *entry) bool { return v.client == client && !v.isPopular.Load() }) {
-		s.segments[usedOnce].recent.MoveToFront(it.rare) // probably a page for one user
+		s.segments[usedOnce].recent.MoveToFront(it.rare) // the client has a variant of its own, which is still in use
 	}
 	to := usedAgain
 	if client != it.client {
@@ -137,7 +137,7 @@ const maxShare = 8
 func (s *store) add(it *item, to int) {
 	it.segment, it.size = to, it.resource.size()
 	if to == usedBySeveral {
-		if rare := it.size - it.resource.popular().size(); rare > 0 {
+		if rare := it.size - it.resource.withoutRare().size(); rare > 0 {
 			it.size, it.rare = it.size-rare, s.segments[usedOnce].add(&item{id: it.id, size: rare})
 		}
 	}
@@ -157,7 +157,7 @@ func (s *store) remove(e *list.Element) {
 // removeRare removes the variants of a popular URL that only one client has used.
 func (s *store) removeRare(it *item) {
 	s.segments[usedOnce].remove(it.rare)
-	it.resource, it.rare = it.resource.popular(), nil
+	it.resource, it.rare = it.resource.withoutRare(), nil
 	s.segments[it.segment].size += it.resource.size() - it.size // some may have become popular
 	it.size = it.resource.size()
 }

@@ -13,7 +13,7 @@ import (
 // maxVariants limits the responses to one URL that differ in the headers of Vary.
 const maxVariants = 16
 
-// find returns the stored response for a request, fresh or not, or nil. If several fit, it is the first one that is not abandoned. The later ones
+// find returns the stored response for a request, fresh or not, or nil. If several fit, it is the first one that is not obsolete. The later ones
 // were sent for requests with other headers, and may only fit because they lack the Vary of the page. So one client cannot hide a page with
 // such a response, see TestNobodyHidesAPage.
 func (r *resource) find(req *requestInfo, h *fasthttp.RequestHeader) (found *entry) {
@@ -30,7 +30,7 @@ func (r *resource) find(req *requestInfo, h *fasthttp.RequestHeader) (found *ent
 		if string(variant) != e.variant || req.hasCredentials && !e.isShared {
 			continue
 		}
-		if found = e; i == len(r.variants)-1 || !e.isAbandoned(time.Now()) {
+		if found = e; i == len(r.variants)-1 || !e.isObsolete(time.Now()) {
 			break
 		}
 	}
@@ -42,11 +42,11 @@ func (e *entry) fits(req *requestInfo, h *fasthttp.RequestHeader) bool {
 	return (&resource{variants: []*entry{e}}).find(req, h) != nil
 }
 
-// with returns the resource after a new response to a request. The response takes the place of the same variant, or else comes last. Other
+// withResponse returns the resource after a new response to a request. The response takes the place of the same variant, or else comes last. Other
 // responses that the request could get would hide it. So they are removed, or it comes before them if it only adds names to their Vary.
 //
 // Example: the request could get a page with "Vary: A". A response with "Vary: B" removes that. One with "Vary: A, B" comes before it.
-func (r *resource) with(e *entry, req *requestInfo, h *fasthttp.RequestHeader) *resource {
+func (r *resource) withResponse(e *entry, req *requestInfo, h *fasthttp.RequestHeader) *resource {
 	next := &resource{path: r.path, marks: r.marks}
 	addOnce := func() {
 		if !slices.Contains(next.variants, e) {
@@ -75,8 +75,8 @@ func containsAll(names, wanted []string) bool {
 	return !slices.ContainsFunc(wanted, func(name string) bool { return !slices.Contains(names, name) })
 }
 
-// popular returns the resource without the variants that only one client has used.
-func (r *resource) popular() *resource {
+// withoutRare returns the resource without the variants that only one client has used.
+func (r *resource) withoutRare() *resource {
 	return &resource{path: r.path, marks: r.marks, variants: slices.DeleteFunc(slices.Clone(r.variants), func(e *entry) bool { return !e.isPopular.Load() })}
 }
 
