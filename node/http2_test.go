@@ -16,6 +16,7 @@ import (
 	"golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
@@ -113,6 +114,13 @@ routes:
 func TestHTTP2BodyThatNeverArrivesTimesOut(t *testing.T) {
 	t.Parallel()
 	n, _ := start(t, `routes: [{path: "/open/*", upstream: "${UPSTREAM}"}]`, "read_timeout_ms: 200")
+	c := http2Client(t, nil)
+	// On a busy machine, the read timeout can pass before the first byte is sent. Once it is open, a connection has the idle timeout.
+	testutil.Eventually(t, "a connection is open", func() bool {
+		req, _ := http.NewRequestWithContext(t.Context(), http.MethodHead, n.URL("/open/x"), nil)
+		resp, err := c.Do(req)
+		return err == nil && resp.Body.Close() == nil
+	})
 	body, client := io.Pipe()
 	defer client.Close()
 	req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, n.URL("/open/x"), body)
@@ -120,7 +128,7 @@ func TestHTTP2BodyThatNeverArrivesTimesOut(t *testing.T) {
 		t.Fatal(err)
 	}
 	req.ContentLength = 5
-	resp, err := http2Client(t, nil).Do(req)
+	resp, err := c.Do(req)
 	if err != nil {
 		t.Fatal(err)
 	}
