@@ -144,7 +144,7 @@ func (c *conn) writeOutput() {
 	frames, b := c.output, &c.buffers
 	c.output, b.spare = b.spare[:0], nil
 	b.writing, b.queued = b.queued, nil
-	// A stream that is woken and finds no buffer would lose its turn, see TestStreamsTakeTurnsWithOneLargeBuffer.
+	// A stream that is woken and finds no buffer would lose its turn, see TestStreamsTakeTurns.
 	b.isExhausted = b.isExhausted || b.writing != nil && !largeOutputs.HasFree()
 	c.offerRoom()
 	c.mu.Unlock()

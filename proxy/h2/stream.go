@@ -159,7 +159,10 @@ func (s *stream) appendData(data []byte, isLast bool) (rest []byte, waitFor <-ch
 	c := s.conn
 	c.mu.Lock()
 	defer func() {
-		c.offerRoom()
+		// The next part of this body could take the room first, and a woken stream would lose its turn. So the flush wakes it instead.
+		if hasNextPart := err == nil && waitFor == nil && !isLast; !hasNextPart || len(c.output) == 0 {
+			c.offerRoom()
+		}
 		if err != nil || waitFor != nil || !isLast {
 			c.flushSoon() // the rest may take long
 			c.mu.Unlock()

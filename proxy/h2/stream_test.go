@@ -235,19 +235,31 @@ func (delayedConn) Write(b []byte) (int, error) {
 }
 
 // It is not parallel, because it uses up the large buffers.
-func TestStreamsTakeTurnsWithOneLargeBuffer(t *testing.T) {
-	for range largeOutputs.Max - 1 {
-		defer largeOutputs.Put(largeOutputs.Get())
-	}
-	synctest.Test(t, func(t *testing.T) {
-		c := newConn(delayedConn{}, testLimits)
-		large, small := c.newStream(1), c.newStream(3)
-		c.sendWindow, large.sendWindow, small.sendWindow = 1<<30, 1<<30, 1<<30
-		go func() { _ = large.send(make([]byte, 16<<20), false, time.Minute) }() // it needs seconds
-		time.Sleep(105 * time.Millisecond)
-		if err := small.send(make([]byte, 20<<10), false, time.Second); err != nil {
-			t.Errorf("a small body beside a large one: %v", err)
+func TestStreamsTakeTurns(t *testing.T) {
+	const size = 16 << 20 // it needs seconds
+	f := func(freeBuffers int32, part int) {
+		for range largeOutputs.Max - freeBuffers {
+			defer largeOutputs.Put(largeOutputs.Get())
 		}
-		time.Sleep(time.Minute)
-	})
+		synctest.Test(t, func(t *testing.T) {
+			c := newConn(delayedConn{}, testLimits)
+			large, small := c.newStream(1), c.newStream(3)
+			c.sendWindow, large.sendWindow, small.sendWindow = 1<<30, 1<<30, 1<<30
+			go func() {
+				data := make([]byte, part)
+				for range size / part {
+					_ = large.send(data, false, time.Minute)
+				}
+			}()
+			time.Sleep(105 * time.Millisecond)
+			if err := small.send(make([]byte, 20<<10), false, time.Second); err != nil {
+				t.Errorf("%d free buffers, beside a large body in parts of %d bytes: %v", freeBuffers, part, err)
+			}
+			time.Sleep(time.Minute)
+		})
+	}
+	for _, freeBuffers := range []int32{0, 1, largeOutputs.Max} {
+		f(freeBuffers, maxFrame) // as a body without a length
+		f(freeBuffers, size)
+	}
 }
