@@ -139,7 +139,7 @@ func (l *purgeList) add(p KnownPurge, now time.Time) (KnownPurge, bool) {
 }
 
 func (l *purgeList) knows(id string) bool {
-	return slices.Contains(l.oldIDs, id) || slices.ContainsFunc(l.known, func(p KnownPurge) bool { return p.ID == id })
+	return id == l.earlier.ID || slices.Contains(l.oldIDs, id) || slices.ContainsFunc(l.known, func(p KnownPurge) bool { return p.ID == id })
 }
 
 // forget keeps only the ID of a purge, unless it is the latest of the old ones.

@@ -391,3 +391,25 @@ func TestConfirmedResponseKeepsItsTags(t *testing.T) {
 		t.Errorf("the purge has removed %d URLs, want 1", removed)
 	}
 }
+
+// A node only remembers a number of IDs, but others still send that of the latest old purge.
+func TestOldPurgeIsNotAppliedAgainAfterManyOthers(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		nodes := connectNodes(2, false)
+		a, b := nodes[0], nodes[1]
+		time.Sleep(time.Second)
+		_, _ = a.cache.Purge(cache.Purge{Path: "/old"})
+		time.Sleep(11 * time.Minute)
+		for i := range 1400 {
+			_, _ = a.cache.Purge(cache.Purge{Tag: fmt.Sprint(i)})
+		}
+		time.Sleep(time.Second)
+		fullSync(t, a, b)
+		for _, p := range b.cache.Purges() {
+			if p.AgeS > 600 {
+				t.Errorf("the purge of %d s ago was applied again", p.AgeS)
+			}
+		}
+	})
+}

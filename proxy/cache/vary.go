@@ -2,6 +2,7 @@ package cache
 
 import (
 	"bytes"
+	"cmp"
 	"net/netip"
 	"slices"
 	"strings"
@@ -13,9 +14,9 @@ import (
 // maxVariants limits the responses to one URL that differ in the headers of Vary.
 const maxVariants = 16
 
-// find returns the stored response for a request, fresh or not, or nil. If several fit, it is the first one that is not obsolete. The later ones
-// were sent for requests with other headers, and may only fit because they lack the Vary of the page. So one client cannot hide a page with
-// such a response, see TestNobodyHidesAPage.
+// find returns the stored response for a request, fresh or not, or nil. If several fit, it is the first one. The later ones were sent for
+// requests with other headers, and may only fit because they lack the Vary of the page. So one client cannot hide a page with such a response,
+// see TestNobodyHidesAPage. Only when the first one is obsolete does a newer one with the same status take its place.
 func (r *resource) find(req *requestInfo, h *fasthttp.RequestHeader) (found *entry) {
 	if r == nil {
 		return nil
@@ -30,11 +31,24 @@ func (r *resource) find(req *requestInfo, h *fasthttp.RequestHeader) (found *ent
 		if string(variant) != e.variant || req.hasCredentials && !e.isShared {
 			continue
 		}
+		if found != nil && (e.status != found.status || !e.receivedAt.After(found.receivedAt)) {
+			continue
+		}
 		if found = e; i == len(r.variants)-1 || !e.isObsolete(time.Now()) {
 			break
 		}
 	}
 	return found
+}
+
+// expectedVary returns the Vary that the next response to a request will probably have. found is the stored one for that request, or nil.
+// Successful responses count first, because one client can cause others, and those often have another Vary. There must be a variant.
+func (r *resource) expectedVary(found *entry) []string {
+	isSuccess := func(e *entry) bool { return e != nil && e.status < fasthttp.StatusMultipleChoices }
+	if i := slices.IndexFunc(r.variants, isSuccess); i >= 0 && !isSuccess(found) {
+		return r.variants[i].vary
+	}
+	return cmp.Or(found, r.variants[0]).vary
 }
 
 // fits reports whether a request can get the response.

@@ -194,10 +194,8 @@ func (c *Cache) newFetch(req *Request, old *entry, waitKey string, now time.Time
 // e is the one that the request has found, or nil.
 func (r *Request) waitKey(stored *resource, e *entry) string {
 	vary := r.Policy.Vary
-	if e != nil {
-		vary = e.vary
-	} else if stored != nil && len(stored.variants) > 0 {
-		vary = stored.variants[len(stored.variants)-1].vary
+	if stored != nil && len(stored.variants) > 0 {
+		vary = stored.expectedVary(e)
 	}
 	id := r.markID()
 	return string(r.appendVariant(id[:], vary, &r.HTTP.Header))

@@ -1,0 +1,94 @@
+package cache_test
+
+import (
+	"fmt"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/proxy/cache"
+)
+
+// The response to the attacker lacks the Vary of the page, and has a longer lifetime.
+func TestOtherStatusDoesNotReplaceAnObsoletePage(t *testing.T) {
+	t.Parallel()
+	for _, status := range []string{"400 Bad Request", "404 Not Found", "301 Moved Permanently"} {
+		synctest.Test(t, func(t *testing.T) {
+			g := obedient("s-maxage=60|Vary: Accept-Language")
+			defer g.cache.Close()
+			sendFrom(t, g, 1, "GET\nAccept-Language: de")
+			time.Sleep(time.Second)
+			sendFrom(t, g, 9, "GET\nAccept-Language: xx\nRespond: "+status+"|Cache-Control: max-age=600")
+			time.Sleep(3 * time.Minute)
+			if _, resp := sendFrom(t, g, 1, "GET\nAccept-Language: de"); resp.StatusCode() != 200 {
+				t.Errorf("the visitor got status %d from an upstream that sends 200", resp.StatusCode())
+			}
+		})
+	}
+}
+
+// The new response has a longer Vary, so the old page stays for other clients.
+func TestReplacedPageDoesNotReturn(t *testing.T) {
+	t.Parallel()
+	for _, status := range []string{"410 Gone", "200 OK"} {
+		synctest.Test(t, func(t *testing.T) {
+			g := obedient("max-age=60, stale-while-revalidate=86400|X-Old: yes")
+			defer g.cache.Close()
+			visit := "GET\nRespond: " + status + "|Cache-Control: s-maxage=60|Vary: Accept-Language"
+			sendFrom(t, g, 1, "GET")
+			time.Sleep(2 * time.Minute)
+			sendFrom(t, g, 2, visit) // the page is renewed in the background
+			time.Sleep(3 * time.Minute)
+			if _, resp := sendFrom(t, g, 2, visit); len(resp.Header.Peek("X-Old")) > 0 {
+				t.Errorf("after a %s, the visitor got the old page", status)
+			}
+		})
+	}
+}
+
+// The response to the attacker lacks "Vary: Authorization". With an Origin, it does not fit the users. Without one, it does.
+func TestNobodyMakesUsersWaitForEachOther(t *testing.T) {
+	t.Parallel()
+	for _, origin := range []string{"\nOrigin: https://evil.example", ""} {
+		synctest.Test(t, func(t *testing.T) {
+			g := obedient("public, max-age=600|Vary: Authorization")
+			defer g.cache.Close()
+			delayUpstream(g)
+			sendFrom(t, g, 1, "GET\nAuthorization: first")
+			sendFrom(t, g, 9, "GET\nAuthorization: wrong"+origin+"\nRespond: 404 Not Found|Cache-Control: public, max-age=5")
+			time.Sleep(time.Minute)
+			var users []*client
+			for i := range byte(3) {
+				users = append(users, connectFrom(g, 10+i, 1, "Authorization", fmt.Sprint("user", i))...)
+			}
+			count(users)
+			for i, user := range users {
+				if user.took != time.Second {
+					t.Errorf("%q: user %d waited %s, want 1s", origin, i, user.took)
+				}
+			}
+		})
+	}
+}
+
+// The response to the attacker has another Vary than the page. It is stored after the page, or before it.
+func TestOtherVaryDoesNotEndWaiting(t *testing.T) {
+	t.Parallel()
+	const visit, attack = "GET\nAccept-Language: de", "GET\nUser-Agent: odd\nRespond: 404 Not Found|Cache-Control: max-age=5|Vary: User-Agent"
+	for _, requests := range [][2]string{{visit, attack}, {attack, visit}} {
+		synctest.Test(t, func(t *testing.T) {
+			g := obedient("max-age=600|Vary: Accept-Language")
+			defer g.cache.Close()
+			delayUpstream(g)
+			sendFrom(t, g, 1, requests[0])
+			sendFrom(t, g, 2, requests[1])
+			var visitors []*client
+			for i := range byte(3) {
+				visitors = append(visitors, connectFrom(g, 10+i, 1, "Accept-Language", "en", "User-Agent", fmt.Sprint(i))...)
+			}
+			if n := count(visitors); n[cache.Collapsed] != 2 {
+				t.Errorf("after %q: got %v, want one request for all", requests, n)
+			}
+		})
+	}
+}
