@@ -26,9 +26,6 @@ func (b *Buffers) Get() *[]byte {
 	return new(make([]byte, b.Size))
 }
 
-// HasFree reports whether Get would return a buffer at this moment.
-func (b *Buffers) HasFree() bool { return b.inUse.Load() < b.Max }
-
 // Put returns a buffer from Get.
 func (b *Buffers) Put(buffer *[]byte) {
 	b.pool.Put(buffer)

@@ -217,7 +217,7 @@ func (s *ClientStream) ReadNextHeader(h *fasthttp.ResponseHeader) error {
 			return nil
 		case err != nil:
 			return err
-		case !waitUntil(s.readable, nil, deadline):
+		case !waitUntil(s.readable, deadline):
 			s.checkSilence()
 			return os.ErrDeadlineExceeded
 		}

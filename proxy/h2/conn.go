@@ -46,11 +46,10 @@ type conn struct {
 	opener    sender                 // who has opened the connection
 	proxied   map[netip.Addr]*sender // clients of a proxy; nil: the opener sends all requests
 
-	begun         chan error    // has the result of the first frame
-	frames        atomic.Uint32 // that were received
-	sentBytes     atomic.Int64  // of all bodies
-	roomAvailable chan struct{} // has a value when the output may have room, see offerRoom
-	writing       sync.Mutex    // held while the output is written; locked before mu
+	begun     chan error    // has the result of the first frame
+	frames    atomic.Uint32 // that were received
+	sentBytes atomic.Int64  // of all bodies
+	writing   sync.Mutex    // held while the output is written; locked before mu
 
 	mu            sync.Mutex // guards the fields below and the state of all streams
 	streams       map[uint32]*stream
@@ -68,16 +67,17 @@ type conn struct {
 	encoded       bytes.Buffer
 	output        []byte // frames that were not written yet
 	buffers       outputBuffers
-	willFlush     bool  // a goroutine is about to write the output
-	announced     bool  // the other side knows that the connection will end
-	ending        bool  // no new streams
-	err           error // why the connection has ended
+	waiting       []*stream // for room in the output, in the order of their turns
+	willFlush     bool      // a goroutine is about to write the output
+	announced     bool      // the other side knows that the connection will end
+	ending        bool      // no new streams
+	err           error     // why the connection has ended
 }
 
 func newConn(nc net.Conn, limits Limits) *conn {
 	c := &conn{
 		Limits: limits, net: nc, reader: bufio.NewReaderSize(nc, 4<<10), begun: make(chan error, 1), streams: map[uint32]*stream{},
-		sendWindow: defaultWindow, initialWindow: defaultWindow, maxRequests: maxStreams, roomAvailable: make(chan struct{}, 1),
+		sendWindow: defaultWindow, initialWindow: defaultWindow, maxRequests: maxStreams,
 	}
 	c.encoder = hpack.NewEncoder(&c.encoded)
 	return c

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"math"
 	"runtime"
+	"slices"
 
 	"github.com/go-api-gateway-pro/gateway/internal/membudget"
 )
@@ -144,8 +145,6 @@ func (c *conn) writeOutput() {
 	frames, b := c.output, &c.buffers
 	c.output, b.spare = b.spare[:0], nil
 	b.writing, b.queued = b.queued, nil
-	// A stream that is woken and finds no buffer would lose its turn, see TestStreamsTakeTurns.
-	b.isExhausted = b.isExhausted || b.writing != nil && !largeOutputs.HasFree()
 	c.offerRoom()
 	c.mu.Unlock()
 	_, err := c.net.Write(frames)
@@ -188,12 +187,27 @@ func (c *conn) unlockAndFlush() {
 	c.writeOutput() // with flush, this stream would not end before a download that begins now, see TestStreamDoesNotWriteForLaterOnes
 }
 
-// offerRoom wakes the first stream that waits for room in the output. That stream must wake the next one, by calling offerRoom or by causing
-// a flush. Waking all streams would waste CPU time, because one large body fills the output. While the buffers are exhausted, the end of the
-// write calls it again. The connection is locked.
+// offerRoom wakes the first stream that waits for room in the output. Waking all streams would waste CPU time, because one large body fills
+// the output. While the buffers are exhausted, the end of the write calls it again. The connection is locked.
 func (c *conn) offerRoom() {
-	if len(c.output) < maxQueued && !c.buffers.isExhausted {
-		wake(c.roomAvailable)
+	if len(c.waiting) > 0 && len(c.output) < maxQueued && !c.buffers.isExhausted {
+		wake(c.waiting[0].writable)
+	}
+}
+
+// beginWaiting makes the stream the last one that waits for room. One that waits already keeps its place: another stream may have taken the
+// room that it was offered, see TestStreamsTakeTurns. The connection is locked.
+func (s *stream) beginWaiting() {
+	if !s.waitsForRoom {
+		s.waitsForRoom, s.conn.waiting = true, append(s.conn.waiting, s)
+	}
+}
+
+// endWaiting passes the turn on to the next stream, if this one has waited for room. The connection is locked.
+func (s *stream) endWaiting() {
+	if c := s.conn; s.waitsForRoom {
+		s.waitsForRoom, c.waiting = false, slices.DeleteFunc(c.waiting, func(other *stream) bool { return other == s })
+		c.offerRoom()
 	}
 }
 

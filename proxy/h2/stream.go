@@ -37,6 +37,8 @@ type stream struct {
 	// Each has a value when it is worth looking again.
 	readable, writable chan struct{}
 
+	waitsForRoom bool // it is in conn.waiting; only the goroutine that sends uses this
+
 	// conn.mu guards the fields below.
 	body         bytes.Buffer // that was received, and not read yet
 	length       int64        // of the body, as declared; -1: unknown
@@ -92,14 +94,14 @@ func putReadBuffer(buffer *[]byte) {
 func (s *stream) send(data []byte, isLast bool, timeout time.Duration) error {
 	limit := s.newWaitLimit(timeout)
 	for {
-		rest, waitFor, err := s.appendData(data, isLast)
-		if err != nil || waitFor == nil {
+		rest, err := s.appendData(data, isLast)
+		if err != nil || len(rest) == 0 {
 			return err
 		}
 		if len(rest) < len(data) {
 			data, limit = rest, s.newWaitLimit(timeout)
 		}
-		if !s.waitToSend(waitFor, &limit) {
+		if !s.waitToSend(&limit) {
 			err := s.timeoutError()
 			s.conn.resetBecause(streamError{s.id, cancelled}, err)
 			return err
@@ -122,24 +124,22 @@ func (s *stream) newWaitLimit(timeout time.Duration) waitLimit {
 //
 // For a response, the time in which other streams send does not count: on a slow link, the last of 100 downloads waits for many seconds,
 // although the client reads all the time. A request keeps its timeout, because the other streams belong to other clients.
-func (s *stream) waitToSend(ready <-chan struct{}, limit *waitLimit) bool {
+func (s *stream) waitToSend(limit *waitLimit) bool {
 	c, isResponse := s.conn, s.conn.server != nil
-	if isResponse && ready == c.roomAvailable {
-		s.waitForRoom()
+	if isResponse && s.waitsForRoom {
+		<-s.writable // it needs no timeout, because each write to the client has one
 		return true
 	}
-	if waitUntil(ready, s.writable, limit.deadline) {
+	if waitUntil(s.writable, limit.deadline) {
 		return true
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	s.endWaiting()
 	isBehindOthers := s.sendWindow > 0 && c.sentBytes.Load() != limit.sentBytes
 	*limit = s.newWaitLimit(limit.timeout)
 	return isResponse && isBehindOthers
 }
-
-// waitForRoom is for responses. It needs no timeout, because each write to the client has one. With a timer, the stream would lose its turn.
-func (s *stream) waitForRoom() { waitUntil(s.conn.roomAvailable, s.writable, time.Time{}) }
 
 // ErrWindowInUse means that a body could not be sent in time, because the other side has not read those of other streams.
 var ErrWindowInUse = errors.New("the bodies of other requests use up the window of the connection")
@@ -153,17 +153,18 @@ func (s *stream) timeoutError() error {
 	return os.ErrDeadlineExceeded
 }
 
-// appendData appends as much to the output as the other side accepts, and returns the rest. waitFor signals when the rest can be
-// sent. It is nil if nothing is left.
-func (s *stream) appendData(data []byte, isLast bool) (rest []byte, waitFor <-chan struct{}, err error) {
-	c := s.conn
+// appendData appends as much to the output as the other side accepts, and returns the rest. s.writable signals when that can be sent.
+func (s *stream) appendData(data []byte, isLast bool) (rest []byte, err error) {
+	c, size, isFull := s.conn, len(data), false
 	c.mu.Lock()
 	defer func() {
-		// The next part of this body could take the room first, and a woken stream would lose its turn. So the flush wakes it instead.
-		if hasNextPart := err == nil && waitFor == nil && !isLast; !hasNextPart || len(c.output) == 0 {
-			c.offerRoom()
+		if !isFull || len(rest) < size { // it needs no room now, or has had its turn
+			s.endWaiting()
 		}
-		if err != nil || waitFor != nil || !isLast {
+		if isFull {
+			s.beginWaiting()
+		}
+		if err != nil || len(rest) > 0 || !isLast {
 			c.flushSoon() // the rest may take long
 			c.mu.Unlock()
 			return
@@ -172,15 +173,16 @@ func (s *stream) appendData(data []byte, isLast bool) (rest []byte, waitFor <-ch
 	}()
 	for {
 		if s.err != nil || c.err != nil {
-			return nil, nil, errors.Join(s.err, c.err)
+			return nil, errors.Join(s.err, c.err)
 		}
 		n := max(min(int64(len(data)), maxFrame, s.sendWindow, c.sendWindow), 0)
 		if len(data) > 0 && n == 0 {
-			return data, s.writable, nil // a larger window
+			return data, nil // it needs a larger window
 		}
 		if len(data) > 0 {
 			if n = int64(c.growOutput(int(n))); n == 0 {
-				return data, c.roomAvailable, nil
+				isFull = true
+				return data, nil
 			}
 		}
 		c.sentBytes.Add(n)
@@ -193,7 +195,7 @@ func (s *stream) appendData(data []byte, isLast bool) (rest []byte, waitFor <-ch
 		}
 		c.output = append(appendFrameHeader(c.output, int(n), frameData, flags, s.id), data[:n]...)
 		if data = data[n:]; len(data) == 0 {
-			return nil, nil, nil
+			return nil, nil
 		}
 	}
 }
@@ -204,17 +206,19 @@ func (s *stream) lockForHeader() error {
 	c := s.conn
 	for {
 		c.mu.Lock()
-		err := errors.Join(s.err, c.err)
-		if err == nil && len(c.output) < maxQueued {
-			return nil
-		}
-		c.offerRoom()
-		c.flushSoon()
-		c.mu.Unlock()
-		if err != nil {
+		if err := errors.Join(s.err, c.err); err != nil {
+			s.endWaiting()
+			c.mu.Unlock()
 			return err
 		}
-		s.waitForRoom()
+		if len(c.output) < maxQueued {
+			s.endWaiting()
+			return nil
+		}
+		s.beginWaiting()
+		c.flushSoon()
+		c.mu.Unlock()
+		<-s.writable
 	}
 }
 
@@ -272,7 +276,7 @@ func (s *stream) Read(p []byte) (int, error) {
 		if n > 0 || err != nil || len(p) == 0 {
 			return n, err
 		}
-		if !waitUntil(s.readable, nil, deadline) {
+		if !waitUntil(s.readable, deadline) {
 			return 0, os.ErrDeadlineExceeded
 		}
 	}
@@ -303,8 +307,8 @@ func (s *stream) readReceived(p []byte) (n int, deadline time.Time, err error) {
 	return 0, s.readDeadline, s.err
 }
 
-// waitUntil waits for one of two channels. It returns false if the deadline comes first. A zero deadline means no limit.
-func waitUntil(ready, alsoReady <-chan struct{}, deadline time.Time) bool {
+// waitUntil waits for a channel. It returns false if the deadline comes first. A zero deadline means no limit.
+func waitUntil(ready <-chan struct{}, deadline time.Time) bool {
 	var expired <-chan time.Time
 	if !deadline.IsZero() {
 		timer := time.NewTimer(time.Until(deadline))
@@ -313,8 +317,6 @@ func waitUntil(ready, alsoReady <-chan struct{}, deadline time.Time) bool {
 	}
 	select {
 	case <-ready:
-		return true
-	case <-alsoReady:
 		return true
 	case <-expired:
 		return false

@@ -263,3 +263,44 @@ func TestStreamsTakeTurns(t *testing.T) {
 		f(freeBuffers, size)
 	}
 }
+
+// Messages of gRPC are such parts. If each of them needed a write of its own, other streams could fill those writes.
+func TestSmallPartsShareAWrite(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newConn(delayedConn{}, testLimits)
+		c.sendWindow, c.output, c.willFlush = 1<<30, make([]byte, maxQueued), true // full until the test flushes it
+		start := time.Now()
+		var running sync.WaitGroup
+		for i := range uint32(20) {
+			s := c.newStream(2*i + 1)
+			s.sendWindow = 100
+			running.Go(func() { _ = s.send(make([]byte, 100), false, time.Minute) }) // the test checks how long it takes
+		}
+		synctest.Wait()
+		go c.flush()
+		if running.Wait(); time.Since(start) > 0 {
+			t.Errorf("the last stream has waited %s, want room for all during the first write", time.Since(start))
+		}
+		time.Sleep(time.Minute)
+	})
+}
+
+// On a connection to an upstream, the streams belong to different clients.
+func TestStreamThatTimesOutPassesOnItsTurn(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newConn(delayedConn{}, testLimits)
+		c.sendWindow, c.output, c.willFlush = 1<<30, make([]byte, maxQueued), true // full until the test flushes it
+		first, second := c.newStream(1), c.newStream(3)
+		first.sendWindow, second.sendWindow = 1, 1
+		if err := first.send([]byte("x"), false, time.Second); !errors.Is(err, os.ErrDeadlineExceeded) {
+			t.Errorf("the first stream: got %v, want a timeout", err)
+		}
+		time.AfterFunc(time.Second, func() { _ = c.flush() })
+		if err := second.send([]byte("x"), false, time.Minute); err != nil {
+			t.Errorf("the second stream: %v", err)
+		}
+		time.Sleep(time.Minute)
+	})
+}
