@@ -77,6 +77,8 @@ func (e *entry) isObsolete(now time.Time) bool {
 	return -e.ttl(now) > max(e.staleIfError, e.staleWhileRevalidate)+time.Minute
 }
 
+func (e *entry) isSuccess() bool { return e.status < fasthttp.StatusMultipleChoices }
+
 // outranks reports whether e is a page that can still be used, and other is an error. One client may have caused that. e can be nil.
 func (e *entry) outranks(other *entry, now time.Time) bool {
 	return e != nil && isError(other.status) && !isError(e.status) && e.canReplaceError(now)

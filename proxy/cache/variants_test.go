@@ -92,3 +92,27 @@ func TestOtherVaryDoesNotEndWaiting(t *testing.T) {
 		})
 	}
 }
+
+// A page with "Vary: User-Agent" is left from a visitor who never returns. The others get a response without that name.
+func TestObsoletePageDoesNotEndWaiting(t *testing.T) {
+	t.Parallel()
+	for _, response := range []string{"200 OK|Vary: Accept-Language", "301 Moved Permanently", "404 Not Found"} {
+		synctest.Test(t, func(t *testing.T) {
+			g := obedient("max-age=60|Vary: User-Agent")
+			defer g.cache.Close()
+			delayUpstream(g)
+			sendFrom(t, g, 1, "GET\nUser-Agent: once")
+			time.Sleep(24 * time.Hour)
+			response += "|Cache-Control: max-age=5"
+			sendFrom(t, g, 2, "GET\nRespond: "+response)
+			time.Sleep(10 * time.Second)
+			var visitors []*client
+			for i := range byte(3) {
+				visitors = append(visitors, connectFrom(g, 10+i, 1, "Accept-Language", "en", "User-Agent", fmt.Sprint(i), "Respond", response)...)
+			}
+			if n := count(visitors); n[cache.Collapsed] != 2 {
+				t.Errorf("%s: got %v, want one request for all", response, n)
+			}
+		})
+	}
+}

@@ -44,11 +44,15 @@ func (r *resource) find(req *requestInfo, h *fasthttp.RequestHeader) (found *ent
 // expectedVary returns the Vary that the next response to a request will probably have. found is the stored one for that request, or nil.
 // Successful responses count first, because one client can cause others, and those often have another Vary. There must be a variant.
 func (r *resource) expectedVary(found *entry) []string {
-	isSuccess := func(e *entry) bool { return e != nil && e.status < fasthttp.StatusMultipleChoices }
-	if i := slices.IndexFunc(r.variants, isSuccess); i >= 0 && !isSuccess(found) {
-		return r.variants[i].vary
+	if found != nil && found.isSuccess() {
+		return found.vary
 	}
-	return cmp.Or(found, r.variants[0]).vary
+	for _, e := range slices.Backward(r.variants) {
+		if e.isSuccess() && (found == nil || !e.isObsolete(time.Now())) {
+			return e.vary
+		}
+	}
+	return cmp.Or(found, r.variants[len(r.variants)-1]).vary
 }
 
 // fits reports whether a request can get the response.
