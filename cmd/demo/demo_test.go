@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"fmt"
 	"io"
 	"net"
@@ -74,7 +75,8 @@ func startDemo(t *testing.T, adminToken string, changes ...string) *demoSession 
 		stop()
 		<-stopped
 		if t.Failed() {
-			t.Logf("output of the demo:\n%s", d.output.String())
+			log, _ := os.ReadFile(filepath.Join(d.dir, "demo.log")) // missing if the demo has not started
+			t.Logf("output of the demo:\n%s\nend of its log:\n%s", d.output.String(), log[max(len(log)-20_000, 0):])
 		}
 	})
 	testutil.Eventually(t, "the demo has started or ended", func() bool {
@@ -194,6 +196,12 @@ func TestDemo(t *testing.T) {
 	d.expectNodes("1", "2", "3")
 	expectRateLimit()
 
+	// On a busy machine, nodes can give up on a slow Redis. Then stopping it would change nothing.
+	testutil.Eventually(t, "all nodes use Redis", func() bool {
+		var view dashboard.View
+		resp := harness.Request(t, http.MethodGet, d.find(`cluster page (http://\S+)`)+"cluster", "")
+		return json.Unmarshal([]byte(resp.Body), &view) == nil && len(view.Members) == 3 && view.Redis.LocalMembers == 0
+	})
 	d.enter("redis stop", "redis is stopped")
 	d.expectNodes("1", "2", "3")
 	d.waitFor("redis ", "node", "Redis unavailable, using local limits")
