@@ -155,34 +155,41 @@ func (s *stream) timeoutError() error {
 
 // appendData appends as much to the output as the other side accepts, and returns the rest. s.writable signals when that can be sent.
 func (s *stream) appendData(data []byte, isLast bool) (rest []byte, err error) {
-	c, size, isFull := s.conn, len(data), false
+	c := s.conn
 	c.mu.Lock()
-	defer func() {
-		if !isFull || len(rest) < size { // it needs no room now, or has had its turn
-			s.endWaiting()
-		}
-		if isFull {
-			s.beginWaiting()
-		}
-		if err != nil || len(rest) > 0 || !isLast {
-			c.flushSoon() // the rest may take long
-			c.mu.Unlock()
-			return
-		}
+	if err := errors.Join(s.err, c.err); err != nil {
+		s.endWaiting()
+		c.flushSoon() // the header may not be written yet
+		c.mu.Unlock()
+		return nil, err
+	}
+	rest, isFull := s.appendFrames(data, isLast)
+	if !isFull || len(rest) < len(data) { // it needs no room now, or has had its turn
+		s.endWaiting()
+	}
+	if isFull {
+		s.beginWaiting()
+	}
+	if isLast && len(rest) == 0 {
 		c.unlockAndFlush()
-	}()
+		return nil, nil
+	}
+	c.flushSoon() // the rest may take long
+	c.mu.Unlock()
+	return rest, nil
+}
+
+// appendFrames returns the rest when a window is used up, or when the output is full. The connection is locked.
+func (s *stream) appendFrames(data []byte, isLast bool) (rest []byte, isFull bool) {
+	c := s.conn
 	for {
-		if s.err != nil || c.err != nil {
-			return nil, errors.Join(s.err, c.err)
-		}
 		n := max(min(int64(len(data)), maxFrame, s.sendWindow, c.sendWindow), 0)
 		if len(data) > 0 && n == 0 {
-			return data, nil // it needs a larger window
+			return data, false
 		}
 		if len(data) > 0 {
 			if n = int64(c.growOutput(int(n))); n == 0 {
-				isFull = true
-				return data, nil
+				return data, true
 			}
 		}
 		c.sentBytes.Add(n)
@@ -195,7 +202,7 @@ func (s *stream) appendData(data []byte, isLast bool) (rest []byte, err error) {
 		}
 		c.output = append(appendFrameHeader(c.output, int(n), frameData, flags, s.id), data[:n]...)
 		if data = data[n:]; len(data) == 0 {
-			return nil, nil
+			return nil, false
 		}
 	}
 }
