@@ -16,7 +16,7 @@ const maxVariants = 16
 
 // find returns the stored response for a request, fresh or not, or nil. If several fit, it is the first one. The later ones were sent for
 // requests with other headers, and may only fit because they lack the Vary of the page. So one client cannot hide a page with such a response,
-// see TestNobodyHidesAPage. Only when the first one is obsolete does a newer one with the same status take its place.
+// see TestNobodyHidesAPage. If the first one is obsolete, a newer one with the same status takes its place.
 func (r *resource) find(req *requestInfo, h *fasthttp.RequestHeader) (found *entry) {
 	if r == nil {
 		return nil
@@ -42,7 +42,7 @@ func (r *resource) find(req *requestInfo, h *fasthttp.RequestHeader) (found *ent
 }
 
 // expectedVary returns the Vary that the next response to a request will probably have. found is the stored one for that request, or nil.
-// Successful responses count first, because one client can cause others, and those often have another Vary. There must be a variant.
+// It prefers successful responses: one client can cause a redirect or an error, and those often have another Vary. r must have a variant.
 func (r *resource) expectedVary(found *entry) []string {
 	if found != nil && found.isSuccess() {
 		return found.vary

@@ -179,7 +179,7 @@ func (s *stream) appendData(data []byte, isLast bool) (rest []byte, err error) {
 	return rest, nil
 }
 
-// appendFrames returns the rest when a window is used up, or when the output is full. The connection is locked.
+// appendFrames appends data until a window is used up or the output is full, and returns the rest. The connection is locked.
 func (s *stream) appendFrames(data []byte, isLast bool) (rest []byte, isFull bool) {
 	c := s.conn
 	for {

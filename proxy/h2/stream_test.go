@@ -264,7 +264,7 @@ func TestStreamsTakeTurns(t *testing.T) {
 	}
 }
 
-// Messages of gRPC are such parts. If each of them needed a write of its own, other streams could fill those writes.
+// Messages of gRPC are small parts of a body. If each needed a write of its own, the last one would wait for all those writes.
 func TestSmallPartsShareAWrite(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
