@@ -302,3 +302,21 @@ routes:
 	}
 	n.Get("/denied/", "X-Beta", "1").CheckProblem(t, 400, "ambiguous-path")
 }
+
+// Flask and Django convert the method to upper case, so they would run the handler for DELETE.
+func TestMethodInLowerCaseDoesNotAvoidAuthentication(t *testing.T) {
+	t.Parallel()
+	n, upstream := start(t, `
+routes:
+  - {path: "/*", upstream: "${UPSTREAM}"}
+  - {path: "/items/*", methods: [DELETE], upstream: "${UPSTREAM}", auth_required: true}
+`)
+	for _, method := range []string{"delete", "Delete", "DELETe", "trace"} {
+		harness.Request(t, method, n.URL("/items/7"), "").CheckProblem(t, 400, "bad-request")
+		send(t, http2Client(t, nil), method, n.URL("/items/7"), nil).CheckProblem(t, 400, "bad-request")
+	}
+	if got := upstream.Count(); got != 0 {
+		t.Errorf("the upstream received %d requests", got)
+	}
+	received(t, harness.Request(t, "VERSION-CONTROL", n.URL("/items/7"), ""))
+}

@@ -11,6 +11,17 @@ func IsValid[T string | []byte](s T) bool {
 	return len(s) > 0
 }
 
+// IsMethod reports whether s is a token without lower-case letters. Methods are case-sensitive (RFC 9110 section 9.1),
+// but Flask and Django convert them to upper case. No registered method has a lower-case letter.
+func IsMethod[T string | []byte](s T) bool {
+	for i := range len(s) {
+		if 'a' <= s[i] && s[i] <= 'z' {
+			return false
+		}
+	}
+	return IsValid(s)
+}
+
 // MayBeAlias reports whether servers can take the name of a header for another one. Many read _ as -, PHP also a dot, and lighttpd everything
 // that is no letter or digit.
 func MayBeAlias(name []byte) bool {

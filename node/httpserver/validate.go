@@ -25,7 +25,7 @@ func validate(r *fasthttp.Request) error {
 	if protocol := string(h.Protocol()); protocol != "HTTP/1.1" && protocol != "HTTP/1.0" {
 		return problem.HTTPVersion
 	}
-	if !httptoken.IsValid(h.Method()) || !isValidHost(h.Host()) || !isValidTarget(h.RequestURI(), h.Host()) && !IsServerOptions(h) {
+	if !httptoken.IsMethod(h.Method()) || !isValidHost(h.Host()) || !isValidTarget(h.RequestURI(), h.Host()) && !IsServerOptions(h) {
 		return errRequestLine
 	}
 	if HasTrailers(h) {

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 
 	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
 )
@@ -29,11 +28,9 @@ func checkMethods(i int, methods []string) error {
 	return errors.Join(problems...)
 }
 
-// CheckMethod returns an error if a route cannot have this method. There is no list of all methods (RFC 9110 section 9.1), but they
-// are case-sensitive, so get is a mistake.
+// CheckMethod returns an error if no request can have this method.
 func CheckMethod(method string) error {
-	upper := strings.ToUpper(method)
-	if !httptoken.IsValid(method) || upper != method && (slices.Contains(commonMethods(), upper) || mustBeNamed(upper)) {
+	if !httptoken.IsMethod(method) {
 		return fmt.Errorf("must be a method such as GET or PROPFIND, got %q", method)
 	}
 	return nil
