@@ -111,6 +111,9 @@ func (s *http2Stream) Close() { s.conn.leave(s.client, !s.ClientStream.Close()) 
 
 // openStream sends a request on a connection that has room for it, or on a new one.
 func (b *backend) openStream(ex *Exchange, deadline time.Time) (*http2Stream, error) {
+	if hasConnectionAuth(&ex.Request.Header) {
+		return b.openOnlyStream(ex, deadline)
+	}
 	client, isUpload := ex.Client.LimitAddr, ex.Request.IsBodyStream()
 	for {
 		list := b.http2.Load()
@@ -139,6 +142,19 @@ func (b *backend) openStream(ex *Exchange, deadline time.Time) (*http2Stream, er
 			return nil, fmt.Errorf("%s accepts no requests: %w", b.addr, h2.ErrNotProcessed)
 		} // otherwise, others have used all of the new connection
 	}
+}
+
+// openOnlyStream sends a request on a new connection that is not pooled, and that ends with this request.
+func (b *backend) openOnlyStream(ex *Exchange, deadline time.Time) (*http2Stream, error) {
+	c := &http2Conn{opened: make(chan struct{}), requests: map[netip.Addr]int{ex.Client.LimitAddr: 1}}
+	if b.open(c); c.err != nil {
+		return nil, c.err
+	}
+	defer c.client.Close()
+	if s, err := b.send(c, ex, deadline); s != nil || err != nil {
+		return s, err
+	}
+	return nil, fmt.Errorf("%s accepts no requests: %w", b.addr, h2.ErrNotProcessed)
 }
 
 // send sends a request that has joined the connection. It returns nil if the connection has no room for it.

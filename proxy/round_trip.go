@@ -184,6 +184,19 @@ func (a attemptResult) reusable(c *conn, ex *Exchange) bool {
 	return a.outcome == answered && !c.notReusable && !ex.Response.ConnectionClose() && !mayHaveLateBody(ex.Response)
 }
 
+// hasConnectionAuth reports whether a request has a login that servers remember for the whole connection (RFC 4559).
+// That connection must not carry another request, or a stranger would act as this user (traefik/traefik#13902).
+func hasConnectionAuth(h *fasthttp.RequestHeader) bool {
+	for _, value := range h.PeekAll(fasthttp.HeaderAuthorization) {
+		for _, scheme := range []string{"NTLM", "Negotiate", "Kerberos"} {
+			if len(value) >= len(scheme) && strings.EqualFold(string(value[:len(scheme)]), scheme) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
 // mayHaveLateBody reports whether a faulty upstream has announced a body that a 204 must not have. It may arrive after
 // the header, and the next client on the connection would receive it as its response.
 func mayHaveLateBody(r *fasthttp.Response) bool {
@@ -247,6 +260,10 @@ func (b *backend) sendAndReceive(c *conn, ex *Exchange, deadline time.Time) (res
 		return connError(o, c, isUpload, err), reader
 	}
 	c.notReusable = err != nil // the upstream has not received the whole request
+	if hasConnectionAuth(&ex.Request.Header) {
+		c.notReusable = true
+		c.resetOnClose()
+	}
 	if _, readErr := reader.Peek(1); readErr != nil {
 		return connError(failedBeforeResponse, c, isUpload, cmp.Or(err, readErr)), reader
 	}
