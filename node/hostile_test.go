@@ -320,3 +320,28 @@ routes:
 	}
 	received(t, harness.Request(t, "VERSION-CONTROL", n.URL("/items/7"), ""))
 }
+
+// The memory and CPU time for a header grow with the number of its parts, not with its size.
+func TestHeaderWithTooManyPartsIsRejected(t *testing.T) {
+	t.Parallel()
+	n, _ := start(t, `routes: [{path: "/*", upstream: "${UPSTREAM}"}]`, "header_limit_bytes: 32768")
+	lines := func(count int) (headers []string) {
+		for i := range count {
+			headers = append(headers, fmt.Sprint("A", i), "b")
+		}
+		return headers
+	}
+	both := func(headers ...string) []harness.Response {
+		return []harness.Response{n.Get("/", headers...), send(t, http2Client(t, nil), "GET", n.URL("/"), nil, headers...)}
+	}
+	tooMany := append(both("Cookie", strings.Repeat("a;", 600)), n.Get("/", lines(500)...))
+	tooMany = append(tooMany, n.Get("/", "Connection", strings.Repeat("b,", 100)))
+	for _, resp := range tooMany {
+		resp.CheckProblem(t, 431, "headers-too-large")
+	}
+	waitForLog(t, n, "more than 400 cookies")
+	usual := append(both(lines(100)...), both("Cookie", strings.Repeat("a=b; ", 180))...) // Chrome keeps 180 for a domain
+	for _, resp := range append(usual, n.Get("/", "Connection", "keep-alive, Upgrade, HTTP2-Settings, TE")) {
+		received(t, resp)
+	}
+}

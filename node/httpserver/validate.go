@@ -18,6 +18,40 @@ var (
 	errTwoLengths  = fmt.Errorf("%w: the request has both Content-Length and Transfer-Encoding", problem.BadRequest)
 )
 
+// Bounds for the parts of a header. Each part needs about 80 bytes once fasthttp has parsed it, and a client can send one
+// in two bytes.
+const (
+	maxHeaderLines       = 200 // Apache, Envoy and HAProxy allow 100
+	maxCookies           = 400 // browsers keep 180 for a domain
+	maxConnectionOptions = 32  // real clients send up to 4
+)
+
+var (
+	errTooManyLines   = fmt.Errorf("%w: more than %d header lines", problem.HeadersTooLarge, maxHeaderLines)
+	errTooManyCookies = fmt.Errorf("%w: more than %d cookies", problem.HeadersTooLarge, maxCookies)
+	errTooManyOptions = fmt.Errorf("%w: more than %d options in Connection", problem.HeadersTooLarge, maxConnectionOptions)
+)
+
+// checkHeaderParts applies these bounds.
+func checkHeaderParts(h *fasthttp.RequestHeader) error {
+	switch {
+	case bytes.Count(h.RawHeaders(), []byte("\n")) > maxHeaderLines+1: // the last line is empty
+		return errTooManyLines
+	case countParts(h.PeekAll(fasthttp.HeaderCookie), ';') > maxCookies:
+		return errTooManyCookies
+	case countParts(h.PeekAll(fasthttp.HeaderConnection), ',') > maxConnectionOptions:
+		return errTooManyOptions
+	}
+	return nil
+}
+
+func countParts(lines [][]byte, separator byte) (n int) {
+	for _, line := range lines {
+		n += 1 + bytes.Count(line, []byte{separator})
+	}
+	return n
+}
+
 // validate rejects requests that fasthttp accepts but that another server may read differently. The gateway
 // writes the request anew when it forwards it, so upstreams only see one form.
 func validate(r *fasthttp.Request) error {
@@ -30,6 +64,9 @@ func validate(r *fasthttp.Request) error {
 	}
 	if HasTrailers(h) {
 		return problem.Trailers
+	}
+	if err := checkHeaderParts(h); err != nil {
+		return err
 	}
 	return validateHeaderLines(h.RawHeaders())
 }

@@ -66,7 +66,7 @@ func (r *serverRefusals) explain(err error) error {
 	switch {
 	case errors.Is(err, problem.TooManyConnections):
 		return r.tooManyConnections
-	case errors.Is(err, problem.HeadersTooLarge):
+	case err == problem.HeadersTooLarge: //nolint:errorlint // a wrapped one already names its bound
 		return r.headersTooLarge
 	case errors.Is(err, problem.RequestTimeout):
 		return r.headerTimeout
