@@ -71,3 +71,30 @@ func TestUpstreamTimeoutAfterWaitBehindMiddleware(t *testing.T) {
 	}
 	all.Wait()
 }
+
+// A request that times out in a queue gets its token of the global limit back once. A second refund would create one.
+func TestQueueTimeoutCreatesNoTokens(t *testing.T) {
+	t.Parallel()
+	upstream := harness.StartUpstream(t)
+	n := harness.StartWithMiddleware(t, `
+server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}
+admin: {port: 0}
+global_rate_limit: {quota: 10, per: month}
+routes:
+  - {path: /queue, upstream: "`+upstream.URL+`", middleware: [next], rate_limit: {key_by: ip, concurrency: 1, wait_ms: 10}}
+  - {path: /other, respond: {}}
+`, gateway.Middleware{"next": next})
+	open(t, client(t, false), "GET", n.URL("/queue?sse=1000&every_ms=1000"), "") // keeps the only permit
+	admitted := 1
+	for range 20 {
+		if resp := n.Get("/queue"); resp.Status != 429 {
+			t.Fatalf("got status %d, want 429", resp.Status)
+		}
+		if n.Get("/other").Status == 200 {
+			admitted++
+		}
+	}
+	if admitted != 10 {
+		t.Errorf("%d requests were admitted, want the 10 of the quota", admitted)
+	}
+}

@@ -115,6 +115,10 @@ func (req *request) runMiddleware() error {
 
 // refundGlobalLimit prevents that a client that is always rejected uses up the global limit for all others.
 func (req *request) refundGlobalLimit() {
+	if req.middleware.isRefunded {
+		return
+	}
+	req.middleware.isRefunded = true
 	for _, l := range req.route.limitsBefore {
 		if l.Scope == limiter.ScopeGlobal && !l.except.Contain(req.client.ip) {
 			req.pipeline.options.Limiter.Refund(l.bucket(req))
