@@ -89,7 +89,7 @@ func Listen(server *fasthttp.Server, o Options) (*Server, error) {
 	}
 	limitSendBuffers(port.(*net.TCPListener))
 	s := &Server{http: server, respond: o.RespondInvalid, stopped: make(chan struct{}), log: o.Log}
-	s.http2 = &h2.Server{Handler: s.serveStream, Limits: h2.Limits{
+	s.http2 = &h2.Server{Handler: s.serveStream, Log: o.Log, Limits: h2.Limits{
 		MaxHeaderBytes: o.MaxHeaderBytes, ReadTimeout: o.ReadTimeout, WriteTimeout: o.WriteTimeout, IdleTimeout: o.IdleTimeout,
 		Windows: h2.NewWindows(),
 	}}

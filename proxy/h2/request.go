@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/internal/panics"
 )
 
 // lingerTime is how long the rest of a body is ignored after the response. If the stream were reset at once, some clients would
@@ -105,22 +107,30 @@ func (s *Stream) run() {
 		s.end()
 		return
 	}
-	c.server.Handler(s, ctx)
-	if ctx.Response.ConnectionClose() {
-		c.announceEnd()
-	}
-	if s.sendErr = s.respond(&ctx.Response, ctx.IsHead()); s.sendErr == nil {
+	s.sendErr = panics.Catch(&c.server.Log, "", func() error {
+		c.server.Handler(s, ctx)
+		if ctx.Response.ConnectionClose() {
+			c.announceEnd()
+		}
+		return s.respond(&ctx.Response, ctx.IsHead()) // reads the body, which can be a stream of a middleware
+	})
+	if s.sendErr == nil {
 		s.linger()
+	} else if errors.Is(s.sendErr, panics.ErrPanic) {
+		s.reset(internalError)
 	}
 	if s.afterSend != nil {
 		s.afterSend()
 	}
 	s.end()
-	_ = ctx.Response.CloseBodyStream() // before the handler releases what belongs to the request
-	ctx.ResetUserValues()
-	ctx.Request.Reset()
-	ctx.Response.Reset()
-	contextPool.Put(ctx)
+	_ = panics.Catch(&c.server.Log, "", func() error {
+		_ = ctx.Response.CloseBodyStream() // before the handler releases what belongs to the request
+		ctx.ResetUserValues()
+		ctx.Request.Reset()
+		ctx.Response.Reset()
+		contextPool.Put(ctx)
+		return nil
+	})
 }
 
 // begin adds the body to the request. If all of it is there, it is not a stream, so that the request can be sent again. begin

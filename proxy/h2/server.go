@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/rs/zerolog"
 	"github.com/valyala/fasthttp"
 )
 
@@ -37,6 +38,7 @@ type Server struct {
 	// ClientOf returns the client that has sent a request, if the connection is that of a proxy. Otherwise it returns an invalid
 	// address. nil: there are no proxies.
 	ClientOf func(net.Conn, *fasthttp.RequestHeader) netip.Addr
+	Log      zerolog.Logger // for panics
 
 	next chan *Stream // for goroutines that have handled another one
 

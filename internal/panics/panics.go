@@ -1,0 +1,24 @@
+// Package panics turns a panic into a log line and an error. Every goroutine that runs code for a request uses it,
+// because a panic that nobody recovers ends the process, and with it the requests of all other clients.
+package panics
+
+import (
+	"errors"
+	"runtime/debug"
+
+	"github.com/rs/zerolog"
+)
+
+// ErrPanic is the error of a function that has panicked. Only the log has the value and the stack.
+var ErrPanic = errors.New("panic")
+
+// Catch calls f and returns its error, or [ErrPanic] if it panics. requestID is for the log, and can be empty.
+func Catch(log *zerolog.Logger, requestID string, f func() error) (err error) {
+	defer func() {
+		if cause := recover(); cause != nil {
+			log.Error().Str("request_id", requestID).Any("panic", cause).Bytes("stack", debug.Stack()).Msg("panic in request handler")
+			err = ErrPanic
+		}
+	}()
+	return f()
+}

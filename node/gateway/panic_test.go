@@ -1,0 +1,53 @@
+package gateway_test
+
+import (
+	"io"
+	"net/http"
+	"testing"
+
+	"github.com/gofiber/fiber/v3"
+
+	"github.com/go-api-gateway-pro/gateway/node/gateway"
+)
+
+// panicker panics in the method with its name.
+type panicker string
+
+func (p panicker) Read([]byte) (int, error) {
+	if p == "Read" {
+		panic("in Read")
+	}
+	return 0, io.EOF
+}
+
+func (p panicker) Close() error {
+	if p == "Close" {
+		panic("in Close")
+	}
+	return nil
+}
+
+// This code of a middleware runs after the handler has returned, or in another goroutine.
+func TestPanicAfterTheHandlerDoesNotEndTheProcess(t *testing.T) {
+	t.Parallel()
+	middleware := gateway.Middleware{
+		"read": func(c fiber.Ctx) error { return c.SendStream(panicker("Read")) },
+	}
+	n, _ := start(t, middleware, "")
+	for _, name := range middleware.Names() {
+		for _, http2 := range []bool{false, true} {
+			req, _ := http.NewRequestWithContext(t.Context(), http.MethodGet, n.URL("/"+name+"/a"), nil)
+			resp, err := client(t, http2).Do(req)
+			if err == nil {
+				_, err = io.ReadAll(resp.Body)
+				_ = resp.Body.Close()
+			}
+			if name == "read" && err == nil {
+				t.Errorf("HTTP/2 %t: the response looks complete", http2)
+			}
+		}
+	}
+	if resp := n.Get("/health"); resp.Status != 200 {
+		t.Errorf("got status %d afterwards", resp.Status)
+	}
+}
