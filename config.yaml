@@ -226,7 +226,7 @@ routes:
     connections: {max: 1024, max_per_client: 256, wait_ms: 100} # per address; how long a request waits for one
     health_check: {path: "/health", interval_ms: 5000, timeout_ms: 1000} # remove it to turn checks off
     methods: ["GET"]
-    # Responses are stored as their Cache-Control says. Without it, they only replace errors while the upstream fails.
+    # Responses are stored as their Cache-Control says. After their lifetime, they replace errors for stale_if_error_s.
     cache: {stale_if_error_s: 3600, max_body_bytes: 4194304, vary: []}
     auth_required: false
     auth_optional: false           # true: admit requests without credentials, reject invalid credentials

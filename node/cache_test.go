@@ -36,7 +36,7 @@ func TestCacheRespondsWhileUpstreamIsDown(t *testing.T) {
 		t.Errorf("the upstream got %d requests, want 1", requests.Load())
 	}
 	waitForLog(t, n, `"cache":"hit"`)
-	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write([]byte("no lifetime")) })
+	upstream.Handle(fallbackPage("no lifetime"))
 	n.Get("/home")
 	upstream.Stop()
 	for range 3 {
@@ -56,7 +56,7 @@ func TestCacheRespondsWhileUpstreamIsDown(t *testing.T) {
 func TestCacheRespondsDuringAProbe(t *testing.T) {
 	t.Parallel()
 	n, upstream := start(t, `routes: [{path: "/*", upstream: "${UPSTREAM}", cache: {}, timeout_ms: 600000, breaker: {failures: 1, open_ms: 100}}]`)
-	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write([]byte("the page")) })
+	upstream.Handle(fallbackPage("the page"))
 	n.Get("/page")
 	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusBadGateway) })
 	testutil.Eventually(t, "the breaker is open", func() bool { return n.Get("/other").Status == 503 })
@@ -465,5 +465,13 @@ func TestCacheAndTheOrderOfForwardedHeaders(t *testing.T) {
 		if got := get(i, protos+hosts); !isHit(got) || got.Body != "https://shop.example" {
 			t.Errorf("after %q, a visitor got the page for %s with %s, want a hit for https://shop.example", own, got.Body, got.Header.Get("Cache-Status"))
 		}
+	}
+}
+
+// fallbackPage responds with a page that the cache may only use while the upstream fails.
+func fallbackPage(body string) http.HandlerFunc {
+	return func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Cache-Control", "max-age=0, stale-if-error=3600")
+		_, _ = w.Write([]byte(body))
 	}
 }

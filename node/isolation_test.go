@@ -59,3 +59,36 @@ routes:
 		}
 	}
 }
+
+// Express adds "public, max-age=0" to each file by itself, and people write must-revalidate to mean "be careful".
+func TestCacheGivesNoDownloadToStranger(t *testing.T) {
+	t.Parallel()
+	n, upstream := start(t, `
+routes:
+  - {path: "/default/*", upstream: "${UPSTREAM}", cache: {}}
+  - {path: "/stale/*", upstream: "${UPSTREAM}", cache: {stale_if_error_s: 3600}}
+`)
+	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
+		if r.Header.Get("Cookie") != "session=alice" && r.Header.Get("X-Access") != "alice" {
+			w.WriteHeader(http.StatusInternalServerError)
+			return
+		}
+		w.Header()["Cache-Control"] = r.URL.Query()["cc"]
+		w.Header().Set("Etag", `"1"`)
+		fmt.Fprint(w, "invoice of alice")
+	})
+	for _, route := range []string{"/default/", "/stale/"} {
+		for _, test := range []struct{ path, header, value string }{
+			{"express?cc=public,max-age=0", "Cookie", "session=alice"},
+			{"careful?cc=max-age=60,must-revalidate", "Cookie", "session=alice"},
+			{"unknown-credential", "X-Access", "alice"},
+		} {
+			if resp := n.Get(route+test.path, test.header, test.value); resp.Status != 200 {
+				t.Fatalf("%s: alice got status %d", route+test.path, resp.Status)
+			}
+			if resp := n.Get(route+test.path, test.header, "broken"); resp.Status != 500 {
+				t.Errorf("%s: a stranger got %d and %q", route+test.path, resp.Status, resp.Body)
+			}
+		}
+	}
+}

@@ -223,7 +223,7 @@ routes:
 			t.Errorf("%s %s: the upstream received %s %s with %q", method, path, got.Method, got.URI, got.Body)
 		}
 	}
-	for _, method := range []string{"PROPFIND", "MKCOL", "MOVE", "LOCK", "M-SEARCH", "VERSION-CONTROL", "x!y"} {
+	for _, method := range []string{"PROPFIND", "MKCOL", "MOVE", "LOCK", "M-SEARCH", "VERSION-CONTROL", "X!Y"} {
 		f(method, "/files/a")
 	}
 	f("REPORT", "/calendar/1")

@@ -83,6 +83,7 @@ func TestClusterEndpointShowsTheCache(t *testing.T) {
 		`path: "/other", upstream: "` + upstream.URL + `"`,
 	}}.YAML())
 	n.Token = token
+	upstream.Handle(fallbackPage("the page"))
 	n.Get("/page")
 	upstream.Stop()
 	var state struct {

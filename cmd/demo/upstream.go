@@ -19,7 +19,13 @@ type upstream struct {
 }
 
 func startUpstream(name, addr string, errorLog io.Writer) (*upstream, error) {
-	server, err := serve(addr, echoserver.New(name), errorLog)
+	echo := echoserver.New(name)
+	server, err := serve(addr, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if name == "public" {
+			w.Header().Set("Cache-Control", "max-age=0, stale-if-error=3600") // for the tutorial in docs/cache.md
+		}
+		echo.ServeHTTP(w, r)
+	}), errorLog)
 	if err != nil {
 		return nil, fmt.Errorf("cannot start upstream %s: %w", name, err)
 	}

@@ -11,6 +11,7 @@ import (
 // Cache configures the cache of a route. The upstream decides with Cache-Control what is stored, and for how long.
 type Cache struct {
 	// StaleIfErrorS is how long a response whose lifetime is over can replace an error of the upstream, unless that forbids it.
+	// It has no default, and does not apply to responses without a positive lifetime.
 	StaleIfErrorS int `yaml:"stale_if_error_s"`
 	MaxBodyBytes  int `yaml:"max_body_bytes"` // larger responses are not stored
 	// Vary lists request headers that change the response, for upstreams that do not send Vary.
@@ -20,7 +21,7 @@ type Cache struct {
 const maxStaleS = 365 * 24 * 60 * 60
 
 // SetDefaults sets the defaults of a new section.
-func (c *Cache) SetDefaults() { c.StaleIfErrorS, c.MaxBodyBytes = 60*60, 4<<20 }
+func (c *Cache) SetDefaults() { c.MaxBodyBytes = 4 << 20 }
 
 // Validate returns all errors of the section.
 func (c *Cache) Validate() error {

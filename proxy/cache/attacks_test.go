@@ -35,7 +35,7 @@ func obedient(cacheControl string) *gateway {
 // An attacker asks ten times before each visitor, for two hours. The visitors must still get their page when the upstream is down.
 func TestNobodyKeepsAPageOutOfTheCache(t *testing.T) {
 	t.Parallel()
-	for _, cacheControl := range []string{"public, max-age=0", "max-age=5"} {
+	for _, cacheControl := range []string{"public, max-age=0, stale-if-error=3600", "max-age=5"} {
 		for _, attack := range []string{"", "\nRespond: 400 Bad Request", "\nRespond: 200 OK|Set-Cookie: a=b"} {
 			synctest.Test(t, func(t *testing.T) {
 				g := obedient(cacheControl)
@@ -149,7 +149,7 @@ func (e endOf) Read([]byte) (int, error) {
 func TestDisconnectKeepsNoPageOut(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := withoutLength("max-age=0")
+		g := withoutLength("max-age=0, stale-if-error=3600")
 		defer g.cache.Close()
 		_, attacker, _ := send(t, g, "GET")
 		_ = attacker.CloseBodyStream()
@@ -354,7 +354,7 @@ func TestHangIsNoticedWhenClientsGiveUp(t *testing.T) {
 func TestHangingClientDoesNotFreezeAPage(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := hangsForOne("public, max-age=0")
+		g := hangsForOne("public, max-age=0, stale-if-error=3600")
 		defer g.cache.Close()
 		get := func(address, cookie string) string {
 			g.client = netip.MustParseAddr(address)
@@ -377,7 +377,7 @@ func TestHangingClientDoesNotFreezeAPage(t *testing.T) {
 // With the first Cache-Control, the request is forwarded. With the second one, it goes through a fetch.
 func TestPurgedResponseReplacesNoError(t *testing.T) {
 	t.Parallel()
-	for _, cacheControl := range []string{"public, max-age=0", "public, max-age=1"} {
+	for _, cacheControl := range []string{"public, max-age=0, stale-if-error=3600", "public, max-age=1"} {
 		synctest.Test(t, func(t *testing.T) {
 			g := hangsForOne(cacheControl)
 			defer g.cache.Close()

@@ -27,10 +27,9 @@ func noDirectives() directives {
 	return directives{maxAge: -1, sharedMaxAge: -1, staleWhileRevalidate: -1, staleIfError: -1}
 }
 
-// allowsCredentials reports whether requests with credentials can share the response (RFC 9111 section 3.5).
-func (d *directives) allowsCredentials() bool {
-	return d.public || d.sharedMaxAge >= 0 || d.mustRevalidate
-}
+// allowsCredentials reports whether requests with credentials can share the response. RFC 9111 section 3.5 also allows that
+// with must-revalidate, but people write it on private pages to mean "be careful".
+func (d *directives) allowsCredentials() bool { return d.public || d.sharedMaxAge >= 0 }
 
 // parseDirectives parses all lines of Cache-Control. Of two times the shorter one counts, and an invalid one is 0.
 func parseDirectives(lines [][]byte) directives {

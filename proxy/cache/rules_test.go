@@ -207,7 +207,7 @@ func TestWhatIsUsedAgain(t *testing.T) {
 		{"the same with public", "GET\nAuthorization: a", ok("CDN-Cache-Control: max-age=60", "Cache-Control: public"), 0, "GET", cache.Hit},
 		{"a user's page that looks like a file", "GET /account/x.css\nCookie: a=b", ok("Cache-Control: max-age=60"), 0, "GET /account/x.css", cache.Miss},
 		{"a user, and s-maxage", "GET\nCookie: a=b", ok("Cache-Control: s-maxage=60"), 0, "GET", cache.Hit},
-		{"a user, and must-revalidate", "GET\nX-API-Key: a", ok("Cache-Control: max-age=60, must-revalidate"), 0, "GET", cache.Hit},
+		{"a user, and must-revalidate", "GET\nX-API-Key: a", ok("Cache-Control: max-age=60, must-revalidate"), 0, "GET", cache.Miss},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			upstream := &script{responses: []string{test.response}}
@@ -288,7 +288,9 @@ func TestQuickErrorsAffectNobodyElse(t *testing.T) {
 				if len(r.Header.Peek("X-Bad")) > 0 {
 					time.Sleep(test.took)
 					resp.SetStatusCode(500)
+					return nil
 				}
+				resp.Header.Set("Cache-Control", "stale-if-error=3600")
 				return nil
 			})
 			g.policy.StaleIfError = time.Hour
