@@ -27,12 +27,12 @@ func BenchmarkCheck(b *testing.B) {
 			})
 			buckets := threeBuckets(100_000)
 			prepare(l, buckets)
-			if d := l.Check(b.Context(), buckets); d.Source != want {
+			if d := l.Check(b.Context(), buckets, nil); d.Source != want {
 				b.Fatalf("got %+v, want %s", d, want)
 			}
 			b.ReportAllocs()
 			for b.Loop() {
-				l.Check(b.Context(), buckets)
+				l.Check(b.Context(), buckets, nil)
 			}
 		})
 	}
@@ -61,7 +61,7 @@ func BenchmarkRedis(b *testing.B) {
 	b.SetParallelism(32)
 	b.RunParallel(func(pb *testing.PB) {
 		for pb.Next() {
-			l.Check(context.Background(), buckets)
+			l.Check(context.Background(), buckets, nil)
 		}
 	})
 	b.ReportMetric(writes(l)/float64(b.N), "writes/op")
@@ -80,7 +80,7 @@ func BenchmarkMillionKeys(b *testing.B) {
 		before := heap()
 		l := newTest(b, nil)
 		for i := range 1_000_000 {
-			l.Check(b.Context(), []Bucket{{Limit: limit, Key: fmt.Sprint("user-", i)}})
+			l.Check(b.Context(), []Bucket{{Limit: limit, Key: fmt.Sprint("user-", i)}}, nil)
 		}
 		b.ReportMetric(float64(heap()-before)/(1<<20), "MiB")
 		runtime.KeepAlive(l)

@@ -48,6 +48,8 @@ type bucket struct {
 	// debt is the time in which the tokens are refilled that Redis must still charge, because they were used without Redis, or
 	// because a request has cost more than was reserved. It is negative if tokens must be returned.
 	debt int64
+	// returned only grows. It is at least the sum of all refunds that this node knows of, as a time.
+	returned int64
 
 	inProgress  int   // requests of this node that count for a concurrency limit
 	averageTime int64 // that the last ones took, if others can wait for their slots; 0: unknown
@@ -115,6 +117,7 @@ func (b *bucket) denyCacheTime() int64 {
 func (b *bucket) owe(debt int64, c conditions) {
 	b.adjustFull(c)
 	b.debt += debt
+	b.returned += max(-debt, 0)
 	b.fullAt += times(debt, b.nodes(c))
 }
 
@@ -158,6 +161,7 @@ func (b *bucket) update(it *item, at int64, answer *itemReply, c conditions) {
 	} else {
 		b.redis.uncertainSince = 0
 	}
+	b.returned += max(returned-b.redis.returned, 0)
 	b.redis.fullAt, b.redis.returned, b.redis.readAt = full, returned, at
 	b.redis.interval, b.redis.fillTime = it.limit.interval(), it.limit.fillTime()
 	b.redis.nodes = answer.nodes

@@ -18,10 +18,12 @@ type conditions struct {
 	redisAt      int64 // when it could last use Redis
 }
 
-// Check takes the tokens of a request from all of its buckets, or from none. It waits for Redis no longer than the
-// configured timeout, or until ctx ends. Then this node decides alone. Check notes in each bucket what is left, so concurrent
-// calls need slices of their own.
-func (l *Limiter) Check(ctx context.Context, buckets []Bucket) Decision {
+// Check takes the tokens of a request from all of its buckets, or from none. If it is admitted, Check appends a
+// reservation for each bucket to reserved, and the caller must settle them. With nil, the tokens stay charged.
+//
+// Check waits for Redis no longer than the configured timeout, or until ctx ends. Then this node decides alone. Concurrent calls
+// need slices of their own.
+func (l *Limiter) Check(ctx context.Context, buckets []Bucket, reserved *[]Reservation) Decision {
 	if len(buckets) == 0 {
 		return Decision{Allowed: true}
 	}
@@ -40,14 +42,16 @@ func (l *Limiter) Check(ctx context.Context, buckets []Bucket) Decision {
 	}
 	d, end := q.decision(), l.now()
 	d.Took = time.Duration(end - start)
-	if d.Allowed {
-		d.Hold = q.hold(l)
-		q.describe(buckets)
+	var added []Reservation
+	if d.Allowed && reserved != nil {
+		earlier := len(*reserved)
+		*reserved = q.appendReservations(*reserved, l, buckets)
+		added = (*reserved)[earlier:]
 	}
 	l.metrics.count(q, d.Took)
 	l.store.countUsage(q, end)
 	if q.waits {
-		d.Turn = l.newTurn(q, start, d.Hold)
+		d.Turn = &Turn{limiter: l, query: q, reserved: added}
 	} else if q.state.Load() != decidedAlone {
 		l.queries.Put(q) // otherwise its call may still be in progress
 	}
@@ -119,6 +123,7 @@ func (s *store) decideWithoutCall(q *query, c conditions) bool {
 		it := &q.items[i]
 		it.bucket = s.findLocked(q.key(i), it.limit, c.now)
 		it.bucket.windowEnd = it.windowEnd
+		it.charge = charge{at: c.now, returned: it.bucket.returned, nodes: c.members}
 		it.limitLine(len(s.lines[it.bucket.key]), c.now)
 		if it.limit.CostFrom != "" && it.bucket.averageCost > 0 {
 			it.cost = it.bucket.expectedCost(it, c)
@@ -348,11 +353,6 @@ func (q *query) decision() Decision {
 
 // Join adds the earlier decision about the same request, which has admitted it to other buckets.
 func (d *Decision) Join(earlier *Decision) {
-	if d.Hold == nil {
-		d.Hold = earlier.Hold
-	} else if earlier.Hold != nil {
-		d.Hold.items = append(d.Hold.items, earlier.Hold.items...)
-	}
 	d.Took += earlier.Took
 	d.Shadow, d.Source = cmp.Or(d.Shadow, earlier.Shadow), cmp.Or(d.Source, earlier.Source)
 	if d.Allowed && earlier.Limit != nil && (d.Limit == nil || partLeft(earlier.Remaining, earlier.Limit) < partLeft(d.Remaining, d.Limit)) {
@@ -370,14 +370,6 @@ func (d *Decision) describeFewest(it *item) {
 	}
 	if d.Limit == nil || partLeft(it.result.Remaining, it.limit) < partLeft(d.Remaining, d.Limit) {
 		d.describe(it)
-	}
-}
-
-// describe sets what the caller learns about each bucket.
-func (q *query) describe(buckets []Bucket) {
-	for i := range buckets {
-		b := &buckets[i]
-		b.Remaining, b.ResetAfter = q.items[b.item].result.Remaining, q.items[b.item].result.ResetAfter
 	}
 }
 

@@ -47,10 +47,10 @@ func TestDebtsAreCharged(t *testing.T) {
 		admitted(t, l, 40, ann)
 		admitted(t, l, 30, bob)
 		l.breaker.close(l.now())
-		if d := l.Check(t.Context(), []Bucket{ann}); d.Source != SourceRedis || d.Remaining != 59 {
+		if d := l.Check(t.Context(), []Bucket{ann}, nil); d.Source != SourceRedis || d.Remaining != 59 {
 			t.Errorf("on first use got %+v, want 59 left of 100 after 40 and this one", d)
 		}
-		if d := l.Check(t.Context(), []Bucket{ann}); d.Remaining != 58 {
+		if d := l.Check(t.Context(), []Bucket{ann}, nil); d.Remaining != 58 {
 			t.Errorf("then got %+v, want 58 left: a debt is charged once", d)
 		}
 		end()

@@ -36,11 +36,11 @@ func TestRememberedDenialsMatchRedis(t *testing.T) {
 		believed := 0
 		for i := range 400 {
 			b := []Bucket{{Limit: limit, Key: "ann", Cost: 1 + i%3}}
-			d := l.Check(t.Context(), b)
+			d := l.Check(t.Context(), b, nil)
 			if d.Source == SourceDeny {
 				believed++
 				oracle.Retain(nil) // it must ask Redis
-				if o := oracle.Check(t.Context(), b); o.Allowed || (o.RetryAfter-d.RetryAfter).Abs() > time.Millisecond {
+				if o := oracle.Check(t.Context(), b, nil); o.Allowed || (o.RetryAfter-d.RetryAfter).Abs() > time.Millisecond {
 					t.Fatalf("request %d: denied for %s without a Redis call, but Redis returns %+v", i, d.RetryAfter, o)
 				}
 			}
@@ -60,7 +60,7 @@ func TestMemoryIsValidForOneLimit(t *testing.T) {
 		limit := perSecond("r", ScopeUser, 1, 5)
 		f := func(limit *Limit, cost int, allowed bool, source Source) {
 			t.Helper()
-			if d := l.Check(t.Context(), []Bucket{{Limit: limit, Key: "ann", Cost: cost}}); d.Allowed != allowed || d.Source != source {
+			if d := l.Check(t.Context(), []Bucket{{Limit: limit, Key: "ann", Cost: cost}}, nil); d.Allowed != allowed || d.Source != source {
 				t.Errorf("cost %d: got %+v, want allowed %v by %s", cost, d, allowed, source)
 			}
 		}
@@ -86,18 +86,18 @@ func TestClientIsAdmittedAfterRetryAfter(t *testing.T) {
 			t.Helper()
 			b := []Bucket{{Limit: limit, Key: "ann", Cost: cost}}
 			for round := range 50 {
-				d := l.Check(t.Context(), b)
+				d := l.Check(t.Context(), b, nil)
 				for i := 0; d.Allowed; i++ {
-					if d = l.Check(t.Context(), b); i > 1000 {
+					if d = l.Check(t.Context(), b, nil); i > 1000 {
 						t.Fatal("nothing is denied")
 					}
 				}
 				if round%2 == 0 { // use a remembered denial, or a lease on hold
 					wait(time.Millisecond)
-					d = l.Check(t.Context(), b)
+					d = l.Check(t.Context(), b, nil)
 				}
 				wait(d.RetryAfter)
-				if again := l.Check(t.Context(), b); !again.Allowed {
+				if again := l.Check(t.Context(), b, nil); !again.Allowed {
 					t.Fatalf("%+v, cost %d: has to wait for %s, by %s, but then got %+v", *limit, cost, d.RetryAfter, d.Source, again)
 				}
 			}

@@ -37,7 +37,8 @@
 //
 // # Files
 //
-// check.go is the path of a request, and query.go its data. bucket.go is what a node knows about a bucket, and how it
+// check.go is the path of a request, query.go its data, and reservation.go its end.
+// bucket.go is what a node knows about a bucket, and how it
 // decides; lease.go is what it has leased. store.go contains all buckets. redis.go and limit.lua decide in Redis, and reply.go
 // adopts the result. breaker.go decides whether Redis is asked at all.
 package limiter

@@ -19,7 +19,7 @@ func TestOnRedisDown(t *testing.T) {
 			outage(l)
 			got := 0
 			for range 20 {
-				d := l.Check(t.Context(), []Bucket{b})
+				d := l.Check(t.Context(), []Bucket{b}, nil)
 				want := denier
 				if d.Allowed {
 					got, want = got+1, source
@@ -65,7 +65,7 @@ func TestShadowLimitDeniesNothing(t *testing.T) {
 		shadow.Shadow = true
 		b := []Bucket{{Limit: real, Key: "ann"}, {Limit: shadow, Key: "::1"}}
 		for i := range 10 {
-			d := l.Check(t.Context(), b)
+			d := l.Check(t.Context(), b, nil)
 			wantShadow := i >= 3
 			if d.Allowed != (i < 8) || d.Allowed && (d.Shadow != nil) != wantShadow {
 				t.Errorf("request %d: got %+v, want allowed %v, shadowed %v", i, d, i < 8, wantShadow)

@@ -72,7 +72,7 @@ func checkFault(t *testing.T, dial redisclient.DialFunc) {
 	b := []Bucket{{Limit: perSecond("r", ScopeUser, 1, 20), Key: "ann"}}
 	passed := 0
 	for range 30 {
-		d := l.Check(t.Context(), b)
+		d := l.Check(t.Context(), b, nil)
 		if d.Source != SourceLocal || d.Took > l.timeout {
 			t.Errorf("got %+v, want a local decision within the timeout", d)
 		}
@@ -110,12 +110,12 @@ func TestLostRepliesChargeOnceAndRedisReturns(t *testing.T) {
 		})
 		b := []Bucket{{Limit: perSecond("r", ScopeUser, 1, 100), Key: "ann"}}
 		b[0].Limit.Strict = true // each check needs Redis
-		if d := l.Check(t.Context(), b); d.Source != SourceRedis || d.Remaining != 99 {
+		if d := l.Check(t.Context(), b, nil); d.Source != SourceRedis || d.Remaining != 99 {
 			t.Fatalf("got %+v, want 99 left by redis", d)
 		}
 		s.Replies(Lose)
 		for range breakerFailures {
-			if d := l.Check(t.Context(), b); !d.Allowed || d.Source != SourceLocal {
+			if d := l.Check(t.Context(), b, nil); !d.Allowed || d.Source != SourceLocal {
 				t.Errorf("got %+v, want allowed locally", d)
 			}
 		}
@@ -124,7 +124,7 @@ func TestLostRepliesChargeOnceAndRedisReturns(t *testing.T) {
 		}
 		s.Replies(nil)
 		wait(time.Second)
-		d := l.Check(t.Context(), b)
+		d := l.Check(t.Context(), b, nil)
 		if want := 99 - breakerFailures - 1; d.Source != SourceRedis || d.Remaining < want {
 			t.Errorf("got %+v, want at least %d left: one charge for each lost reply", d, want)
 		}
@@ -151,7 +151,7 @@ func TestLateRepliesDoNotEndUseOfRedis(t *testing.T) {
 			if i%3 == 0 {
 				s.Replies(func(b []byte) ([]byte, bool) { time.Sleep(l.timeout + 20*time.Millisecond); return b, true })
 			}
-			if d := l.Check(t.Context(), []Bucket{b}); d.Source == SourceLocal {
+			if d := l.Check(t.Context(), []Bucket{b}, nil); d.Source == SourceLocal {
 				late++
 			}
 			wait(30 * time.Millisecond)
@@ -198,7 +198,7 @@ func TestCanceledCheckIsNoFailure(t *testing.T) {
 		s.Replies(Lose)
 		for range 2 * breakerFailures {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
-			if d := l.Check(ctx, b); !d.Allowed || d.Source != SourceLocal {
+			if d := l.Check(ctx, b, nil); !d.Allowed || d.Source != SourceLocal {
 				t.Errorf("got %+v, want allowed locally", d)
 			}
 			cancel()
@@ -235,7 +235,7 @@ func TestCheckAfterClose(t *testing.T) {
 		s.Use(&o)
 		l := New(o)
 		l.Close()
-		if d := l.Check(t.Context(), []Bucket{{Limit: perSecond("r", ScopeUser, 1, 1)}}); !d.Allowed || d.Source != SourceLocal {
+		if d := l.Check(t.Context(), []Bucket{{Limit: perSecond("r", ScopeUser, 1, 1)}}, nil); !d.Allowed || d.Source != SourceLocal {
 			t.Errorf("got %+v, want allowed locally", d)
 		}
 	})

@@ -119,7 +119,7 @@ func (c *cluster) load(lasts time.Duration, perSecond int, parts []float64, b ..
 
 func (c *cluster) request(i int, b []limiter.Bucket) {
 	start := time.Now()
-	d := c.nodes[i].limiter.Load().Check(c.t.Context(), slices.Clone(b))
+	d := c.nodes[i].limiter.Load().Check(c.t.Context(), slices.Clone(b), nil)
 	took := time.Since(start)
 	if d.Turn != nil && d.Turn.Wait(c.t.Context()) != nil {
 		return
@@ -341,7 +341,7 @@ func TestExactLimitsWaitForSilentRedis(t *testing.T) {
 					c.requests.Go(func() { c.request(0, []limiter.Bucket{hot()}) })
 					time.Sleep(timeout() * 3 / 5)
 				}
-				if d := c.nodes[0].limiter.Load().Check(t.Context(), []limiter.Bucket{{Limit: own}}); d.Source != want || !d.Allowed {
+				if d := c.nodes[0].limiter.Load().Check(t.Context(), []limiter.Bucket{{Limit: own}}, nil); d.Source != want || !d.Allowed {
 					t.Errorf("got %+v, want an admission by %s", d, want)
 				}
 			})
@@ -366,7 +366,7 @@ func TestShortStallRejectsNoClientBelowItsLimit(t *testing.T) {
 			time.Sleep(timeout() * 3 / 5)
 		}
 		for i := range 45 {
-			if d := c.nodes[0].limiter.Load().Check(t.Context(), []limiter.Bucket{{Limit: own}}); !d.Allowed {
+			if d := c.nodes[0].limiter.Load().Check(t.Context(), []limiter.Bucket{{Limit: own}}, nil); !d.Allowed {
 				t.Errorf("request %d: got %+v, want an admission", i+1, d)
 			}
 		}
@@ -601,7 +601,7 @@ func TestClusterLimitsEachClient(t *testing.T) {
 		admitted := make([]int, clients)
 		for range seconds * 30 { // 30 requests per second and client
 			for client := range clients {
-				if c.nodes[client%size].limiter.Load().Check(t.Context(), []limiter.Bucket{{Limit: l, Key: string(rune('a' + client))}}).Allowed {
+				if c.nodes[client%size].limiter.Load().Check(t.Context(), []limiter.Bucket{{Limit: l, Key: string(rune('a' + client))}}, nil).Allowed {
 					admitted[client]++
 				}
 			}

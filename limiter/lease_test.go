@@ -44,7 +44,7 @@ func (r *FakeRedis) tokensIn(t testing.TB, b Bucket) int {
 	t.Helper()
 	look := *b.Limit
 	look.Scope, look.Strict, look.Shadow = ScopeUser, true, false // a global bucket is not reported
-	d := newTest(t, r.Use).Check(t.Context(), []Bucket{{Limit: &look, Key: b.Key}})
+	d := newTest(t, r.Use).Check(t.Context(), []Bucket{{Limit: &look, Key: b.Key}}, nil)
 	if !d.Allowed {
 		return 0
 	}
@@ -83,7 +83,7 @@ func TestLeaseIsRenewedEarly(t *testing.T) {
 		c.offer(t, 100*time.Millisecond, 200, busy)
 		sources := map[Source]int{}
 		for range 2000 { // 500 per second for four seconds
-			sources[c.limiter.Check(t.Context(), []Bucket{busy}).Source]++
+			sources[c.limiter.Check(t.Context(), []Bucket{busy}, nil).Source]++
 			wait(2 * time.Millisecond)
 		}
 		// The first fetches are small, because the load is not known yet.
@@ -166,7 +166,7 @@ func TestLateTokensAreUsedByNextRequests(t *testing.T) {
 		defer release() // otherwise a failed test would wait for the reply forever
 		ctx, cancel := context.WithCancel(t.Context())
 		decision := make(chan Decision)
-		go func() { decision <- l.Check(ctx, []Bucket{busy}) }()
+		go func() { decision <- l.Check(ctx, []Bucket{busy}, nil) }()
 		synctest.Wait() // Redis has charged the bucket
 		cancel()
 		if d := <-decision; !d.Allowed || d.Source != SourceLocal {
@@ -216,9 +216,9 @@ func TestRefundsNeedFewCalls(t *testing.T) {
 		c.offer(t, time.Second, 200, busy)
 		before := c.calls()
 		for range 1000 {
-			if admitted(t, c.limiter, 1, busy) == 1 {
-				c.limiter.Refund(busy)
-			}
+			r := reserve(t.Context(), c.limiter, []Bucket{busy})
+			wait(5 * time.Microsecond)
+			r.refund()
 			wait(time.Millisecond)
 		}
 		if calls := c.calls() - before; calls > 25 {
@@ -246,7 +246,7 @@ func TestRejectedRequestsCollectNoTokens(t *testing.T) {
 			all = append(all, l)
 			var requests sync.WaitGroup
 			for range 200 {
-				requests.Go(func() { l.Check(t.Context(), []Bucket{address, user}) })
+				requests.Go(func() { l.Check(t.Context(), []Bucket{address, user}, nil) })
 			}
 			requests.Wait()
 			wait(2 * time.Second)
@@ -266,13 +266,13 @@ func TestRetriedRequestKeepsLeaseOfAnother(t *testing.T) {
 	WithFaults(t, func(t *testing.T) {
 		c := newTestNode(t)
 		rate, slot := Bucket{Limit: perSecond("r", ScopeUser, 100, 100), Key: "ann"}, Bucket{Limit: parallel("p", 1), Key: "ann"}
-		defer c.limiter.Check(t.Context(), []Bucket{slot}).Hold.Release(free)
+		defer reserve(t.Context(), c.limiter, []Bucket{slot}).commit(free)
 		var requests sync.WaitGroup
-		requests.Go(func() { c.limiter.Check(t.Context(), []Bucket{rate, slot}) })
+		requests.Go(func() { c.limiter.Check(t.Context(), []Bucket{rate, slot}, nil) })
 		wait(slotRetry / 2) // it has no slot, and checks again soon
 		release := c.HoldReplies()
 		defer release()
-		requests.Go(func() { c.limiter.Check(t.Context(), []Bucket{rate}) })
+		requests.Go(func() { c.limiter.Check(t.Context(), []Bucket{rate}, nil) })
 		wait(slotRetry) // both wait for a reply
 		release()
 		requests.Wait()
@@ -326,7 +326,7 @@ func TestLeasesOfAnn(t *testing.T) {
 		ann := Bucket{Limit: perSecond("r", ScopeUser, 100, 100), Key: "ann"}
 		var leases []int
 		for range 90 { // 10 per second
-			if d := a.Check(t.Context(), []Bucket{ann}); d.Source == SourceRedis {
+			if d := a.Check(t.Context(), []Bucket{ann}, nil); d.Source == SourceRedis {
 				leases = append(leases, a.store.buckets["rate:test:{r:ann}"].lease.tokens)
 			}
 			wait(100 * time.Millisecond)

@@ -67,7 +67,7 @@ type Limit struct {
 	TimeZone *time.Location // quota: where the day begins; nil means UTC
 
 	// CostFrom says where the real cost of a request comes from. It is known when the request ends; until then, an estimate
-	// is reserved. Empty: the cost of the bucket is the real one. The limiter only passes the value to [Hold.Release].
+	// is reserved. Empty: the cost of the bucket is the real one. The limiter does not read the value, see [Reservation.CommitCost].
 	CostFrom string
 	// Failures counts only requests that have failed, for example because of a wrong password: their cost is 1, that of others 0. Without
 	// Redis, each node allows the whole limit, so that nobody is locked out after fewer failures. Needs CostFrom.
@@ -258,11 +258,6 @@ type Bucket struct {
 	Cost   int    // tokens; less than 1 counts as 1
 	NoWait bool   // the request is rejected if it would have to wait for its turn
 
-	// Remaining and ResetAfter are set by [Limiter.Check] if the request is admitted. They have the meaning of those in
-	// [Decision].
-	Remaining  int
-	ResetAfter time.Duration
-
 	item int // index in the query
 }
 
@@ -297,8 +292,6 @@ type Decision struct {
 	// Limit is the limit that rejects the request for the longest time or, if it is admitted, the one with the fewest
 	// tokens left. The global limit is not reported then. The fields below describe this limit. nil: there is none.
 	Limit *Limit
-	// Hold is what the request occupies until it ends. The caller must then call [Hold.Release]. nil: nothing.
-	Hold *Hold
 	// Turn is that of an admitted request that must wait. The caller must then call [Turn.Wait]. nil: the request can start.
 	Turn *Turn
 	// Shadow is the first shadow limit that would have rejected the request. nil: there is none.

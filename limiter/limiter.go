@@ -239,23 +239,14 @@ func (l *Limiter) Return(b Bucket, tokens int) BucketState {
 	return l.store.state(bucket, l.now())
 }
 
-// Refund gives the tokens of a request back that was charged, but not served. This node uses them for the next ones, or returns them
-// to Redis with the next call.
-func (l *Limiter) Refund(b Bucket) {
-	if b.Limit.Shadow || b.Limit.Kind == Concurrency || b.Limit.CostFrom != "" {
-		return // it may not be charged, or [Hold.Release] does it
-	}
-	q := l.newQuery([]Bucket{b}, l.now())
-	l.store.refund(l.store.find(q, l.now()), max(b.Cost, 1), l.conditions())
-}
-
 // CountFailure counts a failed request of a limit with [Limit.Block]. After too many, it empties the bucket on all nodes for that time.
 //
 // The failures have a bucket of their own. In that of the limit, requests whose result is not known yet have reserved tokens. If these
 // counted, people who log in at the same time could be blocked.
 func (l *Limiter) CountFailure(ctx context.Context, b Bucket) {
-	failures := []Bucket{{Limit: b.Limit.failures(), Key: b.Key}}
-	if l.Check(ctx, failures).Allowed && failures[0].Remaining > 0 { // the decision does not describe global and shadow limits
+	var failure []Reservation
+	l.Check(ctx, []Bucket{{Limit: b.Limit.failures(), Key: b.Key}}, &failure)
+	if len(failure) > 0 && failure[0].Remaining > 0 { // the decision does not describe global and shadow limits
 		return
 	}
 	now := l.now()

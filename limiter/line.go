@@ -1,11 +1,9 @@
 package limiter
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"slices"
 	"strings"
 	"time"
@@ -54,21 +52,11 @@ type place struct {
 	item  *item
 }
 
-// Turn is that of a request that waits in line.
+// Turn is the position in the queue of an admitted request that must wait for its tokens.
 type Turn struct {
-	limiter *Limiter
-	query   *query
-	since   int64 // when the request has arrived
-	hold    *Hold
-	held    int // items of hold that belong to the query
-}
-
-func (l *Limiter) newTurn(q *query, since int64, hold *Hold) *Turn {
-	t := &Turn{limiter: l, query: q, since: since, hold: hold}
-	if hold != nil {
-		t.held = len(hold.items)
-	}
-	return t
+	limiter  *Limiter
+	query    *query
+	reserved []Reservation // by the query
 }
 
 // Errors of [Turn.Wait].
@@ -78,7 +66,7 @@ var (
 )
 
 // Wait returns nil when it is the turn of the request. It returns an error if ctx ends before, if the node stops before, see
-// [Limiter.EndWaits], or if the request gets no slot in time. Then the request has left the line.
+// [Limiter.EndWaits], or if the request gets no slot in time. Then the request has left the queue, and its reservations are refunded.
 func (t *Turn) Wait(ctx context.Context) error {
 	l, q := t.limiter, t.query
 	l.listening.Do(l.listen)
@@ -104,16 +92,11 @@ func (t *Turn) Wait(ctx context.Context) error {
 	}
 }
 
-// Leave returns the tokens of a request that does not wait for its turn. Those behind it start earlier.
+// Leave takes a request out of the queue, and refunds the reservations for which it waits.
 func (t *Turn) Leave() {
-	l := t.limiter
-	for i := range t.held {
-		t.hold.items[i].cost = 0 // Hold.Release must not return the reserved tokens again
-	}
-	for _, call := range l.store.leaveLine(t.query, t.since, l.conditions()) {
-		if !l.batcher.add(call) {
-			l.redis.drop(call)
-		}
+	t.limiter.store.leaveLines(t.query)
+	for i := range t.reserved {
+		t.reserved[i].Refund()
 	}
 }
 
@@ -210,40 +193,10 @@ func (s *store) removeFromLinesLocked(q *query) {
 	}
 }
 
-// leaveLine returns the tokens of a request that has arrived at this time. It also returns the calls that tell Redis of them.
-func (s *store) leaveLine(q *query, since int64, c conditions) (calls []*query) {
+func (s *store) leaveLines(q *query) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.removeFromLinesLocked(q)
-	for i := range q.items {
-		it := &q.items[i]
-		if it.result.Allowed == 0 || it.limit.Kind == Concurrency {
-			continue
-		}
-		b := it.bucket
-		// A reload may have changed the limit.
-		tokens := times(min(it.limit.interval(), b.limit.interval()), it.cost)
-		if it.limit.Kind == TokenBucket {
-			// What was refilled since must not come back twice. Otherwise, clients could save tokens for later.
-			tokens = min(tokens, max(since+int64(it.result.ResetAfter)-c.now, 0))
-		}
-		b.owe(-tokens, c)
-		s.hasDebts = true
-		switch {
-		case it.limit.Wait == 0: // no request waits for them
-		case c.alone:
-			s.moveUpLocked(b.key, times(tokens, b.nodes(c)), c.now, func(other turn) bool { return other.startsAt > it.turn.startsAt })
-			for _, p := range s.lines[b.key] {
-				p.item.turn.place = 0 // otherwise, they would move up again when Redis is back and learns of these tokens
-			}
-		default:
-			call := s.debtQueryLocked([]*bucket{b}, c)
-			// Redis does not know which requests are behind one that this node has admitted alone. So none of them moves up.
-			call.items[0].place = cmp.Or(it.turn.place, math.MaxInt64)
-			calls = append(calls, call)
-		}
-	}
-	return calls
 }
 
 // moveUpLocked lets requests of this node start earlier.
@@ -312,6 +265,7 @@ func (s *store) tokensReturned(message string, now int64) {
 	if b := s.buckets[fields[3]]; b != nil && b.redis.returned < returned {
 		before := b.redis.returned
 		b.redis.returned = returned
+		b.returned += returned - before
 		b.redis.fullAt -= returned - before
 		b.fullAt -= returned - before
 	}

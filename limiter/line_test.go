@@ -16,8 +16,8 @@ import (
 
 // waitForTurn checks one bucket as the pipeline does, and returns whether the request can start.
 func waitForTurn(ctx context.Context, l *Limiter, b Bucket) (Decision, bool) {
-	d := l.Check(ctx, []Bucket{b})
-	return d, d.Allowed && (d.Turn == nil || d.Turn.Wait(ctx) == nil)
+	d := reserve(ctx, l, []Bucket{b})
+	return d.Decision, d.Allowed && (d.Turn == nil || d.Turn.Wait(ctx) == nil)
 }
 
 // Three nodes let each request wait exactly as long as golang.org/x/time/rate, which is a token bucket of somebody else.
@@ -135,7 +135,7 @@ func TestLineHasNoLeases(t *testing.T) {
 		admitted(t, l, 10, Bucket{Limit: limit, Key: "ann"})
 		withLine := *limit
 		withLine.Wait = time.Second
-		if d := l.Check(t.Context(), []Bucket{{Limit: &withLine, Key: "ann"}}); d.Source != SourceRedis || d.Remaining != 89 {
+		if d := reserve(t.Context(), l, []Bucket{{Limit: &withLine, Key: "ann"}}); d.Source != SourceRedis || d.Remaining != 89 {
 			t.Errorf("got %+v, want a decision of Redis that leaves 89 tokens", d)
 		}
 	})
@@ -145,7 +145,7 @@ func TestLineHasNoLeases(t *testing.T) {
 func leave(t *testing.T, l *Limiter, d time.Duration, b ...Bucket) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
-	decision := l.Check(ctx, b)
+	decision := reserve(ctx, l, b)
 	if decision.Turn == nil {
 		t.Errorf("got %+v, want a request that waits", decision)
 		cancel()
@@ -155,7 +155,7 @@ func leave(t *testing.T, l *Limiter, d time.Duration, b ...Bucket) {
 	if decision.Turn.Wait(ctx) == nil {
 		t.Error("the request has started, want that its client leaves before")
 	}
-	decision.Hold.Release(func(string) (int, bool) { return 0, true })
+	decision.commit(func(string) (int, bool) { return 0, true })
 }
 
 // If the cost is known only after the response, the reserved tokens of a request that leaves the line are returned once.
@@ -168,7 +168,7 @@ func TestLeavingTheLineReturnsReservedTokensOnce(t *testing.T) {
 		line := perSecond("r", ScopeUser, 1, 1)
 		line.Wait = time.Minute
 		budget, turn := Bucket{Limit: perDay, Key: "ann", Cost: 10}, Bucket{Limit: line, Key: "ann"}
-		l.Check(t.Context(), []Bucket{budget, turn})
+		reserve(t.Context(), l, []Bucket{budget, turn})
 		admitted(t, l, 4, budget)
 		leave(t, l, time.Millisecond, budget, turn)
 		if got := l.Return(budget, 0).Used; got != 50 {
@@ -339,10 +339,10 @@ func TestUnusedTokensMoveLineUp(t *testing.T) {
 		l := newTest(t, NewFakeRedis(t).Use)
 		limit := perSecond("r", ScopeUser, 1, 10)
 		limit.Wait, limit.CostFrom = time.Minute, "ms"
-		first := l.Check(t.Context(), []Bucket{{Limit: limit, Key: "ann", Cost: 10}})
+		first := reserve(t.Context(), l, []Bucket{{Limit: limit, Key: "ann", Cost: 10}})
 		start := time.Now()
 		time.AfterFunc(time.Second, func() {
-			first.Hold.Release(func(string) (int, bool) { return 0, true })
+			first.commit(func(string) (int, bool) { return 0, true })
 			admitted(t, l, 1, Bucket{Limit: limit, Key: "ann", NoWait: true})
 		})
 		waitForTurn(t.Context(), l, Bucket{Limit: limit, Key: "ann", Cost: 5})

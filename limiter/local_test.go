@@ -48,7 +48,7 @@ func newTest(t testing.TB, change func(*Options)) *Limiter {
 // admitted counts how many of n checks pass.
 func admitted(t testing.TB, l *Limiter, n int, buckets ...Bucket) (count int) {
 	for range n {
-		if l.Check(t.Context(), slices.Clone(buckets)).Allowed {
+		if l.Check(t.Context(), slices.Clone(buckets), nil).Allowed {
 			count++
 		}
 	}
@@ -104,7 +104,7 @@ func TestLocalDecision(t *testing.T) {
 
 	f := func(want Decision) {
 		t.Helper()
-		sameDecision(t, l.Check(t.Context(), b), want)
+		sameDecision(t, l.Check(t.Context(), b, nil), want)
 	}
 	ms := time.Millisecond
 	f(Decision{Allowed: true, Limit: ip, Source: SourceLocal, Remaining: 4, ResetAfter: 100 * ms})
@@ -151,7 +151,7 @@ func checkDenial(t *testing.T, full [3]bool, change func(*Options)) {
 		}
 	}
 	want := full == [3]bool{true, true, true}
-	if got := l.Check(t.Context(), b); got.Allowed != want {
+	if got := l.Check(t.Context(), b, nil); got.Allowed != want {
 		t.Errorf("full %v: got %+v, want allowed %v", full, got, want)
 	}
 	for i := range b {
@@ -185,7 +185,7 @@ func TestLocalAdmitsAfterLimitChanges(t *testing.T) {
 	slow := &Limit{ID: "r", Scope: ScopeUser, Rate: 100, Capacity: 100, Period: time.Hour}
 	admitted(t, l, 100, Bucket{Limit: slow, Key: "ann"})
 	fast := perSecond("r", ScopeUser, 100, 100)
-	d := l.Check(t.Context(), []Bucket{{Limit: fast, Key: "ann"}})
+	d := l.Check(t.Context(), []Bucket{{Limit: fast, Key: "ann"}}, nil)
 	if d.Allowed || d.RetryAfter != 10*time.Millisecond {
 		t.Errorf("got %+v, want denied for 10ms", d)
 	}
@@ -254,7 +254,7 @@ func TestFullPartitionAdmitsOneLimit(t *testing.T) {
 		var nodes []*Limiter
 		for range 3 {
 			l := newWithoutProber(t, s, func(o *Options) { o.Size = func() int { return size } })
-			l.Check(t.Context(), []Bucket{b})
+			l.Check(t.Context(), []Bucket{b}, nil)
 			nodes = append(nodes, l)
 		}
 		for _, l := range nodes {

@@ -105,7 +105,7 @@ func compare(t *testing.T, fault string, rng *rand.Rand) {
 			}
 			cost := 1 + rng.IntN(min(limit.Capacity, 4))
 			before := want.tokens
-			got := l.Check(t.Context(), []Bucket{{Limit: limit, Key: "k", Cost: cost}})
+			got := l.Check(t.Context(), []Bucket{{Limit: limit, Key: "k", Cost: cost}}, nil)
 			if allowed := want.take(time.Now(), cost); got.Allowed != allowed || math.Abs(float64(got.Remaining)-math.Floor(want.tokens+want.tolerance())) > 0 {
 				t.Fatalf("%d/s, burst %d, step %d, cost %d: got %+v; the reference had %.4f tokens, allows %t and has %.4f left",
 					limit.Rate, limit.Capacity, step, cost, got, before, allowed, want.tokens)

@@ -59,6 +59,7 @@ type item struct {
 	cost      int
 	keyEnd    int   // in the keys of the query
 	windowEnd int64 // of a quota
+	charge    charge
 
 	decidedBy   decider
 	leaseSize   int  // tokens to lease however full the bucket is, see [bucket.leaseSize]

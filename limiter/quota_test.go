@@ -36,7 +36,7 @@ func TestQuotaBeginsAgainAtMidnight(t *testing.T) {
 			if got := admitted(t, l, 15, b); got != 10 {
 				t.Errorf("admitted %d of a quota of 10", got)
 			}
-			d := l.Check(t.Context(), []Bucket{b})
+			d := l.Check(t.Context(), []Bucket{b}, nil)
 			if d.RetryAfter.Round(time.Second) != wantWait || d.Limit != b.Limit {
 				t.Errorf("%s: got %+v, want to wait for %s", start, d, wantWait)
 			}

@@ -21,7 +21,7 @@ func TestRedisDecision(t *testing.T) {
 		b := []Bucket{{Limit: all}, {Limit: user, Key: "ann"}}
 		f := func(want Decision) {
 			t.Helper()
-			sameDecision(t, l.Check(t.Context(), b), want)
+			sameDecision(t, l.Check(t.Context(), b, nil), want)
 		}
 		ms := time.Millisecond
 		f(Decision{Allowed: true, Limit: user, Source: SourceRedis, Remaining: 9, ResetAfter: 100 * ms})
@@ -63,7 +63,7 @@ func TestBucketsAreCompatibleWithRedisRate(t *testing.T) {
 		if _, err := theirs.AllowN(t.Context(), "test:{r:ann}", limit, 30); err != nil {
 			t.Fatal(err)
 		}
-		if d := l.Check(t.Context(), []Bucket{b}); d.Remaining != 37 {
+		if d := l.Check(t.Context(), []Bucket{b}, nil); d.Remaining != 37 {
 			t.Errorf("after they took 30 we see %+v, want 37 left", d)
 		}
 	})
@@ -78,7 +78,7 @@ func TestRedisAdmitsAfterLimitOrClockChanges(t *testing.T) {
 		fast := Bucket{Limit: perSecond("r", ScopeUser, 100, 100), Key: "ann"}
 		fast.Limit.Strict = true
 		admitted(t, l, 100, Bucket{Limit: slow, Key: "ann"})
-		if d := l.Check(t.Context(), []Bucket{fast}); d.Allowed || d.RetryAfter != 10*time.Millisecond {
+		if d := l.Check(t.Context(), []Bucket{fast}, nil); d.Allowed || d.RetryAfter != 10*time.Millisecond {
 			t.Errorf("after the change got %+v, want denied for 10ms", d)
 		}
 		wait(time.Second)
@@ -106,7 +106,7 @@ func TestScriptIsLoadedAgainAfterFlush(t *testing.T) {
 			if err := client.ScriptFlush(t.Context()).Err(); err != nil {
 				t.Fatal(err)
 			}
-			if d := l.Check(t.Context(), []Bucket{b}); !d.Allowed || d.Source != SourceRedis || d.Remaining != 4-i {
+			if d := l.Check(t.Context(), []Bucket{b}, nil); !d.Allowed || d.Source != SourceRedis || d.Remaining != 4-i {
 				t.Errorf("check %d: got %+v, want %d left by redis", i, d, 4-i)
 			}
 		}
@@ -125,7 +125,7 @@ func TestTwoNodesShareALimit(t *testing.T) {
 		for i := range 32 {
 			all.Go(func() {
 				for range 30 {
-					d := nodes[i%2].Check(t.Context(), slices.Clone(b))
+					d := nodes[i%2].Check(t.Context(), slices.Clone(b), nil)
 					if d.Source == SourceLocal {
 						local.Add(1)
 					}
@@ -164,7 +164,7 @@ func TestSwitchToLocalAllowsNoSecondBurst(t *testing.T) {
 			t.Fatalf("mode is %s, want local", l.Mode())
 		}
 		leased := l.store.buckets["rate:test:{r:ann}"].lease.tokens
-		d := l.Check(t.Context(), []Bucket{b})
+		d := l.Check(t.Context(), []Bucket{b}, nil)
 		if want := (70-leased)/2 + leased - 1; leased == 0 || !d.Allowed || d.Source != SourceLocal || d.Remaining != want {
 			t.Errorf("got %+v, want %d left: its lease of %d, and half of the others that were left, less this one", d, want, leased)
 		}
@@ -214,7 +214,7 @@ func TestUnusualKeysInRedis(t *testing.T) {
 		if err := s.Set("rate:test:{r:broken}", "x"); err != nil {
 			t.Fatal(err)
 		}
-		if d := l.Check(t.Context(), []Bucket{{Limit: limit, Key: "broken"}}); !d.Allowed || d.Source != SourceRedis {
+		if d := l.Check(t.Context(), []Bucket{{Limit: limit, Key: "broken"}}, nil); !d.Allowed || d.Source != SourceRedis {
 			t.Errorf("got %+v, want allowed by redis", d)
 		}
 	})

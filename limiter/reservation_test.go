@@ -14,6 +14,36 @@ func parallel(id string, requests int) *Limit {
 	return &Limit{ID: id, Name: id, Scope: ScopeUser, Kind: Concurrency, Capacity: requests}
 }
 
+// reserved is a decision with the reservations of its request.
+type reserved struct {
+	Decision
+	list []Reservation
+}
+
+func reserve(ctx context.Context, l *Limiter, buckets []Bucket) *reserved {
+	r := &reserved{}
+	r.Decision = l.Check(ctx, buckets, &r.list)
+	return r
+}
+
+// commit ends a request that was served.
+func (r *reserved) commit(cost func(from string) (int, bool)) {
+	for i := range r.list {
+		if from := r.list[i].Limit.CostFrom; from != "" {
+			r.list[i].CommitCost(cost(from))
+		} else {
+			r.list[i].Commit()
+		}
+	}
+}
+
+// refund ends a request that was not served.
+func (r *reserved) refund() {
+	for i := range r.list {
+		r.list[i].Refund()
+	}
+}
+
 // free is for requests whose cost is known.
 func free(string) (int, bool) { return 0, false }
 
@@ -40,13 +70,13 @@ func TestConcurrencyHoldsForCluster(t *testing.T) {
 		for i := range 12 {
 			all.Go(func() {
 				for start := time.Now(); time.Since(start) < time.Second; {
-					if d := nodes[i%3].Check(t.Context(), slices.Clone(b)); d.Allowed {
+					if d := reserve(t.Context(), nodes[i%3], slices.Clone(b)); d.Allowed {
 						n := current.Add(1)
 						most.Store(max(most.Load(), n))
 						passed.Add(1)
 						time.Sleep(10 * time.Millisecond)
 						current.Add(-1)
-						d.Hold.Release(free)
+						d.commit(free)
 					}
 					time.Sleep(time.Millisecond)
 				}
@@ -66,11 +96,11 @@ func TestSequentialRequestsNeedOneSlot(t *testing.T) {
 		nodes := threeNodes(t, NewFakeRedis(t))
 		b := []Bucket{{Limit: parallel("c", 1), Key: "ann"}}
 		for i := range 1000 {
-			d := nodes[i%3].Check(t.Context(), slices.Clone(b))
+			d := reserve(t.Context(), nodes[i%3], slices.Clone(b))
 			if !d.Allowed {
 				t.Fatalf("request %d: got %+v", i, d)
 			}
-			d.Hold.Release(free)
+			d.commit(free)
 		}
 	})
 }
@@ -83,26 +113,26 @@ func TestSlotsOfKilledNodeExpire(t *testing.T) {
 		killed, other := newWithoutProber(t, s, nil), newTest(t, s.Use) // the first one renews nothing
 		limit := parallel("c", 2)
 		b := []Bucket{{Limit: limit, Key: "ann"}}
-		killed.Check(t.Context(), b)
-		long := other.Check(t.Context(), b)
-		if d := other.Check(t.Context(), b); d.Allowed || d.RetryAfter != time.Second || d.Limit != limit {
+		reserve(t.Context(), killed, b)
+		long := reserve(t.Context(), other, b)
+		if d := reserve(t.Context(), other, b); d.Allowed || d.RetryAfter != time.Second || d.Limit != limit {
 			t.Errorf("the third request got %+v", d)
 		}
 		wait(14 * time.Second)
-		if other.Check(t.Context(), b).Allowed {
+		if reserve(t.Context(), other, b).Allowed {
 			t.Error("a slot is free too early")
 		}
 		wait(2 * time.Second)
-		if d := other.Check(t.Context(), b); !d.Allowed {
+		if d := reserve(t.Context(), other, b); !d.Allowed {
 			t.Errorf("the slot of the killed node is still taken: %+v", d)
 		}
 		wait(time.Minute)
-		if other.Check(t.Context(), b).Allowed {
+		if reserve(t.Context(), other, b).Allowed {
 			t.Error("the slots of long requests have expired")
 		}
-		long.Hold.Release(free)
+		long.commit(free)
 		synctest.Wait()
-		if !other.Check(t.Context(), b).Allowed {
+		if !reserve(t.Context(), other, b).Allowed {
 			t.Error("the slot of an ended request is not free")
 		}
 	})
@@ -114,19 +144,19 @@ func TestLateReplyKeepsNoSlot(t *testing.T) {
 		s := NewFakeRedis(t)
 		l := newTest(t, s.Use)
 		b := []Bucket{{Limit: parallel("c", 1), Key: "ann"}}
-		l.Check(t.Context(), b).Hold.Release(free) // the client is connected
+		reserve(t.Context(), l, b).commit(free) // the client is connected
 		release := s.HoldReplies()
 		defer release()
 		ctx, cancel := context.WithCancel(t.Context())
-		decision := make(chan Decision)
-		go func() { decision <- l.Check(ctx, b) }()
+		decision := make(chan *reserved)
+		go func() { decision <- reserve(ctx, l, b) }()
 		synctest.Wait() // Redis has the request
 		cancel()
 		d := <-decision
 		if !d.Allowed || d.Source != SourceLocal {
 			t.Fatalf("got %+v, want allowed by this node", d)
 		}
-		d.Hold.Release(free)
+		d.commit(free)
 		release()
 		wait(slotRenewal + time.Second)
 		if got := l.Return(b[0], 0); got.Used != 0 {
@@ -143,17 +173,17 @@ func TestConcurrencyWithoutRedis(t *testing.T) {
 			t.Helper()
 			l := newTest(t, func(o *Options) { o.Size = func() int { return 3 } })
 			b := []Bucket{{Limit: parallel("c", capacity), Key: "ann"}}
-			var held []*Hold
+			var held []*reserved
 			for range 20 {
-				if d := l.Check(t.Context(), b); d.Allowed {
-					held = append(held, d.Hold)
+				if d := reserve(t.Context(), l, b); d.Allowed {
+					held = append(held, d)
 				}
 			}
 			if len(held) != want {
 				t.Errorf("limit %d: one of three nodes admitted %d, want %d", capacity, len(held), want)
 			}
-			held[0].Release(free)
-			if !l.Check(t.Context(), b).Allowed {
+			held[0].commit(free)
+			if !reserve(t.Context(), l, b).Allowed {
 				t.Errorf("limit %d: the slot of an ended request is not free", capacity)
 			}
 		}
@@ -169,14 +199,14 @@ func TestRejectedRequestTakesNoSlot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newTest(t, NewFakeRedis(t).Use)
 		slots, one := Bucket{Limit: parallel("c", 3), Key: "ann"}, Bucket{Limit: perSecond("r", ScopeUser, 1, 1), Key: "ann"}
-		first := l.Check(t.Context(), []Bucket{slots, one})
-		if d := l.Check(t.Context(), []Bucket{slots, one}); d.Allowed || d.Hold != nil {
+		first := reserve(t.Context(), l, []Bucket{slots, one})
+		if d := reserve(t.Context(), l, []Bucket{slots, one}); d.Allowed || len(d.list) > 0 {
 			t.Errorf("got %+v, want rejected", d)
 		}
 		if got := l.Return(slots, 0); got.Used != 1 {
 			t.Errorf("%d slots are taken, want 1", got.Used)
 		}
-		first.Hold.Release(free)
+		first.commit(free)
 	})
 }
 
@@ -193,11 +223,11 @@ func TestRealCostReplacesEstimate(t *testing.T) {
 			used := 0
 			check := func(cost int, known bool, charged int) {
 				t.Helper()
-				d := l.Check(t.Context(), []Bucket{b})
+				d := reserve(t.Context(), l, []Bucket{b})
 				if !d.Allowed {
 					t.Fatalf("%s: got %+v", name, d)
 				}
-				d.Hold.Release(func(string) (int, bool) { return cost, known })
+				d.commit(func(string) (int, bool) { return cost, known })
 				used += charged
 				if got := l.Return(b, 0); got.Used != used {
 					t.Errorf("%s: %d used after a request of %d, want %d", name, got.Used, cost, used)
@@ -228,15 +258,15 @@ func TestExpensiveRequestLeavesRestOfQuota(t *testing.T) {
 			limit := quota("q", 1000, Month)
 			limit.CostFrom = "json:usage"
 			b := []Bucket{{Limit: limit, Key: "team"}}
-			l.Check(t.Context(), b).Hold.Release(func(string) (int, bool) { return 600, true })
+			reserve(t.Context(), l, b).commit(func(string) (int, bool) { return 600, true })
 			for i := range 400 {
-				d := l.Check(t.Context(), b)
+				d := reserve(t.Context(), l, b)
 				if !d.Allowed {
 					t.Fatalf("%s: rejected after %d of the remaining 400 tokens", name, i)
 				}
-				d.Hold.Release(func(string) (int, bool) { return 1, true })
+				d.commit(func(string) (int, bool) { return 1, true })
 			}
-			if l.Check(t.Context(), b).Allowed {
+			if reserve(t.Context(), l, b).Allowed {
 				t.Errorf("%s: admitted more than the quota", name)
 			}
 		})
@@ -255,17 +285,17 @@ func TestParallelRequestsCannotAllPass(t *testing.T) {
 		b := []Bucket{{Limit: limit, Key: "team", Cost: 700}}
 		real := func(string) (int, bool) { return 700, true }
 		for i := range 42 {
-			nodes[i%3].Check(t.Context(), slices.Clone(b)).Hold.Release(real)
+			reserve(t.Context(), nodes[i%3], slices.Clone(b)).commit(real)
 		}
 		wait(time.Second)
 		var passed atomic.Int64
 		var all sync.WaitGroup
 		for i := range 50 {
 			all.Go(func() {
-				if d := nodes[i%3].Check(t.Context(), slices.Clone(b)); d.Allowed {
+				if d := reserve(t.Context(), nodes[i%3], slices.Clone(b)); d.Allowed {
 					passed.Add(1)
 					time.Sleep(time.Second)
-					d.Hold.Release(real)
+					d.commit(real)
 				}
 			})
 		}
@@ -290,5 +320,62 @@ func TestClosestCallers(t *testing.T) {
 	}
 	if first := all[0]; first.Limit != limit || first.Key != string(rune('A'+10)) {
 		t.Errorf("the first is %+v, want the key K", first)
+	}
+}
+
+// withAndWithoutRedis runs a test in virtual time.
+func withAndWithoutRedis(t *testing.T, test func(t *testing.T, l *Limiter)) {
+	t.Helper()
+	t.Run("local", func(t *testing.T) { synctest.Test(t, func(t *testing.T) { test(t, newTest(t, nil)) }) })
+	t.Run("redis", func(t *testing.T) { synctest.Test(t, func(t *testing.T) { test(t, newTest(t, NewFakeRedis(t).Use)) }) })
+}
+
+func TestReservationIsSettledOnce(t *testing.T) {
+	t.Parallel()
+	withAndWithoutRedis(t, func(t *testing.T, l *Limiter) {
+		for _, limit := range []*Limit{quota("quota", 10, Day), {ID: "rate", Scope: ScopeUser, Rate: 1, Capacity: 10, Period: time.Hour}} {
+			b := Bucket{Limit: limit, Key: "ann"}
+			served := reserve(t.Context(), l, []Bucket{b})
+			served.commit(free)
+			served.refund()
+			var rejected []*reserved
+			for range 5 {
+				rejected = append(rejected, reserve(t.Context(), l, []Bucket{b}))
+			}
+			wait(time.Millisecond)
+			for _, r := range slices.Backward(rejected) {
+				r.refund()
+				r.refund()
+			}
+			wait(time.Second)
+			if got := admitted(t, l, 20, b); got != 9 {
+				t.Errorf("%s: %d more requests were admitted, want 9", limit.ID, got)
+			}
+		}
+	})
+}
+
+// A client holds reservations until the bucket is full again, and lets them be refunded during a burst.
+func TestRefundReturnsNoRefilledTokens(t *testing.T) {
+	t.Parallel()
+	for _, early := range []int{0, 10} { // refunds that make the bucket full sooner than the later charges suggest
+		withAndWithoutRedis(t, func(t *testing.T, l *Limiter) {
+			b := Bucket{Limit: perSecond("global", ScopeGlobal, 10, 20)}
+			var held []*reserved
+			for range 20 {
+				held = append(held, reserve(t.Context(), l, []Bucket{b}))
+			}
+			for _, r := range held[:early] {
+				r.refund()
+			}
+			wait(time.Duration(20-early) * 100 * time.Millisecond)
+			atOnce := admitted(t, l, 40, b)
+			for _, r := range held[early:] {
+				r.refund()
+			}
+			if atOnce += admitted(t, l, 40, b); atOnce != 20 {
+				t.Errorf("after %d early refunds, %d requests were admitted at once, want the burst of 20", early, atOnce)
+			}
+		})
 	}
 }

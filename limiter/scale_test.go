@@ -53,7 +53,7 @@ func scriptsPerRequest(t *testing.T, nodes int, chooseNode func(user, request in
 				}
 				requests++
 				b := []limiter.Bucket{{Limit: l, Key: strconv.Itoa(user)}}
-				if d := c.nodes[chooseNode(user, requests)].limiter.Load().Check(t.Context(), b); !d.Allowed {
+				if d := c.nodes[chooseNode(user, requests)].limiter.Load().Check(t.Context(), b, nil); !d.Allowed {
 					t.Fatalf("%d nodes: after %d ms got %+v, want allowed", nodes, ms, d)
 				}
 			}

@@ -35,12 +35,12 @@ func newSlotLine(t *testing.T, slots int, maxWait time.Duration, nodes ...*Limit
 // send lets a request wait for its slot, and use it for some time.
 func (s *slotLine) send(ctx context.Context, number int, took time.Duration) {
 	s.all.Go(func() {
-		d := s.nodes[number%len(s.nodes)].Check(ctx, []Bucket{{Limit: s.limit, Key: "ann"}})
+		d := reserve(ctx, s.nodes[number%len(s.nodes)], []Bucket{{Limit: s.limit, Key: "ann"}})
 		if !d.Allowed {
 			s.note(func() { s.rejected = append(s.rejected, errors.New("full")) })
 			return
 		}
-		defer d.Hold.Release(free)
+		defer d.commit(free)
 		if d.Turn != nil {
 			if err := d.Turn.Wait(ctx); err != nil {
 				s.note(func() { s.rejected = append(s.rejected, err) })
@@ -145,7 +145,7 @@ func TestSlotLineOfKilledNode(t *testing.T) {
 		s.send(t.Context(), 1, time.Second)
 		synctest.Wait()
 		for range 50 {
-			killed.Check(t.Context(), []Bucket{{Limit: s.limit, Key: "ann"}})
+			reserve(t.Context(), killed, []Bucket{{Limit: s.limit, Key: "ann"}})
 		}
 		start := time.Now()
 		s.send(t.Context(), 2, time.Second)
@@ -169,7 +169,7 @@ func TestSlotsOfKilledNodeDoNotStopTheLine(t *testing.T) {
 		r := NewFakeRedis(t)
 		killed := newWithoutProber(t, r, nil)
 		s := newSlotLine(t, 1, time.Minute, newTest(t, r.Use), newTest(t, r.Use))
-		killed.Check(t.Context(), []Bucket{{Limit: s.limit, Key: "ann"}})
+		reserve(t.Context(), killed, []Bucket{{Limit: s.limit, Key: "ann"}})
 		start := time.Now()
 		s.send(t.Context(), 0, 20*time.Second)
 		s.send(t.Context(), 1, 20*time.Second)

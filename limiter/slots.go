@@ -29,20 +29,6 @@ const (
 	maxEnded     = 64 << 10 // that are remembered while Redis is not available
 )
 
-// Hold is what an admitted request occupies until it ends: a slot in each concurrency limit, and the tokens that are reserved
-// because the real cost is not known yet.
-type Hold struct {
-	limiter *Limiter
-	items   []heldItem
-}
-
-type heldItem struct {
-	limit  *Limit
-	bucket *bucket
-	slot   string // empty: this is not a concurrency limit
-	cost   int    // reserved tokens; 0: they were returned already
-}
-
 // slots are the requests of this node that count for concurrency limits.
 type slots struct {
 	held    map[string]heldSlot // those in progress, by name
@@ -70,122 +56,24 @@ func (s *slots) notify() {
 	}
 }
 
-// hold returns what the request of a decided query occupies, or nil.
-func (q *query) hold(l *Limiter) *Hold {
-	var h *Hold
-	for i := range q.items {
-		it := &q.items[i]
-		if it.result.Allowed == 0 || it.slot == "" && it.limit.CostFrom == "" {
-			continue
-		}
-		if h == nil {
-			h = &Hold{limiter: l}
-		}
-		h.items = append(h.items, heldItem{limit: it.limit, bucket: it.bucket, slot: it.slot, cost: it.cost})
-	}
-	return h
-}
-
-// CostFrom returns the values of [Limit.CostFrom] for which the real cost is needed, each once.
-func (h *Hold) CostFrom() []string {
-	if h == nil {
-		return nil
-	}
-	var all []string
-	for i := range h.items {
-		if from := h.items[i].limit.CostFrom; from != "" && !slices.Contains(all, from) {
-			all = append(all, from)
-		}
-	}
-	return all
-}
-
-// Release ends the request. For each limit with [Limit.CostFrom], cost returns the real cost, or false if it is unknown. Then
-// the reserved tokens remain charged. Costs below zero count as unknown, and no request costs more than the capacity of the
-// limit. Release does nothing if h is nil.
-func (h *Hold) Release(cost func(from string) (tokens int, known bool)) {
-	if h == nil {
-		return
-	}
-	c := h.limiter.conditions()
-	for i := range h.items {
-		if it := &h.items[i]; it.limit.CostFrom != "" && it.cost != 0 {
-			h.charge(it, cost, c)
-		}
-	}
-	h.limiter.store.endSlots(h.items, c)
-}
-
-// ReleaseFailures does the same for limits with [Limit.Failures] only, when the status of the response is known. Its body can be a stream that
-// never ends. It returns false if there is no such limit, or if this has happened before.
-func (h *Hold) ReleaseFailures(cost func(from string) (tokens int, known bool)) (found bool) {
-	if h == nil {
-		return false
-	}
-	for i := range h.items {
-		if it := &h.items[i]; it.limit.Failures && it.slot == "" && it.cost != 0 {
-			h.charge(it, cost, h.limiter.conditions())
-			it.cost, found = 0, true
-		}
-	}
-	for i := range h.items {
-		if it := &h.items[i]; it.limit.Failures && it.slot != "" {
-			h.limiter.store.endSlots(h.items[i:i+1], h.limiter.conditions())
-			it.slot = ""
-		}
-	}
-	return found
-}
-
-// charge replaces the reserved cost by the real one, if that is known.
-func (h *Hold) charge(it *heldItem, cost func(from string) (tokens int, known bool), c conditions) {
-	tokens, known := cost(it.limit.CostFrom)
-	if !known || tokens < 0 {
-		h.limiter.metrics.unknownCosts.Inc()
-		return
-	}
-	h.limiter.store.correct(it, min(tokens, it.limit.Capacity), c)
-	if it.limit.Failures && tokens == 0 {
-		h.limiter.refresh(it.bucket) // before the next login of this caller gets the slot
-	}
-}
-
-// correct replaces the reserved cost by the real one.
-func (s *store) correct(it *heldItem, cost int, c conditions) {
+// endSlot releases the permit of a request that has ended, or has left the queue.
+func (s *store) endSlot(r *Reservation, c conditions) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	b := it.bucket
-	b.owe(times(it.limit.interval(), cost-it.cost), c)
-	s.hasDebts = s.hasDebts || b.debt != 0
-	if b.averageCost == 0 {
-		b.averageCost = max(cost, 1)
+	if held, hasStarted := s.held[r.slot]; hasStarted {
+		delete(s.held, r.slot)
+		b := held.bucket
+		b.inProgress--
+		b.redis.fullAt, b.fullAt = max(b.redis.fullAt-tokenTime, 0), max(b.fullAt-tokenTime, 0)
+		if took := max(c.now-held.since, 1); b.averageTime == 0 {
+			b.averageTime = took
+		} else {
+			b.averageTime += (took - b.averageTime) / 8
+		}
 	}
-	b.averageCost = max((3*b.averageCost+cost+3)/4, 1) // rounded up
-}
-
-func (s *store) endSlots(items []heldItem, c conditions) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for i := range items {
-		it := &items[i]
-		if it.slot == "" {
-			continue
-		}
-		if held, hasStarted := s.held[it.slot]; hasStarted {
-			delete(s.held, it.slot)
-			b := held.bucket
-			b.inProgress--
-			b.redis.fullAt, b.fullAt = max(b.redis.fullAt-tokenTime, 0), max(b.fullAt-tokenTime, 0)
-			if took := max(c.now-held.since, 1); b.averageTime == 0 {
-				b.averageTime = took
-			} else {
-				b.averageTime += (took - b.averageTime) / 8
-			}
-		}
-		s.endSlotLocked(it.limit, it.bucket, it.slot)
-		if c.alone {
-			s.startNextLocked(it.bucket, c)
-		}
+	s.endSlotLocked(r.Limit, r.bucket, r.slot)
+	if c.alone {
+		s.startNextLocked(r.bucket, c)
 	}
 }
 

@@ -86,21 +86,6 @@ func (s *store) returnTokens(b *bucket, n int, c conditions) {
 	s.hasDebts = true
 }
 
-// refund adds tokens to the lease. If all were returned to Redis, every next request would need a call, and a client that is always
-// rejected could cause many.
-func (s *store) refund(b *bucket, n int, c conditions) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	b.expireLease(c)
-	if !c.alone && c.now < b.lease.expiresAt {
-		n = b.addToLease(n)
-	}
-	if n > 0 {
-		b.owe(-times(b.limit.interval(), n), c)
-		s.hasDebts = true
-	}
-}
-
 // block empties a bucket. Redis learns of it like of everything that this node knows: the highest number is right.
 func (s *store) block(b *bucket, limit *Limit, now int64) {
 	s.mu.Lock()

@@ -1,6 +1,7 @@
 package node_test
 
 import (
+	"fmt"
 	"net/http"
 	"strconv"
 	"strings"
@@ -173,4 +174,23 @@ routes: [{path: "/login", upstream: "${UPSTREAM}", rate_limit: {key_by: ip, rate
 	}
 	f("a second header", "Authorization:\r\nAuthorization: "+wrongPassword+"\r\n\r\n")
 	f("the body of a GET request", "Content-Length: 14\r\n\r\npassword=wrong")
+}
+
+// Django on uWSGI sends its 401 without a Content-Length.
+func TestStreamedRejectionCountsOnce(t *testing.T) {
+	t.Parallel()
+	n, upstream := start(t, `
+routes: [{path: /login, upstream: "${UPSTREAM}", rate_limit: {key_by: ip, rate: 10, per: hour, cost_from: "status:401", block_s: 900}}]
+`)
+	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
+		w.WriteHeader(http.StatusUnauthorized)
+		_, _ = w.Write(make([]byte, 200_000))
+	})
+	for i := range 11 {
+		id, want := fmt.Sprint("attempt-", i, "."), []int{401, 429}[i/10]
+		if resp := harness.Request(t, "POST", n.URL("/login"), "wrong", "X-Request-Id", id); resp.Status != want {
+			t.Fatalf("attempt %d got status %d, want %d", i+1, resp.Status, want)
+		}
+		waitForLog(t, n, id) // the request has ended
+	}
 }

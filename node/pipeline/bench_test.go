@@ -60,6 +60,6 @@ func BenchmarkResponseHeaders(b *testing.B) {
 		h.Set("Cache-Control", "no-store")
 		deleteOwnHeaders(h, true, true)
 		cors.apply(originOf(&req.ctx.Request.Header), h, false)
-		setRateLimitHeaders(h, &req.outcome.rateLimit, req.buckets)
+		setRateLimitHeaders(h, &req.outcome.rateLimit, req.reserved.list)
 	}
 }

@@ -2,15 +2,15 @@ package pipeline
 
 import (
 	"bytes"
-	"context"
-	"errors"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
 
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/meter"
 )
 
@@ -22,9 +22,18 @@ type costMeter struct {
 	known bool
 }
 
+// hasCostInBody reports whether a limit finds the real cost of the request in the body of the response.
+func (req *request) hasCostInBody() bool {
+	return slices.ContainsFunc(req.reserved.list, func(r limiter.Reservation) bool { return strings.HasPrefix(r.Limit.CostFrom, "json:") })
+}
+
 // startCosts prepares for the real costs of the request, if a limit needs them.
 func (req *request) startCosts() {
-	for _, from := range req.outcome.rateLimit.Hold.CostFrom() {
+	for i := range req.reserved.list {
+		from := req.reserved.list[i].Limit.CostFrom
+		if from == "" || slices.ContainsFunc(req.costs, func(c costMeter) bool { return c.from == from }) {
+			continue
+		}
 		req.costs = append(req.costs, costMeter{from: from})
 		if strings.HasPrefix(from, "json:") {
 			req.ctx.Request.Header.Del("Accept-Encoding") // a compressed body could not be read
@@ -83,28 +92,8 @@ func (req *request) meterBody(part []byte) {
 	}
 }
 
-// releaseLimits ends the request for the limits that count parallel requests or real costs.
-func (req *request) releaseLimits(took time.Duration) {
-	hold := req.outcome.rateLimit.Hold
-	if hold == nil {
-		return
-	}
-	req.releaseGuess()
-	hold.Release(func(from string) (tokens int, known bool) { return req.realCost(from, took) })
-}
-
-// realCost returns what the request has cost. It is unknown if the response should contain the cost, but does not.
+// realCost returns what a forwarded request has cost. It is unknown if the response should contain the cost, but does not.
 func (req *request) realCost(from string, took time.Duration) (tokens int, known bool) {
-	if codes, isStatus := strings.CutPrefix(from, "status:"); isStatus {
-		hasLeft := errors.Is(req.outcome.err, context.Canceled) // who gets no quick response may know that the password was wrong
-		if req.wasGuess(req.outcome.err) && (hasLeft || strings.Contains(codes, strconv.Itoa(req.status()))) {
-			return 1, true
-		}
-		return 0, true
-	}
-	if !req.outcome.upstream.WasSent {
-		return 0, true
-	}
 	switch from {
 	case "bytes":
 		_, sent := req.bodySizes()

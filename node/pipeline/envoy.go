@@ -74,20 +74,20 @@ func (f abortFunc) Abort() { f() }
 
 // admits charges all limits that apply to the descriptor, or none.
 func (req *request) admits(descriptor map[string]string, hits int) bool {
-	req.buckets = req.buckets[:0]
+	var buckets []limiter.Bucket
 	for _, l := range req.route.Limits {
 		if l.takeKeys(req, descriptor) {
 			bucket := l.bucket(req)
 			bucket.NoWait = true // Envoy does not wait long for the answer
 			bucket.Cost = min(bucket.Cost*hits, l.Capacity+1)
-			req.buckets = append(req.buckets, bucket)
+			buckets = append(buckets, bucket)
 		}
 	}
 	req.outcome.rateLimit = limiter.Decision{}
-	if len(req.buckets) == 0 {
-		return true
-	}
-	err := req.charge(req.buckets)
+	earlier := len(req.reserved.list)
+	err := req.charge(buckets)
+	req.reserved.commitFrom(earlier)
+	req.reserved.list = req.reserved.list[:earlier]        // the response has a status for each descriptor, and there can be many
 	req.outcome.refusal = cmp.Or(err, req.outcome.refusal) // the log names the last limit that has rejected a descriptor
 	return err == nil
 }

@@ -47,7 +47,6 @@ type authBlock struct {
 
 // addGuesses counts wrong credentials.
 func (a *authBlocks) addGuesses(client string, guesses int, denied limiter.Decision, now time.Time) {
-	denied.Hold = nil // it ends with this request, and not with those that get the same response
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if block := a.byClient[client]; block != nil && now.Before(block.until) {
@@ -113,12 +112,12 @@ func (req *request) chargeFailedAuth(cause error, status int) error {
 	} else if isCounted {
 		return cause
 	}
-	req.buckets = append(req.buckets[:0], limiter.Bucket{Limit: req.route.failedAuthLimit, Key: req.ipKey(), Cost: 1, NoWait: true})
-	if err := req.charge(req.buckets); err != nil {
+	defer req.reserved.commitFrom(len(req.reserved.list))
+	if err := req.charge([]limiter.Bucket{{Limit: req.route.failedAuthLimit, Key: req.ipKey(), Cost: 1, NoWait: true}}); err != nil {
 		if cause == nil || errors.Is(cause, auth.ErrInvalid) { // and not only a missing token or scope
 			header := &req.ctx.Request.Header
 			size := len(header.Peek(fasthttp.HeaderAuthorization)) + len(header.Peek(fasthttp.HeaderCookie))
-			req.pipeline.authBlocks.addGuesses(req.buckets[0].Key, 1+size/guessBytes, req.outcome.rateLimit, req.pipeline.options.Now())
+			req.pipeline.authBlocks.addGuesses(req.ipKey(), 1+size/guessBytes, req.outcome.rateLimit, req.pipeline.options.Now())
 		}
 		req.refuseAddress(req.outcome.rateLimit)
 		if req.outcome.rateLimit.Source == limiter.SourceClosed {

@@ -39,6 +39,7 @@ func (req *request) reserveGuess() error {
 	if len(req.route.limitsOfGuesses) == 0 {
 		return nil
 	}
+	var buckets []limiter.Bucket
 	for _, l := range req.route.limitsOfGuesses {
 		if l.except.Contain(req.client.ip) {
 			continue
@@ -47,9 +48,9 @@ func (req *request) reserveGuess() error {
 		if err := req.charge([]limiter.Bucket{{Limit: l.parallel, Key: bucket.Key}}); err != nil {
 			return err
 		}
-		req.buckets = append(req.buckets, bucket)
+		buckets = append(buckets, bucket)
 	}
-	return req.charge(req.buckets)
+	return req.charge(buckets)
 }
 
 // wasGuess reports whether a request that was rejected with this error may have had a wrong password or key. Requests without credentials
@@ -85,21 +86,5 @@ func (req *request) chargeGuess(cause error, status int) (isCounted bool, err er
 	return isCounted, nil
 }
 
-// releaseGuess returns the reserved tokens unless this was a wrong guess. It needs the status of the response.
-func (req *request) releaseGuess() {
-	if req.outcome.rateLimit.Hold.ReleaseFailures(func(from string) (tokens int, known bool) { return req.realCost(from, 0) }) {
-		req.countGuess()
-	}
-}
-
-// countGuess blocks the caller if this was one wrong guess too many.
-func (req *request) countGuess() {
-	for _, limits := range [][]*Limit{req.route.Limits, req.snapshot.planLimits(&req.client.principal)} {
-		for _, l := range limits {
-			if l.Block == 0 || !slices.Contains(l.failures, req.status()) || l.except.Contain(req.client.ip) || !req.wasGuess(req.outcome.err) {
-				continue
-			}
-			req.pipeline.options.Limiter.CountFailure(context.Background(), l.bucket(req))
-		}
-	}
-}
+// hasClientLeft reports whether the request has failed because its client disconnected.
+func (req *request) hasClientLeft() bool { return errors.Is(req.outcome.err, context.Canceled) }

@@ -9,7 +9,6 @@ import (
 	"github.com/gofiber/fiber/v3"
 	"github.com/valyala/fasthttp"
 
-	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 )
 
@@ -95,6 +94,7 @@ func (req *request) runMiddleware() error {
 	if err := req.checkRateLimits(req.route.limitsBefore, nil); err != nil {
 		return err
 	}
+	req.reserved.beforeMiddleware = len(req.reserved.list)
 	if err := req.prepareBody(); err != nil {
 		return err
 	}
@@ -107,23 +107,7 @@ func (req *request) runMiddleware() error {
 	if err != nil {
 		_ = call.responseBody.Close() // the client gets an error instead
 	}
-	if call.forwarding == nil || !req.outcome.rateLimit.Allowed {
-		req.refundGlobalLimit()
-	}
 	return err
-}
-
-// refundGlobalLimit prevents that a client that is always rejected uses up the global limit for all others.
-func (req *request) refundGlobalLimit() {
-	if req.middleware.isRefunded {
-		return
-	}
-	req.middleware.isRefunded = true
-	for _, l := range req.route.limitsBefore {
-		if l.Scope == limiter.ScopeGlobal && !l.except.Contain(req.client.ip) {
-			req.pipeline.options.Limiter.Refund(l.bucket(req))
-		}
-	}
 }
 
 // run calls the functions. It returns an error if one of them panics.

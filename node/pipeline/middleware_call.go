@@ -35,7 +35,6 @@ type middlewareCall struct {
 	original     fasthttp.RequestHeader // as the functions have got it, if the route has a cache
 	forwardCtx   context.Context        // while c.Next runs
 	headers      []proxy.Header         // of the response, set before c.Next
-	isRefunded   bool                   // the token of the global limit
 
 	mu         sync.Mutex
 	hasEnded   bool

@@ -71,8 +71,8 @@ func (call *middlewareCall) result() error {
 	if call.forwarding != nil || status != fasthttp.StatusUnauthorized && status != fasthttp.StatusForbidden {
 		return call.err
 	}
-	isCharged := func(b limiter.Bucket) bool { return b.Limit == call.req.route.failedAuthLimit }
-	if !slices.ContainsFunc(call.req.buckets, isCharged) {
+	isCharged := func(r limiter.Reservation) bool { return r.Limit == call.req.route.failedAuthLimit }
+	if !slices.ContainsFunc(call.req.reserved.list, isCharged) {
 		if err := call.req.chargeFailedAuth(nil, status); err != nil {
 			return err
 		}

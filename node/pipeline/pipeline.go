@@ -90,6 +90,7 @@ func (req *request) limitAndForward() error {
 	if err := req.checkRateLimits(limits, req.snapshot.planLimits(&req.client.principal)); err != nil {
 		return err // 429
 	}
+	req.reserved.isAdmitted = true
 	if req.route.respond != nil {
 		return req.respondItself() // the status in the configuration
 	}

@@ -247,17 +247,17 @@ func (c *limitCompiler) compilePlans(configured map[string]config.RateLimits) ma
 	return plans
 }
 
-// checkRateLimits charges the request to all of its buckets, or to none if one of them is empty.
+// checkRateLimits reserves the tokens and permits of the request. After an error, [request.settle] refunds what it has got.
 func (req *request) checkRateLimits(ofRoute, ofPlan []*Limit) error {
-	charged := len(req.buckets) // before the middleware; 0 without
+	var stack [8]limiter.Bucket
+	buckets := stack[:0]
 	for _, limits := range [][]*Limit{ofRoute, ofPlan} {
 		for _, l := range limits {
 			if !l.except.Contain(req.client.ip) && !slices.Contains(req.route.limitsOfGuesses, l) {
-				req.buckets = append(req.buckets, l.bucket(req))
+				buckets = append(buckets, l.bucket(req))
 			}
 		}
 	}
-	buckets := req.buckets[charged:]
 	if !slices.ContainsFunc(buckets, canWait) {
 		return req.charge(buckets)
 	}
@@ -266,7 +266,6 @@ func (req *request) checkRateLimits(ofRoute, ofPlan []*Limit) error {
 		for to = from + 1; to < len(buckets) && stepOf(buckets[to]) == stepOf(buckets[from]) && !isSlotLine(buckets[to]); to++ {
 		}
 		if err := req.charge(buckets[from:to]); err != nil {
-			req.refund(buckets[:from])
 			return err
 		}
 	}
@@ -306,15 +305,6 @@ func compareSteps(a, b limiter.Bucket) int {
 
 func isSlotLine(b limiter.Bucket) bool { return b.Limit.Kind == limiter.Concurrency && canWait(b) }
 
-// refund returns the tokens of a request that got no slot. If it has waited, those that were refilled since must not come back twice.
-func (req *request) refund(buckets []limiter.Bucket) {
-	for _, b := range buckets {
-		if b.Limit.Kind == limiter.Quota || req.outcome.waited == 0 {
-			req.pipeline.options.Limiter.Refund(b)
-		}
-	}
-}
-
 // canWait reports whether a request can wait for its turn in the line of a bucket.
 func canWait(b limiter.Bucket) bool { return b.Limit.Wait > 0 && !b.NoWait }
 
@@ -329,7 +319,7 @@ func (req *request) charge(buckets []limiter.Bucket) error {
 		defer cancel()
 		ctx = withTimeout
 	}
-	decision := req.pipeline.options.Limiter.Check(ctx, buckets)
+	decision := req.pipeline.options.Limiter.Check(ctx, buckets, &req.reserved.list)
 	if req.span.Recorded() {
 		end, errorType := req.pipeline.options.Now(), ""
 		if len(req.snapshot.Config.Redis.Addrs) > 0 && decision.Source.Fallback() {
@@ -341,11 +331,7 @@ func (req *request) charge(buckets []limiter.Bucket) error {
 	req.outcome.rateLimit = decision
 	switch {
 	case decision.Turn != nil:
-		err := req.waitForTurn(ctx, decision.Turn, buckets)
-		if err != nil && req.middleware != nil {
-			req.refundGlobalLimit() // it was charged before the middleware
-		}
-		return err
+		return req.waitForTurn(ctx, decision.Turn, buckets)
 	case decision.Allowed:
 		return nil
 	}

@@ -37,8 +37,8 @@ type request struct {
 	cors       *cors
 	inflight   [2]*inflightCounter // of the node and of the route
 	span       telemetry.Span
-	buckets    []limiter.Bucket // that the request is charged to
-	costs      []costMeter      // for limits whose cost is only known after the response
+	reserved   reservations
+	costs      []costMeter // for limits whose cost is only known after the response
 	body       requestBody
 	service    forwardauth.Answer // of the authorization service
 	exchange   proxy.Exchange
@@ -114,7 +114,7 @@ func (req *request) finishAfterLastByte() {
 		req.client.conn.StayOpen()
 	}
 	if req.grpc() == "" { // its status can come last
-		req.releaseGuess()
+		req.settleLogin()
 	}
 	req.ctx.SetUserValue(requestKey{}, req)
 }
@@ -131,7 +131,7 @@ func (req *request) finish() {
 	req.client.conn.EndRequest(req.isBodyUnread())
 	took, status := p.options.Now().Sub(req.start), req.status()
 	latency := cmp.Or(req.latency, took) - req.outcome.waited // a wait that the configuration asks for is no slow response
-	req.releaseLimits(took)
+	req.settle(took)
 	req.metrics().Observe(req.method, status, latency, req.span.Exemplar())
 	req.endSpan()
 	p.Stats.observe(status, latency)
@@ -148,10 +148,10 @@ func (req *request) release() {
 	if req.middleware != nil {
 		req.middleware.release()
 	}
-	headers, buckets, buffered := req.exchange.Headers, req.buckets, req.body.buffered
+	headers, reserved, buffered := req.exchange.Headers, req.reserved.list, req.body.buffered
 	clear(headers)
-	clear(buckets)
-	*req = request{exchange: proxy.Exchange{Headers: headers[:0]}, buckets: buckets[:0], body: requestBody{buffered: buffered[:0]}}
+	clear(reserved)
+	*req = request{exchange: proxy.Exchange{Headers: headers[:0]}, reserved: reservations{list: reserved[:0]}, body: requestBody{buffered: buffered[:0]}}
 	requestPool.Put(req)
 }
 

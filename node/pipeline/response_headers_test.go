@@ -17,7 +17,7 @@ func TestRateLimitHeaders(t *testing.T) {
 	f := func(d limiter.Decision, quota, window, remaining, reset int64, retry string) {
 		t.Helper()
 		var h fasthttp.ResponseHeader
-		setRateLimitHeaders(&h, &d, []limiter.Bucket{{Limit: d.Limit, Remaining: d.Remaining, ResetAfter: d.ResetAfter}})
+		setRateLimitHeaders(&h, &d, []limiter.Reservation{{Limit: d.Limit, Remaining: d.Remaining, ResetAfter: d.ResetAfter}})
 		policy, state := parameters(t, h.Peek("RateLimit-Policy")), parameters(t, h.Peek("RateLimit"))
 		for _, p := range []struct {
 			from *httpsfv.Params

@@ -30,7 +30,6 @@ func (req *request) waitForTurn(ctx context.Context, turn *limiter.Turn, buckets
 	req.client.conn.AbortWhileWaiting(abortFunc(cancel), start)
 	err := turn.Wait(ctx)
 	if err == nil && req.client.conn.HasDisconnected() { // a client that tries again must not cause the same effect twice
-		turn.Leave()
 		err = context.Canceled
 	}
 	waited := p.options.Now().Sub(start)
@@ -47,10 +46,7 @@ func (req *request) waitForTurn(ctx context.Context, turn *limiter.Turn, buckets
 	case err != nil:
 		return fmt.Errorf("%w while the request waited for its turn", context.Canceled)
 	}
-	if err = req.acquireRouteInflight(); err != nil {
-		turn.Leave() // nothing is charged, as without a wait
-	}
-	return err
+	return req.acquireRouteInflight()
 }
 
 // waitingRequests counts the requests that wait for their turn. Each uses memory, and counts for max_in_flight of the node.

@@ -74,7 +74,7 @@ func (l *testLimiter) waitForRedis() {
 	l.t.Helper()
 	b := limiter.Bucket{Limit: hourly("wait-for-redis", 10_000)}
 	testutil.Eventually(l.t, "Redis decides", func() bool {
-		return l.Check(l.t.Context(), []limiter.Bucket{b}).Source == limiter.SourceRedis && l.Mode() == limiter.ModeRedis
+		return l.Check(l.t.Context(), []limiter.Bucket{b}, nil).Source == limiter.SourceRedis && l.Mode() == limiter.ModeRedis
 	})
 }
 
@@ -120,7 +120,7 @@ func (l *testLimiter) allow(checks int, b ...limiter.Bucket) (allowed int) {
 // decide sends checks and returns how many passed, and how many of these Redis decided.
 func (l *testLimiter) decide(checks int, b ...limiter.Bucket) (allowed, byRedis int) {
 	for range checks {
-		if d := l.Check(l.t.Context(), slices.Clone(b)); d.Allowed {
+		if d := l.Check(l.t.Context(), slices.Clone(b), nil); d.Allowed {
 			allowed++
 			if d.Source == limiter.SourceRedis {
 				byRedis++

@@ -169,7 +169,7 @@ func testDenialIsChargedNowhere(t *testing.T, c *redisCluster) {
 				}
 				buckets = append(buckets, b)
 			}
-			if d := l.Check(t.Context(), buckets); d.Source != limiter.SourceRedis || d.Allowed != (empty == 0) {
+			if d := l.Check(t.Context(), buckets, nil); d.Source != limiter.SourceRedis || d.Allowed != (empty == 0) {
 				return fmt.Errorf("empty buckets %03b: got %+v, want a decision by Redis, allowed %t", empty, d, empty == 0)
 			}
 			for i, b := range buckets {
@@ -216,7 +216,7 @@ func testMissingScriptIsSentAgain(t *testing.T, c *redisCluster) {
 			for i := range masters {
 				c.do(i, "script", "flush")
 			}
-			if d := l.Check(t.Context(), b); d.Source != limiter.SourceRedis || d.Remaining != want {
+			if d := l.Check(t.Context(), b, nil); d.Source != limiter.SourceRedis || d.Remaining != want {
 				return fmt.Errorf("got %+v, want %d left, by Redis", d, want)
 			}
 		}

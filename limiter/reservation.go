@@ -1,0 +1,165 @@
+package limiter
+
+import (
+	"cmp"
+	"math"
+	"time"
+)
+
+// Reservation is what an admitted request has taken from one bucket: tokens, or a permit of a concurrency limit.
+//
+// The request settles it with [Reservation.Commit], [Reservation.CommitCost] or [Reservation.Refund]. Only the first of
+// these calls counts, so nothing is charged or refunded twice. A Reservation belongs to one goroutine.
+type Reservation struct {
+	Limit *Limit
+	Key   string
+	// Remaining and ResetAfter describe the bucket after the charge, as in [Decision].
+	Remaining  int
+	ResetAfter time.Duration
+
+	limiter *Limiter // nil: the reservation is settled
+	bucket  *bucket
+	slot    string // the name of the permit; empty: this is not a concurrency limit
+	cost    int    // in tokens
+	charge  charge
+	queued  *item // has the position in the queue; nil: the request did not have to wait
+}
+
+// charge is the state of a bucket when a request took its tokens. It bounds a later refund.
+type charge struct {
+	at       int64
+	returned int64 // [bucket.returned] at that time
+	nodes    int   // how often the request was charged: once, or once for each node while Redis is down
+}
+
+// appendReservations appends what an admitted query has taken.
+func (q *query) appendReservations(list []Reservation, l *Limiter, buckets []Bucket) []Reservation {
+	next := 0
+	for _, b := range buckets {
+		if b.item < next {
+			continue // the same bucket again; its item has both costs
+		}
+		it := &q.items[next]
+		if next++; it.result.Allowed == 0 {
+			continue // a shadow limit
+		}
+		r := Reservation{
+			Limit: it.limit, Key: b.Key, Remaining: it.result.Remaining, ResetAfter: it.result.ResetAfter,
+			limiter: l, bucket: it.bucket, slot: it.slot, cost: it.cost, charge: it.charge,
+		}
+		if !q.source.Fallback() {
+			r.charge.nodes = 1
+		}
+		if q.waits {
+			r.queued = it
+		}
+		list = append(list, r)
+	}
+	return list
+}
+
+// IsSettled reports whether the reservation has been committed or refunded.
+func (r *Reservation) IsSettled() bool { return r.limiter == nil }
+
+// settle releases the permit, if the reservation has one. It returns nil if that has happened before.
+func (r *Reservation) settle() *Limiter {
+	l := r.limiter
+	r.limiter = nil
+	if l != nil && r.slot != "" {
+		l.store.endSlot(r, l.conditions())
+	}
+	return l
+}
+
+// Commit leaves the reserved tokens charged.
+func (r *Reservation) Commit() { r.settle() }
+
+// CommitCost replaces the reserved tokens by the real cost, see [Limit.CostFrom]. If that is unknown or negative, they stay
+// charged. No request costs more than the capacity of the limit.
+func (r *Reservation) CommitCost(tokens int, isKnown bool) {
+	l := r.settle()
+	switch {
+	case l == nil:
+	case !isKnown || tokens < 0:
+		l.metrics.unknownCosts.Inc()
+	default:
+		l.store.correct(r, min(tokens, r.Limit.Capacity), l.conditions())
+		if r.Limit.Failures && tokens == 0 {
+			l.refresh(r.bucket) // before the next login of this caller gets the permit
+		}
+	}
+}
+
+// Refund returns the tokens of a request that was not served, except for those that time has refilled since. Requests
+// behind it in the queue move up.
+func (r *Reservation) Refund() {
+	l := r.settle()
+	if l == nil || r.slot != "" {
+		return
+	}
+	if call := l.store.refund(r, l.conditions()); call != nil && !l.batcher.add(call) {
+		l.redis.drop(call)
+	}
+}
+
+// correct replaces the reserved cost by the real one.
+func (s *store) correct(r *Reservation, cost int, c conditions) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	b := r.bucket
+	b.owe(times(r.Limit.interval(), cost-r.cost), c)
+	s.hasDebts = s.hasDebts || b.debt != 0
+	if b.averageCost == 0 {
+		b.averageCost = max(cost, 1)
+	}
+	b.averageCost = max((3*b.averageCost+cost+3)/4, 1) // rounded up
+}
+
+// refund returns the tokens of a reservation. If other nodes have to learn of it at once, it returns the call that tells Redis.
+func (s *store) refund(r *Reservation, c conditions) (call *query) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	b := r.bucket
+	interval := min(r.Limit.interval(), b.limit.interval()) // a reload may have changed the limit
+	amount := r.refundable(times(interval, r.cost), c.now)
+	if b.expireLease(c); !c.alone && c.now < b.lease.expiresAt {
+		// The next requests can use these tokens without a call. Otherwise a client that is always rejected would cause one each
+		// time. A lease has whole tokens, and 99 % of one is enough, because a little of it is always refilled.
+		whole := int((amount + interval/100) / interval)
+		left := b.addToLease(whole)
+		amount = times(interval, left)
+		b.returned += times(interval, whole-left)
+	}
+	b.owe(-amount, c)
+	s.hasDebts = s.hasDebts || amount > 0
+	switch {
+	case r.queued == nil || r.Limit.Wait == 0: // no request waits behind this one
+	case c.alone:
+		s.moveUpLocked(b.key, times(amount, b.nodes(c)), c.now, func(other turn) bool { return other.startsAt > r.queued.turn.startsAt })
+		for _, p := range s.lines[b.key] {
+			p.item.turn.place = 0 // otherwise, they would move up again when Redis is back and learns of these tokens
+		}
+	default:
+		call = s.debtQueryLocked([]*bucket{b}, c)
+		// Redis does not know which requests are behind one that this node has admitted alone. So none of them moves up.
+		call.items[0].place = cmp.Or(r.queued.turn.place, math.MaxInt64)
+	}
+	return call
+}
+
+// refundable returns how much of a cost has not been refilled yet. Both are given as the time in which they are refilled.
+//
+// A bucket that has been full since the charge would look the same without it. Refunding such tokens would let clients save
+// them for later, and exceed the burst. So the refund is at most the fewest tokens that can have been missing since.
+//
+// Example: a bucket gets one token per second, and 5 are missing after the charge. Two seconds later, at least 3 still are,
+// and a cost of 4 is refunded as 3. If other requests have returned 2 in the meantime, only the part of its own cost that
+// cannot have been refilled is certain: 2.
+func (r *Reservation) refundable(cost, now int64) int64 {
+	if r.Limit.Kind != TokenBucket || r.queued != nil && r.queued.turn.startsAt > now {
+		return cost
+	}
+	elapsed := now - r.charge.at
+	missing := (int64(r.ResetAfter)-elapsed)/int64(r.charge.nodes) - (r.bucket.returned - r.charge.returned)
+	return min(max(missing, cost-elapsed, 0), cost)
+}
