@@ -73,9 +73,9 @@ linters:
           deny:
             - {pkg: github.com/gofiber/fiber, desc: "belongs to node"}
         fasthttp-owner:
-          files: ["**/*.go", "!**/node/**", "!**/proxy/**", "!**/tests/**", "!**/cmd/demo/**", "!$test"]
+          files: ["**/*.go", "!**/node/**", "!**/proxy/**", "!**/internal/header/**", "!**/tests/**", "!**/cmd/demo/**", "!$test"]
           deny:
-            - {pkg: github.com/valyala/fasthttp, desc: "belongs to node and proxy"}
+            - {pkg: github.com/valyala/fasthttp, desc: "belongs to node, proxy and internal/header"}
         memberlist-owner:
           files: ["**/*.go", "!**/cluster/**", "!**/tests/**", "!**/cmd/demo/**", "!$test"]
           deny:

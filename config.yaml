@@ -158,6 +158,7 @@ routes:
     strip_prefix: "/api/users"
     rewrite: ""                    # or a template with parameters of path, e.g. "/v2/people/*"
     preserve_host: false           # true: forward the Host header of the client
+    translate_destination: true    # WebDAV's Destination gets the address of the upstream; false for Radicale
     auth_required: true
     allow: []                      # client networks; empty: all
     deny: []                       # client networks; wins over allow

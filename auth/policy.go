@@ -44,18 +44,14 @@ func (p Policy) Authenticate(c Credentials) (Principal, error) {
 	return principal, err
 }
 
-// IsKnown reports whether Authenticate can decide without verifying a signature, and without helping a client that guesses API
-// keys.
+// IsKnown reports whether Authenticate can decide without verifying a signature. An API key only costs one hash.
 func (p Policy) IsKnown(c Credentials) bool {
-	switch kind, secret := c.pick(); kind {
-	case bearerToken, cookieToken:
-		_, err := p.Verifier.cache.get(secret, p.Verifier.sources.Generation(), p.Verifier.now())
-		return !errors.Is(err, errNotCached)
-	case apiKey:
-		return false
-	default:
+	kind, secret := c.pick()
+	if kind != bearerToken && kind != cookieToken {
 		return true
 	}
+	_, err := p.Verifier.cache.get(secret, p.Verifier.sources.Generation(), p.Verifier.now())
+	return !errors.Is(err, errNotCached)
 }
 
 type credentialKind int

@@ -10,6 +10,7 @@ import (
 	"time"
 	"unicode"
 
+	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
 )
 
@@ -153,8 +154,6 @@ func checkText(text string) error {
 	return nil
 }
 
-const forwardedPrefix = "x-forwarded-"
-
 // Identify returns the principal for a user that another service has authenticated. The claims are treated like those of a
 // token.
 func (v *Verifier) Identify(user string, claims map[string]string) (Principal, error) {
@@ -175,24 +174,8 @@ func HeaderProblem(name string) string {
 	if !httptoken.IsValid(name) {
 		return "must be a header name (letters, digits and !#$%&'*+-.^_`|~)"
 	}
-	lower := strings.ToLower(name)
-	if strings.HasPrefix(lower, forwardedPrefix) || reservedHeader(lower) {
+	if header.ClassOf(name) != 0 {
 		return "must not be a header that HTTP or the gateway itself writes"
 	}
 	return ""
-}
-
-// reservedHeader reports whether a lower-case header is used for the connection, for message
-// framing or by the gateway.
-func reservedHeader(lower string) bool {
-	switch lower {
-	case "connection", "keep-alive", "proxy-connection", "proxy-authenticate", "proxy-authorization",
-		"te", "trailer", "transfer-encoding", "upgrade", "expect":
-		return true
-	case "host", "content-length", "authorization", "cookie", "x-api-key":
-		return true
-	case "forwarded", "x-real-ip", "x-request-id", "traceparent", "tracestate":
-		return true
-	}
-	return false
 }

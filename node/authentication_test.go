@@ -157,7 +157,8 @@ func TestIdentityHeaderTricks(t *testing.T) {
 	f("a claim that the token does not have", "X-Tenant: mallory")
 	f("named in Connection", "Connection: X-User-ID", "X-User-ID: mallory")
 	f("Connection removes the gateway's header", "Connection: close, X-User-ID")
-	f("Connection removes the token", "Connection: Authorization")
+	// The gateway does not accept a token that the upstream would not get.
+	n.Get("/users/1", "Authorization", "Bearer "+harness.Token(t, "alice"), "Connection", "Authorization").CheckProblem(t, 401, "token-missing")
 	f("space before the colon", "X-User-ID : mallory")
 	f("space inside the name", "X User ID: mallory")
 	f("folded line", "X-Other: a\r\n X-User-ID: mallory")

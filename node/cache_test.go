@@ -10,6 +10,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
@@ -260,9 +261,10 @@ routes:
 	f("a password", false, "/page", nil, []string{"Authorization", "Basic eDp5"})
 	f("Set-Cookie", false, "/cookie", nil, nil)
 	f("Vary", false, "/language", []string{"Accept-Language", "de"}, []string{"Accept-Language", "en"})
+	f("a header that the client hides from the upstream", false, "/page", []string{"X-Tenant", "c", "Connection", "X-Tenant"}, []string{"X-Tenant", "c"})
 	f("vary of the route", false, "/page", []string{"X-Tenant", "a"}, []string{"X-Tenant", "b"})
 	f("another query", false, "/page?a=1", nil, []string{"X-Tenant", "other"})
-	f("a header that some frameworks use instead of the path", false, "/page", []string{"X-Original-Url", "/evil"}, nil)
+	f("a header that replaces the path, which the upstream does not get", true, "/page", []string{"X-Original-Url", "/evil"}, nil)
 	f("a forwarded host of an untrusted client", true, "/page", []string{"X-Forwarded-Host", "evil.example"}, nil)
 	page := c.n.Get("/page").Body
 	if got := harness.RequestRaw(t, c.n.Addr, "GET /page HTTP/1.1\r\nHost: other.example\r\n\r\n"); got.Status != 200 || got.Body == page {
@@ -294,8 +296,18 @@ func TestCacheBehindTrustedProxy(t *testing.T) {
 			}
 		}
 	}
-	f(false, "X-Forwarded-Prefix", "X-Forwarded-Host", "X-Forwarded-Ssl", "X-Forwarded-User", "X-Script-Name", "SCRIPT_NAME")
+	f(false, "X-Forwarded-Prefix", "X-Original-URL", "X-Forwarded-Ssl", "X-Forwarded-User", "X-Script-Name", "SCRIPT_NAME")
 	f(true, "X-Forwarded-For")
+	for _, name := range []string{"X-Forwarded-Host", "X-Original-Host", "X-Original-URL"} { // Azure Application Gateway sends the last two
+		n.Get("/"+name, name, "a.example")
+		if same, other := n.Get("/"+name, name, "a.example"), n.Get("/"+name, name, "b.example"); !isHit(same) || isHit(other) {
+			t.Errorf("%s: the same value is a hit: %t; another one: %t", name, isHit(same), isHit(other))
+		}
+	}
+	n.Get("/override")
+	if resp := n.Get("/override", "X-HTTP-Method-Override", "DELETE"); isHit(resp) || !strings.Contains(resp.Body, "DELETE") {
+		t.Errorf("a method override got %q from %q, want it forwarded", resp.Body, resp.Header.Get("Cache-Status"))
+	}
 	n.Get("/page", "X-Forwarded-Server", "proxy")
 	if status := n.Get("/page", "X-Forwarded-Server", "proxy").Header.Get("Cache-Status"); !strings.Contains(status, "; hit") {
 		t.Errorf("behind Traefik, which always sends its name: got Cache-Status %q, want a hit", status)
@@ -473,5 +485,26 @@ func fallbackPage(body string) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Cache-Control", "max-age=0, stale-if-error=3600")
 		_, _ = w.Write([]byte(body))
+	}
+}
+
+// A download that is resumed must not mix two versions.
+func TestCachePassesPreconditionsToTheUpstream(t *testing.T) {
+	t.Parallel()
+	n, upstream := start(t, `routes: [{path: "/*", upstream: "${UPSTREAM}", cache: {}}]`)
+	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Cache-Control", "max-age=600")
+		w.Header().Set("Etag", `"v1"`)
+		http.ServeContent(w, r, "", time.Date(2020, 1, 1, 0, 0, 0, 0, time.UTC), strings.NewReader("version 1"))
+	})
+	for _, state := range []string{"empty", "filled"} {
+		for _, condition := range [][]string{
+			{"If-Match", `"v0"`}, {"If-Match", `"v0"`, "Range", "bytes=2-"}, {"If-Unmodified-Since", "Tue, 01 Jan 2019 00:00:00 GMT"},
+		} {
+			if resp := n.Get("/file", condition...); resp.Status != 412 {
+				t.Errorf("%s cache, %q: got status %d, want 412", state, condition, resp.Status)
+			}
+		}
+		n.Get("/file")
 	}
 }

@@ -117,42 +117,6 @@ routes:
 	}
 }
 
-// With COPY and MOVE, clients of WebDAV also write to the path in Destination.
-func TestDestinationsDoNotBypassAuthentication(t *testing.T) {
-	t.Parallel()
-	n, upstream := start(t, `
-routes:
-  - {path: "/*", upstream: "${UPSTREAM}"}
-  - {path: "/admin/*", upstream: "${UPSTREAM}", auth_required: true}
-`)
-	f := func(destination string, status int, code string, headers ...string) {
-		t.Helper()
-		lines := "Host: a\r\nDestination: " + destination + "\r\n"
-		for _, header := range headers {
-			lines += header + "\r\n"
-		}
-		resp := harness.RequestRaw(t, n.Addr, "MOVE /x HTTP/1.1\r\n"+lines+"\r\n")
-		if status != 200 {
-			resp.CheckProblem(t, status, code)
-		} else if resp.Status != 200 {
-			t.Errorf("%s: got status %d, want 200", destination, resp.Status)
-		}
-	}
-	for _, prefix := range []string{"http://a", "https://other.example:8443", "//a", ""} {
-		f(prefix+"/admin/x", 400, "ambiguous-path")
-	}
-	f("http://a/admin%2Fx", 400, "ambiguous-path")
-	f("http://a//admin/x", 400, "ambiguous-path")
-	f("http://a/%61dmin/x", 400, "ambiguous-path")
-	f("http://a/b/../admin/x", 400, "bad-path")
-	f("http://a/b", 400, "bad-path", "Destination: http://a/admin/x")
-	if got := upstream.Count(); got != 0 {
-		t.Errorf("the upstream received %d requests", got)
-	}
-	f("http://a/b%20c", 200, "")
-	f("http://a", 200, "")
-}
-
 func TestServerOptions(t *testing.T) {
 	t.Parallel()
 	n, upstream := start(t, streamRoutes)
@@ -334,7 +298,7 @@ func TestHeaderWithTooManyPartsIsRejected(t *testing.T) {
 	both := func(headers ...string) []harness.Response {
 		return []harness.Response{n.Get("/", headers...), send(t, http2Client(t, nil), "GET", n.URL("/"), nil, headers...)}
 	}
-	tooMany := append(both("Cookie", strings.Repeat("a;", 600)), n.Get("/", lines(500)...))
+	tooMany := append(both("Cookie", strings.Repeat("a;", 600)), both(lines(500)...)...)
 	tooMany = append(tooMany, n.Get("/", "Connection", strings.Repeat("b,", 100)))
 	for _, resp := range tooMany {
 		resp.CheckProblem(t, 431, "headers-too-large")

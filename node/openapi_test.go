@@ -127,6 +127,7 @@ func TestErrorResponsesMatchOpenAPI(t *testing.T) {
 	get("/open/1/ADMIN", 400)
 	c.check(harness.RequestRaw(t, n.Addr, "GET /open/1/x HTTP/1.1\r\nHost: a\r\nHost: b\r\n\r\n"), "GET", "/open/1/x", 400)
 	c.check(harness.RequestRaw(t, n.Addr, "GET /open/1/x HTTP/1.1\r\nHost: a\r\nTrailer: X-A\r\n\r\n"), "GET", "/open/1/x", 400)
+	c.check(harness.Request(t, "MOVE", n.URL("/far"), "", "Destination", "/few"), "GET", "/far", 400)
 	get("/users/1", 401)
 	get("/users/1", 401, "Authorization", "Bearer x")
 	get("/users/1", 400, "Authorization", good, "Authorization", "Bearer another")
@@ -158,8 +159,8 @@ func TestErrorResponsesMatchOpenAPI(t *testing.T) {
 	get("/slow", 504)
 
 	for _, e := range problem.All() {
-		// These need a slow or faulty client, a key server or another service that is down, many connections or a bug.
-		others := []string{"request-timeout", "client-closed-request", "keys-unavailable", "auth-unavailable", "too-many-connections", "internal", "no-upstream"}
+		// These need a slow or faulty client, a key server or another service that is down, many connections, middleware or a bug.
+		others := []string{"request-timeout", "client-closed-request", "keys-unavailable", "auth-unavailable", "too-many-connections", "internal", "no-upstream", "encoded-body"}
 		if !c.seen[e.Code] && !slices.Contains(others, e.Code) {
 			t.Errorf("%d %s did not occur", e.Status, e.Code)
 		}

@@ -185,12 +185,20 @@ func loginCases() []refusalCase {
 			want: "too many failed logins; routes[1].rate_limit is {key_by: ip, rate: 1, per: day}", limit: "ip-day 127.0.0.1",
 		},
 		{
-			name: "no credentials are verified", problem: problem.RateLimited, route: needsLogin, provoke: gets(121, "X-API-Key", planted),
+			name: "no credentials are verified", problem: problem.RateLimited, route: needsLogin, provoke: signedGets(121, "HS256", planted, nil),
 			want: "100 wrong credentials within 1s", limit: "failed_auth 127.0.0.1",
 		},
 		{
 			name: "block", problem: problem.RateLimited, route: needsLogin + `rate_limit: {key_by: "header:Authorization", rate: 2, per: day, cost_from: "status:401", block_s: 900}`,
 			provoke: gets(3, "Authorization", "Bearer "+planted), want: "cost_from: status:401, block_s: 900}", limit: "header-day " + hidden,
+		},
+		{
+			name: "destination", problem: problem.BadDestination, route: `upstream: "${UPSTREAM}"`, want: "a path of routes[1]",
+			provoke: func(r *refusalTest) { harness.Request(r, "MOVE", r.n.URL("/x"), "", "Destination", "/other") },
+		},
+		{
+			name: "encoded body", problem: problem.EncodedBody, route: "respond: {}, middleware: [reads]", want: "a middleware reads the body",
+			provoke: func(r *refusalTest) { harness.Request(r, "POST", r.n.URL("/x"), "body", "Content-Encoding", "gzip") },
 		},
 		{name: "no token", problem: problem.TokenMissing, route: needsLogin, provoke: gets(1), want: "routes[1].auth_required is true"},
 		{name: "secret", problem: problem.TokenInvalid, route: needsLogin, provoke: signedGets(1, "HS256", planted, nil), want: "jwt.secret has 1 key"},

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
@@ -71,7 +72,7 @@ func (f *forwardCall) recordAccountLimit(c *candidate) {
 // setsCredential reports whether header rules replace the credential of the client: Authorization, or an API key such as X-API-Key.
 func setsCredential(r HeaderRules[secret.String]) bool {
 	for name := range r.Set {
-		if name = normalizeName(name); name == "authorization" || strings.HasSuffix(name, "api-key") {
+		if name = string(header.AppendNormalized(nil, name)); name == "authorization" || strings.HasSuffix(name, "api-key") {
 			return true
 		}
 	}

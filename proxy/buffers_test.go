@@ -95,8 +95,9 @@ func TestWaitingRequestsHaveNoBuffers(t *testing.T) {
 	before := liveHeap()
 	for range requests {
 		ex := newExchange(t, get("/"))
-		defer ex.Abort()
-		wg.Go(func() { _, _ = u.Forward(context.Background(), ex) }) // until Abort
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		wg.Go(func() { _, _ = u.Forward(ctx, ex) })
 		c, err := l.Accept()
 		if err != nil {
 			t.Fatal(err)

@@ -16,6 +16,7 @@ import (
 type chunkedResponse struct {
 	*Exchange
 	upstream *net.TCPConn
+	cancel   context.CancelFunc
 
 	received strings.Builder
 	onChunk  func(data string) // is called while the relay writes to the client
@@ -39,7 +40,7 @@ func startChunkedResponse(t *testing.T, change ...func(*UpstreamConfig)) *chunke
 		}
 	}()
 	r := &chunkedResponse{Exchange: newExchange(t, get("/")), onChunk: func(string) {}}
-	forward(t, newTestBackends(t, Options{}).Upstream(configFor("http://"+l.Addr().String(), change...)), r.Exchange)
+	r.cancel = forwardCancellable(t, newTestBackends(t, Options{}).Upstream(configFor("http://"+l.Addr().String(), change...)), r.Exchange)
 	r.upstream = <-accepted
 	t.Cleanup(func() {
 		_ = r.Response.CloseBodyStream()
@@ -135,11 +136,11 @@ func TestPauseAfterAChunkIsLimited(t *testing.T) {
 	}
 }
 
-// The server aborts exchanges while it holds the lock of its port. If Abort waited for a client that does not read, nobody could connect.
+// The server cancels requests while it holds the lock of its port. If that waited for a client that does not read, nobody could connect.
 func TestAbortDoesNotWaitForASlowClient(t *testing.T) {
 	t.Parallel()
 	r := startChunkedResponse(t)
-	r.onChunk = func(string) { r.Abort() } // the write to the client does not end before Abort has returned
+	r.onChunk = func(string) { r.cancel() } // the write to the client does not end before cancel has returned
 	r.send("1\r\na\r\n")
 	if err := r.copyToClient(); !errors.Is(err, context.Canceled) || r.BodyErr != nil {
 		t.Errorf("got %v and %v for the log, want a cancellation", err, r.BodyErr)

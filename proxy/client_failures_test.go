@@ -268,6 +268,8 @@ func TestUnfinishedRequestResetsConnection(t *testing.T) {
 		u := newTestBackends(t, Options{}).Upstream(configFor("http://"+port.Addr().String(), func(c *UpstreamConfig) { c.TimeoutMS = timeout }))
 		ex := newExchange(t, get("/"))
 		ended := make(chan error, 1)
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
 		go func() {
 			c, err := port.Accept()
 			if err != nil {
@@ -282,14 +284,14 @@ func TestUnfinishedRequestResetsConnection(t *testing.T) {
 			}
 			_, err = io.WriteString(c, response) // gets the error of the reset, if that has arrived
 			if abort {
-				ex.Abort()
+				cancel()
 			}
 			if err == nil {
 				_, err = r.ReadByte()
 			}
 			ended <- err
 		}()
-		if _, err := u.Forward(t.Context(), ex); err == nil {
+		if _, err := u.Forward(ctx, ex); err == nil {
 			_ = ex.Response.CloseBodyStream()
 		}
 		switch err := <-ended; {

@@ -32,6 +32,8 @@ type UpstreamConfig struct {
 	StripPrefix string `yaml:"strip_prefix"`
 	// PreserveHost forwards the client's Host header.
 	PreserveHost bool `yaml:"preserve_host"`
+	// TranslateDestination gives the Destination of a WebDAV request the address of the upstream. Otherwise it keeps the public one.
+	TranslateDestination bool `yaml:"translate_destination"`
 	// TimeoutMS limits a request including all retries.
 	TimeoutMS int `yaml:"timeout_ms"`
 	// IdleTimeoutMS limits how long streamed bodies and WebSockets may be idle. Their total
@@ -125,9 +127,10 @@ const (
 // DefaultUpstreamConfig returns the defaults. URL has none.
 func DefaultUpstreamConfig() UpstreamConfig {
 	return UpstreamConfig{
-		Balance:   balanceP2C,
-		HashBy:    hashByIP,
-		TimeoutMS: 120_000, IdleTimeoutMS: 300_000,
+		Balance:              balanceP2C,
+		HashBy:               hashByIP,
+		TranslateDestination: true,
+		TimeoutMS:            120_000, IdleTimeoutMS: 300_000,
 		Retry: RetryConfig{
 			Attempts: 0, BackoffMS: 100, BudgetRatio: 0.2,
 			Methods:  []string{"GET", "HEAD", "OPTIONS", "TRACE", "PUT", "DELETE"},

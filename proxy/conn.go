@@ -55,12 +55,10 @@ func (c *conn) resetOnClose() {
 	}
 }
 
-// Abort closes the connection. Any goroutine can call it. It never blocks, because the caller may hold a lock that all clients need.
-func (c *conn) Abort() {
+// abort closes the connection. Any goroutine can call it.
+func (c *conn) abort() {
 	c.resetOnClose()
-	// Close runs in a goroutine, because it waits while a chunkRelay writes to a slow client. See TestAbortDoesNotWaitForASlowClient.
-	// Closing the TLS connection instead could block on its close_notify alert.
-	go c.socket.Close()
+	_ = c.socket.Close() // closing the TLS connection could block on its close_notify alert
 }
 
 // Read applies readTimeout.

@@ -181,7 +181,7 @@ func (c *connLimiter) wakeWaiters() {
 func (b *backend) countOpenResponse(ex *Exchange) (release func()) {
 	client, open := ex.Client.LimitAddr, &b.pool.backends.openResponses
 	staysOpen := ex.Response.StatusCode() == fasthttp.StatusSwitchingProtocols || bytes.HasPrefix(ex.Response.Header.ContentType(), []byte("text/event-stream"))
-	if !ex.Request.Header.IsGet() || ex.OnBody != nil || !staysOpen || !open.tryAcquire(client) {
+	if !ex.outbound.Header.IsGet() || ex.OnBody != nil || !staysOpen || !open.tryAcquire(client) {
 		return func() { b.conns.release(client) }
 	}
 	b.conns.release(client)

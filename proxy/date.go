@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/internal/header"
 )
 
 // newDateHeader returns an empty response header that keeps the Date of the upstream. Headers that are copied from it do the same.
@@ -53,5 +55,5 @@ func addDate(h *fasthttp.ResponseHeader, now time.Time) {
 		old.CopyTo(h)
 		return
 	}
-	CopyTrailers(&old, h)
+	header.CopyTrailers(&old, h)
 }

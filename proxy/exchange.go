@@ -1,15 +1,17 @@
 package proxy
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net/netip"
-	"sync"
 	"time"
 
 	"github.com/valyala/fasthttp"
 	"go.opentelemetry.io/otel/trace"
 
+	"github.com/go-api-gateway-pro/gateway/internal/header"
+	"github.com/go-api-gateway-pro/gateway/internal/panics"
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 )
 
@@ -66,8 +68,8 @@ func (e *BodyError) Error() string { return "cannot read request body: " + e.Err
 // Unwrap returns the cause.
 func (e *BodyError) Unwrap() error { return e.Err }
 
-// Exchange is one request and its response. Forward modifies Request and resets Response. So copy
-// the original path and host before the call, and set response headers after it.
+// Exchange is one request and its response. Forward resets Response, so set response headers after it.
+// It does not change the header of Request, which package httpserver has cleaned, and does not read its target.
 //
 // A request with a body stream is sent only once. If Response has a body stream after Forward, the
 // exchange lasts until that stream is closed. Over HTTP/2, both bodies are sent at the same time. If the
@@ -75,11 +77,13 @@ func (e *BodyError) Unwrap() error { return e.Err }
 type Exchange struct {
 	Request  *fasthttp.Request
 	Response *fasthttp.Response
-	// Path is the canonical path, see [router.CanonicalPath]. The query comes from Request.
-	Path string
+	// Host is the Host header of the client. Path is canonical, see [router.CanonicalPath]. Query is empty or begins with "?".
+	Host, Path, Query string
 	// PublicPath is the canonical path that the client asked for, if the route has rewritten it to Path.
 	PublicPath string
-	Client     Client
+	// Destination is the path to which a WebDAV request copies or moves a file, in the same form as Path. Empty: there is none.
+	Destination string
+	Client      Client
 	// RequestID is sent as X-Request-ID.
 	RequestID string
 	// Trace is sent as traceparent and tracestate if the attempt has no span of its own. If it is
@@ -90,6 +94,8 @@ type Exchange struct {
 	Headers []Header
 	// Remove lists more client headers to remove.
 	Remove []string
+	// RemoveCookie is the name of a cookie to remove, or "".
+	RemoveCookie string
 	// Upgrade requests a WebSocket, see [IsWebSocketUpgrade]. If the upstream accepts, Response has
 	// status 101, and the caller must run or close Tunnel.
 	Upgrade bool
@@ -108,89 +114,32 @@ type Exchange struct {
 	BytesSent int64
 	BodyErr   error
 
+	ctx      context.Context // of Forward; it also ends a streamed response
 	upstream *Upstream
-	public   publicAddress
-	// destination is the public path to which a WebDAV request copies or moves a file, see destinationOf.
-	destination string
-	grpcWeb     GRPCFormat // of the client, after the request was translated to gRPC
-	abort       abortState
+	outbound *fasthttp.Request // what the upstream receives; only valid during Forward
+	grpcWeb  GRPCFormat        // of the client, after the request was translated to gRPC
+	// keepConn stops watching ctx for the current attempt. It returns false if the connection or stream was aborted.
+	keepConn func() bool
 }
 
 // Client is what the gateway knows about the client of a request.
 type Client struct {
-	// IP is the client address. It is sent as X-Real-IP.
-	IP netip.Addr
+	header.Forwarded
 	// LimitAddr is the address under which the connections of the client are counted, see
 	// ConnectionsConfig.MaxPerClient. If it is invalid, they are not.
 	LimitAddr netip.Addr
 	// User is the authenticated user, or "". It can be the key for Balance hash.
 	User string
-	// Peer is the address of the TCP connection. It is appended to X-Forwarded-For.
-	Peer netip.Addr
-	// TrustedPeer means that Peer is a trusted proxy. Its X-Forwarded-* headers are kept and
-	// extended. Those of others are replaced.
-	TrustedPeer bool
-	// Scheme and Host are from the client's request. Host may include a port.
-	Scheme, Host string
 }
 
-// Abort closes the upstream connection because the client has disconnected. It may be called from
-// any goroutine until the Exchange is reused.
-func (ex *Exchange) Abort() { ex.abort.run() }
-
-// ReadToEnd lets OnBody receive a streamed response to its end, even if the client disconnects before. It can be called after Forward. It
-// waits until the request was sent, because a client could still break that off.
+// ReadToEnd lets OnBody receive a streamed response to its end, even if the body is closed before, as long as the context lasts. It can be
+// called after Forward. It waits until the request was sent, because a client could still break that off.
 func (ex *Exchange) ReadToEnd() {
 	body := ex.Response.BodyStream().(*responseBody)
 	body.needsRest = true
 	if source, ok := body.source.(*http2Body); ok && source.upload != nil {
 		<-source.upload.done
 	}
-	ex.abort.detach()
-}
-
-// abortState lets one goroutine abort the exchange of another one.
-type abortState struct {
-	mu      sync.Mutex
-	current aborter // the connection or the HTTP/2 stream that is in use, or nil
-	aborted bool
-}
-
-type aborter interface{ Abort() }
-
-func (a *abortState) run() {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.aborted = true
-	if a.current != nil {
-		a.current.Abort()
-	}
-}
-
-// attach makes [Exchange.Abort] abort current. It returns false if that has happened before.
-func (a *abortState) attach(current aborter) bool {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.aborted {
-		current.Abort()
-		return false
-	}
-	a.current = current
-	return true
-}
-
-// detach undoes attach. It returns false after Abort.
-func (a *abortState) detach() bool {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.current = nil
-	return !a.aborted
-}
-
-func (a *abortState) happened() bool {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.aborted
 }
 
 // Result describes the attempts of an exchange. It is also valid on errors.
@@ -202,4 +151,9 @@ type Result struct {
 	Tries int
 	// WasSent reports whether an upstream may have received the request.
 	WasSent bool
+}
+
+// catchPanic is for the goroutines that an exchange starts.
+func (ex *Exchange) catchPanic(f func() error) error {
+	return panics.Catch(&ex.upstream.backends.options.Log, ex.RequestID, f)
 }

@@ -51,11 +51,9 @@ func (u *Upstream) UsesHTTP2() bool { return u.upstreams[0].pool.key.http2 }
 // Forward sends ex.Request and fills ex.Response. A response with an error status is not an error:
 // if no retry is left, the client receives it. On error, ex.Response is empty.
 //
-// The deadline and [Exchange.Abort] interrupt an attempt. The end of ctx is only checked between
-// attempts. For streamed bodies idle_timeout_ms applies instead of the deadline, which is extended
-// by the duration of the upload.
-//
-// Until Forward returns, only Abort may be called on the Exchange.
+// The end of ctx ends everything: waiting for a connection, an attempt, the backoff, and a streamed
+// response after Forward has returned. timeout_ms only lasts until the response header, and is
+// extended by the duration of an upload. For streamed bodies, idle_timeout_ms applies.
 func (u *Upstream) Forward(ctx context.Context, ex *Exchange) (Result, error) {
 	f := forwardCall{Upstream: u, ctx: ctx, ex: ex, began: time.Now()}
 	f.deadline = u.deadline(ctx, ex, f.began)
@@ -64,7 +62,8 @@ func (u *Upstream) Forward(ctx context.Context, ex *Exchange) (Result, error) {
 	if u.config.Balance == balanceHash {
 		f.keyHash = u.hashKey(ex)
 	}
-	ex.upstream = u
+	ex.ctx, ex.upstream, ex.outbound = ctx, u, fasthttp.AcquireRequest()
+	defer fasthttp.ReleaseRequest(ex.outbound)
 	u.rewrite(ex)
 	if err := f.run(); err != nil {
 		ex.Response.Reset()
@@ -130,6 +129,9 @@ func (f *forwardCall) run() error {
 // pickNext selects a backend. If there is none, that is an error before the first attempt. Later it returns nil without an error,
 // and the result of the last attempt stands.
 func (f *forwardCall) pickNext() (*candidate, breaker.Ticket, error) {
+	if err := f.ctx.Err(); errors.Is(err, context.Canceled) {
+		return nil, breaker.Ticket{}, fmt.Errorf("cannot forward to %s: %w", f.Name(), err)
+	}
 	if f.result.Tries == 0 && !f.began.Before(f.deadline) {
 		return nil, breaker.Ticket{}, fmt.Errorf("cannot forward to %s before the first attempt: %w", f.Name(), f.timeoutError())
 	}
@@ -208,6 +210,9 @@ func (f *forwardCall) acquireAndSend(c *candidate) attemptResult {
 		if errors.Is(err, errTooManyOfClient) {
 			return attemptResult{outcome: clientLimited, err: err}
 		}
+		if errors.Is(f.ctx.Err(), context.Canceled) {
+			return attemptResult{outcome: noFreeConn, err: context.Canceled}
+		}
 		return attemptResult{outcome: noFreeConn, err: err}
 	}
 	last := attemptResult{outcome: aborted}
@@ -221,13 +226,13 @@ func (f *forwardCall) acquireAndSend(c *candidate) attemptResult {
 		c.client.CloseIdleConnections()
 		last = c.roundTrip(f.ex, deadline)
 	}
-	if last.outcome != answered && (errors.Is(f.ctx.Err(), context.Canceled) || f.ex.abort.happened()) {
+	if last.outcome != answered && errors.Is(f.ctx.Err(), context.Canceled) {
 		last.outcome = aborted
 	}
 	if end, ok := f.ctx.Deadline(); ok && !time.Now().Before(end) {
 		last.inconclusive = true // the client has chosen the deadline
-		if last.outcome == failedBeforeResponse {
-			last.outcome = timedOut // a gRPC server also knows the deadline, and may reset the request first
+		if last.outcome != answered {
+			last.outcome = timedOut // the context has closed the connection, or a gRPC server that knows the deadline
 		}
 	}
 	if last.outcome == timedOut && timeLeft < f.timeout/minTimeFraction {
@@ -266,7 +271,7 @@ func (f *forwardCall) finalError() error {
 func (f *forwardCall) timeoutError() error {
 	now := time.Now()
 	if end, ok := f.ctx.Deadline(); ok && !now.Before(end) && end.Before(cmp.Or(f.ex.Deadline, f.began.Add(f.timeout))) {
-		return fmt.Errorf("%w, grpc-timeout of the client or the time limit of a function is shorter than timeout_ms", ErrTimeout)
+		return fmt.Errorf("%w, grpc-timeout of the client or the deadline of a middleware is shorter than timeout_ms", ErrTimeout)
 	}
 	switch {
 	case f.config.Retry.TryTimeoutMS > 0 && !f.isUpload && now.Before(f.deadline):

@@ -450,7 +450,7 @@ func TestRetrySendsRequestBodyAgain(t *testing.T) {
 	}
 }
 
-func TestForwardDoesNotAllocate(t *testing.T) {
+func TestForwardAllocatesLittle(t *testing.T) {
 	u, ex, refill := benchmarkUpstream(t)
 	n := testing.AllocsPerRun(200, func() {
 		refill()
@@ -458,8 +458,8 @@ func TestForwardDoesNotAllocate(t *testing.T) {
 			t.Fatal(err)
 		}
 	})
-	if n > 4 {
-		t.Errorf("%v allocations per request with its upstream, want at most 4", n)
+	if n > 7 { // three of them watch the context
+		t.Errorf("%v allocations per request with its upstream, want at most 7", n)
 	}
 }
 

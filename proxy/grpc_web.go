@@ -21,33 +21,22 @@ func (ex *Exchange) translateGRPCWeb() {
 		return
 	}
 	ex.grpcWeb = ex.GRPC
-	header := &ex.Request.Header
-	header.SetContentType(string(GRPC) + strings.TrimPrefix(string(header.ContentType()), string(ex.GRPC)))
+	h := &ex.outbound.Header
+	h.SetContentType(string(GRPC) + strings.TrimPrefix(string(h.ContentType()), string(ex.GRPC)))
 	if ex.GRPC == GRPCWebText {
 		ex.decodeBody()
 	}
 }
 
 func (ex *Exchange) decodeBody() {
-	if ex.Request.IsBodyStream() {
-		body := ex.Request.BodyStream()
-		ex.Request.SetBodyStream(decodedBody{base64.NewDecoder(base64.StdEncoding, body), body}, -1)
+	if ex.outbound.IsBodyStream() {
+		body := ex.outbound.BodyStream()
+		ex.outbound.SetBodyStream(borrowedBody{base64.NewDecoder(base64.StdEncoding, body), body}, -1)
 		return
 	}
-	if body, err := base64.StdEncoding.DecodeString(string(ex.Request.Body())); err == nil { // otherwise the upstream rejects it
-		ex.Request.SetBody(body)
+	if body, err := base64.StdEncoding.DecodeString(string(ex.outbound.Body())); err == nil { // otherwise the upstream rejects it
+		ex.outbound.SetBody(body)
 	}
-}
-
-// decodedBody decodes a streamed body.
-type decodedBody struct {
-	io.Reader
-	source io.Reader
-}
-
-// Stop ends a Read in progress.
-func (b decodedBody) Stop() {
-	stopBody(b.source)
 }
 
 // grpcWebBody translates the body of a response to gRPC-Web.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
 )
 
@@ -48,9 +49,7 @@ func checkRuleName(name string) error {
 	if !httptoken.IsValid(name) {
 		return fmt.Errorf("must be a valid header name, got %q", name)
 	}
-	switch strings.ToLower(name) {
-	case "connection", "content-length", "date", "expect", "host", "http2-settings", "keep-alive", "proxy-connection",
-		"te", "trailer", "transfer-encoding", "upgrade":
+	if class := header.ClassOf(name); class.Has(header.Framing) || class.Has(header.HopByHop) && !class.Has(header.Credential) || header.Same(name, "Date") {
 		return fmt.Errorf("must not be a field that the gateway controls, got %q", name)
 	}
 	return nil
@@ -86,7 +85,7 @@ func sortedFields[V ~string](fields map[string]V) []Header {
 // Response applies the rules to a response. Rules about caches do not apply to errors: a client that causes an error must not
 // replace the page that a cache has for everybody.
 func (c *CompiledHeaderRules) Response(h *fasthttp.ResponseHeader, isError bool) {
-	applies := func(name string) bool { return !isError || !isAboutCaches(name) }
+	applies := func(name string) bool { return !isError || !header.ClassOf(name).Has(header.Freshness) }
 	for _, name := range c.remove {
 		if applies(name) {
 			h.Del(name)
@@ -115,28 +114,21 @@ func (c *CompiledHeaderRules) Interim(h *fasthttp.ResponseHeader) {
 	}
 }
 
-// isAboutCaches reports whether a field says how long a response may be stored. Many CDNs have a Cache-Control of their own (RFC 9213).
-func isAboutCaches(name string) bool {
-	name = strings.ToLower(name)
-	return strings.HasSuffix(name, "cache-control") || name == "expires" || name == "surrogate-control" || name == "x-accel-expires"
-}
-
+// request applies the rules to a request for the upstream.
 func (c *CompiledHeaderRules) request(h *fasthttp.RequestHeader) {
 	for _, name := range c.remove {
 		h.Del(name)
 	}
 	for _, f := range c.set {
-		setHeader(h, f.Name, f.Value)
+		h.Del(f.Name)
+		header.Add(h, []byte(f.Name), []byte(f.Value))
 	}
 	for _, f := range c.add {
-		h.Add(f.Name, f.Value)
+		header.Add(h, []byte(f.Name), []byte(f.Value))
 	}
 }
 
-// affects reports whether a rule applies to a normalized name. Then the client must not send
-// another spelling of it.
-func (c *CompiledHeaderRules) affects(name string) bool {
-	same := func(other string) bool { return normalizeName(other) == name }
-	return slices.ContainsFunc(c.remove, same) ||
-		slices.ContainsFunc(c.set, func(f Header) bool { return same(f.Name) })
+// replaces reports whether a rule sets or removes a header, or one that a server could take it for.
+func (c *CompiledHeaderRules) replaces(name []byte) bool {
+	return header.IsOneOf(name, c.remove) || hasField(c.set, name)
 }

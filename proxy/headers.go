@@ -3,63 +3,89 @@ package proxy
 import (
 	"bytes"
 	"cmp"
+	"io"
 	"slices"
 	"strings"
 	"unicode"
 
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
 )
 
-// rewrite prepares the client's headers for the upstream.
+// rewrite writes the request for the upstream to ex.outbound. The client's request does not change.
 func (u *Upstream) rewrite(ex *Exchange) {
-	h := &ex.Request.Header
-	f := readForwarded(ex)
-	ex.public = publicAddress{host: f.host, path: f.prefix + cmp.Or(ex.PublicPath, ex.Path)}
-	ex.destination = destinationOf(h, f.host)
-	if removed := u.config.StripPrefix; isBelow(ex.Path, removed) {
-		f.prefix += strings.TrimSuffix(removed, "/")
-	}
-	wantsTrailers := u.cleanRequest(ex)
-	h.ResetConnectionClose()
-	h.SetProtocol("HTTP/1.1")
+	in, h := ex.Request, &ex.outbound.Header
+	h.SetMethodBytes(in.Header.Method())
 	h.SetNoDefaultContentType(true)
-	f.set(ex)
+	header.Copy(h, &in.Header, func(name []byte, class header.Class) bool {
+		return class.Has(header.HopByHop|header.Forwarding) || ex.replaces(name) || u.headers.replaces(name)
+	})
+	if ex.RemoveCookie != "" {
+		others := header.WithoutCookie(header.Cookies(h), ex.RemoveCookie)
+		if h.Del(fasthttp.HeaderCookie); len(others) > 0 {
+			header.Add(h, []byte(fasthttp.HeaderCookie), others)
+		}
+	}
+	forwarded := ex.Client.Forwarded
+	if removed := u.config.StripPrefix; isBelow(ex.Path, removed) {
+		forwarded.Prefix += strings.TrimSuffix(removed, "/")
+	}
+	forwarded.Set(h)
 	setIfNotEmpty(h, "X-Request-Id", []byte(ex.RequestID))
-	for _, id := range ex.Headers {
-		if id.Value != "" { // the client's headers with these names were removed
-			h.Set(id.Name, id.Value)
+	for _, field := range ex.Headers {
+		if field.Value != "" {
+			h.Set(field.Name, field.Value)
 		}
 	}
 	u.headers.request(h)
-	if wantsTrailers {
-		setIfNotEmpty(h, "Te", []byte("trailers"))
+	if bytes.EqualFold(in.Header.Peek("Te"), []byte("trailers")) {
+		h.Set("Te", "trailers")
 	}
 	if ex.Upgrade {
 		setUpgrade(h)
 	}
+	if in.IsBodyStream() {
+		ex.outbound.SetBodyStream(borrowedBody{in.BodyStream(), in.BodyStream()}, in.Header.ContentLength())
+	} else {
+		ex.outbound.SetBodyRaw(in.Body())
+	}
 }
 
-// setURL sets the path, query and host. It sets the host explicitly, so that fasthttp does not
-// parse the URI. Parsing would normalize the path and turn credentials in the URI into an
-// Authorization header.
+// borrowedBody reads the body of the client's request. It has no Close, because an upload can outlast the outbound request.
+type borrowedBody struct {
+	io.Reader
+	source io.Reader // that Reader reads or decodes
+}
+
+// Stop ends a Read in progress.
+func (b borrowedBody) Stop() { stopBody(b.source) }
+
+// replaces reports whether the gateway sets or removes a header, or one that a server could take it for.
+func (ex *Exchange) replaces(name []byte) bool {
+	return ex.RequestID != "" && header.Same(name, "X-Request-Id") ||
+		ex.Trace.IsValid() && (header.Same(name, "Traceparent") || header.Same(name, "Tracestate")) ||
+		header.IsOneOf(name, ex.Remove) || hasField(ex.Headers, name)
+}
+
+func hasField(fields []Header, name []byte) bool {
+	return slices.ContainsFunc(fields, func(f Header) bool { return header.Same(name, f.Name) })
+}
+
+// setURL sets the path, query and host for one attempt. With an explicit host, fasthttp does not parse the URI, which would
+// normalize the path.
 func (u *Upstream) setURL(ex *Exchange, to address) {
 	var stack [512]byte
-	uri := append(stack[:0], to.base...)
-	uri = append(uri, stripPrefix(ex.Path, u.config.StripPrefix)...)
-	raw, _, _ := bytes.Cut(ex.Request.Header.RequestURI(), []byte("#"))
-	if i := bytes.IndexByte(raw, '?'); i >= 0 {
-		uri = append(uri, raw[i:]...)
-	}
-	ex.Request.SetRequestURIBytes(uri)
+	uri := append(append(stack[:0], to.base...), stripPrefix(ex.Path, u.config.StripPrefix)...)
+	ex.outbound.SetRequestURIBytes(append(uri, ex.Query...))
 	host := to.authority
-	if u.config.PreserveHost && ex.Client.Host != "" {
-		host = ex.Client.Host
+	if u.config.PreserveHost && ex.Host != "" {
+		host = ex.Host
 	}
-	ex.Request.Header.SetHost(host)
-	if ex.destination != "" {
-		ex.Request.Header.Set("Destination", to.key().scheme()+"://"+host+to.base+stripPrefix(ex.destination, u.config.StripPrefix))
+	ex.outbound.Header.SetHost(host)
+	if ex.Destination != "" && u.config.TranslateDestination { // Apache refuses any other address, also if only the scheme differs
+		ex.outbound.Header.Set("Destination", to.key().scheme()+"://"+host+to.base+stripPrefix(ex.Destination, u.config.StripPrefix))
 	}
 }
 
@@ -81,208 +107,6 @@ func isBelow(path, base string) bool {
 	return ok
 }
 
-// setHeader replaces all headers with this name. An empty value removes them.
-func setHeader(h *fasthttp.RequestHeader, name, value string) {
-	h.Del(name)
-	if value != "" {
-		h.Set(name, value)
-	}
-}
-
-// cleanRequest removes hop-by-hop headers and headers that the client may not set. It runs before
-// the gateway sets its own headers, because a client can list any header in Connection. It returns
-// whether the client accepts trailers.
-func (u *Upstream) cleanRequest(ex *Exchange) (wantsTrailers bool) {
-	h := &ex.Request.Header
-	var stack [16]string
-	names := stack[:0]
-	cookies := bytes.Join(h.PeekAll("Cookie"), []byte("; "))
-	var invalid []string
-	for key, value := range h.All() {
-		if !httptoken.IsValid(key) {
-			invalid = append(invalid, string(key))
-		} else if name := ex.ownedHeader(key); name != "" {
-			names = append(names, name)
-		} else if name := hopByHop(key); name != "" {
-			names = appendConnectionOptions(append(names, name), name, value)
-			wantsTrailers = wantsTrailers || string(key) == "Te" && bytes.EqualFold(value, []byte("trailers"))
-		} else if isForwardedHeader(key) && !keepForwardedHeader(ex, key) || u.isAlias(key, ex) {
-			names = append(names, string(key))
-		}
-	}
-	deleteHeaders(h, names, invalid)
-	if !containsFold(names, "Cookie") && !containsFold(ex.Remove, "Cookie") {
-		restoreCookies(h, cookies)
-	}
-	return wantsTrailers
-}
-
-// restoreCookies restores the original Cookie header. Iterating over the headers makes fasthttp
-// parse the cookies, and it drops values that it considers malformed, such as JSON.
-func restoreCookies(h *fasthttp.RequestHeader, cookies []byte) {
-	if len(cookies) == 0 {
-		return
-	}
-	h.Del("Cookie")
-	h.DisableSpecialHeader() // prevents parsing it again
-	h.AddBytesV("Cookie", cookies)
-	h.EnableSpecialHeader()
-}
-
-func containsFold(names []string, name string) bool {
-	return slices.ContainsFunc(names, func(n string) bool { return strings.EqualFold(n, name) })
-}
-
-// header is the header of a request or a response.
-type header interface {
-	Del(name string)
-	DisableNormalizing() bool
-	EnableNormalizing() bool
-}
-
-// deleteHeaders removes headers, except those that frame the message. Names that are not valid tokens can only be found without
-// normalization.
-func deleteHeaders(h header, names, invalid []string) {
-	for _, name := range names {
-		if !isFraming(name) {
-			h.Del(name)
-		}
-	}
-	if len(invalid) == 0 {
-		return
-	}
-	h.DisableNormalizing()
-	for _, name := range invalid {
-		h.Del(name)
-	}
-	h.EnableNormalizing()
-}
-
-// appendConnectionOptions adds the headers listed in a Connection header.
-func appendConnectionOptions(names []string, name string, value []byte) []string {
-	if name != "Connection" {
-		return names
-	}
-	for token := range bytes.SplitSeq(value, []byte(",")) {
-		token = bytes.TrimSpace(token)
-		if len(token) > 0 && !isConnectionOption(token) {
-			names = append(names, string(token))
-		}
-	}
-	return names
-}
-
-// RemoveConnectionOptions removes the headers that a client lists in Connection, and the list itself. Otherwise, it would also remove
-// headers of this name that are set later.
-func RemoveConnectionOptions(h *fasthttp.RequestHeader) {
-	var names []string
-	for _, value := range h.PeekAll("Connection") {
-		names = appendConnectionOptions(names, "Connection", value)
-	}
-	isUpgrade := containsFold(names, "Upgrade")
-	names = slices.DeleteFunc(names, func(name string) bool { return containsFold(hopByHopNames, name) }) // they have a meaning until the request is forwarded
-	deleteHeaders(h, names, nil)
-	h.Del("Connection")
-	if isUpgrade {
-		h.Set("Connection", "Upgrade")
-	}
-}
-
-// RemoveAliases removes headers such as X_Tenant if there is also X-Tenant. Many servers confuse them.
-func RemoveAliases(h *fasthttp.RequestHeader) {
-	var names []string
-	for name := range h.All() {
-		if httptoken.MayBeAlias(name) {
-			names = append(names, string(name))
-		}
-	}
-	for _, name := range names {
-		if len(h.Peek(normalizeName(name))) > 0 {
-			h.Del(name)
-		}
-	}
-}
-
-func isConnectionOption(token []byte) bool {
-	return bytes.EqualFold(token, []byte("close")) || bytes.EqualFold(token, []byte("keep-alive"))
-}
-
-// isFraming reports whether a header must not be removed through Connection or Trailer, because
-// this would change the meaning of the message.
-func isFraming(name string) bool {
-	return strings.EqualFold(name, "Host") || strings.EqualFold(name, "Content-Length") ||
-		strings.EqualFold(name, "Transfer-Encoding")
-}
-
-// hopByHop returns the canonical name of a hop-by-hop header, or "". The key must be normalized.
-func hopByHop(key []byte) string {
-	for _, name := range hopByHopNames {
-		if string(key) == name {
-			return name
-		}
-	}
-	return ""
-}
-
-var hopByHopNames = []string{ //nolint:gochecknoglobals // a constant table
-	"Connection", "Keep-Alive", "Proxy-Connection", "Proxy-Authenticate", "Proxy-Authorization",
-	"Te", "Upgrade", "Expect", "Http2-Settings",
-}
-
-// ownedHeader returns the canonical name of a header that the gateway sets or removes, or "".
-func (ex *Exchange) ownedHeader(key []byte) string {
-	same := func(name string) bool { return len(key) == len(name) && strings.EqualFold(string(key), name) }
-	switch {
-	case ex.RequestID != "" && same("X-Request-Id"):
-		return "X-Request-Id"
-	case ex.Trace.IsValid() && same("Traceparent"):
-		return "Traceparent"
-	case ex.Trace.IsValid() && same("Tracestate"):
-		return "Tracestate"
-	}
-	for _, name := range ex.Remove {
-		if same(name) {
-			return name
-		}
-	}
-	for _, header := range ex.Headers {
-		if same(header.Name) {
-			return header.Name
-		}
-	}
-	return ""
-}
-
-// isAlias detects confusable names: many servers treat -, _ and other special characters in header names as equal.
-func (u *Upstream) isAlias(key []byte, ex *Exchange) bool {
-	if !httptoken.MayBeAlias(key) {
-		return false
-	}
-	name := normalizeName(string(key))
-	switch name {
-	case "x-real-ip", "x-request-id", "content-length", "transfer-encoding":
-		return true
-	}
-	if containsFold(pathHeaders, name) {
-		return !ex.Client.TrustedPeer // gunicorn only knows SCRIPT_NAME
-	}
-	if strings.HasPrefix(name, "x-forwarded-") || containsFold(hopByHopNames, name) || u.headers.affects(name) {
-		return true
-	}
-	same := func(other string) bool { return normalizeName(other) == name }
-	return slices.ContainsFunc(ex.Remove, same) || slices.ContainsFunc(ex.Headers, func(h Header) bool { return same(h.Name) })
-}
-
-// normalizeName returns the same text for all names that a server can take for each other, see [httptoken.MayBeAlias].
-func normalizeName(name string) string {
-	return strings.Map(func(r rune) rune {
-		if r > unicode.MaxASCII || !httptoken.IsAlphanumeric(byte(r)) {
-			return '-'
-		}
-		return unicode.ToLower(r)
-	}, name)
-}
-
 // cleanResponse removes hop-by-hop headers, and what is no valid HTTP: names that are no tokens, and control
 // characters in the reason phrase. It returns whether a header can contain the address of the upstream.
 func cleanResponse(r *fasthttp.Response) (hasAddress bool) {
@@ -296,18 +120,27 @@ func cleanResponse(r *fasthttp.Response) (hasAddress bool) {
 	for key, value := range h.All() {
 		if !httptoken.IsValid(key) {
 			invalid = append(invalid, string(key))
-		} else if name := hopByHop(key); name != "" {
-			names = appendConnectionOptions(append(names, name), name, value)
+		} else if string(key) == fasthttp.HeaderConnection {
+			names = header.AppendConnectionOptions(append(names, fasthttp.HeaderConnection), value)
+		} else if header.ClassOf(key).Has(header.HopByHop) {
+			names = append(names, string(key))
 		}
 		hasAddress = hasAddress || namesAddress(key)
 	}
-	deleteHeaders(h, names, invalid)
+	for _, name := range names {
+		h.Del(name)
+	}
+	for _, name := range invalid {
+		h.DisableNormalizing() // otherwise fasthttp does not find it
+		h.Del(name)
+		h.EnableNormalizing()
+	}
 	h.ResetConnectionClose()
 	h.SetProtocol([]byte("HTTP/1.1"))
 	return hasAddress
 }
 
-// setIfNotEmpty sets a header that cleanRequest has removed. The name must be in fasthttp's normalized
+// setIfNotEmpty sets a header. The name must be in fasthttp's normalized
 // form. Empty values are ignored.
 func setIfNotEmpty(h *fasthttp.RequestHeader, name string, value []byte) {
 	if len(value) > 0 {

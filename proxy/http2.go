@@ -10,6 +10,7 @@ import (
 
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/internal/panics"
 	"github.com/go-api-gateway-pro/gateway/proxy/h2"
 )
 
@@ -20,7 +21,7 @@ func (b *backend) roundTripHTTP2(ex *Exchange, deadline time.Time) attemptResult
 		return attemptResult{outcome: timedOut, err: fasthttp.ErrTimeout}
 	}
 	b.pool.backends.clearResponse(ex.Response)
-	ex.Response.SkipBody = ex.Request.Header.IsHead()
+	ex.Response.SkipBody = ex.outbound.Header.IsHead()
 	ex.translateGRPCWeb()
 	s, err := b.openStream(ex, deadline)
 	if errors.Is(err, ErrHeaderTooLarge) {
@@ -32,12 +33,9 @@ func (b *backend) roundTripHTTP2(ex *Exchange, deadline time.Time) attemptResult
 		return result
 	}
 	s.SetHeaderDeadline(deadline)
-	if !ex.abort.attach(s) {
-		s.Close()
-		return attemptResult{outcome: aborted, err: context.Canceled}
-	}
+	ex.keepConn = context.AfterFunc(ex.ctx, s.Abort)
 	body := &http2Body{stream: s, idleTimeout: ex.upstream.idleTimeout}
-	if ex.Request.IsBodyStream() {
+	if ex.outbound.IsBodyStream() {
 		body.upload = startUpload(ex, s, remaining)
 	}
 	result := body.receive(ex, deadline)
@@ -53,11 +51,11 @@ func (b *backend) roundTripHTTP2(ex *Exchange, deadline time.Time) attemptResult
 	if ex.grpcWeb != "" && result.outcome == answered {
 		ex.translateResponse(nil)
 	}
+	ex.keepConn()
 	s.Close()
 	if err := body.upload.stop(); result.outcome != answered && err != nil {
 		result = attemptResult{outcome: clientBodyFailed, err: err}
 	}
-	ex.abort.detach()
 	return result
 }
 
@@ -132,9 +130,9 @@ func (b *http2Body) Read(p []byte) (int, error) {
 func (b *http2Body) copyTrailers(to *fasthttp.ResponseHeader) { b.stream.CopyTrailers(to) }
 
 func (b *http2Body) close(ex *Exchange, _ bool) error {
+	ex.keepConn()
 	b.stream.Close()
 	_ = b.upload.stop() // the response is what counts
-	ex.abort.detach()
 	b.release()
 	return nil
 }
@@ -150,16 +148,19 @@ type upload struct {
 
 // startUpload starts sending. The time limit of the response begins anew with each part.
 func startUpload(ex *Exchange, s *http2Stream, timeLimit time.Duration) *upload {
-	u := &upload{body: ex.Request.BodyStream(), done: make(chan struct{})}
+	u := &upload{body: ex.outbound.BodyStream(), done: make(chan struct{})}
 	u.onRead = func(now time.Time) {
 		u.lastRead.Store(now.UnixNano())
 		s.SetHeaderDeadline(now.Add(timeLimit))
 	}
 	go func() {
 		defer close(u.done)
-		if err := s.SendBody(u, ex.upstream.idleTimeout); err != nil { // the response shows errors of the upstream
-			errors.As(err, &u.err)
+		err := ex.catchPanic(func() error { return s.SendBody(u, ex.upstream.idleTimeout) })
+		if errors.Is(err, panics.ErrPanic) {
+			s.Abort()
+			err = &BodyError{Err: err}
 		}
+		errors.As(err, &u.err) // the response shows errors of the upstream
 	}()
 	return u
 }

@@ -111,10 +111,10 @@ func (s *http2Stream) Close() { s.conn.leave(s.client, !s.ClientStream.Close()) 
 
 // openStream sends a request on a connection that has room for it, or on a new one.
 func (b *backend) openStream(ex *Exchange, deadline time.Time) (*http2Stream, error) {
-	if hasConnectionAuth(&ex.Request.Header) {
+	if hasConnectionAuth(&ex.outbound.Header) {
 		return b.openOnlyStream(ex, deadline)
 	}
-	client, isUpload := ex.Client.LimitAddr, ex.Request.IsBodyStream()
+	client, isUpload := ex.Client.LimitAddr, ex.outbound.IsBodyStream()
 	for {
 		list := b.http2.Load()
 		for _, c := range *list {
@@ -160,11 +160,11 @@ func (b *backend) openOnlyStream(ex *Exchange, deadline time.Time) (*http2Stream
 // send sends a request that has joined the connection. It returns nil if the connection has no room for it.
 func (b *backend) send(c *http2Conn, ex *Exchange, deadline time.Time) (*http2Stream, error) {
 	client, err := c.wait(time.Until(deadline))
-	if err == nil && !client.AcceptsHeader(&ex.Request.Header) {
+	if err == nil && !client.AcceptsHeader(&ex.outbound.Header) {
 		err = ErrHeaderTooLarge
 	}
 	if err == nil {
-		if s := client.Open(ex.Request, b.pool.key.scheme(), time.Until(deadline)); s != nil {
+		if s := client.Open(ex.outbound, b.pool.key.scheme(), time.Until(deadline)); s != nil {
 			s.Client = ex.Client.LimitAddr
 			return &http2Stream{ClientStream: s, conn: c, client: ex.Client.LimitAddr}, nil
 		}

@@ -84,11 +84,12 @@ func TestResetsDoNotDelayOthers(t *testing.T) {
 	u := newTestBackends(t, Options{}).Upstream(configFor(url))
 	for range 300 { // Go's server runs 250 handlers for each connection
 		ex, before := requestOf(t, "192.0.2.1", "GET", "/slow", 0), waiting.Load()
+		ctx, cancel := context.WithCancel(t.Context())
 		go func() {
 			testutil.Eventually(t, "the upstream has the request", func() bool { return waiting.Load() > before })
-			ex.Abort()
+			cancel()
 		}()
-		if _, err := u.Forward(t.Context(), ex); !errors.Is(err, context.Canceled) {
+		if _, err := u.Forward(ctx, ex); !errors.Is(err, context.Canceled) {
 			t.Fatalf("got %v, want that the request is aborted", err)
 		}
 	}

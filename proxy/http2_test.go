@@ -187,13 +187,14 @@ func TestHTTP2Failures(t *testing.T) {
 	}
 
 	ex := newExchange(t, get("/slow"))
+	ctx, cancel := context.WithCancel(t.Context())
 	requests.Store(0)
 	go func() {
 		testutil.Eventually(t, "the upstream has the request", func() bool { return requests.Load() == 1 })
-		ex.Abort()
+		cancel()
 	}()
 	for range 2 { // the second time, the client has left before
-		_, err := newTestBackends(t, Options{}).Upstream(configFor(url)).Forward(t.Context(), ex)
+		_, err := newTestBackends(t, Options{}).Upstream(configFor(url)).Forward(ctx, ex)
 		if !errors.Is(err, context.Canceled) || strings.Contains(err.Error(), "%!") {
 			t.Errorf("got %v, want that the request is aborted", err)
 		}

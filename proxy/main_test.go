@@ -16,6 +16,7 @@ import (
 	"github.com/valyala/fasthttp"
 	"go.uber.org/goleak"
 
+	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 )
 
@@ -211,15 +212,16 @@ func newExchange(t testing.TB, raw string) *Exchange {
 	t.Helper()
 	ex := &Exchange{
 		Request: &fasthttp.Request{}, Response: &fasthttp.Response{},
-		Client: Client{
-			IP: netip.MustParseAddr("203.0.113.9"), Peer: netip.MustParseAddr("10.0.0.7"), Scheme: "http", Host: "shop.example",
-		},
+		Host: "shop.example",
+		Client: Client{Forwarded: header.Forwarded{
+			IP: netip.MustParseAddr("203.0.113.9"), Peer: netip.MustParseAddr("10.0.0.7"), Scheme: "http", Host: "shop.example", Port: "80",
+		}},
 	}
 	if err := ex.Request.Read(bufio.NewReader(strings.NewReader(raw))); err != nil {
 		t.Fatal(err)
 	}
 	path, _, _ := bytes.Cut(ex.Request.Header.RequestURI(), []byte("?"))
-	ex.Path = string(path)
+	ex.Path, ex.Query = string(path), string(ex.Request.Header.RequestURI()[len(path):])
 	return ex
 }
 
@@ -237,6 +239,16 @@ func forward(t *testing.T, u *Upstream, ex *Exchange) Result {
 		t.Fatal(err)
 	}
 	return res
+}
+
+// forwardCancellable returns the function that cancels the context of the exchange, as a client does that disconnects.
+func forwardCancellable(t *testing.T, u *Upstream, ex *Exchange) context.CancelFunc {
+	t.Helper()
+	ctx, cancel := context.WithCancel(t.Context())
+	if _, err := u.Forward(ctx, ex); err != nil {
+		t.Fatal(err)
+	}
+	return cancel
 }
 
 // names is a resolver that tests can change while it is used.

@@ -6,6 +6,8 @@ import (
 	"strings"
 
 	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/internal/header"
 )
 
 // publicAddress is the address that the client used. The request can have another one if there are trusted proxies in front of the
@@ -22,20 +24,6 @@ type addressTranslation struct {
 	publicBase, base string
 }
 
-// destinationOf returns the path in the header Destination, if a WebDAV request copies or moves a file on the public host. Servers
-// refuse an address that is not their own, also if only the scheme differs.
-func destinationOf(h *fasthttp.RequestHeader, publicHost string) string {
-	if method := string(h.Method()); method != "COPY" && method != "MOVE" {
-		return ""
-	}
-	_, address, _ := strings.Cut(string(h.Peek("Destination")), "://")
-	host, path := cutBefore(address, "/")
-	if first, _, _ := strings.Cut(publicHost, ","); !strings.EqualFold(host, first) {
-		return ""
-	}
-	return path
-}
-
 // namesAddress reports whether a response header can contain the address of the upstream.
 func namesAddress(key []byte) bool {
 	switch string(key) {
@@ -47,10 +35,10 @@ func namesAddress(key []byte) bool {
 
 // translateAddresses translates the response headers that can contain the address of the upstream.
 func (f *forwardCall) translateAddresses() {
-	request, response := &f.ex.Request.Header, &f.ex.Response.Header
+	request, response := &f.ex.outbound.Header, &f.ex.Response.Header
 	path, _, _ := bytes.Cut(request.RequestURI(), []byte("?"))
-	t := addressTranslation{public: f.ex.public, scheme: f.scheme, host: string(request.Host()), path: string(path)}
-	t.public.host, _, _ = strings.Cut(t.public.host, ",") // of several proxies, the first one knows the client
+	public := publicAddress{host: f.ex.Client.Host, path: f.ex.Client.Prefix + cmp.Or(f.ex.PublicPath, f.ex.Path)}
+	t := addressTranslation{public: public, scheme: f.scheme, host: string(request.Host()), path: string(path)}
 	t.publicBase, t.base = differentBases(t.public.path, t.path)
 	t.translateHeader(response, "Location", 0)
 	t.translateHeader(response, "Content-Location", 0)
@@ -192,7 +180,10 @@ func (t *addressTranslation) isOwnDomain(domain string) bool {
 	return domain == "."+strings.ToLower(withoutPort(t.host)) && !strings.HasSuffix("."+strings.ToLower(withoutPort(t.public.host)), domain)
 }
 
-func withoutPort(host string) string { return strings.TrimSuffix(host, ":"+portOfHost(host, "")) }
+func withoutPort(host string) string {
+	name, _ := header.SplitHost(host)
+	return name
+}
 
 // cookiePath translates the path of a cookie, unless the client would send the cookie back anyway. So cookies for / stay valid for all
 // applications on the public host.

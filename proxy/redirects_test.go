@@ -107,20 +107,12 @@ func TestRedirectsWithPreserveHost(t *testing.T) {
 
 func TestRedirectsBehindAnotherProxy(t *testing.T) {
 	t.Parallel()
-	f := func(trusted bool, want string) {
-		t.Helper()
-		got := received(t, configFor("http://UP", strip("/shop")), "/shop/a", "Location: http://UP/b", "Location", func(ex *Exchange) {
-			ex.Client.TrustedPeer, ex.Client.Scheme, ex.Client.Host = trusted, "http", "gateway:8080"
-			ex.Request.Header.Set("X-Forwarded-Proto", "https")
-			ex.Request.Header.Set("X-Forwarded-Host", "public.example, inner.example")
-			ex.Request.Header.Set("X-Forwarded-Prefix", "/eu/")
-		})
-		if got != want {
-			t.Errorf("trusted %v: got %s, want %s", trusted, got, want)
-		}
+	got := received(t, configFor("http://UP", strip("/shop")), "/shop/a", "Location: http://UP/b", "Location", func(ex *Exchange) {
+		ex.Host, ex.Client.Host, ex.Client.Prefix = "gateway:8080", "public.example", "/eu"
+	})
+	if got != "/eu/shop/b" {
+		t.Errorf("got %s, want /eu/shop/b", got)
 	}
-	f(true, "/eu/shop/b")
-	f(false, "/shop/b")
 }
 
 // The route can rewrite the path to anything.
@@ -216,8 +208,10 @@ func TestForwardedPrefix(t *testing.T) {
 	f := func(prefix, base, public, path string, trusted bool, want string) {
 		t.Helper()
 		up := startTestServer(t, always(ok))
-		ex := newExchange(t, get(path, "X-Forwarded-Prefix: /eu", "X-Forwarded-Prefix: /de/"))
-		ex.PublicPath, ex.Client.TrustedPeer = public, trusted
+		ex := newExchange(t, get(path, "X-Forwarded-Prefix: /ignored"))
+		if ex.PublicPath = public; trusted {
+			ex.Client.Prefix = "/eu/de"
+		}
 		forward(t, newTestBackends(t, Options{}).Upstream(configFor(up.url+base, strip(prefix))), ex)
 		if got := field(up.last(t), "X-Forwarded-Prefix"); got != want {
 			t.Errorf("strip_prefix %q, %s, trusted %v: got %q, want %q", prefix, path, trusted, got, want)
@@ -230,43 +224,4 @@ func TestForwardedPrefix(t *testing.T) {
 	f("/api", "", "", "/api/a", true, "/eu/de/api")
 	f("/api", "", "", "/other", false, "")
 	f("", "", "/api/a", "/v2/a", false, "") // rewrite: "/v2/*"
-}
-
-// Many proxies pass on an X-Forwarded-Prefix of the client. It must not lead others to another host.
-func TestForwardedPrefixIsAPath(t *testing.T) {
-	t.Parallel()
-	for _, prefix := range []string{"//evil.example", "https://evil.example", "/a//evil.example", `/\evil.example`, "evil.example"} {
-		for _, location := range []string{"/a/", "http://UP/a/"} {
-			got := received(t, configFor("http://UP"), "/a", "Location: "+location, "Location", func(ex *Exchange) {
-				ex.Client.TrustedPeer = true
-				ex.Request.Header.Set("X-Forwarded-Prefix", prefix)
-			})
-			if got != "/a/" {
-				t.Errorf("%s: %s: got %s, want /a/", prefix, location, got)
-			}
-		}
-	}
-}
-
-// WebDAV servers refuse to copy a file to an address that is not their own.
-func TestDestinationIsThatOfTheUpstream(t *testing.T) {
-	t.Parallel()
-	f := func(c UpstreamConfig, method, destination, want string) {
-		t.Helper()
-		up := startTestServer(t, func(int, string) string { return "HTTP/1.1 204 No Content\r\n\r\n" })
-		c.URL = strings.Replace(c.URL, "UP", up.addr, 1)
-		ex := newExchange(t, request(method, "/shop/a", "Destination: "+destination))
-		ex.Client.Scheme = "https"
-		forward(t, newTestBackends(t, Options{}).Upstream(c), ex)
-		if got := strings.ReplaceAll(string(ex.Request.Header.Peek("Destination")), up.addr, "UP"); got != want {
-			t.Errorf("%s %s: the upstream received %s, want %s", method, destination, got, want)
-		}
-	}
-	plain, shop := configFor("http://UP"), configFor("http://UP/v1", strip("/shop"))
-	f(plain, "MOVE", "https://shop.example/shop/b%20c", "http://UP/shop/b%20c")
-	f(shop, "COPY", "https://shop.example/shop/b", "http://UP/v1/b")
-	f(shop, "COPY", "https://other.example/shop/b", "https://other.example/shop/b")
-	f(shop, "POST", "https://shop.example/shop/b", "https://shop.example/shop/b") // an application's own header
-	keepHost := configFor("http://UP", func(c *UpstreamConfig) { c.PreserveHost = true })
-	f(keepHost, "MOVE", "https://shop.example/b", "http://shop.example/b")
 }

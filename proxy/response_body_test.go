@@ -29,7 +29,6 @@ func TestReadToEndIsLimited(t *testing.T) {
 	ex.OnBody = func(part []byte) { received += len(part) }
 	forward(t, u, ex)
 	ex.ReadToEnd()
-	ex.Abort() // the client has left
 	if err := ex.Response.CloseBodyStream(); err != nil {
 		t.Error(err)
 	}

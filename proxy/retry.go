@@ -20,13 +20,13 @@ const (
 // canResend reports whether a request can be sent again after a pooled connection broke. The upstream
 // may have received it, so without configured retries only methods that change nothing qualify.
 func (f *forwardCall) canResend() bool {
-	h := &f.ex.Request.Header
+	h := &f.ex.outbound.Header
 	isSafe := h.IsGet() || h.IsHead() || h.IsOptions()
 	return f.retryable && (isSafe || f.config.Retry.Attempts > 0)
 }
 
 // waitForRetry returns false if the request must not be retried. Otherwise it waits for the backoff
-// time.
+// time, or until the context ends.
 func (f *forwardCall) waitForRetry() bool {
 	if !f.canRetry() {
 		return false
@@ -39,12 +39,16 @@ func (f *forwardCall) waitForRetry() bool {
 		f.current.pool.metrics.budgetExhausted.Inc()
 		return false
 	}
-	return f.sleep(wait)
+	select {
+	case <-time.After(wait):
+	case <-f.ctx.Done():
+	}
+	return true
 }
 
 // canRetry reports whether an attempt is left and the request can safely be sent again.
 func (f *forwardCall) canRetry() bool {
-	if f.result.Tries > f.config.Retry.Attempts || f.ex.abort.happened() {
+	if f.result.Tries > f.config.Retry.Attempts || f.ctx.Err() != nil {
 		return false
 	}
 	switch f.last.outcome {
@@ -110,18 +114,6 @@ func retryAfter(h *fasthttp.ResponseHeader, now time.Time) time.Duration {
 		return max(at.Sub(now), 0)
 	}
 	return 0
-}
-
-// sleep returns false if the context ended first.
-func (f *forwardCall) sleep(duration time.Duration) bool {
-	timer := time.NewTimer(duration)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-f.ctx.Done():
-		return false
-	}
 }
 
 const (

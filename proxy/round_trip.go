@@ -119,19 +119,16 @@ func (b *backend) roundTripHTTP1(ex *Exchange, deadline time.Time) attemptResult
 			return result
 		}
 		c := pooled.Conn().(*conn)
-		if !c.prepare(deadline, ex.Request.IsBodyStream()) {
+		if !c.prepare(deadline, ex.outbound.IsBodyStream()) {
 			b.client.CloseConn(pooled)
 			// The pool is last in, first out, so the remaining connections have been idle even
 			// longer.
 			b.client.CloseIdleConnections()
 			continue
 		}
-		if !ex.abort.attach(c) {
-			b.client.CloseConn(pooled)
-			return attemptResult{outcome: aborted, err: context.Canceled}
-		}
+		ex.keepConn = context.AfterFunc(ex.ctx, c.abort)
 		result, reader := b.sendAndReceive(c, ex, deadline)
-		if errors.Is(result.err, errNotIdle) && ex.abort.detach() { // nothing was sent
+		if errors.Is(result.err, errNotIdle) && ex.keepConn() { // nothing was sent
 			releaseReader(reader)
 			b.client.CloseConn(pooled)
 			b.client.CloseIdleConnections()
@@ -177,7 +174,7 @@ func (b *backend) finish(c *conn, reader *bufio.Reader, ex *Exchange, result att
 	if result.outcome != answered {
 		c.resetOnClose()
 	}
-	return ex.abort.detach() && result.reusable(c, ex)
+	return ex.keepConn() && result.reusable(c, ex)
 }
 
 func (a attemptResult) reusable(c *conn, ex *Exchange) bool {
@@ -213,10 +210,10 @@ func (b *backend) handOver(c *conn, reader *bufio.Reader, ex *Exchange, release 
 	}
 	if ex.Response.StatusCode() == fasthttp.StatusSwitchingProtocols {
 		ex.Tunnel = &Tunnel{
-			webSockets: b.pool.backends.webSockets, upstream: c, reader: reader, idleTimeout: ex.upstream.idleTimeout,
+			webSockets: b.pool.backends.webSockets, log: &b.pool.backends.options.Log, upstream: c, reader: reader, idleTimeout: ex.upstream.idleTimeout,
 			release: sync.OnceFunc(func() { releaseBoth(false) }),
 		}
-		ex.abort.detach() // Abort no longer applies; the tunnel ends with the client connection
+		ex.keepConn() // the tunnel ends with the client connection, not with the context
 		return
 	}
 	streamBody(c, reader, ex, releaseBoth)
@@ -237,16 +234,16 @@ func notConnected(err error, deadline time.Time) attemptResult {
 // sendAndReceive writes the request to c and reads the response. The caller must release the reader.
 func (b *backend) sendAndReceive(c *conn, ex *Exchange, deadline time.Time) (result attemptResult, reader *bufio.Reader) {
 	b.pool.backends.clearResponse(ex.Response)
-	ex.Response.SkipBody = ex.Request.Header.IsHead()
+	ex.Response.SkipBody = ex.outbound.Header.IsHead()
 	c.wrote = false
 	var err error
 	mayHaveResponse := false
-	isUpload := ex.Request.IsBodyStream() // false after it was written
+	isUpload := ex.outbound.IsBodyStream() // false after it was written
 	if isUpload {
 		reader = acquireReader(c)
 		mayHaveResponse, err = b.upload(c, reader, ex, deadline)
 	} else {
-		err = c.writeAndWait(ex.Request)
+		err = c.writeAndWait(ex.outbound)
 		reader = acquireReader(c) // only now, so that requests to a slow upstream need less memory
 	}
 	if failed, ok := errors.AsType[*BodyError](err); ok {
@@ -260,7 +257,7 @@ func (b *backend) sendAndReceive(c *conn, ex *Exchange, deadline time.Time) (res
 		return connError(o, c, isUpload, err), reader
 	}
 	c.notReusable = err != nil // the upstream has not received the whole request
-	if hasConnectionAuth(&ex.Request.Header) {
+	if hasConnectionAuth(&ex.outbound.Header) {
 		c.notReusable = true
 		c.resetOnClose()
 	}
@@ -281,7 +278,7 @@ func (b *backend) upload(c *conn, reader *bufio.Reader, ex *Exchange, deadline t
 	c.writeTimeout = ex.upstream.idleTimeout
 	c.responded.Store(false)
 	early := c.watchForEarlyResponse(reader, ex)
-	err = c.writeRequest(ex.Request)
+	err = c.writeRequest(ex.outbound)
 	early.isSent.Store(true)
 	c.writeTimeout = 0
 	deadline = deadline.Add(time.Since(began))
@@ -311,11 +308,14 @@ type earlyResponse struct {
 // watchForEarlyResponse ends the upload if the upstream responds before it is complete. A success does not end it, because the
 // upstream may still read the body.
 func (c *conn) watchForEarlyResponse(reader *bufio.Reader, ex *Exchange) *earlyResponse {
-	early, body := &earlyResponse{done: make(chan struct{})}, ex.Request.BodyStream()
+	early, body := &earlyResponse{done: make(chan struct{})}, ex.outbound.BodyStream()
 	go func() {
 		defer close(early.done)
 		var status int
-		status, early.err = awaitStatus(reader, ex)
+		early.err = ex.catchPanic(func() (err error) {
+			status, err = awaitStatus(reader, ex)
+			return err
+		})
 		isSuccess := early.err == nil && status/100 == 2
 		if !isSuccess && !early.isSent.Load() && !isTimeout(early.err) {
 			c.endUpload()

@@ -19,6 +19,7 @@ import (
 // pipelessDownload is a download of minSpliced bytes that gets no pipe. The test acts as both the upstream and the client.
 type pipelessDownload struct {
 	*Exchange
+	cancel           context.CancelFunc
 	file             []byte // its first earlyBytes were sent with the header
 	upstream, client *net.TCPConn
 	toClient         *net.TCPConn
@@ -41,7 +42,7 @@ func startPipelessDownload(t *testing.T, change ...func(*UpstreamConfig)) *pipel
 		_, _ = readHead(bufio.NewReader(d.upstream)) // after an error, forward fails
 		_, _ = fmt.Fprintf(d.upstream, "HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s", len(d.file), d.file[:earlyBytes])
 	}()
-	forward(t, backends.Upstream(configFor("http://192.0.2.1", change...)), d.Exchange)
+	d.cancel = forwardCancellable(t, backends.Upstream(configFor("http://192.0.2.1", change...)), d.Exchange)
 	t.Cleanup(func() { _ = d.Response.CloseBodyStream() })
 	return d
 }
@@ -130,7 +131,7 @@ func TestSocketCopyBreaksOff(t *testing.T) {
 	}
 	f(io.ErrUnexpectedEOF, 60_000, func(d *pipelessDownload) { _ = d.upstream.Close() })
 	f(os.ErrDeadlineExceeded, 10, func(*pipelessDownload) {})
-	f(context.Canceled, 60_000, func(d *pipelessDownload) { d.Abort() })
+	f(context.Canceled, 60_000, func(d *pipelessDownload) { d.cancel() })
 }
 
 // The upstream is not to blame for that.

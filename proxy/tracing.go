@@ -15,7 +15,7 @@ import (
 // startSpan starts the client span of one attempt and sets the trace headers. If the request is not
 // traced it returns nil, but still forwards the parent's trace context.
 func (f *forwardCall) startSpan(c *candidate) (span trace.Span) {
-	h, ids := &f.ex.Request.Header, f.ex.Trace
+	h, ids := &f.ex.outbound.Header, f.ex.Trace
 	if tracer := f.backends.options.Tracer; tracer != nil && trace.SpanFromContext(f.ctx).IsRecording() {
 		_, span = tracer.Start(f.ctx, string(h.Method()),
 			trace.WithSpanKind(trace.SpanKindClient), trace.WithAttributes(f.attributes(c)...))
@@ -51,7 +51,7 @@ func appendTraceparent(b []byte, ids trace.SpanContext) []byte {
 
 func (f *forwardCall) attributes(c *candidate) []attribute.KeyValue {
 	out := []attribute.KeyValue{
-		attribute.String("http.request.method", string(f.ex.Request.Header.Method())),
+		attribute.String("http.request.method", string(f.ex.outbound.Header.Method())),
 		attribute.String("url.full", f.url(c)),
 		attribute.String("server.address", c.pool.key.host),
 		attribute.Int("server.port", int(c.pool.key.port)),
@@ -68,7 +68,7 @@ func (f *forwardCall) attributes(c *candidate) []attribute.KeyValue {
 
 // url returns the URL of the attempt without the query, which may contain secrets.
 func (f *forwardCall) url(c *candidate) string {
-	path, _, _ := bytes.Cut(f.ex.Request.Header.RequestURI(), []byte("?"))
+	path, _, _ := bytes.Cut(f.ex.outbound.Header.RequestURI(), []byte("?"))
 	return c.pool.key.scheme() + "://" + c.upstream.address.authority + string(path)
 }
 

@@ -148,7 +148,7 @@ func TestPreserveHost(t *testing.T) {
 		t.Helper()
 		u := newTestBackends(t, Options{}).Upstream(configFor(up.url, func(c *UpstreamConfig) { c.PreserveHost = preserve }))
 		ex := newExchange(t, get("/"))
-		ex.Client.Host = host
+		ex.Host = host
 		forward(t, u, ex)
 		if got := field(up.last(t), "Host"); got != want {
 			t.Errorf("got %q, want %q", got, want)

@@ -11,9 +11,11 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/rs/zerolog"
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/internal/metric"
+	"github.com/go-api-gateway-pro/gateway/internal/panics"
 )
 
 // tunnelBufferSize is the buffer size per direction.
@@ -51,6 +53,7 @@ func setUpgrade(h headerSetter) {
 // The owner must call Run or Close.
 type Tunnel struct {
 	webSockets  *webSocketSet
+	log         *zerolog.Logger
 	upstream    *conn
 	reader      *bufio.Reader
 	idleTimeout time.Duration
@@ -77,7 +80,12 @@ func (t *Tunnel) Run(client net.Conn) {
 	_ = t.upstream.SetDeadline(time.Time{})
 	var up sync.WaitGroup
 	up.Go(func() {
-		if t.copyOneWay(client, client, t.upstream, &t.received) {
+		hasEnded := false
+		_ = panics.Catch(t.log, "", func() error {
+			hasEnded = t.copyOneWay(client, client, t.upstream, &t.received)
+			return nil
+		})
+		if hasEnded {
 			closeWrite(t.upstream.Conn)
 		} else {
 			t.interrupt()

@@ -11,6 +11,7 @@ import (
 
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
 
@@ -27,7 +28,7 @@ func gateway(t *testing.T, u *Upstream) string {
 			ctx.Error("", fasthttp.StatusBadRequest)
 			return
 		}
-		ex := &Exchange{Request: &ctx.Request, Response: &ctx.Response, Path: path, Client: Client{Peer: netip.MustParseAddr("127.0.0.1")}}
+		ex := &Exchange{Request: &ctx.Request, Response: &ctx.Response, Path: path, Client: Client{Forwarded: header.Forwarded{Peer: netip.MustParseAddr("127.0.0.1")}}}
 		if _, err := u.Forward(t.Context(), ex); err != nil {
 			ctx.Error("", fasthttp.StatusBadGateway)
 		}

@@ -79,6 +79,15 @@ func newProvider(name string, service Service, spans sdktrace.SpanProcessor) *sd
 // Enabled reports whether spans are exported.
 func (t *Tracing) Enabled() bool { return t.spans != nil }
 
+// Propagated returns the IDs that upstreams receive in traceparent. Without tracing they are invalid, and the client's header
+// passes unchanged. One that the gateway made up would say "not sampled", and switch off tracing in all services behind it.
+func (t *Tracing) Propagated(s Span) trace.SpanContext {
+	if !t.Enabled() {
+		return trace.SpanContext{}
+	}
+	return s.ids
+}
+
 // Tracer creates child spans of a [Span] in the context. It is never nil.
 func (t *Tracing) Tracer() trace.Tracer { return t.tracer }
 
@@ -89,7 +98,7 @@ func (t *Tracing) Tracer() trace.Tracer { return t.tracer }
 // records it, it is always recorded. For other callers, SampleRatio applies to each request, so
 // that clients cannot force tracing.
 //
-// A span that is not recorded still has a trace ID for the log and the upstream.
+// A span that is not recorded still has a trace ID for the log.
 func (t *Tracing) Start(parent, state string, trusted bool) Span {
 	remote := t.parse(parent, state)
 	switch {

@@ -129,7 +129,7 @@ func TestOneOwnerPerLibrary(t *testing.T) {
 	t.Parallel()
 	owners := map[string][]string{
 		"github.com/gofiber/fiber":                                {"node", "cmd/demo"}, // an example of a function
-		"github.com/valyala/fasthttp":                             {"proxy", "node"},
+		"github.com/valyala/fasthttp":                             {"proxy", "node", "internal/header"},
 		"github.com/hashicorp/memberlist":                         {"cluster"},
 		"github.com/redis/go-redis":                               {"internal/redisclient", "limiter"}, // the limiter runs its script
 		"github.com/go-redis/redis_rate":                          {"limiter"},

@@ -22,20 +22,6 @@ func IsMethod[T string | []byte](s T) bool {
 	return IsValid(s)
 }
 
-// MayBeAlias reports whether servers can take the name of a header for another one. Many read _ as -, PHP also a dot, and lighttpd everything
-// that is no letter or digit.
-func MayBeAlias(name []byte) bool {
-	for _, c := range name {
-		if c != '-' && !IsAlphanumeric(c) {
-			return true
-		}
-	}
-	return false
-}
-
-// IsAlphanumeric reports whether c is a letter or a digit of ASCII.
-func IsAlphanumeric(c byte) bool { return 'a' <= c|0x20 && c|0x20 <= 'z' || '0' <= c && c <= '9' }
-
 var allowed = func() (table [256]bool) { //nolint:gochecknoglobals // a constant table
 	for _, c := range []byte("!#$%&'*+-.^_`|~0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ") {
 		table[c] = true

@@ -91,7 +91,15 @@ func (c *Config) inheritAccess(source *strictyaml.Document) {
 }
 
 // IdentityHeaders returns the headers that tell upstreams who the user is. Clients must not be able to send them, on any route.
+// If nothing can name a user, there are none: another proxy may be doing that.
 func (c *Config) IdentityHeaders() []string {
+	canNameUser := func(r Route) bool {
+		service := cmp.Or(r.ForwardAuth, c.ForwardAuth)
+		return r.Authenticates() || len(r.Middleware) > 0 || service != nil && service.URL != forwardauth.Off
+	}
+	if !slices.ContainsFunc(c.Routes, canNameUser) {
+		return nil
+	}
 	names := c.JWT.ClaimHeaders()
 	if c.ForwardAuth != nil {
 		names = append(names, c.ForwardAuth.IdentityHeaders()...)

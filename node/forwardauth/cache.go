@@ -15,11 +15,11 @@ const (
 // key is a hash of everything that the service receives.
 type key [sha256.Size]byte
 
-// keyOf does not read the copied headers: that would make fasthttp change the cookies.
 func (s *Service) keyOf(q *Question) key {
 	hash := sha256.New()
 	add := func(value []byte) { fmt.Fprintf(hash, "%d:%s", len(value), value) }
-	for _, text := range []string{q.Method, q.URI, q.Client.Scheme, q.Client.Host, q.Client.IP.String(), q.Client.Peer.String()} {
+	c := &q.Client
+	for _, text := range []string{q.Method, q.URI, c.Scheme, c.Host, c.Port, c.Prefix, c.Chain, c.IP.String(), c.Peer.String()} {
 		add([]byte(text))
 	}
 	fmt.Fprintf(hash, "%d;", len(q.Identity)) // so that no header of a client looks like a part of the identity
@@ -27,7 +27,7 @@ func (s *Service) keyOf(q *Question) key {
 		add([]byte(h.Name))
 		add([]byte(h.Value))
 	}
-	for _, name := range s.copiedHeaders(q) {
+	for _, name := range s.config.RequestHeaders {
 		add([]byte(name))
 		for _, value := range q.Header.PeekAll(name) {
 			add(value)

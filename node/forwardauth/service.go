@@ -19,6 +19,7 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
+	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 )
 
@@ -33,7 +34,7 @@ type Service struct {
 	config   Config
 	upstream *proxy.Upstream
 	path     string
-	uri      string // with the query of the URL
+	query    string // of the URL, with its question mark
 	identify Identify
 	now      func() time.Time
 	answers  *cache // nil: nothing is remembered
@@ -50,12 +51,12 @@ func New(c Config, backends *proxy.Backends, identify Identify, now func() time.
 	}
 	to := proxy.DefaultUpstreamConfig()
 	to.URL, to.TimeoutMS, to.IdleTimeoutMS = u.Scheme+"://"+u.Host, c.TimeoutMS, c.TimeoutMS
-	s := &Service{config: c, upstream: backends.Upstream(to), path: u.EscapedPath(), uri: "/?" + u.RawQuery, identify: identify, now: now}
+	s := &Service{config: c, upstream: backends.Upstream(to), path: u.EscapedPath(), identify: identify, now: now}
 	if s.path == "" {
 		s.path = "/"
 	}
-	if u.RawQuery == "" {
-		s.uri = "/"
+	if u.RawQuery != "" {
+		s.query = "?" + u.RawQuery
 	}
 	if c.CacheMS > 0 {
 		s.answers = newCache(c)
@@ -75,7 +76,7 @@ type Question struct {
 	Identity []auth.Header
 	// Remove lists the headers that the service must not receive from the client.
 	Remove []string
-	// OnStart is called before the service is asked. It can add a request ID and a trace. [proxy.Exchange.Abort] ends the wait.
+	// OnStart is called before the service is asked. It can add a request ID and a trace.
 	OnStart func(*proxy.Exchange)
 }
 
@@ -91,7 +92,11 @@ type Answer struct {
 func (s *Service) Ask(ctx context.Context, q Question) (Answer, error) {
 	request := fasthttp.AcquireRequest()
 	defer fasthttp.ReleaseRequest(request)
-	s.copyHeaders(&request.Header, &q)
+	for _, name := range s.config.RequestHeaders {
+		for _, value := range q.Header.PeekAll(name) {
+			header.Add(&request.Header, []byte(name), value)
+		}
+	}
 	if s.answers == nil {
 		return s.send(ctx, request, &q)
 	}
@@ -124,53 +129,32 @@ func (s *Service) Recall(q Question) (answer Answer, ok bool) {
 	return answer, use == useAnswer
 }
 
-// copyHeaders copies the headers that the service receives.
-func (s *Service) copyHeaders(to *fasthttp.RequestHeader, q *Question) {
-	to.SetRequestURI(s.uri)
-	to.DisableSpecialHeader() // otherwise fasthttp parses the cookies and loses what it does not understand
-	for _, name := range s.copiedHeaders(q) {
-		for _, value := range q.Header.PeekAll(name) {
-			to.AddBytesV(name, value)
-		}
-	}
-	to.EnableSpecialHeader()
-}
-
-// copiedHeaders returns their names. The X-Forwarded headers of a trusted proxy contain the address of the client.
-func (s *Service) copiedHeaders(q *Question) []string {
-	if q.Client.TrustedPeer {
-		return append([]string{"X-Forwarded-For", "X-Forwarded-Proto", "X-Forwarded-Host", "X-Forwarded-Port", "X-Forwarded-Prefix"},
-			s.config.RequestHeaders...)
-	}
-	return s.config.RequestHeaders
-}
-
 // send asks the service and waits for the whole answer.
 func (s *Service) send(ctx context.Context, request *fasthttp.Request, q *Question) (Answer, error) {
 	response := &fasthttp.Response{}
 	exchange := &proxy.Exchange{
-		Request: request, Response: response, Path: s.path, Client: q.Client, Remove: q.Remove,
+		Request: request, Response: response, Path: s.path, Query: s.query, Client: q.Client, Remove: q.Remove,
 		Headers: []proxy.Header{{Name: "X-Forwarded-Method", Value: q.Method}, {Name: "X-Forwarded-Uri", Value: q.URI}},
 	}
 	for _, h := range q.Identity {
 		exchange.Headers = append(exchange.Headers, proxy.Header(h))
 	}
 	q.OnStart(exchange)
-	timeout := time.Duration(s.config.TimeoutMS) * time.Millisecond
-	deadline := time.Now().Add(timeout)
-	timer := time.AfterFunc(timeout, exchange.Abort) // a slow body has no other time limit
-	defer timer.Stop()
-	_, err := s.upstream.Forward(ctx, exchange)
+	deadline := time.Now().Add(time.Duration(s.config.TimeoutMS) * time.Millisecond)
+	callCtx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	_, err := s.upstream.Forward(callCtx, exchange)
 	if err == nil {
+		defer time.AfterFunc(time.Until(deadline), cancel).Stop() // a slow body has no other time limit
 		err = readAnswer(response)
 	}
 	if err == nil && response.StatusCode() >= fasthttp.StatusInternalServerError {
 		err = fmt.Errorf("status %d", response.StatusCode())
 	}
-	switch {
+	switch end, hasEnd := ctx.Deadline(); {
 	case err == nil:
 		return s.answer(response)
-	case errors.Is(err, context.Canceled) && time.Now().Before(deadline): // by the client
+	case ctx.Err() != nil, hasEnd && time.Until(end) <= 0: // the client has given up, which says nothing about the service
 		return Answer{}, err
 	}
 	return Answer{}, fmt.Errorf("%w: %v", ErrUnavailable, err) //nolint:errorlint // the cause may be a cancellation, but not by the client

@@ -32,7 +32,7 @@ func TestWhatFunctionsCanChange(t *testing.T) {
 		return c.SendString("was: " + string(c.Response().Body()))
 	}
 	n, _ := start(t, gateway.Middleware{"change": change}, "")
-	resp := harness.Request(t, "POST", n.URL("/change/x?a=1"), "original", "X-Removed", "1", "Content-Encoding", "unknown", "X-Forwarded-Host", "forged")
+	resp := harness.Request(t, "POST", n.URL("/change/x?a=1"), "original", "X-Removed", "1", "X-Forwarded-Host", "forged")
 	if got, want := resp.Header.Get("X-Seen"), "POST /change/x 1 127.0.0.1 original 127.0.0.1"; got != want || resp.Header.Get("X-Before") != "1" {
 		t.Errorf("the function has seen %q, want %q; the headers are %v", got, want, resp.Header)
 	}
@@ -42,7 +42,7 @@ func TestWhatFunctionsCanChange(t *testing.T) {
 	}
 	resp.Status, resp.Body = 200, body
 	got := received(t, resp)
-	if got.Method != "POST" || got.URI != "/change/x?a=1" || got.Body != "changed" || got.Headers["X-Added"] == nil || got.Headers["X-Removed"] != nil || got.Headers["Content-Encoding"] != nil {
+	if got.Method != "POST" || got.URI != "/change/x?a=1" || got.Body != "changed" || got.Headers["X-Added"] == nil || got.Headers["X-Removed"] != nil {
 		t.Errorf("the upstream got %+v, want only changed headers and another body", got)
 	}
 }

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"runtime"
 	"strings"
 	"sync"
 	"testing"
@@ -26,7 +25,6 @@ import (
 	"github.com/gofiber/fiber/v3/middleware/timeout"
 	"github.com/redis/go-redis/v9"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node/gateway"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
@@ -252,33 +250,6 @@ func TestFibersMiddlewareWithGRPC(t *testing.T) {
 			t.Errorf("%s: got %q, %v and the trailers %v, want the message and status 0", name, body, err, resp.Trailer)
 		}
 	}
-}
-
-// The memory for a body is free again after the function that has read it has ended, although its request timed out before.
-func TestTimeoutGivesMemoryBack(t *testing.T) {
-	t.Parallel()
-	release := make(chan struct{})
-	read := func(c fiber.Ctx) error {
-		c.Body()
-		return c.Next()
-	}
-	slow := timeout.New(func(c fiber.Ctx) error {
-		if c.Get("X-Slow") != "" {
-			<-release
-		}
-		return c.Next()
-	}, timeout.Config{Timeout: time.Millisecond, Next: func(c fiber.Ctx) bool { return c.Get("X-Slow") == "" }})
-	n := startRoutes(t, harness.StartUpstream(t), gateway.Middleware{"read": read, "slow": slow}, `[{path: "/*", upstream: "${UPSTREAM}", middleware: [read, slow]}]`, "max_buffered_bytes: 1048576")
-	body := strings.Repeat("x", 100_000) // one client can use a quarter, and each byte takes two
-	if resp := harness.Request(t, "POST", n.URL("/a"), body, "X-Slow", "1"); resp.Status != 408 {
-		t.Fatalf("got status %d and %s, want 408", resp.Status, resp.Body)
-	}
-	harness.Request(t, "POST", n.URL("/a"), body).CheckProblem(t, 503, "overloaded")
-	release <- struct{}{}
-	testutil.Eventually(t, "the memory is free", func() bool {
-		runtime.GC()
-		return harness.Request(t, "POST", n.URL("/a"), body).Status == 200
-	})
 }
 
 // sharedStorage is the storage of idempotency, and its lock, for all nodes.

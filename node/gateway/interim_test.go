@@ -59,8 +59,8 @@ func TestInterimResponsesPassFunctions(t *testing.T) {
 		// On a busy machine, the time can end before the upstream has sent anything.
 		testutil.Eventually(t, "1xx responses arrive before the timeout", func() bool {
 			status, hints := get("/timeout/slow")
-			if status != 408 {
-				t.Fatalf("HTTP/2 %t: got status %d, want 408", http2, status)
+			if status != 504 {
+				t.Fatalf("HTTP/2 %t: got status %d, want 504", http2, status)
 			}
 			return hints > 0
 		})

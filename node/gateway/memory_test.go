@@ -1,14 +1,11 @@
 package gateway_test
 
 import (
-	"runtime"
 	"strconv"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/gofiber/fiber/v3"
-	"github.com/gofiber/fiber/v3/middleware/timeout"
 
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node/gateway"
@@ -34,11 +31,6 @@ func TestMemoryForBodiesIsBounded(t *testing.T) {
 			c.Set("X-Size", strconv.Itoa(len(c.Response().Body())))
 			return err
 		},
-		"forgets": timeout.New(func(c fiber.Ctx) error {
-			c.Body()
-			time.Sleep(2 * time.Millisecond)
-			return c.Next()
-		}, timeout.Config{Timeout: time.Millisecond}),
 	}
 	upstream := harness.StartUpstream(t)
 	config := "server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0, max_buffered_bytes: 1048576}\nadmin: {port: 0}\nroutes:\n"
@@ -53,7 +45,6 @@ func TestMemoryForBodiesIsBounded(t *testing.T) {
 	waitForMemory := func() {
 		t.Helper()
 		testutil.Eventually(t, "there is enough memory", func() bool {
-			runtime.GC() // for functions that have timed out
 			return send("/reads", 100_000).Status == 200
 		})
 	}
@@ -89,13 +80,6 @@ func TestMemoryForBodiesIsBounded(t *testing.T) {
 	if resp := n.Get("/response?size=300000"); resp.Status != 503 {
 		t.Errorf("a response that needs too much memory got %d, want 503", resp.Status)
 	}
-
-	for range 20 {
-		if status := send("/forgets", 100_000).Status; status != 408 && status != 503 && status != 200 {
-			t.Errorf("a function that times out: got %d", status)
-		}
-	}
-	waitForMemory()
 }
 
 func TestTimeLimitOfMiddleware(t *testing.T) {

@@ -103,7 +103,8 @@ func TestMiddlewareCanIgnoreTheBody(t *testing.T) {
 	}
 }
 
-func TestMiddlewareTimeout(t *testing.T) {
+// Fiber's timeout middleware is not supported. If somebody uses it anyway, the request ends although the handler runs on.
+func TestAbandonedHandlerEndsItsRequest(t *testing.T) {
 	t.Parallel()
 	release := make(chan struct{})
 	defer close(release)
@@ -127,8 +128,8 @@ func TestMiddlewareTimeout(t *testing.T) {
 	}
 	for _, query := range []string{"slow=before", "slow=after", "slow=after&size=1000000", "delay_ms=10000"} {
 		for range 3 {
-			if resp := n.Get("/slow/a?" + query); resp.Status != 408 {
-				t.Errorf("%s: got %d and %s, want a 408", query, resp.Status, resp.Body)
+			if resp := n.Get("/slow/a?" + query); resp.Status != 504 {
+				t.Errorf("%s: got %d and %s, want a 504", query, resp.Status, resp.Body)
 			}
 		}
 	}

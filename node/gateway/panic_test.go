@@ -1,12 +1,16 @@
 package gateway_test
 
 import (
+	"bufio"
+	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"testing"
 
 	"github.com/gofiber/fiber/v3"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node/gateway"
 )
 
@@ -31,7 +35,13 @@ func (p panicker) Close() error {
 func TestPanicAfterTheHandlerDoesNotEndTheProcess(t *testing.T) {
 	t.Parallel()
 	middleware := gateway.Middleware{
-		"read": func(c fiber.Ctx) error { return c.SendStream(panicker("Read")) },
+		"read":   func(c fiber.Ctx) error { return c.SendStream(panicker("Read")) },
+		"close":  func(c fiber.Ctx) error { return c.SendStream(panicker("Close")) },
+		"writer": func(c fiber.Ctx) error { return c.SendStreamWriter(func(*bufio.Writer) { panic("in the writer") }) },
+		"locals": func(c fiber.Ctx) error {
+			c.Locals("closer", panicker("Close"))
+			return c.SendStream(panicker(""))
+		},
 	}
 	n, _ := start(t, middleware, "")
 	for _, name := range middleware.Names() {
@@ -42,11 +52,19 @@ func TestPanicAfterTheHandlerDoesNotEndTheProcess(t *testing.T) {
 				_, err = io.ReadAll(resp.Body)
 				_ = resp.Body.Close()
 			}
-			if name == "read" && err == nil {
+			if (name == "read" || name == "writer") && err == nil {
 				t.Errorf("HTTP/2 %t: the response looks complete", http2)
 			}
 		}
+		conn, err := net.Dial("tcp", n.Addr) // a stream for HTTP/1.0 is sent by a goroutine of its own
+		if err != nil {
+			t.Fatal(err)
+		}
+		fmt.Fprintf(conn, "GET /%s/a HTTP/1.0\r\nHost: a\r\n\r\n", name)
+		_, _ = io.Copy(io.Discard, conn)
+		_ = conn.Close()
 	}
+	testutil.Eventually(t, "all requests have ended", func() bool { return n.Metrics().Sum("http_requests_in_flight") == 1 })
 	if resp := n.Get("/health"); resp.Status != 200 {
 		t.Errorf("got status %d afterwards", resp.Status)
 	}

@@ -1,6 +1,7 @@
 package gateway_test
 
 import (
+	"context"
 	"fmt"
 	"net"
 	"sync"
@@ -8,7 +9,6 @@ import (
 	"time"
 
 	"github.com/gofiber/fiber/v3"
-	"github.com/gofiber/fiber/v3/middleware/timeout"
 
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node/gateway"
@@ -49,7 +49,7 @@ routes: [{path: /a, respond: {}, middleware: [next]`+slowLine+`}]
 // A function with a time limit does not wait for a turn that comes later.
 func TestTimeLimitOfFunctionHoldsInLine(t *testing.T) {
 	t.Parallel()
-	n, _ := start(t, gateway.Middleware{"timeout": timeout.New(next, timeout.Config{Timeout: 10 * time.Second})}, slowLine)
+	n, _ := start(t, gateway.Middleware{"timeout": withDeadline(10 * time.Second)}, slowLine)
 	for _, want := range []int{200, 429} {
 		if resp := n.Get("/timeout/a", "X-Caller", "ann"); resp.Status != want {
 			t.Errorf("got %d and %s, want %d", resp.Status, resp.Body, want)
@@ -96,5 +96,24 @@ routes:
 	}
 	if admitted != 10 {
 		t.Errorf("%d requests were admitted, want the 10 of the quota", admitted)
+	}
+}
+
+func withDeadline(timeout time.Duration) fiber.Handler {
+	return func(c fiber.Ctx) error {
+		ctx, cancel := context.WithTimeout(c.Context(), timeout)
+		defer cancel()
+		c.SetContext(ctx)
+		return c.Next()
+	}
+}
+
+// The deadline holds until the response begins. Its body is sent after the middleware has cancelled its context.
+func TestDeadlineOfMiddleware(t *testing.T) {
+	t.Parallel()
+	n, _ := start(t, gateway.Middleware{"short": withDeadline(10 * time.Millisecond), "long": withDeadline(time.Minute)}, "")
+	n.Get("/short/a?delay_ms=600000").CheckProblem(t, 504, "upstream-timeout")
+	if resp := n.Get("/long/a?size=5000000"); len(resp.Body) != 5_000_000 {
+		t.Errorf("got status %d and %d bytes", resp.Status, len(resp.Body))
 	}
 }

@@ -1,6 +1,7 @@
 package httpserver
 
 import (
+	"context"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -15,32 +16,41 @@ const (
 	disconnectCheckMax = 5 * time.Second
 )
 
-// Aborter is a request in progress that can be aborted.
-type Aborter interface{ Abort() }
-
-// disconnectCheck aborts the request in progress when its client has disconnected.
+// disconnectCheck cancels the context of the request in progress when its client has disconnected.
 type disconnectCheck struct {
 	byShutdown atomic.Bool // see [Conn.IsClosedByShutdown]
 
 	mu       sync.Mutex
-	request  Aborter // nil: no request is in progress
-	aborted  bool    // the client has disconnected
+	cancel   context.CancelFunc // nil: no request is in progress
+	aborted  bool               // the client has disconnected
 	next     time.Time
 	interval time.Duration
 	longest  time.Duration // interval
 }
 
-// AbortOnDisconnect aborts a request when the client disconnects, until EndRequest.
-func (c *Conn) AbortOnDisconnect(request Aborter, start time.Time) {
-	c.abortOnDisconnect(request, start, disconnectCheckMax)
+// CancelOnDisconnect calls cancel when the client disconnects or the drain ends, until EndRequest.
+func (c *Conn) CancelOnDisconnect(cancel context.CancelFunc, now time.Time) {
+	d := &c.disconnect
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.cancel, d.next, d.interval, d.longest = cancel, now.Add(disconnectCheckMin), disconnectCheckMin, disconnectCheckMax
+	if d.aborted {
+		cancel()
+	}
 }
 
-// AbortWhileWaiting does the same for a request that waits in line. It notices departures sooner, because others wait behind it.
-func (c *Conn) AbortWhileWaiting(request Aborter, start time.Time) {
-	c.abortOnDisconnect(request, start, disconnectCheckMin)
+// WatchClosely notices a disconnect sooner, until stop is called. It is for a request in a queue, because others wait behind it.
+func (c *Conn) WatchClosely() (stop func()) {
+	setLongest := func(interval time.Duration) {
+		c.disconnect.mu.Lock()
+		defer c.disconnect.mu.Unlock()
+		c.disconnect.longest = interval
+	}
+	setLongest(disconnectCheckMin)
+	return func() { setLongest(disconnectCheckMax) }
 }
 
-// HasDisconnected reports whether the client has disconnected. It is exact, while an [Aborter] is called up to half a second later.
+// HasDisconnected reports whether the client has disconnected. It is exact, while the context is cancelled up to half a second later.
 func (c *Conn) HasDisconnected() bool {
 	c.disconnect.mu.Lock()
 	defer c.disconnect.mu.Unlock()
@@ -55,29 +65,18 @@ func (c *Conn) IsClosedByShutdown() bool {
 	return c.disconnect.byShutdown.Load()
 }
 
-func (c *Conn) abortOnDisconnect(request Aborter, start time.Time, longest time.Duration) {
-	d := &c.disconnect
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.request, d.next, d.interval, d.longest = request, start.Add(disconnectCheckMin), disconnectCheckMin, longest
-	if d.aborted {
-		request.Abort()
-	}
-}
-
 // checkDisconnect costs nothing for quick responses, and a system call now and then for slow ones.
 func (c *Conn) checkDisconnect(now time.Time) {
 	d := &c.disconnect
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.request == nil || now.Before(d.next) {
+	if d.cancel == nil || now.Before(d.next) {
 		return
 	}
 	d.interval = min(2*d.interval, d.longest)
 	d.next = now.Add(d.interval)
 	if peerClosed(c.socket) {
-		d.next = now // again, until the request has ended
-		d.request.Abort()
+		d.cancel()
 	}
 }
 
@@ -85,7 +84,7 @@ func (d *disconnectCheck) abort() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.aborted = true
-	if d.request != nil {
-		d.request.Abort()
+	if d.cancel != nil {
+		d.cancel()
 	}
 }

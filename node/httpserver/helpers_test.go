@@ -16,6 +16,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/auth/clientip"
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
@@ -32,21 +33,26 @@ type testServer struct {
 // newServer opens a port. change may set further options.
 func newServer(tb testing.TB, change func(*Options)) *testServer {
 	tb.Helper()
+	s := &testServer{}
 	o := Options{
 		Addr: "127.0.0.1:0", ReadTimeout: timeout, WriteTimeout: timeout, IdleTimeout: timeout, MaxHeaderBytes: 4096,
-		LimitAddr:      func(client netip.Addr) netip.Addr { return client },
-		MaxBodyBytes:   func() int { return 1 << 20 },
-		RespondInvalid: func(ctx *fasthttp.RequestCtx, err error) { ctx.Error(err.Error(), fasthttp.StatusBadRequest) },
-		Registerer:     prometheus.NewRegistry(),
+		LimitAddr:    func(client netip.Addr) netip.Addr { return client },
+		MaxBodyBytes: func() int { return 1 << 20 },
+		Proxies:      func() *clientip.Resolver { return &clientip.Resolver{} },
+		Handler: func(ctx *fasthttp.RequestCtx, _ Request, err error) {
+			if err != nil {
+				ctx.Error(err.Error(), fasthttp.StatusBadRequest)
+				return
+			}
+			s.requests.Add(1)
+			ctx.SetBodyString("hello")
+		},
+		Registerer: prometheus.NewRegistry(),
 	}
 	if change != nil {
 		change(&o)
 	}
-	s := &testServer{}
-	server, err := Listen(&fasthttp.Server{Handler: func(ctx *fasthttp.RequestCtx) {
-		s.requests.Add(1)
-		ctx.SetBodyString("hello")
-	}}, o)
+	server, err := Listen(o)
 	if err != nil {
 		tb.Fatal(err)
 	}

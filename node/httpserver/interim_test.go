@@ -17,7 +17,7 @@ func TestNothingFollowsAnIncompleteInterimResponse(t *testing.T) {
 	sent := make(chan struct{})
 	s := startServer(t, func(o *Options) {
 		o.WriteTimeout = 100 * time.Millisecond
-		o.RespondInvalid = func(ctx *fasthttp.RequestCtx, _ error) {
+		o.Handler = func(ctx *fasthttp.RequestCtx, _ Request, _ error) {
 			defer close(sent)
 			var h fasthttp.ResponseHeader
 			h.SetStatusCode(fasthttp.StatusEarlyHints)

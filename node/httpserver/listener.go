@@ -41,6 +41,7 @@ type listener struct {
 	*net.TCPListener
 
 	tls                *tls.Config // nil: no TLS
+	log                zerolog.Logger
 	writeTimeout       time.Duration
 	limits             connLimits
 	acceptsProxyHeader func(netip.Addr) bool // see [Options.AcceptsProxyHeader]; nil: never

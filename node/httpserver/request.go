@@ -2,20 +2,19 @@ package httpserver
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
+	"net/netip"
+	"strconv"
 	"strings"
 
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/auth/clientip"
+	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
-)
-
-// Causes for the access log. They do not quote the request, which may contain secrets.
-var (
-	errRequestLine = fmt.Errorf("%w: the method, the target or the host is invalid", problem.BadRequest)
-	errHeaderLine  = fmt.Errorf("%w: a header line is invalid", problem.BadRequest)
-	errTwoLengths  = fmt.Errorf("%w: the request has both Content-Length and Transfer-Encoding", problem.BadRequest)
+	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
 
 // Bounds for the parts of a header. Each part needs about 80 bytes once fasthttp has parsed it, and a client can send one
@@ -26,23 +25,98 @@ const (
 	maxConnectionOptions = 32  // real clients send up to 4
 )
 
+// Causes for the access log. They do not quote the request, which may contain secrets.
 var (
+	errRequestLine    = fmt.Errorf("%w: the method, the target or the host is invalid", problem.BadRequest)
+	errHeaderLine     = fmt.Errorf("%w: a header line is invalid", problem.BadRequest)
+	errTwoLengths     = fmt.Errorf("%w: the request has both Content-Length and Transfer-Encoding", problem.BadRequest)
 	errTooManyLines   = fmt.Errorf("%w: more than %d header lines", problem.HeadersTooLarge, maxHeaderLines)
 	errTooManyCookies = fmt.Errorf("%w: more than %d cookies", problem.HeadersTooLarge, maxCookies)
 	errTooManyOptions = fmt.Errorf("%w: more than %d options in Connection", problem.HeadersTooLarge, maxConnectionOptions)
 )
 
-// checkHeaderParts applies these bounds.
-func checkHeaderParts(h *fasthttp.RequestHeader) error {
-	switch {
-	case bytes.Count(h.RawHeaders(), []byte("\n")) > maxHeaderLines+1: // the last line is empty
+// Request is the one reading of a request. All later steps use it, and none parses the target or the X-Forwarded-* headers
+// again. So the router, the middleware, the cache and the upstream cannot disagree.
+type Request struct {
+	Method string
+	Host   string // of the Host header, with the port; it selects the route
+	Path   string // canonical, see [router.CanonicalPath]; "*" for OPTIONS *
+	Query  string // empty, or it begins with "?"
+
+	// Client has the address of the client, and the URL that it has used.
+	Client header.Forwarded
+	// IsProxied means that the connection comes from a trusted proxy.
+	IsProxied bool
+	// HasProxyHeader means that the request had an X-Forwarded-For, so there is probably a proxy, trusted or not.
+	HasProxyHeader bool
+	// MethodOverride is the method that a header such as X-HTTP-Method-Override names, in upper case. Empty: none.
+	MethodOverride string
+}
+
+// unreadRequest returns what is known about a request that could not be read.
+func unreadRequest(conn *Conn) Request {
+	return Request{Method: "OTHER", Client: header.Forwarded{IP: conn.ip, Peer: conn.ip}}
+}
+
+// readRequest validates a request and reads it. It removes the headers that the sender may not set.
+//
+// After [router.ErrBadPath], the result is complete and has the path as it was sent. After other errors, the connection
+// cannot be used again.
+func readRequest(ctx *fasthttp.RequestCtx, proxies *clientip.Resolver) (Request, error) {
+	conn, h := ConnOf(ctx), &ctx.Request.Header
+	if err := validate(h); err != nil {
+		return unreadRequest(conn), err
+	}
+	r := Request{Method: MethodName(h.Method()), Host: string(h.Host()), HasProxyHeader: len(h.Peek("X-Forwarded-For")) > 0}
+	path, query, isValid := splitTarget(h)
+	if !isValid {
+		return unreadRequest(conn), errRequestLine
+	}
+	r.Client = header.Forwarded{Peer: conn.ip, Scheme: "http", Host: r.Host}
+	if ctx.IsTLS() {
+		r.Client.Scheme = "https"
+	}
+	if r.Client.IP, r.IsProxied = findClient(conn, h, proxies); r.IsProxied {
+		readForwarded(h, &r.Client)
+	}
+	if r.Client.Port == "" {
+		r.Client.Port = portOf(r.Client.Scheme, r.Client.Host)
+	}
+	if err := r.cleanHeader(h); err != nil {
+		return unreadRequest(conn), err
+	}
+	r.Query = string(query)
+	var err error
+	if string(path) == "*" {
+		r.Path = "*"
+	} else if r.Path, err = router.CanonicalPath(path); err != nil {
+		r.Path = string(path)
+	}
+	return r, err
+}
+
+// validate rejects requests that fasthttp accepts but that another server may read differently, and headers with too many parts.
+func validate(h *fasthttp.RequestHeader) error {
+	switch protocol := string(h.Protocol()); {
+	case protocol != "HTTP/1.1" && protocol != "HTTP/1.0":
+		return problem.HTTPVersion
+	case !httptoken.IsMethod(h.Method()), !isValidHost(h.Host()):
+		return errRequestLine
+	case HasTrailers(h):
+		return problem.Trailers
+	case hasTooManyLines(h):
 		return errTooManyLines
 	case countParts(h.PeekAll(fasthttp.HeaderCookie), ';') > maxCookies:
 		return errTooManyCookies
 	case countParts(h.PeekAll(fasthttp.HeaderConnection), ',') > maxConnectionOptions:
 		return errTooManyOptions
 	}
-	return nil
+	return validateHeaderLines(h.RawHeaders())
+}
+
+// hasTooManyLines checks an HTTP/1.1 header, which ends with an empty line. cleanHeader counts the fields of HTTP/2.
+func hasTooManyLines(h *fasthttp.RequestHeader) bool {
+	return bytes.Count(h.RawHeaders(), []byte("\n")) > maxHeaderLines+1
 }
 
 func countParts(lines [][]byte, separator byte) (n int) {
@@ -52,23 +126,106 @@ func countParts(lines [][]byte, separator byte) (n int) {
 	return n
 }
 
-// validate rejects requests that fasthttp accepts but that another server may read differently. The gateway
-// writes the request anew when it forwards it, so upstreams only see one form.
-func validate(r *fasthttp.Request) error {
-	h := &r.Header
-	if protocol := string(h.Protocol()); protocol != "HTTP/1.1" && protocol != "HTTP/1.0" {
-		return problem.HTTPVersion
+// splitTarget cuts the path and the query out of the request target (RFC 9112 section 3.2). fasthttp's URI parser is not
+// used, because it reads //a/admin?:// as the path /admin.
+//
+// An absolute URL is only valid if its host equals the Host header. The RFC prefers the host of the URL, but other servers use
+// the Host header.
+func splitTarget(h *fasthttp.RequestHeader) (path, query []byte, isValid bool) {
+	path, _, _ = bytes.Cut(h.RequestURI(), []byte("#"))
+	if string(path) == "*" {
+		return path, nil, h.IsOptions()
 	}
-	if !httptoken.IsMethod(h.Method()) || !isValidHost(h.Host()) || !isValidTarget(h.RequestURI(), h.Host()) && !IsServerOptions(h) {
-		return errRequestLine
+	if i := bytes.IndexByte(path, '?'); i >= 0 {
+		path, query = path[:i], path[i:]
 	}
-	if HasTrailers(h) {
-		return problem.Trailers
+	if bytes.HasPrefix(path, []byte("/")) {
+		return path, query, len(h.Host()) > 0 || !bytes.HasPrefix(path, []byte("//")) // others would read a host there
 	}
-	if err := checkHeaderParts(h); err != nil {
-		return err
+	scheme, authority, isURL := bytes.Cut(path, []byte("://"))
+	path = []byte("/")
+	if i := bytes.IndexByte(authority, '/'); i >= 0 {
+		authority, path = authority[:i], authority[i:]
 	}
-	return validateHeaderLines(h.RawHeaders())
+	return path, query, isURL && httptoken.IsValid(scheme) && bytes.EqualFold(authority, h.Host())
+}
+
+// findClient returns the address of the client behind trusted proxies, and whether there is such a proxy.
+func findClient(conn *Conn, h *fasthttp.RequestHeader, proxies *clientip.Resolver) (ip netip.Addr, isProxied bool) {
+	if conn.isClientUnknown() || !proxies.IsTrustedProxy(conn.ip) {
+		return proxies.ClientIP(conn.ip, nil), false
+	}
+	return proxies.ClientIP(conn.ip, h.PeekAll("X-Forwarded-For")), true
+}
+
+// readForwarded reads the public URL from the headers of a trusted proxy. It ignores invalid values, because many proxies
+// pass on what the client has sent.
+func readForwarded(h *fasthttp.RequestHeader, client *header.Forwarded) {
+	first := func(name string) []byte { // of several proxies, the first one knows the client
+		value, _, _ := bytes.Cut(h.Peek(name), []byte(","))
+		return bytes.TrimSpace(value)
+	}
+	client.Chain = string(bytes.Join(h.PeekAll("X-Forwarded-For"), []byte(", ")))
+	switch scheme := first("X-Forwarded-Proto"); {
+	case header.Same(scheme, "https"), header.Same(scheme, "wss"): // Traefik names the schemes of WebSocket
+		client.Scheme = "https"
+	case header.Same(scheme, "http"), header.Same(scheme, "ws"):
+		client.Scheme = "http"
+	}
+	if host := first("X-Forwarded-Host"); len(host) > 0 && isValidHost(host) {
+		client.Host = string(host)
+	}
+	if port := string(first("X-Forwarded-Port")); port != "" {
+		if _, err := strconv.ParseUint(port, 10, 16); err == nil {
+			client.Port = port
+		}
+	}
+	for _, prefix := range h.PeekAll("X-Forwarded-Prefix") {
+		if router.IsPlainPath(string(prefix)) {
+			client.Prefix += strings.TrimSuffix(string(prefix), "/")
+		}
+	}
+}
+
+// portOf returns the port in host, or the default port of the scheme.
+func portOf(scheme, host string) string {
+	_, port := header.SplitHost(host)
+	if scheme == "https" {
+		return cmp.Or(port, "443")
+	}
+	return cmp.Or(port, "80")
+}
+
+// cleanHeader removes what no later step may see: the headers that Connection lists, those that only a trusted proxy may
+// send, and aliases of names that the gateway checks. It also reads the method override.
+func (r *Request) cleanHeader(h *fasthttp.RequestHeader) error {
+	const checked = header.HopByHop | header.Framing | header.Forwarding | header.URLOverride | header.MethodOverride
+	var options []string
+	for _, line := range h.PeekAll(fasthttp.HeaderConnection) {
+		options = header.AppendConnectionOptions(options, line)
+	}
+	lines := 0
+	header.Delete(h, func(name, value []byte, class header.Class) bool {
+		switch lines++; {
+		case header.IsOneOf(name, options):
+			return true
+		case class.Has(checked) && !class.Has(header.CGIVariable) && header.MayBeAlias(name):
+			return true
+		case class.Has(header.Forwarding | header.URLOverride):
+			return !r.IsProxied
+		case class.Has(header.MethodOverride):
+			method := bytes.ToUpper(value) // as frameworks do
+			if r.MethodOverride == "" && httptoken.IsMethod(method) {
+				r.MethodOverride = string(method)
+			}
+			return r.MethodOverride == "" || r.MethodOverride != string(method) // they would disagree about which one counts
+		}
+		return false
+	})
+	if lines > maxHeaderLines {
+		return errTooManyLines
+	}
+	return nil
 }
 
 // HasTrailers reports whether a request has trailers or declares them. The gateway rejects these requests, because
@@ -100,12 +257,6 @@ func MethodName(method []byte) string {
 	return string(method)
 }
 
-// IsServerOptions reports whether a request asks for the methods of the whole server ("OPTIONS *", RFC 9110 section
-// 9.3.7).
-func IsServerOptions(h *fasthttp.RequestHeader) bool {
-	return h.IsOptions() && string(h.RequestURI()) == "*"
-}
-
 // isValidHost accepts a host with an optional port (RFC 3986 section 3.2.2), and no host at all. User information is
 // not allowed, because fasthttp would turn it into an Authorization header.
 func isValidHost(host []byte) bool {
@@ -118,25 +269,8 @@ func isValidHost(host []byte) bool {
 	return true
 }
 
-// isValidTarget accepts a path, and an absolute URL if its host equals the Host header. RFC 9112 section 3.2.2
-// prefers the host of the URL, but other servers use the Host header. Without a Host header, fasthttp would read
-// the part after two slashes as the host.
-func isValidTarget(target, host []byte) bool {
-	if target[0] == '/' {
-		return len(host) > 0 || !bytes.HasPrefix(target, []byte("//"))
-	}
-	_, authority, isURL := bytes.Cut(target, []byte("://"))
-	if !isURL {
-		return false
-	}
-	if i := bytes.IndexAny(authority, "/?#"); i >= 0 {
-		authority = authority[:i]
-	}
-	return bytes.EqualFold(authority, host)
-}
-
 // validateHeaderLines checks the header as it was received. It rejects lines that do not end in CRLF or continue
-// the line before (RFC 9112 section 5.2), names with white space, and requests that have both Content-Length and
+// the line before (RFC 9112 section 5.2), names that are no tokens, and requests that have both Content-Length and
 // Transfer-Encoding (section 6.3).
 func validateHeaderLines(raw []byte) error {
 	hasLength, hasEncoding := false, false
@@ -151,7 +285,7 @@ func validateHeaderLines(raw []byte) error {
 			break
 		}
 		name := line[:max(0, bytes.IndexByte(line, ':'))]
-		if len(name) == 0 || bytes.ContainsAny(name, " \t") {
+		if !httptoken.IsValid(name) {
 			return errHeaderLine
 		}
 		switch len(name) {

@@ -9,7 +9,6 @@ import (
 	"math"
 	"net"
 	"net/netip"
-	"runtime/debug"
 	"strings"
 	"time"
 
@@ -17,9 +16,12 @@ import (
 	"github.com/rs/zerolog"
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/auth/clientip"
 	"github.com/go-api-gateway-pro/gateway/internal/metric"
+	"github.com/go-api-gateway-pro/gateway/internal/panics"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/proxy/h2"
+	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
 
 const (
@@ -54,16 +56,15 @@ type Options struct {
 	// contains the address of the client.
 	AcceptsProxyHeader func(netip.Addr) bool
 
-	// ProxiedClient returns the address under which a client is counted on an HTTP/2 connection that a proxy shares among its
-	// clients. It is invalid for other connections. nil: there are no proxies.
-	ProxiedClient func(*Conn, *fasthttp.RequestHeader) netip.Addr
+	// Proxies returns the trusted proxies.
+	Proxies func() *clientip.Resolver
 
 	// MaxBodyBytes returns the size of the largest body that the handler may accept. For larger ones, the handler runs
 	// without the body and must reject the request.
 	MaxBodyBytes func() int
 
-	// RespondInvalid responds to requests that never reach the handler because they cannot be read.
-	RespondInvalid func(*fasthttp.RequestCtx, error)
+	// Handler responds to a request. If err is not nil, the request is invalid, and the handler must respond with that error.
+	Handler func(ctx *fasthttp.RequestCtx, r Request, err error)
 
 	Log        zerolog.Logger
 	Registerer prometheus.Registerer
@@ -74,13 +75,13 @@ type Server struct {
 	http     *fasthttp.Server
 	http2    *h2.Server
 	listener *listener
-	respond  func(*fasthttp.RequestCtx, error) // see [Options.RespondInvalid]
-	stopped  chan struct{}                     // closed when no more connections are accepted
+	handler  func(*fasthttp.RequestCtx, Request, error) // see [Options.Handler]
+	stopped  chan struct{}                              // closed when no more connections are accepted
 	log      zerolog.Logger
 }
 
-// Listen opens the port. The handler of server gets valid requests only.
-func Listen(server *fasthttp.Server, o Options) (*Server, error) {
+// Listen opens the port.
+func Listen(o Options) (*Server, error) {
 	var config net.ListenConfig
 	config.SetMultipathTCP(false) // it does not support what ignoreNewClients needs
 	port, err := config.Listen(context.Background(), "tcp", o.Addr)
@@ -88,18 +89,22 @@ func Listen(server *fasthttp.Server, o Options) (*Server, error) {
 		return nil, err
 	}
 	limitSendBuffers(port.(*net.TCPListener))
-	s := &Server{http: server, respond: o.RespondInvalid, stopped: make(chan struct{}), log: o.Log}
+	noLog := zerolog.Nop() // its messages quote requests, which may contain secrets
+	server := &fasthttp.Server{Logger: &noLog, NoDefaultServerHeader: true, NoDefaultContentType: true, DisablePreParseMultipartForm: true}
+	s := &Server{http: server, handler: o.Handler, stopped: make(chan struct{}), log: o.Log}
 	s.http2 = &h2.Server{Handler: s.serveStream, Log: o.Log, Limits: h2.Limits{
 		MaxHeaderBytes: o.MaxHeaderBytes, ReadTimeout: o.ReadTimeout, WriteTimeout: o.WriteTimeout, IdleTimeout: o.IdleTimeout,
 		Windows: h2.NewWindows(),
 	}}
-	if o.ProxiedClient != nil {
-		s.http2.ClientOf = func(conn net.Conn, h *fasthttp.RequestHeader) netip.Addr {
-			return o.ProxiedClient(conn.(http2Conn).Conn, h)
+	s.http2.ClientOf = func(conn net.Conn, h *fasthttp.RequestHeader) netip.Addr {
+		ip, isProxied := findClient(conn.(http2Conn).Conn, h, o.Proxies())
+		if !isProxied {
+			return netip.Addr{}
 		}
+		return cmp.Or(o.LimitAddr(ip), ip) // it has no such address if it is a trusted proxy itself
 	}
 	s.listener = &listener{
-		TCPListener: port.(*net.TCPListener), tls: o.TLS, writeTimeout: o.WriteTimeout,
+		TCPListener: port.(*net.TCPListener), tls: o.TLS, log: o.Log, writeTimeout: o.WriteTimeout,
 		limits: connLimits{total: MaxClientConns(), perClient: o.MaxConnsPerClient, addr: o.LimitAddr}, acceptsProxyHeader: o.AcceptsProxyHeader,
 		rejects: rejects{
 			sem: make(chan struct{}, maxRejecting), log: o.Log.Sample(&zerolog.BurstSampler{Burst: 1, Period: time.Second}),
@@ -137,18 +142,17 @@ func (s *Server) configure(o Options) {
 		}
 		s.respondInvalid(ctx, classifyReadError(err))
 	}
-	next := h.Handler
 	h.Handler = func(ctx *fasthttp.RequestCtx) {
-		defer s.recoverPanic(ctx)
-		if err := validate(&ctx.Request); err != nil {
+		r, err := readRequest(ctx, o.Proxies())
+		if err != nil && !errors.Is(err, router.ErrBadPath) {
 			s.respondInvalid(ctx, err)
 			return
 		}
-		next(ctx)
+		s.handle(ctx, r, err)
 	}
 	// A client that sends "Expect: 100-continue" waits before it sends the body (RFC 9110 section 10.1.1).
 	h.ExpectHandler = func(ctx *fasthttp.RequestCtx) int {
-		if validate(&ctx.Request) == nil && ctx.Request.Header.ContentLength() <= o.MaxBodyBytes() {
+		if validate(&ctx.Request.Header) == nil && ctx.Request.Header.ContentLength() <= o.MaxBodyBytes() {
 			return fasthttp.StatusContinue
 		}
 		h.Handler(ctx)
@@ -156,18 +160,21 @@ func (s *Server) configure(o Options) {
 	}
 }
 
+// respondInvalid responds to a request that could not be read.
 func (s *Server) respondInvalid(ctx *fasthttp.RequestCtx, err error) {
-	s.respond(ctx, err)
-	if conn := ConnOf(ctx); !conn.isStream { // other streams of the connection are not affected
+	conn := ConnOf(ctx)
+	s.handle(ctx, unreadRequest(conn), err)
+	ctx.Response.SkipBody = ctx.IsHead()
+	ctx.Request.Header = fasthttp.RequestHeader{} // fasthttp would keep the memory of thousands of lines for the next requests
+	if !conn.isStream {                           // other streams of the connection are not affected
 		ctx.SetConnectionClose()
 		conn.bodyUnread.Store(true)
 	}
 }
 
-// recoverPanic keeps the process alive. The pipeline handles the panics of its own steps; this catches the rest.
-func (s *Server) recoverPanic(ctx *fasthttp.RequestCtx) {
-	if cause := recover(); cause != nil {
-		s.log.Error().Any("panic", cause).Bytes("stack", debug.Stack()).Msg("panic in request handler")
+// handle calls the handler. The pipeline handles the panics of its own steps; this catches the rest.
+func (s *Server) handle(ctx *fasthttp.RequestCtx, r Request, err error) {
+	if panics.Catch(&s.log, "", func() error { s.handler(ctx, r, err); return nil }) != nil {
 		ctx.Response.Reset()
 		ctx.Response.SetStatusCode(fasthttp.StatusInternalServerError)
 		ctx.Response.Header.Set("Cache-Control", "no-store")
@@ -178,6 +185,9 @@ func (s *Server) recoverPanic(ctx *fasthttp.RequestCtx) {
 // limitReadAhead keeps fasthttp from reading more than the first byte of a large body before the handler runs. If the
 // body is larger than maxBytes, nothing of it is read.
 func limitReadAhead(h *fasthttp.RequestHeader, maxBytes int) fasthttp.RequestConfig {
+	if hasTooManyLines(h) {
+		withholdBody(h) // otherwise the lines stay in memory while a slow body arrives
+	}
 	size := h.ContentLength()
 	if size <= MaxBufferedBody {
 		return fasthttp.RequestConfig{}

@@ -19,13 +19,15 @@ import (
 func TestPanicInTheHandlerReturns500(t *testing.T) {
 	t.Parallel()
 	logs := &testutil.Buffer{}
-	s := newServer(t, func(o *Options) { o.Log = zerolog.New(logs) })
+	s := newServer(t, func(o *Options) {
+		o.Log = zerolog.New(logs)
+		o.Handler = func(ctx *fasthttp.RequestCtx, _ Request, _ error) {
+			ctx.Response.SetBodyString("half a response")
+			panic("in the handler")
+		}
+	})
 	var ctx fasthttp.RequestCtx
-	func() {
-		defer s.recoverPanic(&ctx)
-		ctx.Response.SetBodyString("half a response")
-		panic("in the handler")
-	}()
+	s.handle(&ctx, Request{}, nil)
 	if r := &ctx.Response; r.StatusCode() != 500 || len(r.Body()) > 0 || !r.ConnectionClose() {
 		t.Errorf("got %d %q", r.StatusCode(), r.Body())
 	}

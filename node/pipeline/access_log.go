@@ -32,17 +32,17 @@ func (req *request) writeAccessLog(took time.Duration) {
 	line := req.pipeline.options.AccessLog.Line(req.start.Add(took)).
 		Str("request_id", req.id).
 		Bytes("trace_id", req.span.AppendTraceID(traceID[:0])).
-		Str("method", req.method).
+		Str("method", req.Method).
 		Str("route", req.label).
-		Str("path", telemetry.Sanitize(req.loggedPath())).
+		Str("path", telemetry.Sanitize(req.Path)).
 		Int("status", status).
 		RawJSON("duration_ms", appendMillis(duration[:0], took)).
 		Str("upstream", req.outcome.upstream.Upstream).
 		Int("tries", req.outcome.upstream.Tries).
 		Str("limit", limit).
 		Str("limit_source", rateLimit.Source.String()).
-		Bytes("client_ip", req.client.ip.AppendTo(clientIP[:0])).
-		Str("user", telemetry.Sanitize(req.client.principal.User)).
+		Bytes("client_ip", req.Client.IP.AppendTo(clientIP[:0])).
+		Str("user", telemetry.Sanitize(req.principal.User)).
 		Int64("bytes_in", in).
 		Int64("bytes_out", out)
 	if req.outcome.waited > 0 {
@@ -67,22 +67,14 @@ func (req *request) writeAccessLog(took time.Duration) {
 // loggedError returns why the request has failed or its response has ended early, or nil.
 func (req *request) loggedError() error {
 	// To the other parts, a shutdown looks like a client that has left. WebSockets are closed without waiting, which is their normal end.
-	if req.client.conn.IsClosedByShutdown() && req.exchange.Tunnel == nil {
+	if req.conn.IsClosedByShutdown() && req.exchange.Tunnel == nil {
 		return errShutdown
 	}
 	err := cmp.Or(req.outcome.refusal, req.outcome.err, req.exchange.BodyErr)
-	if err == nil && req.client.conn.IsResponseIncomplete(&req.ctx.Response.Header) {
+	if err == nil && req.conn.IsResponseIncomplete(&req.ctx.Response.Header) {
 		return proxy.ErrIncomplete
 	}
 	return err
-}
-
-// loggedPath returns the path that the client requested. Forwarding changes the path of the request itself.
-func (req *request) loggedPath() string {
-	if req.path != "" {
-		return req.path
-	}
-	return string(req.ctx.URI().PathOriginal())
 }
 
 // bodySizes returns the number of bytes in both directions, without headers.

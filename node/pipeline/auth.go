@@ -8,6 +8,7 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
+	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
@@ -21,15 +22,15 @@ func (req *request) authenticate() error {
 		return err
 	}
 	// The certificate of a trusted proxy says nothing about the client behind it.
-	if req.snapshot.Config.Server.TLS.ClientCAFile != "" && !req.client.isProxied {
-		credentials.Certificate = req.client.conn.ClientCertificate()
+	if req.snapshot.Config.Server.TLS.ClientCAFile != "" && !req.IsProxied {
+		credentials.Certificate = req.conn.ClientCertificate()
 	}
-	if decision, err := req.checkAuthBlock(); err != nil && !req.route.access.auth.IsKnown(credentials) {
+	if decision, err := req.checkAuthBlock(ofTokens); err != nil && !req.route.access.auth.IsKnown(credentials) {
 		req.refuseAddress(decision)
 		return err
 	}
 	start := req.pipeline.options.Now()
-	req.client.principal, err = req.route.access.auth.Authenticate(credentials)
+	req.principal, err = req.route.access.auth.Authenticate(credentials)
 	if req.span.Recorded() {
 		errorType := ""
 		if err != nil {
@@ -107,7 +108,7 @@ func onlyCookie(h *fasthttp.RequestHeader, name string) (only []byte, err error)
 	found := false
 	for _, line := range h.PeekAll(fasthttp.HeaderCookie) {
 		for pair := range bytes.SplitSeq(line, []byte(";")) {
-			value, ok := cookieValue(pair, name)
+			value, ok := header.CookieValue(pair, name)
 			if ok && found {
 				return nil, problem.AmbiguousCredentials
 			}
@@ -117,41 +118,4 @@ func onlyCookie(h *fasthttp.RequestHeader, name string) (only []byte, err error)
 		}
 	}
 	return only, nil
-}
-
-func cookieValue(pair []byte, name string) ([]byte, bool) {
-	key, value, _ := bytes.Cut(pair, []byte("="))
-	if string(bytes.TrimSpace(key)) != name {
-		return nil, false
-	}
-	return bytes.Trim(bytes.TrimSpace(value), `"`), true
-}
-
-// removeCookie removes one cookie from the request and leaves the others as they are.
-func removeCookie(h *fasthttp.RequestHeader, name string) {
-	var kept [][]byte
-	found := false
-	for _, line := range h.PeekAll(fasthttp.HeaderCookie) {
-		for pair := range bytes.SplitSeq(line, []byte(";")) {
-			if _, ok := cookieValue(pair, name); ok {
-				found = true
-				continue
-			}
-			kept = append(kept, bytes.TrimSpace(pair))
-		}
-	}
-	if !found {
-		return
-	}
-	setCookies(h, bytes.Join(kept, []byte("; ")))
-}
-
-// setCookies replaces all cookies.
-func setCookies(h *fasthttp.RequestHeader, cookies []byte) {
-	h.Del(fasthttp.HeaderCookie)
-	if len(cookies) > 0 {
-		h.DisableSpecialHeader() // otherwise fasthttp parses the cookies and loses what it does not understand
-		h.AddBytesV(fasthttp.HeaderCookie, cookies)
-		h.EnableSpecialHeader()
-	}
 }

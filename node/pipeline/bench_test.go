@@ -11,6 +11,7 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
+	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/httpserver"
@@ -28,8 +29,9 @@ func benchmarkRequest(b *testing.B) *request {
 	return &request{
 		pipeline: &Pipeline{options: Options{AccessLog: telemetry.NewAccessLog(io.Discard, cfg.Log)}},
 		snapshot: &Snapshot{Config: &cfg}, ctx: &fasthttp.RequestCtx{}, span: tracing.Start("", "", false),
-		id: newRequestID(), method: "GET", path: "/api/users/1", start: time.Now(), label: "/api/users/*",
-		client: client{conn: &httpserver.Conn{}, ip: netip.MustParseAddr("192.0.2.1"), principal: auth.Principal{User: "alice"}},
+		id: newRequestID(), start: time.Now(), label: "/api/users/*",
+		Request: httpserver.Request{Method: "GET", Path: "/api/users/1", Client: header.Forwarded{IP: netip.MustParseAddr("192.0.2.1")}},
+		conn:    &httpserver.Conn{}, principal: auth.Principal{User: "alice"},
 		outcome: outcome{
 			upstream: proxy.Result{Upstream: "192.0.2.2:8080", Tries: 1},
 			rateLimit: limiter.Decision{Allowed: true, Remaining: 9, Source: limiter.SourceLease, Limit: &limiter.Limit{

@@ -7,6 +7,7 @@ import (
 	"io"
 	"net"
 	"runtime"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -20,6 +21,9 @@ import (
 const (
 	// maxReplayableBody is the size up to which a body is read completely, so that the request can be retried.
 	maxReplayableBody = httpserver.MaxBufferedBody
+
+	// firstBuffer is how much memory a larger body gets at first, in bytes.
+	firstBuffer = 64 << 10
 
 	// minBodyRate is the rate, in bytes per second, below which a client is too slow.
 	minBodyRate = 1 << 10
@@ -43,8 +47,8 @@ func (req *request) isBodyUnread() bool {
 
 // prepareBody reads small bodies completely, so that the request can be retried. Larger ones are streamed.
 func (req *request) prepareBody() error {
-	if req.middleware != nil {
-		return nil // it happened before the functions, which can read the body
+	if req.middleware != nil || req.body.source != nil {
+		return nil // it has happened before
 	}
 	r := &req.ctx.Request
 	if httpserver.IsBodyWithheld(r) {
@@ -63,8 +67,8 @@ func (req *request) prepareBody() error {
 	}
 	body := &req.body
 	*body = requestBody{
-		source: r.BodyStream(), header: &r.Header, conn: req.client.conn, refusals: req.route.refusals,
-		size: size, maxBytes: int64(req.route.maxBodySize(format)), messages: messages, start: time.Now(), buffered: body.buffered[:0],
+		source: r.BodyStream(), header: &r.Header, conn: req.conn, refusals: req.route.refusals,
+		size: size, maxBytes: int64(req.route.maxBodySize(format)), messages: messages, buffered: body.buffered[:0],
 		idleTimeout: time.Duration(req.snapshot.Config.Server.ReadTimeoutMS) * time.Millisecond,
 	}
 	streams := rules.stream || isGRPCStream
@@ -72,7 +76,8 @@ func (req *request) prepareBody() error {
 		body.idleTimeout, body.noMinRate = rules.idleTimeout, true
 	}
 	if size < 0 && !streams || 0 <= size && size <= maxReplayableBody {
-		complete, err := body.readSmallBody()
+		body.buffered = slices.Grow(body.buffered, maxReplayableBody)
+		complete, err := body.readAhead(maxReplayableBody, nil)
 		if err != nil {
 			return err
 		}
@@ -99,31 +104,52 @@ type requestBody struct {
 	read     int64
 	ended    bool
 
-	start       time.Time
+	waited      time.Duration // for the client, in all reads together
 	idleTimeout time.Duration // between two reads
 	noMinRate   bool          // the client may be as slow as it likes
 
-	buffered  []byte // the beginning, which was read to see whether the body is small
+	buffered  []byte // the beginning, which was read before the request was forwarded
+	reserved  int    // bytes of memory for it
 	bufferPos int
 	stopped   atomic.Bool
 }
 
-// readSmallBody reads up to maxReplayableBody. It returns true if that is the whole body.
-func (b *requestBody) readSmallBody() (complete bool, err error) {
-	if cap(b.buffered) < maxReplayableBody {
-		b.buffered = make([]byte, 0, maxReplayableBody)
+// readAhead reads until limit bytes are buffered, and reports whether that is the whole body. The buffer grows with what
+// arrives, so that an announced size alone uses no memory. Before it does, reserve is called with the additional bytes.
+func (b *requestBody) readAhead(limit int, reserve func(bytes int) error) (complete bool, err error) {
+	if b.size >= 0 {
+		limit = min(limit, b.size)
 	}
-	for len(b.buffered) < maxReplayableBody {
-		n, err := b.readClient(b.buffered[len(b.buffered):maxReplayableBody])
-		b.buffered = b.buffered[:len(b.buffered)+n]
-		if errors.Is(err, io.EOF) {
-			return true, nil
+	for len(b.buffered) < limit && !b.ended {
+		if len(b.buffered) == cap(b.buffered) {
+			grown := min(max(2*len(b.buffered), firstBuffer), limit)
+			if err := reserve(grown - b.reserved); err != nil {
+				return false, err
+			}
+			b.buffered, b.reserved = append(make([]byte, 0, grown), b.buffered...), grown
 		}
-		if err != nil {
+		n, err := b.readClient(b.buffered[len(b.buffered):min(cap(b.buffered), limit)])
+		b.buffered = b.buffered[:len(b.buffered)+n]
+		if err != nil && !errors.Is(err, io.EOF) {
 			return false, err
 		}
 	}
-	return b.read == int64(b.size), nil // a body can be exactly as long as the limit
+	return b.ended || len(b.buffered) == b.size, nil
+}
+
+// reserveMemory takes bytes from server.max_buffered_bytes until the request ends.
+func (req *request) reserveMemory(bytes int) error {
+	if !req.pipeline.bodyMemory.Reserve(req.snapshot.LimitAddr(req.Client.IP), bytes) {
+		return req.snapshot.refusals.noMemory
+	}
+	req.memory += bytes
+	return nil
+}
+
+func (req *request) releaseMemory() {
+	if req.memory > 0 {
+		req.pipeline.bodyMemory.Release(req.snapshot.LimitAddr(req.Client.IP), req.memory)
+	}
 }
 
 // Read implements [io.Reader].
@@ -140,20 +166,23 @@ var errStopped = errors.New("the response is complete")
 
 // Stop ends a Read in progress, and all later ones. Any goroutine can call it.
 func (b *requestBody) Stop() {
-	b.stopped.Store(true)
-	_ = b.conn.Conn.SetReadDeadline(time.Unix(1, 0))
+	if b.stopped.Store(true); b.conn != nil {
+		_ = b.conn.Conn.SetReadDeadline(time.Unix(1, 0))
+	}
 }
 
 func (b *requestBody) readClient(p []byte) (int, error) {
 	if b.ended {
 		return 0, io.EOF
 	}
-	deadline := b.deadline()
+	start := time.Now()
+	deadline := start.Add(b.timeout())
 	_ = b.conn.SetReadDeadline(deadline)
 	if b.stopped.Load() {
 		return 0, errStopped
 	}
 	n, err := b.source.Read(p)
+	b.waited += time.Since(start)
 	runtime.Gosched() // otherwise a client that sends many small chunks delays the requests of others by seconds
 	b.read += int64(n)
 	switch {
@@ -177,17 +206,13 @@ func (b *requestBody) readClient(p []byte) (int, error) {
 	return 0, &proxy.BodyError{Err: b.refusals.server.bodyTimeout}
 }
 
-// deadline returns when the next read must be complete.
-func (b *requestBody) deadline() time.Time {
-	idle := time.Now().Add(b.idleTimeout)
+// timeout returns how long the next read may take. The time in which the request waits for something else does not count
+// against the client.
+func (b *requestBody) timeout() time.Duration {
 	if b.noMinRate {
-		return idle
+		return b.idleTimeout
 	}
-	slowest := b.start.Add(b.idleTimeout + time.Duration(b.read)*(time.Second/minBodyRate))
-	if slowest.Before(idle) {
-		return slowest
-	}
-	return idle
+	return b.idleTimeout + min(time.Duration(b.read)*(time.Second/minBodyRate)-b.waited, 0)
 }
 
 func classifyBodyError(err error) error {

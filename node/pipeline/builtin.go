@@ -57,12 +57,12 @@ func (p *Pipeline) selectBuiltins(paths []string) map[string]builtin {
 
 // findBuiltin returns the built-in endpoint at the path, unless an application has this path.
 func (req *request) findBuiltin() builtin {
-	endpoint := req.pipeline.builtins[req.path]
+	endpoint := req.pipeline.builtins[req.Path]
 	if endpoint == nil {
 		return nil
 	}
-	i, err := req.snapshot.router.Match(req.method, string(req.ctx.Request.Header.Host()), req.path)
-	if err == nil && req.snapshot.Config.Routes[i].ReplacesBuiltin(req.path) {
+	i, err := req.snapshot.router.Match(req.Method, req.Host, req.Path)
+	if err == nil && req.snapshot.Config.Routes[i].ReplacesBuiltin(req.Path) {
 		return nil
 	}
 	return endpoint
@@ -70,16 +70,16 @@ func (req *request) findBuiltin() builtin {
 
 // respondBuiltin responds on the data port.
 func (req *request) respondBuiltin(endpoint builtin) error {
-	req.label = req.path
+	req.label = req.Path
 	req.span = req.span.WithoutRecording() // health checks and scrapes would hide the requests of clients
-	if req.method != http.MethodGet && req.method != http.MethodHead {
+	if req.Method != http.MethodGet && req.Method != http.MethodHead {
 		return errBuiltinMethod
 	}
 	page, err := endpoint(string(req.ctx.Request.Header.Peek("Accept")))
 	if err != nil {
 		return err
 	}
-	req.outcome.isProbe = page.status == http.StatusOK && (req.path == "/health" || req.path == "/ready" || req.path == "/metrics")
+	req.outcome.isProbe = page.status == http.StatusOK && (req.Path == "/health" || req.Path == "/ready" || req.Path == "/metrics")
 	page.setHeaders(req.ctx.Response.Header.Set)
 	req.ctx.Response.SetStatusCode(page.status)
 	req.ctx.Response.SetBodyRaw(page.body)

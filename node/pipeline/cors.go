@@ -9,8 +9,6 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/node/config"
-	"github.com/go-api-gateway-pro/gateway/node/httpserver"
-	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
 
 // cors implements the CORS protocol of the Fetch standard. Without allowed origins it does nothing, and the CORS
@@ -41,7 +39,7 @@ func (c *cors) enabled() bool { return len(c.origins) > 0 }
 
 // isPreflight reports whether the request is a CORS preflight that the gateway answers.
 func (req *request) isPreflight() bool {
-	if req.method != fasthttp.MethodOptions {
+	if req.Method != fasthttp.MethodOptions {
 		return false
 	}
 	header := &req.ctx.Request.Header
@@ -49,23 +47,10 @@ func (req *request) isPreflight() bool {
 	if len(method) == 0 || len(header.Peek("Origin")) == 0 {
 		return false
 	}
-	if route := req.preflightRoute(method); route != nil && route.cors != nil {
+	if route, err := req.snapshot.match(string(method), req.Host, req.Path); err == nil && route.cors != nil {
 		req.cors = route.cors
 	}
 	return req.cors.enabled()
-}
-
-// preflightRoute returns the route that the actual request will use. A preflight names its method in a header.
-func (req *request) preflightRoute(method []byte) *Route {
-	path, err := router.CanonicalPath(req.ctx.URI().PathOriginal())
-	if err != nil {
-		return nil
-	}
-	route, err := req.snapshot.match(httpserver.MethodName(method), string(req.ctx.Request.Header.Host()), path)
-	if err != nil {
-		return nil
-	}
-	return route
 }
 
 func (req *request) respondToPreflight() error {

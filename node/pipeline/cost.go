@@ -2,6 +2,7 @@ package pipeline
 
 import (
 	"bytes"
+	"context"
 	"net/http"
 	"slices"
 	"strconv"
@@ -35,19 +36,31 @@ func (req *request) startCosts() {
 			continue
 		}
 		req.costs = append(req.costs, costMeter{from: from})
-		if strings.HasPrefix(from, "json:") {
-			req.ctx.Request.Header.Del("Accept-Encoding") // a compressed body could not be read
-			req.ctx.Request.Header.Del("Range")           // the cost could be in another part
-		}
 	}
 	if len(req.costs) > 0 {
 		req.exchange.OnBody = req.meterBody
 	}
 }
 
+// forwardUntilCost forwards a request whose cost is in the body of the response. The cost comes last, and a client could
+// disconnect just before. So once such a body has begun, the call goes on without the client.
+func (req *request) forwardUntilCost() (err error) {
+	exchange := &req.exchange
+	exchange.Remove = slices.Concat(exchange.Remove, []string{"Accept-Encoding", "Range"}) // the body must be readable and whole
+	ctx, cancel := req.detachedContext()
+	detach := context.AfterFunc(req.context, cancel)
+	req.outcome.upstream, err = req.route.upstream.Forward(withDeadlineOf(ctx, req.context), exchange)
+	req.readCosts()
+	if isJSON, _ := jsonType(req.response); isJSON && req.response.IsBodyStream() && req.response.StatusCode() < http.StatusBadRequest {
+		exchange.ReadToEnd() // errors contain no cost
+		detach()
+	}
+	return err
+}
+
 // readCosts reads the costs in the headers and in a complete body. If the body is a stream, meterBody reads it.
 func (req *request) readCosts() {
-	resp := &req.ctx.Response
+	resp := req.response
 	for i := range req.costs {
 		c := &req.costs[i]
 		from, name, _ := strings.Cut(c.from, ":")
@@ -61,9 +74,6 @@ func (req *request) readCosts() {
 				continue
 			}
 			c.json = meter.New(name, isEventStream)
-			if resp.IsBodyStream() && resp.StatusCode() < http.StatusBadRequest { // errors contain no cost
-				req.exchange.ReadToEnd() // it comes last, and a client could disconnect just before
-			}
 		}
 	}
 	if len(req.costs) > 0 && !resp.IsBodyStream() {

@@ -2,7 +2,6 @@ package pipeline
 
 import (
 	"cmp"
-	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -47,13 +46,10 @@ func (req *request) respondToEnvoy() error {
 	if err != nil {
 		return fmt.Errorf("%w: %w", problem.BadRequest, err)
 	}
-	ctx, cancel := context.WithCancel(context.Background())
-	defer cancel()
-	req.client.conn.AbortOnDisconnect(abortFunc(cancel), req.start)
 	overall, statuses := uint64(envoyOK), []byte(nil)
 	for _, descriptor := range asked.descriptors {
-		if ctx.Err() != nil {
-			return ctx.Err()
+		if err := req.context.Err(); err != nil {
+			return err
 		}
 		descriptor["domain"] = asked.domain
 		code := uint64(envoyOK)
@@ -65,12 +61,6 @@ func (req *request) respondToEnvoy() error {
 	req.respondWithMessage(append(appendNumber(nil, 1, overall), statuses...))
 	return nil
 }
-
-// abortFunc is called when the client has disconnected.
-type abortFunc func()
-
-// Abort implements [httpserver.Aborter].
-func (f abortFunc) Abort() { f() }
 
 // admits charges all limits that apply to the descriptor, or none.
 func (req *request) admits(descriptor map[string]string, hits int) bool {
@@ -118,7 +108,7 @@ func (req *request) envoyStatus(code uint64) []byte {
 
 // respondWithMessage sends one message of gRPC.
 func (req *request) respondWithMessage(message []byte) {
-	resp := &req.ctx.Response
+	resp := req.response
 	resp.Header.SetContentType("application/grpc")
 	_ = resp.Header.SetTrailer("Grpc-Status") // an allowed name
 	resp.Header.Set("Grpc-Status", "0")

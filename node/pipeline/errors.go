@@ -46,6 +46,7 @@ func problemOf(err error) *problem.Problem {
 		{proxy.ErrClientLimit, problem.TooManyConnections},
 		{proxy.ErrHeaderTooLarge, problem.HeadersTooLarge},
 		{proxy.ErrTimeout, problem.UpstreamTimeout},
+		{context.DeadlineExceeded, problem.UpstreamTimeout},
 		{cache.ErrNotStored, problem.NotCached},
 	} {
 		if errors.Is(err, known.err) {
@@ -104,7 +105,7 @@ func allowedMethods(err error) string {
 	return "GET, HEAD"
 }
 
-// middlewareError is an error that a function has returned. Clients see the message of a [*fiber.Error], and nothing of others.
+// middlewareError is an error that a middleware has returned. Clients see the message of a [*fiber.Error], and nothing of others.
 type middlewareError struct {
 	name string
 	err  error
@@ -119,7 +120,7 @@ func (e *middlewareError) problem() *problem.Problem {
 	return problem.Internal
 }
 
-// gatewayError lets functions see the status of an error of the gateway: it is also a [*fiber.Error].
+// gatewayError lets middleware see the status of an error of the gateway: it is also a [*fiber.Error].
 type gatewayError struct{ error }
 
 // Unwrap returns the error of the gateway.
@@ -133,9 +134,4 @@ func (e *gatewayError) As(target any) bool {
 		return true
 	}
 	return false
-}
-
-// Is lets middleware/timeout of Fiber recognise a timeout.
-func (e *gatewayError) Is(target error) bool {
-	return target == context.DeadlineExceeded && errors.Is(e.error, proxy.ErrTimeout)
 }

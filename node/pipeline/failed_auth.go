@@ -36,8 +36,17 @@ type authBlocks struct {
 	count atomic.Int32 // length of byClient; mostly 0, so that the lock is not needed
 
 	mu       sync.Mutex
-	byClient map[string]*authBlock // by the key of the limit
+	byClient map[authBlockKey]*authBlock
 }
+
+// authBlockKey is a client, and who has rejected its credentials. So failures at one middleware block nothing else.
+type authBlockKey struct {
+	client string // the key of the limit
+	route  string // whose middleware or authorization service has rejected them, or ofTokens
+}
+
+// ofTokens stands for the gateway's own verification of tokens, on all routes.
+const ofTokens = ""
 
 type authBlock struct {
 	denied  limiter.Decision
@@ -46,7 +55,7 @@ type authBlock struct {
 }
 
 // addGuesses counts wrong credentials.
-func (a *authBlocks) addGuesses(client string, guesses int, denied limiter.Decision, now time.Time) {
+func (a *authBlocks) addGuesses(client authBlockKey, guesses int, denied limiter.Decision, now time.Time) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if block := a.byClient[client]; block != nil && now.Before(block.until) {
@@ -62,7 +71,7 @@ func (a *authBlocks) addGuesses(client string, guesses int, denied limiter.Decis
 	}
 	if len(a.byClient) < maxAuthBlocks {
 		if a.byClient == nil {
-			a.byClient = map[string]*authBlock{}
+			a.byClient = map[authBlockKey]*authBlock{}
 		}
 		a.byClient[client] = &authBlock{denied: denied, guesses: guesses, until: now.Add(authBlockTime)}
 	}
@@ -70,7 +79,7 @@ func (a *authBlocks) addGuesses(client string, guesses int, denied limiter.Decis
 }
 
 // find returns the decision to repeat if the client is blocked.
-func (a *authBlocks) find(client string, now time.Time) (denied limiter.Decision, blocked bool) {
+func (a *authBlocks) find(client authBlockKey, now time.Time) (denied limiter.Decision, blocked bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	block := a.byClient[client]
@@ -88,12 +97,12 @@ func (a *authBlocks) find(client string, now time.Time) (denied limiter.Decision
 }
 
 // checkAuthBlock returns an error if the client has sent too many wrong credentials, and what the response then says.
-func (req *request) checkAuthBlock() (denied limiter.Decision, err error) {
+func (req *request) checkAuthBlock(route string) (denied limiter.Decision, err error) {
 	blocks := &req.pipeline.authBlocks
 	if blocks.count.Load() == 0 {
 		return limiter.Decision{}, nil
 	}
-	denied, blocked := blocks.find(req.ipKey(), req.pipeline.options.Now())
+	denied, blocked := blocks.find(authBlockKey{req.ipKey(), route}, req.pipeline.options.Now())
 	if !blocked {
 		return limiter.Decision{}, nil
 	}
@@ -102,7 +111,7 @@ func (req *request) checkAuthBlock() (denied limiter.Decision, err error) {
 }
 
 // chargeFailedAuth charges a failed authentication to a limit per IP address only, so that unauthenticated traffic
-// cannot use up the limits of real users. The cause is nil if the authorization service has denied the request.
+// cannot use up the limits of real users. The cause is nil if a middleware or the authorization service has denied the request.
 //
 // Guesses that a limit of the route counts are charged only there. Otherwise, those above the other limit would get a 429, which counts for
 // nothing, while the right password is accepted.
@@ -117,7 +126,11 @@ func (req *request) chargeFailedAuth(cause error, status int) error {
 		if cause == nil || errors.Is(cause, auth.ErrInvalid) { // and not only a missing token or scope
 			header := &req.ctx.Request.Header
 			size := len(header.Peek(fasthttp.HeaderAuthorization)) + len(header.Peek(fasthttp.HeaderCookie))
-			req.pipeline.authBlocks.addGuesses(req.ipKey(), 1+size/guessBytes, req.outcome.rateLimit, req.pipeline.options.Now())
+			key := authBlockKey{req.ipKey(), ofTokens}
+			if cause == nil {
+				key.route = req.label
+			}
+			req.pipeline.authBlocks.addGuesses(key, 1+size/guessBytes, req.outcome.rateLimit, req.pipeline.options.Now())
 		}
 		req.refuseAddress(req.outcome.rateLimit)
 		if req.outcome.rateLimit.Source == limiter.SourceClosed {

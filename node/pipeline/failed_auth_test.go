@@ -72,8 +72,8 @@ func (l *loginTest) expect(want int, what, path, header, value string) {
 	}
 }
 
-// A client that guesses credentials must not find out that it was right, or use much CPU time. Until it has sent many, others
-// behind the same address can log in.
+// A client that sends wrong credentials must not use much CPU time. Until it has sent many, others behind the same address can log
+// in. API keys always work, because their check costs nothing.
 func TestGuessingBlocksClient(t *testing.T) {
 	t.Parallel()
 	l := newLoginTest(t)
@@ -87,8 +87,8 @@ func TestGuessingBlocksClient(t *testing.T) {
 		l.expect(200, "the right key", "/other", "X-API-Key", testAPIKey)
 		l.expect(429, "one wrong key too many", "/limited", "X-API-Key", "wrong")
 	}
-	l.expect(429, "the right key while the client is blocked", "/other", "X-API-Key", testAPIKey)
-	l.expect(429, "the same as a bearer token", "/other", "Authorization", "Bearer "+testAPIKey)
+	l.expect(200, "the right key while the client is blocked", "/other", "X-API-Key", testAPIKey)
+	l.expect(200, "the same as a bearer token", "/other", "Authorization", "Bearer "+testAPIKey)
 	l.expect(429, "a new token while the client is blocked", "/other", "Authorization", l.token("bob", 0))
 	l.expect(200, "a token that was verified before", "/other", "Authorization", known)
 	l.elapsed.Store(int64(authBlockTime))
@@ -107,7 +107,7 @@ func TestLargeGuessesCountMore(t *testing.T) {
 		l.expect(200, "the right key", "/other", "Authorization", "Bearer "+testAPIKey)
 		l.expect(429, "a large wrong token", "/limited", "Authorization", "Bearer x.y."+strings.Repeat("z", guessBytes))
 	}
-	l.expect(429, "the right key while the client is blocked", "/other", "Authorization", "Bearer "+testAPIKey)
+	l.expect(429, "a new token while the client is blocked", "/other", "Authorization", l.token("bob", 0))
 }
 
 // After a night, everybody in an office has an expired token. These clients must learn that they have to log in again.
@@ -145,7 +145,7 @@ func TestBlockedClientKeepsTokensForGuesses(t *testing.T) {
 		l.expect([]int{401, 429}[min(i/5, 1)], "a wrong key", "/limited", "X-API-Key", "wrong")
 	}
 	for range 10 {
-		l.expect(429, "the right key while the client is blocked", "/blocks", "X-API-Key", testAPIKey)
+		l.expect(429, "a new token while the client is blocked", "/blocks", "Authorization", l.token("bob", 0))
 	}
 	l.elapsed.Store(int64(authBlockTime))
 	l.expect(200, "the right key afterwards", "/blocks", "X-API-Key", testAPIKey)

@@ -10,24 +10,20 @@ import (
 )
 
 // forward sends the request to the upstream. The response may be complete, a stream, or a WebSocket.
-func (req *request) forward() error {
+func (req *request) forward() (err error) {
 	exchange := &req.exchange
-	req.describe(exchange, &req.ctx.Request, &req.ctx.Response)
+	req.describe(exchange, &req.ctx.Request, req.response)
 	if req.acceptsInterim() {
 		exchange.Interim = req
 	}
-	req.startCosts()
-	parent := req.span.Context()
-	if call := req.middleware; call != nil {
-		defer call.limitExchange(exchange)()
-		parent = call.forwardCtx
-	} else {
-		req.client.conn.AbortOnDisconnect(exchange, req.start)
+	if req.middleware != nil {
+		exchange.Deadline = req.middleware.timeLimit.deadline
 	}
-	ctx, cancel := req.withGRPCTimeout(parent)
-	defer cancel()
-	result, err := req.route.upstream.Forward(ctx, exchange)
-	req.outcome.upstream = result
+	req.startCosts()
+	if req.hasCostInBody() {
+		return req.forwardUntilCost()
+	}
+	req.outcome.upstream, err = req.route.upstream.Forward(req.context, exchange)
 	req.readCosts()
 	return err
 }
@@ -36,20 +32,20 @@ func (req *request) forward() error {
 // 1.29 hangs. So only browsers and other clients with the Fetch standard get them there, and not through a proxy.
 func (req *request) acceptsInterim() bool {
 	h := &req.ctx.Request.Header
-	understands := len(h.Peek("Sec-Fetch-Mode")) > 0 && len(h.Peek("X-Forwarded-For")) == 0
-	return req.client.conn.IsHTTP2() || understands && !req.client.http10 && !req.client.isProxied
+	understands := len(h.Peek("Sec-Fetch-Mode")) > 0 && !req.HasProxyHeader
+	return req.conn.IsHTTP2() || understands && !req.sent.isHTTP10 && !req.IsProxied
 }
 
 // SendInterim implements [proxy.InterimSender]. Functions of users do not see 1xx responses.
 func (req *request) SendInterim(h *fasthttp.ResponseHeader) {
 	deleteOwnHeaders(h, req.cors.enabled(), exposesLimit(&req.outcome.rateLimit))
 	req.route.responseHeaders.Interim(h)
-	req.client.conn.SendInterim(h)
+	req.conn.SendInterim(h)
 }
 
 // respondItself sends the response that the configuration contains for the route.
 func (req *request) respondItself() error {
-	resp, fixed := &req.ctx.Response, req.route.respond
+	resp, fixed := req.response, req.route.respond
 	resp.SetStatusCode(fixed.Status)
 	resp.SetBodyString(fixed.Body)
 	for name, value := range fixed.Headers {
@@ -65,20 +61,25 @@ func (req *request) describe(ex *proxy.Exchange, request *fasthttp.Request, resp
 	*ex = proxy.Exchange{
 		Request:    request,
 		Response:   response,
-		Path:       req.route.upstreamPath(req.path),
-		PublicPath: req.path,
+		Host:       req.Host,
+		Path:       req.route.upstreamPath(req.Path),
+		Query:      req.Query,
+		PublicPath: req.Path,
 		Client:     req.proxyClient(),
 		Upgrade:    proxy.IsWebSocketUpgrade(request),
 		GRPC:       req.grpc(),
 		RequestID:  req.id,
-		Trace:      req.span.SpanContext(),
+		Trace:      req.pipeline.options.Tracing.Propagated(req.span),
 		Remove:     req.headersToRemove(removesToken),
 		Headers:    ex.Headers[:0],
 	}
-	if removesToken && jwt.Cookie() != "" {
-		removeCookie(&request.Header, jwt.Cookie())
+	if removesToken {
+		ex.RemoveCookie = jwt.Cookie()
 	}
-	for _, h := range req.client.principal.Headers {
+	if req.destination != "" {
+		ex.Destination = req.route.upstreamPath(req.destination)
+	}
+	for _, h := range req.principal.Headers {
 		ex.Headers = append(ex.Headers, proxy.Header(h))
 	}
 	ex.Headers = append(ex.Headers, req.service.Headers...)
@@ -86,18 +87,10 @@ func (req *request) describe(ex *proxy.Exchange, request *fasthttp.Request, resp
 
 // proxyClient describes the client to package proxy.
 func (req *request) proxyClient() proxy.Client {
-	return proxy.Client{
-		IP:          req.client.ip,
-		LimitAddr:   req.snapshot.LimitAddr(req.client.ip),
-		User:        req.client.principal.User,
-		Peer:        req.client.conn.IP(),
-		TrustedPeer: req.client.isProxied,
-		Scheme:      req.scheme(),
-		Host:        req.host,
-	}
+	return proxy.Client{Forwarded: req.Client, LimitAddr: req.snapshot.LimitAddr(req.Client.IP), User: req.principal.User}
 }
 
-// startWebSocket connects the client to the upstream after the 101 response. A function of a middleware can still prevent that.
+// startWebSocket connects the client to the upstream after the 101 response. A middleware can still prevent that.
 func (req *request) startWebSocket() {
 	tunnel := req.exchange.Tunnel
 	if req.ctx.Response.StatusCode() != fasthttp.StatusSwitchingProtocols {
@@ -114,7 +107,7 @@ func (req *request) startWebSocket() {
 // streamToHTTP10 sends a body of unknown length to a client that does not know chunked encoding. The end of the
 // connection is the end of the body.
 func (req *request) streamToHTTP10() {
-	resp, conn := &req.ctx.Response, req.client.conn
+	resp, conn := &req.ctx.Response, req.conn
 	resp.Header.Del("Transfer-Encoding")
 	resp.Header.SetContentLength(-2) // fasthttp: until the connection closes
 	req.ctx.HijackSetNoResponse(true)
@@ -136,5 +129,5 @@ func (req *request) streamToHTTP10() {
 // needsHTTP10Stream reports whether the response needs streamToHTTP10.
 func (req *request) needsHTTP10Stream() bool {
 	resp := &req.ctx.Response
-	return req.client.http10 && resp.IsBodyStream() && resp.Header.ContentLength() < 0
+	return req.sent.isHTTP10 && resp.IsBodyStream() && resp.Header.ContentLength() < 0
 }

@@ -1,7 +1,6 @@
 package pipeline
 
 import (
-	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
@@ -24,22 +23,20 @@ func (req *request) askAuthService() (denied bool, err error) {
 	if req.hasBearerAPIKey() {
 		remove = req.headersToRemove(true)
 	}
-	header, start := &req.ctx.Request.Header, req.pipeline.options.Now()
 	question := forwardauth.Question{
-		Header: header, Method: string(header.Method()), URI: req.path + queryOf(header.RequestURI()), Client: req.proxyClient(),
-		Identity: req.client.principal.Headers, Remove: remove,
+		Header: &req.ctx.Request.Header, Method: req.Method, URI: req.Path + req.Query, Client: req.proxyClient(),
+		Identity: req.principal.Headers, Remove: remove,
 		OnStart: func(exchange *proxy.Exchange) {
-			exchange.RequestID, exchange.Trace = req.id, req.span.SpanContext()
-			req.client.conn.AbortOnDisconnect(exchange, start)
+			exchange.RequestID, exchange.Trace = req.id, req.pipeline.options.Tracing.Propagated(req.span)
 		},
 	}
-	if decision, err := req.checkAuthBlock(); err != nil {
+	if decision, err := req.checkAuthBlock(req.label); err != nil {
 		known := false
 		if req.service, known = service.Recall(question); !known {
 			req.refuseAddress(decision)
 			return false, err
 		}
-	} else if req.service, err = service.Ask(req.span.Context(), question); errors.Is(err, forwardauth.ErrUnavailable) {
+	} else if req.service, err = service.Ask(req.context, question); errors.Is(err, forwardauth.ErrUnavailable) {
 		return false, fmt.Errorf("%w; %s", err, req.route.refusals.authServiceSettings)
 	} else if err != nil {
 		return false, err
@@ -48,18 +45,9 @@ func (req *request) askAuthService() (denied bool, err error) {
 		return true, req.deny(req.service.Denial)
 	}
 	if req.service.User.User != "" {
-		req.client.principal = req.service.User
+		req.principal = req.service.User
 	}
 	return false, nil
-}
-
-// queryOf returns the query of a request with its question mark, and "" if there is none.
-func queryOf(uri []byte) string {
-	uri, _, _ = bytes.Cut(uri, []byte("#"))
-	if i := bytes.IndexByte(uri, '?'); i >= 0 {
-		return string(uri[i:])
-	}
-	return ""
 }
 
 // deny sends the answer of the authorization service to the client. A gRPC client gets a status that it understands. Wrong

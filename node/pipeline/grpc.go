@@ -72,8 +72,8 @@ func (r *Route) servesGRPC() bool {
 // grpc returns how the request calls gRPC, or "" if it is not a call. Without a route, only the client is known. Clients choose
 // their content type, so it must never decide alone: the errors of gRPC have the status 200.
 func (req *request) grpc() proxy.GRPCFormat {
-	if req.client.grpc != "" && (req.route == nil || req.route.servesGRPC()) {
-		return req.client.grpc
+	if req.sent.grpc != "" && (req.route == nil || req.route.servesGRPC()) {
+		return req.sent.grpc
 	}
 	return ""
 }
@@ -140,14 +140,14 @@ func (req *request) status() int {
 	return status
 }
 
-// withGRPCTimeout adds the time limit of a gRPC client, if there is one.
-func (req *request) withGRPCTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
-	if req.grpc() != "" {
-		if timeout := parseGRPCTimeout(req.ctx.Request.Header.Peek("Grpc-Timeout")); timeout > 0 {
-			return context.WithDeadline(ctx, req.start.Add(timeout))
-		}
+// applyGRPCTimeout gives the context the deadline of a gRPC client, if there is one.
+func (req *request) applyGRPCTimeout() {
+	if req.grpc() == "" {
+		return
 	}
-	return ctx, func() {}
+	if timeout := parseGRPCTimeout(req.ctx.Request.Header.Peek("Grpc-Timeout")); timeout > 0 {
+		req.context, req.cancel = context.WithDeadline(req.context, req.start.Add(timeout))
+	}
 }
 
 // parseGRPCTimeout parses up to eight digits and a unit. It returns 0 for anything else.

@@ -1,7 +1,6 @@
 package pipeline
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"slices"
@@ -41,7 +40,7 @@ func (req *request) reserveGuess() error {
 	}
 	var buckets []limiter.Bucket
 	for _, l := range req.route.limitsOfGuesses {
-		if l.except.Contain(req.client.ip) {
+		if l.except.Contain(req.Client.IP) {
 			continue
 		}
 		bucket := l.bucket(req)
@@ -59,9 +58,16 @@ func (req *request) wasGuess(err error) bool {
 	if _, isOfFunction := errors.AsType[*middlewareError](err); err != nil && !isOfFunction && !errors.Is(err, context.Canceled) {
 		return errors.Is(err, auth.ErrInvalid) && !errors.Is(err, auth.ErrOutdated)
 	}
-	header := &req.ctx.Request.Header
-	has := func(name string) bool { return len(bytes.Join(header.PeekAll(name), nil)) > 0 } // the first of several can be empty
-	isForm := !header.IsGet() && !header.IsHead() && !header.IsOptions() || bodySize(&req.ctx.Request) != 0
+	return req.sent.mayBeLogin
+}
+
+// mayBeLogin reports whether the request has credentials in a header, or can be a form with a password.
+func (req *request) mayBeLogin() bool {
+	h := &req.ctx.Request.Header
+	has := func(name string) bool { // the first of several can be empty
+		return slices.ContainsFunc(h.PeekAll(name), func(value []byte) bool { return len(value) > 0 })
+	}
+	isForm := !h.IsGet() && !h.IsHead() && !h.IsOptions() || req.MethodOverride != "" || bodySize(&req.ctx.Request) != 0
 	return isForm || has(fasthttp.HeaderAuthorization) || has(auth.APIKeyHeader)
 }
 
@@ -72,7 +78,7 @@ func (req *request) chargeGuess(cause error, status int) (isCounted bool, err er
 		return false, nil
 	}
 	for _, l := range req.route.Limits {
-		if !slices.Contains(l.failures, status) || l.except.Contain(req.client.ip) {
+		if !slices.Contains(l.failures, status) || l.except.Contain(req.Client.IP) {
 			continue
 		}
 		isCounted = isCounted || !l.Shadow

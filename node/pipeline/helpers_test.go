@@ -9,6 +9,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/rs/zerolog"
 
+	"github.com/go-api-gateway-pro/gateway/auth/clientip"
 	"github.com/go-api-gateway-pro/gateway/auth/keys"
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/limiter"
@@ -60,9 +61,10 @@ func parse(tb testing.TB, text string) *config.Config {
 // serve runs a pipeline on a port until the test ends. It returns the URL.
 func serve(t *testing.T, p *Pipeline) string {
 	t.Helper()
-	server, err := httpserver.Listen(p.Server(), httpserver.Options{
+	server, err := httpserver.Listen(httpserver.Options{
 		Addr: "127.0.0.1:0", ReadTimeout: time.Minute, WriteTimeout: time.Minute, IdleTimeout: time.Minute, MaxHeaderBytes: 16 << 10,
-		LimitAddr: p.Snapshot().LimitAddr, MaxBodyBytes: func() int { return p.Snapshot().MaxBodyBytes }, RespondInvalid: p.RespondInvalid, Log: p.options.Log, Registerer: p.options.Registry,
+		LimitAddr: p.Snapshot().LimitAddr, MaxBodyBytes: func() int { return p.Snapshot().MaxBodyBytes },
+		Proxies: func() *clientip.Resolver { return p.Snapshot().Proxies }, Handler: p.Handle, Log: p.options.Log, Registerer: p.options.Registry,
 	})
 	if err != nil {
 		t.Fatal(err)

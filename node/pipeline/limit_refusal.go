@@ -64,7 +64,7 @@ func (req *request) refuseByLimit(b *limiter.Bucket) error {
 // limitOf returns the limit of the route or plan that a bucket belongs to, or nil.
 func (req *request) limitOf(b *limiter.Bucket) *Limit {
 	owns := func(l *Limit) bool { return b.Limit.ID == l.ID || b.Limit == &l.byIP || b.Limit == l.parallel }
-	for _, limits := range [][]*Limit{req.route.Limits, req.snapshot.planLimits(&req.client.principal)} {
+	for _, limits := range [][]*Limit{req.route.Limits, req.snapshot.planLimits(&req.principal)} {
 		if i := slices.IndexFunc(limits, owns); i >= 0 {
 			return limits[i]
 		}

@@ -1,10 +1,12 @@
 package pipeline
 
 import (
-	"context"
+	"bufio"
+	"errors"
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/gofiber/fiber/v3"
 	"github.com/valyala/fasthttp"
@@ -12,7 +14,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/config"
 )
 
-// Middleware has the functions that people have compiled into their gateway, by the names that routes use.
+// Middleware has the handlers that people have compiled into their gateway, by the names that routes use.
 type Middleware map[string]fiber.Handler
 
 // Names returns the names in the order of the alphabet, without those of nil.
@@ -20,7 +22,7 @@ func (m Middleware) Names() []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(m)), func(name string) bool { return m[name] == nil })
 }
 
-// middlewareChain runs the middleware of a route, one function after the other.
+// middlewareChain runs the middleware of a route, one after the other.
 type middlewareChain struct{ handler fasthttp.RequestHandler }
 
 // middlewareMethods are those of HTTP, WebDAV and CalDAV. Fiber rejects others.
@@ -48,45 +50,61 @@ func (p *Pipeline) compileMiddleware(cfg *config.Config, access []accessRules) e
 }
 
 func (p *Pipeline) newMiddlewareChain(names []string) *middlewareChain {
-	app := fiber.New(fiber.Config{
+	newCtx := func(app *fiber.App) fiber.CustomCtx { return &middlewareCtx{DefaultCtx: fiber.NewDefaultCtx(app)} }
+	app := fiber.NewWithCustomCtx(newCtx, fiber.Config{
 		CaseSensitive: true, StrictRouting: true, RequestMethods: strings.Fields(middlewareMethods),
 		ErrorHandler: func(c fiber.Ctx, err error) error {
-			callOf(c).fail(err)
+			callOf(c).err = err
 			return nil
 		},
 	})
 	app.Use(func(c fiber.Ctx) error {
-		c.SetContext(callOf(c).timeLimit.ctx)
+		c.SetContext(callOf(c).req.context)
 		return c.Next()
 	})
 	for _, name := range names {
 		app.Use(p.measure(name, p.options.Middleware[name]))
 	}
 	next := func(c fiber.Ctx) error { return callOf(c).next(c.Context()) }
-	app.Use(next, next) // the second one returns an error, to a function that calls c.Next twice
+	app.Use(next, next) // the second one returns an error, to a middleware that calls c.Next twice
 	return &middlewareChain{handler: app.Handler()}
 }
 
-// measure adds the metrics of a function, and finds out which one has ended a request.
-func (p *Pipeline) measure(name string, function fiber.Handler) fiber.Handler {
+// middlewareCtx is Fiber's context with a recover for the one goroutine that it starts.
+type middlewareCtx struct{ *fiber.DefaultCtx }
+
+// SendStreamWriter implements [fiber.Ctx]. After a panic, the client sees an incomplete body.
+func (c *middlewareCtx) SendStreamWriter(write func(*bufio.Writer)) error {
+	call := callOf(c)
+	return c.DefaultCtx.SendStreamWriter(func(w *bufio.Writer) {
+		call.hasWriterPanicked.Store(call.catchPanic(func() error { write(w); return nil }) != nil)
+	})
+}
+
+// measure adds the metrics and the span of a middleware, and finds out which one has ended a request.
+func (p *Pipeline) measure(name string, handler fiber.Handler) fiber.Handler {
 	duration := p.middlewareDuration.WithLabelValues(name)
 	return func(c fiber.Ctx) error {
 		call, start := callOf(c), p.options.Now()
-		outer := call.beginFunction()
-		err := function(c)
+		err := handler(c)
 		end := p.options.Now()
-		duration.Observe(call.endFunction(middlewareStep{name: name, start: start, end: end}, outer, err).Seconds())
+		inner := call.inner.Swap(int64(end.Sub(start)))
+		duration.Observe((end.Sub(start) - time.Duration(inner)).Seconds())
+		call.span.Step("middleware "+name, start, end, "")
+		if last := call.failure.Load(); err != nil && (last == nil || !errors.Is(err, last.err)) {
+			call.failure.Store(&middlewareError{name: name, err: err})
+		}
 		return err
 	}
 }
 
-// runMiddleware runs the middleware of the route. The last function continues with [request.limitAndForward].
+// runMiddleware runs the middleware of the route. The last one continues with [request.limitAndForward].
 //
 // Global limits and those by address come first, so that no client can make the node read and check bodies without a limit. The other
-// limits can depend on the user that a function names.
+// limits can depend on the user that a middleware names.
 func (req *request) runMiddleware() error {
-	if req.client.principal.User == "" { // users who are logged in do not guess credentials
-		if denied, err := req.checkAuthBlock(); err != nil {
+	if req.principal.User == "" { // users who are logged in do not guess credentials
+		if denied, err := req.checkAuthBlock(req.label); err != nil {
 			req.outcome.rateLimit = denied
 			return err
 		}
@@ -100,59 +118,24 @@ func (req *request) runMiddleware() error {
 	}
 	call := newMiddlewareCall(req)
 	req.middleware = call
-	err := call.run(req.route.access.middleware)
-	if err == nil {
-		err = call.respond()
-	}
+	err := call.catchPanic(func() error { req.route.access.middleware.handler(call.ctx); return nil })
+	call.end()
 	if err != nil {
-		_ = call.responseBody.Close() // the client gets an error instead
-	}
-	return err
-}
-
-// run calls the functions. It returns an error if one of them panics.
-func (call *middlewareCall) run(chain *middlewareChain) (err error) {
-	defer call.req.pipeline.recoverPanic(call.req.id, &err)
-	defer call.end()
-	chain.handler(call.copy)
-	return nil
-}
-
-// next is what c.Next of the last function calls.
-func (call *middlewareCall) next(ctx context.Context) (err error) {
-	if err := call.beginForwarding(); err != nil {
 		return err
 	}
-	req, start := call.req, call.req.pipeline.options.Now()
-	defer func() { call.endForwarding(start, err) }()
-	if err := call.prepareForwarding(); err != nil {
-		return err
-	}
-	resume := call.timeLimit.pause() // the upstream has the rest of the time, see limitExchange
-	if !call.forwarded.Request.IsBodyStream() {
-		resume = call.timeLimit.start // only the time of an upload does not count
-	}
-	defer resume()
-	server := req.ctx
-	defer func() { req.ctx, call.forwardCtx = server, nil }()
-	req.ctx, call.forwardCtx = call.forwarded, ctx
-	if err := req.limitAndForward(); err != nil {
-		return &gatewayError{err} // without a change of the response, which middleware/timeout may be writing at this moment
-	}
-	call.copyResponse()
-	return nil
+	return call.respond()
 }
 
-// identity is who sends the request, as the functions see it.
+// identity is who sends the request, as the middleware sees it.
 type identity struct {
 	user   string
 	claims map[string]string
-	isSet  bool // by a function
+	isSet  bool // by a middleware
 }
 
 type identityKey struct{}
 
-// identityOf returns who sends a request, as the functions see it.
+// identityOf returns who sends a request, as the middleware sees it.
 func identityOf(ctx *fasthttp.RequestCtx) identity {
 	id, _ := ctx.UserValue(identityKey{}).(identity)
 	return id

@@ -6,53 +6,29 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/netip"
+	"math"
 	"strings"
 	"sync"
 
-	"github.com/go-api-gateway-pro/gateway/internal/membudget"
+	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/internal/panics"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
-
-// firstBuffer is how much memory a large body gets at first, in bytes. The buffer grows with what arrives, so that an announced size
-// alone uses nothing.
-const firstBuffer = 64 << 10
 
 // fieldSize is how much memory fasthttp needs for a field of a form, in bytes. A client can send one in two bytes.
 const fieldSize = 150
 
-// memoryShare is the part of a budget that one request uses.
-type memoryShare struct {
-	budget   *membudget.Budget
-	client   netip.Addr
-	bytes    int
-	refusals *serverRefusals
-}
+var errEncodedBody = refusal(problem.EncodedBody, "a middleware reads the body, and the request has a Content-Encoding")
 
-func (m *memoryShare) reserve(n int) error {
-	if !m.budget.Reserve(m.client, n) {
-		return m.refusals.noMemory
-	}
-	m.bytes += n
-	return nil
-}
-
-func (m *memoryShare) release() { m.budget.Release(m.client, m.bytes) }
-
-// clientBody is the request body as functions see it. A large one is only read if a function asks for it, and then completely, so that
-// it can be forwarded unchanged.
+// clientBody is a large or encoded request body as middleware sees it. It is only read if a middleware asks for it, and then
+// completely, so that it can be forwarded unchanged.
 type clientBody struct {
 	call   *middlewareCall
-	source *requestBody // nil: the body is small, and in data
-
-	data     []byte
-	reserved int // bytes of memory
-	isRead   bool
-	err      error
-	pos      int // in data
-
-	mu        sync.Mutex // held while the client sends
-	isStopped bool
+	data   []byte
+	pos    int // in data
+	isRead bool
+	err    error
 }
 
 // Read implements [io.Reader].
@@ -68,8 +44,8 @@ func (b *clientBody) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// WriteTo implements [io.WriterTo], which c.Body uses. It begins at the start, also if a function has read a part before. Otherwise, a
-// signature could be that of the rest only.
+// WriteTo implements [io.WriterTo], which c.Body uses. It begins at the start, also if a middleware has read a part before. Otherwise, a
+// signature could cover only the rest.
 func (b *clientBody) WriteTo(w io.Writer) (int64, error) {
 	if err := b.readOnce(); err != nil {
 		return 0, err
@@ -80,79 +56,64 @@ func (b *clientBody) WriteTo(w io.Writer) (int64, error) {
 
 func (b *clientBody) readOnce() error {
 	if !b.isRead {
-		b.isRead, b.err = true, b.readAll()
+		b.isRead, b.err = true, b.call.withRequest(b.readAll)
 	}
 	return b.err
 }
 
-// readAll counts each byte twice, because fasthttp makes a copy.
-func (b *clientBody) readAll() error {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.isStopped {
-		return errStopped
+// readAll refuses an encoded body: Fiber would decompress it, and a small one could fill the memory.
+func (b *clientBody) readAll(req *request) error {
+	h := &b.call.ctx.Request.Header
+	if isEncoded(h) {
+		return errEncodedBody
 	}
-	if 2*b.source.size > b.call.memory.budget.PerClient() {
-		return b.call.memory.refusals.bodyAboveMemory
-	}
-	defer b.call.timeLimit.pause()()
-	for {
-		if len(b.data) == cap(b.data) {
-			more := max(cap(b.data), firstBuffer)
-			if err := b.reserve(2 * more); err != nil {
-				return err
-			}
-			b.data = append(make([]byte, 0, cap(b.data)+more), b.data...)
-		}
-		n, err := b.source.Read(b.data[len(b.data):cap(b.data)])
-		b.data = b.data[:len(b.data)+n]
-		if errors.Is(err, io.EOF) {
-			return b.reserveFields()
-		}
-		if err != nil {
-			return err
-		}
-	}
-}
-
-// reserveFields reserves memory for the fields of a form, which fasthttp parses when a function reads one.
-func (b *clientBody) reserveFields() error {
-	const form = "application/x-www-form-urlencoded"
-	if contentType := b.source.header.ContentType(); len(contentType) < len(form) || !strings.EqualFold(string(contentType[:len(form)]), form) {
+	if !req.ctx.Request.IsBodyStream() {
 		return nil
 	}
-	return b.reserve(fieldSize * bytes.Count(b.data, []byte("&")))
+	fits := func(bytes int) bool { return req.memory+bytes <= req.pipeline.bodyMemory.PerClient() }
+	reserve := func(bytes int) error {
+		if !fits(bytes) {
+			return req.snapshot.refusals.bodyAboveMemory
+		}
+		return req.reserveMemory(bytes)
+	}
+	const copies = 2 // fasthttp makes one
+	if !fits(copies * req.body.size) {
+		return req.snapshot.refusals.bodyAboveMemory
+	}
+	defer b.call.timeLimit.pause()()
+	if _, err := req.body.readAhead(math.MaxInt, func(bytes int) error { return reserve(copies * bytes) }); err != nil {
+		return err
+	}
+	b.data = req.body.buffered
+	if strings.HasPrefix(strings.ToLower(string(h.ContentType())), "application/x-www-form-urlencoded") {
+		return reserve(fieldSize * bytes.Count(b.data, []byte("&"))) // fasthttp parses all fields when a middleware reads one
+	}
+	return nil
 }
 
-func (b *clientBody) reserve(n int) error {
-	if b.reserved += n; b.reserved > b.call.memory.budget.PerClient() {
-		return b.call.memory.refusals.bodyAboveMemory
+// readError returns why the middleware has seen something else than the body, or nil.
+func (b *clientBody) readError() error {
+	// For an encoding that it does not know, c.Body reads nothing. It sets one of these statuses, and returns the text of an error.
+	status := b.call.ctx.Response.StatusCode()
+	if (status == fasthttp.StatusUnsupportedMediaType || status == fasthttp.StatusNotImplemented) && isEncoded(&b.call.ctx.Request.Header) {
+		return errEncodedBody
 	}
-	return b.call.memory.reserve(n)
+	return b.err
 }
 
-// stop ends a Read in progress, and all later ones.
-func (b *clientBody) stop() {
-	if b.source == nil {
-		return
-	}
-	if !b.mu.TryLock() {
-		b.source.Stop()
-		b.mu.Lock()
-	}
-	b.isStopped = true
-	b.mu.Unlock()
+func isEncoded(h *fasthttp.RequestHeader) bool {
+	lines := h.PeekAll(fasthttp.HeaderContentEncoding)
+	return len(lines) > 1 || len(lines) == 1 && len(lines[0]) > 0 && !bytes.EqualFold(lines[0], []byte("identity"))
 }
 
-// upstreamBody is a streamed response as functions see it. What they read stays in memory, so that is limited. The rest flows to the
+// upstreamBody is a streamed response as middleware sees it. What it reads stays in memory, so that is limited. The rest flows to the
 // client.
 type upstreamBody struct {
-	call *middlewareCall
-
-	mu        sync.Mutex // held while the upstream sends
-	source    io.ReadCloser
-	isLimited bool // the functions are running
-	err       error
+	mu      sync.Mutex // held while the upstream sends
+	source  io.ReadCloser
+	reserve func(bytes int) error // nil: the middleware has returned
+	err     error
 }
 
 // Read implements [io.Reader].
@@ -163,11 +124,11 @@ func (b *upstreamBody) Read(p []byte) (int, error) {
 		return 0, errStopped
 	}
 	n, err := b.source.Read(p)
-	if b.isLimited && b.err == nil {
+	if b.reserve != nil && b.err == nil {
 		// After an error, fasthttp makes its text the body. The client must not get that with the status of the upstream.
 		switch {
 		case err == nil, errors.Is(err, io.EOF):
-			b.err = b.call.memory.reserve(n)
+			b.err = b.reserve(n)
 		case errors.Is(err, context.Canceled):
 			b.err = err
 		default:
@@ -192,10 +153,34 @@ func (b *upstreamBody) Close() error {
 	return source.Close()
 }
 
-// flow ends the limit after the last function. It returns the body itself.
+// flow ends the limit after the middleware. It returns the body itself.
 func (b *upstreamBody) flow() io.ReadCloser {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.isLimited = false
+	b.reserve = nil
 	return b.source
+}
+
+// middlewareStream is a response body that a middleware has set. It is read and closed after the handler has returned, where a
+// panic would end the process.
+type middlewareStream struct {
+	call   *middlewareCall
+	source io.Reader
+}
+
+// Read implements [io.Reader].
+func (s middlewareStream) Read(p []byte) (n int, err error) {
+	err = s.call.catchPanic(func() (err error) {
+		n, err = s.source.Read(p)
+		return err
+	})
+	if err != nil && s.call.hasWriterPanicked.Load() {
+		return n, panics.ErrPanic
+	}
+	return n, err
+}
+
+// Close implements [io.Closer].
+func (s middlewareStream) Close() error {
+	return s.call.catchPanic(s.call.ctx.Response.CloseBodyStream)
 }

@@ -7,50 +7,57 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
-	"runtime"
 	"slices"
 	"strings"
 	"sync"
-	"time"
+	"sync/atomic"
 
 	"github.com/gofiber/fiber/v3"
+	"github.com/rs/zerolog"
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/internal/header"
+	"github.com/go-api-gateway-pro/gateway/internal/panics"
 	"github.com/go-api-gateway-pro/gateway/proxy"
+	"github.com/go-api-gateway-pro/gateway/telemetry"
 )
 
 // middlewareCall is a request on its way through the middleware of its route.
 //
-// The functions work on a copy of the request. A function that has timed out (middleware/timeout of Fiber) runs on while the client
-// already gets a response, and after that. So it must not share anything with the gateway.
+// Middleware ends with its request. But a handler can keep its fiber.Ctx, as Fiber's sse and timeout do. So it gets a
+// RequestCtx that is never used again, and reaches the gateway only through [middlewareCall.withRequest].
 type middlewareCall struct {
-	req       *request
-	copy      *fasthttp.RequestCtx // request and response as the functions see them
-	forwarded *fasthttp.RequestCtx // what c.Next forwards, and its response. Only the gateway uses it
+	ctx       *fasthttp.RequestCtx // request and response as the middleware sees them
 	timeLimit *timeLimit
-	memory    *memoryShare // for bodies that functions read
+	span      telemetry.Span
+	log       *zerolog.Logger
+	requestID string
 
 	requestBody  clientBody
+	response     fasthttp.Response // that c.Next gets
 	responseBody upstreamBody
-	original     fasthttp.RequestHeader // as the functions have got it, if the route has a cache
-	forwardCtx   context.Context        // while c.Next runs
-	headers      []proxy.Header         // of the response, set before c.Next
+	headers      []proxy.Header // of the response, set before c.Next
+	changes      string         // of the request header, if the route has a cache; see changedFields
 
-	mu         sync.Mutex
-	hasEnded   bool
-	forwarding chan struct{}   // closed when c.Next has returned; nil: it was not called
-	nextErr    error           // what it has returned
-	err        error           // the result of all functions
-	failure    middlewareError // the last new error of a function
-	nested     time.Duration   // of the functions that the current one has called
-	steps      []middlewareStep
+	mu       sync.Mutex
+	req      *request
+	progress middlewareProgress
+	hasEnded bool // the chain has returned
+
+	err               error                           // the result of the chain
+	failure           atomic.Pointer[middlewareError] // the last new error, with the middleware that has returned it
+	inner             atomic.Int64                    // the duration of the last c.Next
+	hasWriterPanicked atomic.Bool
 }
 
-// middlewareStep is the time in which a function ran, with those that it has called.
-type middlewareStep struct {
-	name       string
-	start, end time.Time
-}
+// middlewareProgress is how far a request has come behind the last middleware.
+type middlewareProgress uint8
+
+const (
+	notForwarded middlewareProgress = iota
+	forwardFailed
+	forwarded // response has the result
+)
 
 type middlewareKey struct{}
 
@@ -61,193 +68,182 @@ func callOf(c fiber.Ctx) *middlewareCall {
 
 func newMiddlewareCall(req *request) *middlewareCall {
 	call := &middlewareCall{
-		req: req, copy: new(fasthttp.RequestCtx), forwarded: new(fasthttp.RequestCtx),
-		timeLimit: newTimeLimit(req.span.Context(), req.route.timeout),
+		req: req, ctx: new(fasthttp.RequestCtx), timeLimit: newTimeLimit(req.route.timeout, req.cancel),
+		span: req.span, log: &req.pipeline.options.Log, requestID: req.id,
 	}
-	call.forwarded.Init2(req.ctx.Conn(), nil, false)
-	call.copy.Init2(newMiddlewareConn(req.ctx.Conn()), nil, false)
-	call.copy.SetRemoteAddr(net.TCPAddrFromAddrPort(netip.AddrPortFrom(req.client.ip, 0)))
-	call.memory = &memoryShare{budget: req.pipeline.bodyMemory, client: req.snapshot.LimitAddr(req.client.ip), refusals: req.snapshot.refusals}
-	call.copy.SetUserValue(middlewareKey{}, call)
-	call.copy.SetUserValue(identityKey{}, identity{user: req.client.principal.User})
-	req.client.conn.AbortOnDisconnect(abortFunc(call.timeLimit.cancel), req.start)
+	call.ctx.Init2(newMiddlewareConn(req.ctx.Conn(), req.Client.Scheme), nil, false)
+	call.ctx.SetRemoteAddr(net.TCPAddrFromAddrPort(netip.AddrPortFrom(req.Client.IP, 0)))
+	call.ctx.SetUserValue(middlewareKey{}, call)
+	call.ctx.SetUserValue(identityKey{}, identity{user: req.principal.User})
 
-	from, to := &req.ctx.Request, &call.copy.Request
-	from.Header.CopyTo(&to.Header)
-	proxy.RemoveConnectionOptions(&to.Header)
-	to.SetRequestURI(req.path + queryOf(from.Header.RequestURI()))
-	to.Header.Set("X-Request-Id", req.id)
-	if host := from.Header.Peek("X-Forwarded-Host"); req.client.isProxied && len(host) > 0 {
-		to.Header.SetHostBytes(host) // as the upstream sees it
+	from, to := &req.ctx.Request, &call.ctx.Request
+	req.headerForMiddleware(&to.Header)
+	var uri fasthttp.URI // set in parts, because fasthttp would find another host in //a//b?://
+	uri.SetScheme(req.Client.Scheme)
+	uri.SetHost(req.Client.Host)
+	uri.SetPath(req.Path)
+	uri.SetQueryString(strings.TrimPrefix(req.Query, "?"))
+	to.SetURI(&uri)
+
+	call.requestBody.call = call
+	if !from.IsBodyStream() {
+		call.requestBody.data = bytes.Clone(from.Body()) // the next request on the connection uses the same memory
 	}
-	to.Header.Del(fasthttp.HeaderContentEncoding) // otherwise Fiber decompresses the body, and a small one can fill the memory
-	for _, name := range req.snapshot.identityHeaders {
-		to.Header.Del(name)
-	}
-	for _, h := range req.client.principal.Headers {
-		to.Header.Set(h.Name, h.Value)
-	}
-	if req.route.cache != nil {
-		to.Header.CopyTo(&call.original)
-	}
-	if call.requestBody = (clientBody{call: call}); from.IsBodyStream() {
-		call.requestBody.source = &req.body
-		to.SetBodyStream(&call.requestBody, req.body.size)
-	} else {
-		call.requestBody.data = from.Body()
-		to.SetBodyRaw(bytes.Clone(from.Body())) // the next request on the connection uses the same memory
+	if size := len(call.requestBody.data); from.IsBodyStream() || size > 0 && isEncoded(&to.Header) {
+		to.SetBodyStream(&call.requestBody, from.Header.ContentLength())
+	} else if size > 0 {
+		to.SetBodyRaw(call.requestBody.data)
+		to.Header.SetContentLength(size)
 	}
 	return call
 }
 
-// end waits until nothing of the gateway is used any more. If a function still runs, it can only use its own copy.
-func (call *middlewareCall) end() {
-	call.mu.Lock()
-	call.hasEnded = true
-	forwarding := call.forwarding
-	call.mu.Unlock()
-	if call.isAbandoned() {
-		call.timeLimit.cancel() // ends c.Next
-	}
-	if forwarding != nil {
-		<-forwarding
-	}
-	call.timeLimit.timer.Stop()
-	call.requestBody.stop()
-	if call.isAbandoned() && forwarding != nil {
-		call.req.exchange.Abort() // a function may still read the body, and Close waits for that
-		_ = call.responseBody.Close()
-	}
-	for _, step := range call.steps {
-		call.req.span.Step("middleware "+step.name, step.start, step.end, "")
+// headerForMiddleware writes the request header as the middleware sees it: with the credentials and the public URL, and with
+// what the gateway knows about the client instead of what the client claims.
+func (req *request) headerForMiddleware(h *fasthttp.RequestHeader) {
+	h.SetMethod(req.Method)
+	h.SetRequestURI(req.Path + req.Query)
+	h.SetProtocolBytes(req.ctx.Request.Header.Protocol())
+	h.SetHost(req.Client.Host)
+	header.Copy(h, &req.ctx.Request.Header, func(name []byte, class header.Class) bool {
+		return class.Has(header.Forwarding) || header.Same(name, "X-Request-Id") || header.IsOneOf(name, req.snapshot.identityHeaders)
+	})
+	req.Client.Set(h)
+	h.Set("X-Request-Id", req.id)
+	for _, field := range req.principal.Headers {
+		h.Set(field.Name, field.Value)
 	}
 }
 
-// isAbandoned reports whether a function may still run.
-func (call *middlewareCall) isAbandoned() bool { return call.copy.LastTimeoutErrorResponse() != nil }
+var errRequestEnded = errors.New("the request has ended")
 
-// release frees what the functions have used. If one still runs, that happens after its end.
-func (call *middlewareCall) release() {
-	call.timeLimit.cancel() // not before, because a function may have sent a stream that uses c.Context
-	memory := call.memory
-	release := func(ctx *fasthttp.RequestCtx) {
-		ctx.Request.RemoveMultipartFormFiles()
-		ctx.ResetUserValues() // closes what functions have stored with c.Locals
-		memory.release()
+// withRequest calls f unless the chain has returned. The request does not end while f runs.
+func (call *middlewareCall) withRequest(f func(*request) error) error {
+	call.mu.Lock()
+	defer call.mu.Unlock()
+	if call.hasEnded {
+		return errRequestEnded
 	}
-	if !call.isAbandoned() {
-		release(call.copy)
+	return f(call.req)
+}
+
+// end is called when the chain has returned. If a handler still runs, it can only use its own RequestCtx afterwards.
+func (call *middlewareCall) end() {
+	if call.isAbandoned() { // it may be waiting for the client or the upstream
+		call.req.cancel()
+		call.req.body.Stop()
+	}
+	call.mu.Lock()
+	defer call.mu.Unlock()
+	call.hasEnded = true
+	call.timeLimit.timer.Stop()
+}
+
+// isAbandoned reports whether Fiber's timeout middleware has given up on a handler that still runs.
+func (call *middlewareCall) isAbandoned() bool { return call.ctx.LastTimeoutErrorResponse() != nil }
+
+// release frees what the middleware has used. The context of the request must have ended.
+func (call *middlewareCall) release() {
+	_ = call.responseBody.Close()
+	if call.isAbandoned() {
 		return
 	}
-	runtime.SetFinalizer(call.copy, release)
-	call.copy = nil // it refers to the call, and finalizers need an end of the circle
+	_ = call.catchPanic(func() error {
+		call.ctx.Request.RemoveMultipartFormFiles()
+		call.ctx.ResetUserValues() // closes what the middleware has stored with c.Locals
+		return nil
+	})
 }
 
-// beginFunction returns the time that others have taken so far.
-func (call *middlewareCall) beginFunction() (outer time.Duration) {
-	call.mu.Lock()
-	defer call.mu.Unlock()
-	outer, call.nested = call.nested, 0
-	return outer
+func (call *middlewareCall) catchPanic(f func() error) error {
+	return panics.Catch(call.log, call.requestID, f)
 }
 
-// endFunction returns the time that the function itself has taken, without those that it has called.
-func (call *middlewareCall) endFunction(step middlewareStep, outer time.Duration, err error) time.Duration {
-	call.mu.Lock()
-	defer call.mu.Unlock()
-	total := step.end.Sub(step.start)
-	own := total - call.nested
-	call.nested = outer + total
-	if call.hasEnded {
-		return own
-	}
-	call.steps = append(call.steps, step)
-	if err != nil && !errors.Is(err, call.nextErr) && !errors.Is(err, call.failure.err) {
-		call.failure = middlewareError{name: step.name, err: err}
-	}
-	return own
+// next is what c.Next of the last middleware calls. ctx is its c.Context.
+func (call *middlewareCall) next(ctx context.Context) error {
+	return call.withRequest(func(req *request) error {
+		if call.progress != notForwarded {
+			return errors.New("c.Next was called a second time")
+		}
+		call.progress = forwardFailed
+		start := req.pipeline.options.Now()
+		defer func() { call.inner.Store(int64(req.pipeline.options.Now().Sub(start))) }()
+		if err := call.applyChanges(req); err != nil {
+			return &gatewayError{err}
+		}
+		resume := call.timeLimit.pause() // the upstream has the rest of the time, see [request.forward]
+		if !req.ctx.Request.IsBodyStream() {
+			resume = call.timeLimit.start // only the time of an upload does not count
+		}
+		defer resume()
+		// A context of the middleware ends when that returns, but the response may be a stream. So only its deadline counts.
+		own := req.context
+		req.context, req.response = withDeadlineOf(own, ctx), &call.response
+		defer func() { req.context, req.response = own, &req.ctx.Response }()
+		call.response.Header.SetNoDefaultContentType(true)
+		if err := req.limitAndForward(); err != nil {
+			return &gatewayError{err}
+		}
+		call.progress = forwarded
+		call.showResponse()
+		return nil
+	})
 }
 
-// fail ends the request with an error.
-func (call *middlewareCall) fail(err error) {
-	call.mu.Lock()
-	defer call.mu.Unlock()
-	switch {
-	case call.nextErr != nil && errors.Is(err, call.nextErr):
-		call.err = err
-	case call.timeLimit.isUp.Load() && errors.Is(err, context.Canceled):
-		call.err = fmt.Errorf("%w, timeout_ms is %d and counts the time of middleware %s", proxy.ErrTimeout, call.timeLimit.timeout.Milliseconds(), call.failure.name)
-	case call.timeLimit.ctx.Err() != nil && errors.Is(err, context.Canceled):
-		call.err = err // the client has disconnected
-	default:
-		call.err = &middlewareError{name: call.failure.name, err: err}
-	}
-}
-
-func (call *middlewareCall) beginForwarding() error {
-	call.mu.Lock()
-	defer call.mu.Unlock()
-	switch {
-	case call.hasEnded:
-		return errors.New("the request has ended")
-	case call.forwarding != nil:
-		return errors.New("c.Next was called a second time")
-	}
-	call.forwarding = make(chan struct{})
-	return nil
-}
-
-func (call *middlewareCall) endForwarding(start time.Time, err error) {
-	call.mu.Lock()
-	defer call.mu.Unlock()
-	call.nested += call.req.pipeline.options.Now().Sub(start)
-	call.nextErr = err
-	close(call.forwarding)
-}
-
-// prepareForwarding copies what the functions may have changed: headers, the body and the user.
-func (call *middlewareCall) prepareForwarding() error {
+// applyChanges gives the request what the middleware may have changed: the headers, the body and the user.
+func (call *middlewareCall) applyChanges(req *request) (err error) {
 	if call.timeLimit.isUp.Load() {
 		return fmt.Errorf("%w before the request was forwarded, timeout_ms is %d and counts the time of the middleware",
 			proxy.ErrTimeout, call.timeLimit.timeout.Milliseconds())
 	}
-	if err := call.requestBody.err; err != nil {
+	if err := call.requestBody.readError(); err != nil {
 		return err
 	}
-	req, from, to := call.req, &call.copy.Request, &call.forwarded.Request
-	if id := identityOf(call.copy); id.isSet {
-		var err error
-		if req.client.principal, err = req.snapshot.verifier.Identify(id.user, id.claims); err != nil {
-			return fmt.Errorf("cannot use the user that a function has set: %w", err)
+	from, to := &call.ctx.Request, &req.ctx.Request
+	if req.route.cache != nil {
+		var before fasthttp.RequestHeader
+		req.headerForMiddleware(&before)
+		call.changes = changedFields(&before, &from.Header)
+	}
+	if id := identityOf(call.ctx); id.isSet {
+		if req.principal, err = req.snapshot.verifier.Identify(id.user, id.claims); err != nil {
+			return fmt.Errorf("cannot use the user that a middleware has set: %w", err)
 		}
 	}
-	call.headers = keptHeaders(&call.copy.Response.Header)
+	call.headers = keptHeaders(&call.ctx.Response.Header)
 
-	original := &req.ctx.Request
-	proxy.RemoveAliases(&from.Header)
-	// CopyTo would keep fasthttp's flag for parsed cookies. With that flag, PeekAll misses the cookies of setCookies, although the upstream gets
-	// them. See TestFunctionsHideNoCookies.
-	for name, value := range from.Header.All() {
-		if string(name) != fasthttp.HeaderCookie {
-			to.Header.AddBytesKV(name, value)
-		}
+	cookies, size, protocol := cookiesToForward(&to.Header, &from.Header), bodySize(to), string(to.Header.Protocol())
+	to.Header.Reset()
+	to.Header.SetMethod(req.Method)
+	to.Header.SetProtocol(protocol)
+	header.Copy(&to.Header, &from.Header, func(name []byte, _ header.Class) bool {
+		// A client must not add X_Tenant to the X-Tenant of a middleware.
+		isAlias := header.MayBeAlias(name) && len(from.Header.PeekBytes(header.AppendNormalized(nil, name))) > 0
+		return isAlias || string(name) == fasthttp.HeaderCookie
+	})
+	if len(cookies) > 0 {
+		header.Add(&to.Header, []byte(fasthttp.HeaderCookie), cookies)
 	}
-	setCookies(&to.Header, cookiesToForward(&original.Header, &from.Header))
-	to.Header.SetMethodBytes(original.Header.Method())
-	to.SetRequestURIBytes(original.Header.RequestURI())
-	to.Header.SetHostBytes(original.Header.Host())
-	if encoding := original.Header.ContentEncoding(); !call.setForwardedBody() && len(encoding) > 0 {
-		to.Header.SetContentEncodingBytes(encoding)
+
+	switch stream := from.BodyStream(); {
+	case stream == nil: // the body is small, was read, or was replaced
+		to.SetBodyRaw(from.Body())
+		size = len(from.Body())
+	case stream != &call.requestBody:
+		return errors.New("a middleware has replaced the request body by a stream; it must use SetBody")
+	case call.requestBody.isRead: // as a form, which Fiber would write differently
+		to.SetBodyRaw(call.requestBody.data)
+		size = len(call.requestBody.data)
 	}
-	call.forwarded.Response.Header.SetNoDefaultContentType(true)
+	to.Header.SetContentLength(size)
 	return nil
 }
 
-// cookiesToForward returns the cookies as the client has sent them, unless a function has changed them. When a function reads a cookie, fasthttp
-// parses them all, and loses what it does not understand, such as JSON.
-func cookiesToForward(original, afterFunctions *fasthttp.RequestHeader) []byte {
-	sent, now := bytes.Join(original.PeekAll(fasthttp.HeaderCookie), []byte("; ")), afterFunctions.Peek(fasthttp.HeaderCookie)
-	if len(sent) == 0 {
+// cookiesToForward returns the cookies as the client has sent them, unless a middleware has changed them. When it reads a cookie,
+// fasthttp parses them all, and loses what it does not understand, such as JSON.
+func cookiesToForward(original, afterMiddleware *fasthttp.RequestHeader) []byte {
+	sent, now := bytes.Clone(header.Cookies(original)), header.Cookies(afterMiddleware)
+	if len(sent) == 0 || bytes.Equal(sent, now) {
 		return now
 	}
 	var parsed fasthttp.RequestHeader
@@ -258,31 +254,10 @@ func cookiesToForward(original, afterFunctions *fasthttp.RequestHeader) []byte {
 	return now
 }
 
-// setForwardedBody forwards the body of the client, unless a function has replaced it. Fiber changes the parts of forms when it
-// parses them, so their original is always sent.
-func (call *middlewareCall) setForwardedBody() (isReplaced bool) {
-	from, to, body := &call.copy.Request, &call.forwarded.Request, &call.requestBody
-	isForm := bytes.HasPrefix(from.Header.ContentType(), []byte("multipart/"))
-	switch {
-	case !isForm && !from.IsBodyStream() && !bytes.Equal(from.Body(), body.data):
-		to.SetBodyRaw(from.Body())
-		to.Header.SetContentLength(len(from.Body()))
-		return true
-	case body.source == nil: // it was small
-		to.SetBodyRaw(body.data)
-	case body.isRead:
-		to.SetBodyRaw(body.data)
-		to.Header.SetContentLength(len(body.data))
-	default:
-		to.SetBodyStream(body.source, body.source.size)
-	}
-	return false
-}
-
-// changedHeaders returns the request headers that functions have added, changed or removed, each with all its values. Comparing single lines
-// would let a client pass off one of its own as the change of a function, see TestCacheKeyHasChangesOfFunctions.
-func (call *middlewareCall) changedHeaders() string {
-	before, after := linesByName(&call.original), linesByName(&call.copy.Request.Header)
+// changedFields returns the request headers that were added, changed or removed, each with all its values. Comparing single
+// lines would let a client pass off one of its own as the change of a middleware, see TestCacheKeyHasChangesOfFunctions.
+func changedFields(original, afterMiddleware *fasthttp.RequestHeader) string {
+	before, after := linesByName(original), linesByName(afterMiddleware)
 	var changed []string
 	for name, lines := range after {
 		if !bytes.Equal(lines, before[name]) {
@@ -298,10 +273,13 @@ func (call *middlewareCall) changedHeaders() string {
 	return strings.Join(changed, "")
 }
 
+// linesByName parses the cookies of a copy, so that they compare equal whether or not a middleware has read one.
 func linesByName(h *fasthttp.RequestHeader) map[string][]byte {
-	lines := make(map[string][]byte, h.Len())
-	for name, value := range h.All() {
-		lines[string(name)] = append(append(append(append(lines[string(name)], '\n'), name...), '='), value...)
+	var copied fasthttp.RequestHeader
+	h.CopyTo(&copied)
+	lines := map[string][]byte{}
+	for name, value := range copied.All() {
+		lines[string(name)] = fmt.Appendf(lines[string(name)], "\n%s=%s", name, value)
 	}
 	return lines
 }

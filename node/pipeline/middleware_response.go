@@ -3,25 +3,26 @@ package pipeline
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"io"
 	"slices"
-	"strings"
 
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 )
 
-// copyResponse lets the functions see the response of the upstream, with the headers that they have set before.
-func (call *middlewareCall) copyResponse() {
-	from, to := &call.forwarded.Response, &call.copy.Response
+// showResponse lets the middleware see the response of the upstream, with the headers that it has set before.
+func (call *middlewareCall) showResponse() {
+	from, to := &call.response, &call.ctx.Response
 	copyHead(from, to)
 	if from.IsBodyStream() {
 		body := &call.responseBody
-		body.call, body.isLimited, body.source = call, true, from.BodyStream().(io.ReadCloser)
+		body.reserve, body.source = call.req.reserveMemory, from.BodyStream().(io.ReadCloser)
 		to.SetBodyStream(body, max(from.Header.ContentLength(), -1))
-		call.req.exchange.Response = to // gets the trailers if a function reads the body
+		call.req.exchange.Response = to // gets the trailers if a middleware reads the body
 	} else if call.req.route.cache != nil {
 		to.SetBody(from.Body()) // a copy, because others get the stored response too
 	} else {
@@ -30,54 +31,62 @@ func (call *middlewareCall) copyResponse() {
 	setHeaders(&to.Header, call.headers)
 }
 
-// respond makes the result of the functions the response.
+var errAbandoned = fmt.Errorf("%w: a middleware has given up on a handler that still runs; use timeout_ms instead of Fiber's timeout", proxy.ErrTimeout)
+
+// respond makes the result of the middleware the response.
 func (call *middlewareCall) respond() error {
-	if timedOut := call.copy.LastTimeoutErrorResponse(); timedOut != nil {
-		timedOut.CopyTo(&call.req.ctx.Response)
-		return nil
+	if call.isAbandoned() {
+		return errAbandoned
 	}
-	if call.forwarding == nil || call.nextErr != nil { // there is no response of an upstream
-		call.headers = keptHeaders(&call.copy.Response.Header)
+	from, to := &call.ctx.Response, &call.req.ctx.Response
+	if call.progress != forwarded {
+		call.headers = keptHeaders(&from.Header)
 	}
+	upstream := call.responseBody.flow()
 	if err := call.result(); err != nil {
+		_ = from.CloseBodyStream()
 		return err
 	}
-	from, to := &call.copy.Response, &call.req.ctx.Response
 	copyHead(from, to)
-	if !from.IsBodyStream() {
+	size := max(from.Header.ContentLength(), -1)
+	switch stream := from.BodyStream(); stream {
+	case nil:
 		to.SetBodyRaw(from.Body())
 		return nil
+	case &call.responseBody:
+		to.SetBodyStream(upstream, size) // which fasthttp can copy faster
+	default:
+		to.SetBodyStream(middlewareStream{call, stream}, size)
 	}
-	stream := from.BodyStream()
-	if source := call.responseBody.flow(); stream == io.Reader(&call.responseBody) {
-		stream = source // which fasthttp can copy faster
-	}
-	to.SetBodyStream(stream, max(from.Header.ContentLength(), -1))
 	to.ImmediateHeaderFlush = true
 	call.req.exchange.Response = to
 	return nil
 }
 
-// result returns the error with which the functions have ended. A function that rejects the credentials of the client counts as a failed
-// authentication.
+// result returns the error with which the chain has ended. If a middleware rejects the credentials of the client, that counts as
+// a failed authentication.
 func (call *middlewareCall) result() error {
-	if err := cmp.Or(call.requestBody.err, call.responseBody.err); err != nil {
-		return err // functions may have seen an incomplete body
+	req, failure := call.req, cmp.Or(call.failure.Load(), &middlewareError{err: call.err})
+	err := cmp.Or(call.requestBody.err, call.responseBody.err, call.err) // the middleware may have seen an incomplete body
+	_, isOfGateway := errors.AsType[*gatewayError](err)
+	isCancelled := req.context.Err() != nil && errors.Is(err, req.context.Err())
+	switch {
+	case call.timeLimit.isUp.Load() && (isCancelled || err == nil && call.ctx.Response.IsBodyStream()):
+		return fmt.Errorf("%w, timeout_ms is %d and counts the time of middleware %s", proxy.ErrTimeout, call.timeLimit.timeout.Milliseconds(), failure.name)
+	case isOfGateway, isCancelled, call.requestBody.err != nil, call.responseBody.err != nil:
+		return err
 	}
-	status := call.copy.Response.StatusCode()
-	if rejected, ok := errors.AsType[*middlewareError](call.err); ok {
-		status = rejected.problem().Status
+	status := call.ctx.Response.StatusCode()
+	if err != nil {
+		rejection := &middlewareError{name: failure.name, err: err}
+		err, status = rejection, rejection.problem().Status
 	}
-	if call.forwarding != nil || status != fasthttp.StatusUnauthorized && status != fasthttp.StatusForbidden {
-		return call.err
+	isRejected := call.progress == notForwarded && (status == fasthttp.StatusUnauthorized || status == fasthttp.StatusForbidden)
+	isCharged := func(r limiter.Reservation) bool { return r.Limit == req.route.failedAuthLimit }
+	if isRejected && !slices.ContainsFunc(req.reserved.list, isCharged) {
+		return cmp.Or(req.chargeFailedAuth(nil, status), err)
 	}
-	isCharged := func(r limiter.Reservation) bool { return r.Limit == call.req.route.failedAuthLimit }
-	if !slices.ContainsFunc(call.req.reserved.list, isCharged) {
-		if err := call.req.chargeFailedAuth(nil, status); err != nil {
-			return err
-		}
-	}
-	return call.err
+	return err
 }
 
 // copyHead copies a response without its body.
@@ -86,7 +95,7 @@ func copyHead(from, to *fasthttp.Response) {
 	to.SkipBody = from.SkipBody
 }
 
-// keptHeaders returns the headers that functions have set. They are also in errors, and in the response of the upstream. Those that
+// keptHeaders returns the headers that middleware has set. They are also in errors, and in the response of the upstream. Those that
 // describe the body are not.
 func keptHeaders(h *fasthttp.ResponseHeader) []proxy.Header {
 	var kept []proxy.Header
@@ -100,30 +109,25 @@ func keptHeaders(h *fasthttp.ResponseHeader) []proxy.Header {
 	return kept
 }
 
-// setHeaders adds the headers of functions to a response. They replace those of the upstream.
+// setHeaders adds the headers of middleware to a response. They replace those of the upstream.
 func setHeaders(h *fasthttp.ResponseHeader, own []proxy.Header) {
-	for _, header := range own {
-		if !isListHeader(header.Name) {
-			h.Del(header.Name)
+	for _, field := range own {
+		if !isListHeader(field.Name) {
+			h.Del(field.Name)
 		}
 	}
-	for _, header := range own {
-		h.Add(header.Name, header.Value)
+	for _, field := range own {
+		h.Add(field.Name, field.Value)
 	}
 }
 
-// setErrorHeaders adds the headers of functions to an error. They do not replace those of the gateway, such as Cache-Control.
+// setErrorHeaders adds the headers of middleware to an error. They do not replace those of the gateway, such as Cache-Control.
 func (call *middlewareCall) setErrorHeaders(h *fasthttp.ResponseHeader) {
 	setHeaders(h, slices.DeleteFunc(call.headers, func(own proxy.Header) bool {
 		canReplace := isListHeader(own.Name) || own.Name == "Www-Authenticate"
-		return isCacheHeader(own.Name) || !canReplace && len(h.Peek(own.Name)) > 0
+		return header.ClassOf(own.Name).Has(header.Freshness) || !canReplace && len(h.Peek(own.Name)) > 0
 	}))
 }
 
-// isCacheHeader reports whether a header tells a cache in front of the gateway more than Cache-Control does.
-func isCacheHeader(name string) bool {
-	return strings.HasSuffix(name, "-Cache-Control") || name == "Surrogate-Control" || name == "X-Accel-Expires"
-}
-
-// isListHeader reports whether a response can have values of the upstream and of functions.
+// isListHeader reports whether a response can have values of the upstream and of middleware.
 func isListHeader(name string) bool { return name == "Vary" || name == "Set-Cookie" }

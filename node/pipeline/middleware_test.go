@@ -1,6 +1,7 @@
 package pipeline
 
 import (
+	"context"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -9,17 +10,18 @@ import (
 func TestTimeLimitStandsStillDuringAPause(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		limit := newTimeLimit(t.Context(), time.Second)
+		ctx, cancel := context.WithCancel(t.Context())
+		limit := newTimeLimit(time.Second, cancel)
 		time.Sleep(900 * time.Millisecond)
 		resume := limit.pause()
 		time.Sleep(time.Hour)
 		resume()
 		time.Sleep(99 * time.Millisecond)
-		if limit.ctx.Err() != nil {
+		if ctx.Err() != nil {
 			t.Error("the time is up too early")
 		}
 		time.Sleep(2 * time.Millisecond)
-		if limit.ctx.Err() == nil || !limit.isUp.Load() {
+		if ctx.Err() == nil || !limit.isUp.Load() {
 			t.Error("the time is not up")
 		}
 	})

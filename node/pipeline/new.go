@@ -8,7 +8,6 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/rs/zerolog"
-	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/auth/keys"
@@ -48,7 +47,7 @@ type Pipeline struct {
 	builtins map[string]builtin // by path
 
 	middlewareDuration *prometheus.HistogramVec
-	bodyMemory         *membudget.Budget // for the bodies that functions read
+	bodyMemory         *membudget.Budget // for bodies that are read before they are forwarded
 
 	inflight *inflightLimits
 	waiting  waitingRequests
@@ -75,15 +74,6 @@ func New(o Options, cfg *config.Config) *Pipeline {
 	p.bodyMemory = membudget.New(cfg.Server.MaxBufferedBytes)
 	p.builtins = p.selectBuiltins(cfg.Server.Builtin.DataPaths())
 	return p
-}
-
-// Server returns the HTTP server of the pipeline, which is not listening yet.
-func (p *Pipeline) Server() *fasthttp.Server {
-	noLog := zerolog.Nop() // its messages quote requests, which may contain secrets
-	return &fasthttp.Server{
-		Handler: p.handle, Logger: &noLog,
-		NoDefaultServerHeader: true, NoDefaultContentType: true, DisablePreParseMultipartForm: true,
-	}
 }
 
 // Snapshot returns the configuration in use.

@@ -9,20 +9,20 @@
 package pipeline
 
 import (
-	"runtime/debug"
-
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/internal/header"
+	"github.com/go-api-gateway-pro/gateway/internal/panics"
 	"github.com/go-api-gateway-pro/gateway/node/httpserver"
-	"github.com/go-api-gateway-pro/gateway/node/problem"
-	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
 
-// handle fills in the response to one request. fasthttp sends it afterwards. Whatever happens, the request is logged,
-// counted and traced.
-func (p *Pipeline) handle(ctx *fasthttp.RequestCtx) {
-	req := p.newRequest(ctx)
-	if err := req.process(); err != nil {
+// Handle fills in the response to one request. fasthttp sends it afterwards. Whatever happens, the request is logged,
+// counted and traced. invalid is why package httpserver rejects the request, or nil.
+func (p *Pipeline) Handle(ctx *fasthttp.RequestCtx, r httpserver.Request, invalid error) {
+	req := p.newRequest(ctx, r)
+	if invalid != nil {
+		req.respondWithError(req.snapshot.refusals.explain(invalid)) // 400, 408, 429, 431, 505
+	} else if err := req.catchPanic(req.process); err != nil { // 500
 		req.respondWithError(err)
 	}
 	if req.exchange.Tunnel != nil {
@@ -41,18 +41,12 @@ func (p *Pipeline) handle(ctx *fasthttp.RequestCtx) {
 
 // process takes a request through all steps, from top to bottom. A step that returns an error ends the request; the
 // comments name the statuses that the client gets.
-func (req *request) process() (err error) {
-	defer req.pipeline.recoverPanic(req.id, &err) // 500
-
+func (req *request) process() error {
 	if req.isPreflight() {
 		return req.respondToPreflight() // 204
 	}
-	if httpserver.IsServerOptions(&req.ctx.Request.Header) {
+	if req.Path == "*" {
 		return req.respondToServerOptions() // 204
-	}
-	// One canonical path decides about routing, authentication and forwarding.
-	if req.path, err = router.CanonicalPath(req.ctx.URI().PathOriginal()); err != nil {
-		return err // 400
 	}
 	if builtin := req.findBuiltin(); builtin != nil {
 		return req.respondBuiltin(builtin) // 200, 405
@@ -73,7 +67,7 @@ func (req *request) process() (err error) {
 		return err // the status of the service; 503 if it does not respond
 	}
 	if req.route.access.middleware != nil {
-		return req.runMiddleware() // whatever the functions respond; the last one continues with the next step
+		return req.runMiddleware() // whatever the middleware responds; the last one continues with the next step
 	}
 	return req.limitAndForward()
 }
@@ -87,8 +81,11 @@ func (req *request) limitAndForward() error {
 	if req.middleware != nil {
 		limits = req.route.limitsAfter
 	}
-	if err := req.checkRateLimits(limits, req.snapshot.planLimits(&req.client.principal)); err != nil {
+	if err := req.checkRateLimits(limits, req.snapshot.planLimits(&req.principal)); err != nil {
 		return err // 429
+	}
+	if err := req.checkConnectedAfterQueue(); err != nil {
+		return err // 499; 400, 408, 413 because of the body
 	}
 	req.reserved.isAdmitted = true
 	if req.route.respond != nil {
@@ -107,32 +104,36 @@ func (req *request) limitAndForward() error {
 
 // findRoute selects the route by method, host, path and headers.
 func (req *request) findRoute() error {
-	req.host = string(req.ctx.Request.Header.Host())
-	route, err := req.snapshot.match(req.method, req.host, req.path)
+	s, h := req.snapshot, &req.ctx.Request.Header
+	route, err := s.match(req.Method, req.Host, req.Path)
 	if err != nil {
 		return err
 	}
-	if !route.allowAmbiguousPath && req.snapshot.isAmbiguous(req, route) {
+	if s.isAmbiguous(route, req.Method, req.Path, req) {
 		return route.refusals.ambiguousPath
 	}
-	if err := req.checkDestination(route); err != nil {
+	if req.MethodOverride != "" && !s.leadsTo(route, req.MethodOverride, req.Path, req) {
+		header.Delete(h, func(_, _ []byte, class header.Class) bool { return class.Has(header.MethodOverride) })
+	}
+	if err := req.readDestination(route); err != nil {
 		return err
 	}
-	route = route.variantFor(&req.ctx.Request.Header)
+	route = route.variantFor(h)
 	req.route, req.label = route, route.Label
 	if route.cors != nil {
 		req.cors = route.cors
 	}
+	req.applyGRPCTimeout()
 	return nil
 }
 
 // checkAdmission rejects a request if the client address is not allowed, if the client has cancelled too many requests, if the body is
 // too large, or if too many requests are in progress. That happens before anything is charged to the client.
 func (req *request) checkAdmission() error {
-	if req.client.conn.IsBlocked() {
+	if req.conn.IsBlocked() {
 		return errCancelledTooMany
 	}
-	if err := req.route.checkAddress(req.client.ip); err != nil {
+	if err := req.route.checkAddress(req.Client.IP); err != nil {
 		return err
 	}
 	if bodySize(&req.ctx.Request) > req.route.maxBodySize(req.grpc()) {
@@ -141,11 +142,7 @@ func (req *request) checkAdmission() error {
 	return req.acquireInflight()
 }
 
-// recoverPanic turns a panic into a 500.
-func (p *Pipeline) recoverPanic(requestID string, err *error) {
-	if cause := recover(); cause != nil {
-		p.options.Log.Error().Str("request_id", requestID).Any("panic", cause).
-			Bytes("stack", debug.Stack()).Msg("panic in request handler")
-		*err = problem.Internal
-	}
+// catchPanic turns a panic into an error, which is a 500.
+func (req *request) catchPanic(f func() error) error {
+	return panics.Catch(&req.pipeline.options.Log, req.id, f)
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
 	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
@@ -44,12 +45,6 @@ type limitKey struct {
 	claim    int  // index in the claims of a principal
 }
 
-// isSecretHeader recognizes names such as Authorization, Cookie, X-API-Key and Private-Token.
-func isSecretHeader(name string) bool {
-	isPart := func(part string) bool { return strings.Contains(strings.ToLower(name), part) }
-	return slices.ContainsFunc([]string{"authorization", "cookie", "key", "token", "secret", "session", "password", "jwt"}, isPart)
-}
-
 // hideSecret returns the hash that replaces credentials in the key of a bucket. These keys appear on the admin port, in the audit log and in Redis.
 func hideSecret(value []byte) string {
 	sum := sha256.Sum256(value)
@@ -70,7 +65,7 @@ func newLimit(owner, path string, c *config.RateLimit, claims []string) *Limit {
 	l.byIP.ID = "ip:" + l.ID
 	for _, key := range c.KeyBy {
 		scope, name, _ := strings.Cut(key, ":")
-		l.keys = append(l.keys, limitKey{scope: scope, header: name, isSecret: isSecretHeader(name), claim: slices.Index(claims, name)})
+		l.keys = append(l.keys, limitKey{scope: scope, header: name, isSecret: header.IsCredential(name), claim: slices.Index(claims, name)})
 	}
 	l.refusals = newLimitRefusals(l, path)
 	return l
@@ -79,7 +74,7 @@ func newLimit(owner, path string, c *config.RateLimit, claims []string) *Limit {
 // bucket returns the bucket that a request is charged to.
 func (l *Limit) bucket(req *request) limiter.Bucket {
 	bucket := limiter.Bucket{Limit: &l.Limit, Cost: l.cost}
-	if claim := req.client.principal.Claim(l.number); claim != "" { // an error of Atoi would cost an allocation
+	if claim := req.principal.Claim(l.number); claim != "" { // an error of Atoi would cost an allocation
 		if number, err := strconv.Atoi(claim); err == nil {
 			if own := l.withNumber(number); own.Validate() == nil {
 				bucket.Limit, bucket.Cost = own, min(l.cost, own.Capacity)
@@ -122,7 +117,7 @@ func (k *limitKey) of(req *request) string {
 	case limiter.ScopeIP:
 		return req.ipKey()
 	case limiter.ScopeUser:
-		return req.client.principal.User
+		return req.principal.User
 	case limiter.ScopeHeader:
 		value := req.ctx.Request.Header.Peek(k.header)
 		if k.isSecret && len(value) > 0 {
@@ -130,7 +125,7 @@ func (k *limitKey) of(req *request) string {
 		}
 		return string(value)
 	}
-	return req.client.principal.Claim(k.claim)
+	return req.principal.Claim(k.claim)
 }
 
 // isByAddress reports whether the limit counts all requests together, or those of an address.
@@ -146,7 +141,7 @@ func escapeComma(part string) string {
 	return part
 }
 
-func (req *request) ipKey() string { return req.snapshot.addresses.LimitKey(req.client.ip) }
+func (req *request) ipKey() string { return req.snapshot.Proxies.LimitKey(req.Client.IP) }
 
 // planLimits returns the limits of the user's plan. Requests without a user have none.
 func (s *Snapshot) planLimits(user *auth.Principal) []*Limit {
@@ -253,7 +248,7 @@ func (req *request) checkRateLimits(ofRoute, ofPlan []*Limit) error {
 	buckets := stack[:0]
 	for _, limits := range [][]*Limit{ofRoute, ofPlan} {
 		for _, l := range limits {
-			if !l.except.Contain(req.client.ip) && !slices.Contains(req.route.limitsOfGuesses, l) {
+			if !l.except.Contain(req.Client.IP) && !slices.Contains(req.route.limitsOfGuesses, l) {
 				buckets = append(buckets, l.bucket(req))
 			}
 		}
@@ -310,14 +305,9 @@ func canWait(b limiter.Bucket) bool { return b.Limit.Wait > 0 && !b.NoWait }
 
 // charge takes the tokens from all of these buckets, or from none.
 func (req *request) charge(buckets []limiter.Bucket) error {
-	ctx := req.span.Context()
+	ctx := req.span.Context() // a client must not be able to make this node decide without Redis
 	if slices.ContainsFunc(buckets, canWait) {
-		if req.middleware != nil {
-			ctx = req.middleware.forwardCtx // a function can have a time limit
-		}
-		withTimeout, cancel := req.withGRPCTimeout(ctx)
-		defer cancel()
-		ctx = withTimeout
+		ctx = withDeadlineOf(ctx, req.context) // it does not queue for tokens that come later
 	}
 	decision := req.pipeline.options.Limiter.Check(ctx, buckets, &req.reserved.list)
 	if req.span.Recorded() {
@@ -331,7 +321,7 @@ func (req *request) charge(buckets []limiter.Bucket) error {
 	req.outcome.rateLimit = decision
 	switch {
 	case decision.Turn != nil:
-		return req.waitForTurn(ctx, decision.Turn, buckets)
+		return req.waitForTurn(decision.Turn, buckets)
 	case decision.Allowed:
 		return nil
 	}

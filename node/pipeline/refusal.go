@@ -38,7 +38,7 @@ type serverRefusals struct {
 	tooManyConnections                   error
 	headersTooLarge, bodyTooLarge        error
 	headerTimeout, bodyTimeout           error
-	noMemory, bodyAboveMemory            error // for bodies that functions read
+	noMemory, bodyAboveMemory            error // for bodies that middleware reads
 }
 
 func newServerRefusals(c *config.Server) *serverRefusals {
@@ -46,7 +46,7 @@ func newServerRefusals(c *config.Server) *serverRefusals {
 	if c.MaxInFlight == 0 || waiting < c.MaxInFlight/4 {
 		cause = fmt.Sprintf("the limit of open files allows %d connections", httpserver.MaxClientConns())
 	}
-	const memory = "the bodies that functions read need too much memory; server.max_buffered_bytes is %d, and one client can use a quarter of it"
+	const memory = "the bodies that middleware reads need too much memory; server.max_buffered_bytes is %d, and one client can use a quarter of it"
 	return &serverRefusals{
 		overloaded:         refusal(problem.Overloaded, "server.max_in_flight is %d", c.MaxInFlight),
 		tooManyWaiting:     refusal(problem.Overloaded, "too many requests wait for their turn; %d of one client and twice as many in all can wait, because %s", waiting, cause),
@@ -79,12 +79,13 @@ type routeRefusals struct {
 	server *serverRefusals
 	path   string // of the route in the configuration, such as routes[2]
 
-	ambiguousPath, notAllowed, overloaded error
-	bodyTooLarge, streamTimeout           error
-	noCredentials, forbidden              error
-	failedLogins                          error // see [limitCompiler.compile]
-	authService                           error // it has denied the request
-	authServiceSettings                   string
+	ambiguousPath, destination  error
+	notAllowed, overloaded      error
+	bodyTooLarge, streamTimeout error
+	noCredentials, forbidden    error
+	failedLogins                error // see [limitCompiler.compile]
+	authService                 error // it has denied the request
+	authServiceSettings         string
 }
 
 // newRouteRefusals returns the refusals of a route. maxBodyBytes is the limit that holds for it.
@@ -93,6 +94,7 @@ func newRouteRefusals(s *Snapshot, index, maxBodyBytes int) *routeRefusals {
 	r := &routeRefusals{
 		server: s.refusals, path: path, bodyTooLarge: s.refusals.bodyTooLarge,
 		ambiguousPath: refusal(problem.AmbiguousPath, "%s.allow_ambiguous_path is false", path),
+		destination:   refusal(problem.BadDestination, "the header Destination must name the same host, and a path of %s", path),
 		streamTimeout: refusal(problem.RequestTimeout, "%s.idle_timeout_ms is %d", path, c.IdleTimeoutMS),
 	}
 	switch {

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"net/netip"
 	"sync"
 	"time"
 
@@ -21,43 +20,47 @@ import (
 
 // request is everything that the steps know about one request. It is reused after the request.
 type request struct {
+	httpserver.Request
+
 	pipeline *Pipeline
 	snapshot *Snapshot
+	conn     *httpserver.Conn
 	ctx      *fasthttp.RequestCtx
+	response *fasthttp.Response // that the steps fill in: that of ctx, or one for the middleware
 
-	id     string
-	start  time.Time
-	method string
-	host   string // as sent by the client, with the port
-	path   string // canonical
-	client client
+	// context ends when the client disconnects, a deadline passes, the drain ends, or the request is finished.
+	context context.Context
+	cancel  context.CancelFunc
 
-	route      *Route // nil: no route matches, or a built-in endpoint responds
-	label      string // the route in logs, metrics and traces: a pattern, never a path
-	cors       *cors
-	inflight   [2]*inflightCounter // of the node and of the route
-	span       telemetry.Span
-	reserved   reservations
-	costs      []costMeter // for limits whose cost is only known after the response
-	body       requestBody
-	service    forwardauth.Answer // of the authorization service
-	exchange   proxy.Exchange
-	middleware *middlewareCall // nil: the route has none
-	outcome    outcome
+	id        string
+	start     time.Time
+	sent      sent
+	principal auth.Principal
 
-	stopWaiting context.CancelFunc // for the cache; nil: the request does not wait for it
+	route       *Route // nil: no route matches, or a built-in endpoint responds
+	label       string // the route in logs, metrics and traces: a pattern, never a path
+	destination string // see [request.readDestination]
+	cors        *cors
+	inflight    [2]*inflightCounter // of the node and of the route
+	span        telemetry.Span
+	reserved    reservations
+	costs       []costMeter // for limits whose cost is only known after the response
+	body        requestBody
+	memory      int                // bytes of server.max_buffered_bytes
+	service     forwardauth.Answer // of the authorization service
+	exchange    proxy.Exchange
+	middleware  *middlewareCall // nil: the route has none
+	outcome     outcome
 
 	latency time.Duration // of a WebSocket or an event stream: until it began; 0: the time until the end of the response
 }
 
-// client is who sends a request.
-type client struct {
-	conn      *httpserver.Conn
-	http10    bool             // the protocol of the request, which is forwarded as HTTP/1.1
-	grpc      proxy.GRPCFormat // as far as the client decides; see request.grpc
-	ip        netip.Addr       // behind trusted proxies
-	isProxied bool             // the connection is that of a trusted proxy
-	principal auth.Principal
+// sent is what the end of a request needs from its header. It is read first, because a middleware can change the header.
+type sent struct {
+	isHTTP10   bool
+	grpc       proxy.GRPCFormat // as far as the client decides; see request.grpc
+	origin     string           // for CORS
+	mayBeLogin bool             // see [request.wasGuess]
 }
 
 // outcome is what the access log says about the result of a request.
@@ -81,22 +84,26 @@ const (
 //nolint:gochecknoglobals // a pool holds no state
 var requestPool = sync.Pool{New: func() any { return new(request) }}
 
-// newRequest starts the trace and the metrics of a request.
-func (p *Pipeline) newRequest(ctx *fasthttp.RequestCtx) *request {
-	req := requestPool.Get().(*request)
-	header := &ctx.Request.Header
-	req.pipeline, req.snapshot, req.ctx, req.client.conn = p, p.Snapshot(), ctx, httpserver.ConnOf(ctx)
-	req.client.http10 = !header.IsHTTP11()
-	req.start = p.options.Now()
-	req.id = requestID(header.Peek("X-Request-Id"))
-	req.method = httpserver.MethodName(header.Method())
-	req.client.grpc = grpcFormat(header, req.client.conn.IsHTTP2())
+// newRequest starts the context, the trace and the metrics of a request.
+func (p *Pipeline) newRequest(ctx *fasthttp.RequestCtx, r httpserver.Request) *request {
+	req, h := requestPool.Get().(*request), &ctx.Request.Header
+	req.Request, req.pipeline, req.snapshot = r, p, p.Snapshot()
+	req.ctx, req.response, req.conn = ctx, &ctx.Response, httpserver.ConnOf(ctx)
+	req.id, req.start = requestID(h.Peek("X-Request-Id")), p.options.Now()
+	req.sent = sent{isHTTP10: !h.IsHTTP11(), grpc: grpcFormat(h, req.conn.IsHTTP2()), origin: originOf(h), mayBeLogin: req.mayBeLogin()}
 	req.label, req.cors = labelUnmatched, req.snapshot.cors
-	req.client.ip, req.client.isProxied = req.snapshot.findClient(req.client.conn, header)
-	trusted := req.client.isProxied && req.snapshot.addresses.IsTrustedProxy(req.client.ip)
-	req.span = p.options.Tracing.Start(string(header.Peek("Traceparent")), string(header.Peek("Tracestate")), trusted)
+	trusted := r.IsProxied && req.snapshot.Proxies.IsTrustedProxy(r.Client.IP)
+	req.span = p.options.Tracing.Start(string(h.Peek("Traceparent")), string(h.Peek("Tracestate")), trusted)
+	req.context, req.cancel = context.WithCancel(req.span.Context())
+	req.conn.CancelOnDisconnect(req.cancel, req.start)
 	p.options.Requests.InFlight().Inc()
 	return req
+}
+
+// detachedContext returns a context for an upstream call that goes on without its client: others wait for the response, or its
+// cost is still to be read. It has the trace of the request, and only ends with cancel.
+func (req *request) detachedContext() (ctx context.Context, cancel context.CancelFunc) {
+	return context.WithCancel(context.WithoutCancel(req.context))
 }
 
 // isStreaming reports whether the response continues after the handler has returned: its body is a stream, or the
@@ -111,7 +118,7 @@ type requestKey struct{}
 func (req *request) finishAfterLastByte() {
 	if req.exchange.Tunnel != nil || bytes.HasPrefix(req.ctx.Response.Header.ContentType(), []byte("text/event-stream")) {
 		req.latency = req.pipeline.options.Now().Sub(req.start) // they stay open as long as the client likes
-		req.client.conn.StayOpen()
+		req.conn.StayOpen()
 	}
 	if req.grpc() == "" { // its status can come last
 		req.settleLogin()
@@ -121,18 +128,17 @@ func (req *request) finishAfterLastByte() {
 
 // Close implements [io.Closer] for finishAfterLastByte.
 func (req *request) Close() error {
-	req.finish()
-	return nil
+	return req.catchPanic(func() error { req.finish(); return nil })
 }
 
 // finish writes the access log, the metrics and the trace of a request, and releases it.
 func (req *request) finish() {
 	p := req.pipeline
-	req.client.conn.EndRequest(req.isBodyUnread())
+	req.conn.EndRequest(req.isBodyUnread())
 	took, status := p.options.Now().Sub(req.start), req.status()
 	latency := cmp.Or(req.latency, took) - req.outcome.waited // a wait that the configuration asks for is no slow response
 	req.settle(took)
-	req.metrics().Observe(req.method, status, latency, req.span.Exemplar())
+	req.metrics().Observe(req.Method, status, latency, req.span.Exemplar())
 	req.endSpan()
 	p.Stats.observe(status, latency)
 	p.options.Requests.InFlight().Dec()
@@ -141,14 +147,16 @@ func (req *request) finish() {
 }
 
 func (req *request) release() {
+	req.cancel()
 	req.releaseInflight()
-	if req.stopWaiting != nil {
-		req.stopWaiting()
-	}
 	if req.middleware != nil {
 		req.middleware.release()
 	}
+	req.releaseMemory()
 	headers, reserved, buffered := req.exchange.Headers, req.reserved.list, req.body.buffered
+	if req.middleware != nil || cap(buffered) > maxReplayableBody {
+		buffered = nil // a handler may still have it, or it is too large to keep
+	}
 	clear(headers)
 	clear(reserved)
 	*req = request{exchange: proxy.Exchange{Headers: headers[:0]}, reserved: reservations{list: reserved[:0]}, body: requestBody{buffered: buffered[:0]}}
@@ -168,8 +176,8 @@ func (req *request) endSpan() {
 		return
 	}
 	end := telemetry.SpanEnd{
-		Method: req.method, Path: req.loggedPath(), Scheme: req.scheme(), Host: req.host,
-		Client: req.client.ip.String(), UserAgent: string(req.ctx.Request.Header.UserAgent()),
+		Method: req.Method, Path: req.Path, Scheme: req.Client.Scheme, Host: req.Host,
+		Client: req.Client.IP.String(), UserAgent: string(req.ctx.Request.Header.UserAgent()),
 		Status: req.status(),
 	}
 	if req.label != labelUnmatched && req.label != labelPreflight {
@@ -181,33 +189,19 @@ func (req *request) endSpan() {
 	req.span.End(end)
 }
 
-func (req *request) scheme() string {
-	if req.ctx.IsTLS() {
-		return "https"
-	}
-	return "http"
+// withDeadlineOf returns a context that reports the deadline of another one, but does not end with it.
+func withDeadlineOf(ctx, other context.Context) context.Context { return otherDeadline{ctx, other} }
+
+type otherDeadline struct {
+	context.Context
+	other context.Context
 }
 
-// ProxiedClient implements the function of [httpserver.Options].
-func (p *Pipeline) ProxiedClient(conn *httpserver.Conn, header *fasthttp.RequestHeader) netip.Addr {
-	snapshot := p.Snapshot()
-	ip, isProxied := snapshot.findClient(conn, header)
-	if !isProxied {
-		return netip.Addr{}
+// Deadline implements [context.Context].
+func (c otherDeadline) Deadline() (time.Time, bool) {
+	own, hasOwn := c.Context.Deadline()
+	if other, hasOther := c.other.Deadline(); hasOther && (!hasOwn || other.Before(own)) {
+		return other, true
 	}
-	return cmp.Or(snapshot.LimitAddr(ip), ip) // it has no such address if it is a trusted proxy itself
-}
-
-// RespondInvalid responds to a request that could not be read. It is counted and logged like any other.
-func (p *Pipeline) RespondInvalid(ctx *fasthttp.RequestCtx, err error) {
-	req := requestPool.Get().(*request)
-	defer req.release()
-	req.pipeline, req.snapshot, req.ctx, req.client.conn = p, p.Snapshot(), ctx, httpserver.ConnOf(ctx)
-	req.start, req.id, req.method, req.label = p.options.Now(), newRequestID(), "OTHER", labelUnmatched
-	req.client.ip = req.client.conn.IP()
-	req.span = p.options.Tracing.Start("", "", false)
-	req.respondWithError(req.snapshot.refusals.explain(err))
-	ctx.Response.Header.Set("X-Request-Id", req.id)
-	req.metrics().Observe(req.method, req.status(), 0, "")
-	req.writeAccessLog(0)
+	return own, hasOwn
 }

@@ -16,7 +16,6 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/config"
-	"github.com/go-api-gateway-pro/gateway/node/httpserver"
 	"github.com/go-api-gateway-pro/gateway/node/openapi"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
@@ -31,12 +30,12 @@ type Snapshot struct {
 	Limits []*Limit            // every rate limit once
 	Plans  map[string][]*Limit // the limits that the plan of a user selects; they hold for all routes together
 
-	MaxBodyBytes int // the size of the largest body over HTTP/1.1 that a route accepts
+	MaxBodyBytes int                // the size of the largest body over HTTP/1.1 that a route accepts
+	Proxies      *clientip.Resolver // finds clients behind trusted proxies
 
 	hasCache    bool // at least one route has a cache
 	router      *router.Router
 	lenient     *router.LenientRouter
-	addresses   *clientip.Resolver
 	verifier    *auth.Verifier
 	limitClaims []string // claims that rate limits use as keys, and the one that selects a plan
 	planClaim   int      // index of that one
@@ -102,7 +101,7 @@ func (p *Pipeline) Compile(cfg *config.Config) (*Snapshot, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &Snapshot{Config: cfg, router: routes, lenient: router.NewLenient(cfg.Matches()), addresses: addresses, cors: newCORS(cfg.CORS), limitClaims: cfg.LimitClaims()}
+	s := &Snapshot{Config: cfg, router: routes, lenient: router.NewLenient(cfg.Matches()), Proxies: addresses, cors: newCORS(cfg.CORS), limitClaims: cfg.LimitClaims()}
 	s.refusals = newServerRefusals(&cfg.Server)
 	s.compileRemovedHeaders()
 	access, err := p.compileAccess(s)
@@ -215,34 +214,33 @@ func (r *Route) fits(h *fasthttp.RequestHeader) bool {
 	return true
 }
 
-// isAmbiguous reports whether other servers may read the path of a request as that of another route.
-func (s *Snapshot) isAmbiguous(req *request, route *Route) bool {
-	return s.lenient.IsAmbiguous(req.method, req.host, req.path, func(i int) bool {
+// isAmbiguous reports whether other servers may read a path on a route so that the client avoids an access rule.
+func (s *Snapshot) isAmbiguous(route *Route, method, path string, req *request) bool {
+	if route.allowAmbiguousPath {
+		return false
+	}
+	h := &req.ctx.Request.Header
+	// These can have rules for paths that the router does not know, such as one for /admin, which //admin would avoid.
+	if rules := &route.variantFor(h).access; (rules.middleware != nil || rules.authService != nil) && router.HasSecondReading(path) {
+		return true
+	}
+	return s.lenient.IsAmbiguous(method, req.Host, path, func(i int) bool {
 		other := s.Routes[i]
-		if other == route {
-			return true
-		}
-		if !router.SameLocation(route.path, other.path) {
-			return false
-		}
 		// /a often redirects to /a/. That is harmless, unless /a is protected and /a/* is not.
-		return other.isAsOpenAs(route, &req.ctx.Request.Header)
+		return other == route || router.SameLocation(route.path, other.path) && other.isAsOpenAs(route, h)
 	})
+}
+
+// leadsTo reports whether the request would also take this route with another method or path.
+func (s *Snapshot) leadsTo(route *Route, method, path string, req *request) bool {
+	other, _ := s.match(method, req.Host, path)
+	return other == route && !s.isAmbiguous(route, method, path, req)
 }
 
 // isAsOpenAs reports whether everybody who may use another route may also use this one.
 func (r *Route) isAsOpenAs(other *Route, h *fasthttp.RequestHeader) bool {
 	rules := r.variantFor(h).access
 	return rules.isPublic() || rules == other.variantFor(h).access
-}
-
-// findClient returns the address of the client behind trusted proxies, and whether there is such a proxy.
-func (s *Snapshot) findClient(conn *httpserver.Conn, header *fasthttp.RequestHeader) (ip netip.Addr, isProxied bool) {
-	peer := conn.IP()
-	if conn.HasUnknownClient() || !s.addresses.IsTrustedProxy(peer) {
-		return s.addresses.ClientIP(peer, nil), false
-	}
-	return s.addresses.ClientIP(peer, header.PeekAll("X-Forwarded-For")), true
 }
 
 func (r *Route) upstreamPath(path string) string {
@@ -287,9 +285,9 @@ func (s *Snapshot) upstreams() []*proxy.Upstream {
 
 // LimitAddr returns the address under which the connections of a client are counted, see
 // [clientip.Resolver.LimitAddr].
-func (s *Snapshot) LimitAddr(ip netip.Addr) netip.Addr { return s.addresses.LimitAddr(ip) }
+func (s *Snapshot) LimitAddr(ip netip.Addr) netip.Addr { return s.Proxies.LimitAddr(ip) }
 
 // AcceptsProxyHeader reports whether a connection from this address may begin with a header of the PROXY protocol.
 func (s *Snapshot) AcceptsProxyHeader(peer netip.Addr) bool {
-	return s.Config.Server.ProxyProtocol && s.addresses.IsTrustedProxy(peer)
+	return s.Config.Server.ProxyProtocol && s.Proxies.IsTrustedProxy(peer)
 }

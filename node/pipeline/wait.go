@@ -10,28 +10,24 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/limiter"
+	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
 // waitForTurn waits until an admitted request can start. Meanwhile, the request does not count for max_in_flight of its route,
 // which protects the upstream.
-func (req *request) waitForTurn(ctx context.Context, turn *limiter.Turn, buckets []limiter.Bucket) error {
-	p, client := req.pipeline, req.snapshot.LimitAddr(req.client.ip)
+func (req *request) waitForTurn(turn *limiter.Turn, buckets []limiter.Bucket) error {
+	p, client := req.pipeline, req.snapshot.LimitAddr(req.Client.IP)
 	if !p.waiting.add(client, maxOpenPerClient(req.snapshot.Config.Server.MaxInFlight)) {
 		turn.Leave()
 		return req.snapshot.refusals.tooManyWaiting
 	}
 	defer p.waiting.remove(client)
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
+	defer req.conn.WatchClosely()()
 	req.inflight[1].release()
 	req.inflight[1] = nil
 
 	start := p.options.Now()
-	req.client.conn.AbortWhileWaiting(abortFunc(cancel), start)
-	err := turn.Wait(ctx)
-	if err == nil && req.client.conn.HasDisconnected() { // a client that tries again must not cause the same effect twice
-		err = context.Canceled
-	}
+	err := turn.Wait(req.context)
 	waited := p.options.Now().Sub(start)
 	req.outcome.waited += waited
 	if call := req.middleware; call != nil {
@@ -47,6 +43,31 @@ func (req *request) waitForTurn(ctx context.Context, turn *limiter.Turn, buckets
 		return fmt.Errorf("%w while the request waited for its turn", context.Canceled)
 	}
 	return req.acquireRouteInflight()
+}
+
+// maxReadAhead is more than the socket buffers of both sides hold, so it is all that a client can have sent before it left.
+const maxReadAhead = 16 << 20
+
+// checkConnectedAfterQueue returns an error if the client has given up while its request waited. It will probably try again,
+// which must not have the same effect twice.
+//
+// Over HTTP/1.1, the end of the connection arrives behind the body. So that is read first, as far as there is memory for it.
+func (req *request) checkConnectedAfterQueue() error {
+	if req.outcome.waited == 0 {
+		return nil
+	}
+	if err := req.prepareBody(); err != nil {
+		return err
+	}
+	if req.ctx.Request.IsBodyStream() && !req.body.noMinRate && !req.conn.IsHTTP2() {
+		if _, err := req.body.readAhead(maxReadAhead, req.reserveMemory); err != nil && !errors.Is(err, problem.Overloaded) {
+			return err
+		}
+	}
+	if req.conn.HasDisconnected() {
+		return fmt.Errorf("%w while the request waited for its turn", context.Canceled)
+	}
+	return nil
 }
 
 // waitingRequests counts the requests that wait for their turn. Each uses memory, and counts for max_in_flight of the node.

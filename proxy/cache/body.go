@@ -9,6 +9,8 @@ import (
 	"sync"
 
 	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/internal/header"
 )
 
 // body is a streamed body of the upstream. At first, the cache receives it at the speed of the upstream, and the first client reads what has
@@ -193,14 +195,7 @@ func (b *body) copyTrailers() {
 		return
 	}
 	b.hasTrailers = true
-	for _, name := range b.from.PeekTrailerKeys() {
-		if b.to.AddTrailerBytes(name) != nil {
-			continue // not allowed as a trailer
-		}
-		for _, value := range b.from.PeekAll(string(name)) {
-			b.to.AddBytesKV(name, value)
-		}
-	}
+	header.CopyTrailers(b.from, b.to)
 }
 
 // Close implements [io.Closer]. It is called by the first client, also if that does not read the body.

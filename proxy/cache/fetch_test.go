@@ -3,6 +3,7 @@ package cache_test
 import (
 	"context"
 	"errors"
+	"io"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/internal/panics"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
 )
 
@@ -383,4 +385,41 @@ func TestFailedRequestsRemoveNothing(t *testing.T) {
 			t.Errorf("the upstream is down, and another client got a %s (error %v), want the stale response", outcome, err)
 		}
 	})
+}
+
+type panicFetch struct{ send func() }
+
+func (f panicFetch) Fetch(cache.InterimSender) error { f.send(); return nil }
+func (panicFetch) Cancel()                           {}
+
+type panicReader struct{}
+
+func (panicReader) Read([]byte) (int, error) { panic("in the body") }
+
+// The fetch has a goroutine of its own, where a panic would end the process.
+func TestPanicInFetchIsAnError(t *testing.T) {
+	t.Parallel()
+	for _, isInBody := range []bool{false, true} {
+		c := cache.New(cache.Options{MaxBytes: 1 << 30, IsClientError: func(error) bool { return false }})
+		req := &cache.Request{HTTP: &fasthttp.Request{}, Path: "/", Policy: &cache.Policy{MaxBody: 1 << 20}, MaxWait: time.Minute}
+		req.NewFetcher = func(_ *fasthttp.Request, resp *fasthttp.Response) cache.Fetcher {
+			return panicFetch{func() {
+				if !isInBody {
+					panic("before the response")
+				}
+				resp.Header.Set("Cache-Control", "max-age=60")
+				resp.SetBodyStream(panicReader{}, 100_000)
+			}}
+		}
+		var resp fasthttp.Response
+		c.Lookup(req, &resp)
+		err := c.Fetch(t.Context(), req, &resp).Err
+		if err == nil {
+			_, err = io.ReadAll(resp.BodyStream())
+		}
+		if !errors.Is(err, panics.ErrPanic) {
+			t.Errorf("in the body %t: got %v, want a panic as an error", isInBody, err)
+		}
+		c.Close()
+	}
 }

@@ -13,6 +13,8 @@ import (
 
 	"github.com/valyala/fasthttp"
 	"golang.org/x/net/http2/hpack"
+
+	"github.com/go-api-gateway-pro/gateway/internal/header"
 )
 
 // ErrNotProcessed means that the server has not looked at the request. So it can be sent again, whatever its method is.
@@ -103,7 +105,7 @@ func (c *Client) AcceptsHeader(h *fasthttp.RequestHeader) bool {
 		return true
 	}
 	size := len(h.RequestURI()) + requestLineSize
-	for name, value := range h.All() {
+	for name, value := range header.Fields(h) {
 		size += len(name) + len(value) + fieldOverhead
 	}
 	return size <= int(limit)
@@ -405,11 +407,9 @@ func (c *conn) encodeRequest(req *fasthttp.Request, scheme string) []byte {
 	c.encodeField(":scheme", scheme)
 	c.encodeField(":authority", string(h.Host()))
 	c.encodeField(":path", string(h.RequestURI()))
-	for name, value := range h.All() {
-		switch field := lowerCase(name); {
-		case isConnectionField(field), field == "host", field == "te", field == "trailer", field == "expect", field == "content-length":
-		default:
-			c.encodeField(field, string(value))
+	for name, value := range header.Fields(h) {
+		if !header.ClassOf(name).Has(header.HopByHop | header.Framing) {
+			c.encodeField(lowerCase(name), string(value))
 		}
 	}
 	c.encodeField("te", "trailers")

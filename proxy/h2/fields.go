@@ -10,6 +10,7 @@ import (
 	"github.com/valyala/fasthttp"
 	"golang.org/x/net/http2/hpack"
 
+	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
 )
 
@@ -131,20 +132,14 @@ func (r *fieldReader) finish() bool {
 	r.header.SetHost(authority)
 	r.header.SetProtocol("HTTP/1.1")
 	if len(r.cookies) > 0 {
-		r.header.DisableSpecialHeader() // fasthttp would parse them, and drop some that are valid
-		r.header.AddBytesV(fasthttp.HeaderCookie, r.cookies)
-		r.header.EnableSpecialHeader()
+		header.Add(r.header, []byte(fasthttp.HeaderCookie), r.cookies)
 	}
 	return true
 }
 
 // isConnectionField reports whether a field describes a connection of HTTP/1.1.
 func isConnectionField(name string) bool {
-	switch name {
-	case "connection", "keep-alive", "proxy-connection", "transfer-encoding", "upgrade":
-		return true
-	}
-	return false
+	return header.ClassOf(name).Has(header.NotInHTTP2) && !header.MayBeAlias(name)
 }
 
 // isFieldName accepts names as HTTP/2 has them, in lower case.
@@ -222,11 +217,7 @@ func (c *conn) encodeField(name, value string) {
 
 // isNotIndexed reports whether a field stays out of the compression tables: it is a secret, or its value is new each time.
 func isNotIndexed(name string) bool {
-	switch name {
-	case "set-cookie", "cookie", "authorization", "x-api-key", "x-request-id", "traceparent", "ratelimit", "x-ratelimit-remaining":
-		return true
-	}
-	return false
+	return header.ClassOf(name).Has(header.Credential|header.Correlation) || name == "ratelimit" || name == "x-ratelimit-remaining"
 }
 
 func isTrailer(h *fasthttp.ResponseHeader, name []byte) bool {

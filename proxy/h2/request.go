@@ -2,6 +2,7 @@ package h2
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"io"
 	"net"
@@ -213,7 +214,7 @@ func (s *Stream) sendStream(resp *fasthttp.Response) error {
 			return s.sendTrailers(&resp.Header)
 		case err != nil:
 			code := internalError
-			if errors.Is(err, resetError{cancelled}) {
+			if errors.Is(err, resetError{cancelled}) || errors.Is(err, context.DeadlineExceeded) {
 				code = cancelled // after its deadline, a gRPC client reports this as DEADLINE_EXCEEDED
 			}
 			s.reset(code)

@@ -150,3 +150,10 @@ func lowerCase(path string) string {
 	}
 	return string(out)
 }
+
+// HasSecondReading reports whether some servers read a canonical path as another one, whatever the routes are: it has empty or dot
+// segments, escaped slashes, path parameters, or escapes that can be decoded twice.
+func HasSecondReading(path string) bool {
+	decoded := decodeEscapes(path)
+	return !IsPlainPath(path) || strings.Contains(decoded, ";") || decodeEscapes(decoded) != decoded
+}

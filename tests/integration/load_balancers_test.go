@@ -138,7 +138,7 @@ func (b *balancedNodes) request(c caller) (node string) {
 	}
 	req.Header.Set(c.header, c.value)
 	req.Header.Set("X-Forwarded-For", "203.0.113.9")
-	for _, name := range []string{"X-Forwarded-Host", "X-Forwarded-Port", "X-Forwarded-Prefix", "X-Original-Url", "X-Rewrite-Url", "X-Script-Name", "SCRIPT_NAME"} {
+	for _, name := range []string{"X-Forwarded-Host", "X-Forwarded-Port", "X-Forwarded-Prefix", "X-Forwarded-Ssl", "X-Original-Host", "X-Host", "X-Url-Scheme", "X-Original-Url", "X-Rewrite-Url", "X-Script-Name", "SCRIPT_NAME"} {
 		req.Header[name] = []string{"/forged"}
 	}
 	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(c.address)}}

@@ -1,0 +1,119 @@
+package header
+
+import (
+	"bytes"
+	"iter"
+
+	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
+)
+
+// Fields returns the fields of a request header without parsing its cookies, which come last and in one line. A name and
+// its value are only valid during their iteration.
+func Fields(h *fasthttp.RequestHeader) iter.Seq2[[]byte, []byte] {
+	return func(yield func(name, value []byte) bool) {
+		if len(h.PeekAll(fasthttp.HeaderCookie)) == 0 {
+			h.All()(yield)
+			return
+		}
+		scratch := fasthttp.AcquireRequest()
+		defer fasthttp.ReleaseRequest(scratch)
+		h.CopyTo(&scratch.Header)
+		scratch.Header.Del(fasthttp.HeaderCookie)
+		for name, value := range scratch.Header.All() {
+			if !yield(name, value) {
+				return
+			}
+		}
+		yield(cookieName, Cookies(h))
+	}
+}
+
+var cookieName = []byte(fasthttp.HeaderCookie) //nolint:gochecknoglobals // a constant
+
+// Cookies returns all cookies of a request as one line, as the client has written them. The caller must not change it.
+func Cookies(h *fasthttp.RequestHeader) []byte {
+	lines := h.PeekAll(fasthttp.HeaderCookie)
+	if len(lines) == 1 {
+		return lines[0]
+	}
+	return bytes.Join(lines, []byte("; "))
+}
+
+// Add adds a field to a request header. Cookies stay as they are written. [Fields] must not have been called for h before.
+func Add(h *fasthttp.RequestHeader, name, value []byte) {
+	if Same(name, fasthttp.HeaderCookie) {
+		h.DisableSpecialHeader()
+		defer h.EnableSpecialHeader()
+	}
+	h.AddBytesKV(name, value)
+}
+
+// Copy adds the fields of one request header to another, in their order. It leaves out those that frame the message, those
+// with an invalid name, and those for which skip returns true.
+func Copy(to, from *fasthttp.RequestHeader, skip func(name []byte, class Class) bool) {
+	for name, value := range Fields(from) {
+		if class := ClassOf(name); !class.Has(Framing) && httptoken.IsValid(name) && !skip(name, class) {
+			Add(to, name, value)
+		}
+	}
+}
+
+// Delete removes all fields of each name for which match returns true at least once. It calls match for every field.
+func Delete(h *fasthttp.RequestHeader, match func(name, value []byte, class Class) bool) {
+	var names []string
+	for name, value := range Fields(h) {
+		if match(name, value, ClassOf(name)) {
+			names = append(names, string(name))
+		}
+	}
+	for _, name := range names {
+		h.Del(name)
+	}
+}
+
+// AppendConnectionOptions appends the names in a Connection header that the receiver must remove (RFC 9110 section 7.6.1).
+// It leaves out those that are never forwarded anyway, and those that frame the message.
+func AppendConnectionOptions(names []string, connection []byte) []string {
+	for option := range bytes.SplitSeq(connection, []byte(",")) {
+		option = bytes.TrimSpace(option)
+		if len(option) > 0 && !Same(option, "close") && !ClassOf(option).Has(HopByHop|Framing) {
+			names = append(names, string(option))
+		}
+	}
+	return names
+}
+
+// CookieValue returns the value in a pair such as ` a="b"`, and whether the pair has this name. Names are case-sensitive
+// (RFC 6265bis section 5.4).
+func CookieValue(pair []byte, name string) (value []byte, ok bool) {
+	key, value, _ := bytes.Cut(pair, []byte("="))
+	if string(bytes.TrimSpace(key)) != name {
+		return nil, false
+	}
+	return bytes.Trim(bytes.TrimSpace(value), `"`), true
+}
+
+// WithoutCookie returns a line of cookies without those of one name.
+func WithoutCookie(line []byte, name string) []byte {
+	var kept [][]byte
+	for pair := range bytes.SplitSeq(line, []byte(";")) {
+		if _, ok := CookieValue(pair, name); !ok {
+			kept = append(kept, pair)
+		}
+	}
+	return bytes.TrimSpace(bytes.Join(kept, []byte(";")))
+}
+
+// CopyTrailers adds the trailer fields of one response to another one.
+func CopyTrailers(from, to *fasthttp.ResponseHeader) {
+	for _, key := range from.PeekTrailerKeys() {
+		if to.AddTrailerBytes(key) != nil {
+			continue // not allowed as a trailer
+		}
+		for _, value := range from.PeekAll(string(key)) {
+			to.AddBytesKV(key, value)
+		}
+	}
+}

@@ -1,0 +1,49 @@
+package header
+
+import (
+	"net/netip"
+	"strings"
+
+	"github.com/valyala/fasthttp"
+)
+
+// Forwarded is what the headers of the class [Forwarding] tell an application: who the client is, and which URL it has
+// used. Behind a trusted proxy, that can be another URL than the one of the request.
+type Forwarded struct {
+	IP    netip.Addr // of the client
+	Peer  netip.Addr // of the connection, which can be that of a proxy
+	Chain string     // X-Forwarded-For of a trusted proxy
+
+	Scheme string // http or https
+	Host   string // can have a port
+	Port   string
+	Prefix string // what proxies have removed from the beginning of the path; it does not end with a slash
+}
+
+// Set writes the headers. h must not have any of them yet. Those without a value are left out.
+func (f *Forwarded) Set(h *fasthttp.RequestHeader) {
+	set := func(name string, value []byte) {
+		if len(value) > 0 {
+			h.SetCanonical([]byte(name), value)
+		}
+	}
+	var stack [128]byte
+	chain := append(stack[:0], f.Chain...)
+	if len(chain) > 0 {
+		chain = append(chain, ", "...)
+	}
+	set("X-Forwarded-For", f.Peer.WithZone("").AppendTo(chain))
+	set("X-Forwarded-Proto", []byte(f.Scheme))
+	set("X-Forwarded-Host", []byte(f.Host))
+	set("X-Forwarded-Port", []byte(f.Port))
+	set("X-Forwarded-Prefix", []byte(f.Prefix))
+	set("X-Real-Ip", f.IP.AppendTo(stack[:0]))
+}
+
+// SplitHost splits the value of a Host header, such as example.com:8080 or [::1]. The port can be empty.
+func SplitHost(host string) (name, port string) {
+	if i := strings.LastIndexByte(host, ':'); i > strings.LastIndexByte(host, ']') {
+		return host[:i], host[i+1:]
+	}
+	return host, ""
+}

@@ -1,0 +1,199 @@
+// Package header has the one table of the header names that mean something to the gateway, and the functions that read and
+// copy request headers without damaging them.
+//
+// # Aliases
+//
+// Many servers read X_Real_IP as X-Real-IP, PHP also X.Real.IP, and lighttpd any name that differs only in characters other
+// than letters and digits. So [ClassOf] and [Same] ignore these differences, and the case.
+//
+// # Cookies
+//
+// Iterating over a request header makes fasthttp parse its cookies in place. That drops those it considers malformed, such
+// as JSON, and needs 80 bytes for each. Use [Fields] instead of All, and [Add] instead of Add.
+package header
+
+import (
+	"bytes"
+	"slices"
+)
+
+// Class is a set of properties of a header name.
+type Class uint16
+
+// The classes. A name can be in several.
+const (
+	// HopByHop headers describe one connection, and are not forwarded (RFC 9110 section 7.6.1).
+	HopByHop Class = 1 << iota
+	// Framing headers say where a message goes and where it ends. Only the HTTP library writes them.
+	Framing
+	// NotInHTTP2 headers make an HTTP/2 message malformed (RFC 9113 section 8.2.2).
+	NotInHTTP2
+	// Forwarding headers describe the client and its URL. The gateway writes them itself, see [Forwarded].
+	Forwarding
+	// URLOverride headers can make a framework see another scheme, host or path. Only trusted proxies may send them.
+	// The class has all X-Forwarded-* headers except X-Forwarded-For, because applications believe those too.
+	URLOverride
+	// MethodOverride headers can make a framework see another method.
+	MethodOverride
+	// CGIVariable names are written with an underscore. gunicorn reads them from headers in this spelling only.
+	CGIVariable
+	// Credential headers are the standard ones. [IsCredential] recognizes many more.
+	Credential
+	// Correlation headers identify one request or trace.
+	Correlation
+	// Freshness headers tell caches how long they may store a response.
+	Freshness
+)
+
+// Has reports whether c has at least one of the classes in other.
+func (c Class) Has(other Class) bool { return c&other != 0 }
+
+// table has the names in normalized form. After a change of the URL overrides, a test names the configurations of nginx and
+// HAProxy that must remove them.
+var table = map[string]Class{ //nolint:gochecknoglobals // a constant table
+	"connection":          HopByHop | NotInHTTP2,
+	"keep-alive":          HopByHop | NotInHTTP2,
+	"proxy-connection":    HopByHop | NotInHTTP2,
+	"upgrade":             HopByHop | NotInHTTP2,
+	"te":                  HopByHop,
+	"expect":              HopByHop,
+	"http2-settings":      HopByHop,
+	"proxy-authenticate":  HopByHop,
+	"proxy-authorization": HopByHop | Credential,
+
+	"host":              Framing,
+	"content-length":    Framing,
+	"trailer":           Framing,
+	"transfer-encoding": Framing | NotInHTTP2,
+
+	"forwarded":          Forwarding,
+	"x-forwarded-for":    Forwarding,
+	"x-real-ip":          Forwarding,
+	"x-forwarded-host":   Forwarding | URLOverride,
+	"x-forwarded-port":   Forwarding | URLOverride,
+	"x-forwarded-prefix": Forwarding | URLOverride,
+	"x-forwarded-proto":  Forwarding | URLOverride,
+
+	// The scheme.
+	"cf-visitor":                 URLOverride, // WordPress plugins
+	"cloudfront-forwarded-proto": URLOverride,
+	"front-end-https":            URLOverride, // Microsoft's proxies, CodeIgniter
+	"x-arr-ssl":                  URLOverride, // IIS
+	"x-forwarded-protocol":       URLOverride, // gunicorn
+	"x-forwarded-scheme":         URLOverride, // Rack
+	"x-forwarded-ssl":            URLOverride, // Rack, Spring
+	"x-scheme":                   URLOverride, // Tornado
+	"x-url-scheme":               URLOverride, // Echo, Fiber
+	// The host.
+	"x-forwarded-server":   URLOverride,
+	"x-host":               URLOverride,
+	"x-http-host-override": URLOverride,
+	"x-original-host":      URLOverride, // Azure Application Gateway
+	// The path, or its beginning.
+	"path-info":             URLOverride | CGIVariable,
+	"script-name":           URLOverride | CGIVariable,
+	"x-envoy-original-path": URLOverride,
+	"x-forwarded-path":      URLOverride,
+	"x-forwarded-uri":       URLOverride,
+	"x-ingress-path":        URLOverride, // Home Assistant
+	"x-invoke-path":         URLOverride, // Next.js
+	"x-matched-path":        URLOverride, // Next.js
+	"x-original-uri":        URLOverride,
+	"x-original-url":        URLOverride, // IIS, Symfony, Laminas
+	"x-rewrite-url":         URLOverride, // IIS, Symfony, Yii
+	"x-script-name":         URLOverride, // Flask, Radicale
+
+	"x-http-method":          MethodOverride,
+	"x-http-method-override": MethodOverride,
+	"x-method-override":      MethodOverride,
+
+	"authorization": Credential,
+	"cookie":        Credential,
+	"set-cookie":    Credential,
+	"x-api-key":     Credential,
+
+	"traceparent":  Correlation,
+	"tracestate":   Correlation,
+	"x-request-id": Correlation,
+
+	"cache-control":     Freshness,
+	"expires":           Freshness,
+	"surrogate-control": Freshness,
+	"x-accel-expires":   Freshness,
+}
+
+// credentialParts occur in names such as X-Auth, Private-Token, X-Remote-User and Ssl-Client-Subject-Dn.
+var credentialParts = []string{ //nolint:gochecknoglobals // a constant table
+	"auth", "cert", "cookie", "jwt", "key", "passw", "secret", "session", "signature", "ssl-client", "token", "-user", "user-id",
+}
+
+// ClassOf returns the classes of a name, or of the name that it is an alias of. Most names have none.
+func ClassOf[T string | []byte](name T) Class {
+	var stack [64]byte
+	normalized := AppendNormalized(stack[:0], name)
+	switch class := table[string(normalized)]; {
+	case class != 0:
+		return class
+	case bytes.HasPrefix(normalized, []byte("x-forwarded-")):
+		return URLOverride
+	case bytes.HasSuffix(normalized, []byte("-cache-control")): // for one CDN (RFC 9213)
+		return Freshness
+	}
+	return 0
+}
+
+// IsCredential reports whether a request header probably identifies a user, judging by the parts of its name.
+func IsCredential[T string | []byte](name T) bool {
+	var stack [64]byte
+	normalized := AppendNormalized(stack[:0], name)
+	if bytes.HasPrefix(normalized, []byte("sec-")) {
+		return false // browsers send Sec-Fetch-User with each click on a link
+	}
+	return slices.ContainsFunc(credentialParts, func(part string) bool { return bytes.Contains(normalized, []byte(part)) })
+}
+
+// MayBeAlias reports whether a name has characters other than letters, digits and hyphens.
+func MayBeAlias[T string | []byte](name T) bool {
+	for i := range len(name) {
+		if name[i] != '-' && normalize(name[i]) == '-' {
+			return true
+		}
+	}
+	return false
+}
+
+// Same reports whether a server can take two names for the same header.
+func Same[T string | []byte](a T, b string) bool {
+	if len(a) != len(b) {
+		return false
+	}
+	for i := range len(a) {
+		if normalize(a[i]) != normalize(b[i]) {
+			return false
+		}
+	}
+	return true
+}
+
+// IsOneOf reports whether a server can take a name for one in the list.
+func IsOneOf(name []byte, list []string) bool {
+	return slices.ContainsFunc(list, func(other string) bool { return Same(name, other) })
+}
+
+// AppendNormalized appends a name in lower case, with a hyphen for each character that is no letter or digit.
+func AppendNormalized[T string | []byte](b []byte, name T) []byte {
+	for i := range len(name) {
+		b = append(b, normalize(name[i]))
+	}
+	return b
+}
+
+func normalize(c byte) byte {
+	if lower := c | 0x20; 'a' <= lower && lower <= 'z' {
+		return lower
+	}
+	if '0' <= c && c <= '9' {
+		return c
+	}
+	return '-'
+}

@@ -1,0 +1,85 @@
+package header
+
+import (
+	"bufio"
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/valyala/fasthttp"
+)
+
+func TestClassOf(t *testing.T) {
+	t.Parallel()
+	for name, want := range map[string]Class{
+		"X-Real-IP": Forwarding, "x_real.ip": Forwarding, "X-Forwarded-Anything": URLOverride, "CDN-Cache-Control": Freshness,
+		"X-Real-IP2": 0, "Accept": 0, "": 0, strings.Repeat("x", 1000): 0,
+	} {
+		if got := ClassOf(name); got != want {
+			t.Errorf("%.20s: got %b, want %b", name, got, want)
+		}
+	}
+	for name, class := range table {
+		if ClassOf(name) != class || class.Has(Credential) && !IsCredential(name) {
+			t.Errorf("%s cannot be found, or is not recognized as a credential", name)
+		}
+	}
+}
+
+func TestIsCredential(t *testing.T) {
+	t.Parallel()
+	for name, want := range map[string]bool{
+		"X-Auth": true, "Private-Token": true, "X-Signature": true, "apikey": true, "REMOTE_USER": true,
+		"Sec-Fetch-User": false, "Sec-WebSocket-Key": false, "User-Agent": false,
+	} {
+		if got := IsCredential(name); got != want {
+			t.Errorf("%s: got %t, want %t", name, got, want)
+		}
+	}
+}
+
+func TestFieldsLeavesCookiesAsTheyAre(t *testing.T) {
+	t.Parallel()
+	var h, copied fasthttp.RequestHeader
+	if err := h.Read(bufio.NewReader(strings.NewReader("GET / HTTP/1.1\r\nHost: a\r\nCookie: a={\"b\":1}\r\nX: 1\r\nCookie: c\r\n\r\n"))); err != nil {
+		t.Fatal(err)
+	}
+	Copy(&copied, &h, func([]byte, Class) bool { return false })
+	for _, h := range []*fasthttp.RequestHeader{&h, &copied} {
+		if got := string(Cookies(h)); got != `a={"b":1}; c` || string(h.Peek("X")) != "1" {
+			t.Errorf("got %s", h)
+		}
+	}
+}
+
+// The gateway believes a trusted proxy, so ours must not pass on what a client has sent.
+func TestLoadBalancersRemoveURLOverrides(t *testing.T) {
+	t.Parallel()
+	read := func(path string) string {
+		text, err := os.ReadFile("../../" + path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return strings.ToLower(string(text))
+	}
+	for name, class := range table {
+		if !class.Has(URLOverride) {
+			continue
+		}
+		for _, file := range [][2]string{{"deploy/nginx/default.conf", "proxy"}, {"deploy/nginx/default.conf", "grpc"}, {"docs/production.md", "proxy"}} {
+			if line := file[1] + "_set_header " + name + " "; !strings.Contains(read(file[0]), line) {
+				t.Errorf("%s has no line %s", file[0], line)
+			}
+		}
+		for _, path := range []string{"deploy/machines/haproxy.cfg", "docs/production.md"} {
+			var patterns []string
+			for _, rule := range regexp.MustCompile(`del-header (\S+) -m reg`).FindAllStringSubmatch(read(path), -1) {
+				patterns = append(patterns, rule[1])
+			}
+			if len(patterns) == 0 || !regexp.MustCompile(strings.Join(patterns, "|")).MatchString(name) {
+				t.Errorf("HAProxy in %s does not remove %s", path, name)
+			}
+		}
+	}
+}

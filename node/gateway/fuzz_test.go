@@ -1,0 +1,119 @@
+package gateway_test
+
+import (
+	"bufio"
+	"cmp"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/url"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/gofiber/fiber/v3"
+
+	"github.com/go-api-gateway-pro/gateway/node/gateway"
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+)
+
+// FuzzOneReading checks that all parts agree on the method, the host and the path of every request that is accepted.
+//
+// The upstream reads a request as the most credulous framework would, and puts its reading into the response. That may come from the
+// cache. It must be what the middleware has just seen, what net/url finds in the client's target, and on the route that the router
+// has chosen.
+func FuzzOneReading(f *testing.F) {
+	for _, seed := range [][4]string{
+		{"GET", "/a/x?q", "h", "X-Other: 1"},
+		{"GET", "/a/x?r", "h", "X-Original-URL: /b"},
+		{"GET", "/a/x?q", "other", "X-Forwarded-Host: h"},
+		{"GET", "/%61/x#f", "H:80", "X_Original_Host: other"},
+		{"GET", "//a/a/x?://", "h", "Connection: Host"},
+		{"GET", "//a//other/data?x=://", "h", "SCRIPT_NAME: /a"},
+		{"GET", "http://other/a/x", "h", "X-Host: other"},
+		{"GET", "hTTp://h?x", "h", "X-Other: 1"},
+		{"delete", "/a/x", "h", "X-Other: 1"},
+		{"DELETE", "/a/x", "h", "X-Other: 1"},
+		{"GET", "/a/x?q", "h", "X-HTTP-Method-Override: delete"},
+		{"POST", "/a/x", "h", "X-Method-Override: PUT\r\nX-HTTP-Method: DELETE"},
+	} {
+		f.Add(seed[0], seed[1], seed[2], seed[3])
+	}
+	upstream := harness.StartUpstream(f)
+	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
+		host, target := r.Host, r.RequestURI
+		for name, values := range r.Header {
+			switch strings.NewReplacer("_", "-", ".", "-").Replace(strings.ToLower(name)) {
+			case "x-http-method-override", "x-http-method", "x-method-override":
+				w.Header().Add("Upstream-Overrides", strings.ToUpper(values[len(values)-1]))
+			case "x-forwarded-host", "x-original-host", "x-host":
+				if values[0] != r.Host {
+					host = values[0]
+				}
+			case "x-original-url", "x-rewrite-url", "script-name", "x-script-name", "x-forwarded-prefix":
+				target = values[0] + target
+			}
+		}
+		w.Header().Set("Cache-Control", "public, max-age=600")
+		w.Header().Set("Upstream-Saw", strings.Join([]string{r.Method, strings.ToLower(host), url.QueryEscape(target)}, " "))
+	})
+	show := func(c fiber.Ctx) error {
+		c.Set("Middleware-Saw", strings.Join([]string{c.Method(), c.Host(), url.QueryEscape(c.OriginalURL())}, " "))
+		c.Set("Middleware-Path", c.Path())
+		return c.Next()
+	}
+	route := func(name, keys string) string {
+		return `  - {upstream: "${UPSTREAM}", preserve_host: true, allow_ambiguous_path: true, cache: {}, middleware: [show], ` +
+			`response_headers: {set: {Route: ` + name + `}}, ` + keys + "}\n"
+	}
+	n := harness.StartWithMiddleware(f, "server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0, read_timeout_ms: 1000}\nadmin: {port: 0}\nlog: {access: \"off\"}\nroutes:\n"+
+		route("rest", `path: "/*"`)+route("delete", `path: "/a/*", methods: [DELETE]`)+route("other", `path: "/*", hosts: [other]`),
+		gateway.Middleware{"show": show}, "UPSTREAM="+upstream.URL)
+	routeOf := func(method, host, path string) string {
+		switch host, _, _ = strings.Cut(host, ":"); {
+		case strings.TrimSuffix(host, ".") == "other":
+			return "other"
+		case method == "DELETE" && strings.HasPrefix(path+"/", "/a/"):
+			return "delete"
+		}
+		return "rest"
+	}
+
+	f.Fuzz(func(t *testing.T, method, target, host, lines string) {
+		if strings.ContainsAny(method+target+host, " \t\r\n") || host == "" {
+			return // the request would have other parts than this test believes
+		}
+		conn, err := net.Dial("tcp", n.Addr)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		_ = conn.(*net.TCPConn).SetLinger(0) // saves local ports
+		_ = conn.SetDeadline(time.Now().Add(time.Minute))
+		fmt.Fprintf(conn, "%s %s HTTP/1.1\r\nHost: %s\r\n%s\r\n\r\n", method, target, host, lines)
+		resp, err := http.ReadResponse(bufio.NewReader(io.LimitReader(conn, 1<<20)), &http.Request{Method: "HEAD"})
+		if err != nil || resp.Header.Get("Upstream-Saw") == "" {
+			return // it was rejected
+		}
+		h, path := resp.Header, resp.Header.Get("Middleware-Path")
+		saw := h.Get("Upstream-Saw")
+		if method == "HEAD" {
+			saw = "HEAD" + saw[strings.Index(saw, " "):] // a stored response to GET answers it too
+		}
+		if saw != h.Get("Middleware-Saw") || !strings.HasPrefix(saw, method+" "+strings.ToLower(host)+" "+url.QueryEscape(path)) {
+			t.Errorf("the upstream saw %q, and the middleware %q with the path %q (%s)", saw, h.Get("Middleware-Saw"), path, h.Get("Cache-Status"))
+		}
+		withoutFragment, _, _ := strings.Cut(target, "#")
+		if sent, err := url.ParseRequestURI(withoutFragment); err == nil {
+			if decoded, _ := url.PathUnescape(path); decoded != cmp.Or(sent.Path, "/") {
+				t.Errorf("the client sent the path %q, and the others saw %q", sent.Path, decoded)
+			}
+		}
+		for _, method := range append(h.Values("Upstream-Overrides"), strings.ToUpper(method)) {
+			if want := routeOf(method, strings.ToLower(host), path); h.Get("Route") != want {
+				t.Errorf("the upstream can see %s %s %s, which belongs to the route %s, but the request took %s", method, host, path, want, h.Get("Route"))
+			}
+		}
+	})
+}
