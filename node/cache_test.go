@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
@@ -506,5 +507,24 @@ func TestCachePassesPreconditionsToTheUpstream(t *testing.T) {
 			}
 		}
 		n.Get("/file")
+	}
+}
+
+func TestLargestCachedBodyIsHonouredOrRejected(t *testing.T) {
+	t.Parallel()
+	const route = `routes: [{path: "/*", upstream: "${UPSTREAM}", cache: {max_body_bytes: 20000000}}]`
+	n, upstream := start(t, route, "cache_bytes: 640000000")
+	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Cache-Control", "max-age=600")
+		w.Header().Set("Content-Length", "20000000")
+		_, _ = w.Write(make([]byte, 20_000_000))
+	})
+	n.Get("/large")
+	if resp := n.Get("/large"); !isHit(resp) {
+		t.Errorf("got Cache-Status %q, want a hit", resp.Header.Get("Cache-Status"))
+	}
+	_, err := config.Parse([]byte(route), func(string) (string, bool) { return upstream.URL, true })
+	if want := "routes[0].cache.max_body_bytes: must be at most 8388608"; err == nil || !strings.Contains(err.Error(), want) {
+		t.Errorf("with the default cache_bytes: got %v, want %s", err, want)
 	}
 }

@@ -1,11 +1,13 @@
 package config
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
+	"github.com/go-api-gateway-pro/gateway/proxy/cache"
 )
 
 // Cache configures the cache of a route. The upstream decides with Cache-Control what is stored, and for how long.
@@ -13,21 +15,31 @@ type Cache struct {
 	// StaleIfErrorS is how long a response whose lifetime is over can replace an error of the upstream, unless that forbids it.
 	// It has no default, and does not apply to responses without a positive lifetime.
 	StaleIfErrorS int `yaml:"stale_if_error_s"`
-	MaxBodyBytes  int `yaml:"max_body_bytes"` // larger responses are not stored
+	MaxBodyBytes  int `yaml:"max_body_bytes"` // larger responses are not stored; 0: see [Cache.BodyLimit]
 	// Vary lists request headers that change the response, for upstreams that do not send Vary.
 	Vary []string `yaml:"vary"`
 }
 
 const maxStaleS = 365 * 24 * 60 * 60
 
-// SetDefaults sets the defaults of a new section.
-func (c *Cache) SetDefaults() { c.MaxBodyBytes = 4 << 20 }
+// BodyLimit returns the size of the largest body that is stored, in bytes. By default it is 4 MiB, or what fits into a smaller cache.
+func (c *Cache) BodyLimit(cacheBytes int) int {
+	return cmp.Or(c.MaxBodyBytes, min(4<<20, cache.MaxBody(cacheBytes)))
+}
+
+// validateSize returns an error if the cache of the node is too small for max_body_bytes.
+func (c *Cache) validateSize(cacheBytes int) error {
+	if most := cache.MaxBody(cacheBytes); c != nil && cacheBytes > 0 && c.MaxBodyBytes > most {
+		return fmt.Errorf("cache.max_body_bytes: must be at most %d, which is 1/32 of server.cache_bytes, got %d", most, c.MaxBodyBytes)
+	}
+	return nil
+}
 
 // Validate returns all errors of the section.
 func (c *Cache) Validate() error {
 	errs := []error{
 		check.Between("stale_if_error_s", c.StaleIfErrorS, 0, maxStaleS),
-		check.Between("max_body_bytes", c.MaxBodyBytes, 1, 1<<30),
+		check.Between("max_body_bytes", c.MaxBodyBytes, 0, 1<<30),
 	}
 	for i, name := range c.Vary {
 		if !httptoken.IsValid(name) {

@@ -58,6 +58,7 @@ func (c *Config) validateTogether() error {
 	allowed := c.JWT.Names()
 	errs = append(errs, c.validateACME())
 	for i, r := range c.Routes {
+		errs = append(errs, check.Section(fmt.Sprintf("routes[%d]", i), r.Cache.validateSize(c.Server.CacheBytes)))
 		for j, name := range r.Issuers {
 			errs = append(errs, check.OneOf(fmt.Sprintf("routes[%d].issuers[%d]", i, j), name, allowed...))
 		}

@@ -167,7 +167,7 @@ func (p *Pipeline) compileRoute(s *Snapshot, c *config.Route, id string) (*Route
 		r.cors = newCORS(*c.CORS)
 	}
 	if c.Cache != nil && r.upstream != nil && p.options.Cache != nil {
-		r.cache, r.cacheID, r.cacheCounters = newCachePolicy(r.Label, c.Cache), newCacheID(id, c), p.cacheMetrics.route(r.Label)
+		r.cache, r.cacheID, r.cacheCounters = newCachePolicy(r.Label, c.Cache, s.Config.Server.CacheBytes), newCacheID(id, c), p.cacheMetrics.route(r.Label)
 	}
 	return r, nil
 }
