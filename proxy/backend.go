@@ -27,6 +27,10 @@ const (
 	// closes idle connections first, and no request is sent on a connection that the server is
 	// closing.
 	maxIdle = 4 * time.Second
+
+	// A success shows that a backend works for twice the time that it has taken, within these bounds.
+	minBusyTime = 250 * time.Millisecond
+	maxBusyTime = 30 * time.Second
 )
 
 // backend is one address of an upstream.
@@ -48,6 +52,7 @@ type backend struct {
 	unhealthy      atomic.Bool
 	checkStreak    int
 	healthyAgainAt atomic.Int64 // Unix time in nanoseconds; 0: it was never unhealthy
+	busyUntil      atomic.Int64 // Unix time in nanoseconds; see isSheddingLoad
 	wasConnected   atomic.Bool  // a connection has been opened
 	// lastResolved is when DNS last returned the address. It is guarded by pool.mu.
 	lastResolved time.Time
@@ -126,6 +131,21 @@ func (b *backend) dial(addr string, remaining time.Duration) (net.Conn, error) {
 		return nil, fmt.Errorf("%s does not support HTTP/2", addr)
 	}
 	return newConn(tlsConn, raw), nil
+}
+
+// isSheddingLoad reports whether a 503 only means that the backend is full: it is working on other requests of this node, and
+// has recently completed one. An open breaker would keep it idle.
+func (b *backend) isSheddingLoad(r attemptResult, now time.Time) bool {
+	others := b.conns.inUse.Load()
+	if r.connInUse {
+		others--
+	}
+	return r.status == fasthttp.StatusServiceUnavailable && others > 0 && now.UnixNano() < b.busyUntil.Load()
+}
+
+// noteSuccess is called when the backend has completed a request.
+func (b *backend) noteSuccess(now time.Time, took time.Duration) {
+	b.busyUntil.Store(now.Add(min(max(2*took, minBusyTime), maxBusyTime)).UnixNano())
 }
 
 // isInUse reports whether the address is still one of the upstream.

@@ -6,7 +6,9 @@ import (
 	"errors"
 	"net"
 	"strings"
+	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -190,4 +192,42 @@ func TestFailedReloadKeepsBreakers(t *testing.T) {
 	if got := metricValue(t, reg, "gateway_breaker_state", "https://10.0.0.1:443"); got != 3 {
 		t.Errorf("after the reload the gauge is %v", got)
 	}
+}
+
+// An upstream that protects itself with 503 still completes other requests. One that has stopped doing so is dead.
+func TestUpstreamThatShedsLoadIsNotDead(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		up := newMemoryBackend(func(_ int, head string) string {
+			if work, isWork := strings.CutPrefix(strings.Fields(head)[1], "/work/"); isWork {
+				took, _ := time.ParseDuration(work)
+				time.Sleep(took)
+				return "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"
+			}
+			return "HTTP/1.1 503 Busy\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"
+		})
+		backends := NewBackends(Options{Dial: up.dial})
+		defer end(backends)
+		u := backends.Upstream(configFor(up.url))
+		shed := func() {
+			for range 20 {
+				_, _ = u.Forward(t.Context(), newExchange(t, get("/")))
+				time.Sleep(time.Millisecond)
+			}
+		}
+		var inProgress sync.WaitGroup
+		inProgress.Go(func() { forward(t, u, newExchange(t, get("/work/1m"))) })
+		for _, took := range []time.Duration{10 * time.Millisecond, 5 * time.Second} {
+			forward(t, u, newExchange(t, get("/work/"+took.String())))
+			time.Sleep(took)
+			if shed(); u.IsOpen() {
+				t.Errorf("the breaker is open, although the upstream completes a request every %s", took)
+			}
+		}
+		time.Sleep(10 * time.Second)
+		if shed(); !u.IsOpen() {
+			t.Error("the breaker is closed, although the upstream completes no more requests")
+		}
+		inProgress.Wait()
+	})
 }

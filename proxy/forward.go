@@ -181,12 +181,17 @@ func (f *forwardCall) attempt(c *candidate, t breaker.Ticket) {
 		if f.last.outcome == timedOut && c.clients.successes.Load() > successes {
 			f.last.inconclusive = true // only this request takes long
 		}
+		now := f.backends.options.Now()
+		f.last.inconclusive = f.last.inconclusive || c.isSheddingLoad(f.last, now)
 		result := f.last.breakerResult()
+		if result == breaker.Success {
+			c.noteSuccess(now, time.Since(f.began))
+		}
 		if f.last.outcome != dialFailed { // which no client can cause
 			if result == breaker.Failure && f.result.Tries > 1 && c.upstream.isBackup {
 				result = breaker.Neutral // a client whose requests fail everywhere must not take the idle backup away from others
 			}
-			result = c.clients.add(f.ex.Client.LimitAddr, result, f.backends.options.Now())
+			result = c.clients.add(f.ex.Client.LimitAddr, result, now)
 		}
 		c.breaker.Done(t, result)
 	}()

@@ -330,14 +330,15 @@ func TestContextEndsBackoff(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
-		up := newMemoryBackend(func(int, string) string { cancel(); return status(503) })
+		time.AfterFunc(time.Second, cancel)
+		up := newMemoryBackend(always(status(503)))
 		b := NewBackends(Options{Dial: up.dial, Rand: func() float64 { return 0.9 }})
 		defer end(b)
 		u := b.Upstream(configFor(up.url, attempts(3), func(c *UpstreamConfig) { c.Retry.BackoffMS = 4000 }))
 		ex := newExchange(t, get("/"))
 		start := time.Now()
 		res, err := u.Forward(ctx, ex)
-		if took := time.Since(start); err != nil || res.Tries != 1 || ex.Response.StatusCode() != 503 || took != 0 {
+		if took := time.Since(start); !errors.Is(err, context.Canceled) || res.Tries != 1 || took != time.Second {
 			t.Errorf("got %+v, %v after %s", res, err, took)
 		}
 	})
