@@ -33,7 +33,9 @@ func (u *Upstream) rewrite(ex *Exchange) {
 		forwarded.Prefix += strings.TrimSuffix(removed, "/")
 	}
 	forwarded.Set(h)
-	setIfNotEmpty(h, "X-Request-Id", []byte(ex.RequestID))
+	if ex.RequestID != "" {
+		h.SetCanonical([]byte("X-Request-Id"), []byte(ex.RequestID))
+	}
 	for _, field := range ex.Headers {
 		if field.Value != "" {
 			h.Set(field.Name, field.Value)
@@ -138,12 +140,4 @@ func cleanResponse(r *fasthttp.Response) (hasAddress bool) {
 	h.ResetConnectionClose()
 	h.SetProtocol([]byte("HTTP/1.1"))
 	return hasAddress
-}
-
-// setIfNotEmpty sets a header. The name must be in fasthttp's normalized
-// form. Empty values are ignored.
-func setIfNotEmpty(h *fasthttp.RequestHeader, name string, value []byte) {
-	if len(value) > 0 {
-		h.SetCanonical([]byte(name), value)
-	}
 }

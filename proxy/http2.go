@@ -23,7 +23,11 @@ func (b *backend) roundTripHTTP2(ex *Exchange, deadline time.Time) attemptResult
 	b.pool.backends.clearResponse(ex.Response)
 	ex.Response.SkipBody = ex.outbound.Header.IsHead()
 	ex.translateGRPCWeb()
-	s, err := b.openStream(ex, deadline)
+	open := b.openStream
+	if hasConnectionAuth(&ex.outbound.Header) {
+		open = b.openOnlyStream
+	}
+	s, err := open(ex, deadline)
 	if errors.Is(err, ErrHeaderTooLarge) {
 		return attemptResult{outcome: requestTooLarge, err: err}
 	}

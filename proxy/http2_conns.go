@@ -111,9 +111,6 @@ func (s *http2Stream) Close() { s.conn.leave(s.client, !s.ClientStream.Close()) 
 
 // openStream sends a request on a connection that has room for it, or on a new one.
 func (b *backend) openStream(ex *Exchange, deadline time.Time) (*http2Stream, error) {
-	if hasConnectionAuth(&ex.outbound.Header) {
-		return b.openOnlyStream(ex, deadline)
-	}
 	client, isUpload := ex.Client.LimitAddr, ex.outbound.IsBodyStream()
 	for {
 		list := b.http2.Load()

@@ -10,14 +10,10 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 )
 
-// publicAddress is the address that the client used. The request can have another one if there are trusted proxies in front of the
-// gateway.
-type publicAddress struct{ host, path string }
-
 // addressTranslation replaces the address of the upstream in response headers by the public one. Otherwise, clients could not follow
 // redirects, and would not send cookies back.
 type addressTranslation struct {
-	public publicAddress
+	publicHost, clientPath string // that the client has used, in front of any trusted proxy
 	// scheme, host and path are the address of the request as the upstream knows it.
 	scheme, host, path string
 	// publicBase and base are the beginnings in which the paths differ, see differentBases.
@@ -37,9 +33,9 @@ func namesAddress(key []byte) bool {
 func (f *forwardCall) translateAddresses() {
 	request, response := &f.ex.outbound.Header, &f.ex.Response.Header
 	path, _, _ := bytes.Cut(request.RequestURI(), []byte("?"))
-	public := publicAddress{host: f.ex.Client.Host, path: f.ex.Client.Prefix + cmp.Or(f.ex.PublicPath, f.ex.Path)}
-	t := addressTranslation{public: public, scheme: f.scheme, host: string(request.Host()), path: string(path)}
-	t.publicBase, t.base = differentBases(t.public.path, t.path)
+	t := addressTranslation{scheme: f.scheme, host: string(request.Host()), path: string(path)}
+	t.publicHost, t.clientPath = f.ex.Client.Host, f.ex.Client.Prefix+cmp.Or(f.ex.PublicPath, f.ex.Path)
+	t.publicBase, t.base = differentBases(t.clientPath, t.path)
 	t.translateHeader(response, "Location", 0)
 	t.translateHeader(response, "Content-Location", 0)
 	t.translateHeader(response, "Refresh", 1+bytes.IndexByte(response.Peek("Refresh"), '=')) // such as 5; url=/login
@@ -98,7 +94,7 @@ func (t *addressTranslation) isOwn(scheme, host string) bool {
 }
 
 // knowsPublicHost reports whether the upstream received the public host, because of preserve_host.
-func (t *addressTranslation) knowsPublicHost() bool { return t.host == t.public.host }
+func (t *addressTranslation) knowsPublicHost() bool { return t.host == t.publicHost }
 
 func withoutDefaultPort(scheme, host string) string {
 	if scheme == "https" {
@@ -177,19 +173,16 @@ func (t *addressTranslation) publicCookie(cookie string) string {
 // isOwnDomain reports whether a domain is the upstream, and not one that the public host belongs to.
 func (t *addressTranslation) isOwnDomain(domain string) bool {
 	domain = "." + strings.ToLower(strings.TrimPrefix(domain, "."))
-	return domain == "."+strings.ToLower(withoutPort(t.host)) && !strings.HasSuffix("."+strings.ToLower(withoutPort(t.public.host)), domain)
-}
-
-func withoutPort(host string) string {
-	name, _ := header.SplitHost(host)
-	return name
+	own, _ := header.SplitHost(strings.ToLower(t.host))
+	public, _ := header.SplitHost(strings.ToLower(t.publicHost))
+	return domain == "."+own && !strings.HasSuffix("."+public, domain)
 }
 
 // cookiePath translates the path of a cookie, unless the client would send the cookie back anyway. So cookies for / stay valid for all
 // applications on the public host.
 func (t *addressTranslation) cookiePath(path string) string {
 	public := t.publicPath(path, true)
-	if !strings.HasPrefix(path, "/") || isBelow(t.public.path, path) || strings.Contains(public, ";") { // which would begin an attribute
+	if !strings.HasPrefix(path, "/") || isBelow(t.clientPath, path) || strings.Contains(public, ";") { // which would begin an attribute
 		return path
 	}
 	return public

@@ -31,9 +31,9 @@ func (f *forwardCall) startSpan(c *candidate) (span trace.Span) {
 // attempt.
 func setTrace(h *fasthttp.RequestHeader, ids trace.SpanContext) {
 	var buffer [traceparentLen]byte
-	setIfNotEmpty(h, "Traceparent", appendTraceparent(buffer[:0], ids))
+	h.SetCanonical([]byte("Traceparent"), appendTraceparent(buffer[:0], ids))
 	if ids.TraceState().Len() > 0 {
-		setIfNotEmpty(h, "Tracestate", []byte(ids.TraceState().String()))
+		h.Set("Tracestate", ids.TraceState().String())
 	}
 }
 

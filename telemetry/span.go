@@ -49,7 +49,7 @@ func (s Span) Context() context.Context {
 	return s.ctx
 }
 
-// SpanContext returns the trace and span IDs for the upstream.
+// SpanContext returns the trace and span IDs.
 func (s Span) SpanContext() trace.SpanContext { return s.ids }
 
 // WithoutRecording returns a span with the same IDs that is not exported.

@@ -85,7 +85,7 @@ func (t *Tracing) Propagated(s Span) trace.SpanContext {
 	if !t.Enabled() {
 		return trace.SpanContext{}
 	}
-	return s.ids
+	return s.SpanContext()
 }
 
 // Tracer creates child spans of a [Span] in the context. It is never nil.

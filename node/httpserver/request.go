@@ -67,7 +67,7 @@ func readRequest(ctx *fasthttp.RequestCtx, proxies *clientip.Resolver) (Request,
 	if err := validate(h); err != nil {
 		return unreadRequest(conn), err
 	}
-	r := Request{Method: MethodName(h.Method()), Host: string(h.Host()), HasProxyHeader: len(h.Peek("X-Forwarded-For")) > 0}
+	r := Request{Method: methodName(h.Method()), Host: string(h.Host()), HasProxyHeader: len(h.Peek("X-Forwarded-For")) > 0}
 	path, query, isValid := splitTarget(h)
 	if !isValid {
 		return unreadRequest(conn), errRequestLine
@@ -232,27 +232,12 @@ func (r *Request) cleanHeader(h *fasthttp.RequestHeader) error {
 // fasthttp accepts trailers that other servers read differently, and hides how they were written.
 func HasTrailers(h *fasthttp.RequestHeader) bool { return len(h.PeekTrailerKeys()) > 0 }
 
-// MethodName returns a method as a string. Common ones need no memory.
-func MethodName(method []byte) string {
-	switch string(method) {
-	case "GET":
-		return "GET"
-	case "POST":
-		return "POST"
-	case "PUT":
-		return "PUT"
-	case "DELETE":
-		return "DELETE"
-	case "PATCH":
-		return "PATCH"
-	case "HEAD":
-		return "HEAD"
-	case "OPTIONS":
-		return "OPTIONS"
-	case "TRACE":
-		return "TRACE"
-	case "CONNECT":
-		return "CONNECT"
+// methodName returns a method as a string. Common ones need no allocation.
+func methodName(method []byte) string {
+	for _, common := range [...]string{"GET", "POST", "PUT", "DELETE", "PATCH", "HEAD", "OPTIONS"} {
+		if string(method) == common {
+			return common
+		}
 	}
 	return string(method)
 }

@@ -66,23 +66,20 @@ func readCredentials(h *fasthttp.RequestHeader, cookie string) (auth.Credentials
 	return c, nil
 }
 
-// headersToRemove returns the names of headers that the upstream must not receive from the client. They include every header with an API key of the
+// headersToRemove appends the names of headers that the upstream must not receive from the client. They include every header with an API key of the
 // gateway, also on routes without authentication.
 //
 // An unknown X-API-Key may be meant for the upstream. It is only removed if the configuration has api_keys. So POST /keys cannot break such a route.
-func (req *request) headersToRemove(removesToken bool) []string {
+func (req *request) headersToRemove(names []string, removesToken bool) []string {
 	s := req.snapshot
-	removesToken = removesToken || req.hasBearerAPIKey()
-	hasKey := s.verifier.HasAPIKeys() && slices.ContainsFunc(req.ctx.Request.Header.PeekAll(auth.APIKeyHeader), s.verifier.IsAPIKey)
-	switch {
-	case hasKey && removesToken:
-		return s.secretHeaders
-	case hasKey:
-		return s.keyHeaders
-	case removesToken:
-		return s.tokenHeaders
+	names = append(names, s.identityHeaders...)
+	if len(s.Config.APIKeys) > 0 || s.verifier.HasAPIKeys() && slices.ContainsFunc(req.ctx.Request.Header.PeekAll(auth.APIKeyHeader), s.verifier.IsAPIKey) {
+		names = append(names, auth.APIKeyHeader)
 	}
-	return s.privateHeaders
+	if removesToken || req.hasBearerAPIKey() {
+		names = append(names, fasthttp.HeaderAuthorization)
+	}
+	return names
 }
 
 // hasBearerAPIKey reports whether the header Authorization contains an API key of the gateway.
@@ -102,19 +99,14 @@ func onlyValue(values [][]byte) ([]byte, error) {
 	return nil, problem.AmbiguousCredentials
 }
 
-// onlyCookie returns the value of a cookie that may be sent once, and nil if it is absent. Names are case-sensitive
-// (RFC 6265bis section 5.4).
+// onlyCookie returns the value of a cookie that may be sent once, and nil if it is absent.
 func onlyCookie(h *fasthttp.RequestHeader, name string) (only []byte, err error) {
 	found := false
-	for _, line := range h.PeekAll(fasthttp.HeaderCookie) {
-		for pair := range bytes.SplitSeq(line, []byte(";")) {
-			value, ok := header.CookieValue(pair, name)
-			if ok && found {
-				return nil, problem.AmbiguousCredentials
-			}
-			if ok {
-				only, found = value, true
-			}
+	for pair := range bytes.SplitSeq(header.Cookies(h), []byte(";")) {
+		if value, ok := header.CookieValue(pair, name); ok && found {
+			return nil, problem.AmbiguousCredentials
+		} else if ok {
+			only, found = value, true
 		}
 	}
 	return only, nil

@@ -46,7 +46,7 @@ func (req *request) startCosts() {
 // disconnect just before. So once such a body has begun, the call goes on without the client.
 func (req *request) forwardUntilCost() (err error) {
 	exchange := &req.exchange
-	exchange.Remove = slices.Concat(exchange.Remove, []string{"Accept-Encoding", "Range"}) // the body must be readable and whole
+	exchange.Remove = append(exchange.Remove, "Accept-Encoding", "Range") // the body must be readable and whole
 	ctx, cancel := req.detachedContext()
 	detach := context.AfterFunc(req.context, cancel)
 	req.outcome.upstream, err = req.route.upstream.Forward(withDeadlineOf(ctx, req.context), exchange)

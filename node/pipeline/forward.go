@@ -70,7 +70,7 @@ func (req *request) describe(ex *proxy.Exchange, request *fasthttp.Request, resp
 		GRPC:       req.grpc(),
 		RequestID:  req.id,
 		Trace:      req.pipeline.options.Tracing.Propagated(req.span),
-		Remove:     req.headersToRemove(removesToken),
+		Remove:     req.headersToRemove(ex.Remove[:0], removesToken),
 		Headers:    ex.Headers[:0],
 	}
 	if removesToken {

@@ -21,7 +21,7 @@ func (req *request) askAuthService() (denied bool, err error) {
 	}
 	remove := req.snapshot.identityHeaders
 	if req.hasBearerAPIKey() {
-		remove = req.headersToRemove(true)
+		remove = req.headersToRemove(nil, true)
 	}
 	question := forwardauth.Question{
 		Header: &req.ctx.Request.Header, Method: req.Method, URI: req.Path + req.Query, Client: req.proxyClient(),

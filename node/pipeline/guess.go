@@ -91,6 +91,3 @@ func (req *request) chargeGuess(cause error, status int) (isCounted bool, err er
 	}
 	return isCounted, nil
 }
-
-// hasClientLeft reports whether the request has failed because its client disconnected.
-func (req *request) hasClientLeft() bool { return errors.Is(req.outcome.err, context.Canceled) }

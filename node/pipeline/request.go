@@ -153,13 +153,13 @@ func (req *request) release() {
 		req.middleware.release()
 	}
 	req.releaseMemory()
-	headers, reserved, buffered := req.exchange.Headers, req.reserved.list, req.body.buffered
+	headers, remove, reserved, buffered := req.exchange.Headers, req.exchange.Remove, req.reserved.list, req.body.buffered
 	if req.middleware != nil || cap(buffered) > maxReplayableBody {
 		buffered = nil // a handler may still have it, or it is too large to keep
 	}
 	clear(headers)
 	clear(reserved)
-	*req = request{exchange: proxy.Exchange{Headers: headers[:0]}, reserved: reservations{list: reserved[:0]}, body: requestBody{buffered: buffered[:0]}}
+	*req = request{exchange: proxy.Exchange{Headers: headers[:0], Remove: remove[:0]}, reserved: reservations{list: reserved[:0]}, body: requestBody{buffered: buffered[:0]}}
 	requestPool.Put(req)
 }
 

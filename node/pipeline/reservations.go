@@ -2,6 +2,7 @@ package pipeline
 
 import (
 	"context"
+	"errors"
 	"strconv"
 	"strings"
 	"time"
@@ -53,7 +54,7 @@ func (req *request) settleLogin() {
 		case r.Limit.Kind == limiter.Concurrency:
 			r.Commit()
 		// A disconnect counts as a failure. Otherwise an attacker could infer it from the delay, and leave before being charged.
-		case !req.wasGuess(req.outcome.err) || !isListed && !req.hasClientLeft():
+		case !req.wasGuess(req.outcome.err) || !isListed && !errors.Is(req.outcome.err, context.Canceled):
 			r.CommitCost(0, true)
 		default:
 			r.CommitCost(1, true)

@@ -41,10 +41,6 @@ type Snapshot struct {
 	planClaim   int      // index of that one
 
 	identityHeaders []string // the gateway sets these, so clients may not
-	privateHeaders  []string // identityHeaders, and X-API-Key if the configuration has keys
-	tokenHeaders    []string // privateHeaders and Authorization
-	keyHeaders      []string // identityHeaders and X-API-Key
-	secretHeaders   []string // keyHeaders and Authorization
 
 	refusals *serverRefusals
 	cors     *cors
@@ -103,7 +99,7 @@ func (p *Pipeline) Compile(cfg *config.Config) (*Snapshot, error) {
 	}
 	s := &Snapshot{Config: cfg, router: routes, lenient: router.NewLenient(cfg.Matches()), Proxies: addresses, cors: newCORS(cfg.CORS), limitClaims: cfg.LimitClaims()}
 	s.refusals = newServerRefusals(&cfg.Server)
-	s.compileRemovedHeaders()
+	s.identityHeaders = cfg.IdentityHeaders()
 	access, err := p.compileAccess(s)
 	if err != nil {
 		return nil, err
@@ -131,18 +127,6 @@ func (p *Pipeline) Compile(cfg *config.Config) (*Snapshot, error) {
 	s.Limits = limits.all
 	s.openapi = sync.OnceValues(func() ([]byte, error) { return openapi.Document(cfg, p.options.Version) })
 	return s, nil
-}
-
-// compileRemovedHeaders lists the headers that are removed from the requests of clients.
-func (s *Snapshot) compileRemovedHeaders() {
-	s.identityHeaders = s.Config.IdentityHeaders()
-	s.keyHeaders = append(slices.Clone(s.identityHeaders), auth.APIKeyHeader)
-	s.secretHeaders = append(slices.Clone(s.keyHeaders), fasthttp.HeaderAuthorization)
-	s.privateHeaders = s.identityHeaders
-	if len(s.Config.APIKeys) > 0 {
-		s.privateHeaders = s.keyHeaders
-	}
-	s.tokenHeaders = append(slices.Clone(s.privateHeaders), fasthttp.HeaderAuthorization)
 }
 
 func (p *Pipeline) compileRoute(s *Snapshot, c *config.Route, id string) (*Route, error) {
