@@ -89,7 +89,6 @@ services:
     cpus: ${GATEWAY_CPUS:-1.0}  # for each gateway
     stop_grace_period: 140s # longer than server.drain_timeout_ms
     environment:
-      GOMEMLIMIT: 460MiB  # 90 % of mem_limit
       GATEWAY_ENV: ${GATEWAY_ENV:-development}
       ADMIN_HOST: 0.0.0.0
       ADMIN_TOKEN: ${ADMIN_TOKEN:-open-the-cluster-page}

@@ -12,18 +12,19 @@ ENV CGO_ENABLED=0 GOOS=$TARGETOS GOARCH=$TARGETARCH GOFLAGS="-trimpath -buildvcs
 # Compiling the dependencies takes most of the time. They have their own layer, which is rebuilt only when go.mod or the
 # profile changes. A package that is missing here is compiled below. The list must reach every module, so that a
 # rebuild needs no network (TestDockerfileDownloadsAllModulesFirst).
-COPY go.mod go.sum cmd/gateway/default.pgo cmd/gateway/gcflags.txt ./
-RUN go build -tags nethttpomithttp2 $(cat gcflags.txt) \
+COPY go.mod go.sum cmd/gateway/default.pgo ./
+RUN go build -tags nethttpomithttp2 \
         github.com/MicahParks/jwkset github.com/fsnotify/fsnotify github.com/go-redis/redis_rate/v10 \
         github.com/gofiber/fiber/v3 golang.org/x/crypto/acme github.com/hashicorp/memberlist github.com/prometheus/client_golang/prometheus/collectors \
         github.com/prometheus/common/expfmt github.com/rs/zerolog github.com/swaggest/swgui/v5/static \
         go.opentelemetry.io/otel/sdk/trace go.opentelemetry.io/proto/slim/otlp/collector/trace/v1 \
-        github.com/dunglas/httpsfv github.com/golang-jwt/jwt/v5 github.com/pires/go-proxyproto go.yaml.in/yaml/v3
+        github.com/dunglas/httpsfv github.com/golang-jwt/jwt/v5 github.com/pires/go-proxyproto go.yaml.in/yaml/v3 \
+        github.com/KimMachineGun/automemlimit/memlimit
 
 COPY . .
 ARG VERSION=dev COMMIT=
-# The gateway has its own HTTP/2, so that of net/http is left out. -funcalign and gcflags.txt make the binary smaller.
-RUN go build -tags nethttpomithttp2 $(cat gcflags.txt) -ldflags "-s -w -funcalign 1 -X github.com/go-api-gateway-pro/gateway/node/gateway.version=$VERSION -X github.com/go-api-gateway-pro/gateway/node/gateway.commit=$COMMIT" -o /out/ ./cmd/gateway && \
+# The gateway has its own HTTP/2, so that of net/http is left out.
+RUN go build -tags nethttpomithttp2 -ldflags "-s -w -X github.com/go-api-gateway-pro/gateway/node/gateway.version=$VERSION -X github.com/go-api-gateway-pro/gateway/node/gateway.commit=$COMMIT" -o /out/ ./cmd/gateway && \
     go build -ldflags "-s -w" -o /out/ ./cmd/echo
 
 FROM scratch AS echo

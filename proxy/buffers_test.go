@@ -6,7 +6,6 @@ import (
 	"bufio"
 	"context"
 	"fmt"
-	"io"
 	"net"
 	"runtime"
 	"strings"
@@ -15,35 +14,6 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
-
-func TestBodyWithLengthReleasesItsBuffer(t *testing.T) {
-	t.Parallel()
-	text := strings.Repeat("0123456789", maxBufferedBody/5)
-	f := func(name, response string, wantBuffer bool) {
-		t.Helper()
-		upstream := startTestServer(t, always("HTTP/1.1 200 OK\r\n"+response))
-		u := newTestBackends(t, Options{}).Upstream(configFor(upstream.url))
-		for range 2 {
-			ex := newExchange(t, get("/"))
-			forward(t, u, ex)
-			body := ex.Response.BodyStream().(*responseBody)
-			if got, err := io.ReadAll(body); err != nil || string(got) != text {
-				t.Errorf("%s: got %d bytes and %v, want the text", name, len(got), err)
-			}
-			if size := body.source.(*http1Body).reader.Size(); size >= bufferSize != wantBuffer {
-				t.Errorf("%s: the buffer has %d bytes", name, size)
-			}
-			_ = ex.Response.CloseBodyStream()
-		}
-		if upstream.connections() != 1 {
-			t.Errorf("%s: %d connections, want 1", name, upstream.connections())
-		}
-	}
-	withLength := fmt.Sprintf("Content-Length: %d\r\n\r\n%s", len(text), text)
-	f("with a length", withLength, false)
-	f("after a large header", "X-Large: "+strings.Repeat("x", 2*bufferSize)+"\r\n"+withLength, false)
-	f("chunked", fmt.Sprintf("Transfer-Encoding: chunked\r\n\r\n%x\r\n%s\r\n0\r\n\r\n", len(text), text), true)
-}
 
 // An event stream keeps its buffer for hours. It must not get the large one that another upstream has needed for a header.
 func TestStreamsDoNotGetLargeBuffers(t *testing.T) {
@@ -69,7 +39,7 @@ func TestStreamsDoNotGetLargeBuffers(t *testing.T) {
 		}
 	}
 	f(1)
-	f(2 * maxBufferedBody) // it releases the buffer early
+	f(2 * maxBufferedBody) // streamed
 }
 
 // liveHeap returns the bytes that are in use, without those in pools.

@@ -90,7 +90,7 @@ func TestDockerfileDownloadsAllModulesFirst(t *testing.T) {
 		}
 		return slices.Compact(slices.Sorted(strings.FieldsSeq(string(out))))
 	}
-	_, layer, _ := strings.Cut(read(t, "deploy/Dockerfile"), "$(cat gcflags.txt)")
+	_, layer, _ := strings.Cut(read(t, "deploy/Dockerfile"), "-tags nethttpomithttp2")
 	layer, _, _ = strings.Cut(layer, "\n\n")
 	downloaded := modules(strings.Fields(strings.ReplaceAll(layer, `\`, ""))...)
 	for _, needed := range modules("./cmd/gateway", "./cmd/echo") {

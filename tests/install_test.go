@@ -109,7 +109,7 @@ func TestInstallWithGo(t *testing.T) {
 	writeModuleProxy(t, filepath.Join(dir, "proxy"), "v"+version)
 	env := strings.Fields(mustShell(t, "..", "go env GOMODCACHE GOPROXY"))
 	// With the flags of `make build`, all libraries are compiled already. The rest compiles faster without optimization.
-	flags := "-modcacherw -trimpath -tags=nethttpomithttp2 -ldflags=-w '-gcflags=" + module + "/...=-N -l' " + read(t, "cmd/gateway/gcflags.txt")
+	flags := "-modcacherw -trimpath -tags=nethttpomithttp2 -ldflags=-w '-gcflags=" + module + "/...=-N -l'"
 	// The module cache is a new one, so that this tree never stands for a real release on the machine.
 	mustShell(t, dir, installLine(t, "With Go"), "GOBIN="+dir, "GOMODCACHE="+filepath.Join(dir, "modules"), "GOFLAGS="+flags, "CGO_ENABLED=0",
 		"GOPROXY=file://"+dir+"/proxy,file://"+env[0]+"/cache/download,"+env[1], "GOSUMDB=off", "GONOPROXY=none")

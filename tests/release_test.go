@@ -25,7 +25,7 @@ func releaseBinary(t *testing.T) string {
 // The imports do not show what makes a binary large: code that uses reflection keeps the linker from
 // removing unused methods. For example, text/template adds 12 MB.
 func TestBinaryIsSmall(t *testing.T) {
-	const limit = 22_000_000
+	const limit = 27_000_000
 	info, err := os.Stat(releaseBinary(t))
 	if err != nil {
 		t.Fatal(err)

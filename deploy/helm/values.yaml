@@ -33,7 +33,6 @@ service:
 resources:
   requests: {cpu: 500m, memory: 256Mi}
   limits: {cpu: "2", memory: 512Mi}
-memoryTarget: 460MiB               # GOMEMLIMIT: 90 % of the memory limit
 
 # More files for the gateway, such as certificates: a list as in a Pod.
 volumes: []

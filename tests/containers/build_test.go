@@ -36,7 +36,7 @@ var prepareBuild = sync.OnceValue(func() error {
 	const script = `mkdir -p "$0/etc/ssl/certs" "$0/deploy" && touch "$0/etc/ssl/certs/ca-certificates.crt" &&
 		cp ../../config.yaml "$0" && printf %s "$1" >"$0/deploy/Dockerfile" &&
 		(cd ../.. && export CGO_ENABLED=0 GOOS=linux &&
-			go build -pgo=off -tags nethttpomithttp2 $(cat cmd/gateway/gcflags.txt) -ldflags '-s -w -funcalign 1' -o bin/tests/out/ ./cmd/gateway &&
+			go build -pgo=off -tags nethttpomithttp2 -ldflags '-s -w' -o bin/tests/out/ ./cmd/gateway &&
 			go build -pgo=off -ldflags '-s -w' -o bin/tests/out/ ./cmd/echo) &&
 		cp -R ../../bin/tests/out "$0" && chmod -R a+rX "$0"`
 	if out, err := exec.Command("sh", "-c", script, buildContext(), "FROM scratch AS echo\nLABEL "+testLabel+"="+stages).CombinedOutput(); err != nil {

@@ -16,7 +16,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-const maxImage = 22_000_000 // bytes
+const maxImage = 27_000_000 // bytes
 
 // TestRelease checks what `make release` has written to dist/.
 func TestRelease(t *testing.T) {

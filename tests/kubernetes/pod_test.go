@@ -9,7 +9,6 @@ import (
 	"testing"
 
 	corev1 "k8s.io/api/core/v1"
-	"k8s.io/apimachinery/pkg/api/resource"
 )
 
 // The pod has only the rights that it needs.
@@ -38,18 +37,13 @@ func TestPodHasMinimalRights(t *testing.T) {
 	})
 }
 
-// The garbage collector runs more often before the kernel would kill the container.
-func TestGoMemoryLimitIsBelowContainerLimit(t *testing.T) {
+// The gateway derives the memory limit of its garbage collector from that of the container.
+func TestPodHasResourceLimits(t *testing.T) {
 	t.Parallel()
 	allBuilds(t, func(t *testing.T, o *objects) {
 		_, c := o.pod(t)
-		told, err := resource.ParseQuantity(strings.TrimSuffix(environment(c)["GOMEMLIMIT"], "B"))
-		if err != nil {
-			t.Fatalf("GOMEMLIMIT %q: %v", environment(c)["GOMEMLIMIT"], err)
-		}
-		limit := c.Resources.Limits.Memory().Value()
-		if told.Value() < limit*80/100 || told.Value() > limit*95/100 {
-			t.Errorf("GOMEMLIMIT is %d of %d bytes, want from 80 to 95 %%", told.Value(), limit)
+		if c.Resources.Limits.Memory().IsZero() {
+			t.Error("want a limit of memory")
 		}
 		if c.Resources.Requests.Cpu().IsZero() || c.Resources.Requests.Memory().IsZero() || c.Resources.Limits.Cpu().IsZero() {
 			t.Error("want requests of CPU and memory and a limit of CPU")

@@ -56,7 +56,6 @@ spec:
             - {name: gossip, containerPort: 7946}
           env:
             - {name: GATEWAY_ENV, value: production}
-            - {name: GOMEMLIMIT, value: {{ .Values.memoryTarget }}}
             - {name: REDIS_ADDR, value: "{{ if .Values.redis.enabled }}{{ .Release.Name }}-redis:6379{{ else }}{{ .Values.redis.address }}{{ end }}"}
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}

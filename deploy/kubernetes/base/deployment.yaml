@@ -46,7 +46,6 @@ spec:
             - {name: gossip, containerPort: 7946}
           env:
             - {name: GATEWAY_ENV, value: production}
-            - {name: GOMEMLIMIT, value: 460MiB}  # 90 % of the memory limit
             - {name: REDIS_ADDR, value: "redis:6379"}
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}

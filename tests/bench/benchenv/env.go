@@ -145,12 +145,7 @@ func (e *Env) build(module, pkg, binary string) {
 	if pkg == "./cmd/echo" {
 		tags = ""
 	}
-	gcflags, err := os.ReadFile("cmd/gateway/gcflags.txt")
-	if err != nil {
-		e.tb.Fatal(err)
-	}
-	args := []string{"build", "-C", module, "-tags", tags, "-pgo", "cmd/gateway/default.pgo", "-trimpath", "-ldflags", "-s -w -funcalign 1"}
-	e.Go(append(append(args, strings.Fields(string(gcflags))...), "-o", binary, pkg)...)
+	e.Go("build", "-C", module, "-tags", tags, "-pgo", "cmd/gateway/default.pgo", "-trimpath", "-ldflags", "-s -w", "-o", binary, pkg)
 }
 
 // Go runs the go command on all cores, and returns its output.

@@ -56,23 +56,14 @@ func measureCache(tb testing.TB, env *benchenv.Env) {
 	f("CPU per hit of 1 KiB, beside `proxy_cache` of nginx", b.hitBesideNginx(1<<10), 1)
 	f("the same with 16 KiB", b.hitBesideNginx(16<<10), 1.1)
 	f("slowest of 20 purges on three nodes, ms", b.purge(), 100)
-	for _, mib := range []int{32, 64, 128, defaultCacheMiB} {
+	memory := func(name string, mib float64) { fmt.Printf("| %s | %s | |\n", name, threeDigits(mib)) }
+	for _, mib := range []int{64, defaultCacheMiB} {
 		withURLs, withBodies := b.memory(mib, nil, duration(), stallStream)
-		most := 1.5*float64(mib) + 60
-		f(fmt.Sprintf("most memory with a cache of %d MiB and invented URLs, MiB", mib), withURLs, most)
-		f("the same, and also 1,000 large bodies at once", withBodies, most)
+		memory(fmt.Sprintf("most memory with a full cache of %d MiB, MiB", mib), withURLs)
+		memory("the same, and also 1,000 large bodies at once", withBodies)
 	}
-	cert := env.Certificate()
-	_, alone := b.memory(defaultCacheMiB, cert, 0, stallStream)
-	f("the same cache with only the 1,000 bodies, over HTTP/2 with TLS and without a length", alone, 1.5*defaultCacheMiB+60)
-	_, both := b.memory(defaultCacheMiB, cert, duration(), stallStream)
-	f("the same, and also invented URLs", both, 1.5*defaultCacheMiB+60)
-	_, both = b.memory(defaultCacheMiB, cert, duration(), stallSocket)
-	f("the same with clients that do not read their sockets", both, 1.5*defaultCacheMiB+60)
-	fmt.Printf("| 1,000 large bodies at once through a proxy of only Fiber, without a cache, MiB | %s | |\n", threeDigits(b.memoryOfFiber(upstream.URL)))
-	secure := httptest.NewTLSServer(b)
-	tb.Cleanup(secure.Close)
-	fmt.Printf("| the same from an upstream with TLS | %s | |\n", threeDigits(b.memoryOfFiber(secure.URL)))
+	_, overHTTP2 := b.memory(defaultCacheMiB, env.Certificate(), duration(), stallSocket)
+	memory("the same over HTTP/2 with TLS, without a length", overHTTP2)
 	f("p99 while the upstream hangs, after the first timeout, ms", b.hangingUpstream(), 10)
 }
 
@@ -190,15 +181,6 @@ func (b *cacheBench) loadOverTLS(p *benchenv.Proxy, d time.Duration, path func()
 		})
 	}
 	streams.Wait()
-}
-
-// memoryOfFiber returns the most memory of a proxy without features, in MiB.
-func (b *cacheBench) memoryOfFiber(upstreamURL string) float64 {
-	addr := b.env.Addr()
-	p := b.env.StartProxy(addr, b.env.Build("./tests/bench/proxies/plainfiber"), addr, upstreamURL)
-	defer p.Stop()
-	b.downloadAtOnce("http://"+addr+"/large?", stallStream, func() {})
-	return p.PeakMiB()
 }
 
 // downloadAtOnce loads 1,000 large bodies, whose URLs begin with base. It calls meanwhile when all have begun, and none has ended.

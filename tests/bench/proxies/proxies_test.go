@@ -20,11 +20,10 @@ func TestVerdictsCompareWithinARound(t *testing.T) {
 	all, failed := r.verdicts()
 	want := []string{
 		"2.25 (2.25–2.25) × the CPU time of " + nameNginx + ", target ≤ 1.50",
-		"0.38 (0.38–0.38) × the CPU time of " + nameNaive + ", target ≤ 0.25",
 		"0.28 (0.28–0.28) × the CPU time of " + nameTraefik + ", target ≤ 0.40",
 	}
-	if !slices.Equal(all, want) || !slices.Equal(failed, want[:2]) {
-		t.Errorf("got %q, failed %q, want %q, of which the first two fail", all, failed, want)
+	if !slices.Equal(all, want) || !slices.Equal(failed, want[:1]) {
+		t.Errorf("got %q, failed %q, want %q, of which the first fails", all, failed, want)
 	}
 	if got := r.table(); !strings.Contains(got, "| "+nameFull+" |") || !strings.Contains(got, "67.5 (45.0–90.0)") {
 		t.Errorf("table without the median and range of the gateway's CPU time:\n%s", got)

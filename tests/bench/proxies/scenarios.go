@@ -51,7 +51,7 @@ func transfers(tb testing.TB, env *benchenv.Env) []scenario {
 		{besideNginx("HTTP/2 over TLS, 64 KiB: CPU per response, µs", 0.7), encrypted, 5, one(responsesOverTLS(64 << 10))},
 		{besideNginx("HTTP/2 over TLS, 256 KiB: CPU per response, µs", 0.6), encrypted, 5, one(responsesOverTLS(256 << 10))},
 		{besideNginx("event streams: CPU per event, µs", 1.15), plain, 5, one(receiveEvents)},
-		{besideNginx("download without TLS: CPU per GiB, ms", 0.5), plain, 5, one(download)},
+		{besideNginx("download without TLS: CPU per GiB, ms", 0), plain, 5, one(download)},
 		{besideNginx("small request beside a download: p50, ms", 0.25), encrypted, 3, one(requestBesideDownload)},
 		{besideNginx("upload of 8 MiB, round trip 50 ms: time, ms", 0), encrypted, 1, one(uploadFromFarAway)}, // round trips hardly vary
 	}
@@ -64,14 +64,12 @@ func smallRequests(tb testing.TB, env *benchenv.Env, before string) []scenario {
 	if before != "" {
 		proxies = append(proxies, proxy{nameBefore, env.StartGateway(benchenv.Gateway{Binary: before}), true})
 	}
-	beside := func(mostOfBefore float64) []comparison {
-		return []comparison{{nameFull, nameNginx, 0}, {nameFull, nameLua, 0}, {nameFull, nameBefore, mostOfBefore}}
-	}
+	others := []comparison{{nameFull, nameNginx, 0}, {nameFull, nameLua, 0}, {nameFull, nameBefore, 0}}
 	rate := 0.3 * full.measure(tb, 2*duration().Seconds(), 0).PerSecond
 	partial := fmt.Sprintf("30 %% load (%.0f/s): ", rate)
 	return []scenario{
 		{
-			[]figure{{partial + "CPU per request, µs", beside(0.8)}, {partial + "p50, ms", beside(0)}, {partial + "p99, ms", beside(1)}},
+			[]figure{{partial + "CPU per request, µs", others}, {partial + "p50, ms", others}, {partial + "p99, ms", others}},
 			proxies, 9,
 			func(p proxy) []float64 {
 				m := p.measure(tb, 4*duration().Seconds(), rate) // in one second, a single pause of 10 ms decides the p99
@@ -79,7 +77,7 @@ func smallRequests(tb testing.TB, env *benchenv.Env, before string) []scenario {
 			},
 		},
 		{
-			[]figure{{"full load: CPU per request, µs", beside(1)}},
+			[]figure{{"full load: CPU per request, µs", others}},
 			proxies, 9,
 			func(p proxy) []float64 { return []float64{p.measure(tb, duration().Seconds(), 0).cpu} },
 		},

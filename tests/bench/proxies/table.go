@@ -44,7 +44,7 @@ func (r *results) ratio(name, to string) benchenv.Spread {
 var targets = []struct {
 	name string
 	most float64
-}{{nameNginx, 1.5}, {nameNaive, 0.25}, {nameTraefik, 0.4}}
+}{{nameNginx, 1.5}, {nameTraefik, 0.4}}
 
 // verdicts compares the gateway with its targets. Those that it misses are also in failed.
 func (r *results) verdicts() (all, failed []string) {

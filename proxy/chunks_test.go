@@ -1,5 +1,3 @@
-//go:build unix
-
 package proxy
 
 import (
@@ -19,7 +17,7 @@ type chunkedResponse struct {
 	cancel   context.CancelFunc
 
 	received strings.Builder
-	onChunk  func(data string) // is called while the relay writes to the client
+	onChunk  func(data string) // is called while the gateway writes to the client
 }
 
 // startChunkedResponse returns after the header has arrived.
@@ -93,7 +91,7 @@ func TestMalformedChunksAreErrors(t *testing.T) {
 	}
 }
 
-// A function can read the beginning of a body. The rest of that chunk must not be taken for a new one.
+// Middleware can read the beginning of a body. The rest of that chunk must not be taken for a new one.
 func TestRestOfAChunkIsNoChunk(t *testing.T) {
 	t.Parallel()
 	r := startChunkedResponse(t)
@@ -114,7 +112,7 @@ func TestStreamBreaksOffRightAfterAChunk(t *testing.T) {
 			switch data {
 			case "a":
 				r.send("1\r\nb\r\n")
-			case "b": // the relay has read it itself
+			case "b":
 				r.send("1\r\nc\r\n")
 				_ = r.upstream.SetLinger(linger)
 				_ = r.upstream.Close()
