@@ -8,7 +8,7 @@
 # and with Docker Compose, which sets the variables.
 
 # --- Settings of this node. They can differ between nodes. Changes need a restart, except for
-# --- trusted_proxies, proxy_protocol, ipv6_prefix, max_in_flight, drain_*, secret_key, and who may use the admin port.
+# --- trusted_proxies, proxy_protocol, ipv6_prefix, max_in_flight*, drain_*, secret_key, and who may use the admin port.
 
 server:
   host: "${GATEWAY_HOST:-0.0.0.0}"
@@ -21,6 +21,7 @@ server:
   body_limit_bytes: 4194304        # larger bodies get a 413
   header_limit_bytes: 16384        # larger headers get a 431
   max_in_flight: 10000             # concurrent requests; further ones get a 503. 0: no limit
+  max_in_flight_per_client: 0      # of one IP address; further ones get a 429. 0: a quarter of max_in_flight
   max_buffered_bytes: 268435456    # memory for bodies that functions of your own read
   cache_bytes: 268435456           # memory for responses that routes with a cache store. 0: no cache
   max_connections_per_client: 1024 # per IP address, except for trusted proxies. 0: no limit

@@ -197,7 +197,7 @@ func TestMaxConnectionsPerClient(t *testing.T) {
 		t.Errorf("status %d on a new connection", got)
 	}
 	metrics := harness.ParseMetrics(n.AdminRequest("GET", "/metrics", "").Body)
-	if got := metrics.Sum("gateway_connections_rejected_total"); got != float64(attempts) {
+	if got := metrics.Sum("gateway_client_limit_rejected_total"); got != float64(attempts) {
 		t.Errorf("%g rejected connections are counted, want %d", got, attempts)
 	}
 }

@@ -14,11 +14,11 @@ func holdRequest(t *testing.T, n *harness.Node, upstream *harness.Upstream, path
 	t.Helper()
 	received, released, responses := make(chan struct{}), make(chan struct{}), make(chan harness.Response, 1)
 	upstream.Handle(func(http.ResponseWriter, *http.Request) {
+		upstream.Handle(nil) // for further requests
 		close(received)
 		<-released
 	})
 	release = sync.OnceValue(func() harness.Response {
-		upstream.Handle(nil)
 		close(released)
 		return <-responses
 	})
@@ -78,4 +78,27 @@ func TestNoFreeUpstreamConnectionReturns503(t *testing.T) {
 		t.Errorf("Retry-After is %q", got)
 	}
 	resp.CheckProblem(t, 503, "no-upstream")
+}
+
+// Behind a load balancer, nothing else limits a client. The clients that it does not name share only the limit of the node.
+func TestMaxInFlightPerClient(t *testing.T) {
+	t.Parallel()
+	n, upstream := start(t, `routes: [{path: "/slow", upstream: "${UPSTREAM}", auth_required: false}]`, "max_in_flight: 4", `trusted_proxies: ["127.0.0.1/32"]`)
+	alice, bob := []string{"X-Forwarded-For", "192.0.2.1"}, []string{"X-Forwarded-For", "192.0.2.2"}
+	release := holdRequest(t, n, upstream, "/slow", alice...)
+	n.Get("/slow", alice...).CheckProblem(t, 429, "too-many-connections")
+	if got := n.Metrics().Sum("gateway_client_limit_rejected_total", `limit="max_in_flight_per_client"`); got != 1 {
+		t.Errorf("%g rejected requests are counted, want 1", got)
+	}
+	f := func(name string, headers ...string) {
+		t.Helper()
+		if got := n.Get("/slow", headers...).Status; got != 200 {
+			t.Errorf("%s: status %d, want 200", name, got)
+		}
+	}
+	f("another client", bob...)
+	release()
+	f("after the request has ended", alice...)
+	defer holdRequest(t, n, upstream, "/slow")()
+	f("a second request of an unknown client")
 }

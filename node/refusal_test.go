@@ -143,8 +143,8 @@ func limitCases() []refusalCase {
 			want: "{key_by: ip, rate: 1, per: day, wait_ms: 50}", limit: "ip-day 127.0.0.1",
 		},
 		{
-			name: "too many wait", problem: problem.Overloaded, server: "max_in_flight: 3", route: toUpstream + "rate_limit: {rate: 200, per: day, burst: 1, wait_ms: 600000}",
-			provoke: gets(2), want: "0 of one client and twice as many in all can wait, because server.max_in_flight is 3",
+			name: "too many wait", problem: problem.Overloaded, server: "max_in_flight: 1", route: toUpstream + "rate_limit: {rate: 200, per: day, burst: 1, wait_ms: 600000}",
+			provoke: gets(2), want: "0 can wait, because server.max_in_flight is 1",
 		},
 		{
 			name: "node stops", problem: problem.Overloaded, server: "drain_timeout_ms: 300000", route: toUpstream + "rate_limit: {rate: 200, per: day, burst: 1, wait_ms: 600000}",
@@ -237,6 +237,10 @@ func boundCases() []refusalCase {
 	}
 	return []refusalCase{
 		{name: "in flight on the node", problem: problem.Overloaded, server: "max_in_flight: 1", route: toUpstream, provoke: beside(gets(1)), want: "server.max_in_flight is 1"},
+		{
+			name: "in flight for the client", problem: problem.TooManyConnections, server: "max_in_flight_per_client: 1", route: toUpstream, provoke: beside(gets(1)),
+			want: "server.max_in_flight_per_client is 1; if the client is a load balancer, add it to server.trusted_proxies",
+		},
 		{name: "in flight on the route", problem: problem.Overloaded, route: toUpstream + "max_in_flight: 1", provoke: beside(gets(1)), want: "routes[1].max_in_flight is 1"},
 		{name: "body", problem: problem.BodyTooLarge, route: toUpstream, provoke: raw("POST", "Content-Length: 100000\r\n\r\n"), want: "server.body_limit_bytes is 1000"},
 		{name: "body in chunks", problem: problem.BodyTooLarge, route: toUpstream + "max_body_bytes: 9", provoke: raw("POST", chunk(10)), want: "routes[1].max_body_bytes is 9"},

@@ -186,15 +186,15 @@ routes: [{path: "/*", upstream: "${UPSTREAM}", auth_required: false, connections
 	f("text/plain", 429)
 }
 
-// They need places of max_in_flight, of which one address gets a quarter. Further ones count as connections to the upstream.
+// They need places of max_in_flight, of which one address gets a quarter.
 func TestOpenWebSocketsOfOneClientAreLimited(t *testing.T) {
 	t.Parallel()
 	n, _ := start(t, `
 routes: [{path: "/*", upstream: "${UPSTREAM}", auth_required: false, connections: {max: 8, max_per_client: 2}}]
 `, "max_in_flight: 40")
-	for i := range 13 {
+	for i := range 11 {
 		want := http.StatusSwitchingProtocols
-		if i == 12 {
+		if i == 10 {
 			want = http.StatusTooManyRequests
 		}
 		_, r := dial(t, n, "GET /ws HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n")

@@ -18,6 +18,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/internal/budget"
 	"github.com/go-api-gateway-pro/gateway/internal/rawsock"
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 )
@@ -66,6 +67,7 @@ func newBackend(p *backendPool, ip netip.Addr) *backend {
 	}
 	b.http2.Store(new([]*http2Conn))
 	b.id = xxhash.Sum64String(p.key.namePrefix() + b.addr)
+	b.conns.clients = budget.New("connections.max_per_client", budget.Limit{}, p.backends.options.Registerer)
 	b.conns.resize(p.settings.connections)
 	// Only the connection pool of the client is used. dial performs the TLS handshake itself, so
 	// that the request deadline applies to it.

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/internal/budget"
 )
 
 var (
@@ -22,7 +24,7 @@ var (
 // connLimiter limits the connections to a backend. When all are in use, further requests wait in
 // a queue of the same size.
 type connLimiter struct {
-	clients clientLimiter
+	clients *budget.Budget // so that one client with slow requests cannot use all connections
 	limit   atomic.Int32
 	inUse   atomic.Int32
 
@@ -31,51 +33,9 @@ type connLimiter struct {
 	waiters    []chan struct{} // closed when a connection was acquired for the waiter
 }
 
-// clientLimiter limits the connections of each client. Otherwise one client with slow requests could
-// use all of them.
-type clientLimiter struct {
-	mu    sync.Mutex
-	limit int
-	inUse map[netip.Addr]int
-}
-
-// tryAcquire returns false if the client already has as many connections as it may. An invalid address
-// has no limit.
-func (c *clientLimiter) tryAcquire(client netip.Addr) bool {
-	if !client.IsValid() {
-		return true
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.inUse[client] >= c.limit {
-		return false
-	}
-	c.inUse[client]++
-	return true
-}
-
-func (c *clientLimiter) release(client netip.Addr) {
-	if !client.IsValid() {
-		return
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.inUse[client]--; c.inUse[client] == 0 {
-		delete(c.inUse, client)
-	}
-}
-
-func (c *clientLimiter) resize(limit int) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.limit = limit; c.inUse == nil {
-		c.inUse = map[netip.Addr]int{}
-	}
-}
-
 // resize changes the limits. Connections in use are not affected.
 func (c *connLimiter) resize(settings ConnectionsConfig) {
-	c.clients.resize(settings.maxPerClient())
+	c.clients.SetLimit(budget.Limit{PerClient: settings.maxPerClient()})
 	c.limit.Store(int32(settings.Max))
 	c.wakeWaiters()
 }
@@ -97,12 +57,12 @@ func (c *connLimiter) tryAcquire() bool {
 // acquire reserves a connection for a client. It waits up to the given time for a free one. If it
 // returns nil, the caller must call release.
 func (c *connLimiter) acquire(ctx context.Context, client netip.Addr, wait time.Duration) error {
-	if !c.clients.tryAcquire(client) {
+	if c.clients.Acquire(client, 1) != nil {
 		return errTooManyOfClient
 	}
 	err := c.acquireFree(ctx, wait)
 	if err != nil {
-		c.clients.release(client)
+		c.clients.Release(client, 1)
 	}
 	return err
 }
@@ -158,7 +118,7 @@ func (c *connLimiter) dequeue(ready chan struct{}) bool {
 }
 
 func (c *connLimiter) release(client netip.Addr) {
-	c.clients.release(client)
+	c.clients.Release(client, 1)
 	c.inUse.Add(-1)
 	if c.numWaiting.Load() > 0 {
 		c.wakeWaiters()
@@ -176,14 +136,14 @@ func (c *connLimiter) wakeWaiters() {
 }
 
 // countOpenResponse returns the function to call at the end of a response whose body is still to come. WebSockets and event streams stay
-// open without work for the backend. So they are no longer counted as connections to it, but only for their client, up to
-// [Backends.SetMaxOpenPerClient]. The response to a POST request, or one with a cost, is work, such as that of a language model.
+// open without work for the backend, so they no longer count as connections to it; server.max_in_flight_per_client bounds them.
+// The response to a POST request, or one with a cost, is work, such as that of a language model.
 func (b *backend) countOpenResponse(ex *Exchange) (release func()) {
-	client, open := ex.Client.LimitAddr, &b.pool.backends.openResponses
+	client := ex.Client.LimitAddr
 	staysOpen := ex.Response.StatusCode() == fasthttp.StatusSwitchingProtocols || bytes.HasPrefix(ex.Response.Header.ContentType(), []byte("text/event-stream"))
-	if !ex.outbound.Header.IsGet() || ex.OnBody != nil || !staysOpen || !open.tryAcquire(client) {
+	if !ex.outbound.Header.IsGet() || ex.OnBody != nil || !staysOpen {
 		return func() { b.conns.release(client) }
 	}
 	b.conns.release(client)
-	return func() { open.release(client) }
+	return func() {}
 }

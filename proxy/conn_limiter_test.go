@@ -7,10 +7,12 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/budget"
 )
 
 func newConnLimiter(limit int) *connLimiter {
-	g := &connLimiter{}
+	g := &connLimiter{clients: new(budget.Budget)}
 	g.resize(ConnectionsConfig{Max: limit})
 	return g
 }

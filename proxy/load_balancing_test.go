@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/cespare/xxhash/v2"
+
+	"github.com/go-api-gateway-pro/gateway/internal/budget"
 )
 
 // candidatesOf returns idle backends with these weights.
@@ -20,6 +22,7 @@ func candidatesOf(weights ...int) []*candidate {
 	var out []*candidate
 	for i, w := range weights {
 		b := &backend{addr: fmt.Sprintf("192.0.2.%d:80", i), id: xxhash.Sum64String(fmt.Sprintf("192.0.2.%d:80", i))}
+		b.conns.clients = new(budget.Budget)
 		b.conns.resize(ConnectionsConfig{Max: 100})
 		out = append(out, &candidate{backend: b, weight: w})
 	}

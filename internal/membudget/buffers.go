@@ -1,3 +1,4 @@
+// Package membudget has pools of buffers with a bounded size, and the loop that copies bodies.
 package membudget
 
 import (

@@ -11,7 +11,8 @@ import (
 // RestartRequired returns the changed settings that need a restart, in the order of the alphabet.
 func RestartRequired(running, next *Config) []string {
 	reloadable := []string{
-		"server.trusted_proxies", "server.proxy_protocol", "server.ipv6_prefix", "server.max_in_flight", "server.drain_delay_ms", "server.drain_timeout_ms",
+		"server.trusted_proxies", "server.proxy_protocol", "server.ipv6_prefix", "server.max_in_flight", "server.max_in_flight_per_client",
+		"server.drain_delay_ms", "server.drain_timeout_ms",
 		"admin.token", "admin.tokens", "admin.user_header", "admin.trusted_proxies",
 	}
 	wasEncrypted, isEncrypted := len(running.Cluster.SecretKey) > 0, len(next.Cluster.SecretKey) > 0

@@ -152,6 +152,7 @@ func (s Server) Validate() error {
 		check.Between("drain_timeout_ms", s.DrainTimeoutMS, 1, 3_600_000),
 		check.Between("body_limit_bytes", int(s.BodyLimitBytes), 1, unlimitedBody),
 		check.Between("max_in_flight", s.MaxInFlight, 0, 1_000_000),
+		check.Between("max_in_flight_per_client", s.MaxInFlightPerClient, 0, 1_000_000),
 		check.Between("max_buffered_bytes", s.MaxBufferedBytes, 1<<20, 1<<40),
 		check.Between("cache_bytes", s.CacheBytes, 0, 1<<40),
 		check.Between("header_limit_bytes", s.HeaderLimitBytes, 1<<10, 1<<20),

@@ -35,9 +35,7 @@ func TestUnreadHTTP2ResponsesCountAsConnections(t *testing.T) {
 	}
 	_ = conn.Close()
 	testutil.Eventually(t, "nothing is counted any more", func() bool {
-		s.listener.mu.Lock()
-		defer s.listener.mu.Unlock()
-		return len(s.listener.perClient) == 0 && len(s.listener.rejects.sem) == 0
+		return s.listener.limits.perClient.Used() == 0 && len(s.listener.rejects.sem) == 0
 	})
 }
 

@@ -14,9 +14,9 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
 	"github.com/rs/zerolog"
 
+	"github.com/go-api-gateway-pro/gateway/internal/budget"
 	"github.com/go-api-gateway-pro/gateway/internal/rawsock"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
@@ -54,22 +54,20 @@ type listener struct {
 
 	mu          sync.Mutex // guards the fields below
 	open        map[*Conn]struct{}
-	perClient   map[netip.Addr]int
 	parked      map[*Conn]struct{}
 	closingIdle bool // no connection is parked any more
 }
 
 // connLimits bounds the number of connections.
 type connLimits struct {
-	total     int // of all clients; 0: no limit
-	perClient int // 0: no limit
+	total     int // of all clients, beyond which Accept waits; 0: no limit
+	perClient *budget.Budget
 	// addr returns the address under which the connections of a client are counted; invalid: not counted.
 	addr func(client netip.Addr) netip.Addr
 }
 
 // rejects are the connections of clients that already have too many.
 type rejects struct {
-	counter prometheus.Counter
 	log     zerolog.Logger // writes few lines, because one client can open thousands of connections per second
 	sem     chan struct{}
 	running sync.WaitGroup
@@ -107,7 +105,6 @@ func (l *listener) newConn(socket *net.TCPConn) net.Conn {
 	conn.timed = timedSocket{Conn: rawsock.Wrap(socket), tcp: socket, openedAt: time.Now(), timeout: l.writeTimeout, progress: sendProgress}
 	conn.Conn = &conn.timed
 	if !l.track(conn) {
-		l.recordRejected(conn)
 		l.reject(socket)
 		return nil
 	}
@@ -130,50 +127,35 @@ func remoteIP(socket *net.TCPConn) netip.Addr {
 	return addr.AddrPort().Addr().Unmap()
 }
 
-// track counts a connection. It returns false if its client may not have another one.
+// track adds a new connection. It returns false if its client may not have another one.
 func (l *listener) track(conn *Conn) bool {
-	key := l.limits.addr(conn.ip)
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if !l.countLocked(conn, key) {
+	if !l.count(conn) {
 		return false
 	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	l.open[conn] = struct{}{}
 	return true
 }
 
-func (l *listener) countLocked(conn *Conn, key netip.Addr) bool {
-	if l.limits.perClient > 0 && key.IsValid() {
-		if l.perClient[key] >= l.limits.perClient {
-			return false
-		}
-		conn.limitKey = key
-		l.perClient[key]++
-	}
-	return true
-}
-
-// count counts a connection whose client is only known now, or a request of an HTTP/2 connection. It returns false if the client may
-// not have more.
+// count charges a connection, or a stream of an HTTP/2 connection, to its client. It returns false if the client may not have more.
 func (l *listener) count(conn *Conn) bool {
 	key := l.limits.addr(conn.ip)
+	if !key.IsValid() {
+		return true // a trusted proxy, whose client may be counted after the PROXY header
+	}
+	if l.limits.perClient.Acquire(key, 1) != nil {
+		if line := l.rejects.log.Warn(); line.Enabled() { // without a request, the access log has no line for it
+			line.Stringer("client_ip", conn.ip).
+				Err(fmt.Errorf("%w: server.max_connections_per_client is %d", problem.TooManyConnections, l.limits.perClient.Limit().PerClient)).
+				Msg("connection rejected (rate-limited log)")
+		}
+		return false
+	}
 	l.mu.Lock()
-	isCounted := l.countLocked(conn, key)
-	l.mu.Unlock()
-	if !isCounted {
-		l.recordRejected(conn)
-	}
-	return isCounted
-}
-
-// recordRejected counts and logs a connection above the limit of its client. Without a request, the access log has no line for it.
-func (l *listener) recordRejected(conn *Conn) {
-	l.rejects.counter.Inc()
-	if line := l.rejects.log.Warn(); line.Enabled() {
-		line.Stringer("client_ip", conn.ip).
-			Err(fmt.Errorf("%w: server.max_connections_per_client is %d", problem.TooManyConnections, l.limits.perClient)).
-			Msg("connection rejected (rate-limited log)")
-	}
+	defer l.mu.Unlock()
+	conn.limitKey = key
+	return true
 }
 
 // uncount returns the key under which the connection was counted.
@@ -191,7 +173,7 @@ func (l *listener) countAgain(conn *Conn, key netip.Addr) {
 	defer l.mu.Unlock()
 	if _, isOpen := l.open[conn]; isOpen {
 		conn.limitKey = key
-		l.perClient[key]++
+		l.limits.perClient.Force(key, 1)
 	}
 }
 
@@ -209,9 +191,7 @@ func (l *listener) uncountLocked(conn *Conn) {
 	if !conn.limitKey.IsValid() {
 		return
 	}
-	if l.perClient[conn.limitKey]--; l.perClient[conn.limitKey] == 0 {
-		delete(l.perClient, conn.limitKey)
-	}
+	l.limits.perClient.Release(conn.limitKey, 1)
 	conn.limitKey = netip.Addr{}
 }
 

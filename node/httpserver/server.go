@@ -17,6 +17,7 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
+	"github.com/go-api-gateway-pro/gateway/internal/budget"
 	"github.com/go-api-gateway-pro/gateway/internal/metric"
 	"github.com/go-api-gateway-pro/gateway/internal/panics"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
@@ -105,14 +106,15 @@ func Listen(o Options) (*Server, error) {
 	}
 	s.listener = &listener{
 		TCPListener: port.(*net.TCPListener), tls: o.TLS, log: o.Log, writeTimeout: o.WriteTimeout,
-		limits: connLimits{total: MaxClientConns(), perClient: o.MaxConnsPerClient, addr: o.LimitAddr}, acceptsProxyHeader: o.AcceptsProxyHeader,
-		rejects: rejects{
-			sem: make(chan struct{}, maxRejecting), log: o.Log.Sample(&zerolog.BurstSampler{Burst: 1, Period: time.Second}),
-			counter: metric.Counter(o.Registerer, "gateway_connections_rejected_total", "Connections closed because their client had too many."),
+		limits: connLimits{
+			total: MaxClientConns(), addr: o.LimitAddr,
+			perClient: budget.New("max_connections_per_client", budget.Limit{PerClient: o.MaxConnsPerClient}, o.Registerer),
 		},
-		serveConn:  func(conn net.Conn) { _ = server.ServeConn(conn) }, // it responds to what fails
-		serveHTTP2: s.serveHTTP2, closeIdleHTTP2: s.http2.CloseIdle,
-		open: map[*Conn]struct{}{}, perClient: map[netip.Addr]int{}, parked: map[*Conn]struct{}{},
+		acceptsProxyHeader: o.AcceptsProxyHeader,
+		rejects:            rejects{sem: make(chan struct{}, maxRejecting), log: o.Log.Sample(&zerolog.BurstSampler{Burst: 1, Period: time.Second})},
+		serveConn:          func(conn net.Conn) { _ = server.ServeConn(conn) }, // it responds to what fails
+		serveHTTP2:         s.serveHTTP2, closeIdleHTTP2: s.http2.CloseIdle,
+		open: map[*Conn]struct{}{}, parked: map[*Conn]struct{}{},
 	}
 	metric.GaugeFunc(o.Registerer, "gateway_connections_open", "Open client connections.",
 		func() float64 { return float64(s.listener.openConns()) })

@@ -139,7 +139,7 @@ func (b *requestBody) readAhead(limit int, reserve func(bytes int) error) (compl
 
 // reserveMemory takes bytes from server.max_buffered_bytes until the request ends.
 func (req *request) reserveMemory(bytes int) error {
-	if !req.pipeline.bodyMemory.Reserve(req.snapshot.LimitAddr(req.Client.IP), bytes) {
+	if req.pipeline.bodyMemory.Acquire(req.limitAddr, bytes) != nil {
 		return req.snapshot.refusals.noMemory
 	}
 	req.memory += bytes
@@ -148,7 +148,7 @@ func (req *request) reserveMemory(bytes int) error {
 
 func (req *request) releaseMemory() {
 	if req.memory > 0 {
-		req.pipeline.bodyMemory.Release(req.snapshot.LimitAddr(req.Client.IP), req.memory)
+		req.pipeline.bodyMemory.Release(req.limitAddr, req.memory)
 	}
 }
 

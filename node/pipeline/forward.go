@@ -87,7 +87,7 @@ func (req *request) describe(ex *proxy.Exchange, request *fasthttp.Request, resp
 
 // proxyClient describes the client to package proxy.
 func (req *request) proxyClient() proxy.Client {
-	return proxy.Client{Forwarded: req.Client, LimitAddr: req.snapshot.LimitAddr(req.Client.IP), User: req.principal.User}
+	return proxy.Client{Forwarded: req.Client, LimitAddr: req.limitAddr, User: req.principal.User}
 }
 
 // startWebSocket connects the client to the upstream after the 101 response. A middleware can still prevent that.

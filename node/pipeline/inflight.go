@@ -1,6 +1,8 @@
 package pipeline
 
 import (
+	"cmp"
+	"errors"
 	"math"
 	"sync"
 	"sync/atomic"
@@ -8,7 +10,9 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/go-api-gateway-pro/gateway/internal/budget"
 	"github.com/go-api-gateway-pro/gateway/internal/metric"
+	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/httpserver"
 )
 
@@ -28,7 +32,8 @@ func (c *inflightCounter) release() { c.count.Add(-1) }
 
 // inflightLimits has the counters of the node and of its routes.
 type inflightLimits struct {
-	node     inflightCounter
+	node     *budget.Budget
+	queued   inflightCounter // the requests of node that wait in the queue of a limit
 	rejected *prometheus.CounterVec
 
 	mu     sync.Mutex
@@ -37,6 +42,7 @@ type inflightLimits struct {
 
 func newInflightLimits(registry prometheus.Registerer) *inflightLimits {
 	l := &inflightLimits{
+		node:   budget.New("max_in_flight_per_client", budget.Limit{}, registry),
 		routes: map[string]*inflightCounter{},
 		rejected: metric.CounterVec(registry, "gateway_inflight_rejected_total",
 			"Requests rejected because max_in_flight of the node or of the route was reached.", "scope"),
@@ -71,28 +77,34 @@ func (l *inflightLimits) retain(routes []*Route) {
 	}
 }
 
-// maxOpenPerClient returns how many WebSockets and event streams a client can have open at the same time, beside its connections to
-// upstreams. It is a quarter of those that the node can have.
-func maxOpenPerClient(maxInFlight int) int {
-	most := math.MaxInt
+// capacity returns how many requests the node can have in progress: server.max_in_flight, unless the file descriptors run out before.
+func capacity(c *config.Server) int {
+	most := cmp.Or(c.MaxInFlight, math.MaxInt)
 	if conns := httpserver.MaxClientConns(); conns > 0 {
-		most = conns / 2 // each needs two file descriptors
+		most = min(most, conns/2) // each needs two
 	}
-	if maxInFlight > 0 {
-		most = min(most, maxInFlight)
-	}
-	return most / 4
+	return most
 }
 
-// acquireInflight reserves an in-flight slot for the request on the node and on the route. Both are released when the request
-// ends.
+func inflightLimit(c *config.Server) budget.Limit {
+	return budget.Limit{Total: c.MaxInFlight, PerClient: cmp.Or(c.MaxInFlightPerClient, budget.Quarter(capacity(c)).PerClient)}
+}
+
+// maxQueued returns how many requests can wait in queues. The other half of the node stays free for requests that can start.
+func maxQueued(c *config.Server) int { return capacity(c) / 2 }
+
+// acquireInflight reserves an in-flight slot on the node and on the route, until the request ends. This is the one limit on a client's
+// requests in progress, wherever they then wait: in a queue, for the cache, or as a WebSocket.
 func (req *request) acquireInflight() error {
 	limits := req.pipeline.inflight
-	if !limits.node.tryAcquire(req.snapshot.Config.Server.MaxInFlight) {
+	switch err := limits.node.Acquire(req.limitAddr, 1); {
+	case errors.Is(err, budget.ErrPerClient):
+		return req.snapshot.refusals.tooManyInFlight
+	case err != nil:
 		limits.rejected.WithLabelValues("node").Inc()
 		return req.snapshot.refusals.overloaded
 	}
-	req.inflight[0] = &limits.node
+	req.inflight.node = true
 	return req.acquireRouteInflight()
 }
 
@@ -101,21 +113,27 @@ func (req *request) acquireRouteInflight() error {
 		req.pipeline.inflight.rejected.WithLabelValues("route").Inc()
 		return req.route.refusals.overloaded
 	}
-	req.inflight[1] = req.route.inflight
+	req.inflight.route = true
 	return nil
 }
 
+func (req *request) releaseRouteInflight() {
+	if req.inflight.route {
+		req.inflight.route = false
+		req.route.inflight.release()
+	}
+}
+
 func (req *request) releaseInflight() {
-	for _, counter := range req.inflight {
-		if counter != nil {
-			counter.release()
-		}
+	req.releaseRouteInflight()
+	if req.inflight.node {
+		req.pipeline.inflight.node.Release(req.limitAddr, 1)
 	}
 }
 
 // WaitForRequests waits until the requests to routes have ended and are logged, at most for the timeout.
 func (p *Pipeline) WaitForRequests(timeout time.Duration) {
-	for start := time.Now(); p.inflight.node.count.Load() > 0 && time.Since(start) < timeout; {
+	for start := time.Now(); p.inflight.node.Used() > 0 && time.Since(start) < timeout; {
 		time.Sleep(time.Millisecond)
 	}
 }

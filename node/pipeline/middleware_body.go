@@ -70,7 +70,7 @@ func (b *clientBody) readAll(req *request) error {
 	if !req.ctx.Request.IsBodyStream() {
 		return nil
 	}
-	fits := func(bytes int) bool { return req.memory+bytes <= req.pipeline.bodyMemory.PerClient() }
+	fits := func(bytes int) bool { return req.memory+bytes <= req.pipeline.bodyMemory.Limit().PerClient }
 	reserve := func(bytes int) error {
 		if !fits(bytes) {
 			return req.snapshot.refusals.bodyAboveMemory

@@ -12,7 +12,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/auth/keys"
 	"github.com/go-api-gateway-pro/gateway/auth/revocation"
-	"github.com/go-api-gateway-pro/gateway/internal/membudget"
+	"github.com/go-api-gateway-pro/gateway/internal/budget"
 	"github.com/go-api-gateway-pro/gateway/internal/metric"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/config"
@@ -47,10 +47,9 @@ type Pipeline struct {
 	builtins map[string]builtin // by path
 
 	middlewareDuration *prometheus.HistogramVec
-	bodyMemory         *membudget.Budget // for bodies that are read before they are forwarded
+	bodyMemory         *budget.Budget // for bodies that are read before they are forwarded
 
 	inflight *inflightLimits
-	waiting  waitingRequests
 
 	decisions *auth.Decisions
 
@@ -71,7 +70,7 @@ func New(o Options, cfg *config.Config) *Pipeline {
 	p.middlewareDuration = metric.HistogramVec(o.Registry, "gateway_middleware_duration_seconds",
 		"Time that a function of a middleware took, without those after it and the upstream.", []float64{.0001, .001, .01, .1, 1, 10}, "middleware")
 	p.cacheMetrics = newCacheMetrics(o.Registry, o.Cache)
-	p.bodyMemory = membudget.New(cfg.Server.MaxBufferedBytes)
+	p.bodyMemory = budget.New("max_buffered_bytes", budget.Quarter(cfg.Server.MaxBufferedBytes), o.Registry)
 	p.builtins = p.selectBuiltins(cfg.Server.Builtin.DataPaths())
 	return p
 }
@@ -82,7 +81,7 @@ func (p *Pipeline) Snapshot() *Snapshot { return p.snapshot.Load() }
 // Use replaces the configuration. Requests in progress keep the old one.
 func (p *Pipeline) Use(s *Snapshot) {
 	p.snapshot.Store(s)
-	p.options.Backends.SetMaxOpenPerClient(maxOpenPerClient(s.Config.Server.MaxInFlight))
+	p.inflight.node.SetLimit(inflightLimit(&s.Config.Server))
 	p.PruneUnused()
 }
 

@@ -35,21 +35,23 @@ func refusal(kind error, format string, args ...any) error {
 // serverRefusals are those of the section server.
 type serverRefusals struct {
 	overloaded, tooManyWaiting, stopping error
-	tooManyConnections                   error
+	tooManyConnections, tooManyInFlight  error
 	headersTooLarge, bodyTooLarge        error
 	headerTimeout, bodyTimeout           error
 	noMemory, bodyAboveMemory            error // for bodies that middleware reads
 }
 
 func newServerRefusals(c *config.Server) *serverRefusals {
-	waiting, cause := maxOpenPerClient(c.MaxInFlight), fmt.Sprintf("server.max_in_flight is %d", c.MaxInFlight)
-	if c.MaxInFlight == 0 || waiting < c.MaxInFlight/4 {
+	cause := fmt.Sprintf("server.max_in_flight is %d", c.MaxInFlight)
+	if capacity(c) != c.MaxInFlight {
 		cause = fmt.Sprintf("the limit of open files allows %d connections", httpserver.MaxClientConns())
 	}
+	const perClient = "server.max_in_flight_per_client is %d; if the client is a load balancer, add it to server.trusted_proxies"
 	const memory = "the bodies that middleware reads need too much memory; server.max_buffered_bytes is %d, and one client can use a quarter of it"
 	return &serverRefusals{
 		overloaded:         refusal(problem.Overloaded, "server.max_in_flight is %d", c.MaxInFlight),
-		tooManyWaiting:     refusal(problem.Overloaded, "too many requests wait for their turn; %d of one client and twice as many in all can wait, because %s", waiting, cause),
+		tooManyWaiting:     refusal(problem.Overloaded, "too many requests are queued; %d can wait, because %s", maxQueued(c), cause),
+		tooManyInFlight:    refusal(problem.TooManyConnections, perClient, inflightLimit(c).PerClient),
 		stopping:           refusal(problem.Overloaded, "the node stops before it is the turn of the request; server.drain_timeout_ms is %d", c.DrainTimeoutMS),
 		tooManyConnections: refusal(problem.TooManyConnections, "server.max_connections_per_client is %d", c.MaxConnectionsPerClient),
 		headersTooLarge:    refusal(problem.HeadersTooLarge, "server.header_limit_bytes is %d", c.HeaderLimitBytes),

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"net/netip"
 	"sync"
 	"time"
 
@@ -41,7 +42,8 @@ type request struct {
 	label       string // the route in logs, metrics and traces: a pattern, never a path
 	destination string // see [request.readDestination]
 	cors        *cors
-	inflight    [2]*inflightCounter // of the node and of the route
+	inflight    struct{ node, route bool } // the slots that it holds
+	limitAddr   netip.Addr                 // the client for per-client limits; see [Snapshot.LimitAddr]
 	span        telemetry.Span
 	reserved    reservations
 	costs       []costMeter // for limits whose cost is only known after the response
@@ -96,6 +98,7 @@ func (p *Pipeline) newRequest(ctx *fasthttp.RequestCtx, r httpserver.Request) *r
 	req.span = p.options.Tracing.Start(string(h.Peek("Traceparent")), string(h.Peek("Tracestate")), trusted)
 	req.context, req.cancel = context.WithCancel(req.span.Context())
 	req.conn.CancelOnDisconnect(req.cancel, req.start)
+	req.limitAddr = req.snapshot.LimitAddr(req.Client.IP)
 	p.options.Requests.InFlight().Inc()
 	return req
 }

@@ -4,9 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/netip"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/limiter"
@@ -16,15 +14,14 @@ import (
 // waitForTurn waits until an admitted request can start. Meanwhile, the request does not count for max_in_flight of its route,
 // which protects the upstream.
 func (req *request) waitForTurn(turn *limiter.Turn, buckets []limiter.Bucket) error {
-	p, client := req.pipeline, req.snapshot.LimitAddr(req.Client.IP)
-	if !p.waiting.add(client, maxOpenPerClient(req.snapshot.Config.Server.MaxInFlight)) {
+	p := req.pipeline
+	if most := maxQueued(&req.snapshot.Config.Server); most == 0 || !p.inflight.queued.tryAcquire(most) {
 		turn.Leave()
 		return req.snapshot.refusals.tooManyWaiting
 	}
-	defer p.waiting.remove(client)
+	defer p.inflight.queued.release()
 	defer req.conn.WatchClosely()()
-	req.inflight[1].release()
-	req.inflight[1] = nil
+	req.releaseRouteInflight()
 
 	start := p.options.Now()
 	err := turn.Wait(req.context)
@@ -68,35 +65,4 @@ func (req *request) checkConnectedAfterQueue() error {
 		return fmt.Errorf("%w while the request waited for its turn", context.Canceled)
 	}
 	return nil
-}
-
-// waitingRequests counts the requests that wait for their turn. Each uses memory, and counts for max_in_flight of the node.
-type waitingRequests struct {
-	mu       sync.Mutex
-	all      int
-	byClient map[netip.Addr]int
-}
-
-// add counts one more request, unless the client has already so many, or all clients together have twice as many.
-func (w *waitingRequests) add(client netip.Addr, mostPerClient int) bool {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.byClient[client] >= mostPerClient || w.all/2 >= mostPerClient {
-		return false
-	}
-	if w.byClient == nil {
-		w.byClient = map[netip.Addr]int{}
-	}
-	w.all++
-	w.byClient[client]++
-	return true
-}
-
-func (w *waitingRequests) remove(client netip.Addr) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.all--
-	if w.byClient[client]--; w.byClient[client] == 0 {
-		delete(w.byClient, client)
-	}
 }

@@ -217,6 +217,7 @@ func TestMemoryForLargeBodies(t *testing.T) {
 			return nil
 		})
 		defer g.cache.Close()
+		g.client = netip.MustParseAddr("192.0.2.9")
 		var responses []*fasthttp.Response
 		for _, path := range []string{"/1", "/2", "/3"} {
 			_, resp, err := send(t, g, "GET "+path)

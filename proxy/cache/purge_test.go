@@ -263,6 +263,7 @@ func TestChangedURLsOnAllNodes(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		_, _, _ = send(t, b, "GET /items/3")
+		a.client = netip.MustParseAddr("192.0.2.1")
 		for i := range 200 {
 			_, _, _ = send(t, a, fmt.Sprintf("POST /invented/%d", i))
 		}

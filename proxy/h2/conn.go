@@ -15,7 +15,7 @@ import (
 
 	"golang.org/x/net/http2/hpack"
 
-	"github.com/go-api-gateway-pro/gateway/internal/membudget"
+	"github.com/go-api-gateway-pro/gateway/internal/budget"
 )
 
 // Limits are the limits of a connection.
@@ -25,7 +25,7 @@ type Limits struct {
 	WriteTimeout   time.Duration // while the other side does not accept more of a body
 	IdleTimeout    time.Duration // without a request
 	// Windows is the memory that the bodies on all connections may use beyond streamWindow. nil: distant clients send slowly.
-	Windows *membudget.Budget
+	Windows *budget.Budget
 }
 
 // conn is a connection, on the side of the server or of the client.

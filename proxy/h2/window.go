@@ -1,6 +1,6 @@
 package h2
 
-import "github.com/go-api-gateway-pro/gateway/internal/membudget"
+import "github.com/go-api-gateway-pro/gateway/internal/budget"
 
 const (
 	streamWindow    = 64 << 10 // bytes of a body that may arrive before they are read
@@ -10,14 +10,14 @@ const (
 	maxWindows = 64 << 20 // see [NewWindows]
 )
 
-// NewWindows returns a value for [Limits.Windows].
-func NewWindows() *membudget.Budget { return membudget.New(maxWindows) }
+// NewWindows returns a value for [Limits.Windows]. It has no metric, because a window that cannot grow rejects nothing.
+func NewWindows() *budget.Budget { return budget.New("http2_windows", budget.Quarter(maxWindows), nil) }
 
 // growWindow makes the window larger if the body is read as fast as it arrives. Otherwise, a distant client could only send one small
 // window in each round trip. The connection is locked.
 func (s *stream) growWindow() {
 	extra := min(16*s.window, maxStreamWindow) - s.window
-	if extra == 0 || !s.wasEmptied || s.conn.Windows == nil || !s.conn.Windows.Reserve(s.Client, extra) {
+	if extra == 0 || !s.wasEmptied || s.conn.Windows == nil || s.conn.Windows.Acquire(s.Client, extra) != nil {
 		return
 	}
 	s.window += extra

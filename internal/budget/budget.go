@@ -1,0 +1,110 @@
+// Package budget bounds what clients can hold at the same time: connections, requests in progress or bytes of memory. A budget has a limit
+// for all clients together and a smaller one for each, so that one client cannot use it up.
+//
+// A client is an IP address or an IPv6 network. The zero [netip.Addr] is an unknown client, such as all those behind a load balancer that does
+// not name them. It counts only towards the total.
+package budget
+
+import (
+	"errors"
+	"net/netip"
+	"sync"
+
+	"github.com/prometheus/client_golang/prometheus"
+)
+
+// Errors of [Budget.Acquire].
+var (
+	ErrTotal     = errors.New("the limit for all clients is reached")
+	ErrPerClient = errors.New("the limit for one client is reached")
+)
+
+// Limit is in the unit of its budget. 0 means no limit.
+type Limit struct{ Total, PerClient int }
+
+// Quarter returns a limit of which each client can use a quarter.
+func Quarter(total int) Limit { return Limit{Total: total, PerClient: max(total/4, 1)} }
+
+// Budget is safe for concurrent use. The zero value has no limit and no metric.
+type Budget struct {
+	rejected prometheus.Counter
+
+	mu       sync.Mutex
+	limit    Limit
+	used     int
+	byClient map[netip.Addr]int // only clients that hold something
+}
+
+// New returns a budget. Its name, usually that of a setting, is the label "limit" of gateway_client_limit_rejected_total, which counts
+// [ErrPerClient]. Budgets can share a name. With a nil registerer, nothing is exported.
+func New(name string, limit Limit, r prometheus.Registerer) *Budget {
+	rejected := prometheus.NewCounterVec(prometheus.CounterOpts{
+		Name: "gateway_client_limit_rejected_total", Help: "Connections, requests and bodies rejected because their client has used up its share.",
+	}, []string{"limit"})
+	if r != nil {
+		if exists, ok := errors.AsType[prometheus.AlreadyRegisteredError](r.Register(rejected)); ok {
+			rejected = exists.ExistingCollector.(*prometheus.CounterVec)
+		}
+	}
+	return &Budget{limit: limit, rejected: rejected.WithLabelValues(name)}
+}
+
+// Limit returns the current limit.
+func (b *Budget) Limit() Limit {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.limit
+}
+
+// SetLimit changes the limit. Clients keep what they hold.
+func (b *Budget) SetLimit(limit Limit) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.limit = limit
+}
+
+// Acquire takes n units for a client, or returns [ErrTotal] or [ErrPerClient]. It never waits.
+func (b *Budget) Acquire(client netip.Addr, n int) error {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.limit.Total > 0 && b.used+n > b.limit.Total {
+		return ErrTotal
+	}
+	if b.limit.PerClient > 0 && client.IsValid() && b.byClient[client]+n > b.limit.PerClient {
+		if b.rejected != nil {
+			b.rejected.Inc()
+		}
+		return ErrPerClient
+	}
+	b.add(client, n)
+	return nil
+}
+
+// Force takes n units whatever the limit is, for something that the client already has.
+func (b *Budget) Force(client netip.Addr, n int) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.add(client, n)
+}
+
+// Release returns what a client has taken, or a part of it.
+func (b *Budget) Release(client netip.Addr, n int) { b.Force(client, -n) }
+
+// Used returns how many units all clients hold.
+func (b *Budget) Used() int {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.used
+}
+
+func (b *Budget) add(client netip.Addr, n int) {
+	b.used += n
+	if b.byClient == nil {
+		b.byClient = map[netip.Addr]int{}
+	}
+	if held := b.byClient[client] + n; held != 0 {
+		b.byClient[client] = held
+	} else {
+		delete(b.byClient, client)
+	}
+}
