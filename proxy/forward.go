@@ -51,7 +51,7 @@ func (u *Upstream) UsesHTTP2() bool { return u.upstreams[0].pool.key.http2 }
 // Forward sends ex.Request and fills ex.Response. A response with an error status is not an error:
 // if no retry is left, the client receives it. On error, ex.Response is empty.
 //
-// The end of ctx ends everything: waiting for a connection, an attempt, the backoff, and a streamed
+// The end of ctx ends everything: waiting for a free connection, an attempt, the backoff, and a streamed
 // response after Forward has returned. timeout_ms only lasts until the response header, and is
 // extended by the duration of an upload. For streamed bodies, idle_timeout_ms applies.
 func (u *Upstream) Forward(ctx context.Context, ex *Exchange) (Result, error) {
@@ -227,7 +227,7 @@ func (f *forwardCall) acquireAndSend(c *candidate) attemptResult {
 		}
 	}()
 	last = c.roundTrip(f.ex, deadline)
-	if last.staleConn && (f.canResend() || last.outcome == failedBeforeWrite && !f.isUpload) {
+	if last.staleConn && f.ctx.Err() == nil && (f.canResend() || last.outcome == failedBeforeWrite && !f.isUpload) {
 		c.client.CloseIdleConnections()
 		last = c.roundTrip(f.ex, deadline)
 	}

@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"cmp"
 	"fmt"
 	"net"
 	"net/netip"
@@ -157,6 +158,7 @@ func (b *backend) openOnlyStream(ex *Exchange, deadline time.Time) (*http2Stream
 // send sends a request that has joined the connection. It returns nil if the connection has no room for it.
 func (b *backend) send(c *http2Conn, ex *Exchange, deadline time.Time) (*http2Stream, error) {
 	client, err := c.wait(time.Until(deadline))
+	err = cmp.Or(err, ex.ctx.Err()) // the client may have left in the meantime
 	if err == nil && !client.AcceptsHeader(&ex.outbound.Header) {
 		err = ErrHeaderTooLarge
 	}

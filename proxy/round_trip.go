@@ -118,6 +118,10 @@ func (b *backend) roundTripHTTP1(ex *Exchange, deadline time.Time) attemptResult
 			result.inconclusive = b.isLocalError(err)
 			return result
 		}
+		if err := ex.ctx.Err(); err != nil { // AfterFunc would close the connection only after the request is written
+			b.client.CloseConn(pooled)
+			return attemptResult{outcome: aborted, err: err}
+		}
 		c := pooled.Conn().(*conn)
 		if !c.prepare(deadline, ex.outbound.IsBodyStream()) {
 			b.client.CloseConn(pooled)
