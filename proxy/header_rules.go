@@ -116,11 +116,11 @@ func (c *CompiledHeaderRules) Interim(h *fasthttp.ResponseHeader) {
 
 // request applies the rules to a request for the upstream.
 func (c *CompiledHeaderRules) request(h *fasthttp.RequestHeader) {
-	for _, name := range c.remove {
-		h.Del(name)
-	}
+	header.Del(h, c.remove...)
 	for _, f := range c.set {
-		h.Del(f.Name)
+		if len(h.PeekAll(f.Name)) > 0 {
+			header.Del(h, f.Name)
+		}
 		header.Add(h, []byte(f.Name), []byte(f.Value))
 	}
 	for _, f := range c.add {

@@ -24,7 +24,7 @@ func (u *Upstream) rewrite(ex *Exchange) {
 	})
 	if ex.RemoveCookie != "" {
 		others := header.WithoutCookie(header.Cookies(h), ex.RemoveCookie)
-		if h.Del(fasthttp.HeaderCookie); len(others) > 0 {
+		if header.Del(h, fasthttp.HeaderCookie); len(others) > 0 {
 			header.Add(h, []byte(fasthttp.HeaderCookie), others)
 		}
 	}

@@ -3,6 +3,8 @@ package header
 import (
 	"bytes"
 	"iter"
+	"slices"
+	"strings"
 
 	"github.com/valyala/fasthttp"
 
@@ -20,9 +22,8 @@ func Fields(h *fasthttp.RequestHeader) iter.Seq2[[]byte, []byte] {
 		scratch := fasthttp.AcquireRequest()
 		defer fasthttp.ReleaseRequest(scratch)
 		h.CopyTo(&scratch.Header)
-		scratch.Header.Del(fasthttp.HeaderCookie)
 		for name, value := range scratch.Header.All() {
-			if !yield(name, value) {
+			if string(name) != fasthttp.HeaderCookie && !yield(name, value) {
 				return
 			}
 		}
@@ -68,8 +69,31 @@ func Delete(h *fasthttp.RequestHeader, match func(name, value []byte, class Clas
 			names = append(names, string(name))
 		}
 	}
+	Del(h, names...)
+}
+
+// Del removes all fields with these names. fasthttp's Del moves the last field into the gap, but the order of fields with the same
+// name has a meaning (RFC 9110 section 5.3). So those are added again.
+func Del(h *fasthttp.RequestHeader, names ...string) {
+	if len(names) == 0 {
+		return
+	}
+	var repeated [][2]string
+	for name, value := range Fields(h) {
+		if len(h.PeekAll(string(name))) > 1 {
+			repeated = append(repeated, [2]string{string(name), string(value)})
+		}
+	}
+	for _, field := range repeated {
+		h.Del(field[0])
+	}
 	for _, name := range names {
 		h.Del(name)
+	}
+	for _, field := range repeated {
+		if !slices.ContainsFunc(names, func(name string) bool { return strings.EqualFold(name, field[0]) }) {
+			Add(h, []byte(field[0]), []byte(field[1]))
+		}
 	}
 }
 

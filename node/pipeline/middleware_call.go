@@ -215,6 +215,7 @@ func (call *middlewareCall) applyChanges(req *request) (err error) {
 	cookies, size, protocol := cookiesToForward(&to.Header, &from.Header), bodySize(to), string(to.Header.Protocol())
 	to.Header.Reset()
 	to.Header.SetMethod(req.Method)
+	to.Header.SetHost(req.Host)
 	to.Header.SetProtocol(protocol)
 	header.Copy(&to.Header, &from.Header, func(name []byte, _ header.Class) bool {
 		// A client must not add X_Tenant to the X-Tenant of a middleware.

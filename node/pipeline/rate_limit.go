@@ -1,6 +1,7 @@
 package pipeline
 
 import (
+	"bytes"
 	"cmp"
 	"crypto/sha256"
 	"encoding/hex"
@@ -10,6 +11,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
@@ -119,7 +122,13 @@ func (k *limitKey) of(req *request) string {
 	case limiter.ScopeUser:
 		return req.principal.User
 	case limiter.ScopeHeader:
-		value := req.ctx.Request.Header.Peek(k.header)
+		h := &req.ctx.Request.Header
+		if values := h.PeekAll(k.header); len(values) > 1 && !header.Same(k.header, fasthttp.HeaderCookie) {
+			first := bytes.Clone(values[0]) // the upstream gets no other, or a client could be counted as one tenant and served as another
+			header.Del(h, k.header)
+			header.Add(h, []byte(k.header), first)
+		}
+		value := h.Peek(k.header)
 		if k.isSecret && len(value) > 0 {
 			return hideSecret(value)
 		}
