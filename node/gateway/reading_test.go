@@ -1,9 +1,14 @@
 package gateway_test
 
 import (
+	"bufio"
+	"io"
+	"net"
+	"net/http"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/gofiber/fiber/v3"
 
@@ -51,4 +56,30 @@ func TestLimitByHostBehindMiddleware(t *testing.T) {
 	f("a", 200)
 	f("b", 200)
 	f("a", 429)
+}
+
+// The gateway does not wait for the end of a trailer section, while it would hold the memory for thousands of lines.
+func TestTrailersAreRejectedAtTheFirstLine(t *testing.T) {
+	t.Parallel()
+	n := startRoutes(t, harness.StartUpstream(t), nil, `[{path: /a, upstream: "${UPSTREAM}"}]`, "read_timeout_ms: 600000")
+	f := func(path, end string, status int, closes bool) {
+		t.Helper()
+		conn, err := net.Dial("tcp", n.Addr)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		_ = conn.SetDeadline(time.Now().Add(time.Minute))
+		_, _ = io.WriteString(conn, "POST "+path+" HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n0\r\n"+end)
+		if resp, err := http.ReadResponse(bufio.NewReader(conn), nil); err != nil || resp.StatusCode != status || resp.Close != closes {
+			t.Errorf("%s: got %v and %v, want status %d", path, resp, err, status)
+		}
+	}
+	lines := strings.Repeat("a:\r\n", 3000)
+	for range 5 { // later requests get the memory of earlier ones
+		f("/a", lines, 400, true)
+		f("/a", lines+"\r\n", 400, true)
+		f("/none", lines, 404, true)
+		f("/a", "\r\n", 200, false)
+	}
 }

@@ -181,7 +181,7 @@ func (b *requestBody) readClient(p []byte) (int, error) {
 	if b.stopped.Load() {
 		return 0, errStopped
 	}
-	n, err := b.source.Read(p)
+	n, err := b.conn.ReadBody(b.source, b.header, p)
 	b.waited += time.Since(start)
 	runtime.Gosched() // otherwise a client that sends many small chunks delays the requests of others by seconds
 	b.read += int64(n)
@@ -219,6 +219,8 @@ func classifyBodyError(err error) error {
 	var netErr net.Error
 	var small *fasthttp.ErrSmallBuffer
 	switch {
+	case errors.Is(err, problem.Trailers):
+		return err
 	case errors.As(err, &small):
 		return problem.HeadersTooLarge // trailers
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF), errors.As(err, &netErr):

@@ -146,6 +146,7 @@ func (req *request) finish() {
 	p.Stats.observe(status, latency)
 	p.options.Requests.InFlight().Dec()
 	req.writeAccessLog(took)
+	httpserver.DropTrailers(req.ctx)
 	req.release()
 }
 
