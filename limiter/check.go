@@ -67,11 +67,7 @@ func (l *Limiter) decide(ctx context.Context, q *query, now int64) {
 
 // askRedis waits until Redis has decided the query. If it takes too long, this node decides alone.
 func (l *Limiter) askRedis(ctx context.Context, q *query) {
-	timeout := l.timeout
-	if end, ok := ctx.Deadline(); ok {
-		timeout = min(timeout, time.Until(end))
-	}
-	q.timer.Reset(timeout)
+	q.timer.Reset(l.timeout) // and not the deadline of ctx, which a client can choose
 	defer q.timer.Stop()
 	l.breaker.silence.waiting.Add(1)
 	defer l.breaker.silence.waiting.Add(-1)
@@ -93,7 +89,7 @@ func (l *Limiter) askRedis(ctx context.Context, q *query) {
 	if !isQueued {
 		l.redis.drop(q)
 	}
-	if isLate && timeout == l.timeout {
+	if isLate {
 		l.breaker.silence.lateAt.Store(l.now())
 		l.breaker.fail(1, errLate, l.now())
 	}

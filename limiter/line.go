@@ -94,10 +94,10 @@ func (t *Turn) Wait(ctx context.Context) error {
 
 // Leave takes a request out of the queue, and refunds the reservations for which it waits.
 func (t *Turn) Leave() {
-	t.limiter.store.leaveLines(t.query)
 	for i := range t.reserved {
-		t.reserved[i].Refund()
+		t.reserved[i].Refund() // first, because its position must be current when those behind it move up
 	}
+	t.limiter.store.leaveLines(t.query)
 }
 
 // EndWaits ends the wait of all requests that cannot start within this time, and lets no others wait for longer.

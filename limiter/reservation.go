@@ -102,12 +102,13 @@ func (r *Reservation) Refund() {
 	}
 }
 
-// correct replaces the reserved cost by the real one.
+// correct replaces the reserved cost by the real one. Like a refund, it does not return tokens that time has refilled.
 func (s *store) correct(r *Reservation, cost int, c conditions) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	b := r.bucket
-	b.owe(times(r.Limit.interval(), cost-r.cost), c)
+	debt := times(r.Limit.interval(), cost-r.cost)
+	b.owe(max(debt, -r.refundable(times(r.Limit.interval(), r.cost), c.now)), c)
 	s.hasDebts = s.hasDebts || b.debt != 0
 	if b.averageCost == 0 {
 		b.averageCost = max(cost, 1)

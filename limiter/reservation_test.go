@@ -379,3 +379,29 @@ func TestRefundReturnsNoRefilledTokens(t *testing.T) {
 		})
 	}
 }
+
+// The same with requests that turn out to cost nothing.
+func TestLowerCostReturnsNoRefilledTokens(t *testing.T) {
+	t.Parallel()
+	withAndWithoutRedis(t, func(t *testing.T, l *Limiter) {
+		b := Bucket{Limit: perSecond("global", ScopeGlobal, 10, 20)}
+		b.Limit.CostFrom = "header:X-Cost"
+		var held []*reserved
+		for range 20 {
+			held = append(held, reserve(t.Context(), l, []Bucket{b}))
+		}
+		wait(3 * time.Second)
+		atOnce := 0
+		for _, r := range held {
+			for range 25 {
+				if reserve(t.Context(), l, []Bucket{b}).Allowed {
+					atOnce++
+				}
+			}
+			r.commit(func(string) (int, bool) { return 0, true })
+		}
+		if atOnce != 20 {
+			t.Errorf("%d requests were admitted at once, want the burst of 20", atOnce)
+		}
+	})
+}

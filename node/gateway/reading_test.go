@@ -2,6 +2,7 @@ package gateway_test
 
 import (
 	"bufio"
+	"fmt"
 	"io"
 	"net"
 	"net/http"
@@ -81,5 +82,16 @@ func TestTrailersAreRejectedAtTheFirstLine(t *testing.T) {
 		f("/a", lines+"\r\n", 400, true)
 		f("/none", lines, 404, true)
 		f("/a", "\r\n", 200, false)
+	}
+}
+
+func TestGlobalLimitCountsWhatMiddlewareServes(t *testing.T) {
+	t.Parallel()
+	n := startRoutes(t, harness.StartUpstream(t), gateway.Middleware{"serve": func(c fiber.Ctx) error { return c.SendStatus(fiber.Query[int](c, "status")) }},
+		`[{path: /a, upstream: "${UPSTREAM}", middleware: [serve], rate_limit: {key_by: global, rate: 1, per: day}}]`)
+	for _, want := range []int{403, 403, 200, 429} {
+		if got := n.Get(fmt.Sprint("/a?status=", min(want, 403))).Status; got != want {
+			t.Errorf("status %d, want %d", got, want)
+		}
 	}
 }

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/valyala/fasthttp"
+
 	"github.com/go-api-gateway-pro/gateway/limiter"
 )
 
@@ -33,8 +35,8 @@ func (req *request) settle(took time.Duration) {
 			r.Refund()
 		case req.reserved.isAdmitted:
 			r.Commit()
-		case i < req.reserved.beforeMiddleware && r.Limit.Scope != limiter.ScopeGlobal:
-			r.Commit() // the limits of an address also bound the work of the middleware
+		case i < req.reserved.beforeMiddleware && (r.Limit.Scope != limiter.ScopeGlobal || req.status() < fasthttp.StatusBadRequest):
+			r.Commit() // a middleware has served the request; the limits of an address also bound its work on those that it rejects
 		default:
 			r.Refund()
 		}
