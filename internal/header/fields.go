@@ -80,7 +80,7 @@ func Del(h *fasthttp.RequestHeader, names ...string) {
 	}
 	var repeated [][2]string
 	for name, value := range Fields(h) {
-		if len(h.PeekAll(string(name))) > 1 {
+		if len(h.PeekAll(string(name))) > 1 && !ClassOf(name).Has(HopByHop|Framing) {
 			repeated = append(repeated, [2]string{string(name), string(value)})
 		}
 	}

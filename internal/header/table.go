@@ -37,6 +37,8 @@ const (
 	MethodOverride
 	// CGIVariable names are written with an underscore. gunicorn reads them from headers in this spelling only.
 	CGIVariable
+	// Representation headers say how to read the body. A middleware that checks it must read it as the upstream does.
+	Representation
 	// Credential headers are the standard ones. [IsCredential] recognizes many more.
 	Credential
 	// Correlation headers identify one request or trace.
@@ -106,6 +108,9 @@ var table = map[string]Class{ //nolint:gochecknoglobals // a constant table
 	"x-http-method":          MethodOverride,
 	"x-http-method-override": MethodOverride,
 	"x-method-override":      MethodOverride,
+
+	"content-encoding": Representation,
+	"content-type":     Representation,
 
 	"authorization": Credential,
 	"cookie":        Credential,

@@ -95,3 +95,13 @@ func TestGlobalLimitCountsWhatMiddlewareServes(t *testing.T) {
 		}
 	}
 }
+
+// Many servers read Content_Encoding as Content-Encoding, and would decompress a body that no middleware has seen.
+func TestAliasOfContentEncodingIsRemoved(t *testing.T) {
+	t.Parallel()
+	n := startRoutes(t, harness.StartUpstream(t), nil, `[{path: /a, upstream: "${UPSTREAM}"}]`)
+	r := received(t, harness.RequestRaw(t, n.Addr, "POST /a HTTP/1.1\r\nHost: a\r\nContent_Encoding: gzip\r\nContent-Length: 1\r\n\r\nx"))
+	if got := r.Headers["Content_encoding"]; got != nil {
+		t.Errorf("the upstream got %q", got)
+	}
+}

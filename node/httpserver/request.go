@@ -199,7 +199,7 @@ func portOf(scheme, host string) string {
 // cleanHeader removes what no later step may see: the headers that Connection lists, those that only a trusted proxy may
 // send, and aliases of names that the gateway checks. It also reads the method override.
 func (r *Request) cleanHeader(h *fasthttp.RequestHeader) error {
-	const checked = header.HopByHop | header.Framing | header.Forwarding | header.URLOverride | header.MethodOverride
+	const checked = header.HopByHop | header.Framing | header.Forwarding | header.URLOverride | header.MethodOverride | header.Representation
 	var options []string
 	for _, line := range h.PeekAll(fasthttp.HeaderConnection) {
 		options = header.AppendConnectionOptions(options, line)
