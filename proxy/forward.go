@@ -240,6 +240,9 @@ func (f *forwardCall) acquireAndSend(c *candidate) attemptResult {
 			last.outcome = timedOut // the context has closed the connection, or a gRPC server that knows the deadline
 		}
 	}
+	if last.status == fasthttp.StatusBadGateway && f.ex.Destination != "" {
+		last.inconclusive = true // the server takes the Destination for that of another one (RFC 4918 section 9.8.5)
+	}
 	if last.outcome == timedOut && timeLeft < f.timeout/minTimeFraction {
 		last.inconclusive = true
 	}

@@ -27,9 +27,10 @@ const (
 // Its requests share a window for their bodies, and servers end a connection after too many resets. So a client could harm the
 // others. That is why a client that sends a streamed body, or more than maxOfClient requests, gets a connection of its own.
 type http2Conn struct {
-	opened chan struct{} // closed when the next two are valid
-	client *h2.Client
-	err    error // why there is no connection
+	opened      chan struct{} // closed when the next two are valid
+	client      *h2.Client
+	err         error // why there is no connection
+	isSingleUse bool  // it ends with a reset, so that it leaves no local port in TIME_WAIT
 
 	mu sync.Mutex
 	// requests has the number for each client. Those that were reset count until the connection ends.
@@ -144,7 +145,7 @@ func (b *backend) openStream(ex *Exchange, deadline time.Time) (*http2Stream, er
 
 // openOnlyStream sends a request on a new connection that is not pooled, and that ends with this request.
 func (b *backend) openOnlyStream(ex *Exchange, deadline time.Time) (*http2Stream, error) {
-	c := &http2Conn{opened: make(chan struct{}), requests: map[netip.Addr]int{ex.Client.LimitAddr: 1}}
+	c := &http2Conn{opened: make(chan struct{}), requests: map[netip.Addr]int{ex.Client.LimitAddr: 1}, isSingleUse: true}
 	if b.open(c); c.err != nil {
 		return nil, c.err
 	}
@@ -175,12 +176,15 @@ func (b *backend) send(c *http2Conn, ex *Exchange, deadline time.Time) (*http2St
 // open connects. Several requests may wait for it, so the time that is left for one of them does not matter.
 func (b *backend) open(c *http2Conn) {
 	defer close(c.opened)
-	conn, err := b.dial(b.addr, 0)
+	dialed, err := b.dial(b.addr, 0)
 	if err != nil {
 		c.err = err
 		return
 	}
-	c.client = b.newHTTP2Client(conn)
+	if c.isSingleUse {
+		dialed.(*conn).resetOnClose()
+	}
+	c.client = b.newHTTP2Client(dialed)
 	if err := c.client.WaitForSettings(b.pool.backends.options.dialTimeout); err != nil {
 		c.err = fmt.Errorf("cannot begin HTTP/2 with %s: %w", b.addr, err)
 	}

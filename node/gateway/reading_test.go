@@ -105,3 +105,16 @@ func TestAliasOfContentEncodingIsRemoved(t *testing.T) {
 		t.Errorf("the upstream got %q", got)
 	}
 }
+
+// Any client can make a WebDAV server respond with 502, by naming another port.
+func TestRefusedDestinationDoesNotOpenTheBreaker(t *testing.T) {
+	t.Parallel()
+	upstream := harness.StartUpstream(t)
+	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusBadGateway) })
+	n := startRoutes(t, upstream, nil, `[{path: "/*", upstream: "${UPSTREAM}", translate_destination: false}]`)
+	for i := range 20 {
+		if got := harness.RequestRaw(t, n.Addr, "MOVE /a HTTP/1.1\r\nHost: a\r\nDestination: http://a:9/b\r\n\r\n").Status; got != 502 {
+			t.Fatalf("request %d: status %d, want the 502 of the upstream", i+1, got)
+		}
+	}
+}
