@@ -40,6 +40,14 @@ func (f *Forwarded) Set(h *fasthttp.RequestHeader) {
 	set("X-Real-Ip", f.IP.AppendTo(stack[:0]))
 }
 
+// Authority returns Host, and Port if a proxy has only named it in X-Forwarded-Port.
+func (f *Forwarded) Authority() string {
+	if _, port := SplitHost(f.Host); port != "" || f.Port == "80" || f.Port == "443" {
+		return f.Host
+	}
+	return f.Host + ":" + f.Port
+}
+
 // SplitHost splits the value of a Host header, such as example.com:8080 or [::1]. The port can be empty.
 func SplitHost(host string) (name, port string) {
 	if i := strings.LastIndexByte(host, ':'); i > strings.LastIndexByte(host, ']') {

@@ -103,7 +103,7 @@ func TestCookiesPassFunctions(t *testing.T) {
 		c.Request().Header.SetCookie("b", "2")
 		return c.Next()
 	}}, "")
-	for name, want := range map[string]string{"reads": `a={"x":"1","y":2}; b="1"`, "sets": "b=2"} {
+	for name, want := range map[string]string{"reads": `a={"x":"1","y":2}; b="1"`, "sets": `b=2; a={"x":"1","y":2}`} {
 		got := received(t, n.Get("/"+name+"/a", "Cookie", `a={"x":"1","y":2}; b="1"`))
 		if cookies := got.Headers["Cookie"]; len(cookies) != 1 || cookies[0] != want {
 			t.Errorf("%s: the upstream got the cookies %q, want %s", name, cookies, want)

@@ -94,7 +94,10 @@ func FuzzOneReading(f *testing.F) {
 		fmt.Fprintf(conn, "%s %s HTTP/1.1\r\nHost: %s\r\n%s\r\n\r\n", method, target, host, lines)
 		resp, err := http.ReadResponse(bufio.NewReader(io.LimitReader(conn, 1<<20)), &http.Request{Method: "HEAD"})
 		if err != nil || resp.Header.Get("Upstream-Saw") == "" {
-			return // it was rejected
+			if method+target+host+lines == "GET/a/x?qhX-Other: 1" {
+				t.Errorf("the first seed was rejected: %v", err)
+			}
+			return
 		}
 		h, path := resp.Header, resp.Header.Get("Middleware-Path")
 		saw := h.Get("Upstream-Saw")

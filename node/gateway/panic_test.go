@@ -6,6 +6,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"strings"
 	"testing"
 
 	"github.com/gofiber/fiber/v3"
@@ -38,6 +39,12 @@ func TestPanicAfterTheHandlerDoesNotEndTheProcess(t *testing.T) {
 		"read":   func(c fiber.Ctx) error { return c.SendStream(panicker("Read")) },
 		"close":  func(c fiber.Ctx) error { return c.SendStream(panicker("Close")) },
 		"writer": func(c fiber.Ctx) error { return c.SendStreamWriter(func(*bufio.Writer) { panic("in the writer") }) },
+		"writer-status": func(c fiber.Ctx) error {
+			return c.Status(200).Type("txt").SendStreamWriter(func(*bufio.Writer) { panic("in the writer") })
+		},
+		"writer-res": func(c fiber.Ctx) error {
+			return c.Res().SendStreamWriter(func(*bufio.Writer) { panic("in the writer") })
+		},
 		"locals": func(c fiber.Ctx) error {
 			c.Locals("closer", panicker("Close"))
 			return c.SendStream(panicker(""))
@@ -52,7 +59,7 @@ func TestPanicAfterTheHandlerDoesNotEndTheProcess(t *testing.T) {
 				_, err = io.ReadAll(resp.Body)
 				_ = resp.Body.Close()
 			}
-			if (name == "read" || name == "writer") && err == nil {
+			if (name == "read" || strings.HasPrefix(name, "writer")) && err == nil {
 				t.Errorf("HTTP/2 %t: the response looks complete", http2)
 			}
 		}

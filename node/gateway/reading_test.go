@@ -118,3 +118,50 @@ func TestRefusedDestinationDoesNotOpenTheBreaker(t *testing.T) {
 		}
 	}
 }
+
+func TestMiddlewareDeletesCookiesThatFasthttpCannotParse(t *testing.T) {
+	t.Parallel()
+	n := startRoutes(t, harness.StartUpstream(t), gateway.Middleware{
+		"all":  func(c fiber.Ctx) error { c.Request().Header.Del("Cookie"); return c.Next() },
+		"one":  func(c fiber.Ctx) error { c.Request().Header.DelCookie("role"); return c.Next() },
+		"read": func(c fiber.Ctx) error { c.Cookies("role"); return c.Next() },
+	}, `[{path: /all, upstream: "${UPSTREAM}", middleware: [all]}, {path: /one, upstream: "${UPSTREAM}", middleware: [one]},
+  {path: /read, upstream: "${UPSTREAM}", middleware: [read]}]`)
+	for _, cookie := range []string{`role=admin`, `role={"a":"admin"}`, `role="\141dmin"`, `role="admin`, `role="admin"`, `role =admin`} {
+		for path, want := range map[string]string{"/all": "", "/one": "", "/read": cookie} {
+			if got := strings.Join(received(t, n.Get(path, "Cookie", cookie)).Headers["Cookie"], ""); got != want {
+				t.Errorf("%s with %s: the upstream got %q", path, cookie, got)
+			}
+		}
+	}
+}
+
+func TestMiddlewareSeesThePortOfAProxy(t *testing.T) {
+	t.Parallel()
+	n := startRoutes(t, harness.StartUpstream(t), gateway.Middleware{"url": func(c fiber.Ctx) error { return c.SendString(c.BaseURL()) }},
+		`[{path: /a, upstream: "${UPSTREAM}", middleware: [url]}]`, "trusted_proxies: [127.0.0.1]")
+	for port, want := range map[string]string{"8443": "https://example.com:8443", "443": "https://example.com"} {
+		if got := n.Get("/a", "X-Forwarded-Proto", "https", "X-Forwarded-Host", "example.com", "X-Forwarded-Port", port).Body; got != want {
+			t.Errorf("got %s, want %s", got, want)
+		}
+	}
+}
+
+// After a queue, the gateway reads the body before it forwards the request. As for every upload, that time does not count.
+func TestSlowUploadAfterAQueueHasNoTimeout(t *testing.T) {
+	t.Parallel()
+	n := startRoutes(t, harness.StartUpstream(t), gateway.Middleware{"next": passOn},
+		`[{path: /a, upstream: "${UPSTREAM}", timeout_ms: 2000, middleware: [next], rate_limit: {key_by: "header:X-Key", rps: 2, burst: 1, wait_ms: 5000}}]`)
+	n.Get("/a")
+	conn, err := net.Dial("tcp", n.Addr)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	_, _ = io.WriteString(conn, "POST /a HTTP/1.1\r\nHost: a\r\nContent-Length: 100001\r\n\r\n"+strings.Repeat("x", 100_000))
+	time.Sleep(3 * time.Second)
+	_, _ = io.WriteString(conn, "x")
+	if resp, err := http.ReadResponse(bufio.NewReader(conn), nil); err != nil || resp.StatusCode != 200 {
+		t.Errorf("got %v and %v, want status 200", resp, err)
+	}
+}

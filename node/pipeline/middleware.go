@@ -70,8 +70,43 @@ func (p *Pipeline) newMiddlewareChain(names []string) *middlewareChain {
 	return &middlewareChain{handler: app.Handler()}
 }
 
-// middlewareCtx is Fiber's context with a recover for the one goroutine that it starts.
+// middlewareCtx is Fiber's context with a recover for the one goroutine that it starts. The methods that return a context must return this
+// one, as in c.Status(200).SendStreamWriter(f).
 type middlewareCtx struct{ *fiber.DefaultCtx }
+
+// Status implements [fiber.Ctx].
+func (c *middlewareCtx) Status(status int) fiber.Ctx {
+	c.DefaultCtx.Status(status)
+	return c
+}
+
+// Type implements [fiber.Ctx].
+func (c *middlewareCtx) Type(extension string, charset ...string) fiber.Ctx {
+	c.DefaultCtx.Type(extension, charset...)
+	return c
+}
+
+// Res implements [fiber.Ctx].
+func (c *middlewareCtx) Res() fiber.Res { return middlewareRes{c.DefaultCtx.Res(), c} }
+
+// middlewareRes leads the same methods back to the context.
+type middlewareRes struct {
+	fiber.Res
+	ctx *middlewareCtx
+}
+
+// Status implements [fiber.Res].
+func (r middlewareRes) Status(status int) fiber.Ctx { return r.ctx.Status(status) }
+
+// Type implements [fiber.Res].
+func (r middlewareRes) Type(ext string, charset ...string) fiber.Ctx {
+	return r.ctx.Type(ext, charset...)
+}
+
+// SendStreamWriter implements [fiber.Res].
+func (r middlewareRes) SendStreamWriter(f func(*bufio.Writer)) error {
+	return r.ctx.SendStreamWriter(f)
+}
 
 // SendStreamWriter implements [fiber.Ctx]. After a panic, the client sees an incomplete body.
 func (c *middlewareCtx) SendStreamWriter(write func(*bufio.Writer)) error {
@@ -120,10 +155,13 @@ func (req *request) runMiddleware() error {
 	req.middleware = call
 	err := call.catchPanic(func() error { req.route.access.middleware.handler(call.ctx); return nil })
 	call.end()
-	if err != nil {
-		return err
+	if err == nil {
+		err = call.respond()
 	}
-	return call.respond()
+	if err != nil {
+		_ = call.responseBody.Close() // before the request is settled, because its cost can be in that body
+	}
+	return err
 }
 
 // identity is who sends the request, as the middleware sees it.

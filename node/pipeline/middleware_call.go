@@ -80,7 +80,7 @@ func newMiddlewareCall(req *request) *middlewareCall {
 	req.headerForMiddleware(&to.Header)
 	var uri fasthttp.URI // set in parts, because fasthttp would find another host in //a//b?://
 	uri.SetScheme(req.Client.Scheme)
-	uri.SetHost(req.Client.Host)
+	uri.SetHost(req.Client.Authority())
 	uri.SetPath(req.Path)
 	uri.SetQueryString(strings.TrimPrefix(req.Query, "?"))
 	to.SetURI(&uri)
@@ -104,14 +104,25 @@ func (req *request) headerForMiddleware(h *fasthttp.RequestHeader) {
 	h.SetMethod(req.Method)
 	h.SetRequestURI(req.Path + req.Query)
 	h.SetProtocolBytes(req.ctx.Request.Header.Protocol())
-	h.SetHost(req.Client.Host)
+	h.SetHost(req.Client.Authority())
 	header.Copy(h, &req.ctx.Request.Header, func(name []byte, class header.Class) bool {
 		return class.Has(header.Forwarding) || header.Same(name, "X-Request-Id") || header.IsOneOf(name, req.snapshot.identityHeaders)
 	})
+	parseAllCookies(h)
 	req.Client.Set(h)
 	h.Set("X-Request-Id", req.id)
 	for _, field := range req.principal.Headers {
 		h.Set(field.Name, field.Value)
+	}
+}
+
+// parseAllCookies adds the cookies that fasthttp's parser drops, such as JSON. Otherwise, a middleware could neither see nor delete them.
+func parseAllCookies(h *fasthttp.RequestHeader) {
+	for pair := range bytes.SplitSeq(bytes.Clone(header.Cookies(h)), []byte(";")) {
+		name, value, _ := bytes.Cut(pair, []byte("="))
+		if name = bytes.TrimSpace(name); len(value) > 0 && h.CookieBytes(name) == nil {
+			h.SetCookieBytesKV(name, value)
+		}
 	}
 }
 
@@ -240,16 +251,17 @@ func (call *middlewareCall) applyChanges(req *request) (err error) {
 	return nil
 }
 
-// cookiesToForward returns the cookies as the client has sent them, unless a middleware has changed them. When it reads a cookie,
-// fasthttp parses them all, and loses what it does not understand, such as JSON.
+// cookiesToForward returns the cookies as the client has sent them, unless a middleware has changed them. fasthttp would write
+// them differently, for example without quotes.
 func cookiesToForward(original, afterMiddleware *fasthttp.RequestHeader) []byte {
 	sent, now := bytes.Clone(header.Cookies(original)), header.Cookies(afterMiddleware)
 	if len(sent) == 0 || bytes.Equal(sent, now) {
 		return now
 	}
 	var parsed fasthttp.RequestHeader
-	parsed.SetBytesV(fasthttp.HeaderCookie, sent)
-	if bytes.Equal(parsed.Peek(fasthttp.HeaderCookie), now) {
+	header.Add(&parsed, []byte(fasthttp.HeaderCookie), sent)
+	parseAllCookies(&parsed)
+	if bytes.Equal(header.Cookies(&parsed), now) {
 		return sent
 	}
 	return now

@@ -27,9 +27,7 @@ func (req *request) waitForTurn(turn *limiter.Turn, buckets []limiter.Bucket) er
 	err := turn.Wait(req.context)
 	waited := p.options.Now().Sub(start)
 	req.outcome.waited += waited
-	if call := req.middleware; call != nil {
-		call.timeLimit.deadline = call.timeLimit.deadline.Add(waited) // its timer does not run at the moment, see middlewareCall.next
-	}
+	req.extendTimeLimit(waited)
 	switch {
 	case errors.Is(err, limiter.ErrTooLong):
 		req.outcome.rateLimit.Allowed, req.outcome.rateLimit.RetryAfter = false, time.Second // nobody knows when others end
@@ -40,6 +38,13 @@ func (req *request) waitForTurn(turn *limiter.Turn, buckets []limiter.Bucket) er
 		return fmt.Errorf("%w while the request waited for its turn", context.Canceled)
 	}
 	return req.acquireRouteInflight()
+}
+
+// extendTimeLimit keeps the time in a queue or of an upload from counting for timeout_ms.
+func (req *request) extendTimeLimit(by time.Duration) {
+	if call := req.middleware; call != nil {
+		call.timeLimit.deadline = call.timeLimit.deadline.Add(by) // its timer does not run at the moment, see middlewareCall.next
+	}
 }
 
 // maxReadAhead is more than the socket buffers of both sides hold, so it is all that a client can have sent before it left.
@@ -57,9 +62,11 @@ func (req *request) checkConnectedAfterQueue() error {
 		return err
 	}
 	if req.ctx.Request.IsBodyStream() && !req.body.noMinRate && !req.conn.IsHTTP2() {
+		before := req.body.waited
 		if _, err := req.body.readAhead(maxReadAhead, req.reserveMemory); err != nil && !errors.Is(err, problem.Overloaded) {
 			return err
 		}
+		req.extendTimeLimit(req.body.waited - before)
 	}
 	if req.conn.HasDisconnected() {
 		return fmt.Errorf("%w while the request waited for its turn", context.Canceled)
