@@ -29,7 +29,7 @@ func TestConfigValidate(t *testing.T) {
 	}
 	const token = "must be a header name (letters, digits and !#$%&'*+-.^_`|~), got "
 	const all = "HS256, HS384, HS512, RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384, ES512, EdDSA"
-	const reserved = "must not be a header that HTTP or the gateway itself writes, got "
+	const reserved = "must not be a header that HTTP or the gateway itself uses, got "
 
 	f(func(c *Config) { c.Algorithms = nil }, "algorithms: must list at least one, allowed: "+all+", got none")
 	f(func(c *Config) { c.Algorithms = []string{"RS257"} }, `algorithms[0]: must be one of `+all+`, got "RS257"`)

@@ -175,7 +175,7 @@ func HeaderProblem(name string) string {
 		return "must be a header name (letters, digits and !#$%&'*+-.^_`|~)"
 	}
 	if header.ClassOf(name) != 0 {
-		return "must not be a header that HTTP or the gateway itself writes, or that changes the URL or the method"
+		return "must not be a header that HTTP or the gateway itself uses"
 	}
 	return ""
 }
