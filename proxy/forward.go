@@ -231,6 +231,13 @@ func (f *forwardCall) acquireAndSend(c *candidate) attemptResult {
 		c.client.CloseIdleConnections()
 		last = c.roundTrip(f.ex, deadline)
 	}
+	f.excuse(&last, timeLeft)
+	last.staleAddress = last.outcome == dialFailed && !c.isInUse()
+	return last
+}
+
+// excuse marks a failure that the client has caused, so that it does not count against the backend. timeLeft is what the attempt had.
+func (f *forwardCall) excuse(last *attemptResult, timeLeft time.Duration) {
 	if last.outcome != answered && errors.Is(f.ctx.Err(), context.Canceled) {
 		last.outcome = aborted
 	}
@@ -246,8 +253,6 @@ func (f *forwardCall) acquireAndSend(c *candidate) attemptResult {
 	if last.outcome == timedOut && timeLeft < f.timeout/minTimeFraction {
 		last.inconclusive = true
 	}
-	last.staleAddress = last.outcome == dialFailed && !c.isInUse()
-	return last
 }
 
 // finalError converts the result of the last attempt to the error of Forward.
