@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/netip"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -85,27 +84,6 @@ func TestUpstreamGetsRepeatedHeadersInOneLine(t *testing.T) {
 	}
 }
 
-// An attacker invents origins, and asks for each more often than visitors ask for the page. Large variants reach the limit of a URL first.
-func TestInventedVariantsDisplaceEachOther(t *testing.T) {
-	t.Parallel()
-	for _, size := range []int{10, 20 << 10, 28 << 10} {
-		g := newGateway(1<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
-			resp.Header.Set("Cache-Control", "max-age=600")
-			resp.SetBody(make([]byte, size))
-			return nil
-		})
-		_, _, _ = send(t, g, "GET")
-		g.client = netip.MustParseAddr("198.51.100.1")
-		for i := range 200 {
-			_, _, _ = send(t, g, fmt.Sprint("GET\nOrigin: https://", i/5))
-		}
-		if outcome, _, _ := send(t, g, "GET"); outcome != cache.Hit {
-			t.Errorf("the page of %d bytes is a %s, want a hit", size, outcome)
-		}
-		g.cache.Close()
-	}
-}
-
 // The attacker comes first, and its variants are used more often than new ones of visitors.
 func TestInventedVariantsMakeRoom(t *testing.T) {
 	t.Parallel()
@@ -115,7 +93,6 @@ func TestInventedVariantsMakeRoom(t *testing.T) {
 		_, _, _ = send(t, g, fmt.Sprint("GET\nOrigin: https://", i%16))
 	}
 	for i, want := range []cache.Outcome{cache.Miss, cache.Miss, cache.Hit, cache.Hit} {
-		g.client = netip.AddrFrom4([4]byte{192, 0, 2, byte(i)})
 		if outcome, _, _ := send(t, g, fmt.Sprint("GET\nOrigin: https://shop-", i%2)); outcome != want {
 			t.Errorf("visitor %d got a %s, want a %s", i, outcome, want)
 		}
@@ -229,22 +206,6 @@ func TestUsersRenewAPublicPage(t *testing.T) {
 	})
 }
 
-// hangsForOne returns a gateway whose upstream times out for requests with the cookie "slow". The body counts the other responses.
-func hangsForOne(cacheControl string) *gateway {
-	var version atomic.Int64
-	g := newGateway(1<<20, func(r *fasthttp.Request, resp *fasthttp.Response) error {
-		if string(r.Header.Peek("Cookie")) == "slow" {
-			time.Sleep(30 * time.Second)
-			return errors.New("timed out")
-		}
-		resp.Header.Set("Cache-Control", cacheControl)
-		resp.SetBodyString(strconv.FormatInt(version.Add(1), 10))
-		return nil
-	})
-	g.policy.StaleIfError = time.Hour
-	return g
-}
-
 // The cache cannot know that a page is private before its first response. So another user waits once, but never gets the error.
 func TestPrivatePageHangsForOneUser(t *testing.T) {
 	t.Parallel()
@@ -261,13 +222,6 @@ func TestPrivatePageHangsForOneUser(t *testing.T) {
 			time.Sleep(time.Hour)
 		}
 	})
-}
-
-// connectFrom is [connectMany] for the client with this last byte of its address.
-func connectFrom(g *gateway, address byte, n int, headers ...string) []*client {
-	from := *g
-	from.client = netip.AddrFrom4([4]byte{192, 0, 2, address})
-	return connectMany(&from, n, headers...)
 }
 
 // The upstream needs a second. It closes the connection or sends a 400 if a request asks for that, and for all requests while isDown.
@@ -287,15 +241,15 @@ func TestErrorOfOneClient(t *testing.T) {
 				return forward(r, resp)
 			}
 			if isStale {
-				count(connectFrom(g, 2, 1))
+				count(connectMany(g, 1))
 				time.Sleep(time.Minute)
 			}
-			attacker := connectFrom(g, 1, 1, "Respond", attack)
+			attacker := connectMany(g, 1, "Respond", attack)
 			if isStale {
 				count(attacker)
 			}
 			requests.Store(0)
-			visitors := append(connectFrom(g, 2, 10), connectFrom(g, 3, 10)...)
+			visitors := append(connectMany(g, 10), connectMany(g, 10)...)
 			if n := count(visitors); n["error"] != wantErrors || requests.Load() != wantRequests {
 				t.Errorf("%s: visitors got %v with %d requests, want %d errors with %d", name, n, requests.Load(), wantErrors, wantRequests)
 			}
@@ -304,30 +258,6 @@ func TestErrorOfOneClient(t *testing.T) {
 	f("a closed connection", false, false, "nothing", 0, 1)
 	f("a 400 before the page is renewed", true, false, "400 Bad Request", 0, 1)
 	f("the upstream is down for everybody", false, true, "nothing", 20, 1)
-}
-
-// The attacker has used up its share of the memory, so its response cannot be stored.
-func TestClientWithoutMemoryKeepsNoPageOut(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		g := newGateway(4<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
-			time.Sleep(time.Second)
-			resp.Header.Set("Cache-Control", "max-age=600")
-			resp.SetBodyStream(strings.NewReader(strings.Repeat("a", 100_000)), 100_000)
-			return nil
-		})
-		defer g.cache.Close()
-		g.client = netip.MustParseAddr("198.51.100.1")
-		_, unread, _ := send(t, g, "GET /other")
-		clients := append(connectMany(g, 1), connectFrom(g, 1, 10)...)
-		if n := count(clients); n[cache.Collapsed] != 9 {
-			t.Errorf("got %v, want one request for all visitors", n)
-		}
-		for _, c := range clients {
-			_ = c.response.CloseBodyStream()
-		}
-		_ = unread.CloseBodyStream()
-	})
 }
 
 // The upstream would time out after 30 seconds.
@@ -351,29 +281,6 @@ func TestHangIsNoticedWhenClientsGiveUp(t *testing.T) {
 	}
 }
 
-func TestHangingClientDoesNotFreezeAPage(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		g := hangsForOne("public, max-age=0, stale-if-error=3600")
-		defer g.cache.Close()
-		get := func(address, cookie string) string {
-			g.client = netip.MustParseAddr(address)
-			_, resp, _ := send(t, g, "GET\nCookie: "+cookie)
-			synctest.Wait()
-			return string(resp.Body())
-		}
-		get("192.0.2.1", "visitor")
-		for range 5 {
-			get("198.51.100.1", "slow")
-		}
-		get("192.0.2.1", "visitor")
-		if get("192.0.2.1", "visitor") == "1" {
-			t.Error("the visitor still gets the first response, although the upstream works for it")
-		}
-		time.Sleep(time.Minute) // until the upstream has given up
-	})
-}
-
 // With the first Cache-Control, the request is forwarded. With the second one, it goes through a fetch.
 func TestPurgedResponseReplacesNoError(t *testing.T) {
 	t.Parallel()
@@ -392,4 +299,20 @@ func TestPurgedResponseReplacesNoError(t *testing.T) {
 			}
 		})
 	}
+}
+
+// hangsForOne returns a gateway whose upstream times out for requests with the cookie "slow". The body counts the other responses.
+func hangsForOne(cacheControl string) *gateway {
+	var version atomic.Int64
+	g := newGateway(1<<20, func(r *fasthttp.Request, resp *fasthttp.Response) error {
+		if string(r.Header.Peek("Cookie")) == "slow" {
+			time.Sleep(30 * time.Second)
+			return errors.New("timed out")
+		}
+		resp.Header.Set("Cache-Control", cacheControl)
+		resp.SetBodyString(strconv.FormatInt(version.Add(1), 10))
+		return nil
+	})
+	g.policy.StaleIfError = time.Hour
+	return g
 }

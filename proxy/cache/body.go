@@ -13,7 +13,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 )
 
-// body is a streamed body of the upstream. At first, the cache receives it at the speed of the upstream, and the first client reads what has
+// body is a streamed body of the upstream. At first, the cache receives it at the speed of the upstream, and the leader reads what has
 // arrived at its own. If the body cannot be stored, the client reads the rest directly from the upstream.
 type body struct {
 	source  io.Reader
@@ -198,7 +198,7 @@ func (b *body) copyTrailers() {
 	header.CopyTrailers(b.from, b.to)
 }
 
-// Close implements [io.Closer]. It is called by the first client, also if that does not read the body.
+// Close implements [io.Closer]. It is called by the leader, also if that does not read the body.
 func (b *body) Close() error {
 	b.mu.Lock()
 	isFirst, isDirect := !b.isClosed, b.isDirect

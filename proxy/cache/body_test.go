@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"net/netip"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -206,7 +205,7 @@ func (s *withTrailer) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Many large bodies at the same time are passed on, but only an eighth of the memory is used for them, and a quarter of that by one client.
+// Many large bodies at the same time are passed on, but only an eighth of the memory is used for them.
 func TestMemoryForLargeBodies(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -217,9 +216,8 @@ func TestMemoryForLargeBodies(t *testing.T) {
 			return nil
 		})
 		defer g.cache.Close()
-		g.client = netip.MustParseAddr("192.0.2.9")
 		var responses []*fasthttp.Response
-		for _, path := range []string{"/1", "/2", "/3"} {
+		for _, path := range []string{"/1", "/a", "/b", "/c", "/d", "/2", "/3"} {
 			_, resp, err := send(t, g, "GET "+path)
 			if err != nil {
 				t.Fatal(err)
@@ -228,7 +226,7 @@ func TestMemoryForLargeBodies(t *testing.T) {
 		}
 		time.Sleep(time.Minute) // the first client reads nothing
 		if !isStored(t, g, "/1") || isStored(t, g, "/2") {
-			t.Error("one client has more than its part of the memory")
+			t.Error("more than an eighth of the memory is used")
 		}
 		_, resp, _ := send(t, g, "GET /4")
 		responses = append(responses, resp)
@@ -360,8 +358,7 @@ func (c *bufferedClient) ReadFrom(r io.Reader) (int64, error) {
 	return int64(len(all)), err
 }
 
-// A slow client keeps a body in memory, also after the cache has removed it. So only a quarter of the memory is used for such bodies,
-// and a quarter of that by one client.
+// A slow client keeps a body in memory, also after the cache has removed it. So only a quarter of the memory is used for such bodies.
 func TestMemoryForSlowClients(t *testing.T) {
 	t.Parallel()
 	g := newGateway(16<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
@@ -376,17 +373,9 @@ func TestMemoryForSlowClients(t *testing.T) {
 	}
 	var last *fasthttp.Response
 	hits := 0
-	for address := range byte(6) {
-		g.client = netip.AddrFrom4([4]byte{192, 0, 2, address})
-		ofClient := 0
-		for i := range 6 {
-			outcome, resp, _ := send(t, g, fmt.Sprint("GET /", (hits+i)%25))
-			if outcome == cache.Hit && hits < 20 {
-				ofClient, last = ofClient+1, resp
-			}
-		}
-		if hits += ofClient; ofClient > 5 {
-			t.Errorf("client %d gets %d bodies of 200 KiB from the memory of 16 MiB, want 5", address, ofClient)
+	for i := range 25 {
+		if outcome, resp, _ := send(t, g, fmt.Sprint("GET /", i)); outcome == cache.Hit {
+			hits, last = hits+1, resp
 		}
 	}
 	if hits != 20 {

@@ -3,7 +3,6 @@ package cache_test
 import (
 	"errors"
 	"io"
-	"net/netip"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -26,10 +25,10 @@ func TestUpstreamHangsWithoutAStoredPage(t *testing.T) {
 			return errors.New("timed out")
 		})
 		defer g.cache.Close()
-		all := connectFrom(g, 1, 1)
+		all := connectMany(g, 1)
 		time.Sleep(time.Second)
-		for i := range 100 {
-			all = append(all, connectFrom(g, byte(2+i), 1)...)
+		for range 100 {
+			all = append(all, connectMany(g, 1)...)
 		}
 		count(all)
 		var longest time.Duration
@@ -118,8 +117,8 @@ func TestHangOfABusyPageIsNoticed(t *testing.T) {
 		time.Sleep(time.Second)
 		hangs.Store(true)
 		var all []*client
-		for i := range 40 {
-			c := connectFrom(g, byte(i), 1)[0]
+		for range 40 {
+			c := connectMany(g, 1)[0]
 			time.AfterFunc(10*time.Second, c.disconnect)
 			all = append(all, c)
 			time.Sleep(time.Second)
@@ -170,13 +169,11 @@ func TestEndlessStreamsLeaveMemoryForPages(t *testing.T) {
 		g.policy.StaleIfError = time.Hour
 		defer g.cache.Close()
 		var open []*fasthttp.Response
-		for i := range 20 {
-			g.client = netip.AddrFrom4([4]byte{192, 0, 2, byte(i)})
+		for range 20 {
 			_, resp, _ := send(t, g, "GET /watch")
 			open = append(open, resp)
 			synctest.Wait()
 		}
-		g.client = netip.MustParseAddr("198.51.100.1")
 		_, page, _ := send(t, g, "GET /page")
 		if status := string(page.Header.Peek("Cache-Status")); !strings.Contains(status, "stored") {
 			t.Errorf("with 20 open streams, a page gets %s", status)
@@ -197,11 +194,11 @@ func TestVisitorsTryTogetherAfterTheErrorStatusOfOneClient(t *testing.T) {
 		g := obedient("max-age=60")
 		defer g.cache.Close()
 		requests := delayUpstream(g)
-		count(connectFrom(g, 2, 1))
+		count(connectMany(g, 1))
 		time.Sleep(time.Minute)
-		connectFrom(g, 1, 1, "Respond", "400 Bad Request")
+		connectMany(g, 1, "Respond", "400 Bad Request")
 		requests.Store(0)
-		if count(connectFrom(g, 2, 100)); requests.Load() != 1 {
+		if count(connectMany(g, 100)); requests.Load() != 1 {
 			t.Errorf("%d upstream requests for 100 visitors", requests.Load())
 		}
 	})
@@ -226,9 +223,9 @@ func TestUpstreamFailsInTheBody(t *testing.T) {
 			defer g.cache.Close()
 			_, _, _ = send(t, g, "GET")
 			var all []*client
-			for i := range byte(100) {
+			for range byte(100) {
 				time.Sleep(2 * time.Second)
-				all = append(all, connectFrom(g, i, 1)...)
+				all = append(all, connectMany(g, 1)...)
 			}
 			if n := count(all); n[cache.Stale] != 99 || all[99].took > 0 {
 				t.Errorf("pause of %s: got %v, and the last client waited %s; want the stored page for all but the first", pause, n, all[99].took)
@@ -253,12 +250,12 @@ func TestQuickErrorHidesNoHang(t *testing.T) {
 			}
 			return forward(r, resp)
 		}
-		count(connectFrom(g, 2, 1))
+		count(connectMany(g, 1))
 		time.Sleep(time.Second)
-		count(connectFrom(g, 2, 1, "Cookie", "slow"))
-		count(connectFrom(g, 1, 1, "Cookie", "bad", "Origin", "https://evil.example"))
-		count(connectFrom(g, 1, 1, "Cookie", "bad", "Origin", "https://evil.example", "Respond", "public, max-age=60"))
-		next := connectFrom(g, 3, 1, "Cookie", "slow")
+		count(connectMany(g, 1, "Cookie", "slow"))
+		count(connectMany(g, 1, "Cookie", "bad", "Origin", "https://evil.example"))
+		count(connectMany(g, 1, "Cookie", "bad", "Origin", "https://evil.example", "Respond", "public, max-age=60"))
+		next := connectMany(g, 1, "Cookie", "slow")
 		if count(next); next[0].took > 0 {
 			t.Errorf("the next visitor waited %s", next[0].took)
 		}
@@ -281,8 +278,8 @@ func TestSlowBodyAfterTheErrorOfOneClient(t *testing.T) {
 			return nil
 		})
 		defer g.cache.Close()
-		connectFrom(g, 1, 1, "Bad", "1")
-		if n := count(append(connectFrom(g, 2, 1), connectFrom(g, 3, 1)...)); n["error"] > 0 {
+		connectMany(g, 1, "Bad", "1")
+		if n := count(append(connectMany(g, 1), connectMany(g, 1)...)); n["error"] > 0 {
 			t.Errorf("visitors got %v", n)
 		}
 	})

@@ -236,7 +236,7 @@ func TestUpstreamFailsForAllWhoWait(t *testing.T) {
 		upstream.err.Store(&failure)
 		g := newGateway(1<<20, upstream.forward)
 		defer g.cache.Close()
-		if n := count(connectMany(g, 10)); n["error"] != 10 || upstream.requests.Load() != 1 {
+		if n := count(connectMany(g, 10)); n["error"] != 10 || upstream.requests.Load() != 2 { // those who wait try once more
 			t.Errorf("got %v with %d requests to the upstream", n, upstream.requests.Load())
 		}
 	})

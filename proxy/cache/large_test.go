@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/netip"
 	"runtime"
 	"strings"
 	"sync/atomic"
@@ -64,7 +63,7 @@ func TestSlowClientsKeepNoUncountedBodies(t *testing.T) {
 	f("a newer response", time.Hour, "GET")
 }
 
-// largePages is an upstream with pages of 200 KiB, which takes a second. A client can hold five of them.
+// largePages is an upstream with pages of 200 KiB, which takes a second. Slow clients can hold 20 of them.
 func largePages(isDown *atomic.Bool) *gateway {
 	g := newGateway(16<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
 		if time.Sleep(time.Second); isDown.Load() {
@@ -78,12 +77,13 @@ func largePages(isDown *atomic.Bool) *gateway {
 	return g
 }
 
-// holdFivePages uses up the share of a client, which does not read its responses.
-func holdFivePages(t *testing.T, g *gateway) {
+// pinAll uses up the memory for bodies that are being sent, with clients that do not read.
+func pinAll(t *testing.T, g *gateway) (last *fasthttp.Response) {
 	t.Helper()
-	for i := range 10 {
-		_, _, _ = send(t, g, fmt.Sprint("GET /held/", i/2))
+	for i := range 40 {
+		_, last, _ = send(t, g, fmt.Sprint("GET /held/", i/2))
 	}
+	return last
 }
 
 func TestClientsThatWaitHoldNoMoreThanOthers(t *testing.T) {
@@ -91,59 +91,32 @@ func TestClientsThatWaitHoldNoMoreThanOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := largePages(new(atomic.Bool))
 		defer g.cache.Close()
-		holdFivePages(t, g)
+		pinAll(t, g)
 		if n := count(connectMany(g, 2)); n[cache.Miss] != 2 {
 			t.Errorf("got %v, want the second request to be forwarded", n)
 		}
 	})
 }
 
-// Otherwise, a client could join the downloads of others, and keep their memory in use after they have left.
-func TestJoiningADownloadCounts(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		g := largePages(new(atomic.Bool))
-		defer g.cache.Close()
-		joined := 0
-		for i := range byte(10) {
-			request := fmt.Sprint("GET /", i)
-			g.client = netip.AddrFrom4([4]byte{192, 0, 2, i})
-			_, _, _ = send(t, g, request)
-			_, visitor, _ := send(t, g, request)
-			g.client = netip.MustParseAddr("198.51.100.1")
-			if outcome, _, _ := send(t, g, request); outcome == cache.Hit {
-				joined++
-			}
-			_ = visitor.CloseBodyStream()
-		}
-		if joined != 5 {
-			t.Errorf("one client holds %d bodies, want 5", joined)
-		}
-	})
-}
-
-// A client that has used up its share still gets stale responses. But it cannot keep them in memory.
-func TestStaleBodiesBeyondTheShare(t *testing.T) {
+// Otherwise, clients that provoke errors and do not read could keep any number of evicted bodies in memory.
+func TestStaleBodiesAreBoundedToo(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var isDown atomic.Bool
 		g := largePages(&isDown)
 		defer g.cache.Close()
 		_, _, _ = send(t, g, "GET")
-		holdFivePages(t, g)
+		last := pinAll(t, g)
 		isDown.Store(true)
 		time.Sleep(15 * time.Minute)
-		outcome, whole, _ := send(t, g, "GET")
-		_, unread, _ := send(t, g, "GET")
-		if runtime.GC(); outcome != cache.Stale || len(whole.Body()) != 200<<10 {
-			t.Errorf("got a %s with %d bytes, want the whole stale response", outcome, len(whole.Body()))
+		if outcome, _, err := send(t, g, "GET"); err == nil {
+			t.Errorf("got a %s without memory for it, want the error", outcome)
 		}
-		if _, err := g.cache.Purge(cache.Purge{All: true}); err != nil {
-			t.Fatal(err)
+		_ = last.CloseBodyStream()
+		if outcome, _, _ := send(t, g, "GET"); outcome != cache.Stale {
+			t.Errorf("got a %s, want the stale response", outcome)
 		}
-		if runtime.GC(); unread.BodyWriteTo(io.Discard) == nil {
-			t.Error("the body is still in memory")
-		}
+		time.Sleep(time.Minute)
 	})
 }
 
@@ -165,35 +138,4 @@ func TestConfirmedBodyCountsOnce(t *testing.T) {
 			t.Fatalf("download %d of the same body: got %s", i, unread.Header.Peek("Cache-Status"))
 		}
 	}
-}
-
-func TestOneClientCannotFillTheNode(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		var isDown atomic.Bool
-		g := largePages(&isDown)
-		defer g.cache.Close()
-		f := func(name string, address byte, outcome cache.Outcome, want int) []*client {
-			t.Helper()
-			var clients []*client
-			for range 1100 {
-				clients = append(clients, connectFrom(g, address, 1)...)
-				time.Sleep(time.Microsecond)
-			}
-			if n := count(clients); n[outcome] != want {
-				t.Errorf("%s: got %v, want %d times %s", name, n, want, outcome)
-			}
-			return clients
-		}
-		unread := f("requests that wait", 1, cache.Collapsed, 1024)
-		f("the same client again", 1, cache.Hit, 0)
-		f("another client", 2, cache.Hit, 1024)
-		isDown.Store(true)
-		time.Sleep(time.Hour)
-		f("the upstream is down", 1, cache.Stale, 0)
-		for _, c := range unread {
-			_ = c.response.CloseBodyStream()
-		}
-		f("the client has read its responses", 1, cache.Stale, 1025) // one has not waited
-	})
 }

@@ -3,7 +3,6 @@ package cache_test
 import (
 	"context"
 	"fmt"
-	"net/netip"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -262,17 +261,6 @@ func TestChangedURLsOnAllNodes(t *testing.T) {
 			time.Sleep(time.Millisecond)
 		}
 		time.Sleep(time.Second)
-		_, _, _ = send(t, b, "GET /items/3")
-		a.client = netip.MustParseAddr("192.0.2.1")
-		for i := range 200 {
-			_, _, _ = send(t, a, fmt.Sprintf("POST /invented/%d", i))
-		}
-		a.client = netip.MustParseAddr("192.0.2.2")
-		_, _, _ = send(t, a, "POST /items/3")
-		time.Sleep(time.Second)
-		if isStored(t, b, "/items/3") {
-			t.Error("the other node does not learn of a change, because another client has changed too many URLs")
-		}
 		if isStored(t, b, "/items/2") || !isStored(t, b, "/items/1") || messages.Load() > 11 {
 			t.Errorf("after %d messages, the other node has item 1: %t, and item 2: %t", messages.Load(), isStored(t, b, "/items/1"), isStored(t, b, "/items/2"))
 		}

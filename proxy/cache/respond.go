@@ -148,7 +148,7 @@ const (
 	detailStaleIfError = "stale-if-error"
 )
 
-// ReplacesFailure reports whether the client got a stale response because the upstream fails. Otherwise, a stale response is only being renewed.
+// ReplacesFailure reports whether the client got a stale response because the upstream fails. Otherwise, a stale response is only being revalidated.
 func (r *Result) ReplacesFailure() bool { return r.Outcome == Stale && r.Detail != detailRevalidating }
 
 // AddStatus adds the header Cache-Status (RFC 9211), such as "gateway; hit; ttl=55". It keeps those of caches behind the gateway.

@@ -16,11 +16,11 @@ func TestOtherStatusDoesNotReplaceAnObsoletePage(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			g := obedient("s-maxage=60|Vary: Accept-Language")
 			defer g.cache.Close()
-			sendFrom(t, g, 1, "GET\nAccept-Language: de")
+			sendAndWait(t, g, "GET\nAccept-Language: de")
 			time.Sleep(time.Second)
-			sendFrom(t, g, 9, "GET\nAccept-Language: xx\nRespond: "+status+"|Cache-Control: max-age=600")
+			sendAndWait(t, g, "GET\nAccept-Language: xx\nRespond: "+status+"|Cache-Control: max-age=600")
 			time.Sleep(3 * time.Minute)
-			if _, resp := sendFrom(t, g, 1, "GET\nAccept-Language: de"); resp.StatusCode() != 200 {
+			if _, resp := sendAndWait(t, g, "GET\nAccept-Language: de"); resp.StatusCode() != 200 {
 				t.Errorf("the visitor got status %d from an upstream that sends 200", resp.StatusCode())
 			}
 		})
@@ -35,11 +35,11 @@ func TestReplacedPageDoesNotReturn(t *testing.T) {
 			g := obedient("max-age=60, stale-while-revalidate=86400|X-Old: yes")
 			defer g.cache.Close()
 			visit := "GET\nRespond: " + status + "|Cache-Control: s-maxage=60|Vary: Accept-Language"
-			sendFrom(t, g, 1, "GET")
+			sendAndWait(t, g, "GET")
 			time.Sleep(2 * time.Minute)
-			sendFrom(t, g, 2, visit) // the page is renewed in the background
+			sendAndWait(t, g, visit) // the page is renewed in the background
 			time.Sleep(3 * time.Minute)
-			if _, resp := sendFrom(t, g, 2, visit); len(resp.Header.Peek("X-Old")) > 0 {
+			if _, resp := sendAndWait(t, g, visit); len(resp.Header.Peek("X-Old")) > 0 {
 				t.Errorf("after a %s, the visitor got the old page", status)
 			}
 		})
@@ -54,12 +54,12 @@ func TestNobodyMakesUsersWaitForEachOther(t *testing.T) {
 			g := obedient("public, max-age=600|Vary: Authorization")
 			defer g.cache.Close()
 			delayUpstream(g)
-			sendFrom(t, g, 1, "GET\nAuthorization: first")
-			sendFrom(t, g, 9, "GET\nAuthorization: wrong"+origin+"\nRespond: 404 Not Found|Cache-Control: public, max-age=5")
+			sendAndWait(t, g, "GET\nAuthorization: first")
+			sendAndWait(t, g, "GET\nAuthorization: wrong"+origin+"\nRespond: 404 Not Found|Cache-Control: public, max-age=5")
 			time.Sleep(time.Minute)
 			var users []*client
 			for i := range byte(3) {
-				users = append(users, connectFrom(g, 10+i, 1, "Authorization", fmt.Sprint("user", i))...)
+				users = append(users, connectMany(g, 1, "Authorization", fmt.Sprint("user", i))...)
 			}
 			count(users)
 			for i, user := range users {
@@ -80,11 +80,11 @@ func TestOtherVaryDoesNotEndWaiting(t *testing.T) {
 			g := obedient("max-age=600|Vary: Accept-Language")
 			defer g.cache.Close()
 			delayUpstream(g)
-			sendFrom(t, g, 1, requests[0])
-			sendFrom(t, g, 2, requests[1])
+			sendAndWait(t, g, requests[0])
+			sendAndWait(t, g, requests[1])
 			var visitors []*client
 			for i := range byte(3) {
-				visitors = append(visitors, connectFrom(g, 10+i, 1, "Accept-Language", "en", "User-Agent", fmt.Sprint(i))...)
+				visitors = append(visitors, connectMany(g, 1, "Accept-Language", "en", "User-Agent", fmt.Sprint(i))...)
 			}
 			if n := count(visitors); n[cache.Collapsed] != 2 {
 				t.Errorf("after %q: got %v, want one request for all", requests, n)
@@ -101,14 +101,14 @@ func TestObsoletePageDoesNotEndWaiting(t *testing.T) {
 			g := obedient("max-age=60|Vary: User-Agent")
 			defer g.cache.Close()
 			delayUpstream(g)
-			sendFrom(t, g, 1, "GET\nUser-Agent: once")
+			sendAndWait(t, g, "GET\nUser-Agent: once")
 			time.Sleep(24 * time.Hour)
 			response += "|Cache-Control: max-age=5"
-			sendFrom(t, g, 2, "GET\nRespond: "+response)
+			sendAndWait(t, g, "GET\nRespond: "+response)
 			time.Sleep(10 * time.Second)
 			var visitors []*client
 			for i := range byte(3) {
-				visitors = append(visitors, connectFrom(g, 10+i, 1, "Accept-Language", "en", "User-Agent", fmt.Sprint(i), "Respond", response)...)
+				visitors = append(visitors, connectMany(g, 1, "Accept-Language", "en", "User-Agent", fmt.Sprint(i), "Respond", response)...)
 			}
 			if n := count(visitors); n[cache.Collapsed] != 2 {
 				t.Errorf("%s: got %v, want one request for all", response, n)
