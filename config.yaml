@@ -229,7 +229,8 @@ routes:
     health_check: {path: "/health", interval_ms: 5000, timeout_ms: 1000} # remove it to turn checks off
     methods: ["GET"]
     # Responses are stored as their Cache-Control says. After their lifetime, they replace errors for stale_if_error_s.
-    cache: {stale_if_error_s: 3600, max_body_bytes: 4194304, vary: []}
+    # ttl_s is the lifetime of responses that have none; 0: they get none.
+    cache: {ttl_s: 0, stale_if_error_s: 3600, max_body_bytes: 4194304, vary: []}
     auth_required: false
     auth_optional: false           # true: admit requests without credentials, reject invalid credentials
     cors:                          # replaces the global section for this route; empty: use the global one

@@ -441,8 +441,8 @@ routes:
 			t.Errorf("%s: four requests cost %d, want %d", limit, got, want)
 		}
 	}
-	if got := c.n.Get("/json"); got.Status != 200 || got.Header.Get("Cache-Status") != "" {
-		t.Errorf("a route whose cost is in the body: got %d and Cache-Status %q, want no cache", got.Status, got.Header.Get("Cache-Status"))
+	if got := c.n.Get("/json"); got.Status != 200 || !strings.HasSuffix(got.Header.Get("Cache-Status"), "fwd=bypass; fwd-status=200; detail=cost") {
+		t.Errorf("a route whose cost is in the body: got %d and Cache-Status %q, want a bypass", got.Status, got.Header.Get("Cache-Status"))
 	}
 }
 

@@ -12,6 +12,8 @@ import (
 
 // Cache configures the cache of a route. The upstream decides with Cache-Control what is stored, and for how long.
 type Cache struct {
+	// TTLS is the lifetime of responses that have none, in seconds. It has no default, and does not apply to requests with credentials.
+	TTLS int `yaml:"ttl_s"`
 	// StaleIfErrorS is how long a response whose lifetime is over can replace an error of the upstream, unless that forbids it.
 	// It has no default, and does not apply to responses without a positive lifetime.
 	StaleIfErrorS int `yaml:"stale_if_error_s"`
@@ -38,6 +40,7 @@ func (c *Cache) validateSize(cacheBytes int) error {
 // Validate returns all errors of the section.
 func (c *Cache) Validate() error {
 	errs := []error{
+		check.Between("ttl_s", c.TTLS, 0, maxStaleS),
 		check.Between("stale_if_error_s", c.StaleIfErrorS, 0, maxStaleS),
 		check.Between("max_body_bytes", c.MaxBodyBytes, 0, 1<<30),
 	}

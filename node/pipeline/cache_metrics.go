@@ -20,6 +20,8 @@ func newCacheMetrics(registry prometheus.Registerer, responses *cache.Cache) cac
 		metric.GaugeFunc(registry, "gateway_cache_urls", "URLs with a stored response.", func() float64 { return float64(responses.Stats().URLs) })
 		metric.CounterFunc(registry, "gateway_cache_evictions_total", "URLs that were removed because the memory was full.", func() float64 { return float64(responses.Stats().Evictions) })
 		metric.CounterFunc(registry, "gateway_cache_purges_total", "Purges that this node has applied, also those from other nodes.", func() float64 { return float64(responses.Stats().Purges) })
+		metric.CounterFunc(registry, "gateway_cache_invalidations_dropped_total", "Changed URLs of which the other nodes were not told, because there were too many.",
+			func() float64 { return float64(responses.Stats().DroppedInvalidations) })
 	}
 	return cacheMetrics{
 		requests:     metric.CounterVec(registry, "gateway_cache_requests_total", "Requests on routes with a cache, by where the response came from.", "route", "result"),

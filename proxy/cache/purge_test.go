@@ -46,7 +46,7 @@ func TestPurge(t *testing.T) {
 		{purge: cache.Purge{Path: "/items*"}, kept: strings.Join(paths, " "), err: true},
 		{purge: cache.Purge{Path: "items"}, kept: strings.Join(paths, " "), err: true},
 		{purge: cache.Purge{Path: "/items", Tag: "2"}, kept: strings.Join(paths, " "), err: true},
-		{purge: cache.Purge{Tag: strings.Repeat("a", 513)}, kept: strings.Join(paths, " "), err: true},
+		{purge: cache.Purge{Tag: strings.Repeat("a", 4097)}, kept: strings.Join(paths, " "), err: true},
 	} {
 		g := newGateway(1<<20, tagged)
 		for _, path := range paths {
@@ -399,6 +399,45 @@ func TestOldPurgeIsNotAppliedAgainAfterManyOthers(t *testing.T) {
 			if p.AgeS > 600 {
 				t.Errorf("the purge of %d s ago was applied again", p.AgeS)
 			}
+		}
+	})
+}
+
+func TestPurgeOfManyTags(t *testing.T) {
+	t.Parallel()
+	nodes := connectNodes(2, false)
+	for _, g := range nodes {
+		defer g.cache.Close()
+		g.forward = obedient("").forward
+		for _, tag := range []string{"a", "b", "c"} {
+			_, _, _ = send(t, g, "GET /"+tag+"\nRespond: 200 OK|Cache-Control: max-age=60|Cache-Tag: all "+tag)
+		}
+	}
+	if removed, err := nodes[0].cache.Purge(cache.Purge{Tags: []string{"z", "c", "a"}}); removed != 2 || err != nil {
+		t.Errorf("removed %d with the error %v, want 2", removed, err)
+	}
+	if stats := nodes[1].cache.Stats(); stats.URLs != 1 || stats.Purges != 1 || !isStored(t, nodes[1], "/b") {
+		t.Errorf("the other node has %+v, want only /b after one purge", stats)
+	}
+}
+
+func TestBurstOfInvalidations(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		nodes := connectNodes(2, false)
+		a, b := nodes[0], nodes[1]
+		defer a.cache.Close()
+		defer b.cache.Close()
+		for i := range 200 {
+			_, _, _ = send(t, b, fmt.Sprint("GET /items/", i*25))
+		}
+		before := b.cache.Stats().URLs
+		for i := range 5010 {
+			_, _, _ = send(t, a, fmt.Sprint("PUT /items/", i))
+		}
+		time.Sleep(time.Second)
+		if left, dropped := b.cache.Stats().URLs, a.cache.Stats().DroppedInvalidations; before != 200 || left != 0 || dropped != 10 {
+			t.Errorf("the other node has %d of %d old responses, and %d invalidations are counted as dropped; want 0 of 200, and 10", left, before, dropped)
 		}
 	})
 }

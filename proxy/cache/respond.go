@@ -78,6 +78,16 @@ func (e *entry) respondRange(h *fasthttp.RequestHeader, resp *fasthttp.Response)
 	return from, to
 }
 
+// answerWholeRange turns the 200 of a fetch, which has asked without Range, into the 206 for "bytes=0-". Only then does a browser let
+// its user seek. That needs somebody who can answer further ranges: the cache or the upstream.
+func answerWholeRange(req *Request, resp *fasthttp.Response, isStored bool) {
+	size, hasRanges := resp.Header.ContentLength(), isStored || string(resp.Header.Peek("Accept-Ranges")) == "bytes"
+	if req.wantsWholeRange() && hasRanges && size > 0 && resp.StatusCode() == fasthttp.StatusOK {
+		setStatus(resp, fasthttp.StatusPartialContent)
+		resp.Header.SetContentRange(0, size-1, size)
+	}
+}
+
 // parseRange returns the part body[from:to] that a Range header selects in a body of this size. It is empty if the range lies behind the end.
 // isValid is false if the header must be ignored. For example, "bytes=-3" selects 7 to 10 of 10 bytes.
 func parseRange(value []byte, size int) (from, to int, isValid bool) {
@@ -142,7 +152,7 @@ type Result struct {
 	ttl       int64 // seconds; negative if the response is stale
 }
 
-// These are the values of Detail for stale responses. The others are the reasons why a response is not stored.
+// These are the values of Detail for stale responses. The others say why a request is forwarded, or why a response is not stored.
 const (
 	detailRevalidating = "revalidating"
 	detailStaleIfError = "stale-if-error"

@@ -1,0 +1,88 @@
+package cache_test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/proxy/cache"
+)
+
+func TestDefaultTTL(t *testing.T) {
+	t.Parallel()
+	f := func(response, first, second string, after time.Duration, want cache.Outcome) {
+		t.Helper()
+		synctest.Test(t, func(t *testing.T) {
+			g := obedient("")
+			g.policy.TTL = time.Minute
+			defer g.cache.Close()
+			sendAndWait(t, g, "GET\nRespond: "+response+first)
+			time.Sleep(after)
+			if outcome, _ := sendAndWait(t, g, "GET\nRespond: "+response+second); outcome != want {
+				t.Errorf("%q for %q, then %q after %s: got a %s, want a %s", response, first, second, after, outcome, want)
+			}
+		})
+	}
+	const cookie = "\nCookie: a=b"
+	f("200 OK", "", "", 59*time.Second, cache.Hit)
+	f("200 OK", "", "", time.Minute, cache.Miss)
+	for _, response := range []string{"200 OK", "200 OK|Cache-Control: public"} {
+		f(response, cookie, "", 0, cache.Miss)
+		f(response, cookie, cookie, 0, cache.Miss)
+		f(response, "", cookie, 0, cache.Miss)
+	}
+	for _, header := range []string{
+		"Cache-Control: private", "Cache-Control: no-store", "Cache-Control: no-cache", "Cache-Control: max-age=0", "Expires: 0", "Set-Cookie: a=b",
+		"Cache-Control: private|CDN-Cache-Control: public",
+	} {
+		f("200 OK|"+header, "", "", 0, cache.Miss)
+	}
+	f("500 Internal Server Error", "", "", 0, cache.Miss)
+	f("302 Found", "", "", 0, cache.Miss)
+}
+
+func TestWholeRangeFillsTheCache(t *testing.T) {
+	t.Parallel()
+	f := func(size int, cacheControl, acceptRanges string, status int, next cache.Outcome) {
+		t.Helper()
+		synctest.Test(t, func(t *testing.T) {
+			g := newGateway(8<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
+				resp.Header.Set("Cache-Control", cacheControl)
+				resp.Header.Set("Accept-Ranges", acceptRanges)
+				resp.SetBodyStream(strings.NewReader(strings.Repeat("a", size)), size)
+				return nil
+			})
+			defer g.cache.Close()
+			_, resp := sendAndWait(t, g, "GET\nRange: bytes=0-")
+			got, want := string(resp.Header.Peek("Content-Range")), fmt.Sprintf("bytes 0-%d/%d", size-1, size)
+			if resp.StatusCode() != status || (got == want) != (status == 206) || len(resp.Body()) != size {
+				t.Errorf("%d bytes with %s: got %d bytes and %s", size, cacheControl, len(resp.Body()), &resp.Header)
+			}
+			if outcome, _ := sendAndWait(t, g, "GET\nRange: bytes=5-9"); outcome != next {
+				t.Errorf("%d bytes with %s: the next range is a %s, want a %s", size, cacheControl, outcome, next)
+			}
+		})
+	}
+	f(100_000, "max-age=60", "none", 206, cache.Hit)
+	f(1<<20, "max-age=60", "bytes", 206, cache.Miss) // too large
+	f(100_000, "private", "none", 200, cache.Miss)   // nobody could answer the next range
+}
+
+func TestForwardedRequestsHaveADetail(t *testing.T) {
+	t.Parallel()
+	g := obedient("max-age=60")
+	defer g.cache.Close()
+	for request, want := range map[string]string{
+		"POST": "method", "GET\nContent-Length: 2\n": "body", "GET\nUpgrade: websocket": "websocket", "GET\nX-HTTP-Method: PUT": "method-override",
+		"GET\nA_B: 1": "header-name", "GET\nIf-Match: *": "precondition", "GET\nA: " + strings.Repeat(",", 300): "long-header",
+		"HEAD": "head", "GET\nRange: bytes=1-": "range", "GET\nRange: bytes=0-\nIf-Range: \"a\"": "range", "GET\nCache-Control: no-store": "request-directive",
+	} {
+		if _, resp, _ := send(t, g, request); !strings.HasSuffix(string(resp.Header.Peek("Cache-Status")), "; detail="+want) {
+			t.Errorf("%q: got %s, want the detail %s", request, resp.Header.Peek("Cache-Status"), want)
+		}
+	}
+}
