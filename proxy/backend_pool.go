@@ -212,21 +212,27 @@ func (p *backendPool) applySettings(s poolSettings) {
 		b.breaker.Configure(s.breaker)
 	}
 	if s.healthCheck != old.healthCheck || s.authority != old.authority {
-		p.stopChecksLocked()
-		p.startChecksLocked()
+		p.restartChecksLocked()
 	}
 }
 
-func (p *backendPool) startChecksLocked() {
-	if p.settings.healthCheck.Path == "" {
+// restartChecksLocked applies new settings for health checks. A backend that is down stays unhealthy until checks say otherwise, or else
+// each such reload would send requests to it.
+func (p *backendPool) restartChecksLocked() {
+	s := p.settings
+	switch {
+	case s.healthCheck.Path == "":
+		p.stopChecksLocked()
 		return
+	case p.stopChecks != nil:
+		p.stopChecks()
+	default:
+		for _, b := range p.all {
+			b.setHealthy(true) // until a check fails
+		}
 	}
 	ctx, cancel := context.WithCancel(p.backends.ctx)
-	s := p.settings
 	p.stopChecks = cancel
-	for _, b := range p.all {
-		b.setHealthy(true) // until a check fails
-	}
 	p.backends.spawn(func() { p.runHealthChecks(ctx, s) })
 }
 

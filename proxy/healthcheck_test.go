@@ -245,6 +245,15 @@ func TestReloadChangesHealthChecks(t *testing.T) {
 			t.Errorf("after an equal configuration served by %q", got)
 		}
 
+		// Other settings do not make a backend healthy.
+		slower, check := u.config, *u.config.HealthCheck
+		check.IntervalMS *= 2
+		slower.HealthCheck = &check
+		b.Retain([]*Upstream{b.Upstream(slower)})
+		if got := servedBy(t, u); got != backendB {
+			t.Errorf("after a change of the interval served by %q", got)
+		}
+
 		// If health checks are removed, their results do not count and no more checks are sent.
 		without := u.config
 		without.HealthCheck = nil
