@@ -4,7 +4,7 @@ import (
 	"net"
 	"sync/atomic"
 
-	"github.com/go-api-gateway-pro/gateway/internal/membudget"
+	"github.com/go-api-gateway-pro/gateway/internal/buffers"
 )
 
 const (
@@ -32,7 +32,7 @@ type recordBatcher struct {
 }
 
 //nolint:gochecknoglobals // a pool is shared by nature
-var recordBatches = membudget.Buffers{Size: maxRecordBatch, Max: 128} // 12 MiB
+var recordBatches = buffers.Pool{Size: maxRecordBatch, Max: 128} // 12 MiB
 
 // expect announces a write of n bytes to TLS.
 func (r *recordBatcher) expect(n int) { r.expected.Store(int64(n)) }

@@ -6,7 +6,7 @@ import (
 	"runtime"
 	"slices"
 
-	"github.com/go-api-gateway-pro/gateway/internal/membudget"
+	"github.com/go-api-gateway-pro/gateway/internal/buffers"
 )
 
 // maxOwnOutput is up to how many bytes of output a connection grows a buffer of its own. For more, it borrows one until the output is written. So
@@ -16,9 +16,9 @@ const maxOwnOutput = 4 << 10
 //nolint:gochecknoglobals // a pool is shared by nature
 var (
 	// largeOutputs hold what may wait, one more frame, and headers. A slow client keeps two of them.
-	largeOutputs = membudget.Buffers{Size: maxQueued + 2*maxFrame, Max: 64} // 6 MiB
+	largeOutputs = buffers.Pool{Size: maxQueued + 2*maxFrame, Max: 64} // 6 MiB
 	// smallOutputs hold what fits into one record of TLS. A connection borrows one at most, and only if no large one is free.
-	smallOutputs = membudget.Buffers{Size: 16 << 10, Max: math.MaxInt32}
+	smallOutputs = buffers.Pool{Size: 16 << 10, Max: math.MaxInt32}
 )
 
 // outputBuffers is the memory for the output of a connection.

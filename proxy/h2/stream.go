@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/net/http2/hpack"
 
-	"github.com/go-api-gateway-pro/gateway/internal/membudget"
+	"github.com/go-api-gateway-pro/gateway/internal/buffers"
 )
 
 // maxQueued is how much output may wait for the other side before streams wait too.
@@ -68,7 +68,7 @@ func (c *conn) newStream(id uint32) stream {
 //nolint:gochecknoglobals // a pool is shared by nature
 var (
 	smallReadBuffers = sync.Pool{New: func() any { return new(make([]byte, maxFrame)) }}
-	largeReadBuffers = membudget.Buffers{Size: maxQueued, Max: 128} // 8 MiB
+	largeReadBuffers = buffers.Pool{Size: maxQueued, Max: 128} // 8 MiB
 )
 
 // getReadBuffer returns a buffer for reading a body of this length. Bodies of unknown length get a small one, because thousands of event

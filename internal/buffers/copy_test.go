@@ -1,4 +1,4 @@
-package membudget
+package buffers
 
 import (
 	"bytes"

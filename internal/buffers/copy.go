@@ -1,4 +1,4 @@
-package membudget
+package buffers
 
 import (
 	"errors"
@@ -11,7 +11,7 @@ const smallCopyBuffer = 16 << 10
 //nolint:gochecknoglobals // a pool is shared by nature
 var (
 	smallCopyBuffers = sync.Pool{New: func() any { return new([smallCopyBuffer]byte) }}
-	largeCopyBuffers = Buffers{Size: 64 << 10, Max: 64} // 4 MiB
+	largeCopyBuffers = Pool{Size: 64 << 10, Max: 64} // 4 MiB
 )
 
 // Copy copies src to dst, and passes each part on at once. Unlike [io.Copy], it only calls Read and Write.

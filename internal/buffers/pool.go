@@ -1,13 +1,13 @@
-// Package membudget has pools of buffers with a bounded size, and the loop that copies bodies.
-package membudget
+// Package buffers has pools of buffers with a bounded size, and the loop that copies bodies.
+package buffers
 
 import (
 	"sync"
 	"sync/atomic"
 )
 
-// Buffers is a pool of buffers that only make something faster. Their number is limited, because clients that do not read keep theirs.
-type Buffers struct {
+// Pool has buffers that only make something faster. Their number is limited, because clients that do not read keep theirs.
+type Pool struct {
 	Size int   // of a buffer, in bytes
 	Max  int32 // buffers in use
 
@@ -16,7 +16,7 @@ type Buffers struct {
 }
 
 // Get returns a buffer, or nil if too many are in use. The caller must then do without.
-func (b *Buffers) Get() *[]byte {
+func (b *Pool) Get() *[]byte {
 	if b.inUse.Add(1) > b.Max {
 		b.inUse.Add(-1)
 		return nil
@@ -28,7 +28,7 @@ func (b *Buffers) Get() *[]byte {
 }
 
 // Put returns a buffer from Get.
-func (b *Buffers) Put(buffer *[]byte) {
+func (b *Pool) Put(buffer *[]byte) {
 	b.pool.Put(buffer)
 	b.inUse.Add(-1)
 }

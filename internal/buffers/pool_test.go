@@ -1,10 +1,10 @@
-package membudget
+package buffers
 
 import "testing"
 
 func TestBuffersAreLimited(t *testing.T) {
 	t.Parallel()
-	b := Buffers{Size: 8, Max: 2}
+	b := Pool{Size: 8, Max: 2}
 	for range 2 {
 		first, second, third := b.Get(), b.Get(), b.Get()
 		if first == nil || second == nil || first == second || len(*first) != 8 || third != nil {
