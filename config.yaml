@@ -163,7 +163,7 @@ routes:
     auth_required: true
     allow: []                      # client networks; empty: all
     deny: []                       # client networks; wins over allow
-    middleware: []                 # functions of your own, in the order in which they run; see docs/functions.md
+    middleware: []                 # functions of your own, in the order in which they run; see docs/middleware.md
     rate_limit: {rps: 100, burst: 150, key_by: "user"}   # global | user | ip; burst defaults to rps
     timeout_ms: 5000               # including retries, but not the time to stream a body
     idle_timeout_ms: 300000        # longest pause in a streamed body or a WebSocket

@@ -19,7 +19,7 @@ func TestDocumentedCommandsAreTested(t *testing.T) {
 		{"docs/authentication.md", "", "cmd/demo/tutorial_test.go"},
 		{"docs/breakers.md", "", "cmd/demo/tutorial_test.go"},
 		{"docs/cache.md", "", "cmd/demo/tutorial_test.go"},
-		{"docs/functions.md", "", "tests/functions_test.go"},
+		{"docs/middleware.md", "", "tests/middleware_test.go"},
 		{"docs/limits.md", "", "cmd/demo/tutorial_test.go"},
 		{"docs/machines.md", "", "tests/machines/guide_test.go"},
 		{"docs/migration/kong.md", "API keys", "tests/integration/migration_test.go"},

@@ -57,7 +57,7 @@ func (c *Config) CheckMiddleware(known []string) error {
 	for i := range c.Routes {
 		for j, name := range c.Routes[i].Middleware {
 			if !slices.Contains(known, name) {
-				errs = append(errs, fmt.Errorf("routes[%d].middleware[%d]: must be a function in this binary (%s), got %q; see docs/functions.md",
+				errs = append(errs, fmt.Errorf("routes[%d].middleware[%d]: must be a function in this binary (%s), got %q; see docs/middleware.md",
 					i, j, cmp.Or(strings.Join(known, ", "), "it has none"), name))
 			}
 		}

@@ -11,7 +11,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-// docs/functions.md has a table of what functions can change.
+// docs/middleware.md has a table of what functions can change.
 func TestWhatFunctionsCanChange(t *testing.T) {
 	t.Parallel()
 	change := func(c fiber.Ctx) error {

@@ -1,4 +1,4 @@
-// Package gateway is the gateway as a library, for people who add functions of their own. See docs/functions.md.
+// Package gateway is the gateway as a library, for people who add functions of their own. See docs/middleware.md.
 package gateway
 
 import (

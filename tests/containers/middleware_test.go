@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// The Dockerfile in docs/functions.md makes an image of somebody's own gateway. Here it has an empty base image, and the gateway of this
+// The Dockerfile in docs/middleware.md makes an image of somebody's own gateway. Here it has an empty base image, and the gateway of this
 // repository.
 func TestDockerfileOfFunctionsGuide(t *testing.T) {
 	t.Parallel()
@@ -17,7 +17,7 @@ func TestDockerfileOfFunctionsGuide(t *testing.T) {
 	if err := prepareBuild(); err != nil {
 		t.Fatal(err)
 	}
-	page, err := os.ReadFile("../../docs/functions.md")
+	page, err := os.ReadFile("../../docs/middleware.md")
 	if err != nil {
 		t.Fatal(err)
 	}

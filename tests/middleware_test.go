@@ -20,13 +20,13 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-const functionsGuide = "docs/functions.md"
+const middlewareGuide = "docs/middleware.md"
 
 // The guide for people's own functions works in a module outside of this repository.
 func TestFunctionsGuide(t *testing.T) {
 	t.Parallel()
 	harness.Require(t, "guide for functions", "bash", "curl")
-	blocks := harness.CommandBlocks(t, filepath.Join("..", functionsGuide), "")
+	blocks := harness.CommandBlocks(t, filepath.Join("..", middlewareGuide), "")
 	if len(blocks) != 2 {
 		t.Fatalf("the guide has %d blocks of commands, want one that builds and one that runs the gateway", len(blocks))
 	}
@@ -99,7 +99,7 @@ func newFunctionsProject(t *testing.T) *functionsProject {
 	service := testutil.Loopback(ports[1])
 	p.adapt = strings.NewReplacer("=../gateway", "="+checkout, "127.0.0.1:8080", p.gateway, "127.0.0.1:9000", service)
 
-	page := read(t, functionsGuide)
+	page := read(t, middlewareGuide)
 	files := functionsFiles(t)
 	partners, names := "package main\n\nimport \"os\"\n", `"tenant": tenant, "stripe": stripe.verify`
 	files["config.yaml"] += `  - {path: "/echo.Echo/*", upstream: "h2c://` + service + "\", middleware: [tenant]}\n"
@@ -128,7 +128,7 @@ func newFunctionsProject(t *testing.T) *functionsProject {
 func functionsFiles(t *testing.T) map[string]string {
 	t.Helper()
 	files := map[string]string{}
-	for _, match := range regexp.MustCompile("(?is)save this as `(.+?)`.*?\n```\\w+\n(.*?)```\n").FindAllStringSubmatch(read(t, functionsGuide), -1) {
+	for _, match := range regexp.MustCompile("(?is)save this as `(.+?)`.*?\n```\\w+\n(.*?)```\n").FindAllStringSubmatch(read(t, middlewareGuide), -1) {
 		files[match[1]] = match[2]
 	}
 	if len(files) != 5 {
