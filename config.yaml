@@ -22,7 +22,7 @@ server:
   header_limit_bytes: 16384        # larger headers get a 431
   max_in_flight: 10000             # concurrent requests; further ones get a 503. 0: no limit
   max_in_flight_per_client: 0      # of one IP address; further ones get a 429. 0: a quarter of max_in_flight
-  max_buffered_bytes: 268435456    # memory for bodies that functions of your own read
+  max_buffered_bytes: 268435456    # memory for bodies that middleware reads
   cache_bytes: 268435456           # memory for responses that routes with a cache store. 0: no cache
   max_connections_per_client: 1024 # per IP address, except for trusted proxies. 0: no limit
   # Proxies whose X-Forwarded-For header is used: networks or addresses. The variable can have several, separated by commas.
@@ -163,7 +163,7 @@ routes:
     auth_required: true
     allow: []                      # client networks; empty: all
     deny: []                       # client networks; wins over allow
-    middleware: []                 # functions of your own, in the order in which they run; see docs/middleware.md
+    middleware: []                 # names of your own middleware, in the order in which it runs; see docs/middleware.md
     rate_limit: {rps: 100, burst: 150, key_by: "user"}   # global | user | ip; burst defaults to rps
     timeout_ms: 5000               # including retries, but not the time to stream a body
     idle_timeout_ms: 300000        # longest pause in a streamed body or a WebSocket

@@ -109,7 +109,7 @@ routes:
 }
 
 // The steps after a function must see the cookies that the upstream gets.
-func TestFunctionsHideNoCookies(t *testing.T) {
+func TestMiddlewareHidesNoCookies(t *testing.T) {
 	t.Parallel()
 	n := startWithFunctions(t, `
 jwt: {secret: "`+harness.Secret+`", cookie: token, forward_token: false}
@@ -132,7 +132,7 @@ routes:
 	}
 }
 
-func TestCacheKeyHasChangesOfFunctions(t *testing.T) {
+func TestCacheKeyHasChangesOfMiddleware(t *testing.T) {
 	t.Parallel()
 	n := startWithFunctions(t, `
 routes:
@@ -158,7 +158,7 @@ routes:
 }
 
 // A user that a function has set counts as credentials, and the headers that it adds to a response are not stored.
-func TestCacheWithUsersOfFunctions(t *testing.T) {
+func TestCacheWithUsersOfMiddleware(t *testing.T) {
 	t.Parallel()
 	n := startWithFunctions(t, `routes: [{path: "/*", upstream: "${UPSTREAM}", cache: {}, middleware: [login]}]`,
 		pipeline.Middleware{"login": func(c fiber.Ctx) error {

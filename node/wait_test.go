@@ -40,7 +40,7 @@ func waitInLine(t *testing.T, n *harness.Node) net.Conn {
 	return client
 }
 
-func TestRequestsWaitForTheirTurn(t *testing.T) {
+func TestRequestsWaitInAQueue(t *testing.T) {
 	t.Parallel()
 	n, _ := start(t, waitingRoutes)
 	var all sync.WaitGroup
@@ -57,7 +57,7 @@ func TestRequestsWaitForTheirTurn(t *testing.T) {
 
 // A request that waits does not count for max_in_flight of its route. If its client disconnects, it leaves the line. Requests whose turn
 // comes too late are rejected at once.
-func TestLineOfOneCaller(t *testing.T) {
+func TestQueueOfOneCaller(t *testing.T) {
 	t.Parallel()
 	n, upstream := start(t, waitingRoutes)
 	n.Get("/day", "X-Caller", "ann") // the next tokens come after 432 and 864 seconds
@@ -181,7 +181,7 @@ func TestBusyRouteAfterWaitChargesNothing(t *testing.T) {
 }
 
 // Requests of one user that wait for each other take no slot that others can use, although the limit of the plan comes after that of the route.
-func TestLineOfOneUserTakesNoSharedSlots(t *testing.T) {
+func TestQueueOfOneUserTakesNoSharedPermits(t *testing.T) {
 	t.Parallel()
 	f := func(shared string) {
 		n, upstream := start(t, `
@@ -207,7 +207,7 @@ routes: [{path: "/gpu", upstream: "${UPSTREAM}", auth_required: true, rate_limit
 }
 
 // Two routes that name their limits in another order do not wait for each other.
-func TestLinesInAnotherOrder(t *testing.T) {
+func TestQueuesInAnotherOrder(t *testing.T) {
 	t.Parallel()
 	const gpu, db = "{name: gpu, key_by: global, concurrency: 1, wait_ms: 30000}", "{name: db, key_by: global, concurrency: 1, wait_ms: 30000}"
 	n, upstream := start(t, `

@@ -21,8 +21,8 @@ const (
 	// healthThreshold is the number of consecutive results needed to mark a backend healthy or
 	// unhealthy.
 	healthThreshold = 2
-	// returnTime is how long it takes until a backend that is healthy again gets all requests of its backup.
-	returnTime = 5 * time.Second
+	// slowStartTime is how long it takes until a backend that is healthy again gets all requests of its backup.
+	slowStartTime = 5 * time.Second
 )
 
 // runHealthChecks checks all backends at regular intervals until ctx ends. The start and the
@@ -181,10 +181,10 @@ func (p *backendPool) reportToBreakerLocked(b *backend) {
 	}
 }
 
-// returnedShare returns the share of requests that should return to the backend from its backup: 0.1 when it has become healthy, then more
-// and more. From returnTime on, it is at least 1.
-func (b *backend) returnedShare(now time.Time) float64 {
-	return 0.1 + 0.9*float64(now.UnixNano()-b.healthyAgainAt.Load())/float64(returnTime)
+// slowStartShare returns the share of requests that should return to the backend from its backup: 0.1 when it has become healthy, then more
+// and more. From slowStartTime on, it is at least 1.
+func (b *backend) slowStartShare(now time.Time) float64 {
+	return 0.1 + 0.9*float64(now.UnixNano()-b.healthyAgainAt.Load())/float64(slowStartTime)
 }
 
 func (b *backend) setHealthy(healthy bool) {

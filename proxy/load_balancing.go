@@ -199,7 +199,7 @@ func (f *forwardCall) preferenceWithBackups(c *candidate, preference uint8) uint
 		return preference + prefBackup
 	case f.onlyBackups:
 		return prefRetried
-	case c.upstream.accountLimit.appliesTo(f.ex.Client.LimitAddr, now), c.returnedShare(now) < f.backends.options.Rand():
+	case c.upstream.accountLimit.appliesTo(f.ex.Client.LimitAddr, now), c.slowStartShare(now) < f.backends.options.Rand():
 		return prefAfterBackup
 	}
 	return preference

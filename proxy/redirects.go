@@ -10,9 +10,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 )
 
-// addressTranslation replaces the address of the upstream in response headers by the public one. Otherwise, clients could not follow
+// redirectRewriter replaces the address of the upstream in response headers by the public one. Otherwise, clients could not follow
 // redirects, and would not send cookies back.
-type addressTranslation struct {
+type redirectRewriter struct {
 	publicHost, clientPath string // that the client has used, in front of any trusted proxy
 	// scheme, host and path are the address of the request as the upstream knows it.
 	scheme, host, path string
@@ -33,7 +33,7 @@ func namesAddress(key []byte) bool {
 func (f *forwardCall) translateAddresses() {
 	request, response := &f.ex.outbound.Header, &f.ex.Response.Header
 	path, _, _ := bytes.Cut(request.RequestURI(), []byte("?"))
-	t := addressTranslation{scheme: f.scheme, host: string(request.Host()), path: string(path)}
+	t := redirectRewriter{scheme: f.scheme, host: string(request.Host()), path: string(path)}
 	t.publicHost, t.clientPath = f.ex.Client.Host, f.ex.Client.Prefix+cmp.Or(f.ex.PublicPath, f.ex.Path)
 	t.publicBase, t.base = differentBases(t.clientPath, t.path)
 	t.translateHeader(response, "Location", 0)
@@ -43,7 +43,7 @@ func (f *forwardCall) translateAddresses() {
 }
 
 // translateHeader translates the URL that begins at a position in a header.
-func (t *addressTranslation) translateHeader(h *fasthttp.ResponseHeader, name string, start int) {
+func (t *redirectRewriter) translateHeader(h *fasthttp.ResponseHeader, name string, start int) {
 	value := string(h.Peek(name))
 	url := strings.TrimLeft(value[start:], `'"`)
 	if public := t.publicURL(url); public != url {
@@ -53,7 +53,7 @@ func (t *addressTranslation) translateHeader(h *fasthttp.ResponseHeader, name st
 
 // publicURL translates a URL. Those of other hosts do not change. The result has no host: a client could send a wrong one in Host or
 // X-Forwarded-Host, and a cache in front would then redirect others there.
-func (t *addressTranslation) publicURL(url string) string {
+func (t *redirectRewriter) publicURL(url string) string {
 	if strings.HasPrefix(url, "/") {
 		path, query := cutBefore(url, "?#")
 		if path = t.publicPath(path, false); strings.HasPrefix(path, "//") {
@@ -83,7 +83,7 @@ func cutBefore(text, chars string) (before, after string) {
 }
 
 // isOwn reports whether a URL begins with the address of the upstream.
-func (t *addressTranslation) isOwn(scheme, host string) bool {
+func (t *redirectRewriter) isOwn(scheme, host string) bool {
 	if scheme != "http" && scheme != "https" {
 		return false
 	}
@@ -94,7 +94,7 @@ func (t *addressTranslation) isOwn(scheme, host string) bool {
 }
 
 // knowsPublicHost reports whether the upstream received the public host, because of preserve_host.
-func (t *addressTranslation) knowsPublicHost() bool { return t.host == t.publicHost }
+func (t *redirectRewriter) knowsPublicHost() bool { return t.host == t.publicHost }
 
 func withoutDefaultPort(scheme, host string) string {
 	if scheme == "https" {
@@ -106,7 +106,7 @@ func withoutDefaultPort(scheme, host string) string {
 // publicPath translates a path. If it was in a URL with the host of the upstream, it gets the prefix that the gateway has removed,
 // unless the application knows the prefix and has added it. Without that host, an API under /api can also mean a page such as /login
 // that another application serves. So only a redirect that adds or removes the slash at the end is translated.
-func (t *addressTranslation) publicPath(path string, hadOwnHost bool) string {
+func (t *redirectRewriter) publicPath(path string, hadOwnHost bool) string {
 	onlySlashDiffers := path == t.path+"/" || path+"/" == t.path
 	switch {
 	case t.base == "" && onlySlashDiffers:
@@ -134,7 +134,7 @@ func differentBases(public, received string) (publicBase, base string) {
 }
 
 // translateCookies translates the domains and paths of cookies.
-func (t *addressTranslation) translateCookies(h *fasthttp.ResponseHeader) {
+func (t *redirectRewriter) translateCookies(h *fasthttp.ResponseHeader) {
 	var cookies []string
 	isChanged := false
 	for _, value := range h.Cookies() {
@@ -152,7 +152,7 @@ func (t *addressTranslation) translateCookies(h *fasthttp.ResponseHeader) {
 }
 
 // publicCookie translates a cookie. Without a domain, it belongs to the host that the client used.
-func (t *addressTranslation) publicCookie(cookie string) string {
+func (t *redirectRewriter) publicCookie(cookie string) string {
 	parts := strings.Split(cookie, ";")
 	kept := parts[:1]
 	for _, attribute := range parts[1:] {
@@ -171,7 +171,7 @@ func (t *addressTranslation) publicCookie(cookie string) string {
 }
 
 // isOwnDomain reports whether a domain is the upstream, and not one that the public host belongs to.
-func (t *addressTranslation) isOwnDomain(domain string) bool {
+func (t *redirectRewriter) isOwnDomain(domain string) bool {
 	domain = "." + strings.ToLower(strings.TrimPrefix(domain, "."))
 	own, _ := header.SplitHost(strings.ToLower(t.host))
 	public, _ := header.SplitHost(strings.ToLower(t.publicHost))
@@ -180,7 +180,7 @@ func (t *addressTranslation) isOwnDomain(domain string) bool {
 
 // cookiePath translates the path of a cookie, unless the client would send the cookie back anyway. So cookies for / stay valid for all
 // applications on the public host.
-func (t *addressTranslation) cookiePath(path string) string {
+func (t *redirectRewriter) cookiePath(path string) string {
 	public := t.publicPath(path, true)
 	if !strings.HasPrefix(path, "/") || isBelow(t.clientPath, path) || strings.Contains(public, ";") { // which would begin an attribute
 		return path

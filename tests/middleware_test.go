@@ -23,7 +23,7 @@ import (
 const middlewareGuide = "docs/middleware.md"
 
 // The guide for people's own functions works in a module outside of this repository.
-func TestFunctionsGuide(t *testing.T) {
+func TestMiddlewareGuide(t *testing.T) {
 	t.Parallel()
 	harness.Require(t, "guide for functions", "bash", "curl")
 	blocks := harness.CommandBlocks(t, filepath.Join("..", middlewareGuide), "")
@@ -33,7 +33,7 @@ func TestFunctionsGuide(t *testing.T) {
 	p := newFunctionsProject(t)
 	p.run(blocks[0], "config.yaml is valid")
 	p.run("go test . && gofmt -d *.go", `^ok\s+\S+\s+\S+\n$`)
-	p.run("sed s/tenant/tennant/ config.yaml >wrong.yaml; ! ./my-gateway -check wrong.yaml", `must be a function in this binary \(github, slack, stripe, tenant\), got "tennant"`)
+	p.run("sed s/tenant/tennant/ config.yaml >wrong.yaml; ! ./my-gateway -check wrong.yaml", `must be a middleware in this binary \(github, slack, stripe, tenant\), got "tennant"`)
 	p.run(blocks[1], `(?s)400 Bad Request.*"title":"X-Tenant is missing.".*200 OK.*X-Served-For: acme`)
 	p.run("curl -s http://127.0.0.1:8080/metrics", `gateway_middleware_duration_seconds_count{middleware="tenant"} 2`)
 
@@ -45,7 +45,7 @@ func TestFunctionsGuide(t *testing.T) {
 			t.Errorf("without a tenant: got %v, want a 400", resp)
 		}
 		if resp, _ := p.post(t, client, "/orders/1", "", "X-Tenant", "acme"); resp.StatusCode != 200 || resp.Header.Get("X-Served-For") != "acme" {
-			t.Errorf("got %v, want a 200 with the header of the function", resp)
+			t.Errorf("got %v, want a 200 with the header of the middleware", resp)
 		}
 	})
 	t.Run("gRPC", func(t *testing.T) {
@@ -56,7 +56,7 @@ func TestFunctionsGuide(t *testing.T) {
 		}
 		resp, body := p.post(t, client, "/echo.Echo/Call", message, append(headers, "X-Tenant", "acme")...)
 		if body != message || resp.Trailer.Get("Grpc-Status") != "0" || resp.Header.Get("X-Served-For") != "acme" {
-			t.Errorf("got %v and %q, want the message with the header of the function", resp, body)
+			t.Errorf("got %v and %q, want the message with the header of the middleware", resp, body)
 		}
 	})
 	t.Run("webhooks", func(t *testing.T) {

@@ -34,7 +34,7 @@ func (d *demo) printBanner(out io.Writer) error {
 		{"200, a public route; X-Demo-Node is the node that responded", "curl -i " + gateway + "/api/public/hello"},
 		{"401, a route that needs a token", "curl -i " + gateway + "/api/users/42"},
 		{
-			"200, with a token; cmd/demo/greet.go, a Go function, adds X-Greeting", "export TOKEN=$(cat " + token + ")",
+			"200, with a token; cmd/demo/greet.go, a middleware, adds X-Greeting", "export TOKEN=$(cat " + token + ")",
 			`curl -i -H "Authorization: Bearer $TOKEN" ` + gateway + "/api/users/42",
 		},
 		{

@@ -10,7 +10,7 @@ import (
 )
 
 // files are the configuration files of the nodes. Each node has its own copy of the original, so that one of them can be
-// changed. In the copies, a route has the function greet, which other gateways with the original do not know.
+// changed. In the copies, a route has the middleware greet, which other gateways with the original do not know.
 type files struct {
 	original, dir string
 	last          []byte // text of the original when it was copied

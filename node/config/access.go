@@ -26,7 +26,7 @@ type Access struct {
 	ForwardAuth  *forwardauth.Config `yaml:"forward_auth"` // nil: that of the configuration
 	Allow        Restriction         `yaml:"allow"`        // CIDRs; empty: all clients
 	Deny         []string            `yaml:"deny"`         // CIDRs; wins over Allow
-	Middleware   Restriction         `yaml:"middleware"`   // names of functions in this binary, in the order in which they run
+	Middleware   Restriction         `yaml:"middleware"`   // names of middleware in this binary, in the order in which they run
 }
 
 // Authenticates reports whether the route checks credentials.
@@ -51,13 +51,13 @@ func (a *Access) validateAccess() error {
 	return errors.Join(errs...)
 }
 
-// CheckMiddleware checks that this binary has all functions that routes name.
+// CheckMiddleware checks that this binary has all middleware that routes name.
 func (c *Config) CheckMiddleware(known []string) error {
 	var errs []error
 	for i := range c.Routes {
 		for j, name := range c.Routes[i].Middleware {
 			if !slices.Contains(known, name) {
-				errs = append(errs, fmt.Errorf("routes[%d].middleware[%d]: must be a function in this binary (%s), got %q; see docs/middleware.md",
+				errs = append(errs, fmt.Errorf("routes[%d].middleware[%d]: must be a middleware in this binary (%s), got %q; see docs/middleware.md",
 					i, j, cmp.Or(strings.Join(known, ", "), "it has none"), name))
 			}
 		}

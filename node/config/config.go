@@ -60,7 +60,7 @@ type Server struct {
 	DrainTimeoutMS   int       `yaml:"drain_timeout_ms"` // of the whole shutdown, including the delay
 	BodyLimitBytes   BodyLimit `yaml:"body_limit_bytes"`
 	MaxInFlight      int       `yaml:"max_in_flight"`      // requests at once; 0: no limit
-	MaxBufferedBytes int       `yaml:"max_buffered_bytes"` // memory for bodies that functions read
+	MaxBufferedBytes int       `yaml:"max_buffered_bytes"` // memory for bodies that middleware reads
 	CacheBytes       int       `yaml:"cache_bytes"`        // memory for stored responses of all routes; 0: no cache
 	HeaderLimitBytes int       `yaml:"header_limit_bytes"`
 	// MaxInFlightPerClient limits the requests in progress of one client address. 0: a quarter of MaxInFlight.

@@ -15,7 +15,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-// guard admits requests with a header, like a function that checks signatures.
+// guard admits requests with a header, like a middleware that checks signatures.
 func guard(c fiber.Ctx) error {
 	if c.Get("X-Signature") != "right" {
 		return fiber.ErrUnauthorized
@@ -46,7 +46,7 @@ routes: [{path: /a, upstream: "`+upstream.URL+`", middleware: [guard], rate_limi
 	testutil.Eventually(t, "no request is in progress", func() bool { return n.Get("/a", "X-Signature", "right").Status == 200 })
 }
 
-// Whoever a function rejects must not use up what all clients share.
+// Whoever a middleware rejects must not use up what all clients share.
 func TestRejectionsDoNotUseTheGlobalLimit(t *testing.T) {
 	t.Parallel()
 	start := time.Now()
@@ -57,7 +57,7 @@ global_rate_limit: {rate: 1, per: day, burst: 10}
 routes: [{path: /a, respond: {}, middleware: [guard], rate_limit: {key_by: "header:X-Partner", rate: 1, per: day, burst: 2}}]
 `, node.Options{Now: func() time.Time { return start }, Middleware: gateway.Middleware{"guard": guard}})
 	for range 15 {
-		n.Get("/a")                                                  // rejected by the function
+		n.Get("/a")                                                  // rejected by the middleware
 		n.Get("/a", "X-Signature", "right", "X-Partner", "too-many") // and mostly by the limit of the partner
 	}
 	if resp := n.Get("/a", "X-Signature", "right", "X-Partner", "other"); resp.Status != 200 {
@@ -65,8 +65,8 @@ routes: [{path: /a, respond: {}, middleware: [guard], rate_limit: {key_by: "head
 	}
 }
 
-// Upstreams trust headers that a function sets, so clients cannot remove them, or add others that many servers confuse with them.
-func TestHeadersOfFunctionsCannotBeForged(t *testing.T) {
+// Upstreams trust headers that a middleware sets, so clients cannot remove them, or add others that many servers confuse with them.
+func TestHeadersOfMiddlewareCannotBeForged(t *testing.T) {
 	t.Parallel()
 	n, _ := start(t, gateway.Middleware{"tenant": func(c fiber.Ctx) error {
 		c.Request().Header.Set("X-Tenant-Id", "verified")
@@ -88,13 +88,13 @@ func TestHeadersOfFunctionsCannotBeForged(t *testing.T) {
 			}
 		}
 		if len(values) != 1 || values[0] != "verified" || len(got.Headers["X_other"]) != 1 {
-			t.Errorf("%v: the upstream got %v, want only that of the function", forged, got.Headers)
+			t.Errorf("%v: the upstream got %v, want only that of the middleware", forged, got.Headers)
 		}
 	}
 }
 
-// A function that reads a cookie must not change what the upstream gets. One that sets a cookie does.
-func TestCookiesPassFunctions(t *testing.T) {
+// A middleware that reads a cookie must not change what the upstream gets. One that sets a cookie does.
+func TestCookiesPassMiddleware(t *testing.T) {
 	t.Parallel()
 	n, _ := start(t, gateway.Middleware{"reads": func(c fiber.Ctx) error {
 		_ = c.Cookies("b")
@@ -111,9 +111,9 @@ func TestCookiesPassFunctions(t *testing.T) {
 	}
 }
 
-// The function middleware/timeout of Fiber writes its response at the moment at which the upstream fails, because both have the same
+// The middleware middleware/timeout of Fiber writes its response at the moment at which the upstream fails, because both have the same
 // deadline. If the gateway changed it then, a buffer could belong to two responses.
-func TestFailedUpstreamLeavesTheResponseToFunctions(t *testing.T) {
+func TestFailedUpstreamLeavesTheResponseToMiddleware(t *testing.T) {
 	t.Parallel()
 	n, _ := start(t, gateway.Middleware{"fallback": func(c fiber.Ctx) error {
 		if err := c.SendString("the fallback"); err != nil {
@@ -123,11 +123,11 @@ func TestFailedUpstreamLeavesTheResponseToFunctions(t *testing.T) {
 		return nil
 	}}, "")
 	if resp := n.Get("/fallback/a?reset=1"); resp.Status != 200 || resp.Body != "the fallback" {
-		t.Errorf("got %d and %q, want that of the function", resp.Status, resp.Body)
+		t.Errorf("got %d and %q, want that of the middleware", resp.Status, resp.Body)
 	}
 }
 
-// Whoever has seen a signed body must not be able to send it after something else. The first function reads the beginning of the body,
+// Whoever has seen a signed body must not be able to send it after something else. The first middleware reads the beginning of the body,
 // and gives up because it is no form.
 func TestSignatureIsThatOfTheWholeBody(t *testing.T) {
 	t.Parallel()
@@ -144,7 +144,7 @@ func TestSignatureIsThatOfTheWholeBody(t *testing.T) {
 	for _, length := range []int{5000, 50_000} {
 		resp := harness.Request(t, "POST", n.URL("/a"), strings.Repeat("x", length), "Content-Type", "multipart/form-data; boundary=b")
 		if got := received(t, resp); resp.Header.Get("X-Size") != strconv.Itoa(length) || len(got.Body) != length {
-			t.Errorf("the function saw %s bytes, and the upstream got %d, want %d", resp.Header.Get("X-Size"), len(got.Body), length)
+			t.Errorf("the middleware saw %s bytes, and the upstream got %d, want %d", resp.Header.Get("X-Size"), len(got.Body), length)
 		}
 	}
 }
@@ -165,6 +165,6 @@ func TestErrorsAreNotCached(t *testing.T) {
 		}
 	}
 	if resp := n.Get("/cache/a"); resp.Header.Get("Cdn-Cache-Control") != "max-age=60" {
-		t.Errorf("a response has the headers %v, want those of the function", resp.Header)
+		t.Errorf("a response has the headers %v, want those of the middleware", resp.Header)
 	}
 }

@@ -12,7 +12,7 @@ import (
 )
 
 // docs/middleware.md has a table of what functions can change.
-func TestWhatFunctionsCanChange(t *testing.T) {
+func TestWhatMiddlewareCanChange(t *testing.T) {
 	t.Parallel()
 	change := func(c fiber.Ctx) error {
 		seen := strings.Join([]string{c.Method(), c.Path(), c.Query("a"), c.IP(), string(c.Body())}, " ")
@@ -34,7 +34,7 @@ func TestWhatFunctionsCanChange(t *testing.T) {
 	n, _ := start(t, gateway.Middleware{"change": change}, "")
 	resp := harness.Request(t, "POST", n.URL("/change/x?a=1"), "original", "X-Removed", "1", "X-Forwarded-Host", "forged")
 	if got, want := resp.Header.Get("X-Seen"), "POST /change/x 1 127.0.0.1 original 127.0.0.1"; got != want || resp.Header.Get("X-Before") != "1" {
-		t.Errorf("the function has seen %q, want %q; the headers are %v", got, want, resp.Header)
+		t.Errorf("the middleware has seen %q, want %q; the headers are %v", got, want, resp.Header)
 	}
 	body, isChanged := strings.CutPrefix(resp.Body, "was: ")
 	if resp.Status != 202 || !isChanged {
@@ -47,7 +47,7 @@ func TestWhatFunctionsCanChange(t *testing.T) {
 	}
 }
 
-func TestFunctionReadsResponseThatBreaksOff(t *testing.T) {
+func TestMiddlewareReadsResponseThatBreaksOff(t *testing.T) {
 	t.Parallel()
 	n, upstream := start(t, gateway.Middleware{"reads": func(c fiber.Ctx) error {
 		err := c.Next()

@@ -24,11 +24,11 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-// say adds what a function sees to the response.
+// say adds what a middleware sees to the response.
 func say(c fiber.Ctx, values ...any) { c.Set("X-Seen", strings.TrimSpace(fmt.Sprintln(values...))) }
 
 // The functions see the request as in an application of Fiber. What decides about the route cannot be changed.
-func TestRequestInFunctions(t *testing.T) {
+func TestRequestInMiddleware(t *testing.T) {
 	t.Parallel()
 	type order struct {
 		ID int `json:"id" query:"id" form:"id"`
@@ -95,7 +95,7 @@ func TestRequestInFunctions(t *testing.T) {
 			resp := send(t, client(t, http2), "POST", n.URL("/"+test.name+"/a?id=1"), test.body, "Content-Type", test.contentType, "Cookie", "a=b")
 			got := received(t, resp)
 			if seen := resp.Header.Get("X-Seen"); seen != test.seen || got.Body != test.forwarded || upstream.Count() != before+1 {
-				t.Errorf("%s: the function saw %q, and the upstream got %.200q, want %q and %.200q", test.name, seen, got.Body, test.seen, test.forwarded)
+				t.Errorf("%s: the middleware saw %q, and the upstream got %.200q, want %q and %.200q", test.name, seen, got.Body, test.seen, test.forwarded)
 			}
 			if isChanged := http.Header(got.Headers).Get("X-Added") != ""; got.Method != "POST" || got.URI != "/"+test.name+"/a?id=1" || isChanged != (test.name == "change") {
 				t.Errorf("%s: the upstream got %+v", test.name, got)
@@ -104,7 +104,7 @@ func TestRequestInFunctions(t *testing.T) {
 	}
 }
 
-func TestResponsesOfFunctions(t *testing.T) {
+func TestResponsesOfMiddleware(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "a.txt")
 	if err := os.WriteFile(file, []byte("from a file"), 0o600); err != nil {
@@ -152,8 +152,8 @@ func TestResponsesOfFunctions(t *testing.T) {
 	}
 }
 
-// The context of a stream that a function sends ends with the client, and not with the function.
-func TestEventsOfFunctions(t *testing.T) {
+// The context of a stream that a middleware sends ends with the client, and not with the middleware.
+func TestEventsOfMiddleware(t *testing.T) {
 	t.Parallel()
 	next, ended := make(chan struct{}), make(chan struct{})
 	n, _ := start(t, gateway.Middleware{"events": sse.New(sse.Config{Handler: func(_ fiber.Ctx, stream *sse.Stream) error {
@@ -188,7 +188,7 @@ func TestEventsOfFunctions(t *testing.T) {
 	}
 }
 
-func TestWebSocketPassesFunctions(t *testing.T) {
+func TestWebSocketPassesMiddleware(t *testing.T) {
 	t.Parallel()
 	n := startRoutes(t, harness.StartUpstream(t), fibersMiddleware(), `[{path: "/ws", upstream: "${UPSTREAM}", middleware: [compress, etag, helmet, requestid]}]`)
 	conn, err := net.Dial("tcp", n.Addr)
@@ -211,7 +211,7 @@ func TestWebSocketPassesFunctions(t *testing.T) {
 	}
 }
 
-// Work that a function does for a client ends with the connection.
+// Work that a middleware does for a client ends with the connection.
 func TestContextEndsWithTheClient(t *testing.T) {
 	t.Parallel()
 	started, ended := make(chan struct{}), make(chan struct{})
@@ -262,7 +262,7 @@ func TestMiddlewareSeesTLS(t *testing.T) {
 	}
 }
 
-// A function can run on after the response. The connection then belongs to other requests.
+// A middleware can run on after the response. The connection then belongs to other requests.
 func TestMiddlewareCannotUseTheConnection(t *testing.T) {
 	t.Parallel()
 	hints := func(c fiber.Ctx) error {

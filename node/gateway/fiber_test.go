@@ -224,7 +224,7 @@ func TestRequestIDIsTheSameEverywhere(t *testing.T) {
 		resp := n.Get("/a", headers...)
 		id := resp.Header.Get("X-Request-Id")
 		if got := http.Header(received(t, resp).Headers).Get("X-Request-Id"); id == "" || got != id || resp.Header.Get("X-Seen") != id {
-			t.Errorf("%q: the response has %q, the upstream got %q, and the function %q, want the same", headers, id, got, resp.Header.Get("X-Seen"))
+			t.Errorf("%q: the response has %q, the upstream got %q, and the middleware %q, want the same", headers, id, got, resp.Header.Get("X-Seen"))
 		}
 	}
 }
@@ -326,8 +326,8 @@ func TestIdempotencyStoresNoErrorsOfTheGateway(t *testing.T) {
 	}
 }
 
-// A function that runs on after a timeout still has the body of its own request, and not that of the next one on the connection.
-func TestAbandonedFunctionKeepsItsBody(t *testing.T) {
+// A middleware that runs on after a timeout still has the body of its own request, and not that of the next one on the connection.
+func TestAbandonedMiddlewareKeepsItsBody(t *testing.T) {
 	t.Parallel()
 	release, seen := make(chan struct{}), make(chan string)
 	slow := timeout.New(func(c fiber.Ctx) error {
@@ -347,7 +347,7 @@ func TestAbandonedFunctionKeepsItsBody(t *testing.T) {
 		}
 		release <- struct{}{}
 		if got := <-seen; got != "mine" {
-			t.Errorf("the function read %q, want its own body", got)
+			t.Errorf("the middleware read %q, want its own body", got)
 		}
 	}
 }

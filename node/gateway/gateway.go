@@ -1,4 +1,4 @@
-// Package gateway is the gateway as a library, for people who add functions of their own. See docs/middleware.md.
+// Package gateway is the gateway as a library, for people who add their own middleware. See docs/middleware.md.
 package gateway
 
 import (
@@ -18,7 +18,7 @@ const module = "github.com/go-api-gateway-pro/gateway"
 //nolint:gochecknoglobals // set by the linker for releases
 var version, commit string
 
-// Middleware has functions by their names. A route names those that it needs, in the order in which they run:
+// Middleware has handlers by their names. A route names those that it needs, in the order in which they run:
 //
 //	middleware: [tenant]
 type Middleware = pipeline.Middleware

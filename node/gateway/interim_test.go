@@ -14,8 +14,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/gateway"
 )
 
-// A function that has timed out runs on in the background. After the response, no 1xx response may follow.
-func TestInterimResponsesPassFunctions(t *testing.T) {
+// A middleware that has timed out runs on in the background. After the response, no 1xx response may follow.
+func TestInterimResponsesPassMiddleware(t *testing.T) {
 	t.Parallel()
 	next := func(c fiber.Ctx) error { return c.Next() }
 	n, upstream := start(t, gateway.Middleware{

@@ -52,7 +52,7 @@ func TestMemoryForBodiesIsBounded(t *testing.T) {
 	waitForMemory()
 	testutil.Eventually(t, "200 kB need too much memory", func() bool { return send("/reads", 200_000).Status == 413 })
 	if got := received(t, send("/ignores", 500_000)); got.BodyBytes != 500_000 {
-		t.Errorf("a body that no function reads was not forwarded: %d bytes", got.BodyBytes)
+		t.Errorf("a body that no middleware reads was not forwarded: %d bytes", got.BodyBytes)
 	}
 
 	// A client that uses all of its part gets a 503 for further bodies.
@@ -73,7 +73,7 @@ func TestMemoryForBodiesIsBounded(t *testing.T) {
 		t.Errorf("the first body got %d", status)
 	}
 
-	testutil.Eventually(t, "a function can read a response, and the client gets it, too", func() bool {
+	testutil.Eventually(t, "a middleware can read a response, and the client gets it, too", func() bool {
 		resp := n.Get("/response?size=200000")
 		return resp.Header.Get("X-Size") == "200000" && len(resp.Body) == 200_000
 	})
@@ -115,7 +115,7 @@ func TestBreakerOpensAfterTimeoutsBehindMiddleware(t *testing.T) {
 	testutil.Eventually(t, "the breaker is open", func() bool { return n.Get("/next/a?delay_ms=60000").Status == 503 })
 }
 
-// A form of 100 kB can have 50,000 fields, and each needs about 150 bytes when a function reads one.
+// A form of 100 kB can have 50,000 fields, and each needs about 150 bytes when a middleware reads one.
 func TestMemoryForFormsIsBounded(t *testing.T) {
 	t.Parallel()
 	n := harness.StartWithMiddleware(t, `

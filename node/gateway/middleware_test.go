@@ -60,7 +60,7 @@ func TestMiddleware(t *testing.T) {
 	if resp.Status != 400 || !strings.Contains(resp.Body, `"title":"X-Customer is missing."`) || upstream.Count() != 0 {
 		t.Errorf("without a tenant: got %d and %s after %d requests to the upstream, want a 400 with the message", resp.Status, resp.Body, upstream.Count())
 	}
-	testutil.Eventually(t, "the log names the function", func() bool {
+	testutil.Eventually(t, "the log names the middleware", func() bool {
 		return n.Log.Line(`"status":400`, `middleware tenant: X-Customer is missing.`) != ""
 	})
 	resp = n.Get("/tenant/a?b=c", "X-Customer", "acme")

@@ -65,7 +65,7 @@ func TestErrorsOfMiddleware(t *testing.T) {
 			t.Errorf("%s: got %d, %s and %v, want %+v", how, resp.Status, resp.Body, resp.Header, want)
 		}
 		if how == "challenge" && resp.Header.Get("WWW-Authenticate") != "Signature" {
-			t.Errorf("the challenge is %q, want that of the function", resp.Header.Get("WWW-Authenticate"))
+			t.Errorf("the challenge is %q, want that of the middleware", resp.Header.Get("WWW-Authenticate"))
 		}
 	}
 	testutil.Eventually(t, "the log has the causes", func() bool {
@@ -76,8 +76,8 @@ func TestErrorsOfMiddleware(t *testing.T) {
 	}
 }
 
-// A function can return an error of its own after another one has responded or failed.
-func TestLogNamesTheFunctionThatFailed(t *testing.T) {
+// A middleware can return an error of its own after another one has responded or failed.
+func TestLogNamesTheMiddlewareThatFailed(t *testing.T) {
 	t.Parallel()
 	outer := func(c fiber.Ctx) error {
 		_ = c.Next()
@@ -102,7 +102,7 @@ func TestUnknownMiddlewareIsRejected(t *testing.T) {
 	t.Parallel()
 	n, _ := start(t, gateway.Middleware{"known": func(c fiber.Ctx) error { return c.Next() }}, "")
 	n.Replace("server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}\nadmin: {port: 0}\nroutes: [{path: /, respond: {}, middleware: [known, unknown]}]")
-	if err := n.Gateway.Reload(); err == nil || !strings.Contains(err.Error(), `routes[0].middleware[1]: must be a function in this binary (known), got "unknown"`) {
+	if err := n.Gateway.Reload(); err == nil || !strings.Contains(err.Error(), `routes[0].middleware[1]: must be a middleware in this binary (known), got "unknown"`) {
 		t.Errorf("got the error %v", err)
 	}
 	if resp := n.Get("/known/a"); resp.Status != 200 {
@@ -110,7 +110,7 @@ func TestUnknownMiddlewareIsRejected(t *testing.T) {
 	}
 }
 
-// A 401 counts as a failed authentication, so that nobody can guess without a limit. A limit by address is checked before the function.
+// A 401 counts as a failed authentication, so that nobody can guess without a limit. A limit by address is checked before the middleware.
 // The clock stands still, so no tokens come back.
 func TestRejectionsAreLimited(t *testing.T) {
 	t.Parallel()
@@ -130,7 +130,7 @@ routes:
 		want, calls int
 	}{
 		{"/limited", 3, 3},
-		{"/unlimited", 20, 120}, // after 100 more guesses, the function is not called any more
+		{"/unlimited", 20, 120}, // after 100 more guesses, the middleware is not called any more
 	} {
 		calls = 0
 		count := map[int]int{}
@@ -184,9 +184,9 @@ routes:
 		}
 	}
 	if resp := n.Get("/show", "Authorization", "Bearer "+harness.Token(t, "alice"), "X-User-ID", "forged"); resp.Body != "alice alice" {
-		t.Errorf("the function sees %q, want alice in both", resp.Body)
+		t.Errorf("the middleware sees %q, want alice in both", resp.Body)
 	}
 	if resp := n.Get("/show", "X-User-ID", "forged"); resp.Body != " " {
-		t.Errorf("without a token, the function sees %q, want nothing", resp.Body)
+		t.Errorf("without a token, the middleware sees %q, want nothing", resp.Body)
 	}
 }

@@ -21,7 +21,7 @@ func next(c fiber.Ctx) error { return c.Next() }
 const slowLine = `, rate_limit: {key_by: "header:X-Caller", rate: 200, per: day, burst: 1, wait_ms: 600000}`
 
 // A client that leaves the line must not use up what all clients share.
-func TestLeavingTheLineDoesNotUseTheGlobalLimit(t *testing.T) {
+func TestLeavingTheQueueDoesNotUseTheGlobalLimit(t *testing.T) {
 	t.Parallel()
 	n := harness.StartWithMiddleware(t, `
 server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}
@@ -46,8 +46,8 @@ routes: [{path: /a, respond: {}, middleware: [next]`+slowLine+`}]
 	testutil.Eventually(t, "another client is served", func() bool { return n.Get("/a", "X-Caller", "bob").Status == 200 })
 }
 
-// A function with a time limit does not wait for a turn that comes later.
-func TestTimeLimitOfFunctionHoldsInLine(t *testing.T) {
+// A middleware with a time limit does not wait for a turn that comes later.
+func TestTimeLimitOfMiddlewareHoldsInQueue(t *testing.T) {
 	t.Parallel()
 	n, _ := start(t, gateway.Middleware{"timeout": withDeadline(10 * time.Second)}, slowLine)
 	for _, want := range []int{200, 429} {

@@ -174,7 +174,7 @@ func routeOperation(cfg *config.Config, r *config.Route) operation {
 	limited := len(r.RateLimits) > 0
 	op.Responses["default"] = ref("responses", upstreamResponseName(limited))
 	if len(r.Middleware) > 0 {
-		return op // functions can respond with any status and any code
+		return op // middleware can respond with any status and any code
 	}
 	for _, e := range errorResponses() {
 		if mayReturn(r, e.status) {

@@ -36,7 +36,7 @@ func (req *request) acceptsInterim() bool {
 	return req.conn.IsHTTP2() || understands && !req.sent.isHTTP10 && !req.IsProxied
 }
 
-// SendInterim implements [proxy.InterimSender]. Functions of users do not see 1xx responses.
+// SendInterim implements [proxy.InterimSender]. Middleware does not see 1xx responses.
 func (req *request) SendInterim(h *fasthttp.ResponseHeader) {
 	deleteOwnHeaders(h, req.cors.enabled(), exposesLimit(&req.outcome.rateLimit))
 	req.route.responseHeaders.Interim(h)

@@ -12,7 +12,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/limiter"
 )
 
-// A limit with cost_from: "status:401,403" counts requests whose credentials the gateway, a function or the upstream has rejected. Each request reserves a
+// A limit with cost_from: "status:401,403" counts requests whose credentials the gateway, a middleware or the upstream has rejected. Each request reserves a
 // token until its status is known, so parallel guesses do not help.
 
 // needsUser reports whether the limit can only find its bucket after the authentication.
@@ -55,7 +55,7 @@ func (req *request) reserveGuess() error {
 // wasGuess reports whether a request that was rejected with this error may have had a wrong password or key. Requests without credentials
 // have not, nor those with a token that was valid before, or whose user lacks a right.
 func (req *request) wasGuess(err error) bool {
-	if _, isOfFunction := errors.AsType[*middlewareError](err); err != nil && !isOfFunction && !errors.Is(err, context.Canceled) {
+	if _, isOfMiddleware := errors.AsType[*middlewareError](err); err != nil && !isOfMiddleware && !errors.Is(err, context.Canceled) {
 		return errors.Is(err, auth.ErrInvalid) && !errors.Is(err, auth.ErrOutdated)
 	}
 	return req.sent.mayBeLogin

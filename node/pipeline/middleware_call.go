@@ -268,7 +268,7 @@ func cookiesToForward(original, afterMiddleware *fasthttp.RequestHeader) []byte 
 }
 
 // changedFields returns the request headers that were added, changed or removed, each with all its values. Comparing single
-// lines would let a client pass off one of its own as the change of a middleware, see TestCacheKeyHasChangesOfFunctions.
+// lines would let a client pass off one of its own as the change of a middleware, see TestCacheKeyHasChangesOfMiddleware.
 func changedFields(original, afterMiddleware *fasthttp.RequestHeader) string {
 	before, after := linesByName(original), linesByName(afterMiddleware)
 	var changed []string

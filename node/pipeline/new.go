@@ -68,7 +68,7 @@ func New(o Options, cfg *config.Config) *Pipeline {
 	metric.BoolFunc(o.Registry, "gateway_draining",
 		"Whether the node is stopping (1) and only finishes requests in progress.", p.IsDraining)
 	p.middlewareDuration = metric.HistogramVec(o.Registry, "gateway_middleware_duration_seconds",
-		"Time that a function of a middleware took, without those after it and the upstream.", []float64{.0001, .001, .01, .1, 1, 10}, "middleware")
+		"Time that a middleware took, without those after it and the upstream.", []float64{.0001, .001, .01, .1, 1, 10}, "middleware")
 	p.cacheMetrics = newCacheMetrics(o.Registry, o.Cache)
 	p.bodyMemory = budget.New("max_buffered_bytes", budget.Quarter(cfg.Server.MaxBufferedBytes), o.Registry)
 	p.builtins = p.selectBuiltins(cfg.Server.Builtin.DataPaths())

@@ -222,8 +222,9 @@ func (c *limitCompiler) compile(r *Route, cfg *config.Route, id string) {
 			l.parallel = l.parallelGuesses()
 			r.limitsOfGuesses = append(r.limitsOfGuesses, l)
 		}
-		isLineForSlots := l.Kind == limiter.Concurrency && l.Wait > 0 // nobody without valid credentials takes a place
-		if l.isByAddress() && !isLineForSlots && (r.respond == nil || !r.respond.RateLimitService) {
+		// Queued concurrency limits run after the middleware, so that requests which it rejects never occupy the queue.
+		hasPermitQueue := l.Kind == limiter.Concurrency && l.Wait > 0
+		if l.isByAddress() && !hasPermitQueue && (r.respond == nil || !r.respond.RateLimitService) {
 			r.limitsBefore = append(r.limitsBefore, l)
 		} else {
 			r.limitsAfter = append(r.limitsAfter, l)
@@ -267,7 +268,7 @@ func (req *request) checkRateLimits(ofRoute, ofPlan []*Limit) error {
 	}
 	slices.SortStableFunc(buckets, compareSteps)
 	for from, to := 0, 0; from < len(buckets); from = to {
-		for to = from + 1; to < len(buckets) && stepOf(buckets[to]) == stepOf(buckets[from]) && !isSlotLine(buckets[to]); to++ {
+		for to = from + 1; to < len(buckets) && stepOf(buckets[to]) == stepOf(buckets[from]) && !queuesForPermit(buckets[to]); to++ {
 		}
 		if err := req.charge(buckets[from:to]); err != nil {
 			return err
@@ -279,7 +280,7 @@ func (req *request) checkRateLimits(ofRoute, ofPlan []*Limit) error {
 // Requests that can wait are charged in these steps.
 const (
 	rates       = iota // first, because a request that waits for tokens is not in progress yet
-	slots              // so that a client has at most as many requests in the line of another limit
+	slots              // so that a client has at most as many requests in the queue of another limit
 	slotLines          // one after the other
 	globalSlots        // later, so that a client whose requests wait for each other takes none that others need
 	globalSlotLines
@@ -307,9 +308,9 @@ func compareSteps(a, b limiter.Bucket) int {
 	return cmp.Compare(a.Limit.ID, b.Limit.ID)
 }
 
-func isSlotLine(b limiter.Bucket) bool { return b.Limit.Kind == limiter.Concurrency && canWait(b) }
+func queuesForPermit(b limiter.Bucket) bool { return b.Limit.Kind == limiter.Concurrency && canWait(b) }
 
-// canWait reports whether a request can wait for its turn in the line of a bucket.
+// canWait reports whether a request can wait in the queue of a bucket.
 func canWait(b limiter.Bucket) bool { return b.Limit.Wait > 0 && !b.NoWait }
 
 // charge takes the tokens from all of these buckets, or from none.
@@ -330,7 +331,7 @@ func (req *request) charge(buckets []limiter.Bucket) error {
 	req.outcome.rateLimit = decision
 	switch {
 	case decision.Turn != nil:
-		return req.waitForTurn(decision.Turn, buckets)
+		return req.waitInQueue(decision.Turn, buckets)
 	case decision.Allowed:
 		return nil
 	}

@@ -68,7 +68,7 @@ type sent struct {
 // outcome is what the access log says about the result of a request.
 type outcome struct {
 	rateLimit limiter.Decision
-	waited    time.Duration // for its turn, because a limit has wait_ms
+	waited    time.Duration // in queues, because a limit has wait_ms
 	upstream  proxy.Result
 	cache     cache.Outcome // empty: the route has no cache
 	err       error         // the cause; clients get a problem without details

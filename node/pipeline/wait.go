@@ -11,9 +11,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
-// waitForTurn waits until an admitted request can start. Meanwhile, the request does not count for max_in_flight of its route,
+// waitInQueue waits until an admitted request can start. Meanwhile, the request does not count for max_in_flight of its route,
 // which protects the upstream.
-func (req *request) waitForTurn(turn *limiter.Turn, buckets []limiter.Bucket) error {
+func (req *request) waitInQueue(turn *limiter.Turn, buckets []limiter.Bucket) error {
 	p := req.pipeline
 	if most := maxQueued(&req.snapshot.Config.Server); most == 0 || !p.inflight.queued.tryAcquire(most) {
 		turn.Leave()
@@ -31,11 +31,11 @@ func (req *request) waitForTurn(turn *limiter.Turn, buckets []limiter.Bucket) er
 	switch {
 	case errors.Is(err, limiter.ErrTooLong):
 		req.outcome.rateLimit.Allowed, req.outcome.rateLimit.RetryAfter = false, time.Second // nobody knows when others end
-		return req.refuseByLimit(&buckets[slices.IndexFunc(buckets, isSlotLine)])
+		return req.refuseByLimit(&buckets[slices.IndexFunc(buckets, queuesForPermit)])
 	case errors.Is(err, limiter.ErrStops):
 		return req.snapshot.refusals.stopping
 	case err != nil:
-		return fmt.Errorf("%w while the request waited for its turn", context.Canceled)
+		return fmt.Errorf("%w while the request was queued", context.Canceled)
 	}
 	return req.acquireRouteInflight()
 }
@@ -69,7 +69,7 @@ func (req *request) checkConnectedAfterQueue() error {
 		req.extendTimeLimit(req.body.waited - before)
 	}
 	if req.conn.HasDisconnected() {
-		return fmt.Errorf("%w while the request waited for its turn", context.Canceled)
+		return fmt.Errorf("%w while the request was queued", context.Canceled)
 	}
 	return nil
 }

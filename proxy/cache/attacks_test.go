@@ -32,7 +32,7 @@ func obedient(cacheControl string) *gateway {
 }
 
 // An attacker asks ten times before each visitor, for two hours. The visitors must still get their page when the upstream is down.
-func TestNobodyKeepsAPageOutOfTheCache(t *testing.T) {
+func TestNobodyKeepsAResponseOutOfTheCache(t *testing.T) {
 	t.Parallel()
 	for _, cacheControl := range []string{"public, max-age=0, stale-if-error=3600", "max-age=5"} {
 		for _, attack := range []string{"", "\nRespond: 400 Bad Request", "\nRespond: 200 OK|Set-Cookie: a=b"} {
@@ -55,7 +55,7 @@ func TestNobodyKeepsAPageOutOfTheCache(t *testing.T) {
 }
 
 // The error has a lifetime, and its variant also fits the visitors.
-func TestErrorDoesNotHideAPage(t *testing.T) {
+func TestErrorDoesNotHideAResponse(t *testing.T) {
 	t.Parallel()
 	for _, attack := range []string{
 		"Accept-Language: xx\nRespond: 400 Bad Request|Cache-Control: max-age=600",
@@ -123,7 +123,7 @@ func (e endOf) Read([]byte) (int, error) {
 	return 0, io.EOF
 }
 
-func TestDisconnectKeepsNoPageOut(t *testing.T) {
+func TestDisconnectKeepsNoResponseOut(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		g := withoutLength("max-age=0, stale-if-error=3600")
@@ -192,7 +192,7 @@ func TestConfirmedResponsesStayPersonal(t *testing.T) {
 }
 
 // Many handlers send a 304 with little more than the ETag. It renews the page, but its other headers may be those of the user.
-func TestUsersRenewAPublicPage(t *testing.T) {
+func TestUsersRevalidateAPublicResponse(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		g := obedient(`public, max-age=60|Etag: "a"`)
@@ -207,7 +207,7 @@ func TestUsersRenewAPublicPage(t *testing.T) {
 }
 
 // The cache cannot know that a page is private before its first response. So another user waits once, but never gets the error.
-func TestPrivatePageHangsForOneUser(t *testing.T) {
+func TestPrivateResponseHangsForOneUser(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		g := hangsForOne("private")

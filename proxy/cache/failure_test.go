@@ -15,7 +15,7 @@ import (
 )
 
 // Clients wait as long as the upstream may take. So their second wait ends a moment before the second request fails.
-func TestUpstreamHangsWithoutAStoredPage(t *testing.T) {
+func TestUpstreamHangsWithoutAStoredResponse(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var requests atomic.Int32
@@ -99,7 +99,7 @@ func TestUsersWithErrorsWaitForEachOtherOnce(t *testing.T) {
 }
 
 // Somebody is always waiting, so the request to the upstream is never aborted.
-func TestHangOfABusyPageIsNoticed(t *testing.T) {
+func TestHangOfABusyResponseIsNoticed(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var hangs atomic.Bool
@@ -130,7 +130,7 @@ func TestHangOfABusyPageIsNoticed(t *testing.T) {
 	})
 }
 
-func TestExpiredPageHidesNoError(t *testing.T) {
+func TestExpiredResponseHidesNoError(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		g := obedient("max-age=1|Vary: Accept-Language")
@@ -149,7 +149,7 @@ func TestExpiredPageHidesNoError(t *testing.T) {
 	})
 }
 
-func TestEndlessStreamsLeaveMemoryForPages(t *testing.T) {
+func TestEndlessStreamsLeaveMemoryForResponses(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var writers []*io.PipeWriter

@@ -56,7 +56,7 @@ func TestUncacheableResponseRemovesTheStoredOne(t *testing.T) {
 }
 
 // A user cannot remove a public page. But after one has found that it is gone, users do not get it any more.
-func TestDeletedPageIsNotRenewedLater(t *testing.T) {
+func TestDeletedResponseIsNotRevalidatedLater(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		g := obedient("public, max-age=60, stale-while-revalidate=3000")
@@ -72,7 +72,7 @@ func TestDeletedPageIsNotRenewedLater(t *testing.T) {
 }
 
 // The response to the attacker lacks the Vary of the page, or has a longer one. The visitor comes back when the upstream is down.
-func TestNobodyHidesAPage(t *testing.T) {
+func TestNobodyHidesAResponse(t *testing.T) {
 	t.Parallel()
 	f := func(page, attack string) {
 		synctest.Test(t, func(t *testing.T) {
@@ -123,7 +123,7 @@ func TestLongListsAreForwarded(t *testing.T) {
 }
 
 // The upstream has dropped a header from its Vary, and nobody asks for the first variant again.
-func TestOldVariantDoesNotEndWaiting(t *testing.T) {
+func TestOldVariantDoesNotEndCollapsing(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		g := obedient("max-age=60")
@@ -139,7 +139,7 @@ func TestOldVariantDoesNotEndWaiting(t *testing.T) {
 }
 
 // Between the visitors, a client asks for a variant that was never stored.
-func TestOtherResponsesDoNotKeepADeletedPage(t *testing.T) {
+func TestOtherResponsesDoNotKeepADeletedResponse(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		g := obedient("max-age=60, stale-while-revalidate=3000")
@@ -155,7 +155,7 @@ func TestOtherResponsesDoNotKeepADeletedPage(t *testing.T) {
 	})
 }
 
-func TestObsoleteVariantHidesNoPage(t *testing.T) {
+func TestExpiredVariantHidesNoResponse(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		g := obedient("max-age=60")
@@ -170,7 +170,7 @@ func TestObsoleteVariantHidesNoPage(t *testing.T) {
 }
 
 // The page was stored while the request for the error was running.
-func TestLateErrorReplacesNoPage(t *testing.T) {
+func TestLateErrorReplacesNoResponse(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		g := obedient("public, max-age=600|Vary: Accept-Language")
@@ -189,7 +189,7 @@ func TestLateErrorReplacesNoPage(t *testing.T) {
 	})
 }
 
-func TestInventedURLsDoNotDisplacePagesOfUsers(t *testing.T) {
+func TestCacheBustingURLsDoNotEvictResponsesOfUsers(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		g := obedient("public, max-age=600|Vary: Authorization")

@@ -226,7 +226,7 @@ func TestWhatIsUsedAgain(t *testing.T) {
 }
 
 // A page can change twice in a second. Then the second version has the same Last-Modified, and with nginx even the same ETag.
-func TestRecentPagesAreNotRevalidated(t *testing.T) {
+func TestRecentResponsesAreNotRevalidated(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
 		modified int // seconds before Date
@@ -249,7 +249,7 @@ func TestRecentPagesAreNotRevalidated(t *testing.T) {
 }
 
 // Many servers add the same Cache-Control to each response, also to errors. A client can cause some of them with a strange header.
-func TestErrorDoesNotReplacePage(t *testing.T) {
+func TestErrorDoesNotReplaceResponse(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
 		status string

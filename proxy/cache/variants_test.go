@@ -10,7 +10,7 @@ import (
 )
 
 // The response to the attacker lacks the Vary of the page, and has a longer lifetime.
-func TestOtherStatusDoesNotReplaceAnObsoletePage(t *testing.T) {
+func TestOtherStatusDoesNotReplaceAnExpiredResponse(t *testing.T) {
 	t.Parallel()
 	for _, status := range []string{"400 Bad Request", "404 Not Found", "301 Moved Permanently"} {
 		synctest.Test(t, func(t *testing.T) {
@@ -28,7 +28,7 @@ func TestOtherStatusDoesNotReplaceAnObsoletePage(t *testing.T) {
 }
 
 // The new response has a longer Vary, so the old page stays for other clients.
-func TestReplacedPageDoesNotReturn(t *testing.T) {
+func TestReplacedResponseDoesNotReturn(t *testing.T) {
 	t.Parallel()
 	for _, status := range []string{"410 Gone", "200 OK"} {
 		synctest.Test(t, func(t *testing.T) {
@@ -72,7 +72,7 @@ func TestNobodyMakesUsersWaitForEachOther(t *testing.T) {
 }
 
 // The response to the attacker has another Vary than the page. It is stored after the page, or before it.
-func TestOtherVaryDoesNotEndWaiting(t *testing.T) {
+func TestOtherVaryDoesNotEndCollapsing(t *testing.T) {
 	t.Parallel()
 	const visit, attack = "GET\nAccept-Language: de", "GET\nUser-Agent: odd\nRespond: 404 Not Found|Cache-Control: max-age=5|Vary: User-Agent"
 	for _, requests := range [][2]string{{visit, attack}, {attack, visit}} {
@@ -94,7 +94,7 @@ func TestOtherVaryDoesNotEndWaiting(t *testing.T) {
 }
 
 // A page with "Vary: User-Agent" is left from a visitor who never returns. The others get a response without that name.
-func TestObsoletePageDoesNotEndWaiting(t *testing.T) {
+func TestExpiredResponseDoesNotEndCollapsing(t *testing.T) {
 	t.Parallel()
 	for _, response := range []string{"200 OK|Vary: Accept-Language", "301 Moved Permanently", "404 Not Found"} {
 		synctest.Test(t, func(t *testing.T) {

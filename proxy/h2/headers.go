@@ -56,7 +56,8 @@ func (c *conn) beginBlock() error {
 	c.fields.reset(nil)
 	s := c.streams[c.block.stream]
 	switch {
-	case s == nil && (c.proxied != nil || slices.Contains(c.resets[:], c.block.stream)): // they were on their way
+	case s == nil && (c.proxied != nil || slices.Contains(c.resets[:], c.block.stream)):
+		// Trailers that the peer sent before it saw our RST_STREAM. Ignore them (RFC 9113 section 5.1).
 		return nil
 	case s == nil || s.bodyEnded:
 		return connError{streamClosed, "HEADERS in a stream that has ended"}

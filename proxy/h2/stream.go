@@ -34,7 +34,7 @@ type stream struct {
 	Client netip.Addr // whose part of [Limits.Windows] the stream uses
 	sender *sender    // for a server
 
-	// Each has a value when it is worth looking again.
+	// Wake-up channels of capacity 1. After a receive, check the state again under conn.mu.
 	readable, writable chan struct{}
 
 	waitsForRoom bool // it is in conn.waiting; only the goroutine that sends uses this

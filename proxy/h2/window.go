@@ -21,7 +21,7 @@ func (s *stream) growWindow() {
 		return
 	}
 	s.window += extra
-	s.consumed += extra // which tells the other side
+	s.consumed += extra // the next WINDOW_UPDATE grants the extra bytes
 }
 
 // releaseWindow must be called when nothing is read any more. The connection is locked.

@@ -11,7 +11,7 @@ import (
 
 // The Dockerfile in docs/middleware.md makes an image of somebody's own gateway. Here it has an empty base image, and the gateway of this
 // repository.
-func TestDockerfileOfFunctionsGuide(t *testing.T) {
+func TestDockerfileOfMiddlewareGuide(t *testing.T) {
 	t.Parallel()
 	requireDocker(t)
 	if err := prepareBuild(); err != nil {
