@@ -14,19 +14,23 @@ import (
 // Fields returns the fields of a request header without parsing its cookies, which come last and in one line. A name and
 // its value are only valid during their iteration.
 func Fields(h *fasthttp.RequestHeader) iter.Seq2[[]byte, []byte] {
-	return func(yield func(name, value []byte) bool) {
-		if len(h.PeekAll(fasthttp.HeaderCookie)) == 0 {
-			h.All()(yield)
-			return
-		}
+	return func(yield func(name, value []byte) bool) { eachField(h, yield) } // small enough to be inlined, so loops allocate nothing
+}
+
+func eachField(h *fasthttp.RequestHeader, yield func(name, value []byte) bool) {
+	fields, hasCookies := h, len(h.PeekAll(fasthttp.HeaderCookie)) > 0
+	if hasCookies {
 		scratch := fasthttp.AcquireRequest()
 		defer fasthttp.ReleaseRequest(scratch)
 		h.CopyTo(&scratch.Header)
-		for name, value := range scratch.Header.All() {
-			if string(name) != fasthttp.HeaderCookie && !yield(name, value) {
-				return
-			}
+		fields = &scratch.Header
+	}
+	for name, value := range fields.All() {
+		if string(name) != fasthttp.HeaderCookie && !yield(name, value) {
+			return
 		}
+	}
+	if hasCookies {
 		yield(cookieName, Cookies(h))
 	}
 }
