@@ -13,6 +13,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/panics"
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
+	"github.com/go-api-gateway-pro/gateway/proxy/grpc"
 )
 
 // Errors of [Upstream.Forward]. Each error wraps exactly one of them, or context.Canceled if the
@@ -104,7 +105,7 @@ type Exchange struct {
 	// misses the deadline of the context, which the client has chosen.
 	Deadline time.Time
 	// GRPC is how the client calls gRPC. Empty: it does not.
-	GRPC GRPCFormat
+	GRPC grpc.Format
 	// Interim gets the 1xx responses before the final one. nil: they are dropped.
 	Interim InterimSender
 	// OnBody is called with each part of a streamed response that is read. nil: nothing is called.
@@ -117,7 +118,7 @@ type Exchange struct {
 	ctx      context.Context // of Forward; it also ends a streamed response
 	upstream *Upstream
 	outbound *fasthttp.Request // what the upstream receives; only valid during Forward
-	grpcWeb  GRPCFormat        // of the client, after the request was translated to gRPC
+	grpcWeb  grpc.Format       // of the client, after the request was translated to gRPC
 	// keepConn stops watching ctx for the current attempt. It returns false if the connection or stream was aborted.
 	keepConn func() bool
 }

@@ -3,27 +3,24 @@ package proxy
 import (
 	"bytes"
 	"encoding/base64"
-	"encoding/binary"
 	"errors"
-	"fmt"
 	"io"
 	"strings"
 
 	"github.com/valyala/fasthttp"
-)
 
-// grpcTrailerFlag is the first byte of the message with the trailers.
-const grpcTrailerFlag = 0x80
+	"github.com/go-api-gateway-pro/gateway/proxy/grpc"
+)
 
 // translateGRPCWeb makes a request of gRPC-Web one of gRPC. It does nothing if an earlier attempt has done so.
 func (ex *Exchange) translateGRPCWeb() {
-	if ex.GRPC == "" || ex.GRPC == GRPC || ex.grpcWeb != "" {
+	if ex.GRPC == "" || ex.GRPC == grpc.Native || ex.grpcWeb != "" {
 		return
 	}
 	ex.grpcWeb = ex.GRPC
 	h := &ex.outbound.Header
-	h.SetContentType(string(GRPC) + strings.TrimPrefix(string(h.ContentType()), string(ex.GRPC)))
-	if ex.GRPC == GRPCWebText {
+	h.SetContentType(string(grpc.Native) + strings.TrimPrefix(string(h.ContentType()), string(ex.GRPC)))
+	if ex.GRPC == grpc.WebText {
 		ex.decodeBody()
 	}
 }
@@ -60,7 +57,7 @@ func (b *grpcWebBody) Read(p []byte) (int, error) {
 		if errors.Is(err, io.EOF) {
 			b.ended = true
 			b.bodySource.copyTrailers(&b.trailers)
-			part = appendTrailerMessage(part, &b.trailers, b.trailers.PeekTrailerKeys()...)
+			part = grpc.AppendTrailerMessage(part, &b.trailers, b.trailers.PeekTrailerKeys()...)
 		} else if err != nil {
 			return 0, err
 		}
@@ -79,22 +76,10 @@ func (b *grpcWebBody) copyTrailers(to *fasthttp.ResponseHeader) {
 	to.SetBytesV("Grpc-Status", b.trailers.Peek("Grpc-Status"))
 }
 
-// appendTrailerMessage appends the fields with these names as a message.
-func appendTrailerMessage(to []byte, h *fasthttp.ResponseHeader, names ...[]byte) []byte {
-	var text []byte
-	for _, name := range names {
-		for _, value := range h.PeekAll(string(name)) {
-			text = fmt.Appendf(text, "%s: %s\r\n", bytes.ToLower(name), value)
-		}
-	}
-	to = binary.BigEndian.AppendUint32(append(to, grpcTrailerFlag), uint32(len(text)))
-	return append(to, text...)
-}
-
 // translateResponse makes a response of gRPC one of gRPC-Web, and leaves others as they are. body is nil if the response has none.
 func (ex *Exchange) translateResponse(body bodySource) {
 	h := &ex.Response.Header
-	rest, isGRPC := bytes.CutPrefix(h.ContentType(), []byte(GRPC))
+	rest, isGRPC := bytes.CutPrefix(h.ContentType(), []byte(grpc.Native))
 	if !isGRPC {
 		if body != nil {
 			setBody(ex, body)
@@ -104,17 +89,8 @@ func (ex *Exchange) translateResponse(body bodySource) {
 	h.SetContentType(string(ex.grpcWeb) + string(rest))
 	if body != nil {
 		h.SetContentLength(-1) // the trailers follow
-		setBody(ex, &grpcWebBody{bodySource: body, isText: ex.grpcWeb == GRPCWebText})
+		setBody(ex, &grpcWebBody{bodySource: body, isText: ex.grpcWeb == grpc.WebText})
 		return
 	}
 	ex.grpcWeb.SetStatusBody(ex.Response)
-}
-
-// SetStatusBody repeats the status in the header of a response as its only message, because browsers may not read the header.
-func (f GRPCFormat) SetStatusBody(resp *fasthttp.Response) {
-	message := appendTrailerMessage(nil, &resp.Header, []byte("Grpc-Status"), []byte("Grpc-Message"), []byte("Grpc-Status-Details-Bin"))
-	if f == GRPCWebText {
-		message = base64.StdEncoding.AppendEncode(nil, message)
-	}
-	resp.SetBodyRaw(message)
 }

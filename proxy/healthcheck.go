@@ -12,6 +12,7 @@ import (
 
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/proxy/grpc"
 	"github.com/go-api-gateway-pro/gateway/proxy/h2"
 )
 
@@ -109,10 +110,10 @@ func (b *backend) probeHTTP2(conn net.Conn, host, path string, deadline time.Tim
 	req.SetRequestURI(path)
 	req.Header.SetHost(host)
 	req.Header.SetUserAgent("gateway-health-check")
-	if path == grpcHealthPath {
+	if path == grpc.HealthPath {
 		req.Header.SetMethod(fasthttp.MethodPost)
-		req.Header.SetContentType(string(GRPC))
-		req.SetBody(make([]byte, grpcPrefix)) // an empty message
+		req.Header.SetContentType(string(grpc.Native))
+		req.SetBody(make([]byte, grpc.PrefixSize)) // an empty message
 	}
 	s := client.Open(&req, b.pool.key.scheme(), time.Until(deadline))
 	if s == nil {
@@ -125,15 +126,15 @@ func (b *backend) probeHTTP2(conn net.Conn, host, path string, deadline time.Tim
 	if err := s.ReadHeader(&head); err != nil {
 		return 0, err
 	}
-	if path != grpcHealthPath || head.StatusCode() != fasthttp.StatusOK {
+	if path != grpc.HealthPath || head.StatusCode() != fasthttp.StatusOK {
 		return head.StatusCode(), nil
 	}
 	message, err := io.ReadAll(io.LimitReader(s, bufferSize))
 	s.CopyTrailers(&head)
-	if status := HTTPStatusFromGRPC(&head); err != nil || status != fasthttp.StatusOK {
+	if status := grpc.HTTPStatus(&head); err != nil || status != fasthttp.StatusOK {
 		return status, err
 	}
-	if string(message[min(grpcPrefix, len(message)):]) != grpcServing {
+	if string(message[min(grpc.PrefixSize, len(message)):]) != grpc.Serving {
 		return fasthttp.StatusServiceUnavailable, nil
 	}
 	return fasthttp.StatusOK, nil

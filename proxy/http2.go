@@ -11,6 +11,7 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/internal/panics"
+	"github.com/go-api-gateway-pro/gateway/proxy/grpc"
 	"github.com/go-api-gateway-pro/gateway/proxy/h2"
 )
 
@@ -84,8 +85,8 @@ func (b *http2Body) receive(ex *Exchange, deadline time.Time) attemptResult {
 	}
 	status, size := header.StatusCode(), header.ContentLength()
 	result := attemptResult{outcome: answered, status: status}
-	if grpc := HTTPStatusFromGRPC(header); grpc != 0 {
-		result.status = grpc
+	if translated := grpc.HTTPStatus(header); translated != 0 {
+		result.status = translated
 	}
 	switch {
 	case size == 0, ex.Response.SkipBody, status == fasthttp.StatusNoContent, status == fasthttp.StatusNotModified:

@@ -20,6 +20,7 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/proxy/grpc"
 )
 
 // http2Upstream is a server of Go's standard library that speaks only HTTP/2. It returns its URL and counts its connections.
@@ -256,7 +257,7 @@ func TestHTTP2HealthCheck(t *testing.T) {
 			w.WriteHeader(http.StatusServiceUnavailable)
 		case "/silent":
 			<-r.Context().Done()
-		case grpcHealthPath:
+		case grpc.HealthPath:
 			w.Header().Set("Content-Type", "application/grpc")
 			w.Header().Set("Trailer", "Grpc-Status")
 			_, _ = w.Write(serving)
@@ -278,9 +279,9 @@ func TestHTTP2HealthCheck(t *testing.T) {
 	f("/up", 60_000, true)
 	f("/down", 60_000, false)
 	f("/silent", 100, false)
-	f(grpcHealthPath, 60_000, true)
+	f(grpc.HealthPath, 60_000, true)
 	serving[6] = 2 // NOT_SERVING
-	f(grpcHealthPath, 60_000, false)
+	f(grpc.HealthPath, 60_000, false)
 }
 
 // An upstream that has only HTTP/1.1 causes a clear error instead of garbage.
@@ -376,7 +377,7 @@ func TestGRPCWeb(t *testing.T) {
 	f := func(contentType, path, sent, want string) {
 		t.Helper()
 		ex := newExchange(t, request("POST", path, "Content-Type: "+contentType, fmt.Sprint("Content-Length: ", len(sent)))+sent)
-		ex.GRPC = GRPCFormatOf([]byte(contentType))
+		ex.GRPC = grpc.FormatOf([]byte(contentType))
 		forward(t, u, ex)
 		var body bytes.Buffer
 		if err := ex.Response.BodyWriteTo(&body); err != nil || body.String() != want {
@@ -405,7 +406,7 @@ func TestGRPCStatus(t *testing.T) {
 		var h fasthttp.ResponseHeader
 		h.SetContentType(contentType)
 		h.Set("Grpc-Status", status)
-		if got := HTTPStatusFromGRPC(&h); got != want {
+		if got := grpc.HTTPStatus(&h); got != want {
 			t.Errorf("%s with %q: got %d, want %d", contentType, status, got, want)
 		}
 	}

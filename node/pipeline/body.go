@@ -16,6 +16,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/httpserver"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/proxy"
+	"github.com/go-api-gateway-pro/gateway/proxy/grpc"
 )
 
 const (
@@ -55,12 +56,12 @@ func (req *request) prepareBody() error {
 		return req.route.refusals.bodyTooLarge // for the configuration that was in use when the request arrived
 	}
 	size, rules, format := bodySize(r), &req.route.body, req.grpc()
-	messages, isGRPCStream := messageLimit{}, req.route.acceptsStreams(format)
+	messages, isGRPCStream := grpc.MessageLimit{}, req.route.acceptsStreams(format)
 	if isGRPCStream {
-		messages.maxBytes = rules.maxBytes
+		messages.MaxBytes = rules.maxBytes
 	}
 	if !r.IsBodyStream() {
-		if !messages.accept(r.Body()) {
+		if !messages.Accept(r.Body()) {
 			return req.route.refusals.bodyTooLarge
 		}
 		return nil
@@ -100,7 +101,7 @@ type requestBody struct {
 
 	size     int // -1: unknown
 	maxBytes int64
-	messages messageLimit
+	messages grpc.MessageLimit
 	read     int64
 	ended    bool
 
@@ -188,7 +189,7 @@ func (b *requestBody) readClient(p []byte) (int, error) {
 	switch {
 	case b.stopped.Load():
 		return 0, errStopped
-	case b.read > b.maxBytes, !b.messages.accept(p[:n]):
+	case b.read > b.maxBytes, !b.messages.Accept(p[:n]):
 		return 0, &proxy.BodyError{Err: b.refusals.bodyTooLarge}
 	case err == nil:
 		return n, nil

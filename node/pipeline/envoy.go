@@ -11,7 +11,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
-	"github.com/go-api-gateway-pro/gateway/proxy"
+	"github.com/go-api-gateway-pro/gateway/proxy/grpc"
 )
 
 // Results of Envoy's rate limit API (envoy.service.ratelimit.v3).
@@ -36,7 +36,7 @@ type envoyRequest struct {
 // respondToEnvoy checks the limits of the route for another proxy. The keys of a descriptor take the place of the headers that a limit
 // names in key_by. A limit with other keys does not apply.
 func (req *request) respondToEnvoy() error {
-	if req.grpc() != proxy.GRPC {
+	if req.grpc() != grpc.Native {
 		return fmt.Errorf("%w: not a call of gRPC", problem.BadRequest)
 	}
 	if err := req.prepareBody(); err != nil {
@@ -56,9 +56,9 @@ func (req *request) respondToEnvoy() error {
 		if !req.admits(descriptor, asked.hits) {
 			code, overall = envoyOverLimit, envoyOverLimit
 		}
-		statuses = appendBytes(statuses, 2, req.envoyStatus(code))
+		statuses = grpc.AppendBytes(statuses, 2, req.envoyStatus(code))
 	}
-	req.respondWithMessage(append(appendNumber(nil, 1, overall), statuses...))
+	req.respondWithMessage(append(grpc.AppendNumber(nil, 1, overall), statuses...))
 	return nil
 }
 
@@ -97,13 +97,13 @@ func (l *Limit) takeKeys(req *request, descriptor map[string]string) bool {
 
 // envoyStatus returns a DescriptorStatus: the code, the remaining tokens, and the time until there are more.
 func (req *request) envoyStatus(code uint64) []byte {
-	status, d := appendNumber(nil, 1, code), &req.outcome.rateLimit
+	status, d := grpc.AppendNumber(nil, 1, code), &req.outcome.rateLimit
 	if d.Limit == nil {
 		return status
 	}
 	wait := max(d.ResetAfter, d.RetryAfter)
-	duration := appendNumber(appendNumber(nil, 1, uint64(wait/time.Second)), 2, uint64(wait%time.Second))
-	return appendBytes(appendNumber(status, 3, uint64(max(d.Remaining, 0))), 4, duration)
+	duration := grpc.AppendNumber(grpc.AppendNumber(nil, 1, uint64(wait/time.Second)), 2, uint64(wait%time.Second))
+	return grpc.AppendBytes(grpc.AppendNumber(status, 3, uint64(max(d.Remaining, 0))), 4, duration)
 }
 
 // respondWithMessage sends one message of gRPC.
@@ -115,16 +115,12 @@ func (req *request) respondWithMessage(message []byte) {
 	resp.SetBodyRaw(append(binary.BigEndian.AppendUint32([]byte{0}, uint32(len(message))), message...))
 }
 
-func appendNumber(b []byte, field protowire.Number, value uint64) []byte {
-	return protowire.AppendVarint(protowire.AppendTag(b, field, protowire.VarintType), value)
-}
-
 func parseEnvoyRequest(body []byte) (envoyRequest, error) {
 	r := envoyRequest{hits: 1}
-	if len(body) < grpcPrefix || body[0] != 0 || int(binary.BigEndian.Uint32(body[1:])) != len(body)-grpcPrefix {
+	if len(body) < grpc.PrefixSize || body[0] != 0 || int(binary.BigEndian.Uint32(body[1:])) != len(body)-grpc.PrefixSize {
 		return r, errors.New("not one message without compression")
 	}
-	err := eachField(body[grpcPrefix:], func(field protowire.Number, number uint64, value []byte) error {
+	err := eachField(body[grpc.PrefixSize:], func(field protowire.Number, number uint64, value []byte) error {
 		switch field {
 		case 1:
 			r.domain = string(value)

@@ -67,7 +67,7 @@ func (req *request) respondWithError(err error) {
 		defer req.middleware.setErrorHeaders(&resp.Header)
 	}
 	if req.grpc() != "" {
-		req.respondWithGRPCStatus(p)
+		req.grpc().SetError(&req.ctx.Response.Header, p.Status, p.Title)
 		return
 	}
 	resp.Header.SetContentType(problem.ContentType)

@@ -16,6 +16,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/httpserver"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
+	"github.com/go-api-gateway-pro/gateway/proxy/grpc"
 	"github.com/go-api-gateway-pro/gateway/telemetry"
 )
 
@@ -60,9 +61,9 @@ type request struct {
 // sent is what the end of a request needs from its header. It is read first, because a middleware can change the header.
 type sent struct {
 	isHTTP10   bool
-	grpc       proxy.GRPCFormat // as far as the client decides; see request.grpc
-	origin     string           // for CORS
-	mayBeLogin bool             // see [request.wasGuess]
+	grpc       grpc.Format // as far as the client decides; see request.grpc
+	origin     string      // for CORS
+	mayBeLogin bool        // see [request.wasGuess]
 }
 
 // outcome is what the access log says about the result of a request.
@@ -92,7 +93,7 @@ func (p *Pipeline) newRequest(ctx *fasthttp.RequestCtx, r httpserver.Request) *r
 	req.Request, req.pipeline, req.snapshot = r, p, p.Snapshot()
 	req.ctx, req.response, req.conn = ctx, &ctx.Response, httpserver.ConnOf(ctx)
 	req.id, req.start = requestID(h.Peek("X-Request-Id")), p.options.Now()
-	req.sent = sent{isHTTP10: !h.IsHTTP11(), grpc: grpcFormat(h, req.conn.IsHTTP2()), origin: originOf(h), mayBeLogin: req.mayBeLogin()}
+	req.sent = sent{isHTTP10: !h.IsHTTP11(), grpc: grpc.RequestFormat(h, req.conn.IsHTTP2()), origin: originOf(h), mayBeLogin: req.mayBeLogin()}
 	req.label, req.cors = labelUnmatched, req.snapshot.cors
 	trusted := r.IsProxied && req.snapshot.Proxies.IsTrustedProxy(r.Client.IP)
 	req.span = p.options.Tracing.Start(string(h.Peek("Traceparent")), string(h.Peek("Tracestate")), trusted)

@@ -19,6 +19,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/openapi"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
+	"github.com/go-api-gateway-pro/gateway/proxy/grpc"
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
 	"github.com/go-api-gateway-pro/gateway/telemetry"
 )
@@ -114,7 +115,7 @@ func (p *Pipeline) Compile(cfg *config.Config) (*Snapshot, error) {
 		route.access, route.refusals = access[i], newRouteRefusals(s, i, route.body.maxBytes)
 		limits.compile(route, &cfg.Routes[i], id)
 		s.Routes = append(s.Routes, route)
-		s.MaxBodyBytes = max(s.MaxBodyBytes, route.maxBodySize(proxy.GRPCWebText))
+		s.MaxBodyBytes = max(s.MaxBodyBytes, route.maxBodySize(grpc.WebText))
 		s.hasCache = s.hasCache || route.cache != nil
 	}
 	for i, route := range s.Routes {

@@ -1,0 +1,98 @@
+package grpc
+
+import (
+	"bytes"
+	"encoding/base64"
+	"net/url"
+	"strconv"
+	"strings"
+
+	"github.com/valyala/fasthttp"
+)
+
+// Statuses of gRPC that the gateway sends itself.
+const (
+	cancelled         = 1
+	invalidArgument   = 3
+	deadlineExceeded  = 4
+	permissionDenied  = 7
+	resourceExhausted = 8
+	unimplemented     = 12
+	internal          = 13
+	unavailable       = 14
+	unauthenticated   = 16
+)
+
+// codeOf returns the code that gRPC clients get for an HTTP status of the gateway.
+func codeOf(httpStatus int) int {
+	switch httpStatus {
+	case 400:
+		return invalidArgument
+	case 401:
+		return unauthenticated
+	case 403:
+		return permissionDenied
+	case 404, 405:
+		return unimplemented
+	case 408, 504:
+		return deadlineExceeded
+	case 413, 429, 431:
+		return resourceExhausted
+	case 499:
+		return cancelled
+	case 502, 503:
+		return unavailable
+	}
+	return internal
+}
+
+// httpStatuses lists the statuses of HTTP that mean the same as those of gRPC, by their numbers. It follows google.rpc.Code.
+//
+//nolint:gochecknoglobals // a constant
+var httpStatuses = [...]int{200, 499, 500, 400, 504, 404, 409, 403, 429, 400, 409, 400, 501, 500, 503, 500, 401}
+
+// HTTPStatus returns the status of HTTP that means the same as the one of a gRPC response. It returns 0 if the response does not
+// contain one, or not yet: servers send it after the messages.
+func HTTPStatus(h *fasthttp.ResponseHeader) int {
+	if !bytes.HasPrefix(h.ContentType(), []byte(Native)) { // also gRPC-Web
+		return 0
+	}
+	value := h.Peek("Grpc-Status")
+	if len(value) == 0 {
+		return 0
+	}
+	code, err := strconv.Atoi(string(value))
+	if err != nil || code < 0 || code >= len(httpStatuses) {
+		return fasthttp.StatusInternalServerError
+	}
+	return httpStatuses[code]
+}
+
+// SetError makes a header that of a failed call: it has the status 200, and the code that corresponds to httpStatus.
+func (f Format) SetError(h *fasthttp.ResponseHeader, httpStatus int, message string) {
+	h.SetStatusCode(fasthttp.StatusOK)
+	h.SetContentType(string(f))
+	h.Set("Grpc-Status", strconv.Itoa(codeOf(httpStatus)))
+	h.Set("Grpc-Message", encodeMessage(message))
+}
+
+// encodeMessage encodes what a header cannot contain. That is only needed for messages of middleware.
+func encodeMessage(text string) string {
+	if strings.ContainsFunc(text, func(r rune) bool { return r < ' ' || r > '~' || r == '%' }) {
+		return url.PathEscape(text)
+	}
+	return text
+}
+
+// SetRetryInfo repeats the Retry-After of an error as a google.rpc.RetryInfo, which gRPC clients can read.
+func SetRetryInfo(h *fasthttp.ResponseHeader, httpStatus int, message string) {
+	seconds, err := strconv.Atoi(string(h.Peek(fasthttp.HeaderRetryAfter)))
+	if err != nil {
+		return
+	}
+	retryInfo := AppendBytes(nil, 1, AppendNumber(nil, 1, uint64(seconds)))
+	detail := AppendBytes(AppendBytes(nil, 1, []byte("type.googleapis.com/google.rpc.RetryInfo")), 2, retryInfo)
+	status := AppendNumber(nil, 1, uint64(codeOf(httpStatus)))
+	status = AppendBytes(AppendBytes(status, 2, []byte(message)), 3, detail)
+	h.Set("Grpc-Status-Details-Bin", base64.RawStdEncoding.EncodeToString(status))
+}
