@@ -9,6 +9,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
+	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
 )
 
 const (
@@ -70,7 +71,7 @@ func (f *forwardCall) recordAccountLimit(c *candidate) {
 }
 
 // setsCredential reports whether header rules replace the credential of the client: Authorization, or an API key such as X-API-Key.
-func setsCredential(r HeaderRules[secret.String]) bool {
+func setsCredential(r rewrite.Rules[secret.String]) bool {
 	for name := range r.Set {
 		if name = string(header.AppendNormalized(nil, name)); name == "authorization" || strings.HasSuffix(name, "api-key") {
 			return true

@@ -14,6 +14,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
+	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
 
@@ -42,10 +43,10 @@ type UpstreamConfig struct {
 	Retry         RetryConfig `yaml:"retry"`
 	// Breaker, Connections and HealthCheck belong to the upstream. If several routes use it, they
 	// share these settings, and only one route has to define them.
-	Breaker        *breaker.Config            `yaml:"breaker"`
-	Connections    *ConnectionsConfig         `yaml:"connections"`
-	HealthCheck    *HealthCheckConfig         `yaml:"health_check"`
-	RequestHeaders HeaderRules[secret.String] `yaml:"request_headers"`
+	Breaker        *breaker.Config              `yaml:"breaker"`
+	Connections    *ConnectionsConfig           `yaml:"connections"`
+	HealthCheck    *HealthCheckConfig           `yaml:"health_check"`
+	RequestHeaders rewrite.Rules[secret.String] `yaml:"request_headers"`
 	// TLS applies to https and h2 URLs.
 	TLS TLSConfig `yaml:"upstream_tls"`
 }
@@ -151,7 +152,7 @@ func (c UpstreamConfig) Validate() error {
 		c.checkBreaker(),
 		c.Connections.validate(),
 		c.HealthCheck.validate(),
-		c.RequestHeaders.validate("request_headers"),
+		c.RequestHeaders.Validate("request_headers"),
 		check.Section("upstream_tls", c.TLS.Validate()),
 	)
 }
@@ -228,7 +229,7 @@ func backupsLast(in []WeightedURL) []WeightedURL {
 func (c UpstreamConfig) checkURLs() error {
 	if len(c.Upstreams) == 0 {
 		_, err := parseURL(c.URL)
-		return fieldError("upstream", err)
+		return check.Field("upstream", err)
 	}
 	errs := []error{check.Between("upstreams", len(c.Upstreams), 1, maxUpstreams)}
 	if c.URL != "" {
@@ -238,7 +239,7 @@ func (c UpstreamConfig) checkURLs() error {
 	for i, w := range c.Upstreams {
 		at := fmt.Sprintf("upstreams[%d]", i)
 		a, err := parseURL(w.URL)
-		errs = append(errs, fieldError(at+".url", err), check.Between(at+".weight", w.Weight, 1, maxWeight))
+		errs = append(errs, check.Field(at+".url", err), check.Between(at+".weight", w.Weight, 1, maxWeight))
 		if first, twice := seen[a.key()]; twice && err == nil {
 			errs = append(errs, fmt.Errorf("%s.url: must differ from upstreams[%d] in host or port, got %q", at, first, w.URL))
 		}
@@ -257,13 +258,6 @@ func (c UpstreamConfig) checkBreaker() error {
 	return check.Section("breaker", c.Breaker.Validate())
 }
 
-func fieldError(field string, err error) error {
-	if err == nil {
-		return nil
-	}
-	return fmt.Errorf("%s: %w", field, err)
-}
-
 func (c RetryConfig) validate() error {
 	errs := []error{
 		check.Between("retry.attempts", c.Attempts, 0, maxAttempts),
@@ -272,7 +266,7 @@ func (c RetryConfig) validate() error {
 		check.Between("retry.budget_ratio", c.BudgetRatio, 0, 1),
 	}
 	for i, method := range c.Methods {
-		errs = append(errs, fieldError(fmt.Sprintf("retry.methods[%d]", i), router.CheckMethod(method)))
+		errs = append(errs, check.Field(fmt.Sprintf("retry.methods[%d]", i), router.CheckMethod(method)))
 	}
 	for i, status := range c.Statuses {
 		errs = append(errs, check.Between(fmt.Sprintf("retry.statuses[%d]", i), status, 400, 599))

@@ -6,6 +6,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
+	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
 )
 
 func TestUpstreamConfigValidate(t *testing.T) {
@@ -68,7 +69,7 @@ func TestUpstreamConfigValidate(t *testing.T) {
 	f("health_check.timeout_ms: must be between 1 and 5000, got 5001", check("/", 5000, 5001))
 	rules := func(set, add map[string]secret.String, remove ...string) func(*UpstreamConfig) {
 		return func(c *UpstreamConfig) {
-			c.RequestHeaders = HeaderRules[secret.String]{Set: set, Add: add, Remove: remove}
+			c.RequestHeaders = rewrite.Rules[secret.String]{Set: set, Add: add, Remove: remove}
 		}
 	}
 	f("", rules(map[string]secret.String{"Authorization": "Basic x"}, map[string]secret.String{"Via": "1.1 gateway"}, "Cookie"))

@@ -12,6 +12,7 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
+	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
 )
 
 // Upstream forwards the requests of one route. It is safe for concurrent use. See
@@ -24,7 +25,7 @@ type Upstream struct {
 	timeout     time.Duration
 	backoff     time.Duration
 	idleTimeout time.Duration
-	headers     CompiledHeaderRules
+	headers     rewrite.CompiledRules
 
 	cachedCandidates atomic.Pointer[candidateSet]
 	rrOffset         atomic.Uint32 // for round robin
@@ -64,17 +65,15 @@ func (u *Upstream) Forward(ctx context.Context, ex *Exchange) (Result, error) {
 	}
 	ex.ctx, ex.upstream, ex.outbound = ctx, u, fasthttp.AcquireRequest()
 	defer fasthttp.ReleaseRequest(ex.outbound)
-	u.rewrite(ex)
+	u.rewriteRequest(ex)
 	if err := f.run(); err != nil {
 		ex.Response.Reset()
 		return f.result, err
 	}
 	if len(ex.Response.Header.Peek("Date")) == 0 && !f.current.pool.key.http2 {
-		addDate(&ex.Response.Header, u.backends.options.Now())
+		rewrite.AddDate(&ex.Response.Header, u.backends.options.Now())
 	}
-	if hasAddress := cleanResponse(ex.Response); hasAddress {
-		f.translateAddresses()
-	}
+	f.rewriteResponse()
 	if ex.Tunnel != nil {
 		setUpgrade(&ex.Response.Header)
 	}

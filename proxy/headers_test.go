@@ -11,6 +11,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
+	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
 )
 
 // sent forwards the request and returns what the upstream received.
@@ -105,7 +106,7 @@ func TestInvalidHeaderNamesAreDropped(t *testing.T) {
 	ex.Request.Header.Set("x@y", "mallory")
 	ex.Request.Header.EnableNormalizing()
 	ex.outbound = &fasthttp.Request{}
-	(&Upstream{}).rewrite(ex)
+	(&Upstream{}).rewriteRequest(ex)
 	if head := ex.outbound.Header.String(); strings.Contains(head, "mallory") || !strings.Contains(head, "X-Kept: yes") {
 		t.Errorf("got %q", head)
 	}
@@ -263,13 +264,13 @@ func FuzzRewrite(f *testing.F) {
 	f.Add("POST / HTTP/1.0\r\nHost: u:p@h\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n")
 	f.Add("PUT http://u:p@h/?q HTTP/1.1\r\nHost: h\r\nTE: x\r\nContent-Length: 1\r\nCookie: a=b\r\nCookie: c\r\n\r\nx")
 	f.Add("GET / HTTP/1.1\r\nHost: h\r\nX_Gate: mallory\r\nConnection: X-Gate\r\nx-drop: 1\r\nX_Drop: 1\r\n\r\n")
-	u := &Upstream{headers: CompileHeaderRules(HeaderRules[string]{Set: map[string]string{"X-Gate": "open"}, Remove: []string{"X-Drop"}})}
+	u := &Upstream{headers: rewrite.Compile(rewrite.Rules[string]{Set: map[string]string{"X-Gate": "open"}, Remove: []string{"X-Drop"}})}
 	f.Fuzz(func(t *testing.T, raw string) {
 		ex := &Exchange{upstream: u, Request: &fasthttp.Request{}, outbound: &fasthttp.Request{}, Path: "/p", Headers: []Header{{"X-User-ID", "alice"}}, Remove: []string{"X-Role"}}
 		if err := ex.Request.Read(bufio.NewReader(strings.NewReader(raw))); err != nil || len(ex.Request.Header.PeekTrailerKeys()) > 0 {
 			return // the gateway rejects trailers
 		}
-		u.rewrite(ex)
+		u.rewriteRequest(ex)
 		u.setURL(ex, address{authority: "users:80", base: "/base"})
 		var out strings.Builder
 		w := bufio.NewWriter(&out)
@@ -362,6 +363,6 @@ func BenchmarkRewrite(b *testing.B) {
 			Client: Client{Forwarded: header.Forwarded{Host: "a.example", Scheme: "http", Peer: netip.MustParseAddr("192.0.2.1"), IP: netip.MustParseAddr("192.0.2.1")}},
 		}
 		outbound.Reset()
-		u.rewrite(ex)
+		u.rewriteRequest(ex)
 	}
 }

@@ -2,6 +2,8 @@ package proxy
 
 import (
 	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
 )
 
 // maxInterim limits the number of 1xx responses before the final one. Some servers send one every few seconds while they work.
@@ -23,7 +25,7 @@ func (ex *Exchange) passInterim(h *fasthttp.ResponseHeader) {
 	interim := new(fasthttp.Response) // the next response is read into h
 	h.CopyTo(&interim.Header)
 	interim.Header.SetNoDefaultContentType(true)
-	cleanResponse(interim)
+	rewrite.CleanResponse(interim)
 	for _, name := range []string{fasthttp.HeaderContentLength, fasthttp.HeaderTransferEncoding, fasthttp.HeaderTrailer} {
 		interim.Header.Del(name) // a client would wait for a body
 	}

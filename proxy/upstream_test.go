@@ -9,6 +9,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
 )
 
 func several(urls ...WeightedURL) func(*UpstreamConfig) {
@@ -164,7 +165,7 @@ func TestRequestHeaderRules(t *testing.T) {
 	t.Parallel()
 	up := startTestServer(t, always(ok))
 	u := newTestBackends(t, Options{}).Upstream(configFor(up.url, func(c *UpstreamConfig) {
-		c.RequestHeaders = HeaderRules[secret.String]{
+		c.RequestHeaders = rewrite.Rules[secret.String]{
 			Set:    map[string]secret.String{"X-Tenant": "blue", "Authorization": "Basic eA=="},
 			Add:    map[string]secret.String{"Via": "1.1 gateway"},
 			Remove: []string{"Cookie", "X-Debug"},

@@ -56,3 +56,11 @@ func Flatten(err error) []error {
 	}
 	return out
 }
+
+// Field puts the name of a field before an error. It returns nil for nil.
+func Field(field string, err error) error {
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("%s: %w", field, err)
+}

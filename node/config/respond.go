@@ -6,7 +6,7 @@ import (
 	"net/http"
 
 	"github.com/go-api-gateway-pro/gateway/internal/check"
-	"github.com/go-api-gateway-pro/gateway/proxy"
+	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
 )
 
 // Respond is a response that the gateway sends itself, without an upstream.
@@ -25,7 +25,7 @@ func (r *Respond) SetDefaults() { r.Status = http.StatusOK }
 func (r *Route) validateRespond() error {
 	errs := []error{
 		check.Between("respond.status", r.Respond.Status, 200, 599),
-		proxy.ValidateHeaders("respond.headers", r.Respond.Headers),
+		rewrite.ValidateHeaders("respond.headers", r.Respond.Headers),
 	}
 	if r.URL != "" || len(r.Upstreams) > 0 {
 		errs = append(errs, errors.New("respond: must not be used together with upstream, got both"))

@@ -10,6 +10,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
 	"github.com/go-api-gateway-pro/gateway/proxy"
+	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
 
@@ -25,11 +26,11 @@ type Route struct {
 
 	RateLimits RateLimits `yaml:"rate_limit"` // or rate_limits
 
-	Rewrite         string                    `yaml:"rewrite"` // template of the path that the upstream receives
-	CORS            *CORS                     `yaml:"cors"`    // replaces the global section
-	MaxInFlight     int                       `yaml:"max_in_flight"`
-	MaxBodyBytes    BodyLimit                 `yaml:"max_body_bytes"` // 0: server.body_limit_bytes
-	ResponseHeaders proxy.HeaderRules[string] `yaml:"response_headers"`
+	Rewrite         string                `yaml:"rewrite"` // template of the path that the upstream receives
+	CORS            *CORS                 `yaml:"cors"`    // replaces the global section
+	MaxInFlight     int                   `yaml:"max_in_flight"`
+	MaxBodyBytes    BodyLimit             `yaml:"max_body_bytes"` // 0: server.body_limit_bytes
+	ResponseHeaders rewrite.Rules[string] `yaml:"response_headers"`
 
 	// AllowAmbiguousPath allows paths that some servers would read as that of another route.
 	AllowAmbiguousPath bool `yaml:"allow_ambiguous_path"`
@@ -94,7 +95,7 @@ func (r *Route) validateHeaders() error {
 // validateRequestRules checks the settings for sizes, headers, CORS and rewriting.
 func (r *Route) validateRequestRules() error {
 	errs := []error{
-		r.ResponseHeaders.ValidateResponse(),
+		r.ResponseHeaders.Validate("response_headers"),
 		check.Between("max_in_flight", r.MaxInFlight, 0, 1_000_000),
 		check.Between("max_body_bytes", int(r.MaxBodyBytes), 0, unlimitedBody),
 	}

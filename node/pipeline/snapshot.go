@@ -20,6 +20,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
 	"github.com/go-api-gateway-pro/gateway/proxy/grpc"
+	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
 	"github.com/go-api-gateway-pro/gateway/telemetry"
 )
@@ -68,7 +69,7 @@ type Route struct {
 	body            bodyRules
 	rewrite         *router.Rewrite // nil: the path is forwarded as it is
 	cors            *cors           // nil: the rules of the snapshot
-	responseHeaders proxy.CompiledHeaderRules
+	responseHeaders rewrite.CompiledRules
 	inflight        *inflightCounter
 	maxInFlight     int
 	timeout         time.Duration // of the middleware and the upstream together
@@ -135,7 +136,7 @@ func (p *Pipeline) compileRoute(s *Snapshot, c *config.Route, id string) (*Route
 		Label: c.Label(), path: c.Path, Metrics: p.options.Requests.Route(c.Label()), respond: c.Respond,
 		body:            bodyRules{maxBytes: int(cmp.Or(c.MaxBodyBytes, s.Config.Server.BodyLimitBytes)), stream: c.Stream, idleTimeout: time.Duration(c.IdleTimeoutMS) * time.Millisecond},
 		timeout:         time.Duration(c.TimeoutMS) * time.Millisecond,
-		responseHeaders: proxy.CompileHeaderRules(c.ResponseHeaders), inflight: p.inflight.route(id), maxInFlight: c.MaxInFlight, allowAmbiguousPath: c.AllowAmbiguousPath,
+		responseHeaders: rewrite.Compile(c.ResponseHeaders), inflight: p.inflight.route(id), maxInFlight: c.MaxInFlight, allowAmbiguousPath: c.AllowAmbiguousPath,
 	}
 	if c.Respond == nil {
 		r.upstream = p.options.Backends.Upstream(c.UpstreamConfig)

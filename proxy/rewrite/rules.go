@@ -1,4 +1,4 @@
-package proxy
+package rewrite
 
 import (
 	"errors"
@@ -9,26 +9,24 @@ import (
 
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
 )
 
-// HeaderRules modify headers. Remove is applied first, then Set replaces headers, then Add appends
+// Rules modify headers. Remove is applied first, then Set replaces headers, then Add appends
 // values. Those of requests can be credentials for the upstream, so V is [secret.String].
-type HeaderRules[V ~string] struct {
+type Rules[V ~string] struct {
 	Set    map[string]V `yaml:"set"`
 	Add    map[string]V `yaml:"add"`
 	Remove []string     `yaml:"remove"`
 }
 
-// ValidateResponse validates response rules. Every error starts with "response_headers.".
-func (r HeaderRules[V]) ValidateResponse() error { return r.validate("response_headers") }
-
-// validate does not quote header values, because they may be secrets.
-func (r HeaderRules[V]) validate(section string) error {
+// Validate returns all errors, which begin with the name of the section. It does not quote header values, because they may be secrets.
+func (r Rules[V]) Validate(section string) error {
 	var errs []error
 	for i, name := range r.Remove {
-		errs = append(errs, fieldError(fmt.Sprintf("%s.remove[%d]", section, i), checkRuleName(name)))
+		errs = append(errs, check.Field(fmt.Sprintf("%s.remove[%d]", section, i), checkRuleName(name)))
 	}
 	errs = append(errs, ValidateHeaders(section+".set", r.Set), ValidateHeaders(section+".add", r.Add))
 	return errors.Join(errs...)
@@ -39,7 +37,7 @@ func ValidateHeaders[V ~string](path string, headers map[string]V) error {
 	var errs []error
 	for _, name := range slices.Sorted(maps.Keys(headers)) {
 		at := path + "." + name
-		errs = append(errs, fieldError(at, checkRuleName(name)), fieldError(at, checkRuleValue(string(headers[name]))))
+		errs = append(errs, check.Field(at, checkRuleName(name)), check.Field(at, checkRuleValue(string(headers[name]))))
 	}
 	return errors.Join(errs...)
 }
@@ -63,28 +61,30 @@ func checkRuleValue(value string) error {
 	return nil
 }
 
-// CompiledHeaderRules are HeaderRules prepared for use. The zero value changes nothing.
-type CompiledHeaderRules struct {
+// CompiledRules are Rules prepared for use. The zero value changes nothing.
+type CompiledRules struct {
 	remove   []string
-	set, add []Header
+	set, add []field
 }
 
-// CompileHeaderRules prepares valid rules.
-func CompileHeaderRules[V ~string](r HeaderRules[V]) CompiledHeaderRules {
-	return CompiledHeaderRules{remove: r.Remove, set: sortedFields(r.Set), add: sortedFields(r.Add)}
+type field struct{ Name, Value string }
+
+// Compile prepares valid rules.
+func Compile[V ~string](r Rules[V]) CompiledRules {
+	return CompiledRules{remove: r.Remove, set: sortedFields(r.Set), add: sortedFields(r.Add)}
 }
 
-func sortedFields[V ~string](fields map[string]V) []Header {
-	var out []Header
+func sortedFields[V ~string](fields map[string]V) []field {
+	var out []field
 	for _, name := range slices.Sorted(maps.Keys(fields)) {
-		out = append(out, Header{name, string(fields[name])})
+		out = append(out, field{name, string(fields[name])})
 	}
 	return out
 }
 
 // Response applies the rules to a response. Rules about caches do not apply to errors: a client that causes an error must not
 // replace the page that a cache has for everybody.
-func (c *CompiledHeaderRules) Response(h *fasthttp.ResponseHeader, isError bool) {
+func (c *CompiledRules) Response(h *fasthttp.ResponseHeader, isError bool) {
 	applies := func(name string) bool { return !isError || !header.ClassOf(name).Has(header.Freshness) }
 	for _, name := range c.remove {
 		if applies(name) {
@@ -105,7 +105,7 @@ func (c *CompiledHeaderRules) Response(h *fasthttp.ResponseHeader, isError bool)
 }
 
 // Interim removes from a 1xx response what the rules remove or replace in the final one.
-func (c *CompiledHeaderRules) Interim(h *fasthttp.ResponseHeader) {
+func (c *CompiledRules) Interim(h *fasthttp.ResponseHeader) {
 	for _, name := range c.remove {
 		h.Del(name)
 	}
@@ -114,8 +114,8 @@ func (c *CompiledHeaderRules) Interim(h *fasthttp.ResponseHeader) {
 	}
 }
 
-// request applies the rules to a request for the upstream.
-func (c *CompiledHeaderRules) request(h *fasthttp.RequestHeader) {
+// Request applies the rules to a request for the upstream.
+func (c *CompiledRules) Request(h *fasthttp.RequestHeader) {
 	header.Del(h, c.remove...)
 	for _, f := range c.set {
 		if len(h.PeekAll(f.Name)) > 0 {
@@ -128,7 +128,7 @@ func (c *CompiledHeaderRules) request(h *fasthttp.RequestHeader) {
 	}
 }
 
-// replaces reports whether a rule sets or removes a header, or one that a server could take it for.
-func (c *CompiledHeaderRules) replaces(name []byte) bool {
-	return header.IsOneOf(name, c.remove) || hasField(c.set, name)
+// Replaces reports whether a rule sets or removes a header, or one that a server could take it for.
+func (c *CompiledRules) Replaces(name []byte) bool {
+	return header.IsOneOf(name, c.remove) || slices.ContainsFunc(c.set, func(f field) bool { return header.Same(name, f.Name) })
 }

@@ -1,4 +1,4 @@
-package proxy
+package rewrite
 
 import (
 	"bytes"
@@ -29,12 +29,13 @@ func namesAddress(key []byte) bool {
 	return false
 }
 
-// translateAddresses translates the response headers that can contain the address of the upstream.
-func (f *forwardCall) translateAddresses() {
-	request, response := &f.ex.outbound.Header, &f.ex.Response.Header
-	path, _, _ := bytes.Cut(request.RequestURI(), []byte("?"))
-	t := redirectRewriter{scheme: f.scheme, host: string(request.Host()), path: string(path)}
-	t.publicHost, t.clientPath = f.ex.Client.Host, f.ex.Client.Prefix+cmp.Or(f.ex.PublicPath, f.ex.Path)
+// URL is the address of a request. The host can have a port.
+type URL struct{ Scheme, Host, Path string }
+
+// Redirects replaces the address of the upstream by the public one in the redirects and cookies of a response, as proxy_redirect and
+// proxy_cookie_path of nginx do. public is what the client has asked for, and sent is what the upstream has received.
+func Redirects(response *fasthttp.ResponseHeader, public, sent URL) {
+	t := redirectRewriter{scheme: sent.Scheme, host: sent.Host, path: sent.Path, publicHost: public.Host, clientPath: public.Path}
 	t.publicBase, t.base = differentBases(t.clientPath, t.path)
 	t.translateHeader(response, "Location", 0)
 	t.translateHeader(response, "Content-Location", 0)
@@ -111,7 +112,7 @@ func (t *redirectRewriter) publicPath(path string, hadOwnHost bool) string {
 	switch {
 	case t.base == "" && onlySlashDiffers:
 		return t.publicBase + path
-	case !hadOwnHost, len(t.publicBase) > len(t.base) && isBelow(path, t.publicBase):
+	case !hadOwnHost, len(t.publicBase) > len(t.base) && IsBelow(path, t.publicBase):
 		return path
 	}
 	if rest, ok := cutBase(path, t.base); ok {
@@ -182,7 +183,7 @@ func (t *redirectRewriter) isOwnDomain(domain string) bool {
 // applications on the public host.
 func (t *redirectRewriter) cookiePath(path string) string {
 	public := t.publicPath(path, true)
-	if !strings.HasPrefix(path, "/") || isBelow(t.clientPath, path) || strings.Contains(public, ";") { // which would begin an attribute
+	if !strings.HasPrefix(path, "/") || IsBelow(t.clientPath, path) || strings.Contains(public, ";") { // which would begin an attribute
 		return path
 	}
 	return public

@@ -1,4 +1,4 @@
-package proxy
+package rewrite
 
 import (
 	"bufio"
@@ -13,12 +13,12 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 )
 
-// newDateHeader returns an empty response header that keeps the Date of the upstream. Headers that are copied from it do the same.
+// NewDateHeader returns an empty response header that keeps the Date of the upstream. Headers that are copied from it do the same.
 //
 // By default, fasthttp replaces Date with the current time. Only its server can switch that off, and then responses of the gateway itself
 // would have no Date. So a server with this option responds to one request in memory, and its header is the template for all responses of
 // upstreams.
-func newDateHeader() *fasthttp.ResponseHeader {
+func NewDateHeader() *fasthttp.ResponseHeader {
 	header := &fasthttp.ResponseHeader{}
 	server := fasthttp.Server{
 		NoDefaultDate: true, NoDefaultContentType: true, NoDefaultServerHeader: true,
@@ -38,15 +38,9 @@ func (c *memoryConn) Read(p []byte) (int, error)  { return c.request.Read(p) }
 func (c *memoryConn) Write(p []byte) (int, error) { return len(p), nil }
 func (c *memoryConn) Close() error                { return nil }
 
-// clearResponse prepares ex.Response for the response of the upstream.
-func (b *Backends) clearResponse(r *fasthttp.Response) {
-	r.Reset()
-	b.dateHeader.CopyTo(&r.Header)
-}
-
-// addDate adds the current time to a response without Date, as RFC 9110 section 6.6.1 demands. It reads the header again, because
+// AddDate adds the current time to a response without Date, as RFC 9110 section 6.6.1 demands. It reads the header again, because
 // fasthttp ignores a Date that is set in any other way.
-func addDate(h *fasthttp.ResponseHeader, now time.Time) {
+func AddDate(h *fasthttp.ResponseHeader, now time.Time) {
 	var old fasthttp.ResponseHeader
 	h.CopyTo(&old)
 	text := bytes.TrimSuffix(bytes.Clone(old.Header()), []byte("\r\n"))
