@@ -123,12 +123,25 @@ func TestSubpackagesDoNotImportNode(t *testing.T) {
 	}
 }
 
+// Package proxy builds on its subpackages, which know neither it nor each other. The cache treats all clients alike, so it has no addresses.
+func TestSubpackagesOfProxyAreLeaves(t *testing.T) {
+	t.Parallel()
+	for _, p := range listPackages(t) {
+		name := strings.TrimPrefix(p.ImportPath, module+"/")
+		for _, imported := range p.Imports {
+			if strings.HasPrefix(name, "proxy/") && topFolder(imported) == "proxy" || name == "proxy/cache" && imported == "net/netip" {
+				t.Errorf("%s must not import %s", name, imported)
+			}
+		}
+	}
+}
+
 // Only one package or component uses each large library, so that its pitfalls are handled in one place. Tests and
 // benchmarks may use all of them: they need clients and servers that share no code with the gateway.
 func TestOneOwnerPerLibrary(t *testing.T) {
 	t.Parallel()
 	owners := map[string][]string{
-		"github.com/gofiber/fiber":                                {"node", "cmd/demo"}, // an example of a function
+		"github.com/gofiber/fiber":                                {"node", "cmd/demo"}, // an example of a middleware
 		"github.com/valyala/fasthttp":                             {"proxy", "node", "internal/header"},
 		"github.com/hashicorp/memberlist":                         {"cluster"},
 		"github.com/redis/go-redis":                               {"internal/redisclient", "limiter"}, // the limiter runs its script
