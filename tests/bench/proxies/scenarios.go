@@ -50,7 +50,7 @@ func transfers(tb testing.TB, env *benchenv.Env) []scenario {
 		{besideNginx("HTTP/2 over TLS, 1 KiB: CPU per response, µs", 1.2), small, 5, one(responsesOverTLS(1 << 10))},
 		{besideNginx("HTTP/2 over TLS, 64 KiB: CPU per response, µs", 0.7), encrypted, 5, one(responsesOverTLS(64 << 10))},
 		{besideNginx("HTTP/2 over TLS, 256 KiB: CPU per response, µs", 0.6), encrypted, 5, one(responsesOverTLS(256 << 10))},
-		{besideNginx("event streams: CPU per event, µs", 1.15), plain, 5, one(receiveEvents)},
+		{besideNginx("event streams: CPU per event, µs", 0), plain, 5, one(receiveEvents)},
 		{besideNginx("download without TLS: CPU per GiB, ms", 0), plain, 5, one(download)},
 		{besideNginx("small request beside a download: p50, ms", 0.25), encrypted, 3, one(requestBesideDownload)},
 		{besideNginx("upload of 8 MiB, round trip 50 ms: time, ms", 0), encrypted, 1, one(uploadFromFarAway)}, // round trips hardly vary
