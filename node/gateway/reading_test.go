@@ -165,3 +165,25 @@ func TestSlowUploadAfterAQueueHasNoTimeout(t *testing.T) {
 		t.Errorf("got %v and %v, want status 200", resp, err)
 	}
 }
+
+// fasthttp reuses headers. What is left of a request that declared trailers must not look like trailers of the next one.
+func TestTrailersOfOneRequestDoNotRejectAnother(t *testing.T) {
+	t.Parallel()
+	n := startRoutes(t, harness.StartUpstream(t), nil, `[{path: /a, upstream: "${UPSTREAM}"}]`)
+	for _, rest := range []string{"", "Content-Length: 10\r\n\r\n", "Content-Length: 100000\r\n\r\n", "Content-Length: x\r\n\r\n", "Transfer-Encoding: chunked\r\n\r\n"} {
+		for range 10 {
+			conn, err := net.Dial("tcp", n.Addr)
+			if err != nil {
+				t.Fatal(err)
+			}
+			_, _ = io.WriteString(conn, "POST /a HTTP/1.1\r\nHost: a\r\nTrailer: X-Sum\r\n"+rest)
+			_ = conn.(*net.TCPConn).CloseWrite()
+			_, _ = io.Copy(io.Discard, conn)
+			_ = conn.Close()
+			const chunked = "POST /a HTTP/1.1\r\nHost: a\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n0\r\n\r\n"
+			if got := harness.RequestRaw(t, n.Addr, chunked).Status; got != 200 {
+				t.Fatalf("after %q: status %d", rest, got)
+			}
+		}
+	}
+}

@@ -164,9 +164,9 @@ func (s *Server) configure(o Options) {
 
 // respondInvalid responds to a request that could not be read.
 func (s *Server) respondInvalid(ctx *fasthttp.RequestCtx, err error) {
-	conn := ConnOf(ctx)
+	conn, isHead := ConnOf(ctx), ctx.IsHead() // the handler may empty the header, see DropTrailers
 	s.handle(ctx, unreadRequest(conn), err)
-	ctx.Response.SkipBody = ctx.IsHead()
+	ctx.Response.SkipBody = isHead
 	ctx.Request.Header = fasthttp.RequestHeader{} // fasthttp would keep the memory of thousands of lines for the next requests
 	if !conn.isStream {                           // other streams of the connection are not affected
 		ctx.SetConnectionClose()
