@@ -41,7 +41,7 @@ func bodySize(r *fasthttp.Request) int {
 // isBodyUnread reports whether the client may still be sending the body.
 func (req *request) isBodyUnread() bool {
 	if body := &req.body; body.source != nil { // the request may have lost its stream when it was forwarded
-		return !body.ended && (body.size < 0 || body.read < int64(body.size))
+		return !body.ended.Load() && (body.size < 0 || body.read < int64(body.size))
 	}
 	return req.ctx.Request.IsBodyStream() || httpserver.IsBodyWithheld(&req.ctx.Request)
 }
@@ -103,7 +103,7 @@ type requestBody struct {
 	maxBytes int64
 	messages grpc.MessageLimit
 	read     int64
-	ended    bool
+	ended    atomic.Bool // read while an upload goes on
 
 	waited      time.Duration // for the client, in all reads together
 	idleTimeout time.Duration // between two reads
@@ -121,7 +121,7 @@ func (b *requestBody) readAhead(limit int, reserve func(bytes int) error) (compl
 	if b.size >= 0 {
 		limit = min(limit, b.size)
 	}
-	for len(b.buffered) < limit && !b.ended {
+	for len(b.buffered) < limit && !b.ended.Load() {
 		if len(b.buffered) == cap(b.buffered) {
 			grown := min(max(2*len(b.buffered), firstBuffer), limit)
 			if err := reserve(grown - b.reserved); err != nil {
@@ -135,7 +135,7 @@ func (b *requestBody) readAhead(limit int, reserve func(bytes int) error) (compl
 			return false, err
 		}
 	}
-	return b.ended || len(b.buffered) == b.size, nil
+	return b.ended.Load() || len(b.buffered) == b.size, nil
 }
 
 // reserveMemory takes bytes from server.max_buffered_bytes until the request ends.
@@ -173,7 +173,7 @@ func (b *requestBody) Stop() {
 }
 
 func (b *requestBody) readClient(p []byte) (int, error) {
-	if b.ended {
+	if b.ended.Load() {
 		return 0, io.EOF
 	}
 	start := time.Now()
@@ -194,7 +194,7 @@ func (b *requestBody) readClient(p []byte) (int, error) {
 	case err == nil:
 		return n, nil
 	case errors.Is(err, io.EOF) && (b.size < 0 || b.read == int64(b.size)):
-		b.ended = true
+		b.ended.Store(true)
 		if httpserver.HasTrailers(b.header) {
 			return 0, &proxy.BodyError{Err: problem.Trailers}
 		}
