@@ -452,6 +452,9 @@ func TestRetrySendsRequestBodyAgain(t *testing.T) {
 }
 
 func TestForwardAllocatesLittle(t *testing.T) {
+	if testing.Short() {
+		t.Skip("the race detector makes sync.Pool drop items at random")
+	}
 	u, ex, refill := benchmarkUpstream(t)
 	n := testing.AllocsPerRun(200, func() {
 		refill()
