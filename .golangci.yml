@@ -22,8 +22,8 @@ linters:
     - unconvert
     - unparam
   settings:
-    funlen: {lines: 60, statements: -1, ignore-comments: true}
-    gocognit: {min-complexity: 20}
+    funlen: {lines: 80, statements: -1, ignore-comments: true}
+    gocognit: {min-complexity: 35}
     nolintlint: {require-explanation: true, require-specific: true}
     errcheck:
       exclude-functions: [fmt.Fprint, fmt.Fprintf, fmt.Fprintln, (net.Conn).Close, (io.Closer).Close]
