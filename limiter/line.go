@@ -61,7 +61,7 @@ type Turn struct {
 
 // Errors of [Turn.Wait].
 var (
-	ErrStops   = errors.New("the node stops before it is the turn of the request")
+	ErrStops   = errors.New("the node stops while the request is queued")
 	ErrTooLong = errors.New("the request has waited for as long as its limit allows")
 )
 

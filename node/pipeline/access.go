@@ -1,8 +1,12 @@
 package pipeline
 
 import (
+	"errors"
 	"fmt"
+	"maps"
 	"net/netip"
+	"slices"
+	"strings"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
@@ -34,27 +38,14 @@ func (r *Route) checkAddress(ip netip.Addr) error {
 	}
 	for _, network := range rules.deny {
 		if network.Contains(ip) {
-			return &deniedError{route: r.refusals.path, network: network}
+			return problem.AddressDenied.Because("%s.deny has %s", r.key, network)
 		}
 	}
 	if len(rules.allow) > 0 && !rules.allow.Contain(ip) {
-		return r.refusals.notAllowed
+		return problem.AddressDenied.Because("%s.allow is %s", r.key, abbreviate(r.config.Allow))
 	}
 	return nil
 }
-
-// deniedError is the refusal of one element of deny. It is not created in advance, because the list can have thousands.
-type deniedError struct {
-	route   string
-	network netip.Prefix
-}
-
-func (e *deniedError) Error() string {
-	return problem.AddressDenied.Code + ": " + e.route + ".deny has " + e.network.String()
-}
-
-// Unwrap returns the problem.
-func (e *deniedError) Unwrap() error { return problem.AddressDenied }
 
 // compileAccess compiles the rules of each route, in the order of the routes.
 func (p *Pipeline) compileAccess(s *Snapshot) ([]accessRules, error) {
@@ -125,4 +116,37 @@ func compileAddresses(cfg *config.Config, access []accessRules) error {
 		access[i].addresses = known[key]
 	}
 	return nil
+}
+
+// explainAuth adds the setting to an error of [auth.Policy.Authenticate]. Invalid credentials name theirs already.
+func (r *Route) explainAuth(err error) error {
+	if errors.Is(err, auth.ErrMissing) {
+		return fmt.Errorf("%w: %s.auth_required is true", auth.ErrMissing, r.key)
+	}
+	if !errors.Is(err, auth.ErrForbidden) {
+		return err
+	}
+	var settings []string
+	if required := r.config.Require; required != nil {
+		if required.Scope != "" {
+			settings = append(settings, fmt.Sprintf("%s.require.scope is %s", r.key, required.Scope))
+		}
+		for _, claim := range slices.Sorted(maps.Keys(required.Claims)) {
+			settings = append(settings, fmt.Sprintf("%s.require.claims.%s is %s", r.key, claim, required.Claims[claim]))
+		}
+	}
+	if len(r.config.Issuers) > 0 {
+		settings = append(settings, fmt.Sprintf("%s.issuers is %s", r.key, abbreviate(r.config.Issuers)))
+	}
+	return fmt.Errorf("%w: %s", auth.ErrForbidden, strings.Join(settings, ", "))
+}
+
+// abbreviate returns the beginning of a list, as in "[a, b, c, d] and 2 more".
+func abbreviate(list []string) string {
+	const shown = 4
+	text := "[" + strings.Join(list[:min(len(list), shown)], ", ") + "]"
+	if len(list) > shown {
+		text += fmt.Sprintf(" and %d more", len(list)-shown)
+	}
+	return text
 }

@@ -41,7 +41,7 @@ func (req *request) authenticate() error {
 	if err == nil || errors.Is(err, auth.ErrOutdated) { // clients log in again after a 401, but not after a 429
 		return err
 	}
-	return req.chargeFailedAuth(req.route.refusals.explainAuth(err), fasthttp.StatusUnauthorized)
+	return req.chargeFailedAuth(req.route.explainAuth(err), fasthttp.StatusUnauthorized)
 }
 
 // readCredentials rejects requests with two credentials of the same kind, because the upstream might read the other

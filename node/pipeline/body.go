@@ -13,6 +13,7 @@ import (
 
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/httpserver"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/proxy"
@@ -53,7 +54,7 @@ func (req *request) prepareBody() error {
 	}
 	r := &req.ctx.Request
 	if httpserver.IsBodyWithheld(r) {
-		return req.route.refusals.bodyTooLarge // for the configuration that was in use when the request arrived
+		return req.route.errBodyTooLarge // for the configuration that was in use when the request arrived
 	}
 	size, rules, format := bodySize(r), &req.route.body, req.grpc()
 	messages, isGRPCStream := grpc.MessageLimit{}, req.route.acceptsStreams(format)
@@ -62,13 +63,13 @@ func (req *request) prepareBody() error {
 	}
 	if !r.IsBodyStream() {
 		if !messages.Accept(r.Body()) {
-			return req.route.refusals.bodyTooLarge
+			return req.route.errBodyTooLarge
 		}
 		return nil
 	}
 	body := &req.body
 	*body = requestBody{
-		source: r.BodyStream(), header: &r.Header, conn: req.conn, refusals: req.route.refusals,
+		source: r.BodyStream(), header: &r.Header, conn: req.conn, route: req.route, server: &req.snapshot.Config.Server,
 		size: size, maxBytes: int64(req.route.maxBodySize(format)), messages: messages, buffered: body.buffered[:0],
 		idleTimeout: time.Duration(req.snapshot.Config.Server.ReadTimeoutMS) * time.Millisecond,
 	}
@@ -94,10 +95,11 @@ func (req *request) prepareBody() error {
 
 // requestBody is a streamed request body. It bounds the size, and the time that the client may take.
 type requestBody struct {
-	source   io.Reader
-	header   *fasthttp.RequestHeader
-	conn     *httpserver.Conn
-	refusals *routeRefusals
+	source io.Reader
+	header *fasthttp.RequestHeader
+	conn   *httpserver.Conn
+	route  *Route
+	server *config.Server
 
 	size     int // -1: unknown
 	maxBytes int64
@@ -138,10 +140,12 @@ func (b *requestBody) readAhead(limit int, reserve func(bytes int) error) (compl
 	return b.ended.Load() || len(b.buffered) == b.size, nil
 }
 
+const noMemory = "the bodies that middleware reads need too much memory; server.max_buffered_bytes is %d, and one client can use a quarter of it"
+
 // reserveMemory takes bytes from server.max_buffered_bytes until the request ends.
 func (req *request) reserveMemory(bytes int) error {
 	if req.pipeline.bodyMemory.Acquire(req.limitAddr, bytes) != nil {
-		return req.snapshot.refusals.noMemory
+		return problem.Overloaded.Because(noMemory, req.snapshot.Config.Server.MaxBufferedBytes)
 	}
 	req.memory += bytes
 	return nil
@@ -190,7 +194,7 @@ func (b *requestBody) readClient(p []byte) (int, error) {
 	case b.stopped.Load():
 		return 0, errStopped
 	case b.read > b.maxBytes, !b.messages.Accept(p[:n]):
-		return 0, &proxy.BodyError{Err: b.refusals.bodyTooLarge}
+		return 0, &proxy.BodyError{Err: b.route.errBodyTooLarge}
 	case err == nil:
 		return n, nil
 	case errors.Is(err, io.EOF) && (b.size < 0 || b.read == int64(b.size)):
@@ -200,11 +204,12 @@ func (b *requestBody) readClient(p []byte) (int, error) {
 		}
 		return n, io.EOF
 	case time.Now().Before(deadline):
-		return 0, &proxy.BodyError{Err: b.refusals.server.explain(classifyBodyError(err))}
+		return 0, &proxy.BodyError{Err: explainReadError(classifyBodyError(err), b.server)}
 	case b.noMinRate:
-		return 0, &proxy.BodyError{Err: b.refusals.streamTimeout}
+		return 0, &proxy.BodyError{Err: problem.RequestTimeout.Because("%s.idle_timeout_ms is %d", b.route.key, b.route.config.IdleTimeoutMS)}
 	}
-	return 0, &proxy.BodyError{Err: b.refusals.server.bodyTimeout}
+	const tooSlow = "server.read_timeout_ms is %d, and after it a body needs %d bytes per second"
+	return 0, &proxy.BodyError{Err: problem.RequestTimeout.Because(tooSlow, b.server.ReadTimeoutMS, minBodyRate)}
 }
 
 // timeout returns how long the next read may take. The time in which the request waits for something else does not count

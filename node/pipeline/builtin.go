@@ -73,7 +73,7 @@ func (req *request) respondBuiltin(endpoint builtin) error {
 	req.label = req.Path
 	req.span = req.span.WithoutRecording() // health checks and scrapes would hide the requests of clients
 	if req.Method != http.MethodGet && req.Method != http.MethodHead {
-		return errBuiltinMethod
+		return problem.MethodNotAllowed.Because("built-in endpoints allow only GET and HEAD")
 	}
 	page, err := endpoint(string(req.ctx.Request.Header.Peek("Accept")))
 	if err != nil {

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/go-api-gateway-pro/gateway/internal/header"
+	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
 
@@ -35,7 +36,7 @@ func (req *request) readDestination(route *Route) error {
 	host, _ := header.SplitHost(target.Host) // many proxies leave the port out of Host
 	publicHost, _ := header.SplitHost(req.Client.Host)
 	if host != "" && !strings.EqualFold(host, publicHost) || !req.snapshot.leadsTo(route, req.Method, path, req) {
-		return route.refusals.destination
+		return problem.BadDestination.Because("the header Destination must name the same host, and a path of %s", route.key)
 	}
 	req.destination = path
 	return nil

@@ -9,6 +9,7 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
+	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/forwardauth"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/proxy"
@@ -134,4 +135,17 @@ func (e *gatewayError) As(target any) bool {
 		return true
 	}
 	return false
+}
+
+// explainReadError adds the setting to an error of package httpserver, which does not know the configuration.
+func explainReadError(err error, c *config.Server) error {
+	switch {
+	case errors.Is(err, problem.TooManyConnections):
+		return problem.TooManyConnections.Because("server.max_connections_per_client is %d", c.MaxConnectionsPerClient)
+	case err == problem.HeadersTooLarge: //nolint:errorlint // a wrapped one already names its bound
+		return problem.HeadersTooLarge.Because("server.header_limit_bytes is %d", c.HeaderLimitBytes)
+	case errors.Is(err, problem.RequestTimeout):
+		return problem.RequestTimeout.Because("server.read_timeout_ms is %d", c.ReadTimeoutMS)
+	}
+	return err
 }

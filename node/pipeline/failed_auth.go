@@ -10,6 +10,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/limiter"
+	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
 const (
@@ -107,7 +108,7 @@ func (req *request) checkAuthBlock(route string) (denied limiter.Decision, err e
 		return limiter.Decision{}, nil
 	}
 	denied.Join(&req.outcome.rateLimit)
-	return denied, errAuthBlocked
+	return denied, problem.RateLimited.Because("the address has sent %d wrong credentials within %s above the limit for failed logins", maxGuesses, authBlockTime)
 }
 
 // chargeFailedAuth charges a failed authentication to a limit per IP address only, so that unauthenticated traffic
@@ -136,7 +137,7 @@ func (req *request) chargeFailedAuth(cause error, status int) error {
 		if req.outcome.rateLimit.Source == limiter.SourceClosed {
 			return err
 		}
-		return req.route.refusals.failedLogins
+		return req.route.errFailedAuth
 	}
 	return cause
 }

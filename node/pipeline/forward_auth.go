@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/valyala/fasthttp"
 
@@ -37,7 +38,8 @@ func (req *request) askAuthService() (denied bool, err error) {
 			return false, err
 		}
 	} else if req.service, err = service.Ask(req.context, question); errors.Is(err, forwardauth.ErrUnavailable) {
-		return false, fmt.Errorf("%w; %s", err, req.route.refusals.authServiceSettings)
+		section, url, timeoutMS := req.authServiceSettings()
+		return false, fmt.Errorf("%w; %s.url is %s, %[2]s.timeout_ms is %[4]d", err, section, url, timeoutMS)
 	} else if err != nil {
 		return false, err
 	}
@@ -59,7 +61,8 @@ func (req *request) deny(answer *fasthttp.Response) error {
 			return err
 		}
 	}
-	req.outcome.refusal = req.route.refusals.authService
+	section, url, _ := req.authServiceSettings()
+	req.outcome.refusal = fmt.Errorf("denied by the authorization service: %s.url is %s", section, url)
 	switch {
 	case req.grpc() == "":
 		answer.CopyTo(&req.ctx.Response)
@@ -69,6 +72,16 @@ func (req *request) deny(answer *fasthttp.Response) error {
 		return problem.Forbidden
 	}
 	return problem.TokenMissing
+}
+
+// authServiceSettings returns the settings of the route's authorization service, for the access log.
+func (req *request) authServiceSettings() (section, url string, timeoutMS int) {
+	c, section := req.snapshot.Config.ForwardAuth, "forward_auth"
+	if own := req.route.config.ForwardAuth; own != nil {
+		c, section = own, req.route.key+".forward_auth"
+	}
+	url, _, _ = strings.Cut(c.URL, "?") // a query can contain a secret
+	return section, url, c.TimeoutMS
 }
 
 // compileAuthServices creates the authorization service of each route. Routes with the same settings share it. Those without

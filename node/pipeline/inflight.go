@@ -14,6 +14,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/metric"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/httpserver"
+	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
 // inflightCounter counts requests in progress. It survives reloads, so the limit is an argument.
@@ -99,10 +100,11 @@ func (req *request) acquireInflight() error {
 	limits := req.pipeline.inflight
 	switch err := limits.node.Acquire(req.limitAddr, 1); {
 	case errors.Is(err, budget.ErrPerClient):
-		return req.snapshot.refusals.tooManyInFlight
+		return problem.TooManyConnections.Because(
+			"server.max_in_flight_per_client is %d; if the client is a load balancer, add it to server.trusted_proxies", limits.node.Limit().PerClient)
 	case err != nil:
 		limits.rejected.WithLabelValues("node").Inc()
-		return req.snapshot.refusals.overloaded
+		return problem.Overloaded.Because("server.max_in_flight is %d", limits.node.Limit().Total)
 	}
 	req.inflight.node = true
 	return req.acquireRouteInflight()
@@ -111,7 +113,7 @@ func (req *request) acquireInflight() error {
 func (req *request) acquireRouteInflight() error {
 	if !req.route.inflight.tryAcquire(req.route.maxInFlight) {
 		req.pipeline.inflight.rejected.WithLabelValues("route").Inc()
-		return req.route.refusals.overloaded
+		return problem.Overloaded.Because("%s.max_in_flight is %d", req.route.key, req.route.maxInFlight)
 	}
 	req.inflight.route = true
 	return nil

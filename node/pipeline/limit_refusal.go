@@ -2,6 +2,7 @@ package pipeline
 
 import (
 	"cmp"
+	"fmt"
 	"hash/maphash"
 	"slices"
 	"strconv"
@@ -23,12 +24,12 @@ func newLimitRefusals(l *Limit, path string) limitRefusals {
 	kind := map[limiter.Kind]*problem.Problem{
 		limiter.TokenBucket: problem.RateLimited, limiter.Quota: problem.QuotaExceeded, limiter.Concurrency: problem.ConcurrencyExceeded,
 	}[l.Kind]
-	r := limitRefusals{exceeded: refusal(kind, "%s", l.describe(path))}
+	r := limitRefusals{exceeded: kind.Because("%s", l.describe(path))}
 	if l.OnRedisDown == limiter.DownClosed {
-		r.withoutRedis = refusal(kind, "Redis is unavailable, and %s.on_redis_down is closed", path)
+		r.withoutRedis = kind.Because("Redis is unavailable, and %s.on_redis_down is closed", path)
 	}
 	if l.Failures {
-		r.parallel = refusal(problem.ConcurrencyExceeded, "%d logins of the caller are in progress, because %s", l.parallelGuesses().Capacity, l.describe(path))
+		r.parallel = problem.ConcurrencyExceeded.Because("%d logins of the caller are in progress, because %s", l.parallelGuesses().Capacity, l.describe(path))
 	}
 	return r
 }
@@ -56,7 +57,7 @@ func (req *request) refuseByLimit(b *limiter.Bucket) error {
 	case req.outcome.rateLimit.Source == limiter.SourceClosed:
 		return cmp.Or(l.refusals.withoutRedis, l.refusals.exceeded)
 	case b.Limit != &l.Limit && b.Limit != &l.byIP: // see [Limit.withNumber]
-		return refusal(l.refusals.exceeded, "the claim of the caller is %d", cmp.Or(b.Limit.Rate, b.Limit.Capacity))
+		return fmt.Errorf("%w: the claim of the caller is %d", l.refusals.exceeded, cmp.Or(b.Limit.Rate, b.Limit.Capacity))
 	}
 	return l.refusals.exceeded
 }

@@ -19,7 +19,7 @@ import (
 // fieldSize is how much memory fasthttp needs for a field of a form, in bytes. A client can send one in two bytes.
 const fieldSize = 150
 
-var errEncodedBody = refusal(problem.EncodedBody, "a middleware reads the body, and the request has a Content-Encoding")
+var errEncodedBody = problem.EncodedBody.Because("a middleware reads the body, and the request has a Content-Encoding")
 
 // clientBody is a large or encoded request body as middleware sees it. It is only read if a middleware asks for it, and then
 // completely, so that it can be forwarded unchanged.
@@ -73,13 +73,13 @@ func (b *clientBody) readAll(req *request) error {
 	fits := func(bytes int) bool { return req.memory+bytes <= req.pipeline.bodyMemory.Limit().PerClient }
 	reserve := func(bytes int) error {
 		if !fits(bytes) {
-			return req.snapshot.refusals.bodyAboveMemory
+			return problem.BodyTooLarge.Because(noMemory, req.snapshot.Config.Server.MaxBufferedBytes)
 		}
 		return req.reserveMemory(bytes)
 	}
 	const copies = 2 // fasthttp makes one
 	if !fits(copies * req.body.size) {
-		return req.snapshot.refusals.bodyAboveMemory
+		return problem.BodyTooLarge.Because(noMemory, req.snapshot.Config.Server.MaxBufferedBytes)
 	}
 	defer b.call.timeLimit.pause()()
 	if _, err := req.body.readAhead(math.MaxInt, func(bytes int) error { return reserve(copies * bytes) }); err != nil {

@@ -5,7 +5,7 @@
 //
 // To add a step, write a method of request that returns an error of package problem to reject the request, and call
 // it in process. [problemOf] translates the errors of other packages. Unknown errors become a 500.
-// If a setting causes the error, add a refusal that names it: see refusal.go.
+// If a setting causes the error, name it and its value with [problem.Problem.Because].
 package pipeline
 
 import (
@@ -14,6 +14,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/panics"
 	"github.com/go-api-gateway-pro/gateway/node/httpserver"
+	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
 // Handle fills in the response to one request. fasthttp sends it afterwards. Whatever happens, the request is logged,
@@ -21,7 +22,7 @@ import (
 func (p *Pipeline) Handle(ctx *fasthttp.RequestCtx, r httpserver.Request, invalid error) {
 	req := p.newRequest(ctx, r)
 	if invalid != nil {
-		req.respondWithError(req.snapshot.refusals.explain(invalid)) // 400, 408, 429, 431, 505
+		req.respondWithError(explainReadError(invalid, &req.snapshot.Config.Server)) // 400, 408, 429, 431, 505
 	} else if err := req.catchPanic(req.process); err != nil { // 500
 		req.respondWithError(err)
 	}
@@ -110,7 +111,7 @@ func (req *request) findRoute() error {
 		return err
 	}
 	if s.isAmbiguous(route, req.Method, req.Path, req) {
-		return route.refusals.ambiguousPath
+		return problem.AmbiguousPath.Because("%s.allow_ambiguous_path is false", route.key)
 	}
 	if req.MethodOverride != "" && !s.leadsTo(route, req.MethodOverride, req.Path, req) {
 		header.Delete(h, func(_, _ []byte, class header.Class) bool { return class.Has(header.MethodOverride) })
@@ -131,13 +132,13 @@ func (req *request) findRoute() error {
 // too large, or if too many requests are in progress. That happens before anything is charged to the client.
 func (req *request) checkAdmission() error {
 	if req.conn.IsBlocked() {
-		return errCancelledTooMany
+		return problem.RateLimited.Because("the client has cancelled too many requests, or has too many in progress")
 	}
 	if err := req.route.checkAddress(req.Client.IP); err != nil {
 		return err
 	}
 	if bodySize(&req.ctx.Request) > req.route.maxBodySize(req.grpc()) {
-		return req.route.refusals.bodyTooLarge
+		return req.route.errBodyTooLarge
 	}
 	return req.acquireInflight()
 }

@@ -206,14 +206,14 @@ func (c *limitCompiler) compile(r *Route, cfg *config.Route, id string) {
 	r.failedAuthLimit = &limiter.Limit{
 		ID: failedAuthID, Name: limiter.ScopeIP, Scope: limiter.ScopeIP, Rate: failedAuthRPS, Capacity: failedAuthRPS, Period: time.Second,
 	}
-	r.refusals.failedLogins = errFailedLogins
+	r.errFailedAuth = problem.RateLimited.Because("too many failed logins; a route without an ip limit allows %d per second and address", failedAuthRPS)
 	for i := range cfg.RateLimits {
-		path := check.Element(r.refusals.path+".rate_limit", i, len(cfg.RateLimits))
+		path := check.Element(r.key+".rate_limit", i, len(cfg.RateLimits))
 		l := newLimit(id, path, &cfg.RateLimits[i], c.claims)
 		r.Limits = append(r.Limits, l)
 		if l.Scope == limiter.ScopeIP && len(l.keys) == 1 && l.Kind == limiter.TokenBucket && l.CostFrom == "" && !l.Shadow {
 			r.failedAuthLimit = &l.Limit
-			r.refusals.failedLogins = refusal(problem.RateLimited, "too many failed logins; %s", l.describe(path))
+			r.errFailedAuth = problem.RateLimited.Because("too many failed logins; %s", l.describe(path))
 		}
 	}
 	for _, l := range r.Limits {

@@ -17,6 +17,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/openapi"
+	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
 	"github.com/go-api-gateway-pro/gateway/proxy/grpc"
@@ -44,9 +45,8 @@ type Snapshot struct {
 
 	identityHeaders []string // the gateway sets these, so clients may not
 
-	refusals *serverRefusals
-	cors     *cors
-	openapi  func() ([]byte, error) // generated at the first request
+	cors    *cors
+	openapi func() ([]byte, error) // generated at the first request
 }
 
 // Route is a route with everything that a request on it needs.
@@ -62,7 +62,10 @@ type Route struct {
 	headers         map[string]string // of a variant: the requests that use it instead of its base
 	variants        []*Route          // the first that fits is used instead of this route
 	access          accessRules
-	refusals        *routeRefusals
+	config          *config.Route
+	key             string // in the configuration, such as routes[2]
+	errFailedAuth   error
+	errBodyTooLarge error
 	failedAuthLimit *limiter.Limit
 	upstream        *proxy.Upstream // nil: the gateway responds itself
 	respond         *config.Respond
@@ -100,7 +103,6 @@ func (p *Pipeline) Compile(cfg *config.Config) (*Snapshot, error) {
 		return nil, err
 	}
 	s := &Snapshot{Config: cfg, router: routes, lenient: router.NewLenient(cfg.Matches()), Proxies: addresses, cors: newCORS(cfg.CORS), limitClaims: cfg.LimitClaims()}
-	s.refusals = newServerRefusals(&cfg.Server)
 	s.identityHeaders = cfg.IdentityHeaders()
 	access, err := p.compileAccess(s)
 	if err != nil {
@@ -109,11 +111,11 @@ func (p *Pipeline) Compile(cfg *config.Config) (*Snapshot, error) {
 	limits := newLimitCompiler(s)
 	for i := range cfg.Routes {
 		id := routeID(&cfg.Routes[i])
-		route, err := p.compileRoute(s, &cfg.Routes[i], id)
+		route, err := p.compileRoute(s, &cfg.Routes[i], id, fmt.Sprintf("routes[%d]", i))
 		if err != nil {
 			return nil, err
 		}
-		route.access, route.refusals = access[i], newRouteRefusals(s, i, route.body.maxBytes)
+		route.access = access[i]
 		limits.compile(route, &cfg.Routes[i], id)
 		s.Routes = append(s.Routes, route)
 		s.MaxBodyBytes = max(s.MaxBodyBytes, route.maxBodySize(grpc.WebText))
@@ -131,17 +133,22 @@ func (p *Pipeline) Compile(cfg *config.Config) (*Snapshot, error) {
 	return s, nil
 }
 
-func (p *Pipeline) compileRoute(s *Snapshot, c *config.Route, id string) (*Route, error) {
+func (p *Pipeline) compileRoute(s *Snapshot, c *config.Route, id, key string) (*Route, error) {
 	r := &Route{
-		Label: c.Label(), path: c.Path, Metrics: p.options.Requests.Route(c.Label()), respond: c.Respond,
+		config: c, key: key, Label: c.Label(), path: c.Path, Metrics: p.options.Requests.Route(c.Label()), respond: c.Respond,
 		body:            bodyRules{maxBytes: int(cmp.Or(c.MaxBodyBytes, s.Config.Server.BodyLimitBytes)), stream: c.Stream, idleTimeout: time.Duration(c.IdleTimeoutMS) * time.Millisecond},
 		timeout:         time.Duration(c.TimeoutMS) * time.Millisecond,
 		responseHeaders: rewrite.Compile(c.ResponseHeaders), inflight: p.inflight.route(id), maxInFlight: c.MaxInFlight, allowAmbiguousPath: c.AllowAmbiguousPath,
 	}
+	r.errBodyTooLarge = problem.BodyTooLarge.Because("server.body_limit_bytes is %d", r.body.maxBytes)
+	if c.MaxBodyBytes != 0 {
+		r.errBodyTooLarge = problem.BodyTooLarge.Because("%s.max_body_bytes is %d", key, r.body.maxBytes)
+	}
 	if c.Respond == nil {
 		r.upstream = p.options.Backends.Upstream(c.UpstreamConfig)
-	} else if c.Respond.RateLimitService {
-		r.body.maxBytes = min(r.body.maxBytes, maxEnvoyRequest)
+	} else if c.Respond.RateLimitService && r.body.maxBytes > maxEnvoyRequest {
+		r.body.maxBytes = maxEnvoyRequest
+		r.errBodyTooLarge = problem.BodyTooLarge.Because("%s.respond.rate_limit_service accepts %d bytes", key, r.body.maxBytes)
 	}
 	if c.Rewrite != "" {
 		var err error

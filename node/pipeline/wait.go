@@ -8,16 +8,21 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/limiter"
+	"github.com/go-api-gateway-pro/gateway/node/httpserver"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
 // waitInQueue waits until an admitted request can start. Meanwhile, the request does not count for max_in_flight of its route,
 // which protects the upstream.
 func (req *request) waitInQueue(turn *limiter.Turn, buckets []limiter.Bucket) error {
-	p := req.pipeline
-	if most := maxQueued(&req.snapshot.Config.Server); most == 0 || !p.inflight.queued.tryAcquire(most) {
+	p, server := req.pipeline, &req.snapshot.Config.Server
+	if most := maxQueued(server); most == 0 || !p.inflight.queued.tryAcquire(most) {
 		turn.Leave()
-		return req.snapshot.refusals.tooManyWaiting
+		cause := fmt.Sprintf("server.max_in_flight is %d", server.MaxInFlight)
+		if capacity(server) != server.MaxInFlight {
+			cause = fmt.Sprintf("the limit of open files allows %d connections", httpserver.MaxClientConns())
+		}
+		return problem.Overloaded.Because("too many requests are queued; %d can wait, because %s", most, cause)
 	}
 	defer p.inflight.queued.release()
 	defer req.conn.WatchClosely()()
@@ -33,7 +38,7 @@ func (req *request) waitInQueue(turn *limiter.Turn, buckets []limiter.Bucket) er
 		req.outcome.rateLimit.Allowed, req.outcome.rateLimit.RetryAfter = false, time.Second // nobody knows when others end
 		return req.refuseByLimit(&buckets[slices.IndexFunc(buckets, queuesForPermit)])
 	case errors.Is(err, limiter.ErrStops):
-		return req.snapshot.refusals.stopping
+		return problem.Overloaded.Because("the node stops while the request is queued; server.drain_timeout_ms is %d", server.DrainTimeoutMS)
 	case err != nil:
 		return fmt.Errorf("%w while the request was queued", context.Canceled)
 	}

@@ -3,7 +3,10 @@
 // read this one table.
 package problem
 
-import "encoding/json"
+import (
+	"encoding/json"
+	"fmt"
+)
 
 // Problem is an error as clients see it. The cause is only logged.
 type Problem struct {
@@ -14,6 +17,11 @@ type Problem struct {
 
 // Error returns the code.
 func (p *Problem) Error() string { return p.Code }
+
+// Because adds the reason for a rejection: the setting that causes it, and its value. Only the access log shows it.
+func (p *Problem) Because(format string, args ...any) error {
+	return fmt.Errorf("%w: %s", p, fmt.Sprintf(format, args...))
+}
 
 //nolint:gochecknoglobals // constants
 var (
