@@ -51,7 +51,7 @@ func (l *Limiter) Check(ctx context.Context, buckets []Bucket, reserved *[]Reser
 	l.metrics.count(q, d.Took)
 	l.store.countUsage(q, end)
 	if q.waits {
-		d.Turn = &Turn{limiter: l, query: q, reserved: added}
+		d.Waiter = &Waiter{limiter: l, query: q, reserved: added}
 	} else if q.state.Load() != decidedAlone {
 		l.queries.Put(q) // otherwise its call may still be in progress
 	}

@@ -121,7 +121,7 @@ func (c *cluster) request(i int, b []limiter.Bucket) {
 	start := time.Now()
 	d := c.nodes[i].limiter.Load().Check(c.t.Context(), slices.Clone(b), nil)
 	took := time.Since(start)
-	if d.Turn != nil && d.Turn.Wait(c.t.Context()) != nil {
+	if d.Waiter != nil && d.Waiter.Wait(c.t.Context()) != nil {
 		return
 	}
 	c.mu.Lock()

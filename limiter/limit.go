@@ -292,8 +292,8 @@ type Decision struct {
 	// Limit is the limit that rejects the request for the longest time or, if it is admitted, the one with the fewest
 	// tokens left. The global limit is not reported then. The fields below describe this limit. nil: there is none.
 	Limit *Limit
-	// Turn is that of an admitted request that must wait. The caller must then call [Turn.Wait]. nil: the request can start.
-	Turn *Turn
+	// Waiter is set if an admitted request must wait in a queue. The caller must then call [Waiter.Wait]. nil: the request can start.
+	Waiter *Waiter
 	// Shadow is the first shadow limit that would have rejected the request. nil: there is none.
 	Shadow *Limit
 	// Source is what the decision is based on.

@@ -52,23 +52,23 @@ type place struct {
 	item  *item
 }
 
-// Turn is the position in the queue of an admitted request that must wait for its tokens.
-type Turn struct {
+// Waiter is an admitted request that must wait in a queue for its tokens or a permit.
+type Waiter struct {
 	limiter  *Limiter
 	query    *query
 	reserved []Reservation // by the query
 }
 
-// Errors of [Turn.Wait].
+// Errors of [Waiter.Wait].
 var (
 	ErrStops   = errors.New("the node stops while the request is queued")
 	ErrTooLong = errors.New("the request has waited for as long as its limit allows")
 )
 
-// Wait returns nil when it is the turn of the request. It returns an error if ctx ends before, if the node stops before, see
+// Wait returns nil when the request can start. It returns an error if ctx ends before, if the node stops before, see
 // [Limiter.EndWaits], or if the request gets no slot in time. Then the request has left the queue, and its reservations are refunded.
-func (t *Turn) Wait(ctx context.Context) error {
-	l, q := t.limiter, t.query
+func (w *Waiter) Wait(ctx context.Context) error {
+	l, q := w.limiter, w.query
 	l.listening.Do(l.listen)
 	l.metrics.waiting.Inc()
 	defer l.metrics.waiting.Dec()
@@ -87,17 +87,17 @@ func (t *Turn) Wait(ctx context.Context) error {
 				continue
 			}
 		}
-		t.Leave()
+		w.Leave()
 		return err
 	}
 }
 
 // Leave takes a request out of the queue, and refunds the reservations for which it waits.
-func (t *Turn) Leave() {
-	for i := range t.reserved {
-		t.reserved[i].Refund() // first, because its position must be current when those behind it move up
+func (w *Waiter) Leave() {
+	for i := range w.reserved {
+		w.reserved[i].Refund() // first, because its position must be current when those behind it move up
 	}
-	t.limiter.store.leaveLines(t.query)
+	w.limiter.store.leaveLines(w.query)
 }
 
 // EndWaits ends the wait of all requests that cannot start within this time, and lets no others wait for longer.

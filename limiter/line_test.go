@@ -17,7 +17,7 @@ import (
 // waitForTurn checks one bucket as the pipeline does, and returns whether the request can start.
 func waitForTurn(ctx context.Context, l *Limiter, b Bucket) (Decision, bool) {
 	d := reserve(ctx, l, []Bucket{b})
-	return d.Decision, d.Allowed && (d.Turn == nil || d.Turn.Wait(ctx) == nil)
+	return d.Decision, d.Allowed && (d.Waiter == nil || d.Waiter.Wait(ctx) == nil)
 }
 
 // Three nodes let each request wait exactly as long as golang.org/x/time/rate, which is a token bucket of somebody else.
@@ -146,13 +146,13 @@ func leave(t *testing.T, l *Limiter, d time.Duration, b ...Bucket) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	decision := reserve(ctx, l, b)
-	if decision.Turn == nil {
+	if decision.Waiter == nil {
 		t.Errorf("got %+v, want a request that waits", decision)
 		cancel()
 		return
 	}
 	time.AfterFunc(d, cancel)
-	if decision.Turn.Wait(ctx) == nil {
+	if decision.Waiter.Wait(ctx) == nil {
 		t.Error("the request has started, want that its client leaves before")
 	}
 	decision.commit(func(string) (int, bool) { return 0, true })

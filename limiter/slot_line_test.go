@@ -41,8 +41,8 @@ func (s *slotLine) send(ctx context.Context, number int, took time.Duration) {
 			return
 		}
 		defer d.commit(free)
-		if d.Turn != nil {
-			if err := d.Turn.Wait(ctx); err != nil {
+		if d.Waiter != nil {
+			if err := d.Waiter.Wait(ctx); err != nil {
 				s.note(func() { s.rejected = append(s.rejected, err) })
 				return
 			}

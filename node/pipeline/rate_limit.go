@@ -330,8 +330,8 @@ func (req *request) charge(buckets []limiter.Bucket) error {
 	decision.Join(&req.outcome.rateLimit)
 	req.outcome.rateLimit = decision
 	switch {
-	case decision.Turn != nil:
-		return req.waitInQueue(decision.Turn, buckets)
+	case decision.Waiter != nil:
+		return req.waitInQueue(decision.Waiter, buckets)
 	case decision.Allowed:
 		return nil
 	}

@@ -14,10 +14,10 @@ import (
 
 // waitInQueue waits until an admitted request can start. Meanwhile, the request does not count for max_in_flight of its route,
 // which protects the upstream.
-func (req *request) waitInQueue(turn *limiter.Turn, buckets []limiter.Bucket) error {
+func (req *request) waitInQueue(waiter *limiter.Waiter, buckets []limiter.Bucket) error {
 	p, server := req.pipeline, &req.snapshot.Config.Server
 	if most := maxQueued(server); most == 0 || !p.inflight.queued.tryAcquire(most) {
-		turn.Leave()
+		waiter.Leave()
 		cause := fmt.Sprintf("server.max_in_flight is %d", server.MaxInFlight)
 		if capacity(server) != server.MaxInFlight {
 			cause = fmt.Sprintf("the limit of open files allows %d connections", httpserver.MaxClientConns())
@@ -29,7 +29,7 @@ func (req *request) waitInQueue(turn *limiter.Turn, buckets []limiter.Bucket) er
 	req.releaseRouteInflight()
 
 	start := p.options.Now()
-	err := turn.Wait(req.context)
+	err := waiter.Wait(req.context)
 	waited := p.options.Now().Sub(start)
 	req.outcome.waited += waited
 	req.extendTimeLimit(waited)
