@@ -5,13 +5,13 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/go-api-gateway-pro/gateway/node/pipeline"
+	"github.com/go-api-gateway-pro/gateway/node/limits"
 )
 
 // What the tests in package node_test cannot do from outside.
 
 // BreakRoute makes the steps of a route panic.
-func (n *Node) BreakRoute(i int) { n.pipeline.Snapshot().Routes[i].Limits = []*pipeline.Limit{nil} }
+func (n *Node) BreakRoute(i int) { n.pipeline.Snapshot().Routes[i].Limits.All = []*limits.Limit{nil} }
 
 // BlockMetrics makes requests for /metrics wait until release is called. reached is closed when the first one waits.
 func (n *Node) BlockMetrics() (reached <-chan struct{}, release func()) {

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/go-api-gateway-pro/gateway/node/config"
+	"github.com/go-api-gateway-pro/gateway/node/limits"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 )
@@ -57,20 +58,20 @@ type Caller struct {
 // earlier configuration.
 func (d *Dashboard) addLimits(view *View, latest *sample, statuses map[string]Status) {
 	snapshot, self := d.options.Pipeline.Snapshot(), d.options.Cluster.Name()
-	routeUsages, limitUsages := make([]routeUsage, len(snapshot.Routes)), make([]limitUsage, len(snapshot.Limits))
+	routeUsages, limitUsages := make([]routeUsage, len(snapshot.Routes)), make([]limitUsage, len(snapshot.Limits.All))
 	if latest != nil && latest.snapshot == snapshot {
 		copy(routeUsages, latest.routes)
 		copy(limitUsages, latest.limits)
 	}
-	usages := make(map[string]limitUsage, len(snapshot.Limits))
-	for i, l := range snapshot.Limits {
+	usages := make(map[string]limitUsage, len(snapshot.Limits.All))
+	for i, l := range snapshot.Limits.All {
 		limitUsages[i].add(statuses, self, l.ID)
 		usages[l.ID] = limitUsages[i]
 	}
 	view.Plans, view.Routes, view.Callers = []Plan{}, make([]Route, len(snapshot.Routes)), []Caller{}
-	for _, name := range slices.Sorted(maps.Keys(snapshot.Plans)) {
+	for _, name := range slices.Sorted(maps.Keys(snapshot.Limits.Plans)) {
 		plan := Plan{Plan: name, Limits: []Limit{}}
-		for _, l := range snapshot.Plans[name] {
+		for _, l := range snapshot.Limits.Plans[name] {
 			plan.Limits = append(plan.Limits, newLimit(l, usages[l.ID]))
 		}
 		view.Plans = append(view.Plans, plan)
@@ -78,7 +79,7 @@ func (d *Dashboard) addLimits(view *View, latest *sample, statuses map[string]St
 	for i, r := range snapshot.Routes {
 		routeUsages[i].add(statuses, self, r.Label)
 		view.Routes[i] = newRoute(r, &snapshot.Config.Routes[i], routeUsages[i])
-		for _, l := range r.Limits {
+		for _, l := range r.Limits.All {
 			limit := newLimit(l, usages[l.ID])
 			if l.Config == snapshot.Config.GlobalRateLimit {
 				view.Global = &limit
@@ -112,7 +113,7 @@ func newRoute(r *pipeline.Route, c *config.Route, usage routeUsage) Route {
 	return route
 }
 
-func newLimit(l *pipeline.Limit, usage limitUsage) Limit {
+func newLimit(l *limits.Limit, usage limitUsage) Limit {
 	return Limit{
 		ID: l.ID, Name: l.Config.Name, About: l.Config.String(), KeyBy: l.Config.KeyBy.String(), Rate: l.Rate, Per: cmp.Or(l.Config.Per, "second"), Burst: l.Capacity,
 		Shadow: l.Shadow, Strict: l.Strict, Used: usage.used, Denied: usage.denied, Waiting: usage.waiting,

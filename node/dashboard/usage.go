@@ -32,7 +32,7 @@ type sample struct {
 	requests  pipeline.Second
 	snapshot  *pipeline.Snapshot
 	routes    []routeUsage // of snapshot.Routes
-	limits    []limitUsage // of snapshot.Limits
+	limits    []limitUsage // of snapshot.Limits.All
 	decisions map[string]uint64
 	outages   outages
 }
@@ -77,7 +77,7 @@ func (m *usageMeter) sample(o *Options) *sample {
 		})
 	}
 	buckets := o.Limiter.Usage()
-	for _, l := range s.snapshot.Limits {
+	for _, l := range s.snapshot.Limits.All {
 		own, byIP := buckets[l.ID], buckets[l.ByIPID()]
 		s.limits = append(s.limits, limitUsage{
 			used:    max(own.Used, byIP.Used),
@@ -113,7 +113,7 @@ func (s *sample) busiest() usage {
 	}
 	for i, l := range s.limits {
 		if used := uint64(l.used * 1000); used > 0 || l.denied > 0 {
-			out.Limits = append(out.Limits, sharedLimit{nameHash(s.snapshot.Limits[i].ID), used, l.denied, l.waiting})
+			out.Limits = append(out.Limits, sharedLimit{nameHash(s.snapshot.Limits.All[i].ID), used, l.denied, l.waiting})
 		}
 	}
 	out.Routes = highest(out.Routes, maxSharedRoutes, func(r sharedRoute) uint64 { return r[1] })

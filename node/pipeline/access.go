@@ -80,7 +80,7 @@ func (p *Pipeline) compileAuth(s *Snapshot, access []accessRules) error {
 	}
 	verifier, err := auth.NewVerifier(cfg.JWT, auth.Options{
 		Now: p.options.Now, Keys: p.options.Keys, Revocations: p.options.Revocations, APIKeys: cfg.APIKeys, StoredKeys: p.options.APIKeys,
-		Claims: s.limitClaims, Requirements: requirements, Decisions: p.decisions,
+		Claims: s.Limits.Claims, Requirements: requirements, Decisions: p.decisions,
 	})
 	if err != nil {
 		return fmt.Errorf("cannot use jwt: %w", err)

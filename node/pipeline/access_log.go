@@ -21,9 +21,10 @@ func (req *request) writeAccessLog(took time.Duration) {
 	if !settings.LogsAccess(status, rand.Float64) || req.outcome.isProbe && settings.SkipProbes {
 		return
 	}
-	rateLimit := &req.outcome.rateLimit
+	rateLimit := &req.limits.Decision
+	limitName, limitKey := req.limits.RejectedBy()
 	limit := "allowed"
-	if rateLimit.Source != limiter.SourceNone && !rateLimit.Allowed || req.outcome.denied.name != "" {
+	if rateLimit.Source != limiter.SourceNone && !rateLimit.Allowed || limitName != "" {
 		limit = "denied"
 	}
 	in, out := req.bodySizes()
@@ -55,8 +56,8 @@ func (req *request) writeAccessLog(took time.Duration) {
 	if rateLimit.Shadow != nil {
 		line = line.Str("limit_shadow", rateLimit.Shadow.ID)
 	}
-	if name := req.outcome.denied.name; name != "" {
-		line = line.Str("limit_name", name).Str("limit_key", telemetry.Sanitize(req.loggedKey()))
+	if limitName != "" {
+		line = line.Str("limit_name", limitName).Str("limit_key", telemetry.Sanitize(limitKey))
 	}
 	if err := req.loggedError(); err != nil {
 		line = line.Str("error", telemetry.Sanitize(err.Error()))

@@ -2,8 +2,11 @@ package pipeline
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"slices"
+
+	"github.com/go-api-gateway-pro/gateway/node/limits"
 
 	"github.com/valyala/fasthttp"
 
@@ -25,8 +28,7 @@ func (req *request) authenticate() error {
 	if req.snapshot.Config.Server.TLS.ClientCAFile != "" && !req.IsProxied {
 		credentials.Certificate = req.conn.ClientCertificate()
 	}
-	if decision, err := req.checkAuthBlock(ofTokens); err != nil && !req.route.access.auth.IsKnown(credentials) {
-		req.refuseAddress(decision)
+	if err := req.limits.CheckLockout(limits.Internal, func() bool { return req.route.access.auth.IsKnown(credentials) }); err != nil {
 		return err
 	}
 	start := req.pipeline.options.Now()
@@ -41,7 +43,7 @@ func (req *request) authenticate() error {
 	if err == nil || errors.Is(err, auth.ErrOutdated) { // clients log in again after a 401, but not after a 429
 		return err
 	}
-	return req.chargeFailedAuth(req.route.explainAuth(err), fasthttp.StatusUnauthorized)
+	return cmp.Or(req.limits.ChargeFailedAuth(req.context, err, fasthttp.StatusUnauthorized), req.route.explainAuth(err))
 }
 
 // readCredentials rejects requests with two credentials of the same kind, because the upstream might read the other

@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/node/limits"
+
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/rs/zerolog"
 	"github.com/valyala/fasthttp"
@@ -34,10 +36,10 @@ func benchmarkRequest(b *testing.B) *request {
 		conn:    &httpserver.Conn{}, principal: auth.Principal{User: "alice"},
 		outcome: outcome{
 			upstream: proxy.Result{Upstream: "192.0.2.2:8080", Tries: 1},
-			rateLimit: limiter.Decision{Allowed: true, Remaining: 9, Source: limiter.SourceLease, Limit: &limiter.Limit{
-				ID: "/api/users/*", Scope: limiter.ScopeUser, Rate: 10, Capacity: 10, Period: time.Second,
-			}},
 		},
+		limits: limits.Reservations{Decision: limiter.Decision{Allowed: true, Remaining: 9, Source: limiter.SourceLease, Limit: &limiter.Limit{
+			ID: "/api/users/*", Scope: limiter.ScopeUser, Rate: 10, Capacity: 10, Period: time.Second,
+		}}},
 	}
 }
 
@@ -62,6 +64,6 @@ func BenchmarkResponseHeaders(b *testing.B) {
 		h.Set("Cache-Control", "no-store")
 		deleteOwnHeaders(h, true, true)
 		cors.apply(originOf(&req.ctx.Request.Header), h, false)
-		setRateLimitHeaders(h, &req.outcome.rateLimit, req.reserved.list)
+		req.limits.SetHeaders(h)
 	}
 }

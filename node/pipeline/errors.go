@@ -11,6 +11,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/forwardauth"
+	"github.com/go-api-gateway-pro/gateway/node/limits"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
@@ -82,7 +83,7 @@ func (req *request) respondWithError(err error) {
 	if problem.PrefersHTML(string(req.ctx.Request.Header.Peek("Accept"))) {
 		resp.Header.SetContentType(problem.PageType)
 		resp.Header.Set("Content-Security-Policy", "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'")
-		resp.SetBodyRaw(p.Page(req.id, req.outcome.rateLimit.RetryAfter))
+		resp.SetBodyRaw(p.Page(req.id, req.limits.Decision.RetryAfter))
 		return
 	}
 	resp.SetBodyRaw(p.Body(req.id))
@@ -148,4 +149,12 @@ func explainReadError(err error, c *config.Server) error {
 		return problem.RequestTimeout.Because("server.read_timeout_ms is %d", c.ReadTimeoutMS)
 	}
 	return err
+}
+
+// errorForLimits returns the error of the request for a [limits.Result].
+func (req *request) errorForLimits() error {
+	if _, isOfMiddleware := errors.AsType[*middlewareError](req.outcome.err); isOfMiddleware {
+		return limits.ErrMiddleware
+	}
+	return req.outcome.err
 }

@@ -24,24 +24,30 @@ type loginTest struct {
 	url     string
 }
 
-const testAPIKey = "the-key-that-is-guessed"
+const (
+	testAPIKey = "the-key-that-is-guessed"
+
+	// The bounds of the lockout.
+	maxAttempts  = 100
+	attemptBytes = 8 << 10
+	lockoutTime  = time.Second
+)
 
 func newLoginTest(t *testing.T) *loginTest {
 	t.Helper()
 	upstream := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	t.Cleanup(upstream.Close)
 	hash := sha256.Sum256([]byte(testAPIKey))
-	p, _ := newTestPipeline(t, `
+	l := &loginTest{T: t, start: time.Now()}
+	p, _ := newTestPipelineAt(t, `
 jwt: {secret: a-secret-that-only-this-test-uses}
 api_keys: [{name: a, hash: "sha256:`+hex.EncodeToString(hash[:])+`"}]
 routes:
   - {path: "/limited", upstream: "`+upstream.URL+`", auth_required: true, rate_limit: {rate: 1, per: hour, burst: 5, key_by: ip}}
   - {path: "/blocks", upstream: "`+upstream.URL+`", auth_required: true, rate_limit: {rate: 5, per: hour, key_by: ip, cost_from: "status:401", block_s: 900}}
   - {path: "/other", upstream: "`+upstream.URL+`", auth_required: true}
-`)
-	l := &loginTest{T: t, start: time.Now(), config: p.Snapshot().Config.JWT}
-	p.options.Now = func() time.Time { return l.start.Add(time.Duration(l.elapsed.Load())) }
-	l.url = serve(t, p)
+`, func() time.Time { return l.start.Add(time.Duration(l.elapsed.Load())) })
+	l.config, l.url = p.Snapshot().Config.JWT, serve(t, p)
 	return l
 }
 
@@ -74,7 +80,7 @@ func (l *loginTest) expect(want int, what, path, header, value string) {
 
 // A client that sends wrong credentials must not use much CPU time. Until it has sent many, others behind the same address can log
 // in. API keys always work, because their check costs nothing.
-func TestGuessingBlocksClient(t *testing.T) {
+func TestWrongCredentialsLockOutAClient(t *testing.T) {
 	t.Parallel()
 	l := newLoginTest(t)
 	known := l.token("alice", 0)
@@ -82,39 +88,39 @@ func TestGuessingBlocksClient(t *testing.T) {
 	for range 5 {
 		l.expect(401, "a wrong key", "/limited", "X-API-Key", "wrong")
 	}
-	for i := range maxGuesses {
+	for i := range maxAttempts {
 		l.expect(200, "a new token", "/other", "Authorization", l.token("user "+strconv.Itoa(i), 0))
 		l.expect(200, "the right key", "/other", "X-API-Key", testAPIKey)
 		l.expect(429, "one wrong key too many", "/limited", "X-API-Key", "wrong")
 	}
-	l.expect(200, "the right key while the client is blocked", "/other", "X-API-Key", testAPIKey)
+	l.expect(200, "the right key while the client is locked out", "/other", "X-API-Key", testAPIKey)
 	l.expect(200, "the same as a bearer token", "/other", "Authorization", "Bearer "+testAPIKey)
-	l.expect(429, "a new token while the client is blocked", "/other", "Authorization", l.token("bob", 0))
+	l.expect(429, "a new token while the client is locked out", "/other", "Authorization", l.token("bob", 0))
 	l.expect(200, "a token that was verified before", "/other", "Authorization", known)
-	l.elapsed.Store(int64(authBlockTime))
+	l.elapsed.Store(int64(lockoutTime))
 	l.expect(200, "the right key afterwards", "/other", "X-API-Key", testAPIKey)
 	l.expect(200, "a new token afterwards", "/other", "Authorization", l.token("bob", 0))
 }
 
 // The time to verify a token grows with its size, so a client can send fewer large ones.
-func TestLargeGuessesCountMore(t *testing.T) {
+func TestLargeCredentialsCountAsSeveralAttempts(t *testing.T) {
 	t.Parallel()
 	l := newLoginTest(t)
 	for range 5 {
 		l.expect(401, "a wrong key", "/limited", "X-API-Key", "wrong")
 	}
-	for range maxGuesses / 2 {
+	for range maxAttempts / 2 {
 		l.expect(200, "the right key", "/other", "Authorization", "Bearer "+testAPIKey)
-		l.expect(429, "a large wrong token", "/limited", "Authorization", "Bearer x.y."+strings.Repeat("z", guessBytes))
+		l.expect(429, "a large wrong token", "/limited", "Authorization", "Bearer x.y."+strings.Repeat("z", attemptBytes))
 	}
-	l.expect(429, "a new token while the client is blocked", "/other", "Authorization", l.token("bob", 0))
+	l.expect(429, "a new token while the client is locked out", "/other", "Authorization", l.token("bob", 0))
 }
 
 // After a night, everybody in an office has an expired token. These clients must learn that they have to log in again.
-func TestExpiredTokensAreNoGuesses(t *testing.T) {
+func TestExpiredTokensAreNoFailedAttempts(t *testing.T) {
 	t.Parallel()
 	l := newLoginTest(t)
-	for i := range 2 * maxGuesses {
+	for i := range 2 * maxAttempts {
 		l.expect(401, "an expired token", "/limited", "Authorization", l.token("user "+strconv.Itoa(i), 2*time.Hour))
 	}
 	l.expect(200, "a new token", "/limited", "Authorization", l.token("alice", 0))
@@ -133,20 +139,20 @@ func TestLimitCountsRejectedCredentials(t *testing.T) {
 		l.expect(401, "a wrong key", "/blocks", "X-API-Key", "wrong")
 	}
 	l.expect(429, "one wrong key too many", "/blocks", "X-API-Key", "wrong")
-	l.expect(429, "the right key while the client is blocked", "/blocks", "X-API-Key", testAPIKey)
+	l.expect(429, "the right key while the client is locked out", "/blocks", "X-API-Key", testAPIKey)
 	l.expect(200, "another route", "/other", "X-API-Key", testAPIKey)
 }
 
-// Requests that are rejected because of guesses on another route return the token that they have reserved.
-func TestBlockedClientKeepsTokensForGuesses(t *testing.T) {
+// Requests that are rejected because of failed attempts on another route are refunded the token that they have reserved.
+func TestLockedOutClientKeepsItsLoginTokens(t *testing.T) {
 	t.Parallel()
 	l := newLoginTest(t)
-	for i := range 5 + maxGuesses {
+	for i := range 5 + maxAttempts {
 		l.expect([]int{401, 429}[min(i/5, 1)], "a wrong key", "/limited", "X-API-Key", "wrong")
 	}
 	for range 10 {
-		l.expect(429, "a new token while the client is blocked", "/blocks", "Authorization", l.token("bob", 0))
+		l.expect(429, "a new token while the client is locked out", "/blocks", "Authorization", l.token("bob", 0))
 	}
-	l.elapsed.Store(int64(authBlockTime))
+	l.elapsed.Store(int64(lockoutTime))
 	l.expect(200, "the right key afterwards", "/blocks", "X-API-Key", testAPIKey)
 }

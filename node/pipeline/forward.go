@@ -1,7 +1,10 @@
 package pipeline
 
 import (
+	"context"
 	"net"
+
+	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 
 	"github.com/valyala/fasthttp"
 
@@ -19,12 +22,25 @@ func (req *request) forward() (err error) {
 	if req.middleware != nil {
 		exchange.Deadline = req.middleware.timeLimit.deadline
 	}
-	req.startCosts()
-	if req.hasCostInBody() {
-		return req.forwardUntilCost()
+	if req.limits.HasCost() {
+		exchange.OnBody = req.limits.MeterBody
 	}
-	req.outcome.upstream, err = req.route.upstream.Forward(req.context, exchange)
-	req.readCosts()
+	if !req.limits.HasCostInBody() {
+		req.outcome.upstream, err = req.route.upstream.Forward(req.context, exchange)
+		req.limits.ReadCosts(req.response)
+		return err
+	}
+
+	// The cost comes last in the body, and a client could disconnect just before. So once such a body has begun, the
+	// call goes on without the client. Errors contain no cost.
+	exchange.Remove = append(exchange.Remove, "Accept-Encoding", "Range")
+	ctx, cancel := req.detachedContext()
+	detach := context.AfterFunc(req.context, cancel)
+	req.outcome.upstream, err = req.route.upstream.Forward(deadline.Inherit(ctx, req.context), exchange)
+	if req.limits.ReadCosts(req.response) && req.response.IsBodyStream() && req.response.StatusCode() < fasthttp.StatusBadRequest {
+		exchange.ReadToEnd()
+		detach()
+	}
 	return err
 }
 
@@ -38,7 +54,7 @@ func (req *request) acceptsInterim() bool {
 
 // SendInterim implements [proxy.InterimSender]. Middleware does not see 1xx responses.
 func (req *request) SendInterim(h *fasthttp.ResponseHeader) {
-	deleteOwnHeaders(h, req.cors.enabled(), exposesLimit(&req.outcome.rateLimit))
+	deleteOwnHeaders(h, req.cors.enabled(), req.limits.HasHeaders())
 	req.route.responseHeaders.Interim(h)
 	req.conn.SendInterim(h)
 }

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/go-api-gateway-pro/gateway/node/limits"
+
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/node/forwardauth"
@@ -31,13 +33,15 @@ func (req *request) askAuthService() (denied bool, err error) {
 			exchange.RequestID, exchange.Trace = req.id, req.pipeline.options.Tracing.Propagated(req.span)
 		},
 	}
-	if decision, err := req.checkAuthBlock(req.label); err != nil {
-		known := false
-		if req.service, known = service.Recall(question); !known {
-			req.refuseAddress(decision)
-			return false, err
-		}
-	} else if req.service, err = service.Ask(req.context, question); errors.Is(err, forwardauth.ErrUnavailable) {
+	isCached := false
+	recall := func() bool {
+		req.service, isCached = service.Recall(question)
+		return isCached
+	}
+	if err = req.limits.CheckLockout(limits.External, recall); err == nil && !isCached {
+		req.service, err = service.Ask(req.context, question)
+	}
+	if errors.Is(err, forwardauth.ErrUnavailable) {
 		section, url, timeoutMS := req.authServiceSettings()
 		return false, fmt.Errorf("%w; %s.url is %s, %[2]s.timeout_ms is %[4]d", err, section, url, timeoutMS)
 	} else if err != nil {
@@ -57,7 +61,7 @@ func (req *request) askAuthService() (denied bool, err error) {
 func (req *request) deny(answer *fasthttp.Response) error {
 	status := answer.StatusCode()
 	if status == fasthttp.StatusUnauthorized || status == fasthttp.StatusForbidden {
-		if err := req.chargeFailedAuth(nil, status); err != nil {
+		if err := req.limits.ChargeFailedAuth(req.context, nil, status); err != nil {
 			return err
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"encoding/base64"
 	"math"
 
+	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/proxy/grpc"
 )
 
@@ -75,4 +76,16 @@ func (r *Route) maxBodySize(format grpc.Format) int {
 		return base64.StdEncoding.EncodedLen(grpc.PrefixSize + r.body.maxBytes)
 	}
 	return grpc.PrefixSize + r.body.maxBytes
+}
+
+// respondToEnvoy answers a call of Envoy's rate limit API.
+func (req *request) respondToEnvoy() (err error) {
+	if req.grpc() != grpc.Native {
+		return problem.BadRequest.Because("not a call of gRPC")
+	}
+	if err := req.prepareBody(); err != nil {
+		return err
+	}
+	req.outcome.refusal, err = req.limits.AnswerEnvoy(req.context, req.ctx.Request.Body(), req.response)
+	return err
 }

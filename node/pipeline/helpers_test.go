@@ -22,6 +22,11 @@ import (
 // newTestPipeline returns a pipeline that uses a configuration. It is not listening.
 func newTestPipeline(tb testing.TB, text string) (*Pipeline, *testutil.Buffer) {
 	tb.Helper()
+	return newTestPipelineAt(tb, text, time.Now)
+}
+
+func newTestPipelineAt(tb testing.TB, text string, now func() time.Time) (*Pipeline, *testutil.Buffer) {
+	tb.Helper()
 	logs, registry := &testutil.Buffer{}, prometheus.NewRegistry()
 	log := zerolog.New(logs)
 	cfg := parse(tb, text)
@@ -37,7 +42,7 @@ func newTestPipeline(tb testing.TB, text string) (*Pipeline, *testutil.Buffer) {
 		limits.Close()
 	})
 	p := New(Options{
-		Now: time.Now, Log: log, AccessLog: telemetry.NewAccessLog(logs, cfg.Log), Requests: telemetry.NewRequests(registry), Tracing: tracing,
+		Now: now, Log: log, AccessLog: telemetry.NewAccessLog(logs, cfg.Log), Requests: telemetry.NewRequests(registry), Tracing: tracing,
 		Limiter: limits, Backends: backends, Keys: jwtKeys, Registry: registry,
 		Middleware: Middleware{"tenant": func(c fiber.Ctx) error { return c.Next() }},
 	}, cfg)

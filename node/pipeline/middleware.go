@@ -8,6 +8,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/node/limits"
+
 	"github.com/gofiber/fiber/v3"
 	"github.com/valyala/fasthttp"
 
@@ -138,16 +140,12 @@ func (p *Pipeline) measure(name string, handler fiber.Handler) fiber.Handler {
 // Global limits and those by address come first, so that no client can make the node read and check bodies without a limit. The other
 // limits can depend on the user that a middleware names.
 func (req *request) runMiddleware() error {
-	if req.principal.User == "" { // users who are logged in do not guess credentials
-		if denied, err := req.checkAuthBlock(req.label); err != nil {
-			req.outcome.rateLimit = denied
-			return err
-		}
-	}
-	if err := req.checkRateLimits(req.route.limitsBefore, nil); err != nil {
+	if err := req.limits.CheckLockout(limits.External, func() bool { return req.principal.User != "" }); err != nil {
 		return err
 	}
-	req.reserved.beforeMiddleware = len(req.reserved.list)
+	if err := req.limits.ReserveByAddress(req.context); err != nil {
+		return err
+	}
 	if err := req.prepareBody(); err != nil {
 		return err
 	}

@@ -12,6 +12,8 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/go-api-gateway-pro/gateway/internal/deadline"
+
 	"github.com/gofiber/fiber/v3"
 	"github.com/rs/zerolog"
 	"github.com/valyala/fasthttp"
@@ -189,7 +191,7 @@ func (call *middlewareCall) next(ctx context.Context) error {
 		defer resume()
 		// A context of the middleware ends when that returns, but the response may be a stream. So only its deadline counts.
 		own := req.context
-		req.context, req.response = withDeadlineOf(own, ctx), &call.response
+		req.context, req.response = deadline.Inherit(own, ctx), &call.response
 		defer func() { req.context, req.response = own, &req.ctx.Response }()
 		call.response.Header.SetNoDefaultContentType(true)
 		if err := req.limitAndForward(); err != nil {

@@ -10,7 +10,6 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/internal/header"
-	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 )
 
@@ -82,9 +81,8 @@ func (call *middlewareCall) result() error {
 		err, status = rejection, rejection.problem().Status
 	}
 	isRejected := call.progress == notForwarded && (status == fasthttp.StatusUnauthorized || status == fasthttp.StatusForbidden)
-	isCharged := func(r limiter.Reservation) bool { return r.Limit == req.route.failedAuthLimit }
-	if isRejected && !slices.ContainsFunc(req.reserved.list, isCharged) {
-		return cmp.Or(req.chargeFailedAuth(nil, status), err)
+	if isRejected {
+		return cmp.Or(req.limits.ChargeFailedAuth(req.context, nil, status), err)
 	}
 	return err
 }

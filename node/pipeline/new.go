@@ -1,10 +1,11 @@
 package pipeline
 
 import (
-	"hash/maphash"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/node/limits"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/rs/zerolog"
@@ -55,16 +56,15 @@ type Pipeline struct {
 
 	cacheMetrics cacheMetrics
 
-	keySeed    maphash.Seed // see [request.loggedKey]
-	authBlocks authBlocks
-	gathering  sync.Mutex // held while metrics are collected
-	snapshot   atomic.Pointer[Snapshot]
-	draining   atomic.Bool
+	enforcer  *limits.Enforcer
+	gathering sync.Mutex // held while metrics are collected
+	snapshot  atomic.Pointer[Snapshot]
+	draining  atomic.Bool
 }
 
 // New returns a pipeline. It needs a configuration before it can handle requests: see [Pipeline.Use].
 func New(o Options, cfg *config.Config) *Pipeline {
-	p := &Pipeline{options: o, inflight: newInflightLimits(o.Registry), decisions: auth.NewDecisions(o.Registry), keySeed: maphash.MakeSeed()}
+	p := &Pipeline{options: o, inflight: newInflightLimits(o.Registry), decisions: auth.NewDecisions(o.Registry), enforcer: limits.NewEnforcer(o.Limiter, o.Now)}
 	metric.BoolFunc(o.Registry, "gateway_draining",
 		"Whether the node is stopping (1) and only finishes requests in progress.", p.IsDraining)
 	p.middlewareDuration = metric.HistogramVec(o.Registry, "gateway_middleware_duration_seconds",
@@ -91,7 +91,7 @@ func (p *Pipeline) PruneUnused() {
 	s, o := p.Snapshot(), &p.options
 	o.Keys.Retain(s.verifier.KeySources())
 	o.Backends.Retain(s.upstreams())
-	o.Limiter.Retain(s.limitIDs())
+	o.Limiter.Retain(s.Limits.IDs())
 	p.inflight.retain(s.Routes)
 	labels := s.labels()
 	for path := range p.builtins {

@@ -11,6 +11,8 @@ package pipeline
 import (
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/node/limits"
+
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/panics"
 	"github.com/go-api-gateway-pro/gateway/node/httpserver"
@@ -58,7 +60,7 @@ func (req *request) process() error {
 	if err := req.checkAdmission(); err != nil {
 		return err // 403, 413, 429, 503
 	}
-	if err := req.reserveGuess(); err != nil {
+	if err := req.limits.ReserveLogin(req.context); err != nil {
 		return err // 429
 	}
 	if err := req.authenticate(); err != nil {
@@ -78,17 +80,13 @@ func (req *request) limitAndForward() error {
 	if req.route.respond != nil && req.route.respond.RateLimitService {
 		return req.respondToEnvoy() // 200, 400
 	}
-	limits := req.route.Limits
-	if req.middleware != nil {
-		limits = req.route.limitsAfter
-	}
-	if err := req.checkRateLimits(limits, req.snapshot.planLimits(&req.principal)); err != nil {
+	if err := req.limits.Reserve(req.context); err != nil {
 		return err // 429
 	}
 	if err := req.checkConnectedAfterQueue(); err != nil {
 		return err // 499; 400, 408, 413 because of the body
 	}
-	req.reserved.isAdmitted = true
+	req.limits.Admit()
 	if req.route.respond != nil {
 		return req.respondItself() // the status in the configuration
 	}
@@ -125,6 +123,9 @@ func (req *request) findRoute() error {
 		req.cors = route.cors
 	}
 	req.applyGRPCTimeout()
+	req.limits.Begin(req.pipeline.enforcer, route.Limits, limits.Caller{
+		IP: req.Client.IP, Header: h, Principal: &req.principal, HasMethodOverride: req.MethodOverride != "", Span: &req.span, Queue: req,
+	})
 	return nil
 }
 

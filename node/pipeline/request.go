@@ -8,10 +8,11 @@ import (
 	"sync"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/node/limits"
+
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
-	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/forwardauth"
 	"github.com/go-api-gateway-pro/gateway/node/httpserver"
 	"github.com/go-api-gateway-pro/gateway/proxy"
@@ -46,8 +47,7 @@ type request struct {
 	inflight    struct{ node, route bool } // the slots that it holds
 	limitAddr   netip.Addr                 // the client for per-client limits; see [Snapshot.LimitAddr]
 	span        telemetry.Span
-	reserved    reservations
-	costs       []costMeter // for limits whose cost is only known after the response
+	limits      limits.Reservations
 	body        requestBody
 	memory      int                // bytes of server.max_buffered_bytes
 	service     forwardauth.Answer // of the authorization service
@@ -60,22 +60,19 @@ type request struct {
 
 // sent is what the end of a request needs from its header. It is read first, because a middleware can change the header.
 type sent struct {
-	isHTTP10   bool
-	grpc       grpc.Format // as far as the client decides; see request.grpc
-	origin     string      // for CORS
-	mayBeLogin bool        // see [request.wasGuess]
+	isHTTP10 bool
+	grpc     grpc.Format // as far as the client decides; see request.grpc
+	origin   string      // for CORS
 }
 
 // outcome is what the access log says about the result of a request.
 type outcome struct {
-	rateLimit limiter.Decision
-	waited    time.Duration // in queues, because a limit has wait_ms
-	upstream  proxy.Result
-	cache     cache.Outcome // empty: the route has no cache
-	err       error         // the cause; clients get a problem without details
-	refusal   error         // the cause if the response is that of an authorization service, or one for Envoy
-	denied    deniedBucket
-	isProbe   bool // a health check or a scrape of metrics, which has succeeded
+	waited   time.Duration // in queues, because a limit has wait_ms
+	upstream proxy.Result
+	cache    cache.Outcome // empty: the route has no cache
+	err      error         // the cause; clients get a problem without details
+	refusal  error         // the cause if the response is that of an authorization service, or one for Envoy
+	isProbe  bool          // a health check or a scrape of metrics, which has succeeded
 }
 
 // Labels of requests without a route.
@@ -93,7 +90,7 @@ func (p *Pipeline) newRequest(ctx *fasthttp.RequestCtx, r httpserver.Request) *r
 	req.Request, req.pipeline, req.snapshot = r, p, p.Snapshot()
 	req.ctx, req.response, req.conn = ctx, &ctx.Response, httpserver.ConnOf(ctx)
 	req.id, req.start = requestID(h.Peek("X-Request-Id")), p.options.Now()
-	req.sent = sent{isHTTP10: !h.IsHTTP11(), grpc: grpc.RequestFormat(h, req.conn.IsHTTP2()), origin: originOf(h), mayBeLogin: req.mayBeLogin()}
+	req.sent = sent{isHTTP10: !h.IsHTTP11(), grpc: grpc.RequestFormat(h, req.conn.IsHTTP2()), origin: originOf(h)}
 	req.label, req.cors = labelUnmatched, req.snapshot.cors
 	trusted := r.IsProxied && req.snapshot.Proxies.IsTrustedProxy(r.Client.IP)
 	req.span = p.options.Tracing.Start(string(h.Peek("Traceparent")), string(h.Peek("Tracestate")), trusted)
@@ -125,7 +122,7 @@ func (req *request) finishAfterLastByte() {
 		req.conn.StayOpen()
 	}
 	if req.grpc() == "" { // its status can come last
-		req.settleLogin()
+		req.limits.SettleLogin(req.status(), req.errorForLimits())
 	}
 	req.ctx.SetUserValue(requestKey{}, req)
 }
@@ -141,7 +138,8 @@ func (req *request) finish() {
 	req.conn.EndRequest(req.isBodyUnread())
 	took, status := p.options.Now().Sub(req.start), req.status()
 	latency := cmp.Or(req.latency, took) - req.outcome.waited // a wait that the configuration asks for is no slow response
-	req.settle(took)
+	_, sent := req.bodySizes()
+	req.limits.Settle(limits.Result{Status: status, Err: req.errorForLimits(), WasSent: req.outcome.upstream.WasSent, BytesSent: sent, Took: took})
 	req.metrics().Observe(req.Method, status, latency, req.span.Exemplar())
 	req.endSpan()
 	p.Stats.observe(status, latency)
@@ -158,13 +156,13 @@ func (req *request) release() {
 		req.middleware.release()
 	}
 	req.releaseMemory()
-	headers, remove, reserved, buffered := req.exchange.Headers, req.exchange.Remove, req.reserved.list, req.body.buffered
+	headers, remove, buffered := req.exchange.Headers, req.exchange.Remove, req.body.buffered
 	if req.middleware != nil || cap(buffered) > maxReplayableBody {
 		buffered = nil // a handler may still have it, or it is too large to keep
 	}
 	clear(headers)
-	clear(reserved)
-	*req = request{exchange: proxy.Exchange{Headers: headers[:0], Remove: remove[:0]}, reserved: reservations{list: reserved[:0]}, body: requestBody{buffered: buffered[:0]}}
+	req.limits.Reset()
+	*req = request{exchange: proxy.Exchange{Headers: headers[:0], Remove: remove[:0]}, limits: req.limits, body: requestBody{buffered: buffered[:0]}}
 	requestPool.Put(req)
 }
 
@@ -192,21 +190,4 @@ func (req *request) endSpan() {
 		end.ErrorType = problemOf(req.outcome.err).Code
 	}
 	req.span.End(end)
-}
-
-// withDeadlineOf returns a context that reports the deadline of another one, but does not end with it.
-func withDeadlineOf(ctx, other context.Context) context.Context { return otherDeadline{ctx, other} }
-
-type otherDeadline struct {
-	context.Context
-	other context.Context
-}
-
-// Deadline implements [context.Context].
-func (c otherDeadline) Deadline() (time.Time, bool) {
-	own, hasOwn := c.Context.Deadline()
-	if other, hasOther := c.other.Deadline(); hasOther && (!hasOwn || other.Before(own)) {
-		return other, true
-	}
-	return own, hasOwn
 }

@@ -10,11 +10,12 @@ import (
 	"sync"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/node/limits"
+
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
-	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/openapi"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
@@ -30,18 +31,15 @@ import (
 type Snapshot struct {
 	Config *config.Config
 	Routes []*Route
-	Limits []*Limit            // every rate limit once
-	Plans  map[string][]*Limit // the limits that the plan of a user selects; they hold for all routes together
+	Limits *limits.Set
 
 	MaxBodyBytes int                // the size of the largest body over HTTP/1.1 that a route accepts
 	Proxies      *clientip.Resolver // finds clients behind trusted proxies
 
-	hasCache    bool // at least one route has a cache
-	router      *router.Router
-	lenient     *router.LenientRouter
-	verifier    *auth.Verifier
-	limitClaims []string // claims that rate limits use as keys, and the one that selects a plan
-	planClaim   int      // index of that one
+	hasCache bool // at least one route has a cache
+	router   *router.Router
+	lenient  *router.LenientRouter
+	verifier *auth.Verifier
 
 	identityHeaders []string // the gateway sets these, so clients may not
 
@@ -53,10 +51,7 @@ type Snapshot struct {
 type Route struct {
 	Label   string
 	Metrics *telemetry.Route
-	Limits  []*Limit // the global limit first, if there is one
-
-	limitsOfGuesses           []*Limit // those that are charged before the authentication, see [request.reserveGuess]
-	limitsBefore, limitsAfter []*Limit // all, before and after the middleware
+	Limits  *limits.Route
 
 	path            string            // the pattern
 	headers         map[string]string // of a variant: the requests that use it instead of its base
@@ -64,9 +59,7 @@ type Route struct {
 	access          accessRules
 	config          *config.Route
 	key             string // in the configuration, such as routes[2]
-	errFailedAuth   error
 	errBodyTooLarge error
-	failedAuthLimit *limiter.Limit
 	upstream        *proxy.Upstream // nil: the gateway responds itself
 	respond         *config.Respond
 	body            bodyRules
@@ -102,21 +95,24 @@ func (p *Pipeline) Compile(cfg *config.Config) (*Snapshot, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &Snapshot{Config: cfg, router: routes, lenient: router.NewLenient(cfg.Matches()), Proxies: addresses, cors: newCORS(cfg.CORS), limitClaims: cfg.LimitClaims()}
+	s := &Snapshot{Config: cfg, router: routes, lenient: router.NewLenient(cfg.Matches()), Proxies: addresses, cors: newCORS(cfg.CORS)}
 	s.identityHeaders = cfg.IdentityHeaders()
+	ids := make([]string, len(cfg.Routes))
+	for i := range ids {
+		ids[i] = routeID(&cfg.Routes[i])
+	}
+	var routeLimits []*limits.Route
+	s.Limits, routeLimits = limits.Compile(cfg, ids, addresses)
 	access, err := p.compileAccess(s)
 	if err != nil {
 		return nil, err
 	}
-	limits := newLimitCompiler(s)
-	for i := range cfg.Routes {
-		id := routeID(&cfg.Routes[i])
+	for i, id := range ids {
 		route, err := p.compileRoute(s, &cfg.Routes[i], id, fmt.Sprintf("routes[%d]", i))
 		if err != nil {
 			return nil, err
 		}
-		route.access = access[i]
-		limits.compile(route, &cfg.Routes[i], id)
+		route.access, route.Limits = access[i], routeLimits[i]
 		s.Routes = append(s.Routes, route)
 		s.MaxBodyBytes = max(s.MaxBodyBytes, route.maxBodySize(grpc.WebText))
 		s.hasCache = s.hasCache || route.cache != nil
@@ -127,8 +123,6 @@ func (p *Pipeline) Compile(cfg *config.Config) (*Snapshot, error) {
 			base.variants = append(base.variants, route)
 		}
 	}
-	s.Plans, s.planClaim = limits.compilePlans(cfg.Plans), slices.Index(s.limitClaims, config.PlanClaim)
-	s.Limits = limits.all
 	s.openapi = sync.OnceValues(func() ([]byte, error) { return openapi.Document(cfg, p.options.Version) })
 	return s, nil
 }
@@ -146,8 +140,8 @@ func (p *Pipeline) compileRoute(s *Snapshot, c *config.Route, id, key string) (*
 	}
 	if c.Respond == nil {
 		r.upstream = p.options.Backends.Upstream(c.UpstreamConfig)
-	} else if c.Respond.RateLimitService && r.body.maxBytes > maxEnvoyRequest {
-		r.body.maxBytes = maxEnvoyRequest
+	} else if c.Respond.RateLimitService && r.body.maxBytes > limits.MaxEnvoyRequest {
+		r.body.maxBytes = limits.MaxEnvoyRequest
 		r.errBodyTooLarge = problem.BodyTooLarge.Because("%s.respond.rate_limit_service accepts %d bytes", key, r.body.maxBytes)
 	}
 	if c.Rewrite != "" {
@@ -241,18 +235,6 @@ func (r *Route) upstreamPath(path string) string {
 		return path
 	}
 	return r.rewrite.Apply(path)
-}
-
-// limitIDs lists the limits whose state must be kept.
-func (s *Snapshot) limitIDs() map[string]bool {
-	ids := map[string]bool{failedAuthID: true}
-	for _, l := range s.Limits {
-		ids[l.ID], ids[l.byIP.ID], ids[l.FailuresID()], ids[l.byIP.FailuresID()] = true, true, true, true
-		if l.parallel != nil {
-			ids[l.parallel.ID] = true
-		}
-	}
-	return ids
 }
 
 func (s *Snapshot) labels() map[string]bool {

@@ -31,16 +31,6 @@ func TestCompilingGrowsLinearly(t *testing.T) {
 	}
 }
 
-// A route without a per-IP limit has one for failed authentications.
-func TestDefaultLimitOfFailedAuth(t *testing.T) {
-	t.Parallel()
-	p, _ := newTestPipeline(t, `routes: [{path: /x, upstream: "http://127.0.0.1:1"}]`)
-	limit := p.Snapshot().Routes[0].failedAuthLimit
-	if limit.Scope != "ip" || limit.Rate != failedAuthRPS || limit.Capacity != failedAuthRPS || limit.Period.Seconds() != 1 {
-		t.Errorf("the limit is %+v", limit)
-	}
-}
-
 // The limits of a route keep their state when other routes are added or removed.
 func TestRouteID(t *testing.T) {
 	t.Parallel()

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/limiter"
@@ -12,9 +11,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
-// waitInQueue waits until an admitted request can start. Meanwhile, the request does not count for max_in_flight of its route,
+// Wait implements [limits.Queue]. It waits until an admitted request can start. Meanwhile, the request does not count for max_in_flight of its route,
 // which protects the upstream.
-func (req *request) waitInQueue(waiter *limiter.Waiter, buckets []limiter.Bucket) error {
+func (req *request) Wait(waiter *limiter.Waiter) error {
 	p, server := req.pipeline, &req.snapshot.Config.Server
 	if most := maxQueued(server); most == 0 || !p.inflight.queued.tryAcquire(most) {
 		waiter.Leave()
@@ -35,8 +34,7 @@ func (req *request) waitInQueue(waiter *limiter.Waiter, buckets []limiter.Bucket
 	req.extendTimeLimit(waited)
 	switch {
 	case errors.Is(err, limiter.ErrTooLong):
-		req.outcome.rateLimit.Allowed, req.outcome.rateLimit.RetryAfter = false, time.Second // nobody knows when others end
-		return req.refuseByLimit(&buckets[slices.IndexFunc(buckets, queuesForPermit)])
+		return err
 	case errors.Is(err, limiter.ErrStops):
 		return problem.Overloaded.Because("the node stops while the request is queued; server.drain_timeout_ms is %d", server.DrainTimeoutMS)
 	case err != nil:

@@ -1,4 +1,4 @@
-package pipeline
+package limits
 
 import (
 	"strconv"
@@ -17,7 +17,8 @@ func TestRateLimitHeaders(t *testing.T) {
 	f := func(d limiter.Decision, quota, window, remaining, reset int64, retry string) {
 		t.Helper()
 		var h fasthttp.ResponseHeader
-		setRateLimitHeaders(&h, &d, []limiter.Reservation{{Limit: d.Limit, Remaining: d.Remaining, ResetAfter: d.ResetAfter}})
+		r := Reservations{Decision: d, list: []limiter.Reservation{{Limit: d.Limit, Remaining: d.Remaining, ResetAfter: d.ResetAfter}}}
+		r.SetHeaders(&h)
 		policy, state := parameters(t, h.Peek("RateLimit-Policy")), parameters(t, h.Peek("RateLimit"))
 		for _, p := range []struct {
 			from *httpsfv.Params

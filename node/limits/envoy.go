@@ -1,13 +1,16 @@
-package pipeline
+package limits
 
 import (
-	"cmp"
+	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"google.golang.org/protobuf/encoding/protowire"
+
+	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
@@ -20,8 +23,8 @@ const (
 	envoyOverLimit = 2
 )
 
-// maxEnvoyRequest is the size of the largest request in bytes, because it is read into memory. gRPC servers have the same default.
-const maxEnvoyRequest = 4 << 20
+// MaxEnvoyRequest is the size of the largest request in bytes, because it is read into memory. gRPC servers have the same default.
+const MaxEnvoyRequest = 4 << 20
 
 // maxDescriptors is how many descriptors a request may have, because each costs a call of Redis. Envoy Gateway sends at most 64.
 const maxDescriptors = 128
@@ -33,86 +36,64 @@ type envoyRequest struct {
 	hits        int
 }
 
-// respondToEnvoy checks the limits of the route for another proxy. The keys of a descriptor take the place of the headers that a limit
-// names in key_by. A limit with other keys does not apply.
-func (req *request) respondToEnvoy() error {
-	if req.grpc() != grpc.Native {
-		return fmt.Errorf("%w: not a call of gRPC", problem.BadRequest)
-	}
-	if err := req.prepareBody(); err != nil {
-		return err
-	}
-	asked, err := parseEnvoyRequest(req.ctx.Request.Body())
+// AnswerEnvoy checks the limits of the route for another proxy, and writes a RateLimitResponse. body is the gRPC message
+// with the RateLimitRequest. The entries of a descriptor take the place of the headers that a limit names in key_by; a
+// limit with other keys does not apply. Each descriptor is charged to all its limits or to none.
+//
+// rejected is the error of the last limit that has rejected a descriptor, for the access log.
+func (r *Reservations) AnswerEnvoy(ctx context.Context, body []byte, resp *fasthttp.Response) (rejected, err error) {
+	asked, err := parseEnvoyRequest(body)
 	if err != nil {
-		return fmt.Errorf("%w: %w", problem.BadRequest, err)
+		return nil, fmt.Errorf("%w: %w", problem.BadRequest, err)
 	}
-	overall, statuses := uint64(envoyOK), []byte(nil)
+	overall, statuses, earlier := uint64(envoyOK), []byte(nil), len(r.list)
 	for _, descriptor := range asked.descriptors {
-		if err := req.context.Err(); err != nil {
-			return err
+		if err := ctx.Err(); err != nil {
+			return rejected, err
 		}
 		descriptor["domain"] = asked.domain
+		r.Decision = limiter.Decision{}
 		code := uint64(envoyOK)
-		if !req.admits(descriptor, asked.hits) {
-			code, overall = envoyOverLimit, envoyOverLimit
+		if err := r.chargeNow(ctx, r.envoyBuckets(descriptor, asked.hits)); err != nil {
+			code, overall, rejected = envoyOverLimit, envoyOverLimit, err
 		}
-		statuses = grpc.AppendBytes(statuses, 2, req.envoyStatus(code))
+		r.list = r.list[:earlier] // the headers of the response must not list the limits of every descriptor
+		statuses = grpc.AppendBytes(statuses, 2, envoyStatus(code, &r.Decision))
 	}
-	req.respondWithMessage(append(grpc.AppendNumber(nil, 1, overall), statuses...))
-	return nil
+	message := append(grpc.AppendNumber(nil, 1, overall), statuses...)
+	resp.Header.SetContentType("application/grpc")
+	_ = resp.Header.SetTrailer("Grpc-Status") // an allowed name
+	resp.Header.Set("Grpc-Status", "0")
+	resp.SetBodyRaw(append(binary.BigEndian.AppendUint32([]byte{0}, uint32(len(message))), message...))
+	return rejected, nil
 }
 
-// admits charges all limits that apply to the descriptor, or none.
-func (req *request) admits(descriptor map[string]string, hits int) bool {
-	var buckets []limiter.Bucket
-	for _, l := range req.route.Limits {
-		if l.takeKeys(req, descriptor) {
-			bucket := l.bucket(req)
-			bucket.NoWait = true // Envoy does not wait long for the answer
-			bucket.Cost = min(bucket.Cost*hits, l.Capacity+1)
-			buckets = append(buckets, bucket)
+// envoyBuckets returns the buckets of the limits for whose keys the descriptor has entries.
+func (r *Reservations) envoyBuckets(descriptor map[string]string, hits int) (buckets []limiter.Bucket) {
+	for _, l := range r.route.All {
+		if len(l.keys) == 0 || slices.ContainsFunc(l.keys, func(k key) bool { return descriptor[k.name] == "" }) {
+			continue
 		}
-	}
-	req.outcome.rateLimit = limiter.Decision{}
-	earlier := len(req.reserved.list)
-	err := req.charge(buckets)
-	req.reserved.commitFrom(earlier)
-	req.reserved.list = req.reserved.list[:earlier]        // the response has a status for each descriptor, and there can be many
-	req.outcome.refusal = cmp.Or(err, req.outcome.refusal) // the log names the last limit that has rejected a descriptor
-	return err == nil
-}
-
-// takeKeys copies the keys of the limit from the descriptor to the headers. It returns false if one is missing, or if the limit has
-// no keys.
-func (l *Limit) takeKeys(req *request, descriptor map[string]string) bool {
-	for _, key := range l.keys {
-		value := descriptor[key.header]
-		if value == "" {
-			return false
+		for _, k := range l.keys {
+			r.caller.Header.Set(k.name, descriptor[k.name])
 		}
-		req.ctx.Request.Header.Set(key.header, value)
+		bucket := r.bucket(l)
+		bucket.NoWait = true // Envoy does not wait long for the answer
+		bucket.Cost = min(bucket.Cost*hits, l.Capacity+1)
+		buckets = append(buckets, bucket)
 	}
-	return len(l.keys) > 0
+	return buckets
 }
 
 // envoyStatus returns a DescriptorStatus: the code, the remaining tokens, and the time until there are more.
-func (req *request) envoyStatus(code uint64) []byte {
-	status, d := grpc.AppendNumber(nil, 1, code), &req.outcome.rateLimit
+func envoyStatus(code uint64, d *limiter.Decision) []byte {
+	status := grpc.AppendNumber(nil, 1, code)
 	if d.Limit == nil {
 		return status
 	}
 	wait := max(d.ResetAfter, d.RetryAfter)
 	duration := grpc.AppendNumber(grpc.AppendNumber(nil, 1, uint64(wait/time.Second)), 2, uint64(wait%time.Second))
 	return grpc.AppendBytes(grpc.AppendNumber(status, 3, uint64(max(d.Remaining, 0))), 4, duration)
-}
-
-// respondWithMessage sends one message of gRPC.
-func (req *request) respondWithMessage(message []byte) {
-	resp := req.response
-	resp.Header.SetContentType("application/grpc")
-	_ = resp.Header.SetTrailer("Grpc-Status") // an allowed name
-	resp.Header.Set("Grpc-Status", "0")
-	resp.SetBodyRaw(append(binary.BigEndian.AppendUint32([]byte{0}, uint32(len(message))), message...))
 }
 
 func parseEnvoyRequest(body []byte) (envoyRequest, error) {

@@ -1,0 +1,158 @@
+package limits
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"encoding/hex"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/auth/clientip"
+	"github.com/go-api-gateway-pro/gateway/internal/header"
+	"github.com/go-api-gateway-pro/gateway/limiter"
+	"github.com/go-api-gateway-pro/gateway/node/config"
+	"github.com/go-api-gateway-pro/gateway/node/problem"
+)
+
+// Limit is a limit of the configuration, and how a request finds its bucket.
+type Limit struct {
+	limiter.Limit
+
+	Config *config.RateLimit
+	// byIP counts the requests without the user, header or claim of the limit. It has an ID of its own, so that no user
+	// name can look like an address.
+	byIP     limiter.Limit
+	keys     []key
+	cost     int // in tokens
+	number   int // index of the claim that replaces the number of the limit; -1: none
+	except   clientip.Networks
+	failures []int          // the statuses that count; nil: the limit counts all requests
+	parallel *limiter.Limit // see [Limit.parallelLogins]; nil unless the limit is reserved before authentication
+
+	setting     string // where the limit is in the configuration, such as routes[2].rate_limit
+	errExceeded error  // built once, because clients cause it all the time
+}
+
+// key is one element of key_by.
+type key struct {
+	scope    string
+	name     string // of the header or claim
+	isSecret bool   // the header has credentials
+	claim    int    // index in the claims of a principal
+}
+
+// newLimit compiles a limit. owner is the ID of its route or plan. claims are those that a principal keeps.
+func newLimit(owner, setting string, c *config.RateLimit, claims []string) *Limit {
+	l := &Limit{Limit: c.Limit(owner), Config: c, cost: c.Tokens(), number: -1, failures: c.FailureCodes(), setting: setting}
+	if _, claim, found := strings.Cut(c.NumberFrom, ":"); found {
+		l.number = slices.Index(claims, claim)
+	}
+	l.except, _ = clientip.ParseNetworks("except", c.Except) // package config has checked it
+	l.byIP = l.Limit
+	l.byIP.ID = "ip:" + l.ID
+	for _, text := range c.KeyBy {
+		scope, name, _ := strings.Cut(text, ":")
+		l.keys = append(l.keys, key{scope: scope, name: name, isSecret: header.IsCredential(name), claim: slices.Index(claims, name)})
+	}
+	l.errExceeded = l.problem().Because("%s", l.describe())
+	return l
+}
+
+// ByIPID is the ID under which requests without the key of the limit are counted.
+func (l *Limit) ByIPID() string { return l.byIP.ID }
+
+func (l *Limit) problem() *problem.Problem {
+	switch l.Kind {
+	case limiter.Quota:
+		return problem.QuotaExceeded
+	case limiter.Concurrency:
+		return problem.ConcurrencyExceeded
+	}
+	return problem.RateLimited
+}
+
+func (l *Limit) describe() string { return l.setting + " is " + l.Config.Settings() }
+
+// isByAddress reports whether the limit counts all requests together, or by address only.
+func (l *Limit) isByAddress() bool {
+	return l.Scope == limiter.ScopeGlobal || !slices.ContainsFunc(l.keys, func(k key) bool { return k.scope != limiter.ScopeIP })
+}
+
+// needsUser reports whether the limit can only find its bucket after authentication.
+func (l *Limit) needsUser() bool {
+	return l.number >= 0 || slices.ContainsFunc(l.keys, func(k key) bool { return k.scope == limiter.ScopeUser || k.scope == limiter.ScopeClaim })
+}
+
+// withNumber returns the limit of one caller. Its burst has the same proportion to the rate as in the configuration.
+func (l *Limit) withNumber(n int) *limiter.Limit {
+	own := l.Limit
+	if own.Kind == limiter.TokenBucket {
+		own.Rate, own.Capacity = n, max(int(math.Round(float64(l.Capacity)*float64(n)/float64(l.Rate))), 1)
+	} else {
+		own.Capacity = n
+	}
+	return &own
+}
+
+// bucket returns the bucket of a limit that the request is charged to. The parts of its key are separated by commas.
+func (r *Reservations) bucket(l *Limit) limiter.Bucket {
+	bucket := limiter.Bucket{Limit: &l.Limit, Cost: l.cost}
+	if claim := r.caller.Principal.Claim(l.number); claim != "" { // an error of Atoi would cost an allocation
+		if number, err := strconv.Atoi(claim); err == nil {
+			if own := l.withNumber(number); own.Validate() == nil {
+				bucket.Limit, bucket.Cost = own, min(l.cost, own.Capacity)
+			}
+		}
+	}
+	if l.Scope == limiter.ScopeGlobal {
+		return bucket
+	}
+	for i := range l.keys {
+		part := r.keyValue(&l.keys[i])
+		if part == "" {
+			part, bucket.Limit = r.ipKey(), &l.byIP
+		}
+		if len(l.keys) > 1 && strings.ContainsAny(part, ",%") {
+			part = strings.NewReplacer(",", "%2C", "%", "%25").Replace(part)
+		}
+		if i > 0 {
+			part = bucket.Key + "," + part
+		}
+		bucket.Key = part
+	}
+	return bucket
+}
+
+// keyValue returns the caller's value for a key, or "" if it has none.
+func (r *Reservations) keyValue(k *key) string {
+	switch k.scope {
+	case limiter.ScopeIP:
+		return r.ipKey()
+	case limiter.ScopeUser:
+		return r.caller.Principal.User
+	case limiter.ScopeHeader:
+		return headerValue(r.caller.Header, k)
+	}
+	return r.caller.Principal.Claim(k.claim)
+}
+
+func headerValue(h *fasthttp.RequestHeader, k *key) string {
+	// The upstream gets only the line that counts. Otherwise, a client could be counted as one tenant and served as another.
+	if values := h.PeekAll(k.name); len(values) > 1 && !header.Same(k.name, fasthttp.HeaderCookie) {
+		first := bytes.Clone(values[0])
+		header.Del(h, k.name)
+		header.Add(h, []byte(k.name), first)
+	}
+	value := h.Peek(k.name)
+	if k.isSecret && len(value) > 0 { // keys appear on the admin port, in the audit log and in Redis
+		sum := sha256.Sum256(value)
+		return string(hex.AppendEncode(append(make([]byte, 0, 64), "hash:"...), sum[:16]))
+	}
+	return string(value)
+}
+
+func (r *Reservations) ipKey() string { return r.route.set.addresses.LimitKey(r.caller.IP) }

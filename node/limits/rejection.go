@@ -1,0 +1,70 @@
+package limits
+
+import (
+	"cmp"
+	"fmt"
+	"hash/maphash"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/go-api-gateway-pro/gateway/limiter"
+	"github.com/go-api-gateway-pro/gateway/node/problem"
+)
+
+// rejection is the bucket that has rejected a request. The zero value means that none has.
+type rejection struct {
+	name string // of the limit, as in the header RateLimit-Policy
+	key  string // can contain secrets
+	keys []key  // what the parts of key are
+}
+
+// reject notes the bucket for the access log, and returns the error of its limit.
+func (r *Reservations) reject(b limiter.Bucket) error {
+	owns := func(l *Limit) bool { return b.Limit.ID == l.ID || b.Limit == &l.byIP || b.Limit == l.parallel }
+	candidates := r.route.All
+	if !slices.ContainsFunc(candidates, owns) {
+		candidates = r.route.set.plan(r.caller.Principal)
+	}
+	i := slices.IndexFunc(candidates, owns)
+	if i < 0 {
+		return problem.RateLimited // the built-in limit, which [Reservations.ChargeFailedAuth] describes
+	}
+	l := candidates[i]
+	r.rejection = rejection{name: b.Limit.Name, key: b.Key, keys: l.keys}
+	switch {
+	case b.Limit == l.parallel:
+		return problem.ConcurrencyExceeded.Because("%d logins of the caller are in progress, because %s", l.parallel.Capacity, l.describe())
+	case r.Decision.Source == limiter.SourceClosed && l.OnRedisDown == limiter.DownClosed:
+		return l.problem().Because("Redis is unavailable, and %s.on_redis_down is closed", l.setting)
+	case b.Limit != &l.Limit && b.Limit != &l.byIP: // see [Limit.withNumber]
+		return fmt.Errorf("%w: the claim of the caller is %d", l.errExceeded, cmp.Or(b.Limit.Rate, b.Limit.Capacity))
+	}
+	return l.errExceeded
+}
+
+// rejectAddress notes for the access log that the address of the client has too many failed authentications.
+func (r *Reservations) rejectAddress() {
+	r.rejection = rejection{name: r.Decision.Limit.Name, key: r.ipKey()}
+	if r.Decision.Limit.ID == failedAuthID {
+		r.rejection.name = failedAuthID
+	}
+}
+
+// RejectedBy returns the name of the limit that has rejected the request and the key of the bucket, or "" twice.
+//
+// Header values in the key are replaced by fingerprints, because they can be API keys, cookies or passwords. Fingerprints
+// use a random seed, so that readers of the log cannot test passwords against them.
+func (r *Reservations) RejectedBy() (name, bucketKey string) {
+	keys := r.rejection.keys
+	if !slices.ContainsFunc(keys, func(k key) bool { return k.scope == limiter.ScopeHeader }) {
+		return r.rejection.name, r.rejection.key
+	}
+	parts, address := strings.SplitN(r.rejection.key, ",", len(keys)), r.ipKey()
+	for i, part := range parts {
+		if keys[i].scope == limiter.ScopeHeader && part != address { // the address replaces a missing header
+			parts[i] = "hidden:" + strconv.FormatUint(maphash.String(r.enforcer.seed, part)>>32, 16)
+		}
+	}
+	return r.rejection.name, strings.Join(parts, ",")
+}

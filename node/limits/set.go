@@ -1,0 +1,154 @@
+package limits
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/auth"
+	"github.com/go-api-gateway-pro/gateway/auth/clientip"
+	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/limiter"
+	"github.com/go-api-gateway-pro/gateway/node/config"
+	"github.com/go-api-gateway-pro/gateway/node/problem"
+)
+
+// Set has the compiled limits of one configuration. It does not change once the routes are added.
+type Set struct {
+	All    []*Limit            // every limit once
+	Plans  map[string][]*Limit // by the name of the plan; they hold for all routes together
+	Claims []string            // that a principal must keep: those in keys, and the one that selects a plan
+
+	global         *Limit          // nil: there is none
+	planClaim      int             // index in Claims
+	ids            map[string]bool // of All
+	addresses      *clientip.Resolver
+	hasRedis       bool
+	countsFailures bool // at least one limit does
+}
+
+// Route has the limits of one route.
+type Route struct {
+	All []*Limit // the global limit first, if there is one
+
+	set   *Set
+	label string
+	// Each limit is in one of these lists, by the method of [Reservations] that can check it first.
+	login, byAddress, rest []*Limit
+	failedAuth             *limiter.Limit // counts the failed authentications of an address
+	errFailedAuth          error
+}
+
+// Compile compiles the limits of the routes and plans. routeIDs has an ID for each route, under which its buckets outlive
+// a reload. The result has the routes in the same order.
+func Compile(cfg *config.Config, routeIDs []string, addresses *clientip.Resolver) (*Set, []*Route) {
+	s := &Set{Claims: cfg.LimitClaims(), ids: map[string]bool{}, addresses: addresses, hasRedis: len(cfg.Redis.Addrs) > 0}
+	s.planClaim = slices.Index(s.Claims, config.PlanClaim)
+	if cfg.GlobalRateLimit != nil {
+		s.global = newLimit("global", "global_rate_limit", cfg.GlobalRateLimit, nil)
+	}
+	routes := make([]*Route, len(cfg.Routes))
+	for i := range routes {
+		routes[i] = s.compileRoute(&cfg.Routes[i], routeIDs[i], fmt.Sprintf("routes[%d].rate_limit", i))
+	}
+	s.compilePlans(cfg.Plans)
+	return s, routes
+}
+
+func (s *Set) compileRoute(c *config.Route, id, setting string) *Route {
+	r := &Route{
+		set: s, label: c.Label(), errFailedAuth: errFailedAuth,
+		failedAuth: &limiter.Limit{
+			ID: failedAuthID, Name: limiter.ScopeIP, Scope: limiter.ScopeIP, Rate: failedAuthRPS, Capacity: failedAuthRPS, Period: time.Second,
+		},
+	}
+	if s.global != nil {
+		r.All = append(r.All, s.global)
+	}
+	for i := range c.RateLimits {
+		l := newLimit(id, check.Element(setting, i, len(c.RateLimits)), &c.RateLimits[i], s.Claims)
+		r.All = append(r.All, l)
+		if l.Scope == limiter.ScopeIP && len(l.keys) == 1 && l.Kind == limiter.TokenBucket && l.CostFrom == "" && !l.Shadow {
+			r.failedAuth, r.errFailedAuth = &l.Limit, problem.RateLimited.Because("too many failed logins; %s", l.describe())
+		}
+	}
+	isForEnvoy := c.Respond != nil && c.Respond.RateLimitService
+	for _, l := range r.All {
+		s.add(l)
+		// Queued concurrency limits come late, so that requests which a middleware rejects never occupy the queue.
+		hasPermitQueue := l.Kind == limiter.Concurrency && l.Wait > 0
+		switch {
+		case l.failures != nil && !l.needsUser():
+			l.parallel = l.parallelLogins()
+			r.login = append(r.login, l)
+		case l.isByAddress() && !hasPermitQueue && !isForEnvoy:
+			r.byAddress = append(r.byAddress, l)
+		default:
+			r.rest = append(r.rest, l)
+		}
+	}
+	return r
+}
+
+// compilePlans compiles the limits of all plans. Quotas and concurrency of a user, or of a claim such as a team, are counted
+// once for all plans, so that what is used stays used after an upgrade.
+func (s *Set) compilePlans(plans map[string]config.RateLimits) {
+	s.Plans = map[string][]*Limit{}
+	for _, name := range slices.Sorted(maps.Keys(plans)) {
+		s.Plans[name] = []*Limit{}
+		for i := range plans[name] {
+			c, owner := &plans[name][i], "plan"
+			if scope := c.KeyBy.Scope(); c.Quota == 0 && c.Concurrency == 0 || scope != limiter.ScopeUser && scope != limiter.ScopeClaim {
+				owner += ":" + name
+			}
+			l := newLimit(owner, check.Element("plans."+name, i, len(plans[name])), c, s.Claims)
+			s.Plans[name] = append(s.Plans[name], l)
+			s.add(l)
+		}
+	}
+}
+
+func (s *Set) add(l *Limit) {
+	s.countsFailures = s.countsFailures || l.failures != nil
+	if !s.ids[l.ID] {
+		s.ids[l.ID] = true
+		s.All = append(s.All, l)
+	}
+}
+
+// plan returns the limits of the user's plan. Requests without a user have none.
+func (s *Set) plan(user *auth.Principal) []*Limit {
+	if len(s.Plans) == 0 || user.User == "" {
+		return nil
+	}
+	if limits, known := s.Plans[user.Claim(s.planClaim)]; known {
+		return limits
+	}
+	return s.Plans[config.DefaultPlan]
+}
+
+// Find returns the limit with this name or ID, or nil.
+func (s *Set) Find(name string) *limiter.Limit {
+	for _, l := range s.All {
+		switch name {
+		case l.Config.Name, l.ID:
+			return &l.Limit
+		case l.byIP.ID:
+			return &l.byIP
+		}
+	}
+	return nil
+}
+
+// IDs returns the IDs of the limits whose buckets the limiter must keep.
+func (s *Set) IDs() map[string]bool {
+	ids := map[string]bool{failedAuthID: true}
+	for _, l := range s.All {
+		ids[l.ID], ids[l.byIP.ID], ids[l.FailuresID()], ids[l.byIP.FailuresID()] = true, true, true, true
+		if l.parallel != nil {
+			ids[l.parallel.ID] = true
+		}
+	}
+	return ids
+}

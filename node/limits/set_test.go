@@ -1,0 +1,17 @@
+package limits
+
+import (
+	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/node/config"
+)
+
+// A route without a per-IP limit has one for failed authentications.
+func TestDefaultLimitOfFailedAuth(t *testing.T) {
+	t.Parallel()
+	_, routes := Compile(&config.Config{Routes: []config.Route{{Path: "/x"}}}, []string{"/x"}, nil)
+	limit := routes[0].failedAuth
+	if limit.Scope != "ip" || limit.Rate != failedAuthRPS || limit.Capacity != failedAuthRPS || limit.Period.Seconds() != 1 {
+		t.Errorf("the limit is %+v", limit)
+	}
+}
