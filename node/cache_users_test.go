@@ -7,15 +7,16 @@ import (
 	"testing"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/node/middleware"
+
 	"github.com/gofiber/fiber/v3"
 
-	"github.com/go-api-gateway-pro/gateway/node/pipeline"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
 // startWithFunctions starts a node whose upstream responds with the request headers that the query lists as echo. The other parameters of the
 // query are its response headers.
-func startWithFunctions(t *testing.T, sections string, functions pipeline.Middleware) *harness.Node {
+func startWithFunctions(t *testing.T, sections string, functions middleware.Handlers) *harness.Node {
 	t.Helper()
 	upstream := harness.StartUpstream(t)
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
@@ -116,7 +117,7 @@ jwt: {secret: "`+harness.Secret+`", cookie: token, forward_token: false}
 routes:
   - {path: "/pass", upstream: "${UPSTREAM}", auth_optional: true, cache: {}, middleware: [pass]}
   - {path: "/read", upstream: "${UPSTREAM}", auth_optional: true, cache: {}, middleware: [read]}
-`, pipeline.Middleware{
+`, middleware.Handlers{
 		"pass": func(c fiber.Ctx) error { return c.Next() },
 		"read": func(c fiber.Ctx) error { _ = c.Cookies("session"); return c.Next() },
 	})
@@ -138,7 +139,7 @@ func TestCacheKeyHasChangesOfMiddleware(t *testing.T) {
 routes:
   - {path: "/listed", upstream: "${UPSTREAM}", cache: {vary: [X-Shop]}, middleware: [shop]}
   - {path: "/*", upstream: "${UPSTREAM}", cache: {}, middleware: [shop]}
-`, pipeline.Middleware{"shop": func(c fiber.Ctx) error {
+`, middleware.Handlers{"shop": func(c fiber.Ctx) error {
 		c.Request().Header.Set("X-Shop", "shop of "+c.Get("X-Name"))
 		return c.Next()
 	}})
@@ -161,12 +162,12 @@ routes:
 func TestCacheWithUsersOfMiddleware(t *testing.T) {
 	t.Parallel()
 	n := startWithFunctions(t, `routes: [{path: "/*", upstream: "${UPSTREAM}", cache: {}, middleware: [login]}]`,
-		pipeline.Middleware{"login": func(c fiber.Ctx) error {
+		middleware.Handlers{"login": func(c fiber.Ctx) error {
 			name := strings.Clone(c.Get("X-Name"))
 			if name == "" {
 				return c.Next()
 			}
-			pipeline.SetUser(c, name, nil)
+			middleware.SetUser(c, name, nil)
 			c.Set("X-Before", name)
 			defer c.Set("X-After", name)
 			return c.Next()

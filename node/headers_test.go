@@ -6,10 +6,11 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/go-api-gateway-pro/gateway/node/middleware"
+
 	"github.com/gofiber/fiber/v3"
 
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
-	"github.com/go-api-gateway-pro/gateway/node/pipeline"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
@@ -150,7 +151,7 @@ routes:
   - {path: /remove, upstream: "${UPSTREAM}", request_headers: {remove: [Origin]}}
   - {path: /set, upstream: "${UPSTREAM}", request_headers: {set: {Origin: "http://internal"}}}
   - {path: /middleware, upstream: "${UPSTREAM}", middleware: [remove]}
-`, pipeline.Middleware{"remove": func(c fiber.Ctx) error {
+`, middleware.Handlers{"remove": func(c fiber.Ctx) error {
 		c.Request().Header.Del("Origin")
 		return c.Next()
 	}})

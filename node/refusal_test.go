@@ -9,11 +9,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/node/middleware"
+
 	"github.com/gofiber/fiber/v3"
 
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node"
-	"github.com/go-api-gateway-pro/gateway/node/pipeline"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
@@ -340,7 +341,7 @@ func (c refusalCase) run(t *testing.T) {
 	upstream, now := harness.StartUpstream(t), time.Now()
 	text := configFile(c.sections+"\nroutes: [{path: '/*', methods: [GET], respond: {body: other}}, {path: /x, "+c.route+"}]", c.server)
 	text = strings.NewReplacer("${UPSTREAM}", upstream.URL, "${HTTP2_UPSTREAM}", "h2c://"+upstream.Addr).Replace(text)
-	options := node.Options{Lookup: func(string) (string, bool) { return "", false }, Middleware: pipeline.Middleware{
+	options := node.Options{Lookup: func(string) (string, bool) { return "", false }, Middleware: middleware.Handlers{
 		"reads": func(c fiber.Ctx) error { return c.Send(c.Body()) },
 		"hangs": func(c fiber.Ctx) error {
 			<-c.Context().Done()

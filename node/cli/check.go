@@ -14,14 +14,15 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/go-api-gateway-pro/gateway/node/middleware"
+
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
 	"github.com/go-api-gateway-pro/gateway/internal/term"
 	"github.com/go-api-gateway-pro/gateway/node/config"
-	"github.com/go-api-gateway-pro/gateway/node/pipeline"
 )
 
 // checkFile checks a configuration file as a starting node does. The error joins every problem found.
-func checkFile(w io.Writer, path string, known pipeline.Middleware) error {
+func checkFile(w io.Writer, path string, known middleware.Handlers) error {
 	cfg, err := config.Load(path, nil)
 	if err == nil {
 		err = cfg.CheckMiddleware(known.Names())

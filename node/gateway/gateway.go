@@ -7,10 +7,11 @@ import (
 	"runtime/debug"
 	"strings"
 
+	"github.com/go-api-gateway-pro/gateway/node/middleware"
+
 	"github.com/gofiber/fiber/v3"
 
 	"github.com/go-api-gateway-pro/gateway/node/cli"
-	"github.com/go-api-gateway-pro/gateway/node/pipeline"
 )
 
 const module = "github.com/go-api-gateway-pro/gateway"
@@ -21,7 +22,7 @@ var version, commit string
 // Middleware has handlers by their names. A route names those that it needs, in the order in which they run:
 //
 //	middleware: [tenant]
-type Middleware = pipeline.Middleware
+type Middleware = middleware.Handlers
 
 // Main is the whole program: it has all flags and commands of the gateway, and does not return.
 func Main(m Middleware) {
@@ -46,8 +47,8 @@ func versionOf(program *debug.BuildInfo, ok bool) string {
 }
 
 // User returns the name of the verified user who sends the request, or "".
-func User(c fiber.Ctx) string { return pipeline.User(c) }
+func User(c fiber.Ctx) string { return middleware.User(c) }
 
 // SetUser names the user who sends the request, for example after a check of a signature. Rate limits, plans and the headers for the
 // upstream use the name and the claims like those of a token. claims can be nil.
-func SetUser(c fiber.Ctx, name string, claims map[string]string) { pipeline.SetUser(c, name, claims) }
+func SetUser(c fiber.Ctx, name string, claims map[string]string) { middleware.SetUser(c, name, claims) }

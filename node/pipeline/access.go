@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/go-api-gateway-pro/gateway/node/middleware"
+
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
 	"github.com/go-api-gateway-pro/gateway/node/config"
@@ -21,7 +23,7 @@ type accessRules struct {
 	auth        auth.Policy
 	authService *forwardauth.Service // nil: none
 	addresses   *addressRules        // nil: all clients
-	middleware  *middlewareChain     // nil: none
+	middleware  *middleware.Chain    // nil: none
 }
 
 // addressRules decide which client addresses may use a route.
@@ -149,4 +151,24 @@ func abbreviate(list []string) string {
 		text += fmt.Sprintf(" and %d more", len(list)-shown)
 	}
 	return text
+}
+
+// compileMiddleware compiles the middleware of each route. Routes with equal lists share it.
+func (p *Pipeline) compileMiddleware(cfg *config.Config, access []accessRules) error {
+	if err := cfg.CheckMiddleware(p.options.Middleware.Names()); err != nil {
+		return err
+	}
+	known := map[string]*middleware.Chain{}
+	for i := range access {
+		names := cfg.Routes[i].Middleware
+		if len(names) == 0 {
+			continue
+		}
+		key := strings.Join(names, "\n")
+		if known[key] == nil {
+			known[key] = p.middleware.Chain(names)
+		}
+		access[i].middleware = known[key]
+	}
+	return nil
 }

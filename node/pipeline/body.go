@@ -49,9 +49,10 @@ func (req *request) isBodyUnread() bool {
 
 // prepareBody reads small bodies completely, so that the request can be retried. Larger ones are streamed.
 func (req *request) prepareBody() error {
-	if req.middleware != nil || req.body.source != nil {
-		return nil // it has happened before
+	if req.body.isPrepared {
+		return nil
 	}
+	req.body.isPrepared = true
 	r := &req.ctx.Request
 	if httpserver.IsBodyWithheld(r) {
 		return req.route.errBodyTooLarge // for the configuration that was in use when the request arrived
@@ -69,7 +70,7 @@ func (req *request) prepareBody() error {
 	}
 	body := &req.body
 	*body = requestBody{
-		source: r.BodyStream(), header: &r.Header, conn: req.conn, route: req.route, server: &req.snapshot.Config.Server,
+		isPrepared: true, source: r.BodyStream(), header: &r.Header, conn: req.conn, route: req.route, server: &req.snapshot.Config.Server,
 		size: size, maxBytes: int64(req.route.maxBodySize(format)), messages: messages, buffered: body.buffered[:0],
 		idleTimeout: time.Duration(req.snapshot.Config.Server.ReadTimeoutMS) * time.Millisecond,
 	}
@@ -95,6 +96,8 @@ func (req *request) prepareBody() error {
 
 // requestBody is a streamed request body. It bounds the size, and the time that the client may take.
 type requestBody struct {
+	isPrepared bool // see [request.prepareBody]; the other fields are only set if the body is a stream
+
 	source io.Reader
 	header *fasthttp.RequestHeader
 	conn   *httpserver.Conn
@@ -114,6 +117,7 @@ type requestBody struct {
 	buffered  []byte // the beginning, which was read before the request was forwarded
 	reserved  int    // bytes of memory for it
 	bufferPos int
+	isShared  bool // a middleware may keep buffered, so the next request must not reuse it
 	stopped   atomic.Bool
 }
 
@@ -142,8 +146,8 @@ func (b *requestBody) readAhead(limit int, reserve func(bytes int) error) (compl
 
 const noMemory = "the bodies that middleware reads need too much memory; server.max_buffered_bytes is %d, and one client can use a quarter of it"
 
-// reserveMemory takes bytes from server.max_buffered_bytes until the request ends.
-func (req *request) reserveMemory(bytes int) error {
+// ReserveMemory takes bytes from server.max_buffered_bytes until the request ends.
+func (req *request) ReserveMemory(bytes int) error {
 	if req.pipeline.bodyMemory.Acquire(req.limitAddr, bytes) != nil {
 		return problem.Overloaded.Because(noMemory, req.snapshot.Config.Server.MaxBufferedBytes)
 	}

@@ -5,7 +5,8 @@ import (
 	"errors"
 	"strings"
 
-	"github.com/gofiber/fiber/v3"
+	"github.com/go-api-gateway-pro/gateway/node/middleware"
+
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
@@ -24,8 +25,8 @@ func problemOf(err error) *problem.Problem {
 	if p, ok := errors.AsType[*problem.Problem](err); ok {
 		return p
 	}
-	if rejected, ok := errors.AsType[*middlewareError](err); ok {
-		return rejected.problem()
+	if rejected, ok := errors.AsType[*middleware.Error](err); ok {
+		return rejected.Problem()
 	}
 	if _, ok := errors.AsType[*router.MethodError](err); ok {
 		return problem.MethodNotAllowed
@@ -65,9 +66,6 @@ func (req *request) respondWithError(err error) {
 	resp.Reset()
 	resp.SetStatusCode(p.Status)
 	resp.Header.Set("Cache-Control", "no-store")
-	if req.middleware != nil {
-		defer req.middleware.setErrorHeaders(&resp.Header)
-	}
 	if req.grpc() != "" {
 		req.grpc().SetError(&req.ctx.Response.Header, p.Status, p.Title)
 		return
@@ -107,37 +105,6 @@ func allowedMethods(err error) string {
 	return "GET, HEAD"
 }
 
-// middlewareError is an error that a middleware has returned. Clients see the message of a [*fiber.Error], and nothing of others.
-type middlewareError struct {
-	name string
-	err  error
-}
-
-func (e *middlewareError) Error() string { return "middleware " + e.name + ": " + e.err.Error() }
-
-func (e *middlewareError) problem() *problem.Problem {
-	if own, ok := errors.AsType[*fiber.Error](e.err); ok && own.Code >= 400 && own.Code <= 599 {
-		return &problem.Problem{Status: own.Code, Code: "rejected", Title: own.Message}
-	}
-	return problem.Internal
-}
-
-// gatewayError lets middleware see the status of an error of the gateway: it is also a [*fiber.Error].
-type gatewayError struct{ error }
-
-// Unwrap returns the error of the gateway.
-func (e *gatewayError) Unwrap() error { return e.error }
-
-// As implements the interface of [errors.As].
-func (e *gatewayError) As(target any) bool {
-	if to, ok := target.(**fiber.Error); ok {
-		p := problemOf(e.error)
-		*to = fiber.NewError(p.Status, p.Title)
-		return true
-	}
-	return false
-}
-
 // explainReadError adds the setting to an error of package httpserver, which does not know the configuration.
 func explainReadError(err error, c *config.Server) error {
 	switch {
@@ -153,7 +120,7 @@ func explainReadError(err error, c *config.Server) error {
 
 // errorForLimits returns the error of the request for a [limits.Result].
 func (req *request) errorForLimits() error {
-	if _, isOfMiddleware := errors.AsType[*middlewareError](req.outcome.err); isOfMiddleware {
+	if _, isOfMiddleware := errors.AsType[*middleware.Error](req.outcome.err); isOfMiddleware {
 		return limits.ErrMiddleware
 	}
 	return req.outcome.err

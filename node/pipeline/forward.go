@@ -19,9 +19,7 @@ func (req *request) forward() (err error) {
 	if req.acceptsInterim() {
 		exchange.Interim = req
 	}
-	if req.middleware != nil {
-		exchange.Deadline = req.middleware.timeLimit.deadline
-	}
+	exchange.Deadline = req.deadline
 	if req.limits.HasCost() {
 		exchange.OnBody = req.limits.MeterBody
 	}

@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/node/middleware"
+
 	"github.com/gofiber/fiber/v3"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/rs/zerolog"
@@ -44,7 +46,7 @@ func newTestPipelineAt(tb testing.TB, text string, now func() time.Time) (*Pipel
 	p := New(Options{
 		Now: now, Log: log, AccessLog: telemetry.NewAccessLog(logs, cfg.Log), Requests: telemetry.NewRequests(registry), Tracing: tracing,
 		Limiter: limits, Backends: backends, Keys: jwtKeys, Registry: registry,
-		Middleware: Middleware{"tenant": func(c fiber.Ctx) error { return c.Next() }},
+		Middleware: middleware.Handlers{"tenant": func(c fiber.Ctx) error { return c.Next() }},
 	}, cfg)
 	snapshot, err := p.Compile(cfg)
 	if err != nil {

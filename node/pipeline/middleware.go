@@ -1,146 +1,25 @@
 package pipeline
 
 import (
-	"bufio"
-	"errors"
-	"maps"
-	"slices"
-	"strings"
-	"time"
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"math"
 
+	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 	"github.com/go-api-gateway-pro/gateway/node/limits"
-
-	"github.com/gofiber/fiber/v3"
-	"github.com/valyala/fasthttp"
-
-	"github.com/go-api-gateway-pro/gateway/node/config"
+	"github.com/go-api-gateway-pro/gateway/node/middleware"
+	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
-// Middleware has the handlers that people have compiled into their gateway, by the names that routes use.
-type Middleware map[string]fiber.Handler
-
-// Names returns the names in the order of the alphabet, without those of nil.
-func (m Middleware) Names() []string {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(m)), func(name string) bool { return m[name] == nil })
-}
-
-// middlewareChain runs the middleware of a route, one after the other.
-type middlewareChain struct{ handler fasthttp.RequestHandler }
-
-// middlewareMethods are those of HTTP, WebDAV and CalDAV. Fiber rejects others.
-const middlewareMethods = "GET HEAD POST PUT PATCH DELETE OPTIONS TRACE CONNECT QUERY COPY MOVE LOCK UNLOCK MKCOL PROPFIND PROPPATCH " +
-	"SEARCH REPORT MKCALENDAR ACL BIND UNBIND REBIND LINK UNLINK ORDERPATCH VERSION-CONTROL CHECKIN CHECKOUT UNCHECKOUT MERGE PURGE"
-
-// compileMiddleware compiles the middleware of each route. Routes with equal lists share it.
-func (p *Pipeline) compileMiddleware(cfg *config.Config, access []accessRules) error {
-	if err := cfg.CheckMiddleware(p.options.Middleware.Names()); err != nil {
-		return err
-	}
-	known := map[string]*middlewareChain{}
-	for i := range access {
-		names := cfg.Routes[i].Middleware
-		if len(names) == 0 {
-			continue
-		}
-		key := strings.Join(names, "\n")
-		if known[key] == nil {
-			known[key] = p.newMiddlewareChain(names)
-		}
-		access[i].middleware = known[key]
-	}
-	return nil
-}
-
-func (p *Pipeline) newMiddlewareChain(names []string) *middlewareChain {
-	newCtx := func(app *fiber.App) fiber.CustomCtx { return &middlewareCtx{DefaultCtx: fiber.NewDefaultCtx(app)} }
-	app := fiber.NewWithCustomCtx(newCtx, fiber.Config{
-		CaseSensitive: true, StrictRouting: true, RequestMethods: strings.Fields(middlewareMethods),
-		ErrorHandler: func(c fiber.Ctx, err error) error {
-			callOf(c).err = err
-			return nil
-		},
-	})
-	app.Use(func(c fiber.Ctx) error {
-		c.SetContext(callOf(c).req.context)
-		return c.Next()
-	})
-	for _, name := range names {
-		app.Use(p.measure(name, p.options.Middleware[name]))
-	}
-	next := func(c fiber.Ctx) error { return callOf(c).next(c.Context()) }
-	app.Use(next, next) // the second one returns an error, to a middleware that calls c.Next twice
-	return &middlewareChain{handler: app.Handler()}
-}
-
-// middlewareCtx is Fiber's context with a recover for the one goroutine that it starts. The methods that return a context must return this
-// one, as in c.Status(200).SendStreamWriter(f).
-type middlewareCtx struct{ *fiber.DefaultCtx }
-
-// Status implements [fiber.Ctx].
-func (c *middlewareCtx) Status(status int) fiber.Ctx {
-	c.DefaultCtx.Status(status)
-	return c
-}
-
-// Type implements [fiber.Ctx].
-func (c *middlewareCtx) Type(extension string, charset ...string) fiber.Ctx {
-	c.DefaultCtx.Type(extension, charset...)
-	return c
-}
-
-// Res implements [fiber.Ctx].
-func (c *middlewareCtx) Res() fiber.Res { return middlewareRes{c.DefaultCtx.Res(), c} }
-
-// middlewareRes leads the same methods back to the context.
-type middlewareRes struct {
-	fiber.Res
-	ctx *middlewareCtx
-}
-
-// Status implements [fiber.Res].
-func (r middlewareRes) Status(status int) fiber.Ctx { return r.ctx.Status(status) }
-
-// Type implements [fiber.Res].
-func (r middlewareRes) Type(ext string, charset ...string) fiber.Ctx {
-	return r.ctx.Type(ext, charset...)
-}
-
-// SendStreamWriter implements [fiber.Res].
-func (r middlewareRes) SendStreamWriter(f func(*bufio.Writer)) error {
-	return r.ctx.SendStreamWriter(f)
-}
-
-// SendStreamWriter implements [fiber.Ctx]. After a panic, the client sees an incomplete body.
-func (c *middlewareCtx) SendStreamWriter(write func(*bufio.Writer)) error {
-	call := callOf(c)
-	return c.DefaultCtx.SendStreamWriter(func(w *bufio.Writer) {
-		call.hasWriterPanicked.Store(call.catchPanic(func() error { write(w); return nil }) != nil)
-	})
-}
-
-// measure adds the metrics and the span of a middleware, and finds out which one has ended a request.
-func (p *Pipeline) measure(name string, handler fiber.Handler) fiber.Handler {
-	duration := p.middlewareDuration.WithLabelValues(name)
-	return func(c fiber.Ctx) error {
-		call, start := callOf(c), p.options.Now()
-		err := handler(c)
-		end := p.options.Now()
-		inner := call.inner.Swap(int64(end.Sub(start)))
-		duration.Observe((end.Sub(start) - time.Duration(inner)).Seconds())
-		call.span.Step("middleware "+name, start, end, "")
-		if last := call.failure.Load(); err != nil && (last == nil || !errors.Is(err, last.err)) {
-			call.failure.Store(&middlewareError{name: name, err: err})
-		}
-		return err
-	}
-}
-
-// runMiddleware runs the middleware of the route. The last one continues with [request.limitAndForward].
+// runMiddleware runs the middleware of the route. The last one continues with [request.Next].
 //
-// Global limits and those by address come first, so that no client can make the node read and check bodies without a limit. The other
-// limits can depend on the user that a middleware names.
-func (req *request) runMiddleware() error {
-	if err := req.limits.CheckLockout(limits.External, func() bool { return req.principal.User != "" }); err != nil {
+// Global limits and limits by address come first, so that no client can make the node read and check bodies without a
+// limit. The other limits can depend on the user that a middleware names.
+func (req *request) runMiddleware() (err error) {
+	isLoggedIn := func() bool { return req.principal.User != "" }
+	if err := req.limits.CheckLockout(limits.External, isLoggedIn); err != nil {
 		return err
 	}
 	if err := req.limits.ReserveByAddress(req.context); err != nil {
@@ -149,38 +28,68 @@ func (req *request) runMiddleware() error {
 	if err := req.prepareBody(); err != nil {
 		return err
 	}
-	call := newMiddlewareCall(req)
-	req.middleware = call
-	err := call.catchPanic(func() error { req.route.access.middleware.handler(call.ctx); return nil })
-	call.end()
-	if err == nil {
-		err = call.respond()
+	req.middleware, err = req.route.access.middleware.Run(middleware.Request{
+		Request: req.Request, HTTP: req.ctx, Context: req.context, Cancel: req.cancel, Timeout: req.route.timeout,
+		ID: req.id, Span: req.span, Principal: req.principal, IdentityHeaders: req.snapshot.identityHeaders,
+		HasCache: req.route.cache != nil, Gateway: req,
+	})
+	req.exchange.Response = &req.ctx.Response // gets the trailers of a streamed body from now on
+	if status := req.middleware.AuthFailure; status != 0 {
+		err = cmp.Or(req.limits.ChargeFailedAuth(req.context, nil, status), err)
 	}
 	if err != nil {
-		_ = call.responseBody.Close() // before the request is settled, because its cost can be in that body
+		req.respondWithError(err)
+		req.middleware.SetErrorHeaders(&req.ctx.Response.Header)
 	}
-	return err
+	return nil
 }
 
-// identity is who sends the request, as the middleware sees it.
-type identity struct {
-	user   string
-	claims map[string]string
-	isSet  bool // by a middleware
+// Next implements [middleware.Gateway].
+func (req *request) Next(ctx context.Context, h *middleware.Handoff) (err error) {
+	if h.Identity != nil {
+		if req.principal, err = req.snapshot.verifier.Identify(h.Identity.User, h.Identity.Claims); err != nil {
+			return fmt.Errorf("cannot use the user that a middleware has set: %w", err)
+		}
+	}
+	own := req.context
+	req.context, req.response, req.deadline, req.cacheVariant = deadline.Inherit(own, ctx), h.Response, h.Deadline, h.Changes
+	defer func() {
+		req.context, req.response = own, &req.ctx.Response
+		req.exchange.Response, h.Deadline = h.Copy, req.deadline
+	}()
+	return req.limitAndForward()
 }
 
-type identityKey struct{}
-
-// identityOf returns who sends a request, as the middleware sees it.
-func identityOf(ctx *fasthttp.RequestCtx) identity {
-	id, _ := ctx.UserValue(identityKey{}).(identity)
-	return id
+// ReadBody implements [middleware.Gateway]. A body that can never fit is a 413, and one that does not fit now a 503.
+func (req *request) ReadBody(isForm bool) ([]byte, error) {
+	const (
+		copies        = 2   // fasthttp makes one
+		bytesPerField = 150 // fasthttp parses all fields of a form when one is read; a client can send one in two bytes
+	)
+	checkFits := func(size int) error {
+		if req.memory+size > req.pipeline.bodyMemory.Limit().PerClient {
+			return problem.BodyTooLarge.Because(noMemory, req.snapshot.Config.Server.MaxBufferedBytes)
+		}
+		return nil
+	}
+	reserve := func(size int) error {
+		if err := checkFits(size); err != nil {
+			return err
+		}
+		return req.ReserveMemory(size)
+	}
+	if err := checkFits(copies * req.body.size); err != nil {
+		return nil, err
+	}
+	if _, err := req.body.readAhead(math.MaxInt, func(size int) error { return reserve(copies * size) }); err != nil {
+		return nil, err
+	}
+	req.body.isShared = true
+	if isForm {
+		return req.body.buffered, reserve(bytesPerField * bytes.Count(req.body.buffered, []byte("&")))
+	}
+	return req.body.buffered, nil
 }
 
-// User returns the name of the user who sends the request, or "".
-func User(c fiber.Ctx) string { return identityOf(c.RequestCtx()).user }
-
-// SetUser names the user who sends the request. The claims are treated like those of a token.
-func SetUser(c fiber.Ctx, name string, claims map[string]string) {
-	c.RequestCtx().SetUserValue(identityKey{}, identity{user: name, claims: claims, isSet: true})
-}
+// StopBody implements [middleware.Gateway].
+func (req *request) StopBody() { req.body.Stop() }

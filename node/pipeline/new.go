@@ -5,6 +5,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/node/middleware"
+
 	"github.com/go-api-gateway-pro/gateway/node/limits"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -36,7 +38,7 @@ type Options struct {
 	Revocations *revocation.List
 	APIKeys     *auth.KeyStore
 	Registry    *prometheus.Registry
-	Middleware  Middleware
+	Middleware  middleware.Handlers
 	Cache       *cache.Cache // nil: none
 }
 
@@ -47,8 +49,8 @@ type Pipeline struct {
 	options  Options
 	builtins map[string]builtin // by path
 
-	middlewareDuration *prometheus.HistogramVec
-	bodyMemory         *budget.Budget // for bodies that are read before they are forwarded
+	middleware *middleware.Registry
+	bodyMemory *budget.Budget // for bodies that are read before they are forwarded
 
 	inflight *inflightLimits
 
@@ -67,8 +69,7 @@ func New(o Options, cfg *config.Config) *Pipeline {
 	p := &Pipeline{options: o, inflight: newInflightLimits(o.Registry), decisions: auth.NewDecisions(o.Registry), enforcer: limits.NewEnforcer(o.Limiter, o.Now)}
 	metric.BoolFunc(o.Registry, "gateway_draining",
 		"Whether the node is stopping (1) and only finishes requests in progress.", p.IsDraining)
-	p.middlewareDuration = metric.HistogramVec(o.Registry, "gateway_middleware_duration_seconds",
-		"Time that a middleware took, without those after it and the upstream.", []float64{.0001, .001, .01, .1, 1, 10}, "middleware")
+	p.middleware = middleware.NewRegistry(middleware.Options{Handlers: o.Middleware, Now: o.Now, Log: o.Log, Registerer: o.Registry, ProblemOf: problemOf})
 	p.cacheMetrics = newCacheMetrics(o.Registry, o.Cache)
 	p.bodyMemory = budget.New("max_buffered_bytes", budget.Quarter(cfg.Server.MaxBufferedBytes), o.Registry)
 	p.builtins = p.selectBuiltins(cfg.Server.Builtin.DataPaths())

@@ -8,6 +8,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/node/middleware"
+
 	"github.com/go-api-gateway-pro/gateway/node/limits"
 
 	"github.com/valyala/fasthttp"
@@ -32,28 +34,30 @@ type request struct {
 	response *fasthttp.Response // that the steps fill in: that of ctx, or one for the middleware
 
 	// context ends when the client disconnects, a deadline passes, the drain ends, or the request is finished.
-	context context.Context
-	cancel  context.CancelFunc
+	context  context.Context
+	cancel   context.CancelFunc
+	deadline time.Time // of the upstream's response; zero: timeout_ms begins when the request is forwarded
 
 	id        string
 	start     time.Time
 	sent      sent
 	principal auth.Principal
 
-	route       *Route // nil: no route matches, or a built-in endpoint responds
-	label       string // the route in logs, metrics and traces: a pattern, never a path
-	destination string // see [request.readDestination]
-	cors        *cors
-	inflight    struct{ node, route bool } // the slots that it holds
-	limitAddr   netip.Addr                 // the client for per-client limits; see [Snapshot.LimitAddr]
-	span        telemetry.Span
-	limits      limits.Reservations
-	body        requestBody
-	memory      int                // bytes of server.max_buffered_bytes
-	service     forwardauth.Answer // of the authorization service
-	exchange    proxy.Exchange
-	middleware  *middlewareCall // nil: the route has none
-	outcome     outcome
+	route        *Route // nil: no route matches, or a built-in endpoint responds
+	label        string // the route in logs, metrics and traces: a pattern, never a path
+	destination  string // see [request.readDestination]
+	cors         *cors
+	inflight     struct{ node, route bool } // the slots that it holds
+	limitAddr    netip.Addr                 // the client for per-client limits; see [Snapshot.LimitAddr]
+	span         telemetry.Span
+	limits       limits.Reservations
+	body         requestBody
+	memory       int                // bytes of server.max_buffered_bytes
+	service      forwardauth.Answer // of the authorization service
+	exchange     proxy.Exchange
+	middleware   *middleware.Call // nil: none has run
+	cacheVariant string           // what else the response depends on, besides the request as the client has sent it
+	outcome      outcome
 
 	latency time.Duration // of a WebSocket or an event stream: until it began; 0: the time until the end of the response
 }
@@ -152,13 +156,11 @@ func (req *request) finish() {
 func (req *request) release() {
 	req.cancel()
 	req.releaseInflight()
-	if req.middleware != nil {
-		req.middleware.release()
-	}
+	req.middleware.Release()
 	req.releaseMemory()
 	headers, remove, buffered := req.exchange.Headers, req.exchange.Remove, req.body.buffered
-	if req.middleware != nil || cap(buffered) > maxReplayableBody {
-		buffered = nil // a handler may still have it, or it is too large to keep
+	if req.body.isShared || cap(buffered) > maxReplayableBody {
+		buffered = nil
 	}
 	clear(headers)
 	req.limits.Reset()

@@ -31,7 +31,7 @@ func (req *request) Wait(waiter *limiter.Waiter) error {
 	err := waiter.Wait(req.context)
 	waited := p.options.Now().Sub(start)
 	req.outcome.waited += waited
-	req.extendTimeLimit(waited)
+	req.postponeDeadline(waited)
 	switch {
 	case errors.Is(err, limiter.ErrTooLong):
 		return err
@@ -43,10 +43,10 @@ func (req *request) Wait(waiter *limiter.Waiter) error {
 	return req.acquireRouteInflight()
 }
 
-// extendTimeLimit keeps the time in a queue or of an upload from counting for timeout_ms.
-func (req *request) extendTimeLimit(by time.Duration) {
-	if call := req.middleware; call != nil {
-		call.timeLimit.deadline = call.timeLimit.deadline.Add(by) // its timer does not run at the moment, see middlewareCall.next
+// postponeDeadline keeps the time in a queue or of an upload from counting for timeout_ms.
+func (req *request) postponeDeadline(by time.Duration) {
+	if !req.deadline.IsZero() {
+		req.deadline = req.deadline.Add(by)
 	}
 }
 
@@ -66,10 +66,10 @@ func (req *request) checkConnectedAfterQueue() error {
 	}
 	if req.ctx.Request.IsBodyStream() && !req.body.noMinRate && !req.conn.IsHTTP2() {
 		before := req.body.waited
-		if _, err := req.body.readAhead(maxReadAhead, req.reserveMemory); err != nil && !errors.Is(err, problem.Overloaded) {
+		if _, err := req.body.readAhead(maxReadAhead, req.ReserveMemory); err != nil && !errors.Is(err, problem.Overloaded) {
 			return err
 		}
-		req.extendTimeLimit(req.body.waited - before)
+		req.postponeDeadline(req.body.waited - before)
 	}
 	if req.conn.HasDisconnected() {
 		return fmt.Errorf("%w while the request was queued", context.Canceled)

@@ -11,9 +11,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/node/middleware"
+
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node"
-	"github.com/go-api-gateway-pro/gateway/node/pipeline"
 )
 
 // Node is a running gateway.
@@ -53,7 +54,7 @@ func StartWithClock(tb testing.TB, config string, now func() time.Time) *Node {
 }
 
 // StartWithMiddleware is like [Start], with functions that routes can name.
-func StartWithMiddleware(tb testing.TB, config string, middleware pipeline.Middleware, env ...string) *Node {
+func StartWithMiddleware(tb testing.TB, config string, middleware middleware.Handlers, env ...string) *Node {
 	tb.Helper()
 	return StartWithOptions(tb, config, node.Options{Lookup: lookup(env), Middleware: middleware})
 }

@@ -1,4 +1,4 @@
-package pipeline
+package middleware
 
 import (
 	"sync/atomic"
@@ -8,7 +8,6 @@ import (
 // timeLimit is the time that the middleware and the upstream have together. Unlike the deadline of a context, it
 // stands still during an upload, and does not apply to a streamed response.
 type timeLimit struct {
-	timeout  time.Duration
 	deadline time.Time
 	timer    *time.Timer
 	isUp     atomic.Bool
@@ -16,7 +15,7 @@ type timeLimit struct {
 
 // newTimeLimit calls cancel when the time is up.
 func newTimeLimit(timeout time.Duration, cancel func()) *timeLimit {
-	t := &timeLimit{timeout: timeout, deadline: time.Now().Add(timeout)}
+	t := &timeLimit{deadline: time.Now().Add(timeout)}
 	t.timer = time.AfterFunc(timeout, func() {
 		t.isUp.Store(true)
 		cancel()

@@ -1,4 +1,4 @@
-package pipeline
+package middleware
 
 import (
 	"bytes"
@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math"
 	"strings"
 	"sync"
 
@@ -16,15 +15,12 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
-// fieldSize is how much memory fasthttp needs for a field of a form, in bytes. A client can send one in two bytes.
-const fieldSize = 150
-
 var errEncodedBody = problem.EncodedBody.Because("a middleware reads the body, and the request has a Content-Encoding")
 
 // clientBody is a large or encoded request body as middleware sees it. It is only read if a middleware asks for it, and then
 // completely, so that it can be forwarded unchanged.
 type clientBody struct {
-	call   *middlewareCall
+	call   *Call
 	data   []byte
 	pos    int // in data
 	isRead bool
@@ -56,43 +52,25 @@ func (b *clientBody) WriteTo(w io.Writer) (int64, error) {
 
 func (b *clientBody) readOnce() error {
 	if !b.isRead {
-		b.isRead, b.err = true, b.call.withRequest(b.readAll)
+		b.isRead, b.err = true, b.call.whileRunning(b.readAll)
 	}
 	return b.err
 }
 
 // readAll refuses an encoded body: Fiber would decompress it, and a small one could fill the memory.
-func (b *clientBody) readAll(req *request) error {
+func (b *clientBody) readAll() (err error) {
 	h := &b.call.ctx.Request.Header
 	if isEncoded(h) {
 		return errEncodedBody
 	}
-	if !req.ctx.Request.IsBodyStream() {
-		return nil
+	if b.call.req.HTTP.Request.IsBodyStream() {
+		defer b.call.timeLimit.pause()()
+		b.data, err = b.call.req.Gateway.ReadBody(strings.HasPrefix(strings.ToLower(string(h.ContentType())), "application/x-www-form-urlencoded"))
 	}
-	fits := func(bytes int) bool { return req.memory+bytes <= req.pipeline.bodyMemory.Limit().PerClient }
-	reserve := func(bytes int) error {
-		if !fits(bytes) {
-			return problem.BodyTooLarge.Because(noMemory, req.snapshot.Config.Server.MaxBufferedBytes)
-		}
-		return req.reserveMemory(bytes)
-	}
-	const copies = 2 // fasthttp makes one
-	if !fits(copies * req.body.size) {
-		return problem.BodyTooLarge.Because(noMemory, req.snapshot.Config.Server.MaxBufferedBytes)
-	}
-	defer b.call.timeLimit.pause()()
-	if _, err := req.body.readAhead(math.MaxInt, func(bytes int) error { return reserve(copies * bytes) }); err != nil {
-		return err
-	}
-	b.data = req.body.buffered
-	if strings.HasPrefix(strings.ToLower(string(h.ContentType())), "application/x-www-form-urlencoded") {
-		return reserve(fieldSize * bytes.Count(b.data, []byte("&"))) // fasthttp parses all fields when a middleware reads one
-	}
-	return nil
+	return err
 }
 
-// readError returns why the middleware has seen something else than the body, or nil.
+// readError returns why the middleware has seen something other than the body, or nil.
 func (b *clientBody) readError() error {
 	// For an encoding that it does not know, c.Body reads nothing. It sets one of these statuses, and returns the text of an error.
 	status := b.call.ctx.Response.StatusCode()
@@ -121,7 +99,7 @@ func (b *upstreamBody) Read(p []byte) (int, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.source == nil {
-		return 0, errStopped
+		return 0, errRequestEnded
 	}
 	n, err := b.source.Read(p)
 	if b.reserve != nil && b.err == nil {
@@ -161,15 +139,15 @@ func (b *upstreamBody) flow() io.ReadCloser {
 	return b.source
 }
 
-// middlewareStream is a response body that a middleware has set. It is read and closed after the handler has returned, where a
+// handlerStream is a response body that a middleware has set. It is read and closed after the handler has returned, where a
 // panic would end the process.
-type middlewareStream struct {
-	call   *middlewareCall
+type handlerStream struct {
+	call   *Call
 	source io.Reader
 }
 
 // Read implements [io.Reader].
-func (s middlewareStream) Read(p []byte) (n int, err error) {
+func (s handlerStream) Read(p []byte) (n int, err error) {
 	err = s.call.catchPanic(func() (err error) {
 		n, err = s.source.Read(p)
 		return err
@@ -181,6 +159,6 @@ func (s middlewareStream) Read(p []byte) (n int, err error) {
 }
 
 // Close implements [io.Closer].
-func (s middlewareStream) Close() error {
+func (s handlerStream) Close() error {
 	return s.call.catchPanic(s.call.ctx.Response.CloseBodyStream)
 }

@@ -1,0 +1,53 @@
+package middleware
+
+import (
+	"bufio"
+
+	"github.com/gofiber/fiber/v3"
+)
+
+// fiberCtx is Fiber's context with a recover for the one goroutine that it starts. The methods that return a context must return this
+// one, as in c.Status(200).SendStreamWriter(f).
+type fiberCtx struct{ *fiber.DefaultCtx }
+
+// Status implements [fiber.Ctx].
+func (c *fiberCtx) Status(status int) fiber.Ctx {
+	c.DefaultCtx.Status(status)
+	return c
+}
+
+// Type implements [fiber.Ctx].
+func (c *fiberCtx) Type(extension string, charset ...string) fiber.Ctx {
+	c.DefaultCtx.Type(extension, charset...)
+	return c
+}
+
+// Res implements [fiber.Ctx].
+func (c *fiberCtx) Res() fiber.Res { return fiberRes{c.DefaultCtx.Res(), c} }
+
+// SendStreamWriter implements [fiber.Ctx]. After a panic, the client sees an incomplete body.
+func (c *fiberCtx) SendStreamWriter(write func(*bufio.Writer)) error {
+	call := callOf(c)
+	return c.DefaultCtx.SendStreamWriter(func(w *bufio.Writer) {
+		call.hasWriterPanicked.Store(call.catchPanic(func() error { write(w); return nil }) != nil)
+	})
+}
+
+// fiberRes leads the same methods back to the context.
+type fiberRes struct {
+	fiber.Res
+	ctx *fiberCtx
+}
+
+// Status implements [fiber.Res].
+func (r fiberRes) Status(status int) fiber.Ctx { return r.ctx.Status(status) }
+
+// Type implements [fiber.Res].
+func (r fiberRes) Type(ext string, charset ...string) fiber.Ctx {
+	return r.ctx.Type(ext, charset...)
+}
+
+// SendStreamWriter implements [fiber.Res].
+func (r fiberRes) SendStreamWriter(f func(*bufio.Writer)) error {
+	return r.ctx.SendStreamWriter(f)
+}

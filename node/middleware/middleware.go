@@ -1,0 +1,131 @@
+// Package middleware runs the Fiber handlers that people compile into their gateway. It is the only package of the data
+// path that knows Fiber.
+//
+// [Chain.Run] gives the handlers a copy of the request. When the last one calls c.Next, their changes to the headers, the
+// body and the user are applied to the real request, and [Gateway.Next] takes it through the remaining steps. The
+// handlers then see the response, and what they leave behind goes to the client.
+//
+// Bodies are read lazily: one that no handler asks for is streamed as on any other route. The price of the copy is an
+// allocated RequestCtx for each request. In return, a handler that outlives its request cannot touch another one.
+package middleware
+
+import (
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/rs/zerolog"
+
+	"github.com/go-api-gateway-pro/gateway/internal/metric"
+	"github.com/go-api-gateway-pro/gateway/node/problem"
+
+	"github.com/gofiber/fiber/v3"
+	"github.com/valyala/fasthttp"
+)
+
+// Handlers are the middleware that people have compiled into their gateway, by the names that routes use.
+type Handlers map[string]fiber.Handler
+
+// Names returns the names in the order of the alphabet, without those of nil.
+func (m Handlers) Names() []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(m)), func(name string) bool { return m[name] == nil })
+}
+
+// Options configure a [Registry].
+type Options struct {
+	Handlers   Handlers
+	Now        func() time.Time
+	Log        zerolog.Logger // for panics
+	Registerer prometheus.Registerer
+	// ProblemOf returns what clients learn about an error of [Gateway.Next].
+	ProblemOf func(error) *problem.Problem
+}
+
+// Registry has the middleware of a node, and builds chains of it.
+type Registry struct {
+	Options
+
+	duration *prometheus.HistogramVec
+}
+
+// NewRegistry returns a Registry and registers its metrics.
+func NewRegistry(o Options) *Registry {
+	return &Registry{o, metric.HistogramVec(o.Registerer, "gateway_middleware_duration_seconds",
+		"Time that a middleware took, without those after it and the upstream.", []float64{.0001, .001, .01, .1, 1, 10}, "middleware")}
+}
+
+// Chain runs the middleware of a route, one after the other. It is safe for concurrent use.
+type Chain struct {
+	registry *Registry
+	handler  fasthttp.RequestHandler
+}
+
+// methods are those of HTTP, WebDAV and CalDAV. Fiber rejects others.
+const methods = "GET HEAD POST PUT PATCH DELETE OPTIONS TRACE CONNECT QUERY COPY MOVE LOCK UNLOCK MKCOL PROPFIND PROPPATCH " +
+	"SEARCH REPORT MKCALENDAR ACL BIND UNBIND REBIND LINK UNLINK ORDERPATCH VERSION-CONTROL CHECKIN CHECKOUT UNCHECKOUT MERGE PURGE"
+
+// Chain returns the chain of these handlers, which must all exist.
+func (r *Registry) Chain(names []string) *Chain {
+	newCtx := func(app *fiber.App) fiber.CustomCtx { return &fiberCtx{DefaultCtx: fiber.NewDefaultCtx(app)} }
+	app := fiber.NewWithCustomCtx(newCtx, fiber.Config{
+		CaseSensitive: true, StrictRouting: true, RequestMethods: strings.Fields(methods),
+		ErrorHandler: func(c fiber.Ctx, err error) error {
+			callOf(c).err = err
+			return nil
+		},
+	})
+	app.Use(func(c fiber.Ctx) error {
+		c.SetContext(callOf(c).req.Context)
+		return c.Next()
+	})
+	for _, name := range names {
+		app.Use(r.measure(name, r.Handlers[name]))
+	}
+	next := func(c fiber.Ctx) error { return callOf(c).next(c.Context()) }
+	app.Use(next, next) // the second one returns an error, to a middleware that calls c.Next twice
+	return &Chain{registry: r, handler: app.Handler()}
+}
+
+// measure adds the metrics and the span of a middleware, and finds out which one has ended a request.
+func (r *Registry) measure(name string, handler fiber.Handler) fiber.Handler {
+	duration := r.duration.WithLabelValues(name)
+	return func(c fiber.Ctx) error {
+		call, start := callOf(c), r.Now()
+		err := handler(c)
+		end := r.Now()
+		inner := call.inner.Swap(int64(end.Sub(start)))
+		duration.Observe((end.Sub(start) - time.Duration(inner)).Seconds())
+		call.req.Span.Step("middleware "+name, start, end, "")
+		if last := call.failure.Load(); err != nil && (last == nil || !errors.Is(err, last.err)) {
+			call.failure.Store(&Error{name: name, err: err})
+		}
+		return err
+	}
+}
+
+// Identity is who sends a request, as a middleware has named it with [SetUser].
+type Identity struct {
+	User   string
+	Claims map[string]string
+}
+
+type identityKey struct{}
+
+// User returns the name of the user who sends the request, or "".
+func User(c fiber.Ctx) string {
+	if id, isSet := c.RequestCtx().UserValue(identityKey{}).(*Identity); isSet {
+		return id.User
+	}
+	if call, ok := c.RequestCtx().UserValue(callKey{}).(*Call); ok { // a test can run a handler without a gateway
+		return call.req.Principal.User
+	}
+	return ""
+}
+
+// SetUser names the user who sends the request. The claims are treated like those of a token.
+func SetUser(c fiber.Ctx, name string, claims map[string]string) {
+	c.RequestCtx().SetUserValue(identityKey{}, &Identity{User: name, Claims: claims})
+}
