@@ -6,8 +6,9 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/go-api-gateway-pro/gateway/node/routes"
+
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
-	"github.com/go-api-gateway-pro/gateway/node/pipeline"
 )
 
 const firstConfig = "server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}\nadmin: {port: 0}\n" + `routes: [{path: /first, upstream: "http://127.0.0.1:1"}]` + "\n"
@@ -66,5 +67,5 @@ func (n offlineNode) mustEdit(text string) {
 }
 
 func (n offlineNode) hasRoute(path string) bool {
-	return slices.ContainsFunc(n.pipeline.Snapshot().Routes, func(r *pipeline.Route) bool { return r.Label == path })
+	return slices.ContainsFunc(n.pipeline.Snapshot().Routes, func(r *routes.Route) bool { return r.Label == path })
 }

@@ -4,7 +4,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/node/pipeline"
+	"github.com/go-api-gateway-pro/gateway/node/routes"
+
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 )
 
@@ -16,7 +17,7 @@ func TestStaleResponsesAreOneOutage(t *testing.T) {
 	f := func(after int, stale uint64, want bool) {
 		t.Helper()
 		second += after
-		s := &sample{snapshot: &pipeline.Snapshot{Routes: []*pipeline.Route{{Label: "/x"}}}, routes: []routeUsage{{stale: stale}}}
+		s := &sample{snapshot: &routes.Snapshot{Routes: []*routes.Route{{Label: "/x"}}}, routes: []routeUsage{{stale: stale}}}
 		o = o.next(s, nil, time.Unix(int64(second), 0))
 		if _, got := o.staleAt["/x"]; got != want {
 			t.Errorf("second %d: the route needs stale responses: %t, want %t", second, got, want)
@@ -35,7 +36,7 @@ func TestOutageLastsUntilTheBreakerIsClosed(t *testing.T) {
 	t.Parallel()
 	var o outages
 	for second, state := range []string{"closed", "open", "half_open", "open", "closed"} {
-		o = o.next(&sample{snapshot: &pipeline.Snapshot{}}, []breaker.Status{{Backend: "x:80", State: state}}, time.Unix(int64(second), 0))
+		o = o.next(&sample{snapshot: &routes.Snapshot{}}, []breaker.Status{{Backend: "x:80", State: state}}, time.Unix(int64(second), 0))
 		if open, isOpen := o.open["x:80"]; isOpen != (state != "closed") || isOpen && open.Since.Unix() != 1 {
 			t.Errorf("second %d, %s: got %+v", second, state, open)
 		}

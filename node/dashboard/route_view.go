@@ -6,9 +6,10 @@ import (
 	"net/url"
 	"slices"
 
+	"github.com/go-api-gateway-pro/gateway/node/routes"
+
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/limits"
-	"github.com/go-api-gateway-pro/gateway/node/pipeline"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 )
 
@@ -93,7 +94,7 @@ func (d *Dashboard) addLimits(view *View, latest *sample, statuses map[string]St
 	}
 }
 
-func newRoute(r *pipeline.Route, c *config.Route, usage routeUsage) Route {
+func newRoute(r *routes.Route, c *config.Route, usage routeUsage) Route {
 	route := Route{
 		Route: r.Label, Methods: c.Methods, Auth: "none", Upstreams: upstreamHosts(c),
 		RPS: usage.requests, Errors: usage.errors, Limits: []Limit{},
@@ -104,7 +105,7 @@ func newRoute(r *pipeline.Route, c *config.Route, usage routeUsage) Route {
 	case c.AuthOptional:
 		route.Auth = "optional"
 	}
-	if r.HasCache() {
+	if r.Cache != nil {
 		route.CacheHitRatio = new(min(float64(usage.fromCache)/float64(max(usage.requests, 1)), 1))
 	}
 	if route.Methods == nil {

@@ -5,6 +5,8 @@ import (
 	"hash/fnv"
 	"slices"
 
+	"github.com/go-api-gateway-pro/gateway/node/routes"
+
 	"github.com/go-api-gateway-pro/gateway/node/pipeline"
 )
 
@@ -30,7 +32,7 @@ type sharedLimit [4]uint64
 // sample is what this node counted in one second.
 type sample struct {
 	requests  pipeline.Second
-	snapshot  *pipeline.Snapshot
+	snapshot  *routes.Snapshot
 	routes    []routeUsage // of snapshot.Routes
 	limits    []limitUsage // of snapshot.Limits.All
 	decisions map[string]uint64
@@ -70,7 +72,7 @@ func (m *usageMeter) sample(o *Options) *sample {
 	s := &sample{requests: o.Pipeline.Stats.SnapshotAndReset(), snapshot: o.Pipeline.Snapshot(), decisions: map[string]uint64{}}
 	for _, r := range s.snapshot.Routes {
 		requests, errors := r.Metrics.Counts()
-		fromCache, stale := r.CacheCounts()
+		fromCache, stale := r.Cache.Counts()
 		s.routes = append(s.routes, routeUsage{
 			requests: m.delta("requests "+r.Label, requests), errors: m.delta("errors "+r.Label, errors),
 			fromCache: m.delta("from cache "+r.Label, fromCache), stale: m.delta("stale "+r.Label, stale),

@@ -8,19 +8,20 @@ import (
 	"testing"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/node/routes"
+
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/limits"
-	"github.com/go-api-gateway-pro/gateway/node/pipeline"
 )
 
 // While somebody looks, each member sends its status every second. That of the busiest node fits into a packet.
 func TestStatusIsSmall(t *testing.T) {
 	t.Parallel()
 	const maxBytes = 680 // [cluster.Peer] sends at most 700 in a packet, with the key
-	s := &sample{snapshot: &pipeline.Snapshot{Limits: &limits.Set{}}, decisions: map[string]uint64{}}
+	s := &sample{snapshot: &routes.Snapshot{Limits: &limits.Set{}}, decisions: map[string]uint64{}}
 	for i := range 200 {
 		name := fmt.Sprintf("/a/rather/long/path/%d/*", i)
-		s.snapshot.Routes = append(s.snapshot.Routes, &pipeline.Route{Label: name})
+		s.snapshot.Routes = append(s.snapshot.Routes, &routes.Route{Label: name})
 		s.snapshot.Limits.All = append(s.snapshot.Limits.All, &limits.Limit{Limit: limiter.Limit{ID: name}})
 		s.routes = append(s.routes, routeUsage{requests: 9999, errors: 999, fromCache: 9999})
 		s.limits = append(s.limits, limitUsage{used: 1, denied: 9999})

@@ -1,7 +1,6 @@
 package limits
 
 import (
-	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -40,23 +39,20 @@ type Route struct {
 	errFailedAuth          error
 }
 
-// Compile compiles the limits of the routes and plans. routeIDs has an ID for each route, under which its buckets outlive
-// a reload. The result has the routes in the same order.
-func Compile(cfg *config.Config, routeIDs []string, addresses *clientip.Resolver) (*Set, []*Route) {
+// NewSet compiles the global limit and the plans. addresses decides which addresses count as one client.
+func NewSet(cfg *config.Config, addresses *clientip.Resolver) *Set {
 	s := &Set{Claims: cfg.LimitClaims(), ids: map[string]bool{}, addresses: addresses, hasRedis: len(cfg.Redis.Addrs) > 0}
 	s.planClaim = slices.Index(s.Claims, config.PlanClaim)
 	if cfg.GlobalRateLimit != nil {
 		s.global = newLimit("global", "global_rate_limit", cfg.GlobalRateLimit, nil)
 	}
-	routes := make([]*Route, len(cfg.Routes))
-	for i := range routes {
-		routes[i] = s.compileRoute(&cfg.Routes[i], routeIDs[i], fmt.Sprintf("routes[%d].rate_limit", i))
-	}
 	s.compilePlans(cfg.Plans)
-	return s, routes
+	return s
 }
 
-func (s *Set) compileRoute(c *config.Route, id, setting string) *Route {
+// AddRoute compiles the limits of a route. Under id, its buckets outlive a reload. setting is where the route is in the
+// configuration, such as routes[2].
+func (s *Set) AddRoute(c *config.Route, id, setting string) *Route {
 	r := &Route{
 		set: s, label: c.Label(), errFailedAuth: errFailedAuth,
 		failedAuth: &limiter.Limit{
@@ -67,7 +63,7 @@ func (s *Set) compileRoute(c *config.Route, id, setting string) *Route {
 		r.All = append(r.All, s.global)
 	}
 	for i := range c.RateLimits {
-		l := newLimit(id, check.Element(setting, i, len(c.RateLimits)), &c.RateLimits[i], s.Claims)
+		l := newLimit(id, check.Element(setting+".rate_limit", i, len(c.RateLimits)), &c.RateLimits[i], s.Claims)
 		r.All = append(r.All, l)
 		if l.Scope == limiter.ScopeIP && len(l.keys) == 1 && l.Kind == limiter.TokenBucket && l.CostFrom == "" && !l.Shadow {
 			r.failedAuth, r.errFailedAuth = &l.Limit, problem.RateLimited.Because("too many failed logins; %s", l.describe())

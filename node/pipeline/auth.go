@@ -17,7 +17,7 @@ import (
 
 // authenticate finds out who sends the request, if the route wants to know.
 func (req *request) authenticate() error {
-	if req.route.access.auth.Verifier == nil {
+	if req.route.Access.Auth.Verifier == nil {
 		return nil
 	}
 	credentials, err := readCredentials(&req.ctx.Request.Header, req.snapshot.Config.JWT.Cookie())
@@ -28,11 +28,11 @@ func (req *request) authenticate() error {
 	if req.snapshot.Config.Server.TLS.ClientCAFile != "" && !req.IsProxied {
 		credentials.Certificate = req.conn.ClientCertificate()
 	}
-	if err := req.limits.CheckLockout(limits.Internal, func() bool { return req.route.access.auth.IsKnown(credentials) }); err != nil {
+	if err := req.limits.CheckLockout(limits.Internal, func() bool { return req.route.Access.Auth.IsKnown(credentials) }); err != nil {
 		return err
 	}
 	start := req.pipeline.options.Now()
-	req.principal, err = req.route.access.auth.Authenticate(credentials)
+	req.principal, err = req.route.Access.Auth.Authenticate(credentials)
 	if req.span.Recorded() {
 		errorType := ""
 		if err != nil {
@@ -43,7 +43,7 @@ func (req *request) authenticate() error {
 	if err == nil || errors.Is(err, auth.ErrOutdated) { // clients log in again after a 401, but not after a 429
 		return err
 	}
-	return cmp.Or(req.limits.ChargeFailedAuth(req.context, err, fasthttp.StatusUnauthorized), req.route.explainAuth(err))
+	return cmp.Or(req.limits.ChargeFailedAuth(req.context, err, fasthttp.StatusUnauthorized), req.route.ExplainAuth(err))
 }
 
 // readCredentials rejects requests with two credentials of the same kind, because the upstream might read the other
@@ -74,8 +74,8 @@ func readCredentials(h *fasthttp.RequestHeader, cookie string) (auth.Credentials
 // An unknown X-API-Key may be meant for the upstream. It is only removed if the configuration has api_keys. So POST /keys cannot break such a route.
 func (req *request) headersToRemove(names []string, removesToken bool) []string {
 	s := req.snapshot
-	names = append(names, s.identityHeaders...)
-	if len(s.Config.APIKeys) > 0 || s.verifier.HasAPIKeys() && slices.ContainsFunc(req.ctx.Request.Header.PeekAll(auth.APIKeyHeader), s.verifier.IsAPIKey) {
+	names = append(names, s.IdentityHeaders...)
+	if len(s.Config.APIKeys) > 0 || s.Verifier.HasAPIKeys() && slices.ContainsFunc(req.ctx.Request.Header.PeekAll(auth.APIKeyHeader), s.Verifier.IsAPIKey) {
 		names = append(names, auth.APIKeyHeader)
 	}
 	if removesToken || req.hasBearerAPIKey() {
@@ -86,7 +86,7 @@ func (req *request) headersToRemove(names []string, removesToken bool) []string 
 
 // hasBearerAPIKey reports whether the header Authorization contains an API key of the gateway.
 func (req *request) hasBearerAPIKey() bool {
-	v := req.snapshot.verifier
+	v := req.snapshot.Verifier
 	return v.HasAPIKeys() && slices.ContainsFunc(req.ctx.Request.Header.PeekAll(fasthttp.HeaderAuthorization), v.IsBearerAPIKey)
 }
 

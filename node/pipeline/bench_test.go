@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/node/routes"
+
 	"github.com/go-api-gateway-pro/gateway/node/limits"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -30,7 +32,7 @@ func benchmarkRequest(b *testing.B) *request {
 	}
 	return &request{
 		pipeline: &Pipeline{options: Options{AccessLog: telemetry.NewAccessLog(io.Discard, cfg.Log)}},
-		snapshot: &Snapshot{Config: &cfg}, ctx: &fasthttp.RequestCtx{}, span: tracing.Start("", "", false),
+		snapshot: &routes.Snapshot{Config: &cfg}, ctx: &fasthttp.RequestCtx{}, span: tracing.Start("", "", false),
 		id: newRequestID(), start: time.Now(), label: "/api/users/*",
 		Request: httpserver.Request{Method: "GET", Path: "/api/users/1", Client: header.Forwarded{IP: netip.MustParseAddr("192.0.2.1")}},
 		conn:    &httpserver.Conn{}, principal: auth.Principal{User: "alice"},
@@ -55,7 +57,7 @@ func BenchmarkAccessLine(b *testing.B) {
 // BenchmarkResponseHeaders sets the headers of the gateway on a response of an upstream.
 func BenchmarkResponseHeaders(b *testing.B) {
 	req := benchmarkRequest(b)
-	cors := newCORS(config.CORS{AllowOrigins: []string{"https://app.example"}})
+	cors := routes.NewCORS(config.CORS{AllowOrigins: []string{"https://app.example"}})
 	h := &req.ctx.Response.Header
 	b.ReportAllocs()
 	for b.Loop() {
@@ -63,7 +65,7 @@ func BenchmarkResponseHeaders(b *testing.B) {
 		h.Set("Content-Type", "application/json")
 		h.Set("Cache-Control", "no-store")
 		deleteOwnHeaders(h, true, true)
-		cors.apply(originOf(&req.ctx.Request.Header), h, false)
+		cors.Apply(originOf(&req.ctx.Request.Header), h, false)
 		req.limits.SetHeaders(h)
 	}
 }

@@ -11,6 +11,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/node/routes"
+
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/node/config"
@@ -55,28 +57,28 @@ func (req *request) prepareBody() error {
 	req.body.isPrepared = true
 	r := &req.ctx.Request
 	if httpserver.IsBodyWithheld(r) {
-		return req.route.errBodyTooLarge // for the configuration that was in use when the request arrived
+		return req.route.ErrBodyTooLarge // for the configuration that was in use when the request arrived
 	}
-	size, rules, format := bodySize(r), &req.route.body, req.grpc()
-	messages, isGRPCStream := grpc.MessageLimit{}, req.route.acceptsStreams(format)
+	size, format := bodySize(r), req.grpc()
+	messages, isGRPCStream := grpc.MessageLimit{}, req.route.AcceptsStreams(format)
 	if isGRPCStream {
-		messages.MaxBytes = rules.maxBytes
+		messages.MaxBytes = req.route.MaxBodyBytes
 	}
 	if !r.IsBodyStream() {
 		if !messages.Accept(r.Body()) {
-			return req.route.errBodyTooLarge
+			return req.route.ErrBodyTooLarge
 		}
 		return nil
 	}
 	body := &req.body
 	*body = requestBody{
 		isPrepared: true, source: r.BodyStream(), header: &r.Header, conn: req.conn, route: req.route, server: &req.snapshot.Config.Server,
-		size: size, maxBytes: int64(req.route.maxBodySize(format)), messages: messages, buffered: body.buffered[:0],
+		size: size, maxBytes: int64(req.route.MaxBodySize(format)), messages: messages, buffered: body.buffered[:0],
 		idleTimeout: time.Duration(req.snapshot.Config.Server.ReadTimeoutMS) * time.Millisecond,
 	}
-	streams := rules.stream || isGRPCStream
+	streams := req.route.Config.Stream || isGRPCStream
 	if streams {
-		body.idleTimeout, body.noMinRate = rules.idleTimeout, true
+		body.idleTimeout, body.noMinRate = time.Duration(req.route.Config.IdleTimeoutMS)*time.Millisecond, true
 	}
 	if size < 0 && !streams || 0 <= size && size <= maxReplayableBody {
 		body.buffered = slices.Grow(body.buffered, maxReplayableBody)
@@ -101,7 +103,7 @@ type requestBody struct {
 	source io.Reader
 	header *fasthttp.RequestHeader
 	conn   *httpserver.Conn
-	route  *Route
+	route  *routes.Route
 	server *config.Server
 
 	size     int // -1: unknown
@@ -198,7 +200,7 @@ func (b *requestBody) readClient(p []byte) (int, error) {
 	case b.stopped.Load():
 		return 0, errStopped
 	case b.read > b.maxBytes, !b.messages.Accept(p[:n]):
-		return 0, &proxy.BodyError{Err: b.route.errBodyTooLarge}
+		return 0, &proxy.BodyError{Err: b.route.ErrBodyTooLarge}
 	case err == nil:
 		return n, nil
 	case errors.Is(err, io.EOF) && (b.size < 0 || b.read == int64(b.size)):
@@ -210,7 +212,7 @@ func (b *requestBody) readClient(p []byte) (int, error) {
 	case time.Now().Before(deadline):
 		return 0, &proxy.BodyError{Err: explainReadError(classifyBodyError(err), b.server)}
 	case b.noMinRate:
-		return 0, &proxy.BodyError{Err: problem.RequestTimeout.Because("%s.idle_timeout_ms is %d", b.route.key, b.route.config.IdleTimeoutMS)}
+		return 0, &proxy.BodyError{Err: problem.RequestTimeout.Because("%s.idle_timeout_ms is %d", b.route.Key, b.route.Config.IdleTimeoutMS)}
 	}
 	const tooSlow = "server.read_timeout_ms is %d, and after it a body needs %d bytes per second"
 	return 0, &proxy.BodyError{Err: problem.RequestTimeout.Because(tooSlow, b.server.ReadTimeoutMS, minBodyRate)}

@@ -61,8 +61,7 @@ func (req *request) findBuiltin() builtin {
 	if endpoint == nil {
 		return nil
 	}
-	i, err := req.snapshot.router.Match(req.Method, req.Host, req.Path)
-	if err == nil && req.snapshot.Config.Routes[i].ReplacesBuiltin(req.Path) {
+	if route, err := req.snapshot.Match(req.Method, req.Host, req.Path); err == nil && route.Config.ReplacesBuiltin(req.Path) {
 		return nil
 	}
 	return endpoint
@@ -158,7 +157,7 @@ func (p *Pipeline) metrics(accept string) (page, error) {
 }
 
 func (p *Pipeline) openapi(string) (page, error) {
-	body, err := p.Snapshot().openapi()
+	body, err := p.Snapshot().OpenAPI()
 	return page{status: http.StatusOK, contentType: "application/json", body: body}, err
 }
 

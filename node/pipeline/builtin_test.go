@@ -6,13 +6,15 @@ import (
 	"testing"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/node/routes"
+
 	"github.com/prometheus/client_golang/prometheus"
 )
 
 // Clients cannot keep all CPUs busy with /metrics.
 func TestMetricsAreCollectedOnceAtATime(t *testing.T) {
 	t.Parallel()
-	p := &Pipeline{options: Options{Registry: prometheus.NewRegistry()}}
+	p := &Pipeline{options: Options{Options: routes.Options{Registry: prometheus.NewRegistry()}}}
 	var running atomic.Int32
 	p.options.Registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "slow", Help: "Slow."}, func() float64 {
 		if running.Add(1) > 1 {

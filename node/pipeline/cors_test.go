@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/go-api-gateway-pro/gateway/node/routes"
+
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/node/config"
@@ -21,9 +23,9 @@ func responseHeaders(c config.CORS, preflight bool, headers []string, names ...s
 	resp.Set("Access-Control-Allow-Origin", "*")
 	resp.Set("Access-Control-Allow-Credentials", "true")
 	resp.Set("Access-Control-Allow-Private-Network", "true")
-	policy := newCORS(c)
-	deleteOwnHeaders(&resp, policy.enabled(), false)
-	policy.apply(originOf(&req.Header), &resp, preflight)
+	policy := routes.NewCORS(c)
+	deleteOwnHeaders(&resp, policy.IsEnabled(), false)
+	policy.Apply(originOf(&req.Header), &resp, preflight)
 	var got []string
 	for _, name := range names {
 		var values []string

@@ -24,7 +24,7 @@ func (req *request) forward() (err error) {
 		exchange.OnBody = req.limits.MeterBody
 	}
 	if !req.limits.HasCostInBody() {
-		req.outcome.upstream, err = req.route.upstream.Forward(req.context, exchange)
+		req.outcome.upstream, err = req.route.Upstream.Forward(req.context, exchange)
 		req.limits.ReadCosts(req.response)
 		return err
 	}
@@ -34,7 +34,7 @@ func (req *request) forward() (err error) {
 	exchange.Remove = append(exchange.Remove, "Accept-Encoding", "Range")
 	ctx, cancel := req.detachedContext()
 	detach := context.AfterFunc(req.context, cancel)
-	req.outcome.upstream, err = req.route.upstream.Forward(deadline.Inherit(ctx, req.context), exchange)
+	req.outcome.upstream, err = req.route.Upstream.Forward(deadline.Inherit(ctx, req.context), exchange)
 	if req.limits.ReadCosts(req.response) && req.response.IsBodyStream() && req.response.StatusCode() < fasthttp.StatusBadRequest {
 		exchange.ReadToEnd()
 		detach()
@@ -52,14 +52,14 @@ func (req *request) acceptsInterim() bool {
 
 // SendInterim implements [proxy.InterimSender]. Middleware does not see 1xx responses.
 func (req *request) SendInterim(h *fasthttp.ResponseHeader) {
-	deleteOwnHeaders(h, req.cors.enabled(), req.limits.HasHeaders())
-	req.route.responseHeaders.Interim(h)
+	deleteOwnHeaders(h, req.cors.IsEnabled(), req.limits.HasHeaders())
+	req.route.ResponseHeaders.Interim(h)
 	req.conn.SendInterim(h)
 }
 
 // respondItself sends the response that the configuration contains for the route.
 func (req *request) respondItself() error {
-	resp, fixed := req.response, req.route.respond
+	resp, fixed := req.response, req.route.Config.Respond
 	resp.SetStatusCode(fixed.Status)
 	resp.SetBodyString(fixed.Body)
 	for name, value := range fixed.Headers {
@@ -71,12 +71,12 @@ func (req *request) respondItself() error {
 // describe describes the request to package proxy. request and response can be copies of those of the client.
 func (req *request) describe(ex *proxy.Exchange, request *fasthttp.Request, response *fasthttp.Response) {
 	jwt := req.snapshot.Config.JWT
-	removesToken := req.route.access.auth.Verifier != nil && !jwt.ForwardToken()
+	removesToken := req.route.Access.Auth.Verifier != nil && !jwt.ForwardToken()
 	*ex = proxy.Exchange{
 		Request:    request,
 		Response:   response,
 		Host:       req.Host,
-		Path:       req.route.upstreamPath(req.Path),
+		Path:       req.route.UpstreamPath(req.Path),
 		Query:      req.Query,
 		PublicPath: req.Path,
 		Client:     req.proxyClient(),
@@ -91,7 +91,7 @@ func (req *request) describe(ex *proxy.Exchange, request *fasthttp.Request, resp
 		ex.RemoveCookie = jwt.Cookie()
 	}
 	if req.destination != "" {
-		ex.Destination = req.route.upstreamPath(req.destination)
+		ex.Destination = req.route.UpstreamPath(req.destination)
 	}
 	for _, h := range req.principal.Headers {
 		ex.Headers = append(ex.Headers, proxy.Header(h))

@@ -1,7 +1,6 @@
 package pipeline
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"strings"
@@ -18,11 +17,11 @@ import (
 // askAuthService asks the authorization service of the route, if there is one. If it denies the request, its answer becomes the
 // response.
 func (req *request) askAuthService() (denied bool, err error) {
-	service := req.route.access.authService
+	service := req.route.Access.AuthService
 	if service == nil {
 		return false, nil
 	}
-	remove := req.snapshot.identityHeaders
+	remove := req.snapshot.IdentityHeaders
 	if req.hasBearerAPIKey() {
 		remove = req.headersToRemove(nil, true)
 	}
@@ -81,31 +80,9 @@ func (req *request) deny(answer *fasthttp.Response) error {
 // authServiceSettings returns the settings of the route's authorization service, for the access log.
 func (req *request) authServiceSettings() (section, url string, timeoutMS int) {
 	c, section := req.snapshot.Config.ForwardAuth, "forward_auth"
-	if own := req.route.config.ForwardAuth; own != nil {
-		c, section = own, req.route.key+".forward_auth"
+	if own := req.route.Config.ForwardAuth; own != nil {
+		c, section = own, req.route.Key+".forward_auth"
 	}
 	url, _, _ = strings.Cut(c.URL, "?") // a query can contain a secret
 	return section, url, c.TimeoutMS
-}
-
-// compileAuthServices creates the authorization service of each route. Routes with the same settings share it. Those without
-// settings use that of the configuration.
-func (p *Pipeline) compileAuthServices(s *Snapshot, access []accessRules) error {
-	known := map[string]*forwardauth.Service{}
-	for i := range access {
-		c := cmp.Or(s.Config.Routes[i].ForwardAuth, s.Config.ForwardAuth)
-		if c == nil || c.URL == forwardauth.Off {
-			continue
-		}
-		key := fmt.Sprintf("%#v", *c)
-		if known[key] == nil {
-			service, err := forwardauth.New(*c, p.options.Backends, s.verifier.Identify, p.options.Now)
-			if err != nil {
-				return err
-			}
-			known[key] = service
-		}
-		access[i].authService = known[key]
-	}
-	return nil
 }

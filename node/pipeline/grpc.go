@@ -2,22 +2,15 @@ package pipeline
 
 import (
 	"context"
-	"encoding/base64"
-	"math"
 
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/proxy/grpc"
 )
 
-// servesGRPC reports whether the route leads to a server that can speak gRPC.
-func (r *Route) servesGRPC() bool {
-	return r.upstream != nil && r.upstream.UsesHTTP2() || r.respond != nil && r.respond.RateLimitService
-}
-
 // grpc returns how the request calls gRPC, or "" if it is not a call. Without a route, only the client is known. Clients choose
 // their content type, so it must never decide alone: the errors of gRPC have the status 200.
 func (req *request) grpc() grpc.Format {
-	if req.sent.grpc != "" && (req.route == nil || req.route.servesGRPC()) {
+	if req.sent.grpc != "" && (req.route == nil || req.route.ServesGRPC()) {
 		return req.sent.grpc
 	}
 	return ""
@@ -57,25 +50,6 @@ func (req *request) applyGRPCTimeout() {
 	if timeout := grpc.ParseTimeout(req.ctx.Request.Header.Peek("Grpc-Timeout")); timeout > 0 {
 		req.context, req.cancel = context.WithDeadline(req.context, req.start.Add(timeout))
 	}
-}
-
-// acceptsStreams reports whether calls in this format can have any number of messages. Browsers, and proxies that ask for rate limits,
-// send one.
-func (r *Route) acceptsStreams(format grpc.Format) bool {
-	return format == grpc.Native && r.upstream != nil
-}
-
-// maxBodySize returns the size of the largest body that a request may have. format is how it calls gRPC, or "" if it does not.
-func (r *Route) maxBodySize(format grpc.Format) int {
-	switch {
-	case format == "" || !r.servesGRPC():
-		return r.body.maxBytes
-	case r.acceptsStreams(format):
-		return math.MaxInt // grpc.MessageLimit limits each message
-	case format == grpc.WebText:
-		return base64.StdEncoding.EncodedLen(grpc.PrefixSize + r.body.maxBytes)
-	}
-	return grpc.PrefixSize + r.body.maxBytes
 }
 
 // respondToEnvoy answers a call of Envoy's rate limit API.

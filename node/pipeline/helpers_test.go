@@ -5,9 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/node/middleware"
+	"github.com/go-api-gateway-pro/gateway/node/routes"
 
-	"github.com/gofiber/fiber/v3"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/rs/zerolog"
 
@@ -44,9 +43,8 @@ func newTestPipelineAt(tb testing.TB, text string, now func() time.Time) (*Pipel
 		limits.Close()
 	})
 	p := New(Options{
-		Now: now, Log: log, AccessLog: telemetry.NewAccessLog(logs, cfg.Log), Requests: telemetry.NewRequests(registry), Tracing: tracing,
-		Limiter: limits, Backends: backends, Keys: jwtKeys, Registry: registry,
-		Middleware: middleware.Handlers{"tenant": func(c fiber.Ctx) error { return c.Next() }},
+		Options: routes.Options{Now: now, Requests: telemetry.NewRequests(registry), Backends: backends, Keys: jwtKeys, Registry: registry},
+		Log:     log, AccessLog: telemetry.NewAccessLog(logs, cfg.Log), Tracing: tracing, Limiter: limits,
 	}, cfg)
 	snapshot, err := p.Compile(cfg)
 	if err != nil {
@@ -70,7 +68,7 @@ func serve(t *testing.T, p *Pipeline) string {
 	t.Helper()
 	server, err := httpserver.Listen(httpserver.Options{
 		Addr: "127.0.0.1:0", ReadTimeout: time.Minute, WriteTimeout: time.Minute, IdleTimeout: time.Minute, MaxHeaderBytes: 16 << 10,
-		LimitAddr: p.Snapshot().LimitAddr, MaxBodyBytes: func() int { return p.Snapshot().MaxBodyBytes },
+		LimitAddr: p.Snapshot().Proxies.LimitAddr, MaxBodyBytes: func() int { return p.Snapshot().MaxBodyBytes },
 		Proxies: func() *clientip.Resolver { return p.Snapshot().Proxies }, Handler: p.Handle, Log: p.options.Log, Registerer: p.options.Registry,
 	})
 	if err != nil {

@@ -28,10 +28,10 @@ func (req *request) runMiddleware() (err error) {
 	if err := req.prepareBody(); err != nil {
 		return err
 	}
-	req.middleware, err = req.route.access.middleware.Run(middleware.Request{
-		Request: req.Request, HTTP: req.ctx, Context: req.context, Cancel: req.cancel, Timeout: req.route.timeout,
-		ID: req.id, Span: req.span, Principal: req.principal, IdentityHeaders: req.snapshot.identityHeaders,
-		HasCache: req.route.cache != nil, Gateway: req,
+	req.middleware, err = req.route.Access.Middleware.Run(middleware.Request{
+		Request: req.Request, HTTP: req.ctx, Context: req.context, Cancel: req.cancel, Timeout: req.route.Timeout(),
+		ID: req.id, Span: req.span, Principal: req.principal, IdentityHeaders: req.snapshot.IdentityHeaders,
+		HasCache: req.route.Cache != nil, Gateway: req,
 	})
 	req.exchange.Response = &req.ctx.Response // gets the trailers of a streamed body from now on
 	if status := req.middleware.AuthFailure; status != 0 {
@@ -47,7 +47,7 @@ func (req *request) runMiddleware() (err error) {
 // Next implements [middleware.Gateway].
 func (req *request) Next(ctx context.Context, h *middleware.Handoff) (err error) {
 	if h.Identity != nil {
-		if req.principal, err = req.snapshot.verifier.Identify(h.Identity.User, h.Identity.Claims); err != nil {
+		if req.principal, err = req.snapshot.Verifier.Identify(h.Identity.User, h.Identity.Claims); err != nil {
 			return fmt.Errorf("cannot use the user that a middleware has set: %w", err)
 		}
 	}

@@ -1,6 +1,6 @@
 // Package pipeline is what happens to a request, in order. Start reading at [request.process].
 //
-// Each request works with one [Snapshot] of the configuration from start to end. Reloading the configuration
+// Each request works with one [routes.Snapshot] of the configuration from start to end. Reloading the configuration
 // compiles a new snapshot and replaces the pointer; requests in progress are not affected.
 //
 // To add a step, write a method of request that returns an error of package problem to reject the request, and call
@@ -11,12 +11,8 @@ package pipeline
 import (
 	"github.com/valyala/fasthttp"
 
-	"github.com/go-api-gateway-pro/gateway/node/limits"
-
-	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/panics"
 	"github.com/go-api-gateway-pro/gateway/node/httpserver"
-	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
 // Handle fills in the response to one request. fasthttp sends it afterwards. Whatever happens, the request is logged,
@@ -69,7 +65,7 @@ func (req *request) process() error {
 	if denied, err := req.askAuthService(); denied || err != nil {
 		return err // the status of the service; 503 if it does not respond
 	}
-	if req.route.access.middleware != nil {
+	if req.route.Access.Middleware != nil {
 		return req.runMiddleware() // whatever the middleware responds; the last one continues with the next step
 	}
 	return req.limitAndForward()
@@ -77,7 +73,7 @@ func (req *request) process() error {
 
 // limitAndForward has the steps after authentication, and after the middleware if the route has any.
 func (req *request) limitAndForward() error {
-	if req.route.respond != nil && req.route.respond.RateLimitService {
+	if req.route.IsRateLimitService() {
 		return req.respondToEnvoy() // 200, 400
 	}
 	if err := req.limits.Reserve(req.context); err != nil {
@@ -87,7 +83,7 @@ func (req *request) limitAndForward() error {
 		return err // 499; 400, 408, 413 because of the body
 	}
 	req.limits.Admit()
-	if req.route.respond != nil {
+	if req.route.Config.Respond != nil {
 		return req.respondItself() // the status in the configuration
 	}
 	if err := req.prepareBody(); err != nil {
@@ -99,49 +95,6 @@ func (req *request) limitAndForward() error {
 	// The response of the upstream, or 502 if it failed, 503 if no address is available, 504 if it was too slow. A streamed
 	// body can still cause a 400, 408 or 413.
 	return req.forward()
-}
-
-// findRoute selects the route by method, host, path and headers.
-func (req *request) findRoute() error {
-	s, h := req.snapshot, &req.ctx.Request.Header
-	route, err := s.match(req.Method, req.Host, req.Path)
-	if err != nil {
-		return err
-	}
-	if s.isAmbiguous(route, req.Method, req.Path, req) {
-		return problem.AmbiguousPath.Because("%s.allow_ambiguous_path is false", route.key)
-	}
-	if req.MethodOverride != "" && !s.leadsTo(route, req.MethodOverride, req.Path, req) {
-		header.Delete(h, func(_, _ []byte, class header.Class) bool { return class.Has(header.MethodOverride) })
-	}
-	if err := req.readDestination(route); err != nil {
-		return err
-	}
-	route = route.variantFor(h)
-	req.route, req.label = route, route.Label
-	if route.cors != nil {
-		req.cors = route.cors
-	}
-	req.applyGRPCTimeout()
-	req.limits.Begin(req.pipeline.enforcer, route.Limits, limits.Caller{
-		IP: req.Client.IP, Header: h, Principal: &req.principal, HasMethodOverride: req.MethodOverride != "", Span: &req.span, Queue: req,
-	})
-	return nil
-}
-
-// checkAdmission rejects a request if the client address is not allowed, if the client has cancelled too many requests, if the body is
-// too large, or if too many requests are in progress. That happens before anything is charged to the client.
-func (req *request) checkAdmission() error {
-	if req.conn.IsBlocked() {
-		return problem.RateLimited.Because("the client has cancelled too many requests, or has too many in progress")
-	}
-	if err := req.route.checkAddress(req.Client.IP); err != nil {
-		return err
-	}
-	if bodySize(&req.ctx.Request) > req.route.maxBodySize(req.grpc()) {
-		return req.route.errBodyTooLarge
-	}
-	return req.acquireInflight()
 }
 
 // catchPanic turns a panic into an error, which is a 500.

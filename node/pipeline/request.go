@@ -8,6 +8,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/node/routes"
+
 	"github.com/go-api-gateway-pro/gateway/node/middleware"
 
 	"github.com/go-api-gateway-pro/gateway/node/limits"
@@ -28,7 +30,7 @@ type request struct {
 	httpserver.Request
 
 	pipeline *Pipeline
-	snapshot *Snapshot
+	snapshot *routes.Snapshot
 	conn     *httpserver.Conn
 	ctx      *fasthttp.RequestCtx
 	response *fasthttp.Response // that the steps fill in: that of ctx, or one for the middleware
@@ -43,12 +45,12 @@ type request struct {
 	sent      sent
 	principal auth.Principal
 
-	route        *Route // nil: no route matches, or a built-in endpoint responds
-	label        string // the route in logs, metrics and traces: a pattern, never a path
-	destination  string // see [request.readDestination]
-	cors         *cors
+	route        *routes.Route // nil: no route matches, or a built-in endpoint responds
+	label        string        // the route in logs, metrics and traces: a pattern, never a path
+	destination  string        // see [request.readDestination]
+	cors         *routes.CORS
 	inflight     struct{ node, route bool } // the slots that it holds
-	limitAddr    netip.Addr                 // the client for per-client limits; see [Snapshot.LimitAddr]
+	limitAddr    netip.Addr                 // the client for per-client limits; see [clientip.Resolver.LimitAddr]
 	span         telemetry.Span
 	limits       limits.Reservations
 	body         requestBody
@@ -95,12 +97,12 @@ func (p *Pipeline) newRequest(ctx *fasthttp.RequestCtx, r httpserver.Request) *r
 	req.ctx, req.response, req.conn = ctx, &ctx.Response, httpserver.ConnOf(ctx)
 	req.id, req.start = requestID(h.Peek("X-Request-Id")), p.options.Now()
 	req.sent = sent{isHTTP10: !h.IsHTTP11(), grpc: grpc.RequestFormat(h, req.conn.IsHTTP2()), origin: originOf(h)}
-	req.label, req.cors = labelUnmatched, req.snapshot.cors
+	req.label, req.cors = labelUnmatched, req.snapshot.CORS
 	trusted := r.IsProxied && req.snapshot.Proxies.IsTrustedProxy(r.Client.IP)
 	req.span = p.options.Tracing.Start(string(h.Peek("Traceparent")), string(h.Peek("Tracestate")), trusted)
 	req.context, req.cancel = context.WithCancel(req.span.Context())
 	req.conn.CancelOnDisconnect(req.cancel, req.start)
-	req.limitAddr = req.snapshot.LimitAddr(req.Client.IP)
+	req.limitAddr = req.snapshot.Proxies.LimitAddr(req.Client.IP)
 	p.options.Requests.InFlight().Inc()
 	return req
 }

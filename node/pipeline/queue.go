@@ -15,7 +15,7 @@ import (
 // which protects the upstream.
 func (req *request) Wait(waiter *limiter.Waiter) error {
 	p, server := req.pipeline, &req.snapshot.Config.Server
-	if most := maxQueued(server); most == 0 || !p.inflight.queued.tryAcquire(most) {
+	if most := maxQueued(server); most == 0 || !p.inflight.queued.TryAcquire(most) {
 		waiter.Leave()
 		cause := fmt.Sprintf("server.max_in_flight is %d", server.MaxInFlight)
 		if capacity(server) != server.MaxInFlight {
@@ -23,7 +23,7 @@ func (req *request) Wait(waiter *limiter.Waiter) error {
 		}
 		return problem.Overloaded.Because("too many requests are queued; %d can wait, because %s", most, cause)
 	}
-	defer p.inflight.queued.release()
+	defer p.inflight.queued.Release()
 	defer req.conn.WatchClosely()()
 	req.releaseRouteInflight()
 

@@ -1,9 +1,18 @@
-package pipeline
+package routes
 
 import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
+
+	"github.com/gofiber/fiber/v3"
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/go-api-gateway-pro/gateway/auth/keys"
+	"github.com/go-api-gateway-pro/gateway/node/middleware"
+	"github.com/go-api-gateway-pro/gateway/proxy"
+	"github.com/go-api-gateway-pro/gateway/telemetry"
 
 	"github.com/go-api-gateway-pro/gateway/node/config"
 )
@@ -11,7 +20,7 @@ import (
 // Ten times the routes must not need much more than ten times the work. It is not parallel, because
 // allocations are counted for the whole process.
 func TestCompilingGrowsLinearly(t *testing.T) {
-	p, _ := newTestPipeline(t, "routes: []")
+	compiler := newTestCompiler(t)
 	allocations := func(routes int) float64 {
 		var text strings.Builder
 		text.WriteString("jwt: {secret: a-secret-of-32-bytes-or-even-more}\nroutes:\n")
@@ -20,7 +29,7 @@ func TestCompilingGrowsLinearly(t *testing.T) {
 		}
 		cfg := parse(t, text.String())
 		return testing.AllocsPerRun(1, func() {
-			if _, err := p.Compile(cfg); err != nil {
+			if _, err := compiler.Compile(cfg); err != nil {
 				t.Fatal(err)
 			}
 		})
@@ -46,4 +55,27 @@ func TestRouteID(t *testing.T) {
 	f(`GET b.example/a/* X-Canary="1"`, config.Route{
 		Path: "/a/*", Methods: []string{"GET"}, Hosts: []string{"b.example"}, Headers: map[string]string{"X-Canary": "1"},
 	})
+}
+
+func newTestCompiler(t *testing.T) *Compiler {
+	t.Helper()
+	registry := prometheus.NewRegistry()
+	jwtKeys, backends := keys.New(keys.Options{Registerer: registry}), proxy.NewBackends(proxy.Options{Registerer: registry})
+	t.Cleanup(func() {
+		backends.Close()
+		jwtKeys.Close()
+	})
+	handlers := middleware.Handlers{"tenant": func(c fiber.Ctx) error { return c.Next() }}
+	return NewCompiler(
+		Options{Now: time.Now, Registry: registry, Requests: telemetry.NewRequests(registry), Backends: backends, Keys: jwtKeys},
+		middleware.NewRegistry(middleware.Options{Handlers: handlers, Registerer: registry}))
+}
+
+func parse(tb testing.TB, text string) *config.Config {
+	tb.Helper()
+	cfg, err := config.Parse([]byte(text), func(string) (string, bool) { return "", false })
+	if err != nil {
+		tb.Fatal(err)
+	}
+	return cfg
 }

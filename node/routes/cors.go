@@ -1,4 +1,4 @@
-package pipeline
+package routes
 
 import (
 	"bytes"
@@ -11,9 +11,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/config"
 )
 
-// cors implements the CORS protocol of the Fetch standard. Without allowed origins it does nothing, and the CORS
+// CORS implements the CORS protocol of the Fetch standard. Without allowed origins it does nothing, and the CORS
 // headers of the upstream reach the client. The origin "null", which every sandboxed frame has, is never allowed.
-type cors struct {
+type CORS struct {
 	origins     []string
 	anyOrigin   bool
 	credentials bool
@@ -23,8 +23,9 @@ type cors struct {
 	maxAge      string
 }
 
-func newCORS(c config.CORS) *cors {
-	return &cors{
+// NewCORS compiles a section cors.
+func NewCORS(c config.CORS) *CORS {
+	return &CORS{
 		origins:     c.AllowOrigins,
 		anyOrigin:   slices.Contains(c.AllowOrigins, "*"),
 		credentials: c.AllowCredentials,
@@ -35,33 +36,12 @@ func newCORS(c config.CORS) *cors {
 	}
 }
 
-func (c *cors) enabled() bool { return len(c.origins) > 0 }
+// IsEnabled reports whether the gateway handles CORS instead of the upstream.
+func (c *CORS) IsEnabled() bool { return len(c.origins) > 0 }
 
-// isPreflight reports whether the request is a CORS preflight that the gateway answers.
-func (req *request) isPreflight() bool {
-	if req.Method != fasthttp.MethodOptions {
-		return false
-	}
-	header := &req.ctx.Request.Header
-	method := header.Peek("Access-Control-Request-Method")
-	if len(method) == 0 || len(header.Peek("Origin")) == 0 {
-		return false
-	}
-	if route, err := req.snapshot.match(string(method), req.Host, req.Path); err == nil && route.cors != nil {
-		req.cors = route.cors
-	}
-	return req.cors.enabled()
-}
-
-func (req *request) respondToPreflight() error {
-	req.label = labelPreflight
-	req.ctx.Response.SetStatusCode(fasthttp.StatusNoContent)
-	return nil
-}
-
-// apply sets the CORS headers of a response. Those of the upstream have been removed.
-func (c *cors) apply(origin string, h *fasthttp.ResponseHeader, preflight bool) {
-	if !c.enabled() {
+// Apply sets the CORS headers of a response. The upstream's must have been removed, see [IsCORSHeader].
+func (c *CORS) Apply(origin string, h *fasthttp.ResponseHeader, preflight bool) {
+	if !c.IsEnabled() {
 		return
 	}
 	if preflight {
@@ -90,13 +70,8 @@ func (c *cors) apply(origin string, h *fasthttp.ResponseHeader, preflight bool) 
 	}
 }
 
-// originOf returns the origin of a request, and "" if it has none or several.
-func originOf(h *fasthttp.RequestHeader) string {
-	origin, _ := onlyValue(h.PeekAll("Origin"))
-	return string(origin)
-}
-
-func isCORSHeader(name []byte) bool {
+// IsCORSHeader reports whether a response header belongs to CORS.
+func IsCORSHeader(name []byte) bool {
 	suffix, ok := bytes.CutPrefix(name, []byte("Access-Control-"))
 	if !ok {
 		return false

@@ -1,4 +1,4 @@
-package pipeline
+package routes
 
 import (
 	"reflect"
@@ -31,16 +31,19 @@ func TestAccessRulesAreCompared(t *testing.T) {
 	for key, example := range examples {
 		text += ", {path: /" + key + ", respond: {}, " + example + "}, {path: /same/" + key + ", respond: {}, " + example + "}"
 	}
-	p, _ := newTestPipeline(t, text+"]")
-	routes := p.Snapshot().Routes
+	snapshot, err := newTestCompiler(t).Compile(parse(t, text+"]"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	routes := snapshot.Routes
 	for i, r := range routes {
-		if r.access.isPublic() != (i == 0) {
-			t.Errorf("%s: isPublic is %t", r.path, r.access.isPublic())
+		if isPublic := (r.Access == Access{}); isPublic != (i == 0) {
+			t.Errorf("%s: isPublic is %t", r.Config.Path, isPublic)
 		}
 		for _, other := range routes {
-			want := strings.TrimPrefix(r.path, "/same") == strings.TrimPrefix(other.path, "/same")
-			if got := r.access == other.access; got != want {
-				t.Errorf("%s and %s: equal is %t, want %t", r.path, other.path, got, want)
+			want := strings.TrimPrefix(r.Config.Path, "/same") == strings.TrimPrefix(other.Config.Path, "/same")
+			if got := r.Access == other.Access; got != want {
+				t.Errorf("%s and %s: equal is %t, want %t", r.Config.Path, other.Config.Path, got, want)
 			}
 		}
 	}

@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"math"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -17,34 +15,31 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
-// inflightCounter counts requests in progress. It survives reloads, so the limit is an argument.
-type inflightCounter struct{ count atomic.Int64 }
-
-// tryAcquire counts one more request, unless limit is reached. 0 means no limit.
-func (c *inflightCounter) tryAcquire(limit int) bool {
-	if n := c.count.Add(1); limit > 0 && n > int64(limit) {
-		c.count.Add(-1)
-		return false
+// checkAdmission rejects a request if the client address is not allowed, if the client has cancelled too many requests, if the body is
+// too large, or if too many requests are in progress. That happens before anything is charged to the client.
+func (req *request) checkAdmission() error {
+	if req.conn.IsBlocked() {
+		return problem.RateLimited.Because("the client has cancelled too many requests, or has too many in progress")
 	}
-	return true
+	if err := req.route.CheckAddress(req.Client.IP); err != nil {
+		return err
+	}
+	if bodySize(&req.ctx.Request) > req.route.MaxBodySize(req.grpc()) {
+		return req.route.ErrBodyTooLarge
+	}
+	return req.acquireInflight()
 }
 
-func (c *inflightCounter) release() { c.count.Add(-1) }
-
-// inflightLimits has the counters of the node and of its routes.
+// inflightLimits count the requests in progress on the node.
 type inflightLimits struct {
 	node     *budget.Budget
-	queued   inflightCounter // the requests of node that wait in the queue of a limit
+	queued   budget.Counter // the requests of node that wait in the queue of a limit
 	rejected *prometheus.CounterVec
-
-	mu     sync.Mutex
-	routes map[string]*inflightCounter // by route ID
 }
 
 func newInflightLimits(registry prometheus.Registerer) *inflightLimits {
 	l := &inflightLimits{
-		node:   budget.New("max_in_flight_per_client", budget.Limit{}, registry),
-		routes: map[string]*inflightCounter{},
+		node: budget.New("max_in_flight_per_client", budget.Limit{}, registry),
 		rejected: metric.CounterVec(registry, "gateway_inflight_rejected_total",
 			"Requests rejected because max_in_flight of the node or of the route was reached.", "scope"),
 	}
@@ -52,30 +47,6 @@ func newInflightLimits(registry prometheus.Registerer) *inflightLimits {
 		l.rejected.WithLabelValues(scope) // exported as 0 from the start
 	}
 	return l
-}
-
-func (l *inflightLimits) route(id string) *inflightCounter {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.routes[id] == nil {
-		l.routes[id] = &inflightCounter{}
-	}
-	return l.routes[id]
-}
-
-// retain deletes the counters of removed routes. Requests in progress still release theirs.
-func (l *inflightLimits) retain(routes []*Route) {
-	used := map[*inflightCounter]bool{}
-	for _, r := range routes {
-		used[r.inflight] = true
-	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for id, counter := range l.routes {
-		if !used[counter] {
-			delete(l.routes, id)
-		}
-	}
 }
 
 // capacity returns how many requests the node can have in progress: server.max_in_flight, unless the file descriptors run out before.
@@ -111,9 +82,9 @@ func (req *request) acquireInflight() error {
 }
 
 func (req *request) acquireRouteInflight() error {
-	if !req.route.inflight.tryAcquire(req.route.maxInFlight) {
+	if !req.route.InFlight.TryAcquire(req.route.Config.MaxInFlight) {
 		req.pipeline.inflight.rejected.WithLabelValues("route").Inc()
-		return problem.Overloaded.Because("%s.max_in_flight is %d", req.route.key, req.route.maxInFlight)
+		return problem.Overloaded.Because("%s.max_in_flight is %d", req.route.Key, req.route.Config.MaxInFlight)
 	}
 	req.inflight.route = true
 	return nil
@@ -122,7 +93,7 @@ func (req *request) acquireRouteInflight() error {
 func (req *request) releaseRouteInflight() {
 	if req.inflight.route {
 		req.inflight.route = false
-		req.route.inflight.release()
+		req.route.InFlight.Release()
 	}
 }
 

@@ -1,0 +1,141 @@
+package routes
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/go-api-gateway-pro/gateway/node/middleware"
+
+	"github.com/go-api-gateway-pro/gateway/auth"
+	"github.com/go-api-gateway-pro/gateway/auth/clientip"
+	"github.com/go-api-gateway-pro/gateway/node/forwardauth"
+	"github.com/go-api-gateway-pro/gateway/node/problem"
+)
+
+// Access decides who may use a route. The zero value admits everybody.
+//
+// [Snapshot.Find] compares these rules with ==, so that the comparison includes each new field, or does not compile.
+// Therefore, routes with equal settings must share what the pointers refer to.
+type Access struct {
+	Auth        auth.Policy
+	AuthService *forwardauth.Service // nil: none
+	Middleware  *middleware.Chain    // nil: none
+	addresses   *addressRules        // nil: all clients
+}
+
+// addressRules decide which client addresses may use a route.
+type addressRules struct{ allow, deny clientip.Networks }
+
+// CheckAddress returns an error if a client is denied, or if the route has a list of allowed clients without it.
+func (r *Route) CheckAddress(ip netip.Addr) error {
+	rules := r.Access.addresses
+	if rules == nil {
+		return nil
+	}
+	for _, network := range rules.deny {
+		if network.Contains(ip) {
+			return problem.AddressDenied.Because("%s.deny has %s", r.Key, network)
+		}
+	}
+	if len(rules.allow) > 0 && !rules.allow.Contain(ip) {
+		return problem.AddressDenied.Because("%s.allow is %s", r.Key, abbreviate(r.Config.Allow))
+	}
+	return nil
+}
+
+// compileAccess compiles the verifier, and the access rules of all routes.
+func (c *Compiler) compileAccess(s *Snapshot) (err error) {
+	cfg, o := s.Config, &c.options
+	var requirements []auth.Requirement
+	for _, r := range s.Routes {
+		if r.Config.Require != nil || len(r.Config.Issuers) > 0 {
+			required := *cmp.Or(r.Config.Require, &auth.Requirement{})
+			required.Issuers = append(required.Issuers, r.Config.Issuers...) // nil if there are none
+			requirements, r.Access.Auth.Require = auth.InternRequirement(requirements, required)
+		}
+	}
+	s.Verifier, err = auth.NewVerifier(cfg.JWT, auth.Options{
+		Now: o.Now, Keys: o.Keys, Revocations: o.Revocations, APIKeys: cfg.APIKeys, StoredKeys: o.APIKeys,
+		Claims: s.Limits.Claims, Requirements: requirements, Decisions: c.decisions,
+	})
+	if err != nil {
+		return fmt.Errorf("cannot use jwt: %w", err)
+	}
+	if err := cfg.CheckMiddleware(c.middleware.Handlers.Names()); err != nil {
+		return err
+	}
+
+	services, chains, addresses := shared[*forwardauth.Service]{}, shared[*middleware.Chain]{}, shared[*addressRules]{}
+	for _, r := range s.Routes {
+		if r.Config.Authenticates() {
+			r.Access.Auth.Verifier, r.Access.Auth.Optional = s.Verifier, r.Config.AuthOptional
+		}
+		if service := cmp.Or(r.Config.ForwardAuth, cfg.ForwardAuth); service != nil && service.URL != forwardauth.Off {
+			r.Access.AuthService = services.get(*service, func() (created *forwardauth.Service) {
+				created, err = forwardauth.New(*service, o.Backends, s.Verifier.Identify, o.Now)
+				return created
+			})
+		}
+		if names := r.Config.Middleware; len(names) > 0 {
+			r.Access.Middleware = chains.get(names, func() *middleware.Chain { return c.middleware.Chain(names) })
+		}
+		allow, errAllow := clientip.ParseNetworks("allow", r.Config.Allow)
+		deny, errDeny := clientip.ParseNetworks("deny", r.Config.Deny)
+		if err := cmp.Or(err, errAllow, errDeny); err != nil {
+			return err
+		}
+		if len(allow)+len(deny) > 0 {
+			r.Access.addresses = addresses.get(fmt.Sprint(allow, deny), func() *addressRules { return &addressRules{allow, deny} })
+		}
+	}
+	return nil
+}
+
+// shared has one value for each distinct setting.
+type shared[T any] map[string]T
+
+func (s shared[T]) get(setting any, create func() T) T {
+	key := fmt.Sprintf("%#v", setting)
+	if _, exists := s[key]; !exists {
+		s[key] = create()
+	}
+	return s[key]
+}
+
+// ExplainAuth adds the setting to an error of [auth.Policy.Authenticate]. Invalid credentials name theirs already.
+func (r *Route) ExplainAuth(err error) error {
+	if errors.Is(err, auth.ErrMissing) {
+		return fmt.Errorf("%w: %s.auth_required is true", auth.ErrMissing, r.Key)
+	}
+	if !errors.Is(err, auth.ErrForbidden) {
+		return err
+	}
+	var settings []string
+	if required := r.Config.Require; required != nil {
+		if required.Scope != "" {
+			settings = append(settings, fmt.Sprintf("%s.require.scope is %s", r.Key, required.Scope))
+		}
+		for _, claim := range slices.Sorted(maps.Keys(required.Claims)) {
+			settings = append(settings, fmt.Sprintf("%s.require.claims.%s is %s", r.Key, claim, required.Claims[claim]))
+		}
+	}
+	if len(r.Config.Issuers) > 0 {
+		settings = append(settings, fmt.Sprintf("%s.issuers is %s", r.Key, abbreviate(r.Config.Issuers)))
+	}
+	return fmt.Errorf("%w: %s", auth.ErrForbidden, strings.Join(settings, ", "))
+}
+
+// abbreviate returns the beginning of a list, as in "[a, b, c, d] and 2 more".
+func abbreviate(list []string) string {
+	const shown = 4
+	text := "[" + strings.Join(list[:min(len(list), shown)], ", ") + "]"
+	if len(list) > shown {
+		text += fmt.Sprintf(" and %d more", len(list)-shown)
+	}
+	return text
+}

@@ -1,0 +1,73 @@
+package routes
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/go-api-gateway-pro/gateway/node/config"
+	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
+
+	"github.com/go-api-gateway-pro/gateway/internal/metric"
+	"github.com/go-api-gateway-pro/gateway/proxy/cache"
+)
+
+// Cache is how a route uses the cache of the node.
+type Cache struct {
+	Policy *cache.Policy
+	// ID is a part of the cache key. It changes with everything that decides what the upstream receives, and with cache.vary.
+	// Other changes of the configuration keep the stored responses.
+	ID string
+
+	// The series exist before the first request, so that Prometheus notices the first stale response.
+	Requests     map[cache.Outcome]prometheus.Counter
+	StaleIfError prometheus.Counter
+}
+
+func (m *cacheMetrics) newCache(r *config.Route, routeID string, cacheBytes int) *Cache {
+	id := sha256.Sum256(fmt.Appendf(nil, "%s %q %v %q %q %t %+v %v %q", // a hash, because request headers can contain secrets
+		routeID, r.URL, r.Upstreams, r.Rewrite, r.StripPrefix, r.PreserveHost, r.TLS, rewrite.Compile(r.RequestHeaders), r.Cache.Vary))
+	c := &Cache{
+		ID: string(id[:]), Requests: map[cache.Outcome]prometheus.Counter{}, StaleIfError: m.staleIfError.WithLabelValues(r.Label()),
+		Policy: &cache.Policy{
+			Route: r.Label(), TTL: time.Duration(r.Cache.TTLS) * time.Second, StaleIfError: time.Duration(r.Cache.StaleIfErrorS) * time.Second,
+			MaxBody: r.Cache.BodyLimit(cacheBytes), Vary: r.Cache.Vary,
+		},
+	}
+	for _, outcome := range []cache.Outcome{cache.Hit, cache.Stale, cache.Miss, cache.Collapsed, cache.Bypass} {
+		c.Requests[outcome] = m.requests.WithLabelValues(r.Label(), string(outcome))
+	}
+	return c
+}
+
+// Counts returns how many requests were answered from memory, and how many of them because the upstream fails. c can be nil.
+func (c *Cache) Counts() (fromMemory, staleIfError uint64) {
+	if c == nil {
+		return 0, 0
+	}
+	return metric.Value(c.Requests[cache.Hit]) + metric.Value(c.Requests[cache.Stale]), metric.Value(c.StaleIfError)
+}
+
+// cacheMetrics count the requests on routes with a cache.
+type cacheMetrics struct {
+	requests     *prometheus.CounterVec
+	staleIfError *prometheus.CounterVec
+}
+
+// newCacheMetrics registers the metrics of the cache, which can be nil.
+func newCacheMetrics(registry prometheus.Registerer, responses *cache.Cache) cacheMetrics {
+	if responses != nil {
+		metric.GaugeFunc(registry, "gateway_cache_bytes", "Memory of stored responses.", func() float64 { return float64(responses.Stats().Bytes) })
+		metric.GaugeFunc(registry, "gateway_cache_urls", "URLs with a stored response.", func() float64 { return float64(responses.Stats().URLs) })
+		metric.CounterFunc(registry, "gateway_cache_evictions_total", "URLs that were removed because the memory was full.", func() float64 { return float64(responses.Stats().Evictions) })
+		metric.CounterFunc(registry, "gateway_cache_purges_total", "Purges that this node has applied, also those from other nodes.", func() float64 { return float64(responses.Stats().Purges) })
+		metric.CounterFunc(registry, "gateway_cache_invalidations_dropped_total", "Changed URLs of which the other nodes were not told, because there were too many.",
+			func() float64 { return float64(responses.Stats().DroppedInvalidations) })
+	}
+	return cacheMetrics{
+		requests:     metric.CounterVec(registry, "gateway_cache_requests_total", "Requests on routes with a cache, by where the response came from.", "route", "result"),
+		staleIfError: metric.CounterVec(registry, "gateway_cache_stale_if_error_total", "Requests that got a stale response because the upstream fails.", "route"),
+	}
+}

@@ -1,0 +1,175 @@
+package routes
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/go-api-gateway-pro/gateway/auth"
+	"github.com/go-api-gateway-pro/gateway/auth/clientip"
+	"github.com/go-api-gateway-pro/gateway/auth/keys"
+	"github.com/go-api-gateway-pro/gateway/auth/revocation"
+	"github.com/go-api-gateway-pro/gateway/internal/budget"
+	"github.com/go-api-gateway-pro/gateway/node/config"
+	"github.com/go-api-gateway-pro/gateway/node/limits"
+	"github.com/go-api-gateway-pro/gateway/node/middleware"
+	"github.com/go-api-gateway-pro/gateway/node/openapi"
+	"github.com/go-api-gateway-pro/gateway/node/problem"
+	"github.com/go-api-gateway-pro/gateway/proxy"
+	"github.com/go-api-gateway-pro/gateway/proxy/cache"
+	"github.com/go-api-gateway-pro/gateway/proxy/grpc"
+	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
+	"github.com/go-api-gateway-pro/gateway/proxy/router"
+	"github.com/go-api-gateway-pro/gateway/telemetry"
+)
+
+// Options are the parts that snapshots refer to. They survive every reload.
+type Options struct {
+	Version     string
+	Now         func() time.Time
+	Registry    *prometheus.Registry
+	Requests    *telemetry.Requests
+	Backends    *proxy.Backends
+	Keys        *keys.Keyring
+	Revocations *revocation.List
+	APIKeys     *auth.KeyStore
+	Cache       *cache.Cache // nil: none
+}
+
+// Compiler compiles the configurations of one node. It is safe for concurrent use.
+type Compiler struct {
+	options      Options
+	middleware   *middleware.Registry
+	decisions    *auth.Decisions
+	cacheMetrics cacheMetrics
+
+	mu       sync.Mutex
+	inFlight map[string]*budget.Counter // by route ID
+}
+
+// NewCompiler returns a Compiler and registers its metrics.
+func NewCompiler(o Options, handlers *middleware.Registry) *Compiler {
+	return &Compiler{
+		options: o, middleware: handlers, decisions: auth.NewDecisions(o.Registry), cacheMetrics: newCacheMetrics(o.Registry, o.Cache),
+		inFlight: map[string]*budget.Counter{},
+	}
+}
+
+// Compile compiles a valid configuration. It changes nothing that is in use.
+func (c *Compiler) Compile(cfg *config.Config) (s *Snapshot, err error) {
+	s = &Snapshot{
+		Config: cfg, CORS: NewCORS(cfg.CORS), IdentityHeaders: cfg.IdentityHeaders(), lenient: router.NewLenient(cfg.Matches()),
+		OpenAPI: sync.OnceValues(func() ([]byte, error) { return openapi.Document(cfg, c.options.Version) }),
+	}
+	if s.router, err = router.New(cfg.Matches()); err != nil {
+		return nil, err
+	}
+	if s.Proxies, err = clientip.NewResolver(cfg.Server.TrustedProxies, cfg.Server.IPv6Prefix); err != nil {
+		return nil, err
+	}
+	s.Limits = limits.NewSet(cfg, s.Proxies)
+	for i := range cfg.Routes {
+		route, err := c.compileRoute(s, &cfg.Routes[i], fmt.Sprintf("routes[%d]", i))
+		if err != nil {
+			return nil, err
+		}
+		s.Routes = append(s.Routes, route)
+		s.MaxBodyBytes = max(s.MaxBodyBytes, route.MaxBodySize(grpc.WebText))
+		s.HasCache = s.HasCache || route.Cache != nil
+	}
+	for i, route := range s.Routes {
+		if len(route.Config.Headers) > 0 {
+			base := s.Routes[cfg.BaseOf(i)]
+			base.headerMatches = append(base.headerMatches, route)
+		}
+	}
+	if err := c.compileAccess(s); err != nil {
+		return nil, err
+	}
+	return s, nil
+}
+
+func (c *Compiler) compileRoute(s *Snapshot, cfg *config.Route, key string) (r *Route, err error) {
+	id := routeID(cfg)
+	r = &Route{
+		Config: cfg, Key: key, Label: cfg.Label(), Metrics: c.options.Requests.Route(cfg.Label()),
+		Limits: s.Limits.AddRoute(cfg, id, key), CORS: s.CORS, ResponseHeaders: rewrite.Compile(cfg.ResponseHeaders),
+		MaxBodyBytes: int(cmp.Or(cfg.MaxBodyBytes, s.Config.Server.BodyLimitBytes)),
+	}
+	switch {
+	case r.IsRateLimitService() && r.MaxBodyBytes > limits.MaxEnvoyRequest:
+		r.MaxBodyBytes = limits.MaxEnvoyRequest
+		r.ErrBodyTooLarge = problem.BodyTooLarge.Because("%s.respond.rate_limit_service accepts %d bytes", key, r.MaxBodyBytes)
+	case cfg.MaxBodyBytes != 0:
+		r.ErrBodyTooLarge = problem.BodyTooLarge.Because("%s.max_body_bytes is %d", key, r.MaxBodyBytes)
+	default:
+		r.ErrBodyTooLarge = problem.BodyTooLarge.Because("server.body_limit_bytes is %d", r.MaxBodyBytes)
+	}
+	if cfg.Rewrite != "" {
+		if r.rewrite, err = router.NewRewrite(cfg.Path, cfg.Rewrite); err != nil {
+			return nil, err
+		}
+	}
+	if cfg.CORS != nil {
+		r.CORS = NewCORS(*cfg.CORS)
+	}
+	if cfg.Respond == nil {
+		r.Upstream = c.options.Backends.Upstream(cfg.UpstreamConfig)
+	}
+	if cfg.Cache != nil && r.Upstream != nil && c.options.Cache != nil {
+		r.Cache = c.cacheMetrics.newCache(cfg, id, s.Config.Server.CacheBytes)
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	r.InFlight = cmp.Or(c.inFlight[id], &budget.Counter{})
+	c.inFlight[id] = r.InFlight
+	return r, nil
+}
+
+// routeID returns the key for the limits and other state of a route: its methods, hosts, path and headers. Changes of other routes do
+// not affect it.
+func routeID(r *config.Route) string {
+	id := strings.Join(slices.Sorted(slices.Values(r.Methods)), ",")
+	if id != "" {
+		id += " "
+	}
+	id += strings.ToLower(strings.Join(slices.Sorted(slices.Values(r.Hosts)), ",")) + r.Path
+	for _, name := range slices.Sorted(maps.Keys(r.Headers)) {
+		id += fmt.Sprintf(" %s=%q", name, r.Headers[name])
+	}
+	return id
+}
+
+// Retain releases everything that a snapshot does not need, such as upstream connections and the metrics of removed routes.
+// The request metrics with one of otherLabels stay. Requests in progress on older snapshots can finish.
+func (c *Compiler) Retain(s *Snapshot, otherLabels []string) {
+	var upstreams []*proxy.Upstream
+	labels, counters := map[string]bool{}, map[*budget.Counter]bool{}
+	for _, label := range otherLabels {
+		labels[label] = true
+	}
+	for _, r := range s.Routes {
+		labels[r.Label], counters[r.InFlight] = true, true
+		if r.Upstream != nil {
+			upstreams = append(upstreams, r.Upstream)
+		}
+		if service := r.Access.AuthService; service != nil {
+			upstreams = append(upstreams, service.Upstream())
+		}
+	}
+	c.options.Keys.Retain(s.Verifier.KeySources())
+	c.options.Backends.Retain(upstreams)
+	for _, removed := range c.options.Requests.Retain(labels) {
+		c.cacheMetrics.requests.DeletePartialMatch(prometheus.Labels{"route": removed})
+		c.cacheMetrics.staleIfError.DeleteLabelValues(removed)
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	maps.DeleteFunc(c.inFlight, func(_ string, counter *budget.Counter) bool { return !counters[counter] })
+}

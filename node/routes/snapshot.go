@@ -1,0 +1,80 @@
+// Package routes compiles a configuration into a [Snapshot]: the routes with their access rules, limits and upstreams.
+//
+// A snapshot never changes, so a request can use one from start to end without a lock. Whatever must outlive a reload,
+// such as connections, buckets and counters, belongs to the parts in [Options], and the snapshot only refers to it.
+// The package keeps nothing about requests; package pipeline asks it which route applies.
+package routes
+
+import (
+	"net/netip"
+
+	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/auth"
+	"github.com/go-api-gateway-pro/gateway/auth/clientip"
+	"github.com/go-api-gateway-pro/gateway/node/config"
+	"github.com/go-api-gateway-pro/gateway/node/limits"
+	"github.com/go-api-gateway-pro/gateway/node/problem"
+	"github.com/go-api-gateway-pro/gateway/proxy/router"
+)
+
+// Snapshot is a compiled configuration. It never changes.
+type Snapshot struct {
+	Config   *config.Config
+	Routes   []*Route // in the order of the configuration
+	Limits   *limits.Set
+	CORS     *CORS // for requests without a route
+	Verifier *auth.Verifier
+	Proxies  *clientip.Resolver // finds clients behind trusted proxies
+
+	IdentityHeaders []string               // the gateway sets these, so clients may not
+	MaxBodyBytes    int                    // the size of the largest body over HTTP/1.1 that a route accepts
+	HasCache        bool                   // at least one route has a cache
+	OpenAPI         func() ([]byte, error) // generates the document at the first call
+
+	router  *router.Router
+	lenient *router.LenientRouter
+}
+
+// Match returns the route for a method, host and canonical path, or an error of package router. It ignores routes that
+// match on headers, and it does not protect access rules: use [Snapshot.Find] for a request that is to be served.
+func (s *Snapshot) Match(method, host, path string) (*Route, error) {
+	i, err := s.router.Match(method, host, path)
+	if err != nil {
+		return nil, err
+	}
+	return s.Routes[i], nil
+}
+
+// Find returns the route for a request. Besides the errors of package router, it returns [problem.AmbiguousPath] if
+// another server may read the path so that the client avoids an access rule.
+func (s *Snapshot) Find(method, host, path string, h *fasthttp.RequestHeader) (*Route, error) {
+	base, err := s.Match(method, host, path)
+	if err != nil {
+		return nil, err
+	}
+	route := base.matchHeaders(h)
+	if base.Config.AllowAmbiguousPath {
+		return route, nil
+	}
+	isHarmless := func(i int) bool {
+		other := s.Routes[i]
+		if other == base || !router.SameLocation(base.Config.Path, other.Config.Path) {
+			return other == base
+		}
+		// /a often redirects to /a/. That is harmless, unless /a is protected and /a/* is not.
+		access := other.matchHeaders(h).Access
+		return access == Access{} || access == route.Access
+	}
+	// These can have rules for paths that the router does not know, such as one for /admin, which //admin would avoid.
+	hasOwnRules := route.Access.Middleware != nil || route.Access.AuthService != nil
+	if hasOwnRules && router.HasSecondReading(path) || s.lenient.IsAmbiguous(method, host, path, isHarmless) {
+		return nil, problem.AmbiguousPath.Because("%s.allow_ambiguous_path is false", base.Key)
+	}
+	return route, nil
+}
+
+// AcceptsProxyHeader reports whether a connection from this address may begin with a header of the PROXY protocol.
+func (s *Snapshot) AcceptsProxyHeader(peer netip.Addr) bool {
+	return s.Config.Server.ProxyProtocol && s.Proxies.IsTrustedProxy(peer)
+}
