@@ -134,7 +134,7 @@ func TestClientStreamsBodies(t *testing.T) {
 	all.Wait()
 }
 
-// When the other side of a body gives up, so does this one.
+// When the peer of a body gives up, so does this one.
 func TestClientIsInterrupted(t *testing.T) {
 	t.Parallel()
 	aborted := make(chan struct{}, 2)
@@ -264,8 +264,8 @@ func FuzzClient(f *testing.F) {
 	})
 }
 
-// A request with a short timeout says nothing about a connection on which nothing else happens. A server that sends nothing for
-// longer may be gone.
+// A request with a short timeout says nothing about a connection on which nothing else happens. A server that sends
+// nothing for longer may be gone.
 func TestSilentServerGetsNoFurtherRequests(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -1,135 +1,129 @@
 package h2
 
-import "encoding/binary"
+import (
+	"encoding/binary"
+	"slices"
+)
 
-// Settings of a connection (RFC 9113 section 6.5.2).
+// Identifiers of settings (RFC 9113 section 6.5.2).
 const (
-	settingTableSize      = 1 // of header compression
+	settingTableSize      = 1
 	settingPush           = 2
 	settingMaxStreams     = 3
-	settingWindow         = 4 // of a new stream
+	settingWindow         = 4
 	settingMaxFrame       = 5
 	settingMaxHeaderBytes = 6
 )
 
-func (c *conn) onSettings(f *frame) error {
-	switch {
-	case f.stream != 0:
-		return connError{protocolError, "SETTINGS belongs to no stream"}
-	case f.has(flagAck) && len(f.payload) > 0, len(f.payload)%6 != 0:
-		return connError{frameSizeError, "SETTINGS has a wrong size"}
-	case f.has(flagAck):
-		return nil
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for p := f.payload; len(p) > 0; p = p[6:] {
-		if err := c.set(binary.BigEndian.Uint16(p), binary.BigEndian.Uint32(p[2:])); err != nil {
-			return err
-		}
-	}
-	c.output = appendFrameHeader(c.output, 0, frameSettings, flagAck, 0)
-	return c.addFault(settingsFault)
+// settings are the limits that the peer has announced.
+type settings struct {
+	maxStreams     int
+	maxHeaderBytes uint32 // 0: unknown
+	initialWindow  int64  // the send window of a new stream, in bytes
 }
 
-// set applies a setting of the other side (RFC 9113 section 6.5.2).
-func (c *conn) set(name uint16, value uint32) error {
-	switch name {
-	case settingTableSize:
-		c.encoder.SetMaxDynamicTableSizeLimit(min(value, tableSize))
-	case settingPush:
-		if value > 1 {
-			return connError{protocolError, "ENABLE_PUSH must be 0 or 1"}
+// onControl handles all frames except DATA, HEADERS, CONTINUATION and RST_STREAM. It only validates PRIORITY and
+// GOAWAY, and ignores unknown types (RFC 9113 section 5.5).
+func (c *conn) onControl(f *frame) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if f.stream != 0 && (f.kind == frameSettings || f.kind == framePing || f.kind == frameGoAway) {
+		return connError{protocolError, "SETTINGS, PING and GOAWAY belong to no stream"}
+	}
+	switch f.kind {
+	case frameSettings:
+		return c.onSettings(f)
+	case frameWindowUpdate:
+		return c.onWindowUpdate(f)
+	case framePing:
+		if len(f.payload) != 8 {
+			return connError{frameSizeError, "PING must have 8 bytes"}
 		}
-	case settingMaxStreams:
-		c.maxRequests = int(value)
-	case settingWindow:
-		if value > maxStreamID {
-			return connError{flowControlError, "INITIAL_WINDOW_SIZE is too large"}
+		if !f.has(flagAck) {
+			c.output = append(appendFrameHeader(c.output, 8, framePing, flagAck, 0), f.payload...)
 		}
-		for _, s := range c.streams {
-			s.sendWindow += int64(value) - c.initialWindow
-			if s.sendWindow > maxStreamID {
-				return connError{flowControlError, "a window is too large"}
-			}
-			wake(s.writable)
+	case frameGoAway:
+		if len(f.payload) < 8 {
+			return connError{frameSizeError, "GOAWAY is too short"}
 		}
-		c.initialWindow = int64(value)
-	case settingMaxHeaderBytes:
-		c.maxHeader = value
-	case settingMaxFrame:
-		if value < maxFrame || value >= 1<<24 {
-			return connError{protocolError, "MAX_FRAME_SIZE must be from 16384 to 16777215"}
+	case framePriority:
+		switch {
+		case f.stream == 0:
+			return connError{protocolError, "PRIORITY belongs to a stream"}
+		case len(f.payload) != 5:
+			return streamError{f.stream, frameSizeError}
+		case uint31(f.payload) == f.stream: // it depends on itself
+			return streamError{f.stream, protocolError}
 		}
+	case framePushPromise:
+		return connError{protocolError, "PUSH_PROMISE is not allowed"}
 	}
 	return nil
 }
 
-func (c *conn) onPing(f *frame) error {
-	switch {
-	case f.stream != 0:
-		return connError{protocolError, "PING belongs to no stream"}
-	case len(f.payload) != 8:
-		return connError{frameSizeError, "PING must have 8 bytes"}
-	case f.has(flagAck):
-		return nil
+// onSettings applies and acknowledges the settings of the peer. conn.mu must be held.
+func (c *conn) onSettings(f *frame) error {
+	if f.has(flagAck) && len(f.payload) > 0 || len(f.payload)%6 != 0 {
+		return connError{frameSizeError, "SETTINGS has a wrong size"}
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.output = append(appendFrameHeader(c.output, 8, framePing, flagAck, 0), f.payload...)
-	return c.addFault(pingFault)
+	for setting := range slices.Chunk(f.payload, 6) {
+		switch value := binary.BigEndian.Uint32(setting[2:]); binary.BigEndian.Uint16(setting) {
+		case settingTableSize:
+			c.encoder.SetMaxDynamicTableSizeLimit(min(value, tableSize))
+		case settingPush:
+			if value > 1 {
+				return connError{protocolError, "ENABLE_PUSH must be 0 or 1"}
+			}
+		case settingMaxStreams:
+			c.peer.maxStreams = int(value)
+		case settingWindow:
+			if value > maxWindow {
+				return connError{flowControlError, "INITIAL_WINDOW_SIZE is too large"}
+			}
+			for _, s := range c.streams {
+				if s.sendWindow += int64(value) - c.peer.initialWindow; s.sendWindow > maxWindow {
+					return connError{flowControlError, "a window is too large"}
+				}
+				wake(s.writable)
+			}
+			c.peer.initialWindow = int64(value)
+		case settingMaxHeaderBytes:
+			c.peer.maxHeaderBytes = value
+		case settingMaxFrame:
+			if value < maxFrame || value >= 1<<24 {
+				return connError{protocolError, "MAX_FRAME_SIZE must be from 16384 to 16777215"}
+			}
+		}
+	}
+	if !f.has(flagAck) {
+		c.output = appendFrameHeader(c.output, 0, frameSettings, flagAck, 0)
+	}
+	return nil
 }
 
+// onWindowUpdate lets the connection or a stream send more (RFC 9113 section 6.9). conn.mu must be held.
 func (c *conn) onWindowUpdate(f *frame) error {
 	if len(f.payload) != 4 {
 		return connError{frameSizeError, "WINDOW_UPDATE must have 4 bytes"}
 	}
-	n := int64(binary.BigEndian.Uint32(f.payload) & maxStreamID)
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if f.stream == 0 {
-		c.sendWindow += n
-		if n == 0 || c.sendWindow > maxStreamID {
-			return windowError(n)
+	switch n, s := int64(uint31(f.payload)), c.streams[f.stream]; {
+	case f.stream == 0 && n == 0:
+		return connError{protocolError, "WINDOW_UPDATE must not be 0"}
+	case f.stream == 0:
+		if c.sendWindow += n; c.sendWindow > maxWindow {
+			return connError{flowControlError, "a window is too large"}
 		}
 		c.wakeWriters()
-		return c.addWindowFault(n)
-	}
-	if f.stream > c.lastStream {
+	case !c.wasOpened(f.stream):
 		return connError{protocolError, "WINDOW_UPDATE before HEADERS"}
-	}
-	if s := c.streams[f.stream]; s != nil {
-		s.sendWindow += n
-		if n == 0 || s.sendWindow > maxStreamID {
-			return streamError{f.stream, windowError(n).code}
+	case s == nil: // it is closed
+	case n == 0:
+		return streamError{f.stream, protocolError}
+	default:
+		if s.sendWindow += n; s.sendWindow > maxWindow {
+			return streamError{f.stream, flowControlError}
 		}
 		wake(s.writable)
 	}
-	return c.addWindowFault(n)
-}
-
-func (c *conn) addWindowFault(n int64) error {
-	if n >= minWindowUpdate {
-		return nil
-	}
-	return c.addFault(pingFault)
-}
-
-func windowError(n int64) connError {
-	if n == 0 {
-		return connError{protocolError, "WINDOW_UPDATE must not be 0"}
-	}
-	return connError{flowControlError, "a window is too large"}
-}
-
-func (c *conn) onPriority(f *frame) error {
-	switch {
-	case f.stream == 0:
-		return connError{protocolError, "PRIORITY belongs to a stream"}
-	case len(f.payload) != 5:
-		return streamError{f.stream, frameSizeError}
-	case binary.BigEndian.Uint32(f.payload)&maxStreamID == f.stream:
-		return streamError{f.stream, protocolError}
-	}
-	return c.addFault(priorityFault)
+	return nil
 }

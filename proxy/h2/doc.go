@@ -1,15 +1,15 @@
-// Package h2 is a server and a client for HTTP/2 (RFC 9113) with the requests and responses of fasthttp.
+// Package h2 is an HTTP/2 server and client (RFC 9113) for the requests and responses of fasthttp.
 //
-// One goroutine reads the frames of a connection. Each request is a stream. On the server, another goroutine
-// runs its handler and sends the response. Start reading at [Server.ServeConn].
+// The type conn is what both roles share: framing, flow control and output. serverConn and [Client] embed it. Each has
+// one goroutine that reads frames, and a method handle for the frames whose meaning depends on the role. Start reading
+// at [Server.ServeConn] or at [Client.Open].
 //
-//	ServeConn ─▶ readFrame ─▶ onHeaders ─▶ Stream ─▶ Handler ─▶ respond ─▶ flush
-//	                      └─▶ onData ─▶ body of the stream
+//	serverConn.serve ─▶ handle ─▶ onHeaders ─▶ Stream.run ─▶ Handler ─▶ respond ─▶ flush
+//	                           └─▶ onData ─▶ request body
 //
-// On the client, the caller sends the request with [Client.Open] and waits for the response with [ClientStream.ReadHeader].
+// Outgoing frames are collected in one buffer per connection. Before it is written, other goroutines can add their
+// frames, so that many requests or responses need only one system call.
 //
-// Frames to the other side are collected in a buffer. Before it is written, other goroutines can add their frames. So many
-// requests or responses need only one system call.
-//
-// A client can send only a limited number of frames that have no purpose but to cause work, see faults.go.
+// The server protects itself against floods of frames that only cause work (RFC 9113 section 10.5), see flood.go. The
+// client does not, because upstreams are trusted.
 package h2

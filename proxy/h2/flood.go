@@ -8,103 +8,112 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// Frames that may have no other purpose than to cause work count as a fault, or as a part of one. With too many faults, the
-// connection ends. Ordinary clients stay far below.
+// Flood protection (RFC 9113 section 10.5). As in HAProxy, a frame that may have no other purpose than to cause work
+// counts as a glitch, or as a fraction of one. Glitches drain from a leaky bucket. If that overflows, the connection
+// ends with ENHANCE_YOUR_CALM. Ordinary clients stay far below the limit.
 //
-// A proxy sends the requests of many clients over one connection, which must not end because of one of them. There, the faults in a
-// stream count for the client that has sent the request. With too many, only the requests of this client are rejected.
+// A proxy sends the requests of many clients over one connection, which must not end because of one of them. There, the
+// glitches of a stream are charged to the client that has sent the request, and only its requests are rejected.
 const (
-	maxFaults       = 2000
-	faultsPerSecond = 200 // that no longer count
+	maxGlitches       = 2000
+	glitchesPerSecond = 200 // that drain from the bucket
 
-	resetFault    = 1.0 // a stream that the client or the server resets
-	settingsFault = 5.0
-	priorityFault = 0.1  // also of unknown frames
-	emptyFault    = 0.2  // DATA without data
-	pingFault     = 0.01 // also of a small WINDOW_UPDATE
-	fragmentFault = 100  // a small part of a header block
+	resetGlitches    = 1.0 // a stream that either side resets (Rapid Reset, MadeYouReset)
+	settingsGlitches = 5.0
+	priorityGlitches = 0.1  // PRIORITY, or an unknown frame
+	emptyGlitches    = 0.2  // DATA without data
+	pingGlitches     = 0.01 // PING, or a WINDOW_UPDATE below minWindowUpdate
+	fragmentGlitches = 100  // a part of a header block below minFragment (CONTINUATION flood)
 
-	// minWindowUpdate is from how many bytes on a WINDOW_UPDATE is no fault. Clients written in Go send one for every 4 KiB that they
-	// read. It needs no other limit, because a window that grows by more than what was sent soon becomes too large.
+	// minWindowUpdate is what clients written in Go grant at a time, in bytes. Larger updates need no limit, because a
+	// window that grows faster than it is used soon overflows.
 	minWindowUpdate = 4 << 10
+	minFragment     = 1 << 10
 
-	smallFragment  = 1 << 10
-	maxHeaderBlock = 64 << 10 // compressed
-	maxOutput      = 1 << 20  // that the client does not read
-
-	// maxSenders is how many clients behind a proxy are remembered for a connection. The faults of others do not count.
-	maxSenders = 1000
+	// maxHeaderBlock limits a compressed header block in bytes, unless [Limits.MaxHeaderBytes] needs more.
+	maxHeaderBlock = 64 << 10
+	// maxOutput is how many bytes a client may leave unread, for example the acknowledgements of a PING flood.
+	maxOutput = 1 << 20
+	// maxProxiedClients is how many clients behind a proxy a connection tracks. The glitches of others are not counted.
+	maxProxiedClients = 1000
 )
 
-// faults counts the faults of a client.
-type faults struct {
-	count float64
-	at    time.Time
+// floodGuard is the flood protection for one client of a connection.
+type floodGuard struct {
+	addr      netip.Addr
+	glitches  float64 // only the goroutine that reads uses glitches and updatedAt
+	updatedAt time.Time
+	running   int // handlers, also of streams that were reset; guarded by conn.mu
 }
 
-// add returns an error if the client has caused too many faults. A second without new ones is always enough.
-func (f *faults) add(n float64) error {
+// add counts n glitches, and returns an error if there are too many. One second without glitches always ends that.
+func (g *floodGuard) add(n float64) error {
 	now := time.Now()
-	f.count = max(f.count-now.Sub(f.at).Seconds()*faultsPerSecond, 0) + n
-	f.count = min(f.count, maxFaults+faultsPerSecond)
-	f.at = now
-	if f.count > maxFaults {
+	left := max(g.glitches-now.Sub(g.updatedAt).Seconds()*glitchesPerSecond, 0)
+	g.glitches, g.updatedAt = min(left+n, maxGlitches+glitchesPerSecond), now
+	if g.glitches > maxGlitches {
 		return connError{enhanceYourCalm, "too many frames that only cause work"}
 	}
 	return nil
 }
 
-// sender is a client whose requests arrive over a connection.
-type sender struct {
-	addr    netip.Addr
-	faults  faults // only the goroutine that reads uses them
-	running int    // requests without a complete response; one that was reset counts until its handler notices; guarded by conn.mu
+// isBlocked reports whether the next request of the client must be rejected.
+func (g *floodGuard) isBlocked() bool {
+	return g.running >= maxStreams || g.glitches > maxGlitches && g.add(0) != nil
 }
 
-// isBlocked reports whether the client may send no further request now.
-func (s *sender) isBlocked() bool {
-	return s.running >= maxStreams || s.faults.count > maxFaults && s.faults.add(0) != nil
+// addControlGlitches counts a frame that [conn.onControl] has accepted.
+func (c *serverConn) addControlGlitches(f *frame) error {
+	switch {
+	case f.kind == frameSettings && !f.has(flagAck):
+		return c.direct.add(settingsGlitches)
+	case f.kind == framePing && !f.has(flagAck), f.kind == frameWindowUpdate && uint31(f.payload) < minWindowUpdate:
+		return c.direct.add(pingGlitches)
+	case f.kind == framePriority, f.kind > frameContinuation:
+		return c.direct.add(priorityGlitches)
+	}
+	return nil
 }
 
-// senderOf returns the client that has sent a request.
-func (c *conn) senderOf(h *fasthttp.RequestHeader) *sender {
+// addStreamGlitches counts n glitches of a stream. s is nil if the stream is closed.
+func (c *serverConn) addStreamGlitches(s *stream, n float64) error {
+	if c.proxied == nil {
+		return c.direct.add(n)
+	}
+	if s != nil {
+		_ = s.owner.(*Stream).guard.add(n) // the connection stays open, and isBlocked rejects the next requests
+	}
+	return nil
+}
+
+// guardOf returns the flood protection for the client that has sent a request.
+func (c *serverConn) guardOf(h *fasthttp.RequestHeader) *floodGuard {
 	var addr netip.Addr
 	if c.server.ClientOf != nil {
 		addr = c.server.ClientOf(c.net, h)
 	}
 	if !addr.IsValid() {
-		return &c.opener
+		return &c.direct
 	}
 	if c.proxied == nil {
-		c.proxied = map[netip.Addr]*sender{}
+		c.proxied = map[netip.Addr]*floodGuard{}
 	}
-	if c.fields.isTooLarge() { // a part of the header is missing, so the address can be that of somebody else
-		return new(sender)
+	if c.fields.isTooLarge() { // a part of the header is missing, so the address may be forged
+		return new(floodGuard)
 	}
 	if known := c.proxied[addr]; known != nil {
 		return known
 	}
-	if len(c.proxied) >= maxSenders {
+	if len(c.proxied) >= maxProxiedClients {
 		c.mu.Lock()
-		maps.DeleteFunc(c.proxied, func(_ netip.Addr, s *sender) bool {
-			return s.running == 0 && s.faults.add(0) == nil && s.faults.count == 0
+		maps.DeleteFunc(c.proxied, func(_ netip.Addr, g *floodGuard) bool {
+			return g.running == 0 && g.add(0) == nil && g.glitches == 0
 		})
 		c.mu.Unlock()
 	}
-	s := &sender{addr: addr}
-	if len(c.proxied) < maxSenders {
-		c.proxied[addr] = s
+	g := &floodGuard{addr: addr}
+	if len(c.proxied) < maxProxiedClients {
+		c.proxied[addr] = g
 	}
-	return s
-}
-
-// addStreamFault counts a fault in a stream. s is nil if the stream has ended.
-func (c *conn) addStreamFault(s *stream, n float64) error {
-	if c.proxied == nil {
-		return c.addFault(n)
-	}
-	if s != nil {
-		_ = s.sender.faults.add(n) // isBlocked looks at them
-	}
-	return nil
+	return g
 }

@@ -12,8 +12,8 @@ import (
 	"golang.org/x/net/http2"
 )
 
-// proxyConn is the connection of a proxy, whose requests name their clients. The handler for /wait ends when its request is cancelled,
-// and that for /slow when slow is closed.
+// proxyConn is the connection of a proxy, whose requests name their clients. The handler for /wait ends when its
+// request is cancelled, and that for /slow when slow is closed.
 type proxyConn struct {
 	*rawConn
 	next uint32 // stream
@@ -77,17 +77,18 @@ func (c *proxyConn) check(client, want string) {
 
 const attacker, other = "192.0.2.1", "192.0.2.2"
 
-// A proxy sends the requests of all its clients over one connection. Those of others must not end because of one client.
-func TestFaultsBehindProxyCountForTheirClient(t *testing.T) {
+// A proxy sends the requests of all its clients over one connection. Those of others must not end because of one
+// client.
+func TestGlitchesBehindProxyCountForTheirClient(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := dialAsProxy(t)
 		c.check(other, "200")
-		for range 2 * maxFaults {
+		for range 2 * maxGlitches {
 			c.send(attacker, "/", "content-length", "1") // too short, so the server resets it
 		}
 		c.check(other, "200")
-		for range 2 * maxFaults {
+		for range 2 * maxGlitches {
 			c.must(c.WriteRSTStream(1, http2.ErrCodeCancel)) // the client has cancelled it just when the response was sent
 		}
 		c.check(other, "200")
@@ -98,7 +99,7 @@ func TestClientBehindProxyCancelsTooMuch(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := dialAsProxy(t)
-		c.cancel(attacker, "/wait", maxFaults+1)
+		c.cancel(attacker, "/wait", maxGlitches+1)
 		c.check(attacker, "429")
 		c.check(other, "200")
 		time.Sleep(2 * time.Second)
@@ -125,7 +126,7 @@ func TestLargeHeaderBehindProxyBlocksNobody(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := dialAsProxy(t)
-		for range 2 * maxFaults {
+		for range 2 * maxGlitches {
 			stream := c.send(other, "/wait", "x-large", strings.Repeat("x", 1<<10), "x-forwarded-for", attacker)
 			c.must(c.WriteRSTStream(stream, http2.ErrCodeCancel))
 		}
@@ -175,7 +176,7 @@ func TestDownloadIsNoFlood(t *testing.T) {
 		c := dialAsProxy(t)
 		result := make(chan string, 1)
 		go func() { result <- c.result(1) }()
-		for range int(1.1 * maxFaults / pingFault) {
+		for range int(1.1 * maxGlitches / pingGlitches) {
 			c.must(c.WriteWindowUpdate(0, minWindowUpdate))
 		}
 		c.send(other, "/")
@@ -186,34 +187,34 @@ func TestDownloadIsNoFlood(t *testing.T) {
 }
 
 // However many clients there are, the memory for them is bounded.
-func TestClientsBehindProxyAreForgotten(t *testing.T) {
+func TestClientsBehindProxyAreEvicted(t *testing.T) {
 	t.Parallel()
-	c := &conn{server: &Server{}}
-	for i := range 3 * maxSenders {
+	c := &serverConn{conn: &conn{}, server: &Server{}}
+	for i := range 3 * maxProxiedClients {
 		addr := netip.AddrFrom4([4]byte{192, 0, byte(i >> 8), byte(i)})
 		c.server.ClientOf = func(net.Conn, *fasthttp.RequestHeader) netip.Addr { return addr }
-		_ = c.senderOf(nil).faults.add(1)
-		if len(c.proxied) > maxSenders {
-			t.Fatalf("%d clients are known, want at most %d", len(c.proxied), maxSenders)
+		_ = c.guardOf(nil).add(1)
+		if len(c.proxied) > maxProxiedClients {
+			t.Fatalf("%d clients are known, want at most %d", len(c.proxied), maxProxiedClients)
 		}
 	}
 }
 
 // Otherwise, a client behind a proxy could begin new requests without end, while those that it has cancelled still run.
-func TestBusyClientsBehindProxyAreNotForgotten(t *testing.T) {
+func TestBusyClientsBehindProxyAreNotEvicted(t *testing.T) {
 	t.Parallel()
 	var addr netip.Addr
-	c := &conn{server: &Server{ClientOf: func(net.Conn, *fasthttp.RequestHeader) netip.Addr { return addr }}}
-	senderOf := func(i int) *sender {
+	c := &serverConn{conn: &conn{}, server: &Server{ClientOf: func(net.Conn, *fasthttp.RequestHeader) netip.Addr { return addr }}}
+	guardOf := func(i int) *floodGuard {
 		addr = netip.AddrFrom4([4]byte{192, 0, byte(i >> 8), byte(i)})
-		return c.senderOf(nil)
+		return c.guardOf(nil)
 	}
-	busy := senderOf(0)
+	busy := guardOf(0)
 	busy.running = maxStreams
-	for i := range maxSenders + 1 {
-		senderOf(i)
+	for i := range maxProxiedClients + 1 {
+		guardOf(i)
 	}
-	if len(c.proxied) != 2 || senderOf(0) != busy {
+	if len(c.proxied) != 2 || guardOf(0) != busy {
 		t.Errorf("%d clients are known, want the busy one and the last one", len(c.proxied))
 	}
 }

@@ -32,11 +32,12 @@ const (
 
 const (
 	frameHeaderSize = 9
-	maxFrame        = 16 << 10 // payload of a frame; every client accepts this size
+	maxFrame        = 16 << 10 // payload of a frame; every peer accepts this size
 	maxStreamID     = 1<<31 - 1
+	tableSize       = 4 << 10 // of HPACK's dynamic table, in bytes
 )
 
-// frame is a frame from the client.
+// frame is a received frame.
 type frame struct {
 	kind    frameType
 	flags   uint8
@@ -51,8 +52,11 @@ func appendFrameHeader(to []byte, size int, kind frameType, flags uint8, stream 
 }
 
 func parseFrameHeader(b []byte) (f frame, size int) {
-	return frame{kind: frameType(b[3]), flags: b[4], stream: binary.BigEndian.Uint32(b[5:]) & maxStreamID}, int(b[0])<<16 | int(b[1])<<8 | int(b[2])
+	return frame{kind: frameType(b[3]), flags: b[4], stream: uint31(b[5:])}, int(b[0])<<16 | int(b[1])<<8 | int(b[2])
 }
+
+// uint31 reads a stream ID or a window increment, without the reserved bit.
+func uint31(b []byte) uint32 { return binary.BigEndian.Uint32(b) & (1<<31 - 1) }
 
 // removePadding removes the padding of DATA and HEADERS.
 func (f *frame) removePadding() error {
@@ -63,6 +67,20 @@ func (f *frame) removePadding() error {
 		return connError{protocolError, "padding is larger than its frame"}
 	}
 	f.payload = f.payload[1 : len(f.payload)-int(f.payload[0])]
+	return nil
+}
+
+// removePriority removes the priority fields of HEADERS.
+func (f *frame) removePriority() error {
+	switch {
+	case !f.has(flagPriority):
+	case len(f.payload) < 5:
+		return connError{frameSizeError, "HEADERS is too short"}
+	case uint31(f.payload) == f.stream:
+		return connError{protocolError, "a stream depends on itself"}
+	default:
+		f.payload = f.payload[5:]
+	}
 	return nil
 }
 
@@ -82,7 +100,7 @@ const (
 	enhanceYourCalm  errorCode = 0xb
 )
 
-// connError is an error of the client that ends the connection.
+// connError is a connection error (RFC 9113 section 5.4.1). It is sent as GOAWAY.
 type connError struct {
 	code errorCode
 	text string
@@ -91,7 +109,7 @@ type connError struct {
 // Error implements [error].
 func (e connError) Error() string { return fmt.Sprintf("HTTP/2 error %d: %s", e.code, e.text) }
 
-// streamError is an error of the client that only ends one stream.
+// streamError is a stream error (RFC 9113 section 5.4.2). It is sent as RST_STREAM.
 type streamError struct {
 	stream uint32
 	code   errorCode

@@ -1,11 +1,9 @@
 package h2
 
 import (
-	"bytes"
 	"cmp"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/valyala/fasthttp"
 	"golang.org/x/net/http2/hpack"
@@ -14,17 +12,17 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
 )
 
-// fieldReader copies the decoded fields of a header block to a request. Malformed requests must not reach HTTP/1.1 upstreams,
-// which would read them differently (RFC 9113 section 8.2 and 10.3).
-type fieldReader struct {
+// requestFields copies the decoded fields of a header block to a request. Malformed requests must not reach HTTP/1.1
+// upstreams, which would read them differently (RFC 9113 section 8.2 and 10.3).
+type requestFields struct {
 	maxSize int
-	header  *fasthttp.RequestHeader // nil: trailers, which are only checked
+	header  *fasthttp.RequestHeader // nil: the block has trailers, which are only validated
 
 	size      int // of all fields
 	malformed bool
-	isRegular bool // there was a field that is not one of the next four
+	isRegular bool // a regular field has been seen, so no pseudo-header field may follow
 
-	method, path, scheme, authority string // :method and so on
+	method, path, scheme, authority string // the pseudo-header fields
 	host                            string
 	length                          int64 // -1: unknown
 	cookies                         []byte
@@ -32,22 +30,22 @@ type fieldReader struct {
 	expectsContinue bool
 }
 
-func (r *fieldReader) reset(header *fasthttp.RequestHeader) {
-	*r = fieldReader{maxSize: r.maxSize, header: header, length: -1, cookies: r.cookies[:0]}
+func (r *requestFields) reset(header *fasthttp.RequestHeader) {
+	*r = requestFields{maxSize: r.maxSize, header: header, length: -1, cookies: r.cookies[:0]}
 }
 
 // isTooLarge reports whether the request must be rejected with a 431.
-func (r *fieldReader) isTooLarge() bool { return r.size > r.maxSize }
+func (r *requestFields) isTooLarge() bool { return r.size > r.maxSize }
 
-// add is called for each field.
-func (r *fieldReader) add(f hpack.HeaderField) {
+// add receives each field from the HPACK decoder.
+func (r *requestFields) add(f hpack.HeaderField) {
 	r.size += int(f.Size())
 	if r.malformed || r.isTooLarge() {
 		return
 	}
 	r.malformed = !isFieldValue(f.Value)
 	if f.IsPseudo() {
-		part := r.firstLine(f.Name)
+		part := r.pseudoHeader(f.Name)
 		if part == nil || *part != "" || r.isRegular || r.header == nil {
 			r.malformed = true
 			return
@@ -56,11 +54,7 @@ func (r *fieldReader) add(f hpack.HeaderField) {
 		return
 	}
 	r.isRegular = true
-	if !isFieldName(f.Name) {
-		r.malformed = true
-		return
-	}
-	if isConnectionField(f.Name) {
+	if !isFieldName(f.Name) || isConnectionField(f.Name) {
 		r.malformed = true
 		return
 	}
@@ -93,8 +87,8 @@ func (r *fieldReader) add(f hpack.HeaderField) {
 	}
 }
 
-// firstLine returns where a part of the first line of HTTP/1.1 is stored, or nil if there is no such part.
-func (r *fieldReader) firstLine(name string) *string {
+// pseudoHeader returns where a pseudo-header field is stored (RFC 9113 section 8.3.1), or nil if it is unknown.
+func (r *requestFields) pseudoHeader(name string) *string {
 	switch name {
 	case ":method":
 		return &r.method
@@ -108,8 +102,8 @@ func (r *fieldReader) firstLine(name string) *string {
 	return nil
 }
 
-// finish sets the first line of the request. It returns false if the request is malformed.
-func (r *fieldReader) finish() bool {
+// finish copies the pseudo-header fields and the cookies to the request. It returns false if the request is malformed.
+func (r *requestFields) finish() bool {
 	if r.malformed {
 		return false
 	}
@@ -137,7 +131,7 @@ func (r *fieldReader) finish() bool {
 	return true
 }
 
-// isConnectionField reports whether a field describes a connection of HTTP/1.1.
+// isConnectionField reports whether a field is connection-specific (RFC 9113 section 8.2.2).
 func isConnectionField(name string) bool {
 	return header.ClassOf(name).Has(header.NotInHTTP2) && !header.MayBeAlias(name)
 }
@@ -172,61 +166,3 @@ func isTarget(text string) bool {
 	}
 	return text != ""
 }
-
-// encodeResponse returns the header block of a response.
-func (c *conn) encodeResponse(h *fasthttp.ResponseHeader) []byte {
-	c.encoded.Reset()
-	c.encodeField(":status", strconv.Itoa(h.StatusCode()))
-	hasDate := false
-	for name, value := range h.All() {
-		field := lowerCase(name)
-		hasDate = hasDate || field == "date"
-		if !isConnectionField(field) && (len(h.PeekTrailerKeys()) == 0 || !isTrailer(h, name)) {
-			c.encodeField(field, string(value))
-		}
-	}
-	if !hasDate && h.StatusCode() >= fasthttp.StatusOK {
-		c.encodeField("date", string(fasthttp.AppendHTTPDate(nil, time.Now())))
-	}
-	return c.encoded.Bytes()
-}
-
-// encodeTrailers returns the header block after the body, or nil if there are no trailers.
-func (c *conn) encodeTrailers(h *fasthttp.ResponseHeader) []byte {
-	c.encoded.Reset()
-	for _, name := range h.PeekTrailerKeys() {
-		for _, value := range h.PeekAll(string(name)) {
-			if len(value) > 0 {
-				c.encodeField(lowerCase(name), string(value))
-			}
-		}
-	}
-	return c.encoded.Bytes()
-}
-
-// encodeContinue returns the header block that asks for the body of a request.
-func (c *conn) encodeContinue() []byte {
-	c.encoded.Reset()
-	c.encodeField(":status", "100")
-	return c.encoded.Bytes()
-}
-
-func (c *conn) encodeField(name, value string) {
-	_ = c.encoder.WriteField(hpack.HeaderField{Name: name, Value: value, Sensitive: isNotIndexed(name)}) // writes to memory
-}
-
-// isNotIndexed reports whether a field stays out of the compression tables: it is a secret, or its value is new each time.
-func isNotIndexed(name string) bool {
-	return header.ClassOf(name).Has(header.Credential|header.Correlation) || name == "ratelimit" || name == "x-ratelimit-remaining"
-}
-
-func isTrailer(h *fasthttp.ResponseHeader, name []byte) bool {
-	for _, key := range h.PeekTrailerKeys() {
-		if bytes.Equal(key, name) {
-			return true
-		}
-	}
-	return false
-}
-
-func lowerCase(name []byte) string { return string(bytes.ToLower(name)) }

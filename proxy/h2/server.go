@@ -4,9 +4,11 @@ import (
 	"context"
 	"errors"
 	"io"
+	"maps"
 	"net"
 	"net/netip"
 	"os"
+	"slices"
 	"sync"
 	"time"
 
@@ -14,20 +16,16 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// Preface is how each connection of a client begins.
+// Preface is the first thing that a client sends (RFC 9113 section 3.4).
 const Preface = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 
 const (
-	maxStreams = 100     // requests of a connection at the same time
-	tableSize  = 4 << 10 // of header compression
-
-	defaultWindow = 64<<10 - 1 // of streams and connections, unless a frame changes it
-
-	// goAwayPause is the time between the announcement that a connection will end and its last request.
+	// maxStreams is how many requests a connection can have at the same time.
+	maxStreams = 100
+	// goAwayPause is the time between the graceful and the final GOAWAY.
 	goAwayPause = 100 * time.Millisecond
-
-	// handlerIdleTime is how long a goroutine waits for the next request.
-	handlerIdleTime = time.Second
+	// workerIdleTime is how long a goroutine waits for the next request.
+	workerIdleTime = time.Second
 )
 
 // Server serves the HTTP/2 connections of one port.
@@ -35,33 +33,29 @@ type Server struct {
 	// Handler responds to a request. It may run for many streams of a connection at the same time.
 	Handler func(*Stream, *fasthttp.RequestCtx)
 	Limits  Limits
-	// ClientOf returns the client that has sent a request, if the connection is that of a proxy. Otherwise it returns an invalid
-	// address. nil: there are no proxies.
+	// ClientOf returns the client that has sent a request, if the peer is a trusted proxy. Otherwise it returns an
+	// invalid address. nil: there are no proxies.
 	ClientOf func(net.Conn, *fasthttp.RequestHeader) netip.Addr
 	Log      zerolog.Logger // for panics
 
-	next chan *Stream // for goroutines that have handled another one
+	next chan *Stream // passes a request to an idle worker
 
 	mu       sync.Mutex // guards the fields below
-	conns    map[*conn]struct{}
+	conns    map[*serverConn]struct{}
 	stopping bool
 	empty    chan struct{} // closed when the server is stopping and has no connections
 }
 
-// ServeConn serves a connection until it ends. It returns the error of the client, if there was one, and closes nc. client is the
-// address whose part of [Limits.Windows] the requests use, unless a proxy sends them.
+// ServeConn serves a connection until it ends, and closes it. It returns nil if the client has closed it or has timed
+// out. The requests are charged to client in [Limits.Windows], unless a proxy sends them.
 func (s *Server) ServeConn(nc net.Conn, client netip.Addr) error {
-	c := newConn(nc, s.Limits)
-	c.server, c.fields.maxSize, c.opener.addr = s, s.Limits.MaxHeaderBytes, client
-	c.decodeWith(c.fields.add)
+	c := &serverConn{server: s, fields: requestFields{maxSize: s.Limits.MaxHeaderBytes}, direct: floodGuard{addr: client}}
+	c.conn = newConn(nc, s.Limits, c.fields.add)
 	if !s.track(c) {
 		return nc.Close()
 	}
-	err := c.readPreface()
-	if err == nil {
-		err = c.run()
-	}
-	c.close(err)
+	err := c.serve()
+	c.terminate(err, net.ErrClosed)
 	s.untrack(c)
 	if errors.Is(err, io.EOF) || errors.Is(err, os.ErrDeadlineExceeded) {
 		return nil
@@ -69,18 +63,9 @@ func (s *Server) ServeConn(nc net.Conn, client netip.Addr) error {
 	return err
 }
 
-// handle lets a goroutine run the handler. One that has done so before is quicker, because its stack has grown.
-func (s *Server) handle(stream *Stream) {
-	select {
-	case s.next <- stream:
-	default:
-		go s.handleAll(stream)
-	}
-}
-
-// handleAll runs the handler for a stream, and for others until there are none for a while.
-func (s *Server) handleAll(stream *Stream) {
-	for idle := time.NewTimer(handlerIdleTime); ; idle.Reset(handlerIdleTime) {
+// work runs the handler for a stream, and then for further streams until it has been idle for a while.
+func (s *Server) work(stream *Stream) {
+	for idle := time.NewTimer(workerIdleTime); ; idle.Reset(workerIdleTime) {
 		stream.run()
 		select {
 		case stream = <-s.next:
@@ -90,20 +75,20 @@ func (s *Server) handleAll(stream *Stream) {
 	}
 }
 
-func (s *Server) track(c *conn) bool {
+func (s *Server) track(c *serverConn) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.stopping {
 		return false
 	}
 	if s.conns == nil {
-		s.conns, s.next = map[*conn]struct{}{}, make(chan *Stream)
+		s.conns, s.next = map[*serverConn]struct{}{}, make(chan *Stream)
 	}
 	s.conns[c] = struct{}{}
 	return true
 }
 
-func (s *Server) untrack(c *conn) {
+func (s *Server) untrack(c *serverConn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.conns, c)
@@ -115,16 +100,18 @@ func (s *Server) untrack(c *conn) {
 // idleSample is how many idle connections CloseIdle compares.
 const idleSample = 64
 
-// CloseIdle closes the connection that has been without a request for the longest time, of a few that it compares. It ignores those
-// whose idle timeout does not end before a deadline, unless that is zero. It returns false if there is none.
+// CloseIdle closes the connection that has been idle for the longest time, out of a sample. Unless deadline is zero, it
+// only considers connections whose idle timeout ends before deadline. It returns false if there is none.
 func (s *Server) CloseIdle(deadline time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	var oldest *conn
+	var oldest *serverConn
 	compared := 0
 	for c := range s.conns {
-		idleUntil := c.idleDeadline()
-		if idleUntil.IsZero() {
+		c.mu.Lock()
+		idleUntil, isEnding := c.idleUntil, c.ending
+		c.mu.Unlock()
+		if idleUntil.IsZero() || isEnding {
 			continue
 		}
 		if deadline.IsZero() || idleUntil.Before(deadline) {
@@ -135,31 +122,28 @@ func (s *Server) CloseIdle(deadline time.Time) bool {
 		}
 	}
 	if oldest != nil {
-		oldest.refuseStreams()
+		oldest.sendFinalGoAway()
 	}
 	return oldest != nil
 }
 
-// Shutdown lets all connections end when their requests have ended. It returns when that has happened, or when ctx ends.
+// Shutdown sends GOAWAY, and waits until all connections have ended with their last request, or until ctx ends.
 func (s *Server) Shutdown(ctx context.Context) error {
 	s.mu.Lock()
 	s.stopping, s.empty = true, make(chan struct{})
-	all := make([]*conn, 0, len(s.conns))
-	for c := range s.conns {
-		all = append(all, c)
-	}
+	all := slices.Collect(maps.Keys(s.conns))
 	if len(all) == 0 {
 		close(s.empty)
 	}
 	s.mu.Unlock()
 	for _, c := range all {
-		c.announceEnd()
+		c.sendGracefulGoAway()
 	}
 	if len(all) > 0 {
 		time.Sleep(goAwayPause)
 	}
 	for _, c := range all {
-		c.refuseStreams()
+		c.sendFinalGoAway()
 	}
 	select {
 	case <-s.empty:

@@ -2,10 +2,11 @@ package h2
 
 import (
 	"bytes"
-	"context"
 	"errors"
 	"io"
 	"net"
+	"slices"
+	"strconv"
 	"sync"
 	"time"
 
@@ -14,16 +15,18 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/panics"
 )
 
-// lingerTime is how long the rest of a body is ignored after the response. If the stream were reset at once, some clients would
-// lose the response.
+// lingerTime is how long the rest of a body is ignored after the response. If the stream were reset at once, some
+// clients would lose the response.
 const lingerTime = 500 * time.Millisecond
 
 // Stream is a request of a client, and the response to it. As a [net.Conn], it reads the body of the request.
 type Stream struct {
 	stream
 
+	serverConn *serverConn
+	guard      *floodGuard // of its client
 	ctx        *fasthttp.RequestCtx
-	isTooLarge bool // its header
+	isTooLarge bool // the header is above [Limits.MaxHeaderBytes]
 	isBlocked  bool
 	sendErr    error  // why the response has ended early
 	afterSend  func() // nil: nothing is called
@@ -38,12 +41,12 @@ func (s *Stream) Conn() net.Conn { return s.conn.net }
 // IsTooLarge reports whether the header of the request is larger than [Limits.MaxHeaderBytes]. A part of it is missing.
 func (s *Stream) IsTooLarge() bool { return s.isTooLarge }
 
-// IsBlocked reports whether the client behind a proxy has cancelled too many requests. The handler must reject this one. If the stream
-// were reset instead, the proxy could try again, or take the gateway for broken.
+// IsBlocked reports whether the client behind a proxy has cancelled too many requests. The handler must reject this
+// one. If the stream were reset instead, the proxy could try again, or mark the gateway as unhealthy.
 func (s *Stream) IsBlocked() bool { return s.isBlocked }
 
-// Sent returns how many bytes of the response body were sent, and the error if the response has ended early. It is for the Close methods
-// of the request's user values, which run after the response.
+// Sent returns how many bytes of the response body were sent, and the error if the response has ended early. It is for
+// the Close methods of the request's user values, which run after the response.
 func (s *Stream) Sent() (size int64, err error) { return s.sentSize, s.sendErr }
 
 // OnAbort calls f when the client resets the stream or disconnects. It calls it at once if that has happened.
@@ -57,53 +60,19 @@ func (s *Stream) OnAbort(f func()) {
 	}
 }
 
-// AfterResponse calls f when the response was sent, or has failed. That can be long after the handler has returned. Only the handler may call it.
+// AfterResponse calls f when the response was sent, or has failed. That can be long after the handler has returned.
+// Only the handler may call it.
 func (s *Stream) AfterResponse(f func()) { s.afterSend = f }
 
 // Refuse resets the stream, and tells the client that it can send the request again.
 func (s *Stream) Refuse() { s.reset(refusedStream) }
-
-// openStream prepares the handler for a request. startHandlers runs it.
-func (c *conn) openStream(b *headerBlock) error {
-	if b.endStream && c.fields.length > 0 {
-		return streamError{b.stream, protocolError}
-	}
-	s := &Stream{
-		stream: c.newStream(b.stream), ctx: b.ctx, isTooLarge: c.fields.isTooLarge(),
-		expectsContinue: c.fields.expectsContinue,
-	}
-	s.length, s.remaining, s.bodyEnded = c.fields.length, c.fields.length, b.endStream
-	s.sender = c.senderOf(&b.ctx.Request.Header)
-	s.Client = s.sender.addr
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	s.isBlocked = s.sender.isBlocked()
-	if c.ending || len(c.streams) >= maxStreams || s.isBlocked && c.proxied == nil {
-		return streamError{b.stream, refusedStream}
-	}
-	s.sendWindow = c.initialWindow
-	c.addStream(&s.stream)
-	s.sender.running++
-	c.unstarted = append(c.unstarted, s)
-	return nil
-}
-
-// startHandlers is called when all frames that have arrived were read. So a small body is usually complete when the handler
-// starts.
-func (c *conn) startHandlers() {
-	for i, s := range c.unstarted {
-		c.server.handle(s)
-		c.unstarted[i] = nil
-	}
-	c.unstarted = c.unstarted[:0]
-}
 
 //nolint:gochecknoglobals // a pool holds no state
 var contextPool = sync.Pool{New: func() any { return new(fasthttp.RequestCtx) }}
 
 // run runs the handler and sends the response.
 func (s *Stream) run() {
-	c, ctx := s.conn, s.ctx
+	c, ctx := s.serverConn, s.ctx
 	if !s.begin(&ctx.Request) {
 		s.end()
 		return
@@ -111,7 +80,7 @@ func (s *Stream) run() {
 	s.sendErr = panics.Catch(&c.server.Log, "", func() error {
 		c.server.Handler(s, ctx)
 		if ctx.Response.ConnectionClose() {
-			c.announceEnd()
+			c.sendGracefulGoAway()
 		}
 		return s.respond(&ctx.Response, ctx.IsHead()) // reads the body, which can be a stream of a middleware
 	})
@@ -134,8 +103,8 @@ func (s *Stream) run() {
 	})
 }
 
-// begin adds the body to the request. If all of it is there, it is not a stream, so that the request can be sent again. begin
-// returns false if the client has given up.
+// begin adds the body to the request. If all of it is there, it is not a stream, so that the request can be sent again.
+// begin returns false if the stream was already aborted.
 func (s *Stream) begin(req *fasthttp.Request) bool {
 	s.conn.mu.Lock()
 	defer s.conn.mu.Unlock()
@@ -149,7 +118,7 @@ func (s *Stream) begin(req *fasthttp.Request) bool {
 	return s.err == nil
 }
 
-// requestBody has no Close method, with which fasthttp would reset the stream after it has read the body.
+// requestBody hides [Stream.Close]. fasthttp would call it after reading the body, and so reset the stream.
 type requestBody struct{ io.Reader }
 
 // Read reads the body of the request. If the client waits for it, Read asks for the body first.
@@ -158,7 +127,9 @@ func (s *Stream) Read(p []byte) (int, error) {
 		s.expectsContinue = false
 		s.conn.mu.Lock()
 		if !s.bodyEnded {
-			s.conn.appendBlock(s.id, s.conn.encodeContinue(), false)
+			s.conn.encoded.Reset()
+			s.conn.encodeField(":status", "100")
+			s.conn.appendBlock(s.id, s.conn.encoded.Bytes(), false)
 			s.conn.flushSoon()
 		}
 		s.conn.mu.Unlock()
@@ -166,9 +137,20 @@ func (s *Stream) Read(p []byte) (int, error) {
 	return s.stream.Read(p)
 }
 
+// SendInterim sends a 1xx response before the final one. It does not wait for a slow client, but drops the response.
+func (s *Stream) SendInterim(h *fasthttp.ResponseHeader) {
+	c := s.serverConn
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if s.err == nil && c.err == nil && len(c.output) < maxQueued {
+		c.appendBlock(s.id, c.encodeResponse(h), false)
+		c.flushSoon()
+	}
+}
+
 // respond sends the response.
 func (s *Stream) respond(resp *fasthttp.Response, isHead bool) error {
-	c, status := s.conn, resp.StatusCode()
+	c, status := s.serverConn, resp.StatusCode()
 	hasBody := !isHead && !resp.SkipBody && status != fasthttp.StatusNoContent && status != fasthttp.StatusNotModified
 	if !resp.IsBodyStream() && (hasBody || isHead && len(resp.Body()) > 0) {
 		resp.Header.SetContentLength(len(resp.Body()))
@@ -188,47 +170,25 @@ func (s *Stream) respond(resp *fasthttp.Response, isHead bool) error {
 	if resp.IsBodyStream() {
 		c.flushSoon() // the first part of the body may take long
 		c.mu.Unlock()
-		return s.sendStream(resp)
+		if err := s.sendFrom(resp.BodyStream(), resp.Header.ContentLength(), c.limits.WriteTimeout, internalError); err != nil {
+			return err
+		}
+		return s.sendTrailers(&resp.Header)
 	}
 	c.mu.Unlock()
 	hasTrailers := len(resp.Header.PeekTrailerKeys()) > 0
-	if err := s.send(resp.Body(), !hasTrailers, c.WriteTimeout); err != nil || !hasTrailers {
+	if err := s.send(resp.Body(), !hasTrailers, c.limits.WriteTimeout); err != nil || !hasTrailers {
 		return err
 	}
 	return s.sendTrailers(&resp.Header)
 }
 
-// sendStream sends a body while it is read.
-func (s *Stream) sendStream(resp *fasthttp.Response) error {
-	buffer := getReadBuffer(resp.Header.ContentLength())
-	defer putReadBuffer(buffer)
-	for {
-		n, err := resp.BodyStream().Read(*buffer)
-		if n > 0 {
-			if err := s.send((*buffer)[:n], false, s.conn.WriteTimeout); err != nil {
-				return err
-			}
-		}
-		switch {
-		case errors.Is(err, io.EOF):
-			return s.sendTrailers(&resp.Header)
-		case err != nil:
-			code := internalError
-			if errors.Is(err, resetError{cancelled}) || errors.Is(err, context.DeadlineExceeded) {
-				code = cancelled // after its deadline, a gRPC client reports this as DEADLINE_EXCEEDED
-			}
-			s.reset(code)
-			return err
-		}
-	}
-}
-
-// sendTrailers ends the response. What is encoded must be sent, because it changes the compression table of the connection. Otherwise, later
-// responses get the fields of other ones, see TestResetBeforeTrailers.
+// sendTrailers ends the response. A block that was encoded must also be sent, because encoding changes HPACK's dynamic
+// table. Otherwise, later responses get the fields of other responses, see TestResetBeforeTrailers.
 func (s *Stream) sendTrailers(h *fasthttp.ResponseHeader) error {
-	c := s.conn
+	c := s.serverConn
 	if len(h.PeekTrailerKeys()) == 0 {
-		return s.send(nil, true, c.WriteTimeout)
+		return s.send(nil, true, c.limits.WriteTimeout)
 	}
 	if err := s.lockForHeader(); err != nil {
 		return err
@@ -236,7 +196,7 @@ func (s *Stream) sendTrailers(h *fasthttp.ResponseHeader) error {
 	trailers := c.encodeTrailers(h)
 	if len(trailers) == 0 {
 		c.mu.Unlock()
-		return s.send(nil, true, c.WriteTimeout)
+		return s.send(nil, true, c.limits.WriteTimeout)
 	}
 	c.appendBlock(s.id, trailers, true)
 	c.unlockAndFlush()
@@ -246,7 +206,7 @@ func (s *Stream) sendTrailers(h *fasthttp.ResponseHeader) error {
 // linger waits for the end of a body that the handler has not read.
 func (s *Stream) linger() {
 	s.conn.mu.Lock()
-	hasEnded := s.bodyEnded || s.expectsContinue // in the second case, the client has not begun
+	hasEnded := s.bodyEnded || s.expectsContinue // without a 100 Continue, the client sends no body
 	s.conn.mu.Unlock()
 	if hasEnded {
 		return
@@ -255,24 +215,43 @@ func (s *Stream) linger() {
 	_, _ = io.Copy(io.Discard, &s.stream)
 }
 
-// end removes the stream. The rest of the handler's work may take long, and must not keep others from using the connection.
+// end closes the stream. The cleanup after it may take long, and must not occupy one of the connection's streams.
 func (s *Stream) end() {
-	c := s.conn
-	c.mu.Lock()
-	s.sender.running--
-	if c.streams[s.id] == &s.stream {
-		delete(c.streams, s.id)
-		if !s.bodyEnded {
-			c.appendReset(s.id, noError)
+	s.conn.mu.Lock()
+	s.guard.running--
+	s.removeAndUnlock(!s.bodyEnded, noError)
+}
+
+// encodeResponse returns the header block of a response.
+func (c *serverConn) encodeResponse(h *fasthttp.ResponseHeader) []byte {
+	c.encoded.Reset()
+	c.encodeField(":status", strconv.Itoa(h.StatusCode()))
+	hasDate, trailers := false, h.PeekTrailerKeys()
+	for name, value := range h.All() {
+		field := lowerCase(name)
+		hasDate = hasDate || field == "date"
+		isTrailer := slices.ContainsFunc(trailers, func(key []byte) bool { return bytes.Equal(key, name) })
+		if !isConnectionField(field) && !isTrailer {
+			c.encodeField(field, string(value))
 		}
 	}
-	s.releaseWindow()
-	isLast := len(c.streams) == 0
-	c.flushSoon()
-	c.mu.Unlock()
-	if isLast {
-		c.setFrameDeadline()
+	if !hasDate && h.StatusCode() >= fasthttp.StatusOK {
+		c.encodeField("date", string(fasthttp.AppendHTTPDate(nil, time.Now())))
 	}
+	return c.encoded.Bytes()
+}
+
+// encodeTrailers returns the header block after the body, or nil if there are no trailers.
+func (c *serverConn) encodeTrailers(h *fasthttp.ResponseHeader) []byte {
+	c.encoded.Reset()
+	for _, name := range h.PeekTrailerKeys() {
+		for _, value := range h.PeekAll(string(name)) {
+			if len(value) > 0 {
+				c.encodeField(lowerCase(name), string(value))
+			}
+		}
+	}
+	return c.encoded.Bytes()
 }
 
 // SetWriteDeadline does nothing: responses have the timeout of the server.
@@ -290,8 +269,8 @@ func (s *Stream) Close() error {
 	return nil
 }
 
-// LocalAddr returns that of the connection.
+// LocalAddr implements [net.Conn].
 func (s *Stream) LocalAddr() net.Addr { return s.conn.net.LocalAddr() }
 
-// RemoteAddr returns that of the connection.
+// RemoteAddr implements [net.Conn].
 func (s *Stream) RemoteAddr() net.Addr { return s.conn.net.RemoteAddr() }

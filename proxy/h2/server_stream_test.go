@@ -21,7 +21,7 @@ func servePipe(t *testing.T, handler func(*Stream, *fasthttp.RequestCtx)) *rawCo
 	go func() { _ = s.ServeConn(server, netip.Addr{}) }() // tests check what the client sees
 	t.Cleanup(func() {
 		_ = client.Close()
-		time.Sleep(2 * handlerIdleTime)
+		time.Sleep(2 * workerIdleTime)
 	})
 	return newRawConn(t, client)
 }
@@ -43,7 +43,8 @@ func (c *rawConn) nextHeader() *http2.MetaHeadersFrame {
 	}
 }
 
-// Behind a proxy, all clients share the compression table. One that cancels its request must not change the headers of the others.
+// Behind a proxy, all clients share the compression table. One that cancels its request must not change the headers of
+// the others.
 func TestResetBeforeTrailers(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -80,7 +81,8 @@ func TestResetBeforeTrailers(t *testing.T) {
 	})
 }
 
-// Trailers can repeat a part of the request, as the errors of gRPC do. Many large ones must not end the connection of a proxy.
+// Trailers can repeat a part of the request, as the errors of gRPC do. Many large ones must not end the connection of a
+// proxy.
 func TestLargeTrailersWaitForClient(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -536,8 +536,8 @@ func TestClientAcceptsNothing(t *testing.T) {
 	}
 }
 
-// Redirects often repeat a part of the request. Many large ones at the same time wait until the client has read the first. Otherwise, they
-// would end the connection, which a proxy uses for other clients too.
+// Redirects often repeat a part of the request. Many large ones at the same time wait until the client has read the
+// first. Otherwise, they would end the connection, which a proxy uses for other clients too.
 func TestLargeResponseHeadersWaitForClient(t *testing.T) {
 	t.Parallel()
 	const requests = maxStreams - 1
@@ -579,7 +579,8 @@ func TestLargeResponseHeadersWaitForClient(t *testing.T) {
 	}
 }
 
-// If the upstream cancels a response, the client gets the same error code. Other errors of the upstream are internal ones.
+// If the upstream cancels a response, the client gets the same error code. Other errors of the upstream are internal
+// ones.
 func TestResponseBreaksOff(t *testing.T) {
 	t.Parallel()
 	s := start(t, func(ctx *fasthttp.RequestCtx) {
@@ -710,7 +711,8 @@ func (b endlessBody) Close() error {
 	return nil
 }
 
-// A load balancer sends the requests of many clients over one connection. Those that have left must not keep out the others.
+// A load balancer sends the requests of many clients over one connection. Those that have left must not keep out the
+// others.
 func TestAbandonedResponsesOccupyNoStreams(t *testing.T) {
 	t.Parallel()
 	released := make(chan struct{})

@@ -2,6 +2,7 @@ package h2
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -10,15 +11,10 @@ import (
 	"sync"
 	"time"
 
-	"golang.org/x/net/http2/hpack"
-
 	"github.com/go-api-gateway-pro/gateway/internal/buffers"
 )
 
-// maxQueued is how much output may wait for the other side before streams wait too.
-const maxQueued = 4 * maxFrame
-
-// resetError means that the other side has reset the stream.
+// resetError means that the peer has reset the stream.
 type resetError struct{ code errorCode }
 
 // Error implements [error].
@@ -27,42 +23,47 @@ func (e resetError) Error() string { return fmt.Sprintf("the stream was reset wi
 // Is implements [errors.Is] for [ErrRejected].
 func (e resetError) Is(target error) bool { return target == ErrRejected && e.code != internalError }
 
-// stream is what both sides know about a request and its response: one of them sends a body, and receives another one.
+// stream is the part of a stream that the server and the client share: it sends one body and receives another.
 type stream struct {
 	conn   *conn
 	id     uint32
-	Client netip.Addr // whose part of [Limits.Windows] the stream uses
-	sender *sender    // for a server
+	owner  any        // the *Stream or *ClientStream that embeds it
+	Client netip.Addr // to whom a larger window is charged in [Limits.Windows]
 
 	// Wake-up channels of capacity 1. After a receive, check the state again under conn.mu.
 	readable, writable chan struct{}
 
-	waitsForRoom bool // it is in conn.waiting; only the goroutine that sends uses this
+	// pausesTimeout means that the send timeout does not run while other streams are sending. That suits responses: on
+	// a slow link, the last of 100 downloads waits for many seconds, although the client reads all the time.
+	pausesTimeout bool
+	waitsForRoom  bool // it is in conn.waiting; only the goroutine that sends uses this
 
 	// conn.mu guards the fields below.
-	body         bytes.Buffer // that was received, and not read yet
-	length       int64        // of the body, as declared; -1: unknown
-	remaining    int64        // the part of it that is still to come
-	window       int          // bytes that may arrive before they are read
-	wasEmptied   bool         // everything that had arrived was read, since the last update of the window
-	consumed     int          // bytes that the other side may send again
-	bodyEnded    bool         // the other side sends nothing more
-	sendWindow   int64
-	sentSize     int64 // bytes of the body
-	sentAll      bool
-	readDeadline time.Time
-	err          error // why the stream has ended early
-	onAbort      func()
+	receivedBody
+	sendWindow int64 // bytes that the peer still accepts
+	sentSize   int64 // bytes of the body
+	sentAll    bool  // END_STREAM was sent
+	err        error // why the stream was aborted
+	onAbort    func()
+}
 
-	// The response, for a client.
-	status           int // 0: not yet
-	header, trailers []hpack.HeaderField
-	interim          []interimResponse // that were not read yet
-	interimCount     int               // of all
+// receivedBody is the body that a stream receives, with its flow control.
+type receivedBody struct {
+	body         bytes.Buffer // received, and not read yet
+	length       int64        // the Content-Length; -1: unknown
+	remaining    int64        // bytes of length that are still to come
+	bodyEnded    bool         // END_STREAM was received
+	window       int          // bytes that may arrive before they are read
+	consumed     int          // bytes that the next WINDOW_UPDATE grants
+	wasEmptied   bool         // the reader has caught up since the last WINDOW_UPDATE
+	readDeadline time.Time
 }
 
 func (c *conn) newStream(id uint32) stream {
-	return stream{conn: c, id: id, remaining: -1, window: streamWindow, readable: make(chan struct{}, 1), writable: make(chan struct{}, 1)}
+	return stream{
+		conn: c, id: id, receivedBody: receivedBody{remaining: -1, window: streamWindow},
+		readable: make(chan struct{}, 1), writable: make(chan struct{}, 1),
+	}
 }
 
 //nolint:gochecknoglobals // a pool is shared by nature
@@ -71,89 +72,82 @@ var (
 	largeReadBuffers = buffers.Pool{Size: maxQueued, Max: 128} // 8 MiB
 )
 
-// getReadBuffer returns a buffer for reading a body of this length. Bodies of unknown length get a small one, because thousands of event
-// streams may be waiting.
-func getReadBuffer(length int) *[]byte {
-	if length > maxQueued {
-		if buffer := largeReadBuffers.Get(); buffer != nil {
-			return buffer
+// sendFrom sends a body of this length while it is read, without ending the stream. If reading fails, it resets the
+// stream with code.
+func (s *stream) sendFrom(body io.Reader, length int, timeout time.Duration, code errorCode) error {
+	var buffer *[]byte
+	if length > maxQueued { // not if it is unknown, because thousands of event streams may be waiting
+		buffer = largeReadBuffers.Get()
+	}
+	if buffer != nil {
+		defer largeReadBuffers.Put(buffer)
+	} else {
+		buffer = smallReadBuffers.Get().(*[]byte)
+		defer smallReadBuffers.Put(buffer)
+	}
+	for {
+		n, err := body.Read(*buffer)
+		if n > 0 {
+			if err := s.send((*buffer)[:n], false, timeout); err != nil {
+				return err
+			}
+		}
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			if errors.Is(err, resetError{cancelled}) || errors.Is(err, context.DeadlineExceeded) {
+				code = cancelled // after its deadline, a gRPC client reports this as DEADLINE_EXCEEDED
+			}
+			s.reset(code)
+			return err
 		}
 	}
-	return smallReadBuffers.Get().(*[]byte)
 }
 
-func putReadBuffer(buffer *[]byte) {
-	if len(*buffer) == largeReadBuffers.Size {
-		largeReadBuffers.Put(buffer)
-	} else {
-		smallReadBuffers.Put(buffer)
-	}
-}
-
-// send sends a part of the body. It waits until the other side accepts it, at most for a timeout without progress.
+// send sends a part of the body. It waits for flow control and for room in the output, and resets the stream after
+// timeout without progress.
 func (s *stream) send(data []byte, isLast bool, timeout time.Duration) error {
-	limit := s.newWaitLimit(timeout)
+	c := s.conn
+	var deadline time.Time // zero: the next wait starts the timeout
+	var sentBefore int64   // c.sentBytes when the timeout started
 	for {
 		rest, err := s.appendData(data, isLast)
 		if err != nil || len(rest) == 0 {
 			return err
 		}
-		if len(rest) < len(data) {
-			data, limit = rest, s.newWaitLimit(timeout)
+		if deadline.IsZero() || len(rest) < len(data) {
+			data, deadline, sentBefore = rest, time.Now().Add(timeout), c.sentBytes.Load()
 		}
-		if !s.waitToSend(&limit) {
-			err := s.timeoutError()
-			s.conn.resetBecause(streamError{s.id, cancelled}, err)
-			return err
+		if s.pausesTimeout && s.waitsForRoom {
+			<-s.writable // this needs no timeout, because each write to the peer has one
+			continue
 		}
+		if waitUntil(s.writable, deadline) {
+			continue
+		}
+		c.mu.Lock()
+		s.endWaiting()
+		hasWindow, connHasWindow := s.sendWindow > 0, c.sendWindow > 0
+		c.mu.Unlock()
+		if s.pausesTimeout && hasWindow && c.sentBytes.Load() != sentBefore {
+			deadline = time.Time{}
+			continue
+		}
+		if err = os.ErrDeadlineExceeded; hasWindow && !connHasWindow {
+			err = ErrWindowInUse
+		}
+		c.reset(s.id, cancelled, err)
+		return err
 	}
 }
 
-// waitLimit is how long a stream waits until it can send.
-type waitLimit struct {
-	timeout   time.Duration
-	deadline  time.Time
-	sentBytes int64 // of the connection, when the deadline was set
-}
-
-func (s *stream) newWaitLimit(timeout time.Duration) waitLimit {
-	return waitLimit{timeout: timeout, deadline: time.Now().Add(timeout), sentBytes: s.conn.sentBytes.Load()}
-}
-
-// waitToSend returns true when it is worth trying again, and false after the timeout.
-//
-// For a response, the time in which other streams send does not count: on a slow link, the last of 100 downloads waits for many seconds,
-// although the client reads all the time. A request keeps its timeout, because the other streams belong to other clients.
-func (s *stream) waitToSend(limit *waitLimit) bool {
-	c, isResponse := s.conn, s.conn.server != nil
-	if isResponse && s.waitsForRoom {
-		<-s.writable // it needs no timeout, because each write to the client has one
-		return true
-	}
-	if waitUntil(s.writable, limit.deadline) {
-		return true
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	s.endWaiting()
-	isBehindOthers := s.sendWindow > 0 && c.sentBytes.Load() != limit.sentBytes
-	*limit = s.newWaitLimit(limit.timeout)
-	return isResponse && isBehindOthers
-}
-
-// ErrWindowInUse means that a body could not be sent in time, because the other side has not read those of other streams.
+// ErrWindowInUse means that a body could not be sent in time, because the peer has not read the bodies of other
+// streams.
 var ErrWindowInUse = errors.New("the bodies of other requests use up the window of the connection")
 
-func (s *stream) timeoutError() error {
-	s.conn.mu.Lock()
-	defer s.conn.mu.Unlock()
-	if s.sendWindow > 0 && s.conn.sendWindow <= 0 {
-		return ErrWindowInUse
-	}
-	return os.ErrDeadlineExceeded
-}
-
-// appendData appends as much to the output as the other side accepts, and returns the rest. s.writable signals when that can be sent.
+// appendData appends as much to the output as the peer accepts, and returns the rest. s.writable signals when that can
+// be sent.
 func (s *stream) appendData(data []byte, isLast bool) (rest []byte, err error) {
 	c := s.conn
 	c.mu.Lock()
@@ -164,7 +158,7 @@ func (s *stream) appendData(data []byte, isLast bool) (rest []byte, err error) {
 		return nil, err
 	}
 	rest, isFull := s.appendFrames(data, isLast)
-	if !isFull || len(rest) < len(data) { // it needs no room now, or has had its turn
+	if !isFull || len(rest) < len(data) { // it needs no room now, or goes to the end of the queue
 		s.endWaiting()
 	}
 	if isFull {
@@ -179,7 +173,8 @@ func (s *stream) appendData(data []byte, isLast bool) (rest []byte, err error) {
 	return rest, nil
 }
 
-// appendFrames appends data until a window is used up or the output is full, and returns the rest. The connection is locked.
+// appendFrames appends data until a window is used up or the output is full, and returns the rest. conn.mu must be
+// held.
 func (s *stream) appendFrames(data []byte, isLast bool) (rest []byte, isFull bool) {
 	c := s.conn
 	for {
@@ -207,8 +202,8 @@ func (s *stream) appendFrames(data []byte, isLast bool) (rest []byte, isFull boo
 	}
 }
 
-// lockForHeader locks the connection when there is room for a header in the output. Large headers of many streams would otherwise look
-// as if the other side did not read. If it returns an error, the connection is not locked.
+// lockForHeader locks the connection when there is room for a header in the output. Large headers of many streams would
+// otherwise look as if the peer did not read. If it returns an error, the connection is not locked.
 func (s *stream) lockForHeader() error {
 	c := s.conn
 	for {
@@ -229,10 +224,29 @@ func (s *stream) lockForHeader() error {
 	}
 }
 
-// reset ends the stream early.
-func (s *stream) reset(code errorCode) { s.conn.reset(streamError{s.id, code}) }
+// reset sends RST_STREAM and aborts the stream.
+func (s *stream) reset(code errorCode) { s.conn.reset(s.id, code, streamError{s.id, code}) }
 
-// abort ends the stream for those who use it.
+// removeAndUnlock removes a stream that is no longer used, and unlocks conn.mu. If it is still open and isIncomplete,
+// the peer gets RST_STREAM with code.
+func (s *stream) removeAndUnlock(isIncomplete bool, code errorCode) {
+	c := s.conn
+	if c.streams[s.id] == s {
+		delete(c.streams, s.id)
+		if isIncomplete {
+			c.appendReset(s.id, code)
+		}
+	}
+	s.releaseWindow()
+	isLast := len(c.streams) == 0
+	c.flushSoon()
+	c.mu.Unlock()
+	if isLast {
+		c.setIdleDeadline()
+	}
+}
+
+// abort makes all reads and sends of the stream fail with err.
 func (s *stream) abort(err error) {
 	s.conn.mu.Lock()
 	if s.err == nil {
@@ -247,8 +261,11 @@ func (s *stream) abort(err error) {
 	}
 }
 
-// receive appends a part of the body. The connection is locked.
+// receive appends a DATA frame to the body. size includes the padding. conn.mu must be held.
 func (s *stream) receive(f *frame, size int) error {
+	if s.bodyEnded {
+		return streamError{s.id, streamClosed}
+	}
 	if s.body.Len()+s.consumed+size > s.window {
 		return streamError{s.id, flowControlError}
 	}
@@ -257,7 +274,8 @@ func (s *stream) receive(f *frame, size int) error {
 			return streamError{s.id, protocolError}
 		}
 	}
-	s.body.Write(f.payload)             // after the check, or a reader would get the surplus; see TestBodyEndsAtItsDeclaredLength
+	// Only after the check, or a reader would get the surplus, see TestBodyEndsAtItsDeclaredLength.
+	s.body.Write(f.payload)
 	s.consumed += size - len(f.payload) // padding
 	if f.has(flagEndStream) {
 		return s.endBody()
@@ -266,7 +284,7 @@ func (s *stream) receive(f *frame, size int) error {
 	return nil
 }
 
-// endBody notes that everything was received. The connection is locked.
+// endBody handles END_STREAM. conn.mu must be held.
 func (s *stream) endBody() error {
 	if s.remaining > 0 {
 		return streamError{s.id, protocolError}

@@ -20,7 +20,7 @@ func TestStreamsGetRoomInTurn(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				client, server := net.Pipe()
-				c := newConn(server, testLimits)
+				c := newConn(server, testLimits, nil)
 				c.sendWindow, c.output, c.willFlush = 1<<30, make([]byte, maxQueued), true // full until the test flushes it
 				first, second := c.newStream(1), c.newStream(3)
 				first.sendWindow, second.sendWindow = 1<<20, 1<<20
@@ -63,7 +63,7 @@ func TestWaitingStreamGetsRoomDuringAWrite(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		client, server := net.Pipe()
 		defer client.Close()
-		c := newConn(server, testLimits)
+		c := newConn(server, testLimits, nil)
 		c.sendWindow, c.output, c.willFlush = 1<<30, make([]byte, maxQueued), true // full until the test flushes it
 		waiting := c.newStream(1)
 		waiting.sendWindow = 1
@@ -96,7 +96,8 @@ func (l *slowLink) Write(b []byte) (int, error) {
 
 func (*slowLink) SetReadDeadline(time.Time) error { return nil }
 
-// On a slow link, 50 downloads wait for each other much longer than the timeout. Only a stream that the client does not read ends.
+// On a slow link, 50 downloads wait for each other much longer than the timeout. Only a stream that the client does not
+// read ends.
 func TestWaitingBehindOtherStreamsIsNoTimeout(t *testing.T) {
 	t.Parallel()
 	const downloads, timeout = 50, 5 * time.Second
@@ -104,12 +105,13 @@ func TestWaitingBehindOtherStreamsIsNoTimeout(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				link := &slowLink{}
-				c := newConn(link, testLimits)
-				link.conn, c.server, c.sendWindow = c, &Server{}, window
+				c := newConn(link, testLimits, nil)
+				link.conn, c.sendWindow = c, window
 				var running sync.WaitGroup
 				errs := make([]error, downloads+1)
 				for i := range errs {
 					s := new(c.newStream(uint32(2*i + 1)))
+					s.pausesTimeout = true
 					c.streams[s.id], s.sendWindow = s, int64(min(i, 1))<<30 // the first one has no window
 				}
 				for _, s := range maps.Clone(c.streams) {
@@ -134,13 +136,13 @@ func TestWaitingBehindOtherStreamsIsNoTimeout(t *testing.T) {
 func TestOtherStreamsDoNotExtendEveryWait(t *testing.T) {
 	t.Parallel()
 	const timeout = 5 * time.Second
-	f := func(name string, server *Server, progress func(*stream)) {
+	f := func(name string, pausesTimeout bool, progress func(*stream)) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				c := newConn(&slowLink{}, testLimits)
-				c.server, c.sendWindow, c.willFlush = server, 0, true // nothing is written
+				c := newConn(&slowLink{}, testLimits, nil)
+				c.sendWindow, c.willFlush = 0, true // nothing is written
 				waiting, other := c.newStream(1), c.newStream(3)
-				waiting.sendWindow, other.sendWindow = 1, 1
+				waiting.sendWindow, other.sendWindow, waiting.pausesTimeout = 1, 1, pausesTimeout
 				time.AfterFunc(timeout/2, func() { progress(&other) })
 				start := time.Now()
 				if err := waiting.send([]byte("x"), false, timeout); err == nil || time.Since(start) != timeout {
@@ -149,8 +151,8 @@ func TestOtherStreamsDoNotExtendEveryWait(t *testing.T) {
 			})
 		})
 	}
-	f("a response without a body", &Server{}, func(s *stream) { _ = s.send(nil, false, timeout) })
-	f("the request of another client", nil, func(s *stream) {
+	f("a response without a body", true, func(s *stream) { _ = s.send(nil, false, timeout) })
+	f("the request of another client", false, func(s *stream) {
 		s.conn.mu.Lock()
 		s.conn.sendWindow = 1
 		s.conn.mu.Unlock()
@@ -174,12 +176,12 @@ func (l *busyLink) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// The only stream of a connection writes its end itself. It must not go on writing for a download, which can be that of another client behind a proxy.
-// It would keep its concurrency slot until that download ends.
+// The only stream of a connection writes its end itself. It must not go on writing for a download, which can be that of
+// another client behind a proxy. It would keep its concurrency permit until that download ends.
 func TestStreamDoesNotWriteForLaterOnes(t *testing.T) {
 	t.Parallel()
 	link := &busyLink{}
-	link.conn = newConn(link, testLimits)
+	link.conn = newConn(link, testLimits, nil)
 	s := link.conn.newStream(1)
 	if err := s.send(nil, true, time.Minute); err != nil || link.writes != 1 {
 		t.Errorf("got %v after %d writes, want one", err, link.writes)
@@ -194,7 +196,7 @@ func TestSlowClientsShareFewLargeBuffers(t *testing.T) {
 		var clients []net.Conn
 		for range 200 {
 			client, server := net.Pipe()
-			c := newConn(server, testLimits)
+			c := newConn(server, testLimits, nil)
 			c.sendWindow = 1 << 30
 			for _, id := range []uint32{1, 3} {
 				s := c.newStream(id)
@@ -214,7 +216,7 @@ func TestSlowClientsShareFewLargeBuffers(t *testing.T) {
 		for i, c := range conns {
 			_ = clients[i].Close()
 			synctest.Wait()
-			c.close(io.EOF)
+			c.terminate(io.EOF, net.ErrClosed)
 		}
 		for i := range largeOutputs.Max {
 			buffer := largeOutputs.Get()
@@ -242,7 +244,7 @@ func TestStreamsTakeTurns(t *testing.T) {
 			defer largeOutputs.Put(largeOutputs.Get())
 		}
 		synctest.Test(t, func(t *testing.T) {
-			c := newConn(delayedConn{}, testLimits)
+			c := newConn(delayedConn{}, testLimits, nil)
 			large, small := c.newStream(1), c.newStream(3)
 			c.sendWindow, large.sendWindow, small.sendWindow = 1<<30, 1<<30, 1<<30
 			go func() {
@@ -264,11 +266,12 @@ func TestStreamsTakeTurns(t *testing.T) {
 	}
 }
 
-// Messages of gRPC are small parts of a body. If each needed a write of its own, the last one would wait for all those writes.
+// Messages of gRPC are small parts of a body. If each needed a write of its own, the last one would wait for all those
+// writes.
 func TestSmallPartsShareAWrite(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c := newConn(delayedConn{}, testLimits)
+		c := newConn(delayedConn{}, testLimits, nil)
 		c.sendWindow, c.output, c.willFlush = 1<<30, make([]byte, maxQueued), true // full until the test flushes it
 		start := time.Now()
 		var running sync.WaitGroup
@@ -290,7 +293,7 @@ func TestSmallPartsShareAWrite(t *testing.T) {
 func TestStreamThatTimesOutPassesOnItsTurn(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c := newConn(delayedConn{}, testLimits)
+		c := newConn(delayedConn{}, testLimits, nil)
 		c.sendWindow, c.output, c.willFlush = 1<<30, make([]byte, maxQueued), true // full until the test flushes it
 		first, second := c.newStream(1), c.newStream(3)
 		first.sendWindow, second.sendWindow = 1, 1

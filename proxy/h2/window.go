@@ -2,32 +2,34 @@ package h2
 
 import "github.com/go-api-gateway-pro/gateway/internal/budget"
 
+// Sizes of flow-control windows, in bytes (RFC 9113 section 5.2).
 const (
-	streamWindow    = 64 << 10 // bytes of a body that may arrive before they are read
-	maxStreamWindow = 4 << 20  // the same after it has grown: 80 MB/s with a round trip of 50 ms
-	connWindow      = 16 << 20 // of all streams of a connection, which do not wait for each other
-
-	maxWindows = 64 << 20 // see [NewWindows]
+	defaultWindow   = 64<<10 - 1 // of streams and connections, until a frame changes it
+	maxWindow       = 1<<31 - 1  // that the protocol allows
+	streamWindow    = 64 << 10   // with which a stream begins to receive
+	maxStreamWindow = 4 << 20    // to which that can grow: 80 MB/s with a round trip of 50 ms
+	connWindow      = 16 << 20   // so large that streams do not block each other
+	maxWindows      = 64 << 20   // by which all windows together can grow, see [NewWindows]
 )
 
 // NewWindows returns a value for [Limits.Windows]. It has no metric, because a window that cannot grow rejects nothing.
 func NewWindows() *budget.Budget { return budget.New("http2_windows", budget.Quarter(maxWindows), nil) }
 
-// growWindow makes the window larger if the body is read as fast as it arrives. Otherwise, a distant client could only send one small
-// window in each round trip. The connection is locked.
+// growWindow makes the window larger if the body is read as fast as it arrives. Otherwise, a distant client could only
+// send one small window in each round trip. conn.mu must be held.
 func (s *stream) growWindow() {
 	extra := min(16*s.window, maxStreamWindow) - s.window
-	if extra == 0 || !s.wasEmptied || s.conn.Windows == nil || s.conn.Windows.Acquire(s.Client, extra) != nil {
+	if extra == 0 || !s.wasEmptied || s.conn.limits.Windows == nil || s.conn.limits.Windows.Acquire(s.Client, extra) != nil {
 		return
 	}
 	s.window += extra
 	s.consumed += extra // the next WINDOW_UPDATE grants the extra bytes
 }
 
-// releaseWindow must be called when nothing is read any more. The connection is locked.
+// releaseWindow must be called when nothing is read any more. conn.mu must be held.
 func (s *stream) releaseWindow() {
 	if s.window > streamWindow {
-		s.conn.Windows.Release(s.Client, s.window-streamWindow)
+		s.conn.limits.Windows.Release(s.Client, s.window-streamWindow)
 		s.window = streamWindow
 	}
 }

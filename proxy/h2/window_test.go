@@ -61,8 +61,8 @@ func upload(t *testing.T, c *Client, body []byte) *ClientStream {
 	return stream
 }
 
-// Large bodies need few round trips in both directions. With the smallest window, it would be 128. How many it is depends on which goroutine
-// runs first.
+// Large bodies need few round trips in both directions. With the smallest window, it would be 128. How many it is
+// depends on which goroutine runs first.
 func TestLargeBodiesOverLongDistances(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -101,7 +101,7 @@ func TestLargeBodiesOverLongDistances(t *testing.T) {
 // A body that is not read does not use more memory, and one client leaves some for the others.
 func TestWindowsAreBounded(t *testing.T) {
 	t.Parallel()
-	c := &conn{Limits: Limits{Windows: NewWindows()}}
+	c := &conn{limits: Limits{Windows: NewWindows()}}
 	grow := func(client byte, unread int) *stream {
 		s := c.newStream(1)
 		s.Client = netip.AddrFrom4([4]byte{192, 0, 2, client})
@@ -118,8 +118,8 @@ func TestWindowsAreBounded(t *testing.T) {
 	for range 1000 {
 		streams = append(streams, grow(1, 0))
 	}
-	if c.Windows.Used() > maxWindows/4 {
-		t.Errorf("one client uses %d bytes, want at most %d", c.Windows.Used(), maxWindows/4)
+	if c.limits.Windows.Used() > maxWindows/4 {
+		t.Errorf("one client uses %d bytes, want at most %d", c.limits.Windows.Used(), maxWindows/4)
 	}
 	other := grow(2, 0)
 	if other.window != maxStreamWindow {
@@ -128,7 +128,7 @@ func TestWindowsAreBounded(t *testing.T) {
 	for _, s := range append(streams, other) {
 		s.releaseWindow()
 	}
-	if n := c.Windows.Used(); n != 0 {
+	if n := c.limits.Windows.Used(); n != 0 {
 		t.Errorf("%d bytes are still reserved", n)
 	}
 }

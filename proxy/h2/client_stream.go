@@ -1,0 +1,171 @@
+package h2
+
+import (
+	"bufio"
+	"cmp"
+	"io"
+	"net"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/valyala/fasthttp"
+	"golang.org/x/net/http2/hpack"
+)
+
+const (
+	// maxInterim limits the number of 1xx responses to a request.
+	maxInterim = 1000
+	// maxUnreadInterim is how many 1xx responses are queued for a slow reader. Further ones are dropped.
+	maxUnreadInterim = 8
+)
+
+// ClientStream is a request to a server, and the response to it.
+type ClientStream struct {
+	stream
+	client *Client
+	isHead bool
+
+	// conn.mu guards the fields below.
+	headerDeadline time.Time
+	interim        []responseHeader // 1xx responses that were not read yet
+	interimCount   int              // including those that were read or dropped
+	final          responseHeader
+	trailers       []hpack.HeaderField
+}
+
+// SendBody sends a body while it is read. It ends early if the stream is closed. timeout limits the time without
+// progress.
+func (s *ClientStream) SendBody(body io.Reader, timeout time.Duration) error {
+	if err := s.sendFrom(body, -1, timeout, cancelled); err != nil {
+		return err
+	}
+	return s.send(nil, true, timeout)
+}
+
+// SetHeaderDeadline sets the time until which ReadHeader waits, also if it is waiting already.
+func (s *ClientStream) SetHeaderDeadline(t time.Time) {
+	s.conn.mu.Lock()
+	defer s.conn.mu.Unlock()
+	s.headerDeadline = t
+	wake(s.readable)
+}
+
+// ReadHeader waits for the header of the final response.
+func (s *ClientStream) ReadHeader(h *fasthttp.ResponseHeader) error {
+	for {
+		if err := s.ReadNextHeader(h); err != nil || h.StatusCode() >= fasthttp.StatusOK {
+			return err
+		}
+	}
+}
+
+// ReadNextHeader waits for the header of the next 1xx response, or of the final response.
+func (s *ClientStream) ReadNextHeader(h *fasthttp.ResponseHeader) error {
+	for {
+		s.conn.mu.Lock()
+		next, length, err, deadline := s.final, int(s.length), s.err, s.headerDeadline
+		isInterim := len(s.interim) > 0
+		if isInterim {
+			next, s.interim = s.interim[0], s.interim[1:]
+		} else if length < 0 && s.bodyEnded && !s.isHead && len(s.trailers) == 0 {
+			length = s.body.Len()
+		}
+		s.conn.mu.Unlock()
+		switch {
+		case next.status != 0:
+			if next.copyTo(h); !isInterim {
+				h.SetContentLength(length)
+			}
+			return nil
+		case err != nil:
+			return err
+		case !waitUntil(s.readable, deadline):
+			s.client.closeIfSilent()
+			return os.ErrDeadlineExceeded
+		}
+	}
+}
+
+// CopyTrailers adds the trailers of the response to its header, after the body was read.
+func (s *ClientStream) CopyTrailers(h *fasthttp.ResponseHeader) {
+	s.conn.mu.Lock()
+	defer s.conn.mu.Unlock()
+	for _, f := range s.trailers {
+		if h.AddTrailer(f.Name) == nil { // some fields must not be trailers
+			h.Add(f.Name, f.Value)
+		}
+	}
+}
+
+// IsReused reports whether the connection had earlier requests. The server may have closed it as this one was sent.
+func (s *ClientStream) IsReused() bool { return s.id > 1 }
+
+// Abort resets the stream. Any goroutine can call it.
+func (s *ClientStream) Abort() { s.reset(cancelled) }
+
+// Close releases the stream. If the request or the response is incomplete, it resets the stream and returns false.
+func (s *ClientStream) Close() (isComplete bool) {
+	s.conn.mu.Lock()
+	isComplete = s.bodyEnded && s.sentAll
+	s.err = cmp.Or(s.err, net.ErrClosed)
+	s.removeAndUnlock(!isComplete, cancelled)
+	wake(s.writable) // ends SendBody
+	return isComplete
+}
+
+// responseHeader is a decoded header block of the server.
+type responseHeader struct {
+	status int // 0: none
+	list   []hpack.HeaderField
+}
+
+// copyTo replaces the content of h. It keeps the server's Date, which fasthttp only accepts from its parser.
+func (r *responseHeader) copyTo(h *fasthttp.ResponseHeader) {
+	if i := slices.IndexFunc(r.list, func(f hpack.HeaderField) bool { return f.Name == "date" }); i >= 0 {
+		text := "HTTP/1.1 200 OK\r\nDate: " + r.list[i].Value + "\r\n\r\n"
+		_ = h.Read(bufio.NewReaderSize(strings.NewReader(text), len(text)))
+	} else {
+		h.Reset()
+		h.SetNoDefaultContentType(true)
+	}
+	h.SetStatusCode(r.status)
+	for _, f := range r.list {
+		h.Add(f.Name, f.Value)
+	}
+}
+
+// responseFields collects the decoded fields of a response, or of its trailers.
+type responseFields struct {
+	responseHeader
+	maxSize   int
+	size      int
+	length    int64 // -1: unknown
+	malformed bool
+}
+
+// add receives each field from the HPACK decoder.
+func (r *responseFields) add(f hpack.HeaderField) {
+	if r.size += int(f.Size()); r.malformed || r.size > r.maxSize {
+		return
+	}
+	var err error
+	f.Value = strings.Trim(f.Value, " \t") // as a parser of HTTP/1.1 does
+	switch {
+	case !isFieldValue(f.Value):
+		r.malformed = true
+	case f.Name == ":status":
+		r.malformed = r.status != 0 || len(r.list) > 0 || len(f.Value) != 3
+		r.status, err = strconv.Atoi(f.Value)
+	case !isFieldName(f.Name):
+		r.malformed = true
+	case isConnectionField(f.Name), f.Name == "trailer": // some servers send them
+	case f.Name == "content-length":
+		r.length, err = strconv.ParseInt(f.Value, 10, 62)
+	default:
+		r.list = append(r.list, f)
+	}
+	r.malformed = r.malformed || err != nil || r.status < 0 || r.length < -1
+}

@@ -1,0 +1,201 @@
+package h2
+
+import (
+	"errors"
+	"io"
+	"net/netip"
+	"slices"
+
+	"github.com/valyala/fasthttp"
+)
+
+// serverConn is the server's side of a connection.
+type serverConn struct {
+	*conn
+	server *Server
+
+	// Only the goroutine that reads uses these.
+	fields    requestFields
+	request   *fasthttp.RequestCtx       // whose header is being decoded; nil: the header block has trailers
+	unstarted []*Stream                  // whose handlers do not run yet
+	direct    floodGuard                 // for the peer itself
+	proxied   map[netip.Addr]*floodGuard // for the clients behind it; nil: the peer is no proxy
+
+	sentGracefulGoAway bool // guarded by mu
+}
+
+// serve reads frames until the connection ends.
+func (c *serverConn) serve() error {
+	if err := c.readPreface(); err != nil {
+		return err
+	}
+	defer c.startHandlers()
+	for {
+		if !c.in.hasFrame() {
+			c.startHandlers()
+		}
+		f, err := c.readFrame()
+		if err == nil {
+			err = c.handle(&f)
+		}
+		if e, ok := errors.AsType[streamError](err); ok {
+			err = c.addStreamGlitches(c.reset(e.stream, e.code, e), resetGlitches)
+		}
+		if err != nil {
+			return err
+		}
+		c.mu.Lock()
+		c.flushSoon()
+		unread := len(c.output)
+		c.mu.Unlock()
+		if unread > maxOutput {
+			return connError{enhanceYourCalm, "the responses are not read"}
+		}
+	}
+}
+
+// readPreface reads the connection preface of the client, and sends the server's (RFC 9113 section 3.4).
+func (c *serverConn) readPreface() error {
+	c.setReadTimeout()
+	preface := make([]byte, len(Preface))
+	if _, err := io.ReadFull(c.in.Reader, preface); err != nil {
+		return err
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.appendSettings(settingMaxStreams, maxStreams)
+	c.flushSoon()
+	if string(preface) != Preface {
+		return connError{protocolError, "invalid connection preface"}
+	}
+	return nil
+}
+
+// handle handles a frame of the client, and counts its glitches.
+func (c *serverConn) handle(f *frame) error {
+	switch f.kind {
+	case frameHeaders, frameContinuation:
+		return c.onHeaders(f)
+	case frameData:
+		isEmpty := len(f.payload) == 0 && !f.has(flagEndStream)
+		s, err := c.onData(f)
+		switch {
+		case err == nil && s == nil:
+			return streamError{f.stream, streamClosed}
+		case err == nil && isEmpty:
+			return c.addStreamGlitches(s, emptyGlitches)
+		}
+		return err
+	case frameReset:
+		s, err := c.onReset(f)
+		if err != nil {
+			return err
+		}
+		return c.addStreamGlitches(s, resetGlitches)
+	}
+	if err := c.onControl(f); err != nil {
+		return err
+	}
+	return c.addControlGlitches(f)
+}
+
+// onHeaders decodes a part of a request header or of trailers, and acts on the block once it is complete.
+func (c *serverConn) onHeaders(f *frame) error {
+	if f.kind == frameHeaders {
+		if err := c.beginBlock(f); err != nil {
+			return err
+		}
+	}
+	if err := c.decodeHeaders(f); err != nil {
+		return err
+	}
+	switch {
+	case !f.has(flagEndHeaders) && len(f.payload) < minFragment:
+		return c.direct.add(fragmentGlitches)
+	case !f.has(flagEndHeaders):
+		return nil
+	case !c.fields.finish():
+		return streamError{f.stream, protocolError}
+	case c.request != nil:
+		return c.openStream(f.stream)
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if s := c.streams[f.stream]; s != nil {
+		return s.endBody() // with trailers
+	}
+	return nil
+}
+
+// beginBlock finds out whether a HEADERS frame begins a request or trailers.
+func (c *serverConn) beginBlock(f *frame) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if f.stream > c.lastPeerStream {
+		c.lastPeerStream, c.request = f.stream, contextPool.Get().(*fasthttp.RequestCtx)
+		c.fields.reset(&c.request.Request.Header)
+		return nil
+	}
+	c.request = nil
+	c.fields.reset(nil)
+	switch s := c.streams[f.stream]; {
+	case s == nil && (c.proxied != nil || slices.Contains(c.recentResets[:], f.stream)):
+		// Trailers that the peer sent before it saw our RST_STREAM. Ignore them (RFC 9113 section 5.1).
+	case s == nil || s.bodyEnded:
+		return connError{streamClosed, "HEADERS in a stream that has ended"}
+	case !f.has(flagEndStream):
+		return connError{protocolError, "HEADERS in the middle of a body"}
+	}
+	return nil
+}
+
+// openStream accepts or refuses the request whose header was just decoded. startHandlers runs its handler.
+func (c *serverConn) openStream(id uint32) error {
+	fields, ctx := &c.fields, c.request
+	c.request = nil // an idle connection must not keep it in memory
+	if c.in.block.endStream && fields.length > 0 {
+		return streamError{id, protocolError}
+	}
+	s := &Stream{
+		stream: c.newStream(id), serverConn: c, ctx: ctx, guard: c.guardOf(&ctx.Request.Header),
+		isTooLarge: fields.isTooLarge(), expectsContinue: fields.expectsContinue,
+	}
+	s.owner, s.Client, s.pausesTimeout = s, s.guard.addr, true
+	s.length, s.remaining, s.bodyEnded = fields.length, fields.length, c.in.block.endStream
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	s.isBlocked = s.guard.isBlocked()
+	if c.ending || len(c.streams) >= maxStreams || s.isBlocked && c.proxied == nil {
+		return streamError{id, refusedStream}
+	}
+	c.addStream(&s.stream)
+	s.guard.running++
+	c.unstarted = append(c.unstarted, s)
+	return nil
+}
+
+// startHandlers is called when all frames that have arrived were read. So a small body is usually complete when its
+// handler starts. It prefers a goroutine that has run a handler before, because its stack has already grown.
+func (c *serverConn) startHandlers() {
+	for _, s := range c.unstarted {
+		select {
+		case c.server.next <- s:
+		default:
+			go c.server.work(s)
+		}
+	}
+	clear(c.unstarted)
+	c.unstarted = c.unstarted[:0]
+}
+
+// sendGracefulGoAway asks the client to send further requests on another connection. Requests are still accepted until
+// the final GOAWAY, because some may be in flight (RFC 9113 section 6.8).
+func (c *serverConn) sendGracefulGoAway() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.sentGracefulGoAway {
+		c.sentGracefulGoAway = true
+		c.appendGoAway(maxStreamID, noError, "")
+		c.flushSoon()
+	}
+}
