@@ -17,8 +17,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
 )
 
-// obedient is an upstream that responds with the Cache-Control of its pages, unless the request has the header Respond. Then it responds with that
-// text, as a [script] does.
+// obedient is an upstream that responds with the Cache-Control of its pages, unless the request has the header Respond.
+// Then it responds with that text, as a [script] does.
 func obedient(cacheControl string) *gateway {
 	g := newGateway(1<<20, func(r *fasthttp.Request, resp *fasthttp.Response) error {
 		response := "200 OK|Cache-Control: " + cacheControl
@@ -31,7 +31,8 @@ func obedient(cacheControl string) *gateway {
 	return g
 }
 
-// An attacker asks ten times before each visitor, for two hours. The visitors must still get their page when the upstream is down.
+// An attacker asks ten times before each visitor, for two hours. The visitors must still get their page when the
+// upstream is down.
 func TestNobodyKeepsAResponseOutOfTheCache(t *testing.T) {
 	t.Parallel()
 	for _, cacheControl := range []string{"public, max-age=0, stale-if-error=3600", "max-age=5"} {
@@ -71,7 +72,8 @@ func TestErrorDoesNotHideAResponse(t *testing.T) {
 	}
 }
 
-// Two lines select the same variant as one. An upstream that reads only one of them would store its page for those who want the other.
+// Two lines select the same variant as one. An upstream that reads only one of them would store its page for those who
+// want the other.
 func TestUpstreamGetsRepeatedHeadersInOneLine(t *testing.T) {
 	t.Parallel()
 	upstream := &script{}
@@ -99,7 +101,8 @@ func TestInventedVariantsMakeRoom(t *testing.T) {
 	}
 }
 
-// withoutLength returns a gateway whose upstream needs a second for the header, and 30 more for a body of 80,000 bytes without a length.
+// withoutLength returns a gateway whose upstream needs a second for the header, and 30 more for a body of 80,000 bytes
+// without a length.
 func withoutLength(cacheControl string) *gateway {
 	var isAborted atomic.Bool
 	g := newGateway(4<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
@@ -191,7 +194,8 @@ func TestConfirmedResponsesStayPersonal(t *testing.T) {
 	f("a cookie", "Origin", public+"Set-Cookie: session=ann", "session=ann")
 }
 
-// Many handlers send a 304 with little more than the ETag. It renews the page, but its other headers may be those of the user.
+// Many handlers send a 304 with little more than the ETag. It renews the page, but its other headers may be those of
+// the user.
 func TestUsersRevalidateAPublicResponse(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -206,7 +210,8 @@ func TestUsersRevalidateAPublicResponse(t *testing.T) {
 	})
 }
 
-// The cache cannot know that a page is private before its first response. So another user waits once, but never gets the error.
+// The cache cannot know that a page is private before its first response. So another user waits once, but never gets
+// the error.
 func TestPrivateResponseHangsForOneUser(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -224,7 +229,8 @@ func TestPrivateResponseHangsForOneUser(t *testing.T) {
 	})
 }
 
-// The upstream needs a second. It closes the connection or sends a 400 if a request asks for that, and for all requests while isDown.
+// The upstream needs a second. It closes the connection or sends a 400 if a request asks for that, and for all requests
+// while isDown.
 func TestErrorOfOneClient(t *testing.T) {
 	t.Parallel()
 	f := func(name string, isStale, isDown bool, attack string, wantErrors int, wantRequests int32) {
@@ -301,7 +307,8 @@ func TestPurgedResponseReplacesNoError(t *testing.T) {
 	}
 }
 
-// hangsForOne returns a gateway whose upstream times out for requests with the cookie "slow". The body counts the other responses.
+// hangsForOne returns a gateway whose upstream times out for requests with the cookie "slow". The body counts the other
+// responses.
 func hangsForOne(cacheControl string) *gateway {
 	var version atomic.Int64
 	g := newGateway(1<<20, func(r *fasthttp.Request, resp *fasthttp.Response) error {

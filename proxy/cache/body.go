@@ -2,6 +2,7 @@ package cache
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -13,9 +14,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 )
 
-// body is a streamed body of the upstream. At first, the cache receives it at the speed of the upstream, and the leader reads what has
-// arrived at its own. If the body cannot be stored, the client reads the rest directly from the upstream.
-type body struct {
+// streamedBody tees the body of a fetch. The cache receives it at the speed of the upstream, and the leader reads what
+// has arrived at its own speed. If the body cannot be stored, the leader reads the rest directly from the upstream.
+type streamedBody struct {
 	source  io.Reader
 	abort   func()                   // ends a Read of source
 	onClose func()                   // is called once
@@ -25,31 +26,32 @@ type body struct {
 	mu       sync.Mutex
 	grown    sync.Cond
 	data     []byte // only grows
-	read     int    // by the client
+	read     int    // by the leader
 	err      error  // why data does not grow any more
-	isDirect bool   // the client reads the rest from source, and closes it
-	isClosed bool   // by the client
-	isGone   bool   // the client has disconnected
+	isDirect bool   // the leader reads the rest from source, and closes it
+	isClosed bool   // by the leader
+	isGone   bool   // the leader has disconnected
 
-	to          *fasthttp.ResponseHeader // gets the trailers
-	hasTrailers bool
+	to *fasthttp.ResponseHeader // the leader's; nil after it has got the trailers
 }
 
-func newBody(source io.Reader, from *fasthttp.ResponseHeader, abort, onClose func()) *body {
-	b := &body{source: source, from: from, abort: abort, onClose: onClose}
+func newStreamedBody(f *fetch, onClose func()) *streamedBody {
+	b := &streamedBody{source: f.response.BodyStream(), from: &f.response.Header, abort: f.fetcher.Cancel, onClose: onClose}
 	b.grown.L = &b.mu
 	return b
 }
 
-// receive reads the body to its end, and returns it. It calls fits with the bytes that have arrived. If that returns false, the client reads the
-// rest directly.
-func (b *body) receive(fits func(received int) bool) ([]byte, error) {
+// receive reads the body to its end, and returns it. It calls fits with the bytes that have arrived. If that returns
+// false, the leader reads the rest directly.
+func (b *streamedBody) receive(fits func(received int) bool) ([]byte, error) {
 	for {
-		data := slices.Grow(b.data, bytes.MinRead) // clients only read what is already in data
+		data := slices.Grow(b.data, bytes.MinRead) // the leader only reads what is already in data
 		n, err := b.source.Read(data[len(data):cap(data)])
 		data = data[:len(data)+n]
+		isTooLarge := err == nil && !fits(len(data))
 		b.mu.Lock()
-		b.data = data
+		b.data, b.isDirect = data, isTooLarge
+		isClosed := b.isClosed
 		b.grown.Broadcast()
 		b.mu.Unlock()
 		switch {
@@ -58,8 +60,10 @@ func (b *body) receive(fits func(received int) bool) ([]byte, error) {
 		case err != nil:
 			_ = b.closeSource()
 			return nil, err
-		case !fits(len(data)):
-			b.readDirectly()
+		case isTooLarge:
+			if isClosed { // otherwise the leader closes it
+				_ = b.closeSource()
+			}
 			return nil, errTooLarge
 		}
 	}
@@ -67,30 +71,16 @@ func (b *body) receive(fits func(received int) bool) ([]byte, error) {
 
 var errTooLarge = errors.New("the body is too large for the cache")
 
-// finish tells the client that the body is complete, or why it has broken off.
-func (b *body) finish(err error) {
+// finish tells the leader that the body is complete, or why it is incomplete.
+func (b *streamedBody) finish(err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.err = err; err == nil {
-		b.err = io.EOF
-	}
+	b.err = cmp.Or(err, io.EOF)
 	b.grown.Broadcast()
 }
 
-// readDirectly lets the client read the rest from the upstream.
-func (b *body) readDirectly() {
-	b.mu.Lock()
-	b.isDirect = true
-	isClosed := b.isClosed
-	b.grown.Broadcast()
-	b.mu.Unlock()
-	if isClosed {
-		_ = b.closeSource()
-	}
-}
-
-// sendTo makes the body that of a response. It ends early when the client disconnects.
-func (b *body) sendTo(ctx context.Context, req *Request, resp *fasthttp.Response) {
+// sendTo attaches the body to the response. It ends early when the leader disconnects.
+func (b *streamedBody) sendTo(ctx context.Context, req *Request, resp *fasthttp.Response) {
 	b.to = &resp.Header
 	stop := context.AfterFunc(ctx, b.disconnect)
 	onClose := b.onClose
@@ -102,8 +92,8 @@ func (b *body) sendTo(ctx context.Context, req *Request, resp *fasthttp.Response
 	resp.ImmediateHeaderFlush = true // the first byte may take long
 }
 
-// waitUntilReceived is for a client that does not read the body. It also returns when that disconnects.
-func (b *body) waitUntilReceived(ctx context.Context) {
+// waitUntilReceived is for a leader that does not read the body. It returns early after a disconnect.
+func (b *streamedBody) waitUntilReceived(ctx context.Context) {
 	defer context.AfterFunc(ctx, b.disconnect)()
 	for {
 		if part, _ := b.next(b.size); len(part) == 0 {
@@ -113,7 +103,7 @@ func (b *body) waitUntilReceived(ctx context.Context) {
 }
 
 // disconnect ends a Read that waits for the upstream.
-func (b *body) disconnect() {
+func (b *streamedBody) disconnect() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.isGone = true
@@ -124,7 +114,7 @@ func (b *body) disconnect() {
 }
 
 // Read implements [io.Reader].
-func (b *body) Read(p []byte) (int, error) {
+func (b *streamedBody) Read(p []byte) (int, error) {
 	part, err := b.next(len(p))
 	n := copy(p, part)
 	if n == 0 && err == nil {
@@ -136,8 +126,8 @@ func (b *body) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// next waits for the next part that was received. It returns nothing if the client must read directly.
-func (b *body) next(limit int) ([]byte, error) {
+// next waits for the next part that was received. It returns nothing if the leader must read directly.
+func (b *streamedBody) next(limit int) ([]byte, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for b.read == len(b.data) && b.err == nil && !b.isDirect && !b.isGone {
@@ -155,12 +145,14 @@ func (b *body) next(limit int) ([]byte, error) {
 }
 
 // SupportsBodyWriteTo makes fasthttp use WriteTo.
-func (b *body) SupportsBodyWriteTo() bool { return true }
+func (b *streamedBody) SupportsBodyWriteTo() bool { return true }
 
-// WriteTo implements [io.WriterTo]. It sends what the cache has received. If the client reads directly, source sends the rest.
-func (b *body) WriteTo(w io.Writer) (written int64, err error) {
-	// ReadFrom sends small parts at once, while Write leaves them in the buffer of fasthttp. See TestCachePassesSmallPartsOn.
-	// The last byte goes through Write. So it waits until the response is stored, and the client's next request is a hit.
+// WriteTo implements [io.WriterTo]. It sends what the cache has received. If the leader reads directly, source sends
+// the rest.
+func (b *streamedBody) WriteTo(w io.Writer) (written int64, err error) {
+	// ReadFrom sends small parts at once, while Write leaves them in the buffer of fasthttp. See
+	// TestCachePassesSmallPartsOn. The last byte goes through Write. So it waits until the response is stored, and the
+	// client's next request is a hit.
 	if client, ok := w.(io.ReaderFrom); ok && b.size > 0 {
 		if written, err = client.ReadFrom(io.LimitReader(b, int64(b.size-b.read-1))); err != nil {
 			return written, err
@@ -190,16 +182,15 @@ func (b *body) WriteTo(w io.Writer) (written int64, err error) {
 }
 
 // copyTrailers is called after the end of the body, when nobody else uses the headers.
-func (b *body) copyTrailers() {
-	if b.hasTrailers {
-		return
+func (b *streamedBody) copyTrailers() {
+	if b.to != nil {
+		header.CopyTrailers(b.from, b.to)
+		b.to = nil
 	}
-	b.hasTrailers = true
-	header.CopyTrailers(b.from, b.to)
 }
 
-// Close implements [io.Closer]. It is called by the leader, also if that does not read the body.
-func (b *body) Close() error {
+// Close implements [io.Closer]. It is called by the leader, even if it has not read the body.
+func (b *streamedBody) Close() error {
 	b.mu.Lock()
 	isFirst, isDirect := !b.isClosed, b.isDirect
 	b.isClosed = true
@@ -215,8 +206,8 @@ func (b *body) Close() error {
 	return err
 }
 
-// closeSource gives the connection to the upstream back.
-func (b *body) closeSource() error {
+// closeSource releases the upstream connection.
+func (b *streamedBody) closeSource() error {
 	if closer, ok := b.source.(io.Closer); ok {
 		return closer.Close()
 	}

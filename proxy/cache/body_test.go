@@ -247,8 +247,8 @@ func TestMemoryForLargeBodies(t *testing.T) {
 	})
 }
 
-// Nobody reads the body of a response that is renewed in the background. The client that only wants to know whether its copy is valid does not
-// read it either.
+// Nobody reads the body of a response that is renewed in the background. The client that only wants to know whether its
+// copy is valid does not read it either.
 func TestBodiesWithoutReader(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -358,7 +358,8 @@ func (c *bufferedClient) ReadFrom(r io.Reader) (int64, error) {
 	return int64(len(all)), err
 }
 
-// A slow client keeps a body in memory, also after the cache has removed it. So only a quarter of the memory is used for such bodies.
+// A slow client keeps a body in memory, also after the cache has removed it. So only a quarter of the memory is used
+// for such bodies.
 func TestMemoryForSlowClients(t *testing.T) {
 	t.Parallel()
 	g := newGateway(16<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {

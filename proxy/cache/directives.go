@@ -11,10 +11,12 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// maxNumber is the largest number that is distinguished. For seconds, RFC 9111 section 1.2.2 recommends it. No body in memory is larger.
+// maxNumber is the largest number that is distinguished. For seconds, RFC 9111 section 1.2.2 recommends it. No body in
+// memory is larger.
 const maxNumber = 1 << 31
 
-// directives are those of Cache-Control that matter to a shared cache. Times are in seconds, and -1 if they are absent.
+// directives are the Cache-Control directives that matter to a shared cache. Times are in seconds, and -1 if they are
+// absent.
 type directives struct {
 	noStore, noCache, private, public, mustRevalidate, proxyRevalidate, mustUnderstand, onlyIfCached bool
 
@@ -27,8 +29,8 @@ func noDirectives() directives {
 	return directives{maxAge: -1, sharedMaxAge: -1, staleWhileRevalidate: -1, staleIfError: -1}
 }
 
-// allowsCredentials reports whether requests with credentials can share the response. RFC 9111 section 3.5 also allows that
-// with must-revalidate, but people write it on private pages to mean "be careful".
+// allowsCredentials reports whether requests with credentials can share the response. RFC 9111 section 3.5 also allows
+// that with must-revalidate, but people write it on private responses to mean "be careful".
 func (d *directives) allowsCredentials() bool { return d.public || d.sharedMaxAge >= 0 }
 
 // parseDirectives parses all lines of Cache-Control. Of two times the shorter one counts, and an invalid one is 0.
@@ -45,6 +47,11 @@ func parseDirectives(lines [][]byte) directives {
 }
 
 func (d *directives) set(name, value string) {
+	shorten := func(current *int64) {
+		if n, _ := parseNumber(value); *current < 0 || n < *current {
+			*current = n
+		}
+	}
 	switch name {
 	case "no-store":
 		d.noStore = true
@@ -63,27 +70,17 @@ func (d *directives) set(name, value string) {
 	case "only-if-cached":
 		d.onlyIfCached = true
 	case "max-age":
-		shorten(&d.maxAge, value)
+		shorten(&d.maxAge)
 	case "s-maxage":
-		shorten(&d.sharedMaxAge, value)
+		shorten(&d.sharedMaxAge)
 	case "stale-while-revalidate":
-		shorten(&d.staleWhileRevalidate, value)
+		shorten(&d.staleWhileRevalidate)
 	case "stale-if-error":
-		shorten(&d.staleIfError, value)
+		shorten(&d.staleIfError)
 	}
 }
 
-func shorten(current *int64, value string) {
-	n, ok := parseNumber(value)
-	if !ok {
-		n = 0
-	}
-	if *current < 0 || n < *current {
-		*current = n
-	}
-}
-
-// parseNumber accepts only digits. Numbers above maxNumber become maxNumber.
+// parseNumber accepts only digits, and returns 0 otherwise. Numbers above maxNumber become maxNumber.
 func parseNumber(text string) (n int64, ok bool) {
 	if text == "" || strings.Trim(text, "0123456789") != "" {
 		return 0, false
@@ -95,10 +92,18 @@ func parseNumber(text string) (n int64, ok bool) {
 	return n, true
 }
 
-// nextDirective splits off the first directive. A comma in a quoted string does not end it. There must be no space around "=".
+// nextDirective splits off the first directive. A comma in a quoted string does not end it. There must be no space
+// around "=".
 func nextDirective(line []byte) (name, value, rest []byte) {
-	end := endOfDirective(line)
-	directive, rest := line[:end], line[min(end+1, len(line)):]
+	end := 0
+	for isQuoted := false; end < len(line) && (isQuoted || line[end] != ','); end++ {
+		if isQuoted && line[end] == '\\' {
+			end++
+		} else if line[end] == '"' {
+			isQuoted = !isQuoted
+		}
+	}
+	directive, rest := line[:min(end, len(line))], line[min(end+1, len(line)):]
 	name, value, hasValue := bytes.Cut(directive, []byte("="))
 	name, value = bytes.TrimLeft(name, " \t"), bytes.TrimRight(value, " \t")
 	if !hasValue {
@@ -110,24 +115,8 @@ func nextDirective(line []byte) (name, value, rest []byte) {
 	return name, value, rest
 }
 
-// endOfDirective returns the index of the first comma outside quotes, or the length of the line.
-func endOfDirective(line []byte) int {
-	isQuoted := false
-	for i := 0; i < len(line); i++ {
-		switch c := line[i]; {
-		case isQuoted && c == '\\':
-			i++
-		case c == '"':
-			isQuoted = !isQuoted
-		case c == ',' && !isQuoted:
-			return i
-		}
-	}
-	return len(line)
-}
-
-// parseTargetedDirectives parses CDN-Cache-Control, which replaces Cache-Control and Expires (RFC 9213). It returns false if the header is
-// absent or invalid.
+// parseTargetedDirectives parses CDN-Cache-Control, which replaces Cache-Control and Expires (RFC 9213). It returns
+// false if the header is absent or invalid.
 func parseTargetedDirectives(lines [][]byte) (directives, bool) {
 	d := noDirectives()
 	texts := make([]string, len(lines))
@@ -141,34 +130,30 @@ func parseTargetedDirectives(lines [][]byte) (directives, bool) {
 	for _, name := range dictionary.Names() {
 		member, _ := dictionary.Get(name)
 		item, isItem := member.(httpsfv.Item)
-		if !isItem || !d.setTargeted(name, item.Value) {
+		if !isItem {
 			return d, false
+		}
+		switch value := item.Value.(type) {
+		case bool:
+			if value {
+				d.set(name, "")
+			}
+		case int64:
+			d.set(name, strconv.FormatInt(value, 10))
+		default:
+			switch name {
+			case "max-age", "s-maxage", "stale-while-revalidate", "stale-if-error": // must be integers
+				return d, false
+			case "private", "no-cache": // with field names
+				d.set(name, "")
+			}
 		}
 	}
 	return d, true
 }
 
-// setTargeted returns false if a time is no integer.
-func (d *directives) setTargeted(name string, value any) bool {
-	switch value := value.(type) {
-	case bool:
-		if value {
-			d.set(name, "")
-		}
-	case int64:
-		d.set(name, strconv.FormatInt(value, 10))
-	default:
-		switch name {
-		case "max-age", "s-maxage", "stale-while-revalidate", "stale-if-error":
-			return false
-		case "private", "no-cache": // with field names
-			d.set(name, "")
-		}
-	}
-	return true
-}
-
-// parseDate accepts the three formats of RFC 9110 section 5.6.7, in upper and lower case. time.Parse alone accepts more.
+// parseDate accepts the three formats of RFC 9110 section 5.6.7, in upper and lower case. time.Parse alone accepts
+// more.
 func parseDate(value []byte) (time.Time, bool) {
 	text := string(value)
 	if zone := len(text) - len("GMT"); zone > 0 && strings.EqualFold(text[zone:], "GMT") {

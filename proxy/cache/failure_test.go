@@ -204,7 +204,8 @@ func TestVisitorsTryTogetherAfterTheErrorStatusOfOneClient(t *testing.T) {
 	})
 }
 
-// The upstream sends the beginning of the page, as many that render it do. Then it hangs for a while, and closes the connection.
+// The upstream sends the beginning of the page, as many that render it do. Then it hangs for a while, and closes the
+// connection.
 func TestUpstreamFailsInTheBody(t *testing.T) {
 	t.Parallel()
 	for _, pause := range []time.Duration{0, 50 * time.Second, 5 * time.Minute} {

@@ -156,8 +156,8 @@ func TestAllClientsLeave(t *testing.T) {
 	})
 }
 
-// Requests for a page that cannot be shared wait for each other once, and not again. Without a lifetime, a response is for one client
-// only: it may contain a token.
+// Requests for a page that cannot be shared wait for each other once, and not again. Without a lifetime, a response is
+// for one client only: it may contain a token.
 func TestResponseThatCannotBeShared(t *testing.T) {
 	t.Parallel()
 	for _, cacheControl := range []string{"private", "", "no-cache"} {

@@ -2,33 +2,33 @@ package cache
 
 import (
 	"io"
-	"sync"
-
-	"github.com/valyala/fasthttp"
 )
 
 const (
-	// maxWhole is the largest body that is written at once. Each write has a time limit, which slow clients would miss with a larger one.
+	// maxWhole is the largest body that is written at once. Each write has a time limit, which slow clients would miss
+	// with a larger one.
 	maxWhole = 64 << 10
 	// partSize is how much of a larger body is written at once.
 	partSize = 32 << 10
 )
 
-// canSend reports whether there is room for one more pinned body. A slow client keeps a body in memory after the store has removed it.
+// canSend reports whether there is room for one more pinned body. A slow client keeps a body in memory after it was
+// evicted.
 func (c *Cache) canSend(b *storedBody) bool {
 	return len(b.data) <= maxWhole || b.readers.Load() > 0 || int(c.pinned.Load())+cap(b.data) <= c.options.MaxBytes/4
 }
 
-// pin counts a body until unpin is called, once for all its readers.
-func (c *Cache) pin(b *storedBody) (unpin func()) {
-	if b.readers.Add(1) == 1 {
+// pin counts the memory of a large body until unpin is called, once for all its readers.
+func (c *Cache) pin(b *storedBody) {
+	if len(b.data) > maxWhole && b.readers.Add(1) == 1 {
 		c.pinned.Add(int64(cap(b.data)))
 	}
-	return sync.OnceFunc(func() {
-		if b.readers.Add(-1) == 0 {
-			c.pinned.Add(-int64(cap(b.data)))
-		}
-	})
+}
+
+func (c *Cache) unpin(b *storedBody) {
+	if len(b.data) > maxWhole && b.readers.Add(-1) == 0 {
+		c.pinned.Add(-int64(cap(b.data)))
+	}
 }
 
 // reserve counts memory for a body that is being received. It returns false if there is too little.
@@ -38,18 +38,6 @@ func (c *Cache) reserve(bytes int) bool {
 		return false
 	}
 	return true
-}
-
-// send makes b.data[from:to] the body of a response.
-func (c *Cache) send(b *storedBody, from, to int, req *Request, resp *fasthttp.Response) {
-	switch {
-	case len(b.data) <= maxWhole:
-		resp.SetBodyRaw(b.data[from:to])
-	case to-from <= maxWhole:
-		resp.SetBody(b.data[from:to]) // a copy, because a small range would keep the whole body in memory
-	default:
-		req.setBodyStream(resp, &largeBody{rest: b.data[from:to], onClose: c.pin(b)}, to-from)
-	}
 }
 
 // largeBody sends a stored body in parts.

@@ -71,7 +71,8 @@ func TestDeletedResponseIsNotRevalidatedLater(t *testing.T) {
 	})
 }
 
-// The response to the attacker lacks the Vary of the page, or has a longer one. The visitor comes back when the upstream is down.
+// The response to the attacker lacks the Vary of the page, or has a longer one. The visitor comes back when the
+// upstream is down.
 func TestNobodyHidesAResponse(t *testing.T) {
 	t.Parallel()
 	f := func(page, attack string) {

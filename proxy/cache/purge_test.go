@@ -336,7 +336,8 @@ func TestPurgeIsRepeatedForFiveMinutesInAll(t *testing.T) {
 	})
 }
 
-// Two nodes still hear from each other, so neither is alone. They learn of the purge from a node that has started after it.
+// Two nodes still hear from each other, so neither is alone. They learn of the purge from a node that has started after
+// it.
 func TestNodesThatWereCutOffTogetherLearnOfAPurge(t *testing.T) {
 	t.Parallel()
 	for _, minutes := range []int{6, 60} {

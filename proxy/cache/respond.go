@@ -4,37 +4,52 @@ import (
 	"bytes"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/valyala/fasthttp"
 )
 
-// respond responds to a request with an entry.
-func (c *Cache) respond(e *entry, r *Request, resp *fasthttp.Response, now time.Time) {
-	if from, to := e.respond(r.HTTP, resp, now); !r.HTTP.Header.IsHead() {
-		c.send(e.body, from, to, r, resp)
-	}
-}
-
-// respond fills in the header for the whole response, one range of it, or a 304. It returns the part of the body to send.
-func (e *entry) respond(r *fasthttp.Request, resp *fasthttp.Response, now time.Time) (from, to int) {
+// respond responds with a stored response, with one range of it, or with a 304. A request for several ranges gets the
+// whole body, as RFC 9110 section 14.2 allows.
+func (c *Cache) respond(e *entry, req *Request, resp *fasthttp.Response, now time.Time) {
 	resp.ResetBody()
 	e.header.CopyTo(&resp.Header)
 	if age := int64(e.age(now) / time.Second); age > 0 || now.After(e.receivedAt) {
 		var text [20]byte
 		resp.Header.SetCanonical([]byte("Age"), strconv.AppendInt(text[:0], age, 10))
 	}
-	switch {
+	h, stored := &req.HTTP.Header, e.body
+	data := stored.data
+	switch from, to, hasRange := parseRange(h.Peek("Range"), len(data)); {
 	case e.status != fasthttp.StatusOK:
-		return 0, len(e.body.data)
-	case e.isNotModified(&r.Header):
+	case e.isNotModified(h):
 		respondNotModified(resp)
-		return 0, 0
+		data = nil
+	case !hasRange, !h.IsGet(), !e.meetsIfRange(h.Peek("If-Range")):
+	case from == to:
+		setStatus(resp, fasthttp.StatusRequestedRangeNotSatisfiable)
+		resp.Header.Set("Content-Range", "bytes */"+strconv.Itoa(len(data)))
+		resp.Header.SetContentLength(0)
+		data = nil
+	default:
+		setStatus(resp, fasthttp.StatusPartialContent)
+		resp.Header.SetContentRange(from, to-1, len(data))
+		data = data[from:to]
 	}
-	return e.respondRange(&r.Header, resp)
+	switch {
+	case h.IsHead():
+	case len(stored.data) <= maxWhole:
+		resp.SetBodyRaw(data)
+	case len(data) <= maxWhole:
+		resp.SetBody(data) // a copy, because a small range would keep the whole body in memory
+	default:
+		c.pin(stored)
+		req.setBodyStream(resp, &largeBody{rest: data, onClose: sync.OnceFunc(func() { c.unpin(stored) })}, len(data))
+	}
 }
 
-// respondNotModified turns a header into that of a 304.
+// respondNotModified turns a response into a 304.
 func respondNotModified(resp *fasthttp.Response) {
 	setStatus(resp, fasthttp.StatusNotModified)
 	resp.Header.Del("Content-Length")
@@ -60,26 +75,8 @@ func (e *entry) isNotModified(h *fasthttp.RequestHeader) bool {
 
 func withoutWeak(tag []byte) []byte { return bytes.TrimPrefix(tag, []byte("W/")) }
 
-// respondRange responds with the range that the client asks for. If it asks for several ones, or for none, it gets the whole body, as RFC 9110
-// section 14.2 allows.
-func (e *entry) respondRange(h *fasthttp.RequestHeader, resp *fasthttp.Response) (from, to int) {
-	from, to, isValid := parseRange(h.Peek("Range"), len(e.body.data))
-	switch {
-	case !isValid, !h.IsGet(), !e.meetsIfRange(h.Peek("If-Range")):
-		return 0, len(e.body.data)
-	case from == to:
-		setStatus(resp, fasthttp.StatusRequestedRangeNotSatisfiable)
-		resp.Header.Set("Content-Range", "bytes */"+strconv.Itoa(len(e.body.data)))
-		resp.Header.SetContentLength(0)
-	default:
-		setStatus(resp, fasthttp.StatusPartialContent)
-		resp.Header.SetContentRange(from, to-1, len(e.body.data))
-	}
-	return from, to
-}
-
-// answerWholeRange turns the 200 of a fetch, which has asked without Range, into the 206 for "bytes=0-". Only then does a browser let
-// its user seek. That needs somebody who can answer further ranges: the cache or the upstream.
+// answerWholeRange turns the 200 of a fetch, which has asked without Range, into the 206 for "bytes=0-". Only then does
+// a browser let its user seek. The cache or the upstream must be able to answer the further ranges.
 func answerWholeRange(req *Request, resp *fasthttp.Response, isStored bool) {
 	size, hasRanges := resp.Header.ContentLength(), isStored || string(resp.Header.Peek("Accept-Ranges")) == "bytes"
 	if req.wantsWholeRange() && hasRanges && size > 0 && resp.StatusCode() == fasthttp.StatusOK {
@@ -88,15 +85,19 @@ func answerWholeRange(req *Request, resp *fasthttp.Response, isStored bool) {
 	}
 }
 
-// parseRange returns the part body[from:to] that a Range header selects in a body of this size. It is empty if the range lies behind the end.
-// isValid is false if the header must be ignored. For example, "bytes=-3" selects 7 to 10 of 10 bytes.
+// parseRange returns the part body[from:to] that a Range header selects in a body of this size. It is empty if the
+// range lies behind the end. isValid is false if the header must be ignored. For example, "bytes=-3" selects 7 to 10 of
+// 10 bytes.
 func parseRange(value []byte, size int) (from, to int, isValid bool) {
-	text, isBytes := strings.CutPrefix(string(value), "bytes=")
-	first, last, hasDash := strings.Cut(text, "-")
+	spec, isBytes := bytes.CutPrefix(value, []byte("bytes="))
+	if !isBytes {
+		return 0, 0, false
+	}
+	first, last, hasDash := strings.Cut(string(spec), "-")
 	start, hasStart := parseNumber(first)
 	end, hasEnd := parseNumber(last)
 	switch {
-	case !isBytes, !hasDash, !hasStart && first != "", !hasEnd && last != "", !hasStart && !hasEnd, hasStart && hasEnd && end < start:
+	case !hasDash, !hasStart && first != "", !hasEnd && last != "", !hasStart && !hasEnd, hasStart && hasEnd && end < start:
 		return 0, 0, false
 	case !hasStart:
 		return max(size-int(end), 0), size, true
@@ -106,7 +107,8 @@ func parseRange(value []byte, size int) (from, to int, isValid bool) {
 	return min(int(start), size), min(int(end)+1, size), true
 }
 
-// meetsIfRange reports whether the part that the client already has belongs to the stored body. Only a strong tag proves that.
+// meetsIfRange reports whether the part that the client already has belongs to the stored body. Only a strong validator
+// proves that.
 func (e *entry) meetsIfRange(condition []byte) bool {
 	if len(condition) == 0 {
 		return true
@@ -132,7 +134,7 @@ const (
 	Hit       Outcome = "hit"       // from memory
 	Stale     Outcome = "stale"     // from memory, although its lifetime is over
 	Miss      Outcome = "miss"      // from the upstream
-	Collapsed Outcome = "collapsed" // from the upstream, which another client has asked
+	Collapsed Outcome = "collapsed" // from the upstream, through the request of another client
 	Bypass    Outcome = "bypass"    // from the upstream, because the cache ignores such requests
 )
 
@@ -149,19 +151,23 @@ type Result struct {
 	forwarded string // why the upstream was asked, as in RFC 9211
 	status    int    // of the upstream
 	isStored  bool
-	ttl       int64 // seconds; negative if the response is stale
+	ttl       int64     // seconds; negative if the response is stale
+	pass      passState // if MustForward is set
 }
 
-// These are the values of Detail for stale responses. The others say why a request is forwarded, or why a response is not stored.
+// These are the values of Detail for stale responses. The others say why a request is forwarded, or why a response is
+// not stored.
 const (
 	detailRevalidating = "revalidating"
 	detailStaleIfError = "stale-if-error"
 )
 
-// ReplacesFailure reports whether the client got a stale response because the upstream fails. Otherwise, a stale response is only being revalidated.
+// ReplacesFailure reports whether the client got a stale response because the upstream fails. Otherwise, a stale
+// response is only being revalidated.
 func (r *Result) ReplacesFailure() bool { return r.Outcome == Stale && r.Detail != detailRevalidating }
 
-// AddStatus adds the header Cache-Status (RFC 9211), such as "gateway; hit; ttl=55". It keeps those of caches behind the gateway.
+// AddStatus adds the header Cache-Status (RFC 9211), such as "gateway; hit; ttl=55". It keeps the entries of caches
+// behind the gateway.
 func (r *Result) AddStatus(h *fasthttp.ResponseHeader) {
 	var stack [128]byte
 	b := append(stack[:0], "gateway"...)

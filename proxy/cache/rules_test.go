@@ -19,8 +19,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
 )
 
-// script is an upstream that sends the given responses, one after the other. A response is a status line without HTTP/1.1, then header lines.
-// An empty one is a closed connection.
+// script is an upstream that sends the given responses, one after the other. A response is a status line without
+// HTTP/1.1, then header lines. An empty one is a closed connection.
 type script struct {
 	mu        sync.Mutex
 	responses []string
@@ -225,7 +225,8 @@ func TestWhatIsUsedAgain(t *testing.T) {
 	}
 }
 
-// A page can change twice in a second. Then the second version has the same Last-Modified, and with nginx even the same ETag.
+// A page can change twice in a second. Then the second version has the same Last-Modified, and with nginx even the same
+// ETag.
 func TestRecentResponsesAreNotRevalidated(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
@@ -248,7 +249,8 @@ func TestRecentResponsesAreNotRevalidated(t *testing.T) {
 	}
 }
 
-// Many servers add the same Cache-Control to each response, also to errors. A client can cause some of them with a strange header.
+// Many servers add the same Cache-Control to each response, also to errors. A client can cause some of them with a
+// strange header.
 func TestErrorDoesNotReplaceResponse(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
@@ -272,7 +274,8 @@ func TestErrorDoesNotReplaceResponse(t *testing.T) {
 	}
 }
 
-// A client that can cause an error must not make others get an old page. Only if errors take long, nobody else waits for the next one.
+// A client that can cause an error must not make others get an old page. Only if errors take long, nobody else waits
+// for the next one.
 func TestQuickErrorsAffectNobodyElse(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
@@ -337,7 +340,8 @@ func TestConditionsOfUsersAreForwarded(t *testing.T) {
 	}
 }
 
-// The gateway tells the upstream who the client is. The request does not have this value, so it cannot select a variant.
+// The gateway tells the upstream who the client is. The request does not have this value, so it cannot select a
+// variant.
 func TestVaryOnHeadersOfTheGateway(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {

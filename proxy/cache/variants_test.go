@@ -46,7 +46,8 @@ func TestReplacedResponseDoesNotReturn(t *testing.T) {
 	}
 }
 
-// The response to the attacker lacks "Vary: Authorization". With an Origin, it does not fit the users. Without one, it does.
+// The response to the attacker lacks "Vary: Authorization". With an Origin, it does not fit the users. Without one, it
+// does.
 func TestNobodyMakesUsersWaitForEachOther(t *testing.T) {
 	t.Parallel()
 	for _, origin := range []string{"\nOrigin: https://evil.example", ""} {

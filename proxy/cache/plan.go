@@ -1,0 +1,278 @@
+package cache
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/valyala/fasthttp"
+)
+
+// ErrNotStored means that the client only wants a stored response, and there is none. The status is 504.
+var ErrNotStored = errors.New("the response is not in the cache, and the request has Cache-Control: only-if-cached")
+
+// maxWaits is how often a request waits for a cache lock, at most. Then it asks the upstream itself.
+const maxWaits = 2
+
+// plan is what to do with a request that [Cache.Lookup] could not answer.
+type plan struct {
+	step   step
+	entry  *entry // the stored response, fresh or not; nil: none
+	fetch  *fetch // to start or to wait for; nil: none
+	detail string // for Cache-Status
+	now    time.Time
+}
+
+type step int
+
+const (
+	serveFresh   step = iota + 1 // another request has just filled the cache
+	serveStale                   // respond with the entry, and start the fetch in the background if there is one
+	reject                       // respond with ErrNotStored
+	pass                         // the caller forwards the request, which cannot fill the cache
+	hitForPass                   // the caller forwards the request, because the response is probably uncacheable
+	startFetch                   // become the leader of a fetch
+	waitForFetch                 // collapse the request into the fetch that holds the cache lock
+)
+
+// miss is the state of a request during [Cache.Fetch].
+type miss struct {
+	req          *Request
+	resp         *fasthttp.Response
+	plannedAt    time.Time
+	staleVariant string // of the stored response that the request has found, see [Cache.findStale]
+	forwarded    string // the parameter fwd of Cache-Status
+	mustNotWait  bool   // for a cache lock
+	failure      error  // of the last fetch for which the request has waited
+}
+
+// Fetch responds to a request after [Cache.Lookup] had no result. The response comes from the upstream, possibly
+// through a collapsed request, or is stale. Fetch returns when the header of the response has arrived.
+//
+// ctx ends when the client disconnects. It must not end before the response was sent, because the body can still be on
+// its way.
+func (c *Cache) Fetch(ctx context.Context, req *Request, resp *fasthttp.Response) Result {
+	m := &miss{req: req, resp: resp}
+	for waits := 0; ; waits++ {
+		p := c.plan(req, m.mustNotWait || waits == maxWaits)
+		m.plannedAt, m.forwarded = p.now, "uri-miss"
+		if p.entry != nil {
+			m.staleVariant, m.forwarded = p.entry.variant, "stale"
+		}
+		switch p.step {
+		case serveFresh:
+			return c.respondHit(p.entry, req, resp, p.now)
+		case serveStale:
+			if p.fetch != nil {
+				c.start(p.fetch, req)
+			}
+			c.respond(p.entry, req, resp, p.now)
+			return Result{Outcome: Stale, ttl: p.entry.ttlSeconds(p.now), Detail: p.detail}
+		case reject:
+			return Result{Outcome: Miss, Err: ErrNotStored, forwarded: "request"}
+		case pass, hitForPass:
+			return Result{
+				Outcome: Miss, MustForward: true, Detail: p.detail, forwarded: m.forwarded,
+				pass: passState{p.now, m.staleVariant, p.step == hitForPass},
+			}
+		case startFetch:
+			c.start(p.fetch, req)
+			return c.respondLeader(ctx, m, p.fetch)
+		case waitForFetch:
+			if result, isFinal := c.respondWaiter(ctx, m, p); isFinal {
+				return result
+			}
+		}
+	}
+}
+
+// plan decides what to do. The first case that applies wins, so a request is collapsed only if it gets to the last one:
+// no stored response can be served, the response is expected to be cacheable, and a fetch holds the cache lock.
+//
+// It looks at the stored responses and at the cache locks under one mutex. So a request that arrives just when a fetch
+// ends finds either the fetch or its response.
+func (c *Cache) plan(req *Request, mustNotWait bool) plan {
+	// Long headers take time, so they are read before the mutex that all requests need.
+	client := parseDirectives(req.HTTP.Header.PeekAll("Cache-Control"))
+	stored := c.responses.peek(req.info.id)
+	e, lockKey := req.selectVariant(stored)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if current := c.responses.peek(req.info.id); current != stored {
+		e, lockKey = req.selectVariant(current)
+	}
+	var markers markers
+	if r := c.responses.get(req.info.markerID()); r != nil {
+		markers = r.markers
+	}
+	now, lockHolder, passReason := time.Now(), c.locks[lockKey], req.passReason(e, &client)
+	isFailing := req.IsUpstreamFailing || now.Before(markers.failingUntil) ||
+		lockHolder != nil && (lockHolder.purpose == probe || now.Sub(lockHolder.sentAt) > req.MaxWait)
+	p := plan{now: now, entry: e}
+	switch {
+	case e != nil && !c.canSend(e.body):
+		p.step, p.detail = pass, reasonMemory
+
+	// A stored response can be served. One fetch at a time revalidates a stale one in the background.
+	case e != nil && e.isFresh(now):
+		p.step = serveFresh
+	case e != nil && isFailing && (e.canServeWhileRevalidating(now) || e.canServeOnError(now)):
+		p.step, p.detail = serveStale, detailStaleIfError
+		if lockHolder == nil {
+			p.fetch = c.newFetch(probe, req, p, lockKey)
+		}
+	case e != nil && e.canServeWhileRevalidating(now) && !markers.isOutdated:
+		p.step, p.detail = serveStale, detailRevalidating
+		if lockHolder == nil {
+			p.fetch = c.newFetch(revalidate, req, p, lockKey)
+		}
+
+	// The request is not collapsed, because it cannot fill the cache, or because it needs a response of its own.
+	case passReason != "":
+		p.step, p.detail = pass, passReason
+	case (now.Before(markers.hitForPassUntil) || e.isRecentFallback(now)) && !now.Before(markers.cacheableUntil):
+		p.step = hitForPass
+	case markers.hitForMiss, e != nil && e.lifetime == 0, mustNotWait:
+		p.step, p.fetch = startFetch, c.newFetch(fill, req, p, "")
+
+	// Request collapsing: the first request takes the cache lock, and the others wait for its response.
+	case lockHolder == nil:
+		p.step, p.fetch = startFetch, c.newFetch(fill, req, p, lockKey)
+	default:
+		p.step, p.fetch = waitForFetch, lockHolder
+		lockHolder.clients++
+	}
+	if p.step == pass && client.onlyIfCached {
+		p.step = reject
+	}
+	return p
+}
+
+// selectVariant returns the stored response for a request, or nil, and the key of its cache lock. The key is equal for
+// requests that can be collapsed: it has the URL, whether there are credentials, and the headers that select a variant.
+func (r *Request) selectVariant(stored *resource) (e *entry, lockKey string) {
+	e, vary, id := stored.find(&r.info, &r.HTTP.Header), r.Policy.Vary, r.info.markerID()
+	if stored != nil && len(stored.variants) > 0 {
+		vary = stored.expectedVary(e)
+	}
+	return e, string(r.info.appendVariant(id[:], vary, &r.HTTP.Header))
+}
+
+// respondLeader responds to the request that has started a fetch.
+func (c *Cache) respondLeader(ctx context.Context, m *miss, f *fetch) Result {
+	req, resp := m.req, m.resp
+	if !f.interim.passTo(ctx, req.Interim, f.ready) {
+		c.abandon(f)
+		c.markDisconnect(m)
+		return Result{Outcome: Miss, Err: context.Cause(ctx), forwarded: m.forwarded}
+	}
+	if c.hasFailed(f) {
+		if result, ok := c.serveStaleOnError(m, f.status); ok {
+			c.abandon(f)
+			return result
+		}
+	}
+	isStored, isStreamed := f.err == nil && f.reason == "", f.body != nil
+	isConditional := hasHeader(req.HTTP, "Range") || hasHeader(req.HTTP, conditions()...)
+	switch {
+	case f.err != nil:
+		c.leave(f)
+	case f.entry != nil && !isStreamed && (f.status == fasthttp.StatusNotModified || isConditional):
+		c.respond(f.entry, req, resp, time.Now())
+		c.leave(f)
+	case f.entry != nil && isStreamed && f.status == fasthttp.StatusOK && f.entry.isNotModified(&req.HTTP.Header):
+		f.header.CopyTo(&resp.Header)
+		respondNotModified(resp)
+		// The 304 waits for the body, so that the download still counts for the limits of its client. A body without a
+		// length may never end.
+		if f.body.size > 0 {
+			f.body.waitUntilReceived(ctx)
+		}
+		c.abandon(f)
+	default:
+		f.header.CopyTo(&resp.Header)
+		if isStreamed {
+			f.body.sendTo(ctx, req, resp) // closing the body leaves the fetch
+		} else {
+			resp.SetBodyRaw(f.response.Body())
+			c.leave(f)
+		}
+		answerWholeRange(req, resp, isStored)
+	}
+	return Result{Outcome: Miss, Err: f.err, Detail: f.reason, forwarded: m.forwarded, status: f.status, isStored: isStored}
+}
+
+// respondWaiter responds to a collapsed request. isFinal is false if the request needs a new plan.
+func (c *Cache) respondWaiter(ctx context.Context, m *miss, p plan) (result Result, isFinal bool) {
+	req, f := m.req, p.fetch
+	defer c.leave(f)
+	select {
+	case <-f.done:
+	case <-ctx.Done():
+		c.markDisconnect(m)
+		return Result{Outcome: Miss, Err: context.Cause(ctx), forwarded: m.forwarded}, true
+	case <-time.After(req.MaxWait):
+		if result, ok := c.serveStaleOnError(m, 0); ok {
+			return result, true
+		}
+		m.mustNotWait = true
+		hasFailedTwice := m.failure != nil && (!isClosed(f.ready) || f.err != nil)
+		return Result{Outcome: Collapsed, Err: m.failure, forwarded: m.forwarded}, hasFailedTwice
+	}
+	if c.hasFailed(f) {
+		if result, ok := c.serveStaleOnError(m, f.status); ok {
+			return result, true
+		}
+	}
+	switch now := time.Now(); {
+	case f.stored != nil && f.stored.isFresh(now):
+		if f.stored.fits(&req.info, &req.HTTP.Header) && c.canSend(f.stored.body) {
+			c.respond(f.stored, req, m.resp, now)
+			return Result{Outcome: Collapsed, forwarded: m.forwarded, status: f.status}, true
+		}
+	case f.err != nil && c.hasFailed(f):
+		switch {
+		case m.failure != nil: // the second error in a row is shared
+			return Result{Outcome: Collapsed, Err: f.err, forwarded: m.forwarded}, true
+		case req.info.hasCredentials: // a user never gets the error of another user
+			m.mustNotWait = true
+		default:
+			m.failure = f.err
+		}
+	case f.reason == reasonMemory, isError(f.status) && p.entry != nil:
+		// The leader's request may be the cause, so the waiters are collapsed again.
+	case f.stored != nil, f.reason != "":
+		m.mustNotWait = true // the next response would not be shared either
+	}
+	return Result{}, false
+}
+
+// hasFailed reports whether a fetch has a result that a stale response should replace. A cacheable error is none.
+func (c *Cache) hasFailed(f *fetch) bool {
+	return (f.err != nil || f.reason != "") && c.isFailure(f.err, f.status)
+}
+
+// serveStaleOnError responds with the stale response, if it may be served on errors (RFC 5861 section 4). status is the
+// upstream's, or 0 if it has not responded.
+func (c *Cache) serveStaleOnError(m *miss, status int) (Result, bool) {
+	stale, now := c.findStale(m), time.Now()
+	if stale == nil || !stale.canServeOnError(now) {
+		return Result{}, false
+	}
+	c.respond(stale, m.req, m.resp, now)
+	result := Result{Outcome: Stale, Detail: detailStaleIfError, status: status, ttl: stale.ttlSeconds(now)}
+	if status != 0 {
+		result.forwarded = "stale"
+	}
+	return result, true
+}
+
+// findStale looks up again the stored response that was found before the upstream was asked. It returns nil if that
+// response was purged in the meantime, or if there is no memory to send it.
+func (c *Cache) findStale(m *miss) *entry {
+	e := c.responses.peek(m.req.info.id).variant(m.staleVariant)
+	if e == nil || m.req.info.hasCredentials && !e.isPublic || !c.canSend(e.body) {
+		return nil
+	}
+	return e
+}
