@@ -5,8 +5,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"github.com/go-api-gateway-pro/gateway/proxy/h2"
 )
 
 const (
@@ -23,9 +21,9 @@ type disconnectCheck struct {
 	mu       sync.Mutex
 	cancel   context.CancelFunc // nil: no request is in progress
 	aborted  bool               // the client has disconnected
-	next     time.Time
-	interval time.Duration
-	longest  time.Duration // interval
+	next     time.Time          // of the next check
+	interval time.Duration      // between two checks
+	longest  time.Duration      // up to which interval doubles
 }
 
 // CancelOnDisconnect calls cancel when the client disconnects or the drain ends, until EndRequest.
@@ -39,7 +37,8 @@ func (c *Conn) CancelOnDisconnect(cancel context.CancelFunc, now time.Time) {
 	}
 }
 
-// WatchClosely notices a disconnect sooner, until stop is called. It is for a request in a queue, because others wait behind it.
+// WatchClosely notices a disconnect sooner, until stop is called. It is for a request in a queue, because others wait
+// behind it.
 func (c *Conn) WatchClosely() (stop func()) {
 	setLongest := func(interval time.Duration) {
 		c.disconnect.mu.Lock()
@@ -50,22 +49,19 @@ func (c *Conn) WatchClosely() (stop func()) {
 	return func() { setLongest(disconnectCheckMax) }
 }
 
-// HasDisconnected reports whether the client has disconnected. It is exact, while the context is cancelled up to half a second later.
+// HasDisconnected reports whether the client has disconnected. It is exact, while the context is cancelled up to half a
+// second later.
 func (c *Conn) HasDisconnected() bool {
 	c.disconnect.mu.Lock()
 	defer c.disconnect.mu.Unlock()
-	return c.disconnect.aborted || !c.isStream && peerClosed(c.socket)
+	return c.disconnect.aborted || !c.IsHTTP2() && peerClosed(c.socket)
 }
 
 // IsClosedByShutdown reports whether [Server.Shutdown] has closed the connection while it was in use.
-func (c *Conn) IsClosedByShutdown() bool {
-	if stream, ok := c.Conn.(*h2.Stream); ok {
-		c = stream.Conn().(http2Conn).Conn
-	}
-	return c.disconnect.byShutdown.Load()
-}
+func (c *Conn) IsClosedByShutdown() bool { return c.carrier().disconnect.byShutdown.Load() }
 
-// checkDisconnect costs nothing for quick responses, and a system call now and then for slow ones.
+// checkDisconnect cancels the request if a check is due and the client is gone. It costs nothing for quick responses,
+// and a system call now and then for slow ones.
 func (c *Conn) checkDisconnect(now time.Time) {
 	d := &c.disconnect
 	d.mu.Lock()

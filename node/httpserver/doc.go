@@ -6,6 +6,6 @@
 //   - It bounds the connections of each client and, by the limit of file descriptors, those of all clients.
 //   - Idle connections release their buffers, so that 10,000 of them cost little memory.
 //   - It notices within seconds that a client has disconnected while its request is in progress.
-//   - It reads each request once, see [Request], and rejects those that two servers may read in two ways (request smuggling).
+//   - It reads each request once, see [Request], and rejects ambiguous ones (request smuggling).
 //   - Stopping it loses no request.
 package httpserver

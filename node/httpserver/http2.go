@@ -15,8 +15,8 @@ import (
 // http2Start is enough of the preface to tell HTTP/2 from a method of HTTP/1.1.
 const http2Start = "PRI"
 
-// readStart finds out whether a new connection speaks HTTP/2. If it does, fasthttp believes that it has ended. b contains the
-// first n bytes. The rest of the first three is read if it is needed.
+// readStart finds out whether a new connection speaks HTTP/2. If so, it returns io.EOF, and Close hands the connection
+// over. b contains the first n bytes; up to three are read.
 func (c *Conn) readStart(b []byte, n int) (int, error) {
 	for n < min(len(http2Start), len(b)) && string(b[:n]) == http2Start[:n] {
 		more, err := c.Conn.Read(b[n:])
@@ -27,12 +27,12 @@ func (c *Conn) readStart(b []byte, n int) (int, error) {
 	if !bytes.HasPrefix(b[:n], []byte(http2Start)) {
 		return n, nil
 	}
-	c.first = bytes.Clone(b[:n])
+	c.peeked = bytes.Clone(b[:n])
 	c.next.Store(serveHTTP2)
 	return 0, io.EOF
 }
 
-// serveHTTP2 serves a connection that fasthttp believes to have ended.
+// serveHTTP2 serves a connection that readStart has taken from fasthttp.
 func (s *Server) serveHTTP2(c *Conn) {
 	c.bodyUnread.Store(true) // Close must wait until the client has read the last frame
 	if err := s.http2.ServeConn(http2Conn{c}, s.listener.limits.addr(c.ip)); err != nil {
@@ -40,15 +40,13 @@ func (s *Server) serveHTTP2(c *Conn) {
 	}
 }
 
-// http2Conn is a connection that speaks HTTP/2. Its server sets the deadlines of reads.
+// http2Conn is a connection that speaks HTTP/2. Unlike Conn, it is never parked.
 type http2Conn struct{ *Conn }
 
 // Read implements [net.Conn].
 func (c http2Conn) Read(b []byte) (int, error) {
-	if len(c.first) > 0 {
-		n := copy(b, c.first)
-		c.first = c.first[n:]
-		return n, nil
+	if len(c.peeked) > 0 {
+		return c.readPeeked(b), nil
 	}
 	return c.Conn.Conn.Read(b)
 }
@@ -56,11 +54,10 @@ func (c http2Conn) Read(b []byte) (int, error) {
 // SetReadDeadline implements [net.Conn].
 func (c http2Conn) SetReadDeadline(t time.Time) error { return c.Conn.Conn.SetReadDeadline(t) }
 
-// serveStream responds to a request of an HTTP/2 connection. It counts as a connection of its client until the response was sent,
-// because a client that does not read keeps the response in memory.
+// serveStream responds to a request of an HTTP/2 connection. It counts as a connection of its client until the response
+// was sent, because a client that does not read keeps the response in memory.
 func (s *Server) serveStream(stream *h2.Stream, ctx *fasthttp.RequestCtx) {
-	parent := stream.Conn().(http2Conn).Conn
-	conn := &Conn{Conn: stream, listener: s.listener, ip: parent.ip, isStream: true}
+	conn := &Conn{Conn: stream, listener: s.listener, stream: stream, ip: stream.Conn().(http2Conn).ip}
 	stream.OnAbort(conn.disconnect.abort)
 	if s.listener.tls != nil {
 		ctx.Init2(tlsConn{conn}, nil, false)
@@ -68,7 +65,13 @@ func (s *Server) serveStream(stream *h2.Stream, ctx *fasthttp.RequestCtx) {
 		ctx.Init2(conn, nil, false)
 	}
 	if !s.listener.count(conn) {
-		s.rejectStream(stream, ctx)
+		select {
+		case s.listener.rejects.sem <- struct{}{}:
+			stream.AfterResponse(func() { <-s.listener.rejects.sem })
+			s.respondInvalid(ctx, problem.TooManyConnections)
+		default: // a client can leave the 429 unread too, so streams beyond maxRejecting are reset
+			stream.Refuse()
+		}
 		return
 	}
 	stream.AfterResponse(func() { s.listener.uncount(conn) })
@@ -79,25 +82,13 @@ func (s *Server) serveStream(stream *h2.Stream, ctx *fasthttp.RequestCtx) {
 	s.http.Handler(ctx)
 }
 
-// rejectStream responds with 429. A client can leave that unread too, so streams beyond maxRejecting are reset.
-func (s *Server) rejectStream(stream *h2.Stream, ctx *fasthttp.RequestCtx) {
-	select {
-	case s.listener.rejects.sem <- struct{}{}:
-		stream.AfterResponse(func() { <-s.listener.rejects.sem })
-		s.respondInvalid(ctx, problem.TooManyConnections)
-	default:
-		stream.Refuse()
-	}
-}
-
-// IsResponseIncomplete reports whether a streamed response over HTTP/2 has ended early. It is normal that a client ends a body of unknown
-// length after its first byte, and an event stream at any time.
+// IsResponseIncomplete reports whether a streamed response over HTTP/2 has ended early. It is normal that a client ends
+// a body of unknown length after its first byte, and an event stream at any time.
 func (c *Conn) IsResponseIncomplete(h *fasthttp.ResponseHeader) bool {
-	stream, ok := c.Conn.(*h2.Stream)
-	if !ok {
+	if c.stream == nil {
 		return false
 	}
-	switch sent, err := stream.Sent(); {
+	switch sent, err := c.stream.Sent(); {
 	case err == nil:
 		return false
 	case isTimeout(err), errors.Is(err, h2.ErrWindowInUse):

@@ -4,17 +4,15 @@ import (
 	"fmt"
 
 	"github.com/valyala/fasthttp"
-
-	"github.com/go-api-gateway-pro/gateway/proxy/h2"
 )
 
 // SendInterim sends a 1xx response. It must not be called after the handler has returned, nor for HTTP/1.0 clients.
 //
-// If the request has arrived together with the one before it, fasthttp may still hold the end of the response to that one. Then the client does
-// not get the 1xx response, which would be in the middle of the other.
+// It drops the response if the request was pipelined, because fasthttp may still buffer the end of the previous
+// response.
 func (c *Conn) SendInterim(h *fasthttp.ResponseHeader) {
-	if stream, ok := c.Conn.(*h2.Stream); ok {
-		stream.SendInterim(h)
+	if c.stream != nil {
+		c.stream.SendInterim(h)
 		return
 	}
 	if c.isPipelined {

@@ -11,7 +11,8 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// A client that does not read gets only a part of a 1xx response. Then the connection ends, because the final response would be a part of it.
+// A client that does not read gets only a part of a 1xx response. Then the connection ends, because the final response
+// would be a part of it.
 func TestNothingFollowsAnIncompleteInterimResponse(t *testing.T) {
 	t.Parallel()
 	sent := make(chan struct{})

@@ -1,7 +1,6 @@
 package httpserver
 
 import (
-	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -32,7 +31,7 @@ const (
 	// maxRejecting is how many clients can receive a 429 for too many connections at the same time.
 	maxRejecting = 64
 	rejectTime   = 500 * time.Millisecond
-	rejectBytes  = 256 << 10 // that are read from such a client
+	rejectBytes  = 256 << 10 // read from such a client, so that closing does not reset the connection
 )
 
 // listener accepts connections and bounds their number. Unlike fasthttp it keeps accepting when the process runs
@@ -66,15 +65,15 @@ type connLimits struct {
 	addr func(client netip.Addr) netip.Addr
 }
 
-// rejects are the connections of clients that already have too many.
+// rejects is the state for rejecting clients that have too many connections.
 type rejects struct {
 	log     zerolog.Logger // writes few lines, because one client can open thousands of connections per second
-	sem     chan struct{}
+	sem     chan struct{}  // a semaphore of maxRejecting
 	running sync.WaitGroup
 }
 
-// Accept returns the next connection. After stopAccepting it returns the connections that the kernel has already
-// accepted, then io.EOF.
+// Accept returns the next connection. After [Server.StopAccepting] it returns the connections that the kernel has
+// already accepted, then io.EOF.
 func (l *listener) Accept() (net.Conn, error) {
 	for {
 		if l.draining && !hasPendingConn(l.TCPListener) {
@@ -101,13 +100,19 @@ func (l *listener) Accept() (net.Conn, error) {
 
 // newConn wraps a socket. It returns nil if its client has too many connections.
 func (l *listener) newConn(socket *net.TCPConn) net.Conn {
-	conn := &Conn{socket: socket, listener: l, ip: remoteIP(socket)}
+	conn := &Conn{socket: socket, listener: l, ip: netip.IPv4Unspecified()}
+	if addr, ok := socket.RemoteAddr().(*net.TCPAddr); ok {
+		conn.ip = addr.AddrPort().Addr().Unmap()
+	}
 	conn.timed = timedSocket{Conn: rawsock.Wrap(socket), tcp: socket, openedAt: time.Now(), timeout: l.writeTimeout, progress: sendProgress}
 	conn.Conn = &conn.timed
-	if !l.track(conn) {
+	if !l.count(conn) {
 		l.reject(socket)
 		return nil
 	}
+	l.mu.Lock()
+	l.open[conn] = struct{}{}
+	l.mu.Unlock()
 	if l.acceptsProxyHeader != nil && l.acceptsProxyHeader(conn.ip) {
 		conn.Conn = &proxiedConn{Conn: conn.Conn, conn: conn}
 	}
@@ -119,26 +124,8 @@ func (l *listener) newConn(socket *net.TCPConn) net.Conn {
 	return tlsConn{conn}
 }
 
-func remoteIP(socket *net.TCPConn) netip.Addr {
-	addr, ok := socket.RemoteAddr().(*net.TCPAddr)
-	if !ok {
-		return netip.IPv4Unspecified()
-	}
-	return addr.AddrPort().Addr().Unmap()
-}
-
-// track adds a new connection. It returns false if its client may not have another one.
-func (l *listener) track(conn *Conn) bool {
-	if !l.count(conn) {
-		return false
-	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.open[conn] = struct{}{}
-	return true
-}
-
-// count charges a connection, or a stream of an HTTP/2 connection, to its client. It returns false if the client may not have more.
+// count charges a connection, or a stream of an HTTP/2 connection, to its client. It returns false if the client may
+// not have more.
 func (l *listener) count(conn *Conn) bool {
 	key := l.limits.addr(conn.ip)
 	if !key.IsValid() {
@@ -158,16 +145,17 @@ func (l *listener) count(conn *Conn) bool {
 	return true
 }
 
-// uncount returns the key under which the connection was counted.
+// uncount reverses count, and returns the key under which the connection was counted. Calling it again does nothing.
 func (l *listener) uncount(conn *Conn) (key netip.Addr) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	key = conn.limitKey
-	l.uncountLocked(conn)
+	if key, conn.limitKey = conn.limitKey, (netip.Addr{}); key.IsValid() {
+		l.limits.perClient.Release(key, 1)
+	}
 	return key
 }
 
-// countAgain is the reverse of uncount, whatever the limit is.
+// countAgain reverses uncount, even if that exceeds the limit.
 func (l *listener) countAgain(conn *Conn, key netip.Addr) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -177,25 +165,18 @@ func (l *listener) countAgain(conn *Conn, key netip.Addr) {
 	}
 }
 
+// untrack removes a closed connection. A stream stays counted until its response was sent.
 func (l *listener) untrack(conn *Conn) {
 	l.mu.Lock()
-	defer l.mu.Unlock()
-	if _, open := l.open[conn]; !open {
-		return
-	}
+	_, wasOpen := l.open[conn]
 	delete(l.open, conn)
-	l.uncountLocked(conn)
-}
-
-func (l *listener) uncountLocked(conn *Conn) {
-	if !conn.limitKey.IsValid() {
-		return
+	l.mu.Unlock()
+	if wasOpen {
+		l.uncount(conn)
 	}
-	l.limits.perClient.Release(conn.limitKey, 1)
-	conn.limitKey = netip.Addr{}
 }
 
-// reject responds with 429 and closes the connection. Clients on TLS, and those beyond maxRejecting, only see the
+// reject responds with 429 and closes the connection. Clients on TLS, and clients beyond maxRejecting, only see the
 // connection close.
 func (l *listener) reject(socket *net.TCPConn) {
 	select {
@@ -273,24 +254,6 @@ func (l *listener) openConns() int {
 	return len(l.open)
 }
 
-// watchDisconnects aborts requests whose clients have disconnected, until ctx ends.
-func (l *listener) watchDisconnects(ctx context.Context) {
-	ticker := time.NewTicker(disconnectCheckMin)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case now := <-ticker.C:
-			l.mu.Lock()
-			for conn := range l.open {
-				conn.checkDisconnect(now)
-			}
-			l.mu.Unlock()
-		}
-	}
-}
-
 // park waits for the next request of an idle connection without holding its buffers. It returns false when idle
 // connections are being closed.
 func (l *listener) park(conn *Conn) bool {
@@ -304,13 +267,15 @@ func (l *listener) park(conn *Conn) bool {
 	return true
 }
 
+// unpark waits for the first byte of the next request, and gives the connection back to fasthttp.
 func (l *listener) unpark(conn *Conn) {
-	hasRequest := conn.waitForNextRequest()
+	n, err := conn.Conn.Read(conn.firstByte[:])
+	conn.peeked, conn.idle = conn.firstByte[:n], false
 	l.mu.Lock()
 	delete(l.parked, conn)
 	l.mu.Unlock()
 	switch {
-	case !hasRequest:
+	case n == 0 || err != nil:
 		_ = conn.Close()
 	case l.tls != nil:
 		l.serveConn(tlsConn{conn})
@@ -319,7 +284,7 @@ func (l *listener) unpark(conn *Conn) {
 	}
 }
 
-// closeIdle closes the parked connections. fasthttp closes the others that are idle.
+// closeIdle closes the parked connections. fasthttp closes the other idle connections.
 func (l *listener) closeIdle() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -329,19 +294,12 @@ func (l *listener) closeIdle() {
 	}
 }
 
-// stopAccepting makes Accept close the port after it has returned all connections.
-func (l *listener) stopAccepting() {
-	ignoreNewClients(l.TCPListener)
-	l.stopping.Store(true)
-	_ = l.SetDeadline(time.Now().Add(handshakeTime))
-}
-
 // isShutdownDelayed reports whether a connection of [Conn.DelayShutdown] is open.
 func (l *listener) isShutdownDelayed() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for conn := range l.open {
-		if conn.hijack.delaysShutdown.Load() {
+		if conn.delaysShutdown.Load() {
 			return true
 		}
 	}

@@ -12,8 +12,8 @@ import (
 // proxyHeaderSize is more than most headers of the PROXY protocol have.
 const proxyHeaderSize = 256
 
-// proxiedConn is a connection from a load balancer. It can begin with a header of the PROXY protocol, which contains the address of
-// the client.
+// proxiedConn is a connection from a load balancer. It can begin with a header of the PROXY protocol, which contains
+// the address of the client.
 type proxiedConn struct {
 	net.Conn
 

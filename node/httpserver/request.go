@@ -17,8 +17,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
 
-// Bounds for the parts of a header. Each part needs about 80 bytes once fasthttp has parsed it, and a client can send one
-// in two bytes.
+// Bounds for the parts of a header. Each part needs about 80 bytes once fasthttp has parsed it, and a client can send
+// one in two bytes.
 const (
 	maxHeaderLines       = 200 // Apache, Envoy and HAProxy allow 100
 	maxCookies           = 400 // browsers keep 180 for a domain
@@ -35,8 +35,8 @@ var (
 	errTooManyOptions = fmt.Errorf("%w: more than %d options in Connection", problem.HeadersTooLarge, maxConnectionOptions)
 )
 
-// Request is the one reading of a request. All later steps use it, and none parses the target or the X-Forwarded-* headers
-// again. So the router, the middleware, the cache and the upstream cannot disagree.
+// Request is a request as parsed once, at the entrance. All later steps use it, and none parses the target or the
+// X-Forwarded-* headers again. So the router, the middleware, the cache and the upstream cannot disagree.
 type Request struct {
 	Method string
 	Host   string // of the Host header, with the port; it selects the route
@@ -95,7 +95,8 @@ func readRequest(ctx *fasthttp.RequestCtx, proxies *clientip.Resolver) (Request,
 	return r, err
 }
 
-// validate rejects requests that fasthttp accepts but that another server may read differently, and headers with too many parts.
+// validate rejects requests that fasthttp accepts but that another server may read differently, and headers with too
+// many parts.
 func validate(h *fasthttp.RequestHeader) error {
 	switch protocol := string(h.Protocol()); {
 	case protocol != "HTTP/1.1" && protocol != "HTTP/1.0":
@@ -126,11 +127,11 @@ func countParts(lines [][]byte, separator byte) (n int) {
 	return n
 }
 
-// splitTarget cuts the path and the query out of the request target (RFC 9112 section 3.2). fasthttp's URI parser is not
-// used, because it reads //a/admin?:// as the path /admin.
+// splitTarget cuts the path and the query out of the request target (RFC 9112 section 3.2). fasthttp's URI parser is
+// not used, because it reads //a/admin?:// as the path /admin.
 //
-// An absolute URL is only valid if its host equals the Host header. The RFC prefers the host of the URL, but other servers use
-// the Host header.
+// An absolute URL is only valid if its host equals the Host header. The RFC prefers the host of the URL, but other
+// servers use the Host header.
 func splitTarget(h *fasthttp.RequestHeader) (path, query []byte, isValid bool) {
 	path, _, _ = bytes.Cut(h.RequestURI(), []byte("#"))
 	if string(path) == "*" {
@@ -152,14 +153,14 @@ func splitTarget(h *fasthttp.RequestHeader) (path, query []byte, isValid bool) {
 
 // findClient returns the address of the client behind trusted proxies, and whether there is such a proxy.
 func findClient(conn *Conn, h *fasthttp.RequestHeader, proxies *clientip.Resolver) (ip netip.Addr, isProxied bool) {
-	if conn.isClientUnknown() || !proxies.IsTrustedProxy(conn.ip) {
+	if conn.carrier().hasUnknownClient || !proxies.IsTrustedProxy(conn.ip) {
 		return proxies.ClientIP(conn.ip, nil), false
 	}
 	return proxies.ClientIP(conn.ip, h.PeekAll("X-Forwarded-For")), true
 }
 
-// readForwarded reads the public URL from the headers of a trusted proxy. It ignores invalid values, because many proxies
-// pass on what the client has sent.
+// readForwarded reads the public URL from the headers of a trusted proxy. It ignores invalid values, because many
+// proxies pass on what the client has sent.
 func readForwarded(h *fasthttp.RequestHeader, client *header.Forwarded) {
 	first := func(name string) []byte { // of several proxies, the first one knows the client
 		value, _, _ := bytes.Cut(h.Peek(name), []byte(","))
@@ -196,8 +197,8 @@ func portOf(scheme, host string) string {
 	return cmp.Or(port, "80")
 }
 
-// cleanHeader removes what no later step may see: the headers that Connection lists, those that only a trusted proxy may
-// send, and aliases of names that the gateway checks. It also reads the method override.
+// cleanHeader removes what no later step may see: the headers that Connection lists, headers that only a trusted proxy
+// may send, and aliases (X_Real_IP for X-Real-IP) of names that the gateway checks. It also reads the method override.
 func (r *Request) cleanHeader(h *fasthttp.RequestHeader) error {
 	const checked = header.HopByHop | header.Framing | header.Forwarding | header.URLOverride | header.MethodOverride | header.Representation
 	var options []string
@@ -218,7 +219,7 @@ func (r *Request) cleanHeader(h *fasthttp.RequestHeader) error {
 			if r.MethodOverride == "" && httptoken.IsMethod(method) {
 				r.MethodOverride = string(method)
 			}
-			return r.MethodOverride == "" || r.MethodOverride != string(method) // they would disagree about which one counts
+			return r.MethodOverride == "" || r.MethodOverride != string(method) // frameworks disagree on which of two counts
 		}
 		return false
 	})

@@ -36,7 +36,7 @@ const (
 	// firstRequestGrace is how long a new connection may take to send its first request while the server stops.
 	firstRequestGrace = 100 * time.Millisecond
 
-	// shutdownCheckPause is the time between two looks at the open connections while the server stops.
+	// shutdownCheckPause is the time between two checks of the open connections while the server stops.
 	shutdownCheckPause = 100 * time.Millisecond
 )
 
@@ -53,8 +53,8 @@ type Options struct {
 	// LimitAddr returns the address under which the connections of a client are counted; invalid: not counted.
 	LimitAddr func(client netip.Addr) netip.Addr
 
-	// AcceptsProxyHeader reports whether a connection from this address may begin with a header of the PROXY protocol, which
-	// contains the address of the client.
+	// AcceptsProxyHeader reports whether a connection from this address may begin with a header of the PROXY protocol,
+	// which contains the address of the client.
 	AcceptsProxyHeader func(netip.Addr) bool
 
 	// Proxies returns the trusted proxies.
@@ -64,7 +64,8 @@ type Options struct {
 	// without the body and must reject the request.
 	MaxBodyBytes func() int
 
-	// Handler responds to a request. If err is not nil, the request is invalid, and the handler must respond with that error.
+	// Handler responds to a request. If err is not nil, the request is invalid, and the handler must respond with that
+	// error.
 	Handler func(ctx *fasthttp.RequestCtx, r Request, err error)
 
 	Log        zerolog.Logger
@@ -102,7 +103,7 @@ func Listen(o Options) (*Server, error) {
 		if !isProxied {
 			return netip.Addr{}
 		}
-		return cmp.Or(o.LimitAddr(ip), ip) // it has no such address if it is a trusted proxy itself
+		return cmp.Or(o.LimitAddr(ip), ip) // LimitAddr is invalid for a trusted proxy
 	}
 	s.listener = &listener{
 		TCPListener: port.(*net.TCPListener), tls: o.TLS, log: o.Log, writeTimeout: o.WriteTimeout,
@@ -112,7 +113,7 @@ func Listen(o Options) (*Server, error) {
 		},
 		acceptsProxyHeader: o.AcceptsProxyHeader,
 		rejects:            rejects{sem: make(chan struct{}, maxRejecting), log: o.Log.Sample(&zerolog.BurstSampler{Burst: 1, Period: time.Second})},
-		serveConn:          func(conn net.Conn) { _ = server.ServeConn(conn) }, // it responds to what fails
+		serveConn:          func(conn net.Conn) { _ = server.ServeConn(conn) }, // errors go to ErrorHandler
 		serveHTTP2:         s.serveHTTP2, closeIdleHTTP2: s.http2.CloseIdle,
 		open: map[*Conn]struct{}{}, parked: map[*Conn]struct{}{},
 	}
@@ -135,12 +136,11 @@ func (s *Server) configure(o Options) {
 	}
 	h.Concurrency = math.MaxInt32 // the listener limits the connections
 	h.CloseOnShutdown = true
-	h.LazyRequestTime = true // the handler takes the time itself
+	h.LazyRequestTime = true // the handler reads the clock itself
 	h.ConnState = func(conn net.Conn, state fasthttp.ConnState) { unwrap(conn).onState(state) }
 	h.ErrorHandler = func(ctx *fasthttp.RequestCtx, err error) {
-		conn := ConnOf(ctx)
-		if conn.closedBeforeRequest(err) {
-			return
+		if _, isNetErr := errors.AsType[*net.OpError](err); isNetErr && !ConnOf(ctx).received {
+			return // browsers and load balancers open connections ahead of need, and close them without a request
 		}
 		s.respondInvalid(ctx, classifyReadError(err))
 	}
@@ -168,7 +168,7 @@ func (s *Server) respondInvalid(ctx *fasthttp.RequestCtx, err error) {
 	s.handle(ctx, unreadRequest(conn), err)
 	ctx.Response.SkipBody = isHead
 	ctx.Request.Header = fasthttp.RequestHeader{} // fasthttp would keep the memory of thousands of lines for the next requests
-	if !conn.isStream {                           // other streams of the connection are not affected
+	if !conn.IsHTTP2() {                          // other streams of the connection are not affected
 		ctx.SetConnectionClose()
 		conn.bodyUnread.Store(true)
 	}
@@ -184,25 +184,20 @@ func (s *Server) handle(ctx *fasthttp.RequestCtx, r Request, err error) {
 	}
 }
 
-// limitReadAhead keeps fasthttp from reading more than the first byte of a large body before the handler runs. If the
-// body is larger than maxBytes, nothing of it is read.
+// limitReadAhead keeps fasthttp from reading more than the first byte of a large body before the handler runs.
+//
+// The body is withheld completely if it is larger than maxBytes, or if the header has too many lines, which would stay
+// in memory while a slow body arrives. For that, the request is handled as if it had "Expect: 100-continue".
 func limitReadAhead(h *fasthttp.RequestHeader, maxBytes int) fasthttp.RequestConfig {
-	if hasTooManyLines(h) {
-		withholdBody(h) // otherwise the lines stay in memory while a slow body arrives
-	}
 	size := h.ContentLength()
+	if hasTooManyLines(h) || size > max(MaxBufferedBody, maxBytes) {
+		h.Set(fasthttp.HeaderExpect, "100-continue")
+	}
 	if size <= MaxBufferedBody {
 		return fasthttp.RequestConfig{}
 	}
-	if size > maxBytes {
-		withholdBody(h)
-	}
 	return fasthttp.RequestConfig{MaxRequestBodySize: 1}
 }
-
-// withholdBody keeps fasthttp from reading the body at all, by handling the request as if its client had sent
-// "Expect: 100-continue".
-func withholdBody(h *fasthttp.RequestHeader) { h.Set(fasthttp.HeaderExpect, "100-continue") }
 
 // IsBodyWithheld reports whether the server has not read the body, because it is too large for every route.
 func IsBodyWithheld(r *fasthttp.Request) bool {
@@ -210,15 +205,8 @@ func IsBodyWithheld(r *fasthttp.Request) bool {
 	return !r.IsBodyStream() && r.MayContinue() && (size > 0 || size == -1) // -1: the length is not known
 }
 
-// closedBeforeRequest reports whether the connection ended before its first byte. Browsers and load balancers open
-// connections ahead of need, so that is no request.
-func (c *Conn) closedBeforeRequest(err error) bool {
-	var netErr *net.OpError
-	return !c.received && errors.As(err, &netErr)
-}
-
 // classifyReadError returns the problem for an error of fasthttp. The text of the error is not logged, because it
-// quotes the request, which may contain secrets. Only that of a failed TLS handshake is.
+// quotes the request, which may contain secrets. Only the error of a failed TLS handshake is logged.
 func classifyReadError(err error) error {
 	if notTLS, ok := errors.AsType[tls.RecordHeaderError](err); ok {
 		return fmt.Errorf("%w: %w", problem.BadRequest, notTLS)
@@ -227,13 +215,12 @@ func classifyReadError(err error) error {
 		return fmt.Errorf("%w: %w", problem.BadRequest, untrusted)
 	}
 	var small *fasthttp.ErrSmallBuffer
-	var netErr net.Error
 	switch {
 	case errors.As(err, &small):
 		return problem.HeadersTooLarge
 	case errors.Is(err, fasthttp.ErrBodyTooLarge):
 		return problem.BodyTooLarge
-	case errors.As(err, &netErr) && netErr.Timeout(), strings.Contains(err.Error(), "timeout"):
+	case isTimeout(err), strings.Contains(err.Error(), "timeout"):
 		return problem.RequestTimeout
 	}
 	return problem.BadRequest
@@ -252,11 +239,28 @@ func (s *Server) Serve() error {
 }
 
 // WatchDisconnects aborts requests whose clients have disconnected, until ctx ends.
-func (s *Server) WatchDisconnects(ctx context.Context) { s.listener.watchDisconnects(ctx) }
+func (s *Server) WatchDisconnects(ctx context.Context) {
+	ticker := time.NewTicker(disconnectCheckMin)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case now := <-ticker.C:
+			s.listener.mu.Lock()
+			for conn := range s.listener.open {
+				conn.checkDisconnect(now)
+			}
+			s.listener.mu.Unlock()
+		}
+	}
+}
 
 // StopAccepting closes the port. Clients that have just connected can still send a request.
 func (s *Server) StopAccepting(ctx context.Context) {
-	s.listener.stopAccepting()
+	ignoreNewClients(s.listener.TCPListener)
+	s.listener.stopping.Store(true)
+	_ = s.listener.SetDeadline(time.Now().Add(handshakeTime)) // then Accept drains the backlog and closes the port
 	select {
 	case <-s.stopped:
 		time.Sleep(firstRequestGrace)
@@ -275,9 +279,9 @@ func (s *Server) Shutdown(ctx context.Context) {
 	s.listener.closeAll()
 }
 
-// DelayShutdown makes [Server.Shutdown] wait until the connection is closed. It is for a response that is sent with [Hijack], for which
-// fasthttp does not wait.
-func (c *Conn) DelayShutdown() { c.hijack.delaysShutdown.Store(true) }
+// DelayShutdown makes [Server.Shutdown] wait until the connection is closed. It is for a response that is sent with
+// [Hijack], for which fasthttp does not wait.
+func (c *Conn) DelayShutdown() { c.delaysShutdown.Store(true) }
 
 // waitForHijacked waits for the connections of [Conn.DelayShutdown].
 func (s *Server) waitForHijacked(ctx context.Context) error {

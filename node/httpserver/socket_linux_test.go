@@ -63,7 +63,8 @@ func TestKernelReportsProgress(t *testing.T) {
 	})
 }
 
-// The numbers are those of a link with 40 kbit/s and a queue of 6 seconds. Its downloads broke off at the first lost packet.
+// The numbers are those of a link with 40 kbit/s and a queue of 6 seconds. Its downloads broke off at the first lost
+// packet.
 func TestProgressOnLinkWithLongQueue(t *testing.T) {
 	t.Parallel()
 	f := func(name string, info unix.TCPInfo, want uint64, wantPause time.Duration) {
@@ -81,7 +82,8 @@ func TestProgressOnLinkWithLongQueue(t *testing.T) {
 	f("Linux before 4.19 has no Bytes_sent", unix.TCPInfo{Unacked: 36, Sacked: 17}, 40_000, lastAck)
 }
 
-// The kernel drops a closed connection after the timeout of setAckTimeout, even if a client with a small window keeps reading.
+// The kernel drops a closed connection after the timeout of setAckTimeout, even if a client with a small window keeps
+// reading.
 func TestCloseWaitsForASlowClient(t *testing.T) {
 	t.Parallel()
 	const size = 100_000

@@ -18,3 +18,9 @@ func hasUnsent(*net.TCPConn) bool { return false }
 
 // peerClosed returns false: on this system it is only noticed when the response is written.
 func peerClosed(*net.TCPConn) bool { return false }
+
+// On this system, a client that connects at the very moment when the port closes can lose its request.
+
+func ignoreNewClients(*net.TCPListener) {}
+
+func hasPendingConn(*net.TCPListener) bool { return false }

@@ -8,21 +8,22 @@ import (
 )
 
 const (
-	// maxRecordBatch is the most bytes of records in one write. It is enough for all that an HTTP/2 connection sends at once.
+	// maxRecordBatch is the most bytes of records in one write. It is enough for all that an HTTP/2 connection sends at
+	// once.
 	maxRecordBatch = 96 << 10
-	// recordOverhead is the least that TLS adds to the content of a record: 5 bytes of header and 16 of authentication tag. With a higher
-	// number, the last record of a write would not be sent.
+	// recordOverhead is the least that TLS adds to the content of a record: 5 bytes of header and 16 of authentication
+	// tag. With a higher number, the last record of a write would not be sent.
 	recordOverhead = 21
-	// maxAlert is more than an alert has. An alert never begins a batch: after a failed write, no record follows it, and the buffer
-	// would be lost.
+	// maxAlert is more than an alert has. An alert never begins a batch: after a failed write, no record follows it,
+	// and the buffer would be lost.
 	maxAlert = 512
 )
 
-// recordBatcher is the connection below TLS. It sends the records of one write together. crypto/tls would make a system call for each
-// record, which has at most 16 KiB.
+// recordBatcher is the connection below TLS. It sends the records of one write together. crypto/tls would make a system
+// call for each record, which has at most 16 KiB.
 //
-// Example: expect(40000) is followed by records with 16,384, 16,384 and 7,232 bytes of content. The third one sends all three. So they are
-// sent before the write to TLS returns, and TLS sees errors and timeouts as usual.
+// Example: expect(40000) is followed by records with 16,384, 16,384 and 7,232 bytes of content. The third one sends all
+// three. So they are sent before the write to TLS returns, and TLS sees errors and timeouts as usual.
 type recordBatcher struct {
 	net.Conn
 

@@ -62,7 +62,8 @@ func TestEarlierDeadlineEndsAWrite(t *testing.T) {
 	})
 }
 
-// A WebSocket can be interrupted just before it writes. A shutdown would wait for that write as long as the client receives.
+// A WebSocket can be interrupted just before it writes. A shutdown would wait for that write as long as the client
+// receives.
 func TestWriteAfterInterruptionFails(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
