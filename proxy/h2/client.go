@@ -150,7 +150,8 @@ func (c *Client) Open(req *fasthttp.Request, scheme string, timeout time.Duratio
 	if frames := c.in.frames.Load(); frames != c.framesBefore || c.silentSince.IsZero() {
 		c.framesBefore, c.silentSince = frames, time.Now()
 	}
-	c.appendBlock(s.id, c.encodeRequest(req, scheme), s.sentAll)
+	c.encodeRequest(req, scheme)
+	c.appendBlock(s.id, s.sentAll)
 	if s.sentAll || req.IsBodyStream() {
 		c.unlockAndFlush()
 		return s
@@ -160,10 +161,9 @@ func (c *Client) Open(req *fasthttp.Request, scheme string, timeout time.Duratio
 	return s
 }
 
-// encodeRequest returns the header block of a request.
-func (c *Client) encodeRequest(req *fasthttp.Request, scheme string) []byte {
+// encodeRequest encodes the header block of a request.
+func (c *Client) encodeRequest(req *fasthttp.Request, scheme string) {
 	h := &req.Header
-	c.encoded.Reset()
 	c.encodeField(":method", string(h.Method()))
 	c.encodeField(":scheme", scheme)
 	c.encodeField(":authority", string(h.Host()))
@@ -180,7 +180,6 @@ func (c *Client) encodeRequest(req *fasthttp.Request, scheme string) []byte {
 	case !req.IsBodyStream() && len(req.Body()) > 0:
 		c.encodeField("content-length", strconv.Itoa(len(req.Body())))
 	}
-	return c.encoded.Bytes()
 }
 
 // closeIfSilent is called after a request has timed out. If the server has sent nothing at all for a second, it may be

@@ -90,8 +90,11 @@ func (c *conn) encodeField(name, value string) {
 
 func lowerCase(name []byte) string { return string(bytes.ToLower(name)) }
 
-// appendBlock appends a header block in as many frames as it needs.
-func (c *conn) appendBlock(stream uint32, block []byte, endStream bool) {
+// appendBlock appends the fields that were encoded since the last call as a header block, in as many frames as it
+// needs.
+func (c *conn) appendBlock(stream uint32, endStream bool) {
+	block := c.encoded.Bytes()
+	defer c.encoded.Reset()
 	kind, flags := frameHeaders, uint8(0)
 	if endStream {
 		flags = flagEndStream

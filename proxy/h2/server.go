@@ -43,7 +43,7 @@ type Server struct {
 	mu       sync.Mutex // guards the fields below
 	conns    map[*serverConn]struct{}
 	stopping bool
-	empty    chan struct{} // closed when the server is stopping and has no connections
+	empty    chan struct{} // closed when the last connection of a stopping server has ended
 }
 
 // ServeConn serves a connection until it ends, and closes it. It returns nil if the client has closed it or has timed
@@ -51,12 +51,25 @@ type Server struct {
 func (s *Server) ServeConn(nc net.Conn, client netip.Addr) error {
 	c := &serverConn{server: s, fields: requestFields{maxSize: s.Limits.MaxHeaderBytes}, direct: floodGuard{addr: client}}
 	c.conn = newConn(nc, s.Limits, c.fields.add)
-	if !s.track(c) {
+	s.mu.Lock()
+	if s.stopping {
+		s.mu.Unlock()
 		return nc.Close()
 	}
+	if s.conns == nil {
+		s.conns, s.next = map[*serverConn]struct{}{}, make(chan *Stream)
+	}
+	s.conns[c] = struct{}{}
+	s.mu.Unlock()
+
 	err := c.serve()
 	c.terminate(err, net.ErrClosed)
-	s.untrack(c)
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if delete(s.conns, c); s.stopping && len(s.conns) == 0 {
+		close(s.empty)
+	}
 	if errors.Is(err, io.EOF) || errors.Is(err, os.ErrDeadlineExceeded) {
 		return nil
 	}
@@ -72,28 +85,6 @@ func (s *Server) work(stream *Stream) {
 		case <-idle.C:
 			return
 		}
-	}
-}
-
-func (s *Server) track(c *serverConn) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.stopping {
-		return false
-	}
-	if s.conns == nil {
-		s.conns, s.next = map[*serverConn]struct{}{}, make(chan *Stream)
-	}
-	s.conns[c] = struct{}{}
-	return true
-}
-
-func (s *Server) untrack(c *serverConn) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	delete(s.conns, c)
-	if s.stopping && len(s.conns) == 0 {
-		close(s.empty)
 	}
 }
 
@@ -132,16 +123,14 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	s.mu.Lock()
 	s.stopping, s.empty = true, make(chan struct{})
 	all := slices.Collect(maps.Keys(s.conns))
-	if len(all) == 0 {
-		close(s.empty)
-	}
 	s.mu.Unlock()
+	if len(all) == 0 {
+		return nil
+	}
 	for _, c := range all {
 		c.sendGracefulGoAway()
 	}
-	if len(all) > 0 {
-		time.Sleep(goAwayPause)
-	}
+	time.Sleep(goAwayPause)
 	for _, c := range all {
 		c.sendFinalGoAway()
 	}

@@ -127,9 +127,8 @@ func (s *Stream) Read(p []byte) (int, error) {
 		s.expectsContinue = false
 		s.conn.mu.Lock()
 		if !s.bodyEnded {
-			s.conn.encoded.Reset()
 			s.conn.encodeField(":status", "100")
-			s.conn.appendBlock(s.id, s.conn.encoded.Bytes(), false)
+			s.conn.appendBlock(s.id, false)
 			s.conn.flushSoon()
 		}
 		s.conn.mu.Unlock()
@@ -143,7 +142,8 @@ func (s *Stream) SendInterim(h *fasthttp.ResponseHeader) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if s.err == nil && c.err == nil && len(c.output) < maxQueued {
-		c.appendBlock(s.id, c.encodeResponse(h), false)
+		c.encodeResponse(h)
+		c.appendBlock(s.id, false)
 		c.flushSoon()
 	}
 }
@@ -162,7 +162,8 @@ func (s *Stream) respond(resp *fasthttp.Response, isHead bool) error {
 	if err := s.lockForHeader(); err != nil {
 		return err
 	}
-	c.appendBlock(s.id, c.encodeResponse(&resp.Header), isEmpty)
+	c.encodeResponse(&resp.Header)
+	c.appendBlock(s.id, isEmpty)
 	if isEmpty {
 		c.unlockAndFlush()
 		return nil
@@ -193,12 +194,18 @@ func (s *Stream) sendTrailers(h *fasthttp.ResponseHeader) error {
 	if err := s.lockForHeader(); err != nil {
 		return err
 	}
-	trailers := c.encodeTrailers(h)
-	if len(trailers) == 0 {
+	for _, name := range h.PeekTrailerKeys() {
+		for _, value := range h.PeekAll(string(name)) {
+			if len(value) > 0 {
+				c.encodeField(lowerCase(name), string(value))
+			}
+		}
+	}
+	if c.encoded.Len() == 0 {
 		c.mu.Unlock()
 		return s.send(nil, true, c.limits.WriteTimeout)
 	}
-	c.appendBlock(s.id, trailers, true)
+	c.appendBlock(s.id, true)
 	c.unlockAndFlush()
 	return nil
 }
@@ -222,9 +229,8 @@ func (s *Stream) end() {
 	s.removeAndUnlock(!s.bodyEnded, noError)
 }
 
-// encodeResponse returns the header block of a response.
-func (c *serverConn) encodeResponse(h *fasthttp.ResponseHeader) []byte {
-	c.encoded.Reset()
+// encodeResponse encodes the header block of a response.
+func (c *serverConn) encodeResponse(h *fasthttp.ResponseHeader) {
 	c.encodeField(":status", strconv.Itoa(h.StatusCode()))
 	hasDate, trailers := false, h.PeekTrailerKeys()
 	for name, value := range h.All() {
@@ -238,20 +244,6 @@ func (c *serverConn) encodeResponse(h *fasthttp.ResponseHeader) []byte {
 	if !hasDate && h.StatusCode() >= fasthttp.StatusOK {
 		c.encodeField("date", string(fasthttp.AppendHTTPDate(nil, time.Now())))
 	}
-	return c.encoded.Bytes()
-}
-
-// encodeTrailers returns the header block after the body, or nil if there are no trailers.
-func (c *serverConn) encodeTrailers(h *fasthttp.ResponseHeader) []byte {
-	c.encoded.Reset()
-	for _, name := range h.PeekTrailerKeys() {
-		for _, value := range h.PeekAll(string(name)) {
-			if len(value) > 0 {
-				c.encodeField(lowerCase(name), string(value))
-			}
-		}
-	}
-	return c.encoded.Bytes()
 }
 
 // SetWriteDeadline does nothing: responses have the timeout of the server.

@@ -294,42 +294,35 @@ func (s *stream) endBody() error {
 	return nil
 }
 
-// Read reads the body.
+// Read reads the body, and lets the peer send more once half of the window was read.
 func (s *stream) Read(p []byte) (int, error) {
-	for {
-		n, deadline, err := s.readReceived(p)
-		if n > 0 || err != nil || len(p) == 0 {
-			return n, err
-		}
-		if !waitUntil(s.readable, deadline) {
-			return 0, os.ErrDeadlineExceeded
-		}
-	}
-}
-
-// readReceived reads what was received already.
-func (s *stream) readReceived(p []byte) (n int, deadline time.Time, err error) {
 	c := s.conn
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !s.readDeadline.IsZero() && time.Now().After(s.readDeadline) {
-		return 0, deadline, os.ErrDeadlineExceeded
-	}
-	if s.body.Len() > 0 {
-		n, _ = s.body.Read(p)
-		s.wasEmptied = s.wasEmptied || s.body.Len() == 0
-		if s.consumed += n; s.consumed >= s.window/2 && !s.bodyEnded && s.err == nil {
-			s.growWindow()
-			c.appendWindowUpdate(s.id, s.consumed)
-			s.consumed, s.wasEmptied = 0, false
-			defer c.flushSoon()
+	for {
+		deadline := s.readDeadline
+		switch {
+		case !deadline.IsZero() && !time.Now().Before(deadline):
+			return 0, os.ErrDeadlineExceeded
+		case s.body.Len() > 0:
+			n, _ := s.body.Read(p)
+			s.wasEmptied = s.wasEmptied || s.body.Len() == 0
+			if s.consumed += n; s.consumed >= s.window/2 && !s.bodyEnded && s.err == nil {
+				s.growWindow()
+				c.appendWindowUpdate(s.id, s.consumed)
+				s.consumed, s.wasEmptied = 0, false
+				c.flushSoon()
+			}
+			return n, nil
+		case s.bodyEnded:
+			return 0, io.EOF
+		case s.err != nil, len(p) == 0:
+			return 0, s.err
 		}
-		return n, deadline, nil
+		c.mu.Unlock()
+		waitUntil(s.readable, deadline)
+		c.mu.Lock()
 	}
-	if s.bodyEnded {
-		return 0, deadline, io.EOF
-	}
-	return 0, s.readDeadline, s.err
 }
 
 // waitUntil waits for a channel. It returns false if the deadline comes first. A zero deadline means no limit.
