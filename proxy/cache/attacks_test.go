@@ -17,8 +17,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
 )
 
-// obedient is an upstream that responds with the Cache-Control of its pages, unless the request has the header Respond.
-// Then it responds with that text, as a [script] does.
+// obedient is an upstream that responds with the Cache-Control of its responses, unless the request has the header
+// Respond. Then it responds with that text, as a [script] does.
 func obedient(cacheControl string) *gateway {
 	g := newGateway(1<<20, func(r *fasthttp.Request, resp *fasthttp.Response) error {
 		response := "200 OK|Cache-Control: " + cacheControl
@@ -31,7 +31,7 @@ func obedient(cacheControl string) *gateway {
 	return g
 }
 
-// An attacker asks ten times before each visitor, for two hours. The visitors must still get their page when the
+// An attacker asks ten times before each visitor, for two hours. The visitors must still get their response when the
 // upstream is down.
 func TestNobodyKeepsAResponseOutOfTheCache(t *testing.T) {
 	t.Parallel()
@@ -66,14 +66,14 @@ func TestErrorDoesNotHideAResponse(t *testing.T) {
 		_, _, _ = send(t, g, "GET\nAccept-Language: de")
 		_, _, _ = send(t, g, "GET\n"+attack)
 		if outcome, resp, _ := send(t, g, "GET\nAccept-Language: de"); outcome != cache.Hit || resp.StatusCode() != 200 {
-			t.Errorf("%q: a visitor got a %s with status %d, want the page", attack, outcome, resp.StatusCode())
+			t.Errorf("%q: a visitor got a %s with status %d, want the response", attack, outcome, resp.StatusCode())
 		}
 		g.cache.Close()
 	}
 }
 
-// Two lines select the same variant as one. An upstream that reads only one of them would store its page for those who
-// want the other.
+// Two lines select the same variant as one. An upstream that reads only one of them would store its response for those
+// who want the other.
 func TestUpstreamGetsRepeatedHeadersInOneLine(t *testing.T) {
 	t.Parallel()
 	upstream := &script{}
@@ -87,7 +87,7 @@ func TestUpstreamGetsRepeatedHeadersInOneLine(t *testing.T) {
 }
 
 // The attacker comes first, and its variants are used more often than new ones of visitors.
-func TestInventedVariantsMakeRoom(t *testing.T) {
+func TestCacheBustingVariantsAreEvicted(t *testing.T) {
 	t.Parallel()
 	g := obedient("max-age=600")
 	defer g.cache.Close()
@@ -136,7 +136,7 @@ func TestDisconnectKeepsNoResponseOut(t *testing.T) {
 		time.Sleep(40 * time.Second)
 		_, visitor, _ := send(t, g, "GET")
 		if _ = visitor.Body(); g.cache.Stats().Bytes < 80_000 {
-			t.Errorf("the page of the next visitor is not stored: %s", visitor.Header.Peek("Cache-Status"))
+			t.Errorf("the response of the next visitor is not stored: %s", visitor.Header.Peek("Cache-Status"))
 		}
 	})
 }
@@ -172,7 +172,7 @@ func TestNobodyWaitsAgainForABodyThatWasTooLarge(t *testing.T) {
 }
 
 // What a 304 lacks or adds must not make a personal response everybody's.
-func TestConfirmedResponsesStayPersonal(t *testing.T) {
+func TestRevalidatedResponsesStayPersonal(t *testing.T) {
 	t.Parallel()
 	f := func(name, vary, confirmation, wantCookie string) {
 		synctest.Test(t, func(t *testing.T) {
@@ -194,8 +194,8 @@ func TestConfirmedResponsesStayPersonal(t *testing.T) {
 	f("a cookie", "Origin", public+"Set-Cookie: session=ann", "session=ann")
 }
 
-// Many handlers send a 304 with little more than the ETag. It renews the page, but its other headers may be those of
-// the user.
+// Many handlers send a 304 with little more than the ETag. It revalidates the response, but its other headers may be
+// those of the user.
 func TestUsersRevalidateAPublicResponse(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -210,8 +210,8 @@ func TestUsersRevalidateAPublicResponse(t *testing.T) {
 	})
 }
 
-// The cache cannot know that a page is private before its first response. So another user waits once, but never gets
-// the error.
+// The cache cannot know that a response is private before its first response. So another user waits once, but never
+// gets the error.
 func TestPrivateResponseHangsForOneUser(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -221,7 +221,7 @@ func TestPrivateResponseHangsForOneUser(t *testing.T) {
 			slow := connectMany(g, 1, "Cookie", "slow")
 			other := connect(g, "Cookie", "other")
 			if <-other.done; other.err != nil || other.took != want {
-				t.Errorf("round %d: another user got the error %v after %s, want a page after %s", round, other.err, other.took, want)
+				t.Errorf("round %d: another user got the error %v after %s, want a response after %s", round, other.err, other.took, want)
 			}
 			count(slow)
 			time.Sleep(time.Hour)
@@ -262,7 +262,7 @@ func TestErrorOfOneClient(t *testing.T) {
 		})
 	}
 	f("a closed connection", false, false, "nothing", 0, 1)
-	f("a 400 before the page is renewed", true, false, "400 Bad Request", 0, 1)
+	f("a 400 before the page is revalidated", true, false, "400 Bad Request", 0, 1)
 	f("the upstream is down for everybody", false, true, "nothing", 20, 1)
 }
 

@@ -97,7 +97,7 @@ func TestStreamedBodies(t *testing.T) {
 			body := c.response.BodyStream()
 			part := make([]byte, 10)
 			if n, err := body.Read(part); n != 10 || err != nil || c.took != 0 {
-				t.Errorf("%s: the first client got %d bytes after %s (error %v), want 10 at once", test.name, n, c.took, err)
+				t.Errorf("%s: the leader got %d bytes after %s (error %v), want 10 at once", test.name, n, c.took, err)
 			}
 			time.Sleep(time.Second)
 			other := connect(g) // although the first one reads no further
@@ -114,7 +114,7 @@ func TestStreamedBodies(t *testing.T) {
 			_ = other.response.CloseBodyStream()
 			rest, err := io.ReadAll(body)
 			if isBroken := err != nil; 10+len(rest) != 80_000 || isBroken != (test.name == "broken") {
-				t.Errorf("%s: the first client got %d more bytes and the error %v", test.name, len(rest), err)
+				t.Errorf("%s: the leader got %d more bytes and the error %v", test.name, len(rest), err)
 			}
 			for range 2 {
 				_ = c.response.CloseBodyStream()
@@ -224,7 +224,7 @@ func TestMemoryForLargeBodies(t *testing.T) {
 			}
 			responses = append(responses, resp)
 		}
-		time.Sleep(time.Minute) // the first client reads nothing
+		time.Sleep(time.Minute) // the leader reads nothing
 		if !isStored(t, g, "/1") || isStored(t, g, "/2") {
 			t.Error("more than an eighth of the memory is used")
 		}
@@ -247,8 +247,8 @@ func TestMemoryForLargeBodies(t *testing.T) {
 	})
 }
 
-// Nobody reads the body of a response that is renewed in the background. The client that only wants to know whether its
-// copy is valid does not read it either.
+// Nobody reads the body of a response that is revalidated in the background. The client that only wants to know whether
+// its copy is valid does not read it either.
 func TestBodiesWithoutReader(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

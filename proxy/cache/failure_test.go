@@ -70,8 +70,8 @@ func TestStaleResponsesEndWhenTheUpstreamResponds(t *testing.T) {
 	})
 }
 
-// The stored page of the visitors is of no use to them.
-func TestUsersWithErrorsWaitForEachOtherOnce(t *testing.T) {
+// The stored response of the visitors is of no use to them.
+func TestUsersWithErrorsAreCollapsedOnce(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		g := newGateway(1<<20, func(r *fasthttp.Request, resp *fasthttp.Response) error {
@@ -176,7 +176,7 @@ func TestEndlessStreamsLeaveMemoryForResponses(t *testing.T) {
 		}
 		_, page, _ := send(t, g, "GET /page")
 		if status := string(page.Header.Peek("Cache-Status")); !strings.Contains(status, "stored") {
-			t.Errorf("with 20 open streams, a page gets %s", status)
+			t.Errorf("with 20 open streams, a response gets %s", status)
 		}
 		_ = page.Body()
 		for _, w := range writers {
@@ -204,8 +204,8 @@ func TestVisitorsTryTogetherAfterTheErrorStatusOfOneClient(t *testing.T) {
 	})
 }
 
-// The upstream sends the beginning of the page, as many that render it do. Then it hangs for a while, and closes the
-// connection.
+// The upstream sends the beginning of the response, as many that render it do. Then it hangs for a while, and closes
+// the connection.
 func TestUpstreamFailsInTheBody(t *testing.T) {
 	t.Parallel()
 	for _, pause := range []time.Duration{0, 50 * time.Second, 5 * time.Minute} {
@@ -229,7 +229,7 @@ func TestUpstreamFailsInTheBody(t *testing.T) {
 				all = append(all, connectMany(g, 1)...)
 			}
 			if n := count(all); n[cache.Stale] != 99 || all[99].took > 0 {
-				t.Errorf("pause of %s: got %v, and the last client waited %s; want the stored page for all but the first", pause, n, all[99].took)
+				t.Errorf("pause of %s: got %v, and the last client waited %s; want the stored response for all but the first", pause, n, all[99].took)
 			}
 			time.Sleep(time.Hour) // until the upstream has given up
 		})
@@ -264,7 +264,7 @@ func TestQuickErrorHidesNoHang(t *testing.T) {
 	})
 }
 
-// The request of the first client breaks. The second one succeeds, but its body takes longer than the others wait.
+// The request of the leader breaks. The second one succeeds, but its body takes longer than the others wait.
 func TestSlowBodyAfterTheErrorOfOneClient(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

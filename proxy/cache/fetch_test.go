@@ -114,7 +114,7 @@ func TestOneRequestForManyClients(t *testing.T) {
 	})
 }
 
-func TestFirstClientLeaves(t *testing.T) {
+func TestLeaderLeaves(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		upstream := newSlow("max-age=60")
@@ -156,7 +156,7 @@ func TestAllClientsLeave(t *testing.T) {
 	})
 }
 
-// Requests for a page that cannot be shared wait for each other once, and not again. Without a lifetime, a response is
+// Requests for a response that cannot be shared are collapsed once, and not again. Without a lifetime, a response is
 // for one client only: it may contain a token.
 func TestResponseThatCannotBeShared(t *testing.T) {
 	t.Parallel()
@@ -177,7 +177,7 @@ func TestResponseThatCannotBeShared(t *testing.T) {
 					t.Errorf("%q: got %v with %d requests to the upstream", cacheControl, n, upstream.requests.Load())
 				}
 				if clients[0].took != time.Second || clients[9].took != want {
-					t.Errorf("%q, round %d: the first client has waited %s and the last one %s, want 1s and %s", cacheControl, i, clients[0].took, clients[9].took, want)
+					t.Errorf("%q, round %d: the leader has waited %s and the last one %s, want 1s and %s", cacheControl, i, clients[0].took, clients[9].took, want)
 				}
 			}
 			cacheable := "max-age=60"
@@ -186,13 +186,13 @@ func TestResponseThatCannotBeShared(t *testing.T) {
 				<-connect(g).done
 			}
 			if last := connect(g); <-last.done == struct{}{} && last.outcome != cache.Hit {
-				t.Errorf("%q: the page can be shared now, but got a %s", cacheControl, last.outcome)
+				t.Errorf("%q: the response can be shared now, but got a %s", cacheControl, last.outcome)
 			}
 		})
 	}
 }
 
-// A user with a private page neither delays others, nor removes the public page.
+// A user with a private response neither delays others, nor removes the public response.
 func TestCredentialsAreSeparate(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -243,7 +243,7 @@ func TestUpstreamFailsForAllWhoWait(t *testing.T) {
 }
 
 // Otherwise, one client with too many connections could cause errors for all others.
-func TestFirstClientFailsBecauseOfItself(t *testing.T) {
+func TestLeaderFailsBecauseOfItself(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		upstream := newSlow("max-age=60")
@@ -260,7 +260,7 @@ func TestFirstClientFailsBecauseOfItself(t *testing.T) {
 			t.Errorf("got %v with %d requests to the upstream", n, upstream.requests.Load())
 		}
 		if <-busy.done; !errors.Is(busy.err, errOfClient) {
-			t.Errorf("the first client got %v", busy.err)
+			t.Errorf("the leader got %v", busy.err)
 		}
 	})
 }

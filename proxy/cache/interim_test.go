@@ -20,7 +20,7 @@ func (r *slowReader) SendInterim(*fasthttp.ResponseHeader) {
 }
 
 // Only the client that has caused the fetch gets its 1xx responses. If it is slow, the others do not wait for it.
-func TestInterimResponsesAreForTheFirstClient(t *testing.T) {
+func TestInterimResponsesAreForTheLeader(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		g := newGateway(1<<20, newSlow("max-age=60").forward)

@@ -63,8 +63,8 @@ func TestSlowClientsKeepNoUncountedBodies(t *testing.T) {
 	f("a newer response", time.Hour, "GET")
 }
 
-// largePages is an upstream with pages of 200 KiB, which takes a second. Slow clients can hold 20 of them.
-func largePages(isDown *atomic.Bool) *gateway {
+// largeResponses is an upstream with responses of 200 KiB, which takes a second. Slow clients can hold 20 of them.
+func largeResponses(isDown *atomic.Bool) *gateway {
 	g := newGateway(16<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
 		if time.Sleep(time.Second); isDown.Load() {
 			return errors.New("connection refused")
@@ -89,7 +89,7 @@ func pinAll(t *testing.T, g *gateway) (last *fasthttp.Response) {
 func TestClientsThatWaitHoldNoMoreThanOthers(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := largePages(new(atomic.Bool))
+		g := largeResponses(new(atomic.Bool))
 		defer g.cache.Close()
 		pinAll(t, g)
 		if n := count(connectMany(g, 2)); n[cache.Miss] != 2 {
@@ -103,7 +103,7 @@ func TestStaleBodiesAreBoundedToo(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var isDown atomic.Bool
-		g := largePages(&isDown)
+		g := largeResponses(&isDown)
 		defer g.cache.Close()
 		_, _, _ = send(t, g, "GET")
 		last := pinAll(t, g)
@@ -120,7 +120,7 @@ func TestStaleBodiesAreBoundedToo(t *testing.T) {
 	})
 }
 
-func TestConfirmedBodyCountsOnce(t *testing.T) {
+func TestRevalidatedBodyCountsOnce(t *testing.T) {
 	t.Parallel()
 	g := newGateway(16<<20, func(r *fasthttp.Request, resp *fasthttp.Response) error {
 		resp.Header.Set("Cache-Control", "no-cache")

@@ -55,7 +55,7 @@ func TestUncacheableResponseRemovesTheStoredOne(t *testing.T) {
 	f("Cookie: a=b\nRespond: 302 Found", true)
 }
 
-// A user cannot remove a public page. But after one has found that it is gone, users do not get it any more.
+// A user cannot remove a public response. But after one has found that it is gone, users do not get it any more.
 func TestDeletedResponseIsNotRevalidatedLater(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -71,7 +71,7 @@ func TestDeletedResponseIsNotRevalidatedLater(t *testing.T) {
 	})
 }
 
-// The response to the attacker lacks the Vary of the page, or has a longer one. The visitor comes back when the
+// The response to the attacker lacks the Vary of the response, or has a longer one. The visitor comes back when the
 // upstream is down.
 func TestNobodyHidesAResponse(t *testing.T) {
 	t.Parallel()
@@ -170,7 +170,7 @@ func TestExpiredVariantHidesNoResponse(t *testing.T) {
 	})
 }
 
-// The page was stored while the request for the error was running.
+// The response was stored while the request for the error was running.
 func TestLateErrorReplacesNoResponse(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

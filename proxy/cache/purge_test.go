@@ -84,7 +84,7 @@ func connectNodes(n int, lost bool) []*gateway {
 	return nodes
 }
 
-func fullSync(t *testing.T, from, to *gateway) {
+func pushPull(t *testing.T, from, to *gateway) {
 	t.Helper()
 	state, err := from.cache.MarshalBinary()
 	if err != nil {
@@ -111,15 +111,15 @@ func TestPurgeOnAllNodes(t *testing.T) {
 				t.Errorf("message lost: %t, and the other node still has the response: %t", lost, !lost)
 			}
 			time.Sleep(15 * time.Second)
-			fullSync(t, a, b)
+			pushPull(t, a, b)
 			if isStored(t, b, "/items/1") || !isStored(t, b, "/items/2") {
-				t.Error("after a full sync, the other node has other responses than it should")
+				t.Error("after anti-entropy, the other node has other responses than it should")
 			}
 			time.Sleep(time.Millisecond)
 			_, _, _ = send(t, b, "GET /items/1")
-			fullSync(t, a, b)
-			fullSync(t, b, a)
-			fullSync(t, a, b)
+			pushPull(t, a, b)
+			pushPull(t, b, a)
+			pushPull(t, a, b)
 			if !isStored(t, b, "/items/1") {
 				t.Error("a purge that was applied before has removed a newer response")
 			}
@@ -150,7 +150,7 @@ func TestPurgesNameTheirNode(t *testing.T) {
 }
 
 // The others repeat a purge for five minutes. So after a longer time alone, a node cannot know what it has missed.
-func TestNodeThatWasAloneEmptiesItsCache(t *testing.T) {
+func TestNodeThatWasIsolatedFlushesItsCache(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		nodes := connectNodes(3, true)
@@ -158,14 +158,14 @@ func TestNodeThatWasAloneEmptiesItsCache(t *testing.T) {
 		_, _, _ = send(t, alone, "GET /items/1")
 		for _, pause := range []time.Duration{4 * time.Minute, 4 * time.Minute, 6 * time.Minute} {
 			time.Sleep(pause)
-			fullSync(t, a, b)
+			pushPull(t, a, b)
 			time.Sleep(time.Millisecond)
 			_, _, _ = send(t, b, "GET /items/1")
-			fullSync(t, b, alone)
+			pushPull(t, b, alone)
 			if wants := pause < 5*time.Minute; isStored(t, alone, "/items/1") != wants {
 				t.Errorf("after %s alone, the node has its responses: %t, want %t", pause, !wants, wants)
 			}
-			fullSync(t, alone, b)
+			pushPull(t, alone, b)
 			if !isStored(t, b, "/items/1") {
 				t.Errorf("after %s, the node that was alone has removed the responses of another one", pause)
 			}
@@ -188,7 +188,7 @@ func TestManyPurges(t *testing.T) {
 	if state, _ := a.cache.MarshalBinary(); len(state) > 64<<10 {
 		t.Errorf("the shared state has %d bytes", len(state))
 	}
-	fullSync(t, a, b)
+	pushPull(t, a, b)
 	if isStored(t, b, "/items/1") {
 		t.Error("the other node has missed purges, but keeps its responses")
 	}
@@ -242,7 +242,7 @@ func TestPurgeDuringARequest(t *testing.T) {
 }
 
 // After a POST, the other nodes remove the response as well. They get at most ten messages a second.
-func TestChangedURLsOnAllNodes(t *testing.T) {
+func TestInvalidationOnAllNodes(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		nodes := connectNodes(2, false)
@@ -270,7 +270,7 @@ func TestChangedURLsOnAllNodes(t *testing.T) {
 }
 
 // Gossip repeats each message. A response that was stored after the change must stay.
-func TestRepeatedChangeIsAppliedOnce(t *testing.T) {
+func TestRepeatedInvalidationIsAppliedOnce(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		nodes := connectNodes(2, false)
@@ -319,7 +319,7 @@ func FuzzMerge(f *testing.F) {
 }
 
 // Otherwise, a purge would travel from each new node to the next one, and back to those that have forgotten it.
-func TestPurgeIsRepeatedForFiveMinutesInAll(t *testing.T) {
+func TestPurgeIsGossipedForFiveMinutesInAll(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		nodes := connectNodes(3, true)
@@ -328,7 +328,7 @@ func TestPurgeIsRepeatedForFiveMinutesInAll(t *testing.T) {
 		}
 		for i, want := range []int{1, 0} {
 			time.Sleep(4 * time.Minute)
-			fullSync(t, nodes[i], nodes[i+1])
+			pushPull(t, nodes[i], nodes[i+1])
 			if got := nodes[i+1].cache.Stats().Purges; got != want {
 				t.Errorf("after %d minutes, a new node has applied %d purges, want %d", 4*(i+1), got, want)
 			}
@@ -349,7 +349,7 @@ func TestNodesThatWereCutOffTogetherLearnOfAPurge(t *testing.T) {
 			for range minutes {
 				time.Sleep(time.Minute)
 				for _, pair := range [][2]*gateway{{a, b}, {b, a}, {c, d}, {d, c}} {
-					fullSync(t, pair[0], pair[1])
+					pushPull(t, pair[0], pair[1])
 				}
 			}
 			_, _ = a.cache.Purge(cache.Purge{Path: "/other"})
@@ -360,18 +360,18 @@ func TestNodesThatWereCutOffTogetherLearnOfAPurge(t *testing.T) {
 				defer g.cache.Close()
 			}
 			for _, pair := range [][2]*gateway{{a, young}, {young, c}, {c, d}, {d, a}, {d, b}, {d, young}} {
-				fullSync(t, pair[0], pair[1])
+				pushPull(t, pair[0], pair[1])
 			}
 			for i, g := range nodes {
 				if want := g != c && g != d; isStored(t, g, "/items/1") != want {
-					t.Errorf("after %d minutes, node %d has the page: %t, want %t", minutes, i, !want, want)
+					t.Errorf("after %d minutes, node %d has the response: %t, want %t", minutes, i, !want, want)
 				}
 			}
 		})
 	}
 }
 
-func TestConfirmedResponseKeepsItsTags(t *testing.T) {
+func TestRevalidatedResponseKeepsItsTags(t *testing.T) {
 	t.Parallel()
 	g := obedient(`no-cache|Etag: "a"|Surrogate-Key: shop item-42`)
 	defer g.cache.Close()
@@ -395,7 +395,7 @@ func TestOldPurgeIsNotAppliedAgainAfterManyOthers(t *testing.T) {
 			_, _ = a.cache.Purge(cache.Purge{Tag: fmt.Sprint(i)})
 		}
 		time.Sleep(time.Second)
-		fullSync(t, a, b)
+		pushPull(t, a, b)
 		for _, p := range b.cache.Purges() {
 			if p.AgeS > 600 {
 				t.Errorf("the purge of %d s ago was applied again", p.AgeS)

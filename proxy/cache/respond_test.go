@@ -139,13 +139,13 @@ func TestRevalidation(t *testing.T) {
 		got := []string{string(outcome), values(resp, "X-Own"), values(resp, "X-Kept"), values(resp, "Content-Type"), values(resp, "Date"), values(resp, "Age"), string(resp.Body())}
 		want := []string{"hit", "new", "1", "text/css", date(10), "30", "body of the upstream"}
 		if strings.Join(got, "|") != strings.Join(want, "|") {
-			t.Errorf("after the confirmation, the cache has %q, want %q", got, want)
+			t.Errorf("after the revalidation, the cache has %q, want %q", got, want)
 		}
 	})
 }
 
-// With no-cache, each request is confirmed by the upstream, and the body is not sent again.
-func TestNoCacheIsConfirmedEachTime(t *testing.T) {
+// With no-cache, each request is validated by the upstream, and the body is not sent again.
+func TestNoCacheIsRevalidatedEachTime(t *testing.T) {
 	t.Parallel()
 	confirmed := "304 Not Modified\nCache-Control: no-cache\nETag: \"a\""
 	upstream := &script{responses: []string{"200 OK\nCache-Control: no-cache\nETag: \"a\"", confirmed, confirmed, "200 OK\nCache-Control: no-store"}}
@@ -188,7 +188,7 @@ func TestStaleResponses(t *testing.T) {
 		{"s-maxage", "s-maxage=2", 5, "GET", "", cache.Miss, ""},
 		{"no-cache", "no-cache", 5, "GET", "", cache.Miss, ""},
 		{"a user", "max-age=2", 5, "GET\nAuthorization: a", "", cache.Miss, ""},
-		{"renewed later", "max-age=2, stale-while-revalidate=10", 5, "GET", "", cache.Stale, "gateway; hit; ttl=-3; detail=revalidating"},
+		{"revalidated later", "max-age=2, stale-while-revalidate=10", 5, "GET", "", cache.Stale, "gateway; hit; ttl=-3; detail=revalidating"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			g := newGateway(1<<20, (&script{responses: []string{"200 OK\nCache-Control: " + test.cacheControl, test.failure}}).forward)

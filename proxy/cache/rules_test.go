@@ -243,7 +243,7 @@ func TestRecentResponsesAreNotRevalidated(t *testing.T) {
 			_, _, _ = send(t, g, "GET")
 			h := &upstream.requests[1].Header
 			if got := len(h.Peek("If-None-Match"))+len(h.Peek("If-Modified-Since")) > 0; got != test.want {
-				t.Errorf("changed %d seconds before: the cache asks whether the page has changed: %t", test.modified, got)
+				t.Errorf("changed %d seconds before: the cache asks whether the response has changed: %t", test.modified, got)
 			}
 		})
 	}
@@ -274,8 +274,8 @@ func TestErrorDoesNotReplaceResponse(t *testing.T) {
 	}
 }
 
-// A client that can cause an error must not make others get an old page. Only if errors take long, nobody else waits
-// for the next one.
+// A client that can cause an error must not make others get an old response. Only if errors take long, nobody else
+// waits for the next one.
 func TestQuickErrorsAffectNobodyElse(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
@@ -297,7 +297,7 @@ func TestQuickErrorsAffectNobodyElse(t *testing.T) {
 			g.policy.StaleIfError = time.Hour
 			defer g.cache.Close()
 			_, _, _ = send(t, g, "GET")
-			for _, after := range []time.Duration{0, 2 * time.Minute} { // at first, requests for the page do not wait for each other
+			for _, after := range []time.Duration{0, 2 * time.Minute} { // at first, requests for the page are not collapsed
 				time.Sleep(after)
 				_, _, _ = send(t, g, "GET\nX-Bad: 1")
 				if outcome, _, _ := send(t, g, "GET"); outcome != test.want {
@@ -328,7 +328,7 @@ func TestVariantsAreLimited(t *testing.T) {
 	}
 }
 
-// A user who has a private page gets a 304, as without a cache.
+// A user who has a private response gets a 304, as without a cache.
 func TestConditionsOfUsersAreForwarded(t *testing.T) {
 	t.Parallel()
 	upstream := &script{responses: []string{"304 Not Modified"}}

@@ -9,7 +9,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
 )
 
-// The response to the attacker lacks the Vary of the page, and has a longer lifetime.
+// The response to the attacker lacks the Vary of the response, and has a longer lifetime.
 func TestOtherStatusDoesNotReplaceAnExpiredResponse(t *testing.T) {
 	t.Parallel()
 	for _, status := range []string{"400 Bad Request", "404 Not Found", "301 Moved Permanently"} {
@@ -27,7 +27,7 @@ func TestOtherStatusDoesNotReplaceAnExpiredResponse(t *testing.T) {
 	}
 }
 
-// The new response has a longer Vary, so the old page stays for other clients.
+// The new response has a longer Vary, so the old response stays for other clients.
 func TestReplacedResponseDoesNotReturn(t *testing.T) {
 	t.Parallel()
 	for _, status := range []string{"410 Gone", "200 OK"} {
@@ -37,10 +37,10 @@ func TestReplacedResponseDoesNotReturn(t *testing.T) {
 			visit := "GET\nRespond: " + status + "|Cache-Control: s-maxage=60|Vary: Accept-Language"
 			sendAndWait(t, g, "GET")
 			time.Sleep(2 * time.Minute)
-			sendAndWait(t, g, visit) // the page is renewed in the background
+			sendAndWait(t, g, visit) // the page is revalidated in the background
 			time.Sleep(3 * time.Minute)
 			if _, resp := sendAndWait(t, g, visit); len(resp.Header.Peek("X-Old")) > 0 {
-				t.Errorf("after a %s, the visitor got the old page", status)
+				t.Errorf("after a %s, the visitor got the old response", status)
 			}
 		})
 	}
@@ -48,7 +48,7 @@ func TestReplacedResponseDoesNotReturn(t *testing.T) {
 
 // The response to the attacker lacks "Vary: Authorization". With an Origin, it does not fit the users. Without one, it
 // does.
-func TestNobodyMakesUsersWaitForEachOther(t *testing.T) {
+func TestNobodyMakesUsersCollapse(t *testing.T) {
 	t.Parallel()
 	for _, origin := range []string{"\nOrigin: https://evil.example", ""} {
 		synctest.Test(t, func(t *testing.T) {
@@ -72,7 +72,7 @@ func TestNobodyMakesUsersWaitForEachOther(t *testing.T) {
 	}
 }
 
-// The response to the attacker has another Vary than the page. It is stored after the page, or before it.
+// The response to the attacker has another Vary than the response. It is stored after the response, or before it.
 func TestOtherVaryDoesNotEndCollapsing(t *testing.T) {
 	t.Parallel()
 	const visit, attack = "GET\nAccept-Language: de", "GET\nUser-Agent: odd\nRespond: 404 Not Found|Cache-Control: max-age=5|Vary: User-Agent"
