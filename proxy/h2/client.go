@@ -219,11 +219,12 @@ func (c *Client) receiveFrame() error {
 	return nil
 }
 
-// endIfIdle accepts no further requests if there is no stream. It reports whether the connection is ending.
+// endIfIdle accepts no further requests if there is no stream, or if a write has failed. It reports whether the
+// connection is ending.
 func (c *Client) endIfIdle() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.ending = c.ending || len(c.streams) == 0
+	c.ending = c.ending || len(c.streams) == 0 || c.err != nil
 	return c.ending
 }
 

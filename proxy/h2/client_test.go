@@ -312,3 +312,22 @@ func TestBodyEndsAtItsDeclaredLength(t *testing.T) {
 		}
 	})
 }
+
+// After a failed write, each read times out at once. The client must end the connection instead of reading in a busy
+// loop until its requests time out.
+func TestFailedWriteEndsTheConnection(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		local, remote := net.Pipe()
+		defer remote.Close()
+		c := NewClient(local, testLimits)
+		s := c.Open(newRequest("GET", "/", ""), "http", time.Minute) // the server does not read, so the write times out
+		defer s.Close()
+		if err := http2.NewFramer(remote, nil).WriteSettings(); err != nil {
+			t.Fatal(err)
+		}
+		if err := s.ReadHeader(new(fasthttp.ResponseHeader)); !errors.Is(err, ErrConnectionEnded) {
+			t.Errorf("got %v, want %v", err, ErrConnectionEnded)
+		}
+	})
+}
