@@ -3,7 +3,7 @@
 //
 // What it adds to fasthttp:
 //
-//   - It bounds the connections of each client and, by the limit of file descriptors, those of all clients.
+//   - It bounds the connections of each client and, by the limit of file descriptors, of all clients together.
 //   - Idle connections release their buffers, so that 10,000 of them cost little memory.
 //   - It notices within seconds that a client has disconnected while its request is in progress.
 //   - It reads each request once, see [Request], and rejects ambiguous ones (request smuggling).

@@ -219,7 +219,8 @@ func (r *Request) cleanHeader(h *fasthttp.RequestHeader) error {
 			if r.MethodOverride == "" && httptoken.IsMethod(method) {
 				r.MethodOverride = string(method)
 			}
-			return r.MethodOverride == "" || r.MethodOverride != string(method) // frameworks disagree on which of two counts
+			// Frameworks disagree on which of two counts.
+			return r.MethodOverride == "" || r.MethodOverride != string(method)
 		}
 		return false
 	})

@@ -167,8 +167,9 @@ func (s *Server) respondInvalid(ctx *fasthttp.RequestCtx, err error) {
 	conn, isHead := ConnOf(ctx), ctx.IsHead() // the handler may empty the header, see DropTrailers
 	s.handle(ctx, unreadRequest(conn), err)
 	ctx.Response.SkipBody = isHead
-	ctx.Request.Header = fasthttp.RequestHeader{} // fasthttp would keep the memory of thousands of lines for the next requests
-	if !conn.IsHTTP2() {                          // other streams of the connection are not affected
+	// fasthttp would keep the memory of thousands of lines for the next requests.
+	ctx.Request.Header = fasthttp.RequestHeader{}
+	if !conn.IsHTTP2() { // other streams of the connection are not affected
 		ctx.SetConnectionClose()
 		conn.bodyUnread.Store(true)
 	}

@@ -40,8 +40,10 @@ func sendProgress(conn *net.TCPConn) (received uint64, pause time.Duration) {
 // needs seconds, and Bytes_acked stands still for so long. See TestProgressOnLinkWithLongQueue.
 func progressOf(info *unix.TCPInfo) (received uint64, pause time.Duration) {
 	behindLoss := uint64(info.Sacked) * uint64(info.Snd_mss)
-	unacked := max(info.Bytes_sent-info.Bytes_retrans, info.Bytes_acked) - info.Bytes_acked // tiny packets must not count as full ones
-	pauseMS := info.Last_data_sent                                                          // a client that does not read still responds to probes
+	// Tiny packets must not count as full ones.
+	unacked := max(info.Bytes_sent-info.Bytes_retrans, info.Bytes_acked) - info.Bytes_acked
+	// A client that does not read still responds to probes.
+	pauseMS := info.Last_data_sent
 	if info.Unacked > 0 {
 		pauseMS = info.Last_ack_recv // the queue still delivers what was sent seconds ago
 	}
@@ -52,7 +54,8 @@ func progressOf(info *unix.TCPInfo) (received uint64, pause time.Duration) {
 func hasUnsent(conn *net.TCPConn) (has bool) {
 	control(conn, func(fd int) {
 		info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
-		has = err == nil && info.Notsent_bytes > 0 && info.State != unix.BPF_TCP_CLOSE // after a reset, the number stays
+		// After a reset, the number stays.
+		has = err == nil && info.Notsent_bytes > 0 && info.State != unix.BPF_TCP_CLOSE
 	})
 	return has
 }
@@ -62,7 +65,8 @@ func hasUnsent(conn *net.TCPConn) (has bool) {
 func peerClosed(conn *net.TCPConn) bool {
 	isClosed := true // control does not call the function for a closed socket
 	control(conn, func(fd int) {
-		info, err := unix.GetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_INFO) // the first of the four bytes is tcpi_state
+		// The first of the four bytes is tcpi_state.
+		info, err := unix.GetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
 		isClosed = err == nil && info&0xff != unix.BPF_TCP_ESTABLISHED
 	})
 	return isClosed

@@ -77,7 +77,8 @@ func (c *Cache) Merge(text []byte) error {
 		return errors.New("the message of another cache is too long")
 	}
 	c.mu.Lock()
-	if time.Since(c.purges.syncedAt) > gossipTime { // this node was isolated for so long that it may have missed a purge
+	// This node was isolated for so long that it may have missed a purge.
+	if time.Since(c.purges.syncedAt) > gossipTime {
 		clear(c.locks)
 		for f := range c.running {
 			f.isInvalidated = true

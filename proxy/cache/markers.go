@@ -49,7 +49,8 @@ func (c *Cache) mark(req *requestInfo, change func(*resource)) {
 func (c *Cache) markUncacheable(f *fetch) {
 	old := c.responses.peek(f.request.id).find(&f.request, &f.selecting)
 	c.mark(&f.request, func(r *resource) {
-		if !isError(f.status) || f.old != nil { // a web server can refuse requests while the application behind it stalls
+		// A web server can refuse requests while the application behind it stalls.
+		if !isError(f.status) || f.old != nil {
 			r.markers.failingUntil = time.Time{}
 		}
 		r.markers.hitForMiss = !isError(f.status) || f.old == nil // one request can cause an error
