@@ -19,11 +19,11 @@ const (
 )
 
 // dualStack returns an upstream whose name has these addresses. Their circuit breakers open after this number of failures.
-func dualStack(w *fakeNetwork, failures int, ips ...string) (*Backends, *Upstream) {
+func dualStack(w *fakeNetwork, failures int, ips ...string) (*Backends, *Forwarder) {
 	n := &names{}
 	n.set(nil, ips...)
 	b := NewBackends(Options{Dial: w.dial, Resolve: n.resolve})
-	u := b.Upstream(configFor("http://localhost", func(c *UpstreamConfig) { c.Breaker.Failures = failures }))
+	u := b.Forwarder(configFor("http://localhost", func(c *UpstreamConfig) { c.Breaker.Failures = failures }))
 	synctest.Wait()
 	return b, u
 }
@@ -109,7 +109,7 @@ func TestFamilyDoesNotChangeBecauseOfOneSilentAddress(t *testing.T) {
 			return w.dial(ctx, network, addr)
 		}})
 		defer end(b)
-		u := b.Upstream(configFor("http://users", balance("round_robin")))
+		u := b.Forwarder(configFor("http://users", balance("round_robin")))
 		synctest.Wait()
 		for range 2 {
 			_, _ = u.Forward(t.Context(), newExchange(t, get("/")))
@@ -127,7 +127,7 @@ func TestHealthChecksFindTheFamily(t *testing.T) {
 		defer end(b)
 		c := u.config
 		c.HealthCheck = &HealthCheckConfig{Path: "/", IntervalMS: 1000, TimeoutMS: 300}
-		b.Retain([]*Upstream{b.Upstream(c)})
+		b.Retain([]*Forwarder{b.Forwarder(c)})
 		time.Sleep(2 * time.Second)
 		synctest.Wait()
 		if res := forward(t, u, newExchange(t, get("/"))); res.Upstream != loopback6 || res.Tries != 1 {
@@ -148,5 +148,5 @@ func TestFamilyOfHTTP2Upstreams(t *testing.T) {
 		}
 		return (&net.Dialer{}).DialContext(ctx, network, netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), to.Port()).String())
 	}})
-	forward(t, b.Upstream(configFor(strings.Replace(url, "127.0.0.1", "localhost", 1))), newExchange(t, get("/")))
+	forward(t, b.Forwarder(configFor(strings.Replace(url, "127.0.0.1", "localhost", 1))), newExchange(t, get("/")))
 }

@@ -25,7 +25,7 @@ func backendsOf(b *Backends) string {
 	return strings.Join(out, " ")
 }
 
-func addrsOf(u *Upstream) string {
+func addrsOf(u *Forwarder) string {
 	var out []string
 	for _, e := range *u.upstreams[0].pool.current.Load() {
 		out = append(out, e.addr)
@@ -40,7 +40,7 @@ func TestUpstreamFollowsDNS(t *testing.T) {
 		n.set(nil, "192.0.2.2", "192.0.2.1")
 		b := NewBackends(Options{Resolve: n.resolve})
 		defer b.Close()
-		u := b.Upstream(configFor("http://users:8080"))
+		u := b.Forwarder(configFor("http://users:8080"))
 		f := func(after time.Duration, want string) {
 			t.Helper()
 			time.Sleep(after)
@@ -79,7 +79,7 @@ func TestStateOfAddressThatReturns(t *testing.T) {
 		n.set(nil, "192.0.2.1", "192.0.2.2")
 		b := NewBackends(Options{Resolve: n.resolve})
 		defer b.Close()
-		u := b.Upstream(configFor("http://users:8080"))
+		u := b.Forwarder(configFor("http://users:8080"))
 		synctest.Wait()
 		first := (*u.upstreams[0].pool.current.Load())[0]
 		n.set(nil, "192.0.2.2")
@@ -102,7 +102,7 @@ func TestNewUpstreamDoesNotWaitForDNS(t *testing.T) {
 		}})
 		defer b.Close()
 		start := time.Now()
-		u := b.Upstream(configFor("http://users:8080", func(c *UpstreamConfig) { c.TimeoutMS = 300 }))
+		u := b.Forwarder(configFor("http://users:8080", func(c *UpstreamConfig) { c.TimeoutMS = 300 }))
 		if took := time.Since(start); took != 0 {
 			t.Errorf("it took %v", took)
 		}
@@ -122,7 +122,7 @@ func TestFirstRequestsShareOneLookup(t *testing.T) {
 		<-release
 		return n.resolve(ctx, host)
 	}})
-	u := b.Upstream(configFor(strings.Replace(up.url, "127.0.0.1", "users", 1)))
+	u := b.Forwarder(configFor(strings.Replace(up.url, "127.0.0.1", "users", 1)))
 	var wg sync.WaitGroup
 	for range 5 {
 		ex := newExchange(t, get("/"))
@@ -146,7 +146,7 @@ func TestUnknownNameIsNotLookedUpPerRequest(t *testing.T) {
 		n.set(errors.New("no such host"))
 		b := NewBackends(Options{Resolve: n.resolve})
 		defer b.Close()
-		u := b.Upstream(configFor("http://users:8080"))
+		u := b.Forwarder(configFor("http://users:8080"))
 		synctest.Wait()
 		for range 100 {
 			if _, err := u.Forward(t.Context(), newExchange(t, get("/"))); !errors.Is(err, ErrNoBackend) {
@@ -164,13 +164,13 @@ func TestRetain(t *testing.T) {
 	reg := prometheus.NewRegistry()
 	b := newTestBackends(t, Options{Registerer: reg})
 	one, two := startTestServer(t, always(ok)), startTestServer(t, always(status(503)))
-	keep, drop := b.Upstream(configFor(one.url)), b.Upstream(configFor(two.url, func(c *UpstreamConfig) { c.Breaker.Failures = 1 }))
+	keep, drop := b.Forwarder(configFor(one.url)), b.Forwarder(configFor(two.url, func(c *UpstreamConfig) { c.Breaker.Failures = 1 }))
 	forward(t, keep, newExchange(t, get("/")))
 	forward(t, drop, newExchange(t, get("/")))
 	if got := backendsWithSeries(t, reg); len(got) != 2 {
 		t.Errorf("got %v", got)
 	}
-	b.Retain([]*Upstream{keep})
+	b.Retain([]*Forwarder{keep})
 	if diff := cmp.Diff([]string{one.addr}, backendsWithSeries(t, reg)); diff != "" {
 		t.Error(diff)
 	}
@@ -212,7 +212,7 @@ func TestMetrics(t *testing.T) {
 	t.Parallel()
 	reg := prometheus.NewRegistry()
 	up := startTestServer(t, func(n int, _ string) string { return []string{"", status(503), ok}[n-1] })
-	u := newTestBackends(t, Options{Registerer: reg}).Upstream(configFor(up.url, attempts(3)))
+	u := newTestBackends(t, Options{Registerer: reg}).Forwarder(configFor(up.url, attempts(3)))
 	forward(t, u, newExchange(t, get("/")))
 	families, err := reg.Gather()
 	if err != nil {
@@ -249,7 +249,7 @@ func TestTLSUpstream(t *testing.T) {
 	url := strings.Replace(s.URL, "127.0.0.1", "example.com", 1)
 	for range 2 {
 		ex := newExchange(t, request("POST", "/", "Content-Length: 0"))
-		forward(t, b.Upstream(configFor(url)), ex)
+		forward(t, b.Forwarder(configFor(url)), ex)
 		if got := string(ex.Response.Body()); got != "example.com HTTP/1.1" {
 			t.Errorf("got %q", got)
 		}
@@ -261,7 +261,7 @@ func TestForwardAfterClose(t *testing.T) {
 	t.Parallel()
 	up := startTestServer(t, always(ok))
 	b := NewBackends(Options{})
-	u, named := b.Upstream(configFor(up.url)), b.Upstream(configFor("http://users"))
+	u, named := b.Forwarder(configFor(up.url)), b.Forwarder(configFor("http://users"))
 	b.Close()
 	if _, err := u.Forward(t.Context(), newExchange(t, get("/"))); !errors.Is(err, ErrUpstream) {
 		t.Errorf("got %v", err)

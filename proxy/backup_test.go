@@ -24,7 +24,7 @@ func withBackup(change ...func(*UpstreamConfig)) UpstreamConfig {
 }
 
 // sentTo sends a request that must succeed and returns which backend has responded.
-func sentTo(t *testing.T, u *Upstream) string {
+func sentTo(t *testing.T, u *Forwarder) string {
 	t.Helper()
 	ex := newExchange(t, get("/"))
 	res, err := u.Forward(t.Context(), ex)
@@ -43,7 +43,7 @@ func TestBackupReplacesUpstreamThatFails(t *testing.T) {
 			w := newFakeNetwork(backendA, backendB)
 			b := NewBackends(Options{Dial: w.dial})
 			defer end(b)
-			u := b.Upstream(withBackup())
+			u := b.Forwarder(withBackup())
 			// share sends requests for a second and returns how many the backup gets, in percent.
 			share := func() int {
 				n := 0
@@ -94,7 +94,7 @@ func TestBackupNeedsNoRetryBudget(t *testing.T) {
 				return w.dial(ctx, network, addr)
 			}})
 			defer end(b)
-			u := b.Upstream(withBackup(attempts(len(addresses)),
+			u := b.Forwarder(withBackup(attempts(len(addresses)),
 				several(WeightedURL{"http://eu", 1, false}, WeightedURL{"http://" + backendB, 1, true})))
 			var running sync.WaitGroup
 			for range 10 * maxBudget / retryCost {
@@ -115,7 +115,7 @@ func TestPostIsNotRepeatedAtBackup(t *testing.T) {
 		w.set(backendA, 503)
 		b := NewBackends(Options{Dial: w.dial})
 		defer end(b)
-		u := b.Upstream(withBackup())
+		u := b.Forwarder(withBackup())
 		for i, want := range []int{503, 503, 503, 503, 503, 200, 200} { // the breaker opens after five failures
 			ex := newExchange(t, request("POST", "/", "Content-Length: 0"))
 			if forward(t, u, ex); ex.Response.StatusCode() != want {
@@ -134,11 +134,11 @@ func TestBackupReplacesUnhealthyUpstream(t *testing.T) {
 		w := newFakeNetwork(backendA, backendB)
 		b := NewBackends(Options{Dial: w.dial, Rand: func() float64 { return 0.5 }})
 		defer end(b)
-		u := b.Upstream(withBackup(attempts(0), func(c *UpstreamConfig) {
+		u := b.Forwarder(withBackup(attempts(0), func(c *UpstreamConfig) {
 			c.HealthCheck = &HealthCheckConfig{Path: "/health", IntervalMS: 1000, TimeoutMS: 300}
 			c.Breaker.Failures = 1000
 		}))
-		b.Retain([]*Upstream{u})
+		b.Retain([]*Forwarder{u})
 		f := func(what string, statusA, statusB int, want string) {
 			t.Helper()
 			w.set(backendA, statusA)
@@ -164,10 +164,10 @@ func TestRequestsReturnGraduallyToHealthyUpstream(t *testing.T) {
 		w := newFakeNetwork(backendA, backendB)
 		b := NewBackends(Options{Dial: w.dial})
 		defer end(b)
-		u := b.Upstream(withBackup(attempts(0), func(c *UpstreamConfig) {
+		u := b.Forwarder(withBackup(attempts(0), func(c *UpstreamConfig) {
 			c.HealthCheck = &HealthCheckConfig{Path: "/health", IntervalMS: 1000, TimeoutMS: 300}
 		}))
-		b.Retain([]*Upstream{u})
+		b.Retain([]*Forwarder{u})
 		w.set(backendA, 503)
 		time.Sleep(3 * time.Second)
 		w.set(backendA, 200)
@@ -208,7 +208,7 @@ func TestBackupReplacesUnknownName(t *testing.T) {
 				return n.resolve(ctx, host)
 			}})
 			defer end(b)
-			u := b.Upstream(withBackup(several(WeightedURL{"http://eu", 1, false}, WeightedURL{"http://" + backendB, 1, true})))
+			u := b.Forwarder(withBackup(several(WeightedURL{"http://eu", 1, false}, WeightedURL{"http://" + backendB, 1, true})))
 			if got := sentTo(t, u); got != wantFirst {
 				t.Errorf("the first request went to %s, want %s", got, wantFirst)
 			}
@@ -245,7 +245,7 @@ func TestOrderOfBackups(t *testing.T) {
 		for i, addr := range addrs {
 			upstreams = append(upstreams, WeightedURL{"http://" + addr, 1, i >= 2})
 		}
-		u := b.Upstream(configFor("", several(upstreams...), attempts(2), balance(balanceHash), func(c *UpstreamConfig) { c.HashBy = hashByUser }))
+		u := b.Forwarder(configFor("", several(upstreams...), attempts(2), balance(balanceHash), func(c *UpstreamConfig) { c.HashBy = hashByUser }))
 		w.set(addrs[0], 503)
 		w.set(addrs[1], 503)
 		used := map[string]string{}
@@ -279,7 +279,7 @@ func TestOneClientCannotMoveOthersToBackup(t *testing.T) {
 		})
 		b := NewBackends(Options{Dial: up.dial})
 		defer end(b)
-		u := b.Upstream(withBackup())
+		u := b.Forwarder(withBackup())
 		send := func(client, path string) string {
 			ex := newExchange(t, get(path))
 			ex.Client.LimitAddr = netip.MustParseAddr(client)
@@ -311,7 +311,7 @@ func TestBackupReplacesUpstreamWithUsedUpAccount(t *testing.T) {
 			w := newFakeNetwork(backendA, backendB)
 			b := NewBackends(Options{Dial: w.dial})
 			defer end(b)
-			u := b.Upstream(withBackup(attempts(0), func(c *UpstreamConfig) {
+			u := b.Forwarder(withBackup(attempts(0), func(c *UpstreamConfig) {
 				c.RequestHeaders.Set = map[string]secret.String{credential: "secret"}
 			}))
 			send := func(client string) (status int, by string) {
@@ -369,7 +369,7 @@ func TestNodesUseBackupTogether(t *testing.T) {
 		switchedAt := make([]time.Time, len(nodes))
 		var running sync.WaitGroup
 		for i, node := range nodes {
-			u := node.Upstream(withBackup())
+			u := node.Forwarder(withBackup())
 			running.Go(func() {
 				time.Sleep(time.Duration(i) * 3 * time.Millisecond)
 				for switchedAt[i].IsZero() {

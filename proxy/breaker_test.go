@@ -27,7 +27,7 @@ func TestBreakersAreShared(t *testing.T) {
 	b := newTestBackends(t, Options{Self: "b", Members: members, Log: zerolog.New(log), Registerer: reg})
 	var messages [][]byte
 	a.SetBroadcast(func(m []byte) { messages = append(messages, m) })
-	ua, ub := a.Upstream(configFor(up.url)), b.Upstream(configFor(up.url))
+	ua, ub := a.Forwarder(configFor(up.url)), b.Forwarder(configFor(up.url))
 	for range 5 {
 		forward(t, ua, newExchange(t, get("/")))
 	}
@@ -69,7 +69,7 @@ func TestFullSyncOfBreakers(t *testing.T) {
 	members := func() []string { return []string{"a", "b"} }
 	a := newTestBackends(t, Options{Self: "a", Members: members})
 	b := newTestBackends(t, Options{Self: "b", Members: members})
-	u := a.Upstream(configFor(up.url))
+	u := a.Forwarder(configFor(up.url))
 	for range 5 {
 		forward(t, u, newExchange(t, get("/")))
 	}
@@ -80,7 +80,7 @@ func TestFullSyncOfBreakers(t *testing.T) {
 	if err := b.Merge(state); err != nil {
 		t.Fatal(err)
 	}
-	b.Upstream(configFor(up.url)) // its state was received before it was used
+	b.Forwarder(configFor(up.url)) // its state was received before it was used
 	if s := b.Breakers()[0]; s.State != "suspect" {
 		t.Errorf("got %+v", s)
 	}
@@ -110,7 +110,7 @@ func TestOverrideOfABackend(t *testing.T) {
 	t.Parallel()
 	up := startTestServer(t, always(ok))
 	b := newTestBackends(t, Options{})
-	u := b.Upstream(configFor(up.url))
+	u := b.Forwarder(configFor(up.url))
 	if err := b.Override(up.addr, "open", time.Minute); err != nil {
 		t.Fatal(err)
 	}
@@ -135,10 +135,10 @@ func TestRetainConfiguresBreakers(t *testing.T) {
 	t.Parallel()
 	up := startTestServer(t, always(status(503)))
 	b := newTestBackends(t, Options{})
-	u := b.Upstream(configFor(up.url))
+	u := b.Forwarder(configFor(up.url))
 	forward(t, u, newExchange(t, get("/")))
-	u = b.Upstream(configFor(up.url, func(c *UpstreamConfig) { c.Breaker.Failures = 2 }))
-	b.Retain([]*Upstream{u})
+	u = b.Forwarder(configFor(up.url, func(c *UpstreamConfig) { c.Breaker.Failures = 2 }))
+	b.Retain([]*Forwarder{u})
 	forward(t, u, newExchange(t, get("/")))
 	if s := b.Breakers()[0]; s.State != "open" {
 		t.Errorf("got %+v, want the new threshold and the old count", s)
@@ -149,7 +149,7 @@ func TestFailureRatioOpens(t *testing.T) {
 	t.Parallel()
 	up := startTestServer(t, func(n int, _ string) string { return []string{ok, status(502)}[n%2] })
 	b := newTestBackends(t, Options{})
-	u := b.Upstream(configFor(up.url, func(c *UpstreamConfig) { c.Breaker.FailureRatio = 0.4 }))
+	u := b.Forwarder(configFor(up.url, func(c *UpstreamConfig) { c.Breaker.FailureRatio = 0.4 }))
 	for range 9 {
 		forward(t, u, newExchange(t, get("/")))
 	}
@@ -167,25 +167,25 @@ func TestFailedReloadKeepsBreakers(t *testing.T) {
 		return nil, errors.New("refused")
 	}})
 	config := configFor("https://10.0.0.1")
-	u := b.Upstream(config)
-	b.Retain([]*Upstream{u})
-	fail := func(u *Upstream, times int) {
+	u := b.Forwarder(config)
+	b.Retain([]*Forwarder{u})
+	fail := func(u *Forwarder, times int) {
 		for range times {
 			_, _ = u.Forward(t.Context(), newExchange(t, get("/")))
 		}
 	}
 	fail(u, 3)
 	config.TLS.ServerName = "other"
-	next := b.Upstream(config)
+	next := b.Forwarder(config)
 	fail(u, 2)
 	if s := b.Breakers(); len(s) != 1 || s[0].State != "open" {
 		t.Fatalf("got %+v", s)
 	}
-	b.Upstream(config)
+	b.Forwarder(config)
 	if got := metricValue(t, reg, "gateway_breaker_state", "https://10.0.0.1:443"); got != 3 {
 		t.Errorf("the gauge is %v", got)
 	}
-	b.Retain([]*Upstream{next})
+	b.Retain([]*Forwarder{next})
 	if s := b.Breakers(); len(s) != 1 || s[0].State != "open" {
 		t.Errorf("after the reload: %+v", s)
 	}
@@ -208,7 +208,7 @@ func TestUpstreamThatShedsLoadIsNotDead(t *testing.T) {
 		})
 		backends := NewBackends(Options{Dial: up.dial})
 		defer end(backends)
-		u := backends.Upstream(configFor(up.url))
+		u := backends.Forwarder(configFor(up.url))
 		shed := func() {
 			for range 20 {
 				_, _ = u.Forward(t.Context(), newExchange(t, get("/")))

@@ -20,11 +20,11 @@ func TestStreamsDoNotGetLargeBuffers(t *testing.T) {
 	t.Parallel()
 	const header = "HTTP/1.1 200 OK\r\nX-Large: %s\r\nContent-Length: %d\r\n\r\n%s"
 	backends := newTestBackends(t, Options{})
-	streams := backends.Upstream(configFor(startTestServer(t, always("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")).url))
+	streams := backends.Forwarder(configFor(startTestServer(t, always("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")).url))
 	f := func(bodySize int) {
 		t.Helper()
 		response := fmt.Sprintf(header, strings.Repeat("x", 2*bufferSize), bodySize, strings.Repeat("x", bodySize))
-		large := backends.Upstream(configFor(startTestServer(t, always(response)).url))
+		large := backends.Forwarder(configFor(startTestServer(t, always(response)).url))
 		for range 10 { // a pool does not always return the buffer that it got last
 			first, second := newExchange(t, get("/")), newExchange(t, get("/"))
 			forward(t, large, first)
@@ -59,7 +59,7 @@ func TestWaitingRequestsHaveNoBuffers(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	u := newTestBackends(t, Options{}).Upstream(configFor("http://"+l.Addr().String(), attempts(0)))
+	u := newTestBackends(t, Options{}).Forwarder(configFor("http://"+l.Addr().String(), attempts(0)))
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	before := liveHeap()

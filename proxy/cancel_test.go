@@ -25,7 +25,7 @@ func TestCancelledRequestIsNotSentAgain(t *testing.T) {
 			<-r.Context().Done()
 		}
 	}))
-	u := newTestBackends(t, Options{}).Upstream(configFor(upstream.URL))
+	u := newTestBackends(t, Options{}).Forwarder(configFor(upstream.URL))
 	const rounds = 20
 	for range rounds {
 		forward(t, u, newExchange(t, get("/")))

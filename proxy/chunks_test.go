@@ -38,7 +38,7 @@ func startChunkedResponse(t *testing.T, change ...func(*UpstreamConfig)) *chunke
 		}
 	}()
 	r := &chunkedResponse{Exchange: newExchange(t, get("/")), onChunk: func(string) {}}
-	r.cancel = forwardCancellable(t, newTestBackends(t, Options{}).Upstream(configFor("http://"+l.Addr().String(), change...)), r.Exchange)
+	r.cancel = forwardCancellable(t, newTestBackends(t, Options{}).Forwarder(configFor("http://"+l.Addr().String(), change...)), r.Exchange)
 	r.upstream = <-accepted
 	t.Cleanup(func() {
 		_ = r.Response.CloseBodyStream()

@@ -39,7 +39,7 @@ func TestLargeResponseHeaderDoesNotOpenBreaker(t *testing.T) {
 	size := 0
 	up := startTestServer(t, func(int, string) string { return redirect(size) })
 	b := newTestBackends(t, Options{})
-	u := b.Upstream(configFor(up.url))
+	u := b.Forwarder(configFor(up.url))
 	for _, size = range []int{10 << 10, 20 << 10, 200 << 10} {
 		ex := newExchange(t, get("/"))
 		forward(t, u, ex)
@@ -77,7 +77,7 @@ func TestSlowUploadsDoNotOpenBreaker(t *testing.T) {
 	t.Parallel()
 	up := startTestServer(t, always("")) // closes the connection when it has the header
 	b := newTestBackends(t, Options{})
-	u := b.Upstream(configFor(up.url))
+	u := b.Forwarder(configFor(up.url))
 	for i := range 10 {
 		ex := newExchange(t, request("POST", "/", "Content-Length: 0"))
 		ex.Request.SetBodyStream(&slowBody{t: t, closed: func() bool { return len(up.received()) > i }}, -1)
@@ -101,7 +101,7 @@ func TestTimeoutOfLateRetryDoesNotCount(t *testing.T) {
 		})
 		b := NewBackends(Options{Dial: up.dial, Rand: func() float64 { return 0 }})
 		defer func() { time.Sleep(2 * time.Hour); end(b) }()
-		u := b.Upstream(configFor(up.url, attempts(1), func(c *UpstreamConfig) { c.TimeoutMS, c.Breaker.Failures = 1050, 2 }))
+		u := b.Forwarder(configFor(up.url, attempts(1), func(c *UpstreamConfig) { c.TimeoutMS, c.Breaker.Failures = 1050, 2 }))
 		if _, err := u.Forward(t.Context(), newExchange(t, get("/"))); !errors.Is(err, ErrTimeout) {
 			t.Errorf("got %v, want a timeout", err)
 		}
@@ -119,7 +119,7 @@ func TestTimeLimitOfTheClientDoesNotOpenBreaker(t *testing.T) {
 		})
 		b := NewBackends(Options{Dial: up.dial})
 		defer func() { time.Sleep(time.Minute); end(b) }()
-		u := b.Upstream(configFor(up.url, func(c *UpstreamConfig) { c.TimeoutMS, c.Breaker.Failures = 2000, 2 }))
+		u := b.Forwarder(configFor(up.url, func(c *UpstreamConfig) { c.TimeoutMS, c.Breaker.Failures = 2000, 2 }))
 		for range 5 {
 			ctx, cancel := context.WithTimeout(t.Context(), 900*time.Millisecond)
 			if _, err := u.Forward(ctx, newExchange(t, get("/"))); !errors.Is(err, ErrTimeout) {
@@ -144,7 +144,7 @@ func TestLackOfDescriptorsOrPortsDoesNotOpenBreaker(t *testing.T) {
 			}
 			return nil, &net.OpError{Op: "dial", Err: os.NewSyscallError("connect", cause)}
 		}})
-		u := b.Upstream(configFor(up.url))
+		u := b.Forwarder(configFor(up.url))
 		for range 10 {
 			_, _ = u.Forward(t.Context(), newExchange(t, get("/")))
 		}
@@ -170,7 +170,7 @@ func TestOneClientCannotOpenBreaker(t *testing.T) {
 			})
 			b := NewBackends(Options{Dial: up.dial, Rand: func() float64 { return 0 }})
 			defer func() { time.Sleep(time.Minute); end(b) }()
-			u := b.Upstream(configFor(up.url, func(c *UpstreamConfig) { c.TimeoutMS = 3000 }))
+			u := b.Forwarder(configFor(up.url, func(c *UpstreamConfig) { c.TimeoutMS = 3000 }))
 			send := func(client, path string) error {
 				ex := newExchange(t, get(path))
 				ex.Client.LimitAddr = netip.MustParseAddr(client)
@@ -209,7 +209,7 @@ func TestOneClientCannotKeepBreakerOpen(t *testing.T) {
 		})
 		b := NewBackends(Options{Dial: up.dial, Rand: func() float64 { return 0 }})
 		defer end(b)
-		u := b.Upstream(configFor(up.url))
+		u := b.Forwarder(configFor(up.url))
 		send := func(client, path string) error {
 			ex := newExchange(t, get(path))
 			ex.Client.LimitAddr = netip.MustParseAddr(client)
@@ -241,7 +241,7 @@ func TestLateBodyIsNotTheNextResponse(t *testing.T) {
 			}
 			return ok
 		})
-		u := newTestBackends(t, Options{}).Upstream(configFor(up.url))
+		u := newTestBackends(t, Options{}).Forwarder(configFor(up.url))
 		forward(t, u, newExchange(t, get("/")))
 		forward(t, u, newExchange(t, get("/")))
 		if up.connections() != 2 {
@@ -265,7 +265,7 @@ func TestUnfinishedRequestResetsConnection(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer port.Close()
-		u := newTestBackends(t, Options{}).Upstream(configFor("http://"+port.Addr().String(), func(c *UpstreamConfig) { c.TimeoutMS = timeout }))
+		u := newTestBackends(t, Options{}).Forwarder(configFor("http://"+port.Addr().String(), func(c *UpstreamConfig) { c.TimeoutMS = timeout }))
 		ex := newExchange(t, get("/"))
 		ended := make(chan error, 1)
 		ctx, cancel := context.WithCancel(t.Context())
@@ -311,8 +311,8 @@ func TestOneClientCannotUseAllConnections(t *testing.T) {
 	t.Parallel()
 	up, release := hold(t)
 	b := newTestBackends(t, Options{})
-	u := b.Upstream(configFor(up.url, func(c *UpstreamConfig) { c.Connections = &ConnectionsConfig{Max: 8} }))
-	b.Retain([]*Upstream{u})
+	u := b.Forwarder(configFor(up.url, func(c *UpstreamConfig) { c.Connections = &ConnectionsConfig{Max: 8} }))
+	b.Retain([]*Forwarder{u})
 	send := func(client string) chan error {
 		ex, done := newExchange(t, get("/")), make(chan error, 1)
 		ex.Client.LimitAddr = netip.MustParseAddr(client)
@@ -346,8 +346,8 @@ func TestEventStreamsThatAreWorkCountAsConnections(t *testing.T) {
 	t.Parallel()
 	up := startTestServer(t, always("HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n"))
 	b := newTestBackends(t, Options{})
-	u := b.Upstream(configFor(up.url, func(c *UpstreamConfig) { c.Connections = &ConnectionsConfig{Max: 8} }))
-	b.Retain([]*Upstream{u})
+	u := b.Forwarder(configFor(up.url, func(c *UpstreamConfig) { c.Connections = &ConnectionsConfig{Max: 8} }))
+	b.Retain([]*Forwarder{u})
 	f := func(method string, want error) {
 		t.Helper()
 		ex := newExchange(t, request(method, "/"))
@@ -377,8 +377,8 @@ func TestSlowResponsesDoNotOpenBreaker(t *testing.T) {
 	}))
 	t.Cleanup(server.Close)
 	b := newTestBackends(t, Options{})
-	u := b.Upstream(configFor(server.URL))
-	reports := b.Upstream(configFor(server.URL, func(c *UpstreamConfig) { c.TimeoutMS = 200 }))
+	u := b.Forwarder(configFor(server.URL))
+	reports := b.Forwarder(configFor(server.URL, func(c *UpstreamConfig) { c.TimeoutMS = 200 }))
 	waitForReport := func(client byte, meanwhile func()) {
 		ex := newExchange(t, get("/report"))
 		ex.Client.LimitAddr = netip.AddrFrom4([4]byte{192, 0, 2, client})

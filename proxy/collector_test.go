@@ -44,7 +44,7 @@ func TestConnectionMetrics(t *testing.T) {
 		return ok
 	})
 	b := newTestBackends(t, Options{Registerer: reg})
-	u := b.Upstream(configFor(up.url))
+	u := b.Forwarder(configFor(up.url))
 	f := func(inUse, idle float64) {
 		t.Helper()
 		got := gaugesOf(t, reg, "gateway_upstream_connections")
@@ -85,7 +85,7 @@ func TestRetryBudgetMetrics(t *testing.T) {
 	reg := prometheus.NewRegistry()
 	at := time.Unix(1_700_000_000, 0)
 	b := newTestBackends(t, Options{Registerer: reg, Now: func() time.Time { return at }})
-	u := b.Upstream(configFor("http://10.0.0.1:80"))
+	u := b.Forwarder(configFor("http://10.0.0.1:80"))
 	f := func(want float64) {
 		t.Helper()
 		if got := gaugesOf(t, reg, "gateway_upstream_retry_budget")["10.0.0.1:80 "]; got != want {

@@ -35,7 +35,7 @@ func TestDateOfTheUpstreamIsKept(t *testing.T) {
 	})
 	http2, _ := http2Upstream(t, false, handler)
 	for _, url := range []string{http1.url, http2} {
-		u := newTestBackends(t, Options{Now: func() time.Time { return now }}).Upstream(configFor(url))
+		u := newTestBackends(t, Options{Now: func() time.Time { return now }}).Forwarder(configFor(url))
 		for _, path := range []string{"/old", "/new"} {
 			ex := newExchange(t, get(path))
 			forward(t, u, ex)
@@ -65,7 +65,7 @@ func TestDateOfTheUpstreamIsKept(t *testing.T) {
 func TestErrorsHaveTheCurrentDate(t *testing.T) {
 	t.Parallel()
 	up := startTestServer(t, func(int, string) string { return "" })
-	u := newTestBackends(t, Options{}).Upstream(configFor(up.url))
+	u := newTestBackends(t, Options{}).Forwarder(configFor(up.url))
 	ex := newExchange(t, get("/"))
 	if _, err := u.Forward(t.Context(), ex); err == nil {
 		t.Fatal("want an error")

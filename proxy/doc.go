@@ -1,6 +1,6 @@
 // Package proxy forwards requests to upstreams.
 //
-// The package router finds the route of a request. [Upstream.Forward] then rewrites the headers,
+// The package router finds the route of a request. [Forwarder.Forward] then rewrites the headers,
 // selects a backend, sends the request and retries it if that is safe.
 //
 // # Terms
@@ -8,7 +8,7 @@
 //   - An upstream is a host and port from the configuration. A backendPool has its backends.
 //   - A backend is one address of an upstream, with its own connections and circuit breaker.
 //   - A candidate is a backend with the weight that it has in one route.
-//   - An [Upstream] forwards the requests of one route to its upstreams.
+//   - An [Forwarder] forwards the requests of one route to its upstreams.
 //   - [Backends] has the backends of all upstreams.
 //   - An [Exchange] is a request with its response. An attempt sends it to one backend.
 //
@@ -19,7 +19,7 @@
 // IPv4 address accepts connections.
 //
 // [Backends] owns the state that outlives a configuration: addresses, connections and breakers. An
-// [Upstream] holds the settings of one route and refers to that state. So a reload keeps
+// [Forwarder] holds the settings of one route and refers to that state. So a reload keeps
 // connections open and remembers failing backends.
 //
 // # Load balancing

@@ -16,7 +16,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/grpc"
 )
 
-// Errors of [Upstream.Forward]. Each error wraps exactly one of them, or context.Canceled if the
+// Errors of [Forwarder.Forward]. Each error wraps exactly one of them, or context.Canceled if the
 // client disconnected, or a *[BodyError]. It also wraps the cause, which must be logged but never
 // sent to the client.
 var (
@@ -116,7 +116,7 @@ type Exchange struct {
 	BodyErr   error
 
 	ctx      context.Context // of Forward; it also ends a streamed response
-	upstream *Upstream
+	upstream *Forwarder
 	outbound *fasthttp.Request // what the upstream receives; only valid during Forward
 	grpcWeb  grpc.Format       // of the client, after the request was translated to gRPC
 	// keepConn stops watching ctx for the current attempt. It returns false if the connection or stream was aborted.

@@ -15,9 +15,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
 )
 
-// Upstream forwards the requests of one route. It is safe for concurrent use. See
-// [Backends.Upstream].
-type Upstream struct {
+// Forwarder forwards the requests of one route. It is safe for concurrent use. See
+// [Backends.Forwarder].
+type Forwarder struct {
 	backends    *Backends
 	upstreams   []routeUpstream // at least one, backups last
 	hasBackups  bool
@@ -33,21 +33,21 @@ type Upstream struct {
 
 // Name returns the host:port of the first upstream, with https:// if it uses TLS. It is the value
 // of the upstream label in metrics.
-func (u *Upstream) Name() string { return u.upstreams[0].pool.name }
+func (u *Forwarder) Name() string { return u.upstreams[0].pool.name }
 
 // IsOpen reports whether the breakers of all addresses are open, so that only probes are sent.
-func (u *Upstream) IsOpen() bool {
+func (u *Forwarder) IsOpen() bool {
 	all := u.loadCandidates().all
 	return len(all) > 0 && !slices.ContainsFunc(all, func(c *candidate) bool { return !c.breaker.IsOpen() })
 }
 
 // HasBackend reports whether requests can go to a backend, by its name in [Backends.Breakers].
-func (u *Upstream) HasBackend(name string) bool {
+func (u *Forwarder) HasBackend(name string) bool {
 	return slices.ContainsFunc(u.loadCandidates().all, func(c *candidate) bool { return c.name == name })
 }
 
 // UsesHTTP2 reports whether the first upstream speaks HTTP/2.
-func (u *Upstream) UsesHTTP2() bool { return u.upstreams[0].pool.key.http2 }
+func (u *Forwarder) UsesHTTP2() bool { return u.upstreams[0].pool.key.http2 }
 
 // Forward sends ex.Request and fills ex.Response. A response with an error status is not an error:
 // if no retry is left, the client receives it. On error, ex.Response is empty.
@@ -55,8 +55,8 @@ func (u *Upstream) UsesHTTP2() bool { return u.upstreams[0].pool.key.http2 }
 // The end of ctx ends everything: waiting for a free connection, an attempt, the backoff, and a streamed
 // response after Forward has returned. timeout_ms only lasts until the response header, and is
 // extended by the duration of an upload. For streamed bodies, idle_timeout_ms applies.
-func (u *Upstream) Forward(ctx context.Context, ex *Exchange) (Result, error) {
-	f := forwardCall{Upstream: u, ctx: ctx, ex: ex, began: time.Now()}
+func (u *Forwarder) Forward(ctx context.Context, ex *Exchange) (Result, error) {
+	f := forwardCall{Forwarder: u, ctx: ctx, ex: ex, began: time.Now()}
 	f.deadline = u.deadline(ctx, ex, f.began)
 	f.isUpload = ex.Request.IsBodyStream()
 	f.retryable = !f.isUpload && slices.Contains(u.config.Retry.Methods, string(ex.Request.Header.Method()))
@@ -80,7 +80,7 @@ func (u *Upstream) Forward(ctx context.Context, ex *Exchange) (Result, error) {
 	return f.result, nil
 }
 
-func (u *Upstream) deadline(ctx context.Context, ex *Exchange, now time.Time) time.Time {
+func (u *Forwarder) deadline(ctx context.Context, ex *Exchange, now time.Time) time.Time {
 	deadline := cmp.Or(ex.Deadline, now.Add(u.timeout))
 	if d, ok := ctx.Deadline(); ok && d.Before(deadline) {
 		deadline = d
@@ -90,7 +90,7 @@ func (u *Upstream) deadline(ctx context.Context, ex *Exchange, now time.Time) ti
 
 // forwardCall is the state of one call of Forward.
 type forwardCall struct {
-	*Upstream
+	*Forwarder
 	ctx       context.Context
 	ex        *Exchange
 	began     time.Time
@@ -149,7 +149,7 @@ func (f *forwardCall) pickNext() (*candidate, breaker.Ticket, error) {
 }
 
 // openError returns the error for open breakers, with the time of the next probe.
-func (u *Upstream) openError(set *candidateSet) error {
+func (u *Forwarder) openError(set *candidateSet) error {
 	wait := time.Duration(1<<63 - 1)
 	for _, c := range set.all {
 		wait = min(wait, c.breaker.RetryAt().Sub(u.backends.options.Now()))

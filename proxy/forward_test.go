@@ -27,7 +27,7 @@ func TestRetry(t *testing.T) {
 		t.Helper()
 		up := startTestServer(t, func(n int, _ string) string { return answers[min(n, len(answers))-1] })
 		ex := newExchange(t, request(method, "/", "Content-Length: 0"))
-		_, err := newTestBackends(t, Options{}).Upstream(configFor(up.url, attempts(tries))).Forward(t.Context(), ex)
+		_, err := newTestBackends(t, Options{}).Forwarder(configFor(up.url, attempts(tries))).Forward(t.Context(), ex)
 		if !errors.Is(err, wantErr) || err == nil && ex.Response.StatusCode() != wantStatus {
 			t.Errorf("%s %q: got %d, %v", method, answers, ex.Response.StatusCode(), err)
 		}
@@ -66,7 +66,7 @@ func TestRefusedConnectionIsRetriedForAnyMethod(t *testing.T) {
 		return (&net.Dialer{}).DialContext(ctx, network, addr)
 	}})
 	ex := newExchange(t, request("POST", "/", "Content-Length: 0"))
-	res := forward(t, b.Upstream(configFor(up.url, attempts(2))), ex)
+	res := forward(t, b.Forwarder(configFor(up.url, attempts(2))), ex)
 	if res.Tries != 3 || len(up.received()) != 1 || res.Upstream != up.addr {
 		t.Errorf("got %+v, sent %d times", res, len(up.received()))
 	}
@@ -76,7 +76,7 @@ func TestResultOfFailure(t *testing.T) {
 	t.Parallel()
 	const addr = "127.0.0.1:1" // nothing listens there
 	ex := newExchange(t, get("/"))
-	res, err := newTestBackends(t, Options{}).Upstream(configFor("http://"+addr)).Forward(t.Context(), ex)
+	res, err := newTestBackends(t, Options{}).Forwarder(configFor("http://"+addr)).Forward(t.Context(), ex)
 	if !errors.Is(err, ErrUpstream) || res != (Result{Upstream: addr, Tries: 1}) {
 		t.Errorf("got %+v, %v", res, err)
 	}
@@ -86,7 +86,7 @@ func TestErrorsDoNotQuoteTheResponse(t *testing.T) {
 	t.Parallel()
 	up := startTestServer(t, always("HTTP/1.1 200 OK\r\nSet-Cookie: secret\r\nbroken line\r\n\r\n"))
 	ex := newExchange(t, get("/"))
-	_, err := newTestBackends(t, Options{}).Upstream(configFor(up.url)).Forward(t.Context(), ex)
+	_, err := newTestBackends(t, Options{}).Forwarder(configFor(up.url)).Forward(t.Context(), ex)
 	if err == nil || strings.Contains(err.Error(), "secret") {
 		t.Errorf("got %v", err)
 	}
@@ -109,7 +109,7 @@ func TestRetryGoesToTheOtherBackend(t *testing.T) {
 	t.Parallel()
 	good, bad := startTestServer(t, always(ok)), startTestServer(t, always(status(503)))
 	b := twoBackends(t, good.addr, bad.addr, Options{})
-	u := b.Upstream(configFor("http://users", attempts(1), func(c *UpstreamConfig) { c.Breaker.Failures = 100 }))
+	u := b.Forwarder(configFor("http://users", attempts(1), func(c *UpstreamConfig) { c.Breaker.Failures = 100 }))
 	for range 10 {
 		ex := newExchange(t, get("/"))
 		if forward(t, u, ex); ex.Response.StatusCode() != 200 {
@@ -128,7 +128,7 @@ func balance(policy string) func(*UpstreamConfig) {
 func TestRoundRobin(t *testing.T) {
 	t.Parallel()
 	one, two := startTestServer(t, always(ok)), startTestServer(t, always(ok))
-	u := twoBackends(t, one.addr, two.addr, Options{}).Upstream(configFor("http://users", balance("round_robin")))
+	u := twoBackends(t, one.addr, two.addr, Options{}).Forwarder(configFor("http://users", balance("round_robin")))
 	for range 10 {
 		forward(t, u, newExchange(t, get("/")))
 	}
@@ -142,7 +142,7 @@ func TestStaleConnection(t *testing.T) {
 	f := func(method string) {
 		t.Helper()
 		up := startTestServer(t, always(ok))
-		u := newTestBackends(t, Options{}).Upstream(configFor(up.url))
+		u := newTestBackends(t, Options{}).Forwarder(configFor(up.url))
 		for range 5 {
 			ex := newExchange(t, request(method, "/", "Content-Length: 0"))
 			if res := forward(t, u, ex); res.Tries != 1 || ex.Response.StatusCode() != 200 {
@@ -168,7 +168,7 @@ func TestPostOnAConnectionThatBreaksIsSentOnce(t *testing.T) {
 		return ""
 	})
 	b := newTestBackends(t, Options{})
-	u := b.Upstream(configFor(up.url, attempts(3), func(c *UpstreamConfig) { c.Breaker.Failures = 1 }))
+	u := b.Forwarder(configFor(up.url, attempts(3), func(c *UpstreamConfig) { c.Breaker.Failures = 1 }))
 	forward(t, u, newExchange(t, get("/")))
 	_, err := u.Forward(t.Context(), newExchange(t, request("POST", "/", "Content-Length: 0")))
 	if !errors.Is(err, ErrUpstream) || len(up.received()) != 2 {
@@ -203,7 +203,7 @@ func TestUploadOnBrokenConnectionIsNotRepeated(t *testing.T) {
 		c, err := up.dial(ctx, network, addr)
 		return &brokenConn{Conn: c}, err
 	}})
-	u := b.Upstream(configFor(up.url, attempts(3)))
+	u := b.Forwarder(configFor(up.url, attempts(3)))
 	forward(t, u, newExchange(t, get("/")))
 	ex := newExchange(t, request("POST", "/", "Content-Length: 0"))
 	ex.Request.SetBodyStream(strings.NewReader("body"), 4)
@@ -218,7 +218,7 @@ func TestOnlySafeMethodsAreSentAgain(t *testing.T) {
 	f := func(method string, retries, want int) {
 		t.Helper()
 		up := startTestServer(t, func(n int, _ string) string { return []string{ok, "", ok}[n-1] })
-		u := newTestBackends(t, Options{}).Upstream(configFor(up.url, attempts(retries)))
+		u := newTestBackends(t, Options{}).Forwarder(configFor(up.url, attempts(retries)))
 		forward(t, u, newExchange(t, get("/")))
 		_, err := u.Forward(t.Context(), newExchange(t, request(method, "/", "Content-Length: 0")))
 		if got := len(up.received()) - 1; got != want || (err == nil) != (want == 2) {
@@ -242,7 +242,7 @@ func TestExtraBytesAreNotTheNextResponse(t *testing.T) {
 		}
 		return ok
 	})
-	u := newTestBackends(t, Options{}).Upstream(configFor(up.url))
+	u := newTestBackends(t, Options{}).Forwarder(configFor(up.url))
 	for range 2 {
 		ex := newExchange(t, get("/"))
 		if forward(t, u, ex); ex.Response.StatusCode() != 200 {
@@ -269,7 +269,7 @@ func TestTimeout(t *testing.T) {
 			c, ex := configFor("http://192.0.2.1", attempts(3)), newExchange(t, get("/"))
 			ctx := prepare(t, &c, ex)
 			start := time.Now()
-			res, err := b.Upstream(c).Forward(ctx, ex)
+			res, err := b.Forwarder(c).Forward(ctx, ex)
 			if took := time.Since(start); !errors.Is(err, ErrTimeout) || res.Tries > 1 || took != want {
 				t.Errorf("%s: got %+v, %v after %s, want a timeout after %s", what, res, err, took, want)
 			}
@@ -296,7 +296,7 @@ func TestTimeoutCoversTLSHandshake(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := silentBackends("192.0.2.1:443")
 		defer end(b)
-		u := b.Upstream(configFor("https://192.0.2.1", func(c *UpstreamConfig) { c.TimeoutMS = 50 }))
+		u := b.Forwarder(configFor("https://192.0.2.1", func(c *UpstreamConfig) { c.TimeoutMS = 50 }))
 		start := time.Now()
 		_, err := u.Forward(t.Context(), newExchange(t, get("/")))
 		if took := time.Since(start); !errors.Is(err, ErrTimeout) || took != 50*time.Millisecond {
@@ -313,7 +313,7 @@ func TestBackoff(t *testing.T) {
 			up := newMemoryBackend(always(status(503)))
 			b := NewBackends(Options{Dial: up.dial, Rand: func() float64 { return random }})
 			defer end(b)
-			u := b.Upstream(configFor(up.url, attempts(3), func(c *UpstreamConfig) { c.Retry.BackoffMS, c.TimeoutMS = 60_000, 3000 }))
+			u := b.Forwarder(configFor(up.url, attempts(3), func(c *UpstreamConfig) { c.Retry.BackoffMS, c.TimeoutMS = 60_000, 3000 }))
 			ex := newExchange(t, get("/"))
 			start := time.Now()
 			res := forward(t, u, ex)
@@ -334,7 +334,7 @@ func TestContextEndsBackoff(t *testing.T) {
 		up := newMemoryBackend(always(status(503)))
 		b := NewBackends(Options{Dial: up.dial, Rand: func() float64 { return 0.9 }})
 		defer end(b)
-		u := b.Upstream(configFor(up.url, attempts(3), func(c *UpstreamConfig) { c.Retry.BackoffMS = 4000 }))
+		u := b.Forwarder(configFor(up.url, attempts(3), func(c *UpstreamConfig) { c.Retry.BackoffMS = 4000 }))
 		ex := newExchange(t, get("/"))
 		start := time.Now()
 		res, err := u.Forward(ctx, ex)
@@ -377,7 +377,7 @@ func TestBreakerOpensAndCloses(t *testing.T) {
 	try := func(wantErr error, wantState string) {
 		t.Helper()
 		// The upstream is new each time, as after a reload. The breaker must be the same.
-		_, err := b.Upstream(config).Forward(t.Context(), newExchange(t, get("/")))
+		_, err := b.Forwarder(config).Forward(t.Context(), newExchange(t, get("/")))
 		if !errors.Is(err, wantErr) || b.Breakers()[0].State != wantState {
 			t.Fatalf("got %v in state %+v, want %v, %s", err, b.Breakers(), wantErr, wantState)
 		}
@@ -390,7 +390,7 @@ func TestBreakerOpensAndCloses(t *testing.T) {
 	if got := len(up.received()); got != 5 {
 		t.Errorf("the upstream got %d requests, want 5", got)
 	}
-	_, err := b.Upstream(config).Forward(t.Context(), newExchange(t, get("/")))
+	_, err := b.Forwarder(config).Forward(t.Context(), newExchange(t, get("/")))
 	var openErr *OpenError
 	if !errors.As(err, &openErr) || openErr.RetryAfter != 5*time.Second {
 		t.Errorf("got %v, want to retry after 5s", err)
@@ -410,7 +410,7 @@ func TestBackendWithOpenBreakerIsAvoided(t *testing.T) {
 	t.Parallel()
 	good, bad := startTestServer(t, always(ok)), startTestServer(t, always(status(502)))
 	c := &clock{now: time.Unix(1000, 0)}
-	u := twoBackends(t, good.addr, bad.addr, Options{Now: c.read}).Upstream(configFor("http://users", attempts(1)))
+	u := twoBackends(t, good.addr, bad.addr, Options{Now: c.read}).Forwarder(configFor("http://users", attempts(1)))
 	for range 50 {
 		ex := newExchange(t, get("/"))
 		if forward(t, u, ex); ex.Response.StatusCode() != 200 {
@@ -426,7 +426,7 @@ func TestClientStatusesDoNotCount(t *testing.T) {
 	t.Parallel()
 	up := startTestServer(t, always(status(500)))
 	b := newTestBackends(t, Options{})
-	u := b.Upstream(configFor(up.url))
+	u := b.Forwarder(configFor(up.url))
 	for range 10 {
 		forward(t, u, newExchange(t, get("/")))
 	}
@@ -443,7 +443,7 @@ func TestRetrySendsRequestBodyAgain(t *testing.T) {
 		}
 		return ok
 	})
-	u := newTestBackends(t, Options{}).Upstream(configFor(up.url, attempts(1)))
+	u := newTestBackends(t, Options{}).Forwarder(configFor(up.url, attempts(1)))
 	forward(t, u, newExchange(t, "PUT /a?b HTTP/1.1\r\nHost: x\r\nContent-Length: 5\r\nX-A: 1\r\n\r\nhello"))
 	got := up.received()
 	if len(got) != 2 || got[0] != got[1] || !strings.HasSuffix(got[1], "\n\nhello") {
@@ -480,7 +480,7 @@ func BenchmarkForward(b *testing.B) {
 
 // benchmarkUpstream returns an upstream in memory, an exchange, and a function that restores the request in
 // it.
-func benchmarkUpstream(t testing.TB) (*Upstream, *Exchange, func()) {
+func benchmarkUpstream(t testing.TB) (*Forwarder, *Exchange, func()) {
 	l := fasthttputil.NewInmemoryListener()
 	server := &fasthttp.Server{Handler: func(ctx *fasthttp.RequestCtx) { ctx.SetBodyString("ok") }}
 	done := make(chan struct{})
@@ -499,5 +499,5 @@ func benchmarkUpstream(t testing.TB) (*Upstream, *Exchange, func()) {
 	ex.Headers = []Header{{"X-User-ID", "alice"}}
 	original := &fasthttp.Request{}
 	ex.Request.CopyTo(original)
-	return b.Upstream(configFor("http://10.0.0.1:8080")), ex, func() { original.CopyTo(ex.Request) }
+	return b.Forwarder(configFor("http://10.0.0.1:8080")), ex, func() { original.CopyTo(ex.Request) }
 }

@@ -14,7 +14,7 @@ import (
 )
 
 // rewriteRequest writes the request for the upstream to ex.outbound. The client's request does not change.
-func (u *Upstream) rewriteRequest(ex *Exchange) {
+func (u *Forwarder) rewriteRequest(ex *Exchange) {
 	in, h := ex.Request, &ex.outbound.Header
 	h.SetMethodBytes(in.Header.Method())
 	h.SetNoDefaultContentType(true)
@@ -72,7 +72,7 @@ func (ex *Exchange) replaces(name []byte) bool {
 
 // setURL sets the path, query and host for one attempt. With an explicit host, fasthttp does not parse the URI, which would
 // normalize the path.
-func (u *Upstream) setURL(ex *Exchange, to address) {
+func (u *Forwarder) setURL(ex *Exchange, to address) {
 	var stack [512]byte
 	uri := append(append(stack[:0], to.base...), rewrite.StripPrefix(ex.Path, u.config.StripPrefix)...)
 	ex.outbound.SetRequestURIBytes(append(uri, ex.Query...))

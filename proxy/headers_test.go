@@ -18,7 +18,7 @@ import (
 func sent(t *testing.T, raw string, change ...func(*Exchange)) string {
 	t.Helper()
 	up := startTestServer(t, always(ok))
-	u := newTestBackends(t, Options{}).Upstream(configFor(up.url))
+	u := newTestBackends(t, Options{}).Forwarder(configFor(up.url))
 	ex := newExchange(t, raw)
 	for _, f := range change {
 		f(ex)
@@ -106,7 +106,7 @@ func TestInvalidHeaderNamesAreDropped(t *testing.T) {
 	ex.Request.Header.Set("x@y", "mallory")
 	ex.Request.Header.EnableNormalizing()
 	ex.outbound = &fasthttp.Request{}
-	(&Upstream{}).rewriteRequest(ex)
+	(&Forwarder{}).rewriteRequest(ex)
 	if head := ex.outbound.Header.String(); strings.Contains(head, "mallory") || !strings.Contains(head, "X-Kept: yes") {
 		t.Errorf("got %q", head)
 	}
@@ -115,7 +115,7 @@ func TestInvalidHeaderNamesAreDropped(t *testing.T) {
 func TestRequestIDAndTrace(t *testing.T) {
 	t.Parallel()
 	up := startTestServer(t, always(ok))
-	u := newTestBackends(t, Options{}).Upstream(configFor(up.url))
+	u := newTestBackends(t, Options{}).Forwarder(configFor(up.url))
 	ex := newExchange(t, get("/", "traceparent: 00-old", "tracestate: old", "X-Request-ID: old", "X_Request_ID: old"))
 	ex.RequestID, ex.Trace = "id-1", identifiers(0xab)
 	forward(t, u, ex)
@@ -160,7 +160,7 @@ func TestConnectionCloseIsNotForwarded(t *testing.T) {
 	f := func(raw string) {
 		t.Helper()
 		up := startTestServer(t, always(ok))
-		u := newTestBackends(t, Options{}).Upstream(configFor(up.url))
+		u := newTestBackends(t, Options{}).Forwarder(configFor(up.url))
 		for range 3 {
 			forward(t, u, newExchange(t, raw))
 		}
@@ -179,7 +179,7 @@ func TestResponseHopByHop(t *testing.T) {
 		t.Helper()
 		up := startTestServer(t, always(response))
 		ex := newExchange(t, get("/"))
-		forward(t, newTestBackends(t, Options{}).Upstream(configFor(up.url)), ex)
+		forward(t, newTestBackends(t, Options{}).Forwarder(configFor(up.url)), ex)
 		ex.Response.Header.SetNoDefaultContentType(true)
 		head := ex.Response.Header.String()
 		for _, name := range []string{"Connection", "Keep-Alive", "Proxy-Authenticate", "Upgrade", "X-Hop", "Content-Type"} {
@@ -202,7 +202,7 @@ func TestInvalidPartsOfResponseHeaderAreDropped(t *testing.T) {
 	t.Parallel()
 	up := startTestServer(t, always("HTTP/1.1 200 O\x01K\r\nX Bad: 1\r\nX-Good: 1\r\nContent-Length: 0\r\n\r\n"))
 	ex := newExchange(t, get("/"))
-	forward(t, newTestBackends(t, Options{}).Upstream(configFor(up.url)), ex)
+	forward(t, newTestBackends(t, Options{}).Forwarder(configFor(up.url)), ex)
 	if got := ex.Response.Header.String(); strings.Contains(got, "Bad") || strings.Contains(got, "\x01") || !strings.Contains(got, "X-Good: 1") {
 		t.Errorf("got %q", got)
 	}
@@ -213,7 +213,7 @@ func TestResponsesWithoutBody(t *testing.T) {
 	f := func(method, response string, status, length int) {
 		t.Helper()
 		up := startTestServer(t, always(response))
-		u := newTestBackends(t, Options{}).Upstream(configFor(up.url))
+		u := newTestBackends(t, Options{}).Forwarder(configFor(up.url))
 		for range 2 {
 			ex := newExchange(t, request(method, "/"))
 			forward(t, u, ex)
@@ -235,7 +235,7 @@ func TestTarget(t *testing.T) {
 	f := func(base, strip, raw, want string) {
 		t.Helper()
 		up := startTestServer(t, always(ok))
-		u := newTestBackends(t, Options{}).Upstream(configFor(up.url+base, func(c *UpstreamConfig) { c.StripPrefix = strip }))
+		u := newTestBackends(t, Options{}).Forwarder(configFor(up.url+base, func(c *UpstreamConfig) { c.StripPrefix = strip }))
 		forward(t, u, newExchange(t, get(raw)))
 		head := up.last(t)
 		if line, _, _ := strings.Cut(head, "\n"); line != "GET "+want+" HTTP/1.1" {
@@ -264,7 +264,7 @@ func FuzzRewrite(f *testing.F) {
 	f.Add("POST / HTTP/1.0\r\nHost: u:p@h\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n")
 	f.Add("PUT http://u:p@h/?q HTTP/1.1\r\nHost: h\r\nTE: x\r\nContent-Length: 1\r\nCookie: a=b\r\nCookie: c\r\n\r\nx")
 	f.Add("GET / HTTP/1.1\r\nHost: h\r\nX_Gate: mallory\r\nConnection: X-Gate\r\nx-drop: 1\r\nX_Drop: 1\r\n\r\n")
-	u := &Upstream{headers: rewrite.Compile(rewrite.Rules[string]{Set: map[string]string{"X-Gate": "open"}, Remove: []string{"X-Drop"}})}
+	u := &Forwarder{headers: rewrite.Compile(rewrite.Rules[string]{Set: map[string]string{"X-Gate": "open"}, Remove: []string{"X-Drop"}})}
 	f.Fuzz(func(t *testing.T, raw string) {
 		ex := &Exchange{upstream: u, Request: &fasthttp.Request{}, outbound: &fasthttp.Request{}, Path: "/p", Headers: []Header{{"X-User-ID", "alice"}}, Remove: []string{"X-Role"}}
 		if err := ex.Request.Read(bufio.NewReader(strings.NewReader(raw))); err != nil || len(ex.Request.Header.PeekTrailerKeys()) > 0 {
@@ -349,7 +349,7 @@ func TestFramingHeadersWithUnderscoreAreDropped(t *testing.T) {
 func BenchmarkRewrite(b *testing.B) {
 	const raw = "GET /api/1?a=b HTTP/1.1\r\nHost: a.example\r\nUser-Agent: Mozilla/5.0\r\nAccept: */*\r\nAccept-Encoding: gzip, br\r\n" +
 		"Accept-Language: en\r\nCookie: a=1; b=2\r\nAuthorization: Bearer x\r\nConnection: keep-alive\r\n\r\n"
-	u := &Upstream{}
+	u := &Forwarder{}
 	request, outbound, reader := &fasthttp.Request{}, &fasthttp.Request{}, bufio.NewReader(nil)
 	ids, drop := []Header{{"X-User-ID", "alice"}}, []string{"X-User-ID", "Authorization"}
 	b.ReportAllocs()

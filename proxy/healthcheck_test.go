@@ -89,19 +89,19 @@ const (
 )
 
 // checkedBackends returns an upstream "users" that has two addresses and a health check every second.
-func checkedBackends(w *fakeNetwork, reg prometheus.Registerer) (*Backends, *Upstream) {
+func checkedBackends(w *fakeNetwork, reg prometheus.Registerer) (*Backends, *Forwarder) {
 	b := NewBackends(Options{
 		Dial: w.dial, Registerer: reg, Rand: func() float64 { return 0.5 },
 		Resolve: func(context.Context, string) ([]netip.Addr, error) {
 			return []netip.Addr{netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("192.0.2.2")}, nil
 		},
 	})
-	u := b.Upstream(configFor("http://users", balance("round_robin"), func(c *UpstreamConfig) {
+	u := b.Forwarder(configFor("http://users", balance("round_robin"), func(c *UpstreamConfig) {
 		c.HealthCheck = &HealthCheckConfig{Path: "/health?full", IntervalMS: 1000, TimeoutMS: 300}
 		c.Breaker.Failures = 1000
 	}))
 	synctest.Wait()
-	b.Retain([]*Upstream{u})
+	b.Retain([]*Forwarder{u})
 	return b, u
 }
 
@@ -112,7 +112,7 @@ func end(b *Backends) {
 }
 
 // servedBy sends four requests and returns which backends received them.
-func servedBy(t *testing.T, u *Upstream) string {
+func servedBy(t *testing.T, u *Forwarder) string {
 	t.Helper()
 	seen := map[string]bool{}
 	for range 4 {
@@ -240,7 +240,7 @@ func TestReloadChangesHealthChecks(t *testing.T) {
 		}
 
 		// A reload without changes keeps the results and the timing of the checks.
-		b.Retain([]*Upstream{b.Upstream(u.config)})
+		b.Retain([]*Forwarder{b.Forwarder(u.config)})
 		if got := servedBy(t, u); got != backendB {
 			t.Errorf("after an equal configuration served by %q", got)
 		}
@@ -249,7 +249,7 @@ func TestReloadChangesHealthChecks(t *testing.T) {
 		slower, check := u.config, *u.config.HealthCheck
 		check.IntervalMS *= 2
 		slower.HealthCheck = &check
-		b.Retain([]*Upstream{b.Upstream(slower)})
+		b.Retain([]*Forwarder{b.Forwarder(slower)})
 		if got := servedBy(t, u); got != backendB {
 			t.Errorf("after a change of the interval served by %q", got)
 		}
@@ -257,8 +257,8 @@ func TestReloadChangesHealthChecks(t *testing.T) {
 		// If health checks are removed, their results do not count and no more checks are sent.
 		without := u.config
 		without.HealthCheck = nil
-		other := b.Upstream(without)
-		b.Retain([]*Upstream{other})
+		other := b.Forwarder(without)
+		b.Retain([]*Forwarder{other})
 		time.Sleep(5 * time.Second) // until slow start has ended
 		if got := servedBy(t, other); got != backendA+" "+backendB {
 			t.Errorf("without checks served by %q", got)
@@ -272,7 +272,7 @@ func TestReloadChangesHealthChecks(t *testing.T) {
 			t.Error("the gauge outlives the checks")
 		}
 
-		b.Retain([]*Upstream{u})
+		b.Retain([]*Forwarder{u})
 		time.Sleep(time.Second)
 		b.Retain(nil) // no route uses the upstream, so its checks end
 		asked = len(w.heads(backendA))

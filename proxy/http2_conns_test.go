@@ -43,7 +43,7 @@ func TestUnreadBodiesDoNotBlockOthers(t *testing.T) {
 		}
 		_, _ = io.Copy(io.Discard, r.Body)
 	})
-	u := newTestBackends(t, Options{}).Upstream(configFor(url))
+	u := newTestBackends(t, Options{}).Forwarder(configFor(url))
 	var attack sync.WaitGroup
 	defer attack.Wait()
 	defer close(released)
@@ -81,7 +81,7 @@ func TestResetsDoNotDelayOthers(t *testing.T) {
 			<-released
 		}
 	})
-	u := newTestBackends(t, Options{}).Upstream(configFor(url))
+	u := newTestBackends(t, Options{}).Forwarder(configFor(url))
 	for range 300 { // Go's server runs 250 handlers for each connection
 		ex, before := requestOf(t, "192.0.2.1", "GET", "/slow", 0), waiting.Load()
 		ctx, cancel := context.WithCancel(t.Context())
@@ -103,7 +103,7 @@ func TestBurstOpensOneHTTP2Connection(t *testing.T) {
 	u := newTestBackends(t, Options{Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
 		<-released
 		return new(net.Dialer).DialContext(ctx, network, addr)
-	}}).Upstream(configFor(url))
+	}}).Forwarder(configFor(url))
 	const clients, requests = 4, 5
 	var burst sync.WaitGroup
 	for i := range clients * requests {
@@ -138,7 +138,7 @@ func TestBurstToServerWithFewStreams(t *testing.T) {
 	server.Config.HTTP2 = &http.HTTP2Config{MaxConcurrentStreams: 5}
 	server.Start()
 	defer server.Close()
-	u := newTestBackends(t, Options{}).Upstream(configFor("h2c://" + server.Listener.Addr().String()))
+	u := newTestBackends(t, Options{}).Forwarder(configFor("h2c://" + server.Listener.Addr().String()))
 	var burst sync.WaitGroup
 	defer burst.Wait()
 	for i := range requests {

@@ -12,7 +12,7 @@ const maxInterim = 1000
 // InterimSender passes 1xx responses of the upstream to the client.
 type InterimSender interface {
 	// SendInterim gets a header of its own, without those that describe the connection. If the request has a body stream, the call can come
-	// from another goroutine than that of [Upstream.Forward], but it ends before Forward does.
+	// from another goroutine than that of [Forwarder.Forward], but it ends before Forward does.
 	SendInterim(h *fasthttp.ResponseHeader)
 }
 

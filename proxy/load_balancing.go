@@ -54,7 +54,7 @@ type candidateSet struct {
 }
 
 // loadCandidates returns the current backends. The set is empty until a name is resolved.
-func (u *Upstream) loadCandidates() *candidateSet {
+func (u *Forwarder) loadCandidates() *candidateSet {
 	set := u.cachedCandidates.Load()
 	if set == nil || !set.isCurrent(u.upstreams) {
 		set = newCandidateSet(u.upstreams)
@@ -91,7 +91,7 @@ func (set *candidateSet) isCurrent(upstreams []routeUpstream) bool {
 
 // waitForCandidates returns at least one backend. If necessary it waits for the first DNS lookup,
 // until the deadline. Backups are used without waiting if that lookup has failed.
-func (u *Upstream) waitForCandidates(ctx context.Context, deadline time.Time) (*candidateSet, error) {
+func (u *Forwarder) waitForCandidates(ctx context.Context, deadline time.Time) (*candidateSet, error) {
 	if set := u.loadCandidates(); set.primaries > 0 || len(set.all) > 0 && u.hasFailedLookups() {
 		return set, nil
 	}
@@ -109,7 +109,7 @@ func (u *Upstream) waitForCandidates(ctx context.Context, deadline time.Time) (*
 
 // hasFailedLookups reports whether the last lookup of every upstream that is not a backup has failed. After a start, the first lookup is
 // still running, which is no reason to use a backup.
-func (u *Upstream) hasFailedLookups() bool {
+func (u *Forwarder) hasFailedLookups() bool {
 	return !slices.ContainsFunc(u.upstreams, func(r routeUpstream) bool { return !r.isBackup && !r.pool.dns.hasFailed() })
 }
 
@@ -213,7 +213,7 @@ type pickInput struct {
 }
 
 // selectBackend returns the index of the selected candidate. There must be at least one.
-func (u *Upstream) selectBackend(set *candidateSet, candidates []*candidate, input pickInput) int {
+func (u *Forwarder) selectBackend(set *candidateSet, candidates []*candidate, input pickInput) int {
 	switch {
 	case len(candidates) == 1:
 		return 0
@@ -313,7 +313,7 @@ func score(hashed uint64, weight int) float64 {
 
 // hashKey returns the key for Balance hash. Without the configured user or header it uses the
 // client IP.
-func (u *Upstream) hashKey(ex *Exchange) uint64 {
+func (u *Forwarder) hashKey(ex *Exchange) uint64 {
 	switch name, isHeader := strings.CutPrefix(u.config.HashBy, hashByHeader); {
 	case isHeader:
 		if value := ex.Request.Header.Peek(name); len(value) > 0 {

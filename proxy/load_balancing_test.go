@@ -153,7 +153,7 @@ func TestHashKey(t *testing.T) {
 		t.Helper()
 		ex := newExchange(t, request)
 		ex.Client.User = user
-		u := &Upstream{config: UpstreamConfig{HashBy: by}}
+		u := &Forwarder{config: UpstreamConfig{HashBy: by}}
 		if got := u.hashKey(ex); got != want {
 			t.Errorf("%s of %q, user %q: got %x, want %x", by, request, user, got, want)
 		}
@@ -178,7 +178,7 @@ func TestConnectionBecomesFreeDuringSelection(t *testing.T) {
 		}
 		return time.Now()
 	}})
-	u := b.Upstream(configFor("", several(WeightedURL{"http://" + backendA, 1, false}, WeightedURL{"http://" + backendB, 1, false})))
+	u := b.Forwarder(configFor("", several(WeightedURL{"http://" + backendA, 1, false}, WeightedURL{"http://" + backendB, 1, false})))
 	if err := b.Override(backendB, "open", time.Hour); err != nil {
 		t.Fatal(err)
 	}
@@ -197,7 +197,7 @@ func BenchmarkChoose(b *testing.B) {
 	candidates := candidatesOf(1, 1, 1, 1, 1, 1, 1, 1)
 	set := &candidateSet{equalWeights: true}
 	for _, policy := range []string{balanceP2C, balanceRoundRobin, balanceHash} {
-		u := &Upstream{config: UpstreamConfig{Balance: policy}}
+		u := &Forwarder{config: UpstreamConfig{Balance: policy}}
 		b.Run(policy, func(b *testing.B) {
 			b.ReportAllocs()
 			for b.Loop() {

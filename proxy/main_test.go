@@ -232,7 +232,7 @@ func request(method, path string, headers ...string) string {
 	return strings.Join(lines, "\r\n") + "\r\n\r\n"
 }
 
-func forward(t *testing.T, u *Upstream, ex *Exchange) Result {
+func forward(t *testing.T, u *Forwarder, ex *Exchange) Result {
 	t.Helper()
 	res, err := u.Forward(t.Context(), ex)
 	if err != nil {
@@ -242,7 +242,7 @@ func forward(t *testing.T, u *Upstream, ex *Exchange) Result {
 }
 
 // forwardCancellable returns the function that cancels the context of the exchange, as a client does that disconnects.
-func forwardCancellable(t *testing.T, u *Upstream, ex *Exchange) context.CancelFunc {
+func forwardCancellable(t *testing.T, u *Forwarder, ex *Exchange) context.CancelFunc {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	if _, err := u.Forward(ctx, ex); err != nil {

@@ -23,7 +23,7 @@ func TestReadToEndIsLimited(t *testing.T) {
 		close(aborted)
 	}))
 	defer upstream.Close()
-	u := newTestBackends(t, Options{}).Upstream(configFor(upstream.URL, func(c *UpstreamConfig) { c.IdleTimeoutMS = 100 }))
+	u := newTestBackends(t, Options{}).Forwarder(configFor(upstream.URL, func(c *UpstreamConfig) { c.IdleTimeoutMS = 100 }))
 	ex := newExchange(t, request("GET", "/"))
 	received := 0
 	ex.OnBody = func(part []byte) { received += len(part) }
@@ -49,8 +49,8 @@ func TestEventStreamsWithCostCountAsConnections(t *testing.T) {
 	defer upstream.Close()
 	for _, onBody := range []func([]byte){nil, func([]byte) {}} {
 		b := newTestBackends(t, Options{})
-		u := b.Upstream(configFor(upstream.URL, func(c *UpstreamConfig) { c.Connections = &ConnectionsConfig{Max: 1} }))
-		b.Retain([]*Upstream{u})
+		u := b.Forwarder(configFor(upstream.URL, func(c *UpstreamConfig) { c.Connections = &ConnectionsConfig{Max: 1} }))
+		b.Retain([]*Forwarder{u})
 		first, second := newExchange(t, request("GET", "/")), newExchange(t, request("GET", "/"))
 		first.OnBody = onBody
 		forward(t, u, first)
@@ -77,7 +77,7 @@ func TestClosingAResponseTwice(t *testing.T) {
 	}))
 	defer upstream.Close()
 	defer close(released)
-	u := newTestBackends(t, Options{}).Upstream(configFor(upstream.URL))
+	u := newTestBackends(t, Options{}).Forwarder(configFor(upstream.URL))
 	read := func(ex *Exchange) string {
 		t.Helper()
 		forward(t, u, ex)
@@ -116,8 +116,8 @@ func TestClosingAnHTTP2ResponseTwice(t *testing.T) {
 		}
 	})
 	b := newTestBackends(t, Options{})
-	u := b.Upstream(configFor(url, func(c *UpstreamConfig) { c.Connections = &ConnectionsConfig{Max: 1} }))
-	b.Retain([]*Upstream{u})
+	u := b.Forwarder(configFor(url, func(c *UpstreamConfig) { c.Connections = &ConnectionsConfig{Max: 1} }))
+	b.Retain([]*Forwarder{u})
 	first, second := newExchange(t, request("GET", "/")), newExchange(t, request("GET", "/open"))
 	forward(t, u, first)
 	body := first.Response.BodyStream().(io.ReadCloser)
@@ -148,7 +148,7 @@ func TestOnlyLastByteWaitsForEndOfHTTP2Stream(t *testing.T) {
 		_, _ = w.Write(make([]byte, size))
 	})
 	ex := newExchange(t, get("/"))
-	forward(t, newTestBackends(t, Options{}).Upstream(configFor(url)), ex)
+	forward(t, newTestBackends(t, Options{}).Forwarder(configFor(url)), ex)
 	defer ex.Response.CloseBodyStream()
 	var client bufferingClient
 	n, err := ex.Response.BodyStream().(io.WriterTo).WriteTo(&client)

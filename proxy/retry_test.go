@@ -19,7 +19,7 @@ func TestRetryLists(t *testing.T) {
 	f := func(what, method string, methods []string, statuses []int, answers []string, wantSent int) {
 		t.Helper()
 		up := startTestServer(t, func(n int, _ string) string { return answers[min(n, len(answers))-1] })
-		u := newTestBackends(t, Options{}).Upstream(configFor(up.url, attempts(3), func(c *UpstreamConfig) {
+		u := newTestBackends(t, Options{}).Forwarder(configFor(up.url, attempts(3), func(c *UpstreamConfig) {
 			c.Retry.Methods, c.Retry.Statuses = methods, statuses
 		}))
 		ex := newExchange(t, request(method, "/", "Content-Length: 0"))
@@ -56,7 +56,7 @@ func TestRetryWaitsForRetryAfter(t *testing.T) {
 			})
 			b := NewBackends(Options{Dial: up.dial, Rand: func() float64 { return 0 }})
 			defer end(b)
-			u := b.Upstream(configFor(up.url, attempts(1), func(c *UpstreamConfig) { c.TimeoutMS = 5000 }))
+			u := b.Forwarder(configFor(up.url, attempts(1), func(c *UpstreamConfig) { c.TimeoutMS = 5000 }))
 			start := time.Now()
 			res := forward(t, u, newExchange(t, get("/")))
 			if took := time.Since(start); res.Tries != wantTries || took != wantWait {
@@ -106,7 +106,7 @@ func TestRetryAfterDoesNotDelayOtherBackends(t *testing.T) {
 			},
 		})
 		defer end(b)
-		u := b.Upstream(configFor("http://users", attempts(1), balance("round_robin")))
+		u := b.Forwarder(configFor("http://users", attempts(1), balance("round_robin")))
 		start := time.Now()
 		for range 4 {
 			ex := newExchange(t, get("/"))
@@ -131,7 +131,7 @@ func TestRetryBudget(t *testing.T) {
 		c.Retry.BackoffMS, c.Breaker.Failures = 0, 1000
 	})
 	// Two routes with the same upstream share its retry budget.
-	one, two := b.Upstream(config), b.Upstream(config)
+	one, two := b.Forwarder(config), b.Forwarder(config)
 	for range 100 {
 		forward(t, one, newExchange(t, get("/")))
 		forward(t, two, newExchange(t, get("/")))
@@ -162,7 +162,7 @@ func TestDeadlineIsSplitBetweenAttempts(t *testing.T) {
 			}
 			start := time.Now()
 			ex := newExchange(t, get("/"))
-			res, err := b.Upstream(config).Forward(t.Context(), ex)
+			res, err := b.Forwarder(config).Forward(t.Context(), ex)
 			if res.Tries != tries || time.Since(start) != wantSent || tries > 1 == (err != nil) || err != nil && !errors.Is(err, ErrTimeout) {
 				t.Errorf("%s: got %+v, %v after %v, want %d tries after %v", what, res, err, time.Since(start), tries, wantSent)
 			}

@@ -109,7 +109,7 @@ func TestBytesOnIdleConnectionAreNotTheNextResponse(t *testing.T) {
 		say, dial := startSurplusUpstream(t, l, answer, surplus)
 		b := NewBackends(Options{Dial: dial, dialTimeout: testTimeout})
 		t.Cleanup(b.Close) // runs first, so that the connections of the upstream end
-		u := b.Upstream(config)
+		u := b.Forwarder(config)
 		forward(t, u, newExchange(t, request(method, "/first")))
 		say()
 		ex := newExchange(t, get("/second"))

@@ -47,7 +47,7 @@ func TestUpstreamTLS(t *testing.T) {
 	path := func(name string) string { return filepath.Join(dir, name) }
 	f := func(what string, secure TLSConfig, want string) {
 		t.Helper()
-		u := newTestBackends(t, Options{}).Upstream(configFor(up.URL, func(c *UpstreamConfig) { c.TLS = secure }))
+		u := newTestBackends(t, Options{}).Forwarder(configFor(up.URL, func(c *UpstreamConfig) { c.TLS = secure }))
 		ex := newExchange(t, get("/"))
 		_, err := u.Forward(t.Context(), ex)
 		if got := string(ex.Response.Body()); got != want || (want == "") != errors.Is(err, ErrUpstream) {
@@ -117,8 +117,8 @@ func TestUpstreamsWithOtherTLSSettingsShareNoConnection(t *testing.T) {
 	b := newTestBackends(t, Options{})
 	secure := TLSConfig{CAFile: filepath.Join(dir, "server.crt"), CertFile: filepath.Join(dir, "client.crt"), KeyFile: filepath.Join(dir, "client.key")}
 	ex := newExchange(t, get("/"))
-	forward(t, b.Upstream(configFor(up.URL, func(c *UpstreamConfig) { c.TLS = secure })), ex)
-	if _, err := b.Upstream(configFor(up.URL)).Forward(t.Context(), newExchange(t, get("/"))); err == nil {
+	forward(t, b.Forwarder(configFor(up.URL, func(c *UpstreamConfig) { c.TLS = secure })), ex)
+	if _, err := b.Forwarder(configFor(up.URL)).Forward(t.Context(), newExchange(t, get("/"))); err == nil {
 		t.Error("a route without a certificate used the connection of one that has it")
 	}
 }

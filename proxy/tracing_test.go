@@ -65,7 +65,7 @@ func TestEachAttemptHasASpan(t *testing.T) {
 	t.Parallel()
 	tr := &tracer{}
 	up := startTestServer(t, func(n int, _ string) string { return []string{"", status(503), ok}[n-1] })
-	u := newTestBackends(t, Options{Tracer: tr}).Upstream(configFor(up.url, attempts(2)))
+	u := newTestBackends(t, Options{Tracer: tr}).Forwarder(configFor(up.url, attempts(2)))
 	ctx := trace.ContextWithSpan(t.Context(), &span{})
 	if _, err := u.Forward(ctx, newExchange(t, get("/", "Traceparent: 00-old"))); err != nil {
 		t.Fatal(err)
@@ -94,7 +94,7 @@ func TestSpanHasUpstreamOfAttempt(t *testing.T) {
 	t.Parallel()
 	tr := &tracer{}
 	up := startTestServer(t, always(ok))
-	u := newTestBackends(t, Options{Tracer: tr}).Upstream(configFor(up.url))
+	u := newTestBackends(t, Options{Tracer: tr}).Forwarder(configFor(up.url))
 	ex := newExchange(t, get("/a/b?token=secret"))
 	ex.Path = "/a/b"
 	if _, err := u.Forward(trace.ContextWithSpan(t.Context(), &span{}), ex); err != nil {
@@ -118,7 +118,7 @@ func TestNoSpanWithoutRecordingParent(t *testing.T) {
 	t.Parallel()
 	tr := &tracer{}
 	up := startTestServer(t, always(ok))
-	u := newTestBackends(t, Options{Tracer: tr}).Upstream(configFor(up.url))
+	u := newTestBackends(t, Options{Tracer: tr}).Forwarder(configFor(up.url))
 	forward(t, u, newExchange(t, get("/")))
 	if len(tr.spans) != 0 {
 		t.Errorf("got %d spans", len(tr.spans))

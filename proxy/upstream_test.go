@@ -20,7 +20,7 @@ func several(urls ...WeightedURL) func(*UpstreamConfig) {
 func TestSeveralUpstreams(t *testing.T) {
 	t.Parallel()
 	a, b := startTestServer(t, always(ok)), startTestServer(t, always(ok))
-	u := newTestBackends(t, Options{}).Upstream(configFor("", balance("round_robin"),
+	u := newTestBackends(t, Options{}).Forwarder(configFor("", balance("round_robin"),
 		several(WeightedURL{a.url + "/v1", 3, false}, WeightedURL{b.url, 1, false})))
 	for range 8 {
 		forward(t, u, newExchange(t, get("/x?q=1")))
@@ -39,7 +39,7 @@ func TestSeveralUpstreams(t *testing.T) {
 func TestRetryAtAnotherUpstream(t *testing.T) {
 	t.Parallel()
 	a, b := startTestServer(t, always(status(503))), startTestServer(t, always(ok))
-	u := newTestBackends(t, Options{}).Upstream(configFor("", balance("round_robin"), attempts(1),
+	u := newTestBackends(t, Options{}).Forwarder(configFor("", balance("round_robin"), attempts(1),
 		several(WeightedURL{a.url + "/v1", 1, false}, WeightedURL{b.url + "/v2", 1, false})))
 	for range 4 {
 		ex := newExchange(t, get("/x?q=1"))
@@ -57,7 +57,7 @@ func TestRetryAtAnotherUpstream(t *testing.T) {
 func TestSameKeySameBackend(t *testing.T) {
 	t.Parallel()
 	a, b := startTestServer(t, always(ok)), startTestServer(t, always(ok))
-	u := newTestBackends(t, Options{}).Upstream(configFor("", balance("hash"), func(c *UpstreamConfig) { c.HashBy = "user" },
+	u := newTestBackends(t, Options{}).Forwarder(configFor("", balance("hash"), func(c *UpstreamConfig) { c.HashBy = "user" },
 		several(WeightedURL{a.url, 1, false}, WeightedURL{b.url, 1, false})))
 	used := map[string]string{}
 	for i := range 50 {
@@ -88,8 +88,8 @@ func TestConnectionsOfABackendAreBounded(t *testing.T) {
 	up, release := hold(t)
 	defer release()
 	b := newTestBackends(t, Options{})
-	u := b.Upstream(configFor(up.url, func(c *UpstreamConfig) { c.Connections = &ConnectionsConfig{Max: 2, WaitMS: 10} }))
-	b.Retain([]*Upstream{u})
+	u := b.Forwarder(configFor(up.url, func(c *UpstreamConfig) { c.Connections = &ConnectionsConfig{Max: 2, WaitMS: 10} }))
+	b.Retain([]*Forwarder{u})
 	var wg sync.WaitGroup
 	for range 2 {
 		ex := newExchange(t, get("/"))
@@ -105,7 +105,7 @@ func TestConnectionsOfABackendAreBounded(t *testing.T) {
 		t.Errorf("got %v, want no backend", err)
 	}
 	// A waiting request gets the connection of one that has ended.
-	b.Retain([]*Upstream{b.Upstream(configFor(up.url, func(c *UpstreamConfig) { c.Connections = &ConnectionsConfig{Max: 2, WaitMS: 120_000} }))})
+	b.Retain([]*Forwarder{b.Forwarder(configFor(up.url, func(c *UpstreamConfig) { c.Connections = &ConnectionsConfig{Max: 2, WaitMS: 120_000} }))})
 	ex := newExchange(t, get("/"))
 	wg.Go(func() {
 		if _, err := u.Forward(t.Context(), ex); err != nil {
@@ -126,9 +126,9 @@ func TestSaturatedBackendIsAvoided(t *testing.T) {
 	defer release()
 	other := startTestServer(t, always(ok))
 	b := newTestBackends(t, Options{Rand: func() float64 { return 0 }}) // so that the first backend is chosen first
-	u := b.Upstream(configFor("", balance("round_robin"), several(WeightedURL{up.url, 1, false}, WeightedURL{other.url, 1, false}),
+	u := b.Forwarder(configFor("", balance("round_robin"), several(WeightedURL{up.url, 1, false}, WeightedURL{other.url, 1, false}),
 		func(c *UpstreamConfig) { c.Connections = &ConnectionsConfig{Max: 1, WaitMS: 120_000} }))
-	b.Retain([]*Upstream{u})
+	b.Retain([]*Forwarder{u})
 	ex := newExchange(t, get("/"))
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -147,7 +147,7 @@ func TestPreserveHost(t *testing.T) {
 	up := startTestServer(t, always(ok))
 	f := func(preserve bool, host, want string) {
 		t.Helper()
-		u := newTestBackends(t, Options{}).Upstream(configFor(up.url, func(c *UpstreamConfig) { c.PreserveHost = preserve }))
+		u := newTestBackends(t, Options{}).Forwarder(configFor(up.url, func(c *UpstreamConfig) { c.PreserveHost = preserve }))
 		ex := newExchange(t, get("/"))
 		ex.Host = host
 		forward(t, u, ex)
@@ -164,7 +164,7 @@ func TestPreserveHost(t *testing.T) {
 func TestRequestHeaderRules(t *testing.T) {
 	t.Parallel()
 	up := startTestServer(t, always(ok))
-	u := newTestBackends(t, Options{}).Upstream(configFor(up.url, func(c *UpstreamConfig) {
+	u := newTestBackends(t, Options{}).Forwarder(configFor(up.url, func(c *UpstreamConfig) {
 		c.RequestHeaders = rewrite.Rules[secret.String]{
 			Set:    map[string]secret.String{"X-Tenant": "blue", "Authorization": "Basic eA=="},
 			Add:    map[string]secret.String{"Via": "1.1 gateway"},

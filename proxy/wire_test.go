@@ -16,7 +16,7 @@ import (
 )
 
 // gateway serves u to clients like a node, and returns its address.
-func gateway(t *testing.T, u *Upstream) string {
+func gateway(t *testing.T, u *Forwarder) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -50,7 +50,7 @@ func TestResponsesAreForwarded(t *testing.T) {
 	f := func(method, response, wantLength, wantBody string) {
 		t.Helper()
 		up := startTestServer(t, always(response))
-		c, err := net.Dial("tcp", gateway(t, newTestBackends(t, Options{}).Upstream(configFor(up.url))))
+		c, err := net.Dial("tcp", gateway(t, newTestBackends(t, Options{}).Forwarder(configFor(up.url))))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -84,7 +84,7 @@ func TestResponsesAreForwarded(t *testing.T) {
 func TestPathsWithDotSegmentsAreNotForwarded(t *testing.T) {
 	t.Parallel()
 	up := startTestServer(t, always(ok))
-	addr := gateway(t, newTestBackends(t, Options{}).Upstream(configFor(up.url)))
+	addr := gateway(t, newTestBackends(t, Options{}).Forwarder(configFor(up.url)))
 	for _, path := range []string{
 		"/x/../admin/x", "/x%2f..%2fadmin/x", "/x/%2e%2e/admin", "/..;/admin", "/x\\..\\admin", "/a%00",
 	} {

@@ -32,7 +32,7 @@ var ErrUnavailable = errors.New("the authorization service gave no usable answer
 // Service is a service that decides about requests. It is safe for concurrent use.
 type Service struct {
 	config   Config
-	upstream *proxy.Upstream
+	upstream *proxy.Forwarder
 	path     string
 	query    string // of the URL, with its question mark
 	identify Identify
@@ -51,7 +51,7 @@ func New(c Config, backends *proxy.Backends, identify Identify, now func() time.
 	}
 	to := proxy.DefaultUpstreamConfig()
 	to.URL, to.TimeoutMS, to.IdleTimeoutMS = u.Scheme+"://"+u.Host, c.TimeoutMS, c.TimeoutMS
-	s := &Service{config: c, upstream: backends.Upstream(to), path: u.EscapedPath(), identify: identify, now: now}
+	s := &Service{config: c, upstream: backends.Forwarder(to), path: u.EscapedPath(), identify: identify, now: now}
 	if s.path == "" {
 		s.path = "/"
 	}
@@ -65,7 +65,7 @@ func New(c Config, backends *proxy.Backends, identify Identify, now func() time.
 }
 
 // Upstream returns the connections to the service.
-func (s *Service) Upstream() *proxy.Upstream { return s.upstream }
+func (s *Service) Upstream() *proxy.Forwarder { return s.upstream }
 
 // Question is a request of a client.
 type Question struct {

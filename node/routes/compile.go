@@ -120,7 +120,7 @@ func (c *Compiler) compileRoute(s *Snapshot, cfg *config.Route, key string) (r *
 		r.CORS = NewCORS(*cfg.CORS)
 	}
 	if cfg.Respond == nil {
-		r.Upstream = c.options.Backends.Upstream(cfg.UpstreamConfig)
+		r.Upstream = c.options.Backends.Forwarder(cfg.UpstreamConfig)
 	}
 	if cfg.Cache != nil && r.Upstream != nil && c.options.Cache != nil {
 		r.Cache = c.cacheMetrics.newCache(cfg, id, s.Config.Server.CacheBytes)
@@ -149,7 +149,7 @@ func routeID(r *config.Route) string {
 // Retain releases everything that a snapshot does not need, such as upstream connections and the metrics of removed routes.
 // The request metrics with one of otherLabels stay. Requests in progress on older snapshots can finish.
 func (c *Compiler) Retain(s *Snapshot, otherLabels []string) {
-	var upstreams []*proxy.Upstream
+	var upstreams []*proxy.Forwarder
 	labels, counters := map[string]bool{}, map[*budget.Counter]bool{}
 	for _, label := range otherLabels {
 		labels[label] = true

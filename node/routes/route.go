@@ -27,10 +27,10 @@ type Route struct {
 
 	Access          Access
 	Limits          *limits.Route
-	InFlight        *budget.Counter // for max_in_flight
-	CORS            *CORS           // its own rules, or else the global ones
-	Cache           *Cache          // nil: none
-	Upstream        *proxy.Upstream // nil: the gateway responds itself
+	InFlight        *budget.Counter  // for max_in_flight
+	CORS            *CORS            // its own rules, or else the global ones
+	Cache           *Cache           // nil: none
+	Upstream        *proxy.Forwarder // nil: the gateway responds itself
 	ResponseHeaders rewrite.CompiledRules
 
 	MaxBodyBytes    int   // of a body, or of one gRPC message; see [Route.MaxBodySize]
