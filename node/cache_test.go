@@ -205,7 +205,7 @@ func TestCacheLogsBodiesThatBreakOff(t *testing.T) {
 	})
 	for _, path := range []string{"/private", "/private/100000", "/private/2000000", "/max-age=60", "/max-age=60/100000"} {
 		dial(t, n, "GET "+path+" HTTP/1.1\r\nHost: shop.example\r\n\r\n")
-		if line := waitForLog(t, n, `"path":"`+path+`"`); !strings.Contains(line, `"error":"response broke off: unexpected EOF"`) {
+		if line := waitForLog(t, n, `"path":"`+path+`"`); !strings.Contains(line, `"error":"incomplete message from the upstream: unexpected EOF"`) {
 			t.Errorf("the log line is %s, want the error of the upstream", line)
 		}
 	}

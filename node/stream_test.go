@@ -368,7 +368,7 @@ func TestIdleStreamsAreClosed(t *testing.T) {
 		body, err := io.ReadAll(resp.Body)
 		return string(body) == "data: once\n\n" && errors.Is(err, io.ErrUnexpectedEOF)
 	})
-	if line := waitForLog(t, n, fmt.Sprintf("idle-%d", attempt)); !strings.Contains(line, "response broke off") || !strings.Contains(line, `"bytes_out":12`) {
+	if line := waitForLog(t, n, fmt.Sprintf("idle-%d", attempt)); !strings.Contains(line, "incomplete message from the upstream") || !strings.Contains(line, `"bytes_out":12`) {
 		t.Errorf("the log line is %s", line)
 	}
 

@@ -104,7 +104,7 @@ func TestRestOfAChunkIsNoChunk(t *testing.T) {
 	}
 }
 
-func TestStreamBreaksOffRightAfterAChunk(t *testing.T) {
+func TestIncompleteMessageRightAfterAChunk(t *testing.T) {
 	t.Parallel()
 	for _, linger := range []int{-1, 0} { // an ordinary close, and a reset
 		r := startChunkedResponse(t, func(c *UpstreamConfig) { c.IdleTimeoutMS = int(testTimeout.Milliseconds()) })
