@@ -19,10 +19,10 @@ const (
 )
 
 // dualStack returns an upstream whose name has these addresses. Their circuit breakers open after this number of failures.
-func dualStack(w *fakeNetwork, failures int, ips ...string) (*Backends, *Forwarder) {
+func dualStack(w *fakeNetwork, failures int, ips ...string) (*Proxy, *Forwarder) {
 	n := &names{}
 	n.set(nil, ips...)
-	b := NewBackends(Options{Dial: w.dial, Resolve: n.resolve})
+	b := New(Options{Dial: w.dial, Resolve: n.resolve})
 	u := b.Forwarder(configFor("http://localhost", func(c *UpstreamConfig) { c.Breaker.Failures = failures }))
 	synctest.Wait()
 	return b, u
@@ -99,7 +99,7 @@ func TestFamilyDoesNotChangeBecauseOfOneSilentAddress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, w := &names{}, newFakeNetwork(backendB, "[2001:db8::1]:80")
 		n.set(nil, "192.0.2.1", "192.0.2.2", "2001:db8::1")
-		b := NewBackends(Options{Resolve: n.resolve, Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
+		b := New(Options{Resolve: n.resolve, Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
 			if addr == backendA {
 				<-ctx.Done()
 			}

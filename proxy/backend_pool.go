@@ -48,7 +48,7 @@ func (k poolKey) namePrefix() string {
 
 // backendPool holds the backends of one upstream.
 type backendPool struct {
-	backends *Backends
+	backends *Proxy
 	key      poolKey
 	name     string
 	metrics  *poolMetrics
@@ -74,7 +74,7 @@ type backendPool struct {
 	closed     bool
 }
 
-func newBackendPool(b *Backends, key poolKey, c *breaker.Config) *backendPool {
+func newBackendPool(b *Proxy, key poolKey, c *breaker.Config) *backendPool {
 	p := &backendPool{
 		backends: b, key: key, name: key.String(),
 		metrics:     b.metrics.pool(key.String()),

@@ -17,7 +17,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-func backendsOf(b *Backends) string {
+func backendsOf(b *Proxy) string {
 	var out []string
 	for _, s := range b.Breakers() {
 		out = append(out, s.Backend)
@@ -38,7 +38,7 @@ func TestUpstreamFollowsDNS(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := &names{}
 		n.set(nil, "192.0.2.2", "192.0.2.1")
-		b := NewBackends(Options{Resolve: n.resolve})
+		b := New(Options{Resolve: n.resolve})
 		defer b.Close()
 		u := b.Forwarder(configFor("http://users:8080"))
 		f := func(after time.Duration, want string) {
@@ -77,7 +77,7 @@ func TestStateOfAddressThatReturns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := &names{}
 		n.set(nil, "192.0.2.1", "192.0.2.2")
-		b := NewBackends(Options{Resolve: n.resolve})
+		b := New(Options{Resolve: n.resolve})
 		defer b.Close()
 		u := b.Forwarder(configFor("http://users:8080"))
 		synctest.Wait()
@@ -96,7 +96,7 @@ func TestStateOfAddressThatReturns(t *testing.T) {
 func TestNewUpstreamDoesNotWaitForDNS(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		b := NewBackends(Options{Resolve: func(ctx context.Context, _ string) ([]netip.Addr, error) {
+		b := New(Options{Resolve: func(ctx context.Context, _ string) ([]netip.Addr, error) {
 			<-ctx.Done()
 			return nil, ctx.Err()
 		}})
@@ -144,7 +144,7 @@ func TestUnknownNameIsNotLookedUpPerRequest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := &names{}
 		n.set(errors.New("no such host"))
-		b := NewBackends(Options{Resolve: n.resolve})
+		b := New(Options{Resolve: n.resolve})
 		defer b.Close()
 		u := b.Forwarder(configFor("http://users:8080"))
 		synctest.Wait()
@@ -260,7 +260,7 @@ func TestTLSUpstream(t *testing.T) {
 func TestForwardAfterClose(t *testing.T) {
 	t.Parallel()
 	up := startTestServer(t, always(ok))
-	b := NewBackends(Options{})
+	b := New(Options{})
 	u, named := b.Forwarder(configFor(up.url)), b.Forwarder(configFor("http://users"))
 	b.Close()
 	if _, err := u.Forward(t.Context(), newExchange(t, get("/"))); !errors.Is(err, ErrUpstream) {

@@ -41,7 +41,7 @@ func TestBackupReplacesUpstreamThatFails(t *testing.T) {
 		t.Helper()
 		synctest.Test(t, func(t *testing.T) {
 			w := newFakeNetwork(backendA, backendB)
-			b := NewBackends(Options{Dial: w.dial})
+			b := New(Options{Dial: w.dial})
 			defer end(b)
 			u := b.Forwarder(withBackup())
 			// share sends requests for a second and returns how many the backup gets, in percent.
@@ -89,7 +89,7 @@ func TestBackupNeedsNoRetryBudget(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			w, n := newFakeNetwork(backendB), &names{}
 			n.set(nil, addresses...)
-			b := NewBackends(Options{Resolve: n.resolve, Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
+			b := New(Options{Resolve: n.resolve, Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
 				time.Sleep(time.Millisecond)
 				return w.dial(ctx, network, addr)
 			}})
@@ -113,7 +113,7 @@ func TestPostIsNotRepeatedAtBackup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFakeNetwork(backendA, backendB)
 		w.set(backendA, 503)
-		b := NewBackends(Options{Dial: w.dial})
+		b := New(Options{Dial: w.dial})
 		defer end(b)
 		u := b.Forwarder(withBackup())
 		for i, want := range []int{503, 503, 503, 503, 503, 200, 200} { // the breaker opens after five failures
@@ -132,7 +132,7 @@ func TestBackupReplacesUnhealthyUpstream(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newFakeNetwork(backendA, backendB)
-		b := NewBackends(Options{Dial: w.dial, Rand: func() float64 { return 0.5 }})
+		b := New(Options{Dial: w.dial, Rand: func() float64 { return 0.5 }})
 		defer end(b)
 		u := b.Forwarder(withBackup(attempts(0), func(c *UpstreamConfig) {
 			c.HealthCheck = &HealthCheckConfig{Path: "/health", IntervalMS: 1000, TimeoutMS: 300}
@@ -162,7 +162,7 @@ func TestRequestsReturnGraduallyToHealthyUpstream(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newFakeNetwork(backendA, backendB)
-		b := NewBackends(Options{Dial: w.dial})
+		b := New(Options{Dial: w.dial})
 		defer end(b)
 		u := b.Forwarder(withBackup(attempts(0), func(c *UpstreamConfig) {
 			c.HealthCheck = &HealthCheckConfig{Path: "/health", IntervalMS: 1000, TimeoutMS: 300}
@@ -203,7 +203,7 @@ func TestBackupReplacesUnknownName(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			w, n := newFakeNetwork(backendA, backendB), &names{}
 			n.set(result, "192.0.2.1")
-			b := NewBackends(Options{Dial: w.dial, Resolve: func(ctx context.Context, host string) ([]netip.Addr, error) {
+			b := New(Options{Dial: w.dial, Resolve: func(ctx context.Context, host string) ([]netip.Addr, error) {
 				time.Sleep(time.Second)
 				return n.resolve(ctx, host)
 			}})
@@ -239,7 +239,7 @@ func TestOrderOfBackups(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		addrs := []string{"192.0.2.1:80", "192.0.2.2:80", "192.0.2.3:80", "192.0.2.4:80"}
 		w := newFakeNetwork(addrs...)
-		b := NewBackends(Options{Dial: w.dial})
+		b := New(Options{Dial: w.dial})
 		defer end(b)
 		var upstreams []WeightedURL
 		for i, addr := range addrs {
@@ -277,7 +277,7 @@ func TestOneClientCannotMoveOthersToBackup(t *testing.T) {
 			}
 			return ok
 		})
-		b := NewBackends(Options{Dial: up.dial})
+		b := New(Options{Dial: up.dial})
 		defer end(b)
 		u := b.Forwarder(withBackup())
 		send := func(client, path string) string {
@@ -309,7 +309,7 @@ func TestBackupReplacesUpstreamWithUsedUpAccount(t *testing.T) {
 		t.Helper()
 		synctest.Test(t, func(t *testing.T) {
 			w := newFakeNetwork(backendA, backendB)
-			b := NewBackends(Options{Dial: w.dial})
+			b := New(Options{Dial: w.dial})
 			defer end(b)
 			u := b.Forwarder(withBackup(attempts(0), func(c *UpstreamConfig) {
 				c.RequestHeaders.Set = map[string]secret.String{credential: "secret"}
@@ -351,9 +351,9 @@ func TestNodesUseBackupTogether(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w, names := newFakeNetwork(backendA, backendB), []string{"a", "b", "c"}
-		var nodes []*Backends
+		var nodes []*Proxy
 		for _, name := range names {
-			nodes = append(nodes, NewBackends(Options{Dial: w.dial, Self: name, Members: func() []string { return names }}))
+			nodes = append(nodes, New(Options{Dial: w.dial, Self: name, Members: func() []string { return names }}))
 		}
 		for _, from := range nodes {
 			defer end(from)

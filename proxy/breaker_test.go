@@ -206,7 +206,7 @@ func TestUpstreamThatShedsLoadIsNotDead(t *testing.T) {
 			}
 			return "HTTP/1.1 503 Busy\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"
 		})
-		backends := NewBackends(Options{Dial: up.dial})
+		backends := New(Options{Dial: up.dial})
 		defer end(backends)
 		u := backends.Forwarder(configFor(up.url))
 		shed := func() {

@@ -21,7 +21,7 @@ import (
 
 // These tests check what one client can do to the others.
 
-func checkBreaker(t *testing.T, b *Backends, want string) {
+func checkBreaker(t *testing.T, b *Proxy, want string) {
 	t.Helper()
 	if s := b.Breakers()[0]; s.State != want {
 		t.Errorf("the breaker is %s, want %s", s.State, want)
@@ -99,7 +99,7 @@ func TestTimeoutOfLateRetryDoesNotCount(t *testing.T) {
 			time.Sleep(time.Hour)
 			return ""
 		})
-		b := NewBackends(Options{Dial: up.dial, Rand: func() float64 { return 0 }})
+		b := New(Options{Dial: up.dial, Rand: func() float64 { return 0 }})
 		defer func() { time.Sleep(2 * time.Hour); end(b) }()
 		u := b.Forwarder(configFor(up.url, attempts(1), func(c *UpstreamConfig) { c.TimeoutMS, c.Breaker.Failures = 1050, 2 }))
 		if _, err := u.Forward(t.Context(), newExchange(t, get("/"))); !errors.Is(err, ErrTimeout) {
@@ -117,7 +117,7 @@ func TestTimeLimitOfTheClientDoesNotOpenBreaker(t *testing.T) {
 			time.Sleep(time.Second)
 			return ok
 		})
-		b := NewBackends(Options{Dial: up.dial})
+		b := New(Options{Dial: up.dial})
 		defer func() { time.Sleep(time.Minute); end(b) }()
 		u := b.Forwarder(configFor(up.url, func(c *UpstreamConfig) { c.TimeoutMS, c.Breaker.Failures = 2000, 2 }))
 		for range 5 {
@@ -168,7 +168,7 @@ func TestOneClientCannotOpenBreaker(t *testing.T) {
 				}
 				return ok
 			})
-			b := NewBackends(Options{Dial: up.dial, Rand: func() float64 { return 0 }})
+			b := New(Options{Dial: up.dial, Rand: func() float64 { return 0 }})
 			defer func() { time.Sleep(time.Minute); end(b) }()
 			u := b.Forwarder(configFor(up.url, func(c *UpstreamConfig) { c.TimeoutMS = 3000 }))
 			send := func(client, path string) error {
@@ -207,7 +207,7 @@ func TestOneClientCannotKeepBreakerOpen(t *testing.T) {
 			}
 			return ok
 		})
-		b := NewBackends(Options{Dial: up.dial, Rand: func() float64 { return 0 }})
+		b := New(Options{Dial: up.dial, Rand: func() float64 { return 0 }})
 		defer end(b)
 		u := b.Forwarder(configFor(up.url))
 		send := func(client, path string) error {

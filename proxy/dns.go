@@ -86,7 +86,7 @@ func (d *dnsLookup) hasFailed() bool {
 	return d.err != nil
 }
 
-func (b *Backends) resolve(host string) ([]netip.Addr, error) {
+func (b *Proxy) resolve(host string) ([]netip.Addr, error) {
 	b.lookupSem <- struct{}{}
 	defer func() { <-b.lookupSem }()
 	ctx, cancel := context.WithTimeout(b.ctx, resolveTimeout)

@@ -9,7 +9,7 @@
 //   - A backend is one address of an upstream, with its own connections and circuit breaker.
 //   - A candidate is a backend with the weight that it has in one route.
 //   - An [Forwarder] forwards the requests of one route to its upstreams.
-//   - [Backends] has the backends of all upstreams.
+//   - [Proxy] has the backends of all upstreams.
 //   - An [Exchange] is a request with its response. An attempt sends it to one backend.
 //
 // # Addresses
@@ -18,7 +18,7 @@
 // the lookup until their deadline. If a name has addresses of both families, IPv6 is only used if no
 // IPv4 address accepts connections.
 //
-// [Backends] owns the state that outlives a configuration: addresses, connections and breakers. An
+// [Proxy] owns the state that outlives a configuration: addresses, connections and breakers. An
 // [Forwarder] holds the settings of one route and refers to that state. So a reload keeps
 // connections open and remembers failing backends.
 //

@@ -16,9 +16,9 @@ import (
 )
 
 // Forwarder forwards the requests of one route. It is safe for concurrent use. See
-// [Backends.Forwarder].
+// [Proxy.Forwarder].
 type Forwarder struct {
-	backends    *Backends
+	backends    *Proxy
 	upstreams   []routeUpstream // at least one, backups last
 	hasBackups  bool
 	config      UpstreamConfig
@@ -41,7 +41,7 @@ func (u *Forwarder) IsOpen() bool {
 	return len(all) > 0 && !slices.ContainsFunc(all, func(c *candidate) bool { return !c.breaker.IsOpen() })
 }
 
-// HasBackend reports whether requests can go to a backend, by its name in [Backends.Breakers].
+// HasBackend reports whether requests can go to a backend, by its name in [Proxy.Breakers].
 func (u *Forwarder) HasBackend(name string) bool {
 	return slices.ContainsFunc(u.loadCandidates().all, func(c *candidate) bool { return c.name == name })
 }

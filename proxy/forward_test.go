@@ -93,7 +93,7 @@ func TestErrorsDoNotQuoteTheResponse(t *testing.T) {
 }
 
 // twoBackends returns backends whose upstream has two addresses, one for each of the given ones.
-func twoBackends(t *testing.T, first, second string, o Options) *Backends {
+func twoBackends(t *testing.T, first, second string, o Options) *Proxy {
 	t.Helper()
 	n := &names{}
 	n.set(nil, "192.0.2.1", "192.0.2.2")
@@ -253,10 +253,10 @@ func TestExtraBytesAreNotTheNextResponse(t *testing.T) {
 
 // silentBackends connects to addresses that accept connections and never respond. The test must run in a
 // bubble.
-func silentBackends(addr string) *Backends {
+func silentBackends(addr string) *Proxy {
 	w := newFakeNetwork()
 	w.set(addr, -1)
-	return NewBackends(Options{Dial: w.dial})
+	return New(Options{Dial: w.dial})
 }
 
 func TestTimeout(t *testing.T) {
@@ -311,7 +311,7 @@ func TestBackoff(t *testing.T) {
 		t.Helper()
 		synctest.Test(t, func(t *testing.T) {
 			up := newMemoryBackend(always(status(503)))
-			b := NewBackends(Options{Dial: up.dial, Rand: func() float64 { return random }})
+			b := New(Options{Dial: up.dial, Rand: func() float64 { return random }})
 			defer end(b)
 			u := b.Forwarder(configFor(up.url, attempts(3), func(c *UpstreamConfig) { c.Retry.BackoffMS, c.TimeoutMS = 60_000, 3000 }))
 			ex := newExchange(t, get("/"))
@@ -332,7 +332,7 @@ func TestContextEndsBackoff(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		time.AfterFunc(time.Second, cancel)
 		up := newMemoryBackend(always(status(503)))
-		b := NewBackends(Options{Dial: up.dial, Rand: func() float64 { return 0.9 }})
+		b := New(Options{Dial: up.dial, Rand: func() float64 { return 0.9 }})
 		defer end(b)
 		u := b.Forwarder(configFor(up.url, attempts(3), func(c *UpstreamConfig) { c.Retry.BackoffMS = 4000 }))
 		ex := newExchange(t, get("/"))
@@ -488,7 +488,7 @@ func benchmarkUpstream(t testing.TB) (*Forwarder, *Exchange, func()) {
 		defer close(done)
 		_ = server.Serve(l)
 	}()
-	b := NewBackends(Options{Dial: func(context.Context, string, string) (net.Conn, error) { return l.Dial() }})
+	b := New(Options{Dial: func(context.Context, string, string) (net.Conn, error) { return l.Dial() }})
 	t.Cleanup(func() {
 		b.Close()
 		_ = l.Close()

@@ -89,8 +89,8 @@ const (
 )
 
 // checkedBackends returns an upstream "users" that has two addresses and a health check every second.
-func checkedBackends(w *fakeNetwork, reg prometheus.Registerer) (*Backends, *Forwarder) {
-	b := NewBackends(Options{
+func checkedBackends(w *fakeNetwork, reg prometheus.Registerer) (*Proxy, *Forwarder) {
+	b := New(Options{
 		Dial: w.dial, Registerer: reg, Rand: func() float64 { return 0.5 },
 		Resolve: func(context.Context, string) ([]netip.Addr, error) {
 			return []netip.Addr{netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("192.0.2.2")}, nil
@@ -106,7 +106,7 @@ func checkedBackends(w *fakeNetwork, reg prometheus.Registerer) (*Backends, *For
 }
 
 // end closes b and waits until the cleanup goroutines of its connection pools have ended.
-func end(b *Backends) {
+func end(b *Proxy) {
 	b.Close()
 	time.Sleep(3 * maxIdle)
 }

@@ -182,10 +182,10 @@ func (b *testServer) last(t *testing.T) string {
 // testTimeout only limits tests that would block.
 const testTimeout = 2 * time.Minute
 
-func newTestBackends(t *testing.T, o Options) *Backends {
+func newTestBackends(t *testing.T, o Options) *Proxy {
 	t.Helper()
 	o.dialTimeout, o.maxIdle = testTimeout, testTimeout
-	b := NewBackends(o)
+	b := New(o)
 	t.Cleanup(b.Close)
 	return b
 }

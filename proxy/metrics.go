@@ -111,12 +111,12 @@ func (m *metrics) deleteBackend(name string) {
 // collector reads its gauges from the backend pools whenever metrics are scraped. So series
 // disappear together with their upstream.
 type collector struct {
-	backends    *Backends
+	backends    *Proxy
 	connections *prometheus.Desc
 	budget      *prometheus.Desc
 }
 
-func newCollector(b *Backends) *collector {
+func newCollector(b *Proxy) *collector {
 	return &collector{
 		backends: b,
 		connections: prometheus.NewDesc("gateway_upstream_connections",

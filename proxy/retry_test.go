@@ -54,7 +54,7 @@ func TestRetryWaitsForRetryAfter(t *testing.T) {
 				}
 				return ok
 			})
-			b := NewBackends(Options{Dial: up.dial, Rand: func() float64 { return 0 }})
+			b := New(Options{Dial: up.dial, Rand: func() float64 { return 0 }})
 			defer end(b)
 			u := b.Forwarder(configFor(up.url, attempts(1), func(c *UpstreamConfig) { c.TimeoutMS = 5000 }))
 			start := time.Now()
@@ -96,7 +96,7 @@ func TestRetryAfterDoesNotDelayOtherBackends(t *testing.T) {
 		good := newMemoryBackend(always(ok))
 		n := &names{}
 		n.set(nil, "192.0.2.1", "192.0.2.2")
-		b := NewBackends(Options{
+		b := New(Options{
 			Resolve: n.resolve, Rand: func() float64 { return 0 },
 			Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
 				if addr == backendA {

@@ -107,7 +107,7 @@ func TestBytesOnIdleConnectionAreNotTheNextResponse(t *testing.T) {
 			l = tls.NewListener(l, &tls.Config{Certificates: []tls.Certificate{pair}})
 		}
 		say, dial := startSurplusUpstream(t, l, answer, surplus)
-		b := NewBackends(Options{Dial: dial, dialTimeout: testTimeout})
+		b := New(Options{Dial: dial, dialTimeout: testTimeout})
 		t.Cleanup(b.Close) // runs first, so that the connections of the upstream end
 		u := b.Forwarder(config)
 		forward(t, u, newExchange(t, request(method, "/first")))

@@ -193,7 +193,7 @@ func (s *webSocketSet) remove(tunnel *Tunnel) {
 }
 
 // CloseTunnels ends all WebSockets and waits for them. New ones are rejected.
-func (b *Backends) CloseTunnels() {
+func (b *Proxy) CloseTunnels() {
 	s := b.webSockets
 	s.mu.Lock()
 	s.closing = true

@@ -34,7 +34,7 @@ type Options struct {
 	Registry     prometheus.Registerer
 	Cluster      *cluster.Peer
 	Limiter      *limiter.Limiter
-	Backends     *proxy.Backends
+	Backends     *proxy.Proxy
 	Pipeline     *pipeline.Pipeline
 	Cache        *cache.Cache         // nil: none
 	Pushes       func() []push.Report // the newest first

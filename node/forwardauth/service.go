@@ -44,7 +44,7 @@ type Service struct {
 type Identify func(user string, claims map[string]string) (auth.Principal, error)
 
 // New returns a service. Its connections and its circuit breaker belong to backends.
-func New(c Config, backends *proxy.Backends, identify Identify, now func() time.Time) (*Service, error) {
+func New(c Config, backends *proxy.Proxy, identify Identify, now func() time.Time) (*Service, error) {
 	u, err := url.Parse(c.URL)
 	if err != nil {
 		return nil, err

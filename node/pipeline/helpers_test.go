@@ -36,7 +36,7 @@ func newTestPipelineAt(tb testing.TB, text string, now func() time.Time) (*Pipel
 		tb.Fatal(err)
 	}
 	limits := limiter.New(limiter.Options{Log: log, Registerer: registry})
-	jwtKeys, backends := keys.New(keys.Options{Log: log, Registerer: registry}), proxy.NewBackends(proxy.Options{Log: log, Registerer: registry})
+	jwtKeys, backends := keys.New(keys.Options{Log: log, Registerer: registry}), proxy.New(proxy.Options{Log: log, Registerer: registry})
 	tb.Cleanup(func() {
 		backends.Close()
 		jwtKeys.Close()

@@ -35,7 +35,7 @@ type Options struct {
 	Now         func() time.Time
 	Registry    *prometheus.Registry
 	Requests    *telemetry.Requests
-	Backends    *proxy.Backends
+	Backends    *proxy.Proxy
 	Keys        *keys.Keyring
 	Revocations *revocation.List
 	APIKeys     *auth.KeyStore

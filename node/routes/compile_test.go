@@ -60,7 +60,7 @@ func TestRouteID(t *testing.T) {
 func newTestCompiler(t *testing.T) *Compiler {
 	t.Helper()
 	registry := prometheus.NewRegistry()
-	jwtKeys, backends := keys.New(keys.Options{Registerer: registry}), proxy.NewBackends(proxy.Options{Registerer: registry})
+	jwtKeys, backends := keys.New(keys.Options{Registerer: registry}), proxy.New(proxy.Options{Registerer: registry})
 	t.Cleanup(func() {
 		backends.Close()
 		jwtKeys.Close()
