@@ -6,11 +6,12 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
-	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 )
 
 const (
@@ -22,8 +23,8 @@ const (
 func dualStack(w *fakeNetwork, failures int, ips ...string) (*Proxy, *Forwarder) {
 	n := &names{}
 	n.set(nil, ips...)
-	b := New(Options{Dial: w.dial, Resolve: n.resolve})
-	u := b.Forwarder(configFor("http://localhost", func(c *UpstreamConfig) { c.Breaker.Failures = failures }))
+	b := newProxy(pool.Options{Dial: w.dial, Resolve: n.resolve})
+	u := b.Forwarder("", configFor("http://localhost", func(c *UpstreamConfig) { c.Breaker.Failures = failures }))
 	synctest.Wait()
 	return b, u
 }
@@ -49,7 +50,7 @@ func TestFamilyThatAcceptsConnectionsIsUsed(t *testing.T) {
 			if got := addrsOf(u); got != want {
 				t.Errorf("a server on %s: %s is in use", listening, got)
 			}
-			time.Sleep(2 * resolveInterval) // the next lookups do not change it
+			time.Sleep(2 * pool.ResolveInterval) // the next lookups do not change it
 		}
 		f(loopback6, loopback4, loopback6, 2)
 		f(loopback4, loopback6, loopback4, 2)
@@ -59,15 +60,6 @@ func TestFamilyThatAcceptsConnectionsIsUsed(t *testing.T) {
 			}
 		}
 	})
-}
-
-func TestLocalhostHasBothFamilies(t *testing.T) {
-	t.Parallel()
-	ips, err := resolveHost(t.Context(), "localhost")
-	used, others := splitFamilies(ips, false)
-	if err != nil || len(used) == 0 || !slices.Contains(others, netip.IPv6Loopback()) {
-		t.Errorf("got %v, %v, want 127.0.0.1 and ::1", ips, err)
-	}
 }
 
 // One dead address, or a server that is down, is no reason to change the addresses.
@@ -80,7 +72,7 @@ func TestFamilyDoesNotChangeWithoutNeed(t *testing.T) {
 			defer end(b)
 			for range 4 {
 				_, _ = u.Forward(t.Context(), newExchange(t, get("/")))
-				time.Sleep(familyCheckInterval)
+				time.Sleep(time.Second) // so that the family is checked again
 			}
 			if got := addrsOf(u); got != want {
 				t.Errorf("%s: got %s, want %s", name, got, want)
@@ -99,7 +91,7 @@ func TestFamilyDoesNotChangeBecauseOfOneSilentAddress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, w := &names{}, newFakeNetwork(backendB, "[2001:db8::1]:80")
 		n.set(nil, "192.0.2.1", "192.0.2.2", "2001:db8::1")
-		b := New(Options{Resolve: n.resolve, Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
+		b := newProxy(pool.Options{Resolve: n.resolve, Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
 			if addr == backendA {
 				<-ctx.Done()
 			}
@@ -109,7 +101,7 @@ func TestFamilyDoesNotChangeBecauseOfOneSilentAddress(t *testing.T) {
 			return w.dial(ctx, network, addr)
 		}})
 		defer end(b)
-		u := b.Forwarder(configFor("http://users", balance("round_robin")))
+		u := b.Forwarder("", configFor("http://users", balance("round_robin")))
 		synctest.Wait()
 		for range 2 {
 			_, _ = u.Forward(t.Context(), newExchange(t, get("/")))
@@ -126,8 +118,8 @@ func TestHealthChecksFindTheFamily(t *testing.T) {
 		b, u := dualStack(newFakeNetwork(loopback6), 1, "127.0.0.1", "::1")
 		defer end(b)
 		c := u.config
-		c.HealthCheck = &HealthCheckConfig{Path: "/", IntervalMS: 1000, TimeoutMS: 300}
-		b.Retain([]*Forwarder{b.Forwarder(c)})
+		c.HealthCheck = &pool.HealthCheckConfig{Path: "/", IntervalMS: 1000, TimeoutMS: 300}
+		b.Retain([]*Forwarder{b.Forwarder("", c)})
 		time.Sleep(2 * time.Second)
 		synctest.Wait()
 		if res := forward(t, u, newExchange(t, get("/"))); res.Upstream != loopback6 || res.Tries != 1 {
@@ -141,12 +133,12 @@ func TestFamilyOfHTTP2Upstreams(t *testing.T) {
 	url, _ := http2Upstream(t, false, func(http.ResponseWriter, *http.Request) {})
 	n := &names{}
 	n.set(nil, "127.0.0.1", "::1")
-	b := newTestBackends(t, Options{Resolve: n.resolve, Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
+	b := newTestProxy(t, pool.Options{Resolve: n.resolve, Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
 		to := netip.MustParseAddrPort(addr)
 		if to.Addr().Is4() {
 			return nil, errors.New("refused")
 		}
 		return (&net.Dialer{}).DialContext(ctx, network, netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), to.Port()).String())
 	}})
-	forward(t, b.Forwarder(configFor(strings.Replace(url, "127.0.0.1", "localhost", 1))), newExchange(t, get("/")))
+	forward(t, b.Forwarder("", configFor(strings.Replace(url, "127.0.0.1", "localhost", 1))), newExchange(t, get("/")))
 }

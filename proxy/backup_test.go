@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
+	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 )
 
 // withBackup is a route to backendA, with backendB as its backup.
@@ -41,9 +42,9 @@ func TestBackupReplacesUpstreamThatFails(t *testing.T) {
 		t.Helper()
 		synctest.Test(t, func(t *testing.T) {
 			w := newFakeNetwork(backendA, backendB)
-			b := New(Options{Dial: w.dial})
+			b := newProxy(pool.Options{Dial: w.dial})
 			defer end(b)
-			u := b.Forwarder(withBackup())
+			u := b.Forwarder("", withBackup())
 			// share sends requests for a second and returns how many the backup gets, in percent.
 			share := func() int {
 				n := 0
@@ -89,15 +90,15 @@ func TestBackupNeedsNoRetryBudget(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			w, n := newFakeNetwork(backendB), &names{}
 			n.set(nil, addresses...)
-			b := New(Options{Resolve: n.resolve, Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
+			b := newProxy(pool.Options{Resolve: n.resolve, Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
 				time.Sleep(time.Millisecond)
 				return w.dial(ctx, network, addr)
 			}})
 			defer end(b)
-			u := b.Forwarder(withBackup(attempts(len(addresses)),
+			u := b.Forwarder("", withBackup(attempts(len(addresses)),
 				several(WeightedURL{"http://eu", 1, false}, WeightedURL{"http://" + backendB, 1, true})))
 			var running sync.WaitGroup
-			for range 10 * maxBudget / retryCost {
+			for range 10 * pool.MaxRetryBurst {
 				running.Go(func() { sentTo(t, u) })
 			}
 			running.Wait()
@@ -113,9 +114,9 @@ func TestPostIsNotRepeatedAtBackup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFakeNetwork(backendA, backendB)
 		w.set(backendA, 503)
-		b := New(Options{Dial: w.dial})
+		b := newProxy(pool.Options{Dial: w.dial})
 		defer end(b)
-		u := b.Forwarder(withBackup())
+		u := b.Forwarder("", withBackup())
 		for i, want := range []int{503, 503, 503, 503, 503, 200, 200} { // the breaker opens after five failures
 			ex := newExchange(t, request("POST", "/", "Content-Length: 0"))
 			if forward(t, u, ex); ex.Response.StatusCode() != want {
@@ -132,10 +133,10 @@ func TestBackupReplacesUnhealthyUpstream(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newFakeNetwork(backendA, backendB)
-		b := New(Options{Dial: w.dial, Rand: func() float64 { return 0.5 }})
+		b := newProxy(pool.Options{Dial: w.dial, Rand: func() float64 { return 0.5 }})
 		defer end(b)
-		u := b.Forwarder(withBackup(attempts(0), func(c *UpstreamConfig) {
-			c.HealthCheck = &HealthCheckConfig{Path: "/health", IntervalMS: 1000, TimeoutMS: 300}
+		u := b.Forwarder("", withBackup(attempts(0), func(c *UpstreamConfig) {
+			c.HealthCheck = &pool.HealthCheckConfig{Path: "/health", IntervalMS: 1000, TimeoutMS: 300}
 			c.Breaker.Failures = 1000
 		}))
 		b.Retain([]*Forwarder{u})
@@ -162,10 +163,10 @@ func TestRequestsReturnGraduallyToHealthyUpstream(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newFakeNetwork(backendA, backendB)
-		b := New(Options{Dial: w.dial})
+		b := newProxy(pool.Options{Dial: w.dial})
 		defer end(b)
-		u := b.Forwarder(withBackup(attempts(0), func(c *UpstreamConfig) {
-			c.HealthCheck = &HealthCheckConfig{Path: "/health", IntervalMS: 1000, TimeoutMS: 300}
+		u := b.Forwarder("", withBackup(attempts(0), func(c *UpstreamConfig) {
+			c.HealthCheck = &pool.HealthCheckConfig{Path: "/health", IntervalMS: 1000, TimeoutMS: 300}
 		}))
 		b.Retain([]*Forwarder{u})
 		w.set(backendA, 503)
@@ -203,12 +204,12 @@ func TestBackupReplacesUnknownName(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			w, n := newFakeNetwork(backendA, backendB), &names{}
 			n.set(result, "192.0.2.1")
-			b := New(Options{Dial: w.dial, Resolve: func(ctx context.Context, host string) ([]netip.Addr, error) {
+			b := newProxy(pool.Options{Dial: w.dial, Resolve: func(ctx context.Context, host string) ([]netip.Addr, error) {
 				time.Sleep(time.Second)
 				return n.resolve(ctx, host)
 			}})
 			defer end(b)
-			u := b.Forwarder(withBackup(several(WeightedURL{"http://eu", 1, false}, WeightedURL{"http://" + backendB, 1, true})))
+			u := b.Forwarder("", withBackup(several(WeightedURL{"http://eu", 1, false}, WeightedURL{"http://" + backendB, 1, true})))
 			if got := sentTo(t, u); got != wantFirst {
 				t.Errorf("the first request went to %s, want %s", got, wantFirst)
 			}
@@ -223,7 +224,7 @@ func TestBackupReplacesUnknownName(t *testing.T) {
 				t.Errorf("later requests waited %v for a lookup", took-3*time.Second)
 			}
 			n.set(nil, "192.0.2.1")
-			time.Sleep(resolveInterval + 2*time.Second)
+			time.Sleep(pool.ResolveInterval + 2*time.Second)
 			if got := sentTo(t, u); got != backendA {
 				t.Errorf("in the end requests go to %s", got)
 			}
@@ -239,13 +240,13 @@ func TestOrderOfBackups(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		addrs := []string{"192.0.2.1:80", "192.0.2.2:80", "192.0.2.3:80", "192.0.2.4:80"}
 		w := newFakeNetwork(addrs...)
-		b := New(Options{Dial: w.dial})
+		b := newProxy(pool.Options{Dial: w.dial})
 		defer end(b)
 		var upstreams []WeightedURL
 		for i, addr := range addrs {
 			upstreams = append(upstreams, WeightedURL{"http://" + addr, 1, i >= 2})
 		}
-		u := b.Forwarder(configFor("", several(upstreams...), attempts(2), balance(balanceHash), func(c *UpstreamConfig) { c.HashBy = hashByUser }))
+		u := b.Forwarder("", configFor("", several(upstreams...), attempts(2), balance(balanceHash), func(c *UpstreamConfig) { c.HashBy = hashByUser }))
 		w.set(addrs[0], 503)
 		w.set(addrs[1], 503)
 		used := map[string]string{}
@@ -277,9 +278,9 @@ func TestOneClientCannotMoveOthersToBackup(t *testing.T) {
 			}
 			return ok
 		})
-		b := New(Options{Dial: up.dial})
+		b := newProxy(pool.Options{Dial: up.dial})
 		defer end(b)
-		u := b.Forwarder(withBackup())
+		u := b.Forwarder("", withBackup())
 		send := func(client, path string) string {
 			ex := newExchange(t, get(path))
 			ex.Client.LimitAddr = netip.MustParseAddr(client)
@@ -309,9 +310,9 @@ func TestBackupReplacesUpstreamWithUsedUpAccount(t *testing.T) {
 		t.Helper()
 		synctest.Test(t, func(t *testing.T) {
 			w := newFakeNetwork(backendA, backendB)
-			b := New(Options{Dial: w.dial})
+			b := newProxy(pool.Options{Dial: w.dial})
 			defer end(b)
-			u := b.Forwarder(withBackup(attempts(0), func(c *UpstreamConfig) {
+			u := b.Forwarder("", withBackup(attempts(0), func(c *UpstreamConfig) {
 				c.RequestHeaders.Set = map[string]secret.String{credential: "secret"}
 			}))
 			send := func(client string) (status int, by string) {
@@ -353,7 +354,7 @@ func TestNodesUseBackupTogether(t *testing.T) {
 		w, names := newFakeNetwork(backendA, backendB), []string{"a", "b", "c"}
 		var nodes []*Proxy
 		for _, name := range names {
-			nodes = append(nodes, New(Options{Dial: w.dial, Self: name, Members: func() []string { return names }}))
+			nodes = append(nodes, newProxy(pool.Options{Dial: w.dial, Self: name, Members: func() []string { return names }}))
 		}
 		for _, from := range nodes {
 			defer end(from)
@@ -369,7 +370,7 @@ func TestNodesUseBackupTogether(t *testing.T) {
 		switchedAt := make([]time.Time, len(nodes))
 		var running sync.WaitGroup
 		for i, node := range nodes {
-			u := node.Forwarder(withBackup())
+			u := node.Forwarder("", withBackup())
 			running.Go(func() {
 				time.Sleep(time.Duration(i) * 3 * time.Millisecond)
 				for switchedAt[i].IsZero() {
@@ -385,6 +386,39 @@ func TestNodesUseBackupTogether(t *testing.T) {
 		first, last := slices.MinFunc(switchedAt, time.Time.Compare), slices.MaxFunc(switchedAt, time.Time.Compare)
 		if between := last.Sub(first); between >= 100*time.Millisecond {
 			t.Errorf("the last node used the backup %v after the first one", between)
+		}
+	})
+}
+
+func TestAccountLimitSurvivesReload(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := newFakeNetwork(backendA, backendB)
+		p := newProxy(pool.Options{Dial: w.dial})
+		defer end(p)
+		config := withBackup(attempts(0), func(c *UpstreamConfig) {
+			c.RequestHeaders.Set = map[string]secret.String{"Authorization": "secret"}
+		})
+		reload := func() (chat, images *Forwarder) {
+			config.TimeoutMS++
+			chat, images = p.Forwarder("/chat", config), p.Forwarder("/images", config)
+			p.Retain([]*Forwarder{chat, images})
+			return chat, images
+		}
+		chat, _ := reload()
+		w.set(backendA, 429)
+		forward(t, chat, newExchange(t, get("/")))
+		w.set(backendA, 200)
+		chat, images := reload()
+		if got := sentTo(t, chat); got != backendB {
+			t.Errorf("after a reload, the limited route uses %s, want its backup", got)
+		}
+		if got := sentTo(t, images); got != backendA {
+			t.Errorf("another route uses %s, want the upstream", got)
+		}
+		p.Retain([]*Forwarder{images})
+		if chat, _ = reload(); sentTo(t, chat) != backendA {
+			t.Error("the limit of a removed route was kept")
 		}
 	})
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/rs/zerolog"
 
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
+	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 )
 
 // What one node reports is received, counted, logged and used by another one.
@@ -23,11 +24,11 @@ func TestBreakersAreShared(t *testing.T) {
 	up := startTestServer(t, always(status(503)))
 	log, reg := &bytes.Buffer{}, prometheus.NewRegistry()
 	members := func() []string { return []string{"a", "b"} }
-	a := newTestBackends(t, Options{Self: "a", Members: members})
-	b := newTestBackends(t, Options{Self: "b", Members: members, Log: zerolog.New(log), Registerer: reg})
+	a := newTestProxy(t, pool.Options{Self: "a", Members: members})
+	b := newTestProxy(t, pool.Options{Self: "b", Members: members, Log: zerolog.New(log), Registerer: reg})
 	var messages [][]byte
 	a.SetBroadcast(func(m []byte) { messages = append(messages, m) })
-	ua, ub := a.Forwarder(configFor(up.url)), b.Forwarder(configFor(up.url))
+	ua, ub := a.Forwarder("", configFor(up.url)), b.Forwarder("", configFor(up.url))
 	for range 5 {
 		forward(t, ua, newExchange(t, get("/")))
 	}
@@ -67,9 +68,9 @@ func TestFullSyncOfBreakers(t *testing.T) {
 	t.Parallel()
 	up := startTestServer(t, always(status(503)))
 	members := func() []string { return []string{"a", "b"} }
-	a := newTestBackends(t, Options{Self: "a", Members: members})
-	b := newTestBackends(t, Options{Self: "b", Members: members})
-	u := a.Forwarder(configFor(up.url))
+	a := newTestProxy(t, pool.Options{Self: "a", Members: members})
+	b := newTestProxy(t, pool.Options{Self: "b", Members: members})
+	u := a.Forwarder("", configFor(up.url))
 	for range 5 {
 		forward(t, u, newExchange(t, get("/")))
 	}
@@ -80,7 +81,7 @@ func TestFullSyncOfBreakers(t *testing.T) {
 	if err := b.Merge(state); err != nil {
 		t.Fatal(err)
 	}
-	b.Forwarder(configFor(up.url)) // its state was received before it was used
+	b.Forwarder("", configFor(up.url)) // its state was received before it was used
 	if s := b.Breakers()[0]; s.State != "suspect" {
 		t.Errorf("got %+v", s)
 	}
@@ -109,8 +110,8 @@ func metricValue(t *testing.T, reg *prometheus.Registry, name, label string) flo
 func TestOverrideOfABackend(t *testing.T) {
 	t.Parallel()
 	up := startTestServer(t, always(ok))
-	b := newTestBackends(t, Options{})
-	u := b.Forwarder(configFor(up.url))
+	b := newTestProxy(t, pool.Options{})
+	u := b.Forwarder("", configFor(up.url))
 	if err := b.Override(up.addr, "open", time.Minute); err != nil {
 		t.Fatal(err)
 	}
@@ -134,10 +135,10 @@ func TestOverrideOfABackend(t *testing.T) {
 func TestRetainConfiguresBreakers(t *testing.T) {
 	t.Parallel()
 	up := startTestServer(t, always(status(503)))
-	b := newTestBackends(t, Options{})
-	u := b.Forwarder(configFor(up.url))
+	b := newTestProxy(t, pool.Options{})
+	u := b.Forwarder("", configFor(up.url))
 	forward(t, u, newExchange(t, get("/")))
-	u = b.Forwarder(configFor(up.url, func(c *UpstreamConfig) { c.Breaker.Failures = 2 }))
+	u = b.Forwarder("", configFor(up.url, func(c *UpstreamConfig) { c.Breaker.Failures = 2 }))
 	b.Retain([]*Forwarder{u})
 	forward(t, u, newExchange(t, get("/")))
 	if s := b.Breakers()[0]; s.State != "open" {
@@ -148,8 +149,8 @@ func TestRetainConfiguresBreakers(t *testing.T) {
 func TestFailureRatioOpens(t *testing.T) {
 	t.Parallel()
 	up := startTestServer(t, func(n int, _ string) string { return []string{ok, status(502)}[n%2] })
-	b := newTestBackends(t, Options{})
-	u := b.Forwarder(configFor(up.url, func(c *UpstreamConfig) { c.Breaker.FailureRatio = 0.4 }))
+	b := newTestProxy(t, pool.Options{})
+	u := b.Forwarder("", configFor(up.url, func(c *UpstreamConfig) { c.Breaker.FailureRatio = 0.4 }))
 	for range 9 {
 		forward(t, u, newExchange(t, get("/")))
 	}
@@ -163,11 +164,11 @@ func TestFailureRatioOpens(t *testing.T) {
 func TestFailedReloadKeepsBreakers(t *testing.T) {
 	t.Parallel()
 	reg := prometheus.NewRegistry()
-	b := newTestBackends(t, Options{Registerer: reg, Dial: func(context.Context, string, string) (net.Conn, error) {
+	b := newTestProxy(t, pool.Options{Registerer: reg, Dial: func(context.Context, string, string) (net.Conn, error) {
 		return nil, errors.New("refused")
 	}})
 	config := configFor("https://10.0.0.1")
-	u := b.Forwarder(config)
+	u := b.Forwarder("", config)
 	b.Retain([]*Forwarder{u})
 	fail := func(u *Forwarder, times int) {
 		for range times {
@@ -176,12 +177,12 @@ func TestFailedReloadKeepsBreakers(t *testing.T) {
 	}
 	fail(u, 3)
 	config.TLS.ServerName = "other"
-	next := b.Forwarder(config)
+	next := b.Forwarder("", config)
 	fail(u, 2)
 	if s := b.Breakers(); len(s) != 1 || s[0].State != "open" {
 		t.Fatalf("got %+v", s)
 	}
-	b.Forwarder(config)
+	b.Forwarder("", config)
 	if got := metricValue(t, reg, "gateway_breaker_state", "https://10.0.0.1:443"); got != 3 {
 		t.Errorf("the gauge is %v", got)
 	}
@@ -206,9 +207,9 @@ func TestUpstreamThatShedsLoadIsNotDead(t *testing.T) {
 			}
 			return "HTTP/1.1 503 Busy\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"
 		})
-		backends := New(Options{Dial: up.dial})
+		backends := newProxy(pool.Options{Dial: up.dial})
 		defer end(backends)
-		u := backends.Forwarder(configFor(up.url))
+		u := backends.Forwarder("", configFor(up.url))
 		shed := func() {
 			for range 20 {
 				_, _ = u.Forward(t.Context(), newExchange(t, get("/")))

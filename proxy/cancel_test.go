@@ -7,6 +7,8 @@ import (
 	"net/http/httptest"
 	"sync/atomic"
 	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 )
 
 // Closing the pooled connection of a cancelled request looks like a stale connection, after which a GET is sent again.
@@ -25,7 +27,7 @@ func TestCancelledRequestIsNotSentAgain(t *testing.T) {
 			<-r.Context().Done()
 		}
 	}))
-	u := newTestBackends(t, Options{}).Forwarder(configFor(upstream.URL))
+	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(upstream.URL))
 	const rounds = 20
 	for range rounds {
 		forward(t, u, newExchange(t, get("/")))

@@ -8,6 +8,8 @@ import (
 	"net"
 	"strings"
 	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 )
 
 // chunkedResponse is a response for which the test acts as both the upstream and the client.
@@ -38,7 +40,7 @@ func startChunkedResponse(t *testing.T, change ...func(*UpstreamConfig)) *chunke
 		}
 	}()
 	r := &chunkedResponse{Exchange: newExchange(t, get("/")), onChunk: func(string) {}}
-	r.cancel = forwardCancellable(t, newTestBackends(t, Options{}).Forwarder(configFor("http://"+l.Addr().String(), change...)), r.Exchange)
+	r.cancel = forwardCancellable(t, newTestProxy(t, pool.Options{}).Forwarder("", configFor("http://"+l.Addr().String(), change...)), r.Exchange)
 	r.upstream = <-accepted
 	t.Cleanup(func() {
 		_ = r.Response.CloseBodyStream()

@@ -17,6 +17,8 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/proxy/pool"
+	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
 
 // These tests check what one client can do to the others.
@@ -38,8 +40,8 @@ func TestLargeResponseHeaderDoesNotOpenBreaker(t *testing.T) {
 	t.Parallel()
 	size := 0
 	up := startTestServer(t, func(int, string) string { return redirect(size) })
-	b := newTestBackends(t, Options{})
-	u := b.Forwarder(configFor(up.url))
+	b := newTestProxy(t, pool.Options{})
+	u := b.Forwarder("", configFor(up.url))
 	for _, size = range []int{10 << 10, 20 << 10, 200 << 10} {
 		ex := newExchange(t, get("/"))
 		forward(t, u, ex)
@@ -47,7 +49,7 @@ func TestLargeResponseHeaderDoesNotOpenBreaker(t *testing.T) {
 			t.Errorf("the header has %d bytes, want %d", got, size)
 		}
 	}
-	size = maxResponseHeader
+	size = transport.MaxResponseHeader
 	for range 10 {
 		if _, err := u.Forward(t.Context(), newExchange(t, get("/"))); !errors.Is(err, ErrUpstream) {
 			t.Errorf("got %v, want an upstream error", err)
@@ -76,8 +78,8 @@ func (s *slowBody) Read(p []byte) (int, error) {
 func TestSlowUploadsDoNotOpenBreaker(t *testing.T) {
 	t.Parallel()
 	up := startTestServer(t, always("")) // closes the connection when it has the header
-	b := newTestBackends(t, Options{})
-	u := b.Forwarder(configFor(up.url))
+	b := newTestProxy(t, pool.Options{})
+	u := b.Forwarder("", configFor(up.url))
 	for i := range 10 {
 		ex := newExchange(t, request("POST", "/", "Content-Length: 0"))
 		ex.Request.SetBodyStream(&slowBody{t: t, closed: func() bool { return len(up.received()) > i }}, -1)
@@ -99,9 +101,9 @@ func TestTimeoutOfLateRetryDoesNotCount(t *testing.T) {
 			time.Sleep(time.Hour)
 			return ""
 		})
-		b := New(Options{Dial: up.dial, Rand: func() float64 { return 0 }})
+		b := newProxy(pool.Options{Dial: up.dial, Rand: func() float64 { return 0 }})
 		defer func() { time.Sleep(2 * time.Hour); end(b) }()
-		u := b.Forwarder(configFor(up.url, attempts(1), func(c *UpstreamConfig) { c.TimeoutMS, c.Breaker.Failures = 1050, 2 }))
+		u := b.Forwarder("", configFor(up.url, attempts(1), func(c *UpstreamConfig) { c.TimeoutMS, c.Breaker.Failures = 1050, 2 }))
 		if _, err := u.Forward(t.Context(), newExchange(t, get("/"))); !errors.Is(err, ErrTimeout) {
 			t.Errorf("got %v, want a timeout", err)
 		}
@@ -117,9 +119,9 @@ func TestTimeLimitOfTheClientDoesNotOpenBreaker(t *testing.T) {
 			time.Sleep(time.Second)
 			return ok
 		})
-		b := New(Options{Dial: up.dial})
+		b := newProxy(pool.Options{Dial: up.dial})
 		defer func() { time.Sleep(time.Minute); end(b) }()
-		u := b.Forwarder(configFor(up.url, func(c *UpstreamConfig) { c.TimeoutMS, c.Breaker.Failures = 2000, 2 }))
+		u := b.Forwarder("", configFor(up.url, func(c *UpstreamConfig) { c.TimeoutMS, c.Breaker.Failures = 2000, 2 }))
 		for range 5 {
 			ctx, cancel := context.WithTimeout(t.Context(), 900*time.Millisecond)
 			if _, err := u.Forward(ctx, newExchange(t, get("/"))); !errors.Is(err, ErrTimeout) {
@@ -137,14 +139,14 @@ func TestLackOfDescriptorsOrPortsDoesNotOpenBreaker(t *testing.T) {
 	f := func(cause error, connectsFirst bool, want string) {
 		t.Helper()
 		up := startTestServer(t, always("HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"))
-		b := newTestBackends(t, Options{Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
+		b := newTestProxy(t, pool.Options{Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
 			if connectsFirst {
 				connectsFirst = false
 				return new(net.Dialer).DialContext(ctx, network, addr)
 			}
 			return nil, &net.OpError{Op: "dial", Err: os.NewSyscallError("connect", cause)}
 		}})
-		u := b.Forwarder(configFor(up.url))
+		u := b.Forwarder("", configFor(up.url))
 		for range 10 {
 			_, _ = u.Forward(t.Context(), newExchange(t, get("/")))
 		}
@@ -168,9 +170,9 @@ func TestOneClientCannotOpenBreaker(t *testing.T) {
 				}
 				return ok
 			})
-			b := New(Options{Dial: up.dial, Rand: func() float64 { return 0 }})
+			b := newProxy(pool.Options{Dial: up.dial, Rand: func() float64 { return 0 }})
 			defer func() { time.Sleep(time.Minute); end(b) }()
-			u := b.Forwarder(configFor(up.url, func(c *UpstreamConfig) { c.TimeoutMS = 3000 }))
+			u := b.Forwarder("", configFor(up.url, func(c *UpstreamConfig) { c.TimeoutMS = 3000 }))
 			send := func(client, path string) error {
 				ex := newExchange(t, get(path))
 				ex.Client.LimitAddr = netip.MustParseAddr(client)
@@ -207,9 +209,9 @@ func TestOneClientCannotKeepBreakerOpen(t *testing.T) {
 			}
 			return ok
 		})
-		b := New(Options{Dial: up.dial, Rand: func() float64 { return 0 }})
+		b := newProxy(pool.Options{Dial: up.dial, Rand: func() float64 { return 0 }})
 		defer end(b)
-		u := b.Forwarder(configFor(up.url))
+		u := b.Forwarder("", configFor(up.url))
 		send := func(client, path string) error {
 			ex := newExchange(t, get(path))
 			ex.Client.LimitAddr = netip.MustParseAddr(client)
@@ -241,7 +243,7 @@ func TestLateBodyIsNotTheNextResponse(t *testing.T) {
 			}
 			return ok
 		})
-		u := newTestBackends(t, Options{}).Forwarder(configFor(up.url))
+		u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url))
 		forward(t, u, newExchange(t, get("/")))
 		forward(t, u, newExchange(t, get("/")))
 		if up.connections() != 2 {
@@ -265,7 +267,7 @@ func TestUnfinishedRequestResetsConnection(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer port.Close()
-		u := newTestBackends(t, Options{}).Forwarder(configFor("http://"+port.Addr().String(), func(c *UpstreamConfig) { c.TimeoutMS = timeout }))
+		u := newTestProxy(t, pool.Options{}).Forwarder("", configFor("http://"+port.Addr().String(), func(c *UpstreamConfig) { c.TimeoutMS = timeout }))
 		ex := newExchange(t, get("/"))
 		ended := make(chan error, 1)
 		ctx, cancel := context.WithCancel(t.Context())
@@ -310,8 +312,8 @@ func TestUnfinishedRequestResetsConnection(t *testing.T) {
 func TestOneClientCannotUseAllConnections(t *testing.T) {
 	t.Parallel()
 	up, release := hold(t)
-	b := newTestBackends(t, Options{})
-	u := b.Forwarder(configFor(up.url, func(c *UpstreamConfig) { c.Connections = &ConnectionsConfig{Max: 8} }))
+	b := newTestProxy(t, pool.Options{})
+	u := b.Forwarder("", configFor(up.url, func(c *UpstreamConfig) { c.Connections = &pool.ConnectionsConfig{Max: 8} }))
 	b.Retain([]*Forwarder{u})
 	send := func(client string) chan error {
 		ex, done := newExchange(t, get("/")), make(chan error, 1)
@@ -345,8 +347,8 @@ func TestOneClientCannotUseAllConnections(t *testing.T) {
 func TestEventStreamsThatAreWorkCountAsConnections(t *testing.T) {
 	t.Parallel()
 	up := startTestServer(t, always("HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n"))
-	b := newTestBackends(t, Options{})
-	u := b.Forwarder(configFor(up.url, func(c *UpstreamConfig) { c.Connections = &ConnectionsConfig{Max: 8} }))
+	b := newTestProxy(t, pool.Options{})
+	u := b.Forwarder("", configFor(up.url, func(c *UpstreamConfig) { c.Connections = &pool.ConnectionsConfig{Max: 8} }))
 	b.Retain([]*Forwarder{u})
 	f := func(method string, want error) {
 		t.Helper()
@@ -376,9 +378,9 @@ func TestSlowResponsesDoNotOpenBreaker(t *testing.T) {
 		}
 	}))
 	t.Cleanup(server.Close)
-	b := newTestBackends(t, Options{})
-	u := b.Forwarder(configFor(server.URL))
-	reports := b.Forwarder(configFor(server.URL, func(c *UpstreamConfig) { c.TimeoutMS = 200 }))
+	b := newTestProxy(t, pool.Options{})
+	u := b.Forwarder("", configFor(server.URL))
+	reports := b.Forwarder("", configFor(server.URL, func(c *UpstreamConfig) { c.TimeoutMS = 200 }))
 	waitForReport := func(client byte, meanwhile func()) {
 		ex := newExchange(t, get("/report"))
 		ex.Client.LimitAddr = netip.AddrFrom4([4]byte{192, 0, 2, client})

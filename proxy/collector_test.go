@@ -6,6 +6,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	dto "github.com/prometheus/client_model/go"
+
+	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 )
 
 // gaugesOf returns the series of a metric by the values of their labels.
@@ -43,8 +45,8 @@ func TestConnectionMetrics(t *testing.T) {
 		<-release
 		return ok
 	})
-	b := newTestBackends(t, Options{Registerer: reg})
-	u := b.Forwarder(configFor(up.url))
+	b := newTestProxy(t, pool.Options{Registerer: reg})
+	u := b.Forwarder("", configFor(up.url))
 	f := func(inUse, idle float64) {
 		t.Helper()
 		got := gaugesOf(t, reg, "gateway_upstream_connections")
@@ -84,8 +86,8 @@ func TestRetryBudgetMetrics(t *testing.T) {
 	t.Parallel()
 	reg := prometheus.NewRegistry()
 	at := time.Unix(1_700_000_000, 0)
-	b := newTestBackends(t, Options{Registerer: reg, Now: func() time.Time { return at }})
-	u := b.Forwarder(configFor("http://10.0.0.1:80"))
+	b := newTestProxy(t, pool.Options{Registerer: reg, Now: func() time.Time { return at }})
+	u := b.Forwarder("", configFor("http://10.0.0.1:80"))
 	f := func(want float64) {
 		t.Helper()
 		if got := gaugesOf(t, reg, "gateway_upstream_retry_budget")["10.0.0.1:80 "]; got != want {
@@ -94,7 +96,7 @@ func TestRetryBudgetMetrics(t *testing.T) {
 	}
 	f(10)
 	for range 4 {
-		u.upstreams[0].pool.retryBudget.tryWithdraw(at)
+		u.upstreams[0].Retries.TryWithdraw(at)
 	}
 	f(6)
 	at = at.Add(1500 * time.Millisecond)

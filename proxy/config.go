@@ -14,6 +14,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
+	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
@@ -44,11 +45,11 @@ type UpstreamConfig struct {
 	// Breaker, Connections and HealthCheck belong to the upstream. If several routes use it, they
 	// share these settings, and only one route has to define them.
 	Breaker        *breaker.Config              `yaml:"breaker"`
-	Connections    *ConnectionsConfig           `yaml:"connections"`
-	HealthCheck    *HealthCheckConfig           `yaml:"health_check"`
+	Connections    *pool.ConnectionsConfig      `yaml:"connections"`
+	HealthCheck    *pool.HealthCheckConfig      `yaml:"health_check"`
 	RequestHeaders rewrite.Rules[secret.String] `yaml:"request_headers"`
 	// TLS applies to https and h2 URLs.
-	TLS TLSConfig `yaml:"upstream_tls"`
+	TLS pool.TLSConfig `yaml:"upstream_tls"`
 }
 
 // WeightedURL is one of several upstreams of a route.
@@ -82,47 +83,12 @@ type RetryConfig struct {
 	BudgetRatio float64 `yaml:"budget_ratio"`
 }
 
-// ConnectionsConfig limits the connections to each address of an upstream.
-type ConnectionsConfig struct {
-	// Max is the maximum number of connections, and so of concurrent requests.
-	Max int `yaml:"max"`
-	// MaxPerClient is the maximum for one client address. 0 is a quarter of Max.
-	MaxPerClient int `yaml:"max_per_client"`
-	// WaitMS is how long a request waits for a free connection. At most Max requests wait. At 0,
-	// requests do not wait.
-	WaitMS int `yaml:"wait_ms"`
-}
-
-func (c ConnectionsConfig) maxPerClient() int {
-	if c.MaxPerClient == 0 {
-		return max(c.Max/4, 1)
-	}
-	return c.MaxPerClient
-}
-
-// SetDefaults is called before the section is decoded.
-func (c *ConnectionsConfig) SetDefaults() { *c = ConnectionsConfig{Max: 1024, WaitMS: 100} }
-
-// HealthCheckConfig configures active health checks.
-type HealthCheckConfig struct {
-	// Path is requested with GET. A status from 200 to 399 means healthy.
-	Path string `yaml:"path"`
-	// IntervalMS is the time between checks. It varies randomly by 10 %.
-	IntervalMS int `yaml:"interval_ms"`
-	// TimeoutMS limits one check.
-	TimeoutMS int `yaml:"timeout_ms"`
-}
-
-// SetDefaults is called before the section is decoded.
-func (c *HealthCheckConfig) SetDefaults() { *c = HealthCheckConfig{IntervalMS: 5000, TimeoutMS: 1000} }
-
 const (
-	maxTimeoutMS   = 3_600_000
-	maxAttempts    = 10
-	maxBackoffMS   = 60_000
-	maxWeight      = 1_000
-	maxUpstreams   = 1_000
-	maxConnections = 100_000
+	maxTimeoutMS = 3_600_000
+	maxAttempts  = 10
+	maxBackoffMS = 60_000
+	maxWeight    = 1_000
+	maxUpstreams = 1_000
 )
 
 // DefaultUpstreamConfig returns the defaults. URL has none.
@@ -142,19 +108,28 @@ func DefaultUpstreamConfig() UpstreamConfig {
 
 // Validate returns all problems joined. Each message starts with the path of the field.
 func (c UpstreamConfig) Validate() error {
+	var prefixErr error
+	if c.StripPrefix != "" && !router.IsPlainPath(c.StripPrefix) {
+		prefixErr = fmt.Errorf("strip_prefix: must be a canonical path such as /api/users, got %q", c.StripPrefix)
+	}
 	return errors.Join(
 		c.checkURLs(),
 		checkBalance(c.Balance, c.HashBy),
-		checkStripPrefix(c.StripPrefix),
+		prefixErr,
 		check.Between("timeout_ms", c.TimeoutMS, 1, maxTimeoutMS),
 		check.Between("idle_timeout_ms", c.IdleTimeoutMS, 1, 24*maxTimeoutMS),
 		c.Retry.validate(),
-		c.checkBreaker(),
-		c.Connections.validate(),
-		c.HealthCheck.validate(),
+		c.poolConfig(upstreamURL{}).Validate(),
 		c.RequestHeaders.Validate("request_headers"),
-		check.Section("upstream_tls", c.TLS.Validate()),
 	)
+}
+
+// poolConfig returns the settings for one upstream of the route.
+func (c UpstreamConfig) poolConfig(url upstreamURL) pool.Config {
+	return pool.Config{
+		Address: url.Address, Authority: url.authority,
+		TLS: c.TLS, Breaker: c.Breaker, Connections: c.Connections, HealthCheck: c.HealthCheck,
+	}
 }
 
 // ValidateShared reports routes with different settings for the same upstream. Every error starts
@@ -162,25 +137,20 @@ func (c UpstreamConfig) Validate() error {
 func ValidateShared(routes []UpstreamConfig) error {
 	return errors.Join(
 		checkConsistent(routes, "breaker", func(c UpstreamConfig) *breaker.Config { return c.Breaker }),
-		checkConsistent(routes, "connections", func(c UpstreamConfig) *ConnectionsConfig { return c.Connections }),
-		checkConsistent(routes, "health_check", func(c UpstreamConfig) *HealthCheckConfig { return c.HealthCheck }),
-		checkConsistent(routes, "upstream_tls", func(c UpstreamConfig) *TLSConfig { return &c.TLS }),
+		checkConsistent(routes, "connections", func(c UpstreamConfig) *pool.ConnectionsConfig { return c.Connections }),
+		checkConsistent(routes, "health_check", func(c UpstreamConfig) *pool.HealthCheckConfig { return c.HealthCheck }),
+		checkConsistent(routes, "upstream_tls", func(c UpstreamConfig) *pool.TLSConfig { return &c.TLS }),
 	)
-}
-
-// omitHint returns a hint that the section may be omitted. This does not apply to upstream_tls,
-// because omitting it means the default trust settings.
-func omitHint(section string) string {
-	if section == "upstream_tls" {
-		return ""
-	}
-	return ", or be omitted"
 }
 
 // checkConsistent compares the section of each route with the first route that defines it.
 func checkConsistent[T comparable](routes []UpstreamConfig, section string, sectionOf func(UpstreamConfig) *T) error {
 	var errs []error
-	first := map[poolKey]int{}
+	hint := ", or be omitted"
+	if section == "upstream_tls" {
+		hint = "" // omitting it means the default trust settings
+	}
+	first := map[pool.Address]int{}
 	for i, c := range routes {
 		value := sectionOf(c)
 		if value == nil {
@@ -191,12 +161,12 @@ func checkConsistent[T comparable](routes []UpstreamConfig, section string, sect
 			if err != nil {
 				continue // reported by UpstreamConfig.Validate
 			}
-			other, known := first[a.key()]
+			other, known := first[a.Address]
 			if !known {
-				first[a.key()] = i
+				first[a.Address] = i
 			} else if *sectionOf(routes[other]) != *value {
 				errs = append(errs, fmt.Errorf("routes[%d].%s: must equal that of routes[%d], which has the same upstream %s%s",
-					i, section, other, w.URL, omitHint(section)))
+					i, section, other, w.URL, hint))
 			}
 		}
 	}
@@ -211,21 +181,6 @@ func (c UpstreamConfig) urls() []WeightedURL {
 	return []WeightedURL{{URL: c.URL, Weight: 1}}
 }
 
-// backupsLast returns the upstreams in another order, because the first one names the route in metrics and errors.
-func backupsLast(in []WeightedURL) []WeightedURL {
-	out := slices.Clone(in)
-	slices.SortStableFunc(out, func(a, b WeightedURL) int {
-		switch {
-		case a.Backup == b.Backup:
-			return 0
-		case a.Backup:
-			return 1
-		}
-		return -1
-	})
-	return out
-}
-
 func (c UpstreamConfig) checkURLs() error {
 	if len(c.Upstreams) == 0 {
 		_, err := parseURL(c.URL)
@@ -235,27 +190,20 @@ func (c UpstreamConfig) checkURLs() error {
 	if c.URL != "" {
 		errs = append(errs, errors.New("upstreams: must not be set together with upstream"))
 	}
-	seen := map[poolKey]int{}
+	seen := map[pool.Address]int{}
 	for i, w := range c.Upstreams {
 		at := fmt.Sprintf("upstreams[%d]", i)
 		a, err := parseURL(w.URL)
 		errs = append(errs, check.Field(at+".url", err), check.Between(at+".weight", w.Weight, 1, maxWeight))
-		if first, twice := seen[a.key()]; twice && err == nil {
+		if first, twice := seen[a.Address]; twice && err == nil {
 			errs = append(errs, fmt.Errorf("%s.url: must differ from upstreams[%d] in host or port, got %q", at, first, w.URL))
 		}
-		seen[a.key()] = i
+		seen[a.Address] = i
 	}
 	if !slices.ContainsFunc(c.Upstreams, func(w WeightedURL) bool { return !w.Backup }) {
 		errs = append(errs, errors.New("upstreams[0].backup: must be false for at least one of the upstreams"))
 	}
 	return errors.Join(errs...)
-}
-
-func (c UpstreamConfig) checkBreaker() error {
-	if c.Breaker == nil {
-		return nil
-	}
-	return check.Section("breaker", c.Breaker.Validate())
 }
 
 func (c RetryConfig) validate() error {
@@ -274,32 +222,6 @@ func (c RetryConfig) validate() error {
 	return errors.Join(errs...)
 }
 
-func (c *ConnectionsConfig) validate() error {
-	if c == nil {
-		return nil
-	}
-	return errors.Join(
-		check.Between("connections.max", c.Max, 1, maxConnections),
-		check.Between("connections.max_per_client", c.MaxPerClient, 0, maxConnections),
-		check.Between("connections.wait_ms", c.WaitMS, 0, maxTimeoutMS),
-	)
-}
-
-func (c *HealthCheckConfig) validate() error {
-	if c == nil {
-		return nil
-	}
-	errs := []error{
-		check.Between("health_check.interval_ms", c.IntervalMS, 100, maxTimeoutMS),
-		check.Between("health_check.timeout_ms", c.TimeoutMS, 1, c.IntervalMS),
-	}
-	path, query, _ := strings.Cut(c.Path, "?")
-	if !router.IsPlainPath(path) || strings.ContainsFunc(query, func(r rune) bool { return r <= ' ' || r > '~' || r == '#' }) {
-		errs = append(errs, fmt.Errorf("health_check.path: must be a canonical path such as /health, got %q", c.Path))
-	}
-	return errors.Join(errs...)
-}
-
 func checkBalance(balance, hashBy string) error {
 	if err := check.OneOf("balance", balance, balanceP2C, balanceRoundRobin, balanceHash); err != nil {
 		return err
@@ -311,63 +233,38 @@ func checkBalance(balance, hashBy string) error {
 	return nil
 }
 
-func checkStripPrefix(prefix string) error {
-	if prefix != "" && !router.IsPlainPath(prefix) {
-		return fmt.Errorf("strip_prefix: must be a canonical path such as /api/users, got %q", prefix)
-	}
-	return nil
-}
-
-// address is a parsed upstream URL.
-type address struct {
-	tls       bool
-	http2     bool
-	host      string // name or IP address, without brackets
-	port      uint16
+// upstreamURL is a parsed URL of the configuration.
+type upstreamURL struct {
+	pool.Address
 	authority string // value of the Host header
 	base      string // path prepended to requests, without trailing slash
 }
 
-func (a address) key() poolKey {
-	return poolKey{tls: a.tls, http2: a.http2, host: a.host, port: a.port}
-}
-
 // parseURL returns errors without the field name.
-func parseURL(raw string) (address, error) {
+func parseURL(raw string) (upstreamURL, error) {
 	u, err := url.Parse(raw)
 	if err != nil || u.Host == "" || u.Hostname() == "" || !slices.Contains([]string{"http", "https", "h2c", "h2"}, u.Scheme) {
-		return address{}, fmt.Errorf("must be an http, https, h2c or h2 URL with a host, got %q", secret.InURL(raw))
+		return upstreamURL{}, fmt.Errorf("must be an http, https, h2c or h2 URL with a host, got %q", secret.InURL(raw))
 	}
 	if u.User != nil || u.RawQuery != "" || u.ForceQuery || u.Fragment != "" {
-		return address{}, fmt.Errorf("must have no user, query or fragment, got %q", secret.InURL(raw))
+		return upstreamURL{}, fmt.Errorf("must have no user, query or fragment, got %q", secret.InURL(raw))
 	}
-	port, err := portOf(u)
-	if err != nil {
-		return address{}, err
+	a := pool.Address{
+		TLS: u.Scheme == "https" || u.Scheme == "h2", HTTP2: strings.HasPrefix(u.Scheme, "h2"),
+		Host: strings.ToLower(u.Hostname()), Port: 80,
+	}
+	if text := u.Port(); text != "" {
+		port, err := strconv.ParseUint(text, 10, 16)
+		if err != nil || port == 0 {
+			return upstreamURL{}, fmt.Errorf("must have a port between 1 and 65535, got %q", text)
+		}
+		a.Port = uint16(port)
+	} else if a.TLS {
+		a.Port = 443
 	}
 	base := strings.TrimRight(u.EscapedPath(), "/")
 	if base != "" && !router.IsPlainPath(base) {
-		return address{}, fmt.Errorf("must have a canonical path, got %q", raw)
+		return upstreamURL{}, fmt.Errorf("must have a canonical path, got %q", raw)
 	}
-	return address{
-		tls: isTLS(u), http2: strings.HasPrefix(u.Scheme, "h2"), host: strings.ToLower(u.Hostname()), port: port,
-		authority: strings.ToLower(u.Host), base: base,
-	}, nil
-}
-
-func isTLS(u *url.URL) bool { return u.Scheme == "https" || u.Scheme == "h2" }
-
-func portOf(u *url.URL) (uint16, error) {
-	text := u.Port()
-	switch {
-	case text == "" && isTLS(u):
-		return 443, nil
-	case text == "":
-		return 80, nil
-	}
-	port, err := strconv.ParseUint(text, 10, 16)
-	if err != nil || port == 0 {
-		return 0, fmt.Errorf("must have a port between 1 and 65535, got %q", text)
-	}
-	return uint16(port), nil
+	return upstreamURL{Address: a, authority: strings.ToLower(u.Host), base: base}, nil
 }

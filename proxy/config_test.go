@@ -6,6 +6,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
+	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
 )
 
@@ -57,10 +58,12 @@ func TestUpstreamConfigValidate(t *testing.T) {
 	f(`retry.methods[1]: must be a method such as GET`, func(c *UpstreamConfig) { c.Retry.Methods = []string{"GET", "get"} })
 	f("retry.statuses[0]: must be between 400 and 599, got 200", func(c *UpstreamConfig) { c.Retry.Statuses = []int{200} })
 	f("retry.budget_ratio: must be between 0 and 1, got 2", func(c *UpstreamConfig) { c.Retry.BudgetRatio = 2 })
-	f("connections.max: must be between 1 and 100000, got 0", func(c *UpstreamConfig) { c.Connections = &ConnectionsConfig{} })
-	f("connections.wait_ms: ", func(c *UpstreamConfig) { c.Connections = &ConnectionsConfig{Max: 1, WaitMS: -1} })
+	f("connections.max: must be between 1 and 100000, got 0", func(c *UpstreamConfig) { c.Connections = &pool.ConnectionsConfig{} })
+	f("connections.wait_ms: ", func(c *UpstreamConfig) { c.Connections = &pool.ConnectionsConfig{Max: 1, WaitMS: -1} })
 	check := func(path string, interval, timeout int) func(*UpstreamConfig) {
-		return func(c *UpstreamConfig) { c.HealthCheck = &HealthCheckConfig{path, interval, timeout} }
+		return func(c *UpstreamConfig) {
+			c.HealthCheck = &pool.HealthCheckConfig{Path: path, IntervalMS: interval, TimeoutMS: timeout}
+		}
 	}
 	f("", check("/health?full=1", 5000, 5000))
 	f(`health_check.path: must be a canonical path such as /health, got ""`, check("", 5000, 1000))
@@ -110,10 +113,12 @@ func TestRoutesMustAgreeOnUpstreamSettings(t *testing.T) {
 	}
 	silent := func(*UpstreamConfig) {}
 	conns := func(n int) func(*UpstreamConfig) {
-		return func(c *UpstreamConfig) { c.Connections = &ConnectionsConfig{Max: n} }
+		return func(c *UpstreamConfig) { c.Connections = &pool.ConnectionsConfig{Max: n} }
 	}
 	check := func(path string) func(*UpstreamConfig) {
-		return func(c *UpstreamConfig) { c.HealthCheck = &HealthCheckConfig{path, 1000, 1000} }
+		return func(c *UpstreamConfig) {
+			c.HealthCheck = &pool.HealthCheckConfig{Path: path, IntervalMS: 1000, TimeoutMS: 1000}
+		}
 	}
 	elsewhere := func(c *UpstreamConfig) { conns(9)(c); c.URL = "https://users" }
 	opens := func(failures int) func(*UpstreamConfig) {

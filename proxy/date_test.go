@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 )
 
 // Caches calculate the age of a response from its Date. If the gateway replaced it, old responses would look new.
@@ -35,7 +37,7 @@ func TestDateOfTheUpstreamIsKept(t *testing.T) {
 	})
 	http2, _ := http2Upstream(t, false, handler)
 	for _, url := range []string{http1.url, http2} {
-		u := newTestBackends(t, Options{Now: func() time.Time { return now }}).Forwarder(configFor(url))
+		u := newTestProxy(t, pool.Options{Now: func() time.Time { return now }}).Forwarder("", configFor(url))
 		for _, path := range []string{"/old", "/new"} {
 			ex := newExchange(t, get(path))
 			forward(t, u, ex)
@@ -65,7 +67,7 @@ func TestDateOfTheUpstreamIsKept(t *testing.T) {
 func TestErrorsHaveTheCurrentDate(t *testing.T) {
 	t.Parallel()
 	up := startTestServer(t, func(int, string) string { return "" })
-	u := newTestBackends(t, Options{}).Forwarder(configFor(up.url))
+	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url))
 	ex := newExchange(t, get("/"))
 	if _, err := u.Forward(t.Context(), ex); err == nil {
 		t.Fatal("want an error")

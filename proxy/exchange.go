@@ -1,7 +1,6 @@
 package proxy
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -11,9 +10,9 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/go-api-gateway-pro/gateway/internal/header"
-	"github.com/go-api-gateway-pro/gateway/internal/panics"
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 	"github.com/go-api-gateway-pro/gateway/proxy/grpc"
+	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
 
 // Errors of [Forwarder.Forward]. Each error wraps exactly one of them, or context.Canceled if the
@@ -29,7 +28,7 @@ var (
 	// 429.
 	ErrClientLimit = errors.New("too many upstream connections for one client")
 	// ErrHeaderTooLarge means that the upstream does not accept a request header of this size. The status is 431.
-	ErrHeaderTooLarge = errors.New("request header is too large for the upstream")
+	ErrHeaderTooLarge = transport.ErrRequestTooLarge
 	// ErrTimeout means that the deadline passed. The status is 504.
 	ErrTimeout = errors.New("upstream timed out")
 	// ErrUpstream means that the upstream refused the connection, closed it early or sent an
@@ -60,14 +59,8 @@ func (e *OpenError) Unwrap() error { return ErrCircuitOpen }
 // Header is one header field.
 type Header struct{ Name, Value string }
 
-// BodyError means that reading the client's request body failed. Body streams must return it,
-// otherwise the failure counts against the upstream.
-type BodyError struct{ Err error }
-
-func (e *BodyError) Error() string { return "cannot read request body: " + e.Err.Error() }
-
-// Unwrap returns the cause.
-func (e *BodyError) Unwrap() error { return e.Err }
+// BodyError is the error that the body stream of a request must return.
+type BodyError = transport.BodyError
 
 // Exchange is one request and its response. Forward resets Response, so set response headers after it.
 // It does not change the header of Request, which package httpserver has cleaned, and does not read its target.
@@ -97,50 +90,47 @@ type Exchange struct {
 	Remove []string
 	// RemoveCookie is the name of a cookie to remove, or "".
 	RemoveCookie string
-	// Upgrade requests a WebSocket, see [IsWebSocketUpgrade]. If the upstream accepts, Response has
-	// status 101, and the caller must run or close Tunnel.
+	// Upgrade requests a WebSocket, see [IsWebSocketUpgrade].
 	Upgrade bool
-	Tunnel  *Tunnel
-	// Deadline is when the upstream must have responded. Zero: it has its whole timeout. Breakers count what misses it, but not what only
-	// misses the deadline of the context, which the client has chosen.
+	// Deadline is when the upstream must have responded. Zero: it has its whole timeout. Missing it counts for the breaker.
+	// Missing only the deadline of the context does not, because the client has chosen that one.
 	Deadline time.Time
 	// GRPC is how the client calls gRPC. Empty: it does not.
 	GRPC grpc.Format
 	// Interim gets the 1xx responses before the final one. nil: they are dropped.
-	Interim InterimSender
+	Interim transport.InterimSender
 	// OnBody is called with each part of a streamed response that is read. nil: nothing is called.
 	OnBody func(part []byte)
-	// BytesSent is the size of a streamed response. BodyErr is set if it ended early.
-	// Both are valid after the stream is closed.
+
+	Output
+}
+
+// Output is what an exchange produces besides its response. Forward only reads the other fields of [Exchange].
+type Output struct {
+	// Tunnel is set if the upstream has accepted a WebSocket with status 101. The caller must run or close it.
+	Tunnel *transport.Tunnel
+	// BytesSent is the size of a streamed response. BodyErr is set if it ended early. Both are valid after the stream
+	// is closed.
 	BytesSent int64
 	BodyErr   error
-
-	ctx      context.Context // of Forward; it also ends a streamed response
-	upstream *Forwarder
-	outbound *fasthttp.Request // what the upstream receives; only valid during Forward
-	grpcWeb  grpc.Format       // of the client, after the request was translated to gRPC
-	// keepConn stops watching ctx for the current attempt. It returns false if the connection or stream was aborted.
-	keepConn func() bool
 }
 
 // Client is what the gateway knows about the client of a request.
 type Client struct {
 	header.Forwarded
 	// LimitAddr is the address under which the connections of the client are counted, see
-	// ConnectionsConfig.MaxPerClient. If it is invalid, they are not.
+	// [pool.ConnectionsConfig]. If it is invalid, they are not counted.
 	LimitAddr netip.Addr
 	// User is the authenticated user, or "". It can be the key for Balance hash.
 	User string
 }
 
 // ReadToEnd lets OnBody receive a streamed response to its end, even if the body is closed before, as long as the context lasts. It can be
-// called after Forward. It waits until the request was sent, because a client could still break that off.
+// called after Forward. It waits until the request was sent, because a client could still abort the upload.
 func (ex *Exchange) ReadToEnd() {
 	body := ex.Response.BodyStream().(*responseBody)
 	body.needsRest = true
-	if source, ok := body.source.(*http2Body); ok && source.upload != nil {
-		<-source.upload.done
-	}
+	body.source.WaitForUpload()
 }
 
 // Result describes the attempts of an exchange. It is also valid on errors.
@@ -152,9 +142,4 @@ type Result struct {
 	Tries int
 	// WasSent reports whether an upstream may have received the request.
 	WasSent bool
-}
-
-// catchPanic is for the goroutines that an exchange starts.
-func (ex *Exchange) catchPanic(f func() error) error {
-	return panics.Catch(&ex.upstream.backends.options.Log, ex.RequestID, f)
 }

@@ -1,91 +1,50 @@
 package proxy
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
-	"sync/atomic"
 	"time"
 
 	"github.com/valyala/fasthttp"
 
-	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
-	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
+	"github.com/go-api-gateway-pro/gateway/internal/budget"
+	"github.com/go-api-gateway-pro/gateway/proxy/pool"
+	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
 
-// Forwarder forwards the requests of one route. It is safe for concurrent use. See
-// [Proxy.Forwarder].
-type Forwarder struct {
-	backends    *Proxy
-	upstreams   []routeUpstream // at least one, backups last
-	hasBackups  bool
-	config      UpstreamConfig
-	timeout     time.Duration
-	backoff     time.Duration
-	idleTimeout time.Duration
-	headers     rewrite.CompiledRules
+// minTimeFraction is the part of timeout_ms that an attempt must have had before its timeout counts as a failure of the
+// upstream: a tenth.
+const minTimeFraction = 10
 
-	cachedCandidates atomic.Pointer[candidateSet]
-	rrOffset         atomic.Uint32 // for round robin
-}
-
-// Name returns the host:port of the first upstream, with https:// if it uses TLS. It is the value
-// of the upstream label in metrics.
-func (u *Forwarder) Name() string { return u.upstreams[0].pool.name }
-
-// IsOpen reports whether the breakers of all addresses are open, so that only probes are sent.
-func (u *Forwarder) IsOpen() bool {
-	all := u.loadCandidates().all
-	return len(all) > 0 && !slices.ContainsFunc(all, func(c *candidate) bool { return !c.breaker.IsOpen() })
-}
-
-// HasBackend reports whether requests can go to a backend, by its name in [Proxy.Breakers].
-func (u *Forwarder) HasBackend(name string) bool {
-	return slices.ContainsFunc(u.loadCandidates().all, func(c *candidate) bool { return c.name == name })
-}
-
-// UsesHTTP2 reports whether the first upstream speaks HTTP/2.
-func (u *Forwarder) UsesHTTP2() bool { return u.upstreams[0].pool.key.http2 }
-
-// Forward sends ex.Request and fills ex.Response. A response with an error status is not an error:
-// if no retry is left, the client receives it. On error, ex.Response is empty.
+// Forward sends ex.Request and fills ex.Response. A response with an error status is not an error: if no retry is left,
+// the client receives it. On error, ex.Response is empty.
 //
-// The end of ctx ends everything: waiting for a free connection, an attempt, the backoff, and a streamed
-// response after Forward has returned. timeout_ms only lasts until the response header, and is
-// extended by the duration of an upload. For streamed bodies, idle_timeout_ms applies.
-func (u *Forwarder) Forward(ctx context.Context, ex *Exchange) (Result, error) {
-	f := forwardCall{Forwarder: u, ctx: ctx, ex: ex, began: time.Now()}
-	f.deadline = u.deadline(ctx, ex, f.began)
-	f.isUpload = ex.Request.IsBodyStream()
-	f.retryable = !f.isUpload && slices.Contains(u.config.Retry.Methods, string(ex.Request.Header.Method()))
-	if u.config.Balance == balanceHash {
-		f.keyHash = u.hashKey(ex)
+// The end of ctx ends everything: waiting for a free connection, an attempt, the backoff, and a streamed response after
+// Forward has returned. timeout_ms only lasts until the response header, and is extended by the duration of an upload.
+// For streamed bodies, idle_timeout_ms applies.
+func (f *Forwarder) Forward(ctx context.Context, ex *Exchange) (Result, error) {
+	call := forwardCall{Forwarder: f, ctx: ctx, ex: ex, began: time.Now(), isUpload: ex.Request.IsBodyStream()}
+	call.deadline = cmp.Or(ex.Deadline, call.began.Add(f.timeout))
+	if end, ok := ctx.Deadline(); ok && end.Before(call.deadline) {
+		call.deadline = end
 	}
-	ex.ctx, ex.upstream, ex.outbound = ctx, u, fasthttp.AcquireRequest()
-	defer fasthttp.ReleaseRequest(ex.outbound)
-	u.rewriteRequest(ex)
-	if err := f.run(); err != nil {
+	call.retryable = !call.isUpload && slices.Contains(f.config.Retry.Methods, string(ex.Request.Header.Method()))
+	call.out = transport.Request{
+		Request: fasthttp.AcquireRequest(), IdleTimeout: time.Duration(f.config.IdleTimeoutMS) * time.Millisecond,
+		Client: ex.Client.LimitAddr, ID: ex.RequestID, Upgrade: ex.Upgrade, Interim: ex.Interim,
+	}
+	defer fasthttp.ReleaseRequest(call.out.Request)
+	f.rewriteRequest(ex, &call.out)
+	if err := call.run(); err != nil {
 		ex.Response.Reset()
-		return f.result, err
+		return call.result, err
 	}
-	if len(ex.Response.Header.Peek("Date")) == 0 && !f.current.pool.key.http2 {
-		rewrite.AddDate(&ex.Response.Header, u.backends.options.Now())
-	}
-	f.rewriteResponse()
-	if ex.Tunnel != nil {
-		setUpgrade(&ex.Response.Header)
-	}
-	return f.result, nil
-}
-
-func (u *Forwarder) deadline(ctx context.Context, ex *Exchange, now time.Time) time.Time {
-	deadline := cmp.Or(ex.Deadline, now.Add(u.timeout))
-	if d, ok := ctx.Deadline(); ok && d.Before(deadline) {
-		deadline = d
-	}
-	return deadline
+	call.rewriteResponse()
+	return call.result, nil
 }
 
 // forwardCall is the state of one call of Forward.
@@ -93,190 +52,179 @@ type forwardCall struct {
 	*Forwarder
 	ctx       context.Context
 	ex        *Exchange
+	out       transport.Request // what the upstream receives
 	began     time.Time
 	deadline  time.Time
-	retryable bool
-	isUpload  bool   // the body is streamed, so it can be sent only once
-	keyHash   uint64 // for Balance hash
-	// onlyBackups means that the retry budget is used up, see switchToBackup.
+	retryable bool // the method may be repeated, and the body is buffered
+	isUpload  bool // the body is streamed, so it can be sent only once
+	// onlyBackups means that the retry budget is used up, see waitForRetry.
 	onlyBackups bool
+	// isTranslated means that out was translated from gRPC-Web to gRPC.
+	isTranslated bool
 
-	result       Result
-	last         attemptResult
-	scheme       string        // of the last attempt
-	candidateSet *candidateSet // used by the last pick
-	current      *candidate    // backend of the last attempt
-	tried        [4]*backend   // ring buffer of the latest attempts
+	result     Result
+	last       transport.Result // of the last attempt
+	candidates *candidateSet    // from which the last attempt was selected
+	current    *candidate       // backend of the last attempt
+	tried      [4]*pool.Backend // ring buffer of the latest attempts
 }
 
+// run makes attempts until one has a final result.
 func (f *forwardCall) run() error {
 	for {
-		next, ticket, err := f.pickNext()
-		if err != nil {
+		if err := f.ctx.Err(); errors.Is(err, context.Canceled) {
+			return fmt.Errorf("cannot forward to %s: %w", f.Name(), err)
+		}
+		if f.result.Tries == 0 && !f.began.Before(f.deadline) {
+			return fmt.Errorf("cannot forward to %s before the first attempt: %w", f.Name(), f.timeoutError())
+		}
+		next, ticket, err := f.pick()
+		if err != nil && f.result.Tries == 0 {
 			return err
+		} else if err != nil {
+			return f.finalError() // no backend is left for a retry, so the last result stands
 		}
-		if next == nil {
+		if addressChanged := f.attempt(next, ticket); !addressChanged && !f.waitForRetry() {
 			return f.finalError()
 		}
-		f.attempt(next, ticket)
-		if !f.last.staleAddress && !f.waitForRetry() {
-			return f.finalError()
-		}
 	}
 }
 
-// pickNext selects a backend. If there is none, that is an error before the first attempt. Later it returns nil without an error,
-// and the result of the last attempt stands.
-func (f *forwardCall) pickNext() (*candidate, breaker.Ticket, error) {
-	if err := f.ctx.Err(); errors.Is(err, context.Canceled) {
-		return nil, breaker.Ticket{}, fmt.Errorf("cannot forward to %s: %w", f.Name(), err)
-	}
-	if f.result.Tries == 0 && !f.began.Before(f.deadline) {
-		return nil, breaker.Ticket{}, fmt.Errorf("cannot forward to %s before the first attempt: %w", f.Name(), f.timeoutError())
-	}
-	set, err := f.waitForCandidates(f.ctx, f.deadline)
-	f.candidateSet = set
-	if err == nil {
-		if next, ticket, ok := f.pick(set); ok {
-			return next, ticket, nil
-		}
-		err = f.openError(set)
-	}
-	if f.result.Tries > 0 {
-		err = nil
-	}
-	return nil, breaker.Ticket{}, err
-}
-
-// openError returns the error for open breakers, with the time of the next probe.
-func (u *Forwarder) openError(set *candidateSet) error {
-	wait := time.Duration(1<<63 - 1)
-	for _, c := range set.all {
-		wait = min(wait, c.breaker.RetryAt().Sub(u.backends.options.Now()))
-	}
-	return &OpenError{Upstream: u.Name(), RetryAfter: max(wait, time.Second), settings: u.upstreams[0].pool.currentSettings().breaker}
-}
-
-func (f *forwardCall) wasTried(b *backend) bool {
-	return slices.Contains(f.tried[:min(f.result.Tries, len(f.tried))], b)
-}
-
-// attempt sends the request once and records the result.
-func (f *forwardCall) attempt(c *candidate, t breaker.Ticket) {
-	if f.last.connInUse {
+// attempt sends the request to one backend, and records the result. addressChanged means that no connection could be
+// opened, and that the upstream has other addresses now. The request is then sent to one of them at once.
+func (f *forwardCall) attempt(c *candidate, ticket pool.Ticket) (addressChanged bool) {
+	if f.last.Body != nil {
 		_ = f.ex.Response.CloseBodyStream() // discard the response that is being retried
 	}
-	if f.result.Tries > 0 {
-		c.pool.metrics.retries.Inc()
+	if f.result.Tries == 0 {
+		c.upstream.Retries.Deposit(f.config.Retry.BudgetRatio)
 	} else {
-		c.pool.retryBudget.deposit(f.config.Retry.BudgetRatio)
+		c.upstream.Metrics.Retries.Inc()
+		// A client whose requests fail everywhere must not take the idle backup away from others.
+		ticket.IgnoreFailure = c.upstream.isBackup
 	}
-	f.current, f.tried[f.result.Tries%len(f.tried)] = c, c.backend
+	f.current, f.tried[f.result.Tries%len(f.tried)] = c, c.Backend
 	f.result.Tries++
-	f.result.Upstream, f.scheme = c.addr, c.pool.key.scheme()
-	f.last = attemptResult{outcome: aborted}
-	successes := c.clients.successes.Load()
-	defer func() {
-		if f.last.outcome == timedOut && c.clients.successes.Load() > successes {
-			f.last.inconclusive = true // only this request takes long
-		}
-		now := f.backends.options.Now()
-		f.last.inconclusive = f.last.inconclusive || c.isSheddingLoad(f.last, now)
-		result := f.last.breakerResult()
-		if result == breaker.Success {
-			c.noteSuccess(now, time.Since(f.began))
-		}
-		if f.last.outcome != dialFailed { // which no client can cause
-			if result == breaker.Failure && f.result.Tries > 1 && c.upstream.isBackup {
-				result = breaker.Neutral // a client whose requests fail everywhere must not take the idle backup away from others
-			}
-			result = c.clients.add(f.ex.Client.LimitAddr, result, now)
-		}
-		c.breaker.Done(t, result)
-	}()
-	f.setURL(f.ex, c.upstream.address)
+	f.result.Upstream = c.Addr
+	f.last = transport.Result{Outcome: transport.Aborted} // in case of a panic
+	defer func() { c.Done(ticket, &f.last, time.Since(f.began)) }()
+
+	f.setURL(f.ex, &f.out.Header, c.upstream.url)
 	span := f.startSpan(c)
-	f.last = f.acquireAndSend(c)
-	f.result.WasSent = f.result.WasSent || f.last.outcome.wasSent()
-	if f.last.status == fasthttp.StatusTooManyRequests && f.hasBackups {
+	f.send(c)
+	f.result.WasSent = f.result.WasSent || f.last.Outcome.WasSent()
+	if f.last.Status == fasthttp.StatusTooManyRequests && f.hasBackups {
 		f.recordAccountLimit(c)
 	}
-	c.pool.metrics.count(f.last)
-	endSpan(span, f.last)
+	c.upstream.Metrics.CountAttempt(&f.last)
+	endSpan(span, &f.last)
+	addressChanged = f.last.Outcome == transport.DialFailed && !slices.Contains(*c.upstream.Backends(), c.Backend)
+	f.last.Inconclusive = f.last.Inconclusive || addressChanged
+	return addressChanged
 }
 
-// acquireAndSend waits for a free connection and sends the request. If a pooled connection turns
-// out to be closed, it tries once more. This does not count as a retry.
-func (f *forwardCall) acquireAndSend(c *candidate) attemptResult {
-	deadline := f.tryDeadline()
-	timeLeft, client := time.Until(deadline), f.ex.Client.LimitAddr
-	if err := c.conns.acquire(f.ctx, client, min(time.Duration(c.pool.acquireTimeout.Load()), timeLeft)); err != nil {
-		if errors.Is(err, errTooManyOfClient) {
-			return attemptResult{outcome: clientLimited, err: err}
+// send waits for a free connection, makes the round trip and sets f.last. If a pooled connection turns out to be
+// closed, it tries once more. This does not count as a retry.
+func (f *forwardCall) send(c *candidate) {
+	ex, client := f.ex, f.ex.Client.LimitAddr
+	var timeLeft time.Duration
+	f.out.Deadline, timeLeft = f.tryDeadline()
+	if err := c.Conns.Acquire(f.ctx, client, timeLeft); err != nil {
+		f.last = transport.Result{Outcome: transport.NoFreeConn, Err: err}
+		if errors.Is(err, budget.ErrPerClient) {
+			f.last.Outcome = transport.ClientLimited
+		} else if errors.Is(f.ctx.Err(), context.Canceled) {
+			f.last.Err = context.Canceled
 		}
-		if errors.Is(f.ctx.Err(), context.Canceled) {
-			return attemptResult{outcome: noFreeConn, err: context.Canceled}
-		}
-		return attemptResult{outcome: noFreeConn, err: err}
+		return
 	}
-	last := attemptResult{outcome: aborted}
+	isHandedOver := false // a body or tunnel releases the connection at its end
 	defer func() {
-		if !last.connInUse { // otherwise the connection is released at the end of the stream
-			c.conns.release(client)
+		if !isHandedOver {
+			c.Conns.Release(client)
 		}
 	}()
-	last = c.roundTrip(f.ex, deadline)
-	if last.staleConn && f.ctx.Err() == nil && (f.canResend() || last.outcome == failedBeforeWrite && !f.isUpload) {
-		c.client.CloseIdleConnections()
-		last = c.roundTrip(f.ex, deadline)
+
+	if c.upstream.Address.HTTP2 {
+		f.translateGRPCWebRequest()
 	}
-	f.excuse(&last, timeLeft)
-	last.staleAddress = last.outcome == dialFailed && !c.isInUse()
-	return last
+	f.last = c.transport.RoundTrip(f.ctx, f.out, ex.Response)
+	if f.last.StaleConn && f.canResend() {
+		f.last = c.transport.RoundTrip(f.ctx, f.out, ex.Response)
+	}
+	f.excuse(timeLeft)
+
+	body := f.last.Body
+	if f.isTranslated && c.upstream.Address.HTTP2 && f.last.Outcome == transport.Answered {
+		body = translateGRPCWebResponse(ex.GRPC, ex.Response, body)
+	}
+	if ex.Tunnel = f.last.Tunnel; body == nil && ex.Tunnel == nil {
+		return
+	}
+	// WebSockets and event streams stay open without work for the backend, so they no longer count as connections to it;
+	// server.max_in_flight_per_client bounds them. The response to a POST request, or one with a cost, is work, such as
+	// the output of a language model.
+	staysOpen := ex.Tunnel != nil || bytes.HasPrefix(ex.Response.Header.ContentType(), []byte("text/event-stream"))
+	release := func() {}
+	if isHandedOver = !staysOpen || !f.out.Header.IsGet() || ex.OnBody != nil; isHandedOver {
+		release = func() { c.Conns.Release(client) }
+	}
+	if ex.Tunnel != nil {
+		ex.Tunnel.OnClose = release
+		return
+	}
+	size := max(ex.Response.Header.ContentLength(), -1)
+	ex.Response.SetBodyStream(&responseBody{
+		ctx: f.ctx, ex: ex, source: body, size: size, idleTimeout: f.out.IdleTimeout, release: release,
+	}, size)
+	ex.Response.ImmediateHeaderFlush = true // the first byte of the body may take long
 }
 
-// excuse marks a failure that the client has caused, so that it does not count against the backend. timeLeft is what the attempt had.
-func (f *forwardCall) excuse(last *attemptResult, timeLeft time.Duration) {
-	if last.outcome != answered && errors.Is(f.ctx.Err(), context.Canceled) {
-		last.outcome = aborted
+// excuse marks a failure that the client has caused, so that it does not count against the backend. timeLeft is the
+// time that the attempt had.
+func (f *forwardCall) excuse(timeLeft time.Duration) {
+	last := &f.last
+	hasFailed := last.Outcome != transport.Answered
+	if hasFailed && errors.Is(f.ctx.Err(), context.Canceled) {
+		last.Outcome = transport.Aborted
 	}
 	if end, ok := f.ctx.Deadline(); ok && !time.Now().Before(end) {
-		last.inconclusive = true // the client has chosen the deadline
-		if last.outcome != answered {
-			last.outcome = timedOut // the context has closed the connection, or a gRPC server that knows the deadline
+		last.Inconclusive = true // the client has chosen the deadline
+		if hasFailed {
+			last.Outcome = transport.TimedOut // the context has closed the connection, or a gRPC server has ended the call
 		}
 	}
-	if last.status == fasthttp.StatusBadGateway && f.ex.Destination != "" {
-		last.inconclusive = true // the server takes the Destination for that of another one (RFC 4918 section 9.8.5)
+	if last.Status == fasthttp.StatusBadGateway && f.ex.Destination != "" {
+		last.Inconclusive = true // the server thinks that Destination names another server (RFC 4918 section 9.8.5)
 	}
-	if last.outcome == timedOut && timeLeft < f.timeout/minTimeFraction {
-		last.inconclusive = true
+	if last.Outcome == transport.TimedOut && timeLeft < f.timeout/minTimeFraction {
+		last.Inconclusive = true
 	}
 }
 
 // finalError converts the result of the last attempt to the error of Forward.
 func (f *forwardCall) finalError() error {
 	kind := ErrUpstream
-	switch f.last.outcome {
-	case answered:
+	switch f.last.Outcome {
+	case transport.Answered:
 		return nil
-	case timedOut:
+	case transport.TimedOut:
 		kind = f.timeoutError()
-	case noFreeConn:
-		limits := f.current.pool.currentSettings().connections
+	case transport.NoFreeConn:
+		limits := f.current.Conns.Config()
 		kind = fmt.Errorf("%w, connections.max is %d, connections.wait_ms is %d", ErrNoBackend, limits.Max, limits.WaitMS)
 		if time.Until(f.deadline) <= 0 {
 			kind = f.timeoutError()
 		}
-	case clientLimited:
-		limit := f.current.pool.currentSettings().connections.maxPerClient()
+	case transport.ClientLimited:
+		limit := f.current.Conns.Config().MaxPerClient
 		return fmt.Errorf("cannot forward to %s: %w, connections.max_per_client is %d", f.result.Upstream, ErrClientLimit, limit)
-	case clientBodyFailed, requestTooLarge:
-		return fmt.Errorf("cannot forward to %s: %w", f.result.Upstream, f.last.err)
-	case aborted:
+	case transport.ClientBodyFailed, transport.RequestTooLarge:
+		return fmt.Errorf("cannot forward to %s: %w", f.result.Upstream, f.last.Err)
+	case transport.Aborted:
 		kind = context.Canceled
 	}
-	return fmt.Errorf("cannot forward to %s: %w (%s): %w", f.result.Upstream, kind, f.last.outcome, f.last.err)
+	return fmt.Errorf("cannot forward to %s: %w (%s): %w", f.result.Upstream, kind, f.last.Outcome, f.last.Err)
 }
 
 // timeoutError returns [ErrTimeout] with the setting whose time has passed.

@@ -15,6 +15,8 @@ import (
 
 	"github.com/valyala/fasthttp"
 	"github.com/valyala/fasthttp/fasthttputil"
+
+	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 )
 
 func status(code int) string {
@@ -27,7 +29,7 @@ func TestRetry(t *testing.T) {
 		t.Helper()
 		up := startTestServer(t, func(n int, _ string) string { return answers[min(n, len(answers))-1] })
 		ex := newExchange(t, request(method, "/", "Content-Length: 0"))
-		_, err := newTestBackends(t, Options{}).Forwarder(configFor(up.url, attempts(tries))).Forward(t.Context(), ex)
+		_, err := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url, attempts(tries))).Forward(t.Context(), ex)
 		if !errors.Is(err, wantErr) || err == nil && ex.Response.StatusCode() != wantStatus {
 			t.Errorf("%s %q: got %d, %v", method, answers, ex.Response.StatusCode(), err)
 		}
@@ -59,14 +61,14 @@ func TestRefusedConnectionIsRetriedForAnyMethod(t *testing.T) {
 	t.Parallel()
 	var dials atomic.Int32
 	up := startTestServer(t, always(ok))
-	b := newTestBackends(t, Options{Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
+	b := newTestProxy(t, pool.Options{Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
 		if dials.Add(1) < 3 {
 			return nil, errors.New("refused")
 		}
 		return (&net.Dialer{}).DialContext(ctx, network, addr)
 	}})
 	ex := newExchange(t, request("POST", "/", "Content-Length: 0"))
-	res := forward(t, b.Forwarder(configFor(up.url, attempts(2))), ex)
+	res := forward(t, b.Forwarder("", configFor(up.url, attempts(2))), ex)
 	if res.Tries != 3 || len(up.received()) != 1 || res.Upstream != up.addr {
 		t.Errorf("got %+v, sent %d times", res, len(up.received()))
 	}
@@ -76,7 +78,7 @@ func TestResultOfFailure(t *testing.T) {
 	t.Parallel()
 	const addr = "127.0.0.1:1" // nothing listens there
 	ex := newExchange(t, get("/"))
-	res, err := newTestBackends(t, Options{}).Forwarder(configFor("http://"+addr)).Forward(t.Context(), ex)
+	res, err := newTestProxy(t, pool.Options{}).Forwarder("", configFor("http://"+addr)).Forward(t.Context(), ex)
 	if !errors.Is(err, ErrUpstream) || res != (Result{Upstream: addr, Tries: 1}) {
 		t.Errorf("got %+v, %v", res, err)
 	}
@@ -86,14 +88,14 @@ func TestErrorsDoNotQuoteTheResponse(t *testing.T) {
 	t.Parallel()
 	up := startTestServer(t, always("HTTP/1.1 200 OK\r\nSet-Cookie: secret\r\nbroken line\r\n\r\n"))
 	ex := newExchange(t, get("/"))
-	_, err := newTestBackends(t, Options{}).Forwarder(configFor(up.url)).Forward(t.Context(), ex)
+	_, err := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url)).Forward(t.Context(), ex)
 	if err == nil || strings.Contains(err.Error(), "secret") {
 		t.Errorf("got %v", err)
 	}
 }
 
 // twoBackends returns backends whose upstream has two addresses, one for each of the given ones.
-func twoBackends(t *testing.T, first, second string, o Options) *Proxy {
+func twoBackends(t *testing.T, first, second string, o pool.Options) *Proxy {
 	t.Helper()
 	n := &names{}
 	n.set(nil, "192.0.2.1", "192.0.2.2")
@@ -102,14 +104,14 @@ func twoBackends(t *testing.T, first, second string, o Options) *Proxy {
 		to := map[string]string{"192.0.2.1:80": first, "192.0.2.2:80": second}[addr]
 		return (&net.Dialer{}).DialContext(ctx, network, to)
 	}
-	return newTestBackends(t, o)
+	return newTestProxy(t, o)
 }
 
 func TestRetryGoesToTheOtherBackend(t *testing.T) {
 	t.Parallel()
 	good, bad := startTestServer(t, always(ok)), startTestServer(t, always(status(503)))
-	b := twoBackends(t, good.addr, bad.addr, Options{})
-	u := b.Forwarder(configFor("http://users", attempts(1), func(c *UpstreamConfig) { c.Breaker.Failures = 100 }))
+	b := twoBackends(t, good.addr, bad.addr, pool.Options{})
+	u := b.Forwarder("", configFor("http://users", attempts(1), func(c *UpstreamConfig) { c.Breaker.Failures = 100 }))
 	for range 10 {
 		ex := newExchange(t, get("/"))
 		if forward(t, u, ex); ex.Response.StatusCode() != 200 {
@@ -128,7 +130,7 @@ func balance(policy string) func(*UpstreamConfig) {
 func TestRoundRobin(t *testing.T) {
 	t.Parallel()
 	one, two := startTestServer(t, always(ok)), startTestServer(t, always(ok))
-	u := twoBackends(t, one.addr, two.addr, Options{}).Forwarder(configFor("http://users", balance("round_robin")))
+	u := twoBackends(t, one.addr, two.addr, pool.Options{}).Forwarder("", configFor("http://users", balance("round_robin")))
 	for range 10 {
 		forward(t, u, newExchange(t, get("/")))
 	}
@@ -142,13 +144,13 @@ func TestStaleConnection(t *testing.T) {
 	f := func(method string) {
 		t.Helper()
 		up := startTestServer(t, always(ok))
-		u := newTestBackends(t, Options{}).Forwarder(configFor(up.url))
+		u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url))
 		for range 5 {
 			ex := newExchange(t, request(method, "/", "Content-Length: 0"))
 			if res := forward(t, u, ex); res.Tries != 1 || ex.Response.StatusCode() != 200 {
 				t.Errorf("%s: got %+v, %d", method, res, ex.Response.StatusCode())
 			}
-			up.hangUp()
+			up.closeConns()
 		}
 		if got := len(up.received()); got != 5 {
 			t.Errorf("%s: sent %d times, want 5", method, got)
@@ -167,8 +169,8 @@ func TestPostOnAConnectionThatBreaksIsSentOnce(t *testing.T) {
 		}
 		return ""
 	})
-	b := newTestBackends(t, Options{})
-	u := b.Forwarder(configFor(up.url, attempts(3), func(c *UpstreamConfig) { c.Breaker.Failures = 1 }))
+	b := newTestProxy(t, pool.Options{})
+	u := b.Forwarder("", configFor(up.url, attempts(3), func(c *UpstreamConfig) { c.Breaker.Failures = 1 }))
 	forward(t, u, newExchange(t, get("/")))
 	_, err := u.Forward(t.Context(), newExchange(t, request("POST", "/", "Content-Length: 0")))
 	if !errors.Is(err, ErrUpstream) || len(up.received()) != 2 {
@@ -199,11 +201,11 @@ func (c *brokenConn) Write(b []byte) (int, error) {
 func TestUploadOnBrokenConnectionIsNotRepeated(t *testing.T) {
 	t.Parallel()
 	up := newMemoryBackend(always(ok))
-	b := newTestBackends(t, Options{Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
+	b := newTestProxy(t, pool.Options{Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
 		c, err := up.dial(ctx, network, addr)
 		return &brokenConn{Conn: c}, err
 	}})
-	u := b.Forwarder(configFor(up.url, attempts(3)))
+	u := b.Forwarder("", configFor(up.url, attempts(3)))
 	forward(t, u, newExchange(t, get("/")))
 	ex := newExchange(t, request("POST", "/", "Content-Length: 0"))
 	ex.Request.SetBodyStream(strings.NewReader("body"), 4)
@@ -218,7 +220,7 @@ func TestOnlySafeMethodsAreSentAgain(t *testing.T) {
 	f := func(method string, retries, want int) {
 		t.Helper()
 		up := startTestServer(t, func(n int, _ string) string { return []string{ok, "", ok}[n-1] })
-		u := newTestBackends(t, Options{}).Forwarder(configFor(up.url, attempts(retries)))
+		u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url, attempts(retries)))
 		forward(t, u, newExchange(t, get("/")))
 		_, err := u.Forward(t.Context(), newExchange(t, request(method, "/", "Content-Length: 0")))
 		if got := len(up.received()) - 1; got != want || (err == nil) != (want == 2) {
@@ -242,7 +244,7 @@ func TestExtraBytesAreNotTheNextResponse(t *testing.T) {
 		}
 		return ok
 	})
-	u := newTestBackends(t, Options{}).Forwarder(configFor(up.url))
+	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url))
 	for range 2 {
 		ex := newExchange(t, get("/"))
 		if forward(t, u, ex); ex.Response.StatusCode() != 200 {
@@ -256,7 +258,7 @@ func TestExtraBytesAreNotTheNextResponse(t *testing.T) {
 func silentBackends(addr string) *Proxy {
 	w := newFakeNetwork()
 	w.set(addr, -1)
-	return New(Options{Dial: w.dial})
+	return newProxy(pool.Options{Dial: w.dial})
 }
 
 func TestTimeout(t *testing.T) {
@@ -269,7 +271,7 @@ func TestTimeout(t *testing.T) {
 			c, ex := configFor("http://192.0.2.1", attempts(3)), newExchange(t, get("/"))
 			ctx := prepare(t, &c, ex)
 			start := time.Now()
-			res, err := b.Forwarder(c).Forward(ctx, ex)
+			res, err := b.Forwarder("", c).Forward(ctx, ex)
 			if took := time.Since(start); !errors.Is(err, ErrTimeout) || res.Tries > 1 || took != want {
 				t.Errorf("%s: got %+v, %v after %s, want a timeout after %s", what, res, err, took, want)
 			}
@@ -296,7 +298,7 @@ func TestTimeoutCoversTLSHandshake(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := silentBackends("192.0.2.1:443")
 		defer end(b)
-		u := b.Forwarder(configFor("https://192.0.2.1", func(c *UpstreamConfig) { c.TimeoutMS = 50 }))
+		u := b.Forwarder("", configFor("https://192.0.2.1", func(c *UpstreamConfig) { c.TimeoutMS = 50 }))
 		start := time.Now()
 		_, err := u.Forward(t.Context(), newExchange(t, get("/")))
 		if took := time.Since(start); !errors.Is(err, ErrTimeout) || took != 50*time.Millisecond {
@@ -311,9 +313,9 @@ func TestBackoff(t *testing.T) {
 		t.Helper()
 		synctest.Test(t, func(t *testing.T) {
 			up := newMemoryBackend(always(status(503)))
-			b := New(Options{Dial: up.dial, Rand: func() float64 { return random }})
+			b := newProxy(pool.Options{Dial: up.dial, Rand: func() float64 { return random }})
 			defer end(b)
-			u := b.Forwarder(configFor(up.url, attempts(3), func(c *UpstreamConfig) { c.Retry.BackoffMS, c.TimeoutMS = 60_000, 3000 }))
+			u := b.Forwarder("", configFor(up.url, attempts(3), func(c *UpstreamConfig) { c.Retry.BackoffMS, c.TimeoutMS = 60_000, 3000 }))
 			ex := newExchange(t, get("/"))
 			start := time.Now()
 			res := forward(t, u, ex)
@@ -332,9 +334,9 @@ func TestContextEndsBackoff(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		time.AfterFunc(time.Second, cancel)
 		up := newMemoryBackend(always(status(503)))
-		b := New(Options{Dial: up.dial, Rand: func() float64 { return 0.9 }})
+		b := newProxy(pool.Options{Dial: up.dial, Rand: func() float64 { return 0.9 }})
 		defer end(b)
-		u := b.Forwarder(configFor(up.url, attempts(3), func(c *UpstreamConfig) { c.Retry.BackoffMS = 4000 }))
+		u := b.Forwarder("", configFor(up.url, attempts(3), func(c *UpstreamConfig) { c.Retry.BackoffMS = 4000 }))
 		ex := newExchange(t, get("/"))
 		start := time.Now()
 		res, err := u.Forward(ctx, ex)
@@ -372,12 +374,12 @@ func TestBreakerOpensAndCloses(t *testing.T) {
 		}
 		return status(503)
 	})
-	b := newTestBackends(t, Options{Now: c.read})
+	b := newTestProxy(t, pool.Options{Now: c.read})
 	config := configFor(up.url)
 	try := func(wantErr error, wantState string) {
 		t.Helper()
 		// The upstream is new each time, as after a reload. The breaker must be the same.
-		_, err := b.Forwarder(config).Forward(t.Context(), newExchange(t, get("/")))
+		_, err := b.Forwarder("", config).Forward(t.Context(), newExchange(t, get("/")))
 		if !errors.Is(err, wantErr) || b.Breakers()[0].State != wantState {
 			t.Fatalf("got %v in state %+v, want %v, %s", err, b.Breakers(), wantErr, wantState)
 		}
@@ -390,7 +392,7 @@ func TestBreakerOpensAndCloses(t *testing.T) {
 	if got := len(up.received()); got != 5 {
 		t.Errorf("the upstream got %d requests, want 5", got)
 	}
-	_, err := b.Forwarder(config).Forward(t.Context(), newExchange(t, get("/")))
+	_, err := b.Forwarder("", config).Forward(t.Context(), newExchange(t, get("/")))
 	var openErr *OpenError
 	if !errors.As(err, &openErr) || openErr.RetryAfter != 5*time.Second {
 		t.Errorf("got %v, want to retry after 5s", err)
@@ -410,7 +412,7 @@ func TestBackendWithOpenBreakerIsAvoided(t *testing.T) {
 	t.Parallel()
 	good, bad := startTestServer(t, always(ok)), startTestServer(t, always(status(502)))
 	c := &clock{now: time.Unix(1000, 0)}
-	u := twoBackends(t, good.addr, bad.addr, Options{Now: c.read}).Forwarder(configFor("http://users", attempts(1)))
+	u := twoBackends(t, good.addr, bad.addr, pool.Options{Now: c.read}).Forwarder("", configFor("http://users", attempts(1)))
 	for range 50 {
 		ex := newExchange(t, get("/"))
 		if forward(t, u, ex); ex.Response.StatusCode() != 200 {
@@ -425,8 +427,8 @@ func TestBackendWithOpenBreakerIsAvoided(t *testing.T) {
 func TestClientStatusesDoNotCount(t *testing.T) {
 	t.Parallel()
 	up := startTestServer(t, always(status(500)))
-	b := newTestBackends(t, Options{})
-	u := b.Forwarder(configFor(up.url))
+	b := newTestProxy(t, pool.Options{})
+	u := b.Forwarder("", configFor(up.url))
 	for range 10 {
 		forward(t, u, newExchange(t, get("/")))
 	}
@@ -443,7 +445,7 @@ func TestRetrySendsRequestBodyAgain(t *testing.T) {
 		}
 		return ok
 	})
-	u := newTestBackends(t, Options{}).Forwarder(configFor(up.url, attempts(1)))
+	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url, attempts(1)))
 	forward(t, u, newExchange(t, "PUT /a?b HTTP/1.1\r\nHost: x\r\nContent-Length: 5\r\nX-A: 1\r\n\r\nhello"))
 	got := up.received()
 	if len(got) != 2 || got[0] != got[1] || !strings.HasSuffix(got[1], "\n\nhello") {
@@ -488,7 +490,7 @@ func benchmarkUpstream(t testing.TB) (*Forwarder, *Exchange, func()) {
 		defer close(done)
 		_ = server.Serve(l)
 	}()
-	b := New(Options{Dial: func(context.Context, string, string) (net.Conn, error) { return l.Dial() }})
+	b := newProxy(pool.Options{Dial: func(context.Context, string, string) (net.Conn, error) { return l.Dial() }})
 	t.Cleanup(func() {
 		b.Close()
 		_ = l.Close()
@@ -499,5 +501,5 @@ func benchmarkUpstream(t testing.TB) (*Forwarder, *Exchange, func()) {
 	ex.Headers = []Header{{"X-User-ID", "alice"}}
 	original := &fasthttp.Request{}
 	ex.Request.CopyTo(original)
-	return b.Forwarder(configFor("http://10.0.0.1:8080")), ex, func() { original.CopyTo(ex.Request) }
+	return b.Forwarder("", configFor("http://10.0.0.1:8080")), ex, func() { original.CopyTo(ex.Request) }
 }

@@ -10,35 +10,46 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/proxy/grpc"
+	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
 
-// translateGRPCWeb makes a request of gRPC-Web one of gRPC. It does nothing if an earlier attempt has done so.
-func (ex *Exchange) translateGRPCWeb() {
-	if ex.GRPC == "" || ex.GRPC == grpc.Native || ex.grpcWeb != "" {
+// translateGRPCWebRequest turns a gRPC-Web request into a gRPC request, unless an earlier attempt has done so.
+func (f *forwardCall) translateGRPCWebRequest() {
+	format, out := f.ex.GRPC, &f.out
+	if format == "" || format == grpc.Native || f.isTranslated {
 		return
 	}
-	ex.grpcWeb = ex.GRPC
-	h := &ex.outbound.Header
-	h.SetContentType(string(grpc.Native) + strings.TrimPrefix(string(h.ContentType()), string(ex.GRPC)))
-	if ex.GRPC == grpc.WebText {
-		ex.decodeBody()
+	f.isTranslated, out.AlwaysStream = true, true
+	out.Header.SetContentType(string(grpc.Native) + strings.TrimPrefix(string(out.Header.ContentType()), string(format)))
+	if format != grpc.WebText {
+		return
+	}
+	if out.IsBodyStream() {
+		out.SetBodyStream(base64.NewDecoder(base64.StdEncoding, out.BodyStream()), -1)
+	} else if body, err := base64.StdEncoding.DecodeString(string(out.Body())); err == nil { // or the upstream rejects it
+		out.SetBody(body)
 	}
 }
 
-func (ex *Exchange) decodeBody() {
-	if ex.outbound.IsBodyStream() {
-		body := ex.outbound.BodyStream()
-		ex.outbound.SetBodyStream(borrowedBody{base64.NewDecoder(base64.StdEncoding, body), body}, -1)
-		return
+// translateGRPCWebResponse turns a gRPC response into a gRPC-Web response, and leaves others as they are. It returns
+// the body for the client. body is nil if the response has none.
+func translateGRPCWebResponse(format grpc.Format, resp *fasthttp.Response, body transport.Body) transport.Body {
+	rest, isGRPC := bytes.CutPrefix(resp.Header.ContentType(), []byte(grpc.Native))
+	if !isGRPC {
+		return body
 	}
-	if body, err := base64.StdEncoding.DecodeString(string(ex.outbound.Body())); err == nil { // otherwise the upstream rejects it
-		ex.outbound.SetBody(body)
+	resp.Header.SetContentType(string(format) + string(rest))
+	if body == nil {
+		format.SetStatusBody(resp)
+		return nil
 	}
+	resp.Header.SetContentLength(-1) // the trailers follow
+	return &grpcWebBody{Body: body, isText: format == grpc.WebText}
 }
 
 // grpcWebBody translates the body of a response to gRPC-Web.
 type grpcWebBody struct {
-	bodySource
+	transport.Body
 	isText   bool
 	trailers fasthttp.ResponseHeader
 	rest     []byte // that was not read yet
@@ -52,11 +63,11 @@ func (b *grpcWebBody) Read(p []byte) (int, error) {
 			return 0, io.EOF
 		}
 		part := make([]byte, len(p))
-		n, err := b.bodySource.Read(part)
+		n, err := b.Body.Read(part)
 		part = part[:n]
 		if errors.Is(err, io.EOF) {
 			b.ended = true
-			b.bodySource.copyTrailers(&b.trailers)
+			b.Body.CopyTrailers(&b.trailers)
 			part = grpc.AppendTrailerMessage(part, &b.trailers, b.trailers.PeekTrailerKeys()...)
 		} else if err != nil {
 			return 0, err
@@ -71,26 +82,7 @@ func (b *grpcWebBody) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// copyTrailers only sets the status, for logs and metrics. The header was sent long ago.
-func (b *grpcWebBody) copyTrailers(to *fasthttp.ResponseHeader) {
+// CopyTrailers only sets the status, for logs and metrics. The header was sent long ago.
+func (b *grpcWebBody) CopyTrailers(to *fasthttp.ResponseHeader) {
 	to.SetBytesV("Grpc-Status", b.trailers.Peek("Grpc-Status"))
-}
-
-// translateResponse makes a response of gRPC one of gRPC-Web, and leaves others as they are. body is nil if the response has none.
-func (ex *Exchange) translateResponse(body bodySource) {
-	h := &ex.Response.Header
-	rest, isGRPC := bytes.CutPrefix(h.ContentType(), []byte(grpc.Native))
-	if !isGRPC {
-		if body != nil {
-			setBody(ex, body)
-		}
-		return
-	}
-	h.SetContentType(string(ex.grpcWeb) + string(rest))
-	if body != nil {
-		h.SetContentLength(-1) // the trailers follow
-		setBody(ex, &grpcWebBody{bodySource: body, isText: ex.grpcWeb == grpc.WebText})
-		return
-	}
-	ex.grpcWeb.SetStatusBody(ex.Response)
 }

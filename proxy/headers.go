@@ -11,15 +11,17 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
+	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
 
-// rewriteRequest writes the request for the upstream to ex.outbound. The client's request does not change.
-func (u *Forwarder) rewriteRequest(ex *Exchange) {
-	in, h := ex.Request, &ex.outbound.Header
+// rewriteRequest writes the request for the upstream to out. The client's request does not change. Only the target
+// (setURL) and the trace headers (startSpan) are set later, because they differ between attempts.
+func (f *Forwarder) rewriteRequest(ex *Exchange, out *transport.Request) {
+	in, h := ex.Request, &out.Header
 	h.SetMethodBytes(in.Header.Method())
 	h.SetNoDefaultContentType(true)
 	header.Copy(h, &in.Header, func(name []byte, class header.Class) bool {
-		return class.Has(header.HopByHop|header.Forwarding) || ex.replaces(name) || u.headers.Replaces(name)
+		return class.Has(header.HopByHop|header.Forwarding) || ex.replaces(name) || f.headers.Replaces(name)
 	})
 	if ex.RemoveCookie != "" {
 		others := header.WithoutCookie(header.Cookies(h), ex.RemoveCookie)
@@ -28,7 +30,7 @@ func (u *Forwarder) rewriteRequest(ex *Exchange) {
 		}
 	}
 	forwarded := ex.Client.Forwarded
-	if removed := u.config.StripPrefix; rewrite.IsBelow(ex.Path, removed) {
+	if removed := f.config.StripPrefix; rewrite.IsBelow(ex.Path, removed) {
 		forwarded.Prefix += strings.TrimSuffix(removed, "/")
 	}
 	forwarded.Set(h)
@@ -40,28 +42,24 @@ func (u *Forwarder) rewriteRequest(ex *Exchange) {
 			h.Set(field.Name, field.Value)
 		}
 	}
-	u.headers.Request(h)
+	f.headers.Request(h)
 	if bytes.EqualFold(in.Header.Peek("Te"), []byte("trailers")) {
 		h.Set("Te", "trailers")
 	}
 	if ex.Upgrade {
 		setUpgrade(h)
 	}
-	if in.IsBodyStream() {
-		ex.outbound.SetBodyStream(borrowedBody{in.BodyStream(), in.BodyStream()}, in.Header.ContentLength())
-	} else {
-		ex.outbound.SetBodyRaw(in.Body())
+	if !in.IsBodyStream() {
+		out.SetBodyRaw(in.Body())
+		return
+	}
+	// The struct hides Close from fasthttp, because an upload can outlast out.
+	out.SetBodyStream(struct{ io.Reader }{in.BodyStream()}, in.Header.ContentLength())
+	out.StopBody = func() {}
+	if body, ok := in.BodyStream().(interface{ Stop() }); ok {
+		out.StopBody = body.Stop
 	}
 }
-
-// borrowedBody reads the body of the client's request. It has no Close, because an upload can outlast the outbound request.
-type borrowedBody struct {
-	io.Reader
-	source io.Reader // that Reader reads or decodes
-}
-
-// Stop ends a Read in progress.
-func (b borrowedBody) Stop() { stopBody(b.source) }
 
 // replaces reports whether the gateway sets or removes a header, or one that a server could take it for.
 func (ex *Exchange) replaces(name []byte) bool {
@@ -70,28 +68,60 @@ func (ex *Exchange) replaces(name []byte) bool {
 		header.IsOneOf(name, ex.Remove) || slices.ContainsFunc(ex.Headers, func(f Header) bool { return header.Same(name, f.Name) })
 }
 
-// setURL sets the path, query and host for one attempt. With an explicit host, fasthttp does not parse the URI, which would
-// normalize the path.
-func (u *Forwarder) setURL(ex *Exchange, to address) {
+// setURL sets the path, query and host for one attempt. With an explicit host, fasthttp does not parse the URI, which
+// would normalize the path.
+func (f *Forwarder) setURL(ex *Exchange, h *fasthttp.RequestHeader, to upstreamURL) {
 	var stack [512]byte
-	uri := append(append(stack[:0], to.base...), rewrite.StripPrefix(ex.Path, u.config.StripPrefix)...)
-	ex.outbound.SetRequestURIBytes(append(uri, ex.Query...))
+	uri := append(append(stack[:0], to.base...), rewrite.StripPrefix(ex.Path, f.config.StripPrefix)...)
+	h.SetRequestURIBytes(append(uri, ex.Query...))
 	host := to.authority
-	if u.config.PreserveHost && ex.Host != "" {
+	if f.config.PreserveHost && ex.Host != "" {
 		host = ex.Host
 	}
-	ex.outbound.Header.SetHost(host)
-	if ex.Destination != "" && u.config.TranslateDestination { // Apache refuses any other address, also if only the scheme differs
-		ex.outbound.Header.Set("Destination", to.key().scheme()+"://"+host+to.base+rewrite.StripPrefix(ex.Destination, u.config.StripPrefix))
+	h.SetHost(host)
+	if ex.Destination != "" && f.config.TranslateDestination { // Apache refuses any other address, even another scheme
+		h.Set("Destination", to.Scheme()+"://"+host+to.base+rewrite.StripPrefix(ex.Destination, f.config.StripPrefix))
 	}
 }
 
 // rewriteResponse prepares the header of the upstream's response for the client.
 func (f *forwardCall) rewriteResponse() {
-	ex := f.ex
-	if hasAddress := rewrite.CleanResponse(ex.Response); hasAddress {
-		path, _, _ := bytes.Cut(ex.outbound.Header.RequestURI(), []byte("?"))
-		public := rewrite.URL{Scheme: ex.Client.Scheme, Host: ex.Client.Host, Path: ex.Client.Prefix + cmp.Or(ex.PublicPath, ex.Path)}
-		rewrite.Redirects(&ex.Response.Header, public, rewrite.URL{Scheme: f.scheme, Host: string(ex.outbound.Header.Host()), Path: string(path)})
+	ex, h, from := f.ex, &f.ex.Response.Header, f.current.upstream.Address
+	if !from.HTTP2 && len(h.Peek("Date")) == 0 {
+		rewrite.AddDate(h, f.now())
 	}
+	if hasAddress := rewrite.CleanResponse(ex.Response); hasAddress {
+		path, _, _ := bytes.Cut(f.out.Header.RequestURI(), []byte("?"))
+		public := rewrite.URL{Scheme: ex.Client.Scheme, Host: ex.Client.Host, Path: ex.Client.Prefix + cmp.Or(ex.PublicPath, ex.Path)}
+		rewrite.Redirects(h, public, rewrite.URL{Scheme: from.Scheme(), Host: string(f.out.Header.Host()), Path: string(path)})
+	}
+	if ex.Tunnel != nil {
+		setUpgrade(h)
+	}
+}
+
+// IsWebSocketUpgrade reports whether a client requests a WebSocket (RFC 6455, section 4.1). Other
+// upgrades are ignored, as RFC 9110, section 7.8 allows.
+func IsWebSocketUpgrade(r *fasthttp.Request) bool {
+	h := &r.Header
+	if !h.IsGet() || !h.IsHTTP11() || h.ConnectionClose() || r.IsBodyStream() || h.ContentLength() > 0 {
+		return false
+	}
+	if !bytes.EqualFold(h.Peek("Upgrade"), []byte("websocket")) {
+		return false
+	}
+	for _, value := range h.PeekAll("Connection") {
+		for token := range bytes.SplitSeq(value, []byte(",")) {
+			if bytes.EqualFold(bytes.TrimSpace(token), []byte("upgrade")) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// setUpgrade restores the headers that were removed as hop-by-hop.
+func setUpgrade(h interface{ Set(name, value string) }) {
+	h.Set("Connection", "Upgrade")
+	h.Set("Upgrade", "websocket")
 }

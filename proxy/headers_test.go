@@ -11,14 +11,16 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
+	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
+	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
 
 // sent forwards the request and returns what the upstream received.
 func sent(t *testing.T, raw string, change ...func(*Exchange)) string {
 	t.Helper()
 	up := startTestServer(t, always(ok))
-	u := newTestBackends(t, Options{}).Forwarder(configFor(up.url))
+	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url))
 	ex := newExchange(t, raw)
 	for _, f := range change {
 		f(ex)
@@ -105,9 +107,9 @@ func TestInvalidHeaderNamesAreDropped(t *testing.T) {
 	ex.Request.Header.Set("X Forwarded For", "mallory")
 	ex.Request.Header.Set("x@y", "mallory")
 	ex.Request.Header.EnableNormalizing()
-	ex.outbound = &fasthttp.Request{}
-	(&Forwarder{}).rewriteRequest(ex)
-	if head := ex.outbound.Header.String(); strings.Contains(head, "mallory") || !strings.Contains(head, "X-Kept: yes") {
+	outbound := &transport.Request{Request: &fasthttp.Request{}}
+	(&Forwarder{}).rewriteRequest(ex, outbound)
+	if head := outbound.Header.String(); strings.Contains(head, "mallory") || !strings.Contains(head, "X-Kept: yes") {
 		t.Errorf("got %q", head)
 	}
 }
@@ -115,7 +117,7 @@ func TestInvalidHeaderNamesAreDropped(t *testing.T) {
 func TestRequestIDAndTrace(t *testing.T) {
 	t.Parallel()
 	up := startTestServer(t, always(ok))
-	u := newTestBackends(t, Options{}).Forwarder(configFor(up.url))
+	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url))
 	ex := newExchange(t, get("/", "traceparent: 00-old", "tracestate: old", "X-Request-ID: old", "X_Request_ID: old"))
 	ex.RequestID, ex.Trace = "id-1", identifiers(0xab)
 	forward(t, u, ex)
@@ -160,7 +162,7 @@ func TestConnectionCloseIsNotForwarded(t *testing.T) {
 	f := func(raw string) {
 		t.Helper()
 		up := startTestServer(t, always(ok))
-		u := newTestBackends(t, Options{}).Forwarder(configFor(up.url))
+		u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url))
 		for range 3 {
 			forward(t, u, newExchange(t, raw))
 		}
@@ -179,7 +181,7 @@ func TestResponseHopByHop(t *testing.T) {
 		t.Helper()
 		up := startTestServer(t, always(response))
 		ex := newExchange(t, get("/"))
-		forward(t, newTestBackends(t, Options{}).Forwarder(configFor(up.url)), ex)
+		forward(t, newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url)), ex)
 		ex.Response.Header.SetNoDefaultContentType(true)
 		head := ex.Response.Header.String()
 		for _, name := range []string{"Connection", "Keep-Alive", "Proxy-Authenticate", "Upgrade", "X-Hop", "Content-Type"} {
@@ -202,7 +204,7 @@ func TestInvalidPartsOfResponseHeaderAreDropped(t *testing.T) {
 	t.Parallel()
 	up := startTestServer(t, always("HTTP/1.1 200 O\x01K\r\nX Bad: 1\r\nX-Good: 1\r\nContent-Length: 0\r\n\r\n"))
 	ex := newExchange(t, get("/"))
-	forward(t, newTestBackends(t, Options{}).Forwarder(configFor(up.url)), ex)
+	forward(t, newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url)), ex)
 	if got := ex.Response.Header.String(); strings.Contains(got, "Bad") || strings.Contains(got, "\x01") || !strings.Contains(got, "X-Good: 1") {
 		t.Errorf("got %q", got)
 	}
@@ -213,7 +215,7 @@ func TestResponsesWithoutBody(t *testing.T) {
 	f := func(method, response string, status, length int) {
 		t.Helper()
 		up := startTestServer(t, always(response))
-		u := newTestBackends(t, Options{}).Forwarder(configFor(up.url))
+		u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url))
 		for range 2 {
 			ex := newExchange(t, request(method, "/"))
 			forward(t, u, ex)
@@ -235,7 +237,7 @@ func TestTarget(t *testing.T) {
 	f := func(base, strip, raw, want string) {
 		t.Helper()
 		up := startTestServer(t, always(ok))
-		u := newTestBackends(t, Options{}).Forwarder(configFor(up.url+base, func(c *UpstreamConfig) { c.StripPrefix = strip }))
+		u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url+base, func(c *UpstreamConfig) { c.StripPrefix = strip }))
 		forward(t, u, newExchange(t, get(raw)))
 		head := up.last(t)
 		if line, _, _ := strings.Cut(head, "\n"); line != "GET "+want+" HTTP/1.1" {
@@ -266,15 +268,16 @@ func FuzzRewrite(f *testing.F) {
 	f.Add("GET / HTTP/1.1\r\nHost: h\r\nX_Gate: mallory\r\nConnection: X-Gate\r\nx-drop: 1\r\nX_Drop: 1\r\n\r\n")
 	u := &Forwarder{headers: rewrite.Compile(rewrite.Rules[string]{Set: map[string]string{"X-Gate": "open"}, Remove: []string{"X-Drop"}})}
 	f.Fuzz(func(t *testing.T, raw string) {
-		ex := &Exchange{upstream: u, Request: &fasthttp.Request{}, outbound: &fasthttp.Request{}, Path: "/p", Headers: []Header{{"X-User-ID", "alice"}}, Remove: []string{"X-Role"}}
+		outbound := &transport.Request{Request: &fasthttp.Request{}}
+		ex := &Exchange{Request: &fasthttp.Request{}, Path: "/p", Headers: []Header{{"X-User-ID", "alice"}}, Remove: []string{"X-Role"}}
 		if err := ex.Request.Read(bufio.NewReader(strings.NewReader(raw))); err != nil || len(ex.Request.Header.PeekTrailerKeys()) > 0 {
 			return // the gateway rejects trailers
 		}
-		u.rewriteRequest(ex)
-		u.setURL(ex, address{authority: "users:80", base: "/base"})
+		u.rewriteRequest(ex, outbound)
+		u.setURL(ex, &outbound.Header, upstreamURL{authority: "users:80", base: "/base"})
 		var out strings.Builder
 		w := bufio.NewWriter(&out)
-		if err := ex.outbound.Write(w); err != nil {
+		if err := outbound.Write(w); err != nil {
 			return
 		}
 		_ = w.Flush()
@@ -350,7 +353,7 @@ func BenchmarkRewrite(b *testing.B) {
 	const raw = "GET /api/1?a=b HTTP/1.1\r\nHost: a.example\r\nUser-Agent: Mozilla/5.0\r\nAccept: */*\r\nAccept-Encoding: gzip, br\r\n" +
 		"Accept-Language: en\r\nCookie: a=1; b=2\r\nAuthorization: Bearer x\r\nConnection: keep-alive\r\n\r\n"
 	u := &Forwarder{}
-	request, outbound, reader := &fasthttp.Request{}, &fasthttp.Request{}, bufio.NewReader(nil)
+	request, outbound, reader := &fasthttp.Request{}, &transport.Request{Request: &fasthttp.Request{}}, bufio.NewReader(nil)
 	ids, drop := []Header{{"X-User-ID", "alice"}}, []string{"X-User-ID", "Authorization"}
 	b.ReportAllocs()
 	for b.Loop() {
@@ -359,10 +362,10 @@ func BenchmarkRewrite(b *testing.B) {
 			b.Fatal(err)
 		}
 		ex := &Exchange{
-			upstream: u, Request: request, outbound: outbound, Path: "/api/1", Headers: ids, Remove: drop, RequestID: "0123456789abcdef",
+			Request: request, Path: "/api/1", Headers: ids, Remove: drop, RequestID: "0123456789abcdef",
 			Client: Client{Forwarded: header.Forwarded{Host: "a.example", Scheme: "http", Peer: netip.MustParseAddr("192.0.2.1"), IP: netip.MustParseAddr("192.0.2.1")}},
 		}
 		outbound.Reset()
-		u.rewriteRequest(ex)
+		u.rewriteRequest(ex, outbound)
 	}
 }

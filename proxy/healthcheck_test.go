@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 )
 
 // fakeNetwork is a network of upstreams in memory. Tests can change the response of each address and count
@@ -90,14 +92,14 @@ const (
 
 // checkedBackends returns an upstream "users" that has two addresses and a health check every second.
 func checkedBackends(w *fakeNetwork, reg prometheus.Registerer) (*Proxy, *Forwarder) {
-	b := New(Options{
+	b := newProxy(pool.Options{
 		Dial: w.dial, Registerer: reg, Rand: func() float64 { return 0.5 },
 		Resolve: func(context.Context, string) ([]netip.Addr, error) {
 			return []netip.Addr{netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("192.0.2.2")}, nil
 		},
 	})
-	u := b.Forwarder(configFor("http://users", balance("round_robin"), func(c *UpstreamConfig) {
-		c.HealthCheck = &HealthCheckConfig{Path: "/health?full", IntervalMS: 1000, TimeoutMS: 300}
+	u := b.Forwarder("", configFor("http://users", balance("round_robin"), func(c *UpstreamConfig) {
+		c.HealthCheck = &pool.HealthCheckConfig{Path: "/health?full", IntervalMS: 1000, TimeoutMS: 300}
 		c.Breaker.Failures = 1000
 	}))
 	synctest.Wait()
@@ -108,7 +110,7 @@ func checkedBackends(w *fakeNetwork, reg prometheus.Registerer) (*Proxy, *Forwar
 // end closes b and waits until the cleanup goroutines of its connection pools have ended.
 func end(b *Proxy) {
 	b.Close()
-	time.Sleep(3 * maxIdle)
+	time.Sleep(3 * pool.DefaultMaxIdle)
 }
 
 // servedBy sends four requests and returns which backends received them.
@@ -173,7 +175,7 @@ func TestHealthCheckRequest(t *testing.T) {
 			if len(heads) != 10 {
 				t.Errorf("%s received %d health checks in ten seconds", addr, len(heads))
 			}
-			if want := "GET /health?full HTTP/1.1\nHost: users\nUser-Agent: gateway-health-check\nConnection: close\n\n"; heads[0] != want {
+			if want := "GET /health?full HTTP/1.1\nUser-Agent: gateway-health-check\nHost: users\nConnection: close\n\n"; heads[0] != want {
 				t.Errorf("got %q", heads[0])
 			}
 		}
@@ -240,7 +242,7 @@ func TestReloadChangesHealthChecks(t *testing.T) {
 		}
 
 		// A reload without changes keeps the results and the timing of the checks.
-		b.Retain([]*Forwarder{b.Forwarder(u.config)})
+		b.Retain([]*Forwarder{b.Forwarder("", u.config)})
 		if got := servedBy(t, u); got != backendB {
 			t.Errorf("after an equal configuration served by %q", got)
 		}
@@ -249,7 +251,7 @@ func TestReloadChangesHealthChecks(t *testing.T) {
 		slower, check := u.config, *u.config.HealthCheck
 		check.IntervalMS *= 2
 		slower.HealthCheck = &check
-		b.Retain([]*Forwarder{b.Forwarder(slower)})
+		b.Retain([]*Forwarder{b.Forwarder("", slower)})
 		if got := servedBy(t, u); got != backendB {
 			t.Errorf("after a change of the interval served by %q", got)
 		}
@@ -257,7 +259,7 @@ func TestReloadChangesHealthChecks(t *testing.T) {
 		// If health checks are removed, their results do not count and no more checks are sent.
 		without := u.config
 		without.HealthCheck = nil
-		other := b.Forwarder(without)
+		other := b.Forwarder("", without)
 		b.Retain([]*Forwarder{other})
 		time.Sleep(5 * time.Second) // until slow start has ended
 		if got := servedBy(t, other); got != backendA+" "+backendB {

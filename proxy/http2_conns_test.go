@@ -14,6 +14,7 @@ import (
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 )
 
 // requestOf returns a request of a client. Its body is a stream if it is larger than maxFrame.
@@ -43,7 +44,7 @@ func TestUnreadBodiesDoNotBlockOthers(t *testing.T) {
 		}
 		_, _ = io.Copy(io.Discard, r.Body)
 	})
-	u := newTestBackends(t, Options{}).Forwarder(configFor(url))
+	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(url))
 	var attack sync.WaitGroup
 	defer attack.Wait()
 	defer close(released)
@@ -81,7 +82,7 @@ func TestResetsDoNotDelayOthers(t *testing.T) {
 			<-released
 		}
 	})
-	u := newTestBackends(t, Options{}).Forwarder(configFor(url))
+	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(url))
 	for range 300 { // Go's server runs 250 handlers for each connection
 		ex, before := requestOf(t, "192.0.2.1", "GET", "/slow", 0), waiting.Load()
 		ctx, cancel := context.WithCancel(t.Context())
@@ -100,10 +101,10 @@ func TestBurstOpensOneHTTP2Connection(t *testing.T) {
 	t.Parallel()
 	url, connections := http2Upstream(t, false, func(http.ResponseWriter, *http.Request) {})
 	released := make(chan struct{})
-	u := newTestBackends(t, Options{Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
+	u := newTestProxy(t, pool.Options{Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
 		<-released
 		return new(net.Dialer).DialContext(ctx, network, addr)
-	}}).Forwarder(configFor(url))
+	}}).Forwarder("", configFor(url))
 	const clients, requests = 4, 5
 	var burst sync.WaitGroup
 	for i := range clients * requests {
@@ -114,8 +115,8 @@ func TestBurstOpensOneHTTP2Connection(t *testing.T) {
 			}
 		})
 	}
-	b := (*u.upstreams[0].pool.current.Load())[0]
-	testutil.Eventually(t, "all requests wait for a connection", func() bool { return b.conns.inUse.Load() == clients*requests })
+	b := (*u.upstreams[0].Backends())[0]
+	testutil.Eventually(t, "all requests wait for a connection", func() bool { return b.Conns.InUse() == clients*requests })
 	close(released)
 	burst.Wait()
 	if n := connections.Load(); n != 1 {
@@ -138,7 +139,7 @@ func TestBurstToServerWithFewStreams(t *testing.T) {
 	server.Config.HTTP2 = &http.HTTP2Config{MaxConcurrentStreams: 5}
 	server.Start()
 	defer server.Close()
-	u := newTestBackends(t, Options{}).Forwarder(configFor("h2c://" + server.Listener.Addr().String()))
+	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor("h2c://"+server.Listener.Addr().String()))
 	var burst sync.WaitGroup
 	defer burst.Wait()
 	for i := range requests {
@@ -150,33 +151,4 @@ func TestBurstToServerWithFewStreams(t *testing.T) {
 			}
 		})
 	}
-}
-
-// A client can use a part of a connection that others use too, and more on one of its own.
-func TestClientsShareHTTP2Connection(t *testing.T) {
-	t.Parallel()
-	a, b := netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("192.0.2.2")
-	c := &http2Conn{requests: map[netip.Addr]int{}}
-	f := func(client netip.Addr, isUpload, want bool) {
-		t.Helper()
-		if got := c.join(client, isUpload); got != want {
-			t.Errorf("%v with %v: got %v, want %v", client, c.requests, got, want)
-		}
-	}
-	f(a, false, true)
-	f(b, false, true)
-	f(b, true, false) // a body
-	for range maxOfClient - 1 {
-		f(b, false, true)
-	}
-	f(b, false, false)
-	c.leave(a, false)
-	f(b, true, true) // it is alone now
-	f(a, false, false)
-	for range maxOfClient + 1 {
-		c.leave(b, false)
-	}
-	f(a, false, true) // nobody uses it
-	c.leave(a, true)
-	f(b, true, false) // a client with a reset may have left requests on the server
 }

@@ -21,6 +21,8 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/proxy/grpc"
+	"github.com/go-api-gateway-pro/gateway/proxy/pool"
+	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
 
 // http2Upstream is a server of Go's standard library that speaks only HTTP/2. It returns its URL and counts its connections.
@@ -57,9 +59,9 @@ func TestHTTP2Upstream(t *testing.T) {
 			}
 			_, _ = w.Write(body)
 		})
-		b := newTestBackends(t, Options{TLS: &tls.Config{InsecureSkipVerify: true}}) //nolint:gosec // a test
-		u := b.Forwarder(configFor(url + "/base"))
-		for path, size := range map[string]int{"/": 0, "/small": 100, "/large": maxBufferedBody + 1, "/unknown": 100} {
+		b := newTestProxy(t, pool.Options{TLS: &tls.Config{InsecureSkipVerify: true}}) //nolint:gosec // a test
+		u := b.Forwarder("", configFor(url+"/base"))
+		for path, size := range map[string]int{"/": 0, "/small": 100, "/large": transport.MaxBufferedBody + 1, "/unknown": 100} {
 			sent := strings.Repeat("x", size)
 			ex := newExchange(t, request("POST", path+"?a=b", fmt.Sprint("Content-Length: ", size))+sent)
 			forward(t, u, ex)
@@ -97,7 +99,7 @@ func TestHTTP2IsFullDuplex(t *testing.T) {
 			}
 		}
 	})
-	u := newTestBackends(t, Options{}).Forwarder(configFor(url))
+	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(url))
 	ex := newExchange(t, request("POST", "/"))
 	body, client := io.Pipe()
 	ex.Request.SetBodyStream(body, -1)
@@ -136,7 +138,7 @@ func (b stoppableBody) Stop() { close(b.stopped) }
 func TestHTTP2ResponseEndsUpload(t *testing.T) {
 	t.Parallel()
 	url, _ := http2Upstream(t, false, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusTeapot) })
-	u := newTestBackends(t, Options{}).Forwarder(configFor(url))
+	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(url))
 	ex := newExchange(t, request("POST", "/"))
 	ex.Request.SetBodyStream(stoppableBody{make(chan struct{})}, -1)
 	forward(t, u, ex)
@@ -165,11 +167,11 @@ func TestHTTP2Failures(t *testing.T) {
 			w.Header().Set("Grpc-Status", "14")
 		}
 	})
-	b := newTestBackends(t, Options{})
+	b := newTestProxy(t, pool.Options{})
 	f := func(path string, want error, requestsWant int32) {
 		t.Helper()
 		requests.Store(0)
-		u := b.Forwarder(configFor(url, attempts(1), func(c *UpstreamConfig) {
+		u := b.Forwarder("", configFor(url, attempts(1), func(c *UpstreamConfig) {
 			c.Retry.Methods = []string{"GET"}
 		}))
 		_, err := u.Forward(t.Context(), newExchange(t, get(path)))
@@ -182,7 +184,7 @@ func TestHTTP2Failures(t *testing.T) {
 	}
 	f("/reset", ErrUpstream, 2)
 	f("/grpc", nil, 2) // UNAVAILABLE is retried like a 503
-	slow := b.Forwarder(configFor(url, func(c *UpstreamConfig) { c.TimeoutMS = 100 }))
+	slow := b.Forwarder("", configFor(url, func(c *UpstreamConfig) { c.TimeoutMS = 100 }))
 	if _, err := slow.Forward(t.Context(), newExchange(t, get("/slow"))); !errors.Is(err, ErrTimeout) {
 		t.Errorf("got %v, want a timeout", err)
 	}
@@ -195,7 +197,7 @@ func TestHTTP2Failures(t *testing.T) {
 		cancel()
 	}()
 	for range 2 { // the second time, the client has left before
-		_, err := newTestBackends(t, Options{}).Forwarder(configFor(url)).Forward(ctx, ex)
+		_, err := newTestProxy(t, pool.Options{}).Forwarder("", configFor(url)).Forward(ctx, ex)
 		if !errors.Is(err, context.Canceled) || strings.Contains(err.Error(), "%!") {
 			t.Errorf("got %v, want that the request is aborted", err)
 		}
@@ -225,7 +227,7 @@ func TestUpstreamResetsExpiredRequest(t *testing.T) {
 	defer cancel()
 	ex := newExchange(t, request("POST", "/"))
 	ex.Request.SetBodyStream(bodyUntil{ctx}, -1)
-	if _, err := newTestBackends(t, Options{}).Forwarder(configFor(url)).Forward(ctx, ex); !errors.Is(err, ErrTimeout) {
+	if _, err := newTestProxy(t, pool.Options{}).Forwarder("", configFor(url)).Forward(ctx, ex); !errors.Is(err, ErrTimeout) {
 		t.Errorf("got %v, want a timeout", err)
 	}
 }
@@ -234,54 +236,17 @@ func TestUpstreamResetsExpiredRequest(t *testing.T) {
 func TestIncompleteHTTP2RequestIsNoFailure(t *testing.T) {
 	t.Parallel()
 	url, _ := http2Upstream(t, false, func(_ http.ResponseWriter, r *http.Request) { _, _ = io.Copy(io.Discard, r.Body) })
-	b := newTestBackends(t, Options{})
+	b := newTestProxy(t, pool.Options{})
 	oneFailure := func(c *UpstreamConfig) { c.Breaker.Failures = 1 }
-	u := b.Forwarder(configFor(url, oneFailure))
+	u := b.Forwarder("", configFor(url, oneFailure))
 	forward(t, u, newExchange(t, get("/"))) // opens the connection
-	impatient := b.Forwarder(configFor(url, oneFailure, func(c *UpstreamConfig) { c.TimeoutMS = 100 }))
+	impatient := b.Forwarder("", configFor(url, oneFailure, func(c *UpstreamConfig) { c.TimeoutMS = 100 }))
 	ex := newExchange(t, request("POST", "/"))
 	ex.Request.SetBodyStream(stoppableBody{make(chan struct{})}, -1)
 	if _, err := impatient.Forward(t.Context(), ex); !errors.Is(err, ErrTimeout) {
 		t.Errorf("got %v, want a timeout", err)
 	}
 	forward(t, u, newExchange(t, get("/")))
-}
-
-// Health checks use the protocol of the upstream. gRPC servers have a standard service for them.
-func TestHTTP2HealthCheck(t *testing.T) {
-	t.Parallel()
-	serving := []byte{0, 0, 0, 0, 2, 8, 1}
-	url, _ := http2Upstream(t, false, func(w http.ResponseWriter, r *http.Request) {
-		switch r.URL.Path {
-		case "/down":
-			w.WriteHeader(http.StatusServiceUnavailable)
-		case "/silent":
-			<-r.Context().Done()
-		case grpc.HealthPath:
-			w.Header().Set("Content-Type", "application/grpc")
-			w.Header().Set("Trailer", "Grpc-Status")
-			_, _ = w.Write(serving)
-			w.Header().Set("Grpc-Status", "0")
-		}
-	})
-	f := func(path string, timeout int, want bool) {
-		t.Helper()
-		b := newTestBackends(t, Options{})
-		u := b.Forwarder(configFor(url, func(c *UpstreamConfig) {
-			c.HealthCheck = &HealthCheckConfig{Path: path, IntervalMS: 600_000, TimeoutMS: timeout}
-		}))
-		b.Retain([]*Forwarder{u})
-		e := (*u.upstreams[0].pool.current.Load())[0]
-		if err := e.check(t.Context(), e.pool.settings); (err == nil) != want {
-			t.Errorf("%s: got %v, want healthy: %t", path, err, want)
-		}
-	}
-	f("/up", 60_000, true)
-	f("/down", 60_000, false)
-	f("/silent", 100, false)
-	f(grpc.HealthPath, 60_000, true)
-	serving[6] = 2 // NOT_SERVING
-	f(grpc.HealthPath, 60_000, false)
 }
 
 // An upstream that has only HTTP/1.1 causes a clear error instead of garbage.
@@ -291,8 +256,8 @@ func TestHTTP2IsNegotiated(t *testing.T) {
 	server.Config.ErrorLog = log.New(io.Discard, "", 0)
 	server.StartTLS()
 	defer server.Close()
-	b := newTestBackends(t, Options{TLS: &tls.Config{InsecureSkipVerify: true}}) //nolint:gosec // a test
-	u := b.Forwarder(configFor("h2://" + server.Listener.Addr().String()))
+	b := newTestProxy(t, pool.Options{TLS: &tls.Config{InsecureSkipVerify: true}}) //nolint:gosec // a test
+	u := b.Forwarder("", configFor("h2://"+server.Listener.Addr().String()))
 	if _, err := u.Forward(t.Context(), newExchange(t, get("/"))); err == nil || !strings.Contains(err.Error(), "no application protocol") {
 		t.Errorf("got %v, want an error about the protocol", err)
 	}
@@ -319,7 +284,7 @@ func TestLargeHeadersOverHTTP2(t *testing.T) {
 	}
 	server.Start()
 	t.Cleanup(server.Close)
-	u := newTestBackends(t, Options{}).Forwarder(configFor("h2c://" + server.Listener.Addr().String()))
+	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor("h2c://"+server.Listener.Addr().String()))
 	forward(t, u, newExchange(t, request("GET", "/")))
 	ex := newExchange(t, request("GET", "/"))
 	ex.Request.Header.Set("X-Large", strings.Repeat("x", 2*acceptedHeader))
@@ -345,7 +310,7 @@ func TestTrailersOverHTTP2(t *testing.T) {
 		w.Header()["X-Sum"] = []string{"1", "2"}
 	})
 	ex := newExchange(t, request("GET", "/"))
-	forward(t, newTestBackends(t, Options{}).Forwarder(configFor(url)), ex)
+	forward(t, newTestProxy(t, pool.Options{}).Forwarder("", configFor(url)), ex)
 	if got := ex.Response.Header.PeekAll("X-Sum"); string(ex.Response.Body()) != "hello" || len(got) != 2 {
 		t.Errorf("got %q with the trailers %q, want two", ex.Response.Body(), got)
 	}
@@ -373,7 +338,7 @@ func TestGRPCWeb(t *testing.T) {
 		_, _ = io.Copy(w, r.Body)
 		w.Header().Set("Grpc-Status", "0")
 	})
-	u := newTestBackends(t, Options{}).Forwarder(configFor(url))
+	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(url))
 	f := func(contentType, path, sent, want string) {
 		t.Helper()
 		ex := newExchange(t, request("POST", path, "Content-Type: "+contentType, fmt.Sprint("Content-Length: ", len(sent)))+sent)

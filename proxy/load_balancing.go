@@ -3,6 +3,7 @@ package proxy
 import (
 	"context"
 	"encoding/binary"
+	"fmt"
 	"math"
 	"slices"
 	"strings"
@@ -11,7 +12,8 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
-	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
+	"github.com/go-api-gateway-pro/gateway/proxy/pool"
+	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
 
 // Values of balance and hash_by.
@@ -25,207 +27,161 @@ const (
 	hashByHeader = "header:" // followed by the header name
 )
 
-// routeUpstream is one upstream of a route. Several routes can share its pool.
-type routeUpstream struct {
-	pool    *backendPool
-	address address
-	weight  int
-	// isBackup means that requests only go here while no other upstream of the route is available.
-	isBackup     bool
-	accountLimit *accountLimit
+// pick selects the backend of the next attempt, whether that is the first one or a retry. It takes the best rank that
+// has a candidate whose breaker admits the request, and lets the setting balance choose within that rank.
+func (f *forwardCall) pick() (*candidate, pool.Ticket, error) {
+	set, err := f.waitForCandidates()
+	if err != nil {
+		return nil, pool.Ticket{}, err
+	}
+	f.candidates = set
+	// If all backends are unhealthy, the checks are more likely to be wrong than all backends down.
+	ignoreHealth := !slices.ContainsFunc(set.all, (*candidate).IsHealthy)
+	if ignoreHealth {
+		set.all[0].upstream.Metrics.PanicPicks.Inc()
+	}
+	ranks := make([]rank, 0, 16)
+	for _, c := range set.all { // only once: a backend whose rank changes in between would be skipped
+		ranks = append(ranks, f.rankOf(c, ignoreHealth))
+	}
+	var key uint64
+	if f.config.Balance == balanceHash {
+		key = f.hashKey(f.ex)
+	} else if f.config.Balance == balanceRoundRobin && set.equalWeights {
+		key = uint64(f.rrOffset.Add(1) - 1)
+	}
+	for r := range rankUnhealthy {
+		candidates := make([]*candidate, 0, 16)
+		for i, c := range set.all {
+			if ranks[i] == r {
+				candidates = append(candidates, c)
+			}
+		}
+		for len(candidates) > 0 {
+			i := f.balance(set, candidates, key)
+			if ticket, ok := candidates[i].Admit(f.ex.Client.LimitAddr, f.isUpload); ok {
+				return candidates[i], ticket, nil
+			}
+			candidates = slices.Delete(candidates, i, i+1)
+		}
+	}
+	wait := time.Duration(math.MaxInt64)
+	for _, c := range set.all {
+		wait = min(wait, c.Breaker.RetryAt().Sub(f.now()))
+	}
+	open := &OpenError{Upstream: f.Name(), RetryAfter: max(wait, time.Second), settings: f.upstreams[0].BreakerConfig()}
+	return nil, pool.Ticket{}, open
 }
 
-// candidate is a backend with the weight it has in one route.
+// rank orders the candidates for the next attempt, best first.
+type rank uint8
+
+const (
+	rankUntried         rank = iota // not tried yet, has a free connection
+	rankSaturated                   // not tried yet, all connections in use
+	rankBackup                      // as rankUntried, but a backup
+	rankSaturatedBackup             // as rankSaturated, but a backup
+	rankAfterBackup                 // available, but a backup should get the request
+	rankTried                       // already tried for this request
+	rankUnhealthy                   // never selected
+)
+
+func (f *forwardCall) rankOf(c *candidate, ignoreHealth bool) rank {
+	switch {
+	case !ignoreHealth && !c.IsHealthy():
+		return rankUnhealthy
+	case f.wasTried(c):
+		return rankTried
+	case c.upstream.isBackup && c.Conns.IsFull():
+		return rankSaturatedBackup
+	case c.upstream.isBackup:
+		return rankBackup
+	case f.onlyBackups:
+		return rankTried
+	case f.hasBackups && c.upstream.AccountLimit.AppliesTo(f.ex.Client.LimitAddr, f.now()),
+		f.hasBackups && c.SlowStartShare(f.now()) < f.rand():
+		return rankAfterBackup
+	case c.Conns.IsFull():
+		return rankSaturated
+	}
+	return rankUntried
+}
+
+// candidate is a backend as one route uses it.
 type candidate struct {
-	*backend
+	*pool.Backend
 	upstream  *routeUpstream
+	transport transport.Transport
 	weight    int
 	wrrCredit int // for weighted round robin; guarded by candidateSet.mu
 }
 
 // candidateSet holds all backends of a route. It is replaced when addresses change.
 type candidateSet struct {
-	lists        []*[]*backend // the lists it was built from, to detect changes
-	all          []*candidate
+	lists        []*[]*pool.Backend // the lists it was built from, to detect changes
+	all          []*candidate       // backups last
 	equalWeights bool
-	primaries    int // how many of them are not backups
 
 	mu sync.Mutex
 }
 
 // loadCandidates returns the current backends. The set is empty until a name is resolved.
-func (u *Forwarder) loadCandidates() *candidateSet {
-	set := u.cachedCandidates.Load()
-	if set == nil || !set.isCurrent(u.upstreams) {
-		set = newCandidateSet(u.upstreams)
-		u.cachedCandidates.Store(set)
+func (f *Forwarder) loadCandidates() *candidateSet {
+	isCurrent := func(list *[]*pool.Backend, u routeUpstream) bool { return list == u.Backends() }
+	if set := f.cachedCandidates.Load(); set != nil && slices.EqualFunc(set.lists, f.upstreams, isCurrent) {
+		return set
 	}
-	return set
-}
-
-func newCandidateSet(upstreams []routeUpstream) *candidateSet {
 	set := &candidateSet{equalWeights: true}
-	for i := range upstreams {
-		upstream := &upstreams[i]
-		list := upstream.pool.current.Load()
+	for i := range f.upstreams {
+		u := &f.upstreams[i]
+		list := u.Backends()
 		set.lists = append(set.lists, list)
-		set.equalWeights = set.equalWeights && upstream.weight == upstreams[0].weight
-		if !upstream.isBackup {
-			set.primaries += len(*list)
-		}
+		set.equalWeights = set.equalWeights && u.weight == f.upstreams[0].weight
 		for _, b := range *list {
-			set.all = append(set.all, &candidate{backend: b, upstream: upstream, weight: upstream.weight})
+			set.all = append(set.all, &candidate{Backend: b, upstream: u, transport: u.Transport(b), weight: u.weight})
 		}
 	}
+	f.cachedCandidates.Store(set)
 	return set
 }
 
-func (set *candidateSet) isCurrent(upstreams []routeUpstream) bool {
-	for i := range upstreams {
-		if set.lists[i] != upstreams[i].pool.current.Load() {
-			return false
-		}
-	}
-	return true
-}
-
-// waitForCandidates returns at least one backend. If necessary it waits for the first DNS lookup,
-// until the deadline. Backups are used without waiting if that lookup has failed.
-func (u *Forwarder) waitForCandidates(ctx context.Context, deadline time.Time) (*candidateSet, error) {
-	if set := u.loadCandidates(); set.primaries > 0 || len(set.all) > 0 && u.hasFailedLookups() {
+// waitForCandidates returns at least one backend. If necessary it waits for a DNS lookup, until the deadline. Backups
+// are used without waiting only if the lookups of all other upstreams have failed. After a start, the first lookup is
+// still running, which is no reason to use a backup.
+func (f *forwardCall) waitForCandidates() (*candidateSet, error) {
+	mayResolve := func(u routeUpstream) bool { return !u.isBackup && u.LookupError() == nil }
+	set := f.loadCandidates()
+	if len(set.all) > 0 && (!set.all[0].upstream.isBackup || !slices.ContainsFunc(f.upstreams, mayResolve)) {
 		return set, nil
 	}
+	ctx, cancel := context.WithDeadline(f.ctx, f.deadline)
+	defer cancel()
 	var err error
-	for i := range u.upstreams {
-		if err = u.upstreams[i].pool.waitResolved(ctx, deadline); err == nil {
+	for _, u := range f.upstreams {
+		if err = u.WaitResolved(ctx); err == nil {
 			break
 		}
+		err = fmt.Errorf("cannot resolve %s: %w: %w", u.Address.Host, ErrNoBackend, err)
 	}
-	if set := u.loadCandidates(); len(set.all) > 0 {
+	if set = f.loadCandidates(); len(set.all) > 0 {
 		return set, nil
 	}
 	return nil, err
 }
 
-// hasFailedLookups reports whether the last lookup of every upstream that is not a backup has failed. After a start, the first lookup is
-// still running, which is no reason to use a backup.
-func (u *Forwarder) hasFailedLookups() bool {
-	return !slices.ContainsFunc(u.upstreams, func(r routeUpstream) bool { return !r.isBackup && !r.pool.dns.hasFailed() })
-}
-
-// The preference of a backend for the next attempt, best first.
-const (
-	prefUntried         uint8 = iota // not tried yet, has a free connection
-	prefSaturated                    // not tried yet, all connections in use
-	prefBackup                       // as prefUntried, but a backup
-	prefSaturatedBackup              // as prefSaturated, but a backup
-	prefAfterBackup                  // available, but a backup should get the request
-	prefRetried                      // already tried for this request
-	prefUnhealthy                    // unhealthy while others are healthy
-)
-
-// pick selects a backend of the best preference whose breaker admits the request. If all
-// backends are unhealthy, health checks are ignored, because the checks are then more likely to be
-// wrong than all backends down.
-func (f *forwardCall) pick(set *candidateSet) (*candidate, breaker.Ticket, bool) {
-	var stack [16]*candidate
-	var preferenceStack [16]uint8
-	input := pickInput{key: f.keyHash, rand: f.backends.options.Rand}
-	if f.config.Balance == balanceRoundRobin && set.equalWeights {
-		input.rrOffset = f.rrOffset.Add(1) - 1
-	}
-	noneHealthy := !slices.ContainsFunc(set.all, func(c *candidate) bool { return !c.unhealthy.Load() })
-	if noneHealthy {
-		set.all[0].pool.metrics.panicPicks.Inc()
-	}
-	preferences := preferenceStack[:0]
-	for _, c := range set.all { // only once: a backend whose preference changes in between would be skipped
-		preferences = append(preferences, f.preference(c, noneHealthy))
-	}
-	for preference := prefUntried; preference < prefUnhealthy; preference++ {
-		candidates := stack[:0]
-		for i, c := range set.all {
-			if preferences[i] == preference {
-				candidates = append(candidates, c)
-			}
-		}
-		for len(candidates) > 0 {
-			i := f.selectBackend(set, candidates, input)
-			if ticket, ok := f.admit(candidates[i].backend); ok {
-				return candidates[i], ticket, true
-			}
-			candidates = slices.Delete(candidates, i, i+1)
-		}
-	}
-	return nil, breaker.Ticket{}, false
-}
-
-func (f *forwardCall) admit(b *backend) (t breaker.Ticket, ok bool) {
-	client := f.ex.Client.LimitAddr
-	if !b.breaker.AdmitsAll() && b.clients.mustYield(client, f.backends.options.Now()) {
-		return breaker.Ticket{}, false
-	}
-	if f.isUpload {
-		t, ok = b.breaker.AdmitUpload()
-	} else {
-		t, ok = b.breaker.Admit()
-	}
-	if !ok {
-		b.clients.reject(client, f.backends.options.Now())
-	}
-	return t, ok
-}
-
-func (f *forwardCall) preference(c *candidate, noneHealthy bool) uint8 {
-	preference := prefUntried
-	switch {
-	case !noneHealthy && c.unhealthy.Load():
-		return prefUnhealthy
-	case f.wasTried(c.backend):
-		return prefRetried
-	case c.conns.isFull():
-		preference = prefSaturated
-	}
-	if f.hasBackups {
-		return f.preferenceWithBackups(c, preference)
-	}
-	return preference
-}
-
-func (f *forwardCall) preferenceWithBackups(c *candidate, preference uint8) uint8 {
-	now := f.backends.options.Now()
-	switch {
-	case c.upstream.isBackup:
-		return preference + prefBackup
-	case f.onlyBackups:
-		return prefRetried
-	case c.upstream.accountLimit.appliesTo(f.ex.Client.LimitAddr, now), c.slowStartShare(now) < f.backends.options.Rand():
-		return prefAfterBackup
-	}
-	return preference
-}
-
-// pickInput holds the inputs of the load balancing algorithms.
-type pickInput struct {
-	rrOffset uint32         // for round_robin
-	key      uint64         // for hash
-	rand     func() float64 // for p2c
-}
-
-// selectBackend returns the index of the selected candidate. There must be at least one.
-func (u *Forwarder) selectBackend(set *candidateSet, candidates []*candidate, input pickInput) int {
+// balance returns the index of one of the candidates. key is the hash of the request, or its number for round robin.
+func (f *Forwarder) balance(set *candidateSet, candidates []*candidate, key uint64) int {
 	switch {
 	case len(candidates) == 1:
 		return 0
-	case u.config.Balance == balanceRoundRobin && set.equalWeights:
-		return int(input.rrOffset % uint32(len(candidates)))
-	case u.config.Balance == balanceRoundRobin:
+	case f.config.Balance == balanceRoundRobin && set.equalWeights:
+		return int(key % uint64(len(candidates)))
+	case f.config.Balance == balanceRoundRobin:
 		return set.smoothWeightedRR(candidates)
-	case u.config.Balance == balanceHash:
-		return rendezvous(candidates, input.key)
-	default:
-		return powerOfTwoChoices(candidates, input.rand)
+	case f.config.Balance == balanceHash:
+		return rendezvous(candidates, key)
 	}
+	return powerOfTwoChoices(candidates, f.rand)
 }
 
 // powerOfTwoChoices picks two random backends by weight and selects the less loaded one. This is
@@ -240,7 +196,7 @@ func powerOfTwoChoices(candidates []*candidate, rand func() float64) int {
 	first := pickByWeight(candidates, -1, rand()*float64(total))
 	second := pickByWeight(candidates, first, rand()*float64(total-candidates[first].weight))
 	a, b := candidates[first], candidates[second]
-	if a.weight == b.weight && b.conns.inUse.Load() < a.conns.inUse.Load() {
+	if a.weight == b.weight && b.Conns.InUse() < a.Conns.InUse() {
 		return second
 	}
 	return first
@@ -288,7 +244,7 @@ func rendezvous(candidates []*candidate, key uint64) int {
 	var pair [16]byte
 	binary.LittleEndian.PutUint64(pair[:8], key)
 	for i, c := range candidates {
-		binary.LittleEndian.PutUint64(pair[8:], c.id)
+		binary.LittleEndian.PutUint64(pair[8:], c.ID)
 		hashed := xxhash.Sum64(pair[:])
 		if i == 0 || hasHigherScore(hashed, c.weight, bestHash, candidates[best].weight) {
 			best, bestHash = i, hashed
@@ -313,13 +269,13 @@ func score(hashed uint64, weight int) float64 {
 
 // hashKey returns the key for Balance hash. Without the configured user or header it uses the
 // client IP.
-func (u *Forwarder) hashKey(ex *Exchange) uint64 {
-	switch name, isHeader := strings.CutPrefix(u.config.HashBy, hashByHeader); {
+func (f *Forwarder) hashKey(ex *Exchange) uint64 {
+	switch name, isHeader := strings.CutPrefix(f.config.HashBy, hashByHeader); {
 	case isHeader:
 		if value := ex.Request.Header.Peek(name); len(value) > 0 {
 			return xxhash.Sum64(value)
 		}
-	case u.config.HashBy == hashByUser && ex.Client.User != "":
+	case f.config.HashBy == hashByUser && ex.Client.User != "":
 		return xxhash.Sum64String(ex.Client.User)
 	}
 	address := ex.Client.IP.As16()

@@ -14,17 +14,16 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
-	"github.com/go-api-gateway-pro/gateway/internal/budget"
+	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 )
 
 // candidatesOf returns idle backends with these weights.
 func candidatesOf(weights ...int) []*candidate {
 	var out []*candidate
 	for i, w := range weights {
-		b := &backend{addr: fmt.Sprintf("192.0.2.%d:80", i), id: xxhash.Sum64String(fmt.Sprintf("192.0.2.%d:80", i))}
-		b.conns.clients = new(budget.Budget)
-		b.conns.resize(ConnectionsConfig{Max: 100})
-		out = append(out, &candidate{backend: b, weight: w})
+		addr := fmt.Sprintf("192.0.2.%d:80", i)
+		b := &pool.Backend{Addr: addr, ID: xxhash.Sum64String(addr), Conns: pool.NewConnLimiter(pool.ConnectionsConfig{Max: 1000}, nil)}
+		out = append(out, &candidate{Backend: b, weight: w})
 	}
 	return out
 }
@@ -73,10 +72,10 @@ func TestP2CSpreadsLoadByWeight(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
 	candidates := candidatesOf(1, 1, 2, 4)
 	for range 800 {
-		candidates[powerOfTwoChoices(candidates, random.Float64)].conns.inUse.Add(1)
+		_ = candidates[powerOfTwoChoices(candidates, random.Float64)].Conns.Acquire(t.Context(), netip.Addr{}, 0) // the limit is not reached
 	}
-	for i, want := range []int32{100, 100, 200, 400} {
-		if got := candidates[i].conns.inUse.Load(); got < want*9/10 || got > want*11/10 {
+	for i, want := range []int{100, 100, 200, 400} {
+		if got := candidates[i].Conns.InUse(); got < want*9/10 || got > want*11/10 {
 			t.Errorf("backend %d has %d requests, want about %d", i, got, want)
 		}
 	}
@@ -86,7 +85,7 @@ func TestP2CAvoidsSlowBackends(t *testing.T) {
 	t.Parallel()
 	random := rand.New(rand.NewPCG(1, 2))
 	candidates := candidatesOf(1, 1)
-	candidates[0].conns.inUse.Add(1)
+	_ = candidates[0].Conns.Acquire(t.Context(), netip.Addr{}, 0) // the limit is not reached
 	for range 100 {
 		if powerOfTwoChoices(candidates, random.Float64) != 1 {
 			t.Fatal("the busy one of two was chosen")
@@ -120,7 +119,7 @@ func TestHashMovesFewKeys(t *testing.T) {
 				continue
 			}
 			if moved++; !mayMove(from, to) {
-				t.Fatalf("key %d moved from %s to %s", i, from.addr, to.addr)
+				t.Fatalf("key %d moved from %s to %s", i, from.Addr, to.Addr)
 			}
 		}
 		if share := float64(moved) / keys; math.Abs(share-wantShare) > 0.02 {
@@ -172,22 +171,23 @@ func TestConnectionBecomesFreeDuringSelection(t *testing.T) {
 	t.Parallel()
 	var release func()
 	w := newFakeNetwork(backendA, backendB)
-	b := newTestBackends(t, Options{Dial: w.dial, Now: func() time.Time {
+	b := newTestProxy(t, pool.Options{Dial: w.dial, Now: func() time.Time {
 		if release != nil {
 			release()
 		}
 		return time.Now()
 	}})
-	u := b.Forwarder(configFor("", several(WeightedURL{"http://" + backendA, 1, false}, WeightedURL{"http://" + backendB, 1, false})))
+	u := b.Forwarder("", configFor("", several(WeightedURL{"http://" + backendA, 1, false}, WeightedURL{"http://" + backendB, 1, false})))
 	if err := b.Override(backendB, "open", time.Hour); err != nil {
 		t.Fatal(err)
 	}
-	busy := &u.loadCandidates().all[0].conns
-	busy.resize(ConnectionsConfig{Max: 1})
-	if err := busy.acquire(t.Context(), netip.Addr{}, 0); err != nil {
+	u.config.Connections = &pool.ConnectionsConfig{Max: 1}
+	b.Retain([]*Forwarder{b.Forwarder("", u.config)})
+	busy := u.loadCandidates().all[0].Conns
+	if err := busy.Acquire(t.Context(), netip.Addr{}, 0); err != nil {
 		t.Fatal(err)
 	}
-	release = sync.OnceFunc(func() { busy.release(netip.Addr{}) })
+	release = sync.OnceFunc(func() { busy.Release(netip.Addr{}) })
 	if res := forward(t, u, newExchange(t, get("/"))); res.Upstream != backendA {
 		t.Errorf("served by %s", res.Upstream)
 	}
@@ -197,11 +197,11 @@ func BenchmarkChoose(b *testing.B) {
 	candidates := candidatesOf(1, 1, 1, 1, 1, 1, 1, 1)
 	set := &candidateSet{equalWeights: true}
 	for _, policy := range []string{balanceP2C, balanceRoundRobin, balanceHash} {
-		u := &Forwarder{config: UpstreamConfig{Balance: policy}}
+		u := &Forwarder{config: UpstreamConfig{Balance: policy}, rand: rand.Float64}
 		b.Run(policy, func(b *testing.B) {
 			b.ReportAllocs()
 			for b.Loop() {
-				u.selectBackend(set, candidates, pickInput{rrOffset: u.rrOffset.Add(1), key: xxhash.Sum64String("alice"), rand: rand.Float64})
+				u.balance(set, candidates, uint64(u.rrOffset.Add(1)))
 			}
 		})
 	}

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"bytes"
 	"context"
+	"errors"
 	"net"
 	"net/netip"
 	"os"
@@ -18,6 +19,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
+	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 )
 
 func TestMain(m *testing.M) {
@@ -76,7 +78,7 @@ func startTestServer(t *testing.T, answer func(n int, head string) string) *test
 	})
 	t.Cleanup(func() {
 		_ = l.Close()
-		b.hangUp()
+		b.closeConns()
 		b.wg.Wait()
 	})
 	return b
@@ -147,8 +149,8 @@ func readHead(r *bufio.Reader) (string, error) {
 	return head.String() + string(body), nil
 }
 
-// hangUp closes all connections of the backend.
-func (b *testServer) hangUp() {
+// closeConns closes all connections of the backend.
+func (b *testServer) closeConns() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for c := range b.open {
@@ -182,12 +184,20 @@ func (b *testServer) last(t *testing.T) string {
 // testTimeout only limits tests that would block.
 const testTimeout = 2 * time.Minute
 
-func newTestBackends(t *testing.T, o Options) *Proxy {
+func newTestProxy(t *testing.T, o pool.Options) *Proxy {
 	t.Helper()
-	o.dialTimeout, o.maxIdle = testTimeout, testTimeout
-	b := New(o)
-	t.Cleanup(b.Close)
-	return b
+	o.DialTimeout, o.MaxIdle = testTimeout, testTimeout
+	p := New(o, nil)
+	t.Cleanup(p.Close)
+	return p
+}
+
+// newProxy returns a proxy with the default timeouts. The caller closes it.
+func newProxy(o pool.Options) *Proxy { return New(o, nil) }
+
+func isTimeout(err error) bool {
+	var t interface{ Timeout() bool }
+	return errors.As(err, &t) && t.Timeout()
 }
 
 func configFor(url string, change ...func(*UpstreamConfig)) UpstreamConfig {

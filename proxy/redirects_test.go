@@ -4,6 +4,8 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 )
 
 // received forwards a request to an upstream whose response has these header lines. UP stands for its host and port. It returns the
@@ -20,7 +22,7 @@ func received(t *testing.T, c UpstreamConfig, path, header, name string, change 
 	for _, f := range change {
 		f(ex)
 	}
-	forward(t, newTestBackends(t, Options{}).Forwarder(c), ex)
+	forward(t, newTestProxy(t, pool.Options{}).Forwarder("", c), ex)
 	return strings.ReplaceAll(field(strings.ReplaceAll(ex.Response.Header.String(), "\r", ""), name), up.addr, "UP")
 }
 
@@ -195,7 +197,7 @@ func TestRedirectsOverHTTP2(t *testing.T) {
 		_ = http.NewResponseController(w).Flush() // so that the response is streamed
 	})
 	ex := newExchange(t, get("/shop/a"))
-	forward(t, newTestBackends(t, Options{}).Forwarder(configFor(url, strip("/shop"))), ex)
+	forward(t, newTestProxy(t, pool.Options{}).Forwarder("", configFor(url, strip("/shop"))), ex)
 	defer ex.Response.CloseBodyStream()
 	head := strings.ReplaceAll(ex.Response.Header.String(), "\r", "")
 	if field(head, "Location") != "/shop/login" || field(head, "Set-Cookie") != "a=b; Path=/shop/x" {
@@ -212,7 +214,7 @@ func TestForwardedPrefix(t *testing.T) {
 		if ex.PublicPath = public; trusted {
 			ex.Client.Prefix = "/eu/de"
 		}
-		forward(t, newTestBackends(t, Options{}).Forwarder(configFor(up.url+base, strip(prefix))), ex)
+		forward(t, newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url+base, strip(prefix))), ex)
 		if got := field(up.last(t), "X-Forwarded-Prefix"); got != want {
 			t.Errorf("strip_prefix %q, %s, trusted %v: got %q, want %q", prefix, path, trusted, got, want)
 		}

@@ -9,6 +9,9 @@ import (
 	"net/http/httptest"
 	"strconv"
 	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/proxy/pool"
+	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
 
 // Some responses never end. Without their client, they are not read forever.
@@ -23,7 +26,7 @@ func TestReadToEndIsLimited(t *testing.T) {
 		close(aborted)
 	}))
 	defer upstream.Close()
-	u := newTestBackends(t, Options{}).Forwarder(configFor(upstream.URL, func(c *UpstreamConfig) { c.IdleTimeoutMS = 100 }))
+	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(upstream.URL, func(c *UpstreamConfig) { c.IdleTimeoutMS = 100 }))
 	ex := newExchange(t, request("GET", "/"))
 	received := 0
 	ex.OnBody = func(part []byte) { received += len(part) }
@@ -48,8 +51,8 @@ func TestEventStreamsWithCostCountAsConnections(t *testing.T) {
 	}))
 	defer upstream.Close()
 	for _, onBody := range []func([]byte){nil, func([]byte) {}} {
-		b := newTestBackends(t, Options{})
-		u := b.Forwarder(configFor(upstream.URL, func(c *UpstreamConfig) { c.Connections = &ConnectionsConfig{Max: 1} }))
+		b := newTestProxy(t, pool.Options{})
+		u := b.Forwarder("", configFor(upstream.URL, func(c *UpstreamConfig) { c.Connections = &pool.ConnectionsConfig{Max: 1} }))
 		b.Retain([]*Forwarder{u})
 		first, second := newExchange(t, request("GET", "/")), newExchange(t, request("GET", "/"))
 		first.OnBody = onBody
@@ -73,11 +76,11 @@ func TestClosingAResponseTwice(t *testing.T) {
 		if r.URL.Path == "/open" {
 			<-released
 		}
-		_, _ = w.Write(make([]byte, 2*maxBufferedBody)) // so that the response is streamed
+		_, _ = w.Write(make([]byte, 2*transport.MaxBufferedBody)) // so that the response is streamed
 	}))
 	defer upstream.Close()
 	defer close(released)
-	u := newTestBackends(t, Options{}).Forwarder(configFor(upstream.URL))
+	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(upstream.URL))
 	read := func(ex *Exchange) string {
 		t.Helper()
 		forward(t, u, ex)
@@ -110,13 +113,13 @@ func TestClosingAResponseTwice(t *testing.T) {
 func TestClosingAnHTTP2ResponseTwice(t *testing.T) {
 	t.Parallel()
 	url, _ := http2Upstream(t, false, func(w http.ResponseWriter, r *http.Request) {
-		_, _ = w.Write(make([]byte, 2*maxBufferedBody)) // so that the response is streamed
+		_, _ = w.Write(make([]byte, 2*transport.MaxBufferedBody)) // so that the response is streamed
 		if r.URL.Path == "/open" {
 			<-r.Context().Done()
 		}
 	})
-	b := newTestBackends(t, Options{})
-	u := b.Forwarder(configFor(url, func(c *UpstreamConfig) { c.Connections = &ConnectionsConfig{Max: 1} }))
+	b := newTestProxy(t, pool.Options{})
+	u := b.Forwarder("", configFor(url, func(c *UpstreamConfig) { c.Connections = &pool.ConnectionsConfig{Max: 1} }))
 	b.Retain([]*Forwarder{u})
 	first, second := newExchange(t, request("GET", "/")), newExchange(t, request("GET", "/open"))
 	forward(t, u, first)
@@ -142,13 +145,13 @@ func (c *bufferingClient) ReadFrom(r io.Reader) (int64, error) { return c.sent.R
 // Over HTTP/2, the stream can end long after its last byte. Until then, the request still has its slot.
 func TestOnlyLastByteWaitsForEndOfHTTP2Stream(t *testing.T) {
 	t.Parallel()
-	const size = 2 * maxBufferedBody
+	const size = 2 * transport.MaxBufferedBody
 	url, _ := http2Upstream(t, false, func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Length", strconv.Itoa(size))
 		_, _ = w.Write(make([]byte, size))
 	})
 	ex := newExchange(t, get("/"))
-	forward(t, newTestBackends(t, Options{}).Forwarder(configFor(url)), ex)
+	forward(t, newTestProxy(t, pool.Options{}).Forwarder("", configFor(url)), ex)
 	defer ex.Response.CloseBodyStream()
 	var client bufferingClient
 	n, err := ex.Response.BodyStream().(io.WriterTo).WriteTo(&client)

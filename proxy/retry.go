@@ -3,41 +3,72 @@ package proxy
 import (
 	"slices"
 	"strconv"
-	"sync/atomic"
+	"strings"
 	"time"
 
 	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/internal/header"
+	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
 
 const (
 	// maxBackoff limits the wait between attempts.
 	maxBackoff = 10 * time.Second
-	// minTimeFraction is the part of timeout_ms that an attempt must have had before its timeout counts
-	// as a failure of the upstream: a tenth.
-	minTimeFraction = 10
+	// maxLimitedTime limits the Retry-After of an account limit, because many upstreams accept requests again earlier.
+	maxLimitedTime = time.Minute
 )
 
-// canResend reports whether a request can be sent again after a pooled connection broke. The upstream
-// may have received it, so without configured retries only methods that change nothing qualify.
+// canResend reports whether a request can be sent again after a pooled connection broke. If the upstream may have
+// received it and the route has no retries, only safe methods qualify (RFC 9110 section 9.2.1).
 func (f *forwardCall) canResend() bool {
-	h := &f.ex.outbound.Header
-	isSafe := h.IsGet() || h.IsHead() || h.IsOptions()
-	return f.retryable && (isSafe || f.config.Retry.Attempts > 0)
+	h := &f.out.Header
+	mayRepeat := f.retryable && (h.IsGet() || h.IsHead() || h.IsOptions() || f.config.Retry.Attempts > 0)
+	return f.ctx.Err() == nil && (mayRepeat || f.last.Outcome == transport.FailedBeforeWrite && !f.isUpload)
 }
 
-// waitForRetry returns false if the request must not be retried. Otherwise it waits for the backoff
-// time, or until the context ends.
+// canRetry reports whether an attempt is left and the request can safely be sent again.
+func (f *forwardCall) canRetry() bool {
+	if f.result.Tries > f.config.Retry.Attempts || f.ctx.Err() != nil {
+		return false
+	}
+	switch f.last.Outcome {
+	case transport.DialFailed, transport.NoFreeConn:
+		return true
+	case transport.FailedBeforeWrite:
+		return !f.isUpload
+	case transport.FailedBeforeResponse, transport.TimedOut:
+		return f.retryable
+	case transport.Answered:
+		return f.retryable && slices.Contains(f.config.Retry.Statuses, f.last.Status)
+	}
+	return false
+}
+
+// waitForRetry returns false if the request must not be retried. Otherwise it waits for the backoff, or until the
+// context ends. If no other backend is left, the backoff is at least the Retry-After of the response.
 func (f *forwardCall) waitForRetry() bool {
 	if !f.canRetry() {
 		return false
 	}
-	wait := f.backoffTime()
+	limit := min(time.Duration(f.config.Retry.BackoffMS)*time.Millisecond<<(f.result.Tries-1), maxBackoff)
+	wait := time.Duration(f.rand() * float64(limit))
+	if f.last.Outcome == transport.Answered && !f.hasUntriedBackends() {
+		wait = max(wait, retryAfter(&f.ex.Response.Header, f.now()))
+	}
 	if time.Until(f.deadline) <= wait {
 		return false
 	}
-	if !f.current.pool.retryBudget.tryWithdraw(f.backends.options.Now()) && !f.switchToBackup() {
-		f.current.pool.metrics.budgetExhausted.Inc()
-		return false
+	if failed := f.current.upstream; !failed.Retries.TryWithdraw(f.now()) {
+		// A backup needs no retry budget, because it adds no load to the failing upstream. Otherwise, most requests in
+		// progress would be lost when an upstream dies.
+		f.onlyBackups = slices.ContainsFunc(f.candidates.all, func(c *candidate) bool {
+			return c.upstream.isBackup && !f.wasTried(c) && c.Breaker.AdmitsAll()
+		})
+		if !f.onlyBackups {
+			failed.Metrics.BudgetExhausted.Inc()
+			return false
+		}
 	}
 	select {
 	case <-time.After(wait):
@@ -46,62 +77,21 @@ func (f *forwardCall) waitForRetry() bool {
 	return true
 }
 
-// canRetry reports whether an attempt is left and the request can safely be sent again.
-func (f *forwardCall) canRetry() bool {
-	if f.result.Tries > f.config.Retry.Attempts || f.ctx.Err() != nil {
-		return false
-	}
-	switch f.last.outcome {
-	case dialFailed, noFreeConn:
-		return true
-	case failedBeforeWrite:
-		return !f.isUpload
-	case failedBeforeResponse, timedOut:
-		return f.retryable
-	case answered:
-		return f.retryable && slices.Contains(f.config.Retry.Statuses, f.last.status)
-	}
-	return false
-}
+func (f *forwardCall) wasTried(c *candidate) bool { return slices.Contains(f.tried[:], c.Backend) }
 
-// switchToBackup lets only a backup get the next attempt, if one was not tried yet. This needs no retry budget, because it adds no load to
-// the failing upstream. Otherwise, most requests in progress would be lost when an upstream dies.
-func (f *forwardCall) switchToBackup() bool {
-	f.onlyBackups = f.hasBackups && slices.ContainsFunc(f.candidateSet.all, func(c *candidate) bool {
-		return c.upstream.isBackup && !f.wasTried(c.backend) && c.breaker.AdmitsAll()
-	})
-	return f.onlyBackups
-}
+func (f *forwardCall) hasUntriedBackends() bool { return len(f.candidates.all) > f.result.Tries }
 
-func (f *forwardCall) hasUntriedBackends() bool {
-	return len(f.candidateSet.all) > f.result.Tries
-}
-
-// tryDeadline returns the deadline of one attempt. If another backend can be tried afterwards, it
-// is half of the remaining time.
-func (f *forwardCall) tryDeadline() time.Time {
-	limit := time.Duration(f.config.Retry.TryTimeoutMS) * time.Millisecond
-	canTryAnother := f.retryable && f.result.Tries <= f.config.Retry.Attempts && f.hasUntriedBackends()
-	if limit == 0 && !canTryAnother {
-		return f.deadline
+// tryDeadline returns the deadline of one attempt, and the time until then. Without retry.try_timeout_ms, an attempt
+// gets half of the remaining time if another backend can be tried afterwards.
+func (f *forwardCall) tryDeadline() (time.Time, time.Duration) {
+	left := time.Until(f.deadline)
+	share := left
+	if limit := f.config.Retry.TryTimeoutMS; limit > 0 {
+		share = min(left, time.Duration(limit)*time.Millisecond)
+	} else if f.retryable && f.result.Tries <= f.config.Retry.Attempts && f.hasUntriedBackends() {
+		share = left / 2
 	}
-	now := time.Now()
-	left := f.deadline.Sub(now)
-	if limit > 0 {
-		return now.Add(min(left, limit))
-	}
-	return now.Add(left / 2)
-}
-
-// backoffTime returns a random wait with exponential growth. If no other backend is left, it is at
-// least the Retry-After of the response.
-func (f *forwardCall) backoffTime() time.Duration {
-	limit := min(f.backoff<<(f.result.Tries-1), maxBackoff)
-	wait := time.Duration(f.backends.options.Rand() * float64(limit))
-	if f.last.outcome == answered && !f.hasUntriedBackends() {
-		wait = max(wait, retryAfter(&f.ex.Response.Header, f.backends.options.Now()))
-	}
-	return wait
+	return f.deadline.Add(share - left), share
 }
 
 // retryAfter parses the Retry-After header. It returns 0 if the header is missing or invalid.
@@ -116,64 +106,16 @@ func retryAfter(h *fasthttp.ResponseHeader, now time.Time) time.Duration {
 	return 0
 }
 
-const (
-	// retryCost is the number of tokens for one retry. Each request adds budget_ratio times this
-	// number.
-	retryCost = 1000
-	// maxBudget allows 10 retries in a row, even with few requests.
-	maxBudget    = 10 * retryCost
-	budgetRefill = retryCost // per second: one retry
-)
-
-// retryBudget limits retries to a fraction of the requests to an upstream, so that retries do not
-// multiply the load during an outage. While the budget is full, a request costs one atomic load.
-type retryBudget struct {
-	tokens     atomic.Int64
-	lastRefill atomic.Int64 // Unix time in nanoseconds
-}
-
-func newRetryBudget(now time.Time) *retryBudget {
-	b := &retryBudget{}
-	b.tokens.Store(maxBudget)
-	b.lastRefill.Store(now.UnixNano())
-	return b
-}
-
-// deposit adds the tokens of one request.
-func (r *retryBudget) deposit(ratio float64) { r.add(int64(ratio * retryCost)) }
-
-func (r *retryBudget) add(amount int64) {
-	for {
-		left := r.tokens.Load()
-		if left >= maxBudget {
+// recordAccountLimit evaluates a 429. It is only about one client, unless the route sets the same credential for all of
+// them: Authorization, or an API key such as X-API-Key.
+func (f *forwardCall) recordAccountLimit(c *candidate) {
+	now := f.now()
+	wait := min(retryAfter(&f.ex.Response.Header, now), maxLimitedTime)
+	for name := range f.config.RequestHeaders.Set {
+		name = string(header.AppendNormalized(nil, name))
+		if wait > 0 && (name == "authorization" || strings.HasSuffix(name, "api-key")) {
+			c.upstream.AccountLimit.Add(f.ex.Client.LimitAddr, now.Add(wait), now)
 			return
-		}
-		if r.tokens.CompareAndSwap(left, min(left+amount, maxBudget)) {
-			return
-		}
-	}
-}
-
-// available returns the current tokens without changing the budget.
-func (r *retryBudget) available(now time.Time) int64 {
-	elapsed := min(max(now.UnixNano()-r.lastRefill.Load(), 0), int64(time.Minute))
-	return min(r.tokens.Load()+elapsed*budgetRefill/int64(time.Second), maxBudget)
-}
-
-// tryWithdraw takes the tokens of one retry. It returns false if there are too few.
-func (r *retryBudget) tryWithdraw(now time.Time) bool {
-	last := r.lastRefill.Load()
-	elapsed := min(now.UnixNano()-last, int64(time.Minute)) // enough to fill the budget, and avoids an overflow
-	if refill := elapsed * budgetRefill / int64(time.Second); refill > 0 && r.lastRefill.CompareAndSwap(last, now.UnixNano()) {
-		r.add(refill)
-	}
-	for {
-		left := r.tokens.Load()
-		if left < retryCost {
-			return false
-		}
-		if r.tokens.CompareAndSwap(left, left-retryCost) {
-			return true
 		}
 	}
 }

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 )
 
 // A request is retried only if its method is listed, and if there was no response or one with a listed
@@ -19,7 +21,7 @@ func TestRetryLists(t *testing.T) {
 	f := func(what, method string, methods []string, statuses []int, answers []string, wantSent int) {
 		t.Helper()
 		up := startTestServer(t, func(n int, _ string) string { return answers[min(n, len(answers))-1] })
-		u := newTestBackends(t, Options{}).Forwarder(configFor(up.url, attempts(3), func(c *UpstreamConfig) {
+		u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url, attempts(3), func(c *UpstreamConfig) {
 			c.Retry.Methods, c.Retry.Statuses = methods, statuses
 		}))
 		ex := newExchange(t, request(method, "/", "Content-Length: 0"))
@@ -54,9 +56,9 @@ func TestRetryWaitsForRetryAfter(t *testing.T) {
 				}
 				return ok
 			})
-			b := New(Options{Dial: up.dial, Rand: func() float64 { return 0 }})
+			b := newProxy(pool.Options{Dial: up.dial, Rand: func() float64 { return 0 }})
 			defer end(b)
-			u := b.Forwarder(configFor(up.url, attempts(1), func(c *UpstreamConfig) { c.TimeoutMS = 5000 }))
+			u := b.Forwarder("", configFor(up.url, attempts(1), func(c *UpstreamConfig) { c.TimeoutMS = 5000 }))
 			start := time.Now()
 			res := forward(t, u, newExchange(t, get("/")))
 			if took := time.Since(start); res.Tries != wantTries || took != wantWait {
@@ -96,7 +98,7 @@ func TestRetryAfterDoesNotDelayOtherBackends(t *testing.T) {
 		good := newMemoryBackend(always(ok))
 		n := &names{}
 		n.set(nil, "192.0.2.1", "192.0.2.2")
-		b := New(Options{
+		b := newProxy(pool.Options{
 			Resolve: n.resolve, Rand: func() float64 { return 0 },
 			Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
 				if addr == backendA {
@@ -106,7 +108,7 @@ func TestRetryAfterDoesNotDelayOtherBackends(t *testing.T) {
 			},
 		})
 		defer end(b)
-		u := b.Forwarder(configFor("http://users", attempts(1), balance("round_robin")))
+		u := b.Forwarder("", configFor("http://users", attempts(1), balance("round_robin")))
 		start := time.Now()
 		for range 4 {
 			ex := newExchange(t, get("/"))
@@ -126,12 +128,12 @@ func TestRetryBudget(t *testing.T) {
 	reg := prometheus.NewRegistry()
 	up := startTestServer(t, always(status(503)))
 	c := &clock{now: time.Unix(1000, 0)}
-	b := newTestBackends(t, Options{Registerer: reg, Now: c.read})
+	b := newTestProxy(t, pool.Options{Registerer: reg, Now: c.read})
 	config := configFor(up.url, attempts(3), func(c *UpstreamConfig) {
 		c.Retry.BackoffMS, c.Breaker.Failures = 0, 1000
 	})
 	// Two routes with the same upstream share its retry budget.
-	one, two := b.Forwarder(config), b.Forwarder(config)
+	one, two := b.Forwarder("", config), b.Forwarder("", config)
 	for range 100 {
 		forward(t, one, newExchange(t, get("/")))
 		forward(t, two, newExchange(t, get("/")))
@@ -162,7 +164,7 @@ func TestDeadlineIsSplitBetweenAttempts(t *testing.T) {
 			}
 			start := time.Now()
 			ex := newExchange(t, get("/"))
-			res, err := b.Forwarder(config).Forward(t.Context(), ex)
+			res, err := b.Forwarder("", config).Forward(t.Context(), ex)
 			if res.Tries != tries || time.Since(start) != wantSent || tries > 1 == (err != nil) || err != nil && !errors.Is(err, ErrTimeout) {
 				t.Errorf("%s: got %+v, %v after %v, want %d tries after %v", what, res, err, time.Since(start), tries, wantSent)
 			}

@@ -4,19 +4,16 @@ package proxy
 
 import (
 	"bufio"
-	"bytes"
 	"context"
 	"crypto/tls"
-	"io"
 	"net"
 	"path/filepath"
 	"sync"
 	"syscall"
 	"testing"
-	"time"
 
-	"github.com/go-api-gateway-pro/gateway/internal/certfile"
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 )
 
 // startSurplusUpstream starts an upstream that sends one response on its first connection. When the test
@@ -107,9 +104,9 @@ func TestBytesOnIdleConnectionAreNotTheNextResponse(t *testing.T) {
 			l = tls.NewListener(l, &tls.Config{Certificates: []tls.Certificate{pair}})
 		}
 		say, dial := startSurplusUpstream(t, l, answer, surplus)
-		b := New(Options{Dial: dial, dialTimeout: testTimeout})
+		b := newProxy(pool.Options{Dial: dial, DialTimeout: testTimeout})
 		t.Cleanup(b.Close) // runs first, so that the connections of the upstream end
-		u := b.Forwarder(config)
+		u := b.Forwarder("", config)
 		forward(t, u, newExchange(t, request(method, "/first")))
 		say()
 		ex := newExchange(t, get("/second"))
@@ -125,56 +122,4 @@ func TestBytesOnIdleConnectionAreNotTheNextResponse(t *testing.T) {
 		f(secure, "GET", "HTTP/1.1 304 Not Modified\r\nContent-Length: 53\r\n\r\n", forged)
 		f(secure, "GET", ok, bye)
 	}
-}
-
-// gathered is a connection that collects what is written to it and sends it at once before the next read.
-type gathered struct {
-	net.Conn
-	out bytes.Buffer
-}
-
-func (g *gathered) Write(b []byte) (int, error) { return g.out.Write(b) }
-
-func (g *gathered) Read(b []byte) (int, error) {
-	if _, err := g.out.WriteTo(g.Conn); err != nil {
-		return 0, err
-	}
-	return g.Conn.Read(b)
-}
-
-// A TLS record that arrives together with the response is only in the buffer of the TLS connection.
-func TestExtraTLSRecordIsNotTheNextResponse(t *testing.T) {
-	t.Parallel()
-	certFile, keyFile := testutil.WriteCertificate(t, t.TempDir(), "server")
-	pair, err := tls.LoadX509KeyPair(certFile, keyFile)
-	if err != nil {
-		t.Fatal(err)
-	}
-	near, far := net.Pipe()
-	upstream := tls.Server(&gathered{Conn: far}, &tls.Config{Certificates: []tls.Certificate{pair}})
-	roots, err := certfile.ReadRoots(certFile)
-	if err != nil {
-		t.Fatal(err)
-	}
-	client := tls.Client(near, &tls.Config{RootCAs: roots, ServerName: "server"})
-	var wg sync.WaitGroup
-	wg.Go(func() {
-		defer upstream.Close()
-		for _, part := range []string{"ok", "more"} {
-			if _, err := upstream.Write([]byte(part)); err != nil {
-				t.Error(err)
-			}
-		}
-		_, _ = upstream.Read(make([]byte, 1))
-	})
-	c := newConn(client, near)
-	c.usedBefore = true
-	if _, err := io.ReadFull(c, make([]byte, 2)); err != nil {
-		t.Fatal(err)
-	}
-	if c.prepare(time.Now().Add(time.Second), false) {
-		t.Error("the connection counts as ready, but has an unexpected response")
-	}
-	_ = near.Close()
-	wg.Wait()
 }

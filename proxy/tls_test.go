@@ -12,8 +12,11 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/go-api-gateway-pro/gateway/internal/certfile"
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 )
 
 // secureUpstream serves HTTPS as "server" and accepts only the client certificate "client".
@@ -45,26 +48,26 @@ func TestUpstreamTLS(t *testing.T) {
 	up := secureUpstream(t, dir)
 	other, otherKey := testutil.WriteCertificate(t, dir, "other")
 	path := func(name string) string { return filepath.Join(dir, name) }
-	f := func(what string, secure TLSConfig, want string) {
+	f := func(what string, secure pool.TLSConfig, want string) {
 		t.Helper()
-		u := newTestBackends(t, Options{}).Forwarder(configFor(up.URL, func(c *UpstreamConfig) { c.TLS = secure }))
+		u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.URL, func(c *UpstreamConfig) { c.TLS = secure }))
 		ex := newExchange(t, get("/"))
 		_, err := u.Forward(t.Context(), ex)
 		if got := string(ex.Response.Body()); got != want || (want == "") != errors.Is(err, ErrUpstream) {
 			t.Errorf("%s: got %q, %v, want %q", what, got, err, want)
 		}
 	}
-	whole := TLSConfig{CAFile: path("server.crt"), CertFile: path("client.crt"), KeyFile: path("client.key")}
+	whole := pool.TLSConfig{CAFile: path("server.crt"), CertFile: path("client.crt"), KeyFile: path("client.key")}
 	f("all in order", whole, "client http/1.1")
 	named := whole
 	named.ServerName = "server"
 	f("by another name", named, "client http/1.1")
 	named.ServerName = "elsewhere"
 	f("for another name", named, "")
-	f("roots of the machine", TLSConfig{CertFile: whole.CertFile, KeyFile: whole.KeyFile}, "")
-	f("no certificate", TLSConfig{CAFile: whole.CAFile}, "")
-	f("another certificate", TLSConfig{CAFile: whole.CAFile, CertFile: other, KeyFile: otherKey}, "")
-	f("a lost file", TLSConfig{CAFile: path("absent")}, "")
+	f("roots of the machine", pool.TLSConfig{CertFile: whole.CertFile, KeyFile: whole.KeyFile}, "")
+	f("no certificate", pool.TLSConfig{CAFile: whole.CAFile}, "")
+	f("another certificate", pool.TLSConfig{CAFile: whole.CAFile, CertFile: other, KeyFile: otherKey}, "")
+	f("a lost file", pool.TLSConfig{CAFile: path("absent")}, "")
 }
 
 func TestTLSConfigReportsAllProblems(t *testing.T) {
@@ -76,7 +79,7 @@ func TestTLSConfigReportsAllProblems(t *testing.T) {
 	if err := os.WriteFile(noPEM, []byte("secret text"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	f := func(c TLSConfig, want ...string) {
+	f := func(c pool.TLSConfig, want ...string) {
 		t.Helper()
 		config := configFor("https://a")
 		config.TLS = c
@@ -90,11 +93,11 @@ func TestTLSConfigReportsAllProblems(t *testing.T) {
 			t.Errorf("%+v: got %v", c, err)
 		}
 	}
-	f(TLSConfig{})
-	f(TLSConfig{CAFile: cert})
-	f(TLSConfig{CAFile: noPEM}, "upstream_tls.ca_file: must contain a PEM certificate")
-	f(TLSConfig{CAFile: "/absent", CertFile: cert}, "upstream_tls.ca_file: cannot read", "upstream_tls.cert_file: must be set together with key_file")
-	f(TLSConfig{CertFile: cert, KeyFile: key}, "upstream_tls.cert_file: cannot use the certificate")
+	f(pool.TLSConfig{})
+	f(pool.TLSConfig{CAFile: cert})
+	f(pool.TLSConfig{CAFile: noPEM}, "upstream_tls.ca_file: must contain a PEM certificate")
+	f(pool.TLSConfig{CAFile: "/absent", CertFile: cert}, "upstream_tls.ca_file: cannot read", "upstream_tls.cert_file: must be set together with key_file")
+	f(pool.TLSConfig{CertFile: cert, KeyFile: key}, "upstream_tls.cert_file: cannot use the certificate")
 }
 
 func TestRoutesMustAgreeOnUpstreamTLS(t *testing.T) {
@@ -114,11 +117,55 @@ func TestUpstreamsWithOtherTLSSettingsShareNoConnection(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	up := secureUpstream(t, dir)
-	b := newTestBackends(t, Options{})
-	secure := TLSConfig{CAFile: filepath.Join(dir, "server.crt"), CertFile: filepath.Join(dir, "client.crt"), KeyFile: filepath.Join(dir, "client.key")}
+	b := newTestProxy(t, pool.Options{})
+	secure := pool.TLSConfig{CAFile: filepath.Join(dir, "server.crt"), CertFile: filepath.Join(dir, "client.crt"), KeyFile: filepath.Join(dir, "client.key")}
 	ex := newExchange(t, get("/"))
-	forward(t, b.Forwarder(configFor(up.URL, func(c *UpstreamConfig) { c.TLS = secure })), ex)
-	if _, err := b.Forwarder(configFor(up.URL)).Forward(t.Context(), newExchange(t, get("/"))); err == nil {
+	forward(t, b.Forwarder("", configFor(up.URL, func(c *UpstreamConfig) { c.TLS = secure })), ex)
+	if _, err := b.Forwarder("", configFor(up.URL)).Forward(t.Context(), newExchange(t, get("/"))); err == nil {
 		t.Error("a route without a certificate used the connection of one that has it")
+	}
+}
+
+func TestReloadOfTLSSettingsKeepsHealthButNoConnections(t *testing.T) {
+	t.Parallel()
+	// The upstreams respond with the server name of the connection.
+	start := func(health int) *httptest.Server {
+		s := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Path == "/health" {
+				w.WriteHeader(health)
+			}
+			_, _ = io.WriteString(w, r.TLS.ServerName)
+		}))
+		t.Cleanup(s.Close)
+		return s
+	}
+	up, down := start(http.StatusOK), start(http.StatusServiceUnavailable)
+	reg := prometheus.NewRegistry()
+	p := newTestProxy(t, pool.Options{Registerer: reg, TLS: &tls.Config{InsecureSkipVerify: true}}) //nolint:gosec // a test
+	reload := func(serverName string) *Forwarder {
+		f := p.Forwarder("", configFor("", balance("round_robin"), several(WeightedURL{up.URL, 1, false}, WeightedURL{down.URL, 1, false}),
+			func(c *UpstreamConfig) {
+				c.TLS.ServerName = serverName
+				c.HealthCheck = &pool.HealthCheckConfig{Path: "/health", IntervalMS: 100, TimeoutMS: int(testTimeout.Milliseconds())}
+			}))
+		p.Retain([]*Forwarder{f})
+		return f
+	}
+	old := reload("old")
+	testutil.Eventually(t, "a backend is unhealthy", func() bool { return sumOf(t, reg, "gateway_upstream_healthy") == 1 })
+	forward(t, old, newExchange(t, get("/")))
+
+	current := reload("new")
+	if n := old.loadCandidates().all[0].transport.IdleConns(); n != 0 {
+		t.Errorf("%d connections with the old settings are still open", n)
+	}
+	for range 2 {
+		ex := newExchange(t, get("/"))
+		if res := forward(t, current, ex); "https://"+res.Upstream != up.URL || string(ex.Response.Body()) != "new" {
+			t.Errorf("%s has responded for the name %q, want %s and the new name", res.Upstream, ex.Response.Body(), up.URL)
+		}
+	}
+	if got := sumOf(t, reg, "gateway_upstream_requests_total"); got != 3 {
+		t.Errorf("%g requests were counted, want also the one before the reload", got)
 	}
 }

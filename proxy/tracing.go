@@ -6,35 +6,30 @@ import (
 	"net/netip"
 	"strconv"
 
-	"github.com/valyala/fasthttp"
 	"go.opentelemetry.io/otel/attribute"
 	"go.opentelemetry.io/otel/codes"
 	"go.opentelemetry.io/otel/trace"
+
+	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
 
-// startSpan starts the client span of one attempt and sets the trace headers. If the request is not
-// traced it returns nil, but still forwards the parent's trace context.
+// startSpan starts the client span of one attempt and sets traceparent and tracestate (W3C Trace Context). If the
+// request is not traced it returns nil, but still forwards the parent's trace context.
 func (f *forwardCall) startSpan(c *candidate) (span trace.Span) {
-	h, ids := &f.ex.outbound.Header, f.ex.Trace
-	if tracer := f.backends.options.Tracer; tracer != nil && trace.SpanFromContext(f.ctx).IsRecording() {
-		_, span = tracer.Start(f.ctx, string(h.Method()),
+	h, ids := &f.out.Header, f.ex.Trace
+	if f.tracer != nil && trace.SpanFromContext(f.ctx).IsRecording() {
+		_, span = f.tracer.Start(f.ctx, string(h.Method()),
 			trace.WithSpanKind(trace.SpanKindClient), trace.WithAttributes(f.attributes(c)...))
 		ids = span.SpanContext()
 	}
 	if ids.IsValid() {
-		setTrace(h, ids)
+		var buffer [traceparentLen]byte
+		h.SetCanonical([]byte("Traceparent"), appendTraceparent(buffer[:0], ids))
+		if ids.TraceState().Len() > 0 {
+			h.Set("Tracestate", ids.TraceState().String())
+		}
 	}
 	return span
-}
-
-// setTrace sets traceparent and tracestate (W3C Trace Context). It replaces those of an earlier
-// attempt.
-func setTrace(h *fasthttp.RequestHeader, ids trace.SpanContext) {
-	var buffer [traceparentLen]byte
-	h.SetCanonical([]byte("Traceparent"), appendTraceparent(buffer[:0], ids))
-	if ids.TraceState().Len() > 0 {
-		h.Set("Tracestate", ids.TraceState().String())
-	}
 }
 
 const traceparentLen = len("00-00000000000000000000000000000000-0000000000000000-00")
@@ -50,13 +45,15 @@ func appendTraceparent(b []byte, ids trace.SpanContext) []byte {
 }
 
 func (f *forwardCall) attributes(c *candidate) []attribute.KeyValue {
+	path, _, _ := bytes.Cut(f.out.Header.RequestURI(), []byte("?")) // the query may contain secrets
+	url := c.upstream.url
 	out := []attribute.KeyValue{
-		attribute.String("http.request.method", string(f.ex.outbound.Header.Method())),
-		attribute.String("url.full", f.url(c)),
-		attribute.String("server.address", c.pool.key.host),
-		attribute.Int("server.port", int(c.pool.key.port)),
+		attribute.String("http.request.method", string(f.out.Header.Method())),
+		attribute.String("url.full", url.Scheme()+"://"+url.authority+string(path)),
+		attribute.String("server.address", url.Host),
+		attribute.Int("server.port", int(url.Port)),
 	}
-	if peer, err := netip.ParseAddrPort(c.addr); err == nil {
+	if peer, err := netip.ParseAddrPort(c.Addr); err == nil {
 		out = append(out, attribute.String("network.peer.address", peer.Addr().String()),
 			attribute.Int("network.peer.port", int(peer.Port())))
 	}
@@ -66,23 +63,17 @@ func (f *forwardCall) attributes(c *candidate) []attribute.KeyValue {
 	return out
 }
 
-// url returns the URL of the attempt without the query, which may contain secrets.
-func (f *forwardCall) url(c *candidate) string {
-	path, _, _ := bytes.Cut(f.ex.outbound.Header.RequestURI(), []byte("?"))
-	return c.pool.key.scheme() + "://" + c.upstream.address.authority + string(path)
-}
-
-func endSpan(span trace.Span, r attemptResult) {
+func endSpan(span trace.Span, r *transport.Result) {
 	if span == nil {
 		return
 	}
-	if r.outcome != answered {
-		span.SetAttributes(attribute.String("error.type", r.outcome.String()))
+	if r.Outcome != transport.Answered {
+		span.SetAttributes(attribute.String("error.type", r.Outcome.String()))
 		span.SetStatus(codes.Error, "")
 	} else {
-		span.SetAttributes(attribute.Int("http.response.status_code", r.status))
-		if r.status >= 400 {
-			span.SetAttributes(attribute.String("error.type", strconv.Itoa(r.status)))
+		span.SetAttributes(attribute.Int("http.response.status_code", r.Status))
+		if r.Status >= 400 {
+			span.SetAttributes(attribute.String("error.type", strconv.Itoa(r.Status)))
 			span.SetStatus(codes.Error, "")
 		}
 	}

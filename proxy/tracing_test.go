@@ -12,6 +12,8 @@ import (
 	"go.opentelemetry.io/otel/codes"
 	"go.opentelemetry.io/otel/trace"
 	"go.opentelemetry.io/otel/trace/noop"
+
+	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 )
 
 // tracer records its spans.
@@ -65,7 +67,9 @@ func TestEachAttemptHasASpan(t *testing.T) {
 	t.Parallel()
 	tr := &tracer{}
 	up := startTestServer(t, func(n int, _ string) string { return []string{"", status(503), ok}[n-1] })
-	u := newTestBackends(t, Options{Tracer: tr}).Forwarder(configFor(up.url, attempts(2)))
+	p := newTestProxy(t, pool.Options{})
+	p.tracer = tr
+	u := p.Forwarder("", configFor(up.url, attempts(2)))
 	ctx := trace.ContextWithSpan(t.Context(), &span{})
 	if _, err := u.Forward(ctx, newExchange(t, get("/", "Traceparent: 00-old"))); err != nil {
 		t.Fatal(err)
@@ -94,7 +98,9 @@ func TestSpanHasUpstreamOfAttempt(t *testing.T) {
 	t.Parallel()
 	tr := &tracer{}
 	up := startTestServer(t, always(ok))
-	u := newTestBackends(t, Options{Tracer: tr}).Forwarder(configFor(up.url))
+	p := newTestProxy(t, pool.Options{})
+	p.tracer = tr
+	u := p.Forwarder("", configFor(up.url))
 	ex := newExchange(t, get("/a/b?token=secret"))
 	ex.Path = "/a/b"
 	if _, err := u.Forward(trace.ContextWithSpan(t.Context(), &span{}), ex); err != nil {
@@ -118,7 +124,9 @@ func TestNoSpanWithoutRecordingParent(t *testing.T) {
 	t.Parallel()
 	tr := &tracer{}
 	up := startTestServer(t, always(ok))
-	u := newTestBackends(t, Options{Tracer: tr}).Forwarder(configFor(up.url))
+	p := newTestProxy(t, pool.Options{})
+	p.tracer = tr
+	u := p.Forwarder("", configFor(up.url))
 	forward(t, u, newExchange(t, get("/")))
 	if len(tr.spans) != 0 {
 		t.Errorf("got %d spans", len(tr.spans))

@@ -12,6 +12,7 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/internal/header"
+	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
 
@@ -50,7 +51,7 @@ func TestResponsesAreForwarded(t *testing.T) {
 	f := func(method, response, wantLength, wantBody string) {
 		t.Helper()
 		up := startTestServer(t, always(response))
-		c, err := net.Dial("tcp", gateway(t, newTestBackends(t, Options{}).Forwarder(configFor(up.url))))
+		c, err := net.Dial("tcp", gateway(t, newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url))))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -84,7 +85,7 @@ func TestResponsesAreForwarded(t *testing.T) {
 func TestPathsWithDotSegmentsAreNotForwarded(t *testing.T) {
 	t.Parallel()
 	up := startTestServer(t, always(ok))
-	addr := gateway(t, newTestBackends(t, Options{}).Forwarder(configFor(up.url)))
+	addr := gateway(t, newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url)))
 	for _, path := range []string{
 		"/x/../admin/x", "/x%2f..%2fadmin/x", "/x/%2e%2e/admin", "/..;/admin", "/x\\..\\admin", "/a%00",
 	} {

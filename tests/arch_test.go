@@ -123,13 +123,21 @@ func TestSubpackagesDoNotImportNode(t *testing.T) {
 	}
 }
 
-// Package proxy builds on its subpackages, which know neither it nor each other. The cache treats all clients alike, so it has no addresses.
-func TestSubpackagesOfProxyAreLeaves(t *testing.T) {
+// Imports within proxy go one way: proxy → pool → transport → h2. The other packages are leaves. The cache treats all
+// clients alike, so it has no addresses.
+func TestLayersOfProxy(t *testing.T) {
 	t.Parallel()
+	allowed := map[string][]string{
+		"proxy":           {"proxy/pool", "proxy/transport", "proxy/breaker", "proxy/grpc", "proxy/rewrite", "proxy/router"},
+		"proxy/pool":      {"proxy/transport", "proxy/breaker", "proxy/grpc", "proxy/router"},
+		"proxy/transport": {"proxy/h2", "proxy/grpc", "proxy/rewrite"},
+	}
 	for _, p := range listPackages(t) {
 		name := strings.TrimPrefix(p.ImportPath, module+"/")
 		for _, imported := range p.Imports {
-			if strings.HasPrefix(name, "proxy/") && topFolder(imported) == "proxy" || name == "proxy/cache" && imported == "net/netip" {
+			isWithinProxy := topFolder(p.ImportPath) == "proxy" && topFolder(imported) == "proxy"
+			if isWithinProxy && !slices.Contains(allowed[name], strings.TrimPrefix(imported, module+"/")) ||
+				name == "proxy/cache" && imported == "net/netip" {
 				t.Errorf("%s must not import %s", name, imported)
 			}
 		}

@@ -51,7 +51,7 @@ func New(c Config, backends *proxy.Proxy, identify Identify, now func() time.Tim
 	}
 	to := proxy.DefaultUpstreamConfig()
 	to.URL, to.TimeoutMS, to.IdleTimeoutMS = u.Scheme+"://"+u.Host, c.TimeoutMS, c.TimeoutMS
-	s := &Service{config: c, upstream: backends.Forwarder(to), path: u.EscapedPath(), identify: identify, now: now}
+	s := &Service{config: c, upstream: backends.Forwarder("forward_auth", to), path: u.EscapedPath(), identify: identify, now: now}
 	if s.path == "" {
 		s.path = "/"
 	}

@@ -50,7 +50,7 @@ func (req *request) acceptsInterim() bool {
 	return req.conn.IsHTTP2() || understands && !req.sent.isHTTP10 && !req.IsProxied
 }
 
-// SendInterim implements [proxy.InterimSender]. Middleware does not see 1xx responses.
+// SendInterim implements [transport.InterimSender]. Middleware does not see 1xx responses.
 func (req *request) SendInterim(h *fasthttp.ResponseHeader) {
 	deleteOwnHeaders(h, req.cors.IsEnabled(), req.limits.HasHeaders())
 	req.route.ResponseHeaders.Interim(h)

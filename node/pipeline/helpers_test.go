@@ -17,6 +17,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/httpserver"
 	"github.com/go-api-gateway-pro/gateway/proxy"
+	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 	"github.com/go-api-gateway-pro/gateway/telemetry"
 )
 
@@ -36,7 +37,7 @@ func newTestPipelineAt(tb testing.TB, text string, now func() time.Time) (*Pipel
 		tb.Fatal(err)
 	}
 	limits := limiter.New(limiter.Options{Log: log, Registerer: registry})
-	jwtKeys, backends := keys.New(keys.Options{Log: log, Registerer: registry}), proxy.New(proxy.Options{Log: log, Registerer: registry})
+	jwtKeys, backends := keys.New(keys.Options{Log: log, Registerer: registry}), proxy.New(pool.Options{Log: log, Registerer: registry}, nil)
 	tb.Cleanup(func() {
 		backends.Close()
 		jwtKeys.Close()

@@ -120,7 +120,7 @@ func (c *Compiler) compileRoute(s *Snapshot, cfg *config.Route, key string) (r *
 		r.CORS = NewCORS(*cfg.CORS)
 	}
 	if cfg.Respond == nil {
-		r.Upstream = c.options.Backends.Forwarder(cfg.UpstreamConfig)
+		r.Upstream = c.options.Backends.Forwarder(id, cfg.UpstreamConfig)
 	}
 	if cfg.Cache != nil && r.Upstream != nil && c.options.Cache != nil {
 		r.Cache = c.cacheMetrics.newCache(cfg, id, s.Config.Server.CacheBytes)

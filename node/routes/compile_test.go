@@ -12,6 +12,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth/keys"
 	"github.com/go-api-gateway-pro/gateway/node/middleware"
 	"github.com/go-api-gateway-pro/gateway/proxy"
+	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 	"github.com/go-api-gateway-pro/gateway/telemetry"
 
 	"github.com/go-api-gateway-pro/gateway/node/config"
@@ -60,7 +61,7 @@ func TestRouteID(t *testing.T) {
 func newTestCompiler(t *testing.T) *Compiler {
 	t.Helper()
 	registry := prometheus.NewRegistry()
-	jwtKeys, backends := keys.New(keys.Options{Registerer: registry}), proxy.New(proxy.Options{Registerer: registry})
+	jwtKeys, backends := keys.New(keys.Options{Registerer: registry}), proxy.New(pool.Options{Registerer: registry}, nil)
 	t.Cleanup(func() {
 		backends.Close()
 		jwtKeys.Close()

@@ -6,6 +6,7 @@ import (
 	"io"
 	"net"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/valyala/fasthttp"
@@ -13,12 +14,18 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 )
 
-// NewDateHeader returns an empty response header that keeps the Date of the upstream. Headers that are copied from it do the same.
+// ResetResponse empties r for the response of an upstream, so that it keeps the Date that is read into it.
+func ResetResponse(r *fasthttp.Response) {
+	r.Reset()
+	headerWithoutDate().CopyTo(&r.Header)
+}
+
+// headerWithoutDate returns an empty header to which fasthttp adds no Date. Its copies inherit that.
 //
-// By default, fasthttp replaces Date with the current time. Only its server can switch that off, and then responses of the gateway itself
-// would have no Date. So a server with this option responds to one request in memory, and its header is the template for all responses of
-// upstreams.
-func NewDateHeader() *fasthttp.ResponseHeader {
+// By default, fasthttp replaces Date with the current time. Only its server can switch that off, and then responses of
+// the gateway itself would have no Date. So a server with this option responds to one request in memory, and its header
+// is the template for all responses of upstreams.
+var headerWithoutDate = sync.OnceValue(func() *fasthttp.ResponseHeader { //nolint:gochecknoglobals // a constant
 	header := &fasthttp.ResponseHeader{}
 	server := fasthttp.Server{
 		NoDefaultDate: true, NoDefaultContentType: true, NoDefaultServerHeader: true,
@@ -26,7 +33,7 @@ func NewDateHeader() *fasthttp.ResponseHeader {
 	}
 	_ = server.ServeConn(&memoryConn{request: strings.NewReader("GET / HTTP/1.1\r\nHost: localhost\r\n\r\n")})
 	return header
-}
+})
 
 // memoryConn is a connection with one request. What is written to it is dropped.
 type memoryConn struct {

@@ -1,4 +1,4 @@
-package proxy
+package pool
 
 import (
 	"context"
@@ -7,47 +7,41 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
-
-	"github.com/go-api-gateway-pro/gateway/internal/budget"
 )
 
-func newConnLimiter(limit int) *connLimiter {
-	g := &connLimiter{clients: new(budget.Budget)}
-	g.resize(ConnectionsConfig{Max: limit})
-	return g
-}
+func limitOf(n int) ConnectionsConfig { return ConnectionsConfig{Max: n, WaitMS: maxDurationMS} }
 
 func TestConnLimiterServesInOrder(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := newConnLimiter(2)
+		g := NewConnLimiter(limitOf(2), nil)
 		for range 2 {
-			if err := g.acquire(t.Context(), netip.Addr{}, 0); err != nil {
+			if err := g.Acquire(t.Context(), netip.Addr{}, 0); err != nil {
 				t.Fatal(err)
 			}
 		}
 		var order []int
 		for i := range 2 {
 			go func() {
-				if err := g.acquire(t.Context(), netip.Addr{}, time.Hour); err != nil {
+				if err := g.Acquire(t.Context(), netip.Addr{}, time.Hour); err != nil {
 					t.Error(err)
 				}
 				order = append(order, i)
 			}()
 			synctest.Wait()
 		}
-		if err := g.acquire(t.Context(), netip.Addr{}, time.Hour); !errors.Is(err, errTooManyWaiting) {
-			t.Errorf("got %v, want the line to be full", err)
+		if err := g.Acquire(t.Context(), netip.Addr{}, time.Hour); !errors.Is(err, errQueueFull) {
+			t.Errorf("got %v, want the queue to be full", err)
 		}
-		g.release(netip.Addr{})
+		g.Release(netip.Addr{})
 		synctest.Wait()
-		g.release(netip.Addr{})
+		g.Release(netip.Addr{})
 		synctest.Wait()
 		if len(order) != 2 || order[0] != 0 {
 			t.Errorf("got %v", order)
 		}
 		if got := g.inUse.Load(); got != 2 {
-			t.Errorf("%d are inside", got)
+			t.Errorf("%d are in use", got)
 		}
 	})
 }
@@ -55,16 +49,16 @@ func TestConnLimiterServesInOrder(t *testing.T) {
 func TestConnLimiterWaitEnds(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := newConnLimiter(1)
+		g := NewConnLimiter(limitOf(1), nil)
 		g.inUse.Add(1)
 		f := func(ctx context.Context, wait, want time.Duration) {
 			t.Helper()
 			start := time.Now()
-			if err := g.acquire(ctx, netip.Addr{}, wait); !errors.Is(err, errAcquireTimeout) || time.Since(start) != want {
+			if err := g.Acquire(ctx, netip.Addr{}, wait); !errors.Is(err, errAcquireTimeout) || time.Since(start) != want {
 				t.Errorf("got %v after %v", err, time.Since(start))
 			}
-			if n := g.numWaiting.Load(); n != 0 {
-				t.Errorf("%d are left in line", n)
+			if n := len(g.waiters); n != 0 {
+				t.Errorf("%d are left in the queue", n)
 			}
 		}
 		f(t.Context(), 0, 0)
@@ -72,8 +66,8 @@ func TestConnLimiterWaitEnds(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		f(ctx, time.Hour, time.Second)
-		g.resize(ConnectionsConfig{Max: 2})
-		if err := g.acquire(t.Context(), netip.Addr{}, 0); err != nil {
+		g.configure(limitOf(2))
+		if err := g.Acquire(t.Context(), netip.Addr{}, 0); err != nil {
 			t.Errorf("got %v after the limit grew", err)
 		}
 	})
@@ -82,15 +76,15 @@ func TestConnLimiterWaitEnds(t *testing.T) {
 func TestHigherConnLimitServesWaiters(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := newConnLimiter(1)
+		g := NewConnLimiter(limitOf(1), nil)
 		g.inUse.Add(1)
 		in := false
-		go func() { in = g.acquire(t.Context(), netip.Addr{}, time.Hour) == nil }()
+		go func() { in = g.Acquire(t.Context(), netip.Addr{}, time.Hour) == nil }()
 		synctest.Wait()
-		g.resize(ConnectionsConfig{Max: 2})
+		g.configure(limitOf(2))
 		synctest.Wait()
 		if !in {
-			t.Error("the one in line still waits")
+			t.Error("the queued request still waits")
 		}
 	})
 }
@@ -98,38 +92,38 @@ func TestHigherConnLimitServesWaiters(t *testing.T) {
 // Every waiting request is served, and the number of connections never exceeds the limit.
 func TestConnLimiterUnderContention(t *testing.T) {
 	t.Parallel()
-	g := newConnLimiter(3)
+	g := NewConnLimiter(limitOf(3), nil)
 	done := make(chan struct{})
 	for range 6 { // as many as may be active and waiting
 		go func() {
 			defer func() { done <- struct{}{} }()
 			for range 2000 {
-				if err := g.acquire(context.Background(), netip.Addr{}, time.Minute); err != nil {
+				if err := g.Acquire(context.Background(), netip.Addr{}, time.Minute); err != nil {
 					t.Error(err)
 					return
 				}
 				if n := g.inUse.Load(); n > 3 {
-					t.Errorf("%d are inside", n)
+					t.Errorf("%d are in use", n)
 				}
-				g.release(netip.Addr{})
+				g.Release(netip.Addr{})
 			}
 		}()
 	}
 	for range 6 {
 		<-done
 	}
-	if g.inUse.Load() != 0 || g.numWaiting.Load() != 0 {
-		t.Errorf("%d inside and %d in line are left", g.inUse.Load(), g.numWaiting.Load())
+	if g.inUse.Load() != 0 || len(g.waiters) != 0 {
+		t.Errorf("%d in use and %d queued are left", g.inUse.Load(), len(g.waiters))
 	}
 }
 
 func BenchmarkConnLimiter(b *testing.B) {
-	g := newConnLimiter(100)
+	g := NewConnLimiter(limitOf(100), nil)
 	b.ReportAllocs()
 	for b.Loop() {
-		if err := g.acquire(context.Background(), netip.Addr{}, time.Second); err != nil {
+		if err := g.Acquire(context.Background(), netip.Addr{}, time.Second); err != nil {
 			b.Fatal(err)
 		}
-		g.release(netip.Addr{})
+		g.Release(netip.Addr{})
 	}
 }

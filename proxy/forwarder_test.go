@@ -1,14 +1,17 @@
 package proxy
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
 )
 
@@ -20,7 +23,7 @@ func several(urls ...WeightedURL) func(*UpstreamConfig) {
 func TestSeveralUpstreams(t *testing.T) {
 	t.Parallel()
 	a, b := startTestServer(t, always(ok)), startTestServer(t, always(ok))
-	u := newTestBackends(t, Options{}).Forwarder(configFor("", balance("round_robin"),
+	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor("", balance("round_robin"),
 		several(WeightedURL{a.url + "/v1", 3, false}, WeightedURL{b.url, 1, false})))
 	for range 8 {
 		forward(t, u, newExchange(t, get("/x?q=1")))
@@ -39,7 +42,7 @@ func TestSeveralUpstreams(t *testing.T) {
 func TestRetryAtAnotherUpstream(t *testing.T) {
 	t.Parallel()
 	a, b := startTestServer(t, always(status(503))), startTestServer(t, always(ok))
-	u := newTestBackends(t, Options{}).Forwarder(configFor("", balance("round_robin"), attempts(1),
+	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor("", balance("round_robin"), attempts(1),
 		several(WeightedURL{a.url + "/v1", 1, false}, WeightedURL{b.url + "/v2", 1, false})))
 	for range 4 {
 		ex := newExchange(t, get("/x?q=1"))
@@ -57,7 +60,7 @@ func TestRetryAtAnotherUpstream(t *testing.T) {
 func TestSameKeySameBackend(t *testing.T) {
 	t.Parallel()
 	a, b := startTestServer(t, always(ok)), startTestServer(t, always(ok))
-	u := newTestBackends(t, Options{}).Forwarder(configFor("", balance("hash"), func(c *UpstreamConfig) { c.HashBy = "user" },
+	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor("", balance("hash"), func(c *UpstreamConfig) { c.HashBy = "user" },
 		several(WeightedURL{a.url, 1, false}, WeightedURL{b.url, 1, false})))
 	used := map[string]string{}
 	for i := range 50 {
@@ -83,12 +86,23 @@ func hold(t *testing.T) (*testServer, func()) {
 	return up, sync.OnceFunc(func() { close(release) })
 }
 
+// waitedContext records that somebody waits for its end.
+type waitedContext struct {
+	context.Context
+	isWaitedFor atomic.Bool
+}
+
+func (c *waitedContext) Done() <-chan struct{} {
+	c.isWaitedFor.Store(true)
+	return c.Context.Done()
+}
+
 func TestConnectionsOfABackendAreBounded(t *testing.T) {
 	t.Parallel()
 	up, release := hold(t)
 	defer release()
-	b := newTestBackends(t, Options{})
-	u := b.Forwarder(configFor(up.url, func(c *UpstreamConfig) { c.Connections = &ConnectionsConfig{Max: 2, WaitMS: 10} }))
+	b := newTestProxy(t, pool.Options{})
+	u := b.Forwarder("", configFor(up.url, func(c *UpstreamConfig) { c.Connections = &pool.ConnectionsConfig{Max: 2, WaitMS: 10} }))
 	b.Retain([]*Forwarder{u})
 	var wg sync.WaitGroup
 	for range 2 {
@@ -99,24 +113,24 @@ func TestConnectionsOfABackendAreBounded(t *testing.T) {
 			}
 		})
 	}
-	e := (*u.upstreams[0].pool.current.Load())[0]
-	testutil.Eventually(t, "both connections are in use", func() bool { return e.conns.inUse.Load() == 2 })
+	e := (*u.upstreams[0].Backends())[0]
+	testutil.Eventually(t, "both connections are in use", func() bool { return e.Conns.InUse() == 2 })
 	if _, err := u.Forward(t.Context(), newExchange(t, get("/"))); !errors.Is(err, ErrNoBackend) {
 		t.Errorf("got %v, want no backend", err)
 	}
 	// A waiting request gets the connection of one that has ended.
-	b.Retain([]*Forwarder{b.Forwarder(configFor(up.url, func(c *UpstreamConfig) { c.Connections = &ConnectionsConfig{Max: 2, WaitMS: 120_000} }))})
-	ex := newExchange(t, get("/"))
+	b.Retain([]*Forwarder{b.Forwarder("", configFor(up.url, func(c *UpstreamConfig) { c.Connections = &pool.ConnectionsConfig{Max: 2, WaitMS: 120_000} }))})
+	ex, ctx := newExchange(t, get("/")), &waitedContext{Context: t.Context()}
 	wg.Go(func() {
-		if _, err := u.Forward(t.Context(), ex); err != nil {
+		if _, err := u.Forward(ctx, ex); err != nil {
 			t.Error(err)
 		}
 	})
-	testutil.Eventually(t, "the request waits", func() bool { return e.conns.numWaiting.Load() == 1 })
+	testutil.Eventually(t, "the request waits", ctx.isWaitedFor.Load)
 	release()
 	wg.Wait()
-	if up.connections() != 2 || e.conns.inUse.Load() != 0 {
-		t.Errorf("%d connections were opened, %d are in use", up.connections(), e.conns.inUse.Load())
+	if up.connections() != 2 || e.Conns.InUse() != 0 {
+		t.Errorf("%d connections were opened, %d are in use", up.connections(), e.Conns.InUse())
 	}
 }
 
@@ -125,16 +139,16 @@ func TestSaturatedBackendIsAvoided(t *testing.T) {
 	up, release := hold(t)
 	defer release()
 	other := startTestServer(t, always(ok))
-	b := newTestBackends(t, Options{Rand: func() float64 { return 0 }}) // so that the first backend is chosen first
-	u := b.Forwarder(configFor("", balance("round_robin"), several(WeightedURL{up.url, 1, false}, WeightedURL{other.url, 1, false}),
-		func(c *UpstreamConfig) { c.Connections = &ConnectionsConfig{Max: 1, WaitMS: 120_000} }))
+	b := newTestProxy(t, pool.Options{Rand: func() float64 { return 0 }}) // so that the first backend is chosen first
+	u := b.Forwarder("", configFor("", balance("round_robin"), several(WeightedURL{up.url, 1, false}, WeightedURL{other.url, 1, false}),
+		func(c *UpstreamConfig) { c.Connections = &pool.ConnectionsConfig{Max: 1, WaitMS: 120_000} }))
 	b.Retain([]*Forwarder{u})
 	ex := newExchange(t, get("/"))
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer release()
 	wg.Go(func() { _, _ = u.Forward(t.Context(), ex) })
-	testutil.Eventually(t, "the first backend is full", func() bool { return u.loadCandidates().all[0].conns.isFull() })
+	testutil.Eventually(t, "the first backend is full", func() bool { return u.loadCandidates().all[0].Conns.IsFull() })
 	for range 5 {
 		if res := forward(t, u, newExchange(t, get("/"))); res.Upstream != other.addr {
 			t.Errorf("went to %s", res.Upstream)
@@ -147,7 +161,7 @@ func TestPreserveHost(t *testing.T) {
 	up := startTestServer(t, always(ok))
 	f := func(preserve bool, host, want string) {
 		t.Helper()
-		u := newTestBackends(t, Options{}).Forwarder(configFor(up.url, func(c *UpstreamConfig) { c.PreserveHost = preserve }))
+		u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url, func(c *UpstreamConfig) { c.PreserveHost = preserve }))
 		ex := newExchange(t, get("/"))
 		ex.Host = host
 		forward(t, u, ex)
@@ -164,7 +178,7 @@ func TestPreserveHost(t *testing.T) {
 func TestRequestHeaderRules(t *testing.T) {
 	t.Parallel()
 	up := startTestServer(t, always(ok))
-	u := newTestBackends(t, Options{}).Forwarder(configFor(up.url, func(c *UpstreamConfig) {
+	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url, func(c *UpstreamConfig) {
 		c.RequestHeaders = rewrite.Rules[secret.String]{
 			Set:    map[string]secret.String{"X-Tenant": "blue", "Authorization": "Basic eA=="},
 			Add:    map[string]secret.String{"Via": "1.1 gateway"},

@@ -15,6 +15,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 )
 
 func backendsOf(b *Proxy) string {
@@ -27,8 +29,8 @@ func backendsOf(b *Proxy) string {
 
 func addrsOf(u *Forwarder) string {
 	var out []string
-	for _, e := range *u.upstreams[0].pool.current.Load() {
-		out = append(out, e.addr)
+	for _, e := range *u.upstreams[0].Backends() {
+		out = append(out, e.Addr)
 	}
 	return strings.Join(out, " ")
 }
@@ -38,9 +40,9 @@ func TestUpstreamFollowsDNS(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := &names{}
 		n.set(nil, "192.0.2.2", "192.0.2.1")
-		b := New(Options{Resolve: n.resolve})
+		b := newProxy(pool.Options{Resolve: n.resolve})
 		defer b.Close()
-		u := b.Forwarder(configFor("http://users:8080"))
+		u := b.Forwarder("", configFor("http://users:8080"))
 		f := func(after time.Duration, want string) {
 			t.Helper()
 			time.Sleep(after)
@@ -50,11 +52,11 @@ func TestUpstreamFollowsDNS(t *testing.T) {
 			}
 		}
 		f(0, "192.0.2.1:8080 192.0.2.2:8080")
-		kept := (*u.upstreams[0].pool.current.Load())[1]
+		kept := (*u.upstreams[0].Backends())[1]
 		n.set(nil, "192.0.2.2", "192.0.2.3")
 		f(4*time.Second, "192.0.2.1:8080 192.0.2.2:8080")
 		f(time.Second, "192.0.2.2:8080 192.0.2.3:8080")
-		if (*u.upstreams[0].pool.current.Load())[0] != kept {
+		if (*u.upstreams[0].Backends())[0] != kept {
 			t.Error("a backend that stayed lost its state")
 		}
 		n.set(errors.New("no such host"))
@@ -77,17 +79,17 @@ func TestStateOfAddressThatReturns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := &names{}
 		n.set(nil, "192.0.2.1", "192.0.2.2")
-		b := New(Options{Resolve: n.resolve})
+		b := newProxy(pool.Options{Resolve: n.resolve})
 		defer b.Close()
-		u := b.Forwarder(configFor("http://users:8080"))
+		u := b.Forwarder("", configFor("http://users:8080"))
 		synctest.Wait()
-		first := (*u.upstreams[0].pool.current.Load())[0]
+		first := (*u.upstreams[0].Backends())[0]
 		n.set(nil, "192.0.2.2")
 		time.Sleep(6 * time.Second)
 		n.set(nil, "192.0.2.1", "192.0.2.2")
 		time.Sleep(6 * time.Second)
 		synctest.Wait()
-		if (*u.upstreams[0].pool.current.Load())[0] != first {
+		if (*u.upstreams[0].Backends())[0] != first {
 			t.Error("its breaker was forgotten")
 		}
 	})
@@ -96,13 +98,13 @@ func TestStateOfAddressThatReturns(t *testing.T) {
 func TestNewUpstreamDoesNotWaitForDNS(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		b := New(Options{Resolve: func(ctx context.Context, _ string) ([]netip.Addr, error) {
+		b := newProxy(pool.Options{Resolve: func(ctx context.Context, _ string) ([]netip.Addr, error) {
 			<-ctx.Done()
 			return nil, ctx.Err()
 		}})
 		defer b.Close()
 		start := time.Now()
-		u := b.Forwarder(configFor("http://users:8080", func(c *UpstreamConfig) { c.TimeoutMS = 300 }))
+		u := b.Forwarder("", configFor("http://users:8080", func(c *UpstreamConfig) { c.TimeoutMS = 300 }))
 		if took := time.Since(start); took != 0 {
 			t.Errorf("it took %v", took)
 		}
@@ -118,11 +120,11 @@ func TestFirstRequestsShareOneLookup(t *testing.T) {
 	up := startTestServer(t, always(ok))
 	n, release := &names{}, make(chan struct{})
 	n.set(nil, "127.0.0.1")
-	b := newTestBackends(t, Options{Resolve: func(ctx context.Context, host string) ([]netip.Addr, error) {
+	b := newTestProxy(t, pool.Options{Resolve: func(ctx context.Context, host string) ([]netip.Addr, error) {
 		<-release
 		return n.resolve(ctx, host)
 	}})
-	u := b.Forwarder(configFor(strings.Replace(up.url, "127.0.0.1", "users", 1)))
+	u := b.Forwarder("", configFor(strings.Replace(up.url, "127.0.0.1", "users", 1)))
 	var wg sync.WaitGroup
 	for range 5 {
 		ex := newExchange(t, get("/"))
@@ -144,9 +146,9 @@ func TestUnknownNameIsNotLookedUpPerRequest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := &names{}
 		n.set(errors.New("no such host"))
-		b := New(Options{Resolve: n.resolve})
+		b := newProxy(pool.Options{Resolve: n.resolve})
 		defer b.Close()
-		u := b.Forwarder(configFor("http://users:8080"))
+		u := b.Forwarder("", configFor("http://users:8080"))
 		synctest.Wait()
 		for range 100 {
 			if _, err := u.Forward(t.Context(), newExchange(t, get("/"))); !errors.Is(err, ErrNoBackend) {
@@ -162,9 +164,9 @@ func TestUnknownNameIsNotLookedUpPerRequest(t *testing.T) {
 func TestRetain(t *testing.T) {
 	t.Parallel()
 	reg := prometheus.NewRegistry()
-	b := newTestBackends(t, Options{Registerer: reg})
+	b := newTestProxy(t, pool.Options{Registerer: reg})
 	one, two := startTestServer(t, always(ok)), startTestServer(t, always(status(503)))
-	keep, drop := b.Forwarder(configFor(one.url)), b.Forwarder(configFor(two.url, func(c *UpstreamConfig) { c.Breaker.Failures = 1 }))
+	keep, drop := b.Forwarder("", configFor(one.url)), b.Forwarder("", configFor(two.url, func(c *UpstreamConfig) { c.Breaker.Failures = 1 }))
 	forward(t, keep, newExchange(t, get("/")))
 	forward(t, drop, newExchange(t, get("/")))
 	if got := backendsWithSeries(t, reg); len(got) != 2 {
@@ -177,7 +179,7 @@ func TestRetain(t *testing.T) {
 	if got := backendsOf(b); got != one.addr {
 		t.Errorf("got %s", got)
 	}
-	if n := (*drop.upstreams[0].pool.current.Load())[0].client.ConnsCount(); n != 0 {
+	if n := drop.loadCandidates().all[0].transport.IdleConns(); n != 0 {
 		t.Errorf("%d connections are left", n)
 	}
 	forward(t, keep, newExchange(t, get("/")))
@@ -212,7 +214,7 @@ func TestMetrics(t *testing.T) {
 	t.Parallel()
 	reg := prometheus.NewRegistry()
 	up := startTestServer(t, func(n int, _ string) string { return []string{"", status(503), ok}[n-1] })
-	u := newTestBackends(t, Options{Registerer: reg}).Forwarder(configFor(up.url, attempts(3)))
+	u := newTestProxy(t, pool.Options{Registerer: reg}).Forwarder("", configFor(up.url, attempts(3)))
 	forward(t, u, newExchange(t, get("/")))
 	families, err := reg.Gather()
 	if err != nil {
@@ -244,12 +246,12 @@ func TestTLSUpstream(t *testing.T) {
 	n := &names{}
 	n.set(nil, "127.0.0.1")
 	roots := s.Client().Transport.(*http.Transport).TLSClientConfig.RootCAs
-	b := newTestBackends(t, Options{Resolve: n.resolve, TLS: &tls.Config{RootCAs: roots}})
+	b := newTestProxy(t, pool.Options{Resolve: n.resolve, TLS: &tls.Config{RootCAs: roots}})
 	defer b.Close()
 	url := strings.Replace(s.URL, "127.0.0.1", "example.com", 1)
 	for range 2 {
 		ex := newExchange(t, request("POST", "/", "Content-Length: 0"))
-		forward(t, b.Forwarder(configFor(url)), ex)
+		forward(t, b.Forwarder("", configFor(url)), ex)
 		if got := string(ex.Response.Body()); got != "example.com HTTP/1.1" {
 			t.Errorf("got %q", got)
 		}
@@ -260,8 +262,8 @@ func TestTLSUpstream(t *testing.T) {
 func TestForwardAfterClose(t *testing.T) {
 	t.Parallel()
 	up := startTestServer(t, always(ok))
-	b := New(Options{})
-	u, named := b.Forwarder(configFor(up.url)), b.Forwarder(configFor("http://users"))
+	b := newProxy(pool.Options{})
+	u, named := b.Forwarder("", configFor(up.url)), b.Forwarder("", configFor("http://users"))
 	b.Close()
 	if _, err := u.Forward(t.Context(), newExchange(t, get("/"))); !errors.Is(err, ErrUpstream) {
 		t.Errorf("got %v", err)

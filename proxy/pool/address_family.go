@@ -1,8 +1,9 @@
-package proxy
+package pool
 
 import (
 	"context"
 	"net/netip"
+	"sync"
 	"time"
 )
 
@@ -12,6 +13,12 @@ const (
 	// familyCheckInterval limits the checks while an upstream is down.
 	familyCheckInterval = 500 * time.Millisecond
 )
+
+// familyCheck is the state of checkFamily.
+type familyCheck struct {
+	sync.Mutex // held during a check, so that requests that fail at the same time wait for one result
+	endedAt    time.Time
+}
 
 // splitFamilies splits the addresses of a name into those that are used and the others. Only one family is used, because both usually
 // lead to the same servers, which would get twice their share of the requests.
@@ -29,34 +36,35 @@ func splitFamilies(ips []netip.Addr, preferIPv6 bool) (used, others []netip.Addr
 	return used, others
 }
 
-// checkFamily is called when a connection could not be opened. If none of the addresses in use accepts connections, but one of the other
-// family does, it changes the family. For example, localhost is 127.0.0.1 and ::1, and many servers listen on one of them only.
-func (p *backendPool) checkFamily() {
-	p.familyCheck.Lock() // requests that fail at the same time wait for one result
+// checkFamily is called when a connection could not be opened. If none of the addresses in use accepts connections, but
+// one of the other family does, it changes the family. For example, localhost is 127.0.0.1 and ::1, and many servers
+// listen on one of them only.
+func (p *Pool) checkFamily() {
+	p.familyCheck.Lock()
 	defer p.familyCheck.Unlock()
 	p.mu.Lock()
-	used, others := splitFamilies(p.addresses, p.preferIPv6)
+	used, others := splitFamilies(p.dns.addresses, p.dns.preferIPv6)
 	p.mu.Unlock()
-	if len(others) == 0 || time.Since(p.familyCheckedAt) < familyCheckInterval {
+	if len(others) == 0 || time.Since(p.familyCheck.endedAt) < familyCheckInterval {
 		return
 	}
 	if !p.accepts(used) && p.accepts(others) {
 		p.mu.Lock()
-		p.preferIPv6 = !p.preferIPv6
+		p.dns.preferIPv6 = !p.dns.preferIPv6
 		p.updateBackendsLocked()
 		p.mu.Unlock()
 	}
-	p.familyCheckedAt = time.Now()
+	p.familyCheck.endedAt = time.Now()
 }
 
 // accepts reports whether one of the addresses accepts connections.
-func (p *backendPool) accepts(ips []netip.Addr) bool {
-	ctx, cancel := context.WithTimeout(p.backends.ctx, familyCheckTimeout)
+func (p *Pool) accepts(ips []netip.Addr) bool {
+	ctx, cancel := context.WithTimeout(p.env.ctx, familyCheckTimeout)
 	defer cancel()
 	accepted := make(chan bool, len(ips))
 	for _, ip := range ips { // at the same time, because one that does not respond takes the whole timeout
 		go func() {
-			conn, err := p.backends.options.Dial(ctx, "tcp", netip.AddrPortFrom(ip, p.key.port).String())
+			conn, err := p.env.Dial(ctx, "tcp", netip.AddrPortFrom(ip, p.Address.Port).String())
 			if err == nil {
 				_ = conn.Close()
 			}

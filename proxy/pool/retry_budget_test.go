@@ -1,4 +1,4 @@
-package proxy
+package pool
 
 import (
 	"testing"
@@ -8,11 +8,11 @@ import (
 func TestRetryBudgetRefills(t *testing.T) {
 	t.Parallel()
 	now := time.Unix(1000, 0)
-	b := newRetryBudget(now)
+	b := &RetryBudget{origin: now}
 	spent := func(want int) {
 		t.Helper()
 		n := 0
-		for n < 1000 && b.tryWithdraw(now) {
+		for n < 1000 && b.TryWithdraw(now) {
 			n++
 		}
 		if n != want {
@@ -21,11 +21,11 @@ func TestRetryBudgetRefills(t *testing.T) {
 	}
 	spent(10) // the initial budget
 	for range 100 {
-		b.deposit(0.2)
+		b.Deposit(0.2)
 	}
 	spent(10) // the budget does not grow beyond that
 	for range 24 {
-		b.deposit(0.2)
+		b.Deposit(0.2)
 	}
 	spent(4)
 	now = now.Add(2500 * time.Millisecond)

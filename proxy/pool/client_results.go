@@ -1,4 +1,4 @@
-package proxy
+package pool
 
 import (
 	"net/netip"
@@ -20,7 +20,7 @@ type clientResults struct {
 	mu     sync.Mutex
 	failed [2]netip.Addr // the last two clients with failures, newest first
 	// succeeded are the clients whose last result was a success, newest last. There is room for more than are in
-	// failed, so that those cannot displace all others.
+	// failed, so that those cannot evict all others.
 	succeeded []clientSuccess
 	// othersRejected is when the breaker last rejected another client than those in failed. It is zero if one of
 	// them could send a request since.

@@ -1,4 +1,4 @@
-package proxy
+package pool
 
 import (
 	"fmt"
@@ -6,6 +6,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/go-api-gateway-pro/gateway/internal/metric"
+	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
 
 // metrics holds the metric vectors of the package. Pools and backends look up their series once
@@ -49,56 +50,47 @@ func newMetrics(r prometheus.Registerer, reportsSuppressed func() bool) *metrics
 	}
 }
 
-// poolMetrics holds the series of one upstream.
-type poolMetrics struct {
-	classes  [6]prometheus.Counter // index is status / 100
-	failures [outcomeCount]prometheus.Counter
-	retries  prometheus.Counter
-	// checks counts failed health checks at 0 and successful ones at 1.
-	checks          [2]prometheus.Counter
-	budgetExhausted prometheus.Counter
-	panicPicks      prometheus.Counter
+// Metrics holds the series of one pool.
+type Metrics struct {
+	// Retries counts attempts after the first one, and BudgetExhausted those that the retry budget has prevented.
+	Retries, BudgetExhausted prometheus.Counter
+	// PanicPicks counts selections that ignore health checks.
+	PanicPicks prometheus.Counter
+
+	classes                    [6]prometheus.Counter // index is status / 100
+	failures                   [transport.NumOutcomes]prometheus.Counter
+	checksPassed, checksFailed prometheus.Counter
 }
 
-func (m *metrics) pool(name string) *poolMetrics {
-	p := &poolMetrics{
-		retries:         m.retries.WithLabelValues(name),
-		checks:          [2]prometheus.Counter{m.checks.WithLabelValues(name, "failed"), m.checks.WithLabelValues(name, "ok")},
-		budgetExhausted: m.budgetExhausted.WithLabelValues(name),
-		panicPicks:      m.panicPicks.WithLabelValues(name),
+func (m *metrics) forPool(name string) *Metrics {
+	p := &Metrics{
+		Retries:         m.retries.WithLabelValues(name),
+		BudgetExhausted: m.budgetExhausted.WithLabelValues(name),
+		PanicPicks:      m.panicPicks.WithLabelValues(name),
+		checksPassed:    m.checks.WithLabelValues(name, "ok"),
+		checksFailed:    m.checks.WithLabelValues(name, "failed"),
 	}
 	for class := 2; class <= 5; class++ {
 		p.classes[class] = m.requests.WithLabelValues(name, fmt.Sprintf("%dxx", class))
 	}
-	for o := answered + 1; o < outcomeCount; o++ {
+	for o := transport.Answered + 1; o < transport.NumOutcomes; o++ {
 		p.failures[o] = m.requests.WithLabelValues(name, o.String())
 	}
 	return p
 }
 
-func (m *poolMetrics) count(r attemptResult) {
-	if r.outcome != answered {
-		m.failures[r.outcome].Inc()
-		return
-	}
-	if class := r.status / 100; 2 <= class && class <= 5 {
+// CountAttempt counts an attempt by its status class or type of failure.
+func (m *Metrics) CountAttempt(r *transport.Result) {
+	if r.Outcome != transport.Answered {
+		m.failures[r.Outcome].Inc()
+	} else if class := r.Status / 100; 2 <= class && class <= 5 {
 		m.classes[class].Inc()
 	}
 }
 
-func (m *poolMetrics) check(ok bool) {
-	if ok {
-		m.checks[1].Inc()
-		return
-	}
-	m.checks[0].Inc()
-}
-
 func (m *metrics) deletePool(name string) {
-	m.requests.DeletePartialMatch(prometheus.Labels{"upstream": name})
-	m.checks.DeletePartialMatch(prometheus.Labels{"upstream": name})
-	for _, v := range []*prometheus.CounterVec{m.retries, m.budgetExhausted, m.panicPicks} {
-		v.DeleteLabelValues(name)
+	for _, v := range []*prometheus.CounterVec{m.requests, m.checks, m.retries, m.budgetExhausted, m.panicPicks} {
+		v.DeletePartialMatch(prometheus.Labels{"upstream": name})
 	}
 }
 
@@ -108,17 +100,15 @@ func (m *metrics) deleteBackend(name string) {
 	m.transitions.DeletePartialMatch(prometheus.Labels{"backend": name})
 }
 
-// collector reads its gauges from the backend pools whenever metrics are scraped. So series
-// disappear together with their upstream.
+// collector reads its gauges from the pools whenever metrics are scraped. So series disappear together with their pool.
 type collector struct {
-	backends    *Proxy
-	connections *prometheus.Desc
-	budget      *prometheus.Desc
+	pools               func() []*Pool
+	connections, budget *prometheus.Desc
 }
 
-func newCollector(b *Proxy) *collector {
+func newCollector(pools func() []*Pool) *collector {
 	return &collector{
-		backends: b,
+		pools: pools,
 		connections: prometheus.NewDesc("gateway_upstream_connections",
 			"Connections to a backend, in use or idle.", []string{"backend", "state"}, nil),
 		budget: prometheus.NewDesc("gateway_upstream_retry_budget",
@@ -132,29 +122,27 @@ func (g *collector) Describe(to chan<- *prometheus.Desc) {
 	to <- g.budget
 }
 
-// Collect implements [prometheus.Collector]. Pools that differ only in their TLS settings have the
-// same name, so their values are combined.
+// Collect implements [prometheus.Collector].
 func (g *collector) Collect(to chan<- prometheus.Metric) {
-	inUse, idle, budgets := map[string]int{}, map[string]int{}, map[string]float64{}
-	for _, p := range g.backends.listPools() {
-		available := float64(p.retryBudget.available(g.backends.options.Now())) / retryCost
-		if lowest, ok := budgets[p.name]; !ok || available < lowest {
-			budgets[p.name] = available
-		}
-		for _, b := range *p.current.Load() {
-			used := int(b.conns.inUse.Load())
-			inUse[b.name] += used
-			idle[b.name] += max(b.client.ConnsCount()-used, 0)
-		}
-	}
 	gauge := func(d *prometheus.Desc, value float64, labels ...string) {
 		to <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, value, labels...)
 	}
-	for name, available := range budgets {
-		gauge(g.budget, available, name)
+	for _, p := range g.pools() {
+		gauge(g.budget, p.Retries.available(p.env.Now()), p.Name)
+		for _, b := range *p.Backends() {
+			gauge(g.connections, float64(b.Conns.InUse()), b.Name, "in_use")
+			gauge(g.connections, float64(p.idleConns(b)), b.Name, "idle")
+		}
 	}
-	for backend := range inUse {
-		gauge(g.connections, float64(inUse[backend]), backend, "in_use")
-		gauge(g.connections, float64(idle[backend]), backend, "idle")
+}
+
+func (p *Pool) idleConns(b *Backend) (n int) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, c := range p.connectors {
+		if t := c.transports[b]; t != nil {
+			n += t.IdleConns()
+		}
 	}
+	return n
 }

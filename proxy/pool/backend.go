@@ -1,0 +1,155 @@
+package pool
+
+import (
+	"errors"
+	"net/netip"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/cespare/xxhash/v2"
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
+	"github.com/go-api-gateway-pro/gateway/proxy/transport"
+)
+
+// A success shows that a backend works for twice the time that it has taken, within these bounds.
+const (
+	minBusyTime = 250 * time.Millisecond
+	maxBusyTime = 30 * time.Second
+)
+
+// Backend is one IP address of a pool. It is safe for concurrent use.
+type Backend struct {
+	// Addr is the ip:port. Name is the label "backend" in logs and metrics: the name of the pool, and Addr.
+	Addr, Name string
+	// ID is a hash of the address that is the same on all nodes.
+	ID      uint64
+	Breaker *breaker.Breaker
+	Conns   *ConnLimiter
+
+	now          func() time.Time
+	clients      clientResults
+	busyUntil    atomic.Int64 // Unix time in nanoseconds until which the last success shows that the backend works
+	wasConnected atomic.Bool  // a connection has been opened
+
+	unhealthy      atomic.Bool  // the result of health checks
+	healthyAgainAt atomic.Int64 // Unix time in nanoseconds; 0: it was never unhealthy
+	checkStreak    int          // consecutive checks that contradict unhealthy; guarded by Pool.mu
+	lastResolved   time.Time    // when DNS last returned the address; guarded by Pool.mu
+}
+
+func (p *Pool) newBackendLocked(ip netip.Addr) *Backend {
+	env := p.env
+	b := &Backend{
+		Addr: netip.AddrPortFrom(ip, p.Address.Port).String(), Name: p.Name, ID: xxhash.Sum64String(p.Address.name(ip.String())),
+		Conns: NewConnLimiter(p.settings.connections, env.Registerer), now: env.Now,
+	}
+	if !p.dns.isStatic {
+		b.Name += "/" + b.Addr
+	}
+	state := env.metrics.state.WithLabelValues(b.Name) // starts at 0, which is closed
+	var transitions [breaker.Open + 1]prometheus.Counter
+	for s := range transitions {
+		transitions[s] = env.metrics.transitions.WithLabelValues(b.Name, breaker.State(s).String())
+	}
+	b.Breaker = env.breakers.Add(breaker.Backend{
+		Name: b.Name, Upstream: p.Name, Config: p.settings.breaker,
+		Notify: func(c breaker.Change) {
+			state.Set(float64(c.To))
+			transitions[c.To].Inc()
+			env.Log.Warn().Str("backend", b.Name).Stringer("was", c.From).Stringer("state", c.To).
+				Str("cause", string(c.Cause)).Str("by", c.By).Msg("breaker changed")
+		},
+	})
+	if p.stopChecks != nil {
+		p.setHealthyLocked(b, true) // until a check fails
+	}
+	return b
+}
+
+// Ticket allows one attempt. It must be passed to [Backend.Done].
+type Ticket struct {
+	// IgnoreFailure keeps a failure from counting, unless no connection could be opened.
+	IgnoreFailure bool
+
+	breaker   breaker.Ticket
+	client    netip.Addr
+	successes uint64 // of the backend before the attempt
+}
+
+// Admit asks the circuit breaker whether a client may send a request. isUpload means that the attempt can take any time.
+func (b *Backend) Admit(client netip.Addr, isUpload bool) (t Ticket, ok bool) {
+	if !b.Breaker.AdmitsAll() && b.clients.mustYield(client, b.now()) {
+		return t, false
+	}
+	t = Ticket{client: client, successes: b.clients.successes.Load()}
+	if isUpload {
+		t.breaker, ok = b.Breaker.AdmitUpload()
+	} else {
+		t.breaker, ok = b.Breaker.Admit()
+	}
+	if !ok {
+		b.clients.reject(client, b.now())
+	}
+	return t, ok
+}
+
+// Done tells the circuit breaker how an attempt has ended. took is the duration of the whole request so far.
+func (b *Backend) Done(t Ticket, r *transport.Result, took time.Duration) {
+	now := b.now()
+	result := b.classify(t, r, now)
+	if result == breaker.Success {
+		b.busyUntil.Store(now.Add(min(max(2*took, minBusyTime), maxBusyTime)).UnixNano())
+	}
+	if r.Outcome != transport.DialFailed { // which no client can cause
+		if result == breaker.Failure && t.IgnoreFailure {
+			result = breaker.Neutral
+		}
+		result = b.clients.add(t.client, result, now)
+	}
+	b.Breaker.Done(t.breaker, result)
+}
+
+// classify decides what an attempt says about the backend.
+func (b *Backend) classify(t Ticket, r *transport.Result, now time.Time) breaker.Result {
+	failureUnless := func(isExcused bool) breaker.Result {
+		if isExcused {
+			return breaker.Neutral
+		}
+		return breaker.Failure
+	}
+	if r.Inconclusive {
+		return breaker.Neutral
+	}
+	switch r.Outcome {
+	case transport.Answered:
+		switch r.Status {
+		case fasthttp.StatusBadGateway, fasthttp.StatusGatewayTimeout:
+			return breaker.Failure
+		case fasthttp.StatusServiceUnavailable:
+			// A backend that works on other requests, and has recently completed one, is only shedding load. An open
+			// breaker would keep it idle.
+			others := b.Conns.InUse()
+			if r.Body != nil {
+				others--
+			}
+			return failureUnless(others > 0 && now.UnixNano() < b.busyUntil.Load())
+		}
+		return breaker.Success
+	case transport.DialFailed:
+		// One client can use up the file descriptors or ports of this computer. But if there was never a connection, a
+		// missing port can also mean that the address cannot be reached.
+		return failureUnless(errors.Is(r.Err, syscall.EMFILE) || errors.Is(r.Err, syscall.ENFILE) ||
+			errors.Is(r.Err, syscall.EADDRNOTAVAIL) && b.wasConnected.Load())
+	case transport.TimedOut:
+		return failureUnless(b.clients.successes.Load() > t.successes) // only this request takes long
+	case transport.FailedBeforeWrite, transport.FailedBeforeResponse:
+		return failureUnless(r.StaleConn)
+	case transport.Malformed:
+		return breaker.Failure
+	}
+	return breaker.Neutral
+}

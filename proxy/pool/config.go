@@ -1,0 +1,145 @@
+package pool
+
+import (
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"net"
+	"strconv"
+	"strings"
+
+	"github.com/go-api-gateway-pro/gateway/internal/certfile"
+	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
+	"github.com/go-api-gateway-pro/gateway/proxy/router"
+)
+
+const (
+	maxConnections = 100_000
+	maxDurationMS  = 3_600_000
+)
+
+// Address identifies a pool.
+type Address struct {
+	TLS, HTTP2 bool
+	Host       string // name or IP address, without brackets
+	Port       uint16
+}
+
+// Scheme returns the scheme of requests, http or https.
+func (a Address) Scheme() string {
+	if a.TLS {
+		return "https"
+	}
+	return "http"
+}
+
+// name returns the name in metrics of this address with a host or IP address. Names omit the scheme http.
+func (a Address) name(host string) string {
+	hostPort := net.JoinHostPort(host, strconv.Itoa(int(a.Port)))
+	switch {
+	case a.HTTP2 && a.TLS:
+		return "h2://" + hostPort
+	case a.HTTP2:
+		return "h2c://" + hostPort
+	case a.TLS:
+		return "https://" + hostPort
+	}
+	return hostPort
+}
+
+// Config is what one route says about an upstream. If a section is nil, another route or the default decides.
+type Config struct {
+	Address Address
+	// Authority is the Host header of health checks.
+	Authority   string
+	TLS         TLSConfig
+	Breaker     *breaker.Config
+	Connections *ConnectionsConfig
+	HealthCheck *HealthCheckConfig
+}
+
+// Validate checks the sections and returns all problems joined. Each message starts with the path of the field.
+func (c Config) Validate() error {
+	var errs []error
+	if c.Breaker != nil {
+		errs = append(errs, check.Section("breaker", c.Breaker.Validate()))
+	}
+	if limits := c.Connections; limits != nil {
+		errs = append(errs,
+			check.Between("connections.max", limits.Max, 1, maxConnections),
+			check.Between("connections.max_per_client", limits.MaxPerClient, 0, maxConnections),
+			check.Between("connections.wait_ms", limits.WaitMS, 0, maxDurationMS))
+	}
+	if health := c.HealthCheck; health != nil {
+		errs = append(errs,
+			check.Between("health_check.interval_ms", health.IntervalMS, 100, maxDurationMS),
+			check.Between("health_check.timeout_ms", health.TimeoutMS, 1, health.IntervalMS))
+		path, query, _ := strings.Cut(health.Path, "?")
+		if !router.IsPlainPath(path) || strings.ContainsFunc(query, func(r rune) bool { return r <= ' ' || r > '~' || r == '#' }) {
+			errs = append(errs, fmt.Errorf("health_check.path: must be a canonical path such as /health, got %q", health.Path))
+		}
+	}
+	_, err := c.TLS.load(&tls.Config{}, nil)
+	return errors.Join(append(errs, check.Section("upstream_tls", err))...)
+}
+
+// ConnectionsConfig limits the connections to each address of an upstream.
+type ConnectionsConfig struct {
+	// Max is the maximum number of connections, and so of concurrent requests.
+	Max int `yaml:"max"`
+	// MaxPerClient is the maximum for one client address. 0 is a quarter of Max.
+	MaxPerClient int `yaml:"max_per_client"`
+	// WaitMS is how long a request waits for a free connection. At most Max requests wait. At 0,
+	// requests do not wait.
+	WaitMS int `yaml:"wait_ms"`
+}
+
+// SetDefaults is called before the section is decoded.
+func (c *ConnectionsConfig) SetDefaults() { *c = ConnectionsConfig{Max: 1024, WaitMS: 100} }
+
+// HealthCheckConfig configures active health checks.
+type HealthCheckConfig struct {
+	// Path is requested with GET. A status from 200 to 399 means healthy.
+	Path string `yaml:"path"`
+	// IntervalMS is the time between checks. It varies randomly by 10 %.
+	IntervalMS int `yaml:"interval_ms"`
+	// TimeoutMS limits one check.
+	TimeoutMS int `yaml:"timeout_ms"`
+}
+
+// SetDefaults is called before the section is decoded.
+func (c *HealthCheckConfig) SetDefaults() { *c = HealthCheckConfig{IntervalMS: 5000, TimeoutMS: 1000} }
+
+// TLSConfig configures connections to https upstreams. Certificates are always verified. The zero
+// value uses the system's root certificates and no client certificate.
+type TLSConfig struct {
+	// CAFile contains the trusted root certificates in PEM format. They replace the system's and
+	// are read when the upstream is created.
+	CAFile string `yaml:"ca_file"`
+	// CertFile and KeyFile are the client certificate, see [certfile.Reloader].
+	CertFile string `yaml:"cert_file"`
+	KeyFile  string `yaml:"key_file"`
+	// ServerName is the expected name in the certificate. The default is the host of the URL.
+	ServerName string `yaml:"server_name"`
+}
+
+// load reads the files and applies the settings to a copy of base. It returns all problems joined.
+func (c TLSConfig) load(base *tls.Config, onReload func(error)) (*tls.Config, error) {
+	out := base.Clone()
+	var caErr, certErr error
+	if c.CAFile != "" {
+		out.RootCAs, caErr = certfile.ReadRoots(c.CAFile)
+	}
+	switch {
+	case (c.CertFile == "") != (c.KeyFile == ""):
+		certErr = fmt.Errorf("must be set together with key_file, got %q and %q", c.CertFile, c.KeyFile)
+	case c.CertFile != "":
+		var reloader *certfile.Reloader
+		reloader, certErr = certfile.NewReloader(c.CertFile, c.KeyFile, onReload)
+		out.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+			return reloader.Certificate(), nil
+		}
+	}
+	return out, errors.Join(check.Field("ca_file", caErr), check.Field("cert_file", certErr))
+}

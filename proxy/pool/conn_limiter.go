@@ -1,0 +1,118 @@
+package pool
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"net/netip"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/go-api-gateway-pro/gateway/internal/budget"
+)
+
+var (
+	errQueueFull      = errors.New("all connections are in use and the queue is full")
+	errAcquireTimeout = errors.New("timed out waiting for a free connection")
+)
+
+// ConnLimiter limits the connections to a backend. When all are in use, further requests wait in a FIFO queue of the
+// same size.
+type ConnLimiter struct {
+	clients *budget.Budget // so that one client with slow requests cannot use all connections
+
+	mu      sync.Mutex // is held for all changes; the atomic fields can be read without it
+	config  atomic.Pointer[ConnectionsConfig]
+	inUse   atomic.Int64
+	waiters []chan struct{} // closed when a connection was acquired for the waiter
+}
+
+// NewConnLimiter returns a limiter that counts rejected clients in r, which can be nil.
+func NewConnLimiter(config ConnectionsConfig, r prometheus.Registerer) *ConnLimiter {
+	c := &ConnLimiter{clients: budget.New("connections.max_per_client", budget.Limit{}, r)}
+	c.configure(config)
+	return c
+}
+
+// configure changes the limits. Connections in use are not affected.
+func (c *ConnLimiter) configure(config ConnectionsConfig) {
+	config.MaxPerClient = cmp.Or(config.MaxPerClient, budget.Quarter(config.Max).PerClient)
+	c.clients.SetLimit(budget.Limit{PerClient: config.MaxPerClient})
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.config.Store(&config)
+	c.wakeWaitersLocked()
+}
+
+// Config returns the current limits. Its MaxPerClient is never 0.
+func (c *ConnLimiter) Config() ConnectionsConfig { return *c.config.Load() }
+
+// InUse returns the number of connections that are reserved.
+func (c *ConnLimiter) InUse() int { return int(c.inUse.Load()) }
+
+// IsFull reports whether Acquire would have to wait.
+func (c *ConnLimiter) IsFull() bool { return c.InUse() >= c.Config().Max }
+
+// Acquire reserves a connection for a client. It waits for a free one for at most timeLeft and connections.wait_ms. If
+// it returns nil, the caller must call Release. If the client has its share, the error is [budget.ErrPerClient].
+func (c *ConnLimiter) Acquire(ctx context.Context, client netip.Addr, timeLeft time.Duration) error {
+	if err := c.clients.Acquire(client, 1); err != nil {
+		return err
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.IsFull() {
+		c.inUse.Add(1)
+		return nil
+	}
+	err := c.waitLocked(ctx, min(timeLeft, time.Duration(c.Config().WaitMS)*time.Millisecond))
+	if err != nil {
+		c.clients.Release(client, 1)
+	}
+	return err
+}
+
+// waitLocked joins the queue. It unlocks mu while it waits.
+func (c *ConnLimiter) waitLocked(ctx context.Context, wait time.Duration) error {
+	if wait <= 0 {
+		return errAcquireTimeout
+	}
+	if len(c.waiters) >= c.Config().Max {
+		return errQueueFull
+	}
+	ready := make(chan struct{})
+	c.waiters = append(c.waiters, ready)
+	c.mu.Unlock()
+	select {
+	case <-ready:
+	case <-time.After(wait):
+	case <-ctx.Done():
+	}
+	c.mu.Lock()
+	if i := slices.Index(c.waiters, ready); i >= 0 {
+		c.waiters = slices.Delete(c.waiters, i, i+1)
+		return errAcquireTimeout
+	}
+	return nil
+}
+
+// Release returns the connection that Acquire has reserved.
+func (c *ConnLimiter) Release(client netip.Addr) {
+	c.clients.Release(client, 1)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.inUse.Add(-1)
+	c.wakeWaitersLocked()
+}
+
+func (c *ConnLimiter) wakeWaitersLocked() {
+	for len(c.waiters) > 0 && !c.IsFull() {
+		c.inUse.Add(1)
+		close(c.waiters[0])
+		c.waiters = c.waiters[1:]
+	}
+}

@@ -1,0 +1,92 @@
+package pool
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"fmt"
+	"net"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/rawsock"
+	"github.com/go-api-gateway-pro/gateway/proxy/transport"
+)
+
+// connector holds the connections of a pool that use one set of TLS settings. A connection has the identity of its
+// client certificate and the trust of its CA file, so it must never serve a route with other settings.
+type connector struct {
+	tls        *tls.Config                      // nil for clear text
+	err        error                            // why tls is unusable; every dial fails with it
+	transports map[*Backend]transport.Transport // guarded by Pool.mu
+}
+
+func (p *Pool) newConnector(settings TLSConfig) *connector {
+	c := &connector{transports: map[*Backend]transport.Transport{}}
+	if !p.Address.TLS {
+		return c
+	}
+	log := p.env.Log.With().Str("upstream", p.Name).Logger()
+	c.tls, c.err = settings.load(p.env.TLS, func(err error) {
+		if err != nil {
+			log.Error().Err(err).Msg("client certificate reload failed, keeping current certificate")
+		} else {
+			log.Info().Msg("client certificate reloaded")
+		}
+	})
+	if c.err != nil {
+		log.Error().Err(c.err).Msg("cannot configure upstream TLS")
+	}
+	c.tls.ServerName, c.tls.NextProtos = cmp.Or(settings.ServerName, p.Address.Host), []string{"http/1.1"}
+	if p.Address.HTTP2 {
+		c.tls.NextProtos = []string{"h2"}
+	}
+	return c
+}
+
+// Transport returns the connections to a backend of the pool that have the TLS settings of the route. It takes a lock,
+// so callers keep the result.
+func (u *Upstream) Transport(b *Backend) transport.Transport {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if u.connector.transports[b] == nil {
+		u.connector.transports[b] = u.newTransport(b, u.connector)
+	}
+	return u.connector.transports[b]
+}
+
+func (p *Pool) newTransport(b *Backend, c *connector) transport.Transport {
+	o := p.env.transport
+	o.Addr, o.Scheme, o.DialTimeout, o.MaxIdle = b.Addr, p.Address.Scheme(), p.env.DialTimeout, p.env.MaxIdle
+	o.Dial = func(timeout time.Duration) (net.Conn, net.Conn, error) { return p.dial(b, c, timeout) }
+	if p.Address.HTTP2 {
+		return transport.NewHTTP2(o)
+	}
+	return transport.NewHTTP1(o)
+}
+
+// dial opens a connection, including its TLS handshake.
+func (p *Pool) dial(b *Backend, c *connector, timeout time.Duration) (conn, socket net.Conn, err error) {
+	if c.err != nil {
+		return nil, nil, c.err
+	}
+	ctx, cancel := context.WithTimeout(p.env.ctx, timeout)
+	defer cancel()
+	if socket, err = p.env.Dial(ctx, "tcp", b.Addr); err != nil {
+		p.checkFamily()
+		return nil, nil, fmt.Errorf("cannot connect to %s: %w", b.Addr, err)
+	}
+	b.wasConnected.Store(true)
+	if c.tls == nil {
+		return rawsock.Wrap(socket), socket, nil
+	}
+	secure := tls.Client(rawsock.Wrap(socket), c.tls)
+	if err := secure.HandshakeContext(ctx); err != nil {
+		_ = socket.Close()
+		return nil, nil, fmt.Errorf("TLS handshake with %s failed: %w", b.Addr, err)
+	}
+	if p.Address.HTTP2 && secure.ConnectionState().NegotiatedProtocol != "h2" {
+		_ = socket.Close()
+		return nil, nil, fmt.Errorf("%s does not support HTTP/2", b.Addr)
+	}
+	return secure, socket, nil
+}

@@ -1,0 +1,103 @@
+package pool
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"net"
+	"net/netip"
+	"time"
+)
+
+const (
+	// ResolveInterval is the time between the lookups of a name.
+	ResolveInterval      = 5 * time.Second
+	resolveTimeout       = 2 * time.Second
+	maxConcurrentLookups = 16
+	// lookupBackoff limits the lookups that requests cause while a name does not resolve.
+	lookupBackoff = 500 * time.Millisecond
+)
+
+// dnsState is what a pool knows about its host name.
+type dnsState struct {
+	isStatic   bool          // the host is an IP address
+	addresses  []netip.Addr  // of both families
+	preferIPv6 bool          // false at first: servers often do not listen on the IPv6 addresses of their name
+	running    chan struct{} // closed when the lookup ends; nil if none is running
+	err        error         // of the last lookup
+	endedAt    time.Time     // of the last lookup
+}
+
+// lookUpLocked starts a lookup in the background, unless one is running or none is needed.
+func (p *Pool) lookUpLocked() {
+	if p.dns.isStatic || p.dns.running != nil {
+		return
+	}
+	if p.env.spawn(p.lookUp) {
+		p.dns.running = make(chan struct{})
+	}
+}
+
+func (p *Pool) lookUp() {
+	env := p.env
+	env.lookups <- struct{}{}
+	ctx, cancel := context.WithTimeout(env.ctx, resolveTimeout)
+	ips, err := env.Resolve(ctx, p.Address.Host)
+	cancel()
+	<-env.lookups
+	if err == nil && len(ips) == 0 {
+		err = errors.New("no addresses found")
+	}
+
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if err == nil {
+		p.dns.addresses = ips
+		p.updateBackendsLocked()
+	} else if p.dns.err == nil && env.ctx.Err() == nil {
+		env.Log.Warn().Err(err).Str("upstream", p.Name).Int("kept", len(*p.Backends())).
+			Msg("cannot resolve upstream, keeping last known addresses")
+	}
+	close(p.dns.running)
+	p.dns.running, p.dns.err, p.dns.endedAt = nil, err, time.Now()
+}
+
+// resolveHost asks the resolver of the machine. The file /etc/hosts often lacks the IPv6 address of localhost, so curl
+// and browsers add it too.
+func resolveHost(ctx context.Context, host string) ([]netip.Addr, error) {
+	ips, err := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
+	if host == "localhost" && err == nil {
+		ips = append(ips, netip.IPv6Loopback())
+	}
+	return ips, err
+}
+
+// LookupError returns the error of the last lookup. It is nil before the first one has ended.
+func (p *Pool) LookupError() error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.dns.err
+}
+
+// WaitResolved returns nil as soon as the pool has a backend. All callers share one lookup, and wait for it until ctx
+// ends. If it has just failed, they get its error at once.
+func (p *Pool) WaitResolved(ctx context.Context) error {
+	var running chan struct{}
+	p.mu.Lock()
+	if len(*p.Backends()) == 0 && time.Since(p.dns.endedAt) >= lookupBackoff {
+		p.lookUpLocked()
+		running = p.dns.running
+	}
+	p.mu.Unlock()
+	if running != nil {
+		select {
+		case <-running:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	if len(*p.Backends()) > 0 {
+		return nil
+	}
+	return cmp.Or(p.LookupError(), net.ErrClosed) // without an error, the pool was closed
+}

@@ -1,0 +1,24 @@
+// Package pool keeps what a node knows about its upstreams: their addresses, health, circuit breakers, connections and
+// retry budgets. It hands out backends and is told how attempts have ended, but it knows no request.
+//
+// The [Manager] has one [Pool] for each scheme, host and port in the configuration; Envoy calls these cluster manager
+// and cluster. A pool has one [Backend] for each IP address. An [Upstream] is a pool as one route uses it.
+//
+// # Rules
+//
+//  1. Reloads: a pool describes the outside world, so it lives as long as any route names its address, whatever other
+//     settings change. Only connections belong to the TLS settings with which they were opened.
+//  2. DNS: names are resolved every 5 s in the background. If a lookup fails, the last addresses stay in use. An
+//     address that disappears keeps its state for a minute.
+//  3. Address families: if a name has both, IPv6 is only used if no IPv4 address accepts connections.
+//  4. Health: two consecutive checks with the same result change the health of a backend. If all backends are
+//     unhealthy, the checks are more likely wrong than the backends, and they are ignored (panic mode in Envoy).
+//  5. Breakers: a failure counts only if it says something about the backend, see [Backend.Done]. The nodes of a
+//     cluster share their breakers, see package breaker.
+//  6. Limits: each backend has a limit of connections with a queue, and one client gets only a share of them.
+//
+// # Trade-offs
+//
+// Routes with the same address share its limits and its health, so they must agree on those settings. Polling DNS
+// ignores the TTL of records, but no request waits for a lookup once a name has an address.
+package pool

@@ -1,0 +1,226 @@
+package pool
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"maps"
+	"math/rand/v2"
+	"net"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/rs/zerolog"
+
+	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
+	"github.com/go-api-gateway-pro/gateway/proxy/transport"
+)
+
+const (
+	// DefaultDialTimeout allows for one lost SYN, which is retransmitted after 1 s.
+	DefaultDialTimeout = 2 * time.Second
+	// DefaultMaxIdle is below the keep-alive timeout of common servers, which is often 5 s. So the gateway closes idle
+	// connections first, and no request is sent on a connection that the server is closing.
+	DefaultMaxIdle = 4 * time.Second
+	// breakerTickInterval is how often breakers renew and expire their reports.
+	breakerTickInterval = time.Second
+)
+
+// Options configure a [Manager]. All fields are optional.
+type Options struct {
+	Log        zerolog.Logger
+	Registerer prometheus.Registerer
+	// Self is the name of this node. Members returns the live nodes including this one, and must not call the Manager.
+	// Without them, breakers are not shared.
+	Self    string
+	Members func() []string
+	// Now is used for breakers and retry budgets. Connection deadlines always use the real time.
+	Now func() time.Time
+	// Rand returns a random number in [0, 1), for jitter and load balancing.
+	Rand func() float64
+	// Resolve looks up the addresses of a host name.
+	Resolve func(ctx context.Context, host string) ([]netip.Addr, error)
+	// Dial opens a connection to an ip:port.
+	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
+	// TLS is the base configuration for https upstreams, for example with custom root certificates.
+	TLS *tls.Config
+	// DialTimeout limits opening a connection. MaxIdle is how long one stays open without requests.
+	DialTimeout, MaxIdle time.Duration
+}
+
+// WithDefaults fills the fields that are not set.
+func (o Options) WithDefaults() Options {
+	if o.Now == nil {
+		o.Now = time.Now
+	}
+	if o.Rand == nil {
+		o.Rand = rand.Float64
+	}
+	if o.Resolve == nil {
+		o.Resolve = resolveHost
+	}
+	if o.Dial == nil {
+		o.Dial = (&net.Dialer{KeepAlive: 15 * time.Second}).DialContext
+	}
+	o.TLS = cmp.Or(o.TLS, &tls.Config{MinVersion: tls.VersionTLS12})
+	o.DialTimeout, o.MaxIdle = cmp.Or(o.DialTimeout, DefaultDialTimeout), cmp.Or(o.MaxIdle, DefaultMaxIdle)
+	return o
+}
+
+// environment is what all pools of a manager share.
+type environment struct {
+	Options
+	metrics   *metrics
+	breakers  *breaker.Group
+	transport transport.Options // only the shared parts
+	lookups   chan struct{}     // limits concurrent DNS lookups
+	checks    chan struct{}     // limits concurrent health checks
+
+	ctx     context.Context // ends with the manager
+	spawnMu sync.Mutex      // orders spawn and the end of ctx
+	spawned sync.WaitGroup
+}
+
+// spawn runs f in a goroutine that [Manager.Close] waits for. It returns false after Close.
+func (e *environment) spawn(f func()) bool {
+	e.spawnMu.Lock()
+	defer e.spawnMu.Unlock()
+	if e.ctx.Err() != nil {
+		return false
+	}
+	e.spawned.Go(f)
+	return true
+}
+
+// Manager holds the pools of all upstreams across configuration reloads. It is safe for concurrent use.
+type Manager struct {
+	// Tunnels are the running WebSockets to all backends.
+	Tunnels *transport.Tunnels
+
+	env    *environment
+	cancel context.CancelFunc
+
+	mu    sync.Mutex
+	pools map[Address]*Pool
+}
+
+// NewManager starts a background goroutine. Stop it with [Manager.Close].
+func NewManager(o Options) *Manager {
+	o = o.WithDefaults()
+	env := &environment{
+		Options:  o,
+		breakers: breaker.NewGroup(breaker.Options{Self: o.Self, Now: o.Now, Members: o.Members}),
+		lookups:  make(chan struct{}, maxConcurrentLookups),
+		checks:   make(chan struct{}, maxConcurrentChecks),
+	}
+	env.transport = transport.SharedOptions(&env.Log, o.Registerer)
+	m := &Manager{Tunnels: env.transport.Tunnels, env: env, pools: map[Address]*Pool{}}
+	env.ctx, m.cancel = context.WithCancel(context.Background())
+	env.metrics = newMetrics(o.Registerer, env.breakers.ReportsSuppressed)
+	if o.Registerer != nil {
+		o.Registerer.MustRegister(newCollector(m.listPools))
+	}
+	env.spawn(m.run)
+	return m
+}
+
+func (m *Manager) run() {
+	lookups, breakers := time.NewTicker(ResolveInterval), time.NewTicker(breakerTickInterval)
+	defer lookups.Stop()
+	defer breakers.Stop()
+	for {
+		select {
+		case <-m.env.ctx.Done():
+			return
+		case <-breakers.C:
+			m.env.breakers.Tick()
+		case <-lookups.C:
+			for _, p := range m.listPools() {
+				p.mu.Lock()
+				p.lookUpLocked()
+				p.mu.Unlock()
+			}
+		}
+	}
+}
+
+func (m *Manager) listPools() []*Pool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return slices.Collect(maps.Values(m.pools))
+}
+
+// Upstream returns the pool of c.Address for a route. The ID of the route must stay the same across reloads. Upstream
+// never blocks, because names are resolved in the background. The settings take effect with [Manager.Retain].
+func (m *Manager) Upstream(route string, c Config) *Upstream {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.pools[c.Address] == nil {
+		m.pools[c.Address] = newPool(m.env, c)
+	}
+	return m.pools[c.Address].newUpstream(route, c)
+}
+
+// Retain applies the settings of the upstreams of a configuration, and closes the pools and connections that none of
+// them uses. Requests in flight still finish.
+func (m *Manager) Retain(upstreams []*Upstream) {
+	users := map[*Pool][]*Upstream{}
+	for _, u := range upstreams {
+		users[u.Pool] = append(users[u.Pool], u)
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for address, p := range m.pools {
+		if len(users[p]) > 0 {
+			p.configure(users[p])
+		} else {
+			delete(m.pools, address)
+			p.close()
+		}
+	}
+}
+
+// Close stops all background work, closes idle connections and removes all metrics. Connections in use are closed when
+// their requests end.
+func (m *Manager) Close() {
+	m.env.spawnMu.Lock()
+	m.cancel()
+	m.env.spawnMu.Unlock()
+	m.env.spawned.Wait()
+	m.Retain(nil)
+}
+
+// SetBroadcast sets the function that sends breaker messages to all other nodes. It must neither block nor call the
+// Manager. Without it, breakers are not shared.
+func (m *Manager) SetBroadcast(send func(message []byte)) {
+	m.env.breakers.SetBroadcast(func(message []byte) {
+		m.env.metrics.messagesSent.Inc()
+		send(message)
+	})
+}
+
+// MarshalBinary returns the breaker state of all nodes, as far as this node knows it.
+func (m *Manager) MarshalBinary() ([]byte, error) { return m.env.breakers.MarshalBinary() }
+
+// Merge merges breaker messages and full states of other nodes. It is idempotent, commutative and associative, and
+// never blocks.
+func (m *Manager) Merge(message []byte) error {
+	m.env.metrics.messagesReceived.Inc()
+	return m.env.breakers.Merge(message)
+}
+
+// Breakers returns the state of all backends in use and of those that other nodes hold open, sorted by backend.
+func (m *Manager) Breakers() []breaker.Status { return m.env.breakers.Status() }
+
+// Override forces the breaker of a backend on all nodes. The mode is open, closed or auto. The duration must be
+// positive and at most 24 h, and is ignored for auto. An unknown backend returns [breaker.ErrUnknownBackend].
+func (m *Manager) Override(backend, mode string, duration time.Duration) error {
+	parsed, err := breaker.ParseMode(mode)
+	if err != nil {
+		return err
+	}
+	return m.env.breakers.Override(backend, parsed, duration)
+}

@@ -1,0 +1,101 @@
+package proxy
+
+import (
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"go.opentelemetry.io/otel/trace"
+
+	"github.com/go-api-gateway-pro/gateway/proxy/pool"
+	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
+)
+
+// Proxy creates the forwarders of routes. It lives as long as the node, because its pools outlive configurations.
+type Proxy struct {
+	*pool.Manager
+	options pool.Options
+	tracer  trace.Tracer
+}
+
+// New returns a proxy that must be closed. The tracer creates a client span for each attempt of a traced request, and
+// can be nil.
+func New(o pool.Options, tracer trace.Tracer) *Proxy {
+	return &Proxy{Manager: pool.NewManager(o), options: o.WithDefaults(), tracer: tracer}
+}
+
+// Forwarder returns a forwarder for a valid configuration. route identifies it across reloads. It never blocks.
+// [Proxy.Retain] must be called afterwards.
+func (p *Proxy) Forwarder(route string, c UpstreamConfig) *Forwarder {
+	f := &Forwarder{
+		config: c, headers: rewrite.Compile(c.RequestHeaders), timeout: time.Duration(c.TimeoutMS) * time.Millisecond,
+		now: p.options.Now, rand: p.options.Rand, tracer: p.tracer,
+	}
+	// A random start keeps routes with few requests from all using the first address.
+	f.rrOffset.Store(uint32(f.rand() * (1 << 32)))
+	var backups []routeUpstream
+	for _, w := range c.urls() {
+		url, _ := parseURL(w.URL) // an invalid URL has no host, so every request fails with ErrNoBackend
+		u := routeUpstream{Upstream: p.Upstream(route, c.poolConfig(url)), url: url, weight: w.Weight, isBackup: w.Backup}
+		if w.Backup {
+			backups = append(backups, u)
+		} else {
+			f.upstreams = append(f.upstreams, u)
+		}
+	}
+	f.upstreams, f.hasBackups = append(f.upstreams, backups...), len(backups) > 0
+	return f
+}
+
+// Retain applies the breaker, connection and health check settings of the forwarders of a configuration. It closes the
+// pools that none of them uses. Requests in flight still finish.
+func (p *Proxy) Retain(forwarders []*Forwarder) {
+	var upstreams []*pool.Upstream
+	for _, f := range forwarders {
+		for _, u := range f.upstreams {
+			upstreams = append(upstreams, u.Upstream)
+		}
+	}
+	p.Manager.Retain(upstreams)
+}
+
+// Forwarder forwards the requests of one route. It is safe for concurrent use.
+type Forwarder struct {
+	config     UpstreamConfig
+	upstreams  []routeUpstream // at least one; backups last, because the first one names the route in metrics and errors
+	hasBackups bool
+	timeout    time.Duration
+	headers    rewrite.CompiledRules
+	now        func() time.Time
+	rand       func() float64
+	tracer     trace.Tracer
+
+	cachedCandidates atomic.Pointer[candidateSet]
+	rrOffset         atomic.Uint32 // for round robin
+}
+
+// routeUpstream is one upstream of a route. Several routes can share its pool.
+type routeUpstream struct {
+	*pool.Upstream
+	url    upstreamURL
+	weight int
+	// isBackup means that requests only go here while no other upstream of the route is available.
+	isBackup bool
+}
+
+// Name returns the name of the first upstream, see [pool.Pool.Name].
+func (f *Forwarder) Name() string { return f.upstreams[0].Name }
+
+// IsOpen reports whether the breakers of all addresses are open, so that only probes are sent.
+func (f *Forwarder) IsOpen() bool {
+	all := f.loadCandidates().all
+	return len(all) > 0 && !slices.ContainsFunc(all, func(c *candidate) bool { return !c.Breaker.IsOpen() })
+}
+
+// HasBackend reports whether requests can go to a backend, by its name in [pool.Manager.Breakers].
+func (f *Forwarder) HasBackend(name string) bool {
+	return slices.ContainsFunc(f.loadCandidates().all, func(c *candidate) bool { return c.Name == name })
+}
+
+// UsesHTTP2 reports whether the first upstream speaks HTTP/2.
+func (f *Forwarder) UsesHTTP2() bool { return f.upstreams[0].Address.HTTP2 }

@@ -1,0 +1,134 @@
+package transport
+
+import (
+	"bufio"
+	"crypto/tls"
+	"errors"
+	"net"
+	"sync/atomic"
+	"time"
+
+	"github.com/valyala/fasthttp"
+)
+
+var (
+	// errNotIdle means that the upstream has closed the connection, or sent something, since the last response.
+	errNotIdle = errors.New("the connection was not idle")
+	// errEarlyResponse stops an upload because the response arrived before its end.
+	errEarlyResponse = errors.New("response received before the request was complete")
+)
+
+// longAgo is a deadline that interrupts reads or writes in progress.
+var longAgo = time.Unix(1, 0) //nolint:gochecknoglobals // a constant
+
+// conn is an HTTP/1.1 connection. It is used by one round trip at a time.
+type conn struct {
+	net.Conn
+	socket     net.Conn // the TCP connection below Conn
+	poll       poller
+	isTLS      bool
+	usedBefore bool
+	// abort closes the connection, from any goroutine. release returns it to its pool, or closes it.
+	abort   func()
+	release func(reuse bool)
+
+	reader *bufio.Reader // nil while the connection is idle
+	// stopWatching stops watching the context of the round trip. It returns false if abort was called.
+	stopWatching func() bool
+	wrote        bool // a byte of the request was sent
+	// readTimeout and writeTimeout limit every single read or write. They replace the request deadline
+	// while a body is streamed, because streams may take any time. 0 disables them.
+	readTimeout, writeTimeout time.Duration
+	responded                 atomic.Bool // the upstream has responded before the end of the upload
+	notReusable               bool        // another request on this connection could receive a wrong response
+}
+
+func newConn(nc, socket net.Conn) *conn {
+	_, isTLS := nc.(*tls.Conn)
+	c := &conn{Conn: nc, socket: socket, isTLS: isTLS}
+	c.abort = func() {
+		resetOnClose(c.socket)
+		_ = socket.Close() // closing the TLS connection could block on its close_notify alert
+	}
+	c.initPoller()
+	return c
+}
+
+// prepare sets the deadline and checks that a reused connection is still open and has no unread input. Leftover bytes
+// would be parsed as the next response. Without TLS, writeAndWait checks this for requests that are not streamed.
+func (c *conn) prepare(deadline time.Time, isUpload bool) bool {
+	if c.SetDeadline(deadline) != nil {
+		return false
+	}
+	switch {
+	case !c.usedBefore:
+		return true
+	case !c.isTLS:
+		return !isUpload || c.isIdle()
+	case !c.isIdle():
+		return false
+	}
+	// The TLS layer can hold data that is no longer visible on the socket. A read with an expired deadline finds it.
+	var b [1]byte
+	_ = c.SetReadDeadline(longAgo)
+	n, err := c.Conn.Read(b[:])
+	return n == 0 && isTimeout(err) && c.SetReadDeadline(deadline) == nil
+}
+
+// finish ends a round trip. The connection is reused if the response was complete, and nothing has followed it.
+func (c *conn) finish(isComplete bool) {
+	if !isComplete {
+		resetOnClose(c.socket)
+	}
+	reuse := c.stopWatching() && isComplete && !c.notReusable && c.reader.Buffered() == 0
+	if c.reader != nil {
+		releaseReader(c.reader)
+	}
+	c.reader, c.readTimeout = nil, 0
+	c.release(reuse)
+}
+
+// resetOnClose makes Close send a reset. After a normal close, the local port stays in use for a minute. So a
+// client that often disconnects early could use up all ports for an upstream.
+func resetOnClose(socket net.Conn) {
+	if tcp, ok := socket.(*net.TCPConn); ok {
+		_ = tcp.SetLinger(0)
+	}
+}
+
+// Read applies readTimeout.
+func (c *conn) Read(b []byte) (int, error) {
+	if c.readTimeout > 0 {
+		if err := c.SetReadDeadline(time.Now().Add(c.readTimeout)); err != nil {
+			return 0, err
+		}
+	}
+	return c.Conn.Read(b)
+}
+
+// writeRequest writes a request with its body.
+func (c *conn) writeRequest(request *fasthttp.Request) error {
+	w := writers.Get().(*bufio.Writer)
+	defer writers.Put(w)
+	w.Reset(c)
+	if err := request.Write(w); err != nil {
+		return err
+	}
+	return w.Flush()
+}
+
+// Write applies writeTimeout, and records whether any bytes were sent. A partial TLS record does not count, because the
+// upstream cannot decrypt it.
+func (c *conn) Write(b []byte) (int, error) {
+	if c.writeTimeout > 0 {
+		if err := c.SetWriteDeadline(time.Now().Add(c.writeTimeout)); err != nil {
+			return 0, err
+		}
+		if c.responded.Load() { // the new deadline may have replaced the one that was to interrupt the upload
+			return 0, errEarlyResponse
+		}
+	}
+	n, err := c.Conn.Write(b)
+	c.wrote = c.wrote || n > 0
+	return n, err
+}

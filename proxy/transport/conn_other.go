@@ -1,0 +1,14 @@
+//go:build !unix
+
+package transport
+
+import "github.com/valyala/fasthttp"
+
+// poller cannot inspect sockets on this platform.
+type poller struct{}
+
+func (c *conn) initPoller() {}
+
+func (c *conn) isIdle() bool { return true }
+
+func (c *conn) writeAndWait(request *fasthttp.Request) error { return c.writeRequest(request) }

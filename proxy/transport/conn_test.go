@@ -1,0 +1,112 @@
+//go:build unix
+
+package transport
+
+import (
+	"bytes"
+	"crypto/tls"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/internal/certfile"
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+)
+
+// gathered is a connection that collects what is written to it and sends it at once before the next read.
+type gathered struct {
+	net.Conn
+	out bytes.Buffer
+}
+
+func (g *gathered) Write(b []byte) (int, error) { return g.out.Write(b) }
+
+func (g *gathered) Read(b []byte) (int, error) {
+	if _, err := g.out.WriteTo(g.Conn); err != nil {
+		return 0, err
+	}
+	return g.Conn.Read(b)
+}
+
+// A TLS record that arrives together with the response is only in the buffer of the TLS connection.
+func TestExtraTLSRecordIsNotTheNextResponse(t *testing.T) {
+	t.Parallel()
+	certFile, keyFile := testutil.WriteCertificate(t, t.TempDir(), "server")
+	pair, err := tls.LoadX509KeyPair(certFile, keyFile)
+	if err != nil {
+		t.Fatal(err)
+	}
+	near, far := net.Pipe()
+	upstream := tls.Server(&gathered{Conn: far}, &tls.Config{Certificates: []tls.Certificate{pair}})
+	roots, err := certfile.ReadRoots(certFile)
+	if err != nil {
+		t.Fatal(err)
+	}
+	client := tls.Client(near, &tls.Config{RootCAs: roots, ServerName: "server"})
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		defer upstream.Close()
+		for _, part := range []string{"ok", "more"} {
+			if _, err := upstream.Write([]byte(part)); err != nil {
+				t.Error(err)
+			}
+		}
+		_, _ = upstream.Read(make([]byte, 1))
+	})
+	c := newConn(client, near)
+	c.usedBefore = true
+	if _, err := io.ReadFull(c, make([]byte, 2)); err != nil {
+		t.Fatal(err)
+	}
+	if c.prepare(time.Now().Add(time.Second), false) {
+		t.Error("the connection counts as ready, but has an unexpected response")
+	}
+	_ = near.Close()
+	wg.Wait()
+}
+
+// An event stream keeps its buffer for hours. It must not get the large one that another upstream has needed for a header.
+func TestStreamsDoNotGetLargeBuffers(t *testing.T) {
+	t.Parallel()
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		size, err := strconv.Atoi(r.URL.Path[1:])
+		if err != nil {
+			_ = http.NewResponseController(w).Flush()
+			<-r.Context().Done()
+			return
+		}
+		w.Header().Set("X-Large", strings.Repeat("x", 2*bufferSize))
+		w.Header().Set("Content-Length", strconv.Itoa(size))
+		_, _ = w.Write(make([]byte, size))
+	}))
+	t.Cleanup(server.Close)
+	transport := NewHTTP1(optionsFor(server.Listener.Addr()))
+	defer transport.Close()
+	for _, bodySize := range []int{1, 2 * MaxBufferedBody} { // buffered and streamed
+		for range 10 { // a pool does not always return the buffer that it got last
+			var resp fasthttp.Response
+			large := transport.RoundTrip(t.Context(), get("/"+strconv.Itoa(bodySize)), &resp)
+			body := resp.Body()
+			if large.Body != nil {
+				body, _ = io.ReadAll(large.Body)
+				large.Body.Close()
+			}
+			if len(body) != bodySize {
+				t.Fatalf("got %d bytes and %v, want %d", len(body), large.Err, bodySize)
+			}
+			stream := transport.RoundTrip(t.Context(), get("/stream"), &resp).Body
+			t.Cleanup(stream.Close)
+			if size := stream.(*http1Body).conn.reader.Size(); size != bufferSize {
+				t.Fatalf("the buffer of the stream has %d bytes, want %d", size, bufferSize)
+			}
+		}
+	}
+}

@@ -1,0 +1,137 @@
+package transport
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"strconv"
+	"strings"
+
+	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/internal/header"
+)
+
+// Values of fasthttp's ContentLength.
+const (
+	chunked    = -1
+	untilClose = -2
+)
+
+// receive reads the header of a response, and its body if that is small.
+func (t *http1) receive(c *conn, req *Request, resp *fasthttp.Response) Result {
+	if err := readFinalHeader(c, &resp.Header, req.Interim); err != nil {
+		return parseFailure(err)
+	}
+	status, size := resp.StatusCode(), resp.Header.ContentLength()
+	result := Result{Outcome: Answered, Status: status}
+	// A faulty upstream may announce a body for a 204. It could arrive later, as the response to the next client.
+	mayHaveLateBody := status == fasthttp.StatusNoContent && (size > 0 || size == chunked)
+	c.notReusable = c.notReusable || resp.ConnectionClose() || mayHaveLateBody
+	arrived, _ := c.reader.Peek(c.reader.Buffered()) // does not block
+	switch {
+	case status == fasthttp.StatusSwitchingProtocols && req.Upgrade:
+		c.stopWatching() // a tunnel ends with the client connection, not with the context
+		c.notReusable = true
+		result.Tunnel = &Tunnel{all: t.options.Tunnels, log: t.options.log, upstream: c, idleTimeout: req.IdleTimeout}
+	case status < fasthttp.StatusOK:
+		return Result{Outcome: Malformed, Err: fmt.Errorf("unexpected status %d", status)}
+	case resp.SkipBody, status == fasthttp.StatusNoContent, status == fasthttp.StatusNotModified:
+	case size > MaxBufferedBody, size == untilClose, size == chunked && !hasAllChunks(arrived):
+		parsed := fasthttp.AcquireResponse()
+		resp.Header.CopyTo(&parsed.Header)
+		parsed.StreamBody = true
+		_ = parsed.ReadBody(c.reader, 0) // only creates the stream
+		c.readTimeout = req.IdleTimeout
+		result.Body = &http1Body{conn: c, parsed: parsed}
+	default:
+		err := resp.ReadBody(c.reader, 0)
+		if err == nil && size == chunked {
+			err = resp.Header.ReadTrailer(c.reader)
+		}
+		if err != nil {
+			return parseFailure(err)
+		}
+	}
+	return result
+}
+
+// readFinalHeader reads the header of the final response, and passes on 1xx responses before it. A 101 counts as final.
+func readFinalHeader(c *conn, h *fasthttp.ResponseHeader, interim InterimSender) error {
+	for range maxInterim {
+		err := h.Read(c.reader)
+		if _, tooLarge := errors.AsType[*fasthttp.ErrSmallBuffer](err); tooLarge {
+			c.growReader()
+			err = h.Read(c.reader)
+		}
+		if err != nil {
+			return err
+		}
+		if status := h.StatusCode(); status >= fasthttp.StatusOK || status == fasthttp.StatusSwitchingProtocols {
+			return nil
+		}
+		passInterim(interim, h)
+	}
+	return errors.New("too many 1xx responses")
+}
+
+// hasAllChunks reports whether b contains a complete chunked body. It only decides between buffering and streaming;
+// fasthttp parses the body in both cases. It also returns true for a malformed size, because reading then fails at once.
+func hasAllChunks(b []byte) bool {
+	for {
+		line, rest, ok := bytes.Cut(b, []byte("\r\n"))
+		if !ok {
+			return false
+		}
+		digits, _, _ := bytes.Cut(line, []byte(";"))
+		size, err := strconv.ParseUint(string(bytes.TrimRight(digits, " \t")), 16, 24)
+		switch {
+		case err != nil:
+			return !errors.Is(err, strconv.ErrRange) // a chunk of 16 MiB is in no buffer
+		case size == 0:
+			return bytes.HasPrefix(rest, []byte("\r\n")) || bytes.Contains(rest, []byte("\r\n\r\n"))
+		case len(rest) < int(size)+2:
+			return false
+		}
+		b = rest[size+2:]
+	}
+}
+
+// parseFailure classifies an error that occurred after the first byte of the response.
+func parseFailure(err error) Result {
+	// The parser's error includes the response header, which may contain secrets.
+	text, _, _ := strings.Cut(err.Error(), ", contents:")
+	if isTimeout(err) {
+		return Result{Outcome: TimedOut, Err: errors.New(text)}
+	}
+	if _, tooLarge := errors.AsType[*fasthttp.ErrSmallBuffer](err); tooLarge {
+		// Clients can cause that, for example with a long query that the upstream repeats in a redirect.
+		return Result{Outcome: HeaderTooLarge, Inconclusive: true, Err: errors.New("response header is too large")}
+	}
+	return Result{Outcome: Malformed, Err: errors.New(text)}
+}
+
+// http1Body reads the rest of a response from its connection.
+type http1Body struct {
+	conn   *conn
+	parsed *fasthttp.Response // its body stream decodes the framing
+	ended  bool
+}
+
+func (b *http1Body) Read(p []byte) (int, error) {
+	n, err := b.parsed.BodyStream().Read(p)
+	b.ended = b.ended || errors.Is(err, io.EOF)
+	return n, err
+}
+
+func (b *http1Body) CopyTrailers(to *fasthttp.ResponseHeader) {
+	header.CopyTrailers(&b.parsed.Header, to)
+}
+
+func (b *http1Body) WaitForUpload() {}
+
+func (b *http1Body) Close() {
+	fasthttp.ReleaseResponse(b.parsed)
+	b.conn.finish(b.ended)
+}

@@ -1,0 +1,149 @@
+package transport
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/netip"
+	"os"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/proxy/h2"
+)
+
+const (
+	// stallTimeout is how long an HTTP/2 connection may stall in the middle of a frame. All its requests fail afterwards.
+	stallTimeout = 30 * time.Second
+	// maxStreamsPerClient is how many requests a client can have on a connection that others use too. It is a quarter
+	// of the streams that most servers accept.
+	maxStreamsPerClient = 25
+)
+
+// http2Conn is a connection that exists, or that is being opened.
+//
+// Its requests share a flow control window for their bodies, and servers end a connection after too many resets. So a
+// client could harm the others. That is why a client that sends a streamed body, or more than maxStreamsPerClient
+// requests, gets a connection of its own.
+type http2Conn struct {
+	opened chan struct{} // closed when client and err are valid
+	client *h2.Client
+	err    error // why there is no connection
+
+	mu sync.Mutex
+	// requests counts the streams of each client. A stream that was reset counts until the connection ends.
+	requests  map[netip.Addr]int
+	isPrivate bool // no other client can join
+}
+
+// join counts a request of a client. It returns false if the client must use another connection.
+func (c *http2Conn) join(client netip.Addr, isUpload bool) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	n := c.requests[client]
+	isAlone := len(c.requests) == 0 || len(c.requests) == 1 && n > 0
+	needsOwn := isUpload || n >= maxStreamsPerClient
+	if !isAlone && (c.isPrivate || needsOwn) {
+		return false
+	}
+	c.requests[client] = n + 1
+	c.isPrivate = c.isPrivate || needsOwn
+	return true
+}
+
+// leave undoes join.
+func (c *http2Conn) leave(client netip.Addr) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.requests[client]--; c.requests[client] == 0 {
+		delete(c.requests, client)
+	}
+	c.isPrivate = c.isPrivate && len(c.requests) > 0
+}
+
+// hasEnded reports whether the connection accepts no further requests, and never will.
+func (c *http2Conn) hasEnded() bool {
+	return isClosed(c.opened) && (c.err != nil || c.client.HasEnded())
+}
+
+// openStream sends a request on a connection that has room for it, or on a new one.
+func (t *http2) openStream(ctx context.Context, req *Request) (*http2Stream, error) {
+	isUpload, isSingleUse := req.IsBodyStream(), hasConnectionAuth(&req.Header)
+	for {
+		list := t.conns.Load()
+		for _, c := range *list {
+			if isSingleUse || c.hasEnded() || !c.join(req.Client, isUpload) {
+				continue
+			}
+			if s, err := t.send(ctx, c, req); s != nil || err != nil {
+				return s, err
+			}
+		}
+		c := &http2Conn{opened: make(chan struct{}), requests: map[netip.Addr]int{}}
+		c.join(req.Client, isUpload)
+		if isSingleUse {
+			t.connect(c, min(time.Until(req.Deadline), t.options.DialTimeout), true)
+		} else {
+			changed := append(slices.DeleteFunc(slices.Clone(*list), (*http2Conn).hasEnded), c)
+			if !t.conns.CompareAndSwap(list, &changed) {
+				continue // another request is opening one
+			}
+			go t.connect(c, t.options.DialTimeout, false) // several requests may wait, so no deadline of one applies
+		}
+		s, err := t.send(ctx, c, req)
+		if isSingleUse && c.err == nil {
+			c.client.Close() // it ends with this stream
+		}
+		if s != nil || err != nil {
+			return s, err
+		}
+		if !c.client.HadRequests() {
+			return nil, fmt.Errorf("%s accepts no requests: %w", t.options.Addr, h2.ErrNotProcessed)
+		} // otherwise, other requests have filled the new connection
+	}
+}
+
+// send sends a request that has joined the connection. It returns nil if the connection has no room for it.
+func (t *http2) send(ctx context.Context, c *http2Conn, req *Request) (*http2Stream, error) {
+	if !isClosed(c.opened) {
+		select {
+		case <-c.opened:
+		case <-time.After(time.Until(req.Deadline)):
+			c.leave(req.Client)
+			return nil, fmt.Errorf("cannot connect in time: %w", os.ErrDeadlineExceeded)
+		}
+	}
+	err := cmp.Or(c.err, ctx.Err()) // the client may have left in the meantime
+	if err == nil && !c.client.AcceptsHeader(&req.Header) {
+		err = ErrRequestTooLarge
+	}
+	if err == nil {
+		if s := c.client.Open(req.Request, t.options.Scheme, time.Until(req.Deadline)); s != nil {
+			s.Client = req.Client
+			return &http2Stream{ClientStream: s, conn: c, idleTimeout: req.IdleTimeout}, nil
+		}
+	}
+	c.leave(req.Client)
+	return nil, err
+}
+
+// connect opens c. The timeout applies to dialing, and again to the settings of the server.
+func (t *http2) connect(c *http2Conn, timeout time.Duration, isSingleUse bool) {
+	defer close(c.opened)
+	nc, socket, err := t.options.Dial(timeout)
+	if err != nil {
+		c.err = err
+		return
+	}
+	if isSingleUse {
+		resetOnClose(socket)
+	}
+	c.client = h2.NewClient(nc, h2.Limits{
+		MaxHeaderBytes: MaxResponseHeader, ReadTimeout: stallTimeout, WriteTimeout: stallTimeout,
+		IdleTimeout: t.options.MaxIdle, Windows: t.options.windows,
+	})
+	if err := c.client.WaitForSettings(timeout); err != nil {
+		c.err = fmt.Errorf("cannot begin HTTP/2 with %s: %w", t.options.Addr, err)
+	}
+}

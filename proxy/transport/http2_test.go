@@ -1,0 +1,179 @@
+package transport
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"net/netip"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/rs/zerolog"
+	"github.com/valyala/fasthttp"
+)
+
+// testTimeout only limits tests that would block.
+const testTimeout = time.Minute
+
+func optionsFor(addr net.Addr) Options {
+	log := zerolog.Nop()
+	o := SharedOptions(&log, nil)
+	o.Addr, o.Scheme, o.DialTimeout, o.MaxIdle = addr.String(), "http", testTimeout, testTimeout
+	o.Dial = func(timeout time.Duration) (net.Conn, net.Conn, error) {
+		c, err := net.DialTimeout("tcp", o.Addr, timeout)
+		return c, c, err
+	}
+	return o
+}
+
+func get(path string) Request {
+	req := Request{Request: new(fasthttp.Request), Deadline: time.Now().Add(testTimeout), IdleTimeout: testTimeout}
+	req.SetRequestURI(path)
+	req.Header.SetHost("upstream")
+	return req
+}
+
+// watchedListener reports the first error with which reading from one of its connections fails.
+type watchedListener struct {
+	net.Listener
+	readErr chan error
+}
+
+func (l watchedListener) Accept() (net.Conn, error) {
+	c, err := l.Listener.Accept()
+	return watchedConn{c, l.readErr}, err
+}
+
+type watchedConn struct {
+	net.Conn
+	readErr chan error
+}
+
+func (c watchedConn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	if err != nil {
+		select {
+		case c.readErr <- err:
+		default:
+		}
+	}
+	return n, err
+}
+
+// startHTTP2 returns the options for a server, and the error with which its first connection ends.
+func startHTTP2(t *testing.T, handler http.HandlerFunc) (Options, <-chan error) {
+	t.Helper()
+	server := httptest.NewUnstartedServer(handler)
+	listener := watchedListener{server.Listener, make(chan error, 1)}
+	server.Listener = listener
+	server.Config.Protocols = new(http.Protocols)
+	server.Config.Protocols.SetUnencryptedHTTP2(true)
+	server.Start()
+	t.Cleanup(server.Close)
+	return optionsFor(listener.Addr()), listener.readErr
+}
+
+// Each NTLM request needs a connection of its own. After a normal close, each would keep a local port in TIME_WAIT.
+func TestSingleUseHTTP2ConnectionEndsWithReset(t *testing.T) {
+	t.Parallel()
+	options, ended := startHTTP2(t, func(http.ResponseWriter, *http.Request) {})
+	req := get("/")
+	req.Header.Set("Authorization", "NTLM abc")
+	if result := NewHTTP2(options).RoundTrip(t.Context(), req, new(fasthttp.Response)); result.Status != http.StatusOK {
+		t.Fatalf("got %+v", result)
+	}
+	if err := <-ended; !errors.Is(err, syscall.ECONNRESET) {
+		t.Errorf("the connection has ended with %v, want a reset", err)
+	}
+}
+
+func TestCancellationEndsSingleUseHTTP2Connection(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithCancel(t.Context())
+	wasReset := make(chan struct{})
+	options, ended := startHTTP2(t, func(_ http.ResponseWriter, r *http.Request) {
+		cancel()
+		<-r.Context().Done()
+		close(wasReset)
+	})
+	req := get("/")
+	req.Header.Set("Authorization", "Negotiate abc")
+	if result := NewHTTP2(options).RoundTrip(ctx, req, new(fasthttp.Response)); result.Outcome != FailedBeforeResponse {
+		t.Fatalf("got %+v, want a failure without a timeout", result)
+	}
+	<-wasReset
+	<-ended
+}
+
+func TestHTTP2RequestIsNotSentIfClientLeavesWhileConnecting(t *testing.T) {
+	t.Parallel()
+	options, _ := startHTTP2(t, func(http.ResponseWriter, *http.Request) {})
+	ctx, cancel := context.WithCancel(t.Context())
+	dial := options.Dial
+	options.Dial = func(timeout time.Duration) (net.Conn, net.Conn, error) {
+		cancel()
+		return dial(timeout)
+	}
+	transport := NewHTTP2(options)
+	defer transport.Close()
+	result := transport.RoundTrip(ctx, get("/"), new(fasthttp.Response))
+	if result.Outcome.WasSent() || !errors.Is(result.Err, context.Canceled) {
+		t.Errorf("got %+v, want a cancellation before anything is sent", result)
+	}
+}
+
+// A client that has reset a stream may have left a request on the server, so it still counts as a user of the connection.
+func TestResetStreamKeepsClientOnConnection(t *testing.T) {
+	t.Parallel()
+	options, _ := startHTTP2(t, func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/stream" {
+			_ = http.NewResponseController(w).Flush()
+			<-r.Context().Done()
+		}
+	})
+	transport := NewHTTP2(options).(*http2)
+	defer transport.Close()
+	for i, path := range []string{"/", "/stream"} {
+		if result := transport.RoundTrip(t.Context(), get(path), new(fasthttp.Response)); result.Body != nil {
+			if path == "/" {
+				_, _ = io.Copy(io.Discard, result.Body)
+			}
+			result.Body.Close()
+		}
+		if got := len((*transport.conns.Load())[0].requests); got != i {
+			t.Errorf("after %s, %d clients count, want %d", path, got, i)
+		}
+	}
+}
+
+// A client can use a part of a connection that others use too, and more on one of its own.
+func TestClientsShareHTTP2Connection(t *testing.T) {
+	t.Parallel()
+	a, b := netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("192.0.2.2")
+	c := &http2Conn{requests: map[netip.Addr]int{}}
+	f := func(client netip.Addr, isUpload, want bool) {
+		t.Helper()
+		if got := c.join(client, isUpload); got != want {
+			t.Errorf("%v with %v: got %v, want %v", client, c.requests, got, want)
+		}
+	}
+	f(a, false, true)
+	f(b, false, true)
+	f(b, true, false) // a body
+	for range maxStreamsPerClient - 1 {
+		f(b, false, true)
+	}
+	f(b, false, false)
+	c.leave(a)
+	f(b, true, true) // it is alone now
+	f(a, false, false)
+	for range maxStreamsPerClient + 1 {
+		c.leave(b)
+	}
+	f(a, false, true) // nobody uses it
+	f(b, true, false)
+}

@@ -1,0 +1,222 @@
+// Package transport sends one request to one address and reads the response, over HTTP/1.1 (RFC 9112) or HTTP/2
+// (RFC 9113). It does not retry, and knows neither routes nor other addresses. Instead, each round trip ends with an
+// [Outcome] that tells the caller how far the request got.
+//
+// # Rules
+//
+//  1. An HTTP/1.1 connection is reused only if both messages were complete and no further byte has arrived. Otherwise
+//     the next client could receive a response that is not its own.
+//  2. A connection that has carried an NTLM or Negotiate login is never reused, with either protocol.
+//  3. A connection that ends early is closed with a TCP reset, so that it leaves no local port in TIME_WAIT.
+//  4. Clients share HTTP/2 connections, unless one of them could harm the others, see http2Conn.
+//  5. The deadline of a request lasts until the response header. Streamed bodies may take any time, as long as they do
+//     not stall for the idle timeout.
+//
+// # Trade-offs
+//
+// A response of up to 64 KiB is buffered, so it is either complete or an error that can be retried. A larger one is
+// streamed. That needs little memory, but the client may receive an incomplete message.
+package transport
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net"
+	"net/netip"
+	"strings"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/rs/zerolog"
+	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/internal/budget"
+	"github.com/go-api-gateway-pro/gateway/internal/metric"
+	"github.com/go-api-gateway-pro/gateway/proxy/h2"
+	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
+)
+
+const (
+	// MaxBufferedBody is the size in bytes up to which responses of known length are buffered.
+	MaxBufferedBody = 64 << 10
+	// MaxResponseHeader is the maximum size of a response header in bytes. It is much larger than the default for
+	// request headers, because responses can repeat what the client has sent.
+	MaxResponseHeader = 256 << 10
+	// maxInterim limits the 1xx responses before the final one. Some servers send one every few seconds while they work.
+	maxInterim = 1000
+)
+
+// Transport holds the connections to one address. It is safe for concurrent use.
+type Transport interface {
+	// RoundTrip sends req once and replaces resp with the response. If the result has a Body or a Tunnel, the caller
+	// must close it. The end of ctx aborts the round trip, and a Body too.
+	RoundTrip(ctx context.Context, req Request, resp *fasthttp.Response) Result
+	// IdleConns returns the number of HTTP/1.1 connections that wait for a request.
+	IdleConns() int
+	// Close closes idle connections. Round trips in progress still finish.
+	Close()
+}
+
+// Options configure a [Transport].
+type Options struct {
+	// Addr is the ip:port, and Scheme is http or https.
+	Addr, Scheme string
+	// Dial connects to Addr within the timeout. socket is the TCP connection below c, which may use TLS.
+	Dial func(timeout time.Duration) (c, socket net.Conn, err error)
+	// DialTimeout limits Dial, and the wait for the SETTINGS frame of an HTTP/2 server.
+	DialTimeout time.Duration
+	// MaxIdle is how long a connection without requests stays open.
+	MaxIdle time.Duration
+	// Tunnels tracks the WebSockets.
+	Tunnels *Tunnels
+
+	windows *budget.Budget // bounds the memory of HTTP/2 flow control
+	log     *zerolog.Logger
+}
+
+// SharedOptions returns options with the parts that all transports of a node share. The caller adds the other fields.
+// The log receives panics, and r can be nil.
+func SharedOptions(log *zerolog.Logger, r prometheus.Registerer) Options {
+	active := metric.Gauge(r, "gateway_websockets_active", "Active WebSocket connections.")
+	return Options{Tunnels: &Tunnels{active: active, running: map[*Tunnel]struct{}{}}, windows: h2.NewWindows(), log: log}
+}
+
+// Request is a message for the upstream, with the settings of its round trip.
+type Request struct {
+	*fasthttp.Request
+	// Deadline is when the response header must have arrived. An upload extends it.
+	Deadline time.Time
+	// IdleTimeout limits how long a streamed body or a tunnel may stall.
+	IdleTimeout time.Duration
+	// Client decides which HTTP/2 connection the request may share.
+	Client netip.Addr
+	// ID is the request ID for the log.
+	ID string
+	// Upgrade accepts a 101 response, which has a Tunnel.
+	Upgrade bool
+	// AlwaysStream returns even a small HTTP/2 response as a Body.
+	AlwaysStream bool
+	// Interim receives the 1xx responses before the final one. nil drops them.
+	Interim InterimSender
+	// StopBody ends a Read of the body stream that waits for the client. It is called if the response ends before the
+	// request does. It is required if there is a body stream.
+	StopBody func()
+}
+
+// InterimSender passes 1xx responses of the upstream to the client.
+type InterimSender interface {
+	// SendInterim receives a copy of the header without hop-by-hop fields. If the request has a body stream, the call
+	// can come from another goroutine, but it ends before the round trip does.
+	SendInterim(h *fasthttp.ResponseHeader)
+}
+
+// passInterim passes a 1xx response on. It drops a 100, because the gateway has already asked the client for its body,
+// and a 101 that nobody has asked for.
+func passInterim(to InterimSender, h *fasthttp.ResponseHeader) {
+	if to == nil || h.StatusCode() <= fasthttp.StatusSwitchingProtocols {
+		return
+	}
+	interim := new(fasthttp.Response) // the next response is read into h
+	h.CopyTo(&interim.Header)
+	interim.Header.SetNoDefaultContentType(true)
+	rewrite.CleanResponse(interim)
+	for _, name := range []string{fasthttp.HeaderContentLength, fasthttp.HeaderTransferEncoding, fasthttp.HeaderTrailer} {
+		interim.Header.Del(name) // a client would wait for a body
+	}
+	to.SendInterim(&interim.Header)
+}
+
+// hasConnectionAuth reports whether a request has a login that servers remember for the whole connection (RFC 4559).
+// That connection must not carry another request, or a stranger would act as this user (traefik/traefik#13902).
+func hasConnectionAuth(h *fasthttp.RequestHeader) bool {
+	for _, value := range h.PeekAll(fasthttp.HeaderAuthorization) {
+		for _, scheme := range []string{"NTLM", "Negotiate", "Kerberos"} {
+			if len(value) >= len(scheme) && strings.EqualFold(string(value[:len(scheme)]), scheme) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// BodyError means that reading the client's request body failed. Body streams must return it, otherwise the failure
+// counts against the upstream.
+type BodyError struct{ Err error }
+
+func (e *BodyError) Error() string { return "cannot read request body: " + e.Err.Error() }
+
+// Unwrap returns the cause.
+func (e *BodyError) Unwrap() error { return e.Err }
+
+// Body is a streamed response body. It owns its connection or HTTP/2 stream until it is closed.
+type Body interface {
+	// Read returns available data without waiting for more.
+	io.Reader
+	// CopyTrailers adds the trailer fields to a header, after Read has returned io.EOF.
+	CopyTrailers(to *fasthttp.ResponseHeader)
+	// WaitForUpload returns when the request body has been sent. Only HTTP/2 sends both bodies at the same time.
+	WaitForUpload()
+	// Close must be called exactly once.
+	Close()
+}
+
+// Outcome says how far a request got. It determines whether the request can be retried.
+type Outcome uint8
+
+// The outcomes from DialFailed to FailedBeforeWrite mean that nothing was sent. NoFreeConn and ClientLimited are for
+// callers that limit connections.
+const (
+	Answered             Outcome = iota // response received; its body may still be streaming
+	DialFailed                          // no connection
+	NoFreeConn                          // all connections are in use
+	ClientLimited                       // the client has too many connections
+	FailedBeforeWrite                   // connection failed before any byte was written
+	FailedBeforeResponse                // connection failed before the first byte of the response
+	Malformed                           // invalid or incomplete response
+	HeaderTooLarge                      // the response header exceeds MaxResponseHeader
+	ClientBodyFailed                    // reading the client's request body failed
+	RequestTooLarge                     // the upstream does not accept so large a request header
+	TimedOut                            // the deadline passed
+	Aborted                             // the client disconnected
+	NumOutcomes
+)
+
+// String returns the name of the outcome in metrics, traces and errors.
+func (o Outcome) String() string {
+	return [NumOutcomes]string{
+		"answered", "connect_failed", "busy", "client_limit", "unsent", "reset", "malformed", "header_too_large", "unread",
+		"request_too_large", "timeout", "aborted",
+	}[o]
+}
+
+// WasSent reports whether the upstream may have received the request.
+func (o Outcome) WasSent() bool { return o < DialFailed || o > FailedBeforeWrite }
+
+// Result is the outcome of a round trip with its details.
+type Result struct {
+	Outcome Outcome
+	// StaleConn means that the upstream closed a reused connection while it was idle. That is no sign of a failure.
+	StaleConn bool
+	// Inconclusive means that a failure says nothing about the upstream, because the client may have caused it.
+	Inconclusive bool
+	// Status is set if the outcome is Answered, and Err otherwise. For gRPC, Status is the equivalent of grpc-status.
+	Status int
+	Err    error
+	// Body is set if the response is streamed, and Tunnel if its status is 101.
+	Body   Body
+	Tunnel *Tunnel
+}
+
+// dialFailure classifies an error that left the request without a connection.
+func dialFailure(err error, deadline time.Time) Result {
+	if time.Until(deadline) <= 0 {
+		return Result{Outcome: TimedOut, Err: err}
+	}
+	return Result{Outcome: DialFailed, Err: err}
+}
+
+func isTimeout(err error) bool {
+	var t interface{ Timeout() bool }
+	return errors.As(err, &t) && t.Timeout()
+}
