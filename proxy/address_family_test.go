@@ -19,7 +19,8 @@ const (
 	loopback6 = "[::1]:80"
 )
 
-// dualStack returns an upstream whose name has these addresses. Their circuit breakers open after this number of failures.
+// dualStack returns an upstream whose name has these addresses. Their circuit breakers open after this number of
+// failures.
 func dualStack(w *fakeNetwork, failures int, ips ...string) (*Proxy, *Forwarder) {
 	n := &names{}
 	n.set(nil, ips...)

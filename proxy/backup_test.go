@@ -35,7 +35,8 @@ func sentTo(t *testing.T, u *Forwarder) string {
 	return res.Upstream
 }
 
-// While the upstream works, its backup gets nothing. When it fails, no GET is lost. When it works again, requests return gradually.
+// While the upstream works, its backup gets nothing. When it fails, no GET is lost. When it works again, requests
+// return gradually.
 func TestBackupReplacesUpstreamThatFails(t *testing.T) {
 	t.Parallel()
 	f := func(failure int) {
@@ -82,7 +83,8 @@ func TestBackupReplacesUpstreamThatFails(t *testing.T) {
 	f(0) // refuses connections
 }
 
-// Many requests can be in progress when all addresses of an upstream die. When its retry budget is used up, the backup gets them.
+// Many requests can be in progress when all addresses of an upstream die. When its retry budget is used up, the backup
+// gets them.
 func TestBackupNeedsNoRetryBudget(t *testing.T) {
 	t.Parallel()
 	f := func(addresses ...string) {
@@ -234,7 +236,8 @@ func TestBackupReplacesUnknownName(t *testing.T) {
 	f(errors.New("no such host"), backendB)
 }
 
-// A request that has failed goes to the other upstreams before the backups. Balance hash selects one of the backups by the key.
+// A request that has failed goes to the other upstreams before the backups. Balance hash selects one of the backups by
+// the key.
 func TestOrderOfBackups(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -347,7 +350,8 @@ func TestBackupReplacesUpstreamWithUsedUpAccount(t *testing.T) {
 	f(503, "Authorization", backendA, backendA) // the circuit breaker decides
 }
 
-// Three nodes with 100 requests per second each share what they see, so they stop using the upstream at nearly the same time.
+// Three nodes with 100 requests per second each share what they see, so they stop using the upstream at nearly the same
+// time.
 func TestNodesUseBackupTogether(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

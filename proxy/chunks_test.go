@@ -136,7 +136,8 @@ func TestPauseAfterAChunkIsLimited(t *testing.T) {
 	}
 }
 
-// The server cancels requests while it holds the lock of its port. If that waited for a client that does not read, nobody could connect.
+// The server cancels requests while it holds the lock of its port. If that waited for a client that does not read,
+// nobody could connect.
 func TestAbortDoesNotWaitForASlowClient(t *testing.T) {
 	t.Parallel()
 	r := startChunkedResponse(t)

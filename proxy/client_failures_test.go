@@ -111,7 +111,8 @@ func TestTimeoutOfLateRetryDoesNotCount(t *testing.T) {
 	})
 }
 
-// A gRPC client chooses its time limit. It must not open the breaker with requests that take longer, also if nobody else sends any.
+// A gRPC client chooses its time limit. It must not open the breaker with requests that take longer, also if nobody
+// else sends any.
 func TestTimeLimitOfTheClientDoesNotOpenBreaker(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -254,8 +255,8 @@ func TestLateBodyIsNotTheNextResponse(t *testing.T) {
 	f("HTTP/1.1 204 No Content\r\nTransfer-Encoding: chunked\r\n\r\n")
 }
 
-// After a normal close, the port of the gateway stays in use for a minute. Then a client that sends many requests and does
-// not wait for the responses could use up all ports.
+// After a normal close, the port of the gateway stays in use for a minute. Then a client that sends many requests and
+// does not wait for the responses could use up all ports.
 func TestUnfinishedRequestResetsConnection(t *testing.T) {
 	t.Parallel()
 	errNotSent := errors.New("the request timed out before it was sent")

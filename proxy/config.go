@@ -34,12 +34,12 @@ type UpstreamConfig struct {
 	StripPrefix string `yaml:"strip_prefix"`
 	// PreserveHost forwards the client's Host header.
 	PreserveHost bool `yaml:"preserve_host"`
-	// TranslateDestination gives the Destination of a WebDAV request the address of the upstream. Otherwise it keeps the public one.
+	// TranslateDestination gives the Destination of a WebDAV request the address of the upstream. Otherwise it keeps
+	// the public one.
 	TranslateDestination bool `yaml:"translate_destination"`
 	// TimeoutMS limits a request including all retries.
 	TimeoutMS int `yaml:"timeout_ms"`
-	// IdleTimeoutMS limits how long streamed bodies and WebSockets may be idle. Their total
-	// duration is not limited.
+	// IdleTimeoutMS limits how long streamed bodies and WebSockets may be idle. Their total duration is not limited.
 	IdleTimeoutMS int         `yaml:"idle_timeout_ms"`
 	Retry         RetryConfig `yaml:"retry"`
 	// Breaker, Connections and HealthCheck belong to the upstream. If several routes use it, they
@@ -74,8 +74,7 @@ type RetryConfig struct {
 	// TryTimeoutMS limits one attempt. At 0, an attempt may use half of the remaining time if
 	// another backend can be tried afterwards, otherwise all of it.
 	TryTimeoutMS int `yaml:"try_timeout_ms"`
-	// Methods lists idempotent methods. Other requests are only retried if no byte was written to
-	// the upstream.
+	// Methods lists idempotent methods. Other requests are only retried if no byte was written to the upstream.
 	Methods []string `yaml:"methods"`
 	// Statuses lists the response statuses that cause a retry.
 	Statuses []int `yaml:"statuses"`
@@ -132,8 +131,7 @@ func (c UpstreamConfig) poolConfig(url upstreamURL) pool.Config {
 	}
 }
 
-// ValidateShared reports routes with different settings for the same upstream. Every error starts
-// with "routes[i].".
+// ValidateShared reports routes with different settings for the same upstream. Every error starts with "routes[i].".
 func ValidateShared(routes []UpstreamConfig) error {
 	return errors.Join(
 		checkConsistent(routes, "breaker", func(c UpstreamConfig) *breaker.Config { return c.Breaker }),

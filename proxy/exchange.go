@@ -15,17 +15,14 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
 
-// Errors of [Forwarder.Forward]. Each error wraps exactly one of them, or context.Canceled if the
-// client disconnected, or a *[BodyError]. It also wraps the cause, which must be logged but never
-// sent to the client.
+// Errors of [Forwarder.Forward]. Each error wraps exactly one of them, or context.Canceled if the client disconnected,
+// or a *[BodyError]. It also wraps the cause, which must be logged but never sent to the client.
 var (
 	// ErrNoBackend means that no address is known or no connection is free. The status is 503.
 	ErrNoBackend = errors.New("no backend available")
-	// ErrCircuitOpen means that the breakers of all backends are open. The error is an
-	// *[OpenError]. The status is 503.
+	// ErrCircuitOpen means that the breakers of all backends are open. The error is an *[OpenError]. The status is 503.
 	ErrCircuitOpen = errors.New("circuit breaker open")
-	// ErrClientLimit means that the client has too many connections to the upstream. The status is
-	// 429.
+	// ErrClientLimit means that the client has too many connections to the upstream. The status is 429.
 	ErrClientLimit = errors.New("too many upstream connections for one client")
 	// ErrHeaderTooLarge means that the upstream does not accept a request header of this size. The status is 431.
 	ErrHeaderTooLarge = transport.ErrRequestTooLarge
@@ -71,11 +68,13 @@ type BodyError = transport.BodyError
 type Exchange struct {
 	Request  *fasthttp.Request
 	Response *fasthttp.Response
-	// Host is the Host header of the client. Path is canonical, see [router.CanonicalPath]. Query is empty or begins with "?".
+	// Host is the Host header of the client. Path is canonical, see [router.CanonicalPath]. Query is empty or begins
+	// with "?".
 	Host, Path, Query string
 	// PublicPath is the canonical path that the client asked for, if the route has rewritten it to Path.
 	PublicPath string
-	// Destination is the path to which a WebDAV request copies or moves a file, in the same form as Path. Empty: there is none.
+	// Destination is the path to which a WebDAV request copies or moves a file, in the same form as Path. It is empty
+	// for other requests.
 	Destination string
 	Client      Client
 	// RequestID is sent as X-Request-ID.
@@ -83,8 +82,7 @@ type Exchange struct {
 	// Trace is sent as traceparent and tracestate if the attempt has no span of its own. If it is
 	// invalid, the client's headers are forwarded.
 	Trace trace.SpanContext
-	// Headers are set on the request. Client headers with the same or a confusable name are
-	// removed.
+	// Headers are set on the request. Client headers with the same or a confusable name are removed.
 	Headers []Header
 	// Remove lists more client headers to remove.
 	Remove []string
@@ -92,20 +90,20 @@ type Exchange struct {
 	RemoveCookie string
 	// Upgrade requests a WebSocket, see [IsWebSocketUpgrade].
 	Upgrade bool
-	// Deadline is when the upstream must have responded. Zero: it has its whole timeout. Missing it counts for the breaker.
-	// Missing only the deadline of the context does not, because the client has chosen that one.
+	// Deadline is when the upstream must have responded. If it is zero, timeout_ms applies. Missing it counts for the
+	// breaker. Missing only the deadline of the context does not, because the client has chosen that one.
 	Deadline time.Time
-	// GRPC is how the client calls gRPC. Empty: it does not.
+	// GRPC is the gRPC format of the request. It is empty for other requests.
 	GRPC grpc.Format
-	// Interim gets the 1xx responses before the final one. nil: they are dropped.
+	// Interim receives the 1xx responses before the final one. If it is nil, they are dropped.
 	Interim transport.InterimSender
-	// OnBody is called with each part of a streamed response that is read. nil: nothing is called.
+	// OnBody is called with each part of a streamed response that is read. It can be nil.
 	OnBody func(part []byte)
 
 	Output
 }
 
-// Output is what an exchange produces besides its response. Forward only reads the other fields of [Exchange].
+// Output is what an exchange produces besides its response. All other fields of [Exchange] are input.
 type Output struct {
 	// Tunnel is set if the upstream has accepted a WebSocket with status 101. The caller must run or close it.
 	Tunnel *transport.Tunnel
@@ -125,8 +123,9 @@ type Client struct {
 	User string
 }
 
-// ReadToEnd lets OnBody receive a streamed response to its end, even if the body is closed before, as long as the context lasts. It can be
-// called after Forward. It waits until the request was sent, because a client could still abort the upload.
+// ReadToEnd lets OnBody receive a streamed response to its end, even if the body is closed before, as long as the
+// context lasts. It must be called after Forward, and only if the response has a body stream. It waits until the
+// request was sent, because a client could still abort the upload.
 func (ex *Exchange) ReadToEnd() {
 	body := ex.Response.BodyStream().(*responseBody)
 	body.needsRest = true
@@ -137,8 +136,7 @@ func (ex *Exchange) ReadToEnd() {
 type Result struct {
 	// Upstream is the ip:port of the last attempt, or "".
 	Upstream string
-	// Tries is the number of attempts. A pooled connection that turned out to be closed does not
-	// count.
+	// Tries is the number of attempts. A pooled connection that turned out to be closed does not count.
 	Tries int
 	// WasSent reports whether an upstream may have received the request.
 	WasSent bool

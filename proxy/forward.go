@@ -161,9 +161,9 @@ func (f *forwardCall) send(c *candidate) {
 	if ex.Tunnel = f.last.Tunnel; body == nil && ex.Tunnel == nil {
 		return
 	}
-	// WebSockets and event streams stay open without work for the backend, so they no longer count as connections to it;
-	// server.max_in_flight_per_client bounds them. The response to a POST request, or one with a cost, is work, such as
-	// the output of a language model.
+	// WebSockets and event streams stay open without work for the backend, so they no longer count as connections to
+	// it; server.max_in_flight_per_client bounds them. The response to a POST request, or one with a cost, is work,
+	// such as the output of a language model.
 	staysOpen := ex.Tunnel != nil || bytes.HasPrefix(ex.Response.Header.ContentType(), []byte("text/event-stream"))
 	release := func() {}
 	if isHandedOver = !staysOpen || !f.out.Header.IsGet() || ex.OnBody != nil; isHandedOver {

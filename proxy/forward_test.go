@@ -464,8 +464,8 @@ func TestForwardAllocatesLittle(t *testing.T) {
 			t.Fatal(err)
 		}
 	})
-	if n > 7 { // three of them watch the context
-		t.Errorf("%v allocations per request with its upstream, want at most 7", n)
+	if n > 6 { // two of them watch the context
+		t.Errorf("%v allocations per request with its upstream, want at most 6", n)
 	}
 }
 

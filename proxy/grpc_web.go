@@ -52,7 +52,7 @@ type grpcWebBody struct {
 	transport.Body
 	isText   bool
 	trailers fasthttp.ResponseHeader
-	rest     []byte // that was not read yet
+	rest     []byte // translated, but not read yet
 	ended    bool
 }
 

@@ -61,7 +61,7 @@ func (f *Forwarder) rewriteRequest(ex *Exchange, out *transport.Request) {
 	}
 }
 
-// replaces reports whether the gateway sets or removes a header, or one that a server could take it for.
+// replaces reports whether the gateway sets or removes a header, or a confusable one such as X_Role for X-Role.
 func (ex *Exchange) replaces(name []byte) bool {
 	return ex.RequestID != "" && header.Same(name, "X-Request-Id") ||
 		ex.Trace.IsValid() && (header.Same(name, "Traceparent") || header.Same(name, "Tracestate")) ||

@@ -69,8 +69,8 @@ func TestUnreadBodiesDoNotBlockOthers(t *testing.T) {
 	}
 }
 
-// Servers finish the requests that a client has given up before they begin new ones on the same connection. Some also end a
-// connection after 100 resets.
+// Servers finish the requests that a client has given up before they begin new ones on the same connection. Some also
+// end a connection after 100 resets.
 func TestResetsDoNotDelayOthers(t *testing.T) {
 	t.Parallel()
 	released := make(chan struct{})

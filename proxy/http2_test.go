@@ -25,7 +25,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
 
-// http2Upstream is a server of Go's standard library that speaks only HTTP/2. It returns its URL and counts its connections.
+// http2Upstream is a server of Go's standard library that speaks only HTTP/2. It returns its URL and counts its
+// connections.
 func http2Upstream(t *testing.T, useTLS bool, handler http.HandlerFunc) (url string, connections *atomic.Int32) {
 	t.Helper()
 	server := httptest.NewUnstartedServer(handler)

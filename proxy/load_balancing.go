@@ -218,8 +218,7 @@ func pickByWeight(candidates []*candidate, skip int, at float64) int {
 	return last
 }
 
-// smoothWeightedRR is nginx's smooth weighted round robin. Weights 5, 1, 1 give the order a a b a c
-// a a.
+// smoothWeightedRR is nginx's smooth weighted round robin. Weights 5, 1, 1 give the order a a b a c a a.
 func (set *candidateSet) smoothWeightedRR(candidates []*candidate) int {
 	set.mu.Lock()
 	defer set.mu.Unlock()
@@ -235,10 +234,10 @@ func (set *candidateSet) smoothWeightedRR(candidates []*candidate) int {
 	return best
 }
 
-// rendezvous returns the backend with the highest score for the key. Scores depend only on the key
-// and the address, so all nodes select the same backend, also if their versions differ. If a backend is added or removed, only
-// its own keys move. Each backend receives keys in proportion to its weight (Schindelhauer and
-// Schomaker, "Weighted distributed hash tables", 2005).
+// rendezvous returns the backend with the highest score for the key. Scores depend only on the key and the address, so
+// all nodes select the same backend, also if their versions differ. If a backend is added or removed, only its own keys
+// move. Each backend receives keys in proportion to its weight (Schindelhauer and Schomaker, "Weighted distributed hash
+// tables", 2005).
 func rendezvous(candidates []*candidate, key uint64) int {
 	best, bestHash := 0, uint64(0)
 	var pair [16]byte
@@ -258,17 +257,14 @@ func hasHigherScore(a uint64, weightA int, b uint64, weightB int) bool {
 	if weightA == weightB {
 		return a > b
 	}
+	score := func(hashed uint64, weight int) float64 {
+		fraction := (float64(hashed>>12) + 0.5) / (1 << 52) // 52 bits make it exact, and never 0 or 1
+		return float64(weight) / -math.Log(fraction)
+	}
 	return score(a, weightA) > score(b, weightB)
 }
 
-func score(hashed uint64, weight int) float64 {
-	// 52 bits make the fraction exact, and never 0 or 1.
-	fraction := (float64(hashed>>12) + 0.5) / (1 << 52)
-	return float64(weight) / -math.Log(fraction)
-}
-
-// hashKey returns the key for Balance hash. Without the configured user or header it uses the
-// client IP.
+// hashKey returns the key for Balance hash. Without the configured user or header it uses the client IP.
 func (f *Forwarder) hashKey(ex *Exchange) uint64 {
 	switch name, isHeader := strings.CutPrefix(f.config.HashBy, hashByHeader); {
 	case isHeader:

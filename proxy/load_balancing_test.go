@@ -166,7 +166,8 @@ func TestHashKey(t *testing.T) {
 	f("header:X-Tenant", get("/"), "alice", ip)
 }
 
-// One backend is busy, and the breaker of the other one is open. A connection of the busy one becomes free while a backend is selected.
+// One backend is busy, and the breaker of the other one is open. A connection of the busy one becomes free while a
+// backend is selected.
 func TestConnectionBecomesFreeDuringSelection(t *testing.T) {
 	t.Parallel()
 	var release func()

@@ -8,8 +8,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 )
 
-// received forwards a request to an upstream whose response has these header lines. UP stands for its host and port. It returns the
-// values of a header that the client gets, joined by " | ".
+// received forwards a request to an upstream whose response has these header lines. UP stands for its host and port. It
+// returns the values of a header that the client gets, joined by " | ".
 func received(t *testing.T, c UpstreamConfig, path, header, name string, change ...func(*Exchange)) string {
 	t.Helper()
 	var up *testServer
@@ -177,7 +177,8 @@ func TestPathAddsNoAttributesToCookies(t *testing.T) {
 	}
 }
 
-// If the public host belongs to the domain of the upstream, clients accept its cookies, and send them to other subdomains too.
+// If the public host belongs to the domain of the upstream, clients accept its cookies, and send them to other
+// subdomains too.
 func TestDomainsThatClientsAccept(t *testing.T) {
 	t.Parallel()
 	for _, host := range []string{"127.0.0.1:8080", "shop.127.0.0.1"} {

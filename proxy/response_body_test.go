@@ -136,13 +136,14 @@ func TestClosingAnHTTP2ResponseTwice(t *testing.T) {
 	_ = second.Response.CloseBodyStream()
 }
 
-// bufferingClient is a client connection as fasthttp passes it for a body of known length. What it gets with Write waits in a buffer.
+// bufferingClient is a client connection as fasthttp passes it for a body of known length. What it gets with Write
+// waits in a buffer.
 type bufferingClient struct{ sent, buffered bytes.Buffer }
 
 func (c *bufferingClient) Write(p []byte) (int, error)         { return c.buffered.Write(p) }
 func (c *bufferingClient) ReadFrom(r io.Reader) (int64, error) { return c.sent.ReadFrom(r) }
 
-// Over HTTP/2, the stream can end long after its last byte. Until then, the request still has its slot.
+// Over HTTP/2, the stream can end long after its last byte. Until then, the request still has its permit.
 func TestOnlyLastByteWaitsForEndOfHTTP2Stream(t *testing.T) {
 	t.Parallel()
 	const size = 2 * transport.MaxBufferedBody

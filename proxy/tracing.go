@@ -34,8 +34,7 @@ func (f *forwardCall) startSpan(c *candidate) (span trace.Span) {
 
 const traceparentLen = len("00-00000000000000000000000000000000-0000000000000000-00")
 
-// appendTraceparent takes half the time of the OpenTelemetry propagator, and it runs for every
-// request.
+// appendTraceparent takes half the time of the OpenTelemetry propagator, and it runs for every request.
 func appendTraceparent(b []byte, ids trace.SpanContext) []byte {
 	id, span := ids.TraceID(), ids.SpanID()
 	flags := ids.TraceFlags() & (trace.FlagsSampled | trace.FlagsRandom)

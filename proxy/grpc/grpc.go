@@ -1,5 +1,6 @@
-// Package grpc has what a proxy must know about gRPC and gRPC-Web: content types, statuses, timeouts and the framing of messages. It works on
-// headers and bytes, and knows no connections. See PROTOCOL-HTTP2.md and PROTOCOL-WEB.md in github.com/grpc/grpc.
+// Package grpc has what a proxy must know about gRPC and gRPC-Web: content types, statuses, timeouts and the framing of
+// messages. It works on headers and bytes, and knows no connections. See PROTOCOL-HTTP2.md and PROTOCOL-WEB.md in
+// github.com/grpc/grpc.
 package grpc
 
 import (
@@ -10,7 +11,7 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// Format is how a client calls gRPC. The content type begins with it.
+// Format is the wire format of a call, as the prefix of its content type.
 type Format string
 
 // Browsers use gRPC-Web, because they cannot read trailers. There, the last message of the body contains them.
@@ -20,7 +21,7 @@ const (
 	WebText Format = "application/grpc-web-text" // the body is base64
 )
 
-// FormatOf returns the format of a content type, or "" if it is not one of gRPC.
+// FormatOf returns the format of a content type, or "" if it is not a gRPC content type.
 func FormatOf(contentType []byte) Format {
 	for _, format := range []Format{Native, Web, WebText} {
 		rest, found := bytes.CutPrefix(contentType, []byte(format))
@@ -32,7 +33,7 @@ func FormatOf(contentType []byte) Format {
 }
 
 const (
-	// PrefixSize is the number of bytes before each message: whether it is compressed, and its length.
+	// PrefixSize is the size in bytes of the prefix of each message: the compressed flag and the length.
 	PrefixSize = 5
 
 	// HealthPath is the standard health service. Its response is Serving if the server is healthy.
@@ -41,8 +42,8 @@ const (
 	Serving = "\x08\x01"
 )
 
-// RequestFormat returns how a request calls gRPC, or "" if it cannot be a call. Calls are POST requests, and those of gRPC-Web do not
-// need HTTP/2.
+// RequestFormat returns the format of a request, or "" if it is not a gRPC call. Calls are POST requests. Native gRPC
+// needs HTTP/2, gRPC-Web does not.
 func RequestFormat(h *fasthttp.RequestHeader, isHTTP2 bool) Format {
 	if !h.IsPost() {
 		return ""
@@ -54,7 +55,7 @@ func RequestFormat(h *fasthttp.RequestHeader, isHTTP2 bool) Format {
 	return format
 }
 
-// ParseTimeout parses up to eight digits and a unit. It returns 0 for anything else.
+// ParseTimeout parses a grpc-timeout header: up to eight digits and a unit. It returns 0 for anything else.
 func ParseTimeout(value []byte) time.Duration {
 	if len(value) < 2 || len(value) > 9 {
 		return 0

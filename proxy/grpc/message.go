@@ -8,11 +8,11 @@ import (
 
 // MessageLimit limits each message of a gRPC stream while it is read. The zero value has no limit.
 type MessageLimit struct {
-	MaxBytes int // of a message
+	MaxBytes int // the limit for one message
 
 	rest       int              // bytes of the current message that are still to come
 	prefix     [PrefixSize]byte // of the next message
-	prefixRead int              // bytes of it that were read
+	prefixRead int              // bytes of prefix that were read
 }
 
 // Accept reads the next part of the stream. It returns false at the beginning of a message that is too large.

@@ -10,7 +10,7 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// Statuses of gRPC that the gateway sends itself.
+// The gRPC status codes that the gateway sends itself.
 const (
 	cancelled         = 1
 	invalidArgument   = 3
@@ -46,13 +46,13 @@ func codeOf(httpStatus int) int {
 	return internal
 }
 
-// httpStatuses lists the statuses of HTTP that mean the same as those of gRPC, by their numbers. It follows google.rpc.Code.
+// httpStatuses maps each gRPC status code to the equivalent HTTP status. It follows google.rpc.Code.
 //
 //nolint:gochecknoglobals // a constant
 var httpStatuses = [...]int{200, 499, 500, 400, 504, 404, 409, 403, 429, 400, 409, 400, 501, 500, 503, 500, 401}
 
-// HTTPStatus returns the status of HTTP that means the same as the one of a gRPC response. It returns 0 if the response does not
-// contain one, or not yet: servers send it after the messages.
+// HTTPStatus returns the HTTP status that is equivalent to the grpc-status of a response. It returns 0 if the response
+// has none, or not yet: servers usually send it as a trailer.
 func HTTPStatus(h *fasthttp.ResponseHeader) int {
 	if !bytes.HasPrefix(h.ContentType(), []byte(Native)) { // also gRPC-Web
 		return 0
@@ -68,7 +68,8 @@ func HTTPStatus(h *fasthttp.ResponseHeader) int {
 	return httpStatuses[code]
 }
 
-// SetError makes a header that of a failed call: it has the status 200, and the code that corresponds to httpStatus.
+// SetError turns a header into a Trailers-Only response: its HTTP status is 200, and its grpc-status corresponds to
+// httpStatus.
 func (f Format) SetError(h *fasthttp.ResponseHeader, httpStatus int, message string) {
 	h.SetStatusCode(fasthttp.StatusOK)
 	h.SetContentType(string(f))
@@ -76,7 +77,7 @@ func (f Format) SetError(h *fasthttp.ResponseHeader, httpStatus int, message str
 	h.Set("Grpc-Message", encodeMessage(message))
 }
 
-// encodeMessage encodes what a header cannot contain. That is only needed for messages of middleware.
+// encodeMessage percent-encodes a grpc-message. Only messages from middleware need that.
 func encodeMessage(text string) string {
 	if strings.ContainsFunc(text, func(r rune) bool { return r < ' ' || r > '~' || r == '%' }) {
 		return url.PathEscape(text)

@@ -12,7 +12,7 @@ import (
 // trailerFlag is the first byte of the message with the trailers.
 const trailerFlag = 0x80
 
-// AppendTrailerMessage appends the fields with these names as a message.
+// AppendTrailerMessage appends the named fields of h as a gRPC-Web trailer message.
 func AppendTrailerMessage(to []byte, h *fasthttp.ResponseHeader, names ...[]byte) []byte {
 	var text []byte
 	for _, name := range names {
@@ -24,7 +24,8 @@ func AppendTrailerMessage(to []byte, h *fasthttp.ResponseHeader, names ...[]byte
 	return append(to, text...)
 }
 
-// SetStatusBody repeats the status in the header of a response as its only message, because browsers may not read the header.
+// SetStatusBody repeats the status in the header of a response as its only message, because browsers may not read the
+// header.
 func (f Format) SetStatusBody(resp *fasthttp.Response) {
 	message := AppendTrailerMessage(nil, &resp.Header, []byte("Grpc-Status"), []byte("Grpc-Message"), []byte("Grpc-Status-Details-Bin"))
 	if f == WebText {

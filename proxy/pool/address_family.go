@@ -20,8 +20,8 @@ type familyCheck struct {
 	endedAt    time.Time
 }
 
-// splitFamilies splits the addresses of a name into those that are used and the others. Only one family is used, because both usually
-// lead to the same servers, which would get twice their share of the requests.
+// splitFamilies splits the addresses of a name into the family in use and the other one. Only one family is used,
+// because both usually lead to the same servers, which would get twice their share of the requests.
 func splitFamilies(ips []netip.Addr, preferIPv6 bool) (used, others []netip.Addr) {
 	for _, ip := range ips {
 		if ip = ip.Unmap(); ip.Is6() == preferIPv6 {

@@ -80,7 +80,8 @@ type Ticket struct {
 	successes uint64 // of the backend before the attempt
 }
 
-// Admit asks the circuit breaker whether a client may send a request. isUpload means that the attempt can take any time.
+// Admit asks the circuit breaker whether a client may send a request. isUpload means that the attempt can take any
+// time.
 func (b *Backend) Admit(client netip.Addr, isUpload bool) (t Ticket, ok bool) {
 	if !b.Breaker.AdmitsAll() && b.clients.mustYield(client, b.now()) {
 		return t, false

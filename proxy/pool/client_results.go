@@ -13,17 +13,17 @@ import (
 // othersSuccessTTL is how long the successes of other clients show that a backend works.
 const othersSuccessTTL = 10 * time.Second
 
-// clientResults keep one client from opening the circuit breaker for all. A client can choose requests that
+// clientResults keeps one client from opening the circuit breaker for all. A client can choose requests that
 // always time out or get a 503. So while others succeed, only the first of its failures in a row counts. Two
 // addresses are treated as one client, because a computer usually has one for IPv4 and one for IPv6.
 type clientResults struct {
 	mu     sync.Mutex
 	failed [2]netip.Addr // the last two clients with failures, newest first
-	// succeeded are the clients whose last result was a success, newest last. There is room for more than are in
-	// failed, so that those cannot evict all others.
+	// succeeded are the clients whose last result was a success, newest last. It is longer than failed, so that the
+	// failing clients cannot evict all others.
 	succeeded []clientSuccess
-	// othersRejected is when the breaker last rejected another client than those in failed. It is zero if one of
-	// them could send a request since.
+	// othersRejected is when the breaker last rejected a client that is not in failed. It is zero if such a client has
+	// sent a request since.
 	othersRejected time.Time
 	successes      atomic.Uint64 // of all clients
 }
@@ -80,7 +80,7 @@ func (c *clientResults) reject(client netip.Addr, now time.Time) {
 	}
 }
 
-// mustYield reports whether another client should send the next probe, because that of this client has failed.
+// mustYield reports whether another client should send the next probe, because a request of this client has failed.
 // Otherwise a client with many failing requests would send all probes and keep the breaker open.
 func (c *clientResults) mustYield(client netip.Addr, now time.Time) bool {
 	c.mu.Lock()

@@ -90,8 +90,7 @@ type ConnectionsConfig struct {
 	Max int `yaml:"max"`
 	// MaxPerClient is the maximum for one client address. 0 is a quarter of Max.
 	MaxPerClient int `yaml:"max_per_client"`
-	// WaitMS is how long a request waits for a free connection. At most Max requests wait. At 0,
-	// requests do not wait.
+	// WaitMS is how long a request waits for a free connection. At most Max requests wait. At 0, requests do not wait.
 	WaitMS int `yaml:"wait_ms"`
 }
 

@@ -18,8 +18,7 @@ import (
 const (
 	// maxConcurrentChecks limits concurrent health checks of all upstreams.
 	maxConcurrentChecks = 32
-	// healthThreshold is the number of consecutive results needed to mark a backend healthy or
-	// unhealthy.
+	// healthThreshold is the number of consecutive results needed to mark a backend healthy or unhealthy.
 	healthThreshold = 2
 	// slowStartTime is how long it takes until a backend that is healthy again gets all requests of its backup.
 	slowStartTime = 5 * time.Second

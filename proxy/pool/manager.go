@@ -212,7 +212,7 @@ func (m *Manager) Merge(message []byte) error {
 	return m.env.breakers.Merge(message)
 }
 
-// Breakers returns the state of all backends in use and of those that other nodes hold open, sorted by backend.
+// Breakers returns the state of all backends in use and of all breakers that other nodes hold open, sorted by backend.
 func (m *Manager) Breakers() []breaker.Status { return m.env.breakers.Status() }
 
 // Override forces the breaker of a backend on all nodes. The mode is open, closed or auto. The duration must be

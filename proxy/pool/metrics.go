@@ -9,7 +9,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
 
-// metrics holds the metric vectors of the package. Pools and backends look up their series once
+// metrics holds the metric vectors of all pools. Pools and backends look up their series once
 // and delete them when they are closed.
 type metrics struct {
 	requests         *prometheus.CounterVec
@@ -52,7 +52,7 @@ func newMetrics(r prometheus.Registerer, reportsSuppressed func() bool) *metrics
 
 // Metrics holds the series of one pool.
 type Metrics struct {
-	// Retries counts attempts after the first one, and BudgetExhausted those that the retry budget has prevented.
+	// Retries counts attempts after the first one, and BudgetExhausted the retries that the retry budget has prevented.
 	Retries, BudgetExhausted prometheus.Counter
 	// PanicPicks counts selections that ignore health checks.
 	PanicPicks prometheus.Counter

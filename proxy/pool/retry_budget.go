@@ -12,8 +12,8 @@ const (
 	MaxRetryBurst = 10
 )
 
-// RetryBudget limits retries to a fraction of the requests to a pool, so that retries do not multiply the load during an
-// outage. It is a token bucket in the form of GCRA: the only state is the time at which the budget is full again. A
+// RetryBudget limits retries to a fraction of the requests to a pool, so that retries do not multiply the load during
+// an outage. It is a token bucket in the form of GCRA: the only state is the time at which the budget is full again. A
 // retry postpones that time, and each request brings it forward.
 type RetryBudget struct {
 	origin time.Time

@@ -45,8 +45,8 @@ func (c *memoryConn) Read(p []byte) (int, error)  { return c.request.Read(p) }
 func (c *memoryConn) Write(p []byte) (int, error) { return len(p), nil }
 func (c *memoryConn) Close() error                { return nil }
 
-// AddDate adds the current time to a response without Date, as RFC 9110 section 6.6.1 demands. It reads the header again, because
-// fasthttp ignores a Date that is set in any other way.
+// AddDate adds the current time to a response without Date, as RFC 9110 section 6.6.1 demands. It reads the header
+// again, because fasthttp ignores a Date that is set in any other way.
 func AddDate(h *fasthttp.ResponseHeader, now time.Time) {
 	var old fasthttp.ResponseHeader
 	h.CopyTo(&old)

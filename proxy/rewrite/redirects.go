@@ -10,13 +10,13 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 )
 
-// redirectRewriter replaces the address of the upstream in response headers by the public one. Otherwise, clients could not follow
-// redirects, and would not send cookies back.
+// redirectRewriter replaces the address of the upstream in response headers by the public one. Otherwise, clients could
+// not follow redirects, and would not send cookies back.
 type redirectRewriter struct {
-	publicHost, clientPath string // that the client has used, in front of any trusted proxy
+	publicHost, clientPath string // what the client has requested, in front of any trusted proxy
 	// scheme, host and path are the address of the request as the upstream knows it.
 	scheme, host, path string
-	// publicBase and base are the beginnings in which the paths differ, see differentBases.
+	// publicBase and base are the prefixes in which the two paths differ, see differentBases.
 	publicBase, base string
 }
 
@@ -32,8 +32,9 @@ func namesAddress(key []byte) bool {
 // URL is the address of a request. The host can have a port.
 type URL struct{ Scheme, Host, Path string }
 
-// Redirects replaces the address of the upstream by the public one in the redirects and cookies of a response, as proxy_redirect and
-// proxy_cookie_path of nginx do. public is what the client has asked for, and sent is what the upstream has received.
+// Redirects replaces the address of the upstream by the public one in the redirects and cookies of a response, as
+// proxy_redirect and proxy_cookie_path of nginx do. public is what the client has asked for, and sent is what the
+// upstream has received.
 func Redirects(response *fasthttp.ResponseHeader, public, sent URL) {
 	t := redirectRewriter{scheme: sent.Scheme, host: sent.Host, path: sent.Path, publicHost: public.Host, clientPath: public.Path}
 	t.publicBase, t.base = differentBases(t.clientPath, t.path)
@@ -52,8 +53,8 @@ func (t *redirectRewriter) translateHeader(h *fasthttp.ResponseHeader, name stri
 	}
 }
 
-// publicURL translates a URL. Those of other hosts do not change. The result has no host: a client could send a wrong one in Host or
-// X-Forwarded-Host, and a cache in front would then redirect others there.
+// publicURL translates a URL, unless it names another host. The result has no host: a client could send a wrong one in
+// Host or X-Forwarded-Host, and a cache in front would then redirect others there.
 func (t *redirectRewriter) publicURL(url string) string {
 	if strings.HasPrefix(url, "/") {
 		path, query := cutBefore(url, "?#")
@@ -75,7 +76,7 @@ func (t *redirectRewriter) publicURL(url string) string {
 	return path + query
 }
 
-// cutBefore splits text before the first of some characters.
+// cutBefore splits text before the first occurrence of one of the characters.
 func cutBefore(text, chars string) (before, after string) {
 	if i := strings.IndexAny(text, chars); i >= 0 {
 		return text[:i], text[i:]
@@ -104,9 +105,10 @@ func withoutDefaultPort(scheme, host string) string {
 	return strings.TrimSuffix(host, ":80")
 }
 
-// publicPath translates a path. If it was in a URL with the host of the upstream, it gets the prefix that the gateway has removed,
-// unless the application knows the prefix and has added it. Without that host, an API under /api can also mean a page such as /login
-// that another application serves. So only a redirect that adds or removes the slash at the end is translated.
+// publicPath translates a path. If it was in a URL with the host of the upstream, it gets the prefix that the gateway
+// has removed, unless the application knows the prefix and has added it. Without that host, an API under /api can also
+// mean a page such as /login that another application serves. So only a redirect that adds or removes the slash at the
+// end is translated.
 func (t *redirectRewriter) publicPath(path string, hadOwnHost bool) string {
 	onlySlashDiffers := path == t.path+"/" || path+"/" == t.path
 	switch {
@@ -121,7 +123,7 @@ func (t *redirectRewriter) publicPath(path string, hadOwnHost bool) string {
 	return path
 }
 
-// differentBases returns the beginnings of two paths without the segments at the end that they have in common. If the client asked for
+// differentBases returns two paths without their common trailing segments. If the client asked for
 // /users/7/orders and the upstream received /v2/people/7/orders, they are /users and /v2/people.
 func differentBases(public, received string) (publicBase, base string) {
 	public, received = strings.TrimSuffix(public, "/"), strings.TrimSuffix(received, "/")
@@ -179,11 +181,11 @@ func (t *redirectRewriter) isOwnDomain(domain string) bool {
 	return domain == "."+own && !strings.HasSuffix("."+public, domain)
 }
 
-// cookiePath translates the path of a cookie, unless the client would send the cookie back anyway. So cookies for / stay valid for all
-// applications on the public host.
+// cookiePath translates the path of a cookie, unless the client would send the cookie back anyway. So cookies for /
+// stay valid for all applications on the public host.
 func (t *redirectRewriter) cookiePath(path string) string {
 	public := t.publicPath(path, true)
-	if !strings.HasPrefix(path, "/") || IsBelow(t.clientPath, path) || strings.Contains(public, ";") { // which would begin an attribute
+	if !strings.HasPrefix(path, "/") || IsBelow(t.clientPath, path) || strings.Contains(public, ";") { // ";" would begin an attribute
 		return path
 	}
 	return public

@@ -1,5 +1,6 @@
-// Package rewrite changes headers and paths on their way through the proxy: the header rules of a route, strip_prefix, and the hop-by-hop
-// headers, redirects and cookies of responses. It works on headers and strings, and knows no connections.
+// Package rewrite changes headers and paths on their way through the proxy: the header rules of a route, strip_prefix,
+// and the hop-by-hop headers, redirects and cookies of responses. It works on headers and strings, and knows no
+// connections.
 package rewrite
 
 import (
@@ -34,8 +35,8 @@ func IsBelow(path, base string) bool {
 	return ok
 }
 
-// CleanResponse removes hop-by-hop headers, and what is no valid HTTP: names that are no tokens, and control
-// characters in the reason phrase. It returns whether a header can contain the address of the upstream.
+// CleanResponse removes hop-by-hop headers (RFC 9110 section 7.6.1) and invalid HTTP: names that are not tokens, and
+// control characters in the reason phrase. It returns whether a header can contain the address of the upstream.
 func CleanResponse(r *fasthttp.Response) (hasAddress bool) {
 	h := &r.Header
 	if bytes.ContainsFunc(h.StatusMessage(), unicode.IsControl) {

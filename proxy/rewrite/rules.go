@@ -15,14 +15,15 @@ import (
 )
 
 // Rules modify headers. Remove is applied first, then Set replaces headers, then Add appends
-// values. Those of requests can be credentials for the upstream, so V is [secret.String].
+// values. Values for requests can be credentials for the upstream, so there V is [secret.String].
 type Rules[V ~string] struct {
 	Set    map[string]V `yaml:"set"`
 	Add    map[string]V `yaml:"add"`
 	Remove []string     `yaml:"remove"`
 }
 
-// Validate returns all errors, which begin with the name of the section. It does not quote header values, because they may be secrets.
+// Validate returns all errors, which begin with the name of the section. It does not quote header values, because they
+// may be secrets.
 func (r Rules[V]) Validate(section string) error {
 	var errs []error
 	for i, name := range r.Remove {
@@ -82,8 +83,8 @@ func sortedFields[V ~string](fields map[string]V) []field {
 	return out
 }
 
-// Response applies the rules to a response. Rules about caches do not apply to errors: a client that causes an error must not
-// replace the page that a cache has for everybody.
+// Response applies the rules to a response. Rules for freshness headers such as Cache-Control do not apply to errors.
+// Otherwise one client could cause an error that a shared cache stores for everybody.
 func (c *CompiledRules) Response(h *fasthttp.ResponseHeader, isError bool) {
 	applies := func(name string) bool { return !isError || !header.ClassOf(name).Has(header.Freshness) }
 	for _, name := range c.remove {
@@ -128,7 +129,7 @@ func (c *CompiledRules) Request(h *fasthttp.RequestHeader) {
 	}
 }
 
-// Replaces reports whether a rule sets or removes a header, or one that a server could take it for.
+// Replaces reports whether a rule sets or removes a header, or a confusable one such as X_Role for X-Role.
 func (c *CompiledRules) Replaces(name []byte) bool {
 	return header.IsOneOf(name, c.remove) || slices.ContainsFunc(c.set, func(f field) bool { return header.Same(name, f.Name) })
 }

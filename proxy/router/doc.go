@@ -5,10 +5,9 @@
 // differently. [Router] is a tree of path segments for each host. Its cost depends on the length of
 // the path, not on the number of routes. [Rewrite] creates the path for the upstream.
 //
-// The most specific route wins, and the order of the routes does not matter. An exact host is more
-// specific than *.example.com, which is more specific than no host. Then the path segments decide,
-// from left to right: a literal before a parameter before a trailing /*. Two equally specific
-// routes for the same method are a configuration error.
+// The most specific route wins, and the order of the routes does not matter. An exact host is more specific than
+// *.example.com, which is more specific than no host. Then the path segments decide, from left to right: a literal
+// before a parameter before a trailing /*. Two equally specific routes for the same method are a configuration error.
 //
 // Trade-off: if a literal and a parameter are possible at the same position, the router may have to
 // try both. In the worst case it visits every route once.

@@ -14,12 +14,12 @@ type LenientRouter struct {
 	router      *Router
 	ignoreCase  bool
 	ignoreSlash bool
-	// isOther is true if a route has another path here, so that any path can have another reading.
+	// isOther is true if normalizing has changed the pattern of a route. Then any path can have a second reading.
 	isOther bool
 }
 
-// NewLenient builds a LenientRouter from valid routes. If two routes differ only in their case or in a slash at the end,
-// the upstreams distinguish it.
+// NewLenient builds a LenientRouter from valid routes. If two routes differ only in their case or in a slash at the
+// end, the upstreams evidently distinguish them, so the router does too.
 func NewLenient(routes []Match) *LenientRouter {
 	var l *LenientRouter
 	for _, ignore := range []struct{ letterCase, slash bool }{{true, true}, {true, false}, {false, true}, {false, false}} {
@@ -37,8 +37,8 @@ func NewLenient(routes []Match) *LenientRouter {
 	return l
 }
 
-// IsAmbiguous reports whether a server may read a canonical path as that of another route. isSame returns whether a route is the one
-// that was chosen, or protected in the same way.
+// IsAmbiguous reports whether a server may read a canonical path as the path of another route. isSame reports whether a
+// route is the one that was chosen, or has the same access rules.
 func (l *LenientRouter) IsAmbiguous(method, host, path string, isSame func(route int) bool) bool {
 	differs := func(reading string) bool {
 		route, err := l.router.Match(method, host, l.normalize(reading))
@@ -67,11 +67,11 @@ func (l *LenientRouter) IsAmbiguous(method, host, path string, isSame func(route
 	return false
 }
 
-// maxDecodings is how often servers behind each other may decode a path.
+// maxDecodings is how often a chain of servers may percent-decode a path.
 const maxDecodings = 3
 
-// SameLocation reports whether two patterns differ only in what is below the same path: /a, /a/ and /a/*. One often redirects to
-// the other.
+// SameLocation reports whether two patterns differ only in what is below the same path: /a, /a/ and /a/*. One often
+// redirects to the other.
 func SameLocation(a, b string) bool {
 	base := func(pattern string) string { return strings.TrimSuffix(strings.TrimSuffix(pattern, "*"), "/") }
 	return base(a) == base(b)
@@ -88,8 +88,8 @@ func (l *LenientRouter) normalize(path string) string {
 	return path
 }
 
-// readings returns what servers can read in a path. Some take it as a URL, in which a host follows "//": new URL(request.url, base) in
-// Node.js reads //x/admin as /admin. The gateway may have removed a prefix before that.
+// readings returns what servers can read in a path. Some take it as a URL, in which a host follows "//": new
+// URL(request.url, base) in Node.js reads //x/admin as /admin. The gateway may have removed a prefix before that.
 func readings(decoded string) []string {
 	decoded = strings.ReplaceAll(decoded, `\`, "/")
 	list := []string{readSegments(decoded)}
@@ -134,8 +134,7 @@ func escapePath(decoded string) string {
 	return escaped
 }
 
-// lowerCase converts a path or a pattern to lower case, except for escapes. It does not allocate if
-// nothing changes.
+// lowerCase converts a path or a pattern to lower case, except for escapes. It does not allocate if nothing changes.
 func lowerCase(path string) string {
 	if !strings.ContainsFunc(path, func(r rune) bool { return 'A' <= r && r <= 'Z' }) {
 		return path
@@ -151,8 +150,8 @@ func lowerCase(path string) string {
 	return string(out)
 }
 
-// HasSecondReading reports whether some servers read a canonical path as another one, whatever the routes are: it has empty or dot
-// segments, escaped slashes, path parameters, or escapes that can be decoded twice.
+// HasSecondReading reports whether some servers read a canonical path as another one, whatever the routes are: it has
+// empty or dot segments, escaped slashes, path parameters, or escapes that can be decoded twice.
 func HasSecondReading(path string) bool {
 	decoded := decodeEscapes(path)
 	return !IsPlainPath(path) || strings.Contains(decoded, ";") || decodeEscapes(decoded) != decoded

@@ -14,8 +14,8 @@ func commonMethods() []string {
 	return []string{"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"}
 }
 
-// mustBeNamed reports whether a route has to list a method to accept it. TRACE would reveal headers that the gateway adds for the
-// upstream, and CONNECT requests a tunnel.
+// mustBeNamed reports whether a route has to list a method to accept it. TRACE would reveal headers that the gateway
+// adds for the upstream, and CONNECT requests a tunnel.
 func mustBeNamed(method string) bool { return method == "TRACE" || method == "CONNECT" }
 
 func checkMethods(i int, methods []string) error {

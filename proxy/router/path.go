@@ -9,11 +9,11 @@ import (
 // ErrBadPath means that the path is ambiguous or invalid. The status is 400.
 var ErrBadPath = errors.New("bad path")
 
-// CanonicalPath normalizes a raw request path without query.
+// CanonicalPath normalizes a raw request path without query (RFC 3986 section 6.2.2).
 //
-// It decodes escaped unreserved characters, writes other escapes in upper case and escapes bytes
-// that are not allowed in a path. It rejects paths that only attacks contain, with [ErrBadPath]: those with ".." segments in any
-// spelling, with "%00", and with invalid escapes. The result does not alias raw.
+// It decodes escaped unreserved characters, writes other escapes in upper case and escapes bytes that are not allowed
+// in a path. It returns [ErrBadPath] for what only attacks contain: ".." segments in any spelling, "%00" and invalid
+// escapes. The result does not alias raw.
 //
 // Servers can read the result in different ways if it contains "//" or "%2F", see [LenientRouter].
 func CanonicalPath(raw []byte) (string, error) {
@@ -53,7 +53,8 @@ func CanonicalPath(raw []byte) (string, error) {
 	return canonical, nil
 }
 
-// IsPlainPath reports whether a path is canonical, and all servers read it in the same way. The paths in a configuration must be plain.
+// IsPlainPath reports whether a path is canonical, and all servers read it in the same way. The paths in a
+// configuration must be plain.
 func IsPlainPath(path string) bool {
 	canonical, err := CanonicalPath([]byte(path))
 	return err == nil && canonical == path && !hasOtherSegments(path) && !strings.Contains(path+"/", "/./")
@@ -126,8 +127,8 @@ func isForbidden(c byte) bool {
 	return c <= ' ' || c == 0x7f || c == '?' || c == '#'
 }
 
-// hasDotDot reports whether a path has a ".." segment for any server. Some also split it at escaped slashes and at backslashes, or
-// remove path parameters first, as in "..;x".
+// hasDotDot reports whether a path has a ".." segment for any server. Some also split it at escaped slashes and at
+// backslashes, or remove path parameters first, as in "..;x".
 func hasDotDot(path string) bool {
 	if !strings.Contains(path, "..") {
 		return false

@@ -24,8 +24,7 @@ var (
 	errParameter    = errors.New("parameter names must be unique and contain only letters, digits and _")
 )
 
-// parsePattern parses a path with parameters (":id"), single-segment wildcards ("*") and a trailing
-// "/*".
+// parsePattern parses a path with parameters (":id"), single-segment wildcards ("*") and a trailing "/*".
 func parsePattern(text string) (pattern, error) {
 	var p pattern
 	path, catchAll := strings.CutSuffix(text, "/*")

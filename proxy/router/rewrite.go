@@ -6,8 +6,7 @@ import (
 	"strings"
 )
 
-// Rewrite creates the upstream path from the request path. It is immutable and safe for concurrent
-// use.
+// Rewrite creates the upstream path from the request path. It is immutable and safe for concurrent use.
 type Rewrite struct {
 	parts    []part
 	keepTail bool // append what the trailing /* of the route matched
@@ -20,9 +19,8 @@ type part struct {
 	segment int // index, used if literal is empty
 }
 
-// NewRewrite parses a template such as "/v2/people/:id/*" for a route's path. Parameters are
-// replaced by their values in the request path. A trailing "/*" is replaced by what the route's
-// "/*" matched. Errors start with "rewrite: ".
+// NewRewrite parses a template such as "/v2/people/:id/*" for a route's path. Parameters are replaced by their values
+// in the request path. A trailing "/*" is replaced by what the route's "/*" matched. Errors start with "rewrite: ".
 func NewRewrite(path, template string) (*Rewrite, error) {
 	from, err := parsePattern(path)
 	if err != nil {
@@ -59,8 +57,7 @@ func (p pattern) part(s segment) (part, error) {
 	}
 }
 
-// Apply returns the upstream path for a canonical path that matched the route. The result is
-// canonical too.
+// Apply returns the upstream path for a canonical path that matched the route. The result is canonical too.
 func (r *Rewrite) Apply(path string) string {
 	var stack [256]byte
 	out := stack[:0]

@@ -24,8 +24,8 @@ func (e *MethodError) Error() string {
 // trailing "/*" also matches the path before it and everything below. So "/users/:id/*" matches
 // /users/1, /users/1/ and /users/1/a/b, but not /users.
 //
-// Without methods, the route matches all except TRACE and CONNECT. GET includes HEAD unless another route with the same path
-// has it.
+// Without methods, the route matches all except TRACE and CONNECT. GET includes HEAD unless another route with the same
+// path has it.
 //
 // Hosts can be names or "*.example.com" for all subdomains. Without hosts, the route matches every
 // host. Case and port are ignored.
@@ -33,8 +33,8 @@ type Match struct {
 	Path    string
 	Methods []string
 	Hosts   []string
-	// IsVariant means that the router never selects the route. The caller uses it instead of another one, see
-	// [Match.IsVariantOf].
+	// IsVariant means that the router never selects the route. It is a header match, which the caller uses instead of
+	// its base route, see [Match.IsVariantOf].
 	IsVariant bool
 }
 
@@ -55,8 +55,8 @@ type Router struct {
 	methods []string // that routes accept, in the order of the Allow header
 }
 
-// node is one path segment in the tree. exact holds the routes that end here, and catchAll those
-// that end here with /*.
+// node is one path segment in the tree. exact holds the routes that end here, and catchAll the routes that end here
+// with /*.
 type node struct {
 	children map[string]*node
 	param    *node // matches any segment
@@ -170,10 +170,9 @@ func (n *node) implyHead() {
 	}
 }
 
-// Match returns the index of the most specific route that matches the host, the canonical path and
-// the method. Routes without the method are skipped: with POST /api/* and GET /api/users/*, a POST
-// to /api/users/1 uses the first route. The error is [ErrNoRoute] or a *[MethodError]. Match
-// allocates only if it fails.
+// Match returns the index of the most specific route that matches the host, the canonical path and the method. Routes
+// without the method are skipped: with POST /api/* and GET /api/users/*, a POST to /api/users/1 uses the first route.
+// The error is [ErrNoRoute] or a *[MethodError]. Match allocates only if it fails.
 func (r *Router) Match(method, host, path string) (int, error) {
 	var stack [maxHost]byte
 	name := appendHost(stack[:0], host)

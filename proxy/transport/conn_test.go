@@ -73,7 +73,8 @@ func TestExtraTLSRecordIsNotTheNextResponse(t *testing.T) {
 	wg.Wait()
 }
 
-// An event stream keeps its buffer for hours. It must not get the large one that another upstream has needed for a header.
+// An event stream keeps its buffer for hours. It must not get the large one that another upstream has needed for a
+// header.
 func TestStreamsDoNotGetLargeBuffers(t *testing.T) {
 	t.Parallel()
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

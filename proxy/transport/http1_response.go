@@ -77,7 +77,8 @@ func readFinalHeader(c *conn, h *fasthttp.ResponseHeader, interim InterimSender)
 }
 
 // hasAllChunks reports whether b contains a complete chunked body. It only decides between buffering and streaming;
-// fasthttp parses the body in both cases. It also returns true for a malformed size, because reading then fails at once.
+// fasthttp parses the body in both cases. It also returns true for a malformed size, because reading then fails at
+// once.
 func hasAllChunks(b []byte) bool {
 	for {
 		line, rest, ok := bytes.Cut(b, []byte("\r\n"))

@@ -14,7 +14,8 @@ import (
 )
 
 const (
-	// stallTimeout is how long an HTTP/2 connection may stall in the middle of a frame. All its requests fail afterwards.
+	// stallTimeout is how long an HTTP/2 connection may stall in the middle of a frame. All its requests fail
+	// afterwards.
 	stallTimeout = 30 * time.Second
 	// maxStreamsPerClient is how many requests a client can have on a connection that others use too. It is a quarter
 	// of the streams that most servers accept.

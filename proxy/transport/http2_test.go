@@ -126,7 +126,8 @@ func TestHTTP2RequestIsNotSentIfClientLeavesWhileConnecting(t *testing.T) {
 	}
 }
 
-// A client that has reset a stream may have left a request on the server, so it still counts as a user of the connection.
+// A client that has reset a stream may have left a request on the server, so it still counts as a user of the
+// connection.
 func TestResetStreamKeepsClientOnConnection(t *testing.T) {
 	t.Parallel()
 	options, _ := startHTTP2(t, func(w http.ResponseWriter, r *http.Request) {

@@ -43,7 +43,8 @@ const (
 	// MaxResponseHeader is the maximum size of a response header in bytes. It is much larger than the default for
 	// request headers, because responses can repeat what the client has sent.
 	MaxResponseHeader = 256 << 10
-	// maxInterim limits the 1xx responses before the final one. Some servers send one every few seconds while they work.
+	// maxInterim limits the 1xx responses before the final one. Some servers send one every few seconds while they
+	// work.
 	maxInterim = 1000
 )
 
