@@ -49,3 +49,23 @@ func TestHTTP2HealthCheck(t *testing.T) {
 	serving[6] = 2 // NOT_SERVING
 	f(grpc.HealthPath, 60_000, false)
 }
+
+// A check reads a small response like any other request does, so an incomplete message fails it.
+func TestIncompleteResponseFailsHealthCheck(t *testing.T) {
+	t.Parallel()
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Length", "3")
+		_, _ = w.Write([]byte(r.URL.Path))
+	}))
+	defer server.Close()
+	m := NewManager(Options{DialTimeout: time.Minute})
+	defer m.Close()
+	addr := netip.MustParseAddrPort(server.Listener.Addr().String())
+	u := m.Upstream("", Config{Address: Address{Host: addr.Addr().String(), Port: addr.Port()}})
+	for path, want := range map[string]bool{"/ok": true, "/": false} {
+		check := healthCheck{HealthCheckConfig{Path: path, TimeoutMS: 60_000}, addr.String(), u.connector}
+		if err := u.check(t.Context(), (*u.Backends())[0], check); (err == nil) != want {
+			t.Errorf("%s: got %v, want healthy: %t", path, err, want)
+		}
+	}
+}
