@@ -52,8 +52,12 @@ func (c *Config) builtinWarnings() []string {
 	var warnings []string
 	for i, paths := range c.hiddenPaths() {
 		if len(paths) > 0 {
-			warnings = append(warnings, fmt.Sprintf("routes[%d] does not get %s, because the gateway responds itself. Add hosts, or a route for exactly this path, or change server.builtin.",
-				i, strings.Join(paths, ", ")))
+			advice := "Add a route for exactly this path"
+			if len(c.Routes[i].Hosts) == 0 {
+				advice = "Add hosts, or a route for exactly this path"
+			}
+			warnings = append(warnings, fmt.Sprintf("routes[%d] does not get %s, because the gateway responds itself. %s, or change server.builtin.",
+				i, strings.Join(paths, ", "), advice))
 		}
 		if r := &c.Routes[i]; len(r.Hosts) == 0 && (r.Path == "/health" || r.Path == "/ready") {
 			warnings = append(warnings, fmt.Sprintf("routes[%d] replaces %s of the gateway: load balancers and orchestrators then check the application.", i, r.Path))

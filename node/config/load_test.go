@@ -86,7 +86,7 @@ func TestWarnings(t *testing.T) {
 	f("redis: {addrs: []}\nroutes: [{path: /a, upstream: 'http://a', rate_limit: {quota: 5, per: day}}]", "routes[0].rate_limit: the quota starts again")
 	f("routes: [{path: '/*', upstream: 'http://a'}, {path: '/docs/*', upstream: 'http://a'}]",
 		"routes[0] does not get /health, /ready, /metrics, /openapi.json, because the gateway responds itself.")
-	f("routes: [{path: '/*', hosts: [a], upstream: 'http://a'}]", "routes[0] does not get /ready, because")
+	f("routes: [{path: '/*', hosts: [a], upstream: 'http://a'}]", "routes[0] does not get /ready, because the gateway responds itself. Add a route for")
 	f("routes: [{path: '/health', upstream: 'http://a'}]", "routes[0] replaces /health of the gateway")
 	// Clients can only log in if the login pages need no login.
 	f(service+"\nroutes: [{path: '/oauth2/*', upstream: 'http://login', forward_auth: {url: 'off'}}, {path: '/a', hosts: [b], upstream: 'http://a'}]", "")
