@@ -144,12 +144,36 @@ func TestLayersOfProxy(t *testing.T) {
 	}
 }
 
+// The data path in node has layers too: the pipeline knows the parts, and they know neither it nor each other, except
+// that routes refer to their limits and middleware.
+func TestLayersOfThePipeline(t *testing.T) {
+	t.Parallel()
+	layers := []string{"node/pipeline", "node/routes", "node/limits", "node/middleware", "node/httpserver"}
+	allowed := map[string][]string{
+		"node/pipeline":   layers[1:],
+		"node/routes":     {"node/limits", "node/middleware"},
+		"node/middleware": {"node/httpserver"},
+	}
+	for _, p := range listPackages(t) {
+		name := strings.TrimPrefix(p.ImportPath, module+"/")
+		for _, imported := range p.Imports {
+			to := strings.TrimPrefix(imported, module+"/")
+			if slices.Contains(layers, name) && slices.Contains(layers, to) && !slices.Contains(allowed[name], to) {
+				t.Errorf("%s must not import %s", name, to)
+			}
+		}
+		if isDataPath := slices.Contains(layers, name) || topFolder(p.ImportPath) == "proxy"; isDataPath && len(p.GoFiles) > 20 {
+			t.Errorf("%s has %d files; more than 20 are probably two concepts", name, len(p.GoFiles))
+		}
+	}
+}
+
 // Only one package or component uses each large library, so that its pitfalls are handled in one place. Tests and
 // benchmarks may use all of them: they need clients and servers that share no code with the gateway.
 func TestOneOwnerPerLibrary(t *testing.T) {
 	t.Parallel()
 	owners := map[string][]string{
-		"github.com/gofiber/fiber":                                {"node", "cmd/demo"}, // an example of a middleware
+		"github.com/gofiber/fiber":                                {"node/middleware", "node/gateway", "cmd/demo"}, // an example of a middleware
 		"github.com/valyala/fasthttp":                             {"proxy", "node", "internal/header"},
 		"github.com/hashicorp/memberlist":                         {"cluster"},
 		"github.com/redis/go-redis":                               {"internal/redisclient", "limiter"}, // the limiter runs its script
