@@ -53,15 +53,6 @@ func (s *ClientStream) SetHeaderDeadline(t time.Time) {
 	wake(s.readable)
 }
 
-// ReadHeader waits for the header of the final response.
-func (s *ClientStream) ReadHeader(h *fasthttp.ResponseHeader) error {
-	for {
-		if err := s.ReadNextHeader(h); err != nil || h.StatusCode() >= fasthttp.StatusOK {
-			return err
-		}
-	}
-}
-
 // ReadNextHeader waits for the header of the next 1xx response, or of the final response.
 func (s *ClientStream) ReadNextHeader(h *fasthttp.ResponseHeader) error {
 	for {

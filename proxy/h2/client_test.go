@@ -331,3 +331,12 @@ func TestFailedWriteEndsTheConnection(t *testing.T) {
 		}
 	})
 }
+
+// ReadHeader waits for the header of the final response.
+func (s *ClientStream) ReadHeader(h *fasthttp.ResponseHeader) error {
+	for {
+		if err := s.ReadNextHeader(h); err != nil || h.StatusCode() >= fasthttp.StatusOK {
+			return err
+		}
+	}
+}
