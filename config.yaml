@@ -246,7 +246,7 @@ routes:
         except: []                 # networks of clients without this limit, such as 10.0.0.0/8
         block_s: 0                 # with cost_from status:CODES: how long a caller is rejected after too many failures
         number_from: ""            # claim:NAME with the number of this user, instead of rate
-        wait_ms: 0                 # how long a request waits for its turn instead of getting a 429
+        wait_ms: 0                 # how long a request waits in a queue instead of getting a 429
         strict: false              # true: check every request in Redis
         shadow: false              # true: only count what would be rejected
         on_redis_down: share       # share | closed | open

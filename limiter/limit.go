@@ -75,7 +75,7 @@ type Limit struct {
 	// Block is for how long a caller is rejected after too many failures, see [Limiter.CountFailure]. Only for token buckets.
 	Block time.Duration
 
-	// Wait is how long a request waits for its turn instead of being rejected. Not for quotas.
+	// Wait is how long a request waits in a queue instead of being rejected. Not for quotas.
 	Wait time.Duration
 	// Strict takes every token from Redis when it is needed. Otherwise, nodes lease tokens.
 	Strict bool

@@ -138,8 +138,8 @@ routes: [{path: "/private/*", upstream: "${UPSTREAM}"}]
 	}
 }
 
-// Guesses are limited like those of tokens. A client with a remembered answer is not affected.
-func TestForwardAuthLimitsGuesses(t *testing.T) {
+// Failed attempts are limited as for tokens. A client with a remembered answer is not affected.
+func TestForwardAuthLimitsFailedAttempts(t *testing.T) {
 	t.Parallel()
 	url := startAuthService(t, func(w http.ResponseWriter, r *http.Request) {
 		if _, password, _ := r.BasicAuth(); password != "secret" {
@@ -159,7 +159,7 @@ routes: [{path: "/private/*", upstream: "${UPSTREAM}", rate_limit: {key_by: ip, 
 		statuses[n.Get("/private/1", "Authorization", "Basic YTpi").Status]++
 	}
 	if statuses[401] == 0 || statuses[429] == 0 || statuses[401] > 10 {
-		t.Errorf("20 guesses with a limit of 10: got %v", statuses)
+		t.Errorf("20 attempts with a limit of 10: got %v", statuses)
 	}
 }
 

@@ -262,7 +262,7 @@ routes:
 	f("/open/", 401)
 	f("/denied/", 403)
 	if got := n.Get("/denied/x", "X-Beta", "1").Status; got != 200 {
-		t.Errorf("the open variant: got status %d, want 200", got)
+		t.Errorf("the open header match: got status %d, want 200", got)
 	}
 	n.Get("/denied/", "X-Beta", "1").CheckProblem(t, 400, "ambiguous-path")
 }

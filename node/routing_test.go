@@ -233,7 +233,7 @@ routes:
 	}
 }
 
-// A client must not avoid the rules for access by sending the header of a variant.
+// A client must not avoid the rules for access by sending the header of a header match.
 func TestRoutesWithHeadersAreProtected(t *testing.T) {
 	t.Parallel()
 	denying := startAuthService(t, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusForbidden) })

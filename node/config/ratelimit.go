@@ -55,7 +55,7 @@ type RateLimit struct {
 	NumberFrom string `yaml:"number_from"`
 	// Except are the networks or addresses of clients to which the limit does not apply.
 	Except []string `yaml:"except"`
-	// WaitMS is how long a request waits for its turn instead of being rejected.
+	// WaitMS is how long a request waits in a queue instead of being rejected.
 	WaitMS int `yaml:"wait_ms"`
 	// Name identifies the limit. Limits with the same name share their buckets.
 	Name        string `yaml:"name"`

@@ -45,7 +45,7 @@ type Limit struct {
 	Strict  bool    `json:"strict,omitempty"`
 	Used    float64 `json:"used"`    // used fraction of the emptiest bucket, 0 to 1
 	Denied  uint64  `json:"denied"`  // requests
-	Waiting uint64  `json:"waiting"` // requests that wait for their turn
+	Waiting uint64  `json:"waiting"` // requests that wait in a queue
 }
 
 // Caller is a user, address or value that has used much of a limit.

@@ -73,7 +73,7 @@ func (c *Config) Validate() error {
 }
 
 // IdentityHeaders returns the headers of the answer that say who the user is. Clients must not be able to send them to an upstream.
-// Authorization is not among them, because other routes may need that of the client.
+// Authorization is not among them, because other routes may need the client's header.
 func (c *Config) IdentityHeaders() []string {
 	names := slices.AppendSeq(slices.Clone(c.ResponseHeaders), maps.Values(c.Claims))
 	if c.UserHeader != "" {

@@ -160,7 +160,7 @@ func (s *Service) send(ctx context.Context, request *fasthttp.Request, q *Questi
 	return Answer{}, fmt.Errorf("%w: %v", ErrUnavailable, err) //nolint:errorlint // the cause may be a cancellation, but not by the client
 }
 
-// readAnswer reads the body of a denial. That of another answer is not needed.
+// readAnswer reads the body of a denial. Other answers need none.
 func readAnswer(response *fasthttp.Response) error {
 	if !response.IsBodyStream() {
 		return nil

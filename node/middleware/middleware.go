@@ -29,7 +29,7 @@ import (
 // Handlers are the middleware that people have compiled into their gateway, by the names that routes use.
 type Handlers map[string]fiber.Handler
 
-// Names returns the names in the order of the alphabet, without those of nil.
+// Names returns the names in alphabetical order. It skips nil handlers.
 func (m Handlers) Names() []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(m)), func(name string) bool { return m[name] == nil })
 }
@@ -63,7 +63,7 @@ type Chain struct {
 	handler  fasthttp.RequestHandler
 }
 
-// methods are those of HTTP, WebDAV and CalDAV. Fiber rejects others.
+// methods lists the methods of HTTP, WebDAV and CalDAV. Fiber rejects others.
 const methods = "GET HEAD POST PUT PATCH DELETE OPTIONS TRACE CONNECT QUERY COPY MOVE LOCK UNLOCK MKCOL PROPFIND PROPPATCH " +
 	"SEARCH REPORT MKCALENDAR ACL BIND UNBIND REBIND LINK UNLINK ORDERPATCH VERSION-CONTROL CHECKIN CHECKOUT UNCHECKOUT MERGE PURGE"
 
@@ -125,7 +125,7 @@ func User(c fiber.Ctx) string {
 	return ""
 }
 
-// SetUser names the user who sends the request. The claims are treated like those of a token.
+// SetUser names the user who sends the request. The claims are treated like a token's claims.
 func SetUser(c fiber.Ctx, name string, claims map[string]string) {
 	c.RequestCtx().SetUserValue(identityKey{}, &Identity{User: name, Claims: claims})
 }

@@ -31,7 +31,7 @@ func errorResponses() []errorResponse {
 	return all
 }
 
-// headers returns the names of the headers that come with a status, besides X-Request-ID and those of rate limits.
+// headers returns the names of the headers that come with a status, besides X-Request-ID and the rate limit headers.
 func (e errorResponse) headers() []string {
 	switch e.status {
 	case 401, 403:

@@ -71,7 +71,7 @@ func (req *request) loggedError() error {
 	if req.conn.IsClosedByShutdown() && req.exchange.Tunnel == nil {
 		return errShutdown
 	}
-	err := cmp.Or(req.outcome.refusal, req.outcome.err, req.exchange.BodyErr)
+	err := cmp.Or(req.outcome.denial, req.outcome.err, req.exchange.BodyErr)
 	if err == nil && req.conn.IsResponseIncomplete(&req.ctx.Response.Header) {
 		return proxy.ErrIncomplete
 	}

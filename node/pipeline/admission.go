@@ -65,7 +65,7 @@ func inflightLimit(c *config.Server) budget.Limit {
 // maxQueued returns how many requests can wait in queues. The other half of the node stays free for requests that can start.
 func maxQueued(c *config.Server) int { return capacity(c) / 2 }
 
-// acquireInflight reserves an in-flight slot on the node and on the route, until the request ends. This is the one limit on a client's
+// acquireInflight counts the request on the node and on the route until it ends. This is the one limit on a client's
 // requests in progress, wherever they then wait: in a queue, for the cache, or as a WebSocket.
 func (req *request) acquireInflight() error {
 	limits := req.pipeline.inflight
@@ -77,7 +77,7 @@ func (req *request) acquireInflight() error {
 		limits.rejected.WithLabelValues("node").Inc()
 		return problem.Overloaded.Because("server.max_in_flight is %d", limits.node.Limit().Total)
 	}
-	req.inflight.node = true
+	req.held.node = true
 	return req.acquireRouteInflight()
 }
 
@@ -86,20 +86,20 @@ func (req *request) acquireRouteInflight() error {
 		req.pipeline.inflight.rejected.WithLabelValues("route").Inc()
 		return problem.Overloaded.Because("%s.max_in_flight is %d", req.route.Key, req.route.Config.MaxInFlight)
 	}
-	req.inflight.route = true
+	req.held.route = true
 	return nil
 }
 
 func (req *request) releaseRouteInflight() {
-	if req.inflight.route {
-		req.inflight.route = false
+	if req.held.route {
+		req.held.route = false
 		req.route.InFlight.Release()
 	}
 }
 
 func (req *request) releaseInflight() {
 	req.releaseRouteInflight()
-	if req.inflight.node {
+	if req.held.node {
 		req.pipeline.inflight.node.Release(req.limitAddr, 1)
 	}
 }

@@ -153,13 +153,13 @@ func (req *request) ReserveMemory(bytes int) error {
 	if req.pipeline.bodyMemory.Acquire(req.limitAddr, bytes) != nil {
 		return problem.Overloaded.Because(noMemory, req.snapshot.Config.Server.MaxBufferedBytes)
 	}
-	req.memory += bytes
+	req.held.memory += bytes
 	return nil
 }
 
 func (req *request) releaseMemory() {
-	if req.memory > 0 {
-		req.pipeline.bodyMemory.Release(req.limitAddr, req.memory)
+	if req.held.memory > 0 {
+		req.pipeline.bodyMemory.Release(req.limitAddr, req.held.memory)
 	}
 }
 

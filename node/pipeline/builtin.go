@@ -14,10 +14,10 @@ import (
 )
 
 // builtin is an endpoint of the gateway itself. It gets the Accept header.
-type builtin func(accept string) (page, error)
+type builtin func(accept string) (builtinResponse, error)
 
-// page is the response of a built-in endpoint.
-type page struct {
+// builtinResponse is the response of a built-in endpoint.
+type builtinResponse struct {
 	status                int
 	contentType           string
 	contentEncoding       string
@@ -33,8 +33,8 @@ func (p *Pipeline) allBuiltins() map[string]builtin {
 		"/openapi.json": p.openapi,
 	}
 	for _, asset := range docs.Assets() {
-		all[asset.Path] = func(string) (page, error) {
-			return page{
+		all[asset.Path] = func(string) (builtinResponse, error) {
+			return builtinResponse{
 				status: http.StatusOK, contentType: asset.ContentType, contentEncoding: asset.Encoding,
 				contentSecurityPolicy: docs.Policy, body: asset.Body,
 			}, nil
@@ -74,14 +74,14 @@ func (req *request) respondBuiltin(endpoint builtin) error {
 	if req.Method != http.MethodGet && req.Method != http.MethodHead {
 		return problem.MethodNotAllowed.Because("built-in endpoints allow only GET and HEAD")
 	}
-	page, err := endpoint(string(req.ctx.Request.Header.Peek("Accept")))
+	resp, err := endpoint(string(req.ctx.Request.Header.Peek("Accept")))
 	if err != nil {
 		return err
 	}
-	req.outcome.isProbe = page.status == http.StatusOK && (req.Path == "/health" || req.Path == "/ready" || req.Path == "/metrics")
-	page.setHeaders(req.ctx.Response.Header.Set)
-	req.ctx.Response.SetStatusCode(page.status)
-	req.ctx.Response.SetBodyRaw(page.body)
+	req.outcome.isProbe = resp.status == http.StatusOK && (req.Path == "/health" || req.Path == "/ready" || req.Path == "/metrics")
+	resp.setHeaders(req.ctx.Response.Header.Set)
+	req.ctx.Response.SetStatusCode(resp.status)
+	req.ctx.Response.SetBodyRaw(resp.body)
 	return nil
 }
 
@@ -97,71 +97,71 @@ func (p *Pipeline) AdminHandlers() map[string]http.HandlerFunc {
 	handlers := map[string]http.HandlerFunc{}
 	for path, endpoint := range p.selectBuiltins(p.Snapshot().Config.Server.Builtin.AdminPaths()) {
 		handlers[path] = func(w http.ResponseWriter, r *http.Request) {
-			page, err := endpoint(r.Header.Get("Accept"))
+			resp, err := endpoint(r.Header.Get("Accept"))
 			if err != nil {
 				p.options.Log.Error().Err(err).Str("path", path).Msg("built-in endpoint failed")
 				http.Error(w, problem.Internal.Title, http.StatusInternalServerError)
 				return
 			}
-			page.setHeaders(w.Header().Set)
-			w.WriteHeader(page.status)
-			_, _ = w.Write(page.body) // fails only if the client has disconnected
+			resp.setHeaders(w.Header().Set)
+			w.WriteHeader(resp.status)
+			_, _ = w.Write(resp.body) // fails only if the client has disconnected
 		}
 	}
 	return handlers
 }
 
-func (p page) setHeaders(set func(name, value string)) {
-	set("Content-Type", p.contentType)
+func (r builtinResponse) setHeaders(set func(name, value string)) {
+	set("Content-Type", r.contentType)
 	set("Cache-Control", "no-store")
 	set("X-Content-Type-Options", "nosniff")
-	if p.contentEncoding != "" {
-		set("Content-Encoding", p.contentEncoding)
+	if r.contentEncoding != "" {
+		set("Content-Encoding", r.contentEncoding)
 		set("Vary", "Accept-Encoding")
 	}
-	if p.contentSecurityPolicy != "" {
-		set("Content-Security-Policy", p.contentSecurityPolicy)
+	if r.contentSecurityPolicy != "" {
+		set("Content-Security-Policy", r.contentSecurityPolicy)
 	}
 }
 
 // health is 200 as long as the process lives.
-func health(string) (page, error) {
-	return jsonPage(http.StatusOK, map[string]string{"status": "ok"})
+func health(string) (builtinResponse, error) {
+	return jsonResponse(http.StatusOK, map[string]string{"status": "ok"})
 }
 
 // ready is 503 while the node waits for the keys of its issuers, and while it is draining. A node without Redis is degraded, but
 // ready: a cluster that loses Redis must not lose all its nodes at once.
-func (p *Pipeline) ready(string) (page, error) {
+func (p *Pipeline) ready(string) (builtinResponse, error) {
 	if p.IsDraining() {
-		return jsonPage(http.StatusServiceUnavailable, map[string]string{"status": "draining"})
+		return jsonResponse(http.StatusServiceUnavailable, map[string]string{"status": "draining"})
 	}
 	if !p.options.Keys.IsReady() {
-		return jsonPage(http.StatusServiceUnavailable, map[string]string{"status": "starting"})
+		return jsonResponse(http.StatusServiceUnavailable, map[string]string{"status": "starting"})
 	}
 	mode, status := p.options.Limiter.Mode(), "ready"
 	if mode == limiter.ModeLocal && len(p.Snapshot().Config.Redis.Addrs) > 0 {
 		status = "degraded"
 	}
-	return jsonPage(http.StatusOK, map[string]string{"status": status, "limits": mode})
+	return jsonResponse(http.StatusOK, map[string]string{"status": status, "limits": mode})
 }
 
 // metrics takes some milliseconds of CPU time, and the data port has no rate limit for it. So it runs only once at a
 // time, and clients cannot keep all CPUs busy with it.
-func (p *Pipeline) metrics(accept string) (page, error) {
+func (p *Pipeline) metrics(accept string) (builtinResponse, error) {
 	p.gathering.Lock()
 	defer p.gathering.Unlock()
 	var body bytes.Buffer
 	format := telemetry.NegotiateMetrics(accept)
 	err := format.Write(&body, p.options.Registry)
-	return page{status: http.StatusOK, contentType: format.ContentType, body: body.Bytes()}, err
+	return builtinResponse{status: http.StatusOK, contentType: format.ContentType, body: body.Bytes()}, err
 }
 
-func (p *Pipeline) openapi(string) (page, error) {
+func (p *Pipeline) openapi(string) (builtinResponse, error) {
 	body, err := p.Snapshot().OpenAPI()
-	return page{status: http.StatusOK, contentType: "application/json", body: body}, err
+	return builtinResponse{status: http.StatusOK, contentType: "application/json", body: body}, err
 }
 
-func jsonPage(status int, v any) (page, error) {
+func jsonResponse(status int, v any) (builtinResponse, error) {
 	body, err := json.Marshal(v)
-	return page{status: status, contentType: "application/json", body: body}, err
+	return builtinResponse{status: status, contentType: "application/json", body: body}, err
 }

@@ -10,7 +10,7 @@ import (
 func TestPanicInAStepReturns500(t *testing.T) {
 	t.Parallel()
 	p, logs := newTestPipeline(t, "routes: []")
-	p.builtins["/panic"] = func(string) (page, error) { panic("inside knowledge") }
+	p.builtins["/panic"] = func(string) (builtinResponse, error) { panic("inside knowledge") }
 	url := serve(t, p)
 	f := func(path string, status int, want string) {
 		t.Helper()

@@ -15,7 +15,7 @@ import (
 // forward sends the request to the upstream. The response may be complete, a stream, or a WebSocket.
 func (req *request) forward() (err error) {
 	exchange := &req.exchange
-	req.describe(exchange, &req.ctx.Request, req.response)
+	req.fillExchange(exchange, &req.ctx.Request, req.response)
 	if req.acceptsInterim() {
 		exchange.Interim = req
 	}
@@ -68,8 +68,8 @@ func (req *request) respondItself() error {
 	return nil
 }
 
-// describe describes the request to package proxy. request and response can be copies of those of the client.
-func (req *request) describe(ex *proxy.Exchange, request *fasthttp.Request, response *fasthttp.Response) {
+// fillExchange lists what the upstream is to receive. For the cache, request and response are copies.
+func (req *request) fillExchange(ex *proxy.Exchange, request *fasthttp.Request, response *fasthttp.Response) {
 	jwt := req.snapshot.Config.JWT
 	removesToken := req.route.Access.Auth.Verifier != nil && !jwt.ForwardToken()
 	*ex = proxy.Exchange{

@@ -65,7 +65,7 @@ func (req *request) deny(answer *fasthttp.Response) error {
 		}
 	}
 	section, url, _ := req.authServiceSettings()
-	req.outcome.refusal = fmt.Errorf("denied by the authorization service: %s.url is %s", section, url)
+	req.outcome.denial = fmt.Errorf("denied by the authorization service: %s.url is %s", section, url)
 	switch {
 	case req.grpc() == "":
 		answer.CopyTo(&req.ctx.Response)

@@ -60,6 +60,6 @@ func (req *request) respondToEnvoy() (err error) {
 	if err := req.prepareBody(); err != nil {
 		return err
 	}
-	req.outcome.refusal, err = req.limits.AnswerEnvoy(req.context, req.ctx.Request.Body(), req.response)
+	req.outcome.denial, err = req.limits.AnswerEnvoy(req.context, req.ctx.Request.Body(), req.response)
 	return err
 }

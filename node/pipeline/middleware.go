@@ -67,7 +67,7 @@ func (req *request) ReadBody(isForm bool) ([]byte, error) {
 		bytesPerField = 150 // fasthttp parses all fields of a form when one is read; a client can send one in two bytes
 	)
 	checkFits := func(size int) error {
-		if req.memory+size > req.pipeline.bodyMemory.Limit().PerClient {
+		if req.held.memory+size > req.pipeline.bodyMemory.Limit().PerClient {
 			return problem.BodyTooLarge.Because(noMemory, req.snapshot.Config.Server.MaxBufferedBytes)
 		}
 		return nil

@@ -27,41 +27,45 @@ import (
 
 // request is everything that the steps know about one request. It is reused after the request.
 type request struct {
+	// What the request begins with.
 	httpserver.Request
-
-	pipeline *Pipeline
-	snapshot *routes.Snapshot
-	conn     *httpserver.Conn
-	ctx      *fasthttp.RequestCtx
-	response *fasthttp.Response // that the steps fill in: that of ctx, or one for the middleware
-
-	// context ends when the client disconnects, a deadline passes, the drain ends, or the request is finished.
-	context  context.Context
-	cancel   context.CancelFunc
-	deadline time.Time // of the upstream's response; zero: timeout_ms begins when the request is forwarded
-
+	pipeline  *Pipeline
+	snapshot  *routes.Snapshot
+	conn      *httpserver.Conn
+	ctx       *fasthttp.RequestCtx
 	id        string
 	start     time.Time
 	sent      sent
-	principal auth.Principal
+	limitAddr netip.Addr // under which per-client limits count the client; see [clientip.Resolver.LimitAddr]
+	span      telemetry.Span
+	// context ends when the client disconnects, a deadline passes, the drain ends, or the request is finished.
+	context context.Context
+	cancel  context.CancelFunc
 
-	route        *routes.Route // nil: no route matches, or a built-in endpoint responds
-	label        string        // the route in logs, metrics and traces: a pattern, never a path
-	destination  string        // see [request.readDestination]
-	cors         *routes.CORS
-	inflight     struct{ node, route bool } // the slots that it holds
-	limitAddr    netip.Addr                 // the client for per-client limits; see [clientip.Resolver.LimitAddr]
-	span         telemetry.Span
-	limits       limits.Reservations
-	body         requestBody
-	memory       int                // bytes of server.max_buffered_bytes
-	service      forwardauth.Answer // of the authorization service
-	exchange     proxy.Exchange
-	middleware   *middleware.Call // nil: none has run
-	cacheVariant string           // what else the response depends on, besides the request as the client has sent it
-	outcome      outcome
+	// What the steps add, in their order.
+	route       *routes.Route // nil: no route matches, or a built-in endpoint responds
+	label       string        // the route in logs, metrics and traces: a pattern, never a path
+	cors        *routes.CORS
+	destination string // see [request.readDestination]
+	held        held
+	principal   auth.Principal
+	service     forwardauth.Answer // of the authorization service
+	middleware  *middleware.Call   // nil: none has run
+	limits      limits.Reservations
+	body        requestBody
+	exchange    proxy.Exchange
+	outcome     outcome
 
-	latency time.Duration // of a WebSocket or an event stream: until it began; 0: the time until the end of the response
+	// What a middleware can change for the steps after it.
+	response     *fasthttp.Response // to fill in; without middleware, the response of ctx
+	deadline     time.Time          // for the upstream's response; zero: timeout_ms begins when the request is forwarded
+	cacheVariant string             // is added to the cache key
+}
+
+// held is what a request has taken from the budgets of the node, until it ends.
+type held struct {
+	node, route bool // it counts for their max_in_flight
+	memory      int  // bytes of server.max_buffered_bytes
 }
 
 // sent is what the end of a request needs from its header. It is read first, because a middleware can change the header.
@@ -71,13 +75,14 @@ type sent struct {
 	origin   string      // for CORS
 }
 
-// outcome is what the access log says about the result of a request.
+// outcome is what the access log and the metrics say about the result of a request.
 type outcome struct {
 	waited   time.Duration // in queues, because a limit has wait_ms
+	latency  time.Duration // until a WebSocket or an event stream began; 0 for other responses
 	upstream proxy.Result
 	cache    cache.Outcome // empty: the route has no cache
-	err      error         // the cause; clients get a problem without details
-	refusal  error         // the cause if the response is that of an authorization service, or one for Envoy
+	err      error         // why the response is a problem, which has no details
+	denial   error         // why the authorization service or the rate limit API has denied it in a response of its own
 	isProbe  bool          // a health check or a scrape of metrics, which has succeeded
 }
 
@@ -124,7 +129,7 @@ type requestKey struct{}
 // finishAfterLastByte lets fasthttp call Close when the response has been sent.
 func (req *request) finishAfterLastByte() {
 	if req.exchange.Tunnel != nil || bytes.HasPrefix(req.ctx.Response.Header.ContentType(), []byte("text/event-stream")) {
-		req.latency = req.pipeline.options.Now().Sub(req.start) // they stay open as long as the client likes
+		req.outcome.latency = req.pipeline.options.Now().Sub(req.start) // they stay open as long as the client likes
 		req.conn.StayOpen()
 	}
 	if req.grpc() == "" { // its status can come last
@@ -143,7 +148,7 @@ func (req *request) finish() {
 	p := req.pipeline
 	req.conn.EndRequest(req.isBodyUnread())
 	took, status := p.options.Now().Sub(req.start), req.status()
-	latency := cmp.Or(req.latency, took) - req.outcome.waited // a wait that the configuration asks for is no slow response
+	latency := cmp.Or(req.outcome.latency, took) - req.outcome.waited // a wait that the configuration asks for is no slow response
 	_, sent := req.bodySizes()
 	req.limits.Settle(limits.Result{Status: status, Err: req.errorForLimits(), WasSent: req.outcome.upstream.WasSent, BytesSent: sent, Took: took})
 	req.metrics().Observe(req.Method, status, latency, req.span.Exemplar())

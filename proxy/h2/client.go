@@ -157,7 +157,7 @@ func (c *Client) Open(req *fasthttp.Request, scheme string, timeout time.Duratio
 		return s
 	}
 	c.mu.Unlock()
-	_ = s.send(req.Body(), true, timeout) // ReadHeader returns the error
+	_ = s.send(req.Body(), true, timeout) // ReadNextHeader returns the error
 	return s
 }
 

@@ -45,7 +45,7 @@ func (s *ClientStream) SendBody(body io.Reader, timeout time.Duration) error {
 	return s.send(nil, true, timeout)
 }
 
-// SetHeaderDeadline sets the time until which ReadHeader waits, also if it is waiting already.
+// SetHeaderDeadline sets the time until which ReadNextHeader waits, also if it is waiting already.
 func (s *ClientStream) SetHeaderDeadline(t time.Time) {
 	s.conn.mu.Lock()
 	defer s.conn.mu.Unlock()

@@ -58,8 +58,8 @@ func TestLoginServiceSeesNoPasswordsOfBlockedCaller(t *testing.T) {
 	}
 }
 
-// A client that has used up the limit for failed authentications on another route gets no free guesses.
-func TestGuessesCountAfterOtherFailures(t *testing.T) {
+// A client that has used up the limit for failed authentications on another route gets no free attempts.
+func TestFailedLoginsCountAfterOtherFailures(t *testing.T) {
 	t.Parallel()
 	n, _ := startLoginService(t)
 	for i := range 10 {
@@ -67,14 +67,14 @@ func TestGuessesCountAfterOtherFailures(t *testing.T) {
 			isLimited = n.Get("/other", "Authorization", wrongPassword).Status == 429
 		}
 		if got, want := n.Get("/login", "Authorization", wrongPassword).Status, []int{401, 429}[i/5]; got != want {
-			t.Errorf("guess %d: got status %d, want %d", i, got, want)
+			t.Errorf("attempt %d: got status %d, want %d", i, got, want)
 		}
 	}
 	n.Get("/login", "Authorization", rightPassword).CheckProblem(t, 429, "rate-limited")
 }
 
 // Many applications respond later if a password is wrong. So a client need not wait for the status.
-func TestGuessesOfClientsThatLeaveCount(t *testing.T) {
+func TestLoginsOfClientsThatLeaveCount(t *testing.T) {
 	t.Parallel()
 	n, upstream := start(t, `
 routes: [{path: "/login", upstream: "${UPSTREAM}", rate_limit: {key_by: ip, rate: 5, per: hour, cost_from: "status:401", block_s: 900}}]
@@ -96,7 +96,7 @@ routes: [{path: "/login", upstream: "${UPSTREAM}", rate_limit: {key_by: ip, rate
 }
 
 // Without Redis, only the node knows the failures.
-func TestReloadForgetsNoGuesses(t *testing.T) {
+func TestReloadKeepsFailedLogins(t *testing.T) {
 	t.Parallel()
 	config := configFile(`
 routes: [{path: "/login", upstream: "${UPSTREAM}", rate_limit: {key_by: "header:X-Name", rate: 5, per: hour, cost_from: "status:401", block_s: 3000}}]
@@ -114,12 +114,12 @@ routes: [{path: "/login", upstream: "${UPSTREAM}", rate_limit: {key_by: "header:
 	}
 	got, _ := strconv.Atoi(n.Get("/login").Header.Get("Retry-After")) // 0 if it is missing
 	if passed := int(time.Since(lastGuessAt).Seconds()); got < 3000-passed || got > 3000 {
-		t.Errorf("%d s after the fifth guess, the caller can try again in %d s, want a block of 3000 s", passed, got)
+		t.Errorf("%d s after the fifth attempt, the caller can try again in %d s, want a block of 3000 s", passed, got)
 	}
 }
 
 // A download or a WebSocket keeps no token. Otherwise, a few of them would lock out everybody behind the same address.
-func TestStreamKeepsNoTokenForGuesses(t *testing.T) {
+func TestStreamKeepsNoLoginToken(t *testing.T) {
 	t.Parallel()
 	n, upstream := start(t, `
 routes: [{path: "/*", upstream: "${UPSTREAM}", rate_limit: {key_by: ip, rate: 1, per: hour, cost_from: "status:401", block_s: 900}}]

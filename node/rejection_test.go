@@ -136,7 +136,7 @@ func limitCases() []refusalCase {
 			want: "routes[1].rate_limit is {key_by: ip, concurrency: 1}", limit: "ip-concurrency 127.0.0.1",
 		},
 		{
-			name: "line for slots", problem: problem.ConcurrencyExceeded, route: toUpstream + "rate_limits: [{rps: 9}, {key_by: global, concurrency: 1, wait_ms: 50}]",
+			name: "queue for permits", problem: problem.ConcurrencyExceeded, route: toUpstream + "rate_limits: [{rps: 9}, {key_by: global, concurrency: 1, wait_ms: 50}]",
 			provoke: beside(gets(1)), want: "routes[1].rate_limit[1] is {key_by: global, concurrency: 1, wait_ms: 50}", limit: "global-concurrency ",
 		},
 		{

@@ -81,7 +81,7 @@ func TestQueueOfOneCaller(t *testing.T) {
 	}
 }
 
-// The upstream gets no request whose client has given up just before its turn, because the client may send it again.
+// The upstream gets no request whose client has given up just before it could start, because the client may send it again.
 func TestRequestOfDisconnectedClientIsNotSent(t *testing.T) {
 	t.Parallel()
 	n, upstream := start(t, `routes: [{path: "/*", upstream: "${UPSTREAM}", rate_limits: [{key_by: ip, rps: 5, burst: 1, wait_ms: 60000}]}]`)
@@ -89,7 +89,7 @@ func TestRequestOfDisconnectedClientIsNotSent(t *testing.T) {
 	upstream.Handle(func(_ http.ResponseWriter, r *http.Request) { received.Store(r.URL.Path, true) })
 	var path, line string
 	attempts := 0
-	// On a busy machine, the turn can come before the client has left, or before the gateway has read the request.
+	// On a busy machine, the wait can end before the client has left, or before the gateway has read the request.
 	testutil.Eventually(t, "a client leaves while its request waits", func() bool {
 		attempts++
 		path = fmt.Sprint("/", attempts)
@@ -110,8 +110,8 @@ func TestRequestOfDisconnectedClientIsNotSent(t *testing.T) {
 	}
 }
 
-// A request that waits for its turn is not in progress, so it takes no slot of a limit for parallel requests.
-func TestWaitingRequestHasNoSlot(t *testing.T) {
+// A request that is queued is not in progress, so it takes no permit of a concurrency limit.
+func TestWaitingRequestHasNoPermit(t *testing.T) {
 	t.Parallel()
 	n, upstream := start(t, `
 routes:
@@ -150,7 +150,7 @@ func TestStopEndsWaits(t *testing.T) {
 	<-stopped
 }
 
-// If the route is busy when it is the turn of a request, the client gets an error, and its tokens back.
+// If the route is busy when a request leaves the queue, the client gets an error, and its tokens back.
 func TestBusyRouteAfterWaitChargesNothing(t *testing.T) {
 	t.Parallel()
 	n, _ := start(t, waitingRoutes)
@@ -180,7 +180,7 @@ func TestBusyRouteAfterWaitChargesNothing(t *testing.T) {
 	}
 }
 
-// Requests of one user that wait for each other take no slot that others can use, although the limit of the plan comes after that of the route.
+// Requests of one user that wait for each other take no permit that others can use, although the limit of the plan comes after that of the route.
 func TestQueueOfOneUserTakesNoSharedPermits(t *testing.T) {
 	t.Parallel()
 	f := func(shared string) {
@@ -232,8 +232,8 @@ routes:
 	all.Wait()
 }
 
-// Requests that need a slot wait until others end, but not for longer than the limit allows.
-func TestRequestsWaitForSlots(t *testing.T) {
+// Requests that need a permit wait until others end, but not for longer than the limit allows.
+func TestRequestsWaitForPermits(t *testing.T) {
 	t.Parallel()
 	n, upstream := start(t, `
 routes:
