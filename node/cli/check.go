@@ -14,11 +14,10 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"github.com/go-api-gateway-pro/gateway/node/middleware"
-
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
 	"github.com/go-api-gateway-pro/gateway/internal/term"
 	"github.com/go-api-gateway-pro/gateway/node/config"
+	"github.com/go-api-gateway-pro/gateway/node/middleware"
 )
 
 // checkFile checks a configuration file as a starting node does. The error joins every problem found.

@@ -8,7 +8,6 @@ import (
 	"strconv"
 	"strings"
 	"time"
-
 	_ "time/tzdata" // the container image has no time zones
 
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"

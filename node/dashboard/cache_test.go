@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/node/routes"
-
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 )
 

@@ -6,10 +6,9 @@ import (
 	"net/url"
 	"slices"
 
-	"github.com/go-api-gateway-pro/gateway/node/routes"
-
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/limits"
+	"github.com/go-api-gateway-pro/gateway/node/routes"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 )
 

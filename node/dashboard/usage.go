@@ -5,9 +5,8 @@ import (
 	"hash/fnv"
 	"slices"
 
-	"github.com/go-api-gateway-pro/gateway/node/routes"
-
 	"github.com/go-api-gateway-pro/gateway/node/pipeline"
+	"github.com/go-api-gateway-pro/gateway/node/routes"
 )
 
 // A status only has room for the busiest routes and limits of a node.

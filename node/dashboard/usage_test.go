@@ -8,10 +8,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/node/routes"
-
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/limits"
+	"github.com/go-api-gateway-pro/gateway/node/routes"
 )
 
 // While somebody looks, each member sends its status every second. That of the busiest node fits into a packet.

@@ -7,11 +7,10 @@ import (
 	"runtime/debug"
 	"strings"
 
-	"github.com/go-api-gateway-pro/gateway/node/middleware"
-
 	"github.com/gofiber/fiber/v3"
 
 	"github.com/go-api-gateway-pro/gateway/node/cli"
+	"github.com/go-api-gateway-pro/gateway/node/middleware"
 )
 
 const module = "github.com/go-api-gateway-pro/gateway"

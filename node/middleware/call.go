@@ -11,15 +11,14 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/auth"
-	"github.com/go-api-gateway-pro/gateway/node/httpserver"
-	"github.com/go-api-gateway-pro/gateway/node/problem"
-
 	"github.com/gofiber/fiber/v3"
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/panics"
+	"github.com/go-api-gateway-pro/gateway/node/httpserver"
+	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/telemetry"
 )
 

@@ -16,14 +16,13 @@ import (
 	"strings"
 	"time"
 
+	"github.com/gofiber/fiber/v3"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/rs/zerolog"
+	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/internal/metric"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
-
-	"github.com/gofiber/fiber/v3"
-	"github.com/valyala/fasthttp"
 )
 
 // Handlers are the middleware that people have compiled into their gateway, by the names that routes use.

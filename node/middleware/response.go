@@ -5,9 +5,9 @@ import (
 	"errors"
 	"io"
 
-	"github.com/go-api-gateway-pro/gateway/node/problem"
-
 	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
 // showResponse lets the middleware see the response of the upstream, with the headers that it has set before.

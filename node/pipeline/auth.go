@@ -6,12 +6,11 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/go-api-gateway-pro/gateway/node/limits"
-
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/internal/header"
+	"github.com/go-api-gateway-pro/gateway/node/limits"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 

@@ -6,10 +6,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/node/routes"
-
-	"github.com/go-api-gateway-pro/gateway/node/limits"
-
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/rs/zerolog"
 	"github.com/valyala/fasthttp"
@@ -19,6 +15,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/httpserver"
+	"github.com/go-api-gateway-pro/gateway/node/limits"
+	"github.com/go-api-gateway-pro/gateway/node/routes"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 	"github.com/go-api-gateway-pro/gateway/telemetry"
 )

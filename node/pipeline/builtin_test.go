@@ -6,9 +6,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/node/routes"
-
 	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/go-api-gateway-pro/gateway/node/routes"
 )
 
 // Clients cannot keep all CPUs busy with /metrics.

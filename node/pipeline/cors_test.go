@@ -4,11 +4,10 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/go-api-gateway-pro/gateway/node/routes"
-
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/node/config"
+	"github.com/go-api-gateway-pro/gateway/node/routes"
 )
 
 // responseHeaders returns headers of the response to a request with the given headers, in the order of names. The

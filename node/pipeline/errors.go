@@ -5,14 +5,13 @@ import (
 	"errors"
 	"strings"
 
-	"github.com/go-api-gateway-pro/gateway/node/middleware"
-
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/forwardauth"
 	"github.com/go-api-gateway-pro/gateway/node/limits"
+	"github.com/go-api-gateway-pro/gateway/node/middleware"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"

@@ -4,10 +4,9 @@ import (
 	"context"
 	"net"
 
-	"github.com/go-api-gateway-pro/gateway/internal/deadline"
-
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 	"github.com/go-api-gateway-pro/gateway/node/httpserver"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 )

@@ -5,11 +5,10 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/go-api-gateway-pro/gateway/node/limits"
-
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/node/forwardauth"
+	"github.com/go-api-gateway-pro/gateway/node/limits"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 )

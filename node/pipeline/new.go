@@ -6,18 +6,15 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/go-api-gateway-pro/gateway/node/routes"
-
-	"github.com/go-api-gateway-pro/gateway/node/middleware"
-
-	"github.com/go-api-gateway-pro/gateway/node/limits"
-
 	"github.com/rs/zerolog"
 
 	"github.com/go-api-gateway-pro/gateway/internal/budget"
 	"github.com/go-api-gateway-pro/gateway/internal/metric"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/config"
+	"github.com/go-api-gateway-pro/gateway/node/limits"
+	"github.com/go-api-gateway-pro/gateway/node/middleware"
+	"github.com/go-api-gateway-pro/gateway/node/routes"
 	"github.com/go-api-gateway-pro/gateway/telemetry"
 )
 

@@ -8,17 +8,14 @@ import (
 	"sync"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/node/routes"
-
-	"github.com/go-api-gateway-pro/gateway/node/middleware"
-
-	"github.com/go-api-gateway-pro/gateway/node/limits"
-
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/node/forwardauth"
 	"github.com/go-api-gateway-pro/gateway/node/httpserver"
+	"github.com/go-api-gateway-pro/gateway/node/limits"
+	"github.com/go-api-gateway-pro/gateway/node/middleware"
+	"github.com/go-api-gateway-pro/gateway/node/routes"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
 	"github.com/go-api-gateway-pro/gateway/proxy/grpc"

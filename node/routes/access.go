@@ -9,11 +9,10 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/go-api-gateway-pro/gateway/node/middleware"
-
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
 	"github.com/go-api-gateway-pro/gateway/node/forwardauth"
+	"github.com/go-api-gateway-pro/gateway/node/middleware"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 

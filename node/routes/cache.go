@@ -7,11 +7,10 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/go-api-gateway-pro/gateway/node/config"
-	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
-
 	"github.com/go-api-gateway-pro/gateway/internal/metric"
+	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
+	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
 )
 
 // Cache is how a route uses the cache of the node.

@@ -11,10 +11,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/node/middleware"
-
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node"
+	"github.com/go-api-gateway-pro/gateway/node/middleware"
 )
 
 // Node is a running gateway.
