@@ -42,15 +42,7 @@ func (s *Store) UseKeys(keys []secret.String) error {
 	}
 	var ciphers []cipher.AEAD
 	for _, key := range keys {
-		derived, err := hkdf.Key(sha256.New, []byte(key), nil, "values in Redis", 32)
-		if err != nil {
-			return err
-		}
-		block, err := aes.NewCipher(derived)
-		if err != nil {
-			return err
-		}
-		aead, err := cipher.NewGCMWithRandomNonce(block)
+		aead, err := NewCipher(key)
 		if err != nil {
 			return err
 		}
@@ -58,6 +50,19 @@ func (s *Store) UseKeys(keys []secret.String) error {
 	}
 	s.ciphers.Store(&ciphers)
 	return nil
+}
+
+// NewCipher returns AES-256-GCM with a key that is derived from a key of the cluster. Seal and Open take no nonce.
+func NewCipher(key secret.String) (cipher.AEAD, error) {
+	derived, err := hkdf.Key(sha256.New, []byte(key), nil, "values in Redis", 32)
+	if err != nil {
+		return nil, err
+	}
+	block, err := aes.NewCipher(derived)
+	if err != nil {
+		return nil, err
+	}
+	return cipher.NewGCMWithRandomNonce(block)
 }
 
 // Get returns a value, nil if there is none, or [ErrUnreadable]. If an older key has encrypted it, Get writes it again with the

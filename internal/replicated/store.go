@@ -1,0 +1,233 @@
+package replicated
+
+import (
+	"context"
+	"crypto/cipher"
+	"crypto/hkdf"
+	"crypto/hmac"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
+	"github.com/go-api-gateway-pro/gateway/internal/sealed"
+	"github.com/go-api-gateway-pro/gateway/internal/secret"
+	"github.com/go-api-gateway-pro/gateway/internal/wire"
+)
+
+const (
+	// reconcileInterval is the time between two comparisons with Redis. While a map is not loaded, it is loadInterval.
+	reconcileInterval = 5 * time.Second
+	loadInterval      = 500 * time.Millisecond
+	// scanPause is how many times as long as a scan of a map has taken the next one waits. While many changes are being made,
+	// the digests differ at most comparisons, and a large map would be read all the time.
+	scanPause = 20
+)
+
+// Hashes is where a [Store] keeps maps. [redisclient.Hashes] describes the methods.
+type Hashes interface {
+	Digest(ctx context.Context, hash string) (uint32, error)
+	Scan(ctx context.Context, hash string, each func(redisclient.Field)) error
+	Write(ctx context.Context, hash string, fields []redisclient.Field) error
+}
+
+// Store keeps each map in a hash of Redis, with one encrypted field for each entry. It is safe for concurrent use.
+//
+// Each key of the cluster has hashes of its own. So a node with a wrong key cannot damage the entries of the others, and
+// while the key is rotated, nodes read the hashes of all keys, and write to the hashes of the first.
+type Store struct {
+	hashes Hashes
+	keys   atomic.Pointer[[]storeKey]
+}
+
+// storeKey is what is derived from one key of the cluster.
+type storeKey struct {
+	cipher      cipher.AEAD
+	nameKey     []byte // hides the keys of entries
+	fingerprint string
+}
+
+// NewStore returns a store with at least one key, see [Store.UseKeys].
+func NewStore(hashes Hashes, keys []secret.String) (*Store, error) {
+	s := &Store{hashes: hashes}
+	return s, s.UseKeys(keys)
+}
+
+// UseKeys replaces the keys of the cluster. All can decrypt, and the first one encrypts.
+func (s *Store) UseKeys(keys []secret.String) error {
+	if len(keys) == 0 {
+		return errors.New("there is no key to encrypt entries with")
+	}
+	derived := make([]storeKey, len(keys))
+	for i, key := range keys {
+		aead, errCipher := sealed.NewCipher(key)
+		nameKey, errNames := hkdf.Key(sha256.New, []byte(key), nil, "names in Redis", sha256.Size)
+		if err := errors.Join(errCipher, errNames); err != nil {
+			return err
+		}
+		derived[i] = storeKey{cipher: aead, nameKey: nameKey}
+		derived[i].fingerprint = derived[i].hide("")[:8]
+	}
+	s.keys.Store(&derived)
+	return nil
+}
+
+func (k *storeKey) hide(name string) string {
+	mac := hmac.New(sha256.New, k.nameKey)
+	mac.Write([]byte(name))
+	return hex.EncodeToString(mac.Sum(nil)[:16])
+}
+
+func (k *storeKey) hashOf(mapName string) string { return mapName + ":" + k.fingerprint }
+
+// associatedData binds a value to its place and version, so that it cannot be moved or passed off as newer.
+func associatedData(hash string, f redisclient.Field) []byte {
+	return []byte(hash + " " + f.Name + " " + f.Version)
+}
+
+// write stores entries unless Redis has higher versions.
+func (s *Store) write(ctx context.Context, mapName string, entries []*Entry) error {
+	key := &(*s.keys.Load())[0]
+	hash, fields := key.hashOf(mapName), make([]redisclient.Field, len(entries))
+	for i, e := range entries {
+		f := &fields[i]
+		f.Name, f.Version = key.hide(mapName+" "+e.Key), fmt.Sprintf("%d%017d%010d", e.final, e.time, e.nonce)
+		f.Value = key.cipher.Seal(nil, nil, wire.AppendBytes([]byte{wire.Version}, e.encode()), associatedData(hash, *f))
+	}
+	return s.hashes.Write(ctx, hash, fields)
+}
+
+// storedState is what the last comparison of a map with Redis has found.
+type storedState struct {
+	digests  string // of all hashes and the map, after the last scan
+	nextScan time.Time
+}
+
+// Run drops expired entries and keeps the maps equal to Redis, until ctx ends.
+func (g *Group) Run(ctx context.Context) {
+	hasFailed, hour := false, unixHour(g.Now())
+	for {
+		if now := g.Now(); unixHour(now) != hour {
+			hour = unixHour(now)
+			for _, m := range g.maps {
+				m.dropExpired(now)
+			}
+		}
+		err := g.reconcile(ctx, true)
+		if err != nil && !hasFailed && ctx.Err() == nil {
+			g.options.Log.Warn().Err(err).Msg("cannot compare shared state with Redis, trying again")
+		}
+		hasFailed = err != nil
+		interval := reconcileInterval
+		if !g.IsLoaded() {
+			interval = loadInterval
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(interval):
+		}
+	}
+}
+
+// Reconcile makes the maps and Redis equal now. Call it when the node starts and stops, and after [Store.UseKeys].
+func (g *Group) Reconcile(ctx context.Context) error { return g.reconcile(ctx, false) }
+
+func (g *Group) reconcile(ctx context.Context, isPaced bool) error {
+	if g.options.Store == nil {
+		return nil
+	}
+	g.reconciling.Lock()
+	defer g.reconciling.Unlock()
+	for _, m := range g.maps {
+		if isPaced && time.Now().Before(m.stored.nextScan) {
+			continue
+		}
+		if err := g.options.Store.reconcile(ctx, m); err != nil {
+			return fmt.Errorf("map %s: %w", m.options.Name, err)
+		}
+		m.loaded.Store(true)
+	}
+	return nil
+}
+
+// reconcile gives a map and Redis what the other one lacks. If they are equal, it costs one small command for each key.
+func (s *Store) reconcile(ctx context.Context, m *Map) error {
+	keys, own := *s.keys.Load(), uint32(0)
+	for _, digest := range m.currentDigests() {
+		own += digest
+	}
+	digests := make([]uint32, len(keys))
+	for i := range keys {
+		var err error
+		if digests[i], err = s.hashes.Digest(ctx, keys[i].hashOf(m.options.Name)); err != nil {
+			return err
+		}
+	}
+	// The digests can differ for good: a hash of an old key is not written, and somebody may have edited one.
+	state := fmt.Sprint(keys[0].fingerprint, own, digests)
+	if m.IsLoaded() && (state == m.stored.digests || len(keys) == 1 && digests[0] == own) {
+		m.stored.digests = state
+		return nil
+	}
+
+	start := time.Now()
+	var stored map[string]version
+	for i := range slices.Backward(keys) { // the first key last, because its hash gets the entries of the others
+		var err error
+		if stored, err = s.load(ctx, m, &keys[i]); err != nil {
+			return err
+		}
+	}
+	var missing []*Entry
+	for i := range ranges {
+		for _, e := range m.inRange(i) {
+			if e.compare(stored[e.Key]) > 0 {
+				missing = append(missing, e)
+			}
+		}
+	}
+	if err := s.write(ctx, m.options.Name, missing); err != nil {
+		return err
+	}
+	m.stored = storedState{nextScan: time.Now().Add(scanPause * time.Since(start))}
+	if len(missing) == 0 { // otherwise, Redis could lose the same entries again, and would look unchanged
+		m.stored.digests = state
+	}
+	return nil
+}
+
+// load merges the hash of one key into the map, and returns the versions that it has. It deletes the fields that have
+// expired, were evicted or are unreadable.
+func (s *Store) load(ctx context.Context, m *Map, key *storeKey) (map[string]version, error) {
+	hash, now := key.hashOf(m.options.Name), m.group.Now()
+	stored, unwanted, kept := map[string]version{}, []redisclient.Field{}, map[string]redisclient.Field{}
+	err := s.hashes.Scan(ctx, hash, func(f redisclient.Field) {
+		plain, _ := key.cipher.Open(nil, nil, f.Value, associatedData(hash, f))
+		e := decodeEntry(wire.Open(plain).Element())
+		if f.Value = nil; e == nil {
+			m.group.limitedLog.Warn().Str("map", m.options.Name).Msg("deleting an entry in Redis that no node has written")
+			unwanted = append(unwanted, f)
+			return
+		}
+		m.merge(e)
+		if stored[e.Key] = e.version; e.hasExpired(now) {
+			unwanted = append(unwanted, f)
+		} else if m.options.KeepNewest {
+			kept[e.Key] = f
+		}
+	})
+	if err != nil {
+		return nil, err
+	}
+	for key, f := range kept {
+		if m.find(key) == nil {
+			unwanted = append(unwanted, f)
+		}
+	}
+	return stored, s.hashes.Write(ctx, hash, unwanted)
+}
