@@ -1,6 +1,7 @@
 package auth
 
 import (
+	"bytes"
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/hex"
@@ -22,7 +23,8 @@ const (
 	// APIKeyIssuer stands for all API keys in the key issuers of routes.
 	APIKeyIssuer = "api_keys"
 
-	hashPrefix = "sha256:"
+	hashPrefix         = "sha256:"
+	generatedKeyLength = 52 // characters of base32, see [NewAPIKey]
 )
 
 // APIKey configures an API key, an alternative to tokens.
@@ -77,12 +79,18 @@ func ValidAPIKeys(keys []APIKey) ([]APIKey, error) {
 }
 
 func (k APIKey) problems() []error {
+	problems := k.textProblems()
+	if _, err := k.sum(); err != nil {
+		problems = append(problems, err)
+	}
+	return problems
+}
+
+// textProblems checks the name and the claims.
+func (k APIKey) textProblems() []error {
 	var problems []error
 	if !isAPIKeyName(k.Name) {
 		problems = append(problems, fmt.Errorf("name: must be 1 to 64 letters, digits and -._, got %.80q", k.Name))
-	}
-	if _, err := k.sum(); err != nil {
-		problems = append(problems, err)
 	}
 	for _, claim := range slices.Sorted(maps.Keys(k.Claims)) {
 		value := k.Claims[claim]
@@ -160,7 +168,9 @@ func (v *Verifier) HasAPIKeys() bool { return len(v.apiKeys) > 0 || !v.storedKey
 func (v *Verifier) IsAPIKey(presented []byte) bool {
 	sum := sha256.Sum256(presented)
 	_, isConfigured := v.apiKeys[sum]
-	return isConfigured || v.storedKeys.find(sum) != nil
+	stored, _ := v.storedKeys.find(sum)
+	// Until the keys are loaded, whatever looks like a generated one may be one.
+	return isConfigured || stored != nil || !v.storedKeys.IsLoaded() && len(presented) == generatedKeyLength && bytes.Equal(presented, bytes.ToUpper(presented))
 }
 
 // IsBearerAPIKey is [Verifier.IsAPIKey] for the value of an Authorization header.
@@ -177,27 +187,31 @@ func (v *Verifier) verifyAPIKey(presented []byte) (p Principal, err error) {
 		p, err = v.verifyStoredKey(sum, now)
 	}
 	if err == nil && v.storedKeys != nil {
-		v.storedKeys.Uses.record(strings.TrimPrefix(p.User, revocation.APIKeyUser), now.Unix())
+		v.storedKeys.uses.record(strings.TrimPrefix(p.User, revocation.APIKeyUser), now.Unix())
 	}
 	return p, err
 }
 
 func (v *Verifier) verifyStoredKey(sum [sha256.Size]byte, now time.Time) (Principal, error) {
-	k := v.storedKeys.find(sum)
+	k, until := v.storedKeys.find(sum)
 	switch {
+	case !v.storedKeys.IsLoaded(): // a key that is there already may still lack its rotation
+		return Principal{}, ErrNotLoaded
 	case k == nil:
 		return Principal{}, errUnknownKey
-	case k.isWithdrawn():
+	case k.IsDeleted:
 		return Principal{}, fmt.Errorf("%w: the API key %s was deleted", ErrOutdated, k.Name)
 	case !k.ExpiresAt.IsZero() && !now.Before(k.ExpiresAt):
 		return Principal{}, fmt.Errorf("%w: the API key %s has expired", ErrOutdated, k.Name)
+	case !until.IsZero() && !now.Before(until):
+		return Principal{}, fmt.Errorf("%w: the API key %s was rotated", ErrOutdated, k.Name)
 	}
-	if p, err := v.keyCache.get(sum[:], 0, now); err == nil {
+	if p, err := v.keyCache.get(sum[:], k.generation, now); err == nil {
 		return p, nil
 	}
 	p, err := v.principalOfKey(k.config())
 	if err == nil {
-		v.keyCache.put(string(sum[:]), cachedToken{principal: p, validUntil: now.Add(24 * time.Hour)})
+		v.keyCache.put(string(sum[:]), cachedToken{principal: p, keyGeneration: k.generation, validUntil: now.Add(24 * time.Hour)})
 	}
 	return p, err
 }

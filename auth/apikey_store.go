@@ -2,6 +2,7 @@ package auth
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/sha256"
 	"encoding/json"
 	"errors"
@@ -12,27 +13,27 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/internal/jsonlist"
-	"github.com/go-api-gateway-pro/gateway/internal/secret"
+	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 )
 
 const (
-	// maxStoredBytes bounds the keys in JSON, because Redis returns them as one value. A key with a scope and a plan needs 220 bytes, so 19,000 fit.
-	maxStoredBytes = 4 << 20
-	// concurrentBytes is room for the keys that other nodes have added at the same time.
-	concurrentBytes = 256 << 10
-	// maxWithdrawn is how many withdrawn keys are remembered, so that an old copy of the list cannot bring them back.
-	maxWithdrawn = 10_000
+	// maxKeyEntries is the capacity of the map. A key needs one entry, also when it is deleted, and one more for each rotation.
+	maxKeyEntries = 500_000
+	// tombstoneTime is how long the end of a key or secret is remembered, so that an older backup of Redis cannot undo it.
+	tombstoneTime = 400 * 24 * time.Hour
 	// expiredTime is how long a key is still listed after it has expired.
 	expiredTime = 30 * 24 * time.Hour
+
+	// The map has two kinds of entries. Each prefix is followed by the hash of a secret.
+	keyEntry, secretEntry = "k", "s"
 )
 
 // Errors of a [KeyStore].
 var (
 	ErrKeyExists   = errors.New("a key with this name exists")
 	ErrNoSuchKey   = errors.New("there is no key with this name")
-	ErrKeyInConfig = errors.New("this key is in the configuration, remove it there")
-	ErrTooManyKeys = fmt.Errorf("the keys need %d MiB, which is the limit", maxStoredBytes>>20)
+	ErrKeyInConfig = errors.New("this key is in the configuration, change it there")
+	ErrTooManyKeys = fmt.Errorf("there are %d keys, rotations and deletions of the last 400 days, which is the limit", maxKeyEntries)
 )
 
 // KeyInfo describes an API key. It contains nothing secret.
@@ -45,57 +46,107 @@ type KeyInfo struct {
 	CreatedBy string            `json:"created_by,omitempty"`
 }
 
-// storedKey is a key that was added through the admin port. It is replaced when it is withdrawn, and never modified.
+type secretHash = [sha256.Size]byte
+
+// storedKey is a key that was added through the admin port. It is never modified.
 type storedKey struct {
 	KeyInfo
 
-	Hash        string    `json:"hash"` // as in [APIKey]
-	WithdrawnAt time.Time `json:"withdrawn_at,omitzero"`
+	IsDeleted bool `json:"deleted,omitempty"`
 
-	text []byte // in JSON
+	id         secretHash // of its first secret
+	generation uint64     // differs after each change, for the cache of principals
 }
 
-func (k *storedKey) isWithdrawn() bool { return !k.WithdrawnAt.IsZero() }
-
-func (k *storedKey) isForgotten(now time.Time) bool {
-	return !k.ExpiresAt.IsZero() && now.Sub(k.ExpiresAt) > expiredTime
+// storedSecret is a secret of a key that has been rotated. Until then, the only secret of a key needs no entry.
+type storedSecret struct {
+	Key   []byte    `json:"key"`            // its ID
+	Until time.Time `json:"until,omitzero"` // zero: it is the current one
 }
 
-func (k *storedKey) config() APIKey {
-	return APIKey{Name: k.Name, Hash: secret.String(k.Hash), Scope: k.Scope, Claims: k.Claims}
-}
-
-// KeyStore has the API keys that are added and withdrawn while the cluster runs. Each node has all of them in memory, so requests never wait for
-// Redis. It is a cluster.State and safe for concurrent use.
+// KeyStore has the API keys that administrators add while the cluster runs. It is an index of a replicated map, and safe for
+// concurrent use. Its changes are in force on this node at once; the caller commits them.
 //
-// A key is identified by its hash. It never changes, and a withdrawal is final. So all nodes agree, in whatever order the messages arrive.
-// If two nodes add the same name at the same moment, both keys are valid, and one withdrawal ends both.
+// A deletion is final, and secrets have entries of their own. So a change of claims on a node that was cut off cannot
+// bring back a key or a secret. If two nodes add the same name at the same moment, both keys are valid, and each later
+// change applies to both.
 type KeyStore struct {
-	// Uses has the last use of these keys, and of those in the configuration.
-	Uses *KeyUses
+	now      func() time.Time
+	shared   *replicated.Map
+	uses     keyUses
+	hasKeys  atomic.Bool // saves the lock while there are none
+	changing sync.Mutex  // held while a change reads and writes the map
 
-	now       func() time.Time
-	broadcast func([]byte)
-	hasKeys   atomic.Bool // saves the lock while there are none
-	changing  sync.Mutex  // held during Add and Withdraw
-
-	mu         sync.RWMutex // guards the fields below
-	keys       map[[sha256.Size]byte]*storedKey
-	names      map[string]int    // how many keys that are not withdrawn have a name
-	size       int               // of these keys, in bytes
-	withdrawn  int               // number of the others
-	configured map[string]APIKey // the keys of the configuration, by name
+	mu         sync.RWMutex              // guards the fields below
+	keys       map[secretHash]*storedKey // by ID
+	secrets    map[secretHash]storedSecret
+	names      map[string][]*storedKey // without deleted keys
+	configured map[string]APIKey       // the keys of the configuration, by name
+	generation uint64
 }
 
-// NewKeyStore returns an empty store.
-func NewKeyStore(now func() time.Time) *KeyStore {
-	s := &KeyStore{now: now, broadcast: func([]byte) {}, keys: map[[sha256.Size]byte]*storedKey{}, names: map[string]int{}}
-	s.Uses = &KeyUses{store: s, lastAt: map[string]*atomic.Int64{}}
+// NewKeyStore returns an empty store. With uses, the nodes share when each key was last used; see [KeyStore.Run].
+func NewKeyStore(group *replicated.Group, uses UseStore) *KeyStore {
+	s := &KeyStore{
+		now: group.Now, uses: keyUses{store: uses, byName: map[string]*keyUse{}},
+		keys: map[secretHash]*storedKey{}, secrets: map[secretHash]storedSecret{}, names: map[string][]*storedKey{},
+	}
+	s.shared = group.NewMap(replicated.MapOptions{Name: "api_keys", Capacity: maxKeyEntries, OnChange: s.index})
 	return s
 }
 
-// SetBroadcast sets the function that sends a message to all nodes. Call it before the first change.
-func (s *KeyStore) SetBroadcast(broadcast func([]byte)) { s.broadcast = broadcast }
+func (s *KeyStore) index(e replicated.Entry) {
+	if len(e.Key) != len(keyEntry)+sha256.Size {
+		return
+	}
+	kind, hash := e.Key[:1], secretHash([]byte(e.Key[1:]))
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.hasKeys.Store(true)
+	switch kind {
+	case secretEntry:
+		var secret storedSecret
+		if delete(s.secrets, hash); json.Unmarshal(e.Value, &secret) == nil && len(secret.Key) == sha256.Size {
+			s.secrets[hash] = secret
+		}
+	case keyEntry:
+		if old := s.keys[hash]; old != nil {
+			delete(s.keys, hash)
+			if s.names[old.Name] = slices.DeleteFunc(s.names[old.Name], func(k *storedKey) bool { return k == old }); len(s.names[old.Name]) == 0 {
+				delete(s.names, old.Name)
+			}
+		}
+		s.generation++
+		k := &storedKey{id: hash, generation: s.generation}
+		if json.Unmarshal(e.Value, k) != nil || !k.IsDeleted && len(k.config().textProblems()) > 0 {
+			return
+		}
+		if s.keys[hash] = k; !k.IsDeleted {
+			s.names[k.Name] = append(s.names[k.Name], k)
+		}
+	}
+}
+
+func (k *KeyInfo) config() APIKey { return APIKey{Name: k.Name, Scope: k.Scope, Claims: k.Claims} }
+
+// validate returns all problems joined. Each begins with the name of a field.
+func (k *KeyInfo) validate() error {
+	problems := k.config().textProblems()
+	if err := checkText(k.Scope); err != nil {
+		problems = append(problems, fmt.Errorf("scope: must be plain text, got one that %w", err))
+	}
+	return errors.Join(problems...)
+}
+
+func (s *KeyStore) checkExpiry(at time.Time) error {
+	if !at.IsZero() && !at.After(s.now()) {
+		return fmt.Errorf("expires_at: must be in the future, got %s", at.Format(time.RFC3339))
+	}
+	return nil
+}
+
+// IsLoaded reports whether the store has the keys that were added before this node started. s can be nil.
+func (s *KeyStore) IsLoaded() bool { return s == nil || s.shared.IsLoaded() }
 
 // SetConfigured sets the keys of the configuration. They are listed too, and their names cannot be used again.
 func (s *KeyStore) SetConfigured(keys []APIKey) {
@@ -108,192 +159,209 @@ func (s *KeyStore) SetConfigured(keys []APIKey) {
 	s.configured = configured
 }
 
-// Add creates a key on all nodes, and returns it. Only its hash is kept. The error is [ErrKeyExists] or [ErrTooManyKeys], or it joins
-// problems that begin with the name of a field.
-func (s *KeyStore) Add(info KeyInfo) (key string, err error) {
-	key, entry := NewAPIKey(info.Name)
-	k := &storedKey{KeyInfo: info, Hash: string(entry.Hash)}
-	problems := k.config().problems()
-	if err := checkText(info.Scope); err != nil {
-		problems = append(problems, fmt.Errorf("scope: must be plain text, got one that %w", err))
-	}
-	if !info.ExpiresAt.IsZero() && !info.ExpiresAt.After(s.now()) {
-		problems = append(problems, fmt.Errorf("expires_at: must be in the future, got %s", info.ExpiresAt.Format(time.RFC3339)))
-	}
-	if len(problems) > 0 {
-		return "", errors.Join(problems...)
+// NewSecret is a secret that nobody has been told yet.
+type NewSecret struct {
+	Key    string // only its hash is kept
+	Info   KeyInfo
+	Change replicated.Change
+	// Discard takes the secret back, for example because it could not be stored.
+	Discard func() replicated.Change
+	// EndOthers makes the earlier secrets of a rotated key end at this time, unless they end before.
+	EndOthers func(at time.Time) ([]replicated.Change, error)
+}
+
+// Add creates a key. The error is [ErrKeyExists], [ErrTooManyKeys] or [ErrNotLoaded], or it joins problems that begin with
+// the name of a field.
+func (s *KeyStore) Add(info KeyInfo) (NewSecret, error) {
+	if err := errors.Join(info.validate(), s.checkExpiry(info.ExpiresAt)); err != nil {
+		return NewSecret{}, err
 	}
 	s.changing.Lock()
 	defer s.changing.Unlock()
-	if s.hasName(info.Name) {
-		return "", ErrKeyExists
+	switch _, err := s.named(info.Name); {
+	case errors.Is(err, ErrNotLoaded):
+		return NewSecret{}, err
+	case !errors.Is(err, ErrNoSuchKey):
+		return NewSecret{}, ErrKeyExists
 	}
-	return key, s.change([]*storedKey{k})
+	key, _ := NewAPIKey(info.Name)
+	id := sha256.Sum256([]byte(key))
+	change, err := s.set(keyEntry, id, info, info.ExpiresAt)
+	return NewSecret{Key: key, Info: info, Change: change, Discard: func() replicated.Change { return s.deleteKey(id, info.Name) }}, err
 }
 
-// Withdraw makes all nodes refuse a key, and returns what it was. The error is [ErrNoSuchKey] or [ErrKeyInConfig].
-func (s *KeyStore) Withdraw(name string) (was KeyInfo, err error) {
+// KeyPatch changes a key, as a JSON merge patch does (RFC 7396).
+type KeyPatch struct {
+	Scope     *string            // nil: unchanged
+	Claims    map[string]*string // nil removes a claim; others stay
+	ExpiresAt *time.Time         // nil: unchanged; zero: never
+}
+
+// Update changes a key, and keeps its secrets. The errors are as for [KeyStore.Delete], or name fields as for [KeyStore.Add].
+func (s *KeyStore) Update(name string, patch KeyPatch) (was, is KeyInfo, changes []replicated.Change, err error) {
 	s.changing.Lock()
 	defer s.changing.Unlock()
-	var withdrawals []*storedKey
-	for _, k := range s.all() {
-		if k.Name == name && !k.isWithdrawn() {
-			was = k.KeyInfo
-			withdrawals = append(withdrawals, &storedKey{KeyInfo: KeyInfo{Name: name}, Hash: k.Hash, WithdrawnAt: s.now().UTC().Truncate(time.Second)})
-		}
-	}
-	switch {
-	case len(withdrawals) > 0:
-		return was, s.change(withdrawals)
-	case s.hasName(name):
-		return was, ErrKeyInConfig
-	}
-	return was, ErrNoSuchKey
-}
-
-// change applies a decision of an administrator to all nodes.
-func (s *KeyStore) change(keys []*storedKey) error {
-	message, err := json.Marshal(keys)
-	if err == nil {
-		err = s.merge(keys, maxStoredBytes)
-	}
-	if err == nil {
-		s.broadcast(message)
-	}
-	return err
-}
-
-func (s *KeyStore) hasName(name string) bool {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	_, isConfigured := s.configured[name]
-	return isConfigured || s.names[name] > 0
-}
-
-// isEmpty reports whether no key was ever added. s can be nil.
-func (s *KeyStore) isEmpty() bool { return s == nil || !s.hasKeys.Load() }
-
-// find returns the key with this hash, also if it was withdrawn, or nil. s can be nil.
-func (s *KeyStore) find(sum [sha256.Size]byte) *storedKey {
-	if s.isEmpty() {
-		return nil
-	}
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	return s.keys[sum]
-}
-
-// all returns the stored keys in any order. It forgets those that have expired long ago.
-func (s *KeyStore) all() []*storedKey {
-	now := s.now()
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	all := make([]*storedKey, 0, len(s.keys))
-	for sum, k := range s.keys {
-		if k.isForgotten(now) {
-			s.removeLocked(sum)
-		} else {
-			all = append(all, k)
-		}
-	}
-	return all
-}
-
-// MarshalBinary returns all keys and withdrawals, always in the same order.
-func (s *KeyStore) MarshalBinary() ([]byte, error) {
-	var texts [][]byte
-	for _, k := range s.all() {
-		texts = append(texts, k.text)
-	}
-	slices.SortFunc(texts, bytes.Compare)
-	return slices.Concat([]byte("["), bytes.Join(texts, []byte(",")), []byte("]")), nil
-}
-
-// Merge adds the keys and withdrawals of another node.
-func (s *KeyStore) Merge(message []byte) error {
-	if len(message) > concurrentBytes { // a large full state is mostly equal, and comparing is cheaper than decoding
-		if own, _ := s.MarshalBinary(); bytes.Equal(own, message) {
-			return nil
-		}
-	}
-	keys, err := jsonlist.Decode[*storedKey](message)
+	keys, err := s.named(name)
 	if err != nil {
-		return fmt.Errorf("cannot decode API keys: %w", err)
+		return was, is, nil, err
 	}
-	return s.merge(keys, maxStoredBytes+concurrentBytes)
-}
-
-// merge adds keys until all together have maxSize bytes. There is always room for withdrawals. Invalid keys are skipped.
-func (s *KeyStore) merge(keys []*storedKey, maxSize int) (err error) {
-	now := s.now()
+	was, is = keys[0].KeyInfo, keys[0].KeyInfo
+	is.Scope, is.ExpiresAt = *cmp.Or(patch.Scope, &was.Scope), *cmp.Or(patch.ExpiresAt, &was.ExpiresAt)
+	is.Claims = map[string]string{}
+	maps.Copy(is.Claims, was.Claims)
+	for claim, value := range patch.Claims {
+		if delete(is.Claims, claim); value != nil {
+			is.Claims[claim] = *value
+		}
+	}
+	if err := errors.Join(is.validate(), s.checkExpiry(*cmp.Or(patch.ExpiresAt, &time.Time{}))); err != nil {
+		return was, is, nil, err
+	}
 	for _, k := range keys {
-		if k == nil || k.isForgotten(now) || len(k.config().problems()) > 0 {
-			continue
+		fields := map[string]any{} // so that the fields of later releases stay
+		decoder := json.NewDecoder(bytes.NewReader(s.shared.Get(keyEntry + string(k.id[:]))))
+		decoder.UseNumber()
+		_ = decoder.Decode(&fields)
+		fields["scope"], fields["claims"], fields["expires_at"] = is.Scope, is.Claims, is.ExpiresAt
+		change, err := s.set(keyEntry, k.id, fields, is.ExpiresAt)
+		if err != nil {
+			return was, is, nil, err
 		}
-		if k.isWithdrawn() {
-			k.KeyInfo = KeyInfo{Name: k.Name}
-		}
-		if k.text, _ = json.Marshal(k); k.text != nil && !s.put(k, maxSize) {
-			err = ErrTooManyKeys
-		}
+		changes = append(changes, change)
 	}
-	s.forgetOldWithdrawals()
-	return err
+	return was, is, changes, nil
 }
 
-// put adds a key, unless the same one is known already. It returns false if there is no room.
-func (s *KeyStore) put(k *storedKey, maxSize int) bool {
-	sum, _ := k.config().sum() // merge has checked it
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	switch old := s.keys[sum]; {
-	case old == nil && !k.isWithdrawn() && s.size+len(k.text) > maxSize:
-		return false
-	case old == nil:
-	case k.WithdrawnAt.After(old.WithdrawnAt):
-		s.removeLocked(sum)
-	default:
-		return true
+// Rotate adds a secret to a key. The others stay valid until [NewSecret.EndOthers] is called. The errors are as for
+// [KeyStore.Delete], or [ErrTooManyKeys].
+func (s *KeyStore) Rotate(name string) (NewSecret, error) {
+	s.changing.Lock()
+	defer s.changing.Unlock()
+	keys, err := s.named(name)
+	if err != nil {
+		return NewSecret{}, err
 	}
-	s.keys[sum] = k
-	s.countLocked(k, 1)
-	s.hasKeys.Store(true)
-	return true
-}
-
-func (s *KeyStore) removeLocked(sum [sha256.Size]byte) {
-	s.countLocked(s.keys[sum], -1)
-	delete(s.keys, sum)
-}
-
-// countLocked counts a key that is added (1) or removed (-1).
-func (s *KeyStore) countLocked(k *storedKey, n int) {
-	if k.isWithdrawn() {
-		s.withdrawn += n
-		return
+	others := s.secretsOf(keys)
+	key, _ := NewAPIKey(name)
+	hash := sha256.Sum256([]byte(key))
+	added := NewSecret{Key: key, Info: keys[0].KeyInfo}
+	added.Change, err = s.set(secretEntry, hash, storedSecret{Key: keys[0].id[:]}, time.Time{})
+	added.Discard = func() replicated.Change {
+		return s.shared.SetFinal(secretEntry+string(hash[:]), nil, s.now().Add(tombstoneTime))
 	}
-	s.size += n * len(k.text)
-	if s.names[k.Name] += n; s.names[k.Name] == 0 {
-		delete(s.names, k.Name)
-	}
-}
-
-// forgetOldWithdrawals keeps the newest ones. All nodes keep the same.
-func (s *KeyStore) forgetOldWithdrawals() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.withdrawn <= maxWithdrawn {
-		return
-	}
-	withdrawn := slices.DeleteFunc(slices.Collect(maps.Values(s.keys)), func(k *storedKey) bool { return !k.isWithdrawn() })
-	slices.SortFunc(withdrawn, func(a, b *storedKey) int {
-		if order := b.WithdrawnAt.Compare(a.WithdrawnAt); order != 0 {
-			return order
+	added.EndOthers = func(at time.Time) (changes []replicated.Change, err error) {
+		for hash, secret := range others {
+			if !secret.Until.IsZero() && !secret.Until.After(at) {
+				continue
+			}
+			ends := at
+			if secret.Until = at; bytes.Equal(secret.Key, hash[:]) {
+				ends = time.Time{} // without its entry, the first secret would be valid again
+			}
+			change, err := s.set(secretEntry, hash, secret, ends)
+			if err != nil {
+				return changes, err
+			}
+			changes = append(changes, change)
 		}
-		return bytes.Compare(a.text, b.text)
-	})
-	for _, k := range withdrawn[maxWithdrawn:] {
-		sum, _ := k.config().sum() // merge has checked it
-		s.removeLocked(sum)
+		return changes, nil
 	}
+	return added, err
+}
+
+// Delete ends a key with all its secrets, and returns what it was. The error is [ErrNoSuchKey], [ErrKeyInConfig] or [ErrNotLoaded].
+func (s *KeyStore) Delete(name string) (was KeyInfo, changes []replicated.Change, err error) {
+	s.changing.Lock()
+	defer s.changing.Unlock()
+	keys, err := s.named(name)
+	if err != nil {
+		return was, nil, err
+	}
+	for _, k := range keys {
+		changes = append(changes, s.deleteKey(k.id, name))
+	}
+	for hash := range s.secretsOf(keys) { // they have ended with the key; this only lets their entries expire
+		if key := secretEntry + string(hash[:]); s.shared.Get(key) != nil {
+			changes = append(changes, s.shared.SetFinal(key, s.shared.Get(key), s.now().Add(tombstoneTime)))
+		}
+	}
+	return keys[0].KeyInfo, changes, nil
+}
+
+func (s *KeyStore) deleteKey(id secretHash, name string) replicated.Change {
+	value, _ := json.Marshal(storedKey{KeyInfo: KeyInfo{Name: name}, IsDeleted: true}) // cannot fail
+	return s.shared.SetFinal(keyEntry+string(id[:]), value, s.now().Add(tombstoneTime))
+}
+
+// set writes an entry about something that ends at a time, or never if that is zero.
+func (s *KeyStore) set(kind string, hash secretHash, value any, ends time.Time) (replicated.Change, error) {
+	text, err := json.Marshal(value)
+	if err != nil {
+		return replicated.Change{}, err
+	}
+	if !ends.IsZero() {
+		ends = ends.Add(tombstoneTime)
+	}
+	change, err := s.shared.Set(kind+string(hash[:]), text, ends)
+	if errors.Is(err, replicated.ErrFull) {
+		err = ErrTooManyKeys
+	}
+	return change, err
+}
+
+// named returns the keys with a name; mostly there is one.
+func (s *KeyStore) named(name string) ([]*storedKey, error) {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	keys := s.namedLocked(name, s.now())
+	_, isConfigured := s.configured[name]
+	switch {
+	case len(keys) > 0:
+		return keys, nil
+	case isConfigured:
+		return nil, ErrKeyInConfig
+	case !s.IsLoaded():
+		return nil, ErrNotLoaded
+	}
+	return nil, ErrNoSuchKey
+}
+
+func (s *KeyStore) namedLocked(name string, now time.Time) []*storedKey {
+	return slices.DeleteFunc(slices.Clone(s.names[name]), func(k *storedKey) bool { return !k.isListed(now) })
+}
+
+func (k *storedKey) isListed(now time.Time) bool {
+	return k.ExpiresAt.IsZero() || now.Sub(k.ExpiresAt) <= expiredTime
+}
+
+// secretsOf returns all secrets of some keys, also those that have ended.
+func (s *KeyStore) secretsOf(keys []*storedKey) map[secretHash]storedSecret {
+	secrets := map[secretHash]storedSecret{}
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	for _, k := range keys {
+		secrets[k.id] = storedSecret{Key: k.id[:]}
+		for hash, secret := range s.secrets {
+			if secretHash(secret.Key) == k.id {
+				secrets[hash] = secret
+			}
+		}
+	}
+	return secrets
+}
+
+// isEmpty reports whether there is no key and never was one. s can be nil.
+func (s *KeyStore) isEmpty() bool { return s == nil || !s.hasKeys.Load() && s.IsLoaded() }
+
+// find returns the key of a secret, also if it was deleted, or nil. until is when the secret ends; zero: with the key. s can be nil.
+func (s *KeyStore) find(hash secretHash) (k *storedKey, until time.Time) {
+	if s.isEmpty() {
+		return nil, until
+	}
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	if secret, isRotated := s.secrets[hash]; isRotated {
+		return s.keys[secretHash(secret.Key)], secret.Until
+	}
+	return s.keys[hash], until
 }

@@ -2,87 +2,110 @@ package auth
 
 import (
 	"cmp"
-	"encoding/json"
-	"fmt"
+	"context"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"github.com/go-api-gateway-pro/gateway/internal/jsonlist"
 )
 
-// KeyUses has the time at which each API key was last used, on any node. Requests send no message: the times spread with the full
-// syncs of the cluster, mostly within half a minute. It is a cluster.State and safe for concurrent use.
-type KeyUses struct {
-	store *KeyStore
+const (
+	// useInterval is the time between two exchanges with the [UseStore].
+	useInterval = 5 * time.Second
+	// maxUnstored is how many uses a node stores each time. The others follow.
+	maxUnstored = 5000
+	// latestUses is how many uses a node fetches each time, for [KeyStore.Recent].
+	latestUses = 200
+)
 
-	mu     sync.RWMutex             // guards lastAt
-	lastAt map[string]*atomic.Int64 // Unix time in seconds, by the name of the key
+// UseStore keeps the last use of each key on any node, in Unix seconds by name. redisclient.Times describes the methods. Uses
+// change too often for the replicated map.
+type UseStore interface {
+	Record(ctx context.Context, times map[string]int64) error
+	Get(ctx context.Context, names []string) (map[string]int64, error)
+	Latest(ctx context.Context, n int) (map[string]int64, error)
 }
 
-// keyUse is an element of the shared list.
+// keyUses has the last uses that this node knows.
+type keyUses struct {
+	store UseStore // nil: each node knows only its own
+
+	mu     sync.RWMutex // guards byName
+	byName map[string]*keyUse
+}
+
 type keyUse struct {
-	Name string `json:"name"`
-	At   int64  `json:"at"`
+	at     atomic.Int64 // Unix seconds
+	stored atomic.Int64 // the latest time that the store is known to have
 }
 
 // record notes a use, unless a later one is known. Only the first use of a key allocates.
-func (u *KeyUses) record(name string, at int64) {
+func (u *keyUses) record(name string, at int64) *keyUse {
 	u.mu.RLock()
-	last := u.lastAt[name]
+	use := u.byName[name]
 	u.mu.RUnlock()
-	if last == nil {
+	if use == nil {
 		u.mu.Lock()
-		last = cmp.Or(u.lastAt[name], new(atomic.Int64))
-		u.lastAt[name] = last
+		use = cmp.Or(u.byName[name], new(keyUse))
+		u.byName[name] = use
 		u.mu.Unlock()
 	}
-	for known := last.Load(); known < at && !last.CompareAndSwap(known, at); {
-		known = last.Load()
+	for known := use.at.Load(); known < at && !use.at.CompareAndSwap(known, at); {
+		known = use.at.Load()
+	}
+	return use
+}
+
+// Run exchanges the last uses with the other nodes, until ctx ends. What cannot be stored is tried again.
+func (s *KeyStore) Run(ctx context.Context) {
+	for s.uses.store != nil && ctx.Err() == nil {
+		select {
+		case <-time.After(useInterval):
+		case <-ctx.Done(): // and stores the last uses
+		}
+		exchangeCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
+		s.exchangeUses(exchangeCtx)
+		cancel()
 	}
 }
 
-// last returns the zero time if the key was never used.
-func (u *KeyUses) last(name string) time.Time {
-	u.mu.RLock()
-	defer u.mu.RUnlock()
-	if last := u.lastAt[name]; last != nil {
-		return time.Unix(last.Load(), 0).UTC()
-	}
-	return time.Time{}
-}
-
-// MarshalBinary returns all uses, always in the same order. It forgets those of keys that no longer exist.
-func (u *KeyUses) MarshalBinary() ([]byte, error) {
-	uses := []keyUse{}
-	u.mu.Lock()
-	for name, last := range u.lastAt {
-		if u.store.hasName(name) {
-			uses = append(uses, keyUse{name, last.Load()})
-		} else {
-			delete(u.lastAt, name)
+func (s *KeyStore) exchangeUses(ctx context.Context) {
+	unstored := map[string]int64{}
+	s.uses.mu.Lock()
+	for name, use := range s.uses.byName {
+		if !s.hasName(name) {
+			delete(s.uses.byName, name)
+		} else if at := use.at.Load(); at > use.stored.Load() && len(unstored) < maxUnstored {
+			unstored[name] = at
 		}
 	}
-	u.mu.Unlock()
-	slices.SortFunc(uses, func(a, b keyUse) int { return strings.Compare(a.Name, b.Name) })
-	return json.Marshal(uses)
+	s.uses.mu.Unlock()
+	s.mu.RLock()
+	hasKeys := len(s.names)+len(s.configured) > 0
+	s.mu.RUnlock()
+	if hasKeys && s.uses.store.Record(ctx, unstored) == nil {
+		s.learnUses(unstored, nil)
+		s.learnUses(s.uses.store.Latest(ctx, latestUses))
+	}
 }
 
-// Merge adds the uses that another node knows.
-func (u *KeyUses) Merge(message []byte) error {
-	uses, err := jsonlist.Decode[keyUse](message)
-	if err != nil {
-		return fmt.Errorf("cannot decode the uses of API keys: %w", err)
-	}
-	now := u.store.now().Unix()
-	for _, use := range uses {
-		if use.At <= now && u.store.hasName(use.Name) { // a time in the future would hide all uses until then
-			u.record(use.Name, use.At)
+// learnUses notes times that the store has.
+func (s *KeyStore) learnUses(times map[string]int64, err error) {
+	now := s.now().Unix()
+	for name, at := range times {
+		if err == nil && 0 < at && at <= now && s.hasName(name) { // a time in the future would hide all uses until then
+			s.uses.record(name, at).stored.Store(at)
 		}
 	}
-	return nil
+}
+
+func (s *KeyStore) hasName(name string) bool {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	_, isConfigured := s.configured[name]
+	return isConfigured || len(s.names[name]) > 0
 }
 
 // ListedKey is an API key with its last use.
@@ -93,27 +116,71 @@ type ListedKey struct {
 	LastUsedAt time.Time `json:"last_used_at,omitzero"`
 }
 
-// List returns all keys that are not withdrawn, also those of the configuration, sorted by name.
-func (s *KeyStore) List() []ListedKey {
-	list := []ListedKey{}
-	for _, k := range s.all() {
-		if !k.isWithdrawn() {
-			list = append(list, ListedKey{KeyInfo: k.KeyInfo, Source: "admin"})
-		}
-	}
+// each calls f for all keys that are not deleted, also for the keys of the configuration. f must not use the store.
+func (s *KeyStore) each(f func(ListedKey)) {
+	now := s.now()
 	s.mu.RLock()
-	configured := s.configured // it is replaced, never modified
+	stored, configured := slices.Collect(maps.Values(s.keys)), s.configured // it is replaced, never modified
 	s.mu.RUnlock()
-	for _, k := range configured {
-		list = append(list, ListedKey{KeyInfo: KeyInfo{Name: k.Name, Scope: k.Scope, Claims: k.Claims}, Source: "config"})
-	}
-	for i, k := range list {
-		if at := s.Uses.last(k.Name); !at.Before(k.CreatedAt) { // otherwise it was an earlier key with the same name
-			list[i].LastUsedAt = at
+	for _, k := range stored {
+		if !k.IsDeleted && k.isListed(now) {
+			f(s.withLastUse(ListedKey{KeyInfo: k.KeyInfo, Source: "admin"}))
 		}
 	}
-	slices.SortFunc(list, func(a, b ListedKey) int {
+	for _, k := range configured {
+		f(s.withLastUse(ListedKey{KeyInfo: KeyInfo{Name: k.Name, Scope: k.Scope, Claims: k.Claims}, Source: "config"}))
+	}
+}
+
+func (s *KeyStore) withLastUse(k ListedKey) ListedKey {
+	s.uses.mu.RLock()
+	defer s.uses.mu.RUnlock()
+	if use := s.uses.byName[k.Name]; use != nil && use.at.Load() >= max(k.CreatedAt.Unix(), 1) { // not of an earlier key with this name
+		k.LastUsedAt = time.Unix(use.at.Load(), 0).UTC()
+	}
+	return k
+}
+
+// first returns the first n of the keys that pass a filter, in an order, and how many pass it.
+func (s *KeyStore) first(n int, passes func(*ListedKey) bool, order func(a, b ListedKey) int) (keys []ListedKey, total int) {
+	keys = []ListedKey{}
+	s.each(func(k ListedKey) {
+		if !passes(&k) {
+			return
+		}
+		total++
+		if i, _ := slices.BinarySearchFunc(keys, k, order); i < n {
+			keys = slices.Insert(keys[:min(len(keys), n-1)], i, k)
+		}
+	})
+	return keys, total
+}
+
+// List returns up to limit keys whose names sort after a name, which can be empty. next is the value of after for the
+// following page, or "" on the last one.
+func (s *KeyStore) List(ctx context.Context, after string, limit int) (keys []ListedKey, next string) {
+	keys, total := s.first(limit, func(k *ListedKey) bool { return k.Name > after }, func(a, b ListedKey) int {
 		return cmp.Or(strings.Compare(a.Name, b.Name), a.CreatedAt.Compare(b.CreatedAt))
 	})
-	return list
+	if total > len(keys) {
+		next = keys[len(keys)-1].Name
+	}
+	if s.uses.store != nil && len(keys) > 0 {
+		names := make([]string, len(keys))
+		for i := range keys {
+			names[i] = keys[i].Name
+		}
+		s.learnUses(s.uses.store.Get(ctx, names))
+		for i := range keys {
+			keys[i] = s.withLastUse(keys[i])
+		}
+	}
+	return keys, next
+}
+
+// Recent returns the n keys that were last used or added, and the number of all keys.
+func (s *KeyStore) Recent(n int) (keys []ListedKey, total int) {
+	return s.first(n, func(*ListedKey) bool { return true }, func(a, b ListedKey) int {
+		return cmp.Or(cmp.Or(b.LastUsedAt, b.CreatedAt).Compare(cmp.Or(a.LastUsedAt, a.CreatedAt)), strings.Compare(a.Name, b.Name))
+	})
 }

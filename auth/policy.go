@@ -23,8 +23,8 @@ type Policy struct {
 	Require int
 }
 
-// Authenticate returns the authenticated user. The error is [ErrMissing] or [ErrUnavailable], or
-// wraps [ErrInvalid] or [ErrForbidden]. With ErrForbidden, the Principal is valid. API keys and
+// Authenticate returns the authenticated user. The error is [ErrMissing], or
+// wraps [ErrUnavailable], [ErrNotLoaded], [ErrInvalid] or [ErrForbidden]. With ErrForbidden, the Principal is valid. API keys and
 // cached tokens need no allocation.
 func (p Policy) Authenticate(c Credentials) (Principal, error) {
 	if p.Verifier == nil {
@@ -126,7 +126,7 @@ func resultOf(err error) result {
 		return resultMissing
 	case errors.Is(err, ErrForbidden):
 		return resultForbidden
-	case errors.Is(err, ErrUnavailable):
+	case errors.Is(err, ErrUnavailable), errors.Is(err, ErrNotLoaded):
 		return resultUnavailable
 	}
 	return resultInvalid

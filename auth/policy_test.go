@@ -14,6 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil"
 
 	"github.com/go-api-gateway-pro/gateway/auth/revocation"
+	"github.com/go-api-gateway-pro/gateway/internal/replicated/replicatedtest"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
@@ -191,7 +192,7 @@ func TestValidateAPIKeys(t *testing.T) {
 func TestRevokedTokensAreRejected(t *testing.T) {
 	t.Parallel()
 	at := newClock()
-	revocations := revocation.New(at.now)
+	revocations := revocation.New(new(replicatedtest.Network).Add(at.now))
 	v, err := NewVerifier(Issuers{testConfig()}, Options{Now: at.now, Keys: newTestKeyring(t, nil), Revocations: revocations})
 	if err != nil {
 		t.Fatal(err)
@@ -209,7 +210,7 @@ func TestRevokedTokensAreRejected(t *testing.T) {
 	f("before", jwt.MapClaims{"jti": "lost", "iat": issued}, true)
 	revoke := func(r revocation.Revocation) {
 		t.Helper()
-		if _, err := revocations.Revoke(r); err != nil {
+		if _, _, err := revocations.Revoke(r); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -29,10 +29,14 @@ var (
 	ErrForbidden = errors.New("user lacks a required scope or claim")
 	// ErrUnavailable means that no public keys were loaded yet.
 	ErrUnavailable = keys.ErrUnavailable
+	// ErrNotLoaded means that the node has the API keys and revocations neither from Redis nor from a member yet.
+	ErrNotLoaded = errors.New("API keys and revocations are not loaded yet")
 
 	errUnknownKey = fmt.Errorf("%w: neither a JWT nor a known API key", ErrInvalid)
 	errExpired    = fmt.Errorf("%w: the token or certificate has expired", ErrOutdated)
 	errRevoked    = fmt.Errorf("%w: the token or certificate is revoked", ErrOutdated)
+
+	errRevocationsNotLoaded = fmt.Errorf("%w; redis.on_not_loaded is closed", ErrNotLoaded)
 
 	errControl = errors.New("contains control characters")
 	errSpaces  = errors.New("begins or ends with a space")
@@ -47,6 +51,8 @@ type Options struct {
 	Keys *keys.Keyring
 	// Revocations are the tokens to refuse. nil: none.
 	Revocations *revocation.List
+	// FailsOpen accepts valid tokens while the revocations are not loaded.
+	FailsOpen bool
 	// APIKeys are accepted in addition to tokens.
 	APIKeys []APIKey
 	// StoredKeys are accepted too. nil: none.
@@ -73,6 +79,7 @@ type Verifier struct {
 	cache        *tokenCache
 	certificates *tokenCache // apart from tokens, because certificates are public
 	revocations  *revocation.List
+	failsOpen    bool
 	decisions    *Decisions
 }
 
@@ -91,6 +98,7 @@ func NewVerifier(issuers Issuers, opts Options) (*Verifier, error) {
 		storedKeys:   opts.StoredKeys,
 		keyCache:     newTokenCache(),
 		revocations:  opts.Revocations,
+		failsOpen:    opts.FailsOpen,
 		decisions:    opts.Decisions,
 	}
 	for i, c := range issuers {
@@ -112,19 +120,27 @@ func NewVerifier(issuers Issuers, opts Options) (*Verifier, error) {
 func (v *Verifier) KeySources() keys.Sources { return v.sources }
 
 func (v *Verifier) authenticate(kind credentialKind, secret []byte) (Principal, error) {
+	var p Principal
+	var err error
 	switch kind {
 	case credentialNone:
 		return Principal{}, ErrMissing
 	case apiKey:
 		return v.verifyAPIKey(secret)
 	case clientCertificate:
-		p, err := v.verifyCertificate(secret)
-		if err == nil && v.revocations.Contain(p.User, p.tokenID, p.issuedAt) {
-			return Principal{}, errRevoked
-		}
-		return p, err
+		p, err = v.verifyCertificate(secret)
+	default:
+		p, err = v.verifyToken(secret)
 	}
-	return v.verifyToken(secret)
+	switch {
+	case err != nil:
+		return Principal{}, err
+	case v.revocations.IsRevoked(p.User, p.tokenID, p.issuedAt):
+		return Principal{}, errRevoked
+	case !v.failsOpen && !v.revocations.IsLoaded():
+		return Principal{}, errRevocationsNotLoaded
+	}
+	return p, nil
 }
 
 // verifyToken returns the result from the cache if possible.
@@ -132,15 +148,9 @@ func (v *Verifier) verifyToken(token []byte) (Principal, error) {
 	keyGeneration := v.sources.Generation()
 	p, err := v.cache.get(token, keyGeneration, v.now())
 	if errors.Is(err, errNotCached) {
-		p, err = v.verify(string(token), keyGeneration)
+		return v.verify(string(token), keyGeneration)
 	}
-	if err != nil {
-		return Principal{}, err
-	}
-	if v.revocations.Contain(p.User, p.tokenID, p.issuedAt) {
-		return Principal{}, errRevoked
-	}
-	return p, nil
+	return p, err
 }
 
 // verify verifies a token and caches it.

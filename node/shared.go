@@ -2,90 +2,54 @@ package node
 
 import (
 	"context"
-	"slices"
-	"time"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/auth/revocation"
 	"github.com/go-api-gateway-pro/gateway/cluster"
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
-	"github.com/go-api-gateway-pro/gateway/internal/sealed"
+	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 	"github.com/go-api-gateway-pro/gateway/node/audit"
 )
 
-// sharedLists has what administrators decide while the cluster runs. The nodes share it by gossip, and Redis keeps it while no node is running.
-type sharedLists struct {
+// sharedState has what administrators decide while the cluster runs, in replicated maps.
+type sharedState struct {
+	group       *replicated.Group
+	store       *replicated.Store // in Redis; nil without Redis or cluster.secret_key
 	revocations *revocation.List
 	apiKeys     *auth.KeyStore
 	audit       *audit.Log
-
-	store   *sealed.Store // in Redis; nil without Redis or cluster.secret_key
-	mirrors []*sealed.Mirror
 }
 
-// buildSharedLists creates the lists. Without a key, they are not kept in Redis, because anyone who can write there could forge them.
-func (n *Node) buildSharedLists(keys cluster.Keys) (err error) {
-	s, now := &n.shared, n.options.Now
+// buildSharedState creates the maps. Without a key, they are not kept in Redis, because anyone who can write there could forge them.
+func (n *Node) buildSharedState(keys cluster.Keys) (err error) {
+	const topic = "maps"
+	s := &n.shared
+	var uses auth.UseStore
 	if n.redis != nil && len(keys) > 0 {
-		if s.store, err = sealed.New(redisclient.Values{Client: n.redis}, keys); err != nil {
+		if s.store, err = replicated.NewStore(redisclient.Hashes{Client: n.redis}, keys); err != nil {
 			return err
 		}
+		uses = redisclient.Times{Client: n.redis, Name: "api_keys"}
 	}
-	s.revocations = revocation.New(now)
-	s.revocations.SetBroadcast(n.share("revocations", s.revocations))
-	s.apiKeys = auth.NewKeyStore(now)
-	s.apiKeys.SetBroadcast(n.share("api_keys", s.apiKeys))
-	n.share("api_keys_used", s.apiKeys.Uses) // after the keys, also in the alphabet, because uses of unknown keys are ignored
-	s.audit = audit.New(audit.Options{Self: n.cluster.Name(), Now: now, Log: n.log})
-	s.audit.SetBroadcast(n.share("audit", s.audit))
+	s.group = replicated.NewGroup(replicated.Options{
+		Self: n.cluster.Name(), Members: n.cluster.Names, Store: s.store, Now: n.options.Now, Log: n.log,
+		Send: func(members []string, message []byte) { n.cluster.Send(members, topic, message) },
+	})
+	n.cluster.AddState(topic, s.group)
+	s.revocations, s.apiKeys, s.audit = revocation.New(s.group), auth.NewKeyStore(s.group, uses), audit.New(s.group, n.cluster.Name(), n.log)
+
+	// This runs after the admin port has closed, so no change can follow.
+	n.teardown.push("shared state", func(ctx context.Context) error {
+		if err := s.group.Reconcile(ctx); err != nil {
+			n.log.Warn().Err(err).Msg("cannot store shared state in Redis; changes that were not durable are lost unless another node has them")
+		}
+		return nil
+	})
 	return nil
 }
 
-// share shares a list. The result sends a change to all nodes and to Redis.
-func (n *Node) share(name string, list sealed.List) func([]byte) {
-	broadcast := n.cluster.AddState(name, list)
-	if n.shared.store == nil {
-		return broadcast
-	}
-	mirror := sealed.NewMirror(name, list, n.shared.store, n.log)
-	n.shared.mirrors = append(n.shared.mirrors, mirror)
-	return func(message []byte) {
-		broadcast(message)
-		mirror.SyncSoon()
-	}
-}
+// isLoaded reports whether the node can judge all credentials.
+func (s *sharedState) isLoaded() bool { return s.revocations.IsLoaded() && s.apiKeys.IsLoaded() }
 
-// sharedListsTimeout is how long a node that starts waits for the lists of another member.
-const sharedListsTimeout = 2 * time.Second
-
-// loadSharedLists reads the lists from Redis and from the other members. Without them, the node would refuse valid API keys, and accept revoked
-// tokens.
-func (n *Node) loadSharedLists(ctx context.Context) {
-	isRedisAway := slices.ContainsFunc(n.shared.mirrors, func(m *sealed.Mirror) bool { return !m.Sync() })
-	ctx, cancel := context.WithTimeout(ctx, sharedListsTimeout)
-	defer cancel()
-	if isRedisAway {
-		n.cluster.WaitForSync(ctx)
-	} else if n.shared.store != nil {
-		n.cluster.Join(ctx) // waits for the first attempt, because Redis can be empty or behind after a failover
-	}
-	for _, mirror := range n.shared.mirrors {
-		if isRedisAway {
-			mirror.SyncSoon() // those after the first failure have not tried yet, and would wait for a minute
-		}
-		n.background.running.Go(func() { mirror.Run(n.background.ctx) })
-	}
-	n.background.running.Go(func() { n.shared.revocations.Run(n.background.ctx) })
-}
-
-// useKeys encrypts the lists in Redis with the first of these keys, before the old one is removed.
-func (s *sharedLists) useKeys(keys cluster.Keys) error {
-	if s.store == nil {
-		return nil
-	}
-	err := s.store.UseKeys(keys)
-	for _, mirror := range s.mirrors {
-		mirror.SyncSoon()
-	}
-	return err
-}
+// isAlone reports whether the node has no place for a copy of a change, and is not meant to have one.
+func (n *Node) isAlone() bool { return n.shared.store == nil && n.cluster.Expected() == 1 }

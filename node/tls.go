@@ -7,6 +7,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/certfile"
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
+	"github.com/go-api-gateway-pro/gateway/internal/sealed"
 	"github.com/go-api-gateway-pro/gateway/node/certificates"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 )
@@ -84,7 +85,7 @@ func (n *Node) loadCertificates(cfg config.ServerTLS) ([]*certfile.Reloader, err
 }
 
 // newCertificateManager returns nil if no certificates are ordered automatically.
-func (n *Node) newCertificateManager() (*certificates.Manager, error) {
+func (n *Node) newCertificateManager() (_ *certificates.Manager, err error) {
 	cfg := n.pipeline.Snapshot().Config
 	if len(cfg.Server.TLS.ACME.Domains) == 0 {
 		return nil, nil //nolint:nilnil // there is none
@@ -92,8 +93,12 @@ func (n *Node) newCertificateManager() (*certificates.Manager, error) {
 	if n.shared.store == nil {
 		return nil, errors.New("redis.addrs and cluster.secret_key are required")
 	}
+	values := redisclient.Values{Client: n.redis}
+	if n.certificateStore, err = sealed.New(values, cfg.Cluster.SecretKey); err != nil {
+		return nil, err
+	}
 	return certificates.New(certificates.Options{
-		Config: cfg.Server.TLS.ACME, Values: n.shared.store, Locks: redisclient.Values{Client: n.redis}, Key: cfg.Cluster.SecretKey[0], Log: n.log,
+		Config: cfg.Server.TLS.ACME, Values: n.certificateStore, Locks: values, Key: cfg.Cluster.SecretKey[0], Log: n.log,
 	})
 }
 

@@ -34,6 +34,9 @@ type Config struct {
 	TimeoutMS int `yaml:"timeout_ms"`
 	// KeyPrefix is the beginning of all keys, before a colon. It separates clusters that share one Redis.
 	KeyPrefix string `yaml:"key_prefix"`
+	// OnNotLoaded says what happens to valid tokens while a node that has just started has not loaded the revocations:
+	// closed answers 503, open accepts them.
+	OnNotLoaded string `yaml:"on_not_loaded"`
 	// Fallback configures the limits without Redis.
 	Fallback FallbackConfig `yaml:"fallback"`
 }
@@ -64,9 +67,10 @@ const (
 // DefaultConfig returns the configuration without Redis.
 func DefaultConfig() Config {
 	return Config{
-		Mode:      ModeStandalone,
-		TimeoutMS: 50,
-		Fallback:  FallbackConfig{MinMembers: 1},
+		Mode:        ModeStandalone,
+		TimeoutMS:   50,
+		OnNotLoaded: "closed",
+		Fallback:    FallbackConfig{MinMembers: 1},
 	}
 }
 
@@ -91,6 +95,9 @@ func (c Config) Validate() error {
 	}
 	if len(c.KeyPrefix) > maxPrefixLen {
 		fail("key_prefix: must be at most %d bytes, got %d", maxPrefixLen, len(c.KeyPrefix))
+	}
+	if c.OnNotLoaded != "closed" && c.OnNotLoaded != "open" {
+		fail("on_not_loaded: must be closed or open, got %q", c.OnNotLoaded)
 	}
 	if n := c.Fallback.MinMembers; n < 1 || n > MaxMembers {
 		fail("fallback.min_members: must be from 1 to %d, got %d", MaxMembers, n)

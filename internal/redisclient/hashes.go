@@ -3,6 +3,7 @@ package redisclient
 import (
 	"context"
 	"errors"
+	"os"
 	"strconv"
 
 	"github.com/redis/go-redis/v9"
@@ -77,22 +78,30 @@ func (h Hashes) Digest(ctx context.Context, hash string) (uint32, error) {
 
 // Scan calls each for all fields, for some of them twice.
 func (h Hashes) Scan(ctx context.Context, hash string, each func(Field)) error {
-	for cursor := uint64(0); ; {
-		pairs, next, err := h.Client.HScan(ctx, h.key(hash), cursor, "", batchFields).Result()
-		if redis.HasErrorPrefix(err, "WRONGTYPE") {
+	const maxTimeouts = 3 // in a row; one slow reply among hundreds must not make a large hash unreadable
+	for cursor, count, timeouts := uint64(0), 4, 0; ; {
+		pairs, next, err := h.Client.HScan(ctx, h.key(hash), cursor, "", int64(count)).Result()
+		switch {
+		case redis.HasErrorPrefix(err, "WRONGTYPE"):
 			return nil // Write replaces it
-		} else if err != nil {
+		case os.IsTimeout(err) && ctx.Err() == nil && timeouts < maxTimeouts:
+			count, timeouts = max(count/4, 1), timeouts+1
+			continue
+		case err != nil:
 			return err
 		}
+		size := 1
 		for ; len(pairs) >= 2; pairs = pairs[2:] {
 			if name, text := pairs[0], pairs[1]; name != "" {
 				end := min(len(text), versionLength)
 				each(Field{Name: name, Version: text[:end], Value: []byte(text[end:])})
+				size += len(text)
 			}
 		}
-		if cursor = next; cursor == 0 {
+		if next == 0 {
 			return nil
 		}
+		cursor, timeouts, count = next, 0, max(min(count*batchBytes/size, 2*count, 2*batchFields), 1)
 	}
 }
 

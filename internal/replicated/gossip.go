@@ -167,8 +167,13 @@ func (g *Group) mergePage(m *Map, from string, r *wire.Reader) {
 	delete(g.pulls, pullKey{m, from})
 }
 
-// WaitForPulls returns when this node has fetched what the digests of the members have announced so far, or when ctx ends.
-func (g *Group) WaitForPulls(ctx context.Context) {
+// CatchUp returns when [Group.Run] has tried Redis once, and this node has fetched what the members have announced so
+// far, or when ctx ends.
+func (g *Group) CatchUp(ctx context.Context) {
+	select {
+	case <-g.tried:
+	case <-ctx.Done():
+	}
 	for ctx.Err() == nil {
 		g.mu.Lock()
 		maps.DeleteFunc(g.pulls, func(_ pullKey, p pullState) bool { return time.Now().After(p.deadline) })

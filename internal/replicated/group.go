@@ -36,7 +36,8 @@ type Group struct {
 	limitedLog zerolog.Logger // for what other nodes can cause
 	maps       []*Map         // does not change after the start
 
-	reconciling sync.Mutex // held during reconcile
+	reconciling sync.Mutex    // held during reconcile
+	tried       chan struct{} // closed after the first reconcile of Run
 
 	mu      sync.Mutex // guards the fields below
 	commits map[uint64]*commit
@@ -50,7 +51,7 @@ func NewGroup(o Options) *Group {
 	}
 	return &Group{
 		options: o, limitedLog: o.Log.Sample(&zerolog.BurstSampler{Burst: 3, Period: time.Minute}),
-		commits: map[uint64]*commit{}, pulls: map[pullKey]pullState{},
+		commits: map[uint64]*commit{}, pulls: map[pullKey]pullState{}, tried: make(chan struct{}),
 	}
 }
 

@@ -42,7 +42,7 @@ type Entry struct {
 
 // version orders the entries of a key, by its fields from top to bottom.
 type version struct {
-	final uint8  // 1 for a tombstone of [Map.Retire]
+	final uint8  // 1 for an entry of [Map.SetFinal]
 	time  uint64 // Unix microseconds
 	nonce uint32 // random; digests are sums of it
 }
@@ -120,12 +120,12 @@ func (m *Map) Set(key string, value []byte, expires time.Time) (Change, error) {
 	return m.writeLocked(&Entry{Key: key, Value: value}, expires), nil
 }
 
-// Retire deletes a key for good: until expires, no write brings it back, not even a later one from a node that has not
-// heard of the deletion. It is for keys that are never used twice.
-func (m *Map) Retire(key string, expires time.Time) Change {
+// SetFinal is Set for a tombstone that ends a key for good: until it expires, no Set replaces it, not even a later one on a
+// node that has not heard of it. It is for keys that are never used twice. It works also if the map is full.
+func (m *Map) SetFinal(key string, value []byte, expires time.Time) Change {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.writeLocked(&Entry{Key: key, version: version{final: 1}}, expires)
+	return m.writeLocked(&Entry{Key: key, Value: value, version: version{final: 1}}, expires)
 }
 
 func (m *Map) writeLocked(e *Entry, expires time.Time) Change {

@@ -1,6 +1,7 @@
 package replicated
 
 import (
+	"cmp"
 	"context"
 	"crypto/cipher"
 	"crypto/hkdf"
@@ -110,7 +111,7 @@ type storedState struct {
 // Run drops expired entries and keeps the maps equal to Redis, until ctx ends.
 func (g *Group) Run(ctx context.Context) {
 	hasFailed, hour := false, unixHour(g.Now())
-	for {
+	for isFirst := true; ; isFirst = false {
 		if now := g.Now(); unixHour(now) != hour {
 			hour = unixHour(now)
 			for _, m := range g.maps {
@@ -121,7 +122,9 @@ func (g *Group) Run(ctx context.Context) {
 		if err != nil && !hasFailed && ctx.Err() == nil {
 			g.options.Log.Warn().Err(err).Msg("cannot compare shared state with Redis, trying again")
 		}
-		hasFailed = err != nil
+		if hasFailed = err != nil; isFirst {
+			close(g.tried)
+		}
 		interval := reconcileInterval
 		if !g.IsLoaded() {
 			interval = loadInterval
@@ -134,7 +137,7 @@ func (g *Group) Run(ctx context.Context) {
 	}
 }
 
-// Reconcile makes the maps and Redis equal now. Call it when the node starts and stops, and after [Store.UseKeys].
+// Reconcile makes the maps and Redis equal now. Call it when the node stops, after the last change.
 func (g *Group) Reconcile(ctx context.Context) error { return g.reconcile(ctx, false) }
 
 func (g *Group) reconcile(ctx context.Context, isPaced bool) error {
@@ -143,16 +146,18 @@ func (g *Group) reconcile(ctx context.Context, isPaced bool) error {
 	}
 	g.reconciling.Lock()
 	defer g.reconciling.Unlock()
+	var first error
 	for _, m := range g.maps {
 		if isPaced && time.Now().Before(m.stored.nextScan) {
 			continue
 		}
 		if err := g.options.Store.reconcile(ctx, m); err != nil {
-			return fmt.Errorf("map %s: %w", m.options.Name, err)
+			first = cmp.Or(first, fmt.Errorf("map %s: %w", m.options.Name, err))
+		} else {
+			m.loaded.Store(true)
 		}
-		m.loaded.Store(true)
 	}
-	return nil
+	return first
 }
 
 // reconcile gives a map and Redis what the other one lacks. If they are equal, it costs one small command for each key.

@@ -11,8 +11,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/auth"
-	"github.com/go-api-gateway-pro/gateway/auth/revocation"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 )
@@ -32,7 +30,7 @@ func startTeam(t *testing.T, access func() *Access) *Server {
 	t.Helper()
 	return startWith(t, Options{
 		Access: access, Cluster: func() any { return nil }, Page: func() any { return map[string]int{"n": 1} },
-		FindLimit: func(string) *limiter.Limit { return nil }, Revoked: revocation.New(time.Now), Keys: auth.NewKeyStore(time.Now), CanKeepKeys: true,
+		FindLimit: func(string) *limiter.Limit { return nil },
 	})
 }
 

@@ -1,13 +1,19 @@
 package admin
 
 import (
+	"cmp"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
+	"strconv"
+	"strings"
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
+	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 	"github.com/go-api-gateway-pro/gateway/node/audit"
 )
 
@@ -19,10 +25,37 @@ type KeyRequest struct {
 	ExpiresAt time.Time         `json:"expires_at,omitzero"`
 }
 
-// NewKey is the response of POST /keys.
+// NewKey is the response of POST /keys and of POST /keys/NAME/rotate.
 type NewKey struct {
 	Key string `json:"key"`
 	auth.KeyInfo
+}
+
+// KeyPage is the response of GET /keys.
+type KeyPage struct {
+	Keys []auth.ListedKey `json:"keys"`
+	Next string           `json:"next,omitempty"` // the parameter after for the next page; empty on the last one
+}
+
+const (
+	// maxKeysPerPage is also the default.
+	maxKeysPerPage = 1000
+	// maxOverlap is how long the old secret of a rotated key may stay valid.
+	maxOverlap = 366 * 24 * time.Hour
+)
+
+// listKeys responds to GET /keys?after=NAME&limit=N.
+func (s *Server) listKeys(w http.ResponseWriter, r *http.Request) {
+	query := r.URL.Query()
+	limit, err := strconv.Atoi(cmp.Or(query.Get("limit"), strconv.Itoa(maxKeysPerPage)))
+	if err != nil || limit < 1 || limit > maxKeysPerPage {
+		s.reject(w, http.StatusBadRequest, fieldError{"limit", fmt.Sprintf("must be from 1 to %d, got %.20q", maxKeysPerPage, query.Get("limit"))})
+		return
+	}
+	s.serveJSON(func() any {
+		keys, next := s.opts.Keys.List(r.Context(), query.Get("after"), limit)
+		return KeyPage{keys, next}
+	})(w, r)
 }
 
 // addKey responds to POST /keys.
@@ -31,38 +64,140 @@ func (s *Server) addKey(w http.ResponseWriter, r *http.Request) {
 	if !s.readJSON(w, r, &request, `{"name": "shop", "scope": "orders:read", "claims": {"plan": "pro"}, "expires_at": "2030-01-31T00:00:00Z"}`) {
 		return
 	}
-	if !s.opts.CanKeepKeys {
-		s.reject(w, http.StatusConflict, fieldError{"", "redis.addrs and cluster.secret_key must be set, or the key would be lost at the next restart"})
+	if err := s.checkPlan(request.Claims[planClaim]); err != nil {
+		s.rejectKey(w, request.Name, err)
 		return
 	}
 	info := auth.KeyInfo{
 		Name: request.Name, Scope: request.Scope, Claims: request.Claims, ExpiresAt: request.ExpiresAt.UTC(),
 		CreatedAt: s.opts.Now().UTC().Truncate(time.Second), CreatedBy: personOf(r).Name,
 	}
-	switch key, err := s.opts.Keys.Add(info); {
-	case errors.Is(err, auth.ErrKeyExists):
-		s.reject(w, http.StatusConflict, fieldError{"name", fmt.Sprintf("must differ from those that GET /keys lists, got %q", info.Name)})
-	case errors.Is(err, auth.ErrTooManyKeys):
-		s.reject(w, http.StatusConflict, fieldError{"", err.Error()})
-	case err != nil:
-		s.reject(w, http.StatusBadRequest, fieldErrors(err)...)
-	default:
-		s.record(r, audit.Change{Action: "add_key", Subject: info.Name, Old: "none", New: describeKey(info)})
-		s.writeJSON(w, http.StatusCreated, NewKey{key, info})
+	isDurable := false
+	added, err := s.opts.Keys.Add(info)
+	if err == nil {
+		isDurable, err = s.commitSecret(r, added)
 	}
+	if err != nil {
+		s.rejectKey(w, info.Name, err)
+		return
+	}
+	event := audit.Change{Action: "add_key", Subject: info.Name, Old: "none", New: describeKey(info)}
+	receipt := s.record(r, event, added.Change)
+	receipt.Durable = isDurable // of the key, whatever has happened to the audit event
+	s.writeReceipt(w, http.StatusCreated, NewKey{added.Key, info}, receipt)
+}
+
+var errNotDurable = errors.New("the key cannot be stored, because neither Redis nor, without Redis, another member responds")
+
+// commitSecret takes a new secret back if it could get lost, so that nobody is given one that stops working. A single node
+// without Redis never has a durable place, so there it stays.
+func (s *Server) commitSecret(r *http.Request, added auth.NewSecret) (isDurable bool, err error) {
+	isDurable = s.opts.Shared.Commit(context.WithoutCancel(r.Context()), added.Change).Durable
+	if isDurable || s.opts.IsAlone() {
+		return isDurable, nil
+	}
+	s.opts.Shared.Publish(added.Discard())
+	return false, errNotDurable
+}
+
+// updateKey responds to PATCH /keys/NAME. The body is a JSON merge patch (RFC 7396): null removes a claim or the expiry.
+func (s *Server) updateKey(w http.ResponseWriter, r *http.Request) {
+	var request struct {
+		Scope     nullable[string]    `json:"scope"`
+		Claims    map[string]*string  `json:"claims"`
+		ExpiresAt nullable[time.Time] `json:"expires_at"`
+	}
+	if !s.readJSON(w, r, &request, `{"scope": "orders:read", "claims": {"plan": "pro", "team": null}, "expires_at": "2030-01-31T00:00:00Z"}`) {
+		return
+	}
+	name := r.PathValue("name")
+	if err := s.checkPlan(*cmp.Or(request.Claims[planClaim], new(""))); err != nil {
+		s.rejectKey(w, name, err)
+		return
+	}
+	was, is, changes, err := s.opts.Keys.Update(name, auth.KeyPatch{Scope: request.Scope.value, Claims: request.Claims, ExpiresAt: request.ExpiresAt.value})
+	if err != nil {
+		s.rejectKey(w, name, err)
+		return
+	}
+	event := audit.Change{Action: "update_key", Subject: name, Old: describeKey(was), New: describeKey(is)}
+	s.writeReceipt(w, http.StatusOK, is, s.record(r, event, changes...))
+}
+
+// nullable is a field of JSON whose value is nil if it is absent, and zero if it is null.
+type nullable[T any] struct{ value *T }
+
+// UnmarshalJSON implements [json.Unmarshaler].
+func (n *nullable[T]) UnmarshalJSON(text []byte) error {
+	n.value = new(T)
+	return json.Unmarshal(text, n.value)
+}
+
+// rotateKey responds to POST /keys/NAME/rotate. The old secrets only get their end once the new one is durable.
+func (s *Server) rotateKey(w http.ResponseWriter, r *http.Request) {
+	var request struct {
+		OverlapS *int64 `json:"overlap_s"`
+	}
+	if !s.readJSON(w, r, &request, `{"overlap_s": 3600}`) {
+		return
+	}
+	if most := int64(maxOverlap.Seconds()); request.OverlapS == nil || *request.OverlapS < 0 || *request.OverlapS > most {
+		got, _ := json.Marshal(request.OverlapS)
+		s.reject(w, http.StatusBadRequest, fieldError{"overlap_s", fmt.Sprintf("must be from 0 to %d, got %s", most, got)})
+		return
+	}
+	name, oldUntil := r.PathValue("name"), s.opts.Now().UTC().Add(time.Duration(*request.OverlapS)*time.Second).Truncate(time.Second)
+	added, err := s.opts.Keys.Rotate(name)
+	if err == nil {
+		_, err = s.commitSecret(r, added)
+	}
+	var changes []replicated.Change
+	if err == nil {
+		changes, err = added.EndOthers(oldUntil)
+	}
+	if err != nil {
+		s.rejectKey(w, name, err)
+		return
+	}
+	event := audit.Change{Action: "rotate_key", Subject: name, Old: "valid until " + oldUntil.Format(time.RFC3339), New: "a new secret"}
+	s.writeReceipt(w, http.StatusOK, NewKey{added.Key, added.Info}, s.record(r, event, append(changes, added.Change)...))
 }
 
 // deleteKey responds to DELETE /keys/NAME.
 func (s *Server) deleteKey(w http.ResponseWriter, r *http.Request) {
 	name := r.PathValue("name")
-	switch was, err := s.opts.Keys.Withdraw(name); {
+	was, changes, err := s.opts.Keys.Delete(name)
+	if err != nil {
+		s.rejectKey(w, name, err)
+		return
+	}
+	event := audit.Change{Action: "delete_key", Subject: name, Old: describeKey(was), New: "none"}
+	s.writeReceipt(w, http.StatusOK, was, s.record(r, event, changes...))
+}
+
+// planClaim is the claim that selects a plan.
+const planClaim = "plan"
+
+// checkPlan refuses a plan that the configuration does not have, because the key would silently get the default one.
+func (s *Server) checkPlan(plan string) error {
+	if plans := s.opts.Plans(); plan != "" && len(plans) > 0 && !slices.Contains(plans, plan) {
+		return fmt.Errorf("claims.plan: must be one of %s, got %q", strings.Join(plans, ", "), plan)
+	}
+	return nil
+}
+
+func (s *Server) rejectKey(w http.ResponseWriter, name string, err error) {
+	switch {
+	case errors.Is(err, auth.ErrKeyExists):
+		s.reject(w, http.StatusConflict, fieldError{"name", fmt.Sprintf("must differ from the names that GET /keys lists, got %q", name)})
 	case errors.Is(err, auth.ErrNoSuchKey):
 		s.reject(w, http.StatusNotFound, fieldError{"name", fmt.Sprintf("must be one that GET /keys lists, got %q", name)})
-	case err != nil:
+	case errors.Is(err, auth.ErrTooManyKeys), errors.Is(err, auth.ErrKeyInConfig):
 		s.reject(w, http.StatusConflict, fieldError{"", err.Error()})
+	case errors.Is(err, auth.ErrNotLoaded), errors.Is(err, errNotDurable):
+		s.reject(w, http.StatusServiceUnavailable, fieldError{"", err.Error()})
 	default:
-		s.record(r, audit.Change{Action: "delete_key", Subject: name, Old: describeKey(was), New: "none"})
-		s.writeJSON(w, http.StatusOK, was)
+		s.reject(w, http.StatusBadRequest, fieldErrors(err)...)
 	}
 }
 

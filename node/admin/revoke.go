@@ -6,11 +6,12 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/auth/revocation"
+	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 	"github.com/go-api-gateway-pro/gateway/node/audit"
 )
 
-// changeRevocations returns a handler for POST and DELETE /auth/revocations. change revokes tokens, or withdraws a revocation.
-func (s *Server) changeRevocations(action string, change func(revocation.Revocation) (revocation.Revocation, error)) http.HandlerFunc {
+// changeRevocations returns a handler for POST and DELETE /auth/revocations. change revokes tokens, or deletes a revocation.
+func (s *Server) changeRevocations(action string, change func(revocation.Revocation) (revocation.Revocation, replicated.Change, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		var request struct {
 			TokenID string `json:"jti"`
@@ -25,7 +26,7 @@ func (s *Server) changeRevocations(action string, change func(revocation.Revocat
 			entry.Until = time.Unix(request.Expiry, 0).UTC()
 		}
 		old := s.opts.Revoked.Describe(entry)
-		entry, err := change(entry)
+		entry, changed, err := change(entry)
 		switch {
 		case errors.Is(err, revocation.ErrTooMany):
 			s.reject(w, http.StatusConflict, fieldError{"", err.Error()})
@@ -34,12 +35,8 @@ func (s *Server) changeRevocations(action string, change func(revocation.Revocat
 		case err != nil:
 			s.reject(w, http.StatusBadRequest, fieldErrors(err)...)
 		default:
-			subject := "user " + entry.User
-			if entry.User == "" {
-				subject = "jti " + entry.TokenID
-			}
-			s.record(r, audit.Change{Action: action, Subject: subject, Old: old, New: s.opts.Revoked.Describe(entry)})
-			s.writeJSON(w, http.StatusOK, entry)
+			event := audit.Change{Action: action, Subject: entry.Subject(), Old: old, New: s.opts.Revoked.Describe(entry)}
+			s.writeReceipt(w, http.StatusOK, entry, s.record(r, event, changed))
 		}
 	}
 }

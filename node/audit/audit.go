@@ -7,7 +7,7 @@ import (
 	"cmp"
 	"crypto/rand"
 	"encoding/json"
-	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -15,16 +15,15 @@ import (
 
 	"github.com/rs/zerolog"
 
-	"github.com/go-api-gateway-pro/gateway/internal/jsonlist"
+	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 )
 
 const (
-	// maxChanges is how many changes are remembered. The page shows them all.
-	maxChanges = 200
-	// maxText is the length of a field in bytes. Longer ones are cut.
-	maxText = 2000
-	// maxClockAhead is how far the clock of another node may be ahead. A later change would stay on top of the list.
-	maxClockAhead = 10 * time.Minute
+	// maxEvents is how many events the nodes remember. The page shows them all.
+	maxEvents = 200
+	// maxShared and maxShown are the length in bytes of a field that is sent to the other nodes, and of one that the page
+	// shows. The log of the node that has received a change always has all of it.
+	maxShared, maxShown = 64 << 10, 2000
 )
 
 // Change is something that an administrator has done.
@@ -40,67 +39,64 @@ type Change struct {
 	New     string    `json:"new"`
 }
 
-// Options configure a [Log].
-type Options struct {
-	Self string // the name of this node
-	Now  func() time.Time
-	Log  zerolog.Logger
-}
-
-// Log has the last changes of the whole cluster. It is a cluster.State and safe for concurrent use.
+// Log has the last changes of the whole cluster. It is an index of a replicated map, and safe for concurrent use.
 type Log struct {
-	options   Options
+	self      string
+	now       func() time.Time
+	log       zerolog.Logger
 	startedAt time.Time // earlier changes are in the logs of the nodes that ran then
-	broadcast func([]byte)
+	shared    *replicated.Map
 
-	mu      sync.Mutex // guards changes
-	changes []Change   // the newest first
+	mu      sync.Mutex        // guards changes
+	changes map[string]Change // by ID
 }
 
-// New returns an empty log.
-func New(o Options) *Log {
-	return &Log{options: o, startedAt: o.Now(), broadcast: func([]byte) {}}
+// New returns an empty log. self is the name of this node. It writes a line for each change with every log.level.
+func New(group *replicated.Group, self string, log zerolog.Logger) *Log {
+	l := &Log{self: self, now: group.Now, log: log.Level(zerolog.WarnLevel), startedAt: group.Now(), changes: map[string]Change{}}
+	l.shared = group.NewMap(replicated.MapOptions{Name: "audit", Capacity: maxEvents, KeepNewest: true, OnChange: l.index})
+	return l
 }
 
-// SetBroadcast sets the function that sends a message to all nodes. Call it before the first change.
-func (l *Log) SetBroadcast(broadcast func([]byte)) { l.broadcast = broadcast }
-
-// Record records a change on all nodes. It sets ID, At and Through.
-func (l *Log) Record(c Change) {
-	c.ID, c.At, c.Through = rand.Text(), l.options.Now().UTC(), l.options.Self
-	c.shorten()
-	l.add(c)
+// Record logs a change, and returns what to commit for the other nodes. It sets ID, At and Through.
+func (l *Log) Record(c Change) replicated.Change {
+	c.ID, c.At, c.Through = rand.Text(), l.now().UTC(), l.self
 	l.write(c)
-	if message, err := json.Marshal([]Change{c}); err == nil {
-		l.broadcast(message)
-	}
+	value, _ := json.Marshal(c.shortened(maxShared))
+	change, _ := l.shared.Set(c.ID, value, time.Time{}) // only Old and New can be long, so it fits
+	return change
 }
 
-func (c *Change) shorten() {
-	for _, field := range []*string{&c.ID, &c.Who, &c.Address, &c.Through, &c.Action, &c.Subject, &c.Old, &c.New} {
-		if len(*field) > maxText {
-			const more = "…"
-			*field = strings.ToValidUTF8((*field)[:maxText-len(more)], "") + more
-		}
-	}
-}
-
-// add returns false if the change is known, or older than all that are remembered.
-func (l *Log) add(c Change) bool {
+func (l *Log) index(e replicated.Entry) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	i, isKnown := slices.BinarySearchFunc(l.changes, c, func(a, b Change) int { return cmp.Or(b.At.Compare(a.At), strings.Compare(a.ID, b.ID)) })
-	if isKnown || i == maxChanges {
-		return false
+	var c Change
+	if json.Unmarshal(e.Value, &c) != nil {
+		delete(l.changes, e.Key) // it was evicted
+		return
 	}
-	l.changes = slices.Insert(l.changes[:min(len(l.changes), maxChanges-1)], i, c)
-	return true
+	l.changes[e.Key] = c.shortened(maxShown)
+	if c.Through != l.self && !c.At.Before(l.startedAt) {
+		l.write(c)
+	}
 }
 
-// write writes a line with every log.level.
+func (c Change) shortened(length int) Change {
+	for _, field := range []*string{&c.ID, &c.Who, &c.Address, &c.Through, &c.Action, &c.Subject, &c.Old, &c.New} {
+		limit := maxShown
+		if field == &c.Old || field == &c.New {
+			limit = length
+		}
+		if len(*field) > limit {
+			const more = "…"
+			*field = strings.ToValidUTF8((*field)[:limit-len(more)], "") + more
+		}
+	}
+	return c
+}
+
 func (l *Log) write(c Change) {
-	log := l.options.Log.Level(zerolog.WarnLevel)
-	log.Warn().Str("change", c.ID).Str("who", c.Who).Str("address", c.Address).Str("through", c.Through).
+	l.log.Warn().Str("change", c.ID).Str("who", c.Who).Str("address", c.Address).Str("through", c.Through).
 		Str("action", c.Action).Str("subject", c.Subject).Str("old", c.Old).Str("new", c.New).Msg("changed by an administrator")
 }
 
@@ -108,24 +104,7 @@ func (l *Log) write(c Change) {
 func (l *Log) Recent() []Change {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return append([]Change{}, l.changes...)
-}
-
-// MarshalBinary returns the last changes.
-func (l *Log) MarshalBinary() ([]byte, error) { return json.Marshal(l.Recent()) }
-
-// Merge adds the changes that another node knows, and logs the new ones.
-func (l *Log) Merge(message []byte) error {
-	changes, err := jsonlist.Decode[Change](message)
-	if err != nil {
-		return fmt.Errorf("cannot decode changes: %w", err)
-	}
-	latest := l.options.Now().Add(maxClockAhead)
-	for _, c := range slices.Backward(changes) { // the oldest first
-		c.shorten()
-		if c.ID != "" && c.At.Before(latest) && l.add(c) && !c.At.Before(l.startedAt) {
-			l.write(c)
-		}
-	}
-	return nil
+	recent := slices.AppendSeq([]Change{}, maps.Values(l.changes))
+	slices.SortFunc(recent, func(a, b Change) int { return cmp.Or(b.At.Compare(a.At), strings.Compare(a.ID, b.ID)) })
+	return recent
 }

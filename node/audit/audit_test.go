@@ -9,44 +9,37 @@ import (
 	"github.com/rs/zerolog"
 	"go.yaml.in/yaml/v3"
 
+	"github.com/go-api-gateway-pro/gateway/internal/replicated/replicatedtest"
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 func TestEachNodeLogsEachChangeOnce(t *testing.T) {
 	t.Parallel()
-	now := time.Unix(1_700_000_000, 0)
+	now, network := time.Unix(1_700_000_000, 0), replicatedtest.Network{}
 	start := func(name string) (*Log, *testutil.Buffer) {
 		lines := &testutil.Buffer{}
-		return New(Options{Self: name, Now: func() time.Time { return now }, Log: zerolog.New(lines).Level(zerolog.ErrorLevel)}), lines
+		return New(network.Add(func() time.Time { return now }), name, zerolog.New(lines).Level(zerolog.ErrorLevel)), lines
 	}
 	first, firstLines := start("first")
 	second, secondLines := start("second")
-	var messages [][]byte
-	first.SetBroadcast(func(message []byte) {
-		messages = append(messages, message)
-		_ = second.Merge(message)
-	})
-	const changes = maxChanges + 10
+	const changes = maxEvents + 10
+	difference := strings.Repeat("é", maxShown) + "the end"
 	for i := range changes {
-		first.Record(Change{Who: "ann", Action: "add_key", Subject: fmt.Sprint(i), New: strings.Repeat("é", maxText)})
+		first.Record(Change{Who: "ann", Action: "push", Subject: fmt.Sprint(i), New: difference})
+		network.Sync()
 		now = now.Add(time.Second)
 	}
 	later, laterLines := start("later")
-	future := fmt.Sprintf(`[{"id": "x", "at": %q}]`, now.Add(time.Hour).Format(time.RFC3339))
+	network.Sync()
 	for _, l := range []*Log{first, second, later} {
-		for _, message := range append(messages, []byte(future)) {
-			if err := l.Merge(message); err != nil {
-				t.Fatal(err)
-			}
-		}
 		recent := l.Recent()
-		if c := recent[0]; len(recent) != maxChanges || c.Subject != fmt.Sprint(changes-1) || c.Through != "first" || len(c.New) > maxText {
-			t.Errorf("%s has %d changes, and the first is %.200v", l.options.Self, len(recent), fmt.Sprint(c))
+		if c := recent[0]; len(recent) != maxEvents || c.Subject != fmt.Sprint(changes-1) || c.Through != "first" || len(c.New) > maxShown {
+			t.Errorf("%s has %d changes, and the first is %.200v", l.self, len(recent), fmt.Sprint(c))
 		}
 	}
 	for lines, want := range map[*testutil.Buffer]int{firstLines: changes, secondLines: changes, laterLines: 0} {
-		if got := strings.Count(lines.String(), "changed by an administrator"); got != want {
-			t.Errorf("got %d lines, want %d", got, want)
+		if got := lines.Count("changed by an administrator", difference); got != want {
+			t.Errorf("got %d lines with the whole difference, want %d", got, want)
 		}
 	}
 }

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
+	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 	"github.com/go-api-gateway-pro/gateway/node/admin"
 )
 
@@ -93,26 +94,44 @@ func (c adminClient) addKey(w io.Writer, request admin.KeyRequest) error {
 	if err != nil {
 		return err
 	}
-	var added admin.NewKey
+	var added struct {
+		admin.NewKey
+		replicated.Receipt
+	}
 	if err := c.call(http.MethodPost, "/keys", body, &added); err != nil {
 		return err
 	}
 	_, err = fmt.Fprintln(w, added.Key)
-	return err
+	return cmp.Or(err, checkDurable(added.Receipt))
+}
+
+func checkDurable(r replicated.Receipt) error {
+	switch {
+	case r.Durable:
+		return nil
+	case len(r.Unconfirmed) > 0:
+		return fmt.Errorf("the change is in force, but not durable, and these members have not confirmed it: %s", strings.Join(r.Unconfirmed, ", "))
+	}
+	return errors.New("the change is in force, but not durable: it is lost if the nodes that have it restart")
 }
 
 func (c adminClient) deleteKey(w io.Writer, name string) error {
-	if err := c.call(http.MethodDelete, "/keys/"+url.PathEscape(name), nil, &auth.KeyInfo{}); err != nil {
+	var receipt replicated.Receipt
+	if err := c.call(http.MethodDelete, "/keys/"+url.PathEscape(name), nil, &receipt); err != nil {
 		return err
 	}
 	_, err := fmt.Fprintln(w, "deleted", name)
-	return err
+	return cmp.Or(err, checkDurable(receipt))
 }
 
 func (c adminClient) listKeys(w io.Writer) error {
 	var keys []auth.ListedKey
-	if err := c.call(http.MethodGet, "/keys", nil, &keys); err != nil {
-		return err
+	for after, isLast := "", false; !isLast; {
+		var page admin.KeyPage
+		if err := c.call(http.MethodGet, "/keys?after="+url.QueryEscape(after), nil, &page); err != nil {
+			return err
+		}
+		keys, after, isLast = append(keys, page.Keys...), page.Next, page.Next == ""
 	}
 	orNever := func(t time.Time) string {
 		if t.IsZero() {

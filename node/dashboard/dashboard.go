@@ -40,7 +40,7 @@ type Options struct {
 	Pushes       func() []push.Report // the newest first
 	Config       func() ConfigStatus
 	Certificates func() []certificates.Expiry // of this node
-	Keys         func() []auth.ListedKey
+	Keys         func(n int) (recent []auth.ListedKey, total int)
 	Changes      func() []audit.Change // the newest first
 }
 

@@ -43,14 +43,9 @@ type Keys struct {
 // maxShownKeys is how many keys the page shows. GET /keys has all.
 const maxShownKeys = 50
 
-func newKeys(all []auth.ListedKey) Keys {
-	activeAt := func(k *auth.ListedKey) time.Time { return cmp.Or(k.LastUsedAt, k.CreatedAt) }
-	slices.SortFunc(all, func(a, b auth.ListedKey) int {
-		return cmp.Or(activeAt(&b).Compare(activeAt(&a)), cmp.Compare(a.Name, b.Name))
-	})
-	recent := all[:min(len(all), maxShownKeys)]
+func newKeys(recent []auth.ListedKey, total int) Keys {
 	slices.SortStableFunc(recent, func(a, b auth.ListedKey) int { return cmp.Compare(a.Name, b.Name) }) // so that rows stay in their place
-	return Keys{Total: len(all), Recent: recent}
+	return Keys{Total: total, Recent: recent}
 }
 
 // Member is one node.
@@ -107,7 +102,7 @@ func (d *Dashboard) View() View {
 	view := View{
 		Self: o.Cluster.Name(), Now: o.Now().UTC(), Warnings: append([]string{}, cfg.Warnings()...),
 		Members: []Member{}, Breakers: []Breaker{}, Pushes: o.Pushes(), Events: events,
-		Certificates: o.Certificates(), Changes: o.Changes(), Keys: newKeys(o.Keys()),
+		Certificates: o.Certificates(), Changes: o.Changes(), Keys: newKeys(o.Keys(maxShownKeys)),
 		Redis: Redis{Configured: len(cfg.Redis.Addrs) > 0, Decisions: map[string]uint64{}},
 	}
 	majority := majorityHash(members, statuses)

@@ -39,7 +39,8 @@ func (req *request) authenticate() error {
 		}
 		req.span.Step("auth", start, req.pipeline.options.Now(), errorType)
 	}
-	if err == nil || errors.Is(err, auth.ErrOutdated) { // clients log in again after a 401, but not after a 429
+	// Clients log in again after a 401, but not after a 429. Credentials that this node cannot judge yet are no failure.
+	if err == nil || errors.Is(err, auth.ErrOutdated) || errors.Is(err, auth.ErrNotLoaded) {
 		return err
 	}
 	return cmp.Or(req.limits.ChargeFailedAuth(req.context, err, fasthttp.StatusUnauthorized), req.route.ExplainAuth(err))

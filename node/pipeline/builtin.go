@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/docs"
@@ -129,17 +130,22 @@ func health(string) (builtinResponse, error) {
 	return jsonResponse(http.StatusOK, map[string]string{"status": "ok"})
 }
 
-// ready is 503 while the node waits for the keys of its issuers, and while it is draining. A node without Redis is degraded, but
+// maxLoadingTime is how long a node that cannot load the API keys and revocations is not ready. Then it serves what it can.
+const maxLoadingTime = 30 * time.Second
+
+// ready is 503 while the node waits for the keys of its issuers or for shared state, and while it is draining.
+// A node without Redis is degraded, but
 // ready: a cluster that loses Redis must not lose all its nodes at once.
 func (p *Pipeline) ready(string) (builtinResponse, error) {
 	if p.IsDraining() {
 		return jsonResponse(http.StatusServiceUnavailable, map[string]string{"status": "draining"})
 	}
-	if !p.options.Keys.IsReady() {
+	isLoaded := p.options.Revocations.IsLoaded() && p.options.APIKeys.IsLoaded()
+	if !p.options.Keys.IsReady() || !isLoaded && p.options.Now().Sub(p.started) < maxLoadingTime {
 		return jsonResponse(http.StatusServiceUnavailable, map[string]string{"status": "starting"})
 	}
 	mode, status := p.options.Limiter.Mode(), "ready"
-	if mode == limiter.ModeLocal && len(p.Snapshot().Config.Redis.Addrs) > 0 {
+	if !isLoaded || mode == limiter.ModeLocal && len(p.Snapshot().Config.Redis.Addrs) > 0 {
 		status = "degraded"
 	}
 	return jsonResponse(http.StatusOK, map[string]string{"status": status, "limits": mode})

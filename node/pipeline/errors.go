@@ -41,6 +41,7 @@ func problemOf(err error) *problem.Problem {
 		{auth.ErrInvalid, problem.TokenInvalid},
 		{auth.ErrForbidden, problem.Forbidden},
 		{auth.ErrUnavailable, problem.KeysUnavailable},
+		{auth.ErrNotLoaded, problem.KeysUnavailable},
 		{context.Canceled, problem.ClientClosedRequest},
 		{proxy.ErrUpstream, problem.UpstreamFailed},
 		{proxy.ErrNoBackend, problem.NoUpstream},

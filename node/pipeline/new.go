@@ -5,6 +5,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/rs/zerolog"
 
@@ -34,6 +35,7 @@ type Pipeline struct {
 	Stats Stats
 
 	options    Options
+	started    time.Time
 	compiler   *routes.Compiler
 	enforcer   *limits.Enforcer
 	builtins   map[string]builtin // by path
@@ -49,7 +51,7 @@ type Pipeline struct {
 func New(o Options, cfg *config.Config) *Pipeline {
 	handlers := middleware.NewRegistry(middleware.Options{Handlers: o.Middleware, Now: o.Now, Log: o.Log, Registerer: o.Registry, ProblemOf: problemOf})
 	p := &Pipeline{
-		options: o, compiler: routes.NewCompiler(o.Options, handlers), enforcer: limits.NewEnforcer(o.Limiter, o.Now),
+		options: o, started: o.Now(), compiler: routes.NewCompiler(o.Options, handlers), enforcer: limits.NewEnforcer(o.Limiter, o.Now),
 		inflight: newInflightLimits(o.Registry), bodyMemory: budget.New("max_buffered_bytes", budget.Quarter(cfg.Server.MaxBufferedBytes), o.Registry),
 	}
 	p.builtins = p.selectBuiltins(cfg.Server.Builtin.DataPaths())

@@ -50,7 +50,7 @@ var (
 	ClientClosedRequest  = define(499, "client-closed-request", "The client closed the connection.")
 	Internal             = define(500, "internal", "Internal gateway error.")
 	UpstreamFailed       = define(502, "upstream-failed", "The upstream could not be reached or sent an invalid response.")
-	KeysUnavailable      = define(503, "keys-unavailable", "Tokens cannot be verified at the moment.")
+	KeysUnavailable      = define(503, "keys-unavailable", "Credentials cannot be verified at the moment.")
 	AuthUnavailable      = define(503, "auth-unavailable", "Requests cannot be authorized at the moment.")
 	Overloaded           = define(503, "overloaded", "Too many concurrent requests.")
 	NoUpstream           = define(503, "no-upstream", "No upstream is available.")

@@ -60,7 +60,7 @@ func (c *Compiler) compileAccess(s *Snapshot) (err error) {
 	}
 	s.Verifier, err = auth.NewVerifier(cfg.JWT, auth.Options{
 		Now: o.Now, Keys: o.Keys, Revocations: o.Revocations, APIKeys: cfg.APIKeys, StoredKeys: o.APIKeys,
-		Claims: s.Limits.Claims, Requirements: requirements, Decisions: c.decisions,
+		Claims: s.Limits.Claims, Requirements: requirements, Decisions: c.decisions, FailsOpen: cfg.Redis.OnNotLoaded == "open",
 	})
 	if err != nil {
 		return fmt.Errorf("cannot use jwt: %w", err)

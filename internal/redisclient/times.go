@@ -1,0 +1,56 @@
+package redisclient
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/redis/go-redis/v9"
+)
+
+// Times is a sorted set with the latest time of each name, in Unix seconds. A name is dropped 400 days after its time.
+type Times struct {
+	Client *Client
+	Name   string
+}
+
+// Record stores times, unless later ones are known.
+func (t Times) Record(ctx context.Context, times map[string]int64) error {
+	members := make([]redis.Z, 0, len(times))
+	for name, at := range times {
+		members = append(members, redis.Z{Member: name, Score: float64(at)})
+	}
+	for batch := range slices.Chunk(members, batchFields) {
+		_, err := t.Client.Pipelined(ctx, func(p redis.Pipeliner) error {
+			p.ZAddGT(ctx, t.key(), batch...)
+			p.ZRemRangeByScore(ctx, t.key(), "-inf", fmt.Sprint(int64(batch[0].Score-valueTime.Seconds())))
+			return p.Expire(ctx, t.key(), valueTime).Err()
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Get returns the times of some names, 0 for an unknown one.
+func (t Times) Get(ctx context.Context, names []string) (map[string]int64, error) {
+	scores, err := t.Client.ZMScore(ctx, t.key(), names...).Result()
+	times := map[string]int64{}
+	for i := range min(len(scores), len(names)) {
+		times[names[i]] = int64(scores[i])
+	}
+	return times, err
+}
+
+// Latest returns the n names with the latest times.
+func (t Times) Latest(ctx context.Context, n int) (map[string]int64, error) {
+	members, err := t.Client.ZRangeWithScores(ctx, t.key(), int64(-n), -1).Result()
+	times := map[string]int64{}
+	for _, m := range members {
+		times[fmt.Sprint(m.Member)] = int64(m.Score)
+	}
+	return times, err
+}
+
+func (t Times) key() string { return t.Client.Prefix + "times:" + t.Name }
