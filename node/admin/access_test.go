@@ -203,8 +203,9 @@ func TestRemovedPersonCannotFinishARequest(t *testing.T) {
 		req := httptest.NewRequest(http.MethodPost, "http://127.0.0.1"+path, io.MultiReader(removeAdmin, strings.NewReader(`{"name": "late"}`)))
 		req.Header.Set("Authorization", "Bearer admin")
 		w := httptest.NewRecorder()
-		if s.http.Handler.ServeHTTP(w, req); w.Code != http.StatusBadRequest || len(s.opts.Keys.List()) > 0 {
-			t.Fatalf("%s: got status %d and the keys %v, want 400 and none", path, w.Code, s.opts.Keys.List())
+		s.http.Handler.ServeHTTP(w, req)
+		if keys, _ := s.opts.Keys.Recent(1); w.Code != http.StatusBadRequest || len(keys) > 0 {
+			t.Fatalf("%s: got status %d and the keys %v, want 400 and none", path, w.Code, keys)
 		}
 	}
 }

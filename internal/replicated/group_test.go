@@ -1,0 +1,445 @@
+package replicated
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
+	"github.com/go-api-gateway-pro/gateway/internal/secret"
+)
+
+// fakeRedis does in memory what TestHashes of package redisclient checks for the real one.
+type fakeRedis struct {
+	mu     sync.Mutex
+	hashes map[string]map[string]redisclient.Field
+	err    error
+	scans  int
+	bytes  int // written
+}
+
+func (r *fakeRedis) Digest(_ context.Context, hash string) (sum uint32, err error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, f := range r.hashes[hash] {
+		nonce, _ := strconv.ParseUint(f.Version[18:], 10, 32)
+		sum += uint32(nonce)
+	}
+	return sum, r.err
+}
+
+func (r *fakeRedis) Scan(_ context.Context, hash string, each func(redisclient.Field)) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.scans++; r.err == nil {
+		for _, f := range r.hashes[hash] {
+			each(f)
+		}
+	}
+	return r.err
+}
+
+func (r *fakeRedis) Write(_ context.Context, hash string, fields []redisclient.Field) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.err != nil {
+		return r.err
+	}
+	if r.hashes[hash] == nil {
+		r.hashes[hash] = map[string]redisclient.Field{}
+	}
+	for _, f := range fields {
+		r.bytes += len(f.Name) + len(f.Version) + len(f.Value)
+		if old := r.hashes[hash][f.Name]; len(f.Value) == 0 && f.Version == old.Version {
+			delete(r.hashes[hash], f.Name)
+		} else if len(f.Value) > 0 && f.Version > old.Version {
+			r.hashes[hash][f.Name] = f
+		}
+	}
+	return nil
+}
+
+// testCluster is nodes with one map each. Messages wait until deliver is called.
+type testCluster struct {
+	t       *testing.T
+	options MapOptions
+	redis   *fakeRedis // nil: none
+	keys    []secret.String
+	nodes   []*testNode
+	isLost  func(to int) bool
+
+	mu    sync.Mutex
+	queue []func()
+	bytes int // sent
+}
+
+type testNode struct {
+	*Map
+	index map[string]string // what OnChange has said
+	skew  time.Duration
+}
+
+func newTestCluster(t *testing.T, size int, hasRedis bool, o MapOptions) *testCluster {
+	c := &testCluster{t: t, options: o, keys: []secret.String{"key"}, nodes: make([]*testNode, size), isLost: func(int) bool { return false }}
+	if hasRedis {
+		c.redis = &fakeRedis{hashes: map[string]map[string]redisclient.Field{}}
+	}
+	for i := range size {
+		c.restart(i)
+	}
+	return c
+}
+
+// restart replaces a node by one that knows nothing.
+func (c *testCluster) restart(i int) *testNode {
+	n := &testNode{index: map[string]string{}}
+	o := Options{Self: strconv.Itoa(i), Now: func() time.Time { return time.Now().Add(n.skew) }, Send: c.send}
+	o.Members = func() (names []string) {
+		for i := range c.nodes {
+			names = append(names, strconv.Itoa(i))
+		}
+		return names
+	}
+	if c.redis != nil {
+		o.Store, _ = NewStore(c.redis, c.keys)
+	}
+	options := c.options
+	options.OnChange = func(e Entry) {
+		if n.index[e.Key] = string(e.Value); len(e.Value) == 0 {
+			delete(n.index, e.Key)
+		}
+	}
+	n.Map, c.nodes[i] = NewGroup(o).NewMap(options), n
+	return n
+}
+
+func (c *testCluster) send(members []string, message []byte) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, member := range members {
+		c.bytes += len(message)
+		if to, _ := strconv.Atoi(member); !c.isLost(to) {
+			c.queue = append(c.queue, func() { _ = c.nodes[to].group.Merge(message) })
+		}
+	}
+}
+
+func (c *testCluster) deliver() {
+	for synctest.Wait(); len(c.queue) > 0; synctest.Wait() {
+		next := c.queue[0]
+		c.queue = c.queue[1:]
+		next()
+	}
+}
+
+// exchange is the push/pull of two members.
+func (c *testCluster) exchange(a, b int) {
+	for _, pair := range [][2]int{{a, b}, {b, a}} {
+		digests, _ := c.nodes[pair[0]].group.MarshalBinary()
+		c.send([]string{strconv.Itoa(pair[1])}, digests)
+	}
+	c.deliver()
+}
+
+func (c *testCluster) set(i int, key, value string) Change {
+	c.t.Helper()
+	change, err := c.nodes[i].Set(key, []byte(value), time.Time{})
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	return change
+}
+
+func (c *testCluster) commit(i int, change Change) (receipt Receipt) {
+	done := make(chan Receipt, 1)
+	go func() { done <- c.nodes[i].group.Commit(c.t.Context(), change) }()
+	for c.deliver(); len(done) == 0; c.deliver() {
+		time.Sleep(100 * time.Millisecond)
+	}
+	return <-done
+}
+
+func (c *testCluster) reconcile(i int) error { return c.nodes[i].group.Reconcile(c.t.Context()) }
+
+func (c *testCluster) expect(what string, i int, want string) {
+	c.t.Helper()
+	if got := fmt.Sprint(c.nodes[i].index); got != "map["+want+"]" {
+		c.t.Errorf("%s: node %d has %.200s, want %s", what, i, got, want)
+	}
+}
+
+func inBubble(t *testing.T, f func(t *testing.T)) {
+	t.Parallel()
+	synctest.Test(t, f)
+}
+
+// Half of all messages are lost, nodes restart, and Redis loses its data. The clocks differ by less than the time between two
+// writes, so the last write of a key must win everywhere, unless a fault has destroyed its last copy.
+func TestReplicasConvergeOnTheLastWrite(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		for seed := range uint64(100) {
+			random := rand.New(rand.NewPCG(seed, 1))
+			c := newTestCluster(t, 4, true, MapOptions{Capacity: 100})
+			c.isLost = func(int) bool { return random.IntN(2) == 0 }
+			want, isStored := map[string]string{}, true
+			for step := range 60 {
+				time.Sleep(3 * time.Minute)
+				switch i, key := random.IntN(4), strconv.Itoa(random.IntN(10)); random.IntN(8) {
+				case 0:
+					if isStored {
+						c.restart(i).skew = time.Duration(random.IntN(120)-60) * time.Second
+					}
+				case 1:
+					for i := range c.nodes { // so that Redis is not the only copy
+						_ = c.reconcile(i)
+					}
+					clear(c.redis.hashes)
+					isStored = false
+				case 2:
+					c.exchange(i, random.IntN(4))
+				case 3:
+					isStored = c.reconcile(i) == nil
+				default:
+					value := []string{"", fmt.Sprint(step), fmt.Sprint(step)}[random.IntN(3)]
+					c.commit(i, c.set(i, key, value))
+					if want[key] = value; value == "" {
+						delete(want, key)
+					}
+				}
+			}
+			c.isLost = func(int) bool { return false }
+			for i := range 8 {
+				_ = c.reconcile(i % 4)
+			}
+			c.restart(0)
+			c.exchange(0, 1)
+			for i, n := range c.nodes {
+				if !maps.Equal(n.index, want) {
+					t.Fatalf("seed %d: node %d has %v, want %v", seed, i, n.index, want)
+				}
+			}
+		}
+	})
+}
+
+func TestAWriteReplacesWhatItsWriterHasSeen(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t, 2, false, MapOptions{Capacity: 10})
+		c.nodes[0].skew = 24 * time.Hour
+		c.commit(0, c.set(0, "a", "old"))
+		c.commit(1, c.set(1, "a", "new"))
+		c.expect("the writer's clock is behind", 0, "a:new")
+		c.nodes[0].skew = 2 * maxClockAhead
+		if receipt := c.commit(0, c.set(0, "b", "from the future")); receipt.Durable {
+			t.Error("a member has confirmed what it has dropped")
+		}
+	})
+}
+
+func TestReceipts(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := func(what string, size int, redisErr error, isLost func(int) bool, want string) {
+			t.Helper()
+			c := newTestCluster(t, size, !errors.Is(redisErr, errors.ErrUnsupported), MapOptions{Capacity: 10})
+			if c.isLost = isLost; c.redis != nil {
+				c.redis.err = redisErr
+			}
+			if got := fmt.Sprint(c.commit(0, c.set(0, "a", "1"))); got != want {
+				t.Errorf("%s: got %s, want %s", what, got, want)
+			}
+			c.expect(what, 0, "a:1")
+		}
+		none, all, third := func(int) bool { return false }, func(int) bool { return true }, func(to int) bool { return to == 2 }
+		noRedis, down, lost := errors.ErrUnsupported, errors.New("down"), 0
+		f("all is well", 3, nil, none, "{true []}")
+		f("one member is cut off", 3, nil, third, "{true [2]}")
+		f("only Redis responds", 3, nil, all, "{true [1 2]}")
+		f("Redis is down", 3, down, none, "{false []}")
+		f("a cluster without Redis", 3, noRedis, third, "{true [2]}")
+		f("cut off, without Redis", 3, noRedis, all, "{false [1 2]}")
+		f("a single node", 1, noRedis, none, "{false []}")
+		f("the first messages are lost", 3, noRedis, func(int) bool { lost++; return lost <= 3 }, "{true []}")
+	})
+}
+
+func TestRunStoresWhatWasNotDurable(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t, 2, true, MapOptions{Capacity: 10})
+		_ = c.reconcile(1)
+		c.redis.err = errors.New("down")
+		c.commit(0, c.set(0, "a", "1"))
+		c.redis.err = nil
+		go c.nodes[1].group.Run(t.Context()) // the writer has crashed
+		for _, what := range []string{"Redis is back", "Redis has lost its data", "Redis has lost its data again"} {
+			time.Sleep(reconcileInterval + time.Millisecond)
+			c.restart(0)
+			_ = c.reconcile(0)
+			c.expect(what, 0, "a:1")
+			clear(c.redis.hashes)
+		}
+	})
+}
+
+func TestOnlyRedisOrALoadedMemberLoadsAMap(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t, 3, true, MapOptions{Capacity: 10})
+		f := func(what string, want ...bool) {
+			t.Helper()
+			if got := []bool{c.nodes[0].IsLoaded(), c.nodes[1].IsLoaded(), c.nodes[2].IsLoaded()}; !slices.Equal(got, want) {
+				t.Errorf("%s: loaded are %v, want %v", what, got, want)
+			}
+		}
+		c.redis.err = errors.New("down")
+		_ = c.reconcile(0)
+		c.exchange(0, 1)
+		f("a cold start without Redis", false, false, false)
+		c.redis.err = nil
+		_ = c.reconcile(2)
+		f("an empty Redis", false, false, true)
+		c.exchange(1, 2)
+		f("a member with an empty map", false, true, true)
+	})
+}
+
+// Two nodes use the last place at the same time.
+func TestFullMapsConverge(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t, 2, false, MapOptions{Capacity: 2})
+		c.commit(0, c.set(0, "a", "1"))
+		c.set(0, "b", "2")
+		c.set(1, "c", "3")
+		c.exchange(0, 1)
+		c.expect("after the exchange", 0, "a:1 b:2 c:3")
+		if _, err := c.nodes[0].Set("d", []byte("4"), time.Time{}); !errors.Is(err, ErrFull) {
+			t.Errorf("got %v, want ErrFull", err)
+		}
+		c.commit(0, c.set(0, "a", ""))
+		c.expect("a deletion in a full map", 1, "b:2 c:3")
+	})
+}
+
+func TestKeepNewestAlsoEvictsInRedis(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t, 2, true, MapOptions{Capacity: 2, KeepNewest: true})
+		c.nodes[1].skew = -time.Hour
+		for i, key := range []string{"a", "b", "c", "d"} {
+			c.commit(i%2, c.set(i%2, key, "1"))
+		}
+		_ = c.reconcile(0)
+		c.expect("the newest two", 0, "c:1 d:1")
+		for _, hash := range c.redis.hashes {
+			if len(hash) != 2 {
+				t.Errorf("Redis has %d entries, want 2", len(hash))
+			}
+		}
+	})
+}
+
+func TestExpiredEntriesLeaveNodesAndRedis(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t, 1, true, MapOptions{Capacity: 2})
+		n := c.nodes[0]
+		_, _ = n.Set("a", []byte("1"), time.Now().Add(90*time.Minute))
+		go n.group.Run(t.Context())
+		time.Sleep(90*time.Minute + time.Second)
+		c.expect("at its expiry", 0, "a:1")
+		time.Sleep(time.Hour)
+		c.expect("an hour later", 0, "")
+		if got := slices.Collect(maps.Values(c.redis.hashes)); len(got[0]) > 0 {
+			t.Errorf("Redis still has %v", got)
+		}
+	})
+}
+
+// All nodes can restart after any of the three documented steps.
+func TestEntriesSurviveAChangeOfTheClusterKey(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t, 1, true, MapOptions{Capacity: 10})
+		c.commit(0, c.set(0, "a", "1"))
+		c.keys = []secret.String{"wrong"}
+		c.restart(0)
+		_ = c.reconcile(0)
+		c.commit(0, c.set(0, "a", "of another cluster"))
+		for _, c.keys = range [][]secret.String{{"key"}, {"key", "new"}, {"new", "key"}, {"new"}} {
+			c.restart(0)
+			_ = c.reconcile(0)
+			c.expect(fmt.Sprint(len(c.keys), " keys"), 0, "a:1")
+		}
+	})
+}
+
+func TestRedisCanNeitherReadNorForgeEntries(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t, 2, true, MapOptions{Capacity: 10})
+		c.commit(0, c.set(0, "alice", "allowed"))
+		hash := slices.Collect(maps.Values(c.redis.hashes))[0]
+		old := slices.Collect(maps.Values(hash))[0]
+		if text := old.Name + string(old.Value); strings.Contains(text, "alice") || strings.Contains(text, "allowed") {
+			t.Errorf("Redis has %q", text)
+		}
+		c.commit(0, c.set(0, "alice", "revoked"))
+		old.Version = strings.Repeat("9", 18) + old.Version[18:]
+		hash[old.Name] = old
+		_ = c.reconcile(0)
+		c.restart(1)
+		_ = c.reconcile(1)
+		c.expect("after an old value was passed off as the newest", 1, "alice:revoked")
+	})
+}
+
+func TestTrafficDependsOnTheDifferenceNotOnTheSize(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		const keys, size = 20_000, 200
+		c := newTestCluster(t, 4, true, MapOptions{Capacity: 2 * keys})
+		for i := range keys {
+			c.set(0, fmt.Sprint(i), strings.Repeat("v", size))
+		}
+		_ = c.reconcile(0)
+		f := func(what string, most int, do func()) {
+			t.Helper()
+			c.bytes, c.redis.bytes, c.redis.scans = 0, 0, 0
+			if do(); c.bytes+c.redis.bytes > most || c.redis.scans > 0 {
+				t.Errorf("%s: %d bytes of gossip, %d bytes and %d scans in Redis, want at most %d bytes", what, c.bytes, c.redis.bytes, c.redis.scans, most)
+			}
+		}
+		c.exchange(0, 1)
+		c.exchange(0, 2)
+		f("a node joins three others", keys*size*3/2, func() {
+			for i := range 3 {
+				digests, _ := c.nodes[i].group.MarshalBinary()
+				c.send([]string{"3"}, digests)
+			}
+			c.deliver()
+		})
+		if n := c.nodes[3]; len(n.index) != keys || !n.IsLoaded() {
+			t.Errorf("the new node has %d keys, and loaded is %t", len(n.index), n.IsLoaded())
+		}
+		f("nothing differs", 2*2000, func() { c.exchange(0, 1); _ = c.reconcile(1) })
+		f("one change", 2000, func() { c.commit(0, c.set(0, "one more", strings.Repeat("v", size))) })
+		f("a lost change", 60_000, func() { c.set(0, "lost", "v"); c.exchange(0, 1) })
+	})
+}
+
+func FuzzMerge(f *testing.F) {
+	g := NewGroup(Options{Now: time.Now, Send: func([]string, []byte) {}})
+	m := g.NewMap(MapOptions{Name: "m", Capacity: 10})
+	change, _ := m.Set("a", []byte("1"), time.Time{})
+	digests, _ := g.MarshalBinary()
+	f.Add(digests)
+	f.Add(g.encodeChanges(1, []Change{change}))
+	f.Add(g.encodePage(m, cursor{}, &[ranges]uint32{}))
+	f.Fuzz(func(t *testing.T, message []byte) {
+		if _ = g.Merge(message); m.size > 20 {
+			t.Errorf("the map has %d entries", m.size)
+		}
+	})
+}
