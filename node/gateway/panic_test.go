@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"fmt"
 	"io"
+	"io/fs"
 	"net"
 	"net/http"
 	"strings"
@@ -75,4 +76,23 @@ func TestPanicAfterTheHandlerDoesNotEndTheProcess(t *testing.T) {
 	if resp := n.Get("/health"); resp.Status != 200 {
 		t.Errorf("got status %d afterwards", resp.Status)
 	}
+}
+
+// The methods of a nil pointer panic when the gateway inspects the error, while the upstream's body is still open.
+func TestNilPointerAsErrorReleasesTheUpstreamConnection(t *testing.T) {
+	t.Parallel()
+	failWith := func(err error) fiber.Handler {
+		return func(c fiber.Ctx) error {
+			_ = c.Next()
+			return err
+		}
+	}
+	middleware := gateway.Middleware{"fiber": failWith((*fiber.Error)(nil)), "unwrap": failWith((*fs.PathError)(nil))}
+	n, _ := start(t, middleware, ", connections: {max: 1, max_per_client: 1}")
+	for _, name := range middleware.Names() {
+		for range 2 {
+			n.Get("/"+name+"/a?size=100000").CheckProblem(t, 500, "internal")
+		}
+	}
+	testutil.Eventually(t, "the log names the middleware", func() bool { return n.Log.Line("middleware fiber: <nil>") != "" })
 }

@@ -121,7 +121,7 @@ func (chain *Chain) Run(req Request) (*Call, error) {
 	call.timeLimit.timer.Stop()
 	call.mu.Unlock()
 	if err == nil {
-		err = call.respond()
+		err = call.catchPanic(call.respond) // it calls methods of the errors and streams of the middleware
 	}
 	if err != nil {
 		_ = call.responseBody.Close() // before the request is settled, because its cost can be in that body

@@ -2,6 +2,7 @@ package middleware
 
 import (
 	"errors"
+	"fmt"
 
 	"github.com/gofiber/fiber/v3"
 
@@ -14,11 +15,12 @@ type Error struct {
 	err  error
 }
 
-func (e *Error) Error() string { return "middleware " + e.name + ": " + e.err.Error() }
+// Error uses package fmt, which does not panic if the middleware has returned a nil pointer as its error.
+func (e *Error) Error() string { return fmt.Sprintf("middleware %s: %v", e.name, e.err) }
 
 // Problem returns what the client learns.
 func (e *Error) Problem() *problem.Problem {
-	if own, ok := errors.AsType[*fiber.Error](e.err); ok && own.Code >= 400 && own.Code <= 599 {
+	if own, ok := errors.AsType[*fiber.Error](e.err); ok && own != nil && own.Code >= 400 && own.Code <= 599 {
 		return &problem.Problem{Status: own.Code, Code: "rejected", Title: own.Message}
 	}
 	return problem.Internal
