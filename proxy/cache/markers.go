@@ -58,7 +58,7 @@ func (c *Cache) markUncacheable(f *fetch) {
 			return
 		}
 		r.markers.hitForPassUntil = time.Now().Add(hitForPassTime)
-		hasOtherStatus := old != nil && f.status != old.status && f.status != fasthttp.StatusNotModified
+		hasOtherStatus := old != nil && f.status != fasthttp.StatusNotModified && f.header.StatusCode() != old.status
 		// These reasons do not show that the content has changed. For example, many applications set a session cookie
 		// for each visitor who has none.
 		mayBeUnchanged := f.reason == reasonVary || f.reason == reasonStream || f.reason == reasonSetCookie

@@ -180,7 +180,7 @@ func (c *Cache) respondLeader(ctx context.Context, m *miss, f *fetch) Result {
 	case f.entry != nil && !isStreamed && (f.status == fasthttp.StatusNotModified || isConditional):
 		c.respond(f.entry, req, resp, time.Now())
 		c.leave(f)
-	case f.entry != nil && isStreamed && f.status == fasthttp.StatusOK && f.entry.isNotModified(&req.HTTP.Header):
+	case f.entry != nil && isStreamed && f.entry.status == fasthttp.StatusOK && f.entry.isNotModified(&req.HTTP.Header):
 		f.header.CopyTo(&resp.Header)
 		respondNotModified(resp)
 		// The 304 waits for the body, so that the download still counts for the limits of its client. A body without a
@@ -197,7 +197,9 @@ func (c *Cache) respondLeader(ctx context.Context, m *miss, f *fetch) Result {
 			resp.SetBodyRaw(f.response.Body())
 			c.leave(f)
 		}
-		answerWholeRange(req, resp, isStored)
+		if f.hasRange && (isStored || f.status == fasthttp.StatusPartialContent) {
+			answerWholeRange(resp)
+		}
 	}
 	return Result{Outcome: Miss, Err: f.err, Detail: f.reason, forwarded: m.forwarded, status: f.status, isStored: isStored}
 }
@@ -239,7 +241,7 @@ func (c *Cache) respondWaiter(ctx context.Context, m *miss, p plan) (result Resu
 		default:
 			m.failure = f.err
 		}
-	case f.reason == reasonMemory, isError(f.status) && p.entry != nil:
+	case f.reason == reasonMemory, f.reason == reasonRange && !req.wantsWholeRange(), isError(f.status) && p.entry != nil:
 		// The leader's request may be the cause, so the waiters are collapsed again.
 	case f.stored != nil, f.reason != "":
 		m.mustNotWait = true // the next response would not be shared either

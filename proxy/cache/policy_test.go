@@ -50,9 +50,12 @@ func TestWholeRangeFillsTheCache(t *testing.T) {
 	f := func(size int, cacheControl, acceptRanges string, status int, next cache.Outcome) {
 		t.Helper()
 		synctest.Test(t, func(t *testing.T) {
-			g := newGateway(8<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
+			g := newGateway(8<<20, func(r *fasthttp.Request, resp *fasthttp.Response) error {
 				resp.Header.Set("Cache-Control", cacheControl)
-				resp.Header.Set("Accept-Ranges", acceptRanges)
+				if acceptRanges == "bytes" && string(r.Header.Peek("Range")) == "bytes=0-" {
+					resp.SetStatusCode(206)
+					resp.Header.SetContentRange(0, size-1, size)
+				}
 				resp.SetBodyStream(strings.NewReader(strings.Repeat("a", size)), size)
 				return nil
 			})
@@ -68,8 +71,66 @@ func TestWholeRangeFillsTheCache(t *testing.T) {
 		})
 	}
 	f(100_000, "max-age=60", "none", 206, cache.Hit)
+	f(100_000, "max-age=60", "bytes", 206, cache.Hit)
+	f(100_000, "private", "bytes", 206, cache.Miss)
 	f(1<<20, "max-age=60", "bytes", 206, cache.Miss) // too large
 	f(100_000, "private", "none", 200, cache.Miss)   // nobody could answer the next range
+}
+
+// Many handlers for video reject a request without Range. This one has 20 bytes.
+func TestUpstreamThatNeedsARange(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g := newGateway(1<<20, func(r *fasthttp.Request, resp *fasthttp.Response) error {
+			response := "400 Bad Request"
+			if from, ok := strings.CutPrefix(string(r.Header.Peek("Range")), "bytes="); ok {
+				response = "206 Partial Content\nCache-Control: max-age=60\nContent-Range: bytes " + from + "19/20"
+			}
+			return (&script{responses: []string{response}}).forward(r, resp)
+		})
+		defer g.cache.Close()
+		f := func(request, want string) {
+			t.Helper()
+			outcome, resp := sendAndWait(t, g, request)
+			if got := fmt.Sprintf("%s %d %s", outcome, resp.StatusCode(), resp.Header.Peek("Content-Range")); got != want {
+				t.Errorf("%q: got %q, want %q", request, got, want)
+			}
+		}
+		f("GET\nRange: bytes=0-", "miss 206 bytes 0-19/20")
+		f("GET\nRange: bytes=5-", "hit 206 bytes 5-19/20")
+		f("GET", "hit 200 ")
+		time.Sleep(time.Minute)
+		f("GET\nRange: bytes=5-", "miss 206 bytes 5-19/20")
+		f("GET\nRange: bytes=0-", "miss 206 bytes 0-19/20")
+		f("GET\nRange: bytes=5-", "hit 206 bytes 5-19/20")
+	})
+}
+
+// Whatever part the leader gets, requests without Range get the whole body, and share one request for it.
+func TestRequestsThatWaitForARange(t *testing.T) {
+	t.Parallel()
+	for contentRange, wantRequests := range map[string]int32{"0-19/20": 1, "0-19/50": 2, "0-19/*": 2, "0-49/50": 2} {
+		synctest.Test(t, func(t *testing.T) {
+			g := obedient("max-age=60")
+			defer g.cache.Close()
+			requests := delayUpstream(g)
+			leader := connect(g, "Range", "bytes=0-", "Respond", "206 Partial|Cache-Control: max-age=60|Content-Range: bytes "+contentRange)
+			synctest.Wait()
+			waiters := connectMany(g, 5)
+			count(append(waiters, leader))
+			if got := values(&leader.response, "Content-Range"); leader.response.StatusCode() != 206 || got != "bytes "+contentRange {
+				t.Errorf("%s: the leader got %s", contentRange, &leader.response.Header)
+			}
+			for _, c := range waiters {
+				if c.response.StatusCode() != 200 || values(&c.response, "Content-Range") != "" {
+					t.Errorf("%s: a request without Range got %s", contentRange, &c.response.Header)
+				}
+			}
+			if got := requests.Load(); got != wantRequests {
+				t.Errorf("%s: the upstream got %d requests, want %d", contentRange, got, wantRequests)
+			}
+		})
+	}
 }
 
 func TestForwardedRequestsHaveADetail(t *testing.T) {

@@ -75,11 +75,10 @@ func (e *entry) isNotModified(h *fasthttp.RequestHeader) bool {
 
 func withoutWeak(tag []byte) []byte { return bytes.TrimPrefix(tag, []byte("W/")) }
 
-// answerWholeRange turns the 200 of a fetch, which has asked without Range, into the 206 for "bytes=0-". Only then does
-// a browser let its user seek. The cache or the upstream must be able to answer the further ranges.
-func answerWholeRange(req *Request, resp *fasthttp.Response, isStored bool) {
-	size, hasRanges := resp.Header.ContentLength(), isStored || string(resp.Header.Peek("Accept-Ranges")) == "bytes"
-	if req.wantsWholeRange() && hasRanges && size > 0 && resp.StatusCode() == fasthttp.StatusOK {
+// answerWholeRange turns a 200 into the 206 for "bytes=0-". Only then does a browser let its user seek. So the cache or
+// the upstream must be able to answer the further ranges.
+func answerWholeRange(resp *fasthttp.Response) {
+	if size := resp.Header.ContentLength(); size > 0 && resp.StatusCode() == fasthttp.StatusOK {
 		setStatus(resp, fasthttp.StatusPartialContent)
 		resp.Header.SetContentRange(0, size-1, size)
 	}
