@@ -37,7 +37,8 @@ func TestDefaultTTL(t *testing.T) {
 	}
 	for _, header := range []string{
 		"Cache-Control: private", "Cache-Control: no-store", "Cache-Control: no-cache", "Cache-Control: max-age=0", "Expires: 0", "Set-Cookie: a=b",
-		"Cache-Control: private|CDN-Cache-Control: public",
+		"Cache-Control: private|CDN-Cache-Control: public", "Cache-Control: Private;max-age=0", "Cache-Control: no-cache; no-store", "Pragma: no-cache",
+		"Cache-Control: max-age=0|CDN-Cache-Control: stale-if-error=60", "Expires: 0|CDN-Cache-Control: public", "CDN-Cache-Control: No-Store",
 	} {
 		f("200 OK|"+header, "", "", 0, cache.Miss)
 	}
