@@ -143,13 +143,16 @@ func (c *Cache) invalidateEverywhere(id urlID) {
 	if l.timer != nil {
 		return
 	}
-	l.timer = time.AfterFunc(invalidationPause, func() {
-		c.mu.Lock()
-		batch := l.queued
-		l.queued, l.timer = map[urlID]bool{}, nil
-		c.mu.Unlock()
-		c.broadcast(message{Invalidated: slices.Collect(maps.Keys(batch)), BatchID: rand.Uint64()}.encode())
-	})
+	l.timer = time.AfterFunc(invalidationPause, c.sendInvalidations)
+}
+
+// sendInvalidations broadcasts the queued invalidations.
+func (c *Cache) sendInvalidations() {
+	c.mu.Lock()
+	batch := c.invalidations.queued
+	c.invalidations.queued, c.invalidations.timer = map[urlID]bool{}, nil
+	c.mu.Unlock()
+	c.broadcast(message{Invalidated: slices.Collect(maps.Keys(batch)), BatchID: rand.Uint64()}.encode())
 }
 
 // invalidate removes the responses to URLs, including those being received (RFC 9111 section 4.4). c.mu must be held.

@@ -243,3 +243,18 @@ func TestUnsafeMethodsRemoveResponses(t *testing.T) {
 		g.cache.Close()
 	}
 }
+
+func TestCloseSendsQueuedInvalidations(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		nodes := connectNodes(2, false)
+		stopping, other := nodes[0], nodes[1]
+		defer other.cache.Close()
+		sendAndWait(t, other, "GET /items/1")
+		sendAndWait(t, stopping, "PUT /items/1")
+		stopping.cache.Close()
+		if isStored(t, other, "/items/1") {
+			t.Error("the other node still has the old response")
+		}
+	})
+}
