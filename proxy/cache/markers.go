@@ -26,7 +26,8 @@ type markers struct {
 	// hitForMiss means that the last response could not be shared. Requests take no cache lock, but can fill the cache.
 	hitForMiss bool
 	// Until hitForPassUntil, the caller forwards requests itself, which is cheaper than a fetch that stores nothing.
-	hitForPassUntil time.Time
+	hitForPassUntil  time.Time
+	hitForPassReason string // why the response that has begun hit-for-pass was not stored
 	// A forwarded request got a cacheable response. Until cacheableUntil, hit-for-pass is ignored, so that the next
 	// request fills the cache.
 	cacheableUntil time.Time
@@ -46,7 +47,7 @@ func (c *Cache) mark(req *requestInfo, change func(*resource)) {
 }
 
 // markUncacheable stops request collapsing until a response is stored, and removes the response that this one outdates.
-func (c *Cache) markUncacheable(f *fetch) {
+func (c *Cache) markUncacheable(f *fetch, reason string) {
 	old := c.responses.peek(f.request.id).find(&f.request, &f.selecting)
 	c.mark(&f.request, func(r *resource) {
 		// A web server can refuse requests while the application behind it stalls.
@@ -57,11 +58,11 @@ func (c *Cache) markUncacheable(f *fetch) {
 		if isError(f.status) {
 			return
 		}
-		r.markers.hitForPassUntil = time.Now().Add(hitForPassTime)
+		r.markers.hitForPassUntil, r.markers.hitForPassReason = time.Now().Add(hitForPassTime), reason
 		hasOtherStatus := old != nil && f.status != fasthttp.StatusNotModified && f.header.StatusCode() != old.status
 		// These reasons do not show that the content has changed. For example, many applications set a session cookie
 		// for each visitor who has none.
-		mayBeUnchanged := f.reason == reasonVary || f.reason == reasonStream || f.reason == reasonSetCookie
+		mayBeUnchanged := reason == reasonVary || reason == reasonStream || reason == reasonSetCookie
 		if old != nil && (hasOtherStatus || !mayBeUnchanged) {
 			r.markers.isOutdated = true
 			r.variants = slices.DeleteFunc(slices.Clone(r.variants), func(e *entry) bool { return e == old })

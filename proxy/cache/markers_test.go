@@ -203,3 +203,28 @@ func TestCacheBustingURLsDoNotEvictResponsesOfUsers(t *testing.T) {
 		}
 	})
 }
+
+func TestHitForPassKeepsItsReason(t *testing.T) {
+	t.Parallel()
+	f := func(g *gateway, first, second, want string) {
+		t.Helper()
+		defer g.cache.Close()
+		_, resp, _ := send(t, g, first)
+		resp.Body()
+		synctest.Wait()
+		if _, resp = sendAndWait(t, g, second); !strings.HasSuffix(values(resp, "Cache-Status"), "; detail="+want) {
+			t.Errorf("%q: got %s, want the detail %s", second, values(resp, "Cache-Status"), want)
+		}
+	}
+	synctest.Test(t, func(*testing.T) {
+		f(obedient("max-age=60|Vary: X-Real-IP"), "GET", "GET", "vary")
+		f(obedient("max-age=60"), "GET\nCookie: a=b", "GET\nCookie: a=b\nRange: bytes=0-\nRespond: 206 Partial", "credentials")
+		f(obedient("private"), "GET", "GET\nIf-None-Match: *\nRespond: 304 Not Modified", "private")
+		f(obedient("private"), "GET", "GET\nRespond: 200 OK|Cache-Control: no-store", "no-store")
+		f(newGateway(1<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
+			resp.Header.Set("Cache-Control", "max-age=60")
+			resp.SetBodyStream(strings.NewReader(strings.Repeat("a", 1<<20)), -1)
+			return nil
+		}), "GET", "GET", "size")
+	})
+}

@@ -130,8 +130,10 @@ func (c *Cache) plan(req *Request, mustNotWait bool) plan {
 	// The request is not collapsed, because it cannot fill the cache, or because it needs a response of its own.
 	case passReason != "":
 		p.step, p.detail = pass, passReason
-	case (now.Before(markers.hitForPassUntil) || e.isRecentFallback(now)) && !now.Before(markers.cacheableUntil):
-		p.step = hitForPass
+	case now.Before(markers.hitForPassUntil) && !now.Before(markers.cacheableUntil):
+		p.step, p.detail = hitForPass, markers.hitForPassReason
+	case e.isRecentFallback(now) && !now.Before(markers.cacheableUntil):
+		p.step, p.detail = hitForPass, reasonNoLifetime
 	case markers.hitForMiss, e != nil && e.lifetime == 0, mustNotWait:
 		p.step, p.fetch = startFetch, c.newFetch(fill, req, p, "")
 
