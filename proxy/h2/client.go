@@ -278,6 +278,8 @@ func (c *Client) onHeaderBlock(id uint32) error {
 		}
 	case isTrailer:
 		s.trailers = r.list
+	case endStream && r.length > 0 && !s.isHead && r.status != fasthttp.StatusNoContent && r.status != fasthttp.StatusNotModified:
+		return streamError{id, protocolError} // the declared body is missing (RFC 9113 section 8.1.1)
 	default:
 		s.final, s.length = r.responseHeader, r.length
 		if !endStream {

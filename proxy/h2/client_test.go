@@ -213,6 +213,40 @@ func TestClientLearnsWhatWasNotProcessed(t *testing.T) {
 	f("GOAWAY", func(f *http2.Framer, _ uint32) error { return f.WriteGoAway(0, http2.ErrCodeNo, nil) })
 }
 
+// Without the error, the response would be a complete one with an empty body.
+func TestClientRejectsAResponseWithoutItsDeclaredBody(t *testing.T) {
+	t.Parallel()
+	f := func(method, status, length string, isValid bool) {
+		t.Helper()
+		here, there := net.Pipe()
+		defer there.Close()
+		c := NewClient(here, testLimits)
+		go func() {
+			_, _ = io.ReadFull(there, make([]byte, len(Preface)))
+			f := http2.NewFramer(there, there)
+			f.ReadMetaHeaders = hpack.NewDecoder(4096, nil)
+			id := readRequest(t, f, there)
+			go func() { _, _ = io.Copy(io.Discard, there) }()
+			var block bytes.Buffer
+			encoder := hpack.NewEncoder(&block)
+			_ = encoder.WriteField(hpack.HeaderField{Name: ":status", Value: status})
+			_ = encoder.WriteField(hpack.HeaderField{Name: "content-length", Value: length})
+			_ = f.WriteSettings()
+			_ = f.WriteHeaders(http2.HeadersFrameParam{StreamID: id, BlockFragment: block.Bytes(), EndStream: true, EndHeaders: true})
+		}()
+		s := c.Open(newRequest(method, "/", ""), "http", time.Minute)
+		defer s.Close()
+		if err := s.ReadHeader(new(fasthttp.ResponseHeader)); (err == nil) != isValid {
+			t.Errorf("%s, status %s, content-length %s: got %v, want a response: %t", method, status, length, err, isValid)
+		}
+	}
+	f("GET", "200", "1000", false)
+	f("GET", "200", "0", true)
+	f("HEAD", "200", "1000", true)
+	f("GET", "204", "1000", true)
+	f("GET", "304", "1000", true)
+}
+
 // A connection that was idle for too long is not used again.
 func TestIdleClientConnectionEnds(t *testing.T) {
 	t.Parallel()
