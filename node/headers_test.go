@@ -117,6 +117,19 @@ routes:
 	f("/items/7", "PATCH", "X-HTTP-Method", "PATCH", "X-Method-Override", "DELETE")
 }
 
+func TestRemovedMethodOverrideSelectsNoRoute(t *testing.T) {
+	t.Parallel()
+	n, _ := start(t, `
+routes:
+  - {path: "/a", methods: [POST], headers: {X-HTTP-Method-Override: GET}, respond: {body: override}}
+  - {path: "/a", methods: [POST], respond: {body: post}}
+  - {path: "/a", methods: [GET], respond: {body: get}}
+`)
+	if resp := harness.Request(t, "POST", n.URL("/a"), "", "X-HTTP-Method-Override", "GET"); resp.Body != "post" {
+		t.Errorf("got status %d and %q, want the route for a POST without the header", resp.Status, resp.Body)
+	}
+}
+
 // Another proxy may authenticate, and the services may have tracing of their own.
 func TestFeaturesThatAreOffChangeNoHeader(t *testing.T) {
 	t.Parallel()

@@ -24,6 +24,10 @@ func (req *request) findRoute() error {
 	}
 	if req.MethodOverride != "" && !req.leadsTo(route, req.MethodOverride, req.Path) {
 		header.Delete(h, func(_, _ []byte, class header.Class) bool { return class.Has(header.MethodOverride) })
+		// The deleted header may have selected the route.
+		if route, err = req.snapshot.Find(req.Method, req.Host, req.Path, h); err != nil {
+			return err
+		}
 	}
 	if err := req.readDestination(route); err != nil {
 		return err
