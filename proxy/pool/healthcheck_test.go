@@ -1,6 +1,9 @@
 package pool
 
 import (
+	"errors"
+	"io"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"net/netip"
@@ -67,5 +70,49 @@ func TestIncompleteResponseFailsHealthCheck(t *testing.T) {
 		if err := u.check(t.Context(), (*u.Backends())[0], check); (err == nil) != want {
 			t.Errorf("%s: got %v, want healthy: %t", path, err, want)
 		}
+	}
+}
+
+// checkRawServer checks a server that sends the response, and then nothing. It returns the result of the check, and the
+// error with which the server sees the connection end: nil after a FIN.
+func checkRawServer(t *testing.T, isHTTP2 bool, timeoutMS int, response string) (checkErr, connErr error) {
+	t.Helper()
+	listener, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer listener.Close()
+	ended := make(chan error, 1)
+	go func() {
+		conn, err := listener.AcceptTCP()
+		if err != nil {
+			ended <- err
+			return
+		}
+		defer conn.Close()
+		_ = conn.SetDeadline(time.Now().Add(20 * time.Second))
+		if response != "" {
+			_, _ = conn.Read(make([]byte, 4096))
+			_, _ = io.WriteString(conn, response)
+			_ = conn.CloseWrite()
+		}
+		_, err = io.Copy(io.Discard, conn)
+		ended <- err
+	}()
+	m := NewManager(Options{DialTimeout: time.Minute})
+	defer m.Close()
+	addr := netip.MustParseAddrPort(listener.Addr().String())
+	u := m.Upstream("", Config{Address: Address{HTTP2: isHTTP2, Host: addr.Addr().String(), Port: addr.Port()}})
+	check := healthCheck{HealthCheckConfig{Path: "/", TimeoutMS: timeoutMS}, addr.String(), u.connector}
+	checkErr = u.check(t.Context(), (*u.Backends())[0], check)
+	_ = listener.SetDeadline(time.Now().Add(time.Second)) // a check that timed out may not have connected
+	return checkErr, <-ended
+}
+
+func TestHTTP2HealthCheckClosesItsConnectionAtItsTimeout(t *testing.T) {
+	t.Parallel()
+	checkErr, connErr := checkRawServer(t, true, 100, "")
+	if opErr, ok := errors.AsType[*net.OpError](connErr); checkErr == nil || ok && opErr.Op != "accept" && opErr.Timeout() {
+		t.Errorf("the check returned %v, and the server saw %v", checkErr, connErr)
 	}
 }

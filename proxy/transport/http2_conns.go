@@ -70,7 +70,7 @@ func (c *http2Conn) hasEnded() bool {
 
 // openStream sends a request on a connection that has room for it, or on a new one.
 func (t *http2) openStream(ctx context.Context, req *Request) (*http2Stream, error) {
-	isUpload, isSingleUse := req.IsBodyStream(), hasConnectionAuth(&req.Header)
+	isUpload, isSingleUse := req.IsBodyStream(), req.Header.ConnectionClose() || hasConnectionAuth(&req.Header)
 	for {
 		list := t.conns.Load()
 		for _, c := range *list {
@@ -84,13 +84,13 @@ func (t *http2) openStream(ctx context.Context, req *Request) (*http2Stream, err
 		c := &http2Conn{opened: make(chan struct{}), requests: map[netip.Addr]int{}}
 		c.join(req.Client, isUpload)
 		if isSingleUse {
-			t.connect(c, min(time.Until(req.Deadline), t.options.DialTimeout), true)
+			t.connect(c, req)
 		} else {
 			changed := append(slices.DeleteFunc(slices.Clone(*list), (*http2Conn).hasEnded), c)
 			if !t.conns.CompareAndSwap(list, &changed) {
 				continue // another request is opening one
 			}
-			go t.connect(c, t.options.DialTimeout, false) // several requests may wait, so no deadline of one applies
+			go t.connect(c, nil) // several requests may wait, so no deadline of one applies
 		}
 		s, err := t.send(ctx, c, req)
 		if isSingleUse && c.err == nil {
@@ -129,22 +129,29 @@ func (t *http2) send(ctx context.Context, c *http2Conn, req *Request) (*http2Str
 	return nil, err
 }
 
-// connect opens c. The timeout applies to dialing, and again to the settings of the server.
-func (t *http2) connect(c *http2Conn, timeout time.Duration, isSingleUse bool) {
+// connect opens c. DialTimeout applies to dialing, and again to the settings of the server. If c is for a single
+// request, its deadline limits both steps too. For a shared connection, single is nil.
+func (t *http2) connect(c *http2Conn, single *Request) {
 	defer close(c.opened)
-	nc, socket, err := t.options.Dial(timeout)
+	timeout := func() time.Duration {
+		if single == nil {
+			return t.options.DialTimeout
+		}
+		return min(time.Until(single.Deadline), t.options.DialTimeout)
+	}
+	nc, socket, err := t.options.Dial(timeout())
 	if err != nil {
 		c.err = err
 		return
 	}
-	if isSingleUse {
+	if single != nil && hasConnectionAuth(&single.Header) {
 		resetOnClose(socket)
 	}
 	c.client = h2.NewClient(nc, h2.Limits{
 		MaxHeaderBytes: MaxResponseHeader, ReadTimeout: stallTimeout, WriteTimeout: stallTimeout,
 		IdleTimeout: t.options.MaxIdle, Windows: t.options.windows,
 	})
-	if err := c.client.WaitForSettings(timeout); err != nil {
+	if err := c.client.WaitForSettings(timeout()); err != nil {
 		c.err = fmt.Errorf("cannot begin HTTP/2 with %s: %w", t.options.Addr, err)
 	}
 }
