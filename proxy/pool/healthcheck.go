@@ -22,8 +22,8 @@ const (
 	healthThreshold = 2
 	// slowStartTime is how long it takes until a backend that is healthy again gets all requests of its backup.
 	slowStartTime = 5 * time.Second
-	// maxHealthMessage is how many bytes of the response to a gRPC health check are read.
-	maxHealthMessage = 1 << 10
+	// maxHealthBody is how many bytes of a streamed response to a health check are read.
+	maxHealthBody = transport.MaxBufferedBody
 )
 
 // healthCheck has the settings of the route that defines the checks of a pool.
@@ -113,21 +113,22 @@ func (p *Pool) check(ctx context.Context, b *Backend, h healthCheck) error {
 	defer t.Close()
 	var resp fasthttp.Response
 	result := t.RoundTrip(ctx, req, &resp)
-	if result.Body != nil {
-		defer result.Body.Close()
+	var body []byte
+	err := result.Err
+	if result.Body != nil { // closing it before its end resets the connection, which many servers log as an error
+		body, err = io.ReadAll(io.LimitReader(result.Body, maxHealthBody+1))
+		if err == nil && len(body) <= maxHealthBody {
+			result.Body.CopyTrailers(&resp.Header)
+		}
+		result.Body.Close()
 	}
-	if result.Err != nil {
-		return fmt.Errorf("health check of %s failed: %w", b.Addr, result.Err)
+	if err != nil {
+		return fmt.Errorf("health check of %s failed: %w", b.Addr, err)
 	}
 	status := resp.StatusCode()
 	if isGRPC && status == fasthttp.StatusOK {
-		var message []byte
-		if result.Body != nil {
-			message, _ = io.ReadAll(io.LimitReader(result.Body, maxHealthMessage)) // after an error, the status is missing
-			result.Body.CopyTrailers(&resp.Header)
-		}
 		status = grpc.HTTPStatus(&resp.Header)
-		if status == fasthttp.StatusOK && string(message[min(grpc.PrefixSize, len(message)):]) != grpc.Serving {
+		if status == fasthttp.StatusOK && string(body[min(grpc.PrefixSize, len(body)):]) != grpc.Serving {
 			status = fasthttp.StatusServiceUnavailable
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"net/netip"
+	"strings"
 	"testing"
 	"time"
 
@@ -114,5 +115,19 @@ func TestHTTP2HealthCheckClosesItsConnectionAtItsTimeout(t *testing.T) {
 	checkErr, connErr := checkRawServer(t, true, 100, "")
 	if opErr, ok := errors.AsType[*net.OpError](connErr); checkErr == nil || ok && opErr.Op != "accept" && opErr.Timeout() {
 		t.Errorf("the check returned %v, and the server saw %v", checkErr, connErr)
+	}
+}
+
+func TestHealthCheckReadsAStreamedBody(t *testing.T) {
+	t.Parallel()
+	if checkErr, connErr := checkRawServer(t, false, 60_000, "HTTP/1.0 200 OK\r\n\r\nok"); checkErr != nil || connErr != nil {
+		t.Errorf("the check returned %v, and the server saw %v, want success and a FIN", checkErr, connErr)
+	}
+	const chunked = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
+	if err, _ := checkRawServer(t, false, 60_000, chunked+"2\r\nok\r\n"); err == nil {
+		t.Error("a body without its last chunk passes the check")
+	}
+	if err, _ := checkRawServer(t, false, 60_000, chunked+"fffff\r\n"+strings.Repeat("a", 100_000)); err != nil {
+		t.Errorf("got %v, want that only the beginning of a large body is read", err)
 	}
 }
