@@ -122,6 +122,9 @@ func (p *Pool) check(ctx context.Context, b *Backend, h healthCheck) error {
 		}
 		result.Body.Close()
 	}
+	if err != nil && time.Until(req.Deadline) <= 0 { // err may only say that ctx has closed the connection
+		return fmt.Errorf("health check of %s timed out, health_check.timeout_ms is %d", b.Addr, h.TimeoutMS)
+	}
 	if err != nil {
 		return fmt.Errorf("health check of %s failed: %w", b.Addr, err)
 	}

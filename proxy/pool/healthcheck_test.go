@@ -131,3 +131,13 @@ func TestHealthCheckReadsAStreamedBody(t *testing.T) {
 		t.Errorf("got %v, want that only the beginning of a large body is read", err)
 	}
 }
+
+func TestHealthCheckNamesItsTimeout(t *testing.T) {
+	t.Parallel()
+	for _, isHTTP2 := range []bool{false, true} {
+		err, _ := checkRawServer(t, isHTTP2, 50, "")
+		if err == nil || !strings.HasSuffix(err.Error(), "timed out, health_check.timeout_ms is 50") {
+			t.Errorf("HTTP/2 %t: got %v", isHTTP2, err)
+		}
+	}
+}
