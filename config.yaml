@@ -21,7 +21,8 @@ server:
   body_limit_bytes: 4194304        # larger bodies get a 413
   header_limit_bytes: 16384        # larger headers get a 431
   max_in_flight: 10000             # concurrent requests; further ones get a 503. 0: no limit
-  max_in_flight_per_client: 0      # of one IP address; further ones get a 429. 0: a quarter of max_in_flight
+  max_in_flight_per_client: 0      # of one IP address; further ones get a 429. 0: a quarter of max_in_flight, but at most
+                                   # (file descriptors - 1024) / 8, also if max_in_flight is 0
   max_buffered_bytes: 268435456    # memory for bodies that middleware reads
   cache_bytes: 268435456           # memory for responses that routes with a cache store. 0: no cache
   max_connections_per_client: 1024 # per IP address, except for trusted proxies. 0: no limit

@@ -187,7 +187,7 @@ func TestMaxConnectionsPerClient(t *testing.T) {
 		}
 		return true
 	})
-	waitForLog(t, n, "connection rejected", `"client_ip":"127.0.0.1"`, "server.max_connections_per_client is 3")
+	waitForLog(t, n, "connection rejected", `"client_ip":"127.0.0.1"`, "server.max_connections_per_client is 3", "server.trusted_proxies")
 	if got := openConns(t, n); got != 3 {
 		t.Errorf("%g connections are open, want 3", got)
 	}

@@ -86,7 +86,11 @@ func TestMaxInFlightPerClient(t *testing.T) {
 	n, upstream := start(t, `routes: [{path: "/slow", upstream: "${UPSTREAM}", auth_required: false}]`, "max_in_flight: 4", `trusted_proxies: ["127.0.0.1/32"]`)
 	alice, bob := []string{"X-Forwarded-For", "192.0.2.1"}, []string{"X-Forwarded-For", "192.0.2.2"}
 	release := holdRequest(t, n, upstream, "/slow", alice...)
-	n.Get("/slow", alice...).CheckProblem(t, 429, "too-many-connections")
+	resp := n.Get("/slow", alice...)
+	if got := resp.Header.Get("Retry-After"); got != "1" {
+		t.Errorf("Retry-After is %q", got)
+	}
+	resp.CheckProblem(t, 429, "too-many-connections")
 	if got := n.Metrics().Sum("gateway_client_limit_rejected_total", `limit="max_in_flight_per_client"`); got != 1 {
 		t.Errorf("%g rejected requests are counted, want 1", got)
 	}

@@ -265,11 +265,11 @@ func boundCases() []refusalCase {
 		},
 		{
 			name: "streams of a client", problem: problem.TooManyConnections, server: "max_connections_per_client: 1", route: toUpstream,
-			provoke: func(r *refusalTest) { send(r.T, http2Client(r.T, nil), "GET", r.n.URL("/x"), nil) }, want: "server.max_connections_per_client is 1",
+			provoke: func(r *refusalTest) { send(r.T, http2Client(r.T, nil), "GET", r.n.URL("/x"), nil) }, want: "server.max_connections_per_client is 1; if the client is a load balancer, add it to server.trusted_proxies",
 		},
 		{
 			name: "upstream connections of a client", problem: problem.TooManyConnections, route: toUpstream + "connections: {max: 4}", provoke: beside(gets(1)),
-			want: "connections.max_per_client is 1",
+			want: "connections.max_per_client is 1; if the client is a load balancer, add it to server.trusted_proxies",
 		},
 		{
 			name: "upstream connections", problem: problem.NoUpstream, route: toUpstream + "connections: {max: 1, max_per_client: 2, wait_ms: 5}", provoke: beside(gets(1)),

@@ -63,7 +63,8 @@ type Server struct {
 	MaxBufferedBytes int       `yaml:"max_buffered_bytes"` // memory for bodies that middleware reads
 	CacheBytes       int       `yaml:"cache_bytes"`        // memory for stored responses of all routes; 0: no cache
 	HeaderLimitBytes int       `yaml:"header_limit_bytes"`
-	// MaxInFlightPerClient limits the requests in progress of one client address. 0: a quarter of MaxInFlight.
+	// MaxInFlightPerClient limits the requests in progress of one client address. 0: a quarter of MaxInFlight, or of
+	// the requests that the file descriptors allow if that is less, or if MaxInFlight is 0.
 	MaxInFlightPerClient int `yaml:"max_in_flight_per_client"`
 	// MaxConnectionsPerClient limits the connections of one IPv4 address or one IPv6 network of IPv6Prefix bits. It
 	// does not apply to trusted proxies. 0 means no limit.

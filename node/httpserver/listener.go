@@ -133,9 +133,8 @@ func (l *listener) count(conn *Conn) bool {
 	}
 	if l.limits.perClient.Acquire(key, 1) != nil {
 		if line := l.rejects.log.Warn(); line.Enabled() { // without a request, the access log has no line for it
-			line.Stringer("client_ip", conn.ip).
-				Err(fmt.Errorf("%w: server.max_connections_per_client is %d", problem.TooManyConnections, l.limits.perClient.Limit().PerClient)).
-				Msg("connection rejected (rate-limited log)")
+			err := problem.TooManyConnections.Because("server.max_connections_per_client is %d", l.limits.perClient.Limit().PerClient)
+			line.Stringer("client_ip", conn.ip).Err(problem.WithProxyHint(err)).Msg("connection rejected (rate-limited log)")
 		}
 		return false
 	}

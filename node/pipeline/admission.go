@@ -71,8 +71,7 @@ func (req *request) acquireInflight() error {
 	limits := req.pipeline.inflight
 	switch err := limits.node.Acquire(req.limitAddr, 1); {
 	case errors.Is(err, budget.ErrPerClient):
-		return problem.TooManyConnections.Because(
-			"server.max_in_flight_per_client is %d; if the client is a load balancer, add it to server.trusted_proxies", limits.node.Limit().PerClient)
+		return problem.TooManyConnections.Because("server.max_in_flight_per_client is %d", limits.node.Limit().PerClient)
 	case err != nil:
 		limits.rejected.WithLabelValues("node").Inc()
 		return problem.Overloaded.Because("server.max_in_flight is %d", limits.node.Limit().Total)

@@ -60,8 +60,11 @@ func problemOf(err error) *problem.Problem {
 
 // respondWithError replaces the response by a problem.
 func (req *request) respondWithError(err error) {
-	req.outcome.err = err
 	p, resp := problemOf(err), &req.ctx.Response
+	if p == problem.TooManyConnections {
+		err = problem.WithProxyHint(err)
+	}
+	req.outcome.err = err
 	resp.Reset()
 	resp.SetStatusCode(p.Status)
 	resp.Header.Set("Cache-Control", "no-store")

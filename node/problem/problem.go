@@ -23,6 +23,12 @@ func (p *Problem) Because(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", p, fmt.Sprintf(format, args...))
 }
 
+// WithProxyHint adds the usual remedy to the reason for [TooManyConnections]. Behind a load balancer that is not trusted,
+// all clients count as one.
+func WithProxyHint(err error) error {
+	return fmt.Errorf("%w; if the client is a load balancer, add it to server.trusted_proxies", err)
+}
+
 //nolint:gochecknoglobals // constants
 var (
 	all []*Problem // in the order of their definition
@@ -42,7 +48,7 @@ var (
 	RequestTimeout       = define(408, "request-timeout", "The request did not arrive in time.")
 	BodyTooLarge         = define(413, "body-too-large", "The request body is too large.")
 	EncodedBody          = define(415, "encoded-body", "The request body must be sent without a Content-Encoding.")
-	TooManyConnections   = define(429, "too-many-connections", "Too many connections from this IP address.")
+	TooManyConnections   = define(429, "too-many-connections", "Too many connections or requests in progress from this IP address.")
 	RateLimited          = define(429, "rate-limited", "Too many requests.")
 	QuotaExceeded        = define(429, "quota-exceeded", "The quota is used up.")
 	ConcurrencyExceeded  = define(429, "concurrency-exceeded", "Too many parallel requests.")
