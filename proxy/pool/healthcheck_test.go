@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/net/http2"
+
 	"github.com/go-api-gateway-pro/gateway/proxy/grpc"
 )
 
@@ -140,4 +142,46 @@ func TestHealthCheckNamesItsTimeout(t *testing.T) {
 			t.Errorf("HTTP/2 %t: got %v", isHTTP2, err)
 		}
 	}
+}
+
+// The server closes the connection after a GOAWAY. It responds one round trip after the request.
+func TestHTTP2HealthCheckSendsGoAwayAfterTheResponse(t *testing.T) {
+	t.Parallel()
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer listener.Close()
+	ended := make(chan struct{})
+	go func() {
+		defer close(ended)
+		conn, err := listener.Accept()
+		if err != nil {
+			return
+		}
+		defer conn.Close()
+		_, _ = io.ReadFull(conn, make([]byte, len(http2.ClientPreface)))
+		f := http2.NewFramer(conn, conn)
+		_ = f.WriteSettings()
+		for frame, err := f.ReadFrame(); err == nil; frame, err = f.ReadFrame() {
+			switch frame.(type) {
+			case *http2.HeadersFrame:
+				_ = f.WritePing(false, [8]byte{})
+			case *http2.PingFrame:
+				const status200 = 0x88 // in the static table of HPACK
+				_ = f.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: []byte{status200}, EndStream: true, EndHeaders: true})
+			case *http2.GoAwayFrame:
+				return
+			}
+		}
+	}()
+	m := NewManager(Options{DialTimeout: time.Minute})
+	defer m.Close()
+	addr := netip.MustParseAddrPort(listener.Addr().String())
+	u := m.Upstream("", Config{Address: Address{HTTP2: true, Host: addr.Addr().String(), Port: addr.Port()}})
+	check := healthCheck{HealthCheckConfig{Path: "/", TimeoutMS: 60_000}, addr.String(), u.connector}
+	if err := u.check(t.Context(), (*u.Backends())[0], check); err != nil {
+		t.Fatal(err)
+	}
+	<-ended
 }

@@ -76,6 +76,7 @@ func (t *http2) RoundTrip(ctx context.Context, req Request, resp *fasthttp.Respo
 type http2Stream struct {
 	*h2.ClientStream
 	conn         *http2Conn
+	ownsConn     bool    // conn is only for this stream
 	upload       *upload // nil: the request has no body stream
 	idleTimeout  time.Duration
 	stopWatching func() bool // stops watching the context of the round trip
@@ -152,6 +153,9 @@ func (s *http2Stream) Close() {
 	s.stopWatching()
 	if isComplete := s.ClientStream.Close(); isComplete {
 		s.conn.leave(s.Client)
+	}
+	if s.ownsConn {
+		s.conn.client.Close() // not earlier, because a server may take the GOAWAY as the end of open streams too
 	}
 	if s.upload != nil {
 		s.upload.stop()

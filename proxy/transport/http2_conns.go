@@ -93,8 +93,10 @@ func (t *http2) openStream(ctx context.Context, req *Request) (*http2Stream, err
 			go t.connect(c, nil) // several requests may wait, so no deadline of one applies
 		}
 		s, err := t.send(ctx, c, req)
-		if isSingleUse && c.err == nil {
-			c.client.Close() // it ends with this stream
+		if s != nil {
+			s.ownsConn = isSingleUse
+		} else if isSingleUse && c.err == nil {
+			c.client.Close()
 		}
 		if s != nil || err != nil {
 			return s, err
