@@ -44,7 +44,7 @@ type Config struct {
 	// UserClaim is the claim that contains the user.
 	UserClaim string `yaml:"user_claim"`
 	// ForwardClaims maps claims to headers for the upstream. The same headers of clients must be
-	// removed, see [Config.ClaimHeaders].
+	// removed, see [Issuers.ClaimHeaders].
 	ForwardClaims map[string]string `yaml:"forward_claims"`
 	// Cookie is the name of a cookie that can contain the token. If empty, cookies are ignored.
 	Cookie string `yaml:"cookie"`

@@ -14,8 +14,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
 
-// rewriteRequest writes the request for the upstream to out. The client's request does not change. Only the target
-// (setURL) and the trace headers (startSpan) are set later, because they differ between attempts.
+// rewriteRequest writes the request for the upstream to out. The client's request does not change. What can differ
+// between attempts is set later: the target, Host and Destination (setURL), the trace headers (startSpan), and the
+// Content-Type and body of gRPC-Web (translateGRPCWebRequest).
 func (f *Forwarder) rewriteRequest(ex *Exchange, out *transport.Request) {
 	in, h := ex.Request, &out.Header
 	h.SetMethodBytes(in.Header.Method())

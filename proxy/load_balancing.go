@@ -82,7 +82,7 @@ const (
 	rankBackup                      // as rankUntried, but a backup
 	rankSaturatedBackup             // as rankSaturated, but a backup
 	rankAfterBackup                 // available, but a backup should get the request
-	rankTried                       // already tried for this request
+	rankLastResort                  // already tried for this request, or no backup although onlyBackups is set
 	rankUnhealthy                   // never selected
 )
 
@@ -91,13 +91,13 @@ func (f *forwardCall) rankOf(c *candidate, ignoreHealth bool) rank {
 	case !ignoreHealth && !c.IsHealthy():
 		return rankUnhealthy
 	case f.wasTried(c):
-		return rankTried
+		return rankLastResort
 	case c.upstream.isBackup && c.Conns.IsFull():
 		return rankSaturatedBackup
 	case c.upstream.isBackup:
 		return rankBackup
 	case f.onlyBackups:
-		return rankTried
+		return rankLastResort
 	case f.hasBackups && c.upstream.AccountLimit.AppliesTo(f.ex.Client.LimitAddr, f.now()),
 		f.hasBackups && c.SlowStartShare(f.now()) < f.rand():
 		return rankAfterBackup
