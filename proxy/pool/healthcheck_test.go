@@ -102,7 +102,7 @@ func checkRawServer(t *testing.T, isHTTP2 bool, timeoutMS int, response string) 
 		_, err = io.Copy(io.Discard, conn)
 		ended <- err
 	}()
-	m := NewManager(Options{DialTimeout: time.Minute})
+	m := NewManager(Options{DialTimeout: time.Minute, MaxIdle: time.Minute}) // both beyond the server's deadline
 	defer m.Close()
 	addr := netip.MustParseAddrPort(listener.Addr().String())
 	u := m.Upstream("", Config{Address: Address{HTTP2: isHTTP2, Host: addr.Addr().String(), Port: addr.Port()}})
