@@ -18,7 +18,6 @@ const (
 const (
 	rejectedLabel = "label" // from another cluster
 	rejectedState = "state" // malformed state, or too many records
-	rejectedSize  = "size"  // a message with too many bytes
 )
 
 // rateLimitedLogger returns a logger for events that other nodes can cause. They must not be able to fill the disk.

@@ -24,11 +24,11 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		rejected: metric.CounterVec(reg, "gateway_cluster_rejected_total",
 			"Rejected gossip: another key or label, malformed state, too large messages, too many connections.", "reason"),
 		dropped: metric.Counter(reg, "gateway_cluster_dropped_total",
-			"Messages that were lost because of a full queue or a failed connection. The next full sync repairs them."),
+			"Messages and probes that were lost because of a full queue or a failed connection."),
 		joinFailures: metric.Counter(reg, "gateway_cluster_join_failures_total",
 			"Failed attempts to look up or contact an address of cluster.join."),
 	}
-	for _, reason := range []string{transport.RejectedKey, transport.RejectedBusy, rejectedLabel, rejectedState, rejectedSize} {
+	for _, reason := range []string{transport.RejectedKey, transport.RejectedBusy, rejectedLabel, rejectedState, transport.RejectedSize} {
 		m.rejected.WithLabelValues(reason)
 	}
 	return m

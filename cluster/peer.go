@@ -67,8 +67,8 @@ type Peer struct {
 	needsRebind atomic.Bool
 	keys        transport.Keyring
 	table       *memberTable
-	states      states
-	messenger   *messenger
+	topics      topics
+	inbox       inbox
 	joiner      *joiner
 
 	lifecycle
@@ -76,10 +76,9 @@ type Peer struct {
 
 // lifecycle stops the goroutines of a [Peer].
 type lifecycle struct {
-	ctx       context.Context // ends when Leave begins
-	stop      context.CancelFunc
-	workers   sync.WaitGroup
-	leaveDone chan struct{} // closed when Leave no longer waits for the workers
+	ctx     context.Context // ends when Leave begins
+	stop    context.CancelFunc
+	workers sync.WaitGroup
 
 	leaveOnce sync.Once
 	leaveErr  error
@@ -135,10 +134,14 @@ func newPeer(o Options) *Peer {
 		metrics:    metrics,
 		rejections: newRejections(o.Log, metrics.rejected),
 		table:      newMemberTable(Member{Name: o.Name, Version: o.Version, Self: true, Since: started}, now),
+		topics:     topics{byName: make(map[string]subscriber)},
+		inbox:      inbox{messages: make(chan []byte, inboxSize)},
 	}
 	p.ctx, p.stop = context.WithCancel(context.Background())
-	p.leaveDone = make(chan struct{})
-	p.messenger = newMessenger(p)
+	p.Handle(leaveTopic, func(name []byte) error {
+		p.table.markLeaving(string(name))
+		return nil
+	})
 	p.joiner = newJoiner(p)
 	return p
 }
@@ -199,7 +202,7 @@ func (p *Peer) shutdown(ctx context.Context) error {
 	p.lifecycleMu.Lock()
 	p.left = true
 	p.lifecycleMu.Unlock()
-	p.messenger.send(nil, leaveKey, []byte(p.Name()))
+	p.Send(p.Names(), leaveTopic, []byte(p.Name()))
 	p.stop()
 	p.rebindMu.Lock() // waits for an address change in progress
 	defer p.rebindMu.Unlock()
@@ -210,7 +213,6 @@ func (p *Peer) shutdown(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, leaveTimeout)
 	defer cancel()
 	errs := []error{p.broadcastLeave(ctx, s), p.waitForWorkers(ctx)}
-	close(p.leaveDone)
 	if err := s.list.Shutdown(); err != nil {
 		errs = append(errs, fmt.Errorf("cannot close gossip: %w", err))
 	}
@@ -244,6 +246,6 @@ func (p *Peer) waitForWorkers(ctx context.Context) error {
 	case <-done:
 		return nil
 	case <-ctx.Done():
-		return fmt.Errorf("cannot finish sending to members: %w", ctx.Err())
+		return fmt.Errorf("cannot finish the calls to members: %w", ctx.Err())
 	}
 }

@@ -183,7 +183,7 @@ func TestPeersShareMembersAndRecords(t *testing.T) {
 	}
 
 	send[0](records[0].Set([]byte("small")))
-	send[1](records[1].Set(bytes.Repeat([]byte("L"), 20_000))) // too large for a packet
+	send[1](records[1].Set(bytes.Repeat([]byte("L"), 20_000)))
 	send[2](records[2].Set([]byte("old")))
 	send[2](records[2].Set([]byte("new")))
 	testutil.Eventually(t, "every peer has all records", func() bool {

@@ -92,18 +92,6 @@ func (r *Records) All() []Record {
 	return out
 }
 
-// Retain deletes the records of owners for which live returns false, except the own one. Another member may send such a
-// record again until it expires.
-func (r *Records) Retain(live func(owner string) bool) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	for owner := range r.byOwner {
-		if owner != r.self && !live(owner) {
-			delete(r.byOwner, owner)
-		}
-	}
-}
-
 // MarshalBinary returns all records that have not expired.
 func (r *Records) MarshalBinary() ([]byte, error) { return encodeRecords(r.All()), nil }
 

@@ -87,10 +87,6 @@ func TestOthersCannotChangeOwnRecord(t *testing.T) {
 	if got := payloads(b); got != "a=theirs b=mine" {
 		t.Errorf("got %q", got)
 	}
-	b.Retain(func(owner string) bool { return false })
-	if got := payloads(b); got != "b=mine" {
-		t.Errorf("after Retain: got %q, want the own record alone", got)
-	}
 }
 
 func TestRecordsBounds(t *testing.T) {

@@ -37,9 +37,7 @@ func (p *Peer) open() error {
 	if err := p.startSession(conf); err != nil {
 		return err
 	}
-	p.workers.Go(p.messenger.receive)
-	p.workers.Go(p.messenger.sendSmall)
-	p.workers.Go(p.messenger.sendLarge)
+	p.workers.Go(p.receive)
 	p.workers.Go(p.logChanges)
 	return nil
 }
@@ -48,7 +46,7 @@ func (p *Peer) open() error {
 // delegate must not use the session.
 func (p *Peer) startSession(conf *memberlist.Config) error {
 	if conf.Transport == nil {
-		t, err := transport.Listen(conf, &p.keys, p.rejections.add)
+		t, err := transport.Listen(conf, &p.keys, p.rejections.add, p.metrics.dropped.Inc)
 		if err != nil {
 			return fmt.Errorf("cannot gossip on %s: %w", p.options.Config.Bind, err)
 		}
@@ -184,16 +182,15 @@ func (d delegate) NodeMeta(int) []byte {
 	return meta{Started: p.started.UnixNano(), Version: p.options.Version, Facts: p.table.facts()}.encode()
 }
 
-func (d delegate) NotifyMsg(msg []byte) { d.p.messenger.onMessage(msg) }
+func (d delegate) NotifyMsg(msg []byte) { d.p.enqueue(msg) }
 
-func (d delegate) GetBroadcasts(overhead, limit int) [][]byte {
-	return d.p.messenger.gossipQueue.GetBroadcasts(overhead, limit)
-}
+// GetBroadcasts returns nothing. memberlist would only repeat a message over the connections that have carried it.
+func (d delegate) GetBroadcasts(int, int) [][]byte { return nil }
 
 func (d delegate) LocalState(bool) []byte { return d.p.fullState() }
 
 func (d delegate) MergeRemoteState(buf []byte, _ bool) {
-	d.p.mergeStates(buf)
+	d.p.dispatch(buf)
 	d.p.joiner.setSynced()
 }
 

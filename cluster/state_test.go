@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"bytes"
 	"errors"
 	"testing"
 
@@ -23,7 +22,7 @@ func TestFullSyncSkipsFailingStates(t *testing.T) {
 	b.AddState("1-broken", &blob{})
 	b.AddState("4-refused", &blob{fail: errors.New("boom")})
 	b.AddState("3-good", good)
-	b.mergeStates(a.fullState())
+	b.dispatch(a.fullState())
 	if diff := cmp.Diff([]string{"full"}, good.got); diff != "" {
 		t.Errorf("merged differs (-want +got):\n%s", diff)
 	}
@@ -53,7 +52,7 @@ func TestReceiveCopiesAndNeverBlocks(t *testing.T) {
 	p.AddState("k", slow)
 	d := delegate{p: p}
 
-	msg := appendState([]byte{wire.Version}, keyedState{key: "k", data: []byte("first")})
+	msg := appendEnvelope([]byte{wire.Version}, envelope{topic: "k", data: []byte("first")})
 	d.NotifyMsg(msg)
 	clear(msg)
 	for range 2 * inboxSize {
@@ -74,39 +73,20 @@ func TestInboxIsBounded(t *testing.T) {
 	slow := &blob{hold: make(chan struct{})}
 	p.AddState("k", slow)
 	d := delegate{p: p}
-	d.NotifyMsg(make([]byte, maxMessage+1))
-	if got := count(t, p.metrics.rejected.WithLabelValues("size")); got != 1 {
-		t.Errorf("got %v rejected for their size, want 1", got)
-	}
-	large := appendState([]byte{wire.Version}, keyedState{key: "k", data: make([]byte, maxMessage-100)})
+	large := appendEnvelope([]byte{wire.Version}, envelope{topic: "k", data: make([]byte, MaxMessageBytes)})
 	for range 20 {
 		d.NotifyMsg(large)
 	}
-	if got := p.messenger.inboxBytes.Load(); got > maxInboxBytes {
+	if got := p.inbox.bytes.Load(); got > maxInboxBytes {
 		t.Errorf("%d bytes wait, want at most %d", got, maxInboxBytes)
 	}
 	if got := count(t, p.metrics.dropped); got < 16 {
 		t.Errorf("got %v dropped, want most of 20", got)
 	}
 	close(slow.hold)
-	testutil.Eventually(t, "all messages are merged", func() bool { return p.messenger.inboxBytes.Load() == 0 })
+	testutil.Eventually(t, "all messages are merged", func() bool { return p.inbox.bytes.Load() == 0 })
 	d.NotifyMsg([]byte{wire.Version, 1})
 	testutil.Eventually(t, "malformed state is counted", func() bool { return count(t, p.metrics.rejected.WithLabelValues("state")) == 1 })
-}
-
-func TestBroadcastNeverBlocks(t *testing.T) {
-	t.Parallel()
-	p := newPeer(Options{Name: "a"}) // its senders do not run
-	defer p.stop()
-	p.table.record(0, node("b"))
-	send := p.AddState("k", &blob{})
-	for range sendQueueSize + 5 {
-		send([]byte("small"))
-		send(bytes.Repeat([]byte("L"), maxPacket))
-	}
-	if got := count(t, p.metrics.dropped); got != 10 {
-		t.Errorf("got %v dropped, want 5 of each size", got)
-	}
 }
 
 // What is sent to a single member costs the others nothing.
@@ -128,18 +108,18 @@ func TestSendReachesNamedMembersOnly(t *testing.T) {
 
 func TestDecodeParts(t *testing.T) {
 	t.Parallel()
-	f := func(in []byte, want []keyedState, wantErr string) {
+	f := func(in []byte, want []envelope, wantErr string) {
 		t.Helper()
-		got, err := decodeStates(in)
+		got, err := decodeEnvelopes(in)
 		if text := errText(err); text != wantErr {
 			t.Errorf("%x: got error %q, want %q", in, text, wantErr)
 		}
-		if diff := cmp.Diff(want, got, cmp.AllowUnexported(keyedState{})); diff != "" && err == nil {
+		if diff := cmp.Diff(want, got, cmp.AllowUnexported(envelope{})); diff != "" && err == nil {
 			t.Errorf("%x: parts differ (-want +got):\n%s", in, diff)
 		}
 	}
-	two := []keyedState{{"a", []byte("1")}, {"b", []byte{}}}
-	whole := appendState(appendState([]byte{wire.Version}, two[0]), two[1])
+	two := []envelope{{"a", []byte("1")}, {"b", []byte{}}}
+	whole := appendEnvelope(appendEnvelope([]byte{wire.Version}, two[0]), two[1])
 	f(nil, nil, "")
 	f([]byte{wire.Version}, nil, "")
 	f(whole, two, "")
@@ -157,18 +137,18 @@ func errText(err error) string {
 }
 
 func FuzzDecodeParts(f *testing.F) {
-	f.Add(appendState([]byte{wire.Version}, keyedState{key: "k", data: []byte("data")}))
+	f.Add(appendEnvelope([]byte{wire.Version}, envelope{topic: "k", data: []byte("data")}))
 	f.Fuzz(func(t *testing.T, in []byte) {
-		parts, err := decodeStates(in)
+		parts, err := decodeEnvelopes(in)
 		if err != nil || len(parts) == 0 {
 			return
 		}
 		out := []byte{wire.Version}
 		for _, p := range parts {
-			out = appendState(out, p)
+			out = appendEnvelope(out, p)
 		}
-		again, err := decodeStates(out)
-		if diff := cmp.Diff(parts, again, cmp.AllowUnexported(keyedState{})); err != nil || diff != "" {
+		again, err := decodeEnvelopes(out)
+		if diff := cmp.Diff(parts, again, cmp.AllowUnexported(envelope{})); err != nil || diff != "" {
 			t.Errorf("not the same after a round trip: %v\n%s", err, diff)
 		}
 	})

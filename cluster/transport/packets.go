@@ -6,15 +6,17 @@ import (
 	"encoding/binary"
 	"fmt"
 	"io"
-	"math"
 	"net"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/memberlist"
 )
 
 const (
-	packetQueueSize = 256                    // packets to one address
+	maxPacketBytes  = 5 << 20                // the largest message of package cluster, and room for headers
+	packetQueueSize = 1024                   // packets to one address
+	maxQueuedBytes  = 8 << 20                // of the packets to one address
 	packetConnIdle  = time.Minute            // an unused connection is closed after this time
 	flushTimeout    = 500 * time.Millisecond // to send the remaining packets before a shutdown
 )
@@ -22,20 +24,22 @@ const (
 // packetSender sends packets to one address over a connection that stays open. memberlist expects what UDP does: the
 // sender never waits, and packets can be lost.
 type packetSender struct {
-	t     *Transport
-	addr  string
-	queue chan []byte // packets with their length in front; closed by stopSenders
+	t           *Transport
+	addr        string
+	queue       chan []byte // packets with their length in front; closed by stopSenders
+	queuedBytes atomic.Int64
 
 	conn net.Conn    // nil: not connected
 	conf *tls.Config // of conn
 }
 
-// WriteTo queues a packet.
+// WriteTo queues a packet of at most 5 MiB. A full queue is no error, because memberlist does not suspect a member
+// if it cannot send the probe.
 func (t *Transport) WriteTo(packet []byte, addr string) (time.Time, error) {
-	if len(packet) > math.MaxUint16 {
-		return time.Time{}, fmt.Errorf("a packet must be at most %d bytes, got %d", math.MaxUint16, len(packet))
+	if len(packet) > maxPacketBytes {
+		return time.Time{}, fmt.Errorf("a packet must be at most %d bytes, got %d", maxPacketBytes, len(packet))
 	}
-	frame := append(binary.BigEndian.AppendUint16(nil, uint16(len(packet))), packet...)
+	frame := append(binary.BigEndian.AppendUint32(nil, uint32(len(packet))), packet...)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.senders == nil {
@@ -47,10 +51,12 @@ func (t *Transport) WriteTo(packet []byte, addr string) (time.Time, error) {
 		t.senders[addr] = s
 		t.sending.Go(s.run)
 	}
-	select {
-	case s.queue <- frame:
-	default: // the packet is lost
+	if len(s.queue) == cap(s.queue) || s.queuedBytes.Load()+int64(len(frame)) > maxQueuedBytes {
+		t.onDrop()
+		return time.Now(), nil
 	}
+	s.queuedBytes.Add(int64(len(frame)))
+	s.queue <- frame // does not block, because all writers hold t.mu
 	return time.Now(), nil
 }
 
@@ -64,6 +70,7 @@ func (s *packetSender) run() {
 			if !open {
 				return
 			}
+			s.queuedBytes.Add(-int64(len(frame)))
 			s.send(frame)
 			idle.Reset(packetConnIdle)
 		case <-idle.C:
@@ -83,8 +90,10 @@ func (s *packetSender) send(frame []byte) {
 	s.disconnect()
 	conn, err := s.t.dial(s.addr, packetConn, conf, s.t.timeout)
 	if err != nil {
-		for len(s.queue) > 0 {
-			<-s.queue // too late
+		s.t.onDrop()
+		for len(s.queue) > 0 { // too late
+			s.queuedBytes.Add(-int64(len(<-s.queue)))
+			s.t.onDrop()
 		}
 		return
 	}
@@ -93,7 +102,10 @@ func (s *packetSender) send(frame []byte) {
 		_, _ = io.Copy(io.Discard, conn)
 		_ = conn.Close()
 	})
-	s.write(frame)
+	if !s.write(frame) {
+		s.t.onDrop()
+		s.disconnect() // a part of the frame may have been sent
+	}
 }
 
 func (s *packetSender) write(frame []byte) bool {
@@ -157,11 +169,16 @@ func (t *Transport) stopSenders() {
 func (t *Transport) receivePackets(conn net.Conn, conf *tls.Config) {
 	r := bufio.NewReader(conn)
 	for {
-		var size [2]byte
-		if _, err := io.ReadFull(r, size[:]); err != nil {
+		var header [4]byte
+		if _, err := io.ReadFull(r, header[:]); err != nil {
 			return
 		}
-		packet := make([]byte, binary.BigEndian.Uint16(size[:]))
+		size := binary.BigEndian.Uint32(header[:])
+		if size > maxPacketBytes {
+			t.onReject(RejectedSize, "")
+			return
+		}
+		packet := make([]byte, size)
 		if _, err := io.ReadFull(r, packet); err != nil || t.keys.tls.Load() != conf {
 			return
 		}

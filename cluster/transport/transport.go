@@ -33,6 +33,7 @@ const (
 const (
 	RejectedKey  = "key"  // without a known key, or with another protocol
 	RejectedBusy = "busy" // too many connections without a handshake
+	RejectedSize = "size" // a packet with too many bytes
 )
 
 // RejectFunc is called for each rejected connection. It must not block. The cause can be empty.
@@ -44,6 +45,7 @@ type Transport struct {
 	keys     *Keyring
 	timeout  time.Duration // to connect, and to send a packet
 	onReject RejectFunc
+	onDrop   func()
 
 	packets chan *memberlist.Packet // received
 	streams chan net.Conn           // accepted
@@ -57,8 +59,9 @@ type Transport struct {
 	sending sync.WaitGroup
 }
 
-// Listen opens the port. If the port in conf is 0, it is replaced by the selected port.
-func Listen(conf *memberlist.Config, keys *Keyring, onReject RejectFunc) (*Transport, error) {
+// Listen opens the port. If the port in conf is 0, it is replaced by the selected port. onDrop is called for
+// each packet that cannot be sent, and must not block.
+func Listen(conf *memberlist.Config, keys *Keyring, onReject RejectFunc, onDrop func()) (*Transport, error) {
 	port, err := net.Listen("tcp", net.JoinHostPort(conf.BindAddr, strconv.Itoa(conf.BindPort)))
 	if err != nil {
 		return nil, err
@@ -68,7 +71,7 @@ func Listen(conf *memberlist.Config, keys *Keyring, onReject RejectFunc) (*Trans
 		conf.AdvertisePort = conf.BindPort
 	}
 	t := &Transport{
-		port: port, keys: keys, timeout: conf.TCPTimeout, onReject: onReject,
+		port: port, keys: keys, timeout: conf.TCPTimeout, onReject: onReject, onDrop: onDrop,
 		packets: make(chan *memberlist.Packet), streams: make(chan net.Conn), senders: make(map[string]*packetSender),
 	}
 	t.ctx, t.cancel = context.WithCancel(context.Background())

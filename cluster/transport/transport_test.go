@@ -3,6 +3,7 @@ package transport
 import (
 	"io"
 	"net"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -16,7 +17,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 func listen(t *testing.T) *Transport {
 	t.Helper()
 	conf := &memberlist.Config{BindAddr: "127.0.0.1", TCPTimeout: time.Minute}
-	transport, err := Listen(conf, &Keyring{}, func(reason, cause string) { t.Errorf("rejected: %s %s", reason, cause) })
+	transport, err := Listen(conf, &Keyring{}, func(reason, cause string) { t.Errorf("rejected: %s %s", reason, cause) }, func() {})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -42,8 +43,8 @@ func TestReconnect(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer conn.Close()
-		got := make([]byte, len("p\x00\x06packet"))
-		if _, err := io.ReadFull(conn, got); err != nil || string(got) != "p\x00\x06packet" {
+		got := make([]byte, len("p\x00\x00\x00\x06packet"))
+		if _, err := io.ReadFull(conn, got); err != nil || string(got) != "p\x00\x00\x00\x06packet" {
 			t.Errorf("got %q, %v, want the packet", got, err)
 		}
 		transport.Reconnect()
@@ -71,5 +72,57 @@ func TestIdleSenderRemovesOnlyItself(t *testing.T) {
 	transport.removeIdle(old)
 	if got := addSender(); got != current {
 		t.Error("the old sender has removed the new one, which would never end")
+	}
+}
+
+// A member that accepts a connection and reads nothing costs bounded memory, and delays no other member.
+func TestHangingReceiver(t *testing.T) {
+	t.Parallel()
+	hanging, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	sender, healthy := listen(t), listen(t)
+	defer hanging.Close()
+	var dropped atomic.Int64
+	sender.onDrop = func() { dropped.Add(1) }
+	const sent, kept = 64, 32 // MiB; the buffers of the kernel hold some
+	packet := make([]byte, 1<<20)
+	for range sent {
+		if _, err := sender.WriteTo(packet, hanging.Addr().String()); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if got := dropped.Load(); got < sent-kept {
+		t.Errorf("%d of %d packets were dropped, want at least %d", got, sent, sent-kept)
+	}
+	if _, err := sender.WriteTo([]byte("packet"), healthy.port.Addr().String()); err != nil {
+		t.Fatal(err)
+	}
+	if got := <-healthy.PacketCh(); string(got.Buf) != "packet" {
+		t.Errorf("the healthy member got %q", got.Buf)
+	}
+}
+
+// The length of a packet is checked before its memory is allocated.
+func TestOversizedPacketIsRejected(t *testing.T) {
+	t.Parallel()
+	reasons := make(chan string, 1)
+	conf := &memberlist.Config{BindAddr: "127.0.0.1", TCPTimeout: time.Minute}
+	transport, err := Listen(conf, &Keyring{}, func(reason, _ string) { reasons <- reason }, func() {})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer transport.Shutdown()
+	conn, err := net.Dial("tcp", transport.port.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	if _, err := conn.Write([]byte("p\x00\x50\x00\x01")); err != nil { // 5 MiB and one byte
+		t.Fatal(err)
+	}
+	if got := <-reasons; got != "size" {
+		t.Errorf("got the reason %q, want size", got)
 	}
 }

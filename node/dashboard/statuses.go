@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	statusKey      = "node_status" // of the shared state
+	statusTopic    = "node_status"
 	statusInterval = time.Second
 	staleAfter     = 1600 * time.Millisecond // then a member has missed a status
 	askInterval    = 5 * time.Second
@@ -80,8 +80,8 @@ type received struct {
 type peer interface {
 	Name() string
 	Members() []cluster.Member
-	AddState(key string, s cluster.State) (broadcast func([]byte))
-	Send(members []string, key string, message []byte)
+	Handle(topic string, handler func([]byte) error) (broadcast func([]byte))
+	Send(members []string, topic string, message []byte)
 }
 
 // message is a question for the status of a member, or the answer.
@@ -93,18 +93,12 @@ type message struct {
 // newStatuses must be called before the peer joins its cluster.
 func newStatuses(p peer, now func() time.Time) *statuses {
 	s := &statuses{peer: p, now: now, received: map[string]received{}, watchers: map[string]time.Time{}, added: make(chan struct{})}
-	p.AddState(statusKey, s)
+	p.Handle(statusTopic, s.receive)
 	return s
 }
 
-// MarshalBinary returns nothing, because a new member asks for what it needs.
-func (s *statuses) MarshalBinary() ([]byte, error) { return nil, nil }
-
-// Merge receives a question or an answer.
-func (s *statuses) Merge(data []byte) error {
-	if len(data) == 0 {
-		return nil // a full sync
-	}
+// receive handles a question or an answer.
+func (s *statuses) receive(data []byte) error {
 	var m message
 	if err := json.Unmarshal(data, &m); err != nil {
 		return err
@@ -155,7 +149,7 @@ func (s *statuses) publish(status Status) {
 // sendLocked sends the status of this node, unless it has just started and has none.
 func (s *statuses) sendLocked(to []string) {
 	if own, found := s.received[s.peer.Name()]; found {
-		s.peer.Send(to, statusKey, s.encode(&own.status))
+		s.peer.Send(to, statusTopic, s.encode(&own.status))
 	}
 }
 
@@ -188,7 +182,7 @@ func (s *statuses) ask() (complete bool) {
 	}
 	s.askedAt = askedAt
 	if len(asked) > 0 {
-		s.peer.Send(asked, statusKey, s.encode(nil))
+		s.peer.Send(asked, statusTopic, s.encode(nil))
 	}
 	return complete
 }

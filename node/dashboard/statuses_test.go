@@ -38,7 +38,7 @@ func (p *fakePeer) Members() []cluster.Member {
 	return out
 }
 
-func (p *fakePeer) AddState(string, cluster.State) func([]byte) { return nil }
+func (p *fakePeer) Handle(string, func([]byte) error) func([]byte) { return nil }
 
 func (p *fakePeer) Send(members []string, _ string, message []byte) {
 	p.cluster.mu.Lock()
@@ -46,7 +46,7 @@ func (p *fakePeer) Send(members []string, _ string, message []byte) {
 	p.cluster.sent += len(members)
 	for _, name := range members {
 		if to := p.cluster.members[name]; to != nil && !to.silent {
-			time.AfterFunc(time.Millisecond, func() { _ = to.statuses.Merge(message) })
+			time.AfterFunc(time.Millisecond, func() { _ = to.statuses.receive(message) })
 		}
 	}
 }

@@ -1,0 +1,86 @@
+package cluster
+
+import (
+	"bytes"
+	"fmt"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/memberlist"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/internal/wire"
+)
+
+// Each connection costs a TLS handshake. The peers reach each other only through recorders, which count connections.
+func TestMessagesUseOpenConnections(t *testing.T) {
+	t.Parallel()
+	const size = 6
+	var (
+		peers      []*Peer
+		recorders  []*recorder
+		addrs      []string
+		broadcasts []func([]byte)
+		received   atomic.Int64 // bytes
+	)
+	for i, port := range testutil.Ports(t, size) {
+		o := options(fmt.Sprint("node-", i), addrs...)
+		o.Config.Bind = fmt.Sprint("127.0.0.1:", port)
+		r := startRecorder(t, o.Config.Bind)
+		o.Config.Advertise, o.rejoin = r.addr, time.Hour
+		o.tune = func(conf *memberlist.Config) { // nothing else opens connections
+			fastGossip(conf)
+			conf.PushPullInterval, conf.ProbeInterval = 0, 0
+		}
+		p := start(t, o)
+		broadcasts = append(broadcasts, p.Handle("topic", func(msg []byte) error {
+			received.Add(int64(len(msg)))
+			return nil
+		}))
+		join(t, p)
+		peers, recorders, addrs = append(peers, p), append(recorders, r), append(addrs, r.addr)
+	}
+	for _, p := range peers {
+		testutil.Eventually(t, "the peer sees all members", func() bool { return p.Size() == size })
+	}
+	burst := func(senders, messages, length int) (connections int) {
+		t.Helper()
+		received.Store(0)
+		for _, broadcast := range broadcasts[:senders] {
+			for range messages {
+				broadcast(make([]byte, length))
+			}
+		}
+		want := int64(senders * messages * length * (size - 1))
+		testutil.Eventually(t, "each message has arrived once", func() bool { return received.Load() == want })
+		for _, r := range recorders {
+			connections += len(r.streams())
+		}
+		return connections
+	}
+	open := burst(size, 1, 1)
+	for _, c := range []struct{ senders, messages, length int }{{size, 100, 1 << 10}, {size, 2, 60 << 10}, {1, 1, 4 << 20}} {
+		if got := burst(c.senders, c.messages, c.length); got != open {
+			t.Errorf("messages of %d bytes have opened %d connections, want 0", c.length, got-open)
+		}
+	}
+}
+
+func TestOversizedMessageIsCounted(t *testing.T) {
+	t.Parallel()
+	p := start(t, options("a"))
+	p.Send([]string{"b"}, "topic", make([]byte, MaxMessageBytes+1))
+	if got := count(t, p.metrics.dropped); got != 1 {
+		t.Errorf("got %v dropped, want 1", got)
+	}
+}
+
+func TestTopicsAreNotPartOfTheFullState(t *testing.T) {
+	t.Parallel()
+	p := start(t, Options{Name: "a"})
+	p.Handle("topic", func([]byte) error { return nil })
+	if got := p.fullState(); !bytes.Equal(got, []byte{wire.Version}) {
+		t.Errorf("got the full state %q, want an empty one", got)
+	}
+}
