@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"testing"
 
+	"github.com/hashicorp/memberlist"
+
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
@@ -12,7 +14,10 @@ import (
 func TestKeysAreReplacedInRunningCluster(t *testing.T) {
 	t.Parallel()
 	const next = "the key that comes after, long enough"
-	peers, records, send := startThree(t, fastGossip)
+	peers, records, send := startThree(t, func(conf *memberlist.Config) {
+		fastGossip(conf)
+		conf.PushPullInterval = 0 // it would repair a lost message
+	})
 	broadcast := func(text string) {
 		t.Helper()
 		for i := range peers {

@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"math/big"
+	"net"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -61,6 +62,17 @@ func tlsConfig(k Keys) (*tls.Config, error) {
 		RootCAs: accepted, ClientCAs: accepted, ClientAuth: tls.RequireAndVerifyClientCert,
 		SessionTicketsDisabled: true, // a member must prove each time that it has the key
 	}, nil
+}
+
+// accepts reports whether conf accepts the key with which the other side has opened an incoming connection.
+func accepts(conf *tls.Config, conn net.Conn) bool {
+	secure, isTLS := conn.(*tls.Conn)
+	if !isTLS || conf == nil {
+		return false
+	}
+	options := x509.VerifyOptions{Roots: conf.ClientCAs, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
+	_, err := secure.ConnectionState().PeerCertificates[0].Verify(options)
+	return err == nil
 }
 
 // certificate derives a certificate from a key.

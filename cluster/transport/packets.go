@@ -165,7 +165,7 @@ func (t *Transport) stopSenders() {
 	}
 }
 
-// receivePackets passes packets to memberlist until the connection ends or the keys are replaced.
+// receivePackets passes packets to memberlist until the connection ends or its key is no longer accepted.
 func (t *Transport) receivePackets(conn net.Conn, conf *tls.Config) {
 	r := bufio.NewReader(conn)
 	for {
@@ -179,8 +179,14 @@ func (t *Transport) receivePackets(conn net.Conn, conf *tls.Config) {
 			return
 		}
 		packet := make([]byte, size)
-		if _, err := io.ReadFull(r, packet); err != nil || t.keys.tls.Load() != conf {
+		if _, err := io.ReadFull(r, packet); err != nil {
 			return
+		}
+		if current := t.keys.tls.Load(); current != conf {
+			if !accepts(current, conn) {
+				return
+			}
+			conf = current
 		}
 		select {
 		case t.packets <- &memberlist.Packet{Buf: packet, From: conn.RemoteAddr(), Timestamp: time.Now()}:

@@ -9,6 +9,8 @@ import (
 
 	"github.com/hashicorp/memberlist"
 	"go.uber.org/goleak"
+
+	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -124,5 +126,46 @@ func TestOversizedPacketIsRejected(t *testing.T) {
 	}
 	if got := <-reasons; got != "size" {
 		t.Errorf("got the reason %q, want size", got)
+	}
+}
+
+// An open connection delivers packets for as long as its key is accepted, and no longer.
+func TestConnectionLastsAsLongAsItsKey(t *testing.T) {
+	t.Parallel()
+	const old, next = "the key that is replaced", "the key that comes after"
+	receiver, sender := listen(t), listen(t)
+	useKeys := func(transport *Transport, keys ...secret.String) {
+		t.Helper()
+		if _, err := transport.keys.Replace(keys); err != nil {
+			t.Fatal(err)
+		}
+	}
+	useKeys(receiver, old)
+	useKeys(sender, old)
+	conn, err := sender.dial(receiver.port.Addr().String(), packetConn, sender.keys.tls.Load(), time.Minute)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	closed := make(chan struct{})
+	go func() {
+		_, _ = io.Copy(io.Discard, conn)
+		close(closed)
+	}()
+	for _, step := range []struct {
+		keys Keys
+		want bool
+	}{{Keys{old}, true}, {Keys{old, next}, true}, {Keys{next, old}, true}, {Keys{next}, false}} {
+		useKeys(receiver, step.keys...)
+		_, _ = conn.Write([]byte("\x00\x00\x00\x06packet"))
+		delivered := false
+		select {
+		case <-receiver.PacketCh():
+			delivered = true
+		case <-closed:
+		}
+		if delivered != step.want {
+			t.Fatalf("with %d keys: delivered %t, want %t", len(step.keys), delivered, step.want)
+		}
 	}
 }
