@@ -180,8 +180,8 @@ func (p *Peer) Departed() int { return p.table.current.Load().departed }
 // WithoutRedis returns how many other members have no Redis. It costs one atomic load.
 func (p *Peer) WithoutRedis() int { return p.table.current.Load().withoutRedis }
 
-// HealthScore returns 0 while this node responds to gossip in time, and up to 7 the later it responds. A node with a high
-// score is probably overloaded itself when it suspects others.
+// HealthScore returns 0 while the probes of this node succeed and nobody suspects it, and otherwise 1. A node that
+// stays at 1 is probably overloaded or has a bad network.
 func (p *Peer) HealthScore() int {
 	s := p.session.Load()
 	if s == nil {

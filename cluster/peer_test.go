@@ -47,7 +47,6 @@ func fastProbes(conf *memberlist.Config) {
 	fastGossip(conf)
 	conf.ProbeInterval = 200 * time.Millisecond
 	conf.ProbeTimeout = 150 * time.Millisecond
-	conf.SuspicionMaxTimeoutMult = 1
 }
 
 func options(name string, join ...string) Options {

@@ -6,6 +6,7 @@ import (
 	"log"
 	"net/netip"
 	"slices"
+	"time"
 
 	"github.com/hashicorp/memberlist"
 
@@ -14,6 +15,18 @@ import (
 
 // maxRebindProbes is the number of peers that are probed before the node changes its address.
 const maxRebindProbes = 4
+
+// Failure detection (SWIM). A member that misses a probe is suspected, and counts as failed unless it refutes the
+// suspicion in time. With the defaults of memberlist, a suspicion that nobody confirms lasts 24 seconds, and members
+// that have left or crashed cannot confirm.
+const (
+	probeInterval   = 700 * time.Millisecond
+	pingTimeout     = 400 * time.Millisecond // then other members are asked to probe
+	suspicionProbes = 6                      // a suspicion lasts 4.2 s, times log10 of the members if they are more than 10
+	// maxProbeSlowdown limits how much slower a node probes after its probes have failed. memberlist takes failed
+	// probes for a sign that the node itself is overloaded, but they also fail when several members crash at once.
+	maxProbeSlowdown = 2
+)
 
 // session is one membership with a fixed address. A node whose address changes starts a new session. A session is not
 // modified after it is stored.
@@ -75,6 +88,8 @@ func (p *Peer) memberlistConfig() *memberlist.Config {
 	conf.Name, conf.Label = o.Name, o.Config.Label
 	conf.Transport, conf.Delegate, conf.Events = o.Transport, d, d
 	conf.TCPTimeout, conf.PushPullInterval, conf.GossipInterval = tcpTimeout, fullSyncInterval, gossipInterval
+	conf.ProbeInterval, conf.ProbeTimeout, conf.AwarenessMaxMultiplier = probeInterval, pingTimeout, maxProbeSlowdown
+	conf.SuspicionMult, conf.SuspicionMaxTimeoutMult = suspicionProbes, 1
 	conf.DeadNodeReclaimTime = nameReclaimTime
 	conf.EnableCompression = false // messages are small, so it would cost more than it saves
 	conf.Logger = log.New(newLogWriter(o.Log, p.rejections), "", 0)

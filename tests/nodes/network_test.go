@@ -1,6 +1,7 @@
 package nodes
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"net"
@@ -22,9 +23,12 @@ import (
 type network struct {
 	packets, bytes atomic.Int64 // sent
 
-	mu     sync.Mutex // guards the fields below
-	ports  map[string]*port
-	groups map[string]int // of a partition, by address; other addresses are in group 0
+	mu           sync.Mutex // guards the fields below
+	ports        map[string]*port
+	groups       map[string]int // of a partition, by address; other addresses are in group 0
+	broken       [2]string      // addresses of two peers that cannot reach each other
+	stalled      string         // address of a peer whose traffic waits
+	stalledUntil time.Time
 }
 
 // port is the connection of one peer to the network.
@@ -62,11 +66,35 @@ func (n *network) partition(groups map[string]int) {
 	n.groups = groups
 }
 
+// breakLink separates two peers. Both still reach all others.
+func (n *network) breakLink(a, b int) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.broken = [2]string{address(a), address(b)}
+}
+
+// stall holds back the packets from and to a peer for a time, as if its process stood still. Streams fail meanwhile.
+func (n *network) stall(peer int, d time.Duration) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.stalled, n.stalledUntil = address(peer), time.Now().Add(d)
+}
+
+// delay returns how long a stall still holds back the traffic between two addresses.
+func (n *network) delay(from, to string) time.Duration {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.stalled != from && n.stalled != to {
+		return 0
+	}
+	return max(0, time.Until(n.stalledUntil))
+}
+
 // reach returns the port of an address, or nil if it cannot be reached.
 func (n *network) reach(from, to string) *port {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.groups[from] != n.groups[to] {
+	if n.groups[from] != n.groups[to] || n.broken == [2]string{from, to} || n.broken == [2]string{to, from} {
 		return nil
 	}
 	return n.ports[to]
@@ -80,10 +108,17 @@ func (p *port) WriteTo(b []byte, to string) (time.Time, error) {
 	p.net.packets.Add(1)
 	p.net.bytes.Add(int64(len(b)))
 	if dst := p.net.reach(p.addr.String(), to); dst != nil {
-		packet := &memberlist.Packet{Buf: append([]byte(nil), b...), From: net.UDPAddrFromAddrPort(p.addr), Timestamp: time.Now()}
-		select {
-		case dst.packets <- packet:
-		default: // lost, as when a socket buffer is full
+		buf := bytes.Clone(b)
+		deliver := func() {
+			select {
+			case dst.packets <- &memberlist.Packet{Buf: buf, From: net.UDPAddrFromAddrPort(p.addr), Timestamp: time.Now()}:
+			default: // lost, as when a socket buffer is full
+			}
+		}
+		if delay := p.net.delay(p.addr.String(), to); delay > 0 {
+			time.AfterFunc(delay, deliver)
+		} else {
+			deliver()
 		}
 	}
 	return time.Now(), nil
@@ -91,7 +126,7 @@ func (p *port) WriteTo(b []byte, to string) (time.Time, error) {
 
 func (p *port) DialTimeout(to string, timeout time.Duration) (net.Conn, error) {
 	dst := p.net.reach(p.addr.String(), to)
-	if dst == nil {
+	if dst == nil || p.net.delay(p.addr.String(), to) > 0 {
 		time.Sleep(timeout)
 		return nil, fmt.Errorf("cannot connect to %s within %s", to, timeout)
 	}

@@ -103,7 +103,7 @@ func checkPartition(t *testing.T, duration time.Duration) time.Duration {
 	}
 	net.partition(nil)
 	took := waitWithin(t, convergence, "every peer sees nine members again", func() bool { return allSee(peers, 9) })
-	// For up to 24 seconds a peer may still remove another that it suspected during the partition.
+	// For some seconds a peer may still remove another that it suspected during the partition.
 	time.Sleep(2 * time.Minute)
 	if !allSee(peers, 9) {
 		t.Errorf("the cluster did not stay together: the peers see %v members", sizes(peers))

@@ -36,7 +36,7 @@ function fill(parts, m, state) {
   text(parts.self, m.name === state.self ? "this node" : "");
   text(parts.address, [m.address, m.version].filter(Boolean).join(" · "));
   mode(parts.state, m, state);
-  text(parts.health, m.health_score > 0 ? `slow gossip, ${m.health_score} of 7` : "");
+  text(parts.health, m.health_score > 0 ? "slow gossip" : "");
   text(parts.config, m.config.hash.slice(0, 8));
   text(parts.version, m.config.version === null ? "" : `v${m.config.version}`);
   drift(parts.drift, m);

@@ -1,0 +1,99 @@
+package nodes
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/cluster"
+	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
+)
+
+// settledPeers returns n peers that have seen each other for a while, in the order of their addresses.
+func settledPeers(t *testing.T, net *network, n int) (peers []*cluster.Peer) {
+	t.Helper()
+	for i := range n {
+		peers = append(peers, net.startPeer(t, i+1, 1))
+	}
+	waitWithin(t, convergence, "every peer sees all members", func() bool { return allSee(peers, n) })
+	time.Sleep(5 * time.Second)
+	return peers
+}
+
+// A crashed peer sends and receives nothing. Members that have left cannot confirm a suspicion, which must not delay
+// it. The order of probes is random, but the limit also holds for the worst order.
+func TestCrashIsNoticedWithin12Seconds(t *testing.T) {
+	for _, c := range []struct{ size, left, crashed int }{
+		{3, 0, 1}, {5, 0, 1}, {4, 2, 1}, {5, 2, 1}, {12, 9, 1}, {4, 0, 2}, {5, 0, 3},
+	} {
+		t.Run(fmt.Sprintf("of %d, %d leave and %d crash", c.size, c.left, c.crashed), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				net := newNetwork(t)
+				peers := settledPeers(t, net, c.size)
+				for _, p := range peers[c.size-c.left:] {
+					if err := p.Leave(t.Context()); err != nil {
+						t.Fatal(err)
+					}
+				}
+				survivors, groups := peers[:c.size-c.left-c.crashed], map[string]int{}
+				for i := range c.crashed {
+					groups[address(len(survivors)+i+1)] = i + 1
+				}
+				net.partition(groups)
+				waitWithin(t, 12*time.Second, "the survivors see only each other", func() bool {
+					return allSee(survivors, len(survivors))
+				})
+			})
+		})
+	}
+}
+
+// On a busy machine, a process can stand still for seconds. It stays a member.
+func TestStalledPeerStaysMember(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		net := newNetwork(t)
+		peers := settledPeers(t, net, 5)
+		net.stall(5, 4500*time.Millisecond)
+		for range 3000 {
+			if time.Sleep(10 * time.Millisecond); !allSee(peers, 5) {
+				t.Fatalf("the peers see %v members, want 5", sizes(peers))
+			}
+		}
+	})
+}
+
+// With one broken link, all peers stay members. A message reaches the third peer at once, and the other end of the link
+// through the third peer's anti-entropy.
+func TestStateCrossesBrokenLink(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		net := newNetwork(t)
+		peers := settledPeers(t, net, 3)
+		var groups []*breaker.Group
+		for _, p := range peers {
+			g := breaker.NewGroup(breaker.Options{Self: p.Name(), Members: p.Names})
+			g.SetBroadcast(p.AddState("breakers", g))
+			groups = append(groups, g)
+		}
+		net.breakLink(1, 2)
+		b := groups[0].Add(breaker.Backend{Name: "backend", Config: breaker.DefaultConfig()})
+		for range breaker.DefaultConfig().Failures {
+			ticket, _ := b.Admit()
+			b.Done(ticket, breaker.Failure)
+		}
+		hasReport := func(g *breaker.Group) bool {
+			return slices.ContainsFunc(g.Status(), func(s breaker.Status) bool { return slices.Contains(s.By, "node-1") })
+		}
+		if synctest.Wait(); !hasReport(groups[2]) {
+			t.Error("the third peer does not have the report at once")
+		}
+		waitWithin(t, convergence, "the other end of the link has the report", func() bool {
+			if !allSee(peers, 3) {
+				t.Fatalf("the peers see %v members, want 3", sizes(peers))
+			}
+			groups[0].Tick() // renews the report
+			return hasReport(groups[1])
+		})
+	})
+}
