@@ -29,6 +29,10 @@ type Member struct {
 	Self    bool
 	Since   time.Time // when this node first saw it
 
+	// ClockOffset is how far the member's clock is ahead of this node's clock, in whole seconds. It is 0 if the clocks
+	// differ by at most 5 seconds, and until this node has probed the member.
+	ClockOffset time.Duration
+
 	Facts
 }
 
@@ -121,12 +125,13 @@ func (t *memberTable) record(generation int, n *memberlist.Node) {
 	old, seen := t.known[n.Name]
 	m := decodeMeta(n.Meta)
 	e := entry{started: m.Started, leaving: old.leaving, member: Member{
-		Name:    n.Name,
-		Address: net.JoinHostPort(n.Addr.String(), strconv.Itoa(int(n.Port))),
-		Version: m.Version,
-		Self:    old.member.Self,
-		Since:   old.member.Since,
-		Facts:   m.Facts,
+		Name:        n.Name,
+		Address:     net.JoinHostPort(n.Addr.String(), strconv.Itoa(int(n.Port))),
+		Version:     m.Version,
+		Self:        old.member.Self,
+		Since:       old.member.Since,
+		ClockOffset: old.member.ClockOffset,
+		Facts:       m.Facts,
 	}}
 	if !seen {
 		e.member.Since = t.now()

@@ -86,7 +86,7 @@ func (p *Peer) memberlistConfig() *memberlist.Config {
 	conf := memberlist.DefaultLANConfig()
 	d := delegate{p: p, generation: p.table.reset()}
 	conf.Name, conf.Label = o.Name, o.Config.Label
-	conf.Transport, conf.Delegate, conf.Events = o.Transport, d, d
+	conf.Transport, conf.Delegate, conf.Events, conf.Ping = o.Transport, d, d, d
 	conf.TCPTimeout, conf.PushPullInterval, conf.GossipInterval = tcpTimeout, fullSyncInterval, gossipInterval
 	conf.ProbeInterval, conf.ProbeTimeout, conf.AwarenessMaxMultiplier = probeInterval, pingTimeout, maxProbeSlowdown
 	conf.SuspicionMult, conf.SuspicionMaxTimeoutMult = suspicionProbes, 1

@@ -60,6 +60,8 @@ type Member struct {
 	Version  string `json:"version"`
 	Mode     string `json:"mode"` // of its rate limits: redis or local
 	Draining bool   `json:"draining"`
+	// ClockOffsetS is how many seconds its clock is ahead of this node's clock. It is absent up to 5 seconds.
+	ClockOffsetS int64 `json:"clock_offset_s,omitempty"`
 	Figures
 	Drifted bool         `json:"drifted"` // runs another configuration than most
 	Config  ConfigStatus `json:"config"`
@@ -137,7 +139,8 @@ func (d *Dashboard) View() View {
 func newMember(m cluster.Member, s Status) Member {
 	row := Member{
 		Name: m.Name, Address: m.Address, Version: m.Version, Mode: limiter.ModeRedis, Draining: m.Draining, Figures: s.Figures,
-		Config: ConfigStatus{Version: s.Config.Version, Hash: m.ConfigHash, LoadedAt: s.Config.LoadedAt, Result: ResultOK},
+		Config:       ConfigStatus{Version: s.Config.Version, Hash: m.ConfigHash, LoadedAt: s.Config.LoadedAt, Result: ResultOK},
+		ClockOffsetS: int64(m.ClockOffset / time.Second),
 	}
 	if m.WithoutRedis {
 		row.Mode = limiter.ModeLocal

@@ -1,8 +1,10 @@
 package dashboard
 
 import (
+	"encoding/json"
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -48,4 +50,12 @@ func TestUpstreamsOfRoute(t *testing.T) {
 	f(proxy.UpstreamConfig{}) // the gateway responds itself
 	f(proxy.UpstreamConfig{URL: "http://users:8080/v1"}, "users:8080")
 	f(proxy.UpstreamConfig{Upstreams: []proxy.WeightedURL{{URL: "http://eu:8080"}, {URL: "http://us:8080", Backup: true}}}, "eu:8080", "us:8080 (backup)")
+}
+
+func TestMemberShowsClockOffset(t *testing.T) {
+	t.Parallel()
+	text, err := json.Marshal(newMember(cluster.Member{ClockOffset: -15 * time.Minute}, Status{}))
+	if err != nil || !strings.Contains(string(text), `"clock_offset_s":-900`) {
+		t.Errorf("got %s, %v, want an offset of -900 seconds", text, err)
+	}
 }

@@ -3,11 +3,17 @@ package nodes
 import (
 	"fmt"
 	"slices"
+	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/rs/zerolog"
+
 	"github.com/go-api-gateway-pro/gateway/cluster"
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 )
 
@@ -95,5 +101,43 @@ func TestStateCrossesBrokenLink(t *testing.T) {
 			groups[0].Tick() // renews the report
 			return hasReport(groups[1])
 		})
+	})
+}
+
+func TestWrongClockIsReported(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		net, logs, registry := newNetwork(t), &testutil.Buffer{}, prometheus.NewRegistry()
+		observer := net.startPeerWith(t, func(o *cluster.Options) { o.Log, o.Registerer = zerolog.New(logs), registry }, 1)
+		var offset atomic.Int64
+		other := net.startPeerWith(t, func(o *cluster.Options) {
+			o.Now = func() time.Time { return time.Now().Add(time.Duration(offset.Load())) }
+		}, 2, 1)
+		for _, step := range []struct {
+			offset, want time.Duration
+			warnings     int
+		}{
+			{4 * time.Second, 0, 0},
+			{15 * time.Minute, 15 * time.Minute, 1},
+			{0, 0, 1},
+			{-6 * time.Second, -6 * time.Second, 2},
+		} {
+			offset.Store(int64(step.offset))
+			time.Sleep(time.Minute)
+			other.SetFacts(func(f *cluster.Facts) { f.WithoutRedis = !f.WithoutRedis }) // must not reset the offset
+			time.Sleep(200 * time.Millisecond)
+			if got := observer.Members()[1].ClockOffset; got != step.want {
+				t.Errorf("clock off by %s: got %s, want %s", step.offset, got, step.want)
+			}
+			if got := strings.Count(logs.String(), "clock of member is off"); got != step.warnings {
+				t.Errorf("clock off by %s: got %d warnings so far, want %d", step.offset, got, step.warnings)
+			}
+			families, _ := registry.Gather()
+			for _, family := range families {
+				got := family.GetMetric()[0].GetGauge().GetValue()
+				if family.GetName() == "gateway_cluster_clock_offset_seconds" && got != step.want.Abs().Seconds() {
+					t.Errorf("clock off by %s: the metric is %v", step.offset, got)
+				}
+			}
+		}
 	})
 }

@@ -174,14 +174,22 @@ func (c *countedConn) Write(b []byte) (int, error) {
 // given peers and leaves when the test ends.
 func (n *network) startPeer(t *testing.T, i int, peers ...int) *cluster.Peer {
 	t.Helper()
+	return n.startPeerWith(t, func(*cluster.Options) {}, i, peers...)
+}
+
+// startPeerWith is startPeer with a change of the options.
+func (n *network) startPeerWith(t *testing.T, change func(*cluster.Options), i int, peers ...int) *cluster.Peer {
+	t.Helper()
 	var join []string
 	for _, peer := range peers {
 		join = append(join, address(peer))
 	}
-	p, err := cluster.New(cluster.Options{
+	o := cluster.Options{
 		Config: cluster.Config{Bind: address(i), Label: "test", SecretKey: cluster.Keys{"a passphrase for the tests alone"}, Join: join},
 		Name:   fmt.Sprintf("node-%d", i), Version: "v1", Log: zerolog.New(os.Stderr).Level(zerolog.Disabled), Transport: n.attach(address(i)),
-	})
+	}
+	change(&o)
+	p, err := cluster.New(o)
 	if err != nil {
 		t.Fatal(err)
 	}

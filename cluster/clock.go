@@ -1,0 +1,58 @@
+package cluster
+
+import (
+	"encoding/binary"
+	"time"
+
+	"github.com/hashicorp/memberlist"
+)
+
+// maxClockOffset is how far the clock of a member may be off before it is reported. Of two changes of shared state, the
+// later one wins, so a wrong clock lets an older change win.
+const maxClockOffset = 5 * time.Second
+
+// AckPayload adds the time of this node to the response to a probe, in Unix milliseconds.
+func (d delegate) AckPayload() []byte { return binary.AppendVarint(nil, d.p.table.now().UnixMilli()) }
+
+// NotifyPingComplete compares the time in the response to a probe with the own clock. As in NTP, the error is at most
+// half of the round trip.
+func (d delegate) NotifyPingComplete(n *memberlist.Node, roundTrip time.Duration, payload []byte) {
+	theirs, size := binary.Varint(payload)
+	if size <= 0 {
+		return
+	}
+	offset := time.UnixMilli(theirs).Sub(d.p.table.now().Add(-roundTrip / 2))
+	if offset.Abs() <= maxClockOffset {
+		offset = 0
+	}
+	offset = offset.Round(time.Second)
+	before, known := d.p.table.setClockOffset(n.Name, offset)
+	switch {
+	case known && before == 0 && offset != 0:
+		d.p.limitedLog.Warn().Str("member", n.Name).Int64("offset_s", int64(offset/time.Second)).
+			Msg("clock of member is off")
+	case before != 0 && offset == 0:
+		d.p.limitedLog.Info().Str("member", n.Name).Msg("clock of member agrees again")
+	}
+}
+
+// setClockOffset returns the previous offset, and false if the name is not a member.
+func (t *memberTable) setClockOffset(name string, offset time.Duration) (before time.Duration, known bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	e, known := t.known[name]
+	if before = e.member.ClockOffset; known && before != offset {
+		e.member.ClockOffset = offset
+		t.known[name] = e
+		t.publishLocked()
+	}
+	return before, known
+}
+
+// largestClockOffset returns the largest absolute [Member.ClockOffset].
+func (t *memberTable) largestClockOffset() (largest time.Duration) {
+	for _, m := range t.current.Load().members {
+		largest = max(largest, m.ClockOffset.Abs())
+	}
+	return largest
+}
