@@ -16,10 +16,11 @@
 //     same peer cannot cause another suspicion for 30 s.
 //  3. Majority: the breaker opens if more than half of the live members saw failures
 //     themselves. Reports from before a success of this node do not count.
-//  4. Probes: only one node at a time probes an open backend. A hash orders the members
-//     anew for every attempt. Each position in that order waits another 500 ms, so if
-//     the first node does not probe, the next one does. If the probe is an upload,
-//     which can take any time, the next other request replaces it.
+//  4. Probes: only one node at a time probes an open backend. A hash orders the nodes
+//     that hold it open, anew for every attempt. If the first node does not probe, the
+//     second one does after 500 ms, and the rest follow within another 500 ms, however
+//     many they are. If the probe is an upload, which can take any time, the next other
+//     request replaces it.
 //  5. Recovery: if a peer reports success, a breaker that was opened only by reports
 //     closes. A breaker opened by own results sends one probe first. If that fails, the
 //     node probes on its own, with exponential backoff up to 8 times open_ms. After an

@@ -9,7 +9,8 @@ import (
 )
 
 const (
-	// probeStagger is the extra delay per position in the probe order.
+	// probeStagger is the head start of the first node in the probe order.
+	// All other nodes follow within another probeStagger.
 	probeStagger = 500 * time.Millisecond
 	// maxBackoffFactor limits the interval of a node that probes alone, as a multiple of open_ms.
 	maxBackoffFactor = 8
@@ -78,8 +79,17 @@ func (b *Breaker) ownProbeTimeLocked(now time.Time) time.Time {
 		return b.probe.next.at
 	}
 	next := b.clusterProbeScheduleLocked(now)
-	position := probeOrder(b.group.options.Self, b.backend.name, next.attempt, b.group.options.Members())
-	return next.at.Add(time.Duration(position) * probeStagger)
+	var peers []string // only a node that holds the backend open sends probes
+	for node, r := range b.backend.peerReports(now) {
+		if r.kind.isOpen() {
+			peers = append(peers, node)
+		}
+	}
+	position := probeOrder(b.group.options.Self, b.backend.name, next.attempt, peers)
+	if position == 0 {
+		return next.at
+	}
+	return next.at.Add(probeStagger + probeStagger*time.Duration(position-1)/time.Duration(max(len(peers)-1, 1)))
 }
 
 func (b *Breaker) startProbeLocked(upload bool, now time.Time) {

@@ -1,6 +1,7 @@
 package breaker
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -303,6 +304,31 @@ func TestNextNodeProbesIfFirstIsIdle(t *testing.T) {
 	order[2].play("x")
 	order[1].play("s")
 	l.want("closed closed closed")
+}
+
+// Only one node has requests for the backend. It must not wait for the turns of nodes that have no requests.
+func TestFirstProbeIsNotLaterInLargerCluster(t *testing.T) {
+	t.Parallel()
+	for _, size := range []int{3, 30, 100} {
+		var names []string
+		for i := range size {
+			names = append(names, fmt.Sprint("node-", i))
+		}
+		t.Run(fmt.Sprintf("one of %d has opened", size), func(t *testing.T) {
+			for i := range 3 {
+				newTestCluster(t, names...).nodes[i].play("fff.........x.s") // open_ms is 1000
+			}
+		})
+		t.Run(fmt.Sprintf("all %d have opened", size), func(t *testing.T) {
+			l, order := openAll(t, names...)
+			l.advance(soon + 499*time.Millisecond)
+			if got := l.ready(); got != order[0].name {
+				t.Errorf("%q may probe, want only %s", got, order[0].name)
+			}
+			l.advance(501 * time.Millisecond)
+			order[size-1].play("s")
+		})
+	}
 }
 
 func TestNextNodeProbesIfFirstStops(t *testing.T) {
