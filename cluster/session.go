@@ -26,6 +26,9 @@ const (
 	// maxProbeSlowdown limits how much slower a node probes after its probes have failed. memberlist takes failed
 	// probes for a sign that the node itself is overloaded, but they also fail when several members crash at once.
 	maxProbeSlowdown = 2
+	// gossipFanout is how many members get a change of membership from each member. With the defaults, one refutation
+	// in 25 misses a member of five, which then drops a healthy node. See TestStalledPeerStaysMember.
+	gossipFanout = 6
 )
 
 // session is one membership with a fixed address. A node whose address changes starts a new session. A session is not
@@ -90,6 +93,7 @@ func (p *Peer) memberlistConfig() *memberlist.Config {
 	conf.TCPTimeout, conf.PushPullInterval, conf.GossipInterval = tcpTimeout, fullSyncInterval, gossipInterval
 	conf.ProbeInterval, conf.ProbeTimeout, conf.AwarenessMaxMultiplier = probeInterval, pingTimeout, maxProbeSlowdown
 	conf.SuspicionMult, conf.SuspicionMaxTimeoutMult = suspicionProbes, 1
+	conf.GossipNodes, conf.RetransmitMult = gossipFanout, gossipFanout
 	conf.DeadNodeReclaimTime = nameReclaimTime
 	conf.EnableCompression = false // messages are small, so it would cost more than it saves
 	conf.Logger = log.New(newLogWriter(o.Log, p.rejections), "", 0)
