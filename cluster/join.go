@@ -31,7 +31,7 @@ const (
 // last hour. If this machine gets another address, it does so within a second. Further calls only wait for the first
 // attempt. After Leave, Join does nothing.
 func (p *Peer) Join(ctx context.Context) {
-	if p.session.Load() == nil || !p.startJoining() {
+	if p.instance.Load() == nil || !p.startJoining() {
 		return
 	}
 	timeout := time.NewTimer(joinTimeout)
@@ -47,7 +47,7 @@ func (p *Peer) Join(ctx context.Context) {
 // WaitForSync waits until another member has sent its full state, and until the first attempt to contact all others has ended. The
 // first member that answers may have just started too. WaitForSync does not wait if all names in the configuration belong to this node.
 func (p *Peer) WaitForSync(ctx context.Context) {
-	if p.session.Load() == nil {
+	if p.instance.Load() == nil {
 		return
 	}
 	for _, ended := range []chan struct{}{p.joiner.synced, p.joiner.tried} {
@@ -134,7 +134,7 @@ func (j *joiner) sleep(d time.Duration) bool {
 func (j *joiner) joinOnce(ctx context.Context) (complete bool) {
 	var attempts sync.WaitGroup
 	var failed atomic.Bool
-	slots := make(chan struct{}, maxJoining)
+	permits := make(chan struct{}, maxJoining)
 	peers := j.resolvePeers(ctx)
 	if err := j.p.checkAdvertisedAddr(ctx, append(j.p.table.lostAddrs(), peers...)); err != nil {
 		j.p.log.Error().Err(err).Msg("cannot listen on the new address, retrying")
@@ -142,18 +142,18 @@ func (j *joiner) joinOnce(ctx context.Context) (complete bool) {
 	if j.p.advertisedAddrGone() {
 		return false // the other members could not reach this node
 	}
-	list := j.p.session.Load().list
+	list := j.p.instance.Load().list
 	unjoined := j.unjoinedPeers(peers)
 	for _, addr := range unjoined {
 		select {
-		case slots <- struct{}{}:
+		case permits <- struct{}{}:
 		case <-ctx.Done():
 		}
 		if ctx.Err() != nil {
 			break
 		}
 		attempts.Go(func() {
-			defer func() { <-slots }()
+			defer func() { <-permits }()
 			_, err := list.Join([]string{addr})
 			j.recordResult(addr, err)
 			if err != nil {
@@ -162,14 +162,14 @@ func (j *joiner) joinOnce(ctx context.Context) (complete bool) {
 		})
 	}
 	attempts.Wait()
-	if j.forgetOthers(unjoined) == 0 {
+	if j.pruneFailures(unjoined) == 0 {
 		j.setSynced() // this node has joined all others, or there are none
 	}
 	return !failed.Load()
 }
 
-// forgetOthers deletes the results of addresses that are no longer contacted. It returns how many peers cannot be joined.
-func (j *joiner) forgetOthers(contacted []string) (failing int) {
+// pruneFailures deletes the results of addresses that are no longer contacted. It returns how many peers cannot be joined.
+func (j *joiner) pruneFailures(contacted []string) (failing int) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	maps.DeleteFunc(j.failing, func(peer string, _ bool) bool {
@@ -212,7 +212,7 @@ func (j *joiner) resolvePeers(ctx context.Context) (addrs []netip.AddrPort) {
 
 // others returns addresses without those of this node, each once.
 func (j *joiner) others(addrs []netip.AddrPort) []string {
-	local := j.p.session.Load().local.withInterfaces()
+	local := j.p.instance.Load().local.withInterfaces()
 	var out []string
 	for _, addr := range addrs {
 		if !local.has(addr) {

@@ -20,7 +20,7 @@ var ErrEncryptionFixed = errors.New("gossip encryption cannot be turned on or of
 //
 // In a cluster of one without sockets it does nothing.
 func (p *Peer) UseKeys(keys Keys) error {
-	if p.session.Load() == nil {
+	if p.instance.Load() == nil {
 		return nil
 	}
 	if (len(p.options.Config.SecretKey) == 0) != (len(keys) == 0) {

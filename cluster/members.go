@@ -139,7 +139,7 @@ func (t *memberTable) record(generation int, n *memberlist.Node) {
 		t.departed++
 	}
 	if e.member.Self {
-		e.member.Facts = old.member.Facts // they may have changed since
+		e.member.Facts = old.member.Facts // it may have changed since
 	} else {
 		node := *n
 		e.node = &node
@@ -226,8 +226,8 @@ func (t *memberTable) setJoinAddrs(addrs []string, complete bool) {
 	t.publishLocked()
 }
 
-// changeFacts reports whether the facts of this node have changed.
-func (t *memberTable) changeFacts(change func(*Facts)) bool {
+// changeMeta reports whether the metadata of this node has changed.
+func (t *memberTable) changeMeta(change func(*Facts)) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	e := t.known[t.self]
@@ -238,8 +238,8 @@ func (t *memberTable) changeFacts(change func(*Facts)) bool {
 	return e.member.Facts != before
 }
 
-// facts returns the facts of this node.
-func (t *memberTable) facts() Facts {
+// ownMeta returns the metadata of this node.
+func (t *memberTable) ownMeta() Facts {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.known[t.self].member.Facts

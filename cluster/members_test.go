@@ -20,7 +20,7 @@ func TestMemberTable(t *testing.T) {
 	table.record(0, node("b"))
 	c.pass(time.Hour)
 	again := node("b")
-	again.Meta = meta{Version: "v2"}.encode()
+	again.Meta = wireMeta{Version: "v2"}.encode()
 	table.record(0, again)
 	table.record(0, node("a"))
 	table.remove(0, "self")
@@ -45,7 +45,7 @@ func TestMemberTableShowsLatestRestart(t *testing.T) {
 	t.Parallel()
 	restart := func(name string, started int64) *memberlist.Node {
 		n := node(name)
-		n.Meta = meta{Started: started, Version: "v"}.encode()
+		n.Meta = wireMeta{Started: started, Version: "v"}.encode()
 		return n
 	}
 	for _, order := range [][]*memberlist.Node{
@@ -117,9 +117,9 @@ func TestExpectedMembers(t *testing.T) {
 			t.Errorf("%s: expects %d, want %d", what, got, want)
 		}
 	}
-	member := func(i int, facts Facts) *memberlist.Node {
+	member := func(i int, meta Facts) *memberlist.Node {
 		n := node(fmt.Sprint("member-", i))
-		n.Addr, n.Meta = net.IPv4(10, 0, 1, byte(i)), meta{Facts: facts}.encode()
+		n.Addr, n.Meta = net.IPv4(10, 0, 1, byte(i)), wireMeta{Facts: meta}.encode()
 		return n
 	}
 	f("alone", 1)
@@ -151,19 +151,19 @@ func TestExpectedMembers(t *testing.T) {
 
 func TestMeta(t *testing.T) {
 	t.Parallel()
-	want := meta{Started: 1234567890123456789, Version: "v1.2.3", Facts: Facts{WithoutRedis: true, Draining: true, ConfigHash: "0123456789abcdef", Rejected: true}}
+	want := wireMeta{Started: 1234567890123456789, Version: "v1.2.3", Facts: Facts{WithoutRedis: true, Draining: true, ConfigHash: "0123456789abcdef", Rejected: true}}
 	if got := decodeMeta(want.encode()); got != want {
 		t.Errorf("got %v, want %v", got, want)
 	}
-	worst := meta{Started: math.MaxInt64, Version: strings.Repeat("<", maxVersion), Facts: want.Facts}.encode()
+	worst := wireMeta{Started: math.MaxInt64, Version: strings.Repeat("<", maxVersion), Facts: want.Facts}.encode()
 	if len(worst) > memberlist.MetaMaxSize {
 		t.Errorf("the metadata can have %d bytes, and memberlist allows %d", len(worst), memberlist.MetaMaxSize)
 	}
 	before := `{"started":5,"version":"v1","without_redis":true}` // of a member that runs an earlier release
-	if got := decodeMeta([]byte(before)); got != (meta{Started: 5, Version: "v1", Facts: Facts{WithoutRedis: true}}) {
+	if got := decodeMeta([]byte(before)); got != (wireMeta{Started: 5, Version: "v1", Facts: Facts{WithoutRedis: true}}) {
 		t.Errorf("of an earlier release: got %v", got)
 	}
-	if got := decodeMeta([]byte("v1")); got != (meta{}) {
+	if got := decodeMeta([]byte("v1")); got != (wireMeta{}) {
 		t.Errorf("of another program: got %v", got)
 	}
 }

@@ -18,7 +18,7 @@ import (
 
 const (
 	tcpTimeout            = 3 * time.Second  // to connect to a member, and again to read its response
-	fullSyncInterval      = 15 * time.Second // between two full syncs
+	antiEntropyInterval   = 15 * time.Second // between two push/pull exchanges of full states
 	nameReclaimTime       = time.Millisecond // a failed member may return with another address after this time
 	leaveTimeout          = 5 * time.Second
 	leaveBroadcastTimeout = time.Second
@@ -61,9 +61,9 @@ type Peer struct {
 	rejections *rejections
 	metaMu     sync.Mutex // held while the metadata is published
 
-	session  atomic.Pointer[session] // nil: a cluster of one
-	rebindMu sync.Mutex              // held while the node changes its address
-	// needsRebind is true while the old session has ended and the next one could not start yet.
+	instance atomic.Pointer[instance] // nil: a cluster of one
+	rebindMu sync.Mutex               // held while the node changes its address
+	// needsRebind is true while the old instance has ended and the next one could not start yet.
 	needsRebind atomic.Bool
 	keys        transport.Keyring
 	table       *memberTable
@@ -152,7 +152,7 @@ func (p *Peer) Name() string { return p.options.Name }
 // Addr returns the ip:port that this node advertises, or "" without sockets. It can change if the address is detected
 // automatically.
 func (p *Peer) Addr() string {
-	if s := p.session.Load(); s != nil {
+	if s := p.instance.Load(); s != nil {
 		return s.addr
 	}
 	return ""
@@ -183,7 +183,7 @@ func (p *Peer) WithoutRedis() int { return p.table.current.Load().withoutRedis }
 // HealthScore returns 0 while the probes of this node succeed and nobody suspects it, and otherwise 1. A node that
 // stays at 1 is probably overloaded or has a bad network.
 func (p *Peer) HealthScore() int {
-	s := p.session.Load()
+	s := p.instance.Load()
 	if s == nil {
 		return 0
 	}
@@ -206,7 +206,7 @@ func (p *Peer) shutdown(ctx context.Context) error {
 	p.stop()
 	p.rebindMu.Lock() // waits for an address change in progress
 	defer p.rebindMu.Unlock()
-	s := p.session.Load()
+	s := p.instance.Load()
 	if s == nil {
 		return nil
 	}
@@ -221,7 +221,7 @@ func (p *Peer) shutdown(ctx context.Context) error {
 
 // broadcastLeave waits until a member has received the message, or until the timeout. A timeout is not an error, because
 // there is no receiver when the whole cluster stops. It must not run after Shutdown, which would make memberlist panic.
-func (p *Peer) broadcastLeave(ctx context.Context, s *session) error {
+func (p *Peer) broadcastLeave(ctx context.Context, s *instance) error {
 	if p.needsRebind.Load() {
 		return nil
 	}

@@ -106,7 +106,7 @@ func startThree(t *testing.T, tune func(*memberlist.Config)) (peers []*Peer, rec
 func kill(p *Peer) {
 	p.leaveOnce.Do(func() {
 		p.stop()
-		_ = p.session.Load().list.Shutdown()
+		_ = p.instance.Load().list.Shutdown()
 		p.workers.Wait()
 	})
 }
@@ -191,12 +191,12 @@ func TestPeersShareMembersAndRecords(t *testing.T) {
 	})
 }
 
-// Nodes with Redis divide their limits by the number of nodes without it, so a change must not wait for the next full sync.
+// Nodes with Redis divide their limits by the number of nodes without it, so a change must not wait for anti-entropy.
 func TestMembersKnowWhoIsWithoutRedis(t *testing.T) {
 	t.Parallel()
 	peers, _, _ := startThree(t, func(conf *memberlist.Config) {
 		fastGossip(conf)
-		conf.PushPullInterval = 0 // no full sync
+		conf.PushPullInterval = 0 // no anti-entropy
 	})
 	for _, want := range []bool{true, false, true} {
 		peers[0].SetFacts(func(f *Facts) { f.WithoutRedis = want })
@@ -209,7 +209,7 @@ func TestMembersKnowWhoIsWithoutRedis(t *testing.T) {
 	}
 }
 
-// A new member receives older state with the full sync of joining.
+// A new member receives older state with the push/pull exchange of joining.
 func TestNewMemberReceivesState(t *testing.T) {
 	t.Parallel()
 	peers, records, _ := startThree(t, fastGossip)
@@ -230,7 +230,7 @@ func TestNewMemberReceivesStateOfKnownMembers(t *testing.T) {
 	late := start(t, options("late", peers[0].Addr()))
 	got := NewRecords("late", time.Hour, time.Now)
 	late.AddState("records", got)
-	if _, err := peers[1].session.Load().list.Join([]string{late.Addr()}); err != nil {
+	if _, err := peers[1].instance.Load().list.Join([]string{late.Addr()}); err != nil {
 		t.Fatal(err)
 	}
 	testutil.Eventually(t, "the new member knows all others", func() bool { return late.Size() == 4 })
@@ -300,9 +300,9 @@ func TestLostAddressIsNoticed(t *testing.T) {
 	o := options("mover")
 	o.Config.Bind = "0.0.0.0:0"
 	mover := start(t, o)
-	moved := *mover.session.Load()
+	moved := *mover.instance.Load()
 	moved.addr = "192.0.2.1:7946"
-	mover.session.Store(&moved)
+	mover.instance.Store(&moved)
 	if !mover.joiner.sleep(time.Hour) {
 		t.Error("there is no next attempt")
 	}
@@ -315,20 +315,20 @@ func TestFailedAddressChangeIsRetried(t *testing.T) {
 	o.Config.Bind = "0.0.0.0:0"
 	mover := start(t, o)
 	next := netip.MustParseAddr("127.0.0.2")
-	bind := mover.session.Load().local.bind
-	invalid := *mover.session.Load()
+	bind := mover.instance.Load().local.bind
+	invalid := *mover.instance.Load()
 	invalid.port = -1
-	mover.session.Store(&invalid)
+	mover.instance.Store(&invalid)
 	if err := mover.rebind(next); err == nil || !mover.needsRebind.Load() {
 		t.Fatalf("moving to port -1: got error %v", err)
 	}
-	valid := *mover.session.Load()
+	valid := *mover.instance.Load()
 	valid.port = int(bind.Port())
-	mover.session.Store(&valid)
+	mover.instance.Store(&valid)
 	if err := mover.rebind(next); err != nil || mover.needsRebind.Load() {
 		t.Errorf("moving to a valid port: %v", err)
 	}
-	mover.closeSession(mover.session.Load())
+	mover.closeInstance(mover.instance.Load())
 	if err := mover.Leave(t.Context()); err != nil {
 		t.Errorf("leave while moving: %v", err)
 	}

@@ -20,9 +20,9 @@ type State interface {
 }
 
 // AddState shares s under a key. The key is a topic whose handler is Merge, with the rules and the result of
-// [Peer.Handle]. Call AddState before Join, otherwise s stays empty until the next full sync.
+// [Peer.Handle]. Call AddState before Join, otherwise s stays empty until the next anti-entropy round.
 //
-// A message can be lost. The next full sync replaces it, so change s before you broadcast the change.
+// A message can be lost. Anti-entropy repairs the loss, so change s before you broadcast the change.
 func (p *Peer) AddState(key string, s State) (broadcast func([]byte)) {
 	return p.subscribe(key, subscriber{handle: s.Merge, state: s})
 }

@@ -11,7 +11,7 @@ import (
 )
 
 // If one state cannot be encoded or merged, the others are still synced.
-func TestFullSyncSkipsFailingStates(t *testing.T) {
+func TestAntiEntropySkipsFailingStates(t *testing.T) {
 	t.Parallel()
 	a, b := start(t, Options{Name: "a"}), start(t, Options{Name: "b"})
 	a.AddState("1-broken", &blob{fail: errors.New("boom")})

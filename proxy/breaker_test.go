@@ -63,7 +63,7 @@ func TestBreakersAreShared(t *testing.T) {
 	}
 }
 
-// A node that joins later gets the same state by a full sync.
+// A node that joins later gets the same state by anti-entropy.
 func TestFullSyncOfBreakers(t *testing.T) {
 	t.Parallel()
 	up := startTestServer(t, always(status(503)))

@@ -49,7 +49,7 @@
 //
 // # Failures
 //
-// A lost message is repaired by the next full state sync. Until then a node relies on its own
+// A lost message is repaired by anti-entropy. Until then a node relies on its own
 // results. A node without peers follows rules 1, 5 and 7 only.
 //
 // The package uses no network and starts no goroutines. Time, members and messages are passed in,

@@ -15,7 +15,7 @@ import (
 
 const (
 	// usualConvergence is how long the peers need to agree on their members. Gossip is random, so a message can miss
-	// a peer. It then learns the rest from full syncs with random members, every 15 seconds. So one of several
+	// a peer. It then learns the rest by anti-entropy with random members, every 15 seconds. So one of several
 	// clusters may need up to convergence.
 	usualConvergence = 20 * time.Second
 	convergence      = 5 * time.Minute

@@ -31,9 +31,9 @@ const (
 	gossipFanout = 6
 )
 
-// session is one membership with a fixed address. A node whose address changes starts a new session. A session is not
-// modified after it is stored.
-type session struct {
+// instance is a memberlist instance, which has a fixed address. A node whose address changes starts a new instance. An
+// instance is not modified after it is stored.
+type instance struct {
 	list      *memberlist.Memberlist
 	transport *transport.Transport // nil: Options.Transport is used
 	addr      string               // advertised ip:port
@@ -41,7 +41,7 @@ type session struct {
 	local     localAddrs
 }
 
-// open starts the first session and the workers.
+// open starts the first instance and the workers.
 func (p *Peer) open() error {
 	if _, err := p.keys.Replace(p.options.Config.SecretKey); err != nil {
 		return fmt.Errorf("cannot use secret_key: %w", err)
@@ -50,7 +50,7 @@ func (p *Peer) open() error {
 	if err := setAddrs(conf, p.options.Config); err != nil {
 		return err
 	}
-	if err := p.startSession(conf); err != nil {
+	if err := p.startInstance(conf); err != nil {
 		return err
 	}
 	p.workers.Go(p.receive)
@@ -58,9 +58,9 @@ func (p *Peer) open() error {
 	return nil
 }
 
-// startSession opens the port and stores the new session. memberlist calls the delegate before Create returns, so the
-// delegate must not use the session.
-func (p *Peer) startSession(conf *memberlist.Config) error {
+// startInstance opens the port and stores the new instance. memberlist calls the delegate before Create returns, so the
+// delegate must not use the instance.
+func (p *Peer) startInstance(conf *memberlist.Config) error {
 	if conf.Transport == nil {
 		t, err := transport.Listen(conf, &p.keys, p.rejections.add, p.metrics.dropped.Inc)
 		if err != nil {
@@ -75,7 +75,7 @@ func (p *Peer) startSession(conf *memberlist.Config) error {
 	}
 	own, _ := conf.Transport.(*transport.Transport)
 	addr := list.LocalNode().FullAddress().Addr
-	p.session.Store(&session{
+	p.instance.Store(&instance{
 		list: list, transport: own, addr: addr, port: conf.BindPort, local: newLocalAddrs(conf.BindAddr, conf.BindPort, addr),
 	})
 	p.needsRebind.Store(false)
@@ -83,14 +83,14 @@ func (p *Peer) startSession(conf *memberlist.Config) error {
 	return nil
 }
 
-// memberlistConfig returns the configuration of a new session without its addresses. It resets the table of members.
+// memberlistConfig returns the configuration of a new instance without its addresses. It resets the table of members.
 func (p *Peer) memberlistConfig() *memberlist.Config {
 	o := p.options
 	conf := memberlist.DefaultLANConfig()
 	d := delegate{p: p, generation: p.table.reset()}
 	conf.Name, conf.Label = o.Name, o.Config.Label
 	conf.Transport, conf.Delegate, conf.Events, conf.Ping = o.Transport, d, d, d
-	conf.TCPTimeout, conf.PushPullInterval, conf.GossipInterval = tcpTimeout, fullSyncInterval, gossipInterval
+	conf.TCPTimeout, conf.PushPullInterval, conf.GossipInterval = tcpTimeout, antiEntropyInterval, gossipInterval
 	conf.ProbeInterval, conf.ProbeTimeout, conf.AwarenessMaxMultiplier = probeInterval, pingTimeout, maxProbeSlowdown
 	conf.SuspicionMult, conf.SuspicionMaxTimeoutMult = suspicionProbes, 1
 	conf.GossipNodes, conf.RetransmitMult = gossipFanout, gossipFanout
@@ -114,7 +114,7 @@ func (p *Peer) advertisedAddrGone() bool {
 	if !p.autoAdvertise() {
 		return false
 	}
-	advertised, err := netip.ParseAddrPort(p.session.Load().addr)
+	advertised, err := netip.ParseAddrPort(p.instance.Load().addr)
 	current := interfaceAddrs()
 	return err == nil && len(current) > 0 && !slices.Contains(current, advertised.Addr())
 }
@@ -126,7 +126,7 @@ func (p *Peer) checkAdvertisedAddr(ctx context.Context, peers []netip.AddrPort) 
 	if !p.autoAdvertise() {
 		return nil
 	}
-	s := p.session.Load()
+	s := p.instance.Load()
 	advertised, err := netip.ParseAddrPort(s.addr)
 	if err != nil {
 		return fmt.Errorf("cannot parse own address %q: %w", s.addr, err)
@@ -156,7 +156,7 @@ func shouldRebind(advertised netip.Addr, routes []route, reached bool) bool {
 	return !reached && len(routes) > 0 && !slices.ContainsFunc(routes, startsThere)
 }
 
-// rebind closes the session and starts one with another address and the same name. memberlist does not allow a live
+// rebind closes the instance and starts one with another address and the same name. memberlist does not allow a live
 // member to change its address. The node loses its members until it has joined them again.
 func (p *Peer) rebind(to netip.Addr) error {
 	p.rebindMu.Lock()
@@ -164,17 +164,17 @@ func (p *Peer) rebind(to netip.Addr) error {
 	if p.ctx.Err() != nil {
 		return nil // Leave has begun
 	}
-	old := p.session.Load()
+	old := p.instance.Load()
 	p.log.Warn().Str("from", old.addr).Stringer("to", to).Msg("own address changed, rejoining the cluster")
-	p.closeSession(old)
+	p.closeInstance(old)
 	conf := p.memberlistConfig()
 	conf.BindAddr, conf.BindPort = old.local.bind.Addr().String(), old.port
 	conf.AdvertiseAddr, conf.AdvertisePort = to.String(), old.port
-	return p.startSession(conf)
+	return p.startInstance(conf)
 }
 
-// closeSession closes a session. It does nothing the second time, because memberlist would panic.
-func (p *Peer) closeSession(s *session) {
+// closeInstance closes an instance. It does nothing the second time, because memberlist would panic.
+func (p *Peer) closeInstance(s *instance) {
 	if p.needsRebind.Swap(true) {
 		return
 	}
@@ -198,7 +198,7 @@ type delegate struct {
 
 func (d delegate) NodeMeta(int) []byte {
 	p := d.p
-	return meta{Started: p.started.UnixNano(), Version: p.options.Version, Facts: p.table.facts()}.encode()
+	return wireMeta{Started: p.started.UnixNano(), Version: p.options.Version, Facts: p.table.ownMeta()}.encode()
 }
 
 func (d delegate) NotifyMsg(msg []byte) { d.p.enqueue(msg) }

@@ -14,9 +14,9 @@ type Facts struct {
 	Rejected     bool   `json:"rejected,omitempty"`      // its configuration file is invalid, so it still runs an earlier one
 }
 
-// SetFacts changes the facts of this node. The function must not block.
+// SetFacts changes the metadata of this node. The function must not block.
 func (p *Peer) SetFacts(change func(*Facts)) {
-	if p.table.changeFacts(change) {
+	if p.table.changeMeta(change) {
 		p.publishMeta()
 	}
 }
@@ -24,27 +24,27 @@ func (p *Peer) SetFacts(change func(*Facts)) {
 func (p *Peer) publishMeta() {
 	p.metaMu.Lock()
 	defer p.metaMu.Unlock()
-	if s := p.session.Load(); s != nil && !p.needsRebind.Load() {
+	if s := p.instance.Load(); s != nil && !p.needsRebind.Load() {
 		_ = s.list.UpdateNode(time.Nanosecond) // the error is that the others do not know it yet
 	}
 }
 
-// meta is the metadata that memberlist distributes with each member. It is JSON, so that later releases can add fields.
-type meta struct {
+// wireMeta is the metadata that memberlist distributes with each member. It is JSON, so that later releases can add fields.
+type wireMeta struct {
 	Started int64  `json:"started"` // start of the process by its own clock, in Unix nanoseconds
 	Version string `json:"version"` // of the program
 	Facts
 }
 
-func (m meta) encode() []byte {
+func (m wireMeta) encode() []byte {
 	out, _ := json.Marshal(m) // cannot fail
 	return out
 }
 
 // decodeMeta returns empty metadata if data is malformed.
-func decodeMeta(data []byte) (m meta) {
+func decodeMeta(data []byte) (m wireMeta) {
 	if json.Unmarshal(data, &m) != nil {
-		return meta{}
+		return wireMeta{}
 	}
 	return m
 }
