@@ -198,7 +198,7 @@ type delegate struct {
 
 func (d delegate) NodeMeta(int) []byte {
 	p := d.p
-	return wireMeta{Started: p.started.UnixNano(), Version: p.options.Version, Facts: p.table.ownMeta()}.encode()
+	return wireMeta{Started: p.started.UnixNano(), Version: p.options.Version, Meta: p.table.ownMeta()}.encode()
 }
 
 func (d delegate) NotifyMsg(msg []byte) { d.p.enqueue(msg) }

@@ -129,7 +129,7 @@ func TestLogTellsCrashFromLeave(t *testing.T) {
 	}, "info")
 	f("drains", func() {
 		draining := node("drains")
-		draining.Meta = wireMeta{Facts: Facts{Draining: true}}.encode()
+		draining.Meta = wireMeta{Meta: Meta{Draining: true}}.encode()
 		p.table.record(generation, draining)
 		p.table.remove(generation, "drains")
 		p.table.markLeaving("drains")

@@ -33,7 +33,7 @@ type Member struct {
 	// differ by at most 5 seconds, and until this node has probed the member.
 	ClockOffset time.Duration
 
-	Facts
+	Meta
 }
 
 // memberTable contains the live members. memberlist reports changes while it holds its own lock, so the methods of
@@ -131,7 +131,7 @@ func (t *memberTable) record(generation int, n *memberlist.Node) {
 		Self:        old.member.Self,
 		Since:       old.member.Since,
 		ClockOffset: old.member.ClockOffset,
-		Facts:       m.Facts,
+		Meta:        m.Meta,
 	}}
 	if !seen {
 		e.member.Since = t.now()
@@ -139,7 +139,7 @@ func (t *memberTable) record(generation int, n *memberlist.Node) {
 		t.departed++
 	}
 	if e.member.Self {
-		e.member.Facts = old.member.Facts // it may have changed since
+		e.member.Meta = old.member.Meta // it may have changed since
 	} else {
 		node := *n
 		e.node = &node
@@ -227,22 +227,22 @@ func (t *memberTable) setJoinAddrs(addrs []string, complete bool) {
 }
 
 // changeMeta reports whether the metadata of this node has changed.
-func (t *memberTable) changeMeta(change func(*Facts)) bool {
+func (t *memberTable) changeMeta(change func(*Meta)) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	e := t.known[t.self]
-	before := e.member.Facts
-	change(&e.member.Facts)
+	before := e.member.Meta
+	change(&e.member.Meta)
 	t.known[t.self] = e
 	t.publishLocked()
-	return e.member.Facts != before
+	return e.member.Meta != before
 }
 
 // ownMeta returns the metadata of this node.
-func (t *memberTable) ownMeta() Facts {
+func (t *memberTable) ownMeta() Meta {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.known[t.self].member.Facts
+	return t.known[t.self].member.Meta
 }
 
 // reset moves all other members to lost and starts a new generation.

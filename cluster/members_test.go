@@ -117,9 +117,9 @@ func TestExpectedMembers(t *testing.T) {
 			t.Errorf("%s: expects %d, want %d", what, got, want)
 		}
 	}
-	member := func(i int, meta Facts) *memberlist.Node {
+	member := func(i int, meta Meta) *memberlist.Node {
 		n := node(fmt.Sprint("member-", i))
-		n.Addr, n.Meta = net.IPv4(10, 0, 1, byte(i)), wireMeta{Facts: meta}.encode()
+		n.Addr, n.Meta = net.IPv4(10, 0, 1, byte(i)), wireMeta{Meta: meta}.encode()
 		return n
 	}
 	f("alone", 1)
@@ -128,10 +128,10 @@ func TestExpectedMembers(t *testing.T) {
 	table.setJoinAddrs([]string{"10.0.1.1:7946"}, false)
 	f("a name cannot be resolved", 5)
 	for i := range 4 {
-		table.record(0, member(i+1, Facts{}))
+		table.record(0, member(i+1, Meta{}))
 	}
 	f("all are live", 5)
-	table.record(0, member(1, Facts{Draining: true}))
+	table.record(0, member(1, Meta{Draining: true}))
 	f("one drains", 4)
 	table.markLeaving("member-1")
 	table.remove(0, "member-1")
@@ -140,7 +140,7 @@ func TestExpectedMembers(t *testing.T) {
 	f("another has failed", 4)
 	table.markLeaving("member-2")
 	f("it had left, but the message came late", 3)
-	table.record(0, member(1, Facts{}))
+	table.record(0, member(1, Meta{}))
 	f("the first is back", 4)
 	table.setJoinAddrs(nil, true)
 	f("the list is empty, and three others are live", 4)
@@ -151,16 +151,16 @@ func TestExpectedMembers(t *testing.T) {
 
 func TestMeta(t *testing.T) {
 	t.Parallel()
-	want := wireMeta{Started: 1234567890123456789, Version: "v1.2.3", Facts: Facts{WithoutRedis: true, Draining: true, ConfigHash: "0123456789abcdef", Rejected: true}}
+	want := wireMeta{Started: 1234567890123456789, Version: "v1.2.3", Meta: Meta{WithoutRedis: true, Draining: true, ConfigHash: "0123456789abcdef", Rejected: true}}
 	if got := decodeMeta(want.encode()); got != want {
 		t.Errorf("got %v, want %v", got, want)
 	}
-	worst := wireMeta{Started: math.MaxInt64, Version: strings.Repeat("<", maxVersion), Facts: want.Facts}.encode()
+	worst := wireMeta{Started: math.MaxInt64, Version: strings.Repeat("<", maxVersion), Meta: want.Meta}.encode()
 	if len(worst) > memberlist.MetaMaxSize {
 		t.Errorf("the metadata can have %d bytes, and memberlist allows %d", len(worst), memberlist.MetaMaxSize)
 	}
 	before := `{"started":5,"version":"v1","without_redis":true}` // of a member that runs an earlier release
-	if got := decodeMeta([]byte(before)); got != (wireMeta{Started: 5, Version: "v1", Facts: Facts{WithoutRedis: true}}) {
+	if got := decodeMeta([]byte(before)); got != (wireMeta{Started: 5, Version: "v1", Meta: Meta{WithoutRedis: true}}) {
 		t.Errorf("of an earlier release: got %v", got)
 	}
 	if got := decodeMeta([]byte("v1")); got != (wireMeta{}) {

@@ -5,17 +5,17 @@ import (
 	"time"
 )
 
-// Facts are what a member tells all others about itself because it decides something there. They are part of its metadata, so
-// they are sent when they change, and cost nothing otherwise. Together they have at most 100 bytes.
-type Facts struct {
+// Meta is the node metadata that other members act on, for example to compute their share of a limit. It is sent when
+// it changes, and costs nothing otherwise. Its encoding has at most 100 bytes.
+type Meta struct {
 	WithoutRedis bool   `json:"without_redis,omitempty"` // it enforces its share of the rate limits alone
 	Draining     bool   `json:"draining,omitempty"`      // it finishes its last requests, and then leaves
 	ConfigHash   string `json:"config,omitempty"`        // of the running configuration, at most 16 bytes
 	Rejected     bool   `json:"rejected,omitempty"`      // its configuration file is invalid, so it still runs an earlier one
 }
 
-// SetFacts changes the metadata of this node. The function must not block.
-func (p *Peer) SetFacts(change func(*Facts)) {
+// SetMeta changes the metadata of this node. The function must not block.
+func (p *Peer) SetMeta(change func(*Meta)) {
 	if p.table.changeMeta(change) {
 		p.publishMeta()
 	}
@@ -33,7 +33,7 @@ func (p *Peer) publishMeta() {
 type wireMeta struct {
 	Started int64  `json:"started"` // start of the process by its own clock, in Unix nanoseconds
 	Version string `json:"version"` // of the program
-	Facts
+	Meta
 }
 
 func (m wireMeta) encode() []byte {

@@ -199,7 +199,7 @@ func TestMembersKnowWhoIsWithoutRedis(t *testing.T) {
 		conf.PushPullInterval = 0 // no anti-entropy
 	})
 	for _, want := range []bool{true, false, true} {
-		peers[0].SetFacts(func(f *Facts) { f.WithoutRedis = want })
+		peers[0].SetMeta(func(f *Meta) { f.WithoutRedis = want })
 		testutil.Eventually(t, fmt.Sprintf("the others see that this is %t", want), func() bool {
 			return peers[1].Members()[0].WithoutRedis == want && peers[2].Members()[0].WithoutRedis == want
 		})
@@ -270,7 +270,7 @@ func TestMemberChangesAddress(t *testing.T) {
 	mover := start(t, o)
 	own := NewRecords("mover", time.Hour, time.Now)
 	send := mover.AddState("records", own)
-	mover.SetFacts(func(f *Facts) { f.WithoutRedis = true })
+	mover.SetMeta(func(f *Meta) { f.WithoutRedis = true })
 	mover.Join(t.Context())
 	testutil.Eventually(t, "four members", func() bool { return peers[2].Size() == 4 && mover.Size() == 4 })
 	for _, to := range []string{"127.0.0.2", "127.0.0.3"} {

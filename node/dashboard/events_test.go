@@ -14,7 +14,7 @@ import (
 
 // running returns a member that runs a configuration.
 func running(hash string) cluster.Member {
-	return cluster.Member{Address: "10.0.0.1:7946", Facts: cluster.Facts{ConfigHash: hash}}
+	return cluster.Member{Address: "10.0.0.1:7946", Meta: cluster.Meta{ConfigHash: hash}}
 }
 
 func TestEvents(t *testing.T) {
@@ -71,7 +71,7 @@ func TestEventsOfRecovery(t *testing.T) {
 	t.Parallel()
 	before := clusterState{
 		members: map[string]cluster.Member{
-			"a": {Facts: cluster.Facts{ConfigHash: "h1", WithoutRedis: true}}, "b": running("h2"), "c": {Facts: cluster.Facts{Draining: true}},
+			"a": {Meta: cluster.Meta{ConfigHash: "h1", WithoutRedis: true}}, "b": running("h2"), "c": {Meta: cluster.Meta{Draining: true}},
 		},
 		breakers: map[string]Breaker{
 			"gone:80": {State: "half_open"},

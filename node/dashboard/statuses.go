@@ -20,7 +20,7 @@ const (
 )
 
 // Status is what a member tells the nodes on which somebody looks at the cluster. It is for display only: what decides something
-// is in [cluster.Facts].
+// is in [cluster.Meta].
 type Status struct {
 	Figures
 

@@ -132,7 +132,7 @@ func TestWrongClockIsReported(t *testing.T) {
 		} {
 			offset.Store(int64(step.offset))
 			time.Sleep(time.Minute)
-			other.SetFacts(func(f *cluster.Facts) { f.WithoutRedis = !f.WithoutRedis }) // must not reset the offset
+			other.SetMeta(func(f *cluster.Meta) { f.WithoutRedis = !f.WithoutRedis }) // must not reset the offset
 			time.Sleep(200 * time.Millisecond)
 			if got := observer.Members()[1].ClockOffset; got != step.want {
 				t.Errorf("clock off by %s: got %s, want %s", step.offset, got, step.want)
