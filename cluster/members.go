@@ -29,7 +29,11 @@ type Member struct {
 	Self    bool
 	Since   time.Time // when this node first saw it
 
-	Facts
+	// ClockOffset is how far the member's clock is ahead of this node's clock, in whole seconds. It is 0 if the clocks
+	// differ by at most 5 seconds, and until this node has probed the member.
+	ClockOffset time.Duration
+
+	Meta
 }
 
 // memberTable contains the live members. memberlist reports changes while it holds its own lock, so the methods of
@@ -121,12 +125,13 @@ func (t *memberTable) record(generation int, n *memberlist.Node) {
 	old, seen := t.known[n.Name]
 	m := decodeMeta(n.Meta)
 	e := entry{started: m.Started, leaving: old.leaving, member: Member{
-		Name:    n.Name,
-		Address: net.JoinHostPort(n.Addr.String(), strconv.Itoa(int(n.Port))),
-		Version: m.Version,
-		Self:    old.member.Self,
-		Since:   old.member.Since,
-		Facts:   m.Facts,
+		Name:        n.Name,
+		Address:     net.JoinHostPort(n.Addr.String(), strconv.Itoa(int(n.Port))),
+		Version:     m.Version,
+		Self:        old.member.Self,
+		Since:       old.member.Since,
+		ClockOffset: old.member.ClockOffset,
+		Meta:        m.Meta,
 	}}
 	if !seen {
 		e.member.Since = t.now()
@@ -134,7 +139,7 @@ func (t *memberTable) record(generation int, n *memberlist.Node) {
 		t.departed++
 	}
 	if e.member.Self {
-		e.member.Facts = old.member.Facts // they may have changed since
+		e.member.Meta = old.member.Meta // it may have changed since
 	} else {
 		node := *n
 		e.node = &node
@@ -221,23 +226,23 @@ func (t *memberTable) setJoinAddrs(addrs []string, complete bool) {
 	t.publishLocked()
 }
 
-// changeFacts reports whether the facts of this node have changed.
-func (t *memberTable) changeFacts(change func(*Facts)) bool {
+// changeMeta reports whether the metadata of this node has changed.
+func (t *memberTable) changeMeta(change func(*Meta)) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	e := t.known[t.self]
-	before := e.member.Facts
-	change(&e.member.Facts)
+	before := e.member.Meta
+	change(&e.member.Meta)
 	t.known[t.self] = e
 	t.publishLocked()
-	return e.member.Facts != before
+	return e.member.Meta != before
 }
 
-// facts returns the facts of this node.
-func (t *memberTable) facts() Facts {
+// ownMeta returns the metadata of this node.
+func (t *memberTable) ownMeta() Meta {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.known[t.self].member.Facts
+	return t.known[t.self].member.Meta
 }
 
 // reset moves all other members to lost and starts a new generation.

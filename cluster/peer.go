@@ -18,7 +18,7 @@ import (
 
 const (
 	tcpTimeout            = 3 * time.Second  // to connect to a member, and again to read its response
-	fullSyncInterval      = 15 * time.Second // between two full syncs
+	antiEntropyInterval   = 15 * time.Second // between two push/pull exchanges of full states
 	nameReclaimTime       = time.Millisecond // a failed member may return with another address after this time
 	leaveTimeout          = 5 * time.Second
 	leaveBroadcastTimeout = time.Second
@@ -61,14 +61,14 @@ type Peer struct {
 	rejections *rejections
 	metaMu     sync.Mutex // held while the metadata is published
 
-	session  atomic.Pointer[session] // nil: a cluster of one
-	rebindMu sync.Mutex              // held while the node changes its address
-	// needsRebind is true while the old session has ended and the next one could not start yet.
+	instance atomic.Pointer[instance] // nil: a cluster of one
+	rebindMu sync.Mutex               // held while the node changes its address
+	// needsRebind is true while the old instance has ended and the next one could not start yet.
 	needsRebind atomic.Bool
 	keys        transport.Keyring
 	table       *memberTable
-	states      states
-	messenger   *messenger
+	topics      topics
+	inbox       inbox
 	joiner      *joiner
 
 	lifecycle
@@ -76,10 +76,9 @@ type Peer struct {
 
 // lifecycle stops the goroutines of a [Peer].
 type lifecycle struct {
-	ctx       context.Context // ends when Leave begins
-	stop      context.CancelFunc
-	workers   sync.WaitGroup
-	leaveDone chan struct{} // closed when Leave no longer waits for the workers
+	ctx     context.Context // ends when Leave begins
+	stop    context.CancelFunc
+	workers sync.WaitGroup
 
 	leaveOnce sync.Once
 	leaveErr  error
@@ -135,10 +134,14 @@ func newPeer(o Options) *Peer {
 		metrics:    metrics,
 		rejections: newRejections(o.Log, metrics.rejected),
 		table:      newMemberTable(Member{Name: o.Name, Version: o.Version, Self: true, Since: started}, now),
+		topics:     topics{byName: make(map[string]subscriber)},
+		inbox:      inbox{messages: make(chan []byte, inboxSize)},
 	}
 	p.ctx, p.stop = context.WithCancel(context.Background())
-	p.leaveDone = make(chan struct{})
-	p.messenger = newMessenger(p)
+	p.Handle(leaveTopic, func(name []byte) error {
+		p.table.markLeaving(string(name))
+		return nil
+	})
 	p.joiner = newJoiner(p)
 	return p
 }
@@ -149,7 +152,7 @@ func (p *Peer) Name() string { return p.options.Name }
 // Addr returns the ip:port that this node advertises, or "" without sockets. It can change if the address is detected
 // automatically.
 func (p *Peer) Addr() string {
-	if s := p.session.Load(); s != nil {
+	if s := p.instance.Load(); s != nil {
 		return s.addr
 	}
 	return ""
@@ -177,10 +180,10 @@ func (p *Peer) Departed() int { return p.table.current.Load().departed }
 // WithoutRedis returns how many other members have no Redis. It costs one atomic load.
 func (p *Peer) WithoutRedis() int { return p.table.current.Load().withoutRedis }
 
-// HealthScore returns 0 while this node responds to gossip in time, and up to 7 the later it responds. A node with a high
-// score is probably overloaded itself when it suspects others.
+// HealthScore returns 0 while the probes of this node succeed and nobody suspects it, and otherwise 1. A node that
+// stays at 1 is probably overloaded or has a bad network.
 func (p *Peer) HealthScore() int {
-	s := p.session.Load()
+	s := p.instance.Load()
 	if s == nil {
 		return 0
 	}
@@ -199,18 +202,17 @@ func (p *Peer) shutdown(ctx context.Context) error {
 	p.lifecycleMu.Lock()
 	p.left = true
 	p.lifecycleMu.Unlock()
-	p.messenger.send(nil, leaveKey, []byte(p.Name()))
+	p.Send(p.Names(), leaveTopic, []byte(p.Name()))
 	p.stop()
 	p.rebindMu.Lock() // waits for an address change in progress
 	defer p.rebindMu.Unlock()
-	s := p.session.Load()
+	s := p.instance.Load()
 	if s == nil {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, leaveTimeout)
 	defer cancel()
 	errs := []error{p.broadcastLeave(ctx, s), p.waitForWorkers(ctx)}
-	close(p.leaveDone)
 	if err := s.list.Shutdown(); err != nil {
 		errs = append(errs, fmt.Errorf("cannot close gossip: %w", err))
 	}
@@ -219,7 +221,7 @@ func (p *Peer) shutdown(ctx context.Context) error {
 
 // broadcastLeave waits until a member has received the message, or until the timeout. A timeout is not an error, because
 // there is no receiver when the whole cluster stops. It must not run after Shutdown, which would make memberlist panic.
-func (p *Peer) broadcastLeave(ctx context.Context, s *session) error {
+func (p *Peer) broadcastLeave(ctx context.Context, s *instance) error {
 	if p.needsRebind.Load() {
 		return nil
 	}
@@ -244,6 +246,6 @@ func (p *Peer) waitForWorkers(ctx context.Context) error {
 	case <-done:
 		return nil
 	case <-ctx.Done():
-		return fmt.Errorf("cannot finish sending to members: %w", ctx.Err())
+		return fmt.Errorf("cannot finish the calls to members: %w", ctx.Err())
 	}
 }

@@ -47,7 +47,6 @@ func fastProbes(conf *memberlist.Config) {
 	fastGossip(conf)
 	conf.ProbeInterval = 200 * time.Millisecond
 	conf.ProbeTimeout = 150 * time.Millisecond
-	conf.SuspicionMaxTimeoutMult = 1
 }
 
 func options(name string, join ...string) Options {
@@ -107,7 +106,7 @@ func startThree(t *testing.T, tune func(*memberlist.Config)) (peers []*Peer, rec
 func kill(p *Peer) {
 	p.leaveOnce.Do(func() {
 		p.stop()
-		_ = p.session.Load().list.Shutdown()
+		_ = p.instance.Load().list.Shutdown()
 		p.workers.Wait()
 	})
 }
@@ -183,7 +182,7 @@ func TestPeersShareMembersAndRecords(t *testing.T) {
 	}
 
 	send[0](records[0].Set([]byte("small")))
-	send[1](records[1].Set(bytes.Repeat([]byte("L"), 20_000))) // too large for a packet
+	send[1](records[1].Set(bytes.Repeat([]byte("L"), 20_000)))
 	send[2](records[2].Set([]byte("old")))
 	send[2](records[2].Set([]byte("new")))
 	testutil.Eventually(t, "every peer has all records", func() bool {
@@ -192,15 +191,15 @@ func TestPeersShareMembersAndRecords(t *testing.T) {
 	})
 }
 
-// Nodes with Redis divide their limits by the number of nodes without it, so a change must not wait for the next full sync.
+// Nodes with Redis divide their limits by the number of nodes without it, so a change must not wait for anti-entropy.
 func TestMembersKnowWhoIsWithoutRedis(t *testing.T) {
 	t.Parallel()
 	peers, _, _ := startThree(t, func(conf *memberlist.Config) {
 		fastGossip(conf)
-		conf.PushPullInterval = 0 // no full sync
+		conf.PushPullInterval = 0 // no anti-entropy
 	})
 	for _, want := range []bool{true, false, true} {
-		peers[0].SetFacts(func(f *Facts) { f.WithoutRedis = want })
+		peers[0].SetMeta(func(f *Meta) { f.WithoutRedis = want })
 		testutil.Eventually(t, fmt.Sprintf("the others see that this is %t", want), func() bool {
 			return peers[1].Members()[0].WithoutRedis == want && peers[2].Members()[0].WithoutRedis == want
 		})
@@ -210,7 +209,7 @@ func TestMembersKnowWhoIsWithoutRedis(t *testing.T) {
 	}
 }
 
-// A new member receives older state with the full sync of joining.
+// A new member receives older state with the push/pull exchange of joining.
 func TestNewMemberReceivesState(t *testing.T) {
 	t.Parallel()
 	peers, records, _ := startThree(t, fastGossip)
@@ -231,7 +230,7 @@ func TestNewMemberReceivesStateOfKnownMembers(t *testing.T) {
 	late := start(t, options("late", peers[0].Addr()))
 	got := NewRecords("late", time.Hour, time.Now)
 	late.AddState("records", got)
-	if _, err := peers[1].session.Load().list.Join([]string{late.Addr()}); err != nil {
+	if _, err := peers[1].instance.Load().list.Join([]string{late.Addr()}); err != nil {
 		t.Fatal(err)
 	}
 	testutil.Eventually(t, "the new member knows all others", func() bool { return late.Size() == 4 })
@@ -271,7 +270,7 @@ func TestMemberChangesAddress(t *testing.T) {
 	mover := start(t, o)
 	own := NewRecords("mover", time.Hour, time.Now)
 	send := mover.AddState("records", own)
-	mover.SetFacts(func(f *Facts) { f.WithoutRedis = true })
+	mover.SetMeta(func(f *Meta) { f.WithoutRedis = true })
 	mover.Join(t.Context())
 	testutil.Eventually(t, "four members", func() bool { return peers[2].Size() == 4 && mover.Size() == 4 })
 	for _, to := range []string{"127.0.0.2", "127.0.0.3"} {
@@ -301,9 +300,9 @@ func TestLostAddressIsNoticed(t *testing.T) {
 	o := options("mover")
 	o.Config.Bind = "0.0.0.0:0"
 	mover := start(t, o)
-	moved := *mover.session.Load()
+	moved := *mover.instance.Load()
 	moved.addr = "192.0.2.1:7946"
-	mover.session.Store(&moved)
+	mover.instance.Store(&moved)
 	if !mover.joiner.sleep(time.Hour) {
 		t.Error("there is no next attempt")
 	}
@@ -316,20 +315,20 @@ func TestFailedAddressChangeIsRetried(t *testing.T) {
 	o.Config.Bind = "0.0.0.0:0"
 	mover := start(t, o)
 	next := netip.MustParseAddr("127.0.0.2")
-	bind := mover.session.Load().local.bind
-	invalid := *mover.session.Load()
+	bind := mover.instance.Load().local.bind
+	invalid := *mover.instance.Load()
 	invalid.port = -1
-	mover.session.Store(&invalid)
+	mover.instance.Store(&invalid)
 	if err := mover.rebind(next); err == nil || !mover.needsRebind.Load() {
 		t.Fatalf("moving to port -1: got error %v", err)
 	}
-	valid := *mover.session.Load()
+	valid := *mover.instance.Load()
 	valid.port = int(bind.Port())
-	mover.session.Store(&valid)
+	mover.instance.Store(&valid)
 	if err := mover.rebind(next); err != nil || mover.needsRebind.Load() {
 		t.Errorf("moving to a valid port: %v", err)
 	}
-	mover.closeSession(mover.session.Load())
+	mover.closeInstance(mover.instance.Load())
 	if err := mover.Leave(t.Context()); err != nil {
 		t.Errorf("leave while moving: %v", err)
 	}
@@ -497,13 +496,14 @@ func TestMetrics(t *testing.T) {
 	send([]byte("hello"))
 	testutil.Eventually(t, "a message is counted", func() bool { return count(t, b.metrics.sent) == 1 })
 	want := map[string]int{
-		"gateway_cluster_members":             1,
-		"gateway_cluster_health_score":        1,
-		"gateway_cluster_messages_total":      2,
-		"gateway_cluster_rejected_total":      5,
-		"gateway_cluster_dropped_total":       1,
-		"gateway_cluster_join_failures_total": 1,
-		"gateway_cluster_members_lost":        1,
+		"gateway_cluster_members":              1,
+		"gateway_cluster_clock_offset_seconds": 1,
+		"gateway_cluster_health_score":         1,
+		"gateway_cluster_messages_total":       2,
+		"gateway_cluster_rejected_total":       5,
+		"gateway_cluster_dropped_total":        1,
+		"gateway_cluster_join_failures_total":  1,
+		"gateway_cluster_members_lost":         1,
 	}
 	families, err := reg.Gather()
 	if err != nil {

@@ -1,8 +1,10 @@
 package dashboard
 
 import (
+	"encoding/json"
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -19,7 +21,7 @@ func TestMajorityHash(t *testing.T) {
 		var members []cluster.Member
 		statuses := map[string]Status{}
 		for i, hash := range hashes {
-			members = append(members, cluster.Member{Name: fmt.Sprint(i), Facts: cluster.Facts{ConfigHash: hash}})
+			members = append(members, cluster.Member{Name: fmt.Sprint(i), Meta: cluster.Meta{ConfigHash: hash}})
 			statuses[fmt.Sprint(i)] = Status{Config: ConfigStatus{LoadedAt: new(time.Unix(int64(1000+i), 0))}}
 		}
 		for range 20 { // the order of a map is random
@@ -48,4 +50,12 @@ func TestUpstreamsOfRoute(t *testing.T) {
 	f(proxy.UpstreamConfig{}) // the gateway responds itself
 	f(proxy.UpstreamConfig{URL: "http://users:8080/v1"}, "users:8080")
 	f(proxy.UpstreamConfig{Upstreams: []proxy.WeightedURL{{URL: "http://eu:8080"}, {URL: "http://us:8080", Backup: true}}}, "eu:8080", "us:8080 (backup)")
+}
+
+func TestMemberShowsClockOffset(t *testing.T) {
+	t.Parallel()
+	text, err := json.Marshal(newMember(cluster.Member{ClockOffset: -15 * time.Minute}, Status{}))
+	if err != nil || !strings.Contains(string(text), `"clock_offset_s":-900`) {
+		t.Errorf("got %s, %v, want an offset of -900 seconds", text, err)
+	}
 }
