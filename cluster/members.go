@@ -21,6 +21,9 @@ const (
 	lostTTL      = time.Hour // how long the node tries to reach a lost member
 )
 
+// quorumTTL is how long a failed member counts in [Peer.Known].
+const quorumTTL = 10 * time.Minute
+
 // Member is one live node of the cluster.
 type Member struct {
 	Name    string
@@ -269,6 +272,28 @@ func (t *memberTable) lostAddrs() []netip.AddrPort {
 		}
 	}
 	return out
+}
+
+// Known returns how many members a quorum is counted from: the live members, and the members that failed within the last
+// ten minutes without saying that they stop. A node that has run for less than ten minutes cannot know how long the
+// nodes behind [Config.Join] have been away, so its result is at least [Peer.Expected].
+func (p *Peer) Known() int { return p.table.countKnown(p.started) }
+
+func (t *memberTable) countKnown(started time.Time) int {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	snapshot, since := t.current.Load(), t.now().Add(-quorumTTL)
+	failed := map[string]bool{} // by address, because a node has a new name after each restart
+	for _, l := range t.lost {
+		if l.at.After(since) && !l.wasDraining && !snapshot.addrs[l.addr] && !t.left[l.addr] {
+			failed[l.addr] = true
+		}
+	}
+	known := len(snapshot.members) + len(failed)
+	if started.After(since) {
+		return max(known, snapshot.expected)
+	}
+	return known
 }
 
 // publishLocked stores a new snapshot. If several members have the same address, it contains only the one that started

@@ -1,0 +1,45 @@
+package cluster
+
+import (
+	"net"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/memberlist"
+)
+
+func TestKnownMembers(t *testing.T) {
+	t.Parallel()
+	c := newClock()
+	started := c.now()
+	table := newMemberTable(Member{Name: "self", Self: true}, c.now)
+	join := func(name string, host byte) {
+		table.record(0, &memberlist.Node{Name: name, Addr: net.IPv4(10, 0, 0, host), Port: 7946})
+	}
+	expect := func(what string, want int) {
+		t.Helper()
+		if got := table.countKnown(started); got != want {
+			t.Errorf("%s: got %d known members, want %d", what, got, want)
+		}
+	}
+	table.setJoinAddrs([]string{"10.0.0.1:7946", "10.0.0.2:7946"}, true)
+	expect("started without a network", 3)
+	c.pass(10 * time.Minute)
+	expect("ten minutes later", 1)
+	join("a", 1)
+	join("b", 2)
+	join("c", 3)
+	table.remove(0, "a")
+	expect("one has failed", 4)
+	join("a restarted", 1)
+	expect("it is back under a new name", 4)
+	table.remove(0, "a restarted")
+	expect("it has failed again", 4)
+	table.markLeaving("b")
+	table.remove(0, "b")
+	expect("one has left", 3)
+	c.pass(10*time.Minute - time.Second)
+	expect("dead for less than ten minutes", 3)
+	c.pass(time.Second)
+	expect("dead for ten minutes", 2)
+}
