@@ -13,7 +13,7 @@ import (
 func TestHistoryMergesInAnyOrder(t *testing.T) {
 	var messages [][]byte
 	for i := range 50 {
-		v := Version{ID: fmt.Sprint(i), Number: uint64(i / 2), At: time.Unix(int64(i), 0).UTC(), Hash: fmt.Sprint(i % 7), Text: []byte{byte(i)}}
+		v := Version{ID: fmt.Sprint(i), Clock: int64(i / 2), At: time.Unix(int64(i), 0).UTC(), Hash: fmt.Sprint(i % 7), Text: []byte{byte(i)}}
 		proposal, _ := json.Marshal([]Version{v})
 		if v.Accepted = i%3 > 0; !v.Accepted {
 			v.Error, v.Text = "rejected", nil

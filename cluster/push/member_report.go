@@ -43,9 +43,15 @@ func (s *reportSender) send(r memberReport, interval time.Duration, now time.Tim
 	s.broadcast(s.records.Set(payload))
 }
 
-// IsBehind reports whether another member runs the current version, and this node cannot.
-func (p *Pusher) IsBehind() bool {
-	return p.memberReports()[p.options.Peer.Name()].Failure != "" && p.isInUse(p.history.current())
+// usage reports whether a member runs the configuration of v, and whether a member does so because of that push.
+func usage(v Version, reports map[string]memberReport) (isRun, isUsed bool) {
+	if v.ID == "" {
+		return false, false
+	}
+	for _, r := range reports {
+		isRun, isUsed = isRun || r.Running == v.Hash, isUsed || r.Uses == v.ID
+	}
+	return isRun, isUsed
 }
 
 // memberReports returns the latest reports of the live members. It is empty for a member that has sent none.

@@ -39,7 +39,20 @@ func (f *files) copyToNodes(nodes int) error {
 	if len(text) == 0 || bytes.Equal(text, f.last) {
 		return nil
 	}
-	withFunction := bytes.Replace(text, []byte("middleware: []"), []byte("middleware: [greet]"), 1)
+	if keysFile := configfile.APIKeysFile(f.original); keysFile != "" {
+		keys, err := os.ReadFile(keysFile)
+		if err == nil {
+			err = replace(filepath.Join(f.dir, filepath.Base(keysFile)), keys)
+		}
+		if err != nil {
+			return fmt.Errorf("cannot copy %s: %w", keysFile, err)
+		}
+	}
+	raw, err := configfile.ReadRaw(f.original)
+	if err != nil {
+		return fmt.Errorf("cannot read %s: %w", f.original, err)
+	}
+	withFunction := bytes.Replace(raw, []byte("middleware: []"), []byte("middleware: [greet]"), 1)
 	for number := 1; number <= nodes; number++ {
 		if err := replace(f.path(number), withFunction); err != nil {
 			return fmt.Errorf("cannot copy %s: %w", f.original, err)

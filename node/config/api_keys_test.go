@@ -58,8 +58,8 @@ func TestAPIKeysFile(t *testing.T) {
 	}
 	before := cfg.Hash()
 	write("keys.yaml", "")
-	if cfg, err = load("api_keys_file: keys.yaml\njwt: {leeway_s: 1}\n"); err != nil || cfg.Hash() == before {
-		t.Errorf("after the keys have changed: the same hash, or error %v", err)
+	if cfg, err = load("api_keys_file: keys.yaml\njwt: {leeway_s: 1}\n"); err != nil || cfg.Hash() != before || len(cfg.APIKeys) != 0 {
+		t.Errorf("after the keys were removed: another hash, keys, or error %v", err)
 	}
 	f := func(text, want string) {
 		t.Helper()
@@ -78,7 +78,7 @@ func TestAPIKeysFile(t *testing.T) {
 	f("api_keys_file: ../keys.yaml\n", "api_keys_file: must be the name of a file in the directory of the configuration, got \"../keys.yaml\"")
 	f("api_keys_file: section.yaml\n", "api_keys_file: must contain a list of keys")
 	f("api_keys_file: keys.yaml\napi_keys: []\n", "api_keys_file: must not be used together with api_keys, got both")
-	if _, err := Parse([]byte("api_keys_file: keys.yaml\n"), env()); err == nil {
-		t.Error("a pushed configuration can name a file without its keys")
+	if cfg, err := load("jwt: {leeway_s: 1}\napi_keys:\n\n# partners\napi_keys_file: indented.yaml\n"); err != nil || len(cfg.APIKeys) != 2 {
+		t.Errorf("with api_keys that a push has removed: %v", err)
 	}
 }

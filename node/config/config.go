@@ -35,7 +35,7 @@ type Config struct {
 	Otel            telemetry.TraceConfig `yaml:"otel"`
 	JWT             auth.Issuers          `yaml:"jwt"`
 	APIKeys         []auth.APIKey         `yaml:"api_keys"`
-	APIKeysFile     string                `yaml:"api_keys_file"` // Read has replaced it by api_keys
+	APIKeysFile     string                `yaml:"api_keys_file"` // configfile.Read has put its keys into APIKeys
 	CORS            CORS                  `yaml:"cors"`
 	ForwardAuth     *forwardauth.Config   `yaml:"forward_auth"` // of the routes that have none of their own
 	GlobalRateLimit *RateLimit            `yaml:"global_rate_limit"`

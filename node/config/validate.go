@@ -36,9 +36,6 @@ func (c *Config) validate() error {
 		check.Section("forward_auth", c.ForwardAuth.Validate()),
 		c.validatePlans(),
 	}
-	if c.APIKeysFile != "" {
-		errs = append(errs, errors.New("api_keys_file: must be replaced by the keys before a push, as gateway -push does"))
-	}
 	if c.GlobalRateLimit != nil {
 		errs = append(errs, check.Section("global_rate_limit", c.GlobalRateLimit.validateGlobal()))
 	}

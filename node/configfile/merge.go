@@ -15,7 +15,13 @@ import (
 // Merge replaces the sections of own that all nodes share by those of pushed. The other lines of own stay as they are,
 // with comments and variables. If pushed has sections that belong to one node, they must be equal to those of own. A shared
 // section of own must not be missing in pushed. The result may be invalid; the caller must parse it.
-func Merge(own, pushed []byte) ([]byte, error) {
+func Merge(own, pushed []byte) ([]byte, error) { return merge(own, pushed, false) }
+
+// MergeAccepted is [Merge] for a push that the cluster has accepted. It removes the shared sections that pushed lacks: a
+// node that has missed pushes can have a section that one of them has removed.
+func MergeAccepted(own, pushed []byte) ([]byte, error) { return merge(own, pushed, true) }
+
+func merge(own, pushed []byte, isAccepted bool) ([]byte, error) {
 	head, ownSections, err := splitSections(own)
 	if err != nil {
 		return nil, fmt.Errorf("cannot change this node's file: %w", err)
@@ -24,7 +30,10 @@ func Merge(own, pushed []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := errors.Join(checkNodeLocal(ownSections, pushedSections), checkComplete(ownSections, pushedSections)); err != nil {
+	if err = checkNodeLocal(ownSections, pushedSections); !isAccepted {
+		err = errors.Join(err, checkComplete(ownSections, pushedSections))
+	}
+	if err != nil {
 		return nil, err
 	}
 	var extensions, others strings.Builder // extensions come first, because an anchor must come before its aliases
@@ -143,9 +152,10 @@ func Shared(text []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+	keysFile, _ := findAPIKeysFile(text)
 	var out strings.Builder
 	for _, s := range all {
-		if !IsNodeLocal(s.name) {
+		if !IsNodeLocal(s.name) && (keysFile == nil || s.name != apiKeysKey) {
 			out.WriteString(s.text)
 		}
 	}

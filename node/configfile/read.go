@@ -14,21 +14,33 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
 )
 
-const apiKeysFileKey = "api_keys_file"
+const (
+	apiKeysKey     = "api_keys"
+	apiKeysFileKey = "api_keys_file"
+)
 
 // Read returns the text of a configuration file, with the keys of its api_keys_file.
 func Read(path string) ([]byte, error) {
+	text, err := ReadRaw(path)
+	if err != nil {
+		return nil, err
+	}
+	return IncludeAPIKeys(path, text)
+}
+
+// ReadRaw returns the text of a configuration file as it is on the disk.
+func ReadRaw(path string) ([]byte, error) {
 	text, err := os.ReadFile(path)
 	if err != nil {
 		return nil, &strictyaml.Problem{Text: fmt.Sprintf("cannot read the configuration: %v", err)}
 	}
-	return includeAPIKeys(path, text)
+	return text, nil
 }
 
-// includeAPIKeys replaces api_keys_file by the section api_keys with the keys of that file. So they are a part of the
-// configuration like any other: of its hash, and of what a push sends. The keys are appended, so that the lines of the
-// configuration keep their numbers.
-func includeAPIKeys(path string, text []byte) ([]byte, error) {
+// IncludeAPIKeys appends the section api_keys with the keys of the api_keys_file that text names, so that the lines of
+// text keep their numbers. That file is beside path. The result is for parsing, and must never be written or pushed: the
+// keys belong to each node, like its certificates, and [Hash] and [Shared] leave them out.
+func IncludeAPIKeys(path string, text []byte) ([]byte, error) {
 	s, others := findAPIKeysFile(text)
 	if s == nil {
 		return text, nil
@@ -36,8 +48,13 @@ func includeAPIKeys(path string, text []byte) ([]byte, error) {
 	fail := func(format string, args ...any) error {
 		return &strictyaml.Problem{Path: apiKeysFileKey, Line: s.value.Line, Column: s.value.Column, Text: fmt.Sprintf(format, args...)}
 	}
-	if sectionIndex(others, "api_keys") >= 0 {
-		return nil, fail("must not be used together with api_keys, got both")
+	lines := strings.SplitAfter(string(text), "\n")
+	if i := sectionIndex(others, apiKeysKey); i >= 0 {
+		inline := others[i].value
+		if inline.Tag != "!!null" { // a push removes the section by leaving its name without a value
+			return nil, fail("must not be used together with api_keys, got both")
+		}
+		lines[inline.Line-1] = "# " + lines[inline.Line-1]
 	}
 	if name := s.value.Value; s.value.Kind != yaml.ScalarNode || name != filepath.Base(name) {
 		return nil, fail("must be the name of a file in the directory of the configuration, got %q", name)
@@ -50,12 +67,10 @@ func includeAPIKeys(path string, text []byte) ([]byte, error) {
 	if err != nil || list != nil && list.Kind != yaml.SequenceNode {
 		return nil, fail("must contain a list of keys, one in each line as gateway -new-key prints it")
 	}
-	added, err := yaml.Marshal(map[string]*yaml.Node{"api_keys": list})
+	added, err := yaml.Marshal(map[string]*yaml.Node{apiKeysKey: list})
 	if err != nil {
 		return nil, fail("must contain a list of keys: %v", err)
 	}
-	lines := strings.SplitAfter(string(text), "\n")
-	lines[s.value.Line-1] = "# " + lines[s.value.Line-1]
 	return fmt.Appendf(nil, "%s\n%s", strings.Join(lines, ""), added), nil
 }
 
@@ -72,8 +87,8 @@ func findAPIKeysFile(text []byte) (found *section, all []section) {
 	return &all[i], all
 }
 
-// apiKeysFile returns the path of the file with the API keys, and "" if there is none.
-func apiKeysFile(path string) string {
+// APIKeysFile returns the path of the file with the API keys, and "" if there is none.
+func APIKeysFile(path string) string {
 	text, err := os.ReadFile(path)
 	if err != nil {
 		return ""

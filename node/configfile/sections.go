@@ -84,12 +84,15 @@ func IsNodeLocal(section string) bool {
 // isShared reports whether a section must be the same on all nodes.
 func isShared(section string) bool { return !IsNodeLocal(section) && !strictyaml.IsExtension(section) }
 
-// Hash identifies the sections that all nodes share. It does not depend on their order and layout, or on the values of
-// variables.
+// Hash identifies the sections that all nodes share. It does not depend on their order and layout, on the values of
+// variables, or on the keys in an api_keys_file.
 func Hash(text []byte) string {
 	var doc map[string]any
 	if err := yaml.Unmarshal(text, &doc); err != nil {
 		return "" // cannot happen for a text that was decoded before
+	}
+	if name, _ := doc[apiKeysFileKey].(string); name != "" {
+		delete(doc, apiKeysKey)
 	}
 	maps.DeleteFunc(doc, func(section string, value any) bool {
 		return value == nil || !isShared(section) // an empty section is the same as a missing one

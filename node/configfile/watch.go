@@ -50,7 +50,7 @@ func NewWatcher(path string) (*Watcher, error) {
 
 func stateOf(path string) fileState {
 	var state fileState
-	for _, file := range []string{path, apiKeysFile(path)} {
+	for _, file := range []string{path, APIKeysFile(path)} {
 		if info, err := os.Stat(file); err == nil {
 			state.size += info.Size()
 			if info.ModTime().After(state.changed) {

@@ -164,10 +164,12 @@ func diffBreakers(before, after map[string]Breaker, emit emitFunc) {
 }
 
 func diffPushes(before, after map[string]push.Report, emit emitFunc) {
-	severities := map[push.Result]string{push.Committed: severityOK, push.Rejected: severityError, push.Partial: severityError}
+	severities := map[push.Result]string{
+		push.Committed: severityOK, push.Rejected: severityError, push.Partial: severityError, push.Lost: severityError,
+	}
 	for _, id := range slices.Sorted(maps.Keys(after)) {
 		r := after[id]
-		if old := before[id].Outcome; r.Outcome == old || old == push.Committed {
+		if old := before[id].Outcome; r.Outcome == old || old == push.Committed && r.Outcome != push.Lost {
 			continue // a member that starts, or whose file changes, is an event of its own
 		}
 		severity := cmp.Or(severities[r.Outcome], severityInfo)

@@ -56,6 +56,8 @@ func TestEvents(t *testing.T) {
 	f("an override", func(s *clusterState) {
 		s.breakers["up:80"] = Breaker{State: "closed", Override: &Override{State: "closed", By: "a", Until: until}}
 	}, "breaker info: up:80 forced closed through a until 03:04:05 UTC")
+	f("a lost push", func(s *clusterState) { s.pushes["1"] = push.Report{Push: "1", Outcome: push.Lost, Coordinator: "b"} },
+		"push error: configuration push lost, sent through b")
 	f("a push", func(s *clusterState) {
 		s.pushes["2"] = push.Report{Push: "2", Outcome: push.Rejected, Coordinator: "b", Hash: "0123456789abcdef"}
 	},

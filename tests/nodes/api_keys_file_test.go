@@ -21,7 +21,7 @@ func newKey(t *testing.T, name string) (key, line string) {
 	return parts[1], parts[2]
 }
 
-// A node notices when the file with the API keys changes. A push sends its keys to all nodes.
+// A node notices when the file with the API keys changes. It still does after a push.
 func TestAPIKeysFile(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -36,25 +36,26 @@ func TestAPIKeysFile(t *testing.T) {
 	first, firstLine := newKey(t, "first")
 	second, secondLine := newKey(t, "second")
 	write("keys.yaml", firstLine)
-	config := harness.Config{Token: "a-token-for-the-admin-port", Routes: []string{`path: "/a", auth_required: true, respond: {status: 200}`}}
 	routes := "api_keys_file: keys.yaml\nroutes: [{path: /a, auth_required: true, respond: {status: 200}}]\n"
 	accepts := func(n *harness.Node, key string) func() bool {
 		return func() bool { return n.Get("/a", "X-API-Key", key).Status == 200 }
 	}
 
-	alone := harness.StartFile(t, write("config.yaml", "server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}\nadmin: {port: 0}\n"+routes))
+	own := "server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}\nadmin: {port: 0, token: " + adminToken + "}\n"
+	alone := harness.StartFile(t, write("config.yaml", own+routes))
 	if !accepts(alone, first)() || accepts(alone, second)() {
 		t.Error("the node does not accept the key in the file, or another one")
 	}
 	write("keys.yaml", firstLine+secondLine)
 	testutil.Eventually(t, "the node accepts the new key", accepts(alone, second))
 
-	nodes := harness.StartCluster(t, 2, config)
-	path := write("pushed.yaml", "jwt:\n"+routes)
-	testutil.Eventually(t, "the push is committed", func() bool { // a busy machine may need longer than a push has
-		return harness.Run(t, []string{"ADMIN_TOKEN=" + config.Token}, "-push", path, "-to", nodes[0].Admin).Code == 0
-	})
-	for _, n := range nodes {
-		testutil.Eventually(t, "the pushed key is accepted", accepts(n, second))
+	pushed := writeFile(t, routes+"cors: {max_age_s: 5}\n") // in a directory without keys
+	if out := harness.Run(t, []string{"ADMIN_TOKEN=" + adminToken}, "-push", pushed, "-to", alone.Admin); out.Code != 0 {
+		t.Fatalf("the push has failed: %s%s", out.Stdout, out.Stderr)
+	}
+	write("keys.yaml", secondLine)
+	testutil.Eventually(t, "the node refuses the removed key", func() bool { return !accepts(alone, first)() })
+	if !accepts(alone, second)() {
+		t.Error("the node refuses the key that is still in the file")
 	}
 }

@@ -71,7 +71,7 @@ function events(state) {
   }, () => {});
 }
 
-const outcomes = { committed: "ok", partial: "error", rejected: "info" };
+const outcomes = { committed: "ok", partial: "error", lost: "error", rejected: "info" };
 
 /** The versions that operators have pushed, with the reasons of members that do not run the current one. */
 function pushes(state) {

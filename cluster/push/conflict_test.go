@@ -1,0 +1,203 @@
+package push
+
+import (
+	"fmt"
+	"maps"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	promtest "github.com/prometheus/client_golang/prometheus/testutil"
+)
+
+const (
+	lostMessage  = "committed config push lost"
+	driftMessage = "config drift"
+)
+
+func (w *simulation) expectOutcomes(host int, want map[string]Result) {
+	w.t.Helper()
+	got := map[string]Result{}
+	for _, r := range w.on(host).Recent() {
+		got[r.Hash] = r.Outcome
+	}
+	if !maps.Equal(got, want) {
+		w.t.Errorf("host %d shows %v, want %v", host, got, want)
+	}
+}
+
+func TestNewestPushWins(t *testing.T) {
+	simulate(t, "over more pushes in the other part, which are logged and shown as lost", func(t *testing.T, w *simulation) {
+		w.push(0, "common", false, Committed)
+		w.partition(0, 0, 1)
+		time.Sleep(10 * time.Second)
+		w.pushWith(2, "a", Flags{AllowMinority: true}, Committed)
+		w.pushWith(2, "b", Flags{AllowMinority: true}, Committed)
+		time.Sleep(time.Second)
+		w.push(0, "c", false, Committed)
+		w.partition(0, 0, 0)
+		time.Sleep(time.Minute)
+		w.expect("c", "c", "c")
+		w.push(2, "d", false, Committed)
+		time.Sleep(time.Second)
+		for i := range 3 {
+			w.expectOutcomes(i, map[string]Result{"common": Committed, "a": Lost, "b": Lost, "c": Committed, "d": Committed})
+			if got := w.logged(i, lostMessage); got != 2 {
+				t.Errorf("host %d has logged %d lost pushes, want 2", i, got)
+			}
+		}
+	})
+	simulate(t, "over an old machine that returns", func(t *testing.T, w *simulation) {
+		for _, text := range []string{"a", "b", "c"} {
+			w.push(0, text, false, Committed)
+		}
+		time.Sleep(time.Second)
+		for i := range 3 {
+			w.kill(i)
+		}
+		w.replaceDisk(0, "old")
+		w.replaceDisk(1, "old")
+		time.Sleep(10 * time.Second)
+		w.push(0, "d", false, Committed)
+		w.boot(2)
+		time.Sleep(time.Minute)
+		w.expect("d", "d", "d")
+	})
+	simulate(t, "over an earlier push through a member whose clock is ahead", func(t *testing.T, w *simulation) {
+		w.kill(0)
+		w.hosts[0].skew = time.Hour
+		w.boot(0)
+		w.push(0, "a", false, Committed)
+		w.push(1, "b", false, Committed)
+		time.Sleep(time.Minute)
+		w.expect("b", "b", "b")
+		w.expectOutcomes(2, map[string]Result{"a": Committed, "b": Committed})
+	})
+}
+
+func TestQuorum(t *testing.T) {
+	for name, wait := range map[string]time.Duration{"known split": 10 * time.Second, "split not noticed yet": 0} {
+		for _, force := range []bool{false, true} {
+			simulate(t, fmt.Sprintf("%s, force %t", name, force), func(t *testing.T, w *simulation) {
+				w.partition(0, 0, 1)
+				time.Sleep(wait)
+				if r := w.push(2, "a", force, Rejected); !strings.Contains(r.Error, "half of the 3 known members must take part, got 1") {
+					t.Errorf("got the reason %q", r.Error)
+				}
+				w.expect("old", "old", "old")
+			})
+		}
+	}
+	simulate(t, "a forced push does not count silent members", func(t *testing.T, w *simulation) {
+		w.push(0, "a", false, Committed)
+		w.mu.Lock()
+		w.hosts[1].proc.stop()
+		w.hosts[2].proc.stop()
+		w.mu.Unlock()
+		time.Sleep(time.Second)
+		w.push(0, "b", true, Rejected)
+	})
+	simulate(t, "allowing a minority does not waive consent", func(t *testing.T, w *simulation) {
+		w.pushWith(0, "a-not-on-n1", Flags{AllowMinority: true}, Rejected)
+	})
+	t.Run("half is enough", func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
+			w := newSimulation(t, 4, 1)
+			w.partition(0, 0, 1, 1)
+			w.push(0, "a", false, Committed)
+		})
+	})
+}
+
+func TestNewNodeFollows(t *testing.T) {
+	simulate(t, "after many pushes and a restart of all members", func(t *testing.T, w *simulation) {
+		for i := range 40 {
+			w.push(i%2, fmt.Sprint("v", i), false, Committed)
+		}
+		time.Sleep(time.Second)
+		for i := range 3 {
+			w.kill(i)
+		}
+		w.boot(0)
+		time.Sleep(time.Second)
+		w.replaceDisk(1, "old")
+		w.replaceDisk(2, "v3")
+		if w.on(1).Step() || w.on(2).Step() {
+			t.Error("a new node is behind")
+		}
+		w.expect("v39", "v39", "v39")
+		w.push(2, "next", false, Committed)
+	})
+	simulate(t, "and is behind until it can switch", func(t *testing.T, w *simulation) {
+		w.push(0, "a", false, Committed)
+		w.setReadOnly(2, true)
+		w.replaceDisk(2, "old")
+		for range 2 { // the second time, it waits for its next attempt
+			if !w.on(2).Step() {
+				t.Error("the node is not behind")
+			}
+		}
+		w.setReadOnly(2, false)
+		time.Sleep(15 * time.Second)
+		if w.on(2).Step() {
+			t.Error("the node is still behind")
+		}
+		w.expect("a", "a", "a")
+	})
+}
+
+func TestEditedFileIsDrift(t *testing.T) {
+	for name, edit := range map[string]func(*simulation){
+		"running node": func(w *simulation) { w.edit(2, "by-hand") },
+		"new node":     func(w *simulation) { w.replaceDisk(2, "by-hand") },
+	} {
+		simulate(t, name, func(t *testing.T, w *simulation) {
+			w.push(0, "a", false, Committed)
+			edit(w)
+			time.Sleep(time.Minute)
+			if w.on(2).Step() {
+				t.Error("the node is behind, so it would not become ready")
+			}
+			w.expect("a", "a", "by-hand")
+			for i, want := range []int{0, 0, 1} {
+				gauge, logged := promtest.ToFloat64(w.on(i).drift), w.logged(i, driftMessage)
+				shown := w.on(0).Recent()[0].Members[i].Drift
+				if int(gauge) != want || logged != want || shown != (want == 1) {
+					t.Errorf("host %d: gauge %v, %d log lines, shown %t; want %d", i, gauge, logged, shown, want)
+				}
+			}
+		})
+	}
+}
+
+func TestNodeThatWasOff(t *testing.T) {
+	missPush := func(w *simulation) {
+		w.push(0, "closed", false, Committed)
+		time.Sleep(time.Second)
+		w.kill(2)
+		time.Sleep(10 * time.Second)
+		w.push(0, "open", false, Committed)
+		time.Sleep(time.Second)
+	}
+	simulate(t, "does not adopt a push that was reverted by hand", func(t *testing.T, w *simulation) {
+		missPush(w)
+		w.edit(0, "closed")
+		w.edit(1, "closed")
+		time.Sleep(100 * time.Millisecond)
+		w.boot(2)
+		time.Sleep(time.Minute)
+		w.expect("closed", "closed", "closed")
+		w.push(2, "next", false, Committed)
+	})
+	simulate(t, "adopts a push that has become the image of the others", func(t *testing.T, w *simulation) {
+		missPush(w)
+		for i := range 2 {
+			w.replaceDisk(i, "open")
+			time.Sleep(time.Minute)
+		}
+		w.boot(2)
+		time.Sleep(time.Second)
+		w.expect("open", "open", "open")
+	})
+}
