@@ -274,9 +274,9 @@ func (t *memberTable) lostAddrs() []netip.AddrPort {
 	return out
 }
 
-// Known returns how many members a quorum is counted from: the live members, and the members that failed within the last
-// ten minutes without saying that they stop. A node that has run for less than ten minutes cannot know how long the
-// nodes behind [Config.Join] have been away, so its result is at least [Peer.Expected].
+// Known returns how many members a quorum is counted from: the live members, and the members that failed within the
+// last ten minutes without saying that they stop. A node that has run for less than ten minutes cannot know how long
+// the nodes behind [Config.Join] have been away, so its result is at least [Peer.Expected].
 func (p *Peer) Known() int { return p.table.countKnown(p.started) }
 
 func (t *memberTable) countKnown(started time.Time) int {

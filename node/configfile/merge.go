@@ -17,8 +17,8 @@ import (
 // section of own must not be missing in pushed. The result may be invalid; the caller must parse it.
 func Merge(own, pushed []byte) ([]byte, error) { return merge(own, pushed, false) }
 
-// MergeAccepted is [Merge] for a push that the cluster has accepted. It removes the shared sections that pushed lacks: a
-// node that has missed pushes can have a section that one of them has removed.
+// MergeAccepted is [Merge] for a push that the cluster has accepted. It removes the shared sections that pushed lacks:
+// a node that has missed pushes can have a section that one of them has removed.
 func MergeAccepted(own, pushed []byte) ([]byte, error) { return merge(own, pushed, true) }
 
 func merge(own, pushed []byte, isAccepted bool) ([]byte, error) {

@@ -38,8 +38,8 @@ func ReadRaw(path string) ([]byte, error) {
 }
 
 // IncludeAPIKeys appends the section api_keys with the keys of the api_keys_file that text names, so that the lines of
-// text keep their numbers. That file is beside path. The result is for parsing, and must never be written or pushed: the
-// keys belong to each node, like its certificates, and [Hash] and [Shared] leave them out.
+// text keep their numbers. That file is beside path. The result is for parsing, and must never be written or pushed:
+// the keys belong to each node, like its certificates, and [Hash] and [Shared] leave them out.
 func IncludeAPIKeys(path string, text []byte) ([]byte, error) {
 	s, others := findAPIKeysFile(text)
 	if s == nil {
