@@ -67,6 +67,7 @@ redis:
   password: "${REDIS_PASSWORD:-}"
   db: 0
   timeout_ms: 50                   # for a rate limit check; after it, local limits decide
+  on_not_loaded: "closed"          # open: accept valid tokens although the revocations are not loaded yet
   key_prefix: "${REDIS_KEY_PREFIX:-}"  # empty: cluster.label
   fallback:
     min_members: ${MIN_MEMBERS:-1} # without Redis, limits are divided by at least this number of nodes

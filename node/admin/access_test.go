@@ -96,8 +96,8 @@ func TestSingleSignOn(t *testing.T) {
 	f(403, proxy, "GET /cluster", "X-Email: ada") // the name of a token
 	f(403, proxy, "POST /auth/revocations", ann)
 	f(403, proxy, "POST /auth/revocations", ann, "Origin: https://evil.example")
-	f(200, proxy, "POST /auth/revocations", ann, ownOrigin, "X-Forwarded-For: 10.0.0.1, 203.0.113.7")
-	f(200, "192.0.2.9", "DELETE /auth/revocations", "Authorization: Bearer operator", ann, "X-Forwarded-For: 10.0.0.1")
+	f(202, proxy, "POST /auth/revocations", ann, ownOrigin, "X-Forwarded-For: 10.0.0.1, 203.0.113.7")
+	f(202, "192.0.2.9", "DELETE /auth/revocations", "Authorization: Bearer operator", ann, "X-Forwarded-For: 10.0.0.1")
 	var got []string
 	for _, c := range s.opts.Audit.Recent() {
 		got = append(got, c.Who+" "+c.Address)

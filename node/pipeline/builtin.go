@@ -140,6 +140,11 @@ func (p *Pipeline) ready(string) (builtinResponse, error) {
 	if p.IsDraining() {
 		return jsonResponse(http.StatusServiceUnavailable, map[string]string{"status": "draining"})
 	}
+	select {
+	case <-p.options.Started:
+	default:
+		return jsonResponse(http.StatusServiceUnavailable, map[string]string{"status": "starting"})
+	}
 	isLoaded := p.options.Revocations.IsLoaded() && p.options.APIKeys.IsLoaded()
 	if !p.options.Keys.IsReady() || !isLoaded && p.options.Now().Sub(p.started) < maxLoadingTime {
 		return jsonResponse(http.StatusServiceUnavailable, map[string]string{"status": "starting"})

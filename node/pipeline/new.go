@@ -28,6 +28,8 @@ type Options struct {
 	Tracing    *telemetry.Tracing
 	Limiter    *limiter.Limiter
 	Middleware middleware.Handlers
+	// Started is closed when the node has caught up with the cluster. Until then it is not ready.
+	Started <-chan struct{}
 }
 
 // Pipeline handles the requests of one node. It is safe for concurrent use.

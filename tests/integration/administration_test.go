@@ -50,22 +50,25 @@ func TestKeysWorkWithoutRedisAndAfterRestart(t *testing.T) {
 	awaitKey(t, stays, 200, nodes...)
 
 	redis.Stop()
-	deleteKey(t, nodes[0], "leaks")
+	if resp := nodes[0].AdminRequest("DELETE", "/keys/leaks", ""); resp.Status != 202 || !strings.Contains(resp.Body, `"durable": false`) {
+		t.Errorf("a deletion without Redis: got %d %s, want 202", resp.Status, resp.Body)
+	}
 	awaitKey(t, leaks, 401, nodes...)
-	late := addKey(t, nodes[1], `{"name": "late"}`)
+	for path, body := range map[string]string{"/keys": `{"name": "late"}`, "/keys/stays/rotate": `{"overlap_s": 0}`} {
+		if resp := nodes[1].AdminRequest("POST", path, body); resp.Status != 503 {
+			t.Errorf("a new secret without Redis: got %d %s, want 503", resp.Status, resp.Body)
+		}
+	}
 	joining := config
 	joining.Join = nodes[0].Cluster().Own().Address
 	nodes = append(nodes, startNode(t, joining, joining.YAML()))
 	awaitKey(t, stays, 200, nodes...)
-	awaitKey(t, late, 200, nodes...)
 
 	redis.Start()
 	harness.WaitForRedis(t, nodes...)
+	late := addKey(t, nodes[1], `{"name": "late"}`)
 	for _, n := range nodes {
 		n.Stop()
-	}
-	if stored := redis.Client.Get(t.Context(), "gateway:value:api_keys").Val(); stored == "" || strings.Contains(stored, "stays") {
-		t.Errorf("Redis has %q, want an encrypted list", stored)
 	}
 	n := startNode(t, config, config.YAML())
 	for key, want := range map[string]int{stays: 200, late: 200, leaks: 401} {
@@ -73,12 +76,15 @@ func TestKeysWorkWithoutRedisAndAfterRestart(t *testing.T) {
 			t.Errorf("after a restart of all nodes: got status %d, want %d", got, want)
 		}
 	}
-	var list []struct {
-		Name       string
-		LastUsedAt string `json:"last_used_at"`
+	var page struct {
+		Keys []struct {
+			Name       string
+			LastUsedAt string `json:"last_used_at"`
+		}
 	}
 	resp := n.AdminRequest("GET", "/keys", "")
-	if resp.JSON(t, &list); len(list) != 2 || list[0].Name != "late" || list[0].LastUsedAt == "" || strings.Contains(resp.Body, "sha256") {
+	resp.JSON(t, &page)
+	if list := page.Keys; len(list) != 2 || list[0].Name != "late" || list[0].LastUsedAt == "" || strings.Contains(resp.Body, "sha256") {
 		t.Errorf("got %s, want late and stays with their last use, and without hashes", resp.Body)
 	}
 	if cluster := n.AdminRequest("GET", "/cluster", "").Body; !strings.Contains(cluster, `"action": "delete_key"`) {
@@ -140,9 +146,15 @@ func TestKeyErrors(t *testing.T) {
 	f("POST", "/keys", `{"name": "a", "expires_at": "2001-01-01T00:00:00Z"}`, 400, "must be in the future")
 	f("DELETE", "/keys/file", "", 409, "in the configuration")
 	f("DELETE", "/keys/a", "", 404, "GET /keys")
+	f("PATCH", "/keys/file", `{"scope": "a"}`, 409, "in the configuration")
+	f("PATCH", "/keys/a", `{"name": "b"}`, 400, `unknown field \"name\"`)
+	f("POST", "/keys/a/rotate", `{}`, 400, "must be from 0 to 31622400, got null")
+	f("POST", "/keys/a/rotate", `{"overlap_s": 1}`, 404, "GET /keys")
+	f("GET", "/keys?limit=0", "", 400, "must be from 1 to 1000")
 	config.Redis = ""
 	n = startNode(t, config, config.YAML())
-	f("POST", "/keys", `{"name": "a"}`, 409, "redis.addrs and cluster.secret_key must be set")
+	f("POST", "/keys", `{"name": "a"}`, 202, `"durable": false`)
+	f("DELETE", "/keys/a", "", 202, `"durable": false`)
 }
 
 // Each kind of change is one line in the log of every node, and one row of its page.
@@ -183,7 +195,7 @@ func TestEveryChangeIsRecordedOnAllNodes(t *testing.T) {
 	f("POST", "/limits/daily", `{"return": 1}`, `return_tokens\|daily\|1 used\|0 used, 1 returned`)
 	f("POST", "/cache/purge", `{"route": "/a"}`, `purge\|route /a\|\d URLs on this node\|none`)
 	f("POST", "/auth/revocations", `{"user": "eve"}`, `revoke\|user eve\|accepted\|revoked until 2`)
-	f("DELETE", "/auth/revocations", `{"user": "eve"}`, `withdraw_revocation\|user eve\|revoked until .*\|accepted`)
+	f("DELETE", "/auth/revocations", `{"user": "eve"}`, `delete_revocation\|user eve\|revoked until .*\|accepted`)
 	f("POST", "/keys", `{"name": "shop", "scope": "a"}`, `add_key\|shop\|none\|.*"scope":"a"`)
 	f("DELETE", "/keys/shop", "", `delete_key\|shop\|.*"scope":"a".*\|none`)
 	const before, after = `routes\[/a\].timeout_ms: 5001`, `routes\[/a\].timeout_ms: 9001`
@@ -241,23 +253,58 @@ func TestNewNodeHasKeysThatRedisHasLost(t *testing.T) {
 	}
 }
 
-// The revocations are read first. When that had failed, the keys were only read a minute later.
-func TestKeysWorkSoonAfterRedisIsBack(t *testing.T) {
+// A customer upgrades, and then replaces a secret. The quota belongs to the name, so what is used stays used.
+func TestKeyLifeCycle(t *testing.T) {
 	t.Parallel()
-	redis := harness.StartRedis(t)
-	config, relay := revocationConfig(t, redis), harness.StartRelay(t, redis.Addr)
-	config.Redis = relay.Addr
+	config := revocationConfig(t, harness.StartRedis(t))
+	config.More = "plans: {default: [{key_by: user, quota: 1, per: month}], pro: [{key_by: user, quota: 3, per: month}]}"
 	n := startNode(t, config, config.YAML())
-	key := addKey(t, n, `{"name": "shop"}`)
-	testutil.Eventually(t, "Redis has the key", func() bool { return redis.Client.Exists(t.Context(), "gateway:value:api_keys").Val() == 1 })
+	harness.WaitForRedis(t, n)
+	f := func(method, path, body string, status int, want string) (key string) {
+		t.Helper()
+		var answer struct{ Key string }
+		resp := n.AdminRequest(method, path, body)
+		if resp.JSON(t, &answer); resp.Status != status || !strings.Contains(resp.Body, want) {
+			t.Fatalf("%s %s %s: got %d %s, want %d with %s", method, path, body, resp.Status, resp.Body, status, want)
+		}
+		return answer.Key
+	}
+	expect := func(what, key string, status int) {
+		t.Helper()
+		if got := n.Get("/private", "X-API-Key", key).Status; got != status {
+			t.Errorf("%s: got status %d, want %d", what, got, status)
+		}
+	}
+	first := f("POST", "/keys", `{"name": "shop", "expires_at": "2100-01-01T00:00:00Z"}`, 201, `"durable": true`)
+	expect("the default plan", first, 200)
+	f("PATCH", "/keys/shop", `{"claims": {"plan": "por"}}`, 400, `must be one of default, pro, got \"por\"`)
+	f("PATCH", "/keys/shop", `{"claims": {"plan": "pro"}}`, 200, "2100-01-01")
+	f("PATCH", "/keys/shop", `{"expires_at": null}`, 200, "\"pro\"\n  },\n  \"created_at\"")
+	second := f("POST", "/keys/shop/rotate", `{"overlap_s": 3600}`, 200, `"name": "shop"`)
+	expect("the old secret during the overlap", first, 200)
+	expect("the new secret", second, 200)
+	expect("the fourth request of the name", second, 429)
+	third := f("POST", "/keys/shop/rotate", `{"overlap_s": 0}`, 200, "")
 	n.Stop()
-	relay.Close()
-	start := time.Now()
+	n = startNode(t, config, config.YAML())
+	expect("the first secret after a restart", first, 401)
+	expect("the second secret after a restart", second, 401)
+	if got := n.Get("/private", "X-API-Key", third).Status; got == 401 {
+		t.Error("the current secret is refused after a restart")
+	}
+}
+
+// The answer comes when Redis has the change, so nothing is lost if the node dies in the same instant.
+func TestDeletionSurvivesACrashRightAfterTheAnswer(t *testing.T) {
+	t.Parallel()
+	config := revocationConfig(t, harness.StartRedis(t))
+	n := harness.StartProcesses(t, 1, config)[0]
+	key := addKey(t, n, `{"name": "shop"}`)
+	deleteKey(t, n, "shop")
+	n.Kill()
 	n = startNode(t, config, config.YAML())
 	awaitKey(t, key, 401, n)
-	relay.Open()
-	testutil.Eventually(t, "the node has the key", func() bool { return strings.Contains(n.AdminRequest("GET", "/keys", "").Body, "shop") })
-	if status, took := n.Get("/private", "X-API-Key", key).Status, time.Since(start); status != 200 || took >= time.Minute {
-		t.Errorf("got status %d after %s, want 200 in less than a minute", status, took)
+	if cluster := n.AdminRequest("GET", "/cluster", "").Body; !strings.Contains(cluster, `"action": "delete_key"`) {
+		t.Errorf("the audit event is lost: %s", cluster)
 	}
 }

@@ -73,6 +73,9 @@ func TestDocumentedRedisRights(t *testing.T) {
 	first, second := start(""), start("")
 	harness.WaitForRedis(t, first, second)
 	decide(t, first, "POST")
+	addKey(t, first, `{"name": "shop"}`)
+	first.AdminRequest("GET", "/keys", "")
+	redis.Client.HSet(t.Context(), redis.Client.Keys(t.Context(), "*:map:revocations:*").Val()[0], "", "1", "forged", "x") // the nodes delete it
 	for range 5 {
 		first.Get("/a")
 	}

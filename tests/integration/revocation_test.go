@@ -1,8 +1,17 @@
 package integration
 
 import (
+	"bufio"
+	"crypto/sha256"
 	"fmt"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -10,7 +19,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-// All nodes refuse a revoked token, also those that join later. If the revocation is withdrawn, all accept the token again.
+// All nodes refuse a revoked token, also those that join later. If the revocation is deleted, all accept the token again.
 func TestRevocationReachesAllNodes(t *testing.T) {
 	t.Parallel()
 	config := revocationConfig(t, harness.StartRedis(t))
@@ -33,19 +42,8 @@ func TestRevocationSurvivesKeyChangeAndRestart(t *testing.T) {
 	redis := harness.StartRedis(t)
 	config := revocationConfig(t, redis)
 	withKeys := func(keys string) string { return strings.Replace(config.YAML(), `"one-key-for-all-nodes"`, keys, 1) }
-	stored := ""
-	awaitStore := func() {
-		t.Helper()
-		last := stored
-		testutil.Eventually(t, "Redis has other revocations", func() bool {
-			stored = redis.Client.Get(t.Context(), "gateway:value:revocations").Val()
-			return stored != last
-		})
-	}
-
 	n := startNode(t, config, config.YAML())
 	decide(t, n, "POST")
-	awaitStore()
 	for _, keys := range []string{
 		`["one-key-for-all-nodes", "the-next-key-of-all"]`, `["the-next-key-of-all", "one-key-for-all-nodes"]`, `"the-next-key-of-all"`,
 	} {
@@ -53,34 +51,127 @@ func TestRevocationSurvivesKeyChangeAndRestart(t *testing.T) {
 		if err := n.Gateway.Reload(); err != nil {
 			t.Fatal(err)
 		}
-		if strings.HasPrefix(keys, `["the-next`) {
-			awaitStore()
-		}
 	}
 	n.Stop()
 	n = startNode(t, config, withKeys(`"the-next-key-of-all"`))
 	expectStatus(t, 401, n)
 	decide(t, n, "DELETE")
-	awaitStore()
 	n.Stop()
 	expectStatus(t, 200, startNode(t, config, withKeys(`"the-next-key-of-all"`)))
 }
 
-// A node without a key cannot tell who has written a value, so it reads none.
-func TestForgedRevocationInRedisIsIgnored(t *testing.T) {
+// Whoever can write to Redis can neither revoke tokens, nor keep the nodes from storing revocations.
+func TestGarbageInRedisIsReplaced(t *testing.T) {
 	t.Parallel()
 	redis := harness.StartRedis(t)
 	config := revocationConfig(t, redis)
-	now := time.Now().UTC()
-	forged := fmt.Sprintf(`[{"jti": "stolen", "before": %q, "until": %q}]`, now.Format(time.RFC3339), now.Add(time.Hour).Format(time.RFC3339))
-	if err := redis.Client.Set(t.Context(), "rate:gateway:value:revocations", forged, 0).Err(); err != nil {
+	n := startNode(t, config, config.YAML())
+	decide(t, n, "POST")
+	hash := redis.Client.Keys(t.Context(), "gateway:map:revocations:*").Val()[0]
+	field := slices.Max(redis.Client.HKeys(t.Context(), hash).Val())
+	for _, damage := range [][]any{
+		{"set", hash, "another type"},
+		{"hset", hash, field, strings.Repeat("9", 28) + "forged", "", "no digest", "short", "x"},
+	} {
+		if err := redis.Client.Do(t.Context(), damage...).Err(); err != nil {
+			t.Fatal(err)
+		}
+		n.Stop()
+		n = startNode(t, config, config.YAML())
+		expectStatus(t, 401, n)
+	}
+}
+
+// After a power failure, the gateways start before Redis.
+func TestColdStartWithoutRedisFailsClosed(t *testing.T) {
+	t.Parallel()
+	config := revocationConfig(t, harness.StartRedis(t))
+	relay := harness.StartRelay(t, config.Redis)
+	config.Redis, config.Routes = relay.Addr, append(config.Routes, `path: "/open", respond: {}`)
+	config.More = fmt.Sprintf(`api_keys: [{name: file, hash: "sha256:%x"}]`, sha256.Sum256([]byte("of-the-file")))
+	n := startNode(t, config, config.YAML())
+	key := addKey(t, n, `{"name": "shop"}`)
+	decide(t, n, "POST")
+	n.Stop()
+	relay.Close()
+
+	var ahead atomic.Int64
+	n = harness.StartWithClock(t, config.YAML(), func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) })
+	n.Token = config.Token
+	f := func(what string, resp harness.Response, status int, body string) {
+		t.Helper()
+		if resp.Status != status || !strings.Contains(resp.Body, body) {
+			t.Errorf("%s: got %d %s, want %d with %s", what, resp.Status, resp.Body, status, body)
+		}
+	}
+	for range 30 { // more than the limit for failed logins
+		f("a stored key", n.Get("/private", "X-API-Key", key), 503, "keys-unavailable")
+	}
+	expectStatus(t, 503, n)
+	f("a key of the file", n.Get("/private", "X-API-Key", "of-the-file"), 200, "")
+	f("an open route", n.Get("/open"), 200, "")
+	f("the list", n.AdminRequest("GET", "/keys", ""), 503, "not loaded")
+	f("a deletion", n.AdminRequest("DELETE", "/keys/shop", ""), 503, "not loaded")
+	ahead.Store(int64(-time.Hour)) // however slow this machine is
+	f("readiness at first", n.Get("/ready"), 503, "starting")
+	ahead.Store(int64(30 * time.Second))
+	f("readiness after 30 s", n.Get("/ready"), 200, "degraded")
+
+	config.RedisMore = "on_not_loaded: open"
+	expectStatus(t, 200, startNode(t, config, config.YAML()))
+	relay.Open()
+	expectStatus(t, 401, n)
+	awaitKey(t, key, 200, n)
+}
+
+// The file is read-only as in containers, so the node does not wait for pushes.
+func TestNewNodeWithoutRedisWaitsForRevocations(t *testing.T) {
+	t.Parallel()
+	config := harness.Config{Token: "a-token-for-the-admin-port", Bind: "127.0.0.1:0", Routes: []string{`path: "/private", auth_required: true, respond: {}`}}
+	first := startNode(t, config, config.YAML())
+	first.AdminRequest("POST", "/auth/revocations", `{"user": "alice"}`)
+	gossip := harness.StartRelay(t, first.Cluster().Own().Address)
+	gossip.SetFault(harness.Slow, 1)
+	config.Join = gossip.Addr
+	path := filepath.Join(t.TempDir(), "config.yaml")
+	if err := os.WriteFile(path, []byte(config.YAML()), 0o400); err != nil {
 		t.Fatal(err)
 	}
-	for _, key := range []string{`"one-key-for-all-nodes"`, `""`} {
-		n := startNode(t, config, strings.Replace(config.YAML(), `"one-key-for-all-nodes"`, key, 1))
-		if resp := n.AdminRequest("GET", "/auth/revocations", ""); resp.Status != 200 || strings.TrimSpace(resp.Body) != "[]" {
-			t.Errorf("secret_key %s: got %d %s, want no revocations", key, resp.Status, resp.Body)
-		}
+	token := harness.SignToken(t, "HS256", harness.Secret, map[string]any{"iss": "api-gateway", "sub": "alice", "exp": time.Now().Add(time.Hour).Unix()})
+	start := time.Now()
+	got := harness.StartFile(t, path).Get("/private", "Authorization", "Bearer "+token).Status
+	if got != 401 && time.Since(start) < 2*time.Second { // on a busy machine, the node can give up
+		t.Errorf("the first request got status %d, want 401", got)
+	}
+}
+
+// The body of a revocation arrives while the node stops. Either it gets no answer, or it holds.
+func TestRevocationDuringShutdownIsNotLost(t *testing.T) {
+	t.Parallel()
+	config := revocationConfig(t, harness.StartRedis(t))
+	n := startNode(t, config, config.YAML())
+	expectStatus(t, 200, n)
+	conn, err := net.Dial("tcp", n.Admin)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	const body = `{"jti": "stolen"}`
+	fmt.Fprintf(conn, "POST /auth/revocations HTTP/1.1\r\nHost: %s\r\nAuthorization: Bearer %s\r\nExpect: 100-continue\r\nContent-Length: %d\r\n\r\n", n.Admin, n.Token, len(body))
+	responses := bufio.NewReader(conn)
+	if _, err := http.ReadResponse(responses, nil); err != nil { // the handler reads the body
+		t.Fatal(err)
+	}
+	var stopping sync.WaitGroup
+	stopping.Go(n.Stop)
+	testutil.Eventually(t, "the admin port is closed", func() bool {
+		other, err := net.Dial("tcp", n.Admin)
+		return err != nil || other.Close() != nil
+	})
+	fmt.Fprint(conn, body)
+	resp, err := http.ReadResponse(responses, nil)
+	if stopping.Wait(); err == nil && resp.StatusCode == 200 {
+		expectStatus(t, 401, startNode(t, config, config.YAML()))
 	}
 }
 
@@ -99,7 +190,7 @@ func startNode(t *testing.T, c harness.Config, text string) *harness.Node {
 	return n
 }
 
-// decide revokes a token, or withdraws that.
+// decide revokes a token, or deletes that revocation.
 func decide(t *testing.T, n *harness.Node, method string) {
 	t.Helper()
 	if resp := n.AdminRequest(method, "/auth/revocations", `{"jti": "stolen"}`); resp.Status != 200 {
@@ -133,14 +224,14 @@ func TestRevocationErrors(t *testing.T) {
 		t.Helper()
 		try("POST", body, status)
 	}
-	f(`{"user": "alice"}`, 200)
+	f(`{"user": "alice"}`, 202)
 	f(`{"user": "key:shop"}`, 400)
 	f(`{"user": "alice", "jti": "a"}`, 400)
 	f(`{"jti": "a", "exp": 1}`, 400)
 	f(`{"jti": 1}`, 400)
 	f(`{"token": "a"}`, 400)
 	f(``, 400)
-	try("DELETE", `{"user": "alice"}`, 200)
+	try("DELETE", `{"user": "alice"}`, 202)
 	try("DELETE", `{"user": "alice"}`, 404)
 	try("DELETE", `{"name": "alice"}`, 400)
 }
