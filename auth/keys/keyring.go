@@ -13,6 +13,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/replicated"
+
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/rs/zerolog"
 )
@@ -26,6 +28,9 @@ type Keyring struct {
 	ctx     context.Context
 	close   context.CancelFunc
 	running sync.WaitGroup
+
+	shared    *replicated.Group
+	documents *replicated.Map // by the name of the source; it calls onDocument, so mu must not be held when it is used
 
 	mu        sync.Mutex         // guards the fields below
 	sources   map[string]*Source // by kind and location, as in "file /keys.pem"
@@ -46,6 +51,8 @@ type Options struct {
 	Client     *http.Client
 	Log        zerolog.Logger
 	Registerer prometheus.Registerer
+	// Shared gets the map of JWKS documents. Without it, keys stay on this node.
+	Shared *replicated.Group
 }
 
 // New returns an empty Keyring. It must be closed.
@@ -53,7 +60,12 @@ func New(opts Options) *Keyring {
 	if opts.Client == nil {
 		opts.Client = newJWKSClient()
 	}
+	if opts.Shared == nil {
+		opts.Shared = replicated.NewGroup(replicated.Options{Now: time.Now})
+	}
 	k := &Keyring{client: opts.Client, log: opts.Log, metrics: newMetrics(opts.Registerer), sources: map[string]*Source{}}
+	k.shared = opts.Shared
+	k.documents = k.shared.NewMap(replicated.MapOptions{Name: "jwks", Capacity: maxDocuments, OnChange: k.onDocument})
 	k.ctx, k.close = context.WithCancel(context.Background())
 	return k
 }
@@ -66,6 +78,13 @@ func (k *Keyring) Close() {
 
 // Retain starts refreshing the keys of these sources and stops refreshing all others. Call it when they are put into use.
 func (k *Keyring) Retain(sources Sources) {
+	k.replaceSources(sources)
+	for _, s := range sources { // their documents may have arrived before they were in use
+		k.onDocument(replicated.Entry{Key: s.name, Value: k.documents.Get(s.name)})
+	}
+}
+
+func (k *Keyring) replaceSources(sources Sources) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	for name, s := range k.sources {
@@ -107,7 +126,11 @@ func (k *Keyring) startLocked(s *Source) {
 	ctx, s.stop = context.WithCancel(k.ctx)
 	s.startedAt = time.Now()
 	k.sources[s.name] = s
-	k.running.Go(func() { s.run(ctx) })
+	k.running.Go(func() {
+		for s.schedule.waitUntilDue(ctx) {
+			k.share(s, s.fetch(ctx))
+		}
+	})
 }
 
 // Open returns the sources for a key file and a JWKS endpoint; "" is none. It uses those that the same configuration has opened

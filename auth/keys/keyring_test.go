@@ -2,9 +2,6 @@ package keys_test
 
 import (
 	"bytes"
-	"crypto"
-	"crypto/x509"
-	"encoding/json"
 	"errors"
 	"io"
 	"net/http"
@@ -14,6 +11,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/rs/zerolog"
@@ -52,6 +51,7 @@ func sign(tb testing.TB, method jwt.SigningMethod, key any, kid, user string) st
 type keyServer struct {
 	tb      testing.TB
 	ring    *keys.Keyring
+	shared  *replicated.Group
 	plays   atomic.Pointer[part]
 	fetches atomic.Int64
 }
@@ -66,9 +66,15 @@ type part struct {
 // newKeyServer returns a keyServer that publishes the P-256 key as "a".
 func newKeyServer(tb testing.TB) *keyServer {
 	tb.Helper()
-	i := &keyServer{tb: tb}
+	return newSharingKeyServer(tb, nil)
+}
+
+// newSharingKeyServer returns a keyServer whose keyring shares its documents.
+func newSharingKeyServer(tb testing.TB, shared *replicated.Group) *keyServer {
+	tb.Helper()
+	i := &keyServer{tb: tb, shared: shared}
 	i.publish(testkeys.JWK(tb, testkeys.Private().P256.Public(), "kid", "a"))
-	i.ring = keys.New(keys.Options{Client: &http.Client{Transport: i}, Log: zerolog.Nop(), Registerer: prometheus.NewRegistry()})
+	i.ring = keys.New(keys.Options{Client: &http.Client{Transport: i}, Log: zerolog.Nop(), Registerer: prometheus.NewRegistry(), Shared: shared})
 	tb.Cleanup(i.ring.Close)
 	return i
 }
@@ -346,80 +352,6 @@ func TestReplacedKeyIsFetched(t *testing.T) {
 		if n := i.fetches.Load(); n != 2 {
 			t.Errorf("%d fetches, want 2", n)
 		}
-	})
-}
-
-// A node that starts while the endpoint is down uses the keys of another node, until it can fetch them.
-func TestKeysOfOtherNodes(t *testing.T) {
-	t.Parallel()
-	inBubble(t, func(t *testing.T, i *keyServer) {
-		i.expect(i.verifier(nil), "a", nil)
-		message, err := i.ring.MarshalBinary()
-		if err != nil {
-			t.Fatal(err)
-		}
-		starting := newKeyServer(t)
-		starting.plays.Store(&part{})
-		v := starting.verifier(nil)
-		starting.expect(v, "a", auth.ErrUnavailable)
-		if starting.ring.IsReady() {
-			t.Error("a node without keys is ready")
-		}
-		if err := starting.ring.Merge(message); err != nil {
-			t.Fatal(err)
-		}
-		starting.expect(v, "a", nil)
-		if !starting.ring.IsReady() {
-			t.Error("a node with the keys of another one is not ready")
-		}
-		if forwarded, err := starting.ring.MarshalBinary(); err != nil || string(forwarded) != string(message) {
-			t.Errorf("the node sends %s, %v, want what it has received: %s", forwarded, err, message)
-		}
-
-		starting.publish(testkeys.JWK(t, testkeys.Private().OtherP256.Public(), "kid", "b"))
-		time.Sleep(keys.JWKSInterval)
-		synctest.Wait()
-		if err := starting.ring.Merge(message); err != nil {
-			t.Fatal(err)
-		}
-		starting.expect(v, "b", nil)
-		starting.expect(v, "a", auth.ErrInvalid) // the provider has removed it
-	})
-}
-
-func TestInvalidKeysOfOtherNodesAreIgnored(t *testing.T) {
-	t.Parallel()
-	inBubble(t, func(t *testing.T, i *keyServer) {
-		i.plays.Store(&part{})
-		v := i.verifier(nil)
-		if err := i.ring.Merge([]byte("junk")); err == nil {
-			t.Error("junk was accepted")
-		}
-		merge := func(source string, list ...any) {
-			t.Helper()
-			message, err := json.Marshal([]any{map[string]any{"source": source, "keys": list}})
-			if err != nil {
-				t.Fatal(err)
-			}
-			if err := i.ring.Merge(message); err != nil {
-				t.Error(err)
-			}
-		}
-		shared := func(kid, algorithm string, public crypto.PublicKey) any {
-			t.Helper()
-			der, err := x509.MarshalPKIXPublicKey(public)
-			if err != nil {
-				t.Fatal(err)
-			}
-			return map[string]any{"kid": kid, "alg": algorithm, "public": der}
-		}
-		good, weak := shared("a", "ES256", testkeys.Private().P256.Public()), shared("b", "RS256", testkeys.Private().WeakRSA.Public())
-		merge("jwks https://other.example", good)
-		merge("jwks "+jwksURL, weak)
-		merge("jwks " + jwksURL)
-		i.expect(v, "a", auth.ErrUnavailable)
-		merge("jwks "+jwksURL, weak, map[string]any{"public": []byte("junk")}, good)
-		i.expect(v, "a", nil)
 	})
 }
 

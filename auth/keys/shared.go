@@ -1,97 +1,81 @@
 package keys
 
 import (
-	"crypto/x509"
+	"bytes"
 	"encoding/json"
-	"fmt"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/internal/jsonlist"
+	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 )
 
-// sharedKeys are the keys of one JWKS endpoint, as nodes send them to each other. A node that starts while the endpoint is down
-// uses them until it can fetch them itself. They are public, and members of the cluster trust each other.
-type sharedKeys struct {
-	Source    string      `json:"source"`
-	FetchedAt time.Time   `json:"fetched_at"`
-	Keys      []sharedKey `json:"keys"`
+const (
+	// documentTTL is how long a shared document stays valid. Nodes that use its endpoint renew it after half that time.
+	// So an outage of the endpoint can last for days, but Redis does not bring back keys that no node has used lately.
+	documentTTL = time.Hour
+	// maxDocuments limits the endpoints whose documents are shared.
+	maxDocuments = 256
+)
+
+// document is the response of a JWKS endpoint, as a value of the replicated map. A node that starts while the endpoint
+// is down uses it until it can fetch the keys itself. Members of the cluster trust each other, but the keys must pass
+// the checks for a response.
+type document struct {
+	Text      []byte    `json:"text"`
+	FetchedAt time.Time `json:"fetched_at"` // when the node first got this text
+	Expires   time.Time `json:"expires"`
 }
 
-type sharedKey struct {
-	ID        string `json:"kid,omitempty"`
-	Algorithm string `json:"alg,omitempty"` // empty: all of this type of key
-	Public    []byte `json:"public"`        // in DER
+// decodeDocument returns the zero value for a document that is missing, invalid or expired.
+func decodeDocument(value []byte) (d document) {
+	if json.Unmarshal(value, &d) != nil || !time.Now().Before(d.Expires) {
+		return document{}
+	}
+	return d
 }
 
-// MarshalBinary returns the keys of all JWKS endpoints. The configuration determines their number, and maxKeyFileBytes the size of
-// each.
-func (k *Keyring) MarshalBinary() ([]byte, error) {
+// onDocument passes an entry of the replicated map to its source.
+func (k *Keyring) onDocument(e replicated.Entry) {
 	k.mu.Lock()
-	defer k.mu.Unlock()
-	all := []sharedKeys{}
-	for _, s := range k.sources {
-		if set := s.set.Load(); set != nil && s.kind == kindJWKS {
-			all = append(all, sharedKeys{Source: s.name, FetchedAt: set.fetchedAt, Keys: encodeKeys(set.keys)})
-		}
+	s := k.sources[e.Key]
+	k.mu.Unlock()
+	if s != nil && s.kind == kindJWKS {
+		s.useShared(decodeDocument(e.Value))
 	}
-	return json.Marshal(all)
-}
-
-// Merge uses the keys of another node for endpoints that this node could not reach since it started.
-func (k *Keyring) Merge(message []byte) error {
-	all, err := jsonlist.Decode[sharedKeys](message)
-	if err != nil {
-		return fmt.Errorf("cannot decode JWT keys: %w", err)
-	}
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	for _, shared := range all {
-		if s := k.sources[shared.Source]; s != nil && s.kind == kindJWKS {
-			s.useShared(shared)
-		}
-	}
-	return nil
 }
 
 // useShared uses the keys of another node, unless this node has fetched some itself or has newer ones.
-func (k *Source) useShared(shared sharedKeys) {
+func (k *Source) useShared(d document) {
 	k.replacing.Lock()
 	defer k.replacing.Unlock()
-	if set := k.set.Load(); set != nil && (!set.isShared || !shared.FetchedAt.After(set.fetchedAt)) {
+	if set := k.set.Load(); set != nil && (!set.isShared || !d.FetchedAt.After(set.fetchedAt)) {
 		return
 	}
-	if keys := decodeKeys(shared.Keys); len(keys) > 0 {
-		k.replaceLocked(&keySet{keys: keys, fetchedAt: shared.FetchedAt, isShared: true})
+	if keys, _ := k.parse(d.Text); len(keys) > 0 {
+		k.replaceLocked(&keySet{keys: keys, text: d.Text, fetchedAt: d.FetchedAt, isShared: true})
 	}
 }
 
-func encodeKeys(keys []key) []sharedKey {
-	var encoded []sharedKey
-	for _, k := range keys {
-		public, err := x509.MarshalPKIXPublicKey(k.material)
-		if err != nil {
-			continue // all supported types can be encoded
-		}
-		e := sharedKey{ID: k.id, Public: public}
-		if len(k.algorithms) == 1 {
-			e.Algorithm = k.algorithms[0]
-		}
-		encoded = append(encoded, e)
+// share runs after each attempt to fetch the keys. It writes to the replicated map only if this node has a newer text,
+// or if the shared document is due for renewal.
+func (k *Keyring) share(s *Source, hasFetched bool) {
+	set := s.set.Load()
+	if set == nil || s.kind != kindJWKS {
+		return
 	}
-	return encoded
-}
-
-// decodeKeys skips invalid keys.
-func decodeKeys(encoded []sharedKey) []key {
-	var keys []key
-	for _, e := range encoded {
-		material, err := x509.ParsePKIXPublicKey(e.Public)
-		if err != nil {
-			continue
-		}
-		if k, err := newKey(e.ID, e.Algorithm, material); err == nil {
-			keys = append(keys, k)
-		}
+	d := decodeDocument(k.documents.Get(s.name))
+	isNewer := set.fetchedAt.After(d.FetchedAt) && !bytes.Equal(set.text, d.Text)
+	if !isNewer && time.Until(d.Expires) > documentTTL/2 {
+		return
 	}
-	return keys
+	if isNewer || hasFetched { // otherwise, this node may have missed a rotation, and only renews the document
+		d.Text, d.FetchedAt = set.text, set.fetchedAt
+	}
+	d.Expires = time.Now().Add(documentTTL)
+	value, _ := json.Marshal(d) // cannot fail
+	change, err := k.documents.Set(s.name, value, d.Expires)
+	if err != nil {
+		s.log.Warn().Err(err).Int("max_endpoints", maxDocuments).Msg("cannot share JWT keys with other nodes")
+		return
+	}
+	k.shared.Publish(change)
 }

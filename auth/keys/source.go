@@ -80,16 +80,16 @@ type Source struct {
 	metrics  sourceMetrics
 	stop     context.CancelFunc
 
-	startedAt  time.Time              // set before run
+	startedAt  time.Time              // set before the first fetch
 	set        atomic.Pointer[keySet] // nil until the first success
 	generation atomic.Uint64          // incremented when keys change
-	text       []byte                 // source text of the keys; only used by fetch
 	replacing  sync.Mutex             // held while set is replaced
 }
 
 // keySet is what a source published at one time. It is never modified.
 type keySet struct {
 	keys      []key
+	text      []byte    // from which the keys were parsed
 	fetchedAt time.Time // for the first time
 	isShared  bool      // another node has fetched it
 }
@@ -102,21 +102,15 @@ func (k *Source) current() (keys []key, ok bool) {
 	return nil, false
 }
 
-// run refreshes the keys until ctx ends.
-func (k *Source) run(ctx context.Context) {
-	for k.schedule.waitUntilDue(ctx) {
-		k.fetch(ctx)
-	}
-}
-
-// fetch makes one attempt to refresh the keys.
-func (k *Source) fetch(ctx context.Context) {
+// fetch makes one attempt to refresh the keys, and reports whether it has succeeded.
+func (k *Source) fetch(ctx context.Context) bool {
 	k.schedule.start()
 	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
 	err := k.load(ctx)
 	k.recordResult(err)
 	k.schedule.finish(err)
+	return err == nil
 }
 
 // load reads the keys and replaces them if they have changed.
@@ -125,7 +119,7 @@ func (k *Source) load(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if k.text != nil && bytes.Equal(text, k.text) {
+	if set := k.set.Load(); set != nil && !set.isShared && bytes.Equal(text, set.text) {
 		return nil
 	}
 	keys, err := k.parse(text)
@@ -135,10 +129,9 @@ func (k *Source) load(ctx context.Context) error {
 	if err != nil {
 		k.log.Warn().Err(err).Msg("ignoring invalid JWT keys, using the others")
 	}
-	k.text = text
 	k.replacing.Lock()
 	defer k.replacing.Unlock()
-	k.replaceLocked(&keySet{keys: keys, fetchedAt: time.Now()})
+	k.replaceLocked(&keySet{keys: keys, text: text, fetchedAt: time.Now()})
 	return nil
 }
 
