@@ -112,21 +112,21 @@ func TestOverrideOfABackend(t *testing.T) {
 	up := startTestServer(t, always(ok))
 	b := newTestProxy(t, pool.Options{})
 	u := b.Forwarder("", configFor(up.url))
-	if err := b.Override(up.addr, "open", time.Minute); err != nil {
+	if _, err := b.Override(up.addr, "open", time.Minute); err != nil {
 		t.Fatal(err)
 	}
 	var open *OpenError
 	if _, err := u.Forward(t.Context(), newExchange(t, get("/"))); !errors.As(err, &open) || open.RetryAfter < 50*time.Second {
 		t.Errorf("got %v, want to come back in a minute", err)
 	}
-	if err := b.Override(up.addr, "auto", 0); err != nil {
+	if _, err := b.Override(up.addr, "auto", 0); err != nil {
 		t.Fatal(err)
 	}
 	forward(t, u, newExchange(t, get("/")))
-	if err := b.Override(up.addr, "shut", time.Minute); err == nil || !strings.Contains(err.Error(), "must be one of open, closed, auto") {
+	if _, err := b.Override(up.addr, "shut", time.Minute); err == nil || !strings.Contains(err.Error(), "must be one of open, closed, auto") {
 		t.Errorf("got %v", err)
 	}
-	if err := b.Override("nobody:80", "open", time.Minute); !errors.Is(err, breaker.ErrUnknownBackend) {
+	if _, err := b.Override("nobody:80", "open", time.Minute); !errors.Is(err, breaker.ErrUnknownBackend) {
 		t.Errorf("got %v", err)
 	}
 }

@@ -179,7 +179,7 @@ func TestConnectionBecomesFreeDuringSelection(t *testing.T) {
 		return time.Now()
 	}})
 	u := b.Forwarder("", configFor("", several(WeightedURL{"http://" + backendA, 1, false}, WeightedURL{"http://" + backendB, 1, false})))
-	if err := b.Override(backendB, "open", time.Hour); err != nil {
+	if _, err := b.Override(backendB, "open", time.Hour); err != nil {
 		t.Fatal(err)
 	}
 	u.config.Connections = &pool.ConnectionsConfig{Max: 1}

@@ -46,14 +46,15 @@ func (s *Server) override(w http.ResponseWriter, r *http.Request) {
 		s.reject(w, http.StatusBadRequest, errs...)
 		return
 	}
-	switch was, err := s.opts.Override(o); {
+	switch was, change, err := s.opts.Override(o); {
 	case errors.Is(err, breaker.ErrUnknownBackend):
 		s.reject(w, http.StatusNotFound, fieldError{"backend", fmt.Sprintf("must be one that GET /cluster lists, got %q", o.Backend)})
 	case err != nil:
 		s.reject(w, http.StatusConflict, fieldError{"", err.Error()})
 	default:
-		s.record(r, audit.Change{Action: "override_breaker", Subject: o.Backend, Old: was, New: o.String()})
-		s.writeJSON(w, http.StatusOK, map[string]any{"backend": o.Backend, "state": o.State, "for_s": int(o.Hold.Seconds())})
+		event := audit.Change{Action: "override_breaker", Subject: o.Backend, Old: was, New: o.String()}
+		answer := map[string]any{"backend": o.Backend, "state": o.State, "for_s": int(o.Hold.Seconds())}
+		s.writeReceipt(w, http.StatusOK, answer, s.record(r, event, change))
 	}
 }
 

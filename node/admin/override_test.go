@@ -9,23 +9,27 @@ import (
 	"testing"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/replicated"
+
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 )
 
 func TestOverride(t *testing.T) {
 	t.Parallel()
 	var got []Override
+	overrides := replicated.NewGroup(replicated.Options{Now: time.Now}).NewMap(replicated.MapOptions{Capacity: 1})
 	s := startWith(t, Options{
 		Access: withToken(adminToken),
-		Override: func(o Override) (string, error) {
+		Override: func(o Override) (string, replicated.Change, error) {
 			got = append(got, o)
 			switch o.Backend {
 			case "unknown":
-				return "", fmt.Errorf("cannot override: %w", breaker.ErrUnknownBackend)
+				return "", replicated.Change{}, fmt.Errorf("cannot override: %w", breaker.ErrUnknownBackend)
 			case "full":
-				return "", errors.New("cannot override: too many")
+				return "", replicated.Change{}, errors.New("cannot override: too many")
 			}
-			return "auto", nil
+			change, err := overrides.Set(o.Backend, []byte(o.State), time.Time{})
+			return "auto", change, err
 		},
 	})
 	post := func(body string, status int, want ...string) {
@@ -53,8 +57,8 @@ func TestOverride(t *testing.T) {
 			t.Errorf("%s: %d faults, want %d: %s", body, n, len(want), text)
 		}
 	}
-	post(`{"backend": "a:80", "state": "open", "for_s": 60}`, 200, `"state": "open"`, `"for_s": 60`)
-	post(`{"backend": "a:80", "state": "auto"}`, 200, `"state": "auto"`)
+	post(`{"backend": "a:80", "state": "open", "for_s": 60}`, 202, `"durable": false`, `"state": "open"`, `"for_s": 60`)
+	post(`{"backend": "a:80", "state": "auto"}`, 202, `"durable": false`, `"state": "auto"`)
 	if len(got) != 2 || got[0] != (Override{"a:80", "open", time.Minute}) || got[1] != (Override{"a:80", "auto", 0}) {
 		t.Errorf("got %v", got)
 	}

@@ -97,7 +97,7 @@ func (b *Breaker) admitLocked(upload bool, now time.Time) (Ticket, bool) {
 	b.applyOverrideLocked(now) // an override may have expired
 	switch {
 	case b.forced != nil:
-		return Ticket{epoch: b.epochs.current.Load()}, b.forced.mode == ForceClosed
+		return Ticket{epoch: b.epochs.current.Load()}, b.forced.Mode == ForceClosed
 	case b.state == Open:
 		if now.Before(b.ownProbeTimeLocked(now)) {
 			b.updateFastPathLocked(now)
@@ -177,8 +177,8 @@ func (b *Breaker) SetHealthy(healthy bool) {
 func (b *Breaker) updateFastPathLocked(now time.Time) {
 	at := now
 	switch {
-	case b.forced != nil && b.forced.mode == ForceOpen:
-		at = b.forced.expires
+	case b.forced != nil && b.forced.Mode == ForceOpen:
+		at = b.forced.Expires
 	case b.forced != nil || b.canSkipLockLocked(now):
 		b.lockFreeUntil.Store(0)
 		return

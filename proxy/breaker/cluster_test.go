@@ -6,16 +6,20 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/replicated"
+	"github.com/go-api-gateway-pro/gateway/internal/replicated/replicatedtest"
 )
 
 const backend = "users:80/10.0.0.1:80"
 
 // testCluster is a cluster with a fake clock. Messages arrive at once, unless a test isolates a node.
 type testCluster struct {
-	t     testing.TB
-	now   time.Time
-	nodes []*testNode
-	queue []func()
+	t       testing.TB
+	now     time.Time
+	nodes   []*testNode
+	queue   []func()
+	network replicatedtest.Network // for overrides
 }
 
 type testNode struct {
@@ -24,6 +28,7 @@ type testNode struct {
 	cluster  *testCluster
 	name     string
 	group    *Group
+	shared   *replicated.Group
 	gone     bool
 	isolated bool // neither sends nor receives
 	sent     int  // messages
@@ -45,7 +50,9 @@ func newTestCluster(t testing.TB, names ...string) *testCluster {
 // join starts a node, which has received no messages yet.
 func (l *testCluster) join(name string) *testNode {
 	n := &testNode{cluster: l, name: name, also: map[string]*Breaker{}}
-	n.group = NewGroup(Options{Self: name, Now: func() time.Time { return l.now }, Members: l.members})
+	now := func() time.Time { return l.now }
+	n.shared = l.network.Add(now)
+	n.group = NewGroup(Options{Self: name, Now: now, Members: l.members, Shared: n.shared})
 	n.group.SetBroadcast(func(msg []byte) {
 		n.sent++
 		l.queue = append(l.queue, func() { l.deliver(n, msg) })
@@ -102,6 +109,22 @@ func (l *testCluster) exchange(a, b *testNode) {
 		}
 		if err := pair[1].group.Merge(state); err != nil {
 			l.t.Fatal(err)
+		}
+		l.network.Pull(pair[0].shared, pair[1].shared)
+	}
+	l.deliverAll()
+}
+
+// override sets an override on this node, and passes it to the nodes that are not isolated.
+func (n *testNode) override(mode Mode, duration time.Duration) {
+	l := n.cluster
+	l.t.Helper()
+	if _, err := n.group.Override(backend, mode, duration); err != nil {
+		l.t.Fatal(err)
+	}
+	for _, to := range l.nodes {
+		if to != n && !to.gone && !to.isolated && !n.isolated {
+			l.network.Pull(n.shared, to.shared)
 		}
 	}
 	l.deliverAll()

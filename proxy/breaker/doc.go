@@ -28,7 +28,8 @@
 //     reports success, this node's own network is probably broken. It withdraws its
 //     negative reports and sends none for 10 s. It continues to probe.
 //  7. Override: an operator can force a breaker open or closed on all nodes until a given
-//     time. The highest version wins, then the greatest node name.
+//     time. Overrides are entries of a replicated map, so the last one wins. Unlike reports,
+//     they end by the clock of each node, because they are also kept while no node runs.
 //
 // Requests cancelled by the client do not count.
 //

@@ -9,19 +9,15 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/wire"
 )
 
-// Kinds of entries. A message contains any number of entries, and so does a full state. Each is an element that begins with its
-// kind and the name of the backend.
-const (
-	entryReport   = 1
-	entryOverride = 2
-)
+// entryReport is the only kind of entry so far. A message contains any number of entries, and so does a full state.
+// Each is an element that begins with its kind and the name of the backend.
+const entryReport = 1
 
-// entry is either a report or an override.
+// entry is a report with its backend and its sender.
 type entry struct {
-	backend  string
-	node     string // sender of the report
-	report   *peerReport
-	override *override
+	backend string
+	node    string // sender of the report
+	report  *peerReport
 }
 
 // appendReport encodes a report. Times become durations relative to now.
@@ -37,15 +33,6 @@ func appendReport(out []byte, backend, node string, r *peerReport, now time.Time
 	return wire.AppendBytes(out, appendDuration(e, r.expires.Sub(now)))
 }
 
-func appendOverride(out []byte, backend string, o *override, now time.Time) []byte {
-	e := wire.AppendBytes([]byte{entryOverride}, backend)
-	e = wire.AppendBytes(e, o.issuer)
-	e = binary.AppendUvarint(e, o.version)
-	e = append(e, byte(o.mode))
-	e = appendDuration(e, now.Sub(o.since))
-	return wire.AppendBytes(out, appendDuration(e, o.expires.Sub(now)))
-}
-
 func appendDuration(out []byte, d time.Duration) []byte {
 	return binary.AppendUvarint(out, uint64(max(d, 0)))
 }
@@ -54,8 +41,8 @@ func appendDuration(out []byte, d time.Duration) []byte {
 func decode(message []byte, now time.Time) (entries []entry, invalid error) {
 	r := wire.Open(message)
 	for r.More() {
-		if len(entries) == maxReports+maxOverrides {
-			return nil, fmt.Errorf("message has more than %d entries", maxReports+maxOverrides)
+		if len(entries) == maxReports {
+			return nil, fmt.Errorf("message has more than %d entries", maxReports)
 		}
 		element := r.Element()
 		e, isKnown := readEntry(element, now)
@@ -73,15 +60,11 @@ func decode(message []byte, now time.Time) (entries []entry, invalid error) {
 }
 
 func readEntry(r *wire.Reader, now time.Time) (e entry, isKnown bool) {
-	switch r.Uvarint() {
-	case entryReport:
-		e = entry{backend: readName(r), node: readName(r), report: readReport(r, now)}
-		return e, e.report.kind < reportKindCount
-	case entryOverride:
-		e = entry{backend: readName(r), override: readOverride(r, now)}
-		return e, e.override.mode < modeCount
+	if r.Uvarint() != entryReport {
+		return e, false
 	}
-	return e, false
+	e = entry{backend: readName(r), node: readName(r), report: readReport(r, now)}
+	return e, e.report.kind < reportKindCount
 }
 
 func readReport(r *wire.Reader, now time.Time) *peerReport {
@@ -94,16 +77,6 @@ func readReport(r *wire.Reader, now time.Time) *peerReport {
 	out.expires = now.Add(readDuration(r, reportTTL))
 	if out.attempt > maxAttempt {
 		r.Fail(fmt.Errorf("report has attempt %d", out.attempt))
-	}
-	return out
-}
-
-func readOverride(r *wire.Reader, now time.Time) *override {
-	out := &override{issuer: readName(r), version: r.Uvarint(), mode: Mode(min(r.Uvarint(), uint64(modeCount)))}
-	out.since = now.Add(-readDuration(r, MaxOverride))
-	out.expires = now.Add(readDuration(r, MaxOverride))
-	if out.version > math.MaxUint64/2 {
-		r.Fail(fmt.Errorf("override has version %d", out.version))
 	}
 	return out
 }

@@ -7,6 +7,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/replicated"
+
 	"github.com/go-api-gateway-pro/gateway/internal/wire"
 )
 
@@ -14,8 +16,8 @@ import (
 // gossip packet.
 const maxPacketSize = 600
 
-// ErrTooManyReports is returned by [Group.Merge] if it dropped entries because 4096 reports or 1024
-// overrides are stored already. The other entries were merged.
+// ErrTooManyReports is returned by [Group.Merge] if it dropped entries because 4096 reports are stored
+// already. The other entries were merged.
 var ErrTooManyReports = errors.New("too many breaker reports")
 
 // Options configure a [Group]. All fields are optional.
@@ -26,18 +28,20 @@ type Options struct {
 	// Members returns the live members including this node. It is only called while a backend
 	// fails. It must not call the Group.
 	Members func() []string
+	// Shared gets the map of overrides. Without it, overrides stay on this node.
+	Shared *replicated.Group
 }
 
 // Group holds all breakers of one node and the reports of its peers. It is safe for concurrent use.
 type Group struct {
-	options Options
-	start   time.Time
+	options   Options
+	start     time.Time
+	overrides *replicated.Map // by backend; it calls onOverride, so mu must not be held when it is used
 
 	mu               sync.Mutex // guards the fields below and all breakers
 	send             func([]byte)
 	backends         map[string]*backendState
-	reportCount      int // for all backends
-	overrideCount    int
+	reportCount      int    // for all backends
 	version          uint64 // last one used for a report or incident
 	successesResetAt time.Time
 	suppressedUntil  time.Time // see isSuppressedLocked
@@ -56,8 +60,13 @@ func NewGroup(o Options) *Group {
 		alone := []string{o.Self}
 		o.Members = func() []string { return alone }
 	}
+	if o.Shared == nil {
+		o.Shared = replicated.NewGroup(replicated.Options{Now: o.Now})
+	}
 	now := o.Now()
-	return &Group{options: o, start: now, successesResetAt: now, backends: make(map[string]*backendState)}
+	g := &Group{options: o, start: now, successesResetAt: now, backends: make(map[string]*backendState)}
+	g.overrides = o.Shared.NewMap(replicated.MapOptions{Name: "overrides", Capacity: maxOverrides, OnChange: g.onOverride})
+	return g
 }
 
 // SetBroadcast sets the function that sends a message to all peers. It is called with the group
@@ -183,16 +192,11 @@ func (g *Group) expireLocked(s *backendState, now time.Time) {
 			g.reportCount--
 		}
 	}
-	if o := s.override; o != nil && !now.Before(o.expires) {
+	if o := s.override; o != nil && !now.Before(o.Expires) {
 		if s.breaker != nil {
 			s.breaker.applyOverrideLocked(now)
 		}
-		if now.Before(o.replacedUntil) { // a newer version keeps the replaced one from returning from another node
-			s.override = &override{version: o.version + 1, issuer: o.issuer, mode: Auto, since: now, expires: o.replacedUntil}
-			return
-		}
 		s.override = nil
-		g.overrideCount--
 	}
 }
 

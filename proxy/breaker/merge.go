@@ -9,7 +9,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/wire"
 )
 
-// MarshalBinary returns the full state: all valid reports and overrides, including those of peers.
+// MarshalBinary returns the full state: all valid reports, including those of peers.
 // So a lost message can be recovered from any member.
 func (g *Group) MarshalBinary() ([]byte, error) {
 	g.mu.Lock()
@@ -23,14 +23,11 @@ func (g *Group) MarshalBinary() ([]byte, error) {
 				out = appendReport(out, backend, node, r, now)
 			}
 		}
-		if o := s.override; o != nil && now.Before(o.expires) {
-			out = appendOverride(out, backend, o, now)
-		}
 	}
 	return out, nil
 }
 
-// Merge merges a message or full state of a peer. Merging reports and overrides is idempotent,
+// Merge merges a message or full state of a peer. Merging reports is idempotent,
 // commutative and associative. An invalid entry costs only that entry. If entries were dropped for
 // lack of space, the error wraps [ErrTooManyReports].
 func (g *Group) Merge(message []byte) error {
@@ -55,10 +52,7 @@ func (g *Group) Merge(message []byte) error {
 
 // mergeLocked returns false if there is no space for the entry.
 func (g *Group) mergeLocked(e entry, now time.Time) bool {
-	switch {
-	case e.override != nil:
-		return g.mergeOverrideLocked(e, now)
-	case e.node == g.options.Self || e.report.expired(now):
+	if e.node == g.options.Self || e.report.expired(now) {
 		return true // a peer cannot report for this node
 	}
 	s := g.backendLocked(e.backend)
@@ -82,14 +76,4 @@ func (g *Group) mergeLocked(e entry, now time.Time) bool {
 		s.breaker.onPeerReportLocked(e.node, e.report, now)
 	}
 	return true
-}
-
-func (g *Group) mergeOverrideLocked(e entry, now time.Time) bool {
-	if !now.Before(e.override.expires) {
-		return true
-	}
-	s := g.backendLocked(e.backend)
-	stored := g.storeOverrideLocked(s, e.override, now)
-	g.removeIfUnusedLocked(s)
-	return stored
 }

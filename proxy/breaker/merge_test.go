@@ -37,9 +37,6 @@ func messages(seed uint64, now func() time.Time) [][]byte {
 			if ticket, ok := b.Admit(); ok {
 				b.Done(ticket, Result(1+r.IntN(2)))
 			}
-			if r.IntN(5) == 0 {
-				_ = g.Override(backend, Mode(r.IntN(3)), time.Duration(1+r.IntN(100))*time.Second)
-			}
 		}
 	}
 	return out
@@ -164,7 +161,6 @@ func TestMergeSkipsUnknownEntries(t *testing.T) {
 	end := now.Add(reportTTL)
 	message := wire.AppendBytes([]byte{wire.Version + 1}, "\x63another kind")
 	message = appendReport(message, "x", "a", &peerReport{kind: reportKindCount, expires: end}, now)
-	message = appendOverride(message, "y", &override{issuer: "a", mode: modeCount, expires: end}, now)
 	message = appendReport(message, backend, "a", &peerReport{kind: reportOpen, expires: end}, now)
 	g := listener(func() time.Time { return now })
 	if err := g.Merge(message); err != nil || len(g.backends) != 1 || g.backends[backend] == nil {
@@ -199,14 +195,13 @@ func TestMemoryIsBounded(t *testing.T) {
 	for i := range maxReports + 10 {
 		name := fmt.Sprintf("%s-%d", backend, i)
 		err = errors.Join(err, g.Merge(appendReport([]byte{wire.Version}, name, "a", &peerReport{kind: reportOpen, expires: now.Add(reportTTL)}, now)))
-		err = errors.Join(err, g.Merge(appendOverride([]byte{wire.Version}, name, &override{issuer: "a", mode: ForceOpen, expires: now.Add(time.Hour)}, now)))
 	}
-	if !errors.Is(err, ErrTooManyReports) || g.reportCount != maxReports || g.overrideCount != maxOverrides || len(g.backends) != maxReports {
-		t.Errorf("%d rows, %d overrides, %d backends, error %v", g.reportCount, g.overrideCount, len(g.backends), err)
+	if !errors.Is(err, ErrTooManyReports) || g.reportCount != maxReports || len(g.backends) != maxReports {
+		t.Errorf("%d rows, %d backends, error %v", g.reportCount, len(g.backends), err)
 	}
 	now = now.Add(2 * reportTTL)
 	g.Tick()
-	if g.reportCount != 0 || len(g.backends) != maxOverrides {
+	if g.reportCount != 0 || len(g.backends) != 0 {
 		t.Errorf("%d rows of %d backends are left", g.reportCount, len(g.backends))
 	}
 }
@@ -240,7 +235,6 @@ func TestRenewalFitsPackets(t *testing.T) {
 func FuzzMerge(f *testing.F) {
 	now := time.Unix(1_000_000, 0)
 	f.Add(appendReport([]byte{wire.Version}, backend, "b", &peerReport{version: 3, kind: reportProbing, incidentID: 2, attempt: 4, expires: now.Add(reportTTL)}, now))
-	f.Add(appendOverride([]byte{wire.Version}, backend, &override{version: 1, issuer: "b", mode: ForceOpen, expires: now.Add(time.Minute)}, now))
 	f.Add([]byte{})
 	f.Fuzz(func(t *testing.T, message []byte) {
 		g := NewGroup(Options{Self: "a", Now: func() time.Time { return now }, Members: func() []string { return []string{"a", "b"} }})

@@ -1,12 +1,12 @@
 package breaker
 
 import (
-	"cmp"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/internal/wire"
+	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 )
 
 // MaxOverride is the longest duration of an override.
@@ -38,87 +38,58 @@ func ParseMode(s string) (Mode, error) {
 
 func (m Mode) String() string { return [modeCount]string{"auto", "open", "closed"}[m] }
 
-// override is set by an operator. It stays in force until it expires, even if the node that
-// received it leaves.
+// override is set by an operator. It stays in force until it expires, even if the node that received it leaves. It is
+// the value of its backend in the replicated map.
 type override struct {
-	version uint64
-	issuer  string
-	mode    Mode
-	since   time.Time
-	expires time.Time
-	// replacedUntil is when the last override that this one has replaced expires. Other nodes may have it until then.
-	replacedUntil time.Time
-}
-
-func (o *override) supersedes(old *override) bool {
-	return old == nil || o.compare(old) > 0
-}
-
-func (o *override) compare(old *override) int {
-	return cmp.Or(
-		cmp.Compare(o.version, old.version),
-		cmp.Compare(o.issuer, old.issuer),
-		cmp.Compare(o.mode, old.mode),
-	)
+	Issuer  string    `json:"issuer"`
+	Mode    Mode      `json:"mode"`
+	Expires time.Time `json:"expires"`
 }
 
 func (o *override) isInForce(now time.Time) bool {
-	return o != nil && o.mode != Auto && now.Before(o.expires)
+	return o != nil && o.Mode != Auto && now.Before(o.Expires)
 }
 
-// Override forces a breaker open or closed on all nodes, for at most [MaxOverride]. Auto ends an
-// override and ignores the duration.
-func (g *Group) Override(backend string, mode Mode, duration time.Duration) error {
-	if mode != Auto && (duration <= 0 || duration > MaxOverride) {
-		return fmt.Errorf("cannot override breaker of %s: duration must be positive and at most %v, got %v", backend, MaxOverride, duration)
+// Override forces a breaker open or closed for at most [MaxOverride]. Auto ends an override and ignores the duration.
+// The change is in force on this node; commit it to reach the other nodes. The error wraps [ErrUnknownBackend] or
+// [replicated.ErrFull], or describes a wrong duration.
+func (g *Group) Override(backend string, mode Mode, duration time.Duration) (change replicated.Change, err error) {
+	g.mu.Lock()
+	isKnown := g.backends[backend] != nil
+	g.mu.Unlock()
+	switch {
+	case mode == Auto:
+		duration = 0
+	case duration <= 0 || duration > MaxOverride:
+		return change, fmt.Errorf("cannot override breaker of %s: duration must be positive and at most %v, got %v",
+			backend, MaxOverride, duration)
+	}
+	if !isKnown {
+		return change, fmt.Errorf("cannot override breaker of %s: %w", backend, ErrUnknownBackend)
+	}
+	now := g.options.Now()
+	value, _ := json.Marshal(override{Issuer: g.options.Self, Mode: mode, Expires: now.Add(duration)}) // cannot fail
+	// The entry outlives every override that it can replace, see TestReplacedOverrideDoesNotReturn.
+	if change, err = g.overrides.Set(backend, value, now.Add(MaxOverride)); err != nil {
+		return change, fmt.Errorf("cannot override breaker of %s: %w: at most %d backends can be overridden in a day",
+			backend, err, maxOverrides)
+	}
+	return change, nil
+}
+
+// onOverride applies an entry of the replicated map. An entry that this release cannot read ends the override.
+func (g *Group) onOverride(e replicated.Entry) {
+	o := new(override)
+	if json.Unmarshal(e.Value, o) != nil || o.Mode >= modeCount {
+		o = new(override)
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	s := g.backends[backend]
-	if s == nil {
-		return fmt.Errorf("cannot override breaker of %s: %w", backend, ErrUnknownBackend)
-	}
-	now := g.options.Now()
-	next := &override{version: 1, issuer: g.options.Self, mode: mode, since: now, expires: now.Add(duration)}
-	if old := s.override; old != nil {
-		next.version = old.version + 1
-		if mode == Auto {
-			next.expires = old.expires // must outlive every copy of the override it ends
-		}
-	} else if mode == Auto {
-		return nil
-	}
-	if !g.storeOverrideLocked(s, next, now) {
-		return fmt.Errorf("cannot override breaker of %s: limit of %d overrides reached", backend, maxOverrides)
-	}
-	g.sendLocked(appendOverride([]byte{wire.Version}, backend, next, now))
-	return nil
-}
-
-// storeOverrideLocked merges an override. It returns false if too many are stored.
-func (g *Group) storeOverrideLocked(s *backendState, o *override, now time.Time) bool {
-	switch old := s.override; {
-	case old == nil:
-		if g.overrideCount >= maxOverrides {
-			return false
-		}
-		g.overrideCount++
-		s.override = o
-	case o.supersedes(old):
-		o.replacedUntil = old.expires
-		if old.replacedUntil.After(o.replacedUntil) {
-			o.replacedUntil = old.replacedUntil
-		}
-		s.override = o
-	case o.compare(old) == 0 && o.expires.Before(old.expires):
-		old.expires = o.expires
-	default:
-		return true
-	}
+	s := g.backendLocked(e.Key)
+	s.override = o
 	if s.breaker != nil {
-		s.breaker.applyOverrideLocked(now)
+		s.breaker.applyOverrideLocked(g.options.Now())
 	}
-	return true
 }
 
 // applyOverrideLocked makes the breaker follow an override that was set, replaced or has ended.
@@ -139,12 +110,12 @@ func (b *Breaker) applyOverrideLocked(now time.Time) {
 		if b.state == Open {
 			b.slowStart = newSlowStart(now, now.Sub(b.opening.at), b.settings.Load().openFor())
 		}
-	case inForce.mode == ForceOpen:
+	case inForce.Mode == ForceOpen:
 		to, b.opening.at = Open, now
 	}
 	b.forced = inForce
 	b.resetLocked()
-	b.setStateLocked(to, cause, latest.issuer, now)
+	b.setStateLocked(to, cause, latest.Issuer, now)
 	b.publishLocked(reportNone, now)
 	b.updateFastPathLocked(now)
 }

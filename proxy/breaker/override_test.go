@@ -1,51 +1,88 @@
 package breaker
 
 import (
+	"errors"
+	"fmt"
 	"testing"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 )
 
 // A node that was isolated still has an override that was replaced. It must not bring it back after the new one has expired.
 func TestReplacedOverrideDoesNotReturn(t *testing.T) {
 	t.Parallel()
-	now := time.Now()
-	names := []string{"a", "b"}
-	groups := map[string]*Group{}
-	for _, name := range names {
-		groups[name] = NewGroup(Options{Self: name, Now: func() time.Time { return now }, Members: func() []string { return names }})
-		groups[name].Add(Backend{Name: "users", Upstream: "users", Config: DefaultConfig()})
+	for _, pause := range []time.Duration{2 * time.Minute, 23 * time.Hour} {
+		l := newTestCluster(t, "a", "b")
+		a, b := l.nodes[0], l.nodes[1]
+		a.override(ForceOpen, 24*time.Hour)
+		b.isolated = true
+		a.override(ForceOpen, time.Minute)
+		l.now = l.now.Add(pause)
+		l.advance(time.Second)
+		l.want("closed open")
+		l.exchange(b, a)
+		l.want("closed closed")
 	}
-	exchange := func() {
-		t.Helper()
-		for _, pair := range [][2]string{{"a", "b"}, {"b", "a"}} {
-			state, err := groups[pair[0]].MarshalBinary()
-			if err != nil {
-				t.Fatal(err)
-			}
-			if err := groups[pair[1]].Merge(state); err != nil {
-				t.Fatal(err)
-			}
-		}
-	}
-	override := func(d time.Duration) {
-		t.Helper()
-		if err := groups["a"].Override("users", ForceOpen, d); err != nil {
+}
+
+// An operator can end an override through a node that has not heard of it.
+func TestAutoEndsAnUnknownOverride(t *testing.T) {
+	t.Parallel()
+	l := newTestCluster(t, "a", "b")
+	a, b := l.nodes[0], l.nodes[1]
+	b.isolated = true
+	a.override(ForceOpen, time.Hour)
+	l.advance(time.Second)
+	b.override(Auto, 0)
+	l.exchange(a, b)
+	l.want("closed closed")
+}
+
+// A node that starts can load an override before it has resolved the backend. The override still ends on time.
+func TestOverrideArrivesBeforeItsBackend(t *testing.T) {
+	t.Parallel()
+	l := newTestCluster(t, "a")
+	l.nodes[0].override(ForceOpen, time.Minute)
+	l.advance(30 * time.Second)
+	b := l.join("b")
+	b.Release()
+	l.exchange(l.nodes[0], b)
+	l.advance(29 * time.Second)
+	b.Breaker = b.add(backend)
+	l.want("open open")
+	l.advance(time.Second)
+	l.want("closed closed")
+}
+
+// A later release may have further modes.
+func TestUnreadableOverrideEndsTheOldOne(t *testing.T) {
+	t.Parallel()
+	for _, value := range []string{`{"mode": 3, "expires": "2999-01-01T00:00:00Z"}`, "junk", ""} {
+		l := newTestCluster(t, "a")
+		l.nodes[0].override(ForceOpen, time.Minute)
+		if _, err := l.nodes[0].group.overrides.Set(backend, []byte(value), time.Time{}); err != nil {
 			t.Fatal(err)
 		}
+		l.want("closed")
 	}
-	override(24 * time.Hour)
-	exchange()
-	override(time.Minute) // b is isolated
-	now = now.Add(2 * time.Minute)
-	for _, g := range groups {
-		g.Tick()
-	}
-	exchange()
-	exchange()
-	for name, g := range groups {
-		if _, ok := g.backends["users"].breaker.Admit(); !ok {
-			t.Errorf("node %s rejects requests, although the last override has expired", name)
+}
+
+func TestOverridesAreBounded(t *testing.T) {
+	t.Parallel()
+	l := newTestCluster(t, "a")
+	a := l.nodes[0]
+	for i := range 1025 {
+		name := fmt.Sprint("users:", i)
+		b := a.add(name)
+		if _, err := a.group.Override(name, ForceOpen, time.Minute); errors.Is(err, replicated.ErrFull) != (i == 1024) {
+			t.Fatalf("override %d: %v", i+1, err)
 		}
+		b.Release()
+	}
+	l.advance(time.Minute)
+	if len(a.group.backends) != 1 {
+		t.Errorf("%d backends are left after the overrides have ended, want 1", len(a.group.backends))
 	}
 }
 
@@ -72,7 +109,7 @@ func TestIsOpen(t *testing.T) {
 	b.Admit()
 	f("during the probe", true)
 	for _, mode := range []Mode{ForceClosed, ForceOpen} {
-		if err := g.Override(backend, mode, time.Minute); err != nil {
+		if _, err := g.Override(backend, mode, time.Minute); err != nil {
 			t.Fatal(err)
 		}
 		f("with an override", mode == ForceOpen)

@@ -509,17 +509,10 @@ func TestOverride(t *testing.T) {
 	t.Parallel()
 	l := newTestCluster(t, "a", "b", "c")
 	a, b, c := l.nodes[0], l.nodes[1], l.nodes[2]
-	set := func(n *testNode, m Mode, hold time.Duration) {
-		t.Helper()
-		if err := n.group.Override(backend, m, hold); err != nil {
-			t.Fatal(err)
-		}
-		l.deliverAll()
-	}
-	set(a, ForceOpen, time.Minute)
+	a.override(ForceOpen, time.Minute)
 	l.want("open open open")
 	b.play("xwx")
-	set(b, ForceClosed, time.Minute) // the later version wins
+	b.override(ForceClosed, time.Minute) // the later version wins
 	l.want("closed closed closed")
 	c.play("ffffff")
 	l.want("closed closed closed")
@@ -531,8 +524,8 @@ func TestOverride(t *testing.T) {
 	if c.state != Open {
 		t.Errorf("c is %v after the override's end", c.state)
 	}
-	set(a, ForceClosed, time.Hour)
-	set(a, Auto, 0)
+	a.override(ForceClosed, time.Hour)
+	a.override(Auto, 0)
 	c.play("fff")
 	if c.state != Open {
 		t.Errorf("c is %v after auto", c.state)
@@ -544,10 +537,7 @@ func TestOverrideReachesLateNodes(t *testing.T) {
 	l := newTestCluster(t, "a", "b")
 	a, b := l.nodes[0], l.nodes[1]
 	b.isolated = true
-	if err := a.group.Override(backend, ForceOpen, time.Minute); err != nil {
-		t.Fatal(err)
-	}
-	l.deliverAll()
+	a.override(ForceOpen, time.Minute)
 	l.want("open closed")
 	l.exchange(a, b)
 	l.want("open open")
@@ -559,9 +549,13 @@ func TestSimultaneousOverridesAgree(t *testing.T) {
 	t.Parallel()
 	l := newTestCluster(t, "a", "b", "c")
 	a, b := l.nodes[0], l.nodes[1]
-	_ = a.group.Override(backend, ForceOpen, time.Minute)
-	_ = b.group.Override(backend, ForceClosed, time.Minute) // same version, later name
-	l.deliverAll()
+	b.isolated = true
+	a.override(ForceOpen, time.Minute)
+	l.advance(time.Millisecond)
+	b.override(ForceClosed, time.Minute) // later, without knowing of the first
+	l.want("open closed open")
+	l.exchange(a, b)
+	l.exchange(a, l.nodes[2])
 	l.want("closed closed closed")
 }
 
@@ -569,7 +563,7 @@ func TestOverrideErrors(t *testing.T) {
 	t.Parallel()
 	f := func(name string, m Mode, hold time.Duration, want string) {
 		t.Helper()
-		err := newTestCluster(t, "a").nodes[0].group.Override(name, m, hold)
+		_, err := newTestCluster(t, "a").nodes[0].group.Override(name, m, hold)
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %s", err, want)
 		}
@@ -677,8 +671,7 @@ func TestStatus(t *testing.T) {
 	if s.State != "open" || strings.Join(s.By, " ") != "a" || !s.NextProbe.Equal(l.now.Add(time.Second)) {
 		t.Errorf("a: %+v", s)
 	}
-	_ = a.group.Override(backend, ForceOpen, time.Minute)
-	l.deliverAll()
+	a.override(ForceOpen, time.Minute)
 	s = b.group.Status()[0]
 	if s.State != "open" || s.Override != ForceOpen || s.OverrideBy != "a" || !s.OverrideUntil.Equal(l.now.Add(time.Minute)) {
 		t.Errorf("b: %+v", s)

@@ -100,9 +100,9 @@ func (g *Group) statusLocked(s *backendState, now time.Time) Status {
 		}
 	}
 	if o := s.override; o.isInForce(now) {
-		out.Override, out.OverrideBy, out.OverrideUntil = o.mode, o.issuer, o.expires
-		if o.mode == ForceOpen {
-			out.NextProbe = o.expires
+		out.Override, out.OverrideBy, out.OverrideUntil = o.Mode, o.Issuer, o.Expires
+		if o.Mode == ForceOpen {
+			out.NextProbe = o.Expires
 		}
 	}
 	return out
@@ -122,7 +122,7 @@ func (b *Breaker) IsOpen() bool {
 	defer g.mu.Unlock()
 	now := g.options.Now()
 	if o := b.backend.override; o.isInForce(now) {
-		return o.mode == ForceOpen
+		return o.Mode == ForceOpen
 	}
 	return b.state == HalfOpen || b.state == Open && now.Sub(b.clusterProbeScheduleLocked(now).at) < maxProbeDelay
 }

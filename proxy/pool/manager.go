@@ -12,6 +12,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/replicated"
+
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/rs/zerolog"
 
@@ -37,6 +39,8 @@ type Options struct {
 	// Without them, breakers are not shared.
 	Self    string
 	Members func() []string
+	// Shared gets the map of breaker overrides.
+	Shared *replicated.Group
 	// Now is used for breakers and retry budgets. Connection deadlines always use the real time.
 	Now func() time.Time
 	// Rand returns a random number in [0, 1), for jitter and load balancing.
@@ -112,7 +116,7 @@ func NewManager(o Options) *Manager {
 	o = o.WithDefaults()
 	env := &environment{
 		Options:  o,
-		breakers: breaker.NewGroup(breaker.Options{Self: o.Self, Now: o.Now, Members: o.Members}),
+		breakers: breaker.NewGroup(breaker.Options{Self: o.Self, Now: o.Now, Members: o.Members, Shared: o.Shared}),
 		lookups:  make(chan struct{}, maxConcurrentLookups),
 		checks:   make(chan struct{}, maxConcurrentChecks),
 	}
@@ -215,12 +219,11 @@ func (m *Manager) Merge(message []byte) error {
 // Breakers returns the state of all backends in use and of all breakers that other nodes hold open, sorted by backend.
 func (m *Manager) Breakers() []breaker.Status { return m.env.breakers.Status() }
 
-// Override forces the breaker of a backend on all nodes. The mode is open, closed or auto. The duration must be
-// positive and at most 24 h, and is ignored for auto. An unknown backend returns [breaker.ErrUnknownBackend].
-func (m *Manager) Override(backend, mode string, duration time.Duration) error {
+// Override forces the breaker of a backend, see [breaker.Group.Override]. The mode is open, closed or auto.
+func (m *Manager) Override(backend, mode string, duration time.Duration) (replicated.Change, error) {
 	parsed, err := breaker.ParseMode(mode)
 	if err != nil {
-		return err
+		return replicated.Change{}, err
 	}
 	return m.env.breakers.Override(backend, parsed, duration)
 }

@@ -261,3 +261,24 @@ func TestKeysWorkSoonAfterRedisIsBack(t *testing.T) {
 		t.Errorf("got status %d after %s, want 200 in less than a minute", status, took)
 	}
 }
+
+func TestOverrideSurvivesRestartOfAllNodes(t *testing.T) {
+	t.Parallel()
+	upstream, config := harness.StartUpstream(t), revocationConfig(t, harness.StartRedis(t))
+	config.Routes = []string{fmt.Sprintf(`path: "/*", upstream: %q`, upstream.URL)}
+	n := startNode(t, config, config.YAML())
+	for _, step := range []struct {
+		state  string
+		status int
+	}{{"open", 503}, {"auto", 200}} {
+		body := fmt.Sprintf(`{"backend": %q, "state": %q, "for_s": 3600}`, upstream.Addr, step.state)
+		if resp := n.AdminRequest("POST", "/cluster/breakers", body); resp.Status != 200 {
+			t.Fatalf("%s: got %d %s, want a durable override", step.state, resp.Status, resp.Body)
+		}
+		n.Stop()
+		n = startNode(t, config, config.YAML())
+		if got := n.Get("/").Status; got != step.status {
+			t.Errorf("%s: got status %d after the restart, want %d", step.state, got, step.status)
+		}
+	}
+}

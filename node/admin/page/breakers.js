@@ -68,7 +68,9 @@ async function override(backend, mode) {
     });
     if (!response.ok) throw new Error(await errorText(response));
     const result = mode === "auto" ? "is no longer overridden" : `is forced ${mode} for ${duration(seconds)}`;
-    showMessage("ok", `● ${backend} ${result} on all members`);
+    const { unconfirmed } = await response.json();
+    if (unconfirmed) showMessage("error", `▲ ${backend} ${result}, but ${unconfirmed.join(", ")} did not confirm it yet`);
+    else showMessage("ok", `● ${backend} ${result} on all members`);
   } catch (error) {
     showMessage("error", `▲ ${backend} was not changed: ${error.message}`);
   }
