@@ -103,7 +103,7 @@ func TestClusterEndpointShowsTheCache(t *testing.T) {
 	if state.Routes[1].HitRatio != nil {
 		t.Errorf("a route without a cache has the hit ratio %g", *state.Routes[1].HitRatio)
 	}
-	if got := n.AdminRequest("POST", "/cache/purge", `{"path": "/page"}`); got.Status != 200 {
+	if got := n.AdminRequest("POST", "/cache/purge", `{"path": "/page"}`); got.Status != 202 {
 		t.Fatalf("got status %d for a purge: %s", got.Status, got.Body)
 	}
 	for _, want := range []string{"route /page answers from the cache, because its upstream fails", "cache purged through " + n.Cluster().Self + ": /page"} {

@@ -14,11 +14,11 @@ func (s *Server) purge(w http.ResponseWriter, r *http.Request) {
 	if !s.readJSON(w, r, &purge, `{"path": "/items/*"}`) {
 		return
 	}
-	removed, err := s.opts.Purge(purge)
+	removed, change, err := s.opts.Purge(purge)
 	if err != nil {
 		s.reject(w, http.StatusBadRequest, fieldError{"", err.Error()})
 		return
 	}
-	s.record(r, audit.Change{Action: "purge", Subject: purge.String(), Old: fmt.Sprintf("%d URLs on this node", removed), New: "none"})
-	s.writeJSON(w, http.StatusOK, map[string]int{"removed_here": removed})
+	event := audit.Change{Action: "purge", Subject: purge.String(), Old: fmt.Sprintf("%d URLs on this node", removed), New: "none"}
+	s.writeReceipt(w, http.StatusOK, map[string]int{"removed_here": removed}, s.record(r, event, change))
 }

@@ -297,7 +297,7 @@ func TestPurgedResponseReplacesNoError(t *testing.T) {
 			<-connect(g).done
 			time.Sleep(time.Second)
 			clients := connectMany(g, 2, "Cookie", "slow")
-			if _, err := g.cache.Purge(cache.Purge{All: true}); err != nil {
+			if _, _, err := g.cache.Purge(cache.Purge{All: true}); err != nil {
 				t.Fatal(err)
 			}
 			if n := count(clients); n["error"] != 2 {

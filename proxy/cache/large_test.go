@@ -47,7 +47,7 @@ func TestSlowClientsKeepNoUncountedBodies(t *testing.T) {
 				time.Sleep(after)
 				_, unread, _ := send(t, g, request)
 				synctest.Wait()
-				if _, err := g.cache.Purge(cache.Purge{All: true}); err != nil {
+				if _, _, err := g.cache.Purge(cache.Purge{All: true}); err != nil {
 					t.Fatal(err)
 				}
 				if runtime.GC(); stored.Value() != nil {

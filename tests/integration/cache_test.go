@@ -118,3 +118,18 @@ func TestPurgeMatchesEverySpelling(t *testing.T) {
 		}
 	}
 }
+
+// Without Redis, a purge is durable once another member has it, also one without a cache.
+func TestNodeWithoutCacheConfirmsAPurge(t *testing.T) {
+	t.Parallel()
+	c := harness.Config{Bind: "127.0.0.1:0", Token: "a-token-for-the-admin-port", Routes: []string{`path: "/*", upstream: "http://127.0.0.1:1"`}}
+	n := startNode(t, c, c.YAML())
+	if resp := n.AdminRequest("POST", "/cache/purge", `{"all": true}`); resp.Status != 202 {
+		t.Errorf("alone: got %d %s, want 202", resp.Status, resp.Body)
+	}
+	c.Join, c.Server = n.Cluster().Own().Address, "drain_delay_ms: 0, cache_bytes: 0"
+	harness.WaitForMembers(t, []*harness.Node{n, startNode(t, c, c.YAML())})
+	testutil.Eventually(t, "the purge is durable", func() bool {
+		return n.AdminRequest("POST", "/cache/purge", `{"all": true}`).Status == 200
+	})
+}
