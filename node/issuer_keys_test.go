@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"strings"
 	"testing"
 	"time"
 
@@ -94,5 +95,21 @@ func TestIdentityProviderIsDownForAllNodes(t *testing.T) {
 	n.Get("/users/1", "Authorization", "Bearer "+provider.token(t)).CheckProblem(t, 503, "keys-unavailable")
 	if resp := n.Get("/users/1", "Authorization", "Bearer "+harness.Token(t, "alice")); resp.Status != http.StatusOK {
 		t.Errorf("a token of another issuer gets status %d", resp.Status)
+	}
+}
+
+// All nodes stop, and one starts while the identity provider is down. It finds the keys in Redis.
+func TestColdStartWhileIdentityProviderIsDown(t *testing.T) {
+	t.Parallel()
+	provider := startIdentityProvider(t)
+	text := strings.Replace(fmt.Sprintf(issuerRoutes, provider.URL, ""), "cluster: {",
+		fmt.Sprintf("redis: {addrs: [%q], timeout_ms: 1000}\ncluster: {secret_key: one-key-for-all-nodes, ", harness.StartRedis(t).Addr), 1)
+	for range 2 {
+		n, _ := start(t, text)
+		testutil.Eventually(t, "a token of the provider is accepted", func() bool {
+			return n.Get("/users/1", "Authorization", "Bearer "+provider.token(t)).Status == http.StatusOK
+		})
+		n.Stop()
+		provider.Close()
 	}
 }
