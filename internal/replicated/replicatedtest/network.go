@@ -9,8 +9,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 )
 
-// Network is a cluster whose messages arrive when the test says so. Its groups may send from any goroutine, but only one
-// goroutine may call its methods.
+// Network is a cluster whose messages arrive when the test says so. Its groups may send from any goroutine, but only
+// one goroutine may call its methods.
 type Network struct {
 	mu     sync.Mutex // guards the fields below
 	groups []*replicated.Group
