@@ -24,11 +24,11 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		rejected: metric.CounterVec(reg, "gateway_cluster_rejected_total",
 			"Rejected gossip: another key or label, malformed state, too large messages, too many connections.", "reason"),
 		dropped: metric.Counter(reg, "gateway_cluster_dropped_total",
-			"Messages that were lost because of a full queue or a failed connection. The next full sync repairs them."),
+			"Messages and probes that were lost because of a full queue or a failed connection."),
 		joinFailures: metric.Counter(reg, "gateway_cluster_join_failures_total",
 			"Failed attempts to look up or contact an address of cluster.join."),
 	}
-	for _, reason := range []string{transport.RejectedKey, transport.RejectedBusy, rejectedLabel, rejectedState, rejectedSize} {
+	for _, reason := range []string{transport.RejectedKey, transport.RejectedBusy, rejectedLabel, rejectedState, transport.RejectedSize} {
 		m.rejected.WithLabelValues(reason)
 	}
 	return m
@@ -40,6 +40,9 @@ func (p *Peer) registerGauges(reg prometheus.Registerer) {
 		func() float64 { return float64(p.Size()) })
 	metric.GaugeFunc(reg, "gateway_cluster_members_lost", "Members that stopped responding within the last hour without leaving.",
 		func() float64 { return float64(len(p.table.lostAddrs())) })
-	metric.GaugeFunc(reg, "gateway_cluster_health_score", "How late this node responds to gossip; 0 is healthy.",
+	metric.GaugeFunc(reg, "gateway_cluster_clock_offset_seconds",
+		"Largest difference between the clocks of this node and a member; 0 if it is at most 5 seconds.",
+		func() float64 { return p.table.largestClockOffset().Seconds() })
+	metric.GaugeFunc(reg, "gateway_cluster_health_score", "1 while this node is late in gossip or its probes fail; 0 is healthy.",
 		func() float64 { return float64(p.HealthScore()) })
 }

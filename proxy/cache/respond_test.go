@@ -243,3 +243,14 @@ func TestUnsafeMethodsRemoveResponses(t *testing.T) {
 		g.cache.Close()
 	}
 }
+
+func TestCloseSendsQueuedInvalidations(t *testing.T) {
+	t.Parallel()
+	withCluster(t, func(t *testing.T, _ *testCluster, stopping, other *testNode) {
+		other.store("/items/1")
+		sendAndWait(t, stopping.gateway, "PUT /items/1")
+		stopping.cache.Close()
+		other.receive(stopping.takeSent()...)
+		other.want("")
+	})
+}

@@ -1,11 +1,17 @@
 package pool
 
 import (
+	"errors"
+	"io"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"net/netip"
+	"strings"
 	"testing"
 	"time"
+
+	"golang.org/x/net/http2"
 
 	"github.com/go-api-gateway-pro/gateway/proxy/grpc"
 )
@@ -68,4 +74,114 @@ func TestIncompleteResponseFailsHealthCheck(t *testing.T) {
 			t.Errorf("%s: got %v, want healthy: %t", path, err, want)
 		}
 	}
+}
+
+// checkRawServer checks a server that sends the response, and then nothing. It returns the result of the check, and the
+// error with which the server sees the connection end: nil after a FIN.
+func checkRawServer(t *testing.T, isHTTP2 bool, timeoutMS int, response string) (checkErr, connErr error) {
+	t.Helper()
+	listener, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer listener.Close()
+	ended := make(chan error, 1)
+	go func() {
+		conn, err := listener.AcceptTCP()
+		if err != nil {
+			ended <- err
+			return
+		}
+		defer conn.Close()
+		_ = conn.SetDeadline(time.Now().Add(20 * time.Second))
+		if response != "" {
+			_, _ = conn.Read(make([]byte, 4096))
+			_, _ = io.WriteString(conn, response)
+			_ = conn.CloseWrite()
+		}
+		_, err = io.Copy(io.Discard, conn)
+		ended <- err
+	}()
+	m := NewManager(Options{DialTimeout: time.Minute, MaxIdle: time.Minute}) // both beyond the server's deadline
+	defer m.Close()
+	addr := netip.MustParseAddrPort(listener.Addr().String())
+	u := m.Upstream("", Config{Address: Address{HTTP2: isHTTP2, Host: addr.Addr().String(), Port: addr.Port()}})
+	check := healthCheck{HealthCheckConfig{Path: "/", TimeoutMS: timeoutMS}, addr.String(), u.connector}
+	checkErr = u.check(t.Context(), (*u.Backends())[0], check)
+	_ = listener.SetDeadline(time.Now().Add(time.Second)) // a check that timed out may not have connected
+	return checkErr, <-ended
+}
+
+func TestHTTP2HealthCheckClosesItsConnectionAtItsTimeout(t *testing.T) {
+	t.Parallel()
+	checkErr, connErr := checkRawServer(t, true, 100, "")
+	if opErr, ok := errors.AsType[*net.OpError](connErr); checkErr == nil || ok && opErr.Op != "accept" && opErr.Timeout() {
+		t.Errorf("the check returned %v, and the server saw %v", checkErr, connErr)
+	}
+}
+
+func TestHealthCheckReadsAStreamedBody(t *testing.T) {
+	t.Parallel()
+	if checkErr, connErr := checkRawServer(t, false, 60_000, "HTTP/1.0 200 OK\r\n\r\nok"); checkErr != nil || connErr != nil {
+		t.Errorf("the check returned %v, and the server saw %v, want success and a FIN", checkErr, connErr)
+	}
+	const chunked = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
+	if err, _ := checkRawServer(t, false, 60_000, chunked+"2\r\nok\r\n"); err == nil {
+		t.Error("a body without its last chunk passes the check")
+	}
+	if err, _ := checkRawServer(t, false, 60_000, chunked+"fffff\r\n"+strings.Repeat("a", 100_000)); err != nil {
+		t.Errorf("got %v, want that only the beginning of a large body is read", err)
+	}
+}
+
+func TestHealthCheckNamesItsTimeout(t *testing.T) {
+	t.Parallel()
+	for _, isHTTP2 := range []bool{false, true} {
+		err, _ := checkRawServer(t, isHTTP2, 50, "")
+		if err == nil || !strings.HasSuffix(err.Error(), "timed out, health_check.timeout_ms is 50") {
+			t.Errorf("HTTP/2 %t: got %v", isHTTP2, err)
+		}
+	}
+}
+
+// The server closes the connection after a GOAWAY. It responds one round trip after the request.
+func TestHTTP2HealthCheckSendsGoAwayAfterTheResponse(t *testing.T) {
+	t.Parallel()
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer listener.Close()
+	ended := make(chan struct{})
+	go func() {
+		defer close(ended)
+		conn, err := listener.Accept()
+		if err != nil {
+			return
+		}
+		defer conn.Close()
+		_, _ = io.ReadFull(conn, make([]byte, len(http2.ClientPreface)))
+		f := http2.NewFramer(conn, conn)
+		_ = f.WriteSettings()
+		for frame, err := f.ReadFrame(); err == nil; frame, err = f.ReadFrame() {
+			switch frame.(type) {
+			case *http2.HeadersFrame:
+				_ = f.WritePing(false, [8]byte{})
+			case *http2.PingFrame:
+				const status200 = 0x88 // in the static table of HPACK
+				_ = f.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: []byte{status200}, EndStream: true, EndHeaders: true})
+			case *http2.GoAwayFrame:
+				return
+			}
+		}
+	}()
+	m := NewManager(Options{DialTimeout: time.Minute})
+	defer m.Close()
+	addr := netip.MustParseAddrPort(listener.Addr().String())
+	u := m.Upstream("", Config{Address: Address{HTTP2: true, Host: addr.Addr().String(), Port: addr.Port()}})
+	check := healthCheck{HealthCheckConfig{Path: "/", TimeoutMS: 60_000}, addr.String(), u.connector}
+	if err := u.check(t.Context(), (*u.Backends())[0], check); err != nil {
+		t.Fatal(err)
+	}
+	<-ended
 }

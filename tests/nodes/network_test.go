@@ -1,6 +1,7 @@
 package nodes
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"net"
@@ -22,9 +23,12 @@ import (
 type network struct {
 	packets, bytes atomic.Int64 // sent
 
-	mu     sync.Mutex // guards the fields below
-	ports  map[string]*port
-	groups map[string]int // of a partition, by address; other addresses are in group 0
+	mu           sync.Mutex // guards the fields below
+	ports        map[string]*port
+	groups       map[string]int // of a partition, by address; other addresses are in group 0
+	broken       [2]string      // addresses of two peers that cannot reach each other
+	stalled      string         // address of a peer whose traffic waits
+	stalledUntil time.Time
 }
 
 // port is the connection of one peer to the network.
@@ -62,11 +66,35 @@ func (n *network) partition(groups map[string]int) {
 	n.groups = groups
 }
 
+// breakLink separates two peers. Both still reach all others.
+func (n *network) breakLink(a, b int) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.broken = [2]string{address(a), address(b)}
+}
+
+// stall holds back the packets from and to a peer for a time, as if its process stood still. Streams fail meanwhile.
+func (n *network) stall(peer int, d time.Duration) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.stalled, n.stalledUntil = address(peer), time.Now().Add(d)
+}
+
+// delay returns how long a stall still holds back the traffic between two addresses.
+func (n *network) delay(from, to string) time.Duration {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.stalled != from && n.stalled != to {
+		return 0
+	}
+	return max(0, time.Until(n.stalledUntil))
+}
+
 // reach returns the port of an address, or nil if it cannot be reached.
 func (n *network) reach(from, to string) *port {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.groups[from] != n.groups[to] {
+	if n.groups[from] != n.groups[to] || n.broken == [2]string{from, to} || n.broken == [2]string{to, from} {
 		return nil
 	}
 	return n.ports[to]
@@ -80,10 +108,17 @@ func (p *port) WriteTo(b []byte, to string) (time.Time, error) {
 	p.net.packets.Add(1)
 	p.net.bytes.Add(int64(len(b)))
 	if dst := p.net.reach(p.addr.String(), to); dst != nil {
-		packet := &memberlist.Packet{Buf: append([]byte(nil), b...), From: net.UDPAddrFromAddrPort(p.addr), Timestamp: time.Now()}
-		select {
-		case dst.packets <- packet:
-		default: // lost, as when a socket buffer is full
+		buf := bytes.Clone(b)
+		deliver := func() {
+			select {
+			case dst.packets <- &memberlist.Packet{Buf: buf, From: net.UDPAddrFromAddrPort(p.addr), Timestamp: time.Now()}:
+			default: // lost, as when a socket buffer is full
+			}
+		}
+		if delay := p.net.delay(p.addr.String(), to); delay > 0 {
+			time.AfterFunc(delay, deliver)
+		} else {
+			deliver()
 		}
 	}
 	return time.Now(), nil
@@ -91,7 +126,7 @@ func (p *port) WriteTo(b []byte, to string) (time.Time, error) {
 
 func (p *port) DialTimeout(to string, timeout time.Duration) (net.Conn, error) {
 	dst := p.net.reach(p.addr.String(), to)
-	if dst == nil {
+	if dst == nil || p.net.delay(p.addr.String(), to) > 0 {
 		time.Sleep(timeout)
 		return nil, fmt.Errorf("cannot connect to %s within %s", to, timeout)
 	}
@@ -139,14 +174,22 @@ func (c *countedConn) Write(b []byte) (int, error) {
 // given peers and leaves when the test ends.
 func (n *network) startPeer(t *testing.T, i int, peers ...int) *cluster.Peer {
 	t.Helper()
+	return n.startPeerWith(t, func(*cluster.Options) {}, i, peers...)
+}
+
+// startPeerWith is startPeer with a change of the options.
+func (n *network) startPeerWith(t *testing.T, change func(*cluster.Options), i int, peers ...int) *cluster.Peer {
+	t.Helper()
 	var join []string
 	for _, peer := range peers {
 		join = append(join, address(peer))
 	}
-	p, err := cluster.New(cluster.Options{
+	o := cluster.Options{
 		Config: cluster.Config{Bind: address(i), Label: "test", SecretKey: cluster.Keys{"a passphrase for the tests alone"}, Join: join},
 		Name:   fmt.Sprintf("node-%d", i), Version: "v1", Log: zerolog.New(os.Stderr).Level(zerolog.Disabled), Transport: n.attach(address(i)),
-	})
+	}
+	change(&o)
+	p, err := cluster.New(o)
 	if err != nil {
 		t.Fatal(err)
 	}
