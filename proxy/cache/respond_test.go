@@ -246,15 +246,11 @@ func TestUnsafeMethodsRemoveResponses(t *testing.T) {
 
 func TestCloseSendsQueuedInvalidations(t *testing.T) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		nodes := connectNodes(2, false)
-		stopping, other := nodes[0], nodes[1]
-		defer other.cache.Close()
-		sendAndWait(t, other, "GET /items/1")
-		sendAndWait(t, stopping, "PUT /items/1")
+	withCluster(t, func(t *testing.T, _ *testCluster, stopping, other *testNode) {
+		other.store("/items/1")
+		sendAndWait(t, stopping.gateway, "PUT /items/1")
 		stopping.cache.Close()
-		if isStored(t, other, "/items/1") {
-			t.Error("the other node still has the old response")
-		}
+		other.receive(stopping.takeSent()...)
+		other.want("")
 	})
 }
