@@ -5,6 +5,7 @@ import (
 	"errors"
 	"os"
 	"strconv"
+	"time"
 
 	"github.com/redis/go-redis/v9"
 )
@@ -104,5 +105,8 @@ func (h Hashes) Scan(ctx context.Context, hash string, each func(Field)) error {
 		cursor, timeouts, count = next, 0, max(min(count*batchBytes/size, 2*count, 2*batchFields), 1)
 	}
 }
+
+// Now returns the time of Redis.
+func (h Hashes) Now(ctx context.Context) (time.Time, error) { return h.Client.Time(ctx).Result() }
 
 func (h Hashes) key(hash string) string { return h.Client.Prefix + "map:" + hash }

@@ -18,11 +18,12 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
-// fakeRedis does in memory what TestHashes of package redisclient checks for the real one.
+// fakeRedis has the rules of [redisclient.Hashes] in memory. tests/integration uses the real one.
 type fakeRedis struct {
 	mu     sync.Mutex
 	hashes map[string]map[string]redisclient.Field
 	err    error
+	isFull bool // writes fail
 	scans  int
 	bytes  int // written
 }
@@ -51,7 +52,9 @@ func (r *fakeRedis) Scan(_ context.Context, hash string, each func(redisclient.F
 func (r *fakeRedis) Write(_ context.Context, hash string, fields []redisclient.Field) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.err != nil {
+	if r.isFull && len(fields) > 0 {
+		return errors.New("OOM")
+	} else if r.err != nil {
 		return r.err
 	}
 	if r.hashes[hash] == nil {
@@ -67,6 +70,8 @@ func (r *fakeRedis) Write(_ context.Context, hash string, fields []redisclient.F
 	}
 	return nil
 }
+
+func (r *fakeRedis) Now(context.Context) (time.Time, error) { return time.Now(), nil }
 
 // testCluster is nodes with one map each. Messages wait until deliver is called.
 type testCluster struct {
@@ -238,8 +243,9 @@ func TestAWriteReplacesWhatItsWriterHasSeen(t *testing.T) {
 		c.commit(0, c.set(0, "a", "old"))
 		c.commit(1, c.set(1, "a", "new"))
 		c.expect("the writer's clock is behind", 0, "a:new")
-		c.nodes[0].skew = 2 * maxClockAhead
-		if receipt := c.commit(0, c.set(0, "b", "from the future")); receipt.Durable {
+		c.nodes[0].skew = 0
+		c.nodes[1].options.Capacity = 0
+		if receipt := c.commit(0, c.set(0, "b", "one too many")); receipt.Durable {
 			t.Error("a member has confirmed what it has dropped")
 		}
 	})
@@ -307,6 +313,30 @@ func TestOnlyRedisOrALoadedMemberLoadsAMap(t *testing.T) {
 		f("an empty Redis", false, false, true)
 		c.exchange(1, 2)
 		f("a member with an empty map", false, true, true)
+	})
+}
+
+func TestAFullRedisLoadsAMap(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t, 1, true, MapOptions{Capacity: 10})
+		c.redis.isFull = true
+		c.set(0, "a", "1")
+		if err := c.reconcile(0); err == nil || !c.nodes[0].IsLoaded() {
+			t.Errorf("got %v, and loaded is %t", err, c.nodes[0].IsLoaded())
+		}
+	})
+}
+
+func TestAClockThatIsAheadDeletesNothingInRedis(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t, 1, true, MapOptions{Capacity: 10})
+		change, _ := c.nodes[0].Set("a", []byte("1"), time.Now().Add(time.Hour))
+		c.commit(0, change)
+		for _, skew := range []time.Duration{1000 * time.Hour, 0} {
+			c.restart(0).skew = skew
+			_ = c.reconcile(0)
+		}
+		c.expect("with the right time again", 0, "a:1")
 	})
 }
 

@@ -20,9 +20,9 @@ const (
 	MaxValue = 1 << 20
 
 	ranges = 256 // parts of a map with a digest each
-	// maxClockAhead is how far in the future a version may be. Such an entry only wins against writers that have not seen
-	// it, so the bound is generous: a revocation from a node with a wrong clock must still hold.
-	maxClockAhead = 365 * 24 * time.Hour
+	// maxTime bounds versions, so that there is always a later one. It is in the year 4821. An entry from a clock that is
+	// merely wrong is accepted, because a revocation must hold anyway, and the next write still replaces it.
+	maxTime = 9e16
 )
 
 // Errors of [Map.Set].
@@ -149,18 +149,17 @@ func (m *Map) writeLocked(e *Entry, expires time.Time) Change {
 // merge applies the entries of another replica. It reports false if it had to refuse one.
 func (m *Map) merge(entries ...*Entry) (ok bool) {
 	now, ok := m.group.options.Now(), true
-	latest := uint64(now.Add(maxClockAhead).UnixMicro())
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, e := range entries {
-		if e.time > latest || m.size >= 2*m.options.Capacity && m.entries[rangeOf(e.Key)][e.Key] == nil {
+		if e.time > maxTime || m.size >= 2*m.options.Capacity && m.entries[rangeOf(e.Key)][e.Key] == nil {
 			ok = false
 			continue
 		}
 		m.applyLocked(e, now)
 	}
 	if !ok {
-		m.group.limitedLog.Error().Str("map", m.options.Name).Msg("dropping shared entries: there are far too many, or a clock is a year ahead")
+		m.group.limitedLog.Error().Str("map", m.options.Name).Msg("dropping shared entries: there are far too many, or their version is invalid")
 	}
 	return ok
 }

@@ -34,6 +34,7 @@ type Hashes interface {
 	Digest(ctx context.Context, hash string) (uint32, error)
 	Scan(ctx context.Context, hash string, each func(redisclient.Field)) error
 	Write(ctx context.Context, hash string, fields []redisclient.Field) error
+	Now(ctx context.Context) (time.Time, error)
 }
 
 // Store keeps each map in a hash of Redis, with one encrypted field for each entry. It is safe for concurrent use.
@@ -153,8 +154,6 @@ func (g *Group) reconcile(ctx context.Context, isPaced bool) error {
 		}
 		if err := g.options.Store.reconcile(ctx, m); err != nil {
 			first = cmp.Or(first, fmt.Errorf("map %s: %w", m.options.Name, err))
-		} else {
-			m.loaded.Store(true)
 		}
 	}
 	return first
@@ -182,9 +181,18 @@ func (s *Store) reconcile(ctx context.Context, m *Map) error {
 
 	start := time.Now()
 	var stored map[string]version
+	unwanted := make([][]redisclient.Field, len(keys))
 	for i := range slices.Backward(keys) { // the first key last, because its hash gets the entries of the others
 		var err error
-		if stored, err = s.load(ctx, m, &keys[i]); err != nil {
+		if stored, unwanted[i], err = s.load(ctx, m, &keys[i]); err != nil {
+			return err
+		}
+	}
+	m.loaded.Store(true) // also if Redis is full or read-only
+	m.stored = storedState{nextScan: time.Now().Add(scanPause * time.Since(start))}
+
+	for i := range keys {
+		if err := s.hashes.Write(ctx, keys[i].hashOf(m.options.Name), unwanted[i]); err != nil {
 			return err
 		}
 	}
@@ -199,19 +207,22 @@ func (s *Store) reconcile(ctx context.Context, m *Map) error {
 	if err := s.write(ctx, m.options.Name, missing); err != nil {
 		return err
 	}
-	m.stored = storedState{nextScan: time.Now().Add(scanPause * time.Since(start))}
 	if len(missing) == 0 { // otherwise, Redis could lose the same entries again, and would look unchanged
 		m.stored.digests = state
 	}
 	return nil
 }
 
-// load merges the hash of one key into the map, and returns the versions that it has. It deletes the fields that have
-// expired, were evicted or are unreadable.
-func (s *Store) load(ctx context.Context, m *Map, key *storeKey) (map[string]version, error) {
-	hash, now := key.hashOf(m.options.Name), m.group.Now()
-	stored, unwanted, kept := map[string]version{}, []redisclient.Field{}, map[string]redisclient.Field{}
-	err := s.hashes.Scan(ctx, hash, func(f redisclient.Field) {
+// load merges the hash of one key into the map. It returns the versions that the hash has, and the fields to delete: they
+// have expired, were evicted or are unreadable.
+func (s *Store) load(ctx context.Context, m *Map, key *storeKey) (stored map[string]version, unwanted []redisclient.Field, err error) {
+	now, err := s.hashes.Now(ctx) // a node whose clock is ahead must not delete what is still in force
+	if err != nil {
+		return nil, nil, err
+	}
+	hash, kept := key.hashOf(m.options.Name), map[string]redisclient.Field{}
+	stored = map[string]version{}
+	err = s.hashes.Scan(ctx, hash, func(f redisclient.Field) {
 		plain, _ := key.cipher.Open(nil, nil, f.Value, associatedData(hash, f))
 		e := decodeEntry(wire.Open(plain).Element())
 		if f.Value = nil; e == nil {
@@ -220,19 +231,16 @@ func (s *Store) load(ctx context.Context, m *Map, key *storeKey) (map[string]ver
 			return
 		}
 		m.merge(e)
-		if stored[e.Key] = e.version; e.hasExpired(now) {
+		if stored[e.Key] = e.version; e.hasExpired(now) && e.hasExpired(m.group.Now()) {
 			unwanted = append(unwanted, f)
-		} else if m.options.KeepNewest {
+		} else if m.options.KeepNewest && !e.hasExpired(m.group.Now()) {
 			kept[e.Key] = f
 		}
 	})
-	if err != nil {
-		return nil, err
-	}
 	for key, f := range kept {
 		if m.find(key) == nil {
 			unwanted = append(unwanted, f)
 		}
 	}
-	return stored, s.hashes.Write(ctx, hash, unwanted)
+	return stored, unwanted, err
 }
