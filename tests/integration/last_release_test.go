@@ -14,7 +14,7 @@ import (
 
 const (
 	// beforeFirstRelease is the commit that stands for the last release as long as there is none.
-	beforeFirstRelease = "3ee97c8aba234dff2f6cbd5b4d5729f761c4eadc"
+	beforeFirstRelease = "09ff9ff6fa95d44eb654d3ddd2f517d6032e3352"
 
 	oldVersion = "last-release"
 	newVersion = "test" // of harness.Main
