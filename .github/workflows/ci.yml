@@ -33,6 +33,7 @@ jobs:
       - run: make test-race
       - run: make test-browser
       - run: make test-apps
+      - run: make test-chaos
       - run: make test-kubernetes
       - run: make test-interop
       - run: make bench-short

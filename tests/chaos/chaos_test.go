@@ -1,0 +1,180 @@
+//go:build linux
+
+package chaos
+
+import (
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"syscall"
+	"testing"
+	"time"
+)
+
+var (
+	firstSeed = flag.Uint64("first-seed", 1, "seed of the first random schedule")
+	seeds     = flag.Uint64("seeds", 2, "number of random schedules")
+	steps     = flag.Int("steps", 60, "number of faults, repairs and changes in each schedule")
+)
+
+const maxFaults = 4 // at the same time
+
+func TestRandomFaults(t *testing.T) {
+	t.Parallel()
+	for seed := *firstSeed; seed < *firstSeed+*seeds; seed++ {
+		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
+			c, random := startCluster(t), rand.New(rand.NewPCG(seed, 0))
+			c.insist(c.nodes[0], c.addKey, c.addKey, c.addKey, c.revoke, c.push)
+			changes := []func(*machine) bool{c.addKey, c.addKey, c.deleteKey, c.deleteKey, c.revoke, c.revoke, c.purge, c.push}
+			var repairs []func()
+			for range *steps {
+				switch dice := random.IntN(10); {
+				case dice < 3 && len(repairs) < maxFaults:
+					repairs = append(repairs, c.injectFault(random))
+				case dice < 5 && len(repairs) > 0:
+					i := random.IntN(len(repairs))
+					repairs[i]()
+					repairs = slices.Delete(repairs, i, i+1)
+				default:
+					m, change := c.nodes[random.IntN(len(c.nodes))], changes[random.IntN(len(changes))]
+					if m.process != nil && !m.paused {
+						change(m)
+					}
+				}
+				// Half of the steps follow at once, such as a crash right after an answer. A few pauses are long enough
+				// for the failure detector.
+				if pause := []time.Duration{0, 0, 0, 0, 0, 50, 200, 500, 1000, 4000}[random.IntN(10)]; pause > 0 {
+					c.observe()
+					time.Sleep(pause * time.Millisecond)
+					c.observe()
+				}
+			}
+			for _, repair := range repairs {
+				repair()
+			}
+			c.settle()
+			c.insist(c.nodes[0], c.addKey, c.push) // the cluster still accepts changes
+			c.settle()
+		})
+	}
+}
+
+// injectFault draws the same random numbers whatever the processes do, so that a seed repeats its schedule.
+func (c *cluster) injectFault(random *rand.Rand) (repair func()) {
+	order := random.Perm(len(c.nodes))
+	a, b, other := c.nodes[order[0]], c.nodes[order[1]], c.nodes[order[2]]
+	switch random.IntN(14) {
+	case 0:
+		c.stop(syscall.SIGKILL, a)
+	case 1:
+		c.stop(syscall.SIGTERM, a)
+	case 2:
+		c.loseDisk(a)
+	case 3:
+		c.setPaused(a, true)
+		return func() { c.setPaused(a, false) }
+	case 4:
+		return c.cut(a, b)
+	case 5:
+		return c.cut(a, b, other)
+	case 6:
+		return c.cut(a, c.redis)
+	case 7:
+		return c.cut(a, b, other, c.redis)
+	case 8:
+		c.stop(syscall.SIGKILL, c.redis)
+		return func() { c.start(c.redis) }
+	case 9:
+		c.loseDisk(c.redis)
+		c.start(c.redis)
+	case 10:
+		c.setPaused(c.redis, true)
+		return func() { c.setPaused(c.redis, false) }
+	case 11:
+		return c.lagReplica()
+	case 12: // a power failure, after which the gateways are back first
+		c.stop(syscall.SIGKILL, a, b, other, c.redis)
+		c.start(c.nodes...)
+		return func() { c.start(c.redis) }
+	case 13: // a supervisor restarts a crashed process at once
+		c.stop(syscall.SIGKILL, a)
+		c.start(a)
+	}
+	return func() { c.start(a) }
+}
+
+// The following sequences each gave back access that an administrator had withdrawn.
+
+func TestChangesOnAnIsolatedNodeThatRestarts(t *testing.T) {
+	c := startCluster(t)
+	g1, g2, g3 := c.nodes[0], c.nodes[1], c.nodes[2]
+	c.insist(g1, c.addKey, c.addKey, c.addKey)
+	c.settle()
+	heal := c.cut(g3, g1, g2, c.redis)
+	c.deleteKey(g3)
+	c.revoke(g3)
+	c.purge(g3)
+	c.addKey(g3)
+	c.stop(syscall.SIGTERM, g3)
+	heal()
+	c.start(g3)
+	c.settle()
+
+	// Now only Redis can keep the deletion.
+	heal = c.cut(g3, g1, g2)
+	c.insist(g3, func(m *machine) bool { return c.addKey(m) && c.deleteKey(m) })
+	c.stop(syscall.SIGKILL, g3)
+	heal()
+	c.settle()
+}
+
+func TestGatewaysStartBeforeRedis(t *testing.T) {
+	c := startCluster(t)
+	c.insist(c.nodes[0], c.addKey, c.revoke)
+	c.settle()
+	c.stop(syscall.SIGTERM, c.nodes...)
+	c.stop(syscall.SIGTERM, c.redis)
+	c.start(c.nodes...)
+	for _, m := range c.nodes {
+		c.observeUntilReady(m)
+	}
+	c.start(c.redis)
+	c.settle()
+}
+
+func TestSideWithMorePushesLosesToNewerPush(t *testing.T) {
+	c := startCluster(t)
+	g1, g2, g3 := c.nodes[0], c.nodes[1], c.nodes[2]
+	heal := c.cut(g3, g1, g2, c.redis)
+	c.insist(g3, c.pushInMinority, c.pushInMinority, c.pushInMinority, c.pushInMinority)
+	c.insist(g1, c.push)
+	heal()
+	c.settle()
+}
+
+func TestOldMachineReturns(t *testing.T) {
+	c := startCluster(t)
+	g1, g2, g3 := c.nodes[0], c.nodes[1], c.nodes[2]
+	c.insist(g1, c.push, c.push, c.push, c.push)
+	c.settle()
+	c.stop(syscall.SIGTERM, g3)
+	c.loseDisk(g1, g2, c.redis)
+	c.start(c.redis, g1, g2)
+	c.observeUntilReady(g1)
+	c.observeUntilReady(g2)
+	c.insist(g1, c.push)
+	c.start(g3)
+	c.settle()
+}
+
+func TestNewNodeAfterManyPushes(t *testing.T) {
+	c := startCluster(t)
+	for range 20 {
+		c.insist(c.nodes[0], c.push)
+	}
+	c.settle()
+	c.loseDisk(c.nodes[2])
+	c.start(c.nodes[2])
+	c.settle()
+}

@@ -1,0 +1,222 @@
+package chaos
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+)
+
+// event is one line of a history, such as "g1 delete key-3 200 0".
+type event struct {
+	actor   string // a node, "redis" or "test"
+	action  string // see [checker.apply]
+	subject string // "key-N", "token-N", "page-N", "config", or the other end of a link
+	status  int    // of the HTTP response; 0: there was none
+	version int    // of a page or of the configuration; later versions are higher
+}
+
+func (e event) String() string {
+	return fmt.Sprintf("%s %s %s %d %d", e.actor, e.action, e.subject, e.status, e.version)
+}
+
+// isAnswer reports whether an observation shows a state. A node may be unavailable until the faults have ended.
+func (e event) isAnswer() bool { return e.status == 200 || e.status == 401 }
+
+// knowledge is what the history proves about one replica and one change.
+type knowledge int
+
+const (
+	mayLack  knowledge = iota // it may show the old state
+	mustLoad                  // it has started, and all its sources have the change
+	hasCopy
+)
+
+// promise is an acknowledged change.
+type promise struct {
+	event
+	replicas map[string]knowledge // by node, and "redis"
+	unlagged bool                 // whether the replica that Redis will fail over to has the change
+}
+
+// isKeptBy reports whether an answer shows the change.
+func (p *promise) isKeptBy(seen event) bool {
+	if p.action == "delete" || p.action == "revoke" {
+		return seen.status == 401
+	}
+	return seen.status == 200 && seen.version >= p.version
+}
+
+// checker reads a history, one event after the other. The package comment has its rules.
+type checker struct {
+	violations []string
+	promises   []*promise // the newest first, so that a violation names the last push
+	released   int        // promises that have lost their last known copy
+
+	running  map[string]map[string]event // the last observation of each running node, by subject
+	accepted map[string]map[string]bool  // the subjects for which each running node has answered 200
+	rejected map[int]bool                // versions of the configuration
+	outages  int                         // cut links and paused nodes
+}
+
+func newChecker() *checker {
+	return &checker{running: map[string]map[string]event{}, accepted: map[string]map[string]bool{}, rejected: map[int]bool{}}
+}
+
+func (c *checker) apply(e event) {
+	switch e.action {
+	case "add", "delete", "revoke", "purge", "push":
+		c.change(e)
+	case "sees":
+		c.observe(e)
+	case "starts":
+		c.start(e.actor)
+	case "heals", "resumes":
+		c.outages--
+	case "loses-link", "pauses", "stops", "loses-disk", "lags", "fails-over":
+		c.fault(e)
+	case "settled":
+		c.violations = append(c.violations, c.differences()...)
+	default:
+		c.violate("unknown event: %v", e)
+	}
+}
+
+func (c *checker) violate(format string, args ...any) {
+	if text := fmt.Sprintf(format, args...); !slices.Contains(c.violations, text) {
+		c.violations = append(c.violations, text)
+	}
+}
+
+// change applies rule 1.
+func (c *checker) change(e event) {
+	if e.action == "delete" && e.status != 404 { // even a deletion without an answer may take effect
+		c.promises = slices.DeleteFunc(c.promises, func(p *promise) bool { return p.subject == e.subject && p.action == "add" })
+	}
+	if e.action == "push" && e.status == 409 {
+		c.rejected[e.version] = true
+	}
+	if e.status != 200 && e.status != 201 {
+		return
+	}
+	p := &promise{event: e, replicas: map[string]knowledge{e.actor: hasCopy}}
+	if e.action != "push" {
+		p.replicas["redis"] = hasCopy
+	}
+	c.promises = slices.Insert(c.promises, 0, p)
+}
+
+// observe applies rules 3 to 5, and learns of new copies.
+func (c *checker) observe(seen event) {
+	node := seen.actor
+	c.running[node][seen.subject] = seen
+	if !seen.isAnswer() {
+		return
+	}
+	if seen.subject == "config" && c.rejected[seen.version] {
+		c.violate("%q, but that push was rejected", seen)
+	}
+	for _, p := range c.promises {
+		if p.subject != seen.subject {
+			continue
+		}
+		switch known := p.replicas[node]; {
+		case !p.isKeptBy(seen) && known == hasCopy:
+			c.violate("%q, but the node had already applied %q", seen, p.event)
+			return
+		case !p.isKeptBy(seen) && known == mustLoad:
+			c.violate("%q, but the node has started after %q", seen, p.event)
+			return
+		case !p.isKeptBy(seen): // the node is behind
+		case p.action == "purge": // a node also loads the new page if it has never stored the old one
+		case p.action == "delete" && known == mayLack && !c.accepted[node][p.subject]: // it may never have had the key
+		default:
+			p.replicas[node] = hasCopy
+		}
+	}
+	if seen.status == 200 {
+		c.accepted[node][seen.subject] = true
+	}
+}
+
+// start decides to which promises rule 4 binds a new process. Its sources are Redis and the running nodes. A push can
+// only be expected from a node that it reaches, because a node that is alone starts with its file.
+func (c *checker) start(node string) {
+	if node == "redis" {
+		return
+	}
+	for _, p := range c.promises {
+		hasSource, isAnyBehind := p.replicas["redis"] == hasCopy, false
+		for other := range c.running {
+			isAnyBehind = isAnyBehind || p.replicas[other] == mayLack
+			hasSource = hasSource || p.action == "push" && p.replicas[other] == hasCopy && c.outages == 0
+		}
+		if hasSource && !isAnyBehind && p.replicas[node] == mayLack {
+			p.replicas[node] = mustLoad
+		}
+		if p.action == "push" && p.replicas[node] == mayLack {
+			p.excuseStartingNodes()
+		}
+	}
+	c.running[node], c.accepted[node] = map[string]event{}, map[string]bool{}
+}
+
+// excuseStartingNodes is for a source that may have gone or fallen behind before these nodes have loaded the change.
+func (p *promise) excuseStartingNodes() {
+	maps.DeleteFunc(p.replicas, func(_ string, known knowledge) bool { return known == mustLoad })
+}
+
+// fault applies rule 2.
+func (c *checker) fault(e event) {
+	switch e.action {
+	case "loses-link", "pauses":
+		c.outages++
+	case "stops":
+		delete(c.running, e.actor)
+	}
+	c.promises = slices.DeleteFunc(c.promises, func(p *promise) bool {
+		switch {
+		case p.action == "push":
+			p.excuseStartingNodes()
+			if e.action == "loses-disk" {
+				delete(p.replicas, e.actor)
+			}
+		case e.action == "lags":
+			p.unlagged = p.replicas["redis"] == hasCopy
+		case e.actor == "redis" && (e.action == "loses-disk" || e.action == "fails-over" && !p.unlagged):
+			delete(p.replicas, "redis")
+			p.excuseStartingNodes() // an empty Redis counts as loaded
+		case e.actor != "redis" && e.action == "stops":
+			delete(p.replicas, e.actor)
+		}
+		if slices.Contains(slices.Collect(maps.Values(p.replicas)), hasCopy) {
+			return false
+		}
+		c.released++
+		return true
+	})
+}
+
+// differences returns how the last observations break rule 6.
+func (c *checker) differences() (found []string) {
+	first := map[string]event{} // by subject
+	for _, node := range slices.Sorted(maps.Keys(c.running)) {
+		for _, subject := range slices.Sorted(maps.Keys(c.running[node])) {
+			seen := c.running[node][subject]
+			other, isKnown := first[subject]
+			broken := slices.IndexFunc(c.promises, func(p *promise) bool { return p.subject == subject && !p.isKeptBy(seen) })
+			switch {
+			case !seen.isAnswer():
+				found = append(found, fmt.Sprintf("%q after the last fault: the node is not available", seen))
+			case broken >= 0:
+				found = append(found, fmt.Sprintf("%q after the last fault: %q is lost", seen, c.promises[broken].event))
+			case !isKnown:
+				first[subject] = seen
+			case strings.HasPrefix(subject, "page-"): // without a purge, each cache may keep what it has
+			case seen.status != other.status || seen.version != other.version:
+				found = append(found, fmt.Sprintf("%q after the last fault, but %q", seen, other))
+			}
+		}
+	}
+	return found
+}

@@ -1,0 +1,68 @@
+package chaos
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+)
+
+func TestChecker(t *testing.T) {
+	const (
+		lost      = "is lost"
+		cameBack  = "had already applied"
+		notLoaded = "has started after"
+		revoked   = "g1 revoke token-1 200; "
+		deleted   = "g1 add key-1 201; g1 delete key-1 200; "
+		pushed    = "g1 push config 200 1; g2 sees config 200 1; "
+		coldStart = "g1 stops; g2 stops; redis stops; g1 starts; "
+		newDisk   = "g2 stops; g2 loses-disk; g2 starts; "
+		settled   = "; test settled"
+	)
+	// Each history begins with two running nodes. want is a part of the only violation, or "" for none.
+	for name, c := range map[string]struct{ history, want string }{
+		"a node may be behind":     {revoked + "g2 sees token-1 200; g2 sees token-1 401" + settled, ""},
+		"but not for good":         {revoked + "g2 sees token-1 200" + settled, lost},
+		"a revocation comes back":  {revoked + "g2 sees token-1 401; g2 sees token-1 200", cameBack},
+		"202 promises nothing":     {"g1 revoke token-1 202; g1 sees token-1 200" + settled, ""},
+		"but nodes must agree":     {"g1 revoke token-1 202; g1 sees token-1 401; g2 sees token-1 200" + settled, "but"},
+		"503 must end":             {"g1 sees token-1 503" + settled, "not available"},
+		"Redis has a copy":         {deleted + "g1 stops; g2 sees key-1 200" + settled, lost},
+		"the node has a copy":      {deleted + "redis loses-disk; g2 sees key-1 200" + settled, lost},
+		"no copy survives":         {deleted + "redis loses-disk; g1 stops; g2 sees key-1 200" + settled, ""},
+		"a tombstone has spread":   {deleted + "g2 sees key-1 200; g2 sees key-1 401; redis loses-disk; g1 stops; g2 sees key-1 200", cameBack},
+		"401 is no tombstone":      {deleted + "g2 sees key-1 401; g2 sees key-1 200", ""},
+		"a deletion may have run":  {"g1 add key-1 201; g1 delete key-1 0; g1 sees key-1 401" + settled, ""},
+		"404 deletes nothing":      {"g1 add key-1 201; g2 delete key-1 404; g1 sees key-1 401", cameBack},
+		"failover keeps old write": {revoked + "redis lags; redis fails-over; g1 stops; g2 sees token-1 200" + settled, lost},
+		"failover loses new write": {"redis lags; " + revoked + "redis fails-over; g1 stops; g2 sees token-1 200" + settled, ""},
+		"cold start with 503":      {revoked + coldStart + "g1 sees token-1 503", ""},
+		"cold start fails open":    {revoked + coldStart + "g1 sees token-1 200", notLoaded},
+		"cold start refuses a key": {"g1 add key-1 201; " + coldStart + "g1 sees key-1 401", notLoaded},
+		"start beside a laggard":   {revoked + "g1 stops; g1 starts; g1 sees token-1 200", ""},
+		"start with empty Redis":   {revoked + "g2 stops; g2 starts; redis loses-disk; g2 sees token-1 200", ""},
+		"a purge is lost":          {"g1 purge page-1 200 1; g2 sees page-1 200 0" + settled, lost},
+		"a cache miss is no copy":  {"g1 purge page-1 200 1; g2 sees page-1 200 1; g1 stops; redis loses-disk; g3 starts; g3 sees page-1 200 0" + settled, ""},
+		"an older push wins":       {pushed + "g1 push config 200 2; g2 sees config 200 1" + settled, lost},
+		"a partial push may win":   {pushed + "g1 push config 202 2; g1 sees config 200 2; g2 sees config 200 2" + settled, ""},
+		"a rejected push runs":     {"g1 push config 409 1; g2 sees config 200 1", "was rejected"},
+		"a disk keeps a push":      {pushed + coldStart + "g1 sees config 200 0", cameBack},
+		"new node runs its image":  {pushed + newDisk + "g2 sees config 200 0", notLoaded},
+		"new node is not ready":    {pushed + newDisk + "g2 sees config 503", ""},
+		"new node is cut off":      {pushed + "g1 loses-link g2; " + newDisk + "g2 sees config 200 0", ""},
+		"new node after a split":   {pushed + "g1 loses-link g2; g1 heals g2; " + newDisk + "g2 sees config 200 0", notLoaded},
+		"all disks are new":        {pushed + "g1 stops; g1 loses-disk; " + newDisk + "g2 sees config 200 0" + settled, ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			checker := newChecker()
+			for line := range strings.SplitSeq("g1 starts; g2 starts; "+c.history, ";") {
+				var e event
+				_, _ = fmt.Sscan(line, &e.actor, &e.action, &e.subject, &e.status, &e.version) // the last fields are optional
+				checker.apply(e)
+			}
+			got := checker.violations
+			if c.want == "" && len(got) > 0 || c.want != "" && (len(got) != 1 || !strings.Contains(got[0], c.want)) {
+				t.Errorf("got %q, want %q", got, c.want)
+			}
+		})
+	}
+}
