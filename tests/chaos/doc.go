@@ -14,9 +14,10 @@
 //  5. No node runs a rejected push.
 //  6. After the last fault, all nodes are ready, keep all promises, and agree on keys, tokens and the configuration.
 //
-// Trade-offs: the checker knows fewer copies than exist, so it can miss a loss, but a busy machine cannot make it
-// report one. The client is sequential, so faults begin between changes and not during one. A seed fixes the schedule,
-// but not the timing of the processes.
+// Trade-offs: the checker knows fewer copies than exist. For example, it cannot see that the nodes have refilled an
+// empty Redis. So it can miss a loss, but it need not guess how fast a busy machine replicates. The client is
+// sequential, so faults begin between changes and not during one. A seed fixes the schedule, but not the timing of the
+// processes.
 //
 // `make test-chaos` runs the tests. They need Linux and redis-server, but not root.
 package chaos
