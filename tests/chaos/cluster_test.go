@@ -28,7 +28,7 @@ const (
 )
 
 // nodeConfig has the sections that belong to each node.
-const nodeConfig = `server: {host: 127.0.0.1, port: %d, drain_delay_ms: 0}
+const nodeConfig = `server: {host: 127.0.0.1, port: %d, drain_delay_ms: 0, trusted_proxies: [127.0.0.1]}
 admin: {port: %d, token: %q}
 redis: {addrs: [%q], timeout_ms: 500}
 cluster: {bind: %q, advertise: %q, join: [%q, %q, %q], secret_key: "Y2hhb3MtY2hhb3MtY2hhb3MtY2hhb3MtY2hhb3MtMzI="}

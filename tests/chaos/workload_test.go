@@ -9,6 +9,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"net/http"
 	"net/http/httptest"
 	"strconv"
@@ -60,6 +61,8 @@ routes:
 func (c *cluster) send(method, url, credential, body string) (int, string) {
 	request, err := http.NewRequest(method, "http://"+url, strings.NewReader(body))
 	c.must(err)
+	// Many failed attempts from one address would get a 429, which hides whether a key is valid.
+	request.Header.Set("X-Forwarded-For", fmt.Sprintf("10.0.%d.%d", rand.IntN(256), rand.IntN(256)))
 	if credential != "" {
 		request.Header.Set("Authorization", "Bearer "+credential)
 	}
