@@ -31,7 +31,7 @@ const (
 const nodeConfig = `server: {host: 127.0.0.1, port: %d, drain_delay_ms: 0, trusted_proxies: [127.0.0.1]}
 admin: {port: %d, token: %q}
 redis: {addrs: [%q], timeout_ms: 500}
-cluster: {bind: %q, advertise: %q, join: [%q, %q, %q], secret_key: "Y2hhb3MtY2hhb3MtY2hhb3MtY2hhb3MtY2hhb3MtMzI="}
+cluster: {bind: %q, advertise: %q, join: ["%s"], secret_key: "Y2hhb3MtY2hhb3MtY2hhb3MtY2hhb3MtY2hhb3MtMzI="}
 log: {access: "off"}
 `
 
@@ -84,17 +84,17 @@ func startCluster(t *testing.T) *cluster {
 
 	// Each node gossips from a loopback address of its own, by which the relays recognize it.
 	names := map[string]string{"127.0.0.2": "g1", "127.0.0.3": "g2", "127.0.0.4": "g3"}
-	var advertised []string
-	gossipPorts := testutil.Ports(t, len(names))
-	for _, port := range gossipPorts {
-		advertised = append(advertised, testutil.Loopback(port))
+	var binds, advertised []string
+	for i, port := range testutil.Ports(t, len(names)) {
+		ip := fmt.Sprint("127.0.0.", 2+i)
+		bind := fmt.Sprint(ip, ":", port)
+		relay := c.network.relay(t, func(from string) (link, string) { return between(names[from], names[ip]), bind })
+		binds, advertised = append(binds, bind), append(advertised, relay)
 	}
-	for i, port := range gossipPorts {
-		ip, ports := fmt.Sprintf("127.0.0.%d", 2+i), testutil.Ports(t, 3)
-		name, bind, toRedis := names[ip], fmt.Sprintf("%s:%d", ip, port), testutil.Loopback(ports[2])
-		c.network.relay(t, advertised[i], func(from string) (link, string) { return between(names[from], name), bind })
-		c.network.relay(t, toRedis, func(string) (link, string) { return between(name, "redis"), *c.masterAddr.Load() })
-		own := fmt.Sprintf(nodeConfig, ports[0], ports[1], secret, toRedis, bind, advertised[i], advertised[0], advertised[1], advertised[2])
+	for i, bind := range binds {
+		name, ports := fmt.Sprint("g", 1+i), testutil.Ports(t, 2)
+		toRedis := c.network.relay(t, func(string) (link, string) { return between(name, "redis"), *c.masterAddr.Load() })
+		own := fmt.Sprintf(nodeConfig, ports[0], ports[1], secret, toRedis, bind, advertised[i], strings.Join(advertised, `", "`))
 		c.nodes = append(c.nodes, &machine{
 			name: name, command: []string{*binary, "-config", "config.yaml"}, disk: filepath.Join(c.dir, name),
 			image: own + c.sharedConfig(0), addr: testutil.Loopback(ports[0]), admin: testutil.Loopback(ports[1]),

@@ -33,9 +33,9 @@ func (n *network) isCut(l link) bool {
 	return n.cuts[l] > 0
 }
 
-// relay forwards connections to addr until the test ends. route returns the link and the target for a client's IP.
-func (n *network) relay(t *testing.T, addr string, route func(ip string) (link, string)) {
-	listener, err := net.Listen("tcp", addr)
+// relay forwards connections until the test ends. route returns the link and the target for a client's IP address.
+func (n *network) relay(t *testing.T, route func(ip string) (link, string)) (addr string) {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -76,4 +76,5 @@ func (n *network) relay(t *testing.T, addr string, route func(ip string) (link, 
 			running.Go(func() { forward(l, server, client) })
 		}
 	})
+	return listener.Addr().String()
 }
