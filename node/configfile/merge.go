@@ -18,7 +18,8 @@ import (
 func Merge(own, pushed []byte) ([]byte, error) { return merge(own, pushed, false) }
 
 // MergeAccepted is [Merge] for a push that the cluster has accepted. It removes the shared sections that pushed lacks:
-// a node that has missed pushes can have a section that one of them has removed.
+// a node that has missed pushes can have a section that one of them has removed. It ignores the node-local sections of
+// pushed, because a node that joins later can have other settings than the nodes that agreed.
 func MergeAccepted(own, pushed []byte) ([]byte, error) { return merge(own, pushed, true) }
 
 func merge(own, pushed []byte, isAccepted bool) ([]byte, error) {
@@ -30,8 +31,8 @@ func merge(own, pushed []byte, isAccepted bool) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err = checkNodeLocal(ownSections, pushedSections); !isAccepted {
-		err = errors.Join(err, checkComplete(ownSections, pushedSections))
+	if !isAccepted {
+		err = errors.Join(checkNodeLocal(ownSections, pushedSections), checkComplete(ownSections, pushedSections))
 	}
 	if err != nil {
 		return nil, err

@@ -108,6 +108,16 @@ func TestMergeOfTheSameFileChangesNothing(t *testing.T) {
 	}
 }
 
+// A node that joins after the push of a complete file can have other node-local settings than that file.
+func TestMergeAcceptedIgnoresNodeLocalSections(t *testing.T) {
+	t.Parallel()
+	const own, pushed = "log: {level: warn}\nroutes: []\n", "log: {level: info}\nredis: {db: 1}\nroutes: [{path: /a}]\n"
+	got, err := MergeAccepted([]byte(own), []byte(pushed))
+	if want := "log: {level: warn}\nroutes: [{path: /a}]\n"; err != nil || string(got) != want {
+		t.Errorf("got %q, %v; want %q", got, err, want)
+	}
+}
+
 func TestMergeRejects(t *testing.T) {
 	t.Parallel()
 	f := func(own, pushed, want string) {
