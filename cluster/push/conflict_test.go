@@ -201,3 +201,58 @@ func TestNodeThatWasOff(t *testing.T) {
 		w.expect("open", "open", "open")
 	})
 }
+
+func TestNoMemberRunsTheLastPush(t *testing.T) {
+	editAll := func(w *simulation, text string) {
+		time.Sleep(time.Second)
+		w.edit(0, text)
+		w.edit(1, text)
+		time.Sleep(3 * time.Second)
+	}
+	for name, start := range map[string]func(*simulation){
+		"returning node": func(w *simulation) { w.boot(2) },
+		"new node":       func(w *simulation) { w.replaceDisk(2, "old") },
+	} {
+		f := func(what string, pushes []string, edit, want string, wantDrift float64) {
+			simulate(t, name+" "+what, func(t *testing.T, w *simulation) {
+				w.push(0, "open", false, Committed)
+				time.Sleep(time.Second)
+				w.kill(2)
+				time.Sleep(10 * time.Second)
+				for _, text := range pushes {
+					w.push(0, text, false, Committed)
+				}
+				editAll(w, edit)
+				start(w)
+				if want == "" {
+					want = w.hosts[2].ran[len(w.hosts[2].ran)-1]
+				}
+				for range 2 { // before its first request, and for good
+					if w.on(2).Step() {
+						t.Error("the node is behind")
+					}
+					w.expect(edit, edit, want)
+					time.Sleep(time.Minute)
+				}
+				if got := promtest.ToFloat64(w.on(2).drift); got != wantDrift {
+					t.Errorf("the drift gauge is %v, want %v", got, wantDrift)
+				}
+			})
+		}
+		f("follows a revert", []string{"closed", "broken"}, "closed", "closed", 0)
+		f("follows the push after an unrelated edit", []string{"closed"}, "closed+edit", "closed", 0)
+		f("reports drift after a revert to an unknown text", []string{"closed", "bad", "worse"}, "closed", "", 1)
+	}
+	simulate(t, "a member that has missed the push has not reverted it", func(t *testing.T, w *simulation) {
+		w.push(0, "open", false, Committed)
+		w.setReadOnly(1, true)
+		w.kill(2)
+		time.Sleep(10 * time.Second)
+		w.push(0, "closed", true, Partial)
+		w.edit(0, "closed+edit")
+		time.Sleep(3 * time.Second)
+		w.boot(2)
+		time.Sleep(time.Second)
+		w.expect("closed+edit", "open", "closed")
+	})
+}

@@ -18,6 +18,7 @@ type memberReport struct {
 	Running   string `json:"running"`               // hash of its configuration
 	IsOwnFile bool   `json:"is_own_file,omitempty"` // no push put that configuration there, or has replaced it elsewhere
 	Uses      string `json:"uses,omitempty"`        // ID of the version that it runs because of a push
+	Edited    string `json:"edited,omitempty"`      // ID of the version that it ran because of a push, until an edit
 	Checked   string `json:"checked,omitempty"`     // ID of the newest version that it has checked
 	Refusal   string `json:"refusal,omitempty"`     // why it cannot use that version
 	Failure   string `json:"failure,omitempty"`     // why it does not run the current version
