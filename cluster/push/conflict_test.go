@@ -64,6 +64,22 @@ func TestNewestPushWins(t *testing.T) {
 		time.Sleep(time.Minute)
 		w.expect("d", "d", "d")
 	})
+	simulate(t, "after a rejected push through a member whose clock was ahead", func(t *testing.T, w *simulation) {
+		w.kill(0)
+		w.hosts[0].skew = 24 * time.Hour
+		w.boot(0)
+		w.push(0, "x-not-on-n1", false, Rejected)
+		time.Sleep(time.Second)
+		w.partition(0, 0, 1)
+		time.Sleep(10 * time.Second)
+		w.pushWith(2, "a", Flags{AllowMinority: true}, Committed)
+		w.pushWith(2, "b", Flags{AllowMinority: true}, Committed)
+		time.Sleep(time.Second)
+		w.push(1, "c", false, Committed)
+		w.partition(0, 0, 0)
+		time.Sleep(time.Minute)
+		w.expect("c", "c", "c")
+	})
 	simulate(t, "over an earlier push through a member whose clock is ahead", func(t *testing.T, w *simulation) {
 		w.kill(0)
 		w.hosts[0].skew = time.Hour
