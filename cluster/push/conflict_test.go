@@ -92,6 +92,38 @@ func TestNewestPushWins(t *testing.T) {
 	})
 }
 
+func TestLostPushIsLoggedAfterManyPushes(t *testing.T) {
+	for _, isLost := range []bool{true, false} {
+		simulate(t, fmt.Sprint("lost ", isLost), func(t *testing.T, w *simulation) {
+			w.push(0, "common", false, Committed)
+			w.partition(0, 0, 1)
+			time.Sleep(10 * time.Second)
+			want := 0
+			if isLost {
+				w.pushWith(2, "a", Flags{AllowMinority: true}, Committed)
+				want = 1
+			}
+			for i := range 40 {
+				w.push(0, fmt.Sprint("v", i), false, Committed)
+			}
+			w.partition(0, 0, 0)
+			time.Sleep(time.Minute)
+			w.expect("v39", "v39", "v39")
+			for i := range 3 {
+				if got := w.logged(i, lostMessage); got != want {
+					t.Errorf("host %d has logged %d lost pushes, want %d", i, got, want)
+				}
+			}
+			w.kill(2)
+			w.boot(2)
+			time.Sleep(time.Minute)
+			if got := w.logged(2, lostMessage); got != 0 {
+				t.Errorf("host 2 has logged %d lost pushes again after a restart", got)
+			}
+		})
+	}
+}
+
 func TestQuorum(t *testing.T) {
 	for name, wait := range map[string]time.Duration{"known split": 10 * time.Second, "split not noticed yet": 0} {
 		for _, force := range []bool{false, true} {

@@ -60,3 +60,13 @@ func FuzzHistoryMerge(f *testing.F) {
 		}
 	})
 }
+
+func TestBasesAreBounded(t *testing.T) {
+	var h history
+	for i := range int64(1100) {
+		h.add(Version{ID: fmt.Sprint(i), Clock: i + 1, Base: i, Accepted: true})
+	}
+	if bases := h.export()[0].Bases; len(bases) != 1024 || bases[1100] != 1099 {
+		t.Errorf("got %d bases, want the newest 1024", len(bases))
+	}
+}
