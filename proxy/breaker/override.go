@@ -83,12 +83,14 @@ func (g *Group) onOverride(e replicated.Entry) {
 	if json.Unmarshal(e.Value, o) != nil || o.Mode >= modeCount {
 		o = new(override)
 	}
+	now := g.options.Now()
+	o.Expires = earlier(o.Expires, now.Add(MaxOverride)) // the clock of the issuer can be far ahead
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	s := g.backendLocked(e.Key)
 	s.override = o
 	if s.breaker != nil {
-		s.breaker.applyOverrideLocked(g.options.Now())
+		s.breaker.applyOverrideLocked(now)
 	}
 }
 

@@ -68,6 +68,21 @@ func TestUnreadableOverrideEndsTheOldOne(t *testing.T) {
 	}
 }
 
+// The clock of the node that has set an override can be far ahead.
+func TestReceivedOverrideEndsAfterADay(t *testing.T) {
+	t.Parallel()
+	l := newTestCluster(t, "a")
+	value := []byte(`{"mode": 1, "expires": "2999-01-01T00:00:00Z"}`)
+	if _, err := l.nodes[0].group.overrides.Set(backend, value, time.Time{}); err != nil {
+		t.Fatal(err)
+	}
+	l.now = l.now.Add(24*time.Hour - 2*time.Second)
+	l.advance(time.Second)
+	l.want("open")
+	l.advance(time.Second)
+	l.want("closed")
+}
+
 func TestOverridesAreBounded(t *testing.T) {
 	t.Parallel()
 	l := newTestCluster(t, "a")
