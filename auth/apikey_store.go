@@ -91,7 +91,7 @@ func NewKeyStore(group *replicated.Group, uses UseStore) *KeyStore {
 		now: group.Now, uses: keyUses{store: uses, byName: map[string]*keyUse{}},
 		keys: map[secretHash]*storedKey{}, secrets: map[secretHash]storedSecret{}, names: map[string][]*storedKey{},
 	}
-	s.shared = group.NewMap(replicated.MapOptions{Name: "api_keys", Capacity: maxKeyEntries, OnChange: s.index})
+	s.shared = group.NewMap(replicated.MapOptions{Name: "api_keys", Capacity: maxKeyEntries, FailsClosed: true, OnChange: s.index})
 	return s
 }
 

@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"slices"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/auth/revocation"
@@ -15,6 +16,7 @@ import (
 type sharedState struct {
 	group       *replicated.Group
 	store       *replicated.Store // in Redis; nil without Redis or cluster.secret_key
+	keys        cluster.Keys      // of the store
 	revocations *revocation.List
 	apiKeys     *auth.KeyStore
 	audit       *audit.Log
@@ -29,7 +31,7 @@ func (n *Node) buildSharedState(keys cluster.Keys) (err error) {
 		if s.store, err = replicated.NewStore(redisclient.Hashes{Client: n.redis}, keys); err != nil {
 			return err
 		}
-		uses = redisclient.Times{Client: n.redis, Name: "api_keys"}
+		s.keys, uses = keys, redisclient.Times{Client: n.redis, Name: "api_keys"}
 	}
 	s.group = replicated.NewGroup(replicated.Options{
 		Self: n.cluster.Name(), Members: n.cluster.Names, Store: s.store, Now: n.options.Now, Log: n.log,
@@ -45,6 +47,22 @@ func (n *Node) buildSharedState(keys cluster.Keys) (err error) {
 		}
 		return nil
 	})
+	return nil
+}
+
+// useStoreKeys changes the keys for Redis, and stores the maps under the first one before it returns.
+func (n *Node) useStoreKeys(keys cluster.Keys) error {
+	s := &n.shared
+	if s.store == nil || slices.Equal(keys, s.keys) {
+		return nil
+	}
+	if err := s.store.UseKeys(keys); err != nil {
+		return err
+	}
+	s.keys = keys
+	if err := s.group.Reconcile(context.Background()); err != nil { // each call of Redis has a timeout
+		n.log.Error().Err(err).Msg("shared state is not stored with the first cluster.secret_key yet; keep the old key until Redis works again")
+	}
 	return nil
 }
 

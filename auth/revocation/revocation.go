@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -48,13 +47,17 @@ type Revocation struct {
 	Until   time.Time `json:"until"`  // when the tokens have expired, and this entry with them
 }
 
-// Subject names the token or the user. It is also the key in the replicated map.
+// Subject names the token or the user.
 func (v Revocation) Subject() string {
 	if v.User != "" {
 		return "user " + v.User
 	}
 	return "jti " + v.TokenID
 }
+
+// key is the key in the replicated map. It includes Until, so that a node which does not know a long revocation cannot
+// replace it by a short one.
+func (v Revocation) key() string { return fmt.Sprint(v.Until.Unix(), " ", v.Subject()) }
 
 // List has the tokens that are refused before they expire. It is an index of a replicated map, and safe for concurrent use.
 type List struct {
@@ -64,7 +67,7 @@ type List struct {
 
 	count   atomic.Int32 // of entries; saves the lock while there are none
 	mu      sync.RWMutex // guards entries
-	entries map[subject]Revocation
+	entries map[subject][]Revocation
 }
 
 // subject has one of the fields of a [Revocation].
@@ -72,25 +75,28 @@ type subject struct{ tokenID, user string }
 
 // New returns an empty list.
 func New(group *replicated.Group) *List {
-	l := &List{now: group.Now, entries: map[subject]Revocation{}}
-	l.shared = group.NewMap(replicated.MapOptions{Name: "revocations", Capacity: maxEntries, OnChange: l.index})
+	l := &List{now: group.Now, entries: map[subject][]Revocation{}}
+	l.shared = group.NewMap(replicated.MapOptions{Name: "revocations", Capacity: maxEntries, FailsClosed: true, OnChange: l.index})
 	return l
 }
 
 func (l *List) index(e replicated.Entry) {
-	var key subject
-	if user, isUser := strings.CutPrefix(e.Key, "user "); isUser {
-		key.user = user
-	} else if key.tokenID = strings.TrimPrefix(e.Key, "jti "); key.tokenID == "" {
+	_, name, _ := strings.Cut(e.Key, " ")
+	var of subject
+	if user, isUser := strings.CutPrefix(name, "user "); isUser {
+		of.user = user
+	} else if of.tokenID = strings.TrimPrefix(name, "jti "); of.tokenID == "" {
 		return
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	list := slices.DeleteFunc(l.entries[of], func(v Revocation) bool { return v.key() == e.Key })
 	var v Revocation
-	if json.Unmarshal(e.Value, &v) == nil {
-		l.entries[key] = v
-	} else {
-		delete(l.entries, key) // a tombstone
+	if json.Unmarshal(e.Value, &v) == nil { // and not a tombstone
+		list = append(list, v)
+	}
+	if l.entries[of] = list; len(list) == 0 {
+		delete(l.entries, of)
 	}
 	l.count.Store(int32(len(l.entries)))
 }
@@ -101,7 +107,7 @@ func (l *List) IsLoaded() bool { return l == nil || l.shared.IsLoaded() }
 // Revoke refuses a token, or all tokens that a user has now. If Until is zero, it holds for 30 days, and for client
 // certificates 366 days. It never shortens an earlier revocation. The result has the times that apply. The error says which
 // field is wrong, or is [ErrTooMany].
-func (l *List) Revoke(v Revocation) (Revocation, replicated.Change, error) {
+func (l *List) Revoke(v Revocation) (Revocation, []replicated.Change, error) {
 	now := l.now().UTC().Truncate(time.Second) // as in tokens, so that the user can log in again at once
 	if v.Until.IsZero() {
 		v.Until = now.Add(defaultTime)
@@ -110,31 +116,39 @@ func (l *List) Revoke(v Revocation) (Revocation, replicated.Change, error) {
 		}
 	}
 	if err := v.validate(now); err != nil {
-		return Revocation{}, replicated.Change{}, err
+		return Revocation{}, nil, err
 	}
 	l.changing.Lock()
 	defer l.changing.Unlock()
 	old, _ := l.find(v)
 	v.Before, v.Until = later(now, old.Before), later(v.Until.Add(margin), old.Until)
 	value, _ := json.Marshal(v) // validate has checked the times
-	change, err := l.shared.Set(v.Subject(), value, v.Until)
+	change, err := l.shared.Set(v.key(), value, v.Until)
 	if err != nil {
-		return Revocation{}, change, ErrTooMany
+		return Revocation{}, nil, ErrTooMany
 	}
-	return v, change, nil
+	return v, []replicated.Change{change}, nil
 }
 
 // Delete accepts the tokens of a revocation again, and returns that revocation. Only TokenID and User are used. The error
 // is [ErrNotRevoked].
-func (l *List) Delete(v Revocation) (Revocation, replicated.Change, error) {
+func (l *List) Delete(v Revocation) (Revocation, []replicated.Change, error) {
 	l.changing.Lock()
 	defer l.changing.Unlock()
 	old, isRevoked := l.find(v)
 	if !isRevoked {
-		return Revocation{}, replicated.Change{}, ErrNotRevoked
+		return Revocation{}, nil, ErrNotRevoked
 	}
-	change, err := l.shared.Set(old.Subject(), nil, old.Until)
-	return old, change, err
+	l.mu.RLock()
+	all := slices.Clone(l.entries[subject{v.TokenID, v.User}])
+	l.mu.RUnlock()
+	var changes []replicated.Change
+	for _, v := range all {
+		if change, err := l.shared.Set(v.key(), nil, v.Until); err == nil { // it fails only if the entry has just expired
+			changes = append(changes, change)
+		}
+	}
+	return old, changes, nil
 }
 
 // Describe says what holds now for the token or user of v, for people.
@@ -145,14 +159,20 @@ func (l *List) Describe(v Revocation) string {
 	return "accepted"
 }
 
-// find returns the revocation that is in force for the token or user of v.
-func (l *List) find(v Revocation) (Revocation, bool) {
+// find returns the revocation that is in force for the token or user of v. Of several, the latest times count.
+func (l *List) find(v Revocation) (found Revocation, isRevoked bool) {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
-	if found, exists := l.entries[subject{v.TokenID, v.User}]; exists && found.Until.After(l.now()) {
-		return found, true
+	return l.combine(l.entries[subject{v.TokenID, v.User}])
+}
+
+func (l *List) combine(list []Revocation) (all Revocation, isRevoked bool) {
+	for _, v := range list {
+		if v.Until.After(l.now()) {
+			all, isRevoked = Revocation{v.TokenID, v.User, later(v.Before, all.Before), later(v.Until, all.Until)}, true
+		}
 	}
-	return Revocation{}, false
+	return all, isRevoked
 }
 
 func (v Revocation) validate(now time.Time) error {
@@ -173,11 +193,14 @@ func (v Revocation) validate(now time.Time) error {
 
 // All returns the revocations in force, sorted by user and token.
 func (l *List) All() []Revocation {
-	now := l.now()
+	all := []Revocation{}
 	l.mu.RLock()
-	all := slices.AppendSeq([]Revocation{}, maps.Values(l.entries))
+	for _, list := range l.entries {
+		if v, isRevoked := l.combine(list); isRevoked {
+			all = append(all, v)
+		}
+	}
 	l.mu.RUnlock()
-	all = slices.DeleteFunc(all, func(v Revocation) bool { return !v.Until.After(now) })
 	slices.SortFunc(all, func(a, b Revocation) int {
 		return cmp.Or(cmp.Compare(a.User, b.User), cmp.Compare(a.TokenID, b.TokenID))
 	})

@@ -107,3 +107,19 @@ func TestRevocationsCanBeDeleted(t *testing.T) {
 		t.Errorf("nothing was revoked: got %v, want ErrNotRevoked", err)
 	}
 }
+
+func TestANodeThatLacksARevocationDoesNotShortenIt(t *testing.T) {
+	t.Parallel()
+	at, network := newClock(), replicatedtest.Network{}
+	first, second := New(network.Add(at.now)), New(network.Add(at.now))
+	revoke(t, first, Revocation{User: "bob", Until: at.time.Add(100 * time.Hour)})
+	at.time = at.time.Add(time.Hour)
+	revoke(t, second, Revocation{User: "bob", Until: at.time.Add(time.Minute)})
+	network.Sync()
+	if all := second.All(); len(all) != 1 || !all[0].Before.Equal(at.time) || all[0].Until.Before(at.time.Add(99*time.Hour)) {
+		t.Errorf("got %v, want the later times of both", all)
+	}
+	if _, _, _ = second.Delete(Revocation{User: "bob"}); len(second.All()) > 0 {
+		t.Errorf("after the deletion, there is still %v", second.All())
+	}
+}

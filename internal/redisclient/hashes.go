@@ -106,6 +106,17 @@ func (h Hashes) Scan(ctx context.Context, hash string, each func(Field)) error {
 	}
 }
 
+// Owner returns what SetOwner has stored under a name, or "".
+func (h Hashes) Owner(ctx context.Context, name string) (string, error) {
+	owner, err := Values(h).Get(ctx, "owner:"+name)
+	return string(owner), err
+}
+
+// SetOwner notes who writes the hashes with a name.
+func (h Hashes) SetOwner(ctx context.Context, name, owner string) error {
+	return Values(h).Put(ctx, "owner:"+name, []byte(owner))
+}
+
 // Now returns the time of Redis.
 func (h Hashes) Now(ctx context.Context) (time.Time, error) { return h.Client.Time(ctx).Result() }
 

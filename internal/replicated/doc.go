@@ -18,7 +18,8 @@
 //  5. Entries expire in whole hours, or digests would differ all the time. Readers check the exact time themselves.
 //  6. [Group.Commit] says whether changes are durable: stored in Redis or, if there is no Redis, on another member.
 //  7. Members exchange a digest for each of 256 ranges of keys, and pull the ranges that differ, one page at a time.
-//     Each node also compares one digest with Redis every five seconds. This repairs whatever was lost.
+//     Every five seconds, each node also compares one digest with Redis, writes its new entries, and reads the map
+//     if they still differ. It reads for at most a tenth of the time. This repairs whatever was lost.
 //  8. Not loaded is not empty. With Redis, a map is loaded once it has been read from there, or from a member whose map
 //     was loaded.
 //
@@ -29,5 +30,5 @@
 // thousand entries that change rarely; counters and other frequent writes do not belong here.
 //
 // Entries in Redis are encrypted with the key of the cluster. Whoever can write to Redis can delete them, or put back an
-// older entry, but cannot read or forge one. Running nodes undo both.
+// older entry, but cannot read or forge one. Running nodes undo both, within ten minutes at most.
 package replicated

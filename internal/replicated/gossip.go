@@ -4,7 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
-	"maps"
+	"slices"
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/wire"
@@ -13,8 +13,8 @@ import (
 const (
 	// pageSize is the size in bytes at which a page of entries ends. It fits the open connections between members.
 	pageSize = 48 << 10
-	// pullTimeout is how long a pull waits for its next page. If that was lost, the next exchange of digests resumes it.
-	pullTimeout = 2 * time.Second
+	// A pull asks again after pageTimeout without a page. It ends after pullTimeout without one, or when the member is gone.
+	pageTimeout, pullTimeout = time.Second, 30 * time.Second
 )
 
 // Kinds of messages. After its kind, each message has the name of its sender.
@@ -39,10 +39,15 @@ type pullKey struct {
 	from string
 }
 
+// pullState is a pull that is not complete.
 type pullState struct {
-	deadline time.Time
-	isLong   bool // it has more than one page, from a member whose map is loaded
+	next       cursor
+	progressAt time.Time // of its start or its last page
+	askedAt    time.Time // zero: it waits for another pull
 }
+
+// isLong reports whether the pull has more than one page, and can load the map.
+func (p pullState) isLong() bool { return p.next.wasLoaded && p.next != cursor{wasLoaded: true} }
 
 func (g *Group) newMessage(kind byte) []byte {
 	return wire.AppendBytes([]byte{wire.Version, kind}, g.options.Self)
@@ -99,26 +104,56 @@ func (g *Group) Merge(message []byte) error {
 	return r.Err()
 }
 
-// pull asks a member for the next page of the ranges in which its map differs.
+// pull asks a member for the page at a cursor, of the ranges in which its map differs.
 func (g *Group) pull(m *Map, from string, at cursor) {
-	now, isLong := time.Now(), at != cursor{wasLoaded: true}
+	key, now := pullKey{m, from}, time.Now()
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	maps.DeleteFunc(g.pulls, func(_ pullKey, p pullState) bool { return now.After(p.deadline) })
-	// A node that joins meets all members at once, and must not fetch a large map from each of them. So one long pull runs
-	// at a time. It blocks the others only if it can load the map.
-	key := pullKey{m, from}
-	if !isLong && g.pulls[key].isLong {
-		return // this member is being read already
+	if p := g.pulls[key]; p.isLong() && at == (cursor{wasLoaded: true}) {
+		g.askLocked(key, p, now) // new digests do not restart it
+	} else {
+		g.askLocked(key, pullState{next: at, progressAt: now}, now)
 	}
-	for other, p := range g.pulls {
-		if isLong && p.isLong && other.m == m && other != key {
-			delete(g.pulls, key)
+}
+
+// askLocked asks for the next page, unless the answer to an earlier question is due. A node that joins meets all members at
+// once, and must not fetch a large map from each of them. So only one long pull of a map runs at a time.
+func (g *Group) askLocked(key pullKey, p pullState, now time.Time) {
+	g.pulls[key] = p
+	for otherKey, other := range g.pulls {
+		isRunning := otherKey.m == key.m && other.isLong() && now.Sub(other.askedAt) < pageTimeout && now.Sub(other.progressAt) < pageTimeout
+		if p.isLong() && isRunning {
 			return
 		}
 	}
-	g.pulls[key] = pullState{deadline: now.Add(pullTimeout), isLong: isLong && at.wasLoaded}
-	g.options.Send([]string{from}, appendDigests(appendCursor(wire.AppendBytes(g.newMessage(kindPull), m.options.Name), at), m))
+	p.askedAt = now
+	g.pulls[key] = p
+	message := appendCursor(wire.AppendBytes(g.newMessage(kindPull), key.m.options.Name), p.next)
+	g.options.Send([]string{key.from}, appendDigests(message, key.m))
+}
+
+// resumePulls asks again for pages that were lost, and starts the pulls that have waited. It returns the maps with
+// pulls that are not complete.
+func (g *Group) resumePulls() (incomplete map[*Map]bool) {
+	now, members, incomplete := time.Now(), g.options.Members(), map[*Map]bool{}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for key, p := range g.pulls {
+		silence := now.Sub(p.progressAt)
+		if silence > pullTimeout || silence > 3*pageTimeout && !slices.Contains(members, key.from) {
+			delete(g.pulls, key)
+			continue
+		}
+		if incomplete[key.m] = true; now.Sub(p.askedAt) >= pageTimeout {
+			g.askLocked(key, p, now)
+		}
+	}
+	for _, m := range g.maps {
+		if !incomplete[m] {
+			m.isBehind.Store(false)
+		}
+	}
+	return incomplete
 }
 
 // encodePage returns the entries after a cursor in the ranges whose digests differ.
@@ -168,21 +203,18 @@ func (g *Group) mergePage(m *Map, from string, r *wire.Reader) {
 }
 
 // CatchUp returns when [Group.Run] has tried Redis once, and this node has fetched what the members have announced so
-// far, or when ctx ends.
+// far. If ctx ends before, the maps that lack something do not count as loaded until they have it.
 func (g *Group) CatchUp(ctx context.Context) {
 	select {
 	case <-g.tried:
 	case <-ctx.Done():
 	}
-	for ctx.Err() == nil {
-		g.mu.Lock()
-		maps.DeleteFunc(g.pulls, func(_ pullKey, p pullState) bool { return time.Now().After(p.deadline) })
-		inProgress := len(g.pulls)
-		g.mu.Unlock()
-		if inProgress == 0 {
-			return
-		}
+	incomplete := g.resumePulls()
+	for ; len(incomplete) > 0 && ctx.Err() == nil; incomplete = g.resumePulls() {
 		time.Sleep(5 * time.Millisecond)
+	}
+	for m := range incomplete {
+		m.isBehind.Store(true)
 	}
 }
 

@@ -64,7 +64,11 @@ func (g *Group) NewMap(o MapOptions) *Map {
 		o.OnChange = func(Entry) {}
 	}
 	m := &Map{options: o, group: g}
-	m.loaded.Store(g.options.Store == nil)
+	if g.options.Store == nil {
+		m.loaded.Store(true)
+	} else {
+		m.unstored = map[string]*Entry{}
+	}
 	g.maps = append(g.maps, m)
 	return m
 }

@@ -23,6 +23,7 @@ type fakeRedis struct {
 	mu     sync.Mutex
 	hashes map[string]map[string]redisclient.Field
 	err    error
+	owner  string
 	isFull bool // writes fail
 	scans  int
 	bytes  int // written
@@ -72,6 +73,13 @@ func (r *fakeRedis) Write(_ context.Context, hash string, fields []redisclient.F
 }
 
 func (r *fakeRedis) Now(context.Context) (time.Time, error) { return time.Now(), nil }
+
+func (r *fakeRedis) Owner(context.Context, string) (string, error) { return r.owner, nil }
+
+func (r *fakeRedis) SetOwner(_ context.Context, _, owner string) error {
+	r.owner = owner
+	return nil
+}
 
 // testCluster is nodes with one map each. Messages wait until deliver is called.
 type testCluster struct {
@@ -407,6 +415,88 @@ func TestEntriesSurviveAChangeOfTheClusterKey(t *testing.T) {
 	})
 }
 
+// A node with a wrong or a retired key would accept what has been revoked.
+func TestAMapUnderAnotherKeyIsNotEmpty(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t, 1, true, MapOptions{Capacity: 10, FailsClosed: true})
+		f := func(want bool, keys ...secret.String) {
+			t.Helper()
+			c.keys = keys
+			c.restart(0)
+			if _, _ = c.reconcile(0), c.reconcile(0); c.nodes[0].IsLoaded() != want {
+				t.Errorf("with %d keys, the first of which is %s: loaded is %t", len(keys), string(keys[0]), !want)
+			}
+		}
+		f(true, "any key, while there is no entry")
+		f(true, "old")
+		c.commit(0, c.set(0, "a", "1"))
+		_ = c.reconcile(0)
+		c.redis.isFull = true
+		f(true, "new", "old")
+		f(false, "new")
+		c.redis.isFull = false
+		f(true, "new", "old")
+		f(true, "new")
+		f(false, "old")
+	})
+}
+
+func TestWritesDoNotWaitForThePauseBetweenScans(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t, 2, true, MapOptions{Capacity: 10})
+		c.set(0, "a", "1")
+		_ = c.reconcile(0)
+		c.nodes[0].stored.nextScan = time.Now().Add(time.Hour) // as with a large map
+		c.set(0, "b", "2")
+		for _, what := range []string{"a change that was not stored", "after Redis has lost its data"} {
+			_ = c.nodes[0].group.reconcile(t.Context(), true)
+			c.restart(1)
+			_ = c.reconcile(1)
+			c.expect(what, 1, "a:1 b:2")
+			clear(c.redis.hashes)
+		}
+	})
+}
+
+// The member from which a starting node reads fails after the first page. Redis is empty.
+func TestAnInterruptedPullIsResumed(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		const keys = 2000
+		c := newTestCluster(t, 3, true, MapOptions{Capacity: keys})
+		for i := range keys {
+			c.set(0, fmt.Sprint(i), strings.Repeat("v", 200))
+		}
+		_ = c.reconcile(0)
+		c.exchange(0, 1)
+		clear(c.redis.hashes)
+		starting, questions := c.nodes[2], 0
+		_ = c.reconcile(2)
+		c.isLost = func(to int) bool { questions++; return to == 0 && questions > 3 }
+		for i := range 2 {
+			digests, _ := c.nodes[i].group.MarshalBinary()
+			_ = starting.group.Merge(digests)
+		}
+		c.deliver()
+		ended, cancel := context.WithCancel(t.Context())
+		cancel()
+		if starting.group.CatchUp(ended); starting.IsLoaded() || len(starting.index) == keys {
+			t.Fatalf("with %d entries, loaded is %t", len(starting.index), starting.IsLoaded())
+		}
+		time.Sleep(pageTimeout)
+		starting.group.resumePulls()
+		if c.deliver(); len(starting.index) != keys {
+			t.Errorf("the other member has sent %d entries", len(starting.index))
+		}
+		c.isLost = func(int) bool { return false }
+		time.Sleep(pageTimeout)
+		starting.group.resumePulls()
+		c.deliver()
+		if starting.group.resumePulls(); !starting.IsLoaded() {
+			t.Error("the map is not loaded after all pulls")
+		}
+	})
+}
+
 func TestRedisCanNeitherReadNorForgeEntries(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t, 2, true, MapOptions{Capacity: 10})
@@ -443,6 +533,7 @@ func TestTrafficDependsOnTheDifferenceNotOnTheSize(t *testing.T) {
 		}
 		c.exchange(0, 1)
 		c.exchange(0, 2)
+		_ = c.reconcile(1)
 		f("a node joins three others", keys*size*3/2, func() {
 			for i := range 3 {
 				digests, _ := c.nodes[i].group.MarshalBinary()

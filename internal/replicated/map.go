@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"hash/crc32"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -65,6 +66,8 @@ type MapOptions struct {
 	Capacity int
 	// KeepNewest makes a full map evict the entry with the oldest version, instead of refusing new keys. It suits logs.
 	KeepNewest bool
+	// FailsClosed keeps the map from counting as loaded if Redis has it under a key of the cluster that this node lacks.
+	FailsClosed bool
 	// OnChange receives each new entry, from this node or another one, so that the owner can keep an index. An entry that
 	// expires or is evicted arrives as a tombstone. The map is locked, so OnChange must neither block nor use the map.
 	OnChange func(Entry)
@@ -72,15 +75,17 @@ type MapOptions struct {
 
 // Map is a map that all nodes share. It is safe for concurrent use.
 type Map struct {
-	options MapOptions
-	group   *Group
-	loaded  atomic.Bool
-	stored  storedState // belongs to [Group.reconcile]
+	options  MapOptions
+	group    *Group
+	loaded   atomic.Bool
+	isBehind atomic.Bool // see [Group.CatchUp]
+	stored   storedState // belongs to [Group.reconcile]
 
-	mu      sync.RWMutex // guards the fields below
-	entries [ranges]map[string]*Entry
-	digests [ranges]uint32
-	size    int
+	mu       sync.RWMutex // guards the fields below
+	entries  [ranges]map[string]*Entry
+	digests  [ranges]uint32
+	size     int
+	unstored map[string]*Entry // new since the last comparison with Redis; nil without Redis
 }
 
 // Change is a write that is in force on this node. Pass it to [Group.Commit]; otherwise it only spreads by anti-entropy.
@@ -89,8 +94,8 @@ type Change struct {
 	entry *Entry
 }
 
-// IsLoaded reports whether the map has what the cluster had decided before this node started. Without Redis, it is always true.
-func (m *Map) IsLoaded() bool { return m.loaded.Load() }
+// IsLoaded reports whether the map has what the cluster had decided before this node started.
+func (m *Map) IsLoaded() bool { return m.loaded.Load() && !m.isBehind.Load() }
 
 // Get returns the value of a key, or nil if it is unknown or deleted. The caller must not modify it.
 func (m *Map) Get(key string) []byte {
@@ -197,6 +202,9 @@ func (m *Map) applyLocked(e *Entry, now time.Time) {
 	}
 	m.entries[i][e.Key] = e
 	m.digests[i] += e.nonce
+	if m.unstored != nil {
+		m.unstored[e.Key] = e
+	}
 	m.options.OnChange(*e)
 }
 
@@ -207,6 +215,7 @@ func (m *Map) dropLocked(e *Entry) {
 	}
 	i := rangeOf(e.Key)
 	delete(m.entries[i], e.Key)
+	delete(m.unstored, e.Key)
 	m.digests[i] -= e.nonce
 	m.size--
 	m.options.OnChange(Entry{Key: e.Key})
@@ -228,6 +237,26 @@ func (m *Map) dropExpired(now time.Time) {
 	for e := range m.allLocked {
 		if e.hasExpired(now) {
 			m.dropLocked(e)
+		}
+	}
+}
+
+// digestAndUnstored returns the digest of the whole map, and the entries that Redis may lack.
+func (m *Map) digestAndUnstored() (digest uint32, unstored []*Entry) {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	for _, d := range m.digests {
+		digest += d
+	}
+	return digest, slices.Collect(maps.Values(m.unstored))
+}
+
+func (m *Map) markStored(entries ...*Entry) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, e := range entries {
+		if m.unstored[e.Key] == e {
+			delete(m.unstored, e.Key)
 		}
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -26,7 +27,9 @@ const (
 	loadInterval      = 500 * time.Millisecond
 	// scanPause is how many times as long as a scan of a map has taken the next one waits. While many changes are being made,
 	// the digests differ at most comparisons, and a large map would be read all the time.
-	scanPause = 20
+	scanPause = 10
+	// scanInterval is the time after which a map is read although the digests agree, because somebody may have edited it.
+	scanInterval = 10 * time.Minute
 )
 
 // Hashes is where a [Store] keeps maps. [redisclient.Hashes] describes the methods.
@@ -35,12 +38,15 @@ type Hashes interface {
 	Scan(ctx context.Context, hash string, each func(redisclient.Field)) error
 	Write(ctx context.Context, hash string, fields []redisclient.Field) error
 	Now(ctx context.Context) (time.Time, error)
+	Owner(ctx context.Context, name string) (string, error)
+	SetOwner(ctx context.Context, name, owner string) error
 }
 
 // Store keeps each map in a hash of Redis, with one encrypted field for each entry. It is safe for concurrent use.
 //
 // Each key of the cluster has hashes of its own. So a node with a wrong key cannot damage the entries of the others, and
-// while the key is rotated, nodes read the hashes of all keys, and write to the hashes of the first.
+// while the key is rotated, nodes read the hashes of all keys, and write to the hashes of the first. Redis also
+// notes which key has the current hash of a map, its owner, so that a node without that key does not take the map for empty.
 type Store struct {
 	hashes Hashes
 	keys   atomic.Pointer[[]storeKey]
@@ -105,12 +111,23 @@ func (s *Store) write(ctx context.Context, mapName string, entries []*Entry) err
 
 // storedState is what the last comparison of a map with Redis has found.
 type storedState struct {
-	digests  string // of all hashes and the map, after the last scan
-	nextScan time.Time
+	digests             string // of all hashes and the map, when they were last known to have the same entries
+	owner               string // that this node has noted in Redis
+	scannedAt, nextScan time.Time
 }
 
-// Run drops expired entries and keeps the maps equal to Redis, until ctx ends.
+// Run drops expired entries, resumes pulls and keeps the maps equal to Redis, until ctx ends.
 func (g *Group) Run(ctx context.Context) {
+	var resuming sync.WaitGroup
+	defer resuming.Wait()
+	resuming.Go(func() {
+		for ; ctx.Err() == nil; g.resumePulls() {
+			select {
+			case <-ctx.Done():
+			case <-time.After(pageTimeout / 2):
+			}
+		}
+	})
 	hasFailed, hour := false, unixHour(g.Now())
 	for isFirst := true; ; isFirst = false {
 		if now := g.Now(); unixHour(now) != hour {
@@ -138,7 +155,7 @@ func (g *Group) Run(ctx context.Context) {
 	}
 }
 
-// Reconcile makes the maps and Redis equal now. Call it when the node stops, after the last change.
+// Reconcile makes the maps and Redis equal now. Call it after [Store.UseKeys], and after the last change of a node.
 func (g *Group) Reconcile(ctx context.Context) error { return g.reconcile(ctx, false) }
 
 func (g *Group) reconcile(ctx context.Context, isPaced bool) error {
@@ -149,10 +166,7 @@ func (g *Group) reconcile(ctx context.Context, isPaced bool) error {
 	defer g.reconciling.Unlock()
 	var first error
 	for _, m := range g.maps {
-		if isPaced && time.Now().Before(m.stored.nextScan) {
-			continue
-		}
-		if err := g.options.Store.reconcile(ctx, m); err != nil {
+		if err := g.options.Store.reconcile(ctx, m, isPaced); err != nil {
 			first = cmp.Or(first, fmt.Errorf("map %s: %w", m.options.Name, err))
 		}
 	}
@@ -160,40 +174,77 @@ func (g *Group) reconcile(ctx context.Context, isPaced bool) error {
 }
 
 // reconcile gives a map and Redis what the other one lacks. If they are equal, it costs one small command for each key.
-func (s *Store) reconcile(ctx context.Context, m *Map) error {
-	keys, own := *s.keys.Load(), uint32(0)
-	for _, digest := range m.currentDigests() {
-		own += digest
-	}
+func (s *Store) reconcile(ctx context.Context, m *Map, isPaced bool) (err error) {
+	keys, name := *s.keys.Load(), m.options.Name
+	own, unstored := m.digestAndUnstored()
 	digests := make([]uint32, len(keys))
 	for i := range keys {
-		var err error
-		if digests[i], err = s.hashes.Digest(ctx, keys[i].hashOf(m.options.Name)); err != nil {
+		if digests[i], err = s.hashes.Digest(ctx, keys[i].hashOf(name)); err != nil {
 			return err
 		}
 	}
-	// The digests can differ for good: a hash of an old key is not written, and somebody may have edited one.
-	state := fmt.Sprint(keys[0].fingerprint, own, digests)
-	if m.IsLoaded() && (state == m.stored.digests || len(keys) == 1 && digests[0] == own) {
-		m.stored.digests = state
-		return nil
+	if m.loaded.Load() && digests[0] != own && len(unstored) > 0 {
+		if err := s.write(ctx, name, unstored); err != nil {
+			return err
+		}
+		if digests[0], err = s.hashes.Digest(ctx, keys[0].hashOf(name)); err != nil {
+			return err
+		}
+	}
+	if m.loaded.Load() {
+		m.markStored(unstored...)
 	}
 
-	start := time.Now()
+	// The digests can differ for good: a hash of an old key is not written, and somebody may have edited one.
+	state, now := fmt.Sprint(keys[0].fingerprint, own, digests), time.Now()
+	isEqual := state == m.stored.digests || len(keys) == 1 && digests[0] == own
+	switch {
+	case m.loaded.Load() && isEqual && now.Sub(m.stored.scannedAt) < scanInterval:
+	case isPaced && now.Before(m.stored.nextScan) && digests[0] != 0: // a Redis that has lost its data does not wait
+		return nil
+	default:
+		wasComplete, err := s.scan(ctx, m, keys)
+		if err != nil {
+			return err
+		} else if wasComplete { // otherwise, Redis could lose the same entries again, and would look unchanged
+			m.stored.digests = state
+		}
+	}
+	if owner := keys[0].fingerprint; m.options.FailsClosed && own != 0 && m.stored.owner != owner {
+		if err := s.hashes.SetOwner(ctx, name, owner); err != nil {
+			return err
+		}
+		m.stored.owner = owner
+	}
+	return nil
+}
+
+// scan reads the hashes of all keys into the map, and writes what the hash of the first key lacks. It reports whether
+// that was nothing.
+func (s *Store) scan(ctx context.Context, m *Map, keys []storeKey) (wasComplete bool, err error) {
+	name, start := m.options.Name, time.Now()
+	if m.options.FailsClosed && !m.loaded.Load() {
+		owner, err := s.hashes.Owner(ctx, name)
+		if err != nil {
+			return false, err
+		} else if owner != "" && !slices.ContainsFunc(keys, func(k storeKey) bool { return k.fingerprint == owner }) {
+			return false, fmt.Errorf("it was stored with another cluster.secret_key; add that key to the list, or start anew "+
+				"by deleting PREFIX:value:owner:%s in Redis", name)
+		}
+	}
 	var stored map[string]version
 	unwanted := make([][]redisclient.Field, len(keys))
 	for i := range slices.Backward(keys) { // the first key last, because its hash gets the entries of the others
-		var err error
 		if stored, unwanted[i], err = s.load(ctx, m, &keys[i]); err != nil {
-			return err
+			return false, err
 		}
 	}
 	m.loaded.Store(true) // also if Redis is full or read-only
-	m.stored = storedState{nextScan: time.Now().Add(scanPause * time.Since(start))}
+	m.stored = storedState{scannedAt: start, nextScan: time.Now().Add(scanPause * time.Since(start))}
 
 	for i := range keys {
-		if err := s.hashes.Write(ctx, keys[i].hashOf(m.options.Name), unwanted[i]); err != nil {
-			return err
+		if err := s.hashes.Write(ctx, keys[i].hashOf(name), unwanted[i]); err != nil {
+			return false, err
 		}
 	}
 	var missing []*Entry
@@ -201,16 +252,12 @@ func (s *Store) reconcile(ctx context.Context, m *Map) error {
 		for _, e := range m.inRange(i) {
 			if e.compare(stored[e.Key]) > 0 {
 				missing = append(missing, e)
+			} else {
+				m.markStored(e)
 			}
 		}
 	}
-	if err := s.write(ctx, m.options.Name, missing); err != nil {
-		return err
-	}
-	if len(missing) == 0 { // otherwise, Redis could lose the same entries again, and would look unchanged
-		m.stored.digests = state
-	}
-	return nil
+	return len(missing) == 0, s.write(ctx, name, missing)
 }
 
 // load merges the hash of one key into the map. It returns the versions that the hash has, and the fields to delete: they

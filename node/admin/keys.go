@@ -87,7 +87,7 @@ func (s *Server) addKey(w http.ResponseWriter, r *http.Request) {
 	s.writeReceipt(w, http.StatusCreated, NewKey{added.Key, info}, receipt)
 }
 
-var errNotDurable = errors.New("the key cannot be stored, because neither Redis nor, without Redis, another member responds")
+var errNotDurable = errors.New("the key cannot be stored in Redis or, without Redis, on another member; the log of this node has the cause")
 
 // commitSecret takes a new secret back if it could get lost, so that nobody is given one that stops working. A single node
 // without Redis never has a durable place, so there it stays.
@@ -167,12 +167,24 @@ func (s *Server) rotateKey(w http.ResponseWriter, r *http.Request) {
 func (s *Server) deleteKey(w http.ResponseWriter, r *http.Request) {
 	name := r.PathValue("name")
 	was, changes, err := s.opts.Keys.Delete(name)
+	if errors.Is(err, auth.ErrNoSuchKey) { // it may have been added on a node that shares only Redis with this one
+		_ = s.opts.Shared.Reconcile(r.Context())
+		was, changes, err = s.opts.Keys.Delete(name)
+	}
+	// A deletion that was not durable can be repeated until it is.
+	if earlier, isPending := s.pendingDeletions.LoadAndDelete(name); isPending && (err == nil || errors.Is(err, auth.ErrNoSuchKey)) {
+		was.Name, changes, err = name, append(changes, earlier.([]replicated.Change)...), nil
+	}
 	if err != nil {
 		s.rejectKey(w, name, err)
 		return
 	}
 	event := audit.Change{Action: "delete_key", Subject: name, Old: describeKey(was), New: "none"}
-	s.writeReceipt(w, http.StatusOK, was, s.record(r, event, changes...))
+	receipt := s.record(r, event, changes...)
+	if !receipt.Durable && !s.opts.IsAlone() {
+		s.pendingDeletions.Store(name, changes)
+	}
+	s.writeReceipt(w, http.StatusOK, was, receipt)
 }
 
 // planClaim is the claim that selects a plan.

@@ -121,6 +121,9 @@ func (c adminClient) deleteKey(w io.Writer, name string) error {
 		return err
 	}
 	_, err := fmt.Fprintln(w, "deleted", name)
+	if len(receipt.Unconfirmed) > 0 {
+		fmt.Fprintln(w, "these members have not confirmed it, and may accept the key until they can be reached:", strings.Join(receipt.Unconfirmed, ", "))
+	}
 	return cmp.Or(err, checkDurable(receipt))
 }
 

@@ -3,6 +3,8 @@ package integration
 import (
 	"crypto/sha256"
 	"fmt"
+	"io"
+	"net"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -66,6 +68,7 @@ func TestKeysWorkWithoutRedisAndAfterRestart(t *testing.T) {
 
 	redis.Start()
 	harness.WaitForRedis(t, nodes...)
+	deleteKey(t, nodes[0], "leaks") // now it is durable
 	late := addKey(t, nodes[1], `{"name": "late"}`)
 	for _, n := range nodes {
 		n.Stop()
@@ -327,5 +330,31 @@ func TestOverrideSurvivesRestartOfAllNodes(t *testing.T) {
 		if got := n.Get("/").Status; got != step.status {
 			t.Errorf("%s: got status %d after the restart, want %d", step.state, got, step.status)
 		}
+	}
+}
+
+func TestDeletionFindsAKeyThatOnlyRedisHas(t *testing.T) {
+	t.Parallel()
+	config := revocationConfig(t, harness.StartRedis(t))
+	a, b := startNode(t, config, config.YAML()), startNode(t, config, config.YAML()) // they do not gossip
+	b.Get("/ready")
+	key := addKey(t, a, `{"name": "shop"}`)
+	deleteKey(t, b, "shop")
+	awaitKey(t, key, 401, a, b)
+}
+
+// The node waits for a member that does not respond, so it has not checked its configuration and its revocations.
+func TestNodeThatStopsWhileItStartsServesNothing(t *testing.T) {
+	t.Parallel()
+	n := harness.Start(t, harness.Config{Bind: "127.0.0.1:0", Join: "127.0.0.1:1", Server: "drain_delay_ms: 300", Routes: []string{`path: "/a", respond: {}`}}.YAML())
+	conn, err := net.Dial("tcp", n.Addr)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	fmt.Fprint(conn, "GET /a HTTP/1.1\r\nHost: a\r\n\r\n")
+	n.Stop()
+	if response, _ := io.ReadAll(conn); len(response) > 0 && n.Log.Line("no other member has answered") == "" {
+		t.Errorf("got %s", response)
 	}
 }
