@@ -14,7 +14,7 @@ import (
 
 const (
 	// beforeFirstRelease is the commit that stands for the last release as long as there is none.
-	beforeFirstRelease = "09ff9ff6fa95d44eb654d3ddd2f517d6032e3352"
+	beforeFirstRelease = "d5e6c2208cac163265eab71e31fe999e6d80274f"
 
 	oldVersion = "last-release"
 	newVersion = "test" // of harness.Main
