@@ -94,7 +94,7 @@ func (c *cache) find(k key) *remembered {
 	return c.previous[k]
 }
 
-// put remembers an answer if the request may pass, and forgets the old one otherwise. An answer with cookies is for one request
+// put remembers an answer if the request may pass, and deletes the old one otherwise. An answer with cookies is for one request
 // only.
 func (c *cache) put(k key, a Answer, now time.Time) {
 	c.mu.Lock()
