@@ -19,7 +19,7 @@ import (
 func (c *cluster) addKey() {
 	c.t.Helper()
 	var added struct{ Key string }
-	c.nodes[0].AdminRequest("POST", "/keys", `{"name": "shop", "scope": "orders:read", "claims": {"plan": "<b>pro</b>"}}`).JSON(c.t, &added)
+	c.nodes[0].AdminRequest("POST", "/keys", `{"name": "shop", "scope": "orders:read", "claims": {"team": "<b>pro</b>"}}`).JSON(c.t, &added)
 	c.nodes[0].Get("/search", "X-API-Key", added.Key)
 }
 
@@ -29,7 +29,7 @@ func TestPageListsKeysAndChanges(t *testing.T) {
 	p := openPage(t, "http://"+c.nodes[0].Admin+"/")
 	p.logIn()
 	c.addKey()
-	p.waitFor("the claim as text", has("#keys", "plan=<b>pro</b>"))
+	p.waitFor("the claim as text", has("#keys", "team=<b>pro</b>"))
 	p.waitFor("the last use", has("#keys", " ago"))
 	c.nodes[2].AdminRequest("DELETE", "/keys/shop", "")
 	p.waitFor("the change on another node", has("#changes tr", "delete key"))
