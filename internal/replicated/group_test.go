@@ -72,6 +72,12 @@ func (r *fakeRedis) Write(_ context.Context, hash string, fields []redisclient.F
 	return nil
 }
 
+func (r *fakeRedis) flush() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	clear(r.hashes)
+}
+
 func (r *fakeRedis) Now(context.Context) (time.Time, error) { return time.Now(), nil }
 
 func (r *fakeRedis) Owner(context.Context, string) (string, error) { return r.owner, nil }
@@ -147,10 +153,18 @@ func (c *testCluster) send(members []string, message []byte) {
 }
 
 func (c *testCluster) deliver() {
-	for synctest.Wait(); len(c.queue) > 0; synctest.Wait() {
-		next := c.queue[0]
-		c.queue = c.queue[1:]
-		next()
+	for {
+		synctest.Wait()
+		c.mu.Lock()
+		messages := c.queue
+		c.queue = nil
+		c.mu.Unlock()
+		if len(messages) == 0 {
+			return
+		}
+		for _, arrive := range messages {
+			arrive()
+		}
 	}
 }
 
@@ -185,6 +199,8 @@ func (c *testCluster) reconcile(i int) error { return c.nodes[i].group.Reconcile
 
 func (c *testCluster) expect(what string, i int, want string) {
 	c.t.Helper()
+	c.nodes[i].mu.RLock()
+	defer c.nodes[i].mu.RUnlock()
 	if got := fmt.Sprint(c.nodes[i].index); got != "map["+want+"]" {
 		c.t.Errorf("%s: node %d has %.200s, want %s", what, i, got, want)
 	}
@@ -215,7 +231,7 @@ func TestReplicasConvergeOnTheLastWrite(t *testing.T) {
 					for i := range c.nodes { // so that Redis is not the only copy
 						_ = c.reconcile(i)
 					}
-					clear(c.redis.hashes)
+					c.redis.flush()
 					isStored = false
 				case 2:
 					c.exchange(i, random.IntN(4))
@@ -298,7 +314,7 @@ func TestRunStoresWhatWasNotDurable(t *testing.T) {
 			c.restart(0)
 			_ = c.reconcile(0)
 			c.expect(what, 0, "a:1")
-			clear(c.redis.hashes)
+			c.redis.flush()
 		}
 	})
 }
@@ -392,6 +408,8 @@ func TestExpiredEntriesLeaveNodesAndRedis(t *testing.T) {
 		c.expect("at its expiry", 0, "a:1")
 		time.Sleep(time.Hour)
 		c.expect("an hour later", 0, "")
+		c.redis.mu.Lock()
+		defer c.redis.mu.Unlock()
 		if got := slices.Collect(maps.Values(c.redis.hashes)); len(got[0]) > 0 {
 			t.Errorf("Redis still has %v", got)
 		}
@@ -453,7 +471,7 @@ func TestWritesDoNotWaitForThePauseBetweenScans(t *testing.T) {
 			c.restart(1)
 			_ = c.reconcile(1)
 			c.expect(what, 1, "a:1 b:2")
-			clear(c.redis.hashes)
+			c.redis.flush()
 		}
 	})
 }
@@ -468,7 +486,7 @@ func TestAnInterruptedPullIsResumed(t *testing.T) {
 		}
 		_ = c.reconcile(0)
 		c.exchange(0, 1)
-		clear(c.redis.hashes)
+		c.redis.flush()
 		starting, questions := c.nodes[2], 0
 		_ = c.reconcile(2)
 		c.isLost = func(to int) bool { questions++; return to == 0 && questions > 3 }
