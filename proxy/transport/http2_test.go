@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -8,6 +9,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"net/netip"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -45,19 +47,33 @@ type watchedListener struct {
 
 func (l watchedListener) Accept() (net.Conn, error) {
 	c, err := l.Listener.Accept()
-	return watchedConn{c, l.readErr}, err
+	return &watchedConn{Conn: c, readErr: l.readErr}, err
 }
 
 type watchedConn struct {
 	net.Conn
 	readErr chan error
+
+	mu       sync.Mutex // held during Write
+	writeErr error
 }
 
-func (c watchedConn) Read(p []byte) (int, error) {
+// Write keeps its error, because the kernel reports a reset only once. If that is here, Read gets io.EOF.
+func (c *watchedConn) Write(p []byte) (int, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	n, err := c.Conn.Write(p)
+	c.writeErr = cmp.Or(c.writeErr, err)
+	return n, err
+}
+
+func (c *watchedConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
 	if err != nil {
+		c.mu.Lock()
+		defer c.mu.Unlock()
 		select {
-		case c.readErr <- err:
+		case c.readErr <- errors.Join(err, c.writeErr):
 		default:
 		}
 	}
