@@ -39,7 +39,7 @@ type query struct {
 	keys        []byte // of all buckets with suffixes, one after the other
 	allowed     bool
 	fetchesMore bool // for some of the items
-	waits       bool // for its turn, see [Waiter]
+	waits       bool // in a queue, see [Waiter]
 	source      Source
 
 	state   atomic.Int32

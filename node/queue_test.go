@@ -180,7 +180,7 @@ func TestBusyRouteAfterWaitChargesNothing(t *testing.T) {
 	}
 }
 
-// Requests of one user that wait for each other take no permit that others can use, although the limit of the plan comes after that of the route.
+// Requests of one user that wait for each other take no permit that others can use, although the limit of the plan comes after the route's.
 func TestQueueOfOneUserTakesNoSharedPermits(t *testing.T) {
 	t.Parallel()
 	f := func(shared string) {

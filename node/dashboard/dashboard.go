@@ -2,7 +2,7 @@
 // limits and events. Nothing here decides about requests.
 //
 // Every node shows the whole cluster. What decides something, such as the limiter mode and the hash of the configuration, is known
-// of each member at any time, see [cluster.Meta]. All other figures are in its [Status], which the members only send while
+// of each member at any time, see [cluster.Meta]. All other statistics are in its [Status], which the members only send while
 // somebody looks at a page or asks for GET /cluster. So an idle node costs the same in every cluster.
 package dashboard
 

@@ -9,7 +9,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/wire"
 )
 
-// MarshalBinary returns the full state: all valid reports, including those of peers.
+// MarshalBinary returns the full state: all valid reports, including the peers'.
 // So a lost message can be recovered from any member.
 func (g *Group) MarshalBinary() ([]byte, error) {
 	g.mu.Lock()

@@ -104,7 +104,7 @@ func (c *cluster) injectFault(random *rand.Rand) (repair func()) {
 	return func() { c.start(a) }
 }
 
-// The following sequences each gave back access that an administrator had withdrawn.
+// The following sequences each gave back access that an administrator had revoked.
 
 func TestChangesOnAnIsolatedNodeThatRestarts(t *testing.T) {
 	c := startCluster(t)
