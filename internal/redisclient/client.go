@@ -1,5 +1,5 @@
-// Package redisclient connects a node to the Redis that all nodes share. The limiter keeps its buckets there, and other parts of the
-// gateway keep [Values].
+// Package redisclient connects a node to the Redis that all nodes share. The limiter keeps its buckets there, and other
+// parts of the gateway keep [Values].
 package redisclient
 
 import (
@@ -7,6 +7,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"syscall"
 	"time"
@@ -19,42 +20,55 @@ import (
 )
 
 const (
-	// MinConns is how many connections stay open, also when they are not used. There can be twice as many.
+	// MinConns is how many connections stay open, even when they are not used.
 	MinConns = 4
+	// MaxConns is enough for the workers of two [Batcher]s, and for the calls that are not batched.
+	MaxConns = 3 * MinConns
 
 	minDialTimeout = 100 * time.Millisecond
-	keepAlive      = 30 * time.Second
+	// setupRoundTrips cover TCP, TLS 1.2, HELLO, a script that Redis does not know yet, and two to spare.
+	setupRoundTrips = 8
+	keepAlive       = 30 * time.Second
 	// clusterReload is how often the client reads which server of a Redis Cluster has which buckets. It gets no
 	// message when a server fails.
 	clusterReload = time.Second
-	// maxElements and maxBytes are how long a list and a text may be that Redis announces.
+	// maxElements and maxBytes bound the array and string lengths that Redis may announce.
 	maxElements, maxBytes = 1 << 20, 8 << 20
 )
 
-// Client calls Redis. It never repeats a call, and gives up after the timeout. By default, go-redis would do neither.
+// Client calls Redis. It never retries a call, and gives up after the timeout. By default, go-redis would do neither.
 type Client struct {
 	redis.UniversalClient
-	Prefix  string        // of all keys
+	Prefix  string        // prefix of all keys
 	Timeout time.Duration // for a call
-	// DialTimeout is also the timeout for the first commands on a connection, and for replies that no request waits for.
-	DialTimeout time.Duration
+	// SetupTimeout is for calls that no request waits for. It allows for a new connection with its handshakes.
+	SetupTimeout time.Duration
+
+	mode string // see [Config.Mode]
 }
 
 // DialFunc opens a connection.
 type DialFunc func(ctx context.Context, network, addr string) (net.Conn, error)
 
-// New returns a client, or nil if the configuration has no address. It does not wait for Redis. dial can be nil. The caller must call
-// Close.
+// New returns a client, or nil if the configuration has no address. It does not wait for Redis. dial can be nil. The
+// caller must call Close.
 func New(cfg Config, dial DialFunc) (*Client, error) {
-	if len(cfg.addresses()) == 0 {
+	if !cfg.Enabled() {
 		return nil, nil //nolint:nilnil // there is no Redis
+	}
+	cfg, err := cfg.expandURL()
+	if err != nil {
+		return nil, err
 	}
 	logging.Disable() // it would write a line to stderr for each failed connection
 	client, err := connect(cfg, dial)
 	if err != nil {
 		return nil, err
 	}
-	return &Client{UniversalClient: client, Prefix: cfg.KeyPrefix + ":", Timeout: cfg.timeout(), DialTimeout: cfg.dialTimeout()}, nil
+	return &Client{
+		UniversalClient: client, Prefix: cfg.KeyPrefix + ":", Timeout: cfg.timeout(),
+		SetupTimeout: setupRoundTrips * cfg.dialTimeout(), mode: cfg.Mode,
+	}, nil
 }
 
 // dialTimeout grows with the timeout of a call. Otherwise, no setting could make a distant or busy Redis usable.
@@ -65,7 +79,7 @@ func connect(cfg Config, dial DialFunc) (redis.UniversalClient, error) {
 	if err != nil {
 		return nil, err
 	}
-	timeout := cfg.dialTimeout() // of a connection; contexts have the shorter one
+	timeout := cfg.dialTimeout() // for a connection; contexts carry the shorter timeout
 	if dial == nil {
 		dial = (&net.Dialer{Timeout: timeout, KeepAlive: keepAlive}).DialContext
 	}
@@ -74,9 +88,9 @@ func connect(cfg Config, dial DialFunc) (redis.UniversalClient, error) {
 		Username: cfg.Username, Password: string(cfg.Password),
 		SentinelUsername: cfg.SentinelUsername, SentinelPassword: string(cfg.SentinelPassword),
 		Dialer: safeDialer(dial, encryption, timeout), TLSConfig: encryption,
-		MaxRetries: -1, DialerRetries: 1, DialTimeout: timeout,
+		MaxRetries: -1, DialerRetries: 1, DialTimeout: 2 * timeout, // for TCP and TLS
 		ReadTimeout: timeout, WriteTimeout: timeout, PoolTimeout: cfg.timeout(), ContextTimeoutEnabled: true,
-		PoolSize: 2 * MinConns, MinIdleConns: MinConns,
+		PoolSize: MaxConns, MinIdleConns: MinConns,
 		PipelinePoolSize: -1, // pipelines use the prepared connections
 		DisableIdentity:  true, MaintNotificationsConfig: &maintnotifications.Config{Mode: maintnotifications.ModeDisabled},
 	}
@@ -103,6 +117,7 @@ func safeDialer(dial DialFunc, encryption *tls.Config, timeout time.Duration) Di
 		if err != nil {
 			return nil, err
 		}
+		socket, isSocket := conn.(syscall.Conn)
 		if encryption != nil {
 			own := encryption.Clone()
 			if own.ServerName == "" {
@@ -113,31 +128,37 @@ func safeDialer(dial DialFunc, encryption *tls.Config, timeout time.Duration) Di
 			defer cancel()
 			if err := encrypted.HandshakeContext(ctx); err != nil {
 				_ = conn.Close()
+				if IsTimeout(err) || errors.As(err, &tls.RecordHeaderError{}) {
+					// A plain Redis waits for the end of a line.
+					err = fmt.Errorf("%w: %w", errNoTLS, err)
+				}
 				return nil, err
 			}
 			conn = encrypted
 		}
 		checked := &replyChecker{Conn: conn}
-		if socket, ok := conn.(syscall.Conn); ok {
-			// The client needs this to find out whether an idle connection is still open.
-			return struct {
-				*replyChecker
-				syscall.Conn
-			}{checked, socket}, nil
+		if isSocket {
+			return &socketConn{Conn: checked, socket: socket, isTLS: encryption != nil}, nil
 		}
 		return checked, nil
 	}
 }
 
+var errNoTLS = errors.New("the server accepted the connection, but did not complete the TLS handshake")
+
+var errClosedWithoutReply = errors.New("the server closed a new connection without a reply")
+
 var errReplyTooLarge = fmt.Errorf("redis announces a reply of more than %d elements or %d bytes", maxElements, maxBytes)
 
-// replyChecker fails if Redis announces a reply that is too large. The client would allocate the memory for it at once, which
-// can end the process.
+// replyChecker fails if Redis announces a reply that is too large. The client would allocate the memory for it at once,
+// which can end the process.
 type replyChecker struct {
 	net.Conn
 
+	hasReplied bool // whether Redis has sent anything
+
 	kind   byte // first byte of the current line: * for an array, $ for a string; 0: between two lines
-	length int  // that the line announces
+	length int  // the length that the line announces
 	skip   int  // bytes of a string that are still to come
 }
 
@@ -146,6 +167,10 @@ func (c *replyChecker) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	if !c.check(b[:n]) {
 		return 0, errReplyTooLarge
+	}
+	c.hasReplied = c.hasReplied || n > 0
+	if !c.hasReplied && (errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET)) {
+		return 0, fmt.Errorf("%w: %w", errClosedWithoutReply, err)
 	}
 	return n, err
 }
@@ -186,7 +211,7 @@ type TLSConfig struct {
 	Enabled    bool   `yaml:"enabled"`
 	CAFile     string `yaml:"ca_file"`     // PEM; empty: the certificate authorities of the system
 	CertFile   string `yaml:"cert_file"`   // PEM; empty: no client certificate
-	KeyFile    string `yaml:"key_file"`    // PEM; of CertFile
+	KeyFile    string `yaml:"key_file"`    // PEM; the private key for CertFile
 	ServerName string `yaml:"server_name"` // in the certificate of the server; empty: the host of the address
 }
 

@@ -19,8 +19,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
-// sentinel responds with the address of the master until it hangs. It responds to nothing before it has
-// started.
+// sentinel is a fake Redis Sentinel that names the master. It is silent until awake is closed, and once hung is set.
 type sentinel struct {
 	master string
 	hung   atomic.Bool
@@ -153,11 +152,14 @@ func TestTLSFiles(t *testing.T) {
 	certFile, keyFile := testutil.WriteCertificate(t, dir, "redis")
 	f := func(want string, c TLSConfig) {
 		t.Helper()
-		c.Enabled = true
-		out, err := c.config()
-		if want == "" && (err != nil || out.RootCAs == nil || out.GetClientCertificate == nil) || want != "" && (err == nil || !strings.HasPrefix(err.Error(), want)) {
-			t.Errorf("%+v: got the error %v, want %q", c, err, want)
-		}
+		t.Run(testutil.CaseName(want), func(t *testing.T) {
+			t.Helper()
+			c.Enabled = true
+			out, err := c.config()
+			if want == "" && (err != nil || out.RootCAs == nil || out.GetClientCertificate == nil) || want != "" && (err == nil || !strings.HasPrefix(err.Error(), want)) {
+				t.Errorf("%+v: got the error %v, want %q", c, err, want)
+			}
+		})
 	}
 	f("", TLSConfig{CAFile: certFile, CertFile: certFile, KeyFile: keyFile})
 	f("tls.ca_file: cannot read root certificates: ", TLSConfig{CAFile: dir + "/missing.crt"})
@@ -169,13 +171,16 @@ func TestTooLargeRepliesAreRejected(t *testing.T) {
 	t.Parallel()
 	f := func(reply string, want bool) {
 		t.Helper()
-		c, got := replyChecker{}, true
-		for i := 0; i < len(reply) && got; i++ { // in parts of one byte
-			got = c.check([]byte{reply[i]})
-		}
-		if got != want {
-			t.Errorf("%q: got %t, want %t", reply, got, want)
-		}
+		t.Run(testutil.CaseName(reply), func(t *testing.T) {
+			t.Helper()
+			c, got := replyChecker{}, true
+			for i := 0; i < len(reply) && got; i++ { // one byte at a time
+				got = c.check([]byte{reply[i]})
+			}
+			if got != want {
+				t.Errorf("%q: got %t, want %t", reply, got, want)
+			}
+		})
 	}
 	f("*2\r\n$5\r\n*9999\r\n:99999999999\r\n$-1\r\n+OK\r\n", true)
 	f("*1048576\r\n", true)

@@ -11,10 +11,13 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
-// Config is the section `redis` of the configuration.
+// Config is the `redis` section of the configuration.
 type Config struct {
-	// Addrs are host:port of the server, of some sentinels, or of some nodes of a Redis Cluster. Empty entries are ignored.
-	// Without an address, each node has its own buckets.
+	// URL is redis://user:password@host:port/db, or rediss:// for TLS. It replaces Addrs, Username, Password, DB and
+	// TLS.Enabled.
+	URL secret.String `yaml:"url"`
+	// Addrs are host:port of the server, of some sentinels, or of some nodes of a Redis Cluster. Empty entries are
+	// ignored. Without an address, each node has its own buckets.
 	Addrs []string `yaml:"addrs"`
 	// Mode says what the addresses are: standalone, sentinel or cluster.
 	Mode string `yaml:"mode"`
@@ -43,8 +46,8 @@ type Config struct {
 
 // FallbackConfig configures the limits without Redis.
 type FallbackConfig struct {
-	// MinMembers is the smallest number of nodes by which limits are divided. Set it to the planned size of the cluster, so
-	// that it is right even for a node that sees no other.
+	// MinMembers is the smallest number of nodes by which limits are divided. Set it to the planned size of the
+	// cluster, so that it is right even for a node that sees no other.
 	MinMembers int `yaml:"min_members"`
 }
 
@@ -74,13 +77,22 @@ func DefaultConfig() Config {
 	}
 }
 
+// Enabled reports whether the node has a Redis.
+func (c Config) Enabled() bool { return c.URL != "" || len(c.addresses()) > 0 }
+
 // Validate returns all errors. Each starts with the name of the key.
 func (c Config) Validate() error {
+	c, err := c.expandURL()
+	if err != nil {
+		return err // further errors could be its consequences
+	}
 	var errs []error
 	fail := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
 	c.validateMode(fail)
 	for i, addr := range c.Addrs {
-		if addr != "" && !validAddr(addr) {
+		if strings.Contains(addr, "://") {
+			fail("addrs[%d]: must be host:port, got %q; use the key url for a URL", i, secret.InURL(addr))
+		} else if addr != "" && !validAddr(addr) {
 			fail("addrs[%d]: must be host:port with a port from 1 to 65535, got %q", i, secret.InURL(addr))
 		}
 	}

@@ -3,21 +3,26 @@ package redisclient
 import (
 	"strings"
 	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 func TestConfigValidate(t *testing.T) {
 	t.Parallel()
 	f := func(change func(*Config), want ...string) {
 		t.Helper()
-		c := DefaultConfig()
-		change(&c)
-		got := ""
-		if err := c.Validate(); err != nil {
-			got = err.Error()
-		}
-		if got != strings.Join(want, "\n") {
-			t.Errorf("got problems:\n%s\nwant:\n%s", got, strings.Join(want, "\n"))
-		}
+		t.Run(testutil.CaseName(want), func(t *testing.T) {
+			t.Helper()
+			c := DefaultConfig()
+			change(&c)
+			got := ""
+			if err := c.Validate(); err != nil {
+				got = err.Error()
+			}
+			if got != strings.Join(want, "\n") {
+				t.Errorf("got problems:\n%s\nwant:\n%s", got, strings.Join(want, "\n"))
+			}
+		})
 	}
 	f(func(*Config) {})
 	f(func(c *Config) { c.Addrs = []string{"redis:6379"}; c.KeyPrefix = "prod"; c.DB = 3 })

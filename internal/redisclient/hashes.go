@@ -13,11 +13,11 @@ import (
 const (
 	// versionLength is the length of [Field.Version].
 	versionLength = 28
-	// One command carries at most so many fields and about so many bytes, so that it does not delay rate limits.
+	// One command carries at most this many fields and about this many bytes, so that it does not delay rate limits.
 	batchFields, batchBytes = 200, 128 << 10
 )
 
-// Hashes are hashes of Redis in which each field has a version, and the higher version wins.
+// Hashes are Redis hashes in which each field has a version, and the higher version wins.
 type Hashes struct{ Client *Client }
 
 // Field is a field of a hash.
@@ -53,7 +53,8 @@ end
 redis.call("HSET", KEYS[1], "", string.format("%.0f", digest % 4294967296))
 return redis.call("EXPIRE", KEYS[1], ARGV[1])`
 
-// Write stores fields unless the hash has them with higher versions. A field without a value deletes exactly its version.
+// Write stores fields unless the hash has them with higher versions. A field without a value deletes
+// exactly its version.
 func (h Hashes) Write(ctx context.Context, hash string, fields []Field) error {
 	for len(fields) > 0 {
 		args := []any{int(valueTime.Seconds())}
@@ -77,7 +78,7 @@ func (h Hashes) Digest(ctx context.Context, hash string) (uint32, error) {
 	return uint32(digest), err
 }
 
-// Scan calls each for all fields, for some of them twice.
+// Scan calls each for every field. A field may be visited twice.
 func (h Hashes) Scan(ctx context.Context, hash string, each func(Field)) error {
 	const maxTimeouts = 3 // in a row; one slow reply among hundreds must not make a large hash unreadable
 	for cursor, count, timeouts := uint64(0), 4, 0; ; {

@@ -8,14 +8,15 @@ import (
 	"github.com/redis/go-redis/v9"
 )
 
-// Values are what all nodes share in Redis besides limits. Other parts of the gateway keep there what must survive a restart of all
-// nodes.
+// Values are what all nodes share in Redis besides limits. Other parts of the gateway keep there what must survive a
+// restart of all nodes.
 type Values struct{ Client *Client }
 
 // valueTime is how long a value is kept after its last change.
 const valueTime = 400 * 24 * time.Hour
 
-// Get returns a value, or nil if there is none. That includes what [Values.Put] cannot have written, so that it is replaced.
+// Get returns a value, or nil if there is none. That includes what [Values.Put] cannot have written, so
+// that it is replaced.
 func (v Values) Get(ctx context.Context, name string) ([]byte, error) {
 	value, err := v.Client.Get(ctx, v.valueKey(name)).Bytes()
 	if errors.Is(err, redis.Nil) || redis.HasErrorPrefix(err, "WRONGTYPE") || errors.Is(err, errReplyTooLarge) {

@@ -1,0 +1,86 @@
+package redisclient
+
+import (
+	"context"
+	"runtime"
+	"sync"
+)
+
+const (
+	// MaxBatch is the largest number of calls in one write to Redis.
+	MaxBatch   = 128
+	maxPending = 4096 // calls that wait for a worker
+)
+
+// Batcher groups calls that are pending at the same time, so that they share one write to Redis. One of its workers
+// collects them, sends them and waits for the replies, while the next one collects. No call is delayed to fill a batch.
+type Batcher[T any] struct {
+	send func(batch []T)
+	wake chan struct{} // has a value while a worker should collect
+
+	mu         sync.Mutex
+	pending    []T
+	collecting bool // a worker was woken and has not collected yet
+}
+
+// NewBatcher returns a Batcher whose workers call send concurrently. send may change the slice, but must not keep it.
+func NewBatcher[T any](send func(batch []T)) *Batcher[T] {
+	return &Batcher[T]{send: send, wake: make(chan struct{}, 1)}
+}
+
+// Run sends batches until ctx ends, with one worker for each of the [MinConns] connections.
+func (b *Batcher[T]) Run(ctx context.Context) {
+	var workers sync.WaitGroup
+	for range MinConns {
+		workers.Go(func() { b.work(ctx) })
+	}
+	workers.Wait()
+}
+
+// Add queues a call without blocking. It returns false if too many are pending.
+func (b *Batcher[T]) Add(call T) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if len(b.pending) >= maxPending {
+		return false
+	}
+	b.pending = append(b.pending, call)
+	b.wakeLocked()
+	return true
+}
+
+func (b *Batcher[T]) wakeLocked() {
+	if !b.collecting {
+		b.collecting = true
+		b.wake <- struct{}{} // never blocks, because there is one value at most
+	}
+}
+
+func (b *Batcher[T]) work(ctx context.Context) {
+	batch := make([]T, 0, MaxBatch)
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-b.wake:
+		}
+		runtime.Gosched() // lets other requests add their calls first, because larger batches cost less
+		batch = b.collect(batch[:0])
+		b.send(batch)
+		clear(batch)
+	}
+}
+
+func (b *Batcher[T]) collect(batch []T) []T {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	batch = append(batch, b.pending[:min(len(b.pending), MaxBatch)]...)
+	rest := copy(b.pending, b.pending[len(batch):])
+	clear(b.pending[rest:])
+	b.pending = b.pending[:rest]
+	b.collecting = false
+	if rest > 0 {
+		b.wakeLocked()
+	}
+	return batch
+}

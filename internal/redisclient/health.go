@@ -1,0 +1,361 @@
+package redisclient
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/rs/zerolog"
+)
+
+// States of the circuit breaker. The metric shows these numbers.
+const (
+	closed int32 = iota
+	halfOpen
+	open
+)
+
+const (
+	// FailuresToOpen is the number of failed calls in a row after which Redis counts as down.
+	FailuresToOpen = 5
+	probesToClose  = 3 // consecutive successes
+
+	minBackoff = 250 * time.Millisecond // between two attempts to return to Redis
+	maxBackoff = 5 * time.Second
+
+	probeInterval = time.Second            // between two probes while Redis is available
+	peerInterval  = 100 * time.Millisecond // between checks of the other nodes during an outage
+)
+
+// Reasons why Redis is down. The log, the cluster page and its documentation use these words.
+const (
+	ReasonTimeout    = "timeout"    // it replies too late, or not at all
+	ReasonConnection = "connection" // it refuses or breaks connections
+	ReasonError      = "error"      // it replies with an error
+)
+
+// Event is why [Watcher.Sync] is called.
+type Event uint8
+
+// The events.
+const (
+	Tick      Event = iota // a second has passed while Redis is available
+	Recovered              // an outage has ended
+	DataLost               // Redis is empty, or has an older copy of its data. It can still count as down
+)
+
+// Watcher keeps state in Redis, and repairs it after a fault. Prepare and Sync are called one at a time.
+type Watcher interface {
+	// RedisDown is called when an outage begins. It must not block.
+	RedisDown(cause error)
+	// Prepare is called at the start, and before an outage ends. An error keeps the breaker open.
+	Prepare(ctx context.Context) error
+	// Sync sends Redis what it has missed.
+	Sync(ctx context.Context, event Event)
+}
+
+// HealthOptions configure a [Health].
+type HealthOptions struct {
+	// Now is a monotonic clock in nanoseconds.
+	Now func() int64
+	// Rand returns numbers from 0 to 1. nil: math/rand.
+	Rand func() float64
+	// MembersWithoutRedis returns how many other nodes have no Redis. nil: there are none.
+	MembersWithoutRedis func() int
+	Log                 zerolog.Logger
+}
+
+// Health is the circuit breaker that decides whether requests call Redis. All methods are safe for concurrent use.
+//
+//  1. It opens after [FailuresToOpen] failed calls in a row. A short stall of Redis or of this machine delays all calls
+//     in progress, so the timeouts within one timeout count as a single failure.
+//  2. Only probes close it. Requests are never used as probes.
+//  3. Probes back off exponentially with jitter, so that many nodes do not return at the same moment. When another node
+//     has returned, the next probe is sent at once.
+//  4. While it is closed, one probe per second notices an outage on an idle node, and that Redis has lost data.
+type Health struct {
+	HealthOptions
+
+	client  *Client
+	timeout int64 // per call, in nanoseconds
+	probe   func(ctx context.Context) (lostData bool, err error)
+
+	state    atomic.Int32
+	openedAt atomic.Int64
+	opened   chan struct{} // receives a value when the breaker opens
+
+	// For IsStalled.
+	repliedAt atomic.Int64 // when Redis last replied, in time or not
+	lateAt    atomic.Int64 // when a request last waited for the whole timeout
+	waiting   atomic.Int64 // requests that wait for a reply
+
+	mu       sync.Mutex
+	watchers []Watcher
+	failures failures
+}
+
+// failures is what the breaker remembers about failed calls.
+type failures struct {
+	inRow    int
+	lastLate int64         // when a timeout last counted for inRow
+	backoff  time.Duration // upper bound of the next backoff
+	closedAt int64
+	reason   string // why the last outage began
+	advice   string // already logged for this outage
+}
+
+// NewHealth returns a closed breaker. The caller must call [Health.Run]. If client is nil, Redis is never available.
+func NewHealth(client *Client, o HealthOptions) *Health {
+	if o.Rand == nil {
+		o.Rand = rand.Float64
+	}
+	if o.MembersWithoutRedis == nil {
+		o.MembersWithoutRedis = func() int { return 0 }
+	}
+	h := &Health{HealthOptions: o, client: client, opened: make(chan struct{}, 1), failures: failures{backoff: minBackoff}}
+	if client != nil {
+		p := &prober{client: client, node: strconv.FormatUint(rand.Uint64(), 36), counts: map[string]int64{}}
+		h.timeout, h.probe = int64(client.Timeout), p.probe
+	}
+	return h
+}
+
+// Watch adds a watcher. The last one that was added is called first.
+func (h *Health) Watch(w Watcher) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.watchers = append([]Watcher{w}, h.watchers...)
+}
+
+func (h *Health) allWatchers() []Watcher {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.watchers
+}
+
+// IsAvailable reports whether requests may call Redis.
+func (h *Health) IsAvailable() bool { return h.probe != nil && h.state.Load() == closed }
+
+// State returns 0 if the breaker is closed, 1 if it is half open, and 2 if it is open.
+func (h *Health) State() int { return int(h.state.Load()) }
+
+// DownSince returns when the last outage began.
+func (h *Health) DownSince() int64 { return h.openedAt.Load() }
+
+// Reason returns the Reason constant of the last outage, or "" if there was none.
+func (h *Health) Reason() string {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.failures.reason
+}
+
+// Await lets a request wait for its reply. It returns [ErrLate] after the timeout, or the error of ctx.
+// timer must be stopped.
+func (h *Health) Await(ctx context.Context, replied <-chan struct{}, timer *time.Timer) error {
+	timer.Reset(time.Duration(h.timeout)) // and not the deadline of ctx, which a client can choose
+	defer timer.Stop()
+	h.waiting.Add(1)
+	defer h.waiting.Add(-1)
+	select {
+	case <-replied:
+		return nil
+	case <-timer.C:
+		return ErrLate
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// IsStalled notices a hanging Redis before the breaker opens. It reports whether a request has just timed out without
+// a reply to any call, and another request is still waiting.
+//
+// Example: the timeout is 50 ms, and Redis hangs from 0 ms on. All requests of the first 50 ms wait. From then on, one
+// at a time has to. The breaker opens after about 300 ms.
+func (h *Health) IsStalled(now int64) bool {
+	lateAt := h.lateAt.Load()
+	return now-lateAt < h.timeout && h.repliedAt.Load() <= lateAt-h.timeout && h.waiting.Load() > 0
+}
+
+// Replied notes that Redis has replied to a call, in time or not.
+func (h *Health) Replied() { h.repliedAt.Store(h.Now()) }
+
+// Report counts the result of a call: nil if Redis has replied in time.
+func (h *Health) Report(err error) {
+	if errors.Is(err, ErrLate) {
+		h.lateAt.Store(h.Now())
+	}
+	if !h.opensAfter(err) {
+		return
+	}
+	for _, w := range h.allWatchers() {
+		w.RedisDown(h.withAdvice(err))
+	}
+	select {
+	case h.opened <- struct{}{}:
+	default: // Run has not received the last one yet
+	}
+}
+
+func (h *Health) opensAfter(err error) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	f := &h.failures
+	if err == nil || h.state.Load() != closed {
+		f.inRow = 0
+		return false
+	}
+	now, reason := h.Now(), reasonOf(err)
+	if reason != ReasonTimeout {
+		f.inRow++
+	} else if f.lastLate == 0 || now-f.lastLate >= h.timeout {
+		f.lastLate = now
+		f.inRow++
+	}
+	if f.inRow < FailuresToOpen {
+		return false
+	}
+	if now-f.closedAt > int64(maxBackoff) {
+		f.backoff = minBackoff // Redis was available for some time
+	}
+	f.inRow, f.reason, f.advice = 0, reason, h.client.Advice(err)
+	h.openedAt.Store(now)
+	h.state.Store(open)
+	return true
+}
+
+// withAdvice adds what an operator must change, if the error points to a setting.
+func (h *Health) withAdvice(err error) error {
+	if advice := h.client.Advice(err); advice != "" {
+		return fmt.Errorf("%w; %s", err, advice)
+	}
+	return err
+}
+
+func reasonOf(err error) string {
+	switch {
+	case IsTimeout(err):
+		return ReasonTimeout
+	case isReply(err):
+		return ReasonError
+	}
+	return ReasonConnection
+}
+
+// Run probes Redis and calls the watchers until ctx ends.
+func (h *Health) Run(ctx context.Context) {
+	_ = h.prepare(ctx) // requests see the same errors
+	_ = h.probeOnce(ctx)
+	ticker := time.NewTicker(probeInterval)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticker.C:
+			if h.IsAvailable() {
+				h.sync(ctx, Tick)
+				if err := h.probeOnce(ctx); err != nil && ctx.Err() == nil {
+					h.Report(err)
+				}
+			}
+		case <-h.opened:
+			for h.backOff(ctx, h.nextBackoff()) && !h.Recover(ctx) {
+			}
+			ticker.Reset(probeInterval)
+		}
+	}
+}
+
+// Recover makes one attempt to end an outage, and reports whether it has ended. [Health.Run] calls it.
+func (h *Health) Recover(ctx context.Context) bool {
+	h.state.Store(halfOpen)
+	var err error
+	for i := 0; i < probesToClose && err == nil; i++ {
+		err = h.probeOnce(ctx)
+	}
+	if err == nil {
+		err = h.prepare(ctx)
+	}
+
+	h.mu.Lock()
+	// An outage can turn out to need an operator, for example to correct a password or a certificate.
+	f, advice := &h.failures, h.client.Advice(err)
+	isNews := err != nil && ctx.Err() == nil && (f.reason == ReasonTimeout && !IsTimeout(err) || advice != "" && advice != f.advice)
+	if isNews {
+		f.reason, f.advice = reasonOf(err), advice
+	} else if err == nil {
+		f.closedAt = h.Now()
+	}
+	h.mu.Unlock()
+	if isNews {
+		h.Log.Warn().Err(h.withAdvice(err)).Msg("redis: still unavailable")
+	}
+	if err != nil {
+		h.state.Store(open)
+		return false
+	}
+	h.state.Store(closed)
+	h.sync(ctx, Recovered)
+	return true
+}
+
+// Close opens the breaker for good. [Health.Run] must have returned.
+func (h *Health) Close() { h.state.Store(open) }
+
+func (h *Health) probeOnce(ctx context.Context) error {
+	lostData, err := h.probe(ctx)
+	if lostData {
+		h.Log.Warn().Msg("redis: data was lost, restoring what this node knows")
+		h.sync(ctx, DataLost)
+	}
+	return err
+}
+
+func (h *Health) prepare(ctx context.Context) error {
+	for _, w := range h.allWatchers() {
+		if err := w.Prepare(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (h *Health) sync(ctx context.Context, event Event) {
+	for _, w := range h.allWatchers() {
+		w.Sync(ctx, event)
+	}
+}
+
+// nextBackoff returns a random time until the next attempt. Its range doubles each time.
+func (h *Health) nextBackoff() time.Duration {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	d := minBackoff + time.Duration(h.Rand()*float64(h.failures.backoff-minBackoff))
+	h.failures.backoff = min(2*h.failures.backoff, maxBackoff)
+	return d
+}
+
+// backOff sleeps for d, or until another node uses Redis again, but at least for minBackoff. It returns
+// false when ctx ends.
+func (h *Health) backOff(ctx context.Context, d time.Duration) bool {
+	if !Sleep(ctx, min(d, minBackoff)) {
+		return false
+	}
+	before := h.MembersWithoutRedis()
+	for rest := d - minBackoff; rest > 0; rest -= peerInterval {
+		if !Sleep(ctx, min(rest, peerInterval)) {
+			return false
+		}
+		now := h.MembersWithoutRedis()
+		if now < before {
+			return true
+		}
+		before = now
+	}
+	return true
+}

@@ -1,0 +1,227 @@
+package redisclient
+
+import (
+	"context"
+	"errors"
+	"io"
+	"math/rand/v2"
+	"net"
+	"os"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+)
+
+var errBroken = errors.New("connection refused")
+
+const testTimeout = 10 * time.Millisecond
+
+// watched is a Health that counts the calls to its watcher. It must be used in a synctest bubble.
+type watched struct {
+	*Health
+	downs, prepares, recoveries atomic.Int64
+}
+
+func (w *watched) RedisDown(error)               { w.downs.Add(1) }
+func (w *watched) Prepare(context.Context) error { w.prepares.Add(1); return nil }
+func (w *watched) Sync(_ context.Context, event Event) {
+	if event == Recovered {
+		w.recoveries.Add(1)
+	}
+}
+
+func newWatched(random func() float64, probe func() error) *watched {
+	start := time.Now()
+	now := func() int64 { return int64(time.Since(start)) + 1 }
+	w := &watched{Health: NewHealth(&Client{Timeout: testTimeout}, HealthOptions{Now: now, Rand: random})}
+	w.probe = func(context.Context) (bool, error) { return false, probe() }
+	w.Watch(w)
+	return w
+}
+
+func (w *watched) fail(n int, err error) {
+	for range n {
+		w.Report(err)
+	}
+}
+
+func always(n float64) func() float64 { return func() float64 { return n } }
+func works() error                    { return nil }
+
+func TestBreakerOpens(t *testing.T) {
+	t.Parallel()
+	stalls := func(n int) func(*watched) {
+		return func(w *watched) {
+			for range n {
+				w.fail(20, ErrLate)
+				time.Sleep(testTimeout)
+			}
+		}
+	}
+	for _, c := range []struct {
+		name  string
+		downs int64
+		play  func(*watched)
+	}{
+		{"4 in a row", 0, func(w *watched) { w.fail(4, errBroken) }},
+		{"5 in a row", 1, func(w *watched) { w.fail(5, errBroken) }},
+		{"many more", 1, func(w *watched) { w.fail(50, errBroken) }},
+		{"a success between", 0, func(w *watched) { w.fail(4, errBroken); w.Report(nil); w.fail(4, errBroken) }},
+		{"4 stalls with many timeouts each", 0, stalls(4)},
+		{"5 stalls", 1, stalls(5)},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
+			synctest.Test(t, func(t *testing.T) {
+				w := newWatched(nil, works)
+				if c.play(w); w.downs.Load() != c.downs || w.IsAvailable() != (c.downs == 0) {
+					t.Errorf("%d outages, available %t; want %d", w.downs.Load(), w.IsAvailable(), c.downs)
+				}
+			})
+		})
+	}
+}
+
+func TestBreakerBacksOff(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := newWatched(always(0.5), works)
+		expect := func(all ...time.Duration) {
+			t.Helper()
+			for _, ms := range all {
+				if got := w.nextBackoff(); got != ms*time.Millisecond {
+					t.Errorf("got %s, want %d ms", got, ms)
+				}
+			}
+		}
+		expect(250, 375, 625, 1125, 2125, 2625, 2625) // the backoff is capped at 5 s
+		w.Recover(t.Context())
+		time.Sleep(time.Second)
+		w.fail(5, errBroken)
+		expect(2625) // Redis was available for one second only
+		w.Recover(t.Context())
+		time.Sleep(6 * time.Second)
+		w.fail(5, errBroken)
+		expect(250)
+	})
+}
+
+// Two successful probes are not enough: the third fails twice.
+func TestThreeProbesCloseTheBreaker(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var probes atomic.Int64
+		probes.Store(-1) // one is sent at the start
+		w := newWatched(always(1), func() error {
+			if n := probes.Add(1); n == 3 || n == 6 {
+				return errBroken
+			}
+			return nil
+		})
+		go w.Run(t.Context())
+		synctest.Wait()
+		w.fail(5, errBroken)
+		time.Sleep(250*time.Millisecond + 500*time.Millisecond + time.Second - 1)
+		if synctest.Wait(); w.IsAvailable() || probes.Load() != 6 {
+			t.Errorf("available %t after %d probes, want not after 6", w.IsAvailable(), probes.Load())
+		}
+		time.Sleep(time.Nanosecond)
+		if synctest.Wait(); !w.IsAvailable() || probes.Load() != 9 || w.recoveries.Load() != 1 || w.prepares.Load() != 2 {
+			t.Errorf("available %t, %d probes, %d recoveries, %d preparations; want true, 9, 1, 2",
+				w.IsAvailable(), probes.Load(), w.recoveries.Load(), w.prepares.Load())
+		}
+	})
+}
+
+// A node probes early when a peer reconnects to Redis, but not when a peer loses it. It always waits for the minimum
+// backoff.
+func TestBackoffEndsWhenPeersRecover(t *testing.T) {
+	t.Parallel()
+	const second, wait = time.Second, 4 * time.Second
+	f := func(peers func(at time.Duration) int, want time.Duration) {
+		t.Helper()
+		t.Run(testutil.CaseName(want), func(t *testing.T) {
+			t.Helper()
+			synctest.Test(t, func(t *testing.T) {
+				start := time.Now()
+				h := NewHealth(nil, HealthOptions{MembersWithoutRedis: func() int { return peers(time.Since(start)) }})
+				if !h.backOff(t.Context(), wait) {
+					t.Fatal("the wait was broken off")
+				}
+				if got := time.Since(start); got != want {
+					t.Errorf("waited %s, want %s", got, want)
+				}
+			})
+		})
+	}
+	from := func(before int, at time.Duration, after int) func(time.Duration) int {
+		return func(now time.Duration) int {
+			if now < at {
+				return before
+			}
+			return after
+		}
+	}
+	f(from(2, 0, 2), wait)
+	f(from(2, second, 1), minBackoff+8*peerInterval)
+	f(from(2, 100*time.Millisecond, 1), wait)
+	f(from(1, second, 2), wait)
+}
+
+func TestIdleNodeNoticesRedisOutage(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := newWatched(nil, func() error { return errBroken })
+		go w.Run(t.Context())
+		time.Sleep(FailuresToOpen * time.Second)
+		if synctest.Wait(); w.downs.Load() != 1 {
+			t.Errorf("%d outages after %d seconds without Redis, want one", w.downs.Load(), FailuresToOpen)
+		}
+	})
+}
+
+// The breaker does not flap if Redis fails half of the time.
+func TestBreakerDoesNotFlap(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		half := func(rng *rand.Rand) func() error {
+			return func() error { return []error{nil, errBroken}[rng.IntN(2)] }
+		}
+		rng, call := rand.New(rand.NewPCG(5, 6)), half(rand.New(rand.NewPCG(7, 8)))
+		w := newWatched(rng.Float64, half(rng))
+		go w.Run(t.Context())
+		for range 60_000 { // one call per millisecond for a minute
+			time.Sleep(time.Millisecond)
+			if synctest.Wait(); w.IsAvailable() {
+				w.Report(call())
+			}
+		}
+		if n := w.downs.Load(); n < 2 || n > 60 {
+			t.Errorf("opened %d times in a minute, want some times, at most once a second", n)
+		}
+	})
+}
+
+func TestReasons(t *testing.T) {
+	t.Parallel()
+	f := func(err error, want string) {
+		t.Helper()
+		t.Run(testutil.CaseName(err), func(t *testing.T) {
+			t.Helper()
+			if got := reasonOf(err); got != want {
+				t.Errorf("%v: got %s, want %s", err, got, want)
+			}
+		})
+	}
+	f(ErrLate, ReasonTimeout)
+	f(&net.OpError{Op: "dial", Err: os.ErrDeadlineExceeded}, ReasonTimeout)
+	f(&net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}, ReasonConnection)
+	f(io.EOF, ReasonConnection)
+	f(errors.Join(redis.Nil), ReasonError)
+}

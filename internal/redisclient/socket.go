@@ -1,0 +1,37 @@
+package redisclient
+
+import (
+	"net"
+	"sync/atomic"
+	"syscall"
+	"time"
+)
+
+// socketConn exposes the socket of a connection, also below TLS. Before go-redis uses an idle connection, it peeks at
+// the socket, and replaces the connection if Redis has closed it or has sent something.
+type socketConn struct {
+	net.Conn
+
+	socket     syscall.Conn
+	isTLS      bool
+	hasWritten atomic.Bool
+}
+
+// Write implements [net.Conn].
+func (c *socketConn) Write(b []byte) (int, error) {
+	c.hasWritten.Store(true)
+	return c.Conn.Write(b)
+}
+
+// SyscallConn implements [syscall.Conn].
+func (c *socketConn) SyscallConn() (syscall.RawConn, error) {
+	if c.isTLS && !c.hasWritten.Load() {
+		// TLS 1.3 sends session tickets after the handshake. Unread, they would make each spare connection look broken.
+		// No reply is due, so this read only processes the tickets. The peek then sees whether the socket is closed.
+		_ = c.SetReadDeadline(time.Now().Add(time.Millisecond))
+		_, _ = c.Read(make([]byte, 1))
+		// go-redis would take a later ticket from a sentinel for a message, and wait for it without a deadline.
+		_ = c.SetReadDeadline(time.Now().Add(minDialTimeout))
+	}
+	return c.socket.SyscallConn()
+}

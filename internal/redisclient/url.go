@@ -1,0 +1,66 @@
+package redisclient
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"net"
+	"net/url"
+	"strconv"
+	"strings"
+
+	"github.com/go-api-gateway-pro/gateway/internal/secret"
+)
+
+const defaultPort = "6379"
+
+// expandURL returns the configuration with the keys that URL stands for. Its errors quote no part of the URL, because a
+// password that is not percent-encoded can end up in any part.
+func (c Config) expandURL() (Config, error) {
+	if c.URL == "" {
+		return c, nil
+	}
+	u, err := url.Parse(string(c.URL))
+	if err != nil || u.Scheme != "redis" && u.Scheme != "rediss" {
+		return c, errMalformedURL
+	}
+	addr := net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), defaultPort))
+	db, err := strconv.Atoi(cmp.Or(strings.TrimPrefix(u.Path, "/"), "0"))
+	if err != nil || db < 0 || db > maxDB || !validAddr(addr) || u.Fragment != "" {
+		return c, errMalformedURL
+	}
+	password, hasColon := u.User.Password()
+	username := u.User.Username()
+	if !hasColon { // redis://password@host, as redis-cli reads it
+		username, password = "", username
+	}
+	replaced := func(key string) error {
+		return fmt.Errorf("%s: must not be set together with url, which replaces it", key)
+	}
+	switch {
+	case u.RawQuery != "":
+		return c, errors.New("url: must not have options after a ?; use the other keys of redis, or write %3F in a password")
+	case username != "" && password == "":
+		return c, errors.New("url: must have a password after the username")
+	case len(c.addresses()) > 0:
+		return c, replaced("addrs")
+	case c.Username != "":
+		return c, replaced("username")
+	case c.Password != "":
+		return c, replaced("password")
+	case c.DB != 0:
+		return c, replaced("db")
+	case c.TLS != (TLSConfig{}) && u.Scheme == "redis":
+		return c, errors.New("url: must begin with rediss:// when a key of tls is set, got redis://")
+	case c.Mode == ModeSentinel:
+		return c, errors.New("url: must be empty in mode sentinel; list the sentinels in addrs")
+	case c.Mode == ModeCluster && db != 0:
+		return c, errors.New("url: must have the database 0 or none in mode cluster")
+	}
+	c.URL, c.Addrs, c.Username, c.Password, c.DB = "", []string{addr}, username, secret.String(password), db
+	c.TLS.Enabled = u.Scheme == "rediss"
+	return c, nil
+}
+
+var errMalformedURL = errors.New("url: must be redis://user:password@host:port/db, or rediss:// for TLS, where only the " +
+	"host is required; percent-encode special characters in the password, such as %2F for /")
