@@ -11,10 +11,11 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
 )
 
-// Fields returns the fields of a request header without parsing its cookies, which come last and in one line. A name and
-// its value are only valid during their iteration.
+// Fields returns the fields of a request header without parsing its cookies, which come last and in one line. A name
+// and its value are only valid during their iteration.
 func Fields(h *fasthttp.RequestHeader) iter.Seq2[[]byte, []byte] {
-	return func(yield func(name, value []byte) bool) { eachField(h, yield) } // small enough to be inlined, so loops allocate nothing
+	// Small enough to be inlined, so loops allocate nothing.
+	return func(yield func(name, value []byte) bool) { eachField(h, yield) }
 }
 
 func eachField(h *fasthttp.RequestHeader, yield func(name, value []byte) bool) {
@@ -46,7 +47,8 @@ func Cookies(h *fasthttp.RequestHeader) []byte {
 	return bytes.Join(lines, []byte("; "))
 }
 
-// Add adds a field to a request header. Cookies stay as they are written. [Fields] must not have been called for h before.
+// Add adds a field to a request header. Cookies stay as they are written. [Fields] must not have been
+// called for h before.
 func Add(h *fasthttp.RequestHeader, name, value []byte) {
 	if Same(name, fasthttp.HeaderCookie) {
 		h.DisableSpecialHeader()
@@ -55,8 +57,8 @@ func Add(h *fasthttp.RequestHeader, name, value []byte) {
 	h.AddBytesKV(name, value)
 }
 
-// Copy adds the fields of one request header to another, in their order. It leaves out those that frame the message, those
-// with an invalid name, and those for which skip returns true.
+// Copy adds the fields of one request header to another, in their order. It omits framing fields, fields with an
+// invalid name, and fields for which skip returns true.
 func Copy(to, from *fasthttp.RequestHeader, skip func(name []byte, class Class) bool) {
 	for name, value := range Fields(from) {
 		if class := ClassOf(name); !class.Has(Framing) && httptoken.IsValid(name) && !skip(name, class) {
@@ -76,8 +78,8 @@ func Delete(h *fasthttp.RequestHeader, match func(name, value []byte, class Clas
 	Del(h, names...)
 }
 
-// Del removes all fields with these names. fasthttp's Del moves the last field into the gap, but the order of fields with the same
-// name has a meaning (RFC 9110 section 5.3). So those are added again.
+// Del removes all fields with these names. fasthttp's Del moves the last field into the gap, but the order of fields
+// with the same name is significant (RFC 9110 section 5.3). So these fields are added again.
 func Del(h *fasthttp.RequestHeader, names ...string) {
 	if len(names) == 0 {
 		return
@@ -101,8 +103,8 @@ func Del(h *fasthttp.RequestHeader, names ...string) {
 	}
 }
 
-// AppendConnectionOptions appends the names in a Connection header that the receiver must remove (RFC 9110 section 7.6.1).
-// It leaves out those that are never forwarded anyway, and those that frame the message.
+// AppendConnectionOptions appends the names in a Connection header that the receiver must remove (RFC 9110 section
+// 7.6.1). It omits framing headers and names that are never forwarded anyway.
 func AppendConnectionOptions(names []string, connection []byte) []string {
 	for option := range bytes.SplitSeq(connection, []byte(",")) {
 		option = bytes.TrimSpace(option)
@@ -113,8 +115,8 @@ func AppendConnectionOptions(names []string, connection []byte) []string {
 	return names
 }
 
-// CookieValue returns the value in a pair such as ` a="b"`, and whether the pair has this name. Names are case-sensitive
-// (RFC 6265bis section 5.4).
+// CookieValue returns the value in a pair such as ` a="b"`, and whether the pair has this name. Names are
+// case-sensitive (RFC 6265bis section 5.4).
 func CookieValue(pair []byte, name string) (value []byte, ok bool) {
 	key, value, _ := bytes.Cut(pair, []byte("="))
 	if string(bytes.TrimSpace(key)) != name {
@@ -123,7 +125,7 @@ func CookieValue(pair []byte, name string) (value []byte, ok bool) {
 	return bytes.Trim(bytes.TrimSpace(value), `"`), true
 }
 
-// WithoutCookie returns a line of cookies without those of one name.
+// WithoutCookie returns a Cookie header value without the cookies that have the given name.
 func WithoutCookie(line []byte, name string) []byte {
 	var kept [][]byte
 	for pair := range bytes.SplitSeq(line, []byte(";")) {

@@ -8,10 +8,10 @@ import (
 )
 
 // Forwarded is what the headers of the class [Forwarding] tell an application: who the client is, and which URL it has
-// used. Behind a trusted proxy, that can be another URL than the one of the request.
+// used. Behind a trusted proxy, that can differ from the request URL.
 type Forwarded struct {
-	IP    netip.Addr // of the client
-	Peer  netip.Addr // of the connection, which can be that of a proxy
+	IP    netip.Addr // client address
+	Peer  netip.Addr // remote address of the connection, which can be a proxy
 	Chain string     // X-Forwarded-For of a trusted proxy
 
 	Scheme string // http or https
@@ -20,7 +20,7 @@ type Forwarded struct {
 	Prefix string // what proxies have removed from the beginning of the path; it does not end with a slash
 }
 
-// Set writes the headers. h must not have any of them yet. Those without a value are left out.
+// Set writes the headers. h must not have any of them yet. Headers without a value are left out.
 func (f *Forwarded) Set(h *fasthttp.RequestHeader) {
 	set := func(name string, value []byte) {
 		if len(value) > 0 {

@@ -1,15 +1,15 @@
-// Package header has the one table of the header names that mean something to the gateway, and the functions that read and
-// copy request headers without damaging them.
+// Package header has the one table of the header names that mean something to the gateway, and the functions that read
+// and copy request headers without damaging them.
 //
 // # Aliases
 //
-// Many servers read X_Real_IP as X-Real-IP, PHP also X.Real.IP, and lighttpd any name that differs only in characters other
-// than letters and digits. So [ClassOf] and [Same] ignore these differences, and the case.
+// Many servers read X_Real_IP as X-Real-IP, PHP also X.Real.IP, and lighttpd any name that differs only in characters
+// other than letters and digits. So [ClassOf] and [Same] ignore these differences, and the case.
 //
 // # Cookies
 //
-// Iterating over a request header makes fasthttp parse its cookies in place. That drops those it considers malformed, such
-// as JSON, and needs 80 bytes for each. Use [Fields] instead of All, and [Add] instead of Add.
+// Iterating over a request header makes fasthttp parse its cookies in place. That drops those it considers malformed,
+// such as JSON, and needs 80 bytes for each. Use [Fields] instead of All, and [Add] instead of Add.
 package header
 
 import (
@@ -31,7 +31,7 @@ const (
 	// Forwarding headers describe the client and its URL. The gateway writes them itself, see [Forwarded].
 	Forwarding
 	// URLOverride headers can make a framework see another scheme, host or path. Only trusted proxies may send them.
-	// The class has all X-Forwarded-* headers except X-Forwarded-For, because applications believe those too.
+	// The class has all X-Forwarded-* headers except X-Forwarded-For, because applications trust them too.
 	URLOverride
 	// MethodOverride headers can make a framework see another method.
 	MethodOverride
@@ -50,8 +50,8 @@ const (
 // Has reports whether c has at least one of the classes in other.
 func (c Class) Has(other Class) bool { return c&other != 0 }
 
-// table has the names in normalized form. After a change of the URL overrides, a test names the configurations of nginx and
-// HAProxy that must remove them.
+// table has the names in normalized form. After a change of the URL overrides, a test names the configurations of nginx
+// and HAProxy that must remove them.
 var table = map[string]Class{ //nolint:gochecknoglobals // a constant table
 	"connection":          HopByHop | NotInHTTP2,
 	"keep-alive":          HopByHop | NotInHTTP2,
@@ -185,7 +185,7 @@ func IsOneOf(name []byte, list []string) bool {
 	return slices.ContainsFunc(list, func(other string) bool { return Same(name, other) })
 }
 
-// AppendNormalized appends a name in lower case, with a hyphen for each character that is no letter or digit.
+// AppendNormalized appends a name in lower case, with a hyphen for each character that is not a letter or digit.
 func AppendNormalized[T string | []byte](b []byte, name T) []byte {
 	for i := range len(name) {
 		b = append(b, normalize(name[i]))

@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 func TestClassOf(t *testing.T) {
@@ -16,9 +18,11 @@ func TestClassOf(t *testing.T) {
 		"X-Real-IP": Forwarding, "x_real.ip": Forwarding, "X-Forwarded-Anything": URLOverride, "CDN-Cache-Control": Freshness,
 		"X-Real-IP2": 0, "Accept": 0, "": 0, strings.Repeat("x", 1000): 0,
 	} {
-		if got := ClassOf(name); got != want {
-			t.Errorf("%.20s: got %b, want %b", name, got, want)
-		}
+		t.Run(testutil.CaseName(name), func(t *testing.T) {
+			if got := ClassOf(name); got != want {
+				t.Errorf("%.20s: got %b, want %b", name, got, want)
+			}
+		})
 	}
 	for name, class := range table {
 		if ClassOf(name) != class || class.Has(Credential) && !IsCredential(name) {
@@ -33,9 +37,11 @@ func TestIsCredential(t *testing.T) {
 		"X-Auth": true, "Private-Token": true, "X-Signature": true, "apikey": true, "REMOTE_USER": true,
 		"Sec-Fetch-User": false, "Sec-WebSocket-Key": false, "User-Agent": false,
 	} {
-		if got := IsCredential(name); got != want {
-			t.Errorf("%s: got %t, want %t", name, got, want)
-		}
+		t.Run(name, func(t *testing.T) {
+			if got := IsCredential(name); got != want {
+				t.Errorf("%s: got %t, want %t", name, got, want)
+			}
+		})
 	}
 }
 
@@ -53,7 +59,7 @@ func TestFieldsLeavesCookiesAsTheyAre(t *testing.T) {
 	}
 }
 
-// The gateway believes a trusted proxy, so ours must not pass on what a client has sent.
+// The gateway accepts these headers from a trusted proxy, so our load balancers must strip them from client requests.
 func TestLoadBalancersRemoveURLOverrides(t *testing.T) {
 	t.Parallel()
 	read := func(path string) string {
@@ -67,12 +73,12 @@ func TestLoadBalancersRemoveURLOverrides(t *testing.T) {
 		if !class.Has(URLOverride) {
 			continue
 		}
-		for _, file := range [][2]string{{"deploy/nginx/default.conf", "proxy"}, {"deploy/nginx/default.conf", "grpc"}, {"docs/production.md", "proxy"}} {
+		for _, file := range [][2]string{{"deploy/nginx/default.conf", "proxy"}, {"deploy/nginx/default.conf", "grpc"}, {"docs/operate/load-balancer.md", "proxy"}} {
 			if line := file[1] + "_set_header " + name + " "; !strings.Contains(read(file[0]), line) {
 				t.Errorf("%s has no line %s", file[0], line)
 			}
 		}
-		for _, path := range []string{"deploy/machines/haproxy.cfg", "docs/production.md"} {
+		for _, path := range []string{"deploy/machines/haproxy.cfg", "docs/operate/load-balancer.md"} {
 			var patterns []string
 			for _, rule := range regexp.MustCompile(`del-header (\S+) -m reg`).FindAllStringSubmatch(read(path), -1) {
 				patterns = append(patterns, rule[1])

@@ -1,0 +1,83 @@
+// Package reqvalue has the values of a request that the configuration can name, such as ip and header:X-Tenant. A
+// [Name] alone is a key, as in key_by and hash_by. In a template it is written in braces, see [Template].
+//
+// There are no conditions and no functions; use middleware for that. The package parses and escapes. Package pipeline
+// is the [Source] that reads a request.
+package reqvalue
+
+import (
+	"strings"
+
+	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
+)
+
+// The kinds of values. The last four need a field.
+const (
+	IP     = "ip"
+	User   = "user"
+	Scheme = "scheme"
+	Host   = "host"
+	URI    = "uri"
+	Header = "header"
+	Claim  = "claim"
+	Query  = "query"
+	Cookie = "cookie"
+)
+
+// Allowed lists all names, for error messages.
+const Allowed = "ip, user, scheme, host, uri, header:NAME, claim:NAME, query:NAME, cookie:NAME"
+
+// Name names a value of a request. The zero Name has no value in any request.
+type Name struct {
+	Kind  string
+	Field string // the name of the header, claim, query parameter or cookie
+}
+
+// ParseName parses a name such as "user" or "cookie:session".
+func ParseName(text string) (name Name, ok bool) {
+	kind, field, hasField := strings.Cut(text, ":")
+	switch kind {
+	case IP, User, Scheme, Host, URI:
+		ok = !hasField
+	case Header, Cookie:
+		ok = httptoken.IsValid(field)
+	case Claim, Query:
+		ok = field != "" && len(field) <= 128
+	}
+	if !ok {
+		return Name{}, false
+	}
+	return Name{kind, field}, true
+}
+
+// String returns the name as the configuration has it.
+func (n Name) String() string { return strings.TrimSuffix(n.Kind+":"+n.Field, ":") }
+
+// IsInURL reports whether all requests for one URL have the same value.
+func (n Name) IsInURL() bool {
+	return n.Kind == Scheme || n.Kind == Host || n.Kind == URI || n.Kind == Query
+}
+
+// Source has the values of one request.
+type Source interface {
+	// Value returns a value without any escaping, or "" if it is missing.
+	Value(Name) string
+}
+
+// Values is a copy of some values, for work that can outlive its request.
+type Values map[Name]string
+
+// Capture copies the named values. Without names it allocates nothing.
+func Capture(from Source, names []Name) Values {
+	if len(names) == 0 {
+		return nil
+	}
+	values := make(Values, len(names))
+	for _, name := range names {
+		values[name] = from.Value(name)
+	}
+	return values
+}
+
+// Value implements [Source].
+func (v Values) Value(name Name) string { return v[name] }
