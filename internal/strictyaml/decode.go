@@ -1,12 +1,14 @@
-// Package strictyaml decodes YAML files that people write into structs with defaults.
+// Package strictyaml decodes hand-written YAML files into structs with defaults.
 //
-// Unknown keys are errors, and all errors are reported at once, with path and line. ${NAME} and ${NAME:-default} are replaced in any
-// value after parsing, so secrets can stay in the environment. Values of the type [secret.String] never appear in errors.
+// Unknown keys are errors, and all errors are reported at once, with path and line. ${NAME} and ${NAME:-default} are
+// replaced in any value after parsing, so secrets can stay in the environment. Values of the type [secret.String] never
+// appear in errors.
 package strictyaml
 
 import (
 	"bytes"
 	"cmp"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
@@ -24,8 +26,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
-// maxNodes limits the YAML nodes of a file, counting each use of an alias. Otherwise, a few lines of nested aliases could
-// exhaust the memory.
+// maxNodes limits the YAML nodes of a file, counting each use of an alias. Otherwise, a few lines of nested aliases
+// could exhaust the memory.
 const maxNodes = 1_000_000
 
 // defaulter is implemented by list elements and optional sections with defaults.
@@ -34,43 +36,70 @@ type defaulter interface{ SetDefaults() }
 // oneOrMany is implemented by lists that can be written as their element if they have only one.
 type oneOrMany interface{ OneOrMany() }
 
-// named is implemented by numbers that can be a name instead.
-type named interface{ SetName(name string) bool }
+// shorthand is implemented by sections that can be written as the value of one of their keys.
+type shorthand interface{ Shorthand() (key string) }
 
-// restriction is implemented by lists that allow everything if they are empty. An error is better than a list that is empty
-// only because its variables are.
+// named is implemented by numbers that can be a name instead.
+type named interface {
+	NamedValue() (name string, value int64)
+}
+
+// restriction is implemented by lists that allow everything if they are empty. An error is better than a list that is
+// empty only because its variables are.
 type restriction interface{ MustNotBeEmptied() }
 
 // Options configure the decoder.
 type Options struct {
+	// Lookup is nil if there is no environment.
 	Lookup Lookup
-	// CanBeOff reports whether the text at a path can be off. Helm and other tools for YAML 1.1 replace that word by false.
+	// AllowsUnset makes a value a placeholder if it needs a variable that is not set. [Document.Add] drops
+	// its problems.
+	AllowsUnset bool
+	// CanBeOff reports whether the text or optional section at a path can be off. Helm and other tools for YAML 1.1
+	// replace that word by false.
 	CanBeOff func(path string) bool
+	// Quote returns the text that stands for the value of a variable at a path. It can be nil.
+	Quote func(path, value string) string
 	// Aliases are other names of keys.
 	Aliases map[string]string
+	// Advice says what to write instead of an unknown key.
+	Advice map[string]string
+	// CheckText, if set, can reject the text at a path as it is written, before its variables are expanded.
+	CheckText func(path, text string) error
 }
 
 // decoder decodes a YAML document and collects all problems instead of stopping at the first.
 type decoder struct {
 	options   Options
-	positions map[string]Position // by path, for problems that later checks find
-	secrets   []*yaml.Node        // must not be quoted in errors
-	nodes     int                 // decoded so far
+	positions map[string]Position     // by path, for problems that later checks find
+	secrets   []*yaml.Node            // must not be quoted in errors
+	replaced  map[string][]*yaml.Node // see [Document.Replaced]
+	written   map[string]string       // see [Document.AsWritten]
+	nodes     int                     // decoded so far
 	errs      []error
 }
 
-// Decode decodes YAML text into dst, a pointer to a struct that already has the defaults. The error joins all problems. The document is
-// nil if the text is no YAML.
+func newDecoder(options Options) *decoder {
+	return &decoder{
+		options: options, positions: map[string]Position{}, replaced: map[string][]*yaml.Node{},
+		written: map[string]string{},
+	}
+}
+
+// Decode decodes YAML text into dst, a pointer to a struct that already has the defaults. The error joins all problems.
+// The document is nil if the text is not YAML.
 func Decode(text []byte, dst any, options Options) (*Document, error) {
 	root, err := Parse(text)
 	if err != nil {
 		return nil, err
 	}
-	d := &decoder{options: options, positions: map[string]Position{}}
+	d := newDecoder(options)
 	if root != nil {
 		d.decodeValue(root, reflect.ValueOf(dst).Elem(), "")
 	}
-	return newDocument(text, d.positions, d.secrets), errors.Join(d.errs...)
+	document := newDocument(text, d.positions, d.secrets)
+	document.Replaced, document.written = d.replaced, d.written
+	return document, errors.Join(d.errs...)
 }
 
 // Parse returns the root node of the document, and nil if the text is empty.
@@ -97,8 +126,8 @@ func (d *decoder) fail(n *yaml.Node, path, format string, args ...any) {
 	d.errs = append(d.errs, &Problem{Line: n.Line, Column: n.Column, Path: path, Text: fmt.Sprintf(format, args...)})
 }
 
-// failExpansion reports a variable that cannot be expanded. The position is that of the variable if it is on the first line
-// of the value, and otherwise that of the value.
+// failExpansion reports a variable that cannot be expanded. The position points to the variable if it is on the first
+// line of the value, and otherwise to the value.
 func (d *decoder) failExpansion(n *yaml.Node, path string, err error) {
 	variable := *n
 	before := ""
@@ -121,14 +150,16 @@ func (d *decoder) decodeValue(n *yaml.Node, dst reflect.Value, path string) {
 	}
 	if d.nodes++; d.nodes > maxNodes {
 		if d.nodes == maxNodes+1 {
-			d.fail(n, path, "must hold at most %d values after its aliases are followed", maxNodes)
+			d.fail(n, path, "must hold at most %d values after its aliases are expanded", maxNodes)
 		}
 		return
 	}
 	isNull := n.Kind == yaml.ScalarNode && n.Tag == "!!null"
 	d.positions[path] = Position{Line: n.Line, Column: n.Column, IsEmpty: isNull}
-	isTextForSecrets := n.Kind == yaml.ScalarNode && dst.Kind() == reflect.Map && isSecret(dst.Type().Elem())           // instead of a section
-	if isSecret(dst.Type()) || isTextForSecrets || strings.Contains(n.Value, "://") && strings.Contains(n.Value, "@") { // a URL can contain a password
+	// A scalar where a map of secrets is expected.
+	isTextForSecrets := n.Kind == yaml.ScalarNode && dst.Kind() == reflect.Map && isSecret(dst.Type().Elem())
+	if isSecret(dst.Type()) || isTextForSecrets || strings.Contains(n.Value, "://") && strings.Contains(n.Value, "@") {
+		// A URL can contain a password.
 		d.secrets = append(d.secrets, n)
 	}
 	if isNull {
@@ -149,12 +180,25 @@ func (d *decoder) decodeValue(n *yaml.Node, dst reflect.Value, path string) {
 }
 
 func (d *decoder) decodePointer(n *yaml.Node, dst reflect.Value, path string) {
+	if (n.Value == "off" || strings.EqualFold(n.Value, "false")) && d.options.CanBeOff(path) {
+		return
+	}
 	fresh := newValue(dst.Type().Elem())
 	d.decodeValue(n, fresh.Elem(), path)
-	dst.Set(fresh)
+	if !d.positions[path].IsEmpty { // a variable that expands to nothing does not mean 0 or false
+		dst.Set(fresh)
+	}
 }
 
 func (d *decoder) decodeStruct(n *yaml.Node, dst reflect.Value, path string) {
+	if deferred, ok := dst.Addr().Interface().(*Deferred); ok {
+		d.deferValue(n, deferred, path)
+		return
+	}
+	if short, ok := dst.Interface().(shorthand); ok && n.Kind == yaml.ScalarNode {
+		d.decodeValue(n, FieldsOf(dst)[short.Shorthand()], join(path, short.Shorthand()))
+		return
+	}
 	if n.Kind != yaml.MappingNode {
 		d.fail(n, path, "must be a section of keys, got %s", TypeOf(n))
 		return
@@ -169,7 +213,7 @@ func (d *decoder) decodeStruct(n *yaml.Node, dst reflect.Value, path string) {
 		field, known := fields[name]
 		switch {
 		case seen[name]:
-			d.fail(key, keyPath, "must appear once, got a second time")
+			d.fail(key, keyPath, "must appear once, got a duplicate")
 		case path == "" && IsExtension(key.Value):
 			d.secrets = append(d.secrets, val) // it may contain secrets
 			if err := val.Decode(new(any)); err != nil {
@@ -186,6 +230,10 @@ func (d *decoder) decodeStruct(n *yaml.Node, dst reflect.Value, path string) {
 }
 
 func (d *decoder) failUnknownKey(key *yaml.Node, path string, allowed []string) {
+	if advice := d.options.Advice[key.Value]; advice != "" {
+		d.fail(key, path, "unknown key; %s", advice)
+		return
+	}
 	if meant := suggest(key.Value, allowed); meant != "" {
 		d.fail(key, path, "unknown key, did you mean %s?", meant)
 		return
@@ -201,7 +249,7 @@ func (d *decoder) decodeList(n *yaml.Node, dst reflect.Value, path string) {
 	case !canBeOne && !isVariable(n.Value):
 		d.fail(n, path, "must be a list, got %s", TypeOf(n))
 		return
-	case n.Value != "" || typ.Kind() == reflect.Struct:
+	case n.Value != "" || n.Kind == yaml.MappingNode || typ.Kind() == reflect.Struct:
 		items = []*yaml.Node{n}
 	}
 	out := reflect.MakeSlice(dst.Type(), 0, len(items))
@@ -222,13 +270,13 @@ func (d *decoder) decodeList(n *yaml.Node, dst reflect.Value, path string) {
 	dst.Set(out)
 }
 
-// expandElement returns the elements that one element of a list stands for: none if its variables are empty, and several if it
-// is a variable whose value has commas. Secrets can contain commas.
+// expandElement returns the elements that one element of a list stands for: none if its variables are empty, and
+// several if it is a variable whose value has commas. Secrets can contain commas.
 func (d *decoder) expandElement(n *yaml.Node, typ reflect.Type) []*yaml.Node {
 	if typ.Kind() == reflect.Struct || n.Kind != yaml.ScalarNode || !strings.Contains(n.Value, "${") {
 		return []*yaml.Node{n}
 	}
-	text, err := expand(n.Value, d.options.Lookup)
+	text, err := expand(n.Value, d.lookup)
 	if err == nil && text == "" {
 		return nil
 	}
@@ -258,7 +306,7 @@ func (d *decoder) decodeMap(n *yaml.Node, dst reflect.Value, path string) {
 		elem := newValue(dst.Type().Elem())
 		d.decodeValue(content[i+1], elem.Elem(), join(path, key))
 		if out.MapIndex(reflect.ValueOf(key)).IsValid() {
-			d.fail(content[i], join(path, key), "must appear once, got a second time")
+			d.fail(content[i], join(path, key), "must appear once, got a duplicate")
 		}
 		out.SetMapIndex(reflect.ValueOf(key), elem.Elem())
 	}
@@ -271,7 +319,25 @@ func (d *decoder) decodeScalar(n *yaml.Node, dst reflect.Value, path string) {
 		d.fail(n, path, "must be %s, got %s", want, TypeOf(n))
 		return
 	}
-	text, err := expand(n.Value, d.options.Lookup)
+	if d.options.CheckText != nil {
+		if err := d.options.CheckText(path, n.Value); err != nil {
+			d.fail(n, path, "%v", err)
+		}
+	}
+	if d.markIfUnknown(n, path) {
+		setPlaceholder(dst, n.Value)
+		if dst.Kind() == reflect.String {
+			d.written[dst.String()] = n.Value
+		}
+		return
+	}
+	text, err := expand(n.Value, func(name string) (string, bool) {
+		value, isSet := d.lookup(name)
+		if d.options.Quote != nil {
+			value = d.options.Quote(path, value)
+		}
+		return value, isSet
+	})
 	if err != nil {
 		d.failExpansion(n, path, err)
 		return
@@ -280,6 +346,9 @@ func (d *decoder) decodeScalar(n *yaml.Node, dst reflect.Value, path string) {
 		if d.options.CanBeOff(path) && strings.EqualFold(text, "false") {
 			text = "off"
 		}
+		if text != "" && strings.Contains(n.Value, "${") {
+			d.written[text] = n.Value
+		}
 		dst.SetString(text)
 		return
 	}
@@ -287,16 +356,59 @@ func (d *decoder) decodeScalar(n *yaml.Node, dst reflect.Value, path string) {
 		d.positions[path] = Position{Line: n.Line, Column: n.Column, IsEmpty: true}
 		return
 	}
-	if number, ok := dst.Addr().Interface().(named); ok && number.SetName(text) {
-		return
+	if number, ok := dst.Interface().(named); ok {
+		if name, value := number.NamedValue(); text == name {
+			dst.SetInt(value)
+			return
+		}
 	}
 	if !setParsed(dst, text) {
 		d.fail(n, path, "must be %s, got %q", want, text)
 	}
 }
 
-// setParsed parses text as a number or boolean. It returns false if that fails. The text can be in quotes, because the field
-// already says that it is a number or boolean.
+func (d *decoder) lookup(name string) (string, bool) {
+	if d.options.Lookup == nil {
+		return "", false
+	}
+	return d.options.Lookup(name)
+}
+
+// markIfUnknown reports whether a value becomes a placeholder, and records that in its position.
+func (d *decoder) markIfUnknown(n *yaml.Node, path string) bool {
+	if !d.options.AllowsUnset {
+		return false
+	}
+	_, err := expand(n.Value, d.lookup)
+	isUnknown := errors.Is(err, errNoDefault)
+	if isUnknown {
+		d.positions[path] = Position{Line: n.Line, Column: n.Column, IsUnknown: true}
+	}
+	return isUnknown
+}
+
+// Placeholder returns what stands for a text whose variable is not set, see [Options.AllowsUnset].
+func Placeholder(written string) string {
+	hash := sha256.Sum256([]byte(written))
+	return fmt.Sprintf("https://%x.invalid", hash[:28])
+}
+
+// setPlaceholder sets a value that depends on the environment, so that other checks do not find it missing. A text is
+// both a URL and a strong secret, and equal only if it was written in the same way. A number keeps its default; without
+// one, it is large enough for the values that it usually bounds, such as the cost of a request.
+func setPlaceholder(dst reflect.Value, written string) {
+	switch {
+	case dst.Kind() == reflect.String:
+		dst.SetString(Placeholder(written))
+	case dst.Kind() == reflect.Bool:
+		dst.SetBool(true)
+	case dst.IsZero():
+		setParsed(dst, "1000")
+	}
+}
+
+// setParsed parses text as a number or boolean. It returns false if that fails. The text can be in quotes, because the
+// field already says that it is a number or boolean.
 func setParsed(dst reflect.Value, text string) bool {
 	switch dst.Kind() {
 	case reflect.Int, reflect.Int64:
@@ -379,7 +491,7 @@ func newValue(t reflect.Type) reflect.Value {
 	return v
 }
 
-// FieldsOf returns the fields of a struct, including those of embedded structs, by their YAML keys.
+// FieldsOf returns the fields of a struct, including embedded fields, by their YAML keys.
 func FieldsOf(v reflect.Value) map[string]reflect.Value {
 	fields := map[string]reflect.Value{}
 	for i := range v.NumField() {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 // settings is a configuration with every type of value.
@@ -75,10 +76,10 @@ func decode(text string, lookup Lookup) (settings, *Document, error) {
 	return s, document, err
 }
 
-// Each text means the same as a simpler one.
+// Each document is equivalent to a simpler one.
 func TestOrdinaryYAML(t *testing.T) {
 	t.Parallel()
-	parse := func(text string) settings {
+	parse := func(t *testing.T, text string) settings {
 		t.Helper()
 		s, _, err := decode(text, env("PROXIES", "10.0.0.0/8, 192.168.0.1,", "ONE", "10.0.0.0/8", "NONE", " , ",
 			"STATUSES", "502,503", "KEY", "a key, with ${ONE} comma"))
@@ -89,9 +90,12 @@ func TestOrdinaryYAML(t *testing.T) {
 	}
 	f := func(text, simple string) {
 		t.Helper()
-		if diff := cmp.Diff(parse(simple), parse(text), cmp.AllowUnexported(route{})); diff != "" {
-			t.Errorf("%s\ndiffers from %s (-want +got):\n%s", text, simple, diff)
-		}
+		t.Run(testutil.CaseName(text), func(t *testing.T) {
+			t.Helper()
+			if diff := cmp.Diff(parse(t, simple), parse(t, text), cmp.AllowUnexported(route{})); diff != "" {
+				t.Errorf("%s\ndiffers from %s (-want +got):\n%s", text, simple, diff)
+			}
+		})
 	}
 	route := func(keys string) string { return `routes: [{path: "/a", ` + keys + `}]` }
 
@@ -115,7 +119,7 @@ func TestOrdinaryYAML(t *testing.T) {
 		route("timeout_ms: 2, stream: true, allow: [a]"))
 	f("x-h: &h {X-A: a, X-B: b}\n"+route("headers: {<<: *h, X-B: c}"), route("headers: {X-A: a, X-B: c}"))
 
-	// A variable can have several elements.
+	// A variable can expand to several list elements.
 	const proxies = "server: {proxies: [10.0.0.0/8, 192.168.0.1, 10.9.9.9]}"
 	f(`server: {proxies: ["${PROXIES}", 10.9.9.9]}`, proxies)
 	f(`server: {proxies: ["${NONE}", "${UNSET:-10.0.0.0/8,192.168.0.1}", "${NONE:-}", 10.9.9.9]}`, proxies)
@@ -128,15 +132,18 @@ func TestOrdinaryYAML(t *testing.T) {
 	f("only: {timeout: 7}", "only: {timeout_ms: 7}")
 }
 
-// What is not clearly meant is still an error, which names the line that is wrong.
-func TestDoubtfulYAML(t *testing.T) {
+// Ambiguous input is an error that names the offending line.
+func TestAmbiguousYAML(t *testing.T) {
 	t.Parallel()
 	f := func(text, want string) {
 		t.Helper()
-		_, _, err := decode(text, env("EMPTY", ","))
-		if err == nil || err.Error() != want {
-			t.Errorf("%s\ngot  %v\nwant %s", text, err, want)
-		}
+		t.Run(testutil.CaseName(text), func(t *testing.T) {
+			t.Helper()
+			_, _, err := decode(text, env("EMPTY", ","))
+			if err == nil || err.Error() != want {
+				t.Errorf("%s\ngot  %v\nwant %s", text, err, want)
+			}
+		})
 	}
 	route := func(keys string) string { return `routes: [{path: "/a", ` + keys + `}]` }
 
@@ -150,12 +157,12 @@ func TestDoubtfulYAML(t *testing.T) {
 	f("x-a: &a\n  stream: true\n  colour: 1\n"+route("<<: *a"),
 		"routes[0].colour: unknown key, allowed: allow, headers, path, secrets, statuses, stream, timeout_ms (line 3)")
 	f(route("<<: 5"), `routes[0].<<: must be a section of keys, or a list of them, got "5" (line 1)`)
-	f(route("<<: {stream: true, stream: false}"), `routes[0].stream: must appear once, got a second time (line 1)`)
-	f("x-a: {b: 1}\nx-a: {b: 2}", "x-a: must appear once, got a second time (line 2)")
+	f(route("<<: {stream: true, stream: false}"), `routes[0].stream: must appear once, got a duplicate (line 1)`)
+	f("x-a: {b: 1}\nx-a: {b: 2}", "x-a: must appear once, got a duplicate (line 2)")
 	f("x-a: {b: 1, b: 2}", `x-a: cannot parse YAML: yaml: unmarshal errors:
   line 1: mapping key "b" already defined at line 1 (line 1)`)
 	f("x-a: &a {b: *a}", "x-a: cannot parse YAML: yaml: anchor 'a' value contains itself (line 1)")
-	f("only: {timeout: 7, timeout_ms: 7}", "only.timeout_ms: must appear once, got a second time (line 1)")
+	f("only: {timeout: 7, timeout_ms: 7}", "only.timeout_ms: must appear once, got a duplicate (line 1)")
 	f("only: [{stream: 5}]", `only.stream: must be true or false, got "5" (line 1)`)
 	f("only: [{}, {stream: 5}]", `only[1].stream: must be true or false, got "5" (line 1)`)
 	f(`only: "${UNSET:-}"`, `only: must be a section of keys, got "${UNSET:-}" (line 1)`)
@@ -168,20 +175,23 @@ func TestDoubtfulYAML(t *testing.T) {
 	}
 }
 
-// The line of an error can have a secret beside the wrong value.
+// The source line in an error may contain a secret next to the invalid value.
 func TestSourceLinesHideSecrets(t *testing.T) {
 	t.Parallel()
 	f := func(text string) {
 		t.Helper()
-		_, document, err := decode(text, env())
-		for _, e := range document.Add(check.Flatten(err), nil) {
-			if p, ok := errors.AsType[*Problem](e); !ok || strings.Contains(p.Source, "planted") || !strings.Contains(p.Source, "***") {
-				t.Errorf("%s\ngives %+v", text, e)
+		t.Run(testutil.CaseName(text), func(t *testing.T) {
+			t.Helper()
+			_, document, err := decode(text, env())
+			for _, e := range document.Add(check.Flatten(err), nil) {
+				if p, ok := errors.AsType[*Problem](e); !ok || strings.Contains(p.Source, "planted") || !strings.Contains(p.Source, "***") {
+					t.Errorf("%s\ngives %+v", text, e)
+				}
 			}
-		}
-		if err == nil {
-			t.Errorf("%s has no error", text)
-		}
+			if err == nil {
+				t.Errorf("%s has no error", text)
+			}
+		})
 	}
 	f("{keys: planted, server: 5}")
 	f("{keys: [planted, \"planted\"], server: 5}")

@@ -1,6 +1,7 @@
 package strictyaml
 
 import (
+	"cmp"
 	"errors"
 	"regexp"
 	"slices"
@@ -14,22 +15,30 @@ import (
 type Position struct {
 	Line, Column int
 	IsEmpty      bool // the value keeps its default
+	IsUnknown    bool // the value is a placeholder, see [Options.AllowsUnset]
 }
 
 // Document is the text of a file and the positions of its values.
 type Document struct {
 	Positions map[string]Position // by path
+	// Replaced has the values that merge keys would have added at a path, if the section did not have its own.
+	Replaced map[string][]*yaml.Node
 
-	lines []string // secrets replaced
+	written map[string]string // see [Document.AsWritten]
+	lines   []string          // secrets replaced
+	origins map[string]string // see [Document.Inherit]
 }
 
 func newDocument(text []byte, positions map[string]Position, secrets []*yaml.Node) *Document {
-	d := &Document{lines: strings.Split(string(text), "\n"), Positions: positions}
+	d := &Document{lines: strings.Split(string(text), "\n"), Positions: positions, origins: map[string]string{}}
 	for _, n := range secrets {
 		d.redact(n)
 	}
 	return d
 }
+
+// AsWritten returns a decoded text with its variables instead of their values, which may be secrets.
+func (d *Document) AsWritten(text string) string { return cmp.Or(d.written[text], text) }
 
 // IsSet reports whether the file has a value for a path.
 func (d *Document) IsSet(path string) bool {
@@ -37,10 +46,43 @@ func (d *Document) IsSet(path string) bool {
 	return known && !p.IsEmpty
 }
 
+// Inherit records that the value at a path was copied from origin. Its problems get the position of the original.
+// [Document.IsSet] does not change.
+func (d *Document) Inherit(path, origin string) { d.origins[path] = origin }
+
+// Position returns where the value at a path is written, even if it was inherited.
+func (d *Document) Position(path string) Position {
+	p, _ := d.position(path)
+	return p
+}
+
+// Unknown returns the sorted paths of all placeholders, see [Options.AllowsUnset].
+func (d *Document) Unknown() (paths []string) {
+	for path, p := range d.Positions {
+		if p.IsUnknown {
+			paths = append(paths, path)
+		}
+	}
+	slices.Sort(paths)
+	return paths
+}
+
+// position returns where a value is written. A missing value has the position of its section.
+func (d *Document) position(path string) (p Position, isInherited bool) {
+	for at := path; at != "" && p.Line == 0; at = parentPath(at) {
+		if origin, ok := d.origins[at]; ok {
+			p, _ = d.position(origin + path[len(at):])
+			return p, true
+		}
+		p = d.Positions[at]
+	}
+	return p, false
+}
+
 // reference matches a value that only names a variable. The name is not secret.
 var reference = regexp.MustCompile(`^\$\{\w+(:-)?\}$`)
 
-// redact replaces the text of a node by asterisks.
+// redact replaces the text of a node with asterisks.
 func (d *Document) redact(n *yaml.Node) {
 	for _, child := range n.Content {
 		d.redact(child)
@@ -99,8 +141,8 @@ func closingQuote(line []rune, start int, quote rune) int {
 	return 0
 }
 
-// Add returns the problems of the decoder and those that later checks have found. Each value is reported once: what could not be
-// decoded has the wrong value in later checks.
+// Add returns the problems of the decoder and the problems that later checks have found. Each value is reported once:
+// what could not be decoded has the wrong value in later checks.
 func (d *Document) Add(notDecoded, found []error) []error {
 	failed := map[string]bool{}
 	for _, e := range notDecoded {
@@ -108,22 +150,31 @@ func (d *Document) Add(notDecoded, found []error) []error {
 			failed[p.Path] = true
 		}
 	}
+	reported := map[Problem]bool{}
 	found = slices.DeleteFunc(found, func(e error) bool {
 		p, ok := errors.AsType[*Problem](e)
-		return ok && (failed[p.Path] || failed[parentPath(p.Path)])
+		if !ok {
+			return false
+		}
+		at, isInherited := d.position(p.Path)
+		original := Problem{Line: at.Line, Column: at.Column, Text: p.Text}
+		isRepeated := isInherited && reported[original]
+		reported[original] = true
+		return isRepeated || at.IsUnknown || failed[p.Path] || failed[parentPath(p.Path)]
 	})
 	return d.Locate(append(notDecoded, found...))
 }
 
-// Locate sets the source line of each [Problem], and its position if it has none. The position of a missing value is that of its section.
+// Locate sets the source line of each [Problem], and its position if it has none. A missing value has the position of
+// its section.
 func (d *Document) Locate(errs []error) []error {
 	for _, e := range errs {
 		p, ok := errors.AsType[*Problem](e)
 		if !ok {
 			continue
 		}
-		for path := p.Path; path != "" && p.Line == 0; path = parentPath(path) {
-			pos := d.Positions[path]
+		if p.Line == 0 {
+			pos, _ := d.position(p.Path)
 			p.Line, p.Column = pos.Line, pos.Column
 		}
 		if p.Line > 0 && p.Line <= len(d.lines) {
@@ -139,8 +190,8 @@ var (
 	parserError = regexp.MustCompile(`^did not find expected (<|node content|'-' indicator|key|',' or)`)
 )
 
-// syntaxProblem returns the problem for an error of the YAML library, which has no columns. The line is quoted up to its
-// colon, because the value may be a secret.
+// syntaxProblem returns the problem for an error of the YAML library, which has no columns. The line is quoted up to
+// its colon, because the value may be a secret.
 func syntaxProblem(text []byte, err error) error {
 	line, message := 1, err.Error()
 	if m := syntaxLine.FindStringSubmatch(message); m != nil {

@@ -11,14 +11,17 @@ type Lookup func(name string) (string, bool)
 
 // expandError is a variable that cannot be expanded. Its text does not quote the value, which may be a secret.
 type expandError struct {
-	offset int // of the ${ in the value, in bytes
-	text   string
+	offset int // byte offset of the ${ in the value
+	err    error
 }
 
-func (e *expandError) Error() string { return e.text }
+func (e *expandError) Error() string { return e.err.Error() }
+func (e *expandError) Unwrap() error { return e.err }
 
-// expand replaces ${NAME} and ${NAME:-default} by environment variables. As in a shell, the default is used if NAME is unset
-// or empty. $${ is a literal ${. The error is an [expandError].
+var errNoDefault = errors.New("gives no default")
+
+// expand replaces ${NAME} and ${NAME:-default} with environment variables. As in a shell, the default is used if NAME
+// is unset or empty. $${ is a literal ${. The error is an [expandError].
 func expand(text string, lookup Lookup) (string, error) {
 	var out strings.Builder
 	for rest := text; ; {
@@ -35,11 +38,11 @@ func expand(text string, lookup Lookup) (string, error) {
 		offset := len(text) - len(rest) + start
 		expr, after, closed := strings.Cut(rest[start+2:], "}")
 		if !closed {
-			return "", &expandError{offset, "must close ${ with }, or write $${ for a literal ${"}
+			return "", &expandError{offset, errors.New("must close ${ with }, or write $${ for a literal ${")}
 		}
 		value, err := evaluate(expr, lookup)
 		if err != nil {
-			return "", &expandError{offset, err.Error()}
+			return "", &expandError{offset, err}
 		}
 		out.WriteString(rest[:start] + value)
 		rest = after
@@ -57,7 +60,7 @@ func evaluate(expr string, lookup Lookup) (string, error) {
 	case hasFallback && value == "":
 		return fallback, nil
 	case !set:
-		return "", fmt.Errorf("environment variable %s is not set and ${%s} gives no default", name, name)
+		return "", fmt.Errorf("environment variable %s is not set and ${%s} %w", name, name, errNoDefault)
 	}
 	return value, nil
 }

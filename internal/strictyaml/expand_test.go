@@ -1,15 +1,22 @@
 package strictyaml
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+)
 
 func TestExpand(t *testing.T) {
 	t.Parallel()
 	f := func(text, want string) {
 		t.Helper()
-		got, err := expand(text, env("A", "1", "B", ""))
-		if err != nil || got != want {
-			t.Errorf("expand(%q) = %q, %v, want %q", text, got, err, want)
-		}
+		t.Run(testutil.CaseName(text), func(t *testing.T) {
+			t.Helper()
+			got, err := expand(text, env("A", "1", "B", ""))
+			if err != nil || got != want {
+				t.Errorf("expand(%q) = %q, %v, want %q", text, got, err, want)
+			}
+		})
 	}
 	f("plain $A", "plain $A")
 	f("${A}", "1")

@@ -46,8 +46,8 @@ func Problems(err error) []error {
 	return out
 }
 
-// SplitErrors returns the errors that are joined in err, one for each problem of a configuration. It does not split them
-// further.
+// SplitErrors returns the errors that are joined in err, one for each problem of a configuration. It does not split
+// them further.
 func SplitErrors(err error) []error {
 	if joined, ok := errors.AsType[interface {
 		error

@@ -5,8 +5,8 @@ import "strings"
 // maxSuggestLength bounds the length of a misspelled key, because comparing keys takes quadratic time.
 const maxSuggestLength = 64
 
-// suggest returns the known key that is most similar to a misspelled one, or several with "or", and "" if none is similar. At most a
-// third of the letters may differ, or a suffix such as _ms may be missing.
+// suggest returns the known key that is most similar to a misspelled one, or several with "or", and "" if none is
+// similar. At most a third of the letters may differ, or a suffix such as _ms may be missing.
 func suggest(typed string, candidates []string) string {
 	if len(typed) > maxSuggestLength {
 		return ""

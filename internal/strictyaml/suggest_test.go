@@ -3,6 +3,8 @@ package strictyaml
 import (
 	"strings"
 	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 func TestSuggestedKey(t *testing.T) {
@@ -10,9 +12,12 @@ func TestSuggestedKey(t *testing.T) {
 	keys := []string{"auth_optional", "auth_required", "burst", "rps", "rate_limit", "rate_limits", "timeout_ms", "path"}
 	f := func(typed, want string) {
 		t.Helper()
-		if got := suggest(typed, keys); got != want {
-			t.Errorf("%q: got %q, want %q", typed, got, want)
-		}
+		t.Run(testutil.CaseName(typed), func(t *testing.T) {
+			t.Helper()
+			if got := suggest(typed, keys); got != want {
+				t.Errorf("%q: got %q, want %q", typed, got, want)
+			}
+		})
 	}
 	f("brust", "burst")          // swapped
 	f("burts", "burst")          // swapped at the end

@@ -1,0 +1,47 @@
+package strictyaml
+
+import (
+	"errors"
+	"reflect"
+
+	"go.yaml.in/yaml/v3"
+)
+
+// Deferred is a value whose type is only known after the file was decoded. Any part of it may be a secret, so it is
+// neither printed nor shown in the source lines of errors. The zero value leaves all defaults as they are.
+type Deferred struct {
+	node        *yaml.Node
+	lookup      Lookup
+	allowsUnset bool
+}
+
+// MarshalText is used by JSON and YAML.
+func (Deferred) MarshalText() ([]byte, error) { return []byte("***"), nil }
+
+// Decode decodes the value into what dst points to, after calling its SetDefaults if it has one. The
+// problems begin with path.
+func (v Deferred) Decode(dst any, path string) error {
+	if value, ok := dst.(defaulter); ok {
+		value.SetDefaults()
+	}
+	if v.node == nil {
+		return nil
+	}
+	d := newDecoder(Options{Lookup: v.lookup, AllowsUnset: v.allowsUnset, CanBeOff: func(string) bool { return false }})
+	d.decodeValue(v.node, reflect.ValueOf(dst).Elem(), path)
+	return errors.Join(d.errs...)
+}
+
+// deferValue keeps a node for later. It also visits the nodes in it, which records their positions and counts them.
+func (d *decoder) deferValue(n *yaml.Node, dst *Deferred, path string) {
+	*dst = Deferred{n, d.options.Lookup, d.options.AllowsUnset}
+	switch n.Kind {
+	case yaml.MappingNode:
+		d.decodeValue(n, reflect.ValueOf(new(map[string]Deferred)).Elem(), path)
+	case yaml.SequenceNode:
+		d.decodeValue(n, reflect.ValueOf(new([]Deferred)).Elem(), path)
+	default:
+		d.secrets = append(d.secrets, n)
+		d.markIfUnknown(n, path)
+	}
+}

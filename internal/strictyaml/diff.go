@@ -1,0 +1,158 @@
+package strictyaml
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"reflect"
+	"slices"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+)
+
+// Change is a value that differs between two files. Secrets are ***, and text from a variable is shown as it was
+// written, so Old and New can be equal. A value that is missing is "", and a section that exists is {}.
+type Change struct {
+	Key string `json:"key"` // such as routes[/shop/*].timeout_ms
+	Old string `json:"old"`
+	New string `json:"new"`
+}
+
+// identified is implemented by list elements that [Diff] recognizes at another index. It uses the long name if several
+// elements share the short one. Other elements are recognized by their key "name".
+type identified interface {
+	Identity(source *Document) (short, long string)
+}
+
+// Diff returns the changes between two pointers to decoded structs of one type, in the order of their keys. For a
+// section that was added or removed, it lists the values that are not defaults.
+func Diff(before, after any, beforeSource, afterSource *Document) []Change {
+	d := differ{before: beforeSource, after: afterSource, changes: []Change{}}
+	d.compare("", reflect.ValueOf(before), reflect.ValueOf(after))
+	return d.changes
+}
+
+type differ struct {
+	before, after *Document
+	changes       []Change
+}
+
+// compare adds the changes at and below a path. A missing value is the zero [reflect.Value] or a nil pointer.
+func (d *differ) compare(path string, a, b reflect.Value) {
+	a, b = reflect.Indirect(a), reflect.Indirect(b)
+	if !a.IsValid() && !b.IsValid() {
+		return
+	}
+	typ := cmp.Or(a, b).Type()
+	if !hasKeys(typ) {
+		old, oldShown := d.before.format(a)
+		current, currentShown := d.after.format(b)
+		if old != current {
+			d.changes = append(d.changes, Change{path, oldShown, currentShown})
+		}
+		return
+	}
+	isAdded, isRemoved, first := !a.IsValid(), !b.IsValid(), len(d.changes)
+	if isAdded || isRemoved {
+		d.changes = append(d.changes, Change{path, "{}", "{}"})
+		defaults := newValue(typ).Elem()
+		a, b = cmp.Or(a, defaults), cmp.Or(b, defaults)
+	}
+	isShared := map[string]bool{}
+	d.before.findSharedNames(a, isShared)
+	d.after.findSharedNames(b, isShared)
+	old, current := d.before.children(path, a, isShared), d.after.children(path, b, isShared)
+	all := maps.Clone(old)
+	maps.Copy(all, current)
+	for _, key := range slices.Sorted(maps.Keys(all)) {
+		d.compare(key, old[key], current[key])
+	}
+	for i := first; i < len(d.changes); i++ { // the defaults only stood in for the missing section
+		if isAdded {
+			d.changes[i].Old = ""
+		} else if isRemoved {
+			d.changes[i].New = ""
+		}
+	}
+}
+
+// hasKeys reports whether a type is a section, or a list of sections.
+func hasKeys(t reflect.Type) bool {
+	if t.Kind() == reflect.Slice {
+		return hasKeys(t.Elem())
+	}
+	return t.Kind() == reflect.Map || t.Kind() == reflect.Struct && t != reflect.TypeFor[Deferred]()
+}
+
+// children returns the values in a section or list by their paths.
+func (d *Document) children(path string, v reflect.Value, isShared map[string]bool) map[string]reflect.Value {
+	values := map[string]reflect.Value{}
+	switch v.Kind() {
+	case reflect.Struct:
+		for key, field := range FieldsOf(v) {
+			values[join(path, key)] = field
+		}
+	case reflect.Map:
+		for key, element := range v.Seq2() {
+			values[join(path, key.String())] = element
+		}
+	default:
+		for i := range v.Len() {
+			name, long := d.identity(v, i)
+			if isShared[name] {
+				name = long
+			}
+			values[path+"["+name+"]"] = v.Index(i)
+		}
+	}
+	return values
+}
+
+// findSharedNames marks the short names that several elements have, if v is a list.
+func (d *Document) findSharedNames(v reflect.Value, isShared map[string]bool) {
+	seen := map[string]bool{}
+	for i := 0; v.Kind() == reflect.Slice && i < v.Len(); i++ {
+		short, _ := d.identity(v, i)
+		isShared[short], seen[short] = isShared[short] || seen[short], true
+	}
+}
+
+func (d *Document) identity(list reflect.Value, i int) (short, long string) {
+	if element, ok := list.Index(i).Addr().Interface().(identified); ok {
+		return element.Identity(d)
+	}
+	short = fmt.Sprint(i)
+	if name, ok := FieldsOf(list.Index(i))["name"]; ok {
+		short = cmp.Or(name.String(), short)
+	}
+	return short, fmt.Sprint(short, " #", i)
+}
+
+// format returns a value without keys as a text for comparisons, and as a text that may be shown.
+func (d *Document) format(v reflect.Value) (exact, shown string) {
+	switch v.Kind() {
+	case reflect.Invalid:
+		return "", ""
+	case reflect.String:
+		if isSecret(v.Type()) {
+			return v.String(), fmt.Sprint(v)
+		}
+		return v.String(), d.AsWritten(v.String())
+	case reflect.Struct:
+		var value any // without comments and aliases
+		if deferred, _ := reflect.TypeAssert[Deferred](v); deferred.node != nil {
+			_ = deferred.node.Decode(&value) // the decoder has visited it
+		}
+		text, _ := yaml.Marshal(value)
+		return string(text), "***"
+	case reflect.Slice:
+		exacts, texts := make([]string, v.Len()), make([]string, v.Len())
+		for i := range v.Len() {
+			exacts[i], texts[i] = d.format(v.Index(i))
+		}
+		return fmt.Sprintf("%q", exacts), strings.Join(texts, ", ")
+	default:
+		return fmt.Sprint(v), fmt.Sprint(v)
+	}
+}

@@ -1,0 +1,119 @@
+package strictyaml
+
+import (
+	"maps"
+	"reflect"
+	"strings"
+)
+
+// SchemaOptions configure [Schema]. In their paths, [] stands for any element of a list.
+type SchemaOptions struct {
+	Options
+
+	// Shared has a path for each section that occurs in several places. The schema describes it once, at that path.
+	Shared map[reflect.Type]string
+	// Describe returns the description of the key at a path.
+	Describe func(path string) string
+}
+
+// schema is a JSON Schema.
+type schema = map[string]any
+
+// Schema returns a JSON Schema (draft 2020-12) for the files that [Decode] decodes into a struct with these defaults.
+// It covers keys and types, not ranges or rules between keys.
+func Schema(defaults any, options SchemaOptions) map[string]any {
+	// Any value can be empty, quoted or a variable.
+	scalar := func(typ, quoted string) schema {
+		return schema{"type": []string{typ, "string", "null"}, "pattern": `\$\{|^(` + quoted + `)$`}
+	}
+	definitions := schema{
+		"text":    schema{"type": []string{"string", "number", "boolean", "null"}},
+		"integer": scalar("integer", `[-+]?\d+`),
+		"number":  scalar("number", `[-+]?[\d.]+`),
+		"boolean": scalar("boolean", "true|True|false|False|yes|no|on|off"),
+	}
+	for typ, path := range options.Shared {
+		definitions[definitionName(path)] = options.section(newValue(typ).Elem(), path)
+	}
+	root := options.section(reflect.ValueOf(defaults), "")
+	maps.Copy(root, schema{
+		"$schema": "https://json-schema.org/draft/2020-12/schema", "$defs": definitions,
+		"patternProperties": schema{"^x-": true},
+	})
+	return root
+}
+
+func definitionName(path string) string { return strings.TrimSuffix(path, "[]") }
+
+func refTo(path string) schema { return schema{"$ref": "#/$defs/" + definitionName(path)} }
+
+func anyOf(alternatives ...schema) schema { return schema{"anyOf": alternatives} }
+
+// value has the cases of [decoder.decodeValue].
+func (o *SchemaOptions) value(v reflect.Value, path string) schema {
+	typ := v.Type()
+	switch v.Kind() {
+	case reflect.Pointer:
+		target := o.value(newValue(typ.Elem()).Elem(), path)
+		if o.CanBeOff(path) {
+			return anyOf(target, schema{"enum": []any{"off", false}})
+		}
+		return target
+	case reflect.Struct:
+		if shared, ok := o.Shared[typ]; ok {
+			return refTo(shared)
+		}
+		return o.section(v, path)
+	case reflect.Slice:
+		element := o.value(newValue(typ.Elem()).Elem(), path+"[]")
+		list := schema{"type": []string{"array", "null"}, "items": element}
+		if _, ok := v.Interface().(oneOrMany); ok {
+			return anyOf(element, list)
+		}
+		if !hasKeys(typ) { // a variable can hold the elements
+			list["type"], list["pattern"] = []string{"array", "string", "null"}, `^\$\{[^}]*\}$`
+		}
+		return list
+	case reflect.Map:
+		element := o.value(newValue(typ.Elem()).Elem(), path+".*")
+		return schema{"type": []string{"object", "null"}, "additionalProperties": element}
+	case reflect.String:
+		return refTo("text")
+	case reflect.Bool:
+		return refTo("boolean")
+	case reflect.Float64:
+		return refTo("number")
+	default:
+		if number, ok := v.Interface().(named); ok {
+			name, _ := number.NamedValue()
+			return anyOf(refTo("integer"), schema{"const": name})
+		}
+		return refTo("integer")
+	}
+}
+
+func (o *SchemaOptions) section(v reflect.Value, path string) schema {
+	if v.Type() == reflect.TypeFor[Deferred]() {
+		return schema{}
+	}
+	properties := map[string]schema{}
+	for key, field := range FieldsOf(v) {
+		property := o.value(field, join(path, key))
+		property["description"] = o.Describe(join(path, key))
+		// Other zero values can stand for a default that is computed later.
+		if field.Kind() == reflect.Bool || !field.IsZero() && !hasKeys(reflect.Indirect(field).Type()) {
+			property["default"] = field.Interface()
+		}
+		properties[key] = property
+	}
+	for alias, key := range o.Aliases {
+		if property, ok := properties[key]; ok {
+			properties[alias] = property
+		}
+	}
+	section := schema{"type": []string{"object", "null"}, "properties": properties, "additionalProperties": false}
+	if short, ok := v.Interface().(shorthand); ok {
+		return anyOf(properties[short.Shorthand()], section)
+	}
+	return section
+}
