@@ -15,6 +15,8 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 func start(t *testing.T) (*Server, *httptest.Server) {
@@ -34,7 +36,7 @@ func send(t *testing.T, method, url, body string, headers ...string) (*http.Resp
 	for pair := range slices.Chunk(headers, 2) {
 		req.Header.Add(pair[0], pair[1])
 	}
-	resp, err := http.DefaultClient.Do(req)
+	resp, err := testutil.Client.Do(req)
 	if err != nil {
 		t.Fatalf("cannot %s %s: %v", method, url, err)
 	}
@@ -75,15 +77,18 @@ func TestEchoBody(t *testing.T) {
 	_, web := start(t)
 	f := func(body, wantBody, wantEncoding string, wantBytes int64) {
 		t.Helper()
-		_, data := send(t, "POST", web.URL, body)
-		var got Answer
-		if err := json.Unmarshal(data, &got); err != nil {
-			t.Fatal(err)
-		}
-		if got.Body != wantBody || got.BodyEncoding != wantEncoding || got.BodyBytes != wantBytes {
-			t.Errorf("got %d bytes as %q, %d sent; want %d as %q, %d sent",
-				len(got.Body), got.BodyEncoding, got.BodyBytes, len(wantBody), wantEncoding, wantBytes)
-		}
+		t.Run(testutil.CaseName(body), func(t *testing.T) {
+			t.Helper()
+			_, data := send(t, "POST", web.URL, body)
+			var got Answer
+			if err := json.Unmarshal(data, &got); err != nil {
+				t.Fatal(err)
+			}
+			if got.Body != wantBody || got.BodyEncoding != wantEncoding || got.BodyBytes != wantBytes {
+				t.Errorf("got %d bytes as %q, %d sent; want %d as %q, %d sent",
+					len(got.Body), got.BodyEncoding, got.BodyBytes, len(wantBody), wantEncoding, wantBytes)
+			}
+		})
 	}
 	f("", "", "", 0)
 	f("grüße", "grüße", "", 7)
@@ -96,10 +101,13 @@ func TestStatusAndSize(t *testing.T) {
 	_, web := start(t)
 	f := func(query string, wantStatus, wantSize int, headers ...string) {
 		t.Helper()
-		resp, data := send(t, "GET", web.URL+"/?"+query, "", headers...)
-		if resp.StatusCode != wantStatus || wantSize >= 0 && len(data) != wantSize {
-			t.Errorf("%s: got status %d, %d bytes; want %d, %d", query, resp.StatusCode, len(data), wantStatus, wantSize)
-		}
+		t.Run(testutil.CaseName(query), func(t *testing.T) {
+			t.Helper()
+			resp, data := send(t, "GET", web.URL+"/?"+query, "", headers...)
+			if resp.StatusCode != wantStatus || wantSize >= 0 && len(data) != wantSize {
+				t.Errorf("%s: got status %d, %d bytes; want %d, %d", query, resp.StatusCode, len(data), wantStatus, wantSize)
+			}
+		})
 	}
 	f("status=503", 503, -1)
 	f("status=204", 204, 0)
@@ -116,14 +124,17 @@ func TestBadParameters(t *testing.T) {
 	_, web := start(t)
 	f := func(query, want string) {
 		t.Helper()
-		resp, data := send(t, "GET", web.URL+"/?"+query, "")
-		var got struct{ Error string }
-		if err := json.Unmarshal(data, &got); err != nil {
-			t.Fatal(err)
-		}
-		if resp.StatusCode != 400 || got.Error != want {
-			t.Errorf("%s: got %d %q, want 400 %q", query, resp.StatusCode, got.Error, want)
-		}
+		t.Run(testutil.CaseName(query), func(t *testing.T) {
+			t.Helper()
+			resp, data := send(t, "GET", web.URL+"/?"+query, "")
+			var got struct{ Error string }
+			if err := json.Unmarshal(data, &got); err != nil {
+				t.Fatal(err)
+			}
+			if resp.StatusCode != 400 || got.Error != want {
+				t.Errorf("%s: got %d %q, want 400 %q", query, resp.StatusCode, got.Error, want)
+			}
+		})
 	}
 	f("delay_ms=-1", `delay_ms: must be a whole number from 0 to 600000, got "-1"`)
 	f("status=101", `status: must be a whole number from 200 to 599, got "101"`)
@@ -160,16 +171,19 @@ func TestMalformedAndHalfClosed(t *testing.T) {
 	_, web := start(t)
 	f := func(query, want string) {
 		t.Helper()
-		conn, err := net.Dial("tcp", strings.TrimPrefix(web.URL, "http://"))
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer conn.Close()
-		_, _ = io.WriteString(conn, "POST /?"+query+" HTTP/1.1\r\nHost: x\r\nX-Request-Id: id-7\r\nContent-Length: 4\r\n\r\nbody")
-		got, err := io.ReadAll(conn) // returns when the server closes its direction
-		if err != nil || !strings.HasSuffix(string(got), want) || want == "" && len(got) > 0 {
-			t.Errorf("%s: got %q, %v; want %q", query, got, err, want)
-		}
+		t.Run(testutil.CaseName(query), func(t *testing.T) {
+			t.Helper()
+			conn, err := net.Dial("tcp", strings.TrimPrefix(web.URL, "http://"))
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer conn.Close()
+			_, _ = io.WriteString(conn, "POST /?"+query+" HTTP/1.1\r\nHost: x\r\nX-Request-Id: id-7\r\nContent-Length: 4\r\n\r\nbody")
+			got, err := io.ReadAll(conn) // returns when the server closes its direction
+			if err != nil || !strings.HasSuffix(string(got), want) || want == "" && len(got) > 0 {
+				t.Errorf("%s: got %q, %v; want %q", query, got, err, want)
+			}
+		})
 	}
 	f("malformed=1", "this is not HTTP\r\n\r\n")
 	f("half_close=1", "")
@@ -196,23 +210,23 @@ func TestFailThenSucceed(t *testing.T) {
 func TestFailSwitch(t *testing.T) {
 	t.Parallel()
 	s, web := start(t)
-	f := func(method, path string, want int) {
+	expect := func(method, path string, want int) {
 		t.Helper()
 		if resp, data := send(t, method, web.URL+path, ""); resp.StatusCode != want {
 			t.Errorf("%s %s: got status %d (%s), want %d", method, path, resp.StatusCode, data, want)
 		}
 	}
-	f("GET", "/x", 200)
-	f("POST", "/_fail", 400)
-	f("POST", "/_fail?status=9", 400)
-	f("GET", "/_fail?status=503", 405)
-	f("GET", "/x", 200)
-	f("POST", "/_fail?status=503", 200)
-	f("GET", "/x", 503)
-	f("GET", "/x?status=201", 503)
-	f("GET", "/health", 200)
-	f("POST", "/_heal", 200)
-	f("GET", "/x", 200)
+	expect("GET", "/x", 200)
+	expect("POST", "/_fail", 400)
+	expect("POST", "/_fail?status=9", 400)
+	expect("GET", "/_fail?status=503", 405)
+	expect("GET", "/x", 200)
+	expect("POST", "/_fail?status=503", 200)
+	expect("GET", "/x", 503)
+	expect("GET", "/x?status=201", 503)
+	expect("GET", "/health", 200)
+	expect("POST", "/_heal", 200)
+	expect("GET", "/x", 200)
 	if got := s.Count(); got != 5 {
 		t.Errorf("got count %d, want 5: the switches must not count", got)
 	}
@@ -235,7 +249,7 @@ func TestStream(t *testing.T) {
 func TestStreamFlushesEachEvent(t *testing.T) {
 	t.Parallel()
 	_, web := start(t)
-	resp, err := http.Get(web.URL + "/?sse=2&every_ms=600000")
+	resp, err := testutil.Client.Get(web.URL + "/?sse=2&every_ms=600000")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -275,7 +289,7 @@ func TestDelayEndsWhenClientDisconnects(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := http.DefaultClient.Do(req); err == nil {
+	if _, err := testutil.Client.Do(req); err == nil {
 		t.Fatal("got a response, want an error")
 	}
 	<-ended

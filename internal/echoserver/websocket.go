@@ -29,8 +29,7 @@ type frame struct {
 	payload []byte
 }
 
-// serveWebSocket sends every text and binary frame back unchanged, also fragments. It responds to ping and
-// close.
+// serveWebSocket sends every text and binary frame back unchanged, including fragments. It responds to ping and close.
 func serveWebSocket(w http.ResponseWriter, r *http.Request) {
 	key := r.Header.Get("Sec-WebSocket-Key")
 	if !strings.EqualFold(r.Header.Get("Upgrade"), "websocket") || key == "" {

@@ -62,7 +62,7 @@ func masked(first byte, payload []byte) []byte {
 func TestWebSocketEcho(t *testing.T) {
 	t.Parallel()
 	conn, r := dial(t)
-	f := func(first, wantFirst byte, payload []byte) {
+	exchange := func(first, wantFirst byte, payload []byte) {
 		t.Helper()
 		if _, err := conn.Write(masked(first, payload)); err != nil {
 			t.Fatal(err)
@@ -74,14 +74,14 @@ func TestWebSocketEcho(t *testing.T) {
 				first, len(payload), got[:2], want[:2], err)
 		}
 	}
-	f(0x81, 0x81, []byte("hello"))
-	f(0x82, 0x82, []byte{})
-	f(0x82, 0x82, bytes.Repeat([]byte{7}, 126))
-	f(0x82, 0x82, bytes.Repeat([]byte{8}, 70_000))
-	f(0x01, 0x01, []byte("frag"))
-	f(0x80, 0x80, []byte("ment"))
-	f(0x89, 0x8A, []byte("ping"))
-	f(0x88, 0x88, []byte{0x03, 0xE8})
+	exchange(0x81, 0x81, []byte("hello"))
+	exchange(0x82, 0x82, []byte{})
+	exchange(0x82, 0x82, bytes.Repeat([]byte{7}, 126))
+	exchange(0x82, 0x82, bytes.Repeat([]byte{8}, 70_000))
+	exchange(0x01, 0x01, []byte("frag"))
+	exchange(0x80, 0x80, []byte("ment"))
+	exchange(0x89, 0x8A, []byte("ping"))
+	exchange(0x88, 0x88, []byte{0x03, 0xE8})
 	if _, err := r.ReadByte(); err != io.EOF {
 		t.Errorf("after close: got %v, want the connection closed", err)
 	}
@@ -91,17 +91,20 @@ func TestWebSocketRefusals(t *testing.T) {
 	t.Parallel()
 	f := func(name string, sent []byte, wantCode uint16) {
 		t.Helper()
-		conn, r := dial(t)
-		if _, err := conn.Write(sent); err != nil {
-			t.Fatal(err)
-		}
-		got := make([]byte, 4)
-		if _, err := io.ReadFull(r, got); err != nil {
-			t.Fatalf("%s: %v", name, err)
-		}
-		if code := binary.BigEndian.Uint16(got[2:]); got[0] != 0x88 || code != wantCode {
-			t.Errorf("%s: got opcode %#x, code %d, want close with %d", name, got[0], code, wantCode)
-		}
+		t.Run(name, func(t *testing.T) {
+			t.Helper()
+			conn, r := dial(t)
+			if _, err := conn.Write(sent); err != nil {
+				t.Fatal(err)
+			}
+			got := make([]byte, 4)
+			if _, err := io.ReadFull(r, got); err != nil {
+				t.Fatalf("%v", err)
+			}
+			if code := binary.BigEndian.Uint16(got[2:]); got[0] != 0x88 || code != wantCode {
+				t.Errorf("got opcode %#x, code %d, want close with %d", got[0], code, wantCode)
+			}
+		})
 	}
 	f("unmasked", []byte{0x81, 0x00}, 1002)
 	f("reserved bit", masked(0xC1, nil), 1002)

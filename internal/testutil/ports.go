@@ -61,7 +61,7 @@ func claimBlock() bool {
 
 func isFree(port int) bool {
 	// A process that starts meanwhile would inherit the sockets for a moment and keep the port in use.
-	// On other systems than Linux, net.Listen takes this lock itself and could wait forever.
+	// On systems other than Linux, net.Listen takes this lock itself and could wait forever.
 	if runtime.GOOS == "linux" {
 		syscall.ForkLock.RLock()
 		defer syscall.ForkLock.RUnlock()

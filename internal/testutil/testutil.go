@@ -4,6 +4,7 @@ package testutil
 
 import (
 	"bytes"
+	"os"
 	"strings"
 	"sync"
 	"testing"
@@ -14,6 +15,9 @@ const (
 	// timeout limits how long a failing test waits. It is generous, because test machines can be
 	// slow.
 	timeout = 2 * time.Minute
+
+	// slowWait is the wait that is worth a log line. The generous timeout would otherwise hide a slow fixture.
+	slowWait = 10 * time.Second
 
 	pollInterval = 10 * time.Millisecond
 )
@@ -30,6 +34,39 @@ func Eventually(tb testing.TB, condition string, ok func() bool) {
 		// A check takes CPU time from what it waits for, so a slow one is repeated less often.
 		time.Sleep(max(pollInterval, 3*time.Since(checked)))
 	}
+	if took := time.Since(start); took > slowWait {
+		tb.Logf("waited %s until %s", took.Round(time.Second), condition)
+	}
+}
+
+// Retry repeats a scenario that a stalled machine can spoil, because it races with a timeout that tests cannot raise.
+// Unlike [Eventually], it fails the test after three attempts, so that a rare success does not hide a defect.
+func Retry(tb testing.TB, condition string, ok func() bool) {
+	tb.Helper()
+	const attempts = 3
+	for range attempts {
+		if ok() {
+			return
+		}
+	}
+	tb.Fatalf("not true in %d attempts: %s", attempts, condition)
+}
+
+// AvoidMidnight waits for the next day in UTC if it would begin during a test of that duration, and reset its quotas.
+func AvoidMidnight(duration time.Duration) {
+	const day = 24 * time.Hour
+	if left := time.Until(time.Now().Truncate(day).Add(day)); left < duration {
+		time.Sleep(left + time.Second)
+	}
+}
+
+// Size returns how large an expensive test is, such as its number of seeds or nodes: quick by default, and full if the
+// environment has FULL=1, as in CI. The test must check the same property at both sizes.
+func Size[T any](quick, full T) T {
+	if os.Getenv("FULL") == "1" {
+		return full
+	}
+	return quick
 }
 
 // Buffer collects output such as logs. The zero value is ready to use. It is safe for concurrent
