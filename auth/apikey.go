@@ -2,29 +2,26 @@ package auth
 
 import (
 	"bytes"
-	"crypto/rand"
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
 	"fmt"
-	"maps"
-	"slices"
 	"strings"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/auth/apikeys"
 	"github.com/go-api-gateway-pro/gateway/auth/revocation"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
 const (
-	// APIKeyHeader is the header for API keys. It is never forwarded to upstreams.
+	// APIKeyHeader is the default header for API keys, see [KeyAuth].
 	APIKeyHeader = "X-API-Key"
 
-	// APIKeyIssuer stands for all API keys in the key issuers of routes.
+	// APIKeyIssuer stands for all API keys in a route's issuers setting.
 	APIKeyIssuer = "api_keys"
 
-	hashPrefix         = "sha256:"
-	generatedKeyLength = 52 // characters of base32, see [NewAPIKey]
+	hashPrefix = "sha256:"
 )
 
 // APIKey configures an API key, an alternative to tokens.
@@ -42,9 +39,17 @@ type APIKey struct {
 
 // NewAPIKey returns a random key and its configuration.
 func NewAPIKey(name string) (key string, entry APIKey) {
-	key = rand.Text() + rand.Text() // 256 bits
+	key = apikeys.Generate()
 	sum := sha256.Sum256([]byte(key))
 	return key, APIKey{Name: name, Hash: secret.String(hashPrefix + hex.EncodeToString(sum[:]))}
+}
+
+// DescribeAPIKeys returns keys without their hashes.
+func DescribeAPIKeys(keys []APIKey) (infos []apikeys.Info) {
+	for _, k := range keys {
+		infos = append(infos, apikeys.Info{Name: k.Name, Scope: k.Scope, Claims: k.Claims})
+	}
+	return infos
 }
 
 // ValidateAPIKeys returns all problems joined. Each starts with "api_keys[i].". Errors do not
@@ -66,10 +71,10 @@ func ValidAPIKeys(keys []APIKey) ([]APIKey, error) {
 		}
 		hash := strings.ToLower(string(k.Hash))
 		if names[k.Name] {
-			problems = append(problems, fmt.Errorf("api_keys[%d].name: must differ from the others, got %q again", i, k.Name))
+			problems = append(problems, fmt.Errorf("api_keys[%d].name: must be unique, got %q again", i, k.Name))
 		}
 		if hashes[hash] {
-			problems = append(problems, fmt.Errorf("api_keys[%d].hash: must differ from the others, got the same key again", i))
+			problems = append(problems, fmt.Errorf("api_keys[%d].hash: must be unique, got the same key again", i))
 		}
 		if names[k.Name], hashes[hash] = true, true; len(problems) == before {
 			valid = append(valid, k)
@@ -79,38 +84,11 @@ func ValidAPIKeys(keys []APIKey) ([]APIKey, error) {
 }
 
 func (k APIKey) problems() []error {
-	problems := k.textProblems()
+	problems := apikeys.Problems(k.Name, k.Claims)
 	if _, err := k.sum(); err != nil {
 		problems = append(problems, err)
 	}
 	return problems
-}
-
-// textProblems checks the name and the claims.
-func (k APIKey) textProblems() []error {
-	var problems []error
-	if !isAPIKeyName(k.Name) {
-		problems = append(problems, fmt.Errorf("name: must be 1 to 64 letters, digits and -._, got %.80q", k.Name))
-	}
-	for _, claim := range slices.Sorted(maps.Keys(k.Claims)) {
-		value := k.Claims[claim]
-		if err := checkText(value); err != nil {
-			problems = append(problems, fmt.Errorf("claims.%s: must be plain text, got one that %w", claim, err))
-		}
-	}
-	return problems
-}
-
-// isAPIKeyName allows only characters that are safe in logs and headers.
-func isAPIKeyName(s string) bool {
-	const others = "-._"
-	for _, r := range s {
-		alnum := r >= '0' && r <= '9' || r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z'
-		if !alnum && !strings.ContainsRune(others, r) {
-			return false
-		}
-	}
-	return strings.Trim(s, ".") != "" && len(s) <= 64 // DELETE /keys/.. cannot be sent
 }
 
 func (k APIKey) sum() ([sha256.Size]byte, error) { return ParseHash(k.Hash) }
@@ -123,7 +101,7 @@ func ParseHash(hash secret.String) (sum [sha256.Size]byte, err error) {
 		return sum, errors.New("hash: must be sha256: and 64 hexadecimal digits (printf %s KEY | sha256sum)")
 	}
 	if sum = [sha256.Size]byte(raw); sum == sha256.Sum256(nil) { // KEY was not set
-		return sum, errors.New("hash: must be that of a key, got that of an empty text")
+		return sum, errors.New("hash: must be the hash of a key, got the hash of an empty string")
 	}
 	return sum, nil
 }
@@ -162,15 +140,15 @@ func (v *Verifier) principalOfKey(k APIKey) (Principal, error) {
 }
 
 // HasAPIKeys reports whether there is any API key.
-func (v *Verifier) HasAPIKeys() bool { return len(v.apiKeys) > 0 || !v.storedKeys.isEmpty() }
+func (v *Verifier) HasAPIKeys() bool { return len(v.apiKeys) > 0 || !v.storedKeys.IsEmpty() }
 
 // IsAPIKey reports whether this is an API key of the gateway, even one that has expired. Other servers must not see it.
 func (v *Verifier) IsAPIKey(presented []byte) bool {
 	sum := sha256.Sum256(presented)
 	_, isConfigured := v.apiKeys[sum]
-	stored, _ := v.storedKeys.find(sum)
+	stored, _ := v.storedKeys.Find(sum)
 	// Until the keys are loaded, whatever looks like a generated one may be one.
-	return isConfigured || stored != nil || !v.storedKeys.IsLoaded() && len(presented) == generatedKeyLength && bytes.Equal(presented, bytes.ToUpper(presented))
+	return isConfigured || stored != nil || !v.storedKeys.IsLoaded() && len(presented) == apikeys.GeneratedLength && bytes.Equal(presented, bytes.ToUpper(presented))
 }
 
 // IsBearerAPIKey is [Verifier.IsAPIKey] for the value of an Authorization header.
@@ -186,16 +164,16 @@ func (v *Verifier) verifyAPIKey(presented []byte) (p Principal, err error) {
 	if !isConfigured {
 		p, err = v.verifyStoredKey(sum, now)
 	}
-	if err == nil && v.storedKeys != nil {
-		v.storedKeys.uses.record(strings.TrimPrefix(p.User, revocation.APIKeyUser), now.Unix())
+	if err == nil && v.storedKeys != nil && v.dryRun == nil {
+		v.storedKeys.RecordUse(strings.TrimPrefix(p.User, revocation.APIKeyUser), now)
 	}
 	return p, err
 }
 
 func (v *Verifier) verifyStoredKey(sum [sha256.Size]byte, now time.Time) (Principal, error) {
-	k, until := v.storedKeys.find(sum)
+	k, until := v.storedKeys.Find(sum)
 	switch {
-	case !v.storedKeys.IsLoaded(): // a key that is there already may still lack its rotation
+	case !v.storedKeys.IsLoaded(): // a key that has arrived may still be missing its rotation
 		return Principal{}, ErrNotLoaded
 	case k == nil:
 		return Principal{}, errUnknownKey
@@ -206,12 +184,12 @@ func (v *Verifier) verifyStoredKey(sum [sha256.Size]byte, now time.Time) (Princi
 	case !until.IsZero() && !now.Before(until):
 		return Principal{}, fmt.Errorf("%w: the API key %s was rotated", ErrOutdated, k.Name)
 	}
-	if p, err := v.keyCache.get(sum[:], k.generation, now); err == nil {
+	if p, err := v.keyCache.get(sum[:], k.Generation, now); err == nil {
 		return p, nil
 	}
-	p, err := v.principalOfKey(k.config())
+	p, err := v.principalOfKey(APIKey{Name: k.Name, Scope: k.Scope, Claims: k.Claims})
 	if err == nil {
-		v.keyCache.put(string(sum[:]), cachedToken{principal: p, keyGeneration: k.generation, validUntil: now.Add(24 * time.Hour)})
+		v.keyCache.put(string(sum[:]), cachedToken{principal: p, keyGeneration: k.Generation, validUntil: now.Add(24 * time.Hour)})
 	}
 	return p, err
 }

@@ -13,11 +13,12 @@ import (
 	"github.com/golang-jwt/jwt/v5"
 
 	"github.com/go-api-gateway-pro/gateway/auth/keys"
-	"github.com/go-api-gateway-pro/gateway/tests/testkeys"
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testkeys"
 )
 
 // everyWay returns a verifier that allows every algorithm and has a key for each.
-func everyWay(tb testing.TB, at *clock, change func(*Config)) *Verifier {
+func everyWay(tb testing.TB, at *testutil.Clock, change func(*Config)) *Verifier {
 	tb.Helper()
 	k := testkeys.Private()
 	c := testConfig()
@@ -65,16 +66,19 @@ func TestEveryAlgorithmVerifies(t *testing.T) {
 	k := testkeys.Private()
 	f := func(algorithm string, key any, kid string) {
 		t.Helper()
-		header := fields{"alg": algorithm}
-		if kid != "" {
-			header["kid"] = kid
-		}
-		for range 2 { // verified, then cached
-			p, err := verify(v, forged(t, header, claimsAt(at, nil), jwt.GetSigningMethod(algorithm), key))
-			if err != nil || p.User != "alice" {
-				t.Errorf("%s: got %q, %v", algorithm, p.User, err)
+		t.Run(testutil.CaseName(algorithm, kid), func(t *testing.T) {
+			t.Helper()
+			header := fields{"alg": algorithm}
+			if kid != "" {
+				header["kid"] = kid
 			}
-		}
+			for range 2 { // verified, then cached
+				p, err := verify(v, forged(t, header, claimsAt(at, nil), jwt.GetSigningMethod(algorithm), key))
+				if err != nil || p.User != "alice" {
+					t.Errorf("%s: got %q, %v", algorithm, p.User, err)
+				}
+			}
+		})
 	}
 	for _, algorithm := range []string{"HS256", "HS384", "HS512"} {
 		f(algorithm, []byte(testSecret), "")
@@ -98,11 +102,14 @@ func TestAttacks(t *testing.T) {
 	v := everyWay(t, at, nil)
 	f := func(attack, token string) {
 		t.Helper()
-		for range 2 { // the second time the token must not be in the cache
-			if p, err := verify(v, token); !errors.Is(err, ErrInvalid) || p.User != "" {
-				t.Errorf("%s: got %+v, %v", attack, p, err)
+		t.Run(testutil.CaseName(attack), func(t *testing.T) {
+			t.Helper()
+			for range 2 { // the second time the token must not be in the cache
+				if p, err := verify(v, token); !errors.Is(err, ErrInvalid) || p.User != "" {
+					t.Errorf("%s: got %+v, %v", attack, p, err)
+				}
 			}
-		}
+		})
 	}
 	admin := claimsAt(at, jwt.MapClaims{"sub": "admin"})
 	mine := func(header fields) string { // signed by the attacker's own key
@@ -172,11 +179,14 @@ func TestAlgorithmsAreListed(t *testing.T) {
 	k := testkeys.Private()
 	f := func(listed, used string, key any, ok bool) {
 		t.Helper()
-		v := everyWay(t, at, func(c *Config) { c.Algorithms = strings.Fields(listed) })
-		token := forged(t, fields{"alg": used}, claimsAt(at, nil), jwt.GetSigningMethod(used), key)
-		if _, err := verify(v, token); (err == nil) != ok {
-			t.Errorf("%s with %s listed: got %v", used, listed, err)
-		}
+		t.Run(testutil.CaseName(listed, used), func(t *testing.T) {
+			t.Helper()
+			v := everyWay(t, at, func(c *Config) { c.Algorithms = strings.Fields(listed) })
+			token := forged(t, fields{"alg": used}, claimsAt(at, nil), jwt.GetSigningMethod(used), key)
+			if _, err := verify(v, token); (err == nil) != ok {
+				t.Errorf("%s with %s listed: got %v", used, listed, err)
+			}
+		})
 	}
 	f("RS256", "RS256", k.RSA, true)
 	f("RS256", "PS256", k.RSA, false)
@@ -190,23 +200,26 @@ func TestAlgorithmsAreListed(t *testing.T) {
 func TestBadTokens(t *testing.T) {
 	t.Parallel()
 	at := newClock()
-	now := at.time.Unix()
+	now := at.Now().Unix()
 	c := testConfig()
 	c.Audience = "shop"
 	v := newTestVerifier(t, c, at)
 	f := func(what, token string) {
 		t.Helper()
-		p, err := verify(v, token)
-		if !errors.Is(err, ErrInvalid) || p.User != "" {
-			t.Errorf("%s: got %+v, %v", what, p, err)
-			return
-		}
-		if len(err.Error()) <= len(ErrInvalid.Error())+2 {
-			t.Errorf("%s: the error gives no reason: %v", what, err)
-		}
-		if len(token) > 8 && strings.Contains(err.Error(), token) {
-			t.Errorf("%s: the error quotes the token: %v", what, err)
-		}
+		t.Run(what, func(t *testing.T) {
+			t.Helper()
+			p, err := verify(v, token)
+			if !errors.Is(err, ErrInvalid) || p.User != "" {
+				t.Errorf("got %+v, %v", p, err)
+				return
+			}
+			if len(err.Error()) <= len(ErrInvalid.Error())+2 {
+				t.Errorf("the error gives no reason: %v", err)
+			}
+			if len(token) > 8 && strings.Contains(err.Error(), token) {
+				t.Errorf("the error quotes the token: %v", err)
+			}
+		})
 	}
 	with := func(claims any) string {
 		return forged(t, fields{"alg": "HS256"}, claims, jwt.SigningMethodHS256, []byte(testSecret))
@@ -270,15 +283,18 @@ func TestLeeway(t *testing.T) {
 	t.Parallel()
 	at := newClock()
 	v := newTestVerifier(t, testConfig(), at)
-	now := at.time
+	now := at.Now()
 	f := func(claim string, off time.Duration, ok bool) {
 		t.Helper()
-		token := sign(t, jwt.SigningMethodHS256, []byte(testSecret), claimsAt(at, jwt.MapClaims{claim: now.Add(off).Unix()}))
-		for range 2 {
-			if _, err := verify(v, token); (err == nil) != ok {
-				t.Errorf("%s %s from now: got %v", claim, off, err)
+		t.Run(testutil.CaseName(claim, off), func(t *testing.T) {
+			t.Helper()
+			token := sign(t, jwt.SigningMethodHS256, []byte(testSecret), claimsAt(at, jwt.MapClaims{claim: now.Add(off).Unix()}))
+			for range 2 {
+				if _, err := verify(v, token); (err == nil) != ok {
+					t.Errorf("%s %s from now: got %v", claim, off, err)
+				}
 			}
-		}
+		})
 	}
 	f("exp", -29*time.Second, true)
 	f("exp", -30*time.Second, false)

@@ -5,7 +5,7 @@ import (
 
 	"github.com/golang-jwt/jwt/v5"
 
-	"github.com/go-api-gateway-pro/gateway/tests/testkeys"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testkeys"
 )
 
 // BenchmarkAdmit compares cached tokens with tokens that are verified each time.
@@ -40,7 +40,7 @@ func BenchmarkAdmit(b *testing.B) {
 
 func BenchmarkAdmitAPIKey(b *testing.B) {
 	v, err := NewVerifier(Issuers{testConfig()}, Options{
-		Now: newClock().now, Keys: newTestKeyring(b, nil), APIKeys: []APIKey{{Name: "one", Hash: hashOf("key-one")}},
+		Now: newClock().Now, Keys: newTestKeyring(b, nil), APIKeys: []APIKey{{Name: "one", Hash: hashOf("key-one")}},
 	})
 	if err != nil {
 		b.Fatal(err)

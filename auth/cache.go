@@ -44,7 +44,7 @@ type cachedToken struct {
 
 // size returns about how many bytes the text of an entry needs. The claims can be as long as the token.
 func (t *cachedToken) size() int {
-	size := len(t.token)
+	size := len(t.token) + len(t.principal.allClaims)
 	for _, h := range t.principal.Headers {
 		size += len(h.Value)
 	}
@@ -62,8 +62,8 @@ func newTokenCache() *tokenCache {
 	return c
 }
 
-// get returns the principal of a cached token. The error is errExpired or, also if the keys have
-// changed, errNotCached. It does not allocate for entries of the current generation.
+// get returns the principal of a cached token. The error is errExpired or errNotCached; a change of keys counts as a
+// miss. It does not allocate for entries of the current generation.
 func (c *tokenCache) get(token []byte, keyGeneration uint64, now time.Time) (Principal, error) {
 	hash := maphash.Bytes(c.seed, token)
 	s := &c.shards[hash%cacheShards]

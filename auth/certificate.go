@@ -9,10 +9,10 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth/revocation"
 )
 
-// certificateIssuer stands for client certificates in the key issuers of routes.
+// certificateIssuer stands for client certificates in a route's issuers setting.
 const certificateIssuer = "client_certificates"
 
-// errReservedUser means that somebody else names a user that only the gateway may name.
+// errReservedUser means that an external source names a user with a prefix that is reserved for the gateway.
 var errReservedUser = fmt.Errorf("%w: user has the prefix %q or %q, which are for API keys and client certificates", ErrInvalid, revocation.APIKeyUser, revocation.CertificateUser)
 
 func isReservedUser(user string) bool {

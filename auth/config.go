@@ -19,20 +19,24 @@ import (
 // valid tokens for it.
 const DevSecret = "change-me-in-production"
 
-// Config configures the verification of the tokens of one issuer. Without a secret, key file or JWKS URL, all tokens are
-// rejected.
+// Config configures the verification of the tokens of one issuer. Without a secret, key file or JWKS URL, all tokens
+// are rejected.
 type Config struct {
-	// Name identifies the entry in the key issuers of routes. It is only needed if there are several.
+	// Name identifies the entry in a route's issuers setting. It is only needed if there are several.
 	Name string `yaml:"name"`
-	// Secret has the keys for the HMAC algorithms (HS256, HS384, HS512). Each of them verifies tokens, and [SignToken] uses the first.
+	// Secret has the keys for the HMAC algorithms (HS256, HS384, HS512). Each of them verifies tokens, and [SignToken]
+	// uses the first.
 	Secret secret.List `yaml:"secret"`
 	// PublicKeyFile contains PEM public keys. A line "kid: NAME" above a key sets its ID. Changes
 	// are detected within 5 s.
 	PublicKeyFile string `yaml:"public_key_file"`
-	// JWKSURL is the URL of a JSON Web Key Set (RFC 7517). It is fetched every 5 min, and also if a
-	// token has an unknown kid, at most every 10 s.
+	// JWKSURL is the URL of a JSON Web Key Set (RFC 7517). It is fetched every 5 min, and whenever a token has an
+	// unknown kid, at most every 10 s.
 	JWKSURL string `yaml:"jwks_url"`
-	// Issuer is the required iss claim. If empty, it is not checked. With several entries, it selects the one for a token.
+	// JWKSAllowHTTP allows a JWKSURL without TLS in production, for a network that is trusted.
+	JWKSAllowHTTP bool `yaml:"jwks_allow_http"`
+	// Issuer is the required iss claim. If empty, it is not checked. With several entries, it selects the
+	// one for a token.
 	Issuer string `yaml:"issuer"`
 	// Audience must be in the aud claim. If empty, it is not checked.
 	Audience string `yaml:"audience"`
@@ -43,8 +47,8 @@ type Config struct {
 	LeewayS int `yaml:"leeway_s"`
 	// UserClaim is the claim that contains the user.
 	UserClaim string `yaml:"user_claim"`
-	// ForwardClaims maps claims to headers for the upstream. The same headers of clients must be
-	// removed, see [Issuers.ClaimHeaders].
+	// ForwardClaims maps claims to headers for the upstream. Client headers with these names must be removed, see
+	// [Issuers.ClaimHeaders].
 	ForwardClaims map[string]string `yaml:"forward_claims"`
 	// Cookie is the name of a cookie that can contain the token. If empty, cookies are ignored.
 	Cookie string `yaml:"cookie"`
@@ -59,7 +63,7 @@ func DefaultConfig() Config {
 		Algorithms:    []string{"HS256"},
 		LeewayS:       30,
 		UserClaim:     "sub",
-		ForwardClaims: map[string]string{"sub": "X-User-ID"},
+		ForwardClaims: map[string]string{"sub": defaultUserHeader},
 		ForwardToken:  true,
 	}
 }
@@ -117,10 +121,10 @@ func (c Config) keyProblems() []error {
 		}
 	}
 	if c.Name == APIKeyIssuer || c.Name == certificateIssuer {
-		problems = append(problems, fmt.Errorf("name: must not be %s or %s, which have a meaning of their own, got %q", APIKeyIssuer, certificateIssuer, c.Name))
+		problems = append(problems, fmt.Errorf("name: must not be %s or %s, which are reserved, got %q", APIKeyIssuer, certificateIssuer, c.Name))
 	}
 	if c.Cookie != "" && !httptoken.IsValid(c.Cookie) {
-		problems = append(problems, fmt.Errorf("cookie: must be a cookie's name, got %q", c.Cookie))
+		problems = append(problems, fmt.Errorf("cookie: must be a cookie name, got %q", c.Cookie))
 	}
 	return problems
 }
@@ -140,7 +144,7 @@ func (c Config) forwardProblems() []error {
 		}
 		key := strings.ToLower(header)
 		if first, used := usedBy[key]; used {
-			problems = append(problems, fmt.Errorf("%s: must be a header of its own, got %q, which %s uses", field, header, first))
+			problems = append(problems, fmt.Errorf("%s: must be a distinct header, got %q, which %s uses", field, header, first))
 			continue
 		}
 		usedBy[key] = "forward_claims." + claim
@@ -167,7 +171,7 @@ func (c Config) weakSecretReason(key secret.String) string {
 // could replace them.
 func (c Config) hasInsecureJWKS() bool {
 	u, err := url.Parse(c.JWKSURL)
-	if err != nil || u.Scheme != "http" {
+	if err != nil || u.Scheme != "http" || c.JWKSAllowHTTP {
 		return false
 	}
 	addr, err := netip.ParseAddr(u.Hostname())

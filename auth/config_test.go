@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 func TestDefaultConfigIsValid(t *testing.T) {
@@ -18,11 +19,14 @@ func TestConfigValidate(t *testing.T) {
 	t.Parallel()
 	f := func(change func(*Config), want string) {
 		t.Helper()
-		c := DefaultConfig()
-		change(&c)
-		if err := (Issuers{c}).Validate(); err == nil || err.Error() != "jwt."+want {
-			t.Errorf("got  %v\nwant %s", err, want)
-		}
+		t.Run(testutil.CaseName(want), func(t *testing.T) {
+			t.Helper()
+			c := DefaultConfig()
+			change(&c)
+			if err := (Issuers{c}).Validate(); err == nil || err.Error() != "jwt."+want {
+				t.Errorf("got  %v\nwant %s", err, want)
+			}
+		})
 	}
 	claim := func(name, header string) func(*Config) {
 		return func(c *Config) { c.ForwardClaims = map[string]string{name: header} }
@@ -50,7 +54,7 @@ func TestConfigValidate(t *testing.T) {
 	f(url("https:///keys"), mustURL)
 	f(url("https://user:planted@id.example/keys"), mustURL)
 	f(url("https://id.example/%zz"), mustURL)
-	f(func(c *Config) { c.Cookie = "a=b" }, `cookie: must be a cookie's name, got "a=b"`)
+	f(func(c *Config) { c.Cookie = "a=b" }, `cookie: must be a cookie name, got "a=b"`)
 	f(func(c *Config) { c.LeewayS = -1 }, "leeway_s: must be between 0 and 300, got -1")
 	f(func(c *Config) { c.LeewayS = 301 }, "leeway_s: must be between 0 and 300, got 301")
 	f(func(c *Config) { c.UserClaim = "" }, `user_claim: must name a claim, got ""`)
@@ -66,7 +70,7 @@ func TestConfigValidate(t *testing.T) {
 	f(claim("role", "X-Forwarded-User"), "forward_claims.role: "+reserved+`"X-Forwarded-User"`)
 	f(claim("role", "X-Real-IP"), "forward_claims.role: "+reserved+`"X-Real-IP"`)
 	f(func(c *Config) { c.ForwardClaims = map[string]string{"sub": "X-User", "uid": "x-user"} },
-		`forward_claims.uid: must be a header of its own, got "x-user", which forward_claims.sub uses`)
+		`forward_claims.uid: must be a distinct header, got "x-user", which forward_claims.sub uses`)
 }
 
 func TestConfigValidateReportsAll(t *testing.T) {
@@ -83,9 +87,12 @@ func TestWeakSecretReason(t *testing.T) {
 	t.Parallel()
 	f := func(key secret.String, want string, algorithms ...string) {
 		t.Helper()
-		if got := (Config{Algorithms: algorithms}).weakSecretReason(key); got != want {
-			t.Errorf("got %q, want %q", got, want)
-		}
+		t.Run(testutil.CaseName(key, algorithms), func(t *testing.T) {
+			t.Helper()
+			if got := (Config{Algorithms: algorithms}).weakSecretReason(key); got != want {
+				t.Errorf("got %q, want %q", got, want)
+			}
+		})
 	}
 	f(DevSecret, "is the public default", "HS256")
 	f(secret.String(strings.Repeat("k", 31)), "is shorter than 32 bytes (31)", "HS256")
@@ -99,9 +106,12 @@ func TestHasInsecureJWKS(t *testing.T) {
 	t.Parallel()
 	f := func(url string, want bool) {
 		t.Helper()
-		if got := (Config{JWKSURL: url}).hasInsecureJWKS(); got != want {
-			t.Errorf("%s: got %v", url, got)
-		}
+		t.Run(testutil.CaseName(url), func(t *testing.T) {
+			t.Helper()
+			if got := (Config{JWKSURL: url}).hasInsecureJWKS(); got != want {
+				t.Errorf("%s: got %v", url, got)
+			}
+		})
 	}
 	f("", false)
 	f("https://id.example/keys", false)

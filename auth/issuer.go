@@ -3,6 +3,7 @@ package auth
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -23,6 +24,7 @@ type issuer struct {
 	forwardedClaims []forwardedClaim
 	leeway          time.Duration
 	parser          *jwt.Parser
+	validator       *jwt.Validator // checks the claims as parser does, see [DryRun]
 	settings        issuerSettings
 }
 
@@ -33,13 +35,15 @@ func newIssuer(c Config, path string, sources keys.Sources, now func() time.Time
 	for _, key := range c.Secret {
 		secrets.Keys = append(secrets.Keys, []byte(key))
 	}
+	options := parserOptions(c, leeway, now)
 	return &issuer{
 		name: c.Name, iss: c.Issuer, secrets: secrets, sources: sources, userClaim: c.UserClaim, forwardedClaims: sortedForwardedClaims(c.ForwardClaims),
-		leeway: leeway, parser: newParser(c, leeway, now), settings: newIssuerSettings(c, path),
+		leeway: leeway, parser: jwt.NewParser(options...), validator: jwt.NewValidator(options...),
+		settings: newIssuerSettings(c, path),
 	}
 }
 
-func newParser(c Config, leeway time.Duration, now func() time.Time) *jwt.Parser {
+func parserOptions(c Config, leeway time.Duration, now func() time.Time) []jwt.ParserOption {
 	options := []jwt.ParserOption{
 		jwt.WithValidMethods(c.Algorithms),
 		jwt.WithExpirationRequired(),
@@ -55,7 +59,7 @@ func newParser(c Config, leeway time.Duration, now func() time.Time) *jwt.Parser
 	if c.Audience != "" {
 		options = append(options, jwt.WithAudience(c.Audience))
 	}
-	return jwt.NewParser(options...)
+	return options
 }
 
 // issuerOf returns the issuer that the token names. The token is not verified yet.
@@ -79,8 +83,8 @@ func (v *Verifier) issuerOf(token string) (*issuer, error) {
 	return nil, fmt.Errorf("the issuer %.80q is not configured", name)
 }
 
-// parse verifies a token. If no public key verifies its signature, the issuer may have a new one, also with a kid that another key
-// had. So it refreshes the keys and tries again.
+// parse verifies a token. If no public key verifies its signature, the issuer may have a new one, possibly under a
+// reused kid. So it refreshes the keys and tries again.
 func (i *issuer) parse(token string) (*jwt.Token, error) {
 	generation, needsPublicKey := i.sources.Generation(), false
 	keysFor := func(token *jwt.Token) (any, error) {
@@ -155,8 +159,8 @@ func (l Issuers) path(i int, field string) string {
 	return check.Element("jwt", i, len(l)) + "." + field
 }
 
-// Validate returns all problems joined. Each starts with "jwt." or "jwt[i].". It does not check the strength of secrets, see
-// [Issuers.WeakSecrets].
+// Validate returns all problems joined. Each starts with "jwt." or "jwt[i].". It does not check the strength of
+// secrets, see [Issuers.WeakSecrets].
 func (l Issuers) Validate() error {
 	if len(l) == 0 {
 		return errors.New("jwt: must have an entry, got an empty list")
@@ -173,8 +177,8 @@ func (l Issuers) Validate() error {
 	return errors.Join(problems...)
 }
 
-// uniqueProblems checks what must tell the entries apart, and what they must have in common because it is needed before the
-// issuer is known.
+// uniqueProblems checks the settings that must be unique per entry, and the settings that must be equal because they
+// are needed before the issuer is known.
 func (l Issuers) uniqueProblems(i int) []error {
 	var problems []error
 	c, first := l[i], l[0]
@@ -183,14 +187,14 @@ func (l Issuers) uniqueProblems(i int) []error {
 			return field.name == "name" && other.Name == field.value || field.name == "issuer" && other.Issuer == field.value
 		})
 		if field.value == "" || others {
-			problems = append(problems, fmt.Errorf("%s: must differ from the other entries and not be empty, got %q", l.path(i, field.name), field.value))
+			problems = append(problems, fmt.Errorf("%s: must be unique and not empty, got %q", l.path(i, field.name), field.value))
 		}
 	}
 	if c.Cookie != first.Cookie {
-		problems = append(problems, fmt.Errorf("%s: must be that of jwt[0] (%q), got %q", l.path(i, "cookie"), first.Cookie, c.Cookie))
+		problems = append(problems, fmt.Errorf("%s: must be the same as in jwt[0] (%q), got %q", l.path(i, "cookie"), first.Cookie, c.Cookie))
 	}
 	if c.ForwardToken != first.ForwardToken {
-		problems = append(problems, fmt.Errorf("%s: must be that of jwt[0] (%t), got %t", l.path(i, "forward_token"), first.ForwardToken, c.ForwardToken))
+		problems = append(problems, fmt.Errorf("%s: must be the same as in jwt[0] (%t), got %t", l.path(i, "forward_token"), first.ForwardToken, c.ForwardToken))
 	}
 	return problems
 }
@@ -204,7 +208,7 @@ func (l Issuers) ForwardToken() bool { return l[0].ForwardToken }
 // VerifiesTokens reports whether any keys are configured.
 func (l Issuers) VerifiesTokens() bool { return slices.ContainsFunc(l, Config.verifiesTokens) }
 
-// Names returns the names that the key issuers of a route can contain.
+// Names returns the names that a route's issuers setting can contain.
 func (l Issuers) Names() []string {
 	names := make([]string, 0, len(l)+1)
 	for _, c := range l {
@@ -215,12 +219,20 @@ func (l Issuers) Names() []string {
 	return append(names, APIKeyIssuer, certificateIssuer)
 }
 
+// defaultUserHeader carries the claim sub unless forward_claims says otherwise.
+const defaultUserHeader = "X-User-ID"
+
 // ClaimHeaders returns the headers that carry claims. They must be removed from all client
 // requests, also on public routes.
 func (l Issuers) ClaimHeaders() []string {
 	var names []string
 	for _, c := range l {
-		for _, f := range sortedForwardedClaims(c.ForwardClaims) {
+		// Whoever adds a claim and forgets to repeat the default still has upstreams that trust its header.
+		claims := maps.Clone(c.ForwardClaims)
+		if len(claims) > 0 && claims["sub"] == "" {
+			claims["sub"] = defaultUserHeader
+		}
+		for _, f := range sortedForwardedClaims(claims) {
 			if !slices.ContainsFunc(names, func(name string) bool { return strings.EqualFold(name, f.header) }) {
 				names = append(names, f.header)
 			}

@@ -11,7 +11,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth/keys"
 )
 
-// issuerSettings describe the settings of an issuer for the access log, each as in "jwt.audience is shop". They contain no secret.
+// issuerSettings describe the settings of an issuer for the access log, each as in "jwt.audience is shop".
+// They contain no secret.
 type issuerSettings struct {
 	accepted []string // algorithms
 
@@ -41,7 +42,7 @@ func newIssuerSettings(c Config, path string) issuerSettings {
 	}
 }
 
-// explain adds the setting because of which the parser has rejected a token, if there is one.
+// explain adds the setting that made the parser reject a token, if there is one.
 func (s *issuerSettings) explain(token *jwt.Token, err error) error {
 	var setting string
 	isUnverified := errors.Is(err, jwt.ErrTokenSignatureInvalid) || errors.Is(err, keys.ErrNoKey) || errors.Is(err, ErrUnavailable)
@@ -66,7 +67,7 @@ func (s *issuerSettings) explain(token *jwt.Token, err error) error {
 	return fmt.Errorf("%w; %s", err, setting)
 }
 
-// lacksClaim reads the text, because the library has one error for all missing claims.
+// lacksClaim matches the error message, because the library has one error for all missing claims.
 func lacksClaim(err error, claim string) bool {
 	return errors.Is(err, jwt.ErrTokenRequiredClaimMissing) && strings.Contains(err.Error(), claim+" claim is required")
 }

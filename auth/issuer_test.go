@@ -9,6 +9,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 func twoIssuers() Issuers {
@@ -23,17 +24,20 @@ func twoIssuers() Issuers {
 func TestIssuerOfTokenSelectsKeys(t *testing.T) {
 	t.Parallel()
 	at, issuers := newClock(), twoIssuers()
-	v, err := NewVerifier(issuers, Options{Now: at.now, Keys: newTestKeyring(t, nil)})
+	v, err := NewVerifier(issuers, Options{Now: at.Now, Keys: newTestKeyring(t, nil)})
 	if err != nil {
 		t.Fatal(err)
 	}
 	f := func(issuer any, signedBy int, wantUser string) {
 		t.Helper()
-		claims := claimsAt(at, jwt.MapClaims{"iss": issuer, "company": "acme"})
-		p, err := verify(v, sign(t, jwt.SigningMethodHS256, []byte(issuers[signedBy].Secret[0]), claims))
-		if p.User != wantUser || wantUser == "" && !errors.Is(err, ErrInvalid) {
-			t.Errorf("issuer %v, signed by %s: got user %q and error %v", issuer, issuers[signedBy].Name, p.User, err)
-		}
+		t.Run(testutil.CaseName(issuer, signedBy), func(t *testing.T) {
+			t.Helper()
+			claims := claimsAt(at, jwt.MapClaims{"iss": issuer, "company": "acme"})
+			p, err := verify(v, sign(t, jwt.SigningMethodHS256, []byte(issuers[signedBy].Secret[0]), claims))
+			if p.User != wantUser || wantUser == "" && !errors.Is(err, ErrInvalid) {
+				t.Errorf("issuer %v, signed by %s: got user %q and error %v", issuer, issuers[signedBy].Name, p.User, err)
+			}
+		})
 	}
 	f("https://staff.example", 0, "alice")
 	f("https://partners.example", 1, "acme")
@@ -51,20 +55,23 @@ func TestIssuersValidate(t *testing.T) {
 	t.Parallel()
 	f := func(change func(Issuers), want string) {
 		t.Helper()
-		issuers := twoIssuers()
-		change(issuers)
-		if err := issuers.Validate(); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("got %v, want %q", err, want)
-		}
+		t.Run(testutil.CaseName(want), func(t *testing.T) {
+			t.Helper()
+			issuers := twoIssuers()
+			change(issuers)
+			if err := issuers.Validate(); err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("got %v, want %q", err, want)
+			}
+		})
 	}
 	if err := twoIssuers().Validate(); err != nil {
 		t.Error(err)
 	}
-	f(func(i Issuers) { i[1].Name = "staff" }, `jwt[1].name: must differ from the other entries and not be empty, got "staff"`)
-	f(func(i Issuers) { i[0].Name = "" }, `jwt[0].name: must differ from the other entries and not be empty, got ""`)
-	f(func(i Issuers) { i[1].Issuer = i[0].Issuer }, `jwt[1].issuer: must differ from the other entries and not be empty, got "https://staff.example"`)
-	f(func(i Issuers) { i[1].Cookie = "session" }, `jwt[1].cookie: must be that of jwt[0] (""), got "session"`)
-	f(func(i Issuers) { i[1].ForwardToken = false }, `jwt[1].forward_token: must be that of jwt[0] (true), got false`)
+	f(func(i Issuers) { i[1].Name = "staff" }, `jwt[1].name: must be unique and not empty, got "staff"`)
+	f(func(i Issuers) { i[0].Name = "" }, `jwt[0].name: must be unique and not empty, got ""`)
+	f(func(i Issuers) { i[1].Issuer = i[0].Issuer }, `jwt[1].issuer: must be unique and not empty, got "https://staff.example"`)
+	f(func(i Issuers) { i[1].Cookie = "session" }, `jwt[1].cookie: must be the same as in jwt[0] (""), got "session"`)
+	f(func(i Issuers) { i[1].ForwardToken = false }, `jwt[1].forward_token: must be the same as in jwt[0] (true), got false`)
 	f(func(i Issuers) { i[1].Name = APIKeyIssuer }, "jwt[1].name: must not be api_keys or client_certificates")
 	f(func(i Issuers) { i[1].LeewayS = -1 }, "jwt[1].leeway_s: must be between 0 and 300, got -1")
 	if err := (Issuers{}).Validate(); err == nil {
@@ -80,7 +87,7 @@ func TestIssuersShareKeySources(t *testing.T) {
 	for i := range issuers {
 		issuers[i].Algorithms, issuers[i].JWKSURL = []string{"RS256"}, "https://id.example/jwks.json"
 	}
-	v, err := NewVerifier(issuers, Options{Now: newClock().now, Keys: ring})
+	v, err := NewVerifier(issuers, Options{Now: newClock().Now, Keys: ring})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -3,13 +3,16 @@ package auth
 import (
 	"bytes"
 	"errors"
+
+	"github.com/go-api-gateway-pro/gateway/auth/revocation"
 )
 
 // Credentials are the credentials of a request. They may refer to request buffers, because they are
 // not kept.
 type Credentials struct {
 	Authorization []byte // value of the Authorization header, which can contain a token or an API key
-	APIKey        []byte // value of the X-API-Key header
+	APIKey        []byte // from one of the places in [KeyAuth]
+	KeyName       []byte // the name that APIKey must have, from Basic authentication; nil: any
 	Cookie        []byte // value of the cookie named in Config.Cookie
 	Certificate   []byte // client certificate that the TLS handshake has verified, in DER
 }
@@ -23,8 +26,8 @@ type Policy struct {
 	Require int
 }
 
-// Authenticate returns the authenticated user. The error is [ErrMissing], or
-// wraps [ErrUnavailable], [ErrNotLoaded], [ErrInvalid] or [ErrForbidden]. With ErrForbidden, the Principal is valid. API keys and
+// Authenticate returns the authenticated user. The error is [ErrMissing], or wraps [ErrUnavailable],
+// [ErrNotLoaded], [ErrInvalid] or [ErrForbidden]. With ErrForbidden, the Principal is valid. API keys and
 // cached tokens need no allocation.
 func (p Policy) Authenticate(c Credentials) (Principal, error) {
 	if p.Verifier == nil {
@@ -35,6 +38,9 @@ func (p Policy) Authenticate(c Credentials) (Principal, error) {
 		return Principal{}, nil
 	}
 	principal, err := p.Verifier.authenticate(kind, secret)
+	if err == nil && c.KeyName != nil && principal.User != revocation.APIKeyUser+string(c.KeyName) {
+		principal, err = Principal{}, errUnknownKey
+	}
 	if err == nil && p.Require > 0 && !principal.meets(p.Require-1) {
 		err = ErrForbidden
 	}

@@ -4,6 +4,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -11,11 +12,12 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/golang-jwt/jwt/v5"
-	"github.com/prometheus/client_golang/prometheus/testutil"
+	promtest "github.com/prometheus/client_golang/prometheus/testutil"
 
 	"github.com/go-api-gateway-pro/gateway/auth/revocation"
 	"github.com/go-api-gateway-pro/gateway/internal/replicated/replicatedtest"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 func hashOf(key string) secret.String {
@@ -28,7 +30,7 @@ func TestCredentials(t *testing.T) {
 	at := newClock()
 	decisions := NewDecisions(prometheus.NewRegistry())
 	v, err := NewVerifier(Issuers{testConfig()}, Options{
-		Now: at.now, Keys: newTestKeyring(t, nil), Decisions: decisions, APIKeys: []APIKey{{Name: "billing", Hash: hashOf("the-key")}},
+		Now: at.Now, Keys: newTestKeyring(t, nil), Decisions: decisions, APIKeys: []APIKey{{Name: "billing", Hash: hashOf("the-key")}},
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -37,10 +39,14 @@ func TestCredentials(t *testing.T) {
 	f := func(authorization, apiKey, cookie string, optional bool, user string, want error) {
 		t.Helper()
 		shown := Credentials{Authorization: []byte(authorization), APIKey: []byte(apiKey), Cookie: []byte(cookie)}
-		p, err := Policy{Verifier: v, Optional: optional}.Authenticate(shown)
-		if !errors.Is(err, want) || p.User != user {
-			t.Errorf("%.12q %q %.12q optional %v: got %q, %v, want %q, %v", authorization, apiKey, cookie, optional, p.User, err, user, want)
-		}
+		p, err := Policy{Verifier: v, Optional: optional}.Authenticate(shown) // outside the subtest, for the totals below
+		name := fmt.Sprintf("%.14s key %.7s cookie %.3s optional %t", authorization, apiKey, cookie, optional)
+		t.Run(testutil.CaseName(name), func(t *testing.T) {
+			t.Helper()
+			if !errors.Is(err, want) || p.User != user {
+				t.Errorf("got %q, %v, want %q, %v", p.User, err, user, want)
+			}
+		})
 	}
 	f("", "", "", false, "", ErrMissing)
 	f("", "", "", true, "", nil)
@@ -68,7 +74,7 @@ func TestCredentials(t *testing.T) {
 
 	count := func(kind credentialKind, r result, want float64) {
 		t.Helper()
-		if got := testutil.ToFloat64(decisions[kind][r]); got != want {
+		if got := promtest.ToFloat64(decisions[kind][r]); got != want {
 			t.Errorf("%s %s: counted %g, want %g", kind, r, got, want)
 		}
 	}
@@ -91,17 +97,20 @@ func TestRequirements(t *testing.T) {
 	at := newClock()
 	f := func(r Requirement, claims jwt.MapClaims, want error) {
 		t.Helper()
-		v, err := NewVerifier(Issuers{testConfig()}, Options{Now: at.now, Keys: newTestKeyring(t, nil), Requirements: []Requirement{{Scope: "never"}, r}})
-		if err != nil {
-			t.Fatal(err)
-		}
-		shown := Credentials{Authorization: []byte("Bearer " + sign(t, jwt.SigningMethodHS256, []byte(testSecret), claimsAt(at, claims)))}
-		for range 2 {
-			p, err := Policy{Verifier: v, Require: 2}.Authenticate(shown)
-			if !errors.Is(err, want) || p.User != "alice" {
-				t.Errorf("%+v with %v: got %q, %v, want %v", r, claims, p.User, err, want)
+		t.Run(testutil.CaseName(r, claims), func(t *testing.T) {
+			t.Helper()
+			v, err := NewVerifier(Issuers{testConfig()}, Options{Now: at.Now, Keys: newTestKeyring(t, nil), Requirements: []Requirement{{Scope: "never"}, r}})
+			if err != nil {
+				t.Fatal(err)
 			}
-		}
+			shown := Credentials{Authorization: []byte("Bearer " + sign(t, jwt.SigningMethodHS256, []byte(testSecret), claimsAt(at, claims)))}
+			for range 2 {
+				p, err := Policy{Verifier: v, Require: 2}.Authenticate(shown)
+				if !errors.Is(err, want) || p.User != "alice" {
+					t.Errorf("%+v with %v: got %q, %v, want %v", r, claims, p.User, err, want)
+				}
+			}
+		})
 	}
 	read := Requirement{Scope: "orders:read"}
 	f(read, jwt.MapClaims{"scope": "orders:read"}, nil)
@@ -133,7 +142,7 @@ func TestAPIKeysHaveScopesAndClaims(t *testing.T) {
 	c := testConfig()
 	c.ForwardClaims = map[string]string{"sub": "X-User-ID", "tenant": "X-Tenant"}
 	v, err := NewVerifier(Issuers{c}, Options{
-		Now: newClock().now, Keys: newTestKeyring(t, nil), Claims: []string{"tenant"},
+		Now: newClock().Now, Keys: newTestKeyring(t, nil), Claims: []string{"tenant"},
 		APIKeys: []APIKey{
 			{Name: "one", Hash: hashOf("key-one"), Scope: "a b", Claims: map[string]string{"tenant": "acme"}},
 			{Name: "two", Hash: hashOf("key-two")},
@@ -164,13 +173,16 @@ func TestValidateAPIKeys(t *testing.T) {
 	t.Parallel()
 	f := func(want string, keys ...APIKey) {
 		t.Helper()
-		err := ValidateAPIKeys(keys)
-		if err == nil || err.Error() != want {
-			t.Errorf("got  %v\nwant %s", err, want)
-		}
-		if strings.Contains(err.Error(), "planted") {
-			t.Errorf("the error quotes a key: %v", err)
-		}
+		t.Run(testutil.CaseName(keys), func(t *testing.T) {
+			t.Helper()
+			err := ValidateAPIKeys(keys)
+			if err == nil || err.Error() != want {
+				t.Errorf("got  %v\nwant %s", err, want)
+			}
+			if strings.Contains(err.Error(), "planted") {
+				t.Errorf("the error quotes a key: %v", err)
+			}
+		})
 	}
 	a := APIKey{Name: "a", Hash: hashOf("a")}
 	const hash = "hash: must be sha256: and 64 hexadecimal digits (printf %s KEY | sha256sum)"
@@ -182,9 +194,9 @@ func TestValidateAPIKeys(t *testing.T) {
 	f("api_keys[1]."+hash, a, APIKey{Name: "b", Hash: "planted-key"})
 	f("api_keys[1]."+hash, a, APIKey{Name: "b", Hash: "sha256:planted"})
 	f("api_keys[1]."+hash, a, APIKey{Name: "b", Hash: hashOf("b") + "00"})
-	f("api_keys[0].hash: must be that of a key, got that of an empty text", APIKey{Name: "a", Hash: hashOf("")})
-	f("api_keys[1].name: must differ from the others, got \"a\" again", a, APIKey{Name: "a", Hash: hashOf("b")})
-	f("api_keys[1].hash: must differ from the others, got the same key again", a, APIKey{Name: "b", Hash: hashOf("a")})
+	f("api_keys[0].hash: must be the hash of a key, got the hash of an empty string", APIKey{Name: "a", Hash: hashOf("")})
+	f("api_keys[1].name: must be unique, got \"a\" again", a, APIKey{Name: "a", Hash: hashOf("b")})
+	f("api_keys[1].hash: must be unique, got the same key again", a, APIKey{Name: "b", Hash: hashOf("a")})
 	f("api_keys[0].claims.tenant: must be plain text, got one that contains control characters",
 		APIKey{Name: "a", Hash: hashOf("a"), Claims: map[string]string{"tenant": "a\nb"}})
 }
@@ -192,21 +204,24 @@ func TestValidateAPIKeys(t *testing.T) {
 func TestRevokedTokensAreRejected(t *testing.T) {
 	t.Parallel()
 	at := newClock()
-	revocations := revocation.New(new(replicatedtest.Network).Add(at.now))
-	v, err := NewVerifier(Issuers{testConfig()}, Options{Now: at.now, Keys: newTestKeyring(t, nil), Revocations: revocations})
+	revocations := revocation.New(new(replicatedtest.Cluster).Add(at.Now))
+	v, err := NewVerifier(Issuers{testConfig()}, Options{Now: at.Now, Keys: newTestKeyring(t, nil), Revocations: revocations})
 	if err != nil {
 		t.Fatal(err)
 	}
 	f := func(what string, claims jwt.MapClaims, accepted bool) {
 		t.Helper()
-		token := sign(t, jwt.SigningMethodHS256, []byte(testSecret), claimsAt(at, claims))
-		for range 2 { // the second time from the cache
-			if _, err := verify(v, token); (err == nil) != accepted || !accepted && !errors.Is(err, ErrOutdated) {
-				t.Errorf("%s: got %v, want accepted: %t", what, err, accepted)
+		t.Run(what, func(t *testing.T) {
+			t.Helper()
+			token := sign(t, jwt.SigningMethodHS256, []byte(testSecret), claimsAt(at, claims))
+			for range 2 { // the second time from the cache
+				if _, err := verify(v, token); (err == nil) != accepted || !accepted && !errors.Is(err, ErrOutdated) {
+					t.Errorf("got %v, want accepted: %t", err, accepted)
+				}
 			}
-		}
+		})
 	}
-	issued := at.time.Add(-time.Minute).Unix()
+	issued := at.Now().Add(-time.Minute).Unix()
 	f("before", jwt.MapClaims{"jti": "lost", "iat": issued}, true)
 	revoke := func(r revocation.Revocation) {
 		t.Helper()
@@ -221,5 +236,5 @@ func TestRevokedTokensAreRejected(t *testing.T) {
 	f("a token without ID", jwt.MapClaims{"iat": issued}, true)
 	f("a token of the revoked user", jwt.MapClaims{"sub": "bob", "iat": issued}, false)
 	f("a token of the revoked user without time", jwt.MapClaims{"sub": "bob"}, false)
-	f("a later token of the revoked user", jwt.MapClaims{"sub": "bob", "iat": at.time.Unix()}, true)
+	f("a later token of the revoked user", jwt.MapClaims{"sub": "bob", "iat": at.Now().Unix()}, true)
 }

@@ -1,6 +1,7 @@
 package auth
 
 import (
+	"bytes"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -8,7 +9,6 @@ import (
 	"strconv"
 	"strings"
 	"time"
-	"unicode"
 
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
@@ -25,6 +25,7 @@ type Principal struct {
 	Headers []Header
 
 	claimValues     []string  // values of Options.Claims
+	allClaims       []byte    // JSON; nil without Options.KeepsAllClaims
 	requirementsMet []bool    // results for Options.Requirements
 	tokenID         string    // claim jti, or ""
 	issuedAt        time.Time // claim iat, or zero
@@ -39,6 +40,14 @@ func (p Principal) Claim(i int) string {
 		return ""
 	}
 	return p.claimValues[i]
+}
+
+// Claims returns a copy of all claims, or nil without [Options.KeepsAllClaims]. Numbers are [json.Number].
+func (p Principal) Claims() (claims map[string]any) {
+	decoder := json.NewDecoder(bytes.NewReader(p.allClaims))
+	decoder.UseNumber()
+	_ = decoder.Decode(&claims) // fails only if there are none
+	return claims
 }
 
 // Header is a request header for the upstream. Its value contains no control characters.
@@ -62,8 +71,8 @@ func sortedForwardedClaims(claims map[string]string) []forwardedClaim {
 	return list
 }
 
-// principalOf creates a Principal from verified claims. The settings contain the claim with the user and the claims to forward.
-// Routes can require the issuer by its name.
+// principalOf creates a Principal from verified claims. The settings contain the claim with the user and the claims to
+// forward. Routes can require the issuer by its name.
 func (v *Verifier) principalOf(claims map[string]any, settings *issuer, issuerName string) (Principal, error) {
 	user, err := claimText(claims[settings.userClaim])
 	if err != nil {
@@ -73,6 +82,9 @@ func (v *Verifier) principalOf(claims map[string]any, settings *issuer, issuerNa
 		return Principal{}, fmt.Errorf("%w: claim %q is missing or names no user", ErrInvalid, settings.userClaim)
 	}
 	p := Principal{User: user, Issuer: issuerName}
+	if v.keepsClaims {
+		p.allClaims, _ = json.Marshal(claims) // they were decoded from JSON, or are strings
+	}
 	for _, name := range v.claimNames {
 		text, _ := scalarText(claims[name])
 		p.claimValues = append(p.claimValues, text)
@@ -88,8 +100,8 @@ func (v *Verifier) principalOf(claims map[string]any, settings *issuer, issuerNa
 	return p, nil
 }
 
-// forwardedText converts a claim to a header value. It leaves out what a header cannot contain, such as a group with a comma in its
-// name, because the user can do nothing about it.
+// forwardedText converts a claim to a header value. It leaves out what a header cannot contain, such as a group with a
+// comma in its name, because the user can do nothing about it.
 func forwardedText(claim any) string {
 	if list, isList := claim.([]any); isList {
 		claim = slices.DeleteFunc(slices.Clone(list), func(element any) bool {
@@ -109,7 +121,7 @@ func claimText(claim any) (string, error) {
 	list, isList := claim.([]any)
 	if !isList {
 		text, _ := scalarText(claim)
-		return text, checkText(text)
+		return text, header.CheckValue(text)
 	}
 	parts := make([]string, 0, len(list))
 	for _, element := range list {
@@ -121,7 +133,7 @@ func claimText(claim any) (string, error) {
 		if strings.Contains(text, ",") {
 			return "", errComma
 		}
-		if err := checkText(text); err != nil {
+		if err := header.CheckValue(text); err != nil {
 			return "", err
 		}
 		parts = append(parts, text)
@@ -142,20 +154,8 @@ func scalarText(claim any) (text string, ok bool) {
 	return "", false
 }
 
-// checkText rejects values that would change on the way to the upstream. Control characters could
-// end the header, and surrounding spaces are removed, so " root" would become "root".
-func checkText(text string) error {
-	if strings.ContainsFunc(text, unicode.IsControl) {
-		return errControl
-	}
-	if strings.TrimSpace(text) != text {
-		return errSpaces
-	}
-	return nil
-}
-
-// Identify returns the principal for a user that another service has authenticated. The claims are treated like those of a
-// token.
+// Identify returns the principal for a user that another service has authenticated. The claims are treated
+// like JWT claims.
 func (v *Verifier) Identify(user string, claims map[string]string) (Principal, error) {
 	if isReservedUser(user) {
 		return Principal{}, errReservedUser

@@ -5,6 +5,8 @@ import (
 
 	"github.com/golang-jwt/jwt/v5"
 	"github.com/google/go-cmp/cmp"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 func TestPrincipal(t *testing.T) {
@@ -36,7 +38,7 @@ func TestPrincipalKeepsClaims(t *testing.T) {
 	token := sign(t, jwt.SigningMethodHS256, []byte(testSecret), claimsAt(at, jwt.MapClaims{
 		"tenant": "acme", "plan": 7, "vip": true, "roles": []any{"a"}, "org": map[string]any{"id": 1},
 	}))
-	v, err := NewVerifier(Issuers{testConfig()}, Options{Now: at.now, Keys: newTestKeyring(t, nil), Claims: []string{"tenant", "plan", "vip", "roles", "org", "none"}})
+	v, err := NewVerifier(Issuers{testConfig()}, Options{Now: at.Now, Keys: newTestKeyring(t, nil), Claims: []string{"tenant", "plan", "vip", "roles", "org", "none"}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -59,7 +61,7 @@ func TestPrincipalKeepsClaims(t *testing.T) {
 	}
 }
 
-// What a header cannot contain is left out. It does not make the token invalid.
+// A claim that is not a valid header value is omitted. The token stays valid.
 func TestForwardedClaimsThatNoHeaderCanContain(t *testing.T) {
 	t.Parallel()
 	at := newClock()
@@ -67,11 +69,14 @@ func TestForwardedClaimsThatNoHeaderCanContain(t *testing.T) {
 	c.ForwardClaims = map[string]string{"roles": "X-Roles"}
 	f := func(roles any, want ...Header) {
 		t.Helper()
-		token := sign(t, jwt.SigningMethodHS256, []byte(testSecret), claimsAt(at, jwt.MapClaims{"roles": roles}))
-		p, err := verify(newTestVerifier(t, c, at), token)
-		if diff := cmp.Diff(want, p.Headers); err != nil || diff != "" {
-			t.Errorf("%q: got %v, %s", roles, err, diff)
-		}
+		t.Run(testutil.CaseName(roles), func(t *testing.T) {
+			t.Helper()
+			token := sign(t, jwt.SigningMethodHS256, []byte(testSecret), claimsAt(at, jwt.MapClaims{"roles": roles}))
+			p, err := verify(newTestVerifier(t, c, at), token)
+			if diff := cmp.Diff(want, p.Headers); err != nil || diff != "" {
+				t.Errorf("%q: got %v, %s", roles, err, diff)
+			}
+		})
 	}
 	f("admin", Header{"X-Roles", "admin"})
 	f("admin, auditor", Header{"X-Roles", "admin, auditor"})

@@ -15,7 +15,7 @@ type Requirement struct {
 	Scope string `yaml:"scope"`
 	// Claims maps claims to required values. If a claim is a list, it must contain the value.
 	Claims map[string]string `yaml:"claims"`
-	// Issuers lists the names of accepted issuers, see [Issuers.Names]. Empty: all. It is a key of the route.
+	// Issuers lists the names of accepted issuers, see [Issuers.Names]. Empty: all. It is configured on the route.
 	Issuers []string `yaml:"-"`
 }
 
@@ -37,8 +37,9 @@ func (r Requirement) isMetBy(claims map[string]any, issuer string) bool {
 	if len(r.Issuers) > 0 && !slices.Contains(r.Issuers, issuer) {
 		return false
 	}
+	scopes := Scopes(claims)
 	for _, scope := range strings.Fields(r.Scope) {
-		if !hasScope(claims["scope"], scope) && !hasScope(claims["scp"], scope) {
+		if !slices.Contains(scopes, scope) {
 			return false
 		}
 	}
@@ -50,14 +51,20 @@ func (r Requirement) isMetBy(claims map[string]any, issuer string) bool {
 	return true
 }
 
-// hasScope checks a scope claim, which can be a space-separated string (RFC 8693, section 4.2) or a
-// list.
-func hasScope(claim any, scope string) bool {
-	if text, ok := claim.(string); ok {
-		return slices.Contains(strings.Fields(text), scope)
+// Scopes returns the scopes in the claims scope and scp. Each can be a space-separated string (RFC 8693,
+// section 4.2) or a list.
+func Scopes(claims map[string]any) (scopes []string) {
+	for _, claim := range []any{claims["scope"], claims["scp"]} {
+		text, _ := claim.(string)
+		scopes = append(scopes, strings.Fields(text)...)
+		list, _ := claim.([]any)
+		for _, element := range list {
+			if scope, ok := scalarText(element); ok {
+				scopes = append(scopes, scope)
+			}
+		}
 	}
-	_, isList := claim.([]any)
-	return isList && claimContains(claim, scope)
+	return scopes
 }
 
 // claimContains reports whether a claim equals the value or is a list that contains it.

@@ -13,6 +13,7 @@ import (
 
 	"github.com/golang-jwt/jwt/v5"
 
+	"github.com/go-api-gateway-pro/gateway/auth/apikeys"
 	"github.com/go-api-gateway-pro/gateway/auth/keys"
 	"github.com/go-api-gateway-pro/gateway/auth/revocation"
 )
@@ -22,15 +23,15 @@ var (
 	ErrMissing = errors.New("no credentials")
 	// ErrInvalid means that the credentials were rejected. The wrapped reason is for the log only.
 	ErrInvalid = errors.New("invalid credentials")
-	// ErrOutdated means that the credentials were valid before, but have expired or were revoked. So nobody has guessed them.
-	// It wraps ErrInvalid.
+	// ErrOutdated means that the credentials were valid before, but have expired or were revoked. So they do not count
+	// as a failed attempt. It wraps ErrInvalid.
 	ErrOutdated = fmt.Errorf("%w: outdated", ErrInvalid)
 	// ErrForbidden means that the user lacks a required scope or claim.
 	ErrForbidden = errors.New("user lacks a required scope or claim")
 	// ErrUnavailable means that no public keys were loaded yet.
 	ErrUnavailable = keys.ErrUnavailable
-	// ErrNotLoaded means that the node has the API keys and revocations neither from Redis nor from a member yet.
-	ErrNotLoaded = errors.New("API keys and revocations are not loaded yet")
+	// ErrNotLoaded means that the node has not yet loaded the API keys and revocations from Redis or a member.
+	ErrNotLoaded = apikeys.ErrNotLoaded
 
 	errUnknownKey = fmt.Errorf("%w: neither a JWT nor a known API key", ErrInvalid)
 	errExpired    = fmt.Errorf("%w: the token or certificate has expired", ErrOutdated)
@@ -38,9 +39,7 @@ var (
 
 	errRevocationsNotLoaded = fmt.Errorf("%w; redis.on_not_loaded is closed", ErrNotLoaded)
 
-	errControl = errors.New("contains control characters")
-	errSpaces  = errors.New("begins or ends with a space")
-	errComma   = errors.New("is a list with a comma inside an element")
+	errComma = errors.New("is a list with a comma inside an element")
 )
 
 // Options configure a Verifier.
@@ -56,9 +55,11 @@ type Options struct {
 	// APIKeys are accepted in addition to tokens.
 	APIKeys []APIKey
 	// StoredKeys are accepted too. nil: none.
-	StoredKeys *KeyStore
+	StoredKeys *apikeys.Store
 	// Claims lists the claims that are available through [Principal.Claim].
 	Claims []string
+	// KeepsAllClaims makes all claims available through [Principal.Claims], at the price of memory in the cache.
+	KeepsAllClaims bool
 	// Requirements lists the requirements of all routes, see [Policy.Require].
 	Requirements []Requirement
 	// Decisions counts the results. nil: they are not counted.
@@ -71,16 +72,18 @@ type Verifier struct {
 	issuers      []*issuer    // at least one
 	sources      keys.Sources // of all issuers
 	apiKeys      apiKeyring
-	storedKeys   *KeyStore
+	storedKeys   *apikeys.Store
 	keyCache     *tokenCache // principals of storedKeys, by hash
 	claimNames   []string    // see Options.Claims
+	keepsClaims  bool        // see Options.KeepsAllClaims
 	requirements []Requirement
 	now          func() time.Time
 	cache        *tokenCache
-	certificates *tokenCache // apart from tokens, because certificates are public
+	certificates *tokenCache // separate from tokens, because certificates are public
 	revocations  *revocation.List
 	failsOpen    bool
 	decisions    *Decisions
+	dryRun       *DryRun // only set in the copy that a dry run makes
 }
 
 // NewVerifier returns a Verifier or the problems found by [Issuers.Validate]. It reads the key files,
@@ -91,6 +94,7 @@ func NewVerifier(issuers Issuers, opts Options) (*Verifier, error) {
 	}
 	v := &Verifier{
 		claimNames:   slices.Clone(opts.Claims),
+		keepsClaims:  opts.KeepsAllClaims,
 		requirements: slices.Clone(opts.Requirements),
 		now:          opts.Now,
 		cache:        newTokenCache(),
@@ -126,6 +130,9 @@ func (v *Verifier) authenticate(kind credentialKind, secret []byte) (Principal, 
 	case credentialNone:
 		return Principal{}, ErrMissing
 	case apiKey:
+		if v.dryRun != nil && string(secret) == standInKey {
+			return v.dryRun.assumeKey(v)
+		}
 		return v.verifyAPIKey(secret)
 	case clientCertificate:
 		p, err = v.verifyCertificate(secret)
@@ -148,6 +155,9 @@ func (v *Verifier) verifyToken(token []byte) (Principal, error) {
 	keyGeneration := v.sources.Generation()
 	p, err := v.cache.get(token, keyGeneration, v.now())
 	if errors.Is(err, errNotCached) {
+		if v.dryRun != nil {
+			return v.dryRun.verify(v, string(token))
+		}
 		return v.verify(string(token), keyGeneration)
 	}
 	return p, err
@@ -185,6 +195,17 @@ func (v *Verifier) verify(token string, keyGeneration uint64) (Principal, error)
 	if !isCleanJSON(token) {
 		return Principal{}, fmt.Errorf("%w: claims are not a valid JSON object in UTF-8", ErrInvalid)
 	}
+	p, err := v.principalOfToken(claims, issuer)
+	if err != nil {
+		return Principal{}, err
+	}
+	from, until := issuer.validity(claims)
+	v.cache.put(token, cachedToken{principal: p, keyGeneration: keyGeneration, validFrom: from, validUntil: until})
+	return p, nil
+}
+
+// principalOfToken creates a Principal from the claims of a verified token.
+func (v *Verifier) principalOfToken(claims jwt.MapClaims, issuer *issuer) (Principal, error) {
 	p, err := v.principalOf(claims, issuer, issuer.name)
 	if err != nil {
 		return Principal{}, err
@@ -196,8 +217,6 @@ func (v *Verifier) verify(token string, keyGeneration uint64) (Principal, error)
 	if issued, err := claims.GetIssuedAt(); err == nil && issued != nil {
 		p.issuedAt = issued.Time
 	}
-	from, until := issuer.validity(claims)
-	v.cache.put(token, cachedToken{principal: p, keyGeneration: keyGeneration, validFrom: from, validUntil: until})
 	return p, nil
 }
 
@@ -220,9 +239,14 @@ func cutBearer(authorization []byte) (token []byte, ok bool) {
 // isJWT reports whether a bearer token is a JWT, which has three parts with a dot between them. Others are API keys.
 func isJWT(token []byte) bool { return bytes.Count(token, []byte(".")) == 2 }
 
-// SignToken creates a token for development and tests. An entry must have a secret and an HMAC algorithm; the first one is
-// used.
+// SignToken creates a token for development and tests. An entry must have a secret and an HMAC algorithm;
+// the first one is used.
 func SignToken(issuers Issuers, subject string, ttl time.Duration, now time.Time) (string, error) {
+	return SignTokenWithClaims(issuers, subject, ttl, now, nil)
+}
+
+// SignTokenWithClaims is [SignToken] with more claims. They replace standard claims of the same name.
+func SignTokenWithClaims(issuers Issuers, subject string, ttl time.Duration, now time.Time, more map[string]string) (string, error) {
 	entry := slices.IndexFunc(issuers, func(c Config) bool { return len(c.Secret) > 0 && slices.ContainsFunc(c.Algorithms, keys.IsHMAC) })
 	if entry < 0 {
 		return "", errors.New("cannot sign token: jwt.secret and an HMAC algorithm such as HS256 are required")
@@ -238,6 +262,9 @@ func SignToken(issuers Issuers, subject string, ttl time.Duration, now time.Time
 	}
 	if c.Audience != "" {
 		claims["aud"] = c.Audience
+	}
+	for name, value := range more {
+		claims[name] = value
 	}
 	method := jwt.GetSigningMethod(c.Algorithms[slices.IndexFunc(c.Algorithms, keys.IsHMAC)])
 	signed, err := jwt.NewWithClaims(method, claims).SignedString([]byte(c.Secret[0]))

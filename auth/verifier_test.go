@@ -16,16 +16,12 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/auth/keys"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 const testSecret = "a secret of more than thirty-two bytes"
 
-// clock is a clock that tests set.
-type clock struct{ time time.Time }
-
-func newClock() *clock { return &clock{time: time.Unix(1_700_000_000, 0)} }
-
-func (c *clock) now() time.Time { return c.time }
+func newClock() *testutil.Clock { return testutil.NewClock(time.Unix(1_700_000_000, 0)) }
 
 func testConfig() Config {
 	c := DefaultConfig()
@@ -53,10 +49,10 @@ func verify(v *Verifier, token string) (Principal, error) {
 	return Policy{Verifier: v}.Authenticate(Credentials{Authorization: []byte("Bearer " + token)})
 }
 
-func newTestVerifier(tb testing.TB, c Config, at *clock) *Verifier {
+func newTestVerifier(tb testing.TB, c Config, at *testutil.Clock) *Verifier {
 	tb.Helper()
 	ring := newTestKeyring(tb, nil)
-	v, err := NewVerifier(Issuers{c}, Options{Now: at.now, Keys: ring})
+	v, err := NewVerifier(Issuers{c}, Options{Now: at.Now, Keys: ring})
 	if err != nil {
 		tb.Fatal(err)
 	}
@@ -75,8 +71,8 @@ func sign(tb testing.TB, method jwt.SigningMethod, key any, claims jwt.MapClaims
 }
 
 // claimsAt returns claims that are valid at the time of the clock, with changes.
-func claimsAt(at *clock, change jwt.MapClaims) jwt.MapClaims {
-	claims := jwt.MapClaims{"iss": "api-gateway", "sub": "alice", "exp": at.time.Add(time.Hour).Unix()}
+func claimsAt(at *testutil.Clock, change jwt.MapClaims) jwt.MapClaims {
+	claims := jwt.MapClaims{"iss": "api-gateway", "sub": "alice", "exp": at.Now().Add(time.Hour).Unix()}
 	for name, value := range change {
 		if value == nil {
 			delete(claims, name)
@@ -91,19 +87,22 @@ func TestVerifyScheme(t *testing.T) {
 	t.Parallel()
 	at := newClock()
 	v := newTestVerifier(t, testConfig(), at)
-	token, err := SignToken(Issuers{testConfig()}, "alice", time.Hour, at.time)
+	token, err := SignToken(Issuers{testConfig()}, "alice", time.Hour, at.Now())
 	if err != nil {
 		t.Fatal(err)
 	}
 	f := func(authorization string, want error) {
 		t.Helper()
-		p, err := Policy{Verifier: v}.Authenticate(Credentials{Authorization: []byte(authorization)})
-		if !errors.Is(err, want) {
-			t.Errorf("%.20q: got %v, want %v", authorization, err, want)
-		}
-		if want == nil && p.User != "alice" {
-			t.Errorf("%.20q: got user %q", authorization, p.User)
-		}
+		t.Run(testutil.CaseName(authorization), func(t *testing.T) {
+			t.Helper()
+			p, err := Policy{Verifier: v}.Authenticate(Credentials{Authorization: []byte(authorization)})
+			if !errors.Is(err, want) {
+				t.Errorf("%.20q: got %v, want %v", authorization, err, want)
+			}
+			if want == nil && p.User != "alice" {
+				t.Errorf("%.20q: got user %q", authorization, p.User)
+			}
+		})
 	}
 	f("", ErrMissing)
 	f("Basic YTpi", ErrMissing)
@@ -122,16 +121,19 @@ func TestVerifyScheme(t *testing.T) {
 func TestVerifyRejectsInvalidTokens(t *testing.T) {
 	t.Parallel()
 	at := newClock()
-	f := func(token string) {
+	f := func(name, token string) {
 		t.Helper()
-		c := testConfig()
-		c.Audience = "shop"
-		v := newTestVerifier(t, c, at)
-		for range 2 { // the second time the token must not be in the cache
-			if p, err := verify(v, token); !errors.Is(err, ErrInvalid) || p.User != "" {
-				t.Errorf("got %+v, %v", p, err)
+		t.Run(name, func(t *testing.T) {
+			t.Helper()
+			c := testConfig()
+			c.Audience = "shop"
+			v := newTestVerifier(t, c, at)
+			for range 2 { // the second time the token must not be in the cache
+				if p, err := verify(v, token); !errors.Is(err, ErrInvalid) || p.User != "" {
+					t.Errorf("got %+v, %v", p, err)
+				}
 			}
-		}
+		})
 	}
 	hs256 := func(change jwt.MapClaims) string {
 		change = claimsAt(at, change)
@@ -144,41 +146,41 @@ func TestVerifyRejectsInvalidTokens(t *testing.T) {
 	if _, err := verify(newTestVerifier(t, testConfig(), at), good); err != nil {
 		t.Fatalf("the valid token is rejected: %v", err)
 	}
-	f(sign(t, jwt.SigningMethodHS256, []byte("another secret"), claimsAt(at, jwt.MapClaims{"aud": "shop"})))
-	f(sign(t, jwt.SigningMethodHS256, []byte(""), claimsAt(at, jwt.MapClaims{"aud": "shop"})))
-	f(sign(t, jwt.SigningMethodHS512, []byte(testSecret), claimsAt(at, jwt.MapClaims{"aud": "shop"})))
-	f(sign(t, jwt.SigningMethodNone, jwt.UnsafeAllowNoneSignatureType, claimsAt(at, jwt.MapClaims{"aud": "shop"})))
-	f(good[:strings.LastIndexByte(good, '.')+1]) // no signature
-	f(good[1:])
-	f(good + "A")
-	f("..")
-	f(hs256(jwt.MapClaims{"exp": at.time.Add(-time.Minute).Unix()}))
-	f(hs256(jwt.MapClaims{"exp": nil}))
-	f(hs256(jwt.MapClaims{"exp": "tomorrow"}))
-	f(hs256(jwt.MapClaims{"exp": 0}))
-	f(hs256(jwt.MapClaims{"nbf": at.time.Add(time.Minute).Unix()}))
-	f(hs256(jwt.MapClaims{"iss": "somebody"}))
-	f(hs256(jwt.MapClaims{"iss": nil}))
-	f(hs256(jwt.MapClaims{"iss": []string{"api-gateway"}}))
-	f(hs256(jwt.MapClaims{"aud": "bank"}))
-	f(hs256(jwt.MapClaims{"aud": []string{}}))
-	f(hs256(jwt.MapClaims{"sub": nil}))
-	f(hs256(jwt.MapClaims{"sub": ""}))
-	f(hs256(jwt.MapClaims{"sub": map[string]string{"id": "alice"}}))
-	f(hs256(jwt.MapClaims{"sub": "alice\r\nX-Admin: 1"}))
-	f(hs256(jwt.MapClaims{"sub": "alice\x00"}))
-	f(hs256(jwt.MapClaims{"sub": "alice\u0085"}))
-	f(hs256(jwt.MapClaims{"sub": " alice"}))
+	f("wrong secret", sign(t, jwt.SigningMethodHS256, []byte("another secret"), claimsAt(at, jwt.MapClaims{"aud": "shop"})))
+	f("empty secret", sign(t, jwt.SigningMethodHS256, []byte(""), claimsAt(at, jwt.MapClaims{"aud": "shop"})))
+	f("HS512", sign(t, jwt.SigningMethodHS512, []byte(testSecret), claimsAt(at, jwt.MapClaims{"aud": "shop"})))
+	f("alg none", sign(t, jwt.SigningMethodNone, jwt.UnsafeAllowNoneSignatureType, claimsAt(at, jwt.MapClaims{"aud": "shop"})))
+	f("no signature", good[:strings.LastIndexByte(good, '.')+1])
+	f("truncated header", good[1:])
+	f("longer signature", good+"A")
+	f("empty parts", "..")
+	f("expired", hs256(jwt.MapClaims{"exp": at.Now().Add(-time.Minute).Unix()}))
+	f("no exp", hs256(jwt.MapClaims{"exp": nil}))
+	f("exp is text", hs256(jwt.MapClaims{"exp": "tomorrow"}))
+	f("exp is zero", hs256(jwt.MapClaims{"exp": 0}))
+	f("not yet valid", hs256(jwt.MapClaims{"nbf": at.Now().Add(time.Minute).Unix()}))
+	f("wrong iss", hs256(jwt.MapClaims{"iss": "somebody"}))
+	f("no iss", hs256(jwt.MapClaims{"iss": nil}))
+	f("iss is a list", hs256(jwt.MapClaims{"iss": []string{"api-gateway"}}))
+	f("wrong aud", hs256(jwt.MapClaims{"aud": "bank"}))
+	f("empty aud", hs256(jwt.MapClaims{"aud": []string{}}))
+	f("no sub", hs256(jwt.MapClaims{"sub": nil}))
+	f("empty sub", hs256(jwt.MapClaims{"sub": ""}))
+	f("sub is an object", hs256(jwt.MapClaims{"sub": map[string]string{"id": "alice"}}))
+	f("sub with CRLF", hs256(jwt.MapClaims{"sub": "alice\r\nX-Admin: 1"}))
+	f("sub with NUL", hs256(jwt.MapClaims{"sub": "alice\x00"}))
+	f("sub with NEL", hs256(jwt.MapClaims{"sub": "alice\u0085"}))
+	f("sub with a leading space", hs256(jwt.MapClaims{"sub": " alice"}))
 	critical := jwt.NewWithClaims(jwt.SigningMethodHS256, claimsAt(at, jwt.MapClaims{"aud": "shop"}))
 	critical.Header["crit"] = []string{"exp"}
 	signed, err := critical.SignedString([]byte(testSecret))
 	if err != nil {
 		t.Fatal(err)
 	}
-	f(signed)
+	f("critical header", signed)
 }
 
-// Only the limit of the headers bounds tokens. Microsoft Entra ID puts up to 200 groups into them, and others more.
+// Only the header size limit bounds a token. Microsoft Entra ID includes up to 200 groups, and other providers more.
 func TestTokenWithManyGroups(t *testing.T) {
 	t.Parallel()
 	at := newClock()
@@ -194,12 +196,15 @@ func TestVerifyAudience(t *testing.T) {
 	at := newClock()
 	f := func(configured string, aud any, ok bool) {
 		t.Helper()
-		c := testConfig()
-		c.Audience = configured
-		token := sign(t, jwt.SigningMethodHS256, []byte(testSecret), claimsAt(at, jwt.MapClaims{"aud": aud}))
-		if _, err := verify(newTestVerifier(t, c, at), token); (err == nil) != ok {
-			t.Errorf("configured %q, token %v: got %v", configured, aud, err)
-		}
+		t.Run(testutil.CaseName(configured, aud), func(t *testing.T) {
+			t.Helper()
+			c := testConfig()
+			c.Audience = configured
+			token := sign(t, jwt.SigningMethodHS256, []byte(testSecret), claimsAt(at, jwt.MapClaims{"aud": aud}))
+			if _, err := verify(newTestVerifier(t, c, at), token); (err == nil) != ok {
+				t.Errorf("configured %q, token %v: got %v", configured, aud, err)
+			}
+		})
 	}
 	f("", nil, true)
 	f("", "bank", true)
@@ -234,16 +239,19 @@ func TestCacheRechecksTime(t *testing.T) {
 	t.Parallel()
 	at := newClock()
 	v := newTestVerifier(t, testConfig(), at)
-	start := at.time
+	start := at.Now()
 	token := sign(t, jwt.SigningMethodHS256, []byte(testSecret), claimsAt(at, jwt.MapClaims{
 		"nbf": start.Unix(), "exp": start.Add(time.Minute).Unix(),
 	}))
 	f := func(after time.Duration, ok bool) {
 		t.Helper()
-		at.time = start.Add(after)
-		if _, err := verify(v, token); (err == nil) != ok {
-			t.Errorf("after %s: got %v", after, err)
-		}
+		t.Run(testutil.CaseName(after), func(t *testing.T) {
+			t.Helper()
+			at.Set(start.Add(after))
+			if _, err := verify(v, token); (err == nil) != ok {
+				t.Errorf("after %s: got %v", after, err)
+			}
+		})
 	}
 	f(0, true)
 	f(89*time.Second, true) // leeway of 30 s
@@ -253,28 +261,31 @@ func TestCacheRechecksTime(t *testing.T) {
 	f(0, true)
 }
 
-// An expired token is no guess if its signature is valid. The second time, the signature is not verified again.
+// An expired token with a valid signature does not count as a failed attempt. Its signature is verified only once.
 func TestExpiredTokensAreOutdated(t *testing.T) {
 	t.Parallel()
 	at := newClock()
 	v := newTestVerifier(t, testConfig(), at)
 	f := func(what, secret string, outdated bool) {
 		t.Helper()
-		shown := Credentials{Authorization: []byte("Bearer " + sign(t, jwt.SigningMethodHS256, []byte(secret), claimsAt(at, jwt.MapClaims{"exp": at.time.Add(-time.Minute).Unix()})))}
-		for _, known := range []bool{false, outdated} {
-			if got := (Policy{Verifier: v}).IsKnown(shown); got != known {
-				t.Errorf("%s: known is %t, want %t", what, got, known)
+		t.Run(what, func(t *testing.T) {
+			t.Helper()
+			shown := Credentials{Authorization: []byte("Bearer " + sign(t, jwt.SigningMethodHS256, []byte(secret), claimsAt(at, jwt.MapClaims{"exp": at.Now().Add(-time.Minute).Unix()})))}
+			for _, known := range []bool{false, outdated} {
+				if got := (Policy{Verifier: v}).IsKnown(shown); got != known {
+					t.Errorf("known is %t, want %t", got, known)
+				}
+				if _, err := (Policy{Verifier: v}).Authenticate(shown); !errors.Is(err, ErrInvalid) || errors.Is(err, ErrOutdated) != outdated {
+					t.Errorf("got %v, want outdated: %t", err, outdated)
+				}
 			}
-			if _, err := (Policy{Verifier: v}).Authenticate(shown); !errors.Is(err, ErrInvalid) || errors.Is(err, ErrOutdated) != outdated {
-				t.Errorf("%s: got %v, want outdated: %t", what, err, outdated)
+			now := at.Now()
+			at.Set(now.Add(-2 * time.Minute)) // the clock was wrong
+			if p, err := (Policy{Verifier: v}).Authenticate(shown); (err == nil) != outdated || (p.User == "alice") != outdated {
+				t.Errorf("%s, before it expires: got %q, %v", what, p.User, err)
 			}
-		}
-		now := at.time
-		at.time = now.Add(-2 * time.Minute) // the clock was wrong
-		if p, err := (Policy{Verifier: v}).Authenticate(shown); (err == nil) != outdated || (p.User == "alice") != outdated {
-			t.Errorf("%s, before it expires: got %q, %v", what, p.User, err)
-		}
-		at.time = now
+			at.Set(now)
+		})
 	}
 	f("expired", testSecret, true)
 	f("expired, with a wrong signature", "another secret of more than 32 bytes", false)
@@ -294,17 +305,27 @@ func TestVerifyCopiesItsInput(t *testing.T) {
 	if p.User != "alice" || p.Headers[0].Value != "alice" {
 		t.Errorf("the principal changed with the buffer: %+v", p)
 	}
-	if _, err := v.cache.get([]byte(token), 0, at.time); err != nil {
+	if _, err := v.cache.get([]byte(token), 0, at.Now()); err != nil {
 		t.Error("the cached token changed with the buffer")
 	}
 }
 
 func TestClaimHeaders(t *testing.T) {
 	t.Parallel()
-	c := testConfig()
-	c.ForwardClaims = map[string]string{"sub": "X-User-ID", "role": "X-Role"}
-	if diff := cmp.Diff([]string{"X-Role", "X-User-ID"}, Issuers{c}.ClaimHeaders()); diff != "" {
-		t.Error(diff)
+	for name, c := range map[string]struct {
+		claims map[string]string
+		want   []string
+	}{
+		"default repeated":  {map[string]string{"sub": "X-User-ID", "role": "X-Role"}, []string{"X-Role", "X-User-ID"}},
+		"default forgotten": {map[string]string{"role": "X-Role"}, []string{"X-Role", "X-User-ID"}},
+		"another header":    {map[string]string{"sub": "X-Name"}, []string{"X-Name"}},
+		"turned off":        {map[string]string{}, nil},
+	} {
+		t.Run(name, func(t *testing.T) {
+			if diff := cmp.Diff(c.want, Issuers{{ForwardClaims: c.claims}}.ClaimHeaders()); diff != "" {
+				t.Error(diff)
+			}
+		})
 	}
 }
 
@@ -320,21 +341,23 @@ func TestSignToken(t *testing.T) {
 	at := newClock()
 	c := testConfig()
 	c.Audience, c.UserClaim = "shop", "uid"
-	token, err := SignToken(Issuers{c}, "alice", time.Minute, at.time)
+	token, err := SignToken(Issuers{c}, "alice", time.Minute, at.Now())
 	if err != nil {
 		t.Fatal(err)
 	}
 	if p, err := verify(newTestVerifier(t, c, at), token); err != nil || p.User != "alice" {
 		t.Errorf("got %+v, %v", p, err)
 	}
-	for _, bad := range []func() (string, error){
-		func() (string, error) { return SignToken(Issuers{DefaultConfig()}, "alice", time.Minute, at.time) },
-		func() (string, error) { return SignToken(Issuers{c}, "", time.Minute, at.time) },
-		func() (string, error) { return SignToken(Issuers{c}, "alice", 0, at.time) },
+	for name, bad := range map[string]func() (string, error){
+		"no secret":   func() (string, error) { return SignToken(Issuers{DefaultConfig()}, "alice", time.Minute, at.Now()) },
+		"no user":     func() (string, error) { return SignToken(Issuers{c}, "", time.Minute, at.Now()) },
+		"no lifetime": func() (string, error) { return SignToken(Issuers{c}, "alice", 0, at.Now()) },
 	} {
-		if token, err := bad(); err == nil {
-			t.Errorf("signed %q", token)
-		}
+		t.Run(name, func(t *testing.T) {
+			if token, err := bad(); err == nil {
+				t.Errorf("signed %q", token)
+			}
+		})
 	}
 }
 

@@ -1,4 +1,4 @@
-package auth
+package apikeys
 
 import (
 	"bytes"
@@ -13,31 +13,36 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 )
 
 const (
-	// maxKeyEntries is the capacity of the map. A key needs one entry, also when it is deleted, and one more for each rotation.
+	// maxKeyEntries is the capacity of the map. A key needs one entry, even when it is deleted, and one
+	// more for each rotation.
 	maxKeyEntries = 500_000
-	// tombstoneTime is how long the end of a key or secret is remembered, so that an older backup of Redis cannot undo it.
+	// tombstoneTime is how long the deletion or expiry of a key or secret is remembered, so that an older backup of
+	// Redis cannot undo it.
 	tombstoneTime = 400 * 24 * time.Hour
 	// expiredTime is how long a key is still listed after it has expired.
 	expiredTime = 30 * 24 * time.Hour
 
-	// The map has two kinds of entries. Each prefix is followed by the hash of a secret.
-	keyEntry, secretEntry = "k", "s"
+	// The map has three kinds of entries. Each prefix is followed by a hash: of a secret, or of a nameDeletion.
+	keyEntry, secretEntry, deletionEntry = "k", "s", "d"
 )
 
-// Errors of a [KeyStore].
+// Errors of a [Store].
 var (
-	ErrKeyExists   = errors.New("a key with this name exists")
-	ErrNoSuchKey   = errors.New("there is no key with this name")
-	ErrKeyInConfig = errors.New("this key is in the configuration, change it there")
-	ErrTooManyKeys = fmt.Errorf("there are %d keys, rotations and deletions of the last 400 days, which is the limit", maxKeyEntries)
+	ErrExists    = errors.New("a key with this name already exists")
+	ErrNotFound  = errors.New("there is no key with this name")
+	ErrInConfig  = errors.New("this key is in the configuration, change it there")
+	ErrExpired   = errors.New("this key has expired, change its expires_at first")
+	ErrNotLoaded = errors.New("API keys and revocations are not loaded yet")
+	ErrTooMany   = fmt.Errorf("there are %d keys, rotations and deletions in the last 400 days, which is the limit", maxKeyEntries)
 )
 
-// KeyInfo describes an API key. It contains nothing secret.
-type KeyInfo struct {
+// Info describes an API key. It contains nothing secret.
+type Info struct {
 	Name      string            `json:"name"`
 	Scope     string            `json:"scope,omitempty"`
 	Claims    map[string]string `json:"claims,omitempty"`
@@ -48,14 +53,14 @@ type KeyInfo struct {
 
 type secretHash = [sha256.Size]byte
 
-// storedKey is a key that was added through the admin port. It is never modified.
-type storedKey struct {
-	KeyInfo
+// Key is a key that was added through the admin port. It is never modified.
+type Key struct {
+	Info
 
-	IsDeleted bool `json:"deleted,omitempty"`
+	IsDeleted  bool   `json:"deleted,omitempty"`
+	Generation uint64 `json:"-"` // differs after each change, for the cache of principals
 
-	id         secretHash // of its first secret
-	generation uint64     // differs after each change, for the cache of principals
+	id secretHash // hash of its first secret
 }
 
 // storedSecret is a secret of a key that has been rotated. Until then, the only secret of a key needs no entry.
@@ -64,38 +69,48 @@ type storedSecret struct {
 	Until time.Time `json:"until,omitzero"` // zero: it is the current one
 }
 
-// KeyStore has the API keys that administrators add while the cluster runs. It is an index of a replicated map, and safe for
-// concurrent use. Its changes are in force on this node at once; the caller commits them.
+// nameDeletion is a tombstone for all keys with a name that were created up to a given time. A node that
+// has not loaded the keys writes it, because it does not know their IDs. Its entry never expires, because
+// the entries of these keys stay.
+type nameDeletion struct {
+	Name string    `json:"name"`
+	At   time.Time `json:"at"`
+}
+
+// Store has the API keys that administrators add while the cluster runs. It is an index of a replicated map, and safe
+// for concurrent use. Its changes are in effect on this node at once; the caller commits them.
 //
 // A deletion is final, and secrets have entries of their own. So a change of claims on a node that was cut off cannot
 // bring back a key or a secret. If two nodes add the same name at the same moment, both keys are valid, and each later
 // change applies to both.
-type KeyStore struct {
+type Store struct {
 	now      func() time.Time
 	shared   *replicated.Map
 	uses     keyUses
 	hasKeys  atomic.Bool // saves the lock while there are none
 	changing sync.Mutex  // held while a change reads and writes the map
 
-	mu         sync.RWMutex              // guards the fields below
-	keys       map[secretHash]*storedKey // by ID
+	mu         sync.RWMutex        // guards the fields below
+	keys       map[secretHash]*Key // by ID
 	secrets    map[secretHash]storedSecret
-	names      map[string][]*storedKey // without deleted keys
-	configured map[string]APIKey       // the keys of the configuration, by name
+	names      map[string][]*Key    // without deleted keys
+	deletedAt  map[string]time.Time // time of the latest nameDeletion, by name
+	configured map[string]Info      // the keys of the configuration, by name
 	generation uint64
 }
 
-// NewKeyStore returns an empty store. With uses, the nodes share when each key was last used; see [KeyStore.Run].
-func NewKeyStore(group *replicated.Group, uses UseStore) *KeyStore {
-	s := &KeyStore{
+// New returns an empty store. With uses, the nodes share when each key was last used; see [Store.Run].
+func New(group *replicated.Group, uses UseStore) *Store {
+	s := &Store{
 		now: group.Now, uses: keyUses{store: uses, byName: map[string]*keyUse{}},
-		keys: map[secretHash]*storedKey{}, secrets: map[secretHash]storedSecret{}, names: map[string][]*storedKey{},
+		keys: map[secretHash]*Key{}, secrets: map[secretHash]storedSecret{}, names: map[string][]*Key{},
+		deletedAt: map[string]time.Time{},
 	}
 	s.shared = group.NewMap(replicated.MapOptions{Name: "api_keys", Capacity: maxKeyEntries, FailsClosed: true, OnChange: s.index})
 	return s
 }
 
-func (s *KeyStore) index(e replicated.Entry) {
+func (s *Store) index(e replicated.Entry) {
 	if len(e.Key) != len(keyEntry)+sha256.Size {
 		return
 	}
@@ -110,35 +125,53 @@ func (s *KeyStore) index(e replicated.Entry) {
 			s.secrets[hash] = secret
 		}
 	case keyEntry:
-		if old := s.keys[hash]; old != nil {
-			delete(s.keys, hash)
-			if s.names[old.Name] = slices.DeleteFunc(s.names[old.Name], func(k *storedKey) bool { return k == old }); len(s.names[old.Name]) == 0 {
-				delete(s.names, old.Name)
+		s.removeLocked(hash)
+		k := Key{id: hash}
+		if json.Unmarshal(e.Value, &k) == nil && (k.IsDeleted || len(Problems(k.Name, k.Claims)) == 0) {
+			s.addLocked(k)
+		}
+	case deletionEntry:
+		var deletion nameDeletion
+		if json.Unmarshal(e.Value, &deletion) == nil && deletion.At.After(s.deletedAt[deletion.Name]) {
+			s.deletedAt[deletion.Name] = deletion.At
+			for _, k := range slices.Clone(s.names[deletion.Name]) {
+				s.removeLocked(k.id)
+				s.addLocked(*k)
 			}
-		}
-		s.generation++
-		k := &storedKey{id: hash, generation: s.generation}
-		if json.Unmarshal(e.Value, k) != nil || !k.IsDeleted && len(k.config().textProblems()) > 0 {
-			return
-		}
-		if s.keys[hash] = k; !k.IsDeleted {
-			s.names[k.Name] = append(s.names[k.Name], k)
 		}
 	}
 }
 
-func (k *KeyInfo) config() APIKey { return APIKey{Name: k.Name, Scope: k.Scope, Claims: k.Claims} }
+func (s *Store) addLocked(k Key) {
+	if at, ok := s.deletedAt[k.Name]; ok && !k.CreatedAt.After(at) {
+		k.IsDeleted = true
+	}
+	s.generation++
+	k.Generation = s.generation
+	if s.keys[k.id] = &k; !k.IsDeleted {
+		s.names[k.Name] = append(s.names[k.Name], &k)
+	}
+}
+
+func (s *Store) removeLocked(id secretHash) {
+	if old := s.keys[id]; old != nil {
+		delete(s.keys, id)
+		if s.names[old.Name] = slices.DeleteFunc(s.names[old.Name], func(k *Key) bool { return k == old }); len(s.names[old.Name]) == 0 {
+			delete(s.names, old.Name)
+		}
+	}
+}
 
 // validate returns all problems joined. Each begins with the name of a field.
-func (k *KeyInfo) validate() error {
-	problems := k.config().textProblems()
-	if err := checkText(k.Scope); err != nil {
+func (k *Info) validate() error {
+	problems := Problems(k.Name, k.Claims)
+	if err := header.CheckValue(k.Scope); err != nil {
 		problems = append(problems, fmt.Errorf("scope: must be plain text, got one that %w", err))
 	}
 	return errors.Join(problems...)
 }
 
-func (s *KeyStore) checkExpiry(at time.Time) error {
+func (s *Store) checkExpiry(at time.Time) error {
 	if !at.IsZero() && !at.After(s.now()) {
 		return fmt.Errorf("expires_at: must be in the future, got %s", at.Format(time.RFC3339))
 	}
@@ -146,11 +179,11 @@ func (s *KeyStore) checkExpiry(at time.Time) error {
 }
 
 // IsLoaded reports whether the store has the keys that were added before this node started. s can be nil.
-func (s *KeyStore) IsLoaded() bool { return s == nil || s.shared.IsLoaded() }
+func (s *Store) IsLoaded() bool { return s == nil || s.shared.IsLoaded() }
 
 // SetConfigured sets the keys of the configuration. They are listed too, and their names cannot be used again.
-func (s *KeyStore) SetConfigured(keys []APIKey) {
-	configured := make(map[string]APIKey, len(keys))
+func (s *Store) SetConfigured(keys []Info) {
+	configured := make(map[string]Info, len(keys))
 	for _, k := range keys {
 		configured[k.Name] = k
 	}
@@ -159,20 +192,20 @@ func (s *KeyStore) SetConfigured(keys []APIKey) {
 	s.configured = configured
 }
 
-// NewSecret is a secret that nobody has been told yet.
+// NewSecret is a secret that has not been disclosed yet.
 type NewSecret struct {
 	Key    string // only its hash is kept
-	Info   KeyInfo
+	Info   Info
 	Change replicated.Change
-	// Discard takes the secret back, for example because it could not be stored.
+	// Discard invalidates the secret, for example because it could not be stored.
 	Discard func() replicated.Change
-	// EndOthers makes the earlier secrets of a rotated key end at this time, unless they end before.
+	// EndOthers makes the earlier secrets of a rotated key expire at this time at the latest.
 	EndOthers func(at time.Time) ([]replicated.Change, error)
 }
 
-// Add creates a key. The error is [ErrKeyExists], [ErrTooManyKeys] or [ErrNotLoaded], or it joins problems that begin with
+// Add creates a key. The error is [ErrExists], [ErrTooMany] or [ErrNotLoaded], or it joins problems that begin with
 // the name of a field.
-func (s *KeyStore) Add(info KeyInfo) (NewSecret, error) {
+func (s *Store) Add(info Info) (NewSecret, error) {
 	if err := errors.Join(info.validate(), s.checkExpiry(info.ExpiresAt)); err != nil {
 		return NewSecret{}, err
 	}
@@ -181,34 +214,44 @@ func (s *KeyStore) Add(info KeyInfo) (NewSecret, error) {
 	switch _, err := s.named(info.Name); {
 	case errors.Is(err, ErrNotLoaded):
 		return NewSecret{}, err
-	case !errors.Is(err, ErrNoSuchKey):
-		return NewSecret{}, ErrKeyExists
+	case !errors.Is(err, ErrNotFound):
+		return NewSecret{}, ErrExists
 	}
-	key, _ := NewAPIKey(info.Name)
+	s.mu.RLock()
+	if at, ok := s.deletedAt[info.Name]; ok && !info.CreatedAt.After(at) { // the clock of the deleting node was ahead
+		info.CreatedAt = at.Truncate(time.Second).Add(time.Second)
+	}
+	s.mu.RUnlock()
+	key := Generate()
 	id := sha256.Sum256([]byte(key))
 	change, err := s.set(keyEntry, id, info, info.ExpiresAt)
 	return NewSecret{Key: key, Info: info, Change: change, Discard: func() replicated.Change { return s.deleteKey(id, info.Name) }}, err
 }
 
-// KeyPatch changes a key, as a JSON merge patch does (RFC 7396).
-type KeyPatch struct {
+// Patch changes a key, as a JSON merge patch does (RFC 7396).
+type Patch struct {
 	Scope     *string            // nil: unchanged
 	Claims    map[string]*string // nil removes a claim; others stay
 	ExpiresAt *time.Time         // nil: unchanged; zero: never
+
+	RemovesClaims bool // removes all claims
 }
 
-// Update changes a key, and keeps its secrets. The errors are as for [KeyStore.Delete], or name fields as for [KeyStore.Add].
-func (s *KeyStore) Update(name string, patch KeyPatch) (was, is KeyInfo, changes []replicated.Change, err error) {
+// Update changes a key, and keeps its secrets. The error is [ErrNotFound], [ErrInConfig] or [ErrNotLoaded], or it
+// names fields as for [Store.Add].
+func (s *Store) Update(name string, patch Patch) (was, is Info, changes []replicated.Change, err error) {
 	s.changing.Lock()
 	defer s.changing.Unlock()
 	keys, err := s.named(name)
 	if err != nil {
 		return was, is, nil, err
 	}
-	was, is = keys[0].KeyInfo, keys[0].KeyInfo
+	was, is = keys[0].Info, keys[0].Info
 	is.Scope, is.ExpiresAt = *cmp.Or(patch.Scope, &was.Scope), *cmp.Or(patch.ExpiresAt, &was.ExpiresAt)
 	is.Claims = map[string]string{}
-	maps.Copy(is.Claims, was.Claims)
+	if !patch.RemovesClaims {
+		maps.Copy(is.Claims, was.Claims)
+	}
 	for claim, value := range patch.Claims {
 		if delete(is.Claims, claim); value != nil {
 			is.Claims[claim] = *value
@@ -232,19 +275,22 @@ func (s *KeyStore) Update(name string, patch KeyPatch) (was, is KeyInfo, changes
 	return was, is, changes, nil
 }
 
-// Rotate adds a secret to a key. The others stay valid until [NewSecret.EndOthers] is called. The errors are as for
-// [KeyStore.Delete], or [ErrTooManyKeys].
-func (s *KeyStore) Rotate(name string) (NewSecret, error) {
+// Rotate adds a secret to a key. The others stay valid until [NewSecret.EndOthers] is called. The error is
+// [ErrNotFound], [ErrInConfig], [ErrExpired], [ErrTooMany] or [ErrNotLoaded].
+func (s *Store) Rotate(name string) (NewSecret, error) {
 	s.changing.Lock()
 	defer s.changing.Unlock()
 	keys, err := s.named(name)
 	if err != nil {
 		return NewSecret{}, err
 	}
+	if s.checkExpiry(keys[0].ExpiresAt) != nil {
+		return NewSecret{}, ErrExpired
+	}
 	others := s.secretsOf(keys)
-	key, _ := NewAPIKey(name)
+	key := Generate()
 	hash := sha256.Sum256([]byte(key))
-	added := NewSecret{Key: key, Info: keys[0].KeyInfo}
+	added := NewSecret{Key: key, Info: keys[0].Info}
 	added.Change, err = s.set(secretEntry, hash, storedSecret{Key: keys[0].id[:]}, time.Time{})
 	added.Discard = func() replicated.Change {
 		return s.shared.SetFinal(secretEntry+string(hash[:]), nil, s.now().Add(tombstoneTime))
@@ -269,12 +315,19 @@ func (s *KeyStore) Rotate(name string) (NewSecret, error) {
 	return added, err
 }
 
-// Delete ends a key with all its secrets, and returns what it was. The error is [ErrNoSuchKey], [ErrKeyInConfig] or [ErrNotLoaded].
-func (s *KeyStore) Delete(name string) (was KeyInfo, changes []replicated.Change, err error) {
+// Delete deletes a key with all its secrets, and returns its last state. If the keys are not loaded, it deletes every
+// key created under this name so far. The error is [ErrNotFound], [ErrInConfig] or [ErrTooMany].
+func (s *Store) Delete(name string) (was Info, changes []replicated.Change, err error) {
 	s.changing.Lock()
 	defer s.changing.Unlock()
 	keys, err := s.named(name)
-	if err != nil {
+	if errors.Is(err, ErrNotLoaded) && !isName(name) {
+		return was, nil, ErrNotFound
+	} else if errors.Is(err, ErrNotLoaded) {
+		deletion := nameDeletion{name, s.now().UTC()}
+		change, err := s.set(deletionEntry, sha256.Sum256(fmt.Append(nil, deletion)), deletion, time.Time{})
+		return Info{Name: name}, []replicated.Change{change}, err
+	} else if err != nil {
 		return was, nil, err
 	}
 	for _, k := range keys {
@@ -285,16 +338,16 @@ func (s *KeyStore) Delete(name string) (was KeyInfo, changes []replicated.Change
 			changes = append(changes, s.shared.SetFinal(key, s.shared.Get(key), s.now().Add(tombstoneTime)))
 		}
 	}
-	return keys[0].KeyInfo, changes, nil
+	return keys[0].Info, changes, nil
 }
 
-func (s *KeyStore) deleteKey(id secretHash, name string) replicated.Change {
-	value, _ := json.Marshal(storedKey{KeyInfo: KeyInfo{Name: name}, IsDeleted: true}) // cannot fail
+func (s *Store) deleteKey(id secretHash, name string) replicated.Change {
+	value, _ := json.Marshal(Key{Info: Info{Name: name}, IsDeleted: true}) // cannot fail
 	return s.shared.SetFinal(keyEntry+string(id[:]), value, s.now().Add(tombstoneTime))
 }
 
-// set writes an entry about something that ends at a time, or never if that is zero.
-func (s *KeyStore) set(kind string, hash secretHash, value any, ends time.Time) (replicated.Change, error) {
+// set writes an entry for something that expires at the given time, or never if the time is zero.
+func (s *Store) set(kind string, hash secretHash, value any, ends time.Time) (replicated.Change, error) {
 	text, err := json.Marshal(value)
 	if err != nil {
 		return replicated.Change{}, err
@@ -304,13 +357,13 @@ func (s *KeyStore) set(kind string, hash secretHash, value any, ends time.Time) 
 	}
 	change, err := s.shared.Set(kind+string(hash[:]), text, ends)
 	if errors.Is(err, replicated.ErrFull) {
-		err = ErrTooManyKeys
+		err = ErrTooMany
 	}
 	return change, err
 }
 
-// named returns the keys with a name; mostly there is one.
-func (s *KeyStore) named(name string) ([]*storedKey, error) {
+// named returns the keys with a name; usually there is one.
+func (s *Store) named(name string) ([]*Key, error) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	keys := s.namedLocked(name, s.now())
@@ -319,23 +372,23 @@ func (s *KeyStore) named(name string) ([]*storedKey, error) {
 	case len(keys) > 0:
 		return keys, nil
 	case isConfigured:
-		return nil, ErrKeyInConfig
+		return nil, ErrInConfig
 	case !s.IsLoaded():
 		return nil, ErrNotLoaded
 	}
-	return nil, ErrNoSuchKey
+	return nil, ErrNotFound
 }
 
-func (s *KeyStore) namedLocked(name string, now time.Time) []*storedKey {
-	return slices.DeleteFunc(slices.Clone(s.names[name]), func(k *storedKey) bool { return !k.isListed(now) })
+func (s *Store) namedLocked(name string, now time.Time) []*Key {
+	return slices.DeleteFunc(slices.Clone(s.names[name]), func(k *Key) bool { return !k.isListed(now) })
 }
 
-func (k *storedKey) isListed(now time.Time) bool {
+func (k *Key) isListed(now time.Time) bool {
 	return k.ExpiresAt.IsZero() || now.Sub(k.ExpiresAt) <= expiredTime
 }
 
-// secretsOf returns all secrets of some keys, also those that have ended.
-func (s *KeyStore) secretsOf(keys []*storedKey) map[secretHash]storedSecret {
+// secretsOf returns all secrets of the given keys, including expired ones.
+func (s *Store) secretsOf(keys []*Key) map[secretHash]storedSecret {
 	secrets := map[secretHash]storedSecret{}
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -350,12 +403,13 @@ func (s *KeyStore) secretsOf(keys []*storedKey) map[secretHash]storedSecret {
 	return secrets
 }
 
-// isEmpty reports whether there is no key and never was one. s can be nil.
-func (s *KeyStore) isEmpty() bool { return s == nil || !s.hasKeys.Load() && s.IsLoaded() }
+// IsEmpty reports whether there is no key and never was one. s can be nil.
+func (s *Store) IsEmpty() bool { return s == nil || !s.hasKeys.Load() && s.IsLoaded() }
 
-// find returns the key of a secret, also if it was deleted, or nil. until is when the secret ends; zero: with the key. s can be nil.
-func (s *KeyStore) find(hash secretHash) (k *storedKey, until time.Time) {
-	if s.isEmpty() {
+// Find returns the key of a secret, even if it was deleted, or nil. until is when the secret expires; zero: with the
+// key. s can be nil.
+func (s *Store) Find(hash [sha256.Size]byte) (k *Key, until time.Time) {
+	if s.IsEmpty() {
 		return nil, until
 	}
 	s.mu.RLock()

@@ -1,4 +1,4 @@
-package auth
+package apikeys
 
 import (
 	"cmp"
@@ -14,14 +14,14 @@ import (
 const (
 	// useInterval is the time between two exchanges with the [UseStore].
 	useInterval = 5 * time.Second
-	// maxUnstored is how many uses a node stores each time. The others follow.
+	// maxUnstored is how many uses a node stores each time. The rest wait for the next exchange.
 	maxUnstored = 5000
-	// latestUses is how many uses a node fetches each time, for [KeyStore.Recent].
+	// latestUses is how many uses a node fetches each time, for [Store.Recent].
 	latestUses = 200
 )
 
-// UseStore keeps the last use of each key on any node, in Unix seconds by name. redisclient.Times describes the methods. Uses
-// change too often for the replicated map.
+// UseStore keeps the last use of each key on any node, in Unix seconds by name. redisclient.Times describes the
+// methods. Uses change too often for the replicated map.
 type UseStore interface {
 	Record(ctx context.Context, times map[string]int64) error
 	Get(ctx context.Context, names []string) (map[string]int64, error)
@@ -41,6 +41,9 @@ type keyUse struct {
 	stored atomic.Int64 // the latest time that the store is known to have
 }
 
+// RecordUse notes that a stored or configured key was used. Only its first use allocates.
+func (s *Store) RecordUse(name string, at time.Time) { s.uses.record(name, at.Unix()) }
+
 // record notes a use, unless a later one is known. Only the first use of a key allocates.
 func (u *keyUses) record(name string, at int64) *keyUse {
 	u.mu.RLock()
@@ -59,7 +62,7 @@ func (u *keyUses) record(name string, at int64) *keyUse {
 }
 
 // Run exchanges the last uses with the other nodes, until ctx ends. What cannot be stored is tried again.
-func (s *KeyStore) Run(ctx context.Context) {
+func (s *Store) Run(ctx context.Context) {
 	for s.uses.store != nil && ctx.Err() == nil {
 		select {
 		case <-time.After(useInterval):
@@ -71,7 +74,7 @@ func (s *KeyStore) Run(ctx context.Context) {
 	}
 }
 
-func (s *KeyStore) exchangeUses(ctx context.Context) {
+func (s *Store) exchangeUses(ctx context.Context) {
 	unstored := map[string]int64{}
 	s.uses.mu.Lock()
 	for name, use := range s.uses.byName {
@@ -92,7 +95,7 @@ func (s *KeyStore) exchangeUses(ctx context.Context) {
 }
 
 // learnUses notes times that the store has.
-func (s *KeyStore) learnUses(times map[string]int64, err error) {
+func (s *Store) learnUses(times map[string]int64, err error) {
 	now := s.now().Unix()
 	for name, at := range times {
 		if err == nil && 0 < at && at <= now && s.hasName(name) { // a time in the future would hide all uses until then
@@ -101,50 +104,51 @@ func (s *KeyStore) learnUses(times map[string]int64, err error) {
 	}
 }
 
-func (s *KeyStore) hasName(name string) bool {
+func (s *Store) hasName(name string) bool {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	_, isConfigured := s.configured[name]
 	return isConfigured || len(s.names[name]) > 0
 }
 
-// ListedKey is an API key with its last use.
-type ListedKey struct {
-	KeyInfo
+// Listed is an API key with its last use.
+type Listed struct {
+	Info
 
 	Source     string    `json:"source"` // admin or config
 	LastUsedAt time.Time `json:"last_used_at,omitzero"`
 }
 
-// each calls f for all keys that are not deleted, also for the keys of the configuration. f must not use the store.
-func (s *KeyStore) each(f func(ListedKey)) {
+// each calls f for all keys that are not deleted, including configured keys. f must not use the store.
+func (s *Store) each(f func(Listed)) {
 	now := s.now()
 	s.mu.RLock()
 	stored, configured := slices.Collect(maps.Values(s.keys)), s.configured // it is replaced, never modified
 	s.mu.RUnlock()
 	for _, k := range stored {
 		if !k.IsDeleted && k.isListed(now) {
-			f(s.withLastUse(ListedKey{KeyInfo: k.KeyInfo, Source: "admin"}))
+			f(s.withLastUse(Listed{Info: k.Info, Source: "admin"}))
 		}
 	}
 	for _, k := range configured {
-		f(s.withLastUse(ListedKey{KeyInfo: KeyInfo{Name: k.Name, Scope: k.Scope, Claims: k.Claims}, Source: "config"}))
+		f(s.withLastUse(Listed{Info: k, Source: "config"}))
 	}
 }
 
-func (s *KeyStore) withLastUse(k ListedKey) ListedKey {
+func (s *Store) withLastUse(k Listed) Listed {
 	s.uses.mu.RLock()
 	defer s.uses.mu.RUnlock()
-	if use := s.uses.byName[k.Name]; use != nil && use.at.Load() >= max(k.CreatedAt.Unix(), 1) { // not of an earlier key with this name
+	// Ignore uses of an earlier key with this name.
+	if use := s.uses.byName[k.Name]; use != nil && use.at.Load() >= max(k.CreatedAt.Unix(), 1) {
 		k.LastUsedAt = time.Unix(use.at.Load(), 0).UTC()
 	}
 	return k
 }
 
-// first returns the first n of the keys that pass a filter, in an order, and how many pass it.
-func (s *KeyStore) first(n int, passes func(*ListedKey) bool, order func(a, b ListedKey) int) (keys []ListedKey, total int) {
-	keys = []ListedKey{}
-	s.each(func(k ListedKey) {
+// first returns the first n of the keys that pass a filter, in the given order, and how many pass it.
+func (s *Store) first(n int, passes func(*Listed) bool, order func(a, b Listed) int) (keys []Listed, total int) {
+	keys = []Listed{}
+	s.each(func(k Listed) {
 		if !passes(&k) {
 			return
 		}
@@ -158,8 +162,8 @@ func (s *KeyStore) first(n int, passes func(*ListedKey) bool, order func(a, b Li
 
 // List returns up to limit keys whose names sort after a name, which can be empty. next is the value of after for the
 // following page, or "" on the last one.
-func (s *KeyStore) List(ctx context.Context, after string, limit int) (keys []ListedKey, next string) {
-	keys, total := s.first(limit, func(k *ListedKey) bool { return k.Name > after }, func(a, b ListedKey) int {
+func (s *Store) List(ctx context.Context, after string, limit int) (keys []Listed, next string) {
+	keys, total := s.first(limit, func(k *Listed) bool { return k.Name > after }, func(a, b Listed) int {
 		return cmp.Or(strings.Compare(a.Name, b.Name), a.CreatedAt.Compare(b.CreatedAt))
 	})
 	if total > len(keys) {
@@ -179,8 +183,8 @@ func (s *KeyStore) List(ctx context.Context, after string, limit int) (keys []Li
 }
 
 // Recent returns the n keys that were last used or added, and the number of all keys.
-func (s *KeyStore) Recent(n int) (keys []ListedKey, total int) {
-	return s.first(n, func(*ListedKey) bool { return true }, func(a, b ListedKey) int {
+func (s *Store) Recent(n int) (keys []Listed, total int) {
+	return s.first(n, func(*Listed) bool { return true }, func(a, b Listed) int {
 		return cmp.Or(cmp.Or(b.LastUsedAt, b.CreatedAt).Compare(cmp.Or(a.LastUsedAt, a.CreatedAt)), strings.Compare(a.Name, b.Name))
 	})
 }

@@ -1,5 +1,5 @@
-// Package clientip finds the address of a client in X-Forwarded-For. It reads the header from right to left and skips trusted proxies.
-// Without trusted proxies, the client is the peer of the TCP connection.
+// Package clientip finds the address of a client in X-Forwarded-For. It reads the header from right to left and skips
+// trusted proxies. Without trusted proxies, the client is the peer of the TCP connection.
 package clientip
 
 import (
@@ -54,9 +54,9 @@ func parsePrefix(text string) (netip.Prefix, bool) {
 	return prefix.Masked(), true
 }
 
-// IsTrustedProxy reports whether an address is that of a trusted proxy.
+// IsTrustedProxy reports whether an address belongs to a trusted proxy.
 func (c *Resolver) IsTrustedProxy(addr netip.Addr) bool {
-	return c.trusted.Contain(normalizeAddr(addr))
+	return c.trusted.Contains(normalizeAddr(addr))
 }
 
 // ClientIP returns the client address without zone. IPv4-mapped addresses are returned as IPv4.
@@ -68,7 +68,7 @@ func (c *Resolver) ClientIP(peer netip.Addr, forwardedFor [][]byte) netip.Addr {
 	client := normalizeAddr(peer)
 	for _, line := range slices.Backward(forwardedFor) {
 		for rest := string(line); rest != ""; {
-			if !c.trusted.Contain(client) {
+			if !c.trusted.Contains(client) {
 				return client
 			}
 			comma := strings.LastIndexByte(rest, ',')
@@ -178,9 +178,9 @@ func ParseNetworks(name string, list []string) (Networks, error) {
 	return out, errors.Join(problems...)
 }
 
-// Contain reports whether an address returned by [Resolver.ClientIP] is in one of the
+// Contains reports whether an address returned by [Resolver.ClientIP] is in one of the
 // ranges.
-func (n Networks) Contain(addr netip.Addr) bool {
+func (n Networks) Contains(addr netip.Addr) bool {
 	for _, prefix := range n {
 		if prefix.Contains(addr) {
 			return true

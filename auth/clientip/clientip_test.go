@@ -1,8 +1,11 @@
 package clientip
 
 import (
+	"fmt"
 	"net/netip"
 	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 func newTestAddresses(tb testing.TB, trusted ...string) *Resolver {
@@ -19,13 +22,16 @@ func TestClientIP(t *testing.T) {
 	a := newTestAddresses(t, "10.0.0.0/8", "192.0.2.1", "fd00::/8", "fe80::/10", "::ffff:172.16.0.0/108")
 	f := func(peer, want string, lines ...string) {
 		t.Helper()
-		var header [][]byte
-		for _, line := range lines {
-			header = append(header, []byte(line))
-		}
-		if got := a.ClientIP(netip.MustParseAddr(peer), header); got.String() != want {
-			t.Errorf("got %s, want %s", got, want)
-		}
+		t.Run(testutil.CaseName(peer, lines, want), func(t *testing.T) {
+			t.Helper()
+			var header [][]byte
+			for _, line := range lines {
+				header = append(header, []byte(line))
+			}
+			if got := a.ClientIP(netip.MustParseAddr(peer), header); got.String() != want {
+				t.Errorf("got %s, want %s", got, want)
+			}
+		})
 	}
 	f("8.8.8.8", "8.8.8.8")
 	f("8.8.8.8", "8.8.8.8", "1.1.1.1") // not a trusted proxy: its header is ignored
@@ -69,9 +75,12 @@ func TestNewResolverErrors(t *testing.T) {
 	t.Parallel()
 	f := func(want string, trusted ...string) {
 		t.Helper()
-		if _, err := NewResolver(trusted, DefaultIPv6Prefix); err == nil || err.Error() != want {
-			t.Errorf("got  %v\nwant %s", err, want)
-		}
+		t.Run(testutil.CaseName(trusted), func(t *testing.T) {
+			t.Helper()
+			if _, err := NewResolver(trusted, DefaultIPv6Prefix); err == nil || err.Error() != want {
+				t.Errorf("got  %v\nwant %s", err, want)
+			}
+		})
 	}
 	const must = "must be an address or a CIDR such as 10.0.0.0/8, got "
 	f("trusted_proxies[0]: "+must+`""`, "")
@@ -80,9 +89,11 @@ func TestNewResolverErrors(t *testing.T) {
 	f("trusted_proxies[0]: "+must+`"fe80::1%eth0"`, "fe80::1%eth0")
 	f("trusted_proxies[0]: "+must+`"::ffff:0.0.0.0/95"`, "::ffff:0.0.0.0/95")
 	for _, prefix := range []int{0, 31, 129} {
-		if _, err := NewResolver(nil, prefix); err == nil {
-			t.Errorf("an IPv6 prefix of %d bits is accepted", prefix)
-		}
+		t.Run(fmt.Sprint("IPv6 prefix ", prefix), func(t *testing.T) {
+			if _, err := NewResolver(nil, prefix); err == nil {
+				t.Errorf("an IPv6 prefix of %d bits is accepted", prefix)
+			}
+		})
 	}
 }
 
@@ -91,9 +102,12 @@ func TestIsTrustedProxy(t *testing.T) {
 	a := newTestAddresses(t, "10.1.2.3/8", "2001:db8::/32")
 	f := func(addr string, want bool) {
 		t.Helper()
-		if got := a.IsTrustedProxy(netip.MustParseAddr(addr)); got != want {
-			t.Errorf("%s: got %v", addr, got)
-		}
+		t.Run(testutil.CaseName(addr), func(t *testing.T) {
+			t.Helper()
+			if got := a.IsTrustedProxy(netip.MustParseAddr(addr)); got != want {
+				t.Errorf("%s: got %v", addr, got)
+			}
+		})
 	}
 	f("10.200.0.1", true)
 	f("11.0.0.1", false)
@@ -110,9 +124,12 @@ func TestLimitKey(t *testing.T) {
 	a := newTestAddresses(t)
 	f := func(addr netip.Addr, want string) {
 		t.Helper()
-		if got := a.LimitKey(addr); got != want {
-			t.Errorf("got %s, want %s", got, want)
-		}
+		t.Run(testutil.CaseName(addr), func(t *testing.T) {
+			t.Helper()
+			if got := a.LimitKey(addr); got != want {
+				t.Errorf("got %s, want %s", got, want)
+			}
+		})
 	}
 	f(netip.MustParseAddr("1.2.3.4"), "1.2.3.4")
 	f(netip.MustParseAddr("::ffff:1.2.3.4"), "1.2.3.4")
@@ -134,9 +151,12 @@ func TestLimitAddr(t *testing.T) {
 	a := newTestAddresses(t, "10.0.0.0/8")
 	f := func(addr, want string) {
 		t.Helper()
-		if got := a.LimitAddr(netip.MustParseAddr(addr)); got.String() != want {
-			t.Errorf("%s: got %s, want %s", addr, got, want)
-		}
+		t.Run(testutil.CaseName(addr), func(t *testing.T) {
+			t.Helper()
+			if got := a.LimitAddr(netip.MustParseAddr(addr)); got.String() != want {
+				t.Errorf("%s: got %s, want %s", addr, got, want)
+			}
+		})
 	}
 	f("1.2.3.4", "1.2.3.4")
 	f("::ffff:1.2.3.4", "1.2.3.4")

@@ -4,6 +4,8 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 func TestNetworks(t *testing.T) {
@@ -14,9 +16,12 @@ func TestNetworks(t *testing.T) {
 	}
 	f := func(addr string, want bool) {
 		t.Helper()
-		if got := n.Contain(netip.MustParseAddr(addr)); got != want {
-			t.Errorf("%s: got %v, want %v", addr, got, want)
-		}
+		t.Run(testutil.CaseName(addr), func(t *testing.T) {
+			t.Helper()
+			if got := n.Contains(netip.MustParseAddr(addr)); got != want {
+				t.Errorf("%s: got %v, want %v", addr, got, want)
+			}
+		})
 	}
 	f("10.255.0.1", true)
 	f("11.0.0.1", false)
@@ -25,7 +30,7 @@ func TestNetworks(t *testing.T) {
 	f("198.51.100.200", true)
 	f("2001:db8::1", true)
 	f("2001:db9::1", false)
-	if Networks(nil).Contain(netip.MustParseAddr("10.0.0.1")) {
+	if Networks(nil).Contains(netip.MustParseAddr("10.0.0.1")) {
 		t.Error("an empty set contains an address")
 	}
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/MicahParks/jwkset"
 )
 
-// maxKeyFileBytes limits key files and JWKS responses. A key with its certificate has about 2 KiB, so there can be a hundred,
-// and providers publish up to about ten.
+// maxKeyFileBytes limits key files and JWKS responses. A key with its certificate has about 2 KiB, so there can be a
+// hundred, and providers publish up to about ten.
 const maxKeyFileBytes = 256 << 10
 
 // fetchJWKS returns a function that downloads the document.
@@ -44,8 +44,8 @@ func readLimited(r io.Reader) ([]byte, error) {
 	return text, err
 }
 
-// parseJWKS parses a JSON Web Key Set (RFC 7517). It skips keys for other purposes. A weak, private or incomplete key does not
-// affect the others (section 5). The error says why keys are missing.
+// parseJWKS parses a JSON Web Key Set (RFC 7517). It skips keys for other purposes. A weak, private or incomplete key
+// does not affect the others (section 5). The error says why keys are missing.
 func parseJWKS(text []byte) ([]key, error) {
 	var set struct {
 		Keys []json.RawMessage `json:"keys"`
@@ -66,7 +66,7 @@ func parseJWKS(text []byte) ([]key, error) {
 		}
 	}
 	if len(keys) == 0 {
-		problems = append(problems, errors.New("must contain a key for signatures, got none"))
+		problems = append(problems, errors.New("must contain a signing key, got none"))
 	}
 	return keys, errors.Join(problems...)
 }
@@ -94,7 +94,7 @@ func isForSignatures(k jwkset.JWKMarshal) bool {
 }
 
 // errOtherPurpose means that a key is valid, but does not verify tokens.
-var errOtherPurpose = errors.New("is not for signatures")
+var errOtherPurpose = errors.New("is not a signing key")
 
 func parseJWK(text []byte) (key, error) {
 	var k jwkset.JWKMarshal

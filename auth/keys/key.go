@@ -13,10 +13,10 @@ import (
 
 const (
 	minRSABits = 2048 // NIST SP 800-131A forbids shorter ones
-	maxRSABits = 8192 // the cost of a verification grows with the square
+	maxRSABits = 8192 // verification cost grows quadratically
 
-	// maxTriedKeys is how many keys are tried for a token. Several match if it has no kid, which OpenID Connect Core, section
-	// 10.1, allows with a single key only, or if they have the same kid.
+	// maxTriedKeys is how many keys are tried for a token. Several match if it has no kid, which OpenID Connect Core,
+	// section 10.1, allows with a single key only, or if they have the same kid.
 	maxTriedKeys = 8
 )
 
@@ -54,7 +54,7 @@ func checkStrength(material any) error {
 		}
 	case *ecdsa.PublicKey:
 		if _, err := k.ECDH(); err != nil {
-			return errors.New("is not a point of its curve")
+			return errors.New("is not a point on its curve")
 		}
 	}
 	if familyOfKey(material) == familyNone {
@@ -80,8 +80,8 @@ const (
 	pemEnd   = "-----END "
 )
 
-// parsePEM parses public keys. A line "kid: NAME" directly above a key sets its ID. A key without ID matches every kid. An
-// invalid key does not affect the others. The error says why keys are missing.
+// parsePEM parses public keys. A line "kid: NAME" directly above a key sets its ID. A key without ID matches every kid.
+// An invalid key does not affect the others. The error says why keys are missing.
 func parsePEM(text []byte) ([]key, error) {
 	parts := strings.Split(string(text), pemBegin)
 	if last := len(parts) - 1; last > 0 && !strings.Contains(parts[last], pemEnd) {

@@ -8,7 +8,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/go-api-gateway-pro/gateway/tests/testkeys"
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testkeys"
 )
 
 func TestParsePEM(t *testing.T) {
@@ -41,9 +42,12 @@ func TestParsePEMErrors(t *testing.T) {
 	good := testkeys.PEM(t, k.P256.Public())
 	f := func(want string, parts ...[]byte) {
 		t.Helper()
-		if _, err := parsePEM(bytes.Join(parts, nil)); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("got %v, want %q", err, want)
-		}
+		t.Run(testutil.CaseName(want), func(t *testing.T) {
+			t.Helper()
+			if _, err := parsePEM(bytes.Join(parts, nil)); err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("got %v, want %q", err, want)
+			}
+		})
 	}
 	f("must contain a public key in PEM, got none")
 	f("must contain a public key in PEM, got none", []byte("not PEM"))
@@ -55,16 +59,22 @@ func TestParsePEMErrors(t *testing.T) {
 	f("key 1: is an RSA key of 1024 bits, allowed: 2048 to 8192", testkeys.PEM(t, k.WeakRSA.Public()))
 }
 
-// An invalid key does not affect the others, and its kid is not that of the next one.
+// An invalid key does not affect the others, and the next key does not inherit its kid.
 func TestInvalidKeyInFileCostsOneKey(t *testing.T) {
 	t.Parallel()
 	k := testkeys.Private()
 	good := testkeys.PEM(t, k.P256.Public())
-	for _, invalid := range [][]byte{testkeys.PEM(t, k.WeakRSA.Public()), good[:len(good)-30], pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: []byte("junk")})} {
-		keys, err := parsePEM(bytes.Join([][]byte{testkeys.Named("a", good), testkeys.Named("b", invalid), testkeys.Named("c", good)}, []byte("\n")))
-		if err == nil || len(keys) != 2 || keys[0].id != "a" || keys[1].id != "c" {
-			t.Errorf("%s: got %v, %v, want the keys a and c, and an error", invalid, keys, err)
-		}
+	for name, invalid := range map[string][]byte{
+		"weak":      testkeys.PEM(t, k.WeakRSA.Public()),
+		"truncated": good[:len(good)-30],
+		"junk":      pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: []byte("junk")}),
+	} {
+		t.Run(name, func(t *testing.T) {
+			keys, err := parsePEM(bytes.Join([][]byte{testkeys.Named("a", good), testkeys.Named("b", invalid), testkeys.Named("c", good)}, []byte("\n")))
+			if err == nil || len(keys) != 2 || keys[0].id != "a" || keys[1].id != "c" {
+				t.Errorf("%s: got %v, %v, want the keys a and c, and an error", invalid, keys, err)
+			}
+		})
 	}
 }
 
@@ -73,15 +83,19 @@ func TestInvalidKeyInJWKSCostsOneKey(t *testing.T) {
 	t.Parallel()
 	k := testkeys.Private()
 	a := testkeys.JWK(t, k.P256.Public(), "kid", "a")
-	for _, invalid := range []map[string]any{
-		testkeys.JWK(t, k.WeakRSA.Public(), "kid", "b"), testkeys.JWK(t, k.RSA.Public(), "kid", "b", "n", nil), testkeys.JWK(t, k.RSA.Public(), "kid", 5),
-		testkeys.JWK(t, k.OtherP256.Public(), "kid", "b", "d", "AAAA"),
-		{"kty": "oct", "kid": "b", "k": "c2VjcmV0"},
+	for name, invalid := range map[string]map[string]any{
+		"weak":        testkeys.JWK(t, k.WeakRSA.Public(), "kid", "b"),
+		"no modulus":  testkeys.JWK(t, k.RSA.Public(), "kid", "b", "n", nil),
+		"numeric kid": testkeys.JWK(t, k.RSA.Public(), "kid", 5),
+		"private":     testkeys.JWK(t, k.OtherP256.Public(), "kid", "b", "d", "AAAA"),
+		"symmetric":   {"kty": "oct", "kid": "b", "k": "c2VjcmV0"},
 	} {
-		keys, _ := parseJWKS(testkeys.JWKS(t, a, invalid, testkeys.JWK(t, k.OtherP256.Public(), "kid", "a")))
-		if len(keys) != 2 || len(candidates(keys, "ES256", "a")) != 2 || len(candidates(keys, "ES256", "b")) != 0 {
-			t.Errorf("%v: got %v, want both keys with the kid a", invalid, keys)
-		}
+		t.Run(name, func(t *testing.T) {
+			keys, _ := parseJWKS(testkeys.JWKS(t, a, invalid, testkeys.JWK(t, k.OtherP256.Public(), "kid", "a")))
+			if len(keys) != 2 || len(candidates(keys, "ES256", "a")) != 2 || len(candidates(keys, "ES256", "b")) != 0 {
+				t.Errorf("%v: got %v, want both keys with the kid a", invalid, keys)
+			}
+		})
 	}
 }
 
@@ -115,9 +129,12 @@ func TestParseJWKSErrors(t *testing.T) {
 	good := testkeys.JWK(t, k.P256.Public(), "kid", "a")
 	f := func(want string, text []byte) {
 		t.Helper()
-		if _, err := parseJWKS(text); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("got %v, want %q", err, want)
-		}
+		t.Run(testutil.CaseName(want), func(t *testing.T) {
+			t.Helper()
+			if _, err := parseJWKS(text); err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("got %v, want %q", err, want)
+			}
+		})
 	}
 	f("is not a JSON Web Key Set", nil)
 	f("is not a JSON Web Key Set", []byte("<!doctype html><title>Sign in</title>"))
@@ -150,13 +167,16 @@ func TestKeysAreUsedForTheirAlgorithmOnly(t *testing.T) {
 	}
 	f := func(algorithm, id, want string) {
 		t.Helper()
-		var got []string
-		for _, m := range candidates(keys, algorithm, id) {
-			got = append(got, m.(string))
-		}
-		if strings.Join(got, " ") != want {
-			t.Errorf("%s %q: got %q, want %q", algorithm, id, got, want)
-		}
+		t.Run(testutil.CaseName(algorithm, id), func(t *testing.T) {
+			t.Helper()
+			var got []string
+			for _, m := range candidates(keys, algorithm, id) {
+				got = append(got, m.(string))
+			}
+			if strings.Join(got, " ") != want {
+				t.Errorf("%s %q: got %q, want %q", algorithm, id, got, want)
+			}
+		})
 	}
 	f("RS256", "a", "a any")
 	f("RS256", "c", "any")
@@ -170,9 +190,12 @@ func TestCheckKeyFile(t *testing.T) {
 	t.Parallel()
 	f := func(path string, ok bool) {
 		t.Helper()
-		if err := CheckFile(path); (err == nil) != ok {
-			t.Errorf("%s: got %v", path, err)
-		}
+		t.Run(testutil.CaseName(ok), func(t *testing.T) {
+			t.Helper()
+			if err := CheckFile(path); (err == nil) != ok {
+				t.Errorf("%s: got %v", path, err)
+			}
+		})
 	}
 	f(testkeys.File(t, testkeys.PEM(t, testkeys.Private().P256.Public())), true)
 	f(testkeys.File(t, []byte("junk")), false)

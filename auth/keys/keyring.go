@@ -1,8 +1,9 @@
 // Package keys holds the public keys that verify tokens. They come from files and JWKS endpoints.
 //
-// A [Keyring] refreshes them in the background. It outlives reloads, so that keys stay available while their endpoint is down. A
-// request only waits for a refresh if its key is unknown, at most 1 s. The interval between refreshes is limited, whatever clients send. If a source is
-// unavailable or returns invalid keys, the last valid keys stay in use. Without any keys, all tokens are rejected.
+// A [Keyring] refreshes them in the background. It outlives reloads, so that keys stay available while their endpoint
+// is down. A request only waits for a refresh if its key is unknown, at most 1 s. The interval between refreshes is
+// limited, whatever clients send. If a source is unavailable or returns invalid keys, the last valid keys stay in use.
+// Without any keys, all tokens are rejected.
 package keys
 
 import (
@@ -35,7 +36,7 @@ type Keyring struct {
 	mu        sync.Mutex         // guards the fields below
 	sources   map[string]*Source // by kind and location, as in "file /keys.pem"
 	startedAt time.Time          // when the first configuration was put into use
-	first     Sources            // of that configuration
+	first     Sources            // the sources of that configuration
 }
 
 // Values of the source label in metrics.
@@ -76,7 +77,8 @@ func (k *Keyring) Close() {
 	k.running.Wait()
 }
 
-// Retain starts refreshing the keys of these sources and stops refreshing all others. Call it when they are put into use.
+// Retain starts refreshing the keys of these sources and stops refreshing all others. Call it when they are
+// put into use.
 func (k *Keyring) Retain(sources Sources) {
 	k.replaceSources(sources)
 	for _, s := range sources { // their documents may have arrived before they were in use
@@ -110,8 +112,9 @@ func (k *Keyring) replaceSources(sources Sources) {
 	}
 }
 
-// IsReady reports whether a node that starts has the keys of all issuers. After 30 s it does not wait any longer, because the other
-// issuers do not need the missing keys. Issuers that a reload adds do not count, because all nodes add them at the same time.
+// IsReady reports whether a starting node has the keys of all issuers. After 30 s it does not wait any longer, because
+// the other issuers do not need the missing keys. Issuers that a reload adds do not count, because all nodes add them
+// at the same time.
 func (k *Keyring) IsReady() bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -133,9 +136,9 @@ func (k *Keyring) startLocked(s *Source) {
 	})
 }
 
-// Open returns the sources for a key file and a JWKS endpoint; "" is none. It uses those that the same configuration has opened
-// before, and creates missing ones. New sources are not refreshed until Retain is called. The file must be valid, but the endpoint may
-// be unavailable.
+// Open returns the sources for a key file and a JWKS endpoint; "" is none. It reuses the sources that the same
+// configuration has opened before, and creates missing ones. New sources are not refreshed until Retain is called. The
+// file must be valid, but the endpoint may be unavailable.
 func (k *Keyring) Open(file, jwksURL string, opened Sources) (Sources, error) {
 	var sources Sources
 	if file != "" {

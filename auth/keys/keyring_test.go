@@ -23,7 +23,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/auth/keys"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
-	"github.com/go-api-gateway-pro/gateway/tests/testkeys"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testkeys"
 )
 
 const jwksURL = "https://id.example/jwks.json"
@@ -259,17 +259,20 @@ func TestInvalidKeySetsAreIgnoredAndCounted(t *testing.T) {
 	k := testkeys.Private()
 	f := func(what, outcome string, plays part) {
 		t.Helper()
-		inBubble(t, func(t *testing.T, i *keyServer) {
-			v := i.verifier(nil)
-			i.expect(v, "a", nil)
-			i.plays.Store(&plays)
-			time.Sleep(keys.JWKSRefresh + keys.FetchTimeout)
-			synctest.Wait()
-			if i.count(outcome) != 1 {
-				t.Errorf("%s: %g %s", what, i.count(outcome), outcome)
-			}
-			i.expect(v, "a", nil)
-			i.expect(v, "b", auth.ErrInvalid)
+		t.Run(what, func(t *testing.T) {
+			t.Helper()
+			inBubble(t, func(t *testing.T, i *keyServer) {
+				v := i.verifier(nil)
+				i.expect(v, "a", nil)
+				i.plays.Store(&plays)
+				time.Sleep(keys.JWKSRefresh + keys.FetchTimeout)
+				synctest.Wait()
+				if i.count(outcome) != 1 {
+					t.Errorf("%g %s", i.count(outcome), outcome)
+				}
+				i.expect(v, "a", nil)
+				i.expect(v, "b", auth.ErrInvalid)
+			})
 		})
 	}
 	b := testkeys.JWK(t, k.OtherP256.Public(), "kid", "b")
@@ -355,7 +358,8 @@ func TestReplacedKeyIsFetched(t *testing.T) {
 	})
 }
 
-// One provider that is down delays the start of a node, but does not prevent it. A reload does not stop nodes that are running.
+// An unreachable provider delays a node's startup but does not prevent it. A reload does not make a running node
+// unready.
 func TestReadyWithoutKeys(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T, i *keyServer) {
@@ -381,7 +385,7 @@ func TestReadyWithoutKeys(t *testing.T) {
 	})
 }
 
-// Each key that is tried costs a verification, so a token without a key ID is tried with few keys only.
+// Each candidate key costs a signature check, so only a few are tried for a token without a key ID.
 func TestTokenWithoutKidIsTriedWithFewKeys(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T, i *keyServer) {

@@ -9,8 +9,9 @@ import (
 )
 
 const (
-	// documentTTL is how long a shared document stays valid. Nodes that use its endpoint renew it after half that time.
-	// So an outage of the endpoint can last for days, but Redis does not bring back keys that no node has used lately.
+	// documentTTL is how long a shared document stays valid. Nodes that use its endpoint renew it after
+	// half that time. So an outage of the endpoint can last for days, but Redis does not bring back keys
+	// that no node has used recently.
 	documentTTL = time.Hour
 	// maxDocuments limits the endpoints whose documents are shared.
 	maxDocuments = 256

@@ -10,16 +10,16 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth/keys"
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 	"github.com/go-api-gateway-pro/gateway/internal/replicated/replicatedtest"
-	"github.com/go-api-gateway-pro/gateway/tests/testkeys"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testkeys"
 )
 
 // withNodes runs a test with a fake clock. Each node has a keyServer of its own, and no configuration yet.
-func withNodes(t *testing.T, n int, test func(t *testing.T, network *replicatedtest.Network, nodes []*keyServer)) {
+func withNodes(t *testing.T, n int, test func(t *testing.T, network *replicatedtest.Cluster, nodes []*keyServer)) {
 	t.Helper()
 	t.Parallel()
 	testkeys.Private()
 	synctest.Test(t, func(t *testing.T) {
-		network, nodes := new(replicatedtest.Network), make([]*keyServer, n)
+		network, nodes := new(replicatedtest.Cluster), make([]*keyServer, n)
 		for i := range nodes {
 			nodes[i] = newSharingKeyServer(t, network.Add(time.Now))
 		}
@@ -31,7 +31,7 @@ func (i *keyServer) rotate() {
 	i.publish(testkeys.JWK(i.tb, testkeys.Private().OtherP256.Public(), "kid", "b"))
 }
 
-// wait lets time pass, and the fetches that are due finish.
+// wait advances the clock and waits for the fetches that are due.
 func wait(d time.Duration) {
 	time.Sleep(d)
 	synctest.Wait()
@@ -39,7 +39,7 @@ func wait(d time.Duration) {
 
 // A node that starts while the endpoint is down uses the keys of another node, until it can fetch them.
 func TestKeysOfOtherNodes(t *testing.T) {
-	withNodes(t, 3, func(t *testing.T, network *replicatedtest.Network, nodes []*keyServer) {
+	withNodes(t, 3, func(t *testing.T, network *replicatedtest.Cluster, nodes []*keyServer) {
 		running, starting, third := nodes[0], nodes[1], nodes[2]
 		running.expect(running.verifier(nil), "a", nil)
 		starting.plays.Store(&part{})
@@ -72,7 +72,7 @@ func TestKeysOfOtherNodes(t *testing.T) {
 }
 
 func TestOwnKeysWinAgainstSharedKeys(t *testing.T) {
-	withNodes(t, 2, func(t *testing.T, network *replicatedtest.Network, nodes []*keyServer) {
+	withNodes(t, 2, func(t *testing.T, network *replicatedtest.Cluster, nodes []*keyServer) {
 		v := nodes[0].verifier(nil)
 		wait(time.Second)
 		nodes[1].rotate()
@@ -85,7 +85,7 @@ func TestOwnKeysWinAgainstSharedKeys(t *testing.T) {
 }
 
 func TestUnchangedDocumentIsRenewedByOneNode(t *testing.T) {
-	withNodes(t, 3, func(t *testing.T, network *replicatedtest.Network, nodes []*keyServer) {
+	withNodes(t, 3, func(t *testing.T, network *replicatedtest.Cluster, nodes []*keyServer) {
 		messages := 0
 		for second := range 3500 {
 			if second < len(nodes) {
@@ -103,7 +103,7 @@ func TestUnchangedDocumentIsRenewedByOneNode(t *testing.T) {
 
 // The node that cannot reach the endpoint has missed a rotation. It renews the newer document, not its own.
 func TestDocumentIsSharedWhileANodeUsesItsEndpoint(t *testing.T) {
-	withNodes(t, 4, func(t *testing.T, network *replicatedtest.Network, nodes []*keyServer) {
+	withNodes(t, 4, func(t *testing.T, network *replicatedtest.Cluster, nodes []*keyServer) {
 		behind, rotated, early, late := nodes[0], nodes[1], nodes[2], nodes[3]
 		behind.verifier(nil)
 		wait(time.Second)
@@ -130,7 +130,7 @@ func TestDocumentIsSharedWhileANodeUsesItsEndpoint(t *testing.T) {
 }
 
 func TestInvalidKeysOfOtherNodesAreIgnored(t *testing.T) {
-	withNodes(t, 1, func(t *testing.T, network *replicatedtest.Network, nodes []*keyServer) {
+	withNodes(t, 1, func(t *testing.T, network *replicatedtest.Cluster, nodes []*keyServer) {
 		i, other := nodes[0], network.Add(time.Now)
 		documents := other.NewMap(replicated.MapOptions{Name: "jwks", Capacity: 10})
 		i.plays.Store(&part{})

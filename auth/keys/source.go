@@ -15,7 +15,7 @@ import (
 const (
 	fetchTimeout = 5 * time.Second
 
-	// maxStartTime is how long a node that starts waits for the keys of its issuers.
+	// maxStartTime is how long a starting node waits for the keys of its issuers.
 	maxStartTime = 30 * time.Second
 )
 
@@ -89,8 +89,8 @@ type Source struct {
 // keySet is what a source published at one time. It is never modified.
 type keySet struct {
 	keys      []key
-	text      []byte    // from which the keys were parsed
-	fetchedAt time.Time // for the first time
+	text      []byte    // the document that the keys were parsed from
+	fetchedAt time.Time // when the document was first fetched
 	isShared  bool      // another node has fetched it
 }
 

@@ -18,7 +18,7 @@ import (
 const (
 	maxEntries = 100_000
 
-	// margin is how much longer than its token a revocation is kept: for leeway_s, and for clocks that differ.
+	// margin is how much longer than its token a revocation is kept: for leeway_s, and for clock skew.
 	margin = 10 * time.Minute
 
 	maxNameLength = 512                  // bytes of a token ID or a user
@@ -34,12 +34,12 @@ const (
 
 // Errors of a [List].
 var (
-	ErrTooMany    = fmt.Errorf("%d tokens and users are revoked or were so lately, which is the limit", maxEntries)
+	ErrTooMany    = fmt.Errorf("%d tokens and users are or were recently revoked, which is the limit", maxEntries)
 	ErrNotRevoked = errors.New("no such token or user is revoked")
 )
 
-// Revocation refuses one token, or all tokens of a user that were issued before a time. Operators can delete it, and revoke
-// again. The last decision counts.
+// Revocation refuses one token, or all tokens of a user that were issued before a time. Operators can delete it, and
+// revoke again. The last writer wins.
 type Revocation struct {
 	TokenID string    `json:"jti,omitempty"`
 	User    string    `json:"user,omitempty"`
@@ -59,13 +59,14 @@ func (v Revocation) Subject() string {
 // replace it by a short one.
 func (v Revocation) key() string { return fmt.Sprint(v.Until.Unix(), " ", v.Subject()) }
 
-// List has the tokens that are refused before they expire. It is an index of a replicated map, and safe for concurrent use.
+// List has the tokens that are refused before they expire. It is an index of a replicated map, and safe for
+// concurrent use.
 type List struct {
 	now      func() time.Time
 	shared   *replicated.Map
 	changing sync.Mutex // held while an operator's decision reads and writes the map
 
-	count   atomic.Int32 // of entries; saves the lock while there are none
+	count   atomic.Int32 // number of entries; avoids the lock while there are none
 	mu      sync.RWMutex // guards entries
 	entries map[subject][]Revocation
 }
@@ -105,8 +106,8 @@ func (l *List) index(e replicated.Entry) {
 func (l *List) IsLoaded() bool { return l == nil || l.shared.IsLoaded() }
 
 // Revoke refuses a token, or all tokens that a user has now. If Until is zero, it holds for 30 days, and for client
-// certificates 366 days. It never shortens an earlier revocation. The result has the times that apply. The error says which
-// field is wrong, or is [ErrTooMany].
+// certificates 366 days. It never shortens an earlier revocation. The result has the times that apply. The error says
+// which field is wrong, or is [ErrTooMany].
 func (l *List) Revoke(v Revocation) (Revocation, []replicated.Change, error) {
 	now := l.now().UTC().Truncate(time.Second) // as in tokens, so that the user can log in again at once
 	if v.Until.IsZero() {
@@ -130,8 +131,8 @@ func (l *List) Revoke(v Revocation) (Revocation, []replicated.Change, error) {
 	return v, []replicated.Change{change}, nil
 }
 
-// Delete accepts the tokens of a revocation again, and returns that revocation. Only TokenID and User are used. The error
-// is [ErrNotRevoked].
+// Delete accepts the tokens of a revocation again, and returns that revocation. Only TokenID and User are used. The
+// error is [ErrNotRevoked].
 func (l *List) Delete(v Revocation) (Revocation, []replicated.Change, error) {
 	l.changing.Lock()
 	defer l.changing.Unlock()
@@ -144,14 +145,15 @@ func (l *List) Delete(v Revocation) (Revocation, []replicated.Change, error) {
 	l.mu.RUnlock()
 	var changes []replicated.Change
 	for _, v := range all {
-		if change, err := l.shared.Set(v.key(), nil, v.Until); err == nil { // it fails only if the entry has just expired
+		if change, err := l.shared.Set(v.key(), nil, v.Until); err == nil {
+			// It fails only if the entry has just expired.
 			changes = append(changes, change)
 		}
 	}
 	return old, changes, nil
 }
 
-// Describe says what holds now for the token or user of v, for people.
+// Describe returns a human-readable revocation status for the token or user of v.
 func (l *List) Describe(v Revocation) string {
 	if v, isRevoked := l.find(v); isRevoked {
 		return "revoked until " + v.Until.UTC().Format(time.RFC3339)
@@ -159,7 +161,7 @@ func (l *List) Describe(v Revocation) string {
 	return "accepted"
 }
 
-// find returns the revocation that is in force for the token or user of v. Of several, the latest times count.
+// find returns the revocation that is in effect for the token or user of v. Of several, the latest times count.
 func (l *List) find(v Revocation) (found Revocation, isRevoked bool) {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
@@ -178,7 +180,7 @@ func (l *List) combine(list []Revocation) (all Revocation, isRevoked bool) {
 func (v Revocation) validate(now time.Time) error {
 	switch length := len(v.TokenID + v.User); {
 	case (v.TokenID == "") == (v.User == ""):
-		return errors.New("jti: must be given unless user is, and not both")
+		return errors.New("jti: exactly one of jti and user must be set")
 	case length > maxNameLength:
 		return fmt.Errorf("jti, user: must have at most %d bytes, got %d", maxNameLength, length)
 	case !v.Until.After(now):
@@ -191,7 +193,7 @@ func (v Revocation) validate(now time.Time) error {
 	return nil
 }
 
-// All returns the revocations in force, sorted by user and token.
+// All returns the revocations in effect, sorted by user and token.
 func (l *List) All() []Revocation {
 	all := []Revocation{}
 	l.mu.RLock()
@@ -207,7 +209,7 @@ func (l *List) All() []Revocation {
 	return all
 }
 
-// IsRevoked reports whether a token of a user is revoked. A token without a time of issue counts as an old one. l can be nil.
+// IsRevoked reports whether a token of a user is revoked. A token without iat counts as an old one. l can be nil.
 func (l *List) IsRevoked(user, tokenID string, issuedAt time.Time) bool {
 	if l == nil || l.count.Load() == 0 {
 		return false

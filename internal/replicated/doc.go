@@ -25,10 +25,10 @@
 //
 // # Trade-offs
 //
-// There is no leader and no transaction. Of two concurrent writes to one key, one is lost without a trace, and the clocks
-// decide which. A node that is cut off serves what it has. Every node holds everything, so a map suits a few hundred
-// thousand entries that change rarely; counters and other frequent writes do not belong here.
+// There is no leader and no transaction. Of two concurrent writes to one key, one is lost without a trace, and the
+// clocks decide which. A node that is cut off serves what it has. Every node holds everything, so a map suits a few
+// hundred thousand entries that change rarely; counters and other frequent writes do not belong here.
 //
-// Entries in Redis are encrypted with the key of the cluster. Whoever can write to Redis can delete them, or put back an
-// older entry, but cannot read or forge one. Running nodes undo both, within ten minutes at most.
+// Entries in Redis are encrypted with the cluster key. Whoever can write to Redis can delete them, or put back an older
+// entry, but cannot read or forge one. Running nodes undo both, within ten minutes at most.
 package replicated

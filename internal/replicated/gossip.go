@@ -13,7 +13,8 @@ import (
 const (
 	// pageSize is the size in bytes at which a page of entries ends. It fits the open connections between members.
 	pageSize = 48 << 10
-	// A pull asks again after pageTimeout without a page. It ends after pullTimeout without one, or when the member is gone.
+	// A pull asks again after pageTimeout without a page. It ends after pullTimeout without one, or when
+	// the member is gone.
 	pageTimeout, pullTimeout = time.Second, 30 * time.Second
 )
 
@@ -42,7 +43,7 @@ type pullKey struct {
 // pullState is a pull that is not complete.
 type pullState struct {
 	next       cursor
-	progressAt time.Time // of its start or its last page
+	progressAt time.Time // when it started or last received a page
 	askedAt    time.Time // zero: it waits for another pull
 }
 
@@ -116,7 +117,7 @@ func (g *Group) pull(m *Map, from string, at cursor) {
 	}
 }
 
-// askLocked asks for the next page, unless the answer to an earlier question is due. A node that joins meets all members at
+// askLocked asks for the next page, unless an earlier request is outstanding. A node that joins meets all members at
 // once, and must not fetch a large map from each of them. So only one long pull of a map runs at a time.
 func (g *Group) askLocked(key pullKey, p pullState, now time.Time) {
 	g.pulls[key] = p
@@ -203,7 +204,7 @@ func (g *Group) mergePage(m *Map, from string, r *wire.Reader) {
 }
 
 // CatchUp returns when [Group.Run] has tried Redis once, and this node has fetched what the members have announced so
-// far. If ctx ends before, the maps that lack something do not count as loaded until they have it.
+// far. If ctx ends first, the maps that lack something do not count as loaded until they have it.
 func (g *Group) CatchUp(ctx context.Context) {
 	select {
 	case <-g.tried:

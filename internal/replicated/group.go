@@ -64,7 +64,7 @@ func (g *Group) NewMap(o MapOptions) *Map {
 		o.OnChange = func(Entry) {}
 	}
 	m := &Map{options: o, group: g}
-	if g.options.Store == nil {
+	if g.options.Store == nil || o.SkipsRedis {
 		m.loaded.Store(true)
 	} else {
 		m.unstored = map[string]*Entry{}
@@ -86,11 +86,13 @@ func (g *Group) IsLoaded() bool {
 	return !slices.ContainsFunc(g.maps, func(m *Map) bool { return !m.IsLoaded() })
 }
 
-// Receipt says how far changes have come.
+// Receipt says how far changes have been replicated.
 type Receipt struct {
-	// Durable means that the changes survive the loss of this node: they are in Redis or, if there is no Redis, on another member.
+	// Durable means that the changes survive the loss of this node: they are in Redis or, if there is no Redis, on
+	// another member.
 	Durable bool `json:"durable"`
-	// Unconfirmed has the live members that have not confirmed the changes. They get them when they can be reached again.
+	// Unconfirmed has the live members that have not confirmed the changes. They get them when they can be
+	// reached again.
 	Unconfirmed []string `json:"unconfirmed,omitempty"`
 }
 
@@ -100,8 +102,8 @@ type commit struct {
 	wake      chan struct{}   // capacity 1; a member has confirmed
 }
 
-// Commit sends changes to Redis and to all live members. It returns when all have confirmed, after two seconds, or when ctx
-// ends. Whatever the receipt says, the changes stay in force, and anti-entropy goes on spreading them.
+// Commit sends changes to Redis and to all live members. It returns when all have confirmed, after two seconds, or when
+// ctx ends. Whatever the receipt says, the changes stay in effect, and anti-entropy keeps spreading them.
 func (g *Group) Commit(ctx context.Context, changes ...Change) Receipt {
 	ctx, cancel := context.WithTimeout(ctx, commitTimeout)
 	defer cancel()

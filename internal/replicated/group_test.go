@@ -10,15 +10,17 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
-// fakeRedis has the rules of [redisclient.Hashes] in memory. tests/integration uses the real one.
+// fakeRedis is an in-memory version of [redisclient.Hashes]. tests/integration uses the real one.
 type fakeRedis struct {
 	mu     sync.Mutex
 	hashes map[string]map[string]redisclient.Field
@@ -87,28 +89,25 @@ func (r *fakeRedis) SetOwner(_ context.Context, _, owner string) error {
 	return nil
 }
 
-// testCluster is nodes with one map each. Messages wait until deliver is called.
+// testCluster is a set of nodes with one map each. Messages are queued until deliver is called.
 type testCluster struct {
 	t       *testing.T
 	options MapOptions
 	redis   *fakeRedis // nil: none
 	keys    []secret.String
 	nodes   []*testNode
-	isLost  func(to int) bool
-
-	mu    sync.Mutex
-	queue []func()
-	bytes int // sent
+	network testutil.Network
+	bytes   atomic.Int64 // sent
 }
 
 type testNode struct {
 	*Map
-	index map[string]string // what OnChange has said
+	index map[string]string // built from the calls to OnChange
 	skew  time.Duration
 }
 
 func newTestCluster(t *testing.T, size int, hasRedis bool, o MapOptions) *testCluster {
-	c := &testCluster{t: t, options: o, keys: []secret.String{"key"}, nodes: make([]*testNode, size), isLost: func(int) bool { return false }}
+	c := &testCluster{t: t, options: o, keys: []secret.String{"key"}, nodes: make([]*testNode, size)}
 	if hasRedis {
 		c.redis = &fakeRedis{hashes: map[string]map[string]redisclient.Field{}}
 	}
@@ -118,10 +117,11 @@ func newTestCluster(t *testing.T, size int, hasRedis bool, o MapOptions) *testCl
 	return c
 }
 
-// restart replaces a node by one that knows nothing.
+// restart replaces a node with an empty one.
 func (c *testCluster) restart(i int) *testNode {
 	n := &testNode{index: map[string]string{}}
-	o := Options{Self: strconv.Itoa(i), Now: func() time.Time { return time.Now().Add(n.skew) }, Send: c.send}
+	o := Options{Self: strconv.Itoa(i), Now: func() time.Time { return time.Now().Add(n.skew) }}
+	o.Send = func(members []string, message []byte) { c.send(i, members, message) }
 	o.Members = func() (names []string) {
 		for i := range c.nodes {
 			names = append(names, strconv.Itoa(i))
@@ -141,38 +141,27 @@ func (c *testCluster) restart(i int) *testNode {
 	return n
 }
 
-func (c *testCluster) send(members []string, message []byte) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+func (c *testCluster) send(from int, members []string, message []byte) {
 	for _, member := range members {
-		c.bytes += len(message)
-		if to, _ := strconv.Atoi(member); !c.isLost(to) {
-			c.queue = append(c.queue, func() { _ = c.nodes[to].group.Merge(message) })
-		}
+		c.bytes.Add(int64(len(message)))
+		to, _ := strconv.Atoi(member)
+		c.network.Send(strconv.Itoa(from), member, func() { _ = c.nodes[to].group.Merge(message) })
 	}
 }
 
+// deliver delivers messages until no goroutine sends any more.
 func (c *testCluster) deliver() {
-	for {
+	synctest.Wait()
+	for c.network.Deliver() > 0 {
 		synctest.Wait()
-		c.mu.Lock()
-		messages := c.queue
-		c.queue = nil
-		c.mu.Unlock()
-		if len(messages) == 0 {
-			return
-		}
-		for _, arrive := range messages {
-			arrive()
-		}
 	}
 }
 
-// exchange is the push/pull of two members.
+// exchange runs a push/pull between two members.
 func (c *testCluster) exchange(a, b int) {
 	for _, pair := range [][2]int{{a, b}, {b, a}} {
 		digests, _ := c.nodes[pair[0]].group.MarshalBinary()
-		c.send([]string{strconv.Itoa(pair[1])}, digests)
+		c.send(pair[0], []string{strconv.Itoa(pair[1])}, digests)
 	}
 	c.deliver()
 }
@@ -211,14 +200,14 @@ func inBubble(t *testing.T, f func(t *testing.T)) {
 	synctest.Test(t, f)
 }
 
-// Half of all messages are lost, nodes restart, and Redis loses its data. The clocks differ by less than the time between two
-// writes, so the last write of a key must win everywhere, unless a fault has destroyed its last copy.
+// Half of all messages are lost, nodes restart, and Redis loses its data. The clocks differ by less than the time
+// between two writes, so the last write of a key must win everywhere, unless a fault has destroyed its last copy.
 func TestReplicasConvergeOnTheLastWrite(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		for seed := range uint64(100) {
 			random := rand.New(rand.NewPCG(seed, 1))
 			c := newTestCluster(t, 4, true, MapOptions{Capacity: 100})
-			c.isLost = func(int) bool { return random.IntN(2) == 0 }
+			c.network.DropIf(func(_, _ string) bool { return random.IntN(2) == 0 })
 			want, isStored := map[string]string{}, true
 			for step := range 60 {
 				time.Sleep(3 * time.Minute)
@@ -245,7 +234,7 @@ func TestReplicasConvergeOnTheLastWrite(t *testing.T) {
 					}
 				}
 			}
-			c.isLost = func(int) bool { return false }
+			c.network.DropIf(nil)
 			for i := range 8 {
 				_ = c.reconcile(i % 4)
 			}
@@ -276,29 +265,34 @@ func TestAWriteReplacesWhatItsWriterHasSeen(t *testing.T) {
 }
 
 func TestReceipts(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		f := func(what string, size int, redisErr error, isLost func(int) bool, want string) {
+	t.Parallel()
+	f := func(what string, size int, redisErr error, isLost func(_, _ string) bool, want string) {
+		t.Helper()
+		t.Run(what, func(t *testing.T) {
 			t.Helper()
-			c := newTestCluster(t, size, !errors.Is(redisErr, errors.ErrUnsupported), MapOptions{Capacity: 10})
-			if c.isLost = isLost; c.redis != nil {
-				c.redis.err = redisErr
-			}
-			if got := fmt.Sprint(c.commit(0, c.set(0, "a", "1"))); got != want {
-				t.Errorf("%s: got %s, want %s", what, got, want)
-			}
-			c.expect(what, 0, "a:1")
-		}
-		none, all, third := func(int) bool { return false }, func(int) bool { return true }, func(to int) bool { return to == 2 }
-		noRedis, down, lost := errors.ErrUnsupported, errors.New("down"), 0
-		f("all is well", 3, nil, none, "{true []}")
-		f("one member is cut off", 3, nil, third, "{true [2]}")
-		f("only Redis responds", 3, nil, all, "{true [1 2]}")
-		f("Redis is down", 3, down, none, "{false []}")
-		f("a cluster without Redis", 3, noRedis, third, "{true [2]}")
-		f("cut off, without Redis", 3, noRedis, all, "{false [1 2]}")
-		f("a single node", 1, noRedis, none, "{false []}")
-		f("the first messages are lost", 3, noRedis, func(int) bool { lost++; return lost <= 3 }, "{true []}")
-	})
+			synctest.Test(t, func(t *testing.T) {
+				c := newTestCluster(t, size, !errors.Is(redisErr, errors.ErrUnsupported), MapOptions{Capacity: 10})
+				c.network.DropIf(isLost)
+				if c.redis != nil {
+					c.redis.err = redisErr
+				}
+				if got := fmt.Sprint(c.commit(0, c.set(0, "a", "1"))); got != want {
+					t.Errorf("%s: got %s, want %s", what, got, want)
+				}
+				c.expect(what, 0, "a:1")
+			})
+		})
+	}
+	none, all, third := func(_, _ string) bool { return false }, func(_, _ string) bool { return true }, func(_, to string) bool { return to == "2" }
+	noRedis, down, lost := errors.ErrUnsupported, errors.New("down"), 0
+	f("all is well", 3, nil, none, "{true []}")
+	f("one member is cut off", 3, nil, third, "{true [2]}")
+	f("only Redis responds", 3, nil, all, "{true [1 2]}")
+	f("Redis is down", 3, down, none, "{false []}")
+	f("a cluster without Redis", 3, noRedis, third, "{true [2]}")
+	f("cut off, without Redis", 3, noRedis, all, "{false [1 2]}")
+	f("a single node", 1, noRedis, none, "{false []}")
+	f("the first messages are lost", 3, noRedis, func(_, _ string) bool { lost++; return lost <= 3 }, "{true []}")
 }
 
 func TestRunStoresWhatWasNotDurable(t *testing.T) {
@@ -322,7 +316,7 @@ func TestRunStoresWhatWasNotDurable(t *testing.T) {
 func TestOnlyRedisOrALoadedMemberLoadsAMap(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t, 3, true, MapOptions{Capacity: 10})
-		f := func(what string, want ...bool) {
+		expectLoaded := func(what string, want ...bool) {
 			t.Helper()
 			if got := []bool{c.nodes[0].IsLoaded(), c.nodes[1].IsLoaded(), c.nodes[2].IsLoaded()}; !slices.Equal(got, want) {
 				t.Errorf("%s: loaded are %v, want %v", what, got, want)
@@ -331,12 +325,12 @@ func TestOnlyRedisOrALoadedMemberLoadsAMap(t *testing.T) {
 		c.redis.err = errors.New("down")
 		_ = c.reconcile(0)
 		c.exchange(0, 1)
-		f("a cold start without Redis", false, false, false)
+		expectLoaded("a cold start without Redis", false, false, false)
 		c.redis.err = nil
 		_ = c.reconcile(2)
-		f("an empty Redis", false, false, true)
+		expectLoaded("an empty Redis", false, false, true)
 		c.exchange(1, 2)
-		f("a member with an empty map", false, true, true)
+		expectLoaded("a member with an empty map", false, true, true)
 	})
 }
 
@@ -364,7 +358,7 @@ func TestAClockThatIsAheadDeletesNothingInRedis(t *testing.T) {
 	})
 }
 
-// Two nodes use the last place at the same time.
+// Two nodes each add an entry at the same time, although there is only room for one.
 func TestFullMapsConverge(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t, 2, false, MapOptions{Capacity: 2})
@@ -437,7 +431,7 @@ func TestEntriesSurviveAChangeOfTheClusterKey(t *testing.T) {
 func TestAMapUnderAnotherKeyIsNotEmpty(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t, 1, true, MapOptions{Capacity: 10, FailsClosed: true})
-		f := func(want bool, keys ...secret.String) {
+		expectLoaded := func(want bool, keys ...secret.String) {
 			t.Helper()
 			c.keys = keys
 			c.restart(0)
@@ -445,17 +439,17 @@ func TestAMapUnderAnotherKeyIsNotEmpty(t *testing.T) {
 				t.Errorf("with %d keys, the first of which is %s: loaded is %t", len(keys), string(keys[0]), !want)
 			}
 		}
-		f(true, "any key, while there is no entry")
-		f(true, "old")
+		expectLoaded(true, "any key, while there is no entry")
+		expectLoaded(true, "old")
 		c.commit(0, c.set(0, "a", "1"))
 		_ = c.reconcile(0)
 		c.redis.isFull = true
-		f(true, "new", "old")
-		f(false, "new")
+		expectLoaded(true, "new", "old")
+		expectLoaded(false, "new")
 		c.redis.isFull = false
-		f(true, "new", "old")
-		f(true, "new")
-		f(false, "old")
+		expectLoaded(true, "new", "old")
+		expectLoaded(true, "new")
+		expectLoaded(false, "old")
 	})
 }
 
@@ -476,7 +470,7 @@ func TestWritesDoNotWaitForThePauseBetweenScans(t *testing.T) {
 	})
 }
 
-// The member from which a starting node reads fails after the first page. Redis is empty.
+// A starting node pulls from a member that fails after the first page. Redis is empty.
 func TestAnInterruptedPullIsResumed(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		const keys = 2000
@@ -489,7 +483,7 @@ func TestAnInterruptedPullIsResumed(t *testing.T) {
 		c.redis.flush()
 		starting, questions := c.nodes[2], 0
 		_ = c.reconcile(2)
-		c.isLost = func(to int) bool { questions++; return to == 0 && questions > 3 }
+		c.network.DropIf(func(_, to string) bool { questions++; return to == "0" && questions > 3 })
 		for i := range 2 {
 			digests, _ := c.nodes[i].group.MarshalBinary()
 			_ = starting.group.Merge(digests)
@@ -505,7 +499,7 @@ func TestAnInterruptedPullIsResumed(t *testing.T) {
 		if c.deliver(); len(starting.index) != keys {
 			t.Errorf("the other member has sent %d entries", len(starting.index))
 		}
-		c.isLost = func(int) bool { return false }
+		c.network.DropIf(nil)
 		time.Sleep(pageTimeout)
 		starting.group.resumePulls()
 		c.deliver()
@@ -542,29 +536,30 @@ func TestTrafficDependsOnTheDifferenceNotOnTheSize(t *testing.T) {
 			c.set(0, fmt.Sprint(i), strings.Repeat("v", size))
 		}
 		_ = c.reconcile(0)
-		f := func(what string, most int, do func()) {
+		expectTraffic := func(what string, most int, do func()) {
 			t.Helper()
-			c.bytes, c.redis.bytes, c.redis.scans = 0, 0, 0
-			if do(); c.bytes+c.redis.bytes > most || c.redis.scans > 0 {
-				t.Errorf("%s: %d bytes of gossip, %d bytes and %d scans in Redis, want at most %d bytes", what, c.bytes, c.redis.bytes, c.redis.scans, most)
+			c.bytes.Store(0)
+			c.redis.bytes, c.redis.scans = 0, 0
+			if do(); int(c.bytes.Load())+c.redis.bytes > most || c.redis.scans > 0 {
+				t.Errorf("%s: %d bytes of gossip, %d bytes and %d scans in Redis, want at most %d bytes", what, c.bytes.Load(), c.redis.bytes, c.redis.scans, most)
 			}
 		}
 		c.exchange(0, 1)
 		c.exchange(0, 2)
 		_ = c.reconcile(1)
-		f("a node joins three others", keys*size*3/2, func() {
+		expectTraffic("a node joins three others", keys*size*3/2, func() {
 			for i := range 3 {
 				digests, _ := c.nodes[i].group.MarshalBinary()
-				c.send([]string{"3"}, digests)
+				c.send(i, []string{"3"}, digests)
 			}
 			c.deliver()
 		})
 		if n := c.nodes[3]; len(n.index) != keys || !n.IsLoaded() {
 			t.Errorf("the new node has %d keys, and loaded is %t", len(n.index), n.IsLoaded())
 		}
-		f("nothing differs", 2*2000, func() { c.exchange(0, 1); _ = c.reconcile(1) })
-		f("one change", 2000, func() { c.commit(0, c.set(0, "one more", strings.Repeat("v", size))) })
-		f("a lost change", 60_000, func() { c.set(0, "lost", "v"); c.exchange(0, 1) })
+		expectTraffic("nothing differs", 2*2000, func() { c.exchange(0, 1); _ = c.reconcile(1) })
+		expectTraffic("one change", 2000, func() { c.commit(0, c.set(0, "one more", strings.Repeat("v", size))) })
+		expectTraffic("a lost change", 60_000, func() { c.set(0, "lost", "v"); c.exchange(0, 1) })
 	})
 }
 

@@ -17,19 +17,19 @@ import (
 )
 
 const (
-	// MaxValue is the size of the largest value in bytes.
-	MaxValue = 1 << 20
+	// MaxValue is the size of the largest value in bytes. A message between members has room for one.
+	MaxValue = 3 << 20
 
 	ranges = 256 // parts of a map with a digest each
-	// maxTime bounds versions, so that there is always a later one. It is in the year 4821. An entry from a clock that is
-	// merely wrong is accepted, because a revocation must hold anyway, and the next write still replaces it.
+	// maxTime bounds versions, so that there is always a later one. It is in the year 4821. An entry from a clock that
+	// is merely wrong is accepted, because a revocation must hold anyway, and the next write still replaces it.
 	maxTime = 9e16
 )
 
 // Errors of [Map.Set].
 var (
 	ErrFull     = errors.New("the list is full")
-	ErrTooLarge = errors.New("the entry is larger than 1 MiB")
+	ErrTooLarge = errors.New("the entry is larger than 3 MiB")
 )
 
 // Entry is a key with its value. It is never modified.
@@ -66,10 +66,13 @@ type MapOptions struct {
 	Capacity int
 	// KeepNewest makes a full map evict the entry with the oldest version, instead of refusing new keys. It suits logs.
 	KeepNewest bool
-	// FailsClosed keeps the map from counting as loaded if Redis has it under a key of the cluster that this node lacks.
+	// FailsClosed keeps the map from counting as loaded if Redis has it under a cluster key that this node lacks.
 	FailsClosed bool
-	// OnChange receives each new entry, from this node or another one, so that the owner can keep an index. An entry that
-	// expires or is evicted arrives as a tombstone. The map is locked, so OnChange must neither block nor use the map.
+	// SkipsRedis keeps the map on the members only, so that it ends with the last of them. Use [Group.Publish] for it.
+	SkipsRedis bool
+	// OnChange receives each new entry, from this node or another one, so that the owner can keep an index.
+	// An entry that expires or is evicted arrives as a tombstone. The map is locked, so OnChange must
+	// neither block nor use the map.
 	OnChange func(Entry)
 }
 
@@ -88,7 +91,8 @@ type Map struct {
 	unstored map[string]*Entry // new since the last comparison with Redis; nil without Redis
 }
 
-// Change is a write that is in force on this node. Pass it to [Group.Commit]; otherwise it only spreads by anti-entropy.
+// Change is a write that is in effect on this node. Pass it to [Group.Commit]; otherwise it only spreads by
+// anti-entropy.
 type Change struct {
 	m     *Map
 	entry *Entry
@@ -96,6 +100,19 @@ type Change struct {
 
 // IsLoaded reports whether the map has what the cluster had decided before this node started.
 func (m *Map) IsLoaded() bool { return m.loaded.Load() && !m.isBehind.Load() }
+
+// IsSyncing reports whether this node is fetching entries from a member, so that it can have later ones without earlier
+// ones.
+func (m *Map) IsSyncing() bool {
+	m.group.mu.Lock()
+	defer m.group.mu.Unlock()
+	for key := range m.group.pulls {
+		if key.m == m {
+			return true
+		}
+	}
+	return false
+}
 
 // Get returns the value of a key, or nil if it is unknown or deleted. The caller must not modify it.
 func (m *Map) Get(key string) []byte {
@@ -111,8 +128,9 @@ func (m *Map) find(key string) *Entry {
 	return m.entries[rangeOf(key)][key]
 }
 
-// Set replaces the value of a key, which must not be empty, and keeps the slice. An empty value deletes the key. All nodes drop the entry in the
-// hour after expires, or never if that is zero. The error is [ErrTooLarge], or [ErrFull] for a key that is new.
+// Set replaces the value of a key, which must not be empty, and keeps the slice. An empty value deletes the key. All
+// nodes drop the entry in the hour after expires, or never if that is zero. The error is [ErrTooLarge], or [ErrFull]
+// for a key that is new.
 func (m *Map) Set(key string, value []byte, expires time.Time) (Change, error) {
 	if len(key)+len(value) > MaxValue {
 		return Change{}, ErrTooLarge
@@ -125,12 +143,22 @@ func (m *Map) Set(key string, value []byte, expires time.Time) (Change, error) {
 	return m.writeLocked(&Entry{Key: key, Value: value}, expires), nil
 }
 
-// SetFinal is Set for a tombstone that ends a key for good: until it expires, no Set replaces it, not even a later one on a
-// node that has not heard of it. It is for keys that are never used twice. It works also if the map is full.
+// SetFinal is Set for a tombstone that ends a key for good: until it expires, no Set replaces it, not even a later one
+// on a node that has not heard of it. It is for keys that are never used twice. It works even if the map is full.
 func (m *Map) SetFinal(key string, value []byte, expires time.Time) Change {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.writeLocked(&Entry{Key: key, Value: value, version: version{final: 1}}, expires)
+}
+
+// SetAt is Set for a record that has a time of its own and never changes. The version follows from that time and the
+// value, so the record does not become newer when it is set again, for example from a file after a restart. The value
+// must fit [MaxValue].
+func (m *Map) SetAt(key string, value []byte, at time.Time) Change {
+	e := &Entry{Key: key, Value: value}
+	e.time, e.nonce = uint64(at.UnixMicro()), crc32.ChecksumIEEE(value)|1
+	m.merge(e)
+	return Change{m, e}
 }
 
 func (m *Map) writeLocked(e *Entry, expires time.Time) Change {

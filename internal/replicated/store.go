@@ -25,10 +25,11 @@ const (
 	// reconcileInterval is the time between two comparisons with Redis. While a map is not loaded, it is loadInterval.
 	reconcileInterval = 5 * time.Second
 	loadInterval      = 500 * time.Millisecond
-	// scanPause is how many times as long as a scan of a map has taken the next one waits. While many changes are being made,
-	// the digests differ at most comparisons, and a large map would be read all the time.
+	// scanPause is the pause between scans of a map, as a multiple of the last scan's duration. While many changes are
+	// being made, the digests differ at most comparisons, and a large map would be read all the time.
 	scanPause = 10
-	// scanInterval is the time after which a map is read although the digests agree, because somebody may have edited it.
+	// scanInterval is the time after which a map is read although the digests agree, because somebody may
+	// have edited it.
 	scanInterval = 10 * time.Minute
 )
 
@@ -44,9 +45,10 @@ type Hashes interface {
 
 // Store keeps each map in a hash of Redis, with one encrypted field for each entry. It is safe for concurrent use.
 //
-// Each key of the cluster has hashes of its own. So a node with a wrong key cannot damage the entries of the others, and
-// while the key is rotated, nodes read the hashes of all keys, and write to the hashes of the first. Redis also
-// notes which key has the current hash of a map, its owner, so that a node without that key does not take the map for empty.
+// Each cluster key has its own hashes. So a node with a wrong key cannot damage the entries of the others,
+// and while the key is rotated, nodes read the hashes of all keys, and write to the hashes of the first.
+// Redis also notes which key has the current hash of a map, its owner, so that a node without that key does
+// not mistake the map for an empty one.
 type Store struct {
 	hashes Hashes
 	keys   atomic.Pointer[[]storeKey]
@@ -65,7 +67,7 @@ func NewStore(hashes Hashes, keys []secret.String) (*Store, error) {
 	return s, s.UseKeys(keys)
 }
 
-// UseKeys replaces the keys of the cluster. All can decrypt, and the first one encrypts.
+// UseKeys replaces the cluster keys. All can decrypt, and the first one encrypts.
 func (s *Store) UseKeys(keys []secret.String) error {
 	if len(keys) == 0 {
 		return errors.New("there is no key to encrypt entries with")
@@ -112,7 +114,7 @@ func (s *Store) write(ctx context.Context, mapName string, entries []*Entry) err
 // storedState is what the last comparison of a map with Redis has found.
 type storedState struct {
 	digests             string // of all hashes and the map, when they were last known to have the same entries
-	owner               string // that this node has noted in Redis
+	owner               string // the owner that this node recorded in Redis
 	scannedAt, nextScan time.Time
 }
 
@@ -166,6 +168,9 @@ func (g *Group) reconcile(ctx context.Context, isPaced bool) error {
 	defer g.reconciling.Unlock()
 	var first error
 	for _, m := range g.maps {
+		if m.options.SkipsRedis {
+			continue
+		}
 		if err := g.options.Store.reconcile(ctx, m, isPaced); err != nil {
 			first = cmp.Or(first, fmt.Errorf("map %s: %w", m.options.Name, err))
 		}
@@ -220,7 +225,7 @@ func (s *Store) reconcile(ctx context.Context, m *Map, isPaced bool) (err error)
 }
 
 // scan reads the hashes of all keys into the map, and writes what the hash of the first key lacks. It reports whether
-// that was nothing.
+// nothing was missing.
 func (s *Store) scan(ctx context.Context, m *Map, keys []storeKey) (wasComplete bool, err error) {
 	name, start := m.options.Name, time.Now()
 	if m.options.FailsClosed && !m.loaded.Load() {
@@ -228,7 +233,7 @@ func (s *Store) scan(ctx context.Context, m *Map, keys []storeKey) (wasComplete 
 		if err != nil {
 			return false, err
 		} else if owner != "" && !slices.ContainsFunc(keys, func(k storeKey) bool { return k.fingerprint == owner }) {
-			return false, fmt.Errorf("it was stored with another cluster.secret_key; add that key to the list, or start anew "+
+			return false, fmt.Errorf("it was stored with a different cluster.secret_key; add that key to the list, or start over "+
 				"by deleting PREFIX:value:owner:%s in Redis", name)
 		}
 	}
@@ -239,7 +244,7 @@ func (s *Store) scan(ctx context.Context, m *Map, keys []storeKey) (wasComplete 
 			return false, err
 		}
 	}
-	m.loaded.Store(true) // also if Redis is full or read-only
+	m.loaded.Store(true) // even if Redis is full or read-only
 	m.stored = storedState{scannedAt: start, nextScan: time.Now().Add(scanPause * time.Since(start))}
 
 	for i := range keys {
@@ -260,10 +265,10 @@ func (s *Store) scan(ctx context.Context, m *Map, keys []storeKey) (wasComplete 
 	return len(missing) == 0, s.write(ctx, name, missing)
 }
 
-// load merges the hash of one key into the map. It returns the versions that the hash has, and the fields to delete: they
-// have expired, were evicted or are unreadable.
+// load merges the hash of one key into the map. It returns the versions that the hash has, and the fields to delete:
+// they have expired, were evicted or are unreadable.
 func (s *Store) load(ctx context.Context, m *Map, key *storeKey) (stored map[string]version, unwanted []redisclient.Field, err error) {
-	now, err := s.hashes.Now(ctx) // a node whose clock is ahead must not delete what is still in force
+	now, err := s.hashes.Now(ctx) // a node whose clock is ahead must not delete what is still in effect
 	if err != nil {
 		return nil, nil, err
 	}

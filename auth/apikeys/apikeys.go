@@ -1,0 +1,46 @@
+// Package apikeys manages the API keys that administrators add while the cluster runs: their life cycle, their list and
+// their last use. A [Store] keeps only the SHA-256 of each secret, in a replicated map. Package auth authenticates
+// requests, and holds the keys from the configuration file.
+package apikeys
+
+import (
+	"crypto/rand"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/go-api-gateway-pro/gateway/internal/header"
+)
+
+// GeneratedLength is the length of a secret from [Generate], in characters of base32.
+const GeneratedLength = 52
+
+// Generate returns a secret of 256 random bits.
+func Generate() string { return rand.Text() + rand.Text() }
+
+// Problems checks the name and the claims of a key. Each error begins with the name of a field.
+func Problems(name string, claims map[string]string) []error {
+	var problems []error
+	if !isName(name) {
+		problems = append(problems, fmt.Errorf("name: must be 1 to 64 letters, digits and -._, got %.80q", name))
+	}
+	for _, claim := range slices.Sorted(maps.Keys(claims)) {
+		if err := header.CheckValue(claims[claim]); err != nil {
+			problems = append(problems, fmt.Errorf("claims.%s: must be plain text, got one that %w", claim, err))
+		}
+	}
+	return problems
+}
+
+// isName allows only characters that are safe in logs and headers.
+func isName(s string) bool {
+	const others = "-._"
+	for _, r := range s {
+		alnum := r >= '0' && r <= '9' || r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z'
+		if !alnum && !strings.ContainsRune(others, r) {
+			return false
+		}
+	}
+	return strings.Trim(s, ".") != "" && len(s) <= 64 // DELETE /keys/.. cannot be sent
+}

@@ -1,0 +1,95 @@
+package auth
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/golang-jwt/jwt/v5"
+
+	"github.com/go-api-gateway-pro/gateway/auth/keys"
+	"github.com/go-api-gateway-pro/gateway/auth/revocation"
+)
+
+// These take the place of real credentials in the request of a [DryRun]. Other requests gain nothing by sending them.
+const (
+	standInToken = "dry.run.token"
+	standInKey   = "dry-run-key"
+)
+
+// DryRun authenticates one request without counting it, and without recording the use of an API key.
+type DryRun struct {
+	// Claims stand for a valid token, or for an API key if sub is "key:NAME". iss selects the issuer; by default it is
+	// the first one. The request must have the header that [DryRun.Authorization] returns.
+	Claims map[string]string
+	// IsOffline means that no JWKS is fetched. Signatures that need one are assumed to be valid.
+	IsOffline bool
+	// SkippedSignature is set if that has happened.
+	SkippedSignature bool
+}
+
+// IsForAPIKey reports whether the claims stand for an API key.
+func (d *DryRun) IsForAPIKey() bool { return strings.HasPrefix(d.Claims["sub"], revocation.APIKeyUser) }
+
+// Authorization returns the value of the header that stands for the claims.
+func (d *DryRun) Authorization() string {
+	if d.IsForAPIKey() {
+		return "Bearer " + standInKey
+	}
+	return "Bearer " + standInToken
+}
+
+// Policy returns the copy of a policy that the dry run uses. The policy must have a verifier.
+func (d *DryRun) Policy(p Policy) Policy {
+	v := *p.Verifier
+	v.dryRun, v.decisions = d, nil
+	p.Verifier = &v
+	return p
+}
+
+// verify replaces [Verifier.verify]. What it assumes must never get into the cache, which real requests share.
+func (d *DryRun) verify(v *Verifier, token string) (Principal, error) {
+	if token == standInToken {
+		return d.assumeToken(v)
+	}
+	if issuer, err := v.issuerOf(token); err == nil && d.IsOffline {
+		parsed, err := issuer.parser.Parse(token, issuer.keysFor)
+		if errors.Is(err, keys.ErrUnavailable) {
+			d.SkippedSignature = true
+			if err := issuer.validator.Validate(parsed.Claims); err != nil {
+				return Principal{}, fmt.Errorf("%w: %w", ErrInvalid, issuer.settings.explain(parsed, err))
+			}
+			return v.principalOfToken(parsed.Claims.(jwt.MapClaims), issuer)
+		}
+	}
+	return v.verify(token, v.sources.Generation())
+}
+
+func (d *DryRun) assumeToken(v *Verifier) (Principal, error) {
+	name := d.Claims["iss"]
+	i := slices.IndexFunc(v.issuers, func(i *issuer) bool { return name == "" || i.iss == "" || i.iss == name })
+	if i < 0 {
+		return Principal{}, fmt.Errorf("%w: the issuer %.80q is not configured", ErrInvalid, name)
+	}
+	issuer, user := v.issuers[i], cmp.Or(d.Claims["sub"], "someone")
+	claims := jwt.MapClaims{"iss": issuer.iss, "sub": user, issuer.userClaim: user}
+	for name, value := range d.Claims {
+		claims[name] = value
+	}
+	p, err := v.principalOfToken(claims, issuer)
+	p.issuedAt = v.now()
+	return p, err
+}
+
+// assumeKey returns the key of the configuration that the claims name, or else a key with these claims.
+func (d *DryRun) assumeKey(v *Verifier) (Principal, error) {
+	user := d.Claims["sub"]
+	for _, p := range v.apiKeys {
+		if p.User == user {
+			return p, nil
+		}
+	}
+	return v.principalOfKey(APIKey{Name: strings.TrimPrefix(user, revocation.APIKeyUser), Claims: d.Claims})
+}

@@ -1,0 +1,60 @@
+package auth
+
+import (
+	"bytes"
+	"encoding/base64"
+	"errors"
+	"fmt"
+
+	"github.com/go-api-gateway-pro/gateway/internal/header"
+	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
+)
+
+// KeyAuth says where requests carry API keys. A key always works as a bearer token too.
+type KeyAuth struct {
+	Headers []string `yaml:"headers"`
+	// Query is the name of a query parameter, or "". Browsers cannot set headers for a WebSocket.
+	Query string `yaml:"query"`
+	// Forward lets upstreams receive the key.
+	Forward bool `yaml:"forward"`
+	// Basic accepts the name of a key and the key as user and password (RFC 7617).
+	Basic bool `yaml:"basic"`
+}
+
+// Validate returns all problems joined.
+func (k KeyAuth) Validate() error {
+	var problems []error
+	for i, name := range k.Headers {
+		if problem := HeaderProblem(name); problem != "" && !header.Same(name, APIKeyHeader) {
+			problems = append(problems, fmt.Errorf("headers[%d]: %s, got %q", i, problem, name))
+		}
+	}
+	if k.Query != "" && !httptoken.IsValid(k.Query) {
+		problems = append(problems, fmt.Errorf("query: must be the name of a parameter such as apikey, got %q", k.Query))
+	}
+	return errors.Join(problems...)
+}
+
+// CutBasic returns the user and the password in the value of an Authorization header, or nil, nil.
+func CutBasic(authorization []byte) (user, password []byte) {
+	scheme, rest, _ := bytes.Cut(authorization, []byte(" "))
+	if !bytes.EqualFold(scheme, []byte("basic")) {
+		return nil, nil
+	}
+	pair, err := base64.StdEncoding.AppendDecode(nil, bytes.TrimSpace(rest))
+	user, password, found := bytes.Cut(pair, []byte(":"))
+	if err != nil || !found {
+		return nil, nil
+	}
+	return user, password
+}
+
+// HasAPIKey reports whether an Authorization header contains an API key of the gateway, as a bearer token or as a
+// password. Unlike [Verifier.IsBearerAPIKey] it also finds keys that look like a JWT, as Supabase keys do.
+func (v *Verifier) HasAPIKey(authorization []byte) bool {
+	key, isBearer := cutBearer(authorization)
+	if !isBearer {
+		_, key = CutBasic(authorization)
+	}
+	return len(key) > 0 && v.IsAPIKey(key)
+}
