@@ -1,8 +1,8 @@
-// Package budget bounds what clients can hold at the same time: connections, requests in progress or bytes of memory. A budget has a limit
-// for all clients together and a smaller one for each, so that one client cannot use it up.
+// Package budget bounds what clients can hold at the same time: connections, requests in progress or bytes of memory. A
+// budget has a limit for all clients together and a smaller one for each, so that one client cannot use it up.
 //
-// A client is an IP address or an IPv6 network. The zero [netip.Addr] is an unknown client, such as all those behind a load balancer that does
-// not name them. It counts only towards the total.
+// A client is an IP address or an IPv6 network. The zero [netip.Addr] is an unknown client, such as any client behind a
+// load balancer that does not identify it. It counts only towards the total.
 package budget
 
 import (
@@ -35,8 +35,9 @@ type Budget struct {
 	byClient map[netip.Addr]int // only clients that hold something
 }
 
-// New returns a budget. Its name, usually that of a setting, is the label "limit" of gateway_client_limit_rejected_total, which counts
-// [ErrPerClient]. Budgets can share a name. With a nil registerer, nothing is exported.
+// New returns a budget. Its name, usually a setting's name, is the label "limit" of
+// gateway_client_limit_rejected_total, which counts [ErrPerClient]. Budgets can share a name. With a nil registerer,
+// nothing is exported.
 func New(name string, limit Limit, r prometheus.Registerer) *Budget {
 	rejected := prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "gateway_client_limit_rejected_total", Help: "Connections, requests and bodies rejected because their client has used up its share.",

@@ -14,23 +14,23 @@ func TestLimits(t *testing.T) {
 	t.Parallel()
 	alice, bob, unknown := netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("192.0.2.2"), netip.Addr{}
 	b := New("test", Quarter(100), nil)
-	f := func(client netip.Addr, n int, want error) {
+	acquire := func(client netip.Addr, n int, want error) {
 		t.Helper()
 		if err := b.Acquire(client, n); !errors.Is(err, want) {
 			t.Errorf("%d more for %v: got %v, want %v", n, client, err, want)
 		}
 	}
-	f(alice, 25, nil)
-	f(alice, 1, ErrPerClient)
-	f(unknown, 70, nil) // it stands for many clients
-	f(bob, 6, ErrTotal)
-	f(unknown, 6, ErrTotal)
+	acquire(alice, 25, nil)
+	acquire(alice, 1, ErrPerClient)
+	acquire(unknown, 70, nil) // it stands for many clients
+	acquire(bob, 6, ErrTotal)
+	acquire(unknown, 6, ErrTotal)
 	b.Release(alice, 5)
-	f(alice, 5, nil)
+	acquire(alice, 5, nil)
 
 	b.SetLimit(Limit{PerClient: 10})
-	f(alice, 1, ErrPerClient)
-	f(bob, 10, nil)
+	acquire(alice, 1, ErrPerClient)
+	acquire(bob, 10, nil)
 	b.Force(bob, 1)
 	if got := b.Used(); got != 106 {
 		t.Errorf("%d in use, want 106", got)

@@ -16,8 +16,9 @@ var (
 
 // Copy copies src to dst, and passes each part on at once. Unlike [io.Copy], it only calls Read and Write.
 //
-// It takes a large buffer after a read of 8 KiB or more, if one is free, and returns it after a smaller read. So thousands of event streams
-// or slow downloads need little memory. A copy keeps its large buffer while it waits for src or dst.
+// It takes a large buffer after a read of 8 KiB or more, if one is free, and returns it after a smaller
+// read. So thousands of event streams or slow downloads need little memory. A copy keeps its large buffer
+// while it waits for src or dst.
 func Copy(dst io.Writer, src io.Reader) (written int64, err error) {
 	small := smallCopyBuffers.Get().(*[smallCopyBuffer]byte)
 	defer smallCopyBuffers.Put(small)

@@ -10,7 +10,7 @@ import (
 	"testing/iotest"
 )
 
-// parts is a source that returns at most so many bytes in each Read. It notes the sizes of the buffers.
+// parts is a reader that limits each Read to the next of its sizes. It records the buffer sizes.
 type parts struct {
 	sizes   []int
 	buffers []int // in KiB
@@ -27,41 +27,47 @@ func (p *parts) Read(b []byte) (int, error) {
 
 // The tests of Copy are not parallel, because they share its buffers.
 func TestCopyHasALargeBufferOnlyForLargeParts(t *testing.T) {
-	f := func(sizes []int, wantKiB ...int) {
+	f := func(name string, sizes []int, wantKiB ...int) {
 		t.Helper()
-		src := &parts{sizes: sizes}
-		if _, err := Copy(io.Discard, src); err != nil || !slices.Equal(src.buffers, wantKiB) {
-			t.Errorf("parts of %v bytes: got buffers of %v KiB and %v, want %v", sizes, src.buffers, err, wantKiB)
-		}
+		t.Run(name, func(t *testing.T) {
+			t.Helper()
+			src := &parts{sizes: sizes}
+			if _, err := Copy(io.Discard, src); err != nil || !slices.Equal(src.buffers, wantKiB) {
+				t.Errorf("parts of %v bytes: got buffers of %v KiB and %v, want %v", sizes, src.buffers, err, wantKiB)
+			}
+		})
 	}
 	const event, much = 100, 1 << 20
-	f([]int{event, event}, 16, 16)
-	f([]int{much, much, much}, 16, 64, 64)
-	f([]int{much, event, event}, 16, 64, 16)
+	f("small parts", []int{event, event}, 16, 16)
+	f("large parts", []int{much, much, much}, 16, 64, 64)
+	f("large then small", []int{much, event, event}, 16, 64, 16)
 	for range largeCopyBuffers.Max {
 		defer largeCopyBuffers.Put(largeCopyBuffers.Get())
 	}
-	f([]int{much, much}, 16, 16)
+	f("pool exhausted", []int{much, much}, 16, 16)
 }
 
 func TestCopyEnds(t *testing.T) {
 	text, failure := strings.Repeat("0123456789", 20_000), errors.New("failure")
 	f := func(name string, dst io.Writer, src io.Reader, want int, wantErr error) {
 		t.Helper()
-		if got, err := Copy(dst, src); int(got) != want || !errors.Is(err, wantErr) {
-			t.Errorf("%s: got %d and %v, want %d and %v", name, got, err, want, wantErr)
-		}
-		if inUse := largeCopyBuffers.inUse.Load(); inUse != 0 {
-			t.Errorf("%s: %d buffers are still in use", name, inUse)
-		}
+		t.Run(name, func(t *testing.T) {
+			t.Helper()
+			if got, err := Copy(dst, src); int(got) != want || !errors.Is(err, wantErr) {
+				t.Errorf("%s: got %d and %v, want %d and %v", name, got, err, want, wantErr)
+			}
+			if copied, ok := dst.(*bytes.Buffer); ok && copied.String() != text {
+				t.Error("the copy differs")
+			}
+			if inUse := largeCopyBuffers.inUse.Load(); inUse != 0 {
+				t.Errorf("%s: %d buffers are still in use", name, inUse)
+			}
+		})
 	}
-	var copied bytes.Buffer
-	f("the last part comes with the end", &copied, iotest.DataErrReader(strings.NewReader(text)), len(text), nil)
-	if copied.String() != text {
-		t.Error("the copy differs")
-	}
+	f("the last part comes with the end", &bytes.Buffer{}, iotest.DataErrReader(strings.NewReader(text)), len(text), nil)
 	f("reading fails", io.Discard, io.MultiReader(strings.NewReader(text), iotest.ErrReader(failure)), len(text), failure)
 	r, w := io.Pipe()
+	defer w.Close()
 	go func() {
 		_, _ = io.CopyN(io.Discard, r, 10_000)
 		r.CloseWithError(failure)

@@ -6,9 +6,10 @@ import (
 	"sync/atomic"
 )
 
-// Pool has buffers that only make something faster. Their number is limited, because clients that do not read keep theirs.
+// Pool holds optional buffers, which only improve performance. Their number is limited, because clients that do not
+// read keep theirs.
 type Pool struct {
-	Size int   // of a buffer, in bytes
+	Size int   // bytes per buffer
 	Max  int32 // buffers in use
 
 	inUse atomic.Int32

@@ -16,7 +16,7 @@ func Between[T int | float64](path string, got, low, high T) error {
 	return fmt.Errorf("%s: must be between %v and %v, got %v", path, low, high, got)
 }
 
-// OneOf accepts the allowed texts.
+// OneOf accepts the allowed values.
 func OneOf(path, got string, allowed ...string) error {
 	if slices.Contains(allowed, got) {
 		return nil
@@ -41,7 +41,7 @@ func Element(path string, i, length int) string {
 	return fmt.Sprintf("%s[%d]", path, i)
 }
 
-// Flatten returns the errors that are joined in err, also those that are joined in them.
+// Flatten returns the errors that are joined in err, recursively.
 func Flatten(err error) []error {
 	if err == nil {
 		return nil

@@ -5,15 +5,20 @@ import (
 	"fmt"
 	"math"
 	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 func TestErrorsNameTheSetting(t *testing.T) {
 	t.Parallel()
 	f := func(err error, want string) {
 		t.Helper()
-		if got := fmt.Sprint(err); got != want {
-			t.Errorf("got %q, want %q", got, want)
-		}
+		t.Run(testutil.CaseName(err), func(t *testing.T) {
+			t.Helper()
+			if got := fmt.Sprint(err); got != want {
+				t.Errorf("got %q, want %q", got, want)
+			}
+		})
 	}
 	f(Between("a", 1, 1, 2), "<nil>")
 	f(Between("a", 2, 1, 2), "<nil>")

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// Inherit returns a context that ends with ctx only, but reports the deadline of other if that is earlier. It is for work that
-// plans by the deadline of a request, and must not be interrupted when the request is cancelled.
+// Inherit returns a context that ends with ctx only, but reports the deadline of other if that is earlier. It is for
+// work that plans by the deadline of a request, and must not be interrupted when the request is cancelled.
 func Inherit(ctx, other context.Context) context.Context { return inherited{ctx, other} }
 
 type inherited struct {

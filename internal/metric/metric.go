@@ -1,5 +1,5 @@
-// Package metric creates Prometheus metrics and registers them in one step. It panics if a metric is already registered.
-// With a nil registerer, a metric can be used but is not exported.
+// Package metric creates Prometheus metrics and registers them in one step. It panics if a metric is already
+// registered. With a nil registerer, a metric can be used but is not exported.
 package metric
 
 import (

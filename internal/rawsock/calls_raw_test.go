@@ -10,7 +10,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
-// It is not parallel, because all calls share the timer.
+// This test is not parallel, because all calls share the timer.
 func TestMonitorThreadHasTimerAfterEachCall(t *testing.T) {
 	c, _ := connect(t)
 	testutil.Eventually(t, "the timer of other tests has ended", func() bool { return !hasMonitorTimer.Load() })

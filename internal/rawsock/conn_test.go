@@ -13,9 +13,11 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
-// large is more than the kernel stores for a connection, so a write has to wait.
+// large exceeds the socket buffers, so a write of this size blocks.
 const large = 8 << 20
 
 // connect returns a wrapped connection and its other end.
@@ -102,30 +104,33 @@ func TestReset(t *testing.T) {
 	expectError(t, err, "write", syscall.EPIPE)
 }
 
-// A deadline and Close end a read and a write that wait. The write says how much it has sent.
+// A deadline or Close interrupts a blocked read and write. The write reports how much it has sent.
 func TestWaitingEnds(t *testing.T) {
 	t.Parallel()
 	f := func(end func(net.Conn) error, want error) {
 		t.Helper()
-		c, far := connect(t)
-		var all sync.WaitGroup
-		var written int
-		all.Go(func() {
-			_, err := c.Read(make([]byte, 1))
-			expectError(t, err, "read", want)
+		t.Run(testutil.CaseName(want), func(t *testing.T) {
+			t.Helper()
+			c, far := connect(t)
+			var all sync.WaitGroup
+			var written int
+			all.Go(func() {
+				_, err := c.Read(make([]byte, 1))
+				expectError(t, err, "read", want)
+			})
+			all.Go(func() {
+				var err error
+				written, err = c.Write(make([]byte, large))
+				expectError(t, err, "write", want)
+			})
+			first, _ := far.Read(make([]byte, 1)) // the write has begun
+			end(c)
+			all.Wait()
+			c.Close()
+			if rest, _ := io.Copy(io.Discard, far); first+int(rest) != written {
+				t.Errorf("%d bytes have arrived, but Write returned %d", first+int(rest), written)
+			}
 		})
-		all.Go(func() {
-			var err error
-			written, err = c.Write(make([]byte, large))
-			expectError(t, err, "write", want)
-		})
-		first, _ := far.Read(make([]byte, 1)) // the write has begun
-		end(c)
-		all.Wait()
-		c.Close()
-		if rest, _ := io.Copy(io.Discard, far); first+int(rest) != written {
-			t.Errorf("%d bytes have arrived, but Write returned %d", first+int(rest), written)
-		}
 	}
 	f(net.Conn.Close, net.ErrClosed)
 	f(func(c net.Conn) error { return c.SetDeadline(time.Now().Add(time.Millisecond)) }, os.ErrDeadlineExceeded)

@@ -25,7 +25,7 @@ type operation struct {
 	try    func(fd uintptr) bool // false: wait until the socket is ready, and try again
 	buffer []byte
 	done   int   // bytes
-	err    error // of the system call
+	err    error // from the system call
 }
 
 // Wrap returns a connection that uses raw calls. A connection that is not a [net.TCPConn] is returned as it is.

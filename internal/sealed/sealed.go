@@ -1,5 +1,5 @@
-// Package sealed encrypts what all nodes share in Redis. Anyone who can write there can delete a value, or replace it by an older one
-// of the same name. They cannot read, change or forge one.
+// Package sealed encrypts what all nodes share in Redis. Anyone who can write there can delete a value, or replace it
+// with an older one of the same name. They cannot read, change or forge one.
 package sealed
 
 import (
@@ -52,7 +52,7 @@ func (s *Store) UseKeys(keys []secret.String) error {
 	return nil
 }
 
-// NewCipher returns AES-256-GCM with a key that is derived from a key of the cluster. Seal and Open take no nonce.
+// NewCipher returns AES-256-GCM with a key that is derived from a cluster key. Seal and Open take no nonce.
 func NewCipher(key secret.String) (cipher.AEAD, error) {
 	derived, err := hkdf.Key(sha256.New, []byte(key), nil, "values in Redis", 32)
 	if err != nil {
@@ -65,8 +65,8 @@ func NewCipher(key secret.String) (cipher.AEAD, error) {
 	return cipher.NewGCMWithRandomNonce(block)
 }
 
-// Get returns a value, nil if there is none, or [ErrUnreadable]. If an older key has encrypted it, Get writes it again with the
-// first one.
+// Get returns a value, nil if there is none, or [ErrUnreadable]. If an older key has encrypted it, Get writes it again
+// with the first one.
 func (s *Store) Get(ctx context.Context, name string) ([]byte, error) {
 	sealed, err := s.values.Get(ctx, name)
 	if err != nil || sealed == nil {

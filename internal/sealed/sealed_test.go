@@ -9,7 +9,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
-// memory has the encrypted values.
+// memory is an in-memory backend that holds the encrypted values.
 type memory map[string][]byte
 
 func (m memory) Get(_ context.Context, name string) ([]byte, error) { return m[name], nil }
@@ -29,33 +29,33 @@ func TestStore(t *testing.T) {
 		}
 		return s
 	}
-	f := func(what, name string, s *Store, want string, wantErr error) {
+	expect := func(what, name string, s *Store, want string, wantErr error) {
 		t.Helper()
 		if got, err := s.Get(t.Context(), name); string(got) != want || !errors.Is(err, wantErr) {
 			t.Errorf("%s: got %q, %v, want %q, %v", what, got, err, want, wantErr)
 		}
 	}
 	s := withKeys("old key")
-	f("no value", "a", s, "", nil)
+	expect("no value", "a", s, "", nil)
 	if err := s.Put(t.Context(), "a", []byte("private")); err != nil || bytes.Contains(m["a"], []byte("private")) {
 		t.Errorf("the store has %q, and the error is %v", m["a"], err)
 	}
-	f("the same key", "a", s, "private", nil)
-	f("another key", "a", withKeys("new key"), "", ErrUnreadable)
-	f("a new key and the old one", "a", withKeys("new key", "old key"), "private", nil)
-	f("the new key afterwards", "a", withKeys("new key"), "private", nil)
-	f("the old key afterwards", "a", s, "", ErrUnreadable)
+	expect("the same key", "a", s, "private", nil)
+	expect("another key", "a", withKeys("new key"), "", ErrUnreadable)
+	expect("a new key and the old one", "a", withKeys("new key", "old key"), "private", nil)
+	expect("the new key afterwards", "a", withKeys("new key"), "private", nil)
+	expect("the old key afterwards", "a", s, "", ErrUnreadable)
 	if err := s.UseKeys([]secret.String{"new key"}); err != nil {
 		t.Fatal(err)
 	}
-	f("after the key was replaced", "a", s, "private", nil)
+	expect("after the key was replaced", "a", s, "private", nil)
 
 	m["b"] = m["a"]
-	f("the value of another name", "b", s, "", ErrUnreadable)
+	expect("the value of another name", "b", s, "", ErrUnreadable)
 	m["a"][len(m["a"])-1]++
-	f("a changed value", "a", s, "", ErrUnreadable)
+	expect("a changed value", "a", s, "", ErrUnreadable)
 	m["a"] = []byte("x")
-	f("a forged value", "a", s, "", ErrUnreadable)
+	expect("a forged value", "a", s, "", ErrUnreadable)
 	if err := s.UseKeys(nil); err == nil {
 		t.Error("a store without keys has no error")
 	}

@@ -28,7 +28,7 @@ func (s String) GoString() string { return s.String() }
 // MarshalText is used by JSON and YAML.
 func (s String) MarshalText() ([]byte, error) { return []byte(s.String()), nil }
 
-// List is a secret that can be changed without an interruption. The first one is used, and all are accepted.
+// List is a secret that can be rotated without downtime. The first one is used, and all are accepted.
 type List []String
 
 // OneOrMany lets the configuration contain a single secret instead of a list.

@@ -7,15 +7,20 @@ import (
 	"testing"
 
 	"go.yaml.in/yaml/v3"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 func TestInURL(t *testing.T) {
 	t.Parallel()
 	f := func(text, want string) {
 		t.Helper()
-		if got := InURL(text); got != want {
-			t.Errorf("got %q, want %q", got, want)
-		}
+		t.Run(testutil.CaseName(text), func(t *testing.T) {
+			t.Helper()
+			if got := InURL(text); got != want {
+				t.Errorf("got %q, want %q", got, want)
+			}
+		})
 	}
 	f("redis:6379", "redis:6379")
 	f("redis://:planted@redis:6379", "***@redis:6379")

@@ -17,9 +17,11 @@ func TestFilesAndBuffersGetNoColors(t *testing.T) {
 	}
 	defer file.Close()
 	for name, s := range map[string]Style{"file": NewStyle(file, none), "buffer": NewStyle(&strings.Builder{}, none), "zero": {}} {
-		if got := s.Bad("x") + s.Good("y"); got != "xy" {
-			t.Errorf("%s: got %q, want no colors", name, got)
-		}
+		t.Run(name, func(t *testing.T) {
+			if got := s.Bad("x") + s.Good("y"); got != "xy" {
+				t.Errorf("%s: got %q, want no colors", name, got)
+			}
+		})
 	}
 	if got := (Style{colored: true}).Bad(""); got != "" {
 		t.Errorf("colored empty text is %q, want it empty", got)

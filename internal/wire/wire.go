@@ -1,8 +1,8 @@
 // Package wire reads and writes the binary messages of gossip.
 //
-// A message begins with its version. The nodes of a cluster can run different releases, so a later version only adds to the format:
-// fields at the end of an element, and elements of new kinds. Readers ignore what they do not know. What cannot be expressed like
-// this needs a new key of shared state.
+// A message begins with its version. The nodes of a cluster can run different releases, so a later version only adds to
+// the format: fields at the end of an element, and elements of new kinds. Readers ignore what they do not know. What
+// cannot be expressed like this needs a new key of shared state.
 package wire
 
 import (
