@@ -42,9 +42,9 @@ func setAddrs(conf *memberlist.Config, c Config) error {
 	return nil
 }
 
-// detectAddr returns the address at which other nodes can probably reach this machine: the local address of the route to a
-// join peer, otherwise a private address, otherwise any except loopback. It takes at most three seconds. If no name can be
-// resolved in that time, checkAdvertisedAddr corrects the address later.
+// detectAddr returns the address at which other nodes can probably reach this machine: the local address of the route
+// to a join peer, otherwise a private address, otherwise any except loopback. It takes at most three seconds. If no
+// name can be resolved in that time, checkAdvertisedAddr corrects the address later.
 func detectAddr(join []string) netip.Addr {
 	ctx, cancel := context.WithTimeout(context.Background(), lookupTimeout)
 	defer cancel()
@@ -75,8 +75,8 @@ type route struct {
 	local netip.Addr // the address from which this machine reaches the peer
 }
 
-// routesTo returns the routes to the peers. Routes to this machine itself come last. It connects UDP sockets, which sends
-// no packets, so it does not know whether the peers exist.
+// routesTo returns the routes to the peers. Routes to this machine itself come last. It connects UDP sockets, which
+// sends no packets, so it does not know whether the peers exist.
 func routesTo(peers []netip.AddrPort) []route {
 	var others, own []route
 	for _, peer := range peers {
@@ -97,8 +97,8 @@ func routesTo(peers []netip.AddrPort) []route {
 	return append(others, own...)
 }
 
-// probe reports whether the peer accepts connections. It returns the local address of the connection, which differs from
-// that of the route if the network has changed.
+// probe reports whether the peer accepts connections. It returns the local address of the connection, which differs
+// from the route's address if the network has changed.
 func (r route) probe(ctx context.Context) (local netip.Addr, ok bool) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()

@@ -20,13 +20,16 @@ func TestSetAddrs(t *testing.T) {
 	t.Parallel()
 	f := func(c Config, wantAddr string, wantPort int) {
 		t.Helper()
-		conf := memberlist.DefaultLANConfig()
-		if err := setAddrs(conf, c); err != nil {
-			t.Fatal(err)
-		}
-		if conf.AdvertiseAddr != wantAddr || conf.AdvertisePort != wantPort {
-			t.Errorf("%v: advertises %s port %d, want %s port %d", c, conf.AdvertiseAddr, conf.AdvertisePort, wantAddr, wantPort)
-		}
+		t.Run(testutil.CaseName(wantAddr, wantPort), func(t *testing.T) {
+			t.Helper()
+			conf := memberlist.DefaultLANConfig()
+			if err := setAddrs(conf, c); err != nil {
+				t.Fatal(err)
+			}
+			if conf.AdvertiseAddr != wantAddr || conf.AdvertisePort != wantPort {
+				t.Errorf("%v: advertises %s port %d, want %s port %d", c, conf.AdvertiseAddr, conf.AdvertisePort, wantAddr, wantPort)
+			}
+		})
 	}
 	f(Config{Bind: "127.0.0.1:5"}, "127.0.0.1", 5)
 	f(Config{Bind: "0.0.0.0:5", Advertise: "10.1.2.3:6"}, "10.1.2.3", 6)
@@ -38,9 +41,11 @@ func TestSetAddrs(t *testing.T) {
 func TestReachable(t *testing.T) {
 	t.Parallel()
 	for _, peers := range [][]string{nil, {"", "127.0.0.1:1", "no-such-host.invalid:1"}, {"192.0.2.1:7946"}} {
-		if ip := detectAddr(peers); !ip.IsValid() || ip.IsUnspecified() {
-			t.Errorf("%q: got %v", peers, ip)
-		}
+		t.Run(testutil.CaseName(peers), func(t *testing.T) {
+			if ip := detectAddr(peers); !ip.IsValid() || ip.IsUnspecified() {
+				t.Errorf("%q: got %v", peers, ip)
+			}
+		})
 	}
 }
 
@@ -48,13 +53,16 @@ func TestShouldRebind(t *testing.T) {
 	t.Parallel()
 	f := func(what, here, routes string, reached, want bool) {
 		t.Helper()
-		var to []route
-		for _, r := range strings.Fields(routes) {
-			to = append(to, route{local: netip.MustParseAddr(r)})
-		}
-		if got := shouldRebind(netip.MustParseAddr(here), to, reached); got != want {
-			t.Errorf("%s: got %v, want %v", what, got, want)
-		}
+		t.Run(what, func(t *testing.T) {
+			t.Helper()
+			var to []route
+			for _, r := range strings.Fields(routes) {
+				to = append(to, route{local: netip.MustParseAddr(r)})
+			}
+			if got := shouldRebind(netip.MustParseAddr(here), to, reached); got != want {
+				t.Errorf("got %v, want %v", got, want)
+			}
+		})
 	}
 	f("the peers are reached from here", "10.0.0.1", "10.0.0.1", false, false)
 	f("one of them is", "10.0.0.1", "10.9.0.1 10.0.0.1", false, false)
@@ -105,9 +113,12 @@ func TestLocalAddrs(t *testing.T) {
 	foreign := newLocalAddrs("", 0, "10.9.9.9:7000").withInterfaces()
 	f := func(l localAddrs, at string, want bool) {
 		t.Helper()
-		if got := l.has(netip.MustParseAddrPort(at)); got != want {
-			t.Errorf("%v has %s: got %v, want %v", l.bind, at, got, want)
-		}
+		t.Run(testutil.CaseName(at, want), func(t *testing.T) {
+			t.Helper()
+			if got := l.has(netip.MustParseAddrPort(at)); got != want {
+				t.Errorf("%v has %s: got %v, want %v", l.bind, at, got, want)
+			}
+		})
 	}
 	f(everywhere, "10.9.9.9:7000", true)
 	f(everywhere, "127.0.0.1:7946", true)

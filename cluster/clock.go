@@ -7,14 +7,14 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// maxClockOffset is how far the clock of a member may be off before it is reported. Of two changes of shared state, the
-// later one wins, so a wrong clock lets an older change win.
+// maxClockOffset is the clock skew above which a member is reported. Of two changes of shared state, the later one
+// wins, so a wrong clock lets an older change win.
 const maxClockOffset = 5 * time.Second
 
 // AckPayload adds the time of this node to the response to a probe, in Unix milliseconds.
 func (d delegate) AckPayload() []byte { return binary.AppendVarint(nil, d.p.table.now().UnixMilli()) }
 
-// NotifyPingComplete compares the time in the response to a probe with the own clock. As in NTP, the error is at most
+// NotifyPingComplete compares the time in the response to a probe with the local clock. As in NTP, the error is at most
 // half of the round trip.
 func (d delegate) NotifyPingComplete(n *memberlist.Node, roundTrip time.Duration, payload []byte) {
 	theirs, size := binary.Varint(payload)
@@ -30,9 +30,9 @@ func (d delegate) NotifyPingComplete(n *memberlist.Node, roundTrip time.Duration
 	switch {
 	case known && before == 0 && offset != 0:
 		d.p.limitedLog.Warn().Str("member", n.Name).Int64("offset_s", int64(offset/time.Second)).
-			Msg("clock of member is off")
+			Msg("member clock is skewed")
 	case before != 0 && offset == 0:
-		d.p.limitedLog.Info().Str("member", n.Name).Msg("clock of member agrees again")
+		d.p.limitedLog.Info().Str("member", n.Name).Msg("member clock is back in sync")
 	}
 }
 

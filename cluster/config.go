@@ -12,21 +12,21 @@ import (
 
 const maxLabel = 255 // bytes; the packet header has one byte for the length
 
-// Config is the section `cluster` of the configuration. The zero value is a cluster of one without sockets.
+// Config is the `cluster` section of the configuration. The zero value is a cluster of one without sockets.
 type Config struct {
 	// Bind is the TCP ip:port for gossip. Port 0 selects a free port. Empty: a cluster of one.
 	Bind string `yaml:"bind"`
 
-	// Advertise is the ip:port that other members use. Port 0 is the port of Bind. Empty: the address of Bind or, if that
-	// is 0.0.0.0, the local address from which this node reaches the Join peers.
+	// Advertise is the ip:port that other members use. Port 0 is the port of Bind. Empty: the address of Bind or, if
+	// that is 0.0.0.0, the local address from which this node reaches the Join peers.
 	Advertise string `yaml:"advertise"`
 
 	// Join contains the host:port of other members. A host can resolve to many addresses, including this node. Empty
 	// entries are ignored, so that the list can contain unset variables.
 	Join []string `yaml:"join"`
 
-	// SecretKey encrypts and authenticates gossip. Without a key, Bind must be a loopback address. [Peer.UseKeys] changes
-	// the keys of a running cluster.
+	// SecretKey encrypts and authenticates gossip. Without a key, Bind must be a loopback address. [Peer.UseKeys]
+	// changes the keys of a running cluster.
 	SecretKey Keys `yaml:"secret_key"`
 
 	// Label separates clusters that can reach each other. Nodes with another label are rejected. 1 to 255 bytes.
@@ -47,20 +47,14 @@ func (c Config) checkBind() error {
 	if c.Bind == "" {
 		return nil
 	}
-	if _, err := parseAddr(c.Bind); err != nil {
+	addr, err := parseAddr(c.Bind)
+	if err != nil {
 		return fmt.Errorf("bind: must be ip:port, such as 0.0.0.0:7946, got %q", c.Bind)
 	}
-	if c.Exposed() {
+	if len(c.SecretKey) == 0 && !addr.Addr().IsLoopback() {
 		return fmt.Errorf("bind: %s needs secret_key: gossip without a key is allowed on loopback only", c.Bind)
 	}
 	return nil
-}
-
-// Exposed reports whether gossip is readable in the network, because it is not encrypted. Validate rejects such a
-// configuration.
-func (c Config) Exposed() bool {
-	addr, err := parseAddr(c.Bind)
-	return len(c.SecretKey) == 0 && err == nil && !addr.Addr().IsLoopback()
 }
 
 func (c Config) checkAdvertise() error {

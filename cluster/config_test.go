@@ -3,6 +3,8 @@ package cluster
 import (
 	"strings"
 	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 func TestDefaultConfigIsValid(t *testing.T) {
@@ -20,17 +22,20 @@ func TestValidate(t *testing.T) {
 	const secret = "correct horse battery"
 	f := func(change func(*Config), want ...string) {
 		t.Helper()
-		c := DefaultConfig()
-		change(&c)
-		got := errText(c.Validate())
-		if got != strings.Join(want, "\n") {
-			t.Errorf("got:\n%s\nwant:\n%s", got, strings.Join(want, "\n"))
-		}
-		for _, key := range c.SecretKey {
-			if strings.Contains(got, string(key)) {
-				t.Errorf("the secret is in the error: %s", got)
+		t.Run(testutil.CaseName(want), func(t *testing.T) {
+			t.Helper()
+			c := DefaultConfig()
+			change(&c)
+			got := errText(c.Validate())
+			if got != strings.Join(want, "\n") {
+				t.Errorf("got:\n%s\nwant:\n%s", got, strings.Join(want, "\n"))
 			}
-		}
+			for _, key := range c.SecretKey {
+				if strings.Contains(got, string(key)) {
+					t.Errorf("the secret is in the error: %s", got)
+				}
+			}
+		})
 	}
 	f(func(c *Config) { c.Bind = "0.0.0.0:7946"; c.SecretKey = Keys{secret} })
 	f(func(c *Config) { c.Bind = "[::1]:0" })

@@ -22,7 +22,7 @@ const maxRebindProbes = 4
 const (
 	probeInterval   = 700 * time.Millisecond
 	pingTimeout     = 400 * time.Millisecond // then other members are asked to probe
-	suspicionProbes = 6                      // a suspicion lasts 4.2 s, times log10 of the members if they are more than 10
+	suspicionProbes = 6                      // 4.2 s, times log10(members) above 10 members
 	// maxProbeSlowdown limits how much slower a node probes after its probes have failed. memberlist takes failed
 	// probes for a sign that the node itself is overloaded, but they also fail when several members crash at once.
 	maxProbeSlowdown = 2
@@ -149,8 +149,8 @@ func (p *Peer) checkAdvertisedAddr(ctx context.Context, peers []netip.AddrPort) 
 	return nil
 }
 
-// shouldRebind reports whether all routes to the peers start at another address than the advertised one. If other members
-// already reach this node, its address is right.
+// shouldRebind reports whether all routes to the peers start at an address other than the advertised one. If other
+// members already reach this node, its address is right.
 func shouldRebind(advertised netip.Addr, routes []route, reached bool) bool {
 	startsThere := func(r route) bool { return r.local == advertised }
 	return !reached && len(routes) > 0 && !slices.ContainsFunc(routes, startsThere)
@@ -196,10 +196,7 @@ type delegate struct {
 	generation int // of the member table
 }
 
-func (d delegate) NodeMeta(int) []byte {
-	p := d.p
-	return wireMeta{Started: p.started.UnixNano(), Version: p.options.Version, Meta: p.table.ownMeta()}.encode()
-}
+func (d delegate) NodeMeta(int) []byte { return d.p.ownMeta().encode() }
 
 func (d delegate) NotifyMsg(msg []byte) { d.p.enqueue(msg) }
 

@@ -17,19 +17,19 @@ import (
 
 const (
 	rejoinInterval       = 15 * time.Second
-	retryInterval        = 5 * time.Second // while an address does not respond, which may be the other half of the cluster
+	retryInterval        = 5 * time.Second // while an address does not respond, as during a partition
 	initialRetryInterval = time.Second     // doubles up to rejoinInterval, because DNS may not be ready at the start
-	joinTimeout          = 5 * time.Second // of Join; the attempts continue in the background
+	joinTimeout          = 5 * time.Second // for Join; the attempts continue in the background
 	lookupTimeout        = 3 * time.Second
-	startupTime          = 30 * time.Second // in which it is normal that peers do not respond, because they start too
+	startupTime          = 30 * time.Second // peers may still be starting during this time, so failures are expected
 	maxJoining           = 8                // concurrent attempts
 )
 
 // Join contacts the configured peers. It returns after the first attempt, after five seconds, or when ctx ends. Then it
-// continues in the background: every 15 seconds, and more often at the start and while a peer does not respond, it looks
-// up the names again and contacts every address that is not a member. It also contacts members that were lost within the
-// last hour. If this machine gets another address, it does so within a second. Further calls only wait for the first
-// attempt. After Leave, Join does nothing.
+// continues in the background: every 15 seconds, and more often at the start and while a peer does not respond, it
+// looks up the names again and contacts every address that is not a member. It also contacts members that were lost
+// within the last hour. If this machine gets another address, it does so within a second. Further calls only wait for
+// the first attempt. After Leave, Join does nothing.
 func (p *Peer) Join(ctx context.Context) {
 	if p.instance.Load() == nil || !p.startJoining() {
 		return
@@ -44,8 +44,9 @@ func (p *Peer) Join(ctx context.Context) {
 	}
 }
 
-// WaitForSync waits until another member has sent its full state, and until the first attempt to contact all others has ended. The
-// first member that answers may have just started too. WaitForSync does not wait if all names in the configuration belong to this node.
+// WaitForSync waits until another member has sent its full state, and until the first attempt to contact all others has
+// ended. The first member that answers may have just started too. WaitForSync does not wait if all names in the
+// configuration belong to this node.
 func (p *Peer) WaitForSync(ctx context.Context) {
 	if p.instance.Load() == nil {
 		return
@@ -130,7 +131,8 @@ func (j *joiner) sleep(d time.Duration) bool {
 	}
 }
 
-// joinOnce contacts all peers, and later only those that are not members. It returns false if one of them cannot be joined.
+// joinOnce contacts all peers, and later only the peers that are not members. It returns false if one of
+// them cannot be joined.
 func (j *joiner) joinOnce(ctx context.Context) (complete bool) {
 	var attempts sync.WaitGroup
 	var failed atomic.Bool
@@ -168,7 +170,8 @@ func (j *joiner) joinOnce(ctx context.Context) (complete bool) {
 	return !failed.Load()
 }
 
-// pruneFailures deletes the results of addresses that are no longer contacted. It returns how many peers cannot be joined.
+// pruneFailures deletes the results of addresses that are no longer contacted. It returns how many peers
+// cannot be joined.
 func (j *joiner) pruneFailures(contacted []string) (failing int) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -178,13 +181,14 @@ func (j *joiner) pruneFailures(contacted []string) (failing int) {
 	return len(j.failing)
 }
 
-// unjoinedPeers returns the addresses of peers and of lost members without this node and, after the first attempt, without members.
+// unjoinedPeers returns the addresses of peers and of lost members without this node and, after the first attempt,
+// without members.
 func (j *joiner) unjoinedPeers(peers []netip.AddrPort) []string {
 	out := j.others(append(j.p.table.lostAddrs(), peers...))
 	select {
 	case <-j.tried:
 		return slices.DeleteFunc(out, j.p.table.knows)
-	default: // a member that has contacted this node first may have told it the addresses of all others, but not their states
+	default: // a member that contacted this node first may have sent the addresses of the others, but no states
 		return out
 	}
 }
@@ -200,7 +204,8 @@ func (j *joiner) resolvePeers(ctx context.Context) (addrs []netip.AddrPort) {
 		if ctx.Err() != nil {
 			return nil
 		}
-		if !isAddr(peer) { // otherwise this would delete the result of the last attempt, and each failure would be logged
+		if !isAddr(peer) {
+			// Otherwise this would delete the result of the last attempt, and each failure would be logged.
 			j.recordResult(peer, err)
 		}
 		allResolved = allResolved && err == nil
@@ -210,7 +215,7 @@ func (j *joiner) resolvePeers(ctx context.Context) (addrs []netip.AddrPort) {
 	return addrs
 }
 
-// others returns addresses without those of this node, each once.
+// others returns the addresses that do not belong to this node, deduplicated.
 func (j *joiner) others(addrs []netip.AddrPort) []string {
 	local := j.p.instance.Load().local.withInterfaces()
 	var out []string
@@ -223,7 +228,8 @@ func (j *joiner) others(addrs []netip.AddrPort) []string {
 	return slices.Compact(out)
 }
 
-// recordResult counts and logs a failure. During startupTime it is no warning. Repeated failures are logged at debug level.
+// recordResult counts and logs a failure. During startupTime it is not a warning. Repeated failures are
+// logged at debug level.
 func (j *joiner) recordResult(peer string, err error) {
 	isStarting := j.p.table.now().Sub(j.p.started) < startupTime
 	j.mu.Lock()

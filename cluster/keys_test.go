@@ -10,7 +10,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
-// With the documented steps no message is lost. At the end peers with the old key are rejected.
+// Rotating the key in the documented steps loses no message. Afterwards, peers with the old key are rejected.
 func TestKeysAreReplacedInRunningCluster(t *testing.T) {
 	t.Parallel()
 	const next = "the key that comes after, long enough"
@@ -54,11 +54,14 @@ func TestUseKeysErrors(t *testing.T) {
 	t.Parallel()
 	f := func(running, next Keys, want error) {
 		t.Helper()
-		o := options("one")
-		o.Config.SecretKey = running
-		if got := start(t, o).UseKeys(next); !errors.Is(got, want) {
-			t.Errorf("from %d to %d keys: got %v, want %v", len(running), len(next), got, want)
-		}
+		t.Run(testutil.CaseName(running, next), func(t *testing.T) {
+			t.Helper()
+			o := options("one")
+			o.Config.SecretKey = running
+			if got := start(t, o).UseKeys(next); !errors.Is(got, want) {
+				t.Errorf("from %d to %d keys: got %v, want %v", len(running), len(next), got, want)
+			}
+		})
 	}
 	f(nil, Keys{testKey}, ErrEncryptionFixed)
 	f(Keys{testKey}, nil, ErrEncryptionFixed)

@@ -11,8 +11,8 @@ import (
 func TestKnownMembers(t *testing.T) {
 	t.Parallel()
 	c := newClock()
-	started := c.now()
-	table := newMemberTable(Member{Name: "self", Self: true}, c.now)
+	started := c.Now()
+	table := newMemberTable(Member{Name: "self", Self: true}, c.Now)
 	join := func(name string, host byte) {
 		table.record(0, &memberlist.Node{Name: name, Addr: net.IPv4(10, 0, 0, host), Port: 7946})
 	}
@@ -24,7 +24,7 @@ func TestKnownMembers(t *testing.T) {
 	}
 	table.setJoinAddrs([]string{"10.0.0.1:7946", "10.0.0.2:7946"}, true)
 	expect("started without a network", 3)
-	c.pass(10 * time.Minute)
+	c.Advance(10 * time.Minute)
 	expect("ten minutes later", 1)
 	join("a", 1)
 	join("b", 2)
@@ -38,8 +38,8 @@ func TestKnownMembers(t *testing.T) {
 	table.markLeaving("b")
 	table.remove(0, "b")
 	expect("one has left", 3)
-	c.pass(10*time.Minute - time.Second)
+	c.Advance(10*time.Minute - time.Second)
 	expect("dead for less than ten minutes", 3)
-	c.pass(time.Second)
+	c.Advance(time.Second)
 	expect("dead for ten minutes", 2)
 }

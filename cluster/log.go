@@ -14,7 +14,7 @@ const (
 	rejectedLogInterval = time.Minute // between two lines about rejected peers, for each reason
 )
 
-// Reasons why gossip is rejected, besides those of the transport. They are values of a metric label.
+// Reasons why gossip is rejected, in addition to the transport's reasons. They are values of a metric label.
 const (
 	rejectedLabel = "label" // from another cluster
 	rejectedState = "state" // malformed state, or too many records
@@ -48,11 +48,11 @@ func (r *rejections) add(reason, cause string) {
 	if reason == rejectedLabel {
 		log = &r.label
 	}
-	log.Warn().Str("reason", reason).Str("cause", cause).Msg("rejected gossip from a peer with another key, label or version (rate-limited log)")
+	log.Warn().Str("reason", reason).Str("cause", cause).Msg("rejected gossip from a peer with a different key, label or version (rate-limited log)")
 }
 
-// logWriter converts the log lines of memberlist, such as "[WARN] memberlist: text", into log events. memberlist reports
-// peers with another label only in its log.
+// logWriter converts the log lines of memberlist, such as "[WARN] memberlist: text", into log events. memberlist
+// reports peers with another label only in its log.
 type logWriter struct {
 	log        zerolog.Logger
 	rejections *rejections

@@ -6,7 +6,6 @@ import (
 	"io"
 	"log"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -21,11 +20,14 @@ func TestLogWriter(t *testing.T) {
 	t.Parallel()
 	f := func(line, want string) {
 		t.Helper()
-		var out bytes.Buffer
-		log.New(newWriter(&out, newMetrics(nil)), "", 0).Print(line)
-		if got := strings.TrimSpace(out.String()); got != want {
-			t.Errorf("%q: got %s, want %s", line, got, want)
-		}
+		t.Run(testutil.CaseName(line), func(t *testing.T) {
+			t.Helper()
+			var out bytes.Buffer
+			log.New(newWriter(&out, newMetrics(nil)), "", 0).Print(line)
+			if got := strings.TrimSpace(out.String()); got != want {
+				t.Errorf("%q: got %s, want %s", line, got, want)
+			}
+		})
 	}
 	f("[DEBUG] memberlist: text", `{"level":"debug","message":"text"}`)
 	f("[INFO] memberlist: text", `{"level":"info","message":"text"}`)
@@ -36,7 +38,7 @@ func TestLogWriter(t *testing.T) {
 	f("plain", `{"level":"debug","message":"plain"}`)
 }
 
-// Otherwise packets from anywhere could fill the disk.
+// Without a rate limit, anyone who can send packets could fill the disk.
 func TestLogWriterLimitsLines(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) { // so that no time passes
@@ -83,7 +85,7 @@ func waitForLine(t *testing.T, logs *testutil.Buffer, parts ...string) {
 	testutil.Eventually(t, fmt.Sprintf("the log has a line with %q", parts), func() bool { return logs.Line(parts...) != "" })
 }
 
-// A peer with the right key is rejected if it speaks another protocol, such as the plain one of memberlist.
+// A peer that speaks another protocol, such as plain memberlist, is rejected, and the log says why.
 func TestLogNamesAnotherVersionAsCause(t *testing.T) {
 	t.Parallel()
 	conf := memberlist.DefaultLANConfig()
@@ -98,43 +100,46 @@ func TestLogNamesAnotherVersionAsCause(t *testing.T) {
 		t.Fatal("the peer with another protocol has joined")
 	}
 	join(t, p)
-	waitForLine(t, logs, "rejected gossip from a peer with another key, label or version", "a version with another gossip protocol")
-	waitForLine(t, logs, "cannot join peer", "a version with another gossip protocol")
+	waitForLine(t, logs, "rejected gossip from a peer with a different key, label or version", "a version with a different gossip protocol")
+	waitForLine(t, logs, "cannot join peer", "a version with a different gossip protocol")
 }
 
 func TestLogTellsCrashFromLeave(t *testing.T) {
 	t.Parallel()
-	p, logs := startWithLog(t, options("home"))
-	generation := p.table.reset()
-	f := func(name string, stop func(), want ...string) {
+	f := func(name string, stop func(p *Peer, generation int), want ...string) {
 		t.Helper()
-		p.table.record(generation, node(name))
-		stop()
-		p.table.record(generation, node("after-"+name))
-		waitForLine(t, logs, "after-"+name)
-		for _, level := range want {
-			message := map[string]string{"info": "member left", "warn": "member lost"}[level]
-			if logs.Line(`"member":"`+name, `"level":"`+level, message) == "" {
-				t.Errorf("%s: the log has no %q at level %s:\n%s", name, message, level, logs)
+		t.Run(name, func(t *testing.T) {
+			t.Helper()
+			p, logs := startWithLog(t, options("home"))
+			generation := p.table.reset()
+			p.table.record(generation, node(name))
+			stop(p, generation)
+			p.table.record(generation, node("after-"+name))
+			waitForLine(t, logs, "after-"+name)
+			for _, level := range want {
+				message := map[string]string{"info": "member left", "warn": "member lost"}[level]
+				if logs.Line(`"member":"`+name, `"level":"`+level, message) == "" {
+					t.Errorf("%s: the log has no %q at level %s:\n%s", name, message, level, logs)
+				}
 			}
-		}
-		if got := logs.Count(`"member":"`+name, `"member l`); got != len(want) {
-			t.Errorf("%s: got %d lines, want %d:\n%s", name, got, len(want), logs)
-		}
+			if got := logs.Count(`"member":"`+name, `"member l`); got != len(want) {
+				t.Errorf("%s: got %d lines, want %d:\n%s", name, got, len(want), logs)
+			}
+		})
 	}
-	f("crashes", func() { p.table.remove(generation, "crashes") }, "warn")
-	f("leaves", func() {
+	f("crashes", func(p *Peer, generation int) { p.table.remove(generation, "crashes") }, "warn")
+	f("leaves", func(p *Peer, generation int) {
 		p.table.markLeaving("leaves")
 		p.table.remove(generation, "leaves")
 	}, "info")
-	f("drains", func() {
+	f("drains", func(p *Peer, generation int) {
 		draining := node("drains")
 		draining.Meta = wireMeta{Meta: Meta{Draining: true}}.encode()
 		p.table.record(generation, draining)
 		p.table.remove(generation, "drains")
 		p.table.markLeaving("drains")
 	}, "info")
-	f("late", func() {
+	f("late", func(p *Peer, generation int) {
 		p.table.remove(generation, "late")
 		p.table.markLeaving("late")
 	}, "warn", "info")
@@ -143,11 +148,10 @@ func TestLogTellsCrashFromLeave(t *testing.T) {
 // When all nodes start together, the first ones cannot reach the others yet.
 func TestFailedJoinIsNoWarningAtTheStart(t *testing.T) {
 	t.Parallel()
-	var elapsed atomic.Int64
-	o, started := options("first", "127.0.0.1:1"), time.Now()
-	o.Now = func() time.Time { return started.Add(time.Duration(elapsed.Load())) }
+	o, clock := options("first", "127.0.0.1:1"), testutil.NewClock(time.Now())
+	o.Now = clock.Now
 	p, logs := startWithLog(t, o)
-	f := func(infos, warnings int) {
+	expectLines := func(infos, warnings int) {
 		t.Helper()
 		before := count(t, p.metrics.joinFailures)
 		testutil.Eventually(t, "more attempts fail", func() bool { return count(t, p.metrics.joinFailures) >= before+3 })
@@ -156,9 +160,9 @@ func TestFailedJoinIsNoWarningAtTheStart(t *testing.T) {
 		}
 	}
 	join(t, p)
-	f(1, 0)
-	elapsed.Store(int64(30 * time.Second))
-	f(1, 1)
+	expectLines(1, 0)
+	clock.Advance(30 * time.Second)
+	expectLines(1, 1)
 }
 
 func newWriter(out io.Writer, m *metrics) logWriter {

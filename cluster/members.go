@@ -28,7 +28,7 @@ const quorumTTL = 10 * time.Minute
 type Member struct {
 	Name    string
 	Address string // ip:port for gossip; empty without sockets
-	Version string // of its program
+	Version string // version of its binary
 	Self    bool
 	Since   time.Time // when this node first saw it
 
@@ -50,21 +50,23 @@ type memberTable struct {
 	generation int        // counts the resets; events of earlier generations are ignored
 	known      map[string]entry
 	lost       map[string]lostMember // failed members, by name
-	joinAddrs  []string              // of the nodes behind [Config.Join], without this one
+	joinAddrs  []string              // resolved from [Config.Join], excluding this node
 	departed   int                   // see [Peer.Departed]
+	onLoss     func()                // see [Peer.OnLoss]
 	left       map[string]bool       // addresses of nodes that have left deliberately, until another one uses them
 
 	current atomic.Pointer[memberSnapshot]
 }
 
 type entry struct {
-	member  Member
-	node    *memberlist.Node // a copy; nil for this node
-	started int64            // start of its process by its own clock, in Unix nanoseconds
-	leaving bool             // it has announced that it leaves
+	member   Member
+	node     *memberlist.Node // a copy; nil for this node
+	started  int64            // start of its process by its own clock, in Unix nanoseconds
+	revision uint32           // of its metadata
+	leaving  bool             // it has announced that it leaves
 }
 
-// isDeparting reports whether the node has said that it stops.
+// isDeparting reports whether the node has announced its shutdown.
 func (e entry) isDeparting() bool { return e.leaving || e.member.Draining }
 
 type lostMember struct {
@@ -76,7 +78,7 @@ type lostMember struct {
 // memberSnapshot is not modified after it is stored.
 type memberSnapshot struct {
 	members []Member
-	names   []string // of members
+	names   []string // member names
 	others  []*memberlist.Node
 	addrs   map[string]bool // addresses of the others
 
@@ -96,8 +98,8 @@ type memberEvent string
 
 const (
 	memberJoined memberEvent = "member joined"
-	memberLeft   memberEvent = "member left" // it has said that it stops
-	memberLost   memberEvent = "member lost" // it has not: it has crashed, hangs or cannot be reached
+	memberLeft   memberEvent = "member left" // graceful shutdown
+	memberLost   memberEvent = "member lost" // crashed, stalled or unreachable
 )
 
 func newMemberTable(self Member, now func() time.Time) *memberTable {
@@ -105,6 +107,7 @@ func newMemberTable(self Member, now func() time.Time) *memberTable {
 		self:    self.Name,
 		now:     now,
 		changes: make(chan change, changeBuffer),
+		onLoss:  func() {},
 		known:   map[string]entry{self.Name: {member: self}},
 		lost:    make(map[string]lostMember),
 		left:    make(map[string]bool),
@@ -122,12 +125,26 @@ func (t *memberTable) knows(addr string) bool     { return t.current.Load().addr
 func (t *memberTable) record(generation int, n *memberlist.Node) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if generation != t.generation {
-		return
+	if generation == t.generation {
+		t.recordLocked(n, decodeMeta(n.Meta))
 	}
+}
+
+// recordMeta updates the metadata of another member. It never adds one, because the message can be older than its failure.
+func (t *memberTable) recordMeta(name string, m wireMeta) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if e := t.known[name]; e.node != nil && e.started == m.Started {
+		t.recordLocked(e.node, m)
+	}
+}
+
+func (t *memberTable) recordLocked(n *memberlist.Node, m wireMeta) {
 	old, seen := t.known[n.Name]
-	m := decodeMeta(n.Meta)
-	e := entry{started: m.Started, leaving: old.leaving, member: Member{
+	if old.member.Self || old.started == m.Started && old.revision > m.Revision {
+		m.Meta, m.Revision = old.member.Meta, old.revision // it has changed since
+	}
+	e := entry{started: m.Started, revision: m.Revision, leaving: old.leaving, member: Member{
 		Name:        n.Name,
 		Address:     net.JoinHostPort(n.Addr.String(), strconv.Itoa(int(n.Port))),
 		Version:     m.Version,
@@ -141,11 +158,12 @@ func (t *memberTable) record(generation int, n *memberlist.Node) {
 	} else if !old.isDeparting() && e.isDeparting() {
 		t.departed++
 	}
-	if e.member.Self {
-		e.member.Meta = old.member.Meta // it may have changed since
-	} else {
+	if !e.member.Self {
 		node := *n
 		e.node = &node
+	}
+	if _, isBack := t.lost[n.Name]; !seen && !isBack && len(t.lost) > 0 {
+		go t.onLoss()
 	}
 	t.known[n.Name] = e
 	delete(t.lost, n.Name)
@@ -170,7 +188,17 @@ func (t *memberTable) remove(generation int, name string) {
 		t.emitChangeLocked(e.member, memberLeft)
 	} else {
 		t.emitChangeLocked(e.member, memberLost)
+		go t.onLoss()
 	}
+}
+
+// OnLoss sets a function that runs, in its own goroutine, when messages may be lost and their sender may never say so:
+// when a member fails without leaving, and when a new process joins while a member has been lost for less than an hour.
+// That member may have kept running behind a partition until the new process replaced it.
+func (p *Peer) OnLoss(f func()) {
+	p.table.mu.Lock()
+	defer p.table.mu.Unlock()
+	p.table.onLoss = f
 }
 
 // deleteLocked deletes a member. Its address is kept in left if it has announced that it leaves, and otherwise in lost.
@@ -184,7 +212,8 @@ func (t *memberTable) deleteLocked(e entry) {
 	}
 }
 
-// markLeaving records that a member leaves deliberately, so that this node neither expects it nor tries to reach it again.
+// markLeaving records that a member leaves deliberately, so that this node neither expects it nor tries to
+// reach it again.
 func (t *memberTable) markLeaving(name string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -216,8 +245,8 @@ func (t *memberTable) addLeftLocked(addr string) {
 	t.left[addr] = true
 }
 
-// setJoinAddrs replaces the addresses of the nodes behind [Config.Join]. If some names could not be resolved, the number of
-// addresses does not shrink.
+// setJoinAddrs replaces the addresses of the nodes behind [Config.Join]. If some names could not be resolved, the
+// number of addresses does not shrink.
 func (t *memberTable) setJoinAddrs(addrs []string, complete bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -236,16 +265,21 @@ func (t *memberTable) changeMeta(change func(*Meta)) bool {
 	e := t.known[t.self]
 	before := e.member.Meta
 	change(&e.member.Meta)
+	if e.member.Meta == before {
+		return false
+	}
+	e.revision++
 	t.known[t.self] = e
 	t.publishLocked()
-	return e.member.Meta != before
+	return true
 }
 
 // ownMeta returns the metadata of this node.
-func (t *memberTable) ownMeta() Meta {
+func (t *memberTable) ownMeta() (m Meta, revision uint32) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.known[t.self].member.Meta
+	e := t.known[t.self]
+	return e.member.Meta, e.revision
 }
 
 // reset moves all other members to lost and starts a new generation.
@@ -280,25 +314,39 @@ func (t *memberTable) lostAddrs() []netip.AddrPort {
 }
 
 // Known returns how many members a quorum is counted from: the live members, and the members that failed within the
-// last ten minutes without saying that they stop. A node that has run for less than ten minutes cannot know how long
-// the nodes behind [Config.Join] have been away, so its result is at least [Peer.Expected].
+// last ten minutes without leaving. A node that has run for less than ten minutes cannot know how long the nodes behind
+// [Config.Join] have been away, so its result is at least [Peer.Expected].
 func (p *Peer) Known() int { return p.table.countKnown(p.started) }
 
 func (t *memberTable) countKnown(started time.Time) int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	snapshot, since := t.current.Load(), t.now().Add(-quorumTTL)
-	failed := map[string]bool{} // by address, because a node has a new name after each restart
-	for _, l := range t.lost {
-		if l.at.After(since) && !l.wasDraining && !snapshot.addrs[l.addr] && !t.left[l.addr] {
-			failed[l.addr] = true
-		}
-	}
-	known := len(snapshot.members) + len(failed)
+	known := len(snapshot.members) + len(t.failedLocked())
 	if started.After(since) {
 		return max(known, snapshot.expected)
 	}
 	return known
+}
+
+// Failed returns the failed members that [Peer.Known] counts, sorted by name. They have only a name and an address,
+// and Since is when they were lost.
+func (p *Peer) Failed() []Member {
+	p.table.mu.Lock()
+	defer p.table.mu.Unlock()
+	return p.table.failedLocked()
+}
+
+func (t *memberTable) failedLocked() []Member {
+	snapshot, since := t.current.Load(), t.now().Add(-quorumTTL)
+	failed := map[string]Member{} // by address, because a node has a new name after each restart
+	for name, l := range t.lost {
+		isMissed := l.at.After(since) && !l.wasDraining && !snapshot.addrs[l.addr] && !t.left[l.addr]
+		if isMissed && l.at.After(failed[l.addr].Since) {
+			failed[l.addr] = Member{Name: name, Address: l.addr, Since: l.at}
+		}
+	}
+	return slices.SortedFunc(maps.Values(failed), func(a, b Member) int { return cmp.Compare(a.Name, b.Name) })
 }
 
 // publishLocked stores a new snapshot. If several members have the same address, it contains only the one that started

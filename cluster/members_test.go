@@ -10,15 +10,19 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
+
+func newClock() *testutil.Clock { return testutil.NewClock(time.Unix(1_000_000, 0)) }
 
 func TestMemberTable(t *testing.T) {
 	t.Parallel()
 	c := newClock()
-	table := newMemberTable(Member{Name: "self", Self: true}, c.now)
+	table := newMemberTable(Member{Name: "self", Self: true}, c.Now)
 	table.record(0, node("self"))
 	table.record(0, node("b"))
-	c.pass(time.Hour)
+	c.Advance(time.Hour)
 	again := node("b")
 	again.Meta = wireMeta{Version: "v2"}.encode()
 	table.record(0, again)
@@ -28,8 +32,8 @@ func TestMemberTable(t *testing.T) {
 
 	got := fmt.Sprint(table.members())
 	want := fmt.Sprint([]Member{
-		{Name: "a", Address: "10.0.0.1:7946", Since: c.at},
-		{Name: "b", Address: "10.0.0.1:7946", Version: "v2", Since: c.at.Add(-time.Hour)},
+		{Name: "a", Address: "10.0.0.1:7946", Since: c.Now()},
+		{Name: "b", Address: "10.0.0.1:7946", Version: "v2", Since: c.Now().Add(-time.Hour)},
 		{Name: "self", Address: "10.0.0.1:7946", Self: true},
 	})
 	if got != want {
@@ -40,7 +44,7 @@ func TestMemberTable(t *testing.T) {
 	}
 }
 
-// A node has a new name after each restart. Of several names at one address only the latest counts.
+// A node gets a new name on each restart. If several names share an address, only the latest counts.
 func TestMemberTableShowsLatestRestart(t *testing.T) {
 	t.Parallel()
 	restart := func(name string, started int64) *memberlist.Node {
@@ -52,66 +56,68 @@ func TestMemberTableShowsLatestRestart(t *testing.T) {
 		{restart("old", 1), restart("new", 2)},
 		{restart("new", 2), restart("old", 1)},
 	} {
-		table := newMemberTable(Member{Name: "self", Self: true}, time.Now)
-		for _, n := range order {
-			table.record(0, n)
-		}
-		if got := table.members(); table.size() != 2 || got[0].Name != "new" || len(table.others()) != 1 {
-			t.Errorf("got %v, want new and self", got)
-		}
-		table.remove(0, "new")
-		if got := table.members(); table.size() != 2 || got[0].Name != "old" {
-			t.Errorf("got %v, want old again and self", got)
-		}
+		t.Run(order[0].Name+" first", func(t *testing.T) {
+			table := newMemberTable(Member{Name: "self", Self: true}, time.Now)
+			for _, n := range order {
+				table.record(0, n)
+			}
+			if got := table.members(); table.size() != 2 || got[0].Name != "new" || len(table.others()) != 1 {
+				t.Errorf("got %v, want new and self", got)
+			}
+			table.remove(0, "new")
+			if got := table.members(); table.size() != 2 || got[0].Name != "old" {
+				t.Errorf("got %v, want old again and self", got)
+			}
+		})
 	}
 }
 
 func TestMemberTableKeepsAddressesOfLostMembers(t *testing.T) {
 	t.Parallel()
 	c := newClock()
-	table := newMemberTable(Member{Name: "self", Self: true}, c.now)
-	f := func(what string, want int) {
+	table := newMemberTable(Member{Name: "self", Self: true}, c.Now)
+	expectLost := func(what string, want int) {
 		t.Helper()
 		if got := table.lostAddrs(); len(got) != want {
 			t.Errorf("%s: missing are %v, want %d", what, got, want)
 		}
 	}
 	table.record(0, node("a"))
-	f("alive", 0)
+	expectLost("alive", 0)
 	table.remove(0, "a")
-	f("dead", 1)
+	expectLost("dead", 1)
 	table.record(0, node("a"))
-	f("back", 0)
+	expectLost("back", 0)
 	table.markLeaving("a")
 	table.remove(0, "a")
-	f("left", 0)
+	expectLost("left", 0)
 	table.record(0, node("b"))
 	table.remove(0, "b")
 	table.markLeaving("b")
-	f("its leave message came late", 0)
+	expectLost("its leave message came late", 0)
 	table.record(0, node("c"))
 	round := table.reset()
-	f("lost because this node changed its address", 1)
+	expectLost("lost because this node changed its address", 1)
 	table.record(0, node("d"))
 	table.remove(0, "c")
 	if table.size() != 1 {
 		t.Error("an event from before the address change counts")
 	}
 	table.record(round, node("d"))
-	c.pass(lostTTL + 1)
-	f("an hour later", 0)
+	c.Advance(lostTTL + 1)
+	expectLost("an hour later", 0)
 	for i := range 2 * maxLost {
 		table.record(round, node(fmt.Sprint(i)))
 		table.remove(round, fmt.Sprint(i))
 	}
-	f("too many", maxLost)
+	expectLost("too many", maxLost)
 }
 
-// Five nodes should run. Those that drain or have left do not count, but one that has failed does.
+// The cluster should have five nodes. Nodes that drain or have left are no longer expected, but a failed one is.
 func TestExpectedMembers(t *testing.T) {
 	t.Parallel()
 	table := newMemberTable(Member{Name: "self", Self: true}, time.Now)
-	f := func(what string, want int) {
+	expect := func(what string, want int) {
 		t.Helper()
 		if got := table.current.Load().expected; got != want {
 			t.Errorf("%s: expects %d, want %d", what, got, want)
@@ -122,28 +128,28 @@ func TestExpectedMembers(t *testing.T) {
 		n.Addr, n.Meta = net.IPv4(10, 0, 1, byte(i)), wireMeta{Meta: meta}.encode()
 		return n
 	}
-	f("alone", 1)
+	expect("alone", 1)
 	table.setJoinAddrs([]string{"10.0.1.1:7946", "10.0.1.2:7946", "10.0.1.3:7946", "10.0.1.4:7946"}, true)
-	f("before it has joined", 5)
+	expect("before it has joined", 5)
 	table.setJoinAddrs([]string{"10.0.1.1:7946"}, false)
-	f("a name cannot be resolved", 5)
+	expect("a name cannot be resolved", 5)
 	for i := range 4 {
 		table.record(0, member(i+1, Meta{}))
 	}
-	f("all are live", 5)
+	expect("all are live", 5)
 	table.record(0, member(1, Meta{Draining: true}))
-	f("one drains", 4)
+	expect("one drains", 4)
 	table.markLeaving("member-1")
 	table.remove(0, "member-1")
-	f("it has left", 4)
+	expect("it has left", 4)
 	table.remove(0, "member-2")
-	f("another has failed", 4)
+	expect("another has failed", 4)
 	table.markLeaving("member-2")
-	f("it had left, but the message came late", 3)
+	expect("it had left, but the message came late", 3)
 	table.record(0, member(1, Meta{}))
-	f("the first is back", 4)
+	expect("the first is back", 4)
 	table.setJoinAddrs(nil, true)
-	f("the list is empty, and three others are live", 4)
+	expect("the list is empty, and three others are live", 4)
 	if got := table.current.Load().departed; got != 2 {
 		t.Errorf("%d members have said that they stop, want 2", got)
 	}
@@ -155,11 +161,11 @@ func TestMeta(t *testing.T) {
 	if got := decodeMeta(want.encode()); got != want {
 		t.Errorf("got %v, want %v", got, want)
 	}
-	worst := wireMeta{Started: math.MaxInt64, Version: strings.Repeat("<", maxVersion), Meta: want.Meta}.encode()
+	worst := wireMeta{Started: math.MaxInt64, Revision: math.MaxUint32, Version: strings.Repeat("<", maxVersion), Meta: want.Meta}.encode()
 	if len(worst) > memberlist.MetaMaxSize {
 		t.Errorf("the metadata can have %d bytes, and memberlist allows %d", len(worst), memberlist.MetaMaxSize)
 	}
-	before := `{"started":5,"version":"v1","without_redis":true}` // of a member that runs an earlier release
+	before := `{"started":5,"version":"v1","without_redis":true}` // sent by an earlier release
 	if got := decodeMeta([]byte(before)); got != (wireMeta{Started: 5, Version: "v1", Meta: Meta{WithoutRedis: true}}) {
 		t.Errorf("of an earlier release: got %v", got)
 	}
@@ -198,4 +204,32 @@ func BenchmarkSize(b *testing.B) {
 	for b.Loop() {
 		table.size()
 	}
+}
+
+func TestLateMetadataIsIgnored(t *testing.T) {
+	t.Parallel()
+	table := newMemberTable(Member{Name: "a", Self: true}, time.Now)
+	gossip := func(m wireMeta) {
+		table.record(0, &memberlist.Node{Name: "b", Addr: net.IPv4(10, 0, 0, 2), Meta: m.encode()})
+	}
+	expect := func(want int, after string) {
+		t.Helper()
+		if got := table.current.Load().withoutRedis; got != want {
+			t.Errorf("after %s: got %d members without Redis, want %d", after, got, want)
+		}
+	}
+	older, newer := wireMeta{Started: 1, Revision: 1}, wireMeta{Started: 1, Revision: 2, Meta: Meta{WithoutRedis: true}}
+	table.recordMeta("b", newer)
+	expect(0, "a message from a node that is not a member")
+	gossip(older)
+	table.recordMeta("b", newer)
+	expect(1, "a message")
+	gossip(older)
+	expect(1, "late gossip")
+	table.recordMeta("b", older)
+	expect(1, "a late message")
+	gossip(wireMeta{Started: 2})
+	expect(0, "a restart")
+	table.recordMeta("b", newer)
+	expect(0, "a message from before the restart")
 }

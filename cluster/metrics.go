@@ -22,7 +22,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		sent:     messages.WithLabelValues("out"),
 		received: messages.WithLabelValues("in"),
 		rejected: metric.CounterVec(reg, "gateway_cluster_rejected_total",
-			"Rejected gossip: another key or label, malformed state, too large messages, too many connections.", "reason"),
+			"Rejected gossip: wrong key or label, malformed state, oversized messages, too many connections.", "reason"),
 		dropped: metric.Counter(reg, "gateway_cluster_dropped_total",
 			"Messages and probes that were lost because of a full queue or a failed connection."),
 		joinFailures: metric.Counter(reg, "gateway_cluster_join_failures_total",
@@ -43,6 +43,6 @@ func (p *Peer) registerGauges(reg prometheus.Registerer) {
 	metric.GaugeFunc(reg, "gateway_cluster_clock_offset_seconds",
 		"Largest difference between the clocks of this node and a member; 0 if it is at most 5 seconds.",
 		func() float64 { return p.table.largestClockOffset().Seconds() })
-	metric.GaugeFunc(reg, "gateway_cluster_health_score", "1 while this node is late in gossip or its probes fail; 0 is healthy.",
+	metric.GaugeFunc(reg, "gateway_cluster_health_score", "1 while this node processes gossip too slowly or its probes fail; 0 is healthy.",
 		func() float64 { return float64(p.HealthScore()) })
 }

@@ -24,7 +24,7 @@ const (
 	leaveBroadcastTimeout = time.Second
 	gossipInterval        = 100 * time.Millisecond // between two rounds
 	maxName               = 255                    // bytes
-	maxVersion            = 64                     // bytes; memberlist carries at most 512 bytes of metadata, and JSON may need 6 for one
+	maxVersion            = 60                     // bytes; escaped as JSON, it must fit into 512 bytes of metadata
 )
 
 // Options configure a [Peer].
@@ -35,7 +35,7 @@ type Options struct {
 	// known name with another address is rejected.
 	Name string
 
-	// Version is the version of the program, which the other members see. At most 64 bytes.
+	// Version is the version of the program, which the other members see. At most 60 bytes.
 	Version string
 
 	Log        zerolog.Logger
@@ -49,8 +49,8 @@ type Options struct {
 	rejoin time.Duration            // time between two attempts to join; 0: rejoinInterval
 }
 
-// Peer is this node's membership in the cluster. Its methods are safe for concurrent use, and may be called before Join.
-// After Leave it sends and receives nothing, and Members keeps its last result.
+// Peer is this node's membership in the cluster. Its methods are safe for concurrent use, and may be called before
+// Join. After Leave it sends and receives nothing, and Members keeps its last result.
 type Peer struct {
 	options Options
 	started time.Time
@@ -142,6 +142,7 @@ func newPeer(o Options) *Peer {
 		p.table.markLeaving(string(name))
 		return nil
 	})
+	p.Handle(metaTopic, p.receiveMeta)
 	p.joiner = newJoiner(p)
 	return p
 }
@@ -168,13 +169,14 @@ func (p *Peer) Names() []string { return p.table.current.Load().names }
 // Size returns the number of live members, at least 1. It costs one atomic load.
 func (p *Peer) Size() int { return p.table.size() }
 
-// Expected returns how many nodes should serve requests, including this one: the live members or, if they are more, the nodes
-// behind [Config.Join], because this node may have lost its connection to them. Nodes that have said that they leave do not
-// count. For example, if five nodes are in the join list, one is isolated and two have been stopped, it is 3. It costs one
-// atomic load.
+// Expected returns how many nodes should serve requests, including this one: the live members or, if they are more, the
+// nodes behind [Config.Join], because this node may have lost its connection to them. Nodes that have said that they
+// leave do not count. For example, if five nodes are in the join list, one is isolated and two have been
+// stopped, it is 3.
+// It costs one atomic load.
 func (p *Peer) Expected() int { return p.table.current.Load().expected }
 
-// Departed returns how many members have said that they stop, since this node has started. It costs one atomic load.
+// Departed returns how many members have left gracefully since this node started. It costs one atomic load.
 func (p *Peer) Departed() int { return p.table.current.Load().departed }
 
 // WithoutRedis returns how many other members have no Redis. It costs one atomic load.
@@ -190,9 +192,10 @@ func (p *Peer) HealthScore() int {
 	return s.list.GetHealthScore()
 }
 
-// Leave announces to the other members that this node leaves, sends queued messages, closes the sockets and waits for all
-// goroutines. It takes at most five seconds, or until the deadline of ctx. If the time is too short, it returns an error
-// and closes the sockets anyway; the other members then detect a failed node. Further calls return the first result.
+// Leave announces to the other members that this node leaves, sends queued messages, closes the sockets and
+// waits for all goroutines. It takes at most five seconds, or until the deadline of ctx. If the time is too
+// short, it returns an error and closes the sockets anyway; the other members then detect a failed node.
+// Further calls return the first result.
 func (p *Peer) Leave(ctx context.Context) error {
 	p.leaveOnce.Do(func() { p.leaveErr = p.shutdown(ctx) })
 	return p.leaveErr
@@ -219,8 +222,9 @@ func (p *Peer) shutdown(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// broadcastLeave waits until a member has received the message, or until the timeout. A timeout is not an error, because
-// there is no receiver when the whole cluster stops. It must not run after Shutdown, which would make memberlist panic.
+// broadcastLeave waits until a member has received the message, or until the timeout. A timeout is not an error,
+// because there is no receiver when the whole cluster stops. It must not run after Shutdown, which would make
+// memberlist panic.
 func (p *Peer) broadcastLeave(ctx context.Context, s *instance) error {
 	if p.needsRebind.Load() {
 		return nil

@@ -3,10 +3,12 @@ package cluster
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"log"
+	"maps"
 	"net"
 	"net/netip"
 	"os"
@@ -34,15 +36,14 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction("github.com/hashicorp/memberlist.(*Memberlist).probeNode"))
 }
 
-// fastGossip shortens what tests wait for. Connections have more time than in production, so that
-// they do not break on a busy machine.
+// fastGossip speeds up gossip. The TCP timeout is longer than in production, so that connections survive on a busy
+// machine.
 func fastGossip(conf *memberlist.Config) {
 	conf.GossipInterval = 20 * time.Millisecond
 	conf.TCPTimeout = time.Minute
 }
 
-// fastProbes also finds dead peers quickly. On a busy machine it may take living ones for dead, until
-// they join again.
+// fastProbes also detects dead peers quickly. On a busy machine it may declare live peers dead until they rejoin.
 func fastProbes(conf *memberlist.Config) {
 	fastGossip(conf)
 	conf.ProbeInterval = 200 * time.Millisecond
@@ -77,19 +78,19 @@ func start(t *testing.T, o Options) *Peer {
 // join waits until the first attempt to join has ended, however long that takes.
 func join(t *testing.T, p *Peer) {
 	t.Helper()
-	p.Join(t.Context()) // waits for some seconds only
+	p.Join(t.Context()) // returns after a few seconds at most
 	<-p.joiner.tried
 }
 
 // startThree starts three peers that form a cluster. Each shares records under the same key.
-func startThree(t *testing.T, tune func(*memberlist.Config)) (peers []*Peer, records []*Records, send []func([]byte)) {
+func startThree(t *testing.T, tune func(*memberlist.Config)) (peers []*Peer, records []*recordSet, send []func([]byte)) {
 	t.Helper()
 	var addrs []string
 	for i := range 3 {
 		o := options(fmt.Sprintf("node-%d", i), addrs...)
 		o.tune = tune
 		p := start(t, o)
-		r := NewRecords(p.Name(), time.Hour, time.Now)
+		r := newRecords(p.Name())
 		peers, records, send = append(peers, p), append(records, r), append(send, p.AddState("records", r))
 		addrs = append(addrs, p.Addr())
 	}
@@ -111,7 +112,7 @@ func kill(p *Peer) {
 	})
 }
 
-// needLoopback skips a test on systems that have no address on loopback but 127.0.0.1.
+// needLoopback skips a test on systems whose only loopback address is 127.0.0.1.
 func needLoopback(t *testing.T, ip string) {
 	t.Helper()
 	ln, err := net.Listen("tcp", net.JoinHostPort(ip, "0"))
@@ -132,10 +133,55 @@ func names(p *Peer) string {
 	return strings.Join(out, " ")
 }
 
-func payloads(r *Records) string {
+// recordSet is a [State] with the latest record of each peer.
+type recordSet struct {
+	self string
+
+	mu      sync.Mutex
+	byOwner map[string]record
+}
+
+type record struct {
+	Version int
+	Payload []byte
+}
+
+func newRecords(self string) *recordSet { return &recordSet{self: self, byOwner: map[string]record{}} }
+
+// Set returns the message to broadcast.
+func (r *recordSet) Set(payload []byte) []byte {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.byOwner[r.self] = record{r.byOwner[r.self].Version + 1, payload}
+	message, _ := json.Marshal(map[string]record{r.self: r.byOwner[r.self]})
+	return message
+}
+
+func (r *recordSet) MarshalBinary() ([]byte, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return json.Marshal(r.byOwner)
+}
+
+func (r *recordSet) Merge(message []byte) error {
+	var theirs map[string]record
+	err := json.Unmarshal(message, &theirs)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for owner, their := range theirs {
+		if their.Version > r.byOwner[owner].Version {
+			r.byOwner[owner] = their
+		}
+	}
+	return err
+}
+
+func payloads(r *recordSet) string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	var out []string
-	for _, record := range r.All() {
-		out = append(out, fmt.Sprintf("%s=%.10s", record.Owner, record.Payload))
+	for _, owner := range slices.Sorted(maps.Keys(r.byOwner)) {
+		out = append(out, fmt.Sprintf("%s=%.10s", owner, r.byOwner[owner].Payload))
 	}
 	return strings.Join(out, " ")
 }
@@ -145,7 +191,7 @@ func TestClusterOfOne(t *testing.T) {
 	reg := prometheus.NewRegistry()
 	started := time.Unix(1_000_000, 0)
 	p := start(t, Options{Name: "one", Version: "v1", Log: zerolog.Nop(), Registerer: reg, Now: func() time.Time { return started }})
-	send := p.AddState("records", NewRecords("one", time.Hour, time.Now))
+	send := p.AddState("records", newRecords("one"))
 	p.Join(t.Context())
 	send([]byte("to nobody"))
 
@@ -192,11 +238,12 @@ func TestPeersShareMembersAndRecords(t *testing.T) {
 }
 
 // Nodes with Redis divide their limits by the number of nodes without it, so a change must not wait for anti-entropy.
+// It must not depend on gossip either, which loses simultaneous updates.
 func TestMembersKnowWhoIsWithoutRedis(t *testing.T) {
 	t.Parallel()
 	peers, _, _ := startThree(t, func(conf *memberlist.Config) {
 		fastGossip(conf)
-		conf.PushPullInterval = 0 // no anti-entropy
+		conf.PushPullInterval, conf.GossipInterval, conf.ProbeInterval = 0, 0, 0 // probes carry gossip too
 	})
 	for _, want := range []bool{true, false, true} {
 		peers[0].SetMeta(func(f *Meta) { f.WithoutRedis = want })
@@ -215,7 +262,7 @@ func TestNewMemberReceivesState(t *testing.T) {
 	peers, records, _ := startThree(t, fastGossip)
 	records[0].Set([]byte("never broadcast"))
 	late := start(t, options("late", peers[0].Addr()))
-	got := NewRecords("late", time.Hour, time.Now)
+	got := newRecords("late")
 	late.AddState("records", got)
 	join(t, late)
 	if payloads(got) != "node-0=never broa" {
@@ -223,12 +270,12 @@ func TestNewMemberReceivesState(t *testing.T) {
 	}
 }
 
-// A new member that another one has contacted already knows the addresses of all, but not their states.
+// A new member that was contacted before it joins knows every address, but still has to fetch the members' state.
 func TestNewMemberReceivesStateOfKnownMembers(t *testing.T) {
 	t.Parallel()
 	peers, records, _ := startThree(t, fastGossip)
 	late := start(t, options("late", peers[0].Addr()))
-	got := NewRecords("late", time.Hour, time.Now)
+	got := newRecords("late")
 	late.AddState("records", got)
 	if _, err := peers[1].instance.Load().list.Join([]string{late.Addr()}); err != nil {
 		t.Fatal(err)
@@ -248,9 +295,9 @@ func TestPeersNoticeCrashAndRestart(t *testing.T) {
 	testutil.Eventually(t, "the others see two members", func() bool {
 		return names(peers[1]) == "node-1 node-2" && names(peers[2]) == "node-1 node-2"
 	})
-	if len(peers[1].table.lostAddrs()) != 1 {
-		t.Error("the crashed member is not counted as lost")
-	}
+	testutil.Eventually(t, "the crashed member is counted as lost", func() bool {
+		return len(peers[1].table.lostAddrs()) == 1 && names(peers[1]) == "node-1 node-2"
+	})
 	o := options("node-0-again")
 	o.Config.Bind = peers[0].Addr() // the others know this address from their join lists
 	back := start(t, o)
@@ -268,7 +315,7 @@ func TestMemberChangesAddress(t *testing.T) {
 	o.Config.Bind = "0.0.0.0:0"
 	o.tune = fastProbes
 	mover := start(t, o)
-	own := NewRecords("mover", time.Hour, time.Now)
+	own := newRecords("mover")
 	send := mover.AddState("records", own)
 	mover.SetMeta(func(f *Meta) { f.WithoutRedis = true })
 	mover.Join(t.Context())
@@ -338,21 +385,24 @@ func TestPeersWithWrongKeyOrLabelAreRejected(t *testing.T) {
 	t.Parallel()
 	f := func(what, reason string, change func(*Config)) {
 		t.Helper()
-		home := start(t, options("home"))
-		reg := prometheus.NewRegistry()
-		o := options("other", home.Addr())
-		o.Registerer = reg
-		change(&o.Config)
-		other := start(t, o)
-		join(t, other)
-		if home.Size() != 1 || other.Size() != 1 {
-			t.Errorf("%s: sizes are %d and %d, want 1 and 1", what, home.Size(), other.Size())
-		}
-		if got := count(t, other.metrics.joinFailures); got < 1 {
-			t.Errorf("%s: got %v join failures, want at least 1", what, got)
-		}
-		testutil.Eventually(t, "the rejection is counted", func() bool {
-			return count(t, home.metrics.rejected.WithLabelValues(reason)) > 0
+		t.Run(what, func(t *testing.T) {
+			t.Helper()
+			home := start(t, options("home"))
+			reg := prometheus.NewRegistry()
+			o := options("other", home.Addr())
+			o.Registerer = reg
+			change(&o.Config)
+			other := start(t, o)
+			join(t, other)
+			if home.Size() != 1 || other.Size() != 1 {
+				t.Errorf("sizes are %d and %d, want 1 and 1", home.Size(), other.Size())
+			}
+			if got := count(t, other.metrics.joinFailures); got < 1 {
+				t.Errorf("got %v join failures, want at least 1", got)
+			}
+			testutil.Eventually(t, "the rejection is counted", func() bool {
+				return count(t, home.metrics.rejected.WithLabelValues(reason)) > 0
+			})
 		})
 	}
 	f("other key", "key", func(c *Config) { c.SecretKey = Keys{"another passphrase, also long"} })
@@ -372,7 +422,6 @@ func TestJoinEndsWithContext(t *testing.T) {
 	}
 }
 
-// The own address in the join list is neither another member nor a failure.
 // The first member that answers may have just started too, and not know the newest state yet.
 func TestWaitForSyncWaitsForAllPeers(t *testing.T) {
 	t.Parallel()
@@ -400,6 +449,7 @@ func TestWaitForSyncWaitsForAllPeers(t *testing.T) {
 	b.WaitForSync(t.Context())
 }
 
+// A node's own address in the join list counts neither as another member nor as a failure.
 func TestJoinListContainsOwnAddress(t *testing.T) {
 	t.Parallel()
 	p := start(t, options("one"))
@@ -410,17 +460,20 @@ func TestJoinListContainsOwnAddress(t *testing.T) {
 	}
 }
 
-// A node that reaches no other still knows how many there should be.
+// A node that cannot reach any peer still knows the expected cluster size.
 func TestExpectedSizeWithoutOtherMembers(t *testing.T) {
 	t.Parallel()
 	f := func(want int, list func(self string) []string) {
 		t.Helper()
-		p := start(t, options("one"))
-		p.joiner.peers = list(p.Addr())
-		join(t, p)
-		if got := p.Expected(); p.Size() != 1 || got != want {
-			t.Errorf("join %v: size %d, expected %d; want 1 and %d", p.joiner.peers, p.Size(), got, want)
-		}
+		t.Run(testutil.CaseName(want), func(t *testing.T) {
+			t.Helper()
+			p := start(t, options("one"))
+			p.joiner.peers = list(p.Addr())
+			join(t, p)
+			if got := p.Expected(); p.Size() != 1 || got != want {
+				t.Errorf("join %v: size %d, expected %d; want 1 and %d", p.joiner.peers, p.Size(), got, want)
+			}
+		})
 	}
 	f(3, func(string) []string { return []string{"127.0.0.1:1", "127.0.0.1:2"} })
 	f(3, func(self string) []string { return []string{self, "127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:2"} })
@@ -465,22 +518,25 @@ func TestCustomTransport(t *testing.T) {
 func TestNewErrors(t *testing.T) {
 	t.Parallel()
 	taken := start(t, options("taken"))
-	f := func(change func(*Options), want string) {
+	f := func(name string, change func(*Options), want string) {
 		t.Helper()
-		o := options("one")
-		change(&o)
-		p, err := New(o)
-		if err == nil {
-			_ = p.Leave(t.Context())
-		}
-		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("got error %v, want %q in it", err, want)
-		}
+		t.Run(name, func(t *testing.T) {
+			t.Helper()
+			o := options("one")
+			change(&o)
+			p, err := New(o)
+			if err == nil {
+				_ = p.Leave(t.Context())
+			}
+			if err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("got error %v, want %q in it", err, want)
+			}
+		})
 	}
-	f(func(o *Options) { o.Name = "" }, "name must be 1 to 255 bytes, got 0")
-	f(func(o *Options) { o.Version = strings.Repeat("v", 65) }, "version must be at most 64 bytes, got 65")
-	f(func(o *Options) { o.Config.Bind = "localhost" }, "invalid cluster config: bind: must be ip:port")
-	f(func(o *Options) { o.Config.Bind = taken.Addr() }, "cannot gossip on "+taken.Addr())
+	f("no name", func(o *Options) { o.Name = "" }, "name must be 1 to 255 bytes, got 0")
+	f("long version", func(o *Options) { o.Version = strings.Repeat("v", 61) }, "version must be at most 60 bytes, got 61")
+	f("invalid address", func(o *Options) { o.Config.Bind = "localhost" }, "invalid cluster config: bind: must be ip:port")
+	f("address in use", func(o *Options) { o.Config.Bind = taken.Addr() }, "cannot gossip on "+taken.Addr())
 }
 
 func TestMetrics(t *testing.T) {

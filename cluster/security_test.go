@@ -6,24 +6,23 @@ import (
 	"net"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
-// Everything that was sent to a node can be recorded. After a restart of all nodes it must have no effect.
-func TestRecordedGossipCannotBeRepeated(t *testing.T) {
+// An attacker can record a node's traffic. Replaying it after all nodes have restarted must have no effect.
+func TestRecordedGossipCannotBeReplayed(t *testing.T) {
 	t.Parallel()
 	before := start(t, options("before"))
-	received := NewRecords("before", time.Hour, time.Now)
+	received := newRecords("before")
 	before.AddState("records", received)
 	recorder := startRecorder(t, before.Addr())
 	sender := start(t, options("sender", recorder.addr))
-	sent := NewRecords("sender", time.Hour, time.Now)
+	sent := newRecords("sender")
 	sender.AddState("records", sent)
-	sent.Set([]byte("withdrawn"))
+	sent.Set([]byte("deleted"))
 	join(t, sender)
-	testutil.Eventually(t, "the record is received", func() bool { return payloads(received) == "sender=withdrawn" })
+	testutil.Eventually(t, "the record is received", func() bool { return payloads(received) == "sender=deleted" })
 	for _, p := range []*Peer{sender, before} {
 		if err := p.Leave(t.Context()); err != nil {
 			t.Fatal(err)
@@ -31,7 +30,7 @@ func TestRecordedGossipCannotBeRepeated(t *testing.T) {
 	}
 
 	after := start(t, options("after"))
-	records := NewRecords("after", time.Hour, time.Now)
+	records := newRecords("after")
 	after.AddState("records", records)
 	for _, stream := range recorder.streams() {
 		conn := dialWithoutKey(t, after)
@@ -40,10 +39,10 @@ func TestRecordedGossipCannotBeRepeated(t *testing.T) {
 		_, _ = io.Copy(io.Discard, conn) // until the node has handled it
 	}
 	if got := payloads(records); got != "" {
-		t.Errorf("repeated gossip has brought back %q", got)
+		t.Errorf("replayed gossip has brought back %q", got)
 	}
 	if after.Size() != 1 {
-		t.Errorf("repeated gossip has added members: %s", names(after))
+		t.Errorf("replayed gossip has added members: %s", names(after))
 	}
 }
 
@@ -52,7 +51,7 @@ type recorder struct {
 	addr string
 
 	mu   sync.Mutex
-	sent []*bytes.Buffer // of each connection
+	sent []*bytes.Buffer // one per connection
 }
 
 func startRecorder(t *testing.T, target string) *recorder {

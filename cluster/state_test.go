@@ -33,14 +33,14 @@ func TestAddStatePanicsOnInvalidKey(t *testing.T) {
 	p := start(t, Options{Name: "a"})
 	p.AddState("taken", &blob{})
 	for _, key := range []string{"", "taken", string(make([]byte, 256))} {
-		func() {
+		t.Run(testutil.CaseName(len(key), "bytes"), func(t *testing.T) {
 			defer func() {
 				if recover() == nil {
-					t.Errorf("Share(%q) did not panic", key)
+					t.Errorf("AddState(%q) did not panic", key)
 				}
 			}()
 			p.AddState(key, &blob{})
-		}()
+		})
 	}
 }
 
@@ -65,8 +65,7 @@ func TestReceiveCopiesAndNeverBlocks(t *testing.T) {
 	testutil.Eventually(t, "the first message is merged unchanged", func() bool { return slow.has("first") })
 }
 
-// However many and large the messages of a member are, memory stays bounded and each dropped message
-// is counted.
+// Memory stays bounded however much a member sends, and each dropped message is counted.
 func TestInboxIsBounded(t *testing.T) {
 	t.Parallel()
 	p := start(t, options("a"))
@@ -89,7 +88,7 @@ func TestInboxIsBounded(t *testing.T) {
 	testutil.Eventually(t, "malformed state is counted", func() bool { return count(t, p.metrics.rejected.WithLabelValues("state")) == 1 })
 }
 
-// What is sent to a single member costs the others nothing.
+// A message for one member causes no traffic to the others.
 func TestSendReachesNamedMembersOnly(t *testing.T) {
 	t.Parallel()
 	peers, _, _ := startThree(t, fastGossip)
@@ -110,13 +109,16 @@ func TestDecodeParts(t *testing.T) {
 	t.Parallel()
 	f := func(in []byte, want []envelope, wantErr string) {
 		t.Helper()
-		got, err := decodeEnvelopes(in)
-		if text := errText(err); text != wantErr {
-			t.Errorf("%x: got error %q, want %q", in, text, wantErr)
-		}
-		if diff := cmp.Diff(want, got, cmp.AllowUnexported(envelope{})); diff != "" && err == nil {
-			t.Errorf("%x: parts differ (-want +got):\n%s", in, diff)
-		}
+		t.Run(testutil.CaseName(in), func(t *testing.T) {
+			t.Helper()
+			got, err := decodeEnvelopes(in)
+			if text := errText(err); text != wantErr {
+				t.Errorf("%x: got error %q, want %q", in, text, wantErr)
+			}
+			if diff := cmp.Diff(want, got, cmp.AllowUnexported(envelope{})); diff != "" && err == nil {
+				t.Errorf("%x: parts differ (-want +got):\n%s", in, diff)
+			}
+		})
 	}
 	two := []envelope{{"a", []byte("1")}, {"b", []byte{}}}
 	whole := appendEnvelope(appendEnvelope([]byte{wire.Version}, two[0]), two[1])

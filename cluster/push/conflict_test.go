@@ -251,6 +251,15 @@ func TestNodeThatWasOff(t *testing.T) {
 }
 
 func TestNoMemberRunsTheLastPush(t *testing.T) {
+	missPushes := func(w *simulation, pushes ...string) {
+		w.push(0, "open", false, Committed)
+		time.Sleep(time.Second)
+		w.kill(2)
+		time.Sleep(10 * time.Second)
+		for _, text := range pushes {
+			w.push(0, text, false, Committed)
+		}
+	}
 	editAll := func(w *simulation, text string) {
 		time.Sleep(time.Second)
 		w.edit(0, text)
@@ -261,35 +270,46 @@ func TestNoMemberRunsTheLastPush(t *testing.T) {
 		"returning node": func(w *simulation) { w.boot(2) },
 		"new node":       func(w *simulation) { w.replaceDisk(2, "old") },
 	} {
-		f := func(what string, pushes []string, edit, want string, wantDrift float64) {
+		f := func(what string, pushes []string, edit, want string) {
+			t.Helper()
 			simulate(t, name+" "+what, func(t *testing.T, w *simulation) {
-				w.push(0, "open", false, Committed)
-				time.Sleep(time.Second)
-				w.kill(2)
-				time.Sleep(10 * time.Second)
-				for _, text := range pushes {
-					w.push(0, text, false, Committed)
-				}
+				missPushes(w, pushes...)
 				editAll(w, edit)
 				start(w)
-				if want == "" {
-					want = w.hosts[2].ran[len(w.hosts[2].ran)-1]
-				}
-				for range 2 { // before its first request, and for good
+				for range 2 { // before its first request, and a minute later
 					if w.on(2).Step() {
 						t.Error("the node is behind")
 					}
 					w.expect(edit, edit, want)
 					time.Sleep(time.Minute)
 				}
-				if got := promtest.ToFloat64(w.on(2).drift); got != wantDrift {
-					t.Errorf("the drift gauge is %v, want %v", got, wantDrift)
+				if got := promtest.ToFloat64(w.on(2).drift); got != 0 {
+					t.Errorf("the drift gauge is %v, want 0", got)
 				}
 			})
 		}
-		f("follows a revert", []string{"closed", "broken"}, "closed", "closed", 0)
-		f("follows the push after an unrelated edit", []string{"closed"}, "closed+edit", "closed", 0)
-		f("reports drift after a revert to an unknown text", []string{"closed", "bad", "worse"}, "closed", "", 1)
+		f("follows a revert", []string{"closed", "broken"}, "closed", "closed")
+		f("follows the push after an unrelated edit", []string{"closed"}, "closed+edit", "closed")
+		f("follows a revert by several pushes", []string{"closed", "b", "c", "d", "e"}, "closed", "closed")
+		for what, edit := range map[string]string{"whose text is gone": "closed", "that was never pushed": "old"} {
+			if name == "new node" && edit == "old" {
+				f("serves after a revert to its own file", []string{"b", "c"}, edit, edit)
+				continue
+			}
+			simulate(t, name+" is behind after a revert to a configuration "+what, func(t *testing.T, w *simulation) {
+				missPushes(w, "closed", "b", "c", "d", "e", "f")
+				editAll(w, edit)
+				start(w)
+				time.Sleep(time.Minute)
+				if !w.on(2).Step() || promtest.ToFloat64(w.on(2).drift) != 1 {
+					t.Errorf("the hosts run %v, and the last one would serve, or reports no drift", w.running())
+				}
+				w.push(0, edit, true, Committed)
+				if w.on(2).Step() {
+					t.Error("the node is still behind after a push")
+				}
+			})
+		}
 	}
 	simulate(t, "a member that has missed the push has not reverted it", func(t *testing.T, w *simulation) {
 		w.push(0, "open", false, Committed)

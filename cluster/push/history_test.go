@@ -2,71 +2,90 @@ package push
 
 import (
 	"bytes"
-	"encoding/json"
 	"fmt"
-	"math/rand/v2"
+	"strings"
 	"testing"
 	"time"
 )
 
-// Messages can arrive twice, late and in any order. The result is the same.
-func TestHistoryMergesInAnyOrder(t *testing.T) {
-	var messages [][]byte
-	for i := range 50 {
-		v := Version{ID: fmt.Sprint(i), Clock: int64(i / 2), At: time.Unix(int64(i), 0).UTC(), Hash: fmt.Sprint(i % 7), Text: []byte{byte(i)}}
-		proposal, _ := json.Marshal([]Version{v})
-		if v.Accepted = i%3 > 0; !v.Accepted {
-			v.Error, v.Text = "rejected", nil
-		}
-		decision, _ := json.Marshal([]Version{v})
-		messages = append(messages, proposal, decision)
-	}
-	var want []byte
-	for seed := range uint64(200) {
-		rng := rand.New(rand.NewPCG(seed, 0))
-		rng.Shuffle(len(messages), func(i, j int) { messages[i], messages[j] = messages[j], messages[i] })
-		var h, other history
-		for _, m := range append(messages, messages[:20]...) {
-			if err := h.Merge(m); err != nil {
-				t.Fatal(err)
+// A history that is read from the file is not newer than the history of the other members.
+func TestRestartEvictsNoNewerText(t *testing.T) {
+	simulate(t, "after more pushes than texts are kept", func(t *testing.T, w *simulation) {
+		for i := range 8 {
+			w.push(0, fmt.Sprint("v", i), false, Committed)
+			if i == 5 {
+				time.Sleep(time.Second)
+				w.kill(2)
+				time.Sleep(10 * time.Second)
 			}
 		}
-		got, _ := h.MarshalBinary()
-		if err := other.Merge(got); err != nil {
-			t.Fatal(err)
-		}
-		if copied, _ := other.MarshalBinary(); !bytes.Equal(copied, got) {
-			t.Fatal("a full sync loses something")
-		}
-		if want == nil {
-			want = got
-		}
-		if !bytes.Equal(got, want) {
-			t.Fatalf("order %d: got\n%s\nwant\n%s", seed, got, want)
-		}
-	}
-}
-
-func FuzzHistoryMerge(f *testing.F) {
-	f.Add([]byte(`[{"id":"a","number":1,"accepted":true,"text":"eA=="}]`))
-	f.Add([]byte(`[{"number":18446744073709551615},null,{}]`))
-	f.Fuzz(func(t *testing.T, data []byte) {
-		var h history
-		if h.Merge(data) != nil {
-			return
-		}
-		if _, err := h.MarshalBinary(); err != nil || len(h.all()) > maxVersions {
-			t.Errorf("%d versions, %v", len(h.all()), err)
+		w.boot(2)
+		time.Sleep(time.Minute)
+		w.expect("v7", "v7", "v7")
+		for i := range 3 {
+			h := w.on(i).history
+			for age, v := range h.all() {
+				if text, _ := h.textsOf(v); (text != nil) != (age < maxTexts) {
+					t.Errorf("host %d has the text %q of %s", i, text, v.Hash)
+				}
+			}
 		}
 	})
 }
 
-func TestBasesAreBounded(t *testing.T) {
-	var h history
-	for i := range int64(1100) {
-		h.add(Version{ID: fmt.Sprint(i), Clock: i + 1, Base: i, Accepted: true})
-	}
-	if bases := h.export()[0].Bases; len(bases) != 1024 || bases[1100] != 1099 {
-		t.Errorf("got %d bases, want the newest 1024", len(bases))
-	}
+func TestLargestTexts(t *testing.T) {
+	simulate(t, "reach a new node, which can take the push back", func(t *testing.T, w *simulation) {
+		for _, hash := range []string{"a", "b"} {
+			w.push(0, hash+" "+strings.Repeat("#", MaxText-2), false, Committed)
+		}
+		w.replaceDisk(2, "old")
+		time.Sleep(time.Second)
+		w.expect("b", "b", "b")
+		if r := w.on(2).Rollback(w.ctx, Flags{}); r.Outcome != Committed {
+			t.Errorf("got %+v", r)
+		}
+		w.expect("a", "a", "a")
+	})
+}
+
+// A long history arrives in pages.
+func TestRevertInHalfAHistory(t *testing.T) {
+	simulate(t, "is not taken for an edit", func(t *testing.T, w *simulation) {
+		w.push(0, "first", false, Committed)
+		time.Sleep(time.Second)
+		w.kill(2)
+		time.Sleep(10 * time.Second)
+		w.push(0, "closed", false, Committed)
+		for i := range 4 {
+			w.push(0, fmt.Sprint("open", i), false, Committed)
+		}
+		for i := range 2 {
+			w.edit(i, "closed")
+		}
+		closed := w.on(0).history.all()[4]
+		time.Sleep(time.Second)
+
+		// A member's digests have arrived, and the pages with "closed" are lost.
+		w.partition(0, 0, 1)
+		w.boot(2)
+		w.partition(0, 0, 0)
+		w.network.SetLoss(1)
+		w.sync(2, 0)
+		from, to := w.on(0), w.on(2)
+		for _, value := range from.history.export() {
+			if v := decodeVersion(value); !v.knows(closed.Hash) {
+				to.history.put(value)
+			}
+		}
+		for _, name := range from.options.Peer.Names()[:2] {
+			_, _ = to.reports.Set(name, bytes.Clone(from.reports.Get(name)), time.Time{})
+		}
+		if !to.Step() {
+			t.Error("the node would serve with half a history")
+		}
+		w.expect("closed", "closed", "first")
+		w.network.SetLoss(0)
+		time.Sleep(time.Minute)
+		w.expect("closed", "closed", "closed")
+	})
 }

@@ -7,8 +7,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// setAckTimeout closes the connection if the other side does not acknowledge data for this time. After a network failure,
-// the kernel would otherwise wait ever longer before it sends again.
+// setAckTimeout closes the connection if the other side does not acknowledge data for this time. After a network
+// failure, the kernel would otherwise keep retransmitting with exponential backoff.
 func setAckTimeout(conn *net.TCPConn, timeout time.Duration) {
 	raw, err := conn.SyscallConn()
 	if err != nil {

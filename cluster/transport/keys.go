@@ -42,8 +42,8 @@ func ValidateKeys(k Keys) error {
 	return errors.Join(errs...)
 }
 
-// tlsConfig returns the TLS configuration of all gossip connections, or nil without keys. Both sides show a certificate,
-// which is derived from the key, so that only those who have the key can create it.
+// tlsConfig returns the TLS configuration of all gossip connections, or nil without keys. Both sides present a
+// certificate, which is derived from the key, so that only holders of the key can create it.
 func tlsConfig(k Keys) (*tls.Config, error) {
 	if len(k) == 0 {
 		return nil, nil
@@ -87,7 +87,7 @@ func certificate(key secret.String) (tls.Certificate, error) {
 		NotBefore: time.Unix(0, 0), NotAfter: time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC),
 		KeyUsage:    x509.KeyUsageDigitalSignature | x509.KeyUsageCertSign,
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth},
-		IsCA:        true, BasicConstraintsValid: true, // it is its own authority
+		IsCA:        true, BasicConstraintsValid: true, // self-signed
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, private.Public(), private)
 	if err != nil {

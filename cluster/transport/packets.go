@@ -16,7 +16,7 @@ import (
 const (
 	maxPacketBytes  = 5 << 20                // the largest message of package cluster, and room for headers
 	packetQueueSize = 1024                   // packets to one address
-	maxQueuedBytes  = 8 << 20                // of the packets to one address
+	maxQueuedBytes  = 8 << 20                // per address
 	packetConnIdle  = time.Minute            // an unused connection is closed after this time
 	flushTimeout    = 500 * time.Millisecond // to send the remaining packets before a shutdown
 )
@@ -26,14 +26,14 @@ const (
 type packetSender struct {
 	t           *Transport
 	addr        string
-	queue       chan []byte // packets with their length in front; closed by stopSenders
+	queue       chan []byte // length-prefixed packets; closed by stopSenders
 	queuedBytes atomic.Int64
 
 	conn net.Conn    // nil: not connected
-	conf *tls.Config // of conn
+	conf *tls.Config // used by conn
 }
 
-// WriteTo queues a packet of at most 5 MiB. A full queue is no error, because memberlist does not suspect a member
+// WriteTo queues a packet of at most 5 MiB. A full queue is not an error, because memberlist does not suspect a member
 // if it cannot send the probe.
 func (t *Transport) WriteTo(packet []byte, addr string) (time.Time, error) {
 	if len(packet) > maxPacketBytes {
@@ -123,8 +123,8 @@ func (s *packetSender) disconnect() {
 	}
 }
 
-// removeIdle returns false if there is a new packet for the sender, or if Reconnect has closed its queue. Then the entry for the
-// address can belong to a new sender, which would run forever without it.
+// removeIdle returns false if there is a new packet for the sender, or if Reconnect has closed its queue. Then the
+// entry for the address can belong to a new sender, which would run forever without it.
 func (t *Transport) removeIdle(s *packetSender) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -135,8 +135,8 @@ func (t *Transport) removeIdle(s *packetSender) bool {
 	return true
 }
 
-// Reconnect opens new connections for the next packets. When this machine has lost an address, connections from there accept
-// packets, but do not deliver them.
+// Reconnect opens new connections for the next packets. When this machine has lost an address, connections from there
+// accept packets, but do not deliver them.
 func (t *Transport) Reconnect() {
 	t.mu.Lock()
 	defer t.mu.Unlock()

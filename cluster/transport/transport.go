@@ -1,5 +1,5 @@
-// Package transport connects the members of a cluster. It implements the Transport of memberlist with one TCP port and, if there is a
-// key, TLS. Every connection begins with a new handshake, so recorded gossip cannot be repeated.
+// Package transport connects the members of a cluster. It implements the Transport of memberlist with one TCP port and,
+// if there is a key, TLS. Every connection begins with a new handshake, so recorded gossip cannot be replayed.
 package transport
 
 import (
@@ -94,8 +94,8 @@ func (t *Transport) PacketCh() <-chan *memberlist.Packet { return t.packets }
 // StreamCh returns the accepted streams.
 func (t *Transport) StreamCh() <-chan net.Conn { return t.streams }
 
-// DialTimeout opens a stream to a member. The timeout also applies to writes. Otherwise memberlist would wait forever for
-// a process that hangs.
+// DialTimeout opens a stream to a member. The timeout also applies to writes. Otherwise memberlist would wait forever
+// for a process that hangs.
 func (t *Transport) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
 	conn, err := t.dial(addr, streamConn, t.keys.tls.Load(), timeout)
 	if err != nil {
@@ -134,22 +134,23 @@ func (t *Transport) dial(addr string, kind byte, conf *tls.Config, timeout time.
 
 func handshakeError(addr string, err error) error {
 	if unknown := (x509.UnknownAuthorityError{}); errors.As(err, &unknown) {
-		return fmt.Errorf("%s has another cluster.secret_key", addr)
+		return fmt.Errorf("%s has a different cluster.secret_key", addr)
 	}
 	return fmt.Errorf("cannot authenticate %s: %w", addr, explainHandshake(err))
 }
 
-// explainHandshake adds the possible causes if the other side does not speak TLS. Then it does not help to compare the keys.
+// explainHandshake adds the possible causes if the other side does not speak TLS. Then it does not help to
+// compare the keys.
 func explainHandshake(err error) error {
 	_, isOtherProtocol := errors.AsType[tls.RecordHeaderError](err)
 	if isOtherProtocol || errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) {
-		return fmt.Errorf("%w; it may have no cluster.secret_key, or run a version with another gossip protocol", err)
+		return fmt.Errorf("%w; it may have no cluster.secret_key, or run a version with a different gossip protocol", err)
 	}
 	return err
 }
 
-// sourceAddr returns the address of the port without its number, or nil if the port is open on all addresses. On a
-// machine with several networks, connections then come from the address that the others know.
+// sourceAddr returns the IP address of the listener, or nil if the port is open on all addresses. On a machine with
+// several networks, connections then come from the address that the others know.
 func (t *Transport) sourceAddr() net.Addr {
 	ip := t.port.Addr().(*net.TCPAddr).IP
 	if ip.IsUnspecified() {
@@ -182,8 +183,8 @@ type handshakes struct {
 	conns []net.Conn
 }
 
-// add adds a connection. If there are too many, it closes the oldest one and returns true. Members need milliseconds for
-// their handshake, so connections without a key cannot keep them out.
+// add adds a connection. If there are too many, it closes the oldest one and returns true. Members need milliseconds
+// for their handshake, so connections without a key cannot keep them out.
 func (h *handshakes) add(conn net.Conn) (closedOldest bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -215,7 +216,7 @@ func (t *Transport) serve(socket net.Conn, handshakeDone func()) {
 	switch {
 	case err != nil:
 		_ = socket.Close()
-		if !brokeOff(err) && t.ctx.Err() == nil {
+		if !wasAborted(err) && t.ctx.Err() == nil {
 			t.onReject(RejectedKey, fmt.Sprintf("%s: %s", socket.RemoteAddr(), explainHandshake(err)))
 		}
 	case kind == packetConn:
@@ -229,9 +230,9 @@ func (t *Transport) serve(socket net.Conn, handshakeDone func()) {
 	}
 }
 
-// brokeOff reports whether a handshake ended without a result: somebody has tried whether the port is open, the other side was
-// too slow, or handshakes.add has closed the connection, which is counted.
-func brokeOff(err error) bool {
+// wasAborted reports whether a handshake ended without a result: it was a port scan, the other side was too slow, or
+// handshakes.add has closed the connection, which is counted.
+func wasAborted(err error) bool {
 	return errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, net.ErrClosed)
 }
 
@@ -248,7 +249,7 @@ func (t *Transport) handshake(conn net.Conn, conf *tls.Config) (_ net.Conn, kind
 		return nil, 0, err
 	}
 	if kind = first[0]; kind != packetConn && kind != streamConn {
-		return nil, 0, errors.New("not gossip, a version with another gossip protocol, or encrypted although this node has no cluster.secret_key")
+		return nil, 0, errors.New("not gossip, a version with a different gossip protocol, or encrypted although this node has no cluster.secret_key")
 	}
 	return conn, kind, conn.SetDeadline(time.Time{})
 }

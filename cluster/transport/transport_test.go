@@ -53,7 +53,7 @@ func TestReconnect(t *testing.T) {
 	}
 }
 
-// An old sender whose idle time ends just after Reconnect must not remove the new one. Otherwise the node would hang when it stops.
+// An old sender whose idle timeout fires just after Reconnect must not remove the new one, or shutdown would hang.
 func TestIdleSenderRemovesOnlyItself(t *testing.T) {
 	t.Parallel()
 	transport := listen(t)
@@ -88,7 +88,7 @@ func TestHangingReceiver(t *testing.T) {
 	defer hanging.Close()
 	var dropped atomic.Int64
 	sender.onDrop = func() { dropped.Add(1) }
-	const sent, kept = 64, 32 // MiB; the buffers of the kernel hold some
+	const sent, kept = 64, 32 // MiB; the kernel buffers some
 	packet := make([]byte, 1<<20)
 	for range sent {
 		if _, err := sender.WriteTo(packet, hanging.Addr().String()); err != nil {
