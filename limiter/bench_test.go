@@ -15,7 +15,7 @@ func threeBuckets(rate int) []Bucket {
 	}
 }
 
-// BenchmarkCheck is one check of three buckets, by what decides it.
+// BenchmarkCheck measures a check of three buckets for each decision source.
 func BenchmarkCheck(b *testing.B) {
 	f := func(want Source, prepare func(*Limiter, []Bucket), withRedis bool) {
 		b.Run(want.String(), func(b *testing.B) {
@@ -23,7 +23,7 @@ func BenchmarkCheck(b *testing.B) {
 				if withRedis {
 					NewFakeRedis(b).Use(o)
 				}
-				o.Now = new(clock).now // the clock does not advance, so nothing expires
+				o.Now = newClock().Now // the clock does not advance, so nothing expires
 			})
 			buckets := threeBuckets(100_000)
 			prepare(l, buckets)
@@ -49,8 +49,7 @@ func BenchmarkCheck(b *testing.B) {
 	}, true)
 }
 
-// BenchmarkRedis is one check in Redis, with others at the same time. The server runs in this process and takes most of the
-// time.
+// BenchmarkRedis measures concurrent checks in Redis. The server runs in this process and takes most of the time.
 func BenchmarkRedis(b *testing.B) {
 	l := newTest(b, NewFakeRedis(b).Use)
 	buckets := threeBuckets(100_000)

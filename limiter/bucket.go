@@ -1,96 +1,90 @@
 package limiter
 
-import (
-	"time"
-
-	"github.com/go-redis/redis_rate/v10"
-)
+import "time"
 
 const (
-	maxBuckets = 64 << 10 // that a node remembers, about 20 MB
-	evictScan  = 16       // buckets that are compared to find one that can be forgotten
-
-	maxForgotten = 8 << 10 // buckets in store.forgotten
-
-	// denyCacheTime is how long an empty bucket is believed to be empty without a call. Another node may have raised the
-	// limit, or an operator may have deleted the bucket.
+	// denyCacheTime is how long an empty bucket is believed to be empty without a call. Another node may have raised
+	// the limit, or an operator may have refunded tokens.
 	denyCacheTime = int64(time.Second)
-
-	// emptyTime is the time between two calls for a busy bucket that was empty. It is shorter than busyTime. So the first call
-	// asks for all that was refilled, and the requests that arrive until its reply do not cause further calls.
-	emptyTime = int64(48 * time.Millisecond)
-	// rounding is how exact the times are that Redis returns.
+	// emptyBackoff is the time between two calls for a busy bucket that was empty. It is shorter than
+	// busyTime. So the first call asks for everything that was refilled, and the requests that arrive
+	// before its reply cause no further calls.
+	emptyBackoff = int64(48 * time.Millisecond)
+	// rounding is the precision of the times that Redis returns.
 	rounding = int64(time.Microsecond)
-
-	// fullConcurrencyTime is how long a node remembers that Redis has rejected a request because of a concurrency limit.
-	fullConcurrencyTime = int64(15 * time.Millisecond)
-
-	// defaultRetry is how long clients wait if nobody knows how long it will take: until a request ends, or until Redis is
-	// available for a limit that is closed without it.
-	defaultRetry = time.Second
 )
 
-// bucket is what this node knows about a bucket of the cluster. Times are nanoseconds since the limiter was created. As in
-// Redis, the level of a bucket is described by the time when it will be full. See [Limit.clock] for buckets that time does not
-// refill.
+// bucket is what this node knows about a bucket of the cluster. Points in time are nanoseconds since the limiter was
+// created. Amounts of tokens are the nanoseconds in which they are refilled.
 type bucket struct {
-	key       string
+	entry
+
 	limit     *Limit
-	group     *group
-	used      bool  // since evict last looked at it
-	windowEnd int64 // of a quota
+	windowEnd int64 // end of a quota's window
 
-	redis redisLevel // what Redis last returned
-	// fullAt is when the bucket will be full, as far as this node can tell. While it decides alone, it charges every request
-	// once for each node.
-	fullAt  int64
-	members int // number of nodes for which fullAt was charged
-	// debt is the time in which the tokens are refilled that Redis must still charge, because they were used without Redis, or
-	// because a request has cost more than was reserved. It is negative if tokens must be returned.
-	debt int64
-	// returned only grows. It is at least the sum of all refunds that this node knows of, as a time.
-	returned int64
+	redis redisLevel
+	// tat is the theoretical arrival time, as far as this node can tell. It is redis.tat plus what was admitted
+	// locally, times scaledFor.
+	tat       int64
+	scaledFor int // number of nodes
+	// unsynced is what Redis must still charge, because it was admitted locally, or because a request has cost more
+	// than was reserved. It is negative for a refund.
+	unsynced int64
+	// deferredRefund is what an operator has refunded during an outage beyond the known usage. It waits for a reply.
+	deferredRefund int64
+	// refunded only grows. It is at least the sum of all refunds that this node knows of.
+	refunded int64
+	// outageStart is when this node began to decide a quota locally; 0: Redis has replied since.
+	outageStart int64
 
-	inProgress  int   // requests of this node that count for a concurrency limit
-	averageTime int64 // that the last ones took, if others can wait for their slots; 0: unknown
-	averageCost int   // of the last requests, if the cost is only known when they end; 0: unknown
-
-	lease   lease
-	pending int // tokens that calls in progress are asking for
-	demand  demand
+	lease       lease
+	pending     int // tokens that calls in progress are asking for
+	demand      demand
+	averageCost int // recent average in tokens, for costs known only at the end; 0: unknown
 }
 
-// redisLevel is how full a bucket is in Redis.
+// redisLevel is the state of a bucket in Redis.
 type redisLevel struct {
-	fullAt   int64 // when it will be full
-	returned int64 // tokens returned to it, as a time
-	nodes    int   // that have lately renewed a lease; 0: none can
-	readAt   int64 // when Redis returned this; 0: never
-	interval int64 // of the limit that was used then, as the next one
-	fillTime int64
-	// uncertainSince is when a call has failed that Redis may have executed; 0: none. fullAt and returned then include its changes.
+	tat      int64
+	refunded int64
+	nodes    int // nodes that recently renewed a lease; 0: the limit has no leases
+
+	readAt, readTAT       int64 // the time of the last reply (0: there was none), and the TAT in it
+	interval, burstOffset int64 // the limit's values at that time; used to detect a reload
+	// uncertainSince is the time of a failed call that Redis may have executed; 0: none. tat and refunded then include
+	// its changes.
 	uncertainSince int64
+	isStale        bool // Redis has lost data since the last reply
 }
 
 // refillTime returns how long it takes to refill the bucket, as far as this node can tell.
-func (b *bucket) refillTime(now int64) int64 { return max(b.fullAt-b.limit.clock(now), 0) }
+func (b *bucket) refillTime(now int64) int64 { return max(b.tat-b.limit.clock(now), 0) }
 
-// usedTime returns the same without the tokens that this node has leased, but not used yet.
+// usedTime is refillTime without the tokens that this node has leased, but not used yet.
 func (b *bucket) usedTime(now int64) int64 {
 	return max(b.refillTime(now)-times(b.limit.interval(), b.lease.tokens), 0)
 }
 
-// waitTime returns how long the item has to wait for its tokens, according to the last response of Redis. Other nodes can only
-// have taken more since. If there is no recent response, or if there may be enough tokens, it returns 0.
-func (b *bucket) waitTime(it *item, now int64) int64 {
-	if b.redis.readAt == 0 || now-b.redis.readAt >= b.denyCacheTime() || b.redis.fillTime != it.limit.fillTime() {
+// knownRefunds returns the refunds that Redis must have. The keys of a rate expire when it would be full without its
+// refunds, and then the counter resets.
+func (b *bucket) knownRefunds(now int64) int64 {
+	if b.limit.Kind == TokenBucket && b.redis.tat+b.redis.refunded-rounding <= now {
 		return 0
 	}
-	missing := times(it.interval, it.cost) - it.fillTime - max(it.wait, 0)
-	until := b.redis.fullAt + missing + times(it.interval, b.pending)
+	return b.redis.refunded
+}
+
+// knownWait is the deny cache. It returns how long the item has to wait for its tokens according to the last reply,
+// since other nodes can only have taken more. If there is no recent reply, or if there may be enough
+// tokens, it returns 0.
+func (b *bucket) knownWait(it *item, now int64) int64 {
+	if b.redis.readAt == 0 || now-b.redis.readAt >= denyCacheTime || b.redis.burstOffset != it.limit.burstOffset() {
+		return 0
+	}
+	until := b.redis.tat + times(it.interval, it.cost) + times(it.interval, b.pending) - it.burstOffset - max(it.maxDelay, 0)
 	if b.wasEmptyAndBusy(it) {
 		// If all nodes asked for every single token, each would cost a call.
-		until = max(until, b.redis.readAt+it.emptyTime())
+		until = max(until, b.redis.readAt+it.emptyBackoff())
 	}
 	if wait := until - b.limit.clock(now); wait > rounding {
 		return wait
@@ -98,195 +92,102 @@ func (b *bucket) waitTime(it *item, now int64) int64 {
 	return 0
 }
 
-// wasEmptyAndBusy reports whether a busy token bucket had too few tokens for the item in the last response of Redis.
+// wasEmptyAndBusy reports whether a busy rate had too few tokens for the item in the last reply.
 func (b *bucket) wasEmptyAndBusy(it *item) bool {
-	return it.leaseSize > 0 && b.limit.Kind == TokenBucket && b.redis.fullAt+times(it.interval, it.cost)-it.fillTime > b.redis.readAt
+	return it.leaseSize > 0 && b.limit.Kind == TokenBucket &&
+		b.redis.tat+times(it.interval, it.cost)-it.burstOffset > b.redis.readAt
 }
 
-// emptyTime is shorter for a small bucket, which would otherwise be full before the next call.
-func (it *item) emptyTime() int64 { return min(emptyTime, it.fillTime/2) }
+// emptyBackoff is shorter for a small bucket, which would otherwise be full before the next call.
+func (it *item) emptyBackoff() int64 { return min(emptyBackoff, it.burstOffset/2) }
 
-func (b *bucket) denyCacheTime() int64 {
-	if b.limit.Kind == Concurrency {
-		return fullConcurrencyTime
-	}
-	return denyCacheTime
+// addUnsynced notes a charge, or a negative amount for a refund. Every other node is expected to need as much.
+func (b *bucket) addUnsynced(amount int64, v view) {
+	b.rescale(v)
+	b.unsynced += amount
+	b.refunded += max(-amount, 0)
+	b.tat += times(amount, b.nodes(v))
 }
 
-// owe adds to the debt. While this node decides alone, every other node is expected to need as many tokens.
-func (b *bucket) owe(debt int64, c conditions) {
-	b.adjustFull(c)
-	b.debt += debt
-	b.returned += max(-debt, 0)
-	b.fullAt += times(debt, b.nodes(c))
+// takeUnsynced returns what the next call charges. Tokens that have been refilled since are not part of it. Example:
+// a burst of 10, 4 tokens used without Redis, 1 refilled since: 3.
+func (b *bucket) takeUnsynced(v view) int64 {
+	b.rescale(v)
+	clock := b.limit.clock(v.now)
+	used := max(b.tat-max(b.redis.tat, clock), 0) / int64(b.scaledFor)
+	refundable := max(b.redis.tat-clock, 0)
+	amount := max(min(b.unsynced, used), -refundable)
+	b.unsynced = 0
+	if amount < 0 && b.limit.Kind == Quota {
+		b.tat = max(b.tat, b.redis.tat) // other nodes can get the refunded tokens, even if this node gets no reply
+	}
+	return amount
 }
 
-// nodes returns by how many nodes the bucket is divided without Redis: by those that use it. Redis only knows them all after two
-// periods, see limit.lua. Until then, it is divided by all nodes of the cluster. The same applies if this node had stopped using it
-// before the outage. Otherwise, a client that has used one node after the other would have the whole limit on each of them.
-func (b *bucket) nodes(c conditions) int {
-	if b.limit.Failures {
-		return 1
-	}
-	if b.redis.nodes == 0 || b.redis.readAt < b.lease.since+2*leaseTime || b.lease.expiresAt <= c.redisAt {
-		return c.members
-	}
-	return min(b.redis.nodes, c.members)
-}
-
-// adjustFull corrects fullAt after the number of nodes has changed.
-func (b *bucket) adjustFull(c conditions) {
-	start, nodes := max(b.redis.fullAt, b.limit.clock(c.now)), b.nodes(c)
-	if b.members != 0 && b.members != nodes && b.fullAt > start {
-		b.fullAt = start + scale(b.fullAt-start, float64(nodes)/float64(b.members))
-	}
-	b.members = nodes
-}
-
-// expectedCost returns what to reserve for a request whose cost is only known when it ends: the average of the last ones, or
-// what is left if that is less. Otherwise a few expensive requests could make the rest of a quota unusable.
-func (b *bucket) expectedCost(it *item, c conditions) int {
-	interval, fillTime := it.limit.part(c.usable(it.limit), c.members, it.cost)
-	return max(it.cost, min(b.averageCost, tokens(fillTime+max(it.wait, 0)-b.refillTime(c.now), interval)))
-}
-
-// update stores what Redis has returned for the bucket.
-func (b *bucket) update(it *item, at int64, answer *itemReply, c conditions) {
-	if at < b.redis.readAt {
-		return // a newer response was faster
-	}
-	full, returned := b.limit.clock(at)+answer.refillTime, answer.returned
-	if at < b.redis.uncertainSince { // a call that has failed since may be missing in this reply
-		full, returned = max(full, b.redis.fullAt), max(returned, b.redis.returned)
-	} else {
-		b.redis.uncertainSince = 0
-	}
-	b.returned += max(returned-b.redis.returned, 0)
-	b.redis.fullAt, b.redis.returned, b.redis.readAt = full, returned, at
-	b.redis.interval, b.redis.fillTime = it.limit.interval(), it.limit.fillTime()
-	b.redis.nodes = answer.nodes
-	b.members = b.nodes(c)
-	b.fullAt = b.redis.fullAt + times(b.debt, b.members)
-	if b.members > 1 && b.wasEmptyAndBusy(it) {
-		// Other nodes take what is refilled until the next call. If that call fails, this node must not admit these tokens again.
-		b.fullAt += it.emptyTime()
-	}
-	if b.limit.Kind == Concurrency && (it.taken != 0 || !it.isRetry && b.limit.Wait == 0) {
-		b.redis.readAt = 0 // without a line, only a second rejection is remembered, because requests can end at any time
-	}
-}
-
-// assume notes a change that Redis may have received or not. The next call repeats the result, not the change, so that nothing is
-// charged twice.
-func (b *bucket) assume(debt, now int64) {
-	b.redis.fullAt = max(b.redis.fullAt, b.limit.clock(now)) + debt
-	b.redis.returned += max(-debt, 0)
+// assume notes a change that Redis may or may not have received. The next call sends the absolute level instead of the
+// delta, so it is idempotent.
+func (b *bucket) assume(amount, now int64) {
+	b.redis.tat = max(b.redis.tat, b.limit.clock(now)) + amount
+	b.redis.refunded += max(-amount, 0)
 	b.redis.uncertainSince = now
 }
 
-// takeDebt returns the debt that the next call charges. Tokens that have been refilled since are not part of it. Example: a burst of
-// 10, 4 tokens used without Redis, 1 refilled since: 3.
-func (b *bucket) takeDebt(c conditions) int64 {
-	b.adjustFull(c)
-	clock := b.limit.clock(c.now)
-	used := max(b.fullAt-max(b.redis.fullAt, clock), 0) / int64(b.members)
-	unused := max(b.redis.fullAt-clock, 0)
-	debt := max(min(b.debt, used), -unused)
-	b.debt = 0
-	return debt
-}
-
-// result describes the bucket to the client.
-func (b *bucket) result(it *item, now int64) redis_rate.Result {
-	refillTime := max(b.redis.fullAt-b.limit.clock(now)-times(it.interval, b.lease.tokens), 0) // leased tokens are not used yet
-	return redis_rate.Result{
-		Allowed: it.cost, RetryAfter: -1, ResetAfter: b.resetAfter(refillTime, now), Remaining: tokens(it.fillTime-refillTime, it.interval),
+// update adopts the reply to a call that was sent at this time.
+func (b *bucket) update(it *item, sent int64, answer *itemReply, v view) {
+	r := &b.redis
+	if sent < r.readAt {
+		return // a newer reply arrived first
+	}
+	tat, refunded := b.limit.clock(sent)+answer.offset, answer.refunded
+	if sent < r.uncertainSince { // a call that has failed since may be missing in this reply
+		tat, refunded = max(tat, r.tat), max(refunded, r.refunded)
+	} else {
+		r.uncertainSince = 0
+	}
+	b.refunded += max(refunded-r.refunded, 0)
+	r.tat, r.refunded, r.nodes, r.readAt, r.readTAT = tat, refunded, answer.nodes, sent, tat
+	r.interval, r.burstOffset, r.isStale = it.limit.interval(), it.limit.burstOffset(), false
+	b.scaledFor, b.outageStart = b.nodes(v), 0
+	b.unsynced, b.deferredRefund = b.unsynced-b.deferredRefund, 0
+	b.tat = r.tat + times(b.unsynced, b.scaledFor)
+	if b.scaledFor > 1 && b.wasEmptyAndBusy(it) {
+		// Other nodes take what is refilled until the next call. If that call fails, this node must not admit these
+		// tokens again.
+		b.tat += it.emptyBackoff()
 	}
 }
 
-// rejection is the result of an item that has to wait.
-func (b *bucket) rejection(it *item, now, wait int64) redis_rate.Result {
-	r := b.result(it, now)
-	r.Allowed, r.RetryAfter = 0, b.retryAfter(wait, now)
+// expectedCost returns what to reserve for a request whose cost is only known when it ends: the average of the last
+// ones, or what is left if that is less. Otherwise a few expensive requests could make the rest of a quota unusable.
+func (b *bucket) expectedCost(it *item, v view) int {
+	interval, burstOffset := it.limit.share(v.shares(it.limit), v.Members, it.cost)
+	return max(it.cost, min(b.averageCost, tokens(burstOffset+max(it.maxDelay, 0)-b.refillTime(v.now), interval)))
+}
+
+// admission describes the bucket to a client that Redis or a lease has admitted.
+func (b *bucket) admission(it *item, now int64) result {
+	// Leased tokens are not used yet.
+	offset := max(b.redis.tat-b.limit.clock(now)-times(it.interval, b.lease.tokens), 0)
+	return result{allowed: true, resetAfter: b.resetAfter(offset, now), remaining: tokens(it.burstOffset-offset, it.interval)}
+}
+
+// rejection describes the bucket to a client that would have to wait.
+func (b *bucket) rejection(it *item, now, wait int64) result {
+	r := b.admission(it, now)
+	r.allowed, r.retryAfter = false, b.retryAfter(wait, now)
 	return r
 }
 
-// resetAfter returns the time until all tokens are back, if a token bucket needs refillTime.
+// resetAfter returns the time until all tokens are back, if a rate needs refillTime.
 func (b *bucket) resetAfter(refillTime, now int64) time.Duration {
-	switch b.limit.Kind {
-	case Quota:
+	if b.limit.Kind == Quota {
 		return time.Duration(max(b.windowEnd-now, 1))
-	case Concurrency:
-		return 0
 	}
 	return time.Duration(refillTime)
 }
 
-// retryAfter returns the time until a request is admitted, if a token bucket needs wait.
-func (b *bucket) retryAfter(wait, now int64) time.Duration {
-	switch b.limit.Kind {
-	case Quota:
-		return time.Duration(max(b.windowEnd-now, 1))
-	case Concurrency:
-		return defaultRetry
-	}
-	return time.Duration(max(wait, 1))
-}
+// retryAfter returns the time until a request is admitted, if a rate needs wait.
+func (b *bucket) retryAfter(wait, now int64) time.Duration { return b.resetAfter(max(wait, 1), now) }
 
-// tokens returns how many tokens are refilled in a time.
+// tokens returns how many tokens are refilled in the given time.
 func tokens(t, interval int64) int { return int(max(t+rounding, 0) / interval) }
-
-// decideAloneLocked decides a query without Redis. The caller must add the debts.
-func (s *store) decideAloneLocked(q *query, c conditions) {
-	q.allowed = true
-	for i := range q.items {
-		it := &q.items[i]
-		it.result = it.bucket.offer(it, len(s.lines[it.bucket.key]), c)
-		q.allowed = q.allowed && (it.result.Allowed > 0 || it.limit.Shadow)
-	}
-	q.source = q.localSource()
-	for i := range q.items {
-		if it := &q.items[i]; q.allowed && it.result.Allowed > 0 && it.limit.Kind != Concurrency {
-			interval, _ := it.limit.part(1, it.bucket.nodes(c), it.cost)
-			it.bucket.fullAt = it.limit.clock(c.now) + it.bucket.refillTime(c.now) + times(interval, it.cost)
-		}
-	}
-	s.holdSlotsLocked(q, c.now)
-	s.lineUpLocked(q, c.now)
-}
-
-// addDebtLocked notes that Redis must still be charged for an item, if the request was admitted.
-func (s *store) addDebtLocked(q *query, it *item) {
-	if q.allowed && it.result.Allowed > 0 && it.limit.Kind != Concurrency {
-		it.bucket.debt += times(it.limit.interval(), it.cost)
-		s.hasDebts = true
-	}
-}
-
-// offer returns what the part of this node would give, without taking it. waiting is the length of its line.
-func (b *bucket) offer(it *item, waiting int, c conditions) redis_rate.Result {
-	interval, fillTime := it.limit.part(1, b.nodes(c), it.cost)
-	b.adjustFull(c)
-	if it.limit.Kind == Concurrency {
-		b.fullAt = times(interval, b.inProgress+waiting)
-	}
-	b.fullAt = min(b.fullAt, it.limit.clock(c.now)+scale(it.limit.longestFillTime(), float64(b.nodes(c)))) // the limit may have been lowered
-	before := b.refillTime(c.now)
-	after := before + times(interval, it.cost)
-	if it.limit.OnRedisDown == DownClosed {
-		return redis_rate.Result{RetryAfter: defaultRetry, ResetAfter: b.resetAfter(before, c.now)}
-	}
-	if excess := after - fillTime; excess > 0 && it.limit.OnRedisDown != DownOpen {
-		wait := max(it.wait, 0)
-		if excess > wait {
-			return redis_rate.Result{
-				Remaining: tokens(fillTime-before, interval), RetryAfter: b.retryAfter(excess-wait, c.now), ResetAfter: b.resetAfter(before, c.now),
-			}
-		}
-		it.turn = turn{startsAt: c.now + excess}
-		if it.limit.Kind == Concurrency {
-			it.turn = it.slotTurn(true)
-		}
-	}
-	return redis_rate.Result{Allowed: it.cost, Remaining: tokens(fillTime-after, interval), RetryAfter: -1, ResetAfter: b.resetAfter(after, c.now)}
-}

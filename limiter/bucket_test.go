@@ -7,12 +7,13 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
-// A client that invents keys for one limit does not make the node forget the buckets of other limits.
+// A client that floods one limit with keys does not evict the buckets of other limits.
 func TestEachLimitHasRoomOfItsOwn(t *testing.T) {
 	t.Parallel()
-	l := newTest(t, func(o *Options) { o.Now = new(clock).now })
+	l := newTest(t, func(o *Options) { o.Now = newClock().Now })
 	l.store.max = 1000
 	daily := Bucket{Limit: &Limit{ID: "daily", Scope: ScopeUser, Rate: 5, Capacity: 5, Period: 24 * time.Hour}, Key: "ann"}
 	admitted(t, l, 5, daily)
@@ -21,7 +22,7 @@ func TestEachLimitHasRoomOfItsOwn(t *testing.T) {
 		admitted(t, l, 1, Bucket{Limit: invented, Key: fmt.Sprint(i)})
 	}
 	if got := admitted(t, l, 1, daily); got != 0 {
-		t.Error("the limit of another user is forgotten")
+		t.Error("another user's bucket was evicted")
 	}
 	buckets := 0
 	for _, g := range l.store.groups {
@@ -32,10 +33,10 @@ func TestEachLimitHasRoomOfItsOwn(t *testing.T) {
 	}
 }
 
-// A bucket that is used is kept while many others are used only once.
+// A bucket in regular use is not evicted by many that are used only once.
 func TestUsedBucketsAreKept(t *testing.T) {
 	t.Parallel()
-	l := newTest(t, func(o *Options) { o.Now = new(clock).now })
+	l := newTest(t, func(o *Options) { o.Now = newClock().Now })
 	l.store.max = 100
 	limit := perSecond("r", ScopeUser, 1, 1000)
 	for i := range 1000 {
@@ -55,9 +56,12 @@ func TestKeys(t *testing.T) {
 	}
 	f := func(id, k, want string) {
 		t.Helper()
-		if got := key(id, k); got != want {
-			t.Errorf("key of %q, %q is %q, want %q", id, k, got, want)
-		}
+		t.Run(testutil.CaseName(id, k), func(t *testing.T) {
+			t.Helper()
+			if got := key(id, k); got != want {
+				t.Errorf("key of %q, %q is %q, want %q", id, k, got, want)
+			}
+		})
 	}
 	f("r", "ann", "p:1:{r:ann}")
 	f("a:b", "c", "p:1:{a%3Ab:c}")
@@ -82,25 +86,25 @@ func TestClusterSize(t *testing.T) {
 	size, departed := 3, 0
 	c := newClusterSize(Options{Size: func() int { return size }, Departed: func() int { return departed }})
 	sec := int64(time.Second)
-	f := func(at int64, n int, hold bool, want int) {
+	expect := func(at int64, n int, hold bool, want int) {
 		t.Helper()
 		size = n
 		if got := c.get(at, hold); got != want {
 			t.Errorf("at %d s with %d members (hold %v): got %d, want %d", at/sec, n, hold, got, want)
 		}
 	}
-	f(1*sec, 5, false, 5)
-	f(1*sec+1, 9, false, 5) // read a moment ago
-	f(2*sec, 2, false, 5)
-	f(60*sec, 2, false, 5)
-	f(62*sec, 2, false, 2) // the five members were last seen more than a minute ago
-	f(63*sec, 4, true, 4)
-	f(70*sec, 1, true, 4)
-	f(500*sec, 1, true, 4) // does not shrink
+	expect(1*sec, 5, false, 5)
+	expect(1*sec+1, 9, false, 9) // growth counts at once
+	expect(2*sec, 2, false, 5)
+	expect(60*sec, 2, false, 5)
+	expect(62*sec, 2, false, 2) // the five members were last seen more than a minute ago
+	expect(63*sec, 4, true, 4)
+	expect(70*sec, 1, true, 4)
+	expect(500*sec, 1, true, 4) // does not shrink
 	departed++
-	f(500*sec+sizeRefresh, 1, true, 3) // but one of the four has said that it stops
-	f(501*sec, 6, true, 6)             // but it may grow
-	f(502*sec, 1, false, 6)
-	f(562*sec, 1, false, 1)
-	f(563*sec, 100_000, false, redisclient.MaxMembers)
+	expect(500*sec+sizeRefresh, 1, true, 3) // unless a member announces that it is leaving
+	expect(501*sec, 6, true, 6)             // but it may grow
+	expect(502*sec, 1, false, 6)
+	expect(562*sec, 1, false, 1)
+	expect(563*sec, 100_000, false, redisclient.MaxMembers)
 }

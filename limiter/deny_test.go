@@ -4,6 +4,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 // Requests to an empty bucket cost one Redis call per refilled token, however many there are.
@@ -25,7 +27,7 @@ func TestDenialsCostRedisNothing(t *testing.T) {
 	})
 }
 
-// While a node remembers a denial, Redis would deny the request as well.
+// While a denial is cached, Redis would deny the request as well.
 func TestRememberedDenialsMatchRedis(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -52,60 +54,63 @@ func TestRememberedDenialsMatchRedis(t *testing.T) {
 	})
 }
 
-// What a node remembers is used for any cost, but not for another limit.
-func TestMemoryIsValidForOneLimit(t *testing.T) {
+// The deny cache applies to any cost, but not to a changed limit.
+func TestDenyCacheIsValidForOneLimit(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		l := newTest(t, NewFakeRedis(t).Use)
 		limit := perSecond("r", ScopeUser, 1, 5)
-		f := func(limit *Limit, cost int, allowed bool, source Source) {
+		expect := func(limit *Limit, cost int, allowed bool, source Source) {
 			t.Helper()
 			if d := l.Check(t.Context(), []Bucket{{Limit: limit, Key: "ann", Cost: cost}}, nil); d.Allowed != allowed || d.Source != source {
 				t.Errorf("cost %d: got %+v, want allowed %v by %s", cost, d, allowed, source)
 			}
 		}
-		f(limit, 4, true, SourceRedis)
-		f(limit, 4, false, SourceDeny)
-		f(limit, 1, true, SourceRedis)
-		f(limit, 1, false, SourceDeny)
+		expect(limit, 4, true, SourceRedis)
+		expect(limit, 4, false, SourceDeny)
+		expect(limit, 1, true, SourceRedis)
+		expect(limit, 1, false, SourceDeny)
 		raised := *limit
 		raised.Capacity = 100
-		f(&raised, 4, true, SourceRedis)
+		expect(&raised, 4, true, SourceRedis)
 		same := raised
-		f(&same, 97, false, SourceDeny)
+		expect(&same, 97, false, SourceDeny)
 	})
 }
 
 // A client that waits for the time in Retry-After is admitted, whether Redis or the node has denied it.
 func TestClientIsAdmittedAfterRetryAfter(t *testing.T) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		s := NewFakeRedis(t)
-		l := newTest(t, s.Use)
-		f := func(limit *Limit, cost int) {
+	f := func(limit *Limit, cost int) {
+		t.Helper()
+		t.Run(testutil.CaseName(limit.Scope, limit.Rate, limit.Period, cost), func(t *testing.T) {
 			t.Helper()
-			b := []Bucket{{Limit: limit, Key: "ann", Cost: cost}}
-			for round := range 50 {
-				d := l.Check(t.Context(), b, nil)
-				for i := 0; d.Allowed; i++ {
-					if d = l.Check(t.Context(), b, nil); i > 1000 {
-						t.Fatal("nothing is denied")
+			synctest.Test(t, func(t *testing.T) {
+				s := NewFakeRedis(t)
+				l := newTest(t, s.Use)
+				b := []Bucket{{Limit: limit, Key: "ann", Cost: cost}}
+				for round := range 50 {
+					d := l.Check(t.Context(), b, nil)
+					for i := 0; d.Allowed; i++ {
+						if d = l.Check(t.Context(), b, nil); i > 1000 {
+							t.Fatal("nothing is denied")
+						}
+					}
+					if round%2 == 0 { // use a cached denial, or a lease on hold
+						wait(time.Millisecond)
+						d = l.Check(t.Context(), b, nil)
+					}
+					wait(d.RetryAfter)
+					if again := l.Check(t.Context(), b, nil); !again.Allowed {
+						t.Fatalf("%+v, cost %d: has to wait for %s, by %s, but then got %+v", *limit, cost, d.RetryAfter, d.Source, again)
 					}
 				}
-				if round%2 == 0 { // use a remembered denial, or a lease on hold
-					wait(time.Millisecond)
-					d = l.Check(t.Context(), b, nil)
-				}
-				wait(d.RetryAfter)
-				if again := l.Check(t.Context(), b, nil); !again.Allowed {
-					t.Fatalf("%+v, cost %d: has to wait for %s, by %s, but then got %+v", *limit, cost, d.RetryAfter, d.Source, again)
-				}
-			}
-		}
-		f(perSecond("a", ScopeUser, 10, 10), 1)
-		f(perSecond("b", ScopeUser, 3, 7), 5)
-		f(perSecond("c", ScopeUser, 1000, 1000), 1)
-		f(&Limit{ID: "d", Scope: ScopeUser, Rate: 7, Capacity: 1, Period: time.Minute}, 1)
-		f(&Limit{ID: "e", Scope: ScopeGlobal, Rate: 1000, Capacity: 1000, Period: time.Second}, 1)
-	})
+			})
+		})
+	}
+	f(perSecond("a", ScopeUser, 10, 10), 1)
+	f(perSecond("b", ScopeUser, 3, 7), 5)
+	f(perSecond("c", ScopeUser, 1000, 1000), 1)
+	f(&Limit{ID: "d", Scope: ScopeUser, Rate: 7, Capacity: 1, Period: time.Minute}, 1)
+	f(&Limit{ID: "e", Scope: ScopeGlobal, Rate: 1000, Capacity: 1000, Period: time.Second}, 1)
 }

@@ -4,39 +4,45 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
 )
 
 func TestOnRedisDown(t *testing.T) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		f := func(mode string, admits int, source, denier Source) {
+	f := func(mode string, admits int, source, denier Source) {
+		t.Helper()
+		t.Run(testutil.CaseName(mode), func(t *testing.T) {
 			t.Helper()
-			s := NewFakeRedis(t)
-			l := newWithoutProber(t, s, func(o *Options) { o.Size = func() int { return 2 } })
-			limit := perSecond("r", ScopeUser, 1, 10)
-			limit.OnRedisDown = mode
-			b := Bucket{Limit: limit, Key: "ann"}
-			outage(l)
-			got := 0
-			for range 20 {
-				d := l.Check(t.Context(), []Bucket{b}, nil)
-				want := denier
-				if d.Allowed {
-					got, want = got+1, source
+			synctest.Test(t, func(t *testing.T) {
+				s := NewFakeRedis(t)
+				l := newWithoutProber(t, s, func(o *Options) { o.Size = func() int { return 2 } })
+				limit := perSecond("r", ScopeUser, 1, 10)
+				limit.OnRedisDown = mode
+				b := Bucket{Limit: limit, Key: "ann"}
+				outage(l)
+				got := 0
+				for range 20 {
+					d := l.Check(t.Context(), []Bucket{b}, nil)
+					want := denier
+					if d.Allowed {
+						got, want = got+1, source
+					}
+					if d.Source != want || !d.Allowed && d.RetryAfter <= 0 {
+						t.Errorf("%q: got %+v, want source %s", mode, d, want)
+					}
 				}
-				if d.Source != want || !d.Allowed && d.RetryAfter <= 0 {
-					t.Errorf("%q: got %+v, want source %s", mode, d, want)
+				if got != admits {
+					t.Errorf("%q: admitted %d of 20, want %d", mode, got, admits)
 				}
-			}
-			if got != admits {
-				t.Errorf("%q: admitted %d of 20, want %d", mode, got, admits)
-			}
-		}
-		f("", 5, SourceLocal, SourceLocal)
-		f(DownShare, 5, SourceLocal, SourceLocal)
-		f(DownOpen, 20, SourceOpen, SourceNone)
-		f(DownClosed, 0, SourceNone, SourceClosed)
-	})
+			})
+		})
+	}
+	f("", 5, SourceLocal, SourceLocal)
+	f(DownShare, 5, SourceLocal, SourceLocal)
+	f(DownOpen, 20, SourceOpen, SourceNone)
+	f(DownClosed, 0, SourceNone, SourceClosed)
 }
 
 // Requests that were admitted because of on_redis_down: open are charged later, up to a full bucket.
@@ -81,49 +87,52 @@ func TestShadowLimitDeniesNothing(t *testing.T) {
 	})
 }
 
-// If the load balancer sends a user always to the same node, this node enforces the whole limit during an outage. With other users
-// too, it enforces its part.
+// If the load balancer always sends a user to the same node, that node allows the whole limit during an outage. Other
+// users get only its share.
 func TestNodeEnforcesLimitOfItsUsersWithoutRedis(t *testing.T) {
 	t.Parallel()
 	f := func(nodes, want int) {
 		t.Helper()
-		synctest.Test(t, func(t *testing.T) {
-			s := NewFakeRedis(t)
-			all := make([]*Limiter, nodes)
-			for i := range all {
-				all[i] = newWithoutProber(t, s, func(o *Options) { o.Size = func() int { return 100 } })
-			}
-			b := Bucket{Limit: perSecond("r", ScopeUser, 100, 100), Key: "ann"}
-			load := func(seconds, perSecond int) (count int) {
-				for i := range seconds * perSecond {
-					count += admitted(t, all[i%nodes], 1, b)
-					wait(time.Second / time.Duration(perSecond))
+		t.Run(testutil.CaseName(nodes), func(t *testing.T) {
+			t.Helper()
+			synctest.Test(t, func(t *testing.T) {
+				s := NewFakeRedis(t)
+				all := make([]*Limiter, nodes)
+				for i := range all {
+					all[i] = newWithoutProber(t, s, func(o *Options) { o.Size = func() int { return 100 } })
 				}
-				return count
-			}
-			load(42, 10)
-			load(3, 300)
-			var ends []func()
-			for _, l := range all {
-				ends = append(ends, outage(l))
-			}
-			during := load(5, 300)
-			for _, end := range ends {
-				end()
-			}
-			after := load(5, 300)
-			if during < want*95/100 || during > want*102/100 || after < want*95/100 || after > want*102/100 {
-				t.Errorf("%d nodes: admitted %d in 5 s without Redis and %d in 5 s after, want %d", nodes, during, after, want)
-			}
+				b := Bucket{Limit: perSecond("r", ScopeUser, 100, 100), Key: "ann"}
+				load := func(seconds, perSecond int) (count int) {
+					for i := range seconds * perSecond {
+						count += admitted(t, all[i%nodes], 1, b)
+						wait(time.Second / time.Duration(perSecond))
+					}
+					return count
+				}
+				load(42, 10)
+				load(3, 300)
+				var ends []func()
+				for _, l := range all {
+					ends = append(ends, outage(l))
+				}
+				during := load(5, 300)
+				for _, end := range ends {
+					end()
+				}
+				after := load(5, 300)
+				if during < want*95/100 || during > want*102/100 || after < want*95/100 || after > want*102/100 {
+					t.Errorf("%d nodes: admitted %d in 5 s without Redis and %d in 5 s after, want %d", nodes, during, after, want)
+				}
+			})
 		})
 	}
 	f(1, 500)
 	f(3, 500)
 }
 
-// If Redis restarts without data, a client must not get its quota again from a node that does not know it.
+// If Redis restarts empty, a client must not get a fresh quota from a node that has never seen the client.
 func TestNodesRestoreQuotaAfterRedisRestarts(t *testing.T) {
-	WithFaults(t, func(t *testing.T) {
+	fakeredis.WithFaults(t, func(t *testing.T) {
 		s := NewFakeRedis(t)
 		l, other := newTest(t, s.Use), newTest(t, s.Use)
 		b := Bucket{Limit: quota("q", 1000, Day), Key: "ann"}
@@ -178,26 +187,29 @@ func TestLeaseUsedWithoutRedisIsCharged(t *testing.T) {
 	t.Parallel()
 	f := func(pause time.Duration) {
 		t.Helper()
-		synctest.Test(t, func(t *testing.T) {
-			s := NewFakeRedis(t)
-			l, other := newWithoutProber(t, s, nil), newWithoutProber(t, s, nil)
-			b := Bucket{Limit: perSecond("r", ScopeUser, 100, 100), Key: "ann"}
-			for range 50 {
-				admitted(t, l, 1, b)
-				wait(100 * time.Millisecond)
-			}
-			if l.store.buckets["rate:test:{r:ann}"].lease.tokens == 0 {
-				t.Fatal("nothing is leased")
-			}
-			wait(pause) // the bucket is refilled
-			end := outage(l)
-			during := admitted(t, l, 200, b)
-			end()
-			if after := admitted(t, other, 200, b); during != 100 || after > 0 {
-				t.Errorf("lease from %s ago: admitted %d without Redis and %d after it, want 100 and 0", pause, during, after)
-			}
+		t.Run(testutil.CaseName(pause), func(t *testing.T) {
+			t.Helper()
+			synctest.Test(t, func(t *testing.T) {
+				s := NewFakeRedis(t)
+				l, other := newWithoutProber(t, s, nil), newWithoutProber(t, s, nil)
+				b := Bucket{Limit: perSecond("r", ScopeUser, 100, 100), Key: "ann"}
+				for range 50 {
+					admitted(t, l, 1, b)
+					wait(100 * time.Millisecond)
+				}
+				if l.store.buckets["rate:test:{r:ann}"].lease.tokens == 0 {
+					t.Fatal("nothing is leased")
+				}
+				wait(pause) // the bucket is refilled
+				end := outage(l)
+				during := admitted(t, l, 200, b)
+				end()
+				if after := admitted(t, other, 200, b); during != 100 || after > 0 {
+					t.Errorf("lease from %s ago: admitted %d without Redis and %d after it, want 100 and 0", pause, during, after)
+				}
+			})
 		})
 	}
 	f(5 * time.Second)
-	f(time.Minute) // it has ended
+	f(time.Minute) // the lease has expired
 }

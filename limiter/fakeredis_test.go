@@ -1,236 +1,36 @@
 package limiter
 
 import (
-	"bytes"
-	"context"
 	"errors"
-	"net"
-	"os"
-	"os/exec"
-	"strings"
-	"sync"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"github.com/alicebob/miniredis/v2"
-	"github.com/redis/go-redis/v9"
-	"github.com/redis/go-redis/v9/maintnotifications"
-
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
-	"github.com/go-api-gateway-pro/gateway/internal/secret"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
 )
 
-// FakeRedis is a Redis for tests that run in a bubble of [synctest.Test]. It uses no network, and
-// its clock is that of the bubble, so that no check is late unless the test wants it to be.
-type FakeRedis struct {
-	*miniredis.Miniredis
-	*state
-	requests atomic.Pointer[Fault]
-	replies  atomic.Pointer[Fault]
-}
+// FakeRedis connects limiters to a server in virtual time.
+type FakeRedis struct{ *fakeredis.Server }
 
-// state is shared by all links to a server.
-type state struct {
-	failed  bool // at some time
-	mu      sync.Mutex
-	refuses bool
-	clock   atomic.Int64 // how much it is ahead of the bubble's, in nanoseconds
-	scripts atomic.Int64
-	clients []*redisclient.Client
-}
+// NewFakeRedis starts a server that runs until the test ends.
+func NewFakeRedis(tb testing.TB) *FakeRedis { return &FakeRedis{fakeredis.New(tb)} }
 
-// redialInterval is how long a goroutine of the Redis client may outlive the client after a refused
-// connection. A bubble must not end before.
-const redialInterval = time.Second
-
-// Fault changes what a connection transmits. It may block. If it returns false, the connection
-// breaks after the returned bytes.
-type Fault func(b []byte) (transmitted []byte, open bool)
-
-// NewFakeRedis starts a server until the test ends.
-func NewFakeRedis(tb testing.TB) *FakeRedis {
-	r := &FakeRedis{Miniredis: miniredis.NewMiniRedis(), state: &state{}}
-	// The clock of a bubble starts in 2000, before the epoch of redis_rate.
-	start := time.Date(2027, 1, 15, 8, 0, 0, 0, time.UTC)
-	r.StepClock(time.Until(start).Round(time.Microsecond))
-	tb.Cleanup(func() {
-		for _, client := range r.clients {
-			client.Close()
-		}
-		r.stop()
-		if r.failed {
-			time.Sleep(redialInterval) // goroutines of the client and of faults end meanwhile
-		}
-	})
-	return r
-}
-
-// Link returns the same server behind a network of its own, which has its own faults.
-func (r *FakeRedis) Link() *FakeRedis { return &FakeRedis{Miniredis: r.Miniredis, state: r.state} }
-
-// Scripts returns how many scripts clients have sent.
-func (r *FakeRedis) Scripts() int { return int(r.scripts.Load()) }
+// Link returns the same server behind a separate network link.
+func (r *FakeRedis) Link() *FakeRedis { return &FakeRedis{r.Server.Link()} }
 
 // Use connects a limiter to the server.
-func (r *FakeRedis) Use(o *Options) { r.UseWithPassword(o, "") }
+func (r *FakeRedis) Use(o *Options) { o.Redis = r.Connect("") }
 
-// UseWithPassword connects a limiter with a password.
-func (r *FakeRedis) UseWithPassword(o *Options, password secret.String) {
-	o.Redis = newClient(password, r.dial)
-	r.clients = append(r.clients, o.Redis)
-}
-
-func newClient(password secret.String, dial redisclient.DialFunc) *redisclient.Client {
-	cfg := redisclient.DefaultConfig()
-	cfg.Addrs, cfg.Password = []string{"redis.test:6379"}, password
-	cfg.KeyPrefix = "rate:test" // redis_rate can read these keys
-	client, err := redisclient.New(cfg, dial)
-	if err != nil {
-		panic(err)
-	}
-	return client
-}
-
-// Client returns a client of the server that is closed with the test.
-func (r *FakeRedis) Client(tb testing.TB) *redis.Client {
-	client := redis.NewClient(&redis.Options{
-		Dialer:                   r.dial,
-		MaintNotificationsConfig: &maintnotifications.Config{Mode: maintnotifications.ModeDisabled},
-	})
-	tb.Cleanup(func() { client.Close() })
-	return client
-}
-
-// Now returns the time of the server.
-func (r *FakeRedis) Now() time.Time { return time.Now().Add(time.Duration(r.clock.Load())) }
-
-// StepClock sets the clock of the server forward, or back.
-func (r *FakeRedis) StepClock(d time.Duration) { r.clock.Add(int64(d)) }
-
-// Kill breaks all connections and refuses new ones. The data is lost.
-func (r *FakeRedis) Kill() {
-	r.failed = true
-	r.stop()
-	r.FlushAll()
-}
-
-func (r *FakeRedis) stop() {
-	r.refuse(true)
-	r.Close()
-}
-
-func (r *FakeRedis) refuse(refuses bool) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.refuses = refuses
-}
-
-// Start ends Kill.
-func (r *FakeRedis) Start() { r.refuse(false) }
-
-// Requests applies a fault to all that clients send; nil ends it.
-func (r *FakeRedis) Requests(f Fault) { r.setFault(&r.requests, f) }
-
-// Replies applies a fault to all that clients receive; nil ends it.
-func (r *FakeRedis) Replies(f Fault) { r.setFault(&r.replies, f) }
-
-func (r *FakeRedis) setFault(to *atomic.Pointer[Fault], f Fault) {
-	r.failed = true
-	if f == nil {
-		to.Store(nil)
-		return
-	}
-	to.Store(&f)
-}
-
-// HoldReplies delays all replies until release is called, which may be repeated.
-func (r *FakeRedis) HoldReplies() (release func()) {
-	released := make(chan struct{})
-	r.Replies(func(b []byte) ([]byte, bool) {
-		<-released
-		return b, true
-	})
-	return sync.OnceFunc(func() {
-		r.Replies(nil)
-		close(released)
-	})
-}
-
-// Lose is a [Fault] that loses everything.
-func Lose([]byte) ([]byte, bool) { return nil, true }
-
-func (r *FakeRedis) dial(context.Context, string, string) (net.Conn, error) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.refuses {
-		return nil, errors.New("connection refused")
-	}
-	server, err := r.Dial()
-	if err != nil {
-		return nil, err
-	}
-	client, relay := net.Pipe()
-	go transmit(server, relay, &r.requests, func(b []byte) {
-		r.scripts.Add(int64(bytes.Count(b, []byte("evalsha"))))
-		r.SetTime(r.Now())
-	})
-	go transmit(relay, server, &r.replies, func([]byte) {})
-	return client, nil
-}
-
-// WithFaults runs a test whose Redis fails in a bubble. The bubble has a process of its own, because
-// clients that wait for a free connection share their timers, and a timer belongs to one bubble.
-func WithFaults(t *testing.T, test func(*testing.T)) {
-	t.Helper()
-	t.Parallel()
-	if os.Getenv("LIMITER_TEST") == t.Name() {
-		synctest.Test(t, test)
-		return
-	}
-	name := "^" + strings.ReplaceAll(t.Name(), "/", "$/^") + "$"
-	process := exec.CommandContext(t.Context(), os.Args[0], "-test.run", name, "-test.v", "-test.timeout", "5m")
-	process.Env = append(os.Environ(), "LIMITER_TEST="+t.Name())
-	out, err := process.CombinedOutput()
-	if err != nil || !bytes.Contains(out, []byte("--- PASS: "+t.Name())) {
-		t.Errorf("%v\n%s", err, out)
+// loseRedis opens the breaker, as failed calls do.
+func loseRedis(l *Limiter) {
+	for range redisclient.FailuresToOpen {
+		l.health.Report(errors.New("connection refused"))
 	}
 }
 
-// wait lets time pass, and the limiters do what is due.
+// wait advances the fake clock and lets the limiters finish their background work.
 func wait(d time.Duration) {
 	time.Sleep(d)
 	synctest.Wait()
-}
-
-// transmit copies from one connection to the other. Like a network it takes what comes while the
-// receiver is busy.
-func transmit(to, from net.Conn, fault *atomic.Pointer[Fault], before func([]byte)) {
-	queue := make(chan []byte, 1<<12)
-	go func() {
-		defer close(queue)
-		buf := make([]byte, 1<<16) // a client writes less at a time
-		for {
-			n, err := from.Read(buf)
-			if err != nil {
-				return
-			}
-			queue <- bytes.Clone(buf[:n])
-		}
-	}()
-	for b := range queue {
-		open := true
-		if f := fault.Load(); f != nil {
-			b, open = (*f)(b)
-		}
-		before(b)
-		if _, err := to.Write(b); err != nil || !open {
-			break
-		}
-	}
-	to.Close()
-	from.Close()
-	for range queue { // until the other goroutine has ended
-	}
 }

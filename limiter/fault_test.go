@@ -5,20 +5,18 @@ import (
 	"errors"
 	"io"
 	"net"
-	"os"
 	"strings"
 	"sync/atomic"
-	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	promtest "github.com/prometheus/client_golang/prometheus/testutil"
-	"github.com/redis/go-redis/v9"
 	"github.com/rs/zerolog"
 
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
 )
 
 func writes(l *Limiter) float64 { return promtest.ToFloat64(l.metrics.writes) }
@@ -30,7 +28,7 @@ func TestFaults(t *testing.T) {
 	f := func(name string, dial redisclient.DialFunc) {
 		t.Helper()
 		t.Run(name, func(t *testing.T) {
-			WithFaults(t, func(t *testing.T) { checkFault(t, dial) })
+			fakeredis.WithFaults(t, func(t *testing.T) { checkFault(t, dial) })
 		})
 	}
 	serve := func(reply string, closes bool) redisclient.DialFunc {
@@ -63,9 +61,9 @@ func TestFaults(t *testing.T) {
 
 func checkFault(t *testing.T, dial redisclient.DialFunc) {
 	t.Helper()
-	t.Cleanup(func() { time.Sleep(redialInterval) })
+	t.Cleanup(func() { time.Sleep(fakeredis.RedialInterval) })
 	l := newTest(t, func(o *Options) {
-		o.Redis = newClient("", dial)
+		o.Redis = fakeredis.NewClient("", dial)
 		t.Cleanup(func() { o.Redis.Close() })
 		o.Size = func() int { return 2 }
 	})
@@ -73,7 +71,7 @@ func checkFault(t *testing.T, dial redisclient.DialFunc) {
 	passed := 0
 	for range 30 {
 		d := l.Check(t.Context(), b, nil)
-		if d.Source != SourceLocal || d.Took > l.timeout {
+		if d.Source != SourceLocal || d.Took > l.redis.Timeout {
 			t.Errorf("got %+v, want a local decision within the timeout", d)
 		}
 		if d.Allowed {
@@ -100,7 +98,7 @@ func checkFault(t *testing.T, dial redisclient.DialFunc) {
 
 // If a reply is lost, the request is charged once at most, and the limiter connects again.
 func TestLostRepliesChargeOnceAndRedisReturns(t *testing.T) {
-	WithFaults(t, func(t *testing.T) {
+	fakeredis.WithFaults(t, func(t *testing.T) {
 		s := NewFakeRedis(t)
 		logged := &testutil.Buffer{}
 		l := newTest(t, func(o *Options) {
@@ -113,8 +111,8 @@ func TestLostRepliesChargeOnceAndRedisReturns(t *testing.T) {
 		if d := l.Check(t.Context(), b, nil); d.Source != SourceRedis || d.Remaining != 99 {
 			t.Fatalf("got %+v, want 99 left by redis", d)
 		}
-		s.Replies(Lose)
-		for range breakerFailures {
+		s.Replies(fakeredis.Lose)
+		for range redisclient.FailuresToOpen {
 			if d := l.Check(t.Context(), b, nil); !d.Allowed || d.Source != SourceLocal {
 				t.Errorf("got %+v, want allowed locally", d)
 			}
@@ -125,7 +123,7 @@ func TestLostRepliesChargeOnceAndRedisReturns(t *testing.T) {
 		s.Replies(nil)
 		wait(time.Second)
 		d := l.Check(t.Context(), b, nil)
-		if want := 99 - breakerFailures - 1; d.Source != SourceRedis || d.Remaining < want {
+		if want := 99 - redisclient.FailuresToOpen - 1; d.Source != SourceRedis || d.Remaining < want {
 			t.Errorf("got %+v, want at least %d left: one charge for each lost reply", d, want)
 		}
 		for _, want := range []string{"limiter: redis unavailable, using local limits", "limiter: redis available again"} {
@@ -136,9 +134,9 @@ func TestLostRepliesChargeOnceAndRedisReturns(t *testing.T) {
 	})
 }
 
-// On a busy machine, many replies are late. Redis is available all the same, and has charged each request once.
+// On a busy machine, many replies are late. Redis still counts as available, and charges each request once.
 func TestLateRepliesDoNotEndUseOfRedis(t *testing.T) {
-	WithFaults(t, func(t *testing.T) {
+	fakeredis.WithFaults(t, func(t *testing.T) {
 		s := NewFakeRedis(t)
 		l := newTest(t, s.Use)
 		b := Bucket{Limit: perSecond("r", ScopeUser, 1, 100), Key: "ann"}
@@ -149,7 +147,7 @@ func TestLateRepliesDoNotEndUseOfRedis(t *testing.T) {
 		for i := range checks {
 			s.Replies(nil)
 			if i%3 == 0 {
-				s.Replies(func(b []byte) ([]byte, bool) { time.Sleep(l.timeout + 20*time.Millisecond); return b, true })
+				s.Replies(func(b []byte) ([]byte, bool) { time.Sleep(l.redis.Timeout + 20*time.Millisecond); return b, true })
 			}
 			if d := l.Check(t.Context(), []Bucket{b}, nil); d.Source == SourceLocal {
 				late++
@@ -166,37 +164,22 @@ func TestLateRepliesDoNotEndUseOfRedis(t *testing.T) {
 			t.Errorf("%v calls have failed, want none", got)
 		}
 		s.Replies(nil)
-		wait(2 * time.Second) // the node returns tokens that it has not used
+		wait(2 * time.Second) // the node refunds unused tokens
 		if left, most := s.tokensIn(t, b), 100-checks-1+6; left < 100-checks-1 || left > most {
 			t.Errorf("%d tokens are left, want %d to %d: each request is charged once", left, 100-checks-1, most)
 		}
 	})
 }
 
-func TestReasons(t *testing.T) {
-	t.Parallel()
-	f := func(err error, want string) {
-		t.Helper()
-		if got := reasonOf(err); got != want {
-			t.Errorf("%v: got %s, want %s", err, got, want)
-		}
-	}
-	f(errLate, ReasonTimeout)
-	f(&net.OpError{Op: "dial", Err: os.ErrDeadlineExceeded}, ReasonTimeout)
-	f(&net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}, ReasonConnection)
-	f(io.EOF, ReasonConnection)
-	f(errors.Join(redis.Nil), ReasonError)
-}
-
 func TestCanceledCheckIsNoFailure(t *testing.T) {
-	WithFaults(t, func(t *testing.T) {
+	fakeredis.WithFaults(t, func(t *testing.T) {
 		s := NewFakeRedis(t)
 		l := newTest(t, s.Use)
 		b := []Bucket{{Limit: perSecond("r", ScopeUser, 1, 100), Key: "ann"}}
 		b[0].Limit.Strict = true // each check needs Redis
 		admitted(t, l, 1, b...)
-		s.Replies(Lose)
-		for range 2 * breakerFailures {
+		s.Replies(fakeredis.Lose)
+		for range 2 * redisclient.FailuresToOpen {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 			if d := l.Check(ctx, b, nil); !d.Allowed || d.Source != SourceLocal {
 				t.Errorf("got %+v, want allowed locally", d)
@@ -210,11 +193,11 @@ func TestCanceledCheckIsNoFailure(t *testing.T) {
 }
 
 func TestDialOption(t *testing.T) {
-	WithFaults(t, func(t *testing.T) {
-		t.Cleanup(func() { time.Sleep(redialInterval) })
+	fakeredis.WithFaults(t, func(t *testing.T) {
+		t.Cleanup(func() { time.Sleep(fakeredis.RedialInterval) })
 		var dials atomic.Int64
 		l := newTest(t, func(o *Options) {
-			o.Redis = newClient("", func(context.Context, string, string) (net.Conn, error) {
+			o.Redis = fakeredis.NewClient("", func(context.Context, string, string) (net.Conn, error) {
 				dials.Add(1)
 				return nil, errors.New("no way")
 			})
@@ -241,16 +224,16 @@ func TestCheckAfterClose(t *testing.T) {
 	})
 }
 
-// A connection that Redis rejects is a failure. Otherwise probes would succeed and debts would count as
-// paid.
+// A connection that Redis rejects is a failure. Otherwise an outage would end, and unsynced usage would count as
+// charged.
 func TestWrongPasswordIsAFailure(t *testing.T) {
-	WithFaults(t, func(t *testing.T) {
+	fakeredis.WithFaults(t, func(t *testing.T) {
 		s := NewFakeRedis(t)
 		s.RequireAuth("right")
-		l := newWithoutProber(t, s, func(o *Options) { s.UseWithPassword(o, "wrong") })
+		l := newWithoutProber(t, s, func(o *Options) { o.Redis = s.Connect("wrong") })
 		for range 2 {
-			if _, err := l.redis.probe(t.Context()); err == nil || isTimeout(err) {
-				t.Errorf("the probe returned %v, want that the password is wrong", err)
+			if err := (&watcher{Limiter: l}).Prepare(t.Context()); err == nil || redisclient.IsTimeout(err) {
+				t.Errorf("got %v, want that the password is wrong", err)
 			}
 		}
 	})
@@ -258,23 +241,23 @@ func TestWrongPasswordIsAFailure(t *testing.T) {
 
 // Errors that need an operator are logged once per outage, without the password.
 func TestCauseIsLoggedOnce(t *testing.T) {
-	WithFaults(t, func(t *testing.T) {
+	fakeredis.WithFaults(t, func(t *testing.T) {
 		s := NewFakeRedis(t)
 		s.SetError("WRONGPASS invalid username-password pair or user is disabled.")
 		logged := &testutil.Buffer{}
 		l := newTest(t, func(o *Options) {
-			s.UseWithPassword(o, "wrong-password")
+			o.Redis = s.Connect("wrong-password")
 			o.Log = zerolog.New(logged)
 			o.Rand = func() float64 { return 0 }
 		})
 		b := Bucket{Limit: perSecond("r", ScopeUser, 1, 100), Key: "ann"}
-		admitted(t, l, 2*breakerFailures, b)
+		admitted(t, l, 2*redisclient.FailuresToOpen, b)
 		wait(time.Second)
-		if line := logged.Line("limiter: redis unavailable"); !strings.Contains(line, `"reason":"error"`) || !strings.Contains(line, "WRONGPASS") {
+		if line := logged.Line("limiter: redis unavailable"); !strings.Contains(line, `"reason":"error"`) || !strings.Contains(line, "WRONGPASS") || !strings.Contains(line, "redis.password") {
 			t.Errorf("the log does not hold the cause:\n%s", logged.String())
 		}
-		if got := l.Reason(); got != ReasonError {
-			t.Errorf("the reason is %q, want %q", got, ReasonError)
+		if got := l.Reason(); got != redisclient.ReasonError {
+			t.Errorf("the reason is %q, want %q", got, redisclient.ReasonError)
 		}
 		s.SetError("")
 		wait(time.Second)

@@ -10,11 +10,13 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/limiter"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
 )
 
-// The tests in this file check what a cluster guarantees about its limits. They use the exported API
-// only. Some nodes share one Redis, and all of their time is that of a bubble.
+// The tests in this file check what a cluster guarantees about its limits, using only the exported API. Several nodes
+// share one Redis and run on the fake clock of a synctest bubble.
 
 const size = 3 // nodes
 
@@ -26,7 +28,7 @@ func timeout() time.Duration {
 func even() []float64   { return []float64{1. / 3, 1. / 3, 1. / 3} }
 func skewed() []float64 { return []float64{.8, .15, .05} }
 
-// cluster is some nodes that know each other's mode, as by gossip.
+// cluster is a set of nodes that know each other's mode, as they would through gossip.
 type cluster struct {
 	t        *testing.T
 	redis    *limiter.FakeRedis
@@ -42,10 +44,10 @@ type cluster struct {
 }
 
 type node struct {
-	limiter  atomic.Pointer[limiter.Limiter] // nil while the node does not run
+	limiter  atomic.Pointer[limiter.Limiter] // nil while the node is stopped
 	link     *limiter.FakeRedis              // from this node to Redis
 	isolated atomic.Bool                     // from its peers
-	clock    atomic.Int64                    // how much it is ahead, in nanoseconds
+	clock    *testutil.Clock
 }
 
 func newCluster(t *testing.T) *cluster {
@@ -57,7 +59,7 @@ func newClusterOf(t *testing.T, nodes int) *cluster {
 	t.Helper()
 	c := &cluster{t: t, redis: limiter.NewFakeRedis(t), start: time.Now()}
 	for range nodes {
-		c.nodes = append(c.nodes, &node{link: c.redis.Link()})
+		c.nodes = append(c.nodes, &node{link: c.redis.Link(), clock: testutil.NewRunningClock()})
 	}
 	for i := range c.nodes {
 		c.startNode(i)
@@ -66,7 +68,7 @@ func newClusterOf(t *testing.T, nodes int) *cluster {
 	return c
 }
 
-// startNode starts node i, which must not run.
+// startNode starts node i, which must be stopped.
 func (c *cluster) startNode(i int) {
 	c.t.Helper()
 	n := c.nodes[i]
@@ -76,7 +78,7 @@ func (c *cluster) startNode(i int) {
 			return c.peers(i, func(peer *limiter.Limiter) bool { return peer.Mode() == limiter.ModeLocal })
 		},
 		Rand: rand.New(rand.NewPCG(uint64(i), 1)).Float64,
-		Now:  func() time.Time { return time.Now().Add(time.Duration(n.clock.Load())) },
+		Now:  n.clock.Now,
 	}
 	n.link.Use(&o)
 	n.limiter.Store(limiter.New(o))
@@ -90,7 +92,7 @@ func (c *cluster) stopNode(i int) {
 	c.nodes[i].limiter.Swap(nil).Close()
 }
 
-// peers counts the peers that node i sees and to which a condition applies.
+// peers counts the peers that node i sees and that meet a condition.
 func (c *cluster) peers(i int, applies func(*limiter.Limiter) bool) int {
 	n := 0
 	for j, peer := range c.nodes {
@@ -102,13 +104,14 @@ func (c *cluster) peers(i int, applies func(*limiter.Limiter) bool) int {
 	return n
 }
 
-// load sends so many requests per second for a time. parts says how many of them each node receives.
+// load sends requests at a fixed rate for a given time. parts is their distribution over the nodes.
 func (c *cluster) load(lasts time.Duration, perSecond int, parts []float64, b ...limiter.Bucket) {
 	c.t.Helper()
 	due := make([]float64, size)
 	for range lasts / time.Millisecond {
-		for i, part := range parts {
-			for due[i] += float64(perSecond) * part / 1000; due[i] >= 1; due[i]-- {
+		for i, share := range parts {
+			for due[i] += float64(perSecond) * share / 1000; due[i] >= 1; due[i]-- {
+				synctest.Wait() // otherwise the scheduler orders the requests and timeouts of one instant
 				c.arrivals = append(c.arrivals, time.Now())
 				c.requests.Go(func() { c.request(i, b) })
 			}
@@ -137,7 +140,7 @@ func (c *cluster) request(i int, b []limiter.Bucket) {
 	}
 }
 
-// since returns how many requests were admitted since a moment, without those that still wait.
+// since returns how many requests were admitted since a given time, excluding any that are still waiting.
 func (c *cluster) since(from time.Time) int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -150,7 +153,7 @@ func (c *cluster) since(from time.Time) int {
 	return n
 }
 
-// excess returns the most requests admitted in any period since a moment, beyond the rate.
+// excess returns the largest number of requests above the rate in any interval since a given time.
 func (c *cluster) excess(from time.Time, rate float64) float64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -196,7 +199,7 @@ func limit(rate, burst int) *limiter.Limit {
 	return &limiter.Limit{ID: "hot", Scope: limiter.ScopeGlobal, Rate: rate, Capacity: burst, Period: time.Second}
 }
 
-// The cluster admits the burst and the rate, wherever the load arrives, with few scripts.
+// The cluster admits the burst and the rate with few script calls, wherever the load arrives.
 func TestClusterAdmitsLimit(t *testing.T) {
 	t.Parallel()
 	const seconds = 5
@@ -238,11 +241,14 @@ func TestClusterAdmitsSmallBurst(t *testing.T) {
 	t.Parallel()
 	f := func(l *limiter.Limit, cost, perSecond int) {
 		t.Helper()
-		synctest.Test(t, func(t *testing.T) {
-			c := newCluster(t)
-			c.load(2*time.Second, perSecond, even(), limiter.Bucket{Limit: l, Cost: cost})
-			c.requests.Wait()
-			c.check("small burst", c.since(c.start), float64(c.exact(l, cost)), .95, 1.01)
+		t.Run(testutil.CaseName(cost), func(t *testing.T) {
+			t.Helper()
+			synctest.Test(t, func(t *testing.T) {
+				c := newCluster(t)
+				c.load(2*time.Second, perSecond, even(), limiter.Bucket{Limit: l, Cost: cost})
+				c.requests.Wait()
+				c.check("small burst", c.since(c.start), float64(c.exact(l, cost)), .95, 1.01)
+			})
 		})
 	}
 	f(limit(50, 1), 1, 150)
@@ -257,14 +263,14 @@ const (
 
 func hot() limiter.Bucket { return limiter.Bucket{Limit: limit(rate, burst)} }
 
-// Without Redis each node enforces its part of the limit. Neither the outage nor its end gives the
+// Without Redis each node enforces its share of the limit. Neither the outage nor its end gives the
 // clients a second burst, and all nodes return to Redis.
 func TestClusterAdmitsLimitWithoutRedis(t *testing.T) {
 	t.Parallel()
 	f := func(name string, parts []float64, low, burstsAtEnd float64, begin func(*cluster) (end func())) {
 		t.Helper()
 		t.Run(name, func(t *testing.T) {
-			limiter.WithFaults(t, func(t *testing.T) {
+			fakeredis.WithFaults(t, func(t *testing.T) {
 				c := newCluster(t)
 				c.load(2*time.Second, demand, parts, hot())
 				down := time.Now()
@@ -307,14 +313,14 @@ func TestClusterAdmitsLimitWithoutRedis(t *testing.T) {
 	})
 }
 
-// When Redis hangs, few requests wait for it. The nodes admit what was refilled while these waited, but no token twice.
+// When Redis hangs, few requests wait for it. The nodes use the tokens refilled during that wait, but none twice.
 func TestClusterAdmitsLimitWhenRedisBeginsToHang(t *testing.T) {
-	limiter.WithFaults(t, func(t *testing.T) {
+	fakeredis.WithFaults(t, func(t *testing.T) {
 		const rate, demand = 1000, 3000
 		c, b := newCluster(t), limiter.Bucket{Limit: limit(rate, rate)}
 		c.load(2*time.Second, demand, even(), b)
 		down := time.Now()
-		c.faults(limiter.Lose, nil)
+		c.faults(fakeredis.Lose, nil)
 		c.load(500*time.Millisecond, demand, even(), b)
 		c.requests.Wait()
 		c.expectMode(limiter.ModeLocal)
@@ -327,12 +333,12 @@ func TestClusterAdmitsLimitWhenRedisBeginsToHang(t *testing.T) {
 	})
 }
 
-// Redis replies after a short stall. Exact limits wait for that, also if another request has just timed out.
+// Redis replies after a short stall. Exact limits wait for that, even if another request has just timed out.
 func TestExactLimitsWaitForSilentRedis(t *testing.T) {
 	t.Parallel()
 	f := func(name string, change func(*limiter.Limit), want limiter.Source) {
 		t.Run(name, func(t *testing.T) {
-			limiter.WithFaults(t, func(t *testing.T) {
+			fakeredis.WithFaults(t, func(t *testing.T) {
 				c, own := newClusterOf(t, 1), limit(rate, burst)
 				own.ID = "own"
 				change(own)
@@ -354,9 +360,10 @@ func TestExactLimitsWaitForSilentRedis(t *testing.T) {
 	f("closed", func(l *limiter.Limit) { l.OnRedisDown = limiter.DownClosed }, limiter.SourceRedis)
 }
 
-// During a short stall, a client uses half of its burst on one of three nodes. That is more than the share of this node.
+// During a short stall, a client uses half of its burst on one of three nodes. That is more than the share of this
+// node.
 func TestShortStallRejectsNoClientBelowItsLimit(t *testing.T) {
-	limiter.WithFaults(t, func(t *testing.T) {
+	fakeredis.WithFaults(t, func(t *testing.T) {
 		c, own := newClusterOf(t, 3), limit(1000, 90)
 		own.ID = "own"
 		time.Sleep(2 * time.Second) // the first node learns of the others
@@ -373,32 +380,32 @@ func TestShortStallRejectsNoClientBelowItsLimit(t *testing.T) {
 	})
 }
 
-// While requests wait in line, the cluster admits the rate with Redis, without it, and after its return.
-func TestClusterAdmitsLimitWithLine(t *testing.T) {
-	limiter.WithFaults(t, func(t *testing.T) {
+// With queueing, the cluster admits the rate before, during and after a Redis outage.
+func TestClusterAdmitsLimitWithQueue(t *testing.T) {
+	fakeredis.WithFaults(t, func(t *testing.T) {
 		c := newCluster(t)
 		l := limit(rate, rate/10)
 		l.Wait = time.Second
-		line := func(lasts time.Duration, least, most float64) {
+		expectRate := func(lasts time.Duration, least, most float64) {
 			from := time.Now()
 			c.load(lasts, demand, even(), limiter.Bucket{Limit: l})
 			if got := float64(c.since(from)) / (rate * lasts.Seconds()); got < least || got > most {
 				t.Errorf("admitted %.3f of the rate, want %.2f to %.2f", got, least, most)
 			}
 		}
-		line(time.Second, 1, 1.11) // and the burst
-		line(3*time.Second, .985, 1.001)
+		expectRate(time.Second, 1, 1.11) // and the burst
+		expectRate(3*time.Second, .985, 1.001)
 		c.redis.Kill()
-		line(5*time.Second, .95, 1.05)
+		expectRate(5*time.Second, .95, 1.05)
 		c.redis.Start()
-		line(6*time.Second, .95, 1.05)
-		line(2*time.Second, .985, 1.001)
+		expectRate(6*time.Second, .95, 1.05)
+		expectRate(2*time.Second, .985, 1.001)
 		c.requests.Wait()
 	})
 }
 
 // faults applies faults to the links of all nodes.
-func (c *cluster) faults(requests, replies limiter.Fault) {
+func (c *cluster) faults(requests, replies fakeredis.Fault) {
 	for _, n := range c.nodes {
 		n.link.Requests(requests)
 		n.link.Replies(replies)
@@ -417,16 +424,16 @@ func (c *cluster) expectMode(mode string) {
 // If Redis responds to some calls too late, limits are less exact, but no check fails or takes longer.
 func TestClusterAdmitsLimitWithUnreliableRedis(t *testing.T) {
 	t.Parallel()
-	f := func(name string, part float64, fault limiter.Fault) {
+	f := func(name string, share float64, fault fakeredis.Fault) {
 		t.Helper()
 		t.Run(name, func(t *testing.T) {
-			limiter.WithFaults(t, func(t *testing.T) {
+			fakeredis.WithFaults(t, func(t *testing.T) {
 				c := newCluster(t)
 				c.load(time.Second, demand, even(), hot())
 				random, mu := rand.New(rand.NewPCG(1, 2)), sync.Mutex{}
 				c.faults(nil, func(b []byte) ([]byte, bool) {
 					mu.Lock()
-					strikes := random.Float64() < part
+					strikes := random.Float64() < share
 					mu.Unlock()
 					if strikes {
 						return fault(b)
@@ -446,9 +453,10 @@ func TestClusterAdmitsLimitWithUnreliableRedis(t *testing.T) {
 	f("half of the replies break off", .5, func(b []byte) ([]byte, bool) { return b[:len(b)/2], false })
 }
 
-// If a reply is lost, Redis counts leased tokens that no node has. They must not add up until the bucket seems to be empty.
+// If a reply is lost, Redis counts leased tokens that no node has. They must not add up until the bucket seems to be
+// empty.
 func TestClusterAdmitsLimitAfterManyLostReplies(t *testing.T) {
-	limiter.WithFaults(t, func(t *testing.T) {
+	fakeredis.WithFaults(t, func(t *testing.T) {
 		c := newCluster(t)
 		var replies atomic.Int64
 		c.faults(nil, func(b []byte) ([]byte, bool) {
@@ -467,9 +475,9 @@ func TestClusterAdmitsLimitAfterManyLostReplies(t *testing.T) {
 }
 
 // Nodes that start during an outage enforce their part of the limit at once. Each restart gives the
-// clients a new part of the burst.
+// clients a new share of the burst.
 func TestClusterAdmitsLimitWhenNodesRestartDuringOutage(t *testing.T) {
-	limiter.WithFaults(t, func(t *testing.T) {
+	fakeredis.WithFaults(t, func(t *testing.T) {
 		c := newCluster(t)
 		restart := func(i int) {
 			c.stopNode(i)
@@ -491,7 +499,7 @@ func TestClusterAdmitsLimitWhenNodesRestartDuringOutage(t *testing.T) {
 	})
 }
 
-// Nodes that leave return their tokens. Neither they nor nodes that join change what the cluster admits.
+// Nodes refund their leases when they leave. Leaving and joining do not change what the cluster admits.
 func TestClusterAdmitsLimitWhenNodesRestart(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -511,7 +519,7 @@ func TestClusterAdmitsLimitWhenNodesRestart(t *testing.T) {
 	})
 }
 
-// If Redis loses the buckets, or its clock steps, the nodes remind it. So the clients do not get another burst.
+// If Redis loses the buckets or its clock steps, the nodes restore them, so clients do not get another burst.
 func TestClusterAdmitsLimitWhenRedisLosesBuckets(t *testing.T) {
 	t.Parallel()
 	f := func(name string, fault func(*cluster)) {
@@ -543,32 +551,34 @@ func TestClusterAdmitsLimitWhenRedisLosesBuckets(t *testing.T) {
 func TestClusterAdmitsLimitWhenClockOfNodeSteps(t *testing.T) {
 	t.Parallel()
 	for _, step := range []time.Duration{time.Hour, -time.Hour} {
-		synctest.Test(t, func(t *testing.T) {
-			c := newCluster(t)
-			c.load(2*time.Second, demand, even(), hot())
-			c.nodes[0].clock.Store(int64(step))
-			c.load(3*time.Second, demand, even(), hot())
-			c.requests.Wait()
-			c.check(step.String(), c.since(c.start), burst+5*rate, .95, 1.02)
+		t.Run(step.String(), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c := newCluster(t)
+				c.load(2*time.Second, demand, even(), hot())
+				c.nodes[0].clock.Advance(step)
+				c.load(3*time.Second, demand, even(), hot())
+				c.requests.Wait()
+				c.check(step.String(), c.since(c.start), burst+5*rate, .95, 1.02)
+			})
 		})
 	}
 }
 
-// A node without Redis enforces its part of the limit, and the others leave it that part. They learn of it after five timeouts: until
-// then, the node admits its part in addition. If it is isolated
-// from the other nodes too, they cannot know that: the cluster then admits its part in addition.
+// A node without Redis enforces its share of the limit, and the others subtract that share. They find out after five
+// timeouts; until then, the share is admitted on top of the limit. If the node is also isolated from its peers, they
+// never find out, and the excess continues.
 func TestClusterAdmitsLimitWhenNodeIsIsolated(t *testing.T) {
 	t.Parallel()
 	f := func(name string, fromRedis, fromPeers bool, high float64) {
 		t.Helper()
 		t.Run(name, func(t *testing.T) {
-			limiter.WithFaults(t, func(t *testing.T) {
+			fakeredis.WithFaults(t, func(t *testing.T) {
 				c := newCluster(t)
 				c.load(2*time.Second, demand, even(), hot())
 				isolated, begin := c.nodes[size-1], time.Now()
 				isolated.isolated.Store(fromPeers)
 				if fromRedis {
-					isolated.link.Requests(limiter.Lose)
+					isolated.link.Requests(fakeredis.Lose)
 				}
 				c.load(5*time.Second, demand, even(), hot())
 				c.check(name, c.since(begin), 5*rate, .95, high)

@@ -8,7 +8,10 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus/testutil"
+	promtest "github.com/prometheus/client_golang/prometheus/testutil"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
 )
 
 // testNode is a limiter and its Redis.
@@ -23,7 +26,7 @@ func newTestNode(t testing.TB) *testNode {
 	return &testNode{FakeRedis: s, limiter: newTest(t, s.Use)}
 }
 
-// offer sends so many requests per second for a time, and returns how many passed.
+// offer sends requests at a fixed rate for a given time, and returns how many were admitted.
 func (c *testNode) offer(t testing.TB, d time.Duration, perSecond int, b ...Bucket) (passed int) {
 	t.Helper()
 	due := 0.
@@ -37,7 +40,7 @@ func (c *testNode) offer(t testing.TB, d time.Duration, perSecond int, b ...Buck
 }
 
 // calls returns the number of scripts that the node has sent.
-func (c *testNode) calls() float64 { return testutil.ToFloat64(c.limiter.metrics.callsOK) }
+func (c *testNode) calls() float64 { return promtest.ToFloat64(c.limiter.metrics.callsOK) }
 
 // tokensIn returns how many tokens a bucket has in Redis. It takes one of them.
 func (r *FakeRedis) tokensIn(t testing.TB, b Bucket) int {
@@ -74,7 +77,7 @@ func TestRejectedRequestUsesNoLease(t *testing.T) {
 	})
 }
 
-// More tokens are fetched before the lease is used up, so that no request waits for Redis while the limit is not used up.
+// A lease is renewed before it runs out, so no request waits for Redis while the bucket has tokens.
 func TestLeaseIsRenewedEarly(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -96,7 +99,7 @@ func TestLeaseIsRenewedEarly(t *testing.T) {
 	})
 }
 
-// While a busy bucket is empty, a node asks for it once in leaseTime.
+// While a busy bucket is empty, a node calls Redis for it once per leaseTime.
 func TestEmptyBusyBucketCostsFewCalls(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -115,11 +118,14 @@ func TestLeaseSize(t *testing.T) {
 	t.Parallel()
 	f := func(want int, l Limit, cost, members int, demand float32) {
 		t.Helper()
-		b := &bucket{}
-		b.demand.current = demand
-		if got := b.leaseSize(&l, cost, members); got != want {
-			t.Errorf("%+v, cost %d, %d nodes, demand %v: takes %d at once, want %d", l, cost, members, demand, got, want)
-		}
+		t.Run(testutil.CaseName(cost, members, demand, want), func(t *testing.T) {
+			t.Helper()
+			b := &bucket{}
+			b.demand.current = demand
+			if got := b.leaseSize(&l, cost, members); got != want {
+				t.Errorf("%+v, cost %d, %d nodes, demand %v: takes %d at once, want %d", l, cost, members, demand, got, want)
+			}
+		})
 	}
 	limit := *perSecond("r", ScopeUser, 1000, 1000)
 	f(50, limit, 1, 3, 200)
@@ -140,24 +146,24 @@ func TestLeaseSize(t *testing.T) {
 func TestDemand(t *testing.T) {
 	t.Parallel()
 	var d demand
-	f := func(at time.Duration, n int, want float64) {
+	add := func(at time.Duration, n int, want float64) {
 		t.Helper()
 		d.add(n, int64(at))
 		if got := d.tokens(); got != want {
 			t.Errorf("at %s: got %v, want %v", at, got, want)
 		}
 	}
-	f(0, 8, 8)
-	f(10*time.Millisecond, 8, 16) // a higher load counts at once
-	f(50*time.Millisecond, 0, 8)
-	f(100*time.Millisecond, 0, 4)
-	f(200*time.Millisecond, 0, 1)
-	f(time.Hour, 1, 1)
+	add(0, 8, 8)
+	add(10*time.Millisecond, 8, 16) // a higher load counts at once
+	add(50*time.Millisecond, 0, 8)
+	add(100*time.Millisecond, 0, 4)
+	add(200*time.Millisecond, 0, 1)
+	add(time.Hour, 1, 1)
 }
 
 // Tokens that arrive too late for their request are used by the next ones.
 func TestLateTokensAreUsedByNextRequests(t *testing.T) {
-	WithFaults(t, func(t *testing.T) {
+	fakeredis.WithFaults(t, func(t *testing.T) {
 		s := NewFakeRedis(t)
 		l := newTest(t, s.Use)
 		busy := Bucket{Limit: busyLimit(1000), Cost: 5}
@@ -177,37 +183,40 @@ func TestLateTokensAreUsedByNextRequests(t *testing.T) {
 		if left := s.tokensIn(t, busy); left < 985 || left > 995 {
 			t.Errorf("%d tokens left, want 995 at most, and the lease", left)
 		}
-		if b := l.store.buckets["rate:test:{busy:}"]; b.debt != 0 {
+		if b := l.store.buckets["rate:test:{busy:}"]; b.unsynced != 0 {
 			t.Errorf("the node wants to charge Redis again: %+v", b)
 		}
 	})
 }
 
-// The other nodes can use the tokens of a node that stops. Without this, they would be missing for up to 40 seconds.
-func TestCloseReturnsLeases(t *testing.T) {
+// A stopping node refunds its leases. Otherwise the other nodes could not use these tokens for up to 40 seconds.
+func TestCloseRefundsLeases(t *testing.T) {
 	t.Parallel()
 	f := func(limit *Limit) {
 		t.Helper()
-		synctest.Test(t, func(t *testing.T) {
-			s := NewFakeRedis(t)
-			l := newTest(t, s.Use)
-			b := Bucket{Limit: limit, Key: "ann"}
-			used, leased := 0, 0
-			for used < 20 || leased == 0 {
-				used += admitted(t, l, 1, b)
-				leased = l.store.find(l.newQuery([]Bucket{b}, l.now()), l.now()).lease.tokens
-			}
-			l.Close()
-			if left := s.tokensIn(t, b); left != limit.Capacity-used {
-				t.Errorf("%s: %d left after %d requests, want %d", limit.ID, left, used, limit.Capacity-used)
-			}
+		t.Run(limit.ID, func(t *testing.T) {
+			t.Helper()
+			synctest.Test(t, func(t *testing.T) {
+				s := NewFakeRedis(t)
+				l := newTest(t, s.Use)
+				b := Bucket{Limit: limit, Key: "ann"}
+				used, leased := 0, 0
+				for used < 20 || leased == 0 {
+					used += admitted(t, l, 1, b)
+					leased = l.store.find(l.newQuery([]Bucket{b}, l.now()), l.now()).lease.tokens
+				}
+				l.Close()
+				if left := s.tokensIn(t, b); left != limit.Capacity-used {
+					t.Errorf("%s: %d left after %d requests, want %d", limit.ID, left, used, limit.Capacity-used)
+				}
+			})
 		})
 	}
 	f(&Limit{ID: "rate", Scope: ScopeUser, Rate: 100, Capacity: 100, Period: time.Hour})
 	f(quota("quota", 1000, Day))
 }
 
-// A client that is always rejected after the check, for example by a function, must not cause a call for each request.
+// A client that is always rejected after the check, for example by middleware, must not cause a Redis call per request.
 func TestRefundsNeedFewCalls(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -231,8 +240,8 @@ func TestRefundsNeedFewCalls(t *testing.T) {
 	})
 }
 
-// On a Redis Cluster, a bucket can give tokens to a request that another one rejects. A client must not collect them on all nodes, and
-// use them at once.
+// On a Redis Cluster, one bucket can grant tokens to a request that another bucket rejects. A client must not be able
+// to hoard these tokens on all nodes and spend them at once.
 func TestRejectedRequestsCollectNoTokens(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -242,7 +251,7 @@ func TestRejectedRequestsCollectNoTokens(t *testing.T) {
 		var all []*Limiter
 		for range 3 {
 			l := newTest(t, s.Use)
-			l.redis.isCluster = true
+			l.isCluster = true
 			all = append(all, l)
 			var requests sync.WaitGroup
 			for range 200 {
@@ -257,28 +266,6 @@ func TestRejectedRequestsCollectNoTokens(t *testing.T) {
 		}
 		if count < 90 || count > 100 {
 			t.Errorf("admitted %d at once, want 100", count)
-		}
-	})
-}
-
-// A request that asks twice for a slot must not change what another call has noted about the lease.
-func TestRetriedRequestKeepsLeaseOfAnother(t *testing.T) {
-	WithFaults(t, func(t *testing.T) {
-		c := newTestNode(t)
-		rate, slot := Bucket{Limit: perSecond("r", ScopeUser, 100, 100), Key: "ann"}, Bucket{Limit: parallel("p", 1), Key: "ann"}
-		defer reserve(t.Context(), c.limiter, []Bucket{slot}).commit(free)
-		var requests sync.WaitGroup
-		requests.Go(func() { c.limiter.Check(t.Context(), []Bucket{rate, slot}, nil) })
-		wait(slotRetry / 2) // it has no slot, and checks again soon
-		release := c.HoldReplies()
-		defer release()
-		requests.Go(func() { c.limiter.Check(t.Context(), []Bucket{rate}, nil) })
-		wait(slotRetry) // both wait for a reply
-		release()
-		requests.Wait()
-		b := c.limiter.store.buckets["rate:test:{r:ann}"]
-		if want := times(b.limit.interval(), b.lease.tokens); want == 0 || b.lease.counted != want {
-			t.Errorf("Redis counts a lease of %d ns, but the node has noted %d", want, b.lease.counted)
 		}
 	})
 }
@@ -298,14 +285,16 @@ func TestReloadEndsLeases(t *testing.T) {
 	})
 }
 
-// After a node was killed, its leased tokens are missing until the end of the next period of 20 seconds.
+// The leased tokens of a killed node are unavailable until the end of the next 20-second period.
 func TestLeasesOfKilledNodeEnd(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s := NewFakeRedis(t)
 		killed, b := newTest(t, s.Use), Bucket{Limit: perSecond("r", ScopeUser, 100, 100), Key: "ann"}
 		admitted(t, killed, 1, b)
+		killed.store.mu.Lock()
 		leased := killed.store.buckets["rate:test:{r:ann}"].lease.tokens
+		killed.store.mu.Unlock()
 		wait(20 * time.Second)
 		if left := s.tokensIn(t, b); leased != firstLease || left != 100-leased {
 			t.Errorf("after 20 s, %d left, want 100 without the %d leased ones", left, leased)
@@ -317,7 +306,7 @@ func TestLeasesOfKilledNodeEnd(t *testing.T) {
 	})
 }
 
-// The example in the comment of the package.
+// This is the example in the package comment.
 func TestLeasesOfAnn(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -343,7 +332,7 @@ func TestLeasesOfAnn(t *testing.T) {
 	})
 }
 
-// A request can cost the whole burst. The tokens that its node has leased for cheaper requests must not be missing then.
+// A request can cost the whole burst. Tokens that its node has leased for cheaper requests must count towards it.
 func TestExpensiveRequestIsAdmittedAfterCheapOne(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -358,15 +347,15 @@ func TestExpensiveRequestIsAdmittedAfterCheapOne(t *testing.T) {
 	})
 }
 
-// When Redis fails, a node first decides some requests alone, and then returns its lease. The time since Redis last replied must not look like
-// used tokens, or clients are rejected for that long.
-func TestLeaseReturnsAfterDecisionsAlone(t *testing.T) {
+// When Redis fails, a node first decides some requests locally, and then refunds its lease. The time since the last
+// reply from Redis must not count as used tokens, or clients would be rejected for that long.
+func TestLeaseRefundAfterLocalDecisions(t *testing.T) {
 	t.Parallel()
-	b := &bucket{limit: perSecond("u", ScopeUser, 100, 150), members: 1}
+	b := &bucket{limit: perSecond("u", ScopeUser, 100, 150), scaledFor: 1}
 	now := int64(time.Minute)
-	b.redis.fullAt, b.lease.tokens = now-int64(9*time.Second), 10
-	b.fullAt = now + int64(20*time.Millisecond) // two requests
-	b.returnLease(conditions{now: now, members: 1, alone: true})
+	b.redis.tat, b.lease.tokens = now-int64(9*time.Second), 10
+	b.tat = now + int64(20*time.Millisecond) // two requests
+	b.refundLease(view{now: now, ClusterView: ClusterView{Members: 1, Local: true}})
 	if got := time.Duration(b.refillTime(now)); got > 20*time.Millisecond {
 		t.Errorf("the bucket is full after %s, want 20ms", got)
 	}

@@ -8,14 +8,14 @@ import (
 	"time"
 )
 
-// Kind is how the tokens of a limit come back.
+// Kind is how the tokens of a limit are replenished.
 type Kind uint8
 
 // The kinds of limits.
 const (
-	TokenBucket Kind = iota // continuously
+	TokenBucket Kind = iota // a rate: continuously
 	Quota                   // all at once, when the next day, week or month begins
-	Concurrency             // each one when its request ends
+	Concurrency             // each permit when its request ends. Package semaphore enforces these limits
 )
 
 // Values of [Limit.Window].
@@ -42,22 +42,22 @@ const (
 )
 
 const (
-	maxRate        = 100_000         // per second and bucket; for higher rates, the stored time is not exact enough
+	maxRate        = 100_000         // per second and bucket; for higher rates, the stored time is too coarse
 	maxQuota       = 100_000_000_000 // tokens in each window
 	maxConcurrency = 10_000          // Redis keeps a list of the requests of each caller
 	maxIDLen       = 256
 	maxFillTime    = 366 * 24 * time.Hour
 )
 
-// Limit is a limit for the whole cluster. Limits with the same ID share their buckets, also after a reload. A Limit must not
-// be changed after it was passed to [Limiter.Check].
+// Limit is a limit for the whole cluster. Limits with the same ID share their buckets, even after a reload. A Limit
+// must not be changed after it was passed to [Limiter.Check].
 type Limit struct {
 	ID    string // 1 to 256 bytes
 	Name  string // in response headers
 	Scope string // global, user, ip, header or claim
 	Kind  Kind
-	// Capacity is the number of tokens that can be used at once: the burst of a token bucket, the quota of a window, or the
-	// number of parallel requests. At least 1.
+	// Capacity is the number of tokens that can be used at once: the burst of a token bucket, the quota of a window, or
+	// the number of concurrent requests. At least 1.
 	Capacity int
 
 	Rate   int           // token bucket: tokens that are refilled in each Period, at least 1
@@ -66,14 +66,10 @@ type Limit struct {
 	Window   string         // quota: day, week or month
 	TimeZone *time.Location // quota: where the day begins; nil means UTC
 
-	// CostFrom says where the real cost of a request comes from. It is known when the request ends; until then, an estimate
-	// is reserved. Empty: the cost of the bucket is the real one. The limiter does not read the value, see [Reservation.CommitCost].
+	// CostFrom says where the real cost of a request comes from. It is known when the request ends; until then, an
+	// estimate is reserved. Empty: the cost of the bucket is the real one. The limiter does not read the value, see
+	// [Reservation.CommitCost].
 	CostFrom string
-	// Failures counts only requests that have failed, for example because of a wrong password: their cost is 1, that of others 0. Without
-	// Redis, each node allows the whole limit, so that nobody is locked out after fewer failures. Needs CostFrom.
-	Failures bool
-	// Block is for how long a caller is rejected after too many failures, see [Limiter.CountFailure]. Only for token buckets.
-	Block time.Duration
 
 	// Wait is how long a request waits in a queue instead of being rejected. Not for quotas.
 	Wait time.Duration
@@ -156,7 +152,7 @@ func (l *Limit) WindowEnd(now time.Time) time.Time {
 		month, day = month+1, 0
 	}
 	end := time.Date(year, month, day+1, 0, 0, 0, 0, l.location())
-	if end.Hour() == 23 { // summer time begins, and there is no midnight
+	if end.Hour() == 23 { // daylight saving time skips midnight
 		end = end.Add(time.Hour)
 	}
 	return end
@@ -182,8 +178,18 @@ func (l *Limit) location() *time.Location {
 	return l.TimeZone
 }
 
-// Times describe how full a bucket is: a token is the time in which it is refilled. This is also used for limits whose tokens do
-// not come back with time. Their tokens last tokenTime, and their clock stands still.
+// longestWindow returns the length of a day, a week or a long month.
+func (l *Limit) longestWindow() time.Duration {
+	switch l.Window {
+	case Week:
+		return 7 * 24 * time.Hour
+	case Month:
+		return 31 * 24 * time.Hour
+	}
+	return 24 * time.Hour
+}
+
+// tokenTime is the emission interval of a quota. Any value would do, because its clock always shows 0.
 const tokenTime = int64(time.Millisecond)
 
 // clock returns the time by which the bucket is refilled.
@@ -194,7 +200,7 @@ func (l *Limit) clock(now int64) int64 {
 	return 0
 }
 
-// interval returns the time in which one token is refilled, in nanoseconds.
+// interval returns the emission interval: the time in which one token is refilled, in nanoseconds.
 func (l *Limit) interval() int64 {
 	if l.Kind != TokenBucket {
 		return tokenTime
@@ -202,41 +208,30 @@ func (l *Limit) interval() int64 {
 	return max((int64(l.Period)+int64(l.Rate)-1)/int64(l.Rate), 1)
 }
 
-// fillTime returns the time in which an empty bucket is refilled, in nanoseconds.
-func (l *Limit) fillTime() int64 { return l.interval() * int64(l.Capacity) }
+// burstOffset returns the time in which an empty bucket is refilled, in nanoseconds.
+func (l *Limit) burstOffset() int64 { return l.interval() * int64(l.Capacity) }
 
-// longestFillTime returns the same for the lowest possible level. It is below zero if requests wait, or if one has cost more than was
-// reserved.
-// For a quota, it is that of the highest quota, because a user can have two plans at the same time.
-func (l *Limit) longestFillTime() int64 {
+// maxOffset returns the refill time from the deepest overdraft. Queued and underestimated requests overdraw a bucket. A
+// quota is only bounded by the largest possible quota, because a user can have two plans at the same time.
+func (l *Limit) maxOffset() int64 {
 	switch {
 	case l.Kind == Quota:
 		return maxQuota * tokenTime
 	case l.CostFrom != "":
-		return 2*l.fillTime() + int64(l.Wait) + int64(l.Block)
+		return 2*l.burstOffset() + int64(l.Wait)
 	}
-	return l.fillTime() + int64(l.Wait)
+	return l.burstOffset() + int64(l.Wait)
 }
 
-// failures returns the limit of failed requests, after which the bucket of this one is blocked.
-func (l *Limit) failures() *Limit {
-	own := *l
-	own.ID, own.CostFrom, own.Strict, own.Block, own.OnRedisDown = l.FailuresID(), "", true, 0, DownShare
-	return &own
-}
-
-// FailuresID is the ID under which [Limiter.CountFailure] counts.
-func (l *Limit) FailuresID() string { return "failures:" + l.ID }
-
-// part returns interval and fillTime for nodes that may use only a part of the bucket: 1/3 is one of three. A request
-// must fit even if that part is smaller than its cost, or it could never be admitted.
-func (l *Limit) part(part, parts, cost int) (interval, fillTime int64) {
-	interval, fillTime = l.interval(), l.fillTime()
-	if part >= parts {
-		return interval, fillTime
+// share returns interval and burstOffset for nodes that may use only n of all equal shares of the bucket. A request
+// must fit even if that is less than its cost, or it could never be admitted.
+func (l *Limit) share(n, all, cost int) (interval, burstOffset int64) {
+	interval, burstOffset = l.interval(), l.burstOffset()
+	if n >= all {
+		return interval, burstOffset
 	}
-	interval = scale(interval, float64(parts)/float64(part))
-	return interval, max(fillTime, times(interval, min(cost, l.Capacity)))
+	interval = scale(interval, float64(all)/float64(n))
+	return interval, max(burstOffset, times(interval, min(cost, l.Capacity)))
 }
 
 // maxTime is the longest time for calculations. Sums of a few of them fit into an int64.
@@ -249,61 +244,4 @@ func times(t int64, n int) int64 {
 		return maxTime
 	}
 	return t * int64(n)
-}
-
-// Bucket is what a request is charged to.
-type Bucket struct {
-	Limit  *Limit // not nil, and valid
-	Key    string // user, address or value; empty for a global limit
-	Cost   int    // tokens; less than 1 counts as 1
-	NoWait bool   // the request is rejected if it would have to wait for its turn
-
-	item int // index in the query
-}
-
-// Source is what a decision is based on.
-type Source uint8
-
-// The sources of a decision.
-const (
-	SourceNone   Source = iota // there was no limit
-	SourceRedis                // a call of Redis
-	SourceLease                // tokens that this node has leased
-	SourceDeny                 // an earlier response of Redis: the bucket is still empty
-	SourceLocal                // this node alone
-	SourceOpen                 // on_redis_down: open
-	SourceClosed               // on_redis_down: closed
-)
-
-const sourceCount = int(SourceClosed) + 1
-
-// String returns the name in logs and metrics.
-func (s Source) String() string {
-	return [sourceCount]string{"none", "redis", "lease", "deny_cache", "local", "open", "closed"}[s]
-}
-
-// Fallback reports whether the decision was made without Redis.
-func (s Source) Fallback() bool { return s >= SourceLocal }
-
-// Decision is the result of [Limiter.Check].
-type Decision struct {
-	// Allowed reports whether the request is admitted. If so, all its buckets were charged, otherwise none.
-	Allowed bool
-	// Limit is the limit that rejects the request for the longest time or, if it is admitted, the one with the fewest
-	// tokens left. The global limit is not reported then. The fields below describe this limit. nil: there is none.
-	Limit *Limit
-	// Waiter is set if an admitted request must wait in a queue. The caller must then call [Waiter.Wait]. nil: the request can start.
-	Waiter *Waiter
-	// Shadow is the first shadow limit that would have rejected the request. nil: there is none.
-	Shadow *Limit
-	// Source is what the decision is based on.
-	Source Source
-	// Remaining is the number of tokens left. Without Redis, it is that of this node.
-	Remaining int
-	// RetryAfter is the time until the request would be admitted. 0 if it is.
-	RetryAfter time.Duration
-	// ResetAfter is the time until the bucket is full. It is 0 for parallel requests, because nobody knows when they end.
-	ResetAfter time.Duration
-	// Took is the duration of the check.
-	Took time.Duration
 }

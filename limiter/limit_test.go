@@ -4,15 +4,20 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 func TestLimitValidate(t *testing.T) {
 	t.Parallel()
 	f := func(change func(*Limit), want ...string) {
 		t.Helper()
-		l := Limit{ID: "a", Scope: ScopeUser, Rate: 10, Capacity: 10, Period: time.Second}
-		change(&l)
-		checkProblems(t, l.Validate(), want)
+		t.Run(testutil.CaseName(want), func(t *testing.T) {
+			t.Helper()
+			l := Limit{ID: "a", Scope: ScopeUser, Rate: 10, Capacity: 10, Period: time.Second}
+			change(&l)
+			checkProblems(t, l.Validate(), want)
+		})
 	}
 	f(func(*Limit) {})
 	f(func(l *Limit) { l.Rate = 100_000 })

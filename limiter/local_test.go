@@ -12,10 +12,12 @@ import (
 
 	"github.com/redis/go-redis/v9/logging"
 	"go.uber.org/goleak"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 func TestMain(m *testing.M) {
-	debug.SetGCPercent(400) // the scripts of the fake Redis leave much garbage, and little else
+	debug.SetGCPercent(400) // the fake Redis's scripts allocate a lot, but the live heap is small
 	logging.Disable()
 	goleak.VerifyTestMain(m)
 }
@@ -24,13 +26,9 @@ func perSecond(id, scope string, rate, burst int) *Limit {
 	return &Limit{ID: id, Scope: scope, Rate: rate, Capacity: burst, Period: time.Second}
 }
 
-// clock is a clock that only advances when a test calls add.
-type clock struct{ ns atomic.Int64 }
+func newClock() *testutil.Clock { return testutil.NewClock(time.Unix(1_800_000_000, 0)) }
 
-func (c *clock) now() time.Time      { return time.Unix(1_800_000_000, c.ns.Load()) }
-func (c *clock) add(d time.Duration) { c.ns.Add(int64(d)) }
-
-// newTest makes a limiter that is closed with the test.
+// newTest returns a limiter that is closed when the test ends.
 func newTest(t testing.TB, change func(*Options)) *Limiter {
 	t.Helper()
 	var o Options
@@ -71,20 +69,23 @@ func TestLocalShare(t *testing.T) {
 	t.Parallel()
 	f := func(members, minMembers, n, want, later int) {
 		t.Helper()
-		var c clock
-		l := newTest(t, func(o *Options) {
-			o.Now = c.now
-			o.Size = func() int { return members }
-			o.MinMembers = minMembers
+		t.Run(testutil.CaseName(members, minMembers), func(t *testing.T) {
+			t.Helper()
+			c := newClock()
+			l := newTest(t, func(o *Options) {
+				o.Now = c.Now
+				o.Size = func() int { return members }
+				o.MinMembers = minMembers
+			})
+			b := Bucket{Limit: perSecond("r", ScopeUser, 50, 100), Key: "ann"}
+			if got := admitted(t, l, n, b); got != want {
+				t.Errorf("%d members, min %d: admitted %d of %d, want %d", members, minMembers, got, n, want)
+			}
+			c.Advance(time.Second)
+			if got := admitted(t, l, n, b); got != later {
+				t.Errorf("%d members, min %d: a second later admitted %d of %d, want %d", members, minMembers, got, n, later)
+			}
 		})
-		b := Bucket{Limit: perSecond("r", ScopeUser, 50, 100), Key: "ann"}
-		if got := admitted(t, l, n, b); got != want {
-			t.Errorf("%d members, min %d: admitted %d of %d, want %d", members, minMembers, got, n, want)
-		}
-		c.add(time.Second)
-		if got := admitted(t, l, n, b); got != later {
-			t.Errorf("%d members, min %d: a second later admitted %d of %d, want %d", members, minMembers, got, n, later)
-		}
 	}
 	f(1, 1, 120, 100, 50)
 	f(5, 1, 120, 20, 10)
@@ -95,50 +96,52 @@ func TestLocalShare(t *testing.T) {
 
 func TestLocalDecision(t *testing.T) {
 	t.Parallel()
-	var c clock
-	l := newTest(t, func(o *Options) { o.Now = c.now })
+	c := newClock()
+	l := newTest(t, func(o *Options) { o.Now = c.Now })
 	all := perSecond("all", ScopeGlobal, 1000, 3)
 	user := perSecond("user", ScopeUser, 10, 10)
 	ip := perSecond("ip", ScopeIP, 10, 5)
 	b := []Bucket{{Limit: all}, {Limit: user, Key: "ann"}, {Limit: ip, Key: "::1"}}
 
-	f := func(want Decision) {
+	expect := func(want Decision) {
 		t.Helper()
 		sameDecision(t, l.Check(t.Context(), b, nil), want)
 	}
 	ms := time.Millisecond
-	f(Decision{Allowed: true, Limit: ip, Source: SourceLocal, Remaining: 4, ResetAfter: 100 * ms})
-	f(Decision{Allowed: true, Limit: ip, Source: SourceLocal, Remaining: 3, ResetAfter: 200 * ms})
-	f(Decision{Allowed: true, Limit: ip, Source: SourceLocal, Remaining: 2, ResetAfter: 300 * ms})
-	f(Decision{Limit: all, Source: SourceLocal, RetryAfter: ms, ResetAfter: 3 * ms})
+	expect(Decision{Allowed: true, Limit: ip, Source: SourceLocal, Remaining: 4, ResetAfter: 100 * ms})
+	expect(Decision{Allowed: true, Limit: ip, Source: SourceLocal, Remaining: 3, ResetAfter: 200 * ms})
+	expect(Decision{Allowed: true, Limit: ip, Source: SourceLocal, Remaining: 2, ResetAfter: 300 * ms})
+	expect(Decision{Limit: all, Source: SourceLocal, RetryAfter: ms, ResetAfter: 3 * ms})
 	b[2].Cost = 4 // now two buckets deny, and the longer wait counts
-	f(Decision{Limit: ip, Source: SourceLocal, Remaining: 2, RetryAfter: 200 * ms, ResetAfter: 300 * ms})
+	expect(Decision{Limit: ip, Source: SourceLocal, Remaining: 2, RetryAfter: 200 * ms, ResetAfter: 300 * ms})
 	b = b[:1]
-	c.add(3 * ms)
-	f(Decision{Allowed: true, Source: SourceLocal}) // decisions contain nothing about a global bucket
+	c.Advance(3 * ms)
+	expect(Decision{Allowed: true, Source: SourceLocal}) // decisions contain nothing about a global bucket
 	b = nil
-	f(Decision{Allowed: true})
+	expect(Decision{Allowed: true})
 }
 
-// combos calls f with every combination of three buckets that are full or empty.
-func combos(f func(full [3]bool)) {
+// combos runs a subtest for every combination of three buckets that are full or empty.
+func combos(t *testing.T, test func(t *testing.T, full [3]bool)) {
+	t.Helper()
 	for i := range 8 {
-		f([3]bool{i&1 != 0, i&2 != 0, i&4 != 0})
+		full := [3]bool{i&1 != 0, i&2 != 0, i&4 != 0}
+		t.Run(testutil.CaseName(full), func(t *testing.T) { test(t, full) })
 	}
 }
 
 func TestLocalDenialChargesNothing(t *testing.T) {
 	t.Parallel()
-	combos(func(full [3]bool) { checkDenial(t, full, nil) })
+	combos(t, func(t *testing.T, full [3]bool) { checkDenial(t, full, nil) })
 }
 
 // checkDenial empties the buckets that should not be full, checks all three at once, and then reads each
 // bucket alone.
 func checkDenial(t *testing.T, full [3]bool, change func(*Options)) {
 	t.Helper()
-	var c clock
+	c := newClock()
 	l := newTest(t, func(o *Options) {
-		o.Now = c.now
+		o.Now = c.Now
 		if change != nil {
 			change(o)
 		}
@@ -170,8 +173,8 @@ func checkDenial(t *testing.T, full [3]bool, change func(*Options)) {
 
 func TestSameBucketTwiceCostsTwice(t *testing.T) {
 	t.Parallel()
-	var c clock
-	l := newTest(t, func(o *Options) { o.Now = c.now })
+	c := newClock()
+	l := newTest(t, func(o *Options) { o.Now = c.Now })
 	b := Bucket{Limit: perSecond("r", ScopeUser, 1, 10), Key: "ann"}
 	if got := admitted(t, l, 10, b, b); got != 5 {
 		t.Errorf("admitted %d, want 5", got)
@@ -180,8 +183,8 @@ func TestSameBucketTwiceCostsTwice(t *testing.T) {
 
 func TestLocalAdmitsAfterLimitChanges(t *testing.T) {
 	t.Parallel()
-	var c clock
-	l := newTest(t, func(o *Options) { o.Now = c.now })
+	c := newClock()
+	l := newTest(t, func(o *Options) { o.Now = c.Now })
 	slow := &Limit{ID: "r", Scope: ScopeUser, Rate: 100, Capacity: 100, Period: time.Hour}
 	admitted(t, l, 100, Bucket{Limit: slow, Key: "ann"})
 	fast := perSecond("r", ScopeUser, 100, 100)
@@ -189,7 +192,7 @@ func TestLocalAdmitsAfterLimitChanges(t *testing.T) {
 	if d.Allowed || d.RetryAfter != 10*time.Millisecond {
 		t.Errorf("got %+v, want denied for 10ms", d)
 	}
-	c.add(time.Second)
+	c.Advance(time.Second)
 	if got := admitted(t, l, 200, Bucket{Limit: fast, Key: "ann"}); got != 100 {
 		t.Errorf("a second later admitted %d, want 100", got)
 	}
@@ -197,8 +200,8 @@ func TestLocalAdmitsAfterLimitChanges(t *testing.T) {
 
 func TestRetain(t *testing.T) {
 	t.Parallel()
-	var c clock
-	l := newTest(t, func(o *Options) { o.Now = c.now })
+	c := newClock()
+	l := newTest(t, func(o *Options) { o.Now = c.Now })
 	keep := Bucket{Limit: perSecond("keep", ScopeUser, 1, 5), Key: "ann"}
 	drop := Bucket{Limit: perSecond("drop", ScopeUser, 1, 5), Key: "ann"}
 	admitted(t, l, 5, keep)
@@ -214,8 +217,8 @@ func TestRetain(t *testing.T) {
 
 func TestConcurrentChecksAdmitExactly(t *testing.T) {
 	t.Parallel()
-	var c clock
-	l := newTest(t, func(o *Options) { o.Now = c.now })
+	c := newClock()
+	l := newTest(t, func(o *Options) { o.Now = c.Now })
 	b := []Bucket{
 		{Limit: perSecond("all", ScopeGlobal, 1, 100)},
 		{Limit: perSecond("user", ScopeUser, 1, 1000), Key: "ann"},

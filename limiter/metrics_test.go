@@ -7,6 +7,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	dto "github.com/prometheus/client_model/go"
+
+	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 )
 
 func TestMetrics(t *testing.T) {
@@ -15,37 +17,37 @@ func TestMetrics(t *testing.T) {
 		l, reg := newWithMetrics(t)
 		user, ip := perSecond("u", ScopeUser, 1, 2), perSecond("i", ScopeIP, 1, 3)
 		admitted(t, l, 4, Bucket{Limit: user}, Bucket{Limit: ip})
-		l.breaker.fail(breakerFailures, errBroken, l.now())
+		loseRedis(l)
 		admitted(t, l, 1, Bucket{Limit: ip})
 
 		got := gather(t, reg)
-		f := func(name string, want float64) {
+		expect := func(name string, want float64) {
 			t.Helper()
 			if v, ok := got[name]; !ok || v != want {
 				t.Errorf("%s is %v (present %v), want %v", name, v, ok, want)
 			}
 		}
-		f(`gateway_limiter_decisions_total{allowed,user,redis}`, 2)
-		f(`gateway_limiter_decisions_total{denied,user,redis}`, 0)
-		f(`gateway_limiter_decisions_total{denied,user,deny_cache}`, 2)
-		f(`gateway_limiter_decisions_total{allowed,ip,redis}`, 2)
-		f(`gateway_limiter_decisions_total{denied,ip,redis}`, 0)
-		f(`gateway_limiter_decisions_total{denied,ip,local}`, 1) // one token of three is left, which is less than one for each node
-		f(`gateway_limiter_check_duration_seconds{redis}`, 2)
-		f(`gateway_limiter_check_duration_seconds{deny_cache}`, 2)
-		f(`gateway_limiter_check_duration_seconds{local}`, 1)
-		f(`gateway_limiter_redis_calls_total{ok}`, 2)
-		f(`gateway_limiter_redis_calls_total{timeout}`, 0)
-		f(`gateway_limiter_redis_calls_total{error}`, 0)
-		f(`gateway_limiter_breaker_state{}`, 2)
-		f(`gateway_limiter_mode{redis}`, 0)
-		f(`gateway_limiter_mode{local}`, 1)
-		f(`gateway_limiter_divisor{}`, 3)
-		if n := got[`gateway_limiter_redis_connections{idle}`] + got[`gateway_limiter_redis_connections{in_use}`]; n < 1 || n > 2*batchWorkers {
+		expect(`gateway_limiter_decisions_total{allowed,user,redis}`, 2)
+		expect(`gateway_limiter_decisions_total{denied,user,redis}`, 0)
+		expect(`gateway_limiter_decisions_total{denied,user,deny_cache}`, 2)
+		expect(`gateway_limiter_decisions_total{allowed,ip,redis}`, 2)
+		expect(`gateway_limiter_decisions_total{denied,ip,redis}`, 0)
+		expect(`gateway_limiter_decisions_total{denied,ip,local}`, 1) // the one remaining token cannot be split among three nodes
+		expect(`gateway_limiter_check_duration_seconds{redis}`, 2)
+		expect(`gateway_limiter_check_duration_seconds{deny_cache}`, 2)
+		expect(`gateway_limiter_check_duration_seconds{local}`, 1)
+		expect(`gateway_limiter_redis_calls_total{ok}`, 2)
+		expect(`gateway_limiter_redis_calls_total{timeout}`, 0)
+		expect(`gateway_limiter_redis_calls_total{error}`, 0)
+		expect(`gateway_limiter_breaker_state{}`, 2)
+		expect(`gateway_limiter_mode{redis}`, 0)
+		expect(`gateway_limiter_mode{local}`, 1)
+		expect(`gateway_limiter_divisor{}`, 3)
+		if n := got[`gateway_limiter_redis_connections{idle}`] + got[`gateway_limiter_redis_connections{in_use}`]; n < 1 || n > redisclient.MaxConns {
 			t.Errorf("%v connections to Redis", n)
 		}
-		f(`gateway_limiter_mode_switches_total{local}`, 1)
-		f(`gateway_limiter_mode_switches_total{redis}`, 0)
+		expect(`gateway_limiter_mode_switches_total{local}`, 1)
+		expect(`gateway_limiter_mode_switches_total{redis}`, 0)
 	})
 }
 

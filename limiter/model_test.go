@@ -7,17 +7,11 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
-// fewerIfShort returns how many random runs a test makes. With -short, as with the race detector, one must do.
-func fewerIfShort(n uint64) uint64 {
-	if testing.Short() {
-		return 1
-	}
-	return n
-}
-
-// reference is a token bucket as textbooks describe it.
+// reference is a textbook token bucket.
 type reference struct {
 	limit  *Limit
 	tokens float64
@@ -37,8 +31,8 @@ func (r *reference) take(now time.Time, cost int) bool {
 	return true
 }
 
-// checkReminder calls Redis after it has lost data. The call contains how full the bucket is, without the time
-// that the call may take.
+// checkReminder calls Redis after it has lost data. The call restores the bucket's level, less the time that the call
+// may take.
 func (r *reference) checkReminder(t *testing.T, l *Limiter, key string) {
 	t.Helper()
 	b := l.store.buckets[key]
@@ -46,22 +40,22 @@ func (r *reference) checkReminder(t *testing.T, l *Limiter, key string) {
 		return
 	}
 	r.take(time.Now(), 0)
-	l.redis.send([]*query{l.store.debtQuery([]*bucket{b}, l.conditions())})
-	left := float64(r.limit.Capacity) - float64(max(b.redis.fullAt-l.now(), 0))/float64(r.limit.interval())
-	if most := r.tokens + l.timeout.Seconds()*float64(r.limit.Rate); left < r.tokens-1e-3 || left > most+1e-3 {
+	l.syncNow(b)
+	left := float64(r.limit.Capacity) - float64(max(b.redis.tat-l.now(), 0))/float64(r.limit.interval())
+	if most := r.tokens + l.redis.Timeout.Seconds()*float64(r.limit.Rate); left < r.tokens-1e-3 || left > most+1e-3 {
 		t.Fatalf("%d/s, burst %d: %.4f tokens are left after Redis lost data, want %.4f to %.4f", r.limit.Rate, r.limit.Capacity, left, r.tokens, most)
 	}
 	r.tokens = left
 }
 
-// Redis, a node without Redis and a node that changes between both decide like the reference, for random limits, costs and
-// pauses. It does not matter that Redis loses its data, gets old data back, or is away for some time.
+// Redis, a node without Redis and a node that switches between the two all decide like the reference, for random
+// limits, costs and pauses. This holds even if Redis loses its data, restores an old snapshot or is down for a while.
 func TestDecisionsMatchReference(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{"redis", "alone", "outages", "lost data", "old data"} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			for seed := range fewerIfShort(8) {
+			for seed := range testutil.Size[uint64](1, 8) {
 				synctest.Test(t, func(t *testing.T) { compare(t, name, rand.New(rand.NewPCG(seed, 1))) })
 			}
 		})

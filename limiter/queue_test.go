@@ -12,78 +12,77 @@ import (
 	"time"
 
 	"golang.org/x/time/rate"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
 )
 
-// waitForTurn checks one bucket as the pipeline does, and returns whether the request can start.
-func waitForTurn(ctx context.Context, l *Limiter, b Bucket) (Decision, bool) {
+// waitInQueue checks one bucket as the pipeline does, and returns whether the request can start.
+func waitInQueue(ctx context.Context, l *Limiter, b Bucket) (Decision, bool) {
 	d := reserve(ctx, l, []Bucket{b})
 	return d.Decision, d.Allowed && (d.Waiter == nil || d.Waiter.Wait(ctx) == nil)
 }
 
-// Three nodes let each request wait exactly as long as golang.org/x/time/rate, which is a token bucket of somebody else.
+// Three nodes delay each request exactly as long as golang.org/x/time/rate, an independent implementation, does.
 func TestWaitMatchesReference(t *testing.T) {
 	t.Parallel()
-	seeds := uint64(20)
-	if testing.Short() {
-		seeds = 3
-	}
+	seeds := testutil.Size[uint64](1, 20)
 	for seed := range 2 * seeds {
-		synctest.Test(t, func(t *testing.T) {
-			rng := rand.New(rand.NewPCG(seed, 2))
-			nodes := []*Limiter{newTest(t, nil)}
-			if seed%2 == 0 {
-				nodes = threeNodes(t, NewFakeRedis(t))
-			}
-			perSec, burst, maxWait := 1+rng.IntN(50), 1+rng.IntN(20), time.Duration(rng.IntN(5000))*time.Millisecond
-			limit := perSecond("r", ScopeUser, perSec, burst)
-			limit.Wait = maxWait
-			reference := rate.NewLimiter(rate.Limit(perSec), burst)
-			var all sync.WaitGroup
-			for i := range 400 {
-				wait(time.Duration(rng.IntN(2_000_000/perSec)) * time.Microsecond)
-				cost := 1 + rng.IntN(min(burst, 3))
-				now := time.Now()
-				r := reference.ReserveN(now, cost)
-				want := r.DelayFrom(now)
-				isClose := (want - maxWait).Abs() < 50*time.Microsecond // rounding decides
-				if want > maxWait || isClose {
-					r.CancelAt(now)
+		t.Run(testutil.CaseName("seed", seed), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				rng := rand.New(rand.NewPCG(seed, 2))
+				nodes := []*Limiter{newTest(t, nil)}
+				if seed%2 == 0 {
+					nodes = threeNodes(t, NewFakeRedis(t))
 				}
-				if isClose {
-					continue
-				}
-				all.Go(func() {
-					d, allowed := waitForTurn(t.Context(), nodes[i%len(nodes)], Bucket{Limit: limit, Key: "ann", Cost: cost})
-					took := time.Since(now)
-					switch {
-					case allowed != (want <= maxWait):
-						t.Errorf("seed %d, request %d: allowed %t after %s, want a wait of %s, at most %s", seed, i, allowed, took, want, maxWait)
-					case allowed && (took-want).Abs() > 100*time.Microsecond:
-						t.Errorf("seed %d, request %d: waited %s, want %s", seed, i, took, want)
-					case !allowed && (took > time.Millisecond || d.RetryAfter > want-maxWait+100*time.Microsecond):
-						t.Errorf("seed %d, request %d: rejected after %s, Retry-After %s; want at once, %s", seed, i, took, d.RetryAfter, want-maxWait)
+				perSec, burst, maxWait := 1+rng.IntN(50), 1+rng.IntN(20), time.Duration(rng.IntN(5000))*time.Millisecond
+				limit := perSecond("r", ScopeUser, perSec, burst)
+				limit.Wait = maxWait
+				reference := rate.NewLimiter(rate.Limit(perSec), burst)
+				var all sync.WaitGroup
+				for i := range 400 {
+					wait(time.Duration(rng.IntN(2_000_000/perSec)) * time.Microsecond)
+					cost := 1 + rng.IntN(min(burst, 3))
+					now := time.Now()
+					r := reference.ReserveN(now, cost)
+					want := r.DelayFrom(now)
+					isClose := (want - maxWait).Abs() < 50*time.Microsecond // rounding decides
+					if want > maxWait || isClose {
+						r.CancelAt(now)
 					}
-				})
-				synctest.Wait()
-			}
-			all.Wait()
+					if isClose {
+						continue
+					}
+					all.Go(func() {
+						d, allowed := waitInQueue(t.Context(), nodes[i%len(nodes)], Bucket{Limit: limit, Key: "ann", Cost: cost})
+						took := time.Since(now)
+						switch {
+						case allowed != (want <= maxWait):
+							t.Errorf("seed %d, request %d: allowed %t after %s, want a wait of %s, at most %s", seed, i, allowed, took, want, maxWait)
+						case allowed && (took-want).Abs() > 100*time.Microsecond:
+							t.Errorf("seed %d, request %d: waited %s, want %s", seed, i, took, want)
+						case !allowed && (took > time.Millisecond || d.RetryAfter > want-maxWait+100*time.Microsecond):
+							t.Errorf("seed %d, request %d: rejected after %s, Retry-After %s; want at once, %s", seed, i, took, d.RetryAfter, want-maxWait)
+						}
+					})
+					synctest.Wait()
+				}
+				all.Wait()
+			})
 		})
-		if t.Failed() {
-			return
-		}
 	}
 }
 
-// Requests that leave let those behind them start earlier, on all nodes.
-func TestLeavingTheLineMovesOthersUp(t *testing.T) {
+// When requests leave the queue, the requests behind them start earlier, on all nodes.
+func TestLeavingTheQueueMovesOthersUp(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		nodes := threeNodes(t, NewFakeRedis(t))
 		limit := perSecond("r", ScopeUser, 10, 1)
 		limit.Wait = 10 * time.Second
 		b := Bucket{Limit: limit, Key: "ann"}
-		for i := range 6 { // so that all nodes listen
-			waitForTurn(t.Context(), nodes[i%3], b)
+		for i := range 6 { // so that all nodes subscribe
+			waitInQueue(t.Context(), nodes[i%3], b)
 		}
 		wait(time.Second)
 		start := time.Now()
@@ -91,7 +90,7 @@ func TestLeavingTheLineMovesOthersUp(t *testing.T) {
 		var all sync.WaitGroup
 		send := func(i int, ctx context.Context) {
 			all.Go(func() {
-				if _, allowed := waitForTurn(ctx, nodes[i%3], b); allowed {
+				if _, allowed := waitInQueue(ctx, nodes[i%3], b); allowed {
 					started[i] = time.Since(start)
 				}
 			})
@@ -109,7 +108,7 @@ func TestLeavingTheLineMovesOthersUp(t *testing.T) {
 		wait(5 * time.Millisecond)
 		send(31, t.Context()) // joins at the end
 		all.Wait()
-		place := 0
+		position := 0
 		for i, at := range started {
 			if i >= 5 && i < 15 {
 				if at != 0 {
@@ -117,31 +116,31 @@ func TestLeavingTheLineMovesOthersUp(t *testing.T) {
 				}
 				continue
 			}
-			if want := time.Duration(place) * 100 * time.Millisecond; (at - want).Abs() > time.Millisecond {
+			if want := time.Duration(position) * 100 * time.Millisecond; (at - want).Abs() > time.Millisecond {
 				t.Errorf("request %d started after %s, want %s", i, at, want)
 			}
-			place++
+			position++
 		}
 	})
 }
 
-// After a reload, a node has tokens that it leased while the limit had no line. They would pass it.
-func TestLineHasNoLeases(t *testing.T) {
+// A reload adds a queue to a limit. Tokens that were leased earlier must not let requests bypass the queue.
+func TestQueueHasNoLeases(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s := NewFakeRedis(t)
 		l := newTest(t, s.Use)
 		limit := perSecond("r", ScopeUser, 100, 100)
 		admitted(t, l, 10, Bucket{Limit: limit, Key: "ann"})
-		withLine := *limit
-		withLine.Wait = time.Second
-		if d := reserve(t.Context(), l, []Bucket{{Limit: &withLine, Key: "ann"}}); d.Source != SourceRedis || d.Remaining != 89 {
+		withQueue := *limit
+		withQueue.Wait = time.Second
+		if d := reserve(t.Context(), l, []Bucket{{Limit: &withQueue, Key: "ann"}}); d.Source != SourceRedis || d.Remaining != 89 {
 			t.Errorf("got %+v, want a decision of Redis that leaves 89 tokens", d)
 		}
 	})
 }
 
-// leave lets a request wait in line until its client disconnects after d, and ends it.
+// leave queues a request until its client disconnects after d, and then ends it.
 func leave(t *testing.T, l *Limiter, d time.Duration, b ...Bucket) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -158,20 +157,21 @@ func leave(t *testing.T, l *Limiter, d time.Duration, b ...Bucket) {
 	decision.commit(func(string) (int, bool) { return 0, true })
 }
 
-// If the cost is known only after the response, the reserved tokens of a request that leaves the line are returned once.
-func TestLeavingTheLineReturnsReservedTokensOnce(t *testing.T) {
+// If the cost is known only after the response, a request that leaves the queue gets its reservation refunded once.
+func TestLeavingTheQueueRefundsReservedTokensOnce(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		l := newTest(t, NewFakeRedis(t).Use)
 		perDay := quota("q", 100, Day)
 		perDay.CostFrom = "ms"
-		line := perSecond("r", ScopeUser, 1, 1)
-		line.Wait = time.Minute
-		budget, turn := Bucket{Limit: perDay, Key: "ann", Cost: 10}, Bucket{Limit: line, Key: "ann"}
-		reserve(t.Context(), l, []Bucket{budget, turn})
+		queued := perSecond("r", ScopeUser, 1, 1)
+		queued.Wait = time.Minute
+		budget, rate := Bucket{Limit: perDay, Key: "ann", Cost: 10}, Bucket{Limit: queued, Key: "ann"}
+		reserve(t.Context(), l, []Bucket{budget, rate})
 		admitted(t, l, 4, budget)
-		leave(t, l, time.Millisecond, budget, turn)
-		if got := l.Return(budget, 0).Used; got != 50 {
+		leave(t, l, time.Millisecond, budget, rate)
+		synctest.Wait() // Redis has the refund
+		if got := l.Refund(budget, 0).Used; got != 50 {
 			t.Errorf("%d tokens are used, want 50 as before", got)
 		}
 		if got := l.store.buckets["rate:test:{q:ann:2027-01-15}"].averageCost; got != 0 {
@@ -180,40 +180,31 @@ func TestLeavingTheLineReturnsReservedTokensOnce(t *testing.T) {
 	})
 }
 
-// Clients cannot save tokens: what a bucket has refilled while a request waited for another limit is not returned to it a second time.
-func TestLeavingTheLineReturnsNothingThatWasRefilled(t *testing.T) {
+// Clients cannot hoard tokens: what a bucket has refilled while a request waited for another limit is not refunded too.
+func TestLeavingTheQueueRefundsNothingThatWasRefilled(t *testing.T) {
 	t.Parallel()
-	f := func(change func(*Options)) {
-		t.Helper()
-		synctest.Test(t, func(t *testing.T) {
-			if change == nil {
-				change = NewFakeRedis(t).Use
-			}
-			l := newTest(t, change)
-			line := perSecond("line", ScopeUser, 1, 1)
-			line.Wait = time.Minute
-			turn, other := Bucket{Limit: line, Key: "ann"}, Bucket{Limit: perSecond("other", ScopeUser, 10, 10), Key: "ann"}
-			admitted(t, l, 1, turn)
-			var all sync.WaitGroup
-			for range 8 {
-				all.Go(func() { leave(t, l, 900*time.Millisecond, turn, other) })
-			}
-			wait(890 * time.Millisecond)
-			first := admitted(t, l, 10, other)
-			all.Wait()
-			wait(10 * time.Millisecond)
-			if second := admitted(t, l, 10, other); first < 8 || second > 2 {
-				t.Errorf("%d requests are admitted, and %d more after the others have left; want 8, and those of 20 ms", first, second)
-			}
-		})
-	}
-	f(nil)
-	f(func(*Options) {}) // without Redis
+	withAndWithoutRedis(t, func(t *testing.T, l *Limiter) {
+		limit := perSecond("queued", ScopeUser, 1, 1)
+		limit.Wait = time.Minute
+		queued, other := Bucket{Limit: limit, Key: "ann"}, Bucket{Limit: perSecond("other", ScopeUser, 10, 10), Key: "ann"}
+		admitted(t, l, 1, queued)
+		var all sync.WaitGroup
+		for range 8 {
+			all.Go(func() { leave(t, l, 900*time.Millisecond, queued, other) })
+		}
+		wait(890 * time.Millisecond)
+		first := admitted(t, l, 10, other)
+		all.Wait()
+		wait(10 * time.Millisecond)
+		if second := admitted(t, l, 10, other); first < 8 || second > 2 {
+			t.Errorf("%d requests are admitted, and %d more after the others have left; want 8, and 20 ms of refill", first, second)
+		}
+	})
 }
 
 // A Redis that does not answer a subscription does not keep a node from stopping.
 func TestCloseWhileRedisDoesNotConfirmSubscription(t *testing.T) {
-	WithFaults(t, func(t *testing.T) {
+	fakeredis.WithFaults(t, func(t *testing.T) {
 		s := NewFakeRedis(t)
 		l := newTest(t, s.Use)
 		limit := perSecond("r", ScopeUser, 1, 1)
@@ -226,7 +217,7 @@ func TestCloseWhileRedisDoesNotConfirmSubscription(t *testing.T) {
 			}
 			return b, true
 		})
-		waitForTurn(t.Context(), l, b)
+		waitInQueue(t.Context(), l, b)
 		start := time.Now()
 		l.Close()
 		if took := time.Since(start); took > 2*time.Second {
@@ -235,11 +226,12 @@ func TestCloseWhileRedisDoesNotConfirmSubscription(t *testing.T) {
 	})
 }
 
-// When Redis is back, it learns of the tokens of requests that have left the line. They must not let others start at the same moment.
-func TestLineKeepsRateAfterOutage(t *testing.T) {
+// After an outage, Redis receives the refunds of requests that have left the queue. These refunds must not let several
+// requests start at the same moment.
+func TestQueueKeepsRateAfterOutage(t *testing.T) {
 	for _, leavesDuringOutage := range []bool{true, false} {
 		t.Run(strconv.FormatBool(leavesDuringOutage), func(t *testing.T) {
-			WithFaults(t, func(t *testing.T) {
+			fakeredis.WithFaults(t, func(t *testing.T) {
 				s := NewFakeRedis(t)
 				l := newTest(t, s.Use)
 				limit := perSecond("r", ScopeUser, 1, 1)
@@ -251,7 +243,7 @@ func TestLineKeepsRateAfterOutage(t *testing.T) {
 				started := make([]time.Duration, 10)
 				sendLeaving := func() {
 					for range 10 {
-						all.Go(func() { waitForTurn(leaving, l, b) })
+						all.Go(func() { waitInQueue(leaving, l, b) })
 					}
 					synctest.Wait()
 				}
@@ -260,12 +252,12 @@ func TestLineKeepsRateAfterOutage(t *testing.T) {
 				}
 				for i := range started {
 					all.Go(func() {
-						waitForTurn(t.Context(), l, b)
+						waitInQueue(t.Context(), l, b)
 						started[i] = time.Since(start)
 					})
 				}
 				synctest.Wait()
-				s.Requests(Lose)
+				s.Requests(fakeredis.Lose)
 				for l.Mode() == ModeRedis {
 					admitted(t, l, 1, Bucket{Limit: limit, Key: "bob"})
 					wait(10 * time.Millisecond)
@@ -292,8 +284,8 @@ func TestLineKeepsRateAfterOutage(t *testing.T) {
 	}
 }
 
-// Somebody else can use the same Redis. Messages with impossible numbers change nothing.
-func TestLineIgnoresImpossibleMessages(t *testing.T) {
+// Other programs may share the Redis server. Messages with impossible numbers are ignored.
+func TestQueueIgnoresImpossibleMessages(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s := NewFakeRedis(t)
@@ -305,18 +297,18 @@ func TestLineIgnoresImpossibleMessages(t *testing.T) {
 		start := time.Now()
 		time.AfterFunc(500*time.Millisecond, func() {
 			for _, numbers := range []string{"0 -9000000 1", "0 9000000000000000 9000000000000000", "0 9000000 1", "0 x 1", "0 0", "", "0 0 999999999999999999999"} {
-				s.Publish("rate:test:line", numbers+" rate:test:{r:ann}")
+				s.Publish("rate:test:refunds", numbers+" rate:test:{r:ann}")
 			}
 		})
-		if _, allowed := waitForTurn(t.Context(), l, b); !allowed || time.Since(start).Round(time.Millisecond) != time.Second {
+		if _, allowed := waitInQueue(t.Context(), l, b); !allowed || time.Since(start).Round(time.Millisecond) != time.Second {
 			t.Errorf("the request has started after %s (%t), want 1s", time.Since(start), allowed)
 		}
 	})
 }
 
-// After a reload that raises a rate, a request that leaves the line returns one token of the new limit, and not all that were refilled in
-// the time of an old one.
-func TestLeavingTheLineAfterReload(t *testing.T) {
+// After a reload raises a rate, a request that leaves the queue is refunded one token, not as many as the new rate
+// refills in one old interval.
+func TestLeavingTheQueueAfterReload(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		l := newTest(t, NewFakeRedis(t).Use)
@@ -332,8 +324,9 @@ func TestLeavingTheLineAfterReload(t *testing.T) {
 	})
 }
 
-// Any request can report the tokens that another one has not used. Those who wait must learn of them, also if that request does not wait.
-func TestUnusedTokensMoveLineUp(t *testing.T) {
+// Any request can report another request's unused tokens. The queue must move up even if the reporting request is not
+// queued.
+func TestUnusedTokensMoveQueueUp(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		l := newTest(t, NewFakeRedis(t).Use)
@@ -345,7 +338,7 @@ func TestUnusedTokensMoveLineUp(t *testing.T) {
 			first.commit(func(string) (int, bool) { return 0, true })
 			admitted(t, l, 1, Bucket{Limit: limit, Key: "ann", NoWait: true})
 		})
-		waitForTurn(t.Context(), l, Bucket{Limit: limit, Key: "ann", Cost: 5})
+		waitInQueue(t.Context(), l, Bucket{Limit: limit, Key: "ann", Cost: 5})
 		if took := time.Since(start); took > 2*time.Second {
 			t.Errorf("the request has started after %s, want 1s", took)
 		}

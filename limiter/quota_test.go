@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/go-redis/redis_rate/v10"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 func quota(id string, tokens int, window string) *Limit {
@@ -19,39 +21,42 @@ func TestQuotaBeginsAgainAtMidnight(t *testing.T) {
 	t.Parallel()
 	f := func(start string, window string, wantWait time.Duration) {
 		t.Helper()
-		synctest.Test(t, func(t *testing.T) {
-			s := NewFakeRedis(t)
-			berlin, err := time.LoadLocation("Europe/Berlin")
-			if err != nil {
-				t.Fatal(err)
-			}
-			now, err := time.ParseInLocation("2006-01-02 15:04", start, berlin)
-			if err != nil {
-				t.Fatal(err)
-			}
-			s.StepClock(now.Sub(s.Now()))
-			l := newWithoutProber(t, s, nil) // it would probe 90,000 times a day
-			b := Bucket{Limit: quota("q", 10, window), Key: "ann"}
-			b.Limit.TimeZone = berlin
-			if got := admitted(t, l, 15, b); got != 10 {
-				t.Errorf("admitted %d of a quota of 10", got)
-			}
-			d := l.Check(t.Context(), []Bucket{b}, nil)
-			if d.RetryAfter.Round(time.Second) != wantWait || d.Limit != b.Limit {
-				t.Errorf("%s: got %+v, want to wait for %s", start, d, wantWait)
-			}
-			wait(d.RetryAfter - 2*time.Second)
-			if got := admitted(t, l, 1, b); got != 0 {
-				t.Error("a request is admitted before the end")
-			}
-			wait(4 * time.Second)
-			if got := admitted(t, l, 15, b); got != 10 {
-				t.Errorf("admitted %d after the end, want 10", got)
-			}
+		t.Run(testutil.CaseName(start), func(t *testing.T) {
+			t.Helper()
+			synctest.Test(t, func(t *testing.T) {
+				s := NewFakeRedis(t)
+				berlin, err := time.LoadLocation("Europe/Berlin")
+				if err != nil {
+					t.Fatal(err)
+				}
+				now, err := time.ParseInLocation("2006-01-02 15:04", start, berlin)
+				if err != nil {
+					t.Fatal(err)
+				}
+				s.StepClock(now.Sub(s.Now()))
+				l := newWithoutProber(t, s, nil) // it would probe 90,000 times a day
+				b := Bucket{Limit: quota("q", 10, window), Key: "ann"}
+				b.Limit.TimeZone = berlin
+				if got := admitted(t, l, 15, b); got != 10 {
+					t.Errorf("admitted %d of a quota of 10", got)
+				}
+				d := l.Check(t.Context(), []Bucket{b}, nil)
+				if d.RetryAfter.Round(time.Second) != wantWait || d.Limit != b.Limit {
+					t.Errorf("%s: got %+v, want to wait for %s", start, d, wantWait)
+				}
+				wait(d.RetryAfter - 2*time.Second)
+				if got := admitted(t, l, 1, b); got != 0 {
+					t.Error("a request is admitted before the end")
+				}
+				wait(4 * time.Second)
+				if got := admitted(t, l, 15, b); got != 10 {
+					t.Errorf("admitted %d after the end, want 10", got)
+				}
+			})
 		})
 	}
 	f("2026-12-17 18:00", Day, 6*time.Hour)
-	f("2026-03-29 00:00", Day, 23*time.Hour) // summer time begins
+	f("2026-03-29 00:00", Day, 23*time.Hour) // daylight saving time begins
 	f("2026-10-25 00:00", Day, 25*time.Hour) // and ends
 	f("2026-12-31 23:59", Month, time.Minute)
 	f("2028-02-28 23:00", Month, 25*time.Hour)
@@ -60,8 +65,8 @@ func TestQuotaBeginsAgainAtMidnight(t *testing.T) {
 	f("2027-01-04 00:00", Week, 7*24*time.Hour)
 }
 
-// A client that invents keys makes the node forget buckets of the same limit. Other clients must not lose leased tokens of their quotas.
-func TestForgottenQuotaLosesNoTokens(t *testing.T) {
+// A client that floods a limit with keys evicts other clients' buckets. They must not lose their leased quota tokens.
+func TestEvictedQuotaLosesNoTokens(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s := NewFakeRedis(t)
@@ -82,61 +87,67 @@ func TestForgottenQuotaLosesNoTokens(t *testing.T) {
 	})
 }
 
-// In some countries, summer time begins at midnight. Then the day begins at 1 o'clock.
+// In some countries, daylight saving time begins at midnight, so that day begins at 01:00.
 func TestQuotaOnDayWithoutMidnight(t *testing.T) {
 	t.Parallel()
 	f := func(zone, now string) {
 		t.Helper()
-		location, err := time.LoadLocation(zone)
-		if err != nil {
-			t.Fatal(err)
-		}
-		start, err := time.ParseInLocation(time.DateTime, now, location)
-		if err != nil {
-			t.Fatal(err)
-		}
-		l := quota("q", 1, Day)
-		l.TimeZone = location
-		if got := l.WindowEnd(start).Sub(start); got != 30*time.Minute {
-			t.Errorf("%s: the day ends in %s, want 30m", zone, got)
-		}
+		t.Run(testutil.CaseName(zone), func(t *testing.T) {
+			t.Helper()
+			location, err := time.LoadLocation(zone)
+			if err != nil {
+				t.Fatal(err)
+			}
+			start, err := time.ParseInLocation(time.DateTime, now, location)
+			if err != nil {
+				t.Fatal(err)
+			}
+			l := quota("q", 1, Day)
+			l.TimeZone = location
+			if got := l.WindowEnd(start).Sub(start); got != 30*time.Minute {
+				t.Errorf("%s: the day ends in %s, want 30m", zone, got)
+			}
+		})
 	}
 	f("America/Santiago", "2026-09-05 23:30:00")
 	f("America/Havana", "2026-03-07 23:30:00")
 }
 
-// What a quota has admitted stays used if Redis loses its data, or gets an old copy back.
+// Quota usage survives if Redis loses its data or restores an old snapshot.
 func TestQuotaSurvivesLossOfData(t *testing.T) {
 	t.Parallel()
 	const key = "rate:test:{q:ann:2027-01-15}"
 	f := func(name string, lose func(s *FakeRedis, old string)) {
 		t.Helper()
-		synctest.Test(t, func(t *testing.T) {
-			s := NewFakeRedis(t)
-			nodes := []*Limiter{newTest(t, s.Use), newTest(t, s.Use), newTest(t, s.Use)}
-			b := Bucket{Limit: quota("q", 1000, Day), Key: "ann"}
-			passed, old := 0, ""
-			for i := range 3000 {
-				if i == 100 {
-					old, _ = s.Get(key)
+		t.Run(name, func(t *testing.T) {
+			t.Helper()
+			synctest.Test(t, func(t *testing.T) {
+				s := NewFakeRedis(t)
+				nodes := []*Limiter{newTest(t, s.Use), newTest(t, s.Use), newTest(t, s.Use)}
+				b := Bucket{Limit: quota("q", 1000, Day), Key: "ann"}
+				passed, old := 0, ""
+				for i := range 3000 {
+					if i == 100 {
+						old, _ = s.Get(key)
+					}
+					if i == 500 {
+						lose(s, old)
+					}
+					passed += admitted(t, nodes[i%3], 1, b)
+					wait(time.Millisecond)
 				}
-				if i == 500 {
-					lose(s, old)
+				// Nodes do not know what others have leased since their last call, which is less than a tenth.
+				if passed < 1000 || passed > 1100 {
+					t.Errorf("admitted %d of a quota of 1000", passed)
 				}
-				passed += admitted(t, nodes[i%3], 1, b)
-				wait(time.Millisecond)
-			}
-			// Nodes do not know what others have leased since their last call, which is less than a tenth.
-			if passed < 1000 || passed > 1100 {
-				t.Errorf("%s: admitted %d of a quota of 1000", name, passed)
-			}
+			})
 		})
 	}
 	f("data deleted", func(s *FakeRedis, _ string) { s.FlushAll() })
 	f("old copy", func(s *FakeRedis, old string) { _ = s.Set(key, old) })
 }
 
-// After a loss of data, Redis also learns of callers who come to a node that does not know them.
+// After data loss, usage is restored even for callers whose next request goes to a node that has never seen them.
 func TestLostDataIsRestoredForAllCallers(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -144,7 +155,7 @@ func TestLostDataIsRestoredForAllCallers(t *testing.T) {
 		known, other := newTest(t, s.Use), newTest(t, s.Use)
 		b := Bucket{Limit: quota("q", 1000, Month), Key: "ann"}
 		admitted(t, known, 600, b)
-		wait(2 * time.Duration(leaseTime)) // unused tokens were returned
+		wait(2 * time.Duration(leaseTime)) // unused tokens have been refunded
 		s.FlushAll()
 		wait(2 * time.Second)
 		if got := admitted(t, other, 1000, b); got != 400 {
@@ -153,7 +164,7 @@ func TestLostDataIsRestoredForAllCallers(t *testing.T) {
 	})
 }
 
-// A node without Redis uses at most its part of what is left. Redis learns of it later.
+// A node without Redis uses at most its share of what is left. Redis learns of it later.
 func TestQuotaWithoutRedis(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -161,19 +172,19 @@ func TestQuotaWithoutRedis(t *testing.T) {
 		l := newWithoutProber(t, s, func(o *Options) { o.Size = func() int { return 3 } })
 		b := Bucket{Limit: quota("q", 1000, Day), Key: "ann"}
 		b.Limit.Strict = true
-		admitted(t, l, 400, b)
+		admitted(t, l, 970, b)
 		end := outage(l)
-		if got := admitted(t, l, 1000, b); got != 200 {
-			t.Errorf("without Redis admitted %d, want a third of the 600 that were left", got)
+		if got := admitted(t, l, 1000, b); got != 10 {
+			t.Errorf("without Redis admitted %d, want a third of the 30 that were left", got)
 		}
 		end()
-		if got := admitted(t, l, 1000, b); got != 400 {
-			t.Errorf("with Redis again admitted %d, want the last 400", got)
+		if got := admitted(t, l, 1000, b); got != 20 {
+			t.Errorf("with Redis again admitted %d, want the last 20", got)
 		}
 	})
 }
 
-// Leased tokens that were not used are returned to a quota.
+// Unused leased tokens are refunded to a quota.
 func TestQuotaLosesNoTokens(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -185,112 +196,118 @@ func TestQuotaLosesNoTokens(t *testing.T) {
 			used += admitted(t, a, 1, q)
 			wait(time.Millisecond)
 		}
-		wait(2 * time.Duration(leaseTime)) // unused tokens were returned
-		if state := b.Return(q, 0); state.Used != used || state.Remaining != 10_000-used {
+		wait(2 * time.Duration(leaseTime)) // unused tokens have been refunded
+		if state := b.Refund(q, 0); state.Used != used || state.Remaining != 10_000-used {
 			t.Errorf("got %+v after %d requests", state, used)
 		}
 	})
 }
 
-// Tokens that support returns to a caller are available on all nodes, also on one that remembers the old state.
-func TestReturn(t *testing.T) {
+// Tokens that an operator refunds are available on all nodes, even on one that has cached the old state.
+func TestRefund(t *testing.T) {
 	t.Parallel()
 	f := func(limit *Limit) {
 		t.Helper()
-		synctest.Test(t, func(t *testing.T) {
-			s := NewFakeRedis(t)
-			a, b := newTest(t, s.Use), newTest(t, s.Use)
-			limit.Strict = true
-			bucket := Bucket{Limit: limit, Key: "ann"}
-			admitted(t, a, 60, bucket)
-			admitted(t, b, 40, bucket)
-			if state := a.Return(bucket, 30); state.Used != 70 || state.Remaining != 30 {
-				t.Errorf("%s: got %+v after 30 of 100 were returned", limit.ID, state)
-			}
-			wait(time.Second) // the last rejection is no longer remembered
-			if got := admitted(t, b, 50, bucket); got != 30 {
-				t.Errorf("%s: the other node admits %d, want 30", limit.ID, got)
-			}
-			if got := admitted(t, a, 50, bucket); got != 0 {
-				t.Errorf("%s: then the first node admits %d, want 0", limit.ID, got)
-			}
-			if state := a.Return(bucket, 1000); state.Used != 0 {
-				t.Errorf("%s: got %+v after all were returned", limit.ID, state)
-			}
+		t.Run(limit.ID, func(t *testing.T) {
+			t.Helper()
+			synctest.Test(t, func(t *testing.T) {
+				s := NewFakeRedis(t)
+				a, b := newTest(t, s.Use), newTest(t, s.Use)
+				limit.Strict = true
+				bucket := Bucket{Limit: limit, Key: "ann"}
+				admitted(t, a, 60, bucket)
+				admitted(t, b, 40, bucket)
+				if state := a.Refund(bucket, 30); state.Used != 70 || state.Remaining != 30 {
+					t.Errorf("%s: got %+v after 30 of 100 were returned", limit.ID, state)
+				}
+				wait(time.Second) // the cached denial has expired
+				if got := admitted(t, b, 50, bucket); got != 30 {
+					t.Errorf("%s: the other node admits %d, want 30", limit.ID, got)
+				}
+				if got := admitted(t, a, 50, bucket); got != 0 {
+					t.Errorf("%s: then the first node admits %d, want 0", limit.ID, got)
+				}
+				if state := a.Refund(bucket, 1000); state.Used != 0 {
+					t.Errorf("%s: got %+v after all were returned", limit.ID, state)
+				}
+			})
 		})
 	}
 	f(quota("q", 100, Month))
 	f(&Limit{ID: "r", Scope: ScopeUser, Rate: 100, Capacity: 100, Period: 300 * time.Hour})
 }
 
-// redis_rate can use a bucket to which tokens were returned. It does not know about them, so it is stricter.
-func TestRedisRateAfterReturn(t *testing.T) {
+// redis_rate can use a bucket after a refund. It does not see the refund, so it is stricter.
+func TestRedisRateAfterRefund(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s := NewFakeRedis(t)
 		l := newTest(t, s.Use)
 		b := Bucket{Limit: &Limit{ID: "r", Scope: ScopeUser, Rate: 100, Capacity: 100, Period: time.Hour}, Key: "ann"}
 		admitted(t, l, 60, b)
-		l.Return(b, 30)
+		l.Refund(b, 30)
 		theirs := redis_rate.NewLimiter(s.Client(t))
 		limit := redis_rate.Limit{Rate: 100, Burst: 100, Period: time.Hour}
 		got, err := theirs.AllowN(t.Context(), "test:{r:ann}", limit, 10)
 		if err != nil || got.Allowed != 10 || got.Remaining > 60 {
 			t.Errorf("they get %+v, %v; want 10 allowed, and at most 60 left", got, err)
 		}
-		if state := l.Return(b, 0); state.Used != 40 {
+		if state := l.Refund(b, 0); state.Used != 40 {
 			t.Errorf("then we see %+v, want 40 used", state)
 		}
 	})
 }
 
-// Random operations on three nodes never admit more than a quota, and all of it in the end. Redis may be late, away or empty.
+// Random operations on three nodes never exceed a quota, and eventually use all of it. Redis may be slow, down or
+// empty.
 func TestQuotaMatchesReference(t *testing.T) {
 	t.Parallel()
-	for seed := range fewerIfShort(20) {
-		synctest.Test(t, func(t *testing.T) {
-			rng := rand.New(rand.NewPCG(seed, 7))
-			s := NewFakeRedis(t)
-			var nodes []*Limiter
-			for range 3 {
-				nodes = append(nodes, newWithoutProber(t, s, func(o *Options) { o.Size = func() int { return 3 } }))
-			}
-			ends := make([]func(), 3)
-			limit := quota("q", 50+rng.IntN(500), Day)
-			limit.Strict = rng.IntN(2) == 0
-			used := 0
-			for range 400 {
-				i := rng.IntN(3)
-				switch n := rng.IntN(100); {
-				case n == 0:
-					s.FlushAll()
-				case n < 5 && ends[i] == nil:
-					ends[i] = outage(nodes[i])
-				case n < 10 && ends[i] != nil:
-					ends[i]()
-					ends[i] = nil
+	for seed := range testutil.Size[uint64](1, 20) {
+		t.Run(testutil.CaseName("seed", seed), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				rng := rand.New(rand.NewPCG(seed, 7))
+				s := NewFakeRedis(t)
+				var nodes []*Limiter
+				for range 3 {
+					nodes = append(nodes, newWithoutProber(t, s, func(o *Options) { o.Size = func() int { return 3 } }))
 				}
-				cost := 1 + rng.IntN(3)
-				used += cost * admitted(t, nodes[i], 1, Bucket{Limit: limit, Key: "ann", Cost: cost})
-				wait(time.Duration(rng.IntN(50)) * time.Millisecond)
-			}
-			for _, end := range ends {
-				if end != nil {
-					end()
+				ends := make([]func(), 3)
+				limit := quota("q", 50+rng.IntN(500), Day)
+				limit.Strict = rng.IntN(2) == 0
+				used := 0
+				for range 400 {
+					i := rng.IntN(3)
+					switch n := rng.IntN(100); {
+					case n == 0:
+						s.FlushAll()
+					case n < 5 && ends[i] == nil:
+						ends[i] = outage(nodes[i])
+					case n < 10 && ends[i] != nil:
+						ends[i]()
+						ends[i] = nil
+					}
+					cost := 1 + rng.IntN(3)
+					used += cost * admitted(t, nodes[i], 1, Bucket{Limit: limit, Key: "ann", Cost: cost})
+					wait(time.Duration(rng.IntN(50)) * time.Millisecond)
 				}
-			}
-			wait(2 * time.Second)
-			for range 3 { // what others have returned
-				for _, l := range nodes {
-					l.reportDebts(t.Context())
-					used += admitted(t, l, limit.Capacity, Bucket{Limit: limit, Key: "ann"})
+				for _, end := range ends {
+					if end != nil {
+						end()
+					}
 				}
-				wait(time.Second)
-			}
-			// Nodes without Redis do not know what the others admit meanwhile. Each can use a third of what was left.
-			if used < limit.Capacity || used > 2*limit.Capacity {
-				t.Errorf("seed %d: used %d of %d", seed, used, limit.Capacity)
-			}
+				wait(2 * time.Second)
+				for range 3 { // to use what other nodes have refunded
+					for _, l := range nodes {
+						l.syncDirty(t.Context())
+						used += admitted(t, l, limit.Capacity, Bucket{Limit: limit, Key: "ann"})
+					}
+					wait(time.Second)
+				}
+				// Nodes without Redis do not know what the others admit meanwhile. Each can use a third of what was left.
+				if used < limit.Capacity || used > 2*limit.Capacity {
+					t.Errorf("seed %d: used %d of %d", seed, used, limit.Capacity)
+				}
+			})
 		})
 	}
 }

@@ -19,17 +19,17 @@ func TestRedisDecision(t *testing.T) {
 		all := perSecond("all", ScopeGlobal, 100, 3)
 		user := perSecond("user", ScopeUser, 10, 10)
 		b := []Bucket{{Limit: all}, {Limit: user, Key: "ann"}}
-		f := func(want Decision) {
+		expect := func(want Decision) {
 			t.Helper()
 			sameDecision(t, l.Check(t.Context(), b, nil), want)
 		}
 		ms := time.Millisecond
-		f(Decision{Allowed: true, Limit: user, Source: SourceRedis, Remaining: 9, ResetAfter: 100 * ms})
-		f(Decision{Allowed: true, Limit: user, Source: SourceRedis, Remaining: 8, ResetAfter: 200 * ms})
-		f(Decision{Allowed: true, Limit: user, Source: SourceRedis, Remaining: 7, ResetAfter: 300 * ms})
-		f(Decision{Limit: all, Source: SourceDeny, RetryAfter: 10 * ms, ResetAfter: 30 * ms})
+		expect(Decision{Allowed: true, Limit: user, Source: SourceRedis, Remaining: 9, ResetAfter: 100 * ms})
+		expect(Decision{Allowed: true, Limit: user, Source: SourceRedis, Remaining: 8, ResetAfter: 200 * ms})
+		expect(Decision{Allowed: true, Limit: user, Source: SourceRedis, Remaining: 7, ResetAfter: 300 * ms})
+		expect(Decision{Limit: all, Source: SourceDeny, RetryAfter: 10 * ms, ResetAfter: 30 * ms})
 		wait(20 * ms)
-		f(Decision{Allowed: true, Limit: user, Source: SourceRedis, Remaining: 6, ResetAfter: 380 * ms})
+		expect(Decision{Allowed: true, Limit: user, Source: SourceRedis, Remaining: 6, ResetAfter: 380 * ms})
 		if ttl := s.TTL("rate:test:{user:ann}"); ttl != time.Second {
 			t.Errorf("the key lives %s, want 1s", ttl)
 		}
@@ -38,9 +38,8 @@ func TestRedisDecision(t *testing.T) {
 
 func TestRedisDenialChargesNothing(t *testing.T) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		s := NewFakeRedis(t)
-		combos(func(full [3]bool) { checkDenial(t, full, s.Use) })
+	combos(t, func(t *testing.T, full [3]bool) {
+		synctest.Test(t, func(t *testing.T) { checkDenial(t, full, NewFakeRedis(t).Use) })
 	})
 }
 
@@ -53,7 +52,7 @@ func TestBucketsAreCompatibleWithRedisRate(t *testing.T) {
 		theirs := redis_rate.NewLimiter(s.Client(t))
 		limit := redis_rate.Limit{Rate: 100, Burst: 100, Period: time.Second}
 		b := Bucket{Limit: perSecond("r", ScopeUser, 100, 100), Key: "ann", Cost: 3}
-		b.Limit.Strict = true // otherwise, this node learns with its next lease what they have taken
+		b.Limit.Strict = true // otherwise, this node sees redis_rate's usage only with its next lease
 
 		admitted(t, l, 10, b)
 		got, err := theirs.AllowN(t.Context(), "test:{r:ann}", limit, 0)
@@ -139,7 +138,7 @@ func TestTwoNodesShareALimit(t *testing.T) {
 		if passed.Load() != 300 || local.Load() != 0 {
 			t.Errorf("admitted %d with %d local decisions, want 300 and 0", passed.Load(), local.Load())
 		}
-		nodes[1].Close() // returns the tokens that it has leased
+		nodes[1].Close() // refunds its leases
 		if got := admitted(t, nodes[0], 1000, b[1]); got != 700 {
 			t.Errorf("the user has %d left, want 700", got)
 		}
@@ -159,7 +158,7 @@ func TestSwitchToLocalAllowsNoSecondBurst(t *testing.T) {
 		if got := admitted(t, l, 30, b); got != 30 {
 			t.Fatalf("Redis admitted %d, want 30", got)
 		}
-		l.breaker.fail(breakerFailures, errBroken, l.now())
+		loseRedis(l)
 		if l.Mode() != ModeLocal {
 			t.Fatalf("mode is %s, want local", l.Mode())
 		}
@@ -186,7 +185,7 @@ func TestSwitchToLocalKeepsBucketEmpty(t *testing.T) {
 		if got := admitted(t, starved, 1, b); got != 1 {
 			t.Fatalf("Redis admitted %d, want 1", got)
 		}
-		starved.breaker.fail(breakerFailures, errBroken, starved.now())
+		loseRedis(starved)
 		if got := admitted(t, starved, 20, b); got != 9 {
 			t.Errorf("admitted %d locally, want 9: half of the 19 that were left", got)
 		}
@@ -220,14 +219,14 @@ func TestUnusualKeysInRedis(t *testing.T) {
 	})
 }
 
-// A bucket that is full in less time than Redis can store is kept for a second. Without time, Redis would reject the whole call.
+// A bucket that refills faster than Redis's time resolution gets a TTL of one second. Redis would reject a TTL of zero.
 func TestAlmostFullBucketIsStored(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s := NewFakeRedis(t)
-		const second, returned = int64(time.Second), 1 // nanosecond, which the stored time cannot express
-		args := []any{second, second, second, 0, 0, 0, 0, returned, 0, "", 0, -1, 0, 0, 0, 0}
-		if err := s.Client(t).Eval(t.Context(), script, []string{"rate:a", "{rate:a}:returned", "{rate:a}:leases"}, args...).Err(); err != nil {
+		const second, refunded = int64(time.Second), 1 // nanosecond, which the stored time cannot express
+		args := []any{second, second, second, 0, 0, 0, 0, refunded, 0, 0, 0, leaseTime, 0, 0, 0, 0, 0, 0, 0}
+		if err := s.Client(t).Eval(t.Context(), leasesScript+gcraScript, []string{"rate:a", "{rate:a}:returned", "{rate:a}:leases"}, args...).Err(); err != nil {
 			t.Error(err)
 		}
 	})

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// Reservation is what an admitted request has taken from one bucket: tokens, or a permit of a concurrency limit.
+// Reservation is what an admitted request has taken from one bucket.
 //
 // The request settles it with [Reservation.Commit], [Reservation.CommitCost] or [Reservation.Refund]. Only the first of
 // these calls counts, so nothing is charged or refunded twice. A Reservation belongs to one goroutine.
@@ -17,10 +17,12 @@ type Reservation struct {
 	Remaining  int
 	ResetAfter time.Duration
 
+	// BaseCost is [Bucket.Cost]. With [Limit.CostFrom], more may be reserved.
+	BaseCost int
+
 	limiter *Limiter // nil: the reservation is settled
 	bucket  *bucket
-	slot    string // the name of the permit; empty: this is not a concurrency limit
-	cost    int    // in tokens
+	cost    int // in tokens
 	charge  charge
 	queued  *item // has the position in the queue; nil: the request did not have to wait
 }
@@ -28,7 +30,7 @@ type Reservation struct {
 // charge is the state of a bucket when a request took its tokens. It bounds a later refund.
 type charge struct {
 	at       int64
-	returned int64 // [bucket.returned] at that time
+	refunded int64 // [bucket.refunded] at that time
 	nodes    int   // how often the request was charged: once, or once for each node while Redis is down
 }
 
@@ -40,17 +42,18 @@ func (q *query) appendReservations(list []Reservation, l *Limiter, buckets []Buc
 			continue // the same bucket again; its item has both costs
 		}
 		it := &q.items[next]
-		if next++; it.result.Allowed == 0 {
+		if next++; !it.result.allowed {
 			continue // a shadow limit
 		}
 		r := Reservation{
-			Limit: it.limit, Key: b.Key, Remaining: it.result.Remaining, ResetAfter: it.result.ResetAfter,
-			limiter: l, bucket: it.bucket, slot: it.slot, cost: it.cost, charge: it.charge,
+			BaseCost: b.Cost,
+			Limit:    it.limit, Key: b.Key, Remaining: it.result.remaining, ResetAfter: it.result.resetAfter,
+			limiter: l, bucket: it.bucket, cost: it.cost, charge: it.charge,
 		}
 		if !q.source.Fallback() {
 			r.charge.nodes = 1
 		}
-		if q.waits {
+		if q.isQueued {
 			r.queued = it
 		}
 		list = append(list, r)
@@ -61,21 +64,18 @@ func (q *query) appendReservations(list []Reservation, l *Limiter, buckets []Buc
 // IsSettled reports whether the reservation has been committed or refunded.
 func (r *Reservation) IsSettled() bool { return r.limiter == nil }
 
-// settle releases the permit, if the reservation has one. It returns nil if that has happened before.
+// settle returns the limiter, or nil if the reservation was settled before.
 func (r *Reservation) settle() *Limiter {
 	l := r.limiter
 	r.limiter = nil
-	if l != nil && r.slot != "" {
-		l.store.endSlot(r, l.conditions())
-	}
 	return l
 }
 
 // Commit leaves the reserved tokens charged.
 func (r *Reservation) Commit() { r.settle() }
 
-// CommitCost replaces the reserved tokens by the real cost, see [Limit.CostFrom]. If that is unknown or negative, they stay
-// charged. No request costs more than the capacity of the limit.
+// CommitCost replaces the reserved tokens with the real cost, see [Limit.CostFrom]. If that is unknown or negative,
+// they stay charged. No request costs more than the capacity of the limit.
 func (r *Reservation) CommitCost(tokens int, isKnown bool) {
 	l := r.settle()
 	switch {
@@ -83,10 +83,7 @@ func (r *Reservation) CommitCost(tokens int, isKnown bool) {
 	case !isKnown || tokens < 0:
 		l.metrics.unknownCosts.Inc()
 	default:
-		l.store.correct(r, min(tokens, r.Limit.Capacity), l.conditions())
-		if r.Limit.Failures && tokens == 0 {
-			l.refresh(r.bucket) // before the next login of this caller gets the permit
-		}
+		l.store.correct(r, min(tokens, r.Limit.Capacity), l.view())
 	}
 }
 
@@ -94,73 +91,84 @@ func (r *Reservation) CommitCost(tokens int, isKnown bool) {
 // behind it in the queue move up.
 func (r *Reservation) Refund() {
 	l := r.settle()
-	if l == nil || r.slot != "" {
+	if l == nil {
 		return
 	}
-	if call := l.store.refund(r, l.conditions()); call != nil && !l.batcher.add(call) {
-		l.redis.drop(call)
+	if call := l.store.refund(r, l.view()); call != nil {
+		l.enqueueCall(call)
 	}
 }
 
-// correct replaces the reserved cost by the real one. Like a refund, it does not return tokens that time has refilled.
-func (s *store) correct(r *Reservation, cost int, c conditions) {
+// correct replaces the reserved cost with the real one. Like a refund, it does not return tokens that time
+// has refilled.
+func (s *store) correct(r *Reservation, cost int, v view) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	b := r.bucket
-	debt := times(r.Limit.interval(), cost-r.cost)
-	b.owe(max(debt, -r.refundable(times(r.Limit.interval(), r.cost), c.now)), c)
-	s.hasDebts = s.hasDebts || b.debt != 0
+	difference := times(r.Limit.interval(), cost-r.cost)
+	b.addUnsynced(max(difference, -r.refundable(times(r.Limit.interval(), r.cost), v.now)), v)
+	s.noteDirtyLocked(b)
 	if b.averageCost == 0 {
 		b.averageCost = max(cost, 1)
 	}
 	b.averageCost = max((3*b.averageCost+cost+3)/4, 1) // rounded up
 }
 
-// refund returns the tokens of a reservation. If other nodes have to learn of it at once, it returns the call that tells Redis.
-func (s *store) refund(r *Reservation, c conditions) (call *query) {
+// refund returns the tokens of a reservation. If other nodes have to learn of it at once, it returns the call that
+// tells Redis.
+func (s *store) refund(r *Reservation, v view) (call *query) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	b := r.bucket
 	interval := min(r.Limit.interval(), b.limit.interval()) // a reload may have changed the limit
-	amount := r.refundable(times(interval, r.cost), c.now)
-	if b.expireLease(c); !c.alone && c.now < b.lease.expiresAt {
-		// The next requests can use these tokens without a call. Otherwise a client that is always rejected would cause one each
-		// time. A lease has whole tokens, and 99 % of one is enough, because a little of it is always refilled.
+	amount := r.refundable(times(interval, r.cost), v.now)
+	if b.expireLease(v); !v.Local && v.now < b.lease.expiresAt {
+		// The next requests can use these tokens without a call. Otherwise a client that is always rejected
+		// would cause one each time. A lease has whole tokens, and 99 % of one is enough, because a little
+		// of it is always refilled.
 		whole := int((amount + interval/100) / interval)
 		left := b.addToLease(whole)
 		amount = times(interval, left)
-		b.returned += times(interval, whole-left)
+		b.refunded += times(interval, whole-left)
 	}
-	b.owe(-amount, c)
-	s.hasDebts = s.hasDebts || amount > 0
+	b.addUnsynced(-amount, v)
+	s.noteDirtyLocked(b)
 	switch {
 	case r.queued == nil || r.Limit.Wait == 0: // no request waits behind this one
-	case c.alone:
-		s.moveUpLocked(b.key, times(amount, b.nodes(c)), c.now, func(other turn) bool { return other.startsAt > r.queued.turn.startsAt })
-		for _, p := range s.lines[b.key] {
-			p.item.turn.place = 0 // otherwise, they would move up again when Redis is back and learns of these tokens
+		// Until Redis knows, other nodes would reject requests for these tokens: with a quota, until next month.
+		if amount > 0 && !v.Local && (r.Limit.Kind == Quota || r.Limit.Strict) {
+			call = syncQuery(v, b)
+		}
+	case v.Local:
+		s.moveUpLocked(b.key(), times(amount, b.nodes(v)), v.now, func(other ticket) bool { return other.startsAt > r.queued.ticket.startsAt })
+		for _, entry := range s.queues[b.key()] {
+			// Otherwise, they would move up again when Redis is back and learns of these tokens.
+			entry.item.ticket.position = 0
 		}
 	default:
-		call = s.debtQueryLocked([]*bucket{b}, c)
-		// Redis does not know which requests are behind one that this node has admitted alone. So none of them moves up.
-		call.items[0].place = cmp.Or(r.queued.turn.place, math.MaxInt64)
+		call = syncQuery(v, b)
+		// Redis does not know which requests are behind one that this node has admitted locally. So none of
+		// them moves up.
+		call.items[0].position = cmp.Or(r.queued.ticket.position, math.MaxInt64)
 	}
 	return call
 }
 
-// refundable returns how much of a cost has not been refilled yet. Both are given as the time in which they are refilled.
+// refundable returns how much of a cost has not been refilled yet. Both are given as the time in which they
+// are refilled.
 //
-// A bucket that has been full since the charge would look the same without it. Refunding such tokens would let clients save
-// them for later, and exceed the burst. So the refund is at most the fewest tokens that can have been missing since.
+// A bucket that has been full since the charge would look the same without it. Refunding such tokens would
+// let clients save them for later, and exceed the burst. So the refund is at most the fewest tokens that
+// can have been missing since.
 //
-// Example: a bucket gets one token per second, and 5 are missing after the charge. Two seconds later, at least 3 still are,
-// and a cost of 4 is refunded as 3. If other requests have returned 2 in the meantime, only the part of its own cost that
-// cannot have been refilled is certain: 2.
+// Example: a bucket gets one token per second, and 5 are missing after the charge. Two seconds later, at least 3 still
+// are, and a cost of 4 is refunded as 3. If other requests have been refunded 2 in the meantime, only the part of its
+// own cost that cannot have been refilled is certain: 2.
 func (r *Reservation) refundable(cost, now int64) int64 {
-	if r.Limit.Kind != TokenBucket || r.queued != nil && r.queued.turn.startsAt > now {
+	if r.Limit.Kind != TokenBucket || r.queued != nil && r.queued.ticket.startsAt > now {
 		return cost
 	}
 	elapsed := now - r.charge.at
-	missing := (int64(r.ResetAfter)-elapsed)/int64(r.charge.nodes) - (r.bucket.returned - r.charge.returned)
+	missing := (int64(r.ResetAfter)-elapsed)/int64(r.charge.nodes) - (r.bucket.refunded - r.charge.refunded)
 	return min(max(missing, cost-elapsed, 0), cost)
 }

@@ -9,14 +9,15 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 )
 
-// nodes are set by `go run ./tests/bench/scale -only simulation`.
+// nodes is set by `go run ./tests/bench/scale -only simulation`.
 var nodes = flag.String("nodes", "3,10", "numbers of nodes for TestCalmUsersNeedFewScripts")
 
-// Users that stay far below their limit need few scripts. If the load balancer sends each one to the same node, the number of nodes does
-// not matter.
+// Users that stay far below their limit need few scripts. If the load balancer sends each one to the same node, the
+// number of nodes does not matter.
 func TestCalmUsersNeedFewScripts(t *testing.T) {
 	t.Parallel()
 	for _, text := range strings.Split(*nodes, ",") {
@@ -34,7 +35,8 @@ func TestCalmUsersNeedFewScripts(t *testing.T) {
 	}
 }
 
-// scriptsPerRequest simulates users who send 10 requests per second and may send 100. Users do not affect each other, so a few are enough.
+// scriptsPerRequest simulates users who send 10 requests per second and may send 100. Users do not affect each other,
+// so a few are enough.
 func scriptsPerRequest(t *testing.T, nodes int, chooseNode func(user, request int) int) (ratio float64) {
 	t.Helper()
 	const users, perSecond = 20, 10
@@ -64,26 +66,25 @@ func scriptsPerRequest(t *testing.T, nodes int, chooseNode func(user, request in
 	return ratio
 }
 
-// In no period, the cluster admits more than the burst and the rate, however a user moves between nodes. It also admits nearly
-// what one exact bucket would.
+// However a user moves between nodes, the cluster never exceeds the burst and the rate in any interval. It also admits
+// nearly as much as one exact bucket.
 func TestClusterAdmitsLimitWhenUserMoves(t *testing.T) {
 	t.Parallel()
-	schedules := uint64(16)
-	if testing.Short() {
-		schedules = 2
-	}
+	schedules := testutil.Size[uint64](2, 16)
 	worst, least, sum := 0., 1., 0.
 	for seed := range schedules {
-		synctest.Test(t, func(t *testing.T) {
-			c := newCluster(t)
-			l := c.moveUser(rand.New(rand.NewPCG(seed, 9)))
-			// The stored times are rounded, so a token can come a moment too early.
-			excess, ratio := c.excess(c.start, float64(l.Rate))/float64(l.Capacity), float64(c.since(c.start))/float64(c.exact(l, 1))
-			worst, least, sum = max(worst, excess), min(least, ratio), sum+ratio
-			if excess > 1.001 || ratio < .95 {
-				t.Errorf("schedule %d, %+v: some period has %.3f bursts beyond the rate, want 1 at most; admitted %.3f of the exact bucket, want .95",
-					seed, *l, excess, ratio)
-			}
+		t.Run(testutil.CaseName("seed", seed), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c := newCluster(t)
+				l := c.moveUser(rand.New(rand.NewPCG(seed, 9)))
+				// The stored times are rounded, so a token can come a moment too early.
+				excess, ratio := c.excess(c.start, float64(l.Rate))/float64(l.Capacity), float64(c.since(c.start))/float64(c.exact(l, 1))
+				worst, least, sum = max(worst, excess), min(least, ratio), sum+ratio
+				if excess > 1.001 || ratio < .95 {
+					t.Errorf("schedule %d, %+v: some period has %.3f bursts beyond the rate, want 1 at most; admitted %.3f of the exact bucket, want .95",
+						seed, *l, excess, ratio)
+				}
+			})
 		})
 	}
 	t.Logf("worst period %.3f bursts; admitted %.3f of the exact bucket at least, %.3f on average", worst, least, sum/float64(schedules))

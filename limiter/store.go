@@ -1,50 +1,77 @@
 package limiter
 
 import (
+	"runtime"
 	"slices"
 	"sync"
+	"time"
 )
 
-// store contains the buckets that this node has seen, up to a maximum. If it is full, it forgets buckets of the limit that
-// has the most. So clients that invent keys for one limit do not affect the others.
+const (
+	maxBuckets     = 64 << 10 // per node, about 25 MB
+	evictScan      = 16       // eviction candidates to compare
+	bucketsPerLock = 256      // buckets that a scan visits before it releases the lock
+)
+
+// store contains the buckets that this node has seen, up to a maximum. If it is full, it evicts buckets of the limit
+// that has the most. So clients that flood one limit with new keys do not affect the others.
+//
+// No work under its lock grows with the number of buckets.
 type store struct {
 	max     int
+	node    string // a random name of this process
 	metrics *metrics
 
 	mu      sync.Mutex // guards the fields below, all buckets, and the results of queries
 	buckets map[string]*bucket
 	groups  map[string]*group // by the ID of the limit
 	largest *group
-	// hasDebts is true if debtors must search the buckets for debts and uncertain calls.
-	hasDebts bool
-	// leasesEndAt is when debtors must search them for tokens of quotas that were leased, but not used; 0: there are none.
-	leasesEndAt int64
-	forgotten   []*bucket // quotas that were forgotten before Redis has learned of all changes
+	dirty   map[*bucket]struct{} // see [bucket.isDirty]; also has quotas that were evicted
 
-	slots
+	queues     map[string][]queued // the requests of this node, by the key of the bucket
+	waitsEndAt int64               // when the node stops
 
-	lines      map[string][]place // requests of this node that wait for their turn, by the key of the bucket
-	waitsEndAt int64              // when the node stops
-
-	closest []*bucket // those that are closest to their limits
+	closest []*bucket // the buckets closest to their limits
+	sources []UsageSource
 }
+
+// entry is the part of a bucket that belongs to the store.
+type entry struct {
+	keys        [3]string // Redis keys of the TAT, the refunds and the leases
+	group       *group
+	used        bool // since evictLocked last looked at it
+	inDirtyList bool
+}
+
+func (e *entry) key() string { return e.keys[0] }
 
 // group is the state of a limit: its buckets, and how it is used.
 type group struct {
 	buckets  []*bucket
-	next     int     // where evict continues
+	next     int     // where evictLocked continues
 	emptiest *bucket // nil: no bucket was used
 	denied   uint64
 }
 
-func newStore(size int, m *metrics) *store {
+func newStore(node string, m *metrics) *store {
 	return &store{
-		max: size, metrics: m, buckets: map[string]*bucket{}, groups: map[string]*group{},
-		lines: map[string][]place{}, waitsEndAt: maxTime, slots: newSlots(),
+		max: maxBuckets, node: node, metrics: m, buckets: map[string]*bucket{}, groups: map[string]*group{},
+		dirty: map[*bucket]struct{}{}, queues: map[string][]queued{}, waitsEndAt: maxTime,
 	}
 }
 
-// findLocked returns the bucket with this key. A new one is full.
+// newBucket returns a full bucket. Each of its keys begins with the one before, so that they share their memory.
+func (s *store) newBucket(key []byte, limit *Limit) *bucket {
+	const refunded = ":refunded"
+	leases := ":leases"
+	if limit.Kind == Quota {
+		leases += ":" + s.node // each node has a receipt
+	}
+	all := string(key) + refunded + leases
+	return &bucket{entry: entry{keys: [3]string{all[:len(key)], all[:len(key)+len(refunded)], all}, used: true}, limit: limit}
+}
+
+// findLocked returns the bucket with this key, and creates it if there is none.
 func (s *store) findLocked(key []byte, limit *Limit, now int64) *bucket {
 	if b := s.buckets[string(key)]; b != nil {
 		b.used, b.limit = true, limit
@@ -53,21 +80,25 @@ func (s *store) findLocked(key []byte, limit *Limit, now int64) *bucket {
 	if len(s.buckets) >= s.max {
 		s.evictLocked(now)
 	}
-	g := s.groups[limit.ID]
-	if g == nil {
-		g = &group{}
-		s.groups[limit.ID] = g
-	}
-	b := &bucket{key: string(key), limit: limit, group: g, used: true}
-	s.buckets[b.key] = b
-	g.buckets = append(g.buckets, b)
+	b, g := s.newBucket(key, limit), s.groupLocked(limit.ID)
+	s.buckets[b.key()], b.group, g.buckets = b, g, append(g.buckets, b)
 	if s.largest == nil || len(g.buckets) > len(s.largest.buckets) {
 		s.largest = g
 	}
 	return b
 }
 
-// find returns the bucket of a query with one item. A known bucket keeps its limit, which can depend on the plan of a user.
+func (s *store) groupLocked(limitID string) *group {
+	g := s.groups[limitID]
+	if g == nil {
+		g = &group{}
+		s.groups[limitID] = g
+	}
+	return g
+}
+
+// find returns the bucket of a query with one item. A known bucket keeps its limit, which can depend on the
+// plan of a user.
 func (s *store) find(q *query, now int64) *bucket {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -79,83 +110,97 @@ func (s *store) find(q *query, now int64) *bucket {
 	return b
 }
 
-func (s *store) returnTokens(b *bucket, n int, c conditions) {
+func (s *store) refundTokens(b *bucket, n int, v view) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	b.owe(-times(b.limit.interval(), n), c)
-	s.hasDebts = true
-}
-
-// block empties a bucket. Redis learns of it like of everything that this node knows: the highest number is right.
-func (s *store) block(b *bucket, limit *Limit, now int64) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	fullAt := now + int64(limit.Block) + limit.fillTime() - limit.interval()
-	b.redis.fullAt, b.fullAt = max(b.redis.fullAt, fullAt), max(b.fullAt, fullAt)
-	b.redis.uncertainSince, s.hasDebts = now, true // a reply to an earlier call does not undo it
-}
-
-// returnLeases returns all leased tokens with the next report of debts.
-func (s *store) returnLeases(c conditions) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, b := range s.buckets {
-		b.expireLease(c)
-		b.returnLease(c)
+	amount := times(b.limit.interval(), n)
+	if v.Local && v.hasRedis { // this node may know only a part of the usage
+		known := min(amount, max(max(b.redis.tat-b.limit.clock(v.now), 0)+b.unsynced, 0))
+		amount, b.deferredRefund = known, min(b.deferredRefund+amount-known, maxTime)
 	}
-	s.hasDebts = true
+	b.addUnsynced(-amount, v)
+	s.noteDirtyLocked(b)
 }
 
 func (s *store) state(b *bucket, now int64) BucketState {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	refillTime, interval := b.usedTime(now), b.limit.interval()
-	used := int((refillTime + interval - 1 - rounding) / interval)
-	return BucketState{Capacity: b.limit.Capacity, Used: used, Remaining: max(b.limit.Capacity-used, 0), ResetAfter: b.resetAfter(refillTime, now)}
+	usedTime, interval, capacity := b.usedTime(now), b.limit.interval(), b.limit.Capacity
+	// A node underestimates the TAT by the latency of a call, so a full refund leaves that sliver of a token.
+	sliver := max(min(interval/100, int64(time.Second)), rounding)
+	used := int((usedTime + interval - 1 - sliver) / interval)
+	return BucketState{Capacity: capacity, Used: used, Remaining: max(capacity-used, 0), ResetAfter: b.resetAfter(usedTime, now)}
 }
 
-// evictLocked forgets a full bucket or, if it finds none, one that was not used lately.
+// updateAll calls update for each bucket while the store is locked. It releases the lock now and then, so buckets that
+// are added meanwhile can be left out.
+func (s *store) updateAll(update func(*bucket)) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	visited := 0
+	for _, b := range s.buckets {
+		update(b)
+		s.noteDirtyLocked(b)
+		if visited++; visited%bucketsPerLock == 0 {
+			s.mu.Unlock()
+			runtime.Gosched() // otherwise this goroutine would get the lock again at once
+			s.mu.Lock()
+		}
+	}
+}
+
+// evictLocked evicts a full bucket or, if it finds none, one that was not used recently.
 func (s *store) evictLocked(now int64) {
 	g := s.largest
+	if g == nil || len(g.buckets) == 0 {
+		return // retain is about to make room
+	}
 	for range evictScan {
 		g.next = (g.next + 1) % len(g.buckets)
 		b := g.buckets[g.next]
-		if b.inProgress == 0 && s.lines[b.key] == nil && (!b.used || b.refillTime(now) == 0 && b.pending == 0 && b.lease.tokens == 0) {
+		isFull := b.refillTime(now) == 0 && b.pending == 0 && b.lease.tokens == 0
+		if s.queues[b.key()] == nil && (!b.used || isFull) {
 			break
 		}
 		b.used = false
 	}
 	b := g.buckets[g.next]
-	if b.limit.Kind == Quota && (b.lease.tokens > 0 || b.debt != 0) && len(s.forgotten) < maxForgotten {
-		b.lease.expiresAt = 0 // debtors returns the tokens, or they would be missing for the rest of the day
-		s.forgotten, s.hasDebts = append(s.forgotten, b), true
+	if b.limit.Kind == Quota && len(s.dirty) < maxBuckets {
+		// The receipt may soon belong to a new bucket with this key.
+		b.lease.firstLost = 0
+		// Otherwise it is missing for the rest of the window.
+		b.refundLease(view{ClusterView: ClusterView{Members: 1}, now: now})
+		s.noteDirtyLocked(b)
+	} else {
+		delete(s.dirty, b)
 	}
-	delete(s.buckets, b.key)
+	delete(s.buckets, b.key())
 	last := len(g.buckets) - 1
 	g.buckets[g.next], g.buckets[last] = g.buckets[last], nil
 	g.buckets = g.buckets[:last]
 }
 
-// retain forgets the limits that are not in ids, except the buckets of requests in progress or in line. The next reload can bring them back.
+// retain evicts the limits that are not in ids, unless requests are in their queues. The next reload can
+// bring them back.
 func (s *store) retain(ids map[string]bool) {
 	s.mu.Lock()
-	defer s.mu.Unlock()
+	hasQueue := map[*group]bool{}
+	for _, queue := range s.queues {
+		hasQueue[queue[0].item.bucket.group] = true
+	}
 	s.largest = nil
 	s.closest = slices.DeleteFunc(s.closest, func(b *bucket) bool { return !ids[b.limit.ID] })
 	for id, g := range s.groups {
-		if !ids[id] {
-			g.buckets = slices.DeleteFunc(g.buckets, func(b *bucket) bool {
-				if b.inProgress > 0 || s.lines[b.key] != nil {
-					return false
-				}
-				delete(s.buckets, b.key)
-				return true
-			})
-		}
-		if !ids[id] && len(g.buckets) == 0 {
+		if !ids[id] && !hasQueue[g] {
 			delete(s.groups, id)
 		} else if s.largest == nil || len(g.buckets) > len(s.largest.buckets) {
 			s.largest = g
 		}
 	}
+	s.mu.Unlock()
+	s.updateAll(func(b *bucket) {
+		if b.group != s.groups[b.limit.ID] {
+			delete(s.buckets, b.key())
+		}
+	})
 }

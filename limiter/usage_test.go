@@ -7,35 +7,35 @@ import (
 	"time"
 )
 
-// Usage shows the emptiest bucket, follows its refill and needs no call of Redis.
+// Usage shows the emptiest bucket and tracks its refill without calling Redis.
 func TestUsage(t *testing.T) {
 	t.Parallel()
-	c := &clock{}
-	l := newTest(t, func(o *Options) { o.Now = c.now })
+	c := newClock()
+	l := newTest(t, func(o *Options) { o.Now = c.Now })
 	limit := perSecond("u", ScopeUser, 10, 20)
-	f := func(wantUsed float64, wantDenied uint64) {
+	expect := func(wantUsed float64, wantDenied uint64) {
 		t.Helper()
 		if u := l.Usage()["u"]; math.Abs(u.Used-wantUsed) > 0.001 || u.Denied != wantDenied {
 			t.Errorf("used %.3f, denied %d; want %.3f, %d", u.Used, u.Denied, wantUsed, wantDenied)
 		}
 	}
-	f(0, 0)
+	expect(0, 0)
 	admitted(t, l, 5, Bucket{Limit: limit, Key: "a"})
-	f(0.25, 0)
+	expect(0.25, 0)
 	admitted(t, l, 2, Bucket{Limit: limit, Key: "b"}) // a fuller bucket changes nothing
-	f(0.25, 0)
+	expect(0.25, 0)
 	admitted(t, l, 18, Bucket{Limit: limit, Key: "a"})
-	f(1, 3)
-	c.add(time.Second)
-	f(0.5, 3)
-	c.add(time.Minute)
-	f(0, 3)
+	expect(1, 3)
+	c.Advance(time.Second)
+	expect(0.5, 3)
+	c.Advance(time.Minute)
+	expect(0, 3)
 
 	// A changed limit under the same name starts with a full bucket. The number of denied requests is kept.
 	admitted(t, l, 1, Bucket{Limit: perSecond("u", ScopeUser, 1, 4), Key: "a"})
-	f(0.25, 3)
+	expect(0.25, 3)
 	l.Retain(map[string]bool{})
-	f(0, 0)
+	expect(0, 0)
 }
 
 // Usage is the same for buckets in Redis and for leased tokens.

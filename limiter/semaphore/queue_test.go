@@ -1,4 +1,4 @@
-package limiter
+package semaphore
 
 import (
 	"bytes"
@@ -6,17 +6,21 @@ import (
 	"errors"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/limiter"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
 )
 
-// slotLine is a service with some slots and a line in front of it.
-type slotLine struct {
+// service simulates an upstream behind a concurrency limit with a queue.
+type service struct {
 	t     *testing.T
-	nodes []*Limiter
-	limit *Limit
+	nodes []*Set
+	limit *limiter.Limit
 
 	mu         sync.Mutex
 	all        sync.WaitGroup
@@ -26,21 +30,21 @@ type slotLine struct {
 	rejected   []error
 }
 
-func newSlotLine(t *testing.T, slots int, maxWait time.Duration, nodes ...*Limiter) *slotLine {
-	limit := parallel("gpu", slots)
+func newService(t *testing.T, permits int, maxWait time.Duration, nodes ...*Set) *service {
+	limit := parallel("gpu", permits)
 	limit.Wait = maxWait
-	return &slotLine{t: t, nodes: nodes, limit: limit}
+	return &service{t: t, nodes: nodes, limit: limit}
 }
 
-// send lets a request wait for its slot, and use it for some time.
-func (s *slotLine) send(ctx context.Context, number int, took time.Duration) {
+// send starts a request that waits for a permit and holds it for a given time.
+func (s *service) send(ctx context.Context, number int, took time.Duration) {
 	s.all.Go(func() {
-		d := reserve(ctx, s.nodes[number%len(s.nodes)], []Bucket{{Limit: s.limit, Key: "ann"}})
+		d := acquire(ctx, s.nodes[number%len(s.nodes)], limiter.Bucket{Limit: s.limit, Key: "ann"})
 		if !d.Allowed {
 			s.note(func() { s.rejected = append(s.rejected, errors.New("full")) })
 			return
 		}
-		defer d.commit(free)
+		defer d.release()
 		if d.Waiter != nil {
 			if err := d.Waiter.Wait(ctx); err != nil {
 				s.note(func() { s.rejected = append(s.rejected, err) })
@@ -57,14 +61,14 @@ func (s *slotLine) send(ctx context.Context, number int, took time.Duration) {
 	})
 }
 
-func (s *slotLine) note(change func()) {
+func (s *service) note(change func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	change()
 }
 
 // sendMany sends requests of 100 ms, one each millisecond, and returns how long it takes until all have ended.
-func (s *slotLine) sendMany(ctx context.Context, n int) time.Duration {
+func (s *service) sendMany(ctx context.Context, n int) time.Duration {
 	start := time.Now()
 	for i := range n {
 		s.send(ctx, i, 100*time.Millisecond)
@@ -74,14 +78,14 @@ func (s *slotLine) sendMany(ctx context.Context, n int) time.Duration {
 	return time.Since(start)
 }
 
-// Requests start in the order of their arrival, no slot is idle, and there are never more than allowed.
-func TestSlotLine(t *testing.T) {
+// Requests start in order of arrival, no permit is idle, and the limit is never exceeded.
+func TestQueue(t *testing.T) {
 	t.Parallel()
-	f := func(name string, atLeast, atMost time.Duration, nodes func(t *testing.T) []*Limiter) {
+	f := func(name string, atLeast, atMost time.Duration, nodes func(t *testing.T) []*Set) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
-				s := newSlotLine(t, 4, time.Minute, nodes(t)...)
+				s := newService(t, 4, time.Minute, nodes(t)...)
 				took := s.sendMany(t.Context(), 100)
 				if s.most != 4 || len(s.started) != 100 || took < atLeast || took > atMost {
 					t.Errorf("%d requests in %s, at most %d at once, %d rejected; want 100 in %s to %s, 4, 0", len(s.started), took, s.most, len(s.rejected), atLeast, atMost)
@@ -92,27 +96,27 @@ func TestSlotLine(t *testing.T) {
 			})
 		})
 	}
-	f("three nodes", 2500*time.Millisecond, 2510*time.Millisecond, func(t *testing.T) []*Limiter { return threeNodes(t, NewFakeRedis(t)) })
-	f("one node without Redis", 2500*time.Millisecond, 2510*time.Millisecond, func(t *testing.T) []*Limiter { return []*Limiter{newTest(t, nil)} })
+	f("three nodes", 2500*time.Millisecond, 2510*time.Millisecond, func(t *testing.T) []*Set { return threeNodes(t, fakeredis.New(t)) })
+	f("one node without Redis", 2500*time.Millisecond, 2510*time.Millisecond, func(t *testing.T) []*Set { return []*Set{newTest(t, nil)} })
 }
 
-// A Redis user without the right to subscribe, or lost messages: slots change hands each second.
-func TestSlotLineWithoutMessages(t *testing.T) {
-	WithFaults(t, func(t *testing.T) {
-		r := NewFakeRedis(t)
-		r.Replies(func(b []byte) ([]byte, bool) { return b, !bytes.Contains(b, []byte("start ")) })
-		s := newSlotLine(t, 4, time.Minute, threeNodes(t, r)...)
+// If the Redis user may not subscribe or messages are lost, permits are still handed over once a second.
+func TestQueueWithoutMessages(t *testing.T) {
+	fakeredis.WithFaults(t, func(t *testing.T) {
+		r := fakeredis.New(t)
+		r.Replies(func(b []byte) ([]byte, bool) { return b, !bytes.Contains(b, []byte("message")) })
+		s := newService(t, 4, time.Minute, threeNodes(t, r)...)
 		if took := s.sendMany(t.Context(), 40); s.most > 4 || len(s.started) != 40 || took > 12*time.Second {
 			t.Errorf("%d requests in %s, at most %d at once; want 40 within 12 s, 4", len(s.started), took, s.most)
 		}
 	})
 }
 
-// Clients that leave, and requests that wait in vain, keep no place.
-func TestLeavingTheSlotLine(t *testing.T) {
+// Requests that are canceled or time out give up their position in the queue.
+func TestLeavingTheQueue(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := newSlotLine(t, 1, 5*time.Second, threeNodes(t, NewFakeRedis(t))...)
+		s := newService(t, 1, 5*time.Second, threeNodes(t, fakeredis.New(t))...)
 		s.send(t.Context(), 0, 2*time.Second)
 		synctest.Wait()
 		leaving, leave := context.WithCancel(t.Context())
@@ -127,25 +131,25 @@ func TestLeavingTheSlotLine(t *testing.T) {
 		leave()
 		start := time.Now()
 		s.all.Wait()
-		if !slices.Equal(s.started, []int{0, 31}) || !errors.Is(s.rejected[len(s.rejected)-1], ErrTooLong) || time.Since(start) > 12100*time.Millisecond {
+		if !slices.Equal(s.started, []int{0, 31}) || !errors.Is(s.rejected[len(s.rejected)-1], limiter.ErrTooLong) || time.Since(start) > 12100*time.Millisecond {
 			t.Errorf("requests %v have started within %s, the last error is %v; want 0 and 31 in 12 s, and that the other one has waited too long",
 				s.started, time.Since(start), s.rejected[len(s.rejected)-1])
 		}
 	})
 }
 
-// A killed node cannot use the slots that its waiting requests get. Others use them soon.
-func TestSlotLineOfKilledNode(t *testing.T) {
+// Permits granted to the queued requests of a killed node soon go to other requests.
+func TestQueueOfKilledNode(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		r := NewFakeRedis(t)
-		killed := newWithoutProber(t, r, nil) // tells Redis nothing after the first call
-		s := newSlotLine(t, 2, time.Minute, newTest(t, r.Use))
+		r := fakeredis.New(t)
+		killed := newKilled(t, r) // tells Redis nothing after the first call
+		s := newService(t, 2, time.Minute, newTest(t, use(r)))
 		s.send(t.Context(), 0, time.Second)
 		s.send(t.Context(), 1, time.Second)
 		synctest.Wait()
 		for range 50 {
-			reserve(t.Context(), killed, []Bucket{{Limit: s.limit, Key: "ann"}})
+			acquire(t.Context(), killed, limiter.Bucket{Limit: s.limit, Key: "ann"})
 		}
 		start := time.Now()
 		s.send(t.Context(), 2, time.Second)
@@ -156,20 +160,20 @@ func TestSlotLineOfKilledNode(t *testing.T) {
 		wait(15 * time.Second)
 		r.SetTime(r.Now())
 		r.FastForward(15 * time.Second)
-		if keys := slices.DeleteFunc(r.Keys(), func(key string) bool { return key == "rate:test:probes" }); len(keys) > 0 {
+		if keys := slices.DeleteFunc(r.Keys(), func(key string) bool { return strings.HasPrefix(key, "rate:test:probes") }); len(keys) > 0 {
 			t.Errorf("Redis still has %v", keys)
 		}
 	})
 }
 
-// The line moves soon if a killed node had all slots. Requests of a live node keep theirs for as long as they take.
-func TestSlotsOfKilledNodeDoNotStopTheLine(t *testing.T) {
+// The queue soon moves again if a killed node held all permits. Requests on a live node keep theirs until they end.
+func TestPermitsOfKilledNodeDoNotStopTheQueue(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		r := NewFakeRedis(t)
-		killed := newWithoutProber(t, r, nil)
-		s := newSlotLine(t, 1, time.Minute, newTest(t, r.Use), newTest(t, r.Use))
-		reserve(t.Context(), killed, []Bucket{{Limit: s.limit, Key: "ann"}})
+		r := fakeredis.New(t)
+		killed := newKilled(t, r)
+		s := newService(t, 1, time.Minute, newTest(t, use(r)), newTest(t, use(r)))
+		acquire(t.Context(), killed, limiter.Bucket{Limit: s.limit, Key: "ann"})
 		start := time.Now()
 		s.send(t.Context(), 0, 20*time.Second)
 		s.send(t.Context(), 1, 20*time.Second)
@@ -180,8 +184,8 @@ func TestSlotsOfKilledNodeDoNotStopTheLine(t *testing.T) {
 	})
 }
 
-// comeAndLeave sends a request each 10 ms for some time. Each client leaves after 105 ms.
-func (s *slotLine) comeAndLeave(d time.Duration) {
+// comeAndLeave sends a request every 10 ms for a given time. Each client disconnects after 105 ms.
+func (s *service) comeAndLeave(d time.Duration) {
 	for range d / (10 * time.Millisecond) {
 		ctx, leave := context.WithCancel(s.t.Context())
 		time.AfterFunc(105*time.Millisecond, leave)
@@ -190,12 +194,12 @@ func (s *slotLine) comeAndLeave(d time.Duration) {
 	}
 }
 
-// A line can have another first request after each call of Redis. The node must still find the time to renew its slots.
-func TestChangingLineDoesNotStopRenewals(t *testing.T) {
-	WithFaults(t, func(t *testing.T) {
-		r := NewFakeRedis(t)
-		l := newTest(t, r.Use)
-		changing, other := newSlotLine(t, 1, time.Minute, l), newSlotLine(t, 1, time.Minute, l)
+// The head of a queue can change after every Redis call. That must not starve the renewal of the node's permits.
+func TestChangingQueueDoesNotStopRenewals(t *testing.T) {
+	fakeredis.WithFaults(t, func(t *testing.T) {
+		r := fakeredis.New(t)
+		l := newTest(t, use(r))
+		changing, other := newService(t, 1, time.Minute, l), newService(t, 1, time.Minute, l)
 		other.limit.ID = "other"
 		changing.send(t.Context(), 0, 10*time.Second)
 		other.send(t.Context(), 0, 10*time.Second)
@@ -204,7 +208,7 @@ func TestChangingLineDoesNotStopRenewals(t *testing.T) {
 			time.Sleep(20 * time.Millisecond)
 			return b, true
 		})
-		changing.comeAndLeave(lineSlotTime + 2*lineRenewal)
+		changing.comeAndLeave(queueTTL + 2*queueRenewal)
 		other.send(t.Context(), 1, time.Second)
 		changing.all.Wait()
 		if other.all.Wait(); other.most != 1 {
@@ -213,56 +217,57 @@ func TestChangingLineDoesNotStopRenewals(t *testing.T) {
 	})
 }
 
-// Redis forgets the slots during an outage of three seconds. It must learn of them before it decides again, also if the node has many debts.
-func TestSlotsAreRenewedBeforeAnOutageEnds(t *testing.T) {
-	WithFaults(t, func(t *testing.T) {
-		r := NewFakeRedis(t)
-		l := newTest(t, func(o *Options) {
-			r.Use(o)
-			o.Rand = func() float64 { return 0 } // the pause between two probes is openMin
+// The permits expire in Redis during a three-second outage. They must be restored before Redis decides again, even if
+// the node has a lot of unsynced usage.
+func TestPermitsAreRenewedBeforeAnOutageEnds(t *testing.T) {
+	fakeredis.WithFaults(t, func(t *testing.T) {
+		r := fakeredis.New(t)
+		l := newTest(t, func(o *limiter.Options) {
+			use(r)(o)
+			o.Rand = func() float64 { return 0 } // the shortest backoff
 		})
-		s := newSlotLine(t, 1, time.Minute, l)
+		s := newService(t, 1, time.Minute, l)
 		s.send(t.Context(), 0, 20*time.Second)
 		synctest.Wait()
-		r.Requests(Lose)
-		s.comeAndLeave(lineSlotTime)
-		rate := perSecond("r", ScopeUser, 1, 100)
-		for i := range 5 * debtorsPerCall {
-			admitted(t, l, 1, Bucket{Limit: rate, Key: strconv.Itoa(i)})
+		r.Requests(fakeredis.Lose)
+		s.comeAndLeave(queueTTL)
+		rate := &limiter.Limit{ID: "r", Scope: limiter.ScopeUser, Rate: 1, Capacity: 100, Period: time.Second}
+		for i := range 320 {
+			l.limiter.Check(t.Context(), []limiter.Bucket{{Limit: rate, Key: strconv.Itoa(i)}}, nil)
 		}
 		r.Requests(nil)
 		s.comeAndLeave(time.Second)
-		if s.all.Wait(); s.most != 1 || l.Mode() != ModeRedis {
-			t.Errorf("%d requests at once and mode %s, want 1 and Redis", s.most, l.Mode())
+		if s.all.Wait(); s.most != 1 || l.limiter.Mode() != limiter.ModeRedis {
+			t.Errorf("%d requests at once and mode %s, want 1 and Redis", s.most, l.limiter.Mode())
 		}
 	})
 }
 
-// Requests that wait are served during an outage and after it, also if Redis has lost its data.
-func TestSlotLineDuringOutage(t *testing.T) {
-	WithFaults(t, func(t *testing.T) {
-		r := NewFakeRedis(t)
-		s := newSlotLine(t, 3, time.Minute, threeNodes(t, r)...)
+// Queued requests are served during and after an outage, even if Redis has lost its data.
+func TestQueueDuringOutage(t *testing.T) {
+	fakeredis.WithFaults(t, func(t *testing.T) {
+		r := fakeredis.New(t)
+		s := newService(t, 3, time.Minute, threeNodes(t, r)...)
 		time.AfterFunc(time.Second, r.Kill)
 		time.AfterFunc(3*time.Second, r.Start)
 		if took := s.sendMany(t.Context(), 240); s.most > 5 || len(s.started) != 240 || took > 12*time.Second {
-			t.Errorf("%d requests in %s, at most %d at once; want 240 within 12 s, 5: one node has all slots, and the others have their share", len(s.started), took, s.most)
+			t.Errorf("%d requests in %s, at most %d at once; want 240 within 12 s, 5: one node has all permits, and the others have their share", len(s.started), took, s.most)
 		}
 	})
 }
 
-// After an outage, Redis still has the place of a request that its node has let start alone. When it is the turn of that place, Redis must not
-// count the request for a shorter time than before.
-func TestSlotLineKnowsWhatHasStarted(t *testing.T) {
-	WithFaults(t, func(t *testing.T) {
-		r := NewFakeRedis(t)
-		s := newSlotLine(t, 2, time.Minute, newTest(t, r.Use))
+// After an outage, Redis still has the queue entry of a request that its node has started locally. When that entry
+// reaches the head of the queue, Redis must not shorten the lifetime of the request's permit.
+func TestQueueKnowsWhatHasStarted(t *testing.T) {
+	fakeredis.WithFaults(t, func(t *testing.T) {
+		r := fakeredis.New(t)
+		s := newService(t, 2, time.Minute, newTest(t, use(r)))
 		s.send(t.Context(), 0, 10500*time.Millisecond) // ends just after a renewal
 		s.send(t.Context(), 1, 3*time.Second)
 		wait(time.Millisecond)
 		s.send(t.Context(), 2, 20*time.Second)
 		wait(time.Second)
-		r.Requests(Lose)
+		r.Requests(fakeredis.Lose)
 		wait(4 * time.Second)
 		r.Requests(nil)
 		wait(time.Second)
@@ -275,31 +280,31 @@ func TestSlotLineKnowsWhatHasStarted(t *testing.T) {
 	})
 }
 
-// Nodes with Redis leave their share to one without, also when they let the next requests start.
-func TestSlotLineBesideNodeWithoutRedis(t *testing.T) {
+// Nodes with Redis reserve the share of a node without it, including when they start queued requests.
+func TestQueueBesideNodeWithoutRedis(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		r := NewFakeRedis(t)
-		l := newTest(t, func(o *Options) {
-			r.Use(o)
+		r := fakeredis.New(t)
+		l := newTest(t, func(o *limiter.Options) {
+			use(r)(o)
 			o.Size, o.MembersWithoutRedis = func() int { return 3 }, func() int { return 1 }
 		})
 		wait(2 * time.Second) // until it knows the others
-		s := newSlotLine(t, 6, time.Minute, l)
+		s := newService(t, 6, time.Minute, l)
 		if s.sendMany(t.Context(), 40); s.most != 4 || len(s.started) != 40 {
-			t.Errorf("%d requests have started, at most %d at once; want 40, and 4 of 6 slots", len(s.started), s.most)
+			t.Errorf("%d requests have started, at most %d at once; want 40, and 4 of 6 permits", len(s.started), s.most)
 		}
 	})
 }
 
-// A reload also applies to the requests that wait already.
-func TestSlotLineAfterReload(t *testing.T) {
+// A reload also applies to requests that are already queued.
+func TestQueueAfterReload(t *testing.T) {
 	t.Parallel()
-	f := func(name string, change func(*Limit), most int, atMost time.Duration) {
+	f := func(name string, change func(*limiter.Limit), most int, atMost time.Duration) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
-				s := newSlotLine(t, 4, time.Minute, threeNodes(t, NewFakeRedis(t))...)
+				s := newService(t, 4, time.Minute, threeNodes(t, fakeredis.New(t))...)
 				for i := range 60 {
 					s.send(t.Context(), i, 100*time.Millisecond)
 				}
@@ -319,21 +324,21 @@ func TestSlotLineAfterReload(t *testing.T) {
 			})
 		})
 	}
-	f("fewer slots", func(l *Limit) { l.Capacity = 1 }, 1, 7*time.Second)
-	f("no line", func(l *Limit) { l.Wait = 0 }, 4, 2*time.Second)
+	f("fewer permits", func(l *limiter.Limit) { l.Capacity = 1 }, 1, 7*time.Second)
+	f("no queue", func(l *limiter.Limit) { l.Wait = 0 }, 4, 2*time.Second)
 }
 
-// A route disappears with a wrong configuration, and comes back with the old one.
-func TestSlotLineOfRouteThatReturns(t *testing.T) {
+// A bad configuration removes a route, and a rollback restores it.
+func TestQueueOfRouteThatReturns(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		l := newTest(t, nil)
-		s := newSlotLine(t, 2, time.Minute, l)
+		s := newService(t, 2, time.Minute, l)
 		for i := range 40 {
 			s.send(t.Context(), i, 100*time.Millisecond)
 		}
 		wait(150 * time.Millisecond)
-		l.Retain(nil)
+		l.limiter.Retain(nil)
 		for i := range 10 {
 			s.send(t.Context(), 40+i, 100*time.Millisecond)
 		}
@@ -343,11 +348,11 @@ func TestSlotLineOfRouteThatReturns(t *testing.T) {
 	})
 }
 
-// A request that cannot get a slot in time is rejected at once.
-func TestSlotLineIsFull(t *testing.T) {
+// A request that cannot get a permit in time is rejected at once.
+func TestQueueIsFull(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := newSlotLine(t, 2, 10*time.Second, newTest(t, NewFakeRedis(t).Use))
+		s := newService(t, 2, 10*time.Second, newTest(t, use(fakeredis.New(t))))
 		for i := range 4 {
 			s.send(t.Context(), i, 1900*time.Millisecond)
 		}

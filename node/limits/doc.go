@@ -1,11 +1,12 @@
-// Package limits applies the limits of the configuration to a request: rates, quotas, concurrency and failed logins.
-// Package limiter does the counting; this package decides which buckets a request is charged to, and what stays charged.
+// Package limits applies the limits of the configuration to a request: rates, quotas, concurrency and
+// failed logins. Package limiter and its subpackages count. This one decides which buckets a request is
+// charged to, and what stays charged.
 //
 // A [Set] is the compiled configuration, with one [Route] for each route. A request has one [Reservations], which goes
 // through these phases:
 //
 //  1. [Reservations.Begin] names the route and the caller.
-//  2. [Reservations.ReserveLogin] takes a token from the limits that count failed logins, before credentials are checked.
+//  2. [Reservations.ReserveLogin] checks the limits that count failed logins, before credentials are checked.
 //  3. [Reservations.ReserveByAddress], which is optional, checks the limits that need no user before expensive steps.
 //  4. [Reservations.Reserve] checks all other limits, and waits in their queues.
 //  5. [Reservations.Settle] commits or refunds each reservation exactly once.

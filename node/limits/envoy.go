@@ -22,22 +22,25 @@ const (
 	envoyOverLimit = 2
 )
 
-// MaxEnvoyRequest is the size of the largest request in bytes, because it is read into memory. gRPC servers have the same default.
+// MaxEnvoyRequest is the size of the largest request in bytes, because it is read into memory. gRPC servers have the
+// same default.
 const MaxEnvoyRequest = 4 << 20
 
-// maxDescriptors is how many descriptors a request may have, because each costs a call of Redis. Envoy Gateway sends at most 64.
+// maxDescriptors is how many descriptors a request may have, because each costs a Redis call. Envoy Gateway
+// sends at most 64.
 const maxDescriptors = 128
 
-// envoyRequest is a RateLimitRequest. Each descriptor is a set of keys and values, such as the path and the address of a client.
+// envoyRequest is a RateLimitRequest. Each descriptor is a set of keys and values, such as the path and the
+// address of a client.
 type envoyRequest struct {
 	domain      string
 	descriptors []map[string]string
 	hits        int
 }
 
-// AnswerEnvoy checks the limits of the route for another proxy, and writes a RateLimitResponse. body is the gRPC message
-// with the RateLimitRequest. The entries of a descriptor take the place of the headers that a limit names in key_by; a
-// limit with other keys does not apply. Each descriptor is charged to all its limits or to none.
+// AnswerEnvoy checks the limits of the route for another proxy, and writes a RateLimitResponse. body is the gRPC
+// message with the RateLimitRequest. The entries of a descriptor take the place of the headers that a limit names in
+// key_by; a limit with other keys does not apply. Each descriptor is charged to all its limits or to none.
 //
 // rejected is the error of the last limit that has rejected a descriptor, for the access log.
 func (r *Reservations) AnswerEnvoy(ctx context.Context, body []byte, resp *fasthttp.Response) (rejected, err error) {
@@ -45,7 +48,7 @@ func (r *Reservations) AnswerEnvoy(ctx context.Context, body []byte, resp *fasth
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", problem.BadRequest, err)
 	}
-	overall, statuses, earlier := uint64(envoyOK), []byte(nil), len(r.list)
+	overall, statuses := uint64(envoyOK), []byte(nil)
 	for _, descriptor := range asked.descriptors {
 		if err := ctx.Err(); err != nil {
 			return rejected, err
@@ -56,7 +59,6 @@ func (r *Reservations) AnswerEnvoy(ctx context.Context, body []byte, resp *fasth
 		if err := r.chargeNow(ctx, r.envoyBuckets(descriptor, asked.hits)); err != nil {
 			code, overall, rejected = envoyOverLimit, envoyOverLimit, err
 		}
-		r.list = r.list[:earlier] // the headers of the response must not list the limits of every descriptor
 		statuses = grpc.AppendBytes(statuses, 2, envoyStatus(code, &r.Decision))
 	}
 	message := append(grpc.AppendNumber(nil, 1, overall), statuses...)
@@ -70,11 +72,11 @@ func (r *Reservations) AnswerEnvoy(ctx context.Context, body []byte, resp *fasth
 // envoyBuckets returns the buckets of the limits for whose keys the descriptor has entries.
 func (r *Reservations) envoyBuckets(descriptor map[string]string, hits int) (buckets []limiter.Bucket) {
 	for _, l := range r.route.All {
-		if len(l.keys) == 0 || slices.ContainsFunc(l.keys, func(k key) bool { return descriptor[k.name] == "" }) {
+		if len(l.keys) == 0 || l.failures != nil || slices.ContainsFunc(l.keys, func(k key) bool { return descriptor[k.Field] == "" }) {
 			continue
 		}
 		for _, k := range l.keys {
-			r.caller.Header.Set(k.name, descriptor[k.name])
+			r.caller.Header.Set(k.Field, descriptor[k.Field])
 		}
 		bucket := r.bucket(l)
 		bucket.NoWait = true // Envoy does not wait long for the answer
@@ -98,7 +100,7 @@ func envoyStatus(code uint64, d *limiter.Decision) []byte {
 func parseEnvoyRequest(body []byte) (envoyRequest, error) {
 	r := envoyRequest{hits: 1}
 	if len(body) < grpc.PrefixSize || body[0] != 0 || int(binary.BigEndian.Uint32(body[1:])) != len(body)-grpc.PrefixSize {
-		return r, errors.New("not one message without compression")
+		return r, errors.New("expected exactly one uncompressed message")
 	}
 	err := eachField(body[grpc.PrefixSize:], func(field protowire.Number, number uint64, value []byte) error {
 		switch field {
@@ -136,7 +138,7 @@ func parseDescriptor(message []byte, into map[string]string) error {
 	})
 }
 
-// eachField calls f for each field of a message of Protocol Buffers, with its number or its text.
+// eachField calls f for each field of a protobuf message, with its number or its text.
 func eachField(message []byte, f func(field protowire.Number, number uint64, value []byte) error) error {
 	for len(message) > 0 {
 		field, kind, n := protowire.ConsumeTag(message)

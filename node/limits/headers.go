@@ -11,6 +11,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/limiter"
 )
 
+// maxAutomaticRetry is the longest Retry-After for which an SDK should wait instead of reporting the 429.
+const maxAutomaticRetry = time.Minute
+
 // IsHeader reports whether SetHeaders sets a header with this name, in fasthttp's spelling.
 func IsHeader(name []byte) bool {
 	switch string(name) {
@@ -27,7 +30,8 @@ func (r *Reservations) HasHeaders() bool {
 }
 
 // SetHeaders describes the limits of an admitted request, or the limit that has rejected it, in RateLimit and
-// RateLimit-Policy (draft-ietf-httpapi-ratelimit-headers). X-RateLimit-* have room for one limit: the one that is nearest to empty.
+// RateLimit-Policy (draft-ietf-httpapi-ratelimit-headers). X-RateLimit-* have room for one limit: the one that is
+// nearest to empty.
 func (r *Reservations) SetHeaders(h *fasthttp.ResponseHeader) {
 	d := &r.Decision
 	if d.Source == limiter.SourceNone {
@@ -35,6 +39,10 @@ func (r *Reservations) SetHeaders(h *fasthttp.ResponseHeader) {
 	}
 	if !d.Allowed {
 		setNumber(h, "Retry-After", ceilSeconds(d.RetryAfter))
+		// Anthropic's SDK sleeps for any Retry-After, so a call would hang until the quota resets next month.
+		if d.RetryAfter > maxAutomaticRetry {
+			h.Set("X-Should-Retry", "false")
+		}
 	}
 	if !r.HasHeaders() {
 		return
@@ -42,14 +50,22 @@ func (r *Reservations) SetHeaders(h *fasthttp.ResponseHeader) {
 	reset := resetSeconds(d.Limit, d.Remaining, d.ResetAfter, d.RetryAfter)
 	var policyBuffer, stateBuffer [128]byte
 	policy, state := policyBuffer[:0], stateBuffer[:0]
+	describe := func(l *limiter.Limit, remaining int, resetAfter time.Duration) {
+		if l.Scope != limiter.ScopeGlobal && !l.Shadow {
+			policy, state = appendPolicy(policy, l), appendState(state, l, remaining, resetSeconds(l, remaining, resetAfter, 0))
+		}
+	}
 	if d.Allowed {
-		for i := range r.list {
-			b := &r.list[i]
-			isBuiltIn := b.Limit.Failures && b.Limit.Kind == limiter.Concurrency // see [Limit.parallelLogins]
-			if b.Limit.Scope != limiter.ScopeGlobal && !b.Limit.Shadow && !isBuiltIn {
-				policy = appendPolicy(policy, b.Limit)
-				state = appendState(state, b.Limit, b.Remaining, resetSeconds(b.Limit, b.Remaining, b.ResetAfter, 0))
+		for i := range r.login.attempts {
+			if a := &r.login.attempts[i].decision; a.Allowed {
+				describe(a.Limit, a.Remaining, a.ResetAfter)
 			}
+		}
+		for i := range r.list {
+			describe(r.list[i].Limit, r.list[i].Remaining, r.list[i].ResetAfter)
+		}
+		for _, permit := range r.permits {
+			describe(permit.Limit, permit.Remaining, 0)
 		}
 	}
 	if len(policy) == 0 {

@@ -8,6 +8,7 @@ import (
 	"github.com/dunglas/httpsfv"
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 )
 
@@ -16,27 +17,30 @@ func TestRateLimitHeaders(t *testing.T) {
 	t.Parallel()
 	f := func(d limiter.Decision, quota, window, remaining, reset int64, retry string) {
 		t.Helper()
-		var h fasthttp.ResponseHeader
-		r := Reservations{Decision: d, list: []limiter.Reservation{{Limit: d.Limit, Remaining: d.Remaining, ResetAfter: d.ResetAfter}}}
-		r.SetHeaders(&h)
-		policy, state := parameters(t, h.Peek("RateLimit-Policy")), parameters(t, h.Peek("RateLimit"))
-		for _, p := range []struct {
-			from *httpsfv.Params
-			name string
-			want int64
-		}{{policy, "q", quota}, {policy, "w", window}, {state, "r", remaining}, {state, "t", reset}} {
-			if got, _ := p.from.Get(p.name); got != p.want {
-				t.Errorf("%+v: %s is %v, want %d", d, p.name, got, p.want)
+		t.Run(testutil.CaseName(quota, remaining, retry), func(t *testing.T) {
+			t.Helper()
+			var h fasthttp.ResponseHeader
+			r := Reservations{Decision: d, list: []limiter.Reservation{{Limit: d.Limit, Remaining: d.Remaining, ResetAfter: d.ResetAfter}}}
+			r.SetHeaders(&h)
+			policy, state := parameters(t, h.Peek("RateLimit-Policy")), parameters(t, h.Peek("RateLimit"))
+			for _, p := range []struct {
+				from *httpsfv.Params
+				name string
+				want int64
+			}{{policy, "q", quota}, {policy, "w", window}, {state, "r", remaining}, {state, "t", reset}} {
+				if got, _ := p.from.Get(p.name); got != p.want {
+					t.Errorf("%+v: %s is %v, want %d", d, p.name, got, p.want)
+				}
 			}
-		}
-		if got := string(h.Peek("Retry-After")); got != retry {
-			t.Errorf("%+v: Retry-After is %q, want %q", d, got, retry)
-		}
-		for name, want := range map[string]int64{"X-RateLimit-Limit": quota, "X-RateLimit-Remaining": remaining, "X-RateLimit-Reset": reset} {
-			if got := string(h.Peek(name)); got != strconv.FormatInt(want, 10) {
-				t.Errorf("%+v: %s is %q, want %d", d, name, got, want)
+			if got := string(h.Peek("Retry-After")); got != retry {
+				t.Errorf("%+v: Retry-After is %q, want %q", d, got, retry)
 			}
-		}
+			for name, want := range map[string]int64{"X-RateLimit-Limit": quota, "X-RateLimit-Remaining": remaining, "X-RateLimit-Reset": reset} {
+				if got := string(h.Peek(name)); got != strconv.FormatInt(want, 10) {
+					t.Errorf("%+v: %s is %q, want %d", d, name, got, want)
+				}
+			}
+		})
 	}
 	limit := &limiter.Limit{ID: "r", Name: "user", Scope: limiter.ScopeUser, Rate: 100, Capacity: 150, Period: time.Second}
 	hourly := &limiter.Limit{ID: "h", Name: "header", Scope: limiter.ScopeHeader, Rate: 5000, Capacity: 500, Period: time.Hour}
@@ -47,6 +51,20 @@ func TestRateLimitHeaders(t *testing.T) {
 	daily := &limiter.Limit{ID: "d", Name: "user", Scope: limiter.ScopeUser, Rate: 1_000_000, Capacity: 2_000_000, Period: 24 * time.Hour}
 	f(limiter.Decision{Allowed: true, Limit: daily, Source: limiter.SourceRedis, Remaining: 1, ResetAfter: 48 * time.Hour}, 2_000_000, 172_800, 1, 172_800, "")
 	f(limiter.Decision{Limit: hourly, Source: limiter.SourceLocal, RetryAfter: 3001 * ms, ResetAfter: 6 * time.Minute}, 500, 360, 0, 4, "4")
+}
+
+func TestSDKsAreToldNotToWaitLong(t *testing.T) {
+	t.Parallel()
+	for wait, want := range map[time.Duration]string{time.Minute: "", time.Minute + time.Second: "false"} {
+		t.Run(wait.String(), func(t *testing.T) {
+			var h fasthttp.ResponseHeader
+			r := Reservations{Decision: limiter.Decision{Source: limiter.SourceRedis, RetryAfter: wait}}
+			r.SetHeaders(&h)
+			if got := string(h.Peek("X-Should-Retry")); got != want {
+				t.Errorf("for a wait of %v, X-Should-Retry is %q, want %q", wait, got, want)
+			}
+		})
+	}
 }
 
 // parameters returns the parameters of a list header with one item.

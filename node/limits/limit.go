@@ -1,7 +1,6 @@
 package limits
 
 import (
-	"bytes"
 	"crypto/sha256"
 	"encoding/hex"
 	"math"
@@ -9,10 +8,9 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/valyala/fasthttp"
-
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
 	"github.com/go-api-gateway-pro/gateway/internal/header"
+	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
@@ -30,8 +28,7 @@ type Limit struct {
 	cost     int // in tokens
 	number   int // index of the claim that replaces the number of the limit; -1: none
 	except   clientip.Networks
-	failures []int          // the statuses that count; nil: the limit counts all requests
-	parallel *limiter.Limit // see [Limit.parallelLogins]; nil unless the limit is reserved before authentication
+	failures []int // the statuses that count; nil: the limit counts all requests
 
 	setting     string // where the limit is in the configuration, such as routes[2].rate_limit
 	errExceeded error  // built once, because clients cause it all the time
@@ -39,13 +36,23 @@ type Limit struct {
 
 // key is one element of key_by.
 type key struct {
+	reqvalue.Name
+
 	scope    string
-	name     string // of the header or claim
-	isSecret bool   // the header has credentials
-	claim    int    // index in the claims of a principal
+	isSecret bool // the value can contain credentials
 }
 
-// newLimit compiles a limit. owner is the ID of its route or plan. claims are those that a principal keeps.
+// Values reads the request of a [Caller].
+type Values interface {
+	// LimitKey returns a request value, or "", and whether it is in the place of an API key. It removes other values of
+	// the same name from the request. Otherwise, a client could be counted as one tenant and served as another.
+	LimitKey(reqvalue.Name) (value string, isAPIKey bool)
+	// APIKeys returns a text that identifies all that the request has in the headers and the query parameter for API
+	// keys. It is empty if there is nothing.
+	APIKeys() []byte
+}
+
+// newLimit compiles a limit. owner is the ID of its route or plan. claims lists the claims that a principal keeps.
 func newLimit(owner, setting string, c *config.RateLimit, claims []string) *Limit {
 	l := &Limit{Limit: c.Limit(owner), Config: c, cost: c.Tokens(), number: -1, failures: c.FailureCodes(), setting: setting}
 	if _, claim, found := strings.Cut(c.NumberFrom, ":"); found {
@@ -55,8 +62,8 @@ func newLimit(owner, setting string, c *config.RateLimit, claims []string) *Limi
 	l.byIP = l.Limit
 	l.byIP.ID = "ip:" + l.ID
 	for _, text := range c.KeyBy {
-		scope, name, _ := strings.Cut(text, ":")
-		l.keys = append(l.keys, key{scope: scope, name: name, isSecret: header.IsCredential(name), claim: slices.Index(claims, name)})
+		name, _ := reqvalue.ParseName(text) // the zero Name for global
+		l.keys = append(l.keys, key{Name: name, scope: config.KeyBy{text}.Scope(), isSecret: IsSecret(name)})
 	}
 	l.errExceeded = l.problem().Because("%s", l.describe())
 	return l
@@ -129,30 +136,26 @@ func (r *Reservations) bucket(l *Limit) limiter.Bucket {
 
 // keyValue returns the caller's value for a key, or "" if it has none.
 func (r *Reservations) keyValue(k *key) string {
-	switch k.scope {
-	case limiter.ScopeIP:
+	if k.Kind == reqvalue.IP {
 		return r.ipKey()
-	case limiter.ScopeUser:
-		return r.caller.Principal.User
-	case limiter.ScopeHeader:
-		return headerValue(r.caller.Header, k)
 	}
-	return r.caller.Principal.Claim(k.claim)
+	value, isAPIKey := r.caller.Values.LimitKey(k.Name)
+	if (k.isSecret || isAPIKey) && value != "" { // keys appear on the admin port, in the audit log and in Redis
+		return HashKey(value)
+	}
+	return value
 }
 
-func headerValue(h *fasthttp.RequestHeader, k *key) string {
-	// The upstream gets only the line that counts. Otherwise, a client could be counted as one tenant and served as another.
-	if values := h.PeekAll(k.name); len(values) > 1 && !header.Same(k.name, fasthttp.HeaderCookie) {
-		first := bytes.Clone(values[0])
-		header.Del(h, k.name)
-		header.Add(h, []byte(k.name), first)
-	}
-	value := h.Peek(k.name)
-	if k.isSecret && len(value) > 0 { // keys appear on the admin port, in the audit log and in Redis
-		sum := sha256.Sum256(value)
-		return string(hex.AppendEncode(append(make([]byte, 0, 64), "hash:"...), sum[:16]))
-	}
-	return string(value)
+// IsSecret reports whether a request value can contain credentials. It does not know where API keys are.
+func IsSecret(name reqvalue.Name) bool {
+	return name.Kind == reqvalue.Cookie || name.Kind == reqvalue.URI ||
+		name.Kind != reqvalue.Claim && header.IsCredential(name.Field)
+}
+
+// HashKey returns what stands for a secret value in the name of a caller.
+func HashKey(value string) string {
+	sum := sha256.Sum256([]byte(value))
+	return string(hex.AppendEncode(append(make([]byte, 0, 64), "hash:"...), sum[:16]))
 }
 
 func (r *Reservations) ipKey() string { return r.route.set.addresses.LimitKey(r.caller.IP) }

@@ -1,140 +1,182 @@
 package limits
 
 import (
+	"bytes"
 	"context"
+	"encoding/binary"
 	"errors"
 	"slices"
-	"strconv"
-	"strings"
 	"time"
 
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
+	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/limiter"
+	"github.com/go-api-gateway-pro/gateway/limiter/lockout"
+	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
-// A limit with cost_from: "status:401,403" counts failed logins: requests whose credentials the gateway, a middleware or the
-// upstream has rejected. Each request reserves a token until its status is known, so parallel attempts do not help.
+// A limit with cost_from: "status:401,403" counts failed logins: requests whose credentials the gateway, a
+// middleware or the upstream has rejected. Package lockout counts them. This file decides what a login is
+// in HTTP, and how it has ended.
 
-// loginWait is how long a login waits for other logins of the same caller.
-const loginWait = 10 * time.Second
+// login is a request as the limits for failed logins see it.
+type login struct {
+	lockout.Request
 
-// parallelLogins returns the limit for concurrent logins of one caller. Further logins wait, because their tokens are only
-// missing until the first ones have succeeded. It is half the limit: failures may have used some tokens, and refunds
-// may be on their way.
-func (l *Limit) parallelLogins() *limiter.Limit {
-	return &limiter.Limit{
-		ID: "parallel:" + l.ID, Name: l.Name, Scope: l.Scope, Kind: limiter.Concurrency, Capacity: (l.Capacity + 1) / 2, Wait: loginWait,
-		Shadow: l.Shadow, OnRedisDown: limiter.DownOpen, Failures: true,
-	}
+	awaitsChallenge bool // it has no credentials in a header, and is not a form
+	attempts        []attempt
 }
 
-// ReserveLogin takes the tokens for a failed login before anybody checks the credentials. Otherwise, a client that is locked
-// out could go on trying, and learn from the cookies of a login service that a password was right.
-func (r *Reservations) ReserveLogin(ctx context.Context) error {
-	if len(r.route.login) == 0 {
+// attempt is a login under one limit.
+type attempt struct {
+	*lockout.Attempt
+
+	limit    *Limit
+	decision limiter.Decision
+}
+
+// readLogin finds out whether a request can have a password, in a header or in a form.
+func readLogin(c *Caller, logins *lockout.Lockout) (l login) {
+	h := c.Header
+	keys := c.Values.APIKeys()
+	inHeader := len(keys) > 0 || // a key in the query counts as one in a header
+		slices.ContainsFunc(h.PeekAll(fasthttp.HeaderAuthorization), func(value []byte) bool { return len(value) > 0 })
+	hasBody := h.ContentLength() > 0 || h.ContentLength() == -1 // chunked
+	isForm := h.IsPost() || c.HasMethodOverride || hasBody && (h.IsGet() || h.IsHead())
+	l.CanFail = inHeader || isForm || hasBody || !h.IsGet() && !h.IsHead() && !h.IsOptions()
+	l.awaitsChallenge = !inHeader && !isForm
+	if !inHeader || isForm || hasBody {
+		return l // no fingerprint, because a password in the body would ride on the credentials in the header
+	}
+	credentials := append(binary.AppendUvarint(make([]byte, 0, 512), uint64(len(keys))), keys...)
+	for name, value := range h.All() {
+		if header.IsCredential(name) { // all of them, for the same reason; also cookies
+			credentials = append(binary.AppendUvarint(credentials, uint64(len(name))), name...)
+			credentials = append(binary.AppendUvarint(credentials, uint64(len(value))), value...)
+		}
+	}
+	l.Credentials = logins.Fingerprint(credentials)
+	return l
+}
+
+// ReserveLogin rejects a caller who is locked out, before anybody checks the credentials. Otherwise, the caller could
+// keep trying, and learn from the cookies of a login service that a password was right. Limits that need the user
+// follow in [Reservations.Reserve].
+func (r *Reservations) ReserveLogin() error {
+	return r.beginAttempts(r.route.login)
+}
+
+// beginAttempts checks the limits for failed logins among these limits, unless the request has passed them before.
+func (r *Reservations) beginAttempts(lists ...[]*Limit) error {
+	if !r.route.countsFailures {
 		return nil
 	}
-	var buckets []limiter.Bucket
-	for _, l := range r.route.login {
-		if l.except.Contain(r.caller.IP) {
-			continue
-		}
-		bucket := r.bucket(l)
-		if err := r.charge(ctx, []limiter.Bucket{{Limit: l.parallel, Key: bucket.Key}}); err != nil {
-			return err
-		}
-		buckets = append(buckets, bucket)
-	}
-	return r.charge(ctx, buckets)
-}
-
-// SettleLogin settles the limits that count failed logins; status and err are as in [Result]. Call it as soon as the
-// status is known, because the body can be a stream that never ends.
-func (r *Reservations) SettleLogin(status int, err error) {
-	for i := len(r.list) - 1; i >= 0; i-- { // backwards, so that a token is refunded before the next login gets the permit
-		reservation := &r.list[i]
-		limit := reservation.Limit
-		if !limit.Failures || reservation.IsSettled() {
-			continue
-		}
-		isListed := strings.Contains(limit.CostFrom, strconv.Itoa(status))
-		switch {
-		case limit.Kind == limiter.Concurrency:
-			reservation.Commit()
-		// A disconnect counts as a failure. Otherwise an attacker could infer it from the delay, and leave before being charged.
-		case !r.isLoginAttempt(err) || !isListed && !errors.Is(err, context.Canceled):
-			reservation.CommitCost(0, true)
-		default:
-			reservation.CommitCost(1, true)
-			if isListed && limit.Block > 0 {
-				r.enforcer.limiter.CountFailure(context.Background(), limiter.Bucket{Limit: limit, Key: reservation.Key})
+	for _, list := range lists {
+		for _, l := range list {
+			isBegun := slices.ContainsFunc(r.login.attempts, func(a attempt) bool { return a.limit == l })
+			if l.failures == nil || isBegun || l.except.Contains(r.caller.IP) {
+				continue
+			}
+			if err := r.beginAttempt(l); err != nil {
+				return err
 			}
 		}
 	}
+	return nil
 }
 
-// isLoginAttempt reports whether a request that has ended with err may have had a wrong password or key. A request without
-// credentials has not, nor one with an expired token, nor one whose user lacks a right.
-func (r *Reservations) isLoginAttempt(err error) bool {
+func (r *Reservations) beginAttempt(l *Limit) error {
+	e, bucket := r.enforcer, r.bucket(l)
+	if r.caller.IsDryRun {
+		r.pretend(bucket)
+		return nil
+	}
+	a, isQueued := e.logins.Begin(l.failureBucket(bucket), r.login.Request)
+	r.login.attempts = append(r.login.attempts, attempt{Attempt: a, limit: l})
+	if isQueued {
+		if err := r.caller.Queue.Wait(a); errors.Is(err, limiter.ErrTooLong) {
+			r.join(limiter.Decision{Limit: bucket.Limit, Source: limiter.SourceLocal, RetryAfter: time.Second})
+			r.rejection = rejection{name: l.Name, key: bucket.Key, keys: l.keys}
+			return problem.ConcurrencyExceeded.Because("too many logins of the caller are in progress, because %s", l.describe())
+		} else if err != nil {
+			return err
+		}
+	}
+	start := e.now()
+	d := a.Check()
+	d.Took = e.now().Sub(start)
+	r.traceCheck(&d)
+	r.login.attempts[len(r.login.attempts)-1].decision = d
+	if !r.join(d) {
+		return r.reject(bucket)
+	}
+	return nil
+}
+
+// failureBucket returns a bucket of the limit as package lockout needs it.
+func (l *Limit) failureBucket(b limiter.Bucket) lockout.Bucket {
+	return lockout.Bucket{Limit: b.Limit, Key: b.Key, Block: time.Duration(l.Config.BlockS) * time.Second, Configured: &l.Limit}
+}
+
+// join counts a decision of package lockout, and adds it to the request's decision. It reports whether the
+// request passes.
+func (r *Reservations) join(d limiter.Decision) bool {
+	r.enforcer.limiter.Count(d.Limit, d.Allowed, d.Source)
+	switch {
+	case d.Limit.Shadow && !d.Allowed:
+		d = limiter.Decision{Allowed: true, Shadow: d.Limit, Source: d.Source, Took: d.Took}
+	case d.Allowed && (d.Limit.Shadow || d.Limit.Scope == limiter.ScopeGlobal): // clients must not learn about these
+		d = limiter.Decision{Allowed: true, Source: d.Source, Took: d.Took}
+	}
+	d.Join(&r.Decision)
+	r.Decision = d
+	return d.Allowed
+}
+
+// SettleLogin ends the attempts of the request; only Status, Err and Header of the result are read. Call it as soon as
+// the status is known, because the body can be a stream that never ends.
+func (r *Reservations) SettleLogin(result Result) {
+	for _, a := range r.login.attempts {
+		switch {
+		case !r.mayHaveFailed(result.Err):
+			a.End(lockout.Unjudged)
+		case errors.Is(result.Err, context.Canceled):
+			a.End(lockout.Abandoned)
+		case r.login.awaitsChallenge && isChallenge(&result): // WebDAV clients send their password only afterwards
+			a.End(lockout.Unjudged)
+		case slices.Contains(a.limit.failures, result.Status):
+			a.End(lockout.Failed)
+		case result.Err == nil && result.Status < fasthttp.StatusBadRequest:
+			a.End(lockout.Succeeded)
+		default:
+			a.End(lockout.Unjudged)
+		}
+	}
+}
+
+// mayHaveFailed reports whether a request that has ended with err may have had a wrong password or key. A request
+// without credentials has not, nor one with an expired token, nor one whose user lacks a permission.
+func (r *Reservations) mayHaveFailed(err error) bool {
 	if err == nil || errors.Is(err, ErrMiddleware) || errors.Is(err, context.Canceled) {
-		return r.mayBeLogin
+		return r.login.CanFail
 	}
 	return errors.Is(err, auth.ErrInvalid) && !errors.Is(err, auth.ErrOutdated)
 }
 
-// mayBeLogin reports whether a request has credentials in a header, or can be a form with a password.
-func mayBeLogin(c *Caller) bool {
-	h := c.Header
-	has := func(name string) bool { // the first of several can be empty
-		return slices.ContainsFunc(h.PeekAll(name), func(value []byte) bool { return len(value) > 0 })
+// isChallenge reports whether a response asks for a password in the Authorization header (RFC 9110, section 11.6.1).
+func isChallenge(result *Result) bool {
+	if result.Status != fasthttp.StatusUnauthorized {
+		return false
 	}
-	hasBody := h.ContentLength() > 0 || h.ContentLength() == -1 // chunked
-	isForm := !h.IsGet() && !h.IsHead() && !h.IsOptions() || c.HasMethodOverride || hasBody
-	return isForm || has(fasthttp.HeaderAuthorization) || has(auth.APIKeyHeader)
-}
-
-// ChargeFailedAuth counts a request whose authentication has failed with a status of 401 or 403. cause is the error of
-// package auth, or nil if a middleware or the authorization service has denied the request. It returns an error if the
-// caller has failed too often.
-//
-// If limits of the route count this failure, only they are charged. Otherwise the request is charged to a limit per
-// address, so that unauthenticated traffic cannot use up the limits of real users. Never to both: the 429 of the
-// limit per address would not count as a failed login, while the right password would be accepted.
-func (r *Reservations) ChargeFailedAuth(ctx context.Context, cause error, status int) error {
-	if slices.ContainsFunc(r.list, func(taken limiter.Reservation) bool { return taken.Limit == r.route.failedAuth }) {
-		return nil // ReserveByAddress has charged the address
-	}
-	isCounted := false
-	for _, l := range r.route.All {
-		if !slices.Contains(l.failures, status) || !r.isLoginAttempt(cause) || l.except.Contain(r.caller.IP) {
-			continue
-		}
-		isCounted = isCounted || !l.Shadow
-		if l.parallel != nil {
-			continue // ReserveLogin has taken the token
-		}
-		if err := r.charge(ctx, []limiter.Bucket{r.bucket(l)}); err != nil {
-			return err
+	for _, line := range result.Header.PeekAll(fasthttp.HeaderWWWAuthenticate) {
+		for challenge := range bytes.SplitSeq(line, []byte(",")) {
+			scheme, _, _ := bytes.Cut(bytes.TrimSpace(challenge), []byte(" "))
+			if bytes.EqualFold(scheme, []byte("Basic")) || bytes.EqualFold(scheme, []byte("Digest")) {
+				return true
+			}
 		}
 	}
-	if isCounted {
-		return nil
-	}
-
-	err := r.chargeNow(ctx, []limiter.Bucket{{Limit: r.route.failedAuth, Key: r.ipKey(), Cost: 1, NoWait: true}})
-	if err == nil {
-		return nil
-	}
-	if cause == nil {
-		r.countAttempt(External)
-	} else if errors.Is(cause, auth.ErrInvalid) { // and not only a missing token or scope
-		r.countAttempt(Internal)
-	}
-	r.rejectAddress()
-	if r.Decision.Source == limiter.SourceClosed {
-		return err
-	}
-	return r.route.errFailedAuth
+	return false
 }

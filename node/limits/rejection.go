@@ -14,29 +14,30 @@ import (
 
 // rejection is the bucket that has rejected a request. The zero value means that none has.
 type rejection struct {
-	name string // of the limit, as in the header RateLimit-Policy
+	id   string // limit ID, for [Set.Find]
+	name string // limit name, as in the RateLimit-Policy header
 	key  string // can contain secrets
 	keys []key  // what the parts of key are
 }
 
 // reject notes the bucket for the access log, and returns the error of its limit.
 func (r *Reservations) reject(b limiter.Bucket) error {
-	owns := func(l *Limit) bool { return b.Limit.ID == l.ID || b.Limit == &l.byIP || b.Limit == l.parallel }
+	owns := func(l *Limit) bool { return b.Limit.ID == l.ID || b.Limit == &l.byIP }
 	candidates := r.route.All
 	if !slices.ContainsFunc(candidates, owns) {
 		candidates = r.route.set.plan(r.caller.Principal)
 	}
-	i := slices.IndexFunc(candidates, owns)
-	if i < 0 {
-		return problem.RateLimited // the built-in limit, which [Reservations.ChargeFailedAuth] describes
+	l := candidates[slices.IndexFunc(candidates, owns)]
+	r.rejection = rejection{id: b.Limit.ID, name: b.Limit.Name, key: b.Key, keys: l.keys}
+	refusal := l.problem()
+	if r.Decision.Unconfirmed {
+		refusal = problem.QuotaUnavailable
 	}
-	l := candidates[i]
-	r.rejection = rejection{name: b.Limit.Name, key: b.Key, keys: l.keys}
 	switch {
-	case b.Limit == l.parallel:
-		return problem.ConcurrencyExceeded.Because("%d logins of the caller are in progress, because %s", l.parallel.Capacity, l.describe())
 	case r.Decision.Source == limiter.SourceClosed && l.OnRedisDown == limiter.DownClosed:
-		return l.problem().Because("Redis is unavailable, and %s.on_redis_down is closed", l.setting)
+		return refusal.Because("Redis is unavailable, and %s.on_redis_down is closed", l.setting)
+	case r.Decision.Unconfirmed:
+		return refusal.Because("Redis is unavailable, and the caller has used what this node may admit without it; %s", l.describe())
 	case b.Limit != &l.Limit && b.Limit != &l.byIP: // see [Limit.withNumber]
 		return fmt.Errorf("%w: the claim of the caller is %d", l.errExceeded, cmp.Or(b.Limit.Rate, b.Limit.Capacity))
 	}
@@ -51,10 +52,14 @@ func (r *Reservations) rejectAddress() {
 	}
 }
 
-// RejectedBy returns the name of the limit that has rejected the request and the key of the bucket, or "" twice.
+// RejectedByID returns the ID of the configured limit that has rejected the request, or "".
+func (r *Reservations) RejectedByID() string { return r.rejection.id }
+
+// RejectedBy returns the name of the limit that has rejected the request and the key of the bucket, or two
+// empty strings.
 //
-// Header values in the key are replaced by fingerprints, because they can be API keys, cookies or passwords. Fingerprints
-// use a random seed, so that readers of the log cannot test passwords against them.
+// Header values in the key are replaced by fingerprints, because they can be API keys, cookies or passwords.
+// Fingerprints use a random seed, so that readers of the log cannot test passwords against them.
 func (r *Reservations) RejectedBy() (name, bucketKey string) {
 	keys := r.rejection.keys
 	if !slices.ContainsFunc(keys, func(k key) bool { return k.scope == limiter.ScopeHeader }) {

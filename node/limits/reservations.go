@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"hash/maphash"
 	"net/netip"
 	"slices"
 	"time"
@@ -14,21 +13,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 	"github.com/go-api-gateway-pro/gateway/limiter"
+	"github.com/go-api-gateway-pro/gateway/limiter/semaphore"
 	"github.com/go-api-gateway-pro/gateway/telemetry"
 )
-
-// Enforcer has what the limits of all requests share. It survives every reload, and is safe for concurrent use.
-type Enforcer struct {
-	limiter  *limiter.Limiter
-	now      func() time.Time
-	lockouts lockouts
-	seed     maphash.Seed // for the fingerprints in [Reservations.RejectedBy]
-}
-
-// NewEnforcer returns an Enforcer that counts with l.
-func NewEnforcer(l *limiter.Limiter, now func() time.Time) *Enforcer {
-	return &Enforcer{limiter: l, now: now, seed: maphash.MakeSeed(), lockouts: lockouts{byClient: map[lockoutKey]*lockout{}}}
-}
 
 // Caller is what limits know about a request. Header and Principal are read when a limit is checked, so they can
 // change until then.
@@ -36,15 +23,17 @@ type Caller struct {
 	IP                netip.Addr
 	Header            *fasthttp.RequestHeader
 	Principal         *auth.Principal // without a user until the request is authenticated
+	Values            Values
 	HasMethodOverride bool
 	Span              *telemetry.Span
 	Queue             Queue
+	IsDryRun          bool // every limit admits the request, and none is charged; see [Reservations.Checks]
 }
 
 // Queue lets the owner of a request account for it while it waits.
 type Queue interface {
 	// Wait calls Wait or Leave of the waiter. An error rejects the request.
-	Wait(*limiter.Waiter) error
+	Wait(limiter.Waiter) error
 }
 
 // Reservations is everything that one request has taken from limits. The zero value has taken nothing. It is not safe
@@ -53,13 +42,14 @@ type Reservations struct {
 	// Decision is the result of all checks so far.
 	Decision limiter.Decision
 
-	enforcer   *Enforcer
-	route      *Route
-	caller     Caller
-	mayBeLogin bool // the request arrived with credentials, or with what can be a form
+	enforcer *Enforcer
+	route    *Route
+	caller   Caller
+	login    login
 
 	phase     phase
 	list      []limiter.Reservation
+	permits   []*semaphore.Permit
 	early     int // how many of list were made up to ReserveByAddress
 	costs     []costMeter
 	rejection rejection
@@ -77,13 +67,16 @@ const (
 // Begin must be called before anything is reserved, while the header is as the client has sent it.
 func (r *Reservations) Begin(e *Enforcer, route *Route, caller Caller) {
 	r.enforcer, r.route, r.caller = e, route, caller
-	r.mayBeLogin = route.set.countsFailures && mayBeLogin(&caller)
+	if route.countsFailures && !caller.IsDryRun {
+		r.login = readLogin(&caller, e.logins)
+	}
 }
 
 // Reset makes r the zero value for the next request, and keeps its memory.
 func (r *Reservations) Reset() {
 	clear(r.list)
-	*r = Reservations{list: r.list[:0]}
+	clear(r.permits)
+	*r = Reservations{list: r.list[:0], permits: r.permits[:0]}
 }
 
 // ReserveByAddress checks the global limit and the limits by address. It protects work that comes before the user is
@@ -100,6 +93,9 @@ func (r *Reservations) ReserveByAddress(ctx context.Context) error {
 // start, or with an error of package problem or of the [Queue]. The deadline of ctx bounds the time in queues.
 func (r *Reservations) Reserve(ctx context.Context) error {
 	plan := r.route.set.plan(r.caller.Principal)
+	if err := r.beginAttempts(r.route.All, plan); err != nil {
+		return err
+	}
 	if r.phase == passedByAddress {
 		return r.reserve(ctx, r.route.rest, plan)
 	}
@@ -109,41 +105,24 @@ func (r *Reservations) Reserve(ctx context.Context) error {
 // Admit notes that the request starts. From now on, it stays charged whatever happens to it.
 func (r *Reservations) Admit() { r.phase = admitted }
 
+// RevokeAdmission undoes Admit for a request that the gateway rejects after all, so that Settle refunds it.
+func (r *Reservations) RevokeAdmission() { r.phase = begun }
+
 // reserve takes tokens and permits. After an error, [Reservations.Settle] refunds what the request has got so far.
 func (r *Reservations) reserve(ctx context.Context, lists ...[]*Limit) error {
 	var stack [8]limiter.Bucket
 	buckets := stack[:0]
 	for _, list := range lists {
 		for _, l := range list {
-			if l.parallel == nil && !l.except.Contain(r.caller.IP) { // ReserveLogin has checked the others
+			if l.failures == nil && !l.except.Contains(r.caller.IP) { // beginAttempts has checked the others
 				buckets = append(buckets, r.bucket(l))
 			}
 		}
 	}
-	if !slices.ContainsFunc(buckets, canWait) {
-		return r.charge(ctx, buckets)
-	}
-	slices.SortStableFunc(buckets, func(a, b limiter.Bucket) int {
-		// All routes take global permits in the same order. Otherwise, their requests could deadlock.
-		if stageOf(a) == globalPermitQueues && stageOf(b) == globalPermitQueues {
-			return cmp.Compare(a.Limit.ID, b.Limit.ID)
-		}
-		return cmp.Compare(stageOf(a), stageOf(b))
-	})
-	for len(buckets) > 0 {
-		n := 1 // a stage is charged at once, but a request is in one queue for a permit at a time
-		for n < len(buckets) && stageOf(buckets[n]) == stageOf(buckets[0]) && !queuesForPermit(buckets[n]) {
-			n++
-		}
-		if err := r.charge(ctx, buckets[:n]); err != nil {
-			return err
-		}
-		buckets = buckets[n:]
-	}
-	return nil
+	return r.charge(ctx, buckets)
 }
 
-// stage is the order in which the buckets of a request are charged if one of them has a queue.
+// stage is the order in which the buckets of a request are charged.
 type stage int
 
 const (
@@ -156,7 +135,7 @@ const (
 
 func stageOf(b limiter.Bucket) stage {
 	switch isGlobal := b.Limit.Scope == limiter.ScopeGlobal; {
-	case b.Limit.Kind != limiter.Concurrency:
+	case !needsPermit(b):
 		return rates
 	case isGlobal && canWait(b):
 		return globalPermitQueues
@@ -171,23 +150,50 @@ func stageOf(b limiter.Bucket) stage {
 // canWait reports whether a request can wait in the queue of a bucket.
 func canWait(b limiter.Bucket) bool { return b.Limit.Wait > 0 && !b.NoWait }
 
-func queuesForPermit(b limiter.Bucket) bool { return b.Limit.Kind == limiter.Concurrency && canWait(b) }
+func needsPermit(b limiter.Bucket) bool { return b.Limit.Kind == limiter.Concurrency }
 
-// charge takes the tokens from all of these buckets, or from none. It waits if the limiter puts the request in a queue.
+// charge takes the tokens of all rates and quotas at once, and then one permit after the other. It waits in
+// their queues.
 func (r *Reservations) charge(ctx context.Context, buckets []limiter.Bucket) error {
-	span := r.caller.Span
-	checkCtx := span.Context() // not ctx: by disconnecting, a client could make this node decide without Redis
+	if r.caller.IsDryRun {
+		r.pretend(buckets...)
+		return nil
+	}
+	checkCtx := r.caller.Span.Context() // not ctx: by disconnecting, a client could make this node decide without Redis
 	if slices.ContainsFunc(buckets, canWait) {
 		checkCtx = deadline.Inherit(checkCtx, ctx) // the request does not queue for tokens that come too late
 	}
-	decision := r.enforcer.limiter.Check(checkCtx, buckets, &r.list)
-	if span.Recorded() {
-		end, errorType := r.enforcer.now(), ""
-		if r.route.set.hasRedis && decision.Source.Fallback() {
-			errorType = "redis_down"
-		}
-		span.Step("limiter", end.Add(-decision.Took), end, errorType)
+	tokens := buckets
+	if slices.ContainsFunc(buckets, needsPermit) {
+		slices.SortStableFunc(buckets, func(a, b limiter.Bucket) int {
+			// All routes take global permits in the same order. Otherwise, their requests could deadlock.
+			if stageOf(a) == globalPermitQueues && stageOf(b) == globalPermitQueues {
+				return cmp.Compare(a.Limit.ID, b.Limit.ID)
+			}
+			return cmp.Compare(stageOf(a), stageOf(b))
+		})
+		tokens = buckets[:slices.IndexFunc(buckets, needsPermit)]
 	}
+	if len(tokens) > 0 {
+		if err := r.follow(r.enforcer.limiter.Check(checkCtx, tokens, &r.list), tokens); err != nil {
+			return err
+		}
+	}
+	for i := len(tokens); i < len(buckets); i++ {
+		permit, decision := r.enforcer.semaphores.Acquire(checkCtx, buckets[i])
+		if permit != nil {
+			r.permits = append(r.permits, permit)
+		}
+		if err := r.follow(decision, buckets[i:i+1]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// follow rejects the request or lets it wait, as the decision about these buckets says.
+func (r *Reservations) follow(decision limiter.Decision, buckets []limiter.Bucket) error {
+	r.traceCheck(&decision)
 	decision.Join(&r.Decision)
 	r.Decision = decision
 	switch {
@@ -197,38 +203,56 @@ func (r *Reservations) charge(ctx context.Context, buckets []limiter.Bucket) err
 		return nil
 	}
 	err := r.caller.Queue.Wait(decision.Waiter)
-	if errors.Is(err, limiter.ErrTooLong) {
-		r.Decision.Allowed, r.Decision.RetryAfter = false, time.Second // nobody knows when a permit is released
-		return r.reject(buckets[slices.IndexFunc(buckets, queuesForPermit)])
+	if errors.Is(err, limiter.ErrTooLong) { // for a permit; the wait for tokens is known in advance
+		d := &r.Decision
+		d.Allowed, d.Limit, d.Remaining, d.ResetAfter, d.RetryAfter = false, buckets[0].Limit, 0, 0, limiter.DefaultRetry
+		return r.reject(buckets[0])
 	}
 	return err
 }
 
+// traceCheck adds a check that has just ended to the trace.
+func (r *Reservations) traceCheck(d *limiter.Decision) {
+	if span := r.caller.Span; span.Recorded() {
+		end, errorType := r.enforcer.now(), ""
+		if r.route.set.hasRedis && d.Source.Fallback() {
+			errorType = "redis_down"
+		}
+		span.Step("limiter", end.Add(-d.Took), end, errorType)
+	}
+}
+
 // ErrMiddleware stands for any error of a middleware in a [Result]. It can mean a wrong password.
-var ErrMiddleware = errors.New("a middleware has rejected the request")
+var ErrMiddleware = errors.New("a middleware rejected the request")
 
 // Result is how a request has ended.
 type Result struct {
 	Status    int
-	Err       error // why the gateway has rejected the request or given up, or [ErrMiddleware]; nil: somebody has responded
+	Header    *fasthttp.ResponseHeader
+	Err       error // why the gateway rejected the request or gave up, or [ErrMiddleware]; nil: it was answered
 	WasSent   bool  // to the upstream
-	BytesSent int64 // of the response body
+	BytesSent int64 // response body size
 	Took      time.Duration
+
+	RequestBytes int64 // uncompressed request body size
+	IsCutShort   bool  // the end of a streamed response was not read
 }
 
 // Settle commits or refunds each reservation, and releases all permits.
 func (r *Reservations) Settle(result Result) {
-	r.SettleLogin(result.Status, result.Err)
+	r.SettleLogin(result)
+	r.releasePermits(0)
 	for i := range r.list {
 		reservation := &r.list[i]
 		switch limit := reservation.Limit; {
 		case limit.CostFrom != "" && result.WasSent:
-			reservation.CommitCost(r.realCost(limit.CostFrom, &result))
+			reservation.CommitCost(r.realCost(reservation, &result))
 		case limit.CostFrom != "":
 			reservation.Refund()
 		case r.phase == admitted:
 			reservation.Commit()
-		// A middleware has served or rejected the request. A rejection does not use up the limits that all clients share.
+		// A middleware has served or rejected the request. A rejection does not use up the limits that all
+		// clients share.
 		case i < r.early && (limit.Scope != limiter.ScopeGlobal || result.Status < fasthttp.StatusBadRequest):
 			reservation.Commit()
 		default:
@@ -237,12 +261,26 @@ func (r *Reservations) Settle(result Result) {
 	}
 }
 
-// chargeNow is charge for tokens that are never refunded, whatever happens to the request.
-func (r *Reservations) chargeNow(ctx context.Context, buckets []limiter.Bucket) error {
-	first := len(r.list)
-	err := r.charge(ctx, buckets)
-	for i := first; i < len(r.list); i++ {
-		r.list[i].Commit()
+// releasePermits releases the permits from this index on.
+func (r *Reservations) releasePermits(first int) {
+	for _, permit := range r.permits[first:] {
+		permit.Release()
 	}
+}
+
+// chargeNow is charge for a request that another proxy forwards. Its tokens stay charged if all limits admit it.
+func (r *Reservations) chargeNow(ctx context.Context, buckets []limiter.Bucket) error {
+	firstToken, firstPermit := len(r.list), len(r.permits)
+	err := r.charge(ctx, buckets)
+	for i := firstToken; i < len(r.list); i++ {
+		if err == nil {
+			r.list[i].Commit()
+		} else {
+			r.list[i].Refund()
+		}
+	}
+	r.releasePermits(firstPermit)
+	// Otherwise the headers would list the limits of every descriptor.
+	r.list, r.permits = r.list[:firstToken], r.permits[:firstPermit]
 	return err
 }

@@ -3,7 +3,6 @@ package limits
 import (
 	"maps"
 	"slices"
-	"time"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
@@ -17,14 +16,14 @@ import (
 type Set struct {
 	All    []*Limit            // every limit once
 	Plans  map[string][]*Limit // by the name of the plan; they hold for all routes together
-	Claims []string            // that a principal must keep: those in keys, and the one that selects a plan
+	Claims []string            // claims that a principal must keep, for bucket keys and plan selection
 
-	global         *Limit          // nil: there is none
-	planClaim      int             // index in Claims
-	ids            map[string]bool // of All
-	addresses      *clientip.Resolver
-	hasRedis       bool
-	countsFailures bool // at least one limit does
+	global             *Limit          // nil: there is none
+	planClaim          int             // index in Claims
+	ids                map[string]bool // the IDs in All
+	addresses          *clientip.Resolver
+	hasRedis           bool
+	planCountsFailures bool // a limit of a plan counts failed logins
 }
 
 // Route has the limits of one route.
@@ -35,16 +34,17 @@ type Route struct {
 	label string
 	// Each limit is in one of these lists, by the method of [Reservations] that can check it first.
 	login, byAddress, rest []*Limit
-	failedAuth             *limiter.Limit // counts the failed authentications of an address
+	failedAuth             *limiter.Limit // has the rate for the failed authentications of an address
 	errFailedAuth          error
+	countsFailures         bool // a limit of the route or of a plan counts failed logins
 }
 
 // NewSet compiles the global limit and the plans. addresses decides which addresses count as one client.
 func NewSet(cfg *config.Config, addresses *clientip.Resolver) *Set {
-	s := &Set{Claims: cfg.LimitClaims(), ids: map[string]bool{}, addresses: addresses, hasRedis: len(cfg.Redis.Addrs) > 0}
+	s := &Set{Claims: cfg.LimitClaims(), ids: map[string]bool{}, addresses: addresses, hasRedis: cfg.Redis.Enabled()}
 	s.planClaim = slices.Index(s.Claims, config.PlanClaim)
 	if cfg.GlobalRateLimit != nil {
-		s.global = newLimit("global", "global_rate_limit", cfg.GlobalRateLimit, nil)
+		s.global = newLimit("global", "global_rate_limit", cfg.GlobalRateLimit, s.Claims)
 	}
 	s.compilePlans(cfg.Plans)
 	return s
@@ -54,10 +54,8 @@ func NewSet(cfg *config.Config, addresses *clientip.Resolver) *Set {
 // configuration, such as routes[2].
 func (s *Set) AddRoute(c *config.Route, id, setting string) *Route {
 	r := &Route{
-		set: s, label: c.Label(), errFailedAuth: errFailedAuth,
-		failedAuth: &limiter.Limit{
-			ID: failedAuthID, Name: limiter.ScopeIP, Scope: limiter.ScopeIP, Rate: failedAuthRPS, Capacity: failedAuthRPS, Period: time.Second,
-		},
+		set: s, label: c.Label(), countsFailures: s.planCountsFailures,
+		failedAuth: builtInLimit(failedAuthRPS), errFailedAuth: errFailedAuth,
 	}
 	if s.global != nil {
 		r.All = append(r.All, s.global)
@@ -72,11 +70,11 @@ func (s *Set) AddRoute(c *config.Route, id, setting string) *Route {
 	isForEnvoy := c.Respond != nil && c.Respond.RateLimitService
 	for _, l := range r.All {
 		s.add(l)
+		r.countsFailures = r.countsFailures || l.failures != nil
 		// Queued concurrency limits come late, so that requests which a middleware rejects never occupy the queue.
 		hasPermitQueue := l.Kind == limiter.Concurrency && l.Wait > 0
 		switch {
 		case l.failures != nil && !l.needsUser():
-			l.parallel = l.parallelLogins()
 			r.login = append(r.login, l)
 		case l.isByAddress() && !hasPermitQueue && !isForEnvoy:
 			r.byAddress = append(r.byAddress, l)
@@ -87,8 +85,8 @@ func (s *Set) AddRoute(c *config.Route, id, setting string) *Route {
 	return r
 }
 
-// compilePlans compiles the limits of all plans. Quotas and concurrency of a user, or of a claim such as a team, are counted
-// once for all plans, so that what is used stays used after an upgrade.
+// compilePlans compiles the limits of all plans. Quotas and concurrency of a user, or of a claim such as a team, are
+// counted once for all plans, so that what is used stays used after an upgrade.
 func (s *Set) compilePlans(plans map[string]config.RateLimits) {
 	s.Plans = map[string][]*Limit{}
 	for _, name := range slices.Sorted(maps.Keys(plans)) {
@@ -101,12 +99,12 @@ func (s *Set) compilePlans(plans map[string]config.RateLimits) {
 			l := newLimit(owner, check.Element("plans."+name, i, len(plans[name])), c, s.Claims)
 			s.Plans[name] = append(s.Plans[name], l)
 			s.add(l)
+			s.planCountsFailures = s.planCountsFailures || l.failures != nil
 		}
 	}
 }
 
 func (s *Set) add(l *Limit) {
-	s.countsFailures = s.countsFailures || l.failures != nil
 	if !s.ids[l.ID] {
 		s.ids[l.ID] = true
 		s.All = append(s.All, l)
@@ -141,10 +139,7 @@ func (s *Set) Find(name string) *limiter.Limit {
 func (s *Set) IDs() map[string]bool {
 	ids := map[string]bool{failedAuthID: true}
 	for _, l := range s.All {
-		ids[l.ID], ids[l.byIP.ID], ids[l.FailuresID()], ids[l.byIP.FailuresID()] = true, true, true, true
-		if l.parallel != nil {
-			ids[l.parallel.ID] = true
-		}
+		ids[l.ID], ids[l.byIP.ID] = true, true
 	}
 	return ids
 }

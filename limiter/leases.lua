@@ -1,0 +1,117 @@
+-- How Redis accounts for leases: tokens that nodes take before they need them. gcra.lua follows this text.
+--
+-- Leased tokens of a rate are charged at once, but a node may use them when the bucket is full again. So each call
+-- finds at least as many tokens missing as are leased. Redis only knows their sum, for this period and the one before.
+--
+-- Leased tokens of a quota never come back by themselves. So each node has a receipt for its last lease, by which the
+-- lease is refunded if the reply was lost.
+local max, min, floor, ceil, second = math.max, math.min, math.floor, math.ceil, 1000000000
+local time, epoch = redis.call("TIME"), 1483228800 -- 1 January 2017, as in redis_rate
+local unix_micros = time[1] * 1000000 + time[2]
+local now = unix_micros / 1000000 - epoch
+local lease_seconds = 20 -- a lease counts until the end of the next period of this length, so longer than it is used
+local period = floor(now / lease_seconds)
+local receipt_seconds = 3600
+
+-- Returns a stored number, or nil if this script cannot have written it. Otherwise, a value that somebody else has
+-- stored could make every call fail, or turn off a limit forever.
+local function parse(value, highest)
+  local number = tonumber(value or "")
+  if number and number >= 0 and number <= highest then -- "nan" is neither
+    return number
+  end
+end
+
+-- Reads the arguments that describe the lease of the calling node.
+local function read_lease(at)
+  return ARGV[at + 1] ~= "0" and {
+    id = ARGV[at + 1], -- renewal ID; increases with each renewal
+    first_lost = tonumber(ARGV[at + 2]), -- the node has had no reply to a renewal since this id; 0: none is missing
+    renewed_in = floor((ARGV[at + 3] / 1000000 - epoch) / lease_seconds), -- period of the last renewal
+    leased = ARGV[at + 4] / second, -- what the lease had then
+    unused = ARGV[at + 5] / second, -- what is left of it
+    missing = ARGV[at + 6] / second, -- what is left, or was used and is not refilled yet
+    extra = tonumber(ARGV[at + 7]), -- tokens to lease if the bucket can spare them
+  } or nil
+end
+
+-- Counts the nodes that use a rate, in rounds of one idle timeout. l.nodes have renewed a lease in this round, and
+-- l.recent_nodes in this one or the one before. last and renewed_in are the periods of the record and of the caller.
+local function count_nodes(b, l, last, renewed_in)
+  local function rounds_since(earlier)
+    return floor(period * lease_seconds / b.idle_timeout) - floor(earlier * lease_seconds / b.idle_timeout)
+  end
+  if rounds_since(last) > 0 then
+    l.nodes, l.recent_nodes = 0, rounds_since(last) == 1 and l.nodes or 0
+  end
+  if rounds_since(renewed_in) ~= 0 then
+    l.nodes = l.nodes + 1
+  end
+  l.recent_nodes = max(l.recent_nodes + (rounds_since(renewed_in) > 1 and 1 or 0), l.nodes)
+end
+
+-- Sets b.leases to the leases of all nodes, and returns the lowest TAT that they allow.
+local function load_rate_leases(b, record)
+  local l, tat = {nodes = 0, leased = 0, recent_nodes = 0, old_leased = 0, record = record}, 0
+  local last, nodes, leased, recent_nodes, old_leased = string.match(record or "", "^(%d+) (%d+) (%d+) (%d+) (%d+)$")
+  last, nodes, leased = parse(last, period), parse(nodes, 1e18), parse(leased, 1e18)
+  recent_nodes, old_leased = parse(recent_nodes, 1e18), parse(old_leased, 1e18)
+  if last and nodes and leased and recent_nodes and old_leased then
+    l.nodes, l.recent_nodes = nodes, recent_nodes
+    local most = 0.75 * b.burst_offset -- nodes never hold more, so the rest are leases whose reply was lost
+    leased = min(leased / second, most)
+    old_leased = min(old_leased / second, most - leased)
+    if last == period then
+      l.leased, l.old_leased = leased, old_leased
+    elseif last == period - 1 then -- a lease is refilled from the time when it stops counting
+      l.old_leased, tat = leased, period * lease_seconds + leased + old_leased
+    else
+      tat = (last + 1) * lease_seconds + leased + max(old_leased, lease_seconds)
+    end
+  end
+  local own = b.lease or {leased = 0, unused = 0, missing = 0, renewed_in = period}
+  count_nodes(b, l, last or period, own.renewed_in)
+  if own.renewed_in == period then
+    l.leased = max(l.leased - own.leased, 0)
+  elseif own.renewed_in == period - 1 then
+    l.old_leased = max(l.old_leased - own.leased, 0)
+  end
+  tat = max(tat, now + l.leased + l.old_leased + own.missing)
+  b.leases, l.leased = l, l.leased + own.unused
+  return tat
+end
+
+-- Returns how many tokens of a rate the node can lease. Half of the bucket stays, or three quarters if several nodes
+-- use it. The node gets half of what is above, so that others get something too.
+local function spare_tokens(b, left)
+  if not (b.leases and b.lease) then
+    return 0
+  end
+  local stays = b.leases.recent_nodes > 1 and 0.75 or 0.5
+  return min(b.lease.extra, floor(((left - stays * b.burst_offset) / b.interval - b.need) / 2))
+end
+
+-- Returns what Redis has leased of a quota without the node's knowledge.
+local function lost_quota_lease(b, receipt)
+  local id, leased = string.match(receipt or "", "^(%d+) (%d+)$")
+  if id and b.lease and b.lease.first_lost > 0 and tonumber(id) >= b.lease.first_lost then
+    redis.call("DEL", b.lease_key)
+    return (parse(leased, 1e18) or 0) / second
+  end
+  return 0
+end
+
+-- Notes what this call has leased.
+local function store_lease(b, leased)
+  local l = b.leases
+  if l then
+    l.leased = l.leased + leased
+    local record = string.format("%d %d %d %d %d",
+      period, l.nodes, floor(l.leased * second), l.recent_nodes, floor(l.old_leased * second))
+    if record ~= l.record then -- often a node leases as many tokens as before
+      redis.call("SET", b.lease_key, record, "EX", ceil(lease_seconds + b.idle_timeout + l.leased + l.old_leased))
+    end
+  elseif b.lease and leased > 0 then
+    redis.call("SET", b.lease_key, string.format("%s %.0f", b.lease.id, leased * second), "EX", receipt_seconds)
+  end
+end

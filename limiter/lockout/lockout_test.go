@@ -1,0 +1,241 @@
+package lockout
+
+import (
+	"errors"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/limiter"
+)
+
+// The tests with Redis are in tests/integration.
+
+const block = 15 * time.Minute
+
+func tenPerHour(key string) Bucket {
+	limit := &limiter.Limit{ID: "login", Scope: limiter.ScopeIP, Rate: 10, Capacity: 10, Period: time.Hour}
+	return Bucket{Limit: limit, Key: key, Block: block}
+}
+
+// oneOf returns a node of a cluster without Redis.
+func oneOf(members int) *Lockout {
+	return New(Options{Cluster: func() limiter.ClusterView { return limiter.ClusterView{Members: members, Local: true} }})
+}
+
+// login makes an attempt whose check takes some time. An empty password stands for a form.
+func login(t *testing.T, l *Lockout, b Bucket, password string, takes time.Duration, outcome Outcome) (limiter.Decision, error) {
+	t.Helper()
+	request := Request{CanFail: true}
+	if password != "" {
+		request.Credentials = l.Fingerprint([]byte(password))
+	}
+	a, isQueued := l.Begin(b, request)
+	defer a.End(outcome)
+	if isQueued {
+		if err := a.Wait(t.Context()); err != nil {
+			return limiter.Decision{}, err
+		}
+	}
+	d := a.Check()
+	if d.Allowed {
+		time.Sleep(takes)
+	}
+	return d, nil
+}
+
+// parallel makes n attempts at once, and returns how many were checked.
+func parallel(t *testing.T, l *Lockout, n int, password func(int) string, takes time.Duration, outcome Outcome) int {
+	t.Helper()
+	var all sync.WaitGroup
+	var checked atomic.Int64
+	for i := range n {
+		all.Go(func() {
+			if d, _ := login(t, l, tenPerHour("ann"), password(i), takes, outcome); d.Allowed {
+				checked.Add(1)
+			}
+		})
+	}
+	all.Wait()
+	return int(checked.Load())
+}
+
+func always(password string) func(int) string { return func(int) string { return password } }
+
+func TestNodesDivideTheFailures(t *testing.T) {
+	t.Parallel()
+	for members, want := range map[int]int{1: 10, 2: 5, 3: 3, 4: 2, 20: 1} {
+		for _, takes := range []time.Duration{0, 100 * time.Millisecond, time.Minute} {
+			t.Run(testutil.CaseName(members, takes), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					l := oneOf(members)
+					if got := parallel(t, l, 200, strconv.Itoa, takes, Failed); got != want {
+						t.Errorf("one of %d nodes has checked %d attempts of %s, want %d", members, got, takes, want)
+					}
+					if d, _ := login(t, l, tenPerHour("ann"), "right", 0, Succeeded); d.Allowed || d.RetryAfter < block {
+						t.Errorf("one of %d nodes: got %+v, want a lockout of at least %s", members, d, block)
+					}
+				})
+			})
+		}
+	}
+}
+
+func TestLockoutEnds(t *testing.T) {
+	t.Parallel()
+	f := func(block, want time.Duration) {
+		t.Helper()
+		t.Run(testutil.CaseName(block), func(t *testing.T) {
+			t.Helper()
+			synctest.Test(t, func(t *testing.T) {
+				l, b := oneOf(1), tenPerHour("ann")
+				b.Block = block
+				for range 30 { // rejected attempts do not count
+					_, _ = login(t, l, b, "wrong", 0, Failed)
+				}
+				time.Sleep(want - time.Second)
+				if d, _ := login(t, l, b, "right", 0, Succeeded); d.Allowed || d.RetryAfter != time.Second {
+					t.Errorf("a second before the end: got %+v", d)
+				}
+				time.Sleep(time.Second)
+				if d, _ := login(t, l, b, "right", 0, Succeeded); !d.Allowed {
+					t.Errorf("after %s: got %+v", want, d)
+				}
+			})
+		})
+	}
+	f(block, block)
+	f(0, 6*time.Minute)
+}
+
+func TestRightPasswordsAreNotRefused(t *testing.T) {
+	t.Parallel()
+	f := func(what string, members, n int, password string, takes time.Duration) {
+		t.Helper()
+		t.Run(what, func(t *testing.T) {
+			t.Helper()
+			synctest.Test(t, func(t *testing.T) {
+				if got := parallel(t, oneOf(members), n, always(password), takes, Succeeded); got != n {
+					t.Errorf("%d of %d have passed", got, n)
+				}
+			})
+		})
+	}
+	f("forms", 3, 30, "", 500*time.Millisecond)
+	f("the images of a page", 3, 1000, "right", 5*time.Second)
+	f("long polls and a page", 3, 6, "right", time.Minute)
+	f("long polls and a page with one permit", 10, 6, "right", time.Minute)
+}
+
+func TestKnownCredentialsSkipTheQueueUntilTheyFail(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l, b := oneOf(1), tenPerHour("ann")
+		_, _ = login(t, l, b, "right", 0, Succeeded)
+		_, _ = login(t, l, b, "", 0, Succeeded)
+		var uploads sync.WaitGroup
+		uploads.Go(func() { parallel(t, l, 10, always(""), time.Minute, Succeeded) })
+		synctest.Wait()
+		for _, password := range []string{"", "other"} {
+			if _, err := login(t, l, b, password, 0, Succeeded); !errors.Is(err, limiter.ErrTooLong) {
+				t.Errorf("the password %q got %v, want that it waits in vain", password, err)
+			}
+		}
+		if d, err := login(t, l, b, "right", 0, Failed); !d.Allowed {
+			t.Errorf("known credentials got %+v, %v", d, err)
+		}
+		if _, err := login(t, l, b, "right", 0, Failed); !errors.Is(err, limiter.ErrTooLong) {
+			t.Errorf("after a failure, they got %v, want that they wait in vain", err)
+		}
+		uploads.Wait()
+	})
+}
+
+// A public page accepts every password.
+func TestPasswordsAcceptedByPublicPageGainOneLimit(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l := oneOf(1)
+		parallel(t, l, 200, strconv.Itoa, 0, Succeeded)
+		if got := parallel(t, l, 200, strconv.Itoa, time.Second, Failed); got != 20 {
+			t.Errorf("%d attempts were checked, want 20", got)
+		}
+	})
+}
+
+func TestOnRedisDown(t *testing.T) {
+	t.Parallel()
+	for mode, want := range map[string]limiter.Source{limiter.DownOpen: limiter.SourceOpen, limiter.DownClosed: limiter.SourceClosed} {
+		t.Run(mode, func(t *testing.T) {
+			l, b := oneOf(3), tenPerHour("ann")
+			b.Limit.OnRedisDown = mode
+			for range 20 {
+				if d, _ := login(t, l, b, "wrong", 0, Failed); d.Source != want || d.Allowed != (mode == limiter.DownOpen) {
+					t.Fatalf("%s: got %+v", mode, d)
+				}
+			}
+		})
+	}
+}
+
+func TestRefundAndUsage(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l, b := oneOf(1), tenPerHour("ann")
+		parallel(t, l, 10, strconv.Itoa, 0, Failed)
+		if got := l.Callers(); len(got) != 1 || got[0].Key != "ann" || got[0].Used != 1 {
+			t.Errorf("got the callers %+v", got)
+		}
+		if got := l.Refund(b, 3); got != (limiter.BucketState{Capacity: 10, Used: 7, Remaining: 3, ResetAfter: 42 * time.Minute}) {
+			t.Errorf("after a refund of 3: got %+v", got)
+		}
+		if got := l.Refund(b, 100_000_000_000); got.Remaining != 10 || l.Callers()[0].Used > 0 {
+			t.Errorf("after a refund of everything: got %+v", got)
+		}
+	})
+}
+
+func TestFloodOfKeysIsBoundedAndEndsNoLockout(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l, b := oneOf(1), tenPerHour(strings.Repeat("long", 1000))
+		l.Charge(b, 10)
+		for i := range 2 * maxCallers {
+			l.Charge(Bucket{Limit: b.Limit, Key: strconv.Itoa(i)}, 1)
+		}
+		if _, isLockedOut := l.Peek(func() Bucket { return b }); !isLockedOut || len(l.callers) > maxCallers {
+			t.Errorf("locked out: %t, with %d callers", isLockedOut, len(l.callers))
+		}
+		if key := l.Callers()[0].Key; len(key) > 100 {
+			t.Errorf("the node keeps a key of %d bytes", len(key))
+		}
+	})
+}
+
+func TestPeekTakesNoLockWhileNobodyIsLockedOut(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l := oneOf(1)
+		l.Charge(tenPerHour("ann"), 10)
+		time.Sleep(7 * time.Minute)
+		l.Charge(tenPerHour("bob"), 9)
+		l.Peek(func() Bucket { t.Error("the caller is looked up"); return tenPerHour("bob") })
+	})
+}
+
+func TestLooserRateLocksNobodyOut(t *testing.T) {
+	t.Parallel()
+	l, daily := oneOf(1), tenPerHour("ann")
+	daily.Limit.Period = 24 * time.Hour
+	for range 2 {
+		_, _ = login(t, l, daily, "typo", 0, Failed)
+	}
+	if d, _ := login(t, l, tenPerHour("ann"), "right", 0, Succeeded); !d.Allowed {
+		t.Errorf("got %+v", d)
+	}
+}

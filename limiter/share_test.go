@@ -1,0 +1,254 @@
+package limiter
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
+)
+
+// The tests in this file check how nodes divide a limit while none of them reaches Redis.
+
+// newNodes returns the limiters of a cluster. They have no probers, so long times pass quickly.
+func newNodes(t *testing.T, s *FakeRedis, n int) (nodes []*Limiter) {
+	for range n {
+		nodes = append(nodes, newWithoutProber(t, s, func(o *Options) { o.Size = func() int { return n } }))
+	}
+	return nodes
+}
+
+func outageOfAll(nodes []*Limiter) (end func()) {
+	var ends []func()
+	for _, l := range nodes {
+		ends = append(ends, outage(l))
+	}
+	return func() {
+		for _, end := range ends {
+			end()
+		}
+	}
+}
+
+// Two nodes read a quota, and the caller uses it up on the third one just before the outage.
+func TestQuotaUsedUpJustBeforeOutage(t *testing.T) {
+	t.Parallel()
+	for _, isStrict := range []bool{true, false} {
+		t.Run(testutil.CaseName("strict", isStrict), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				nodes := newNodes(t, NewFakeRedis(t), 3)
+				b := Bucket{Limit: quota("q", 900, Month), Key: "ann"}
+				b.Limit.Strict = isStrict
+				used := admitted(t, nodes[0], 1, b) + admitted(t, nodes[1], 1, b) + admitted(t, nodes[2], 900, b)
+				for i := range 3 {
+					end := outageOfAll(nodes)
+					for _, l := range nodes {
+						used += admitted(t, l, 900, b)
+					}
+					if most := 900 + 2*15; used < 900 || used > most {
+						t.Errorf("strict %v: admitted %d after outage %d, want 900 to %d", isStrict, used, i+1, most)
+					}
+					end()
+				}
+			})
+		})
+	}
+}
+
+// Whatever the nodes have read and leased, and however often they lose Redis, a quota is exceeded by at most 5 %.
+func TestQuotaIsExceededByFivePercentAtMost(t *testing.T) {
+	t.Parallel()
+	for seed := range testutil.Size[uint64](1, 6) {
+		t.Run(testutil.CaseName("seed", seed), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				rng := rand.New(rand.NewPCG(seed, 5))
+				nodes, ends := newNodes(t, NewFakeRedis(t), 3), make([]func(), 3)
+				b := Bucket{Limit: quota("q", 600+rng.IntN(1200), Month), Key: "ann"}
+				used := 0
+				for range 120 {
+					switch i := rng.IntN(3); {
+					case rng.IntN(3) > 0:
+						used += admitted(t, nodes[i], 1+rng.IntN(100), b)
+					case ends[i] == nil:
+						ends[i] = outage(nodes[i])
+					default:
+						ends[i]()
+						ends[i] = nil
+					}
+					wait(time.Duration(rng.IntN(4000)) * time.Millisecond) // 8 minutes allow less than a request
+				}
+				if most := b.Limit.Capacity*105/100 + 1; used > most {
+					t.Errorf("seed %d: admitted %d of %d, want at most %d", seed, used, b.Limit.Capacity, most)
+				}
+			})
+		})
+	}
+}
+
+// A node refunds a lease, and the reply is lost. Other nodes may have used the tokens, so this one must not.
+func TestRefundedLeaseIsNotUsedWithoutRedis(t *testing.T) {
+	fakeredis.WithFaults(t, func(t *testing.T) {
+		s := NewFakeRedis(t)
+		l := newWithoutProber(t, s, ofThree)
+		b := Bucket{Limit: quota("q", 6000, Month), Key: "ann"}
+		used := admitted(t, l, 20, b)
+		wait(time.Duration(leaseTime))
+		s.Replies(fakeredis.Lose)
+		(&watcher{Limiter: l}).Sync(t.Context(), redisclient.Tick)
+		s.Replies(nil)
+		end := outage(l)
+		alone := admitted(t, l, 1000, b)
+		end()
+		if charged := l.Refund(b, 0).Used; alone != 100 || charged != used+alone {
+			t.Errorf("admitted %d without Redis, want 100; %d of %d requests are charged", alone, charged, used+alone)
+		}
+	})
+}
+
+// habit is a limit and a caller's traffic pattern.
+type habit struct {
+	rate, burst int
+	per         time.Duration
+	batch       int
+	pause       time.Duration
+}
+
+func slowHabits() []habit {
+	return []habit{
+		{6, 6, time.Minute, 1, 10 * time.Second},
+		{6, 6, time.Minute, 6, time.Minute},
+		{60, 60, time.Hour, 1, time.Minute},
+		{60, 60, time.Hour, 10, 10 * time.Minute},
+		{100, 100, 24 * time.Hour, 1, 864 * time.Second},
+		{600, 600, time.Minute, 100, 10 * time.Second},
+		{600, 600, time.Minute, 300, 30 * time.Second},
+		{600, 600, time.Minute, 1, 14 * time.Second},
+		{600, 600, time.Minute, 1, time.Minute},
+		{600, 100, time.Minute, 1, 10 * time.Second},
+	}
+}
+
+func (h habit) String() string {
+	return fmt.Sprintf("%d per %s, burst %d, %d every %s", h.rate, h.per, h.burst, h.batch, h.pause)
+}
+
+func (h habit) bucket() Bucket {
+	return Bucket{Limit: &Limit{ID: "r", Scope: ScopeUser, Rate: h.rate, Capacity: h.burst, Period: h.per}, Key: "ann"}
+}
+
+// send sends batches to the nodes in turn. It ends with a pause.
+func (h habit) send(t *testing.T, batches int, nodes ...*Limiter) {
+	for i := range batches {
+		admitted(t, nodes[i%len(nodes)], h.batch, h.bucket())
+		for left := h.pause; left > 0; left -= 10 * time.Second {
+			wait(min(left, 10*time.Second))
+			for _, l := range nodes {
+				(&watcher{Limiter: l}).Sync(t.Context(), redisclient.Tick) // it refunds expired leases
+			}
+		}
+	}
+}
+
+// rates returns each node's sustained rate as a multiple of the configured rate. It empties the bucket.
+func (h habit) rates(t *testing.T, nodes []*Limiter) (rates []float64, sum float64) {
+	b := h.bucket()
+	step, counts := time.Duration(b.Limit.burstOffset()/2), make([]int, len(nodes))
+	const steps = 20
+	for i := range steps + 1 {
+		for j, l := range nodes {
+			if got := admitted(t, l, h.burst, b); i > 0 {
+				counts[j] += got
+			}
+		}
+		wait(step)
+	}
+	for _, count := range counts {
+		rates = append(rates, float64(count)/float64(steps*h.burst/2))
+		sum += rates[len(rates)-1]
+	}
+	return rates, sum
+}
+
+// A caller who sticks to one node keeps the whole rate without Redis, even with pauses, whenever the outage begins.
+func TestSlowCallerOfOneNodeKeepsRate(t *testing.T) {
+	t.Parallel()
+	for _, h := range slowHabits() {
+		first := 1 + int((40*time.Second+h.pause-1)/h.pause) // the last of these batches comes after 40 seconds
+		for batches := first; batches < first+6; batches++ {
+			t.Run(testutil.CaseName(h, batches), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					l := newWithoutProber(t, NewFakeRedis(t), ofThree)
+					h.send(t, batches, l)
+					outage(l)
+					if _, got := h.rates(t, []*Limiter{l}); got < .99 || got > 1.01 {
+						t.Errorf("%s: got %.2f of the rate after %d batches, want all", h, got, batches)
+					}
+				})
+			})
+		}
+	}
+}
+
+// A slow caller who is balanced round robin must not look sticky to any node.
+func TestSlowCallerOfAllNodesGetsRateOnce(t *testing.T) {
+	t.Parallel()
+	for _, h := range slowHabits() {
+		for _, batches := range testutil.Size([]int{1, 3}, []int{1, 2, 3, 4, 5, 8, 13}) {
+			t.Run(testutil.CaseName(h, batches), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					nodes := newNodes(t, NewFakeRedis(t), 3)
+					h.send(t, batches, nodes...)
+					outageOfAll(nodes)
+					if rates, sum := h.rates(t, nodes); sum > 1.01 {
+						t.Errorf("%s: the nodes admit %.2f of the rate after %d batches, want a third each", h, rates, batches)
+					}
+				})
+			})
+		}
+	}
+}
+
+// However a caller moves between nodes, the shares larger than 1/N add up to at most the rate. This holds even if Redis
+// no longer knows which nodes have used the bucket.
+func TestLargerSharesAddUpToRate(t *testing.T) {
+	t.Parallel()
+	const size = 6
+	for seed := range testutil.Size[uint64](1, 40) {
+		t.Run(testutil.CaseName("seed", seed), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				rng, s := rand.New(rand.NewPCG(seed, 6)), NewFakeRedis(t)
+				nodes := newNodes(t, s, size)
+				b := habit{rate: 60, burst: 60, per: []time.Duration{time.Second, time.Minute, time.Hour}[seed%3]}.bucket()
+				longest := []int{8, 60, 200}[seed%3] // pause in seconds
+				used := nodes[:1]
+				for step := range 100 {
+					switch n := rng.IntN(40); {
+					case n == 0:
+						s.FlushAll()
+						for _, l := range nodes {
+							(&watcher{Limiter: l}).Sync(t.Context(), redisclient.DataLost)
+						}
+					case n < 6:
+						first := rng.IntN(size - 1)
+						used = nodes[first : first+1+rng.IntN(2)]
+					}
+					admitted(t, used[rng.IntN(len(used))], 1, b)
+					wait(time.Duration(rng.IntN(longest*1000)) * time.Millisecond)
+					sum := 0.
+					for _, l := range nodes {
+						if known := l.store.buckets["rate:test:{r:ann}"]; known != nil && known.nodes(l.view()) < size {
+							sum += 1 / float64(known.nodes(l.view()))
+						}
+					}
+					if sum > 1.001 {
+						t.Fatalf("seed %d, step %d: the larger shares add up to %.2f of the rate", seed, step, sum)
+					}
+				}
+			})
+		})
+	}
+}

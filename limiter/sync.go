@@ -1,0 +1,157 @@
+package limiter
+
+import (
+	"context"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
+)
+
+const (
+	bucketsPerSync = 64
+	// syncPause is the time between two calls that sync buckets. Otherwise tens of thousands of them would
+	// delay checks.
+	syncPause = 5 * time.Millisecond
+)
+
+// watcher repairs the buckets in Redis after a fault. It implements [redisclient.Watcher].
+type watcher struct {
+	*Limiter
+
+	leasesCheckedAt int64 // when the buckets were last searched for expired leases
+	warnedEviction  bool
+}
+
+// RedisDown reports the outage.
+func (w *watcher) RedisDown(cause error) {
+	w.reconciling.Store(true)
+	w.metrics.toLocal.Inc()
+	w.log.Warn().Str("reason", w.health.Reason()).Err(cause).Int("members", w.view().Members).
+		Msg("limiter: redis unavailable, using local limits")
+	w.reportMode()
+}
+
+// Prepare opens the connections, and shows that the script runs, with a bucket of its own.
+func (w *watcher) Prepare(ctx context.Context) error {
+	w.redis.Load(ctx, w.script, redisclient.MaxConns/2)
+	ctx, cancel := context.WithTimeout(ctx, w.redis.SetupTimeout)
+	defer cancel()
+	probe := newQuery()
+	limit := &Limit{Rate: 1, Capacity: 1, Period: time.Second}
+	probe.items = []item{{limit: limit, bucket: w.store.newBucket([]byte(w.prefix+"{probe}"), limit), decidedBy: byRedis}}
+	probe.items[0].scriptArgs = scriptArgs{interval: 1, burstOffset: 1, maxOffset: 1, need: 1, want: 1, maxDelay: -1}
+	calls, sent := w.appendCalls(ctx, nil, probe), w.now()
+	w.redis.Run(ctx, w.script, calls)
+	values, err := calls[0].Result()
+	if err != nil {
+		return err
+	}
+	w.learnTime(values, sent)
+
+	memory := w.redis.InfoMap(ctx, "memory") // unlike CONFIG GET, it needs no permission that exposes the password
+	policy := memory.Item("Memory", "maxmemory_policy")
+	if policy != "" && policy != "noeviction" && memory.Item("Memory", "maxmemory") != "0" && !w.warnedEviction {
+		w.warnedEviction = true
+		w.log.Warn().Str("maxmemory_policy", policy).
+			Msg("limiter: redis may evict buckets, which resets their limits; set maxmemory-policy noeviction")
+	}
+	return nil
+}
+
+// Sync sends the dirty buckets. After data loss, every bucket that differs from a new one is dirty, since each call
+// contains what the node knows.
+func (w *watcher) Sync(ctx context.Context, event redisclient.Event) {
+	switch v := w.view(); {
+	case event == redisclient.DataLost:
+		w.store.updateAll(func(b *bucket) {
+			b.redis.isStale = b.redis.isStale || b.refillTime(v.now) > 0 || b.lease.tokens > 0 || b.knownRefunds(v.now) > 0
+			b.lease.awaitRecount(v.now)
+		})
+	case v.now-w.leasesCheckedAt >= leaseTime/2:
+		w.leasesCheckedAt = v.now
+		w.store.updateAll(func(b *bucket) { b.expireLease(v) })
+	}
+	w.syncDirty(ctx)
+	if event == redisclient.Recovered && w.health.IsAvailable() {
+		w.reconciling.Store(false)
+		w.metrics.toRedis.Inc()
+		w.log.Info().Msg("limiter: redis available again")
+		w.reportMode()
+	}
+}
+
+// syncDirty sends the buckets that are dirty now, unless Redis is down. If a call fails, its buckets stay dirty.
+func (l *Limiter) syncDirty(ctx context.Context) {
+	for left := l.store.dirtyCount(); left > 0 && l.health.IsAvailable(); left -= bucketsPerSync {
+		if q := l.store.takeDirty(l.view()); len(q.items) > 0 {
+			l.send([]*query{q})
+		}
+		if left > bucketsPerSync && !redisclient.Sleep(ctx, syncPause) {
+			return
+		}
+	}
+}
+
+// syncNow sends one bucket and waits for the reply, unless Redis is down.
+func (l *Limiter) syncNow(b *bucket) {
+	if l.health.IsAvailable() {
+		v := l.view()
+		l.store.mu.Lock()
+		q := syncQuery(v, b)
+		l.store.mu.Unlock()
+		l.send([]*query{q})
+	}
+}
+
+// isDirty reports whether the node and Redis must compare a bucket, even if no request uses it.
+func (b *bucket) isDirty() bool {
+	return b.unsynced != 0 || b.deferredRefund != 0 ||
+		b.redis.uncertainSince != 0 || b.redis.isStale || b.outageStart != 0 || b.lease.firstLost != 0
+}
+
+// noteDirtyLocked must follow each change of a bucket.
+func (s *store) noteDirtyLocked(b *bucket) {
+	if b.isDirty() && !b.inDirtyList && len(s.dirty) < 2*maxBuckets {
+		s.dirty[b], b.inDirtyList = struct{}{}, true
+	}
+}
+
+func (s *store) dirtyCount() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.dirty)
+}
+
+// takeDirty returns a query for some of the dirty buckets.
+func (s *store) takeDirty(v view) *query {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	var some []*bucket
+	seen := 0
+	for b := range s.dirty {
+		delete(s.dirty, b)
+		if b.inDirtyList = false; b.isDirty() { // a request may have synced it
+			some = append(some, b)
+		}
+		if seen++; seen == bucketsPerSync {
+			break
+		}
+	}
+	if len(s.dirty) == 0 {
+		s.dirty = map[*bucket]struct{}{} // a map never shrinks, and a loop over it visits its empty parts too
+	}
+	return syncQuery(v, some...)
+}
+
+// syncQuery returns a query that takes no tokens for a request. The store must be locked.
+func syncQuery(v view, buckets ...*bucket) *query {
+	q := newQuery()
+	q.state.Store(inBackground)
+	for _, b := range buckets {
+		it := item{limit: b.limit, bucket: b, decidedBy: byRedis}
+		it.interval, it.burstOffset = b.limit.interval(), b.limit.burstOffset()
+		it.startCall(v)
+		q.items = append(q.items, it)
+	}
+	return q
+}

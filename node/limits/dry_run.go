@@ -1,0 +1,46 @@
+package limits
+
+import (
+	"slices"
+
+	"github.com/go-api-gateway-pro/gateway/limiter"
+)
+
+// Check is a limit that applies to the request of a dry run.
+type Check struct {
+	Setting   string `json:"setting"` // such as routes[2].rate_limit
+	About     string `json:"about"`   // what it allows, in words
+	IsShadow  bool   `json:"shadow,omitempty"`
+	IsReached bool   `json:"reached"`       // no earlier step rejects the request
+	Key       string `json:"key,omitempty"` // of the bucket, if the limit is reached
+}
+
+// pretend lists buckets without charging them.
+func (r *Reservations) pretend(buckets ...limiter.Bucket) {
+	for _, b := range buckets {
+		r.list = append(r.list, limiter.Reservation{Limit: b.Limit, Key: b.Key})
+	}
+}
+
+// Checks returns the limits of the route and of the caller's plan after a dry run, unless they exempt the caller.
+func (r *Reservations) Checks() (checks []Check) {
+	if r.route == nil {
+		return nil
+	}
+	for _, l := range slices.Concat(r.route.All, r.route.set.plan(r.caller.Principal)) {
+		if l.except.Contains(r.caller.IP) {
+			continue
+		}
+		check := Check{Setting: l.setting, About: l.Config.String(), IsShadow: l.Shadow}
+		if l.Config.NumberFrom != "" {
+			check.About += ", or the number in " + l.Config.NumberFrom
+		}
+		for _, taken := range r.list {
+			if taken.Limit.ID == l.ID || taken.Limit == &l.byIP {
+				check.IsReached, check.Key = true, taken.Key
+			}
+		}
+		checks = append(checks, check)
+	}
+	return checks
+}

@@ -1,0 +1,80 @@
+package limits
+
+import (
+	"hash/maphash"
+	"net/netip"
+	"strings"
+	"time"
+
+	"github.com/rs/zerolog"
+
+	"github.com/go-api-gateway-pro/gateway/limiter"
+	"github.com/go-api-gateway-pro/gateway/limiter/lockout"
+	"github.com/go-api-gateway-pro/gateway/limiter/semaphore"
+)
+
+// Enforcer has the state of all kinds of limits. It survives every reload, and is safe for concurrent use.
+type Enforcer struct {
+	limiter    *limiter.Limiter // rates and quotas
+	semaphores *semaphore.Set
+	logins     *lockout.Lockout
+
+	// The built-in limits have tables of their own, so that a flood from many addresses evicts nobody from logins.
+	failedAuth, floods *lockout.Lockout
+	floodLimit         *limiter.Limit
+
+	now  func() time.Time
+	seed maphash.Seed // for the fingerprints in [Reservations.RejectedBy]
+}
+
+// NewEnforcer returns an Enforcer that uses l and its Redis. The caller must call [Enforcer.Close] before it closes l.
+func NewEnforcer(l *limiter.Limiter, log zerolog.Logger, now func() time.Time) *Enforcer {
+	redis, health := l.Redis()
+	shared := lockout.Options{Redis: redis, Health: health, Metrics: l, Cluster: l.Cluster, Now: now}
+	local := lockout.Options{Now: now}
+	e := &Enforcer{
+		limiter: l, semaphores: semaphore.New(l, log), logins: lockout.New(shared),
+		failedAuth: lockout.New(local), floods: lockout.New(local), floodLimit: builtInLimit(floodRPS),
+		now: now, seed: maphash.MakeSeed(),
+	}
+	l.AddUsage(e.logins.Callers)
+	return e
+}
+
+// Mode returns [limiter.Limiter.Mode].
+func (e *Enforcer) Mode() string { return e.limiter.Mode() }
+
+// Retain evicts the state of the limits that are not in s.
+func (e *Enforcer) Retain(s *Set) {
+	e.limiter.Retain(s.IDs())
+	e.logins.Retain(s.IDs())
+}
+
+// Refund handles GET and POST /limits/NAME for a limit of [Set.Find], see [limiter.Limiter.Refund]. Permits cannot be
+// refunded.
+func (e *Enforcer) Refund(s *Set, b limiter.Bucket, tokens int) limiter.BucketState {
+	if ip, err := netip.ParseAddr(b.Key); err == nil && (b.Limit.Scope == limiter.ScopeIP || strings.HasPrefix(b.Limit.ID, "ip:")) {
+		b.Key = s.addresses.LimitKey(ip) // an IPv6 address is counted with its network
+	}
+	for _, l := range s.All {
+		if l.failures != nil && (b.Limit.ID == l.ID || b.Limit.ID == l.byIP.ID) {
+			return e.logins.Refund(l.failureBucket(b), tokens)
+		}
+	}
+	if needsPermit(b) {
+		return e.semaphores.State(b)
+	}
+	return e.limiter.Refund(b, tokens)
+}
+
+// EndWaits ends the wait of all requests that cannot start within this time, because the node stops.
+func (e *Enforcer) EndWaits(after time.Duration) {
+	e.limiter.EndWaits(after)
+	e.semaphores.EndWaits(after)
+}
+
+// Close stops the background work.
+func (e *Enforcer) Close() {
+	e.logins.Close()
+	e.semaphores.Close()
+}
