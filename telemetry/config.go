@@ -3,11 +3,14 @@ package telemetry
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"net/url"
+	"slices"
 	"strings"
 
 	"github.com/rs/zerolog"
+	"golang.org/x/net/http/httpguts"
 
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
@@ -50,7 +53,8 @@ func (c LogConfig) Validate() error {
 	)
 }
 
-// level returns info if Level is invalid. It accepts the spellings of other programs, because they often share the variable LOG_LEVEL.
+// level returns info if Level is invalid. It accepts the spellings of other programs, because they often share the
+// variable LOG_LEVEL.
 func (c LogConfig) level() (zerolog.Level, error) {
 	switch strings.ToLower(c.Level) {
 	case "debug":
@@ -74,21 +78,21 @@ func (c LogConfig) LogsAccess(status int, rand func() float64) bool {
 	return c.Access == AccessAll && (c.AccessSample >= 1 || rand() < c.AccessSample)
 }
 
-// TraceConfig configures tracing.
+// TraceConfig configures tracing. What it leaves empty comes from the standard variables OTEL_* of the process. The
+// zero value is valid.
 type TraceConfig struct {
-	// Endpoint is the OTLP/HTTP address of the collector: host:port or an http or https URL. The
-	// default path is /v1/traces. If empty, tracing is off.
+	// Endpoint is the OTLP/HTTP address of the collector: host:port or an http or https URL. /v1/traces is added unless
+	// the path ends with it. Without an endpoint, tracing is off.
 	Endpoint string `yaml:"endpoint"`
-	// ServiceName is the service.name attribute of all spans.
+	// Headers are sent to the collector, for example its API key.
+	Headers map[string]secret.String `yaml:"headers"`
+	// ServiceName is the service.name attribute of all spans. The default is api-gateway.
 	ServiceName string `yaml:"service_name"`
-	// SampleRatio is the fraction of requests to trace, 0 to 1. It also limits traces started by
-	// clients, unless the client is trusted.
-	SampleRatio float64 `yaml:"sample_ratio"`
-}
-
-// DefaultTraceConfig disables tracing. Once an endpoint is set, 1 % of the requests are traced.
-func DefaultTraceConfig() TraceConfig {
-	return TraceConfig{ServiceName: "api-gateway", SampleRatio: 0.01}
+	// SampleRatio is the fraction of requests to trace, 0 to 1. The default is 0.01. Upstreams receive the decision, so
+	// it applies to all services behind the gateway. It also limits traces started by callers that are not trusted.
+	SampleRatio *float64 `yaml:"sample_ratio"`
+	// TrustedCallers are the addresses and networks of clients whose sampling decision is kept.
+	TrustedCallers []string `yaml:"trusted_callers"`
 }
 
 // Validate returns all problems joined.
@@ -97,20 +101,27 @@ func (c TraceConfig) Validate() error {
 	if _, err := c.url(); err != nil {
 		problems = append(problems, fmt.Errorf("endpoint: %w", err))
 	}
-	if c.ServiceName == "" {
-		problems = append(problems, errors.New(`service_name: must not be empty, got ""`))
+	for _, name := range slices.Sorted(maps.Keys(c.Headers)) {
+		if !httpguts.ValidHeaderFieldName(name) {
+			problems = append(problems, fmt.Errorf("headers: must have header names as keys, got %q", name))
+		} else if !httpguts.ValidHeaderFieldValue(string(c.Headers[name])) {
+			problems = append(problems, fmt.Errorf("headers.%s: must not contain line breaks or control characters", name))
+		}
 	}
-	return errors.Join(append(problems, check.Between("sample_ratio", c.SampleRatio, 0, 1))...)
+	if c.SampleRatio != nil {
+		problems = append(problems, check.Between("sample_ratio", *c.SampleRatio, 0, 1))
+	}
+	return errors.Join(problems...)
 }
 
-// url returns the URL for exporting spans, or "" if tracing is off.
+// url returns the URL for exporting spans, or "" if the file has none.
 func (c TraceConfig) url() (string, error) {
 	if c.Endpoint == "" {
 		return "", nil
 	}
 	text := c.Endpoint
 	if strings.Contains(text, "@") {
-		return "", errors.New("must not contain a user or password")
+		return "", errors.New("must not contain a user or password; use headers")
 	}
 	if !strings.Contains(text, "://") {
 		if _, _, err := net.SplitHostPort(text); err != nil {
@@ -125,8 +136,6 @@ func (c TraceConfig) url() (string, error) {
 	if u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" || u.RawQuery != "" || u.Fragment != "" {
 		return "", fmt.Errorf("must be host:port or an http(s) URL without a query, got %q", secret.InURL(c.Endpoint))
 	}
-	if strings.Trim(u.Path, "/") == "" {
-		u.Path = tracesPath
-	}
+	u.Path = strings.TrimSuffix(strings.TrimRight(u.Path, "/"), tracesPath) + tracesPath
 	return u.String(), nil
 }

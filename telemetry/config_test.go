@@ -4,6 +4,9 @@ import (
 	"math"
 	"strings"
 	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/internal/secret"
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 func TestDefaultsAreValid(t *testing.T) {
@@ -11,7 +14,7 @@ func TestDefaultsAreValid(t *testing.T) {
 	if err := DefaultLogConfig().Validate(); err != nil {
 		t.Errorf("log: %v", err)
 	}
-	if err := DefaultTraceConfig().Validate(); err != nil {
+	if err := (TraceConfig{}).Validate(); err != nil {
 		t.Errorf("otel: %v", err)
 	}
 }
@@ -20,9 +23,12 @@ func TestLogConfigValidate(t *testing.T) {
 	t.Parallel()
 	f := func(c LogConfig, want string) {
 		t.Helper()
-		if err := c.Validate(); err == nil || err.Error() != want {
-			t.Errorf("got  %v\nwant %s", err, want)
-		}
+		t.Run(testutil.CaseName(c), func(t *testing.T) {
+			t.Helper()
+			if err := c.Validate(); err == nil || err.Error() != want {
+				t.Errorf("got  %v\nwant %s", err, want)
+			}
+		})
 	}
 	f(LogConfig{Level: "info", Access: "some"}, `access: must be one of all, errors, off, got "some"`)
 	f(LogConfig{Level: "LOUD", Access: "off"}, `level: must be one of debug, info, warn, error, got "LOUD"`)
@@ -36,10 +42,13 @@ func TestLogsAccess(t *testing.T) {
 	t.Parallel()
 	f := func(access string, share float64, status int, chance float64, want bool) {
 		t.Helper()
-		c := LogConfig{Access: access, AccessSample: share}
-		if got := c.LogsAccess(status, func() float64 { return chance }); got != want {
-			t.Errorf("%s of %g, %d: got %v", access, share, status, got)
-		}
+		t.Run(testutil.CaseName(access, share, chance, status), func(t *testing.T) {
+			t.Helper()
+			c := LogConfig{Access: access, AccessSample: share}
+			if got := c.LogsAccess(status, func() float64 { return chance }); got != want {
+				t.Errorf("%s of %g, %d: got %v", access, share, status, got)
+			}
+		})
 	}
 	f(AccessAll, 1, 200, 0.99, true)
 	f(AccessAll, 0.1, 200, 0.09, true)
@@ -58,11 +67,14 @@ func TestTraceConfigValidate(t *testing.T) {
 	t.Parallel()
 	f := func(change func(*TraceConfig), want string) {
 		t.Helper()
-		c := DefaultTraceConfig()
-		change(&c)
-		if err := c.Validate(); err == nil || err.Error() != want {
-			t.Errorf("got  %v\nwant %s", err, want)
-		}
+		t.Run(testutil.CaseName(want), func(t *testing.T) {
+			t.Helper()
+			c := TraceConfig{}
+			change(&c)
+			if err := c.Validate(); err == nil || err.Error() != want {
+				t.Errorf("got  %v\nwant %s", err, want)
+			}
+		})
 	}
 	endpoint := func(e string) func(*TraceConfig) { return func(c *TraceConfig) { c.Endpoint = e } }
 	f(endpoint("jaeger"), `endpoint: must be host:port or an http(s) URL, got "jaeger"`)
@@ -70,10 +82,14 @@ func TestTraceConfigValidate(t *testing.T) {
 	f(endpoint(":4318"), `endpoint: must be host:port or an http(s) URL without a query, got ":4318"`)
 	f(endpoint("http://jaeger?a=b"), `endpoint: must be host:port or an http(s) URL without a query, got "http://jaeger?a=b"`)
 	f(endpoint("http://ja\x7f"), `endpoint: must be host:port or an http(s) URL, got one that cannot be parsed`)
-	f(func(c *TraceConfig) { c.ServiceName = "" }, `service_name: must not be empty, got ""`)
-	f(func(c *TraceConfig) { c.SampleRatio = 1.1 }, "sample_ratio: must be between 0 and 1, got 1.1")
-	f(func(c *TraceConfig) { c.SampleRatio = -1 }, "sample_ratio: must be between 0 and 1, got -1")
-	f(func(c *TraceConfig) { c.SampleRatio = math.NaN() }, "sample_ratio: must be between 0 and 1, got NaN")
+	header := func(name string, value secret.String) func(*TraceConfig) {
+		return func(c *TraceConfig) { c.Headers = map[string]secret.String{name: value} }
+	}
+	f(header("a b", "x"), `headers: must have header names as keys, got "a b"`)
+	f(header("Key", "hidden\n"), "headers.Key: must not contain line breaks or control characters")
+	f(func(c *TraceConfig) { c.SampleRatio = new(1.1) }, "sample_ratio: must be between 0 and 1, got 1.1")
+	f(func(c *TraceConfig) { c.SampleRatio = new(-1.0) }, "sample_ratio: must be between 0 and 1, got -1")
+	f(func(c *TraceConfig) { c.SampleRatio = new(math.NaN()) }, "sample_ratio: must be between 0 and 1, got NaN")
 
 	err := TraceConfig{Endpoint: "http://me:hidden@jaeger:4318", ServiceName: "x"}.Validate()
 	if err == nil || strings.Contains(err.Error(), "hidden") {
@@ -85,14 +101,18 @@ func TestTraceConfigURL(t *testing.T) {
 	t.Parallel()
 	f := func(endpoint, want string) {
 		t.Helper()
-		if got, err := (TraceConfig{Endpoint: endpoint}).url(); got != want || err != nil {
-			t.Errorf("%q: got %q, %v, want %q", endpoint, got, err, want)
-		}
+		t.Run(testutil.CaseName(endpoint), func(t *testing.T) {
+			t.Helper()
+			if got, err := (TraceConfig{Endpoint: endpoint}).url(); got != want || err != nil {
+				t.Errorf("%q: got %q, %v, want %q", endpoint, got, err, want)
+			}
+		})
 	}
 	f("", "")
 	f("jaeger:4318", "http://jaeger:4318/v1/traces")
 	f("[::1]:4318", "http://[::1]:4318/v1/traces")
 	f("http://jaeger:4318", "http://jaeger:4318/v1/traces")
+	f("https://vendor/otlp", "https://vendor/otlp/v1/traces")
 	f("https://jaeger/", "https://jaeger/v1/traces")
 	f("https://collector/otlp/v1/traces", "https://collector/otlp/v1/traces")
 }

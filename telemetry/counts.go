@@ -6,9 +6,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/metric"
 )
 
-// Counts returns the number of requests of the route and how many of them had a 5xx status. It
+// Counts returns the number of requests of the route and how many of them had a 4xx and a 5xx status. It
 // reads the metrics, so that requests need no additional counters.
-func (route *Route) Counts() (requests, failed uint64) {
+func (route *Route) Counts() (requests, clientErrors, failed uint64) {
 	for method := range route.series {
 		for class := range route.series[method] {
 			s := route.series[method][class].Load()
@@ -17,10 +17,13 @@ func (route *Route) Counts() (requests, failed uint64) {
 			}
 			n := metric.Value(s.total)
 			requests += n
-			if class == classIndex(http.StatusInternalServerError) {
+			switch class {
+			case classIndex(http.StatusBadRequest):
+				clientErrors += n
+			case classIndex(http.StatusInternalServerError):
 				failed += n
 			}
 		}
 	}
-	return requests, failed
+	return requests, clientErrors, failed
 }

@@ -10,16 +10,16 @@ import (
 func TestCounts(t *testing.T) {
 	t.Parallel()
 	route := NewRequests(prometheus.NewRegistry()).Route("/a")
-	f := func(wantRequests, wantFailed uint64) {
+	expect := func(want [3]uint64) {
 		t.Helper()
-		if requests, failed := route.Counts(); requests != wantRequests || failed != wantFailed {
-			t.Errorf("counts %d requests, %d failed; want %d, %d", requests, failed, wantRequests, wantFailed)
+		if requests, clientErrors, failed := route.Counts(); [3]uint64{requests, clientErrors, failed} != want {
+			t.Errorf("counts %d requests, %d with 4xx, %d with 5xx; want %d", requests, clientErrors, failed, want)
 		}
 	}
-	f(0, 0)
+	expect([3]uint64{})
 	route.Observe("GET", 200, time.Millisecond, "")
 	route.Observe("POST", 503, time.Millisecond, "")
 	route.Observe("POST", 429, time.Millisecond, "")
 	route.Observe("BREW", 599, time.Millisecond, "")
-	f(4, 2)
+	expect([3]uint64{4, 1, 2})
 }

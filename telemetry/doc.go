@@ -8,6 +8,6 @@
 // Trade-off: under overload, log lines and spans are dropped. They are counted in
 // gateway_log_dropped_total and gateway_trace_spans_dropped_total.
 //
-// The package has its own small OTLP exporter, because the official one adds gRPC and text
-// templates to the binary. It supports protobuf without compression and retries once.
+// Spans are sent by the official exporter, otlptracehttp. It imports gRPC, whose debug pages add 13 MB to the binary
+// unless it is built with the tag grpcnotrace.
 package telemetry

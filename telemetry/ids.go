@@ -7,7 +7,8 @@ import (
 	"go.opentelemetry.io/otel/trace"
 )
 
-// These are the IDs of requests without a span. IDs must be unique but need not be secret, so the fast generator is sufficient. Zero is invalid.
+// These are the IDs of requests without a span. IDs must be unique but need not be secret, so the fast generator is
+// sufficient. Zero is invalid.
 
 func randomTraceID() (id trace.TraceID) {
 	for !id.IsValid() {

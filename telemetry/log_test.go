@@ -15,6 +15,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	dto "github.com/prometheus/client_model/go"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 func TestLogger(t *testing.T) {
@@ -39,12 +41,15 @@ func TestAccessLog(t *testing.T) {
 	at := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	f := func(level, want string) {
 		t.Helper()
-		var out bytes.Buffer
-		log := NewAccessLog(&out, LogConfig{Level: level})
-		log.Line(at).Str("request_id", "7").Send()
-		if out.String() != want {
-			t.Errorf("%s: got %q", level, out.String())
-		}
+		t.Run(testutil.CaseName(level), func(t *testing.T) {
+			t.Helper()
+			var out bytes.Buffer
+			log := NewAccessLog(&out, LogConfig{Level: level})
+			log.Line(at).Str("request_id", "7").Send()
+			if out.String() != want {
+				t.Errorf("%s: got %q", level, out.String())
+			}
+		})
 	}
 	const line = `{"time":"2026-01-02T03:04:05.000Z","level":"info","request_id":"7"}` + "\n"
 	f("debug", line)
@@ -60,9 +65,12 @@ func TestSanitize(t *testing.T) {
 	t.Parallel()
 	f := func(text, want string) {
 		t.Helper()
-		if got := Sanitize(text); got != want {
-			t.Errorf("%q: got %q, want %q", text, got, want)
-		}
+		t.Run(testutil.CaseName(text), func(t *testing.T) {
+			t.Helper()
+			if got := Sanitize(text); got != want {
+				t.Errorf("%q: got %q, want %q", text, got, want)
+			}
+		})
 	}
 	f("", "")
 	f("/a b/~?é世", "/a b/~?é世")
@@ -166,7 +174,7 @@ func TestLogWriterNeverBlocksAndCountsDrops(t *testing.T) {
 	})
 }
 
-// Many access log lines do not displace other log lines.
+// A flood of access log lines does not cause other log lines to be dropped.
 func TestLogWriterReservesSpaceForEvents(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

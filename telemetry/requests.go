@@ -67,10 +67,11 @@ func NewRequests(reg prometheus.Registerer) *Requests {
 }
 
 // durationBuckets are narrow between 1 ms and 100 ms, for accurate quantiles. There each bound is
-// at most 1.5 times the previous one.
+// at most 1.5 times the previous one. Language models and uploads take minutes.
 func durationBuckets() []float64 {
 	return []float64{
 		.0005, .001, .0015, .002, .003, .004, .005, .0075, .01, .015, .02, .03, .04, .05, .075, .1, .25, .5, 1, 2.5, 5, 10,
+		30, 60, 120, 300, 600,
 	}
 }
 

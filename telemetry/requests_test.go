@@ -11,17 +11,19 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	dto "github.com/prometheus/client_model/go"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 // series returns the lines of the metrics page that begin with a prefix.
 func series(tb testing.TB, g prometheus.Gatherer, prefix string) []string {
 	tb.Helper()
-	var out strings.Builder
-	if err := NegotiateMetrics("").Write(&out, g); err != nil {
+	_, page, err := Scrape(g, "", "")
+	if err != nil {
 		tb.Fatal(err)
 	}
 	var found []string
-	for line := range strings.Lines(out.String()) {
+	for line := range strings.Lines(string(page)) {
 		if strings.HasPrefix(line, prefix) {
 			found = append(found, strings.TrimSpace(line))
 		}
@@ -33,12 +35,15 @@ func TestRequestsCount(t *testing.T) {
 	t.Parallel()
 	f := func(method string, status int, want string) {
 		t.Helper()
-		reg := prometheus.NewRegistry()
-		NewRequests(reg).Route("/users/{id}").Observe(method, status, 3*time.Millisecond, "")
-		got := series(t, reg, "http_requests_total")
-		if len(got) != 1 || got[0] != `http_requests_total{method="`+want+` 1` {
-			t.Errorf("got %q", got)
-		}
+		t.Run(testutil.CaseName(method), func(t *testing.T) {
+			t.Helper()
+			reg := prometheus.NewRegistry()
+			NewRequests(reg).Route("/users/{id}").Observe(method, status, 3*time.Millisecond, "")
+			got := series(t, reg, "http_requests_total")
+			if len(got) != 1 || got[0] != `http_requests_total{method="`+want+` 1` {
+				t.Errorf("got %q", got)
+			}
+		})
 	}
 	f("GET", 200, `GET",route="/users/{id}",status="2xx"}`)
 	f("HEAD", 304, `HEAD",route="/users/{id}",status="3xx"}`)
@@ -162,16 +167,12 @@ func TestMetricsErrors(t *testing.T) {
 	t.Parallel()
 	reg := prometheus.NewRegistry()
 	RegisterBuildInfo(reg, "v1", "unknown", "go1")
-	if err := NegotiateMetrics("").Write(failingWriter{}, reg); err == nil {
-		t.Error("a failed write returns no error")
-	}
 	broken := prometheus.GathererFunc(func() ([]*dto.MetricFamily, error) {
 		families, _ := reg.Gather()
 		return families, errors.New("half of it is missing")
 	})
-	var out strings.Builder
-	if err := NegotiateMetrics("").Write(&out, broken); err == nil || !strings.Contains(out.String(), "gateway_build_info") {
-		t.Errorf("got %v and %q", err, out.String())
+	if _, page, err := Scrape(broken, "", ""); err == nil || !strings.Contains(err.Error(), "half of it") || page != nil {
+		t.Errorf("got %v and %q", err, page)
 	}
 }
 
@@ -183,7 +184,7 @@ func TestDurationBucketsFitObjectives(t *testing.T) {
 			t.Errorf("from %g to %g is a step too wide", bounds[i], bound)
 		}
 	}
-	for _, want := range []float64{.001, .01, .1} {
+	for _, want := range []float64{.001, .01, .1, 120, 600} {
 		if !slices.Contains(bounds, want) {
 			t.Errorf("no bound at %g", want)
 		}
@@ -198,21 +199,23 @@ func TestExemplar(t *testing.T) {
 	rt.Observe("GET", 200, 30*time.Millisecond, "")
 	f := func(accept, wantType string, wantExemplars int, wantEnd bool) {
 		t.Helper()
-		format := NegotiateMetrics(accept)
-		var out strings.Builder
-		if err := format.Write(&out, reg); err != nil {
-			t.Fatal(err)
-		}
-		got := strings.Count(out.String(), `# {trace_id="`+testTrace+`"} 0.003`)
-		if !strings.HasPrefix(format.ContentType, wantType) || got != wantExemplars || strings.HasSuffix(out.String(), "# EOF\n") != wantEnd {
-			t.Errorf("%q: %s, %d exemplars in\n%s", accept, format.ContentType, got, out.String())
-		}
+		t.Run(testutil.CaseName(accept), func(t *testing.T) {
+			t.Helper()
+			header, page, err := Scrape(reg, accept, "")
+			if err != nil {
+				t.Fatal(err)
+			}
+			got := strings.Count(string(page), `# {trace_id="`+testTrace+`"} 0.003`)
+			if !strings.HasPrefix(header.Get("Content-Type"), wantType) || got != wantExemplars || strings.HasSuffix(string(page), "# EOF\n") != wantEnd {
+				t.Errorf("%q: %s, %d exemplars in\n%s", accept, header.Get("Content-Type"), got, string(page))
+			}
+		})
 	}
 	const text, open = "text/plain; version=0.0.4", "application/openmetrics-text; version=1.0.0"
 	f("", text, 0, false)
 	f("*/*", text, 0, false)
 	f("text/html", text, 0, false)
-	f("application/vnd.google.protobuf;proto=io.prometheus.client.MetricFamily;encoding=delimited", text, 0, false)
+	f("application/vnd.google.protobuf;proto=io.prometheus.client.MetricFamily;encoding=delimited", "application/vnd.google.protobuf", 0, false)
 	f("application/openmetrics-text;version=1.0.0,text/plain;version=0.0.4;q=0.5", open, 1, true)
 	f("application/openmetrics-text;version=1.0.0;escaping=allow-utf-8;q=0.6,text/plain;version=0.0.4;q=0.3,*/*;q=0.2", open, 1, true)
 }

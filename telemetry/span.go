@@ -113,7 +113,8 @@ func (e SpanEnd) attributes(method string) []attribute.KeyValue {
 	list := make([]attribute.KeyValue, 0, 12)
 	add := func(key attribute.Key, value string) {
 		if value != "" {
-			list = append(list, key.String(strings.Clone(value)))
+			// One value that is not UTF-8 would keep the whole batch from being encoded.
+			list = append(list, key.String(strings.Clone(strings.ToValidUTF8(value, "\uFFFD"))))
 		}
 	}
 	add("http.request.method", method)

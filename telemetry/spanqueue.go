@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/rs/zerolog"
 	sdktrace "go.opentelemetry.io/otel/sdk/trace"
 )
 
@@ -19,20 +20,21 @@ const (
 // without reporting it. With this limit, every dropped span is counted.
 type spanQueue struct {
 	batchProcessor sdktrace.SpanProcessor
-	exporter       *exporter
+	exporter       sdktrace.SpanExporter
+	log            zerolog.Logger // at most one line per minute
 	dropped        prometheus.Counter
 	queued         atomic.Int64 // spans that were not exported yet
 	closed         atomic.Bool
 	stopped        chan struct{} // closed when the batch processor has stopped
 }
 
-func newSpanQueue(e *exporter, dropped prometheus.Counter) *spanQueue {
+func newSpanQueue(e sdktrace.SpanExporter, log zerolog.Logger, dropped prometheus.Counter) *spanQueue {
 	q := &spanQueue{exporter: e, dropped: dropped, stopped: make(chan struct{})}
+	q.log = log.Sample(&zerolog.BurstSampler{Burst: 1, Period: time.Minute})
 	q.batchProcessor = sdktrace.NewBatchSpanProcessor(spanExporter{q},
 		sdktrace.WithMaxQueueSize(maxQueuedSpans),
 		sdktrace.WithMaxExportBatchSize(maxBatchSpans),
 		sdktrace.WithBatchTimeout(batchDelay),
-		sdktrace.WithExportTimeout(2*attemptTimeout+maxRetryPause), // two attempts with a pause
 	)
 	return q
 }
@@ -62,7 +64,7 @@ func (q *spanQueue) ForceFlush(ctx context.Context) error { return q.batchProces
 func (q *spanQueue) Shutdown(ctx context.Context) error {
 	q.closed.Store(true)
 	err := q.batchProcessor.Shutdown(ctx)
-	q.exporter.stop()
+	_ = q.exporter.Shutdown(context.WithoutCancel(ctx)) // cancels the running export, and cannot fail
 	<-q.stopped
 	// The batch processor may have dropped spans that ended during the shutdown.
 	q.dropped.Add(float64(max(q.queued.Swap(0), 0)))
@@ -78,7 +80,10 @@ type spanExporter struct {
 // it to a global logger.
 func (s spanExporter) ExportSpans(ctx context.Context, spans []sdktrace.ReadOnlySpan) error {
 	s.queue.queued.Add(-int64(len(spans)))
-	s.queue.exporter.export(ctx, spans)
+	if err := s.queue.exporter.ExportSpans(ctx, spans); err != nil {
+		s.queue.dropped.Add(float64(len(spans)))
+		s.queue.log.Warn().Str("error", Sanitize(err.Error())).Int("spans", len(spans)).Msg("trace spans dropped")
+	}
 	return nil
 }
 

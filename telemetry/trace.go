@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -19,6 +20,8 @@ import (
 )
 
 const (
+	defaultSampleRatio = 0.01
+
 	tracerName      = "gateway"
 	maxAttributes   = 64   // per span
 	maxAttributeLen = 2048 // bytes; paths can be as long as the header limit
@@ -27,7 +30,8 @@ const (
 // Tracing creates request spans and exports the sampled ones. It is safe for concurrent use.
 type Tracing struct {
 	tracer      trace.Tracer
-	propagator  propagation.TraceContext
+	propagator  propagation.TextMapPropagator // nil: W3C Trace Context
+	sdkSamples  bool                          // the sampler of OTEL_TRACES_SAMPLER decides instead of sampleRatio
 	sampleRatio float64
 	rand        func() float64 // in [0, 1)
 	spans       *spanQueue     // nil if tracing is off
@@ -47,40 +51,71 @@ func NewTracing(c TraceConfig, service Service, log zerolog.Logger, reg promethe
 		return nil, fmt.Errorf("invalid tracing configuration: %w", err)
 	}
 	dropped := metric.Counter(reg, "gateway_trace_spans_dropped_total", "Recorded spans that could not be exported.")
-	endpoint, _ := c.url() // Validate has checked it
-	if endpoint == "" {
+	if !c.isEnabled() {
 		return &Tracing{tracer: noop.NewTracerProvider().Tracer(tracerName)}, nil
 	}
-	spans := newSpanQueue(newExporter(endpoint, log, dropped), dropped)
-	return &Tracing{
-		tracer:      newProvider(c.ServiceName, service, spans).Tracer(tracerName),
-		sampleRatio: c.SampleRatio,
-		rand:        rand.Float64,
-		spans:       spans,
-	}, nil
-}
-
-func newProvider(name string, service Service, spans sdktrace.SpanProcessor) *sdktrace.TracerProvider {
+	logSDKProblems(log)
+	exporter, err := newExporter(c)
+	if err != nil {
+		return nil, err
+	}
+	t := &Tracing{
+		propagator: newPropagator(log), sampleRatio: defaultSampleRatio, rand: rand.Float64,
+		spans: newSpanQueue(exporter, log, dropped),
+	}
+	if c.SampleRatio != nil {
+		t.sampleRatio = *c.SampleRatio
+	} else {
+		t.sdkSamples = hasSamplerVariable(log)
+	}
 	limits := sdktrace.NewSpanLimits()
 	limits.AttributeCountLimit = maxAttributes
 	limits.AttributeValueLengthLimit = maxAttributeLen
-	return sdktrace.NewTracerProvider(
-		sdktrace.WithSpanProcessor(spans),
-		sdktrace.WithRawSpanLimits(limits),
-		sdktrace.WithSampler(sdktrace.ParentBased(sdktrace.AlwaysSample())), // Start has already decided
-		sdktrace.WithResource(resource.NewSchemaless(
-			attribute.String("service.name", name),
-			attribute.String("service.version", service.Version),
-			attribute.String("service.instance.id", service.Instance),
-		)),
-	)
+	options := []sdktrace.TracerProviderOption{
+		sdktrace.WithSpanProcessor(t.spans), sdktrace.WithRawSpanLimits(limits),
+		sdktrace.WithResource(newResource(c.ServiceName, service)),
+	}
+	if !t.sdkSamples {
+		options = append(options, sdktrace.WithSampler(sdktrace.AlwaysSample())) // Start has already decided
+	}
+	t.tracer = sdktrace.NewTracerProvider(options...).Tracer(tracerName)
+	return t, nil
+}
+
+// hasSamplerVariable reports whether OTEL_TRACES_SAMPLER names a sampler of the SDK. With another name, the SDK would
+// record every request.
+func hasSamplerVariable(log zerolog.Logger) bool {
+	name := variable("OTEL_TRACES_SAMPLER")
+	if slices.Contains([]string{"always_on", "always_off", "traceidratio"}, strings.TrimPrefix(name, "parentbased_")) {
+		return true
+	}
+	if name != "" {
+		log.Warn().Str("name", name).
+			Msg("ignoring OTEL_TRACES_SAMPLER; allowed are always_on, always_off and traceidratio, also after parentbased_")
+	}
+	return false
+}
+
+// newResource describes the process. The variables replace the defaults, and the name from the file replaces both.
+func newResource(name string, service Service) *resource.Resource {
+	options := []resource.Option{resource.WithTelemetrySDK(), resource.WithAttributes(
+		attribute.String("service.name", "api-gateway"),
+		attribute.String("service.version", service.Version),
+		attribute.String("service.instance.id", service.Instance),
+	), resource.WithFromEnv()}
+	if name != "" {
+		options = append(options, resource.WithAttributes(attribute.String("service.name", name)))
+	}
+	described, _ := resource.New(context.Background(), options...) // the provider reports invalid variables
+	return described
 }
 
 // Enabled reports whether spans are exported.
 func (t *Tracing) Enabled() bool { return t.spans != nil }
 
-// Propagated returns the IDs that upstreams receive in traceparent. Without tracing they are invalid, and the client's header
-// passes unchanged. One that the gateway made up would say "not sampled", and switch off tracing in all services behind it.
+// Propagated returns the IDs that upstreams receive in traceparent. Without tracing they are invalid, and
+// the client's header passes unchanged. One that the gateway made up would say "not sampled", and switch
+// off tracing in all services behind it.
 func (t *Tracing) Propagated(s Span) trace.SpanContext {
 	if !t.Enabled() {
 		return trace.SpanContext{}
@@ -91,44 +126,38 @@ func (t *Tracing) Propagated(s Span) trace.SpanContext {
 // Tracer creates child spans of a [Span] in the context. It is never nil.
 func (t *Tracing) Tracer() trace.Tracer { return t.tracer }
 
-// Start creates the span of a request from its traceparent and tracestate headers, which may be
-// empty. The span must be ended. An invalid traceparent starts a new trace.
+// Start creates the span of a request from its trace headers. The span must be ended. Without valid headers, it
+// starts a new trace.
 //
 // If the caller does not record the trace, it is not recorded here either. If a trusted caller
 // records it, it is always recorded. For other callers, SampleRatio applies to each request, so
-// that clients cannot force tracing.
+// that clients cannot force tracing. A sampler from OTEL_TRACES_SAMPLER replaces these rules.
 //
 // A span that is not recorded still has a trace ID for the log.
-func (t *Tracing) Start(parent, state string, trusted bool) Span {
-	remote := t.parse(parent, state)
+func (t *Tracing) Start(h RequestHeader, trusted bool) Span {
+	remote := t.extract(h)
 	switch {
+	case t.sdkSamples:
+		return t.startSpan(trace.ContextWithRemoteSpanContext(context.Background(), remote))
 	case !remote.IsValid() && t.Enabled() && t.sampled():
-		return t.startRecordingSpan(context.Background())
+		return t.startSpan(context.Background())
 	case !remote.IsValid():
 		return nonRecordingSpan(newSpanContext())
 	case !t.Enabled():
 		return nonRecordingSpan(remote)
 	case remote.IsSampled() && (trusted || t.sampled()):
-		return t.startRecordingSpan(trace.ContextWithRemoteSpanContext(context.Background(), remote))
+		return t.startSpan(trace.ContextWithRemoteSpanContext(context.Background(), remote))
 	}
 	return nonRecordingSpan(remote.WithTraceFlags(remote.TraceFlags().WithSampled(false)))
 }
 
 func (t *Tracing) sampled() bool { return t.rand() < t.sampleRatio }
 
-func (t *Tracing) parse(parent, state string) trace.SpanContext {
-	if parent == "" {
-		return trace.SpanContext{}
-	}
-	if state != "" {
-		state = strings.Clone(state) // the trace state keeps substrings
-	}
-	ctx := t.propagator.Extract(context.Background(), propagation.MapCarrier{"traceparent": parent, "tracestate": state})
-	return trace.SpanContextFromContext(ctx)
-}
-
-func (t *Tracing) startRecordingSpan(ctx context.Context) Span {
+func (t *Tracing) startSpan(ctx context.Context) Span {
 	ctx, span := t.tracer.Start(ctx, "request", trace.WithSpanKind(trace.SpanKindServer))
+	if !span.IsRecording() {
+		return nonRecordingSpan(span.SpanContext())
+	}
 	return Span{ids: span.SpanContext(), ctx: ctx, span: span, tracer: t.tracer}
 }
 

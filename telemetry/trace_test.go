@@ -2,11 +2,13 @@ package telemetry
 
 import (
 	"bytes"
+	"compress/gzip"
 	"context"
 	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -17,10 +19,12 @@ import (
 	"go.opentelemetry.io/otel/attribute"
 	"go.opentelemetry.io/otel/codes"
 	"go.opentelemetry.io/otel/trace"
-	collectorpb "go.opentelemetry.io/proto/slim/otlp/collector/trace/v1"
-	commonpb "go.opentelemetry.io/proto/slim/otlp/common/v1"
-	tracepb "go.opentelemetry.io/proto/slim/otlp/trace/v1"
+	collectorpb "go.opentelemetry.io/proto/otlp/collector/trace/v1"
+	commonpb "go.opentelemetry.io/proto/otlp/common/v1"
+	tracepb "go.opentelemetry.io/proto/otlp/trace/v1"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 const (
@@ -29,20 +33,23 @@ const (
 	testParentDropped = "00-" + testTrace + "-b7ad6b7169203331-00"
 )
 
-// collector stores the spans that it receives. It responds with the given statuses, then with 200.
+// headers has the names in lower case.
+type headers map[string]string
+
+func (h headers) Peek(name string) []byte { return []byte(h[strings.ToLower(name)]) }
+
+// collector stores the spans that it receives.
 type collector struct {
 	*httptest.Server
 
 	mu       sync.Mutex
 	requests []*collectorpb.ExportTraceServiceRequest
-	statuses []int
-	answer   []byte
 	headers  http.Header
 	path     string
 }
 
-func newCollector(tb testing.TB, statuses ...int) *collector {
-	c := &collector{statuses: statuses}
+func newCollector(tb testing.TB) *collector {
+	c := &collector{}
 	c.Server = httptest.NewServer(http.HandlerFunc(c.receive))
 	tb.Cleanup(c.Close)
 	return c
@@ -51,7 +58,11 @@ func newCollector(tb testing.TB, statuses ...int) *collector {
 func (c *collector) receive(w http.ResponseWriter, r *http.Request) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	body, _ := io.ReadAll(r.Body)
+	reader := r.Body
+	if r.Header.Get("Content-Encoding") == "gzip" {
+		reader, _ = gzip.NewReader(r.Body)
+	}
+	body, _ := io.ReadAll(reader)
 	var request collectorpb.ExportTraceServiceRequest
 	if err := proto.Unmarshal(body, &request); err != nil {
 		http.Error(w, err.Error(), http.StatusBadRequest)
@@ -59,11 +70,6 @@ func (c *collector) receive(w http.ResponseWriter, r *http.Request) {
 	}
 	c.headers, c.path = r.Header, r.URL.Path
 	c.requests = append(c.requests, &request)
-	if len(c.statuses) > 0 {
-		w.WriteHeader(c.statuses[0])
-		c.statuses = c.statuses[1:]
-	}
-	_, _ = w.Write(c.answer)
 }
 
 func (c *collector) spans() []*tracepb.Span {
@@ -87,13 +93,10 @@ func newTestTracing(tb testing.TB, endpoint string, share float64) *Tracing {
 
 func newLoggedTracing(tb testing.TB, endpoint string, share float64, log zerolog.Logger) *Tracing {
 	tb.Helper()
-	c := TraceConfig{Endpoint: endpoint, ServiceName: "test-gateway", SampleRatio: share}
+	c := TraceConfig{Endpoint: endpoint, ServiceName: "test-gateway", SampleRatio: &share}
 	tracing, err := NewTracing(c, Service{Instance: "node-1", Version: "v1"}, log, prometheus.NewRegistry())
 	if err != nil {
 		tb.Fatal(err)
-	}
-	if tracing.spans != nil {
-		tracing.spans.exporter.timeout = testTimeout
 	}
 	tb.Cleanup(func() { _ = tracing.Close(context.Background()) })
 	return tracing
@@ -121,7 +124,7 @@ func TestTracingExports(t *testing.T) {
 	t.Parallel()
 	c := newCollector(t)
 	tracing := newTestTracing(t, c.URL, 1)
-	span := tracing.Start(testParent, "vendor=1", true)
+	span := tracing.Start(headers{"traceparent": testParent, "tracestate": "vendor=1"}, true)
 	_, child := tracing.Tracer().Start(span.Context(), "upstream", trace.WithSpanKind(trace.SpanKindClient))
 	child.AddEvent("retry", trace.WithAttributes(attribute.Bool("first", true)))
 	child.End()
@@ -179,20 +182,23 @@ func TestSpanEnd(t *testing.T) {
 	t.Parallel()
 	f := func(end SpanEnd, wantName, wantErrorType string, wantStatus codes.Code) {
 		t.Helper()
-		c := newCollector(t)
-		tracing := newTestTracing(t, c.URL, 1)
-		tracing.Start("", "", false).End(end)
-		if err := tracing.Close(t.Context()); err != nil {
-			t.Fatal(err)
-		}
-		s := c.spans()[0]
-		status := codes.Unset
-		if s.GetStatus().GetCode() == tracepb.Status_STATUS_CODE_ERROR {
-			status = codes.Error
-		}
-		if got := attributes(s.GetAttributes())["error.type"]; s.GetName() != wantName || got != wantErrorType || status != wantStatus {
-			t.Errorf("got %q, %q, %s", s.GetName(), got, status)
-		}
+		t.Run(testutil.CaseName(wantName), func(t *testing.T) {
+			t.Helper()
+			c := newCollector(t)
+			tracing := newTestTracing(t, c.URL, 1)
+			tracing.Start(headers{}, false).End(end)
+			if err := tracing.Close(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+			s := c.spans()[0]
+			status := codes.Unset
+			if s.GetStatus().GetCode() == tracepb.Status_STATUS_CODE_ERROR {
+				status = codes.Error
+			}
+			if got := attributes(s.GetAttributes())["error.type"]; s.GetName() != wantName || got != wantErrorType || status != wantStatus {
+				t.Errorf("got %q, %q, %s", s.GetName(), got, status)
+			}
+		})
 	}
 	f(SpanEnd{Method: "GET", Route: "/a", Status: 200}, "GET /a", "", codes.Unset)
 	f(SpanEnd{Method: "GET", Status: 404}, "GET", "", codes.Unset)
@@ -206,7 +212,7 @@ func TestSpanCopiesItsInput(t *testing.T) {
 	c := newCollector(t)
 	tracing := newTestTracing(t, c.URL, 1)
 	buffer := []byte("/secret")
-	tracing.Start("", "", false).End(SpanEnd{Method: "GET", Path: aliased(buffer), Status: 200})
+	tracing.Start(headers{}, false).End(SpanEnd{Method: "GET", Path: aliased(buffer), Status: 200})
 	copy(buffer, "xxxxxxx")
 	if err := tracing.Close(t.Context()); err != nil {
 		t.Fatal(err)
@@ -221,26 +227,29 @@ func TestTraceContext(t *testing.T) {
 	c := newCollector(t)
 	f := func(endpoint string, share float64, parent, wantTrace string, wantSampled bool) {
 		t.Helper()
-		tracing := newTestTracing(t, endpoint, share)
-		if tracing.Enabled() != (endpoint != "") {
-			t.Errorf("enabled: %v", tracing.Enabled())
-		}
-		span := tracing.Start(parent, "vendor=1", false)
-		ids := span.SpanContext()
-		state := ids.TraceState().String()
-		if !ids.IsValid() || ids.TraceID().String() != span.TraceID() {
-			t.Errorf("%s: sent %v for %s", parent, ids, span.TraceID())
-		}
-		if wantTrace != "" && (span.TraceID() != wantTrace || state != "vendor=1") {
-			t.Errorf("%s: trace %s, sent %v", parent, span.TraceID(), state)
-		}
-		if wantTrace == "" && state != "" {
-			t.Errorf("%s: sent %v", parent, state)
-		}
-		if span.Sampled() != wantSampled {
-			t.Errorf("%s: sampled %v", parent, span.Sampled())
-		}
-		span.End(SpanEnd{Method: "GET", Status: 200})
+		t.Run(testutil.CaseName(share, parent, wantSampled), func(t *testing.T) {
+			t.Helper()
+			tracing := newTestTracing(t, endpoint, share)
+			if tracing.Enabled() != (endpoint != "") {
+				t.Errorf("enabled: %v", tracing.Enabled())
+			}
+			span := tracing.Start(headers{"traceparent": parent, "tracestate": "vendor=1"}, false)
+			ids := span.SpanContext()
+			state := ids.TraceState().String()
+			if !ids.IsValid() || ids.TraceID().String() != span.TraceID() {
+				t.Errorf("%s: sent %v for %s", parent, ids, span.TraceID())
+			}
+			if wantTrace != "" && (span.TraceID() != wantTrace || state != "vendor=1") {
+				t.Errorf("%s: trace %s, sent %v", parent, span.TraceID(), state)
+			}
+			if wantTrace == "" && state != "" {
+				t.Errorf("%s: sent %v", parent, state)
+			}
+			if span.Sampled() != wantSampled {
+				t.Errorf("%s: sampled %v", parent, span.Sampled())
+			}
+			span.End(SpanEnd{Method: "GET", Status: 200})
+		})
 	}
 	f("", 1, "", "", false)
 	f("", 1, testParent, testTrace, true) // tracing is off, and the headers are forwarded unchanged
@@ -260,16 +269,19 @@ func TestSampleRatio(t *testing.T) {
 	tracing := newTestTracing(t, newCollector(t).URL, 0.25)
 	f := func(want int, trusted bool, parent func() string) {
 		t.Helper()
-		const n = 4000
-		sampled := 0
-		for range n {
-			if tracing.Start(parent(), "", trusted).Sampled() {
-				sampled++
+		t.Run(testutil.CaseName(trusted, want), func(t *testing.T) {
+			t.Helper()
+			const n = 4000
+			sampled := 0
+			for range n {
+				if tracing.Start(headers{"traceparent": parent()}, trusted).Sampled() {
+					sampled++
+				}
 			}
-		}
-		if sampled < n*want/4-200 || sampled > n*want/4+200 { // 7 standard deviations
-			t.Errorf("%d of %d sampled", sampled, n)
-		}
+			if sampled < n*want/4-200 || sampled > n*want/4+200 { // 7 standard deviations
+				t.Errorf("%d of %d sampled", sampled, n)
+			}
+		})
 	}
 	f(1, false, func() string { return "" })
 	f(1, true, func() string { return "" })
@@ -288,12 +300,15 @@ func TestForcedFlagIsNotPassedOn(t *testing.T) {
 	tracing := newTestTracing(t, newCollector(t).URL, 0.5)
 	f := func(chance float64, trusted bool, want string) {
 		t.Helper()
-		tracing.rand = func() float64 { return chance }
-		span := tracing.Start(testParent, "", trusted)
-		if got := span.SpanContext().TraceFlags().String(); got != want {
-			t.Errorf("passes on flags %s, want %s", got, want)
-		}
-		span.End(SpanEnd{Method: "GET", Status: 200})
+		t.Run(testutil.CaseName(chance, trusted), func(t *testing.T) {
+			t.Helper()
+			tracing.rand = func() float64 { return chance }
+			span := tracing.Start(headers{"traceparent": testParent}, trusted)
+			if got := span.SpanContext().TraceFlags().String(); got != want {
+				t.Errorf("passes on flags %s, want %s", got, want)
+			}
+			span.End(SpanEnd{Method: "GET", Status: 200})
+		})
 	}
 	f(0.49, false, "01")
 	f(0.5, false, "00")
@@ -305,11 +320,11 @@ func TestStep(t *testing.T) {
 	c := newCollector(t)
 	tracing := newTestTracing(t, c.URL, 1)
 	at := time.Unix(1_700_000_000, 0)
-	server := tracing.Start("", "", false)
+	server := tracing.Start(headers{}, false)
 	server.Step("fast", at, at.Add(MinStepDuration-1), "")
 	server.Step("slow", at, at.Add(MinStepDuration), "")
 	server.Step("failed", at, at.Add(1), "redis_down")
-	tracing.Start(testParentDropped, "", true).Step("unrecorded", at, at.Add(time.Hour), "failed")
+	tracing.Start(headers{"traceparent": testParentDropped}, true).Step("unrecorded", at, at.Add(time.Hour), "failed")
 	server.End(SpanEnd{Method: "GET", Status: 200})
 	if err := tracing.Close(t.Context()); err != nil {
 		t.Fatal(err)
@@ -320,15 +335,18 @@ func TestStep(t *testing.T) {
 	}
 	f := func(s *tracepb.Span, name, errorType string, took time.Duration) {
 		t.Helper()
-		if got := attributes(s.GetAttributes())["error.type"]; s.GetName() != name || got != errorType || !bytes.Equal(s.GetParentSpanId(), spans[2].GetSpanId()) {
-			t.Errorf("got %s", s)
-		}
-		if failed := s.GetStatus().GetCode() == tracepb.Status_STATUS_CODE_ERROR; failed != (errorType != "") {
-			t.Errorf("%s has status %s", name, s.GetStatus())
-		}
-		if got := s.GetEndTimeUnixNano() - s.GetStartTimeUnixNano(); got != uint64(took) || s.GetStartTimeUnixNano() != uint64(at.UnixNano()) {
-			t.Errorf("%s took %d ns", name, got)
-		}
+		t.Run(testutil.CaseName(name), func(t *testing.T) {
+			t.Helper()
+			if got := attributes(s.GetAttributes())["error.type"]; s.GetName() != name || got != errorType || !bytes.Equal(s.GetParentSpanId(), spans[2].GetSpanId()) {
+				t.Errorf("got %s", s)
+			}
+			if failed := s.GetStatus().GetCode() == tracepb.Status_STATUS_CODE_ERROR; failed != (errorType != "") {
+				t.Errorf("%s has status %s", name, s.GetStatus())
+			}
+			if got := s.GetEndTimeUnixNano() - s.GetStartTimeUnixNano(); got != uint64(took) || s.GetStartTimeUnixNano() != uint64(at.UnixNano()) {
+				t.Errorf("%s took %d ns", name, got)
+			}
+		})
 	}
 	f(spans[0], "slow", "", MinStepDuration)
 	f(spans[1], "failed", "redis_down", 1)
@@ -346,9 +364,10 @@ func BenchmarkStartEnd(b *testing.B) {
 	f := func(name, endpoint, parent string, share float64) {
 		b.Run(name, func(b *testing.B) {
 			tracing := newTestTracing(b, endpoint, share)
+			h := headers{"traceparent": parent}
 			b.ReportAllocs()
 			for b.Loop() {
-				span := tracing.Start(parent, "", false)
+				span := tracing.Start(h, false)
 				span.End(SpanEnd{Method: "GET", Route: "/a", Path: "/a", Status: 200})
 			}
 		})

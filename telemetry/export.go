@@ -1,0 +1,54 @@
+package telemetry
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"strings"
+
+	"github.com/go-logr/logr/funcr"
+	"github.com/rs/zerolog"
+	"go.opentelemetry.io/otel"
+	"go.opentelemetry.io/otel/exporters/otlp/otlptrace/otlptracehttp"
+	sdktrace "go.opentelemetry.io/otel/sdk/trace"
+)
+
+// isEnabled reports whether the file or a standard variable names a collector. Unlike an SDK, the gateway does not try
+// localhost without one.
+func (c TraceConfig) isEnabled() bool {
+	if variable("OTEL_SDK_DISABLED") == "true" || variable("OTEL_TRACES_EXPORTER") == "none" {
+		return false
+	}
+	return c.Endpoint+variable("OTEL_EXPORTER_OTLP_ENDPOINT")+variable("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT") != ""
+}
+
+// variable returns an environment variable in lower case, because the specification ignores the case of enumerations.
+func variable(name string) string { return strings.ToLower(strings.TrimSpace(os.Getenv(name))) }
+
+// newExporter returns the official exporter. It reads the variables OTEL_EXPORTER_OTLP_*, and the options replace them.
+func newExporter(c TraceConfig) (sdktrace.SpanExporter, error) {
+	var options []otlptracehttp.Option
+	if endpoint, _ := c.url(); endpoint != "" { // Validate has checked it
+		options = append(options, otlptracehttp.WithEndpointURL(endpoint))
+	}
+	if len(c.Headers) > 0 {
+		headers := map[string]string{}
+		for name, value := range c.Headers {
+			headers[name] = string(value)
+		}
+		options = append(options, otlptracehttp.WithHeaders(headers))
+	}
+	exporter, err := otlptracehttp.New(context.Background(), options...)
+	if err != nil {
+		return nil, fmt.Errorf("cannot use otel.endpoint with the variables OTEL_EXPORTER_OTLP_*: %w", err)
+	}
+	return exporter, nil
+}
+
+// logSDKProblems sends the warnings of OpenTelemetry to the log. By default, it prints them to standard error together
+// with their input, which can be the key in OTEL_EXPORTER_OTLP_HEADERS.
+func logSDKProblems(log zerolog.Logger) {
+	warn := func(_, text string) { log.Warn().Str("error", text).Msg("OpenTelemetry reports a problem") }
+	otel.SetLogger(funcr.New(warn, funcr.Options{Verbosity: 1, RenderArgsHook: func([]any) []any { return nil }}))
+	otel.SetErrorHandler(otel.ErrorHandlerFunc(func(err error) { warn("", err.Error()) }))
+}

@@ -1,0 +1,91 @@
+package telemetry
+
+import (
+	"context"
+	"strings"
+
+	"github.com/rs/zerolog"
+	"go.opentelemetry.io/contrib/propagators/b3"
+	"go.opentelemetry.io/otel/propagation"
+	"go.opentelemetry.io/otel/trace"
+)
+
+// RequestHeader is the header of a client's request, as fasthttp has it.
+type RequestHeader interface {
+	Peek(name string) []byte
+}
+
+// newPropagator returns the propagators of OTEL_PROPAGATORS, or nil for the default: W3C Trace Context alone, which
+// has faster code. Baggage needs no propagator, because the gateway forwards that header like any other.
+func newPropagator(log zerolog.Logger) propagation.TextMapPropagator {
+	var list []propagation.TextMapPropagator
+	hasW3C, hasB3, isSet := false, false, false
+	for name := range strings.SplitSeq(variable("OTEL_PROPAGATORS"), ",") {
+		switch name = strings.TrimSpace(name); name {
+		case "tracecontext":
+			list, hasW3C = append(list, propagation.TraceContext{}), true
+		case "b3":
+			list, hasB3 = append(list, b3Propagator{b3.New(b3.WithInjectEncoding(b3.B3SingleHeader))}), true
+		case "b3multi":
+			list, hasB3 = append(list, b3Propagator{b3.New(b3.WithInjectEncoding(b3.B3MultipleHeader))}), true
+		case "baggage", "none":
+			isSet = true
+		case "":
+		default:
+			log.Warn().Str("name", name).
+				Msg("ignoring a name in OTEL_PROPAGATORS; allowed are tracecontext, baggage, b3, b3multi and none")
+		}
+	}
+	if !hasB3 && (hasW3C || !isSet) {
+		return nil
+	}
+	return propagation.NewCompositeTextMapPropagator(list...)
+}
+
+// b3Propagator replaces both forms of B3, because it reads both. Otherwise an upstream would find the client's parent
+// or debug flag beside the IDs of the gateway.
+type b3Propagator struct{ propagation.TextMapPropagator }
+
+// Fields implements [propagation.TextMapPropagator].
+func (b3Propagator) Fields() []string {
+	return []string{"b3", "x-b3-traceid", "x-b3-spanid", "x-b3-parentspanid", "x-b3-sampled", "x-b3-flags"}
+}
+
+// extract returns the span of the caller. It is invalid if the request has none.
+func (t *Tracing) extract(h RequestHeader) trace.SpanContext {
+	propagator := t.propagator
+	if propagator == nil {
+		if len(h.Peek("Traceparent")) == 0 {
+			return trace.SpanContext{}
+		}
+		propagator = propagation.TraceContext{}
+	}
+	return trace.SpanContextFromContext(propagator.Extract(context.Background(), requestCarrier{header: h}))
+}
+
+// requestCarrier lets a propagator read a request. Propagators call only Get for that.
+type requestCarrier struct {
+	propagation.MapCarrier
+
+	header RequestHeader
+}
+
+// Get implements [propagation.TextMapCarrier].
+func (c requestCarrier) Get(name string) string { return string(c.header.Peek(name)) }
+
+// Injector returns a function that creates the headers with which an upstream continues a trace. An empty value means
+// that the client's header must be removed. Injector returns nil if the headers are traceparent and tracestate.
+func (t *Tracing) Injector() func(trace.SpanContext) map[string]string {
+	propagator := t.propagator
+	if propagator == nil {
+		return nil
+	}
+	return func(ids trace.SpanContext) map[string]string {
+		headers := propagation.MapCarrier{}
+		for _, name := range propagator.Fields() {
+			headers[name] = ""
+		}
+		propagator.Inject(trace.ContextWithSpanContext(context.Background(), ids), headers)
+		return headers
+	}
+}

@@ -1,0 +1,131 @@
+package telemetry
+
+import (
+	"bytes"
+	"context"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"unsafe"
+
+	"github.com/rs/zerolog"
+	"go.uber.org/goleak"
+)
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+// aliased returns a string over a buffer, as fasthttp does.
+func aliased(buffer []byte) string { return unsafe.String(unsafe.SliceData(buffer), len(buffer)) }
+
+// newHangingCollector receives requests, reports each on reached and never responds.
+func newHangingCollector(tb testing.TB) (server *httptest.Server, reached chan struct{}) {
+	reached = make(chan struct{}, 64)
+	server = httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		_, _ = io.Copy(io.Discard, r.Body) // only then does the server notice that the client has disconnected
+		reached <- struct{}{}
+		<-r.Context().Done()
+	}))
+	tb.Cleanup(server.Close)
+	return server, reached
+}
+
+func TestDeadCollector(t *testing.T) {
+	t.Parallel()
+	var log bytes.Buffer
+	tracing := newLoggedTracing(t, "127.0.0.1:1", 1, zerolog.New(&log))
+	for range 2 * maxQueuedSpans {
+		tracing.Start(headers{}, false).End(SpanEnd{Method: "GET", Status: 200})
+	}
+	if err := tracing.Close(t.Context()); err != nil {
+		t.Error(err)
+	}
+	if got := value(t, tracing.spans.dropped); got != 2*maxQueuedSpans {
+		t.Errorf("%d dropped, want %d", got, 2*maxQueuedSpans)
+	}
+	if got := strings.Count(log.String(), "\n"); got != 1 {
+		t.Errorf("%d lines logged", got)
+	}
+}
+
+func TestSlowCollector(t *testing.T) {
+	t.Parallel()
+	server, reached := newHangingCollector(t)
+	tracing := newTestTracing(t, server.URL, 1)
+	end := func(n int) {
+		for range n {
+			tracing.Start(headers{}, false).End(SpanEnd{Method: "GET", Status: 200})
+		}
+	}
+	end(maxBatchSpans)
+	<-reached // the exporter waits for its first batch, and requests continue
+	end(2 * maxQueuedSpans)
+	if got := value(t, tracing.spans.dropped); got != maxQueuedSpans {
+		t.Errorf("%d dropped, want %d", got, maxQueuedSpans)
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	if err := tracing.Close(ctx); err == nil {
+		t.Error("closing lost spans without counting them")
+	}
+	end(1)
+	if got, want := value(t, tracing.spans.dropped), maxBatchSpans+2*maxQueuedSpans+1; got != want {
+		t.Errorf("%d dropped in the end, want %d", got, want)
+	}
+}
+
+// However a collector fails, only spans are lost, and each lost span is counted.
+func TestFaultyCollectors(t *testing.T) {
+	t.Parallel()
+	f := func(what string, wantDropped int, serve http.HandlerFunc) {
+		t.Helper()
+		t.Run(what, func(t *testing.T) {
+			t.Helper()
+			server := httptest.NewServer(serve)
+			defer server.Close()
+			tracing := newTestTracing(t, server.URL, 1)
+			for range 10 {
+				tracing.Start(headers{}, false).End(SpanEnd{Method: "GET", Status: 200})
+			}
+			if err := tracing.Close(t.Context()); err != nil {
+				t.Errorf("%v", err)
+			}
+			if got := value(t, tracing.spans.dropped); got != wantDropped {
+				t.Errorf("%d dropped, want %d", got, wantDropped)
+			}
+		})
+	}
+	raw := func(answer string) http.HandlerFunc {
+		return func(w http.ResponseWriter, r *http.Request) {
+			_, _ = io.Copy(io.Discard, r.Body)
+			conn, _, err := http.NewResponseController(w).Hijack()
+			if err != nil {
+				t.Error(err)
+				return
+			}
+			defer conn.Close()
+			_, _ = io.WriteString(conn, answer)
+		}
+	}
+	f("fine", 0, func(http.ResponseWriter, *http.Request) {})
+	f("an error", 10, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(500) })
+	f("busy for long", 10, func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Retry-After", "3600")
+		w.WriteHeader(429)
+	})
+	f("no HTTP", 10, raw("SSH-2.0-OpenSSH_9.6\r\n"))
+	f("half an answer", 10, raw("HTTP/1.1 200"))
+	f("nothing", 10, raw(""))
+	f("200 and words", 0, raw("HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n\xff\xff\xff garbage"))
+}
+
+func TestInvalidTextDoesNotCostTheBatch(t *testing.T) {
+	t.Parallel()
+	c := newCollector(t)
+	tracing := newTestTracing(t, c.URL, 1)
+	tracing.Start(headers{}, false).End(SpanEnd{Method: "GET", UserAgent: "\xff", Status: 200})
+	if err := tracing.Close(t.Context()); err != nil || len(c.spans()) != 1 {
+		t.Errorf("got %v and %d spans, want 1", err, len(c.spans()))
+	}
+}

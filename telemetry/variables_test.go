@@ -1,0 +1,98 @@
+package telemetry
+
+import (
+	"bytes"
+	"encoding/pem"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/rs/zerolog"
+
+	"github.com/go-api-gateway-pro/gateway/internal/secret"
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+)
+
+// traceWithVariables ends one request with these headers, and returns the log.
+func traceWithVariables(t *testing.T, c TraceConfig, h headers, variables ...string) string {
+	t.Helper()
+	for _, v := range variables {
+		name, value, _ := strings.Cut(v, "=")
+		t.Setenv(name, value)
+	}
+	var log bytes.Buffer
+	tracing, err := NewTracing(c, Service{}, zerolog.New(&log), prometheus.NewRegistry())
+	if err != nil {
+		t.Fatal(err)
+	}
+	tracing.Start(h, false).End(SpanEnd{Method: "GET", Status: 200})
+	if err := tracing.Close(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	return log.String()
+}
+
+func TestHostedCollector(t *testing.T) {
+	c := &collector{}
+	c.Server = httptest.NewTLSServer(http.HandlerFunc(c.receive))
+	defer c.Close()
+	ca := filepath.Join(t.TempDir(), "ca.pem")
+	if err := os.WriteFile(ca, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.Certificate().Raw}), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	f := func(file TraceConfig, want string) {
+		t.Helper()
+		t.Run(testutil.CaseName(want), func(t *testing.T) {
+			t.Helper()
+			c.requests = nil
+			log := traceWithVariables(t, file, nil, "OTEL_EXPORTER_OTLP_ENDPOINT="+c.URL+"/otlp", "OTEL_EXPORTER_OTLP_CERTIFICATE="+ca,
+				"OTEL_EXPORTER_OTLP_HEADERS=Authorization=Basic%20a,malformed-secret", "OTEL_EXPORTER_OTLP_COMPRESSION=gzip",
+				"OTEL_SERVICE_NAME=edge", "OTEL_RESOURCE_ATTRIBUTES=team=web,service.version=7", "OTEL_TRACES_SAMPLER=always_on")
+			if len(c.requests) != 1 || !strings.Contains(log, "parse headers") || strings.Contains(log, "malformed-secret") {
+				t.Fatalf("got %d batches and the log %s", len(c.requests), log)
+			}
+			r := attributes(c.requests[0].GetResourceSpans()[0].GetResource().GetAttributes())
+			got := []string{c.path, c.headers.Get("Authorization"), c.headers.Get("Content-Encoding"), r["service.name"], r["team"], r["service.version"]}
+			if strings.Join(got, "|") != want {
+				t.Errorf("got %q, want %s", got, want)
+			}
+		})
+	}
+	f(TraceConfig{}, "/otlp/v1/traces|Basic a|gzip|edge|web|7")
+	f(TraceConfig{Endpoint: c.URL + "/file", ServiceName: "mine", Headers: map[string]secret.String{"Authorization": "Bearer b"}},
+		"/file/v1/traces|Bearer b|gzip|mine|web|7")
+}
+
+func TestVariablesDecideWhatIsRecorded(t *testing.T) {
+	f := func(want int, ratio *float64, parent string, variables ...string) {
+		t.Run(strings.Join(variables, " "), func(t *testing.T) {
+			c := newCollector(t)
+			traceWithVariables(t, TraceConfig{Endpoint: c.URL, SampleRatio: ratio}, headers{"traceparent": parent}, variables...)
+			if got := len(c.spans()); got != want {
+				t.Errorf("got %d spans, want %d", got, want)
+			}
+		})
+	}
+	const sampler = "OTEL_TRACES_SAMPLER="
+	f(0, new(1.0), "", "OTEL_SDK_DISABLED=TRUE")
+	f(1, new(1.0), "", "OTEL_SDK_DISABLED=false")
+	f(0, new(1.0), "", "OTEL_TRACES_EXPORTER=none")
+	f(1, new(1.0), "", sampler+"always_off")
+	f(0, new(0.0), "", sampler+"always_on")
+	f(1, nil, testParentDropped, sampler+"always_on")
+	f(0, nil, testParent, sampler+"always_off")
+	f(1, nil, testParent, sampler+"parentbased_always_off")
+	f(1, nil, "", sampler+"traceidratio", "OTEL_TRACES_SAMPLER_ARG=1")
+	f(0, nil, "", sampler+"parentbased_traceidratio", "OTEL_TRACES_SAMPLER_ARG=0")
+}
+
+func TestUnknownNamesAreReported(t *testing.T) {
+	log := traceWithVariables(t, TraceConfig{Endpoint: newCollector(t).URL}, nil, "OTEL_TRACES_SAMPLER=xray", "OTEL_PROPAGATORS=jaeger")
+	if !strings.Contains(log, "ignoring OTEL_TRACES_SAMPLER") || !strings.Contains(log, `"name":"jaeger"`) {
+		t.Errorf("got the log %s", log)
+	}
+}
