@@ -1,0 +1,128 @@
+package compress
+
+import (
+	"io"
+	"maps"
+	"net/netip"
+	"runtime"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/internal/metric"
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+)
+
+func TestNegotiate(t *testing.T) {
+	t.Parallel()
+	cases := map[string]string{
+		"": "", "br, deflate": "", "*": "", "GZIP": "gzip", "gzip, deflate, br, zstd": "zstd", "zstd, gzip": "zstd",
+		"gzip;q=0": "", "gzip; q=0.0, zstd;q=0": "", "gzip;q=x": "", "zstd;q=0.5, gzip": "gzip", "zstd;q=0, gzip;q=0.1": "gzip",
+		"identity, gzip;q=0.5": "", "gzip;q=0.5, identity": "", "identity, gzip": "gzip", "gzip, identity": "gzip",
+	}
+	for _, accepted := range slices.Sorted(maps.Keys(cases)) {
+		t.Run(testutil.CaseName(accepted), func(t *testing.T) {
+			want := cases[accepted]
+			if got := negotiate(accepted); got != want {
+				t.Errorf("%q: got %q, want %q", accepted, got, want)
+			}
+		})
+	}
+}
+
+func TestWhatIsCompressed(t *testing.T) {
+	t.Parallel()
+	c := New(prometheus.NewRegistry())
+	f := func(want bool, status, size int, contentType string, header ...string) {
+		t.Helper()
+		t.Run(testutil.CaseName(size, contentType, header, status), func(t *testing.T) {
+			t.Helper()
+			var resp fasthttp.Response
+			resp.SetStatusCode(status)
+			resp.SetBodyString(strings.Repeat("a", size))
+			resp.Header.SetContentType(contentType)
+			if len(header) > 0 {
+				resp.Header.Set(header[0], header[1])
+			}
+			c.Compress(Request{coding: codingGzip}, &resp)
+			if got := len(resp.Body()) != size; got != want || (len(resp.Header.Peek("Vary")) > 0) != want {
+				t.Errorf("%d bytes, got %d:\n%s", size, len(resp.Body()), &resp.Header)
+			}
+		})
+	}
+	for _, name := range []string{"text/css", "Application/JSON ; charset=utf-8", "image/svg+xml", "application/problem+json"} {
+		f(true, 200, minSize, name)
+	}
+	for _, name := range []string{"image/png", "text/event-stream; charset=utf-8", "application/grpc+json", "application/grpc-web-text"} {
+		f(false, 200, minSize, name)
+	}
+	f(true, 404, minSize, "text/html")
+	f(false, 200, minSize-1, "text/html")
+	f(false, 206, minSize, "text/html")
+	f(false, 416, minSize, "text/html", "Content-Range", "bytes */5")
+	f(false, 200, minSize, "text/html", "Content-Encoding", "br")
+	f(false, 200, minSize, "text/html", "Content-Digest", "sha-256=:AA==:")
+	f(false, 200, minSize, "text/html", "Cache-Control", "public, No-Transform")
+}
+
+// streamed returns a response that has announced size bytes, after Compress.
+func streamed(c *Compressor, r Request, body string, size int) *fasthttp.Response {
+	resp := new(fasthttp.Response)
+	resp.Header.SetContentType("text/plain")
+	resp.SetBodyStream(strings.NewReader(body), size)
+	c.Compress(r, resp)
+	return resp
+}
+
+func TestShortStreamDoesNotLookComplete(t *testing.T) {
+	t.Parallel()
+	resp := streamed(New(prometheus.NewRegistry()), Request{coding: codingGzip}, "short", minSize)
+	if _, err := io.ReadAll(resp.BodyStream()); err == nil {
+		t.Error("the stream ended without an error")
+	}
+}
+
+// It is not parallel, because it measures the heap.
+func TestStreamsHaveBoundedMemory(t *testing.T) {
+	heap := func() int64 {
+		var stats runtime.MemStats
+		runtime.GC()
+		runtime.GC() // empties the pools
+		runtime.ReadMemStats(&stats)
+		return int64(stats.HeapAlloc)
+	}
+	body := strings.Repeat("some text ", 50_000)
+	for _, coding := range []string{codingGzip, codingZstd} {
+		t.Run(coding, func(t *testing.T) {
+			c, before := New(prometheus.NewRegistry()), heap()
+			var open []*fasthttp.Response
+			begin := func(client byte, streams int) (compressed int) {
+				for range streams {
+					resp := streamed(c, Request{coding: coding, client: netip.AddrFrom4([4]byte{10, 0, 0, client})}, body, -1)
+					_, _ = io.Copy(io.Discard, resp.BodyStream())
+					if open = append(open, resp); len(resp.Header.ContentEncoding()) > 0 {
+						compressed++
+					}
+				}
+				return compressed
+			}
+			for client, want := range []int{32, 32, 32, 32, 0} {
+				if got := begin(byte(client), 33); got != want {
+					t.Errorf("%s: client %d got %d compressed streams, want %d", coding, client, got, want)
+				}
+			}
+			each := (heap() - before) / maxStreams
+			t.Logf("%s: %d KiB for each stream", coding, each>>10)
+			if skipped := metric.Value(c.skipped); each > 3<<19 || skipped != 37 {
+				t.Errorf("%s: each stream needs %d bytes, and %d were skipped", coding, each, skipped)
+			}
+			_ = open[0].CloseBodyStream()
+			if begin(0, 2) != 1 {
+				t.Errorf("%s: a closed stream must release one encoder", coding)
+			}
+		})
+	}
+}
