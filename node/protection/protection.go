@@ -1,0 +1,204 @@
+// Package protection connects package overload to a node: to its routes, its requests, the clock and the other members.
+//
+// A [Set] has one controller for each upstream that a route protects with the key overload. Controllers survive
+// reloads. A request passes the gate of its upstream with a [Permit], which also decides what the request says about
+// the upstream, and how long a slow client can keep others waiting.
+package protection
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/rs/zerolog"
+
+	"github.com/go-api-gateway-pro/gateway/internal/metric"
+	"github.com/go-api-gateway-pro/gateway/proxy/overload"
+)
+
+const topic = "overload"
+
+// Peer is the membership of this node in the cluster. [cluster.Peer] implements it.
+type Peer interface {
+	Name() string
+	Names() []string
+	Handle(topic string, handler func([]byte) error) (broadcast func([]byte))
+	Send(members []string, topic string, message []byte)
+}
+
+// Set protects the upstreams of one node. It is safe for concurrent use.
+type Set struct {
+	peer    Peer
+	log     zerolog.Logger
+	started time.Time
+	ticker  *time.Ticker // only runs while there are upstreams
+
+	stopping context.Context // ends when waits must end, because the node stops
+	stop     context.CancelFunc
+
+	limit, waiting   *prometheus.GaugeVec
+	queued, rejected *prometheus.CounterVec
+
+	mu        sync.Mutex // guards upstreams, and keeps the ticks and messages of a controller from overlapping
+	upstreams map[string]*upstream
+}
+
+// upstream is the state that all routes to one upstream share.
+type upstream struct {
+	*overload.Controller
+
+	name         string
+	meanDuration atomic.Int64    // per request, in nanoseconds; a copy that requests read without a lock
+	counted      overload.Totals // what the metrics have
+	isAnnounced  bool            // the log says that protection has begun
+}
+
+// message is an [overload.Message] on its way to another member.
+type message struct {
+	Upstream string `json:"upstream"`
+	overload.Message
+}
+
+// New returns a Set without upstreams. It must be called before the node joins its cluster.
+func New(peer Peer, log zerolog.Logger, registry prometheus.Registerer) *Set {
+	s := &Set{
+		peer: peer, log: log, started: time.Now(), ticker: time.NewTicker(overload.TickInterval),
+		limit: metric.GaugeVec(registry, "gateway_overload_limit",
+			"Concurrent requests that this node allows for an overloaded upstream; 0: no limit.", "upstream"),
+		waiting: metric.GaugeVec(registry, "gateway_overload_waiting",
+			"Requests queued for an overloaded upstream.", "upstream"),
+		queued: metric.CounterVec(registry, "gateway_overload_queued_total",
+			"Requests that had to wait for an overloaded upstream, or would have without shadow.", "upstream"),
+		rejected: metric.CounterVec(registry, "gateway_overload_rejected_total",
+			"Requests that were rejected because their upstream is overloaded.", "upstream"),
+	}
+	s.ticker.Stop()
+	s.stopping, s.stop = context.WithCancel(context.Background())
+	peer.Handle(topic, s.receive)
+	return s
+}
+
+// now is the monotonic clock of all controllers.
+func (s *Set) now() time.Duration { return time.Since(s.started) }
+
+// Retain protects the upstreams of these routes from now on, and no others. Routes can be nil. maxQueued is how many
+// requests can wait for one upstream.
+func (s *Set) Retain(routes []*Route, maxQueued int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	old := s.upstreams
+	s.upstreams = map[string]*upstream{}
+	for _, r := range routes {
+		if r != nil {
+			s.upstreams[r.upstream.name] = r.upstream
+			r.upstream.Gate.Configure(s.now(), overload.Settings{MaxQueued: maxQueued, Shadow: r.isShadow})
+		}
+	}
+	for name, u := range old {
+		if s.upstreams[name] == u {
+			continue
+		}
+		u.Gate.Configure(s.now(), overload.Settings{Shadow: true}) // starts the requests that still wait
+		s.publish(u)
+		s.limit.DeleteLabelValues(name)
+		s.waiting.DeleteLabelValues(name)
+		s.queued.DeleteLabelValues(name)
+		s.rejected.DeleteLabelValues(name)
+	}
+	if len(s.upstreams) == 0 {
+		s.ticker.Stop()
+	} else if len(old) == 0 {
+		s.ticker.Reset(overload.TickInterval)
+	}
+}
+
+// Run drives the controllers until ctx ends.
+func (s *Set) Run(ctx context.Context) {
+	defer s.stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-s.ticker.C:
+			s.tick()
+		}
+	}
+}
+
+// EndWaits rejects the requests that still wait after this time, because the node stops.
+func (s *Set) EndWaits(after time.Duration) { time.AfterFunc(after, s.stop) }
+
+func (s *Set) tick() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, u := range s.upstreams {
+		for _, m := range u.Tick(s.now(), s.peer.Names()) {
+			if data, err := json.Marshal(message{u.name, m}); err == nil { // otherwise, it counts as lost
+				s.peer.Send([]string{m.To}, topic, data)
+			}
+		}
+		u.meanDuration.Store(int64(u.Gate.MeanDuration()))
+		s.publish(u)
+	}
+}
+
+func (s *Set) receive(data []byte) error {
+	var m message
+	if err := json.Unmarshal(data, &m); err != nil {
+		return err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if u := s.upstreams[m.Upstream]; u != nil { // members can run different configurations for a while
+		return u.Receive(s.now(), m.Message)
+	}
+	return nil
+}
+
+// publish updates the metrics of an upstream, and logs when its protection begins and ends. An alarm alone is not
+// logged, because it can be false.
+func (s *Set) publish(u *upstream) {
+	status := u.Gate.Status()
+	s.limit.WithLabelValues(u.name).Set(float64(status.Limit))
+	s.waiting.WithLabelValues(u.name).Set(float64(status.Waiting))
+	s.queued.WithLabelValues(u.name).Add(float64(status.Queued - u.counted.Queued))
+	s.rejected.WithLabelValues(u.name).Add(float64(status.Rejected - u.counted.Rejected))
+	u.counted = status.Totals
+
+	switch isShadow := status.Mode == overload.Shadowing; {
+	case !u.isAnnounced && (isShadow || status.Mode == overload.Protecting):
+		u.isAnnounced = true
+		s.log.Warn().Str("upstream", u.name).Int("limit", status.Limit).Bool("shadow", isShadow).
+			Msg("overload protection started")
+	case u.isAnnounced && status.Mode == overload.Watching:
+		u.isAnnounced = false
+		s.log.Info().Str("upstream", u.name).Msg("overload protection ended")
+	}
+}
+
+// Status is the state of one upstream on one node.
+type Status struct {
+	Upstream string `json:"upstream"`
+	overload.Status
+
+	Callers []overload.CallerStatus `json:"callers"` // with the most requests
+}
+
+// Limited returns the upstreams that have a limit at the moment, by name.
+func (s *Set) Limited() (all []Status) {
+	const shownCallers = 3
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, u := range s.upstreams {
+		if status := u.Gate.Status(); status.Mode != overload.Watching {
+			all = append(all, Status{u.name, status, u.Gate.HeaviestCallers(shownCallers)})
+		}
+	}
+	slices.SortFunc(all, func(a, b Status) int { return cmp.Compare(a.Upstream, b.Upstream) })
+	return all
+}

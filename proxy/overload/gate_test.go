@@ -1,0 +1,174 @@
+package overload
+
+import (
+	"fmt"
+	"math"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+)
+
+// fullGate is a gate whose one permit is in use. It records the decisions about further requests.
+type fullGate struct {
+	Gate
+	holder             *Request
+	admitted, rejected []string
+}
+
+func newFullGate(maxQueued int) *fullGate {
+	g := &fullGate{}
+	g.Configure(0, Settings{MaxQueued: maxQueued})
+	g.obey(0, Order{Experiment: 1, Limit: 1})
+	g.add(0, "holder", Normal)
+	g.admitted = nil
+	return g
+}
+
+func (g *fullGate) add(now time.Duration, caller string, p Priority) {
+	r := &Request{Caller: caller, Priority: p, Timeout: 10 * time.Second}
+	g.Enqueue(now, r, func(admitted bool) {
+		if admitted {
+			g.holder, g.admitted = r, append(g.admitted, caller)
+		} else {
+			g.rejected = append(g.rejected, caller)
+		}
+	})
+}
+
+func TestOrderIsPriorityThenRoundRobin(t *testing.T) {
+	g := newFullGate(10)
+	g.add(1, "low", Low)
+	g.add(2, "heavy", Normal)
+	g.add(3, "heavy", Normal)
+	g.add(4, "light", Normal)
+	g.add(5, "high", High)
+	for i := range 6 {
+		g.Release(time.Duration(10+i), g.holder)
+	}
+	if want := []string{"high", "heavy", "light", "heavy", "low"}; !slices.Equal(g.admitted, want) {
+		t.Errorf("got %v, want %v", g.admitted, want)
+	}
+	if left := g.HeaviestCallers(10); len(left) > 0 {
+		t.Errorf("callers without requests are kept: %v", left)
+	}
+}
+
+func TestFullQueueEvictsFromTheLongest(t *testing.T) {
+	g := newFullGate(3)
+	for _, caller := range []string{"light", "heavy", "heavy", "newcomer"} {
+		g.add(1, caller, Normal)
+	}
+	if !slices.Equal(g.rejected, []string{"heavy"}) {
+		t.Errorf("rejected %v, want one request of the heavy caller", g.rejected)
+	}
+}
+
+func TestWaitsEndOnlyWithProofOrTimeout(t *testing.T) {
+	for _, c := range []struct {
+		isProven     bool
+		waited       time.Duration
+		wantRejected int
+	}{{false, 2 * time.Second, 0}, {false, 11 * time.Second, 1}, {true, time.Second / 2, 0}, {true, 2 * time.Second, 1}} {
+		t.Run(fmt.Sprint("proven ", c.isProven, " after ", c.waited), func(t *testing.T) {
+			g := newFullGate(10)
+			g.obey(0, Order{Experiment: 1, Limit: 1, Reject: c.isProven})
+			g.add(0, "a", Normal)
+			if g.tick(c.waited); len(g.rejected) != c.wantRejected {
+				t.Errorf("%+v: rejected %v", c, g.rejected)
+			}
+		})
+	}
+}
+
+func TestLimitRisesOnceWhileTheCoordinatorIsSilent(t *testing.T) {
+	var g Gate
+	g.obey(0, Order{Experiment: 1, Limit: 3, ClusterLimit: 9})
+	for second, want := range []int{3, 8, 8} {
+		if got := g.tick(time.Duration(second) * time.Second).Limit; got != want {
+			t.Errorf("after %d s: got the limit %d, want %d", second, got, want)
+		}
+	}
+}
+
+func TestLimitEndsWithoutOrders(t *testing.T) {
+	g := newFullGate(10)
+	g.add(orderLease, "a", Normal)
+	if g.tick(orderLease + TickInterval); g.Status().Mode != Watching || len(g.admitted) != 1 {
+		t.Errorf("got %+v, want no limit and no queue", g.Status())
+	}
+}
+
+func TestRequestsTakeNoLockWithoutALimit(t *testing.T) {
+	var g Gate
+	g.mu.Lock() // a request that takes it hangs
+	defer g.mu.Unlock()
+	var requests sync.WaitGroup
+	for range 100 {
+		requests.Go(func() {
+			var r Request
+			g.Pass(time.Hour, &r)
+			g.KeepsAbandoned()
+			g.Observe(2*time.Hour, &r, Answered)
+			g.Release(2*time.Hour, &r)
+		})
+	}
+	if requests.Wait(); g.running.count() != 0 {
+		t.Errorf("%d requests still count", g.running.count())
+	}
+}
+
+func TestMeanAgeSurvivesOverflow(t *testing.T) {
+	const uptime = 5 * 365 * 24 * time.Hour
+	var f inFlight
+	for range 1000 {
+		f.add(uptime)
+	}
+	if age := f.meanAge(uptime + 2*time.Second); age != 2 || f.count() != 1000 {
+		t.Errorf("got %d requests of %g s, want 1000 of 2 s", f.count(), age)
+	}
+}
+
+func TestInvalidMessagesAreRefused(t *testing.T) {
+	for name, m := range map[string]Message{
+		"negative limit": {Order: &Order{Experiment: 1, Limit: -1}},
+		"NaN":            {Report: &Report{Running: math.NaN()}},
+		"infinity":       {Report: &Report{Cohort: Cohort{Excess: math.Inf(-1)}}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			if NewController("a", "api").Receive(0, m) == nil {
+				t.Errorf("accepted %+v %+v", m.Order, m.Report)
+			}
+		})
+	}
+}
+
+func TestClientThatMostlyWaitedAtTheGateIsNoLoss(t *testing.T) {
+	for waited, wantLost := range map[time.Duration]float64{100 * time.Millisecond: 1, 900 * time.Millisecond: 0} {
+		t.Run(waited.String(), func(t *testing.T) {
+			g := newFullGate(10)
+			g.obey(0, Order{Experiment: 1, Limit: 1, Collect: true})
+			g.add(0, "a", Normal)
+			g.Release(waited, g.holder)
+			g.Observe(time.Second, g.holder, Lost)
+			if c := g.tick(time.Second).Cohort; c.Samples != 1 || c.Lost != wantLost {
+				t.Errorf("after %v of a second at the gate: got %+v, want one sample and %v lost", waited, c, wantLost)
+			}
+		})
+	}
+}
+
+// Slow clients can hold a permit for the mean duration. Under a low limit, a stale mean would let them block others.
+func TestMeanDurationFallsSoonAfterAnOverload(t *testing.T) {
+	var g Gate
+	for _, duration := range []time.Duration{time.Second, 40 * time.Millisecond} {
+		for range 60 {
+			var r Request
+			g.Pass(0, &r)
+			g.Release(duration, &r)
+		}
+	}
+	if g.tick(time.Second); g.MeanDuration() > 80*time.Millisecond {
+		t.Errorf("got %v, want at most 80ms", g.MeanDuration())
+	}
+}
