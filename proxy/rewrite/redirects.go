@@ -10,14 +10,15 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 )
 
-// redirectRewriter replaces the address of the upstream in response headers by the public one. Otherwise, clients could
-// not follow redirects, and would not send cookies back.
+// redirectRewriter replaces the address of the upstream in response headers with the public one. Otherwise, clients
+// could not follow redirects, and would not send cookies back.
 type redirectRewriter struct {
 	publicHost, clientPath string // what the client has requested, in front of any trusted proxy
 	// scheme, host and path are the address of the request as the upstream knows it.
 	scheme, host, path string
 	// publicBase and base are the prefixes in which the two paths differ, see differentBases.
 	publicBase, base string
+	prefixAll        bool // see [Redirects]
 }
 
 // namesAddress reports whether a response header can contain the address of the upstream.
@@ -32,16 +33,17 @@ func namesAddress(key []byte) bool {
 // URL is the address of a request. The host can have a port.
 type URL struct{ Scheme, Host, Path string }
 
-// Redirects replaces the address of the upstream by the public one in the redirects and cookies of a response, as
-// proxy_redirect and proxy_cookie_path of nginx do. public is what the client has asked for, and sent is what the
-// upstream has received.
-func Redirects(response *fasthttp.ResponseHeader, public, sent URL) {
+// Redirects replaces the address of the upstream with the public one in the redirects and cookies of a response, as
+// nginx's proxy_redirect and proxy_cookie_path do. public is what the client has asked for, and sent is what the
+// upstream has received. With prefixAll, a URL without a host or with the public host gets the removed prefix too.
+func Redirects(response *fasthttp.ResponseHeader, public, sent URL, prefixAll bool) {
 	t := redirectRewriter{scheme: sent.Scheme, host: sent.Host, path: sent.Path, publicHost: public.Host, clientPath: public.Path}
+	t.prefixAll = prefixAll
 	t.publicBase, t.base = differentBases(t.clientPath, t.path)
 	t.translateHeader(response, "Location", 0)
 	t.translateHeader(response, "Content-Location", 0)
 	t.translateHeader(response, "Refresh", 1+bytes.IndexByte(response.Peek("Refresh"), '=')) // such as 5; url=/login
-	t.translateCookies(response)
+	editCookies(response, t.publicCookie)
 }
 
 // translateHeader translates the URL that begins at a position in a header.
@@ -58,8 +60,8 @@ func (t *redirectRewriter) translateHeader(h *fasthttp.ResponseHeader, name stri
 func (t *redirectRewriter) publicURL(url string) string {
 	if strings.HasPrefix(url, "/") {
 		path, query := cutBefore(url, "?#")
-		if path = t.publicPath(path, false); strings.HasPrefix(path, "//") {
-			return url // clients would read a host after //
+		if path = t.publicPath(path, t.prefixAll && !beginsWithHost(path)); beginsWithHost(path) {
+			return url
 		}
 		return path + query
 	}
@@ -69,11 +71,16 @@ func (t *redirectRewriter) publicURL(url string) string {
 		return url
 	}
 	path, query := cutBefore(rest, "?#")
-	path = t.publicPath(cmp.Or(path, "/"), !t.knowsPublicHost())
-	if len(path) > 1 && strings.IndexByte("/\\\t", path[1]) >= 0 {
-		path = "/." + path // browsers would read a host after //, also if it is written as /\ or with a tab
+	path = t.publicPath(cmp.Or(path, "/"), t.prefixAll || !t.knowsPublicHost())
+	if beginsWithHost(path) {
+		path = "/." + path
 	}
 	return path + query
+}
+
+// beginsWithHost reports whether browsers read a host in a path: after //, even if it is written as /\ or with a tab.
+func beginsWithHost(path string) bool {
+	return len(path) > 1 && strings.IndexByte("/\\\t", path[1]) >= 0
 }
 
 // cutBefore splits text before the first occurrence of one of the characters.
@@ -136,12 +143,12 @@ func differentBases(public, received string) (publicBase, base string) {
 	}
 }
 
-// translateCookies translates the domains and paths of cookies.
-func (t *redirectRewriter) translateCookies(h *fasthttp.ResponseHeader) {
+// editCookies replaces the value of each Set-Cookie header.
+func editCookies(h *fasthttp.ResponseHeader, edit func(cookie string) string) {
 	var cookies []string
 	isChanged := false
 	for _, value := range h.Cookies() {
-		cookie := t.publicCookie(string(value))
+		cookie := edit(string(value))
 		isChanged = isChanged || cookie != string(value)
 		cookies = append(cookies, cookie)
 	}
@@ -185,7 +192,8 @@ func (t *redirectRewriter) isOwnDomain(domain string) bool {
 // stay valid for all applications on the public host.
 func (t *redirectRewriter) cookiePath(path string) string {
 	public := t.publicPath(path, true)
-	if !strings.HasPrefix(path, "/") || IsBelow(t.clientPath, path) || strings.Contains(public, ";") { // ";" would begin an attribute
+	// A ";" would begin an attribute.
+	if !strings.HasPrefix(path, "/") || IsBelow(t.clientPath, path) || strings.Contains(public, ";") {
 		return path
 	}
 	return public

@@ -12,10 +12,12 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
+	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
 )
 
 // Rules modify headers. Remove is applied first, then Set replaces headers, then Add appends
-// values. Values for requests can be credentials for the upstream, so there V is [secret.String].
+// values. A value is a [reqvalue.Template]. Values for requests can be credentials for the upstream, so there V is
+// [secret.String].
 type Rules[V ~string] struct {
 	Set    map[string]V `yaml:"set"`
 	Add    map[string]V `yaml:"add"`
@@ -39,6 +41,9 @@ func ValidateHeaders[V ~string](path string, headers map[string]V) error {
 	for _, name := range slices.Sorted(maps.Keys(headers)) {
 		at := path + "." + name
 		errs = append(errs, check.Field(at, checkRuleName(name)), check.Field(at, checkRuleValue(string(headers[name]))))
+		if reqvalue.InHeader(name) == reqvalue.InURL {
+			errs = append(errs, check.Field(at, reqvalue.CheckURL(string(headers[name]))))
+		}
 	}
 	return errors.Join(errs...)
 }
@@ -68,7 +73,10 @@ type CompiledRules struct {
 	set, add []field
 }
 
-type field struct{ Name, Value string }
+type field struct {
+	Name  string
+	Value reqvalue.Template
+}
 
 // Compile prepares valid rules.
 func Compile[V ~string](r Rules[V]) CompiledRules {
@@ -78,14 +86,25 @@ func Compile[V ~string](r Rules[V]) CompiledRules {
 func sortedFields[V ~string](fields map[string]V) []field {
 	var out []field
 	for _, name := range slices.Sorted(maps.Keys(fields)) {
-		out = append(out, field{name, string(fields[name])})
+		out = append(out, field{name, reqvalue.Compile(string(fields[name]), reqvalue.InHeader(name))})
 	}
 	return out
 }
 
+// IsEmpty reports whether there are no rules.
+func (c *CompiledRules) IsEmpty() bool { return len(c.remove)+len(c.set)+len(c.add) == 0 }
+
+// Values returns the request values in the rules.
+func (c *CompiledRules) Values() (names []reqvalue.Name) {
+	for _, f := range slices.Concat(c.set, c.add) {
+		names = append(names, f.Value.Names()...)
+	}
+	return names
+}
+
 // Response applies the rules to a response. Rules for freshness headers such as Cache-Control do not apply to errors.
 // Otherwise one client could cause an error that a shared cache stores for everybody.
-func (c *CompiledRules) Response(h *fasthttp.ResponseHeader, isError bool) {
+func (c *CompiledRules) Response(h *fasthttp.ResponseHeader, isError bool, values reqvalue.Source) {
 	applies := func(name string) bool { return !isError || !header.ClassOf(name).Has(header.Freshness) }
 	for _, name := range c.remove {
 		if applies(name) {
@@ -95,12 +114,14 @@ func (c *CompiledRules) Response(h *fasthttp.ResponseHeader, isError bool) {
 	for _, f := range c.set {
 		if applies(f.Name) {
 			h.Del(f.Name) // Set alone would keep duplicates
-			h.Set(f.Name, f.Value)
+			if value, isComplete := f.Value.Expand(values); isComplete {
+				h.Set(f.Name, value)
+			}
 		}
 	}
 	for _, f := range c.add {
-		if applies(f.Name) {
-			h.Add(f.Name, f.Value)
+		if value, isComplete := f.Value.Expand(values); isComplete && applies(f.Name) {
+			h.Add(f.Name, value)
 		}
 	}
 }
@@ -115,17 +136,25 @@ func (c *CompiledRules) Interim(h *fasthttp.ResponseHeader) {
 	}
 }
 
-// Request applies the rules to a request for the upstream.
-func (c *CompiledRules) Request(h *fasthttp.RequestHeader) {
+// Request applies the rules to a request for the upstream. If a value is missing, the header is removed. The upstream
+// would otherwise mistake the client's header for the gateway's (caddyserver/caddy#7545).
+func (c *CompiledRules) Request(h *fasthttp.RequestHeader, values reqvalue.Source) {
+	add := func(f field) {
+		if value, isComplete := f.Value.Expand(values); isComplete {
+			header.Add(h, []byte(f.Name), []byte(value))
+		} else if !c.Replaces([]byte(f.Name)) { // otherwise the client's header was not copied
+			header.Delete(h, func(name, _ []byte, _ header.Class) bool { return header.Same(name, f.Name) })
+		}
+	}
 	header.Del(h, c.remove...)
 	for _, f := range c.set {
 		if len(h.PeekAll(f.Name)) > 0 {
 			header.Del(h, f.Name)
 		}
-		header.Add(h, []byte(f.Name), []byte(f.Value))
+		add(f)
 	}
 	for _, f := range c.add {
-		header.Add(h, []byte(f.Name), []byte(f.Value))
+		add(f)
 	}
 }
 

@@ -6,8 +6,9 @@
 // the path, not on the number of routes. [Rewrite] creates the path for the upstream.
 //
 // The most specific route wins, and the order of the routes does not matter. An exact host is more specific than
-// *.example.com, which is more specific than no host. Then the path segments decide, from left to right: a literal
-// before a parameter before a trailing /*. Two equally specific routes for the same method are a configuration error.
+// *.example.com, which is more specific than no host. Then the path segments decide, from left to right: a literal,
+// the longest text around a *, a parameter for digits, any other parameter, and a trailing /*.
+// Two equally specific routes for the same method are a configuration error.
 //
 // Trade-off: if a literal and a parameter are possible at the same position, the router may have to
 // try both. In the worst case it visits every route once.

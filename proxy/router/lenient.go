@@ -1,10 +1,11 @@
 package router
 
 import (
-	"net/url"
 	"path"
 	"slices"
 	"strings"
+
+	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
 )
 
 // LenientRouter detects paths that other servers read as the path of another route. Some of them ignore
@@ -12,6 +13,7 @@ import (
 // reach a protected path through an open route.
 type LenientRouter struct {
 	router      *Router
+	patterns    []*PerPath[string] // of each route, as they are written
 	ignoreCase  bool
 	ignoreSlash bool
 	// isOther is true if normalizing has changed the pattern of a route. Then any path can have a second reading.
@@ -26,11 +28,15 @@ func NewLenient(routes []Match) *LenientRouter {
 		l = &LenientRouter{ignoreCase: ignore.letterCase, ignoreSlash: ignore.slash}
 		others := make([]Match, len(routes))
 		for i, m := range routes {
-			others[i] = Match{Path: l.normalize(m.Path), Methods: m.Methods, Hosts: m.Hosts, IsVariant: m.IsVariant}
-			l.isOther = l.isOther || others[i].Path != m.Path
+			others[i] = Match{Methods: m.Methods, Hosts: m.Hosts, IsVariant: m.IsVariant}
+			for _, pattern := range m.Paths {
+				others[i].Paths = append(others[i].Paths, l.normalize(pattern))
+			}
+			l.patterns = append(l.patterns, perPath(others[i].Paths, m.Paths))
+			l.isOther = l.isOther || !slices.Equal(others[i].Paths, m.Paths)
 		}
 		var err error
-		if l.router, err = New(others); err == nil {
+		if l.router, _, err = build(others); err == nil {
 			break
 		}
 	}
@@ -38,14 +44,15 @@ func NewLenient(routes []Match) *LenientRouter {
 }
 
 // IsAmbiguous reports whether a server may read a canonical path as the path of another route. isSame reports whether a
-// route is the one that was chosen, or has the same access rules.
-func (l *LenientRouter) IsAmbiguous(method, host, path string, isSame func(route int) bool) bool {
+// route, which a reading matches with this pattern, is the one that was chosen, or has the same access rules.
+func (l *LenientRouter) IsAmbiguous(method, host, path string, isSame func(route int, pattern string) bool) bool {
 	differs := func(reading string) bool {
-		route, err := l.router.Match(method, host, l.normalize(reading))
+		reading = l.normalize(reading)
+		route, err := l.router.Match(method, host, reading)
 		if err != nil {
 			return hasOtherSegments(path) // it may lead to something that no route is meant for
 		}
-		return !isSame(route)
+		return !isSame(route, l.patterns[route].For(reading))
 	}
 	if !strings.ContainsAny(path, ";%") && !strings.Contains(path, "//") && !strings.Contains(path, "/.") {
 		return (l.isOther || l.normalize(path) != path) && differs(path)
@@ -55,7 +62,7 @@ func (l *LenientRouter) IsAmbiguous(method, host, path string, isSame func(route
 	}
 	decoded := path
 	for range maxDecodings {
-		next := decodeEscapes(decoded)
+		next := reqvalue.DecodeEscapes(decoded)
 		if next == decoded {
 			break
 		}
@@ -73,7 +80,7 @@ const maxDecodings = 3
 // SameLocation reports whether two patterns differ only in what is below the same path: /a, /a/ and /a/*. One often
 // redirects to the other.
 func SameLocation(a, b string) bool {
-	base := func(pattern string) string { return strings.TrimSuffix(strings.TrimSuffix(pattern, "*"), "/") }
+	base := func(pattern string) string { return strings.TrimSuffix(strings.TrimSuffix(pattern, "/*"), "/") }
 	return base(a) == base(b)
 }
 
@@ -113,25 +120,17 @@ func readSegments(decoded string) string {
 	return clean
 }
 
-// decodeEscapes leaves invalid escapes as they are, as many servers do.
-func decodeEscapes(path string) string {
-	var decoded []byte
-	for rest := []byte(path); len(rest) > 0; {
-		if c, ok := unescape(rest); rest[0] == '%' && ok {
-			decoded, rest = append(decoded, c), rest[3:]
+// escapePath escapes only what a path cannot contain. Package url also escapes parentheses, which patterns can have.
+func escapePath(decoded string) string {
+	out := make([]byte, 0, len(decoded))
+	for _, c := range []byte(decoded) {
+		if isPathByte(c) {
+			out = append(out, c)
 		} else {
-			decoded, rest = append(decoded, rest[0]), rest[1:]
+			out = appendEscape(out, c)
 		}
 	}
-	return string(decoded)
-}
-
-func escapePath(decoded string) string {
-	escaped, err := CanonicalPath([]byte((&url.URL{Path: decoded}).EscapedPath()))
-	if err != nil {
-		return decoded
-	}
-	return escaped
+	return string(out)
 }
 
 // lowerCase converts a path or a pattern to lower case, except for escapes. It does not allocate if nothing changes.
@@ -153,6 +152,6 @@ func lowerCase(path string) string {
 // HasSecondReading reports whether some servers read a canonical path as another one, whatever the routes are: it has
 // empty or dot segments, escaped slashes, path parameters, or escapes that can be decoded twice.
 func HasSecondReading(path string) bool {
-	decoded := decodeEscapes(path)
-	return !IsPlainPath(path) || strings.Contains(decoded, ";") || decodeEscapes(decoded) != decoded
+	decoded := reqvalue.DecodeEscapes(path)
+	return !IsPlainPath(path) || strings.Contains(decoded, ";") || reqvalue.DecodeEscapes(decoded) != decoded
 }

@@ -6,11 +6,13 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 func TestLenientRouter(t *testing.T) {
 	t.Parallel()
-	routes := []Match{{Path: "/*"}, {Path: "/admin/*"}, {Path: "/API/:id"}, {Path: "/caf%C3%A9/*"}, {Path: "/only", Methods: []string{"POST"}}, {Path: "/exact"}, {Path: "/slash/"}, {Path: "/moved"}, {Path: "/moved/*"}, {Path: "/users/:id"}, {Path: "/users/:id/*"}}
+	routes := []Match{{Paths: paths("/*")}, {Paths: paths("/admin/*")}, {Paths: paths("/API/:id")}, {Paths: paths("/caf%C3%A9/*")}, {Paths: paths("/only"), Methods: []string{"POST"}}, {Paths: paths("/exact")}, {Paths: paths("/slash/")}, {Paths: paths("/moved")}, {Paths: paths("/moved/*")}, {Paths: paths("/users/:id")}, {Paths: paths("/users/:id/*")}}
 	strict, err := New(routes)
 	if err != nil {
 		t.Fatal(err)
@@ -18,21 +20,24 @@ func TestLenientRouter(t *testing.T) {
 	lenient := NewLenient(routes)
 	f := func(path string, want int) { // -1: there is no other route
 		t.Helper()
-		route, err := strict.Match("GET", "", path)
-		if err != nil {
-			t.Fatal(err)
-		}
-		got := -1
-		isAmbiguous := lenient.IsAmbiguous("GET", "", path, func(other int) bool {
-			isSame := other == route || SameLocation(routes[route].Path, routes[other].Path)
-			if !isSame {
-				got = other
+		t.Run(testutil.CaseName(path), func(t *testing.T) {
+			t.Helper()
+			route, err := strict.Match("GET", "", path)
+			if err != nil {
+				t.Fatal(err)
 			}
-			return isSame
+			got := -1
+			isAmbiguous := lenient.IsAmbiguous("GET", "", path, func(other int, pattern string) bool {
+				isSame := other == route || SameLocation(routes[route].Paths[0], pattern)
+				if !isSame {
+					got = other
+				}
+				return isSame
+			})
+			if got != want || isAmbiguous != (want >= 0) {
+				t.Errorf("%s: got route %d and ambiguous %v, want %d", path, got, isAmbiguous, want)
+			}
 		})
-		if got != want || isAmbiguous != (want >= 0) {
-			t.Errorf("%s: got route %d and ambiguous %v, want %d", path, got, isAmbiguous, want)
-		}
 	}
 	f("//admin/x", 1)
 	f("/x//admin", -1)
@@ -73,33 +78,33 @@ func TestLenientRouter(t *testing.T) {
 	f("/100%25", -1)
 	f("/", -1)
 
-	isNone := func(int) bool { return false }
-	sensitive := NewLenient([]Match{{Path: "/a"}, {Path: "/A"}})
+	isNone := func(int, string) bool { return false }
+	sensitive := NewLenient([]Match{{Paths: paths("/a")}, {Paths: paths("/A")}})
 	if sensitive.IsAmbiguous("GET", "", "/A", isNone) {
 		t.Error("the case is ignored, but two routes differ only in their case")
 	}
-	sensitive = NewLenient([]Match{{Path: "/a"}, {Path: "/a/"}})
+	sensitive = NewLenient([]Match{{Paths: paths("/a")}, {Paths: paths("/a/")}})
 	if sensitive.IsAmbiguous("GET", "", "/a/", isNone) {
 		t.Error("the slash is ignored, but two routes differ only in it")
 	}
-	stripped := NewLenient([]Match{{Path: "/shop/*"}, {Path: "/shop/admin/*"}})
-	if !stripped.IsAmbiguous("GET", "", "/shop//x/admin/y", func(route int) bool { return route == 0 }) {
+	stripped := NewLenient([]Match{{Paths: paths("/shop/*")}, {Paths: paths("/shop/admin/*")}})
+	if !stripped.IsAmbiguous("GET", "", "/shop//x/admin/y", func(route int, _ string) bool { return route == 0 }) {
 		t.Error("without the prefix, a server reads x as the host")
 	}
-	one := NewLenient([]Match{{Path: "/users/:id"}})
+	one := NewLenient([]Match{{Paths: paths("/users/:id")}})
 	if !one.IsAmbiguous("GET", "", "/users/1%2Forders", isNone) {
 		t.Error("a path can lead to something that no route is meant for")
 	}
 }
 
-// Whatever a path contains, a server that reads it as that of a protected route gets no request through another one.
+// A path that a server could interpret as a protected route never reaches it through another route.
 func FuzzIsAmbiguous(f *testing.F) {
 	f.Add("/admin;/x")
 	f.Add("/%252e%252e/admin/x")
 	f.Add("/a%25;/%2")
 	f.Add("/.%2F/%2561dmin//x")
 	f.Add("/%2561dmin/%25zz")
-	routes := []Match{{Path: "/*"}, {Path: "/admin/*"}}
+	routes := []Match{{Paths: paths("/*")}, {Paths: paths("/admin/*")}}
 	strict, err := New(routes)
 	if err != nil {
 		f.Fatal(err)
@@ -111,7 +116,7 @@ func FuzzIsAmbiguous(f *testing.F) {
 			return
 		}
 		route, err := strict.Match("GET", "", canonical)
-		if err != nil || route == 1 || lenient.IsAmbiguous("GET", "", canonical, func(other int) bool { return other == route }) {
+		if err != nil || route == 1 || lenient.IsAmbiguous("GET", "", canonical, func(other int, _ string) bool { return other == route }) {
 			return
 		}
 		decoded := canonical

@@ -63,7 +63,7 @@ type conflict struct {
 func (m *methodTable) register(route int32, methods []string) *conflict {
 	if len(methods) == 0 {
 		for _, method := range append(commonMethods(), slices.Sorted(maps.Keys(m.named))...) {
-			if other := m.route(method); other != 0 && !mustBeNamed(method) {
+			if other := m.route(method); other != 0 && other != route && !mustBeNamed(method) {
 				return &conflict{other, method}
 			}
 		}
@@ -74,7 +74,7 @@ func (m *methodTable) register(route int32, methods []string) *conflict {
 		m.named = map[string]int32{}
 	}
 	for _, method := range slices.Compact(slices.Sorted(slices.Values(methods))) {
-		if other := m.route(method); other != 0 {
+		if other := m.route(method); other != 0 && other != route {
 			return &conflict{other, method}
 		}
 		m.named[method] = route

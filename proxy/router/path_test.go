@@ -4,16 +4,21 @@ import (
 	"errors"
 	"strings"
 	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 func TestCanonicalPath(t *testing.T) {
 	t.Parallel()
 	f := func(raw, want string) {
 		t.Helper()
-		got, err := CanonicalPath([]byte(raw))
-		if err != nil || got != want {
-			t.Errorf("CanonicalPath(%q) = %q, %v, want %q", raw, got, err, want)
-		}
+		t.Run(testutil.CaseName(raw), func(t *testing.T) {
+			t.Helper()
+			got, err := CanonicalPath([]byte(raw))
+			if err != nil || got != want {
+				t.Errorf("CanonicalPath(%q) = %q, %v, want %q", raw, got, err, want)
+			}
+		})
 	}
 	f("/", "/")
 	f("/api/users/", "/api/users/")
@@ -31,9 +36,12 @@ func TestCanonicalPathErrors(t *testing.T) {
 	t.Parallel()
 	f := func(raw string) {
 		t.Helper()
-		if got, err := CanonicalPath([]byte(raw)); !errors.Is(err, ErrBadPath) {
-			t.Errorf("CanonicalPath(%q) = %q, %v, want ErrBadPath", raw, got, err)
-		}
+		t.Run(testutil.CaseName(raw), func(t *testing.T) {
+			t.Helper()
+			if got, err := CanonicalPath([]byte(raw)); !errors.Is(err, ErrBadPath) {
+				t.Errorf("CanonicalPath(%q) = %q, %v, want ErrBadPath", raw, got, err)
+			}
+		})
 	}
 	f("")
 	f("*")

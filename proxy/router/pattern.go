@@ -3,6 +3,7 @@ package router
 import (
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -17,15 +18,29 @@ type pattern struct {
 type segment struct {
 	text string // the literal or the name of the parameter; empty for *
 	wild bool
+	filter
 }
 
 var (
 	errNotCanonical = errors.New("must be a canonical path such as /api/users, /api/users/*, /users/:id/* or /a/*/b")
-	errParameter    = errors.New("parameter names must be unique and contain only letters, digits and _")
+	errParameter    = errors.New("parameter names must be unique and contain only letters, digits and _; " +
+		"only (digits) may follow")
+	errBraces = errors.New("must have a parameter as :id instead of {id}, and /* for the rest of the path")
+	errStars  = errors.New("must have at most one * in a segment; write /* instead of /** for all paths below")
+	errRegexp = errors.New("must not be a regular expression; " +
+		"write /* for all paths below, :id for a segment, or a list of paths")
+
+	regexpSyntax = regexp.MustCompile(`^\.[*+]$|\(\.[*+]|\(\?|[\[|\\]`)
 )
 
-// parsePattern parses a path with parameters (":id"), single-segment wildcards ("*") and a trailing "/*".
+// parsePattern parses a path with parameters (":id"), wildcards in one segment ("*", "a*b") and a trailing "/*".
 func parsePattern(text string) (pattern, error) {
+	if strings.Contains(text, "{") {
+		return pattern{}, errBraces
+	}
+	if strings.IndexAny(text, "~^") == 0 {
+		return pattern{}, errRegexp
+	}
 	var p pattern
 	path, catchAll := strings.CutSuffix(text, "/*")
 	p.catchAll = catchAll
@@ -34,12 +49,19 @@ func parsePattern(text string) (pattern, error) {
 		var element string
 		element, rest, more = strings.Cut(rest, "/")
 		s := segment{text: element}
-		if name, named := strings.CutPrefix(element, ":"); named || element == "*" {
-			if named && (!isName(name) || p.paramIndex(name) >= 0) {
+		if name, named := strings.CutPrefix(element, ":"); named {
+			s.text, s.digits = strings.CutSuffix(name, "(digits)")
+			if !isName(s.text) || p.paramIndex(s.text) >= 0 {
 				return pattern{}, errParameter
 			}
-			s = segment{text: strings.TrimPrefix(name, "*"), wild: true}
-			element = "x"
+			s.wild, element = true, "x"
+		} else if regexpSyntax.MatchString(element) {
+			return pattern{}, errRegexp
+		} else if prefix, suffix, hasStar := strings.Cut(element, "*"); hasStar {
+			if strings.Contains(suffix, "*") {
+				return pattern{}, errStars
+			}
+			s, element = segment{wild: true, filter: filter{prefix: prefix, suffix: suffix}}, prefix+"x"+suffix
 		}
 		p.segments = append(p.segments, s)
 		plain += "/" + element
@@ -47,7 +69,7 @@ func parsePattern(text string) (pattern, error) {
 	if plain == "" && text == "/*" {
 		plain = "/"
 	}
-	if !IsPlainPath(plain) || strings.Contains(plain, "*") || catchAll && strings.HasSuffix(path, "/") {
+	if !IsPlainPath(plain) || catchAll && strings.HasSuffix(path, "/") {
 		return pattern{}, errNotCanonical
 	}
 	return p, nil
@@ -94,7 +116,7 @@ func ParseTemplate(text string) (Template, error) {
 				name = fmt.Sprintf("part%d", n)
 			}
 			t.Parameters = append(t.Parameters, name)
-			element = "{" + name + "}"
+			element = s.prefix + "{" + name + "}" + s.suffix
 		}
 		t.Path += "/" + element
 	}

@@ -24,7 +24,7 @@ type part struct {
 func NewRewrite(path, template string) (*Rewrite, error) {
 	from, err := parsePattern(path)
 	if err != nil {
-		return nil, fmt.Errorf("rewrite: must belong to a path that is one, got %q for %q", template, path)
+		return nil, fmt.Errorf("rewrite: needs a valid path, got %q for %q", template, path)
 	}
 	to, err := parsePattern(template)
 	if err != nil {
@@ -78,6 +78,24 @@ func (r *Rewrite) Apply(path string) string {
 		return "/"
 	}
 	return string(out)
+}
+
+// Params finds the parameters of a pattern in a canonical path that matches it. The name of what a trailing /* has
+// matched is "*". The result is not decoded, and "" for an unknown name.
+type Params func(path, name string) string
+
+// NewParams parses a route's path. It has the signature that [NewPerPath] needs.
+func NewParams(routePath, _ string) (Params, error) {
+	p, err := parsePattern(routePath)
+	return func(path, name string) (value string) {
+		if name == "*" && p.catchAll {
+			_, value = cutSegments(path, len(p.segments))
+		} else if i := p.paramIndex(name); i >= 0 && name != "" {
+			_, value = cutSegments(path, i)
+			value, _ = cutSegments(value, 1)
+		}
+		return strings.TrimPrefix(value, "/")
+	}, err
 }
 
 // cutSegments splits a path after n segments.

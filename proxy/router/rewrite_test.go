@@ -3,20 +3,25 @@ package router
 import (
 	"strings"
 	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 func TestRewrite(t *testing.T) {
 	t.Parallel()
 	f := func(pattern, template, path, want string) {
 		t.Helper()
-		r, err := NewRewrite(pattern, template)
-		if err != nil {
-			t.Errorf("%s to %s: %v", pattern, template, err)
-			return
-		}
-		if got := r.Apply(path); got != want {
-			t.Errorf("%s to %s: %s becomes %s, want %s", pattern, template, path, got, want)
-		}
+		t.Run(testutil.CaseName(pattern, template, path), func(t *testing.T) {
+			t.Helper()
+			r, err := NewRewrite(pattern, template)
+			if err != nil {
+				t.Errorf("%s to %s: %v", pattern, template, err)
+				return
+			}
+			if got := r.Apply(path); got != want {
+				t.Errorf("%s to %s: %s becomes %s, want %s", pattern, template, path, got, want)
+			}
+		})
 	}
 	f("/users/*", "/v2/people/*", "/users", "/v2/people")
 	f("/users/*", "/v2/people/*", "/users/", "/v2/people/")
@@ -37,16 +42,19 @@ func TestRewriteErrors(t *testing.T) {
 	t.Parallel()
 	f := func(pattern, template, want string) {
 		t.Helper()
-		if _, err := NewRewrite(pattern, template); err == nil || !strings.HasPrefix(err.Error(), "rewrite: "+want) {
-			t.Errorf("%s to %s: got %v, want %q", pattern, template, err, want)
-		}
+		t.Run(testutil.CaseName(pattern, want), func(t *testing.T) {
+			t.Helper()
+			if _, err := NewRewrite(pattern, template); err == nil || !strings.HasPrefix(err.Error(), "rewrite: "+want) {
+				t.Errorf("%s to %s: got %v, want %q", pattern, template, err, want)
+			}
+		})
 	}
 	f("/a", "/b/*", "must end in /* only if path does")
 	f("/a/:id", "/b/:name", "must name parameters of path only, not :name")
 	f("/a/*/b", "/b/*/c", "must have no * before its end")
 	f("/a", "b", "must be a canonical path")
 	f("/a", "/../b", "must be a canonical path")
-	f("a", "/b", "must belong to a path that is one")
+	f("a", "/b", "needs a valid path")
 }
 
 // The rewritten path is canonical, whatever path matched.
@@ -55,7 +63,7 @@ func FuzzRewrite(f *testing.F) {
 	if err != nil {
 		f.Fatal(err)
 	}
-	router := mustNew(f, []Match{{Path: "/a/:x/*"}})
+	router := mustNew(f, []Match{{Paths: paths("/a/:x/*")}})
 	f.Add("/a/1")
 	f.Add("/a/%3b/..x/")
 	f.Fuzz(func(t *testing.T, raw string) {

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 )
 
 // ErrNoRoute means that no route matches the host and path. The status is 404.
@@ -20,8 +22,9 @@ func (e *MethodError) Error() string {
 
 // Match is the part of a route that the router uses.
 //
-// Path consists of literals, parameters (":name") and "*", which match one non-empty segment. A
-// trailing "/*" also matches the path before it and everything below. So "/users/:id/*" matches
+// A path consists of literals, parameters (":name", ":name(digits)") and "*", which match one non-empty segment. Text
+// before or after "*" must be at the beginning or end of that segment.
+// A trailing "/*" also matches the path before it and everything below. So "/users/:id/*" matches
 // /users/1, /users/1/ and /users/1/a/b, but not /users.
 //
 // Without methods, the route matches all except TRACE and CONNECT. GET includes HEAD unless another route with the same
@@ -30,17 +33,17 @@ func (e *MethodError) Error() string {
 // Hosts can be names or "*.example.com" for all subdomains. Without hosts, the route matches every
 // host. Case and port are ignored.
 type Match struct {
-	Path    string
+	Paths   []string
 	Methods []string
 	Hosts   []string
-	// IsVariant means that the router never selects the route. It is a header match, which the caller uses instead of
-	// its base route, see [Match.IsVariantOf].
+	// IsVariant means that the router never selects the route. It has conditions, and the caller uses it instead
+	// of its base route, see [Match.IsVariantOf].
 	IsVariant bool
 }
 
 // IsVariantOf reports whether both routes match the same requests.
 func (m Match) IsVariantOf(other Match) bool {
-	return m.Path == other.Path && sameSet(m.Methods, other.Methods) && sameSet(m.Hosts, other.Hosts)
+	return sameSet(m.Paths, other.Paths) && sameSet(m.Methods, other.Methods) && sameSet(m.Hosts, other.Hosts)
 }
 
 func sameSet(a, b []string) bool {
@@ -52,14 +55,15 @@ type Router struct {
 	hosts   map[string]*node // by exact name
 	domains map[string]*node // by the part after the star of *.example.com
 	anyHost node
-	methods []string // that routes accept, in the order of the Allow header
+	methods []string // all methods that routes accept, in the order of the Allow header
 }
 
 // node is one path segment in the tree. exact holds the routes that end here, and catchAll the routes that end here
 // with /*.
 type node struct {
 	children map[string]*node
-	param    *node // matches any segment
+	filtered []filteredChild // the most specific first
+	param    *node           // matches any segment
 	exact    *methodTable
 	catchAll *methodTable
 }
@@ -67,13 +71,16 @@ type node struct {
 // New builds a router. Route numbers are the indexes in the list. It returns all problems joined.
 // Each starts with "routes[i].path: ", "routes[i].methods" or "routes[i].hosts".
 func New(routes []Match) (*Router, error) {
-	r := &Router{hosts: map[string]*node{}, domains: map[string]*node{}, methods: commonMethods()}
+	r, filtered, err := build(routes)
+	return r, errors.Join(append([]error{err}, findTies(routes, filtered)...)...)
+}
+
+// build is [New] without the check for ties. It also returns the patterns that have text around a *.
+func build(routes []Match) (r *Router, filtered []routePattern, err error) {
+	r = &Router{hosts: map[string]*node{}, domains: map[string]*node{}, methods: commonMethods()}
 	var problems []error
 	for i, m := range routes {
-		p, err := parsePattern(m.Path)
-		if err != nil {
-			err = fmt.Errorf("routes[%d].path: %w, got %q", i, err, m.Path)
-		}
+		patterns, err := parsePaths(i, m.Paths)
 		if err = errors.Join(err, checkMethods(i, m.Methods), checkHosts(i, m.Hosts)); err != nil {
 			problems = append(problems, err)
 			continue
@@ -81,7 +88,12 @@ func New(routes []Match) (*Router, error) {
 		if m.IsVariant {
 			continue
 		}
-		problems = append(problems, r.add(i, m, p))
+		for _, p := range patterns {
+			problems = append(problems, r.add(m, p))
+			if slices.ContainsFunc(p.segments, func(s segment) bool { return s.length() > 0 }) {
+				filtered = append(filtered, p)
+			}
+		}
 		for _, method := range m.Methods {
 			if !slices.Contains(r.methods, method) {
 				r.methods = append(r.methods, method)
@@ -94,23 +106,38 @@ func New(routes []Match) (*Router, error) {
 			tree.implyHead()
 		}
 	}
-	return r, errors.Join(problems...)
+	return r, filtered, errors.Join(problems...)
 }
 
-func (r *Router) add(i int, m Match, p pattern) error {
+func parsePaths(route int, paths []string) (patterns []routePattern, err error) {
+	if len(paths) == 0 {
+		paths = []string{""} // for the error
+	}
+	for j, text := range paths {
+		key := check.Element(fmt.Sprintf("routes[%d].path", route), j, len(paths))
+		p, invalid := parsePattern(text)
+		if invalid != nil {
+			err = errors.Join(err, fmt.Errorf("%s: %w, got %q", key, invalid, text))
+		}
+		patterns = append(patterns, routePattern{p, route, key, text})
+	}
+	return patterns, err
+}
+
+func (r *Router) add(m Match, p routePattern) error {
 	if len(m.Hosts) == 0 {
-		if conflict := r.anyHost.methodsOf(p).register(int32(i+1), m.Methods); conflict != nil {
-			return fmt.Errorf("routes[%d].path: must be another than that of routes[%d] for the same method (%s), got %q",
-				i, conflict.route-1, conflict.method, m.Path)
+		if conflict := r.anyHost.methodsOf(p.pattern).register(int32(p.route+1), m.Methods); conflict != nil {
+			return fmt.Errorf("%s: must differ from the path of routes[%d] for the same method (%s), got %q",
+				p.key, conflict.route-1, conflict.method, p.text)
 		}
 		return nil
 	}
 	var problems []error
 	for _, host := range m.Hosts {
-		if conflict := r.hostTree(host).methodsOf(p).register(int32(i+1), m.Methods); conflict != nil {
+		if conflict := r.hostTree(host).methodsOf(p.pattern).register(int32(p.route+1), m.Methods); conflict != nil {
 			problems = append(problems, fmt.Errorf(
-				"routes[%d].path: must be another than that of routes[%d] for the same method (%s) and host (%s), got %q",
-				i, conflict.route-1, conflict.method, host, m.Path))
+				"%s: must differ from the path of routes[%d] for the same method (%s) and host (%s), got %q",
+				p.key, conflict.route-1, conflict.method, host, p.text))
 		}
 	}
 	return errors.Join(problems...)
@@ -143,6 +170,9 @@ func (n *node) methodsOf(p pattern) *methodTable {
 }
 
 func (n *node) child(s segment) *node {
+	if s.filter != (filter{}) {
+		return n.filteredNode(s.filter)
+	}
 	if s.wild {
 		if n.param == nil {
 			n.param = &node{}
@@ -164,6 +194,9 @@ func (n *node) implyHead() {
 	n.catchAll.implyHead()
 	for _, next := range n.children {
 		next.implyHead()
+	}
+	for _, next := range n.filtered {
+		next.node.implyHead()
 	}
 	if n.param != nil {
 		n.param.implyHead()
@@ -225,6 +258,13 @@ func (n *node) find(rest string, more bool, method string) int32 {
 	if next := n.children[segment]; next != nil {
 		if route := next.find(after, deeper, method); route != 0 {
 			return route
+		}
+	}
+	for i := range n.filtered {
+		if next := &n.filtered[i]; next.matches(segment) {
+			if route := next.node.find(after, deeper, method); route != 0 {
+				return route
+			}
 		}
 	}
 	if n.param != nil && segment != "" {

@@ -5,7 +5,11 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
+
+func paths(list ...string) []string { return list }
 
 func mustNew(t testing.TB, routes []Match) *Router {
 	t.Helper()
@@ -16,9 +20,9 @@ func mustNew(t testing.TB, routes []Match) *Router {
 	return r
 }
 
-// check compares the match with the index of the expected route. If want is -1, it compares the allowed
+// checkMatch compares the match with the index of the expected route. If want is -1, it compares the allowed
 // methods instead, or "" for no route.
-func check(t *testing.T, r *Router, request string, want int, allow string) {
+func checkMatch(t *testing.T, r *Router, request string, want int, allow string) {
 	t.Helper()
 	method, target, _ := strings.Cut(request, " ")
 	host, path, _ := strings.Cut(target, "/")
@@ -42,17 +46,23 @@ func TestRouterMatch(t *testing.T) {
 	t.Parallel()
 	get := []string{"GET"}
 	r := mustNew(t, []Match{
-		{Path: "/api/*", Methods: []string{"POST"}},                 // 0
-		{Path: "/api/users/*", Methods: get},                        // 1
-		{Path: "/api/users/me", Methods: []string{"GET", "DELETE"}}, // 2
-		{Path: "/all"},                                           // 3
-		{Path: "/head", Methods: get},                            // 4
-		{Path: "/head", Methods: []string{"HEAD"}},               // 5
-		{Path: "/slash/", Methods: get},                          // 6
-		{Path: "/", Methods: get},                                // 7
-		{Path: "/traced", Methods: []string{"TRACE", "CONNECT"}}, // 8
+		{Paths: paths("/api/*"), Methods: []string{"POST"}},                 // 0
+		{Paths: paths("/api/users/*"), Methods: get},                        // 1
+		{Paths: paths("/api/users/me"), Methods: []string{"GET", "DELETE"}}, // 2
+		{Paths: paths("/all")},                                              // 3
+		{Paths: paths("/head"), Methods: get},                               // 4
+		{Paths: paths("/head"), Methods: []string{"HEAD"}},                  // 5
+		{Paths: paths("/slash/"), Methods: get},                             // 6
+		{Paths: paths("/"), Methods: get},                                   // 7
+		{Paths: paths("/traced"), Methods: []string{"TRACE", "CONNECT"}},    // 8
 	})
-	f := func(request string, want int, allow string) { t.Helper(); check(t, r, request, want, allow) }
+	f := func(request string, want int, allow string) {
+		t.Helper()
+		t.Run(testutil.CaseName(request), func(t *testing.T) {
+			t.Helper()
+			checkMatch(t, r, request, want, allow)
+		})
+	}
 	f("POST /api", 0, "")
 	f("POST /api/", 0, "")
 	f("POST /api/x/y", 0, "")
@@ -85,20 +95,26 @@ func TestRouterMatch(t *testing.T) {
 func TestRouterParameters(t *testing.T) {
 	t.Parallel()
 	r := mustNew(t, []Match{
-		{Path: "/users/:id"},                                        // 0
-		{Path: "/users/me"},                                         // 1
-		{Path: "/users/:id/orders/*"},                               // 2
-		{Path: "/users/me/cart"},                                    // 3
-		{Path: "/users/*", Methods: []string{"GET"}},                // 4
-		{Path: "/a/*/b"},                                            // 5
-		{Path: "/a/x/c"},                                            // 6
-		{Path: "/:one/:two/:three/end"},                             // 7
-		{Path: "/a/:p", Methods: []string{"GET"}},                   // 8
-		{Path: "/a/lit", Methods: []string{"POST"}},                 // 9
-		{Path: "/slash/:id/"},                                       // 10
-		{Path: "/users/:other", Methods: nil, Hosts: []string{"h"}}, // 11: the same pattern for another host is no conflict
+		{Paths: paths("/users/:id")},                                        // 0
+		{Paths: paths("/users/me")},                                         // 1
+		{Paths: paths("/users/:id/orders/*")},                               // 2
+		{Paths: paths("/users/me/cart")},                                    // 3
+		{Paths: paths("/users/*"), Methods: []string{"GET"}},                // 4
+		{Paths: paths("/a/*/b")},                                            // 5
+		{Paths: paths("/a/x/c")},                                            // 6
+		{Paths: paths("/:one/:two/:three/end")},                             // 7
+		{Paths: paths("/a/:p"), Methods: []string{"GET"}},                   // 8
+		{Paths: paths("/a/lit"), Methods: []string{"POST"}},                 // 9
+		{Paths: paths("/slash/:id/")},                                       // 10
+		{Paths: paths("/users/:other"), Methods: nil, Hosts: []string{"h"}}, // 11: the same pattern for another host is no conflict
 	})
-	f := func(request string, want int, allow string) { t.Helper(); check(t, r, request, want, allow) }
+	f := func(request string, want int, allow string) {
+		t.Helper()
+		t.Run(testutil.CaseName(request), func(t *testing.T) {
+			t.Helper()
+			checkMatch(t, r, request, want, allow)
+		})
+	}
 	f("GET /users/7", 0, "")
 	f("GET /users/me", 1, "")
 	f("POST /users/me", 1, "")
@@ -128,15 +144,21 @@ func TestRouterParameters(t *testing.T) {
 func TestRouterHosts(t *testing.T) {
 	t.Parallel()
 	r := mustNew(t, []Match{
-		{Path: "/x", Hosts: []string{"api.example.com", "API2.example.com"}}, // 0
-		{Path: "/x", Hosts: []string{"*.example.com"}},                       // 1
-		{Path: "/x", Hosts: []string{"*.deep.example.com"}},                  // 2
-		{Path: "/x"},                           // 3
-		{Path: "/y", Methods: []string{"GET"}}, // 4
-		{Path: "/y", Methods: []string{"PUT"}, Hosts: []string{"api.example.com"}}, // 5
-		{Path: "/v6", Hosts: []string{"[2001:db8::1]"}},                            // 6
+		{Paths: paths("/x"), Hosts: []string{"api.example.com", "API2.example.com"}}, // 0
+		{Paths: paths("/x"), Hosts: []string{"*.example.com"}},                       // 1
+		{Paths: paths("/x"), Hosts: []string{"*.deep.example.com"}},                  // 2
+		{Paths: paths("/x")},                           // 3
+		{Paths: paths("/y"), Methods: []string{"GET"}}, // 4
+		{Paths: paths("/y"), Methods: []string{"PUT"}, Hosts: []string{"api.example.com"}}, // 5
+		{Paths: paths("/v6"), Hosts: []string{"[2001:db8::1]"}},                            // 6
 	})
-	f := func(request string, want int, allow string) { t.Helper(); check(t, r, request, want, allow) }
+	f := func(request string, want int, allow string) {
+		t.Helper()
+		t.Run(testutil.CaseName(request), func(t *testing.T) {
+			t.Helper()
+			checkMatch(t, r, request, want, allow)
+		})
+	}
 	f("GET api.example.com/x", 0, "")
 	f("GET API.Example.COM:8443/x", 0, "")
 	f("GET api2.example.com./x", 0, "")
@@ -159,11 +181,13 @@ func TestRouterHosts(t *testing.T) {
 
 func TestRouterRootWildcard(t *testing.T) {
 	t.Parallel()
-	r := mustNew(t, []Match{{Path: "/*"}})
+	r := mustNew(t, []Match{{Paths: paths("/*")}})
 	for _, path := range []string{"/", "/a", "/a/b/"} {
-		if got, err := r.Match("GET", "any.host", path); got != 0 || err != nil {
-			t.Errorf("%s: %d, %v", path, got, err)
-		}
+		t.Run(testutil.CaseName(path), func(t *testing.T) {
+			if got, err := r.Match("GET", "any.host", path); got != 0 || err != nil {
+				t.Errorf("%s: %d, %v", path, got, err)
+			}
+		})
 	}
 }
 
@@ -171,45 +195,49 @@ func TestRouterErrors(t *testing.T) {
 	t.Parallel()
 	f := func(want string, routes ...Match) {
 		t.Helper()
-		if _, err := New(routes); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("got %v, want %q", err, want)
-		}
+		t.Run(testutil.CaseName(routes), func(t *testing.T) {
+			t.Helper()
+			if _, err := New(routes); err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("got %v, want %q", err, want)
+			}
+		})
 	}
 	get := []string{"GET"}
-	path := func(p string) Match { return Match{Path: p, Methods: get} }
-	f(`routes[1].path: must be another than that of routes[0] for the same method (GET), got "/api/x/*"`, path("/api/x/*"), Match{Path: "/api/x/*", Methods: []string{"POST", "GET"}})
-	f(`routes[1].path: must be another than that of routes[0] for the same method (GET), got "/a"`, Match{Path: "/a"}, path("/a"))
-	f(`routes[1].path: must be another than that of routes[0] for the same method (GET), got "/u/:name"`, path("/u/:id"), path("/u/:name"))
-	f(`routes[1].path: must be another than that of routes[0] for the same method (GET), got "/u/*/x"`, path("/u/:id/x"), path("/u/*/x"))
-	f(`routes[1].path: must be another than that of routes[0] for the same method (GET) and host (A.b), got "/a"`,
-		Match{Path: "/a", Hosts: []string{"x", "a.B"}}, Match{Path: "/a", Methods: get, Hosts: []string{"A.b"}})
+	path := func(p string) Match { return Match{Paths: paths(p), Methods: get} }
+	f(`routes[1].path: must differ from the path of routes[0] for the same method (GET), got "/api/x/*"`, path("/api/x/*"), Match{Paths: paths("/api/x/*"), Methods: []string{"POST", "GET"}})
+	f(`routes[1].path: must differ from the path of routes[0] for the same method (GET), got "/a"`, Match{Paths: paths("/a")}, path("/a"))
+	f(`routes[1].path: must differ from the path of routes[0] for the same method (GET), got "/u/:name"`, path("/u/:id"), path("/u/:name"))
+	f(`routes[1].path: must differ from the path of routes[0] for the same method (GET), got "/u/*/x"`, path("/u/:id/x"), path("/u/*/x"))
+	f(`routes[1].path: must differ from the path of routes[0] for the same method (GET) and host (A.b), got "/a"`,
+		Match{Paths: paths("/a"), Hosts: []string{"x", "a.B"}}, Match{Paths: paths("/a"), Methods: get, Hosts: []string{"A.b"}})
 	f(`routes[0].path: must be a canonical path`, path("api"))
 	f(`routes[0].path: must be a canonical path`, path("/a//b"))
 	f(`routes[0].path: must be a canonical path`, path("/a//*"))
-	f(`routes[0].path: must be a canonical path`, path("/a*"))
-	f(`routes[0].path: must be a canonical path`, path("/a*/b"))
 	f(`routes[0].path: must be a canonical path`, path("/../:id"))
 	f(`routes[0].path: must be a canonical path`, path(""))
 	f(`routes[0].path: parameter names must be unique`, path("/a/:"))
 	f(`routes[0].path: parameter names must be unique`, path("/a/:b-c"))
 	f(`routes[0].path: parameter names must be unique`, path("/:id/:id"))
-	f(`routes[0].methods[1]: must be a method such as GET or PROPFIND, got "get"`, Match{Path: "/a", Methods: []string{"GET", "get"}})
-	f(`routes[0].hosts[0]: must be a name`, Match{Path: "/a", Hosts: []string{"a:80"}})
-	f(`routes[0].hosts[0]: must be a name`, Match{Path: "/a", Hosts: []string{"a.*.b"}})
-	f(`routes[0].hosts[0]: must be a name`, Match{Path: "/a", Hosts: []string{"*"}})
-	f(`routes[0].hosts[0]: must be a name`, Match{Path: "/a", Hosts: []string{"a..b"}})
-	f(`routes[0].hosts[0]: must be a name`, Match{Path: "/a", Hosts: []string{"http://a"}})
-	f(`routes[0].hosts[1]: must appear once, got "A" again`, Match{Path: "/a", Hosts: []string{"a", "A"}})
+	f(`routes[0].methods[1]: must be a method such as GET or PROPFIND, got "get"`, Match{Paths: paths("/a"), Methods: []string{"GET", "get"}})
+	f(`routes[0].hosts[0]: must be a name`, Match{Paths: paths("/a"), Hosts: []string{"a:80"}})
+	f(`routes[0].hosts[0]: must be a name`, Match{Paths: paths("/a"), Hosts: []string{"a.*.b"}})
+	f(`routes[0].hosts[0]: must be a name`, Match{Paths: paths("/a"), Hosts: []string{"*"}})
+	f(`routes[0].hosts[0]: must be a name`, Match{Paths: paths("/a"), Hosts: []string{"a..b"}})
+	f(`routes[0].hosts[0]: must be a name`, Match{Paths: paths("/a"), Hosts: []string{"http://a"}})
+	f(`routes[0].hosts[1]: must appear once, got "A" again`, Match{Paths: paths("/a"), Hosts: []string{"a", "A"}})
 }
 
 func TestTemplate(t *testing.T) {
 	t.Parallel()
 	f := func(pattern, want string, below bool) {
 		t.Helper()
-		got, err := ParseTemplate(pattern)
-		if err != nil || got.Path != want || got.CatchAll != below || strings.Count(want, "{") != len(got.Parameters) {
-			t.Errorf("%s: got %+v, %v, want %s", pattern, got, err, want)
-		}
+		t.Run(testutil.CaseName(pattern, below), func(t *testing.T) {
+			t.Helper()
+			got, err := ParseTemplate(pattern)
+			if err != nil || got.Path != want || got.CatchAll != below || strings.Count(want, "{") != len(got.Parameters) {
+				t.Errorf("%s: got %+v, %v, want %s", pattern, got, err, want)
+			}
+		})
 	}
 	f("/", "/", false)
 	f("/*", "/", true)
@@ -219,7 +247,7 @@ func TestTemplate(t *testing.T) {
 }
 
 func TestRouterMatchDoesNotAllocate(t *testing.T) {
-	r := mustNew(t, []Match{{Path: "/api/users/:id/*", Methods: []string{"GET"}, Hosts: []string{"*.example.com"}}})
+	r := mustNew(t, []Match{{Paths: paths("/api/users/:id/*"), Methods: []string{"GET"}, Hosts: []string{"*.example.com"}}})
 	n := testing.AllocsPerRun(100, func() {
 		if _, err := r.Match("GET", "API.example.com:8080", "/api/users/1"); err != nil {
 			t.Fatal(err)
@@ -235,7 +263,7 @@ func FuzzRouter(f *testing.F) {
 	patterns := []string{"/*", "/a", "/a/*", "/a/:x", "/a/b", "/a/:x/b", "/a/b/*", "/:x/b", "/a/*/c/*", "/b/"}
 	var routes []Match
 	for _, p := range patterns {
-		routes = append(routes, Match{Path: p, Methods: []string{"GET"}}, Match{Path: p, Methods: []string{"GET"}, Hosts: []string{"*.h"}})
+		routes = append(routes, Match{Paths: paths(p), Methods: []string{"GET"}}, Match{Paths: paths(p), Methods: []string{"GET"}, Hosts: []string{"*.h"}})
 	}
 	r := mustNew(f, routes)
 	for _, seed := range []string{"/", "/a/b", "/a/b/c", "/a/x/b", "/x/b", "/a/", "/b/"} {
@@ -251,14 +279,14 @@ func FuzzRouter(f *testing.F) {
 		if err != nil {
 			t.Fatalf("%s: %v, though /* is a route", path, err)
 		}
-		p, err := parsePattern(routes[got].Path)
+		p, err := parsePattern(routes[got].Paths[0])
 		if err != nil || !p.matches(path) {
-			t.Fatalf("%s went to %s", path, routes[got].Path)
+			t.Fatalf("%s went to %s", path, routes[got].Paths[0])
 		}
 		for _, other := range patterns {
 			q, _ := parsePattern(other)
 			if q.matches(path) && q.before(p) {
-				t.Fatalf("%s went to %s, but %s is more specific", path, routes[got].Path, other)
+				t.Fatalf("%s went to %s, but %s is more specific", path, routes[got].Paths[0], other)
 			}
 		}
 	})
@@ -295,7 +323,7 @@ func BenchmarkMatch(b *testing.B) {
 	for _, n := range []int{10, 10_000} {
 		routes := make([]Match, n)
 		for i := range routes {
-			routes[i] = Match{Path: "/api/service" + strconv.Itoa(i) + "/v1/:id/*", Methods: []string{"GET"}}
+			routes[i] = Match{Paths: paths("/api/service" + strconv.Itoa(i) + "/v1/:id/*"), Methods: []string{"GET"}}
 		}
 		r := mustNew(b, routes)
 		b.Run(strconv.Itoa(n), func(b *testing.B) {

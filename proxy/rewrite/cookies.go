@@ -1,0 +1,54 @@
+package rewrite
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/internal/check"
+)
+
+// ResponseRules are the [Rules] for responses.
+type ResponseRules struct {
+	Rules[string] `yaml:",inline"`
+
+	// Cookies are attributes for every Set-Cookie header, such as Secure or SameSite=Lax.
+	Cookies []string `yaml:"cookies"`
+}
+
+// Validate returns all errors, which begin with the name of the section.
+func (r ResponseRules) Validate(section string) error {
+	errs := []error{r.Rules.Validate(section)}
+	for i, attribute := range r.Cookies {
+		errs = append(errs, check.OneOf(fmt.Sprintf("%s.cookies[%d]", section, i), attribute,
+			"Secure", "HttpOnly", "Partitioned", "SameSite=Strict", "SameSite=Lax", "SameSite=None"))
+	}
+	return errors.Join(errs...)
+}
+
+// SetCookieAttributes gives all cookies of a response these attributes. Each replaces the cookie's attribute of the
+// same name. Of two attributes with one name the first counts, because a route's attributes come before the defaults.
+func SetCookieAttributes(h *fasthttp.ResponseHeader, attributes []string) {
+	if len(attributes) == 0 {
+		return
+	}
+	nameOf := func(attribute string) string {
+		name, _, _ := strings.Cut(attribute, "=")
+		return strings.TrimSpace(name)
+	}
+	editCookies(h, func(cookie string) string {
+		parts := strings.Split(strings.TrimRight(cookie, "; "), ";")
+		for i, attribute := range attributes {
+			isReplaced := func(old string) bool { return strings.EqualFold(nameOf(old), nameOf(attribute)) }
+			if slices.ContainsFunc(attributes[:i], isReplaced) {
+				continue
+			}
+			kept := slices.DeleteFunc(parts[1:], isReplaced)
+			parts = append(parts[:1+len(kept)], " "+attribute)
+		}
+		return strings.Join(parts, ";")
+	})
+}

@@ -1,0 +1,58 @@
+package router
+
+import (
+	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+)
+
+func TestConditionMatches(t *testing.T) {
+	t.Parallel()
+	f := func(pattern, value string, want bool) {
+		t.Helper()
+		t.Run(testutil.CaseName(pattern, value), func(t *testing.T) {
+			t.Helper()
+			if got := (Condition{Value: pattern}).Matches([]byte(value)); got != want {
+				t.Errorf("%q and %q: got %t", pattern, value, got)
+			}
+		})
+	}
+	f("websocket", "WebSocket", true)
+	f("web", "websocket", false)
+	f("socket", "websocket", false)
+	f("websocket", "web", false)
+	f("*", "", true)
+	f("*", "a", true)
+	f("web*", "websocket", true)
+	f("web*", "a web", false)
+	f("*socket", "websocket", true)
+	f("*socket", "sockets", false)
+	f("*+json*", "application/ld+JSON; q=1", true)
+	f("*+json*", "application/json", false)
+}
+
+func TestConditionMatchesQuery(t *testing.T) {
+	t.Parallel()
+	f := func(query string, wantSome, wantAll bool) {
+		t.Helper()
+		t.Run(testutil.CaseName(query), func(t *testing.T) {
+			t.Helper()
+			some, all := Condition{IsQuery: true, Name: "service", Value: "w s"}.MatchesQuery(query)
+			if some != wantSome || all != wantAll {
+				t.Errorf("%s: got %t and %t", query, some, all)
+			}
+		})
+	}
+	f("", false, false)
+	f("?service", false, false)
+	f("?x=service=w+s", false, false)
+	f("?a=1;b=2&service=W+S", true, true)
+	f("?SERVICE=w+s", true, false)
+	f("?%73ervice=w%20s&service=w+s", true, true)
+	f("?service=other&service=w+s", true, false)
+	f("?service=w+s&service=other", true, false)
+	f("?a=1;service=w+s", true, false)
+	f("?service=w+s;a=1", true, false)
+	f("?service=w+s&service[]=other", true, false)
+	f("?service=w+s&a=1;service=other", true, false)
+}

@@ -1,0 +1,124 @@
+package router
+
+import (
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+)
+
+func TestSegmentPatternsInAnyOrder(t *testing.T) {
+	t.Parallel()
+	patterns := []string{
+		"/*", "/:any", "/:id(digits)", "/12*", "/123", "/eyJ*", "/eyJ*/*", "/*.json", "/ab*ba", "/nodes/*:stop",
+		"/api/:id(digits)/store", "/api/:name/*", "/v/*0",
+	}
+	for _, order := range []string{"reversed", "listed"} {
+		slices.Reverse(patterns)
+		var routes []Match
+		for _, p := range patterns {
+			routes = append(routes, Match{Paths: paths(p), Methods: []string{"GET"}})
+		}
+		r := mustNew(t, routes)
+		cases := map[string]string{
+			"/123": "/123", "/124": "/12*", "/12": "/12*", "/7": "/:id(digits)", "/7a": "/:any", "/7a7": "/:any", "/": "/*",
+			"/eyJ": "/eyJ*", "/eyJx": "/eyJ*", "/eyJx/y": "/eyJ*/*", "/eyjx": "/:any",
+			"/eyJx.json": "/*.json", "/a/b.json": "/*",
+			"/abba": "/ab*ba", "/aba": "/:any", // prefix and suffix must not share text
+			"/nodes/1:stop": "/nodes/*:stop", "/nodes/1:start": "/*",
+			"/api/42/store": "/api/:id(digits)/store", "/api/42/other": "/api/:name/*", "/api/x/store": "/api/:name/*",
+			"/v/a0": "/v/*0", "/v/a%200": "/v/*0", "/v/a%20": "/*",
+		}
+		for _, path := range slices.Sorted(maps.Keys(cases)) {
+			t.Run(testutil.CaseName(order, path), func(t *testing.T) {
+				want := cases[path]
+				if got, err := r.Match("HEAD", "", path); err != nil || patterns[got] != want {
+					t.Errorf("%s: got route %d of %q and %v, want %s", path, got, patterns, err, want)
+				}
+			})
+		}
+	}
+}
+
+func TestTiesOfSegmentPatterns(t *testing.T) {
+	t.Parallel()
+	f := func(a, b Match, want string) {
+		t.Helper()
+		t.Run(testutil.CaseName(a, b), func(t *testing.T) {
+			t.Helper()
+			for _, routes := range [][]Match{{a, b}, {b, a}} {
+				_, err := New(routes)
+				if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
+					t.Errorf("%v: got %v, want %q", routes, err, want)
+				}
+			}
+		})
+	}
+	path := func(list ...string) Match { return Match{Paths: list} }
+	f(path("/a*"), path("/*b"), "because both match /a0b")
+	f(path("/x/:id/ab*/*"), path("/x/*/a*c/d"), "because both match /x/0/ab0c/d")
+	f(path("/a*"), path("/a*"), "must differ from the path of routes[0]")
+	f(path("/:a(digits)"), path("/:b(digits)"), "must differ from the path of routes[0]")
+	f(path("/x", "/y"), path("/z", "/y"), "routes[1].path[1]: must differ from the path of routes[0]")
+	f(path("/a*"), path("/b*"), "")
+	f(path("/a*"), path("/*bc"), "")
+	f(path("/a*/x"), path("/*b/y"), "")
+	f(path("/a*"), path("/*b/y"), "")
+	f(path("/x/a*"), path("/:id/*b"), "")
+	f(path("/a*", "/*b"), path("/c/d"), "")
+	f(Match{Paths: paths("/a*"), Methods: []string{"GET"}}, Match{Paths: paths("/*b"), Methods: []string{"PUT"}}, "")
+	f(Match{Paths: paths("/a*"), Methods: []string{"GET"}}, path("/*b"), "because both match")
+	f(Match{Paths: paths("/a*"), Hosts: []string{"h"}}, path("/*b"), "")
+	f(Match{Paths: paths("/a*"), Hosts: []string{"h"}}, Match{Paths: paths("/*b"), Hosts: []string{"H"}}, "because both match")
+}
+
+func TestPatternsOfOtherProxiesGetAdvice(t *testing.T) {
+	t.Parallel()
+	cases := map[string]error{
+		"/users/{id}": errBraces, "/api/**": errStars, "/a*b*": errStars, `/:id(\d+)`: errParameter, "/%4*": errNotCanonical,
+		"/api/(.*)": errRegexp, "/api/.*": errRegexp, "^/api": errRegexp, "~/api": errRegexp, "/(a|b)": errRegexp, "/[0-9]+": errRegexp,
+		"/px.api.*/*": nil, "/~ann/Products(1)": nil,
+	}
+	for _, pattern := range slices.Sorted(maps.Keys(cases)) {
+		t.Run(testutil.CaseName(pattern), func(t *testing.T) {
+			want := cases[pattern]
+			if _, err := parsePattern(pattern); err != want { //nolint:errorlint // it is not wrapped
+				t.Errorf("%s: got %v, want %v", pattern, err, want)
+			}
+		})
+	}
+}
+
+func TestLenientRouterKnowsSegmentPatterns(t *testing.T) {
+	t.Parallel()
+	routes := []Match{
+		{Paths: paths("/*")},
+		{Paths: paths("/eyJ*")},
+		{Paths: paths("/api/:id(digits)/*")},
+		{Paths: paths("/nodes/*:stop")},
+		{Paths: paths("/files/*.css")},
+		{Paths: paths("/Users(*)")},
+		// Neither of these may make the check respect the case or the last slash.
+		{Paths: paths("/both", "/both/", "/BOTH")},
+		{Paths: paths("/t/Ab*")},
+		{Paths: paths("/t/a*b")},
+	}
+	strict, lenient := mustNew(t, routes), NewLenient(routes)
+	cases := map[string]bool{
+		"/EYJx": true, "/eyJx/": true, "//eyJx": true, "/api/1;x/store": true, "/api/%2531/store": true, "/API/1": true,
+		"/nodes/1%3Astop": true, "/nodes/1:STOP": true, "/nodes/1:stop;x": true, "/files/secret;.css": true, "/files/a%2Fb.css": true,
+		"/Users%281%29": true, "/Users(1%29": true, "/Users(%271%27)": false,
+		"/eyJX": false, "/api/1/X": false, "/api/x1": false, "/nodes/A:stop": false, "/files/A%20b.css": false, "/both/": false,
+	}
+	for _, path := range slices.Sorted(maps.Keys(cases)) {
+		t.Run(testutil.CaseName(path), func(t *testing.T) {
+			want := cases[path]
+			route, _ := strict.Match("GET", "", path)
+			if got := lenient.IsAmbiguous("GET", "", path, func(other int, _ string) bool { return other == route }); got != want {
+				t.Errorf("%s: ambiguous is %t, want %t", path, got, want)
+			}
+		})
+	}
+}
