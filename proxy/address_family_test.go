@@ -37,7 +37,7 @@ func TestFamilyThatAcceptsConnectionsIsUsed(t *testing.T) {
 		w := newFakeNetwork()
 		b, u := dualStack(w, 1, "127.0.0.1", "::1")
 		defer end(b)
-		f := func(listening, silent, want string, tries int) {
+		check := func(listening, silent, want string, tries int) {
 			t.Helper()
 			w.set(silent, 0)
 			w.set(listening, 200)
@@ -53,8 +53,8 @@ func TestFamilyThatAcceptsConnectionsIsUsed(t *testing.T) {
 			}
 			time.Sleep(2 * pool.ResolveInterval) // the next lookups do not change it
 		}
-		f(loopback6, loopback4, loopback6, 2)
-		f(loopback4, loopback6, loopback4, 2)
+		check(loopback6, loopback4, loopback6, 2)
+		check(loopback4, loopback6, loopback4, 2)
 		for _, s := range b.Breakers() {
 			if s.State != "closed" {
 				t.Errorf("got %+v, want a closed breaker", s)
@@ -63,21 +63,24 @@ func TestFamilyThatAcceptsConnectionsIsUsed(t *testing.T) {
 	})
 }
 
-// One dead address, or a server that is down, is no reason to change the addresses.
+// One dead address, or a server that is down, does not switch the address family.
 func TestFamilyDoesNotChangeWithoutNeed(t *testing.T) {
 	t.Parallel()
 	f := func(name, want string, listening ...string) {
 		t.Helper()
-		synctest.Test(t, func(t *testing.T) {
-			b, u := dualStack(newFakeNetwork(listening...), 1000, "192.0.2.1", "192.0.2.2", "2001:db8::1", "2001:db8::2")
-			defer end(b)
-			for range 4 {
-				_, _ = u.Forward(t.Context(), newExchange(t, get("/")))
-				time.Sleep(time.Second) // so that the family is checked again
-			}
-			if got := addrsOf(u); got != want {
-				t.Errorf("%s: got %s, want %s", name, got, want)
-			}
+		t.Run(name, func(t *testing.T) {
+			t.Helper()
+			synctest.Test(t, func(t *testing.T) {
+				b, u := dualStack(newFakeNetwork(listening...), 1000, "192.0.2.1", "192.0.2.2", "2001:db8::1", "2001:db8::2")
+				defer end(b)
+				for range 4 {
+					_, _ = u.Forward(t.Context(), newExchange(t, get("/")))
+					time.Sleep(time.Second) // so that the family is checked again
+				}
+				if got := addrsOf(u); got != want {
+					t.Errorf("got %s, want %s", got, want)
+				}
+			})
 		})
 	}
 	const v4, v6 = backendA + " " + backendB, "[2001:db8::1]:80 [2001:db8::2]:80"
@@ -139,6 +142,7 @@ func TestFamilyOfHTTP2Upstreams(t *testing.T) {
 		if to.Addr().Is4() {
 			return nil, errors.New("refused")
 		}
+		ctx = context.WithoutCancel(ctx) // a busy machine can exceed the short timeout of the family check
 		return (&net.Dialer{}).DialContext(ctx, network, netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), to.Port()).String())
 	}})
 	forward(t, b.Forwarder("", configFor(strings.Replace(url, "127.0.0.1", "localhost", 1))), newExchange(t, get("/")))

@@ -43,7 +43,7 @@ func TestUpstreamFollowsDNS(t *testing.T) {
 		b := newProxy(pool.Options{Resolve: n.resolve})
 		defer b.Close()
 		u := b.Forwarder("", configFor("http://users:8080"))
-		f := func(after time.Duration, want string) {
+		expect := func(after time.Duration, want string) {
 			t.Helper()
 			time.Sleep(after)
 			synctest.Wait()
@@ -51,23 +51,23 @@ func TestUpstreamFollowsDNS(t *testing.T) {
 				t.Errorf("got %s, want %s", got, want)
 			}
 		}
-		f(0, "192.0.2.1:8080 192.0.2.2:8080")
+		expect(0, "192.0.2.1:8080 192.0.2.2:8080")
 		kept := (*u.upstreams[0].Backends())[1]
 		n.set(nil, "192.0.2.2", "192.0.2.3")
-		f(4*time.Second, "192.0.2.1:8080 192.0.2.2:8080")
-		f(time.Second, "192.0.2.2:8080 192.0.2.3:8080")
+		expect(4*time.Second, "192.0.2.1:8080 192.0.2.2:8080")
+		expect(time.Second, "192.0.2.2:8080 192.0.2.3:8080")
 		if (*u.upstreams[0].Backends())[0] != kept {
 			t.Error("a backend that stayed lost its state")
 		}
 		n.set(errors.New("no such host"))
-		f(5*time.Second, "192.0.2.2:8080 192.0.2.3:8080")
+		expect(5*time.Second, "192.0.2.2:8080 192.0.2.3:8080")
 		n.set(nil)
-		f(5*time.Second, "192.0.2.2:8080 192.0.2.3:8080")
+		expect(5*time.Second, "192.0.2.2:8080 192.0.2.3:8080")
 		n.set(nil, "2001:db8::1", "192.0.2.4", "::ffff:192.0.2.4")
-		f(5*time.Second, "192.0.2.4:8080")
+		expect(5*time.Second, "192.0.2.4:8080")
 		n.set(nil, "2001:db8::1")
-		f(5*time.Second, "[2001:db8::1]:8080")
-		f(2*time.Minute, "[2001:db8::1]:8080")
+		expect(5*time.Second, "[2001:db8::1]:8080")
+		expect(2*time.Minute, "[2001:db8::1]:8080")
 		if got := backendsOf(b); got != "users:8080/[2001:db8::1]:8080" {
 			t.Errorf("kept %s", got)
 		}

@@ -14,13 +14,14 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 )
 
 // withBackup is a route to backendA, with backendB as its backup.
 func withBackup(change ...func(*UpstreamConfig)) UpstreamConfig {
 	// The backup is the first one, because the order in the file does not matter.
-	upstreams := several(WeightedURL{"http://" + backendB, 1, true}, WeightedURL{"http://" + backendA, 1, false})
+	upstreams := several(WeightedURL{URL: "http://" + backendB, Weight: 1, Backup: true}, WeightedURL{URL: "http://" + backendA, Weight: 1})
 	return configFor("", append([]func(*UpstreamConfig){upstreams, attempts(1)}, change...)...)
 }
 
@@ -41,42 +42,45 @@ func TestBackupReplacesUpstreamThatFails(t *testing.T) {
 	t.Parallel()
 	f := func(failure int) {
 		t.Helper()
-		synctest.Test(t, func(t *testing.T) {
-			w := newFakeNetwork(backendA, backendB)
-			b := newProxy(pool.Options{Dial: w.dial})
-			defer end(b)
-			u := b.Forwarder("", withBackup())
-			// share sends requests for a second and returns how many the backup gets, in percent.
-			share := func() int {
-				n := 0
-				for range 100 {
-					if sentTo(t, u) == backendB {
-						n++
+		t.Run(testutil.CaseName(failure), func(t *testing.T) {
+			t.Helper()
+			synctest.Test(t, func(t *testing.T) {
+				w := newFakeNetwork(backendA, backendB)
+				b := newProxy(pool.Options{Dial: w.dial})
+				defer end(b)
+				u := b.Forwarder("", withBackup())
+				// share sends requests for a second and returns how many the backup gets, in percent.
+				share := func() int {
+					n := 0
+					for range 100 {
+						if sentTo(t, u) == backendB {
+							n++
+						}
+						time.Sleep(10 * time.Millisecond)
 					}
-					time.Sleep(10 * time.Millisecond)
+					return n
 				}
-				return n
-			}
-			if got := share(); got != 0 || u.Name() != backendA {
-				t.Errorf("at first the backup gets %d %%, and the upstream is called %s", got, u.Name())
-			}
-			w.set(backendA, failure)
-			before := len(w.heads(backendA))
-			if got := share(); got != 100 {
-				t.Errorf("the backup gets %d %% of the requests, want all", got)
-			}
-			if got := len(w.heads(backendA)) - before; got > 5 {
-				t.Errorf("the failing upstream gets %d requests, want at most those that open its breaker", got)
-			}
-			w.set(backendA, 200)
-			time.Sleep(4 * time.Second) // then a probe is due
-			if got := share(); got < 20 || got > 90 {
-				t.Errorf("in the first second the backup gets %d %%, want a gradual return", got)
-			}
-			time.Sleep(5 * time.Second)
-			if got := share(); got != 0 {
-				t.Errorf("in the end the backup gets %d %%", got)
-			}
+				if got := share(); got != 0 || u.Name() != backendA {
+					t.Errorf("at first the backup gets %d %%, and the upstream is called %s", got, u.Name())
+				}
+				w.set(backendA, failure)
+				before := len(w.heads(backendA))
+				if got := share(); got != 100 {
+					t.Errorf("the backup gets %d %% of the requests, want all", got)
+				}
+				if got := len(w.heads(backendA)) - before; got > 5 {
+					t.Errorf("the failing upstream gets %d requests, want at most those that open its breaker", got)
+				}
+				w.set(backendA, 200)
+				time.Sleep(4 * time.Second) // then a probe is due
+				if got := share(); got < 20 || got > 90 {
+					t.Errorf("in the first second the backup gets %d %%, want a gradual return", got)
+				}
+				time.Sleep(5 * time.Second)
+				if got := share(); got != 0 {
+					t.Errorf("in the end the backup gets %d %%", got)
+				}
+			})
 		})
 	}
 	f(503)
@@ -89,25 +93,47 @@ func TestBackupNeedsNoRetryBudget(t *testing.T) {
 	t.Parallel()
 	f := func(addresses ...string) {
 		t.Helper()
-		synctest.Test(t, func(t *testing.T) {
-			w, n := newFakeNetwork(backendB), &names{}
-			n.set(nil, addresses...)
-			b := newProxy(pool.Options{Resolve: n.resolve, Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
-				time.Sleep(time.Millisecond)
-				return w.dial(ctx, network, addr)
-			}})
-			defer end(b)
-			u := b.Forwarder("", withBackup(attempts(len(addresses)),
-				several(WeightedURL{"http://eu", 1, false}, WeightedURL{"http://" + backendB, 1, true})))
-			var running sync.WaitGroup
-			for range 10 * pool.MaxRetryBurst {
-				running.Go(func() { sentTo(t, u) })
-			}
-			running.Wait()
+		t.Run(testutil.CaseName(addresses), func(t *testing.T) {
+			t.Helper()
+			synctest.Test(t, func(t *testing.T) {
+				w, n := newFakeNetwork(backendB), &names{}
+				n.set(nil, addresses...)
+				b := newProxy(pool.Options{Resolve: n.resolve, Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
+					time.Sleep(time.Millisecond)
+					return w.dial(ctx, network, addr)
+				}})
+				defer end(b)
+				u := b.Forwarder("", withBackup(attempts(len(addresses)),
+					several(WeightedURL{URL: "http://eu", Weight: 1}, WeightedURL{URL: "http://" + backendB, Weight: 1, Backup: true})))
+				var running sync.WaitGroup
+				for range 10 * pool.MaxRetryBurst {
+					running.Go(func() { sentTo(t, u) })
+				}
+				running.Wait()
+			})
 		})
 	}
 	f("192.0.2.11")
 	f("192.0.2.11", "192.0.2.12", "192.0.2.13")
+}
+
+// A provider has several addresses, and all of them fail with a status that opens no breaker.
+func TestLastRetryReachesTheBackup(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		first, second := "192.0.2.11:80", "192.0.2.12:80"
+		w, n := newFakeNetwork(first, second, backendB), &names{}
+		w.set(first, 500)
+		w.set(second, 500)
+		n.set(nil, "192.0.2.11", "192.0.2.12")
+		b := newProxy(pool.Options{Resolve: n.resolve, Dial: w.dial})
+		defer end(b)
+		u := b.Forwarder("", withBackup(func(c *UpstreamConfig) { c.Retry.Statuses = []int{500} },
+			several(WeightedURL{URL: "http://eu", Weight: 1}, WeightedURL{URL: "http://" + backendB, Weight: 1, Backup: true})))
+		if got := sentTo(t, u); got != backendB || len(w.heads(first))+len(w.heads(second)) != 1 {
+			t.Errorf("got the response of %s, want one attempt at the upstream and one at the backup", got)
+		}
+	})
 }
 
 // A POST that the upstream may have received is not sent to the backup.
@@ -142,7 +168,7 @@ func TestBackupReplacesUnhealthyUpstream(t *testing.T) {
 			c.Breaker.Failures = 1000
 		}))
 		b.Retain([]*Forwarder{u})
-		f := func(what string, statusA, statusB int, want string) {
+		check := func(what string, statusA, statusB int, want string) {
 			t.Helper()
 			w.set(backendA, statusA)
 			w.set(backendB, statusB)
@@ -153,10 +179,10 @@ func TestBackupReplacesUnhealthyUpstream(t *testing.T) {
 				t.Errorf("%s: served by %s, want %s", what, got, want)
 			}
 		}
-		f("both are healthy", 200, 200, backendA)
-		f("the upstream is unhealthy", 503, 200, backendB)
-		f("both are unhealthy, so the checks are ignored", 503, 503, backendA)
-		f("the backup is unhealthy", 200, 503, backendA)
+		check("both are healthy", 200, 200, backendA)
+		check("the upstream is unhealthy", 503, 200, backendB)
+		check("both are unhealthy, so the checks are ignored", 503, 503, backendA)
+		check("the backup is unhealthy", 200, 503, backendA)
 	})
 }
 
@@ -177,7 +203,7 @@ func TestRequestsReturnGraduallyToHealthyUpstream(t *testing.T) {
 		for sentTo(t, u) == backendB {
 			time.Sleep(time.Millisecond)
 		}
-		f := func(atLeast, atMost int) {
+		expectBackupShare := func(atLeast, atMost int) {
 			t.Helper()
 			n := 0
 			for range 1000 {
@@ -190,11 +216,11 @@ func TestRequestsReturnGraduallyToHealthyUpstream(t *testing.T) {
 				t.Errorf("the backup gets %d of 1000 requests, want %d to %d", n, atLeast, atMost)
 			}
 		}
-		f(700, 950)
+		expectBackupShare(700, 950)
 		time.Sleep(2 * time.Second)
-		f(100, 500)
+		expectBackupShare(100, 500)
 		time.Sleep(2 * time.Second)
-		f(0, 0)
+		expectBackupShare(0, 0)
 	})
 }
 
@@ -203,33 +229,36 @@ func TestBackupReplacesUnknownName(t *testing.T) {
 	t.Parallel()
 	f := func(result error, wantFirst string) {
 		t.Helper()
-		synctest.Test(t, func(t *testing.T) {
-			w, n := newFakeNetwork(backendA, backendB), &names{}
-			n.set(result, "192.0.2.1")
-			b := newProxy(pool.Options{Dial: w.dial, Resolve: func(ctx context.Context, host string) ([]netip.Addr, error) {
-				time.Sleep(time.Second)
-				return n.resolve(ctx, host)
-			}})
-			defer end(b)
-			u := b.Forwarder("", withBackup(several(WeightedURL{"http://eu", 1, false}, WeightedURL{"http://" + backendB, 1, true})))
-			if got := sentTo(t, u); got != wantFirst {
-				t.Errorf("the first request went to %s, want %s", got, wantFirst)
-			}
-			start := time.Now()
-			for range 3 {
-				time.Sleep(time.Second)
+		t.Run(testutil.CaseName(result), func(t *testing.T) {
+			t.Helper()
+			synctest.Test(t, func(t *testing.T) {
+				w, n := newFakeNetwork(backendA, backendB), &names{}
+				n.set(result, "192.0.2.1")
+				b := newProxy(pool.Options{Dial: w.dial, Resolve: func(ctx context.Context, host string) ([]netip.Addr, error) {
+					time.Sleep(time.Second)
+					return n.resolve(ctx, host)
+				}})
+				defer end(b)
+				u := b.Forwarder("", withBackup(several(WeightedURL{URL: "http://eu", Weight: 1}, WeightedURL{URL: "http://" + backendB, Weight: 1, Backup: true})))
 				if got := sentTo(t, u); got != wantFirst {
-					t.Errorf("a later request went to %s, want %s", got, wantFirst)
+					t.Errorf("the first request went to %s, want %s", got, wantFirst)
 				}
-			}
-			if took := time.Since(start); took != 3*time.Second {
-				t.Errorf("later requests waited %v for a lookup", took-3*time.Second)
-			}
-			n.set(nil, "192.0.2.1")
-			time.Sleep(pool.ResolveInterval + 2*time.Second)
-			if got := sentTo(t, u); got != backendA {
-				t.Errorf("in the end requests go to %s", got)
-			}
+				start := time.Now()
+				for range 3 {
+					time.Sleep(time.Second)
+					if got := sentTo(t, u); got != wantFirst {
+						t.Errorf("a later request went to %s, want %s", got, wantFirst)
+					}
+				}
+				if took := time.Since(start); took != 3*time.Second {
+					t.Errorf("later requests waited %v for a lookup", took-3*time.Second)
+				}
+				n.set(nil, "192.0.2.1")
+				time.Sleep(pool.ResolveInterval + 2*time.Second)
+				if got := sentTo(t, u); got != backendA {
+					t.Errorf("in the end requests go to %s", got)
+				}
+			})
 		})
 	}
 	f(nil, backendA)
@@ -247,23 +276,23 @@ func TestOrderOfBackups(t *testing.T) {
 		defer end(b)
 		var upstreams []WeightedURL
 		for i, addr := range addrs {
-			upstreams = append(upstreams, WeightedURL{"http://" + addr, 1, i >= 2})
+			upstreams = append(upstreams, WeightedURL{URL: "http://" + addr, Weight: 1, Backup: i >= 2})
 		}
-		u := b.Forwarder("", configFor("", several(upstreams...), attempts(2), balance(balanceHash), func(c *UpstreamConfig) { c.HashBy = hashByUser }))
+		u := b.Forwarder("", configFor("", several(upstreams...), attempts(2), balance(balanceHash), func(c *UpstreamConfig) { c.HashBy = "user" }))
 		w.set(addrs[0], 503)
 		w.set(addrs[1], 503)
 		used := map[string]string{}
 		for i := range 40 {
 			ex := newExchange(t, get("/"))
-			ex.Client.User = fmt.Sprint("user", i%20)
+			ex.HashKey = fmt.Sprint("user", i%20)
 			res := forward(t, u, ex)
 			if i == 0 && res.Tries != 3 {
 				t.Errorf("a request was answered after %d tries, want both upstreams and then a backup", res.Tries)
 			}
-			if first := used[ex.Client.User]; !slices.Contains(addrs[2:], res.Upstream) || first != "" && first != res.Upstream {
-				t.Errorf("%s went to %s, and before to %q", ex.Client.User, res.Upstream, first)
+			if first := used[ex.HashKey]; !slices.Contains(addrs[2:], res.Upstream) || first != "" && first != res.Upstream {
+				t.Errorf("%s went to %s, and before to %q", ex.HashKey, res.Upstream, first)
 			}
-			used[ex.Client.User] = res.Upstream
+			used[ex.HashKey] = res.Upstream
 		}
 		if len(w.heads(addrs[2])) == 0 || len(w.heads(addrs[3])) == 0 {
 			t.Error("the backups do not share the requests")
@@ -306,45 +335,49 @@ func TestOneClientCannotMoveOthersToBackup(t *testing.T) {
 	})
 }
 
-// A 429 can be about the account of the gateway. Nothing that one client can provoke moves the others to the backup.
+// A 429 can mean that the gateway's account is rate limited. A single client must not be able to move the others to the
+// backup.
 func TestBackupReplacesUpstreamWithUsedUpAccount(t *testing.T) {
 	t.Parallel()
 	f := func(status int, credential string, wantSame, wantFourth string) {
 		t.Helper()
-		synctest.Test(t, func(t *testing.T) {
-			w := newFakeNetwork(backendA, backendB)
-			b := newProxy(pool.Options{Dial: w.dial})
-			defer end(b)
-			u := b.Forwarder("", withBackup(attempts(0), func(c *UpstreamConfig) {
-				c.RequestHeaders.Set = map[string]secret.String{credential: "secret"}
-			}))
-			send := func(client string) (status int, by string) {
-				ex := newExchange(t, get("/"))
-				ex.Client.LimitAddr = netip.MustParseAddr(client)
-				by = forward(t, u, ex).Upstream
-				return ex.Response.StatusCode(), by
-			}
-			check := func(what, client, want string) {
-				t.Helper()
-				if _, by := send(client); by != want {
-					t.Errorf("%d with %s: %s was served by %s, want %s", status, credential, what, by, want)
+		t.Run(testutil.CaseName(credential, status), func(t *testing.T) {
+			t.Helper()
+			synctest.Test(t, func(t *testing.T) {
+				w := newFakeNetwork(backendA, backendB)
+				b := newProxy(pool.Options{Dial: w.dial})
+				defer end(b)
+				u := b.Forwarder("", withBackup(attempts(0), func(c *UpstreamConfig) {
+					c.RequestHeaders.Set = map[string]secret.String{credential: "secret"}
+				}))
+				send := func(client string) (status int, by string) {
+					ex := newExchange(t, get("/"))
+					ex.Client.LimitAddr = netip.MustParseAddr(client)
+					by = forward(t, u, ex).Upstream
+					return ex.Response.StatusCode(), by
 				}
-			}
-			for i, client := range []string{"192.0.2.11", "2001:db8::", "192.0.2.12"} {
-				check("a new client", "192.0.2.14", backendA)
-				w.set(backendA, status)
-				if got, _ := send(client); got != status {
-					t.Errorf("client %d got %d, want the response of the upstream", i, got)
+				check := func(what, client, want string) {
+					t.Helper()
+					if _, by := send(client); by != want {
+						t.Errorf("%d with %s: %s was served by %s, want %s", status, credential, what, by, want)
+					}
 				}
-				w.set(backendA, 200)
-				check("the same client", client, wantSame)
-			}
-			check("a fourth client", "192.0.2.14", wantFourth)
-			time.Sleep(maxLimitedTime)
-			check("a client after a minute", "192.0.2.11", backendA)
+				for i, client := range []string{"192.0.2.11", "2001:db8::", "192.0.2.12"} {
+					check("a new client", "192.0.2.14", backendA)
+					w.set(backendA, status)
+					if got, _ := send(client); got != status {
+						t.Errorf("client %d got %d, want the response of the upstream", i, got)
+					}
+					w.set(backendA, 200)
+					check("the same client", client, wantSame)
+				}
+				check("a fourth client", "192.0.2.14", wantFourth)
+				time.Sleep(maxLimitedTime)
+				check("a client after a minute", "192.0.2.11", backendA)
+			})
 		})
 	}
-	f(429, "X-Tenant", backendA, backendA) // it is about the account of the client
+	f(429, "X-Tenant", backendA, backendA) // the client's own account is limited
 	f(429, "Authorization", backendB, backendB)
 	f(429, "x-goog-api-key", backendB, backendB)
 	f(503, "Authorization", backendA, backendA) // the circuit breaker decides

@@ -64,7 +64,7 @@ func TestBreakersAreShared(t *testing.T) {
 }
 
 // A node that joins later gets the same state by anti-entropy.
-func TestFullSyncOfBreakers(t *testing.T) {
+func TestAntiEntropyOfBreakers(t *testing.T) {
 	t.Parallel()
 	up := startTestServer(t, always(status(503)))
 	members := func() []string { return []string{"a", "b"} }
@@ -195,7 +195,7 @@ func TestFailedReloadKeepsBreakers(t *testing.T) {
 	}
 }
 
-// An upstream that protects itself with 503 still completes other requests. One that has stopped doing so is dead.
+// An upstream that sheds load with 503 still completes other requests. It counts as dead only when it completes none.
 func TestUpstreamThatShedsLoadIsNotDead(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 )
 
@@ -51,7 +52,7 @@ func startChunkedResponse(t *testing.T, change ...func(*UpstreamConfig)) *chunke
 
 func (r *chunkedResponse) send(text string) { _, _ = io.WriteString(r.upstream, text) } // the test checks what arrives
 
-// Write is called for what the client gets.
+// Write receives the bytes that are sent to the client.
 func (r *chunkedResponse) Write(p []byte) (int, error) {
 	r.onChunk(string(p))
 	return r.received.Write(p)
@@ -85,11 +86,13 @@ func TestChunksCanArriveInAnyParts(t *testing.T) {
 func TestMalformedChunksAreErrors(t *testing.T) {
 	t.Parallel()
 	for _, chunk := range []string{"2\r\nabc\r\n", "+1\r\na\r\n", "0x1\r\na\r\n", "1\na\r\n", "\r\n\r\n", "10000000000000001\r\na\r\n"} {
-		r := startChunkedResponse(t)
-		r.send(chunk + "0\r\n\r\n")
-		if err := r.copyToClient(); err == nil || r.BodyErr == nil {
-			t.Errorf("%q: got %q without an error", chunk, r.received.String())
-		}
+		t.Run(testutil.CaseName(chunk), func(t *testing.T) {
+			r := startChunkedResponse(t)
+			r.send(chunk + "0\r\n\r\n")
+			if err := r.copyToClient(); err == nil || r.BodyErr == nil {
+				t.Errorf("%q: got %q without an error", chunk, r.received.String())
+			}
+		})
 	}
 }
 
@@ -108,22 +111,24 @@ func TestRestOfAChunkIsNoChunk(t *testing.T) {
 
 func TestIncompleteMessageRightAfterAChunk(t *testing.T) {
 	t.Parallel()
-	for _, linger := range []int{-1, 0} { // an ordinary close, and a reset
-		r := startChunkedResponse(t, func(c *UpstreamConfig) { c.IdleTimeoutMS = int(testTimeout.Milliseconds()) })
-		r.onChunk = func(data string) {
-			switch data {
-			case "a":
-				r.send("1\r\nb\r\n")
-			case "b":
-				r.send("1\r\nc\r\n")
-				_ = r.upstream.SetLinger(linger)
-				_ = r.upstream.Close()
+	for name, linger := range map[string]int{"close": -1, "reset": 0} {
+		t.Run(name, func(t *testing.T) {
+			r := startChunkedResponse(t, func(c *UpstreamConfig) { c.IdleTimeoutMS = int(testTimeout.Milliseconds()) })
+			r.onChunk = func(data string) {
+				switch data {
+				case "a":
+					r.send("1\r\nb\r\n")
+				case "b":
+					r.send("1\r\nc\r\n")
+					_ = r.upstream.SetLinger(linger)
+					_ = r.upstream.Close()
+				}
 			}
-		}
-		r.send("1\r\na\r\n")
-		if err := r.copyToClient(); err == nil || isTimeout(err) || r.BodyErr == nil {
-			t.Errorf("linger %d: got %q and %v, want an error that is no timeout", linger, r.received.String(), err)
-		}
+			r.send("1\r\na\r\n")
+			if err := r.copyToClient(); err == nil || isTimeout(err) || r.BodyErr == nil {
+				t.Errorf("linger %d: got %q and %v, want an error that is no timeout", linger, r.received.String(), err)
+			}
+		})
 	}
 }
 

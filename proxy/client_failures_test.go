@@ -6,8 +6,6 @@ import (
 	"errors"
 	"io"
 	"net"
-	"net/http"
-	"net/http/httptest"
 	"net/netip"
 	"os"
 	"strings"
@@ -111,8 +109,8 @@ func TestTimeoutOfLateRetryDoesNotCount(t *testing.T) {
 	})
 }
 
-// A gRPC client chooses its time limit. It must not open the breaker with requests that take longer, also if nobody
-// else sends any.
+// A gRPC client chooses its own deadline. Requests that exceed it must not open the breaker, even without other
+// traffic.
 func TestTimeLimitOfTheClientDoesNotOpenBreaker(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -134,24 +132,27 @@ func TestTimeLimitOfTheClientDoesNotOpenBreaker(t *testing.T) {
 	})
 }
 
-// One client can use up the file descriptors or local ports of the gateway. That is no failure of the upstream.
+// One client can exhaust the gateway's file descriptors or local ports. That is not an upstream failure.
 func TestLackOfDescriptorsOrPortsDoesNotOpenBreaker(t *testing.T) {
 	t.Parallel()
 	f := func(cause error, connectsFirst bool, want string) {
 		t.Helper()
-		up := startTestServer(t, always("HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"))
-		b := newTestProxy(t, pool.Options{Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
-			if connectsFirst {
-				connectsFirst = false
-				return new(net.Dialer).DialContext(ctx, network, addr)
+		t.Run(testutil.CaseName(cause, connectsFirst), func(t *testing.T) {
+			t.Helper()
+			up := startTestServer(t, always("HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"))
+			b := newTestProxy(t, pool.Options{Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
+				if connectsFirst {
+					connectsFirst = false
+					return new(net.Dialer).DialContext(ctx, network, addr)
+				}
+				return nil, &net.OpError{Op: "dial", Err: os.NewSyscallError("connect", cause)}
+			}})
+			u := b.Forwarder("", configFor(up.url))
+			for range 10 {
+				_, _ = u.Forward(t.Context(), newExchange(t, get("/")))
 			}
-			return nil, &net.OpError{Op: "dial", Err: os.NewSyscallError("connect", cause)}
-		}})
-		u := b.Forwarder("", configFor(up.url))
-		for range 10 {
-			_, _ = u.Forward(t.Context(), newExchange(t, get("/")))
-		}
-		checkBreaker(t, b, want)
+			checkBreaker(t, b, want)
+		})
 	}
 	f(syscall.EMFILE, false, "closed")
 	f(syscall.EADDRNOTAVAIL, true, "closed")
@@ -163,37 +164,40 @@ func TestOneClientCannotOpenBreaker(t *testing.T) {
 	t.Parallel()
 	f := func(response string) {
 		t.Helper()
-		synctest.Test(t, func(t *testing.T) {
-			up := newMemoryBackend(func(_ int, head string) string {
-				if strings.HasPrefix(head, "GET /report") {
-					time.Sleep(2 * time.Second)
-					return response
+		t.Run(testutil.CaseName(response), func(t *testing.T) {
+			t.Helper()
+			synctest.Test(t, func(t *testing.T) {
+				up := newMemoryBackend(func(_ int, head string) string {
+					if strings.HasPrefix(head, "GET /report") {
+						time.Sleep(2 * time.Second)
+						return response
+					}
+					return ok
+				})
+				b := newProxy(pool.Options{Dial: up.dial, Rand: func() float64 { return 0 }})
+				defer func() { time.Sleep(time.Minute); end(b) }()
+				u := b.Forwarder("", configFor(up.url, func(c *UpstreamConfig) { c.TimeoutMS = 3000 }))
+				send := func(client, path string) error {
+					ex := newExchange(t, get(path))
+					ex.Client.LimitAddr = netip.MustParseAddr(client)
+					_, err := u.Forward(t.Context(), ex)
+					return err
 				}
-				return ok
+				for range 20 {
+					go func() { _ = send("192.0.2.1", "/report") }()
+					go func() { _ = send("2001:db8::", "/report") }() // the same client
+				}
+				for range 50 {
+					if err := send("192.0.2.2", "/"); err != nil {
+						t.Fatalf("the other client: %v", err)
+					}
+					time.Sleep(100 * time.Millisecond)
+				}
+				for range 5 { // now the upstream fails for everybody
+					_, _ = send("192.0.2.1", "/report"), send("192.0.2.2", "/report")
+				}
+				checkBreaker(t, b, "open")
 			})
-			b := newProxy(pool.Options{Dial: up.dial, Rand: func() float64 { return 0 }})
-			defer func() { time.Sleep(time.Minute); end(b) }()
-			u := b.Forwarder("", configFor(up.url, func(c *UpstreamConfig) { c.TimeoutMS = 3000 }))
-			send := func(client, path string) error {
-				ex := newExchange(t, get(path))
-				ex.Client.LimitAddr = netip.MustParseAddr(client)
-				_, err := u.Forward(t.Context(), ex)
-				return err
-			}
-			for range 20 {
-				go func() { _ = send("192.0.2.1", "/report") }()
-				go func() { _ = send("2001:db8::", "/report") }() // the same client
-			}
-			for range 50 {
-				if err := send("192.0.2.2", "/"); err != nil {
-					t.Fatalf("the other client: %v", err)
-				}
-				time.Sleep(100 * time.Millisecond)
-			}
-			for range 5 { // now the upstream fails for everybody
-				_, _ = send("192.0.2.1", "/report"), send("192.0.2.2", "/report")
-			}
-			checkBreaker(t, b, "open")
 		})
 	}
 	f("HTTP/1.1 503 X\r\nContent-Length: 0\r\n\r\n")
@@ -238,18 +242,21 @@ func TestLateBodyIsNotTheNextResponse(t *testing.T) {
 	t.Parallel()
 	f := func(header string) {
 		t.Helper()
-		up := startTestServer(t, func(n int, _ string) string {
-			if n == 1 {
-				return header
+		t.Run(testutil.CaseName(header), func(t *testing.T) {
+			t.Helper()
+			up := startTestServer(t, func(n int, _ string) string {
+				if n == 1 {
+					return header
+				}
+				return ok
+			})
+			u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url))
+			forward(t, u, newExchange(t, get("/")))
+			forward(t, u, newExchange(t, get("/")))
+			if up.connections() != 2 {
+				t.Errorf("the next request uses the connection of the response %q", header)
 			}
-			return ok
 		})
-		u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url))
-		forward(t, u, newExchange(t, get("/")))
-		forward(t, u, newExchange(t, get("/")))
-		if up.connections() != 2 {
-			t.Errorf("the next request uses the connection of the response %q", header)
-		}
 	}
 	f("HTTP/1.1 204 No Content\r\nContent-Length: 40\r\n\r\n")
 	f("HTTP/1.1 204 No Content\r\nTransfer-Encoding: chunked\r\n\r\n")
@@ -260,15 +267,17 @@ func TestLateBodyIsNotTheNextResponse(t *testing.T) {
 func TestUnfinishedRequestResetsConnection(t *testing.T) {
 	t.Parallel()
 	errNotSent := errors.New("the request timed out before it was sent")
-	var f func(what, response string, abort bool, timeout int)
-	f = func(what, response string, abort bool, timeout int) {
+	// run returns the error with which the upstream sees its connection end.
+	run := func(t *testing.T, response string, abort bool, timeout time.Duration) error {
 		t.Helper()
 		port, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer port.Close()
-		u := newTestProxy(t, pool.Options{}).Forwarder("", configFor("http://"+port.Addr().String(), func(c *UpstreamConfig) { c.TimeoutMS = timeout }))
+		u := newTestProxy(t, pool.Options{}).Forwarder("", configFor("http://"+port.Addr().String(), func(c *UpstreamConfig) {
+			c.TimeoutMS = int(timeout.Milliseconds())
+		}))
 		ex := newExchange(t, get("/"))
 		ended := make(chan error, 1)
 		ctx, cancel := context.WithCancel(t.Context())
@@ -297,16 +306,29 @@ func TestUnfinishedRequestResetsConnection(t *testing.T) {
 		if _, err := u.Forward(ctx, ex); err == nil {
 			_ = ex.Response.CloseBodyStream()
 		}
-		switch err := <-ended; {
-		case errors.Is(err, errNotSent): // this machine is busy
-			f(what, response, abort, 10*timeout)
-		case !errors.Is(err, syscall.ECONNRESET):
-			t.Errorf("%s: the upstream got %v, want a reset", what, err)
+		// Unblock Accept, in case the request timed out before it connected.
+		if c, err := net.Dial("tcp", port.Addr().String()); err == nil {
+			_ = c.Close()
 		}
+		return <-ended
 	}
-	f("the client disconnects before the response", "", true, 100)
-	f("the client disconnects during the response", "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n", false, 100)
-	f("the request times out", "", false, 100)
+	f := func(what, response string, abort bool, timeout time.Duration) {
+		t.Helper()
+		t.Run(what, func(t *testing.T) {
+			t.Helper()
+			err := run(t, response, abort, timeout)
+			for errors.Is(err, errNotSent) && timeout < testTimeout { // this machine is busy
+				timeout *= 10
+				err = run(t, response, abort, timeout)
+			}
+			if !errors.Is(err, syscall.ECONNRESET) {
+				t.Errorf("the upstream got %v, want a reset", err)
+			}
+		})
+	}
+	f("the client disconnects before the response", "", true, testTimeout)
+	f("the client disconnects during the response", "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n", false, testTimeout)
+	f("the request times out", "", false, 100*time.Millisecond)
 }
 
 // One client can use a quarter of the connections of an upstream.
@@ -344,14 +366,14 @@ func TestOneClientCannotUseAllConnections(t *testing.T) {
 	checkBreaker(t, b, "closed")
 }
 
-// A subscription with GET, as browsers open it, costs a backend hardly anything. The answer of a language model does.
+// A browser's GET subscription costs a backend almost nothing, whereas a language model's streamed answer is expensive.
 func TestEventStreamsThatAreWorkCountAsConnections(t *testing.T) {
 	t.Parallel()
 	up := startTestServer(t, always("HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n"))
 	b := newTestProxy(t, pool.Options{})
 	u := b.Forwarder("", configFor(up.url, func(c *UpstreamConfig) { c.Connections = &pool.ConnectionsConfig{Max: 8} }))
 	b.Retain([]*Forwarder{u})
-	f := func(method string, want error) {
+	send := func(method string, want error) {
 		t.Helper()
 		ex := newExchange(t, request(method, "/"))
 		ex.Client.LimitAddr = netip.MustParseAddr("192.0.2.1")
@@ -361,47 +383,48 @@ func TestEventStreamsThatAreWorkCountAsConnections(t *testing.T) {
 		t.Cleanup(func() { _ = ex.Response.CloseBodyStream() })
 	}
 	for range 4 {
-		f("GET", nil)
+		send("GET", nil)
 	}
-	f("POST", nil)
-	f("POST", nil)
-	f("POST", ErrClientLimit)
+	send("POST", nil)
+	send("POST", nil)
+	send("POST", ErrClientLimit)
 }
 
 // Several people can wait for a long report. While the backend responds to others, their timeouts say nothing about it.
 func TestSlowResponsesDoNotOpenBreaker(t *testing.T) {
 	t.Parallel()
-	waiting := make(chan struct{})
-	server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-		if r.URL.Path == "/report" {
-			waiting <- struct{}{}
-			<-r.Context().Done()
+	synctest.Test(t, func(t *testing.T) {
+		up := newMemoryBackend(func(_ int, head string) string {
+			if strings.HasPrefix(head, "GET /report") {
+				time.Sleep(time.Second)
+			}
+			return ok
+		})
+		b := newProxy(pool.Options{Dial: up.dial})
+		defer end(b)
+		u := b.Forwarder("", configFor(up.url))
+		reports := b.Forwarder("", configFor(up.url, func(c *UpstreamConfig) { c.TimeoutMS = 200 }))
+		waitForReport := func(client byte, meanwhile func()) {
+			ex := newExchange(t, get("/report"))
+			ex.Client.LimitAddr = netip.AddrFrom4([4]byte{192, 0, 2, client})
+			done := make(chan error)
+			go func() {
+				_, err := reports.Forward(context.Background(), ex)
+				done <- err
+			}()
+			time.Sleep(time.Millisecond) // until the upstream has the request
+			meanwhile()
+			if err := <-done; !errors.Is(err, ErrTimeout) || !strings.Contains(err.Error(), "timeout_ms is 200") {
+				t.Errorf("got %v, want a timeout that names its key", err)
+			}
 		}
-	}))
-	t.Cleanup(server.Close)
-	b := newTestProxy(t, pool.Options{})
-	u := b.Forwarder("", configFor(server.URL))
-	reports := b.Forwarder("", configFor(server.URL, func(c *UpstreamConfig) { c.TimeoutMS = 200 }))
-	waitForReport := func(client byte, meanwhile func()) {
-		ex := newExchange(t, get("/report"))
-		ex.Client.LimitAddr = netip.AddrFrom4([4]byte{192, 0, 2, client})
-		done := make(chan error)
-		go func() {
-			_, err := reports.Forward(context.Background(), ex)
-			done <- err
-		}()
-		<-waiting
-		meanwhile()
-		if err := <-done; !errors.Is(err, ErrTimeout) || !strings.Contains(err.Error(), "timeout_ms is 200") {
-			t.Errorf("got %v, want a timeout that names its key", err)
+		for client := range byte(10) {
+			waitForReport(client, func() { forward(t, u, newExchange(t, get("/"))) })
 		}
-	}
-	for client := range byte(10) {
-		waitForReport(client, func() { forward(t, u, newExchange(t, get("/"))) })
-	}
-	checkBreaker(t, b, "closed")
-	for client := range byte(5) {
-		waitForReport(client, func() {})
-	}
-	checkBreaker(t, b, "open")
+		checkBreaker(t, b, "closed")
+		for client := range byte(5) {
+			waitForReport(client, func() {})
+		}
+		checkBreaker(t, b, "open")
+	})
 }

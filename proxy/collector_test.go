@@ -7,6 +7,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	dto "github.com/prometheus/client_model/go"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 )
 
@@ -47,14 +48,14 @@ func TestConnectionMetrics(t *testing.T) {
 	})
 	b := newTestProxy(t, pool.Options{Registerer: reg})
 	u := b.Forwarder("", configFor(up.url))
-	f := func(inUse, idle float64) {
+	expect := func(inUse, idle float64) {
 		t.Helper()
 		got := gaugesOf(t, reg, "gateway_upstream_connections")
 		if got[up.addr+" in_use "] != inUse || got[up.addr+" idle "] != idle || len(got) != 2 {
 			t.Errorf("got %v, want %g in use and %g idle", got, inUse, idle)
 		}
 	}
-	f(0, 0)
+	expect(0, 0)
 	done := make(chan error, 2)
 	for range 2 {
 		ex := newExchange(t, get("/"))
@@ -65,14 +66,14 @@ func TestConnectionMetrics(t *testing.T) {
 	}
 	<-arrived
 	<-arrived
-	f(2, 0)
+	expect(2, 0)
 	close(release)
 	for range 2 {
 		if err := <-done; err != nil {
 			t.Error(err)
 		}
 	}
-	f(0, 2)
+	expect(0, 2)
 	b.Retain(nil)
 	if got := gaugesOf(t, reg, "gateway_upstream_connections"); len(got) != 0 {
 		t.Errorf("%v of an upstream that is gone", got)
@@ -85,22 +86,22 @@ func TestConnectionMetrics(t *testing.T) {
 func TestRetryBudgetMetrics(t *testing.T) {
 	t.Parallel()
 	reg := prometheus.NewRegistry()
-	at := time.Unix(1_700_000_000, 0)
-	b := newTestProxy(t, pool.Options{Registerer: reg, Now: func() time.Time { return at }})
+	clock := testutil.NewClock(time.Unix(1_700_000_000, 0))
+	b := newTestProxy(t, pool.Options{Registerer: reg, Now: clock.Now})
 	u := b.Forwarder("", configFor("http://10.0.0.1:80"))
-	f := func(want float64) {
+	expect := func(want float64) {
 		t.Helper()
 		if got := gaugesOf(t, reg, "gateway_upstream_retry_budget")["10.0.0.1:80 "]; got != want {
 			t.Errorf("got %g, want %g", got, want)
 		}
 	}
-	f(10)
+	expect(10)
 	for range 4 {
-		u.upstreams[0].Retries.TryWithdraw(at)
+		u.upstreams[0].Retries.TryWithdraw(clock.Now())
 	}
-	f(6)
-	at = at.Add(1500 * time.Millisecond)
-	f(7.5)
-	at = at.Add(time.Hour)
-	f(10)
+	expect(6)
+	clock.Advance(1500 * time.Millisecond)
+	expect(7.5)
+	clock.Advance(time.Hour)
+	expect(10)
 }

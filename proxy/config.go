@@ -1,9 +1,11 @@
 package proxy
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net/url"
+	"reflect"
 	"slices"
 	"strconv"
 	"strings"
@@ -11,7 +13,7 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/internal/check"
-	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
+	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
@@ -28,12 +30,16 @@ type UpstreamConfig struct {
 	Upstreams []WeightedURL `yaml:"upstreams"`
 	// Balance is p2c, round_robin or hash.
 	Balance string `yaml:"balance"`
-	// HashBy is the key for Balance hash: ip, user or header:NAME.
+	// HashBy is the key for Balance hash, see [reqvalue.Name].
 	HashBy string `yaml:"hash_by"`
 	// StripPrefix is removed from the request path. It matches whole segments only.
 	StripPrefix string `yaml:"strip_prefix"`
 	// PreserveHost forwards the client's Host header.
 	PreserveHost bool `yaml:"preserve_host"`
+	// UpstreamHost is a fixed Host header, which wins over PreserveHost. The TLS server name still comes from the URL.
+	UpstreamHost string `yaml:"upstream_host"`
+	// PrefixRedirects is for applications that do not know their prefix: all their redirects get it.
+	PrefixRedirects bool `yaml:"prefix_redirects"`
 	// TranslateDestination gives the Destination of a WebDAV request the address of the upstream. Otherwise it keeps
 	// the public one.
 	TranslateDestination bool `yaml:"translate_destination"`
@@ -50,6 +56,8 @@ type UpstreamConfig struct {
 	RequestHeaders rewrite.Rules[secret.String] `yaml:"request_headers"`
 	// TLS applies to https and h2 URLs.
 	TLS pool.TLSConfig `yaml:"upstream_tls"`
+	// UseHTTPSProxy connects through the proxy in HTTPS_PROXY, unless NO_PROXY excludes the upstream.
+	UseHTTPSProxy bool `yaml:"use_https_proxy"`
 }
 
 // WeightedURL is one of several upstreams of a route.
@@ -59,6 +67,8 @@ type WeightedURL struct {
 	Weight int `yaml:"weight"`
 	// Backup means that the upstream only gets requests while no other one of the route is available.
 	Backup bool `yaml:"backup"`
+	// RequestHeaders apply after the rules of the route, and only to requests for this upstream.
+	RequestHeaders rewrite.Rules[secret.String] `yaml:"request_headers"`
 }
 
 // SetDefaults is called for each list element before it is decoded.
@@ -80,6 +90,8 @@ type RetryConfig struct {
 	Statuses []int `yaml:"statuses"`
 	// BudgetRatio limits retries to this fraction of the requests to an upstream.
 	BudgetRatio float64 `yaml:"budget_ratio"`
+	// MaxBodyBytes is the size up to which the caller keeps a request body in memory, so that it can be sent again.
+	MaxBodyBytes int `yaml:"max_body_bytes"`
 }
 
 const (
@@ -94,11 +106,11 @@ const (
 func DefaultUpstreamConfig() UpstreamConfig {
 	return UpstreamConfig{
 		Balance:              balanceP2C,
-		HashBy:               hashByIP,
+		HashBy:               reqvalue.IP,
 		TranslateDestination: true,
 		TimeoutMS:            120_000, IdleTimeoutMS: 300_000,
 		Retry: RetryConfig{
-			Attempts: 0, BackoffMS: 100, BudgetRatio: 0.2,
+			Attempts: 0, BackoffMS: 100, BudgetRatio: 0.2, MaxBodyBytes: 4 << 20,
 			Methods:  []string{"GET", "HEAD", "OPTIONS", "TRACE", "PUT", "DELETE"},
 			Statuses: []int{fasthttp.StatusBadGateway, fasthttp.StatusServiceUnavailable, fasthttp.StatusGatewayTimeout},
 		},
@@ -111,10 +123,14 @@ func (c UpstreamConfig) Validate() error {
 	if c.StripPrefix != "" && !router.IsPlainPath(c.StripPrefix) {
 		prefixErr = fmt.Errorf("strip_prefix: must be a canonical path such as /api/users, got %q", c.StripPrefix)
 	}
+	health := cmp.Or(c.HealthCheck, &pool.HealthCheckConfig{})
 	return errors.Join(
 		c.checkURLs(),
 		checkBalance(c.Balance, c.HashBy),
 		prefixErr,
+		checkHost("upstream_host", c.UpstreamHost),
+		checkHost("health_check.host", health.Host),
+		rewrite.ValidateHeaders("health_check.headers", health.Headers),
 		check.Between("timeout_ms", c.TimeoutMS, 1, maxTimeoutMS),
 		check.Between("idle_timeout_ms", c.IdleTimeoutMS, 1, 24*maxTimeoutMS),
 		c.Retry.validate(),
@@ -126,7 +142,7 @@ func (c UpstreamConfig) Validate() error {
 // poolConfig returns the settings for one upstream of the route.
 func (c UpstreamConfig) poolConfig(url upstreamURL) pool.Config {
 	return pool.Config{
-		Address: url.Address, Authority: url.authority,
+		Address: url.Address, UseHTTPSProxy: c.UseHTTPSProxy,
 		TLS: c.TLS, Breaker: c.Breaker, Connections: c.Connections, HealthCheck: c.HealthCheck,
 	}
 }
@@ -142,7 +158,7 @@ func ValidateShared(routes []UpstreamConfig) error {
 }
 
 // checkConsistent compares the section of each route with the first route that defines it.
-func checkConsistent[T comparable](routes []UpstreamConfig, section string, sectionOf func(UpstreamConfig) *T) error {
+func checkConsistent[T any](routes []UpstreamConfig, section string, sectionOf func(UpstreamConfig) *T) error {
 	var errs []error
 	hint := ", or be omitted"
 	if section == "upstream_tls" {
@@ -162,8 +178,8 @@ func checkConsistent[T comparable](routes []UpstreamConfig, section string, sect
 			other, known := first[a.Address]
 			if !known {
 				first[a.Address] = i
-			} else if *sectionOf(routes[other]) != *value {
-				errs = append(errs, fmt.Errorf("routes[%d].%s: must equal that of routes[%d], which has the same upstream %s%s",
+			} else if !reflect.DeepEqual(sectionOf(routes[other]), value) {
+				errs = append(errs, fmt.Errorf("routes[%d].%s: must be the same as in routes[%d], which has the same upstream %s%s",
 					i, section, other, w.URL, hint))
 			}
 		}
@@ -193,6 +209,7 @@ func (c UpstreamConfig) checkURLs() error {
 		at := fmt.Sprintf("upstreams[%d]", i)
 		a, err := parseURL(w.URL)
 		errs = append(errs, check.Field(at+".url", err), check.Between(at+".weight", w.Weight, 1, maxWeight))
+		errs = append(errs, w.RequestHeaders.Validate(at+".request_headers"))
 		if first, twice := seen[a.Address]; twice && err == nil {
 			errs = append(errs, fmt.Errorf("%s.url: must differ from upstreams[%d] in host or port, got %q", at, first, w.URL))
 		}
@@ -204,12 +221,22 @@ func (c UpstreamConfig) checkURLs() error {
 	return errors.Join(errs...)
 }
 
+func checkHost(field, host string) error {
+	const allowed = "abcdefghijklmnopqrstuvwxyz0123456789-._:[]"
+	u, err := url.Parse("//" + host)
+	if host != "" && (err != nil || u.Hostname() == "" || strings.Trim(strings.ToLower(host), allowed) != "") {
+		return fmt.Errorf("%s: must be host[:port] such as bucket.example.com, got %q", field, host)
+	}
+	return nil
+}
+
 func (c RetryConfig) validate() error {
 	errs := []error{
 		check.Between("retry.attempts", c.Attempts, 0, maxAttempts),
 		check.Between("retry.backoff_ms", c.BackoffMS, 0, maxBackoffMS),
 		check.Between("retry.try_timeout_ms", c.TryTimeoutMS, 0, maxTimeoutMS),
 		check.Between("retry.budget_ratio", c.BudgetRatio, 0, 1),
+		check.Between("retry.max_body_bytes", c.MaxBodyBytes, 0, 1<<30),
 	}
 	for i, method := range c.Methods {
 		errs = append(errs, check.Field(fmt.Sprintf("retry.methods[%d]", i), router.CheckMethod(method)))
@@ -224,9 +251,8 @@ func checkBalance(balance, hashBy string) error {
 	if err := check.OneOf("balance", balance, balanceP2C, balanceRoundRobin, balanceHash); err != nil {
 		return err
 	}
-	name, isHeader := strings.CutPrefix(hashBy, hashByHeader)
-	if known := hashBy == hashByIP || hashBy == hashByUser || isHeader && httptoken.IsValid(name); !known {
-		return fmt.Errorf("hash_by: must be ip, user or header:NAME, got %q", hashBy)
+	if _, ok := reqvalue.ParseName(hashBy); !ok {
+		return fmt.Errorf("hash_by: must be one of %s, got %q", reqvalue.Allowed, hashBy)
 	}
 	return nil
 }

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
@@ -14,15 +15,18 @@ func TestUpstreamConfigValidate(t *testing.T) {
 	t.Parallel()
 	f := func(want string, change func(*UpstreamConfig)) {
 		t.Helper()
-		c := configFor("http://users:8080")
-		change(&c)
-		err := c.Validate()
-		switch {
-		case want == "" && err != nil:
-			t.Errorf("got %v, want none", err)
-		case want != "" && (err == nil || !strings.HasPrefix(err.Error(), want)):
-			t.Errorf("got %v, want %q", err, want)
-		}
+		t.Run(testutil.CaseName(want), func(t *testing.T) {
+			t.Helper()
+			c := configFor("http://users:8080")
+			change(&c)
+			err := c.Validate()
+			switch {
+			case want == "" && err != nil:
+				t.Errorf("got %v, want none", err)
+			case want != "" && (err == nil || !strings.HasPrefix(err.Error(), want)):
+				t.Errorf("got %v, want %q", err, want)
+			}
+		})
 	}
 	f("", func(*UpstreamConfig) {})
 	f("", func(c *UpstreamConfig) { c.URL = "https://users/base/v1/" })
@@ -35,20 +39,24 @@ func TestUpstreamConfigValidate(t *testing.T) {
 	f("upstream: must have no user", func(c *UpstreamConfig) { c.URL = "http://x#a" })
 	f("upstream: must have a port between", func(c *UpstreamConfig) { c.URL = "http://x:70000" })
 	f("upstream: must have a canonical path", func(c *UpstreamConfig) { c.URL = "http://x/a/../b" })
+	f("health_check.host: must be host[:port]", func(c *UpstreamConfig) { c.HealthCheck = &pool.HealthCheckConfig{Host: "a/b"} })
+	f("health_check.headers.Host: must not be", func(c *UpstreamConfig) {
+		c.HealthCheck = &pool.HealthCheckConfig{Headers: map[string]secret.String{"Host": "a"}}
+	})
 	several := func(urls ...WeightedURL) func(*UpstreamConfig) {
 		return func(c *UpstreamConfig) { c.URL, c.Upstreams = "", urls }
 	}
-	f("", several(WeightedURL{"http://a", 1, false}, WeightedURL{"https://a", 1000, false}, WeightedURL{"http://a:81/v1", 5, false}))
-	f("upstreams[1].url: must be an http, https, h2c or h2 URL", several(WeightedURL{"http://a", 1, false}, WeightedURL{"b", 1, false}))
-	f("upstreams[0].weight: must be between 1 and 1000, got 0", several(WeightedURL{"http://a", 0, false}))
-	f(`upstreams[1].url: must differ from upstreams[0] in host or port, got "http://A/x"`, several(WeightedURL{"http://a:80", 1, false}, WeightedURL{"http://A/x", 1, false}))
-	f("", several(WeightedURL{"http://a", 1, true}, WeightedURL{"http://b", 1, false}))
-	f("upstreams[0].backup: must be false for at least one", several(WeightedURL{"http://a", 1, true}, WeightedURL{"http://b", 1, true}))
-	f("upstreams: must not be set together with upstream", func(c *UpstreamConfig) { c.Upstreams = []WeightedURL{{"http://a", 1, false}} })
+	f("", several(WeightedURL{URL: "http://a", Weight: 1}, WeightedURL{URL: "https://a", Weight: 1000}, WeightedURL{URL: "http://a:81/v1", Weight: 5}))
+	f("upstreams[1].url: must be an http, https, h2c or h2 URL", several(WeightedURL{URL: "http://a", Weight: 1}, WeightedURL{URL: "b", Weight: 1}))
+	f("upstreams[0].weight: must be between 1 and 1000, got 0", several(WeightedURL{URL: "http://a", Weight: 0}))
+	f(`upstreams[1].url: must differ from upstreams[0] in host or port, got "http://A/x"`, several(WeightedURL{URL: "http://a:80", Weight: 1}, WeightedURL{URL: "http://A/x", Weight: 1}))
+	f("", several(WeightedURL{URL: "http://a", Weight: 1, Backup: true}, WeightedURL{URL: "http://b", Weight: 1}))
+	f("upstreams[0].backup: must be false for at least one", several(WeightedURL{URL: "http://a", Weight: 1, Backup: true}, WeightedURL{URL: "http://b", Weight: 1, Backup: true}))
+	f("upstreams: must not be set together with upstream", func(c *UpstreamConfig) { c.Upstreams = []WeightedURL{{URL: "http://a", Weight: 1}} })
 	f(`balance: must be one of p2c, round_robin, hash, got "random"`, func(c *UpstreamConfig) { c.Balance = "random" })
 	f("", func(c *UpstreamConfig) { c.Balance, c.HashBy = "hash", "header:X-Tenant" })
-	f(`hash_by: must be ip, user or header:NAME, got "header:"`, func(c *UpstreamConfig) { c.HashBy = "header:" })
-	f(`hash_by: must be ip, user or header:NAME, got "cookie"`, func(c *UpstreamConfig) { c.HashBy = "cookie" })
+	f(`hash_by: must be one of ip, user, scheme, host, uri, header:NAME, claim:NAME, query:NAME, cookie:NAME, got "header:"`, func(c *UpstreamConfig) { c.HashBy = "header:" })
+	f(`hash_by: must be one of ip, user, scheme, host, uri, header:NAME, claim:NAME, query:NAME, cookie:NAME, got "cookie"`, func(c *UpstreamConfig) { c.HashBy = "cookie" })
 	f("strip_prefix: must be", func(c *UpstreamConfig) { c.StripPrefix = "api" })
 	f("timeout_ms: must be between 1 and 3600000, got 0", func(c *UpstreamConfig) { c.TimeoutMS = 0 })
 	f("retry.attempts: must be between 0 and 10, got -1", func(c *UpstreamConfig) { c.Retry.Attempts = -1 })
@@ -102,14 +110,17 @@ func TestRoutesMustAgreeOnUpstreamSettings(t *testing.T) {
 	t.Parallel()
 	f := func(want string, change ...func(*UpstreamConfig)) {
 		t.Helper()
-		var routes []UpstreamConfig
-		for _, c := range change {
-			routes = append(routes, configFor("http://users", c))
-		}
-		err := ValidateShared(routes)
-		if want == "" && err != nil || want != "" && (err == nil || err.Error() != want) {
-			t.Errorf("got %v, want %q", err, want)
-		}
+		t.Run(testutil.CaseName(want), func(t *testing.T) {
+			t.Helper()
+			var routes []UpstreamConfig
+			for _, c := range change {
+				routes = append(routes, configFor("http://users", c))
+			}
+			err := ValidateShared(routes)
+			if want == "" && err != nil || want != "" && (err == nil || err.Error() != want) {
+				t.Errorf("got %v, want %q", err, want)
+			}
+		})
 	}
 	silent := func(*UpstreamConfig) {}
 	conns := func(n int) func(*UpstreamConfig) {
@@ -126,9 +137,9 @@ func TestRoutesMustAgreeOnUpstreamSettings(t *testing.T) {
 	}
 	inherits := func(c *UpstreamConfig) { c.Breaker = nil }
 	f("", inherits, opens(3), inherits, opens(3))
-	f("routes[2].breaker: must equal that of routes[1], which has the same upstream http://users, or be omitted", inherits, opens(3), opens(4))
+	f("routes[2].breaker: must be the same as in routes[1], which has the same upstream http://users, or be omitted", inherits, opens(3), opens(4))
 	f("", silent, conns(1), silent, conns(1), elsewhere)
 	f("", check("/a"), silent, check("/a"))
-	f("routes[2].connections: must equal that of routes[1], which has the same upstream http://users, or be omitted", silent, conns(1), conns(2))
-	f("routes[1].health_check: must equal that of routes[0], which has the same upstream http://users, or be omitted", check("/a"), check("/b"))
+	f("routes[2].connections: must be the same as in routes[1], which has the same upstream http://users, or be omitted", silent, conns(1), conns(2))
+	f("routes[1].health_check: must be the same as in routes[0], which has the same upstream http://users, or be omitted", check("/a"), check("/b"))
 }

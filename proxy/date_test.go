@@ -36,30 +36,32 @@ func TestDateOfTheUpstreamIsKept(t *testing.T) {
 			"4\r\nbody\r\n0\r\nX-T: 1\r\n\r\n"
 	})
 	http2, _ := http2Upstream(t, false, handler)
-	for _, url := range []string{http1.url, http2} {
-		u := newTestProxy(t, pool.Options{Now: func() time.Time { return now }}).Forwarder("", configFor(url))
-		for _, path := range []string{"/old", "/new"} {
-			ex := newExchange(t, get(path))
-			forward(t, u, ex)
-			var sent bytes.Buffer
-			if _, err := ex.Response.WriteTo(&sent); err != nil {
-				t.Fatal(err)
+	for name, url := range map[string]string{"HTTP1": http1.url, "HTTP2": http2} {
+		t.Run(name, func(t *testing.T) {
+			u := newTestProxy(t, pool.Options{Now: func() time.Time { return now }}).Forwarder("", configFor(url))
+			for _, path := range []string{"/old", "/new"} {
+				ex := newExchange(t, get(path))
+				forward(t, u, ex)
+				var sent bytes.Buffer
+				if _, err := ex.Response.WriteTo(&sent); err != nil {
+					t.Fatal(err)
+				}
+				got, err := http.ReadResponse(bufio.NewReader(&sent), nil)
+				if err != nil {
+					t.Fatal(err)
+				}
+				dates := got.Header.Values("Date")
+				if len(dates) != 1 || (dates[0] == old) != (path == "/old") {
+					t.Errorf("%s%s: the client gets the dates %q", url, path, dates)
+				}
+				if got.StatusCode != 404 || len(got.Header.Values("Vary")) != 2 || len(got.Cookies()) != 1 || string(ex.Response.Body()) != "body" {
+					t.Errorf("%s%s: the response has changed: %v", url, path, got)
+				}
+				if trailer := ex.Response.Header.Peek("X-T"); url == http1.url && string(trailer) != "1" {
+					t.Errorf("%s%s: the trailer is %q", url, path, trailer)
+				}
 			}
-			got, err := http.ReadResponse(bufio.NewReader(&sent), nil)
-			if err != nil {
-				t.Fatal(err)
-			}
-			dates := got.Header.Values("Date")
-			if len(dates) != 1 || (dates[0] == old) != (path == "/old") {
-				t.Errorf("%s%s: the client gets the dates %q", url, path, dates)
-			}
-			if got.StatusCode != 404 || len(got.Header.Values("Vary")) != 2 || len(got.Cookies()) != 1 || string(ex.Response.Body()) != "body" {
-				t.Errorf("%s%s: the response has changed: %v", url, path, got)
-			}
-			if trailer := ex.Response.Header.Peek("X-T"); url == http1.url && string(trailer) != "1" {
-				t.Errorf("%s%s: the trailer is %q", url, path, trailer)
-			}
-		}
+		})
 	}
 }
 

@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -10,6 +11,7 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/go-api-gateway-pro/gateway/internal/header"
+	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 	"github.com/go-api-gateway-pro/gateway/proxy/grpc"
 	"github.com/go-api-gateway-pro/gateway/proxy/transport"
@@ -82,8 +84,15 @@ type Exchange struct {
 	// Trace is sent as traceparent and tracestate if the attempt has no span of its own. If it is
 	// invalid, the client's headers are forwarded.
 	Trace trace.SpanContext
+	// Injector returns the headers to send instead of traceparent and tracestate, such as B3 headers. An empty value
+	// removes the client's header. It may be nil.
+	Injector func(trace.SpanContext) map[string]string
 	// Headers are set on the request. Client headers with the same or a confusable name are removed.
 	Headers []Header
+	// Values has the request values that [Forwarder.Values] names.
+	Values reqvalue.Values
+	// HashKey is the request value that [Forwarder.HashBy] names. If it is empty, the address of the client is used.
+	HashKey string
 	// Remove lists more client headers to remove.
 	Remove []string
 	// RemoveCookie is the name of a cookie to remove, or "".
@@ -93,12 +102,17 @@ type Exchange struct {
 	// Deadline is when the upstream must have responded. If it is zero, timeout_ms applies. Missing it counts for the
 	// breaker. Missing only the deadline of the context does not, because the client has chosen that one.
 	Deadline time.Time
+	// Wanted is for a call whose context outlives its client: once Wanted is cancelled, no attempt begins.
+	// It can be nil.
+	Wanted context.Context
 	// GRPC is the gRPC format of the request. It is empty for other requests.
 	GRPC grpc.Format
 	// Interim receives the 1xx responses before the final one. If it is nil, they are dropped.
 	Interim transport.InterimSender
 	// OnBody is called with each part of a streamed response that is read. It can be nil.
 	OnBody func(part []byte)
+	// BeforeRead is called when the client is ready for the next part of a streamed response. It can be nil.
+	BeforeRead func()
 
 	Output
 }
@@ -111,6 +125,8 @@ type Output struct {
 	// is closed.
 	BytesSent int64
 	BodyErr   error
+	// IsCutShort reports, after the stream is closed, that OnBody has not seen the end of the body.
+	IsCutShort bool
 }
 
 // Client is what the gateway knows about the client of a request.
@@ -119,8 +135,6 @@ type Client struct {
 	// LimitAddr is the address under which the connections of the client are counted, see
 	// [pool.ConnectionsConfig]. If it is invalid, they are not counted.
 	LimitAddr netip.Addr
-	// User is the authenticated user, or "". It can be the key for Balance hash.
-	User string
 }
 
 // ReadToEnd lets OnBody receive a streamed response to its end, even if the body is closed before, as long as the
@@ -136,8 +150,14 @@ func (ex *Exchange) ReadToEnd() {
 type Result struct {
 	// Upstream is the ip:port of the last attempt, or "".
 	Upstream string
+	// IsBackup reports whether the last attempt went to a backup.
+	IsBackup bool
+	// Status is the status of the last attempt, or its equivalent for gRPC. It is 0 without a response.
+	Status int
 	// Tries is the number of attempts. A pooled connection that turned out to be closed does not count.
 	Tries int
 	// WasSent reports whether an upstream may have received the request.
 	WasSent bool
+	// MissedRetry reports that the last attempt would have been repeated if the request body were not a stream.
+	MissedRetry bool
 }

@@ -61,9 +61,11 @@ type forwardCall struct {
 	onlyBackups bool
 	// isTranslated means that out was translated from gRPC-Web to gRPC.
 	isTranslated bool
+	// routeHeader is the header of out without the rules of the current upstream, or nil if that has none.
+	routeHeader *fasthttp.RequestHeader
 
 	result     Result
-	last       transport.Result // of the last attempt
+	last       transport.Result // result of the last attempt
 	candidates *candidateSet    // from which the last attempt was selected
 	current    *candidate       // backend of the last attempt
 	tried      [4]*pool.Backend // ring buffer of the latest attempts
@@ -72,7 +74,7 @@ type forwardCall struct {
 // run makes attempts until one has a final result.
 func (f *forwardCall) run() error {
 	for {
-		if err := f.ctx.Err(); errors.Is(err, context.Canceled) {
+		if err := cmp.Or(f.ex.Wanted, f.ctx).Err(); errors.Is(err, context.Canceled) {
 			return fmt.Errorf("cannot forward to %s: %w", f.Name(), err)
 		}
 		if f.result.Tries == 0 && !f.began.Before(f.deadline) {
@@ -103,17 +105,20 @@ func (f *forwardCall) attempt(c *candidate, ticket pool.Ticket) (addressChanged 
 		// A client whose requests fail everywhere must not take the idle backup away from others.
 		ticket.IgnoreFailure = c.upstream.isBackup
 	}
+	ticket.IgnoreFailure = ticket.IgnoreFailure || f.ignoresFailures
 	f.current, f.tried[f.result.Tries%len(f.tried)] = c, c.Backend
 	f.result.Tries++
-	f.result.Upstream = c.Addr
+	f.result.Upstream, f.result.IsBackup = c.Addr, c.upstream.isBackup
 	f.last = transport.Result{Outcome: transport.Aborted} // in case of a panic
-	defer func() { c.Done(ticket, &f.last, time.Since(f.began)) }()
+	defer f.recordAttempt(c, ticket, f.startTiming(c))
 
+	f.undoUpstreamRules()
 	f.setURL(f.ex, &f.out.Header, c.upstream.url)
 	span := f.startSpan(c)
 	f.send(c)
+	f.result.Status = f.last.Status
 	f.result.WasSent = f.result.WasSent || f.last.Outcome.WasSent()
-	if f.last.Status == fasthttp.StatusTooManyRequests && f.hasBackups {
+	if f.last.Status == fasthttp.StatusTooManyRequests && f.hasBackups && c.upstream.hasSharedAccount {
 		f.recordAccountLimit(c)
 	}
 	c.upstream.Metrics.CountAttempt(&f.last)
@@ -145,9 +150,7 @@ func (f *forwardCall) send(c *candidate) {
 		}
 	}()
 
-	if c.upstream.Address.HTTP2 {
-		f.translateGRPCWebRequest()
-	}
+	f.adaptTo(c.upstream)
 	f.last = c.transport.RoundTrip(f.ctx, f.out, ex.Response)
 	if f.last.StaleConn && f.canResend() {
 		f.last = c.transport.RoundTrip(f.ctx, f.out, ex.Response)
@@ -191,7 +194,8 @@ func (f *forwardCall) excuse(timeLeft time.Duration) {
 	if end, ok := f.ctx.Deadline(); ok && !time.Now().Before(end) {
 		last.Inconclusive = true // the client has chosen the deadline
 		if hasFailed {
-			last.Outcome = transport.TimedOut // the context has closed the connection, or a gRPC server has ended the call
+			// The context has closed the connection, or a gRPC server has ended the call.
+			last.Outcome = transport.TimedOut
 		}
 	}
 	if last.Status == fasthttp.StatusBadGateway && f.ex.Destination != "" {

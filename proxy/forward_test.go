@@ -6,7 +6,6 @@ import (
 	"net"
 	"strconv"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -16,6 +15,7 @@ import (
 	"github.com/valyala/fasthttp"
 	"github.com/valyala/fasthttp/fasthttputil"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 )
 
@@ -27,15 +27,18 @@ func TestRetry(t *testing.T) {
 	t.Parallel()
 	f := func(method string, tries int, answers []string, wantStatus int, wantErr error, wantSent int) {
 		t.Helper()
-		up := startTestServer(t, func(n int, _ string) string { return answers[min(n, len(answers))-1] })
-		ex := newExchange(t, request(method, "/", "Content-Length: 0"))
-		_, err := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url, attempts(tries))).Forward(t.Context(), ex)
-		if !errors.Is(err, wantErr) || err == nil && ex.Response.StatusCode() != wantStatus {
-			t.Errorf("%s %q: got %d, %v", method, answers, ex.Response.StatusCode(), err)
-		}
-		if got := len(up.received()); got != wantSent {
-			t.Errorf("%s %q: sent %d times, want %d", method, answers, got, wantSent)
-		}
+		t.Run(testutil.CaseName(method, tries, answers), func(t *testing.T) {
+			t.Helper()
+			up := startTestServer(t, func(n int, _ string) string { return answers[min(n, len(answers))-1] })
+			ex := newExchange(t, request(method, "/", "Content-Length: 0"))
+			_, err := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url, attempts(tries))).Forward(t.Context(), ex)
+			if !errors.Is(err, wantErr) || err == nil && ex.Response.StatusCode() != wantStatus {
+				t.Errorf("%s %q: got %d, %v", method, answers, ex.Response.StatusCode(), err)
+			}
+			if got := len(up.received()); got != wantSent {
+				t.Errorf("%s %q: sent %d times, want %d", method, answers, got, wantSent)
+			}
+		})
 	}
 	f("GET", 3, []string{status(503), status(502), ok}, 200, nil, 3)
 	f("GET", 2, []string{status(503)}, 503, nil, 3)
@@ -143,18 +146,21 @@ func TestStaleConnection(t *testing.T) {
 	t.Parallel()
 	f := func(method string) {
 		t.Helper()
-		up := startTestServer(t, always(ok))
-		u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url))
-		for range 5 {
-			ex := newExchange(t, request(method, "/", "Content-Length: 0"))
-			if res := forward(t, u, ex); res.Tries != 1 || ex.Response.StatusCode() != 200 {
-				t.Errorf("%s: got %+v, %d", method, res, ex.Response.StatusCode())
+		t.Run(testutil.CaseName(method), func(t *testing.T) {
+			t.Helper()
+			up := startTestServer(t, always(ok))
+			u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url))
+			for range 5 {
+				ex := newExchange(t, request(method, "/", "Content-Length: 0"))
+				if res := forward(t, u, ex); res.Tries != 1 || ex.Response.StatusCode() != 200 {
+					t.Errorf("%s: got %+v, %d", method, res, ex.Response.StatusCode())
+				}
+				up.closeConns()
 			}
-			up.closeConns()
-		}
-		if got := len(up.received()); got != 5 {
-			t.Errorf("%s: sent %d times, want 5", method, got)
-		}
+			if got := len(up.received()); got != 5 {
+				t.Errorf("%s: sent %d times, want 5", method, got)
+			}
+		})
 	}
 	f("GET")
 	f("POST")
@@ -219,13 +225,16 @@ func TestOnlySafeMethodsAreSentAgain(t *testing.T) {
 	t.Parallel()
 	f := func(method string, retries, want int) {
 		t.Helper()
-		up := startTestServer(t, func(n int, _ string) string { return []string{ok, "", ok}[n-1] })
-		u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url, attempts(retries)))
-		forward(t, u, newExchange(t, get("/")))
-		_, err := u.Forward(t.Context(), newExchange(t, request(method, "/", "Content-Length: 0")))
-		if got := len(up.received()) - 1; got != want || (err == nil) != (want == 2) {
-			t.Errorf("%s with %d retries: sent %d times, want %d (%v)", method, retries, got, want, err)
-		}
+		t.Run(testutil.CaseName(method, retries), func(t *testing.T) {
+			t.Helper()
+			up := startTestServer(t, func(n int, _ string) string { return []string{ok, "", ok}[n-1] })
+			u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url, attempts(retries)))
+			forward(t, u, newExchange(t, get("/")))
+			_, err := u.Forward(t.Context(), newExchange(t, request(method, "/", "Content-Length: 0")))
+			if got := len(up.received()) - 1; got != want || (err == nil) != (want == 2) {
+				t.Errorf("%s with %d retries: sent %d times, want %d (%v)", method, retries, got, want, err)
+			}
+		})
 	}
 	f("GET", 0, 2)
 	f("HEAD", 0, 2)
@@ -265,16 +274,19 @@ func TestTimeout(t *testing.T) {
 	t.Parallel()
 	f := func(what string, want time.Duration, prepare func(*testing.T, *UpstreamConfig, *Exchange) context.Context) {
 		t.Helper()
-		synctest.Test(t, func(t *testing.T) {
-			b := silentBackends(backendA)
-			defer end(b)
-			c, ex := configFor("http://192.0.2.1", attempts(3)), newExchange(t, get("/"))
-			ctx := prepare(t, &c, ex)
-			start := time.Now()
-			res, err := b.Forwarder("", c).Forward(ctx, ex)
-			if took := time.Since(start); !errors.Is(err, ErrTimeout) || res.Tries > 1 || took != want {
-				t.Errorf("%s: got %+v, %v after %s, want a timeout after %s", what, res, err, took, want)
-			}
+		t.Run(what, func(t *testing.T) {
+			t.Helper()
+			synctest.Test(t, func(t *testing.T) {
+				b := silentBackends(backendA)
+				defer end(b)
+				c, ex := configFor("http://192.0.2.1", attempts(3)), newExchange(t, get("/"))
+				ctx := prepare(t, &c, ex)
+				start := time.Now()
+				res, err := b.Forwarder("", c).Forward(ctx, ex)
+				if took := time.Since(start); !errors.Is(err, ErrTimeout) || res.Tries > 1 || took != want {
+					t.Errorf("got %+v, %v after %s, want a timeout after %s", res, err, took, want)
+				}
+			})
 		})
 	}
 	f("timeout_ms", 50*time.Millisecond, func(t *testing.T, c *UpstreamConfig, _ *Exchange) context.Context {
@@ -311,17 +323,20 @@ func TestBackoff(t *testing.T) {
 	t.Parallel()
 	f := func(random float64, wantTries int) {
 		t.Helper()
-		synctest.Test(t, func(t *testing.T) {
-			up := newMemoryBackend(always(status(503)))
-			b := newProxy(pool.Options{Dial: up.dial, Rand: func() float64 { return random }})
-			defer end(b)
-			u := b.Forwarder("", configFor(up.url, attempts(3), func(c *UpstreamConfig) { c.Retry.BackoffMS, c.TimeoutMS = 60_000, 3000 }))
-			ex := newExchange(t, get("/"))
-			start := time.Now()
-			res := forward(t, u, ex)
-			if took := time.Since(start); res.Tries != wantTries || ex.Response.StatusCode() != 503 || took != 0 {
-				t.Errorf("got %+v, %d after %s, want %d tries at once", res, ex.Response.StatusCode(), took, wantTries)
-			}
+		t.Run(testutil.CaseName(random), func(t *testing.T) {
+			t.Helper()
+			synctest.Test(t, func(t *testing.T) {
+				up := newMemoryBackend(always(status(503)))
+				b := newProxy(pool.Options{Dial: up.dial, Rand: func() float64 { return random }})
+				defer end(b)
+				u := b.Forwarder("", configFor(up.url, attempts(3), func(c *UpstreamConfig) { c.Retry.BackoffMS, c.TimeoutMS = 60_000, 3000 }))
+				ex := newExchange(t, get("/"))
+				start := time.Now()
+				res := forward(t, u, ex)
+				if took := time.Since(start); res.Tries != wantTries || ex.Response.StatusCode() != 503 || took != 0 {
+					t.Errorf("got %+v, %d after %s, want %d tries at once", res, ex.Response.StatusCode(), took, wantTries)
+				}
+			})
 		})
 	}
 	f(0, 4)   // the random wait is zero
@@ -346,27 +361,9 @@ func TestContextEndsBackoff(t *testing.T) {
 	})
 }
 
-// clock is a clock that only advances when a test calls advance.
-type clock struct {
-	mu  sync.Mutex
-	now time.Time
-}
-
-func (c *clock) read() time.Time {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.now
-}
-
-func (c *clock) advance(d time.Duration) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.now = c.now.Add(d)
-}
-
 func TestBreakerOpensAndCloses(t *testing.T) {
 	t.Parallel()
-	c := &clock{now: time.Unix(1000, 0)}
+	c := testutil.NewClock(time.Unix(1000, 0))
 	var healthy atomic.Bool
 	up := startTestServer(t, func(int, string) string {
 		if healthy.Load() {
@@ -374,7 +371,7 @@ func TestBreakerOpensAndCloses(t *testing.T) {
 		}
 		return status(503)
 	})
-	b := newTestProxy(t, pool.Options{Now: c.read})
+	b := newTestProxy(t, pool.Options{Now: c.Now})
 	config := configFor(up.url)
 	try := func(wantErr error, wantState string) {
 		t.Helper()
@@ -397,11 +394,11 @@ func TestBreakerOpensAndCloses(t *testing.T) {
 	if !errors.As(err, &openErr) || openErr.RetryAfter != 5*time.Second {
 		t.Errorf("got %v, want to retry after 5s", err)
 	}
-	c.advance(5 * time.Second)
+	c.Advance(5 * time.Second)
 	try(nil, "open") // the probe fails
 	healthy.Store(true)
 	try(ErrCircuitOpen, "open")
-	c.advance(5 * time.Second)
+	c.Advance(5 * time.Second)
 	try(nil, "closed")
 	if s := b.Breakers()[0]; s.Backend != up.addr || !s.Since.Equal(time.Unix(1010, 0)) {
 		t.Errorf("got %+v", s)
@@ -411,8 +408,8 @@ func TestBreakerOpensAndCloses(t *testing.T) {
 func TestBackendWithOpenBreakerIsAvoided(t *testing.T) {
 	t.Parallel()
 	good, bad := startTestServer(t, always(ok)), startTestServer(t, always(status(502)))
-	c := &clock{now: time.Unix(1000, 0)}
-	u := twoBackends(t, good.addr, bad.addr, pool.Options{Now: c.read}).Forwarder("", configFor("http://users", attempts(1)))
+	c := testutil.NewClock(time.Unix(1000, 0))
+	u := twoBackends(t, good.addr, bad.addr, pool.Options{Now: c.Now}).Forwarder("", configFor("http://users", attempts(1)))
 	for range 50 {
 		ex := newExchange(t, get("/"))
 		if forward(t, u, ex); ex.Response.StatusCode() != 200 {

@@ -24,7 +24,7 @@ func TestSeveralUpstreams(t *testing.T) {
 	t.Parallel()
 	a, b := startTestServer(t, always(ok)), startTestServer(t, always(ok))
 	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor("", balance("round_robin"),
-		several(WeightedURL{a.url + "/v1", 3, false}, WeightedURL{b.url, 1, false})))
+		several(WeightedURL{URL: a.url + "/v1", Weight: 3}, WeightedURL{URL: b.url, Weight: 1})))
 	for range 8 {
 		forward(t, u, newExchange(t, get("/x?q=1")))
 	}
@@ -43,7 +43,7 @@ func TestRetryAtAnotherUpstream(t *testing.T) {
 	t.Parallel()
 	a, b := startTestServer(t, always(status(503))), startTestServer(t, always(ok))
 	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor("", balance("round_robin"), attempts(1),
-		several(WeightedURL{a.url + "/v1", 1, false}, WeightedURL{b.url + "/v2", 1, false})))
+		several(WeightedURL{URL: a.url + "/v1", Weight: 1}, WeightedURL{URL: b.url + "/v2", Weight: 1})))
 	for range 4 {
 		ex := newExchange(t, get("/x?q=1"))
 		if forward(t, u, ex); ex.Response.StatusCode() != 200 {
@@ -61,12 +61,12 @@ func TestSameKeySameBackend(t *testing.T) {
 	t.Parallel()
 	a, b := startTestServer(t, always(ok)), startTestServer(t, always(ok))
 	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor("", balance("hash"), func(c *UpstreamConfig) { c.HashBy = "user" },
-		several(WeightedURL{a.url, 1, false}, WeightedURL{b.url, 1, false})))
+		several(WeightedURL{URL: a.url, Weight: 1}, WeightedURL{URL: b.url, Weight: 1})))
 	used := map[string]string{}
 	for i := range 50 {
-		user := fmt.Sprint("user-", i%40) // the ports are random, and ten users would all have the same backend in one of 512 runs
+		user := fmt.Sprint("user-", i%40) // the ports are random, so ten users would share one backend in 1 of 512 runs
 		ex := newExchange(t, get("/"))
-		ex.Client.User = user
+		ex.HashKey = user
 		res := forward(t, u, ex)
 		if before := used[user]; before != "" && before != res.Upstream {
 			t.Errorf("%s went from %s to %s", user, before, res.Upstream)
@@ -86,7 +86,7 @@ func hold(t *testing.T) (*testServer, func()) {
 	return up, sync.OnceFunc(func() { close(release) })
 }
 
-// waitedContext records that somebody waits for its end.
+// waitedContext records whether Done was called.
 type waitedContext struct {
 	context.Context
 	isWaitedFor atomic.Bool
@@ -140,7 +140,7 @@ func TestSaturatedBackendIsAvoided(t *testing.T) {
 	defer release()
 	other := startTestServer(t, always(ok))
 	b := newTestProxy(t, pool.Options{Rand: func() float64 { return 0 }}) // so that the first backend is chosen first
-	u := b.Forwarder("", configFor("", balance("round_robin"), several(WeightedURL{up.url, 1, false}, WeightedURL{other.url, 1, false}),
+	u := b.Forwarder("", configFor("", balance("round_robin"), several(WeightedURL{URL: up.url, Weight: 1}, WeightedURL{URL: other.url, Weight: 1}),
 		func(c *UpstreamConfig) { c.Connections = &pool.ConnectionsConfig{Max: 1, WaitMS: 120_000} }))
 	b.Retain([]*Forwarder{u})
 	ex := newExchange(t, get("/"))
@@ -161,13 +161,16 @@ func TestPreserveHost(t *testing.T) {
 	up := startTestServer(t, always(ok))
 	f := func(preserve bool, host, want string) {
 		t.Helper()
-		u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url, func(c *UpstreamConfig) { c.PreserveHost = preserve }))
-		ex := newExchange(t, get("/"))
-		ex.Host = host
-		forward(t, u, ex)
-		if got := field(up.last(t), "Host"); got != want {
-			t.Errorf("got %q, want %q", got, want)
-		}
+		t.Run(testutil.CaseName(host), func(t *testing.T) {
+			t.Helper()
+			u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url, func(c *UpstreamConfig) { c.PreserveHost = preserve }))
+			ex := newExchange(t, get("/"))
+			ex.Host = host
+			forward(t, u, ex)
+			if got := field(up.last(t), "Host"); got != want {
+				t.Errorf("got %q, want %q", got, want)
+			}
+		})
 	}
 	f(false, "shop.example", up.addr)
 	f(true, "Shop.example:8443", "Shop.example:8443")

@@ -26,8 +26,9 @@ func (f *forwardCall) translateGRPCWebRequest() {
 	}
 	if out.IsBodyStream() {
 		out.SetBodyStream(base64.NewDecoder(base64.StdEncoding, out.BodyStream()), -1)
-	} else if body, err := base64.StdEncoding.DecodeString(string(out.Body())); err == nil { // or the upstream rejects it
-		out.SetBody(body)
+	} else if body, err := base64.StdEncoding.DecodeString(string(out.Body())); err == nil {
+		// Otherwise the upstream rejects it.
+		out.SetBodyRaw(body) // not a pooled copy, because an upload can outlast out
 	}
 }
 

@@ -15,8 +15,8 @@ import (
 )
 
 // rewriteRequest writes the request for the upstream to out. The client's request does not change. What can differ
-// between attempts is set later: the target, Host and Destination (setURL), the trace headers (startSpan), and the
-// Content-Type and body of gRPC-Web (translateGRPCWebRequest).
+// between attempts is set later: the target, Host and Destination (setURL), the trace headers (startSpan), the
+// Content-Type and body of gRPC-Web (translateGRPCWebRequest), and the rules of one upstream (applyUpstreamRules).
 func (f *Forwarder) rewriteRequest(ex *Exchange, out *transport.Request) {
 	in, h := ex.Request, &out.Header
 	h.SetMethodBytes(in.Header.Method())
@@ -43,7 +43,7 @@ func (f *Forwarder) rewriteRequest(ex *Exchange, out *transport.Request) {
 			h.Set(field.Name, field.Value)
 		}
 	}
-	f.headers.Request(h)
+	f.headers.Request(h, ex.Values)
 	if bytes.EqualFold(in.Header.Peek("Te"), []byte("trailers")) {
 		h.Set("Te", "trailers")
 	}
@@ -62,10 +62,38 @@ func (f *Forwarder) rewriteRequest(ex *Exchange, out *transport.Request) {
 	}
 }
 
+// adaptTo makes the last changes to the request, which depend on its upstream.
+func (f *forwardCall) adaptTo(u *routeUpstream) {
+	if u.Address.HTTP2 {
+		f.translateGRPCWebRequest()
+	}
+	f.applyUpstreamRules(&u.headers)
+}
+
+// applyUpstreamRules applies the request_headers of one upstream. The next attempt must call undoUpstreamRules first,
+// or another upstream would receive the credentials of this one.
+func (f *forwardCall) applyUpstreamRules(rules *rewrite.CompiledRules) {
+	if rules.IsEmpty() {
+		return
+	}
+	h := &f.out.Header
+	f.routeHeader = &fasthttp.RequestHeader{}
+	h.CopyTo(f.routeHeader)
+	header.Delete(h, func(name, _ []byte, _ header.Class) bool { return rules.Replaces(name) })
+	rules.Request(h, f.ex.Values)
+}
+
+func (f *forwardCall) undoUpstreamRules() {
+	if f.routeHeader != nil {
+		f.routeHeader.CopyTo(&f.out.Header)
+		f.routeHeader = nil
+	}
+}
+
 // replaces reports whether the gateway sets or removes a header, or a confusable one such as X_Role for X-Role.
 func (ex *Exchange) replaces(name []byte) bool {
 	return ex.RequestID != "" && header.Same(name, "X-Request-Id") ||
-		ex.Trace.IsValid() && (header.Same(name, "Traceparent") || header.Same(name, "Tracestate")) ||
+		ex.Trace.IsValid() && ex.Injector == nil && (header.Same(name, "Traceparent") || header.Same(name, "Tracestate")) ||
 		header.IsOneOf(name, ex.Remove) || slices.ContainsFunc(ex.Headers, func(f Header) bool { return header.Same(name, f.Name) })
 }
 
@@ -79,6 +107,7 @@ func (f *Forwarder) setURL(ex *Exchange, h *fasthttp.RequestHeader, to upstreamU
 	if f.config.PreserveHost && ex.Host != "" {
 		host = ex.Host
 	}
+	host = cmp.Or(f.config.UpstreamHost, host)
 	h.SetHost(host)
 	if ex.Destination != "" && f.config.TranslateDestination { // Apache refuses any other address, even another scheme
 		h.Set("Destination", to.Scheme()+"://"+host+to.base+rewrite.StripPrefix(ex.Destination, f.config.StripPrefix))
@@ -94,7 +123,8 @@ func (f *forwardCall) rewriteResponse() {
 	if hasAddress := rewrite.CleanResponse(ex.Response); hasAddress {
 		path, _, _ := bytes.Cut(f.out.Header.RequestURI(), []byte("?"))
 		public := rewrite.URL{Scheme: ex.Client.Scheme, Host: ex.Client.Host, Path: ex.Client.Prefix + cmp.Or(ex.PublicPath, ex.Path)}
-		rewrite.Redirects(h, public, rewrite.URL{Scheme: from.Scheme(), Host: string(f.out.Header.Host()), Path: string(path)})
+		sent := rewrite.URL{Scheme: from.Scheme(), Host: string(f.out.Header.Host()), Path: string(path)}
+		rewrite.Redirects(h, public, sent, f.config.PrefixRedirects)
 	}
 	if ex.Tunnel != nil {
 		setUpgrade(h)

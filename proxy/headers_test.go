@@ -11,6 +11,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
 	"github.com/go-api-gateway-pro/gateway/proxy/transport"
@@ -44,13 +45,16 @@ func TestRequestHopByHop(t *testing.T) {
 	t.Parallel()
 	f := func(name string, headers ...string) {
 		t.Helper()
-		head := sent(t, get("/", append(headers, "X-Kept: yes")...))
-		if got := field(head, name); got != "" {
-			t.Errorf("%q: the upstream got %s: %s", headers, name, got)
-		}
-		if field(head, "X-Kept") != "yes" {
-			t.Errorf("%q: X-Kept is lost", headers)
-		}
+		t.Run(name, func(t *testing.T) {
+			t.Helper()
+			head := sent(t, get("/", append(headers, "X-Kept: yes")...))
+			if got := field(head, name); got != "" {
+				t.Errorf("%q: the upstream got %s: %s", headers, name, got)
+			}
+			if field(head, "X-Kept") != "yes" {
+				t.Errorf("%q: X-Kept is lost", headers)
+			}
+		})
 	}
 	f("Connection", "Connection: keep-alive, X-Hop", "X-Hop: 1")
 	f("Keep-Alive", "Keep-Alive: timeout=5")
@@ -80,13 +84,16 @@ func TestIdentityHeaders(t *testing.T) {
 	}
 	f := func(headers ...string) {
 		t.Helper()
-		head := sent(t, get("/", headers...), identity)
-		if got := field(head, "X-User-ID"); got != "alice" {
-			t.Errorf("%q: X-User-ID is %q", headers, got)
-		}
-		if strings.Contains(head, "mallory") {
-			t.Errorf("%q: the client's word reached the upstream:\n%s", headers, head)
-		}
+		t.Run(testutil.CaseName(headers), func(t *testing.T) {
+			t.Helper()
+			head := sent(t, get("/", headers...), identity)
+			if got := field(head, "X-User-ID"); got != "alice" {
+				t.Errorf("%q: X-User-ID is %q", headers, got)
+			}
+			if strings.Contains(head, "mallory") {
+				t.Errorf("%q: the client's word reached the upstream:\n%s", headers, head)
+			}
+		})
 	}
 	f()
 	f("X-User-ID: mallory")
@@ -142,16 +149,19 @@ func TestUserinfoDoesNotBecomeAuthorization(t *testing.T) {
 	t.Parallel()
 	f := func(line string) {
 		t.Helper()
-		head := sent(t, line, func(ex *Exchange) {
-			_ = ex.Request.URI().Username() // parsed, as by any code that reads the path
-			ex.Path = "/p"
+		t.Run(testutil.CaseName(line), func(t *testing.T) {
+			t.Helper()
+			head := sent(t, line, func(ex *Exchange) {
+				_ = ex.Request.URI().Username() // parsed, as by any code that reads the path
+				ex.Path = "/p"
+			})
+			if got := field(head, "Authorization"); got != "" {
+				t.Errorf("%q: Authorization: %s", line, got)
+			}
+			if !strings.HasPrefix(head, "GET /p HTTP/1.1\n") {
+				t.Errorf("%q: got %q", line, head)
+			}
 		})
-		if got := field(head, "Authorization"); got != "" {
-			t.Errorf("%q: Authorization: %s", line, got)
-		}
-		if !strings.HasPrefix(head, "GET /p HTTP/1.1\n") {
-			t.Errorf("%q: got %q", line, head)
-		}
 	}
 	f("GET http://us:pw@evil.example/p HTTP/1.1\r\nHost: evil.example\r\n\r\n")
 	f("GET /p HTTP/1.1\r\nHost: us:pw@shop.example\r\n\r\n")
@@ -161,15 +171,18 @@ func TestConnectionCloseIsNotForwarded(t *testing.T) {
 	t.Parallel()
 	f := func(raw string) {
 		t.Helper()
-		up := startTestServer(t, always(ok))
-		u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url))
-		for range 3 {
-			forward(t, u, newExchange(t, raw))
-		}
-		head := up.last(t)
-		if field(head, "Connection") != "" || !strings.Contains(head, " HTTP/1.1\n") || up.connections() != 1 {
-			t.Errorf("%q: %d connections, got:\n%s", raw, up.connections(), head)
-		}
+		t.Run(testutil.CaseName(raw), func(t *testing.T) {
+			t.Helper()
+			up := startTestServer(t, always(ok))
+			u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url))
+			for range 3 {
+				forward(t, u, newExchange(t, raw))
+			}
+			head := up.last(t)
+			if field(head, "Connection") != "" || !strings.Contains(head, " HTTP/1.1\n") || up.connections() != 1 {
+				t.Errorf("%q: %d connections, got:\n%s", raw, up.connections(), head)
+			}
+		})
 	}
 	f(get("/", "Connection: close"))
 	f("GET / HTTP/1.0\r\nHost: shop.example\r\n\r\n")
@@ -179,19 +192,22 @@ func TestResponseHopByHop(t *testing.T) {
 	t.Parallel()
 	f := func(response string) {
 		t.Helper()
-		up := startTestServer(t, always(response))
-		ex := newExchange(t, get("/"))
-		forward(t, newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url)), ex)
-		ex.Response.Header.SetNoDefaultContentType(true)
-		head := ex.Response.Header.String()
-		for _, name := range []string{"Connection", "Keep-Alive", "Proxy-Authenticate", "Upgrade", "X-Hop", "Content-Type"} {
-			if got := field(strings.ReplaceAll(head, "\r", ""), name); got != "" {
-				t.Errorf("%q: %s: %s", response, name, got)
+		t.Run(testutil.CaseName(response), func(t *testing.T) {
+			t.Helper()
+			up := startTestServer(t, always(response))
+			ex := newExchange(t, get("/"))
+			forward(t, newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url)), ex)
+			ex.Response.Header.SetNoDefaultContentType(true)
+			head := ex.Response.Header.String()
+			for _, name := range []string{"Connection", "Keep-Alive", "Proxy-Authenticate", "Upgrade", "X-Hop", "Content-Type"} {
+				if got := field(strings.ReplaceAll(head, "\r", ""), name); got != "" {
+					t.Errorf("%q: %s: %s", response, name, got)
+				}
 			}
-		}
-		if !strings.HasPrefix(head, "HTTP/1.1 200 ") || !strings.Contains(head, "X-Kept: yes") || string(ex.Response.Body()) != "ok" {
-			t.Errorf("%q: got %q %q", response, head, ex.Response.Body())
-		}
+			if !strings.HasPrefix(head, "HTTP/1.1 200 ") || !strings.Contains(head, "X-Kept: yes") || string(ex.Response.Body()) != "ok" {
+				t.Errorf("%q: got %q %q", response, head, ex.Response.Body())
+			}
+		})
 	}
 	f("HTTP/1.1 200 OK\r\nConnection: X-Hop, keep-alive\r\nKeep-Alive: 5\r\nX-Hop: 1\r\nX-Kept: yes\r\nContent-Length: 2\r\n\r\nok")
 	f("HTTP/1.1 200 OK\r\nConnection: close\r\nX-Kept: yes\r\nContent-Length: 2\r\n\r\nok")
@@ -214,18 +230,21 @@ func TestResponsesWithoutBody(t *testing.T) {
 	t.Parallel()
 	f := func(method, response string, status, length int) {
 		t.Helper()
-		up := startTestServer(t, always(response))
-		u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url))
-		for range 2 {
-			ex := newExchange(t, request(method, "/"))
-			forward(t, u, ex)
-			if ex.Response.StatusCode() != status || ex.Response.Header.ContentLength() != length || len(ex.Response.Body()) != 0 {
-				t.Errorf("%s: got %d, length %d, body %q", method, ex.Response.StatusCode(), ex.Response.Header.ContentLength(), ex.Response.Body())
+		t.Run(testutil.CaseName(method, response), func(t *testing.T) {
+			t.Helper()
+			up := startTestServer(t, always(response))
+			u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url))
+			for range 2 {
+				ex := newExchange(t, request(method, "/"))
+				forward(t, u, ex)
+				if ex.Response.StatusCode() != status || ex.Response.Header.ContentLength() != length || len(ex.Response.Body()) != 0 {
+					t.Errorf("%s: got %d, length %d, body %q", method, ex.Response.StatusCode(), ex.Response.Header.ContentLength(), ex.Response.Body())
+				}
 			}
-		}
-		if up.connections() != 1 {
-			t.Errorf("%s %d: %d connections, want 1", method, status, up.connections())
-		}
+			if up.connections() != 1 {
+				t.Errorf("%s %d: %d connections, want 1", method, status, up.connections())
+			}
+		})
 	}
 	f("HEAD", "HTTP/1.1 200 OK\r\nContent-Length: 42\r\n\r\n", 200, 42)
 	f("GET", "HTTP/1.1 304 Not Modified\r\nContent-Length: 42\r\n\r\n", 304, 42)
@@ -236,16 +255,19 @@ func TestTarget(t *testing.T) {
 	t.Parallel()
 	f := func(base, strip, raw, want string) {
 		t.Helper()
-		up := startTestServer(t, always(ok))
-		u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url+base, func(c *UpstreamConfig) { c.StripPrefix = strip }))
-		forward(t, u, newExchange(t, get(raw)))
-		head := up.last(t)
-		if line, _, _ := strings.Cut(head, "\n"); line != "GET "+want+" HTTP/1.1" {
-			t.Errorf("%s + %s - %s: got %q, want %s", base, raw, strip, line, want)
-		}
-		if field(head, "Host") != up.addr {
-			t.Errorf("Host is %q, want %q", field(head, "Host"), up.addr)
-		}
+		t.Run(testutil.CaseName(base, strip, raw), func(t *testing.T) {
+			t.Helper()
+			up := startTestServer(t, always(ok))
+			u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url+base, func(c *UpstreamConfig) { c.StripPrefix = strip }))
+			forward(t, u, newExchange(t, get(raw)))
+			head := up.last(t)
+			if line, _, _ := strings.Cut(head, "\n"); line != "GET "+want+" HTTP/1.1" {
+				t.Errorf("%s + %s - %s: got %q, want %s", base, raw, strip, line, want)
+			}
+			if field(head, "Host") != up.addr {
+				t.Errorf("Host is %q, want %q", field(head, "Host"), up.addr)
+			}
+		})
 	}
 	f("", "", "/a/b", "/a/b")
 	f("", "", "/a%3Bb?x=%2F..%2f&y=+", "/a%3Bb?x=%2F..%2f&y=+")
@@ -322,9 +344,12 @@ func TestCookiesAreForwardedUnchanged(t *testing.T) {
 	t.Parallel()
 	f := func(want string, headers ...string) {
 		t.Helper()
-		if got := field(sent(t, get("/", headers...)), "Cookie"); got != want {
-			t.Errorf("%q: the upstream got %q, want %q", headers, got, want)
-		}
+		t.Run(testutil.CaseName(headers), func(t *testing.T) {
+			t.Helper()
+			if got := field(sent(t, get("/", headers...)), "Cookie"); got != want {
+				t.Errorf("%q: the upstream got %q, want %q", headers, got, want)
+			}
+		})
 	}
 	f(`a=1; b=2`, `Cookie: a=1; b=2`)
 	f(`a=1; b={"k":"v"}; c=2`, `Cookie: a=1; b={"k":"v"}; c=2`)
@@ -340,9 +365,12 @@ func TestFramingHeadersWithUnderscoreAreDropped(t *testing.T) {
 	t.Parallel()
 	f := func(name string) {
 		t.Helper()
-		if head := sent(t, get("/", name+": 9")); strings.Contains(strings.ToLower(head), strings.ToLower(name)) {
-			t.Errorf("the upstream got %q", head)
-		}
+		t.Run(name, func(t *testing.T) {
+			t.Helper()
+			if head := sent(t, get("/", name+": 9")); strings.Contains(strings.ToLower(head), strings.ToLower(name)) {
+				t.Errorf("the upstream got %q", head)
+			}
+		})
 	}
 	f("Content_Length")
 	f("Transfer_Encoding")

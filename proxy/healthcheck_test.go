@@ -6,6 +6,7 @@ import (
 	"errors"
 	"net"
 	"net/netip"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 )
 
@@ -139,7 +141,7 @@ func TestHealthChecksRemoveAndRestoreBackends(t *testing.T) {
 		w := newFakeNetwork(backendA, backendB)
 		b, u := checkedBackends(w, nil)
 		defer end(b)
-		f := func(what string, status int, after time.Duration, want string) {
+		check := func(what string, status int, after time.Duration, want string) {
 			t.Helper()
 			w.set(backendA, status)
 			time.Sleep(after)
@@ -150,15 +152,15 @@ func TestHealthChecksRemoveAndRestoreBackends(t *testing.T) {
 		}
 		const both = backendA + " " + backendB
 		// The first check runs after 0.5 s, the others follow every second.
-		f("at first", 200, 2*time.Second, both)
-		f("one failed check", 503, time.Second, both)
-		f("two failed checks", 503, time.Second, backendB)
-		f("one good check", 200, time.Second, backendB)
-		f("a relapse", 404, time.Second, backendB)
-		f("two good checks", 302, 2*time.Second, both)
-		f("silence", -1, 3*time.Second, backendB)
-		f("back again", 204, 3*time.Second, both)
-		f("refused connections", 0, 2*time.Second, backendB)
+		check("at first", 200, 2*time.Second, both)
+		check("one failed check", 503, time.Second, both)
+		check("two failed checks", 503, time.Second, backendB)
+		check("one good check", 200, time.Second, backendB)
+		check("a relapse", 404, time.Second, backendB)
+		check("two good checks", 302, 2*time.Second, both)
+		check("silence", -1, 3*time.Second, backendB)
+		check("back again", 204, 3*time.Second, both)
+		check("refused connections", 0, 2*time.Second, backendB)
 	})
 }
 
@@ -178,6 +180,45 @@ func TestHealthCheckRequest(t *testing.T) {
 			if want := "GET /health?full HTTP/1.1\nUser-Agent: gateway-health-check\nHost: users\nConnection: close\n\n"; heads[0] != want {
 				t.Errorf("got %q", heads[0])
 			}
+		}
+	})
+}
+
+func TestHealthCheckLooksLikeARequest(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := newFakeNetwork(backendA)
+		b := newProxy(pool.Options{Dial: w.dial})
+		defer end(b)
+		c := configFor("", several(WeightedURL{URL: "http://" + backendA, Weight: 1}))
+		c.HealthCheck = &pool.HealthCheckConfig{Path: "/", IntervalMS: 1000, TimeoutMS: 300}
+		reload := func(want ...string) {
+			t.Helper()
+			b.Retain([]*Forwarder{b.Forwarder("", c, "*.example.com", "shop.example.com")})
+			time.Sleep(2 * time.Second)
+			synctest.Wait()
+			heads := w.heads(backendA)
+			got := strings.Split(strings.TrimSpace(heads[len(heads)-1]), "\n")[1:]
+			want = append(want, "Connection: close", "User-Agent: gateway-health-check")
+			if slices.Sort(got); !slices.Equal(got, slices.Sorted(slices.Values(want))) {
+				t.Errorf("got %q, want %q", got, want)
+			}
+		}
+		reload("Host: " + backendA)
+		c.PreserveHost = true
+		reload("Host: shop.example.com")
+		c.UpstreamHost = "bucket"
+		reload("Host: bucket")
+		c.HealthCheck.Host = "own"
+		reload("Host: own")
+		c.RequestHeaders.Set = map[string]secret.String{"X-Key": "route", "X-List": "a", "X-User": "is {user}"}
+		reload("Host: own", "X-Key: route", "X-List: a")
+		c.Upstreams[0].RequestHeaders.Set = map[string]secret.String{"X-Key": "entry"}
+		c.Upstreams[0].RequestHeaders.Add = map[string]secret.String{"X-List": "b"}
+		reload("Host: own", "X-Key: entry", "X-List: a, b")
+		for _, key := range []secret.String{"old", "new{ip}"} {
+			c.HealthCheck.Headers = map[string]secret.String{"x-key": key}
+			reload("Host: own", "X-Key: "+string(key), "X-List: a, b")
 		}
 	})
 }

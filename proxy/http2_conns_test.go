@@ -69,8 +69,8 @@ func TestUnreadBodiesDoNotBlockOthers(t *testing.T) {
 	}
 }
 
-// Servers finish the requests that a client has given up before they begin new ones on the same connection. Some also
-// end a connection after 100 resets.
+// Servers finish cancelled requests before they start new ones on the same connection. Some also close a connection
+// after 100 resets.
 func TestResetsDoNotDelayOthers(t *testing.T) {
 	t.Parallel()
 	released := make(chan struct{})
@@ -124,7 +124,7 @@ func TestBurstOpensOneHTTP2Connection(t *testing.T) {
 	}
 }
 
-// Some servers accept only a few requests on a connection, and say so when it begins.
+// Some servers allow only a few concurrent streams, and announce that in their initial SETTINGS.
 func TestBurstToServerWithFewStreams(t *testing.T) {
 	t.Parallel()
 	const requests = 60

@@ -52,35 +52,37 @@ func http2Upstream(t *testing.T, useTLS bool, handler http.HandlerFunc) (url str
 func TestHTTP2Upstream(t *testing.T) {
 	t.Parallel()
 	for _, useTLS := range []bool{false, true} {
-		url, connections := http2Upstream(t, useTLS, func(w http.ResponseWriter, r *http.Request) {
-			body, _ := io.ReadAll(r.Body)
-			w.Header().Set("X-Got", fmt.Sprint(r.Method, " ", r.URL, " ", r.Proto, " ", r.Header["X-Forwarded-Host"], " ", len(body)))
-			if r.URL.Path == "/unknown" {
-				_ = http.NewResponseController(w).Flush() // the length is not known
+		t.Run(fmt.Sprint("TLS ", useTLS), func(t *testing.T) {
+			url, connections := http2Upstream(t, useTLS, func(w http.ResponseWriter, r *http.Request) {
+				body, _ := io.ReadAll(r.Body)
+				w.Header().Set("X-Got", fmt.Sprint(r.Method, " ", r.URL, " ", r.Proto, " ", r.Header["X-Forwarded-Host"], " ", len(body)))
+				if r.URL.Path == "/unknown" {
+					_ = http.NewResponseController(w).Flush() // the length is not known
+				}
+				_, _ = w.Write(body)
+			})
+			b := newTestProxy(t, pool.Options{TLS: &tls.Config{InsecureSkipVerify: true}}) //nolint:gosec // a test
+			u := b.Forwarder("", configFor(url+"/base"))
+			for path, size := range map[string]int{"/": 0, "/small": 100, "/large": transport.MaxBufferedBody + 1, "/unknown": 100} {
+				sent := strings.Repeat("x", size)
+				ex := newExchange(t, request("POST", path+"?a=b", fmt.Sprint("Content-Length: ", size))+sent)
+				forward(t, u, ex)
+				want := fmt.Sprintf("POST /base%s?a=b HTTP/2.0 [shop.example] %d", path, size)
+				if got := string(ex.Response.Header.Peek("X-Got")); got != want {
+					t.Errorf("the upstream got %q, want %q", got, want)
+				}
+				var got bytes.Buffer
+				if err := ex.Response.BodyWriteTo(&got); err != nil || got.String() != sent {
+					t.Errorf("%s: got %d bytes and %v, want %d", path, got.Len(), err, size)
+				}
+				if err := ex.Response.CloseBodyStream(); err != nil {
+					t.Error(err)
+				}
 			}
-			_, _ = w.Write(body)
+			if n := connections.Load(); n != 1 {
+				t.Errorf("the requests used %d connections, want one", n)
+			}
 		})
-		b := newTestProxy(t, pool.Options{TLS: &tls.Config{InsecureSkipVerify: true}}) //nolint:gosec // a test
-		u := b.Forwarder("", configFor(url+"/base"))
-		for path, size := range map[string]int{"/": 0, "/small": 100, "/large": transport.MaxBufferedBody + 1, "/unknown": 100} {
-			sent := strings.Repeat("x", size)
-			ex := newExchange(t, request("POST", path+"?a=b", fmt.Sprint("Content-Length: ", size))+sent)
-			forward(t, u, ex)
-			want := fmt.Sprintf("POST /base%s?a=b HTTP/2.0 [shop.example] %d", path, size)
-			if got := string(ex.Response.Header.Peek("X-Got")); got != want {
-				t.Errorf("the upstream got %q, want %q", got, want)
-			}
-			var got bytes.Buffer
-			if err := ex.Response.BodyWriteTo(&got); err != nil || got.String() != sent {
-				t.Errorf("%s: got %d bytes and %v, want %d", path, got.Len(), err, size)
-			}
-			if err := ex.Response.CloseBodyStream(); err != nil {
-				t.Error(err)
-			}
-		}
-		if n := connections.Load(); n != 1 {
-			t.Errorf("the requests used %d connections, want one", n)
-		}
 	}
 }
 
@@ -152,10 +154,15 @@ func TestHTTP2Failures(t *testing.T) {
 	t.Parallel()
 	released := make(chan struct{})
 	defer close(released)
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
 	var requests atomic.Int32
 	url, _ := http2Upstream(t, false, func(w http.ResponseWriter, r *http.Request) {
 		requests.Add(1)
 		switch r.URL.Path {
+		case "/cancel":
+			cancel()
+			fallthrough
 		case "/slow":
 			select {
 			case <-r.Context().Done():
@@ -171,17 +178,20 @@ func TestHTTP2Failures(t *testing.T) {
 	b := newTestProxy(t, pool.Options{})
 	f := func(path string, want error, requestsWant int32) {
 		t.Helper()
-		requests.Store(0)
-		u := b.Forwarder("", configFor(url, attempts(1), func(c *UpstreamConfig) {
-			c.Retry.Methods = []string{"GET"}
-		}))
-		_, err := u.Forward(t.Context(), newExchange(t, get(path)))
-		if !errors.Is(err, want) {
-			t.Errorf("%s: got %v, want %v", path, err, want)
-		}
-		if n := requests.Load(); n != requestsWant {
-			t.Errorf("%s: the upstream got %d requests, want %d", path, n, requestsWant)
-		}
+		t.Run(testutil.CaseName(path), func(t *testing.T) {
+			t.Helper()
+			requests.Store(0)
+			u := b.Forwarder("", configFor(url, attempts(1), func(c *UpstreamConfig) {
+				c.Retry.Methods = []string{"GET"}
+			}))
+			_, err := u.Forward(t.Context(), newExchange(t, get(path)))
+			if !errors.Is(err, want) {
+				t.Errorf("%s: got %v, want %v", path, err, want)
+			}
+			if n := requests.Load(); n != requestsWant {
+				t.Errorf("%s: the upstream got %d requests, want %d", path, n, requestsWant)
+			}
+		})
 	}
 	f("/reset", ErrUpstream, 2)
 	f("/grpc", nil, 2) // UNAVAILABLE is retried like a 503
@@ -190,14 +200,8 @@ func TestHTTP2Failures(t *testing.T) {
 		t.Errorf("got %v, want a timeout", err)
 	}
 
-	ex := newExchange(t, get("/slow"))
-	ctx, cancel := context.WithCancel(t.Context())
-	requests.Store(0)
-	go func() {
-		testutil.Eventually(t, "the upstream has the request", func() bool { return requests.Load() == 1 })
-		cancel()
-	}()
-	for range 2 { // the second time, the client has left before
+	ex := newExchange(t, get("/cancel"))
+	for range 2 { // the second time, the context is already cancelled
 		_, err := newTestProxy(t, pool.Options{}).Forwarder("", configFor(url)).Forward(ctx, ex)
 		if !errors.Is(err, context.Canceled) || strings.Contains(err.Error(), "%!") {
 			t.Errorf("got %v, want that the request is aborted", err)
@@ -342,20 +346,23 @@ func TestGRPCWeb(t *testing.T) {
 	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(url))
 	f := func(contentType, path, sent, want string) {
 		t.Helper()
-		ex := newExchange(t, request("POST", path, "Content-Type: "+contentType, fmt.Sprint("Content-Length: ", len(sent)))+sent)
-		ex.GRPC = grpc.FormatOf([]byte(contentType))
-		forward(t, u, ex)
-		var body bytes.Buffer
-		if err := ex.Response.BodyWriteTo(&body); err != nil || body.String() != want {
-			t.Errorf("%s %s: got %q, %v, want %q", contentType, path, body.String(), err, want)
-		}
-		if got := string(ex.Response.Header.ContentType()); got != contentType && path != "/unknown" {
-			t.Errorf("got the content type %q, want %q", got, contentType)
-		}
-		if got := ex.Response.Header.ContentLength(); got > 0 && got != len(want) {
-			t.Errorf("%s %s: got the content length %d, want %d", contentType, path, got, len(want))
-		}
-		_ = ex.Response.CloseBodyStream()
+		t.Run(testutil.CaseName(contentType, path), func(t *testing.T) {
+			t.Helper()
+			ex := newExchange(t, request("POST", path, "Content-Type: "+contentType, fmt.Sprint("Content-Length: ", len(sent)))+sent)
+			ex.GRPC = grpc.FormatOf([]byte(contentType))
+			forward(t, u, ex)
+			var body bytes.Buffer
+			if err := ex.Response.BodyWriteTo(&body); err != nil || body.String() != want {
+				t.Errorf("%s %s: got %q, %v, want %q", contentType, path, body.String(), err, want)
+			}
+			if got := string(ex.Response.Header.ContentType()); got != contentType && path != "/unknown" {
+				t.Errorf("got the content type %q, want %q", got, contentType)
+			}
+			if got := ex.Response.Header.ContentLength(); got > 0 && got != len(want) {
+				t.Errorf("%s %s: got the content length %d, want %d", contentType, path, got, len(want))
+			}
+			_ = ex.Response.CloseBodyStream()
+		})
 	}
 	const message, succeeded = "\x00\x00\x00\x00\x02hi", "\x80\x00\x00\x00\x10grpc-status: 0\r\n"
 	f("application/grpc-web+proto", "/", message, message+succeeded)
@@ -369,12 +376,15 @@ func TestGRPCStatus(t *testing.T) {
 	t.Parallel()
 	f := func(contentType, status string, want int) {
 		t.Helper()
-		var h fasthttp.ResponseHeader
-		h.SetContentType(contentType)
-		h.Set("Grpc-Status", status)
-		if got := grpc.HTTPStatus(&h); got != want {
-			t.Errorf("%s with %q: got %d, want %d", contentType, status, got, want)
-		}
+		t.Run(testutil.CaseName(contentType, status), func(t *testing.T) {
+			t.Helper()
+			var h fasthttp.ResponseHeader
+			h.SetContentType(contentType)
+			h.Set("Grpc-Status", status)
+			if got := grpc.HTTPStatus(&h); got != want {
+				t.Errorf("%s with %q: got %d, want %d", contentType, status, got, want)
+			}
+		})
 	}
 	f("application/grpc", "0", 200)
 	f("application/grpc+proto", "8", 429)

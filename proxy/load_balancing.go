@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -16,15 +15,11 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
 
-// Values of balance and hash_by.
+// Values of balance.
 const (
 	balanceP2C        = "p2c"
 	balanceRoundRobin = "round_robin"
 	balanceHash       = "hash"
-
-	hashByIP     = "ip"
-	hashByUser   = "user"
-	hashByHeader = "header:" // followed by the header name
 )
 
 // pick selects the backend of the next attempt, whether that is the first one or a retry. It takes the best rank that
@@ -46,7 +41,7 @@ func (f *forwardCall) pick() (*candidate, pool.Ticket, error) {
 	}
 	var key uint64
 	if f.config.Balance == balanceHash {
-		key = f.hashKey(f.ex)
+		key = f.ex.hash()
 	} else if f.config.Balance == balanceRoundRobin && set.equalWeights {
 		key = uint64(f.rrOffset.Add(1) - 1)
 	}
@@ -82,7 +77,7 @@ const (
 	rankBackup                      // as rankUntried, but a backup
 	rankSaturatedBackup             // as rankSaturated, but a backup
 	rankAfterBackup                 // available, but a backup should get the request
-	rankLastResort                  // already tried for this request, or no backup although onlyBackups is set
+	rankLastResort                  // already tried for this request, or not a backup although onlyBackups is set
 	rankUnhealthy                   // never selected
 )
 
@@ -98,7 +93,9 @@ func (f *forwardCall) rankOf(c *candidate, ignoreHealth bool) rank {
 		return rankBackup
 	case f.onlyBackups:
 		return rankLastResort
-	case f.hasBackups && c.upstream.AccountLimit.AppliesTo(f.ex.Client.LimitAddr, f.now()),
+	// The addresses of a provider fail together.
+	case f.hasBackups && f.isLastRetry() && c.upstream == f.current.upstream,
+		f.hasBackups && c.upstream.AccountLimit.AppliesTo(f.ex.Client.LimitAddr, f.now()),
 		f.hasBackups && c.SlowStartShare(f.now()) < f.rand():
 		return rankAfterBackup
 	case c.Conns.IsFull():
@@ -113,7 +110,8 @@ type candidate struct {
 	upstream  *routeUpstream
 	transport transport.Transport
 	weight    int
-	wrrCredit int // for weighted round robin; guarded by candidateSet.mu
+	latency   peakEWMA // for p2c
+	wrrCredit int      // for weighted round robin; guarded by candidateSet.mu
 }
 
 // candidateSet holds all backends of a route. It is replaced when addresses change.
@@ -121,6 +119,7 @@ type candidateSet struct {
 	lists        []*[]*pool.Backend // the lists it was built from, to detect changes
 	all          []*candidate       // backups last
 	equalWeights bool
+	created      time.Time
 
 	mu sync.Mutex
 }
@@ -131,7 +130,7 @@ func (f *Forwarder) loadCandidates() *candidateSet {
 	if set := f.cachedCandidates.Load(); set != nil && slices.EqualFunc(set.lists, f.upstreams, isCurrent) {
 		return set
 	}
-	set := &candidateSet{equalWeights: true}
+	set := &candidateSet{equalWeights: true, created: time.Now()}
 	for i := range f.upstreams {
 		u := &f.upstreams[i]
 		list := u.Backends()
@@ -181,14 +180,14 @@ func (f *Forwarder) balance(set *candidateSet, candidates []*candidate, key uint
 	case f.config.Balance == balanceHash:
 		return rendezvous(candidates, key)
 	}
-	return powerOfTwoChoices(candidates, f.rand)
+	return powerOfTwoChoices(candidates, f.rand, set.now())
 }
 
-// powerOfTwoChoices picks two random backends by weight and selects the less loaded one. This is
+// powerOfTwoChoices picks two random backends by weight and selects the cheaper one. This is
 // nearly as even as comparing all backends, and requests do not all go to the same one. If both
-// have the same load, the first one is used. It is also used if the weights differ: otherwise, a
+// have the same cost, the first one is used. It is also used if the weights differ: otherwise, a
 // backend with a small weight would mostly be idle, and get more than its share.
-func powerOfTwoChoices(candidates []*candidate, rand func() float64) int {
+func powerOfTwoChoices(candidates []*candidate, rand func() float64, now time.Duration) int {
 	total := 0
 	for _, c := range candidates {
 		total += c.weight
@@ -196,7 +195,7 @@ func powerOfTwoChoices(candidates []*candidate, rand func() float64) int {
 	first := pickByWeight(candidates, -1, rand()*float64(total))
 	second := pickByWeight(candidates, first, rand()*float64(total-candidates[first].weight))
 	a, b := candidates[first], candidates[second]
-	if a.weight == b.weight && b.Conns.InUse() < a.Conns.InUse() {
+	if a.weight == b.weight && b.isCheaperThan(a, now) {
 		return second
 	}
 	return first
@@ -235,9 +234,9 @@ func (set *candidateSet) smoothWeightedRR(candidates []*candidate) int {
 }
 
 // rendezvous returns the backend with the highest score for the key. Scores depend only on the key and the address, so
-// all nodes select the same backend, also if their versions differ. If a backend is added or removed, only its own keys
-// move. Each backend receives keys in proportion to its weight (Schindelhauer and Schomaker, "Weighted distributed hash
-// tables", 2005).
+// all nodes select the same backend, even if their versions differ. If a backend is added or removed, only its own keys
+// move. Each backend receives keys in proportion to its weight (Schindelhauer and Schomaker,
+// "Weighted distributed hash tables", 2005).
 func rendezvous(candidates []*candidate, key uint64) int {
 	best, bestHash := 0, uint64(0)
 	var pair [16]byte
@@ -264,15 +263,10 @@ func hasHigherScore(a uint64, weightA int, b uint64, weightB int) bool {
 	return score(a, weightA) > score(b, weightB)
 }
 
-// hashKey returns the key for Balance hash. Without the configured user or header it uses the client IP.
-func (f *Forwarder) hashKey(ex *Exchange) uint64 {
-	switch name, isHeader := strings.CutPrefix(f.config.HashBy, hashByHeader); {
-	case isHeader:
-		if value := ex.Request.Header.Peek(name); len(value) > 0 {
-			return xxhash.Sum64(value)
-		}
-	case f.config.HashBy == hashByUser && ex.Client.User != "":
-		return xxhash.Sum64String(ex.Client.User)
+// hash returns the key for Balance hash.
+func (ex *Exchange) hash() uint64 {
+	if ex.HashKey != "" {
+		return xxhash.Sum64String(ex.HashKey)
 	}
 	address := ex.Client.IP.As16()
 	return xxhash.Sum64(address[:])

@@ -14,6 +14,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 )
 
@@ -52,11 +53,14 @@ func TestIdleBackendsAreChosenByWeight(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
 	f := func(weights []int, want ...float64) {
 		t.Helper()
-		candidates := candidatesOf(weights...)
-		near(t, "p2c", shares(candidates, 20_000, func(int) int { return powerOfTwoChoices(candidates, random.Float64) }), want...)
-		near(t, "hash", shares(candidates, 20_000, func(i int) int { return rendezvous(candidates, xxhash.Sum64String(fmt.Sprint("user", i))) }), want...)
-		set := &candidateSet{}
-		near(t, "round robin", shares(candidates, 20_000, func(int) int { return set.smoothWeightedRR(candidates) }), want...)
+		t.Run(testutil.CaseName(weights), func(t *testing.T) {
+			t.Helper()
+			candidates := candidatesOf(weights...)
+			near(t, "p2c", shares(candidates, 20_000, func(int) int { return powerOfTwoChoices(candidates, random.Float64, 0) }), want...)
+			near(t, "hash", shares(candidates, 20_000, func(i int) int { return rendezvous(candidates, xxhash.Sum64String(fmt.Sprint("user", i))) }), want...)
+			set := &candidateSet{}
+			near(t, "round robin", shares(candidates, 20_000, func(int) int { return set.smoothWeightedRR(candidates) }), want...)
+		})
 	}
 	f([]int{1, 1}, 50, 50)
 	f([]int{1, 1, 1, 1}, 25, 25, 25, 25)
@@ -72,7 +76,7 @@ func TestP2CSpreadsLoadByWeight(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
 	candidates := candidatesOf(1, 1, 2, 4)
 	for range 800 {
-		_ = candidates[powerOfTwoChoices(candidates, random.Float64)].Conns.Acquire(t.Context(), netip.Addr{}, 0) // the limit is not reached
+		_ = candidates[powerOfTwoChoices(candidates, random.Float64, 0)].Conns.Acquire(t.Context(), netip.Addr{}, 0) // the limit is not reached
 	}
 	for i, want := range []int{100, 100, 200, 400} {
 		if got := candidates[i].Conns.InUse(); got < want*9/10 || got > want*11/10 {
@@ -87,7 +91,7 @@ func TestP2CAvoidsSlowBackends(t *testing.T) {
 	candidates := candidatesOf(1, 1)
 	_ = candidates[0].Conns.Acquire(t.Context(), netip.Addr{}, 0) // the limit is not reached
 	for range 100 {
-		if powerOfTwoChoices(candidates, random.Float64) != 1 {
+		if powerOfTwoChoices(candidates, random.Float64, 0) != 1 {
 			t.Fatal("the busy one of two was chosen")
 		}
 	}
@@ -111,20 +115,23 @@ func TestHashMovesFewKeys(t *testing.T) {
 	const keys = 10_000
 	f := func(before, after []*candidate, wantShare float64, mayMove func(from, to *candidate) bool) {
 		t.Helper()
-		moved := 0
-		for i := range keys {
-			key := xxhash.Sum64String(fmt.Sprint("key", i))
-			from, to := before[rendezvous(before, key)], after[rendezvous(after, key)]
-			if from == to {
-				continue
+		t.Run(testutil.CaseName(wantShare), func(t *testing.T) {
+			t.Helper()
+			moved := 0
+			for i := range keys {
+				key := xxhash.Sum64String(fmt.Sprint("key", i))
+				from, to := before[rendezvous(before, key)], after[rendezvous(after, key)]
+				if from == to {
+					continue
+				}
+				if moved++; !mayMove(from, to) {
+					t.Fatalf("key %d moved from %s to %s", i, from.Addr, to.Addr)
+				}
 			}
-			if moved++; !mayMove(from, to) {
-				t.Fatalf("key %d moved from %s to %s", i, from.Addr, to.Addr)
+			if share := float64(moved) / keys; math.Abs(share-wantShare) > 0.02 {
+				t.Errorf("%.3f of the keys moved, want about %.3f", share, wantShare)
 			}
-		}
-		if share := float64(moved) / keys; math.Abs(share-wantShare) > 0.02 {
-			t.Errorf("%.3f of the keys moved, want about %.3f", share, wantShare)
-		}
+		})
 	}
 	ten := candidatesOf(1, 1, 1, 1, 1, 1, 1, 1, 1, 1)
 	f(ten, ten[:9], 0.1, func(from, _ *candidate) bool { return from == ten[9] })
@@ -134,7 +141,7 @@ func TestHashMovesFewKeys(t *testing.T) {
 	f(ten, reversed, 0, nil)
 }
 
-// All nodes of a cluster must choose the same backend, also if their versions differ.
+// All nodes of a cluster must choose the same backend, even if their versions differ.
 func TestHashIsStable(t *testing.T) {
 	t.Parallel()
 	chosen := ""
@@ -148,22 +155,14 @@ func TestHashIsStable(t *testing.T) {
 
 func TestHashKey(t *testing.T) {
 	t.Parallel()
-	f := func(by, request, user string, want uint64) {
-		t.Helper()
-		ex := newExchange(t, request)
-		ex.Client.User = user
-		u := &Forwarder{config: UpstreamConfig{HashBy: by}}
-		if got := u.hashKey(ex); got != want {
-			t.Errorf("%s of %q, user %q: got %x, want %x", by, request, user, got, want)
-		}
+	ex, address := newExchange(t, get("/")), netip.MustParseAddr("203.0.113.9").As16()
+	if got := ex.hash(); got != xxhash.Sum64(address[:]) {
+		t.Errorf("without a key: got %x, want the hash of the address", got)
 	}
-	address := netip.MustParseAddr("203.0.113.9").As16()
-	ip := xxhash.Sum64(address[:])
-	f("ip", get("/"), "alice", ip)
-	f("user", get("/"), "alice", xxhash.Sum64String("alice"))
-	f("user", get("/"), "", ip)
-	f("header:X-Tenant", get("/", "x-tenant: blue"), "alice", xxhash.Sum64String("blue"))
-	f("header:X-Tenant", get("/"), "alice", ip)
+	ex.HashKey = "alice"
+	if got := ex.hash(); got != xxhash.Sum64String("alice") {
+		t.Errorf("got %x, want the hash of the key", got)
+	}
 }
 
 // One backend is busy, and the breaker of the other one is open. A connection of the busy one becomes free while a
@@ -178,7 +177,7 @@ func TestConnectionBecomesFreeDuringSelection(t *testing.T) {
 		}
 		return time.Now()
 	}})
-	u := b.Forwarder("", configFor("", several(WeightedURL{"http://" + backendA, 1, false}, WeightedURL{"http://" + backendB, 1, false})))
+	u := b.Forwarder("", configFor("", several(WeightedURL{URL: "http://" + backendA, Weight: 1}, WeightedURL{URL: "http://" + backendB, Weight: 1})))
 	if _, err := b.Override(backendB, "open", time.Hour); err != nil {
 		t.Fatal(err)
 	}

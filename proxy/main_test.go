@@ -251,7 +251,7 @@ func forward(t *testing.T, u *Forwarder, ex *Exchange) Result {
 	return res
 }
 
-// forwardCancellable returns the function that cancels the context of the exchange, as a client does that disconnects.
+// forwardCancellable returns a function that cancels the exchange, as a client disconnect does.
 func forwardCancellable(t *testing.T, u *Forwarder, ex *Exchange) context.CancelFunc {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())

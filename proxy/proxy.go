@@ -7,6 +7,7 @@ import (
 
 	"go.opentelemetry.io/otel/trace"
 
+	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
 )
@@ -24,19 +25,27 @@ func New(o pool.Options, tracer trace.Tracer) *Proxy {
 	return &Proxy{Manager: pool.NewManager(o), options: o.WithDefaults(), tracer: tracer}
 }
 
-// Forwarder returns a forwarder for a valid configuration. route identifies it across reloads. It never blocks.
-// [Proxy.Retain] must be called afterwards.
-func (p *Proxy) Forwarder(route string, c UpstreamConfig) *Forwarder {
+// Forwarder returns a forwarder for a valid configuration. route identifies it across reloads. hosts are the host
+// patterns that it matches. Forwarder never blocks. [Proxy.Retain] must be called afterwards.
+func (p *Proxy) Forwarder(route string, c UpstreamConfig, hosts ...string) *Forwarder {
 	f := &Forwarder{
 		config: c, headers: rewrite.Compile(c.RequestHeaders), timeout: time.Duration(c.TimeoutMS) * time.Millisecond,
 		now: p.options.Now, rand: p.options.Rand, tracer: p.tracer,
+	}
+	f.Values = f.headers.Values()
+	if c.Balance == balanceHash && c.HashBy != reqvalue.IP {
+		f.HashBy, _ = reqvalue.ParseName(c.HashBy)
 	}
 	// A random start keeps routes with few requests from all using the first address.
 	f.rrOffset.Store(uint32(f.rand() * (1 << 32)))
 	var backups []routeUpstream
 	for _, w := range c.urls() {
 		url, _ := parseURL(w.URL) // an invalid URL has no host, so every request fails with ErrNoBackend
-		u := routeUpstream{Upstream: p.Upstream(route, c.poolConfig(url)), url: url, weight: w.Weight, isBackup: w.Backup}
+		settings := c.poolConfig(url)
+		settings.HealthCheck = c.healthCheckFor(w, url, hosts)
+		u := routeUpstream{Upstream: p.Upstream(route, settings), url: url, weight: w.Weight, isBackup: w.Backup}
+		u.headers, u.hasSharedAccount = rewrite.Compile(w.RequestHeaders), setsCredential(c.RequestHeaders, w.RequestHeaders)
+		f.Values = append(f.Values, u.headers.Values()...)
 		if w.Backup {
 			backups = append(backups, u)
 		} else {
@@ -61,14 +70,21 @@ func (p *Proxy) Retain(forwarders []*Forwarder) {
 
 // Forwarder forwards the requests of one route. It is safe for concurrent use.
 type Forwarder struct {
+	// Values lists the request values that upstreams receive, see [Exchange.Values].
+	Values []reqvalue.Name
+	// HashBy is the request value for [Exchange.HashKey]. It is the zero Name if none is needed.
+	HashBy reqvalue.Name
+
 	config     UpstreamConfig
-	upstreams  []routeUpstream // at least one; backups last, because the first one names the route in metrics and errors
+	upstreams  []routeUpstream // at least one; backups last, because the first names the route in metrics and errors
 	hasBackups bool
 	timeout    time.Duration
 	headers    rewrite.CompiledRules
 	now        func() time.Time
 	rand       func() float64
 	tracer     trace.Tracer
+	// ignoresFailures keeps bad responses from the circuit breaker, see [Forwarder.Fetch].
+	ignoresFailures bool
 
 	cachedCandidates atomic.Pointer[candidateSet]
 	rrOffset         atomic.Uint32 // for round robin
@@ -81,6 +97,9 @@ type routeUpstream struct {
 	weight int
 	// isBackup means that requests only go here while no other upstream of the route is available.
 	isBackup bool
+	headers  rewrite.CompiledRules // applied in addition to the route's rules
+	// hasSharedAccount means that all clients use one credential, so that a 429 can be about all of them.
+	hasSharedAccount bool
 }
 
 // Name returns the name of the first upstream, see [pool.Pool.Name].
@@ -91,6 +110,18 @@ func (f *Forwarder) IsOpen() bool {
 	all := f.loadCandidates().all
 	return len(all) > 0 && !slices.ContainsFunc(all, func(c *candidate) bool { return !c.Breaker.IsOpen() })
 }
+
+// ArePrimariesDown reports whether requests go to a backup or fail at once, except for probes.
+func (f *Forwarder) ArePrimariesDown() bool {
+	all := f.loadCandidates().all
+	ignoreHealth := !slices.ContainsFunc(all, (*candidate).IsHealthy) // as in pick
+	return !slices.ContainsFunc(all, func(c *candidate) bool {
+		return !c.upstream.isBackup && (ignoreHealth || c.IsHealthy()) && !c.Breaker.IsOpen()
+	})
+}
+
+// HasBackups reports whether one of the upstreams is a backup.
+func (f *Forwarder) HasBackups() bool { return f.hasBackups }
 
 // HasBackend reports whether requests can go to a backend, by its name in [pool.Manager.Breakers].
 func (f *Forwarder) HasBackend(name string) bool {

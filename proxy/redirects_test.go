@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 )
 
@@ -30,16 +31,19 @@ func strip(prefix string) func(*UpstreamConfig) {
 	return func(c *UpstreamConfig) { c.StripPrefix = prefix }
 }
 
-// What an upstream says about its own address, the client gets as the address that it used.
+// URLs that point to the upstream are rewritten to the address that the client used.
 func TestRedirects(t *testing.T) {
 	t.Parallel()
 	f := func(c UpstreamConfig, path, location, want string) {
 		t.Helper()
-		for _, name := range []string{"Location", "Content-Location"} {
-			if got := received(t, c, path, name+": "+location, name); got != want {
-				t.Errorf("%s: %s %s: got %s, want %s", path, name, location, got, want)
+		t.Run(testutil.CaseName(path, location), func(t *testing.T) {
+			t.Helper()
+			for _, name := range []string{"Location", "Content-Location"} {
+				if got := received(t, c, path, name+": "+location, name); got != want {
+					t.Errorf("%s: %s %s: got %s, want %s", path, name, location, got, want)
+				}
 			}
-		}
+		})
 	}
 	plain, shop := configFor("http://UP"), configFor("http://UP", strip("/shop"))
 	f(plain, "/a", "http://UP/b?c=http://UP#d", "/b?c=http://UP#d")
@@ -80,9 +84,12 @@ func TestRefreshHeader(t *testing.T) {
 	t.Parallel()
 	f := func(refresh, want string) {
 		t.Helper()
-		if got := received(t, configFor("http://UP", strip("/shop")), "/shop/a", "Refresh: "+refresh, "Refresh"); got != want {
-			t.Errorf("%s: got %s, want %s", refresh, got, want)
-		}
+		t.Run(testutil.CaseName(refresh), func(t *testing.T) {
+			t.Helper()
+			if got := received(t, configFor("http://UP", strip("/shop")), "/shop/a", "Refresh: "+refresh, "Refresh"); got != want {
+				t.Errorf("%s: got %s, want %s", refresh, got, want)
+			}
+		})
 	}
 	f("5", "5")
 	f("5; url=http://UP/b?c=d", "5; url=/shop/b?c=d")
@@ -95,11 +102,14 @@ func TestRedirectsWithPreserveHost(t *testing.T) {
 	t.Parallel()
 	f := func(scheme, location, want string) {
 		t.Helper()
-		c := configFor("http://UP", strip("/shop"), func(c *UpstreamConfig) { c.PreserveHost = true })
-		got := received(t, c, "/shop/a", "Location: "+location, "Location", func(ex *Exchange) { ex.Client.Scheme = scheme })
-		if got != want {
-			t.Errorf("%s: %s: got %s, want %s", scheme, location, got, want)
-		}
+		t.Run(testutil.CaseName(scheme, location), func(t *testing.T) {
+			t.Helper()
+			c := configFor("http://UP", strip("/shop"), func(c *UpstreamConfig) { c.PreserveHost = true })
+			got := received(t, c, "/shop/a", "Location: "+location, "Location", func(ex *Exchange) { ex.Client.Scheme = scheme })
+			if got != want {
+				t.Errorf("%s: %s: got %s, want %s", scheme, location, got, want)
+			}
+		})
 	}
 	f("https", "http://shop.example/a/", "/shop/a/")
 	f("https", "http://shop.example:80/login", "/login")
@@ -122,10 +132,13 @@ func TestRedirectsOfRewrittenPaths(t *testing.T) {
 	t.Parallel()
 	f := func(public, path, location, want string) {
 		t.Helper()
-		got := received(t, configFor("http://UP"), path, "Location: http://UP"+location, "Location", func(ex *Exchange) { ex.PublicPath = public })
-		if got != want {
-			t.Errorf("%s as %s: %s: got %s, want %s", public, path, location, got, want)
-		}
+		t.Run(testutil.CaseName(public, path, location), func(t *testing.T) {
+			t.Helper()
+			got := received(t, configFor("http://UP"), path, "Location: http://UP"+location, "Location", func(ex *Exchange) { ex.PublicPath = public })
+			if got != want {
+				t.Errorf("%s as %s: %s: got %s, want %s", public, path, location, got, want)
+			}
+		})
 	}
 	f("/users/7/orders", "/v2/people/7/orders", "/v2/people/8", "/users/8")
 	f("/users/7", "/me", "/me/photo", "/users/7/photo")
@@ -148,9 +161,12 @@ func TestCookiesOfUpstreams(t *testing.T) {
 	t.Parallel()
 	f := func(c UpstreamConfig, path, cookie, want string) {
 		t.Helper()
-		if got := received(t, c, path, "Set-Cookie: "+cookie, "Set-Cookie"); got != want {
-			t.Errorf("%s: %s: got %s, want %s", path, cookie, got, want)
-		}
+		t.Run(testutil.CaseName(path, cookie), func(t *testing.T) {
+			t.Helper()
+			if got := received(t, c, path, "Set-Cookie: "+cookie, "Set-Cookie"); got != want {
+				t.Errorf("%s: %s: got %s, want %s", path, cookie, got, want)
+			}
+		})
 	}
 	shop := configFor("http://UP", strip("/shop"))
 	f(shop, "/shop/login", "a=b; Path=/admin; HttpOnly", "a=b; Path=/shop/admin; HttpOnly")
@@ -182,10 +198,12 @@ func TestPathAddsNoAttributesToCookies(t *testing.T) {
 func TestDomainsThatClientsAccept(t *testing.T) {
 	t.Parallel()
 	for _, host := range []string{"127.0.0.1:8080", "shop.127.0.0.1"} {
-		got := received(t, configFor("http://UP"), "/", "Set-Cookie: a=b; Domain=127.0.0.1", "Set-Cookie", func(ex *Exchange) { ex.Client.Host = host })
-		if got != "a=b; Domain=127.0.0.1" {
-			t.Errorf("%s: got %s", host, got)
-		}
+		t.Run(host, func(t *testing.T) {
+			got := received(t, configFor("http://UP"), "/", "Set-Cookie: a=b; Domain=127.0.0.1", "Set-Cookie", func(ex *Exchange) { ex.Client.Host = host })
+			if got != "a=b; Domain=127.0.0.1" {
+				t.Errorf("%s: got %s", host, got)
+			}
+		})
 	}
 }
 
@@ -210,15 +228,18 @@ func TestForwardedPrefix(t *testing.T) {
 	t.Parallel()
 	f := func(prefix, base, public, path string, trusted bool, want string) {
 		t.Helper()
-		up := startTestServer(t, always(ok))
-		ex := newExchange(t, get(path, "X-Forwarded-Prefix: /ignored"))
-		if ex.PublicPath = public; trusted {
-			ex.Client.Prefix = "/eu/de"
-		}
-		forward(t, newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url+base, strip(prefix))), ex)
-		if got := field(up.last(t), "X-Forwarded-Prefix"); got != want {
-			t.Errorf("strip_prefix %q, %s, trusted %v: got %q, want %q", prefix, path, trusted, got, want)
-		}
+		t.Run(testutil.CaseName(prefix, base, public, path, trusted), func(t *testing.T) {
+			t.Helper()
+			up := startTestServer(t, always(ok))
+			ex := newExchange(t, get(path, "X-Forwarded-Prefix: /ignored"))
+			if ex.PublicPath = public; trusted {
+				ex.Client.Prefix = "/eu/de"
+			}
+			forward(t, newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url+base, strip(prefix))), ex)
+			if got := field(up.last(t), "X-Forwarded-Prefix"); got != want {
+				t.Errorf("strip_prefix %q, %s, trusted %v: got %q, want %q", prefix, path, trusted, got, want)
+			}
+		})
 	}
 	f("", "", "", "/a", false, "")
 	f("", "", "", "/a", true, "/eu/de")

@@ -3,12 +3,17 @@ package proxy
 import (
 	"bufio"
 	"bytes"
+	"context"
 	"errors"
+	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"strconv"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 	"github.com/go-api-gateway-pro/gateway/proxy/transport"
@@ -17,31 +22,37 @@ import (
 // Some responses never end. Without their client, they are not read forever.
 func TestReadToEndIsLimited(t *testing.T) {
 	t.Parallel()
-	aborted := make(chan struct{})
-	upstream := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		for r.Context().Err() == nil {
-			_, _ = io.WriteString(w, "event")
-			_ = http.NewResponseController(w).Flush()
+	synctest.Test(t, func(t *testing.T) {
+		aborted := make(chan struct{})
+		conn, upstream := net.Pipe()
+		go func() {
+			defer close(aborted)
+			_, _ = readHead(bufio.NewReader(upstream))
+			_, err := io.WriteString(upstream, "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
+			for err == nil {
+				time.Sleep(time.Millisecond)
+				_, err = io.WriteString(upstream, "5\r\nevent\r\n")
+			}
+		}()
+		b := newProxy(pool.Options{Dial: func(context.Context, string, string) (net.Conn, error) { return conn, nil }})
+		defer end(b)
+		u := b.Forwarder("", configFor("http://192.0.2.1", func(c *UpstreamConfig) { c.IdleTimeoutMS = 100 }))
+		ex := newExchange(t, request("GET", "/"))
+		received := 0
+		ex.OnBody = func(part []byte) { received += len(part) }
+		forward(t, u, ex)
+		ex.ReadToEnd()
+		if err := ex.Response.CloseBodyStream(); err != nil {
+			t.Error(err)
 		}
-		close(aborted)
-	}))
-	defer upstream.Close()
-	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(upstream.URL, func(c *UpstreamConfig) { c.IdleTimeoutMS = 100 }))
-	ex := newExchange(t, request("GET", "/"))
-	received := 0
-	ex.OnBody = func(part []byte) { received += len(part) }
-	forward(t, u, ex)
-	ex.ReadToEnd()
-	if err := ex.Response.CloseBodyStream(); err != nil {
-		t.Error(err)
-	}
-	<-aborted
-	if received == 0 {
-		t.Error("nothing was read without the client")
-	}
+		<-aborted
+		if received == 0 {
+			t.Error("nothing was read without the client")
+		}
+	})
 }
 
-// Event streams stay open without work for the upstream, but not those of a language model.
+// An ordinary event stream costs the upstream nothing while it is open. A language model's stream does.
 func TestEventStreamsWithCostCountAsConnections(t *testing.T) {
 	t.Parallel()
 	upstream := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -51,18 +62,20 @@ func TestEventStreamsWithCostCountAsConnections(t *testing.T) {
 	}))
 	defer upstream.Close()
 	for _, onBody := range []func([]byte){nil, func([]byte) {}} {
-		b := newTestProxy(t, pool.Options{})
-		u := b.Forwarder("", configFor(upstream.URL, func(c *UpstreamConfig) { c.Connections = &pool.ConnectionsConfig{Max: 1} }))
-		b.Retain([]*Forwarder{u})
-		first, second := newExchange(t, request("GET", "/")), newExchange(t, request("GET", "/"))
-		first.OnBody = onBody
-		forward(t, u, first)
-		_, err := u.Forward(t.Context(), second)
-		if isRefused := err != nil; isRefused != (onBody != nil) {
-			t.Errorf("with a cost %t: got %v for the next request", onBody != nil, err)
-		}
-		_ = first.Response.CloseBodyStream()
-		_ = second.Response.CloseBodyStream()
+		t.Run(fmt.Sprint("with cost ", onBody != nil), func(t *testing.T) {
+			b := newTestProxy(t, pool.Options{})
+			u := b.Forwarder("", configFor(upstream.URL, func(c *UpstreamConfig) { c.Connections = &pool.ConnectionsConfig{Max: 1} }))
+			b.Retain([]*Forwarder{u})
+			first, second := newExchange(t, request("GET", "/")), newExchange(t, request("GET", "/"))
+			first.OnBody = onBody
+			forward(t, u, first)
+			_, err := u.Forward(t.Context(), second)
+			if isRefused := err != nil; isRefused != (onBody != nil) {
+				t.Errorf("with a cost %t: got %v for the next request", onBody != nil, err)
+			}
+			_ = first.Response.CloseBodyStream()
+			_ = second.Response.CloseBodyStream()
+		})
 	}
 }
 
@@ -136,8 +149,7 @@ func TestClosingAnHTTP2ResponseTwice(t *testing.T) {
 	_ = second.Response.CloseBodyStream()
 }
 
-// bufferingClient is a client connection as fasthttp passes it for a body of known length. What it gets with Write
-// waits in a buffer.
+// bufferingClient is a client connection as fasthttp passes it for a body of known length. Write only buffers.
 type bufferingClient struct{ sent, buffered bytes.Buffer }
 
 func (c *bufferingClient) Write(p []byte) (int, error)         { return c.buffered.Write(p) }

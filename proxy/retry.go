@@ -9,6 +9,9 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/internal/header"
+	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
+	"github.com/go-api-gateway-pro/gateway/internal/secret"
+	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
 	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
 
@@ -17,6 +20,8 @@ const (
 	maxBackoff = 10 * time.Second
 	// maxLimitedTime limits the Retry-After of an account limit, because many upstreams accept requests again earlier.
 	maxLimitedTime = time.Minute
+	// defaultLimitedTime is the Retry-After of a 429 that has none, as with Vertex AI.
+	defaultLimitedTime = 3 * time.Second
 )
 
 // canResend reports whether a request can be sent again after a pooled connection broke. If the upstream may have
@@ -28,19 +33,20 @@ func (f *forwardCall) canResend() bool {
 }
 
 // canRetry reports whether an attempt is left and the request can safely be sent again.
-func (f *forwardCall) canRetry() bool {
+func (f *forwardCall) canRetry(isUpload bool) bool {
 	if f.result.Tries > f.config.Retry.Attempts || f.ctx.Err() != nil {
 		return false
 	}
+	mayRepeat := !isUpload && slices.Contains(f.config.Retry.Methods, string(f.out.Header.Method()))
 	switch f.last.Outcome {
 	case transport.DialFailed, transport.NoFreeConn:
 		return true
 	case transport.FailedBeforeWrite:
-		return !f.isUpload
+		return !isUpload
 	case transport.FailedBeforeResponse, transport.TimedOut:
-		return f.retryable
+		return mayRepeat
 	case transport.Answered:
-		return f.retryable && slices.Contains(f.config.Retry.Statuses, f.last.Status)
+		return mayRepeat && slices.Contains(f.config.Retry.Statuses, f.last.Status)
 	}
 	return false
 }
@@ -48,7 +54,8 @@ func (f *forwardCall) canRetry() bool {
 // waitForRetry returns false if the request must not be retried. Otherwise it waits for the backoff, or until the
 // context ends. If no other backend is left, the backoff is at least the Retry-After of the response.
 func (f *forwardCall) waitForRetry() bool {
-	if !f.canRetry() {
+	if !f.canRetry(f.isUpload) {
+		f.result.MissedRetry = f.isUpload && f.canRetry(false)
 		return false
 	}
 	limit := min(time.Duration(f.config.Retry.BackoffMS)*time.Millisecond<<(f.result.Tries-1), maxBackoff)
@@ -77,6 +84,11 @@ func (f *forwardCall) waitForRetry() bool {
 	return true
 }
 
+// isLastRetry reports whether the next attempt is a retry, and no other can follow it.
+func (f *forwardCall) isLastRetry() bool {
+	return f.result.Tries > 0 && f.result.Tries == f.config.Retry.Attempts
+}
+
 func (f *forwardCall) wasTried(c *candidate) bool { return slices.Contains(f.tried[:], c.Backend) }
 
 func (f *forwardCall) hasUntriedBackends() bool { return len(f.candidates.all) > f.result.Tries }
@@ -94,7 +106,7 @@ func (f *forwardCall) tryDeadline() (time.Time, time.Duration) {
 	return f.deadline.Add(share - left), share
 }
 
-// retryAfter parses the Retry-After header. It returns 0 if the header is missing or invalid.
+// retryAfter parses the Retry-After header. If it is missing or invalid, the result is 0, except for a 429.
 func retryAfter(h *fasthttp.ResponseHeader, now time.Time) time.Duration {
 	value := h.Peek("Retry-After")
 	if seconds, err := strconv.ParseUint(string(value), 10, 31); err == nil {
@@ -103,19 +115,38 @@ func retryAfter(h *fasthttp.ResponseHeader, now time.Time) time.Duration {
 	if at, err := fasthttp.ParseHTTPDate(value); err == nil {
 		return max(at.Sub(now), 0)
 	}
+	if h.StatusCode() == fasthttp.StatusTooManyRequests {
+		return defaultLimitedTime
+	}
 	return 0
 }
 
-// recordAccountLimit evaluates a 429. It is only about one client, unless the route sets the same credential for all of
-// them: Authorization, or an API key such as X-API-Key.
+// recordAccountLimit evaluates a 429 for the account that all clients share.
 func (f *forwardCall) recordAccountLimit(c *candidate) {
 	now := f.now()
-	wait := min(retryAfter(&f.ex.Response.Header, now), maxLimitedTime)
-	for name := range f.config.RequestHeaders.Set {
+	if wait := min(retryAfter(&f.ex.Response.Header, now), maxLimitedTime); wait > 0 {
+		c.upstream.AccountLimit.Add(f.ex.Client.LimitAddr, now.Add(wait), now)
+	}
+}
+
+// setsCredential reports whether the route's rules, followed by the upstream's, set the same credential for all
+// clients: Authorization, or an API key such as X-API-Key.
+func setsCredential(route, upstream rewrite.Rules[secret.String]) bool {
+	isFixed := func(name string, value secret.String) bool {
 		name = string(header.AppendNormalized(nil, name))
-		if wait > 0 && (name == "authorization" || strings.HasSuffix(name, "api-key")) {
-			c.upstream.AccountLimit.Add(f.ex.Client.LimitAddr, now.Add(wait), now)
-			return
+		isCredential := name == "authorization" || strings.HasSuffix(name, "api-key")
+		return isCredential && len(reqvalue.Compile(string(value), reqvalue.InURLPart).Names()) == 0
+	}
+	own := rewrite.Compile(upstream)
+	for name, value := range route.Set {
+		if isFixed(name, value) && !own.Replaces([]byte(name)) {
+			return true
 		}
 	}
+	for name, value := range upstream.Set {
+		if isFixed(name, value) {
+			return true
+		}
+	}
+	return false
 }

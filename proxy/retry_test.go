@@ -11,6 +11,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 )
 
@@ -20,15 +21,18 @@ func TestRetryLists(t *testing.T) {
 	t.Parallel()
 	f := func(what, method string, methods []string, statuses []int, answers []string, wantSent int) {
 		t.Helper()
-		up := startTestServer(t, func(n int, _ string) string { return answers[min(n, len(answers))-1] })
-		u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url, attempts(3), func(c *UpstreamConfig) {
-			c.Retry.Methods, c.Retry.Statuses = methods, statuses
-		}))
-		ex := newExchange(t, request(method, "/", "Content-Length: 0"))
-		_, err := u.Forward(t.Context(), ex)
-		if got := len(up.received()); got != wantSent {
-			t.Errorf("%s: sent %d times, want %d (%v)", what, got, wantSent, err)
-		}
+		t.Run(what, func(t *testing.T) {
+			t.Helper()
+			up := startTestServer(t, func(n int, _ string) string { return answers[min(n, len(answers))-1] })
+			u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url, attempts(3), func(c *UpstreamConfig) {
+				c.Retry.Methods, c.Retry.Statuses = methods, statuses
+			}))
+			ex := newExchange(t, request(method, "/", "Content-Length: 0"))
+			_, err := u.Forward(t.Context(), ex)
+			if got := len(up.received()); got != wantSent {
+				t.Errorf("sent %d times, want %d (%v)", got, wantSent, err)
+			}
+		})
 	}
 	get, post, unavailable := []string{"GET"}, []string{"POST"}, []int{503}
 	f("a listed POST after its status", "POST", post, unavailable, []string{status(503), ok}, 2)
@@ -49,21 +53,24 @@ func TestRetryWaitsForRetryAfter(t *testing.T) {
 	}
 	f := func(value string, wantTries int, wantWait time.Duration) {
 		t.Helper()
-		synctest.Test(t, func(t *testing.T) {
-			up := newMemoryBackend(func(n int, _ string) string {
-				if n == 1 {
-					return later(value)
+		t.Run(testutil.CaseName(value), func(t *testing.T) {
+			t.Helper()
+			synctest.Test(t, func(t *testing.T) {
+				up := newMemoryBackend(func(n int, _ string) string {
+					if n == 1 {
+						return later(value)
+					}
+					return ok
+				})
+				b := newProxy(pool.Options{Dial: up.dial, Rand: func() float64 { return 0 }})
+				defer end(b)
+				u := b.Forwarder("", configFor(up.url, attempts(1), func(c *UpstreamConfig) { c.TimeoutMS = 5000 }))
+				start := time.Now()
+				res := forward(t, u, newExchange(t, get("/")))
+				if took := time.Since(start); res.Tries != wantTries || took != wantWait {
+					t.Errorf("Retry-After %s: %d tries in %v, want %d after %v", value, res.Tries, took, wantTries, wantWait)
 				}
-				return ok
 			})
-			b := newProxy(pool.Options{Dial: up.dial, Rand: func() float64 { return 0 }})
-			defer end(b)
-			u := b.Forwarder("", configFor(up.url, attempts(1), func(c *UpstreamConfig) { c.TimeoutMS = 5000 }))
-			start := time.Now()
-			res := forward(t, u, newExchange(t, get("/")))
-			if took := time.Since(start); res.Tries != wantTries || took != wantWait {
-				t.Errorf("Retry-After %s: %d tries in %v, want %d after %v", value, res.Tries, took, wantTries, wantWait)
-			}
 		})
 	}
 	f("1", 2, time.Second)
@@ -78,11 +85,14 @@ func TestRetryAfterForms(t *testing.T) {
 	now := time.Date(2026, 11, 24, 8, 0, 0, 0, time.UTC)
 	f := func(value string, want time.Duration) {
 		t.Helper()
-		ex := newExchange(t, get("/"))
-		ex.Response.Header.Set("Retry-After", value)
-		if got := retryAfter(&ex.Response.Header, now); got != want {
-			t.Errorf("%q: got %v, want %v", value, got, want)
-		}
+		t.Run(testutil.CaseName(value), func(t *testing.T) {
+			t.Helper()
+			ex := newExchange(t, get("/"))
+			ex.Response.Header.Set("Retry-After", value)
+			if got := retryAfter(&ex.Response.Header, now); got != want {
+				t.Errorf("%q: got %v, want %v", value, got, want)
+			}
+		})
 	}
 	f("", 0)
 	f("120", 2*time.Minute)
@@ -127,8 +137,8 @@ func TestRetryBudget(t *testing.T) {
 	t.Parallel()
 	reg := prometheus.NewRegistry()
 	up := startTestServer(t, always(status(503)))
-	c := &clock{now: time.Unix(1000, 0)}
-	b := newTestProxy(t, pool.Options{Registerer: reg, Now: c.read})
+	c := testutil.NewClock(time.Unix(1000, 0))
+	b := newTestProxy(t, pool.Options{Registerer: reg, Now: c.Now})
 	config := configFor(up.url, attempts(3), func(c *UpstreamConfig) {
 		c.Retry.BackoffMS, c.Breaker.Failures = 0, 1000
 	})
@@ -152,22 +162,25 @@ func TestDeadlineIsSplitBetweenAttempts(t *testing.T) {
 	t.Parallel()
 	f := func(what string, tries int, wantSent time.Duration, change ...func(*UpstreamConfig)) {
 		t.Helper()
-		synctest.Test(t, func(t *testing.T) {
-			w := newFakeNetwork(backendA, backendB)
-			b, u := checkedBackends(w, nil)
-			defer end(b)
-			w.set(backendA, -1)
-			config := u.config
-			config.HealthCheck, config.TimeoutMS, config.Retry.Attempts = nil, 1000, 1
-			for _, c := range change {
-				c(&config)
-			}
-			start := time.Now()
-			ex := newExchange(t, get("/"))
-			res, err := b.Forwarder("", config).Forward(t.Context(), ex)
-			if res.Tries != tries || time.Since(start) != wantSent || tries > 1 == (err != nil) || err != nil && !errors.Is(err, ErrTimeout) {
-				t.Errorf("%s: got %+v, %v after %v, want %d tries after %v", what, res, err, time.Since(start), tries, wantSent)
-			}
+		t.Run(what, func(t *testing.T) {
+			t.Helper()
+			synctest.Test(t, func(t *testing.T) {
+				w := newFakeNetwork(backendA, backendB)
+				b, u := checkedBackends(w, nil)
+				defer end(b)
+				w.set(backendA, -1)
+				config := u.config
+				config.HealthCheck, config.TimeoutMS, config.Retry.Attempts = nil, 1000, 1
+				for _, c := range change {
+					c(&config)
+				}
+				start := time.Now()
+				ex := newExchange(t, get("/"))
+				res, err := b.Forwarder("", config).Forward(t.Context(), ex)
+				if res.Tries != tries || time.Since(start) != wantSent || tries > 1 == (err != nil) || err != nil && !errors.Is(err, ErrTimeout) {
+					t.Errorf("got %+v, %v after %v, want %d tries after %v", res, err, time.Since(start), tries, wantSent)
+				}
+			})
 		})
 	}
 	backoff := time.Millisecond / 2

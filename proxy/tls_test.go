@@ -50,12 +50,15 @@ func TestUpstreamTLS(t *testing.T) {
 	path := func(name string) string { return filepath.Join(dir, name) }
 	f := func(what string, secure pool.TLSConfig, want string) {
 		t.Helper()
-		u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.URL, func(c *UpstreamConfig) { c.TLS = secure }))
-		ex := newExchange(t, get("/"))
-		_, err := u.Forward(t.Context(), ex)
-		if got := string(ex.Response.Body()); got != want || (want == "") != errors.Is(err, ErrUpstream) {
-			t.Errorf("%s: got %q, %v, want %q", what, got, err, want)
-		}
+		t.Run(what, func(t *testing.T) {
+			t.Helper()
+			u := newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.URL, func(c *UpstreamConfig) { c.TLS = secure }))
+			ex := newExchange(t, get("/"))
+			_, err := u.Forward(t.Context(), ex)
+			if got := string(ex.Response.Body()); got != want || (want == "") != errors.Is(err, ErrUpstream) {
+				t.Errorf("got %q, %v, want %q", got, err, want)
+			}
+		})
 	}
 	whole := pool.TLSConfig{CAFile: path("server.crt"), CertFile: path("client.crt"), KeyFile: path("client.key")}
 	f("all in order", whole, "client http/1.1")
@@ -81,17 +84,20 @@ func TestTLSConfigReportsAllProblems(t *testing.T) {
 	}
 	f := func(c pool.TLSConfig, want ...string) {
 		t.Helper()
-		config := configFor("https://a")
-		config.TLS = c
-		err := config.Validate()
-		for _, part := range want {
-			if err == nil || !strings.Contains(err.Error(), part) || strings.Contains(err.Error(), "secret") {
-				t.Errorf("%+v: got %v, want %q", c, err, part)
+		t.Run(testutil.CaseName(want), func(t *testing.T) {
+			t.Helper()
+			config := configFor("https://a")
+			config.TLS = c
+			err := config.Validate()
+			for _, part := range want {
+				if err == nil || !strings.Contains(err.Error(), part) || strings.Contains(err.Error(), "secret") {
+					t.Errorf("%+v: got %v, want %q", c, err, part)
+				}
 			}
-		}
-		if len(want) == 0 && err != nil {
-			t.Errorf("%+v: got %v", c, err)
-		}
+			if len(want) == 0 && err != nil {
+				t.Errorf("%+v: got %v", c, err)
+			}
+		})
 	}
 	f(pool.TLSConfig{})
 	f(pool.TLSConfig{CAFile: cert})
@@ -105,7 +111,7 @@ func TestRoutesMustAgreeOnUpstreamTLS(t *testing.T) {
 	one, two := configFor("https://a"), configFor("https://a")
 	two.TLS.ServerName = "b"
 	err := ValidateShared([]UpstreamConfig{one, two})
-	if err == nil || err.Error() != "routes[1].upstream_tls: must equal that of routes[0], which has the same upstream https://a" {
+	if err == nil || err.Error() != "routes[1].upstream_tls: must be the same as in routes[0], which has the same upstream https://a" {
 		t.Errorf("got %v", err)
 	}
 	if err := ValidateShared([]UpstreamConfig{one, one, configFor("http://a")}); err != nil {
@@ -143,7 +149,7 @@ func TestReloadOfTLSSettingsKeepsHealthButNoConnections(t *testing.T) {
 	reg := prometheus.NewRegistry()
 	p := newTestProxy(t, pool.Options{Registerer: reg, TLS: &tls.Config{InsecureSkipVerify: true}}) //nolint:gosec // a test
 	reload := func(serverName string) *Forwarder {
-		f := p.Forwarder("", configFor("", balance("round_robin"), several(WeightedURL{up.URL, 1, false}, WeightedURL{down.URL, 1, false}),
+		f := p.Forwarder("", configFor("", balance("round_robin"), several(WeightedURL{URL: up.URL, Weight: 1}, WeightedURL{URL: down.URL, Weight: 1}),
 			func(c *UpstreamConfig) {
 				c.TLS.ServerName = serverName
 				c.HealthCheck = &pool.HealthCheckConfig{Path: "/health", IntervalMS: 100, TimeoutMS: int(testTimeout.Milliseconds())}

@@ -3,13 +3,16 @@ package proxy
 import (
 	"bytes"
 	"encoding/hex"
+	"maps"
 	"net/netip"
+	"slices"
 	"strconv"
 
 	"go.opentelemetry.io/otel/attribute"
 	"go.opentelemetry.io/otel/codes"
 	"go.opentelemetry.io/otel/trace"
 
+	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
 
@@ -22,7 +25,15 @@ func (f *forwardCall) startSpan(c *candidate) (span trace.Span) {
 			trace.WithSpanKind(trace.SpanKindClient), trace.WithAttributes(f.attributes(c)...))
 		ids = span.SpanContext()
 	}
-	if ids.IsValid() {
+	if ids.IsValid() && f.ex.Injector != nil {
+		headers := f.ex.Injector(ids)
+		header.Del(h, slices.Collect(maps.Keys(headers))...)
+		for name, value := range headers {
+			if value != "" {
+				h.Set(name, value)
+			}
+		}
+	} else if ids.IsValid() {
 		var buffer [traceparentLen]byte
 		h.SetCanonical([]byte("Traceparent"), appendTraceparent(buffer[:0], ids))
 		if ids.TraceState().Len() > 0 {

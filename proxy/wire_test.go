@@ -12,6 +12,7 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/internal/header"
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
@@ -50,28 +51,31 @@ func TestResponsesAreForwarded(t *testing.T) {
 	t.Parallel()
 	f := func(method, response, wantLength, wantBody string) {
 		t.Helper()
-		up := startTestServer(t, always(response))
-		c, err := net.Dial("tcp", gateway(t, newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url))))
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer c.Close()
-		r := bufio.NewReader(c)
-		// Twice, because the client connection must stay usable whatever the upstream does.
-		for range 2 {
-			if _, err := io.WriteString(c, request(method, "/")); err != nil {
+		t.Run(testutil.CaseName(method, response), func(t *testing.T) {
+			t.Helper()
+			up := startTestServer(t, always(response))
+			c, err := net.Dial("tcp", gateway(t, newTestProxy(t, pool.Options{}).Forwarder("", configFor(up.url))))
+			if err != nil {
 				t.Fatal(err)
 			}
-			got, err := http.ReadResponse(r, &http.Request{Method: method})
-			if err != nil {
-				t.Fatalf("%s %q: %v", method, response, err)
+			defer c.Close()
+			r := bufio.NewReader(c)
+			// Twice, because the client connection must stay usable whatever the upstream does.
+			for range 2 {
+				if _, err := io.WriteString(c, request(method, "/")); err != nil {
+					t.Fatal(err)
+				}
+				got, err := http.ReadResponse(r, &http.Request{Method: method})
+				if err != nil {
+					t.Fatalf("%s %q: %v", method, response, err)
+				}
+				body, err := io.ReadAll(got.Body)
+				if err != nil || string(body) != wantBody || got.Header.Get("Content-Length") != wantLength || got.Close {
+					t.Errorf("%s %q: got body %q, %v, length %q, close %v",
+						method, response, body, err, got.Header.Get("Content-Length"), got.Close)
+				}
 			}
-			body, err := io.ReadAll(got.Body)
-			if err != nil || string(body) != wantBody || got.Header.Get("Content-Length") != wantLength || got.Close {
-				t.Errorf("%s %q: got body %q, %v, length %q, close %v",
-					method, response, body, err, got.Header.Get("Content-Length"), got.Close)
-			}
-		}
+		})
 	}
 	f("GET", ok, "2", "ok")
 	f("HEAD", "HTTP/1.1 200 OK\r\nContent-Length: 42\r\n\r\n", "42", "")
@@ -89,16 +93,18 @@ func TestPathsWithDotSegmentsAreNotForwarded(t *testing.T) {
 	for _, path := range []string{
 		"/x/../admin/x", "/x%2f..%2fadmin/x", "/x/%2e%2e/admin", "/..;/admin", "/x\\..\\admin", "/a%00",
 	} {
-		c, err := net.Dial("tcp", addr)
-		if err != nil {
-			t.Fatal(err)
-		}
-		_, _ = io.WriteString(c, get(path))
-		got, err := http.ReadResponse(bufio.NewReader(c), nil)
-		if err != nil || got.StatusCode != http.StatusBadRequest {
-			t.Errorf("%s: got %v, %v, want 400", path, got, err)
-		}
-		_ = c.Close()
+		t.Run(testutil.CaseName(path), func(t *testing.T) {
+			c, err := net.Dial("tcp", addr)
+			if err != nil {
+				t.Fatal(err)
+			}
+			_, _ = io.WriteString(c, get(path))
+			got, err := http.ReadResponse(bufio.NewReader(c), nil)
+			if err != nil || got.StatusCode != http.StatusBadRequest {
+				t.Errorf("%s: got %v, %v, want 400", path, got, err)
+			}
+			_ = c.Close()
+		})
 	}
 	if got := up.received(); len(got) != 0 {
 		t.Errorf("the upstream got %q", strings.Join(got, "; "))

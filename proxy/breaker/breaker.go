@@ -41,7 +41,7 @@ type Breaker struct {
 	// Group.mu guards the fields below.
 	state     State
 	since     time.Time // last transition
-	forced    *override // nil unless an override is in force
+	forced    *override // nil unless an override is in effect
 	opening   opening
 	probe     probeState
 	sent      sentReport

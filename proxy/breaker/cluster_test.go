@@ -9,38 +9,38 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 	"github.com/go-api-gateway-pro/gateway/internal/replicated/replicatedtest"
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 const backend = "users:80/10.0.0.1:80"
 
 // testCluster is a cluster with a fake clock. Messages arrive at once, unless a test isolates a node.
 type testCluster struct {
-	t       testing.TB
-	now     time.Time
-	nodes   []*testNode
-	queue   []func()
-	network replicatedtest.Network // for overrides
+	t         testing.TB
+	clock     *testutil.Clock
+	nodes     []*testNode
+	network   testutil.Network // for reports
+	overrides replicatedtest.Cluster
 }
 
 type testNode struct {
 	*Breaker
 
-	cluster  *testCluster
-	name     string
-	group    *Group
-	shared   *replicated.Group
-	gone     bool
-	isolated bool // neither sends nor receives
-	sent     int  // messages
-	left     []Ticket
-	changes  []string
-	also     map[string]*Breaker
+	cluster *testCluster
+	name    string
+	group   *Group
+	shared  *replicated.Group
+	gone    bool
+	sent    int // messages
+	left    []Ticket
+	changes []string
+	also    map[string]*Breaker
 }
 
 func testConfig() Config { return Config{Failures: 3, WindowMS: 1000, OpenMS: 1000} }
 
 func newTestCluster(t testing.TB, names ...string) *testCluster {
-	l := &testCluster{t: t, now: time.Unix(1_000_000, 0)}
+	l := &testCluster{t: t, clock: testutil.NewClock(time.Unix(1_000_000, 0))}
 	for _, name := range names {
 		l.join(name)
 	}
@@ -50,12 +50,11 @@ func newTestCluster(t testing.TB, names ...string) *testCluster {
 // join starts a node, which has received no messages yet.
 func (l *testCluster) join(name string) *testNode {
 	n := &testNode{cluster: l, name: name, also: map[string]*Breaker{}}
-	now := func() time.Time { return l.now }
-	n.shared = l.network.Add(now)
-	n.group = NewGroup(Options{Self: name, Now: now, Members: l.members, Shared: n.shared})
+	n.shared = l.overrides.Add(l.clock.Now)
+	n.group = NewGroup(Options{Self: name, Now: l.clock.Now, Members: l.members, Shared: n.shared})
 	n.group.SetBroadcast(func(msg []byte) {
 		n.sent++
-		l.queue = append(l.queue, func() { l.deliver(n, msg) })
+		l.broadcast(n, msg)
 	})
 	l.nodes = append(l.nodes, n)
 	n.Breaker = n.add(backend)
@@ -81,21 +80,16 @@ func (l *testCluster) members() []string {
 	return out
 }
 
-func (l *testCluster) deliver(from *testNode, msg []byte) {
+func (l *testCluster) broadcast(from *testNode, msg []byte) {
 	for _, to := range l.nodes {
-		if to != from && !to.gone && !to.isolated && !from.isolated {
+		if to == from || to.gone {
+			continue
+		}
+		l.network.Send(from.name, to.name, func() {
 			if err := to.group.Merge(msg); err != nil {
 				l.t.Fatal(err)
 			}
-		}
-	}
-}
-
-func (l *testCluster) deliverAll() {
-	for len(l.queue) > 0 {
-		next := l.queue[0]
-		l.queue = l.queue[1:]
-		next()
+		})
 	}
 }
 
@@ -110,9 +104,9 @@ func (l *testCluster) exchange(a, b *testNode) {
 		if err := pair[1].group.Merge(state); err != nil {
 			l.t.Fatal(err)
 		}
-		l.network.Pull(pair[0].shared, pair[1].shared)
+		l.overrides.Pull(pair[0].shared, pair[1].shared)
 	}
-	l.deliverAll()
+	l.network.Deliver()
 }
 
 // override sets an override on this node, and passes it to the nodes that are not isolated.
@@ -123,23 +117,23 @@ func (n *testNode) override(mode Mode, duration time.Duration) {
 		l.t.Fatal(err)
 	}
 	for _, to := range l.nodes {
-		if to != n && !to.gone && !to.isolated && !n.isolated {
-			l.network.Pull(n.shared, to.shared)
+		if to != n && !to.gone && l.network.CanReach(n.name, to.name) {
+			l.overrides.Pull(n.shared, to.shared)
 		}
 	}
-	l.deliverAll()
+	l.network.Deliver()
 }
 
 // advance moves the clock forward and runs the ticks that are due.
 func (l *testCluster) advance(d time.Duration) {
-	for end := l.now.Add(d); l.now.Before(end); {
-		l.now = earlier(end, l.now.Add(time.Second))
+	for end := l.clock.Now().Add(d); l.clock.Now().Before(end); {
+		l.clock.Set(earlier(end, l.clock.Now().Add(time.Second)))
 		for _, n := range l.nodes {
 			if !n.gone {
 				n.group.Tick()
 			}
 		}
-		l.deliverAll()
+		l.network.Deliver()
 	}
 }
 
@@ -169,7 +163,7 @@ func (n *testNode) play(script string) {
 				n.Done(ticket, results[op])
 			}
 		}
-		n.cluster.deliverAll()
+		n.cluster.network.Deliver()
 	}
 }
 
@@ -187,7 +181,7 @@ func (l *testCluster) want(states string) {
 
 // reportFrom returns what another node has reported to n.
 func (n *testNode) reportFrom(observer string) reportKind {
-	if r := n.backend.reports[observer]; r != nil && !r.expired(n.cluster.now) {
+	if r := n.backend.reports[observer]; r != nil && !r.expired(n.cluster.clock.Now()) {
 		return r.kind
 	}
 	return reportNone
@@ -197,7 +191,7 @@ func (n *testNode) reportFrom(observer string) reportKind {
 func (l *testCluster) ready() string {
 	var out []string
 	for _, n := range l.nodes {
-		if !n.gone && !l.now.Before(n.ownProbeTimeLocked(l.now)) {
+		if !n.gone && !l.clock.Now().Before(n.ownProbeTimeLocked(l.clock.Now())) {
 			out = append(out, n.name)
 		}
 	}
@@ -207,7 +201,7 @@ func (l *testCluster) ready() string {
 // order returns the nodes in the order in which they probe next.
 func (l *testCluster) order() []*testNode {
 	out := slices.Clone(l.nodes)
-	attempt := out[0].clusterProbeScheduleLocked(l.now).attempt
+	attempt := out[0].clusterProbeScheduleLocked(l.clock.Now()).attempt
 	slices.SortFunc(out, func(a, b *testNode) int {
 		return probeOrder(a.name, backend, attempt, l.members()) - probeOrder(b.name, backend, attempt, l.members())
 	})

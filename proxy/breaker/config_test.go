@@ -4,6 +4,8 @@ import (
 	"math"
 	"strings"
 	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 func TestConfigValidate(t *testing.T) {
@@ -13,11 +15,14 @@ func TestConfigValidate(t *testing.T) {
 	}
 	f := func(want string, change func(*Config)) {
 		t.Helper()
-		c := DefaultConfig()
-		change(&c)
-		if err := c.Validate(); err == nil || !strings.HasPrefix(err.Error(), want) {
-			t.Errorf("got %v, want %s", err, want)
-		}
+		t.Run(testutil.CaseName(want), func(t *testing.T) {
+			t.Helper()
+			c := DefaultConfig()
+			change(&c)
+			if err := c.Validate(); err == nil || !strings.HasPrefix(err.Error(), want) {
+				t.Errorf("got %v, want %s", err, want)
+			}
+		})
 	}
 	f("failures: must be between 1 and 1000, got 0", func(c *Config) { c.Failures = 0 })
 	f("failure_ratio: must be between 0 and 1, got 1.5", func(c *Config) { c.FailureRatio = 1.5 })

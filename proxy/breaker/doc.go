@@ -26,7 +26,7 @@
 //     node probes on its own, with exponential backoff up to 8 times open_ms. After an
 //     outage, traffic returns gradually (slow start).
 //  6. Isolation: if requests to at least two upstreams fail, none succeeds and a peer
-//     reports success, this node's own network is probably broken. It withdraws its
+//     reports success, this node's own network is probably broken. It retracts its
 //     negative reports and sends none for 10 s. It continues to probe.
 //  7. Override: an operator can force a breaker open or closed on all nodes until a given
 //     time. Overrides are entries of a replicated map, so the last one wins. Unlike reports,

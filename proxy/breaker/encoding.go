@@ -37,7 +37,8 @@ func appendDuration(out []byte, d time.Duration) []byte {
 	return binary.AppendUvarint(out, uint64(max(d, 0)))
 }
 
-// decode returns the valid entries of a message, and an error if others are invalid. It skips what only later releases know.
+// decode returns the valid entries of a message, and an error if others are invalid. It skips what only
+// later releases know.
 func decode(message []byte, now time.Time) (entries []entry, invalid error) {
 	r := wire.Open(message)
 	for r.More() {

@@ -120,8 +120,8 @@ func (g *Group) backendLocked(backend string) *backendState {
 	return s
 }
 
-// Release undoes one Add. It returns true for the last one. Then this node's report is withdrawn,
-// and requests in flight no longer affect the breaker.
+// Release undoes one Add. It returns true for the last one. Then this node's report is retracted, and requests in
+// flight no longer affect the breaker.
 func (b *Breaker) Release() (last bool) {
 	g := b.group
 	g.mu.Lock()

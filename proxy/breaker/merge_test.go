@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/internal/wire"
 )
 
@@ -86,7 +87,8 @@ func TestCopiesDoNotExtendLifetime(t *testing.T) {
 	a, b, c := l.nodes[0], l.nodes[1], l.nodes[2]
 	a.play("fff")
 	message := full(t, a.group)
-	a.gone, a.isolated = true, true
+	a.gone = true
+	l.network.Isolate(a.name)
 	for range 5 {
 		l.advance(reportTTL / 5)
 		if err := b.group.Merge(message); err != nil { // the same version, as if just sent
@@ -102,7 +104,7 @@ func TestCopiesDoNotExtendLifetime(t *testing.T) {
 func TestNodesCannotForgeReportsOfOthers(t *testing.T) {
 	t.Parallel()
 	l := newTestCluster(t, "a", "b")
-	forged := appendReport([]byte{wire.Version}, backend, "a", &peerReport{version: 99, kind: reportOpen, expires: l.now.Add(reportTTL)}, l.now)
+	forged := appendReport([]byte{wire.Version}, backend, "a", &peerReport{version: 99, kind: reportOpen, expires: l.clock.Now().Add(reportTTL)}, l.clock.Now())
 	if err := l.nodes[0].group.Merge(forged); err != nil {
 		t.Fatal(err)
 	}
@@ -122,14 +124,17 @@ func TestMergeRejectsInvalidMessages(t *testing.T) {
 	}
 	f := func(message []byte, want string) {
 		t.Helper()
-		g := listener(func() time.Time { return now })
-		err := g.Merge(message)
-		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("got %v, want %s", err, want)
-		}
-		if len(g.backends) != 0 {
-			t.Error("it changed something")
-		}
+		t.Run(testutil.CaseName(message), func(t *testing.T) {
+			t.Helper()
+			g := listener(func() time.Time { return now })
+			err := g.Merge(message)
+			if err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("got %v, want %s", err, want)
+			}
+			if len(g.backends) != 0 {
+				t.Error("it changed something")
+			}
+		})
 	}
 	f(nil, "truncated")
 	f([]byte{0}, "no version")
@@ -142,7 +147,7 @@ func TestMergeRejectsInvalidMessages(t *testing.T) {
 	f(append(bytes.Clone(good), entryReport), "truncated")
 }
 
-// An invalid entry does not cost the others.
+// An invalid entry does not affect the other entries.
 func TestMergeKeepsValidEntries(t *testing.T) {
 	t.Parallel()
 	now := time.Unix(1_000_000, 0)
@@ -154,7 +159,7 @@ func TestMergeKeepsValidEntries(t *testing.T) {
 	}
 }
 
-// A node of a later release may send what this one does not know.
+// A node with a later release may send unknown entry types.
 func TestMergeSkipsUnknownEntries(t *testing.T) {
 	t.Parallel()
 	now := time.Unix(1_000_000, 0)
@@ -173,33 +178,33 @@ func TestTimesInMessagesAreBounded(t *testing.T) {
 	t.Parallel()
 	l := newTestCluster(t, "a", "b")
 	a := l.nodes[0]
-	far := l.now.Add(1000 * time.Hour)
+	far := l.clock.Now().Add(1000 * time.Hour)
 	r := &peerReport{version: 1, kind: reportOpen, firsthand: true, incidentID: 1, attempt: 3, probeAt: far, expires: far}
-	if err := a.group.Merge(appendReport([]byte{wire.Version}, backend, "b", r, l.now)); err != nil {
+	if err := a.group.Merge(appendReport([]byte{wire.Version}, backend, "b", r, l.clock.Now())); err != nil {
 		t.Fatal(err)
 	}
 	a.play("f")
-	if a.state != Open || a.clusterProbeScheduleLocked(l.now).at.After(l.now.Add(time.Second)) {
-		t.Errorf("state %v, next probe %v from now", a.state, a.clusterProbeScheduleLocked(l.now).at.Sub(l.now))
+	if a.state != Open || a.clusterProbeScheduleLocked(l.clock.Now()).at.After(l.clock.Now().Add(time.Second)) {
+		t.Errorf("state %v, next probe %v from now", a.state, a.clusterProbeScheduleLocked(l.clock.Now()).at.Sub(l.clock.Now()))
 	}
-	if left := a.backend.reports["b"].expires.Sub(l.now); left > reportTTL {
+	if left := a.backend.reports["b"].expires.Sub(l.clock.Now()); left > reportTTL {
 		t.Errorf("the row lives for %v", left)
 	}
 }
 
 func TestMemoryIsBounded(t *testing.T) {
 	t.Parallel()
-	now := time.Unix(1_000_000, 0)
-	g := listener(func() time.Time { return now })
+	clock := testutil.NewClock(time.Unix(1_000_000, 0))
+	g := listener(clock.Now)
 	var err error
 	for i := range maxReports + 10 {
 		name := fmt.Sprintf("%s-%d", backend, i)
-		err = errors.Join(err, g.Merge(appendReport([]byte{wire.Version}, name, "a", &peerReport{kind: reportOpen, expires: now.Add(reportTTL)}, now)))
+		err = errors.Join(err, g.Merge(appendReport([]byte{wire.Version}, name, "a", &peerReport{kind: reportOpen, expires: clock.Now().Add(reportTTL)}, clock.Now())))
 	}
 	if !errors.Is(err, ErrTooManyReports) || g.reportCount != maxReports || len(g.backends) != maxReports {
 		t.Errorf("%d rows, %d backends, error %v", g.reportCount, len(g.backends), err)
 	}
-	now = now.Add(2 * reportTTL)
+	clock.Advance(2 * reportTTL)
 	g.Tick()
 	if g.reportCount != 0 || len(g.backends) != 0 {
 		t.Errorf("%d rows of %d backends are left", g.reportCount, len(g.backends))
@@ -209,9 +214,9 @@ func TestMemoryIsBounded(t *testing.T) {
 // The renewal of many reports is split into several packets.
 func TestRenewalFitsPackets(t *testing.T) {
 	t.Parallel()
-	now := time.Unix(1_000_000, 0)
+	clock := testutil.NewClock(time.Unix(1_000_000, 0))
 	var sizes []int
-	g := NewGroup(Options{Self: "a", Now: func() time.Time { return now }})
+	g := NewGroup(Options{Self: "a", Now: clock.Now})
 	for i := range 100 {
 		b := g.Add(Backend{Name: fmt.Sprintf("%s-%d", backend, i), Config: testConfig()})
 		for range 3 {
@@ -220,7 +225,7 @@ func TestRenewalFitsPackets(t *testing.T) {
 		}
 	}
 	g.SetBroadcast(func(m []byte) { sizes = append(sizes, len(m)) })
-	now = now.Add(reportTTL / 2)
+	clock.Advance(reportTTL / 2)
 	g.Tick()
 	if len(sizes) < 5 || len(sizes) > 30 {
 		t.Errorf("%d messages for 100 rows", len(sizes))
@@ -262,10 +267,11 @@ func TestShorterLifetimeWins(t *testing.T) {
 	t.Parallel()
 	l := newTestCluster(t, "a", "b", "c")
 	a, b, c := l.nodes[0], l.nodes[1], l.nodes[2]
-	c.isolated = true
+	l.network.Isolate(c.name)
 	a.play("fff")
 	message := full(t, a.group)
-	a.gone, c.isolated = true, false
+	a.gone = true
+	l.network.Reconnect(c.name)
 	l.advance(reportTTL / 3)
 	if err := c.group.Merge(message); err != nil {
 		t.Fatal(err)

@@ -38,7 +38,7 @@ func ParseMode(s string) (Mode, error) {
 
 func (m Mode) String() string { return [modeCount]string{"auto", "open", "closed"}[m] }
 
-// override is set by an operator. It stays in force until it expires, even if the node that received it leaves. It is
+// override is set by an operator. It stays in effect until it expires, even if the node that received it leaves. It is
 // the value of its backend in the replicated map.
 type override struct {
 	Issuer  string    `json:"issuer"`
@@ -51,7 +51,7 @@ func (o *override) isInForce(now time.Time) bool {
 }
 
 // Override forces a breaker open or closed for at most [MaxOverride]. Auto ends an override and ignores the duration.
-// The change is in force on this node; commit it to reach the other nodes. The error wraps [ErrUnknownBackend] or
+// The change is in effect on this node; commit it to reach the other nodes. The error wraps [ErrUnknownBackend] or
 // [replicated.ErrFull], or describes a wrong duration.
 func (g *Group) Override(backend string, mode Mode, duration time.Duration) (change replicated.Change, err error) {
 	g.mu.Lock()

@@ -7,22 +7,25 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
-// A node that was isolated still has an override that was replaced. It must not bring it back after the new one has expired.
+// An isolated node still has an override that was replaced. It must not restore it after the new one has expired.
 func TestReplacedOverrideDoesNotReturn(t *testing.T) {
 	t.Parallel()
 	for _, pause := range []time.Duration{2 * time.Minute, 23 * time.Hour} {
-		l := newTestCluster(t, "a", "b")
-		a, b := l.nodes[0], l.nodes[1]
-		a.override(ForceOpen, 24*time.Hour)
-		b.isolated = true
-		a.override(ForceOpen, time.Minute)
-		l.now = l.now.Add(pause)
-		l.advance(time.Second)
-		l.want("closed open")
-		l.exchange(b, a)
-		l.want("closed closed")
+		t.Run(pause.String(), func(t *testing.T) {
+			l := newTestCluster(t, "a", "b")
+			a, b := l.nodes[0], l.nodes[1]
+			a.override(ForceOpen, 24*time.Hour)
+			l.network.Isolate(b.name)
+			a.override(ForceOpen, time.Minute)
+			l.clock.Advance(pause)
+			l.advance(time.Second)
+			l.want("closed open")
+			l.exchange(b, a)
+			l.want("closed closed")
+		})
 	}
 }
 
@@ -31,7 +34,7 @@ func TestAutoEndsAnUnknownOverride(t *testing.T) {
 	t.Parallel()
 	l := newTestCluster(t, "a", "b")
 	a, b := l.nodes[0], l.nodes[1]
-	b.isolated = true
+	l.network.Isolate(b.name)
 	a.override(ForceOpen, time.Hour)
 	l.advance(time.Second)
 	b.override(Auto, 0)
@@ -59,12 +62,14 @@ func TestOverrideArrivesBeforeItsBackend(t *testing.T) {
 func TestUnreadableOverrideEndsTheOldOne(t *testing.T) {
 	t.Parallel()
 	for _, value := range []string{`{"mode": 3, "expires": "2999-01-01T00:00:00Z"}`, "junk", ""} {
-		l := newTestCluster(t, "a")
-		l.nodes[0].override(ForceOpen, time.Minute)
-		if _, err := l.nodes[0].group.overrides.Set(backend, []byte(value), time.Time{}); err != nil {
-			t.Fatal(err)
-		}
-		l.want("closed")
+		t.Run(testutil.CaseName(value), func(t *testing.T) {
+			l := newTestCluster(t, "a")
+			l.nodes[0].override(ForceOpen, time.Minute)
+			if _, err := l.nodes[0].group.overrides.Set(backend, []byte(value), time.Time{}); err != nil {
+				t.Fatal(err)
+			}
+			l.want("closed")
+		})
 	}
 }
 
@@ -76,7 +81,7 @@ func TestReceivedOverrideEndsAfterADay(t *testing.T) {
 	if _, err := l.nodes[0].group.overrides.Set(backend, value, time.Time{}); err != nil {
 		t.Fatal(err)
 	}
-	l.now = l.now.Add(24*time.Hour - 2*time.Second)
+	l.clock.Advance(24*time.Hour - 2*time.Second)
 	l.advance(time.Second)
 	l.want("open")
 	l.advance(time.Second)
@@ -103,30 +108,30 @@ func TestOverridesAreBounded(t *testing.T) {
 
 func TestIsOpen(t *testing.T) {
 	t.Parallel()
-	now := time.Unix(1_000_000, 0)
-	g := NewGroup(Options{Self: "a", Now: func() time.Time { return now }, Members: func() []string { return []string{"a"} }})
+	clock := testutil.NewClock(time.Unix(1_000_000, 0))
+	g := NewGroup(Options{Self: "a", Now: clock.Now, Members: func() []string { return []string{"a"} }})
 	b := g.Add(Backend{Name: backend, Config: testConfig()})
-	f := func(name string, want bool) {
+	expect := func(name string, want bool) {
 		t.Helper()
 		if b.IsOpen() != want {
 			t.Errorf("%s: got %t, want %t", name, !want, want)
 		}
 	}
-	f("at the start", false)
+	expect("at the start", false)
 	for ticket, ok := b.Admit(); ok; ticket, ok = b.Admit() {
 		b.Done(ticket, Failure)
 	}
-	f("after failures", true)
-	now = b.RetryAt().Add(time.Second)
-	f("a probe is due", true)
-	now = now.Add(maxProbeDelay)
-	f("no request has come since then", false)
+	expect("after failures", true)
+	clock.Set(b.RetryAt().Add(time.Second))
+	expect("a probe is due", true)
+	clock.Advance(maxProbeDelay)
+	expect("no request has come since then", false)
 	b.Admit()
-	f("during the probe", true)
+	expect("during the probe", true)
 	for _, mode := range []Mode{ForceClosed, ForceOpen} {
 		if _, err := g.Override(backend, mode, time.Minute); err != nil {
 			t.Fatal(err)
 		}
-		f("with an override", mode == ForceOpen)
+		expect("with an override", mode == ForceOpen)
 	}
 }

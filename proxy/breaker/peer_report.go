@@ -19,7 +19,7 @@ const (
 type reportKind uint8
 
 const (
-	reportNone    reportKind = iota // withdraws the previous report
+	reportNone    reportKind = iota // retracts the previous report
 	reportSuccess                   // a request has just succeeded
 	reportFailing                   // consecutive failures, breaker still closed
 	reportOpen

@@ -19,8 +19,8 @@ type sentReport struct {
 	firsthand  bool
 }
 
-// publishLocked updates this node's report and sends it to all peers. While reports are suppressed,
-// a negative report is withdrawn instead.
+// publishLocked updates this node's report and sends it to all peers. While reports are suppressed, a negative report
+// is retracted instead.
 func (b *Breaker) publishLocked(kind reportKind, now time.Time) {
 	g, s := b.group, b.backend
 	if kind.isNegative() && g.isSuppressedLocked(now) {

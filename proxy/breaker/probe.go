@@ -139,7 +139,7 @@ func probeOrder(self, backend string, attempt uint64, members []string) int {
 	return position
 }
 
-// score must be the same on all nodes, also if their versions differ.
+// score must be the same on all nodes, even if their versions differ.
 func score(member, backend string, attempt uint64) uint64 {
 	return xxhash.Sum64String(member + "\x00" + backend + "\x00" + strconv.FormatUint(attempt, 10))
 }

@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 // A node without peers follows rule 1 and the probes of rule 5.
@@ -12,16 +14,19 @@ func TestSingleNode(t *testing.T) {
 	t.Parallel()
 	f := func(script, want string) {
 		t.Helper()
-		n := newTestCluster(t, "a").nodes[0]
-		n.play(script)
-		var states []string
-		for _, c := range n.changes {
-			state, _, _ := strings.Cut(c, "/")
-			states = append(states, state)
-		}
-		if got := strings.Join(states, " "); got != want {
-			t.Errorf("%s: got %q, want %q", script, got, want)
-		}
+		t.Run(testutil.CaseName(script), func(t *testing.T) {
+			t.Helper()
+			n := newTestCluster(t, "a").nodes[0]
+			n.play(script)
+			var states []string
+			for _, c := range n.changes {
+				state, _, _ := strings.Cut(c, "/")
+				states = append(states, state)
+			}
+			if got := strings.Join(states, " "); got != want {
+				t.Errorf("%s: got %q, want %q", script, got, want)
+			}
+		})
 	}
 	f("ssss", "")
 	f("ffsffsff", "")
@@ -46,18 +51,18 @@ func TestSecondFailureIsShared(t *testing.T) {
 	t.Parallel()
 	l := newTestCluster(t, "a", "b")
 	a, b := l.nodes[0], l.nodes[1]
-	f := func(play string, want reportKind) {
+	check := func(play string, want reportKind) {
 		t.Helper()
 		a.play(play)
 		if got := b.reportFrom("a"); got != want {
 			t.Errorf("after %s: b received report %d, want %d", play, got, want)
 		}
 	}
-	f("f", reportNone)
-	f("f", reportFailing)
-	f("s", reportSuccess)
-	f(".fff", reportOpen)
-	f("wws", reportSuccess)
+	check("f", reportNone)
+	check("f", reportFailing)
+	check("s", reportSuccess)
+	check(".fff", reportOpen)
+	check("wws", reportSuccess)
 }
 
 // A backend that fails now and then must not cause a message for each failure.
@@ -86,14 +91,17 @@ func TestRatio(t *testing.T) {
 	t.Parallel()
 	f := func(ratio float64, script, want string) {
 		t.Helper()
-		l := newTestCluster(t, "a")
-		c := testConfig()
-		c.FailureRatio = ratio
-		l.nodes[0].Configure(c)
-		l.nodes[0].play(script)
-		if got := l.nodes[0].state.String(); got != want {
-			t.Errorf("ratio %v, %s: %s, want %s", ratio, script, got, want)
-		}
+		t.Run(testutil.CaseName(ratio, script), func(t *testing.T) {
+			t.Helper()
+			l := newTestCluster(t, "a")
+			c := testConfig()
+			c.FailureRatio = ratio
+			l.nodes[0].Configure(c)
+			l.nodes[0].play(script)
+			if got := l.nodes[0].state.String(); got != want {
+				t.Errorf("ratio %v, %s: %s, want %s", ratio, script, got, want)
+			}
+		})
 	}
 	f(0.5, "fsfsf", "open")
 	f(0.5, "fsfs", "closed") // too few requests
@@ -108,13 +116,16 @@ func TestSuspicion(t *testing.T) {
 	t.Parallel()
 	f := func(play, want string) {
 		t.Helper()
-		l := newTestCluster(t, "a", "b", "c", "d")
-		l.nodes[0].play("fff")
-		l.want("open suspect suspect suspect")
-		l.nodes[1].play(play)
-		if got := l.nodes[1].state.String(); got != want {
-			t.Errorf("%s: b is %s, want %s", play, got, want)
-		}
+		t.Run(testutil.CaseName(play), func(t *testing.T) {
+			t.Helper()
+			l := newTestCluster(t, "a", "b", "c", "d")
+			l.nodes[0].play("fff")
+			l.want("open suspect suspect suspect")
+			l.nodes[1].play(play)
+			if got := l.nodes[1].state.String(); got != want {
+				t.Errorf("%s: b is %s, want %s", play, got, want)
+			}
+		})
 	}
 	f("s", "closed")
 	f("f", "open")
@@ -189,23 +200,26 @@ func TestMajority(t *testing.T) {
 	type step struct{ node, play string }
 	f := func(names, want string, steps ...step) {
 		t.Helper()
-		l := newTestCluster(t, strings.Fields(names)...)
-		for _, s := range steps {
-			for _, n := range l.nodes {
-				if n.name == s.node {
-					n.play(s.play)
+		t.Run(testutil.CaseName(names, steps), func(t *testing.T) {
+			t.Helper()
+			l := newTestCluster(t, strings.Fields(names)...)
+			for _, s := range steps {
+				for _, n := range l.nodes {
+					if n.name == s.node {
+						n.play(s.play)
+					}
 				}
 			}
-		}
-		var got []string
-		for _, n := range l.nodes {
-			got = append(got, n.state.String())
-		}
-		if g := strings.Join(got, " "); g != want {
-			t.Errorf("%v: %s, want %s", steps, g, want)
-		}
+			var got []string
+			for _, n := range l.nodes {
+				got = append(got, n.state.String())
+			}
+			if g := strings.Join(got, " "); g != want {
+				t.Errorf("%v: %s, want %s", steps, g, want)
+			}
+		})
 	}
-	f("a", "closed", step{"a", "ff"}) // one node is no majority
+	f("a", "closed", step{"a", "ff"}) // one node is not a majority
 	f("a b", "closed closed", step{"a", "ff"})
 	f("a b", "open open", step{"a", "ff"}, step{"b", "ff"})
 	f("a b c", "open open open", step{"a", "ff"}, step{"b", "ff"})
@@ -215,7 +229,7 @@ func TestMajority(t *testing.T) {
 	f("a b c", "open closed closed", step{"a", "fff"}, step{"b", "s"}, step{"c", "s"}, step{"b", "ff"})
 }
 
-// Node b opened because of a's report and one own failure. That does not count as a second observation.
+// Node b opened after a's report and one local failure. That does not count as a second observation.
 func TestOnlyDirectObservationsCountForMajority(t *testing.T) {
 	t.Parallel()
 	l := newTestCluster(t, "a", "b", "c")
@@ -306,7 +320,7 @@ func TestNextNodeProbesIfFirstIsIdle(t *testing.T) {
 	l.want("closed closed closed")
 }
 
-// Only one node has requests for the backend. It must not wait for the turns of nodes that have no requests.
+// Only one node has requests for the backend. It must not wait for idle nodes that precede it in the probe order.
 func TestFirstProbeIsNotLaterInLargerCluster(t *testing.T) {
 	t.Parallel()
 	for _, size := range []int{3, 30, 100} {
@@ -437,7 +451,7 @@ func TestSlowStartAfterClosing(t *testing.T) {
 				share[i]++
 				a.Done(ticket, Success)
 			}
-			l.now = l.now.Add(time.Millisecond)
+			l.clock.Advance(time.Millisecond)
 		}
 	}
 	t.Logf("admitted per 100 requests and 100 ms: %v", share)
@@ -469,7 +483,7 @@ func TestIsolatedNodeSuppressesReports(t *testing.T) {
 			if ticket, ok := n.also[name].Admit(); ok {
 				n.also[name].Done(ticket, r)
 			}
-			l.deliverAll()
+			l.network.Deliver()
 		}
 	}
 	use(c, backend, Failure, 3)
@@ -519,11 +533,11 @@ func TestHealthyNodeDoesNotSuppressReports(t *testing.T) {
 		for range 3 {
 			ticket, _ := a.also[name].Admit()
 			a.also[name].Done(ticket, Failure)
-			l.deliverAll()
+			l.network.Deliver()
 		}
 		ticket, _ := l.nodes[1].also[name].Admit()
 		l.nodes[1].also[name].Done(ticket, Success)
-		l.deliverAll()
+		l.network.Deliver()
 	}
 	if a.group.ReportsSuppressed() {
 		t.Error("reports are suppressed although one upstream works")
@@ -562,7 +576,7 @@ func TestOverrideReachesLateNodes(t *testing.T) {
 	t.Parallel()
 	l := newTestCluster(t, "a", "b")
 	a, b := l.nodes[0], l.nodes[1]
-	b.isolated = true
+	l.network.Isolate(b.name)
 	a.override(ForceOpen, time.Minute)
 	l.want("open closed")
 	l.exchange(a, b)
@@ -575,7 +589,7 @@ func TestSimultaneousOverridesAgree(t *testing.T) {
 	t.Parallel()
 	l := newTestCluster(t, "a", "b", "c")
 	a, b := l.nodes[0], l.nodes[1]
-	b.isolated = true
+	l.network.Isolate(b.name)
 	a.override(ForceOpen, time.Minute)
 	l.advance(time.Millisecond)
 	b.override(ForceClosed, time.Minute) // later, without knowing of the first
@@ -589,10 +603,13 @@ func TestOverrideErrors(t *testing.T) {
 	t.Parallel()
 	f := func(name string, m Mode, hold time.Duration, want string) {
 		t.Helper()
-		_, err := newTestCluster(t, "a").nodes[0].group.Override(name, m, hold)
-		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("got %v, want %s", err, want)
-		}
+		t.Run(testutil.CaseName(name, hold), func(t *testing.T) {
+			t.Helper()
+			_, err := newTestCluster(t, "a").nodes[0].group.Override(name, m, hold)
+			if err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("got %v, want %s", err, want)
+			}
+		})
 	}
 	f("nobody:80", ForceOpen, time.Minute, "unknown backend")
 	f(backend, ForceOpen, 0, "at most 24h0m0s, got 0s")
@@ -608,10 +625,10 @@ func TestHealthChecksOpenBreaker(t *testing.T) {
 	l.want("closed closed closed")
 	a.SetHealthy(false)
 	a.SetHealthy(false)
-	l.deliverAll()
+	l.network.Deliver()
 	l.want("open suspect suspect")
 	a.SetHealthy(true)
-	l.deliverAll()
+	l.network.Deliver()
 	l.want("closed closed closed")
 	a.play(".....fff")
 	a.SetHealthy(true) // does not outweigh real requests
@@ -639,7 +656,7 @@ func TestReleasedBreakerIsAddedAgain(t *testing.T) {
 	a, b := l.nodes[0], l.nodes[1]
 	a.play("fff")
 	a.Release()
-	l.deliverAll()
+	l.network.Deliver()
 	if got := b.reportFrom("a"); got.isNegative() {
 		t.Errorf("b still has report %d", got)
 	}
@@ -652,11 +669,11 @@ func TestReleasedBreakerIsAddedAgain(t *testing.T) {
 }
 
 // If all direct messages are lost, nodes agree later, by exchanging full states.
-func TestFullSyncRepairsLostMessages(t *testing.T) {
+func TestAntiEntropyRepairsLostMessages(t *testing.T) {
 	t.Parallel()
 	l := newTestCluster(t, "a", "b", "c")
 	a, b, c := l.nodes[0], l.nodes[1], l.nodes[2]
-	c.isolated = true
+	l.network.Isolate(c.name)
 	a.play("ff")
 	b.play("ff")
 	l.want("open open closed")
@@ -690,16 +707,16 @@ func TestStatus(t *testing.T) {
 	a, b := l.nodes[0], l.nodes[1]
 	a.play("fff")
 	s := b.group.Status()[0]
-	if s.Backend != backend || s.State != "suspect" || strings.Join(s.By, " ") != "a" || !s.Since.Equal(l.now) || !s.NextProbe.IsZero() {
+	if s.Backend != backend || s.State != "suspect" || strings.Join(s.By, " ") != "a" || !s.Since.Equal(l.clock.Now()) || !s.NextProbe.IsZero() {
 		t.Errorf("b: %+v", s)
 	}
 	s = a.group.Status()[0]
-	if s.State != "open" || strings.Join(s.By, " ") != "a" || !s.NextProbe.Equal(l.now.Add(time.Second)) {
+	if s.State != "open" || strings.Join(s.By, " ") != "a" || !s.NextProbe.Equal(l.clock.Now().Add(time.Second)) {
 		t.Errorf("a: %+v", s)
 	}
 	a.override(ForceOpen, time.Minute)
 	s = b.group.Status()[0]
-	if s.State != "open" || s.Override != ForceOpen || s.OverrideBy != "a" || !s.OverrideUntil.Equal(l.now.Add(time.Minute)) {
+	if s.State != "open" || s.Override != ForceOpen || s.OverrideBy != "a" || !s.OverrideUntil.Equal(l.clock.Now().Add(time.Minute)) {
 		t.Errorf("b: %+v", s)
 	}
 }
@@ -711,21 +728,21 @@ func TestCauses(t *testing.T) {
 	a.play("fff")
 	b.play("f")
 	c.play("s")
-	f := func(n *testNode, want string) {
+	expect := func(n *testNode, want string) {
 		t.Helper()
 		if got := strings.Join(n.changes, " "); got != want {
 			t.Errorf("%s: %s, want %s", n.name, got, want)
 		}
 	}
-	f(a, "open/failures")
-	f(b, "suspect/peer_opened open/suspicion closed/peer_success")
-	f(c, "suspect/peer_opened closed/success")
+	expect(a, "open/failures")
+	expect(b, "suspect/peer_opened open/suspicion closed/peer_success")
+	expect(c, "suspect/peer_opened closed/success")
 }
 
 func TestAdmitAndDoneDoNotAllocate(t *testing.T) {
 	n := newTestCluster(t, "a").nodes[0]
 	c := testConfig()
-	f := func(what string) {
+	check := func(what string) {
 		t.Helper()
 		if got := testing.AllocsPerRun(100, func() {
 			ticket, _ := n.Admit()
@@ -734,10 +751,10 @@ func TestAdmitAndDoneDoNotAllocate(t *testing.T) {
 			t.Errorf("%s: %v allocations", what, got)
 		}
 	}
-	f("closed")
+	check("closed")
 	c.FailureRatio = 0.5
 	n.Configure(c)
-	f("with a ratio")
+	check("with a ratio")
 	n.play("fff")
 	if got := testing.AllocsPerRun(100, func() { n.Admit() }); got != 0 {
 		t.Errorf("open: %v allocations", got)
@@ -774,7 +791,7 @@ func TestReportsOfNonMembersDoNotCount(t *testing.T) {
 		t.Fatal(err)
 	}
 	l.want("open suspect suspect closed")
-	if b.backend.reportingPeer(l.now) != "" {
+	if b.backend.reportingPeer(l.clock.Now()) != "" {
 		t.Error("b still uses the report of a node that has left")
 	}
 	a.gone = false
@@ -782,13 +799,13 @@ func TestReportsOfNonMembersDoNotCount(t *testing.T) {
 	l.want("open suspect suspect suspect")
 }
 
-func TestSuspicionEndsWhenReportIsWithdrawn(t *testing.T) {
+func TestSuspicionEndsWhenReportIsCleared(t *testing.T) {
 	t.Parallel()
 	l := newTestCluster(t, "a", "b", "c")
 	l.nodes[0].play("fff")
 	l.want("open suspect suspect")
 	l.nodes[0].Release()
-	l.deliverAll()
+	l.network.Deliver()
 	l.want("open closed closed")
 }
 
@@ -801,7 +818,7 @@ func TestOldReportsDoNotCountAfterOutage(t *testing.T) {
 	c.play("ff")
 	b.play("ff")
 	l.want("open open open")
-	c.isolated = true
+	l.network.Isolate(c.name)
 	l.advance(2 * time.Second)
 	a.play("s")
 	l.want("closed closed open")
@@ -828,7 +845,7 @@ func TestBreakerIsReferenceCounted(t *testing.T) {
 	if !a.Release() {
 		t.Error("the breaker was not removed after the last release")
 	}
-	l.deliverAll()
+	l.network.Deliver()
 	if got := b.reportFrom("a"); got.isNegative() {
 		t.Errorf("b still has report %d", got)
 	}

@@ -18,7 +18,7 @@ func (g *Group) isSuppressedLocked(now time.Time) bool {
 	return g.suppressIfIsolatedLocked(now)
 }
 
-// suppressIfIsolatedLocked withdraws the negative reports of an isolated node.
+// suppressIfIsolatedLocked retracts the negative reports of an isolated node.
 func (g *Group) suppressIfIsolatedLocked(now time.Time) bool {
 	if !g.looksIsolatedLocked(now) {
 		return false

@@ -4,15 +4,12 @@ import (
 	"fmt"
 	"testing"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
-// worlds returns how many seeds each measurement uses. With -short, as with the race detector, two must do.
-func worlds() uint64 {
-	if testing.Short() {
-		return 2
-	}
-	return 25
-}
+// worlds returns how many seeds each measurement uses.
+func worlds() uint64 { return testutil.Size[uint64](2, 25) }
 
 // When a backend fails, some requests fail before all breakers are open. The test counts them, with one
 // request at a time and with many at once, and measures the time between the first and the last open
@@ -21,26 +18,29 @@ func TestDeadBackendOpensAllBreakers(t *testing.T) {
 	t.Parallel()
 	f := func(nodes int, loss float64, limit int) {
 		t.Helper()
-		worst, longest, baseline := 0, time.Duration(0), 0
-		for seed := range worlds() {
-			failures, spread := dieOneAtATime(t, newSimulation(seed, nodes, 1), loss)
-			worst, longest = max(worst, failures), max(longest, spread)
-			lone := newSimulation(seed, nodes, 1)
-			lone.isolate()
-			failures, _ = dieOneAtATime(t, lone, loss)
-			baseline = max(baseline, failures)
-		}
-		t.Logf("%d nodes, %2.0f %% of messages lost: at most %2d failures (independent: %d), %v from first to all open",
-			nodes, 100*loss, worst, baseline, longest)
-		if worst > limit {
-			t.Errorf("%d failures, want at most %d", worst, limit)
-		}
-		if longest > 500*time.Millisecond {
-			t.Errorf("%v from first to all open, want at most 500ms", longest)
-		}
-		if baseline != 5*nodes {
-			t.Errorf("independent nodes: %d failures, want %d", baseline, 5*nodes)
-		}
+		t.Run(testutil.CaseName(nodes, loss), func(t *testing.T) {
+			t.Helper()
+			worst, longest, baseline := 0, time.Duration(0), 0
+			for seed := range worlds() {
+				failures, spread := dieOneAtATime(t, newSimulation(seed, nodes, 1), loss)
+				worst, longest = max(worst, failures), max(longest, spread)
+				lone := newSimulation(seed, nodes, 1)
+				lone.isolate()
+				failures, _ = dieOneAtATime(t, lone, loss)
+				baseline = max(baseline, failures)
+			}
+			t.Logf("%d nodes, %2.0f %% of messages lost: at most %2d failures (independent: %d), %v from first to all open",
+				nodes, 100*loss, worst, baseline, longest)
+			if worst > limit {
+				t.Errorf("%d failures, want at most %d", worst, limit)
+			}
+			if longest > 500*time.Millisecond {
+				t.Errorf("%v from first to all open, want at most 500ms", longest)
+			}
+			if baseline != 5*nodes {
+				t.Errorf("independent nodes: %d failures, want %d", baseline, 5*nodes)
+			}
+		})
 	}
 	f(2, 0, 5)
 	f(3, 0, 7)
@@ -61,7 +61,7 @@ func (w *simulation) isolate() {
 
 func dieOneAtATime(t *testing.T, w *simulation, loss float64) (failures int, spread time.Duration) {
 	t.Helper()
-	w.loss = loss
+	w.network.SetLoss(loss)
 	w.roundRobin(0)
 	w.run(time.Second)
 	b := w.backends[0]
@@ -84,36 +84,39 @@ func TestDeadBackendUnderLoadCostsFewFailures(t *testing.T) {
 	t.Parallel()
 	f := func(nodes int, perSecond float64, latency time.Duration) {
 		t.Helper()
-		worst, worstExcess, inFlight, longest := 0, 0, 0, time.Duration(0)
-		for seed := range worlds() {
-			w := newSimulation(seed, nodes, 1)
-			b := w.backends[0]
-			b.latency = latency
-			for _, n := range w.nodes {
-				n.load(0, perSecond)
+		t.Run(testutil.CaseName(nodes, perSecond, latency), func(t *testing.T) {
+			t.Helper()
+			worst, worstExcess, inFlight, longest := 0, 0, 0, time.Duration(0)
+			for seed := range worlds() {
+				w := newSimulation(seed, nodes, 1)
+				b := w.backends[0]
+				b.latency = latency
+				for _, n := range w.nodes {
+					n.load(0, perSecond)
+				}
+				w.run(time.Second)
+				b.dead = true
+				w.runUntil(20*time.Second, func() bool { return w.open(0) > 0 })
+				first, then := w.now, b.inFlight
+				if !w.runUntil(20*time.Second, func() bool { return w.open(0) == nodes }) {
+					t.Fatalf("only %d of %d nodes open", w.open(0), nodes)
+				}
+				longest = max(longest, w.now.Sub(first))
+				w.run(latency)
+				worst, inFlight = max(worst, b.failures), max(inFlight, then)
+				worstExcess = max(worstExcess, b.failures-then)
 			}
-			w.run(time.Second)
-			b.dead = true
-			w.runUntil(20*time.Second, func() bool { return w.open(0) > 0 })
-			first, then := w.now, b.inFlight
-			if !w.runUntil(20*time.Second, func() bool { return w.open(0) == nodes }) {
-				t.Fatalf("only %d of %d nodes open", w.open(0), nodes)
+			t.Logf("%d nodes, %4.0f requests/s each, %v: at most %d failures, %d beyond those in flight at the first opening (at most %d), %v from first to all open",
+				nodes, perSecond, latency, worst, worstExcess, inFlight, longest)
+			// Until the report arrives, up to 2 ms later, more requests start.
+			started := int(perSecond * float64(nodes) * 0.002 * 3)
+			if limit := 7*nodes/3 + 3 + started; worstExcess > limit {
+				t.Errorf("%d failures beyond those in flight, want at most %d", worstExcess, limit)
 			}
-			longest = max(longest, w.now.Sub(first))
-			w.run(latency)
-			worst, inFlight = max(worst, b.failures), max(inFlight, then)
-			worstExcess = max(worstExcess, b.failures-then)
-		}
-		t.Logf("%d nodes, %4.0f requests/s each, %v: at most %d failures, %d beyond those in flight at the first opening (at most %d), %v from first to all open",
-			nodes, perSecond, latency, worst, worstExcess, inFlight, longest)
-		// Until the report arrives, up to 2 ms later, more requests start.
-		started := int(perSecond * float64(nodes) * 0.002 * 3)
-		if limit := 7*nodes/3 + 3 + started; worstExcess > limit {
-			t.Errorf("%d failures beyond those in flight, want at most %d", worstExcess, limit)
-		}
-		if longest > 500*time.Millisecond {
-			t.Errorf("%v from first to all open", longest)
-		}
+			if longest > 500*time.Millisecond {
+				t.Errorf("%v from first to all open", longest)
+			}
+		})
 	}
 	f(3, 50, 5*time.Millisecond)
 	f(3, 500, 5*time.Millisecond)
@@ -127,31 +130,34 @@ func TestIsolatedNodeAndFewErrorsKeepBreakersClosed(t *testing.T) {
 	t.Parallel()
 	f := func(nodes int, perSecond, errors float64, restarts bool) {
 		t.Helper()
-		const span = 5 * time.Minute
-		shut, refused := 0.0, 0.0
-		for seed := range uint64(2) {
-			w := newSimulation(seed, nodes, 1)
-			w.loss = 0.05
-			w.backends[0].errors = errors
-			for _, n := range w.nodes {
-				n.load(0, perSecond)
+		t.Run(testutil.CaseName(nodes, perSecond, errors, restarts), func(t *testing.T) {
+			t.Helper()
+			const span = 5 * time.Minute
+			shut, refused := 0.0, 0.0
+			for seed := range uint64(2) {
+				w := newSimulation(seed, nodes, 1)
+				w.network.SetLoss(0.05)
+				w.backends[0].errors = errors
+				for _, n := range w.nodes {
+					n.load(0, perSecond)
+				}
+				last := w.nodes[nodes-1]
+				last.cut = true
+				if restarts {
+					w.every(40*time.Second, last.start)
+				}
+				w.run(span)
+				for _, n := range w.nodes[:nodes-1] {
+					shut = max(shut, n.shutFor(0, span))
+					refused = max(refused, float64(n.refused)/float64(n.asked))
+				}
 			}
-			last := w.nodes[nodes-1]
-			last.cut = true
-			if restarts {
-				w.every(40*time.Second, last.start)
+			t.Logf("%d nodes, %3.0f requests/s each, %2.0f %% errors, one isolated, restarts %v: the others open %.3f %% of the time, %.3f %% of their requests rejected",
+				nodes, perSecond, 100*errors, restarts, 100*shut, 100*refused)
+			if shut > 0.01 || refused > 0.01 {
+				t.Errorf("open %.2f %% of the time, rejected %.2f %%, want at most 1 %%", 100*shut, 100*refused)
 			}
-			w.run(span)
-			for _, n := range w.nodes[:nodes-1] {
-				shut = max(shut, n.shutFor(0, span))
-				refused = max(refused, float64(n.refused)/float64(n.asked))
-			}
-		}
-		t.Logf("%d nodes, %3.0f requests/s each, %2.0f %% errors, one isolated, restarts %v: the others open %.3f %% of the time, %.3f %% of their requests rejected",
-			nodes, perSecond, 100*errors, restarts, 100*shut, 100*refused)
-		if shut > 0.01 || refused > 0.01 {
-			t.Errorf("open %.2f %% of the time, rejected %.2f %%, want at most 1 %%", 100*shut, 100*refused)
-		}
+		})
 	}
 	for _, perSecond := range []float64{10, 50, 100} {
 		f(3, perSecond, 0.01, false)
@@ -164,36 +170,39 @@ func TestIsolatedNodeAndFewErrorsKeepBreakersClosed(t *testing.T) {
 	f(3, 50, 0, true)
 }
 
-// Some requests fail at random and no node is isolated. If a tenth of the requests fails, rule 3 opens
-// breakers without need.
+// Some requests fail at random and no node is isolated. If a tenth of the requests fail, rule 3 opens breakers
+// unnecessarily.
 func TestFewErrorsKeepBreakersClosed(t *testing.T) {
 	t.Parallel()
 	f := func(errors, limit float64) {
 		t.Helper()
-		const span = 5 * time.Minute
-		shut, lone := 0.0, 0.0
-		for seed := range uint64(3) {
-			for _, alone := range []bool{false, true} {
-				w := newSimulation(seed, 3, 1)
-				to := &shut
-				if alone {
-					w.isolate()
-					to = &lone
-				}
-				w.backends[0].errors = errors
-				for _, n := range w.nodes {
-					n.load(0, 50)
-				}
-				w.run(span)
-				for _, n := range w.nodes {
-					*to += n.shutFor(0, span) / 9
+		t.Run(testutil.CaseName(errors), func(t *testing.T) {
+			t.Helper()
+			const span = 5 * time.Minute
+			shut, lone := 0.0, 0.0
+			for seed := range uint64(3) {
+				for _, alone := range []bool{false, true} {
+					w := newSimulation(seed, 3, 1)
+					to := &shut
+					if alone {
+						w.isolate()
+						to = &lone
+					}
+					w.backends[0].errors = errors
+					for _, n := range w.nodes {
+						n.load(0, 50)
+					}
+					w.run(span)
+					for _, n := range w.nodes {
+						*to += n.shutFor(0, span) / 9
+					}
 				}
 			}
-		}
-		t.Logf("3 nodes, 50 requests/s each, %2.0f %% errors: open %.2f %% of the time (independent: %.2f %%)", 100*errors, 100*shut, 100*lone)
-		if shut > limit {
-			t.Errorf("open %.2f %% of the time, want at most %.2f %%", 100*shut, 100*limit)
-		}
+			t.Logf("3 nodes, 50 requests/s each, %2.0f %% errors: open %.2f %% of the time (independent: %.2f %%)", 100*errors, 100*shut, 100*lone)
+			if shut > limit {
+				t.Errorf("open %.2f %% of the time, want at most %.2f %%", 100*shut, 100*limit)
+			}
+		})
 	}
 	f(0.01, 0.001)
 	f(0.05, 0.01)
@@ -206,33 +215,36 @@ func TestClusterProbesOncePerInterval(t *testing.T) {
 	t.Parallel()
 	f := func(nodes int, latency time.Duration, loss float64, sick bool) {
 		t.Helper()
-		const span = 2 * time.Minute
-		most, lone, recovery := 0, 0, time.Duration(0)
-		for seed := range uint64(4) {
-			w := newSimulation(seed, nodes, 1)
-			most = max(most, probesWhileDead(w, latency, loss, span))
-			w.backends[0].dead = false
-			w.nodes[0].cut = sick
-			w.nodes[0].group.Tick()
-			began := w.now
-			healthy := nodes
-			if sick {
-				healthy--
+		t.Run(testutil.CaseName(nodes, latency, loss, sick), func(t *testing.T) {
+			t.Helper()
+			const span = 2 * time.Minute
+			most, lone, recovery := 0, 0, time.Duration(0)
+			for seed := range uint64(4) {
+				w := newSimulation(seed, nodes, 1)
+				most = max(most, probesWhileDead(w, latency, loss, span))
+				w.backends[0].dead = false
+				w.nodes[0].cut = sick
+				w.nodes[0].group.Tick()
+				began := w.now
+				healthy := nodes
+				if sick {
+					healthy--
+				}
+				if !w.runUntil(time.Minute, func() bool { return nodes-w.open(0) >= healthy }) {
+					t.Fatalf("%d nodes still have it open", w.open(0))
+				}
+				recovery = max(recovery, w.now.Sub(began))
+				alone := newSimulation(seed, nodes, 1)
+				alone.isolate()
+				lone = max(lone, probesWhileDead(alone, latency, 0, span))
 			}
-			if !w.runUntil(time.Minute, func() bool { return nodes-w.open(0) >= healthy }) {
-				t.Fatalf("%d nodes still have it open", w.open(0))
+			intervals := int(span / simConfig().openFor())
+			t.Logf("%d nodes, responses after %v, %2.0f %% lost, one of them isolated %v: at most %d probes in %d intervals (independent: %d), all use it again within %v",
+				nodes, latency, 100*loss, sick, most, intervals, lone, recovery)
+			if limit := intervals + int(float64(intervals)*loss*float64(nodes)); most > limit {
+				t.Errorf("%d probes in %d intervals, want at most %d", most, intervals, limit)
 			}
-			recovery = max(recovery, w.now.Sub(began))
-			alone := newSimulation(seed, nodes, 1)
-			alone.isolate()
-			lone = max(lone, probesWhileDead(alone, latency, 0, span))
-		}
-		intervals := int(span / simConfig().openFor())
-		t.Logf("%d nodes, responses after %v, %2.0f %% lost, one of them isolated %v: at most %d probes in %d intervals (independent: %d), all use it again within %v",
-			nodes, latency, 100*loss, sick, most, intervals, lone, recovery)
-		if limit := intervals + int(float64(intervals)*loss*float64(nodes)); most > limit {
-			t.Errorf("%d probes in %d intervals, want at most %d", most, intervals, limit)
-		}
+		})
 	}
 	f(3, 5*time.Millisecond, 0, false)
 	f(3, 2*time.Second, 0, false) // slow to fail
@@ -243,7 +255,8 @@ func TestClusterProbesOncePerInterval(t *testing.T) {
 
 func probesWhileDead(w *simulation, latency time.Duration, loss float64, span time.Duration) int {
 	b := w.backends[0]
-	w.loss, b.latency, b.dead = loss, latency, true
+	w.network.SetLoss(loss)
+	b.latency, b.dead = latency, true
 	for _, n := range w.nodes {
 		n.load(0, 50)
 	}
@@ -303,7 +316,7 @@ func TestChaosConverges(t *testing.T) {
 
 func chaos(t *testing.T, w *simulation, seed uint64) {
 	t.Helper()
-	w.loss = 0.2
+	w.network.SetLoss(0.2)
 	for _, n := range w.nodes {
 		for i := range w.backends {
 			n.load(i, 20)

@@ -6,6 +6,8 @@ import (
 	"math/rand/v2"
 	"strings"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 // simulation simulates whole clusters. Its clock jumps from event to event, so an hour takes a moment. The seed
@@ -16,10 +18,10 @@ type simulation struct {
 	queue events
 	seq   int
 
-	alone bool    // nodes receive no messages from each other, for comparison
-	loss  float64 // of messages
-	nodes []*simNode
-	born  int
+	alone   bool // nodes receive no messages from each other, for comparison
+	network testutil.Network
+	nodes   []*simNode
+	born    int
 
 	backends []*simBackend
 }
@@ -75,6 +77,7 @@ func simConfig() Config { return DefaultConfig() }
 
 func newSimulation(seed uint64, nodes, backends int) *simulation {
 	w := &simulation{now: time.Unix(1_000_000, 0), rand: newRand(seed)}
+	w.network = testutil.Network{Rand: w.rand, Delay: w.delay, After: w.after}
 	for i := range backends {
 		w.backends = append(w.backends, &simBackend{name: fmt.Sprintf("service%d:80/10.0.0.%d:80", i, i), latency: 5 * time.Millisecond})
 	}
@@ -178,21 +181,24 @@ func (w *simulation) send(n *simNode, from *Group, msg []byte) {
 	if w.alone {
 		return
 	}
-	for _, repeat := range []time.Duration{0, 200 * time.Millisecond, 400 * time.Millisecond} {
+	broadcast := func() {
 		for _, to := range w.nodes {
-			if to == n || w.rand.Float64() < w.loss {
+			if to == n {
 				continue
 			}
-			w.after(repeat+w.delay(), func() {
+			w.network.Send(n.name, to.name, func() {
 				if !to.down && to.group != from {
 					_ = to.group.Merge(msg)
 				}
 			})
 		}
 	}
+	broadcast()
+	w.after(200*time.Millisecond, broadcast)
+	w.after(400*time.Millisecond, broadcast)
 }
 
-func (w *simulation) delay() time.Duration {
+func (w *simulation) delay(_, _ string) time.Duration {
 	return time.Duration(200+w.rand.IntN(1800)) * time.Microsecond
 }
 
@@ -280,7 +286,7 @@ func (w *simulation) open(i int) int {
 	return count
 }
 
-// shutFor returns for which part of the time d the breaker of this node was open.
+// shutFor returns the fraction of d during which this node's breaker was open.
 func (n *simNode) shutFor(i int, d time.Duration) float64 {
 	total := n.openTime[i]
 	if n.breakers[i].state >= HalfOpen {

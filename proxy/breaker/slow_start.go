@@ -8,9 +8,8 @@ const (
 	slowStartMinInterval = 100 * time.Millisecond // after this time without a request, one is always admitted
 )
 
-// slowStart raises the share of admitted requests linearly from 10 % to 100 % after an outage. A
-// restarted backend has cold caches, and all nodes return to it at the same time. The zero value is
-// over.
+// slowStart raises the share of admitted requests linearly from 10 % to 100 % after an outage. A restarted backend has
+// cold caches, and all nodes return to it at the same time. The zero value admits everything.
 type slowStart struct {
 	began  time.Time
 	length time.Duration

@@ -12,7 +12,7 @@ type State uint8
 // The states of a breaker.
 const (
 	Closed   State = iota // all requests are admitted
-	Suspect               // the same, but the next failure opens the breaker
+	Suspect               // all requests are admitted, but the next failure opens the breaker
 	HalfOpen              // one probe is in flight
 	Open                  // all requests are rejected
 )
@@ -111,8 +111,8 @@ func (g *Group) statusLocked(s *backendState, now time.Time) Status {
 // maxProbeDelay is for how long [Breaker.IsOpen] stays true while a probe is due, but no request comes.
 const maxProbeDelay = time.Minute
 
-// IsOpen reports whether the breaker admits no requests except probes. It is false after a time without requests, in which the backend may
-// have returned.
+// IsOpen reports whether the breaker admits no requests except probes. It is false after a time without requests, in
+// which the backend may have returned.
 func (b *Breaker) IsOpen() bool {
 	if b.AdmitsAll() {
 		return false

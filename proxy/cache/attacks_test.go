@@ -14,11 +14,12 @@ import (
 
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
 )
 
-// obedient is an upstream that responds with the Cache-Control of its responses, unless the request has the header
-// Respond. Then it responds with that text, as a [script] does.
+// obedient returns a gateway whose upstream responds with the given Cache-Control. A request can dictate another
+// response with the header Respond, in the format of a [script].
 func obedient(cacheControl string) *gateway {
 	g := newGateway(1<<20, func(r *fasthttp.Request, resp *fasthttp.Response) error {
 		response := "200 OK|Cache-Control: " + cacheControl
@@ -37,43 +38,47 @@ func TestNobodyKeepsAResponseOutOfTheCache(t *testing.T) {
 	t.Parallel()
 	for _, cacheControl := range []string{"public, max-age=0, stale-if-error=3600", "max-age=5"} {
 		for _, attack := range []string{"", "\nRespond: 400 Bad Request", "\nRespond: 200 OK|Set-Cookie: a=b"} {
-			synctest.Test(t, func(t *testing.T) {
-				g := obedient(cacheControl)
-				defer g.cache.Close()
-				for range 240 {
-					for range 10 {
-						time.Sleep(3 * time.Second)
-						_, _, _ = send(t, g, "GET\nOrigin: https://evil.example"+attack)
+			t.Run(testutil.CaseName(cacheControl, attack), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					g := obedient(cacheControl)
+					defer g.cache.Close()
+					for range 240 {
+						for range 10 {
+							time.Sleep(3 * time.Second)
+							_, _, _ = send(t, g, "GET\nOrigin: https://evil.example"+attack)
+						}
+						_, _, _ = send(t, g, "GET")
 					}
-					_, _, _ = send(t, g, "GET")
-				}
-				if _, _, err := send(t, g, "GET\nRespond: nothing"); err != nil {
-					t.Errorf("%s, attack %q: a visitor got the error %q", cacheControl, attack, err)
-				}
+					if _, _, err := send(t, g, "GET\nRespond: nothing"); err != nil {
+						t.Errorf("%s, attack %q: a visitor got the error %q", cacheControl, attack, err)
+					}
+				})
 			})
 		}
 	}
 }
 
-// The error has a lifetime, and its variant also fits the visitors.
+// The error is cacheable, and its variant also matches the visitors' requests.
 func TestErrorDoesNotHideAResponse(t *testing.T) {
 	t.Parallel()
 	for _, attack := range []string{
 		"Accept-Language: xx\nRespond: 400 Bad Request|Cache-Control: max-age=600",
 		"Accept-Language: de\nAuthorization: wrong\nRespond: 401 Unauthorized|Cache-Control: public, max-age=600|Vary: Accept-Language",
 	} {
-		g := obedient("max-age=600|Vary: Accept-Language")
-		_, _, _ = send(t, g, "GET\nAccept-Language: de")
-		_, _, _ = send(t, g, "GET\n"+attack)
-		if outcome, resp, _ := send(t, g, "GET\nAccept-Language: de"); outcome != cache.Hit || resp.StatusCode() != 200 {
-			t.Errorf("%q: a visitor got a %s with status %d, want the response", attack, outcome, resp.StatusCode())
-		}
-		g.cache.Close()
+		t.Run(testutil.CaseName(attack), func(t *testing.T) {
+			g := obedient("max-age=600|Vary: Accept-Language")
+			_, _, _ = send(t, g, "GET\nAccept-Language: de")
+			_, _, _ = send(t, g, "GET\n"+attack)
+			if outcome, resp, _ := send(t, g, "GET\nAccept-Language: de"); outcome != cache.Hit || resp.StatusCode() != 200 {
+				t.Errorf("%q: a visitor got a %s with status %d, want the response", attack, outcome, resp.StatusCode())
+			}
+			g.cache.Close()
+		})
 	}
 }
 
-// Two lines select the same variant as one. An upstream that reads only one of them would store its response for those
-// who want the other.
+// Two header lines select the same variant as one combined line. An upstream that read only one of them would poison
+// that variant.
 func TestUpstreamGetsRepeatedHeadersInOneLine(t *testing.T) {
 	t.Parallel()
 	upstream := &script{}
@@ -116,7 +121,7 @@ func withoutLength(cacheControl string) *gateway {
 	return g
 }
 
-// endOf is the end of a body, which breaks off if its request was aborted.
+// endOf is the end of a body. It fails if the request was aborted.
 type endOf struct{ isAborted *atomic.Bool }
 
 func (e endOf) Read([]byte) (int, error) {
@@ -141,7 +146,7 @@ func TestDisconnectKeepsNoResponseOut(t *testing.T) {
 	})
 }
 
-// The client has its 304, so none of its limits counts the request any more.
+// Once the client has its 304, the request no longer counts against its limits.
 func TestBodyWithoutLengthEndsWithItsClient(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -171,22 +176,26 @@ func TestNobodyWaitsAgainForABodyThatWasTooLarge(t *testing.T) {
 	})
 }
 
-// What a 304 lacks or adds must not make a personal response everybody's.
+// Headers that a 304 omits or adds must not make a private response public.
 func TestRevalidatedResponsesStayPersonal(t *testing.T) {
 	t.Parallel()
 	f := func(name, vary, confirmation, wantCookie string) {
-		synctest.Test(t, func(t *testing.T) {
-			g := obedient(`public, max-age=60|Etag: "a"|Vary: ` + vary)
-			defer g.cache.Close()
-			_, _, _ = send(t, g, "GET\nAuthorization: ann")
-			time.Sleep(time.Minute)
-			_, resp, _ := send(t, g, "GET\nAuthorization: ann\nRespond: 304 Not Modified|"+confirmation)
-			if cookie := string(resp.Header.Peek("Set-Cookie")); resp.StatusCode() != 200 || cookie != wantCookie {
-				t.Errorf("%s: the user got status %d with the cookie %q, want 200 with %q", name, resp.StatusCode(), cookie, wantCookie)
-			}
-			if outcome, _, _ := send(t, g, "GET\nAuthorization: bob"); outcome != cache.Miss {
-				t.Errorf("%s: another user got a %s", name, outcome)
-			}
+		t.Helper()
+		t.Run(name, func(t *testing.T) {
+			t.Helper()
+			synctest.Test(t, func(t *testing.T) {
+				g := obedient(`public, max-age=60|Etag: "a"|Vary: ` + vary)
+				defer g.cache.Close()
+				_, _, _ = send(t, g, "GET\nAuthorization: ann")
+				time.Sleep(time.Minute)
+				_, resp, _ := send(t, g, "GET\nAuthorization: ann\nRespond: 304 Not Modified|"+confirmation)
+				if cookie := string(resp.Header.Peek("Set-Cookie")); resp.StatusCode() != 200 || cookie != wantCookie {
+					t.Errorf("the user got status %d with the cookie %q, want 200 with %q", resp.StatusCode(), cookie, wantCookie)
+				}
+				if outcome, _, _ := send(t, g, "GET\nAuthorization: bob"); outcome != cache.Miss {
+					t.Errorf("another user got a %s", outcome)
+				}
+			})
 		})
 	}
 	const public = "Cache-Control: public, max-age=60|"
@@ -195,7 +204,7 @@ func TestRevalidatedResponsesStayPersonal(t *testing.T) {
 }
 
 // Many handlers send a 304 with little more than the ETag. It revalidates the response, but its other headers may be
-// those of the user.
+// specific to the user.
 func TestUsersRevalidateAPublicResponse(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -210,8 +219,8 @@ func TestUsersRevalidateAPublicResponse(t *testing.T) {
 	})
 }
 
-// The cache cannot know that a response is private before its first response. So another user waits once, but never
-// gets the error.
+// The cache cannot know that a URL is private before the first response. So another user waits once, but never gets the
+// error.
 func TestPrivateResponseHangsForOneUser(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -234,35 +243,39 @@ func TestPrivateResponseHangsForOneUser(t *testing.T) {
 func TestErrorOfOneClient(t *testing.T) {
 	t.Parallel()
 	f := func(name string, isStale, isDown bool, attack string, wantErrors int, wantRequests int32) {
-		synctest.Test(t, func(t *testing.T) {
-			var requests atomic.Int32
-			g := obedient("max-age=60")
-			defer g.cache.Close()
-			forward := g.forward
-			g.forward = func(r *fasthttp.Request, resp *fasthttp.Response) error {
-				requests.Add(1)
-				if time.Sleep(time.Second); isDown {
-					return errors.New("connection refused")
+		t.Helper()
+		t.Run(name, func(t *testing.T) {
+			t.Helper()
+			synctest.Test(t, func(t *testing.T) {
+				var requests atomic.Int32
+				g := obedient("max-age=60")
+				defer g.cache.Close()
+				forward := g.forward
+				g.forward = func(r *fasthttp.Request, resp *fasthttp.Response) error {
+					requests.Add(1)
+					if time.Sleep(time.Second); isDown {
+						return errors.New("connection refused")
+					}
+					return forward(r, resp)
 				}
-				return forward(r, resp)
-			}
-			if isStale {
-				count(connectMany(g, 1))
-				time.Sleep(time.Minute)
-			}
-			attacker := connectMany(g, 1, "Respond", attack)
-			if isStale {
-				count(attacker)
-			}
-			requests.Store(0)
-			visitors := append(connectMany(g, 10), connectMany(g, 10)...)
-			if n := count(visitors); n["error"] != wantErrors || requests.Load() != wantRequests {
-				t.Errorf("%s: visitors got %v with %d requests, want %d errors with %d", name, n, requests.Load(), wantErrors, wantRequests)
-			}
+				if isStale {
+					count(connectMany(g, 1))
+					time.Sleep(time.Minute)
+				}
+				attacker := connectMany(g, 1, "Respond", attack)
+				if isStale {
+					count(attacker)
+				}
+				requests.Store(0)
+				visitors := append(connectMany(g, 10), connectMany(g, 10)...)
+				if n := count(visitors); n["error"] != wantErrors || requests.Load() != wantRequests {
+					t.Errorf("visitors got %v with %d requests, want %d errors with %d", n, requests.Load(), wantErrors, wantRequests)
+				}
+			})
 		})
 	}
 	f("a closed connection", false, false, "nothing", 0, 1)
-	f("a 400 before the page is revalidated", true, false, "400 Bad Request", 0, 1)
+	f("a 400 before the response is revalidated", true, false, "400 Bad Request", 0, 1)
 	f("the upstream is down for everybody", false, true, "nothing", 20, 1)
 }
 
@@ -270,19 +283,21 @@ func TestErrorOfOneClient(t *testing.T) {
 func TestHangIsNoticedWhenClientsGiveUp(t *testing.T) {
 	t.Parallel()
 	for patience, want := range map[time.Duration]cache.Outcome{2 * time.Second: cache.Miss, 10 * time.Second: cache.Stale} {
-		synctest.Test(t, func(t *testing.T) {
-			g := hangsForOne("public, max-age=1")
-			defer g.cache.Close()
-			<-connect(g).done
-			time.Sleep(time.Second)
-			first := connect(g, "Cookie", "slow")
-			time.Sleep(patience)
-			first.disconnect()
-			time.Sleep(time.Second)
-			if outcome, _, _ := send(t, g, "GET\nCookie: other"); outcome != want {
-				t.Errorf("a client has given up after %s, and the next one got a %s, want a %s", patience, outcome, want)
-			}
-			time.Sleep(time.Minute)
+		t.Run(patience.String(), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				g := hangsForOne("public, max-age=1")
+				defer g.cache.Close()
+				<-connect(g).done
+				time.Sleep(time.Second)
+				first := connect(g, "Cookie", "slow")
+				time.Sleep(patience)
+				first.disconnect()
+				time.Sleep(time.Second)
+				if outcome, _, _ := send(t, g, "GET\nCookie: other"); outcome != want {
+					t.Errorf("a client has given up after %s, and the next one got a %s, want a %s", patience, outcome, want)
+				}
+				time.Sleep(time.Minute)
+			})
 		})
 	}
 }
@@ -291,18 +306,20 @@ func TestHangIsNoticedWhenClientsGiveUp(t *testing.T) {
 func TestPurgedResponseReplacesNoError(t *testing.T) {
 	t.Parallel()
 	for _, cacheControl := range []string{"public, max-age=0, stale-if-error=3600", "public, max-age=1"} {
-		synctest.Test(t, func(t *testing.T) {
-			g := hangsForOne(cacheControl)
-			defer g.cache.Close()
-			<-connect(g).done
-			time.Sleep(time.Second)
-			clients := connectMany(g, 2, "Cookie", "slow")
-			if _, _, err := g.cache.Purge(cache.Purge{All: true}); err != nil {
-				t.Fatal(err)
-			}
-			if n := count(clients); n["error"] != 2 {
-				t.Errorf("%s: got %v, want the error for both clients", cacheControl, n)
-			}
+		t.Run(testutil.CaseName(cacheControl), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				g := hangsForOne(cacheControl)
+				defer g.cache.Close()
+				<-connect(g).done
+				time.Sleep(time.Second)
+				clients := connectMany(g, 2, "Cookie", "slow")
+				if _, _, err := g.cache.Purge(cache.Purge{All: true}); err != nil {
+					t.Fatal(err)
+				}
+				if n := count(clients); n["error"] != 2 {
+					t.Errorf("%s: got %v, want the error for both clients", cacheControl, n)
+				}
+			})
 		})
 	}
 }

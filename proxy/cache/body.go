@@ -21,12 +21,12 @@ type streamedBody struct {
 	abort   func()                   // ends a Read of source
 	onClose func()                   // is called once
 	from    *fasthttp.ResponseHeader // has the trailers of the upstream after source has ended
-	size    int                      // of a body that the cache receives, in bytes; 0: unknown, or it is not stored
+	size    int                      // expected body size in bytes; 0: unknown, or the body is not stored
 
 	mu       sync.Mutex
 	grown    sync.Cond
 	data     []byte // only grows
-	read     int    // by the leader
+	read     int    // bytes that the leader has read
 	err      error  // why data does not grow any more
 	isDirect bool   // the leader reads the rest from source, and closes it
 	isClosed bool   // by the leader

@@ -88,46 +88,48 @@ func TestStreamedBodies(t *testing.T) {
 		{"private", "private", 80_000, 80_000, whole, cache.Miss, 2},
 		{"without a lifetime", "stale-if-error=60", 80_000, 80_000, whole, cache.Miss, 2},
 	} {
-		synctest.Test(t, func(t *testing.T) {
-			forward, sent := streaming(test.cacheControl, test.size, test.newStream)
-			g := newGateway(4<<20, forward)
-			g.policy.MaxBody = test.maxBody
-			c := connect(g)
-			<-c.done
-			body := c.response.BodyStream()
-			part := make([]byte, 10)
-			if n, err := body.Read(part); n != 10 || err != nil || c.took != 0 {
-				t.Errorf("%s: the leader got %d bytes after %s (error %v), want 10 at once", test.name, n, c.took, err)
-			}
-			time.Sleep(time.Second)
-			other := connect(g) // although the first one reads no further
-			<-other.done
-			if other.outcome != test.want {
-				t.Errorf("%s: another client got a %s, want a %s", test.name, other.outcome, test.want)
-			}
-			if isKnownAtOnce := test.want == cache.Miss && test.newStream().end == io.EOF && test.size > 0; isKnownAtOnce && other.took > 0 { //nolint:errorlint // it is a constant
-				t.Errorf("%s: another client has waited %s for a response that it cannot have", test.name, other.took)
-			}
-			if other.outcome == cache.Collapsed && string(other.response.Body()) != first+second {
-				t.Errorf("%s: another client got %d bytes", test.name, len(other.response.Body()))
-			}
-			_ = other.response.CloseBodyStream()
-			rest, err := io.ReadAll(body)
-			if isBroken := err != nil; 10+len(rest) != 80_000 || isBroken != (test.name == "broken") {
-				t.Errorf("%s: the leader got %d more bytes and the error %v", test.name, len(rest), err)
-			}
-			for range 2 {
-				_ = c.response.CloseBodyStream()
-			}
-			g.cache.Close()
-			for i, s := range sent() {
-				if !s.isClosed.Load() {
-					t.Errorf("%s: the connection of request %d was not released", test.name, i)
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				forward, sent := streaming(test.cacheControl, test.size, test.newStream)
+				g := newGateway(4<<20, forward)
+				g.policy.MaxBody = test.maxBody
+				c := connect(g)
+				<-c.done
+				body := c.response.BodyStream()
+				part := make([]byte, 10)
+				if n, err := body.Read(part); n != 10 || err != nil || c.took != 0 {
+					t.Errorf("the leader got %d bytes after %s (error %v), want 10 at once", n, c.took, err)
 				}
-			}
-			if len(sent()) > test.requests {
-				t.Errorf("%s: the upstream got %d requests, want %d", test.name, len(sent()), test.requests)
-			}
+				time.Sleep(time.Second)
+				other := connect(g) // although the first one reads no further
+				<-other.done
+				if other.outcome != test.want {
+					t.Errorf("another client got a %s, want a %s", other.outcome, test.want)
+				}
+				if isKnownAtOnce := test.want == cache.Miss && test.newStream().end == io.EOF && test.size > 0; isKnownAtOnce && other.took > 0 { //nolint:errorlint // it is a constant
+					t.Errorf("another client has waited %s for a response that it cannot have", other.took)
+				}
+				if other.outcome == cache.Collapsed && string(other.response.Body()) != first+second {
+					t.Errorf("another client got %d bytes", len(other.response.Body()))
+				}
+				_ = other.response.CloseBodyStream()
+				rest, err := io.ReadAll(body)
+				if isBroken := err != nil; 10+len(rest) != 80_000 || isBroken != (test.name == "broken") {
+					t.Errorf("the leader got %d more bytes and the error %v", len(rest), err)
+				}
+				for range 2 {
+					_ = c.response.CloseBodyStream()
+				}
+				g.cache.Close()
+				for i, s := range sent() {
+					if !s.isClosed.Load() {
+						t.Errorf("the connection of request %d was not released", i)
+					}
+				}
+				if len(sent()) > test.requests {
+					t.Errorf("the upstream got %d requests, want %d", len(sent()), test.requests)
+				}
+			})
 		})
 	}
 }
@@ -136,29 +138,31 @@ func TestStreamedBodies(t *testing.T) {
 func TestClientDisconnectsDuringABody(t *testing.T) {
 	t.Parallel()
 	for _, cacheControl := range []string{"max-age=60", "private"} {
-		synctest.Test(t, func(t *testing.T) {
-			isAborted := make(chan struct{})
-			g := newGateway(4<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
-				resp.Header.Set("Cache-Control", cacheControl)
-				resp.SetBodyStream(silent(isAborted), -1)
-				return nil
+		t.Run(cacheControl, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				isAborted := make(chan struct{})
+				g := newGateway(4<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
+					resp.Header.Set("Cache-Control", cacheControl)
+					resp.SetBodyStream(silent(isAborted), -1)
+					return nil
+				})
+				g.abort = sync.OnceFunc(func() { close(isAborted) })
+				c := connect(g)
+				<-c.done
+				read := make(chan error)
+				go func() {
+					_, err := io.Copy(io.Discard, c.response.BodyStream())
+					read <- err
+				}()
+				synctest.Wait()
+				c.disconnect()
+				if err := <-read; err == nil {
+					t.Errorf("%s: the client has disconnected, but its response is complete", cacheControl)
+				}
+				_ = c.response.CloseBodyStream()
+				<-isAborted // nobody else needs the response
+				g.cache.Close()
 			})
-			g.abort = sync.OnceFunc(func() { close(isAborted) })
-			c := connect(g)
-			<-c.done
-			read := make(chan error)
-			go func() {
-				_, err := io.Copy(io.Discard, c.response.BodyStream())
-				read <- err
-			}()
-			synctest.Wait()
-			c.disconnect()
-			if err := <-read; err == nil {
-				t.Errorf("%s: the client has disconnected, but its response is complete", cacheControl)
-			}
-			_ = c.response.CloseBodyStream()
-			<-isAborted // nobody else needs the response
-			g.cache.Close()
 		})
 	}
 }
@@ -175,19 +179,21 @@ func (s silent) Read([]byte) (int, error) {
 func TestTrailers(t *testing.T) {
 	t.Parallel()
 	for _, cacheControl := range []string{"max-age=60", "private"} {
-		g := newGateway(4<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
-			resp.Header.Set("Cache-Control", cacheControl)
-			resp.SetBodyStream(&withTrailer{Reader: strings.NewReader("body"), h: &resp.Header}, -1)
-			return nil
-		})
-		for range 2 {
-			outcome, resp, _ := send(t, g, "GET")
-			body := string(resp.Body())
-			if outcome != cache.Miss || body != "body" || string(resp.Header.Peek("X-Checksum")) != "1" {
-				t.Errorf("%s: got a %s with body %q and the headers %v", cacheControl, outcome, body, resp.Header.PeekKeys())
+		t.Run(cacheControl, func(t *testing.T) {
+			g := newGateway(4<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
+				resp.Header.Set("Cache-Control", cacheControl)
+				resp.SetBodyStream(&withTrailer{Reader: strings.NewReader("body"), h: &resp.Header}, -1)
+				return nil
+			})
+			for range 2 {
+				outcome, resp, _ := send(t, g, "GET")
+				body := string(resp.Body())
+				if outcome != cache.Miss || body != "body" || string(resp.Header.Peek("X-Checksum")) != "1" {
+					t.Errorf("%s: got a %s with body %q and the headers %v", cacheControl, outcome, body, resp.Header.PeekKeys())
+				}
 			}
-		}
-		g.cache.Close()
+			g.cache.Close()
+		})
 	}
 }
 
@@ -247,8 +253,7 @@ func TestMemoryForLargeBodies(t *testing.T) {
 	})
 }
 
-// Nobody reads the body of a response that is revalidated in the background. The client that only wants to know whether
-// its copy is valid does not read it either.
+// Nobody reads the body of a response that is revalidated in the background, or fetched for a conditional request.
 func TestBodiesWithoutReader(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -325,23 +330,25 @@ func (p *parts) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// The last byte waits until the response is stored, also if a function has read the beginning of the body.
+// The last byte is held back until the response is stored, even if middleware has read the start of the body.
 func TestLastByteIsNotSentAtOnce(t *testing.T) {
 	t.Parallel()
 	const body = "0123456789"
 	for _, alreadyRead := range []int{0, 3} {
-		g := newGateway(8<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
-			resp.Header.Set("Cache-Control", "max-age=60")
-			resp.SetBodyStream(strings.NewReader(body), len(body))
-			return nil
+		t.Run(fmt.Sprint(alreadyRead, " bytes read"), func(t *testing.T) {
+			g := newGateway(8<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
+				resp.Header.Set("Cache-Control", "max-age=60")
+				resp.SetBodyStream(strings.NewReader(body), len(body))
+				return nil
+			})
+			_, resp, _ := send(t, g, "GET")
+			_, _ = io.ReadFull(resp.BodyStream(), make([]byte, alreadyRead))
+			var w bufferedClient
+			if err := resp.BodyWriteTo(&w); err != nil || w.sent != body[alreadyRead:9] || w.String() != "9" {
+				t.Errorf("after %d bytes: %q was sent at once and %q waits (error %v), want that 9 waits", alreadyRead, w.sent, w.String(), err)
+			}
+			g.cache.Close()
 		})
-		_, resp, _ := send(t, g, "GET")
-		_, _ = io.ReadFull(resp.BodyStream(), make([]byte, alreadyRead))
-		var w bufferedClient
-		if err := resp.BodyWriteTo(&w); err != nil || w.sent != body[alreadyRead:9] || w.String() != "9" {
-			t.Errorf("after %d bytes: %q was sent at once and %q waits (error %v), want that 9 waits", alreadyRead, w.sent, w.String(), err)
-		}
-		g.cache.Close()
 	}
 }
 
@@ -358,8 +365,7 @@ func (c *bufferedClient) ReadFrom(r io.Reader) (int64, error) {
 	return int64(len(all)), err
 }
 
-// A slow client keeps a body in memory, also after the cache has removed it. So only a quarter of the memory is used
-// for such bodies.
+// A slow client keeps a body in memory even after its eviction. Such bodies may use only a quarter of the memory.
 func TestMemoryForSlowClients(t *testing.T) {
 	t.Parallel()
 	g := newGateway(16<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
@@ -391,7 +397,7 @@ func TestMemoryForSlowClients(t *testing.T) {
 	}
 }
 
-// Who waits learns with the header that a response is for one client only, not at the end of its body.
+// Waiting requests are released as soon as the header shows that the response is private, not at the end of its body.
 func TestNobodyWaitsForABodyOfSomebodyElse(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

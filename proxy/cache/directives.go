@@ -33,7 +33,8 @@ func noDirectives() directives {
 // that with must-revalidate, but people write it on private responses to mean "be careful".
 func (d *directives) allowsCredentials() bool { return d.public || d.sharedMaxAge >= 0 }
 
-// parseDirectives parses all lines of Cache-Control. Of two times the shorter one counts, and an invalid one is 0.
+// parseDirectives parses all lines of Cache-Control. If a duration is repeated, the shorter one wins. An invalid
+// duration is 0.
 func parseDirectives(lines [][]byte) directives {
 	d := noDirectives()
 	for _, line := range lines {

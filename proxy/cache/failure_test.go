@@ -70,7 +70,7 @@ func TestStaleResponsesEndWhenTheUpstreamResponds(t *testing.T) {
 	})
 }
 
-// The stored response of the visitors is of no use to them.
+// The users cannot be served the response that is stored for anonymous visitors.
 func TestUsersWithErrorsAreCollapsedOnce(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -204,34 +204,36 @@ func TestVisitorsTryTogetherAfterTheErrorStatusOfOneClient(t *testing.T) {
 	})
 }
 
-// The upstream sends the beginning of the response, as many that render it do. Then it hangs for a while, and closes
-// the connection.
+// The upstream sends the start of the response, as streaming renderers do. Then it hangs for a while and closes the
+// connection.
 func TestUpstreamFailsInTheBody(t *testing.T) {
 	t.Parallel()
 	for _, pause := range []time.Duration{0, 50 * time.Second, 5 * time.Minute} {
-		synctest.Test(t, func(t *testing.T) {
-			var requests atomic.Int32
-			g := newGateway(4<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
-				resp.Header.Set("Cache-Control", "max-age=1")
-				if requests.Add(1) > 1 {
-					from, to := io.Pipe()
-					time.AfterFunc(pause, func() { to.CloseWithError(errors.New("connection reset")) })
-					resp.SetBodyStream(from, -1)
+		t.Run(pause.String(), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var requests atomic.Int32
+				g := newGateway(4<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
+					resp.Header.Set("Cache-Control", "max-age=1")
+					if requests.Add(1) > 1 {
+						from, to := io.Pipe()
+						time.AfterFunc(pause, func() { to.CloseWithError(errors.New("connection reset")) })
+						resp.SetBodyStream(from, -1)
+					}
+					return nil
+				})
+				g.policy.StaleIfError = time.Hour
+				defer g.cache.Close()
+				_, _, _ = send(t, g, "GET")
+				var all []*client
+				for range byte(100) {
+					time.Sleep(2 * time.Second)
+					all = append(all, connectMany(g, 1)...)
 				}
-				return nil
+				if n := count(all); n[cache.Stale] != 99 || all[99].took > 0 {
+					t.Errorf("pause of %s: got %v, and the last client waited %s; want the stored response for all but the first", pause, n, all[99].took)
+				}
+				time.Sleep(time.Hour) // until the upstream has given up
 			})
-			g.policy.StaleIfError = time.Hour
-			defer g.cache.Close()
-			_, _, _ = send(t, g, "GET")
-			var all []*client
-			for range byte(100) {
-				time.Sleep(2 * time.Second)
-				all = append(all, connectMany(g, 1)...)
-			}
-			if n := count(all); n[cache.Stale] != 99 || all[99].took > 0 {
-				t.Errorf("pause of %s: got %v, and the last client waited %s; want the stored response for all but the first", pause, n, all[99].took)
-			}
-			time.Sleep(time.Hour) // until the upstream has given up
 		})
 	}
 }
@@ -264,7 +266,7 @@ func TestQuickErrorHidesNoHang(t *testing.T) {
 	})
 }
 
-// The request of the leader breaks. The second one succeeds, but its body takes longer than the others wait.
+// The leader's request fails. The second one succeeds, but its body takes longer than the other clients wait.
 func TestSlowBodyAfterTheErrorOfOneClient(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

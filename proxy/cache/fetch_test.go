@@ -3,6 +3,7 @@ package cache_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"sync"
 	"sync/atomic"
@@ -13,6 +14,7 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/internal/panics"
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
 )
 
@@ -63,7 +65,7 @@ func connectMany(g *gateway, n int, headers ...string) []*client {
 	for i := range clients {
 		clients[i] = connect(g, headers...)
 		if i == 0 {
-			synctest.Wait() // so that it is known who is first
+			synctest.Wait() // makes the order deterministic
 		}
 	}
 	synctest.Wait()
@@ -128,7 +130,7 @@ func TestLeaderLeaves(t *testing.T) {
 	})
 }
 
-// Nobody needs the response any more, so the upstream can stop working. Who comes at this moment is not affected.
+// The fetch is aborted when no client needs it any more. A request that arrives at that moment is not affected.
 func TestAllClientsLeave(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -161,33 +163,35 @@ func TestAllClientsLeave(t *testing.T) {
 func TestResponseThatCannotBeShared(t *testing.T) {
 	t.Parallel()
 	for _, cacheControl := range []string{"private", "", "no-cache"} {
-		synctest.Test(t, func(t *testing.T) {
-			upstream := newSlow(cacheControl)
-			g := newGateway(1<<20, func(r *fasthttp.Request, resp *fasthttp.Response) error {
-				resp.Header.Set("Etag", `"a"`)
-				return upstream.forward(r, resp)
+		t.Run(testutil.CaseName(cacheControl), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				upstream := newSlow(cacheControl)
+				g := newGateway(1<<20, func(r *fasthttp.Request, resp *fasthttp.Response) error {
+					resp.Header.Set("Etag", `"a"`)
+					return upstream.forward(r, resp)
+				})
+				if cacheControl == "" {
+					g.forward, g.policy.StaleIfError = upstream.forward, time.Hour
+				}
+				defer g.cache.Close()
+				for i, want := range []time.Duration{2 * time.Second, time.Second} {
+					clients := connectMany(g, 10)
+					if n := count(clients); n[cache.Miss] != 10 || upstream.requests.Load() != int32(10*(i+1)) {
+						t.Errorf("%q: got %v with %d requests to the upstream", cacheControl, n, upstream.requests.Load())
+					}
+					if clients[0].took != time.Second || clients[9].took != want {
+						t.Errorf("%q, round %d: the leader has waited %s and the last one %s, want 1s and %s", cacheControl, i, clients[0].took, clients[9].took, want)
+					}
+				}
+				cacheable := "max-age=60"
+				upstream.header.Store(&cacheable)
+				for range 2 { // the first response shows that the URL is cacheable now, the second one is stored
+					<-connect(g).done
+				}
+				if last := connect(g); <-last.done == struct{}{} && last.outcome != cache.Hit {
+					t.Errorf("%q: the response can be shared now, but got a %s", cacheControl, last.outcome)
+				}
 			})
-			if cacheControl == "" {
-				g.forward, g.policy.StaleIfError = upstream.forward, time.Hour
-			}
-			defer g.cache.Close()
-			for i, want := range []time.Duration{2 * time.Second, time.Second} {
-				clients := connectMany(g, 10)
-				if n := count(clients); n[cache.Miss] != 10 || upstream.requests.Load() != int32(10*(i+1)) {
-					t.Errorf("%q: got %v with %d requests to the upstream", cacheControl, n, upstream.requests.Load())
-				}
-				if clients[0].took != time.Second || clients[9].took != want {
-					t.Errorf("%q, round %d: the leader has waited %s and the last one %s, want 1s and %s", cacheControl, i, clients[0].took, clients[9].took, want)
-				}
-			}
-			cacheable := "max-age=60"
-			upstream.header.Store(&cacheable)
-			for range 2 { // the first response shows that the page can be shared now, the second one is stored
-				<-connect(g).done
-			}
-			if last := connect(g); <-last.done == struct{}{} && last.outcome != cache.Hit {
-				t.Errorf("%q: the response can be shared now, but got a %s", cacheControl, last.outcome)
-			}
 		})
 	}
 }
@@ -236,7 +240,7 @@ func TestUpstreamFailsForAllWhoWait(t *testing.T) {
 		upstream.err.Store(&failure)
 		g := newGateway(1<<20, upstream.forward)
 		defer g.cache.Close()
-		if n := count(connectMany(g, 10)); n["error"] != 10 || upstream.requests.Load() != 2 { // those who wait try once more
+		if n := count(connectMany(g, 10)); n["error"] != 10 || upstream.requests.Load() != 2 { // the waiters retry once
 			t.Errorf("got %v with %d requests to the upstream", n, upstream.requests.Load())
 		}
 	})
@@ -308,31 +312,33 @@ func TestUpstreamHangs(t *testing.T) {
 	})
 }
 
-// Each client waits for the request of somebody else at most for its own time.
+// A client waits for a collapsed request no longer than its own timeout.
 func TestClientsHaveATimeLimit(t *testing.T) {
 	t.Parallel()
 	for _, staleIfError := range []time.Duration{0, time.Hour} {
-		synctest.Test(t, func(t *testing.T) {
-			var requests atomic.Int32
-			g := newGateway(1<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
-				if requests.Add(1) == 2 {
-					time.Sleep(time.Hour)
+		t.Run(staleIfError.String(), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var requests atomic.Int32
+				g := newGateway(1<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
+					if requests.Add(1) == 2 {
+						time.Sleep(time.Hour)
+					}
+					resp.Header.Set("Cache-Control", "max-age=1")
+					return nil
+				})
+				g.policy.StaleIfError = staleIfError
+				defer g.cache.Close()
+				<-connect(g).done
+				time.Sleep(5 * time.Second)
+				clients, want := connectMany(g, 2), cache.Miss
+				if staleIfError > 0 {
+					want = cache.Stale
 				}
-				resp.Header.Set("Cache-Control", "max-age=1")
-				return nil
+				if second := clients[1]; <-second.done == struct{}{} && (second.took != time.Minute || second.outcome != want) {
+					t.Errorf("the second client got a %s after %s, want a %s after a minute", second.outcome, second.took, want)
+				}
+				<-clients[0].done
 			})
-			g.policy.StaleIfError = staleIfError
-			defer g.cache.Close()
-			<-connect(g).done
-			time.Sleep(5 * time.Second)
-			clients, want := connectMany(g, 2), cache.Miss
-			if staleIfError > 0 {
-				want = cache.Stale
-			}
-			if second := clients[1]; <-second.done == struct{}{} && (second.took != time.Minute || second.outcome != want) {
-				t.Errorf("the second client got a %s after %s, want a %s after a minute", second.outcome, second.took, want)
-			}
-			<-clients[0].done
 		})
 	}
 }
@@ -400,26 +406,28 @@ func (panicReader) Read([]byte) (int, error) { panic("in the body") }
 func TestPanicInFetchIsAnError(t *testing.T) {
 	t.Parallel()
 	for _, isInBody := range []bool{false, true} {
-		c := cache.New(cache.Options{MaxBytes: 1 << 30, IsClientError: func(error) bool { return false }})
-		req := &cache.Request{HTTP: &fasthttp.Request{}, Path: "/", Policy: &cache.Policy{MaxBody: 1 << 20}, MaxWait: time.Minute}
-		req.NewFetcher = func(_ *fasthttp.Request, resp *fasthttp.Response) cache.Fetcher {
-			return panicFetch{func() {
-				if !isInBody {
-					panic("before the response")
-				}
-				resp.Header.Set("Cache-Control", "max-age=60")
-				resp.SetBodyStream(panicReader{}, 100_000)
-			}}
-		}
-		var resp fasthttp.Response
-		c.Lookup(req, &resp)
-		err := c.Fetch(t.Context(), req, &resp).Err
-		if err == nil {
-			_, err = io.ReadAll(resp.BodyStream())
-		}
-		if !errors.Is(err, panics.ErrPanic) {
-			t.Errorf("in the body %t: got %v, want a panic as an error", isInBody, err)
-		}
-		c.Close()
+		t.Run(fmt.Sprint("in the body ", isInBody), func(t *testing.T) {
+			c := cache.New(cache.Options{MaxBytes: 1 << 30, IsClientError: func(error) bool { return false }})
+			req := &cache.Request{HTTP: &fasthttp.Request{}, Path: "/", Policy: &cache.Policy{MaxBody: 1 << 20}, MaxWait: time.Minute}
+			req.NewFetcher = func(_ *fasthttp.Request, resp *fasthttp.Response) cache.Fetcher {
+				return panicFetch{func() {
+					if !isInBody {
+						panic("before the response")
+					}
+					resp.Header.Set("Cache-Control", "max-age=60")
+					resp.SetBodyStream(panicReader{}, 100_000)
+				}}
+			}
+			var resp fasthttp.Response
+			c.Lookup(req, &resp)
+			err := c.Fetch(t.Context(), req, &resp).Err
+			if err == nil {
+				_, err = io.ReadAll(resp.BodyStream())
+			}
+			if !errors.Is(err, panics.ErrPanic) {
+				t.Errorf("in the body %t: got %v, want a panic as an error", isInBody, err)
+			}
+			c.Close()
+		})
 	}
 }

@@ -21,7 +21,7 @@ const (
 // Kinds of messages.
 const (
 	kindInvalidations = iota + 1 // position, IDs of URLs
-	kindVectors                  // of invalidations and of purges, see [lossDetector.appendVector]
+	kindVectors                  // version vectors for invalidations and purges, see [lossDetector.appendVector]
 )
 
 // SetBroadcast sets the function that sends a message to all other nodes, which pass it to Merge. Call it before the
@@ -49,7 +49,7 @@ func (c *Cache) Merge(message []byte) error {
 		if len(list)%size != 0 || len(list) > maxInvalidations*size {
 			return fmt.Errorf("invalidations must be up to %d IDs of %d bytes, got %d bytes", maxInvalidations, size, len(list))
 		}
-		// A repetition must not remove a response that was stored after the invalidation.
+		// A duplicate must not remove a response that was stored after the invalidation.
 		if r.Err() == nil && c.invalidations.losses.receive(at) {
 			ids := make(map[urlID]bool, len(list)/size)
 			for id := range slices.Chunk(list, size) {
@@ -109,7 +109,7 @@ func (c *Cache) sendInvalidations() {
 	c.broadcast(wire.AppendBytes(message, list))
 }
 
-// invalidate removes the responses to URLs, including those being received (RFC 9111 section 4.4). c.mu must be held.
+// invalidate removes the responses to URLs, including fetches in progress (RFC 9111 section 4.4). c.mu must be held.
 func (c *Cache) invalidate(ids map[urlID]bool) {
 	for id := range ids {
 		c.responses.delete(id)
@@ -127,6 +127,14 @@ func (c *Cache) invalidateFetches(match func(*fetch) bool) {
 	}
 }
 
+// MarkStale marks all responses as stale. Call it if invalidations may be lost together with the nodes that
+// know of them.
+func (c *Cache) MarkStale() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.onLostInvalidations(time.Now())
+}
+
 // onLostInvalidations marks the responses that were requested until sentAt as stale. c.mu must be held.
 func (c *Cache) onLostInvalidations(sentAt time.Time) {
 	c.invalidateFetches(func(f *fetch) bool { return !f.sentAt.After(sentAt) })
@@ -140,6 +148,6 @@ func (c *Cache) onLostInvalidations(sentAt time.Time) {
 		return false
 	})
 	if marked > 0 {
-		c.options.Log.Warn().Int("responses", marked).Msg("missed invalidations of another node, marking stored responses as stale")
+		c.options.Log.Warn().Int("responses", marked).Msg("may have missed invalidations of another node, marking stored responses as stale")
 	}
 }

@@ -14,13 +14,14 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 	"github.com/go-api-gateway-pro/gateway/internal/replicated/replicatedtest"
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
 )
 
 // testCluster has gateways whose messages arrive only when the test delivers them.
 type testCluster struct {
 	t       *testing.T
-	network replicatedtest.Network
+	network replicatedtest.Cluster
 	joined  int
 }
 
@@ -60,13 +61,13 @@ func (c *testCluster) join(skew time.Duration) *testNode {
 	return n
 }
 
-// pass lets time pass, and the timers that are due run.
+// pass advances the clock and runs the timers that are due.
 func pass(d time.Duration) {
 	time.Sleep(d)
 	synctest.Wait()
 }
 
-// store requests paths, a moment after and before all other events.
+// store requests paths, strictly after all earlier events and before all later ones.
 func (n *testNode) store(paths ...string) {
 	pass(10 * time.Millisecond)
 	for _, path := range paths {
@@ -134,29 +135,31 @@ func (n *testNode) syncFrom(other *testNode) {
 func TestPurgeOnAllNodes(t *testing.T) {
 	t.Parallel()
 	for _, isLost := range []bool{false, true} {
-		withCluster(t, func(t *testing.T, c *testCluster, a, b *testNode) {
-			b.store("/items/1", "/items/2", "/items/3")
-			a.shared.Publish(a.purge(cache.Purge{Tags: []string{"z", "3", "1"}}))
-			if isLost {
-				c.network.Drop()
-				b.want("1 2 3")
+		t.Run(fmt.Sprint("message lost ", isLost), func(t *testing.T) {
+			withCluster(t, func(t *testing.T, c *testCluster, a, b *testNode) {
+				b.store("/items/1", "/items/2", "/items/3")
+				a.shared.Publish(a.purge(cache.Purge{Tags: []string{"z", "3", "1"}}))
+				if isLost {
+					c.network.Drop()
+					b.want("1 2 3")
+					b.syncFrom(a)
+				}
+				c.network.Deliver()
+				b.want("2")
+				b.store("/items/1")
 				b.syncFrom(a)
-			}
-			c.network.Deliver()
-			b.want("2")
-			b.store("/items/1")
-			b.syncFrom(a)
-			a.syncFrom(b)
-			b.syncFrom(a)
-			b.want("1 2")
-			if got := [2]int{a.cache.Stats().Purges, b.cache.Stats().Purges}; got != [2]int{1, 1} {
-				t.Errorf("the nodes count %v purges, want one each", got)
-			}
+				a.syncFrom(b)
+				b.syncFrom(a)
+				b.want("1 2")
+				if got := [2]int{a.cache.Stats().Purges, b.cache.Stats().Purges}; got != [2]int{1, 1} {
+					t.Errorf("the nodes count %v purges, want one each", got)
+				}
+			})
 		})
 	}
 }
 
-// Each node knows which one an operator has asked.
+// Every node knows which node received the purge from the operator.
 func TestPurgesNameTheirNode(t *testing.T) {
 	t.Parallel()
 	withCluster(t, func(t *testing.T, c *testCluster, a, b *testNode) {
@@ -178,14 +181,16 @@ func TestPurgesNameTheirNode(t *testing.T) {
 func TestPurgeArrivesAfterALongSplit(t *testing.T) {
 	t.Parallel()
 	for _, split := range []time.Duration{6 * time.Minute, 20 * time.Hour, 72 * time.Hour} {
-		withCluster(t, func(_ *testing.T, c *testCluster, a, b *testNode) {
-			a.purge(cache.Purge{Path: "/items/1"})
-			pass(split)
-			b.store("/items/1", "/items/2")
-			young := c.join(0)
-			young.syncFrom(a)
-			b.syncFrom(young)
-			b.want("2")
+		t.Run(split.String(), func(t *testing.T) {
+			withCluster(t, func(_ *testing.T, c *testCluster, a, b *testNode) {
+				a.purge(cache.Purge{Path: "/items/1"})
+				pass(split)
+				b.store("/items/1", "/items/2")
+				young := c.join(0)
+				young.syncFrom(a)
+				b.syncFrom(young)
+				b.want("2")
+			})
 		})
 	}
 }
@@ -210,7 +215,7 @@ func TestStartingNodeSkipsEarlierPurges(t *testing.T) {
 	})
 }
 
-// By the clock of the receiver, the purge is from before its start.
+// By the receiver's clock, the purge happened before the receiver started.
 func TestPurgeFromANodeWithAWrongClock(t *testing.T) {
 	t.Parallel()
 	withCluster(t, func(_ *testing.T, c *testCluster, _, b *testNode) {
@@ -316,6 +321,10 @@ func TestLostInvalidationMarksResponsesAsStale(t *testing.T) {
 			b.receive(a.post("/other"))
 			b.store("/items/3")
 		},
+		"by the owner, after the sender has failed": func(_ *testCluster, _, b *testNode) {
+			b.cache.MarkStale()
+			b.store("/items/3")
+		},
 		"by anti-entropy after a split": func(_ *testCluster, a, b *testNode) {
 			b.store("/items/3")
 			pass(time.Hour)
@@ -403,30 +412,32 @@ func TestResponseThatIsMarkedAsStale(t *testing.T) {
 	for directives, servesOnError := range map[string]bool{
 		"stale-while-revalidate=600, stale-if-error=600": true, "stale-while-revalidate=600": false, "must-revalidate": false,
 	} {
-		withCluster(t, func(t *testing.T, _ *testCluster, a, b *testNode) {
-			var failure error
-			revalidations := 0
-			b.forward = func(r *fasthttp.Request, resp *fasthttp.Response) error {
-				resp.Header.Set("Cache-Control", "max-age=3600, "+directives)
-				resp.Header.Set("Etag", `"1"`)
-				if failure == nil && string(r.Header.Peek("If-None-Match")) == `"1"` {
-					revalidations++
-					resp.SetStatusCode(fasthttp.StatusNotModified)
+		t.Run(testutil.CaseName(directives), func(t *testing.T) {
+			withCluster(t, func(t *testing.T, _ *testCluster, a, b *testNode) {
+				var failure error
+				revalidations := 0
+				b.forward = func(r *fasthttp.Request, resp *fasthttp.Response) error {
+					resp.Header.Set("Cache-Control", "max-age=3600, "+directives)
+					resp.Header.Set("Etag", `"1"`)
+					if failure == nil && string(r.Header.Peek("If-None-Match")) == `"1"` {
+						revalidations++
+						resp.SetStatusCode(fasthttp.StatusNotModified)
+					}
+					return failure
 				}
-				return failure
-			}
-			b.store("/items/1", "/items/2")
-			a.post("/other")
-			b.syncFrom(a)
-			b.want("")
-			if outcome, _, _ := send(t, b.gateway, "GET /items/1"); outcome != cache.Miss || revalidations != 1 {
-				t.Errorf("%s: got %s after %d revalidations, want a miss after one", directives, outcome, revalidations)
-			}
-			b.want("1")
-			failure = errors.New("connection refused")
-			if outcome, _, _ := send(t, b.gateway, "GET /items/2"); (outcome == cache.Stale) != servesOnError {
-				t.Errorf("%s: got %s while the upstream fails", directives, outcome)
-			}
+				b.store("/items/1", "/items/2")
+				a.post("/other")
+				b.syncFrom(a)
+				b.want("")
+				if outcome, _, _ := send(t, b.gateway, "GET /items/1"); outcome != cache.Miss || revalidations != 1 {
+					t.Errorf("%s: got %s after %d revalidations, want a miss after one", directives, outcome, revalidations)
+				}
+				b.want("1")
+				failure = errors.New("connection refused")
+				if outcome, _, _ := send(t, b.gateway, "GET /items/2"); (outcome == cache.Stale) != servesOnError {
+					t.Errorf("%s: got %s while the upstream fails", directives, outcome)
+				}
+			})
 		})
 	}
 }
@@ -435,22 +446,24 @@ func TestResponseThatIsMarkedAsStale(t *testing.T) {
 func TestLossDuringARequest(t *testing.T) {
 	t.Parallel()
 	for _, latency := range []time.Duration{time.Second, 10 * time.Second} {
-		for _, change := range []func(*testNode){
-			func(n *testNode) { n.post("/items/1") },
-			func(n *testNode) { n.purge(cache.Purge{Tag: "1"}) },
+		for name, change := range map[string]func(*testNode){
+			"POST":  func(n *testNode) { n.post("/items/1") },
+			"purge": func(n *testNode) { n.purge(cache.Purge{Tag: "1"}) },
 		} {
-			withCluster(t, func(_ *testing.T, _ *testCluster, a, b *testNode) {
-				b.forward = func(r *fasthttp.Request, resp *fasthttp.Response) error {
-					time.Sleep(latency)
-					return tagged(r, resp)
-				}
-				time.AfterFunc(500*time.Millisecond, func() {
-					change(a)
-					state, _ := a.cache.MarshalBinary()
-					b.receive(state)
+			t.Run(testutil.CaseName(name, latency), func(t *testing.T) {
+				withCluster(t, func(_ *testing.T, _ *testCluster, a, b *testNode) {
+					b.forward = func(r *fasthttp.Request, resp *fasthttp.Response) error {
+						time.Sleep(latency)
+						return tagged(r, resp)
+					}
+					time.AfterFunc(500*time.Millisecond, func() {
+						change(a)
+						state, _ := a.cache.MarshalBinary()
+						b.receive(state)
+					})
+					b.store("/items/1")
+					b.want("")
 				})
-				b.store("/items/1")
-				b.want("")
 			})
 		}
 	}

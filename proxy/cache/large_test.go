@@ -25,7 +25,7 @@ func (f *firstByte) Write(b []byte) (int, error) {
 	return 0, io.ErrShortWrite
 }
 
-// A large body only counts for those who receive it. So the responses to other slow clients must not keep it in memory.
+// A large body is accounted for only while clients receive it, so responses to other slow clients must not retain it.
 func TestSlowClientsKeepNoUncountedBodies(t *testing.T) {
 	t.Parallel()
 	f := func(name string, after time.Duration, request string) {

@@ -10,10 +10,11 @@ import (
 
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
 )
 
-// sendAndWait is [send], and waits for requests in the background.
+// sendAndWait calls [send], then waits for background requests.
 func sendAndWait(t *testing.T, g *gateway, text string) (cache.Outcome, *fasthttp.Response) {
 	t.Helper()
 	outcome, resp, _ := send(t, g, text)
@@ -35,15 +36,19 @@ func delayUpstream(g *gateway) *atomic.Int32 {
 func TestUncacheableResponseRemovesTheStoredOne(t *testing.T) {
 	t.Parallel()
 	f := func(request string, isKept bool) {
-		synctest.Test(t, func(t *testing.T) {
-			g := obedient("max-age=5")
-			defer g.cache.Close()
-			sendAndWait(t, g, "GET")
-			time.Sleep(2 * time.Minute)
-			sendAndWait(t, g, "GET\n"+request)
-			if outcome, _ := sendAndWait(t, g, "GET\nRespond: nothing"); (outcome == cache.Stale) != isKept {
-				t.Errorf("%q: the response is served stale: %t, want %t", request, !isKept, isKept)
-			}
+		t.Helper()
+		t.Run(testutil.CaseName(request, isKept), func(t *testing.T) {
+			t.Helper()
+			synctest.Test(t, func(t *testing.T) {
+				g := obedient("max-age=5")
+				defer g.cache.Close()
+				sendAndWait(t, g, "GET")
+				time.Sleep(2 * time.Minute)
+				sendAndWait(t, g, "GET\n"+request)
+				if outcome, _ := sendAndWait(t, g, "GET\nRespond: nothing"); (outcome == cache.Stale) != isKept {
+					t.Errorf("%q: the response is served stale: %t, want %t", request, !isKept, isKept)
+				}
+			})
 		})
 	}
 	for _, response := range []string{"302 Found", "404 Not Found", "200 OK|Cache-Control: private", "301 Moved|Set-Cookie: a=b"} {
@@ -71,21 +76,25 @@ func TestDeletedResponseIsNotRevalidatedLater(t *testing.T) {
 	})
 }
 
-// The response to the attacker lacks the Vary of the response, or has a longer one. The visitor comes back when the
+// The response to the attacker has no Vary, or a longer one than the stored response. The visitor returns while the
 // upstream is down.
 func TestNobodyHidesAResponse(t *testing.T) {
 	t.Parallel()
 	f := func(page, attack string) {
-		synctest.Test(t, func(t *testing.T) {
-			const visit = "GET\nAccept-Language: de\nAccept-Encoding: gzip"
-			g := obedient("max-age=60|X-Page: yes|" + page)
-			defer g.cache.Close()
-			sendAndWait(t, g, visit)
-			time.Sleep(time.Minute)
-			sendAndWait(t, g, "GET\n"+attack+"|Cache-Control: max-age=600")
-			if _, resp := sendAndWait(t, g, visit+"\nRespond: nothing"); string(resp.Header.Peek("X-Page")) != "yes" {
-				t.Errorf("%q: the visitor got %s", attack, &resp.Header)
-			}
+		t.Helper()
+		t.Run(testutil.CaseName(page), func(t *testing.T) {
+			t.Helper()
+			synctest.Test(t, func(t *testing.T) {
+				const visit = "GET\nAccept-Language: de\nAccept-Encoding: gzip"
+				g := obedient("max-age=60|X-Page: yes|" + page)
+				defer g.cache.Close()
+				sendAndWait(t, g, visit)
+				time.Sleep(time.Minute)
+				sendAndWait(t, g, "GET\n"+attack+"|Cache-Control: max-age=600")
+				if _, resp := sendAndWait(t, g, visit+"\nRespond: nothing"); string(resp.Header.Peek("X-Page")) != "yes" {
+					t.Errorf("%q: the visitor got %s", attack, &resp.Header)
+				}
+			})
 		})
 	}
 	f("Content-Encoding: gzip", "Accept-Encoding: gzip, other\nRespond: 200 OK")
@@ -98,28 +107,32 @@ func TestNobodyHidesAResponse(t *testing.T) {
 func TestUpstreamChangesItsVary(t *testing.T) {
 	t.Parallel()
 	for _, vary := range []string{"", "A, B", "B"} {
-		synctest.Test(t, func(t *testing.T) {
-			g := obedient("max-age=60|Vary: A")
-			defer g.cache.Close()
-			sendAndWait(t, g, "GET")
-			time.Sleep(time.Minute)
-			sendAndWait(t, g, "GET\nRespond: 200 OK|Cache-Control: max-age=60|Vary: "+vary)
-			if outcome, _ := sendAndWait(t, g, "GET"); outcome != cache.Hit {
-				t.Errorf("Vary: %s: got a %s, want a hit", vary, outcome)
-			}
+		t.Run(testutil.CaseName(vary), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				g := obedient("max-age=60|Vary: A")
+				defer g.cache.Close()
+				sendAndWait(t, g, "GET")
+				time.Sleep(time.Minute)
+				sendAndWait(t, g, "GET\nRespond: 200 OK|Cache-Control: max-age=60|Vary: "+vary)
+				if outcome, _ := sendAndWait(t, g, "GET"); outcome != cache.Hit {
+					t.Errorf("Vary: %s: got a %s, want a hit", vary, outcome)
+				}
+			})
 		})
 	}
 }
 
-// Comparing their items with those of each variant would take milliseconds.
+// Comparing a long header list with every variant would take milliseconds.
 func TestLongListsAreForwarded(t *testing.T) {
 	t.Parallel()
 	g := obedient("public, max-age=60")
 	defer g.cache.Close()
 	for name, want := range map[string]cache.Outcome{"Accept-Encoding": cache.Bypass, "Cookie": cache.Miss} {
-		if outcome, _, _ := send(t, g, "GET\n"+name+": "+strings.Repeat("a,", 300)); outcome != want {
-			t.Errorf("%s: got a %s, want a %s", name, outcome, want)
-		}
+		t.Run(name, func(t *testing.T) {
+			if outcome, _, _ := send(t, g, "GET\n"+name+": "+strings.Repeat("a,", 300)); outcome != want {
+				t.Errorf("%s: got a %s, want a %s", name, outcome, want)
+			}
+		})
 	}
 }
 
@@ -163,14 +176,14 @@ func TestExpiredVariantHidesNoResponse(t *testing.T) {
 		defer g.cache.Close()
 		sendAndWait(t, g, "GET")
 		time.Sleep(2 * time.Hour)
-		sendAndWait(t, g, "GET\nAccept-Encoding: gzip") // the body is not compressed, so it is for all
+		sendAndWait(t, g, "GET\nAccept-Encoding: gzip") // the body is not compressed, so it suits all clients
 		if outcome, _ := sendAndWait(t, g, "GET"); outcome != cache.Hit {
 			t.Errorf("got a %s, want a hit", outcome)
 		}
 	})
 }
 
-// The response was stored while the request for the error was running.
+// A good response is stored while the failing request is still in flight.
 func TestLateErrorReplacesNoResponse(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -206,25 +219,33 @@ func TestCacheBustingURLsDoNotEvictResponsesOfUsers(t *testing.T) {
 
 func TestHitForPassKeepsItsReason(t *testing.T) {
 	t.Parallel()
-	f := func(g *gateway, first, second, want string) {
+	f := func(start func() *gateway, first, second, want string) {
 		t.Helper()
-		defer g.cache.Close()
-		_, resp, _ := send(t, g, first)
-		resp.Body()
-		synctest.Wait()
-		if _, resp = sendAndWait(t, g, second); !strings.HasSuffix(values(resp, "Cache-Status"), "; detail="+want) {
-			t.Errorf("%q: got %s, want the detail %s", second, values(resp, "Cache-Status"), want)
-		}
+		t.Run(want, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				g := start()
+				defer g.cache.Close()
+				_, resp, _ := send(t, g, first)
+				resp.Body()
+				synctest.Wait()
+				if _, resp = sendAndWait(t, g, second); !strings.HasSuffix(values(resp, "Cache-Status"), "; detail="+want) {
+					t.Errorf("%q: got %s, want the detail %s", second, values(resp, "Cache-Status"), want)
+				}
+			})
+		})
 	}
-	synctest.Test(t, func(*testing.T) {
-		f(obedient("max-age=60|Vary: X-Real-IP"), "GET", "GET", "vary")
-		f(obedient("max-age=60"), "GET\nCookie: a=b", "GET\nCookie: a=b\nRange: bytes=0-\nRespond: 206 Partial", "credentials")
-		f(obedient("private"), "GET", "GET\nIf-None-Match: *\nRespond: 304 Not Modified", "private")
-		f(obedient("private"), "GET", "GET\nRespond: 200 OK|Cache-Control: no-store", "no-store")
-		f(newGateway(1<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
+	with := func(cacheControl string) func() *gateway {
+		return func() *gateway { return obedient(cacheControl) }
+	}
+	f(with("max-age=60|Vary: X-Real-IP"), "GET", "GET", "vary")
+	f(with("max-age=60"), "GET\nCookie: a=b", "GET\nCookie: a=b\nRange: bytes=0-\nRespond: 206 Partial", "credentials")
+	f(with("private"), "GET", "GET\nIf-None-Match: *\nRespond: 304 Not Modified", "private")
+	f(with("private"), "GET", "GET\nRespond: 200 OK|Cache-Control: no-store", "no-store")
+	f(func() *gateway {
+		return newGateway(1<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
 			resp.Header.Set("Cache-Control", "max-age=60")
 			resp.SetBodyStream(strings.NewReader(strings.Repeat("a", 1<<20)), -1)
 			return nil
-		}), "GET", "GET", "size")
-	})
+		})
+	}, "GET", "GET", "size")
 }

@@ -40,10 +40,10 @@ type miss struct {
 	req          *Request
 	resp         *fasthttp.Response
 	plannedAt    time.Time
-	staleVariant string // of the stored response that the request has found, see [Cache.findStale]
+	staleVariant string // variant of the stored response that the request found, see [Cache.findStale]
 	forwarded    string // the parameter fwd of Cache-Status
 	mustNotWait  bool   // for a cache lock
-	failure      error  // of the last fetch for which the request has waited
+	failure      error  // from the last fetch that the request waited for
 }
 
 // Fetch responds to a request after [Cache.Lookup] had no result. The response comes from the upstream, possibly
@@ -251,7 +251,8 @@ func (c *Cache) respondWaiter(ctx context.Context, m *miss, p plan) (result Resu
 	return Result{}, false
 }
 
-// hasFailed reports whether a fetch has a result that a stale response should replace. A cacheable error is none.
+// hasFailed reports whether a fetch has a result that a stale response should replace. A cacheable error
+// does not count.
 func (c *Cache) hasFailed(f *fetch) bool {
 	return (f.err != nil || f.reason != "") && c.isFailure(f.err, f.status)
 }

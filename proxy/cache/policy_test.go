@@ -9,6 +9,7 @@ import (
 
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
 )
 
@@ -16,15 +17,18 @@ func TestDefaultTTL(t *testing.T) {
 	t.Parallel()
 	f := func(response, first, second string, after time.Duration, want cache.Outcome) {
 		t.Helper()
-		synctest.Test(t, func(t *testing.T) {
-			g := obedient("")
-			g.policy.TTL = time.Minute
-			defer g.cache.Close()
-			sendAndWait(t, g, "GET\nRespond: "+response+first)
-			time.Sleep(after)
-			if outcome, _ := sendAndWait(t, g, "GET\nRespond: "+response+second); outcome != want {
-				t.Errorf("%q for %q, then %q after %s: got a %s, want a %s", response, first, second, after, outcome, want)
-			}
+		t.Run(testutil.CaseName(response, first, second, after), func(t *testing.T) {
+			t.Helper()
+			synctest.Test(t, func(t *testing.T) {
+				g := obedient("")
+				g.policy.TTL = time.Minute
+				defer g.cache.Close()
+				sendAndWait(t, g, "GET\nRespond: "+response+first)
+				time.Sleep(after)
+				if outcome, _ := sendAndWait(t, g, "GET\nRespond: "+response+second); outcome != want {
+					t.Errorf("%q for %q, then %q after %s: got a %s, want a %s", response, first, second, after, outcome, want)
+				}
+			})
 		})
 	}
 	const cookie = "\nCookie: a=b"
@@ -50,25 +54,28 @@ func TestWholeRangeFillsTheCache(t *testing.T) {
 	t.Parallel()
 	f := func(size int, cacheControl, acceptRanges string, status int, next cache.Outcome) {
 		t.Helper()
-		synctest.Test(t, func(t *testing.T) {
-			g := newGateway(8<<20, func(r *fasthttp.Request, resp *fasthttp.Response) error {
-				resp.Header.Set("Cache-Control", cacheControl)
-				if acceptRanges == "bytes" && string(r.Header.Peek("Range")) == "bytes=0-" {
-					resp.SetStatusCode(206)
-					resp.Header.SetContentRange(0, size-1, size)
+		t.Run(testutil.CaseName(size, cacheControl, acceptRanges), func(t *testing.T) {
+			t.Helper()
+			synctest.Test(t, func(t *testing.T) {
+				g := newGateway(8<<20, func(r *fasthttp.Request, resp *fasthttp.Response) error {
+					resp.Header.Set("Cache-Control", cacheControl)
+					if acceptRanges == "bytes" && string(r.Header.Peek("Range")) == "bytes=0-" {
+						resp.SetStatusCode(206)
+						resp.Header.SetContentRange(0, size-1, size)
+					}
+					resp.SetBodyStream(strings.NewReader(strings.Repeat("a", size)), size)
+					return nil
+				})
+				defer g.cache.Close()
+				_, resp := sendAndWait(t, g, "GET\nRange: bytes=0-")
+				got, want := string(resp.Header.Peek("Content-Range")), fmt.Sprintf("bytes 0-%d/%d", size-1, size)
+				if resp.StatusCode() != status || (got == want) != (status == 206) || len(resp.Body()) != size {
+					t.Errorf("%d bytes with %s: got %d bytes and %s", size, cacheControl, len(resp.Body()), &resp.Header)
 				}
-				resp.SetBodyStream(strings.NewReader(strings.Repeat("a", size)), size)
-				return nil
+				if outcome, _ := sendAndWait(t, g, "GET\nRange: bytes=5-9"); outcome != next {
+					t.Errorf("%d bytes with %s: the next range is a %s, want a %s", size, cacheControl, outcome, next)
+				}
 			})
-			defer g.cache.Close()
-			_, resp := sendAndWait(t, g, "GET\nRange: bytes=0-")
-			got, want := string(resp.Header.Peek("Content-Range")), fmt.Sprintf("bytes 0-%d/%d", size-1, size)
-			if resp.StatusCode() != status || (got == want) != (status == 206) || len(resp.Body()) != size {
-				t.Errorf("%d bytes with %s: got %d bytes and %s", size, cacheControl, len(resp.Body()), &resp.Header)
-			}
-			if outcome, _ := sendAndWait(t, g, "GET\nRange: bytes=5-9"); outcome != next {
-				t.Errorf("%d bytes with %s: the next range is a %s, want a %s", size, cacheControl, outcome, next)
-			}
 		})
 	}
 	f(100_000, "max-age=60", "none", 206, cache.Hit)
@@ -90,20 +97,20 @@ func TestUpstreamThatNeedsARange(t *testing.T) {
 			return (&script{responses: []string{response}}).forward(r, resp)
 		})
 		defer g.cache.Close()
-		f := func(request, want string) {
+		expect := func(request, want string) {
 			t.Helper()
 			outcome, resp := sendAndWait(t, g, request)
 			if got := fmt.Sprintf("%s %d %s", outcome, resp.StatusCode(), resp.Header.Peek("Content-Range")); got != want {
 				t.Errorf("%q: got %q, want %q", request, got, want)
 			}
 		}
-		f("GET\nRange: bytes=0-", "miss 206 bytes 0-19/20")
-		f("GET\nRange: bytes=5-", "hit 206 bytes 5-19/20")
-		f("GET", "hit 200 ")
+		expect("GET\nRange: bytes=0-", "miss 206 bytes 0-19/20")
+		expect("GET\nRange: bytes=5-", "hit 206 bytes 5-19/20")
+		expect("GET", "hit 200 ")
 		time.Sleep(time.Minute)
-		f("GET\nRange: bytes=5-", "miss 206 bytes 5-19/20")
-		f("GET\nRange: bytes=0-", "miss 206 bytes 0-19/20")
-		f("GET\nRange: bytes=5-", "hit 206 bytes 5-19/20")
+		expect("GET\nRange: bytes=5-", "miss 206 bytes 5-19/20")
+		expect("GET\nRange: bytes=0-", "miss 206 bytes 0-19/20")
+		expect("GET\nRange: bytes=5-", "hit 206 bytes 5-19/20")
 	})
 }
 
@@ -111,25 +118,27 @@ func TestUpstreamThatNeedsARange(t *testing.T) {
 func TestRequestsThatWaitForARange(t *testing.T) {
 	t.Parallel()
 	for contentRange, wantRequests := range map[string]int32{"0-19/20": 1, "0-19/50": 2, "0-19/*": 2, "0-49/50": 2} {
-		synctest.Test(t, func(t *testing.T) {
-			g := obedient("max-age=60")
-			defer g.cache.Close()
-			requests := delayUpstream(g)
-			leader := connect(g, "Range", "bytes=0-", "Respond", "206 Partial|Cache-Control: max-age=60|Content-Range: bytes "+contentRange)
-			synctest.Wait()
-			waiters := connectMany(g, 5)
-			count(append(waiters, leader))
-			if got := values(&leader.response, "Content-Range"); leader.response.StatusCode() != 206 || got != "bytes "+contentRange {
-				t.Errorf("%s: the leader got %s", contentRange, &leader.response.Header)
-			}
-			for _, c := range waiters {
-				if c.response.StatusCode() != 200 || values(&c.response, "Content-Range") != "" {
-					t.Errorf("%s: a request without Range got %s", contentRange, &c.response.Header)
+		t.Run(testutil.CaseName(contentRange), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				g := obedient("max-age=60")
+				defer g.cache.Close()
+				requests := delayUpstream(g)
+				leader := connect(g, "Range", "bytes=0-", "Respond", "206 Partial|Cache-Control: max-age=60|Content-Range: bytes "+contentRange)
+				synctest.Wait()
+				waiters := connectMany(g, 5)
+				count(append(waiters, leader))
+				if got := values(&leader.response, "Content-Range"); leader.response.StatusCode() != 206 || got != "bytes "+contentRange {
+					t.Errorf("%s: the leader got %s", contentRange, &leader.response.Header)
 				}
-			}
-			if got := requests.Load(); got != wantRequests {
-				t.Errorf("%s: the upstream got %d requests, want %d", contentRange, got, wantRequests)
-			}
+				for _, c := range waiters {
+					if c.response.StatusCode() != 200 || values(&c.response, "Content-Range") != "" {
+						t.Errorf("%s: a request without Range got %s", contentRange, &c.response.Header)
+					}
+				}
+				if got := requests.Load(); got != wantRequests {
+					t.Errorf("%s: the upstream got %d requests, want %d", contentRange, got, wantRequests)
+				}
+			})
 		})
 	}
 }
@@ -143,8 +152,10 @@ func TestForwardedRequestsHaveADetail(t *testing.T) {
 		"GET\nA_B: 1": "header-name", "GET\nIf-Match: *": "precondition", "GET\nA: " + strings.Repeat(",", 300): "long-header",
 		"HEAD": "head", "GET\nRange: bytes=1-": "range", "GET\nRange: bytes=0-\nIf-Range: \"a\"": "range", "GET\nCache-Control: no-store": "request-directive",
 	} {
-		if _, resp, _ := send(t, g, request); !strings.HasSuffix(string(resp.Header.Peek("Cache-Status")), "; detail="+want) {
-			t.Errorf("%q: got %s, want the detail %s", request, resp.Header.Peek("Cache-Status"), want)
-		}
+		t.Run(testutil.CaseName(request), func(t *testing.T) {
+			if _, resp, _ := send(t, g, request); !strings.HasSuffix(string(resp.Header.Peek("Cache-Status")), "; detail="+want) {
+				t.Errorf("%q: got %s, want the detail %s", request, resp.Header.Peek("Cache-Status"), want)
+			}
+		})
 	}
 }

@@ -84,9 +84,9 @@ func answerWholeRange(resp *fasthttp.Response) {
 	}
 }
 
-// parseRange returns the part body[from:to] that a Range header selects in a body of this size. It is empty if the
-// range lies behind the end. isValid is false if the header must be ignored. For example, "bytes=-3" selects 7 to 10 of
-// 10 bytes.
+// parseRange returns the part body[from:to] that a Range header selects in a body of this size. It is empty
+// if the range lies beyond the end. isValid is false if the header must be ignored. For example, "bytes=-3"
+// selects 7 to 10 of 10 bytes.
 func parseRange(value []byte, size int) (from, to int, isValid bool) {
 	spec, isBytes := bytes.CutPrefix(value, []byte("bytes="))
 	if !isBytes {
@@ -148,7 +148,7 @@ type Result struct {
 	Detail string
 
 	forwarded string // why the upstream was asked, as in RFC 9211
-	status    int    // of the upstream
+	status    int    // the upstream's status
 	isStored  bool
 	ttl       int64     // seconds; negative if the response is stale
 	pass      passState // if MustForward is set
@@ -165,7 +165,7 @@ const (
 // response is only being revalidated.
 func (r *Result) ReplacesFailure() bool { return r.Outcome == Stale && r.Detail != detailRevalidating }
 
-// AddStatus adds the header Cache-Status (RFC 9211), such as "gateway; hit; ttl=55". It keeps the entries of caches
+// AddStatus adds the Cache-Status header (RFC 9211), such as "gateway; hit; ttl=55". It keeps the entries of caches
 // behind the gateway.
 func (r *Result) AddStatus(h *fasthttp.ResponseHeader) {
 	var stack [128]byte

@@ -8,64 +8,78 @@ import (
 
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
 )
 
 // The stored body is "body of the upstream", with 20 bytes.
 func TestConditionsAndRanges(t *testing.T) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	// sendAfterStore stores the response in a new cache, then sends a request with the given headers.
+	sendAfterStore := func(t *testing.T, headers string) (cache.Outcome, *fasthttp.Response) {
+		t.Helper()
 		g := newGateway(1<<20, (&script{responses: []string{
 			"200 Fine\nCache-Control: max-age=60\nETag: \"a\"\nLast-Modified: " + date(-100) + "\nDate: " + date(0),
 		}}).forward)
-		defer g.cache.Close()
+		t.Cleanup(g.cache.Close)
 		_, _, _ = send(t, g, "GET")
-		for _, test := range []struct {
-			headers string
-			status  int
-			body    string
-		}{
-			{"If-None-Match: \"a\"", 304, ""},
-			{"If-None-Match: W/\"a\"", 304, ""},
-			{"If-None-Match: \"b\", \"a\"", 304, ""},
-			{"If-None-Match: \"b\"\nIf-None-Match: *", 304, ""},
-			{"If-None-Match: \"b\"", 200, "body of the upstream"},
-			{"If-None-Match: \"b\"\nIf-Modified-Since: " + date(0), 200, "body of the upstream"}, // the tag wins
-			{"If-Modified-Since: " + date(-100), 304, ""},
-			{"If-Modified-Since: " + date(-101), 200, "body of the upstream"},
-			{"If-Modified-Since: yesterday", 200, "body of the upstream"},
-
-			{"Range: bytes=0-3", 206, "body"},
-			{"Range: bytes=12-", 206, "upstream"},
-			{"Range: bytes=12-99999999999999999999", 206, "upstream"},
-			{"Range: bytes=-8", 206, "upstream"},
-			{"Range: bytes=-100", 206, "body of the upstream"},
-			{"Range: bytes=20-", 416, ""},
-			{"Range: bytes=-0", 416, ""},
-			{"Range: bytes=3-0", 200, "body of the upstream"},
-			{"Range: bytes=-", 200, "body of the upstream"},
-			{"Range: bytes=0-3,5-6", 200, "body of the upstream"},
-			{"Range: lines=0-3", 200, "body of the upstream"},
-			{"Range: bytes=0-3\nIf-Range: \"a\"", 206, "body"},
-			{"Range: bytes=0-3\nIf-Range: \"b\"", 200, "body of the upstream"},
-			{"Range: bytes=0-3\nIf-Range: W/\"a\"", 200, "body of the upstream"},
-			{"Range: bytes=0-3\nIf-Range: " + date(-100), 206, "body"},
-			{"Range: bytes=0-3\nIf-Range: " + date(-99), 200, "body of the upstream"},
-			{"Range: bytes=0-3\nIf-None-Match: \"a\"", 304, ""},
-		} {
-			outcome, resp, _ := send(t, g, "GET\n"+test.headers)
-			if outcome != cache.Hit || resp.StatusCode() != test.status || string(resp.Body()) != test.body {
-				t.Errorf("%q: got a %s with status %d and body %q, want %d and %q", test.headers, outcome, resp.StatusCode(), resp.Body(), test.status, test.body)
-			}
-			if phrase := resp.Header.StatusMessage(); test.status != 200 && len(phrase) > 0 {
-				t.Errorf("%q: the reason phrase of the stored response is used: %s", test.headers, phrase)
-			}
+		outcome, resp, _ := send(t, g, "GET\n"+headers)
+		if next, whole, _ := send(t, g, "GET"); next != cache.Hit || whole.StatusCode() != 200 || string(whole.Body()) != "body of the upstream" {
+			t.Errorf("the next request got a %s with status %d and body %q, want the stored response", next, whole.StatusCode(), whole.Body())
 		}
-		_, resp, _ := send(t, g, "GET\nRange: bytes=0-3")
+		return outcome, resp
+	}
+	for _, test := range []struct {
+		headers string
+		status  int
+		body    string
+	}{
+		{"If-None-Match: \"a\"", 304, ""},
+		{"If-None-Match: W/\"a\"", 304, ""},
+		{"If-None-Match: \"b\", \"a\"", 304, ""},
+		{"If-None-Match: \"b\"\nIf-None-Match: *", 304, ""},
+		{"If-None-Match: \"b\"", 200, "body of the upstream"},
+		{"If-None-Match: \"b\"\nIf-Modified-Since: " + date(0), 200, "body of the upstream"}, // the tag wins
+		{"If-Modified-Since: " + date(-100), 304, ""},
+		{"If-Modified-Since: " + date(-101), 200, "body of the upstream"},
+		{"If-Modified-Since: yesterday", 200, "body of the upstream"},
+
+		{"Range: bytes=0-3", 206, "body"},
+		{"Range: bytes=12-", 206, "upstream"},
+		{"Range: bytes=12-99999999999999999999", 206, "upstream"},
+		{"Range: bytes=-8", 206, "upstream"},
+		{"Range: bytes=-100", 206, "body of the upstream"},
+		{"Range: bytes=20-", 416, ""},
+		{"Range: bytes=-0", 416, ""},
+		{"Range: bytes=3-0", 200, "body of the upstream"},
+		{"Range: bytes=-", 200, "body of the upstream"},
+		{"Range: bytes=0-3,5-6", 200, "body of the upstream"},
+		{"Range: lines=0-3", 200, "body of the upstream"},
+		{"Range: bytes=0-3\nIf-Range: \"a\"", 206, "body"},
+		{"Range: bytes=0-3\nIf-Range: \"b\"", 200, "body of the upstream"},
+		{"Range: bytes=0-3\nIf-Range: W/\"a\"", 200, "body of the upstream"},
+		{"Range: bytes=0-3\nIf-Range: " + date(-100), 206, "body"},
+		{"Range: bytes=0-3\nIf-Range: " + date(-99), 200, "body of the upstream"},
+		{"Range: bytes=0-3\nIf-None-Match: \"a\"", 304, ""},
+	} {
+		t.Run(testutil.CaseName(test.headers), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				outcome, resp := sendAfterStore(t, test.headers)
+				if outcome != cache.Hit || resp.StatusCode() != test.status || string(resp.Body()) != test.body {
+					t.Errorf("%q: got a %s with status %d and body %q, want %d and %q", test.headers, outcome, resp.StatusCode(), resp.Body(), test.status, test.body)
+				}
+				if phrase := resp.Header.StatusMessage(); test.status != 200 && len(phrase) > 0 {
+					t.Errorf("%q: the reason phrase of the stored response is used: %s", test.headers, phrase)
+				}
+			})
+		})
+	}
+	synctest.Test(t, func(t *testing.T) {
+		_, resp := sendAfterStore(t, "Range: bytes=0-3")
 		if got := string(resp.Header.Peek("Content-Range")); got != "bytes 0-3/20" {
 			t.Errorf("got Content-Range: %s", got)
 		}
-		if _, resp, _ = send(t, g, "GET\nRange: bytes=20-"); string(resp.Header.Peek("Content-Range")) != "bytes */20" {
+		if _, resp = sendAfterStore(t, "Range: bytes=20-"); string(resp.Header.Peek("Content-Range")) != "bytes */20" {
 			t.Errorf("got Content-Range: %s for a range behind the end", resp.Header.Peek("Content-Range"))
 		}
 	})
@@ -89,7 +103,7 @@ func TestStoredHeaders(t *testing.T) {
 			{"Content-Encoding", "br", "br"},
 			{"Server", "nginx", "nginx"},
 			{"Age", "7", "10"},
-			{"Ratelimit", "\"a\";r=5", ""}, // it is the quota of somebody else
+			{"Ratelimit", "\"a\";r=5", ""}, // another client's quota
 			{"X-Ratelimit-Used", "3", ""},
 			{"Authentication-Info", "a", ""},
 			{"X-Request-Id", "1", ""},
@@ -190,19 +204,21 @@ func TestStaleResponses(t *testing.T) {
 		{"a user", "max-age=2", 5, "GET\nAuthorization: a", "", cache.Miss, ""},
 		{"revalidated later", "max-age=2, stale-while-revalidate=10", 5, "GET", "", cache.Stale, "gateway; hit; ttl=-3; detail=revalidating"},
 	} {
-		synctest.Test(t, func(t *testing.T) {
-			g := newGateway(1<<20, (&script{responses: []string{"200 OK\nCache-Control: " + test.cacheControl, test.failure}}).forward)
-			g.policy.StaleIfError = time.Hour
-			defer g.cache.Close()
-			_, _, _ = send(t, g, "GET")
-			time.Sleep(time.Duration(test.after) * time.Second)
-			outcome, resp, err := send(t, g, test.request)
-			if outcome != test.want || (err == nil) != (test.want == cache.Stale) {
-				t.Errorf("%s: got a %s and the error %v, want a %s", test.name, outcome, err, test.want)
-			}
-			if got := values(resp, "Cache-Status"); got != test.status {
-				t.Errorf("%s: got Cache-Status: %s, want %s", test.name, got, test.status)
-			}
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				g := newGateway(1<<20, (&script{responses: []string{"200 OK\nCache-Control: " + test.cacheControl, test.failure}}).forward)
+				g.policy.StaleIfError = time.Hour
+				defer g.cache.Close()
+				_, _, _ = send(t, g, "GET")
+				time.Sleep(time.Duration(test.after) * time.Second)
+				outcome, resp, err := send(t, g, test.request)
+				if outcome != test.want || (err == nil) != (test.want == cache.Stale) {
+					t.Errorf("got a %s and the error %v, want a %s", outcome, err, test.want)
+				}
+				if got := values(resp, "Cache-Status"); got != test.status {
+					t.Errorf("got Cache-Status: %s, want %s", got, test.status)
+				}
+			})
 		})
 	}
 }
@@ -234,13 +250,15 @@ func TestUnsafeMethodsRemoveResponses(t *testing.T) {
 		{"POST /other", "200 OK", cache.Hit},
 		{"OPTIONS", "200 OK", cache.Hit},
 	} {
-		g := newGateway(1<<20, (&script{responses: []string{"200 OK\nCache-Control: max-age=60", test.response}}).forward)
-		_, _, _ = send(t, g, "GET")
-		_, _, _ = send(t, g, test.request)
-		if got, _, _ := send(t, g, "GET"); got != test.want {
-			t.Errorf("%s with %q: the next response is a %s, want a %s", test.request, test.response, got, test.want)
-		}
-		g.cache.Close()
+		t.Run(testutil.CaseName(test.request, test.response), func(t *testing.T) {
+			g := newGateway(1<<20, (&script{responses: []string{"200 OK\nCache-Control: max-age=60", test.response}}).forward)
+			_, _, _ = send(t, g, "GET")
+			_, _, _ = send(t, g, test.request)
+			if got, _, _ := send(t, g, "GET"); got != test.want {
+				t.Errorf("%s with %q: the next response is a %s, want a %s", test.request, test.response, got, test.want)
+			}
+			g.cache.Close()
+		})
 	}
 }
 

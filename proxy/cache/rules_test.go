@@ -70,13 +70,13 @@ func send(t *testing.T, g *gateway, text string) (cache.Outcome, *fasthttp.Respo
 	return result.Outcome, resp, err
 }
 
-// date returns a time in seconds after the beginning of a test, as in HTTP.
+// date returns the HTTP date that is the given number of seconds after the start of a test.
 func date(seconds int) string {
 	return time.Date(2000, 1, 1, 0, 0, seconds, 0, time.UTC).Format(http.TimeFormat)
 }
 
-// Each case sends a request, waits, and sends a second one. The outcome is that of the second one.
-func TestWhatIsUsedAgain(t *testing.T) {
+// Each case sends a request, waits, and checks the outcome of a second request.
+func TestWhichResponsesAreReused(t *testing.T) {
 	t.Parallel()
 	const minute = 60
 	ok := func(lines ...string) string { return "200 OK\n" + strings.Join(lines, "\n") }
@@ -207,25 +207,27 @@ func TestWhatIsUsedAgain(t *testing.T) {
 		{"a user, and s-maxage", "GET\nCookie: a=b", ok("Cache-Control: s-maxage=60"), 0, "GET", cache.Hit},
 		{"a user, and must-revalidate", "GET\nX-API-Key: a", ok("Cache-Control: max-age=60, must-revalidate"), 0, "GET", cache.Miss},
 	} {
-		synctest.Test(t, func(t *testing.T) {
-			upstream := &script{responses: []string{test.response}}
-			g := newGateway(1<<20, upstream.forward)
-			defer g.cache.Close()
-			if _, _, err := send(t, g, test.first); err != nil {
-				t.Fatalf("%s: %v", test.name, err)
-			}
-			time.Sleep(time.Duration(test.after) * time.Second)
-			if got, _, err := send(t, g, test.second); got != test.want || err != nil {
-				t.Errorf("%s: the second response is a %s (error %v), want a %s", test.name, got, err, test.want)
-			}
-			if sent, isHit := len(upstream.requests), test.want == cache.Hit; (sent == 1) != isHit {
-				t.Errorf("%s: the upstream got %d requests", test.name, sent)
-			}
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				upstream := &script{responses: []string{test.response}}
+				g := newGateway(1<<20, upstream.forward)
+				defer g.cache.Close()
+				if _, _, err := send(t, g, test.first); err != nil {
+					t.Fatal(err)
+				}
+				time.Sleep(time.Duration(test.after) * time.Second)
+				if got, _, err := send(t, g, test.second); got != test.want || err != nil {
+					t.Errorf("the second response is a %s (error %v), want a %s", got, err, test.want)
+				}
+				if sent, isHit := len(upstream.requests), test.want == cache.Hit; (sent == 1) != isHit {
+					t.Errorf("the upstream got %d requests", sent)
+				}
+			})
 		})
 	}
 }
 
-// A page can change twice in a second. Then the second version has the same Last-Modified, and with nginx even the same
+// A resource can change twice in a second. Then both versions have the same Last-Modified, and with nginx even the same
 // ETag.
 func TestRecentResponsesAreNotRevalidated(t *testing.T) {
 	t.Parallel()
@@ -235,22 +237,24 @@ func TestRecentResponsesAreNotRevalidated(t *testing.T) {
 	}{
 		{0, false}, {1, true},
 	} {
-		synctest.Test(t, func(t *testing.T) {
-			upstream := &script{responses: []string{"200 OK\nETag: \"a\"\nLast-Modified: " + date(-test.modified) + "\nDate: " + date(0)}}
-			g := newGateway(1<<20, upstream.forward)
-			defer g.cache.Close()
-			_, _, _ = send(t, g, "GET")
-			_, _, _ = send(t, g, "GET")
-			h := &upstream.requests[1].Header
-			if got := len(h.Peek("If-None-Match"))+len(h.Peek("If-Modified-Since")) > 0; got != test.want {
-				t.Errorf("changed %d seconds before: the cache asks whether the response has changed: %t", test.modified, got)
-			}
+		t.Run(fmt.Sprint(test.modified, "s before Date"), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				upstream := &script{responses: []string{"200 OK\nETag: \"a\"\nLast-Modified: " + date(-test.modified) + "\nDate: " + date(0)}}
+				g := newGateway(1<<20, upstream.forward)
+				defer g.cache.Close()
+				_, _, _ = send(t, g, "GET")
+				_, _, _ = send(t, g, "GET")
+				h := &upstream.requests[1].Header
+				if got := len(h.Peek("If-None-Match"))+len(h.Peek("If-Modified-Since")) > 0; got != test.want {
+					t.Errorf("changed %d seconds before: the cache asks whether the response has changed: %t", test.modified, got)
+				}
+			})
 		})
 	}
 }
 
-// Many servers add the same Cache-Control to each response, also to errors. A client can cause some of them with a
-// strange header.
+// Many servers add the same Cache-Control to every response, including errors that a client can provoke with an unusual
+// header.
 func TestErrorDoesNotReplaceResponse(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
@@ -259,23 +263,24 @@ func TestErrorDoesNotReplaceResponse(t *testing.T) {
 	}{
 		{"500 Internal Server Error", 200}, {"400 Bad Request", 200}, {"404 Not Found", 404},
 	} {
-		synctest.Test(t, func(t *testing.T) {
-			upstream := &script{responses: []string{"200 OK\nCache-Control: max-age=1", test.status + "\nCache-Control: max-age=60"}}
-			g := newGateway(1<<20, upstream.forward)
-			g.policy.StaleIfError = time.Hour
-			defer g.cache.Close()
-			_, _, _ = send(t, g, "GET")
-			time.Sleep(10 * time.Second)
-			_, _, _ = send(t, g, "GET")
-			if _, resp, err := send(t, g, "GET"); err != nil || resp.StatusCode() != test.want {
-				t.Errorf("after %s: got %d (error %v), want %d", test.status, resp.StatusCode(), err, test.want)
-			}
+		t.Run(test.status, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				upstream := &script{responses: []string{"200 OK\nCache-Control: max-age=1", test.status + "\nCache-Control: max-age=60"}}
+				g := newGateway(1<<20, upstream.forward)
+				g.policy.StaleIfError = time.Hour
+				defer g.cache.Close()
+				_, _, _ = send(t, g, "GET")
+				time.Sleep(10 * time.Second)
+				_, _, _ = send(t, g, "GET")
+				if _, resp, err := send(t, g, "GET"); err != nil || resp.StatusCode() != test.want {
+					t.Errorf("after %s: got %d (error %v), want %d", test.status, resp.StatusCode(), err, test.want)
+				}
+			})
 		})
 	}
 }
 
-// A client that can cause an error must not make others get an old response. Only if errors take long, nobody else
-// waits for the next one.
+// A client that provokes an error must not cause stale responses for others. They get one only if errors are slow.
 func TestQuickErrorsAffectNobodyElse(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
@@ -284,27 +289,29 @@ func TestQuickErrorsAffectNobodyElse(t *testing.T) {
 	}{
 		{time.Millisecond, cache.Miss}, {10 * time.Second, cache.Stale},
 	} {
-		synctest.Test(t, func(t *testing.T) {
-			g := newGateway(1<<20, func(r *fasthttp.Request, resp *fasthttp.Response) error {
-				if len(r.Header.Peek("X-Bad")) > 0 {
-					time.Sleep(test.took)
-					resp.SetStatusCode(500)
+		t.Run(test.took.String(), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				g := newGateway(1<<20, func(r *fasthttp.Request, resp *fasthttp.Response) error {
+					if len(r.Header.Peek("X-Bad")) > 0 {
+						time.Sleep(test.took)
+						resp.SetStatusCode(500)
+						return nil
+					}
+					resp.Header.Set("Cache-Control", "stale-if-error=3600")
 					return nil
+				})
+				g.policy.StaleIfError = time.Hour
+				defer g.cache.Close()
+				_, _, _ = send(t, g, "GET")
+				for _, after := range []time.Duration{0, 2 * time.Minute} { // at first, requests are not collapsed
+					time.Sleep(after)
+					_, _, _ = send(t, g, "GET\nX-Bad: 1")
+					if outcome, _, _ := send(t, g, "GET"); outcome != test.want {
+						t.Errorf("%s later, after an error that took %s: got a %s, want a %s", after, test.took, outcome, test.want)
+					}
+					synctest.Wait()
 				}
-				resp.Header.Set("Cache-Control", "stale-if-error=3600")
-				return nil
 			})
-			g.policy.StaleIfError = time.Hour
-			defer g.cache.Close()
-			_, _, _ = send(t, g, "GET")
-			for _, after := range []time.Duration{0, 2 * time.Minute} { // at first, requests for the page are not collapsed
-				time.Sleep(after)
-				_, _, _ = send(t, g, "GET\nX-Bad: 1")
-				if outcome, _, _ := send(t, g, "GET"); outcome != test.want {
-					t.Errorf("%s later, after an error that took %s: got a %s, want a %s", after, test.took, outcome, test.want)
-				}
-				synctest.Wait()
-			}
 		})
 	}
 }
@@ -352,16 +359,18 @@ func TestVaryOnHeadersOfTheGateway(t *testing.T) {
 		{"X-Request-Id", cache.Miss},
 		{"X-Forwarded-Proto", cache.Hit}, // it is part of the URL
 	} {
-		g := newGateway(1<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
-			resp.Header.Set("Cache-Control", "public, max-age=60")
-			resp.Header.Set("Vary", test.vary)
-			return nil
+		t.Run(test.vary, func(t *testing.T) {
+			g := newGateway(1<<20, func(_ *fasthttp.Request, resp *fasthttp.Response) error {
+				resp.Header.Set("Cache-Control", "public, max-age=60")
+				resp.Header.Set("Vary", test.vary)
+				return nil
+			})
+			_, _, _ = send(t, g, "GET\nAuthorization: a")
+			if outcome, _, _ := send(t, g, "GET\nAuthorization: b"); outcome != test.want {
+				t.Errorf("Vary: %s: another user got a %s, want a %s", test.vary, outcome, test.want)
+			}
+			g.cache.Close()
 		})
-		_, _, _ = send(t, g, "GET\nAuthorization: a")
-		if outcome, _, _ := send(t, g, "GET\nAuthorization: b"); outcome != test.want {
-			t.Errorf("Vary: %s: another user got a %s, want a %s", test.vary, outcome, test.want)
-		}
-		g.cache.Close()
 	}
 }
 

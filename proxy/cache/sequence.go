@@ -11,9 +11,9 @@ import (
 )
 
 const (
-	// reorderTime is how long a node waits for a missing sequence number before it takes the message for lost.
+	// reorderTime is how long a node waits for a missing sequence number before it considers the message lost.
 	reorderTime = 3 * time.Second
-	// senderTTL is how long the nodes gossip the last sequence number of a sender, also of one that has stopped.
+	// senderTTL is how long the nodes gossip the last sequence number of a sender, even one that has stopped.
 	senderTTL = 24 * time.Hour
 	// maxSenders bounds the memory against faulty members. Each message of a further sender looks like a loss.
 	maxSenders = 4096
@@ -64,7 +64,7 @@ func (d *lossDetector) next() position {
 	return position{d.self, s.highest}
 }
 
-// receive records a message. It returns false for a repetition, and for a message that was reported as lost.
+// receive records a message. It returns false for a duplicate, and for a message that was reported as lost.
 func (d *lossDetector) receive(p position) (isNew bool) {
 	s := d.findSender(p.Sender)
 	if p.Sequence <= s.complete || s.received[p.Sequence] {

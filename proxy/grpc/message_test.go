@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// Wherever the parts of a stream begin and end, the first message that is too large ends it.
+// The first oversized message ends the stream, however the stream is split into reads.
 func TestMessageLimit(t *testing.T) {
 	t.Parallel()
 	const limit = 20

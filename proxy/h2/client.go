@@ -31,7 +31,7 @@ var (
 // Client is the client's side of a connection. It is safe for concurrent use.
 type Client struct {
 	*conn
-	fields         responseFields // only the goroutine that reads uses them
+	fields         responseFields // only the reader goroutine uses them
 	settingsResult chan error     // receives the result of the first frame
 	resetsReceived atomic.Int64
 

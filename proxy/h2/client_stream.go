@@ -31,7 +31,7 @@ type ClientStream struct {
 	// conn.mu guards the fields below.
 	headerDeadline time.Time
 	interim        []responseHeader // 1xx responses that were not read yet
-	interimCount   int              // including those that were read or dropped
+	interimCount   int              // including responses that were read or dropped
 	final          responseHeader
 	trailers       []hpack.HeaderField
 }
@@ -45,7 +45,7 @@ func (s *ClientStream) SendBody(body io.Reader, timeout time.Duration) error {
 	return s.send(nil, true, timeout)
 }
 
-// SetHeaderDeadline sets the time until which ReadNextHeader waits, also if it is waiting already.
+// SetHeaderDeadline sets the time until which ReadNextHeader waits, even if it is waiting already.
 func (s *ClientStream) SetHeaderDeadline(t time.Time) {
 	s.conn.mu.Lock()
 	defer s.conn.mu.Unlock()

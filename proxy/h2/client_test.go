@@ -19,6 +19,8 @@ import (
 	"github.com/valyala/fasthttp"
 	"golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 // connect connects a client to a server of Go's standard library.
@@ -134,7 +136,7 @@ func TestClientStreamsBodies(t *testing.T) {
 	all.Wait()
 }
 
-// When the peer of a body gives up, so does this one.
+// A stream ends on both sides when the server resets it, or when the client aborts or times out.
 func TestClientIsInterrupted(t *testing.T) {
 	t.Parallel()
 	aborted := make(chan struct{}, 2)
@@ -186,28 +188,31 @@ func readRequest(t *testing.T, f *http2.Framer, conn io.Reader) uint32 {
 	}
 }
 
-// Requests that the server has not looked at can be sent again.
+// Requests that the server has not processed can be retried.
 func TestClientLearnsWhatWasNotProcessed(t *testing.T) {
 	t.Parallel()
 	f := func(what string, respond func(f *http2.Framer, id uint32) error) {
 		t.Helper()
-		here, there := net.Pipe()
-		defer there.Close()
-		c := NewClient(here, testLimits)
-		go func() {
-			_, _ = io.ReadFull(there, make([]byte, len(Preface)))
-			f := http2.NewFramer(there, there)
-			f.ReadMetaHeaders = hpack.NewDecoder(4096, nil)
-			id := readRequest(t, f, there)
-			go func() { _, _ = io.Copy(io.Discard, there) }()
-			_ = f.WriteSettings()
-			_ = respond(f, id) // the client checks the result
-		}()
-		s := c.Open(newRequest("POST", "/", ""), "http", time.Minute)
-		defer s.Close()
-		if err := s.ReadHeader(new(fasthttp.ResponseHeader)); !errors.Is(err, ErrNotProcessed) {
-			t.Errorf("%s: got %v, want %v", what, err, ErrNotProcessed)
-		}
+		t.Run(what, func(t *testing.T) {
+			t.Helper()
+			here, there := net.Pipe()
+			defer there.Close()
+			c := NewClient(here, testLimits)
+			go func() {
+				_, _ = io.ReadFull(there, make([]byte, len(Preface)))
+				f := http2.NewFramer(there, there)
+				f.ReadMetaHeaders = hpack.NewDecoder(4096, nil)
+				id := readRequest(t, f, there)
+				go func() { _, _ = io.Copy(io.Discard, there) }()
+				_ = f.WriteSettings()
+				_ = respond(f, id) // the client checks the result
+			}()
+			s := c.Open(newRequest("POST", "/", ""), "http", time.Minute)
+			defer s.Close()
+			if err := s.ReadHeader(new(fasthttp.ResponseHeader)); !errors.Is(err, ErrNotProcessed) {
+				t.Errorf("got %v, want %v", err, ErrNotProcessed)
+			}
+		})
 	}
 	f("REFUSED_STREAM", func(f *http2.Framer, id uint32) error { return f.WriteRSTStream(id, http2.ErrCodeRefusedStream) })
 	f("GOAWAY", func(f *http2.Framer, _ uint32) error { return f.WriteGoAway(0, http2.ErrCodeNo, nil) })
@@ -218,27 +223,30 @@ func TestClientRejectsAResponseWithoutItsDeclaredBody(t *testing.T) {
 	t.Parallel()
 	f := func(method, status, length string, isValid bool) {
 		t.Helper()
-		here, there := net.Pipe()
-		defer there.Close()
-		c := NewClient(here, testLimits)
-		go func() {
-			_, _ = io.ReadFull(there, make([]byte, len(Preface)))
-			f := http2.NewFramer(there, there)
-			f.ReadMetaHeaders = hpack.NewDecoder(4096, nil)
-			id := readRequest(t, f, there)
-			go func() { _, _ = io.Copy(io.Discard, there) }()
-			var block bytes.Buffer
-			encoder := hpack.NewEncoder(&block)
-			_ = encoder.WriteField(hpack.HeaderField{Name: ":status", Value: status})
-			_ = encoder.WriteField(hpack.HeaderField{Name: "content-length", Value: length})
-			_ = f.WriteSettings()
-			_ = f.WriteHeaders(http2.HeadersFrameParam{StreamID: id, BlockFragment: block.Bytes(), EndStream: true, EndHeaders: true})
-		}()
-		s := c.Open(newRequest(method, "/", ""), "http", time.Minute)
-		defer s.Close()
-		if err := s.ReadHeader(new(fasthttp.ResponseHeader)); (err == nil) != isValid {
-			t.Errorf("%s, status %s, content-length %s: got %v, want a response: %t", method, status, length, err, isValid)
-		}
+		t.Run(testutil.CaseName(method, length, status), func(t *testing.T) {
+			t.Helper()
+			here, there := net.Pipe()
+			defer there.Close()
+			c := NewClient(here, testLimits)
+			go func() {
+				_, _ = io.ReadFull(there, make([]byte, len(Preface)))
+				f := http2.NewFramer(there, there)
+				f.ReadMetaHeaders = hpack.NewDecoder(4096, nil)
+				id := readRequest(t, f, there)
+				go func() { _, _ = io.Copy(io.Discard, there) }()
+				var block bytes.Buffer
+				encoder := hpack.NewEncoder(&block)
+				_ = encoder.WriteField(hpack.HeaderField{Name: ":status", Value: status})
+				_ = encoder.WriteField(hpack.HeaderField{Name: "content-length", Value: length})
+				_ = f.WriteSettings()
+				_ = f.WriteHeaders(http2.HeadersFrameParam{StreamID: id, BlockFragment: block.Bytes(), EndStream: true, EndHeaders: true})
+			}()
+			s := c.Open(newRequest(method, "/", ""), "http", time.Minute)
+			defer s.Close()
+			if err := s.ReadHeader(new(fasthttp.ResponseHeader)); (err == nil) != isValid {
+				t.Errorf("%s, status %s, content-length %s: got %v, want a response: %t", method, status, length, err, isValid)
+			}
+		})
 	}
 	f("GET", "200", "1000", false)
 	f("GET", "200", "0", true)
@@ -298,8 +306,7 @@ func FuzzClient(f *testing.F) {
 	})
 }
 
-// A request with a short timeout says nothing about a connection on which nothing else happens. A server that sends
-// nothing for longer may be gone.
+// A short timeout on an otherwise idle connection does not show that the server is gone. A longer silence may.
 func TestSilentServerGetsNoFurtherRequests(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -322,7 +329,7 @@ func TestSilentServerGetsNoFurtherRequests(t *testing.T) {
 	})
 }
 
-// Bytes beyond content-length are no part of the body. A reader that passed them on would break the protocol itself.
+// Bytes beyond content-length are not part of the body. Forwarding them would violate the protocol.
 func TestBodyEndsAtItsDeclaredLength(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -19,7 +19,7 @@ import (
 
 // Limits are the limits of a connection.
 type Limits struct {
-	MaxHeaderBytes int           // of a decoded header block
+	MaxHeaderBytes int           // limit for a decoded header block
 	ReadTimeout    time.Duration // for the rest of a frame or header block that has begun
 	WriteTimeout   time.Duration // while the peer accepts no more of a body
 	IdleTimeout    time.Duration // without a stream
@@ -33,7 +33,7 @@ type conn struct {
 	limits    Limits
 	net       net.Conn
 	in        frameReader
-	sentBytes atomic.Int64 // of all bodies
+	sentBytes atomic.Int64 // total of all bodies
 
 	mu sync.Mutex // guards the fields below and the state of all streams
 	frameWriter
@@ -48,7 +48,7 @@ type conn struct {
 	err             error // why nothing can be written any more
 }
 
-// frameReader is the state of the goroutine that reads. Other goroutines only look at frames.
+// frameReader is the state of the reader goroutine. Other goroutines only look at frames.
 type frameReader struct {
 	*bufio.Reader
 	payload []byte
@@ -128,7 +128,7 @@ func (c *conn) readFrame() (frame, error) {
 	case in.block.stream == 0 && f.kind == frameContinuation:
 		return f, connError{protocolError, "CONTINUATION without HEADERS"}
 	case f.kind == frameHeaders && f.stream%2 == 0:
-		return f, connError{protocolError, "clients must use odd numbers for streams"}
+		return f, connError{protocolError, "clients must use odd stream IDs"}
 	case f.kind == frameHeaders:
 		err = cmp.Or(f.removePadding(), f.removePriority())
 	}

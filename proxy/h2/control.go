@@ -28,7 +28,7 @@ func (c *conn) onControl(f *frame) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if f.stream != 0 && (f.kind == frameSettings || f.kind == framePing || f.kind == frameGoAway) {
-		return connError{protocolError, "SETTINGS, PING and GOAWAY belong to no stream"}
+		return connError{protocolError, "SETTINGS, PING and GOAWAY must use stream 0"}
 	}
 	switch f.kind {
 	case frameSettings:
@@ -49,7 +49,7 @@ func (c *conn) onControl(f *frame) error {
 	case framePriority:
 		switch {
 		case f.stream == 0:
-			return connError{protocolError, "PRIORITY belongs to a stream"}
+			return connError{protocolError, "PRIORITY must not use stream 0"}
 		case len(f.payload) != 5:
 			return streamError{f.stream, frameSizeError}
 		case uint31(f.payload) == f.stream: // it depends on itself
@@ -64,7 +64,7 @@ func (c *conn) onControl(f *frame) error {
 // onSettings applies and acknowledges the settings of the peer. conn.mu must be held.
 func (c *conn) onSettings(f *frame) error {
 	if f.has(flagAck) && len(f.payload) > 0 || len(f.payload)%6 != 0 {
-		return connError{frameSizeError, "SETTINGS has a wrong size"}
+		return connError{frameSizeError, "SETTINGS has an invalid length"}
 	}
 	for setting := range slices.Chunk(f.payload, 6) {
 		switch value := binary.BigEndian.Uint32(setting[2:]); binary.BigEndian.Uint16(setting) {

@@ -41,7 +41,7 @@ const (
 // floodGuard is the flood protection for one client of a connection.
 type floodGuard struct {
 	addr      netip.Addr
-	glitches  float64 // only the goroutine that reads uses glitches and updatedAt
+	glitches  float64 // only the reader goroutine uses glitches and updatedAt
 	updatedAt time.Time
 	running   int // handlers, also of streams that were reset; guarded by conn.mu
 }
@@ -52,7 +52,7 @@ func (g *floodGuard) add(n float64) error {
 	left := max(g.glitches-now.Sub(g.updatedAt).Seconds()*glitchesPerSecond, 0)
 	g.glitches, g.updatedAt = min(left+n, maxGlitches+glitchesPerSecond), now
 	if g.glitches > maxGlitches {
-		return connError{enhanceYourCalm, "too many frames that only cause work"}
+		return connError{enhanceYourCalm, "frame flood detected"}
 	}
 	return nil
 }

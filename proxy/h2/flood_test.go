@@ -12,8 +12,8 @@ import (
 	"golang.org/x/net/http2"
 )
 
-// proxyConn is the connection of a proxy, whose requests name their clients. The handler for /wait ends when its
-// request is cancelled, and that for /slow when slow is closed.
+// proxyConn is a connection from a proxy, whose requests identify their clients. The handler for /wait returns when its
+// request is cancelled, and the handler for /slow when slow is closed.
 type proxyConn struct {
 	*rawConn
 	next uint32 // stream
@@ -77,8 +77,7 @@ func (c *proxyConn) check(client, want string) {
 
 const attacker, other = "192.0.2.1", "192.0.2.2"
 
-// A proxy sends the requests of all its clients over one connection. Those of others must not end because of one
-// client.
+// A proxy multiplexes all its clients over one connection. One client must not abort the requests of the others.
 func TestGlitchesBehindProxyCountForTheirClient(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -134,7 +133,7 @@ func TestLargeHeaderBehindProxyBlocksNobody(t *testing.T) {
 	})
 }
 
-// Trailers can be on their way when the server no longer wants the body, for as many requests as a client likes.
+// Trailers can be in flight when the server resets a stream, and a client can repeat that any number of times.
 func TestTrailersAfterManyResetsBehindProxy(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -169,7 +168,7 @@ func TestProtocolErrorEndsConnectionOfProxy(t *testing.T) {
 	})
 }
 
-// Clients written in Go return the window after every 4 KiB that they read. So a fast download causes many frames.
+// Go clients send a WINDOW_UPDATE for every 4 KiB that they read, so a fast download causes many frames.
 func TestDownloadIsNoFlood(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -200,7 +199,7 @@ func TestClientsBehindProxyAreEvicted(t *testing.T) {
 	}
 }
 
-// Otherwise, a client behind a proxy could begin new requests without end, while those that it has cancelled still run.
+// Otherwise, a client behind a proxy could keep starting requests while its cancelled requests are still running.
 func TestBusyClientsBehindProxyAreNotEvicted(t *testing.T) {
 	t.Parallel()
 	var addr netip.Addr

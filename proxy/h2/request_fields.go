@@ -18,7 +18,7 @@ type requestFields struct {
 	maxSize int
 	header  *fasthttp.RequestHeader // nil: the block has trailers, which are only validated
 
-	size      int // of all fields
+	size      int // total of all fields
 	malformed bool
 	isRegular bool // a regular field has been seen, so no pseudo-header field may follow
 

@@ -14,12 +14,12 @@ type serverConn struct {
 	*conn
 	server *Server
 
-	// Only the goroutine that reads uses these.
+	// Only the reader goroutine uses these.
 	fields    requestFields
 	request   *fasthttp.RequestCtx       // whose header is being decoded; nil: the header block has trailers
 	unstarted []*Stream                  // whose handlers do not run yet
 	direct    floodGuard                 // for the peer itself
-	proxied   map[netip.Addr]*floodGuard // for the clients behind it; nil: the peer is no proxy
+	proxied   map[netip.Addr]*floodGuard // for the clients behind it; nil: the peer is not a proxy
 
 	sentGracefulGoAway bool // guarded by mu
 }
@@ -49,7 +49,7 @@ func (c *serverConn) serve() error {
 		unread := len(c.output)
 		c.mu.Unlock()
 		if unread > maxOutput {
-			return connError{enhanceYourCalm, "the responses are not read"}
+			return connError{enhanceYourCalm, "the client is not reading its responses"}
 		}
 	}
 }
@@ -142,7 +142,7 @@ func (c *serverConn) beginBlock(f *frame) error {
 	case s == nil && (c.proxied != nil || slices.Contains(c.recentResets[:], f.stream)):
 		// Trailers that the peer sent before it saw our RST_STREAM. Ignore them (RFC 9113 section 5.1).
 	case s == nil || s.bodyEnded:
-		return connError{streamClosed, "HEADERS in a stream that has ended"}
+		return connError{streamClosed, "HEADERS on a closed stream"}
 	case !f.has(flagEndStream):
 		return connError{protocolError, "HEADERS in the middle of a body"}
 	}

@@ -24,7 +24,7 @@ type Stream struct {
 	stream
 
 	serverConn *serverConn
-	guard      *floodGuard // of its client
+	guard      *floodGuard // its client's flood protection
 	ctx        *fasthttp.RequestCtx
 	isTooLarge bool // the header is above [Limits.MaxHeaderBytes]
 	isBlocked  bool

@@ -22,6 +22,8 @@ import (
 	"github.com/valyala/fasthttp"
 	"golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 var testLimits = Limits{MaxHeaderBytes: 16 << 10, ReadTimeout: time.Minute, WriteTimeout: time.Minute, IdleTimeout: time.Minute}
@@ -145,17 +147,20 @@ func TestResponses(t *testing.T) {
 	}), client(t)
 	f := func(method, path, want string) {
 		t.Helper()
-		req, _ := http.NewRequestWithContext(t.Context(), method, s.url+path, nil)
-		resp, err := c.Do(req)
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer resp.Body.Close()
-		body, err := io.ReadAll(resp.Body)
-		got := fmt.Sprintf("%d %s length %d, trailer %q, large header %d, %v", resp.StatusCode, body, resp.ContentLength, resp.Trailer.Get("X-Sum"), len(resp.Header.Get("X-Large")), err)
-		if got != want {
-			t.Errorf("%s %s: got %s, want %s", method, path, got, want)
-		}
+		t.Run(testutil.CaseName(method, path), func(t *testing.T) {
+			t.Helper()
+			req, _ := http.NewRequestWithContext(t.Context(), method, s.url+path, nil)
+			resp, err := c.Do(req)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer resp.Body.Close()
+			body, err := io.ReadAll(resp.Body)
+			got := fmt.Sprintf("%d %s length %d, trailer %q, large header %d, %v", resp.StatusCode, body, resp.ContentLength, resp.Trailer.Get("X-Sum"), len(resp.Header.Get("X-Large")), err)
+			if got != want {
+				t.Errorf("%s %s: got %s, want %s", method, path, got, want)
+			}
+		})
 	}
 	f("GET", "/trailers", `200 body length -1, trailer "4", large header 0, <nil>`)
 	f("GET", "/204", `204  length 0, trailer "", large header 0, <nil>`)
@@ -170,7 +175,7 @@ type onRead func()
 
 func (f onRead) Read([]byte) (int, error) { f(); return 0, io.EOF }
 
-// A request that its client gives up ends, and the connection can still be used.
+// A request ends when its client cancels it, and the connection stays usable.
 func TestClientGivesUp(t *testing.T) {
 	t.Parallel()
 	started, aborted := make(chan struct{}), make(chan struct{})
@@ -195,7 +200,7 @@ func TestClientGivesUp(t *testing.T) {
 	}
 }
 
-// Requests in progress end before the server. New ones need another connection.
+// In-flight requests finish before the server stops. New requests need another connection.
 func TestShutdownLosesNoRequest(t *testing.T) {
 	t.Parallel()
 	started, released := make(chan struct{}), make(chan struct{})
@@ -262,7 +267,7 @@ func TestIdleTimeoutBeginsWithTheLastRequest(t *testing.T) {
 	})
 }
 
-// The connection that is closed has had no request for longer than the others.
+// CloseIdle closes the connection that has been idle longest.
 func TestCloseIdle(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -280,7 +285,7 @@ func TestCloseIdle(t *testing.T) {
 			go func() { _, _ = io.Copy(io.Discard, client) }()
 			time.Sleep(time.Second)
 		}
-		f := func(deadline time.Time, want bool, stillOpen [4]bool) {
+		closeIdle := func(deadline time.Time, want bool, stillOpen [4]bool) {
 			t.Helper()
 			got := s.CloseIdle(deadline)
 			synctest.Wait()
@@ -289,17 +294,17 @@ func TestCloseIdle(t *testing.T) {
 			}
 		}
 		now := time.Now()
-		f(time.Time{}, true, [4]bool{false, true, true, true})
-		f(now.Add(testLimits.IdleTimeout), true, [4]bool{false, false, true, true})
-		f(now, false, [4]bool{false, false, true, true})
-		f(time.Time{}, true, [4]bool{false, false, false, true})
-		f(time.Time{}, true, [4]bool{})
-		f(time.Time{}, false, [4]bool{})
+		closeIdle(time.Time{}, true, [4]bool{false, true, true, true})
+		closeIdle(now.Add(testLimits.IdleTimeout), true, [4]bool{false, false, true, true})
+		closeIdle(now, false, [4]bool{false, false, true, true})
+		closeIdle(time.Time{}, true, [4]bool{false, false, false, true})
+		closeIdle(time.Time{}, true, [4]bool{})
+		closeIdle(time.Time{}, false, [4]bool{})
 		serving.Wait()
 	})
 }
 
-// A client that reads nothing does not delay the end of the server beyond its time limit.
+// A client that reads nothing does not delay shutdown beyond its deadline.
 func TestShutdownDoesNotWaitForSlowClient(t *testing.T) {
 	t.Parallel()
 	s := &Server{Limits: testLimits}
@@ -401,22 +406,27 @@ func (c *rawConn) result(id uint32) string {
 	}
 }
 
-// What HTTP/1.1 cannot transport unchanged never reaches a handler, which might forward it to an HTTP/1.1 upstream.
+// A request that HTTP/1.1 cannot represent never reaches a handler, which might forward it to an HTTP/1.1 upstream.
 func TestMalformedRequests(t *testing.T) {
 	t.Parallel()
 	var uris sync.Map
 	s := start(t, func(ctx *fasthttp.RequestCtx) { uris.Store(ctx.Request.Header.String(), true) })
-	c := dial(t, s)
-	id := uint32(1)
+	line := []string{":method", "GET", ":scheme", "http", ":authority", "a", ":path", "/"}
 	f := func(want string, fields ...string) {
 		t.Helper()
-		c.must(c.request(id, fields...))
-		if got := c.result(id); got != want {
-			t.Errorf("%q: got %s, want %s", fields, got, want)
-		}
-		id += 2
+		t.Run(testutil.CaseName(fields), func(t *testing.T) {
+			t.Helper()
+			c := dial(t, s)
+			c.must(c.request(1, fields...))
+			if got := c.result(1); got != want {
+				t.Errorf("%q: got %s, want %s", fields, got, want)
+			}
+			c.must(c.request(3, line...))
+			if got := c.result(3); got != "200" {
+				t.Errorf("the next request: got %s, want 200", got)
+			}
+		})
 	}
-	line := []string{":method", "GET", ":scheme", "http", ":authority", "a", ":path", "/"}
 	with := func(more ...string) []string { return append(line[:len(line):len(line)], more...) }
 	f("200", line...)
 	f("200", with("x-a", "b", "te", "trailers")...)
@@ -478,7 +488,7 @@ func TestLargeHeader(t *testing.T) {
 	}
 }
 
-// Trailers can be on their way when the server no longer wants the body. They must not end the connection.
+// Trailers can be in flight when the server resets the stream. They must not close the connection.
 func TestTrailersAfterReset(t *testing.T) {
 	t.Parallel()
 	c := dial(t, start(t, func(*fasthttp.RequestCtx) {}))
@@ -494,7 +504,7 @@ func TestTrailersAfterReset(t *testing.T) {
 	}
 }
 
-// The client sends the body when it is needed, and never if it is not.
+// The server sends 100 Continue only if the handler reads the body.
 func TestContinue(t *testing.T) {
 	t.Parallel()
 	s := start(t, func(ctx *fasthttp.RequestCtx) {
@@ -502,25 +512,29 @@ func TestContinue(t *testing.T) {
 			ctx.SetBody(bytes.ToUpper(ctx.PostBody()))
 		}
 	})
-	c := dial(t, s)
-	f := func(id uint32, path string, want ...string) {
+	f := func(path string, want ...string) {
 		t.Helper()
-		fields := c.fields(":method", "POST", ":scheme", "http", ":authority", "a", ":path", path, "expect", "100-continue", "content-length", "4")
-		c.must(c.WriteHeaders(http2.HeadersFrameParam{StreamID: id, BlockFragment: fields, EndHeaders: true}))
-		for _, status := range want {
-			if got := c.result(id); got != status {
-				t.Errorf("%s: got %s, want %s", path, got, status)
+		t.Run(testutil.CaseName(path), func(t *testing.T) {
+			t.Helper()
+			const id = 1
+			c := dial(t, s)
+			fields := c.fields(":method", "POST", ":scheme", "http", ":authority", "a", ":path", path, "expect", "100-continue", "content-length", "4")
+			c.must(c.WriteHeaders(http2.HeadersFrameParam{StreamID: id, BlockFragment: fields, EndHeaders: true}))
+			for _, status := range want {
+				if got := c.result(id); got != status {
+					t.Errorf("%s: got %s, want %s", path, got, status)
+				}
+				if status == "100" {
+					c.must(c.WriteData(id, true, []byte("body")))
+				}
 			}
-			if status == "100" {
-				c.must(c.WriteData(id, true, []byte("body")))
-			}
-		}
+		})
 	}
-	f(1, "/read", "100", "200")
-	f(3, "/", "200")
+	f("/read", "100", "200")
+	f("/", "200")
 }
 
-// A client that asks for much and takes nothing does not occupy the server for longer than the timeout.
+// A client that requests a large response and never opens its window is reset after the write timeout.
 func TestClientAcceptsNothing(t *testing.T) {
 	t.Parallel()
 	limits := testLimits
@@ -540,43 +554,36 @@ func TestClientAcceptsNothing(t *testing.T) {
 // first. Otherwise, they would end the connection, which a proxy uses for other clients too.
 func TestLargeResponseHeadersWaitForClient(t *testing.T) {
 	t.Parallel()
-	const requests = maxStreams - 1
-	var arrived, ended sync.WaitGroup
-	arrived.Add(requests)
-	s := &Server{Limits: testLimits, Handler: func(_ *Stream, ctx *fasthttp.RequestCtx) {
-		if string(ctx.Path()) == "/large" {
-			arrived.Done()
-			arrived.Wait()
-			ctx.Response.Header.Set("Location", strings.Repeat("x", 32<<10))
+	synctest.Test(t, func(t *testing.T) {
+		const requests = maxStreams - 1
+		var arrived sync.WaitGroup
+		arrived.Add(requests)
+		c := servePipe(t, func(_ *Stream, ctx *fasthttp.RequestCtx) {
+			if string(ctx.Path()) == "/large" {
+				arrived.Done()
+				arrived.Wait()
+				ctx.Response.Header.Set("Location", strings.Repeat("x", 32<<10))
+			}
+		})
+		fields := []string{":method", "GET", ":scheme", "http", ":authority", "a", ":path", "/large"}
+		for i := range uint32(requests) {
+			c.must(c.request(2*i+1, fields...))
 		}
-	}}
-	client, server := net.Pipe() // without a buffer
-	ended.Go(func() { _ = s.ServeConn(server, netip.Addr{}) })
-	defer ended.Wait()
-	defer client.Close()
-	c := newRawConn(t, client)
-	fields := []string{":method", "GET", ":scheme", "http", ":authority", "a", ":path", "/large"}
-	for i := range uint32(requests) {
-		c.must(c.request(2*i+1, fields...))
-	}
-	arrived.Wait()
-	ended.Go(func() {
-		for range 20 { // the server looks at its output after each frame
-			time.Sleep(time.Millisecond)
-			_ = c.WritePing(false, [8]byte{}) // fails if the server has ended the connection
+		for range 20 { // the server checks its output after each frame
+			synctest.Wait()
+			c.must(c.WritePing(false, [8]byte{})) // fails if the server has closed the connection
+		}
+		for range requests {
+			if got := c.result(0); got != "200" {
+				t.Fatalf("got %s, want 200", got)
+			}
+		}
+		fields[len(fields)-1] = "/"
+		_ = c.request(2*requests+1, fields...)
+		if got := c.result(0); got != "200" {
+			t.Errorf("the next request: got %s, want 200", got)
 		}
 	})
-	time.Sleep(50 * time.Millisecond)
-	for range requests {
-		if got := c.result(0); got != "200" {
-			t.Fatalf("got %s, want 200", got)
-		}
-	}
-	fields[len(fields)-1] = "/"
-	_ = c.request(2*requests+1, fields...)
-	if got := c.result(0); got != "200" {
-		t.Errorf("the next request: got %s, want 200", got)
-	}
 }
 
 // If the upstream cancels a response, the client gets the same error code. Other errors of the upstream are internal
@@ -587,24 +594,32 @@ func TestResponseBreaksOff(t *testing.T) {
 		err := map[string]error{"/cancelled": resetError{cancelled}, "/reset": resetError{protocolError}, "/": io.ErrUnexpectedEOF}[string(ctx.Path())]
 		ctx.SetBodyStream(iotest.ErrReader(err), -1)
 	})
-	c := dial(t, s)
-	f := func(id uint32, path, want string) {
+	f := func(path, want string) {
 		t.Helper()
-		c.must(c.request(id, ":method", "GET", ":scheme", "http", ":authority", "a", ":path", path))
-		if got := c.result(id); got != "200" {
-			t.Errorf("%s: got %s, want 200", path, got)
-		}
-		if got := c.result(id); got != want {
-			t.Errorf("%s: got %s, want %s", path, got, want)
-		}
+		t.Run(testutil.CaseName(path), func(t *testing.T) {
+			t.Helper()
+			const id = 1
+			c := dial(t, s)
+			c.must(c.request(id, ":method", "GET", ":scheme", "http", ":authority", "a", ":path", path))
+			if got := c.result(id); got != "200" {
+				t.Errorf("%s: got %s, want 200", path, got)
+			}
+			if got := c.result(id); got != want {
+				t.Errorf("%s: got %s, want %s", path, got, want)
+			}
+			c.get(3, "/")
+			if got := c.result(3); got != "200" {
+				t.Errorf("the next request: got %s, want 200", got)
+			}
+		})
 	}
-	f(1, "/cancelled", "CANCEL")
-	f(3, "/reset", "INTERNAL_ERROR")
-	f(5, "/", "INTERNAL_ERROR")
+	f("/cancelled", "CANCEL")
+	f("/reset", "INTERNAL_ERROR")
+	f("/", "INTERNAL_ERROR")
 }
 
-// Frames that only cause work end the connection, long before they hurt. Few of them start a handler. The clock stands
-// still while the client sends.
+// A flood of useless frames closes the connection early, and starts few handlers. The fake clock does not advance while
+// the client sends.
 func TestFloods(t *testing.T) {
 	t.Parallel()
 	f := func(name string, send func(c *rawConn, i uint32) error) {
@@ -691,7 +706,7 @@ func FuzzServer(f *testing.F) {
 		served := make(chan struct{})
 		go func() {
 			defer close(served)
-			_ = s.ServeConn(server, netip.Addr{}) // most errors are wanted
+			_ = s.ServeConn(server, netip.Addr{}) // most inputs are invalid
 		}()
 		go func() { _, _ = io.Copy(io.Discard, client) }()
 		_, _ = io.WriteString(client, Preface+frame(frameSettings, 0, 0, ""))
@@ -701,7 +716,7 @@ func FuzzServer(f *testing.F) {
 	})
 }
 
-// endlessBody is a response whose handler needs long to end after the client has left.
+// endlessBody is a response whose handler is slow to return after the client has left.
 type endlessBody struct{ released chan struct{} }
 
 func (endlessBody) Read(p []byte) (int, error) { return len(p), nil }
@@ -711,8 +726,7 @@ func (b endlessBody) Close() error {
 	return nil
 }
 
-// A load balancer sends the requests of many clients over one connection. Those that have left must not keep out the
-// others.
+// A load balancer multiplexes many clients over one connection. Clients that have left must not use up its streams.
 func TestAbandonedResponsesOccupyNoStreams(t *testing.T) {
 	t.Parallel()
 	released := make(chan struct{})

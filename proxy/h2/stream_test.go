@@ -11,10 +11,12 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
-// Only one stream is woken when the output has room. Whatever has happened to that one, the next one must get its turn.
-func TestStreamsGetRoomInTurn(t *testing.T) {
+// Only one stream is woken when the output buffer has room. Whatever happens to it, the next stream must be woken too.
+func TestWaitingStreamsAreWokenInOrder(t *testing.T) {
 	t.Parallel()
 	f := func(name string, send func(*stream), change func(first *stream), want string) {
 		t.Run(name, func(t *testing.T) {
@@ -70,14 +72,14 @@ func TestWaitingStreamGetsRoomDuringAWrite(t *testing.T) {
 		sent := make(chan error, 1)
 		go func() { sent <- waiting.send([]byte("x"), false, time.Minute) }()
 		synctest.Wait()
-		go c.flush() // its write lasts, because the client does not read
+		go c.flush() // blocks, because the client does not read
 		if synctest.Wait(); len(sent) == 0 {
 			t.Error("the stream still waits although the output is empty, so another one can fill it first")
 		}
 	})
 }
 
-// slowLink sends 100 kB/s to a client that returns the window of the connection for all that it gets.
+// slowLink sends 100 kB/s to a client that replenishes the connection window as it reads.
 type slowLink struct {
 	net.Conn
 	conn *conn
@@ -96,8 +98,8 @@ func (l *slowLink) Write(b []byte) (int, error) {
 
 func (*slowLink) SetReadDeadline(time.Time) error { return nil }
 
-// On a slow link, 50 downloads wait for each other much longer than the timeout. Only a stream that the client does not
-// read ends.
+// On a slow link, 50 downloads are queued for much longer than the timeout. Only a stream that the client does not read
+// times out.
 func TestWaitingBehindOtherStreamsIsNoTimeout(t *testing.T) {
 	t.Parallel()
 	const downloads, timeout = 50, 5 * time.Second
@@ -176,8 +178,8 @@ func (l *busyLink) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// The only stream of a connection writes its end itself. It must not go on writing for a download, which can be that of
-// another client behind a proxy. It would keep its concurrency permit until that download ends.
+// The only stream of a connection flushes its last frame itself. It must not go on flushing a later download, which may
+// belong to another client behind a proxy: it would hold its concurrency permit until that download ends.
 func TestStreamDoesNotWriteForLaterOnes(t *testing.T) {
 	t.Parallel()
 	link := &busyLink{}
@@ -238,26 +240,30 @@ func (delayedConn) Write(b []byte) (int, error) {
 
 // It is not parallel, because it uses up the large buffers.
 func TestStreamsTakeTurns(t *testing.T) {
-	const size = 16 << 20 // it needs seconds
+	const size = 16 << 20 // takes seconds to send
 	f := func(freeBuffers int32, part int) {
-		for range largeOutputs.Max - freeBuffers {
-			defer largeOutputs.Put(largeOutputs.Get())
-		}
-		synctest.Test(t, func(t *testing.T) {
-			c := newConn(delayedConn{}, testLimits, nil)
-			large, small := c.newStream(1), c.newStream(3)
-			c.sendWindow, large.sendWindow, small.sendWindow = 1<<30, 1<<30, 1<<30
-			go func() {
-				data := make([]byte, part)
-				for range size / part {
-					_ = large.send(data, false, time.Minute)
-				}
-			}()
-			time.Sleep(105 * time.Millisecond)
-			if err := small.send(make([]byte, 20<<10), false, time.Second); err != nil {
-				t.Errorf("%d free buffers, beside a large body in parts of %d bytes: %v", freeBuffers, part, err)
+		t.Helper()
+		t.Run(testutil.CaseName(freeBuffers, part), func(t *testing.T) {
+			t.Helper()
+			for range largeOutputs.Max - freeBuffers {
+				defer largeOutputs.Put(largeOutputs.Get())
 			}
-			time.Sleep(time.Minute)
+			synctest.Test(t, func(t *testing.T) {
+				c := newConn(delayedConn{}, testLimits, nil)
+				large, small := c.newStream(1), c.newStream(3)
+				c.sendWindow, large.sendWindow, small.sendWindow = 1<<30, 1<<30, 1<<30
+				go func() {
+					data := make([]byte, part)
+					for range size / part {
+						_ = large.send(data, false, time.Minute)
+					}
+				}()
+				time.Sleep(105 * time.Millisecond)
+				if err := small.send(make([]byte, 20<<10), false, time.Second); err != nil {
+					t.Errorf("%d free buffers, beside a large body in parts of %d bytes: %v", freeBuffers, part, err)
+				}
+				time.Sleep(time.Minute)
+			})
 		})
 	}
 	for _, freeBuffers := range []int32{0, 1, largeOutputs.Max} {
@@ -266,8 +272,7 @@ func TestStreamsTakeTurns(t *testing.T) {
 	}
 }
 
-// Messages of gRPC are small parts of a body. If each needed a write of its own, the last one would wait for all those
-// writes.
+// gRPC messages are small parts of a body. With one write each, the last message would wait for all the other writes.
 func TestSmallPartsShareAWrite(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -290,7 +295,7 @@ func TestSmallPartsShareAWrite(t *testing.T) {
 }
 
 // On a connection to an upstream, the streams belong to different clients.
-func TestStreamThatTimesOutPassesOnItsTurn(t *testing.T) {
+func TestStreamThatTimesOutWakesTheNext(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newConn(delayedConn{}, testLimits, nil)

@@ -7,6 +7,8 @@ import (
 
 	"github.com/valyala/fasthttp"
 	"golang.org/x/net/http2"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 // rawFrame is a frame that can violate the protocol.
@@ -32,21 +34,24 @@ func TestProtocolViolations(t *testing.T) {
 	// want is what happens to stream 1, or to the connection. Empty: nothing.
 	f := func(what, want string, frames ...rawFrame) {
 		t.Helper()
-		c := dial(t, s)
-		post := append([]string{":method", "POST"}, line[2:]...)
-		c.must(c.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: c.fields(post...), EndHeaders: true}))
-		for _, frame := range frames {
-			// The server may have closed the connection already.
-			_ = c.WriteRawFrame(http2.FrameType(frame.kind), http2.Flags(frame.flags), frame.stream, []byte(frame.payload))
-		}
-		stream := uint32(1)
-		if want == "" { // the next request works
-			stream, want = 101, "200"
-			c.must(c.request(stream, line...))
-		}
-		if got := c.result(stream); got != want {
-			t.Errorf("%s: got %s, want %s", what, got, want)
-		}
+		t.Run(testutil.CaseName(what), func(t *testing.T) {
+			t.Helper()
+			c := dial(t, s)
+			post := append([]string{":method", "POST"}, line[2:]...)
+			c.must(c.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: c.fields(post...), EndHeaders: true}))
+			for _, frame := range frames {
+				// The server may have closed the connection already.
+				_ = c.WriteRawFrame(http2.FrameType(frame.kind), http2.Flags(frame.flags), frame.stream, []byte(frame.payload))
+			}
+			stream := uint32(1)
+			if want == "" { // the next request works
+				stream, want = 101, "200"
+				c.must(c.request(stream, line...))
+			}
+			if got := c.result(stream); got != want {
+				t.Errorf("got %s, want %s", got, want)
+			}
+		})
 	}
 	const (
 		protocol, frameSize, flowControl = "PROTOCOL_ERROR", "FRAME_SIZE_ERROR", "FLOW_CONTROL_ERROR"
@@ -116,21 +121,23 @@ func TestProtocolViolations(t *testing.T) {
 func TestInvalidStartOfConnection(t *testing.T) {
 	t.Parallel()
 	s := start(t, echo)
-	for _, text := range []string{
-		"GET / HTTP/1.1\r\nHost: a\r\n\r\n",
-		Preface + string(appendFrameHeader(nil, 8, framePing, 0, 0)) + "12345678",
+	for name, text := range map[string]string{
+		"HTTP1":                "GET / HTTP/1.1\r\nHost: a\r\n\r\n",
+		"PING before SETTINGS": Preface + string(appendFrameHeader(nil, 8, framePing, 0, 0)) + "12345678",
 	} {
-		conn, err := net.Dial("tcp", strings.TrimPrefix(s.url, "http://"))
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer conn.Close()
-		if _, err := conn.Write([]byte(text)); err != nil {
-			t.Fatal(err)
-		}
-		c := &rawConn{t: t, Conn: conn, Framer: http2.NewFramer(conn, conn)}
-		if got := c.result(1); got != "GOAWAY PROTOCOL_ERROR" {
-			t.Errorf("%q: got %s, want GOAWAY PROTOCOL_ERROR", text, got)
-		}
+		t.Run(name, func(t *testing.T) {
+			conn, err := net.Dial("tcp", strings.TrimPrefix(s.url, "http://"))
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer conn.Close()
+			if _, err := conn.Write([]byte(text)); err != nil {
+				t.Fatal(err)
+			}
+			c := &rawConn{t: t, Conn: conn, Framer: http2.NewFramer(conn, conn)}
+			if got := c.result(1); got != "GOAWAY PROTOCOL_ERROR" {
+				t.Errorf("%q: got %s, want GOAWAY PROTOCOL_ERROR", text, got)
+			}
+		})
 	}
 }

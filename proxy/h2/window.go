@@ -4,12 +4,12 @@ import "github.com/go-api-gateway-pro/gateway/internal/budget"
 
 // Sizes of flow-control windows, in bytes (RFC 9113 section 5.2).
 const (
-	defaultWindow   = 64<<10 - 1 // of streams and connections, until a frame changes it
-	maxWindow       = 1<<31 - 1  // that the protocol allows
-	streamWindow    = 64 << 10   // with which a stream begins to receive
-	maxStreamWindow = 4 << 20    // to which that can grow: 80 MB/s with a round trip of 50 ms
-	connWindow      = 16 << 20   // so large that streams do not block each other
-	maxWindows      = 64 << 20   // by which all windows together can grow, see [NewWindows]
+	defaultWindow   = 64<<10 - 1 // initial size for streams and connections
+	maxWindow       = 1<<31 - 1  // protocol maximum
+	streamWindow    = 64 << 10   // initial receive window of a stream
+	maxStreamWindow = 4 << 20    // largest receive window: 80 MB/s with a round trip of 50 ms
+	connWindow      = 16 << 20   // large enough that streams do not block each other
+	maxWindows      = 64 << 20   // total growth of all windows, see [NewWindows]
 )
 
 // NewWindows returns a value for [Limits.Windows]. It has no metric, because a window that cannot grow rejects nothing.

@@ -61,8 +61,8 @@ func upload(t *testing.T, c *Client, body []byte) *ClientStream {
 	return stream
 }
 
-// Large bodies need few round trips in both directions. With the smallest window, it would be 128. How many it is
-// depends on which goroutine runs first.
+// Large bodies need few round trips in either direction, compared to 128 with the smallest window. The exact number
+// depends on goroutine scheduling.
 func TestLargeBodiesOverLongDistances(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -98,7 +98,7 @@ func TestLargeBodiesOverLongDistances(t *testing.T) {
 	})
 }
 
-// A body that is not read does not use more memory, and one client leaves some for the others.
+// The window of an unread body does not grow, and one client cannot take all the memory.
 func TestWindowsAreBounded(t *testing.T) {
 	t.Parallel()
 	c := &conn{limits: Limits{Windows: NewWindows()}}

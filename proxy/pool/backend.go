@@ -2,6 +2,7 @@ package pool
 
 import (
 	"errors"
+	"fmt"
 	"net/netip"
 	"sync/atomic"
 	"syscall"
@@ -23,7 +24,8 @@ const (
 
 // Backend is one IP address of a pool. It is safe for concurrent use.
 type Backend struct {
-	// Addr is the ip:port. Name is the label "backend" in logs and metrics: the name of the pool, and Addr.
+	// Addr is the ip:port, or behind a proxy the host:port. Name is the label "backend" in logs and metrics: the name
+	// of the pool, and Addr.
 	Addr, Name string
 	// ID is a hash of the address that is the same on all nodes.
 	ID      uint64
@@ -34,6 +36,7 @@ type Backend struct {
 	clients      clientResults
 	busyUntil    atomic.Int64 // Unix time in nanoseconds until which the last success shows that the backend works
 	wasConnected atomic.Bool  // a connection has been opened
+	lastFailure  atomic.Pointer[failure]
 
 	unhealthy      atomic.Bool  // the result of health checks
 	healthyAgainAt atomic.Int64 // Unix time in nanoseconds; 0: it was never unhealthy
@@ -42,9 +45,12 @@ type Backend struct {
 }
 
 func (p *Pool) newBackendLocked(ip netip.Addr) *Backend {
-	env := p.env
+	env, host := p.env, p.Address.Host
+	if ip.IsValid() {
+		host = ip.String()
+	}
 	b := &Backend{
-		Addr: netip.AddrPortFrom(ip, p.Address.Port).String(), Name: p.Name, ID: xxhash.Sum64String(p.Address.name(ip.String())),
+		Addr: p.Address.hostPort(host), Name: p.Name, ID: xxhash.Sum64String(p.Address.name(host)),
 		Conns: NewConnLimiter(p.settings.connections, env.Registerer), now: env.Now,
 	}
 	if !p.dns.isStatic {
@@ -77,7 +83,7 @@ type Ticket struct {
 
 	breaker   breaker.Ticket
 	client    netip.Addr
-	successes uint64 // of the backend before the attempt
+	successes uint64 // the backend's success count before the attempt
 }
 
 // Admit asks the circuit breaker whether a client may send a request. isUpload means that the attempt can take any
@@ -98,12 +104,20 @@ func (b *Backend) Admit(client netip.Addr, isUpload bool) (t Ticket, ok bool) {
 	return t, ok
 }
 
-// Done tells the circuit breaker how an attempt has ended. took is the duration of the whole request so far.
-func (b *Backend) Done(t Ticket, r *transport.Result, took time.Duration) {
+// Done tells the circuit breaker how an attempt has ended. took is the duration of the whole request so far. It
+// reports whether the breaker has counted a failure.
+func (b *Backend) Done(t Ticket, r *transport.Result, took time.Duration) bool {
 	now := b.now()
 	result := b.classify(t, r, now)
 	if result == breaker.Success {
 		b.busyUntil.Store(now.Add(min(max(2*took, minBusyTime), maxBusyTime)).UnixNano())
+	}
+	if result == breaker.Failure {
+		err := r.Err
+		if err == nil {
+			err = fmt.Errorf("responded with status %d", r.Status)
+		}
+		b.recordFailure(err, r.Outcome == transport.DialFailed)
 	}
 	if r.Outcome != transport.DialFailed { // which no client can cause
 		if result == breaker.Failure && t.IgnoreFailure {
@@ -112,6 +126,7 @@ func (b *Backend) Done(t Ticket, r *transport.Result, took time.Duration) {
 		result = b.clients.add(t.client, result, now)
 	}
 	b.Breaker.Done(t.breaker, result)
+	return result == breaker.Failure
 }
 
 // classify decides what an attempt says about the backend.

@@ -10,6 +10,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/certfile"
 	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
@@ -24,6 +25,8 @@ type Address struct {
 	TLS, HTTP2 bool
 	Host       string // name or IP address, without brackets
 	Port       uint16
+
+	isProxied bool // connections go through HTTPS_PROXY; set by [Manager.Upstream]
 }
 
 // Scheme returns the scheme of requests, http or https.
@@ -36,7 +39,10 @@ func (a Address) Scheme() string {
 
 // name returns the name in metrics of this address with a host or IP address. Names omit the scheme http.
 func (a Address) name(host string) string {
-	hostPort := net.JoinHostPort(host, strconv.Itoa(int(a.Port)))
+	hostPort := a.hostPort(host)
+	if a.isProxied { // another route can reach the same address directly, with its own breaker
+		hostPort += "+proxy"
+	}
 	switch {
 	case a.HTTP2 && a.TLS:
 		return "h2://" + hostPort
@@ -48,15 +54,19 @@ func (a Address) name(host string) string {
 	return hostPort
 }
 
+func (a Address) hostPort(host string) string {
+	return net.JoinHostPort(host, strconv.Itoa(int(a.Port)))
+}
+
 // Config is what one route says about an upstream. If a section is nil, another route or the default decides.
 type Config struct {
 	Address Address
-	// Authority is the Host header of health checks.
-	Authority   string
-	TLS         TLSConfig
-	Breaker     *breaker.Config
-	Connections *ConnectionsConfig
-	HealthCheck *HealthCheckConfig
+	// UseHTTPSProxy allows connections through [Options.Proxy].
+	UseHTTPSProxy bool
+	TLS           TLSConfig
+	Breaker       *breaker.Config
+	Connections   *ConnectionsConfig
+	HealthCheck   *HealthCheckConfig
 }
 
 // Validate checks the sections and returns all problems joined. Each message starts with the path of the field.
@@ -105,6 +115,9 @@ type HealthCheckConfig struct {
 	IntervalMS int `yaml:"interval_ms"`
 	// TimeoutMS limits one check.
 	TimeoutMS int `yaml:"timeout_ms"`
+	// Host and Headers are sent with each check. Package proxy completes them from the settings of the route.
+	Host    string                   `yaml:"host"`
+	Headers map[string]secret.String `yaml:"headers"`
 }
 
 // SetDefaults is called before the section is decoded.

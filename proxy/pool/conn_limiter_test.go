@@ -51,7 +51,7 @@ func TestConnLimiterWaitEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := NewConnLimiter(limitOf(1), nil)
 		g.inUse.Add(1)
-		f := func(ctx context.Context, wait, want time.Duration) {
+		expectTimeout := func(ctx context.Context, wait, want time.Duration) {
 			t.Helper()
 			start := time.Now()
 			if err := g.Acquire(ctx, netip.Addr{}, wait); !errors.Is(err, errAcquireTimeout) || time.Since(start) != want {
@@ -61,11 +61,11 @@ func TestConnLimiterWaitEnds(t *testing.T) {
 				t.Errorf("%d are left in the queue", n)
 			}
 		}
-		f(t.Context(), 0, 0)
-		f(t.Context(), time.Second, time.Second)
+		expectTimeout(t.Context(), 0, 0)
+		expectTimeout(t.Context(), time.Second, time.Second)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		f(ctx, time.Hour, time.Second)
+		expectTimeout(ctx, time.Hour, time.Second)
 		g.configure(limitOf(2))
 		if err := g.Acquire(t.Context(), netip.Addr{}, 0); err != nil {
 			t.Errorf("got %v after the limit grew", err)

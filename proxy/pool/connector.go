@@ -71,7 +71,11 @@ func (p *Pool) dial(b *Backend, c *connector, timeout time.Duration) (conn, sock
 	}
 	ctx, cancel := context.WithTimeout(p.env.ctx, timeout)
 	defer cancel()
-	if socket, err = p.env.Dial(ctx, "tcp", b.Addr); err != nil {
+	dial := p.env.Dial
+	if p.Address.isProxied {
+		dial = p.env.dialThroughProxy
+	}
+	if socket, err = dial(ctx, "tcp", b.Addr); err != nil {
 		p.checkFamily()
 		return nil, nil, fmt.Errorf("cannot connect to %s: %w", b.Addr, err)
 	}

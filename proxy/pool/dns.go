@@ -20,12 +20,12 @@ const (
 
 // dnsState is what a pool knows about its host name.
 type dnsState struct {
-	isStatic   bool          // the host is an IP address
+	isStatic   bool          // the host is an IP address, or a proxy resolves it
 	addresses  []netip.Addr  // of both families
 	preferIPv6 bool          // false at first: servers often do not listen on the IPv6 addresses of their name
 	running    chan struct{} // closed when the lookup ends; nil if none is running
-	err        error         // of the last lookup
-	endedAt    time.Time     // of the last lookup
+	err        error         // result of the last lookup
+	endedAt    time.Time     // when the last lookup ended
 }
 
 // lookUpLocked starts a lookup in the background, unless one is running or none is needed.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"reflect"
 	"slices"
 	"sync"
 	"time"
@@ -26,11 +27,14 @@ const (
 	maxHealthBody = transport.MaxBufferedBody
 )
 
-// healthCheck has the settings of the route that defines the checks of a pool.
+// healthCheck has the settings of the first route that defines the checks of a pool.
 type healthCheck struct {
 	HealthCheckConfig
-	authority string
 	connector *connector
+}
+
+func (h healthCheck) equals(other healthCheck) bool {
+	return h.connector == other.connector && reflect.DeepEqual(h.HealthCheckConfig, other.HealthCheckConfig)
 }
 
 // IsHealthy reports the result of health checks. Without them, it is true.
@@ -101,8 +105,11 @@ func (p *Pool) check(ctx context.Context, b *Backend, h healthCheck) error {
 	req := transport.Request{Request: new(fasthttp.Request), IdleTimeout: timeout, AlwaysStream: true}
 	req.Deadline, _ = ctx.Deadline()
 	req.SetRequestURI(h.Path)
-	req.Header.SetHost(h.authority)
+	req.Header.SetHost(h.Host)
 	req.Header.SetUserAgent("gateway-health-check")
+	for name, value := range h.Headers {
+		req.Header.Set(name, string(value))
+	}
 	req.SetConnectionClose()
 	if isGRPC {
 		req.Header.SetMethod(fasthttp.MethodPost)
@@ -151,6 +158,7 @@ func (p *Pool) recordCheck(ctx context.Context, b *Backend, err error) {
 	passed, counter, level := err == nil, p.Metrics.checksPassed, zerolog.InfoLevel
 	if !passed {
 		counter, level = p.Metrics.checksFailed, zerolog.WarnLevel
+		b.recordFailure(err, false)
 	}
 	counter.Inc()
 	if b.checkStreak++; passed == b.IsHealthy() {

@@ -1,7 +1,9 @@
 package pool
 
 import (
+	"context"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"net/http"
@@ -9,11 +11,15 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"golang.org/x/net/http2"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 	"github.com/go-api-gateway-pro/gateway/proxy/grpc"
+	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
 
 // Health checks use the protocol of the upstream. gRPC servers have a standard service for them.
@@ -43,10 +49,13 @@ func TestHTTP2HealthCheck(t *testing.T) {
 	u := m.Upstream("", Config{Address: Address{HTTP2: true, Host: addr.Addr().String(), Port: addr.Port()}})
 	f := func(path string, timeout int, want bool) {
 		t.Helper()
-		check := healthCheck{HealthCheckConfig{Path: path, TimeoutMS: timeout}, addr.String(), u.connector}
-		if err := u.check(t.Context(), (*u.Backends())[0], check); (err == nil) != want {
-			t.Errorf("%s: got %v, want healthy: %t", path, err, want)
-		}
+		t.Run(testutil.CaseName(path), func(t *testing.T) {
+			t.Helper()
+			check := healthCheck{HealthCheckConfig{Path: path, TimeoutMS: timeout, Host: addr.String()}, u.connector}
+			if err := u.check(t.Context(), (*u.Backends())[0], check); (err == nil) != want {
+				t.Errorf("%s: got %v, want healthy: %t", path, err, want)
+			}
+		})
 	}
 	f("/up", 60_000, true)
 	f("/down", 60_000, false)
@@ -69,10 +78,12 @@ func TestIncompleteResponseFailsHealthCheck(t *testing.T) {
 	addr := netip.MustParseAddrPort(server.Listener.Addr().String())
 	u := m.Upstream("", Config{Address: Address{Host: addr.Addr().String(), Port: addr.Port()}})
 	for path, want := range map[string]bool{"/ok": true, "/": false} {
-		check := healthCheck{HealthCheckConfig{Path: path, TimeoutMS: 60_000}, addr.String(), u.connector}
-		if err := u.check(t.Context(), (*u.Backends())[0], check); (err == nil) != want {
-			t.Errorf("%s: got %v, want healthy: %t", path, err, want)
-		}
+		t.Run(testutil.CaseName(path), func(t *testing.T) {
+			check := healthCheck{HealthCheckConfig{Path: path, TimeoutMS: 60_000, Host: addr.String()}, u.connector}
+			if err := u.check(t.Context(), (*u.Backends())[0], check); (err == nil) != want {
+				t.Errorf("%s: got %v, want healthy: %t", path, err, want)
+			}
+		})
 	}
 }
 
@@ -106,7 +117,7 @@ func checkRawServer(t *testing.T, isHTTP2 bool, timeoutMS int, response string) 
 	defer m.Close()
 	addr := netip.MustParseAddrPort(listener.Addr().String())
 	u := m.Upstream("", Config{Address: Address{HTTP2: isHTTP2, Host: addr.Addr().String(), Port: addr.Port()}})
-	check := healthCheck{HealthCheckConfig{Path: "/", TimeoutMS: timeoutMS}, addr.String(), u.connector}
+	check := healthCheck{HealthCheckConfig{Path: "/", TimeoutMS: timeoutMS, Host: addr.String()}, u.connector}
 	checkErr = u.check(t.Context(), (*u.Backends())[0], check)
 	_ = listener.SetDeadline(time.Now().Add(time.Second)) // a check that timed out may not have connected
 	return checkErr, <-ended
@@ -137,10 +148,12 @@ func TestHealthCheckReadsAStreamedBody(t *testing.T) {
 func TestHealthCheckNamesItsTimeout(t *testing.T) {
 	t.Parallel()
 	for _, isHTTP2 := range []bool{false, true} {
-		err, _ := checkRawServer(t, isHTTP2, 50, "")
-		if err == nil || !strings.HasSuffix(err.Error(), "timed out, health_check.timeout_ms is 50") {
-			t.Errorf("HTTP/2 %t: got %v", isHTTP2, err)
-		}
+		t.Run(fmt.Sprint("HTTP2 ", isHTTP2), func(t *testing.T) {
+			err, _ := checkRawServer(t, isHTTP2, 50, "")
+			if err == nil || !strings.HasSuffix(err.Error(), "timed out, health_check.timeout_ms is 50") {
+				t.Errorf("HTTP/2 %t: got %v", isHTTP2, err)
+			}
+		})
 	}
 }
 
@@ -179,9 +192,36 @@ func TestHTTP2HealthCheckSendsGoAwayAfterTheResponse(t *testing.T) {
 	defer m.Close()
 	addr := netip.MustParseAddrPort(listener.Addr().String())
 	u := m.Upstream("", Config{Address: Address{HTTP2: true, Host: addr.Addr().String(), Port: addr.Port()}})
-	check := healthCheck{HealthCheckConfig{Path: "/", TimeoutMS: 60_000}, addr.String(), u.connector}
+	check := healthCheck{HealthCheckConfig{Path: "/", TimeoutMS: 60_000, Host: addr.String()}, u.connector}
 	if err := u.check(t.Context(), (*u.Backends())[0], check); err != nil {
 		t.Fatal(err)
 	}
 	<-ended
+}
+
+func TestHealthWithoutChecks(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		m := NewManager(Options{Resolve: func(context.Context, string) ([]netip.Addr, error) { return nil, io.EOF }})
+		defer m.Close()
+		expect := func(health Health, lastError string) {
+			t.Helper()
+			if got := m.Statuses(); len(got) != 1 || got[0].Health != health || got[0].LastError != lastError {
+				t.Errorf("got %+v, want %s and the error %q", got, health, lastError)
+			}
+		}
+		config := Config{Address: Address{Host: "10.0.0.1", Port: 80}, Breaker: new(breaker.DefaultConfig())}
+		b := (*m.Upstream("", config).Backends())[0]
+		expect(Unknown, "")
+		b.Done(Ticket{}, &transport.Result{Outcome: transport.DialFailed, Err: errors.New("refused")}, 0)
+		expect(Unreachable, "refused")
+		b.Done(Ticket{}, &transport.Result{Outcome: transport.Answered, Status: 200}, 0)
+		expect(Healthy, "refused")
+		time.Sleep(2 * time.Minute)
+		expect(Unknown, "refused")
+
+		m.Retain(nil)
+		_ = m.Upstream("", Config{Address: Address{Host: "typo", Port: 80}}).WaitResolved(t.Context())
+		expect(Unresolved, "EOF")
+	})
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/rs/zerolog"
+	"golang.org/x/net/http/httpproxy"
 
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 	"github.com/go-api-gateway-pro/gateway/proxy/transport"
@@ -47,8 +48,10 @@ type Options struct {
 	Rand func() float64
 	// Resolve looks up the addresses of a host name.
 	Resolve func(ctx context.Context, host string) ([]netip.Addr, error)
-	// Dial opens a connection to an ip:port.
+	// Dial opens a connection to an ip:port, or to the host:port of a proxy.
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
+	// Proxy has the variables HTTPS_PROXY and NO_PROXY. The default is the environment of the process.
+	Proxy *httpproxy.Config
 	// TLS is the base configuration for https upstreams, for example with custom root certificates.
 	TLS *tls.Config
 	// DialTimeout limits opening a connection. MaxIdle is how long one stays open without requests.
@@ -69,6 +72,7 @@ func (o Options) WithDefaults() Options {
 	if o.Dial == nil {
 		o.Dial = (&net.Dialer{KeepAlive: 15 * time.Second}).DialContext
 	}
+	o.Proxy = cmp.Or(o.Proxy, httpproxy.FromEnvironment())
 	o.TLS = cmp.Or(o.TLS, &tls.Config{MinVersion: tls.VersionTLS12})
 	o.DialTimeout, o.MaxIdle = cmp.Or(o.DialTimeout, DefaultDialTimeout), cmp.Or(o.MaxIdle, DefaultMaxIdle)
 	return o
@@ -160,6 +164,7 @@ func (m *Manager) listPools() []*Pool {
 // Upstream returns the pool of c.Address for a route. The ID of the route must stay the same across reloads. Upstream
 // never blocks, because names are resolved in the background. The settings take effect with [Manager.Retain].
 func (m *Manager) Upstream(route string, c Config) *Upstream {
+	c.Address.isProxied = c.UseHTTPSProxy && m.env.usesProxy(c.Address)
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.pools[c.Address] == nil {

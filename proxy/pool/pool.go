@@ -75,7 +75,8 @@ func newPool(env *environment, c Config) *Pool {
 	p.current.Store(&[]*Backend{})
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if ip, err := netip.ParseAddr(c.Address.Host); err == nil {
+	// Only the proxy may be able to resolve a name, so a proxied upstream is one backend without an IP address.
+	if ip, err := netip.ParseAddr(c.Address.Host); err == nil || c.Address.isProxied {
 		p.dns = dnsState{isStatic: true, addresses: []netip.Addr{ip}}
 		p.updateBackendsLocked()
 	}
@@ -158,8 +159,8 @@ func (p *Pool) configure(users []*Upstream) {
 	for _, u := range users {
 		s.breaker = *cmp.Or(u.config.Breaker, &s.breaker)
 		s.connections = *cmp.Or(u.config.Connections, &s.connections)
-		if c := u.config.HealthCheck; c != nil {
-			s.healthCheck = healthCheck{*c, u.config.Authority, u.connector}
+		if c := u.config.HealthCheck; c != nil && s.healthCheck.Path == "" {
+			s.healthCheck = healthCheck{*c, u.connector}
 		}
 		connectors[u.connector], accounts[u.AccountLimit] = true, true
 	}
@@ -179,7 +180,7 @@ func (p *Pool) configure(users []*Upstream) {
 		b.Conns.configure(s.connections)
 		b.Breaker.Configure(s.breaker)
 	}
-	if s.healthCheck != p.settings.healthCheck {
+	if !s.healthCheck.equals(p.settings.healthCheck) {
 		p.restartChecksLocked(s.healthCheck)
 	}
 	p.settings = s

@@ -55,7 +55,7 @@ func newConn(nc, socket net.Conn) *conn {
 }
 
 // prepare sets the deadline and checks that a reused connection is still open and has no unread input. Leftover bytes
-// would be parsed as the next response. Without TLS, writeAndWait checks this for requests that are not streamed.
+// would be parsed as the next response. Without TLS, writeAndWait checks this for requests that are not uploads.
 func (c *conn) prepare(deadline time.Time, isUpload bool) bool {
 	if c.SetDeadline(deadline) != nil {
 		return false

@@ -49,7 +49,7 @@ func (t *http1) Close() { t.conns.CloseIdleConnections() }
 func (t *http1) RoundTrip(ctx context.Context, req Request, resp *fasthttp.Response) Result {
 	for remaining := time.Until(req.Deadline); remaining > 0; remaining = time.Until(req.Deadline) {
 		pooled, err := t.conns.AcquireConn(remaining, req.Header.ConnectionClose())
-		if errors.Is(err, fasthttp.ErrTimeout) { // of the connection pool; errors of Dial have other types
+		if errors.Is(err, fasthttp.ErrTimeout) { // from the connection pool; Dial errors have other types
 			return Result{Outcome: NoFreeConn, Err: err}
 		} else if err != nil {
 			return dialFailure(err, req.Deadline)
@@ -92,16 +92,19 @@ func (t *http1) sendAndReceive(c *conn, req *Request, resp *fasthttp.Response) R
 	resp.SkipBody = req.Header.IsHead()
 	c.wrote = false
 	isUpload := req.IsBodyStream() // false after it was written
+	mayBlock := isUpload || req.hasLargeBuffer()
 	var err error
 	mayHaveResponse := false
 	switch {
-	case !c.prepare(req.Deadline, isUpload):
+	case !c.prepare(req.Deadline, mayBlock):
 		err = errNotIdle
-	case isUpload:
+	case mayBlock:
 		c.acquireReader()
 		mayHaveResponse, err = t.upload(c, *req)
 	default:
 		err = c.writeAndWait(req.Request)
+		// An upstream can reject a body and close the connection before it has read everything.
+		mayHaveResponse = err != nil && c.wrote && !isTimeout(err)
 		c.acquireReader() // only now, so that requests to a slow upstream need less memory
 	}
 	if failed, ok := errors.AsType[*BodyError](err); ok {
@@ -110,7 +113,8 @@ func (t *http1) sendAndReceive(c *conn, req *Request, resp *fasthttp.Response) R
 	if err != nil && !mayHaveResponse {
 		return connFailure(c, isUpload, err)
 	}
-	c.notReusable = err != nil || req.Header.ConnectionClose() // after an error, the upstream lacks a part of the request
+	// After an error, the upstream lacks a part of the request.
+	c.notReusable = err != nil || req.Header.ConnectionClose()
 	if hasConnectionAuth(&req.Header) {
 		c.notReusable = true
 		resetOnClose(c.socket)
@@ -121,15 +125,17 @@ func (t *http1) sendAndReceive(c *conn, req *Request, resp *fasthttp.Response) R
 	return t.receive(c, req, resp)
 }
 
-// upload sends a streamed body. At the same time it waits for the response, because an upstream can reject a request
-// before it has received everything. After an error, mayHaveResponse reports whether that may have happened. The idle
-// timeout limits an upload, not the deadline, so the deadline is extended by its duration.
+// upload sends a streamed or large body. At the same time it waits for the response, because an upstream can reject a
+// request before it has received everything. After an error, mayHaveResponse reports whether that may have happened.
+// The idle timeout limits a stream, not the deadline, so the deadline is extended by its duration.
 func (t *http1) upload(c *conn, req Request) (mayHaveResponse bool, err error) {
-	began := time.Now()
+	began, isStream := time.Now(), req.IsBodyStream()
 	if err := c.SetReadDeadline(time.Time{}); err != nil {
 		return false, err
 	}
-	c.writeTimeout = req.IdleTimeout
+	if isStream {
+		c.writeTimeout = req.IdleTimeout
+	}
 	c.responded.Store(false)
 	var isSent atomic.Bool
 	statusErr := make(chan error, 1)
@@ -143,14 +149,19 @@ func (t *http1) upload(c *conn, req Request) (mayHaveResponse bool, err error) {
 		if isSuccess := err == nil && status/100 == 2; !isSuccess && !isSent.Load() && !isTimeout(err) {
 			c.responded.Store(true)
 			_ = c.SetWriteDeadline(longAgo)
-			req.StopBody()
+			if isStream {
+				req.StopBody()
+			}
 		}
 		statusErr <- err
 	}()
 	err = c.writeRequest(req.Request)
 	isSent.Store(true)
 	c.writeTimeout = 0
-	deadline := req.Deadline.Add(time.Since(began))
+	deadline := req.Deadline
+	if isStream {
+		deadline = deadline.Add(time.Since(began))
+	}
 	wait := deadline
 	if _, isClient := errors.AsType[*BodyError](err); isClient || isTimeout(err) || err != nil && !c.wrote {
 		wait = longAgo // there will be no response

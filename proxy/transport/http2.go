@@ -51,6 +51,13 @@ func (t *http2) RoundTrip(ctx context.Context, req Request, resp *fasthttp.Respo
 	}
 	rewrite.ResetResponse(resp)
 	resp.SkipBody = req.Header.IsHead()
+	dependsOnClient := req.IsBodyStream()
+	if req.hasLargeBuffer() {
+		streamed := new(fasthttp.Request) // the caller keeps its request for retries
+		req.Header.CopyTo(&streamed.Header)
+		streamed.SetBodyStream(bytes.NewReader(req.Body()), len(req.Body()))
+		req.Request, req.StopBody = streamed, func() {}
+	}
 	s, err := t.openStream(ctx, &req)
 	if errors.Is(err, ErrRequestTooLarge) {
 		return Result{Outcome: RequestTooLarge, Err: err}
@@ -59,8 +66,9 @@ func (t *http2) RoundTrip(ctx context.Context, req Request, resp *fasthttp.Respo
 	}
 	s.SetHeaderDeadline(req.Deadline)
 	s.stopWatching = context.AfterFunc(ctx, s.Abort)
+	s.dependsOnClient = dependsOnClient
 	if req.IsBodyStream() {
-		s.upload = t.startUpload(s.ClientStream, req, remaining)
+		s.upload = t.startUpload(s, req, remaining)
 	}
 	result := s.receive(&req, resp)
 	if result.Body == nil {
@@ -77,9 +85,11 @@ type http2Stream struct {
 	*h2.ClientStream
 	conn         *http2Conn
 	ownsConn     bool    // conn is only for this stream
-	upload       *upload // nil: the request has no body stream
+	upload       *upload // nil: the request has no streamed or large body
 	idleTimeout  time.Duration
 	stopWatching func() bool // stops watching the context of the round trip
+
+	dependsOnClient bool // upload reads from the client, and not from memory
 }
 
 // receive reads the header of a response, and its body if that is small.
@@ -98,7 +108,7 @@ func (s *http2Stream) receive(req *Request, resp *fasthttp.Response) Result {
 	result := Result{Outcome: Answered, Status: cmp.Or(grpc.HTTPStatus(h), status)}
 	switch {
 	case size == 0, resp.SkipBody, status == fasthttp.StatusNoContent, status == fasthttp.StatusNotModified:
-	case size < 0, size > MaxBufferedBody, s.upload != nil, req.AlwaysStream:
+	case size < 0, size > MaxBufferedBody, s.dependsOnClient, req.AlwaysStream:
 		result.Body = s
 	default:
 		_ = s.SetReadDeadline(req.Deadline)
@@ -114,7 +124,7 @@ func (s *http2Stream) receive(req *Request, resp *fasthttp.Response) Result {
 
 // failure classifies an error that occurred before the response was complete.
 func (s *http2Stream) failure(err error) Result {
-	isUpload := s.upload != nil
+	isUpload := s.dependsOnClient
 	switch {
 	case errors.Is(err, h2.ErrNotProcessed):
 		return Result{Outcome: FailedBeforeWrite, StaleConn: true, Inconclusive: isUpload, Err: err}
@@ -163,18 +173,18 @@ func (s *http2Stream) Close() {
 	}
 }
 
-// upload sends a streamed request body while the response is received.
+// upload sends a request body while the response is received.
 type upload struct {
 	body      io.Reader
 	stop      func() // ends a Read of body
-	stream    *h2.ClientStream
-	timeLimit time.Duration // for the response header; it begins anew with each part of the body
+	stream    *http2Stream
+	timeLimit time.Duration // for the response header; it restarts with each part from the client
 	lastRead  atomic.Int64  // Unix time in nanoseconds
 	done      chan struct{}
-	err       *BodyError // of the client; valid when done is closed
+	err       *BodyError // from reading the client's body; valid when done is closed
 }
 
-func (t *http2) startUpload(s *h2.ClientStream, req Request, timeLimit time.Duration) *upload {
+func (t *http2) startUpload(s *http2Stream, req Request, timeLimit time.Duration) *upload {
 	u := &upload{body: req.BodyStream(), stop: req.StopBody, stream: s, timeLimit: timeLimit, done: make(chan struct{})}
 	go func() {
 		defer close(u.done)
@@ -192,7 +202,9 @@ func (u *upload) Read(p []byte) (int, error) {
 	n, err := u.body.Read(p)
 	now := time.Now()
 	u.lastRead.Store(now.UnixNano())
-	u.stream.SetHeaderDeadline(now.Add(u.timeLimit))
+	if u.stream.dependsOnClient {
+		u.stream.SetHeaderDeadline(now.Add(u.timeLimit))
+	}
 	return n, err
 }
 

@@ -25,8 +25,8 @@ const (
 // http2Conn is a connection that exists, or that is being opened.
 //
 // Its requests share a flow control window for their bodies, and servers end a connection after too many resets. So a
-// client could harm the others. That is why a client that sends a streamed body, or more than maxStreamsPerClient
-// requests, gets a connection of its own.
+// client could harm the others. That is why a client that sends a streamed or large body, or more than
+// maxStreamsPerClient requests, gets a connection of its own.
 type http2Conn struct {
 	opened chan struct{} // closed when client and err are valid
 	client *h2.Client
@@ -154,6 +154,6 @@ func (t *http2) connect(c *http2Conn, single *Request) {
 		IdleTimeout: t.options.MaxIdle, Windows: t.options.windows,
 	})
 	if err := c.client.WaitForSettings(timeout()); err != nil {
-		c.err = fmt.Errorf("cannot begin HTTP/2 with %s: %w", t.options.Addr, err)
+		c.err = fmt.Errorf("cannot start HTTP/2 with %s: %w", t.options.Addr, err)
 	}
 }

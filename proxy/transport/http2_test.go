@@ -58,7 +58,7 @@ type watchedConn struct {
 	writeErr error
 }
 
-// Write keeps its error, because the kernel reports a reset only once. If that is here, Read gets io.EOF.
+// Write records its error, because the kernel reports a reset only once. If Write gets it, Read gets io.EOF.
 func (c *watchedConn) Write(p []byte) (int, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -167,30 +167,30 @@ func TestResetStreamKeepsClientOnConnection(t *testing.T) {
 	}
 }
 
-// A client can use a part of a connection that others use too, and more on one of its own.
+// A client gets a limited share of a shared connection, and more if it is the only user.
 func TestClientsShareHTTP2Connection(t *testing.T) {
 	t.Parallel()
 	a, b := netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("192.0.2.2")
 	c := &http2Conn{requests: map[netip.Addr]int{}}
-	f := func(client netip.Addr, isUpload, want bool) {
+	join := func(client netip.Addr, isUpload, want bool) {
 		t.Helper()
 		if got := c.join(client, isUpload); got != want {
 			t.Errorf("%v with %v: got %v, want %v", client, c.requests, got, want)
 		}
 	}
-	f(a, false, true)
-	f(b, false, true)
-	f(b, true, false) // a body
+	join(a, false, true)
+	join(b, false, true)
+	join(b, true, false) // a body
 	for range maxStreamsPerClient - 1 {
-		f(b, false, true)
+		join(b, false, true)
 	}
-	f(b, false, false)
+	join(b, false, false)
 	c.leave(a)
-	f(b, true, true) // it is alone now
-	f(a, false, false)
+	join(b, true, true) // it is alone now
+	join(a, false, false)
 	for range maxStreamsPerClient + 1 {
 		c.leave(b)
 	}
-	f(a, false, true) // nobody uses it
-	f(b, true, false)
+	join(a, false, true) // nobody uses it
+	join(b, true, false)
 }

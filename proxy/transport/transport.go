@@ -46,12 +46,15 @@ const (
 	// maxInterim limits the 1xx responses before the final one. Some servers send one every few seconds while they
 	// work.
 	maxInterim = 1000
+	// maxSmallBody is the size in bytes up to which a request body fits into socket buffers and flow control windows.
+	maxSmallBody = 16 << 10
 )
 
 // Transport holds the connections to one address. It is safe for concurrent use.
 type Transport interface {
 	// RoundTrip sends req once and replaces resp with the response. If the result has a Body or a Tunnel, the caller
-	// must close it. The end of ctx aborts the round trip, and a Body too.
+	// must close it, and leave the bytes of the request body unchanged until then. The end of ctx aborts the round
+	// trip, and a Body too.
 	RoundTrip(ctx context.Context, req Request, resp *fasthttp.Response) Result
 	// IdleConns returns the number of HTTP/1.1 connections that wait for a request.
 	IdleConns() int
@@ -105,10 +108,15 @@ type Request struct {
 	StopBody func()
 }
 
+// hasLargeBuffer reports whether the body is in memory, but so large that sending it blocks unless the upstream reads.
+// Like a stream, it is sent while the response is awaited. Unlike a stream, it never waits for the client, so the
+// deadline applies and failures count.
+func (r *Request) hasLargeBuffer() bool { return !r.IsBodyStream() && len(r.Body()) > maxSmallBody }
+
 // InterimSender passes 1xx responses of the upstream to the client.
 type InterimSender interface {
-	// SendInterim receives a copy of the header without hop-by-hop fields. If the request has a body stream, the call
-	// can come from another goroutine, but it ends before the round trip does.
+	// SendInterim receives a copy of the header without hop-by-hop fields. If the request has a body, the call can
+	// come from another goroutine, but it ends before the round trip does.
 	SendInterim(h *fasthttp.ResponseHeader)
 }
 
@@ -129,7 +137,7 @@ func passInterim(to InterimSender, h *fasthttp.ResponseHeader) {
 }
 
 // hasConnectionAuth reports whether a request has a login that servers remember for the whole connection (RFC 4559).
-// That connection must not carry another request, or a stranger would act as this user (traefik/traefik#13902).
+// That connection must not carry another request, or another client would act as this user (traefik/traefik#13902).
 func hasConnectionAuth(h *fasthttp.RequestHeader) bool {
 	for _, value := range h.PeekAll(fasthttp.HeaderAuthorization) {
 		for _, scheme := range []string{"NTLM", "Negotiate", "Kerberos"} {
@@ -197,7 +205,7 @@ func (o Outcome) WasSent() bool { return o < DialFailed || o > FailedBeforeWrite
 // Result is the outcome of a round trip with its details.
 type Result struct {
 	Outcome Outcome
-	// StaleConn means that the upstream closed a reused connection while it was idle. That is no sign of a failure.
+	// StaleConn means that the upstream closed a reused connection while it was idle. That is not a sign of a failure.
 	StaleConn bool
 	// Inconclusive means that a failure says nothing about the upstream, because the client may have caused it.
 	Inconclusive bool

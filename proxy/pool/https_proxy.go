@@ -1,0 +1,86 @@
+package pool
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/url"
+	"strings"
+
+	"github.com/go-api-gateway-pro/gateway/internal/secret"
+)
+
+// maxConnectResponse limits the response header of a forward proxy, in bytes.
+const maxConnectResponse = 16 << 10
+
+// usesProxy reports whether HTTPS_PROXY is set, and NO_PROXY does not exclude an address. As in net/http, localhost and
+// loopback addresses are always excluded.
+func (e *environment) usesProxy(a Address) bool {
+	rules := *e.Proxy
+	rules.HTTPSProxy = "proxy" // the package ignores an invalid URL, and requests would then bypass the proxy
+	proxy, _ := rules.ProxyFunc()(&url.URL{Scheme: "https", Host: a.hostPort(a.Host)})
+	return e.Proxy.HTTPSProxy != "" && proxy != nil
+}
+
+// dialThroughProxy opens a tunnel to host:port (RFC 9110, section 9.3.6). The proxy resolves the name.
+func (e *environment) dialThroughProxy(ctx context.Context, _, target string) (net.Conn, error) {
+	raw := e.Proxy.HTTPSProxy
+	if !strings.Contains(raw, "://") {
+		raw = "http://" + raw
+	}
+	proxy, err := url.Parse(raw) // its error would quote the password
+	if err != nil || proxy.Scheme != "http" || proxy.Hostname() == "" || proxy.User == nil && strings.Contains(raw, "@") {
+		return nil, fmt.Errorf("HTTPS_PROXY must be http://[user:password@]host[:port] with special characters percent-encoded, got %q",
+			secret.InURL(raw))
+	}
+	addr := net.JoinHostPort(proxy.Hostname(), cmp.Or(proxy.Port(), "80"))
+	conn, err := e.Dial(ctx, "tcp", addr)
+	if err != nil {
+		return nil, fmt.Errorf("HTTPS_PROXY %s: %w", addr, err)
+	}
+	stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
+	if err = requestTunnel(conn, target, proxy.User); !stop() {
+		err = ctx.Err()
+	}
+	if err != nil {
+		_ = conn.Close()
+		return nil, fmt.Errorf("HTTPS_PROXY %s: CONNECT failed: %w", addr, err)
+	}
+	return conn, nil
+}
+
+// requestTunnel sends CONNECT and reads the response. user can be nil.
+func requestTunnel(conn net.Conn, target string, user *url.Userinfo) error {
+	req := &http.Request{Method: http.MethodConnect, URL: &url.URL{Opaque: target}, Host: target, Header: http.Header{}}
+	if user != nil {
+		password, _ := user.Password()
+		req.Header.Set("Proxy-Authorization", "Basic "+base64.StdEncoding.EncodeToString([]byte(user.Username()+":"+password)))
+	}
+	if err := req.Write(conn); err != nil {
+		return err
+	}
+	// A buffered reader could swallow the first bytes of the upstream, because an HTTP/2 server does not
+	// wait for its client.
+	var head []byte
+	for next := make([]byte, 1); !bytes.HasSuffix(head, []byte("\r\n\r\n")) && len(head) < maxConnectResponse; {
+		if _, err := io.ReadFull(conn, next); err != nil {
+			return err
+		}
+		head = append(head, next[0])
+	}
+	resp, err := http.ReadResponse(bufio.NewReader(bytes.NewReader(head)), req) //nolint:bodyclose // it reads from memory
+	switch {
+	case err != nil:
+		return errors.New("the response is not valid HTTP")
+	case resp.StatusCode/100 != 2:
+		return fmt.Errorf("status %d %s", resp.StatusCode, http.StatusText(resp.StatusCode))
+	}
+	return nil
+}

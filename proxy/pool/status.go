@@ -1,0 +1,82 @@
+package pool
+
+import (
+	"errors"
+	"net"
+	"time"
+)
+
+// Health is what a node knows about a backend. It is for display, and decides nothing.
+type Health string
+
+// The values of Health.
+const (
+	Unknown     Health = "unknown"     // no health check and no conclusive recent request
+	Healthy     Health = "healthy"     // it passes its health check, or has answered its latest request
+	Unreachable Health = "unreachable" // the latest request could not connect
+	Unhealthy   Health = "unhealthy"   // it fails its health check
+	Unresolved  Health = "unresolved"  // the host name of the upstream has no address, so there is no backend
+)
+
+// IsDown reports whether the backend is known not to work.
+func (h Health) IsDown() bool { return h == Unreachable || h == Unhealthy || h == Unresolved }
+
+// evidenceTTL is how long the result of a request says something about the health of a backend.
+const evidenceTTL = time.Minute
+
+// BackendStatus is the health of a backend.
+type BackendStatus struct {
+	Backend     string    `json:"backend"`
+	Health      Health    `json:"health"`
+	LastError   string    `json:"last_error,omitempty"` // from a request, a health check or a DNS lookup
+	LastErrorAt time.Time `json:"last_error_at,omitzero"`
+}
+
+// failure is a failed request or health check.
+type failure struct {
+	err       error
+	at        time.Time
+	isDial    bool   // a request could not connect
+	successes uint64 // the backend's success count at that time
+}
+
+func (b *Backend) recordFailure(err error, isDial bool) {
+	b.lastFailure.Store(&failure{err: err, at: b.now(), isDial: isDial, successes: b.clients.successes.Load()})
+}
+
+// Statuses returns the health of all backends, in any order.
+func (m *Manager) Statuses() []BackendStatus {
+	var all []BackendStatus
+	for _, p := range m.listPools() {
+		p.mu.Lock()
+		backends := *p.Backends()
+		if len(backends) == 0 && p.dns.err != nil {
+			all = append(all, BackendStatus{p.Name, Unresolved, p.dns.err.Error(), p.dns.endedAt.UTC()})
+		}
+		for _, b := range backends {
+			all = append(all, b.status(p.stopChecks != nil))
+		}
+		p.mu.Unlock()
+	}
+	return all
+}
+
+func (b *Backend) status(isChecked bool) BackendStatus {
+	s, last, since := BackendStatus{Backend: b.Name, Health: Unknown}, b.lastFailure.Load(), b.now().Add(-evidenceTTL)
+	if last != nil {
+		s.LastError, s.LastErrorAt = last.err.Error(), last.at.UTC()
+		if op, ok := errors.AsType[*net.OpError](last.err); ok && op.Op == "dial" {
+			s.LastError = op.Error() // the errors around it only repeat the address
+		}
+	}
+	hasJustFailed := last != nil && last.at.After(since) && last.successes == b.clients.successes.Load()
+	switch {
+	case !b.IsHealthy():
+		s.Health = Unhealthy
+	case isChecked, !hasJustFailed && b.busyUntil.Load() > since.UnixNano():
+		s.Health = Healthy
+	case hasJustFailed && last.isDial:
+		s.Health = Unreachable
+	}
+	return s
+}
