@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"net/textproto"
 	"reflect"
+	"regexp"
 	"slices"
-	"strings"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
@@ -16,21 +16,30 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/forwardauth"
 )
 
-// Access has the rules that decide who may use a route. A route with headers inherits those that it does not set, because clients
-// choose their headers.
+// Access has the rules that decide who may use a route. A variant inherits the rules that it does not set, because
+// clients choose their headers and query.
 type Access struct {
 	AuthRequired bool                `yaml:"auth_required"`
-	AuthOptional bool                `yaml:"auth_optional"` // requests without credentials are allowed, invalid credentials are not
+	AuthOptional bool                `yaml:"auth_optional"` // allows missing credentials, but not invalid ones
 	Require      *auth.Requirement   `yaml:"require"`
-	Issuers      Restriction         `yaml:"issuers"`      // names of jwt entries whose tokens are accepted, and api_keys; empty: all
-	ForwardAuth  *forwardauth.Config `yaml:"forward_auth"` // nil: that of the configuration
+	Issuers      Restriction         `yaml:"issuers"`      // accepted jwt entries, and api_keys; empty: all
+	ForwardAuth  *forwardauth.Config `yaml:"forward_auth"` // nil: the top-level forward_auth
 	Allow        Restriction         `yaml:"allow"`        // CIDRs; empty: all clients
 	Deny         []string            `yaml:"deny"`         // CIDRs; wins over Allow
-	Middleware   Restriction         `yaml:"middleware"`   // names of middleware in this binary, in the order in which they run
+	Middleware   Restriction         `yaml:"middleware"`   // names of middleware in this binary, in running order
+
+	// MiddlewareSettings are keyed by middleware name. Each middleware defines the type of its settings.
+	MiddlewareSettings map[string]strictyaml.Deferred `yaml:"middleware_settings"`
+
+	// ResourceMetadata is the URL at which OAuth clients learn where to log in (RFC 9728), or "".
+	ResourceMetadata string `yaml:"resource_metadata"`
 }
 
 // Authenticates reports whether the route checks credentials.
 func (a *Access) Authenticates() bool { return a.AuthRequired || a.AuthOptional }
+
+// quotableURL matches absolute URLs that need no escaping in a quoted string of a header.
+var quotableURL = regexp.MustCompile(`^https?://[\w.:\[\]-]+(/[\w.~:/?@!$&'()*+,;=%-]*)?$`)
 
 func (a *Access) validateAccess() error {
 	_, allow := clientip.ParseNetworks("allow", a.Allow)
@@ -42,6 +51,10 @@ func (a *Access) validateAccess() error {
 	if len(a.Issuers) > 0 && !a.Authenticates() {
 		errs = append(errs, errors.New("issuers: needs auth_required: true or auth_optional: true, got a route that checks no credentials"))
 	}
+	if a.ResourceMetadata != "" && !quotableURL.MatchString(a.ResourceMetadata) {
+		errs = append(errs, fmt.Errorf("resource_metadata: must be an http or https URL such as "+
+			"https://example.com/.well-known/oauth-protected-resource, got %q", a.ResourceMetadata))
+	}
 	if a.Require != nil {
 		if !a.AuthRequired {
 			errs = append(errs, errors.New("require: needs auth_required: true, got a route that allows unauthenticated requests"))
@@ -51,26 +64,12 @@ func (a *Access) validateAccess() error {
 	return errors.Join(errs...)
 }
 
-// CheckMiddleware checks that this binary has all middleware that routes name.
-func (c *Config) CheckMiddleware(known []string) error {
-	var errs []error
-	for i := range c.Routes {
-		for j, name := range c.Routes[i].Middleware {
-			if !slices.Contains(known, name) {
-				errs = append(errs, fmt.Errorf("routes[%d].middleware[%d]: must be a middleware in this binary (%s), got %q; see docs/middleware.md",
-					i, j, cmp.Or(strings.Join(known, ", "), "it has none"), name))
-			}
-		}
-	}
-	return c.Locate(errors.Join(errs...))
-}
-
-// inheritAccess gives each route with headers the rules that it does not set itself. They are those of the route that it
-// replaces. Otherwise, clients could avoid a rule by sending a header.
+// inheritAccess gives each variant the rules that it does not set itself. They come from the route that it replaces.
+// Otherwise, clients could bypass a rule by sending a header.
 func (c *Config) inheritAccess(source *strictyaml.Document) {
 	for i := range c.Routes {
 		base := -1
-		if len(c.Routes[i].Headers) > 0 {
+		if c.Routes[i].IsVariant() {
 			base = c.BaseOf(i)
 		}
 		if base < 0 {
@@ -84,14 +83,14 @@ func (c *Config) inheritAccess(source *strictyaml.Document) {
 		for key, rule := range strictyaml.FieldsOf(reflect.ValueOf(own).Elem()) {
 			if path := fmt.Sprintf("routes[%d].%s", i, key); !source.IsSet(path) {
 				rule.Set(values[key])
-				source.Positions[path] = source.Positions[fmt.Sprintf("routes[%d].%s", base, key)] // for errors
+				source.Inherit(path, fmt.Sprintf("routes[%d].%s", base, key))
 			}
 		}
 	}
 }
 
-// IdentityHeaders returns the headers that tell upstreams who the user is. Clients must not be able to send them, on any route.
-// If nothing can name a user, there are none: another proxy may be doing that.
+// IdentityHeaders returns the headers that tell upstreams who the user is. Clients must not be able to send them, on
+// any route. If nothing can name a user, there are none: another proxy may be doing that.
 func (c *Config) IdentityHeaders() []string {
 	canNameUser := func(r Route) bool {
 		service := cmp.Or(r.ForwardAuth, c.ForwardAuth)

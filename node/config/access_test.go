@@ -8,6 +8,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node/forwardauth"
 )
 
@@ -16,21 +17,24 @@ func TestRouteWithHeadersInheritsAccess(t *testing.T) {
 	t.Parallel()
 	f := func(base, variant string, want Access) {
 		t.Helper()
-		cfg, err := Parse([]byte(`jwt: {secret: a}
+		t.Run(testutil.CaseName(base, variant), func(t *testing.T) {
+			t.Helper()
+			cfg, err := Parse([]byte(`jwt: {secret: a}
 routes:
   - {path: /a, headers: {X-Beta: "1"}, respond: {}`+variant+`}
   - {path: /a, respond: {}`+base+`}
   - {path: /a, headers: {X-Beta: "*"}, respond: {}}`), env())
-		if err != nil {
-			t.Errorf("%s and %s: %v", base, variant, err)
-			return
-		}
-		if diff := cmp.Diff(want, cfg.Routes[0].Access); diff != "" {
-			t.Errorf("%s and %s: %s", base, variant, diff)
-		}
-		if diff := cmp.Diff(cfg.Routes[1].Access, cfg.Routes[2].Access); diff != "" {
-			t.Errorf("%s is not inherited: %s", base, diff)
-		}
+			if err != nil {
+				t.Errorf("%s and %s: %v", base, variant, err)
+				return
+			}
+			if diff := cmp.Diff(want, cfg.Routes[0].Access); diff != "" {
+				t.Errorf("%s and %s: %s", base, variant, diff)
+			}
+			if diff := cmp.Diff(cfg.Routes[1].Access, cfg.Routes[2].Access); diff != "" {
+				t.Errorf("%s is not inherited: %s", base, diff)
+			}
+		})
 	}
 	off := &forwardauth.Config{}
 	off.SetDefaults()
@@ -53,7 +57,7 @@ routes:
 	f(`, auth_optional: true`, `, auth_required: true`, Access{AuthRequired: true})
 }
 
-// The position is that of the text that must change.
+// The position points to the text that must change.
 func TestInheritedErrorHasItsPosition(t *testing.T) {
 	t.Parallel()
 	_, err := Parse([]byte(`routes:

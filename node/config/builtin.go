@@ -36,31 +36,39 @@ func (b Builtin) paths(port string) []string {
 	return out
 }
 
-// ReplacesBuiltin reports whether the application of the route responds to a built-in path that the route matches. That is so if the
-// route is for exactly this path. A route with hosts also does it, except for /ready: load balancers ask for that with any host.
+// ReplacesBuiltin reports whether the application of the route responds to a built-in path that the route matches. That
+// is so if the route is for exactly this path. A route with hosts also does it, except for /ready: load balancers ask
+// for that with any host.
 func (r *Route) ReplacesBuiltin(path string) bool {
 	return r.namesPath(path) || len(r.Hosts) > 0 && path != "/ready"
 }
 
 func (r *Route) namesPath(path string) bool {
 	root := "/" + strings.SplitN(path, "/", 3)[1] // /docs has files below it
-	return r.Path == root || strings.HasPrefix(r.Path, root+"/")
+	return slices.ContainsFunc(r.Path, func(own string) bool { return own == root || strings.HasPrefix(own, root+"/") })
 }
 
-// builtinWarnings names the paths of applications to which the gateway responds itself, and the reverse.
+// Notes lists what users should know about a correct configuration. Unlike warnings, notes need no change.
+func (c *Config) Notes() (notes []string) {
+	if hidden := c.hiddenPaths(); len(hidden) > 0 {
+		notes = append(notes, fmt.Sprintf("the gateway responds to %s itself. If an application needs one of them, "+
+			"add a route for exactly this path, or change server.builtin.", strings.Join(hidden, ", ")))
+	}
+	if c.isProduction && c.Server.Builtin.Metrics == "data" {
+		notes = append(notes, "/metrics is public. To move it to the admin port, set server.builtin.metrics: admin.")
+	}
+	return notes
+}
+
+// builtinWarnings names the built-in endpoints that load balancers cannot use.
 func (c *Config) builtinWarnings() []string {
 	var warnings []string
-	for i, paths := range c.hiddenPaths() {
-		if len(paths) > 0 {
-			advice := "Add a route for exactly this path"
-			if len(c.Routes[i].Hosts) == 0 {
-				advice = "Add hosts, or a route for exactly this path"
+	for i := range c.Routes {
+		for _, path := range c.Routes[i].Path {
+			if len(c.Routes[i].Hosts) == 0 && (path == "/health" || path == "/ready") {
+				warnings = append(warnings, fmt.Sprintf("routes[%d] replaces %s of the gateway: "+
+					"load balancers and orchestrators then check the application.", i, path))
 			}
-			warnings = append(warnings, fmt.Sprintf("routes[%d] does not get %s, because the gateway responds itself. %s, or change server.builtin.",
-				i, strings.Join(paths, ", "), advice))
-		}
-		if r := &c.Routes[i]; len(r.Hosts) == 0 && (r.Path == "/health" || r.Path == "/ready") {
-			warnings = append(warnings, fmt.Sprintf("routes[%d] replaces %s of the gateway: load balancers and orchestrators then check the application.", i, r.Path))
 		}
 	}
 	ip, _ := netip.ParseAddr(c.Admin.Host)
@@ -70,9 +78,8 @@ func (c *Config) builtinWarnings() []string {
 	return warnings
 }
 
-// hiddenPaths returns for each route the built-in paths that its application does not get.
-func (c *Config) hiddenPaths() [][]string {
-	hidden := make([][]string, len(c.Routes))
+// hiddenPaths returns the built-in paths that match a route, but do not reach its application.
+func (c *Config) hiddenPaths() (hidden []string) {
 	routes, err := router.New(c.Matches())
 	if err != nil {
 		return hidden
@@ -80,8 +87,8 @@ func (c *Config) hiddenPaths() [][]string {
 	for _, path := range c.Server.Builtin.DataPaths() {
 		for _, host := range c.hosts() {
 			i, err := routes.Match("GET", host, path)
-			if err == nil && !c.Routes[i].ReplacesBuiltin(path) && !slices.Contains(hidden[i], path) {
-				hidden[i] = append(hidden[i], path)
+			if err == nil && !c.Routes[i].ReplacesBuiltin(path) && !slices.Contains(hidden, path) {
+				hidden = append(hidden, path)
 			}
 		}
 	}
@@ -94,5 +101,5 @@ func (c *Config) hosts() []string {
 	for i := range c.Routes {
 		hosts = append(hosts, c.Routes[i].Hosts...)
 	}
-	return hosts
+	return slices.Compact(slices.Sorted(slices.Values(hosts)))
 }

@@ -12,10 +12,11 @@ import (
 
 // Cache configures the cache of a route. The upstream decides with Cache-Control what is stored, and for how long.
 type Cache struct {
-	// TTLS is the lifetime of responses that have none, in seconds. It has no default, and does not apply to requests with credentials.
+	// TTLS is the lifetime of responses that have none, in seconds. It has no default, and does not apply to requests
+	// with credentials.
 	TTLS int `yaml:"ttl_s"`
-	// StaleIfErrorS is how long a response whose lifetime is over can replace an error of the upstream, unless that forbids it.
-	// It has no default, and does not apply to responses without a positive lifetime.
+	// StaleIfErrorS is how long a stale response may be served when the upstream fails (RFC 5861), unless the upstream
+	// forbids it. It has no default, and does not apply to responses without a positive lifetime.
 	StaleIfErrorS int `yaml:"stale_if_error_s"`
 	MaxBodyBytes  int `yaml:"max_body_bytes"` // larger responses are not stored; 0: see [Cache.BodyLimit]
 	// Vary lists request headers that change the response, for upstreams that do not send Vary.
@@ -24,7 +25,8 @@ type Cache struct {
 
 const maxStaleS = 365 * 24 * 60 * 60
 
-// BodyLimit returns the size of the largest body that is stored, in bytes. By default it is 4 MiB, or what fits into a smaller cache.
+// BodyLimit returns the size of the largest body that is stored, in bytes. By default it is 4 MiB, or what fits into a
+// smaller cache.
 func (c *Cache) BodyLimit(cacheBytes int) int {
 	return cmp.Or(c.MaxBodyBytes, min(4<<20, cache.MaxBody(cacheBytes)))
 }

@@ -5,8 +5,12 @@ package config
 
 import (
 	"bytes"
+	_ "embed"
 	"errors"
+	"os"
+	"slices"
 	"strings"
+	"sync"
 
 	"go.yaml.in/yaml/v3"
 
@@ -24,8 +28,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/telemetry"
 )
 
-// Config is a configuration file. The sections Server, Admin, Redis, Cluster, Log and Otel may differ between nodes. The
-// others should be equal on all nodes.
+// Config is a configuration file. The sections Server, Admin, Redis, Cluster, Log and Otel may differ between nodes.
+// The others should be equal on all nodes.
 type Config struct {
 	Server          Server                `yaml:"server"`
 	Admin           Admin                 `yaml:"admin"`
@@ -36,17 +40,26 @@ type Config struct {
 	JWT             auth.Issuers          `yaml:"jwt"`
 	APIKeys         []auth.APIKey         `yaml:"api_keys"`
 	APIKeysFile     string                `yaml:"api_keys_file"` // configfile.Read has put its keys into APIKeys
+	APIKeyAuth      auth.KeyAuth          `yaml:"api_key_auth"`
 	CORS            CORS                  `yaml:"cors"`
-	ForwardAuth     *forwardauth.Config   `yaml:"forward_auth"` // of the routes that have none of their own
+	ErrorPages      ErrorPages            `yaml:"error_pages"`
+	ForwardAuth     *forwardauth.Config   `yaml:"forward_auth"` // default for routes without their own
 	GlobalRateLimit *RateLimit            `yaml:"global_rate_limit"`
-	// Plans are limits for all routes together. The claim "plan" of a user selects one, and "default" is for all others.
-	Plans  map[string]RateLimits `yaml:"plans"`
-	Routes []Route               `yaml:"routes"`
+	// Plans are limits for all routes together. The claim "plan" of a user selects one, and "default" is
+	// for all others.
+	Plans map[string]RateLimits `yaml:"plans"`
+	// Defaults has the keys for routes that do not set them. Routes already contains them.
+	Defaults *Route  `yaml:"defaults"`
+	Routes   []Route `yaml:"routes"`
 
 	hash   string
 	source *strictyaml.Document
 
 	ignoredAPIKeys []error // see LoadText
+	isProduction   bool    // GATEWAY_ENV says so
+
+	// routeWarnings runs once, because it tries many requests and the cluster page asks every second.
+	routeWarnings func() []string
 }
 
 // Server configures the data port. Most settings need a restart, see [RestartRequired].
@@ -57,10 +70,10 @@ type Server struct {
 	WriteTimeoutMS   int       `yaml:"write_timeout_ms"`
 	IdleTimeoutMS    int       `yaml:"idle_timeout_ms"`
 	DrainDelayMS     int       `yaml:"drain_delay_ms"`   // how long the port stays open after /ready began to fail
-	DrainTimeoutMS   int       `yaml:"drain_timeout_ms"` // of the whole shutdown, including the delay
+	DrainTimeoutMS   int       `yaml:"drain_timeout_ms"` // for the whole shutdown, including the delay
 	BodyLimitBytes   BodyLimit `yaml:"body_limit_bytes"`
 	MaxInFlight      int       `yaml:"max_in_flight"`      // requests at once; 0: no limit
-	MaxBufferedBytes int       `yaml:"max_buffered_bytes"` // memory for bodies that middleware reads
+	MaxBufferedBytes int       `yaml:"max_buffered_bytes"` // memory for request bodies: retries, queues, middleware
 	CacheBytes       int       `yaml:"cache_bytes"`        // memory for stored responses of all routes; 0: no cache
 	HeaderLimitBytes int       `yaml:"header_limit_bytes"`
 	// MaxInFlightPerClient limits the requests in progress of one client address. 0: a quarter of MaxInFlight, or of
@@ -70,10 +83,14 @@ type Server struct {
 	// does not apply to trusted proxies. 0 means no limit.
 	MaxConnectionsPerClient int       `yaml:"max_connections_per_client"`
 	TrustedProxies          []string  `yaml:"trusted_proxies"`
-	ProxyProtocol           bool      `yaml:"proxy_protocol"` // trusted proxies may send the client's address before each connection
+	ProxyProtocol           bool      `yaml:"proxy_protocol"` // trusted proxies may send a PROXY protocol header
 	IPv6Prefix              int       `yaml:"ipv6_prefix"`    // bits of an IPv6 network that counts as one client
 	TLS                     ServerTLS `yaml:"tls"`
 	Builtin                 Builtin   `yaml:"builtin"`
+	// HTTPPort is a port without TLS beside Port. 0: none.
+	HTTPPort int `yaml:"http_port"`
+	// HTTPRedirect makes HTTPPort redirect to https. Otherwise it serves the routes.
+	HTTPRedirect bool `yaml:"http_redirect"`
 }
 
 // ServerTLS names the certificates of the data port. Without one, it does not use TLS.
@@ -84,7 +101,7 @@ type ServerTLS struct {
 	Certificates []Certificate `yaml:"certificates"`
 	// ACME gets certificates automatically.
 	ACME certificates.Config `yaml:"acme"`
-	// ClientCAFile contains certificates in PEM that verify those of clients. Without it, clients send none.
+	// ClientCAFile contains the PEM CA certificates that verify client certificates. Without it, clients send none.
 	ClientCAFile string `yaml:"client_ca_file"`
 }
 
@@ -98,7 +115,7 @@ type Certificate struct {
 type Admin struct {
 	Host  string   `yaml:"host"`  // an IP address, or a host name
 	Port  int      `yaml:"port"`  // 0 picks a free one
-	Hosts []string `yaml:"hosts"` // more names allowed in the Host header, such as that of a proxy
+	Hosts []string `yaml:"hosts"` // more names allowed in the Host header, such as a proxy's
 
 	admin.Access `yaml:",inline"`
 }
@@ -128,7 +145,7 @@ func Default() Config {
 	cors.SetDefaults()
 	return Config{
 		Server: Server{
-			Host: "0.0.0.0", Port: 8080,
+			Host: "0.0.0.0", Port: 8080, HTTPRedirect: true,
 			ReadTimeoutMS: 5000, WriteTimeoutMS: 5000, IdleTimeoutMS: 75_000,
 			DrainDelayMS: 2000, DrainTimeoutMS: 130_000,
 			BodyLimitBytes: 4 << 20, HeaderLimitBytes: 16 << 10, MaxConnectionsPerClient: 1024, MaxInFlight: 10_000, MaxBufferedBytes: 256 << 20, CacheBytes: 256 << 20,
@@ -139,9 +156,10 @@ func Default() Config {
 		Redis:   redisclient.DefaultConfig(),
 		Cluster: cluster.Config{Label: cluster.DefaultConfig().Label}, // no bind: a cluster of one
 		Log:     telemetry.DefaultLogConfig(),
-		Otel:    telemetry.DefaultTraceConfig(),
 		JWT:     auth.Issuers{auth.DefaultConfig()},
 		CORS:    cors,
+
+		APIKeyAuth: auth.KeyAuth{Headers: []string{auth.APIKeyHeader}},
 	}
 }
 
@@ -161,56 +179,96 @@ func (c *Config) applyDefaults() {
 			l.config.KeyBy = KeyBy{limiter.ScopeIP}
 		}
 	}
+	if l := c.GlobalRateLimit; l != nil && l.Name == "" && l.KeyBy.Scope() != limiter.ScopeGlobal {
+		l.Name = "global-" + l.defaultName() // clients see it in RateLimit-Policy, beside the limits of the route
+	}
 }
 
 // Parse decodes and checks a configuration. The error joins all problems. [LoadText] checks more.
 func Parse(text []byte, lookup strictyaml.Lookup) (*Config, error) {
-	return parseConfig(text, lookup, func(*Config) error { return nil })
+	return parseConfig(text, variables{lookup: lookup}, func(*Config) error { return nil })
 }
 
-// parseConfig calls prepare before it checks the configuration. prepare can change it, and its problems are reported with the others.
-func parseConfig(text []byte, lookup strictyaml.Lookup, prepare func(*Config) error) (*Config, error) {
+// variables says where the values of ${NAME} come from, see [strictyaml.Options].
+type variables struct {
+	lookup      strictyaml.Lookup
+	allowsUnset bool
+}
+
+// parseConfig calls prepare before it checks the configuration. prepare can change it, and its problems are reported
+// with the others.
+func parseConfig(text []byte, vars variables, prepare func(*Config) error) (*Config, error) {
 	if len(bytes.TrimSpace(text)) == 0 {
-		return nil, &strictyaml.Problem{Text: "must hold a configuration, got an empty file"} // some editors write an empty file first
+		// Some editors write an empty file first.
+		return nil, &strictyaml.Problem{Text: "must hold a configuration, got an empty file"}
 	}
 	cfg := Default()
-	source, err := decode(text, lookup, &cfg)
+	source, err := decode(text, vars, &cfg)
 	errs := check.Flatten(err)
 	if source != nil { // it is YAML
+		cfg.inherit(source)
 		cfg.applyDefaults()
-		cfg.inheritAccess(source)
 		further := prepare(&cfg)
-		errs = source.Add(errs, strictyaml.Problems(errors.Join(cfg.validate(), further)))
+		found := check.Flatten(errors.Join(cfg.validate(), further))
+		if vars.allowsUnset { // without its environment, a configuration also lacks its certificates and keys
+			found = slices.DeleteFunc(found, func(err error) bool { return errors.Is(err, os.ErrNotExist) })
+		}
+		errs = source.Add(errs, strictyaml.Problems(errors.Join(found...)))
 	}
 	if len(errs) > 0 {
 		return nil, errors.Join(errs...)
 	}
-	cfg.source = source
+	cfg.routeWarnings = sync.OnceValue(func() []string {
+		return slices.Concat(cfg.mistakeWarnings(), cfg.hiddenRouteWarnings(), cfg.methodWarnings(), cfg.variantWarnings())
+	})
 	cfg.hash = configfile.Hash(text)
 	return &cfg, nil
 }
 
 // decode decodes a file into a configuration that has the defaults.
-func decode(text []byte, lookup strictyaml.Lookup, cfg *Config) (*strictyaml.Document, error) {
-	canBeOff := func(path string) bool {
-		return strings.HasPrefix(path, "server.builtin.") || path == "log.access" || strings.HasSuffix(path, "forward_auth.url")
-	}
-	return strictyaml.Decode(text, cfg, strictyaml.Options{
-		Lookup: lookup, CanBeOff: canBeOff, Aliases: map[string]string{"rate_limits": "rate_limit"},
-	})
+func decode(text []byte, vars variables, cfg *Config) (*strictyaml.Document, error) {
+	return strictyaml.Decode(text, cfg, decoderOptions(vars))
 }
 
-// Locate turns an error that was found after parsing into a [strictyaml.Problem] with its position. The error must begin with a path.
+func decoderOptions(vars variables) strictyaml.Options {
+	return strictyaml.Options{
+		Lookup: vars.lookup, AllowsUnset: vars.allowsUnset,
+		CanBeOff: canBeOff, Aliases: map[string]string{"rate_limits": "rate_limit"},
+		Advice: foreignKeys(), CheckText: rejectForeignSyntax, Quote: quoteVariable,
+	}
+}
+
+func canBeOff(path string) bool {
+	_, key, _ := strings.Cut(path, ".") // relative to a route or to defaults
+	return key == "cache" || key == "health_check" || key == "overload" ||
+		strings.HasPrefix(path, "server.builtin.") || path == "log.access" || strings.HasSuffix(path, "forward_auth.url")
+}
+
+// Schema is the JSON Schema of a configuration file. `make schema` generates it from [Config] and its reference page.
+//
+//go:embed config.schema.json
+var Schema string
+
+// Locate turns an error that was found after parsing into a [strictyaml.Problem] with its position. The error must
+// begin with a path.
 func (c *Config) Locate(err error) error {
 	return errors.Join(c.source.Locate(strictyaml.Problems(err))...)
 }
+
+// Source returns the positions of the values in the file.
+func (c *Config) Source() *strictyaml.Document { return c.source }
 
 // Hash identifies the sections that all nodes share, see [configfile.Hash].
 func (c *Config) Hash() string { return c.hash }
 
 // Redacted returns the configuration with "***" instead of secrets. The type secret.String does that.
-func (c *Config) Redacted() map[string]any {
-	text, err := yaml.Marshal(*c)
+func (c *Config) Redacted() map[string]any { return redact(*c) }
+
+// Redacted is like [Config.Redacted] for one route.
+func (r *Route) Redacted() map[string]any { return redact(*r) }
+
+func redact(section any) map[string]any {
+	text, err := yaml.Marshal(section)
 	if err != nil {
 		panic("BUG: cannot encode the configuration: " + err.Error())
 	}

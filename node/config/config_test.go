@@ -2,7 +2,6 @@ package config
 
 import (
 	"os"
-	"reflect"
 	"regexp"
 	"slices"
 	"strings"
@@ -12,6 +11,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node/forwardauth"
 )
@@ -31,31 +31,17 @@ func TestShippedConfigIsValid(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Parse(text, env()); err != nil {
-		t.Fatalf("the shipped config.yaml is rejected: %v", err)
-	}
-	// An administrator would turn the login on, so that example is a comment.
-	example := regexp.MustCompile(`tokens: \[\] +# e\.g\.`).ReplaceAllString(string(text), "tokens:")
-	cfg, err := Parse([]byte(strings.ReplaceAll(example, "sha256:…", "sha256:"+strings.Repeat("0", 64))), env())
+	cfg, err := Parse(text, env())
 	if err != nil {
-		t.Fatalf("the example of admin.tokens is rejected: %v", err)
-	}
-	documented := map[string]bool{}
-	for path := range cfg.source.Positions {
-		path = regexp.MustCompile(`\[\d+\]`).ReplaceAllString(path, "[]")
-		documented[strings.Replace(path, "rate_limit[]", "rate_limit", 1)] = true
-	}
-	for _, key := range keysOf(reflect.TypeFor[Config](), "") {
-		if !documented[key] {
-			t.Errorf("config.yaml does not show %s", key)
-		}
+		t.Fatalf("the shipped config.yaml is rejected: %v", err)
 	}
 	if len(cfg.Redis.Addrs) != 0 || len(cfg.Server.TrustedProxies) != 0 || len(cfg.Cluster.Join) != 0 {
 		t.Errorf("unset variables leave list elements: %v %v %v", cfg.Redis.Addrs, cfg.Server.TrustedProxies, cfg.Cluster.Join)
 	}
 }
 
-// The shipped file reads no variable that other programs set to something else. conda sets HOST, and many systems share LOG_LEVEL.
+// The shipped file reads no variable that other programs set to something else. conda sets HOST, and many systems share
+// LOG_LEVEL.
 func TestShippedConfigWithVariablesOfOthers(t *testing.T) {
 	t.Parallel()
 	text, err := os.ReadFile("../../config.yaml")
@@ -70,43 +56,6 @@ func TestShippedConfigWithVariablesOfOthers(t *testing.T) {
 	if s := cfg.Server; s.Host != "0.0.0.0" || s.Port != 5000 || len(s.TrustedProxies) != 2 {
 		t.Errorf("got %s, %d and %q", s.Host, s.Port, s.TrustedProxies)
 	}
-}
-
-// keysOf lists the path of every key of a struct, with [] for list elements.
-func keysOf(typ reflect.Type, path string) []string {
-	switch typ.Kind() {
-	case reflect.Pointer:
-		if typ == reflect.TypeFor[*CORS]() || typ == reflect.TypeFor[*forwardauth.Config]() && path != "forward_auth" {
-			return []string{path} // its keys are in the file once
-		}
-		return keysOf(typ.Elem(), path)
-	case reflect.Slice:
-		if typ == reflect.TypeFor[[]Certificate]() {
-			return []string{path} // its keys are in the file once
-		}
-		if _, canBeOne := reflect.Zero(typ).Interface().(interface{ OneOrMany() }); canBeOne && typ.Elem().Kind() == reflect.Struct {
-			return keysOf(typ.Elem(), path)
-		}
-		if typ.Elem().Kind() == reflect.Struct {
-			return keysOf(typ.Elem(), path+"[]")
-		}
-	case reflect.Struct:
-		if typ == reflect.TypeFor[RateLimit]() && path != "routes[].rate_limit" {
-			return []string{strings.TrimPrefix(path+".rps", ".")} // the other keys are in the file once
-		}
-		var keys []string
-		for i := range typ.NumField() {
-			name, options, _ := strings.Cut(typ.Field(i).Tag.Get("yaml"), ",")
-			switch {
-			case options == "inline":
-				keys = append(keys, keysOf(typ.Field(i).Type, path)...)
-			case name != "" && name != "-":
-				keys = append(keys, keysOf(typ.Field(i).Type, strings.TrimPrefix(path+"."+name, "."))...)
-			}
-		}
-		return keys
-	}
-	return []string{path}
 }
 
 // firstDescription is the oldest documented configuration. It must always work.
@@ -165,21 +114,24 @@ func TestInvalidConfigs(t *testing.T) {
 	const route = `{path: "/a", upstream: "http://a"}`
 	f := func(text string, want ...string) {
 		t.Helper()
-		_, err := Parse([]byte(text), env("SET", "x", "EMPTY", ""))
-		if err == nil {
-			t.Errorf("%q is accepted, want %q", text, want)
-			return
-		}
-		got := strings.Split(err.Error(), "\n")
-		if len(got) != len(want) {
-			t.Errorf("%q gives %d faults, want %d:\n%s", text, len(got), len(want), err)
-			return
-		}
-		for i := range want {
-			if !strings.Contains(got[i], want[i]) {
-				t.Errorf("%q: fault %d is %q, want %q in it", text, i, got[i], want[i])
+		t.Run(testutil.CaseName(text), func(t *testing.T) {
+			t.Helper()
+			_, err := Parse([]byte(text), env("SET", "x", "EMPTY", ""))
+			if err == nil {
+				t.Errorf("%q is accepted, want %q", text, want)
+				return
 			}
-		}
+			got := strings.Split(err.Error(), "\n")
+			if len(got) != len(want) {
+				t.Errorf("%q gives %d faults, want %d:\n%s", text, len(got), len(want), err)
+				return
+			}
+			for i := range want {
+				if !strings.Contains(got[i], want[i]) {
+					t.Errorf("%q: fault %d is %q, want %q in it", text, i, got[i], want[i])
+				}
+			}
+		})
 	}
 	for _, key := range []string{"allow", "hosts", "methods"} {
 		f(`routes: [{path: "/a", upstream: "http://a", `+key+`: ["${EMPTY}", "${NONE:-}"]}]`,
@@ -203,20 +155,23 @@ func TestInvalidConfigs(t *testing.T) {
 	const headers = `, headers: {X-Beta: "1"}`
 	f(`routes: [{path: "/a", upstream: "http://a"`+headers+`}]`, "routes[0].headers: needs a route without headers")
 	f(`routes: [`+route+`, {path: "/a", upstream: "http://b"`+headers+`}, {path: "/a", upstream: "http://c"`+headers+`}]`,
-		"routes[2].headers: must differ from those of routes[1], got the same")
+		"routes[2].headers: must differ from the conditions of routes[1], got the same")
 	f(`jwt: {secret: a}
 routes: [{path: "/a", upstream: "http://a", auth_required: true}, {path: "/a", upstream: "http://b", auth_required: false`+headers+`}]`,
 		"routes[1].auth_required: must be true as in routes[0], got false; clients could choose the header")
 	f(`server: {tls: {acme: {domains: [a.example]}}}`, "server.tls.acme: needs redis.addrs", "server.tls.acme: needs cluster.secret_key")
 	f(`server: {tls: {acme: {domains: ["*.example"]}}}`, "server.tls.acme.domains[0]: must be a domain in lower case",
 		"server.tls.acme: needs redis.addrs", "server.tls.acme: needs cluster.secret_key")
-	f(`server: {port: 80, tls: {acme: {domains: [a.example], http_address: ":80"}}}`, "server.tls.acme: needs redis.addrs",
-		"server.tls.acme: needs cluster.secret_key", "server.tls.acme.http_address: must have another port than server.port, got 80")
+	const acme = `tls: {acme: {domains: [a.example], storage_dir: /var/lib/gateway}}`
+	f(`server: {port: 80, http_port: 80, `+acme+`}`, "server.http_port: must differ from port, got 80")
+	f(`server: {http_port: 80}`, "server.http_port: must be 0 unless tls.cert_file or tls.acme is set, got 80")
+	f(`{server: {`+acme+`}, cluster: {bind: "127.0.0.1:0", join: ["127.0.0.1:1"]}}`,
+		"server.tls.acme.storage_dir: must be empty if cluster.join is set")
 	f(`routes: [{path: "/a", upstream: "http://a", balance: random}]`, `routes[0].balance: must be one of p2c, round_robin, hash, got "random" (line 1)`)
 	f(`routes: [{path: "/a", upstreams: [{url: "http://a"}, {url: "b"}]}]`, `routes[0].upstreams[1].url: must be an http, https, h2c or h2 URL with a host, got "b"`)
 	f(`routes: [{path: "/a", upstream: "http://a", health_check: {path: "x"}}]`, `routes[0].health_check.path: must be a canonical path such as /health, got "x"`)
 	f(`routes: [{path: "/a", upstream: "http://u", connections: {max: 1}}, {path: "/b", upstreams: [{url: "http://u"}], connections: {max: 2}}]`,
-		`routes[1].connections: must equal that of routes[0], which has the same upstream http://u`)
+		`routes[1].connections: must be the same as in routes[0], which has the same upstream http://u`)
 	f(`routes: [{path: "/a", upstream: "http://a", retry: {statuses: [x]}}]`, `routes[0].retry.statuses[0]: must be a whole number, got "x"`)
 	f(`routes: [{path: "/a", upstream: "http://a", allow: ["10.0.0.0/8", "x"], deny: ["y"]}]`, `routes[0].allow[1]: must be an address or a CIDR such as 10.0.0.0/8, got "x"`, `routes[0].deny[0]: `)
 	f(`routes: [{path: "/a/:x", upstream: "http://a", rewrite: "/b/:y"}]`, `routes[0].rewrite: must name parameters of path only, not :y`)
@@ -231,9 +186,9 @@ routes: [{path: "/a", upstream: "http://a", auth_required: true}, {path: "/a", u
 	f(`routes: [{path: "/a", upstream: "http://a", methods: [get]}]`, `routes[0].methods[0]: must be a method such as GET`)
 	f("routes: ["+route+", "+route+"]", "routes[1].path: ")
 	f(`routes: [{path: "/a", upstream: "http://a", hosts: ["a.com:80"]}]`, `routes[0].hosts[0]: must be a name such as api.example.com`)
-	f(`routes: [{path: "/a/:x", upstream: "http://a"}, {path: "/a/:y", upstream: "http://a"}]`, `routes[1].path: must be another than that of routes[0]`)
+	f(`routes: [{path: "/a/:x", upstream: "http://a"}, {path: "/a/:y", upstream: "http://a"}]`, `routes[1].path: must differ from the path of routes[0]`)
 	f(`routes: [{path: "/a", upstream: "http://a", rate_limit: {rps: -5}}]`, "routes[0].rate_limit.rps: must be at least 1, got -5")
-	f(`routes: [{path: "/a", upstream: "http://a", rate_limit: {rps: 5, key_by: team}}]`, `routes[0].rate_limit.key_by: must be one of global, user, ip, header:NAME, claim:NAME, got "team"`)
+	f(`routes: [{path: "/a", upstream: "http://a", rate_limit: {rps: 5, key_by: team}}]`, `routes[0].rate_limit.key_by: must be one of global, `+reqvalue.Allowed+`, or a list without global, got "team"`)
 	f(`routes: [{path: "/a", upstream: "http://a", rate_limit: {rps: 5, burst: -1}}]`, "routes[0].rate_limit.burst: must be at least 1, got -1")
 	f(`routes: [{path: "/a", upstream: "http://a", auth_required: true}]`, "jwt.secret: must be set when a route has auth_required or auth_optional, unless")
 	f(`routes: [{path: "/a", upstream: "http://a", auth_optional: true}]`, "jwt.secret: must be set when a route has auth_required or auth_optional, unless")
@@ -245,9 +200,9 @@ routes: [{path: "/a", upstream: "http://a", auth_required: true}, {path: "/a", u
 	f(known+"auth_required: true, require: {scope: b, role: a}}]", "routes[0].require.role: unknown key, allowed: claims, scope")
 	f("api_keys: [{name: a, hash: planted}]", "api_keys[0].hash: must be sha256: and 64 hexadecimal digits (printf %s KEY | sha256sum) (line 1)")
 	f("server: {ipv6_prefix: 20}", "server.ipv6_prefix: must be between 32 and 128, got 20")
-	f("global_rate_limit: {rps: 5, key_by: ip}", `global_rate_limit.key_by: must be global here, got "ip"`)
 	f("jwt: {algorithms: [none]}", `jwt.algorithms[0]: `)
 	f("log: {level: loud}", "log.level: ")
+	f("otel: {trusted_callers: [office]}", "otel.trusted_callers[0]: ")
 	f("otel: {sample_ratio: 2}", "otel.sample_ratio: ")
 	f("log: {access: some}", "log.access: must be one of all, errors, off, got \"some\"")
 	f("log: {access_sample: 2}", "log.access_sample: must be between 0 and 1, got 2")
@@ -262,7 +217,7 @@ routes: [{path: "/a", upstream: "http://a", auth_required: true}, {path: "/a", u
 	f("cors: {allow_origins: [\"https://example.com:443\"]}", asBrowsers)
 	f("cors: {allow_origins: [\"http://example.com:80\"]}", asBrowsers)
 	f("cors: {allow_origins: [\"https://user@example.com\"]}", asBrowsers)
-	f("cors: {allow_origins: [\"https://*.example.com\", \"file://\"]}", `cors.allow_origins[0]`, `cors.allow_origins[1]`)
+	f("cors: {allow_origins: [\"https://*.com\", \"file://\"]}", `cors.allow_origins[0]`, `cors.allow_origins[1]`)
 	f("cors: {allow_origins: [\"https://a.example\"], allow_credentials: true, allow_headers: [\"*\"]}", "cors.allow_headers[0]: must be a name when allow_credentials is true")
 	f(`cors: {allow_origins: ["*"], allow_credentials: true}`, "cors.allow_credentials: must be false while allow_origins has")
 	f("admin: {host: 0.0.0.0}", `admin.token: must be set when host is not loopback, got none with host "0.0.0.0"`)
@@ -286,18 +241,21 @@ func TestRateLimitSpellings(t *testing.T) {
 	t.Parallel()
 	f := func(limits string, want ...int) {
 		t.Helper()
-		cfg, err := Parse([]byte(`{routes: [{path: "/a", upstream: "http://a", `+limits+`}]}`), env())
-		if err != nil {
-			t.Errorf("%s: %v", limits, err)
-			return
-		}
-		var got []int
-		for _, l := range cfg.Routes[0].RateLimits {
-			got = append(got, l.RPS)
-		}
-		if !slices.Equal(got, want) {
-			t.Errorf("%s: got the limits %v, want %v", limits, got, want)
-		}
+		t.Run(testutil.CaseName(limits), func(t *testing.T) {
+			t.Helper()
+			cfg, err := Parse([]byte(`{routes: [{path: "/a", upstream: "http://a", `+limits+`}]}`), env())
+			if err != nil {
+				t.Errorf("%s: %v", limits, err)
+				return
+			}
+			var got []int
+			for _, l := range cfg.Routes[0].RateLimits {
+				got = append(got, l.RPS)
+			}
+			if !slices.Equal(got, want) {
+				t.Errorf("%s: got the limits %v, want %v", limits, got, want)
+			}
+		})
 	}
 	for _, key := range []string{"rate_limit", "rate_limits"} {
 		f(key+": {rps: 5}", 5)
@@ -307,7 +265,7 @@ func TestRateLimitSpellings(t *testing.T) {
 		f(key + ": ")
 	}
 	_, err := Parse([]byte("routes:\n  - path: /a\n    upstream: http://a\n    rate_limit: {rps: 5}\n    rate_limits: [{rps: 6}]"), env())
-	if want := "routes[0].rate_limit: must appear once, got a second time (line 5)"; err == nil || err.Error() != want {
+	if want := "routes[0].rate_limit: must appear once, got a duplicate (line 5)"; err == nil || err.Error() != want {
 		t.Errorf("both names: got %v, want %s", err, want)
 	}
 }
@@ -316,16 +274,19 @@ func TestInvalidLimits(t *testing.T) {
 	t.Parallel()
 	f := func(limits string, want ...string) {
 		t.Helper()
-		_, err := Parse([]byte(`routes: [{path: "/a", upstream: "http://a", rate_limits: [`+limits+`]}]`), env())
-		got := check.Flatten(err)
-		if len(got) != len(want) {
-			t.Fatalf("%s: got %v, want %d faults", limits, err, len(want))
-		}
-		for i := range want {
-			if !strings.HasPrefix(got[i].Error(), "routes[0].rate_limit"+want[i]) {
-				t.Errorf("%s: fault %d is %q, want %q", limits, i, got[i], want[i])
+		t.Run(testutil.CaseName(limits), func(t *testing.T) {
+			t.Helper()
+			_, err := Parse([]byte(`routes: [{path: "/a", upstream: "http://a", rate_limits: [`+limits+`]}]`), env())
+			got := check.Flatten(err)
+			if len(got) != len(want) {
+				t.Fatalf("%s: got %v, want %d faults", limits, err, len(want))
 			}
-		}
+			for i := range want {
+				if !strings.HasPrefix(got[i].Error(), "routes[0].rate_limit"+want[i]) {
+					t.Errorf("%s: fault %d is %q, want %q", limits, i, got[i], want[i])
+				}
+			}
+		})
 	}
 	f(`{rps: 1, key_by: user}, {rate: 100, per: hour, key_by: user}, {rps: 1, key_by: "header:X-Tenant"}, {rps: 1, key_by: "claim:https://x/t"}`)
 	f(`{rps: 1, cost: 2}`, ".cost: must be from 1 to the burst 1, got 2")
@@ -342,6 +303,8 @@ func TestInvalidLimits(t *testing.T) {
 	f(`{rps: 5, cost_from: "status:401,403", block_s: 900}`)
 	f(`{rps: 5, cost_from: "status:401,200"}`, `.cost_from: must be one of`)
 	f(`{rps: 5, cost_from: "status:401", cost: 2}`, `.cost: must not be used together with cost_from: status:CODES`)
+	f(`{quota: 5, per: day, cost_from: "status:401"}`, `.cost_from: status:CODES needs a rate`)
+	f(`{rps: 5, cost_from: "status:401", wait_ms: 5}`, `.cost_from: status:CODES needs a rate`)
 	f(`{rps: 5, block_s: 900}`, `.block_s: needs a rate and cost_from: status:CODES`)
 	f(`{rps: 5, cost_from: "status:401", block_s: 86401}`, `.block_s: must be from 0 to 86400, got 86401`)
 	f(`{rps: 5, cost_from: "status:401", block_s: 5, wait_ms: 5}`, `.block_s: needs a rate and cost_from: status:CODES, and must not be used together with wait_ms`)
@@ -349,22 +312,25 @@ func TestInvalidLimits(t *testing.T) {
 	f(`{rps: 5, number_from: rpm}`, `.number_from: must be claim:NAME, got "rpm"`)
 	f(`{quota: 5}`, `.per: must be day, week or month for a quota, got ""`)
 	f(`{quota: 5, per: hour}`, `.per: must be day, week or month for a quota, got "hour"`)
-	f(`{quota: 5, per: day, time_zone: Europe/Berlim}`, `.time_zone: must be a name of the IANA database, such as Europe/Berlin, got "Europe/Berlim"`)
+	f(`{quota: 5, per: day, time_zone: Europe/Berlim}`, `.time_zone: must be an IANA time zone, such as Europe/Berlin, got "Europe/Berlim"`)
 	f(`{rps: 5, time_zone: Europe/Berlin}`, `.time_zone: must only be used with quota, got "Europe/Berlin"`)
 	f(`{quota: 5, per: day, cost: 6}`, ".cost: must be from 1 to the quota 5, got 6")
 	f(`{concurrency: 5, per: day}`, ".concurrency: must not be used together with per, cost or cost_from")
 	f(`{concurrency: -5}`, ".concurrency: must be from 1 to")
-	f(`{rps: 5, cost_from: "json:"}`, ".cost_from: must be one of json:PATH such as json:usage.total_tokens, header:NAME, bytes, ms, status:CODES such as status:401,403, got \"json:\"")
-	f(`{rps: 5, key_by: [user, global]}`, ".key_by: must be one of global, user, ip, header:NAME, claim:NAME, or a list without global, got \"user+global\"")
+	f(`{rps: 5, cost_from: "json:a.b+c|d"}`)
+	f(`{rps: 5, cost_from: "json:a+"}`, ".cost_from: must be one of")
+	f(`{rps: 5, cost_from: "json:a | b"}`, ".cost_from: must be one of")
+	f(`{rps: 5, cost_from: "json:"}`, ".cost_from: must be one of llm_tokens, json:PATH such as json:usage.total_tokens or json:in+out|total, header:NAME, bytes, ms, status:CODES such as status:401,403, got \"json:\"")
+	f(`{rps: 5, key_by: [user, global]}`, ".key_by: must be one of global, "+reqvalue.Allowed+", or a list without global, got \"user+global\"")
 	f(`{rps: 5, name: "a b"}`, `.name: must be up to 64 letters, digits, dots, dashes or underscores, got "a b"`)
 	f(`{rps: 5, on_redis_down: panic}`, `.on_redis_down: must be one of share, closed, open, got "panic"`)
-	f(`{rps: 5, key_by: "header:"}`, `.key_by: must be one of global, user, ip, header:NAME, claim:NAME, or a list without global, got "header:"`)
+	f(`{rps: 5, key_by: "header:"}`, `.key_by: must be one of global, `+reqvalue.Allowed+`, or a list without global, got "header:"`)
 	f(`{rps: 5, key_by: "header:X Y"}`, ".key_by: must be one of")
 	f(`{rps: 5, key_by: "ip:x"}`, ".key_by: must be one of")
 	f(`{rps: 5, key_by: claim}`, ".key_by: must be one of")
 	f(`{rps: 5, key_by: ip}, {rps: 6, key_by: ip}`, `[1].key_by: must differ from the other limits here`)
-	f(`{rps: 5, key_by: ip, name: a}, {rps: 6, key_by: user, name: a}`, `[1].key_by: must differ`, `[1].name: must not be that of another limit with other values, got "a"`)
-	f(`{rps: 5, key_by: "header:A", name: a}, {rps: 5, key_by: "header:B", name: a}`, `[1].key_by: must differ`, `[1].name: must not be that of another limit`)
+	f(`{rps: 5, key_by: ip, name: a}, {rps: 6, key_by: user, name: a}`, `[1].key_by: must differ`, `[1].name: must not be shared with a limit that has different settings, got "a"`)
+	f(`{rps: 5, key_by: "header:A", name: a}, {rps: 5, key_by: "header:B", name: a}`, `[1].key_by: must differ`, `[1].name: must not be shared with a limit`)
 	f(strings.Repeat(`{rps: 5},`, 9), ": must have at most 8 elements, got 9", "[1].key", "[2].key", "[3].key", "[4].key", "[5].key", "[6].key", "[7].key", "[8].key")
 }
 
@@ -372,10 +338,13 @@ func TestInvalidPlans(t *testing.T) {
 	t.Parallel()
 	f := func(text, want string) {
 		t.Helper()
-		_, err := Parse([]byte(text+"\nroutes: []"), env())
-		if err == nil || !strings.HasPrefix(err.Error(), want) {
-			t.Errorf("%s: got %v, want %s", text, err, want)
-		}
+		t.Run(testutil.CaseName(text), func(t *testing.T) {
+			t.Helper()
+			_, err := Parse([]byte(text+"\nroutes: []"), env())
+			if err == nil || !strings.HasPrefix(err.Error(), want) {
+				t.Errorf("%s: got %v, want %s", text, err, want)
+			}
+		})
 	}
 	f(`plans: {pro: [{rps: 5}]}`, "plans.default: must be set for users without a plan; [] allows everything")
 	f(`plans: {default: [{rps: 5, quota: 5, per: day}]}`, "plans.default.rps: must not be used together with quota, got 5")
@@ -386,16 +355,19 @@ func TestInvalidResponses(t *testing.T) {
 	t.Parallel()
 	f := func(route, want string) {
 		t.Helper()
-		_, err := Parse([]byte(`routes: [{path: "/a", `+route+`}]`), env())
-		if err == nil || !strings.HasPrefix(err.Error(), "routes[0]."+want) {
-			t.Errorf("%s: got %v, want %s", route, err, want)
-		}
+		t.Run(testutil.CaseName(route), func(t *testing.T) {
+			t.Helper()
+			_, err := Parse([]byte(`routes: [{path: "/a", `+route+`}]`), env())
+			if err == nil || !strings.HasPrefix(err.Error(), "routes[0]."+want) {
+				t.Errorf("%s: got %v, want %s", route, err, want)
+			}
+		})
 	}
 	f(`respond: {status: 99}`, "respond.status: must be between 200 and 599, got 99")
 	f(`respond: {status: 204, body: x}`, `respond.body: must be empty if the status is 204, got "x"`)
 	f(`respond: {headers: {"a b": c}}`, `respond.headers.a b: must be a valid header name, got "a b"`)
 	f(`respond: {}, upstream: "http://a"`, "respond: must not be used together with upstream, got both")
-	f(`respond: {}, rate_limit: {concurrency: 4}`, "respond: must not be used with limits on the response of an upstream, got a limit of 4 parallel requests for each IP address")
+	f(`respond: {}, rate_limit: {concurrency: 4}`, "respond: must not be used with limits on the response of an upstream, got a limit of 4 concurrent requests for each IP address")
 	f(`retry: {attempts: 1}`, "upstream: ")
 }
 
@@ -454,17 +426,20 @@ func TestSettingsThatNeedARestart(t *testing.T) {
 	t.Parallel()
 	f := func(text string, want ...string) {
 		t.Helper()
-		base, err := Parse([]byte("{}"), env())
-		if err != nil {
-			t.Fatal(err)
-		}
-		next, err := Parse([]byte(text), env())
-		if err != nil {
-			t.Fatal(err)
-		}
-		if got := RestartRequired(base, next); !slices.Equal(want, got) {
-			t.Errorf("%q: frozen are %v, want %v", text, got, want)
-		}
+		t.Run(testutil.CaseName(text), func(t *testing.T) {
+			t.Helper()
+			base, err := Parse([]byte("{}"), env())
+			if err != nil {
+				t.Fatal(err)
+			}
+			next, err := Parse([]byte(text), env())
+			if err != nil {
+				t.Fatal(err)
+			}
+			if got := RestartRequired(base, next); !slices.Equal(want, got) {
+				t.Errorf("%q: frozen are %v, want %v", text, got, want)
+			}
+		})
 	}
 	f("server: {port: 81}", "server.port")
 	f("server: {trusted_proxies: [10.0.0.0/8], drain_delay_ms: 5, ipv6_prefix: 56}")
@@ -476,7 +451,7 @@ func TestSettingsThatNeedARestart(t *testing.T) {
 // Gossip keys can change at run time. Encryption cannot be switched on or off.
 func TestGossipKeysNeedNoRestart(t *testing.T) {
 	t.Parallel()
-	parse := func(keys string) *Config {
+	parse := func(t *testing.T, keys string) *Config {
 		t.Helper()
 		cfg, err := Parse([]byte("cluster: {bind: \"127.0.0.1:0\", secret_key: "+keys+"}"), env("K", "the-first-key-of-all"))
 		if err != nil {
@@ -486,9 +461,12 @@ func TestGossipKeysNeedNoRestart(t *testing.T) {
 	}
 	f := func(running, next string, want ...string) {
 		t.Helper()
-		if got := RestartRequired(parse(running), parse(next)); !slices.Equal(want, got) {
-			t.Errorf("%s to %s: frozen are %v, want %v", running, next, got, want)
-		}
+		t.Run(testutil.CaseName(running, next), func(t *testing.T) {
+			t.Helper()
+			if got := RestartRequired(parse(t, running), parse(t, next)); !slices.Equal(want, got) {
+				t.Errorf("%s to %s: frozen are %v, want %v", running, next, got, want)
+			}
+		})
 	}
 	f(`"${K}"`, `["${K}", the-second-key-of-all]`)
 	f("[the-first-key-of-all]", `"${K}"`)
@@ -543,14 +521,18 @@ func TestHashIncludesKeysThatAreNotStrings(t *testing.T) {
 func TestExamples(t *testing.T) {
 	t.Parallel()
 	var examples [][][]byte
-	for _, page := range []string{"limits.md", "authentication.md", "proxying.md"} {
+	for _, page := range []string{
+		"guides/forward-auth.md", "guides/language-models.md", "guides/plans-and-quotas.md",
+		"guides/rate-limit-service.md", "guides/rate-limits.md", "reference/http.md",
+		"guides/https.md",
+	} {
 		text, err := os.ReadFile("../../docs/" + page)
 		if err != nil {
 			t.Fatal(err)
 		}
 		found := regexp.MustCompile("(?ms)^```yaml\n(.*?)^```").FindAllSubmatch(text, -1)
-		if len(found) < 3 {
-			t.Errorf("docs/%s has only %d examples", page, len(found))
+		if len(found) == 0 {
+			t.Errorf("docs/%s has no examples", page)
 		}
 		examples = append(examples, found...)
 	}

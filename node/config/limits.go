@@ -12,9 +12,10 @@ import (
 	"github.com/go-api-gateway-pro/gateway/limiter"
 )
 
-// LimitClaims returns the names of the claims that limits use as keys, and the one that selects a plan.
+// LimitClaims returns the names of the claims that limits and other request values use, and the one that
+// selects a plan.
 func (c *Config) LimitClaims() []string {
-	var names []string
+	names := c.valueClaims()
 	if len(c.Plans) > 0 {
 		names = append(names, PlanClaim)
 	}
@@ -26,14 +27,6 @@ func (c *Config) LimitClaims() []string {
 		}
 	}
 	return names
-}
-
-func (l *RateLimit) validateGlobal() error {
-	err := l.Validate()
-	if l.KeyBy.String() != limiter.ScopeGlobal {
-		err = errors.Join(err, fmt.Errorf("key_by: must be global here, got %q", l.KeyBy.String()))
-	}
-	return err
 }
 
 // validatePlans checks the limits of all plans.
@@ -103,7 +96,7 @@ func (c *Config) validateNames() error {
 	for _, l := range c.allLimits() {
 		name, limit := l.config.Name, values{l.config.Limit(""), l.config.KeyBy.String()}
 		if known, ok := first[name]; name != "" && ok && !reflect.DeepEqual(known, limit) {
-			errs = append(errs, fmt.Errorf("%s.name: must not be that of another limit with other values, got %q", l.path, name))
+			errs = append(errs, fmt.Errorf("%s.name: must not be shared with a limit that has different settings, got %q", l.path, name))
 			continue
 		}
 		first[name] = limit

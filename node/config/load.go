@@ -24,6 +24,30 @@ func Load(path string, lookup strictyaml.Lookup) (*Config, error) {
 	return load(text, lookup, func(*Config) {})
 }
 
+// LoadWithoutEnvironment is [Load] for a machine without the secrets, such as a CI runner. Variables get
+// their defaults. Values that need other variables are not checked, and neither are missing files. The
+// result must not be run.
+func LoadWithoutEnvironment(path string) (*Config, error) {
+	text, err := configfile.ReadRaw(path)
+	if err != nil {
+		return nil, err
+	}
+	return ParseIncomplete(text, nil)
+}
+
+// ParseIncomplete is [Parse], except that files may be missing, and that values whose variables are not set become
+// placeholders. With a nil lookup, no variable is set. The result must not be run.
+func ParseIncomplete(text []byte, lookup strictyaml.Lookup) (*Config, error) {
+	vars := variables{lookup: lookup, allowsUnset: true}
+	return parseConfig(text, vars, func(c *Config) error {
+		if _, isIncluded := c.source.Positions["api_keys"]; c.APIKeysFile != "" && !isIncluded {
+			_, key := auth.NewAPIKey("placeholder") // otherwise routes would seem to have no way to authenticate
+			c.APIKeys = append(c.APIKeys, key)
+		}
+		return c.JWT.CheckKeyFiles()
+	})
+}
+
 // LoadServer reads only the server section of a file. What is invalid keeps its default, because the file may have been
 // changed since the node started.
 func LoadServer(path string) (Server, error) {
@@ -31,9 +55,10 @@ func LoadServer(path string) (Server, error) {
 	if err != nil {
 		return Server{}, &strictyaml.Problem{Text: fmt.Sprintf("cannot read the configuration: %v", err)}
 	}
-	cfg := Default()
-	if document, _ := decode(text, os.LookupEnv, &cfg); document == nil { // it is no YAML, but maybe this section alone is
-		_, _ = decode(serverSection.Find(text), os.LookupEnv, &cfg)
+	cfg, vars := Default(), variables{lookup: os.LookupEnv}
+	if document, _ := decode(text, vars, &cfg); document == nil {
+		// It is not valid YAML, but maybe this section alone is.
+		_, _ = decode(serverSection.Find(text), vars, &cfg)
 	}
 	return cfg.Server, nil
 }
@@ -41,8 +66,8 @@ func LoadServer(path string) (Server, error) {
 // serverSection matches the section up to the next line that is not indented.
 var serverSection = regexp.MustCompile(`(?m)^server:.*(?:\n[ \t#].*|\n)*`)
 
-// LoadText is [Load] for the text that a node uses. It ignores invalid API keys with a warning. Otherwise one of them could prevent
-// the start of a node, and the removal of another key.
+// LoadText is [Load] for the text that a node uses. It ignores invalid API keys with a warning. Otherwise one of them
+// could prevent the start of a node, and the removal of another key.
 func LoadText(text []byte, lookup strictyaml.Lookup) (*Config, error) {
 	return load(text, lookup, func(c *Config) {
 		var err error
@@ -56,18 +81,20 @@ func load(text []byte, lookup strictyaml.Lookup, change func(*Config)) (*Config,
 		lookup = os.LookupEnv
 	}
 	environment, _ := lookup("GATEWAY_ENV")
-	return parseConfig(text, lookup, func(c *Config) error {
+	return parseConfig(text, variables{lookup: lookup}, func(c *Config) error {
 		change(c)
-		if environment != "production" {
+		if c.isProduction = environment == "production"; !c.isProduction {
 			return c.JWT.CheckKeyFiles()
 		}
 		return errors.Join(c.JWT.CheckKeyFiles(), c.rejectWeakSecrets())
 	})
 }
 
-// Relocate replaces the positions in a merged text by those in the pushed text.
+// Relocate maps positions in a merged text to positions in the pushed text.
 func Relocate(err error, pushed []byte) error {
-	source, _ := decode(pushed, func(string) (string, bool) { return "", true }, &Config{}) // only the positions are needed
+	var cfg Config
+	empty := variables{lookup: func(string) (string, bool) { return "", true }}
+	source, _ := decode(pushed, empty, &cfg) // only the positions are needed
 	errs := check.Flatten(err)
 	for _, e := range errs {
 		if p, ok := errors.AsType[*strictyaml.Problem](e); ok {
@@ -75,6 +102,7 @@ func Relocate(err error, pushed []byte) error {
 		}
 	}
 	if source != nil {
+		cfg.inherit(source)
 		source.Locate(errs)
 	}
 	return errors.Join(errs...)
@@ -93,7 +121,8 @@ func (c *Config) rejectWeakSecrets() error {
 		errs = append(errs, errors.New(weak.Path+": must be strong when GATEWAY_ENV=production: "+weak.Reason))
 	}
 	for _, path := range c.JWT.InsecureJWKS() {
-		errs = append(errs, errors.New(path+": must be https when GATEWAY_ENV=production, got http"))
+		errs = append(errs, errors.New(path+": must be https when GATEWAY_ENV=production, got http; "+
+			"in a network that you trust, set jwks_allow_http: true"))
 	}
 	if c.Admin.Token == devAdminToken {
 		errs = append(errs, errors.New("admin.token: must not be the public default when GATEWAY_ENV=production"))
@@ -117,12 +146,16 @@ func (c *Config) Warnings() []string {
 		warnings = append(warnings, err.Error()+": this key is ignored.")
 	}
 	for _, path := range c.JWT.InsecureJWKS() {
-		warnings = append(warnings, path+" is not https: an attacker on the network can replace the keys.")
+		warnings = append(warnings, path+" is not https: an attacker on the network can replace the keys. "+
+			"Inside a cluster that you trust, set jwks_allow_http.")
 	}
-	hasRedis := slices.ContainsFunc(c.Redis.Addrs, func(addr string) bool { return addr != "" })
 	for _, l := range c.allLimits() {
-		if l.config.Quota > 0 && !hasRedis {
-			warnings = append(warnings, l.path+": the quota starts again when the node restarts, because redis.addrs is empty.")
+		if l.config.Quota > 0 && !c.Redis.Enabled() {
+			warnings = append(warnings, l.path+": the quota resets when the node restarts, because redis.addrs and redis.url are empty.")
+		}
+		if mode := l.config.OnRedisDown; (mode == limiter.DownOpen || mode == limiter.DownClosed) && !c.Redis.Enabled() {
+			warnings = append(warnings, l.path+".on_redis_down: "+mode+" applies to every request instead of the limit, "+
+				"because redis.addrs and redis.url are empty.")
 		}
 	}
 	for i := range c.Routes {
@@ -132,5 +165,5 @@ func (c *Config) Warnings() []string {
 			warnings = append(warnings, fmt.Sprintf("routes[%d] has a limit for each user, but no authentication: clients are counted by IP address.", i))
 		}
 	}
-	return slices.Concat(warnings, c.loginLoopWarnings(), c.builtinWarnings())
+	return slices.Concat(warnings, c.valueWarnings(), c.loginLoopWarnings(), c.builtinWarnings(), c.routeWarnings())
 }

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node/configfile"
 )
 
@@ -14,13 +15,16 @@ func TestWeakSecretIsRejectedInProduction(t *testing.T) {
 	t.Parallel()
 	f := func(text, env, want string) {
 		t.Helper()
-		lookup := func(name string) (string, bool) { return env, name == "GATEWAY_ENV" }
-		_, err := LoadText([]byte(text), lookup)
-		if got := fmt.Sprint(err); !strings.HasPrefix(got, want) {
-			t.Errorf("%s in %q: got %q, want %q", text, env, got, want)
-		} else if strings.Contains(got, "weak-one") {
-			t.Errorf("the error contains the secret: %s", got)
-		}
+		t.Run(testutil.CaseName(text, env), func(t *testing.T) {
+			t.Helper()
+			lookup := func(name string) (string, bool) { return env, name == "GATEWAY_ENV" }
+			_, err := LoadText([]byte(text), lookup)
+			if got := fmt.Sprint(err); !strings.HasPrefix(got, want) {
+				t.Errorf("%s in %q: got %q, want %q", text, env, got, want)
+			} else if strings.Contains(got, "weak-one") {
+				t.Errorf("the error contains the secret: %s", got)
+			}
+		})
 	}
 	const strong = "a-secret-of-more-than-thirty-two-bytes"
 	f("jwt: {secret: "+auth.DevSecret+"}", "production", "jwt.secret: must be strong when GATEWAY_ENV=production: is the public default")
@@ -36,6 +40,7 @@ func TestWeakSecretIsRejectedInProduction(t *testing.T) {
 	f("jwt: {secret: "+auth.DevSecret+"}", "development", "<nil>")
 	f("jwt: {jwks_url: http://id.example/keys, algorithms: [RS256]}", "production", "jwt.jwks_url: must be https when GATEWAY_ENV=production")
 	f("jwt: {jwks_url: http://id.example/keys, algorithms: [RS256]}", "", "<nil>")
+	f("jwt: {jwks_url: http://id.example/keys, jwks_allow_http: true, algorithms: [RS256]}", "production", "<nil>")
 	f("jwt: {public_key_file: /does/not/exist, algorithms: [RS256]}", "", "jwt.public_key_file: ")
 }
 
@@ -64,13 +69,16 @@ func TestWarnings(t *testing.T) {
 	t.Parallel()
 	f := func(text, want string) {
 		t.Helper()
-		c, err := LoadText([]byte(text), nil)
-		if err != nil {
-			t.Fatalf("%s: %v", text, err)
-		}
-		if got := strings.Join(c.Warnings(), "\n"); !strings.HasPrefix(got, want) || (want == "") != (got == "") {
-			t.Errorf("%s: got warnings %q, want %q", text, got, want)
-		}
+		t.Run(testutil.CaseName(text), func(t *testing.T) {
+			t.Helper()
+			c, err := LoadText([]byte(text), nil)
+			if err != nil {
+				t.Fatalf("%s: %v", text, err)
+			}
+			if got := strings.Join(c.Warnings(), "\n"); !strings.HasPrefix(got, want) || (want == "") != (got == "") {
+				t.Errorf("%s: got warnings %q, want %q", text, got, want)
+			}
+		})
 	}
 	const (
 		public  = "routes: [{path: /a, upstream: 'http://a', rate_limit: {rps: 5, key_by: user}"
@@ -83,10 +91,7 @@ func TestWarnings(t *testing.T) {
 	f(public+", middleware: [names_the_user]}]", "")
 	f(public+", "+service+"}]", "")
 	f(service+"\n"+public+", forward_auth: {url: 'off'}}]", warning)
-	f("redis: {addrs: []}\nroutes: [{path: /a, upstream: 'http://a', rate_limit: {quota: 5, per: day}}]", "routes[0].rate_limit: the quota starts again")
-	f("routes: [{path: '/*', upstream: 'http://a'}, {path: '/docs/*', upstream: 'http://a'}]",
-		"routes[0] does not get /health, /ready, /metrics, /openapi.json, because the gateway responds itself.")
-	f("routes: [{path: '/*', hosts: [a], upstream: 'http://a'}]", "routes[0] does not get /ready, because the gateway responds itself. Add a route for")
+	f("redis: {addrs: []}\nroutes: [{path: /a, upstream: 'http://a', rate_limit: {quota: 5, per: day}}]", "routes[0].rate_limit: the quota resets")
 	f("routes: [{path: '/health', upstream: 'http://a'}]", "routes[0] replaces /health of the gateway")
 	// Clients can only log in if the login pages need no login.
 	f(service+"\nroutes: [{path: '/oauth2/*', upstream: 'http://login', forward_auth: {url: 'off'}}, {path: '/a', hosts: [b], upstream: 'http://a'}]", "")
@@ -96,7 +101,7 @@ func TestWarnings(t *testing.T) {
 	f("server: {builtin: {ready: admin}}\nadmin: {host: 127.0.0.1}", "server.builtin.ready is admin, but other machines cannot reach the admin port")
 }
 
-// The line number is that of the pushed text, not of the node's file.
+// The line number refers to the pushed text, not to the node's file.
 func TestErrorsNameTheLineOfThePush(t *testing.T) {
 	t.Parallel()
 	pushed := "routes:\n  - path: /x\n    upstream: http://127.0.0.1:1\n    rate_limit:\n      rps: 0\n    colour: red\njwt:\ncors:\n"
@@ -110,5 +115,28 @@ func TestErrorsNameTheLineOfThePush(t *testing.T) {
 		if !strings.Contains(got, want) {
 			t.Errorf("got %s\nwant %q", got, want)
 		}
+	}
+}
+
+func TestOnRedisDownWithoutRedisIsAWarning(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		name, mode, redis string
+		warns             bool
+	}{
+		{"open", "open", "", true},
+		{"closed", "closed", "", true},
+		{"share", "share", "", false},
+		{"with Redis", "open", "redis: {addrs: [redis:6379]}", false},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			cfg, err := LoadText([]byte("global_rate_limit: {rps: 1, on_redis_down: "+c.mode+"}\n"+c.redis), env())
+			if err != nil {
+				t.Fatal(err)
+			}
+			if got := strings.Join(cfg.Warnings(), "\n"); strings.Contains(got, "global_rate_limit.on_redis_down") != c.warns {
+				t.Errorf("got the warnings %q", got)
+			}
+		})
 	}
 }

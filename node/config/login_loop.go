@@ -12,7 +12,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
 
-// authService returns the URL of the service that decides about the requests of a route, or "" if there is none.
+// authService returns the URL of the route's authorization service, or "" if there is none.
 func (c *Config) authService(r *Route) string {
 	service := cmp.Or(r.ForwardAuth, c.ForwardAuth)
 	if service == nil || service.URL == forwardauth.Off {
@@ -21,8 +21,8 @@ func (c *Config) authService(r *Route) string {
 	return service.URL
 }
 
-// loginLoopWarnings names login pages that only users who are logged in can open. The usual cause is a route with hosts: it wins over
-// the route of the login pages, which has none.
+// loginLoopWarnings names login pages that only users who are logged in can open. The usual cause is a route with
+// hosts: it wins over the route of the login pages, which has none.
 func (c *Config) loginLoopWarnings() []string {
 	routes, err := router.New(c.Matches())
 	if err != nil {
@@ -43,10 +43,10 @@ func (c *Config) loginLoopWarnings() []string {
 		}
 		server := serverOf(upstreams[service].URL)
 		for _, host := range c.hostsOf(login) {
-			used, err := routes.Match("GET", host, cmp.Or(strings.TrimSuffix(login.Path, "/*"), "/"))
+			used, err := routes.Match("GET", host, cmp.Or(strings.TrimSuffix(login.Path[0], "/*"), "/"))
 			if err == nil && serverOf(c.authService(&c.Routes[used])) == server {
-				warnings = append(warnings, fmt.Sprintf("routes[%d] asks %s about requests for %s%s, its own login pages: clients are redirected there without end. "+
-					"Add a route for them with the same hosts and forward_auth: {url: \"off\"}.", used, c.authService(&c.Routes[used]), host, login.Path))
+				warnings = append(warnings, fmt.Sprintf("routes[%d] asks %s about requests for %s%s, its own login pages: clients end up in a redirect loop. "+
+					"Add a route for them with the same hosts and forward_auth: {url: \"off\"}.", used, c.authService(&c.Routes[used]), host, login.Path[0]))
 			}
 		}
 	}

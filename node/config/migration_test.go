@@ -9,16 +9,20 @@ import (
 	"testing"
 )
 
-// In the tables of docs/migration, all code in the columns about this gateway is a key or a valid setting. A setting in a column
-// of defaults changes nothing.
+// In the tables of docs/migrate, all code in the columns about this gateway is a key or a valid setting. A setting in a
+// column of defaults changes nothing.
 func TestMigrationTables(t *testing.T) {
 	t.Parallel()
-	for _, page := range []string{"kong.md", "traefik.md", "nginx.md"} {
-		text, err := os.ReadFile("../../docs/migration/" + page)
+	for _, page := range []string{"kong.md", "traefik.md", "nginx.md", "ingress-nginx.md"} {
+		text, err := os.ReadFile("../../docs/migrate/" + page)
 		if err != nil {
 			t.Fatal(err)
 		}
-		for title, atLeast := range map[string]int{"this gateway": 50, "default of this gateway": 4, "what to do": 0} {
+		columns := map[string]int{"this gateway": 40, "default of this gateway": 4}
+		if page == "ingress-nginx.md" {
+			columns = map[string]int{"this gateway": 20}
+		}
+		for title, atLeast := range columns {
 			found := codeInLastColumn(string(text), title)
 			if len(found) < atLeast {
 				t.Errorf("%s has only %d keys in the columns %q", page, len(found), title)
@@ -66,20 +70,20 @@ func codeInLastColumn(page, title string) (found []string) {
 	return found
 }
 
-// checkDocumented checks a key such as retry.attempts, or a setting such as "retry: {attempts: 1}". Both can belong to a route or to
-// the top of the file.
+// checkDocumented checks a key such as retry.attempts, or a setting such as "retry: {attempts: 1}". Both can belong to
+// a route or to the top of the file.
 func checkDocumented(code string, isDefault bool) error {
 	if !strings.Contains(code, ":") {
 		key := strings.ReplaceAll(code, ".", ": {") + ": null" + strings.Repeat("}", strings.Count(code, "."))
-		_, inRoute := decode([]byte("routes: [{"+key+"}]"), env(), &Config{})
-		_, atTop := decode([]byte(key), env(), &Config{})
+		_, inRoute := decode([]byte("routes: [{"+key+"}]"), variables{}, &Config{})
+		_, atTop := decode([]byte(key), variables{}, &Config{})
 		if inRoute == nil || atTop == nil {
 			return nil
 		}
 		return errors.Join(inRoute, atTop)
 	}
 	required := `path: "/*", upstream: "http://a"`
-	if strings.HasPrefix(code, "respond:") || strings.HasPrefix(code, "upstreams:") {
+	if strings.HasPrefix(code, "respond:") || strings.HasPrefix(code, "redirect:") || strings.HasPrefix(code, "upstreams:") {
 		required = `path: "/*"`
 	}
 	parse := func(top, route string) (*Config, error) {

@@ -13,7 +13,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
+	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
 	"github.com/go-api-gateway-pro/gateway/limiter"
+	"github.com/go-api-gateway-pro/gateway/node/meter"
 )
 
 const (
@@ -27,7 +29,7 @@ const MaxLimits = 8
 // PlanClaim is the claim that selects a plan.
 const PlanClaim = "plan"
 
-// DefaultPlan is the plan of users without the claim, or with one that is no plan.
+// DefaultPlan is the plan of users without the claim, or with an unknown plan.
 const DefaultPlan = "default"
 
 // RateLimit configures a limit of one of three kinds:
@@ -45,12 +47,13 @@ type RateLimit struct {
 	TimeZone    string `yaml:"time_zone"` // where the days of a quota begin, such as Europe/Berlin; empty: UTC
 	Burst       int    `yaml:"burst"`     // 0: the same as RPS or Rate
 	Cost        int    `yaml:"cost"`      // tokens for each request; 0: 1
-	// CostFrom says where a response contains the real cost: json:PATH, header:NAME, bytes or ms. Cost is reserved until then.
-	// With status:401,403, only requests that fail with one of these codes cost something.
+	// CostFrom says where a response contains the real cost: llm_tokens, json:PATH, header:NAME, bytes or ms. Cost is
+	// reserved until then. With status:401,403, only requests that fail with one of these codes cost something.
 	CostFrom string `yaml:"cost_from"`
-	// BlockS is for how many seconds a caller is rejected after as many failed requests as Burst. Needs cost_from: status:CODES.
+	// BlockS is the lockout in seconds after Burst failed requests. Needs cost_from: status:CODES.
 	BlockS int `yaml:"block_s"`
-	// NumberFrom is a claim, as claim:NAME, with the number of this caller. It replaces RPS, Rate, Quota or Concurrency.
+	// NumberFrom is a claim, as claim:NAME, that holds this caller's own limit. It replaces RPS, Rate, Quota or
+	// Concurrency.
 	NumberFrom string `yaml:"number_from"`
 	// Except are the networks or addresses of clients to which the limit does not apply.
 	Except []string `yaml:"except"`
@@ -69,8 +72,8 @@ type RateLimits []RateLimit
 // OneOrMany allows a single limit without a list.
 func (RateLimits) OneOrMany() {}
 
-// KeyBy says who has a bucket of their own: global, user, ip, header:NAME or claim:NAME. Several mean each combination. The
-// default is ip, global for global_rate_limit, and user in a plan.
+// KeyBy selects the bucket key: global, or a [reqvalue.Name]. With several, each combination has a bucket. The default
+// is ip, global for global_rate_limit, and user in a plan.
 type KeyBy []string
 
 // OneOrMany allows a single value without brackets.
@@ -79,21 +82,24 @@ func (KeyBy) OneOrMany() {}
 // String returns the keys as in "user+header:X-Tool".
 func (k KeyBy) String() string { return strings.Join(k, "+") }
 
-// Scope returns the kind of the first key.
+// Scope returns the kind of the first key. All values that clients choose themselves count as headers.
 func (k KeyBy) Scope() string {
 	if len(k) == 0 {
 		return ""
 	}
-	scope, _, _ := strings.Cut(k[0], ":")
-	return scope
+	switch scope, _, _ := strings.Cut(k[0], ":"); scope {
+	case limiter.ScopeGlobal, limiter.ScopeUser, limiter.ScopeIP, limiter.ScopeClaim:
+		return scope
+	}
+	return limiter.ScopeHeader
 }
 
-// Limit returns the limit for package limiter. owner is the ID of its route or plan; limits with a name do not depend on it.
+// Limit returns the limit for package limiter. owner is the ID of its route or plan; limits with a name do
+// not depend on it.
 func (l *RateLimit) Limit(owner string) limiter.Limit {
 	limit := limiter.Limit{
 		ID: owner, Name: l.Name, Scope: l.KeyBy.Scope(), CostFrom: l.CostFrom,
 		Strict: l.Strict, Shadow: l.Shadow, OnRedisDown: l.OnRedisDown, Wait: time.Duration(l.WaitMS) * time.Millisecond,
-		Failures: len(l.FailureCodes()) > 0, Block: time.Duration(l.BlockS) * time.Second,
 	}
 	if suffix := l.idSuffix(); l.Name != "" {
 		limit.ID = suffix
@@ -139,7 +145,7 @@ func (l *RateLimit) String() string {
 	if l.CostFrom != "" {
 		what = "tokens"
 	}
-	if limit.Failures {
+	if l.FailureCodes() != nil {
 		what = "failed requests"
 	}
 	keys := slices.Clone(l.KeyBy)
@@ -154,7 +160,7 @@ func (l *RateLimit) String() string {
 	case limiter.Quota:
 		return fmt.Sprintf("%d %s in each calendar %s%s", limit.Capacity, what, l.Per, each)
 	case limiter.Concurrency:
-		return fmt.Sprintf("%d parallel requests%s", limit.Capacity, each)
+		return fmt.Sprintf("%d concurrent requests%s", limit.Capacity, each)
 	}
 	return fmt.Sprintf("%d %s per %s%s, burst %d", limit.Rate, what, l.unit(), each, limit.Capacity)
 }
@@ -250,8 +256,8 @@ func (l *RateLimit) Validate() error {
 		fail("name: must be up to 64 letters, digits, dots, dashes or underscores, got %q", l.Name)
 	}
 	for _, key := range l.KeyBy {
-		if !isKey(key) || len(l.KeyBy) > 1 && key == limiter.ScopeGlobal {
-			fail("key_by: must be one of global, user, ip, header:NAME, claim:NAME, or a list without global, got %q", l.KeyBy.String())
+		if _, ok := reqvalue.ParseName(key); !ok && l.KeyBy.String() != limiter.ScopeGlobal {
+			fail("key_by: must be one of global, %s, or a list without global, got %q", reqvalue.Allowed, l.KeyBy.String())
 			return errors.Join(errs...)
 		}
 	}
@@ -283,13 +289,13 @@ func (l *RateLimit) validateKind(fail func(format string, args ...any)) {
 			fail("concurrency: must not be used together with quota, got both")
 		}
 		if l.Per != "" || l.Cost > 1 || l.CostFrom != "" {
-			fail("concurrency: must not be used together with per, cost or cost_from, because each request takes one place until it ends")
+			fail("concurrency: must not be used together with per, cost or cost_from, because each request holds one permit until it ends")
 		}
 	}
 	if l.TimeZone != "" && l.Quota == 0 {
 		fail("time_zone: must only be used with quota, got %q", l.TimeZone)
 	} else if _, err := location(l.TimeZone); err != nil {
-		fail("time_zone: must be a name of the IANA database, such as Europe/Berlin, got %q", l.TimeZone)
+		fail("time_zone: must be an IANA time zone, such as Europe/Berlin, got %q", l.TimeZone)
 	}
 }
 
@@ -317,9 +323,9 @@ func (l *RateLimit) rejectRate(kind string, fail func(format string, args ...any
 	}
 }
 
-// validateExceptions checks for whom the limit is another one, or none.
+// validateExceptions checks the per-caller overrides and exemptions.
 func (l *RateLimit) validateExceptions(fail func(format string, args ...any)) {
-	if scope, _, _ := strings.Cut(l.NumberFrom, ":"); l.NumberFrom != "" && (scope != limiter.ScopeClaim || !isKey(l.NumberFrom)) {
+	if name, _ := reqvalue.ParseName(l.NumberFrom); l.NumberFrom != "" && name.Kind != reqvalue.Claim {
 		fail("number_from: must be claim:NAME, got %q", l.NumberFrom)
 	}
 	_, err := clientip.ParseNetworks("except", l.Except)
@@ -337,22 +343,26 @@ func (l *RateLimit) validateWait(fail func(format string, args ...any)) {
 	}
 }
 
+// LLMTokens is the value of cost_from for the usage that language models report.
+const LLMTokens = "llm_tokens"
+
 // validateCostFrom checks where the real cost comes from.
 func (l *RateLimit) validateCostFrom(fail func(format string, args ...any)) {
 	from, name, _ := strings.Cut(l.CostFrom, ":")
 	valid := false
 	switch from {
-	case "", "bytes", "ms":
+	case "", "bytes", "ms", LLMTokens:
 		valid = l.CostFrom == from
 	case "header":
 		valid = httptoken.IsValid(name)
 	case "json":
-		valid = !slices.Contains(strings.Split(name, "."), "")
+		valid = meter.IsValid(name)
 	case "status":
 		valid = len(l.FailureCodes()) > 0
 	}
 	if !valid {
-		fail("cost_from: must be one of json:PATH such as json:usage.total_tokens, header:NAME, bytes, ms, status:CODES such as status:401,403, got %q", l.CostFrom)
+		fail("cost_from: must be one of llm_tokens, json:PATH such as json:usage.total_tokens or json:in+out|total, "+
+			"header:NAME, bytes, ms, status:CODES such as status:401,403, got %q", l.CostFrom)
 	}
 }
 
@@ -377,20 +387,10 @@ func (l *RateLimit) validateBlock(fail func(format string, args ...any)) {
 	if l.BlockS != 0 && (!isRate || l.FailureCodes() == nil || l.WaitMS != 0) {
 		fail("block_s: needs a rate and cost_from: status:CODES, and must not be used together with wait_ms, got %d", l.BlockS)
 	}
+	if l.FailureCodes() != nil && l.BlockS == 0 && (l.Quota != 0 || l.WaitMS != 0) {
+		fail("cost_from: status:CODES needs a rate, such as rate: 10, per: day, and must not be used together with quota or wait_ms, got %q", l.CostFrom)
+	}
 	if l.FailureCodes() != nil && l.Cost > 1 {
 		fail("cost: must not be used together with cost_from: status:CODES, because each failure costs 1, got %d", l.Cost)
-	}
-}
-
-// isKey reports whether a key has a name if it needs one, and none otherwise. Package limiter checks the rest.
-func isKey(key string) bool {
-	scope, name, named := strings.Cut(key, ":")
-	switch scope {
-	case limiter.ScopeHeader:
-		return httptoken.IsValid(name)
-	case limiter.ScopeClaim:
-		return name != "" && len(name) <= 128
-	default:
-		return !named
 	}
 }

@@ -26,9 +26,7 @@ func (r *Route) validateRespond() error {
 	errs := []error{
 		check.Between("respond.status", r.Respond.Status, 200, 599),
 		rewrite.ValidateHeaders("respond.headers", r.Respond.Headers),
-	}
-	if r.URL != "" || len(r.Upstreams) > 0 {
-		errs = append(errs, errors.New("respond: must not be used together with upstream, got both"))
+		r.validateWithoutUpstream("respond"),
 	}
 	if r.Respond.RateLimitService && (r.Respond.Body != "" || len(r.Respond.Headers) > 0 || r.Respond.Status != http.StatusOK) {
 		errs = append(errs, errors.New("respond.rate_limit_service: must not be used together with status, body or headers"))
@@ -36,9 +34,19 @@ func (r *Route) validateRespond() error {
 	if s := r.Respond.Status; r.Respond.Body != "" && (s == http.StatusNoContent || s == http.StatusNotModified) {
 		errs = append(errs, fmt.Errorf("respond.body: must be empty if the status is %d, got %q", s, r.Respond.Body))
 	}
+	return errors.Join(errs...)
+}
+
+// validateWithoutUpstream rejects the settings that need an upstream. key is the setting that replaces it.
+func (r *Route) validateWithoutUpstream(key string) error {
+	var errs []error
+	if r.URL != "" || len(r.Upstreams) > 0 {
+		errs = append(errs, errors.New(key+": must not be used together with upstream, got both"))
+	}
 	for _, l := range r.RateLimits {
 		if l.Concurrency != 0 || l.CostFrom != "" {
-			errs = append(errs, fmt.Errorf("respond: must not be used with limits on the response of an upstream, got a limit of %s", l.String()))
+			errs = append(errs, fmt.Errorf("%s: must not be used with limits on the response of an upstream, got a limit of %s",
+				key, l.String()))
 		}
 	}
 	return errors.Join(errs...)

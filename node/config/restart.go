@@ -8,7 +8,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/configfile"
 )
 
-// RestartRequired returns the changed settings that need a restart, in the order of the alphabet.
+// RestartRequired returns the changed settings that need a restart, in alphabetical order.
 func RestartRequired(running, next *Config) []string {
 	reloadable := []string{
 		"server.trusted_proxies", "server.proxy_protocol", "server.ipv6_prefix", "server.max_in_flight", "server.max_in_flight_per_client",

@@ -1,50 +1,84 @@
 package config
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
-	"maps"
+	"net/url"
 	"slices"
 	"strings"
 
 	"github.com/go-api-gateway-pro/gateway/internal/check"
-	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
+	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
+	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
 
-// Route configures the requests for one path.
+// Route configures the requests for one or more paths.
 type Route struct {
-	Path    string      `yaml:"path"`
+	Name    string      `yaml:"name"` // in logs and metrics; empty: see [Route.Label]
+	Path    Paths       `yaml:"path"`
 	Methods Restriction `yaml:"methods"` // empty: all but TRACE and CONNECT
 	Hosts   Restriction `yaml:"hosts"`   // empty: all hosts
-	// Headers makes the route replace the same one without headers, for requests that have all of these. "*" is any value.
+	// Headers and Query make the route a variant: it replaces the same route without them, for requests that have all
+	// of these headers and parameters. See [router.Condition].
 	Headers map[string]string `yaml:"headers"`
+	Query   map[string]string `yaml:"query"`
 
 	Access `yaml:",inline"`
 
 	RateLimits RateLimits `yaml:"rate_limit"` // or rate_limits
 
-	Rewrite         string                `yaml:"rewrite"` // template of the path that the upstream receives
+	Rewrite         string                `yaml:"rewrite"` // template of the path and query that the upstream receives
 	CORS            *CORS                 `yaml:"cors"`    // replaces the global section
 	MaxInFlight     int                   `yaml:"max_in_flight"`
 	MaxBodyBytes    BodyLimit             `yaml:"max_body_bytes"` // 0: server.body_limit_bytes
-	ResponseHeaders rewrite.Rules[string] `yaml:"response_headers"`
+	ResponseHeaders rewrite.ResponseRules `yaml:"response_headers"`
 
-	// AllowAmbiguousPath allows paths that some servers would read as that of another route.
+	// AllowAmbiguousPath allows paths that some servers would resolve to another route.
 	AllowAmbiguousPath bool `yaml:"allow_ambiguous_path"`
 
 	// Cache stores responses of the upstream. nil: none.
 	Cache *Cache `yaml:"cache"`
 
+	// Overload protects the upstream from more requests than it can handle. nil: only if another route has it.
+	Overload *Overload `yaml:"overload"`
+
 	// Respond is the response of a route without an upstream.
 	Respond *Respond `yaml:"respond"`
+
+	// Redirect sends clients to another URL, instead of an upstream.
+	Redirect *Redirect `yaml:"redirect"`
+
+	// TrailingSlash is remove to redirect /a/ to /a. Empty or keep: the path is forwarded as it is.
+	TrailingSlash string `yaml:"trailing_slash"`
+
+	// Compress compresses text responses for clients that accept gzip or zstd.
+	Compress bool `yaml:"compress"`
+
+	// OpenAPI is the path and query of the OpenAPI document on the upstream, for /docs. Empty: none.
+	OpenAPI string `yaml:"openapi"`
 
 	// Stream forwards bodies without buffering, however slow they are.
 	Stream bool `yaml:"stream"`
 
 	proxy.UpstreamConfig `yaml:",inline"`
+}
+
+// Paths are the patterns of a route, see [router.Match].
+type Paths []string
+
+// OneOrMany allows a single path without a list.
+func (Paths) OneOrMany() {}
+
+// MarshalYAML shows a single path without a list.
+func (p Paths) MarshalYAML() (any, error) {
+	if len(p) == 1 {
+		return p[0], nil
+	}
+	return []string(p), nil
 }
 
 // Restriction is a list that allows everything if it is empty.
@@ -56,40 +90,94 @@ func (Restriction) MustNotBeEmptied() {}
 // SetDefaults sets the defaults of a new element.
 func (r *Route) SetDefaults() { r.UpstreamConfig = proxy.DefaultUpstreamConfig() }
 
-// Label returns the name of the route in metrics, traces and logs: its first host, if it has one, and its path.
+// Label returns the name of a valid route in metrics, traces and logs. By default, that is its first host, if it has
+// one, and its first path.
 func (r *Route) Label() string {
-	if len(r.Hosts) > 0 {
-		return strings.ToLower(r.Hosts[0]) + r.Path
+	if r.Name != "" {
+		return r.Name
 	}
-	return r.Path
+	if len(r.Hosts) > 0 {
+		return strings.ToLower(r.Hosts[0]) + r.Path[0]
+	}
+	return r.Path[0]
+}
+
+// Identity names the route in the difference between two configurations, see [strictyaml.Diff].
+func (r *Route) Identity(source *strictyaml.Document) (short, long string) {
+	short = r.Name
+	if short == "" {
+		if len(r.Hosts) > 0 {
+			short = source.AsWritten(r.Hosts[0])
+		}
+		short += source.AsWritten(r.Path[0]) + r.describeConditions(source)
+	}
+	return short, strings.TrimSpace(strings.Join(r.Methods, ",") + " " + short)
 }
 
 // Match returns what the router uses of the route.
 func (r *Route) Match() router.Match {
-	return router.Match{Path: r.Path, Methods: r.Methods, Hosts: r.Hosts, IsVariant: len(r.Headers) > 0}
+	return router.Match{Paths: r.Path, Methods: r.Methods, Hosts: r.Hosts, IsVariant: r.IsVariant()}
 }
 
 // Validate returns all errors of the route.
 func (r *Route) Validate() error {
-	errs := []error{r.validateAccess(), r.validateHeaders(), r.validateRequestRules()}
-	if r.Respond != nil {
+	errs := []error{r.validateAccess(), r.validateConditions(), r.validateRequestRules(), r.validateOpenAPI()}
+	switch {
+	case r.Redirect != nil:
+		errs = append(errs, r.validateRedirect())
+	case r.Respond != nil:
 		errs = append(errs, r.validateRespond())
-	} else {
+	default:
 		errs = append(errs, r.UpstreamConfig.Validate())
 	}
 	errs = append(errs, r.RateLimits.validate("rate_limit"))
 	return errors.Join(errs...)
 }
 
-// validateHeaders checks the names of the headers that the route needs.
-func (r *Route) validateHeaders() error {
+func (r *Route) validateOpenAPI() error {
+	path, query, _ := strings.Cut(r.OpenAPI, "?")
+	switch _, err := url.Parse(r.OpenAPI); {
+	case r.OpenAPI == "":
+		return nil
+	case err != nil || !router.IsPlainPath(path) || strings.ContainsAny(query, " #"):
+		return fmt.Errorf("openapi: must be a path on the upstream such as /openapi.json, got %q", r.OpenAPI)
+	case r.Respond != nil || r.Redirect != nil:
+		return errors.New("openapi: must be in a route with an upstream, got respond or redirect")
+	case r.IsVariant():
+		return errors.New("openapi: must be in the route without headers and query, got it in a route that matches on them")
+	}
+	return nil
+}
+
+// validateRouteNames checks that each name identifies one route in logs and metrics.
+func (c *Config) validateRouteNames() error {
 	var errs []error
-	for _, name := range slices.Sorted(maps.Keys(r.Headers)) {
-		if !httptoken.IsValid(name) || r.Headers[name] == "" {
-			errs = append(errs, fmt.Errorf("headers.%s: must be a header and its value, or * for any, got %q", name, r.Headers[name]))
+	users := map[string]string{
+		"unmatched": "requests without a route", "preflight": "CORS preflights", "http_port": "redirects to https",
+	}
+	for i, r := range c.Routes {
+		key := fmt.Sprintf("routes[%d]", i)
+		switch {
+		case r.Name == "":
+		case !limitName.MatchString(r.Name):
+			errs = append(errs, fmt.Errorf("%s.name: must be up to 64 letters, digits, dots, dashes or underscores, got %q",
+				key, r.Name))
+		case users[r.Name] != "":
+			errs = append(errs, fmt.Errorf("%s.name: must differ from the name of %s, got %q",
+				key, users[r.Name], r.Name))
+		default:
+			users[r.Name] = key
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// validPaths leaves out the paths that the router reports, so that they cause no further errors.
+func (r *Route) validPaths() []string {
+	return slices.DeleteFunc(slices.Clone(r.Path), func(path string) bool {
+		_, err := router.ParseTemplate(path)
+		return err != nil
+	})
 }
 
 // validateRequestRules checks the settings for sizes, headers, CORS and rewriting.
@@ -97,7 +185,8 @@ func (r *Route) validateRequestRules() error {
 	errs := []error{
 		r.ResponseHeaders.Validate("response_headers"),
 		check.Between("max_in_flight", r.MaxInFlight, 0, 1_000_000),
-		check.Between("max_body_bytes", int(r.MaxBodyBytes), 0, unlimitedBody),
+		r.MaxBodyBytes.validate("max_body_bytes", 0),
+		check.OneOf("trailing_slash", cmp.Or(r.TrailingSlash, "keep"), "keep", "remove"),
 	}
 	if r.CORS != nil {
 		errs = append(errs, check.Section("cors", r.CORS.Validate()))
@@ -105,10 +194,13 @@ func (r *Route) validateRequestRules() error {
 	if r.Cache != nil {
 		errs = append(errs, check.Section("cache", r.Cache.Validate()))
 	}
+	if r.Overload != nil {
+		errs = append(errs, check.Section("overload", r.Overload.Validate()))
+	}
 	if r.Rewrite != "" {
-		_, err := router.NewRewrite(r.Path, r.Rewrite)
+		_, err := router.NewPerPath(r.validPaths(), r.Rewrite, router.NewTarget)
 		errs = append(errs, err)
-		if r.StripPrefix != "" {
+		if r.StripPrefix != "" && !strings.HasPrefix(r.Rewrite, "?") {
 			errs = append(errs, errors.New("rewrite: must not be used together with strip_prefix, got both"))
 		}
 	}
@@ -120,12 +212,14 @@ type BodyLimit int
 
 const unlimitedBody = 1 << 60 // bytes
 
-// SetName implements named.
-func (l *BodyLimit) SetName(name string) bool {
-	if name == "unlimited" {
-		*l = unlimitedBody
+// NamedValue lets the configuration contain the word unlimited.
+func (BodyLimit) NamedValue() (name string, value int64) { return "unlimited", unlimitedBody }
+
+func (l BodyLimit) validate(path string, least BodyLimit) error {
+	if l < least || l > unlimitedBody {
+		return fmt.Errorf("%s: must be a number of bytes from %d, or unlimited, got %d", path, int(least), int(l))
 	}
-	return name == "unlimited"
+	return nil
 }
 
 // String returns the limit for documentation.
@@ -134,4 +228,55 @@ func (l BodyLimit) String() string {
 		return "any number of bytes"
 	}
 	return fmt.Sprintf("at most %d bytes", int(l))
+}
+
+// Overload turns on overload protection for the upstream of a route. The other routes of that upstream then pass the
+// same gate, with the defaults if they have no section of their own.
+type Overload struct {
+	FairBy   string `yaml:"fair_by"`  // who counts as one caller, see [reqvalue.Name]; without this value, the address
+	Priority string `yaml:"priority"` // high, normal or low
+	// WaitMS is how long a request can wait for an overloaded upstream. 0: a second, or the mean duration of a request
+	// if that is longer.
+	WaitMS int `yaml:"wait_ms"`
+	// Shadow only reports. It belongs to the upstream.
+	Shadow bool `yaml:"shadow"`
+}
+
+// SetDefaults is called before the section is decoded.
+func (o *Overload) SetDefaults() { o.FairBy, o.Priority = reqvalue.User, "normal" }
+
+// Validate returns all errors of the section.
+func (o *Overload) Validate() error {
+	var errFairBy error
+	if _, ok := reqvalue.ParseName(o.FairBy); !ok {
+		errFairBy = fmt.Errorf("fair_by: must be one of %s, got %q", reqvalue.Allowed, o.FairBy)
+	}
+	return errors.Join(
+		errFairBy,
+		check.OneOf("priority", o.Priority, "high", "normal", "low"),
+		check.Between("wait_ms", o.WaitMS, 0, 3_600_000),
+	)
+}
+
+// validateShadows reports routes that disagree about whether their upstream is protected or only watched.
+func (c *Config) validateShadows() error {
+	var errs []error
+	first := map[string]int{}
+	for i := range c.Routes {
+		r := &c.Routes[i]
+		url := r.URL
+		if primary := slices.IndexFunc(r.Upstreams, func(u proxy.WeightedURL) bool { return !u.Backup }); primary >= 0 {
+			url = r.Upstreams[primary].URL
+		}
+		if r.Overload == nil || url == "" {
+			continue
+		}
+		if other, ok := first[serverOf(url)]; !ok {
+			first[serverOf(url)] = i
+		} else if c.Routes[other].Overload.Shadow != r.Overload.Shadow {
+			errs = append(errs, fmt.Errorf("routes[%d].overload.shadow: must be %t as in routes[%d], "+
+				"which has the same upstream, got %t", i, !r.Overload.Shadow, other, r.Overload.Shadow))
+		}
+	}
+	return errors.Join(errs...)
 }

@@ -4,18 +4,16 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
-	"maps"
-	"net"
 	"net/netip"
 	"net/url"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
 	"github.com/go-api-gateway-pro/gateway/internal/certfile"
 	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
@@ -23,6 +21,7 @@ import (
 
 // validate returns all problems. Each starts with the path of its setting.
 func (c *Config) validate() error {
+	_, callersErr := clientip.ParseNetworks("otel.trusted_callers", c.Otel.TrustedCallers)
 	errs := []error{
 		check.Section("server", c.Server.Validate()),
 		check.Section("admin", c.Admin.Validate()),
@@ -30,14 +29,18 @@ func (c *Config) validate() error {
 		check.Section("cluster", c.Cluster.Validate()),
 		check.Section("log", c.Log.Validate()),
 		check.Section("otel", c.Otel.Validate()),
+		callersErr,
 		c.JWT.Validate(),
 		auth.ValidateAPIKeys(c.APIKeys),
+		check.Section("api_key_auth", c.APIKeyAuth.Validate()),
 		check.Section("cors", c.CORS.Validate()),
+		c.ErrorPages.validate(),
 		check.Section("forward_auth", c.ForwardAuth.Validate()),
 		c.validatePlans(),
+		check.Section("defaults", c.validateDefaults()),
 	}
 	if c.GlobalRateLimit != nil {
-		errs = append(errs, check.Section("global_rate_limit", c.GlobalRateLimit.validateGlobal()))
+		errs = append(errs, check.Section("global_rate_limit", c.GlobalRateLimit.Validate()))
 	}
 	for i := range c.Routes {
 		errs = append(errs, check.Section(fmt.Sprintf("routes[%d]", i), c.Routes[i].Validate()))
@@ -56,19 +59,20 @@ func (c *Config) validateTogether() error {
 	errs = append(errs, c.validateACME())
 	for i, r := range c.Routes {
 		errs = append(errs, check.Section(fmt.Sprintf("routes[%d]", i), r.Cache.validateSize(c.Server.CacheBytes)))
+		errs = append(errs, c.validateStripPrefix(i))
 		for j, name := range r.Issuers {
 			errs = append(errs, check.OneOf(fmt.Sprintf("routes[%d].issuers[%d]", i, j), name, allowed...))
 		}
-		if len(r.Headers) > 0 {
+		if r.IsVariant() {
 			errs = append(errs, check.Section(fmt.Sprintf("routes[%d]", i), c.validateVariant(i)))
 		}
 	}
-	errs = append(errs, c.validateNames())
+	errs = append(errs, c.validateNames(), c.validateRouteNames())
 	upstreams := make([]proxy.UpstreamConfig, len(c.Routes))
 	for i, r := range c.Routes {
 		upstreams[i] = r.UpstreamConfig
 	}
-	errs = append(errs, proxy.ValidateShared(upstreams))
+	errs = append(errs, proxy.ValidateShared(upstreams), c.validateShadows())
 	_, err := router.New(c.Matches())
 	return errors.Join(append(errs, err)...)
 }
@@ -81,14 +85,18 @@ func (c *Config) validateACME() error {
 	}
 	var errs []error
 	fail := func(text string) { errs = append(errs, errors.New("server.tls.acme"+text)) }
-	if !slices.ContainsFunc(c.Redis.Addrs, func(addr string) bool { return addr != "" }) {
-		fail(": needs redis.addrs, because Redis keeps the certificates for all nodes")
+	if acme.StorageDir != "" {
+		if slices.ContainsFunc(c.Cluster.Join, func(addr string) bool { return addr != "" }) {
+			fail(".storage_dir: must be empty if cluster.join is set, because nodes share certificates through Redis")
+		}
+		return errors.Join(errs...)
+	}
+	if !c.Redis.Enabled() {
+		fail(": needs redis.addrs or redis.url, because Redis keeps the certificates for all nodes, " +
+			"or storage_dir on a single node")
 	}
 	if len(c.Cluster.SecretKey) == 0 {
-		fail(": needs cluster.secret_key, which encrypts the private keys")
-	}
-	if _, port, _ := net.SplitHostPort(acme.HTTPAddress); port == strconv.Itoa(c.Server.Port) && port != "0" {
-		fail(".http_address: must have another port than server.port, got " + port)
+		fail(": needs cluster.secret_key, which encrypts the private keys, or storage_dir on a single node")
 	}
 	return errors.Join(errs...)
 }
@@ -96,7 +104,7 @@ func (c *Config) validateACME() error {
 // needsCredentials reports whether the configuration must say how to verify clients.
 func (c *Config) needsCredentials() bool {
 	return slices.ContainsFunc(c.Routes, func(r Route) bool {
-		return r.Authenticates() && !slices.Equal(r.Issuers, []string{auth.APIKeyIssuer}) // such keys can be added later
+		return r.Authenticates() && !slices.Equal(r.Issuers, []string{auth.APIKeyIssuer}) // keys can be added later
 	})
 }
 
@@ -109,45 +117,18 @@ func (c *Config) Matches() []router.Match {
 	return out
 }
 
-// validateVariant checks a route with headers against the one that it replaces for some requests.
-func (c *Config) validateVariant(i int) error {
-	r, base := &c.Routes[i], c.BaseOf(i)
-	if base < 0 {
-		return errors.New("headers: needs a route without headers for the same path, methods and hosts, which all other requests use, got none")
-	}
-	var errs []error
-	same := func(other Route) bool {
-		return r.Match().IsVariantOf(other.Match()) && maps.Equal(r.Headers, other.Headers)
-	}
-	if first := slices.IndexFunc(c.Routes, same); first < i {
-		errs = append(errs, fmt.Errorf("headers: must differ from those of routes[%d], got the same", first))
-	}
-	if c.Routes[base].AuthRequired && !r.AuthRequired {
-		errs = append(errs, fmt.Errorf("auth_required: must be true as in routes[%d], got false; clients could choose the header", base))
-	}
-	if r.CORS != nil || r.AllowAmbiguousPath {
-		errs = append(errs, fmt.Errorf("headers: must not be used together with cors and allow_ambiguous_path, which belong to routes[%d]", base))
-	}
-	return errors.Join(errs...)
-}
-
-// BaseOf returns the route that a route with headers replaces for some requests, and -1 if there is none.
-func (c *Config) BaseOf(i int) int {
-	match := c.Routes[i].Match()
-	return slices.IndexFunc(c.Routes, func(r Route) bool { return len(r.Headers) == 0 && match.IsVariantOf(r.Match()) })
-}
-
 // Validate returns all errors of the section.
 func (s Server) Validate() error {
 	errs := []error{
 		ipOrLocalhost("host", s.Host),
 		check.Between("port", s.Port, 0, 65535),
+		check.Between("http_port", s.HTTPPort, 0, 65535),
 		check.Between("read_timeout_ms", s.ReadTimeoutMS, 1, 3_600_000),
 		check.Between("write_timeout_ms", s.WriteTimeoutMS, 1, 3_600_000),
 		check.Between("idle_timeout_ms", s.IdleTimeoutMS, 1, 3_600_000),
 		check.Between("drain_delay_ms", s.DrainDelayMS, 0, 600_000),
 		check.Between("drain_timeout_ms", s.DrainTimeoutMS, 1, 3_600_000),
-		check.Between("body_limit_bytes", int(s.BodyLimitBytes), 1, unlimitedBody),
+		s.BodyLimitBytes.validate("body_limit_bytes", 1),
 		check.Between("max_in_flight", s.MaxInFlight, 0, 1_000_000),
 		check.Between("max_in_flight_per_client", s.MaxInFlightPerClient, 0, 1_000_000),
 		check.Between("max_buffered_bytes", s.MaxBufferedBytes, 1<<20, 1<<40),
@@ -162,6 +143,11 @@ func (s Server) Validate() error {
 	}
 	if s.DrainDelayMS >= s.DrainTimeoutMS {
 		errs = append(errs, fmt.Errorf("drain_delay_ms: must be less than drain_timeout_ms (%d), got %d", s.DrainTimeoutMS, s.DrainDelayMS))
+	}
+	if s.HTTPPort != 0 && !s.TLS.IsEnabled() {
+		errs = append(errs, fmt.Errorf("http_port: must be 0 unless tls.cert_file or tls.acme is set, got %d", s.HTTPPort))
+	} else if s.HTTPPort != 0 && s.HTTPPort == s.Port {
+		errs = append(errs, fmt.Errorf("http_port: must differ from port, got %d", s.HTTPPort))
 	}
 	if s.ProxyProtocol && len(s.TrustedProxies) == 0 {
 		errs = append(errs, errors.New("proxy_protocol: must be false unless trusted_proxies are set, got true"))
@@ -226,11 +212,13 @@ func (c CORS) Validate() error {
 	errs := []error{check.Between("max_age_s", c.MaxAgeS, 0, 86_400)}
 	for i, o := range c.AllowOrigins {
 		if !isOrigin(o) {
-			errs = append(errs, fmt.Errorf("allow_origins[%d]: must be * or scheme://host[:port] as browsers write it, got %q", i, o))
+			errs = append(errs, fmt.Errorf("allow_origins[%d]: must be * or scheme://host[:port] as browsers write it, got %q; "+
+				"for all subdomains, write https://*.example.com", i, o))
 		}
 	}
 	if c.AllowCredentials && slices.Contains(c.AllowOrigins, "*") {
-		errs = append(errs, errors.New(`allow_credentials: must be false while allow_origins has "*", got true`))
+		errs = append(errs, errors.New(`allow_credentials: must be false while allow_origins has "*", got true; `+
+			"list the origins, such as https://*.example.com"))
 	}
 	for _, list := range []struct {
 		name   string
@@ -248,10 +236,18 @@ func (c CORS) Validate() error {
 	return errors.Join(errs...)
 }
 
-// isOrigin accepts an origin as browsers write it: in lower case and without the default port. Others would never match.
+// isOrigin accepts an origin as browsers write it: in lower case and without the default port. Others would
+// never match.
 func isOrigin(s string) bool {
 	if s == "*" {
 		return true
+	}
+	if scheme, domain, hasWildcard := strings.Cut(s, "://*."); hasWildcard {
+		name, _ := header.SplitHost(domain)
+		if !strings.Contains(strings.Trim(name, "."), ".") && name != "localhost" {
+			return false // anybody can have a name below *.com
+		}
+		s = scheme + "://any." + domain
 	}
 	u, err := url.Parse(s)
 	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" || s != u.Scheme+"://"+u.Host {

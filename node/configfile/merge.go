@@ -12,9 +12,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
 )
 
-// Merge replaces the sections of own that all nodes share by those of pushed. The other lines of own stay as they are,
-// with comments and variables. If pushed has sections that belong to one node, they must be equal to those of own. A shared
-// section of own must not be missing in pushed. The result may be invalid; the caller must parse it.
+// Merge replaces the shared sections of own with the sections of pushed. The other lines of own stay as they are, with
+// comments and variables. If pushed has node-local sections, they must be the same as in own. A shared section of own
+// must not be missing in pushed. The result may be invalid; the caller must parse it.
 func Merge(own, pushed []byte) ([]byte, error) { return merge(own, pushed, false) }
 
 // MergeAccepted is [Merge] for a push that the cluster has accepted. It removes the shared sections that pushed lacks:
@@ -79,8 +79,8 @@ func verifyMerge(text []byte, own []section, pushed []byte) error {
 	return nil
 }
 
-// checkNodeLocal rejects sections that belong to one node and differ from those of this node. The errors have no values,
-// which may be secrets.
+// checkNodeLocal rejects node-local sections that differ from this node's. The errors have no values, which
+// may be secrets.
 func checkNodeLocal(own, others []section) error {
 	var errs []error
 	for _, s := range others {
@@ -99,7 +99,8 @@ func checkNodeLocal(own, others []section) error {
 	return errors.Join(errs...)
 }
 
-// checkComplete rejects a push that lacks a shared section of this node. Otherwise, a forgotten section could make routes public.
+// checkComplete rejects a push that lacks a shared section of this node. Otherwise, a forgotten section could make
+// routes public.
 func checkComplete(own, pushed []section) error {
 	var errs []error
 	for _, s := range own {
@@ -119,8 +120,8 @@ func isEmpty(n *yaml.Node) bool {
 	return n.Tag == "!!null"
 }
 
-// valuesByKey returns the values of a section before variables are replaced. A value that is no section gets the key "its
-// value", which fits into the error of checkNodeLocal.
+// valuesByKey returns the values of a section before variables are replaced. A value that is not a section gets the key
+// "its value", which fits into the error of checkNodeLocal.
 func valuesByKey(n *yaml.Node) map[string]any {
 	out := map[string]any{}
 	if n.Decode(&out) == nil {
@@ -147,7 +148,8 @@ func differingKeys(a, b map[string]any) []string {
 	return out
 }
 
-// Shared returns the text of the sections that all nodes share, and of those that they can use through aliases.
+// Shared returns the text of the sections that all nodes share, and of the extensions that they can
+// reference through aliases.
 func Shared(text []byte) ([]byte, error) {
 	_, all, err := splitSections(text)
 	if err != nil {

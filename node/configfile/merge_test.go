@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 const ownFile = `# This file is node 1's.
@@ -74,13 +76,16 @@ func TestMergeKeepsAliases(t *testing.T) {
 	t.Parallel()
 	f := func(own, pushed, want string) {
 		t.Helper()
-		got, err := Merge([]byte(own), []byte(pushed))
-		if err != nil {
-			t.Errorf("%s\n%v", pushed, err)
-		}
-		if diff := cmp.Diff(want, string(got)); diff != "" {
-			t.Errorf("differs (-want +got):\n%s", diff)
-		}
+		t.Run(testutil.CaseName(own), func(t *testing.T) {
+			t.Helper()
+			got, err := Merge([]byte(own), []byte(pushed))
+			if err != nil {
+				t.Errorf("%s\n%v", pushed, err)
+			}
+			if diff := cmp.Diff(want, string(got)); diff != "" {
+				t.Errorf("differs (-want +got):\n%s", diff)
+			}
+		})
 	}
 	const (
 		local  = "x-port: &port {port: 80}\nserver: *port\n"
@@ -122,10 +127,13 @@ func TestMergeRejects(t *testing.T) {
 	t.Parallel()
 	f := func(own, pushed, want string) {
 		t.Helper()
-		_, err := Merge([]byte(own), []byte(pushed))
-		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%q: got %v, want %q", pushed, err, want)
-		}
+		t.Run(testutil.CaseName(own, pushed), func(t *testing.T) {
+			t.Helper()
+			_, err := Merge([]byte(own), []byte(pushed))
+			if err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("%q: got %v, want %q", pushed, err, want)
+			}
+		})
 	}
 	f(ownFile, "server: {port: 8080}", "server: belongs to each node: must be absent or equal to the node's own, differs in port (line 1)")
 	f(ownFile, "server: {port: \"${PORT:-8080}\", host: x}", "differs in host")

@@ -1,5 +1,5 @@
-// Package configfile reads, watches, merges and replaces configuration files. It knows which sections all nodes share, but not what they
-// contain: that is package config.
+// Package configfile reads, watches, merges and replaces configuration files. It knows which sections all nodes share,
+// but not what they contain: that is package config.
 package configfile
 
 import (
@@ -37,7 +37,7 @@ func ReadRaw(path string) ([]byte, error) {
 	return text, nil
 }
 
-// IncludeAPIKeys appends the section api_keys with the keys of the api_keys_file that text names, so that the lines of
+// IncludeAPIKeys appends the api_keys section with the keys of the api_keys_file that text names, so that the lines of
 // text keep their numbers. That file is beside path. The result is for parsing, and must never be written or pushed:
 // the keys belong to each node, like its certificates, and [Hash] and [Shared] leave them out.
 func IncludeAPIKeys(path string, text []byte) ([]byte, error) {
@@ -61,11 +61,11 @@ func IncludeAPIKeys(path string, text []byte) ([]byte, error) {
 	}
 	keys, err := os.ReadFile(filepath.Join(filepath.Dir(path), s.value.Value))
 	if err != nil {
-		return nil, fail("must be a file that can be read: %v", err)
+		return nil, fail("must be a readable file: %v", err)
 	}
 	list, err := strictyaml.Parse(keys)
 	if err != nil || list != nil && list.Kind != yaml.SequenceNode {
-		return nil, fail("must contain a list of keys, one in each line as gateway -new-key prints it")
+		return nil, fail("must contain a list of keys, one per line as gateway keys generate prints it")
 	}
 	added, err := yaml.Marshal(map[string]*yaml.Node{apiKeysKey: list})
 	if err != nil {

@@ -12,7 +12,7 @@ import (
 // historySuffix is the end of the name of the file with the history of pushes.
 const historySuffix = ".pushed"
 
-// Replace replaces the configuration file in one step, so that a crash leaves the old or the new one.
+// Replace replaces the configuration file atomically, so that a crash leaves the old or the new one.
 func Replace(path string, text []byte) error {
 	file, info, err := resolveTarget(path)
 	if err != nil {
@@ -21,7 +21,7 @@ func Replace(path string, text []byte) error {
 	return replace(file, text, info)
 }
 
-// CheckReplaceable does everything of Replace but the last step. It does not wait for the disk.
+// CheckReplaceable performs every step of Replace except the last. It does not wait for the disk.
 func CheckReplaceable(path string, text []byte) error {
 	file, info, err := resolveTarget(path)
 	if err != nil {
@@ -87,7 +87,8 @@ func replace(file string, text []byte, like fs.FileInfo) error {
 	return nil
 }
 
-// writeTemporary writes text to a new file in the directory of another one. It gets the permissions and the owner of like.
+// writeTemporary writes text to a new file in the directory of another one. It gets the permissions and the
+// owner of like.
 func writeTemporary(file string, text []byte, like fs.FileInfo, closeFile func(*os.File) error) (string, error) {
 	f, err := os.CreateTemp(filepath.Dir(file), "."+filepath.Base(file)+"-*")
 	if err != nil {

@@ -25,7 +25,7 @@ type Watcher struct {
 
 // fileState shows whether somebody is still writing.
 type fileState struct {
-	size    int64 // of all files
+	size    int64 // total of all files
 	changed time.Time
 }
 

@@ -23,7 +23,7 @@ func TestHalfWrittenFileIsNotReported(t *testing.T) {
 		defer synctest.Wait()
 		defer stop()
 		go w.Run(ctx, func() { reports.Add(1) }, nil)
-		f := func(what string, wait time.Duration, want int32) {
+		expect := func(what string, wait time.Duration, want int32) {
 			t.Helper()
 			time.Sleep(wait)
 			synctest.Wait()
@@ -35,12 +35,12 @@ func TestHalfWrittenFileIsNotReported(t *testing.T) {
 			file.Store(fileState{size: size, changed: time.Now()})
 			events <- fsnotify.Event{Name: "config.yaml"}
 		}
-		f("the file may have changed before Run", 2*time.Second, 1)
+		expect("the file may have changed before Run", 2*time.Second, 1)
 		write(100)
-		f("a pause after the first half", 900*time.Millisecond, 1)
+		expect("a pause after the first half", 900*time.Millisecond, 1)
 		write(200)
-		f("just after the second half", 900*time.Millisecond, 1)
-		f("the file is complete", 2*time.Second, 2)
-		f("no more changes", time.Hour, 2)
+		expect("just after the second half", 900*time.Millisecond, 1)
+		expect("the file is complete", 2*time.Second, 2)
+		expect("no more changes", time.Hour, 2)
 	})
 }

@@ -1,0 +1,256 @@
+package config
+
+import (
+	"cmp"
+	"fmt"
+	"iter"
+	"maps"
+	"net/http"
+	"net/url"
+	"reflect"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
+	"github.com/go-api-gateway-pro/gateway/node/admin"
+	"github.com/go-api-gateway-pro/gateway/proxy/router"
+)
+
+// hiddenRouteWarnings names access rules that clients can bypass by their choice of host. The host decides before the
+// path, so /* with hosts wins over /admin/* without. A route with hosts for the very same path is taken as intended.
+func (c *Config) hiddenRouteWarnings() (warnings []string) {
+	const warning = "routes[%d] has hosts, so it gets %s%s instead of routes[%d], without its %s. " +
+		"Add a route for %[3]s with these hosts."
+	routes, _ := router.New(c.Matches()) // the configuration is valid
+	compared, rules := map[[2]int]bool{}, make([]map[string]any, len(c.Routes))
+	for i := range c.Routes {
+		rules[i] = c.accessRules(&c.Routes[i])
+	}
+	for request := range c.sampleRequests() {
+		i, hidden := request.route, &c.Routes[request.route]
+		if len(rules[i]) == 0 || hidden.IsVariant() || !hidden.acceptsUnnamed(request.host) {
+			continue
+		}
+		j, err := routes.Match(request.method, request.host, request.path)
+		if err != nil || i == j || compared[[2]int{i, j}] || !c.Routes[j].hides(hidden, request.pattern) {
+			continue
+		}
+		compared[[2]int{i, j}] = true
+		if missing := missingKeys(rules[i], rules[j]); len(missing) > 0 {
+			warnings = append(warnings,
+				fmt.Sprintf(warning, j, request.host, request.pattern, i, strings.Join(missing, ", ")))
+		}
+	}
+	return warnings
+}
+
+// methodWarnings names routes that protect reading, while writing falls through to a broader route without their access
+// rules. The opposite, public reads and protected writes, is common and intended.
+func (c *Config) methodWarnings() (warnings []string) {
+	const warning = "routes[%d] gets %s %s, without the %s of routes[%d], whose methods lack %[2]s. " +
+		"Add a route for the other methods of %[3]s."
+	routes, _ := router.New(c.Matches()) // the configuration is valid
+	compared := map[[2]int]bool{}
+	for request := range c.sampleRequests() {
+		i, protected := request.route, &c.Routes[request.route]
+		if len(protected.Methods) == 0 || request.method != http.MethodGet || protected.IsVariant() {
+			continue
+		}
+		for _, method := range []string{"POST", "PUT", "PATCH", "DELETE"} {
+			j, err := routes.Match(method, request.host, request.path)
+			if err != nil || compared[[2]int{i, j}] || slices.Contains(protected.Methods, method) ||
+				slices.Contains(c.Routes[j].Path, request.pattern) || !c.Routes[j].sharesUpstream(protected) {
+				continue
+			}
+			compared[[2]int{i, j}] = true
+			if missing := missingKeys(c.accessRules(protected), c.accessRules(&c.Routes[j])); len(missing) > 0 {
+				warnings = append(warnings, fmt.Sprintf(warning, j, method, request.pattern, strings.Join(missing, ", "), i))
+			}
+		}
+	}
+	return warnings
+}
+
+// variantWarnings names request headers that a route sets or removes, but that clients can send by choosing a variant.
+// Variants do not inherit header rules, since these may hold the credentials of another upstream.
+func (c *Config) variantWarnings() (warnings []string) {
+	const warning = "routes[%d] lets clients send %s, which routes[%d] sets or removes. " +
+		"Repeat these request_headers, or move them to defaults."
+	controlled := func(r *Route) []string {
+		return ruleNames(fieldsOf(fieldsOf(reflect.ValueOf(r))["request_headers"]), "set", "remove")
+	}
+	for i := range c.Routes {
+		variant := &c.Routes[i]
+		if !variant.IsVariant() || len(variant.upstreamURLs()) == 0 {
+			continue
+		}
+		base, own := c.BaseOf(i), controlled(variant)
+		lost := slices.DeleteFunc(controlled(&c.Routes[base]), func(name string) bool { return slices.Contains(own, name) })
+		if len(lost) > 0 {
+			slices.Sort(lost)
+			warnings = append(warnings, fmt.Sprintf(warning, i, strings.Join(lost, ", "), base))
+		}
+	}
+	return warnings
+}
+
+// acceptsUnnamed reports whether the route accepts a host that it does not list.
+func (r *Route) acceptsUnnamed(host string) bool {
+	return len(r.Hosts) == 0 || !slices.Contains(r.Hosts, host) && slices.ContainsFunc(r.Hosts, func(own string) bool {
+		return own[0] == '*' && strings.HasSuffix(strings.ToLower(host), strings.ToLower(own[1:]))
+	})
+}
+
+// hides reports whether r, which gets requests for a pattern of another route, does so by its hosts and sends them to
+// the same upstream.
+func (r *Route) hides(other *Route, pattern string) bool {
+	return len(r.Hosts) > 0 && !slices.Contains(r.Path, pattern) && r.sharesUpstream(other)
+}
+
+// sharesUpstream reports whether r reaches an upstream that another route protects. A route that refuses all requests
+// protects its path on every upstream.
+func (r *Route) sharesUpstream(other *Route) bool {
+	return slices.ContainsFunc(r.upstreamURLs(), func(a *url.URL) bool {
+		return other.refusesAll() || slices.ContainsFunc(other.upstreamURLs(), func(b *url.URL) bool { return a.Host == b.Host })
+	})
+}
+
+// refusesAll reports whether the route responds with 403, as "deny all" does in nginx.
+func (r *Route) refusesAll() bool {
+	return r.Respond != nil && r.Respond.Status == http.StatusForbidden
+}
+
+// accessRules returns the settings of a route that restrict access, by their keys.
+func (c *Config) accessRules(r *Route) map[string]any {
+	values := fieldsOf(reflect.ValueOf(r.Access))
+	delete(values, "auth_optional")
+	delete(values, "resource_metadata")
+	delete(values, "middleware_settings") // only the middleware knows what they mean
+	values["forward_auth"], values["respond"] = reflect.ValueOf(c.authService(r)), reflect.ValueOf(r.refusesAll())
+	rules := map[string]any{}
+	for key, value := range values {
+		if !value.IsZero() && (value.Kind() != reflect.Slice || value.Len() > 0) {
+			rules[key] = value.Interface()
+		}
+	}
+	return rules
+}
+
+// missingKeys returns the keys of the rules that others lacks, or has with a different value.
+func missingKeys(rules, others map[string]any) []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(rules)), func(key string) bool {
+		return reflect.DeepEqual(rules[key], others[key])
+	})
+}
+
+// The keys of changes that can admit more callers or requests, beyond the access rules of routes.
+var (
+	credentialKeys = regexp.MustCompile(`^jwt\[[^]]*\]($|\.(secret|public_key_file|jwks_url|issuer|audience)$)|` +
+		`^api_keys\[[^]]*\]($|\.)|cors\.allow_(origins|credentials)$|\.allow_ambiguous_path$|\.(except|shadow)$`)
+	limitKeys = regexp.MustCompile(`^(global_rate_limit|plans\.[^.]+|routes\[.*\]\.rate_limit\[[^]]*\])$`)
+)
+
+// Diff returns what changes if next replaces c. Routes are compared with what they inherit.
+func (c *Config) Diff(next *Config) admin.Difference {
+	d := admin.Difference{Changes: strictyaml.Diff(c, next, c.source, next.source), OpensAccess: c.openedRoutes(next)}
+	section := "" // the last one that was added or removed as a whole
+	for _, change := range d.Changes {
+		if strings.HasPrefix(change.Key, section+".") || strings.HasPrefix(change.Key, section+"[") {
+			continue
+		}
+		isAdded, isRemoved := change.New == "{}", change.Old == "{}"
+		if isAdded || isRemoved {
+			section = change.Key
+		}
+		switch {
+		case isRemoved && limitKeys.MatchString(change.Key):
+			d.OpensAccess = append(d.OpensAccess, change.Key+" is removed")
+		case isRemoved || change.New == "false" || !credentialKeys.MatchString(change.Key):
+		case isAdded:
+			d.OpensAccess = append(d.OpensAccess, change.Key+" is added")
+		default:
+			d.OpensAccess = append(d.OpensAccess, change.Key+" changes")
+		}
+	}
+	return d
+}
+
+// openedRoutes describes requests that lose an access rule if next replaces c. It asks both routers about a request
+// for each path, so it also finds a protected route that is removed or hidden while a public one takes its requests.
+func (c *Config) openedRoutes(next *Config) []string {
+	before, _ := router.New(c.Matches()) // both configurations are valid
+	after, _ := router.New(next.Matches())
+	both := &Config{Routes: slices.Concat(c.Routes, next.Routes)}
+	warnings, compared := []string{}, map[[2]int]bool{}
+	for request := range both.sampleRequests() {
+		i, err := before.Match(request.method, request.host, request.path)
+		if err != nil {
+			i = -1
+		}
+		j, err := after.Match(request.method, request.host, request.path)
+		if err != nil || compared[[2]int{i, j}] {
+			continue
+		}
+		compared[[2]int{i, j}] = true
+		target := request.method + " " + request.host + c.source.AsWritten(next.source.AsWritten(request.pattern))
+		routes := next.variantsOf(j)
+		if i < 0 {
+			if len(next.accessRules(routes[""])) == 0 {
+				warnings = append(warnings, target+" is new and has no access rules")
+			}
+			continue
+		}
+		old := c.variantsOf(i)
+		all := maps.Clone(old)
+		maps.Copy(all, routes)
+		for _, conditions := range slices.Sorted(maps.Keys(all)) {
+			was, is := cmp.Or(old[conditions], old[""]), cmp.Or(routes[conditions], routes[""])
+			if is.refusesAll() {
+				continue
+			}
+			rules := next.accessRules(is)
+			name, _ := is.Identity(next.source)
+			for _, key := range missingKeys(c.accessRules(was), rules) {
+				verb := "loses"
+				if rules[key] != nil {
+					verb = "gets a different"
+				}
+				warnings = append(warnings, fmt.Sprintf("%s%s %s %s (route %s)", target, conditions, verb, key, name))
+			}
+		}
+	}
+	return warnings
+}
+
+type sampleRequest struct {
+	route                       int
+	method, host, path, pattern string
+}
+
+// sampleRequests yields a request for each path, method and host of each route.
+func (c *Config) sampleRequests() iter.Seq[sampleRequest] {
+	allHosts := c.hosts()
+	return func(yield func(sampleRequest) bool) {
+		for i := range c.Routes {
+			r := &c.Routes[i]
+			methods := r.Methods
+			if len(methods) == 0 {
+				methods = []string{"GET", "POST", "PUT", "PATCH", "DELETE"}
+			}
+			hosts := slices.DeleteFunc(slices.Clone(allHosts), func(host string) bool {
+				return !slices.Contains(r.Hosts, host) && !r.acceptsUnnamed(host)
+			})
+			for _, pattern := range r.Path {
+				path, _ := router.CommonPath(pattern, pattern)
+				for _, method := range methods {
+					for _, host := range hosts {
+						if !yield(sampleRequest{i, method, host, path, pattern}) {
+							return
+						}
+					}
+				}
+			}
+		}
+	}
+}

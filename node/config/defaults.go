@@ -1,0 +1,176 @@
+package config
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"reflect"
+	"slices"
+	"strings"
+
+	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
+)
+
+// fields are the values of a section by their keys.
+type fields = map[string]reflect.Value
+
+// identityKeys tell routes apart, so they have no defaults.
+func identityKeys() []string { return []string{"name", "path", "headers", "query"} }
+
+// alternativeKeys are groups of which a route can use only one key. If it has one, it gets no default for the others.
+func alternativeKeys(rewrite string) [][]string {
+	groups := [][]string{
+		{"upstream", "upstreams", "respond", "redirect"},
+		{"openapi", "respond", "redirect"},
+		{"redirect", "rewrite"},
+		{"redirect", "strip_prefix"},
+		{"preserve_host", "upstream_host"},
+		{"auth_required", "auth_optional"},
+	}
+	if strings.HasPrefix(rewrite, "/") { // it does not only change the query
+		groups = append(groups, []string{"rewrite", "strip_prefix"})
+	}
+	return groups
+}
+
+func (c *Config) validateDefaults() error {
+	if c.Defaults == nil {
+		return nil
+	}
+	errs := []error{c.Defaults.ResponseHeaders.Validate("response_headers")} // they also apply without a route
+	for _, key := range identityKeys() {
+		if c.source.IsSet("defaults." + key) {
+			errs = append(errs, fmt.Errorf("%s: must be in a route, because it tells routes apart", key))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// inherit completes the routes with the defaults, and then the variants with the access rules of their base routes.
+func (c *Config) inherit(source *strictyaml.Document) {
+	c.source = source
+	c.allowKeyHeaders()
+	for i := 0; i < len(c.Routes) && c.Defaults != nil; i++ {
+		c.inheritDefaults(&c.Routes[i], fmt.Sprintf("routes[%d]", i))
+	}
+	c.inheritAccess(source)
+}
+
+// allowKeyHeaders adds the headers that carry API keys to each cors section that has the default allow_headers.
+func (c *Config) allowKeyHeaders() {
+	add := func(cors *CORS, path string) {
+		if cors != nil && !c.source.IsSet(path+".allow_headers") {
+			cors.AllowHeaders = slices.Concat(cors.AllowHeaders, c.APIKeyAuth.Headers)
+		}
+	}
+	add(&c.CORS, "cors")
+	if c.Defaults != nil {
+		add(c.Defaults.CORS, "defaults.cors")
+	}
+	for i := range c.Routes {
+		add(c.Routes[i].CORS, fmt.Sprintf("routes[%d].cors", i))
+	}
+}
+
+// inheritDefaults gives a route the defaults that fit it. It works on keys, so a new key of a route needs no code here.
+func (c *Config) inheritDefaults(r *Route, path string) {
+	own, defaults := fieldsOf(reflect.ValueOf(r)), fieldsOf(reflect.ValueOf(c.Defaults))
+	isSet := func(key string) bool { return c.source.IsSet(path + "." + key) }
+	skipped := identityKeys()
+	for _, group := range alternativeKeys(cmp.Or(r.Rewrite, c.Defaults.Rewrite)) {
+		if slices.ContainsFunc(group, func(key string) bool { return isSet(key) && !own[key].IsZero() }) {
+			skipped = append(skipped, slices.DeleteFunc(group, isSet)...)
+		}
+	}
+	if r.IsVariant() {
+		skipped = append(skipped, "cors", "allow_ambiguous_path", "openapi") // they belong to its base route
+	}
+	if isSet("auth_required") && !r.AuthRequired || r.AuthOptional {
+		skipped = append(skipped, "require")
+		if !r.AuthOptional && !c.Defaults.AuthOptional {
+			skipped = append(skipped, "issuers")
+		}
+	}
+	for _, key := range skipped {
+		delete(defaults, key)
+	}
+	c.mergeSection(own, defaults, path, "defaults")
+}
+
+// mergeSection copies the values that the file sets at origin, but not at path.
+func (c *Config) mergeSection(own, defaults fields, path, origin string) {
+	for key, value := range defaults {
+		path, origin := path+"."+key, origin+"."+key
+		section := fieldsOf(own[key])
+		hasKey := func(key string) bool { return c.source.IsSet(path + "." + key) }
+		switch {
+		case !c.source.IsSet(origin):
+		case !c.source.IsSet(path):
+			own[key].Set(value)
+			c.source.Inherit(path, origin)
+		case isHeaderRules(section):
+			c.mergeHeaderRules(section, fieldsOf(value), path, origin)
+		case slices.ContainsFunc(slices.Collect(maps.Keys(section)), hasKey): // {} takes no defaults, as in cors: {}
+			c.mergeSection(section, fieldsOf(value), path, origin)
+		}
+	}
+}
+
+// mergeHeaderRules adds the default rules to a route's own. The result acts as if the defaults were applied first.
+func (c *Config) mergeHeaderRules(own, defaults fields, path, origin string) {
+	overridden := ruleNames(own, "set", "remove")
+	for _, key := range []string{"set", "add"} {
+		if own[key].IsNil() {
+			own[key].Set(reflect.MakeMap(own[key].Type()))
+		}
+		isFree := func(name string) bool { return !own[key].MapIndex(reflect.ValueOf(name)).IsValid() }
+		for name, value := range defaults[key].Seq2() {
+			// If both add a header, the map needs two spellings of its name.
+			spellings := []string{name.String(), strings.ToUpper(name.String()), strings.ToLower(name.String())}
+			free := slices.IndexFunc(spellings, isFree)
+			if free >= 0 && !slices.Contains(overridden, strings.ToLower(name.String())) {
+				own[key].SetMapIndex(reflect.ValueOf(spellings[free]), value)
+				c.source.Inherit(path+"."+key+"."+spellings[free], origin+"."+key+"."+name.String())
+			}
+		}
+		delete(defaults, key)
+	}
+	for key, list := range defaults {
+		if list.Kind() != reflect.Slice {
+			continue
+		}
+		for i := range list.Len() {
+			at := fmt.Sprintf("%s.%s[%d]", path, key, own[key].Len())
+			c.source.Inherit(at, fmt.Sprintf("%s.%s[%d]", origin, key, i))
+			own[key].Set(reflect.Append(own[key], list.Index(i)))
+		}
+		delete(defaults, key)
+	}
+	c.mergeSection(own, defaults, path, origin)
+}
+
+func isHeaderRules(section fields) bool {
+	return section["set"].IsValid() && section["remove"].IsValid()
+}
+
+// ruleNames returns the names of the headers under some keys of header rules, in lower case.
+func ruleNames(rules fields, keys ...string) (names []string) {
+	for _, key := range keys {
+		for name, element := range rules[key].Seq2() {
+			if rules[key].Kind() == reflect.Slice {
+				name = element
+			}
+			names = append(names, strings.ToLower(name.String()))
+		}
+	}
+	return names
+}
+
+// fieldsOf returns nil for all but structs and pointers to them.
+func fieldsOf(v reflect.Value) fields {
+	if v = reflect.Indirect(v); v.Kind() != reflect.Struct {
+		return nil
+	}
+	return strictyaml.FieldsOf(v)
+}

@@ -1,0 +1,85 @@
+package config
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
+)
+
+// KnownMiddleware is the middleware in this binary.
+type KnownMiddleware interface {
+	Names() []string
+	// NewSettings returns a pointer to empty settings for a middleware, or nil if it takes none. It fails if the
+	// program has registered something that is not a handler.
+	NewSettings(name string) (any, error)
+}
+
+// CheckMiddleware checks that this binary has all middleware that routes name, and that it accepts their settings.
+func (c *Config) CheckMiddleware(known KnownMiddleware) error {
+	_, err := c.DecodeMiddlewareSettings(known)
+	return err
+}
+
+// DecodeMiddlewareSettings returns the settings of each middleware of each route, as [KnownMiddleware.NewSettings] has
+// created them.
+func (c *Config) DecodeMiddlewareSettings(known KnownMiddleware) ([][]any, error) {
+	all, names := make([][]any, len(c.Routes)), known.Names()
+	var errs []error
+	fail := func(path, format string, args ...any) {
+		errs = append(errs, &strictyaml.Problem{Path: path, Text: fmt.Sprintf(format, args...)})
+	}
+	for i := range c.Routes {
+		r, section := &c.Routes[i], fmt.Sprintf("routes[%d].middleware_settings", i)
+		for j, name := range r.Middleware {
+			at := fmt.Sprintf("routes[%d].middleware[%d]", i, j)
+			settings, err := known.NewSettings(name)
+			switch {
+			case !slices.Contains(names, name):
+				fail(at, "must be a middleware in this binary (%s), got %q; see docs/guides/middleware.md",
+					cmp.Or(strings.Join(names, ", "), "it has none"), name)
+			case err != nil:
+				fail(at, "%v", err)
+			case settings != nil:
+				errs = append(errs, decodeSettings(r.MiddlewareSettings[name], settings, section+"."+name)...)
+			}
+			all[i] = append(all[i], settings)
+		}
+		for _, name := range slices.Sorted(maps.Keys(r.MiddlewareSettings)) {
+			if settings, _ := known.NewSettings(name); settings == nil {
+				fail(section+"."+name, "must name a middleware in this binary that takes settings; see docs/guides/middleware.md")
+			} else if c.source.IsSet(section) && !slices.Contains(r.Middleware, name) { // ignores inherited settings
+				fail(section+"."+name, "must name a middleware of the route, which has %v", r.Middleware)
+			}
+		}
+	}
+	return all, errors.Join(c.source.Add(nil, errs)...)
+}
+
+// decodeSettings decodes and validates the settings of one middleware. Their type is not ours, and a panic because of
+// it must not end a node that reloads its configuration.
+func decodeSettings(text strictyaml.Deferred, settings any, path string) (errs []error) {
+	defer func() {
+		if cause := recover(); cause != nil {
+			errs = strictyaml.Problems(fmt.Errorf("%s: cannot be read into %T: %v", path, settings, cause))
+		}
+	}()
+	if err := text.Decode(settings, path); err != nil {
+		return check.Flatten(err)
+	}
+	if own, ok := settings.(interface{ Validate() error }); ok {
+		for _, err := range check.Flatten(own.Validate()) {
+			if key, _, hasKey := strings.Cut(err.Error(), ": "); hasKey && !strings.Contains(key, " ") {
+				errs = append(errs, check.Section(path, err))
+			} else {
+				errs = append(errs, check.Field(path, err))
+			}
+		}
+	}
+	return strictyaml.Problems(errors.Join(errs...))
+}

@@ -1,0 +1,213 @@
+package config
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"net/url"
+	"reflect"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/go-api-gateway-pro/gateway/proxy"
+	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
+	"github.com/go-api-gateway-pro/gateway/proxy/router"
+)
+
+// This file finds settings that have a valid syntax, but not the effect that they have in other proxies.
+
+// foreignKeys says what to write instead of the keys of other proxies.
+func foreignKeys() map[string]string {
+	const files = "the gateway serves no files, use a file server as upstream; see docs/migrate/nginx.md"
+	const compress = "write compress: true in a route or in defaults"
+	return map[string]string{
+		"root": files, "alias": files, "try_files": files, "file_server": files, "static": files,
+		"gzip": compress, "encode": compress, "compression": compress,
+		"proxy_pass": "write upstream", "reverse_proxy": "write upstream", "paths": "write path, which can be a list",
+	}
+}
+
+var (
+	headerValueKey = regexp.MustCompile(`\.(re(?:quest|sponse)_headers\.(?:set|add)|respond\.headers)\.(.+)$`)
+	targetKey      = regexp.MustCompile(`^(routes\[\d+\]|defaults)\.(rewrite|redirect(\.to)?)$`)
+	upstreamKey    = regexp.MustCompile(`^(routes\[\d+\]|defaults)\.(upstream|upstreams\[\d+\]\.url)$`)
+	nginxVariable  = regexp.MustCompile(`\$([a-z][a-z0-9_]*)`)
+	captureGroup   = regexp.MustCompile(`\$\d`)
+	pathParameter  = regexp.MustCompile(`/:[A-Za-z]\w*(/|$)|/\*$`)
+)
+
+// rejectForeignSyntax rejects text that would be sent literally. It does not quote the text, which may be a secret.
+func rejectForeignSyntax(path, text string) error {
+	if upstreamKey.MatchString(path) {
+		return rejectForeignUpstream(text)
+	}
+	var section, header string
+	if match := headerValueKey.FindStringSubmatch(path); match != nil {
+		section, header = match[1], strings.ToLower(match[2])
+	} else if !targetKey.MatchString(path) {
+		return nil
+	}
+	isRequest := strings.HasPrefix(section, "request")
+	isLocation := !isRequest && header == "location"
+	switch {
+	case isRequest && header == "host":
+		return errors.New("must not be a header rule; write preserve_host: true, or upstream_host for a fixed name")
+	case isRequest && (header == "upgrade" || header == "connection"):
+		return errors.New("must not be a header rule; delete it, WebSockets need no setting")
+	case header == "access-control-allow-origin" && strings.Contains(text, "$http_origin"):
+		return errors.New("must not contain the nginx variable $http_origin; list the origins in cors.allow_origins")
+	case strings.HasSuffix(section, ".set") && text == "":
+		return errors.New("must not be empty; to delete a header, list it in remove")
+	case (header == "" || isLocation) && captureGroup.MatchString(text):
+		return fmt.Errorf("must not contain %s, because there are no regular expressions; "+
+			"rewrite and redirect can use :id and /* of path", captureGroup.FindString(text))
+	case isLocation && pathParameter.MatchString(text):
+		return errors.New("must not contain :id or /*, which would be sent literally; write redirect instead")
+	}
+	for _, match := range nginxVariable.FindAllStringSubmatch(text, -1) {
+		if advice := insteadOfVariable(match[1], header == "" && strings.HasSuffix(path, ".rewrite")); advice != "" {
+			return fmt.Errorf("must not contain the nginx variable %s; %s", match[0], advice)
+		}
+	}
+	return nil
+}
+
+// rejectForeignUpstream rejects forms of proxy_pass that are valid URLs, but would name a host or path that does not
+// exist.
+func rejectForeignUpstream(text string) error {
+	_, address, _ := strings.Cut(text, "://")
+	if strings.HasPrefix(address, "unix:/") {
+		return errors.New("must not be a Unix socket; let the application listen on a port of 127.0.0.1")
+	}
+	host, _, _ := strings.Cut(address, "/")
+	isVariable := func(match []string) bool { return insteadOfVariable(match[1], false) != "" }
+	if strings.Count(host, "$") > strings.Count(host, "${") || captureGroup.MatchString(text) ||
+		slices.ContainsFunc(nginxVariable.FindAllStringSubmatch(text, -1), isVariable) {
+		return errors.New("must not contain an nginx variable; write a fixed address, or ${NAME} for an environment " +
+			"variable. Path and query are added, and rewrite changes them")
+	}
+	return nil
+}
+
+// insteadOfVariable says what replaces a variable of nginx in a header or a URL. It returns "" for other names.
+func insteadOfVariable(name string, isRewrite bool) string {
+	switch name {
+	case "remote_addr", "binary_remote_addr":
+		return "write {ip}; X-Real-IP and X-Forwarded-For need no rule"
+	case "host", "http_host", "server_name":
+		return "write {host}"
+	case "scheme":
+		return "write {scheme}"
+	case "remote_user":
+		return "write {user}"
+	case "request_uri", "uri", "document_uri", "args", "query_string", "is_args":
+		if isRewrite {
+			return "write /* for the rest of the path; the query is kept"
+		}
+		return "write {uri}, which is the path with the query"
+	case "proxy_add_x_forwarded_for", "proxy_host", "server_port", "request_id", "connection_upgrade":
+		return "delete it, the gateway sets X-Forwarded-*, X-Request-ID and the headers of WebSockets itself"
+	}
+	kind, rest, _ := strings.Cut(name, "_")
+	if kind == "http" {
+		rest = strings.ReplaceAll(rest, "_", "-")
+	}
+	value := map[string]string{"http": "header", "arg": "query", "cookie": "cookie"}[kind]
+	if value != "" && rest != "" {
+		return "write {" + value + ":" + rest + "}"
+	}
+	return ""
+}
+
+// validateStripPrefix rejects a prefix that no request on the route has. One in defaults need not fit every route.
+func (c *Config) validateStripPrefix(i int) error {
+	r, key := &c.Routes[i], fmt.Sprintf("routes[%d].strip_prefix", i)
+	if strings.Contains(r.StripPrefix, "/:") || strings.Contains(r.StripPrefix, "*") {
+		return fmt.Errorf("%s: must be literal text without :id or *, got %q; "+
+			`write rewrite: "/*" to keep only what /* matches`, key, r.StripPrefix)
+	}
+	canMatch := func(path string) bool {
+		_, exists := router.CommonPath(path, strings.TrimSuffix(r.StripPrefix, "/")+"/*")
+		return exists
+	}
+	paths := r.validPaths()
+	isOwn := c.source.IsSet(key) && router.IsPlainPath(r.StripPrefix)
+	if isOwn && len(paths) > 0 && !slices.ContainsFunc(paths, canMatch) {
+		return fmt.Errorf("%s: must be whole segments at the beginning of %s, got %q; write rewrite for other changes",
+			key, paths[0], r.StripPrefix)
+	}
+	return nil
+}
+
+// mistakeWarnings names settings that probably do not do what their author expects.
+func (c *Config) mistakeWarnings() (warnings []string) {
+	warn := func(format string, args ...any) { warnings = append(warnings, fmt.Sprintf(format, args...)) }
+	const zeroBody = "%s.max_body_bytes is 0, which means server.body_limit_bytes. For no limit, write unlimited."
+	hasDefaultLimit := c.source.IsSet("defaults.max_body_bytes") // then 0 is how a route returns to the server's limit
+	if hasDefaultLimit && c.Defaults.MaxBodyBytes == 0 {
+		warn(zeroBody, "defaults")
+	}
+	routes, _ := router.New(c.Matches()) // the configuration is valid
+	for i := range c.Routes {
+		r, key := &c.Routes[i], fmt.Sprintf("routes[%d]", i)
+		if !hasDefaultLimit && c.source.IsSet(key+".max_body_bytes") && r.MaxBodyBytes == 0 {
+			warn(zeroBody, key)
+		}
+		if slices.Contains(r.Hosts, "_") {
+			warn("%s.hosts has _, which matches only a host of that name. For all hosts, omit hosts.", key)
+		}
+		for _, section := range []string{"request_headers", "response_headers"} {
+			if lost := c.lostRules(key+"."+section, fieldsOf(fieldsOf(reflect.ValueOf(r))[section])); len(lost) > 0 {
+				warn("%s.%s replaces the rules of an anchor for %s. "+
+					"Repeat them, or move them to defaults, where header rules add up.", key, section, strings.Join(lost, ", "))
+			}
+		}
+		upstreams := r.upstreamURLs()
+		if len(upstreams) == 0 {
+			continue
+		}
+		for _, path := range r.Path {
+			base := strings.TrimSuffix(upstreams[0].Path, "/")
+			if base != "" && r.StripPrefix == "" && r.Rewrite == "" && rewrite.IsBelow(path, base) {
+				warn("%s sends %s to %s%[2]s, because the path of the upstream is added. "+
+					"Remove %[3]s from the upstream.", key, path, base)
+			}
+			below, _ := router.CommonPath(path+"*", "/*")
+			isPrefix := strings.HasSuffix(path, "/") && (path != "/" || len(c.Routes) == 1) && len(r.Methods) == 0
+			if isPrefix && !slices.Contains(r.Path, strings.TrimSuffix(path, "/")) {
+				if _, err := routes.Match("GET", c.hostsOf(r)[0], below); errors.Is(err, router.ErrNoRoute) {
+					warn("%s matches only %s, and paths below it get a 404. For all of them, write %[2]s*.", key, path)
+				}
+			}
+		}
+	}
+	return warnings
+}
+
+// lostRules returns the headers for which an anchor has rules that are not in effect, because `<<` does not merge the
+// keys inside a section. A route with an empty section evidently wants none.
+func (c *Config) lostRules(path string, rules fields) (lost []string) {
+	for _, node := range c.source.Replaced[path] {
+		var anchor rewrite.Rules[string]
+		_ = node.Decode(&anchor) // an invalid part is not a rule
+		own := ruleNames(rules, "set", "add", "remove")
+		set, add := slices.Sorted(maps.Keys(anchor.Set)), slices.Sorted(maps.Keys(anchor.Add))
+		for _, name := range slices.Concat(anchor.Remove, set, add) {
+			if len(own) > 0 && !slices.Contains(own, strings.ToLower(name)) {
+				lost = append(lost, name)
+			}
+		}
+	}
+	return lost
+}
+
+// upstreamURLs returns upstream or upstreams.
+func (r *Route) upstreamURLs() (urls []*url.URL) {
+	for _, upstream := range append([]proxy.WeightedURL{{URL: r.URL}}, r.Upstreams...) {
+		if u, err := url.Parse(upstream.URL); err == nil && u.Host != "" {
+			urls = append(urls, u)
+		}
+	}
+	return urls
+}

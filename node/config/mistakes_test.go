@@ -1,0 +1,164 @@
+package config
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+)
+
+// Each mistake causes one error, which says what to write.
+func TestMistakesAreErrors(t *testing.T) {
+	t.Parallel()
+	file := func(t *testing.T, text, want string) {
+		t.Helper()
+		_, err := Parse([]byte(text), env("LITERAL", "$host"))
+		if want == "" && err != nil || want != "" && (len(check.Flatten(err)) != 1 || !strings.Contains(fmt.Sprint(err), want)) {
+			t.Errorf("%s: got %v, want %q", text, err, want)
+		}
+	}
+	f := func(keys, want string) {
+		t.Helper()
+		t.Run(testutil.CaseName(keys), func(t *testing.T) {
+			t.Helper()
+			file(t, `routes: [{<<: {path: "/t/:id/*", upstream: "http://a"}, `+keys+`}]`, want)
+		})
+	}
+	f(`request_headers: {set: {X-Real-IP: $remote_addr}}`, "request_headers.set.X-Real-IP: must not contain the nginx variable $remote_addr")
+	f(`response_headers: {add: {A: "x $http_x_user"}}`, "write {header:x-user}")
+	f(`request_headers: {set: {A: "$2y$10$price", B: "${LITERAL}", C: $hostile}}`, "")
+	f(`response_headers: {set: {Access-Control-Allow-Origin: $http_origin}}`, "cors.allow_origins")
+	file(t, `routes: [{path: "/old/*", redirect: "https://example.com/v2$request_uri"}]`, "write {uri}")
+	f(`upstream: "http://a$request_uri"`, "upstream: must not contain an nginx variable")
+	f(`upstream: "http://$backend"`, "upstream: must not contain an nginx variable")
+	f(`upstream: "http://a/v2/$1"`, "upstream: must not contain an nginx variable")
+	file(t, `routes: [{path: /a, upstreams: [{url: "http://a/$uri"}]}]`, "url: must not contain an nginx variable")
+	f(`upstream: "http://a/odata/$metadata"`, "")
+	f(`upstream: "http://unix:/run/app.sock"`, "must not be a Unix socket")
+	f(`request_headers: {set: {Host: $host}}`, "write preserve_host: true")
+	f(`request_headers: {set: {Upgrade: $http_upgrade}}`, "WebSockets need no setting")
+	f(`request_headers: {set: {Proxy: ""}}`, "list it in remove")
+	file(t, `defaults: {request_headers: {set: {A: $scheme}}}`, "write {scheme}")
+	file(t, `routes: [{path: /a, respond: {headers: {Location: "https://$host$request_uri"}}}]`, "write {host}")
+	file(t, `routes: [{path: /a, respond: {headers: {Location: "/new/:id/*"}}}]`, "write redirect")
+	file(t, `routes: [{path: /a, respond: {body: "$1 $host", headers: {Location: "https://a:8443/b"}}}]`, "")
+	f(`rewrite: /$1`, "rewrite: must not contain $1")
+	f(`rewrite: /v2$uri`, "write /* for the rest of the path")
+	f(`strip_prefix: "/t/:id"`, "write rewrite")
+	f(`strip_prefix: /u`, `strip_prefix: must be whole segments at the beginning of /t/:id/*, got "/u"; write rewrite`)
+	f(`path: /ab, strip_prefix: /a`, "must be whole segments")
+	f(`path: /a, strip_prefix: /a/b`, "must be whole segments")
+	f(`strip_prefix: /t/1/x/`, "")
+	f(`path: [/a, /b/*], strip_prefix: /b`, "")
+	file(t, "defaults: {strip_prefix: /api}\nroutes: [{path: /a, upstream: 'http://a'}]", "")
+	f(`path: "/users/{id}", rewrite: /b`, "path: must have a parameter as :id")
+	f(`path: [/a, "/api/**"], strip_prefix: /a`, "path[1]: must have at most one * in a segment; write /*")
+	f(`path: []`, "path: must be a canonical path")
+	f(`path: ["/a/:id", /b], rewrite: "/:id"`, `not :id, got "/:id" for "/b"`)
+	f(`gzip: true`, "write compress: true")
+	f(`root: /var/www`, "docs/migrate/nginx.md")
+	file(t, `server: {body_limit_bytes: 0}`, "or unlimited, got 0")
+	f(`name: "a b"`, "name: must be up to 64 letters")
+	f(`name: unmatched`, "name: must differ from the name of requests without a route")
+	file(t, `routes: [{name: a, path: /a, respond: {}}, {name: a, path: /b, respond: {}}]`, "routes[1].name: must differ from the name of routes[0]")
+
+	variants := func(want string, conditions ...string) {
+		t.Helper()
+		file(t, "defaults: {respond: {}}\nroutes: [{path: /a}, {path: /a, "+strings.Join(conditions, "}, {path: /a, ")+"}]", want)
+	}
+	const tie = "must be more or less specific than routes[1]"
+	f(`query: {a: b}`, "query: needs a route without query")
+	variants("headers.Accept: must have * only at its ends", `headers: {Accept: "a*b"}`)
+	variants("got the same", `query: {a: b}`, `query: {A: B}`)
+	variants(tie, `headers: {A: "1"}`, `query: {a: "1"}`)
+	variants("", `headers: {A: "1"}`, `query: {a: "1"}`, `headers: {A: "1"}, query: {a: "1"}`)
+	variants(tie, `headers: {A: "a*"}`, `headers: {a: "*b"}`)
+	variants("", `headers: {A: "a*"}`, `headers: {A: "b*"}`, `headers: {A: a}`, `headers: {A: b}`, `headers: {A: "*"}`)
+}
+
+func TestMistakesAreWarnings(t *testing.T) {
+	t.Parallel()
+	file := func(t *testing.T, text, want string) {
+		t.Helper()
+		c, err := Parse([]byte("jwt: {secret: a-secret-of-more-than-thirty-two-bytes}\n"+text), env())
+		if err != nil {
+			t.Fatalf("%s: %v", text, err)
+		}
+		if got := c.Warnings(); len(got) != min(len(want), 1) || !strings.Contains(strings.Join(got, ""), want) {
+			t.Errorf("%s: got warnings %q, want %q", text, got, want)
+		}
+	}
+	f := func(routes, want string) {
+		t.Helper()
+		t.Run(testutil.CaseName(routes), func(t *testing.T) {
+			t.Helper()
+			file(t, "defaults: {upstream: 'http://a'}\nroutes: ["+routes+"]", want)
+		})
+	}
+	f(`{path: /*}`, "")
+	f(`{path: /*, hosts: [a]}, {path: /*, hosts: [b]}`, "")
+	f(`{path: /api/*, upstream: "http://app/api/"}`, "routes[0] sends /api/* to /api/api/*")
+	f(`{path: /api/*, upstream: "http://app/api/", strip_prefix: /api}`, "")
+	f(`{path: /apis/*, upstream: "http://app/api"}`, "")
+	f(`{path: /a, max_body_bytes: 0}`, "write unlimited")
+	f(`{path: /a, hosts: [_]}`, "omit hosts")
+	f(`{path: /exact/}`, "write /exact/*")
+	f(`{path: /}`, "write /*")
+	f(`{path: /}, {path: /assets/*}`, "")
+	f(`{path: [/exact, /exact/]}`, "")
+	f(`{path: /login/}, {path: /*}`, "")
+
+	anchor := func(rules, want string) {
+		t.Helper()
+		file(t, "x-a: &a {upstream: 'http://a', request_headers: {remove: [Remote-User], set: {A: b}}}\nroutes: [{path: /a, <<: *a"+rules+"}]", want)
+	}
+	anchor(`, request_headers: {set: {a: c}}`, "routes[0].request_headers replaces the rules of an anchor for Remote-User. Repeat")
+	anchor(`, request_headers: {set: {A: c}, remove: [Remote-User]}`, "")
+	anchor(`, request_headers: {}`, "")
+	anchor(``, "")
+
+	const admin = `{path: /admin/*, auth_required: true}, `
+	f(admin+`{path: /*, hosts: [h, i]}`, "routes[1] has hosts, so it gets h/admin/* instead of routes[0], without its auth_required.")
+	f(`{path: "/u/:id(digits)", methods: [DELETE], hosts: ["*.h"], allow: [10.0.0.0/8]}, {path: /*, hosts: [a.h]}`, "without its allow")
+	f(`{path: /admin/*, forward_auth: {url: "http://login"}}, {path: /*, hosts: ["*.h"]}`, "without its forward_auth")
+	file(t, `routes: [{path: /admin/*, respond: {status: 403}}, {path: /*, hosts: [h], upstream: "http://a"}]`, "without its respond")
+	file(t, `routes: [{path: /*, respond: {status: 404}}, {path: /api/*, hosts: [h], upstream: "http://a"}]`, "")
+	f(admin+`{path: /*, hosts: [h], auth_required: true}`, "")
+	f(admin+`{path: /*, hosts: [h], upstream: "http://b"}`, "")
+	f(admin+`{path: /*, hosts: [h]}, {path: /admin/*, hosts: [h], auth_required: true}`, "")
+	const reading = `{path: /admin/*, methods: [GET, POST], auth_required: true}, `
+	f(reading+`{path: /*}`, "routes[1] gets PUT /admin/*, without the auth_required of routes[0], whose methods lack PUT.")
+	f(reading+`{path: /*, methods: [GET]}`, "")
+	f(reading+`{path: /*, upstream: "http://b"}`, "")
+	f(reading+`{path: /*, auth_required: true}`, "")
+	f(`{path: /admin/*, methods: [POST], auth_required: true}, {path: /*}`, "")
+	file(t, `routes: [{path: /*, upstream: "http://a", request_headers: {remove: [Remote-User], set: {A: b}}},
+		{path: /*, upstream: "http://b", query: {beta: "1"}, request_headers: {remove: [a]}}]`,
+		"routes[1] lets clients send remote-user, which routes[0] sets or removes.")
+	f(admin+`{path: /admin/logo, hosts: [h]}`, "")
+	f(`{path: /admin/*, hosts: [i], auth_required: true}, {path: /*, hosts: [h]}`, "")
+}
+
+func TestNotes(t *testing.T) {
+	t.Parallel()
+	f := func(environment, text, want string) {
+		t.Helper()
+		t.Run(testutil.CaseName(environment, text), func(t *testing.T) {
+			t.Helper()
+			c, err := LoadText([]byte(text), env("GATEWAY_ENV", environment))
+			if err != nil {
+				t.Fatalf("%s: %v", text, err)
+			}
+			if got := c.Notes(); len(got) != min(len(want), 1) || !strings.Contains(strings.Join(got, ""), want) || len(c.Warnings()) > 0 {
+				t.Errorf("%s: got notes %q and warnings %q, want the note %q", text, got, c.Warnings(), want)
+			}
+		})
+	}
+	f("", "routes: [{path: /*, respond: {}}, {path: /docs/*, respond: {}}]", "responds to /health, /ready, /metrics, /openapi.json itself")
+	f("", "routes: [{path: /*, hosts: [a], respond: {}}, {path: /*, hosts: [b], respond: {}}]", "responds to /ready itself")
+	f("", "routes: []", "")
+	f("production", "routes: []", "/metrics is public")
+	f("production", "server: {builtin: {metrics: admin}}", "")
+}

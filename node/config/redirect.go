@@ -1,0 +1,34 @@
+package config
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+
+	"github.com/go-api-gateway-pro/gateway/proxy/router"
+)
+
+// Redirect sends the clients of a route to another URL.
+type Redirect struct {
+	To     string `yaml:"to"` // see [router.Redirect]
+	Status int    `yaml:"status"`
+}
+
+// SetDefaults sets the defaults of a new section. With a 308, clients keep the method and the body.
+func (r *Redirect) SetDefaults() { r.Status = http.StatusPermanentRedirect }
+
+// Shorthand lets the configuration contain the URL instead of the section.
+func (Redirect) Shorthand() string { return "to" }
+
+func (r *Route) validateRedirect() error {
+	_, err := router.NewPerPath(r.validPaths(), r.Redirect.To, router.NewRedirect)
+	errs := []error{err, r.validateWithoutUpstream("redirect")}
+	if !slices.Contains([]int{301, 302, 303, 307, 308}, r.Redirect.Status) {
+		errs = append(errs, fmt.Errorf("redirect.status: must be 301, 302, 303, 307 or 308, got %d", r.Redirect.Status))
+	}
+	if r.Respond != nil || r.Rewrite != "" {
+		errs = append(errs, errors.New("redirect: must not be used together with respond or rewrite, got both"))
+	}
+	return errors.Join(errs...)
+}

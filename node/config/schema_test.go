@@ -1,0 +1,269 @@
+package config
+
+import (
+	"encoding/json"
+	"errors"
+	"flag"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"reflect"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/santhosh-tekuri/jsonschema/v6"
+	"go.yaml.in/yaml/v3"
+
+	"github.com/go-api-gateway-pro/gateway/auth"
+	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
+	"github.com/go-api-gateway-pro/gateway/node/forwardauth"
+)
+
+var updateSchema = flag.Bool("update-schema", false, "write config.schema.json")
+
+const referencePage = "../../docs/reference/configuration.md"
+
+// referenceRows returns the descriptions in the tables of the reference, by paths without []. A heading of the third
+// level names the section of the keys below it.
+func referenceRows(t *testing.T) map[string]string {
+	t.Helper()
+	page, err := os.ReadFile(referencePage)
+	if err != nil {
+		t.Fatal(err)
+	}
+	link := regexp.MustCompile(`\[([^]]+)\]\([^)]+\)`)
+	rows, section, hasKeys := map[string]string{}, "", false
+	for line := range strings.Lines(strings.ReplaceAll(string(page), "[]", "")) {
+		cells := strings.Split(link.ReplaceAllString(line, "$1"), "|")
+		for i := range cells {
+			cells[i] = strings.TrimSpace(cells[i])
+		}
+		if heading, ok := strings.CutPrefix(cells[0], "### "); ok {
+			if section = heading + "."; strings.Contains(heading, ",") {
+				section = ""
+			}
+		}
+		if hasKeys = len(cells) > 3 && (hasKeys || cells[1] == "key"); !hasKeys || !strings.HasPrefix(cells[1], "`") {
+			continue
+		}
+		meaning := cells[len(cells)-2]
+		if meaning == "" {
+			continue
+		}
+		text := strings.ToUpper(meaning[:1]) + meaning[1:] + "."
+		if len(cells) == 6 && cells[3] != "" {
+			text += " Allowed: " + cells[3] + "."
+		}
+		if len(cells) == 6 && !slices.Contains([]string{"", "none", "required"}, cells[2]) {
+			text += " Default: " + cells[2] + "."
+		}
+		for key := range strings.SplitSeq(strings.ReplaceAll(cells[1], "`", ""), ", ") {
+			rows[section+key] = text
+		}
+	}
+	return rows
+}
+
+// The schema is generated from the types and the reference, so this also shows that both have the same keys.
+func TestSchemaIsCurrent(t *testing.T) {
+	t.Parallel()
+	rows := referenceRows(t)
+	unused := maps.Clone(rows)
+	describe := func(path string) string {
+		path = strings.NewReplacer("upstreams[].request_headers.", "request_headers.", "[]", "").Replace(path)
+		delete(unused, path)
+		if rows[path] != "" {
+			return rows[path]
+		}
+		var keys []string
+		for _, row := range slices.Sorted(maps.Keys(rows)) {
+			if below, ok := strings.CutPrefix(row, path+"."); ok {
+				keys = append(keys, strings.Split(below, ".")[0])
+			}
+		}
+		if len(keys) == 0 {
+			t.Errorf("%s does not describe %s", referencePage, path)
+		}
+		return "A section with " + strings.Join(slices.Compact(keys), ", ") + "."
+	}
+	schema := strictyaml.Schema(Default(), strictyaml.SchemaOptions{
+		Options: decoderOptions(variables{}), Describe: describe,
+		Shared: map[reflect.Type]string{
+			reflect.TypeFor[Route](): "routes[]", reflect.TypeFor[RateLimit](): "rate_limit", reflect.TypeFor[CORS](): "cors",
+			reflect.TypeFor[auth.Config](): "jwt", reflect.TypeFor[forwardauth.Config](): "forward_auth",
+		},
+	})
+	for key := range unused {
+		t.Errorf("%s describes %s, which does not exist", referencePage, key)
+	}
+	schema["title"] = "go-api-gateway-pro configuration"
+	text, err := json.MarshalIndent(schema, "", "  ")
+	if text = append(text, '\n'); err == nil && *updateSchema {
+		err = os.WriteFile("config.schema.json", text, 0o644)
+	} else if string(text) != Schema {
+		t.Error("config.schema.json is out of date: run make schema")
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// Setting a key to its documented default changes nothing. Defaults in prose, such as "system roots", are skipped.
+func TestDocumentedDefaults(t *testing.T) {
+	t.Parallel()
+	// This file has all optional sections, with only their required keys.
+	const base = `
+jwt: {secret: a}
+forward_auth: {url: "http://a"}
+routes:
+  - path: /a
+    upstreams: [{url: "http://a"}]
+    rate_limit: {rate: 1}
+    health_check: {path: /}
+    breaker: {}
+    connections: {}
+    overload: {}
+`
+	// These stay empty in a parsed configuration. The code that uses them supplies the default.
+	appliedOnUse := []string{
+		"otel.service_name", "otel.sample_ratio", "redis.key_prefix", "routes.trailing_slash",
+		"rate_limit.per", "rate_limit.cost", "rate_limit.on_redis_down",
+	}
+	literal, count := regexp.MustCompile(" Default: (`[^`]+`|[0-9.]+|true|false)\\.$"), 0
+	for key, description := range referenceRows(t) {
+		match := literal.FindStringSubmatch(description)
+		if match == nil || slices.Contains(appliedOnUse, key) {
+			continue
+		}
+		count++
+		t.Run(key, func(t *testing.T) {
+			t.Parallel()
+			text := base
+			if strings.HasPrefix(key, "routes.respond.") {
+				text = "routes: [{path: /, respond: {}}]"
+			} else if strings.HasPrefix(key, "routes.redirect.") {
+				text = "routes: [{path: /, redirect: {to: /a}}]"
+			}
+			var file, value any
+			err := errors.Join(yaml.Unmarshal([]byte(text), &file), yaml.Unmarshal([]byte(strings.Trim(match[1], "`")), &value))
+			if err != nil {
+				t.Fatal(err)
+			}
+			path := strings.Split(strings.Replace(key, "rate_limit.", "routes.rate_limit.", 1), ".")
+			explicit, _ := yaml.Marshal(withValue(file, path, value))
+			got, gotErr := Parse(explicit, env())
+			want, wantErr := Parse([]byte(text), env())
+			if err := errors.Join(gotErr, wantErr); err != nil {
+				t.Fatal(err)
+			}
+			if !reflect.DeepEqual(got.Redacted(), want.Redacted()) {
+				t.Errorf("%s is not the default", match[1])
+			}
+		})
+	}
+	if count < 80 {
+		t.Errorf("found only %d defaults", count)
+	}
+}
+
+// withValue sets a key in decoded YAML. In a list, the path continues with the first element.
+func withValue(node any, path []string, value any) any {
+	if len(path) == 0 {
+		return value
+	}
+	if list, ok := node.([]any); ok {
+		return []any{withValue(list[0], path, value)}
+	}
+	section, ok := node.(map[string]any)
+	if !ok {
+		section = map[string]any{}
+	}
+	section[path[0]] = withValue(section[path[0]], path[1:], value)
+	return section
+}
+
+func compileSchema(t *testing.T) *jsonschema.Schema {
+	t.Helper()
+	schema, err := jsonschema.NewCompiler().Compile("config.schema.json")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return schema
+}
+
+func TestSchemaAcceptsEveryExample(t *testing.T) {
+	t.Parallel()
+	schema, count := compileSchema(t), 0
+	block := regexp.MustCompile("(?s)```yaml[^\n]*\n(.*?)```")
+	err := filepath.WalkDir("../..", func(path string, _ fs.DirEntry, err error) error {
+		if path == "../../bin" || path == "../../tests" {
+			return fs.SkipDir
+		}
+		if ext := filepath.Ext(path); err != nil || ext != ".yaml" && ext != ".md" {
+			return nil // other tests create and delete files
+		}
+		text, err := os.ReadFile(path)
+		examples := [][]byte{text}
+		for _, match := range block.FindAllSubmatch(text, -1) {
+			examples = append(examples, match[1])
+		}
+		for _, example := range examples {
+			var file map[string]any
+			if yaml.Unmarshal(example, &file) != nil || file["routes"] == nil {
+				continue
+			}
+			if _, err := decode(example, variables{allowsUnset: true}, new(Default())); err != nil {
+				continue // it is for another product
+			}
+			count++
+			if err := schema.Validate(file); err != nil {
+				t.Errorf("%s: %v", path, err)
+			}
+		}
+		return err
+	})
+	if err != nil || count < 30 {
+		t.Errorf("got %d examples and the error %v, want at least 30", count, err)
+	}
+}
+
+// Every key gets a value of every type, and every section an unknown key.
+func TestSchemaAgreesWithTheCheck(t *testing.T) {
+	t.Parallel()
+	schema := compileSchema(t)
+	values := []any{
+		nil, 7, 1.5, true, false, "7", "word", "off", "unlimited", "${VARIABLE}",
+		[]any{},
+		[]any{"word"},
+		[]any{[]any{1}},
+		map[string]any{},
+		map[string]any{"unknown": 1},
+		map[string]any{"x-shared": []any{1}},
+	}
+	var visit func(typ reflect.Type, wrap func(any) any)
+	visit = func(typ reflect.Type, wrap func(any) any) {
+		for _, value := range values {
+			text, _ := json.Marshal(wrap(value))
+			_, want := decode(text, variables{allowsUnset: true}, new(Default()))
+			if got := schema.Validate(wrap(value)); (got == nil) != (want == nil) {
+				t.Errorf("%s: the schema says %v, the check %v", text, got, want)
+			}
+		}
+		switch typ.Kind() {
+		case reflect.Pointer:
+			visit(typ.Elem(), wrap)
+		case reflect.Slice:
+			visit(typ.Elem(), func(v any) any { return wrap([]any{v}) })
+		case reflect.Map:
+			visit(typ.Elem(), func(v any) any { return wrap(map[string]any{"any": v}) })
+		case reflect.Struct:
+			for key, field := range strictyaml.FieldsOf(reflect.Zero(typ)) {
+				visit(field.Type(), func(v any) any { return wrap(map[string]any{key: v}) })
+			}
+		}
+	}
+	visit(reflect.TypeFor[Config](), func(v any) any { return v })
+}
