@@ -3,74 +3,67 @@ package cli
 import (
 	"bytes"
 	"cmp"
-	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
-	"maps"
+	"net"
 	"net/http"
-	"net/url"
-	"slices"
+	"os"
 	"strings"
-	"text/tabwriter"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
-	"github.com/go-api-gateway-pro/gateway/node/admin"
 )
 
 const (
-	// adminTimeout is longer than a push can take.
-	adminTimeout = 30 * time.Second
-	// maxResponse is more than the list of all API keys needs.
+	// adminTimeout is longer than a push or a profile can take.
+	adminTimeout = 70 * time.Second
+	// maxResponse is more than a page of API keys or a profile needs.
 	maxResponse = 64 << 20
 )
 
-// After these errors, nothing has changed.
-var (
-	errAddress = errors.New("must be host:port or a URL")
-	errRefused = errors.New("responded with")
-)
+// errNoResponse means that the node may have executed the request. After all other errors, nothing has changed.
+var errNoResponse = errors.New("cannot read the response, so the result is unknown; see gateway status")
 
-// adminClient calls the admin port of one member.
-type adminClient struct {
-	to    string // host:port, or the URL of a proxy
-	token string
-}
-
-// call sends a request and decodes the response into result.
-func (c adminClient) call(method, path string, body []byte, result any) error {
-	ctx, cancel := context.WithTimeout(context.Background(), adminTimeout)
-	defer cancel()
-	base := strings.TrimSuffix(c.to, "/")
+// call sends a request to the admin API and returns the body of the response. It also decodes the body into result,
+// unless that is nil. A body of the type []byte is sent as it is, and any other as JSON.
+func (a *app) call(method, path string, body, result any) (json.RawMessage, error) {
+	content, isRaw := body.([]byte)
+	if !isRaw && body != nil {
+		content, _ = json.Marshal(body) // it has only strings, numbers and times
+	}
+	base := strings.TrimSuffix(a.admin, "/")
 	if !strings.Contains(base, "://") {
 		base = "http://" + base
 	}
-	req, err := http.NewRequestWithContext(ctx, method, base+path, bytes.NewReader(body))
-	if err != nil {
-		return fmt.Errorf("-to: %w, got %q", errAddress, c.to)
+	req, err := http.NewRequest(method, base+path, bytes.NewReader(content))
+	if err != nil || req.URL.Host == "" || req.URL.Scheme != "http" && req.URL.Scheme != "https" {
+		return nil, usageError("--admin: must be HOST:PORT or an http or https URL, got %q", a.admin)
 	}
-	req.Header.Set("Authorization", "Bearer "+c.token)
-	// After a redirect, such as that of a proxy to https, a POST would become a GET and seem to succeed.
-	client := http.Client{CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
-	resp, err := client.Do(req)
-	if err != nil {
-		return fmt.Errorf("cannot reach %s: %w", c.to, err)
+	req.Header.Set("Authorization", "Bearer "+os.Getenv("ADMIN_TOKEN"))
+	// After a redirect, such as a proxy sends for https, a POST would become a GET and seem to succeed.
+	noRedirect := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
+	resp, err := (&http.Client{Timeout: adminTimeout, CheckRedirect: noRedirect}).Do(req)
+	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "dial" {
+		return nil, fmt.Errorf("cannot reach %s: %w", a.admin, op)
+	} else if err != nil {
+		return nil, fmt.Errorf("%w: %v", errNoResponse, err) //nolint:errorlint // two wrapped errors are printed as two
 	}
 	defer resp.Body.Close()
 	text, err := io.ReadAll(io.LimitReader(resp.Body, maxResponse))
-	if err == nil && resp.Header.Get("Content-Type") != "application/json" {
-		return fmt.Errorf("%s %w %s: %s", c.to, errRefused, resp.Status, reasonIn(text))
+	// A rejected push has the status 409 and a result. Errors have another content type.
+	hasResult := result != nil && resp.Header.Get("Content-Type") == "application/json"
+	if err == nil && !hasResult && (result != nil || resp.StatusCode != http.StatusOK) {
+		return nil, fmt.Errorf("%s responded with %s: %s", a.admin, resp.Status, reasonIn(text))
 	}
-	if err == nil {
+	if err == nil && hasResult {
 		err = json.Unmarshal(text, result)
 	}
 	if err != nil {
-		return fmt.Errorf("cannot read the response, so the result is unknown; see /cluster: %w", err)
+		return nil, fmt.Errorf("%w: %v", errNoResponse, err) //nolint:errorlint // as above
 	}
-	return nil
+	return text, nil
 }
 
 // reasonIn returns the errors in a response as one line.
@@ -88,98 +81,36 @@ func reasonIn(body []byte) string {
 	return strings.Join(reasons, "; ")
 }
 
-// addKey adds an API key to the cluster. It prints nothing but the key, so that scripts can use it.
-func (c adminClient) addKey(w io.Writer, request admin.KeyRequest) error {
-	body, err := json.Marshal(request)
+// show prints the response to a GET: as it is with --json, and otherwise the lines that format returns.
+func show[T any](a *app, path string, format func(T) []string) error {
+	var result T
+	response, err := a.call(http.MethodGet, path, nil, &result)
 	if err != nil {
 		return err
 	}
-	var added struct {
-		admin.NewKey
+	return a.print(response, format(result)...)
+}
+
+// change sends a request that changes the cluster, and prints the text done. If the response has a new API key, it
+// prints only the key, so that scripts can use it.
+func (a *app) change(method, path string, body any, done string) error {
+	var result struct {
+		Key string
 		replicated.Receipt
 	}
-	if err := c.call(http.MethodPost, "/keys", body, &added); err != nil {
+	response, err := a.call(method, path, body, &result)
+	if err != nil {
 		return err
 	}
-	_, err = fmt.Fprintln(w, added.Key)
-	return cmp.Or(err, checkDurable(added.Receipt))
-}
-
-func checkDurable(r replicated.Receipt) error {
-	switch {
-	case r.Durable:
-		return nil
-	case len(r.Unconfirmed) > 0:
-		return fmt.Errorf("the change is in force, but not durable, and these members have not confirmed it: %s", strings.Join(r.Unconfirmed, ", "))
+	if len(result.Unconfirmed) > 0 {
+		fmt.Fprintln(a.stderr, "warning: these members have not confirmed the change, and will receive it once they are reachable:",
+			strings.Join(result.Unconfirmed, ", "))
 	}
-	return errors.New("the change is in force, but not durable: it is lost if the nodes that have it restart")
-}
-
-func (c adminClient) deleteKey(w io.Writer, name string) error {
-	var receipt replicated.Receipt
-	if err := c.call(http.MethodDelete, "/keys/"+url.PathEscape(name), nil, &receipt); err != nil {
+	if !result.Durable {
+		fmt.Fprintln(a.stderr, "warning: the change is in effect, but not durable: it is lost if the nodes that have it restart")
+	}
+	if err := a.print(response, cmp.Or(result.Key, done)); err != nil || result.Durable {
 		return err
 	}
-	_, err := fmt.Fprintln(w, "deleted", name)
-	if len(receipt.Unconfirmed) > 0 {
-		fmt.Fprintln(w, "these members have not confirmed it, and may accept the key until they can be reached:", strings.Join(receipt.Unconfirmed, ", "))
-	}
-	return cmp.Or(err, checkDurable(receipt))
-}
-
-func (c adminClient) listKeys(w io.Writer) error {
-	var keys []auth.ListedKey
-	for after, isLast := "", false; !isLast; {
-		var page admin.KeyPage
-		if err := c.call(http.MethodGet, "/keys?after="+url.QueryEscape(after), nil, &page); err != nil {
-			return err
-		}
-		keys, after, isLast = append(keys, page.Keys...), page.Next, page.Next == ""
-	}
-	orNever := func(t time.Time) string {
-		if t.IsZero() {
-			return "never"
-		}
-		return t.Format(time.RFC3339)
-	}
-	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(table, "NAME\tSOURCE\tLAST USED\tEXPIRES\tCLAIMS\tSCOPE")
-	for _, k := range keys {
-		fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\t%s\n", k.Name, k.Source, orNever(k.LastUsedAt), orNever(k.ExpiresAt), cmp.Or(claimsFlag(k.Claims).String(), "-"), cmp.Or(k.Scope, "-"))
-	}
-	return table.Flush()
-}
-
-// claimsFlag collects the values of -claim.
-type claimsFlag map[string]string
-
-func (c claimsFlag) String() string {
-	var pairs []string
-	for _, name := range slices.Sorted(maps.Keys(c)) {
-		pairs = append(pairs, name+"="+c[name])
-	}
-	return strings.Join(pairs, ",")
-}
-
-// Set implements [flag.Value].
-func (c claimsFlag) Set(pair string) error {
-	name, value, found := strings.Cut(pair, "=")
-	if !found || name == "" {
-		return errors.New("must be NAME=VALUE")
-	}
-	c[name] = value
-	return nil
-}
-
-// parseExpiry parses the value of -expires.
-func parseExpiry(text string) (time.Time, error) {
-	if d, err := time.ParseDuration(text); err == nil {
-		return time.Now().Add(d).Truncate(time.Second), nil
-	}
-	for _, layout := range []string{time.DateOnly, time.RFC3339} {
-		if t, err := time.Parse(layout, text); err == nil {
-			return t, nil
-		}
-	}
-	return time.Time{}, errors.New("must be a duration such as 720h, a date such as 2030-01-31, or a time such as 2030-01-31T12:00:00Z")
+	return exitError{code: exitPartial}
 }

@@ -11,8 +11,8 @@ import (
 func TestBuildInfoHasTheCommitOfTheLinker(t *testing.T) {
 	t.Parallel()
 	const commit = "0123456789ab" // see harness.Main
-	if got := harness.Run(t, nil, "-version").Stdout; !strings.Contains(got, commit) {
-		t.Fatalf("-version prints %q, want the commit %s", got, commit)
+	if got := harness.Run(t, nil, "version").Stdout; !strings.Contains(got, commit) {
+		t.Fatalf("gateway version prints %q, want the commit %s", got, commit)
 	}
 	n := harness.StartProcess(t, harness.Config{}.YAML())
 	if got := n.Metrics().Sum("gateway_build_info", `commit="`+commit+`"`); got != 1 {

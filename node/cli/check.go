@@ -1,123 +1,88 @@
 package cli
 
 import (
-	"cmp"
-	"crypto/tls"
 	"errors"
 	"fmt"
-	"io"
-	"net"
-	"net/http"
-	"slices"
-	"strconv"
-	"strings"
-	"time"
-	"unicode/utf8"
+
+	"github.com/spf13/cobra"
 
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
-	"github.com/go-api-gateway-pro/gateway/internal/term"
 	"github.com/go-api-gateway-pro/gateway/node/config"
-	"github.com/go-api-gateway-pro/gateway/node/middleware"
 )
 
-// checkFile checks a configuration file as a starting node does. The error joins every problem found.
-func checkFile(w io.Writer, path string, known middleware.Handlers) error {
-	cfg, err := config.Load(path, nil)
-	if err == nil {
-		err = cfg.CheckMiddleware(known.Names())
+// checkResult is the output of `gateway check --json`.
+type checkResult struct {
+	Valid    bool         `json:"valid"`
+	Errors   []checkError `json:"errors"`
+	Warnings []string     `json:"warnings"`
+	Notes    []string     `json:"notes"`
+}
+
+type checkError struct {
+	Line    int    `json:"line,omitempty"`
+	Column  int    `json:"column,omitempty"`
+	Path    string `json:"path,omitempty"`
+	Message string `json:"message"`
+}
+
+func (a *app) checkCommand() *cobra.Command {
+	var isStrict, noEnv bool
+	cmd := a.command("check FILE", "Show all errors and warnings of a configuration", jsonFlag, func(args []string) error {
+		a.config = args[0]
+		cfg, err := a.loadConfig(noEnv)
+		if err != nil {
+			return a.printInvalid(err)
+		}
+		result := checkResult{Valid: true, Errors: []checkError{}, Warnings: append([]string{}, cfg.Warnings()...), Notes: append([]string{}, cfg.Notes()...)}
+		lines := []string{fmt.Sprintf("%s is valid: %s", a.config, pluralize(len(cfg.Routes), "route"))}
+		for _, warning := range result.Warnings {
+			lines = append(lines, "warning: "+warning)
+		}
+		for _, note := range result.Notes {
+			lines = append(lines, "note: "+note)
+		}
+		if err := a.print(result, lines...); err != nil || !isStrict || len(result.Warnings) == 0 {
+			return err
+		}
+		return fmt.Errorf("--strict allows no warnings, got %d", len(result.Warnings))
+	})
+	cmd.Flags().BoolVar(&isStrict, "strict", false, "fail if there are warnings")
+	cmd.Flags().BoolVar(&noEnv, "no-env", false, "skip the values that need an environment variable")
+	return cmd
+}
+
+// loadConfig reads and checks the configuration file as a starting node does. The error joins every problem found.
+func (a *app) loadConfig(noEnv bool) (cfg *config.Config, err error) {
+	if noEnv {
+		cfg, err = config.LoadWithoutEnvironment(a.config)
+	} else {
+		cfg, err = config.Load(a.config, nil)
 	}
 	if err != nil {
+		return nil, err
+	}
+	return cfg, cfg.CheckMiddleware(a.program.Middleware)
+}
+
+// printInvalid prints the errors of a configuration if the output is JSON. Otherwise it leaves them to [Run].
+func (a *app) printInvalid(err error) error {
+	if !a.isJSON {
 		return err
 	}
-	text := fmt.Sprintf("%s is valid: %s\n", path, pluralize(len(cfg.Routes), "route"))
-	for _, warning := range cfg.Warnings() {
-		text += "warning: " + warning + "\n"
+	result := checkResult{Warnings: []string{}, Notes: []string{}}
+	for _, e := range sortedErrors(err) {
+		p, ok := errors.AsType[*strictyaml.Problem](e)
+		if !ok {
+			p = &strictyaml.Problem{Text: e.Error()}
+		}
+		result.Errors = append(result.Errors, checkError{p.Line, p.Column, p.Path, p.Text})
 	}
-	_, err = io.WriteString(w, text)
-	return err
+	return exitError{exitFailure, a.print(result)}
 }
 
-// checkHealth sends a request to the node that runs this configuration file on this machine. Any response means that the node works,
-// because /health can belong to an application.
-func checkHealth(path string) error {
-	server, err := config.LoadServer(path)
-	if err != nil {
+func (a *app) schemaCommand() *cobra.Command {
+	return a.command("schema", "Print the JSON Schema of the configuration, for editors", jsonFlag, func([]string) error {
+		_, err := fmt.Fprint(a.stdout, config.Schema)
 		return err
-	}
-	host := server.Host
-	if ip := net.ParseIP(host); ip != nil && ip.IsUnspecified() {
-		host = "127.0.0.1"
-	}
-	client, scheme := http.Client{Timeout: 3 * time.Second}, "http://"
-	if server.TLS.IsEnabled() {
-		scheme = "https://"
-		// The request stays on this machine, and no certificate is for its address.
-		client.Transport = &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}
-	}
-	resp, err := client.Get(scheme + net.JoinHostPort(host, strconv.Itoa(server.Port)) + "/health")
-	if err != nil {
-		return fmt.Errorf("cannot reach the node: %w", err)
-	}
-	return resp.Body.Close()
-}
-
-// printErrors prints the errors joined in err as compilers do: the position in the file, the message, and the line with
-// a caret below the position. Secrets in the line are replaced.
-func printErrors(w io.Writer, path string, err error, style term.Style) {
-	errs := strictyaml.SplitErrors(err)
-	slices.SortStableFunc(errs, comparePositions)
-	for _, e := range errs {
-		printError(w, path, e, style)
-	}
-	if len(errs) > 1 {
-		fmt.Fprintln(w, style.Bold(pluralize(len(errs), "error")))
-	}
-}
-
-// comparePositions puts errors without a position first.
-func comparePositions(a, b error) int {
-	position := func(err error) (line, column int) {
-		if p, ok := errors.AsType[*strictyaml.Problem](err); ok {
-			return p.Line, p.Column
-		}
-		return 0, 0
-	}
-	lineA, columnA := position(a)
-	lineB, columnB := position(b)
-	return cmp.Or(lineA-lineB, columnA-columnB)
-}
-
-func printError(w io.Writer, path string, err error, style term.Style) {
-	p, ok := errors.AsType[*strictyaml.Problem](err)
-	if !ok || p.Line == 0 {
-		fmt.Fprintln(w, style.Bad("error: ")+err.Error())
-		return
-	}
-	column := max(p.Column, 1)
-	fmt.Fprintln(w, style.Bold(fmt.Sprintf("%s:%d:%d: ", path, p.Line, column))+style.Bad("error: ")+p.Message())
-	source := sanitize(p.Source)
-	indent := min(column-1, utf8.RuneCountInString(source))
-	fmt.Fprintln(w, style.Dim(fmt.Sprintf("%5d | ", p.Line))+source)
-	fmt.Fprintln(w, style.Dim("      | ")+strings.Repeat(" ", indent)+style.Good("^"))
-}
-
-// sanitize replaces control characters, which could change the terminal. A tab becomes one space, so that the caret is below
-// the right character.
-func sanitize(line string) string {
-	return strings.Map(func(r rune) rune {
-		switch {
-		case r == '\t':
-			return ' '
-		case r < ' ' || 0x7f <= r && r < 0xa0:
-			return '�'
-		}
-		return r
-	}, line)
-}
-
-func pluralize(n int, noun string) string {
-	if n == 1 {
-		return "1 " + noun
-	}
-	return fmt.Sprintf("%d %ss", n, noun)
+	})
 }

@@ -1,17 +1,20 @@
 package cli_test
 
 import (
+	"bytes"
+	"encoding/json"
 	"strings"
 	"testing"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-// expectErrors fails the test unless -check prints exactly want. FILE in want is the path of the file.
+// expectErrors fails the test unless `gateway check` prints exactly want. FILE in want is the path of the file.
 func expectErrors(t *testing.T, config, want string) {
 	t.Helper()
 	path := writeConfig(t, config)
-	out := harness.Run(t, []string{"LETTERS=abc"}, "-check", path)
+	out := harness.Run(t, []string{"LETTERS=abc"}, "check", path)
 	got := strings.ReplaceAll(out.Stderr, path, "FILE")
 	if want = strings.TrimPrefix(want, "\n"); out.Code != 1 || got != want || out.Stdout != "" {
 		t.Errorf("got exit code %d, stdout %q and stderr\n%swant exit code 1, no stdout and stderr\n%s", out.Code, out.Stdout, got, want)
@@ -84,10 +87,14 @@ func TestCheckRevealsNoSecrets(t *testing.T) {
 	t.Parallel()
 	f := func(config string) {
 		t.Helper()
-		out := harness.Run(t, nil, "-check", writeConfig(t, config))
-		if out.Code != 1 || strings.Contains(out.Stderr+out.Stdout, "planted") {
-			t.Errorf("%q: got exit code %d and a secret in the output, or no error:\n%s", config, out.Code, out.Stderr)
-		}
+		// The output has the path of the file, which contains the name of the subtest.
+		t.Run(testutil.CaseName(strings.ReplaceAll(config, "planted", "x")), func(t *testing.T) {
+			t.Helper()
+			out := harness.Run(t, nil, "check", writeConfig(t, config))
+			if out.Code != 1 || strings.Contains(out.Stderr+out.Stdout, "planted") {
+				t.Errorf("%q: got exit code %d and a secret in the output, or no error:\n%s", config, out.Code, out.Stderr)
+			}
+		})
 	}
 	f("jwt: {secret: planted, isuer: x}")
 	f(`jwt: {secret: "pl\"anted-planted", isuer: x}`)
@@ -96,6 +103,8 @@ func TestCheckRevealsNoSecrets(t *testing.T) {
 	f("jwt: {secert: planted, isuer: x}")
 	f("admin: {token: planted}")
 	f("redis: {pasword: planted}")
+	f(`redis: {url: "rediss://user:planted/planted@redis"}`)
+	f(`redis: {url: "redis:6380,password=planted"}`)
 	f("redis: {addrs: [\"redis://:planted@redis:6379\"]}")
 	f("forward_auth: {url: \"http://gateway:planted@auth\"}")
 	f("redis: {password: {a: planted}}")
@@ -107,4 +116,59 @@ func TestCheckRevealsNoSecrets(t *testing.T) {
 	f("jwt: {secret: planted")
 	f("jwt:\n  secret: planted\n issuer: x")
 	f("jwt: {secret: \"${TEST_UNSET}-planted\"}")
+}
+
+func TestCheckStrict(t *testing.T) {
+	t.Parallel()
+	weak := writeConfig(t, "jwt: {secret: weak}\n")
+	expect(t, nil, 0, `warning: jwt.secret is weak`, "check", weak)
+	expect(t, nil, 1, `(?s)warning: jwt.secret is weak.*--strict allows no warnings, got 1`, "check", weak, "--strict")
+	withNote := writeConfig(t, `routes: [{path: "/*", upstream: "http://a"}]`)
+	expect(t, nil, 0, `\nnote: `, "check", withNote, "--strict")
+}
+
+func TestCheckJSON(t *testing.T) {
+	t.Parallel()
+	f := func(config string, code int, want string) {
+		t.Helper()
+		t.Run(testutil.CaseName(config), func(t *testing.T) {
+			t.Helper()
+			var got bytes.Buffer
+			err := json.Compact(&got, []byte(expect(t, nil, code, `}\n$`, "check", "--json", writeConfig(t, config))))
+			if err != nil || got.String() != want {
+				t.Errorf("got %s and %v, want %s", &got, err, want)
+			}
+		})
+	}
+	f("routes: []", 0, `{"valid":true,"errors":[],"warnings":[],"notes":[]}`)
+	f("routes: 5", 1, `{"valid":false,"errors":[{"line":1,"column":9,"path":"routes","message":"must be a list, got \"5\""}],"warnings":[],"notes":[]}`)
+}
+
+func TestCheckWithoutEnvironment(t *testing.T) {
+	t.Parallel()
+	const config = `
+server: {port: "${PORT}", trusted_proxies: "${PROXIES}", tls: {cert_file: missing.pem, key_file: missing.key}}
+admin: {host: 0.0.0.0, token: "${TOKEN}"}
+jwt: [{name: a, issuer: a, secret: "${SECRET}"}, {name: b, issuer: b, public_key_file: missing.pem, algorithms: [RS256]}]
+redis: {url: "${REDIS_URL}"}
+cluster: {bind: "${ADDRESS}:7946", join: ["${PEERS}"], secret_key: "${GOSSIP_KEY}"}
+log: {level: "${LEVEL:-info}"}
+api_keys_file: missing.yaml
+defaults: {auth_required: true, timeout_ms: "${TIMEOUT}", allow: ["${OFFICE}"]}
+routes:
+  - {path: /a, upstream: "http://${HOST}:80", rate_limit: {key_by: user, rps: "${RPS}", cost: 5}}
+`
+	path := writeConfig(t, config)
+	expect(t, nil, 1, `error`, "check", path)
+	expect(t, []string{"LEVEL=wrong"}, 0, `is valid: 1 route\n`, "check", path, "--no-env", "--strict")
+	for wrong, want := range map[string]string{
+		`{path: b, upstream: "${URL}"}`:              `routes\[1\].path: must`,
+		`{path: /b, upstream: "${URL:-no-url}"}`:     `routes\[1\].upstream: must`,
+		`{path: /b, upstream: "${URL"}`:              `must close`,
+		`{path: /b, respond: {}, timout_ms: "${T}"}`: `did you mean timeout_ms`,
+	} {
+		t.Run(testutil.CaseName(wrong), func(t *testing.T) {
+			expect(t, nil, 1, want, "check", writeConfig(t, config+"  - "+wrong), "--no-env")
+		})
+	}
 }

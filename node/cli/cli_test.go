@@ -1,16 +1,20 @@
 package cli_test
 
 import (
+	"encoding/base64"
+	"encoding/json"
+	"errors"
 	"os"
 	"path/filepath"
 	"regexp"
 	"runtime"
 	"strings"
+	"syscall"
 	"testing"
-	"unicode/utf8"
 
 	"github.com/creack/pty"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
@@ -26,33 +30,30 @@ func writeConfig(t *testing.T, text string) string {
 	return path
 }
 
-func TestHelpFitsTerminal(t *testing.T) {
-	t.Parallel()
-	for _, flag := range []string{"-h", "-help", "--help"} {
-		out := harness.Run(t, nil, flag)
-		if out.Code != 0 || out.Stderr != "" {
-			t.Errorf("%s: got exit code %d and stderr %q, want 0 and nothing", flag, out.Code, out.Stderr)
-		}
-		lines := strings.Split(strings.TrimSuffix(out.Stdout, "\n"), "\n")
-		if len(lines) > 24 {
-			t.Errorf("%s: got %d lines, want at most 24", flag, len(lines))
-		}
-		for _, line := range lines {
-			if n := utf8.RuneCountInString(line); n > 80 {
-				t.Errorf("%s: got a line of %d columns, want at most 80: %s", flag, n, line)
-			}
-		}
-		for _, want := range []string{"-config", "-check", "-token", "-push", "-to", "-healthcheck", "-version", "exit codes", "ADMIN_TOKEN"} {
-			if !strings.Contains(out.Stdout, want) {
-				t.Errorf("%s does not mention %s", flag, want)
-			}
-		}
+// expect runs a command, and returns its stdout without the line break. pattern must match stdout followed by stderr.
+func expect(t *testing.T, env []string, code int, pattern string, args ...string) string {
+	t.Helper()
+	out := harness.Run(t, env, args...)
+	if out.Code != code || !regexp.MustCompile(pattern).MatchString(out.Stdout+out.Stderr) {
+		t.Errorf("%v: got exit code %d and\n%s%s\nwant %d and %s", args, out.Code, out.Stdout, out.Stderr, code, pattern)
 	}
+	return strings.TrimSpace(out.Stdout)
+}
+
+func TestHelpAndCompletion(t *testing.T) {
+	t.Parallel()
+	expect(t, nil, 0, `(?s)-config FILE.*Exit codes.*ADMIN_TOKEN.*\n  status `, "--help")
+	expect(t, nil, 0, `(?s)gateway keys add NAME.*--claim NAME=VALUE`, "help", "keys", "add")
+	expect(t, nil, 0, `__start_gateway`, "completion", "bash")
+	expect(t, nil, 2, `one of bash, fish, powershell, zsh, got "csh"`, "completion", "csh")
+	expect(t, nil, 2, `unknown command "bogus"`, "help", "bogus")
+	expect(t, nil, 0, `^rotate\t`, "__complete", "keys", "ro")
+	expect(t, nil, 2, `Did you mean this\?\s+status`, "stats")
 }
 
 func TestVersion(t *testing.T) {
 	t.Parallel()
-	out := harness.Run(t, nil, "-version")
+	out := harness.Run(t, nil, "version")
 	line := regexp.MustCompile(`^gateway \S+ \(commit \S+, (go\S+) \w+/\w+\)\n$`).FindStringSubmatch(out.Stdout)
 	if out.Code != 0 || line == nil || line[1] != runtime.Version() {
 		t.Errorf("got exit code %d and %q, want 0 and a line with version, commit and %s", out.Code, out.Stdout, runtime.Version())
@@ -65,37 +66,55 @@ func TestExitCodes(t *testing.T) {
 	invalid := writeConfig(t, "routes: 5\n")
 	f := func(want int, args ...string) {
 		t.Helper()
-		out := harness.Run(t, nil, args...)
-		if out.Code != want {
-			t.Errorf("%v: got exit code %d, want %d: %s%s", args, out.Code, want, out.Stdout, out.Stderr)
-		}
-		if want != 0 && out.Stderr == "" {
-			t.Errorf("%v: got exit code %d and nothing on stderr", args, out.Code)
-		}
+		t.Run(testutil.CaseName(strings.NewReplacer(valid, "valid", invalid, "invalid").Replace(strings.Join(args, " "))), func(t *testing.T) {
+			t.Helper()
+			out := harness.Run(t, nil, args...)
+			if out.Code != want {
+				t.Errorf("%v: got exit code %d, want %d: %s%s", args, out.Code, want, out.Stdout, out.Stderr)
+			}
+			if want != 0 && out.Stderr == "" {
+				t.Errorf("%v: got exit code %d and nothing on stderr", args, out.Code)
+			}
+		})
 	}
-	f(0, "-check", valid)
-	f(1, "-check", invalid)
-	f(1, "-check", invalid+".missing")
+	f(0, "check", valid)
+	f(1, "check", invalid)
+	f(1, "check", invalid+".missing")
 	f(1, "-config", invalid)
-	f(1, "-config", invalid, "-token", "alice")
-	f(1, "-config", valid, "-token", "alice") // there is no secret
-	f(1, "-config", invalid+".missing", "-healthcheck")
-	f(1, "-push", valid, "-to", "127.0.0.1:1")
-	f(0, "-new-admin", "ann@example.com", "-role", "operator")
-	f(1, "-new-admin", "ann", "-role", "root")
-	f(1, "-keys", "-to", "127.0.0.1:1")
-	f(2, "-delete-key", "")
-	f(2, "-add-key", "a", "-delete-key", "a")
-	f(2, "-add-key", "a", "-expires", "soon")
-	f(2, "-add-key", "a", "-claim", "pro")
-	f(2, "-new-key", "a", "-scope", "orders") // the key would not have it
-	f(2, "-nope")
-	f(2, "-check")
+	f(1, "-config="+invalid)
+	f(1, "run", "--config", invalid)
+	f(1, "token", "alice", "--config", invalid)
+	f(1, "token", "alice", "--config", valid) // there is no secret
+	f(1, "healthcheck", "--config", invalid+".missing")
+	f(1, "push", valid, "--admin", "127.0.0.1:1")
+	f(1, "push", valid+".missing")
+	f(0, "admins", "generate", "ann@example.com", "--role", "operator")
+	f(1, "keys", "list", "--admin", "127.0.0.1:1")
+	f(2, "admins", "generate", "ann", "--role", "root")
+	f(2, "status", "--admin", "")
+	f(2, "push", valid, "--admin", "ftp://a")
+	f(2, "keys")
+	f(2, "keys", "ad", "a")
+	f(2, "keys", "delete", "")
+	f(2, "keys", "update", "a")
+	f(2, "keys", "add", "a", "--expires", "soon")
+	f(2, "keys", "add", "a", "--claim", "pro")
+	f(2, "keys", "generate", "a", "--scope", "orders") // the key would not have it
+	f(2, "token", "alice", "--ttl", "0s")
+	f(2, "cache", "purge")
+	f(2, "revoke", "--user", "a", "--jti", "b")
+	f(2, "proxy")
+	f(2, "proxy", "--to", "no-url")
+	f(2, "proxy", "--to", "http://a", "--rate", "5")
+	f(2, "--nope")
+	f(2, "-healthcheck")
+	f(2, "check")
 	f(2, "argument")
-	f(2, "-check", valid, "argument")
+	f(2, "") // a script with an unset variable must not start a node
+	f(2, "check", valid, "argument")
 }
 
-// Otherwise, Docker would replace all nodes after a typing error, and the new ones could not start.
+// Otherwise, Docker would replace all nodes after a typo, and the new ones could not start.
 func TestHealthcheckWithInvalidFile(t *testing.T) {
 	t.Parallel()
 	node := harness.Start(t, harness.Config{}.YAML())
@@ -105,7 +124,7 @@ func TestHealthcheckWithInvalidFile(t *testing.T) {
 		"jwt: {secret: x\nserver:\n  host: " + host + "\n\n  port: " + port + "\nroutes: []\n",
 		"jwt: {secret: x\nserver:\n  host: " + host + "\n  port: " + port,
 	} {
-		if out := harness.Run(t, nil, "-config", writeConfig(t, text), "-healthcheck"); out.Code != 0 {
+		if out := harness.Run(t, nil, "healthcheck", "--config", writeConfig(t, text)); out.Code != 0 {
 			t.Errorf("got exit code %d, want 0: %s", out.Code, out.Stderr)
 		}
 	}
@@ -113,11 +132,56 @@ func TestHealthcheckWithInvalidFile(t *testing.T) {
 
 func TestToken(t *testing.T) {
 	t.Parallel()
-	path := writeConfig(t, "jwt: {secret: "+harness.Secret+"}\nroutes: []\n")
-	out := harness.Run(t, nil, "-config", path, "-token", "alice")
-	if out.Code != 0 || strings.Count(out.Stdout, ".") != 2 || strings.Count(out.Stdout, "\n") != 1 || out.Stderr != "" {
-		t.Errorf("got exit code %d, stdout %q and stderr %q, want a line with a token", out.Code, out.Stdout, out.Stderr)
+	node := harness.Start(t, harness.Config{Routes: []string{
+		`path: /a, auth_required: true, require: {scope: "read write", claims: {team: "a,b"}}, respond: {}`,
+	}}.YAML())
+	issue := func(status int, flags ...string) string {
+		t.Helper()
+		token := expect(t, nil, 0, `^[\w-]+\.[\w-]+\.[\w-]+\n$`, append([]string{"token", "ann", "--config", node.File}, flags...)...)
+		if got := node.Get("/a", "Authorization", "Bearer "+token).Status; got != status {
+			t.Errorf("%v: got status %d, want %d", flags, got, status)
+		}
+		return token
 	}
+	issue(403, "--scope", "read", "--claim", "team=a,b")
+	issue(403, "--scope", "read", "--scope", "write")
+	token := issue(200, "--scope", "read", "--scope", "write", "--claim", "team=a,b", "--ttl", "90m")
+	var claims struct{ Iat, Exp int64 }
+	payload, _ := base64.RawURLEncoding.DecodeString(strings.Split(token, ".")[1])
+	if err := json.Unmarshal(payload, &claims); err != nil || claims.Exp-claims.Iat != 90*60 {
+		t.Errorf("got %s and %v, want a lifetime of 90 minutes", payload, err)
+	}
+}
+
+func TestProxy(t *testing.T) {
+	t.Parallel()
+	upstream := harness.StartUpstream(t)
+	var log testutil.Buffer
+	cmd := harness.Command([]string{"TMPDIR=/missing", "GATEWAY_ENV=production"},
+		"proxy", "--to", upstream.URL, "--host", "127.0.0.1", "--port", "0", "--rate", "2/d")
+	cmd.Stdout, cmd.Stderr, cmd.Dir = &log, &log, t.TempDir()
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	defer func() {
+		if err := errors.Join(cmd.Process.Signal(syscall.SIGTERM), cmd.Wait()); err != nil {
+			t.Errorf("%v:\n%s", err, log.String())
+		}
+	}()
+	var serving struct{ Addr, Admin string }
+	testutil.Eventually(t, "the proxy logs its addresses", func() bool {
+		return json.Unmarshal([]byte(log.Line(`"message":"serving"`)), &serving) == nil
+	})
+	for i, path := range []string{"/ready", "/metrics", "/a"} {
+		if got, want := harness.Request(t, "GET", "http://"+serving.Addr+path, "").Status, []int{200, 200, 429}[i]; got != want {
+			t.Errorf("%s: got status %d, want %d", path, got, want)
+		}
+	}
+	if upstream.Count() != 2 {
+		t.Errorf("the upstream got %d requests, want 2", upstream.Count())
+	}
+	expect(t, nil, 0, `^ok: 1 member, 1 route\n`, "status", "--admin", serving.Admin)
+	expect(t, nil, 1, `403`, "push", writeConfig(t, "routes: []"), "--admin", serving.Admin)
 }
 
 // runOnTerminal returns what the gateway prints to a terminal.
@@ -145,15 +209,15 @@ func TestColorOnlyOnTerminal(t *testing.T) {
 	t.Parallel()
 	invalid := writeConfig(t, "routes: 5\n")
 	const escape = "\x1b["
-	if got := runOnTerminal(t, nil, "-check", invalid); !strings.Contains(got, escape) {
+	if got := runOnTerminal(t, nil, "check", invalid); !strings.Contains(got, escape) {
 		t.Errorf("got no colors on a terminal: %q", got)
 	}
 	for _, env := range []string{"NO_COLOR=1", "TERM=dumb"} {
-		if got := runOnTerminal(t, []string{env}, "-check", invalid); strings.Contains(got, escape) || !strings.Contains(got, "routes: must be a list") {
+		if got := runOnTerminal(t, []string{env}, "check", invalid); strings.Contains(got, escape) || !strings.Contains(got, "routes: must be a list") {
 			t.Errorf("%s: got %q, want the error without colors", env, got)
 		}
 	}
-	if out := harness.Run(t, []string{"TERM=xterm"}, "-check", invalid); strings.Contains(out.Stderr, escape) {
+	if out := harness.Run(t, []string{"TERM=xterm"}, "check", invalid); strings.Contains(out.Stderr, escape) {
 		t.Errorf("got colors in a pipe: %q", out.Stderr)
 	}
 }

@@ -2,9 +2,11 @@ package cli
 
 import (
 	"fmt"
-	"io"
 	"slices"
+	"strings"
 	"time"
+
+	"github.com/spf13/cobra"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
@@ -12,47 +14,64 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/config"
 )
 
-// tokenTTL is the lifetime of a development token.
-const tokenTTL = 24 * time.Hour
+// Token describes a token for development.
+type Token struct {
+	User   string
+	Issuer string // the name of an entry of jwt; empty: the first that can sign
+	TTL    time.Duration
+	Claims map[string]string
+}
 
-// PrintToken prints a development token for a user, signed with the secret of a configuration file. If jwt has several entries,
-// issuer is the name of one; empty: the first that can sign. A nil lookup uses the environment of the process.
-func PrintToken(w io.Writer, path, user, issuer string, lookup strictyaml.Lookup) error {
+// Sign signs the token with the secret of a configuration file. A nil lookup uses the environment of the process.
+func (t Token) Sign(path string, lookup strictyaml.Lookup) (string, error) {
 	cfg, err := config.Load(path, lookup)
 	if err != nil {
-		return err
+		return "", err
 	}
 	issuers := cfg.JWT
-	if issuer != "" {
-		issuers = slices.DeleteFunc(slices.Clone(issuers), func(c auth.Config) bool { return c.Name != issuer })
+	if t.Issuer != "" {
+		issuers = slices.DeleteFunc(slices.Clone(issuers), func(c auth.Config) bool { return c.Name != t.Issuer })
 		if len(issuers) == 0 {
-			return fmt.Errorf("-issuer: must be the name of an entry of jwt, got %q", issuer)
+			return "", fmt.Errorf("--issuer: must be the name of a jwt entry, got %q", t.Issuer)
 		}
 	}
-	token, err := auth.SignToken(issuers, user, tokenTTL, time.Now())
-	if err != nil {
-		return fmt.Errorf("cannot sign a token: %w", err)
-	}
-	_, err = fmt.Fprintln(w, token)
-	return err
+	return auth.SignTokenWithClaims(issuers, t.User, t.TTL, time.Now(), t.Claims)
 }
 
-// printNewAdmin prints a new admin token and its line for the configuration. The line contains only the hash of the token.
-func printNewAdmin(w io.Writer, name string, role admin.Role) error {
-	token, entry := auth.NewAPIKey(name)
-	if err := (admin.Account{Name: name, Hash: entry.Hash, Role: role}).Validate(); err != nil {
-		return err
-	}
-	_, err := fmt.Fprintf(w, "token, shown only now:\n%s\nline for admin.tokens:\n- {name: %q, hash: %q, role: %s}\n", token, name, string(entry.Hash), role)
-	return err
+func (a *app) tokenCommand() *cobra.Command {
+	token := Token{Claims: claimsFlag{}}
+	var scopes []string
+	cmd := a.command("token USER", "Sign a JWT for development", configFlag|jsonFlag, func(args []string) error {
+		if token.TTL <= 0 {
+			return usageError("--ttl: must be positive, got %s", token.TTL)
+		}
+		if token.User = args[0]; len(scopes) > 0 {
+			token.Claims["scope"] = strings.Join(scopes, " ")
+		}
+		signed, err := token.Sign(a.config, nil)
+		if err != nil {
+			return err
+		}
+		return a.print(map[string]string{"token": signed}, signed)
+	})
+	cmd.Example = "  gateway token ann --scope orders:read --claim plan=pro --ttl 1h"
+	addAccessFlags(cmd, &scopes, token.Claims)
+	cmd.Flags().DurationVar(&token.TTL, "ttl", 24*time.Hour, "how long the token is valid")
+	cmd.Flags().StringVar(&token.Issuer, "issuer", "", "the `NAME` of the jwt entry to sign with")
+	return cmd
 }
 
-// printNewKey prints a new API key and its line for the configuration. The line contains only the hash of the key.
-func printNewKey(w io.Writer, name string) error {
-	key, entry := auth.NewAPIKey(name)
-	if err := auth.ValidateAPIKeys([]auth.APIKey{entry}); err != nil {
-		return err
-	}
-	_, err := fmt.Fprintf(w, "key, shown only now:\n%s\nline for api_keys or api_keys_file:\n- {name: %q, hash: %q}\n", key, name, string(entry.Hash))
-	return err
+func (a *app) adminsCommand() *cobra.Command {
+	var role string
+	generate := a.command("generate NAME", "Print a new admin token and its line for admin.tokens", jsonFlag, func(args []string) error {
+		token, entry := auth.NewAPIKey(args[0])
+		name, hash := entry.Name, string(entry.Hash)
+		if err := (admin.Account{Name: name, Hash: entry.Hash, Role: admin.Role(role)}).Validate(); err != nil {
+			return exitError{exitUsage, err}
+		}
+		return a.print(map[string]string{"token": token, "name": name, "hash": hash, "role": role},
+			"token, shown only once:", token, "line for admin.tokens:", fmt.Sprintf("- {name: %q, hash: %q, role: %s}", name, hash, role))
+	})
+	generate.Flags().StringVar(&role, "role", string(admin.Viewer), "`ROLE`: viewer, operator or admin")
+	return group("admins", "Create tokens for the admin port", generate)
 }

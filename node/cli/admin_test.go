@@ -1,0 +1,225 @@
+package cli_test
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+)
+
+const adminToken = "a-token-for-the-admin-port"
+
+// operator runs commands for a node.
+type operator struct {
+	*harness.Node
+
+	t *testing.T
+}
+
+// startOperator starts a node whose changes are durable.
+func startOperator(t *testing.T, routes ...string) operator {
+	t.Helper()
+	config := harness.Config{Token: adminToken, Redis: harness.StartRedis(t).Addr, Routes: routes}
+	node := harness.Start(t, config.YAML())
+	harness.WaitForRedis(t, node)
+	return operator{node, t}
+}
+
+func (o operator) env() []string {
+	return []string{"GATEWAY_ADMIN=" + o.Admin, "ADMIN_TOKEN=" + adminToken}
+}
+
+func (o operator) run(command string, code int, pattern string) string {
+	o.t.Helper()
+	return expect(o.t, o.env(), code, pattern, strings.Fields(command)...)
+}
+
+// await repeats a command until it has this result.
+func (o operator) await(command string, code int, pattern string) {
+	o.t.Helper()
+	testutil.Eventually(o.t, command+" prints "+pattern, func() bool {
+		out := harness.Run(o.t, o.env(), strings.Fields(command)...)
+		return out.Code == code && regexp.MustCompile(pattern).MatchString(out.Stdout)
+	})
+}
+
+func (o operator) expectStatus(want int, token string) {
+	o.t.Helper()
+	if got := o.Get("/a", "Authorization", "Bearer "+token).Status; got != want {
+		o.t.Errorf("got status %d, want %d", got, want)
+	}
+}
+
+func TestKeys(t *testing.T) {
+	t.Parallel()
+	o := startOperator(t, `path: /a, auth_required: true, require: {scope: write}, respond: {}`)
+	first := o.run("keys add shop --scope read --claim team=a --claim tier=b --expires 2099-01-31", 0, `^\S+\n$`)
+	o.expectStatus(403, first)
+	o.run("keys add shop", 1, `409 Conflict: name: `)
+	o.run("keys update shop --scope read --scope write --claim team=", 0, `^updated shop\n$`)
+	o.run("keys list", 0, `\nshop +admin +\S+ +2099-01-31T00:00:00Z +tier=b +read write\n`)
+	o.run("keys update shop --expires never", 0, `^updated shop\n$`)
+	o.run("keys list", 0, `\nshop +admin +\S+ +- +tier=b +read write\n`)
+	second := o.run("keys rotate shop", 0, `^\S+\n$`)
+	o.expectStatus(200, first)
+	o.expectStatus(200, second)
+	third := o.run("keys rotate shop --overlap 0s", 0, `^\S+\n$`)
+	o.expectStatus(401, second)
+	o.run("keys delete shop", 0, `^deleted shop\n$`)
+	o.expectStatus(401, third)
+	o.run("keys delete shop", 1, `404`)
+	o.run("audit", 0, `delete_key +shop`)
+}
+
+func TestChangeThatIsNotDurable(t *testing.T) {
+	t.Parallel()
+	o := operator{harness.Start(t, harness.Config{Token: adminToken, Routes: []string{`path: /a, auth_required: true, respond: {}`}}.YAML()), t}
+	o.expectStatus(200, o.run("keys add shop", 3, `not durable`))
+	o.run("keys delete shop --json", 3, `"durable": false`)
+}
+
+func TestLimits(t *testing.T) {
+	t.Parallel()
+	o := startOperator(t, `path: /a, auth_required: true, respond: {}, rate_limit: {name: slow, key_by: user, rate: 1, per: day, burst: 3, strict: true}`)
+	token := harness.Token(t, "ann")
+	for _, status := range []int{200, 200, 200, 429} {
+		o.expectStatus(status, token)
+	}
+	o.run("limits list", 0, `\nslow +/a +user `)
+	o.run("limits show slow ann", 0, `\nslow +ann +3 +3 +0 `)
+	o.run("limits reset slow ann --tokens 1", 0, `\nslow +ann +2 +3 +1 `)
+	o.run("limits reset slow ann", 0, `\nslow +ann +0 +3 +3 `)
+	o.run("limits reset slow ann", 0, `\nslow +ann +0 +3 +3 `)
+	o.expectStatus(200, token)
+	o.run("limits show slow", 1, `key: must be`)
+}
+
+func TestBreakers(t *testing.T) {
+	t.Parallel()
+	upstream := harness.StartUpstream(t)
+	o := startOperator(t, fmt.Sprintf(`path: /a, upstream: %q`, upstream.URL))
+	o.run("breakers open "+upstream.Addr+" --for 1h", 0, ` is open\n`)
+	o.expectStatus(503, "")
+	o.run("breakers list", 0, upstream.Addr+` +open .*Z\n`)
+	o.run("status", 1, `the breaker of \S+ is open`)
+	o.run("breakers close "+upstream.Addr, 0, ` is closed\n`)
+	o.expectStatus(200, "")
+	o.run("breakers auto "+upstream.Addr, 0, ` is auto\n`)
+	o.run("breakers list", 0, ` closed .*-\n`)
+	o.run("status", 0, `^ok: `)
+}
+
+func TestPurge(t *testing.T) {
+	t.Parallel()
+	upstream := harness.StartUpstream(t)
+	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Cache-Control", "max-age=3600")
+		w.Header().Set("Cache-Tag", "two")
+	})
+	o := startOperator(t, fmt.Sprintf(`path: /a, upstream: %q, cache: {}`, upstream.URL))
+	for _, flags := range []string{"--path /a", "--route /a", "--tag one --tag two", "--all"} {
+		testutil.Eventually(t, "the response is stored", func() bool {
+			before := upstream.Count()
+			o.Get("/a")
+			return upstream.Count() == before
+		})
+		o.run("cache purge --json "+flags, 0, `"removed_here": 1`)
+	}
+}
+
+func TestRevocations(t *testing.T) {
+	t.Parallel()
+	o := startOperator(t, `path: /a, auth_required: true, respond: {}`)
+	now := time.Now().Unix() // revoking a user does not affect tokens issued in the same second
+	token := harness.SignToken(t, "HS256", harness.Secret, map[string]any{
+		"iss": "api-gateway", "sub": "ann", "jti": "one", "iat": now - 60, "exp": now + 3600,
+	})
+	for _, flag := range []string{"--jti one", "--user ann"} {
+		o.run("revoke "+flag, 0, "^revoked "+flag[2:])
+		o.expectStatus(401, token)
+		o.run("revocations list", 0, strings.Fields(flag)[1])
+		o.run("revocations delete "+flag, 0, `^deleted`)
+		o.expectStatus(200, token)
+	}
+}
+
+func TestReports(t *testing.T) {
+	t.Parallel()
+	o := startOperator(t, `path: /a, respond: {}`)
+	o.run("whoami", 0, `\n\S+ +admin\n`)
+	o.run("config", 0, `path: /a\n`)
+	o.run("get /debug/pprof/goroutine?debug=1", 0, `^goroutine profile`)
+	o.run("get /missing", 1, `404`)
+	for _, command := range []string{
+		"status", "events", "audit", "config", "whoami", "keys list", "limits list", "breakers list", "revocations list",
+		"refusals", "version", "keys generate a", "admins generate a", "token a --config " + o.File,
+	} {
+		if out := o.run(command+" --json", 0, `^[\[{]`); !json.Valid([]byte(out)) {
+			t.Errorf("%s: got %s, want JSON", command, out)
+		}
+	}
+	expect(t, nil, 1, `401`, "status", "--admin", o.Admin)
+}
+
+func TestStatusNamesWhatIsDegraded(t *testing.T) {
+	t.Parallel()
+	upstream, redis := harness.StartUpstream(t), harness.StartRedis(t)
+	nodes := harness.StartProcesses(t, 2, harness.Config{Token: adminToken, Redis: redis.Addr, Routes: []string{
+		fmt.Sprintf(`path: /a, upstream: %q, health_check: {path: /health, interval_ms: 500, timeout_ms: 500}`, upstream.URL),
+	}})
+	o := operator{nodes[0], t}
+	o.await("status", 0, `^ok: 2 members, 1 route\n`)
+	nodes[1].Kill()
+	upstream.Stop()
+	redis.Stop()
+	o.Replace("routes: 5")
+	o.await("status", 1, `^degraded:\n  member \S+ is lost.*\n.* has no Redis.*\n.* has rejected .*\n`+
+		`  backend \S+ fails its health check: .*refused\n`)
+	o.await("status --json", 1, `"problems": \[\s+\{\s+"kind": "member"`)
+	o.await("events", 0, ` member +\S+ `)
+}
+
+func TestDryRunPrintsWhatThePushPrints(t *testing.T) {
+	t.Parallel()
+	o := startOperator(t, `path: /a, auth_required: true, respond: {}`)
+	path := t.TempDir() + "/new.yaml"
+	write := func(route string) {
+		text := harness.Config{Routes: []string{route}}.YAML()
+		text = regexp.MustCompile(`(admin|cluster|redis): .*`).ReplaceAllString(text, "") // they belong to the node
+		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	write(`path: /a, respnd: {}`)
+	o.run("push --dry-run "+path, 1, `did you mean respond`)
+	write(`path: /a, respond: {}`)
+	const difference = `^~ routes\[/a\].auth_required: true -> false\nwarning: may open access: GET /a loses auth_required .*\n`
+	o.run("push --dry-run "+path, 0, difference+`dry run: 1 change, nothing was pushed\n$`)
+	o.expectStatus(401, "")
+	o.run("push "+path, 0, difference+`committed`)
+	o.expectStatus(200, "")
+}
+
+func TestRefusalsOfAnotherMember(t *testing.T) {
+	t.Parallel()
+	nodes := harness.StartCluster(t, 2, harness.Config{Token: adminToken, Routes: []string{
+		`path: "/a/*", auth_required: true, respond: {}`, `path: /gone, respond: {status: 410}`,
+	}})
+	for range 6 {
+		nodes[1].Get("/gone")
+		nodes[1].Get("/a/0123456789abcdef0123456789?token=secret")
+	}
+	o := operator{nodes[0], t}
+	o.await("refusals", 0,
+		`CAUSE\n\S+ +6 +401 +GET \S+/a/\*\*\* +127.0.0.1 +routes\[0\].auth_required +no credentials.*\n$`)
+	o.await("status", 1, `^degraded:\n  route /a/\* answers 6 of 6 requests with 4xx: 401 no credentials.*\n\n`)
+	o.run("get /routes/0", 0, `"auth_required": true`)
+	o.run("get /routes/2", 1, `404 Not Found: index: `)
+}

@@ -1,0 +1,43 @@
+package cli
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/gofiber/fiber/v3"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/node/middleware"
+)
+
+type signatureSettings struct {
+	Secret string `yaml:"secret"`
+}
+
+func (s *signatureSettings) Validate() error {
+	if !strings.HasPrefix(s.Secret, "whsec_") {
+		return errors.New("secret: must begin with whsec_")
+	}
+	return nil
+}
+
+func TestCheckOfMiddlewareSettingsWithoutEnvironment(t *testing.T) {
+	t.Parallel()
+	handler := middleware.WithSettings[signatureSettings](func(c fiber.Ctx, _ signatureSettings) error { return c.Next() })
+	for secret, want := range map[string]int{"${SECRET}": 0, "wrong": 1} {
+		t.Run(testutil.CaseName(secret), func(t *testing.T) {
+			path := filepath.Join(t.TempDir(), "config.yaml")
+			text := `routes: [{path: /a, respond: {}, middleware: [sign], middleware_settings: {sign: {secret: "` + secret + `"}}}]`
+			if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+				t.Fatal(err)
+			}
+			var out strings.Builder
+			if got := Run([]string{"check", path, "--no-env"}, &out, &out, Program{Middleware: middleware.Handlers{"sign": handler}}); got != want {
+				t.Errorf("%s: got exit code %d, want %d: %s", secret, got, want, &out)
+			}
+		})
+	}
+}

@@ -1,0 +1,156 @@
+package cli
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/go-api-gateway-pro/gateway/auth"
+	"github.com/go-api-gateway-pro/gateway/auth/apikeys"
+	"github.com/go-api-gateway-pro/gateway/node/admin"
+)
+
+func (a *app) keysCommand() *cobra.Command {
+	var overlap time.Duration
+	rotate := a.command("rotate NAME", "Replace the secret of a key and print the new one", apiFlags, func(args []string) error {
+		return a.change(http.MethodPost, keyPath(args[0])+"/rotate", map[string]any{"overlap_s": overlap / time.Second}, "")
+	})
+	rotate.Flags().DurationVar(&overlap, "overlap", time.Hour, "how long the old secret stays valid")
+	return group("keys", "Manage API keys", a.addKeyCommand(),
+		a.command("list", "List all keys, without their secrets", apiFlags, a.listKeys),
+		a.updateKeyCommand(), rotate,
+		a.command("delete NAME", "Delete a key", apiFlags, func(args []string) error {
+			return a.change(http.MethodDelete, keyPath(args[0]), nil, "deleted "+args[0])
+		}),
+		a.command("generate NAME", "Print a new key and its line for api_keys, without a node", jsonFlag, a.generateKey),
+	)
+}
+
+func keyPath(name string) string { return "/keys/" + url.PathEscape(name) }
+
+func (a *app) addKeyCommand() *cobra.Command {
+	key := admin.KeyRequest{Claims: claimsFlag{}}
+	var scopes []string
+	cmd := a.command("add NAME", "Add a key to the cluster and print it", apiFlags, func(args []string) error {
+		key.Name, key.Scope = args[0], strings.Join(scopes, " ")
+		return a.change(http.MethodPost, "/keys", key, "")
+	})
+	cmd.Example = "  gateway keys add shop --scope orders:read --claim plan=pro --expires 720h"
+	addAccessFlags(cmd, &scopes, key.Claims)
+	addExpiresFlag(cmd, &key.ExpiresAt)
+	return cmd
+}
+
+func (a *app) updateKeyCommand() *cobra.Command {
+	var scopes []string
+	var expires time.Time
+	var cmd *cobra.Command
+	claims := claimsFlag{}
+	cmd = a.command("update NAME", "Change the scopes, claims or expiry of a key", apiFlags, func(args []string) error {
+		claimsPatch := map[string]any{} // in a merge patch, null removes a value
+		for name, value := range claims {
+			if claimsPatch[name] = value; value == "" {
+				claimsPatch[name] = nil
+			}
+		}
+		patch := map[string]any{"claims": claimsPatch}
+		if cmd.Flags().Changed("scope") {
+			patch["scope"] = strings.Join(scopes, " ")
+		}
+		if cmd.Flags().Changed("expires") {
+			patch["expires_at"] = expires // the zero time is the same as null
+		}
+		return a.change(http.MethodPatch, keyPath(args[0]), patch, "updated "+args[0])
+	})
+	cmd.Example = "  gateway keys update shop --claim plan=pro\n  gateway keys update shop --claim team=      # removes the claim"
+	addAccessFlags(cmd, &scopes, claims)
+	addExpiresFlag(cmd, &expires)
+	cmd.MarkFlagsOneRequired("scope", "claim", "expires")
+	return cmd
+}
+
+func (a *app) listKeys([]string) error {
+	keys := []apikeys.Listed{}
+	for after, isLast := "", false; !isLast; {
+		var page admin.KeyPage
+		if _, err := a.call(http.MethodGet, "/keys?after="+url.QueryEscape(after), nil, &page); err != nil {
+			return err
+		}
+		keys, after, isLast = append(keys, page.Keys...), page.Next, page.Next == ""
+	}
+	lines := []string{"NAME\tSOURCE\tLAST USED\tEXPIRES\tCLAIMS\tSCOPE"}
+	for _, k := range keys {
+		lines = append(lines, row(k.Name, k.Source, k.LastUsedAt, k.ExpiresAt, claimsFlag(k.Claims), k.Scope))
+	}
+	return a.print(admin.KeyPage{Keys: keys}, lines...)
+}
+
+func (a *app) generateKey(args []string) error {
+	key, entry := auth.NewAPIKey(args[0])
+	if err := auth.ValidateAPIKeys([]auth.APIKey{entry}); err != nil {
+		return exitError{exitUsage, err}
+	}
+	name, hash := entry.Name, string(entry.Hash)
+	return a.print(map[string]string{"key": key, "name": name, "hash": hash},
+		"key, shown only once:", key, "line for api_keys or api_keys_file:", fmt.Sprintf("- {name: %q, hash: %q}", name, hash))
+}
+
+// addAccessFlags adds the flags that tokens and API keys share.
+func addAccessFlags(cmd *cobra.Command, scopes *[]string, claims claimsFlag) {
+	cmd.Flags().StringArrayVar(scopes, "scope", nil, "a `SCOPE`; can be repeated")
+	cmd.Flags().Var(claims, "claim", "a claim; can be repeated")
+}
+
+// claimsFlag collects the values of --claim. The map flag of pflag would split a value at its commas.
+type claimsFlag map[string]string
+
+func (c claimsFlag) String() string {
+	var pairs []string
+	for _, name := range slices.Sorted(maps.Keys(c)) {
+		pairs = append(pairs, name+"="+c[name])
+	}
+	return strings.Join(pairs, ",")
+}
+
+// Type returns the name of the value in the help.
+func (claimsFlag) Type() string { return "NAME=VALUE" }
+
+// Set adds one claim.
+func (c claimsFlag) Set(pair string) error {
+	name, value, found := strings.Cut(pair, "=")
+	if !found || name == "" {
+		return errors.New("must be NAME=VALUE")
+	}
+	c[name] = value
+	return nil
+}
+
+func addExpiresFlag(cmd *cobra.Command, expires *time.Time) {
+	cmd.Flags().Func("expires", "`WHEN`: such as 720h, 2030-01-31 or never", func(text string) (err error) {
+		*expires, err = parseExpiry(text)
+		return err
+	})
+}
+
+// parseExpiry parses the value of --expires. Never is the zero time.
+func parseExpiry(text string) (time.Time, error) {
+	if text == "never" {
+		return time.Time{}, nil
+	}
+	if d, err := time.ParseDuration(text); err == nil {
+		return time.Now().Add(d).Truncate(time.Second), nil
+	}
+	for _, layout := range []string{time.DateOnly, time.RFC3339} {
+		if t, err := time.Parse(layout, text); err == nil {
+			return t, nil
+		}
+	}
+	return time.Time{}, errors.New("must be a duration such as 720h, a date such as 2030-01-31, a time such as 2030-01-31T12:00:00Z, or never")
+}

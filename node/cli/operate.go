@@ -1,0 +1,158 @@
+package cli
+
+import (
+	"cmp"
+	"net/http"
+	"net/url"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/go-api-gateway-pro/gateway/auth/revocation"
+	"github.com/go-api-gateway-pro/gateway/node/dashboard"
+	"github.com/go-api-gateway-pro/gateway/proxy/cache"
+)
+
+// bucketState is the response of /limits/NAME.
+type bucketState struct {
+	Limit, Key                string
+	Capacity, Used, Remaining int
+	ResetS                    time.Duration `json:"reset_s"`
+}
+
+func describeBucket(b bucketState) []string {
+	return []string{"LIMIT\tKEY\tUSED\tCAPACITY\tREMAINING\tRESET IN", row(b.Limit, b.Key, b.Used, b.Capacity, b.Remaining, b.ResetS*time.Second)}
+}
+
+// bucketPath returns the path for the arguments NAME [KEY].
+func bucketPath(args []string) string {
+	return "/limits/" + url.PathEscape(args[0]) + "?" + url.Values{"key": args[1:]}.Encode()
+}
+
+func (a *app) limitsCommand() *cobra.Command {
+	var tokens uint
+	reset := a.command("reset NAME [KEY]", "Refund what a caller has used of a limit", apiFlags, func(args []string) error {
+		var state bucketState
+		response, err := a.call(http.MethodGet, bucketPath(args), nil, &state)
+		if err == nil && state.Used > 0 {
+			response, err = a.call(http.MethodPost, bucketPath(args), map[string]uint{"return": cmp.Or(tokens, uint(state.Used))}, &state)
+		}
+		if err != nil {
+			return err
+		}
+		return a.print(response, describeBucket(state)...)
+	})
+	reset.Flags().UintVar(&tokens, "tokens", 0, "refund only `N` tokens")
+	lookUp := a.command("show NAME [KEY]", "Show what a caller has used of a limit", apiFlags, func(args []string) error {
+		return show(a, bucketPath(args), describeBucket)
+	})
+	const arguments = `.
+
+NAME is the first column of gateway limits list; put it in quotes. KEY is the
+user, address or value that is limited. The API key shop is the user key:shop.`
+	lookUp.Long, reset.Long = lookUp.Short+arguments, reset.Short+arguments
+	return group("limits", "Look up and reset rate limits and quotas",
+		a.listCommand("list", "List all limits", "NAME\tOF\tKEY BY\tALLOWS", listLimits), lookUp, reset)
+}
+
+func listLimits(view *dashboard.View) (_ any, rows []string) {
+	all := []dashboard.Limit{}
+	add := func(owner string, limits ...dashboard.Limit) {
+		for _, l := range limits {
+			all, rows = append(all, l), append(rows, row(cmp.Or(l.Name, l.ID), owner, l.KeyBy, l.About))
+		}
+	}
+	if view.Global != nil {
+		add("all routes", *view.Global)
+	}
+	for _, plan := range view.Plans {
+		add("plan "+plan.Plan, plan.Limits...)
+	}
+	for _, route := range view.Routes {
+		add(route.Route, route.Limits...)
+	}
+	return all, rows
+}
+
+func (a *app) breakersCommand() *cobra.Command {
+	override := func(name, state, short string) *cobra.Command {
+		var hold time.Duration
+		cmd := a.command(name+" BACKEND", short, apiFlags, func(args []string) error {
+			body := map[string]any{"backend": args[0], "state": state, "for_s": hold / time.Second}
+			return a.change(http.MethodPost, "/cluster/breakers", body, args[0]+" is "+state)
+		})
+		if state != "auto" {
+			cmd.Flags().DurationVar(&hold, "for", 5*time.Minute, "how long the override lasts")
+		}
+		return cmd
+	}
+	return group("breakers", "List and override circuit breakers",
+		a.listCommand("list", "List the breakers of all backends", "BACKEND\tSTATE\tSINCE\tOPENED BY\tOVERRIDDEN UNTIL", listBreakers),
+		override("open", "open", "Send no requests to a backend"),
+		override("close", "closed", "Send requests to a backend even if it is failing"),
+		override("auto", "auto", "End an override"),
+	)
+}
+
+func listBreakers(view *dashboard.View) (_ any, rows []string) {
+	for _, b := range view.Breakers {
+		var until time.Time
+		if b.Override != nil {
+			until = b.Override.Until
+		}
+		rows = append(rows, row(b.Backend, b.State, orEmpty(b.Since), strings.Join(b.By, ","), until))
+	}
+	return view.Breakers, rows
+}
+
+func (a *app) cacheCommand() *cobra.Command {
+	var selection cache.Purge
+	purge := a.command("purge", "Remove stored responses on all members", apiFlags, func([]string) error {
+		return a.change(http.MethodPost, "/cache/purge", selection, "purged "+selection.String())
+	})
+	purge.Flags().StringVar(&selection.Path, "path", "", "responses for a `PATH` such as /items/*")
+	purge.Flags().StringVar(&selection.Route, "route", "", "responses of a `ROUTE`")
+	purge.Flags().StringArrayVar(&selection.Tags, "tag", nil, "responses with a `TAG`; can be repeated")
+	purge.Flags().BoolVar(&selection.All, "all", false, "all responses")
+	return group("cache", "Purge the cache", requireOneFlag(purge, "path", "route", "tag", "all"))
+}
+
+func (a *app) revokeCommand() *cobra.Command {
+	return a.revocationCommand("revoke", "Revoke a JWT, or all JWTs of a user", http.MethodPost, "revoked ")
+}
+
+func (a *app) revocationsCommand() *cobra.Command {
+	list := a.command("list", "List all revocations", apiFlags, func([]string) error {
+		return show(a, "/auth/revocations", func(all []revocation.Revocation) []string {
+			lines := []string{"USER\tJTI\tREVOKED\tUNTIL"}
+			for _, r := range all {
+				lines = append(lines, row(r.User, r.TokenID, r.Before, r.Until))
+			}
+			return lines
+		})
+	})
+	remove := a.revocationCommand("delete", "Accept revoked tokens again", http.MethodDelete, "deleted the revocation of ")
+	return group("revocations", "List and delete revocations", list, remove)
+}
+
+// revocationCommand returns a command that adds or deletes a revocation.
+func (a *app) revocationCommand(name, short, method, done string) *cobra.Command {
+	var r revocation.Revocation
+	var exp int64
+	cmd := a.command(name, short, apiFlags, func([]string) error {
+		return a.change(method, "/auth/revocations", map[string]any{"user": r.User, "jti": r.TokenID, "exp": exp}, done+r.Subject())
+	})
+	cmd.Flags().StringVar(&r.User, "user", "", "all tokens issued to a `USER` so far")
+	cmd.Flags().StringVar(&r.TokenID, "jti", "", "the token with this `ID`")
+	if method == http.MethodPost {
+		cmd.Flags().Int64Var(&exp, "exp", 0, "the token's exp claim, in Unix `SECONDS`")
+	}
+	return requireOneFlag(cmd, "user", "jti")
+}
+
+func requireOneFlag(cmd *cobra.Command, names ...string) *cobra.Command {
+	cmd.MarkFlagsOneRequired(names...)
+	cmd.MarkFlagsMutuallyExclusive(names...)
+	return cmd
+}

@@ -1,0 +1,142 @@
+package cli
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"os"
+	"os/signal"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/KimMachineGun/automemlimit/memlimit"
+	"github.com/spf13/cobra"
+
+	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
+	"github.com/go-api-gateway-pro/gateway/node"
+	"github.com/go-api-gateway-pro/gateway/node/config"
+)
+
+func (a *app) runCommand() *cobra.Command {
+	return a.command("run", "Run a node until SIGINT or SIGTERM", configFlag, func([]string) error { return a.serveFile() })
+}
+
+func (a *app) serveFile() error { return a.serve(node.Options{Path: a.config}) }
+
+// proxyConfig leaves all paths to the upstream. The admin port is a free one, so that several proxies can run.
+const proxyConfig = `server:
+  host: %q
+  port: %d
+  drain_delay_ms: 0
+  builtin: {health: admin, ready: admin, metrics: admin, docs: admin, openapi: admin}
+admin: {port: 0}
+routes: [{path: "/*", upstream: %q%s}]
+`
+
+func (a *app) proxyCommand() *cobra.Command {
+	var to, host, rate string
+	var port uint16
+	cmd := a.command("proxy", "Forward all requests to one upstream, without a file", 0, func([]string) error {
+		limit, err := parseRate(rate)
+		if err != nil {
+			return err
+		}
+		text := fmt.Appendf(nil, proxyConfig, host, port, to, limit)
+		_, err = config.LoadText(text, nil)
+		if p, ok := errors.AsType[*strictyaml.Problem](err); ok {
+			flags := strings.NewReplacer("server.host", "--host", "routes[0].upstream", "--to", "routes[0].rate_limit.", "--")
+			return usageError("%s", flags.Replace(p.Message()))
+		}
+		return a.serve(node.Options{Text: text})
+	})
+	cmd.Example = "  gateway proxy --to http://127.0.0.1:3000 --rate 100/s"
+	cmd.Flags().StringVar(&to, "to", "", "the `URL` of the upstream")
+	cmd.Flags().StringVar(&host, "host", "0.0.0.0", "the `ADDRESS` to listen on")
+	cmd.Flags().Uint16Var(&port, "port", 8080, "the `PORT` to listen on")
+	cmd.Flags().StringVar(&rate, "rate", "", "limit each client address to `N/UNIT`: s, m, h or d")
+	_ = cmd.MarkFlagRequired("to") // it exists
+	return cmd
+}
+
+// parseRate turns a rate such as 100/s into a key for the route of proxyConfig.
+func parseRate(rate string) (string, error) {
+	if rate == "" {
+		return "", nil
+	}
+	number, unit, _ := strings.Cut(rate, "/")
+	per := map[string]string{"s": "second", "m": "minute", "h": "hour", "d": "day"}[unit]
+	n, err := strconv.Atoi(number)
+	if err != nil || n < 1 || per == "" {
+		return "", usageError("--rate: must be a positive number per s, m, h or d, such as 100/s, got %q", rate)
+	}
+	return fmt.Sprintf(", rate_limit: {key_by: ip, rate: %d, per: %s}", n, per), nil
+}
+
+// serve runs a node until SIGINT or SIGTERM. SIGHUP and `gateway reload` reload the configuration.
+func (a *app) serve(options node.Options) error {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	signal.Ignore(syscall.SIGPIPE) // the node continues when the program that reads its log ends
+	hangups := make(chan os.Signal, 1)
+	signal.Notify(hangups, syscall.SIGHUP)
+	// Unless GOMEMLIMIT is set, the garbage collector keeps to 90 % of the memory limit of the cgroup. Without a
+	// cgroup, there is no limit.
+	limit, limitErr := memlimit.Set()
+	options.Version, options.Commit, options.Middleware = a.program.Version, a.program.commit(), a.program.Middleware
+	n, err := node.New(options)
+	if err != nil {
+		return err
+	}
+	n.LogMemoryLimit(limit, limitErr)
+	go func() {
+		for range hangups {
+			_ = n.Reload() // logged by the node
+		}
+	}()
+	if socket := os.Getenv(reloadSocket); socket != "" {
+		listener, err := listenForReloads(socket)
+		if err != nil {
+			stop()
+			return errors.Join(err, n.Run(ctx)) // releases the node
+		}
+		defer listener.Close()
+		go serveReloads(listener, options.Path, n.Reload)
+	}
+	notifyReady()
+	return n.Run(ctx)
+}
+
+func (a *app) healthcheckCommand() *cobra.Command {
+	return a.command("healthcheck", "Check that the node on this machine responds", configFlag, func([]string) error {
+		return checkHealth(a.config)
+	})
+}
+
+// checkHealth sends a request to the node that runs this configuration file on this machine. Any response means that
+// the node works, because /health can belong to an application.
+func checkHealth(path string) error {
+	server, err := config.LoadServer(path)
+	if err != nil {
+		return err
+	}
+	host := server.Host
+	if ip := net.ParseIP(host); ip != nil && ip.IsUnspecified() {
+		host = "127.0.0.1"
+	}
+	client, scheme := http.Client{Timeout: 3 * time.Second}, "http://"
+	if server.TLS.IsEnabled() {
+		scheme = "https://"
+		// The request stays on this machine, and no certificate is for its address.
+		client.Transport = &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}
+	}
+	resp, err := client.Get(scheme + net.JoinHostPort(host, strconv.Itoa(server.Port)) + "/health")
+	if err != nil {
+		return fmt.Errorf("cannot reach the node: %w", err)
+	}
+	return resp.Body.Close()
+}

@@ -1,0 +1,127 @@
+package cli
+
+import (
+	"cmp"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"go.yaml.in/yaml/v3"
+
+	"github.com/go-api-gateway-pro/gateway/node/dashboard"
+	"github.com/go-api-gateway-pro/gateway/node/refusal"
+)
+
+func (a *app) statusCommand() *cobra.Command {
+	return a.command("status", "Show the members; fail if anything is degraded", apiFlags, func([]string) error {
+		var problems []dashboard.Problem
+		err := show(a, "/cluster", func(view dashboard.View) []string {
+			problems = view.Problems
+			return describeStatus(&view)
+		})
+		if err == nil && len(problems) > 0 {
+			return exitError{code: exitFailure}
+		}
+		return err
+	})
+}
+
+func describeStatus(view *dashboard.View) []string {
+	lines := []string{"ok: " + pluralize(len(view.Members), "member") + ", " + pluralize(len(view.Routes), "route")}
+	if len(view.Problems) > 0 {
+		lines[0] = "degraded:"
+	}
+	for _, p := range view.Problems {
+		lines = append(lines, "  "+sanitize(strings.TrimSuffix(p.Text+": "+p.Cause, ": ")))
+	}
+	lines = append(lines, "", "MEMBER\tADDRESS\tVERSION\tLIMITS\tCONFIG\tREQUESTS/S\t5XX/S")
+	for _, m := range view.Members {
+		lines = append(lines, row(m.Name, m.Address, m.Version, m.Mode, m.Config.Hash, orEmpty(m.RPS), orEmpty(m.Errors)))
+	}
+	for _, warning := range view.Warnings {
+		lines = append(lines, "warning: "+warning)
+	}
+	return lines
+}
+
+// orEmpty returns the cell of a table for an optional value.
+func orEmpty[T any](value *T) any {
+	if value == nil {
+		return ""
+	}
+	return *value
+}
+
+// listCommand returns a command that prints one list of GET /cluster. list returns the elements for --json,
+// and their rows.
+func (a *app) listCommand(use, short, header string, list func(*dashboard.View) (any, []string)) *cobra.Command {
+	return a.command(use, short, apiFlags, func([]string) error {
+		var view dashboard.View
+		if _, err := a.call(http.MethodGet, "/cluster", nil, &view); err != nil {
+			return err
+		}
+		elements, rows := list(&view)
+		return a.print(elements, slices.Insert(rows, 0, header)...)
+	})
+}
+
+func (a *app) refusalsCommand() *cobra.Command {
+	return a.command("refusals", "List the latest refused requests of all members", apiFlags, func([]string) error {
+		return show(a, "/refusals", func(refusals []refusal.Refusal) []string {
+			rows := []string{"TIME\tCOUNT\tSTATUS\tREQUEST\tCALLER\tSETTING\tCAUSE"}
+			for _, r := range refusals {
+				request := r.Method + " " + r.Host + r.Path
+				rows = append(rows, row(r.At, r.Count, r.Status, request, cmp.Or(r.User, r.ClientIP), r.Setting, r.Cause))
+			}
+			return rows
+		})
+	})
+}
+
+func (a *app) eventsCommand() *cobra.Command {
+	return a.listCommand("events", "List the latest events that a node has seen", "TIME\tKIND\tSUBJECT\tEVENT",
+		func(view *dashboard.View) (_ any, rows []string) {
+			for _, e := range view.Events {
+				rows = append(rows, row(e.At, e.Kind, e.Subject, e.Text))
+			}
+			return view.Events, rows
+		})
+}
+
+func (a *app) auditCommand() *cobra.Command {
+	return a.listCommand("audit", "Show the audit log: who changed what", "TIME\tWHO\tACTION\tSUBJECT\tNEW",
+		func(view *dashboard.View) (_ any, rows []string) {
+			for _, c := range view.Changes {
+				rows = append(rows, row(c.At, c.Who, c.Action, c.Subject, strings.ReplaceAll(c.New, "\n", "; ")))
+			}
+			return view.Changes, rows
+		})
+}
+
+func (a *app) configCommand() *cobra.Command {
+	return a.command("config", "Print the running configuration, without its secrets", apiFlags, func([]string) error {
+		return show(a, "/config", func(config map[string]any) []string {
+			text, _ := yaml.Marshal(config) // it was decoded from JSON
+			return []string{strings.TrimSpace(string(text))}
+		})
+	})
+}
+
+func (a *app) whoamiCommand() *cobra.Command {
+	return a.command("whoami", "Print the name and the role of $ADMIN_TOKEN", apiFlags, func([]string) error {
+		return show(a, "/whoami", func(p struct{ Name, Role string }) []string { return []string{"NAME\tROLE", row(p.Name, p.Role)} })
+	})
+}
+
+func (a *app) getCommand() *cobra.Command {
+	cmd := a.command("get PATH", "Print any path of the admin port, such as a profile", adminFlag, func(args []string) error {
+		response, err := a.call(http.MethodGet, "/"+strings.TrimPrefix(args[0], "/"), nil, nil)
+		if err == nil {
+			_, err = a.stdout.Write(response)
+		}
+		return err
+	})
+	cmd.Example = "  gateway get /debug/pprof/heap > heap.pprof"
+	return cmd
+}

@@ -1,0 +1,192 @@
+package explain_test
+
+import (
+	"encoding/json"
+	"fmt"
+	"math/rand/v2"
+	"net/http"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/echoserver"
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/node/config"
+	"github.com/go-api-gateway-pro/gateway/node/explain"
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+)
+
+// dice makes random configurations and requests.
+type dice struct{ *rand.Rand }
+
+func (d dice) one(options ...string) string { return options[d.IntN(len(options))] }
+
+// some returns each option with a chance of one in n. An option can have alternatives between "|".
+func (d dice) some(n int, options ...string) (chosen []string) {
+	for _, option := range options {
+		if d.IntN(n) == 0 {
+			chosen = append(chosen, d.one(strings.Split(option, "|")...))
+		}
+	}
+	return chosen
+}
+
+func (d dice) config(upstream *harness.Upstream) string {
+	text := fmt.Sprintf(`server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0, header_limit_bytes: 2048,
+  read_timeout_ms: 60000, write_timeout_ms: 60000, trusted_proxies: [%s]}
+admin: {port: 0}
+jwt: {secret: %q, forward_token: %s, forward_claims: {sub: X-User-ID, team: X-Team}}
+api_keys: [{name: ci, hash: %q, scope: read}]
+api_key_auth: {query: k, forward: %s}
+cors: {allow_origins: [%s]}
+defaults: {timeout_ms: 60000}
+routes:
+`, d.one("", "127.0.0.1"), harness.Secret, d.one("true", "false"), keyHash, d.one("true", "false"),
+		d.one("", `"https://app.test"`))
+	var match []string
+	for range 14 {
+		keys := d.some(1, "headers: {X-Beta: yes}|query: {v: '2'}") // a variant of the route before
+		if match == nil || d.IntN(4) > 0 {
+			keys, match = nil, d.some(3, `hosts: [a.test]|hosts: ["*.test"]`, "methods: [GET]|methods: [POST, COPY]")
+			match = append(match, d.one("path: /*", "path: /a/*", "path: /a/b", "path: /a/:id", "path: [/b/*, /a]"))
+		}
+		keys = slices.Concat(match, keys, d.some(4,
+			"allow: [10.0.0.0/8]|deny: [10.0.0.0/8]", "trailing_slash: remove|allow_ambiguous_path: true",
+			"max_body_bytes: 3",
+		), d.some(2,
+			"auth_required: true|auth_optional: true|auth_required: true, require: {scope: read}|"+
+				"auth_required: true, issuers: [api_keys]|auth_required: true, require: {claims: {team: red}}",
+		))
+		// The limit by address replaces the one for failed logins, which would be used up.
+		keys = append(keys, "rate_limits: [{key_by: ip, rps: 100000}, {rps: 100000, "+d.one("key_by: user",
+			`key_by: "header:X-Beta"`, `key_by: "query:v"`, `key_by: user, cost_from: "json:n"`)+"}]")
+		if d.IntN(5) == 0 {
+			keys = append(keys, d.one(`redirect: "https://new.test{uri}"`, "respond: {status: 418}"))
+		} else {
+			keys = append(keys, fmt.Sprintf("upstream: %q", upstream.URL+d.one("", "/base")))
+			keys = append(keys, d.some(2, `strip_prefix: /a|rewrite: "/new/*?who={user}"|rewrite: "?v="`,
+				"preserve_host: true|upstream_host: b.internal|translate_destination: true",
+				`request_headers: {set: {X-Url: "{scheme}://{host}{uri}"}, add: {X-From: "{ip}"}, remove: [X-Beta]}`)...)
+		}
+		longer := text + "  - {" + strings.Join(keys, ", ") + "}\n"
+		if _, err := config.Parse([]byte(longer), nil); err == nil {
+			text = longer
+		}
+	}
+	return text
+}
+
+// request returns a request to explain, and the same request as a client sends it.
+func (d dice) request(t *testing.T, id string) (explain.Request, string) {
+	host := d.one("a.test", "A.test:81", "b.test", "other")
+	target := d.one("/", "/a", "/a/", "/a/b", "/a/1", "/a/b/", "/b", "/b/%63", "/c", "/a/b/c",
+		d.one("//a/b", "/A/b", "/b/../a/b", "/a%2Fb", "/a/%zz", "/a/b;x", "/docs")) +
+		d.one("", "", "?v=2", "?v=1&v=2", "?q=a%20b", "?k="+apiKey)
+	r := explain.Request{
+		Method: d.one("GET", "GET", "GET", "POST", "OPTIONS", "COPY"), URL: "http://" + host + target, IP: "127.0.0.1",
+		Headers: slices.Concat([]string{"X-Request-Id: " + id}, d.some(4,
+			"X-Beta: yes", "X-Beta: no", "X-Forwarded-For: 10.1.2.3", "X-Forwarded-Proto: https|X-Forwarded-Prefix: /p",
+			"X-User-ID: forged|X_Team: forged", "Accept: text/html", "Accept-Encoding: br", "Cookie: a=b",
+			"Connection: X-Beta|X-HTTP-Method-Override: POST", "Destination: /a/2", "Content-Length: 5",
+			"Content-Type: text/plain",
+		), d.some(2, "Origin: https://app.test", "Access-Control-Request-Method: GET"),
+			d.some(40, "X-Long: "+strings.Repeat("x", 2048), "Trailer: X-Sum", "X-Api-Key: wrong")),
+	}
+	claims := map[string]string{"sub": "ann", "scope": d.one("read", "write"), "team": d.one("red", "blue")}
+	token := harness.SignToken(t, "HS256", harness.Secret, map[string]any{
+		"iss": "api-gateway", "exp": time.Now().Add(time.Hour).Unix(),
+		"sub": claims["sub"], "scope": claims["scope"], "team": claims["team"],
+	})
+	lines := []string{r.Method + " " + target + " HTTP/1.1", "Host: " + host}
+	switch n := d.IntN(5); {
+	case n < 2:
+		r.Claims, lines = claims, append(lines, "Authorization: Bearer "+token)
+	case n == 2 && !strings.Contains(target, apiKey) && !slices.Contains(r.Headers, "X-Api-Key: wrong"):
+		r.Claims, lines = map[string]string{"sub": "key:ci"}, append(lines, "Authorization: Bearer "+apiKey)
+	case n == 3:
+		r.Headers = append(r.Headers, "Authorization: Bearer "+d.one(token, token+"A", apiKey))
+	}
+	sent := strings.Join(append(lines, r.Headers...), "\r\n") + "\r\n\r\n"
+	if slices.Contains(r.Headers, "Content-Length: 5") {
+		sent += "hello"
+	}
+	return r, sent
+}
+
+// observation is what the client, the access log and the upstream have seen of a request.
+type observation struct {
+	Route, User, Error string
+	Status             int
+	ClientIP           string `json:"client_ip"`
+	Location, Origin   string
+	URL                string
+	Headers            map[string][]string
+}
+
+func observe(t *testing.T, gateway *harness.Node, upstream *harness.Upstream, resp harness.Response) (o observation) {
+	var line string
+	testutil.Eventually(t, "the log has the request", func() bool {
+		line = gateway.Log.Line(`"` + resp.Header.Get("X-Request-Id") + `"`)
+		return line != ""
+	})
+	if err := json.Unmarshal([]byte(line), &o); err != nil {
+		t.Fatal(err)
+	}
+	o.Status, o.Origin = resp.Status, resp.Header.Get("Access-Control-Allow-Origin")
+	o.Location = strings.ReplaceAll(resp.Header.Get("Location"), apiKey, "***")
+	var received echoserver.Answer
+	if json.Unmarshal([]byte(resp.Body), &received) != nil || received.URI == "" {
+		return o
+	}
+	o.URL, o.Headers = upstream.URL+strings.ReplaceAll(received.URI, apiKey, "***"), received.Headers
+	o.Headers["Host"] = []string{received.Host}
+	delete(o.Headers, "Content-Length")
+	for _, name := range []string{"Authorization", "Cookie", "X-Api-Key"} {
+		for i := range o.Headers[name] {
+			o.Headers[name][i] = "***"
+		}
+	}
+	return o
+}
+
+func TestAgreesWithARunningGateway(t *testing.T) {
+	t.Parallel()
+	upstream, statuses := harness.StartUpstream(t), map[int]int{}
+	for seed := range uint64(20) {
+		d := dice{rand.New(rand.NewPCG(seed, 0))}
+		text := d.config(upstream)
+		gateway, explainer := harness.Start(t, text), load(t, text)
+		var checks []func() // they run after the last request, so that none waits for the log
+		for i := range 150 {
+			request, sent := d.request(t, fmt.Sprint("request-", i))
+			resp, r := harness.RequestRaw(t, gateway.Addr, sent), ask(t, explainer, request)
+			got := observation{
+				Route: r.Route, User: r.User, Error: r.Reason, Status: r.Status, ClientIP: r.ClientIP,
+				URL:      r.UpstreamURL,
+				Location: http.Header(r.ResponseHeaders).Get("Location"),
+				Origin:   http.Header(r.ResponseHeaders).Get("Access-Control-Allow-Origin"),
+			}
+			if len(r.Upstreams) > 0 {
+				got.Headers = r.Upstreams[0].Headers
+			}
+			statuses[resp.Status]++
+			checks = append(checks, func() {
+				if want := observe(t, gateway, upstream, resp); !reflect.DeepEqual(got, want) {
+					t.Fatalf("seed %d:\n%s\n%s\nexplained %+v\nobserved  %+v", seed, text, sent, got, want)
+				}
+			})
+		}
+		for _, check := range checks {
+			check()
+		}
+		gateway.Stop()
+	}
+	t.Log("requests by status:", statuses)
+	for _, status := range []int{200, 204, 308, 400, 401, 403, 404, 405, 413, 418, 431} {
+		if statuses[status] < 10 {
+			t.Errorf("only %d requests got the status %d, so the test says little about it", statuses[status], status)
+		}
+	}
+}

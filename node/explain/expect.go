@@ -1,0 +1,98 @@
+package explain
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
+)
+
+// testCase is an entry in the file of `gateway test`. An expectation that is nil is not checked.
+type testCase struct {
+	Request string            `yaml:"request"` // method and URL
+	Headers map[string]string `yaml:"headers"`
+	IP      string            `yaml:"ip"`
+	Claims  map[string]string `yaml:"claims"`
+
+	Route       *string `yaml:"route"`
+	Status      *int    `yaml:"status"`
+	UpstreamURL *string `yaml:"upstream_url"` // matches any upstream of the route; empty: the request is not forwarded
+}
+
+// Outcome is the result of one test.
+type Outcome struct {
+	Line     int      `json:"line"` // in the file with the tests
+	Request  string   `json:"request"`
+	Failures []string `json:"failures"` // empty: it has passed
+	Result   *Result  `json:"result"`
+}
+
+// Test runs a YAML list of tests. The error joins the problems of that text; a failed test is not an error.
+func (e *Explainer) Test(text []byte, lookup strictyaml.Lookup) ([]Outcome, error) {
+	var cases []testCase
+	options := strictyaml.Options{Lookup: lookup, AllowsUnset: true, CanBeOff: func(string) bool { return false }}
+	source, err := strictyaml.Decode(text, &cases, options)
+	if err != nil {
+		return nil, err
+	}
+	if len(cases) == 0 {
+		return nil, errors.New(`the tests must be a list such as [{request: "GET /a", status: 200}], got none`)
+	}
+	var errs []error
+	fail := func(path, text string) { // without the source line, which can have credentials
+		at := source.Position(path)
+		errs = append(errs, &strictyaml.Problem{Line: at.Line, Column: at.Column, Path: path, Text: text})
+	}
+	for _, path := range source.Unknown() {
+		if !strings.HasSuffix(path, "].upstream_url") {
+			fail(path, "its variable must be set or have a default")
+		}
+	}
+	var outcomes []Outcome
+	for i, c := range cases {
+		path := fmt.Sprintf("[%d]", i)
+		if source.Position(path + ".upstream_url").IsUnknown {
+			*c.UpstreamURL = source.AsWritten(*c.UpstreamURL)
+		}
+		outcome, err := e.runCase(c, source)
+		for _, problem := range check.Flatten(err) {
+			fail(path, problem.Error())
+		}
+		outcome.Line = source.Position(path).Line
+		outcomes = append(outcomes, outcome)
+	}
+	return outcomes, errors.Join(errs...)
+}
+
+// runCase runs one test. It reports texts without the values of their variables, which can be secrets.
+func (e *Explainer) runCase(c testCase, source *strictyaml.Document) (Outcome, error) {
+	words := strings.Fields(c.Request)
+	if len(words) != 2 {
+		return Outcome{}, errors.New(`request: must be a method and a URL, such as "GET https://example.com/a"`)
+	}
+	if c.Route == nil && c.Status == nil && c.UpstreamURL == nil {
+		return Outcome{}, errors.New("must expect a route, a status or an upstream_url, got none")
+	}
+	request := Request{Method: words[0], URL: words[1], Headers: HeaderLines(c.Headers), IP: c.IP, Claims: c.Claims}
+	got, err := e.Explain(request)
+	if err != nil {
+		return Outcome{}, err
+	}
+	failures := []string{}
+	if c.Route != nil && *c.Route != got.Route {
+		failures = append(failures, fmt.Sprintf("route: got %s, want %s", got.Route, *c.Route))
+	}
+	if c.Status != nil && *c.Status != got.Status {
+		failures = append(failures, fmt.Sprintf("status: got %d, want %d", got.Status, *c.Status))
+	}
+	if want := c.UpstreamURL; want != nil && *want != got.UpstreamURL &&
+		!slices.ContainsFunc(got.Upstreams, func(u Upstream) bool { return *want == u.URL || *want == u.unmaskedURL }) {
+		failures = append(failures, fmt.Sprintf("upstream_url: got %s, want %s",
+			cmp.Or(got.UpstreamURL, "none"), got.mask.text(cmp.Or(source.AsWritten(*want), "none"))))
+	}
+	return Outcome{Request: got.mask.text(source.AsWritten(c.Request)), Failures: failures, Result: got}, nil
+}

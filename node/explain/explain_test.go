@@ -1,0 +1,278 @@
+package explain_test
+
+import (
+	"crypto/sha256"
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/gofiber/fiber/v3"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/node/explain"
+	"github.com/go-api-gateway-pro/gateway/node/middleware"
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+)
+
+const apiKey = "the-key-of-the-tests"
+
+var keyHash = fmt.Sprintf("sha256:%x", sha256.Sum256([]byte(apiKey)))
+
+// tryLoad loads a configuration. The only variable that is set is SET.
+func tryLoad(t *testing.T, text string) (*explain.Explainer, error) {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "config.yaml")
+	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	lookup := func(name string) (string, bool) {
+		value, isSet := map[string]string{"SET": "SECRETenv"}[name]
+		return value, isSet
+	}
+	return explain.Load(path, lookup, middleware.Handlers{"deny": func(fiber.Ctx) error { return fiber.ErrForbidden }})
+}
+
+func load(t *testing.T, text string) *explain.Explainer {
+	t.Helper()
+	e, err := tryLoad(t, text)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return e
+}
+
+func ask(t *testing.T, e *explain.Explainer, r explain.Request) *explain.Result {
+	t.Helper()
+	result, err := e.Explain(r)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return result
+}
+
+func get(url string, headers ...string) explain.Request {
+	return explain.Request{Method: "GET", URL: url, Headers: headers}
+}
+
+func as(url string, claims ...string) explain.Request {
+	r := explain.Request{Method: "GET", URL: url, Claims: map[string]string{}}
+	for _, claim := range claims {
+		name, value, _ := strings.Cut(claim, "=")
+		r.Claims[name] = value
+	}
+	return r
+}
+
+// expect checks that the explanation has all parts, and that neither it nor its JSON has the word SECRET.
+func expect(t *testing.T, e *explain.Explainer, r explain.Request, parts ...string) {
+	t.Helper()
+	result := ask(t, e, r)
+	for _, part := range parts {
+		if !strings.Contains(result.Text(), part) {
+			t.Errorf("%s: %q is missing in\n%s", r.URL, part, result.Text())
+		}
+	}
+	if text, _ := json.Marshal(result); strings.Contains(string(text)+result.Text(), "SECRET") {
+		t.Errorf("%s: a secret is in %s", r.URL, text)
+	}
+}
+
+func TestOtherRoutes(t *testing.T) {
+	t.Parallel()
+	e := load(t, `jwt: {secret: "${JWT}"}
+routes:
+  - {path: /admin/*, auth_required: true, upstream: "http://a"}
+  - {name: shop, path: /*, hosts: [shop.test, b.test], upstream: "http://a"}
+  - {name: items, path: /items, hosts: [shop.test], methods: [GET], upstream: "http://a"}
+  - {name: beta, path: /admin/*, headers: {X-Beta: SECRET}, upstream: "http://b", request_headers: {remove: [X-Beta]},
+     rate_limit: {rps: 1}}
+  - {name: head, path: /items, hosts: [shop.test], methods: [HEAD], upstream: "http://a"}`)
+	expect(t, e, get("https://shop.test/admin/x"), "route     shop (routes[1], line 4)", "open to everybody",
+		"hides     /admin/* (routes[0], line 3): the more specific host", "not applied: auth_required: true",
+		"skips     beta (routes[3], line 6): the request does not meet its conditions for [X-Beta]", "Proto: https")
+	expect(t, e, get("http://shop.test/items"), "line 4): the more specific path", "methods does not include GET")
+	expect(t, e, explain.Request{Method: "HEAD", URL: "http://shop.test/items"},
+		"line 5): the route that names the method")
+	expect(t, e, get("/admin/x", "X-Beta: SECRET"), "401", "routes[3].auth_required is true", "headers and query win")
+	expect(t, e, get("/items"), "404", "line 5): hosts is [shop.test]")
+	expect(t, e, get("/items", "Host: b.test"), "route     shop")
+}
+
+func TestLimits(t *testing.T) {
+	t.Parallel()
+	e := load(t, `jwt: {secret: "${JWT}"}
+plans: {default: [{rps: 1}], pro: [{quota: 9, per: day}]}
+routes:
+  - path: /*
+    upstream: "http://a"
+    auth_required: true
+    rate_limits: [{rps: 5, cost_from: "status:401"}, {key_by: user, concurrency: 2, except: [192.0.2.0/24]}]`)
+	expect(t, e, as("/", "sub=ann", "plan=pro"), "no limit is used up", "burst 5; counted as 192.0.2.1\n"+
+		"          plans.pro: 9 requests in each calendar day for each user; counted as ann\n")
+}
+
+func TestSecretsAreMasked(t *testing.T) {
+	t.Parallel()
+	e := load(t, `api_key_auth: {headers: [X-Customer], query: k, forward: true}
+routes:
+  - path: /a
+    rewrite: "/b?appid=${SET}&s={cookie:s}&next={uri}"
+    request_headers: {set: {X-Plain: SECRET, X-Copy: "{header:Authorization}", X-From: "{ip}"}}
+    forward_auth: {url: "http://login/SECRET"}
+    upstreams:
+      - {url: "http://a/bot${SET}"}
+      - {url: "http://b/0123456789abcSECRET", backup: true, request_headers: {add: {X-Other: "SECRET {ip}"}}}
+  - {path: /r, redirect: "https://b.test/${SET}"}
+  - {path: /s, respond: {status: 302, body: SECRET, headers: {X-A: SECRET, Location: "/${SET}"}}}`)
+	expect(t, e, get("/a?author=ann&k=SECRET&access_token=SECRET%2Bquery", "Authorization: Bearer SECRET-token",
+		"Cookie: a=b; s=SECRET/cookie", "X-Customer: SECRET", "X-Token: http://b/0123456789ab"),
+		"http://a/***/b?author=ann&", "appid=***", "X-Plain: ***", "X-Copy: Bearer ***", "X-From: 192.0.2.1")
+	expect(t, e, get("/r"), "Location: https://b.test/***")
+	expect(t, e, get("/s"), "Location: /***")
+}
+
+func TestMaskConfirmsNoPartOfASecret(t *testing.T) {
+	t.Parallel()
+	e := load(t, `routes: [{path: /a, upstream: "http://a/${SET}", rewrite: "/messages?key=SECRET&language=en"}]`)
+	want := ask(t, e, get("/a")).UpstreamURL
+	for _, guess := range []string{"http://a/S", "v/messages", "T&language"} {
+		if got := ask(t, e, get("/a", "X-Token: "+guess)).UpstreamURL; got != want {
+			t.Errorf("with the guess %s: got %s, want %s", guess, got, want)
+		}
+	}
+}
+
+func TestUsesNoNetwork(t *testing.T) {
+	t.Parallel()
+	other := harness.StartUpstream(t)
+	e := load(t, strings.ReplaceAll(`jwt: {jwks_url: "URL", algorithms: [RS256]}
+server: {port: 8443, http_port: 8000, tls: {cert_file: missing.pem, key_file: missing.key}}
+routes:
+  - {path: /*, upstream: "URL", health_check: {path: /}, auth_required: true, forward_auth: {url: "URL"},
+     middleware: [deny], cache: {}, overload: {}}`, "URL", other.URL))
+	bearer := func(ttl time.Duration) string {
+		claims := map[string]any{"iss": "api-gateway", "sub": "ann", "exp": time.Now().Add(ttl).Unix()}
+		return "Authorization: Bearer " + harness.SignToken(t, "RS256", "any", claims)
+	}
+	expect(t, e, get("https://a/", bearer(time.Hour)), "forwarded to", "X-User-Id: ann", "middleware: [deny]",
+		"the signature of the token", "forward_auth allows", "the middleware passes", "the cache passes")
+	expect(t, e, get("https://a/", bearer(-time.Hour)), "401", "expired")
+	expect(t, e, get("https://a/ready"), "answered by the gateway with 200")
+	expect(t, e, get("http://a:8000/x"), "Location: https://a:8443/x")
+	if n := other.Count(); n != 0 {
+		t.Errorf("got %d requests, want none", n)
+	}
+}
+
+func TestWithoutSecrets(t *testing.T) {
+	t.Parallel()
+	e := load(t, `admin: {token: "${ADMIN}"}
+error_pages: {html: missing.html}
+jwt:
+  - {name: own, issuer: a, secret: "${JWT}"}
+  - {name: partner, issuer: b, public_key_file: missing.pem, algorithms: [RS256]}
+api_keys: [{name: ci, hash: "sha256:${HASH}", scope: read}]
+routes:
+  - {path: /a, upstream: "${API}", auth_required: true, issuers: [partner], rewrite: "?id=${ID}"}
+  - {path: /k, upstream: "https://k", auth_required: true, require: {scope: read},
+     upstream_tls: {ca_file: missing.pem}}`)
+	expect(t, e, as("/a", "iss=b"), "forwarded to ${API}/a?id=$ID", "not set, in api_keys[0].hash, jwt[0].secret")
+	expect(t, e, as("/a", "sub=ann"), "403", "routes[0].issuers is [partner]")
+	expect(t, e, as("/a", "iss=c"), "401")
+	expect(t, e, as("/k", "sub=key:ci"), "forwarded")
+	expect(t, e, as("/k", "sub=key:other"), "403")
+
+	e = load(t, "api_keys_file: missing.yaml\nroutes: [{path: /k, upstream: 'http://k', auth_required: true}]")
+	expect(t, e, as("/k", "sub=key:ci"), "forwarded")
+
+	_, err := tryLoad(t, `routes: [{path: /a, upstream: "http://a", allow: ["${OFFICE}"]}]`)
+	if !strings.Contains(fmt.Sprint(err), "routes[0].allow[0]: affects how requests are handled") {
+		t.Errorf("got %v, want an error for the unknown access rule", err)
+	}
+}
+
+func TestExpectations(t *testing.T) {
+	t.Parallel()
+	e := load(t, `routes: [{name: a, path: /a, upstreams: [{url: "http://a"}, {url: "${B}"}], deny: [10.0.0.0/8]}]`)
+	for text, want := range map[string]string{
+		`{request: GET /a, route: a, status: 200, upstream_url: "http://a/a"}`: "",
+		`{request: GET /a, upstream_url: "${B}/a"}`:                            "",
+		`{request: GET /a, ip: 10.0.0.1, status: 403, upstream_url: ""}`:       "",
+		`{request: "GET /a?key=1", upstream_url: "http://a/a?key=1"}`:          "",
+		`{request: "GET /a?key=1", upstream_url: "http://a/a?key=2"}`:          "want http://a/a?key=***",
+		`{request: GET /a, upstream_url: ""}`:                                  "got http://a/a, want none",
+		`{request: GET /b, route: a}`:                                          "route: got unmatched, want a",
+		`{request: GET /b, status: 200}`:                                       "status: got 404, want 200",
+		`{request: GET /a, staus: 200}`:                                        "did you mean status?",
+		`{request: GET /a}`:                                                    "must expect",
+		`{request: /a, status: 200}`:                                           "must be a method and a URL",
+		`{request: GET /a, headers: {A: "${A}"}, status: 200}`:                 "must be set",
+		`{request: GET /a, headers: {A: "1\r\nB: 2"}, status: 200}`:            "must be one line",
+		``: "got none",
+	} {
+		t.Run(testutil.CaseName(text), func(t *testing.T) {
+			outcomes, err := e.Test([]byte("["+text+"]"), nil)
+			got := fmt.Sprint(err)
+			if err == nil {
+				got = strings.Join(outcomes[0].Failures, "\n")
+			}
+			if !strings.Contains(got, want) || want == "" && got != "" {
+				t.Errorf("%s: got %q, want %q", text, got, want)
+			}
+		})
+	}
+}
+
+func TestAdminEndpointChangesNothing(t *testing.T) {
+	t.Parallel()
+	upstream := harness.StartUpstream(t)
+	gateway := harness.Start(t, harness.Config{
+		More: fmt.Sprintf("api_keys: [{name: ci, hash: %q}]", keyHash),
+		Routes: []string{fmt.Sprintf(`name: a, path: /a, upstream: %q, timeout_ms: 60000,
+    auth_required: true, max_in_flight: 1,
+    rate_limits: [{key_by: global, rate: 1, per: day}, {rate: 3, per: day, cost_from: "status:401"}]`, upstream.URL)},
+	}.YAML())
+	state := func() (text string) {
+		for line := range strings.Lines(gateway.Get("/metrics").Body) {
+			if strings.Contains(line, `route="a"`) || strings.HasPrefix(line, "gateway_auth") {
+				text += line
+			}
+		}
+		return text + gateway.AdminRequest("GET", "/keys", "").Body
+	}
+	before := state()
+	for range 5 {
+		for credentials, want := range map[string]int{
+			`"claims": {"sub": "ann"}`: 200, `"claims": {"sub": "key:ci"}`: 200,
+			`"headers": {"X-API-Key": "` + apiKey + `"}`: 200, `"headers": {"X-API-Key": "wrong"}`: 401,
+		} {
+			var got struct {
+				explain.Result
+				Text string
+			}
+			gateway.AdminRequest("POST", "/route", `{"url": "/a", "ip": "127.0.0.1", `+credentials+"}").JSON(t, &got)
+			if got.Status != want || got.Route != "a" || got.Text != got.Result.Text() {
+				t.Fatalf("%s: got %+v, want the status %d", credentials, got, want)
+			}
+		}
+	}
+	if after := state(); after != before || upstream.Count() != 0 {
+		t.Errorf("got %d requests and\n%s\nwant none and\n%s", upstream.Count(), after, before)
+	}
+	for token, want := range map[string]int{"dry.run.token": 401, "dry-run-key": 401, apiKey: 200} {
+		if got := gateway.Get("/a", "Authorization", "Bearer "+token).Status; got != want {
+			t.Errorf("a real request with %s: got %d, want %d", token, got, want)
+		}
+	}
+	if got := gateway.AdminRequest("POST", "/route", `{"url": "a"}`); got.Status != 400 {
+		t.Errorf("an invalid URL: got %d %s, want 400", got.Status, got.Body)
+	}
+	got := gateway.AdminRequest("POST", "/route", `{"url": "/a"}`, "Sec-Fetch-Site", "cross-site")
+	if got.Status != 403 {
+		t.Errorf("from another website: got %d, want 403", got.Status)
+	}
+}

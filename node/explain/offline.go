@@ -1,0 +1,133 @@
+package explain
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/rs/zerolog"
+
+	"github.com/go-api-gateway-pro/gateway/auth"
+	"github.com/go-api-gateway-pro/gateway/auth/keys"
+	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
+	"github.com/go-api-gateway-pro/gateway/node/config"
+	"github.com/go-api-gateway-pro/gateway/node/configfile"
+	"github.com/go-api-gateway-pro/gateway/node/middleware"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline"
+	"github.com/go-api-gateway-pro/gateway/node/routes"
+	"github.com/go-api-gateway-pro/gateway/proxy"
+	"github.com/go-api-gateway-pro/gateway/proxy/pool"
+	"github.com/go-api-gateway-pro/gateway/telemetry"
+)
+
+// Load returns an Explainer for a configuration file. It opens no port and no connection, and needs no secrets. With a
+// nil lookup, no variable is set.
+func Load(path string, lookup strictyaml.Lookup, handlers middleware.Handlers) (*Explainer, error) {
+	cfg, err := readConfig(path, lookup)
+	if err != nil {
+		return nil, err
+	}
+	e := &Explainer{isOffline: true}
+	if e.assumed, err = replaceMissing(cfg); err != nil {
+		return nil, err
+	}
+	log, registry := zerolog.Nop(), prometheus.NewRegistry()
+	noDNS := func(context.Context, string) ([]netip.Addr, error) { return nil, errors.ErrUnsupported }
+	backends := proxy.New(pool.Options{Log: log, Registerer: registry, Resolve: noDNS}, nil)
+	defer backends.Close()
+	jwtKeys := keys.New(keys.Options{Log: log, Registerer: registry})
+	defer jwtKeys.Close()
+	e.pipeline = pipeline.New(pipeline.Options{
+		Options: routes.Options{
+			Now: time.Now, Registry: registry, Requests: telemetry.NewRequests(registry),
+			Backends: backends, Keys: jwtKeys,
+		},
+		Log: log, Tracing: &telemetry.Tracing{}, Middleware: handlers,
+	}, cfg)
+	// The snapshot is never put into use, which would start health checks and fetch keys.
+	if e.snapshot, err = e.pipeline.Compile(cfg); err != nil {
+		return nil, err
+	}
+	return e, nil
+}
+
+// readConfig reads a configuration, with its api_keys_file if that exists.
+func readConfig(path string, lookup strictyaml.Lookup) (*config.Config, error) {
+	text, err := configfile.ReadRaw(path)
+	if err != nil {
+		return nil, err
+	}
+	cfg, err := config.ParseIncomplete(text, lookup)
+	if err != nil || cfg.APIKeysFile == "" || isMissing(filepath.Join(filepath.Dir(path), cfg.APIKeysFile)) {
+		return cfg, err
+	}
+	if text, err = configfile.IncludeAPIKeys(path, text); err != nil {
+		return nil, err
+	}
+	return config.ParseIncomplete(text, lookup)
+}
+
+func isMissing(path string) bool {
+	_, err := os.Stat(path)
+	return errors.Is(err, os.ErrNotExist)
+}
+
+var (
+	// irrelevant matches the settings that a dry run does not read.
+	irrelevant = regexp.MustCompile(`^(admin|redis|cluster|log|otel|error_pages)\.|^server\.(host|port)$|_ms$|` +
+		`\.((upstream_)?tls|openapi|health_check|middleware_settings|retry|` +
+		`breaker|connections|cache|overload|respond\.body)\b`)
+	// replaceable matches the settings for which a placeholder will do: secrets, URLs and the numbers of limits.
+	replaceable = regexp.MustCompile(`\.(secret|(request_|response_)?headers|allow_origins)\b|` +
+		`\.(public_key_file|jwks_url|issuer|audience|hash|upstream|url|rewrite|rps|rate|burst|quota|concurrency)$`)
+	variable = regexp.MustCompile(`\$\{(\w+)[^}]*\}`)
+)
+
+// replaceMissing makes a configuration compile without its secrets and files, and returns what that assumes. It fails
+// if a setting that affects request handling is unknown, such as allow: a guess could let a test pass.
+func replaceMissing(cfg *config.Config) (assumed []string, err error) {
+	source := cfg.Source()
+	var unknown []string
+	var errs []error
+	for _, path := range source.Unknown() {
+		switch {
+		case irrelevant.MatchString(path):
+		case replaceable.MatchString(path):
+			unknown = append(unknown, path)
+		default:
+			errs = append(errs,
+				fmt.Errorf("%s: affects how requests are handled, so its variable must be set or have a default", path))
+		}
+	}
+	if len(errs) > 0 {
+		return nil, cfg.Locate(errors.Join(errs...))
+	}
+	cfg.ErrorPages = config.ErrorPages{}
+	for i := range cfg.JWT {
+		if c := &cfg.JWT[i]; c.PublicKeyFile != "" && isMissing(c.PublicKeyFile) {
+			c.PublicKeyFile, c.JWKSURL = "", "https://keys.invalid" // treat the keys as remote, like a JWKS
+		}
+	}
+	for i := range cfg.APIKeys {
+		if source.Position(fmt.Sprintf("api_keys[%d].hash", i)).IsUnknown {
+			_, random := auth.NewAPIKey("")
+			cfg.APIKeys[i].Hash = random.Hash
+		}
+	}
+	for i := range cfg.Routes {
+		if r := &cfg.Routes[i]; source.Position(fmt.Sprintf("routes[%d].rewrite", i)).IsUnknown {
+			r.Rewrite = variable.ReplaceAllString(source.AsWritten(r.Rewrite), "$$$1") // a path cannot have braces
+		}
+	}
+	if len(unknown) > 0 {
+		assumed = []string{"placeholders for variables that are not set, in " + strings.Join(unknown, ", ")}
+	}
+	return assumed, nil
+}

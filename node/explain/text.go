@@ -1,0 +1,95 @@
+package explain
+
+import (
+	"fmt"
+	"maps"
+	"net/http"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// control matches the characters that could change a terminal.
+var control = regexp.MustCompile(`\p{Cc}`)
+
+// Text returns the result in human-readable form.
+func (r *Result) Text() string {
+	var out strings.Builder
+	section := func(title string, lines ...string) {
+		for _, line := range lines {
+			fmt.Fprintf(&out, "%-10s%s\n", title, control.ReplaceAllString(line, " "))
+			title = ""
+		}
+	}
+	switch status := fmt.Sprint(r.Status, " ", http.StatusText(r.Status)); {
+	case r.Reason != "":
+		section("result", "refused with "+status, r.Reason)
+	case r.UpstreamURL != "":
+		section("result", "forwarded to "+r.UpstreamURL)
+	default:
+		section("result", "answered by the gateway with "+status)
+	}
+	section("route", describeRoute(r.Route, r.Setting, r.Line))
+	var hidden, skipped, limits []string
+	for _, other := range r.OtherRoutes {
+		line := describeRoute(other.Route, other.Setting, other.Line) + ": " + other.Reason
+		if !other.IsHidden {
+			skipped = append(skipped, line)
+			continue
+		}
+		hidden = append(hidden, line)
+		for _, rule := range other.Access {
+			if !slices.Contains(r.Access, rule) {
+				hidden = append(hidden, "  not applied: "+rule)
+			}
+		}
+	}
+	section("hides", hidden...)
+	section("skips", skipped...)
+	section("client", r.ClientIP)
+	if r.User != "" {
+		section("user", r.User)
+	}
+	if r.Setting != "" && len(r.Access) == 0 {
+		section("access", "open to everybody")
+	}
+	section("access", r.Access...)
+	for _, l := range r.Limits {
+		line := l.Setting + ": " + l.About
+		if l.IsShadow {
+			line += ", shadow"
+		}
+		if l.Key != "" {
+			line += "; counted as " + l.Key
+		}
+		limits = append(limits, line)
+	}
+	section("limits", limits...)
+	for _, u := range r.Upstreams {
+		title := "upstream"
+		if u.IsBackup {
+			title = "backup"
+		}
+		section(title, u.URL)
+		section("", describeHeaders(u.Headers)...)
+	}
+	section("response", describeHeaders(r.ResponseHeaders)...)
+	section("assumes", r.Assumed...)
+	return out.String()
+}
+
+func describeRoute(name, setting string, line int) string {
+	if setting == "" {
+		return name
+	}
+	return fmt.Sprintf("%s (%s, line %d)", name, setting, line)
+}
+
+func describeHeaders(headers map[string][]string) (lines []string) {
+	for _, name := range slices.Sorted(maps.Keys(headers)) {
+		for _, value := range headers[name] {
+			lines = append(lines, name+": "+value)
+		}
+	}
+	return lines
+}
