@@ -15,13 +15,13 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
-// Role says what a person may do. Each role includes those before it.
+// Role says what a user may do. Each role includes the lower roles.
 type Role string
 
 // The roles.
 const (
-	Viewer   Role = "viewer"   // sees the page and the figures
-	Operator Role = "operator" // overrides breakers, returns tokens, purges and revokes
+	Viewer   Role = "viewer"   // sees the page and the statistics
+	Operator Role = "operator" // overrides breakers, refunds tokens, purges and revokes
 	Admin    Role = "admin"    // changes the configuration and API keys
 )
 
@@ -33,31 +33,32 @@ func (r Role) includes(other Role) bool {
 const (
 	// sharedTokenName is the name of everybody who has admin.token.
 	sharedTokenName = "admin.token"
-	// everybody is the name of the entry for all other people that a proxy names.
+	// everybody is the wildcard entry for all other users that a proxy names.
 	everybody = "*"
-	// maxNameLength is that of an email address.
+	// maxNameLength is the maximum length of an email address.
 	maxNameLength = 254
 )
 
-// Access is the part of the section admin that says who may use the port. It can change without a restart.
+// Access is the part of the admin section that says who may use the port. It can change without a restart.
 type Access struct {
 	Token  secret.String `yaml:"token"` // has the role admin
 	Tokens []Account     `yaml:"tokens"`
-	// UserHeader contains the name of a person that a single sign-on proxy has verified.
+	// UserHeader contains the name of a user that a single sign-on proxy has verified.
 	UserHeader string `yaml:"user_header"`
-	// TrustedProxies may send UserHeader and X-Forwarded-For. Those of the data port are not trusted here: they often are whole networks.
+	// TrustedProxies may send UserHeader and X-Forwarded-For. The data port's proxies are not trusted here: they are
+	// often whole networks.
 	TrustedProxies []string `yaml:"trusted_proxies"`
 }
 
-// Account is a person or a program that may use the port.
+// Account is a user or program that may use the port.
 type Account struct {
 	Name string `yaml:"name"`
-	// Hash is that of the token, as for API keys. Without it, the account is for the person that UserHeader names.
+	// Hash is the token's hash, as for API keys. Without it, the account is for the user that UserHeader names.
 	Hash secret.String `yaml:"hash"`
 	Role Role          `yaml:"role"`
 }
 
-// NeedsLogin reports whether clients must say who they are. Otherwise, the port is read-only.
+// NeedsLogin reports whether clients must authenticate. Otherwise, the port is read-only.
 func (a *Access) NeedsLogin() bool { return a.Token != "" || len(a.Tokens) > 0 }
 
 // Validate returns all errors. They contain no hashes, because someone may have entered the token itself.
@@ -67,20 +68,20 @@ func (a *Access) Validate() error {
 	if a.Token != "" && len(a.Token) < 16 {
 		errs = append(errs, fmt.Errorf("token: must have at least 16 characters, got %d", len(a.Token)))
 	}
-	hashes, people := map[[sha256.Size]byte]bool{sha256.Sum256([]byte(a.Token)): true}, map[string]bool{}
+	hashes, users := map[[sha256.Size]byte]bool{sha256.Sum256([]byte(a.Token)): true}, map[string]bool{}
 	for i, account := range a.Tokens {
 		path := fmt.Sprintf("tokens[%d]", i)
 		errs = append(errs, check.Section(path, account.Validate()))
 		sum, err := auth.ParseHash(account.Hash)
 		switch {
 		case account.Hash == "" && a.UserHeader == "":
-			errs = append(errs, fmt.Errorf("%s.hash: must be set unless user_header is; gateway -new-admin NAME creates one", path))
-		case account.Hash == "" && people[account.Name]:
-			errs = append(errs, fmt.Errorf("%s.name: must differ from the others without a hash, got %q again", path, account.Name))
+			errs = append(errs, fmt.Errorf("%s.hash: must be set unless user_header is; gateway admins generate NAME creates one", path))
+		case account.Hash == "" && users[account.Name]:
+			errs = append(errs, fmt.Errorf("%s.name: must be unique among the entries without a hash, got %q again", path, account.Name))
 		case account.Hash == "":
-			people[account.Name] = true
+			users[account.Name] = true
 		case err == nil && hashes[sum]:
-			errs = append(errs, fmt.Errorf("%s.hash: must differ from the others and from admin.token, got the same token again", path))
+			errs = append(errs, fmt.Errorf("%s.hash: must be unique and differ from admin.token, got the same token again", path))
 		default:
 			hashes[sum] = true
 		}
@@ -95,7 +96,7 @@ func (a *Access) validateUserHeader() error {
 	case len(a.TrustedProxies) == 0:
 		return errors.New("trusted_proxies: must have the address of the proxy that sends user_header, got none")
 	case !slices.ContainsFunc(a.Tokens, func(account Account) bool { return account.Hash == "" }):
-		return errors.New("tokens: must have a name and a role without a hash for the people that user_header names, got none")
+		return errors.New("tokens: must have a name and a role without a hash for the users that user_header names, got none")
 	case !httptoken.IsValid(a.UserHeader):
 		return fmt.Errorf("user_header: must be the name of a header, got %q", a.UserHeader)
 	}

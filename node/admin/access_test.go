@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 )
 
@@ -54,7 +55,7 @@ func TestRoles(t *testing.T) {
 	s := startTeam(t, func() *Access { return access })
 	tooLarge := strings.Repeat("x", 2<<20) // so nothing is changed
 	needs := map[Role][]string{
-		Viewer: {"GET /", "GET /whoami", "GET /cluster", "GET /keys", "GET /limits/a", "GET /auth/revocations", "HEAD /events"},
+		Viewer: {"GET /", "GET /whoami", "GET /cluster", "GET /keys", "GET /limits/a", "GET /auth/revocations", "HEAD /events", "POST /route"},
 		Operator: {
 			"POST /cluster/breakers", "POST /limits/a", "POST /cache/purge", "POST /auth/revocations", "DELETE /auth/revocations",
 			"GET /config", "GET /debug/pprof/", "GET /debug/pprof/heap", "GET /debug/pprof/cmdline", "GET /debug/pprof/profile?seconds=99",
@@ -79,25 +80,25 @@ func TestSingleSignOn(t *testing.T) {
 	access := team()
 	s := startTeam(t, func() *Access { return access })
 	const proxy, ann = "192.0.2.1", "X-Email: ann@example.com"
-	f := func(want int, from, request string, headers ...string) {
+	expect := func(want int, from, request string, headers ...string) {
 		t.Helper()
 		if got := sendFrom(s, from, request, `{"user": "eve"}`, headers...); got.Code != want {
 			t.Errorf("%s from %s with %q: got %d %s, want %d", request, from, headers, got.Code, got.Body, want)
 		}
 	}
-	f(200, proxy, "GET /cluster", ann)
-	f(200, proxy, "GET /cluster", ann, "Authorization: Bearer a-token-of-the-identity-provider")
-	f(200, proxy, "GET /cluster", "Authorization: Bearer viewer")
-	f(401, proxy, "GET /cluster")
-	f(401, proxy, "GET /cluster", "X-Email: ")
-	f(401, proxy, "GET /cluster", ann, "X-Email: eve@example.com")
-	f(401, "192.0.2.9", "GET /cluster", ann, "X-Forwarded-For: "+proxy)
-	f(403, proxy, "GET /cluster", "X-Email: eve@example.com")
-	f(403, proxy, "GET /cluster", "X-Email: ada") // the name of a token
-	f(403, proxy, "POST /auth/revocations", ann)
-	f(403, proxy, "POST /auth/revocations", ann, "Origin: https://evil.example")
-	f(202, proxy, "POST /auth/revocations", ann, ownOrigin, "X-Forwarded-For: 10.0.0.1, 203.0.113.7")
-	f(202, "192.0.2.9", "DELETE /auth/revocations", "Authorization: Bearer operator", ann, "X-Forwarded-For: 10.0.0.1")
+	expect(200, proxy, "GET /cluster", ann)
+	expect(200, proxy, "GET /cluster", ann, "Authorization: Bearer a-token-of-the-identity-provider")
+	expect(200, proxy, "GET /cluster", "Authorization: Bearer viewer")
+	expect(401, proxy, "GET /cluster")
+	expect(401, proxy, "GET /cluster", "X-Email: ")
+	expect(401, proxy, "GET /cluster", ann, "X-Email: eve@example.com")
+	expect(401, "192.0.2.9", "GET /cluster", ann, "X-Forwarded-For: "+proxy)
+	expect(403, proxy, "GET /cluster", "X-Email: eve@example.com")
+	expect(403, proxy, "GET /cluster", "X-Email: ada") // the name of a token
+	expect(403, proxy, "POST /auth/revocations", ann)
+	expect(403, proxy, "POST /auth/revocations", ann, "Origin: https://evil.example")
+	expect(202, proxy, "POST /auth/revocations", ann, ownOrigin, "X-Forwarded-For: 10.0.0.1, 203.0.113.7")
+	expect(202, "192.0.2.9", "DELETE /auth/revocations", "Authorization: Bearer operator", ann, "X-Forwarded-For: 10.0.0.1")
 	var got []string
 	for _, c := range s.opts.Audit.Recent() {
 		got = append(got, c.Who+" "+c.Address)
@@ -108,20 +109,22 @@ func TestSingleSignOn(t *testing.T) {
 
 	access = team()
 	access.Tokens = append(access.Tokens, Account{Name: everybody, Role: Viewer})
-	f(200, proxy, "GET /cluster", "X-Email: eve@example.com")
-	f(403, proxy, "POST /auth/revocations", "X-Email: eve@example.com", ownOrigin)
-	f(401, proxy, "GET /cluster", "X-Email: "+sharedTokenName)
+	expect(200, proxy, "GET /cluster", "X-Email: eve@example.com")
+	expect(403, proxy, "POST /auth/revocations", "X-Email: eve@example.com", ownOrigin)
+	expect(401, proxy, "GET /cluster", "X-Email: "+sharedTokenName)
 }
 
-// Hashes may be in a repository that many people can read.
+// Hashes may be in a repository that many users can read.
 func TestHashIsNotEnoughToLogIn(t *testing.T) {
 	t.Parallel()
 	accounts, now := compileAccounts(team()), time.Now()
 	ada := accounts.withToken("admin")
 	for token, want := range map[string]*tokenAccount{"admin": ada, "viewer": nil, string(hashOf("admin")): nil, "": nil} {
-		if got := accounts.withSession(ada.newSession(token, now), now); got != want {
-			t.Errorf("a session that was made with %q belongs to %v, want %v", token, got, want)
-		}
+		t.Run(testutil.CaseName(token), func(t *testing.T) {
+			if got := accounts.withSession(ada.newSession(token, now), now); got != want {
+				t.Errorf("a session that was made with %q belongs to %v, want %v", token, got, want)
+			}
+		})
 	}
 }
 
@@ -132,28 +135,28 @@ func TestSessionFollowsItsAccount(t *testing.T) {
 	s := startTeam(t, access.Load)
 	login := sendFrom(s, "192.0.2.9", "POST /login", "token=operator", ownOrigin, "Content-Type: application/x-www-form-urlencoded")
 	cookie := "Cookie: " + sessionCookie + "=" + login.Result().Cookies()[0].Value
-	f := func(want string) {
+	expect := func(want string) {
 		t.Helper()
 		if got := sendFrom(s, "192.0.2.9", "GET /whoami", "", cookie).Body.String(); !strings.Contains(got, want) {
 			t.Errorf("got %s, want %s", got, want)
 		}
 	}
-	f(`"role": "operator"`)
+	expect(`"role": "operator"`)
 	page := listen(t, s, cookie)
 	if _, ok := page.next(); !ok {
 		t.Fatal("the page gets no state")
 	}
 	access.Store(&Access{Tokens: []Account{{"otto", hashOf("next"), Admin}, {"otto", hashOf("operator"), Viewer}}})
-	f(`"role": "viewer"`)
+	expect(`"role": "viewer"`)
 	s.Publish()
 	if _, ok := page.next(); ok {
 		t.Error("the page continues with the old role")
 	}
 	access.Store(&Access{Tokens: []Account{{"otto", hashOf("next"), Admin}}})
-	f("admin token required")
+	expect("admin token required")
 }
 
-func TestViewerCannotTakeAllPages(t *testing.T) {
+func TestViewerCannotUseUpTheEventStreams(t *testing.T) {
 	t.Parallel()
 	access := team()
 	s := startTeam(t, func() *Access { return access })
@@ -167,11 +170,14 @@ func TestAccessErrors(t *testing.T) {
 	t.Parallel()
 	f := func(change func(*Access), want string) {
 		t.Helper()
-		a := team()
-		change(a)
-		if got := fmt.Sprint(a.Validate()); !strings.HasPrefix(got, want) || strings.Contains(got, "the-token-itself") {
-			t.Errorf("got %s, want %s", got, want)
-		}
+		t.Run(testutil.CaseName(want), func(t *testing.T) {
+			t.Helper()
+			a := team()
+			change(a)
+			if got := fmt.Sprint(a.Validate()); !strings.HasPrefix(got, want) || strings.Contains(got, "the-token-itself") {
+				t.Errorf("got %s, want %s", got, want)
+			}
+		})
 	}
 	f(func(*Access) {}, "<nil>")
 	f(func(a *Access) { a.Tokens[1].Name = "vera" }, "<nil>")
@@ -179,8 +185,8 @@ func TestAccessErrors(t *testing.T) {
 	f(func(a *Access) { a.Tokens[0].Name = "a\n" }, "tokens[0].name: must be 1 to 254 printable")
 	f(func(a *Access) { a.Tokens[0].Name = everybody }, `tokens[0].name: must not be "*"`)
 	f(func(a *Access) { a.Tokens[0].Hash = "the-token-itself" }, "tokens[0].hash: must be sha256:")
-	f(func(a *Access) { a.Tokens[1].Hash = hashOf("viewer") }, "tokens[1].hash: must differ")
-	f(func(a *Access) { a.Tokens = append(a.Tokens, a.Tokens[3]) }, "tokens[4].name: must differ")
+	f(func(a *Access) { a.Tokens[1].Hash = hashOf("viewer") }, "tokens[1].hash: must be unique")
+	f(func(a *Access) { a.Tokens = append(a.Tokens, a.Tokens[3]) }, "tokens[4].name: must be unique")
 	f(func(a *Access) { a.UserHeader = "" }, "tokens[3].hash: must be set unless user_header is")
 	f(func(a *Access) { a.UserHeader = "a b" }, "user_header: must be the name of a header")
 	f(func(a *Access) { a.TrustedProxies = nil }, "trusted_proxies: must have the address")
@@ -193,7 +199,7 @@ type onRead func()
 func (f onRead) Read([]byte) (int, error) { f(); return 0, io.EOF }
 
 // Otherwise, an administrator could open a request, and finish it days after the removal of the token.
-func TestRemovedPersonCannotFinishARequest(t *testing.T) {
+func TestRemovedUserCannotFinishARequest(t *testing.T) {
 	t.Parallel()
 	access := team()
 	s := startTeam(t, func() *Access { return access })

@@ -9,14 +9,14 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
 )
 
-// person is who sends a request. It is the response of GET /whoami.
-type person struct {
+// user is the sender of a request. It is the response of GET /whoami.
+type user struct {
 	Name   string     `json:"name"`
-	Role   Role       `json:"role"` // "": none, the person may do nothing
+	Role   Role       `json:"role"` // "": none, the user may do nothing
 	Method authMethod `json:"method"`
 }
 
-// authMethod is how a person was recognized.
+// authMethod is how a user was recognized.
 type authMethod string
 
 const (
@@ -31,9 +31,10 @@ const (
 type accounts struct {
 	*Access
 
-	// byHash has the accounts with a token. The lookup is safe against timing attacks, because attackers cannot choose the hash of their input.
+	// byHash has the accounts with a token. The lookup is safe against timing attacks, because attackers cannot choose
+	// the hash of their input.
 	byHash  map[[sha256.Size]byte]*tokenAccount
-	roles   map[string]Role // of the people that a proxy names
+	roles   map[string]Role // roles of the users that a proxy names
 	proxies *clientip.Resolver
 }
 
@@ -44,12 +45,12 @@ type tokenAccount struct {
 	sessions sessionCipher
 }
 
-// person returns an unknown person if a is nil.
-func (a *tokenAccount) person(method authMethod) person {
+// user returns an unknown user if a is nil.
+func (a *tokenAccount) user(method authMethod) user {
 	if a == nil {
-		return person{}
+		return user{}
 	}
-	return person{Name: a.name, Role: a.role, Method: method}
+	return user{Name: a.name, Role: a.role, Method: method}
 }
 
 // compileAccounts compiles settings that are valid.
@@ -77,21 +78,21 @@ func (a *accounts) withToken(token string) *tokenAccount {
 	return a.byHash[sha256.Sum256([]byte(token))]
 }
 
-// namedByProxy returns the person that a trusted proxy names, if there is one. Accounts with a token do not count here. Otherwise, somebody who can
-// choose a user name at the identity provider could take that of a script.
-func (a *accounts) namedByProxy(r *http.Request) (p person, found bool) {
+// namedByProxy returns the user that a trusted proxy names, if there is one. Accounts with a token do not count here.
+// Otherwise, somebody who can choose a user name at the identity provider could impersonate a script's account.
+func (a *accounts) namedByProxy(r *http.Request) (u user, found bool) {
 	names := r.Header.Values(a.UserHeader)
 	if len(names) == 0 || !a.proxies.IsTrustedProxy(peerAddr(r)) {
-		return person{}, false
+		return user{}, false
 	}
-	if len(names) > 1 || !isName(names[0]) { // the proxy may have kept one of the client
-		return person{}, true
+	if len(names) > 1 || !isName(names[0]) { // the proxy may have kept a value that the client sent
+		return user{}, true
 	}
 	role, isListed := a.roles[names[0]]
 	if !isListed {
 		role = a.roles[everybody]
 	}
-	return person{Name: names[0], Role: role, Method: authProxy}, true
+	return user{Name: names[0], Role: role, Method: authProxy}, true
 }
 
 // clientIP returns the address of a client behind the trusted proxies.

@@ -30,7 +30,7 @@ type authenticator struct {
 	names    []string // allowed in the Host header, besides IP addresses and localhost
 	access   func() *Access
 	compiled atomic.Pointer[accounts]
-	guesses  *guesses
+	throttle *loginThrottle
 	now      func() time.Time
 	log      zerolog.Logger
 }
@@ -38,13 +38,13 @@ type authenticator struct {
 func newAuthenticator(opts Options) *authenticator {
 	name, _, _ := net.SplitHostPort(opts.Addr)
 	return &authenticator{
-		names: append([]string{name}, opts.Hosts...), access: opts.Access, guesses: newGuesses(), now: opts.Now,
+		names: append([]string{name}, opts.Hosts...), access: opts.Access, throttle: newLoginThrottle(), now: opts.Now,
 		// An attacker who guesses tokens must not fill the log.
 		log: opts.Log.Sample(&zerolog.BurstSampler{Burst: 5, Period: time.Second}),
 	}
 }
 
-// accounts returns those of the running configuration.
+// accounts returns the accounts of the running configuration.
 func (a *authenticator) accounts() *accounts {
 	access, compiled := a.access(), a.compiled.Load()
 	if compiled == nil || compiled.Access != access {
@@ -54,74 +54,78 @@ func (a *authenticator) accounts() *accounts {
 	return compiled
 }
 
-// personKey is the key of the [person] in the context of a request.
-type personKey struct{}
+// userKey is the key of the [user] in the context of a request.
+type userKey struct{}
 
-func personOf(r *http.Request) person {
-	p, _ := r.Context().Value(personKey{}).(person)
-	return p
+func userOf(r *http.Request) user {
+	u, _ := r.Context().Value(userKey{}).(user)
+	return u
 }
 
-// requireAuth rejects requests with a Host header that is not allowed, and requests from unknown people.
+// requireAuth rejects requests with a Host header that is not allowed, and requests from unknown users.
 func (a *authenticator) requireAuth(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		secureHeaders(w.Header())
 		isRead := r.Method == http.MethodGet || r.Method == http.MethodHead
-		p := a.authenticate(r)
-		if r.ContentLength != 0 && (p.Role != Admin || p.Method == authOpen) {
+		u := a.authenticate(r)
+		if u.Method == authOpen && r.URL.Path == "/route" && !isFromOtherSite(r) {
+			isRead = true // its POST changes nothing
+		}
+		if r.ContentLength != 0 && (u.Role != Admin || u.Method == authOpen) {
 			limitBodyTime(w) // only pushes are large, and slow bodies must not occupy all connections
 		}
 		switch {
 		case !a.acceptsHost(r.Host):
 			http.Error(w, "Host must be an IP address, localhost, admin.host or one of admin.hosts", http.StatusMisdirectedRequest)
-		case p.Method == authOpen && !isRead:
+		case u.Method == authOpen && !isRead:
 			http.Error(w, "read-only without admin.token", http.StatusForbidden)
 		case r.URL.Path == "/login", isRead && strings.HasPrefix(r.URL.Path, pagePath):
 			next.ServeHTTP(w, r) // the files are not secret, and the login page needs them
-		case p.Method == authUnknown && isRead && strings.Contains(r.Header.Get("Accept"), "text/html"):
+		case u.Method == authUnknown && isRead && strings.Contains(r.Header.Get("Accept"), "text/html"):
 			redirect(w, r, "login")
-		case p.Method == authUnknown:
+		case u.Method == authUnknown:
 			w.Header().Set("WWW-Authenticate", `Bearer realm="admin"`)
 			http.Error(w, "admin token required", http.StatusUnauthorized)
 		case strings.HasPrefix(r.URL.Path, "/debug/") && isFromOtherSite(r):
-			http.Error(w, "profiles are not for other websites", http.StatusForbidden)
-		case p.Method != authToken && !isRead && !isSameOrigin(r): // browsers send cookies for every website, also those of a proxy
-			http.Error(w, "Origin must be this page's own", http.StatusForbidden)
+			http.Error(w, "cross-site requests for profiles are not allowed", http.StatusForbidden)
+		case u.Method != authToken && !isRead && !isSameOrigin(r):
+			// Browsers send cookies, including a proxy's, with cross-site requests too.
+			http.Error(w, "Origin must match the origin of this page", http.StatusForbidden)
 		default:
-			known := r.WithContext(context.WithValue(r.Context(), personKey{}, p))
-			known.Body = checkedBody{r.Body, func() bool { return a.authenticate(r) == p }}
+			known := r.WithContext(context.WithValue(r.Context(), userKey{}, u))
+			known.Body = checkedBody{r.Body, func() bool { return a.authenticate(r) == u }}
 			next.ServeHTTP(w, known)
 		}
 	})
 }
 
-// checkedBody fails at its end if the sender has lost the role in the meantime. Otherwise, an administrator could open a request, and
-// finish it days after the removal of the token.
+// checkedBody fails at its end if the sender has lost the role in the meantime. Otherwise, an administrator could open
+// a request, and finish it days after the removal of the token.
 type checkedBody struct {
 	io.ReadCloser
 
-	isSamePerson func() bool
+	isSameUser func() bool
 }
 
 // Read implements [io.Reader].
 func (b checkedBody) Read(to []byte) (int, error) {
 	n, err := b.ReadCloser.Read(to)
-	if err == io.EOF && !b.isSamePerson() {
-		return 0, errors.New("the login has ended")
+	if err == io.EOF && !b.isSameUser() {
+		return 0, errors.New("the session has ended")
 	}
 	return n, err
 }
 
-// requireRole rejects requests from people with a lower role.
+// requireRole rejects requests from users with a lower role.
 func (a *authenticator) requireRole(role Role, next http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		p := personOf(r)
-		if p.Role.includes(role) {
+		u := userOf(r)
+		if u.Role.includes(role) {
 			next(w, r)
 			return
 		}
-		a.log.Warn().Str("who", p.Name).Stringer("address", a.accounts().clientIP(r)).Str("endpoint", r.Pattern).Msg("administrator lacks a role")
-		http.Error(w, fmt.Sprintf("this needs the role %s in admin.tokens, but %q has %s", role, p.Name, cmp.Or(p.Role, "none")), http.StatusForbidden)
+		a.log.Warn().Str("who", u.Name).Stringer("address", a.accounts().clientIP(r)).Str("endpoint", r.Pattern).Msg("administrator lacks a role")
+		http.Error(w, fmt.Sprintf("this needs the role %s in admin.tokens, but %q has %s", role, u.Name, cmp.Or(u.Role, "none")), http.StatusForbidden)
 	}
 }
 
@@ -142,27 +146,27 @@ func secureHeaders(h http.Header) {
 	h.Set("Cross-Origin-Opener-Policy", "same-origin")
 }
 
-// authenticate uses the first of these that a request has: the header of a trusted proxy, the Authorization header, the cookie. If there is no
-// account, everyone can read everything.
-func (a *authenticator) authenticate(r *http.Request) person {
+// authenticate uses the first of these that a request has: the header of a trusted proxy, the Authorization header, the
+// cookie. If there is no account, everyone can read everything.
+func (a *authenticator) authenticate(r *http.Request) user {
 	accounts := a.accounts()
 	if !accounts.NeedsLogin() {
-		return person{Role: Admin, Method: authOpen}
+		return user{Role: Admin, Method: authOpen}
 	}
-	if p, found := accounts.namedByProxy(r); found {
-		return p
+	if u, found := accounts.namedByProxy(r); found {
+		return u
 	}
 	if header := r.Header.Get("Authorization"); header != "" {
 		scheme, given, _ := strings.Cut(header, " ")
 		if !strings.EqualFold(scheme, "Bearer") {
-			return person{}
+			return user{}
 		}
-		return a.checkToken(r, given).person(authToken)
+		return a.checkToken(r, given).user(authToken)
 	}
 	if cookie, err := r.Cookie(sessionCookie); err == nil {
-		return accounts.withSession(cookie.Value, a.now()).person(authCookie)
+		return accounts.withSession(cookie.Value, a.now()).user(authCookie)
 	}
-	return person{}
+	return user{}
 }
 
 // acceptsHost rejects names that the DNS of an attacker could resolve to this port.
@@ -191,7 +195,7 @@ func isFromOtherSite(r *http.Request) bool {
 // login returns a session cookie for the token. It needs no authentication, so only the login page itself may send it.
 func (a *authenticator) login(w http.ResponseWriter, r *http.Request) {
 	if !isSameOrigin(r) {
-		http.Error(w, "Origin must be this page's own", http.StatusForbidden)
+		http.Error(w, "Origin must match the origin of this page", http.StatusForbidden)
 		return
 	}
 	limitBodyTime(w)
@@ -220,7 +224,7 @@ func redirect(w http.ResponseWriter, r *http.Request, to string) {
 	w.WriteHeader(http.StatusSeeOther)
 }
 
-// setCookie sets the session cookie, or deletes it if age is negative. If the browser uses https, also through a load
+// setCookie sets the session cookie, or deletes it if age is negative. If the browser uses https, even through a load
 // balancer that terminates TLS, the cookie is for https only. Without a Path attribute, browsers send it only below the
 // directory of the login page. So other services behind the same proxy never receive it.
 func setCookie(w http.ResponseWriter, r *http.Request, value string, age int) {

@@ -18,14 +18,14 @@ import (
 // testPort is a protected handler whose clock the test sets. The handler responds with "inside".
 type testPort struct {
 	http.Handler
-	auth *authenticator
-	now  time.Time
-	logs testutil.Buffer
+	auth  *authenticator
+	clock *testutil.Clock
+	logs  testutil.Buffer
 }
 
 func newTestPort(token string) *testPort {
-	d := &testPort{now: time.Unix(1_700_000_000, 0)}
-	d.auth = newAuthenticator(Options{Addr: "gateway.internal:9901", Hosts: []string{"gateway.example"}, Access: withToken(token), Log: zerolog.New(&d.logs), Now: func() time.Time { return d.now }})
+	d := &testPort{clock: testutil.NewClock(time.Unix(1_700_000_000, 0))}
+	d.auth = newAuthenticator(Options{Addr: "gateway.internal:9901", Hosts: []string{"gateway.example"}, Access: withToken(token), Log: zerolog.New(&d.logs), Now: d.clock.Now})
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /login", page("login.html"))
 	mux.HandleFunc("GET "+pagePath+"{file}", pageFile)
@@ -75,9 +75,11 @@ func TestOtherWebsitesCannotStartProfiles(t *testing.T) {
 	t.Parallel()
 	d := newTestPort("")
 	for site, want := range map[string]int{"cross-site": 403, "same-site": 403, "same-origin": 200, "none": 200} {
-		if got := d.send("GET", "/debug/pprof/profile", "", "Sec-Fetch-Site: "+site).StatusCode; got != want {
-			t.Errorf("Sec-Fetch-Site: %s: got status %d, want %d", site, got, want)
-		}
+		t.Run(site, func(t *testing.T) {
+			if got := d.send("GET", "/debug/pprof/profile", "", "Sec-Fetch-Site: "+site).StatusCode; got != want {
+				t.Errorf("Sec-Fetch-Site: %s: got status %d, want %d", site, got, want)
+			}
+		})
 	}
 	if got := d.send("GET", "/debug/pprof/profile", "").StatusCode; got != 200 {
 		t.Errorf("not a browser: got status %d, want 200", got)
@@ -89,10 +91,13 @@ func TestLogin(t *testing.T) {
 	d := newTestPort(adminToken)
 	f := func(want int, token, origin string) {
 		t.Helper()
-		resp := d.send("POST", "/login", url.Values{"token": {token}}.Encode(), origin)
-		if resp.StatusCode != want || (len(resp.Cookies()) == 1) != (want == http.StatusSeeOther) {
-			t.Errorf("token %.8q, %s: %d with cookies %v, want %d", token, origin, resp.StatusCode, resp.Cookies(), want)
-		}
+		t.Run(testutil.CaseName(token, origin), func(t *testing.T) {
+			t.Helper()
+			resp := d.send("POST", "/login", url.Values{"token": {token}}.Encode(), origin)
+			if resp.StatusCode != want || (len(resp.Cookies()) == 1) != (want == http.StatusSeeOther) {
+				t.Errorf("token %.8q, %s: %d with cookies %v, want %d", token, origin, resp.StatusCode, resp.Cookies(), want)
+			}
+		})
 	}
 	f(303, adminToken, ownOrigin)
 	f(401, "", ownOrigin)
@@ -120,31 +125,31 @@ func TestSession(t *testing.T) {
 	t.Parallel()
 	d := newTestPort(adminToken)
 	cookie := d.logIn(t)
-	f := func(want int, method string, headers ...string) {
+	expect := func(want int, method string, headers ...string) {
 		t.Helper()
 		if resp := d.send(method, "/cluster", "", headers...); resp.StatusCode != want {
 			t.Errorf("%s %q: %d, want %d", method, headers, resp.StatusCode, want)
 		}
 	}
-	f(200, "GET", cookie)
-	f(200, "POST", cookie, ownOrigin)
-	f(403, "POST", cookie) // browsers always send an Origin with a POST
-	f(403, "POST", cookie, "Origin: https://evil.example")
-	f(403, "POST", cookie, "Origin: http://127.0.0.1:9902")
-	f(403, "POST", cookie, "Origin: null")
-	f(403, "DELETE", cookie, "Origin: http://localhost:9901")
-	f(200, "POST", cookie, "Authorization: Bearer "+adminToken)
-	f(401, "GET", cookie, "Authorization: Bearer wrong") // the cookie is ignored
-	f(401, "GET", cookie+"x")
-	f(401, "GET", "Cookie: "+sessionCookie+"="+adminToken)
-	f(401, "GET", "Cookie: "+sessionCookie+"=")
-	d.now = d.now.Add(sessionTTL - time.Second)
-	f(200, "GET", cookie)
-	d.now = d.now.Add(time.Second)
-	f(401, "GET", cookie)
+	expect(200, "GET", cookie)
+	expect(200, "POST", cookie, ownOrigin)
+	expect(403, "POST", cookie) // browsers always send an Origin with a POST
+	expect(403, "POST", cookie, "Origin: https://evil.example")
+	expect(403, "POST", cookie, "Origin: http://127.0.0.1:9902")
+	expect(403, "POST", cookie, "Origin: null")
+	expect(403, "DELETE", cookie, "Origin: http://localhost:9901")
+	expect(200, "POST", cookie, "Authorization: Bearer "+adminToken)
+	expect(401, "GET", cookie, "Authorization: Bearer wrong") // the cookie is ignored
+	expect(401, "GET", cookie+"x")
+	expect(401, "GET", "Cookie: "+sessionCookie+"="+adminToken)
+	expect(401, "GET", "Cookie: "+sessionCookie+"=")
+	d.clock.Advance(sessionTTL - time.Second)
+	expect(200, "GET", cookie)
+	d.clock.Advance(time.Second)
+	expect(401, "GET", cookie)
 
-	d.now = d.now.Add(-time.Minute)
-	f(200, "GET", cookie)
+	d.clock.Advance(-time.Minute)
+	expect(200, "GET", cookie)
 	if resp := newTestPort(adminToken).send("GET", "/cluster", "", cookie); resp.StatusCode != 200 {
 		t.Errorf("a session of another node with the same token: %d", resp.StatusCode)
 	}
@@ -163,10 +168,13 @@ func TestBrowsersAreRedirectedToTheLogin(t *testing.T) {
 	d := newTestPort(adminToken)
 	f := func(path, want string) {
 		t.Helper()
-		resp := d.send("GET", path, "", "Accept: text/html,*/*;q=0.8")
-		if resp.StatusCode != 303 || resp.Header.Get("Location") != want {
-			t.Errorf("%s: got %d to %q, want %q", path, resp.StatusCode, resp.Header.Get("Location"), want)
-		}
+		t.Run(testutil.CaseName(path), func(t *testing.T) {
+			t.Helper()
+			resp := d.send("GET", path, "", "Accept: text/html,*/*;q=0.8")
+			if resp.StatusCode != 303 || resp.Header.Get("Location") != want {
+				t.Errorf("%s: got %d to %q, want %q", path, resp.StatusCode, resp.Header.Get("Location"), want)
+			}
+		})
 	}
 	f("/", "login")
 	f("/cluster", "login")
@@ -189,9 +197,12 @@ func TestHostIsChecked(t *testing.T) {
 	d := newTestPort("")
 	f := func(host string, want int) {
 		t.Helper()
-		if resp := d.send("GET", "/cluster", "", "Host: "+host); resp.StatusCode != want {
-			t.Errorf("%q: %d, want %d", host, resp.StatusCode, want)
-		}
+		t.Run(testutil.CaseName(host), func(t *testing.T) {
+			t.Helper()
+			if resp := d.send("GET", "/cluster", "", "Host: "+host); resp.StatusCode != want {
+				t.Errorf("%q: %d, want %d", host, resp.StatusCode, want)
+			}
+		})
 	}
 	f("127.0.0.1:9901", 200)
 	f("10.0.0.1", 200)
@@ -211,9 +222,11 @@ func TestReadOnlyWithoutToken(t *testing.T) {
 	t.Parallel()
 	d := newTestPort("")
 	for path, want := range map[string]int{"/cluster": 403, "/login": 403, "/logout": 403} {
-		if resp := d.send("POST", path, "token=", ownOrigin, "Authorization: Bearer "); resp.StatusCode != want {
-			t.Errorf("POST %s: %d, want %d", path, resp.StatusCode, want)
-		}
+		t.Run(testutil.CaseName(path), func(t *testing.T) {
+			if resp := d.send("POST", path, "token=", ownOrigin, "Authorization: Bearer "); resp.StatusCode != want {
+				t.Errorf("POST %s: %d, want %d", path, resp.StatusCode, want)
+			}
+		})
 	}
 }
 

@@ -19,6 +19,6 @@ func (s *Server) purge(w http.ResponseWriter, r *http.Request) {
 		s.reject(w, http.StatusBadRequest, fieldError{"", err.Error()})
 		return
 	}
-	event := audit.Change{Action: "purge", Subject: purge.String(), Old: fmt.Sprintf("%d URLs on this node", removed), New: "none"}
+	event := audit.Event{Action: "purge", Subject: purge.String(), Old: fmt.Sprintf("%d URLs on this node", removed), New: "none"}
 	s.writeReceipt(w, http.StatusOK, map[string]int{"removed_here": removed}, s.record(r, event, change))
 }

@@ -8,14 +8,14 @@ import (
 )
 
 const (
-	// maxSubscribers is how many pages one person can open on one node.
+	// maxSubscribers is how many pages one user can open on one node.
 	maxSubscribers = 32
 	// sendTimeout is how long a page may take to receive one event.
 	sendTimeout = 5 * time.Second
 )
 
-// broadcaster sends the state of the cluster to all open pages. It renders each state once, and only if a page is open. It
-// is safe for concurrent use.
+// broadcaster sends the state of the cluster to all open pages. It renders each state once, and only if a page is open.
+// It is safe for concurrent use.
 type broadcaster struct {
 	render func() any
 	done   chan struct{} // closed when the port closes
@@ -53,7 +53,7 @@ func (b *broadcaster) current() (message []byte, changed <-chan struct{}, err er
 	return b.message, b.changed, nil
 }
 
-// subscribe returns false if a person has too many open pages.
+// subscribe returns false if a user has too many open pages.
 func (b *broadcaster) subscribe(name string) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -78,20 +78,20 @@ func (s *Server) Publish() { s.broadcaster.publish() }
 // events responds to GET /events with the whole state after each change. It ends when the client disconnects or is too
 // slow, when its session ends or its role changes, and when the port closes.
 func (s *Server) events(w http.ResponseWriter, r *http.Request) {
-	p := personOf(r)
-	if !s.broadcaster.subscribe(p.Name) {
+	u := userOf(r)
+	if !s.broadcaster.subscribe(u.Name) {
 		w.Header().Set("Retry-After", "5")
 		http.Error(w, "too many pages are open on this node", http.StatusServiceUnavailable)
 		return
 	}
-	defer s.broadcaster.unsubscribe(p.Name)
+	defer s.broadcaster.unsubscribe(u.Name)
 	w.Header().Set("Content-Type", "text/event-stream")
 	w.Header().Set("X-Accel-Buffering", "no") // otherwise nginx buffers the events
 	if r.Method == http.MethodHead {
 		return
 	}
 	out := http.NewResponseController(w)
-	for s.auth.authenticate(r) == p {
+	for s.auth.authenticate(r) == u {
 		message, changed, err := s.broadcaster.current()
 		if err != nil {
 			s.opts.Log.Error().Err(err).Msg("cannot encode the state of the cluster")

@@ -37,7 +37,7 @@ func request(ctx context.Context, t *testing.T, s *Server, path, header string) 
 	if name, value, _ := strings.Cut(header, ": "); value != "" && value != "Bearer " {
 		req.Header.Set(name, value)
 	}
-	resp, err := http.DefaultClient.Do(req)
+	resp, err := testutil.Client.Do(req)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -141,20 +141,18 @@ func TestCloseEndsStreamsWithoutReset(t *testing.T) {
 
 func TestStreamEndsWithItsSession(t *testing.T) {
 	t.Parallel()
-	clock := &atomic.Int64{}
-	clock.Store(1_700_000_000)
-	now := func() time.Time { return time.Unix(clock.Load(), 0) }
-	s, err := New(Options{Addr: "127.0.0.1:0", Access: withToken(adminToken), Log: zerolog.Nop(), Now: now, Page: func() any { return map[string]int{"n": 1} }})
+	clock := testutil.NewClock(time.Unix(1_700_000_000, 0))
+	s, err := New(Options{Addr: "127.0.0.1:0", Access: withToken(adminToken), Log: zerolog.Nop(), Now: clock.Now, Page: func() any { return map[string]int{"n": 1} }})
 	if err != nil {
 		t.Fatal(err)
 	}
 	s.Serve()
 	defer s.Close(context.Background())
-	l := listen(t, s, "Cookie: "+sessionCookie+"="+s.auth.accounts().withToken(adminToken).newSession(adminToken, now()))
+	l := listen(t, s, "Cookie: "+sessionCookie+"="+s.auth.accounts().withToken(adminToken).newSession(adminToken, clock.Now()))
 	if _, ok := l.next(); !ok {
 		t.Fatal("no state in an open session")
 	}
-	clock.Add(int64(sessionTTL / time.Second))
+	clock.Advance(sessionTTL)
 	s.Publish()
 	if _, ok := l.next(); ok {
 		t.Error("a state after the end of the session")

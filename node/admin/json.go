@@ -36,16 +36,17 @@ func (s *Server) readJSON(w http.ResponseWriter, r *http.Request, into any, exam
 }
 
 const (
-	// maxResponses is how many lists one person receives at the same time. Each can keep megabytes in memory until it was read.
+	// maxResponses is how many lists one user receives at the same time. Each can keep megabytes in memory
+	// until it was read.
 	maxResponses = 4
 	// responseTimeout is how long a client may take to read one.
 	responseTimeout = 45 * time.Second
 )
 
-// serveJSON returns a handler that responds with the current value. It waits while the person receives too many others.
+// serveJSON returns a handler that responds with the current value. It waits while the user receives too many others.
 func (s *Server) serveJSON(value func() any) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		stored, _ := s.responses.LoadOrStore(personOf(r), make(chan struct{}, maxResponses))
+		stored, _ := s.responses.LoadOrStore(userOf(r), make(chan struct{}, maxResponses))
 		slots := stored.(chan struct{})
 		select {
 		case slots <- struct{}{}:
@@ -53,8 +54,9 @@ func (s *Server) serveJSON(value func() any) http.HandlerFunc {
 		case <-r.Context().Done(): // the client has disconnected
 			return
 		}
-		if s.auth.authenticate(r) != personOf(r) { // the wait can take minutes, see TestRemovedPersonGetsNoResponseThatHasWaited
-			http.Error(w, "the login has ended", http.StatusUnauthorized)
+		if s.auth.authenticate(r) != userOf(r) {
+			// The wait can take minutes, see TestRemovedUserGetsNoResponseThatHasWaited.
+			http.Error(w, "the session has ended", http.StatusUnauthorized)
 			return
 		}
 		_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(responseTimeout)) // net/http supports it

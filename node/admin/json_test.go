@@ -26,14 +26,14 @@ func (c *stalledClient) Write([]byte) (int, error) {
 	return 0, http.ErrHandlerTimeout
 }
 
-// A viewer who did not read 120 lists of 10,000 keys has made a node use 780 MB.
+// A viewer once made a node use 780 MB by requesting 120 lists of 10,000 keys without reading them.
 func TestSlowReaderKeepsFewResponsesInMemory(t *testing.T) {
 	t.Parallel()
 	access := team()
 	var rendered atomic.Int32
 	s := startWith(t, Options{Access: func() *Access { return access }, Cluster: func() any { return rendered.Add(1) }})
 	synctest.Test(t, func(t *testing.T) {
-		s.auth.guesses = newGuesses() // its channels must belong to this bubble
+		s.auth.throttle = newLoginThrottle() // its channels must belong to this bubble
 		get := func(token string) {
 			req := httptest.NewRequest(http.MethodGet, "http://127.0.0.1/cluster", nil)
 			req.Header.Set("Authorization", "Bearer "+token)
@@ -47,9 +47,9 @@ func TestSlowReaderKeepsFewResponsesInMemory(t *testing.T) {
 		for range 8 {
 			go get("viewer")
 		}
-		expect("for one person", 4)
+		expect("for one user", 4)
 		go get("admin")
-		expect("with another person", 5)
+		expect("with another user", 5)
 		time.Sleep(time.Minute)
 		expect("after the timeout", 9)
 		time.Sleep(48 * time.Hour) // until all have ended
@@ -57,13 +57,13 @@ func TestSlowReaderKeepsFewResponsesInMemory(t *testing.T) {
 }
 
 // A client can make its requests wait for many minutes, by not reading the responses before them.
-func TestRemovedPersonGetsNoResponseThatHasWaited(t *testing.T) {
+func TestRemovedUserGetsNoResponseThatHasWaited(t *testing.T) {
 	t.Parallel()
 	var access atomic.Pointer[Access]
 	access.Store(team())
 	s := startWith(t, Options{Access: access.Load, Cluster: func() any { return nil }})
 	synctest.Test(t, func(t *testing.T) {
-		s.auth.guesses = newGuesses() // its channels must belong to this bubble
+		s.auth.throttle = newLoginThrottle() // its channels must belong to this bubble
 		for range maxResponses {
 			req := httptest.NewRequest(http.MethodGet, "http://127.0.0.1/cluster", nil)
 			req.Header.Set("Authorization", "Bearer operator")

@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/auth"
+	"github.com/go-api-gateway-pro/gateway/auth/apikeys"
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 	"github.com/go-api-gateway-pro/gateway/node/audit"
 )
@@ -28,13 +28,13 @@ type KeyRequest struct {
 // NewKey is the response of POST /keys and of POST /keys/NAME/rotate.
 type NewKey struct {
 	Key string `json:"key"`
-	auth.KeyInfo
+	apikeys.Info
 }
 
 // KeyPage is the response of GET /keys.
 type KeyPage struct {
-	Keys []auth.ListedKey `json:"keys"`
-	Next string           `json:"next,omitempty"` // the parameter after for the next page; empty on the last one
+	Keys []apikeys.Listed `json:"keys"`
+	Next string           `json:"next,omitempty"` // the after parameter for the next page; empty on the last one
 }
 
 const (
@@ -68,9 +68,9 @@ func (s *Server) addKey(w http.ResponseWriter, r *http.Request) {
 		s.rejectKey(w, request.Name, err)
 		return
 	}
-	info := auth.KeyInfo{
+	info := apikeys.Info{
 		Name: request.Name, Scope: request.Scope, Claims: request.Claims, ExpiresAt: request.ExpiresAt.UTC(),
-		CreatedAt: s.opts.Now().UTC().Truncate(time.Second), CreatedBy: personOf(r).Name,
+		CreatedAt: s.opts.Now().UTC().Truncate(time.Second), CreatedBy: userOf(r).Name,
 	}
 	isDurable := false
 	added, err := s.opts.Keys.Add(info)
@@ -81,17 +81,17 @@ func (s *Server) addKey(w http.ResponseWriter, r *http.Request) {
 		s.rejectKey(w, info.Name, err)
 		return
 	}
-	event := audit.Change{Action: "add_key", Subject: info.Name, Old: "none", New: describeKey(info)}
+	event := audit.Event{Action: "add_key", Subject: info.Name, Old: "none", New: describeKey(info)}
 	receipt := s.record(r, event, added.Change)
-	receipt.Durable = isDurable // of the key, whatever has happened to the audit event
-	s.writeReceipt(w, http.StatusCreated, NewKey{added.Key, info}, receipt)
+	receipt.Durable = isDurable // durability of the key, regardless of the audit event
+	s.writeReceipt(w, http.StatusCreated, NewKey{added.Key, added.Info}, receipt)
 }
 
 var errNotDurable = errors.New("the key cannot be stored in Redis or, without Redis, on another member; the log of this node has the cause")
 
-// commitSecret takes a new secret back if it could get lost, so that nobody is given one that stops working. A single node
-// without Redis never has a durable place, so there it stays.
-func (s *Server) commitSecret(r *http.Request, added auth.NewSecret) (isDurable bool, err error) {
+// commitSecret discards a new secret if it is not durable, so that nobody is given one that stops working. A single
+// node without Redis has no durable storage, so it keeps the secret.
+func (s *Server) commitSecret(r *http.Request, added apikeys.NewSecret) (isDurable bool, err error) {
 	isDurable = s.opts.Shared.Commit(context.WithoutCancel(r.Context()), added.Change).Durable
 	if isDurable || s.opts.IsAlone() {
 		return isDurable, nil
@@ -100,27 +100,31 @@ func (s *Server) commitSecret(r *http.Request, added auth.NewSecret) (isDurable 
 	return false, errNotDurable
 }
 
-// updateKey responds to PATCH /keys/NAME. The body is a JSON merge patch (RFC 7396): null removes a claim or the expiry.
+// updateKey responds to PATCH /keys/NAME. The body is a JSON merge patch (RFC 7396): null removes a claim, all claims
+// or the expiry.
 func (s *Server) updateKey(w http.ResponseWriter, r *http.Request) {
 	var request struct {
-		Scope     nullable[string]    `json:"scope"`
-		Claims    map[string]*string  `json:"claims"`
-		ExpiresAt nullable[time.Time] `json:"expires_at"`
+		Scope     nullable[string]             `json:"scope"`
+		Claims    nullable[map[string]*string] `json:"claims"`
+		ExpiresAt nullable[time.Time]          `json:"expires_at"`
 	}
 	if !s.readJSON(w, r, &request, `{"scope": "orders:read", "claims": {"plan": "pro", "team": null}, "expires_at": "2030-01-31T00:00:00Z"}`) {
 		return
 	}
-	name := r.PathValue("name")
-	if err := s.checkPlan(*cmp.Or(request.Claims[planClaim], new(""))); err != nil {
+	name, patch := r.PathValue("name"), apikeys.Patch{Scope: request.Scope.value, ExpiresAt: request.ExpiresAt.value}
+	if claims := request.Claims.value; claims != nil {
+		patch.Claims, patch.RemovesClaims = *claims, *claims == nil
+	}
+	if err := s.checkPlan(*cmp.Or(patch.Claims[planClaim], new(""))); err != nil {
 		s.rejectKey(w, name, err)
 		return
 	}
-	was, is, changes, err := s.opts.Keys.Update(name, auth.KeyPatch{Scope: request.Scope.value, Claims: request.Claims, ExpiresAt: request.ExpiresAt.value})
+	was, is, changes, err := s.opts.Keys.Update(name, patch)
 	if err != nil {
 		s.rejectKey(w, name, err)
 		return
 	}
-	event := audit.Change{Action: "update_key", Subject: name, Old: describeKey(was), New: describeKey(is)}
+	event := audit.Event{Action: "update_key", Subject: name, Old: describeKey(was), New: describeKey(is)}
 	s.writeReceipt(w, http.StatusOK, is, s.record(r, event, changes...))
 }
 
@@ -133,7 +137,7 @@ func (n *nullable[T]) UnmarshalJSON(text []byte) error {
 	return json.Unmarshal(text, n.value)
 }
 
-// rotateKey responds to POST /keys/NAME/rotate. The old secrets only get their end once the new one is durable.
+// rotateKey responds to POST /keys/NAME/rotate. The old secrets only get their expiry once the new one is durable.
 func (s *Server) rotateKey(w http.ResponseWriter, r *http.Request) {
 	var request struct {
 		OverlapS *int64 `json:"overlap_s"`
@@ -159,28 +163,29 @@ func (s *Server) rotateKey(w http.ResponseWriter, r *http.Request) {
 		s.rejectKey(w, name, err)
 		return
 	}
-	event := audit.Change{Action: "rotate_key", Subject: name, Old: "valid until " + oldUntil.Format(time.RFC3339), New: "a new secret"}
+	event := audit.Event{Action: "rotate_key", Subject: name, Old: "valid until " + oldUntil.Format(time.RFC3339), New: "a new secret"}
 	s.writeReceipt(w, http.StatusOK, NewKey{added.Key, added.Info}, s.record(r, event, append(changes, added.Change)...))
 }
 
 // deleteKey responds to DELETE /keys/NAME.
 func (s *Server) deleteKey(w http.ResponseWriter, r *http.Request) {
-	name := r.PathValue("name")
+	name, wasLoaded := r.PathValue("name"), s.opts.Keys.IsLoaded()
 	was, changes, err := s.opts.Keys.Delete(name)
-	if errors.Is(err, auth.ErrNoSuchKey) { // it may have been added on a node that shares only Redis with this one
+	if errors.Is(err, apikeys.ErrNotFound) { // it may have been added on a node that shares only Redis with this one
 		_ = s.opts.Shared.Reconcile(r.Context())
 		was, changes, err = s.opts.Keys.Delete(name)
 	}
 	// A deletion that was not durable can be repeated until it is.
-	if earlier, isPending := s.pendingDeletions.LoadAndDelete(name); isPending && (err == nil || errors.Is(err, auth.ErrNoSuchKey)) {
+	if earlier, isPending := s.pendingDeletions.LoadAndDelete(name); isPending && (err == nil || errors.Is(err, apikeys.ErrNotFound)) {
 		was.Name, changes, err = name, append(changes, earlier.([]replicated.Change)...), nil
 	}
 	if err != nil {
 		s.rejectKey(w, name, err)
 		return
 	}
-	event := audit.Change{Action: "delete_key", Subject: name, Old: describeKey(was), New: "none"}
+	event := audit.Event{Action: "delete_key", Subject: name, Old: describeKey(was), New: "none"}
 	receipt := s.record(r, event, changes...)
+	receipt.Durable = receipt.Durable && wasLoaded // otherwise, nobody has checked that it hits the key
 	if !receipt.Durable && !s.opts.IsAlone() {
 		s.pendingDeletions.Store(name, changes)
 	}
@@ -200,20 +205,20 @@ func (s *Server) checkPlan(plan string) error {
 
 func (s *Server) rejectKey(w http.ResponseWriter, name string, err error) {
 	switch {
-	case errors.Is(err, auth.ErrKeyExists):
+	case errors.Is(err, apikeys.ErrExists):
 		s.reject(w, http.StatusConflict, fieldError{"name", fmt.Sprintf("must differ from the names that GET /keys lists, got %q", name)})
-	case errors.Is(err, auth.ErrNoSuchKey):
+	case errors.Is(err, apikeys.ErrNotFound):
 		s.reject(w, http.StatusNotFound, fieldError{"name", fmt.Sprintf("must be one that GET /keys lists, got %q", name)})
-	case errors.Is(err, auth.ErrTooManyKeys), errors.Is(err, auth.ErrKeyInConfig):
+	case errors.Is(err, apikeys.ErrTooMany), errors.Is(err, apikeys.ErrInConfig), errors.Is(err, apikeys.ErrExpired):
 		s.reject(w, http.StatusConflict, fieldError{"", err.Error()})
-	case errors.Is(err, auth.ErrNotLoaded), errors.Is(err, errNotDurable):
+	case errors.Is(err, apikeys.ErrNotLoaded), errors.Is(err, errNotDurable):
 		s.reject(w, http.StatusServiceUnavailable, fieldError{"", err.Error()})
 	default:
 		s.reject(w, http.StatusBadRequest, fieldErrors(err)...)
 	}
 }
 
-func describeKey(k auth.KeyInfo) string {
+func describeKey(k apikeys.Info) string {
 	text, _ := json.Marshal(KeyRequest{k.Name, k.Scope, k.Claims, k.ExpiresAt}) // it was decoded from JSON
 	return string(text)
 }

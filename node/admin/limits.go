@@ -10,10 +10,10 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/audit"
 )
 
-// maxReturn is the largest number of tokens that can be returned at once: that of the highest quota.
-const maxReturn = 100_000_000_000
+// maxRefund is the largest number of tokens that can be refunded at once. It equals the largest quota.
+const maxRefund = 100_000_000_000
 
-// limit responds to GET /limits/NAME?key=KEY. POST gives tokens back first.
+// limit responds to GET /limits/NAME?key=KEY. POST refunds tokens first.
 func (s *Server) limit(w http.ResponseWriter, r *http.Request) {
 	var request struct {
 		Return int `json:"return"`
@@ -22,15 +22,16 @@ func (s *Server) limit(w http.ResponseWriter, r *http.Request) {
 		if !s.readJSON(w, r, &request, `{"return": 500}`) {
 			return
 		}
-		if request.Return < 1 || request.Return > maxReturn {
-			s.reject(w, http.StatusBadRequest, fieldError{"return", fmt.Sprintf("must be between 1 and %d, got %d", maxReturn, request.Return)})
+		if request.Return < 1 || request.Return > maxRefund {
+			s.reject(w, http.StatusBadRequest, fieldError{"return", fmt.Sprintf("must be between 1 and %d, got %d", maxRefund, request.Return)})
 			return
 		}
 	}
 	name, key := r.PathValue("name"), r.URL.Query().Get("key")
 	limit := s.opts.FindLimit(name)
 	if limit == nil {
-		s.reject(w, http.StatusNotFound, fieldError{"", fmt.Sprintf("the path must end with the name or id of a limit that GET /cluster lists, got %q", name)})
+		reason := fmt.Sprintf("the limit must be a name or id from gateway limits list or GET /cluster, got %q", name)
+		s.reject(w, http.StatusNotFound, fieldError{"", reason})
 		return
 	}
 	if key == "" && limit.Scope != limiter.ScopeGlobal {
@@ -38,13 +39,13 @@ func (s *Server) limit(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	bucket := limiter.Bucket{Limit: limit, Key: key}
-	state := s.opts.Return(bucket, 0)
+	state := s.opts.Refund(bucket, 0)
 	if request.Return > 0 {
 		usedBefore := state.Used
-		state = s.opts.Return(bucket, request.Return)
-		s.record(r, audit.Change{
+		state = s.opts.Refund(bucket, request.Return)
+		s.record(r, audit.Event{
 			Action: "return_tokens", Subject: strings.TrimSpace(name + " " + key),
-			Old: fmt.Sprint(usedBefore, " used"), New: fmt.Sprintf("%d used, %d returned", state.Used, request.Return),
+			Old: fmt.Sprint(usedBefore, " used"), New: fmt.Sprintf("%d used, %d refunded", state.Used, request.Return),
 		})
 	}
 	s.writeJSON(w, http.StatusOK, map[string]any{

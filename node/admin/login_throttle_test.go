@@ -11,16 +11,18 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
-// An attacker can send guesses over many connections, and need not wait for the responses.
-func TestGuessesAreSlowedDown(t *testing.T) {
+// An attacker can try tokens over many connections, and need not wait for the responses.
+func TestFailedLoginsAreThrottled(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		d := newTestPort(adminToken)
 		const attacker, attempts = "203.0.113.1:1", 100
 		other := attacker
-		for i := 2; d.turn(other) == d.turn(attacker); i++ { // few addresses share one
+		for i := 2; d.lockFor(other) == d.lockFor(attacker); i++ { // some addresses share a lock
 			other = fmt.Sprintf("203.0.113.%d:1", i)
 		}
 		start := time.Now()
@@ -33,23 +35,25 @@ func TestGuessesAreSlowedDown(t *testing.T) {
 			})
 		}
 		synctest.Wait()
-		f := func(who, from string, longest time.Duration) {
+		expect := func(who, from string, longest time.Duration) {
 			t.Helper()
 			start := time.Now()
 			if got := d.login(from, adminToken); got != http.StatusSeeOther || time.Since(start) > longest {
 				t.Errorf("%s: got status %d after %v, want 303 after at most %v", who, got, time.Since(start), longest)
 			}
 		}
-		f("the operator", other, 0)
-		f("the operator with the address of the attacker", attacker, attempts*guessPause)
+		expect("the operator", other, 0)
+		expect("the operator with the address of the attacker", attacker, attempts*failureDelay)
 		guessing.Wait()
-		if got := time.Since(start); got < (attempts-1)*guessPause {
+		if got := time.Since(start); got < (attempts-1)*failureDelay {
 			t.Errorf("%d tokens are checked within %v", attempts, got)
 		}
 	})
 }
 
-func (d *testPort) turn(from string) chan struct{} { return d.auth.guesses.turn(clientAddr(from)) }
+func (d *testPort) lockFor(from string) chan struct{} {
+	return d.auth.throttle.lockFor(clientAddr(from))
+}
 
 // login sends a token from an address and returns the status.
 func (d *testPort) login(from, token string) int {
@@ -67,8 +71,10 @@ func TestClientAddr(t *testing.T) {
 	for remote, want := range map[string]string{
 		"192.0.2.1:4711": "192.0.2.1", "[::ffff:192.0.2.1]:4711": "192.0.2.1", "[2001:db8:1:2:3:4:5:6]:4711": "2001:db8:1:2::", "[fe80::1%eth0]:1": "fe80::",
 	} {
-		if got := clientAddr(remote); got != netip.MustParseAddr(want) {
-			t.Errorf("%s counts as %s, want %s", remote, got, want)
-		}
+		t.Run(testutil.CaseName(remote), func(t *testing.T) {
+			if got := clientAddr(remote); got != netip.MustParseAddr(want) {
+				t.Errorf("%s counts as %s, want %s", remote, got, want)
+			}
+		})
 	}
 }

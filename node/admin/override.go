@@ -52,7 +52,7 @@ func (s *Server) override(w http.ResponseWriter, r *http.Request) {
 	case err != nil:
 		s.reject(w, http.StatusConflict, fieldError{"", err.Error()})
 	default:
-		event := audit.Change{Action: "override_breaker", Subject: o.Backend, Old: was, New: o.String()}
+		event := audit.Event{Action: "override_breaker", Subject: o.Backend, Old: was, New: o.String()}
 		answer := map[string]any{"backend": o.Backend, "state": o.State, "for_s": int(o.Hold.Seconds())}
 		s.writeReceipt(w, http.StatusOK, answer, s.record(r, event, change))
 	}

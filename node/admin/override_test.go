@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 )
@@ -39,7 +40,7 @@ func TestOverride(t *testing.T) {
 			t.Fatal(err)
 		}
 		req.Header.Set("Authorization", "Bearer "+adminToken)
-		resp, err := http.DefaultClient.Do(req)
+		resp, err := testutil.Client.Do(req)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -3,8 +3,10 @@ package admin
 import (
 	"bytes"
 	"embed"
+	"fmt"
 	"net/http"
 	"path"
+	"strconv"
 )
 
 // pagePath is the URL path of the files that the pages load.
@@ -56,4 +58,16 @@ func pageFile(w http.ResponseWriter, r *http.Request) {
 	}
 	w.Header().Set("Content-Type", kind)
 	_, _ = w.Write(body) // fails only if the client has disconnected
+}
+
+// routeDetail responds to GET /routes/{index}. The settings need the same role as GET /config.
+func (s *Server) routeDetail(w http.ResponseWriter, r *http.Request) {
+	if index, err := strconv.Atoi(r.PathValue("index")); err == nil {
+		if detail, found := s.opts.RouteDetail(index, userOf(r).Role.includes(Operator)); found {
+			s.writeJSON(w, http.StatusOK, detail)
+			return
+		}
+	}
+	text := fmt.Sprintf("must be the position of a route in GET /cluster, from 0, got %.20q", r.PathValue("index"))
+	s.reject(w, http.StatusNotFound, fieldError{"index", text})
 }

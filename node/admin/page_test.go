@@ -7,6 +7,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 // The pages follow their Content-Security-Policy and work behind a proxy with a path prefix. All files
@@ -59,14 +61,33 @@ func TestPageRequiresTheToken(t *testing.T) {
 	t.Parallel()
 	f := func(s *Server, want int, contains string) {
 		t.Helper()
-		resp, body := get(t, s, "/", "")
-		if resp.StatusCode != want || !strings.Contains(body, contains) {
-			t.Errorf("%d %.80q, want %d with %q", resp.StatusCode, body, want, contains)
-		}
+		t.Run(testutil.CaseName(contains), func(t *testing.T) {
+			t.Helper()
+			resp, body := get(t, s, "/", "")
+			if resp.StatusCode != want || !strings.Contains(body, contains) {
+				t.Errorf("%d %.80q, want %d with %q", resp.StatusCode, body, want, contains)
+			}
+		})
 	}
 	f(start(t, ""), 200, "<h1>Gateway cluster</h1>")
 	f(start(t, adminToken), 401, "admin token required")
 	if resp, _ := get(t, start(t, adminToken), "/events", ""); resp.StatusCode != http.StatusUnauthorized {
 		t.Errorf("events without a token: %d", resp.StatusCode)
+	}
+}
+
+func TestViewerGetsNoSettingsOfRoutes(t *testing.T) {
+	t.Parallel()
+	access := team()
+	s := startWith(t, Options{
+		Access:      func() *Access { return access },
+		RouteDetail: func(_ int, withSettings bool) (any, bool) { return withSettings, true },
+	})
+	for role, want := range map[string]string{"viewer": "false\n", "operator": "true\n"} {
+		t.Run(role, func(t *testing.T) {
+			if got := sendFrom(s, "192.0.2.9", "GET /routes/0", "", "Authorization: Bearer "+role).Body.String(); got != want {
+				t.Errorf("%s gets the settings: %q, want %q", role, got, want)
+			}
+		})
 	}
 }

@@ -8,12 +8,13 @@ import (
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/cluster/push"
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 func TestPushFlags(t *testing.T) {
 	t.Parallel()
 	var got push.Flags
-	s := &Server{opts: Options{Config: func() map[string]any { return nil }}}
+	s := &Server{}
 	handler := s.push("push", func(_ context.Context, _ []byte, flags push.Flags) PushResponse {
 		got = flags
 		return PushResponse{Report: push.Report{Outcome: push.Rejected}}
@@ -29,9 +30,11 @@ func TestPushFlags(t *testing.T) {
 		"force=false&allow_minority=true": {AllowMinority: true},
 		"force=true&allow_minority":       {Force: true, AllowMinority: true},
 	} {
-		if w := send(query); w.Code != http.StatusConflict || got != want {
-			t.Errorf("%q: got status %d and %+v, want %+v", query, w.Code, got, want)
-		}
+		t.Run(testutil.CaseName(query), func(t *testing.T) {
+			if w := send(query); w.Code != http.StatusConflict || got != want {
+				t.Errorf("%q: got status %d and %+v, want %+v", query, w.Code, got, want)
+			}
+		})
 	}
 	const want = `allow_minority: must be true or false, got "no"`
 	if w := send("allow_minority=no"); w.Code != http.StatusBadRequest || !strings.Contains(w.Body.String(), want) {

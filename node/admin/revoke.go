@@ -10,7 +10,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/audit"
 )
 
-// changeRevocations returns a handler for POST and DELETE /auth/revocations. change revokes tokens, or deletes a revocation.
+// changeRevocations returns a handler for POST and DELETE /auth/revocations. change revokes tokens, or
+// deletes a revocation.
 func (s *Server) changeRevocations(action string, change func(revocation.Revocation) (revocation.Revocation, []replicated.Change, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		var request struct {
@@ -35,7 +36,7 @@ func (s *Server) changeRevocations(action string, change func(revocation.Revocat
 		case err != nil:
 			s.reject(w, http.StatusBadRequest, fieldErrors(err)...)
 		default:
-			event := audit.Change{Action: action, Subject: entry.Subject(), Old: old, New: s.opts.Revoked.Describe(entry)}
+			event := audit.Event{Action: action, Subject: entry.Subject(), Old: old, New: s.opts.Revoked.Describe(entry)}
 			s.writeReceipt(w, http.StatusOK, entry, s.record(r, event, changed...))
 		}
 	}

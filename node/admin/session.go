@@ -12,17 +12,19 @@ import (
 	"time"
 )
 
-// A session cookie has the name of an account, and encrypted after it the end of the session and the token. So a session is valid on all nodes that
-// know the token, also after a restart, and it ends when the token is removed. Nothing is stored. The price is that a single session cannot be ended.
+// A session cookie holds the account name, followed by the encrypted expiry and token. So a session is valid on all
+// nodes that know the token, even after a restart, and it ends when the token is removed. Nothing is stored. The price
+// is that a single session cannot be ended.
 //
-// The key is derived from the hash of the token. A signature with it would not be enough: anyone who reads the hash in the configuration could log in.
+// The key is derived from the hash of the token. A signature with it would not be enough: anyone who reads the hash in
+// the configuration could log in.
 const (
 	sessionCookie = "gateway_admin"
 	sessionTTL    = 8 * time.Hour
 )
 
-// pbkdf2Iterations makes guessing the token from a stolen cookie slow: each guess takes so many hashes. A node needs them
-// once for each account, which takes some tens of milliseconds.
+// pbkdf2Iterations makes brute-forcing the token from a stolen cookie slow: each attempt takes this many hashes. A node
+// needs them once for each account, which takes some tens of milliseconds.
 const pbkdf2Iterations = 200_000
 
 // sessionCipher returns the cipher for the sessions of one token. It is derived when it is first needed.

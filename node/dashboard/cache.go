@@ -12,11 +12,11 @@ type FromCache struct {
 	Since    time.Time `json:"since"`
 }
 
-// recoveryTime is how long after its last stale response a route counts as recovered. Otherwise, a route with few requests would cause
-// two events for each of them.
+// recoveryTime is how long after its last stale response a route counts as recovered. Otherwise, a route with few
+// requests would cause two events for each of them.
 const recoveryTime = time.Minute
 
-// outages says how the cache of this node replaces upstreams that fail. It never changes.
+// outages records where this node's cache is standing in for failing upstreams. It never changes.
 type outages struct {
 	staleAt map[string]time.Time // when a route last needed a stale response, by its label
 	open    map[string]FromCache // by backend

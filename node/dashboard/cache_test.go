@@ -13,7 +13,7 @@ func TestStaleResponsesAreOneOutage(t *testing.T) {
 	t.Parallel()
 	var o outages
 	second := 0
-	f := func(after int, stale uint64, want bool) {
+	expect := func(after int, stale uint64, want bool) {
 		t.Helper()
 		second += after
 		s := &sample{snapshot: &routes.Snapshot{Routes: []*routes.Route{{Label: "/x"}}}, routes: []routeUsage{{stale: stale}}}
@@ -22,15 +22,15 @@ func TestStaleResponsesAreOneOutage(t *testing.T) {
 			t.Errorf("second %d: the route needs stale responses: %t, want %t", second, got, want)
 		}
 	}
-	f(0, 0, false)
-	f(1, 3, true)
-	f(59, 0, true)
-	f(0, 1, true)
-	f(59, 0, true)
-	f(1, 0, false)
+	expect(0, 0, false)
+	expect(1, 3, true)
+	expect(59, 0, true)
+	expect(0, 1, true)
+	expect(59, 0, true)
+	expect(1, 0, false)
 }
 
-// Each probe changes the state of the breaker. The time begins when it opens.
+// Each probe changes the state of the breaker. The outage is timed from when it first opens.
 func TestOutageLastsUntilTheBreakerIsClosed(t *testing.T) {
 	t.Parallel()
 	var o outages

@@ -1,9 +1,9 @@
-// Package dashboard collects everything that the cluster page shows: the members, their recent history, breakers, routes,
-// limits and events. Nothing here decides about requests.
+// Package dashboard collects everything that the cluster page shows: the members, their recent history, breakers,
+// routes, limits and events. Nothing here affects request handling.
 //
-// Every node shows the whole cluster. What decides something, such as the limiter mode and the hash of the configuration, is known
-// of each member at any time, see [cluster.Meta]. All other statistics are in its [Status], which the members only send while
-// somebody looks at a page or asks for GET /cluster. So an idle node costs the same in every cluster.
+// Every node shows the whole cluster. Node metadata, such as the limiter mode and the hash of the configuration, is
+// always known for each member, see [cluster.Meta]. All other statistics are in its [Status], which the members only
+// send while somebody looks at a page or asks for GET /cluster. So an idle node costs the same in every cluster.
 package dashboard
 
 import (
@@ -15,7 +15,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/rs/zerolog"
 
-	"github.com/go-api-gateway-pro/gateway/auth"
+	"github.com/go-api-gateway-pro/gateway/auth/apikeys"
 	"github.com/go-api-gateway-pro/gateway/cluster"
 	"github.com/go-api-gateway-pro/gateway/cluster/push"
 	"github.com/go-api-gateway-pro/gateway/internal/metric"
@@ -23,6 +23,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/audit"
 	"github.com/go-api-gateway-pro/gateway/node/certificates"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline"
+	"github.com/go-api-gateway-pro/gateway/node/protection"
+	"github.com/go-api-gateway-pro/gateway/node/refusal"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
 )
@@ -35,13 +37,14 @@ type Options struct {
 	Cluster      *cluster.Peer
 	Limiter      *limiter.Limiter
 	Backends     *proxy.Proxy
+	Protection   *protection.Set
 	Pipeline     *pipeline.Pipeline
 	Cache        *cache.Cache         // nil: none
-	Pushes       func() []push.Report // the newest first
+	Pushes       func() []push.Report // newest first
 	Config       func() ConfigStatus
-	Certificates func() []certificates.Expiry // of this node
-	Keys         func(n int) (recent []auth.ListedKey, total int)
-	Changes      func() []audit.Change // the newest first
+	Certificates func() []certificates.Expiry // this node's certificates
+	Keys         func(n int) (recent []apikeys.Listed, total int)
+	Changes      func() []audit.Event // newest first
 }
 
 // Dashboard collects what the cluster page shows. It is safe for concurrent use.
@@ -84,8 +87,9 @@ func (d *Dashboard) Run(ctx context.Context, changed func()) {
 // update records the last second of this node, and what has changed in the cluster.
 func (d *Dashboard) update() {
 	o, s, loaded := &d.options, d.usage.sample(&d.options), d.options.Config()
+	members, refusals := len(o.Cluster.Names()), o.Pipeline.Refusals.Latest(o.Cluster.Name())
 	d.statuses.publish(Status{
-		Figures: Figures{
+		Stats: Stats{
 			UptimeS:     new(int64(o.Now().Sub(d.started).Seconds())),
 			HealthScore: new(o.Cluster.HealthScore()),
 			RPS:         new(s.requests.Requests),
@@ -95,8 +99,11 @@ func (d *Dashboard) update() {
 
 			RedisFailure: o.Limiter.Reason(),
 		},
-		Config: ConfigStatus{Version: loaded.Version, LoadedAt: loaded.LoadedAt}, // the rest is in [cluster.Meta]
-		Usage:  s.busiest(),
+		Config:   ConfigStatus{Version: loaded.Version, LoadedAt: loaded.LoadedAt}, // the rest is in [cluster.Meta]
+		Usage:    s.busiest(members),
+		Backends: highest(o.Backends.Statuses(), room(maxSharedBackends, members), severityOf),
+		Refusals: refusals[:min(len(refusals), room(refusal.MaxListed, members))],
+		Overload: o.Protection.Limited(),
 	})
 	d.history.append(s, d.statuses.current())
 	state := d.clusterState(s)
@@ -104,7 +111,7 @@ func (d *Dashboard) update() {
 	d.history.recordEvents(state, o.Now())
 }
 
-// checkDrift logs when members begin and stop to run different configurations.
+// checkDrift logs when members start or stop running different configurations.
 func (d *Dashboard) checkDrift(members map[string]cluster.Member) {
 	byHash := map[string][]string{}
 	for _, name := range slices.Sorted(maps.Keys(members)) {

@@ -180,12 +180,12 @@ func diffPushes(before, after map[string]push.Report, emit emitFunc) {
 func diffCaches(before, after clusterState, emit emitFunc) {
 	for _, route := range slices.Sorted(maps.Keys(after.staleAt)) {
 		if _, known := before.staleAt[route]; !known {
-			emit("cache", severityError, "route "+route, "answers from the cache, because its upstream fails")
+			emit("cache", severityError, "route "+route, "serves stale responses because its upstream is failing")
 		}
 	}
 	for _, route := range slices.Sorted(maps.Keys(before.staleAt)) {
 		if _, remains := after.staleAt[route]; !remains {
-			emit("cache", severityOK, "route "+route, "has needed no stale response for a minute")
+			emit("cache", severityOK, "route "+route, "has served no stale response for a minute")
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(after.purges)) {

@@ -28,15 +28,18 @@ func TestEvents(t *testing.T) {
 	}
 	f := func(name string, change func(s *clusterState), want ...string) {
 		t.Helper()
-		before, after := unchanged(), unchanged()
-		change(&after)
-		var got []string
-		for _, e := range diffStates(before, after) {
-			got = append(got, fmt.Sprintf("%s %s: %s %s", e.Kind, e.Severity, e.Subject, e.Text))
-		}
-		if !slices.Equal(got, want) {
-			t.Errorf("%s: got\n%s\nwant\n%s", name, strings.Join(got, "\n"), strings.Join(want, "\n"))
-		}
+		t.Run(name, func(t *testing.T) {
+			t.Helper()
+			before, after := unchanged(), unchanged()
+			change(&after)
+			var got []string
+			for _, e := range diffStates(before, after) {
+				got = append(got, fmt.Sprintf("%s %s: %s %s", e.Kind, e.Severity, e.Subject, e.Text))
+			}
+			if !slices.Equal(got, want) {
+				t.Errorf("got\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
+			}
+		})
 	}
 	until := time.Date(2030, 1, 2, 3, 4, 5, 0, time.UTC)
 
@@ -63,7 +66,7 @@ func TestEvents(t *testing.T) {
 	},
 		"push error: 01234567 push rejected, sent through b")
 	f("a stale response", func(s *clusterState) { s.staleAt = map[string]time.Time{"/x": until} },
-		"cache error: route /x answers from the cache, because its upstream fails")
+		"cache error: route /x serves stale responses because its upstream is failing")
 	f("a purge", func(s *clusterState) {
 		s.purges = map[string]cache.KnownPurge{"1": {Purge: cache.Purge{Tag: "item-42"}, By: "b"}}
 	}, "cache info: cache purged through b: tag item-42")
@@ -94,7 +97,7 @@ func TestEventsOfRecovery(t *testing.T) {
 		"c left the cluster", "a Redis available again", "b loaded configuration h1",
 		"cluster all members run the same configuration",
 		"up:80 breaker closed", "up:80 no longer forced open", "gone:80 no longer in use, its breaker was open",
-		"route /x has needed no stale response for a minute",
+		"route /x has served no stale response for a minute",
 	}
 	if !slices.Equal(got, want) {
 		t.Errorf("got  %q\nwant %q", got, want)

@@ -14,19 +14,20 @@ const (
 // history is what this node remembers about the cluster.
 type history struct {
 	mu      sync.Mutex // guards the fields below
-	latest  *sample    // of this node; nil before the first one
+	latest  *sample    // this node's latest sample; nil before the first one
 	members map[string]series
 	state   clusterState
-	events  []Event // the newest last
+	events  []Event // newest last
 }
 
-// series are the last seconds of a member, at most 60, the newest last. Those of another member begin when somebody looks.
+// series are the last seconds of a member, at most 60, newest last. For another member, they begin when
+// somebody opens the page.
 type series struct {
 	RPS   []uint64  `json:"rps"`
 	P99MS []float64 `json:"p99_ms"`
 }
 
-// append adds the latest values to the series of each member with a status, and deletes those of the others.
+// append adds the latest values to the series of each member with a status, and deletes the other series.
 func (h *history) append(latest *sample, statuses map[string]Status) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -9,14 +9,14 @@ import (
 	"github.com/go-api-gateway-pro/gateway/cluster"
 )
 
-// It keeps 100 events, and one minute of each live member.
+// The history keeps 100 events, and one minute of metrics for each live member.
 func TestHistoryIsBounded(t *testing.T) {
 	t.Parallel()
 	h := &history{}
 	now := time.Unix(1_800_000_000, 0)
 	for i := range 1000 {
 		h.recordEvents(clusterState{members: map[string]cluster.Member{fmt.Sprint(i): {}}}, now.Add(time.Duration(i)*time.Second))
-		h.append(nil, map[string]Status{"a": {Figures: Figures{RPS: new(uint64(i)), P99MS: new(2.0)}}, fmt.Sprint(i): {}})
+		h.append(nil, map[string]Status{"a": {Stats: Stats{RPS: new(uint64(i)), P99MS: new(2.0)}}, fmt.Sprint(i): {}})
 	}
 	_, members, events := h.snapshot()
 	if len(events) != maxEvents || events[0].Subject != "999" || events[0].Text != "joined the cluster" || !events[0].At.Equal(now.Add(999*time.Second)) {
@@ -32,11 +32,11 @@ func TestSeriesInUseDoNotChange(t *testing.T) {
 	t.Parallel()
 	h := &history{}
 	for i := range 2 * historySeconds {
-		h.append(nil, map[string]Status{"a": {Figures: Figures{RPS: new(uint64(i))}}})
+		h.append(nil, map[string]Status{"a": {Stats: Stats{RPS: new(uint64(i))}}})
 	}
 	_, members, _ := h.snapshot()
 	before := slices.Clone(members["a"].RPS)
-	h.append(nil, map[string]Status{"a": {Figures: Figures{RPS: new(uint64(7777))}}})
+	h.append(nil, map[string]Status{"a": {Stats: Stats{RPS: new(uint64(7777))}}})
 	if !slices.Equal(members["a"].RPS, before) {
 		t.Error("the series changed while they were in use")
 	}

@@ -18,11 +18,57 @@ type Route struct {
 	Methods   []string `json:"methods"` // empty: all except TRACE and CONNECT
 	Auth      string   `json:"auth"`    // required, optional or none
 	Upstreams []string `json:"upstreams"`
+	Paths     []string `json:"paths"`
+	Hosts     []string `json:"hosts,omitempty"`
+	Access    []string `json:"access,omitempty"` // the keys of its other access rules, such as allow
 	RPS       uint64   `json:"rps"`
 	Errors    uint64   `json:"errors_5xx"`
 	Limits    []Limit  `json:"limits"`
 
-	CacheHitRatio *float64 `json:"cache_hit_ratio,omitempty"` // share of the requests that were answered from memory, 0 to 1; nil: no cache
+	Recent  Responses `json:"recent,omitzero"`   // the last 5 seconds; up to a minute on a quiet route
+	Failing string    `json:"failing,omitempty"` // 4xx or 5xx if too many recent responses have such a status
+
+	CacheHitRatio *float64 `json:"cache_hit_ratio,omitempty"` // 0 to 1; nil: no cache
+}
+
+// Unmatched counts the requests that have no route, as [Route] does.
+type Unmatched struct {
+	RPS    uint64    `json:"rps"`
+	Recent Responses `json:"recent"`
+}
+
+// RouteDetail is the response of GET /routes/INDEX.
+type RouteDetail struct {
+	Route   string      `json:"route"`
+	Node    string      `json:"node"` // whose requests History counts
+	StepS   int         `json:"step_s"`
+	History []Responses `json:"history"` // one element for each step, newest last
+	// Settings are the keys of the route with all that it inherits, and without secrets.
+	Settings map[string]any `json:"settings,omitempty"`
+}
+
+// RouteDetail describes a route by its position in the configuration. It returns false if there is no such route.
+func (d *Dashboard) RouteDetail(index int, withSettings bool) (RouteDetail, bool) {
+	snapshot := d.options.Pipeline.Snapshot()
+	if index < 0 || index >= len(snapshot.Routes) {
+		return RouteDetail{}, false
+	}
+	latest, _, _ := d.history.snapshot()
+	latest = cmp.Or(latest, &sample{})
+	r := snapshot.Routes[index]
+	detail := RouteDetail{
+		Route: r.Label, Node: d.options.Cluster.Name(),
+		StepS: chartStep, History: latest.traffic[r.Label].chart(latest.second),
+	}
+	if withSettings {
+		c := *r.Config
+		c.ForwardAuth, c.MaxBodyBytes = cmp.Or(c.ForwardAuth, snapshot.Config.ForwardAuth), config.BodyLimit(r.MaxBodyBytes)
+		if len(snapshot.Config.CORS.AllowOrigins) > 0 {
+			c.CORS = cmp.Or(c.CORS, &snapshot.Config.CORS)
+		}
+		detail.Settings = c.Redacted()
+	}
+	return detail, true
 }
 
 // Plan is a plan with its limits.
@@ -37,9 +83,9 @@ type Limit struct {
 	Name    string  `json:"name"`
 	About   string  `json:"about"` // what it allows, in words
 	KeyBy   string  `json:"key_by"`
-	Rate    int     `json:"rate"`  // 0 for quotas and parallel requests
+	Rate    int     `json:"rate"`  // 0 for quotas and concurrency limits
 	Per     string  `json:"per"`   // second, minute, hour, day, week or month
-	Burst   int     `json:"burst"` // or the quota, or the number of parallel requests
+	Burst   int     `json:"burst"` // the burst, quota or concurrency
 	Shadow  bool    `json:"shadow,omitempty"`
 	Strict  bool    `json:"strict,omitempty"`
 	Used    float64 `json:"used"`    // used fraction of the emptiest bucket, 0 to 1
@@ -54,18 +100,23 @@ type Caller struct {
 	Used  float64 `json:"used"`  // fraction of the limit, 0 to 1
 }
 
-// addLimits adds all routes, plans and limits. latest is nil before the first sample, and it is ignored if it belongs to an
-// earlier configuration.
+// addLimits adds all routes, plans and limits. latest is nil before the first sample, and it is ignored if it belongs
+// to an earlier configuration.
 func (d *Dashboard) addLimits(view *View, latest *sample, statuses map[string]Status) {
-	snapshot, self := d.options.Pipeline.Snapshot(), d.options.Cluster.Name()
+	snapshot, others := d.options.Pipeline.Snapshot(), newReports(statuses, d.options.Cluster.Name())
 	routeUsages, limitUsages := make([]routeUsage, len(snapshot.Routes)), make([]limitUsage, len(snapshot.Limits.All))
 	if latest != nil && latest.snapshot == snapshot {
 		copy(routeUsages, latest.routes)
 		copy(limitUsages, latest.limits)
 	}
+	if latest != nil {
+		unmatched := latest.unmatched
+		unmatched.add(others, unmatched.label)
+		view.Unmatched = Unmatched{RPS: unmatched.requests, Recent: unmatched.recent}
+	}
 	usages := make(map[string]limitUsage, len(snapshot.Limits.All))
 	for i, l := range snapshot.Limits.All {
-		limitUsages[i].add(statuses, self, l.ID)
+		limitUsages[i].add(others, l.ID)
 		usages[l.ID] = limitUsages[i]
 	}
 	view.Plans, view.Routes, view.Callers = []Plan{}, make([]Route, len(snapshot.Routes)), []Caller{}
@@ -77,7 +128,7 @@ func (d *Dashboard) addLimits(view *View, latest *sample, statuses map[string]St
 		view.Plans = append(view.Plans, plan)
 	}
 	for i, r := range snapshot.Routes {
-		routeUsages[i].add(statuses, self, r.Label)
+		routeUsages[i].add(others, r.Label)
 		view.Routes[i] = newRoute(r, &snapshot.Config.Routes[i], routeUsages[i])
 		for _, l := range r.Limits.All {
 			limit := newLimit(l, usages[l.ID])
@@ -96,8 +147,20 @@ func (d *Dashboard) addLimits(view *View, latest *sample, statuses map[string]St
 func newRoute(r *routes.Route, c *config.Route, usage routeUsage) Route {
 	route := Route{
 		Route: r.Label, Methods: c.Methods, Auth: "none", Upstreams: upstreamHosts(c),
-		RPS: usage.requests, Errors: usage.errors, Limits: []Limit{},
+		RPS: usage.requests, Errors: usage.errors, Limits: []Limit{}, Paths: c.Path, Hosts: c.Hosts, Recent: usage.recent,
 	}
+	if c.Respond == nil || c.Respond.Status < 400 { // otherwise, errors are its purpose
+		route.Failing = failingClass(usage.recent)
+	}
+	for key, isSet := range map[string]bool{
+		"allow": len(c.Allow) > 0, "deny": len(c.Deny) > 0, "require": c.Require != nil,
+		"forward_auth": r.Access.AuthService != nil, "middleware": len(c.Middleware) > 0,
+	} {
+		if isSet {
+			route.Access = append(route.Access, key)
+		}
+	}
+	slices.Sort(route.Access)
 	switch {
 	case c.AuthRequired:
 		route.Auth = "required"
@@ -120,7 +183,7 @@ func newLimit(l *limits.Limit, usage limitUsage) Limit {
 	}
 }
 
-// upstreamHosts returns host and port of each upstream of a route, with a note at backups.
+// upstreamHosts returns host and port of each upstream of a route, with backups marked.
 func upstreamHosts(c *config.Route) []string {
 	upstreams, hosts := c.Upstreams, []string{}
 	if c.URL != "" {

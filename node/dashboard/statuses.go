@@ -8,6 +8,9 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/cluster"
+	"github.com/go-api-gateway-pro/gateway/node/protection"
+	"github.com/go-api-gateway-pro/gateway/node/refusal"
+	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 )
 
 const (
@@ -15,21 +18,24 @@ const (
 	statusInterval = time.Second
 	staleAfter     = 1600 * time.Millisecond // then a member has missed a status
 	askInterval    = 5 * time.Second
-	answerTime     = 11 * time.Second // how long a member sends its status after a question; one question may be lost
+	answerTime     = 11 * time.Second // how long a member sends its status after a request; one may be lost
 	maxWait        = time.Second      // for the statuses of all members
 )
 
-// Status is what a member tells the nodes on which somebody looks at the cluster. It is for display only: what decides something
-// is in [cluster.Meta].
+// Status is what a member tells the nodes on which somebody looks at the cluster. It is for display only: what members
+// act on is in [cluster.Meta].
 type Status struct {
-	Figures
+	Stats
 
-	Config ConfigStatus `json:"config"`
-	Usage  usage        `json:"usage"`
+	Config   ConfigStatus         `json:"config"`
+	Usage    usage                `json:"usage"`
+	Overload []protection.Status  `json:"overload,omitempty"`
+	Backends []pool.BackendStatus `json:"backends,omitempty"`
+	Refusals []refusal.Refusal    `json:"refusals,omitempty"`
 }
 
-// Figures are the health of a member, and its requests in the last second. They are nil if its status has not arrived.
-type Figures struct {
+// Stats are the health of a member, and its requests in the last second. They are nil if its status has not arrived.
+type Stats struct {
 	UptimeS     *int64   `json:"uptime_s"`
 	HealthScore *int     `json:"health_score"`
 	RPS         *uint64  `json:"rps"`
@@ -46,7 +52,7 @@ type ConfigStatus struct {
 	Version  *int       `json:"version"` // counts the configurations since the node started
 	Hash     string     `json:"hash"`
 	LoadedAt *time.Time `json:"loaded_at"`
-	Result   string     `json:"result"` // of the last reload: ok or rejected
+	Result   string     `json:"result"` // result of the last reload: ok or rejected
 }
 
 // The results of a reload.
@@ -57,8 +63,8 @@ const (
 
 // statuses exchanges the statuses of the members while somebody looks at them.
 //
-// A node that shows them asks all members every 5 seconds. They answer at once, and then every second until they have not been
-// asked for 11 seconds. So the members send nothing while nobody looks.
+// A node that shows them asks all members every 5 seconds. They answer at once, and then every second until they have
+// not been asked for 11 seconds. So the members send nothing while nobody looks.
 type statuses struct {
 	peer peer
 	now  func() time.Time
@@ -67,7 +73,7 @@ type statuses struct {
 	received map[string]received  // latest status of each member, also of this node
 	askedAt  map[string]time.Time // by member
 	watchers map[string]time.Time // members that get the status of this node, and until when
-	added    chan struct{}        // closed when a member has a status that had none
+	added    chan struct{}        // closed when a member's first status arrives
 }
 
 // received is a status and when it arrived.
@@ -84,10 +90,10 @@ type peer interface {
 	Send(members []string, topic string, message []byte)
 }
 
-// message is a question for the status of a member, or the answer.
+// message is a status request or its response.
 type message struct {
 	From   string  `json:"from"`
-	Status *Status `json:"status,omitempty"` // nil: a question
+	Status *Status `json:"status,omitempty"` // nil: a request
 }
 
 // newStatuses must be called before the peer joins its cluster.
@@ -97,7 +103,7 @@ func newStatuses(p peer, now func() time.Time) *statuses {
 	return s
 }
 
-// receive handles a question or an answer.
+// receive handles a status request or response.
 func (s *statuses) receive(data []byte) error {
 	var m message
 	if err := json.Unmarshal(data, &m); err != nil {
@@ -161,7 +167,8 @@ func (s *statuses) encode(status *Status) []byte {
 	return text
 }
 
-// ask asks the members for their statuses: every 5 seconds, and every second if none arrives. It reports whether all have arrived.
+// ask asks the members for their statuses: every 5 seconds, and every second if none arrives. It reports whether all
+// have arrived.
 func (s *statuses) ask() (complete bool) {
 	members := s.peer.Members()
 	s.mu.Lock()
@@ -203,7 +210,7 @@ func (s *statuses) wait() {
 	}
 }
 
-// next returns a channel that is closed when a member has a status that had none.
+// next returns a channel that is closed when a member's first status arrives.
 func (s *statuses) next() <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()

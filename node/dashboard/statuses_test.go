@@ -10,19 +10,27 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/cluster"
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 // fakeCluster connects members in memory. Each message takes a millisecond.
 type fakeCluster struct {
-	mu      sync.Mutex // guards the fields below
+	network testutil.Network
+
+	mu      sync.Mutex // guards members
 	members map[string]*fakePeer
-	sent    int // messages
+}
+
+func newFakeCluster() *fakeCluster {
+	return &fakeCluster{
+		network: testutil.Network{Delay: func(_, _ string) time.Duration { return time.Millisecond }},
+		members: map[string]*fakePeer{},
+	}
 }
 
 type fakePeer struct {
 	cluster  *fakeCluster
 	name     string
-	silent   bool // it receives nothing, like a node that hangs
 	statuses *statuses
 }
 
@@ -43,11 +51,9 @@ func (p *fakePeer) Handle(string, func([]byte) error) func([]byte) { return nil 
 func (p *fakePeer) Send(members []string, _ string, message []byte) {
 	p.cluster.mu.Lock()
 	defer p.cluster.mu.Unlock()
-	p.cluster.sent += len(members)
 	for _, name := range members {
-		if to := p.cluster.members[name]; to != nil && !to.silent {
-			time.AfterFunc(time.Millisecond, func() { _ = to.statuses.receive(message) })
-		}
+		to := p.cluster.members[name]
+		p.cluster.network.Send(p.name, name, func() { _ = to.statuses.receive(message) })
 	}
 }
 
@@ -62,7 +68,7 @@ func (c *fakeCluster) start(t *testing.T, name string, requests uint64) *fakePee
 	go func() {
 		defer ticker.Stop()
 		for t.Context().Err() == nil {
-			p.statuses.publish(Status{Figures: Figures{RPS: new(requests)}})
+			p.statuses.publish(Status{Stats: Stats{RPS: new(requests)}})
 			select {
 			case <-ticker.C:
 			case <-t.Context().Done():
@@ -73,20 +79,16 @@ func (c *fakeCluster) start(t *testing.T, name string, requests uint64) *fakePee
 }
 
 func (c *fakeCluster) sentWithin(d time.Duration) int {
-	c.mu.Lock()
-	before := c.sent
-	c.mu.Unlock()
+	before := c.network.Sent()
 	time.Sleep(d)
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.sent - before
+	return c.network.Sent() - before
 }
 
-// 300 members send their statuses while somebody looks, and only to the node that needs them.
+// 300 members send their statuses only while a dashboard is open, and only to the node that needs them.
 func TestStatusesAreSentOnDemand(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const size = 300
-		c := &fakeCluster{members: map[string]*fakePeer{}}
+		c := newFakeCluster()
 		for i := range size {
 			c.start(t, fmt.Sprint("node-", i), uint64(i))
 		}
@@ -119,13 +121,13 @@ func TestStatusesAreSentOnDemand(t *testing.T) {
 	})
 }
 
-// A member that does not answer delays GET /cluster by one second, and its figures are missing.
+// A member that does not answer delays GET /cluster by one second, and its metrics are missing.
 func TestMissingStatus(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := &fakeCluster{members: map[string]*fakePeer{}}
+		c := newFakeCluster()
 		a, b := c.start(t, "a", 1), c.start(t, "b", 2)
 		c.start(t, "c", 3)
-		f := func(want time.Duration, names ...string) {
+		expect := func(want time.Duration, names ...string) {
 			t.Helper()
 			start := time.Now()
 			a.statuses.wait()
@@ -135,14 +137,12 @@ func TestMissingStatus(t *testing.T) {
 			}
 		}
 		time.Sleep(time.Millisecond)
-		f(0, "a", "b", "c")
-		c.mu.Lock()
-		b.silent = true
-		c.mu.Unlock()
+		expect(0, "a", "b", "c")
+		c.network.DropIf(func(_, to string) bool { return to == b.name }) // like a node that hangs
 		time.Sleep(time.Minute)
-		f(maxWait, "a", "c")
+		expect(maxWait, "a", "c")
 		if row := newMember(cluster.Member{Name: "b"}, a.statuses.current()["b"]); row.RPS != nil || row.Config.Version != nil {
-			t.Errorf("got %+v, want no figures", row)
+			t.Errorf("got %+v, want no metrics", row)
 		}
 	})
 }

@@ -3,17 +3,24 @@ package dashboard
 import (
 	"cmp"
 	"hash/fnv"
+	"math"
 	"slices"
 
 	"github.com/go-api-gateway-pro/gateway/node/pipeline"
 	"github.com/go-api-gateway-pro/gateway/node/routes"
+	"github.com/go-api-gateway-pro/gateway/telemetry"
 )
 
-// A status only has room for the busiest routes and limits of a node.
+// How many routes, limits and backends fit into the status of a member in a small cluster.
 const (
-	maxSharedRoutes = 6
-	maxSharedLimits = 8
+	maxSharedRoutes   = 1000
+	maxSharedLimits   = 200
+	maxSharedBackends = 200
 )
+
+// room returns how many elements of a list fit into a status. Above five members, they share the room, so that a node
+// with an open page receives about the same amount in every cluster.
+func room(most, members int) int { return max(5*most/max(members, 5), 3) }
 
 // usage is what a status says about the last second.
 type usage struct {
@@ -22,8 +29,9 @@ type usage struct {
 	Limits    []sharedLimit     `json:"limits,omitempty"`
 }
 
-// sharedRoute is [name hash, requests, responses with 5xx, responses from the cache].
-type sharedRoute [4]uint64
+// sharedRoute is [name hash, requests, responses with 5xx, responses from the cache, recent requests, recent 4xx,
+// recent 5xx].
+type sharedRoute [7]uint64
 
 // sharedLimit is [name hash, used fraction of the emptiest bucket in 1/1000, denied requests, waiting requests].
 type sharedLimit [4]uint64
@@ -32,16 +40,21 @@ type sharedLimit [4]uint64
 type sample struct {
 	requests  pipeline.Second
 	snapshot  *routes.Snapshot
-	routes    []routeUsage // of snapshot.Routes
-	limits    []limitUsage // of snapshot.Limits.All
+	routes    []routeUsage // parallel to snapshot.Routes
+	limits    []limitUsage // parallel to snapshot.Limits.All
 	decisions map[string]uint64
 	outages   outages
+	unmatched routeUsage
+	second    uint32             // counts the samples
+	traffic   map[string]traffic // by the label of a route
 }
 
 type routeUsage struct {
+	label            string
+	recent           Responses
 	requests, errors uint64
 	fromCache        uint64 // requests that were answered from memory
-	stale            uint64 // those of them that were stale because the upstream fails; other members do not report them
+	stale            uint64 // the subset served stale because the upstream failed; not reported by other members
 }
 
 type limitUsage struct {
@@ -50,10 +63,12 @@ type limitUsage struct {
 	waiting uint64
 }
 
-// usageMeter turns counters that only grow into values per second. It has the values of the last two samples.
+// usageMeter turns monotonic counters into per-second rates. It has the values of the last two samples.
 type usageMeter struct {
 	before, now map[string]uint64
-	outages     outages // until the last sample
+	outages     outages            // until the last sample
+	second      uint32             // number of the last sample
+	traffic     map[string]traffic // until the last sample
 }
 
 // delta returns how much a counter has grown since the last sample. A new or restarted counter began at 0.
@@ -69,14 +84,23 @@ func (m *usageMeter) delta(name string, value uint64) uint64 {
 func (m *usageMeter) sample(o *Options) *sample {
 	m.before, m.now = m.now, make(map[string]uint64, len(m.now))
 	s := &sample{requests: o.Pipeline.Stats.SnapshotAndReset(), snapshot: o.Pipeline.Snapshot(), decisions: map[string]uint64{}}
-	for _, r := range s.snapshot.Routes {
-		requests, errors := r.Metrics.Counts()
-		fromCache, stale := r.Cache.Counts()
-		s.routes = append(s.routes, routeUsage{
-			requests: m.delta("requests "+r.Label, requests), errors: m.delta("errors "+r.Label, errors),
-			fromCache: m.delta("from cache "+r.Label, fromCache), stale: m.delta("stale "+r.Label, stale),
-		})
+	s.second, s.traffic = m.second+1, make(map[string]traffic, len(m.traffic))
+	count := func(label string, metrics *telemetry.Route) routeUsage {
+		requests, clientErrors, errors := metrics.Counts()
+		r := Responses{
+			m.delta("requests "+label, requests), m.delta("4xx "+label, clientErrors), m.delta("5xx "+label, errors),
+		}
+		s.traffic[label] = m.traffic[label].next(s.second, r)
+		return routeUsage{label: label, requests: r.Requests, errors: r.Errors, recent: s.traffic[label].recent(s.second)}
 	}
+	for _, r := range s.snapshot.Routes {
+		usage := count(r.Label, r.Metrics)
+		fromCache, stale := r.Cache.Counts()
+		usage.fromCache, usage.stale = m.delta("from cache "+r.Label, fromCache), m.delta("stale "+r.Label, stale)
+		s.routes = append(s.routes, usage)
+	}
+	s.unmatched = count(o.Pipeline.Unmatched())
+	m.second, m.traffic = s.second, s.traffic
 	buckets := o.Limiter.Usage()
 	for _, l := range s.snapshot.Limits.All {
 		own, byIP := buckets[l.ID], buckets[l.ByIPID()]
@@ -96,20 +120,24 @@ func (m *usageMeter) sample(o *Options) *sample {
 	return s
 }
 
-// nameHash identifies a route or limit in a status, also between members with different configurations. It has only 24
+// nameHash identifies a route or limit in a status, even between members with different configurations. It has only 32
 // bits, so that a status is short. If two names have the same hash, which is rare, the page mixes their numbers.
 func nameHash(name string) uint64 {
 	h := fnv.New32a()
 	_, _ = h.Write([]byte(name)) // never fails
-	return uint64(h.Sum32() >> 8)
+	return uint64(h.Sum32())
 }
 
 // busiest returns what a status has room for.
-func (s *sample) busiest() usage {
+func (s *sample) busiest(members int) usage {
 	out := usage{Decisions: s.decisions}
-	for i, r := range s.routes {
-		if r.requests > 0 {
-			out.Routes = append(out.Routes, sharedRoute{nameHash(s.snapshot.Routes[i].Label), r.requests, r.errors, r.fromCache})
+	isListed := map[string]bool{} // routes with the same label share their counters
+	for _, r := range append([]routeUsage{s.unmatched}, s.routes...) {
+		if r.recent.Requests > 0 && !isListed[r.label] {
+			isListed[r.label] = true
+			out.Routes = append(out.Routes, sharedRoute{
+				nameHash(r.label), r.requests, r.errors, r.fromCache, r.recent.Requests, r.recent.ClientErrors, r.recent.Errors,
+			})
 		}
 	}
 	for i, l := range s.limits {
@@ -117,8 +145,15 @@ func (s *sample) busiest() usage {
 			out.Limits = append(out.Limits, sharedLimit{nameHash(s.snapshot.Limits.All[i].ID), used, l.denied, l.waiting})
 		}
 	}
-	out.Routes = highest(out.Routes, maxSharedRoutes, func(r sharedRoute) uint64 { return r[1] })
-	out.Limits = highest(out.Limits, maxSharedLimits, func(l sharedLimit) uint64 { return 1000*min(l[2], 1e6) + l[1] })
+	out.Routes = highest(out.Routes, room(maxSharedRoutes, members), func(r sharedRoute) uint64 {
+		if failingClass(Responses{r[4], r[5], r[6]}) != "" {
+			return math.MaxUint64
+		}
+		return r[4]
+	})
+	out.Limits = highest(out.Limits, room(maxSharedLimits, members), func(l sharedLimit) uint64 {
+		return 1000*min(l[2], 1e6) + l[1]
+	})
 	return out
 }
 
@@ -128,28 +163,43 @@ func highest[T any](items []T, n int, score func(T) uint64) []T {
 	return items[:min(len(items), n)]
 }
 
-// add adds what the other members report about a route.
-func (r *routeUsage) add(statuses map[string]Status, self, label string) {
-	hash := nameHash(label)
+// reports is what the other members report, by the hash of a name.
+type reports struct {
+	routes map[uint64][]sharedRoute
+	limits map[uint64][]sharedLimit
+}
+
+func newReports(statuses map[string]Status, self string) reports {
+	all := reports{map[uint64][]sharedRoute{}, map[uint64][]sharedLimit{}}
 	for name, status := range statuses {
-		i := slices.IndexFunc(status.Usage.Routes, func(r sharedRoute) bool { return r[0] == hash })
-		if i >= 0 && name != self {
-			r.requests += status.Usage.Routes[i][1]
-			r.errors += status.Usage.Routes[i][2]
-			r.fromCache += status.Usage.Routes[i][3]
+		if name == self {
+			continue
 		}
+		for _, r := range status.Usage.Routes {
+			all.routes[r[0]] = append(all.routes[r[0]], r)
+		}
+		for _, l := range status.Usage.Limits {
+			all.limits[l[0]] = append(all.limits[l[0]], l)
+		}
+	}
+	return all
+}
+
+// add adds what the other members report about a route.
+func (r *routeUsage) add(others reports, label string) {
+	for _, shared := range others.routes[nameHash(label)] {
+		r.requests += shared[1]
+		r.errors += shared[2]
+		r.fromCache += shared[3]
+		r.recent.add(Responses{shared[4], shared[5], shared[6]})
 	}
 }
 
 // add adds what the other members report about a limit.
-func (l *limitUsage) add(statuses map[string]Status, self, id string) {
-	hash := nameHash(id)
-	for name, status := range statuses {
-		i := slices.IndexFunc(status.Usage.Limits, func(l sharedLimit) bool { return l[0] == hash })
-		if i >= 0 && name != self {
-			l.used = max(l.used, min(float64(status.Usage.Limits[i][1])/1000, 1))
-			l.denied += status.Usage.Limits[i][2]
-			l.waiting += status.Usage.Limits[i][3]
-		}
+func (l *limitUsage) add(others reports, id string) {
+	for _, shared := range others.limits[nameHash(id)] {
+		l.used = max(l.used, min(float64(shared[1])/1000, 1))
+		l.denied += shared[2]
+		l.waiting += shared[3]
 	}
 }

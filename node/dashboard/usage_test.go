@@ -4,61 +4,72 @@ import (
 	"encoding/json"
 	"fmt"
 	"math"
-	"strings"
 	"testing"
-	"time"
 
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/limits"
 	"github.com/go-api-gateway-pro/gateway/node/routes"
 )
 
-// While somebody looks, each member sends its status every second. That of the busiest node fits into a packet.
-func TestStatusIsSmall(t *testing.T) {
+// While a dashboard is open, each member sends its status every second.
+func TestUsageInLargeClusterIsSmallAndHasFailingRoutes(t *testing.T) {
 	t.Parallel()
-	const maxBytes = 680 // [cluster.Peer] sends at most 700 in a packet, with the key
-	s := &sample{snapshot: &routes.Snapshot{Limits: &limits.Set{}}, decisions: map[string]uint64{}}
-	for i := range 200 {
+	s := &sample{snapshot: &routes.Snapshot{Limits: &limits.Set{}}}
+	for i := range 2000 {
 		name := fmt.Sprintf("/a/rather/long/path/%d/*", i)
-		s.snapshot.Routes = append(s.snapshot.Routes, &routes.Route{Label: name})
 		s.snapshot.Limits.All = append(s.snapshot.Limits.All, &limits.Limit{Limit: limiter.Limit{ID: name}})
-		s.routes = append(s.routes, routeUsage{requests: 9999, errors: 999, fromCache: 9999})
+		s.routes = append(s.routes, routeUsage{label: name, requests: 9999, recent: Responses{49999, 999, 999}})
 		s.limits = append(s.limits, limitUsage{used: 1, denied: 9999})
 	}
-	for _, source := range []limiter.Source{limiter.SourceRedis, limiter.SourceLease, limiter.SourceDeny, limiter.SourceLocal} {
-		s.decisions[source.String()] = 99999
+	s.routes = append(s.routes, routeUsage{label: "/quiet", recent: Responses{5, 5, 0}})
+	got := s.busiest(100)
+	if text, err := json.Marshal(got); err != nil || len(text) > 2500 || got.Routes[0][0] != nameHash("/quiet") {
+		t.Errorf("got %d bytes, want at most 2500 that begin with the failing route (%v): %s", len(text), err, text)
 	}
-	text, err := json.Marshal(message{From: "gateway-" + strings.Repeat("f", 16), Status: &Status{
-		Figures: Figures{
-			UptimeS: new(int64(99_999_999)), HealthScore: new(7), RPS: new(uint64(99999)), P99MS: new(99999.999),
-			Errors: new(uint64(9999)), RateLimited: new(uint64(99999)),
-		},
-		Config: ConfigStatus{Version: new(9999), LoadedAt: new(time.Unix(1_800_000_000, 123456789).UTC())},
-		Usage:  s.busiest(),
-	}})
-	if err != nil || len(text) > maxBytes {
-		t.Errorf("a status has %d bytes, want at most %d (%v): %s", len(text), maxBytes, err, text)
+}
+
+func TestTraffic(t *testing.T) {
+	t.Parallel()
+	var history traffic
+	var second uint32
+	advance := func(seconds int, each, wantRecent Responses) {
+		t.Helper()
+		for range seconds {
+			second++
+			history = history.next(second, each)
+		}
+		if got := history.recent(second); got != wantRecent {
+			t.Errorf("second %d: got %v, want %v", second, got, wantRecent)
+		}
 	}
-	t.Logf("the largest status has %d bytes", len(text))
+	advance(400, Responses{100, 0, 0}, Responses{500, 0, 0})
+	advance(5, Responses{100, 0, 100}, Responses{500, 0, 500})
+	chart := history.chart(second)
+	if len(history) != 300 || chart[0] != (Responses{500, 0, 0}) || chart[59] != (Responses{500, 0, 500}) {
+		t.Errorf("%d seconds are kept, and the chart is %v", len(history), chart)
+	}
+	advance(30, Responses{1, 1, 0}, Responses{20, 20, 0})
+	advance(59, Responses{}, Responses{1, 1, 0})
+	advance(1, Responses{}, Responses{})
 }
 
 func TestUsageMeter(t *testing.T) {
 	t.Parallel()
 	m := &usageMeter{now: map[string]uint64{}}
 	nextSecond := func() { m.before, m.now = m.now, map[string]uint64{} }
-	f := func(value, want uint64) {
+	expect := func(value, want uint64) {
 		t.Helper()
 		nextSecond()
 		if got := m.delta("a", value); got != want {
 			t.Errorf("%d since the last second, want %d", got, want)
 		}
 	}
-	f(5, 5)
-	f(5, 0)
-	f(9, 4)
-	f(2, 2) // restarted
+	expect(5, 5)
+	expect(5, 0)
+	expect(9, 4)
+	expect(2, 2) // restarted
 	nextSecond()
-	f(7, 7) // was absent for a second
+	expect(7, 7) // was absent for a second
 }
 
 // Routes and limits that this node does not know are ignored.
@@ -73,12 +84,12 @@ func TestUsageOfAllMembersIsAdded(t *testing.T) {
 		"third": {Usage: usage{Limits: []sharedLimit{{nameHash("/a|ip"), 2500, 1, 1}}}},
 	}
 	route := routeUsage{requests: 3, errors: 1, fromCache: 1}
-	route.add(statuses, "self", "/a")
+	route.add(newReports(statuses, "self"), "/a")
 	if route != (routeUsage{requests: 10, errors: 3, fromCache: 5}) {
 		t.Errorf("the route has %+v", route)
 	}
 	limit := limitUsage{used: 0.5, denied: 4, waiting: 1}
-	limit.add(statuses, "self", "/a|ip")
+	limit.add(newReports(statuses, "self"), "/a|ip")
 	if limit != (limitUsage{1, 10, 4}) {
 		t.Errorf("the limit has %+v", limit)
 	}

@@ -6,45 +6,53 @@ import (
 	"slices"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/auth"
+	"github.com/go-api-gateway-pro/gateway/auth/apikeys"
 	"github.com/go-api-gateway-pro/gateway/cluster"
 	"github.com/go-api-gateway-pro/gateway/cluster/push"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/audit"
 	"github.com/go-api-gateway-pro/gateway/node/certificates"
+	"github.com/go-api-gateway-pro/gateway/node/refusal"
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 )
 
-// View is the response of GET /cluster, and what GET /events sends every second. Rates are of the last second.
+// View is the response of GET /cluster, and what GET /events sends every second. Rates cover the last second.
 type View struct {
 	Self         string                `json:"self"`
 	Now          time.Time             `json:"now"`      // the clock of all times below
+	Problems     []Problem             `json:"problems"` // what is degraded now
 	Warnings     []string              `json:"warnings"` // what must change before production
 	Members      []Member              `json:"members"`
+	Lost         []LostMember          `json:"lost_members"`
+	Backends     []Backend             `json:"backends"`
 	Breakers     []Breaker             `json:"breakers"`
-	Pushes       []push.Report         `json:"pushes"` // the newest first
+	Overload     []Overload            `json:"overload"`
+	Pushes       []push.Report         `json:"pushes"` // newest first
 	Redis        Redis                 `json:"redis"`
 	Global       *Limit                `json:"global_rate_limit,omitempty"`
 	Plans        []Plan                `json:"plans"`
 	Routes       []Route               `json:"routes"`
+	Unmatched    Unmatched             `json:"unmatched"`
+	Refusals     []refusal.Refusal     `json:"refusals"` // newest first
 	Certificates []certificates.Expiry `json:"certificates"`
-	Callers      []Caller              `json:"callers"` // that are closest to a limit, as far as this node knows
-	Events       []Event               `json:"events"`  // the newest first
-	Changes      []audit.Change        `json:"changes"` // by administrators, the newest first
+	Callers      []Caller              `json:"callers"` // closest to a limit, as far as this node knows
+	Events       []Event               `json:"events"`  // newest first
+	Changes      []audit.Event         `json:"changes"` // by administrators, newest first
 	Keys         Keys                  `json:"keys"`
 }
 
 // Keys are the API keys.
 type Keys struct {
 	Total  int              `json:"total"`
-	Recent []auth.ListedKey `json:"recent"` // that were last used or added
+	Recent []apikeys.Listed `json:"recent"` // most recently used or added
 }
 
 // maxShownKeys is how many keys the page shows. GET /keys has all.
 const maxShownKeys = 50
 
-func newKeys(recent []auth.ListedKey, total int) Keys {
-	slices.SortStableFunc(recent, func(a, b auth.ListedKey) int { return cmp.Compare(a.Name, b.Name) }) // so that rows stay in their place
+func newKeys(recent []apikeys.Listed, total int) Keys {
+	// Sorted by name, so that rows stay in place.
+	slices.SortStableFunc(recent, func(a, b apikeys.Listed) int { return cmp.Compare(a.Name, b.Name) })
 	return Keys{Total: total, Recent: recent}
 }
 
@@ -53,21 +61,28 @@ type Member struct {
 	Name     string `json:"name"`
 	Address  string `json:"address"`
 	Version  string `json:"version"`
-	Mode     string `json:"mode"` // of its rate limits: redis or local
+	Mode     string `json:"mode"` // rate limiter mode: redis or local
 	Draining bool   `json:"draining"`
 	// ClockOffsetS is how many seconds its clock is ahead of this node's clock. It is absent up to 5 seconds.
 	ClockOffsetS int64 `json:"clock_offset_s,omitempty"`
-	Figures
-	Drifted bool         `json:"drifted"` // runs another configuration than most
+	Stats
+	Drifted bool         `json:"drifted"` // runs a different configuration from the majority
 	Config  ConfigStatus `json:"config"`
 	History series       `json:"history"`
+}
+
+// LostMember has failed in the last ten minutes, and no other node has taken its address.
+type LostMember struct {
+	Name    string    `json:"name"`
+	Address string    `json:"address"`
+	Since   time.Time `json:"since"`
 }
 
 // Redis says where rate limits are decided.
 type Redis struct {
 	Configured   bool              `json:"configured"`
 	LocalMembers int               `json:"members_local"` // members that use local limits
-	Decisions    map[string]uint64 `json:"decisions"`     // of all members, by source
+	Decisions    map[string]uint64 `json:"decisions"`     // summed over all members, by source
 }
 
 // Breaker is the circuit breaker of one backend on this node, and who opened it in the cluster.
@@ -78,7 +93,7 @@ type Breaker struct {
 	Since     *time.Time `json:"since,omitempty"`
 	NextProbe *time.Time `json:"next_probe,omitempty"`
 	Override  *Override  `json:"override,omitempty"`
-	FromCache *FromCache `json:"from_cache,omitempty"` // nil: the breaker is closed, or no request was answered from the cache
+	FromCache *FromCache `json:"from_cache,omitempty"` // nil: the breaker is closed, or the cache served nothing
 }
 
 // Override is a state that an operator has set.
@@ -94,8 +109,25 @@ func (d *Dashboard) CompleteView() View {
 	return d.View()
 }
 
-// View returns the current state of the cluster, with the statuses that have arrived. It asks the members for those of the next
-// seconds.
+// Refusals returns the latest refusals of all members, newest first. It waits as CompleteView does.
+func (d *Dashboard) Refusals() []refusal.Refusal {
+	d.statuses.wait()
+	return d.mergeRefusals(d.statuses.current())
+}
+
+func (d *Dashboard) mergeRefusals(statuses map[string]Status) []refusal.Refusal {
+	self := d.options.Cluster.Name()
+	all := d.options.Pipeline.Refusals.Latest(self)
+	for name, status := range statuses {
+		if name != self {
+			all = append(all, status.Refusals...)
+		}
+	}
+	return refusal.Merge(all)
+}
+
+// View returns the current state of the cluster, with the statuses that have arrived. It asks the members to keep
+// sending their statuses.
 func (d *Dashboard) View() View {
 	o := &d.options
 	d.statuses.ask()
@@ -103,9 +135,14 @@ func (d *Dashboard) View() View {
 	latest, histories, events := d.history.snapshot()
 	view := View{
 		Self: o.Cluster.Name(), Now: o.Now().UTC(), Warnings: append([]string{}, cfg.Warnings()...),
-		Members: []Member{}, Breakers: []Breaker{}, Pushes: o.Pushes(), Events: events,
+		Members: []Member{}, Breakers: []Breaker{}, Overload: sumOverloads(statuses), Pushes: o.Pushes(), Events: events,
 		Certificates: o.Certificates(), Changes: o.Changes(), Keys: newKeys(o.Keys(maxShownKeys)),
-		Redis: Redis{Configured: len(cfg.Redis.Addrs) > 0, Decisions: map[string]uint64{}},
+		Redis: Redis{Configured: cfg.Redis.Enabled(), Decisions: map[string]uint64{}},
+		Lost:  []LostMember{}, Refusals: d.mergeRefusals(statuses),
+		Backends: mergeBackends(o.Backends.Statuses(), o.Cluster.Name(), statuses),
+	}
+	for _, m := range o.Cluster.Failed() {
+		view.Lost = append(view.Lost, LostMember{Name: m.Name, Address: m.Address, Since: m.Since.UTC()})
 	}
 	majority := majorityHash(members, statuses)
 	for _, m := range members {
@@ -121,19 +158,24 @@ func (d *Dashboard) View() View {
 	}
 	for _, b := range o.Backends.Breakers() {
 		row := newBreaker(b)
-		if latest != nil && latest.outages.open[b.Backend].Requests > 0 {
-			row.FromCache = new(latest.outages.open[b.Backend])
+		outage, wasOpen := cmp.Or(latest, &sample{}).outages.open[b.Backend]
+		if outage.Requests > 0 {
+			row.FromCache = &outage
+		}
+		if wasOpen && row.isOpen() && outage.Since.Before(b.Since) { // each probe is a transition of the breaker
+			row.Since = &outage.Since
 		}
 		view.Breakers = append(view.Breakers, row)
 	}
 	d.addLimits(&view, latest, statuses)
+	view.Problems = findProblems(&view, o.Cluster.Known())
 	return view
 }
 
 // newMember returns a member whose status is empty if it has not arrived.
 func newMember(m cluster.Member, s Status) Member {
 	row := Member{
-		Name: m.Name, Address: m.Address, Version: m.Version, Mode: limiter.ModeRedis, Draining: m.Draining, Figures: s.Figures,
+		Name: m.Name, Address: m.Address, Version: m.Version, Mode: limiter.ModeRedis, Draining: m.Draining, Stats: s.Stats,
 		Config:       ConfigStatus{Version: s.Config.Version, Hash: m.ConfigHash, LoadedAt: s.Config.LoadedAt, Result: ResultOK},
 		ClockOffsetS: int64(m.ClockOffset / time.Second),
 	}
@@ -146,8 +188,8 @@ func newMember(m cluster.Member, s Status) Member {
 	return row
 }
 
-// majorityHash returns the hash of the configuration that most members run. If two are equally common, it is the one that
-// was loaded first, as far as the statuses say.
+// majorityHash returns the hash of the configuration that most members run. If two are equally common, it is the one
+// that was loaded first, as far as the statuses say.
 func majorityHash(members []cluster.Member, statuses map[string]Status) string {
 	count, loadedAt := map[string]int{}, map[string]time.Time{}
 	for _, m := range members {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/cluster"
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 )
@@ -18,17 +19,20 @@ func TestMajorityHash(t *testing.T) {
 	t.Parallel()
 	f := func(want string, hashes ...string) {
 		t.Helper()
-		var members []cluster.Member
-		statuses := map[string]Status{}
-		for i, hash := range hashes {
-			members = append(members, cluster.Member{Name: fmt.Sprint(i), Meta: cluster.Meta{ConfigHash: hash}})
-			statuses[fmt.Sprint(i)] = Status{Config: ConfigStatus{LoadedAt: new(time.Unix(int64(1000+i), 0))}}
-		}
-		for range 20 { // the order of a map is random
-			if got := majorityHash(members, statuses); got != want {
-				t.Fatalf("%q: got %q, want %q", hashes, got, want)
+		t.Run(testutil.CaseName(hashes), func(t *testing.T) {
+			t.Helper()
+			var members []cluster.Member
+			statuses := map[string]Status{}
+			for i, hash := range hashes {
+				members = append(members, cluster.Member{Name: fmt.Sprint(i), Meta: cluster.Meta{ConfigHash: hash}})
+				statuses[fmt.Sprint(i)] = Status{Config: ConfigStatus{LoadedAt: new(time.Unix(int64(1000+i), 0))}}
 			}
-		}
+			for range 20 { // the order of a map is random
+				if got := majorityHash(members, statuses); got != want {
+					t.Fatalf("%q: got %q, want %q", hashes, got, want)
+				}
+			}
+		})
 	}
 	f("")
 	f("", "")
@@ -43,9 +47,12 @@ func TestUpstreamsOfRoute(t *testing.T) {
 	t.Parallel()
 	f := func(c proxy.UpstreamConfig, want ...string) {
 		t.Helper()
-		if got := upstreamHosts(&config.Route{UpstreamConfig: c}); got == nil || !slices.Equal(got, want) {
-			t.Errorf("got %q, want %q", got, want)
-		}
+		t.Run(testutil.CaseName(want), func(t *testing.T) {
+			t.Helper()
+			if got := upstreamHosts(&config.Route{UpstreamConfig: c}); got == nil || !slices.Equal(got, want) {
+				t.Errorf("got %q, want %q", got, want)
+			}
+		})
 	}
 	f(proxy.UpstreamConfig{}) // the gateway responds itself
 	f(proxy.UpstreamConfig{URL: "http://users:8080/v1"}, "users:8080")

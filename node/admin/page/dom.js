@@ -1,5 +1,7 @@
 // Helpers for the DOM. Elements are changed in place, so that focus and selection survive the
-// update of every second.
+// update that arrives every second.
+
+export const byId = (id) => document.getElementById(id);
 
 /** Makes an element; children are nodes or text. */
 export function el(name, attributes = {}, ...children) {
@@ -7,6 +9,10 @@ export function el(name, attributes = {}, ...children) {
   for (const [key, value] of Object.entries(attributes)) node.setAttribute(key, value);
   node.append(...children);
   return node;
+}
+
+export function button(label, onclick = null, className = "") {
+  return Object.assign(el("button", { type: "button", class: className }, label), { onclick });
 }
 
 /** Sets the text of an element if it has changed. */
@@ -28,16 +34,17 @@ export function attribute(node, name, value) {
 export function each(parent, items, key, make, fill) {
   const known = parent.made ?? new Map();
   const next = new Map();
+  const kept = new Set(items.map(key));
+  for (const [name, node] of known) if (!kept.has(name)) node.remove(); // first, because a child that is moved loses the focus
   let place = parent.firstElementChild;
   for (const item of items) {
     const name = key(item);
-    const node = known.get(name) ?? make(item);
+    const node = next.get(name) ?? known.get(name) ?? make(item);
     if (node === place) place = place.nextElementSibling;
     else parent.insertBefore(node, place);
     next.set(name, node);
     fill(node, item);
   }
-  for (const [name, node] of known) if (next.get(name) !== node) node.remove();
   parent.made = next;
 }
 
@@ -47,6 +54,13 @@ export function each(parent, items, key, make, fill) {
  */
 export function cell(label, className = "") {
   return el("td", { role: "cell", "data-label": label, class: className });
+}
+
+/** Makes a table cell with content. */
+export function cellOf(label, className, ...children) {
+  const td = cell(label, className);
+  td.append(...children);
+  return td;
 }
 
 /** Shows a state with a symbol, a word and a color, so that it can be read without colors. */

@@ -1,4 +1,4 @@
-// Formats numbers and times. A figure that is null has not arrived.
+// Formats numbers and times. A null value has not arrived yet.
 
 const whole = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 const fine = new Intl.NumberFormat("en", { maximumSignificantDigits: 3 });
@@ -27,3 +27,12 @@ export const between = (from, to) => (Date.parse(to) - Date.parse(from)) / 1000;
 
 /** The local time of day. */
 export const clock = (at) => new Date(at).toLocaleTimeString("en-GB");
+
+/** How long ago something has happened. */
+export const ago = (at, now) => (between(at, now) < 2 ? "just now" : `${duration(between(at, now))} ago`);
+
+/** A count with its noun. */
+export const plural = (n, noun) => `${count(n)} ${noun}${n === 1 ? "" : "s"}`;
+
+/** What a limit allows, with separators in large numbers. */
+export const allowance = (limit) => limit.about.replace(/(?<=^| )\d{4,}\b/g, (digits) => count(Number(digits)));

@@ -1,31 +1,33 @@
 // The table of members.
-import { attribute, badge, cell, draw, each, el, sparkline, text } from "./dom.js";
-import { count, duration, measure } from "./format.js";
+import { attribute, badge, byId, cell, cellOf, draw, each, el, sparkline, text } from "./dom.js";
+import { ago, count, duration, measure } from "./format.js";
 
 export function members(state) {
-  each(document.getElementById("members"), state.members, (m) => m.name, row, (tr, m) => fill(tr.parts, m, state));
+  each(byId("members"), [...state.lost_members, ...state.members], (m) => `${m.name} ${m.since}`, (m) => (m.since ? lostRow(m) : row(m)),
+    (tr, m) => (m.since ? text(tr.lastElementChild, `stopped answering ${ago(m.since, state.now)}`) : fill(tr.parts, m, state)));
+}
+
+function lostRow(m) {
+  return el("tr", { role: "row", class: "down", "data-name": m.name },
+    el("th", { scope: "row", role: "rowheader" }, el("b", {}, m.name), el("small", {}, m.address)),
+    cellOf("State", "", el("span", { class: "badge error" }, "✕ lost")), el("td", { role: "cell", colspan: 6 }));
 }
 
 function row(m) {
   const parts = {
     name: el("b", {}), self: el("span", { class: "self" }), address: el("small"),
     state: el("span"), health: el("small"),
-    config: el("code"), version: el("small"), drift: el("span"),
+    config: el("code"), drift: el("span"),
     rps: el("span"), rpsLine: sparkline(), p99: el("span"), p99Line: sparkline(),
     limited: cell("429/s", "number"), failed: cell("5xx/s", "number"), up: cell("Up", "number"),
   };
   const name = el("th", { scope: "row", role: "rowheader", "data-label": "Node" });
   name.append(parts.name, " ", parts.self, parts.address);
-  const of = (label, className, ...children) => {
-    const td = cell(label, className);
-    td.append(...children);
-    return td;
-  };
   const tr = el("tr", { role: "row", "data-name": m.name }, name,
-    of("State", "", parts.state, parts.health),
-    of("Configuration", "config", parts.config, " ", parts.version, parts.drift),
-    of("Requests/s", "number lined", parts.rpsLine, parts.rps),
-    of("p99 ms", "number lined", parts.p99Line, parts.p99),
+    cellOf("State", "", parts.state, parts.health),
+    cellOf("Configuration", "config", parts.config, parts.drift),
+    cellOf("Requests/s", "number lined", parts.rpsLine, parts.rps),
+    cellOf("p99 ms", "number lined", parts.p99Line, parts.p99),
     parts.limited, parts.failed, parts.up);
   tr.parts = parts;
   return tr;
@@ -38,7 +40,6 @@ function fill(parts, m, state) {
   mode(parts.state, m, state);
   text(parts.health, m.health_score > 0 ? "slow gossip" : "");
   text(parts.config, m.config.hash.slice(0, 8));
-  text(parts.version, m.config.version === null ? "" : `v${m.config.version}`);
   drift(parts.drift, m);
   text(parts.rps, count(m.rps));
   draw(parts.rpsLine, m.history.rps ?? []);

@@ -1,24 +1,31 @@
 // The cluster page. Each state that arrives updates the whole page.
-import { attribute, each, el, text } from "./dom.js";
-import { between, clock, count, duration, measure } from "./format.js";
+import { attribute, byId, each, el, text } from "./dom.js";
+import { between, clock, count, duration, measure, plural } from "./format.js";
+import { actionButtons } from "./actions.js";
 import { changes, keys } from "./administration.js";
-import { breakers } from "./breakers.js";
+import { redraw } from "./lists.js";
 import { members } from "./members.js";
+import { overload } from "./overload.js";
+import { problems } from "./problems.js";
+import { refusals } from "./refusals.js";
+import { route } from "./route.js";
 import { callers, decisions, routes } from "./routes.js";
 import { listen } from "./stream.js";
+import { linkBackends, upstreams } from "./upstreams.js";
 
-const byId = (id) => document.getElementById(id);
 const sum = (list, of) => list.reduce((total, x) => total + of(x), 0);
 
 /** The numbers at the top: name, value, and whether it is a problem. */
 function figures(state) {
   const configs = new Set(state.members.map((m) => m.config.hash).filter(Boolean)).size;
-  const open = state.breakers.filter((b) => b.state === "open" || b.state === "half_open").length;
+  const open = state.breakers.filter((b) => b.state === "open" || b.state === "half_open" || (b.by?.length && !b.override)).length;
   const local = state.redis.configured && state.redis.members_local > 0;
   const failed = sum(state.members, (m) => m.errors_5xx);
   const silent = state.members.filter((m) => m.uptime_s === null).length;
+  const live = state.members.length;
+  const known = live + state.lost_members.length;
   return [
-    ["Members", silent > 0 ? `${count(state.members.length)}, ${silent} without status` : count(state.members.length), silent > 0],
+    ["Members", `${live}${known > live ? ` of ${known}` : ""}${silent > 0 ? `, ${silent} without status` : ""}`, known > live || silent > 0],
     ["Requests/s", count(sum(state.members, (m) => m.rps)), false],
     ["Worst p99", `${measure(Math.max(0, ...state.members.map((m) => m.p99_ms)))} ms`, false],
     ["429/s", count(sum(state.members, (m) => m.responses_429)), false],
@@ -85,26 +92,39 @@ function pushes(state) {
 }
 
 function title(state) {
-  const problems = figures(state).filter(([, , problem]) => problem).length;
-  document.title = `${problems > 0 ? "▲ " : ""}Gateway cluster, ${state.members.length} members`;
+  const n = state.problems.length;
+  document.title = `${n > 0 ? `▲ ${plural(n, "problem")} · ` : ""}Gateway cluster, ${plural(state.members.length, "member")}`;
 }
 
+let latest = null; // the arguments of draw
+
 function show(state, me) {
+  linkBackends(state);
+  latest = [state, me];
   link("live", "● live");
+  title(state);
+  draw(state, me);
+}
+
+function draw(state, me) {
   text(byId("self"), `seen from ${state.self}${me.name ? ` by ${me.name} (${me.role})` : ""}`);
   byId("logout").hidden = me.method !== "cookie";
-  title(state);
+  problems(state);
   warnings(state);
   summary(state);
   members(state);
-  breakers(state, me);
+  overload(state);
+  upstreams(state, me);
   routes(state);
+  route(state);
+  refusals(state);
   keys(state);
   changes(state);
   callers(state);
   decisions(state);
   pushes(state);
   events(state);
+  actionButtons(state, me);
 }
 
 /** Shows the state of the connection. Screen readers read it only when it changes. */
@@ -125,4 +145,7 @@ function lost(since, why) {
   document.title = "✕ Gateway cluster, disconnected";
 }
 
+document.addEventListener("redraw", () => latest && draw(...latest));
+byId("filter").addEventListener("input", redraw);
+addEventListener("resize", redraw);
 listen(show, lost);

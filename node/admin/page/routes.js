@@ -1,22 +1,32 @@
 // The table of routes with their limits, and where the limits are decided.
-import { attribute, cell, each, el, text } from "./dom.js";
-import { count, percent } from "./format.js";
+import { openAction } from "./actions.js";
+import { attribute, button, byId, cell, each, el, text } from "./dom.js";
+import { allowance, count, percent } from "./format.js";
+import { visible } from "./lists.js";
+import { access, openRoute } from "./route.js";
+import { isDown } from "./upstreams.js";
 
-const byId = (id) => document.getElementById(id);
+/** Failing routes come first, then those with requests. Ties keep their file order, so that rows stay in place. */
+const rank = (r) => ({ "5xx": -3, "4xx": -2 })[r.failing] ?? (r.backends.some(isDown) ? -1 : r.recent ? 0 : 1);
+const texts = (r) => [r.route, `routes[${r.index}]`, r.paths, r.hosts, r.methods, r.upstreams, r.backends.map((b) => b.backend), access(r), r.failing];
 
-/** The global limit and the plans come first, because they hold for all routes together. */
+/** Below the routes are the requests without a route, and the limits that hold for all routes together. */
 export function routes(state) {
-  const shared = state.plans.map((p) => ({ route: `plan ${p.plan}`, limits: p.limits }));
-  if (state.global_rate_limit) shared.unshift({ route: "all routes", limits: [state.global_rate_limit] });
-  const all = [...shared.map((s) => ({ ...s, upstreams: [], methods: [], auth: "none", rps: null })), ...state.routes];
-  each(byId("routes"), [{ key: "head" }, ...all.map((r, i) => ({ ...r, key: `${i} ${r.route} ${r.limits.length}` }))], (r) => r.key, group, fill);
+  const others = [
+    { route: "unmatched", note: "requests without a route", ...state.unmatched },
+    state.global_rate_limit && { route: "all routes", limits: [state.global_rate_limit] },
+    ...state.plans.map((p) => ({ route: `plan ${p.plan}`, limits: p.limits })),
+  ].filter(Boolean).map((r) => ({ upstreams: [], backends: [], methods: [], limits: [], rps: null, ...r }));
+  const shown = visible("routes", state.routes.map((r, index) => ({ ...r, index })), texts, rank);
+  each(byId("routes"), [{ key: "head" }, ...shown, ...others], (r) => r.key ?? `${r.index} ${r.route} ${r.limits.length}`, group, fill);
 }
 
 /** The users, addresses and values that are closest to a limit. */
 export function callers(state) {
   byId("callers-section").hidden = state.callers.length === 0;
   each(byId("callers"), state.callers, (c) => `${c.limit} ${c.key}`, (c) => {
-    return el("tr", {}, el("th", { scope: "row" }, c.key, el("small", {}, c.limit)), el("td", {}, bar()), el("td", { class: "number" }));
+    const name = button(c.key || "everybody", () => openAction("caller", c, true), "plain");
+    return el("tr", {}, el("th", { scope: "row" }, name, el("small", {}, c.limit)), el("td", {}, bar()), el("td", { class: "number" }));
   }, (tr, c) => {
     fillBar(tr.querySelector(".bar"), c.used);
     text(tr.lastElementChild, percent(c.used));
@@ -28,9 +38,10 @@ function group(r) {
   if (r.key === "head") return byId("routes").tHead;
   const lines = Math.max(r.limits.length, 1);
   const body = el("tbody", { role: "rowgroup", "data-route": r.route });
-  const parts = { about: el("small"), rps: cell("Requests/s", "number"), failed: cell("5xx/s", "number"), limits: [] };
-  const first = [el("th", { scope: "rowgroup", role: "rowheader", rowspan: lines, "data-label": "Route" }, el("b", {}, r.route), parts.about), parts.rps, parts.failed];
-  parts.rps.rowSpan = parts.failed.rowSpan = lines;
+  const parts = { note: el("span", { class: "badge warn" }), about: el("small"), rps: cell("Requests/s", "number"), refused: cell("4xx", "number"), failed: cell("5xx", "number"), limits: [] };
+  const name = r.index === undefined ? r.route : button(r.route, () => openRoute(r.index), "plain");
+  const first = [el("th", { scope: "rowgroup", role: "rowheader", "data-label": "Route" }, name, " ", parts.note, parts.about), parts.rps, parts.refused, parts.failed];
+  for (const td of first) td.rowSpan = lines;
   for (let i = 0; i < lines; i++) {
     const limit = { about: cell("Limit", "limit"), bar: bar(), denied: cell("Denied/s", "number") };
     parts.limits.push(limit);
@@ -45,22 +56,26 @@ function group(r) {
 function fill(body, r) {
   if (!body.parts) return;
   const { parts } = body;
-  text(parts.about, [r.methods.join(" "), { required: "with token", optional: "token optional" }[r.auth], r.upstreams.length > 0 && `→ ${r.upstreams.join(", ")}`,
+  attribute(body, "class", r.failing ? "down" : r.index === undefined ? "shared" : null);
+  text(parts.about, [r.note, r.methods.join(" "), ...access(r), r.upstreams.length > 0 && `→\u00a0${r.upstreams.join(", ")}`,
     r.rps > 0 && r.cache_hit_ratio !== undefined && `${percent(r.cache_hit_ratio)} from the cache`].filter(Boolean).join(" · "));
+  text(parts.note, r.backends.some(isDown) ? "▲ backend down" : "");
   text(parts.rps, r.rps === null ? "" : count(r.rps));
-  text(parts.failed, r.rps === null ? "" : count(r.errors_5xx));
-  attribute(parts.failed, "class", r.errors_5xx > 0 ? "number error" : "number");
+  for (const [td, n, severity] of [[parts.refused, r.recent?.responses_4xx, "warn"], [parts.failed, r.recent?.errors_5xx, "error"]]) {
+    const share = n / r.recent?.requests;
+    text(td, r.rps === null ? "" : !n ? "–" : share < 0.01 ? "< 1 %" : percent(share));
+    attribute(td, "class", n > 0 ? `number ${severity}` : "number");
+  }
   parts.limits.forEach((line, i) => fillLimit(line, r.limits[i]));
 }
 
 function fillLimit(line, l) {
   if (!l) {
-    text(line.about, "no limit");
     line.bar.hidden = true;
     return;
   }
   const kind = [l.strict && "strict", l.shadow && "shadow, denies nothing", l.name, l.waiting > 0 && `${count(l.waiting)} waiting`].filter(Boolean).join(", ");
-  text(line.about, `${l.about}${kind ? ` (${kind})` : ""}`);
+  text(line.about, `${allowance(l)}${kind ? ` (${kind})` : ""}`);
   fillBar(line.bar, l.used);
   text(line.denied, count(l.denied));
   attribute(line.denied, "class", l.denied > 0 ? "number warn" : "number");

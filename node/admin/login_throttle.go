@@ -1,0 +1,61 @@
+package admin
+
+import (
+	"hash/maphash"
+	"net/http"
+	"net/netip"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/auth/clientip"
+)
+
+// failureDelay is the time between a failed attempt and the next token check for the same address.
+const failureDelay = 50 * time.Millisecond
+
+// loginThrottle slows down brute-force attacks on the admin token. After a wrong token, the next one from the same
+// address is checked a moment later. It is never rejected unchecked, because the operator can have the same address as
+// the attacker.
+type loginThrottle struct {
+	seed  maphash.Seed
+	locks [256]chan struct{} // striped by address; each is full while other attempts must wait
+}
+
+func newLoginThrottle() *loginThrottle {
+	t := &loginThrottle{seed: maphash.MakeSeed()}
+	for i := range t.locks {
+		t.locks[i] = make(chan struct{}, 1)
+	}
+	return t
+}
+
+// lockFor returns the lock that serializes the attempts from an address.
+func (t *loginThrottle) lockFor(client netip.Addr) chan struct{} {
+	return t.locks[maphash.Comparable(t.seed, client)%uint64(len(t.locks))]
+}
+
+// checkToken returns the account of a token, or nil.
+func (a *authenticator) checkToken(r *http.Request, given string) *tokenAccount {
+	lock := a.throttle.lockFor(clientAddr(r.RemoteAddr))
+	select {
+	case lock <- struct{}{}:
+	case <-r.Context().Done(): // the client has disconnected
+		return nil
+	}
+	if account := a.accounts().withToken(given); account != nil {
+		<-lock
+		return account
+	}
+	time.AfterFunc(failureDelay, func() { <-lock }) // even if the client does not wait for the response
+	a.log.Warn().Str("peer", r.RemoteAddr).Msg("wrong admin token")
+	return nil
+}
+
+// clientAddr returns the address under which a client is counted. The addresses of an IPv6 network count as one.
+func clientAddr(remote string) netip.Addr {
+	client, _ := netip.ParseAddrPort(remote) // package net has written it
+	addr := client.Addr().Unmap()
+	if network, err := addr.Prefix(clientip.DefaultIPv6Prefix); err == nil {
+		return network.Addr()
+	}
+	return addr // IPv4
+}

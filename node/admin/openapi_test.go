@@ -1,0 +1,58 @@
+package admin
+
+import (
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"go.yaml.in/yaml/v3"
+)
+
+// The source is read because a ServeMux cannot list its patterns. Package adminapi checks requests and responses.
+func TestEveryEndpointIsInTheOpenAPIDocument(t *testing.T) {
+	t.Parallel()
+	const file = "../adminapi/openapi.yaml"
+	read := func(name string) string {
+		text, err := os.ReadFile(name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return string(text)
+	}
+	var doc struct{ Paths map[string]map[string]any }
+	if err := yaml.Unmarshal([]byte(read(file)), &doc); err != nil {
+		t.Fatal(err)
+	}
+	roles := map[string]any{}
+	for path, item := range doc.Paths {
+		for method, value := range item {
+			if operation, ok := value.(map[string]any); ok {
+				roles[strings.ToUpper(method)+" "+path] = operation["x-role"]
+			}
+		}
+	}
+	notAPI := regexp.MustCompile(` /(login|logout|\{\$\}|debug/pprof/.*)$`)
+	registers := regexp.MustCompile(`\((?:(\w+), )?"([A-Z]+ /\S*)"`)
+	for _, match := range registers.FindAllStringSubmatch(read("admin.go"), -1) {
+		role, pattern := strings.ToLower(match[1]), match[2]
+		if roles[pattern] != role && !notAPI.MatchString(pattern) {
+			t.Errorf("%s must have %s with x-role: %s, got %v", file, pattern, role, roles[pattern])
+		}
+		delete(roles, pattern)
+	}
+	for pattern := range roles {
+		t.Errorf("%s has %s, which has no handler", file, pattern)
+	}
+
+	sources, _ := filepath.Glob("*.go")
+	readsParameter := regexp.MustCompile(`(?:queryFlag\(r, |[qQ]uery(?:\(\))?\.Get\()"(\w+)"`)
+	for _, source := range sources {
+		for _, match := range readsParameter.FindAllStringSubmatch(read(source), -1) {
+			if !regexp.MustCompile(`name: ` + match[1] + `,?\s+in: query`).MatchString(read(file)) {
+				t.Errorf("%s lacks the query parameter %s, which %s reads", file, match[1], source)
+			}
+		}
+	}
+}

@@ -1,0 +1,106 @@
+// The table of backends with their health, their circuit breakers and the buttons that override these.
+import { call, may } from "./api.js";
+import { attribute, badge, byId, cellOf, each, el, text } from "./dom.js";
+import { ago, between, clock, count, duration } from "./format.js";
+import { visible } from "./lists.js";
+
+const healths = {
+  healthy: ["ok", "●", "healthy"], unknown: ["info", "○", "not checked"],
+  unhealthy: ["error", "✕", "unhealthy"], unreachable: ["error", "✕", "unreachable"], unresolved: ["error", "✕", "no address"],
+};
+const states = {
+  closed: ["info", "●", "closed"], suspect: ["warn", "▲", "suspect"],
+  half_open: ["warn", "◐", "half open"], open: ["error", "✕", "open"],
+};
+const labels = { open: "Open", closed: "Close", auto: "Auto" };
+const isOpen = (b) => b.state === "open" || b.state === "half_open";
+export const isDown = (b) => Boolean(b.down_on) || isOpen(b);
+const rank = (b) => (isDown(b) ? -2 : b.override || b.state === "suspect" ? -1 : 0);
+
+export const healthOf = (b) => (isOpen(b) ? "breaker open" : (healths[b.health] ?? healths.unknown)[2]);
+
+/** Adds its breaker and its routes to each backend of a state, and its backends to each route. */
+export function linkBackends(state) {
+  const all = new Map(state.backends.map((b) => [b.backend, b]));
+  for (const b of state.breakers) all.set(b.backend, { ...all.get(b.backend), ...b });
+  state.backends = [...all.values()].map((b) => ({ ...b, routes: [] }));
+  // A backend is [scheme://]host:port[/address], and the upstream of a route is host[:port][ (backup)].
+  const hostOf = (name) => name.replace(/^\w+:\/\//, "").split(/[/ ]/)[0].replace(/:(80|443)$/, "").toLowerCase();
+  const byHost = Map.groupBy(state.backends, (b) => hostOf(b.backend));
+  for (const r of state.routes) {
+    r.backends = r.upstreams.flatMap((upstream) => byHost.get(hostOf(upstream)) ?? []);
+    for (const b of r.backends) b.routes.push(r.route);
+  }
+}
+
+export function upstreams(state, me) {
+  const writable = may(me, "operator");
+  byId("hold").hidden = !writable;
+  byId("read-only").hidden = writable;
+  text(byId("read-only"), me.method === "open" ? "Read-only: set admin.token to override breakers from here." : "Overrides need the role operator.");
+  const shown = visible("breakers", state.backends, (b) => [b.backend, b.routes, b.health, b.state], rank);
+  each(byId("breakers"), shown, (b) => b.backend, row, (tr, b) => {
+    attribute(tr, "class", isDown(b) ? "down" : null);
+    fill(tr.parts, b, state, writable && Boolean(b.state));
+  });
+}
+
+function row(b) {
+  const parts = {
+    health: el("span"), downOn: el("small"), error: el("span"), errorAt: el("small"), state: el("span"), since: el("small"), probe: el("small"),
+    routes: el("small"), forced: el("small"), cached: el("small"), buttons: {},
+  };
+  const group = el("div", { class: "buttons", role: "group", "aria-label": `Override the breaker of ${b.backend}` });
+  for (const mode of ["open", "closed", "auto"]) {
+    const button = el("button", { type: "button", "data-mode": mode, "aria-label": `${labels[mode]} ${b.backend}` }, labels[mode]);
+    button.addEventListener("click", () => override(b.backend, mode));
+    parts.buttons[mode] = button;
+    group.append(button);
+  }
+  const tr = el("tr", { role: "row", "data-backend": b.backend }, el("th", { scope: "row", role: "rowheader", "data-label": "Backend" }, b.backend, parts.routes, parts.cached),
+    cellOf("Health", "half", parts.health, parts.downOn), cellOf("Breaker", "half", parts.state, parts.since, parts.probe),
+    cellOf("", "", parts.error, parts.errorAt), cellOf("Override", "override", group, parts.forced));
+  tr.parts = parts;
+  return tr;
+}
+
+function fill(parts, b, state, writable) {
+  badge(parts.state, ...(states[b.state] ?? ["info", "–", ""]));
+  badge(parts.health, ...(healths[b.health] ?? healths.unknown));
+  const names = (list) => (list.length >= state.members.length ? "all members" : list.length > 2 ? `${list.length} members` : list.join(", "));
+  text(parts.routes, b.routes.length > 1 ? `${b.routes[0]} and ${count(b.routes.length - 1)} more` : b.routes[0] ?? "");
+  text(parts.downOn, b.down_on ? `on ${names(b.down_on)}` : "");
+  text(parts.error, b.last_error ?? "");
+  text(parts.errorAt, b.last_error ? ago(b.last_error_at, state.now) : "");
+  text(parts.cached, b.from_cache ? `${count(b.from_cache.requests)} requests answered from the cache since ${clock(b.from_cache.since).slice(0, 5)}` : "");
+  text(parts.since, b.since && b.state !== "closed" ? `for ${duration(between(b.since, state.now))}${b.by.length > 0 ? `, by ${names(b.by)}` : ""}` : "");
+  text(parts.probe, b.next_probe ? `next probe ${inTime(between(state.now, b.next_probe))}` : "");
+  const forced = b.override?.state ?? "auto";
+  for (const [mode, button] of Object.entries(parts.buttons)) {
+    attribute(button, "aria-pressed", mode === forced ? "true" : "false");
+    button.disabled = !writable;
+  }
+  text(parts.forced, b.override ? `forced ${forced} for ${duration(between(state.now, b.override.until))} more, by ${b.override.by}` : "");
+}
+
+const inTime = (seconds) => (seconds <= 0 ? "due" : `in ${duration(seconds)}`);
+
+/** Overrides a breaker and shows the result. */
+async function override(backend, mode) {
+  const seconds = Number(byId("hold-for").value);
+  const body = mode === "auto" ? { backend, state: mode } : { backend, state: mode, for_s: seconds };
+  showMessage("", `setting ${backend} to ${mode}`);
+  try {
+    const result = mode === "auto" ? "is no longer overridden" : `is forced ${mode} for ${duration(seconds)}`;
+    const { unconfirmed } = await call("POST", "cluster/breakers", body);
+    if (unconfirmed) showMessage("error", `▲ ${backend} ${result}, but ${unconfirmed.join(", ")} did not confirm it yet`);
+    else showMessage("ok", `● ${backend} ${result} on all members`);
+  } catch (error) {
+    showMessage("error", `▲ ${backend} was not changed: ${error.message}`);
+  }
+}
+
+function showMessage(severity, message) {
+  attribute(byId("message"), "class", `message ${severity}`);
+  text(byId("message"), message);
+}

@@ -1,0 +1,245 @@
+package adminapi_test
+
+import (
+	"encoding/json"
+	"io"
+	"net/http"
+	"net/url"
+	"strings"
+	"testing"
+
+	"github.com/getkin/kin-openapi/openapi3"
+	"github.com/getkin/kin-openapi/openapi3filter"
+	"github.com/getkin/kin-openapi/routers"
+	"github.com/getkin/kin-openapi/routers/gorillamux"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+)
+
+// example stands for the example of the request body in the document.
+const example = "example"
+
+// Package admin checks the other direction, that each handler has an operation with its role.
+func TestResponsesMatchTheDocument(t *testing.T) {
+	t.Parallel()
+	upstream := harness.StartUpstream(t)
+	config := harness.Config{
+		Token: "a-token-for-the-test", Redis: harness.StartRedis(t).Addr, Global: "rps: 1000",
+		More: "plans: {default: [{quota: 10, per: day}], pro: [{quota: 100, per: day}]}",
+		Routes: []string{
+			`path: "/items/*", upstream: "` + upstream.URL + `", cache: {}, overload: {}, auth_optional: true, ` +
+				`rate_limit: {name: items, rate: 1, per: day}`,
+		},
+	}
+	n := harness.Start(t, config.YAML())
+	n.Token = config.Token
+	harness.WaitForRedis(t, n)
+	n.Get("/items/1")
+	n.Get("/items/1") // is refused
+	config.Global = "rps: 2000"
+
+	c := newChecker(t, n)
+	c.call("GET /api/openapi.json", "", 200)
+	c.call("GET /whoami", "", 200)
+	c.call("GET /config", "", 200)
+	c.call("GET /events", "", 200)
+	c.call("GET /refusals", "", 200)
+	c.call("GET /routes/0", "", 200)
+	c.call("GET /routes/9", "", 404)
+
+	c.call("POST /cluster/diff", config.YAML(), 200)
+	c.call("POST /cluster/diff", "routes: 1", 409)
+	c.call("POST /cluster/rollback", "", 409)
+	c.call("POST /cluster/config?force=false&allow_minority=true", config.YAML(), 200)
+	c.call("POST /cluster/config", "routes: 1", 409)
+	c.call("POST /cluster/config?force=perhaps", "", 400)
+	c.call("POST /cluster/rollback", "", 200)
+
+	c.call("POST /cluster/breakers", `{"backend": "`+upstream.Addr+`", "state": "open", "for_s": 600}`, 200)
+	c.call("POST /cluster/breakers", example, 404)
+	c.call("POST /cluster/breakers", `{}`, 400)
+	c.call("POST /cluster/breakers", strings.Repeat(" ", 4097), 413)
+
+	c.call("POST /route", example, 200)
+	c.call("POST /route", `{"url": "/other", "headers": {"Accept": "text/html"}, "ip": "10.0.0.1"}`, 200)
+	c.call("POST /route", `{}`, 400)
+
+	c.call("GET /limits/items?key=127.0.0.1", "", 200)
+	c.call("GET /limits/items", "", 400)
+	c.call("GET /limits/other", "", 404)
+	c.call("POST /limits/items?key=127.0.0.1", example, 200)
+
+	c.call("POST /cache/purge", example, 200)
+	for _, body := range []string{`{"route": "/items/*"}`, `{"tag": "a"}`, `{"tags": ["a"]}`, `{"all": true}`} {
+		c.call("POST /cache/purge", body, 200)
+	}
+	c.call("POST /cache/purge", `{}`, 400)
+
+	c.call("GET /auth/revocations", "", 200)
+	c.call("POST /auth/revocations", example, 200)
+	c.call("POST /auth/revocations", `{"jti": "1", "exp": 0}`, 200)
+	c.call("POST /auth/revocations", `{}`, 400)
+	c.call("GET /auth/revocations", "", 200)
+	c.call("DELETE /auth/revocations", example, 200)
+	c.call("DELETE /auth/revocations", example, 404)
+
+	c.call("POST /keys", example, 201)
+	c.call("POST /keys", example, 409)
+	c.call("POST /keys", `{"name": "other", "expires_at": "2100-01-31T00:00:00Z"}`, 201)
+	c.call("GET /keys?after=a&limit=1", "", 200)
+	c.call("GET /keys?limit=0", "", 400)
+	c.call("PATCH /keys/shop", example, 200)
+	c.call("PATCH /keys/other", `{"scope": "a", "expires_at": null}`, 200)
+	c.call("POST /keys/shop/rotate", example, 200)
+	c.call("DELETE /keys/shop", "", 200)
+	c.call("DELETE /keys/shop", "", 404)
+
+	c.call("GET /cluster", "", 200) // last, when its lists have entries
+
+	n.Token = ""
+	for path, item := range c.doc.Paths.Map() {
+		for method, operation := range item.Operations() {
+			c.call(method+" "+path, "", 401)
+			if !c.succeeded[operation] {
+				t.Errorf("this test has no successful request for %s %s", method, path)
+			}
+		}
+	}
+}
+
+func TestChangesThatAreNotDurableMatchTheDocument(t *testing.T) {
+	t.Parallel()
+	config := harness.Config{Token: "a-token-for-the-test", Routes: []string{`path: "/", respond: {body: hello}`}}
+	n := harness.Start(t, config.YAML())
+	n.Token = config.Token
+	c := newChecker(t, n)
+	c.call("POST /cache/purge", example, 202)
+	c.call("POST /auth/revocations", example, 202)
+	c.call("DELETE /auth/revocations", example, 202)
+	c.call("POST /keys", example, 202)
+	c.call("PATCH /keys/shop", example, 202)
+	c.call("POST /keys/shop/rotate", example, 202)
+	c.call("DELETE /keys/shop", "", 202)
+}
+
+// checker compares requests and responses with the document that a node serves.
+type checker struct {
+	t         *testing.T
+	node      *harness.Node
+	doc       *openapi3.T
+	router    routers.Router
+	succeeded map[*openapi3.Operation]bool
+}
+
+func newChecker(t *testing.T, n *harness.Node) *checker {
+	t.Helper()
+	doc, err := openapi3.NewLoader().LoadFromData([]byte(n.AdminRequest("GET", "/api/openapi.json", "").Body))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := doc.Validate(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	server, err := (&url.URL{Scheme: "http", Host: n.Admin, Path: "/api/openapi.json"}).Parse(doc.Servers[0].URL)
+	if err != nil {
+		t.Fatal(err)
+	}
+	doc.Servers[0].URL = server.String()
+	router, err := gorillamux.NewRouter(doc)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return &checker{t: t, node: n, doc: doc, router: router, succeeded: map[*openapi3.Operation]bool{}}
+}
+
+// call sends a request such as "GET /keys". The response must match the document, and so must a request that succeeds.
+func (c *checker) call(request, body string, status int) {
+	t := c.t
+	t.Helper()
+	check := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatalf("%s: %v", request, err)
+		}
+	}
+	method, target, _ := strings.Cut(request, " ")
+	req, err := http.NewRequestWithContext(t.Context(), method, "http://"+c.node.Admin+target, nil)
+	check(err)
+	if c.node.Token != "" {
+		req.Header.Set("Authorization", "Bearer "+c.node.Token)
+	}
+	route, parameters, err := c.router.FindRoute(req)
+	check(err)
+	if documented := route.Operation.RequestBody; documented != nil {
+		for mediaType, content := range documented.Value.Content {
+			req.Header.Set("Content-Type", mediaType)
+			if body == example {
+				text, _ := json.Marshal(content.Example)
+				body = string(text)
+			}
+			c.checkFields(request, content, strings.NewReader(body))
+		}
+		req.Body, req.ContentLength = io.NopCloser(strings.NewReader(body)), int64(len(body))
+	}
+	options := &openapi3filter.Options{
+		IncludeResponseStatus: true, SkipSettingDefaults: true,
+		AuthenticationFunc: openapi3filter.NoopAuthenticationFunc,
+	}
+	in := &openapi3filter.RequestValidationInput{Request: req, PathParams: parameters, Route: route, Options: options}
+	if status < 300 {
+		check(openapi3filter.ValidateRequest(t.Context(), in))
+		c.succeeded[route.Operation] = true
+	}
+	resp, err := testutil.Client.Do(req)
+	check(err)
+	defer resp.Body.Close()
+	if resp.StatusCode != status {
+		text, _ := io.ReadAll(resp.Body)
+		t.Fatalf("%s: got %d %s, want %d", request, resp.StatusCode, text, status)
+	}
+	out := &openapi3filter.ResponseValidationInput{
+		RequestValidationInput: in, Status: status, Header: resp.Header, Body: resp.Body, Options: options,
+	}
+	check(openapi3filter.ValidateResponse(t.Context(), out))
+	content := route.Operation.Responses.Status(status).Value.Content.Get(resp.Header.Get("Content-Type"))
+	c.checkFields(request, content, out.Body)
+}
+
+// checkFields reports fields of a JSON body that the document lacks. Its schemas allow them, because clients must
+// accept the fields of later releases.
+func (c *checker) checkFields(request string, content *openapi3.MediaType, body io.Reader) {
+	c.t.Helper()
+	var value any
+	if content.Schema != nil && json.NewDecoder(body).Decode(&value) == nil {
+		for _, field := range unknownFields("", content.Schema.Value, value) {
+			c.t.Errorf("%s: the document lacks the field %s", request, field)
+		}
+	}
+}
+
+func unknownFields(path string, schema *openapi3.Schema, value any) (unknown []string) {
+	if list, ok := value.([]any); ok && schema.Items != nil {
+		for _, item := range list {
+			unknown = append(unknown, unknownFields(path+"[]", schema.Items.Value, item)...)
+		}
+	}
+	if schema.AdditionalProperties.Has != nil || schema.Type == nil && len(schema.AllOf) == 0 { // any value
+		return unknown
+	}
+	fields, _ := value.(map[string]any)
+	for name, field := range fields {
+		property := schema.AdditionalProperties.Schema
+		for _, part := range append(openapi3.SchemaRefs{{Value: schema}}, schema.AllOf...) {
+			if own := part.Value.Properties[name]; own != nil {
+				property = own
+			}
+		}
+		if property == nil {
+			unknown = append(unknown, path+"."+name)
+		} else {
+			unknown = append(unknown, unknownFields(path+"."+name, property.Value, field)...)
+		}
+	}
+	return unknown
+}

@@ -1,0 +1,537 @@
+# Schemas that are missing here are generated, see responseTypes in adminapi.go. Statuses must be in quotes.
+openapi: 3.0.3
+info:
+  title: Gateway admin API
+  description: |
+    Send requests to the admin port of any node; changes apply to the whole cluster.
+
+    The extension `x-role` of an operation is the lowest role that may call it: `viewer`, `operator` or `admin`.
+    A node without any admin token needs no login, and refuses all changes with 403.
+
+    A change responds with 200 or 201 only if it is durable. After a 202 it is in effect but may be lost: repeat it.
+    `unconfirmed` lists the live members that have not confirmed it yet.
+servers:
+  - url: .. # relative to this document, so that it works below the path prefix of a proxy
+security:
+  - token: []
+
+paths:
+  /cluster:
+    get:
+      operationId: getCluster
+      tags: [Cluster]
+      summary: Show problems, members, breakers, routes, limits and recent changes
+      description: Rates cover the last second. Waits up to a second for the statistics of other members.
+      x-role: viewer
+      responses:
+        "200":
+          description: The state of the cluster
+          content: {application/json: {schema: {$ref: "#/components/schemas/Cluster"}}}
+        <<: &access
+          "401": {$ref: "#/components/responses/Unauthorized"}
+          "403": {$ref: "#/components/responses/Forbidden"}
+          "421": {$ref: "#/components/responses/WrongHost"}
+
+  /events:
+    get:
+      operationId: watchCluster
+      tags: [Cluster]
+      summary: Stream the state of the cluster
+      x-role: viewer
+      responses:
+        "200":
+          description: A server-sent event every second, whose data is the response of `GET /cluster`
+          content: {text/event-stream: {}}
+        "503":
+          description: This user has too many open streams on this node
+          content: &text {text/plain: {schema: {type: string}}}
+        <<: *access
+
+  /refusals:
+    get:
+      operationId: listRefusals
+      tags: [Cluster]
+      summary: List the latest refused requests of all members, with their causes
+      description: A sample of up to 100 entries, at most five for each route and code. Waits as `GET /cluster` does.
+      x-role: viewer
+      responses:
+        "200":
+          description: The refusals, newest first
+          content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Refusal"}}}}
+        <<: *access
+
+  /cluster/breakers:
+    post:
+      operationId: overrideBreaker
+      tags: [Cluster]
+      summary: Temporarily force a circuit breaker open or closed
+      x-role: operator
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: {$ref: "#/components/schemas/Override"}
+            example: {backend: "10.0.0.5:8080", state: open, for_s: 60}
+      responses:
+        "200":
+          description: The override
+          content: &override
+            application/json:
+              schema: {allOf: [{$ref: "#/components/schemas/Override"}, {$ref: "#/components/schemas/Receipt"}]}
+        "202": {description: &notDurable "In effect, but not durable", content: *override}
+        "400": {$ref: "#/components/responses/Invalid"}
+        "404":
+          description: No route has this backend
+          content: &errors {application/problem+json: {schema: {$ref: "#/components/schemas/Errors"}}}
+        "409": {description: The override cannot be stored, content: *errors}
+        "413": {description: The body is larger than 4 KiB, content: *errors}
+        <<: *access
+
+  /config:
+    get:
+      operationId: getConfig
+      tags: [Configuration]
+      summary: Show the running configuration without its secrets
+      x-role: operator
+      responses:
+        "200":
+          description: The keys of the configuration file, with their defaults
+          content: {application/json: {schema: {type: object, additionalProperties: true}}}
+        <<: *access
+
+  /routes/{index}:
+    get:
+      operationId: getRoute
+      tags: [Configuration]
+      summary: Show the effective settings of a route, and its last five minutes on this node
+      description: A viewer gets no `settings`.
+      x-role: viewer
+      parameters:
+        - name: index
+          in: path
+          required: true
+          description: The position of the route in `GET /cluster`, from 0
+          schema: {type: integer}
+      responses:
+        "200":
+          description: The route
+          content: {application/json: {schema: {$ref: "#/components/schemas/RouteDetail"}}}
+        "404": {description: There is no such route, content: *errors}
+        <<: *access
+
+  /cluster/config:
+    post:
+      operationId: pushConfig
+      tags: [Configuration]
+      summary: Push a configuration to all members
+      x-role: admin
+      parameters:
+        - $ref: "#/components/parameters/Force"
+        - $ref: "#/components/parameters/AllowMinority"
+      requestBody:
+        description: The configuration file
+        required: true
+        content: {application/yaml: {}}
+      responses: &pushResponses
+        "200":
+          description: All members run the configuration
+          content: &push {application/json: {schema: {$ref: "#/components/schemas/Push"}}}
+        "202": {description: "Accepted, but not all members run it yet", content: *push}
+        "400": {description: A parameter is neither true nor false, content: *text}
+        "409": {description: "Not applied; `error` and `members` say why", content: *push}
+        "413": {description: The body is larger than 1 MiB, content: *text}
+        <<: *access
+
+  /cluster/diff:
+    post:
+      operationId: diffConfig
+      tags: [Configuration]
+      summary: Show what a push would change on this node
+      x-role: admin
+      requestBody:
+        description: The configuration file
+        required: true
+        content: {application/yaml: {}}
+      responses:
+        "200":
+          description: The changes, without secrets
+          content: {application/json: {schema: {$ref: "#/components/schemas/Difference"}}}
+        "409": {description: This node would reject the configuration, content: *text}
+        "413": {description: The body is larger than 1 MiB, content: *text}
+        <<: *access
+
+  /cluster/rollback:
+    post:
+      operationId: rollBackConfig
+      tags: [Configuration]
+      summary: Roll back to the configuration before the last push
+      x-role: admin
+      parameters:
+        - $ref: "#/components/parameters/Force"
+        - $ref: "#/components/parameters/AllowMinority"
+      responses: *pushResponses
+
+  /limits/{name}:
+    parameters:
+      - name: name
+        in: path
+        required: true
+        description: The `name` or `id` of a limit in `GET /cluster`
+        schema: {type: string}
+      - name: key
+        in: query
+        description: The user, address or value that is limited. Only a global limit needs none.
+        schema: {type: string}
+    get:
+      operationId: getUsage
+      tags: [Limits]
+      summary: Show what a caller has used of a limit
+      x-role: viewer
+      responses: &usageResponses
+        "200":
+          description: The bucket of the caller
+          content: {application/json: {schema: {$ref: "#/components/schemas/Usage"}}}
+        "400": {$ref: "#/components/responses/Invalid"}
+        "404": {description: There is no such limit, content: *errors}
+        <<: *access
+    post:
+      operationId: refundTokens
+      tags: [Limits]
+      summary: Refund tokens to a caller
+      x-role: operator
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [return]
+              properties:
+                return: {type: integer, format: int64, minimum: 1, maximum: 100000000000}
+            example: {return: 500}
+      responses: *usageResponses
+
+  /route:
+    post:
+      operationId: explainRequest
+      tags: [Configuration]
+      summary: Explain what this node would do with a request
+      description: Nothing is forwarded, charged or recorded. Secrets and credentials are masked.
+      x-role: viewer
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [url]
+              properties:
+                method: {type: string, default: GET}
+                url: {type: string, description: "An http or https URL, or a path"}
+                headers: {type: object, additionalProperties: {type: string}}
+                ip: {type: string, default: 192.0.2.1, description: The source address of the connection}
+                claims: {type: object, additionalProperties: {type: string}, description: The claims of a valid JWT}
+            example: {method: GET, url: "https://shop.example.com/items/1", claims: {sub: ann}}
+      responses:
+        "200":
+          description: The output of `gateway route --json`, even for a request that would be refused
+          content:
+            application/json:
+              schema:
+                allOf:
+                  - $ref: "#/components/schemas/Explanation"
+                  - type: object
+                    required: [text]
+                    properties:
+                      text: {type: string, description: The plain output of the command}
+        "400": {$ref: "#/components/responses/Invalid"}
+        <<: *access
+
+  /cache/purge:
+    post:
+      operationId: purgeCache
+      tags: [Cache]
+      summary: Remove stored responses on all nodes
+      x-role: operator
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              minProperties: 1
+              properties:
+                path: {type: string, description: "A path, or a prefix that ends with `*`"}
+                route: {type: string, description: "A `route` in `GET /cluster`"}
+                tag: {type: string, description: A value of the response header Surrogate-Key or Cache-Tag}
+                tags: {type: array, items: {type: string}, description: Responses with any of these tags}
+                all: {type: boolean}
+            example: {path: /items/*}
+      responses:
+        "200":
+          description: The responses are removed
+          content: &purged
+            application/json:
+              schema:
+                allOf:
+                  - type: object
+                    required: [removed_here]
+                    properties:
+                      removed_here: {type: integer, description: The number of URLs purged on this node}
+                  - $ref: "#/components/schemas/Receipt"
+        "202": {description: *notDurable, content: *purged}
+        "400": {$ref: "#/components/responses/Invalid"}
+        <<: *access
+
+  /auth/revocations:
+    get:
+      operationId: listRevocations
+      tags: [Revocations]
+      summary: List the revoked tokens and users
+      x-role: viewer
+      responses:
+        "200":
+          description: All revocations
+          content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Revocation"}}}}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        <<: *access
+    post:
+      operationId: revoke
+      tags: [Revocations]
+      summary: Revoke one JWT, or all JWTs issued to a user so far
+      x-role: operator
+      requestBody: &revocationRequest
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              description: Has either `jti` or `user`
+              properties:
+                jti: {type: string, description: The ID of a token}
+                user: {type: string}
+                exp: {type: integer, format: int64, description: "The expiry of the token, in Unix seconds"}
+            example: {user: alice}
+      responses:
+        "200":
+          description: The revocation
+          content: &revocation
+            application/json:
+              schema: {allOf: [{$ref: "#/components/schemas/Revocation"}, {$ref: "#/components/schemas/Receipt"}]}
+        "202": {description: *notDurable, content: *revocation}
+        "400": {$ref: "#/components/responses/Invalid"}
+        "409": {description: There are too many revocations, content: *errors}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        <<: *access
+    delete:
+      operationId: deleteRevocation
+      tags: [Revocations]
+      summary: Accept revoked tokens again
+      x-role: operator
+      requestBody: *revocationRequest
+      responses:
+        "200": {description: The deleted revocation, content: *revocation}
+        "202": {description: *notDurable, content: *revocation}
+        "400": {$ref: "#/components/responses/Invalid"}
+        "404": {description: The token or user is not revoked, content: *errors}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        <<: *access
+
+  /keys:
+    get:
+      operationId: listKeys
+      tags: [API keys]
+      summary: List the API keys, without their secrets
+      x-role: viewer
+      parameters:
+        - {name: after, in: query, description: "`next` of the previous page", schema: {type: string}}
+        - {name: limit, in: query, schema: {type: integer, minimum: 1, maximum: 1000, default: 1000}}
+      responses:
+        "200":
+          description: One page. The last one has no `next`.
+          content: {application/json: {schema: {$ref: "#/components/schemas/KeyPage"}}}
+        "400": {$ref: "#/components/responses/Invalid"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        <<: *access
+    post:
+      operationId: addKey
+      tags: [API keys]
+      summary: Create an API key
+      x-role: admin
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [name]
+              properties:
+                name: {type: string, description: "1 to 64 letters, digits and `-._`"}
+                scope: {type: string, description: "Scopes, separated by spaces"}
+                claims: {type: object, additionalProperties: {type: string}, description: "`plan` selects a plan"}
+                expires_at: {type: string, format: date-time}
+            example: {name: shop, scope: "orders:read", claims: {plan: pro}}
+      responses:
+        "201":
+          description: &shownOnce The secret is in `key`. It is shown only once.
+          content: &newKey
+            application/json:
+              schema: {allOf: [{$ref: "#/components/schemas/NewKey"}, {$ref: "#/components/schemas/Receipt"}]}
+        "202": {description: *notDurable, content: *newKey}
+        "400": {$ref: "#/components/responses/Invalid"}
+        "409": {description: "The name is taken, or there are too many keys", content: *errors}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        <<: *access
+
+  /keys/{name}:
+    parameters:
+      - $ref: "#/components/parameters/KeyName"
+    patch:
+      operationId: updateKey
+      tags: [API keys]
+      summary: Change the scope, claims or expiry of a key
+      x-role: admin
+      requestBody:
+        description: "A JSON merge patch (RFC 7396): `null` removes a claim, all claims or the expiry"
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              properties:
+                scope: {type: string, nullable: true}
+                claims: {type: object, nullable: true, additionalProperties: {type: string, nullable: true}}
+                expires_at: {type: string, format: date-time, nullable: true}
+            example: {claims: {plan: pro, team: null}}
+      responses: &keyResponses
+        "200":
+          description: The key, without its secret
+          content: &key
+            application/json:
+              schema: {allOf: [{$ref: "#/components/schemas/Key"}, {$ref: "#/components/schemas/Receipt"}]}
+        "202": {description: *notDurable, content: *key}
+        "400": {$ref: "#/components/responses/Invalid"}
+        "404": {description: There is no such key, content: *errors}
+        "409": {description: "The key is in the configuration, or there are too many keys", content: *errors}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        <<: *access
+    delete:
+      operationId: deleteKey
+      tags: [API keys]
+      summary: Delete a key
+      x-role: admin
+      responses: *keyResponses
+
+  /keys/{name}/rotate:
+    parameters:
+      - $ref: "#/components/parameters/KeyName"
+    post:
+      operationId: rotateKey
+      tags: [API keys]
+      summary: Replace the secret of a key
+      x-role: admin
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [overlap_s]
+              properties:
+                overlap_s: {type: integer, minimum: 0, maximum: 31622400, description: How long the old secret is valid}
+            example: {overlap_s: 3600}
+      responses:
+        <<: *keyResponses
+        "200": {description: *shownOnce, content: *newKey}
+        "202": {description: *notDurable, content: *newKey}
+        "409": {description: "The key has expired or is in the configuration, or there are too many", content: *errors}
+
+  /whoami:
+    get:
+      operationId: whoAmI
+      tags: [About]
+      summary: Show the name and role of the caller
+      x-role: viewer
+      responses:
+        "200":
+          description: The caller
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [name, role, method]
+                properties:
+                  name: {type: string}
+                  role: {type: string, enum: [viewer, operator, admin]}
+                  method: {type: string, description: How the caller has authenticated}
+        <<: *access
+
+  /api/openapi.json:
+    get:
+      operationId: getOpenAPI
+      tags: [About]
+      summary: Describe the admin API
+      x-role: viewer
+      responses:
+        "200":
+          description: This document
+          content: {application/json: {schema: {type: object, additionalProperties: true}}}
+        <<: *access
+
+components:
+  securitySchemes:
+    token: {type: http, scheme: bearer, description: "`admin.token`, or a token of `admin.tokens`"}
+
+  parameters:
+    KeyName: {name: name, in: path, required: true, description: The name of the key, schema: {type: string}}
+    Force:
+      name: force
+      in: query
+      description: Do not require that all live members accept the configuration
+      schema: {type: boolean}
+    AllowMinority:
+      name: allow_minority
+      in: query
+      description: Proceed even if fewer than half of the known members take part
+      schema: {type: boolean}
+
+  responses:
+    Invalid: {description: The request is invalid, content: *errors}
+    Unauthorized: {description: The token is missing or wrong, content: *text}
+    Forbidden: {description: "The role is too low, or the port is read-only", content: *text}
+    WrongHost: {description: "Host is not an IP address, localhost, `admin.host` or in `admin.hosts`", content: *text}
+    Unavailable:
+      description: The node is starting, has not loaded the keys and revocations, or cannot store a new secret
+      content: *errors
+
+  schemas:
+    Errors:
+      type: object
+      required: [status, errors]
+      properties:
+        status: {type: integer}
+        errors:
+          type: array
+          items:
+            type: object
+            required: [field, error]
+            properties:
+              field: {type: string, description: Empty if the error is about the whole request}
+              error: {type: string}
+    Override:
+      type: object
+      required: [backend, state]
+      properties:
+        backend: {type: string, description: "A `backend` of the breakers in `GET /cluster`"}
+        state: {type: string, enum: [open, closed, auto], description: "`auto` ends an override"}
+        for_s: {type: integer, description: How long the override lasts. Required unless the state is `auto`.}
+    Usage:
+      type: object
+      required: [limit, key, capacity, used, remaining, reset_s]
+      properties:
+        limit: {type: string}
+        key: {type: string}
+        capacity: {type: integer, format: int64, description: "The burst, quota or concurrency"}
+        used: {type: integer, format: int64}
+        remaining: {type: integer, format: int64}
+        reset_s: {type: integer, description: Seconds until the bucket is full again}

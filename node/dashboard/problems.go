@@ -1,0 +1,139 @@
+package dashboard
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/limiter"
+	"github.com/go-api-gateway-pro/gateway/proxy/overload"
+	"github.com/go-api-gateway-pro/gateway/proxy/pool"
+)
+
+// Problem is something that is degraded now. The page and gateway status show the same list.
+type Problem struct {
+	Kind    string `json:"kind"`              // member, redis, config, backend, breaker, overload, route or certificate
+	Subject string `json:"subject,omitempty"` // the name of the member, backend, upstream, route or domain
+	Text    string `json:"text"`
+	Cause   string `json:"cause,omitempty"`
+}
+
+// minRouteErrors is the minimum number of recent errors for a route to count as failing. One error is not an incident.
+const minRouteErrors = 5
+
+// findProblems returns what is degraded now, causes before their effects. known is [cluster.Peer.Known].
+func findProblems(view *View, known int) []Problem {
+	problems := slices.Concat(memberProblems(view, known), upstreamProblems(view), routeProblems(view))
+	for _, c := range view.Certificates {
+		if c.Expires.Before(view.Now) {
+			problems = append(problems, Problem{"certificate", c.Domain, "there is no valid certificate for " + c.Domain, ""})
+		}
+	}
+	return append([]Problem{}, problems...) // an empty list in JSON, not null
+}
+
+func memberProblems(view *View, known int) (problems []Problem) {
+	for _, m := range view.Lost {
+		text := "member " + m.Name + " is lost"
+		problems = append(problems, Problem{"member", m.Name, text, m.Address + " does not answer"})
+	}
+	if len(view.Members)+len(view.Lost) < known {
+		text := fmt.Sprintf("only %d of %d members can be reached", len(view.Members), known)
+		problems = append(problems, Problem{"member", "", text, "cluster.join has addresses that are not members"})
+	}
+	for _, m := range view.Members {
+		addIf := func(isTrue bool, kind, text, cause string) {
+			if isTrue {
+				problems = append(problems, Problem{kind, m.Name, "member " + m.Name + " " + text, cause})
+			}
+		}
+		addIf(view.Redis.Configured && m.Mode == limiter.ModeLocal,
+			"redis", "has no Redis, and uses local limits", withPrefix("kind of failure: ", m.RedisFailure))
+		addIf(m.Drifted, "config", "runs a different configuration from the majority", "")
+		addIf(m.Config.Result == ResultRejected, "config", "has rejected its configuration file", "its log has the errors")
+	}
+	return problems
+}
+
+func upstreamProblems(view *View) (problems []Problem) {
+	texts := map[pool.Health]string{
+		pool.Unhealthy: "fails its health check", pool.Unreachable: "cannot be reached", pool.Unresolved: "has no address",
+	}
+	backends := map[string]Backend{}
+	for _, b := range view.Backends {
+		backends[b.Backend] = b
+		if b.Health.IsDown() {
+			text := "backend " + b.Backend + " " + texts[b.Health]
+			problems = append(problems, Problem{"backend", b.Backend, text, b.LastError})
+		}
+	}
+	for _, b := range view.Breakers {
+		backend, isOpenElsewhere := backends[b.Backend], !b.isOpen() && len(b.By) > 0 && b.Override == nil
+		if (b.isOpen() || isOpenElsewhere) && !backend.Health.IsDown() { // one problem for each backend
+			text, cause := "the breaker of "+b.Backend+" is open", backend.LastError
+			if isOpenElsewhere {
+				text += " on " + strings.Join(b.By, ", ")
+			}
+			if b.Override != nil {
+				cause = "forced " + b.Override.State + " through " + b.Override.By
+			}
+			problems = append(problems, Problem{"breaker", b.Backend, text, cause})
+		}
+	}
+	for _, o := range view.Overload {
+		text := "upstream " + o.Upstream + " is overloaded"
+		if o.Mode == overload.Measuring {
+			text = "upstream " + o.Upstream + " has slowed down, and may be overloaded"
+		}
+		cause := fmt.Sprintf("%d requests in flight, %d queued", o.Running, o.Waiting)
+		if len(o.Callers) > 0 {
+			cause += "; the heaviest caller is " + o.Callers[0].Name
+		}
+		problems = append(problems, Problem{"overload", o.Upstream, text, cause})
+	}
+	return problems
+}
+
+// failingClass returns 5xx or 4xx if a route with these recent responses fails, and otherwise "". Clients cause some
+// 4xx all the time, so these only count if hardly any request succeeds.
+func failingClass(r Responses) string {
+	switch failed := r.Errors + r.ClientErrors; {
+	case r.Errors >= minRouteErrors && 2*r.Errors >= r.Requests:
+		return "5xx"
+	case r.ClientErrors >= minRouteErrors && 10*failed >= 9*r.Requests:
+		return "4xx"
+	}
+	return ""
+}
+
+// routeProblems lists the routes with 5xx first.
+func routeProblems(view *View) (problems []Problem) {
+	failing := slices.DeleteFunc(slices.Clone(view.Routes), func(r Route) bool { return r.Failing == "" })
+	slices.SortFunc(failing, func(a, b Route) int {
+		return cmp.Or(cmp.Compare(b.Failing, a.Failing), cmp.Compare(a.Route, b.Route))
+	})
+	for _, r := range failing {
+		failed := r.Recent.Errors
+		if r.Failing == "4xx" {
+			failed = r.Recent.ClientErrors
+		}
+		text := fmt.Sprintf("route %s answers %d of %d requests with %s", r.Route, failed, r.Recent.Requests, r.Failing)
+		problems = append(problems, Problem{"route", r.Route, text, likelyCause(view, &r)})
+	}
+	return slices.Compact(problems) // routes with the same label share their counters
+}
+
+// likelyCause returns the most frequent recent refusal that fits the errors of a route.
+func likelyCause(view *View, route *Route) string {
+	var count uint64
+	cause := withPrefix("no refusal is listed; look at the upstream ", strings.Join(route.Upstreams, ", "))
+	for _, r := range view.Refusals {
+		isRecent := view.Now.Sub(r.At) <= maxRecentSeconds*time.Second
+		if r.Route == route.Route && isRecent && r.Count > count && fmt.Sprintf("%dxx", r.Status/100) == route.Failing {
+			cause, count = fmt.Sprint(r.Status, " ", r.Cause), r.Count
+		}
+	}
+	return cause
+}

@@ -1,0 +1,69 @@
+package dashboard
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/limiter"
+	"github.com/go-api-gateway-pro/gateway/node/certificates"
+	"github.com/go-api-gateway-pro/gateway/node/refusal"
+	"github.com/go-api-gateway-pro/gateway/proxy/pool"
+)
+
+// TestStatusNamesWhatIsDegraded in node/cli stages the other problems on a running cluster.
+func TestFindProblems(t *testing.T) {
+	t.Parallel()
+	now := time.Now()
+	f := func(view View, want string) {
+		t.Helper()
+		t.Run(testutil.CaseName(want), func(t *testing.T) {
+			t.Helper()
+			view.Now = now
+			var texts []string
+			for _, p := range findProblems(&view, 0) {
+				texts = append(texts, p.Text+withPrefix(": ", p.Cause))
+			}
+			if got := strings.Join(texts, "; "); got != want {
+				t.Errorf("got %q, want %q", got, want)
+			}
+		})
+	}
+	f(View{Members: []Member{{Name: "a", Mode: limiter.ModeLocal}}}, "") // Redis is not configured
+	f(View{Members: []Member{{Name: "a", Drifted: true}}}, "member a runs a different configuration from the majority")
+	f(View{Breakers: []Breaker{{Backend: "a", State: "suspect"}, {Backend: "b", State: "half_open"}}},
+		"the breaker of b is open")
+	f(View{Breakers: []Breaker{{Backend: "a", State: "closed", By: []string{"two"}}}}, "the breaker of a is open on two")
+
+	// Only another member sees that the backend is down. Its open breaker is not reported as a second problem.
+	backends := mergeBackends([]pool.BackendStatus{{Backend: "b", Health: pool.Healthy}}, "self", map[string]Status{
+		"other": {Backends: []pool.BackendStatus{
+			{Backend: "b", Health: pool.Unreachable, LastError: "EOF", LastErrorAt: now},
+		}},
+	})
+	f(View{Backends: backends, Breakers: []Breaker{{Backend: "b", State: "open"}}}, "backend b cannot be reached: EOF")
+
+	route, kind := Route{Route: "/a", Recent: Responses{10, 9, 1}, Failing: "4xx"}, refusal.Kind{Route: "/a"}
+	f(View{Routes: []Route{route, {Route: "/b"}, route}, Refusals: []refusal.Refusal{
+		{Kind: kind, At: now, Status: 403, Cause: "rare", Count: 1},
+		{Kind: kind, At: now, Status: 401, Cause: "expired", Count: 8},
+		{Kind: kind, At: now, Status: 502, Cause: "another class", Count: 50},
+		{Kind: kind, At: now.Add(-time.Hour), Status: 429, Cause: "old", Count: 50},
+	}}, "route /a answers 9 of 10 requests with 4xx: 401 expired")
+	f(View{Certificates: []certificates.Expiry{{Domain: "a", Expires: now.Add(time.Hour)}, {Domain: "b", Expires: now.Add(-time.Hour)}}},
+		"there is no valid certificate for b")
+}
+
+func TestFailingClass(t *testing.T) {
+	t.Parallel()
+	for recent, want := range map[Responses]string{
+		{4, 0, 4}: "", {11, 0, 5}: "", {10, 0, 5}: "5xx", {4, 4, 0}: "", {10, 8, 0}: "", {10, 9, 0}: "4xx", {10, 6, 4}: "4xx",
+	} {
+		t.Run(testutil.CaseName(recent), func(t *testing.T) {
+			if got := failingClass(recent); got != want {
+				t.Errorf("%+v: got %q, want %q", recent, got, want)
+			}
+		})
+	}
+}
