@@ -13,11 +13,12 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
 // accessFields are documented, in this order.
-const accessFields = "time level request_id trace_id method route path status duration_ms upstream tries limit limit_source client_ip user bytes_in bytes_out"
+const accessFields = "time level request_id trace_id method route path status duration_ms upstream tries limit limit_source client_ip user host user_agent bytes_in bytes_out"
 
 // parseLine returns the keys of a log line in their order, and its values.
 func parseLine(t *testing.T, line string) (keys []string, values map[string]any) {
@@ -48,7 +49,7 @@ func TestAccessLogFields(t *testing.T) {
 	began := time.Now().Truncate(time.Millisecond)
 	n, upstream := start(t, accessRoutes)
 	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write([]byte("hello")) })
-	f := func(id string, want map[string]any, more ...string) {
+	expectLine := func(id string, want map[string]any, more ...string) {
 		t.Helper()
 		line := waitForLog(t, n, `"request_id":"`+id+`"`, "bytes_out")
 		keys, values := parseLine(t, line)
@@ -70,27 +71,28 @@ func TestAccessLogFields(t *testing.T) {
 			t.Errorf("the line contains the query: %s", line)
 		}
 	}
-	n.Get("/open/b?secret=1", "X-Request-ID", "open")
-	f("open", map[string]any{
+	n.Get("/open/b?secret=1", "X-Request-ID", "open", "User-Agent", "curl/8\tx")
+	expectLine("open", map[string]any{
 		"level": "info", "method": "GET", "route": "/open/*", "path": "/open/b", "status": 200, "upstream": upstream.Addr, "tries": 1,
 		"limit": "allowed", "limit_source": "none", "client_ip": "127.0.0.1", "user": "", "bytes_in": 0, "bytes_out": 5,
+		"host": n.Addr, "user_agent": "curl/8\uFFFDx",
 	})
 	for _, id := range []string{"allowed", "denied"} {
 		n.Get("/users/1", "X-Request-ID", id, "Authorization", "Bearer "+harness.Token(t, "alice"))
 	}
-	f("allowed", map[string]any{"status": 200, "limit": "allowed", "limit_source": "local", "user": "alice"})
-	f("denied", map[string]any{"status": 429, "limit": "denied", "limit_source": "local", "user": "alice", "tries": 0, "upstream": ""}, "limit_name", "limit_key", "error")
+	expectLine("allowed", map[string]any{"status": 200, "limit": "allowed", "limit_source": "local", "user": "alice"})
+	expectLine("denied", map[string]any{"status": 429, "limit": "denied", "limit_source": "local", "user": "alice", "tries": 0, "upstream": ""}, "limit_name", "limit_key", "error")
 	n.Get("/users/1", "X-Request-ID", "no-token")
-	f("no-token", map[string]any{"status": 401, "limit": "allowed", "limit_source": "local", "user": ""}, "error")
+	expectLine("no-token", map[string]any{"status": 401, "limit": "allowed", "limit_source": "local", "user": ""}, "error")
 	harness.Request(t, "DELETE", n.URL("/nowhere"), "", "X-Request-ID", "no-route")
-	f("no-route", map[string]any{"status": 404, "method": "DELETE", "route": "unmatched", "path": "/nowhere"}, "error")
+	expectLine("no-route", map[string]any{"status": 404, "method": "DELETE", "route": "unmatched", "path": "/nowhere"}, "error")
 	n.Get("/dead", "X-Request-ID", "dead")
-	f("dead", map[string]any{"status": 502, "upstream": "127.0.0.1:1", "tries": 1}, "error")
+	expectLine("dead", map[string]any{"status": 502, "upstream": "127.0.0.1:1", "tries": 1}, "error")
 	n.Get("/health", "X-Request-ID", "health")
-	f("health", map[string]any{"status": 200, "route": "/health"})
+	expectLine("health", map[string]any{"status": 200, "route": "/health"})
 	n.Get("/shadow")
 	n.Get("/shadow", "X-Request-ID", "shadow")
-	f("shadow", map[string]any{"status": 200, "limit": "allowed"}, "limit_shadow")
+	expectLine("shadow", map[string]any{"status": 200, "limit": "allowed"}, "limit_shadow")
 }
 
 func TestAccessLogDurationIsInMilliseconds(t *testing.T) {
@@ -109,44 +111,49 @@ func TestAccessLogDurationIsInMilliseconds(t *testing.T) {
 func TestAccessLogEscapesHostileText(t *testing.T) {
 	t.Parallel()
 	n, _ := start(t, accessRoutes)
-	f := func(want string, send func(), shown ...string) {
+	f := func(want string, send func(*testing.T), shown ...string) {
 		t.Helper()
-		send()
-		line := waitForLog(t, n, want)
-		if !utf8.ValidString(line) {
-			t.Errorf("not UTF-8: %q", line)
-		}
-		for _, r := range strings.TrimSuffix(line, "\n") {
-			if !unicode.IsPrint(r) {
-				t.Errorf("%U in %q", r, line)
+		t.Run(testutil.CaseName(want), func(t *testing.T) {
+			t.Helper()
+			send(t)
+			line := waitForLog(t, n, want)
+			if !utf8.ValidString(line) {
+				t.Errorf("not UTF-8: %q", line)
 			}
-		}
-		_, values := parseLine(t, line)
-		for key, value := range values {
-			if text, ok := value.(string); ok && strings.ContainsFunc(text, unicode.IsControl) {
-				t.Errorf("%s decodes to %q", key, text)
+			for _, r := range strings.TrimSuffix(line, "\n") {
+				if !unicode.IsPrint(r) {
+					t.Errorf("%U in %q", r, line)
+				}
 			}
-		}
-		for _, part := range shown {
-			if !strings.Contains(line, part) {
-				t.Errorf("no %q in %s", part, line)
+			_, values := parseLine(t, line)
+			for key, value := range values {
+				if text, ok := value.(string); ok && strings.ContainsFunc(text, unicode.IsControl) {
+					t.Errorf("%s decodes to %q", key, text)
+				}
 			}
-		}
+			for _, part := range shown {
+				if !strings.Contains(line, part) {
+					t.Errorf("no %q in %s", part, line)
+				}
+			}
+		})
 	}
-	user := func(name string) func() {
-		return func() {
-			n.Get("/users/x", "X-Request-ID", "as-"+name[:3], "Authorization", "Bearer "+harness.Token(t, name))
+	user := func(name string) func(*testing.T) {
+		return func(t *testing.T) {
+			n.For(t).Get("/users/x", "X-Request-ID", "as-"+name[:3], "Authorization", "Bearer "+harness.Token(t, name))
 		}
 	}
 	f(`as-rtl`, user("rtl\u2028\u202e\u200b\ufeff\"\\"), `"user":"rtl����\"\\"`)
 	f(`as-esc`, user("esc\n\r\x00\x1b[31m\x7f"), `"status":401`, `"user":""`)
-	f(`/open/one`, func() { n.Get("/open/one%0Atwo%1B%7F%C2%85%E2%80%A8%E2%80%AE%FF") })
-	f(`/open/raw`, func() { harness.RequestRaw(t, n.Addr, "GET /open/raw\x80\xe2\x80\xae\xff HTTP/1.1\r\nHost: a\r\n\r\n") })
-	f(`/open/id`, func() {
+	f(`/open/one`, func(t *testing.T) { n.For(t).Get("/open/one%0Atwo%1B%7F%C2%85%E2%80%A8%E2%80%AE%FF") })
+	f(`/open/raw`, func(t *testing.T) {
+		harness.RequestRaw(t, n.Addr, "GET /open/raw\x80\xe2\x80\xae\xff HTTP/1.1\r\nHost: a\r\n\r\n")
+	})
+	f(`/open/id`, func(t *testing.T) {
 		harness.RequestRaw(t, n.Addr, "GET /open/id HTTP/1.1\r\nHost: a\r\nX-Request-ID: "+strings.Repeat("x", 1000)+"\x80\u202e\r\n\r\n")
 	})
 	long := "/open/" + strings.Repeat("long", 450)
-	f(`longlong`, func() { n.Get(long) }, `"path":"`+long+`"`)
+	f(`longlong`, func(t *testing.T) { n.For(t).Get(long) }, `"path":"`+long+`"`)
 }
 
 // Clients choose the request id, the path and the user name in a log line.
@@ -169,20 +176,23 @@ func TestAccessLogSettings(t *testing.T) {
 	t.Parallel()
 	f := func(settings string, want ...string) {
 		t.Helper()
-		n, _ := start(t, "log: {"+settings+"}\n"+accessRoutes)
-		n.Get("/open/x", "X-Request-ID", "good")
-		n.Get("/nowhere", "X-Request-ID", "bad")
-		n.Get("/dead", "X-Request-ID", "worse")
-		n.Stop() // writes all lines
-		var got []string
-		for _, id := range []string{"good", "bad", "worse"} {
-			if n.Log.Line(`"request_id":"`+id+`"`, `"bytes_out"`) != "" {
-				got = append(got, id)
+		t.Run(testutil.CaseName(settings), func(t *testing.T) {
+			t.Helper()
+			n, _ := start(t, "log: {"+settings+"}\n"+accessRoutes)
+			n.Get("/open/x", "X-Request-ID", "good")
+			n.Get("/nowhere", "X-Request-ID", "bad")
+			n.Get("/dead", "X-Request-ID", "worse")
+			n.Stop() // writes all lines
+			var got []string
+			for _, id := range []string{"good", "bad", "worse"} {
+				if n.Log.Line(`"request_id":"`+id+`"`, `"bytes_out"`) != "" {
+					got = append(got, id)
+				}
 			}
-		}
-		if !slices.Equal(got, want) {
-			t.Errorf("%s: lines of %q, want %q", settings, got, want)
-		}
+			if !slices.Equal(got, want) {
+				t.Errorf("%s: lines of %q, want %q", settings, got, want)
+			}
+		})
 	}
 	f("access: all", "good", "bad", "worse")
 	f("access: errors", "bad", "worse")
@@ -196,22 +206,25 @@ func TestAccessLogLeavesOutSuccessfulProbes(t *testing.T) {
 	t.Parallel()
 	f := func(sections string, want ...string) {
 		t.Helper()
-		n, _ := start(t, sections)
-		for _, path := range []string{"/health", "/ready", "/metrics"} {
-			n.Get(path)
-		}
-		harness.Request(t, "POST", n.URL("/ready"), "")
-		n.Stop() // writes all lines
-		var got []string
-		for line := range strings.Lines(n.Log.String()) {
-			if strings.Contains(line, `"bytes_out"`) {
-				_, values := parseLine(t, line)
-				got = append(got, fmt.Sprint(values["path"], " ", values["status"]))
+		t.Run(testutil.CaseName(sections), func(t *testing.T) {
+			t.Helper()
+			n, _ := start(t, sections)
+			for _, path := range []string{"/health", "/ready", "/metrics"} {
+				n.Get(path)
 			}
-		}
-		if slices.Sort(got); !slices.Equal(got, want) {
-			t.Errorf("%s: lines of %q, want %q", sections, got, want)
-		}
+			harness.Request(t, "POST", n.URL("/ready"), "")
+			n.Stop() // writes all lines
+			var got []string
+			for line := range strings.Lines(n.Log.String()) {
+				if strings.Contains(line, `"bytes_out"`) {
+					_, values := parseLine(t, line)
+					got = append(got, fmt.Sprint(values["path"], " ", values["status"]))
+				}
+			}
+			if slices.Sort(got); !slices.Equal(got, want) {
+				t.Errorf("%s: lines of %q, want %q", sections, got, want)
+			}
+		})
 	}
 	const skip = "log: {skip_probes: true}\n"
 	f(skip, "/ready 405")
@@ -234,8 +247,8 @@ func TestBlockedLogWriterDoesNotBlockRequests(t *testing.T) {
 			t.Errorf("/panic: status %d", got)
 		}
 	}
-	if err := stop(); err == nil || !strings.Contains(err.Error(), "lines left") {
-		t.Errorf("stopped with %v, want the number of lost lines", err)
+	if err := stop(); err != nil {
+		t.Errorf("stopped with %v, want no error for lost lines", err)
 	}
 }
 
@@ -256,7 +269,8 @@ routes:
   - {path: "/cached/*", upstream: "${UPSTREAM}", cache: {}}
 `
 
-// beginResponse sends the beginning of the response that the query describes, and waits until the gateway aborts the request.
+// beginResponse sends the beginning of the response that the query describes, and waits until the gateway aborts the
+// request.
 func beginResponse(w http.ResponseWriter, r *http.Request) {
 	query := r.URL.Query()
 	if query.Has("events") {
@@ -273,6 +287,20 @@ func beginResponse(w http.ResponseWriter, r *http.Request) {
 
 func TestAccessLogNamesTheShutdownThatEndsAResponse(t *testing.T) {
 	t.Parallel()
+	// With this drain timeout, aborted requests have 250 ms to write their lines. A busy machine can miss that.
+	var missing []string
+	for range 3 {
+		if missing = stopDuringResponses(t); len(missing) == 0 {
+			return
+		}
+	}
+	t.Errorf("the log has no lines for %q", missing)
+}
+
+// stopDuringResponses stops a node while it sends responses, and checks their log lines. It returns the paths that have
+// no line.
+func stopDuringResponses(t *testing.T) (missing []string) {
+	t.Helper()
 	n, upstream := start(t, endlessRoutes, "drain_timeout_ms: 4000")
 	upstream.Handle(beginResponse)
 	var paths []string
@@ -291,10 +319,13 @@ func TestAccessLogNamesTheShutdownThatEndsAResponse(t *testing.T) {
 	}
 	n.Stop()
 	for _, path := range paths {
-		if line := n.Log.Line(`"path":"` + path + `"`); !strings.Contains(line, `"status":200`) || !strings.Contains(line, "drain_timeout_ms") {
+		if line := n.Log.Line(`"path":"` + path + `"`); line == "" {
+			missing = append(missing, path)
+		} else if !strings.Contains(line, `"status":200`) || !strings.Contains(line, "drain_timeout_ms") {
 			t.Errorf("%s: the log line is %q, want an error with the setting", path, line)
 		}
 	}
+	return missing
 }
 
 func TestDroppedLogLinesAreCounted(t *testing.T) {

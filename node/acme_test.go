@@ -15,6 +15,8 @@ import (
 	"math/big"
 	"net/http"
 	"net/http/httptest"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -30,11 +32,12 @@ const (
 	serial = 7 // of its certificate
 )
 
-// acmeServer issues one certificate (RFC 8555). It checks the challenge, but no signatures. tests/interop uses a real authority.
+// acmeServer issues one certificate (RFC 8555). It checks the challenge, but no signatures. tests/interop/protocols
+// uses a real certificate authority.
 type acmeServer struct {
 	*httptest.Server
 	caFile string
-	pair   tls.Certificate // of the server, and of the authority
+	pair   tls.Certificate // serves as both the TLS and the CA certificate
 	check  func() error    // sends the challenge
 	passed atomic.Bool
 	issued atomic.Pointer[[]byte]
@@ -121,42 +124,70 @@ func (s *acmeServer) issue(payload []byte) error {
 func TestACMEWithTLSChallenge(t *testing.T) {
 	t.Parallel()
 	port := testutil.Ports(t, 1)[0]
-	testACME(t, port, "", func() error { return checkTLSChallenge(testutil.Loopback(port)) })
+	testACME(t, port, 0, func() error { return checkTLSChallenge(testutil.Loopback(port)) })
 }
 
 func TestACMEWithHTTPChallenge(t *testing.T) {
 	t.Parallel()
-	addr := testutil.Loopback(testutil.Ports(t, 1)[0])
-	testACME(t, 0, addr, func() error { return checkHTTPChallenge(addr) })
+	port := testutil.Ports(t, 1)[0]
+	addr := testutil.Loopback(port)
+	testACME(t, 0, port, func() error { return checkHTTPChallenge(addr) })
 
 	// All other requests to this port are sent to https.
 	f := func(method, path string, wantStatus int, wantLocation string) {
 		t.Helper()
-		resp, _, err := requestDomain(method, addr, path)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if location := resp.Header.Get("Location"); resp.StatusCode != wantStatus || location != wantLocation {
-			t.Errorf("%s %s: got status %d and location %q, want %d and %q", method, path, resp.StatusCode, location, wantStatus, wantLocation)
-		}
+		t.Run(testutil.CaseName(method, path), func(t *testing.T) {
+			t.Helper()
+			resp, _, err := requestDomain(method, addr, path)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if location := resp.Header.Get("Location"); resp.StatusCode != wantStatus || location != wantLocation {
+				t.Errorf("%s %s: got status %d and location %q, want %d and %q", method, path, resp.StatusCode, location, wantStatus, wantLocation)
+			}
+		})
 	}
-	f("GET", "/x?y=z", 302, "https://"+domain+"/x?y=z")
-	f("POST", "/x", 400, "")
+	f("GET", "/x?y=z", 308, "https://"+domain+"/x?y=z")
+	f("POST", "/x", 308, "https://"+domain+"/x")
 	f("GET", "/.well-known/acme-challenge/another", 404, "")
 }
 
-// testACME starts a node that orders a certificate. Another node finds it in Redis, without the authority.
-func testACME(t *testing.T, port int, httpAddr string, check func() error) {
+// A single node needs neither Redis nor a key, and keeps its certificate across a restart.
+func TestACMEWithStorageDir(t *testing.T) {
+	t.Parallel()
+	port, dir := testutil.Ports(t, 1)[0], filepath.Join(t.TempDir(), "certificates")
+	authority := startACMEServer(t, func() error { return checkHTTPChallenge(testutil.Loopback(port)) })
+	acme := fmt.Sprintf(`tls: {acme: {domains: [%s], directory_url: "%s/directory", ca_file: %q, storage_dir: %q}}`,
+		domain, authority.URL, authority.caFile, dir)
+	server := []string{acme, fmt.Sprint("http_port: ", port), "http_redirect: false"}
+	n := harness.Start(t, configFile("", server...))
+	authority.expectCertificate(t, n)
+	reload(t, n, configFile(`routes: [{path: "/a", respond: {status: 200}}]`, server...))
+	n.Stop()
+	authority.Close()
+	authority.expectCertificate(t, harness.Start(t, configFile("", acme)))
+
+	files, _ := filepath.Glob(filepath.Join(dir, "*"))
+	for _, file := range append(files, dir) {
+		if info, err := os.Stat(file); err != nil || info.Mode().Perm()&0o077 != 0 {
+			t.Errorf("others can read %s: %v", file, err)
+		}
+	}
+}
+
+// testACME starts a node that orders a certificate. Another node finds it in Redis, without contacting the certificate
+// authority.
+func testACME(t *testing.T, port, httpPort int, check func() error) {
 	t.Helper()
 	authority := startACMEServer(t, check)
-	server := func(httpAddr string) string {
-		return fmt.Sprintf(`drain_delay_ms: 0, tls: {acme: {domains: [%s], email: ops@example.com, directory_url: "%s/directory", ca_file: %q, http_address: %q}}`,
-			domain, authority.URL, authority.caFile, httpAddr)
+	server := func(httpPort int) string {
+		return fmt.Sprintf(`drain_delay_ms: 0, tls: {acme: {domains: [%s], email: ops@example.com, directory_url: "%s/directory", ca_file: %q}}, http_port: %d`,
+			domain, authority.URL, authority.caFile, httpPort)
 	}
-	config := harness.Config{Port: port, Server: server(httpAddr), Redis: harness.StartRedis(t).Addr, Routes: []string{`path: "/a", respond: {status: 200}`}}
+	config := harness.Config{Port: port, Server: server(httpPort), Redis: harness.StartRedis(t).Addr, Routes: []string{`path: "/a", respond: {status: 200}`}}
 	authority.expectCertificate(t, harness.Start(t, config.YAML()))
 	authority.Close()
-	config.Port, config.Server = 0, server("")
+	config.Port, config.Server = 0, server(0)
 	authority.expectCertificate(t, harness.Start(t, config.YAML()))
 }
 
@@ -219,7 +250,7 @@ func requestDomain(method, addr, path string) (resp *http.Response, body string,
 		return nil, "", err
 	}
 	req.Host = domain + ":80"
-	if resp, err = http.DefaultTransport.RoundTrip(req); err != nil {
+	if resp, err = testutil.Client.Transport.RoundTrip(req); err != nil {
 		return nil, "", err
 	}
 	defer resp.Body.Close()

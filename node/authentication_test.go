@@ -36,18 +36,21 @@ func TestCredentials(t *testing.T) {
 	good := harness.Token(t, "alice")
 	f := func(path string, status int, user string, headers ...string) {
 		t.Helper()
-		before := upstream.Count()
-		resp := n.Get(path, headers...)
-		if resp.Status != status || (upstream.Count() > before) != (status == 200) {
-			t.Errorf("%s %.40q: status %d, want %d", path, headers, resp.Status, status)
-			return
-		}
-		if status != 200 {
-			return
-		}
-		if got := strings.Join(received(t, resp).Headers["X-User-Id"], "|"); got != user {
-			t.Errorf("%s %.40q: the upstream received %q, want %q", path, headers, got, user)
-		}
+		t.Run(testutil.CaseName(path, user, status), func(t *testing.T) {
+			t.Helper()
+			before := upstream.Count()
+			resp := n.For(t).Get(path, headers...)
+			if resp.Status != status || (upstream.Count() > before) != (status == 200) {
+				t.Errorf("%s %.40q: status %d, want %d", path, headers, resp.Status, status)
+				return
+			}
+			if status != 200 {
+				return
+			}
+			if got := strings.Join(received(t, resp).Headers["X-User-Id"], "|"); got != user {
+				t.Errorf("%s %.40q: the upstream received %q, want %q", path, headers, got, user)
+			}
+		})
 	}
 	f("/users/1", 401, "")
 	f("/users/1", 200, "alice", "Authorization", "Bearer "+good)
@@ -95,11 +98,14 @@ func TestCredentialsAreNotForwarded(t *testing.T) {
 	good := harness.Token(t, "alice")
 	f := func(path string, want string, headers ...string) {
 		t.Helper()
-		h := received(t, n.Get(path, headers...)).Headers
-		got := fmt.Sprintf("%s; %s; %s", strings.Join(h["Authorization"], "|"), strings.Join(h["Cookie"], "|"), strings.Join(h["X-Api-Key"], "|"))
-		if got != want {
-			t.Errorf("%s %.40q: the upstream received %q, want %q", path, headers, got, want)
-		}
+		t.Run(testutil.CaseName(path), func(t *testing.T) {
+			t.Helper()
+			h := received(t, n.For(t).Get(path, headers...)).Headers
+			got := fmt.Sprintf("%s; %s; %s", strings.Join(h["Authorization"], "|"), strings.Join(h["Cookie"], "|"), strings.Join(h["X-Api-Key"], "|"))
+			if got != want {
+				t.Errorf("%s %.40q: the upstream received %q, want %q", path, headers, got, want)
+			}
+		})
 	}
 	f("/users/1", "; ; ", "Authorization", "Bearer "+good)
 	f("/users/1", "; a=b; c=d; ", "Cookie", "a=b; session="+good+"; c=d")
@@ -127,25 +133,28 @@ func TestIdentityHeaderTricks(t *testing.T) {
 	good := harness.Token(t, "alice")
 	f := func(trick string, headers ...string) {
 		t.Helper()
-		for _, path := range []string{"/users/1", "/maybe/1", "/open/1"} {
-			resp := harness.RequestRaw(t, n.Addr, "GET "+path+" HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer "+good+"\r\n"+strings.Join(headers, "\r\n")+"\r\n\r\n")
-			if resp.Status == 400 {
-				continue
-			}
-			request := http.Header(received(t, resp).Headers)
-			want := "alice"
-			if path == "/open/1" {
-				want = ""
-			}
-			if got := strings.Join(request.Values("X-User-Id"), "|"); got != want {
-				t.Errorf("%s on %s: the upstream received X-User-ID %q, want %q", trick, path, got, want)
-			}
-			for name, values := range request {
-				if name != "X-Other" && strings.Contains(fmt.Sprint(name, values), "mallory") { // other fields may have any text
-					t.Errorf("%s on %s: the upstream received %s: %q", trick, path, name, values)
+		t.Run(testutil.CaseName(trick), func(t *testing.T) {
+			t.Helper()
+			for _, path := range []string{"/users/1", "/maybe/1", "/open/1"} {
+				resp := harness.RequestRaw(t, n.Addr, "GET "+path+" HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer "+good+"\r\n"+strings.Join(headers, "\r\n")+"\r\n\r\n")
+				if resp.Status == 400 {
+					continue
+				}
+				request := http.Header(received(t, resp).Headers)
+				want := "alice"
+				if path == "/open/1" {
+					want = ""
+				}
+				if got := strings.Join(request.Values("X-User-Id"), "|"); got != want {
+					t.Errorf("%s on %s: the upstream received X-User-ID %q, want %q", trick, path, got, want)
+				}
+				for name, values := range request {
+					if name != "X-Other" && strings.Contains(fmt.Sprint(name, values), "mallory") { // other fields may have any text
+						t.Errorf("%s on %s: the upstream received %s: %q", trick, path, name, values)
+					}
 				}
 			}
-		}
+		})
 	}
 	f("own header", "X-User-ID: mallory")
 	f("other case", "x-uSER-iD: mallory")

@@ -10,7 +10,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-// When an upstream stops, its backup gets all requests and none is lost. When it has started again, the requests return.
+// When an upstream stops, its backup gets all requests and none is lost. When it restarts, traffic fails back.
 func TestBackupUpstream(t *testing.T) {
 	t.Parallel()
 	main, backup := harness.StartUpstream(t), harness.StartUpstream(t)

@@ -17,7 +17,7 @@ import (
 const testSecret = "a-secret-that-is-long-enough-for-a-test"
 
 // BenchmarkChain sends requests through a whole node with all features except Redis, over loopback. The client and the
-// upstream do not allocate, so all reported allocations are those of the node.
+// upstream do not allocate, so all reported allocations come from the node.
 func BenchmarkChain(b *testing.B) {
 	conn := benchmarkNode(b)
 	token := benchmarkToken(b)

@@ -50,7 +50,7 @@ func TestCacheRespondsWhileUpstreamIsDown(t *testing.T) {
 		return strings.Contains(n.Get("/home").Header.Get("Cache-Status"), "detail=circuit-open")
 	})
 	if got := n.Get("/other").Status; got != 503 {
-		t.Errorf("got status %d for a page that is not stored, want 503", got)
+		t.Errorf("got status %d for a response that is not stored, want 503", got)
 	}
 }
 
@@ -61,7 +61,8 @@ func TestCacheRespondsDuringAProbe(t *testing.T) {
 	upstream.Handle(fallbackPage("the page"))
 	n.Get("/page")
 	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusBadGateway) })
-	testutil.Eventually(t, "the breaker is open", func() bool { return n.Get("/other").Status == 503 })
+	n.Get("/other")
+	waitForLog(t, n, "breaker changed", `"state":"open"`) // polling for a 503 could miss open_ms every time
 	var isProbing atomic.Bool
 	upstream.Handle(func(_ http.ResponseWriter, r *http.Request) {
 		isProbing.Store(true)
@@ -98,7 +99,7 @@ func TestCacheSendsWholeBodies(t *testing.T) {
 	}
 }
 
-// One request is enough for all clients that want the same page.
+// One request is enough for all clients that want the same URL (request collapsing).
 func TestCacheSendsOneRequestForManyClients(t *testing.T) {
 	t.Parallel()
 	n, upstream := start(t, `routes: [{path: "/*", upstream: "${UPSTREAM}", cache: {}}]`)
@@ -126,7 +127,7 @@ func TestCacheSendsOneRequestForManyClients(t *testing.T) {
 	}
 }
 
-// A response arrives completely, also if the cache cannot store it, and if it is still on the way when the client gets the first part.
+// A response is streamed to the client in full, even if the cache cannot store it.
 func TestCachePassesStreamsOn(t *testing.T) {
 	t.Parallel()
 	n, upstream := start(t, `routes: [{path: "/*", upstream: "${UPSTREAM}", cache: {max_body_bytes: 300000}}]`)
@@ -156,7 +157,8 @@ func TestCachePassesStreamsOn(t *testing.T) {
 	}
 }
 
-// Small parts of a body with a length do not wait for more. A video player can begin, and a page can load its style sheets.
+// Small parts of a body with a Content-Length are not buffered. A video player can begin, and a page can load its style
+// sheets.
 func TestCachePassesSmallPartsOn(t *testing.T) {
 	t.Parallel()
 	n, upstream := start(t, `routes: [{path: "/*", upstream: "${UPSTREAM}", cache: {}}]`)
@@ -211,7 +213,7 @@ func TestCacheLogsBodiesThatBreakOff(t *testing.T) {
 	}
 }
 
-// cacheClient sends requests to a page, whose response says which request it is for. The table has the answers of the upstream, by path.
+// cacheClient is a node in front of an upstream that numbers its responses, so that a test can tell hits from misses.
 type cacheClient struct {
 	t     *testing.T
 	n     *harness.Node
@@ -247,7 +249,7 @@ routes:
 		"/users/me": "Cache-Control: max-age=60", "/users/all": "Cache-Control: public, max-age=60", "/page": "Cache-Control: max-age=60",
 		"/cookie": "Cache-Control: max-age=60|Set-Cookie: session=1", "/language": "Cache-Control: max-age=60|Vary: Accept-Language",
 	})
-	f := func(name string, isShared bool, path string, first, second []string) {
+	expect := func(name string, isShared bool, path string, first, second []string) {
 		t.Helper()
 		a, b := c.n.Get(path, first...), c.n.Get(path, second...)
 		if a.Status != 200 || b.Status != 200 || (a.Body == b.Body) != isShared {
@@ -255,31 +257,32 @@ routes:
 		}
 	}
 	ann, bob := []string{"X-API-Key", "key-of-ann-key-of-ann"}, []string{"X-API-Key", "key-of-bob-key-of-bob"}
-	f("public pages", true, "/page", nil, nil)
-	f("pages of users", false, "/users/me", ann, bob)
-	f("pages that the upstream calls public", true, "/users/all", ann, bob)
-	f("the same without Cache-Control: public, for somebody with a cookie", false, "/page", nil, []string{"Cookie", "session=1"})
-	f("a password", false, "/page", nil, []string{"Authorization", "Basic eDp5"})
-	f("Set-Cookie", false, "/cookie", nil, nil)
-	f("Vary", false, "/language", []string{"Accept-Language", "de"}, []string{"Accept-Language", "en"})
-	f("a header that the client hides from the upstream", false, "/page", []string{"X-Tenant", "c", "Connection", "X-Tenant"}, []string{"X-Tenant", "c"})
-	f("vary of the route", false, "/page", []string{"X-Tenant", "a"}, []string{"X-Tenant", "b"})
-	f("another query", false, "/page?a=1", nil, []string{"X-Tenant", "other"})
-	f("a header that replaces the path, which the upstream does not get", true, "/page", []string{"X-Original-Url", "/evil"}, nil)
-	f("a forwarded host of an untrusted client", true, "/page", []string{"X-Forwarded-Host", "evil.example"}, nil)
+	expect("public pages", true, "/page", nil, nil)
+	expect("pages of users", false, "/users/me", ann, bob)
+	expect("pages that the upstream calls public", true, "/users/all", ann, bob)
+	expect("the same without Cache-Control: public, for somebody with a cookie", false, "/page", nil, []string{"Cookie", "session=1"})
+	expect("a password", false, "/page", nil, []string{"Authorization", "Basic eDp5"})
+	expect("Set-Cookie", false, "/cookie", nil, nil)
+	expect("Vary", false, "/language", []string{"Accept-Language", "de"}, []string{"Accept-Language", "en"})
+	expect("a header that the client hides from the upstream", false, "/page", []string{"X-Tenant", "c", "Connection", "X-Tenant"}, []string{"X-Tenant", "c"})
+	expect("vary of the route", false, "/page", []string{"X-Tenant", "a"}, []string{"X-Tenant", "b"})
+	expect("another query", false, "/page?a=1", nil, []string{"X-Tenant", "other"})
+	expect("a header that replaces the path, which the upstream does not get", true, "/page", []string{"X-Original-Url", "/evil"}, nil)
+	expect("a forwarded host of an untrusted client", true, "/page", []string{"X-Forwarded-Host", "evil.example"}, nil)
 	page := c.n.Get("/page").Body
 	if got := harness.RequestRaw(t, c.n.Addr, "GET /page HTTP/1.1\r\nHost: other.example\r\n\r\n"); got.Status != 200 || got.Body == page {
 		t.Errorf("another host: got %d %s, want a response of its own", got.Status, got.Body)
 	}
 	if got := c.n.Get("/users/all").Status; got != 401 {
-		t.Errorf("a stored page without a key: got status %d, want 401", got)
+		t.Errorf("a stored response without a key: got status %d, want 401", got)
 	}
 	if got := c.n.Get("/users/all", ann...).Status; got != 429 {
-		t.Errorf("a stored page above the limit: got status %d, want 429", got)
+		t.Errorf("a stored response above the limit: got status %d, want 429", got)
 	}
 }
 
-// A trusted proxy passes on what its clients send. Applications build links from such headers, so others must not get the same response.
+// A trusted proxy passes on what its clients send. Applications build links from such headers, so others must not get
+// the same response.
 func TestCacheBehindTrustedProxy(t *testing.T) {
 	t.Parallel()
 	n, upstream := start(t, `routes: [{path: "/*", upstream: "${UPSTREAM}", cache: {}}]`, "trusted_proxies: [127.0.0.1]")
@@ -289,13 +292,16 @@ func TestCacheBehindTrustedProxy(t *testing.T) {
 	})
 	f := func(wantHit bool, names ...string) {
 		t.Helper()
-		for _, name := range names {
-			path := "/" + name
-			n.Get(path, name, "/a", name, "/b")
-			if status := n.Get(path, name, "/a").Header.Get("Cache-Status"); strings.Contains(status, "; hit") != wantHit {
-				t.Errorf("another %s: got Cache-Status %q, want a hit: %t", name, status, wantHit)
+		t.Run(testutil.CaseName(names), func(t *testing.T) {
+			t.Helper()
+			for _, name := range names {
+				path := "/" + name
+				n.For(t).Get(path, name, "/a", name, "/b")
+				if status := n.For(t).Get(path, name, "/a").Header.Get("Cache-Status"); strings.Contains(status, "; hit") != wantHit {
+					t.Errorf("another %s: got Cache-Status %q, want a hit: %t", name, status, wantHit)
+				}
 			}
-		}
+		})
 	}
 	f(false, "X-Forwarded-Prefix", "X-Original-URL", "X-Forwarded-Ssl", "X-Forwarded-User", "X-Script-Name", "SCRIPT_NAME")
 	f(true, "X-Forwarded-For")
@@ -315,7 +321,7 @@ func TestCacheBehindTrustedProxy(t *testing.T) {
 	}
 	harness.Request(t, "DELETE", n.URL("/page"), "", "X-Forwarded-Server", "other proxy")
 	if isHit(n.Get("/page", "X-Forwarded-Server", "proxy")) {
-		t.Error("the page is still stored after a DELETE through another proxy")
+		t.Error("the response is still stored after a DELETE through another proxy")
 	}
 }
 
@@ -352,7 +358,7 @@ func TestCacheStoresSpellingsApartAndPurgesThemTogether(t *testing.T) {
 	}
 }
 
-// A POST removes the stored page on all routes, also if it goes to a route without a cache.
+// A POST invalidates the stored response on all routes, even if it goes to a route without a cache.
 func TestCacheAfterChange(t *testing.T) {
 	t.Parallel()
 	c := startCacheClient(t, `
@@ -397,7 +403,7 @@ func TestCacheAfterReload(t *testing.T) {
 	}
 }
 
-// Who disconnects early has still caused the work.
+// A client that disconnects early has still caused the work.
 func TestCacheDoesNotHideCostOfDisconnectedClients(t *testing.T) {
 	t.Parallel()
 	n, upstream := start(t, `routes: [{path: "/*", upstream: "${UPSTREAM}", cache: {}, rate_limit: {name: work, key_by: ip, quota: 1000, per: day, cost: 100, cost_from: "header:X-Cost"}}]`)
@@ -415,7 +421,7 @@ func TestCacheDoesNotHideCostOfDisconnectedClients(t *testing.T) {
 	}
 }
 
-// A stored response costs nothing, because the upstream has not worked for it.
+// A stored response costs nothing, because the upstream did no work for it.
 func TestCachedResponsesCostNothing(t *testing.T) {
 	t.Parallel()
 	c := startCacheClient(t, `
@@ -446,7 +452,7 @@ routes:
 	}
 }
 
-// A stale response that is only being renewed is no sign of a failure, so it causes no alert.
+// A stale response that is only being revalidated is not a sign of a failure, so it causes no alert.
 func TestOnlyFailuresCountAsStaleIfError(t *testing.T) {
 	t.Parallel()
 	n, upstream := start(t, `routes: [{path: "/*", upstream: "${UPSTREAM}", cache: {}}]`)
@@ -481,7 +487,7 @@ func TestCacheAndTheOrderOfForwardedHeaders(t *testing.T) {
 	}
 }
 
-// fallbackPage responds with a page that the cache may only use while the upstream fails.
+// fallbackPage sends a response that the cache may only use while the upstream fails.
 func fallbackPage(body string) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Cache-Control", "max-age=0, stale-if-error=3600")
@@ -519,9 +525,10 @@ func TestLargestCachedBodyIsHonouredOrRejected(t *testing.T) {
 		w.Header().Set("Content-Length", "20000000")
 		_, _ = w.Write(make([]byte, 20_000_000))
 	})
-	n.Get("/large")
-	if resp := n.Get("/large"); !isHit(resp) {
-		t.Errorf("got Cache-Status %q, want a hit", resp.Header.Get("Cache-Status"))
+	// The client can have the last byte before the response is stored.
+	testutil.Eventually(t, "the response is a hit", func() bool { return isHit(n.Get("/large")) })
+	if got := upstream.Count(); got != 1 {
+		t.Errorf("the upstream got %d requests, want 1", got)
 	}
 	_, err := config.Parse([]byte(route), func(string) (string, bool) { return upstream.URL, true })
 	if want := "routes[0].cache.max_body_bytes: must be at most 8388608"; err == nil || !strings.Contains(err.Error(), want) {

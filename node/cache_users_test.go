@@ -13,9 +13,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-// startWithFunctions starts a node whose upstream responds with the request headers that the query lists as echo. The other parameters of the
-// query are its response headers.
-func startWithFunctions(t *testing.T, sections string, functions middleware.Handlers) *harness.Node {
+// startWithMiddleware starts a node whose upstream responds with the request headers that the query lists as echo. The
+// other parameters of the query are its response headers.
+func startWithMiddleware(t *testing.T, sections string, handlers middleware.Handlers) *harness.Node {
 	t.Helper()
 	upstream := harness.StartUpstream(t)
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
@@ -27,7 +27,7 @@ func startWithFunctions(t *testing.T, sections string, functions middleware.Hand
 			fmt.Fprint(w, strings.Join(r.Header.Values(name), "|"))
 		}
 	})
-	return harness.StartWithMiddleware(t, configFile(sections), functions, "UPSTREAM="+upstream.URL, "HTTP2_UPSTREAM=h2c://"+upstream.Addr)
+	return harness.StartWithMiddleware(t, configFile(sections), handlers, "UPSTREAM="+upstream.URL, "HTTP2_UPSTREAM=h2c://"+upstream.Addr)
 }
 
 const (
@@ -45,12 +45,13 @@ func userToken(t *testing.T, issuer, user, tenant string) string {
 	return harness.SignToken(t, "HS256", harness.Secret, claims)
 }
 
-// An upstream that lists a credential in Vary means "for this user". It cannot know in which header the gateway has found the user.
+// An upstream that lists a credential in Vary means "for this user". It cannot know in which header the gateway has
+// found the user.
 func TestCacheVariesByUser(t *testing.T) {
 	t.Parallel()
 	service := startAuthService(t, func(w http.ResponseWriter, r *http.Request) { w.Header().Set("X-Shop", r.Header.Get("Cookie")) })
 	const issuer = `cookie: token, forward_claims: {sub: X-User-ID, tenant: X-Tenant}, secret: "` + harness.Secret + `"`
-	n := startWithFunctions(t, `
+	n := startWithMiddleware(t, `
 jwt: [{name: staff, issuer: staff, `+issuer+`}, {name: partners, issuer: partners, `+issuer+`}]
 api_keys: [{name: ann, hash: "`+keyHash("key-of-ann-key-of-ann")+`"}, {name: bob, hash: "`+keyHash("key-of-bob-key-of-bob")+`"}]
 routes:
@@ -59,27 +60,30 @@ routes:
   - {path: "/*", upstream: "${UPSTREAM}", auth_optional: true, cache: {}}
 `, nil)
 	h2 := http2Client(t, nil)
-	clients := []func(path string, headers ...string) harness.Response{
-		n.Get, func(path string, headers ...string) harness.Response {
-			return send(t, h2, "GET", n.URL(path), nil, headers...)
-		},
-	}
 	paths, pages := []string{"/http1", "/http2"}, 0
 	f := func(name string, isShared bool, vary string, first, second []string) {
 		t.Helper()
-		for _, path := range paths {
-			for _, get := range clients {
-				pages++
-				url := fmt.Sprint(path, publicPage, "&echo=X-Request-Id&Vary=", vary, "&Page=", pages)
-				a, b, again := get(url, first...), get(url, second...), get(url, first...)
-				if a.Status != 200 || b.Status != 200 || (a.Body == b.Body) != isShared {
-					t.Errorf("%s, %s: got %d %s, then %d %s; want the same response: %t", name, url, a.Status, a.Body, b.Status, b.Body, isShared)
-				}
-				if again.Body != a.Body {
-					t.Errorf("%s, %s: the first client got %s, want its stored response", name, url, again.Header.Get("Cache-Status"))
+		t.Run(name, func(t *testing.T) {
+			t.Helper()
+			clients := []func(path string, headers ...string) harness.Response{
+				n.For(t).Get, func(path string, headers ...string) harness.Response {
+					return send(t, h2, "GET", n.URL(path), nil, headers...)
+				},
+			}
+			for _, path := range paths {
+				for _, get := range clients {
+					pages++
+					url := fmt.Sprint(path, publicPage, "&echo=X-Request-Id&Vary=", vary, "&Page=", pages)
+					a, b, again := get(url, first...), get(url, second...), get(url, first...)
+					if a.Status != 200 || b.Status != 200 || (a.Body == b.Body) != isShared {
+						t.Errorf("%s, %s: got %d %s, then %d %s; want the same response: %t", name, url, a.Status, a.Body, b.Status, b.Body, isShared)
+					}
+					if again.Body != a.Body {
+						t.Errorf("%s, %s: the first client got %s, want its stored response", name, url, again.Header.Get("Cache-Status"))
+					}
 				}
 			}
-		}
+		})
 	}
 	key := func(user string, more ...string) []string {
 		return append(more, "X-API-Key", "key-of-"+user+"-key-of-"+user)
@@ -108,10 +112,10 @@ routes:
 	f("a header of that service", false, "X-Shop", []string{"Cookie", "a"}, []string{"Cookie", "b"})
 }
 
-// The steps after a function must see the cookies that the upstream gets.
+// The steps after a middleware must see the cookies that the upstream gets.
 func TestMiddlewareHidesNoCookies(t *testing.T) {
 	t.Parallel()
-	n := startWithFunctions(t, `
+	n := startWithMiddleware(t, `
 jwt: {secret: "`+harness.Secret+`", cookie: token, forward_token: false}
 routes:
   - {path: "/pass", upstream: "${UPSTREAM}", auth_optional: true, cache: {}, middleware: [pass]}
@@ -134,7 +138,7 @@ routes:
 
 func TestCacheKeyHasChangesOfMiddleware(t *testing.T) {
 	t.Parallel()
-	n := startWithFunctions(t, `
+	n := startWithMiddleware(t, `
 routes:
   - {path: "/listed", upstream: "${UPSTREAM}", cache: {vary: [X-Shop]}, middleware: [shop]}
   - {path: "/*", upstream: "${UPSTREAM}", cache: {}, middleware: [shop]}
@@ -142,25 +146,25 @@ routes:
 		c.Request().Header.Set("X-Shop", "shop of "+c.Get("X-Name"))
 		return c.Next()
 	}})
-	f := func(path, want string, wantHit bool, headers ...string) {
+	expect := func(path, want string, wantHit bool, headers ...string) {
 		t.Helper()
 		if got := n.Get(path+freshPage+"&echo=X-Shop", headers...); got.Body != want || isHit(got) != wantHit {
 			t.Errorf("%s %q: got %q with %s, want %q, a hit: %t", path, headers, got.Body, got.Header.Get("Cache-Status"), want, wantHit)
 		}
 	}
-	f("/page", "shop of ann", false, "X-Name", "ann")
-	f("/page", "shop of bob", false, "X-Name", "bob")
-	f("/page", "shop of ann", true, "X-Name", "ann")
-	f("/page", "shop of bob, shop of ann", false, "X-Name", "bob", "X-Shop", "shop of bob", "X-Shop", "shop of ann")
-	// Here, the function changes nothing.
-	f("/listed", "shop of ann", false, "X-Name", "ann", "X-Shop", "shop of ann")
-	f("/listed", "shop of bob", false, "X-Name", "bob", "X-Shop", "shop of bob")
+	expect("/page", "shop of ann", false, "X-Name", "ann")
+	expect("/page", "shop of bob", false, "X-Name", "bob")
+	expect("/page", "shop of ann", true, "X-Name", "ann")
+	expect("/page", "shop of bob, shop of ann", false, "X-Name", "bob", "X-Shop", "shop of bob", "X-Shop", "shop of ann")
+	// Here, the middleware changes nothing.
+	expect("/listed", "shop of ann", false, "X-Name", "ann", "X-Shop", "shop of ann")
+	expect("/listed", "shop of bob", false, "X-Name", "bob", "X-Shop", "shop of bob")
 }
 
-// A user that a function has set counts as credentials, and the headers that it adds to a response are not stored.
+// A user that a middleware has set counts as credentials, and the headers that it adds to a response are not stored.
 func TestCacheWithUsersOfMiddleware(t *testing.T) {
 	t.Parallel()
-	n := startWithFunctions(t, `routes: [{path: "/*", upstream: "${UPSTREAM}", cache: {}, middleware: [login]}]`,
+	n := startWithMiddleware(t, `routes: [{path: "/*", upstream: "${UPSTREAM}", cache: {}, middleware: [login]}]`,
 		middleware.Handlers{"login": func(c fiber.Ctx) error {
 			name := strings.Clone(c.Get("X-Name"))
 			if name == "" {

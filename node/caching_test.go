@@ -3,9 +3,12 @@ package node_test
 import (
 	"net/http"
 	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
-// A cache in front of the gateway keeps what a route allows, but no error. Otherwise, one client could replace a page for everybody.
+// A cache in front of the gateway may store what a route allows, but never an error. Otherwise, one client could
+// replace a page for everybody.
 func TestCachesDoNotStoreErrors(t *testing.T) {
 	t.Parallel()
 	login := startAuthService(t, func(w http.ResponseWriter, r *http.Request) {
@@ -19,7 +22,7 @@ routes:
     methods: [GET]
     max_body_bytes: 10
     response_headers: &rules {set: {Cache-Control: "max-age=3600", Expires: "Fri, 01 Jan 2100 00:00:00 GMT", X-Own: "1"}, add: {CDN-Cache-Control: "max-age=3600"}}
-  - {path: "/private", upstream: "${UPSTREAM}", forward_auth: {url: "`+login+`"}, response_headers: *rules}
+  - {path: "/private", upstream: "${UPSTREAM}", forward_auth: {url: "`+login+`", timeout_ms: 60000}, response_headers: *rules}
 `)
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Cache-Control", "private")
@@ -29,12 +32,15 @@ routes:
 	})
 	f := func(path string, status int, cacheControl string) {
 		t.Helper()
-		resp, isStored := n.Get(path), status == 200
-		h := resp.Header
-		if resp.Status != status || h.Get("Cache-Control") != cacheControl || h.Get("X-Own") != "1" ||
-			(h.Get("CDN-Cache-Control") != "") != isStored || (h.Get("Expires") != "") != isStored {
-			t.Errorf("%s: got status %d and the headers %v, want %d and Cache-Control: %s", path, resp.Status, h, status, cacheControl)
-		}
+		t.Run(testutil.CaseName(path, cacheControl), func(t *testing.T) {
+			t.Helper()
+			resp, isStored := n.For(t).Get(path), status == 200
+			h := resp.Header
+			if resp.Status != status || h.Get("Cache-Control") != cacheControl || h.Get("X-Own") != "1" ||
+				(h.Get("CDN-Cache-Control") != "") != isStored || (h.Get("Expires") != "") != isStored {
+				t.Errorf("%s: got status %d and the headers %v, want %d and Cache-Control: %s", path, resp.Status, h, status, cacheControl)
+			}
+		})
 	}
 	f("/page", 200, "max-age=3600")
 	f("/missing", 404, "private") // as the upstream wants

@@ -10,49 +10,54 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-// The cost of a response is at its end. A client that disconnects before, or never reads, pays it all the same.
+// The usage is reported at the end of a response. A client that disconnects earlier, or never reads, is still charged.
 func TestDisconnectingDoesNotAvoidTheCost(t *testing.T) {
 	t.Parallel()
-	n, upstream := start(t, `routes:
+	const team = "red"
+	f := func(path, limit, client string, writeTimeoutMS int, call func(t *testing.T, n *harness.Node)) {
+		t.Helper()
+		t.Run(testutil.CaseName(path, limit, client), func(t *testing.T) {
+			t.Helper()
+			t.Parallel()
+			n, upstream := start(t, `routes:
   - {path: "/1", upstream: "${UPSTREAM}", rate_limits: [{name: one, quota: 1000, per: month, key_by: "header:X-Team", cost: 10, cost_from: "json:usage.total_tokens"}]}
   - {path: "/2", upstream: "${HTTP2_UPSTREAM}", rate_limits: [{name: two, quota: 1000, per: month, key_by: "header:X-Team", cost: 10, cost_from: "json:usage.total_tokens"}]}
-`, "write_timeout_ms: 200, body_limit_bytes: 100000")
-	left := make(chan struct{}, 1)
-	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
-		w.Header().Set("Content-Type", "text/event-stream")
-		sendEvent(w, "data: {}\n\n")
-		<-left
-		for range 100 {
-			sendEvent(w, "data: "+strings.Repeat(" ", 100_000)+"{}\n\n") // more than the buffers of a connection
-		}
-		sendEvent(w, "data: {\"usage\": {\"total_tokens\": 42}}\n\n")
-	})
-	teams := 0
-	f := func(path, limit, client string, call func(team string)) {
-		t.Helper()
-		teams++
-		team := fmt.Sprint("team", teams)
-		call(team)
-		testutil.Eventually(t, fmt.Sprintf("%s costs 42 for a client that %s", path, client), func() bool { return limitOf(n, t, limit, team).Used == 42 })
+`, fmt.Sprint("write_timeout_ms: ", writeTimeoutMS), "body_limit_bytes: 100000")
+			left := make(chan struct{})
+			upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
+				w.Header().Set("Content-Type", "text/event-stream")
+				sendEvent(w, "data: {}\n\n")
+				select {
+				case <-left:
+				case <-t.Context().Done():
+				}
+				for range 100 {
+					sendEvent(w, "data: "+strings.Repeat(" ", 100_000)+"{}\n\n") // more than the buffers of a connection
+				}
+				sendEvent(w, "data: {\"usage\": {\"total_tokens\": 42}}\n\n")
+			})
+			call(t, n)
+			close(left)
+			testutil.Eventually(t, fmt.Sprintf("%s costs 42 for a client that %s", path, client), func() bool { return limitOf(n, t, limit, team).Used == 42 })
+		})
 	}
 	for path, limit := range map[string]string{"/1": "one", "/2": "two"} {
-		f(path, limit, "disconnects", func(team string) {
+		f(path, limit, "disconnects", 60_000, func(t *testing.T, n *harness.Node) {
 			conn, r := dial(t, n, "GET "+path+" HTTP/1.1\r\nHost: a\r\nX-Team: "+team+"\r\n\r\n")
 			if _, err := r.ReadString('{'); err != nil {
 				t.Fatal(err)
 			}
 			_ = conn.Close()
-			left <- struct{}{}
 		})
-		f(path, limit, "never reads", func(team string) {
+		f(path, limit, "never reads", 200, func(t *testing.T, n *harness.Node) {
 			conn, _ := dial(t, n, "")
 			_ = conn.(*net.TCPConn).SetReadBuffer(4096)
 			fmt.Fprintf(conn, "GET %s HTTP/1.1\r\nHost: a\r\nX-Team: %s\r\n\r\n", path, team)
-			left <- struct{}{}
 		})
-		f(path, limit, "resets a stream of HTTP/2", func(team string) {
+		f(path, limit, "resets a stream of HTTP/2", 60_000, func(t *testing.T, n *harness.Node) {
 			req, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, n.URL(path), strings.NewReader(strings.Repeat("a", 50_000)))
 			req.Header.Set("X-Team", team)
 			resp, err := http2Client(t, nil).Do(req)
@@ -63,12 +68,12 @@ func TestDisconnectingDoesNotAvoidTheCost(t *testing.T) {
 				t.Error(err)
 			}
 			_ = resp.Body.Close()
-			left <- struct{}{}
 		})
 	}
 }
 
-// The cost is at the end of a response. A client that asks for the rest only, or for nothing that exists, pays it all the same.
+// The usage is reported at the end of a response. A client that requests a range without it, or an unsatisfiable range,
+// is still charged.
 func TestRangesDoNotAvoidTheCost(t *testing.T) {
 	t.Parallel()
 	n, upstream := start(t, `routes:
@@ -79,7 +84,9 @@ func TestRangesDoNotAvoidTheCost(t *testing.T) {
 		http.ServeContent(w, r, "", time.Time{}, strings.NewReader(`{"text": "hello", "usage": {"total_tokens": 42}}`))
 	})
 	for team, part := range map[string]string{"begin": "bytes=0-16", "nothing": "bytes=1000-"} {
-		n.Get("/a", "X-Team", team, "Range", part)
-		testutil.Eventually(t, part+" costs 42", func() bool { return limitOf(n, t, "tokens", team).Used == 42 })
+		t.Run(team, func(t *testing.T) {
+			n.For(t).Get("/a", "X-Team", team, "Range", part)
+			testutil.Eventually(t, part+" costs 42", func() bool { return limitOf(n, t, "tokens", team).Used == 42 })
+		})
 	}
 }

@@ -27,7 +27,7 @@ func TestDisconnectEndsTheBackoff(t *testing.T) {
 	waitForLog(t, n, `"status":499`, `"tries":1`)
 }
 
-// The end of the connection waits behind the body, which nobody reads while the request is in the queue.
+// The client's FIN is stuck behind the body, which nobody reads while the request is in the queue.
 func TestQueuedUploadOfDisconnectedClientIsNotForwarded(t *testing.T) {
 	t.Parallel()
 	n, upstream := start(t, `

@@ -1,4 +1,4 @@
-// Package node is one gateway process: it builds the parts, starts and stops them, and reloads the configuration.
+// Package node is one gateway process: it builds the components, starts and stops them, and reloads the configuration.
 //
 // Packages below it do the work. A request is handled by package pipeline, which gets it from package httpserver.
 // The configuration comes from package config. Packages admin and dashboard serve the cluster page.

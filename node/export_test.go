@@ -8,7 +8,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/limits"
 )
 
-// What the tests in package node_test cannot do from outside.
+// This file gives the tests in package node_test access to internals.
 
 // BreakRoute makes the steps of a route panic.
 func (n *Node) BreakRoute(i int) { n.pipeline.Snapshot().Routes[i].Limits.All = []*limits.Limit{nil} }

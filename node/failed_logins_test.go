@@ -19,7 +19,7 @@ const (
 	rightPassword = "Basic YW5uOnJpZ2h0"
 )
 
-// startLoginService runs a node that asks a login service for passwords. checked counts them.
+// startLoginService runs a node that has a login service check passwords. checked counts the checks.
 func startLoginService(t *testing.T) (n *harness.Node, checked *atomic.Int64) {
 	t.Helper()
 	checked = &atomic.Int64{}
@@ -40,18 +40,18 @@ routes:
 	return n, checked
 }
 
-// A blocked caller could otherwise go on guessing, and would get the cookie of a session with the right password.
-func TestLoginServiceSeesNoPasswordsOfBlockedCaller(t *testing.T) {
+// A locked-out caller could otherwise keep trying passwords, and would get a session cookie for the right one.
+func TestLoginServiceSeesNoPasswordsOfLockedOutCaller(t *testing.T) {
 	t.Parallel()
 	n, checked := startLoginService(t)
 	var all sync.WaitGroup
-	for range 50 {
-		all.Go(func() { n.Get("/login", "Authorization", wrongPassword) })
+	for i := range 50 {
+		all.Go(func() { n.Get("/login", "Authorization", wrongPassword+strconv.Itoa(i)) })
 	}
 	all.Wait()
 	resp := n.Get("/login", "Authorization", rightPassword)
 	if resp.CheckProblem(t, 429, "rate-limited"); resp.Header.Get("Set-Cookie") != "" {
-		t.Errorf("the blocked caller got a session: %v", resp.Header)
+		t.Errorf("the locked-out caller got a session: %v", resp.Header)
 	}
 	if checked.Load() != 5 {
 		t.Errorf("the login service has checked %d passwords, want 5", checked.Load())
@@ -73,7 +73,7 @@ func TestFailedLoginsCountAfterOtherFailures(t *testing.T) {
 	n.Get("/login", "Authorization", rightPassword).CheckProblem(t, 429, "rate-limited")
 }
 
-// Many applications respond later if a password is wrong. So a client need not wait for the status.
+// Many applications delay the response to a wrong password, so an attacker need not wait for the status.
 func TestLoginsOfClientsThatLeaveCount(t *testing.T) {
 	t.Parallel()
 	n, upstream := start(t, `
@@ -104,21 +104,22 @@ routes: [{path: "/login", upstream: "${UPSTREAM}", rate_limit: {key_by: "header:
 	upstream := harness.StartUpstream(t)
 	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusUnauthorized) })
 	n := harness.Start(t, config, "UPSTREAM="+upstream.URL)
-	var lastGuessAt time.Time
+	var lastAttemptAt time.Time
 	for i := range 5 {
-		lastGuessAt = time.Now()
+		lastAttemptAt = time.Now()
 		n.Get("/login", "Authorization", wrongPassword)
 		if i == 3 {
 			reload(t, n, config+"log: {access: all}\n")
 		}
 	}
 	got, _ := strconv.Atoi(n.Get("/login").Header.Get("Retry-After")) // 0 if it is missing
-	if passed := int(time.Since(lastGuessAt).Seconds()); got < 3000-passed || got > 3000 {
-		t.Errorf("%d s after the fifth attempt, the caller can try again in %d s, want a block of 3000 s", passed, got)
+	if passed := int(time.Since(lastAttemptAt).Seconds()); got < 3000-passed || got > 3000 {
+		t.Errorf("%d s after the fifth attempt, the caller can try again in %d s, want a lockout of 3000 s", passed, got)
 	}
 }
 
-// A download or a WebSocket keeps no token. Otherwise, a few of them would lock out everybody behind the same address.
+// A download or a WebSocket does not hold on to its reserved token. Otherwise, a few of them would lock out everybody
+// behind the same address.
 func TestStreamKeepsNoLoginToken(t *testing.T) {
 	t.Parallel()
 	n, upstream := start(t, `
@@ -139,8 +140,8 @@ routes: [{path: "/*", upstream: "${UPSTREAM}", rate_limit: {key_by: ip, rate: 1,
 	}
 }
 
-// docs/limits.md recommends this against pages that let their visitors send wrong passwords.
-func TestRequestsOfOtherSitesBlockNobody(t *testing.T) {
+// docs/guides/login-lockout.md recommends this against pages that let their visitors send wrong passwords.
+func TestCrossSiteRequestsCauseNoLockout(t *testing.T) {
 	t.Parallel()
 	n, upstream := start(t, `
 routes:
@@ -162,15 +163,18 @@ func TestHiddenCredentialsCount(t *testing.T) {
 	t.Parallel()
 	f := func(what, request string) {
 		t.Helper()
-		n, upstream := start(t, `
+		t.Run(what, func(t *testing.T) {
+			t.Helper()
+			n, upstream := start(t, `
 routes: [{path: "/login", upstream: "${UPSTREAM}", rate_limit: {key_by: ip, rate: 1, per: hour, cost_from: "status:401", block_s: 900}}]
 `)
-		upstream.Handle(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusUnauthorized) })
-		for _, want := range []int{401, 429} {
-			if got := harness.RequestRaw(t, n.Addr, "GET /login HTTP/1.1\r\nHost: a\r\n"+request).Status; got != want {
-				t.Errorf("%s: got status %d, want %d", what, got, want)
+			upstream.Handle(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusUnauthorized) })
+			for _, want := range []int{401, 429} {
+				if got := harness.RequestRaw(t, n.Addr, "GET /login HTTP/1.1\r\nHost: a\r\n"+request).Status; got != want {
+					t.Errorf("got status %d, want %d", got, want)
+				}
 			}
-		}
+		})
 	}
 	f("a second header", "Authorization:\r\nAuthorization: "+wrongPassword+"\r\n\r\n")
 	f("the body of a GET request", "Content-Length: 14\r\n\r\npassword=wrong")
@@ -192,5 +196,73 @@ routes: [{path: /login, upstream: "${UPSTREAM}", rate_limit: {key_by: ip, rate: 
 			t.Fatalf("attempt %d got status %d, want %d", i+1, resp.Status, want)
 		}
 		waitForLog(t, n, id) // the request has ended
+	}
+}
+
+// startForRefunds runs a node whose admin port accepts changes, in front of an upstream that responds with status.
+func startForRefunds(t *testing.T, status int, sections string, server ...string) *harness.Node {
+	t.Helper()
+	const token = "an-admin-token-of-the-tests"
+	upstream := harness.StartUpstream(t)
+	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(status) })
+	config := strings.Replace(configFile(sections, server...), "admin: {", "admin: {token: "+token+", ", 1)
+	n := harness.Start(t, config, "UPSTREAM="+upstream.URL)
+	n.Token = token
+	return n
+}
+
+// The operator does not need to know the caller's claim.
+func TestRefundEndsTheLockoutOfACallerWithItsOwnNumber(t *testing.T) {
+	t.Parallel()
+	n := startForRefunds(t, http.StatusForbidden, `
+routes:
+  - path: "/login"
+    upstream: "${UPSTREAM}"
+    auth_required: true
+    rate_limit: {name: login, key_by: user, rate: 5, per: hour, number_from: "claim:n", cost_from: "status:403", block_s: 900}
+`)
+	for user, number := range map[string]int{"ann": 2, "bob": 8} {
+		t.Run(user, func(t *testing.T) {
+			token := harness.SignToken(t, "HS256", harness.Secret, map[string]any{
+				"iss": "api-gateway", "sub": user, "exp": time.Now().Add(time.Hour).Unix(), "n": number,
+			})
+			for _, when := range []string{"before", "after"} {
+				for i := range number + 1 {
+					if got, want := n.For(t).Get("/login", "Authorization", "Bearer "+token).Status, []int{403, 429}[i/number]; got != want {
+						t.Fatalf("attempt %d of %s %s a refund: got status %d, want %d", i+1, user, when, got, want)
+					}
+				}
+				if got := limitOf(n, t, "login", user); got.Remaining != 0 {
+					t.Errorf("the admin port shows %+v for %s, who is locked out", got, user)
+				}
+				n.For(t).AdminRequest("POST", "/limits/login?key="+user, `{"return": 5}`)
+			}
+		})
+	}
+}
+
+// An IPv6 address is counted with its network, so any address of the network finds the bucket.
+func TestRefundFindsTheNetworkOfAnIPv6Address(t *testing.T) {
+	t.Parallel()
+	n := startForRefunds(t, http.StatusUnauthorized, `
+routes:
+  - {path: "/login", upstream: "${UPSTREAM}", rate_limit: {name: login, key_by: ip, rate: 1, per: hour, cost_from: "status:401"}}
+  - {path: "/rate", upstream: "${UPSTREAM}", rate_limit: {name: rate, key_by: ip, rate: 1, per: hour}}
+`, `trusted_proxies: ["127.0.0.1"]`)
+	for _, name := range []string{"login", "rate"} {
+		t.Run(name, func(t *testing.T) {
+			get := func() int {
+				return n.For(t).Get("/"+name, "Authorization", wrongPassword, "X-Forwarded-For", "2001:db8:0:1::7").Status
+			}
+			get()
+			for key, want := range map[string]int{
+				"2001:db8:0:1::7": 401, "2001:DB8:0:1:0:0:0:8": 401, "2001:db8:0:1::/64": 401, "2001:db8:0:2::7": 429,
+			} {
+				n.For(t).AdminRequest("POST", "/limits/"+name+"?key="+key, `{"return": 1}`)
+				if got := get(); got != want {
+					t.Errorf("%s after a refund for %s: got status %d, want %d", name, key, got, want)
+				}
+			}
+		})
 	}
 }

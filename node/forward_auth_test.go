@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
@@ -97,17 +98,20 @@ routes: [{path: "/private/*", upstream: "${UPSTREAM}", auth_optional: true}]
 `)
 	f := func(user string) {
 		t.Helper()
-		headers := []string{"X-User-ID", "root", "X_User_ID", "root", "X-Login", "root", "X-Team", "root"}
-		if user != "" {
-			headers = append(headers, "Authorization", "Bearer "+harness.Token(t, user))
-		}
-		h := http.Header(received(t, n.Get("/private/1", headers...)).Headers)
-		if got := h.Get("X-Seen"); got != user {
-			t.Errorf("%q: the service received the user %q", user, got)
-		}
-		if h.Get("X-User-Id") != user || h.Get("X-Login") != "" || h.Get("X-Team") != "" {
-			t.Errorf("%q: the upstream received %v", user, h)
-		}
+		t.Run(testutil.CaseName(user), func(t *testing.T) {
+			t.Helper()
+			headers := []string{"X-User-ID", "root", "X_User_ID", "root", "X-Login", "root", "X-Team", "root"}
+			if user != "" {
+				headers = append(headers, "Authorization", "Bearer "+harness.Token(t, user))
+			}
+			h := http.Header(received(t, n.For(t).Get("/private/1", headers...)).Headers)
+			if got := h.Get("X-Seen"); got != user {
+				t.Errorf("%q: the service received the user %q", user, got)
+			}
+			if h.Get("X-User-Id") != user || h.Get("X-Login") != "" || h.Get("X-Team") != "" {
+				t.Errorf("%q: the upstream received %v", user, h)
+			}
+		})
 	}
 	f("alice")
 	f("bob") // the answer about alice is not used
@@ -138,7 +142,7 @@ routes: [{path: "/private/*", upstream: "${UPSTREAM}"}]
 	}
 }
 
-// Failed attempts are limited as for tokens. A client with a remembered answer is not affected.
+// Failed attempts are limited as for tokens. A client with a cached answer is not affected.
 func TestForwardAuthLimitsFailedAttempts(t *testing.T) {
 	t.Parallel()
 	url := startAuthService(t, func(w http.ResponseWriter, r *http.Request) {
@@ -216,15 +220,8 @@ routes: [{path: "/private/*", upstream: "${UPSTREAM}"}]
 	n.Get("/private/1").CheckProblem(t, 503, "auth-unavailable")
 }
 
-// testClock is a clock that tests set.
-type testClock struct{ offset atomic.Int64 }
-
-func (c *testClock) now() time.Time { return time.Now().Add(time.Duration(c.offset.Load())) }
-
-func (c *testClock) advance(d time.Duration) { c.offset.Add(int64(d)) }
-
-// One request renews an answer that has expired. All others use the old one.
-func TestForwardAuthRenewsAnswerOnce(t *testing.T) {
+// One request revalidates an expired answer. All others use the stale one.
+func TestForwardAuthRevalidatesAnswerOnce(t *testing.T) {
 	t.Parallel()
 	const parallel = 1000
 	var questions atomic.Int32
@@ -235,17 +232,17 @@ func TestForwardAuthRenewsAnswerOnce(t *testing.T) {
 		}
 		w.WriteHeader(http.StatusNoContent)
 	})
-	at := &testClock{}
+	at := testutil.NewRunningClock()
 	n := harness.StartWithClock(t, harness.Config{
 		Routes: []string{`path: "/private/*", respond: {status: 200}`},
 		More:   `forward_auth: {url: "` + url + `", cache_ms: 60000, timeout_ms: 60000}`,
-	}.YAML(), at.now)
+	}.YAML(), at.Now)
 	for range 3 {
 		if got := n.Get("/private/1").Status; got != 200 || questions.Load() != 1 {
 			t.Fatalf("status %d after %d questions, want 200 after 1", got, questions.Load())
 		}
 	}
-	at.advance(61 * time.Second)
+	at.Advance(61 * time.Second)
 	var running sync.WaitGroup
 	var left atomic.Int32
 	left.Store(parallel)
@@ -265,8 +262,8 @@ func TestForwardAuthRenewsAnswerOnce(t *testing.T) {
 	}
 }
 
-// While the service is down, answers hold for stale_ms.
-func TestForwardAuthUsesOldAnswers(t *testing.T) {
+// While the service is down, stale answers are used for stale_ms.
+func TestForwardAuthUsesStaleAnswers(t *testing.T) {
 	t.Parallel()
 	var isDown atomic.Bool
 	url := startAuthService(t, func(w http.ResponseWriter, _ *http.Request) {
@@ -274,21 +271,21 @@ func TestForwardAuthUsesOldAnswers(t *testing.T) {
 			w.WriteHeader(http.StatusBadGateway)
 		}
 	})
-	at := &testClock{}
+	at := testutil.NewRunningClock()
 	n := harness.StartWithClock(t, harness.Config{
 		Routes: []string{`path: "/private/*", upstream: "` + harness.StartUpstream(t).URL + `"`},
 		More:   `forward_auth: {url: "` + url + `", timeout_ms: 60000, cache_ms: 1000, stale_ms: 600000}`,
-	}.YAML(), at.now)
-	f := func(after time.Duration, path string, want int) {
+	}.YAML(), at.Now)
+	expect := func(after time.Duration, path string, want int) {
 		t.Helper()
-		at.advance(after)
+		at.Advance(after)
 		if got := n.Get(path).Status; got != want {
 			t.Errorf("%s after %s more: status %d, want %d", path, after, got, want)
 		}
 	}
-	f(0, "/private/1", 200)
+	expect(0, "/private/1", 200)
 	isDown.Store(true)
-	f(5*time.Minute, "/private/1", 200)
-	f(0, "/private/2", 503)
-	f(6*time.Minute, "/private/1", 503)
+	expect(5*time.Minute, "/private/1", 200)
+	expect(0, "/private/2", 503)
+	expect(6*time.Minute, "/private/1", 503)
 }

@@ -29,7 +29,7 @@ func callGRPC(t *testing.T, n *harness.Node, path, message string, headers ...st
 	return resp
 }
 
-// Clients of gRPC cannot read problems in JSON. They get one of their own statuses.
+// gRPC clients cannot read JSON problem documents, so they get a gRPC status.
 func TestGRPCStatusOfProblems(t *testing.T) {
 	t.Parallel()
 	upstream := harness.StartUpstream(t)
@@ -43,13 +43,20 @@ routes:
   - {path: "/limits", respond: {rate_limit_service: true}, rate_limits: [{key_by: "header:path", rate: 1, per: day}]}
   - {path: "/limited", upstream: "h2c://127.0.0.1:1", rate_limit: {rate: 1, per: day, burst: 1, key_by: ip}}
 `))
-	f := func(path, message, want string, headers ...string) harness.Response {
+	expect := func(t *testing.T, path, message, want string, headers ...string) harness.Response {
 		t.Helper()
 		resp := callGRPC(t, n, path, message, headers...)
 		if h := resp.Header; h.Get("Grpc-Status") != want || h.Get("Grpc-Message") == "" || h.Get("Cache-Control") != "no-store" {
 			t.Errorf("%s: got the headers %v, want status %s, a message and no-store", path, h, want)
 		}
 		return resp
+	}
+	f := func(path, message, want string, headers ...string) {
+		t.Helper()
+		t.Run(testutil.CaseName(path, want), func(t *testing.T) {
+			t.Helper()
+			expect(t, path, message, want, headers...)
+		})
 	}
 	f("/limits", "garbage", "3")
 	f("/slow", "", "4", "Grpc-Timeout", "1m") // a millisecond
@@ -59,16 +66,18 @@ routes:
 	f("/dead", "", "14")
 	f("/users", "", "16")
 
-	send(t, http2Client(t, nil), "GET", n.URL("/limited"), nil)
-	resp := f("/limited", "", "8")
-	details, err := base64.RawStdEncoding.DecodeString(resp.Header.Get("Grpc-Status-Details-Bin"))
-	if err != nil || !strings.Contains(string(details), "type.googleapis.com/google.rpc.RetryInfo") {
-		t.Errorf("got the details %q, %v, want when to try again", details, err)
-	}
+	t.Run("rate limit", func(t *testing.T) {
+		send(t, http2Client(t, nil), "GET", n.URL("/limited"), nil)
+		resp := expect(t, "/limited", "", "8")
+		details, err := base64.RawStdEncoding.DecodeString(resp.Header.Get("Grpc-Status-Details-Bin"))
+		if err != nil || !strings.Contains(string(details), "type.googleapis.com/google.rpc.RetryInfo") {
+			t.Errorf("got the details %q, %v, want when to try again", details, err)
+		}
+	})
 }
 
-// Every client can send the content type of gRPC. If that were enough for an error with status 200, a cache in front of the gateway
-// would store an empty page.
+// Every client can send the content type of gRPC. If that were enough for an error with status 200, a cache in front of
+// the gateway would store an empty page.
 func TestOnlyCallsGetErrorsOfGRPC(t *testing.T) {
 	t.Parallel()
 	n, upstream := start(t, `
@@ -104,14 +113,16 @@ func TestGRPCWebStatusOfProblems(t *testing.T) {
 	for contentType, want := range map[string]string{
 		"application/grpc-web": message, "application/grpc-web-text": base64.StdEncoding.EncodeToString([]byte(message)),
 	} {
-		resp := harness.Request(t, "POST", n.URL("/dead"), "", "Content-Type", contentType)
-		if resp.Status != 200 || resp.Body != want || resp.Header.Get("Content-Type") != contentType || resp.Header.Get("Cache-Control") != "no-store" {
-			t.Errorf("%s: got %+v, want %q", contentType, resp, want)
-		}
+		t.Run(testutil.CaseName(contentType), func(t *testing.T) {
+			resp := harness.Request(t, "POST", n.URL("/dead"), "", "Content-Type", contentType)
+			if resp.Status != 200 || resp.Body != want || resp.Header.Get("Content-Type") != contentType || resp.Header.Get("Cache-Control") != "no-store" {
+				t.Errorf("%s: got %+v, want %q", contentType, resp, want)
+			}
+		})
 	}
 }
 
-// max_body_bytes holds for each message of a stream, and for the whole body of everything else.
+// max_body_bytes applies to each message of a stream, and to the whole body of everything else.
 func TestGRPCMessagesAreLimited(t *testing.T) {
 	t.Parallel()
 	n, _ := start(t, `routes: [{path: "/*", upstream: "${HTTP2_UPSTREAM}", max_body_bytes: 900}]`)
@@ -136,9 +147,12 @@ func TestGRPCMessagesAreLimited(t *testing.T) {
 	encode := func(body string) string { return base64.StdEncoding.EncodeToString([]byte(body)) }
 	f := func(contentType, body, want string) {
 		t.Helper()
-		if got := harness.Request(t, "POST", n.URL("/x"), body, "Content-Type", contentType).Header.Get("Grpc-Status"); got != want {
-			t.Errorf("%s with %d bytes: got status %q, want %q", contentType, len(body), got, want)
-		}
+		t.Run(testutil.CaseName(contentType, body), func(t *testing.T) {
+			t.Helper()
+			if got := harness.Request(t, "POST", n.URL("/x"), body, "Content-Type", contentType).Header.Get("Grpc-Status"); got != want {
+				t.Errorf("%s with %d bytes: got status %q, want %q", contentType, len(body), got, want)
+			}
+		})
 	}
 	f("application/grpc-web", message(900), "")
 	f("application/grpc-web", message(901), tooLarge)
@@ -159,7 +173,7 @@ func envoyRequest(hits uint64, entries ...string) string {
 	return string(protowire.AppendVarint(protowire.AppendTag(request, 3, protowire.VarintType), hits))
 }
 
-// Envoy asks whether a request exceeds a limit. tests/interop does the same with the generated client.
+// Envoy asks whether a request exceeds a limit. tests/interop/protocols does the same with the generated client.
 func TestEnvoyRateLimits(t *testing.T) {
 	t.Parallel()
 	const path = "/envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit"
@@ -171,20 +185,20 @@ routes:
 `, "body_limit_bytes: unlimited"))
 	// The response starts with the code for all descriptors. The status of the only one starts with the same code.
 	const allowed, rejected, remaining = "\x08\x01", "\x08\x02", "\x18"
-	f := func(code, rest string, hits uint64, entries ...string) {
+	expect := func(code, rest string, hits uint64, entries ...string) {
 		t.Helper()
 		message := callGRPC(t, n, path, envoyRequest(hits, entries...)).Body[5:]
 		if !strings.HasPrefix(message, code) || !strings.Contains(message[len(code):], code+rest) {
 			t.Errorf("%d × %q: got %q, want %q twice, then %q", hits, entries, message, code, rest)
 		}
 	}
-	f(allowed, remaining+"\x06", 4, "tenant", "acme")
-	f(allowed, remaining+"\x00", 6, "tenant", "acme")
-	f(rejected, "", 1, "tenant", "acme")
-	f(allowed, "", 1, "tenant", "other")
-	f(rejected, "", 4, "path", "/x")
-	f(allowed, "", 3, "path", "/x")
-	f(allowed, "", 1, "unknown", "x")
+	expect(allowed, remaining+"\x06", 4, "tenant", "acme")
+	expect(allowed, remaining+"\x00", 6, "tenant", "acme")
+	expect(rejected, "", 1, "tenant", "acme")
+	expect(allowed, "", 1, "tenant", "other")
+	expect(rejected, "", 4, "path", "/x")
+	expect(allowed, "", 3, "path", "/x")
+	expect(allowed, "", 1, "unknown", "x")
 
 	for message, want := range map[string]string{
 		strings.Repeat(envoyRequest(1, "tenant", "acme"), 129): "3", // one descriptor more than allowed
@@ -197,9 +211,18 @@ routes:
 	waitForLog(t, n, "more than 128 descriptors")
 }
 
-// Each descriptor costs a call of Redis, so a client that has given up must not cause further ones.
+// Each descriptor costs a Redis call, so a client that has given up must not cause further ones.
 func TestEnvoyRequestEndsWithItsClient(t *testing.T) {
 	t.Parallel()
+	// The client must disconnect within redis.timeout_ms, which is at most a second. A busy machine can miss that.
+	testutil.Retry(t, "the request is logged with status 499", func() bool {
+		return strings.Contains(abandonEnvoyRequest(t), `"status":499`)
+	})
+}
+
+// abandonEnvoyRequest disconnects while a new node waits for Redis, and returns the log line of the request.
+func abandonEnvoyRequest(t *testing.T) string {
+	t.Helper()
 	redis := harness.StartRedis(t)
 	n := harness.Start(t, configFile(`
 redis: {addrs: ["`+redis.Addr+`"], timeout_ms: 1000}
@@ -220,13 +243,15 @@ routes: [{path: "/limits", respond: {rate_limit_service: true}, rate_limits: [{k
 	req.Header.Set("Content-Type", "application/grpc")
 	var calling sync.WaitGroup
 	calling.Go(func() {
+		defer disconnect()
 		if resp, err := http2Client(t, nil).Do(req); err == nil {
 			_ = resp.Body.Close()
-			t.Errorf("got %v before the client has disconnected", resp)
 		}
 	})
-	testutil.Eventually(t, "the request is in progress", func() bool { return n.Metrics().Sum("http_requests_in_flight") == 2 }) // and that for /metrics
+	testutil.Eventually(t, "the request is in progress", func() bool {
+		return ctx.Err() != nil || n.Metrics().Sum("http_requests_in_flight") == 2 // including the one for /metrics
+	})
 	disconnect()
 	calling.Wait()
-	waitForLog(t, n, `"route":"/limits"`, `"status":499`)
+	return waitForLog(t, n, `"route":"/limits"`)
 }

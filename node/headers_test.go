@@ -28,14 +28,17 @@ func TestForwardedHeaders(t *testing.T) {
 	proxied, _ := start(t, openRoute, "trusted_proxies: [127.0.0.1]")
 	f := func(n *harness.Node, want string, lines ...string) {
 		t.Helper()
-		h := upstreamHeaders(t, n, lines...)
-		var got []string
-		for _, name := range []string{"X-Real-Ip", "X-Forwarded-For", "X-Forwarded-Proto", "X-Forwarded-Host", "X-Forwarded-Port", "X-Forwarded-Prefix"} {
-			got = append(got, strings.Join(h[name], "+"))
-		}
-		if strings.Join(got, "|") != want || strings.Contains(fmt.Sprint(h), "6.6.6.6") {
-			t.Errorf("%q: the upstream got %v, want %s", lines, h, want)
-		}
+		t.Run(testutil.CaseName(lines), func(t *testing.T) {
+			t.Helper()
+			h := upstreamHeaders(t, n.For(t), lines...)
+			var got []string
+			for _, name := range []string{"X-Real-Ip", "X-Forwarded-For", "X-Forwarded-Proto", "X-Forwarded-Host", "X-Forwarded-Port", "X-Forwarded-Prefix"} {
+				got = append(got, strings.Join(h[name], "+"))
+			}
+			if strings.Join(got, "|") != want || strings.Contains(fmt.Sprint(h), "6.6.6.6") {
+				t.Errorf("%q: the upstream got %v, want %s", lines, h, want)
+			}
+		})
 	}
 	all := []string{
 		"X-Forwarded-For: 192.0.2.1", "X-Forwarded-For: 192.0.2.2", "X-Forwarded-Proto: https", "X-Forwarded-Host: public.example, inner.example",
@@ -60,14 +63,17 @@ func TestOnlyTrustedProxiesOverrideTheURL(t *testing.T) {
 	proxied, _ := start(t, openRoute, "trusted_proxies: [127.0.0.1]")
 	f := func(fromProxy bool, names ...string) {
 		t.Helper()
-		for _, name := range names {
-			if got := upstreamHeaders(t, direct, name+": /admin").Get(name); got != "" {
-				t.Errorf("the upstream got %s from a client", name)
+		t.Run(testutil.CaseName(names), func(t *testing.T) {
+			t.Helper()
+			for _, name := range names {
+				if got := upstreamHeaders(t, direct.For(t), name+": /admin").Get(name); got != "" {
+					t.Errorf("the upstream got %s from a client", name)
+				}
+				if got := upstreamHeaders(t, proxied.For(t), name+": /admin").Get(name); (got != "") != fromProxy {
+					t.Errorf("the upstream got %s: %q from a trusted proxy", name, got)
+				}
 			}
-			if got := upstreamHeaders(t, proxied, name+": /admin").Get(name); (got != "") != fromProxy {
-				t.Errorf("the upstream got %s: %q from a trusted proxy", name, got)
-			}
-		}
+		})
 	}
 	f(true, "X-Original-URL", "X-Original-URI", "X-Rewrite-URL", "X-Script-Name", "SCRIPT_NAME", "PATH_INFO")
 	f(true, "X-Host", "X-Original-Host", "X-Forwarded-Server", "X-Url-Scheme", "X-Scheme", "Front-End-Https", "X-Forwarded-Ssl", "X-Forwarded-User")
@@ -94,15 +100,18 @@ routes:
 `, "trusted_proxies: [127.0.0.1]")
 	f := func(path, want string, headers ...string) {
 		t.Helper()
-		var got []string
-		for name, values := range received(t, harness.Request(t, "POST", n.URL(path), "", headers...)).Headers {
-			if strings.Contains(strings.ToLower(name), "method") {
-				got = append(got, values...)
+		t.Run(testutil.CaseName(path, headers), func(t *testing.T) {
+			t.Helper()
+			var got []string
+			for name, values := range received(t, harness.Request(t, "POST", n.URL(path), "", headers...)).Headers {
+				if strings.Contains(strings.ToLower(name), "method") {
+					got = append(got, values...)
+				}
 			}
-		}
-		if strings.Join(got, "|") != want {
-			t.Errorf("%s with %q: the upstream got the overrides %q, want %q", path, headers, got, want)
-		}
+			if strings.Join(got, "|") != want {
+				t.Errorf("%s with %q: the upstream got the overrides %q, want %q", path, headers, got, want)
+			}
+		})
 	}
 	for _, name := range []string{"X-HTTP-Method-Override", "X-HTTP-Method", "X-Method-Override"} {
 		f("/items/7", "PATCH", name, "PATCH")
@@ -157,7 +166,7 @@ func TestTargetWithTwoSlashesIsNoURL(t *testing.T) {
 
 func TestCORSUsesTheOriginOfTheClient(t *testing.T) {
 	t.Parallel()
-	n := startWithFunctions(t, `
+	n := startWithMiddleware(t, `
 cors: {allow_origins: ["https://app.example"]}
 routes:
   - {path: /remove, upstream: "${UPSTREAM}", request_headers: {remove: [Origin]}}
@@ -168,10 +177,12 @@ routes:
 		return c.Next()
 	}})
 	for path, want := range map[string]string{"/remove": "", "/set": "http://internal", "/middleware": ""} {
-		resp := n.Get(path+"?echo=Origin", "Origin", "https://app.example")
-		if got := resp.Header.Get("Access-Control-Allow-Origin"); got != "https://app.example" || resp.Body != want {
-			t.Errorf("%s: the client may use the origin %q, and the upstream got %q", path, got, resp.Body)
-		}
+		t.Run(testutil.CaseName(path), func(t *testing.T) {
+			resp := n.For(t).Get(path+"?echo=Origin", "Origin", "https://app.example")
+			if got := resp.Header.Get("Access-Control-Allow-Origin"); got != "https://app.example" || resp.Body != want {
+				t.Errorf("%s: the client may use the origin %q, and the upstream got %q", path, got, resp.Body)
+			}
+		})
 	}
 }
 

@@ -15,9 +15,9 @@ import (
 
 	"go.uber.org/goleak"
 
+	"github.com/go-api-gateway-pro/gateway/internal/echoserver"
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node"
-	"github.com/go-api-gateway-pro/gateway/tests/echoserver"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
@@ -30,7 +30,7 @@ func TestMain(m *testing.M) { harness.Main(leakCheck{m}) }
 type leakCheck struct{ tests *testing.M }
 
 func (c leakCheck) Run() int {
-	_ = flag.Set("test.parallel", "16") // most tests wait; the flag -parallel wins
+	_ = flag.Set("test.parallel", "16") // most tests wait; the -parallel flag overrides this
 	if code := c.tests.Run(); code != 0 {
 		return code
 	}
@@ -49,15 +49,15 @@ func (c leakCheck) Run() int {
 	return 1
 }
 
-// start runs a node and an upstream until the test ends. The arguments are those of [configFile].
+// start runs a node and an upstream until the test ends. It takes the same arguments as [configFile].
 func start(tb testing.TB, sections string, server ...string) (*harness.Node, *harness.Upstream) {
 	tb.Helper()
 	upstream := harness.StartUpstream(tb)
 	return harness.Start(tb, configFile(sections, server...), "UPSTREAM="+upstream.URL, "HTTP2_UPSTREAM=h2c://"+upstream.Addr), upstream
 }
 
-// run runs a node with an unusual log or an unusual end. The test must call stop, which returns the
-// error of the node.
+// run runs a node without the harness, for tests of the log writer or the shutdown. The test must call stop, which
+// returns the error of the node.
 func run(tb testing.TB, config string, log io.Writer) (gateway *node.Node, stop func() error) {
 	tb.Helper()
 	path := filepath.Join(tb.TempDir(), "config.yaml")
@@ -74,9 +74,12 @@ func run(tb testing.TB, config string, log io.Writer) (gateway *node.Node, stop 
 	return gateway, func() error { cancel(); return <-stopped }
 }
 
-// configFile returns a configuration with further keys of the section server. ${UPSTREAM} is the URL
-// of the upstream, and ${HTTP2_UPSTREAM} the same for HTTP/2.
+// configFile returns a configuration with extra keys for the server section. ${UPSTREAM} is the URL of the upstream,
+// and ${HTTP2_UPSTREAM} its h2c URL. If the configuration has a quota, it calls [testutil.AvoidMidnight].
 func configFile(sections string, server ...string) string {
+	if strings.Contains(sections, "quota:") {
+		testutil.AvoidMidnight(time.Minute)
+	}
 	keys := strings.Join(server, ", ")
 	for _, key := range []string{
 		"drain_delay_ms: 0", "body_limit_bytes: 1000", "header_limit_bytes: 2048",
@@ -92,7 +95,7 @@ func configFile(sections string, server ...string) string {
 	return "server: {host: 127.0.0.1, port: 0, " + keys + "}\nadmin: {port: 0}\n" + sections
 }
 
-// reload replaces the configuration file with a valid one. When it returns, that is in effect.
+// reload replaces the configuration file with a valid one, and returns once it is in effect.
 func reload(tb testing.TB, n *harness.Node, config string) {
 	tb.Helper()
 	n.Replace(config)
@@ -101,7 +104,7 @@ func reload(tb testing.TB, n *harness.Node, config string) {
 	}
 }
 
-// received returns the request as the upstream received it, which its response says.
+// received returns the request as the upstream received it and echoed it in its response.
 func received(tb testing.TB, resp harness.Response) echoserver.Answer {
 	tb.Helper()
 	if resp.Status != 200 {

@@ -25,10 +25,13 @@ func rejectedRequests(t *testing.T) func(what string, status int, code, request 
 	n, upstream := start(t, streamRoutes)
 	return func(what string, status int, code, request string) {
 		t.Helper()
-		harness.RequestRaw(t, n.Addr, request).CheckProblem(t, status, code)
-		if got := upstream.Count(); got != 0 {
-			t.Fatalf("%s reached the upstream", what)
-		}
+		t.Run(testutil.CaseName(what), func(t *testing.T) {
+			t.Helper()
+			harness.RequestRaw(t, n.Addr, request).CheckProblem(t, status, code)
+			if upstream.Count() != 0 {
+				t.Fatalf("%s or an earlier request reached the upstream", what)
+			}
+		})
 	}
 }
 
@@ -144,7 +147,7 @@ func TestHostileRequestsAreRejected(t *testing.T) {
 func TestUnusualRequestsAreNormalized(t *testing.T) {
 	t.Parallel()
 	n, _ := start(t, streamRoutes)
-	f := func(request, wantURI string) http.Header {
+	expect := func(t *testing.T, request, wantURI string) http.Header {
 		t.Helper()
 		got := received(t, harness.RequestRaw(t, n.Addr, request))
 		if got.URI != wantURI {
@@ -152,18 +155,29 @@ func TestUnusualRequestsAreNormalized(t *testing.T) {
 		}
 		return got.Headers
 	}
+	f := func(request, wantURI string) {
+		t.Helper()
+		t.Run(testutil.CaseName(request), func(t *testing.T) {
+			t.Helper()
+			expect(t, request, wantURI)
+		})
+	}
 	f("GET http://a/open/x?y=1 HTTP/1.1\r\nHost: A\r\n\r\n", "/x?y=1")
 	f("GET /open/x HTTP/1.1\r\nhost: a\r\n\r\n", "/x")
 	f("\r\nGET /open/x HTTP/1.1\r\nHost: a\r\n\r\n", "/x")
 	f("GET /open/x HTTP/1.0\r\n\r\n", "/x")
-	h := f("GET /open/x HTTP/1.1\r\nHost: a\r\nUpgrade: h2c\r\nConnection: Upgrade, HTTP2-Settings\r\nHTTP2-Settings: x\r\n\r\n", "/x")
-	if h.Get("Upgrade") != "" || h.Get("Connection") != "" || h.Get("Http2-Settings") != "" {
-		t.Errorf("the upstream received %v", h)
-	}
-	h = f("GET /open/x HTTP/1.1\r\nHost: a\r\nx_real_ip: 6.6.6.6\r\nX_Own: 1\r\n\r\n", "/x")
-	if fmt.Sprint(h["X_real_ip"], h["X_own"]) != "[] [1]" {
-		t.Errorf("the upstream received %v", h)
-	}
+	t.Run("upgrade to h2c", func(t *testing.T) {
+		h := expect(t, "GET /open/x HTTP/1.1\r\nHost: a\r\nUpgrade: h2c\r\nConnection: Upgrade, HTTP2-Settings\r\nHTTP2-Settings: x\r\n\r\n", "/x")
+		if h.Get("Upgrade") != "" || h.Get("Connection") != "" || h.Get("Http2-Settings") != "" {
+			t.Errorf("the upstream received %v", h)
+		}
+	})
+	t.Run("underscores", func(t *testing.T) {
+		h := expect(t, "GET /open/x HTTP/1.1\r\nHost: a\r\nx_real_ip: 6.6.6.6\r\nX_Own: 1\r\n\r\n", "/x")
+		if fmt.Sprint(h["X_real_ip"], h["X_own"]) != "[] [1]" {
+			t.Errorf("the upstream received %v", h)
+		}
+	})
 }
 
 func TestMaxConnectionsPerClient(t *testing.T) {
@@ -232,7 +246,7 @@ func TestBodyOfRejectedRequestIsNotParsed(t *testing.T) {
 	}
 }
 
-// /a often redirects to /a/, so both routes can get requests. But a slash must not lead around the authentication of /a.
+// /a often redirects to /a/, so both routes can get requests. But a slash must not bypass the authentication of /a.
 func TestSlashDoesNotAvoidAuthentication(t *testing.T) {
 	t.Parallel()
 	n, _ := start(t, `
@@ -249,9 +263,12 @@ routes:
 `)
 	f := func(path string, want int) {
 		t.Helper()
-		if got := harness.RequestRaw(t, n.Addr, "GET "+path+" HTTP/1.1\r\nHost: a\r\n\r\n").Status; got != want {
-			t.Errorf("%s: got status %d, want %d", path, got, want)
-		}
+		t.Run(testutil.CaseName(path, want), func(t *testing.T) {
+			t.Helper()
+			if got := harness.RequestRaw(t, n.Addr, "GET "+path+" HTTP/1.1\r\nHost: a\r\n\r\n").Status; got != want {
+				t.Errorf("%s: got status %d, want %d", path, got, want)
+			}
+		})
 	}
 	f("/exact", 401)
 	f("/exact/", 400)

@@ -55,7 +55,7 @@ func send(t *testing.T, c *http.Client, method, url string, body io.Reader, head
 	return harness.Response{Status: resp.StatusCode, Header: resp.Header, Body: string(text)}
 }
 
-// Requests over HTTP/2 take the same way as all others.
+// Requests over HTTP/2 go through the same pipeline as all others.
 func TestHTTP2(t *testing.T) {
 	t.Parallel()
 	n, upstream := start(t, `
@@ -76,8 +76,11 @@ routes:
 	}
 	f := func(status int, code, method, path string, body io.Reader, headers ...string) {
 		t.Helper()
-		resp := send(t, c, method, n.URL(path), body, headers...)
-		resp.CheckProblem(t, status, code)
+		t.Run(testutil.CaseName(code, path), func(t *testing.T) {
+			t.Helper()
+			resp := send(t, c, method, n.URL(path), body, headers...)
+			resp.CheckProblem(t, status, code)
+		})
 	}
 	f(401, "token-missing", "GET", "/users/1", nil)
 	f(404, "no-route", "GET", "/nowhere", nil)
@@ -110,12 +113,13 @@ routes:
 	}
 }
 
-// Otherwise, a few clients could occupy all places of max_in_flight.
+// Otherwise, a few clients could occupy all permits of max_in_flight.
 func TestHTTP2BodyThatNeverArrivesTimesOut(t *testing.T) {
 	t.Parallel()
 	n, _ := start(t, `routes: [{path: "/open/*", upstream: "${UPSTREAM}"}]`, "read_timeout_ms: 200")
 	c := http2Client(t, nil)
-	// On a busy machine, the read timeout can pass before the first byte is sent. Once it is open, a connection has the idle timeout.
+	// On a busy machine, the read timeout can pass before the first byte is sent. Once it is open, a connection has the
+	// idle timeout.
 	testutil.Eventually(t, "a connection is open", func() bool {
 		req, _ := http.NewRequestWithContext(t.Context(), http.MethodHead, n.URL("/open/x"), nil)
 		resp, err := c.Do(req)
@@ -166,7 +170,8 @@ func TestHTTP2StreamsCountAsConnections(t *testing.T) {
 	resp.CheckProblem(t, 429, "too-many-connections")
 }
 
-// A refused upload ends a connection over HTTP/1.1. Over HTTP/2, others use it too.
+// A refused upload ends a connection over HTTP/1.1. An HTTP/2 connection must stay open, because other requests share
+// it.
 func TestHTTP2RefusedUploadDoesNotEndConnection(t *testing.T) {
 	t.Parallel()
 	n, upstream := start(t, `routes: [{path: "/1", upstream: "${UPSTREAM}"}, {path: "/2", upstream: "${HTTP2_UPSTREAM}"}]`, "body_limit_bytes: 1000000")
@@ -192,7 +197,8 @@ func TestHTTP2RefusedUploadDoesNotEndConnection(t *testing.T) {
 	}
 }
 
-// A load balancer sends the requests of all clients over one connection. A client that cancels too many only blocks itself.
+// A load balancer sends the requests of all clients over one connection. A client that cancels too many only blocks
+// itself.
 func TestHTTP2CancelledRequestsBehindLoadBalancer(t *testing.T) {
 	t.Parallel()
 	n, _ := start(t, `routes: [{path: "/open/*", upstream: "${UPSTREAM}"}]`, "trusted_proxies: [127.0.0.1]")
@@ -210,7 +216,7 @@ func TestHTTP2CancelledRequestsBehindLoadBalancer(t *testing.T) {
 		stream += 2
 		_ = framer.WriteHeaders(http2.HeadersFrameParam{StreamID: stream, BlockFragment: block.Bytes(), EndStream: true, EndHeaders: true})
 	}
-	f := func(client, want string) {
+	get := func(client string) (status string) {
 		t.Helper()
 		request(client)
 		if _, err := frames.WriteTo(conn); err != nil {
@@ -222,19 +228,21 @@ func TestHTTP2CancelledRequestsBehindLoadBalancer(t *testing.T) {
 				t.Fatalf("%s: the connection has ended: %v", client, err)
 			}
 			if header, ok := frame.(*http2.MetaHeadersFrame); ok && header.StreamID == stream {
-				if got := header.PseudoValue("status"); got != want {
-					t.Errorf("%s: got status %s, want %s", client, got, want)
-				}
-				return
+				return header.PseudoValue("status")
 			}
 		}
 	}
-	for range 10_000 { // many more than are allowed, because a part is forgotten while they are sent
-		request("203.0.113.5")
-		_ = framer.WriteRSTStream(stream, http2.ErrCodeCancel)
+	// The rejections end after a second without resets, and a busy machine can stall for that long.
+	testutil.Retry(t, "the client that cancels gets a 429", func() bool {
+		for range 10_000 { // far above the limit, because the leaky bucket drains in the meantime
+			request("203.0.113.5")
+			_ = framer.WriteRSTStream(stream, http2.ErrCodeCancel)
+		}
+		return get("203.0.113.5") == "429"
+	})
+	if got := get("203.0.113.6"); got != "200" {
+		t.Errorf("another client got status %s, want 200", got)
 	}
-	f("203.0.113.5", "429")
-	f("203.0.113.6", "200")
 	waitForLog(t, n, `"status":429`, `"client_ip":"203.0.113.5"`)
 }
 
@@ -262,38 +270,42 @@ func TestHTTP2Drain(t *testing.T) {
 
 func TestHTTP2ResponseThatEndsEarlyIsLogged(t *testing.T) {
 	t.Parallel()
-	// The client accepts window bytes. Without a write timeout, it resets the stream when it has the header and these bytes.
+	// The client accepts window bytes. Without a write timeout, it resets the stream when it has the header and these
+	// bytes.
 	f := func(path string, window uint32, writeTimeout string, wantError bool) {
 		t.Helper()
-		n, upstream := start(t, strings.ReplaceAll(endlessRoutes, `"/open/*", upstream: "${`, `"/open/*", upstream: "${HTTP2_`), "write_timeout_ms: "+cmp.Or(writeTimeout, "60000"))
-		upstream.Handle(beginResponse)
-		conn, received := dial(t, n, http2.ClientPreface)
-		defer conn.Close()
-		var block bytes.Buffer
-		encoder, framer := hpack.NewEncoder(&block), http2.NewFramer(conn, received)
-		for _, field := range [][2]string{{":method", "GET"}, {":scheme", "http"}, {":authority", "a"}, {":path", path}} {
-			_ = encoder.WriteField(hpack.HeaderField{Name: field[0], Value: field[1]})
-		}
-		_ = framer.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: window})
-		_ = framer.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: block.Bytes(), EndStream: true, EndHeaders: true})
-		_ = framer.WriteWindowUpdate(0, 1<<20)
-		for left := window; writeTimeout == ""; {
-			frame, err := framer.ReadFrame()
-			if err != nil {
-				t.Fatalf("%s: %v", path, err)
+		t.Run(testutil.CaseName(path, window, writeTimeout), func(t *testing.T) {
+			t.Helper()
+			n, upstream := start(t, strings.ReplaceAll(endlessRoutes, `"/open/*", upstream: "${`, `"/open/*", upstream: "${HTTP2_`), "write_timeout_ms: "+cmp.Or(writeTimeout, "60000"))
+			upstream.Handle(beginResponse)
+			conn, received := dial(t, n, http2.ClientPreface)
+			defer conn.Close()
+			var block bytes.Buffer
+			encoder, framer := hpack.NewEncoder(&block), http2.NewFramer(conn, received)
+			for _, field := range [][2]string{{":method", "GET"}, {":scheme", "http"}, {":authority", "a"}, {":path", path}} {
+				_ = encoder.WriteField(hpack.HeaderField{Name: field[0], Value: field[1]})
 			}
-			h := frame.Header()
-			if h.Type == http2.FrameData {
-				left -= h.Length
+			_ = framer.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: window})
+			_ = framer.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: block.Bytes(), EndStream: true, EndHeaders: true})
+			_ = framer.WriteWindowUpdate(0, 1<<20)
+			for left := window; writeTimeout == ""; {
+				frame, err := framer.ReadFrame()
+				if err != nil {
+					t.Fatalf("%s: %v", path, err)
+				}
+				h := frame.Header()
+				if h.Type == http2.FrameData {
+					left -= h.Length
+				}
+				if h.StreamID == 1 && left == 0 {
+					_ = framer.WriteRSTStream(1, http2.ErrCodeCancel)
+					break
+				}
 			}
-			if h.StreamID == 1 && left == 0 {
-				_ = framer.WriteRSTStream(1, http2.ErrCodeCancel)
-				break
+			if line := waitForLog(t, n, `"status":200`); strings.Contains(line, `"error"`) != wantError {
+				t.Errorf("%s: the log line is %s, want an error: %t", path, line, wantError)
 			}
-		}
-		if line := waitForLog(t, n, `"status":200`); strings.Contains(line, `"error"`) != wantError {
-			t.Errorf("%s: the log line is %s, want an error: %t", path, line, wantError)
-		}
+		})
 	}
 	f("/open/x?length=100000", 0, "", true)
 	f("/open/x", 0, "", true)

@@ -5,6 +5,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
@@ -32,27 +33,30 @@ func TestMaxInFlight(t *testing.T) {
 	t.Parallel()
 	f := func(scope, server, route string) {
 		t.Helper()
-		n, upstream := start(t, `routes: [{path: "/slow", upstream: "${UPSTREAM}", rate_limit: {rate: 1, per: day, burst: 2, key_by: ip}, `+route+`}]`, server)
-		release := holdRequest(t, n, upstream, "/slow")
-		for range 3 {
-			resp := n.Get("/slow")
-			if resp.Header.Get("Retry-After") != "1" || resp.Header.Get("X-Ratelimit-Limit") != "" {
-				t.Errorf("%s: the 503 has the headers %v", scope, resp.Header)
+		t.Run(testutil.CaseName(scope), func(t *testing.T) {
+			t.Helper()
+			n, upstream := start(t, `routes: [{path: "/slow", upstream: "${UPSTREAM}", rate_limit: {rate: 1, per: day, burst: 2, key_by: ip}, `+route+`}]`, server)
+			release := holdRequest(t, n, upstream, "/slow")
+			for range 3 {
+				resp := n.Get("/slow")
+				if resp.Header.Get("Retry-After") != "1" || resp.Header.Get("X-Ratelimit-Limit") != "" {
+					t.Errorf("%s: the 503 has the headers %v", scope, resp.Header)
+				}
+				resp.CheckProblem(t, 503, "overloaded")
 			}
-			resp.CheckProblem(t, 503, "overloaded")
-		}
-		if got := n.Get("/health").Status; got != 200 {
-			t.Errorf("%s: /health has status %d", scope, got)
-		}
-		if got := release().Status; got != 200 {
-			t.Errorf("%s: status %d for the first request", scope, got)
-		}
-		if got := n.Get("/slow").Status; got != 200 {
-			t.Errorf("%s: status %d for the last request", scope, got)
-		}
-		if got := n.Metrics().Sum("gateway_inflight_rejected_total", `scope="`+scope+`"`); got != 3 {
-			t.Errorf("%s: %g rejected requests are counted, want 3", scope, got)
-		}
+			if got := n.Get("/health").Status; got != 200 {
+				t.Errorf("%s: /health has status %d", scope, got)
+			}
+			if got := release().Status; got != 200 {
+				t.Errorf("%s: status %d for the first request", scope, got)
+			}
+			if got := n.Get("/slow").Status; got != 200 {
+				t.Errorf("%s: status %d for the last request", scope, got)
+			}
+			if got := n.Metrics().Sum("gateway_inflight_rejected_total", `scope="`+scope+`"`); got != 3 {
+				t.Errorf("%s: %g rejected requests are counted, want 3", scope, got)
+			}
+		})
 	}
 	f("node", "max_in_flight: 1", "")
 	f("route", "", "max_in_flight: 1")
@@ -80,7 +84,8 @@ func TestNoFreeUpstreamConnectionReturns503(t *testing.T) {
 	resp.CheckProblem(t, 503, "no-upstream")
 }
 
-// Behind a load balancer, nothing else limits a client. The clients that it does not name share only the limit of the node.
+// Behind a load balancer, nothing else limits a client. Requests without a forwarded address are only subject to the
+// node's limit.
 func TestMaxInFlightPerClient(t *testing.T) {
 	t.Parallel()
 	n, upstream := start(t, `routes: [{path: "/slow", upstream: "${UPSTREAM}", auth_required: false}]`, "max_in_flight: 4", `trusted_proxies: ["127.0.0.1/32"]`)
@@ -94,15 +99,15 @@ func TestMaxInFlightPerClient(t *testing.T) {
 	if got := n.Metrics().Sum("gateway_client_limit_rejected_total", `limit="max_in_flight_per_client"`); got != 1 {
 		t.Errorf("%g rejected requests are counted, want 1", got)
 	}
-	f := func(name string, headers ...string) {
+	expectAdmitted := func(name string, headers ...string) {
 		t.Helper()
 		if got := n.Get("/slow", headers...).Status; got != 200 {
 			t.Errorf("%s: status %d, want 200", name, got)
 		}
 	}
-	f("another client", bob...)
+	expectAdmitted("another client", bob...)
 	release()
-	f("after the request has ended", alice...)
+	expectAdmitted("after the request has ended", alice...)
 	defer holdRequest(t, n, upstream, "/slow")()
-	f("a second request of an unknown client")
+	expectAdmitted("a second request of an unknown client")
 }

@@ -64,22 +64,24 @@ func hintsFor(t *testing.T, c *http.Client, url string) []string {
 	return hints
 }
 
-// Clients get 102 and 103, but not what describes the connection, nor what the route hides.
+// Clients get 102 and 103, without hop-by-hop headers and the headers that the route removes.
 func TestInterimResponsesReachClients(t *testing.T) {
 	t.Parallel()
 	n, upstream := start(t, interimRoutes)
 	upstream.Handle(respondWithHints)
 	want := []string{"102 map[]", "103 map[Link:[hint]]"}
 	for name, c := range map[string]*http.Client{"http1": {Transport: new(http.Transport), Timeout: timeout}, "http2": http2Client(t, nil)} {
-		t.Cleanup(c.CloseIdleConnections)
-		for _, path := range []string{"/1/", "/2/", "/cached/1/", "/cached/2/"} {
-			for i := range 2 { // the second request uses the same connection
-				got := hintsFor(t, c, n.URL(path+name))
-				if isStored := i == 1 && strings.HasPrefix(path, "/cached"); isStored && len(got) > 0 || !isStored && !slices.Equal(got, want) {
-					t.Errorf("%s, %s, request %d: got %q", name, path, i, got)
+		t.Run(name, func(t *testing.T) {
+			t.Cleanup(c.CloseIdleConnections)
+			for _, path := range []string{"/1/", "/2/", "/cached/1/", "/cached/2/"} {
+				for i := range 2 { // the second request uses the same connection
+					got := hintsFor(t, c, n.URL(path+name))
+					if isStored := i == 1 && strings.HasPrefix(path, "/cached"); isStored && len(got) > 0 || !isStored && !slices.Equal(got, want) {
+						t.Errorf("%s, %s, request %d: got %q", name, path, i, got)
+					}
 				}
 			}
-		}
+		})
 	}
 }
 
@@ -190,7 +192,7 @@ func TestInterimResponseDuringUpload(t *testing.T) {
 	}
 }
 
-// An upstream that sends 1xx responses without end is broken.
+// An upstream that never stops sending 1xx responses is broken.
 func TestInterimResponsesAreBounded(t *testing.T) {
 	t.Parallel()
 	n, upstream := start(t, interimRoutes)

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 // connectionLogin remembers the user of an NTLM or Negotiate login for the TCP connection, as IIS does.
@@ -41,22 +43,24 @@ routes:
 `)
 	upstream.Handle(connectionLogin())
 	for _, path := range []string{"/http1", "/http1?large", "/http2", "/http2?large", "/cache", "/service"} {
-		for _, login := range [][]string{
-			{"Authorization", "NTLM alice"},
-			{"Authorization", "negotiate alice"},
-			{"Authorization", "Basic eDp5", "Authorization", "Negotiate alice"},
-		} {
-			if path == "/cache" && len(login) > 2 {
-				continue // the cache joins the two lines, so the upstream sees no such login
+		t.Run(testutil.CaseName(path), func(t *testing.T) {
+			for _, login := range [][]string{
+				{"Authorization", "NTLM alice"},
+				{"Authorization", "negotiate alice"},
+				{"Authorization", "Basic eDp5", "Authorization", "Negotiate alice"},
+			} {
+				if path == "/cache" && len(login) > 2 {
+					continue // the cache joins the two lines, so the upstream sees no such login
+				}
+				n.For(t).Get(path) // leaves a connection in the pool
+				if resp := n.For(t).Get(path, login...); resp.Status != 200 {
+					t.Errorf("%s: the login %q got status %d, want 200", path, login, resp.Status)
+				}
+				if resp := n.For(t).Get(path); resp.Status != 401 {
+					t.Fatalf("%s: after the login %q, a stranger got %d and %.20q", path, login, resp.Status, resp.Body)
+				}
 			}
-			n.Get(path) // leaves a connection in the pool
-			if resp := n.Get(path, login...); resp.Status != 200 {
-				t.Errorf("%s: the login %q got status %d, want 200", path, login, resp.Status)
-			}
-			if resp := n.Get(path); resp.Status != 401 {
-				t.Fatalf("%s: after the login %q, a stranger got %d and %.20q", path, login, resp.Status, resp.Body)
-			}
-		}
+		})
 	}
 }
 
@@ -83,12 +87,14 @@ routes:
 			{"careful?cc=max-age=60,must-revalidate", "Cookie", "session=alice"},
 			{"unknown-credential", "X-Access", "alice"},
 		} {
-			if resp := n.Get(route+test.path, test.header, test.value); resp.Status != 200 {
-				t.Fatalf("%s: alice got status %d", route+test.path, resp.Status)
-			}
-			if resp := n.Get(route+test.path, test.header, "broken"); resp.Status != 500 {
-				t.Errorf("%s: a stranger got %d and %q", route+test.path, resp.Status, resp.Body)
-			}
+			t.Run(testutil.CaseName(route, test.path), func(t *testing.T) {
+				if resp := n.For(t).Get(route+test.path, test.header, test.value); resp.Status != 200 {
+					t.Fatalf("%s: alice got status %d", route+test.path, resp.Status)
+				}
+				if resp := n.For(t).Get(route+test.path, test.header, "broken"); resp.Status != 500 {
+					t.Errorf("%s: a stranger got %d and %q", route+test.path, resp.Status, resp.Body)
+				}
+			})
 		}
 	}
 }

@@ -54,8 +54,8 @@ func (p identityProvider) token(t *testing.T) string {
 	return text + "." + encode(append(r.FillBytes(make([]byte, 32)), s.FillBytes(make([]byte, 32))...))
 }
 
-// issuerRoutes accepts the tokens of the gateway itself and of an identity provider. The arguments are the URL of its keys and the
-// gossip address of another node.
+// issuerRoutes accepts the tokens of the gateway itself and of an identity provider. The arguments are the URL of its
+// keys and the gossip address of another node.
 const issuerRoutes = `
 jwt:
   - {name: own, issuer: api-gateway, secret: "` + harness.Secret + `"}
@@ -64,7 +64,8 @@ cluster: {bind: "127.0.0.1:0", join: [%q]}
 routes: [{path: "/users/*", upstream: "${UPSTREAM}", auth_required: true}]
 `
 
-// All nodes are replaced while the identity provider is down. Each new one gets the keys from one that is still running.
+// All nodes are replaced while the identity provider is down. Each new one gets the keys from one that is still
+// running.
 func TestRollingRestartWhileIdentityProviderIsDown(t *testing.T) {
 	t.Parallel()
 	provider := startIdentityProvider(t)

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node/cli"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
@@ -21,7 +22,8 @@ func bearerOf(t *testing.T, secret string) string {
 	return "Bearer " + harness.SignToken(t, "HS256", secret, map[string]any{"iss": "api-gateway", "sub": "alice", "exp": time.Now().Add(time.Hour).Unix()})
 }
 
-// The steps are those of "Changing the secret" in docs/authentication.md. Each step sends the same tokens, so the node has them in its cache.
+// The steps follow "Rotate the secret" in docs/guides/jwt.md. Each step sends the same tokens, so the node has them in
+// its cache.
 func TestJWTSecretChangesWithoutRejectedUsers(t *testing.T) {
 	t.Parallel()
 	file := func(secret string) string {
@@ -29,7 +31,7 @@ func TestJWTSecretChangesWithoutRejectedUsers(t *testing.T) {
 	}
 	n := harness.Start(t, file(oldSecret))
 	oldToken, newToken, otherToken := bearerOf(t, oldSecret), bearerOf(t, newSecret), bearerOf(t, harness.Secret)
-	f := func(secret string, wantOld, wantNew int) (printed string) {
+	rotate := func(secret string, wantOld, wantNew int) (printed string) {
 		t.Helper()
 		reload(t, n, file(secret))
 		for token, want := range map[string]int{oldToken: wantOld, newToken: wantNew, otherToken: 401} {
@@ -40,18 +42,18 @@ func TestJWTSecretChangesWithoutRejectedUsers(t *testing.T) {
 		if shown := n.AdminRequest("GET", "/config", "").Body; !strings.Contains(shown, `"***"`) || strings.Contains(shown, "thirty-two") {
 			t.Errorf("%s: /config does not hide the secrets: %s", secret, shown)
 		}
-		var token strings.Builder
-		if err := cli.PrintToken(&token, n.File, "alice", "", func(string) (string, bool) { return "", false }); err != nil {
+		token, err := cli.Token{User: "alice", TTL: time.Hour}.Sign(n.File, func(string) (string, bool) { return "", false })
+		if err != nil {
 			t.Fatal(err)
 		}
-		return "Bearer " + strings.TrimSpace(token.String())
+		return "Bearer " + token
 	}
-	f(oldSecret, 200, 401)
-	printedBefore := f("["+oldSecret+", "+newSecret+"]", 200, 200)
-	printedAfter := f("["+newSecret+", "+oldSecret+"]", 200, 200)
-	f(newSecret, 401, 200)
+	rotate(oldSecret, 200, 401)
+	printedBefore := rotate("["+oldSecret+", "+newSecret+"]", 200, 200)
+	printedAfter := rotate("["+newSecret+", "+oldSecret+"]", 200, 200)
+	rotate(newSecret, 401, 200)
 	if before, after := n.Get("/me", "Authorization", printedBefore).Status, n.Get("/me", "Authorization", printedAfter).Status; before != 401 || after != 200 {
-		t.Errorf("tokens of -token get %d and %d, want 401 and 200, because the first secret signs them", before, after)
+		t.Errorf("tokens of gateway token get %d and %d, want 401 and 200, because the first secret signs them", before, after)
 	}
 }
 
@@ -65,8 +67,10 @@ func TestExampleConfigurationAcceptsASecondSecret(t *testing.T) {
 	n := harness.Start(t, string(example), "JWT_SECRET="+oldSecret, "JWT_SECOND_SECRET="+newSecret,
 		"GATEWAY_HOST=127.0.0.1", "PORT=0", "ADMIN_PORT=0", "DRAIN_DELAY_MS=0", "USERS_UPSTREAM="+harness.StartUpstream(t).URL)
 	for secret, want := range map[string]int{oldSecret: 200, newSecret: 200, harness.Secret: 401} {
-		if got := n.Get("/api/users/1", "Authorization", bearerOf(t, secret)).Status; got != want {
-			t.Errorf("%s: got status %d, want %d", secret, got, want)
-		}
+		t.Run(testutil.CaseName(secret), func(t *testing.T) {
+			if got := n.For(t).Get("/api/users/1", "Authorization", bearerOf(t, secret)).Status; got != want {
+				t.Errorf("%s: got status %d, want %d", secret, got, want)
+			}
+		})
 	}
 }

@@ -28,14 +28,17 @@ func TestFailedStartReleasesEverything(t *testing.T) {
 	_, port, _ := net.SplitHostPort(occupied.Addr().String())
 	f := func(text, want string) {
 		t.Helper()
-		path := filepath.Join(t.TempDir(), "config.yaml")
-		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		_, err := node.New(node.Options{Path: path, Log: io.Discard, Lookup: func(string) (string, bool) { return "", false }})
-		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("New returns %v, want %q", err, want)
-		}
+		t.Run(testutil.CaseName(want), func(t *testing.T) {
+			t.Helper()
+			path := filepath.Join(t.TempDir(), "config.yaml")
+			if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+				t.Fatal(err)
+			}
+			_, err := node.New(node.Options{Path: path, Log: io.Discard, Lookup: func(string) (string, bool) { return "", false }})
+			if err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("New returns %v, want %q", err, want)
+			}
+		})
 	}
 	f("server: {host: 127.0.0.1, port: "+port+"}\nadmin: {port: 0}", "cannot listen on server.host, server.port")
 	f("server: {host: 127.0.0.1, port: 0}\nadmin: {port: "+port+"}", "cannot listen on admin.host, admin.port")

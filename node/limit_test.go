@@ -32,7 +32,7 @@ routes:
   - {path: "/low", upstream: "${UPSTREAM}", auth_required: true, rate_limits: [{rate: 100, per: day, burst: 10, key_by: user, number_from: "claim:rpm"}]}
   - {path: "/quota", upstream: "${UPSTREAM}", auth_required: true, rate_limits: [{quota: 2, per: week, cost: 2, key_by: user, number_from: "claim:rpm"}]}
 `)
-	f := func(path string, want int, user string, number any) {
+	expectAdmitted := func(path string, want int, user string, number any) {
 		t.Helper()
 		token := harness.SignToken(t, "HS256", harness.Secret, map[string]any{
 			"iss": "api-gateway", "sub": user, "exp": time.Now().Add(time.Hour).Unix(), "rpm": number,
@@ -47,22 +47,22 @@ routes:
 			t.Errorf("%s with the number %v: %d requests are admitted, want %d", path, number, got, want)
 		}
 	}
-	f("/except", 10, "ann", nil)
-	f("/other", 1, "ann", nil)
+	expectAdmitted("/except", 10, "ann", nil)
+	expectAdmitted("/other", 1, "ann", nil)
 	for _, invalid := range []any{nil, 0, -3, 1.5, "many", int64(1) << 62} {
-		f("/quota", 1, fmt.Sprint("user", invalid), invalid)
+		expectAdmitted("/quota", 1, fmt.Sprint("user", invalid), invalid)
 	}
-	f("/quota", 3, "bob", 6)
-	f("/quota", 4, "bob", "14") // 4 of 7 are left
-	f("/quota", 1, "eve", 1)    // the cost is above the quota
-	f("/rate", 6, "ann", 3)     // the address of all users
-	f("/low", 1, "ann", 4)      // the burst is at least 1
+	expectAdmitted("/quota", 3, "bob", 6)
+	expectAdmitted("/quota", 4, "bob", "14") // 4 of 7 are left
+	expectAdmitted("/quota", 1, "eve", 1)    // the cost is above the quota
+	expectAdmitted("/rate", 6, "ann", 3)     // keyed by IP address, which all users share
+	expectAdmitted("/low", 1, "ann", 4)      // the burst is at least 1
 }
 
 func TestLimitKeys(t *testing.T) {
 	t.Parallel()
 	n, _ := start(t, limitedRoutes)
-	f := func(path string, want int, headers ...string) {
+	expectAdmitted := func(path string, want int, headers ...string) {
 		t.Helper()
 		count := map[int]int{}
 		for range 10 {
@@ -77,22 +77,22 @@ func TestLimitKeys(t *testing.T) {
 			"iss": "api-gateway", "sub": "alice", "exp": time.Now().Add(time.Hour).Unix(), "plan": plan, "org": org,
 		})
 	}
-	f("/tenant", 2, "X-Tenant", "acme")
-	f("/tenant", 0, "X-Tenant", "acme")
-	f("/tenant", 2, "X-Tenant", "other")
-	f("/tenant", 2)                          // without the header, the key is the address
-	f("/tenant", 2, "X-Tenant", "127.0.0.1") // a header cannot name an address
-	f("/plan", 2, "Authorization", user("gold", "a"))
-	f("/plan", 0, "Authorization", user("gold", "b")) // the plan has no tokens left
-	f("/plan", 1, "Authorization", user("free", "a")) // the organisation has one left
-	f("/mcp", 2, "Authorization", user("free", "a"), "Mcp-Name", "search")
-	f("/mcp", 2, "Authorization", user("free", "a"), "Mcp-Name", "draw") // each tool has its own bucket
-	f("/mcp", 0, "Authorization", user("free", "a"), "Mcp-Name", "search")
-	f("/cost", 2)
-	f("/both", 3) // the smaller limit denies, and the other is not charged
-	f("/shadow", 10)
-	f("/login", 2) // without a user, the key is the address, in a bucket of its own
-	f("/a", 3)
-	f("/b", 0) // limits of one name share their buckets
+	expectAdmitted("/tenant", 2, "X-Tenant", "acme")
+	expectAdmitted("/tenant", 0, "X-Tenant", "acme")
+	expectAdmitted("/tenant", 2, "X-Tenant", "other")
+	expectAdmitted("/tenant", 2)                          // without the header, the key is the address
+	expectAdmitted("/tenant", 2, "X-Tenant", "127.0.0.1") // a header cannot name an address
+	expectAdmitted("/plan", 2, "Authorization", user("gold", "a"))
+	expectAdmitted("/plan", 0, "Authorization", user("gold", "b")) // the plan has no tokens left
+	expectAdmitted("/plan", 1, "Authorization", user("free", "a")) // the organisation has one left
+	expectAdmitted("/mcp", 2, "Authorization", user("free", "a"), "Mcp-Name", "search")
+	expectAdmitted("/mcp", 2, "Authorization", user("free", "a"), "Mcp-Name", "draw") // each tool has its own bucket
+	expectAdmitted("/mcp", 0, "Authorization", user("free", "a"), "Mcp-Name", "search")
+	expectAdmitted("/cost", 2)
+	expectAdmitted("/both", 3) // the smaller limit denies, and the other is not charged
+	expectAdmitted("/shadow", 10)
+	expectAdmitted("/login", 2) // without a user, the key is the address, in a bucket of its own
+	expectAdmitted("/a", 3)
+	expectAdmitted("/b", 0) // limits of one name share their buckets
 	waitForLog(t, n, `"limit_shadow":"/shadow|ip/day"`)
 }

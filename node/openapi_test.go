@@ -111,7 +111,7 @@ routes:
   - {path: "/daily", upstream: "${UPSTREAM}", rate_limits: [{quota: 1, per: day}]}
   - {path: "/single/*", upstream: "${UPSTREAM}", rate_limits: [{concurrency: 1}]}
   - {path: "/stored", upstream: "${UPSTREAM}", cache: {}}
-  - {path: "/dead", upstream: "http://127.0.0.1:1", breaker: {failures: 3}}
+  - {path: "/dead", upstream: "http://127.0.0.1:1", breaker: {failures: 3, open_ms: 600000}}
 `
 
 func TestErrorResponsesMatchOpenAPI(t *testing.T) {
@@ -159,15 +159,16 @@ func TestErrorResponsesMatchOpenAPI(t *testing.T) {
 	get("/slow", 504)
 
 	for _, e := range problem.All() {
-		// These need a slow or faulty client, a key server or another service that is down, many connections, middleware or a bug.
-		others := []string{"request-timeout", "client-closed-request", "keys-unavailable", "auth-unavailable", "too-many-connections", "internal", "no-upstream", "encoded-body"}
+		// These need a slow or faulty client, a key server or another service that is down, many connections,
+		// middleware or a bug.
+		others := []string{"request-timeout", "client-closed-request", "keys-unavailable", "auth-unavailable", "quota-unavailable", "too-many-connections", "internal", "no-upstream", "encoded-body"}
 		if !c.seen[e.Code] && !slices.Contains(others, e.Code) {
 			t.Errorf("%d %s did not occur", e.Status, e.Code)
 		}
 	}
 }
 
-// All error responses are documented, also those that rarely occur, and no others.
+// All error responses are documented, even the rare ones, and nothing else is.
 func TestEveryErrorResponseIsInOpenAPI(t *testing.T) {
 	t.Parallel()
 	n, _ := start(t, errorRoutes)

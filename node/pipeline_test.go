@@ -47,7 +47,10 @@ func TestProblemResponses(t *testing.T) {
 	}
 	f := func(status int, code, method, path string, headers ...string) {
 		t.Helper()
-		harness.Request(t, method, n.URL(path), "", headers...).CheckProblem(t, status, code)
+		t.Run(testutil.CaseName(code, method, path), func(t *testing.T) {
+			t.Helper()
+			harness.Request(t, method, n.URL(path), "", headers...).CheckProblem(t, status, code)
+		})
 	}
 	f(404, "no-route", "GET", "/nowhere")
 	f(404, "no-route", "GET", "/openx")
@@ -154,7 +157,7 @@ func TestUserLimitAndItsHeaders(t *testing.T) {
 	}
 }
 
-func TestFailedAuthChargesOnlyThePerIPLimit(t *testing.T) {
+func TestFailedAuthUsesUpNoLimitOfUsers(t *testing.T) {
 	t.Parallel()
 	n, _ := start(t, `
 global_rate_limit: {rate: 1, per: day, burst: 5, key_by: global}
@@ -169,8 +172,8 @@ routes: [{path: "/users/*", upstream: "${UPSTREAM}", auth_required: true, rate_l
 			t.Errorf("request %d without a token: status %d, want %d", i, got, want)
 		}
 	}
-	if got := n.Get("/users/1", "X-Forwarded-For", "203.0.113.2", "Authorization", "Bearer "+harness.Token(t, "alice")).Status; got != 200 {
-		t.Errorf("status %d for a user afterwards, want 200: the global limit is not charged", got)
+	if got := n.Get("/users/1", "X-Forwarded-For", "203.0.113.1", "Authorization", "Bearer "+harness.Token(t, "alice")).Status; got != 200 {
+		t.Errorf("status %d for a user behind the same address, want 200: neither limit is charged", got)
 	}
 }
 
@@ -201,14 +204,21 @@ func TestCORS(t *testing.T) {
 	t.Parallel()
 	n, upstream := start(t, `cors: {allow_origins: ["https://app.example"], allow_credentials: true}`+"\n"+basicRoutes)
 	upstream.Handle(allowOwnOrigin)
+	forwarded := 0
 	f := func(method, path string, want map[string]string, headers ...string) {
 		t.Helper()
-		resp := harness.Request(t, method, n.URL(path), "", headers...)
-		for name, value := range want {
-			if got := strings.Join(resp.Header.Values(name), "|"); got != value {
-				t.Errorf("%s %s: %s is %q, want %q", method, path, name, got, value)
+		t.Run(testutil.CaseName(method, path, headers), func(t *testing.T) {
+			t.Helper()
+			if path == "/open/x" {
+				forwarded++
 			}
-		}
+			resp := harness.Request(t, method, n.URL(path), "", headers...)
+			for name, value := range want {
+				if got := strings.Join(resp.Header.Values(name), "|"); got != value {
+					t.Errorf("%s %s: %s is %q, want %q", method, path, name, got, value)
+				}
+			}
+		})
 	}
 	const own, foreign = "https://app.example", "https://evil.example"
 	allowed := map[string]string{"Access-Control-Allow-Origin": own, "Access-Control-Allow-Credentials": "true", "Vary": "Origin"}
@@ -222,8 +232,8 @@ func TestCORS(t *testing.T) {
 		"Origin", own, "Access-Control-Request-Method", "PUT")
 	denied["Vary"] = "Origin, Access-Control-Request-Method, Access-Control-Request-Headers"
 	f("OPTIONS", "/users/x", denied, "Origin", foreign, "Access-Control-Request-Method", "PUT")
-	if upstream.Count() != 3 {
-		t.Errorf("the upstream received %d requests, want 3: the gateway responds to preflights", upstream.Count())
+	if got := upstream.Count(); got != forwarded {
+		t.Errorf("the upstream received %d requests, want %d: the gateway responds to preflights", got, forwarded)
 	}
 }
 
@@ -248,10 +258,13 @@ func TestBuiltinEndpoints(t *testing.T) {
 	})
 	f := func(path, contentType, want string) {
 		t.Helper()
-		resp := n.Get(path)
-		if resp.Status != 200 || !strings.HasPrefix(resp.Header.Get("Content-Type"), contentType) || !strings.Contains(resp.Body, want) {
-			t.Errorf("%s: %d %s %.200s, want %q", path, resp.Status, resp.Header.Get("Content-Type"), resp.Body, want)
-		}
+		t.Run(testutil.CaseName(path), func(t *testing.T) {
+			t.Helper()
+			resp := n.For(t).Get(path)
+			if resp.Status != 200 || !strings.HasPrefix(resp.Header.Get("Content-Type"), contentType) || !strings.Contains(resp.Body, want) {
+				t.Errorf("%s: %d %s %.200s, want %q", path, resp.Status, resp.Header.Get("Content-Type"), resp.Body, want)
+			}
+		})
 	}
 	f("/health", "application/json", `"ok"`)
 	f("/ready", "application/json", `"ready"`)
@@ -273,7 +286,7 @@ func TestErrorPages(t *testing.T) {
 	n.Get("/nowhere", "Accept", "application/json, */*").CheckProblem(t, 404, "no-route")
 }
 
-// An application can have the paths of the gateway.
+// An application can take over the paths of built-in endpoints.
 func TestApplicationsKeepTheirPaths(t *testing.T) {
 	t.Parallel()
 	n, _ := start(t, `
@@ -285,10 +298,13 @@ routes:
 `, "builtin: {openapi: off}")
 	f := func(host, path string, isApplication bool) {
 		t.Helper()
-		resp := harness.RequestRaw(t, n.Addr, "GET "+path+" HTTP/1.1\r\nHost: "+host+"\r\n\r\n")
-		if got := strings.HasPrefix(resp.Body, `{"name":"upstream"`); resp.Status != 200 || got != isApplication {
-			t.Errorf("%s%s: got %d from the application: %v, want %v", host, path, resp.Status, got, isApplication)
-		}
+		t.Run(testutil.CaseName(host, path, isApplication), func(t *testing.T) {
+			t.Helper()
+			resp := harness.RequestRaw(t, n.Addr, "GET "+path+" HTTP/1.1\r\nHost: "+host+"\r\n\r\n")
+			if got := strings.HasPrefix(resp.Body, `{"name":"upstream"`); resp.Status != 200 || got != isApplication {
+				t.Errorf("%s%s: got %d from the application: %v, want %v", host, path, resp.Status, got, isApplication)
+			}
+		})
 	}
 	f("127.0.0.1", "/health", false)
 	f("127.0.0.1", "/metrics", false)

@@ -22,7 +22,7 @@ func userOf(t *testing.T, name, plan string) []string {
 	return []string{"Authorization", "Bearer " + harness.SignToken(t, "HS256", harness.Secret, claims)}
 }
 
-// statuses returns the statuses of n requests, in their order and each once.
+// statuses sends requests and returns their statuses run-length encoded, as in "2×200 1×429".
 func statuses(n *harness.Node, path string, requests int, headers ...string) string {
 	var all []string
 	count := 0
@@ -67,19 +67,19 @@ routes:
   - {path: "/a", upstream: "${UPSTREAM}", auth_required: true}
   - {path: "/b", upstream: "${UPSTREAM}", auth_optional: true}
 `)
-	f := func(want, path string, headers ...string) {
+	expect := func(want, path string, headers ...string) {
 		t.Helper()
 		if got := statuses(n, path, 6, headers...); got != want {
 			t.Errorf("%s: got %s, want %s", path, got, want)
 		}
 	}
-	f("2×200 4×429", "/a", userOf(t, "ann", "")...)
-	f("6×429", "/b", userOf(t, "ann", "")...) // one count for all routes
-	f("2×200 4×429", "/a", userOf(t, "bob", "unknown")...)
-	f("3×200 3×429", "/a", userOf(t, "ann", "pro")...) // what was used before the upgrade stays used
-	f("4×200 2×429", "/a", "X-API-Key", "key")
-	f("6×200", "/a", userOf(t, "cem", "free")...)
-	f("6×200", "/b") // without a user, there is no plan
+	expect("2×200 4×429", "/a", userOf(t, "ann", "")...)
+	expect("6×429", "/b", userOf(t, "ann", "")...) // one count for all routes
+	expect("2×200 4×429", "/a", userOf(t, "bob", "unknown")...)
+	expect("3×200 3×429", "/a", userOf(t, "ann", "pro")...) // what was used before the upgrade stays used
+	expect("4×200 2×429", "/a", "X-API-Key", "key")
+	expect("6×200", "/a", userOf(t, "cem", "free")...)
+	expect("6×200", "/b") // without a user, there is no plan
 
 	resp := n.Get("/a", userOf(t, "dan", "pro")...)
 	policy, state := `"user-quota-day";q=5;w=86400, "user-day";q=4;w=345600`, `"user-quota-day";r=4;t=`
@@ -95,24 +95,24 @@ routes:
 func TestKeyLists(t *testing.T) {
 	t.Parallel()
 	n, _ := start(t, `routes: [{path: "/a", upstream: "${UPSTREAM}", auth_required: true, rate_limits: [{quota: 2, per: day, key_by: [user, "header:X-Tool"]}]}]`)
-	f := func(want, user, tool string) {
+	expect := func(want, user, tool string) {
 		t.Helper()
 		if got := statuses(n, "/a", 3, append(userOf(t, user, ""), "X-Tool", tool)...); got != want {
 			t.Errorf("user %s with tool %s: got %s, want %s", user, tool, got, want)
 		}
 	}
-	f("2×200 1×429", "ann", "search")
-	f("2×200 1×429", "ann", "mail")
-	f("2×200 1×429", "bob", "search")
-	f("3×429", "ann", "search")
-	f("2×200 1×429", "ann,search", "x") // no user can use the bucket of another one
-	f("2×200 1×429", "ann", "search,x")
+	expect("2×200 1×429", "ann", "search")
+	expect("2×200 1×429", "ann", "mail")
+	expect("2×200 1×429", "bob", "search")
+	expect("3×429", "ann", "search")
+	expect("2×200 1×429", "ann,search", "x") // no user can use the bucket of another one
+	expect("2×200 1×429", "ann", "search,x")
 }
 
 // limitOf returns what a caller has used of a limit, according to the admin port.
 func limitOf(n *harness.Node, t *testing.T, limit, key string) (state struct{ Used, Remaining, Capacity int }) {
 	t.Helper()
-	n.AdminRequest("GET", "/limits/"+limit+"?key="+key, "").JSON(t, &state)
+	n.For(t).AdminRequest("GET", "/limits/"+limit+"?key="+key, "").JSON(t, &state)
 	return state
 }
 
@@ -128,20 +128,23 @@ func TestRealCost(t *testing.T) {
 	teams := 0
 	f := func(want int, path string, status int, contentType string, parts ...string) {
 		t.Helper()
-		upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
-			w.Header().Set("Content-Type", contentType)
-			w.Header().Set("X-Cost", parts[0])
-			w.WriteHeader(status)
-			for _, part := range parts {
-				_, _ = fmt.Fprint(w, part)
-				_ = http.NewResponseController(w).Flush()
-			}
-		})
-		teams++
-		team := fmt.Sprint("team", teams)
-		n.Get(path, "X-Team", team)
-		testutil.Eventually(t, fmt.Sprintf("%s %q costs %d, not %d", path, parts, want, limitOf(n, t, path[1:], team).Used), func() bool {
-			return limitOf(n, t, path[1:], team).Used == want
+		t.Run(testutil.CaseName(path, contentType, parts), func(t *testing.T) {
+			t.Helper()
+			upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
+				w.Header().Set("Content-Type", contentType)
+				w.Header().Set("X-Cost", parts[0])
+				w.WriteHeader(status)
+				for _, part := range parts {
+					_, _ = fmt.Fprint(w, part)
+					_ = http.NewResponseController(w).Flush()
+				}
+			})
+			teams++
+			team := fmt.Sprint("team", teams)
+			n.For(t).Get(path, "X-Team", team)
+			testutil.Eventually(t, fmt.Sprintf("%s %q costs %d, not %d", path, parts, want, limitOf(n, t, path[1:], team).Used), func() bool {
+				return limitOf(n, t, path[1:], team).Used == want
+			})
 		})
 	}
 	const jsonType, events = "application/json; charset=utf-8", "text/event-stream"
@@ -160,7 +163,7 @@ func TestRealCost(t *testing.T) {
 	f(0, "/dead", 502, jsonType, "") // no upstream has received the request
 }
 
-func TestCallersCanGetTokensBack(t *testing.T) {
+func TestOperatorCanRefundTokens(t *testing.T) {
 	t.Parallel()
 	const token = "an-admin-token-of-the-tests"
 	config := configFile(`routes: [{path: "/a", upstream: "${UPSTREAM}", auth_required: true, rate_limits: [{quota: 5, per: month, key_by: user}]}]`)
@@ -178,7 +181,7 @@ func TestCallersCanGetTokensBack(t *testing.T) {
 		t.Errorf("got status %d and %s, want 2 used", resp.Status, resp.Body)
 	}
 	if got := statuses(n, "/a", 4, userOf(t, "ann", "")...); got != "3×200 1×429" {
-		t.Errorf("after 3 were returned: got %s", got)
+		t.Errorf("after a refund of 3: got %s", got)
 	}
 	var state struct {
 		Callers []struct {
@@ -197,9 +200,12 @@ func TestCallersCanGetTokensBack(t *testing.T) {
 	}
 	f := func(status int, want, path, body string) {
 		t.Helper()
-		if resp := n.AdminRequest("POST", path, body); resp.Status != status || !strings.Contains(resp.Body, want) {
-			t.Errorf("%s %s: got status %d and %s, want %d with %q", path, body, resp.Status, resp.Body, status, want)
-		}
+		t.Run(testutil.CaseName(path, body), func(t *testing.T) {
+			t.Helper()
+			if resp := n.For(t).AdminRequest("POST", path, body); resp.Status != status || !strings.Contains(resp.Body, want) {
+				t.Errorf("%s %s: got status %d and %s, want %d with %q", path, body, resp.Status, resp.Body, status, want)
+			}
+		})
 	}
 	f(404, `got \"other\"`, "/limits/other?key=ann", `{"return": 3}`)
 	f(400, "must be the user, address or value", "/limits/"+id, `{"return": 3}`)

@@ -15,7 +15,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-// proxyHeader is what a load balancer for TCP sends before the bytes of a client.
+// proxyHeader is what a TCP load balancer sends before the bytes of a client.
 func proxyHeader(t *testing.T, version byte, client string) string {
 	t.Helper()
 	source, err := net.ResolveTCPAddr("tcp", client)
@@ -29,8 +29,8 @@ func proxyHeader(t *testing.T, version byte, client string) string {
 	return string(text)
 }
 
-// clientOf sends a header and a request over a connection, and returns the client address that the upstream receives. The request
-// contains another one.
+// clientOf sends a header and a request over a connection, and returns the client address that the upstream receives.
+// The request has a different address in X-Forwarded-For.
 func clientOf(t *testing.T, conn net.Conn, text string) string {
 	t.Helper()
 	if _, err := io.WriteString(conn, text+"GET /x HTTP/1.1\r\nHost: a\r\nConnection: close\r\nX-Forwarded-For: 198.51.100.9\r\n\r\n"); err != nil {
@@ -57,10 +57,13 @@ func TestProxyProtocol(t *testing.T) {
 	clear := start("proxy_protocol: true, trusted_proxies: [127.0.0.1], max_connections_per_client: 1")
 	f := func(header, want string) {
 		t.Helper()
-		conn, _ := dial(t, clear, "")
-		if got := clientOf(t, conn, header); got != want {
-			t.Errorf("%.20q: the client is %q, want %q", header, got, want)
-		}
+		t.Run(testutil.CaseName(want), func(t *testing.T) {
+			t.Helper()
+			conn, _ := dial(t, clear.For(t), "")
+			if got := clientOf(t, conn, header); got != want {
+				t.Errorf("%.20q: the client is %q, want %q", header, got, want)
+			}
+		})
 	}
 	f(proxyHeader(t, 1, "203.0.113.5:4711"), "203.0.113.5") // each address only once, because of the limit
 	f(proxyHeader(t, 2, "203.0.113.6:4711"), "203.0.113.6")
@@ -95,7 +98,7 @@ func TestProxyProtocol(t *testing.T) {
 		t.Errorf("with TLS, the client is %q", got)
 	}
 
-	// Others could choose their address.
+	// An untrusted peer must not be able to spoof its address.
 	untrusted := start("proxy_protocol: true, trusted_proxies: [192.0.2.1]")
 	conn, _ = dial(t, untrusted, "")
 	if got := clientOf(t, conn, proxyHeader(t, 1, "203.0.113.7:4711")); got != "" {

@@ -28,8 +28,8 @@ func isWaiting(n *harness.Node, want float64) func() bool {
 	return func() bool { return n.Metrics().Sum("gateway_limiter_waiting_requests") == want }
 }
 
-// waitInLine sends a request of ann, and returns when it waits. Closing the connection ends it.
-func waitInLine(t *testing.T, n *harness.Node) net.Conn {
+// enqueue sends a request as ann, and returns once it is queued. Closing the connection ends it.
+func enqueue(t *testing.T, n *harness.Node) net.Conn {
 	t.Helper()
 	client, err := net.Dial("tcp", n.Addr)
 	if err != nil {
@@ -43,25 +43,28 @@ func waitInLine(t *testing.T, n *harness.Node) net.Conn {
 func TestRequestsWaitInAQueue(t *testing.T) {
 	t.Parallel()
 	n, _ := start(t, waitingRoutes)
-	var all sync.WaitGroup
-	for range 5 {
-		all.Go(func() {
-			if resp := n.Get("/batch"); resp.Status != 200 {
-				t.Errorf("got status %d and %s, want 200 after a wait", resp.Status, resp.Body)
-			}
-		})
-	}
-	all.Wait()
-	waitForLog(t, n, `"limit_wait_ms":`)
+	// On a busy machine, the requests can arrive so far apart that none has to wait.
+	testutil.Eventually(t, "the log has a request that was queued", func() bool {
+		var all sync.WaitGroup
+		for range 5 {
+			all.Go(func() {
+				if resp := n.Get("/batch"); resp.Status != 200 {
+					t.Errorf("got status %d and %s, want 200 after a wait", resp.Status, resp.Body)
+				}
+			})
+		}
+		all.Wait()
+		return n.Log.Line(`"limit_wait_ms":`) != ""
+	})
 }
 
-// A request that waits does not count for max_in_flight of its route. If its client disconnects, it leaves the line. Requests whose turn
-// comes too late are rejected at once.
+// A queued request does not count toward max_in_flight of its route. If its client disconnects, it leaves the queue.
+// Requests that would wait longer than wait_ms are rejected at once.
 func TestQueueOfOneCaller(t *testing.T) {
 	t.Parallel()
 	n, upstream := start(t, waitingRoutes)
 	n.Get("/day", "X-Caller", "ann") // the next tokens come after 432 and 864 seconds
-	client := waitInLine(t, n)
+	client := enqueue(t, n)
 	testutil.Eventually(t, "the cluster page shows it", func() bool {
 		return strings.Contains(n.AdminRequest("GET", "/cluster", "").Body, `"waiting": 1`)
 	})
@@ -75,13 +78,14 @@ func TestQueueOfOneCaller(t *testing.T) {
 	_ = client.Close()
 	testutil.Eventually(t, "no request waits", isWaiting(n, 0))
 	waitForLog(t, n, `"status":499`, `"limit_wait_ms":`)
-	_ = waitInLine(t, n).Close() // the place is free again
+	_ = enqueue(t, n).Close() // the queue has room again
 	if got := upstream.Count(); got != 2 {
 		t.Errorf("the upstream got %d requests, want 2", got)
 	}
 }
 
-// The upstream gets no request whose client has given up just before it could start, because the client may send it again.
+// The upstream gets no request whose client has given up just before it could start, because the client may send it
+// again.
 func TestRequestOfDisconnectedClientIsNotSent(t *testing.T) {
 	t.Parallel()
 	n, upstream := start(t, `routes: [{path: "/*", upstream: "${UPSTREAM}", rate_limits: [{key_by: ip, rps: 5, burst: 1, wait_ms: 60000}]}]`)
@@ -93,7 +97,7 @@ func TestRequestOfDisconnectedClientIsNotSent(t *testing.T) {
 	testutil.Eventually(t, "a client leaves while its request waits", func() bool {
 		attempts++
 		path = fmt.Sprint("/", attempts)
-		earliestTurn := time.Now().Add(200 * time.Millisecond)
+		earliestStart := time.Now().Add(200 * time.Millisecond)
 		n.Get("/first")
 		client, err := net.Dial("tcp", n.Addr)
 		if err != nil {
@@ -101,7 +105,7 @@ func TestRequestOfDisconnectedClientIsNotSent(t *testing.T) {
 		}
 		fmt.Fprintf(client, "GET %s HTTP/1.1\r\nHost: a\r\n\r\n", path)
 		_ = client.Close()
-		hasLeftInTime := time.Now().Before(earliestTurn)
+		hasLeftInTime := time.Now().Before(earliestStart)
 		line = waitForLog(t, n, fmt.Sprintf(`"path":%q`, path))
 		return hasLeftInTime && strings.Contains(line, `"limit_wait_ms":`)
 	})
@@ -121,7 +125,7 @@ routes:
 `)
 	n.Get("/day", "X-Caller", "ann")
 	n.Get("/day", "X-Caller", "ann")
-	defer waitInLine(t, n).Close()
+	defer enqueue(t, n).Close()
 	if got := n.Get("/day", "X-Caller", "bob").Status; got != 200 {
 		t.Errorf("got status %d while another caller waits, want 200", got)
 	}
@@ -130,7 +134,7 @@ routes:
 	if got := release().Status; got != 200 {
 		t.Errorf("got status %d", got)
 	}
-	if got := n.Get("/day", "X-Caller", "bob").Status; got != 200 { // the token of the rejected request has returned
+	if got := n.Get("/day", "X-Caller", "bob").Status; got != 200 { // the token of the rejected request was refunded
 		t.Errorf("got status %d after a request that was rejected, want 200", got)
 	}
 }
@@ -150,7 +154,7 @@ func TestStopEndsWaits(t *testing.T) {
 	<-stopped
 }
 
-// If the route is busy when a request leaves the queue, the client gets an error, and its tokens back.
+// If the route is busy when a request leaves the queue, the client gets an error, and its tokens are refunded.
 func TestBusyRouteAfterWaitChargesNothing(t *testing.T) {
 	t.Parallel()
 	n, _ := start(t, waitingRoutes)
@@ -180,33 +184,38 @@ func TestBusyRouteAfterWaitChargesNothing(t *testing.T) {
 	}
 }
 
-// Requests of one user that wait for each other take no permit that others can use, although the limit of the plan comes after the route's.
+// Requests that are queued for a user's own limit take no permit that others can use, although the limit of the plan
+// comes after the route's.
 func TestQueueOfOneUserTakesNoSharedPermits(t *testing.T) {
 	t.Parallel()
 	f := func(shared string) {
-		n, upstream := start(t, `
+		t.Helper()
+		t.Run(testutil.CaseName(shared), func(t *testing.T) {
+			t.Helper()
+			n, upstream := start(t, `
 plans: {default: [{concurrency: 1, wait_ms: 60000}]}
 routes: [{path: "/gpu", upstream: "${UPSTREAM}", auth_required: true, rate_limit: {key_by: global, concurrency: 2`+shared+`}}]
 `)
-		ann, bob := "Bearer "+harness.Token(t, "ann"), "Bearer "+harness.Token(t, "bob")
-		release := holdRequest(t, n, upstream, "/gpu", "Authorization", ann)
-		upstream.Handle(nil)
-		second := make(chan harness.Response)
-		go func() { second <- n.Get("/gpu", "Authorization", ann) }()
-		testutil.Eventually(t, "a request waits", isWaiting(n, 1))
-		if got := n.Get("/gpu", "Authorization", bob).Status; got != 200 {
-			t.Errorf("another user got status %d, want 200", got)
-		}
-		release()
-		if got := (<-second).Status; got != 200 {
-			t.Errorf("the request that has waited got status %d, want 200", got)
-		}
+			ann, bob := "Bearer "+harness.Token(t, "ann"), "Bearer "+harness.Token(t, "bob")
+			release := holdRequest(t, n, upstream, "/gpu", "Authorization", ann)
+			upstream.Handle(nil)
+			second := make(chan harness.Response)
+			go func() { second <- n.Get("/gpu", "Authorization", ann) }()
+			testutil.Eventually(t, "a request waits", isWaiting(n, 1))
+			if got := n.Get("/gpu", "Authorization", bob).Status; got != 200 {
+				t.Errorf("another user got status %d, want 200", got)
+			}
+			release()
+			if got := (<-second).Status; got != 200 {
+				t.Errorf("the request that has waited got status %d, want 200", got)
+			}
+		})
 	}
 	f("")
 	f(", wait_ms: 500")
 }
 
-// Two routes that name their limits in another order do not wait for each other.
+// Two routes that name their limits in a different order do not deadlock.
 func TestQueuesInAnotherOrder(t *testing.T) {
 	t.Parallel()
 	const gpu, db = "{name: gpu, key_by: global, concurrency: 1, wait_ms: 30000}", "{name: db, key_by: global, concurrency: 1, wait_ms: 30000}"

@@ -21,7 +21,7 @@ import (
 // refusalCase provokes one refusal on a node of its own.
 type refusalCase struct {
 	name     string
-	problem  *problem.Problem // nil: the response is no problem
+	problem  *problem.Problem // nil: the response is not a problem document
 	server   string           // keys of the section server
 	sections string           // further sections
 	route    string           // keys of routes[1], which has the path /x
@@ -127,6 +127,10 @@ func limitCases() []refusalCase {
 			provoke: gets(2, "Cookie", "a="+planted+","+planted), want: "{key_by: [header:X-Missing, header:Cookie, ip], rate", limit: "header-day 127.0.0.1," + hidden + ",127.0.0.1",
 		},
 		{
+			name: "quota without Redis", problem: problem.QuotaUnavailable, sections: `redis: {addrs: ["127.0.0.1:1"]}`, route: toUpstream + "rate_limit: {quota: 40, per: month}",
+			provoke: gets(3), want: "the caller has used what this node may admit without it; routes[1].rate_limit is", limit: "ip-.* 127.0.0.1",
+		},
+		{
 			name: "without Redis", problem: problem.RateLimited, sections: `redis: {addrs: ["127.0.0.1:1"]}`, route: toUpstream + "rate_limit: {rps: 9, on_redis_down: closed}",
 			provoke: gets(1), want: "routes[1].rate_limit.on_redis_down is closed", limit: "ip 127.0.0.1",
 		},
@@ -139,7 +143,7 @@ func limitCases() []refusalCase {
 			provoke: beside(gets(1)), want: "routes[1].rate_limit[1] is {key_by: global, concurrency: 1, wait_ms: 50}", limit: "global-concurrency ",
 		},
 		{
-			name: "turn comes too late", problem: problem.RateLimited, route: toUpstream + "rate_limit: {rate: 1, per: day, wait_ms: 50}", provoke: gets(2),
+			name: "wait is too long", problem: problem.RateLimited, route: toUpstream + "rate_limit: {rate: 1, per: day, wait_ms: 50}", provoke: gets(2),
 			want: "{key_by: ip, rate: 1, per: day, wait_ms: 50}", limit: "ip-day 127.0.0.1",
 		},
 		{
@@ -189,7 +193,7 @@ func loginCases() []refusalCase {
 			want: "100 wrong credentials within 1s", limit: "failed_auth 127.0.0.1",
 		},
 		{
-			name: "block", problem: problem.RateLimited, route: needsLogin + `rate_limit: {key_by: "header:Authorization", rate: 2, per: day, cost_from: "status:401", block_s: 900}`,
+			name: "lockout", problem: problem.RateLimited, route: needsLogin + `rate_limit: {key_by: "header:Authorization", rate: 2, per: day, cost_from: "status:401", block_s: 900}`,
 			provoke: gets(3, "Authorization", "Bearer "+planted), want: "cost_from: status:401, block_s: 900}", limit: "header-day " + hidden,
 		},
 		{
@@ -250,7 +254,7 @@ func boundCases() []refusalCase {
 			provoke: raw("POST", "Content-Length: 5000000\r\n\r\nsome bytes"), want: "routes[1].respond.rate_limit_service accepts 4194304 bytes",
 		},
 		{
-			name: "body for a function", problem: problem.BodyTooLarge, server: "max_buffered_bytes: 1048576", route: toUpstream + "middleware: [reads], max_body_bytes: unlimited",
+			name: "body for a middleware", problem: problem.BodyTooLarge, server: "max_buffered_bytes: 1048576", route: toUpstream + "middleware: [reads], max_body_bytes: unlimited",
 			provoke: raw("POST", "Content-Length: 200000\r\n\r\nsome bytes"), want: "server.max_buffered_bytes is 1048576",
 		},
 		{name: "header", problem: problem.HeadersTooLarge, route: toUpstream, provoke: raw("GET", "A: "+strings.Repeat(planted, 500)), want: "server.header_limit_bytes is 2048"},
@@ -285,7 +289,7 @@ func boundCases() []refusalCase {
 			provoke: hanging(gets(1)), want: "retry.try_timeout_ms is 50",
 		},
 		{name: "timeout of a call", problem: problem.UpstreamTimeout, route: toHTTP2, provoke: hanging(calls(1, "", "Grpc-Timeout", "50m")), want: "grpc-timeout of the client"},
-		{name: "timeout of a function", problem: problem.UpstreamTimeout, route: toUpstream + "timeout_ms: 50, middleware: [hangs]", provoke: gets(1), want: "timeout_ms is 50"},
+		{name: "timeout of a middleware", problem: problem.UpstreamTimeout, route: toUpstream + "timeout_ms: 50, middleware: [hangs]", provoke: gets(1), want: "timeout_ms is 50"},
 		{
 			name: "ambiguous path", problem: problem.AmbiguousPath, route: needsLogin, provoke: func(r *refusalTest) { r.n.Get("/X") },
 			want: "routes[0].allow_ambiguous_path is false",
@@ -299,7 +303,8 @@ func boundCases() []refusalCase {
 	}
 }
 
-// untilRefused repeats a request. On a busy machine, a short read timeout can pass before the first byte is sent, which is no request.
+// untilRefused repeats a request. On a busy machine, a short read timeout can pass before the first byte is sent, and
+// then nothing is logged.
 func untilRefused(provoke func(*refusalTest)) func(*refusalTest) {
 	return func(r *refusalTest) {
 		var last time.Time
@@ -347,7 +352,7 @@ func (c refusalCase) run(t *testing.T) {
 			return c.Context().Err()
 		},
 	}}
-	if strings.HasPrefix(c.limit, "failed_auth") { // the clock stands still, so that a limit per second needs no fast machine
+	if strings.HasPrefix(c.limit, "failed_auth") { // freeze the clock, so that a per-second limit does not refill
 		options.Now = func() time.Time { return now }
 	}
 	n := harness.StartWithOptions(t, text, options)
@@ -374,7 +379,7 @@ func TestFingerprintsOfHeaders(t *testing.T) {
 	t.Parallel()
 	const routes = `routes: [{path: /x, respond: {body: ok}, rate_limit: {key_by: "header:Authorization", rate: 1, per: day}}]`
 	one, other, requests := harness.Start(t, configFile(routes)), harness.Start(t, configFile(routes)), 0
-	f := func(n *harness.Node, password string) any {
+	fingerprint := func(n *harness.Node, password string) any {
 		requests++
 		id := fmt.Sprint("request-", requests)
 		n.Get("/x", "Authorization", password)
@@ -382,7 +387,7 @@ func TestFingerprintsOfHeaders(t *testing.T) {
 		_, line := parseLine(t, waitForLog(t, n, id))
 		return line["limit_key"]
 	}
-	first, again, another, elsewhere := f(one, rightPassword), f(one, rightPassword), f(one, wrongPassword), f(other, rightPassword)
+	first, again, another, elsewhere := fingerprint(one, rightPassword), fingerprint(one, rightPassword), fingerprint(one, wrongPassword), fingerprint(other, rightPassword)
 	if first != again || first == another || first == elsewhere {
 		t.Errorf("got %v, then %v, %v for another password, and %v on another node", first, again, another, elsewhere)
 	}

@@ -44,10 +44,11 @@ func TestChangedFileIsReloaded(t *testing.T) {
 	if got := n.Get("/v1").Status; got != 404 {
 		t.Errorf("/v1 has status %d after it was removed", got)
 	}
-	metrics := n.Metrics()
-	if metrics.Sum("gateway_config_info", `version="2"`) != 1 || metrics.Sum("gateway_config_last_reload_success") != 1 {
-		t.Error("the reload is not in the metrics")
-	}
+	testutil.Eventually(t, "the reload is in the metrics", func() bool {
+		metrics := n.Metrics()
+		return metrics.Sum("gateway_config_info", `version="2"`) == 1 &&
+			metrics.Sum("gateway_config_last_reload_success") == 1
+	})
 }
 
 // Another program writes to the same directory all the time.
@@ -100,15 +101,18 @@ func TestInvalidFileChangesNothing(t *testing.T) {
 	n, _ := startAt(t, "/v1")
 	f := func(text, want string) {
 		t.Helper()
-		n.Replace(text)
-		waitForLog(t, n, want)
-		testutil.Eventually(t, "the failure is in the metrics", func() bool {
-			metrics := n.Metrics()
-			return metrics.Has("gateway_config_last_reload_success") && metrics.Sum("gateway_config_last_reload_success") == 0
+		t.Run(testutil.CaseName(text), func(t *testing.T) {
+			t.Helper()
+			n.For(t).Replace(text)
+			waitForLog(t, n.For(t), want)
+			testutil.Eventually(t, "the failure is in the metrics", func() bool {
+				metrics := n.For(t).Metrics()
+				return metrics.Has("gateway_config_last_reload_success") && metrics.Sum("gateway_config_last_reload_success") == 0
+			})
+			if n.For(t).Metrics().Sum("gateway_config_info", `version="1"`) != 1 || n.For(t).Get("/v1").Status != 200 {
+				t.Errorf("%q changed something", text)
+			}
 		})
-		if n.Metrics().Sum("gateway_config_info", `version="1"`) != 1 || n.Get("/v1").Status != 200 {
-			t.Errorf("%q changed something", text)
-		}
 	}
 	f("routes: [", "cannot parse YAML")
 	f(configFile("routes:\n  - {path: /v1, upstream: \"http://a\", rate_limit: {rps: 0}}"), "routes[0].rate_limit.rps: must be at least 1, got 0 (line 5)")

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
@@ -15,17 +16,17 @@ routes:
   - {path: "/x", upstream: "${UPSTREAM}", hosts: ["a.example"], rate_limit: {rate: 1, per: day, burst: 1, key_by: ip}}
   - {path: "/x", upstream: "${UPSTREAM}", hosts: ["*.b.example"], rate_limit: {rate: 1, per: day, burst: 1, key_by: ip}}
 `)
-	f := func(host string, want int) {
+	expect := func(host string, want int) {
 		t.Helper()
 		if got := harness.RequestRaw(t, n.Addr, "GET /x HTTP/1.1\r\nHost: "+host+"\r\n\r\n").Status; got != want {
 			t.Errorf("%s: status %d, want %d", host, got, want)
 		}
 	}
-	f("a.example", 200)
-	f("A.example:8080", 429)
-	f("x.b.example", 200)
-	f("y.b.example", 429)
-	f("b.example", 404)
+	expect("a.example", 200)
+	expect("A.example:8080", 429)
+	expect("x.b.example", 200)
+	expect("y.b.example", 429)
+	expect("b.example", 404)
 	if n.Metrics().Sum("http_requests_total", `route="a.example/x"`) == 0 {
 		t.Error("/metrics does not name the host of a route")
 	}
@@ -44,7 +45,7 @@ func TestRewrite(t *testing.T) {
 	}
 }
 
-// Upstreams and login services may redirect to their own address. Clients can only reach that of the gateway.
+// Upstreams and login services may redirect to their own address. Clients can only reach the gateway's address.
 func TestRedirects(t *testing.T) {
 	t.Parallel()
 	redirect := func(w http.ResponseWriter, r *http.Request) {
@@ -53,15 +54,18 @@ func TestRedirects(t *testing.T) {
 	n, upstream := start(t, `
 routes:
   - {path: "/shop/*", rewrite: "/v2/*", upstream: "${UPSTREAM}"}
-  - {path: "/private", upstream: "${UPSTREAM}", forward_auth: {url: "`+startAuthService(t, redirect)+`/check"}}
+  - {path: "/private", upstream: "${UPSTREAM}", forward_auth: {url: "`+startAuthService(t, redirect)+`/check", timeout_ms: 60000}}
 `, "trusted_proxies: [127.0.0.1]")
 	upstream.Handle(redirect)
 	f := func(path, want string) {
 		t.Helper()
-		resp := n.Get(path, "X-Forwarded-Proto", "https", "X-Forwarded-Host", "public.example", "X-Forwarded-Prefix", "/eu")
-		if got := resp.Header.Get("Location"); resp.Status != http.StatusFound || got != want {
-			t.Errorf("%s: got status %d and %q, want 302 and %q", path, resp.Status, got, want)
-		}
+		t.Run(testutil.CaseName(path), func(t *testing.T) {
+			t.Helper()
+			resp := n.For(t).Get(path, "X-Forwarded-Proto", "https", "X-Forwarded-Host", "public.example", "X-Forwarded-Prefix", "/eu")
+			if got := resp.Header.Get("Location"); resp.Status != http.StatusFound || got != want {
+				t.Errorf("%s: got status %d and %q, want 302 and %q", path, resp.Status, got, want)
+			}
+		})
 	}
 	f("/shop/basket", "/eu/shop/login")
 	f("/private", "/eu/v2/login")
@@ -82,7 +86,7 @@ func TestHeaderRules(t *testing.T) {
 		`request_headers: {set: {X-Tenant: blue}, remove: [Accept-Encoding]}`,
 		`response_headers: {set: {Strict-Transport-Security: "max-age=1", Content-Type: changed}, add: {Vary: Cookie}, remove: [X-Request-ID]}`,
 		`rate_limit: {rate: 1, per: day, burst: 1, key_by: ip}`))
-	f := func(status int) harness.Response {
+	expect := func(status int) harness.Response {
 		t.Helper()
 		resp := n.Get("/x/1", "X-Tenant", "red", "Accept-Encoding", "br")
 		if resp.Status != status {
@@ -95,8 +99,8 @@ func TestHeaderRules(t *testing.T) {
 		}
 		return resp
 	}
-	header := http.Header(received(t, f(200)).Headers)
-	f(429)
+	header := http.Header(received(t, expect(200)).Headers)
+	expect(429)
 	if header.Get("X-Tenant") != "blue" || len(header.Values("X-Tenant")) != 1 || header.Get("Accept-Encoding") != "" {
 		t.Errorf("the upstream received %v", header)
 	}
@@ -116,21 +120,29 @@ routes:
   - {path: "/4", upstream: "${UPSTREAM}", deny: ["127.0.0.2"]}
   - {path: "/5", upstream: "${UPSTREAM}", allow: ["127.0.0.0/8"], deny: ["127.0.0.1/32"]}
 `)
+	allowed := 0
 	for path, want := range map[string]int{"/1": 200, "/2": 403, "/3": 403, "/4": 200, "/5": 403} {
-		if got := n.Get(path).Status; got != want {
-			t.Errorf("%s: status %d, want %d", path, got, want)
-		}
+		t.Run(testutil.CaseName(path), func(t *testing.T) {
+			if want == 200 {
+				allowed++
+			}
+			if got := n.For(t).Get(path).Status; got != want {
+				t.Errorf("%s: status %d, want %d", path, got, want)
+			}
+		})
 	}
 	n.Get("/3", "X-Forwarded-For", "10.0.0.1").CheckProblem(t, 403, "address-denied")
-	if got := upstream.Count(); got != 2 {
-		t.Errorf("the upstream received %d requests, want 2", got)
+	if got := upstream.Count(); got != allowed {
+		t.Errorf("the upstream received %d requests, want %d", got, allowed)
 	}
 
 	n, _ = start(t, `routes: [{path: "/x", upstream: "${UPSTREAM}", deny: ["203.0.113.0/24"]}]`, `trusted_proxies: ["127.0.0.1"]`)
 	for client, want := range map[string]int{"203.0.113.9": 403, "198.51.100.9": 200} {
-		if got := n.Get("/x", "X-Forwarded-For", client).Status; got != want {
-			t.Errorf("%s behind a proxy: status %d, want %d", client, got, want)
-		}
+		t.Run(client, func(t *testing.T) {
+			if got := n.For(t).Get("/x", "X-Forwarded-For", client).Status; got != want {
+				t.Errorf("%s behind a proxy: status %d, want %d", client, got, want)
+			}
+		})
 	}
 }
 
@@ -147,14 +159,17 @@ routes:
 	upstream.Handle(allowOwnOrigin)
 	f := func(method, path, origin, preflight, want, maxAge string) {
 		t.Helper()
-		headers := []string{"Origin", origin}
-		if preflight != "" {
-			headers = append(headers, "Access-Control-Request-Method", preflight)
-		}
-		header := harness.Request(t, method, n.URL(path), "", headers...).Header
-		if got, age := header.Get("Access-Control-Allow-Origin"), header.Get("Access-Control-Max-Age"); got != want || age != maxAge {
-			t.Errorf("%s %s from %s: allowed %q for %q, want %q for %q", method, path, origin, got, age, want, maxAge)
-		}
+		t.Run(testutil.CaseName(method, path, origin, preflight), func(t *testing.T) {
+			t.Helper()
+			headers := []string{"Origin", origin}
+			if preflight != "" {
+				headers = append(headers, "Access-Control-Request-Method", preflight)
+			}
+			header := harness.Request(t, method, n.URL(path), "", headers...).Header
+			if got, age := header.Get("Access-Control-Allow-Origin"), header.Get("Access-Control-Max-Age"); got != want || age != maxAge {
+				t.Errorf("%s %s from %s: allowed %q for %q, want %q for %q", method, path, origin, got, age, want, maxAge)
+			}
+		})
 	}
 	const app, admin = "https://app.example", "https://admin.example"
 	f("GET", "/own", app, "", "*", "")
@@ -172,16 +187,16 @@ routes:
 func TestBodyLimitOfARoute(t *testing.T) {
 	t.Parallel()
 	n, _ := start(t, oneRoute(`max_body_bytes: 10`, `rate_limit: {rate: 1, per: day, burst: 2, key_by: ip}`))
-	f := func(body string, want int) {
+	expect := func(body string, want int) {
 		t.Helper()
 		if got := harness.RequestRaw(t, n.Addr, "POST /x/1 HTTP/1.1\r\nHost: a\r\n"+body).Status; got != want {
 			t.Errorf("%q: status %d, want %d", body, got, want)
 		}
 	}
-	f("Content-Length: 11\r\n\r\n12345678901", 413)
-	f("Transfer-Encoding: chunked\r\n\r\nb\r\n12345678901\r\n0\r\n\r\n", 413)
-	f("Content-Length: 10\r\n\r\n1234567890", 200)
-	f("Content-Length: 10\r\n\r\n1234567890", 429)
+	expect("Content-Length: 11\r\n\r\n12345678901", 413)
+	expect("Transfer-Encoding: chunked\r\n\r\nb\r\n12345678901\r\n0\r\n\r\n", 413)
+	expect("Content-Length: 10\r\n\r\n1234567890", 200)
+	expect("Content-Length: 10\r\n\r\n1234567890", 429)
 }
 
 // A route with headers replaces the same route for requests that have them.
@@ -196,9 +211,12 @@ routes:
 `)
 	f := func(want string, headers ...string) {
 		t.Helper()
-		if got := n.Get("/a/1", headers...); got.Body != want {
-			t.Errorf("%q: got %d %q, want %q", headers, got.Status, got.Body, want)
-		}
+		t.Run(testutil.CaseName(headers), func(t *testing.T) {
+			t.Helper()
+			if got := n.For(t).Get("/a/1", headers...); got.Body != want {
+				t.Errorf("%q: got %d %q, want %q", headers, got.Status, got.Body, want)
+			}
+		})
 	}
 	f("all")
 	f("all", "X-Beta", "2")
@@ -218,22 +236,26 @@ routes:
 `)
 	f := func(method, path string) {
 		t.Helper()
-		got := received(t, harness.RequestRaw(t, n.Addr, method+" "+path+" HTTP/1.1\r\nHost: a\r\nContent-Length: 4\r\n\r\nbody"))
-		if got.Method != method || got.URI != path || got.Body != "body" {
-			t.Errorf("%s %s: the upstream received %s %s with %q", method, path, got.Method, got.URI, got.Body)
-		}
+		t.Run(testutil.CaseName(method, path), func(t *testing.T) {
+			t.Helper()
+			got := received(t, harness.RequestRaw(t, n.Addr, method+" "+path+" HTTP/1.1\r\nHost: a\r\nContent-Length: 4\r\n\r\nbody"))
+			if got.Method != method || got.URI != path || got.Body != "body" {
+				t.Errorf("%s %s: the upstream received %s %s with %q", method, path, got.Method, got.URI, got.Body)
+			}
+		})
 	}
 	for _, method := range []string{"PROPFIND", "MKCOL", "MOVE", "LOCK", "M-SEARCH", "VERSION-CONTROL", "X!Y"} {
 		f(method, "/files/a")
 	}
 	f("REPORT", "/calendar/1")
 	f("GET", "/projects/group%2Fproject/files//a%5Cb%09c/./d")
+	harness.Request(t, "MKCOL", n.URL("/files/a"), "")
 	if metrics := n.Get("/metrics").Body; !strings.Contains(metrics, `method="OTHER"`) || strings.Contains(metrics, "MKCOL") {
 		t.Error("the metrics do not count the unknown methods as one")
 	}
 }
 
-// A client must not avoid the rules for access by sending the header of a header match.
+// A client must not bypass access rules by sending a header that selects another route.
 func TestRoutesWithHeadersAreProtected(t *testing.T) {
 	t.Parallel()
 	denying := startAuthService(t, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusForbidden) })

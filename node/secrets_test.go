@@ -63,7 +63,7 @@ routes:
 	for _, page := range []string{"/health", "/ready", "/metrics", "/openapi.json", "/docs"} {
 		send(n.Addr, "GET", page, nil)
 	}
-	for _, page := range []string{"/", "/cluster", "/config", "/debug/pprof/cmdline", "/login"} {
+	for _, page := range []string{"/", "/cluster", "/refusals", "/routes/0", "/config", "/debug/pprof/cmdline", "/login"} {
 		if resp := send(n.Admin, "GET", page, nil, "Authorization", "Bearer "+adminToken); resp.Status != 200 {
 			t.Errorf("%s of the admin port has status %d", page, resp.Status)
 		}
@@ -80,7 +80,7 @@ routes:
 	_, err = config.Load(n.File, func(string) (string, bool) { return "", false })
 	fmt.Fprintln(&output, err)
 
-	// Each file is invalid at a place where a secret is.
+	// Each file has an error in or next to a secret.
 	for _, fault := range [][2]string{
 		{"secret: \"" + secret, "secret: \"${" + planted},
 		{"-redis}", "-redis, db: x}"},

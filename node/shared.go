@@ -4,7 +4,7 @@ import (
 	"context"
 	"slices"
 
-	"github.com/go-api-gateway-pro/gateway/auth"
+	"github.com/go-api-gateway-pro/gateway/auth/apikeys"
 	"github.com/go-api-gateway-pro/gateway/auth/revocation"
 	"github.com/go-api-gateway-pro/gateway/cluster"
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
@@ -12,21 +12,24 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/audit"
 )
 
+// mapsTopic is the topic of the messages about replicated maps.
+const mapsTopic = "maps"
+
 // sharedState has what administrators decide while the cluster runs, in replicated maps.
 type sharedState struct {
 	group       *replicated.Group
 	store       *replicated.Store // in Redis; nil without Redis or cluster.secret_key
-	keys        cluster.Keys      // of the store
+	keys        cluster.Keys      // encryption keys of the store
 	revocations *revocation.List
-	apiKeys     *auth.KeyStore
+	apiKeys     *apikeys.Store
 	audit       *audit.Log
 }
 
-// buildSharedState creates the maps. Without a key, they are not kept in Redis, because anyone who can write there could forge them.
+// buildSharedState creates the maps. Without a key, they are not kept in Redis, because anyone who can write there
+// could forge them.
 func (n *Node) buildSharedState(keys cluster.Keys) (err error) {
-	const topic = "maps"
 	s := &n.shared
-	var uses auth.UseStore
+	var uses apikeys.UseStore
 	if n.redis != nil && len(keys) > 0 {
 		if s.store, err = replicated.NewStore(redisclient.Hashes{Client: n.redis}, keys); err != nil {
 			return err
@@ -35,10 +38,9 @@ func (n *Node) buildSharedState(keys cluster.Keys) (err error) {
 	}
 	s.group = replicated.NewGroup(replicated.Options{
 		Self: n.cluster.Name(), Members: n.cluster.Names, Store: s.store, Now: n.options.Now, Log: n.log,
-		Send: func(members []string, message []byte) { n.cluster.Send(members, topic, message) },
+		Send: func(members []string, message []byte) { n.cluster.Send(members, mapsTopic, message) },
 	})
-	n.cluster.AddState(topic, s.group)
-	s.revocations, s.apiKeys, s.audit = revocation.New(s.group), auth.NewKeyStore(s.group, uses), audit.New(s.group, n.cluster.Name(), n.log)
+	s.revocations, s.apiKeys, s.audit = revocation.New(s.group), apikeys.New(s.group, uses), audit.New(s.group, n.cluster.Name(), n.log)
 
 	// This runs after the admin port has closed, so no change can follow.
 	n.teardown.push("shared state", func(ctx context.Context) error {
@@ -60,14 +62,14 @@ func (n *Node) useStoreKeys(keys cluster.Keys) error {
 		return err
 	}
 	s.keys = keys
-	if err := s.group.Reconcile(context.Background()); err != nil { // each call of Redis has a timeout
+	if err := s.group.Reconcile(context.Background()); err != nil { // each Redis call has a timeout
 		n.log.Error().Err(err).Msg("shared state is not stored with the first cluster.secret_key yet; keep the old key until Redis works again")
 	}
 	return nil
 }
 
-// isLoaded reports whether the node can judge all credentials.
+// isLoaded reports whether the node can verify all credentials.
 func (s *sharedState) isLoaded() bool { return s.revocations.IsLoaded() && s.apiKeys.IsLoaded() }
 
-// isAlone reports whether the node has no place for a copy of a change, and is not meant to have one.
+// isAlone reports whether the node is standalone by design, with nowhere to replicate a change to.
 func (n *Node) isAlone() bool { return n.shared.store == nil && n.cluster.Expected() == 1 }

@@ -55,51 +55,54 @@ func (b *measuredBody) Read(p []byte) (int, error) {
 	return int(n), nil
 }
 
-// It is not parallel, because it measures the heap. Client, node and upstream share that.
+// It is not parallel, because it measures the heap, which client, node and upstream share.
 func TestLargeBodiesUseConstantMemory(t *testing.T) {
 	n, upstream := start(t, streamRoutes, "body_limit_bytes: 1073741824")
 	f := func(what string, upload, declared bool) {
 		t.Helper()
-		before := liveHeap()
-		body := &measuredBody{size: *transfer}
-		upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
+		t.Run(what, func(t *testing.T) {
+			t.Helper()
+			before := liveHeap()
+			body := &measuredBody{size: *transfer}
+			upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
+				if upload {
+					got, _ := io.Copy(io.Discard, r.Body)
+					fmt.Fprint(w, got)
+					return
+				}
+				if declared {
+					w.Header().Set("Content-Length", fmt.Sprint(body.size))
+				}
+				_, _ = io.Copy(w, body)
+			})
+			req, err := http.NewRequestWithContext(t.Context(), "POST", n.URL("/open/x"), nil)
+			if err != nil {
+				t.Fatal(err)
+			}
 			if upload {
-				got, _ := io.Copy(io.Discard, r.Body)
-				fmt.Fprint(w, got)
-				return
+				req.Body, req.ContentLength = io.NopCloser(body), -1
+				if declared {
+					req.ContentLength = body.size
+				}
 			}
-			if declared {
-				w.Header().Set("Content-Length", fmt.Sprint(body.size))
+			resp, err := testutil.Client.Transport.RoundTrip(req)
+			if err != nil {
+				t.Fatalf("%v", err)
 			}
-			_, _ = io.Copy(w, body)
+			defer resp.Body.Close()
+			received := int64(0)
+			if upload {
+				_, err = fmt.Fscan(resp.Body, &received)
+			} else {
+				received, err = io.Copy(io.Discard, resp.Body)
+			}
+			if err != nil || resp.StatusCode != 200 || received != body.size {
+				t.Errorf("status %d, %d of %d bytes, %v", resp.StatusCode, received, body.size, err)
+			}
+			if grown := body.heap - before; body.heap == 0 || grown > 8<<20 {
+				t.Errorf("%s of %d MiB: the heap grew by %d KiB", what, body.size>>20, grown>>10)
+			}
 		})
-		req, err := http.NewRequestWithContext(t.Context(), "POST", n.URL("/open/x"), nil)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if upload {
-			req.Body, req.ContentLength = io.NopCloser(body), -1
-			if declared {
-				req.ContentLength = body.size
-			}
-		}
-		resp, err := http.DefaultTransport.RoundTrip(req)
-		if err != nil {
-			t.Fatalf("%s: %v", what, err)
-		}
-		defer resp.Body.Close()
-		received := int64(0)
-		if upload {
-			_, err = fmt.Fscan(resp.Body, &received)
-		} else {
-			received, err = io.Copy(io.Discard, resp.Body)
-		}
-		if err != nil || resp.StatusCode != 200 || received != body.size {
-			t.Errorf("%s: status %d, %d of %d bytes, %v", what, resp.StatusCode, received, body.size, err)
-		}
-		if grown := body.heap - before; body.heap == 0 || grown > 8<<20 {
-			t.Errorf("%s of %d MiB: the heap grew by %d KiB", what, body.size>>20, grown>>10)
-		}
 	}
 	f("upload with a length", true, true)
 	f("upload in chunks", true, false)
@@ -129,11 +132,14 @@ func TestRequestIsRejectedBeforeItsBodyIsReceived(t *testing.T) {
 	n, upstream := start(t, streamRoutes, "body_limit_bytes: 100000000")
 	f := func(status int, path string) {
 		t.Helper()
-		_, r := dial(t, n, "POST "+path+" HTTP/1.1\r\nHost: a\r\nContent-Length: 90000000\r\n\r\n"+strings.Repeat("x", maxReplayableBody))
-		resp, err := http.ReadResponse(r, nil)
-		if err != nil || resp.StatusCode != status || !resp.Close {
-			t.Errorf("%s: got %v, %v, want %d and a closed connection", path, resp, err, status)
-		}
+		t.Run(testutil.CaseName(path), func(t *testing.T) {
+			t.Helper()
+			_, r := dial(t, n.For(t), "POST "+path+" HTTP/1.1\r\nHost: a\r\nContent-Length: 90000000\r\n\r\n"+strings.Repeat("x", maxReplayableBody))
+			resp, err := http.ReadResponse(r, nil)
+			if err != nil || resp.StatusCode != status || !resp.Close {
+				t.Errorf("%s: got %v, %v, want %d and a closed connection", path, resp, err, status)
+			}
+		})
 	}
 	f(404, "/nowhere")
 	f(401, "/users/1")
@@ -152,15 +158,17 @@ func TestBodyTooLarge(t *testing.T) {
 	})
 	f := func(request string) {
 		t.Helper()
-		harness.RequestRaw(t, n.Addr, request).CheckProblem(t, 413, "body-too-large")
+		t.Run(testutil.CaseName(request), func(t *testing.T) {
+			t.Helper()
+			harness.RequestRaw(t, n.Addr, request).CheckProblem(t, 413, "body-too-large")
+		})
 	}
 	f("POST /open/x HTTP/1.1\r\nHost: a\r\nContent-Length: 20001\r\n\r\n")
 	f("POST /open/x HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n" + chunk(20_000) + chunk(20_000))
 	f("POST /live/x HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n" + chunk(20_000) + chunk(1) + chunk(0))
 }
 
-// chunk returns a chunk of a body. The last one has size 0.
-// The limit of a route can be larger than that of the server, and a reload changes it.
+// A route's limit can be larger than the server's, and a reload changes it.
 func TestRouteAllowsLargerBodies(t *testing.T) {
 	t.Parallel()
 	routes := func(limit string) string {
@@ -173,9 +181,12 @@ routes:
 	n, _ := start(t, routes("20000"), "body_limit_bytes: 1000")
 	f := func(path string, size, want int) {
 		t.Helper()
-		if resp := harness.Request(t, "POST", n.URL(path), strings.Repeat("x", size)); resp.Status != want {
-			t.Errorf("%d bytes to %s: got %d, want %d", size, path, resp.Status, want)
-		}
+		t.Run(testutil.CaseName(path, size), func(t *testing.T) {
+			t.Helper()
+			if resp := harness.Request(t, "POST", n.URL(path), strings.Repeat("x", size)); resp.Status != want {
+				t.Errorf("%d bytes to %s: got %d, want %d", size, path, resp.Status, want)
+			}
+		})
 	}
 	f("/upload", 20_000, 200)
 	f("/upload", 20_001, 413)
@@ -185,22 +196,27 @@ routes:
 	f("/other", 1001, 413)
 }
 
+// chunk returns one chunk of a chunked body. The last chunk has size 0.
 func chunk(size int) string { return fmt.Sprintf("%x\r\n%s\r\n", size, strings.Repeat("x", size)) }
 
-// The gateway keeps small bodies, so that it can send them again. It forwards large ones at once.
+// The gateway keeps small bodies, so that it can send them again. It forwards those above retry.max_body_bytes at once.
 func TestOnlyRequestsWithSmallBodiesAreRetried(t *testing.T) {
 	t.Parallel()
 	f := func(path, body string, wantCount int) {
 		t.Helper()
-		n, upstream := start(t, streamRoutes, "body_limit_bytes: 1000000")
-		upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
-			_, _ = io.Copy(io.Discard, r.Body)
-			w.WriteHeader(503)
+		t.Run(testutil.CaseName(path, body), func(t *testing.T) {
+			t.Helper()
+			n, upstream := start(t, `routes: [{path: "/open/*", upstream: "${UPSTREAM}", retry: {attempts: 3, backoff_ms: 0, max_body_bytes: 0}}]`,
+				"body_limit_bytes: 1000000")
+			upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
+				_, _ = io.Copy(io.Discard, r.Body)
+				w.WriteHeader(503)
+			})
+			resp := harness.RequestRaw(t, n.Addr, "PUT "+path+" HTTP/1.1\r\nHost: a\r\n"+body)
+			if resp.Status != 503 || upstream.Count() != wantCount {
+				t.Errorf("%.40q: status %d, sent %d times, want %d", body, resp.Status, upstream.Count(), wantCount)
+			}
 		})
-		resp := harness.RequestRaw(t, n.Addr, "PUT "+path+" HTTP/1.1\r\nHost: a\r\n"+body)
-		if resp.Status != 503 || upstream.Count() != wantCount {
-			t.Errorf("%.40q: status %d, sent %d times, want %d", body, resp.Status, upstream.Count(), wantCount)
-		}
 	}
 	declared := func(size int) string {
 		return fmt.Sprintf("Content-Length: %d\r\n\r\n%s", size, strings.Repeat("x", size))
@@ -219,27 +235,30 @@ func TestSlowRequestsTimeOut(t *testing.T) {
 	const post = "POST /open/x HTTP/1.1\r\nHost: a\r\n"
 	f := func(what, request, more string) {
 		t.Helper()
-		// A connection from which nothing was received in time is closed without a response. On a busy
-		// machine that can happen here too.
-		testutil.Eventually(t, what+" gets a response", func() bool {
-			conn, r := dial(t, n, request)
-			defer conn.Close()
-			if more != "" {
-				go func() {
-					for err := error(nil); err == nil; time.Sleep(10 * time.Millisecond) {
-						_, err = io.WriteString(conn, more)
-					}
-				}()
-			}
-			resp, err := http.ReadResponse(r, nil)
-			if err != nil {
-				return false
-			}
-			defer resp.Body.Close()
-			if body, _ := io.ReadAll(resp.Body); resp.StatusCode != 408 || !strings.Contains(string(body), `"request-timeout"`) {
-				t.Errorf("%s: got status %d and %s, want 408 request-timeout", what, resp.StatusCode, body)
-			}
-			return true
+		t.Run(what, func(t *testing.T) {
+			t.Helper()
+			// A connection from which nothing was received in time is closed without a response. On a busy
+			// machine that can happen here too.
+			testutil.Eventually(t, what+" gets a response", func() bool {
+				conn, r := dial(t, n.For(t), request)
+				defer conn.Close()
+				if more != "" {
+					go func() {
+						for err := error(nil); err == nil; time.Sleep(10 * time.Millisecond) {
+							_, err = io.WriteString(conn, more)
+						}
+					}()
+				}
+				resp, err := http.ReadResponse(r, nil)
+				if err != nil {
+					return false
+				}
+				defer resp.Body.Close()
+				if body, _ := io.ReadAll(resp.Body); resp.StatusCode != 408 || !strings.Contains(string(body), `"request-timeout"`) {
+					t.Errorf("got status %d and %s, want 408 request-timeout", resp.StatusCode, body)
+				}
+				return true
+			})
 		})
 	}
 	f("an unfinished header", "GET /open/x HTTP/1.1\r\nHost: a\r\nX-Never: ends", "")
@@ -312,28 +331,31 @@ func TestStreamsOutliveTheRequestTimeout(t *testing.T) {
 	n, upstream := start(t, `routes: [{path: "/x", upstream: "${UPSTREAM}", stream: true, timeout_ms: 200}]`, "read_timeout_ms: 200, write_timeout_ms: 200")
 	f := func(what, request string, status int, handler http.HandlerFunc) {
 		t.Helper()
-		upstream.Handle(handler)
-		// A busy machine may need longer than these timeouts for the start of the response.
-		testutil.Eventually(t, what+" lasts longer than the timeouts", func() bool {
-			conn, r := dial(t, n, request)
-			defer conn.Close()
-			resp, err := http.ReadResponse(r, nil)
-			if err != nil || resp.StatusCode != status {
-				return false
-			}
-			body := io.Reader(resp.Body)
-			if status == 101 {
-				body = r
-			}
-			for began := time.Now(); time.Since(began) < 2*limit; time.Sleep(limit / 4) {
-				if status == 101 {
-					_, _ = io.WriteString(conn, "x")
-				}
-				if _, err := io.ReadFull(body, make([]byte, 1)); err != nil {
+		t.Run(what, func(t *testing.T) {
+			t.Helper()
+			upstream.Handle(handler)
+			// A busy machine may need longer than these timeouts for the start of the response.
+			testutil.Eventually(t, what+" lasts longer than the timeouts", func() bool {
+				conn, r := dial(t, n.For(t), request)
+				defer conn.Close()
+				resp, err := http.ReadResponse(r, nil)
+				if err != nil || resp.StatusCode != status {
 					return false
 				}
-			}
-			return true
+				body := io.Reader(resp.Body)
+				if status == 101 {
+					body = r
+				}
+				for began := time.Now(); time.Since(began) < 2*limit; time.Sleep(limit / 4) {
+					if status == 101 {
+						_, _ = io.WriteString(conn, "x")
+					}
+					if _, err := io.ReadFull(body, make([]byte, 1)); err != nil {
+						return false
+					}
+				}
+				return true
+			})
 		})
 	}
 	f("a stream", "GET /x HTTP/1.1\r\nHost: a\r\n\r\n", 200, func(w http.ResponseWriter, r *http.Request) {
@@ -423,25 +445,28 @@ func TestRequestIsLoggedWhenItsResponseEnds(t *testing.T) {
 // Otherwise, clients that listen for hours would look like slow requests.
 func TestLatencyOfEventStreamEndsWithItsBeginning(t *testing.T) {
 	t.Parallel()
-	clock, upstream := &testClock{}, harness.StartUpstream(t)
-	n := harness.StartWithClock(t, harness.Config{Routes: []string{`path: "/events", upstream: "` + upstream.URL + `"`}}.YAML(), clock.now)
+	clock, upstream := testutil.NewRunningClock(), harness.StartUpstream(t)
+	n := harness.StartWithClock(t, harness.Config{Routes: []string{`path: "/events", upstream: "` + upstream.URL + `"`}}.YAML(), clock.Now)
 	finish := make(chan struct{})
 	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
 		sendEvent(w, "first")
 		<-finish
 	})
+	began := clock.Now()
 	_, r := dial(t, n, "GET /events HTTP/1.1\r\nHost: a\r\n\r\n")
 	resp, err := http.ReadResponse(r, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	clock.advance(time.Hour)
+	clock.Advance(time.Hour)
 	close(finish)
 	if _, err := io.ReadAll(resp.Body); err != nil {
 		t.Fatal(err)
 	}
-	if line := waitForLog(t, n, "/events"); !strings.Contains(line, `"duration_ms":3600`) {
-		t.Errorf("the log line is %s, want the whole duration", line)
+	_, values := parseLine(t, waitForLog(t, n, "/events"))
+	logged := time.Duration(values["duration_ms"].(float64)) * time.Millisecond
+	if took := clock.Now().Sub(began); logged < time.Hour || logged > took {
+		t.Errorf("the log has a duration of %v, want 1h to %v", logged, took)
 	}
 	if above, all := n.Metrics().Above("http_request_duration_seconds", "10"); above != 0 || all == 0 {
 		t.Errorf("%v of %v requests were slow, want none", above, all)
@@ -486,25 +511,28 @@ func TestExpectContinue(t *testing.T) {
 	})
 	f := func(request string, size, wantFirst int, wantBody string) {
 		t.Helper()
-		length := ""
-		if size > 0 {
-			length = fmt.Sprintf("Content-Length: %d\r\n", size)
-		}
-		conn, r := dial(t, n, request+" HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\n"+length+"\r\n")
-		if first, err := http.ReadResponse(r, nil); err != nil || first.StatusCode != wantFirst {
-			t.Fatalf("%s: got %v, %v, want %d", request, first, err, wantFirst)
-		}
-		if wantFirst != 100 {
-			return
-		}
-		_, _ = io.WriteString(conn, strings.Repeat("x", size))
-		resp, err := http.ReadResponse(r, nil)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if body, err := io.ReadAll(resp.Body); string(body) != wantBody || err != nil {
-			t.Errorf("%s: got %q, %v", request, body, err)
-		}
+		t.Run(testutil.CaseName(request, size), func(t *testing.T) {
+			t.Helper()
+			length := ""
+			if size > 0 {
+				length = fmt.Sprintf("Content-Length: %d\r\n", size)
+			}
+			conn, r := dial(t, n.For(t), request+" HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\n"+length+"\r\n")
+			if first, err := http.ReadResponse(r, nil); err != nil || first.StatusCode != wantFirst {
+				t.Fatalf("%s: got %v, %v, want %d", request, first, err, wantFirst)
+			}
+			if wantFirst != 100 {
+				return
+			}
+			_, _ = io.WriteString(conn, strings.Repeat("x", size))
+			resp, err := http.ReadResponse(r, nil)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if body, err := io.ReadAll(resp.Body); string(body) != wantBody || err != nil {
+				t.Errorf("%s: got %q, %v", request, body, err)
+			}
+		})
 	}
 	f("GET /open/x", 0, 100, "0 <nil> ")
 	f("POST /open/x", 5, 100, "5 <nil> ")
@@ -586,16 +614,19 @@ func TestRejectedUploadDoesNotResetTheConnection(t *testing.T) {
 	n, _ := start(t, streamRoutes, "body_limit_bytes: 1000000")
 	f := func(path string, declared, sent, status int) {
 		t.Helper()
-		conn, err := net.Dial("tcp", n.Addr)
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer conn.Close()
-		_ = conn.SetDeadline(time.Now().Add(timeout))
-		fmt.Fprintf(conn, "POST %s HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n%s", path, declared, strings.Repeat("x", sent))
-		if response, err := io.ReadAll(conn); err != nil || !strings.HasPrefix(string(response), fmt.Sprintf("HTTP/1.1 %d ", status)) {
-			t.Errorf("%s: got %.50q and %v, want %d and a clean end", path, response, err, status)
-		}
+		t.Run(testutil.CaseName(path, sent), func(t *testing.T) {
+			t.Helper()
+			conn, err := net.Dial("tcp", n.Addr)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer conn.Close()
+			_ = conn.SetDeadline(time.Now().Add(timeout))
+			fmt.Fprintf(conn, "POST %s HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n%s", path, declared, strings.Repeat("x", sent))
+			if response, err := io.ReadAll(conn); err != nil || !strings.HasPrefix(string(response), fmt.Sprintf("HTTP/1.1 %d ", status)) {
+				t.Errorf("%s: got %.50q and %v, want %d and a clean end", path, response, err, status)
+			}
+		})
 	}
 	f("/open/x", 2_000_000, 20_000, 413)
 	f("/open/x", 2_000_000, 200_000, 413)
@@ -704,28 +735,32 @@ func TestHTTP10ClientsGetUnchunkedStreams(t *testing.T) {
 	}
 }
 
-// After an ordinary close, half a body would look complete. An nginx in front of the gateway could store it for everybody.
+// After an ordinary close, half a body would look complete. An nginx in front of the gateway could store it for
+// everybody.
 func TestHTTP10ClientsNoticeStreamsThatBreakOff(t *testing.T) {
 	t.Parallel()
 	f := func(cause string, end func(n *harness.Node, breakOff func())) {
 		t.Helper()
-		n, upstream := start(t, streamRoutes, "drain_timeout_ms: 2000")
-		broken, breakOff := context.WithCancel(t.Context())
-		defer breakOff()
-		upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
-			sendEvent(w, "first")
-			<-broken.Done()
-			panic(http.ErrAbortHandler)
+		t.Run(cause, func(t *testing.T) {
+			t.Helper()
+			n, upstream := start(t, streamRoutes, "drain_timeout_ms: 2000")
+			broken, breakOff := context.WithCancel(t.Context())
+			defer breakOff()
+			upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
+				sendEvent(w, "first")
+				<-broken.Done()
+				panic(http.ErrAbortHandler)
+			})
+			_, r := dial(t, n, "GET /open/x HTTP/1.0\r\nHost: a\r\n\r\n")
+			resp, err := http.ReadResponse(r, nil)
+			if err != nil {
+				t.Fatal(err)
+			}
+			end(n, breakOff)
+			if body, err := io.ReadAll(resp.Body); !errors.Is(err, syscall.ECONNRESET) {
+				t.Errorf("got %q and %v, want a reset", body, err)
+			}
 		})
-		_, r := dial(t, n, "GET /open/x HTTP/1.0\r\nHost: a\r\n\r\n")
-		resp, err := http.ReadResponse(r, nil)
-		if err != nil {
-			t.Fatal(err)
-		}
-		end(n, breakOff)
-		if body, err := io.ReadAll(resp.Body); !errors.Is(err, syscall.ECONNRESET) {
-			t.Errorf("%s: got %q and %v, want a reset", cause, body, err)
-		}
 	}
 	f("the upstream fails", func(_ *harness.Node, breakOff func()) { breakOff() })
 	f("the node stops", func(n *harness.Node, _ func()) { n.Stop() })

@@ -7,8 +7,8 @@ import (
 	"slices"
 )
 
-// teardown is a stack of functions that release what a node has started. The zero value is ready to use. It is not safe for
-// concurrent use.
+// teardown is a stack of functions that release what a node has started. The zero value is ready to use. It is not safe
+// for concurrent use.
 type teardown struct {
 	steps []step
 }

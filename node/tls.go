@@ -12,8 +12,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/config"
 )
 
-// serverTLS returns the TLS configuration of the data port, or nil if no certificate is configured. A changed certificate
-// file is used without a restart.
+// serverTLS returns the TLS configuration of the data port, or nil if no certificate is configured. A changed
+// certificate file is used without a restart.
 func (n *Node) serverTLS(cfg config.ServerTLS) (*tls.Config, error) {
 	files, err := n.loadCertificates(cfg)
 	if err != nil {
@@ -90,16 +90,24 @@ func (n *Node) newCertificateManager() (_ *certificates.Manager, err error) {
 	if len(cfg.Server.TLS.ACME.Domains) == 0 {
 		return nil, nil //nolint:nilnil // there is none
 	}
+	o := certificates.Options{Config: cfg.Server.TLS.ACME, HasHTTPPort: cfg.Server.HTTPPort != 0, Log: n.log}
+	if o.Config.StorageDir != "" {
+		directory, key, err := certificates.OpenDirectory(o.Config.StorageDir)
+		if err != nil {
+			return nil, fmt.Errorf("storage_dir: %w", err)
+		}
+		o.Values, o.Locks, o.Key = directory, directory, key
+		return certificates.New(o)
+	}
 	if n.shared.store == nil {
-		return nil, errors.New("redis.addrs and cluster.secret_key are required")
+		return nil, errors.New("both Redis and cluster.secret_key are required")
 	}
 	values := redisclient.Values{Client: n.redis}
 	if n.certificateStore, err = sealed.New(values, cfg.Cluster.SecretKey); err != nil {
 		return nil, err
 	}
-	return certificates.New(certificates.Options{
-		Config: cfg.Server.TLS.ACME, Values: n.certificateStore, Locks: values, Key: cfg.Cluster.SecretKey[0], Log: n.log,
-	})
+	o.Values, o.Locks, o.Key = n.certificateStore, values, cfg.Cluster.SecretKey[0]
+	return certificates.New(o)
 }
 
 // expiries returns when the certificates of the data port expire.

@@ -142,14 +142,16 @@ func TestCertificateForEachHost(t *testing.T) {
 	otherCert, otherKey := testutil.WriteCertificate(t, dir, "second.example")
 	n, _ := start(t, streamRoutes, fmt.Sprintf("tls: {cert_file: %q, key_file: %q, certificates: [{cert_file: %q, key_file: %q}]}, builtin: {metrics: admin}", certFile, keyFile, otherCert, otherKey))
 	for host, want := range map[string]string{"first.example": "first.example", "second.example": "second.example", "third.example": "first.example", "": "first.example"} {
-		conn, err := tls.Dial("tcp", n.Addr, &tls.Config{ServerName: host, InsecureSkipVerify: true})
-		if err != nil {
-			t.Fatal(err)
-		}
-		if got := conn.ConnectionState().PeerCertificates[0].Subject.CommonName; got != want {
-			t.Errorf("host %q: got the certificate of %s, want that of %s", host, got, want)
-		}
-		_ = conn.Close()
+		t.Run(testutil.CaseName(host), func(t *testing.T) {
+			conn, err := tls.Dial("tcp", n.Addr, &tls.Config{ServerName: host, InsecureSkipVerify: true})
+			if err != nil {
+				t.Fatal(err)
+			}
+			if got := conn.ConnectionState().PeerCertificates[0].Subject.CommonName; got != want {
+				t.Errorf("host %q: got the certificate of %s, want that of %s", host, got, want)
+			}
+			_ = conn.Close()
+		})
 	}
 	metrics := harness.ParseMetrics(n.AdminRequest("GET", "/metrics", "").Body)
 	for _, domain := range []string{"first.example", "second.example"} {
@@ -181,17 +183,20 @@ routes:
 			if err != nil {
 				t.Fatal(err)
 			}
-			// By default, the client sends only certificates of authorities that the server names.
+			// By default, the client sends only certificates from CAs that the server names.
 			config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil }
 		}
 		return http2Client(t, config)
 	}
 	f := func(what string, c *http.Client, path string, status int, user string, headers ...string) {
 		t.Helper()
-		resp := send(t, c, "GET", "https://"+n.Addr+path, nil, headers...)
-		if resp.Status != status || status == 200 && http.Header(received(t, resp).Headers).Get("X-User-Id") != user {
-			t.Errorf("%s on %s: got %d %s, want %d and user %q", what, path, resp.Status, resp.Body, status, user)
-		}
+		t.Run(testutil.CaseName(what, path), func(t *testing.T) {
+			t.Helper()
+			resp := send(t, c, "GET", "https://"+n.Addr+path, nil, headers...)
+			if resp.Status != status || status == 200 && http.Header(received(t, resp).Headers).Get("X-User-Id") != user {
+				t.Errorf("%s on %s: got %d %s, want %d and user %q", what, path, resp.Status, resp.Body, status, user)
+			}
+		})
 	}
 	token := []string{"Authorization", "Bearer " + harness.Token(t, "alice")}
 	machine, person := client(clientCert, clientKey), client()
@@ -203,7 +208,7 @@ routes:
 	f("nothing", person, "/open/1", 200, "")
 	f("a token", person, "/machines/1", 403, "", token...)
 	if _, err := client(strangerCert, strangerKey).Get("https://" + n.Addr + "/open/1"); err == nil {
-		t.Error("a certificate of another authority is accepted")
+		t.Error("a certificate from another CA is accepted")
 	}
 	waitForLog(t, n, `"error":"bad-request: tls: failed to verify certificate`)
 

@@ -2,6 +2,7 @@ package node_test
 
 import (
 	"slices"
+	"sync"
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
@@ -24,7 +25,7 @@ func TestClusterEndpointShowsLimits(t *testing.T) {
 	t.Parallel()
 	n, _ := start(t, `global_rate_limit: {rps: 1000, burst: 2000, key_by: global}
 routes:
-  - {path: "/a/*", upstream: "${UPSTREAM}", methods: [GET], rate_limits: [{rate: 1, per: day, burst: 4, key_by: ip}, {rate: 600, per: hour, key_by: user, name: hourly, shadow: true}]}
+  - {path: "/a/*", upstream: "${UPSTREAM}", methods: [GET], rate_limits: [{rate: 1, per: day, burst: 4, key_by: ip}, {rate: 10, per: hour, key_by: user, name: hourly, shadow: true}]}
   - {path: "/b", upstream: "http://127.0.0.1:1/x"}
 `)
 	type clusterState struct {
@@ -42,8 +43,8 @@ routes:
 		}
 	}
 	var state clusterState
+	keepRequesting(t, n.URL("/a/1"))
 	testutil.Eventually(t, "the last second is shown", func() bool {
-		n.Get("/a/1")
 		state = clusterState{}
 		n.AdminRequest("GET", "/cluster", "").JSON(t, &state)
 		return len(state.Routes) == 2 && len(state.Routes[0].Limits) == 2 && state.Routes[0].Limits[0].Denied > 0 &&
@@ -60,6 +61,15 @@ routes:
 	}
 }
 
+// keepRequesting sends requests until the test ends. The dashboard shows only the last second, which would be empty
+// between two slow polls.
+func keepRequesting(t *testing.T, url string) {
+	t.Helper()
+	var running sync.WaitGroup
+	running.Go(func() { harness.Load{URLs: []string{url}, Rate: 20}.Run(t.Context()) })
+	t.Cleanup(running.Wait)
+}
+
 // Scripts and the cluster page loop over the lists without a check for null.
 func TestClusterEndpointHasNoNullLists(t *testing.T) {
 	t.Parallel()
@@ -73,7 +83,7 @@ func TestClusterEndpointHasNoNullLists(t *testing.T) {
 	}
 }
 
-// The page says how often the cache has replaced an upstream, and which operator has emptied it.
+// The dashboard shows how often the cache has stood in for an upstream, and who has purged it.
 func TestClusterEndpointShowsTheCache(t *testing.T) {
 	t.Parallel()
 	const token = "an-admin-token-of-the-tests"
@@ -86,6 +96,7 @@ func TestClusterEndpointShowsTheCache(t *testing.T) {
 	upstream.Handle(fallbackPage("the page"))
 	n.Get("/page")
 	upstream.Stop()
+	keepRequesting(t, n.URL("/page"))
 	var state struct {
 		Breakers []struct {
 			FromCache struct{ Requests int } `json:"from_cache"`
@@ -96,7 +107,6 @@ func TestClusterEndpointShowsTheCache(t *testing.T) {
 		Events []struct{ Subject, Text string }
 	}
 	testutil.Eventually(t, "the requests from the cache are shown", func() bool {
-		n.Get("/page")
 		n.AdminRequest("GET", "/cluster", "").JSON(t, &state)
 		return *state.Routes[0].HitRatio > 0 && len(state.Breakers) == 1 && state.Breakers[0].FromCache.Requests > 0
 	})
@@ -106,7 +116,7 @@ func TestClusterEndpointShowsTheCache(t *testing.T) {
 	if got := n.AdminRequest("POST", "/cache/purge", `{"path": "/page"}`); got.Status != 202 {
 		t.Fatalf("got status %d for a purge: %s", got.Status, got.Body)
 	}
-	for _, want := range []string{"route /page answers from the cache, because its upstream fails", "cache purged through " + n.Cluster().Self + ": /page"} {
+	for _, want := range []string{"route /page serves stale responses because its upstream is failing", "cache purged through " + n.Cluster().Self + ": /page"} {
 		testutil.Eventually(t, want, func() bool {
 			n.AdminRequest("GET", "/cluster", "").JSON(t, &state)
 			return slices.ContainsFunc(state.Events, func(e struct{ Subject, Text string }) bool { return e.Subject+" "+e.Text == want })

@@ -17,7 +17,7 @@ import (
 const handshake = " HTTP/1.1\r\nHost: a\r\nConnection: keep-alive, Upgrade\r\nUpgrade: WebSocket\r\n" +
 	"Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nSec-WebSocket-Version: 13\r\n"
 
-// acceptUpgrade is an upstream that accepts a WebSocket and lets use work with the connection.
+// acceptUpgrade is an upstream that accepts a WebSocket and passes the connection to use.
 func acceptUpgrade(use func(conn net.Conn, r *bufio.Reader)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get("Connection") != "Upgrade" || r.Header.Get("Upgrade") != "websocket" {
@@ -37,7 +37,8 @@ func acceptUpgrade(use func(conn net.Conn, r *bufio.Reader)) http.HandlerFunc {
 
 func echoBytes(conn net.Conn, r *bufio.Reader) { _, _ = io.Copy(conn, r) }
 
-// openWebSocket requests a WebSocket. The response says whether there is one. more follows the request.
+// openWebSocket requests a WebSocket. The response shows whether the upgrade succeeded. more is sent right after the
+// request.
 func openWebSocket(t *testing.T, n *harness.Node, path, headers, more string) (net.Conn, *bufio.Reader, *http.Response) {
 	t.Helper()
 	conn, r := dial(t, n, "GET "+path+handshake+headers+"\r\n"+more)
@@ -110,9 +111,11 @@ func TestRejectedWebSocketDoesNotReachTheUpstream(t *testing.T) {
 	t.Parallel()
 	n, upstream := start(t, streamRoutes)
 	for path, want := range map[string]int{"/users/x": 401, "/nowhere": 404} {
-		if _, _, resp := openWebSocket(t, n, path, "", ""); resp.StatusCode != want {
-			t.Errorf("%s: status %d, want %d", path, resp.StatusCode, want)
-		}
+		t.Run(testutil.CaseName(path), func(t *testing.T) {
+			if _, _, resp := openWebSocket(t, n, path, "", ""); resp.StatusCode != want {
+				t.Errorf("%s: status %d, want %d", path, resp.StatusCode, want)
+			}
+		})
 	}
 	if upstream.Count() != 0 {
 		t.Errorf("%d requests reached the upstream", upstream.Count())
@@ -152,7 +155,7 @@ func TestStopClosesWebSockets(t *testing.T) {
 	<-upstreamClosed
 }
 
-// An office is one address. Its open WebSockets and event streams keep nobody out.
+// A whole office can share one address. Its open WebSockets and event streams must not use up its connection limit.
 func TestOpenStreamsDoNotCountAsConnections(t *testing.T) {
 	t.Parallel()
 	n, upstream := start(t, `
@@ -171,7 +174,7 @@ routes: [{path: "/*", upstream: "${UPSTREAM}", auth_required: false, connections
 		_ = http.NewResponseController(w).Flush()
 		<-end
 	})
-	f := func(accept string, want int) {
+	open := func(accept string, want int) {
 		t.Helper()
 		_, r := dial(t, n, "GET /events HTTP/1.1\r\nHost: a\r\nAccept: "+accept+"\r\n\r\n")
 		if resp, err := http.ReadResponse(r, nil); err != nil || resp.StatusCode != want {
@@ -179,14 +182,14 @@ routes: [{path: "/*", upstream: "${UPSTREAM}", auth_required: false, connections
 		}
 	}
 	for range 10 {
-		f("text/event-stream", 200)
+		open("text/event-stream", 200)
 	}
-	f("text/plain", 200) // slow downloads could keep others out
-	f("text/plain", 200)
-	f("text/plain", 429)
+	open("text/plain", 200) // slow downloads could keep others out
+	open("text/plain", 200)
+	open("text/plain", 429)
 }
 
-// They need places of max_in_flight, of which one address gets a quarter.
+// Open WebSockets hold permits of max_in_flight, of which one address gets a quarter.
 func TestOpenWebSocketsOfOneClientAreLimited(t *testing.T) {
 	t.Parallel()
 	n, _ := start(t, `

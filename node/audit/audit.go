@@ -1,4 +1,5 @@
-// Package audit records who has changed what through the admin port. Each change is a line in the log of every node, and a row on the cluster page.
+// Package audit is the audit log of changes made through the admin port. Each change is a line in the log of every
+// node, and a row on the cluster page.
 //
 // The logs are the lasting record. The nodes only remember the last changes.
 package audit
@@ -21,17 +22,17 @@ import (
 const (
 	// maxEvents is how many events the nodes remember. The page shows them all.
 	maxEvents = 200
-	// maxShared and maxShown are the length in bytes of a field that is sent to the other nodes, and of one that the page
-	// shows. The log of the node that has received a change always has all of it.
+	// maxShared and maxShown are the length in bytes of a field that is sent to the other nodes, and of one that the
+	// page shows. The log of the node that has received a change always has all of it.
 	maxShared, maxShown = 64 << 10, 2000
 )
 
-// Change is something that an administrator has done.
-type Change struct {
+// Event is something that an administrator has done.
+type Event struct {
 	ID      string    `json:"id"`
 	At      time.Time `json:"at"`
 	Who     string    `json:"who"`
-	Address string    `json:"address"` // of the administrator
+	Address string    `json:"address"` // the administrator's IP address
 	Through string    `json:"through"` // the node that has received it
 	Action  string    `json:"action"`  // a constant, such as add_key
 	Subject string    `json:"subject"` // what was changed, such as the name of the key
@@ -47,44 +48,44 @@ type Log struct {
 	startedAt time.Time // earlier changes are in the logs of the nodes that ran then
 	shared    *replicated.Map
 
-	mu      sync.Mutex        // guards changes
-	changes map[string]Change // by ID
+	mu     sync.Mutex       // guards events
+	events map[string]Event // by ID
 }
 
-// New returns an empty log. self is the name of this node. It writes a line for each change with every log.level.
+// New returns an empty log. self is the name of this node. It writes a line for each change regardless of log.level.
 func New(group *replicated.Group, self string, log zerolog.Logger) *Log {
-	l := &Log{self: self, now: group.Now, log: log.Level(zerolog.WarnLevel), startedAt: group.Now(), changes: map[string]Change{}}
+	l := &Log{self: self, now: group.Now, log: log.Level(zerolog.WarnLevel), startedAt: group.Now(), events: map[string]Event{}}
 	l.shared = group.NewMap(replicated.MapOptions{Name: "audit", Capacity: maxEvents, KeepNewest: true, OnChange: l.index})
 	return l
 }
 
 // Record logs a change, and returns what to commit for the other nodes. It sets ID, At and Through.
-func (l *Log) Record(c Change) replicated.Change {
-	c.ID, c.At, c.Through = rand.Text(), l.now().UTC(), l.self
-	l.write(c)
-	value, _ := json.Marshal(c.shortened(maxShared))
-	change, _ := l.shared.Set(c.ID, value, time.Time{}) // only Old and New can be long, so it fits
+func (l *Log) Record(e Event) replicated.Change {
+	e.ID, e.At, e.Through = rand.Text(), l.now().UTC(), l.self
+	l.write(e)
+	value, _ := json.Marshal(e.shortened(maxShared))
+	change, _ := l.shared.Set(e.ID, value, time.Time{}) // only Old and New can be long, so it fits
 	return change
 }
 
-func (l *Log) index(e replicated.Entry) {
+func (l *Log) index(entry replicated.Entry) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	var c Change
-	if json.Unmarshal(e.Value, &c) != nil {
-		delete(l.changes, e.Key) // it was evicted
+	var e Event
+	if json.Unmarshal(entry.Value, &e) != nil {
+		delete(l.events, entry.Key) // it was evicted
 		return
 	}
-	l.changes[e.Key] = c.shortened(maxShown)
-	if c.Through != l.self && !c.At.Before(l.startedAt) {
-		l.write(c)
+	l.events[entry.Key] = e.shortened(maxShown)
+	if e.Through != l.self && !e.At.Before(l.startedAt) {
+		l.write(e)
 	}
 }
 
-func (c Change) shortened(length int) Change {
-	for _, field := range []*string{&c.ID, &c.Who, &c.Address, &c.Through, &c.Action, &c.Subject, &c.Old, &c.New} {
+func (e Event) shortened(length int) Event {
+	for _, field := range []*string{&e.ID, &e.Who, &e.Address, &e.Through, &e.Action, &e.Subject, &e.Old, &e.New} {
 		limit := maxShown
-		if field == &c.Old || field == &c.New {
+		if field == &e.Old || field == &e.New {
 			limit = length
 		}
 		if len(*field) > limit {
@@ -92,19 +93,19 @@ func (c Change) shortened(length int) Change {
 			*field = strings.ToValidUTF8((*field)[:limit-len(more)], "") + more
 		}
 	}
-	return c
+	return e
 }
 
-func (l *Log) write(c Change) {
-	l.log.Warn().Str("change", c.ID).Str("who", c.Who).Str("address", c.Address).Str("through", c.Through).
-		Str("action", c.Action).Str("subject", c.Subject).Str("old", c.Old).Str("new", c.New).Msg("changed by an administrator")
+func (l *Log) write(e Event) {
+	l.log.Warn().Str("change", e.ID).Str("who", e.Who).Str("address", e.Address).Str("through", e.Through).
+		Str("action", e.Action).Str("subject", e.Subject).Str("old", e.Old).Str("new", e.New).Msg("changed by an administrator")
 }
 
-// Recent returns the last changes, the newest first.
-func (l *Log) Recent() []Change {
+// Recent returns the last changes, newest first.
+func (l *Log) Recent() []Event {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	recent := slices.AppendSeq([]Change{}, maps.Values(l.changes))
-	slices.SortFunc(recent, func(a, b Change) int { return cmp.Or(b.At.Compare(a.At), strings.Compare(a.ID, b.ID)) })
+	recent := slices.AppendSeq([]Event{}, maps.Values(l.events))
+	slices.SortFunc(recent, func(a, b Event) int { return cmp.Or(b.At.Compare(a.At), strings.Compare(a.ID, b.ID)) })
 	return recent
 }

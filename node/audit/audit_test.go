@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/rs/zerolog"
-	"go.yaml.in/yaml/v3"
 
 	"github.com/go-api-gateway-pro/gateway/internal/replicated/replicatedtest"
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
@@ -15,19 +14,19 @@ import (
 
 func TestEachNodeLogsEachChangeOnce(t *testing.T) {
 	t.Parallel()
-	now, network := time.Unix(1_700_000_000, 0), replicatedtest.Network{}
+	clock, network := testutil.NewClock(time.Unix(1_700_000_000, 0)), replicatedtest.Cluster{}
 	start := func(name string) (*Log, *testutil.Buffer) {
 		lines := &testutil.Buffer{}
-		return New(network.Add(func() time.Time { return now }), name, zerolog.New(lines).Level(zerolog.ErrorLevel)), lines
+		return New(network.Add(clock.Now), name, zerolog.New(lines).Level(zerolog.ErrorLevel)), lines
 	}
 	first, firstLines := start("first")
 	second, secondLines := start("second")
 	const changes = maxEvents + 10
 	difference := strings.Repeat("é", maxShown) + "the end"
 	for i := range changes {
-		first.Record(Change{Who: "ann", Action: "push", Subject: fmt.Sprint(i), New: difference})
+		first.Record(Event{Who: "ann", Action: "push", Subject: fmt.Sprint(i), New: difference})
 		network.Sync()
-		now = now.Add(time.Second)
+		clock.Advance(time.Second)
 	}
 	later, laterLines := start("later")
 	network.Sync()
@@ -42,21 +41,4 @@ func TestEachNodeLogsEachChangeOnce(t *testing.T) {
 			t.Errorf("got %d lines with the whole difference, want %d", got, want)
 		}
 	}
-}
-
-func TestDiff(t *testing.T) {
-	t.Parallel()
-	f := func(before, after, wantRemoved, wantAdded string) {
-		t.Helper()
-		var a, b map[string]any
-		if yaml.Unmarshal([]byte(before), &a) != nil || yaml.Unmarshal([]byte(after), &b) != nil {
-			t.Fatal("invalid YAML")
-		}
-		if removed, added := Diff(a, b); removed != wantRemoved || added != wantAdded {
-			t.Errorf("got %q and %q, want %q and %q", removed, added, wantRemoved, wantAdded)
-		}
-	}
-	f(`{a: {b: 1, c: 2}}`, `{a: {b: 3, c: 2}}`, "a.b: 1", "a.b: 3")
-	f(`{routes: [{path: /b}]}`, `{routes: [{path: /a, stream: false}, {path: /b}]}`, "", "routes[/a].path: /a")
-	f(`{routes: [{path: /a, auth: true}, {path: /a, auth: true}]}`, `{routes: [{path: /a, auth: true}, {path: /a}]}`, "routes[/a #2].auth: true", "")
 }

@@ -20,23 +20,26 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
-// authority is an ACME server (RFC 8555) such as Let's Encrypt. Before it issues a certificate, it sends a challenge to the domain.
-// Any node can answer: the answer depends only on the token of the challenge, which is in the store, and on the key of the account.
+// authority is an ACME server (RFC 8555) such as Let's Encrypt. Before it issues a certificate, it sends a challenge to
+// the domain. Any node can answer: the answer depends only on the token of the challenge, which is in the store, and on
+// the key of the account.
 type authority struct {
-	config Config
-	store  *store
-	client *acme.Client
+	config        Config
+	store         *store
+	client        *acme.Client
+	challengeType string
 }
 
-// newAuthority needs the key of the cluster: all nodes must have the same account, so its key is derived from it.
-func newAuthority(c Config, s *store, key secret.String) (*authority, error) {
+// newAuthority needs the cluster key: all nodes must have the same account, so its key is derived from it.
+func newAuthority(o Options, s *store, key secret.String) (*authority, error) {
+	c := o.Config
 	seed, err := hkdf.Key(sha256.New, []byte(key), nil, "account", 32)
 	if err != nil {
 		return nil, err
 	}
 	account, err := ecdsa.ParseRawPrivateKey(elliptic.P256(), seed)
 	if err != nil {
-		return nil, err // for one key of 4 billion
+		return nil, err // happens for one key in 4 billion
 	}
 	client := &acme.Client{Key: account, DirectoryURL: c.DirectoryURL, UserAgent: "api-gateway"}
 	if c.CAFile != "" {
@@ -46,7 +49,11 @@ func newAuthority(c Config, s *store, key secret.String) (*authority, error) {
 		}
 		client.HTTPClient = &http.Client{Transport: &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: &tls.Config{RootCAs: roots}}}
 	}
-	return &authority{config: c, store: s, client: client}, nil
+	a := &authority{config: c, store: s, client: client, challengeType: overTLS}
+	if o.HasHTTPPort {
+		a.challengeType = overHTTP
+	}
+	return a, nil
 }
 
 // order returns a new certificate. This takes seconds, sometimes minutes.
@@ -92,13 +99,9 @@ func (a *authority) passChallenge(ctx context.Context, domain, url string) error
 	if err != nil || authorization.Status == acme.StatusValid {
 		return err
 	}
-	kind := overTLS
-	if a.config.HTTPAddress != "" {
-		kind = overHTTP
-	}
-	i := slices.IndexFunc(authorization.Challenges, func(c *acme.Challenge) bool { return c.Type == kind })
+	i := slices.IndexFunc(authorization.Challenges, func(c *acme.Challenge) bool { return c.Type == a.challengeType })
 	if i < 0 {
-		return fmt.Errorf("the authority does not offer the challenge %s", kind)
+		return fmt.Errorf("the certificate authority does not offer the challenge %s", a.challengeType)
 	}
 	challenge := authorization.Challenges[i]
 	if err := a.store.put(ctx, tokenName(domain), []byte(challenge.Token)); err != nil {

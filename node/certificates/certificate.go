@@ -49,7 +49,7 @@ func encode(certificate *tls.Certificate) ([]byte, error) {
 	return out, nil
 }
 
-// decode is the opposite of encode. It returns nil for everything else.
+// decode is the inverse of encode. It returns nil for invalid input.
 func decode(text []byte) *tls.Certificate {
 	certificate, err := tls.X509KeyPair(text, text)
 	if err != nil {

@@ -4,8 +4,7 @@ import (
 	"context"
 	"crypto/tls"
 	"fmt"
-	"net"
-	"net/http"
+	"slices"
 	"strings"
 
 	"golang.org/x/crypto/acme"
@@ -20,7 +19,7 @@ const (
 // ChallengeProtocol must be among the protocols of the TLS server.
 const ChallengeProtocol = acme.ALPNProto
 
-// IsChallenge reports whether the client is an authority that sends a challenge.
+// IsChallenge reports whether the client is a certificate authority that sends a challenge.
 func IsChallenge(hello *tls.ClientHelloInfo) bool {
 	return len(hello.SupportedProtos) == 1 && hello.SupportedProtos[0] == ChallengeProtocol
 }
@@ -28,7 +27,7 @@ func IsChallenge(hello *tls.ClientHelloInfo) bool {
 // tokenName is the name of a token in the store.
 func tokenName(domain string) string { return "token " + domain }
 
-// token returns that of the last challenge for a domain.
+// token returns the token of the last challenge for a domain.
 func (a *authority) token(ctx context.Context, domain string) (string, error) {
 	text, err := a.store.get(ctx, tokenName(domain))
 	if err == nil && text == nil {
@@ -47,24 +46,20 @@ func (a *authority) answerTLS(hello *tls.ClientHelloInfo) (*tls.Certificate, err
 	return &certificate, err
 }
 
-// ServeHTTP answers challenges, and redirects all other requests to https.
-func (a *authority) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	host := r.Host
-	if name, _, err := net.SplitHostPort(host); err == nil {
-		host = name
+// IsHTTPChallenge reports whether a request without TLS is for the challenges of one of the domains.
+func (c Config) IsHTTPChallenge(domain, path string) bool {
+	return strings.HasPrefix(path, "/.well-known/acme-challenge/") && slices.Contains(c.Domains, domain)
+}
+
+// HTTPChallenge returns the body of the response to a request for which [Config.IsHTTPChallenge] is true.
+func (m *Manager) HTTPChallenge(ctx context.Context, domain, path string) (string, error) {
+	a := m.authority.Load()
+	token, err := a.token(ctx, domain)
+	if err != nil {
+		return "", err
 	}
-	switch {
-	case strings.HasPrefix(r.URL.Path, "/.well-known/acme-challenge/"):
-		token, err := a.token(r.Context(), host)
-		if err != nil || r.URL.Path != a.client.HTTP01ChallengePath(token) {
-			http.NotFound(w, r)
-			return
-		}
-		answer, _ := a.client.HTTP01ChallengeResponse(token) // fails only for other kinds of keys
-		_, _ = w.Write([]byte(answer))
-	case r.Method == http.MethodGet || r.Method == http.MethodHead:
-		http.Redirect(w, r, "https://"+host+r.URL.RequestURI(), http.StatusFound)
-	default:
-		http.Error(w, "use https", http.StatusBadRequest)
+	if path != a.client.HTTP01ChallengePath(token) {
+		return "", fmt.Errorf("the challenge for %q has a different token", domain)
 	}
+	return a.client.HTTP01ChallengeResponse(token)
 }

@@ -10,17 +10,16 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
-// Config configures certificates that a certificate authority issues by itself, as Let's Encrypt does.
+// Config configures certificates that a certificate authority issues automatically, as Let's Encrypt does.
 type Config struct {
 	Domains []string `yaml:"domains"` // each gets a certificate of its own
-	Email   string   `yaml:"email"`   // for notices of the authority
-	// DirectoryURL is that of the ACME server. Empty: Let's Encrypt.
+	Email   string   `yaml:"email"`   // for notices from the certificate authority
+	// DirectoryURL is the ACME server's directory. Empty: Let's Encrypt.
 	DirectoryURL string `yaml:"directory_url"`
-	// CAFile contains certificates in PEM that verify the ACME server. Empty: those of the machine.
+	// CAFile contains certificates in PEM that verify the ACME server. Empty: the system roots.
 	CAFile string `yaml:"ca_file"`
-	// HTTPAddress is the host:port of a server that receives challenges and redirects all other requests to https. Empty: none;
-	// challenges arrive on the data port.
-	HTTPAddress string `yaml:"http_address"`
+	// StorageDir keeps the certificates and the key of the account on a single node. Empty: Redis keeps them.
+	StorageDir string `yaml:"storage_dir"`
 }
 
 // Validate returns all problems joined. Each starts with the name of a field.
@@ -32,14 +31,11 @@ func (c Config) Validate() error {
 			problems = append(problems, fmt.Errorf("domains[%d]: must be a domain in lower case such as api.example.com, without wildcards, got %q", i, domain))
 		}
 	}
-	if len(c.Domains) == 0 && (c.Email != "" || c.DirectoryURL != "" || c.CAFile != "" || c.HTTPAddress != "") {
+	if len(c.Domains) == 0 && (c.Email != "" || c.DirectoryURL != "" || c.CAFile != "" || c.StorageDir != "") {
 		problems = append(problems, errors.New("domains: must name a domain if another key is set, got none"))
 	}
 	if u, err := url.Parse(c.DirectoryURL); c.DirectoryURL != "" && (err != nil || u.Scheme != "https" || u.Host == "") {
 		problems = append(problems, fmt.Errorf("directory_url: must be an https URL, got %q", secret.InURL(c.DirectoryURL)))
-	}
-	if _, _, err := net.SplitHostPort(c.HTTPAddress); c.HTTPAddress != "" && err != nil {
-		problems = append(problems, fmt.Errorf("http_address: must be host:port, got %q", c.HTTPAddress))
 	}
 	return errors.Join(problems...)
 }

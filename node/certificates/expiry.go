@@ -22,7 +22,7 @@ func ExpiryOf(certificate *tls.Certificate) Expiry {
 	return Expiry{leaf.Subject.CommonName, leaf.NotAfter}
 }
 
-// Expiries returns one for each domain.
+// Expiries returns the certificate expiry of each domain.
 func (m *Manager) Expiries() []Expiry {
 	var all []Expiry
 	for _, domain := range m.options.Config.Domains {

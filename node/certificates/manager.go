@@ -1,21 +1,18 @@
-// Package certificates gets certificates from Let's Encrypt, or from another authority that speaks ACME (RFC 8555), for all
-// nodes together.
+// Package certificates gets certificates from Let's Encrypt, or from another certificate authority (CA) that speaks
+// ACME (RFC 8555), for all nodes together.
 //
-// The nodes share certificates and challenges in Redis, encrypted with the key of the cluster. So one node orders a
-// certificate, and any node can answer the questions of the authority. Each node keeps its certificates in memory: it serves
-// them while Redis or the authority is down.
+// The nodes share certificates and challenges in Redis, encrypted with the cluster key. So one node orders a
+// certificate, and any node can answer the CA's challenges. Each node keeps its certificates in memory: it serves them
+// while Redis or the CA is down. A single node can use a [Directory] instead of Redis.
 //
-// The package autocert of golang.org/x/crypto is not enough: with it, several nodes can renew a certificate at the same time, and
-// its errors do not say why a challenge failed.
+// The package autocert of golang.org/x/crypto is not enough: with it, several nodes can renew a certificate at the same
+// time, and its errors do not say why a challenge failed.
 package certificates
 
 import (
 	"context"
 	"crypto/tls"
 	"errors"
-	"fmt"
-	"net"
-	"net/http"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -30,17 +27,18 @@ import (
 const (
 	// loadTimeout is how long a node waits for its certificates before the first request.
 	loadTimeout = time.Second
-	// checkTime is how often a node compares its certificates with those in the store.
+	// checkTime is how often a node compares its certificates with the store.
 	checkTime = 10 * time.Second
-	// firstCheckTime is the same as long as there is no certificate.
+	// firstCheckTime replaces checkTime while there is no certificate.
 	firstCheckTime = time.Second
 
 	// orderTimeout is how long a node tries to get a certificate.
 	orderTimeout = 10 * time.Minute
-	// secondOrderTime is how long it waits after the first failure. A load balancer may need that long until it forwards requests to the node.
+	// secondOrderTime is how long it waits after the first failure. A load balancer may need that long until it
+	// forwards requests to the node.
 	secondOrderTime = time.Minute
-	// retryTime is how long no node orders after two failures. Let's Encrypt allows five per hour. It must be longer than
-	// orderTimeout.
+	// retryTime is the cluster-wide backoff after two failures. Let's Encrypt allows five per hour. It must be longer
+	// than orderTimeout.
 	retryTime = 30 * time.Minute
 )
 
@@ -51,22 +49,21 @@ type Manager struct {
 	authority atomic.Pointer[authority]                                          // changes with the key
 	order     func(ctx context.Context, domain string) (*tls.Certificate, error) // tests replace it
 
-	http     *http.Server // for challenges; nil without http_address
-	listener net.Listener
-
-	selfSigned *tls.Certificate // until there is another one
+	selfSigned *tls.Certificate // served until a real certificate is available
 
 	mu           sync.RWMutex
-	certificates map[string]*tls.Certificate // of each domain that has one
+	certificates map[string]*tls.Certificate // by domain
 }
 
 // Options configure a [Manager].
 type Options struct {
 	Config Config
-	Values sealed.Values // that all nodes share; they include private keys
+	Values sealed.Values // shared by all nodes; includes private keys
 	Locks  Locks
-	Key    secret.String // of the cluster
+	Key    secret.String // the cluster key, or the key from [OpenDirectory]
 	Log    zerolog.Logger
+	// HasHTTPPort asks for challenges over HTTP, see [Manager.HTTPChallenge]. Otherwise they arrive over TLS.
+	HasHTTPPort bool
 }
 
 // New returns a manager. It orders nothing before [Manager.Run].
@@ -84,21 +81,12 @@ func New(o Options) (*Manager, error) {
 	if m.selfSigned, err = newSelfSigned(o.Config.Domains[0]); err != nil {
 		return nil, err
 	}
-	if address := o.Config.HTTPAddress; address != "" {
-		if m.listener, err = net.Listen("tcp", address); err != nil {
-			return nil, fmt.Errorf("cannot listen on http_address: %w", err)
-		}
-		handler := func(w http.ResponseWriter, r *http.Request) { m.authority.Load().ServeHTTP(w, r) }
-		m.http = &http.Server{
-			Handler: http.HandlerFunc(handler), ReadHeaderTimeout: 5 * time.Second, ReadTimeout: 10 * time.Second, MaxHeaderBytes: 16 << 10,
-		}
-	}
 	return m, nil
 }
 
-// UseKey replaces the key of the cluster.
+// UseKey replaces the cluster key.
 func (m *Manager) UseKey(key secret.String) error {
-	a, err := newAuthority(m.options.Config, m.store, key)
+	a, err := newAuthority(m.options, m.store, key)
 	if err == nil {
 		m.authority.Store(a)
 	}
@@ -112,7 +100,7 @@ func (m *Manager) Certificate(domain string) *tls.Certificate {
 	return m.certificates[strings.ToLower(domain)]
 }
 
-// AnyCertificate returns one for clients that name no domain, such as health checks.
+// AnyCertificate returns a certificate for clients that name no domain, such as health checks.
 func (m *Manager) AnyCertificate() *tls.Certificate {
 	for _, domain := range m.options.Config.Domains {
 		if certificate := m.Certificate(domain); certificate != nil {
@@ -141,13 +129,6 @@ func (m *Manager) Run(ctx context.Context) {
 	var running sync.WaitGroup
 	for _, domain := range m.options.Config.Domains {
 		running.Go(func() { m.keepCertificate(ctx, domain) })
-	}
-	if m.http != nil {
-		stop := context.AfterFunc(ctx, func() { _ = m.http.Close() })
-		defer stop()
-		if err := m.http.Serve(m.listener); !errors.Is(err, http.ErrServerClosed) {
-			m.options.Log.Error().Err(err).Msg("cannot answer challenges over HTTP")
-		}
 	}
 	running.Wait()
 }
@@ -178,8 +159,8 @@ func pause(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// compareWithStore makes sure that this node and the store have the same certificate, the newer one. Redis may have lost it. It
-// returns false if the store cannot be reached.
+// compareWithStore makes sure that this node and the store have the same certificate, the newer one. Redis may have
+// lost it. It returns false if the store cannot be reached.
 func (m *Manager) compareWithStore(ctx context.Context, domain string) bool {
 	text, err := m.store.get(ctx, domain)
 	if err != nil {
@@ -203,8 +184,8 @@ func (m *Manager) use(domain string, certificate *tls.Certificate) {
 	m.options.Log.Info().Str("domain", domain).Time("expires", expiry(certificate)).Msg("certificate loaded")
 }
 
-// renew orders a certificate. This node has the lock, which stays until retryTime has passed if the certificate is due even then:
-// after two failures, or if the clock is wrong.
+// renew orders a certificate. This node has the lock, which stays until retryTime has passed if the certificate is due
+// even then: after two failures, or if the clock is wrong.
 func (m *Manager) renew(ctx context.Context, domain string) {
 	orderCtx, cancel := context.WithTimeout(ctx, orderTimeout)
 	defer cancel()

@@ -24,7 +24,7 @@ const domain = "api.example.com"
 // lifetime is short, so that the tests check the certificates fewer times.
 const lifetime = 3 * time.Hour
 
-// issuer is an authority.
+// issuer is a fake certificate authority.
 type issuer struct {
 	mu     sync.Mutex
 	orders int
@@ -108,8 +108,9 @@ func TestRenewal(t *testing.T) {
 	})
 }
 
-// While the authority is down, the nodes keep their certificate. Together, they try again four times per hour.
-func TestAuthorityIsDown(t *testing.T) {
+// While the certificate authority is down, the nodes keep their certificate. Together, they try again four times per
+// hour.
+func TestCertificateAuthorityIsDown(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		i := &issuer{}
@@ -129,7 +130,7 @@ func TestAuthorityIsDown(t *testing.T) {
 	})
 }
 
-// Redis may forget everything, or have what somebody else has written. The nodes write their certificate back.
+// Redis may lose its data, or somebody else may overwrite it. The nodes write their certificate back.
 func TestStoreIsRestored(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

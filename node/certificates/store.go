@@ -16,10 +16,10 @@ type Locks interface {
 	Unlock(ctx context.Context, name string) error
 }
 
-// storeTimeout is that of each call.
+// storeTimeout bounds each call to the store.
 const storeTimeout = 5 * time.Second
 
-// store has what all nodes share about the domains of one authority.
+// store has what all nodes share about the domains of one certificate authority.
 type store struct {
 	values    sealed.Values
 	locks     Locks
@@ -28,7 +28,7 @@ type store struct {
 
 func (s *store) fullName(name string) string { return name + " " + s.authority }
 
-// get returns nil if there is no such value, or none that the keys of the cluster can decrypt.
+// get returns nil if there is no such value, or none that the cluster keys can decrypt.
 func (s *store) get(ctx context.Context, name string) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()
@@ -37,7 +37,7 @@ func (s *store) get(ctx context.Context, name string) ([]byte, error) {
 		return nil, nil
 	}
 	if err != nil {
-		return nil, fmt.Errorf("cannot read what the nodes share: %w", err)
+		return nil, fmt.Errorf("cannot read the certificate store: %w", err)
 	}
 	return value, nil
 }
@@ -60,5 +60,5 @@ func (s *store) lock(ctx context.Context, domain string, d time.Duration) bool {
 func (s *store) unlock(domain string) {
 	ctx, cancel := context.WithTimeout(context.Background(), storeTimeout)
 	defer cancel()
-	_ = s.locks.Unlock(ctx, s.fullName(domain)) // it ends by itself
+	_ = s.locks.Unlock(ctx, s.fullName(domain)) // otherwise the lock expires
 }

@@ -6,11 +6,11 @@ import (
 	"time"
 )
 
-// memory has the values and locks of all nodes.
+// memory is an in-memory store that all nodes share.
 type memory struct {
 	mu     sync.Mutex
 	values map[string][]byte
-	locks  map[string]time.Time // when they end
+	locks  map[string]time.Time // expiry times
 	err    error                // of Get
 }
 

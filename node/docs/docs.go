@@ -3,14 +3,24 @@ package docs
 
 import (
 	_ "embed"
+	"strings"
 
 	"github.com/swaggest/swgui/v5/static"
 )
 
-// Policy is the Content-Security-Policy of the page. Swagger UI needs inline styles and images in data URLs. Scripts must
-// come from the gateway.
-const Policy = "default-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; object-src 'none'; " +
-	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
+// Policy returns the Content-Security-Policy of a page that may also send requests to the hosts of a route. Swagger UI
+// needs inline styles. Scripts must come from the gateway, but images must not: with one in a description, an upstream
+// could send any GET request with the cookies of the reader.
+func Policy(hosts []string) string {
+	connect := "connect-src 'self'"
+	for _, host := range hosts {
+		if !strings.HasPrefix(host, "[") { // a policy cannot name IPv6 addresses
+			connect += " " + host + ":*"
+		}
+	}
+	return "default-src 'self'; style-src 'self' 'unsafe-inline'; img-src data: blob:; media-src 'none'; " +
+		"object-src 'none'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; " + connect
+}
 
 //go:embed index.html
 var index []byte
@@ -24,8 +34,8 @@ type Asset struct {
 	Body                        []byte
 }
 
-// Assets returns all files of the page. The library contains some of them only compressed. They are sent as they are, because
-// all browsers support gzip.
+// Assets returns all files of the page. The library contains some of them only compressed. They are sent as they are,
+// because all browsers support gzip.
 func Assets() []Asset {
 	const (
 		html = "text/html; charset=utf-8"
@@ -37,7 +47,6 @@ func Assets() []Asset {
 		{Path: "/docs/init.js", ContentType: js, Body: initScript},
 		{Path: "/docs/swagger-ui-bundle.js", ContentType: js, Encoding: "gzip", Body: readAsset("swagger-ui-bundle.js.gz")},
 		{Path: "/docs/swagger-ui.css", ContentType: css, Encoding: "gzip", Body: readAsset("swagger-ui.css.gz")},
-		{Path: "/docs/favicon-32x32.png", ContentType: "image/png", Body: readAsset("favicon-32x32.png")},
 	}
 }
 

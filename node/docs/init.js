@@ -1,4 +1,61 @@
 "use strict";
-window.addEventListener("load", () => {
-  SwaggerUIBundle({ url: "/openapi.json", dom_id: "#swagger-ui", deepLinking: true, validatorUrl: null });
-});
+
+// Each API gets a page load of its own. So its Content-Security-Policy names only its hosts, and no token or broken
+// document carries over to the next API.
+const element = (id) => document.getElementById(id);
+const say = (text) => { element("message").textContent = text; };
+const fail = (error) => say(`Cannot load the description of this API. ${error.message}`);
+const queryOf = (api) => "?" + new URLSearchParams({ api });
+
+async function start() {
+  const index = await readJSON(await fetch("/openapi.json?index"));
+  const api = new URLSearchParams(location.search).get("api");
+  if (!api) {
+    return index.apis.length ? location.replace(queryOf(index.apis[0]) + location.hash) : say("There are no APIs.");
+  }
+  element("api").append(...index.apis.map((name) => new Option(name, name)));
+  element("api").value = api;
+  element("api").addEventListener("change", (event) => location.assign(queryOf(event.target.value)));
+  element("login").addEventListener("submit", (event) => {
+    event.preventDefault();
+    show(api, index, element("token").value.trim().replace(/^Bearer /i, "")).catch(fail);
+  });
+  await show(api, index, "");
+}
+
+async function readJSON(response) {
+  if (response.ok) return response.json();
+  const problem = await response.json().catch(() => ({}));
+  const id = problem.request_id ? ` The log of the gateway has the cause, with the ID ${problem.request_id}.` : "";
+  throw new Error((problem.title ?? `The status is ${response.status}.`) + id);
+}
+
+async function show(api, index, token) {
+  const headers = token ? { Authorization: `Bearer ${token}` } : {};
+  const response = await fetch("/openapi.json" + queryOf(api), { headers, redirect: "manual" });
+  if (response.type === "opaqueredirect") return say("Log in to this application, and then reload the page.");
+  if (response.status === 401) {
+    element("login").hidden = false;
+    return say(token ? "The token or API key was refused." : "This API is shown only to authorized users.");
+  }
+  const spec = await readJSON(response);
+  element("login").hidden = true;
+  say(index.try_it_out ? "" : "This is the admin port, so the page cannot send requests to the API.");
+  if (index.try_it_out && location.port) { // only the browser knows the public port
+    if (spec.host) spec.host += ":" + location.port;
+    for (const server of spec.servers ?? []) {
+      if (server.url.startsWith("//")) server.url += ":" + location.port;
+    }
+  }
+  const ui = SwaggerUIBundle({
+    spec, dom_id: "#swagger-ui", deepLinking: true, validatorUrl: null,
+    ...(index.try_it_out ? {} : { supportedSubmitMethods: [] }),
+  });
+  if (token) {
+    const accepts = (scheme) => spec.security?.some((requirement) => scheme in requirement);
+    const scheme = ["bearer", "apiKey", "apiKeyInQuery"].find(accepts);
+    ui.preauthorizeApiKey(scheme, spec.swagger && scheme === "bearer" ? headers.Authorization : token);
+  }
+}
+
+start().catch(fail);

@@ -36,35 +36,36 @@ func (s *Service) keyOf(q *Question) key {
 	return key(hash.Sum(nil))
 }
 
-// cache remembers answers. When the current map is full, it becomes the previous one, whose answers are forgotten.
+// cache stores the answers of the authorization service. When the current map is full, it becomes the previous one,
+// whose answers are evicted.
 type cache struct {
-	fresh time.Duration // how long an answer is used without a question
-	stale time.Duration // how much longer it holds while the service does not respond
-	renew time.Duration // how much longer it holds while another request renews it
+	fresh time.Duration // how long an answer is used without calling the service
+	stale time.Duration // how much longer it is valid while the service does not respond
+	grace time.Duration // how much longer it is valid while another request revalidates it
 
 	mu                sync.Mutex
 	current, previous map[key]*remembered
 }
 
 type remembered struct {
-	answer     Answer
-	since      time.Time
-	isRenewing bool // a request is asking the service
-	failed     bool // the service did not respond
+	answer         Answer
+	since          time.Time
+	isRevalidating bool // a request is asking the service
+	failed         bool // the service did not respond
 }
 
 func newCache(c Config) *cache {
 	ms := func(n int) time.Duration { return time.Duration(n) * time.Millisecond }
-	return &cache{fresh: ms(c.CacheMS), stale: ms(c.StaleMS), renew: ms(c.TimeoutMS), current: map[key]*remembered{}}
+	return &cache{fresh: ms(c.CacheMS), stale: ms(c.StaleMS), grace: ms(c.TimeoutMS), current: map[key]*remembered{}}
 }
 
 // use says what to do with the answer of get.
 type use int
 
 const (
-	askService  use = iota // there is none
-	useAnswer              // it holds
-	renewAnswer            // this request must ask the service; it holds for other requests until then
+	askService       use = iota // cache miss
+	useAnswer                   // cache hit
+	revalidateAnswer            // this request must revalidate the answer; others use it meanwhile
 )
 
 func (c *cache) get(k key, now time.Time) (Answer, use) {
@@ -78,13 +79,13 @@ func (c *cache) get(k key, now time.Time) (Answer, use) {
 	switch {
 	case age < c.fresh:
 		return r.answer, useAnswer
-	case age >= c.fresh+max(c.stale, c.renew):
+	case age >= c.fresh+max(c.stale, c.grace):
 		return Answer{}, askService
-	case r.isRenewing && (age < c.fresh+c.renew || r.failed):
+	case r.isRevalidating && (age < c.fresh+c.grace || r.failed):
 		return r.answer, useAnswer
 	}
-	r.isRenewing = true
-	return r.answer, renewAnswer
+	r.isRevalidating = true
+	return r.answer, revalidateAnswer
 }
 
 func (c *cache) find(k key) *remembered {
@@ -94,8 +95,8 @@ func (c *cache) find(k key) *remembered {
 	return c.previous[k]
 }
 
-// put remembers an answer if the request may pass, and deletes the old one otherwise. An answer with cookies is for one request
-// only.
+// put caches an answer if the request may pass, and deletes the old one otherwise. An answer with cookies is for one
+// request only.
 func (c *cache) put(k key, a Answer, now time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -110,7 +111,7 @@ func (c *cache) put(k key, a Answer, now time.Time) {
 	c.current[k] = &remembered{answer: a, since: now}
 }
 
-// giveUp ends a renewal without an answer. It reports whether the old answer still holds.
+// giveUp ends a revalidation without an answer. It reports whether the old answer is still valid.
 func (c *cache) giveUp(k key, now time.Time, failed bool) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -118,7 +119,7 @@ func (c *cache) giveUp(k key, now time.Time, failed bool) bool {
 	if r == nil {
 		return false
 	}
-	r.isRenewing, r.failed = false, failed
+	r.isRevalidating, r.failed = false, failed
 	return now.Sub(r.since) < c.fresh+c.stale
 }
 

@@ -18,11 +18,12 @@ import (
 // Off is the URL of a route that does not use the service of the other routes.
 const Off = "off"
 
-// Config configures a service that decides about requests.
+// Config configures an authorization service.
 type Config struct {
 	URL       string `yaml:"url"`
-	TimeoutMS int    `yaml:"timeout_ms"` // of the whole answer
-	// RequestHeaders are the headers of the client that the service receives, besides X-Forwarded-* and the verified claims.
+	TimeoutMS int    `yaml:"timeout_ms"` // for the whole response
+	// RequestHeaders are the headers of the client that the service receives, besides X-Forwarded-* and the
+	// verified claims.
 	RequestHeaders []string `yaml:"request_headers"`
 	// ResponseHeaders are the headers of the answer that the upstream receives. Clients cannot send them.
 	ResponseHeaders []string `yaml:"response_headers"`
@@ -30,9 +31,9 @@ type Config struct {
 	UserHeader string `yaml:"user_header"`
 	// Claims maps claims of the user to headers of the answer.
 	Claims map[string]string `yaml:"claims"`
-	// CacheMS is how long an answer is remembered. 0: the service is asked about each request.
+	// CacheMS is how long an answer is cached. 0: the service is asked about each request.
 	CacheMS int `yaml:"cache_ms"`
-	// StaleMS is how much longer an answer holds while the service does not respond.
+	// StaleMS is how much longer an answer stays valid while the service does not respond.
 	StaleMS int `yaml:"stale_ms"`
 }
 
@@ -72,8 +73,8 @@ func (c *Config) Validate() error {
 	return errors.Join(problems...)
 }
 
-// IdentityHeaders returns the headers of the answer that say who the user is. Clients must not be able to send them to an upstream.
-// Authorization is not among them, because other routes may need the client's header.
+// IdentityHeaders returns the headers of the answer that say who the user is. Clients must not be able to send them to
+// an upstream. Authorization is not among them, because other routes may need the client's header.
 func (c *Config) IdentityHeaders() []string {
 	names := slices.AppendSeq(slices.Clone(c.ResponseHeaders), maps.Values(c.Claims))
 	if c.UserHeader != "" {

@@ -3,20 +3,25 @@ package forwardauth
 import (
 	"strings"
 	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 func TestInvalidConfig(t *testing.T) {
 	t.Parallel()
 	f := func(want string, change func(*Config)) {
 		t.Helper()
-		var c Config
-		c.SetDefaults()
-		c.URL = "http://auth.example.com/check?from=gateway"
-		change(&c)
-		err := c.Validate()
-		if want == "" && err != nil || want != "" && (err == nil || !strings.HasPrefix(err.Error(), want)) {
-			t.Errorf("%+v: got the error %v, want %q", c, err, want)
-		}
+		t.Run(testutil.CaseName(want), func(t *testing.T) {
+			t.Helper()
+			var c Config
+			c.SetDefaults()
+			c.URL = "http://auth.example.com/check?from=gateway"
+			change(&c)
+			err := c.Validate()
+			if want == "" && err != nil || want != "" && (err == nil || !strings.HasPrefix(err.Error(), want)) {
+				t.Errorf("%+v: got the error %v, want %q", c, err, want)
+			}
+		})
 	}
 	f("", func(*Config) {})
 	f("", func(c *Config) { *c = Config{URL: Off} })

@@ -1,10 +1,11 @@
-// Package forwardauth asks another service whether a request may pass, as ForwardAuth of Traefik, ext_authz of Envoy and
-// auth_request of nginx do. So a login page, bot protection or a list of bad addresses needs no code in the gateway.
+// Package forwardauth asks an authorization service whether a request may pass, as Traefik's ForwardAuth,
+// Envoy's ext_authz and nginx's auth_request do. So a login page, bot protection or an IP blocklist needs
+// no code in the gateway.
 //
-// The service receives a GET request with the method, the address and chosen headers of the client's request. If it answers
-// with a 2xx status, the request passes, and the answer can name the user. The client gets any other answer, except for 5xx:
-// they mean that the service does not work, and the request is denied. There are no exceptions, unless an earlier answer to the
-// same question may be used.
+// The service receives a GET request with the method, the address and chosen headers of the client's request. If it
+// answers with a 2xx status, the request passes, and the answer can name the user. The client gets any other answer,
+// except for 5xx: they mean that the service does not work, and the request is denied. The gateway always fails closed,
+// unless it has a usable cached answer.
 package forwardauth
 
 import (
@@ -29,15 +30,15 @@ const maxBody = 1 << 20
 // ErrUnavailable means that the service gave no usable answer. It wraps the cause.
 var ErrUnavailable = errors.New("the authorization service gave no usable answer")
 
-// Service is a service that decides about requests. It is safe for concurrent use.
+// Service is an authorization service. It is safe for concurrent use.
 type Service struct {
 	config   Config
 	upstream *proxy.Forwarder
 	path     string
-	query    string // of the URL, with its question mark
+	query    string // from the URL, including the "?"
 	identify Identify
 	now      func() time.Time
-	answers  *cache // nil: nothing is remembered
+	answers  *cache // nil: no caching
 }
 
 // Identify returns the user with a name and claims, see [auth.Verifier.Identify].
@@ -67,7 +68,7 @@ func New(c Config, backends *proxy.Proxy, identify Identify, now func() time.Tim
 // Upstream returns the connections to the service.
 func (s *Service) Upstream() *proxy.Forwarder { return s.upstream }
 
-// Question is a request of a client.
+// Question describes the client request to authorize.
 type Question struct {
 	Header      *fasthttp.RequestHeader
 	Method, URI string // URI is the canonical path and the query, as the upstream receives them
@@ -88,7 +89,7 @@ type Answer struct {
 	User    auth.Principal     // empty: the service does not name the user
 }
 
-// Ask asks the service, unless it has answered the same question a short time ago.
+// Ask calls the service, unless the answer is cached.
 func (s *Service) Ask(ctx context.Context, q Question) (Answer, error) {
 	request := fasthttp.AcquireRequest()
 	defer fasthttp.ReleaseRequest(request)
@@ -110,20 +111,20 @@ func (s *Service) Ask(ctx context.Context, q Question) (Answer, error) {
 		s.answers.put(key, answer, s.now())
 		return answer, nil
 	}
-	if holds := s.answers.giveUp(key, s.now(), errors.Is(err, ErrUnavailable)); holds && errors.Is(err, ErrUnavailable) && use == renewAnswer {
+	if holds := s.answers.giveUp(key, s.now(), errors.Is(err, ErrUnavailable)); holds && errors.Is(err, ErrUnavailable) && use == revalidateAnswer {
 		return old, nil
 	}
 	return Answer{}, err
 }
 
-// Recall returns the answer to the same question if it is remembered.
+// Recall returns the cached answer to a question, if there is one.
 func (s *Service) Recall(q Question) (answer Answer, ok bool) {
 	if s.answers == nil {
 		return Answer{}, false
 	}
 	key := s.keyOf(&q)
 	answer, use := s.answers.get(key, s.now())
-	if use == renewAnswer {
+	if use == revalidateAnswer {
 		s.answers.giveUp(key, s.now(), false)
 	}
 	return answer, use == useAnswer
@@ -154,7 +155,8 @@ func (s *Service) send(ctx context.Context, request *fasthttp.Request, q *Questi
 	switch end, hasEnd := ctx.Deadline(); {
 	case err == nil:
 		return s.answer(response)
-	case ctx.Err() != nil, hasEnd && time.Until(end) <= 0: // the client has given up, which says nothing about the service
+	case ctx.Err() != nil, hasEnd && time.Until(end) <= 0:
+		// The client has given up, which says nothing about the service.
 		return Answer{}, err
 	}
 	return Answer{}, fmt.Errorf("%w: %v", ErrUnavailable, err) //nolint:errorlint // the cause may be a cancellation, but not by the client

@@ -3,7 +3,6 @@ package gateway_test
 import (
 	"strconv"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -23,30 +22,30 @@ func guard(c fiber.Ctx) error {
 	return c.Next()
 }
 
-// A client that goes on guessing is blocked for a moment. These requests must not occupy anything after their end.
-func TestBlockedClientsLeaveNoParallelRequests(t *testing.T) {
+// A client with many failed attempts is locked out briefly. Its rejected requests must release their concurrency
+// permits.
+func TestLockedOutClientsLeakNoPermits(t *testing.T) {
 	t.Parallel()
 	redis, upstream := harness.StartRedis(t), harness.StartUpstream(t)
-	var passed atomic.Int64 // of the clock of the node
-	start := time.Now()
+	clock := testutil.NewClock(time.Now())
 	n := harness.StartWithOptions(t, `
 server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}
 admin: {port: 0}
 redis: {addrs: ["`+redis.Addr+`"], timeout_ms: 1000}
 routes: [{path: /a, upstream: "`+upstream.URL+`", middleware: [guard], rate_limit: {key_by: ip, concurrency: 5}}]
 `, node.Options{
-		Now:        func() time.Time { return start.Add(time.Duration(passed.Load())) },
+		Now:        clock.Now,
 		Middleware: gateway.Middleware{"guard": guard},
 	})
 	harness.WaitForRedis(t, n)
 	for range 150 {
 		n.Get("/a")
 	}
-	passed.Store(int64(2 * time.Second)) // the client is not blocked any more
+	clock.Advance(2 * time.Second) // the client is no longer locked out
 	testutil.Eventually(t, "no request is in progress", func() bool { return n.Get("/a", "X-Signature", "right").Status == 200 })
 }
 
-// Whoever a middleware rejects must not use up what all clients share.
+// Requests that a middleware rejects must not use up the global limit.
 func TestRejectionsDoNotUseTheGlobalLimit(t *testing.T) {
 	t.Parallel()
 	start := time.Now()
@@ -65,7 +64,8 @@ routes: [{path: /a, respond: {}, middleware: [guard], rate_limit: {key_by: "head
 	}
 }
 
-// Upstreams trust headers that a middleware sets, so clients cannot remove them, or add others that many servers confuse with them.
+// Upstreams trust headers that a middleware sets, so clients cannot remove them, or add others that many servers
+// confuse with them.
 func TestHeadersOfMiddlewareCannotBeForged(t *testing.T) {
 	t.Parallel()
 	n, _ := start(t, gateway.Middleware{"tenant": func(c fiber.Ctx) error {
@@ -80,16 +80,18 @@ func TestHeadersOfMiddlewareCannotBeForged(t *testing.T) {
 		{"Connection", "keep-alive, x-tenant-id"},
 		{"Connection", "close, X-Tenant-Id"},
 	} {
-		got := received(t, n.Get("/tenant/a", forged[0], forged[1], "X_Other", "1"))
-		var values []string
-		for name, value := range got.Headers {
-			if strings.EqualFold(strings.ReplaceAll(name, "_", "-"), "X-Tenant-Id") {
-				values = append(values, value...)
+		t.Run(testutil.CaseName(forged), func(t *testing.T) {
+			got := received(t, n.For(t).Get("/tenant/a", forged[0], forged[1], "X_Other", "1"))
+			var values []string
+			for name, value := range got.Headers {
+				if strings.EqualFold(strings.ReplaceAll(name, "_", "-"), "X-Tenant-Id") {
+					values = append(values, value...)
+				}
 			}
-		}
-		if len(values) != 1 || values[0] != "verified" || len(got.Headers["X_other"]) != 1 {
-			t.Errorf("%v: the upstream got %v, want only that of the middleware", forged, got.Headers)
-		}
+			if len(values) != 1 || values[0] != "verified" || len(got.Headers["X_other"]) != 1 {
+				t.Errorf("%v: the upstream got %v, want only that of the middleware", forged, got.Headers)
+			}
+		})
 	}
 }
 
@@ -104,15 +106,17 @@ func TestCookiesPassMiddleware(t *testing.T) {
 		return c.Next()
 	}}, "")
 	for name, want := range map[string]string{"reads": `a={"x":"1","y":2}; b="1"`, "sets": `b=2; a={"x":"1","y":2}`} {
-		got := received(t, n.Get("/"+name+"/a", "Cookie", `a={"x":"1","y":2}; b="1"`))
-		if cookies := got.Headers["Cookie"]; len(cookies) != 1 || cookies[0] != want {
-			t.Errorf("%s: the upstream got the cookies %q, want %s", name, cookies, want)
-		}
+		t.Run(name, func(t *testing.T) {
+			got := received(t, n.For(t).Get("/"+name+"/a", "Cookie", `a={"x":"1","y":2}; b="1"`))
+			if cookies := got.Headers["Cookie"]; len(cookies) != 1 || cookies[0] != want {
+				t.Errorf("%s: the upstream got the cookies %q, want %s", name, cookies, want)
+			}
+		})
 	}
 }
 
-// The middleware middleware/timeout of Fiber writes its response at the moment at which the upstream fails, because both have the same
-// deadline. If the gateway changed it then, a buffer could belong to two responses.
+// Fiber's timeout middleware writes its response just as the upstream fails, because both have the same deadline. If
+// the gateway changed it then, a buffer could belong to two responses.
 func TestFailedUpstreamLeavesTheResponseToMiddleware(t *testing.T) {
 	t.Parallel()
 	n, _ := start(t, gateway.Middleware{"fallback": func(c fiber.Ctx) error {
@@ -127,9 +131,9 @@ func TestFailedUpstreamLeavesTheResponseToMiddleware(t *testing.T) {
 	}
 }
 
-// Whoever has seen a signed body must not be able to send it after something else. The first middleware reads the beginning of the body,
-// and gives up because it is no form.
-func TestSignatureIsThatOfTheWholeBody(t *testing.T) {
+// An attacker who has captured a signed body must not be able to prepend data to it. The first middleware reads the
+// beginning of the body, and gives up because it is not a form.
+func TestSignatureCoversTheWholeBody(t *testing.T) {
 	t.Parallel()
 	form := func(c fiber.Ctx) error {
 		_ = c.FormValue("csrf")

@@ -7,18 +7,16 @@ import (
 
 	"github.com/gofiber/fiber/v3"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node/gateway"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-// docs/middleware.md has a table of what functions can change.
+// docs/reference/middleware.md has a table of what middleware can change.
 func TestWhatMiddlewareCanChange(t *testing.T) {
 	t.Parallel()
 	change := func(c fiber.Ctx) error {
 		seen := strings.Join([]string{c.Method(), c.Path(), c.Query("a"), c.IP(), string(c.Body())}, " ")
-		c.Method("PUT")
-		c.Path("/other")
-		c.Request().SetRequestURI("/other?a=2")
 		c.Request().Header.Set("X-Added", "1")
 		c.Request().Header.Del("X-Removed")
 		seen += " " + c.Hostname()
@@ -44,6 +42,45 @@ func TestWhatMiddlewareCanChange(t *testing.T) {
 	got := received(t, resp)
 	if got.Method != "POST" || got.URI != "/change/x?a=1" || got.Body != "changed" || got.Headers["X-Added"] == nil || got.Headers["X-Removed"] != nil {
 		t.Errorf("the upstream got %+v, want only changed headers and another body", got)
+	}
+}
+
+func TestChangedTargetIsAnError(t *testing.T) {
+	t.Parallel()
+	changes := map[string]func(fiber.Ctx){
+		"method":   func(c fiber.Ctx) { c.Method("PUT") },
+		"method-2": func(c fiber.Ctx) { c.Request().Header.SetMethod("PUT") },
+		"host":     func(c fiber.Ctx) { c.Request().SetHost("other") },
+		"host-2":   func(c fiber.Ctx) { c.Request().Header.Set("Host", "other") },
+		"path":     func(c fiber.Ctx) { c.Path("/other") },
+		"path-2":   func(c fiber.Ctx) { c.Request().SetRequestURI("/other?a=1") },
+		"path-3":   func(c fiber.Ctx) { c.Request().Header.SetRequestURI("/other?a=1") },
+		"query":    func(c fiber.Ctx) { c.Request().URI().QueryArgs().Del("a") },
+		"query-2":  func(c fiber.Ctx) { c.Request().URI().SetQueryString("a=2") },
+		"read":     func(c fiber.Ctx) { c.Query("a"); c.Request().RequestURI() },
+		"same":     func(c fiber.Ctx) { c.Request().SetRequestURI(strings.Clone(c.OriginalURL())) },
+	}
+	n, upstream := start(t, gateway.Middleware{"change": func(c fiber.Ctx) error {
+		changes[c.Get("X-Change")](c)
+		return c.Next()
+	}}, "")
+	for name := range changes {
+		if name == "read" || name == "same" {
+			continue
+		}
+		n.Get("/change/x?a=1", "X-Change", name, "X-Request-Id", "id-"+name).CheckProblem(t, 500, "internal")
+		part, _, _ := strings.Cut(name, "-")
+		testutil.Eventually(t, "the log names the "+name, func() bool {
+			return n.Log.Line(`"id-`+name+`"`, "a middleware has changed the "+part) != ""
+		})
+	}
+	if upstream.Count() != 0 {
+		t.Errorf("the upstream got %d requests", upstream.Count())
+	}
+	for _, name := range []string{"read", "same"} {
+		for _, uri := range []string{"/change/x?", "/change/a%20b:c/%C3%A4?a=b%20c+d&&e&f=&=g&h=%7e,http://i/"} {
+			received(t, n.Get(uri, "X-Change", name, "Host", "Example.com:80"))
+		}
 	}
 }
 

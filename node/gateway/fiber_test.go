@@ -25,6 +25,7 @@ import (
 	"github.com/gofiber/fiber/v3/middleware/timeout"
 	"github.com/redis/go-redis/v9"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node/gateway"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
@@ -73,7 +74,7 @@ func startRoutes(tb testing.TB, upstream *harness.Upstream, middleware gateway.M
 	return harness.StartWithMiddleware(tb, "server: {"+keys+"}\nadmin: {port: 0}\nroutes: "+routes, middleware, "UPSTREAM="+upstream.URL)
 }
 
-// fibersMiddleware has the functions with the settings of their documentation.
+// fibersMiddleware returns Fiber's own middleware, configured as in its documentation.
 func fibersMiddleware() gateway.Middleware {
 	isKey := func(_ fiber.Ctx, key string) (bool, error) {
 		if key != "correct" {
@@ -93,7 +94,7 @@ func fibersMiddleware() gateway.Middleware {
 	}
 }
 
-// The cases are those of the documentation of Fiber, with an upstream in place of a handler.
+// The cases come from Fiber's documentation, with an upstream in place of a handler.
 func TestFibersMiddleware(t *testing.T) {
 	t.Parallel()
 	n, upstream := start(t, fibersMiddleware(), "")
@@ -142,24 +143,26 @@ func TestFibersMiddleware(t *testing.T) {
 		{"/compress/a?status=204", []string{"Accept-Encoding", "gzip"}, 204, []string{"Content-Encoding: "}},
 		{"/compress/a?size=9999999", []string{"Accept-Encoding", "br"}, 200, []string{"Content-Encoding: br", "Content-Length: "}},
 	} {
-		for _, http2 := range []bool{false, true} {
-			before, want := upstream.Count(), 1
-			if test.status == 400 || test.status == 401 || test.status == 431 {
-				want = 0
-			}
-			resp := send(t, client(t, http2), "GET", n.URL(test.path), "", test.headers...)
-			if got := upstream.Count() - before; resp.Status != test.status || got != want && test.status != 502 {
-				t.Errorf("%s with %.50q: got status %d and %d requests to the upstream, want %d and %d", test.path, test.headers, resp.Status, got, test.status, want)
-			}
-			for _, header := range test.want {
-				if name, value, _ := strings.Cut(header, ": "); strings.Join(resp.Header[name], "|") != value {
-					t.Errorf("%s with %.50q: got %s: %q, want %q", test.path, test.headers, name, resp.Header[name], value)
+		t.Run(testutil.CaseName(test.path, test.headers), func(t *testing.T) {
+			for _, http2 := range []bool{false, true} {
+				before, want := upstream.Count(), 1
+				if test.status == 400 || test.status == 401 || test.status == 431 {
+					want = 0
+				}
+				resp := send(t, client(t, http2), "GET", n.URL(test.path), "", test.headers...)
+				if got := upstream.Count() - before; resp.Status != test.status || got != want && test.status != 502 {
+					t.Errorf("%s with %.50q: got status %d and %d requests to the upstream, want %d and %d", test.path, test.headers, resp.Status, got, test.status, want)
+				}
+				for _, header := range test.want {
+					if name, value, _ := strings.Cut(header, ": "); strings.Join(resp.Header[name], "|") != value {
+						t.Errorf("%s with %.50q: got %s: %q, want %q", test.path, test.headers, name, resp.Header[name], value)
+					}
+				}
+				if test.status == 304 && resp.Body != "" {
+					t.Errorf("%s: got %q with a 304", test.path, resp.Body)
 				}
 			}
-			if test.status == 304 && resp.Body != "" {
-				t.Errorf("%s: got %q with a 304", test.path, resp.Body)
-			}
-		}
+		})
 	}
 }
 
@@ -221,11 +224,13 @@ func TestRequestIDIsTheSameEverywhere(t *testing.T) {
 	}
 	n := startRoutes(t, harness.StartUpstream(t), gateway.Middleware{"read": read, "requestid": requestid.New()}, `[{path: "/*", upstream: "${UPSTREAM}", middleware: [requestid, read]}]`)
 	for _, headers := range [][]string{nil, {"X-Request-Id", "mine"}, {"X-Request-Id", "not valid"}} {
-		resp := n.Get("/a", headers...)
-		id := resp.Header.Get("X-Request-Id")
-		if got := http.Header(received(t, resp).Headers).Get("X-Request-Id"); id == "" || got != id || resp.Header.Get("X-Seen") != id {
-			t.Errorf("%q: the response has %q, the upstream got %q, and the middleware %q, want the same", headers, id, got, resp.Header.Get("X-Seen"))
-		}
+		t.Run(testutil.CaseName(headers), func(t *testing.T) {
+			resp := n.For(t).Get("/a", headers...)
+			id := resp.Header.Get("X-Request-Id")
+			if got := http.Header(received(t, resp).Headers).Get("X-Request-Id"); id == "" || got != id || resp.Header.Get("X-Seen") != id {
+				t.Errorf("%q: the response has %q, the upstream got %q, and the middleware %q, want the same", headers, id, got, resp.Header.Get("X-Seen"))
+			}
+		})
 	}
 }
 
@@ -283,7 +288,7 @@ func (s sharedStorage) Unlock(key string) error {
 	return s.redis.Del(context.Background(), "lock:"+key).Err()
 }
 
-// Clients repeat a request on any node, also while the first one is running.
+// Clients repeat a request on any node, even while the first one is running.
 func TestIdempotencyOnThreeNodes(t *testing.T) {
 	t.Parallel()
 	shared, upstream := sharedStorage{redis: harness.StartRedis(t).Client}, harness.StartUpstream(t)
@@ -326,7 +331,8 @@ func TestIdempotencyStoresNoErrorsOfTheGateway(t *testing.T) {
 	}
 }
 
-// A middleware that runs on after a timeout still has the body of its own request, and not that of the next one on the connection.
+// A middleware that keeps running after a timeout still sees the body of its own request, not the next request on the
+// connection.
 func TestAbandonedMiddlewareKeepsItsBody(t *testing.T) {
 	t.Parallel()
 	release, seen := make(chan struct{}), make(chan string)

@@ -14,15 +14,16 @@ import (
 
 	"github.com/gofiber/fiber/v3"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node/gateway"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
 // FuzzOneReading checks that all parts agree on the method, the host and the path of every request that is accepted.
 //
-// The upstream reads a request as the most credulous framework would, and puts its reading into the response. That may come from the
-// cache. It must be what the middleware has just seen, what net/url finds in the client's target, and on the route that the router
-// has chosen.
+// The upstream reads a request as the most credulous framework would, and puts its reading into the response. That may
+// come from the cache. It must be what the middleware has just seen, what net/url finds in the client's target, and on
+// the route that the router has chosen.
 func FuzzOneReading(f *testing.F) {
 	for _, seed := range [][4]string{
 		{"GET", "/a/x?q", "h", "X-Other: 1"},
@@ -80,23 +81,29 @@ func FuzzOneReading(f *testing.F) {
 		return "rest"
 	}
 
-	f.Fuzz(func(t *testing.T, method, target, host, lines string) {
-		if strings.ContainsAny(method+target+host, " \t\r\n") || host == "" {
-			return // the request would have other parts than this test believes
-		}
+	send := func(tb testing.TB, method, target, host, lines string) (*http.Response, error) {
+		tb.Helper()
 		conn, err := net.Dial("tcp", n.Addr)
 		if err != nil {
-			t.Fatal(err)
+			tb.Fatal(err)
 		}
 		defer conn.Close()
 		_ = conn.(*net.TCPConn).SetLinger(0) // saves local ports
 		_ = conn.SetDeadline(time.Now().Add(time.Minute))
 		fmt.Fprintf(conn, "%s %s HTTP/1.1\r\nHost: %s\r\n%s\r\n\r\n", method, target, host, lines)
-		resp, err := http.ReadResponse(bufio.NewReader(io.LimitReader(conn, 1<<20)), &http.Request{Method: "HEAD"})
+		return http.ReadResponse(bufio.NewReader(io.LimitReader(conn, 1<<20)), &http.Request{Method: "HEAD"})
+	}
+	// Rejected inputs are skipped below, so check that not all are. A busy machine can reach the read timeout.
+	testutil.Eventually(f, "an ordinary request is accepted", func() bool {
+		resp, err := send(f, "GET", "/a/x?first", "h", "X-Other: 1")
+		return err == nil && resp.Header.Get("Upstream-Saw") != ""
+	})
+	f.Fuzz(func(t *testing.T, method, target, host, lines string) {
+		if strings.ContainsAny(method+target+host, " \t\r\n") || host == "" {
+			return // the request would have other parts than this test believes
+		}
+		resp, err := send(t, method, target, host, lines)
 		if err != nil || resp.Header.Get("Upstream-Saw") == "" {
-			if method+target+host+lines == "GET/a/x?qhX-Other: 1" {
-				t.Errorf("the first seed was rejected: %v", err)
-			}
 			return
 		}
 		h, path := resp.Header, resp.Header.Get("Middleware-Path")

@@ -1,4 +1,5 @@
-// Package gateway is the gateway as a library, for people who add their own middleware. See docs/middleware.md.
+// Package gateway is the gateway as a library, for programs that add their own middleware. See
+// docs/guides/middleware.md.
 package gateway
 
 import (
@@ -9,6 +10,7 @@ import (
 
 	"github.com/gofiber/fiber/v3"
 
+	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/node/cli"
 	"github.com/go-api-gateway-pro/gateway/node/middleware"
 )
@@ -18,10 +20,19 @@ const module = "github.com/go-api-gateway-pro/gateway"
 //nolint:gochecknoglobals // set by the linker for releases
 var version, commit string
 
-// Middleware has handlers by their names. A route names those that it needs, in the order in which they run:
+// Middleware maps names to handlers. A route lists the middleware that it needs, in the order in which they run:
 //
 //	middleware: [tenant]
+//
+// A handler is a [fiber.Handler], or the result of [WithSettings].
 type Middleware = middleware.Handlers
+
+// WithSettings returns a handler for [Middleware] that gets the middleware_settings of each route. T is a struct with
+// yaml tags. *T can have the methods SetDefaults() and Validate() error, which run when the configuration is checked.
+// Requests share the settings, so the handler must not change their maps and slices.
+func WithSettings[T any](handler func(c fiber.Ctx, settings T) error) any {
+	return middleware.WithSettings[T](handler)
+}
 
 // Main is the whole program: it has all flags and commands of the gateway, and does not return.
 func Main(m Middleware) {
@@ -29,8 +40,8 @@ func Main(m Middleware) {
 	os.Exit(cli.Run(os.Args[1:], os.Stdout, os.Stderr, program))
 }
 
-// versionOf returns the version of this module, as `go install` has built it or as a library in somebody's program. A copy on their
-// machine has none: only a module that Go has downloaded has a checksum.
+// versionOf returns the version of this module, as `go install` has built it or as a library in somebody's program. A
+// copy on their machine has none: only a module that Go has downloaded has a checksum.
 func versionOf(program *debug.BuildInfo, ok bool) string {
 	if ok {
 		if program.Main.Path == module && program.Main.Sum != "" {
@@ -48,6 +59,16 @@ func versionOf(program *debug.BuildInfo, ok bool) string {
 // User returns the name of the verified user who sends the request, or "".
 func User(c fiber.Ctx) string { return middleware.User(c) }
 
-// SetUser names the user who sends the request, for example after a check of a signature. Rate limits, plans and the headers for the
-// upstream use the name and the claims like those of a token. claims can be nil.
+// Claims returns a copy of the verified claims of the user, or nil. Numbers have the type json.Number.
+func Claims(c fiber.Ctx) map[string]any { return middleware.Claims(c) }
+
+// Scopes returns the scopes of the user, as require.scope of a route reads them.
+func Scopes(c fiber.Ctx) []string { return auth.Scopes(Claims(c)) }
+
+// RouteName returns the name of the route, as in logs and metrics. For a route without a name, that is its
+// first host and path.
+func RouteName(c fiber.Ctx) string { return middleware.RouteName(c) }
+
+// SetUser names the user who sends the request, for example after a check of a signature. Rate limits, plans and the
+// headers for the upstream use the name and the claims as if they came from a JWT. claims can be nil.
 func SetUser(c fiber.Ctx, name string, claims map[string]string) { middleware.SetUser(c, name, claims) }

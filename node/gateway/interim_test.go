@@ -14,7 +14,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/gateway"
 )
 
-// A middleware that has timed out runs on in the background. After the response, no 1xx response may follow.
+// A middleware that has timed out keeps running in the background. After the response, no 1xx response may follow.
 func TestInterimResponsesPassMiddleware(t *testing.T) {
 	t.Parallel()
 	next := func(c fiber.Ctx) error { return c.Next() }
@@ -48,15 +48,15 @@ func TestInterimResponsesPassMiddleware(t *testing.T) {
 			_ = resp.Body.Close()
 			return resp.StatusCode, hints
 		}
-		f := func(path string) {
+		expectOneHint := func(path string) {
 			t.Helper()
 			if status, hints := get(path); status != 200 || hints != 1 {
 				t.Errorf("%s, HTTP/2 %t: got status %d after %d 1xx responses, want 200 after 1", path, http2, status, hints)
 			}
 		}
-		f("/next/a")
-		f("/long-timeout/a")
-		// On a busy machine, the time can end before the upstream has sent anything.
+		expectOneHint("/next/a")
+		expectOneHint("/long-timeout/a")
+		// On a busy machine, the timeout can expire before the upstream has sent anything.
 		testutil.Eventually(t, "1xx responses arrive before the timeout", func() bool {
 			status, hints := get("/timeout/slow")
 			if status != 504 {
@@ -64,6 +64,6 @@ func TestInterimResponsesPassMiddleware(t *testing.T) {
 			}
 			return hints > 0
 		})
-		f("/next/a")
+		expectOneHint("/next/a")
 	}
 }

@@ -41,7 +41,7 @@ func TestMemoryForBodiesIsBounded(t *testing.T) {
 	send := func(path string, size int) harness.Response {
 		return harness.Request(t, "POST", n.URL(path), strings.Repeat("x", size))
 	}
-	// What a request has used comes back, but only after the client has received the whole response.
+	// A request releases its memory only after the client has received the whole response.
 	waitForMemory := func() {
 		t.Helper()
 		testutil.Eventually(t, "there is enough memory", func() bool {
@@ -55,7 +55,7 @@ func TestMemoryForBodiesIsBounded(t *testing.T) {
 		t.Errorf("a body that no middleware reads was not forwarded: %d bytes", got.BodyBytes)
 	}
 
-	// A client that uses all of its part gets a 503 for further bodies.
+	// A client that uses its whole share gets a 503 for further bodies.
 	done := make(chan int)
 	go func() {
 		status := 503 // the memory of the last request may not be free yet
@@ -77,9 +77,8 @@ func TestMemoryForBodiesIsBounded(t *testing.T) {
 		resp := n.Get("/response?size=200000")
 		return resp.Header.Get("X-Size") == "200000" && len(resp.Body) == 200_000
 	})
-	if resp := n.Get("/response?size=300000"); resp.Status != 503 {
-		t.Errorf("a response that needs too much memory got %d, want 503", resp.Status)
-	}
+	testutil.Eventually(t, "a response that can never fit is a 500", func() bool { return n.Get("/response?size=300000").Status == 500 })
+	testutil.Eventually(t, "the log says why", func() bool { return n.Log.Line("a middleware reads a response that is too large") != "" })
 }
 
 func TestTimeLimitOfMiddleware(t *testing.T) {
@@ -124,9 +123,11 @@ admin: {port: 0}
 routes: [{path: /form, respond: {}, middleware: [form]}]
 `, gateway.Middleware{"form": func(c fiber.Ctx) error { return c.SendString(c.FormValue("last")) }})
 	for field, want := range map[string]int{"a=" + strings.Repeat("x", 100) + "&": 200, "a&": 413} {
-		body := strings.Repeat(field, 100_000/len(field)) + "last=1"
-		if resp := harness.Request(t, "POST", n.URL("/form"), body, "Content-Type", "Application/x-www-form-urlencoded-1"); resp.Status != want {
-			t.Errorf("fields like %.10s: got %d, want %d", field, resp.Status, want)
-		}
+		t.Run(testutil.CaseName(field), func(t *testing.T) {
+			body := strings.Repeat(field, 100_000/len(field)) + "last=1"
+			if resp := harness.Request(t, "POST", n.URL("/form"), body, "Content-Type", "Application/x-www-form-urlencoded-1"); resp.Status != want {
+				t.Errorf("fields like %.10s: got %d, want %d", field, resp.Status, want)
+			}
+		})
 	}
 }

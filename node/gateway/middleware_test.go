@@ -12,9 +12,9 @@ import (
 	"github.com/gofiber/fiber/v3"
 	"github.com/gofiber/fiber/v3/middleware/timeout"
 
+	"github.com/go-api-gateway-pro/gateway/internal/echoserver"
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node/gateway"
-	"github.com/go-api-gateway-pro/gateway/tests/echoserver"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
@@ -31,7 +31,7 @@ func start(tb testing.TB, middleware gateway.Middleware, options string) (*harne
 	return harness.StartWithMiddleware(tb, "server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}\nadmin: {port: 0}\n"+routes, middleware, "UPSTREAM="+upstream.URL), upstream
 }
 
-// received returns the request as the upstream received it, which its response says.
+// received returns the request as the upstream received it and echoed it in its response.
 func received(tb testing.TB, resp harness.Response) echoserver.Answer {
 	tb.Helper()
 	if resp.Status != 200 {
@@ -126,7 +126,8 @@ func TestAbandonedHandlerEndsItsRequest(t *testing.T) {
 	if resp := n.Get("/quick/a"); resp.Status != 200 {
 		t.Errorf("a quick request got %d and %s", resp.Status, resp.Body)
 	}
-	for _, query := range []string{"slow=before", "slow=after", "slow=after&size=1000000", "delay_ms=10000"} {
+	// No handler returns by itself. One that returned at the deadline would race with Fiber's timer, and might get a 408.
+	for _, query := range []string{"slow=before", "slow=after", "slow=after&size=1000000", "slow=after&delay_ms=10000"} {
 		for range 3 {
 			if resp := n.Get("/slow/a?" + query); resp.Status != 504 {
 				t.Errorf("%s: got %d and %s, want a 504", query, resp.Status, resp.Body)

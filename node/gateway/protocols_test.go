@@ -11,10 +11,12 @@ import (
 
 	"github.com/gofiber/fiber/v3"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node/gateway"
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-// A stream reaches the client while it lasts, and an upgrade to WebSocket passes the functions.
+// A stream is not buffered, and a WebSocket upgrade passes through middleware.
 func TestMiddlewareDoesNotHoldBackStreams(t *testing.T) {
 	t.Parallel()
 	n, upstream := start(t, gateway.Middleware{"passes": func(c fiber.Ctx) error {
@@ -36,7 +38,7 @@ func TestMiddlewareDoesNotHoldBackStreams(t *testing.T) {
 			<-next
 		}
 	})
-	resp, err := http.Get(n.URL("/passes/events"))
+	resp, err := testutil.Client.Get(n.URL("/passes/events"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -66,7 +68,8 @@ func TestMiddlewareDoesNotHoldBackStreams(t *testing.T) {
 	}
 }
 
-// Trailers arrive after the functions have returned. By then, the response is another one than that which the cache has filled.
+// Trailers arrive after the middleware has returned. By then, the response object is no longer the one that the cache
+// filled.
 func TestTrailersPassMiddlewareAndCache(t *testing.T) {
 	t.Parallel()
 	n, upstream := start(t, gateway.Middleware{"passes": func(c fiber.Ctx) error { return c.Next() }}, ", cache: {}")
@@ -82,17 +85,41 @@ func TestTrailersPassMiddlewareAndCache(t *testing.T) {
 	http2 := &http.Transport{Protocols: new(http.Protocols)}
 	http2.Protocols.SetUnencryptedHTTP2(true)
 	for protocol, transport := range map[string]*http.Transport{"http1": {}, "http2": http2} {
-		for _, control := range []string{"private", "max-age=60"} {
-			resp, err := (&http.Client{Transport: transport}).Get(n.URL("/passes/" + protocol + "?" + control))
-			if err != nil {
-				t.Fatal(err)
+		t.Run(protocol, func(t *testing.T) {
+			for _, control := range []string{"private", "max-age=60"} {
+				resp, err := (&http.Client{Transport: transport}).Get(n.URL("/passes/" + protocol + "?" + control))
+				if err != nil {
+					t.Fatal(err)
+				}
+				hasHeader <- struct{}{}
+				if body, err := io.ReadAll(resp.Body); string(body) != "body" || strings.Join(resp.Trailer["X-Sum"], ",") != "42" {
+					t.Errorf("%s, %s: got %q, %v and the trailers %v", protocol, control, body, err, resp.Trailer)
+				}
+				_ = resp.Body.Close()
 			}
-			hasHeader <- struct{}{}
-			if body, err := io.ReadAll(resp.Body); string(body) != "body" || strings.Join(resp.Trailer["X-Sum"], ",") != "42" {
-				t.Errorf("%s, %s: got %q, %v and the trailers %v", protocol, control, body, err, resp.Trailer)
-			}
-			_ = resp.Body.Close()
-		}
-		transport.CloseIdleConnections()
+			transport.CloseIdleConnections()
+		})
+	}
+}
+
+func TestMiddlewareHandlesGRPC(t *testing.T) {
+	t.Parallel()
+	upstream := harness.StartUpstream(t)
+	n := startRoutes(t, upstream, gateway.Middleware{"tenant": tenant},
+		`[{path: "/echo.Echo/*", upstream: "h2c://`+upstream.Addr+`", middleware: [tenant]}]`)
+	const message = "\x00\x00\x00\x00\x07\n\x05hello"
+	c, url := client(t, true), n.URL("/echo.Echo/Call")
+	headers := []string{"Content-Type", "application/grpc", "Te", "trailers"}
+
+	if got := send(t, c, "POST", url, message, headers...).Header.Get("Grpc-Message"); got != "X-Customer is missing." {
+		t.Errorf("got the gRPC message %q, want the middleware's error", got)
+	}
+	resp := open(t, c, "POST", url, message, append(headers, "X-Customer", "acme")...)
+	body, err := io.ReadAll(resp.Body)
+	if string(body) != message || resp.Trailer.Get("Grpc-Status") != "0" || resp.Header.Get("X-Served-For") != "acme" {
+		t.Errorf("got %v, %q and %v, want the message with the middleware's header", resp, body, err)
+	}
+	if want := `gateway_middleware_duration_seconds_count{middleware="tenant"} 2`; !strings.Contains(n.Get("/metrics").Body, want) {
+		t.Errorf("the metrics do not contain %s", want)
 	}
 }

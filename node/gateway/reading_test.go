@@ -13,6 +13,7 @@ import (
 
 	"github.com/gofiber/fiber/v3"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node/gateway"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
@@ -48,33 +49,36 @@ func TestLimitByHostBehindMiddleware(t *testing.T) {
 	t.Parallel()
 	n := startRoutes(t, harness.StartUpstream(t), gateway.Middleware{"next": passOn},
 		`[{path: /a, upstream: "${UPSTREAM}", middleware: [next], rate_limit: {key_by: "header:Host", rate: 1, per: day}}]`)
-	f := func(host string, want int) {
+	expect := func(host string, want int) {
 		t.Helper()
 		if got := harness.RequestRaw(t, n.Addr, "GET /a HTTP/1.1\r\nHost: "+host+"\r\n\r\n").Status; got != want {
 			t.Errorf("%s: status %d, want %d", host, got, want)
 		}
 	}
-	f("a", 200)
-	f("b", 200)
-	f("a", 429)
+	expect("a", 200)
+	expect("b", 200)
+	expect("a", 429)
 }
 
-// The gateway does not wait for the end of a trailer section, while it would hold the memory for thousands of lines.
+// The gateway does not wait for the end of a trailer section, because it would have to buffer thousands of lines.
 func TestTrailersAreRejectedAtTheFirstLine(t *testing.T) {
 	t.Parallel()
 	n := startRoutes(t, harness.StartUpstream(t), nil, `[{path: /a, upstream: "${UPSTREAM}"}]`, "read_timeout_ms: 600000")
 	f := func(path, end string, status int, closes bool) {
 		t.Helper()
-		conn, err := net.Dial("tcp", n.Addr)
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer conn.Close()
-		_ = conn.SetDeadline(time.Now().Add(time.Minute))
-		_, _ = io.WriteString(conn, "POST "+path+" HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n0\r\n"+end)
-		if resp, err := http.ReadResponse(bufio.NewReader(conn), nil); err != nil || resp.StatusCode != status || resp.Close != closes {
-			t.Errorf("%s: got %v and %v, want status %d", path, resp, err, status)
-		}
+		t.Run(testutil.CaseName(path, end, closes), func(t *testing.T) {
+			t.Helper()
+			conn, err := net.Dial("tcp", n.Addr)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer conn.Close()
+			_ = conn.SetDeadline(time.Now().Add(time.Minute))
+			_, _ = io.WriteString(conn, "POST "+path+" HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n0\r\n"+end)
+			if resp, err := http.ReadResponse(bufio.NewReader(conn), nil); err != nil || resp.StatusCode != status || resp.Close != closes {
+				t.Errorf("%s: got %v and %v, want status %d", path, resp, err, status)
+			}
+		})
 	}
 	lines := strings.Repeat("a:\r\n", 3000)
 	for range 5 { // later requests get the memory of earlier ones
@@ -128,11 +132,13 @@ func TestMiddlewareDeletesCookiesThatFasthttpCannotParse(t *testing.T) {
 	}, `[{path: /all, upstream: "${UPSTREAM}", middleware: [all]}, {path: /one, upstream: "${UPSTREAM}", middleware: [one]},
   {path: /read, upstream: "${UPSTREAM}", middleware: [read]}]`)
 	for _, cookie := range []string{`role=admin`, `role={"a":"admin"}`, `role="\141dmin"`, `role="admin`, `role="admin"`, `role =admin`} {
-		for path, want := range map[string]string{"/all": "", "/one": "", "/read": cookie} {
-			if got := strings.Join(received(t, n.Get(path, "Cookie", cookie)).Headers["Cookie"], ""); got != want {
-				t.Errorf("%s with %s: the upstream got %q", path, cookie, got)
+		t.Run(testutil.CaseName(cookie), func(t *testing.T) {
+			for path, want := range map[string]string{"/all": "", "/one": "", "/read": cookie} {
+				if got := strings.Join(received(t, n.For(t).Get(path, "Cookie", cookie)).Headers["Cookie"], ""); got != want {
+					t.Errorf("%s with %s: the upstream got %q", path, cookie, got)
+				}
 			}
-		}
+		})
 	}
 }
 
@@ -141,13 +147,16 @@ func TestMiddlewareSeesThePortOfAProxy(t *testing.T) {
 	n := startRoutes(t, harness.StartUpstream(t), gateway.Middleware{"url": func(c fiber.Ctx) error { return c.SendString(c.BaseURL()) }},
 		`[{path: /a, upstream: "${UPSTREAM}", middleware: [url]}]`, "trusted_proxies: [127.0.0.1]")
 	for port, want := range map[string]string{"8443": "https://example.com:8443", "443": "https://example.com"} {
-		if got := n.Get("/a", "X-Forwarded-Proto", "https", "X-Forwarded-Host", "example.com", "X-Forwarded-Port", port).Body; got != want {
-			t.Errorf("got %s, want %s", got, want)
-		}
+		t.Run(port, func(t *testing.T) {
+			if got := n.For(t).Get("/a", "X-Forwarded-Proto", "https", "X-Forwarded-Host", "example.com", "X-Forwarded-Port", port).Body; got != want {
+				t.Errorf("got %s, want %s", got, want)
+			}
+		})
 	}
 }
 
-// After a queue, the gateway reads the body before it forwards the request. As for every upload, that time does not count.
+// After a queue, the gateway reads the body before it forwards the request. As for every upload, that time does not
+// count.
 func TestSlowUploadAfterAQueueHasNoTimeout(t *testing.T) {
 	t.Parallel()
 	n := startRoutes(t, harness.StartUpstream(t), gateway.Middleware{"next": passOn},
@@ -166,7 +175,8 @@ func TestSlowUploadAfterAQueueHasNoTimeout(t *testing.T) {
 	}
 }
 
-// fasthttp reuses headers. What is left of a request that declared trailers must not look like trailers of the next one.
+// fasthttp reuses headers. What is left of a request that declared trailers must not look like trailers of the next
+// one.
 func TestTrailersOfOneRequestDoNotRejectAnother(t *testing.T) {
 	t.Parallel()
 	n := startRoutes(t, harness.StartUpstream(t), nil, `[{path: /a, upstream: "${UPSTREAM}"}]`)

@@ -60,14 +60,18 @@ func TestErrorsOfMiddleware(t *testing.T) {
 		"twice":                 {500, "Internal gateway error.", "X-Before"},
 		"fine&status=503&fail=": {503, "", "X-Before"},
 	} {
-		resp := n.Get("/fails/a?how=" + how)
-		if resp.Status != want.status || !strings.Contains(resp.Body, want.text) || want.header != "" && resp.Header.Get(want.header) == "" {
-			t.Errorf("%s: got %d, %s and %v, want %+v", how, resp.Status, resp.Body, resp.Header, want)
-		}
-		if how == "challenge" && resp.Header.Get("WWW-Authenticate") != "Signature" {
-			t.Errorf("the challenge is %q, want that of the middleware", resp.Header.Get("WWW-Authenticate"))
-		}
+		t.Run(testutil.CaseName(how), func(t *testing.T) {
+			resp := n.For(t).Get("/fails/a?how=" + how)
+			if resp.Status != want.status || !strings.Contains(resp.Body, want.text) || want.header != "" && resp.Header.Get(want.header) == "" {
+				t.Errorf("%s: got %d, %s and %v, want %+v", how, resp.Status, resp.Body, resp.Header, want)
+			}
+			if how == "challenge" && resp.Header.Get("WWW-Authenticate") != "Signature" {
+				t.Errorf("the challenge is %q, want that of the middleware", resp.Header.Get("WWW-Authenticate"))
+			}
+		})
 	}
+	n.Get("/fails/a?how=secret")
+	n.Get("/fails/a?how=panic")
 	testutil.Eventually(t, "the log has the causes", func() bool {
 		return n.Log.Line("middleware fails: the password is 1234") != "" && n.Log.Line("panic in request handler") != ""
 	})
@@ -92,7 +96,7 @@ func TestLogNamesTheMiddlewareThatFailed(t *testing.T) {
 	n := startRoutes(t, harness.StartUpstream(t), gateway.Middleware{"outer": outer, "inner": inner}, `[{path: "/*", upstream: "${UPSTREAM}", middleware: [outer, inner]}]`)
 	for _, path := range []string{"/responds", "/returns?fails=1"} {
 		n.Get(path)
-		testutil.Eventually(t, "the log names the outer function for "+path, func() bool {
+		testutil.Eventually(t, "the log names the outer middleware for "+path, func() bool {
 			return n.Log.Line(strings.Split(path, "?")[0], "middleware outer: no reason") != ""
 		})
 	}
@@ -110,8 +114,8 @@ func TestUnknownMiddlewareIsRejected(t *testing.T) {
 	}
 }
 
-// A 401 counts as a failed authentication, so that nobody can guess without a limit. A limit by address is checked before the middleware.
-// The clock stands still, so no tokens come back.
+// A 401 counts as a failed authentication, so that brute-force attempts are limited. A limit by address is checked
+// before the middleware. The clock is frozen, so no bucket refills.
 func TestRejectionsAreLimited(t *testing.T) {
 	t.Parallel()
 	calls, start := 0, time.Now()
@@ -130,16 +134,18 @@ routes:
 		want, calls int
 	}{
 		{"/limited", 3, 3},
-		{"/unlimited", 20, 120}, // after 100 more guesses, the middleware is not called any more
+		{"/unlimited", 20, 120}, // after 100 more failed attempts, the middleware is no longer called
 	} {
-		calls = 0
-		count := map[int]int{}
-		for range 150 {
-			count[n.Get(test.path).Status]++
-		}
-		if count[401] != test.want || count[429] != 150-test.want || calls != test.calls {
-			t.Errorf("%s: got the statuses %v after %d calls, want %+v", test.path, count, calls, test)
-		}
+		t.Run(testutil.CaseName(test.path), func(t *testing.T) {
+			calls = 0
+			count := map[int]int{}
+			for range 150 {
+				count[n.For(t).Get(test.path).Status]++
+			}
+			if count[401] != test.want || count[429] != 150-test.want || calls != test.calls {
+				t.Errorf("%s: got the statuses %v after %d calls, want %+v", test.path, count, calls, test)
+			}
+		})
 	}
 }
 

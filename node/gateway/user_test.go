@@ -4,13 +4,14 @@ import (
 	"io"
 	"net/http/httptest"
 	"testing"
+	"time"
 
 	"github.com/gofiber/fiber/v3"
 
 	"github.com/go-api-gateway-pro/gateway/node/gateway"
 )
 
-// People test their functions with Fiber alone.
+// Users test their middleware in a plain Fiber application.
 func TestUserWithoutAGateway(t *testing.T) {
 	t.Parallel()
 	app := fiber.New()
@@ -19,7 +20,7 @@ func TestUserWithoutAGateway(t *testing.T) {
 		gateway.SetUser(c, "partner", nil)
 		return c.SendString(before + ";" + gateway.User(c))
 	})
-	resp, err := app.Test(httptest.NewRequest("GET", "/", nil))
+	resp, err := app.Test(httptest.NewRequest("GET", "/", nil), fiber.TestConfig{Timeout: time.Minute, FailOnTimeout: true})
 	if err != nil {
 		t.Fatal(err)
 	}

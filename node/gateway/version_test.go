@@ -12,16 +12,19 @@ func TestVersionOf(t *testing.T) {
 	replaced := library
 	replaced.Replace = &debug.Module{Path: "../gateway"}
 	for _, tt := range []struct {
+		name      string
 		libraries []*debug.Module
 		want      string
 	}{
-		{[]*debug.Module{&other, &library}, "1.2.3"},
-		{[]*debug.Module{&other, &replaced}, "dev"},
-		{nil, "dev"}, // the program of this repository
+		{"library", []*debug.Module{&other, &library}, "1.2.3"},
+		{"replaced library", []*debug.Module{&other, &replaced}, "dev"},
+		{"main module", nil, "dev"}, // the program of this repository
 	} {
-		if got := versionOf(&debug.BuildInfo{Deps: tt.libraries}, true); got != tt.want {
-			t.Errorf("got %q, want %q", got, tt.want)
-		}
+		t.Run(tt.name, func(t *testing.T) {
+			if got := versionOf(&debug.BuildInfo{Deps: tt.libraries}, true); got != tt.want {
+				t.Errorf("got %q, want %q", got, tt.want)
+			}
+		})
 	}
 }
 
@@ -31,8 +34,10 @@ func TestVersionOfInstalledProgram(t *testing.T) {
 		"1.2.3": {Path: module, Version: "v1.2.3", Sum: "h1:a"}, // go install
 		"dev":   {Path: module, Version: "v1.2.3+dirty"},        // go build in a clone
 	} {
-		if got := versionOf(&debug.BuildInfo{Main: main}, true); got != want {
-			t.Errorf("got %q, want %q", got, want)
-		}
+		t.Run(want, func(t *testing.T) {
+			if got := versionOf(&debug.BuildInfo{Main: main}, true); got != want {
+				t.Errorf("got %q, want %q", got, want)
+			}
+		})
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/gofiber/fiber/v3"
 	"github.com/gofiber/fiber/v3/middleware/csrf"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node"
 	"github.com/go-api-gateway-pro/gateway/node/gateway"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
@@ -48,7 +49,8 @@ func TestMiddlewareSeesThePublicURL(t *testing.T) {
 	}
 }
 
-// A middleware or an authorization service may guard /admin. nginx reads all these paths as /admin/x, and Tomcat the one with ";".
+// A middleware or an authorization service may guard /admin. nginx reads all these paths as /admin/x, and Tomcat the
+// one with ";".
 func TestPathsWithASecondReadingDoNotPassGuards(t *testing.T) {
 	t.Parallel()
 	upstream := harness.StartUpstream(t)
@@ -110,20 +112,22 @@ func TestMiddlewareAndEncodedBodies(t *testing.T) {
 	}, "")
 	for _, body := range []string{"small", strings.Repeat("x", 50_000)} {
 		for _, encoding := range []string{"gzip", "unknown", "compress", "gzip, unknown"} {
-			harness.Request(t, "POST", n.URL("/filter/a"), body, "Content-Encoding", encoding).CheckProblem(t, 415, "encoded-body")
-			for name, want := range map[string]string{"ignores": encoding, "raw": fmt.Sprint(len(body))} {
-				resp := harness.Request(t, "POST", n.URL("/"+name+"/a"), body, "Content-Encoding", encoding)
-				if got := received(t, resp); resp.Header.Get("X-Seen") != want || got.Body != body || got.Headers["Content-Encoding"][0] != encoding {
-					t.Errorf("%s, %s: the middleware saw %q, and the upstream got %d bytes", name, encoding, resp.Header.Get("X-Seen"), got.BodyBytes)
+			t.Run(testutil.CaseName(encoding, len(body)), func(t *testing.T) {
+				harness.Request(t, "POST", n.URL("/filter/a"), body, "Content-Encoding", encoding).CheckProblem(t, 415, "encoded-body")
+				for name, want := range map[string]string{"ignores": encoding, "raw": fmt.Sprint(len(body))} {
+					resp := harness.Request(t, "POST", n.URL("/"+name+"/a"), body, "Content-Encoding", encoding)
+					if got := received(t, resp); resp.Header.Get("X-Seen") != want || got.Body != body || got.Headers["Content-Encoding"][0] != encoding {
+						t.Errorf("%s, %s: the middleware saw %q, and the upstream got %d bytes", name, encoding, resp.Header.Get("X-Seen"), got.BodyBytes)
+					}
 				}
-			}
+			})
 		}
 		received(t, harness.Request(t, "POST", n.URL("/filter/a"), body, "Content-Encoding", "identity"))
 	}
 }
 
 // An office shares one address.
-func TestFailedLoginsBlockOnlyTheirRoute(t *testing.T) {
+func TestLockoutAppliesOnlyToItsRoute(t *testing.T) {
 	t.Parallel()
 	now := time.Now()
 	n := harness.StartWithOptions(t, `

@@ -17,17 +17,17 @@ import (
 
 func next(c fiber.Ctx) error { return c.Next() }
 
-// slowLine is a limit whose second request of a caller would wait for seven minutes.
-const slowLine = `, rate_limit: {key_by: "header:X-Caller", rate: 200, per: day, burst: 1, wait_ms: 600000}`
+// slowQueue is a limit under which a caller's second request would wait for seven minutes.
+const slowQueue = `, rate_limit: {key_by: "header:X-Caller", rate: 200, per: day, burst: 1, wait_ms: 600000}`
 
-// A client that leaves the line must not use up what all clients share.
+// A client that leaves the queue must not use up the global limit.
 func TestLeavingTheQueueDoesNotUseTheGlobalLimit(t *testing.T) {
 	t.Parallel()
 	n := harness.StartWithMiddleware(t, `
 server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}
 admin: {port: 0}
 global_rate_limit: {rate: 1, per: day, burst: 3}
-routes: [{path: /a, respond: {}, middleware: [next]`+slowLine+`}]
+routes: [{path: /a, respond: {}, middleware: [next]`+slowQueue+`}]
 `, gateway.Middleware{"next": next})
 	isWaiting := func(want float64) func() bool {
 		return func() bool { return n.Metrics().Sum("gateway_limiter_waiting_requests") == want }
@@ -46,10 +46,10 @@ routes: [{path: /a, respond: {}, middleware: [next]`+slowLine+`}]
 	testutil.Eventually(t, "another client is served", func() bool { return n.Get("/a", "X-Caller", "bob").Status == 200 })
 }
 
-// A middleware with a time limit does not wait for a turn that comes later.
+// A request is not queued if its reservation is due after the middleware's deadline.
 func TestTimeLimitOfMiddlewareHoldsInQueue(t *testing.T) {
 	t.Parallel()
-	n, _ := start(t, gateway.Middleware{"timeout": withDeadline(10 * time.Second)}, slowLine)
+	n, _ := start(t, gateway.Middleware{"timeout": withDeadline(10 * time.Second)}, slowQueue)
 	for _, want := range []int{200, 429} {
 		if resp := n.Get("/timeout/a", "X-Caller", "ann"); resp.Status != want {
 			t.Errorf("got %d and %s, want %d", resp.Status, resp.Body, want)
@@ -57,7 +57,7 @@ func TestTimeLimitOfMiddlewareHoldsInQueue(t *testing.T) {
 	}
 }
 
-// After a wait, a slow upstream causes the same error as without.
+// A slow upstream causes a 504 whether or not the request was queued.
 func TestUpstreamTimeoutAfterWaitBehindMiddleware(t *testing.T) {
 	t.Parallel()
 	n, _ := start(t, gateway.Middleware{"next": next}, `, timeout_ms: 50, rate_limit: {key_by: "header:X-Caller", rps: 50, burst: 1, wait_ms: 60000}`)
@@ -72,7 +72,8 @@ func TestUpstreamTimeoutAfterWaitBehindMiddleware(t *testing.T) {
 	all.Wait()
 }
 
-// A request that times out in a queue gets its token of the global limit back once. A second refund would create one.
+// A request that times out in a queue is refunded its token of the global limit once. A second refund would create an
+// extra token.
 func TestQueueTimeoutCreatesNoTokens(t *testing.T) {
 	t.Parallel()
 	upstream := harness.StartUpstream(t)
@@ -108,7 +109,7 @@ func withDeadline(timeout time.Duration) fiber.Handler {
 	}
 }
 
-// The deadline holds until the response begins. Its body is sent after the middleware has cancelled its context.
+// The deadline applies until the response begins. Its body is sent after the middleware has cancelled its context.
 func TestDeadlineOfMiddleware(t *testing.T) {
 	t.Parallel()
 	n, _ := start(t, gateway.Middleware{"short": withDeadline(10 * time.Millisecond), "long": withDeadline(time.Minute)}, "")

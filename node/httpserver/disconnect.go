@@ -21,9 +21,9 @@ type disconnectCheck struct {
 	mu       sync.Mutex
 	cancel   context.CancelFunc // nil: no request is in progress
 	aborted  bool               // the client has disconnected
-	next     time.Time          // of the next check
+	next     time.Time          // time of the next check
 	interval time.Duration      // between two checks
-	longest  time.Duration      // up to which interval doubles
+	longest  time.Duration      // upper bound of interval
 }
 
 // CancelOnDisconnect calls cancel when the client disconnects or the drain ends, until EndRequest.

@@ -7,8 +7,8 @@ import "syscall"
 // maxReservedFDs is how many file descriptors are reserved for upstreams, Redis and files.
 const maxReservedFDs = 1024
 
-// MaxClientConns returns how many client connections the limit of file descriptors allows. Where
-// there are few descriptors, half of them are reserved. 0 means no limit.
+// MaxClientConns returns how many client connections the file descriptor limit allows. Where there are few descriptors,
+// half of them are reserved. 0 means no limit.
 func MaxClientConns() int {
 	var limit syscall.Rlimit
 	if syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit) != nil {

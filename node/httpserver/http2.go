@@ -59,7 +59,7 @@ func (c http2Conn) SetReadDeadline(t time.Time) error { return c.Conn.Conn.SetRe
 func (s *Server) serveStream(stream *h2.Stream, ctx *fasthttp.RequestCtx) {
 	conn := &Conn{Conn: stream, listener: s.listener, stream: stream, ip: stream.Conn().(http2Conn).ip}
 	stream.OnAbort(conn.disconnect.abort)
-	if s.listener.tls != nil {
+	if conn.carrier().records != nil {
 		ctx.Init2(tlsConn{conn}, nil, false)
 	} else {
 		ctx.Init2(conn, nil, false)

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 // A client that does not read gets only a part of a 1xx response. Then the connection ends, because the final response
@@ -19,7 +21,7 @@ func TestNothingFollowsAnIncompleteInterimResponse(t *testing.T) {
 	s := startServer(t, func(o *Options) {
 		o.WriteTimeout = 100 * time.Millisecond
 		o.Handler = func(ctx *fasthttp.RequestCtx, _ Request, _ error) {
-			defer close(sent)
+			defer func() { sent <- struct{}{} }()
 			var h fasthttp.ResponseHeader
 			h.SetStatusCode(fasthttp.StatusEarlyHints)
 			h.Set("Link", strings.Repeat("x", 64<<20)) // more than the buffers of both sides
@@ -27,14 +29,19 @@ func TestNothingFollowsAnIncompleteInterimResponse(t *testing.T) {
 			ctx.SetStatusCode(fasthttp.StatusBadRequest)
 		}
 	})
-	client, err := net.Dial("tcp", s.Addr())
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer client.Close()
-	_, _ = io.WriteString(client, "GET / HTTP/1.1\r\n\r\n") // invalid, because it has no Host
-	<-sent
-	received, _ := io.ReadAll(client) // the connection may be reset
+	var received []byte
+	// On a busy machine, the write can time out before its first byte.
+	testutil.Eventually(t, "the client receives something", func() bool {
+		client, err := net.Dial("tcp", s.Addr())
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer client.Close()
+		_, _ = io.WriteString(client, "GET / HTTP/1.1\r\n\r\n") // invalid, because it has no Host
+		<-sent
+		received, _ = io.ReadAll(client) // the connection may be reset
+		return len(received) > 0
+	})
 	if !bytes.HasPrefix(received, []byte("HTTP/1.1 103 Early Hints\r\n")) || bytes.Contains(received, []byte("400")) {
 		t.Errorf("got %d bytes: %.100q", len(received), received)
 	}

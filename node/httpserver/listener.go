@@ -1,6 +1,7 @@
 package httpserver
 
 import (
+	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -25,7 +26,7 @@ const (
 	// closes.
 	handshakeTime = 20 * time.Millisecond
 
-	// evictionSample is how many idle connections are compared to find one that has been idle for long.
+	// evictionSample is how many idle connections are compared to find one that has been idle for a long time.
 	evictionSample = 64
 
 	// maxRejecting is how many clients can receive a 429 for too many connections at the same time.
@@ -34,12 +35,11 @@ const (
 	rejectBytes  = 256 << 10 // read from such a client, so that closing does not reset the connection
 )
 
-// listener accepts connections and bounds their number. Unlike fasthttp it keeps accepting when the process runs
-// out of file descriptors.
+// listener tracks the connections of all ports and bounds their number.
 type listener struct {
-	*net.TCPListener
+	ports    []*port // the port for [Options.Addr] first
+	mainPort int     // the number of the first port
 
-	tls                *tls.Config // nil: no TLS
 	log                zerolog.Logger
 	writeTimeout       time.Duration
 	limits             connLimits
@@ -49,7 +49,6 @@ type listener struct {
 	serveHTTP2         func(*Conn)
 	closeIdleHTTP2     func(deadline time.Time) bool // see [h2.Server.CloseIdle]
 	stopping           atomic.Bool                   // no new clients
-	draining           bool                          // Accept only returns what the kernel has already accepted
 
 	mu          sync.Mutex // guards the fields below
 	open        map[*Conn]struct{}
@@ -57,9 +56,31 @@ type listener struct {
 	closingIdle bool // no connection is parked any more
 }
 
+// port accepts connections. Unlike fasthttp it keeps accepting when the process runs out of file descriptors.
+type port struct {
+	*net.TCPListener
+
+	listener *listener
+	tls      *tls.Config // nil: no TLS
+	draining bool        // Accept only returns what the kernel has already accepted
+}
+
+// listen opens one more port.
+func (l *listener) listen(addr string, tlsConfig *tls.Config) error {
+	var config net.ListenConfig
+	config.SetMultipathTCP(false) // it does not support what ignoreNewClients needs
+	socket, err := config.Listen(context.Background(), "tcp", addr)
+	if err != nil {
+		return err
+	}
+	limitSendBuffers(socket.(*net.TCPListener))
+	l.ports = append(l.ports, &port{TCPListener: socket.(*net.TCPListener), listener: l, tls: tlsConfig})
+	return nil
+}
+
 // connLimits bounds the number of connections.
 type connLimits struct {
-	total     int // of all clients, beyond which Accept waits; 0: no limit
+	total     int // for all clients; Accept waits beyond it; 0: no limit
 	perClient *budget.Budget
 	// addr returns the address under which the connections of a client are counted; invalid: not counted.
 	addr func(client netip.Addr) netip.Addr
@@ -74,22 +95,22 @@ type rejects struct {
 
 // Accept returns the next connection. After [Server.StopAccepting] it returns the connections that the kernel has
 // already accepted, then io.EOF.
-func (l *listener) Accept() (net.Conn, error) {
+func (p *port) Accept() (net.Conn, error) {
 	for {
-		if l.draining && !hasPendingConn(l.TCPListener) {
-			_ = l.Close()
+		if p.draining && !hasPendingConn(p.TCPListener) {
+			_ = p.Close()
 			return nil, io.EOF
 		}
-		socket, err := l.AcceptTCP()
+		socket, err := p.AcceptTCP()
 		switch {
 		case err == nil:
-			if conn := l.newConn(socket); conn != nil {
-				l.waitForFreeFDs()
+			if conn := p.listener.newConn(socket, p.tls); conn != nil {
+				p.listener.waitForFreeFDs()
 				return conn, nil
 			}
 		case errors.Is(err, os.ErrDeadlineExceeded):
-			l.draining = true
-			_ = l.SetDeadline(time.Time{})
+			p.draining = true
+			_ = p.SetDeadline(time.Time{})
 		case errors.Is(err, syscall.EMFILE), errors.Is(err, syscall.ENFILE):
 			time.Sleep(50 * time.Millisecond)
 		default:
@@ -99,7 +120,7 @@ func (l *listener) Accept() (net.Conn, error) {
 }
 
 // newConn wraps a socket. It returns nil if its client has too many connections.
-func (l *listener) newConn(socket *net.TCPConn) net.Conn {
+func (l *listener) newConn(socket *net.TCPConn, tlsConfig *tls.Config) net.Conn {
 	conn := &Conn{socket: socket, listener: l, ip: netip.IPv4Unspecified()}
 	if addr, ok := socket.RemoteAddr().(*net.TCPAddr); ok {
 		conn.ip = addr.AddrPort().Addr().Unmap()
@@ -107,7 +128,7 @@ func (l *listener) newConn(socket *net.TCPConn) net.Conn {
 	conn.timed = timedSocket{Conn: rawsock.Wrap(socket), tcp: socket, openedAt: time.Now(), timeout: l.writeTimeout, progress: sendProgress}
 	conn.Conn = &conn.timed
 	if !l.count(conn) {
-		l.reject(socket)
+		l.reject(socket, tlsConfig != nil)
 		return nil
 	}
 	l.mu.Lock()
@@ -116,11 +137,11 @@ func (l *listener) newConn(socket *net.TCPConn) net.Conn {
 	if l.acceptsProxyHeader != nil && l.acceptsProxyHeader(conn.ip) {
 		conn.Conn = &proxiedConn{Conn: conn.Conn, conn: conn}
 	}
-	if l.tls == nil {
+	if tlsConfig == nil {
 		return conn
 	}
 	conn.records = &recordBatcher{Conn: conn.Conn}
-	conn.Conn = tls.Server(conn.records, l.tls)
+	conn.Conn = tls.Server(conn.records, tlsConfig)
 	return tlsConn{conn}
 }
 
@@ -177,7 +198,7 @@ func (l *listener) untrack(conn *Conn) {
 
 // reject responds with 429 and closes the connection. Clients on TLS, and clients beyond maxRejecting, only see the
 // connection close.
-func (l *listener) reject(socket *net.TCPConn) {
+func (l *listener) reject(socket *net.TCPConn, isTLS bool) {
 	select {
 	case l.rejects.sem <- struct{}{}:
 	default:
@@ -187,7 +208,7 @@ func (l *listener) reject(socket *net.TCPConn) {
 	l.rejects.running.Go(func() {
 		defer func() { <-l.rejects.sem }()
 		defer socket.Close()
-		if l.tls != nil {
+		if isTLS {
 			return
 		}
 		_ = socket.SetDeadline(time.Now().Add(rejectTime))
@@ -215,7 +236,7 @@ func (l *listener) waitForFreeFDs() {
 // isFull reports whether there are more connections than file descriptors for them.
 func (l *listener) isFull() bool { return l.limits.total > 0 && l.openConns() > l.limits.total }
 
-// evictIdleConn closes a connection that has been idle for long. It returns false if none is idle.
+// evictIdleConn closes a connection that has been idle for a long time. It returns false if none is idle.
 func (l *listener) evictIdleConn() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -276,7 +297,7 @@ func (l *listener) unpark(conn *Conn) {
 	switch {
 	case n == 0 || err != nil:
 		_ = conn.Close()
-	case l.tls != nil:
+	case conn.records != nil:
 		l.serveConn(tlsConn{conn})
 	default:
 		l.serveConn(conn)
@@ -316,9 +337,9 @@ func (l *listener) closeAll() {
 	}
 }
 
-// Close closes the port. Closing it again is no error.
-func (l *listener) Close() error {
-	if err := l.TCPListener.Close(); !errors.Is(err, net.ErrClosed) {
+// Close closes the port. Closing it again is not an error.
+func (p *port) Close() error {
+	if err := p.TCPListener.Close(); !errors.Is(err, net.ErrClosed) {
 		return err
 	}
 	return nil

@@ -17,8 +17,8 @@ import (
 // The next client waits until another connection is closed.
 func TestDescriptorsAreReservedForUpstreams(t *testing.T) {
 	t.Parallel()
-	l := newServer(t, nil).listener
-	l.limits.total = 1
+	l := newServer(t, nil).listener.ports[0]
+	l.listener.limits.total = 1
 	dial(t, l.Addr().String())
 	first, err := l.Accept()
 	if err != nil {
@@ -46,8 +46,8 @@ func TestDescriptorsAreReservedForUpstreams(t *testing.T) {
 // A client with too many connections is rejected even if no descriptor is free.
 func TestRejectedConnectionsNeedNoFreeDescriptor(t *testing.T) {
 	t.Parallel()
-	l := newServer(t, func(o *Options) { o.MaxConnsPerClient = 1 }).listener
-	l.limits.total = 1
+	l := newServer(t, func(o *Options) { o.MaxConnsPerClient = 1 }).listener.ports[0]
+	l.listener.limits.total = 1
 	dial(t, l.Addr().String())
 	first, err := l.Accept()
 	if err != nil {
@@ -108,7 +108,7 @@ func TestIdleConnectionsAreClosedWhenDescriptorsRunOut(t *testing.T) {
 	})
 }
 
-// A client whose connection was accepted gets a response, also if the port closes at that moment.
+// A client whose connection was accepted gets a response, even if the port closes at that moment.
 func TestClosingThePortLosesNoConnection(t *testing.T) {
 	t.Parallel()
 	for range 8 {

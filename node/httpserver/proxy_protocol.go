@@ -9,11 +9,11 @@ import (
 	"github.com/pires/go-proxyproto"
 )
 
-// proxyHeaderSize is more than most headers of the PROXY protocol have.
+// proxyHeaderSize is large enough for most PROXY protocol headers.
 const proxyHeaderSize = 256
 
-// proxiedConn is a connection from a load balancer. It can begin with a header of the PROXY protocol, which contains
-// the address of the client.
+// proxiedConn is a connection from a load balancer. It can begin with a PROXY protocol header, which contains the
+// address of the client.
 type proxiedConn struct {
 	net.Conn
 

@@ -35,11 +35,11 @@ var (
 	errTooManyOptions = fmt.Errorf("%w: more than %d options in Connection", problem.HeadersTooLarge, maxConnectionOptions)
 )
 
-// Request is a request as parsed once, at the entrance. All later steps use it, and none parses the target or the
+// Request is a request as parsed once, on arrival. All later steps use it, and none parses the target or the
 // X-Forwarded-* headers again. So the router, the middleware, the cache and the upstream cannot disagree.
 type Request struct {
 	Method string
-	Host   string // of the Host header, with the port; it selects the route
+	Host   string // from the Host header, with the port; it selects the route
 	Path   string // canonical, see [router.CanonicalPath]; "*" for OPTIONS *
 	Query  string // empty, or it begins with "?"
 
@@ -162,7 +162,7 @@ func findClient(conn *Conn, h *fasthttp.RequestHeader, proxies *clientip.Resolve
 // readForwarded reads the public URL from the headers of a trusted proxy. It ignores invalid values, because many
 // proxies pass on what the client has sent.
 func readForwarded(h *fasthttp.RequestHeader, client *header.Forwarded) {
-	first := func(name string) []byte { // of several proxies, the first one knows the client
+	first := func(name string) []byte { // in a chain of proxies, the first one saw the client
 		value, _, _ := bytes.Cut(h.Peek(name), []byte(","))
 		return bytes.TrimSpace(value)
 	}
@@ -256,8 +256,8 @@ func isValidHost(host []byte) bool {
 	return true
 }
 
-// validateHeaderLines checks the header as it was received. It rejects lines that do not end in CRLF or continue
-// the line before (RFC 9112 section 5.2), names that are no tokens, and requests that have both Content-Length and
+// validateHeaderLines checks the header as it was received. It rejects lines that do not end in CRLF or continue the
+// line before (RFC 9112 section 5.2), names that are not tokens, and requests that have both Content-Length and
 // Transfer-Encoding (section 6.3).
 func validateHeaderLines(raw []byte) error {
 	hasLength, hasEncoding := false, false

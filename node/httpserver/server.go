@@ -44,6 +44,7 @@ const (
 type Options struct {
 	Addr         string      // host:port
 	TLS          *tls.Config // nil: no TLS
+	PlainAddr    string      // host:port of a second port, which never uses TLS; empty: none
 	ReadTimeout  time.Duration
 	WriteTimeout time.Duration // see timedSocket
 	IdleTimeout  time.Duration // between two requests
@@ -53,8 +54,8 @@ type Options struct {
 	// LimitAddr returns the address under which the connections of a client are counted; invalid: not counted.
 	LimitAddr func(client netip.Addr) netip.Addr
 
-	// AcceptsProxyHeader reports whether a connection from this address may begin with a header of the PROXY protocol,
-	// which contains the address of the client.
+	// AcceptsProxyHeader reports whether a connection from this address may begin with a PROXY protocol header, which
+	// contains the address of the client.
 	AcceptsProxyHeader func(netip.Addr) bool
 
 	// Proxies returns the trusted proxies.
@@ -72,7 +73,7 @@ type Options struct {
 	Registerer prometheus.Registerer
 }
 
-// Server serves one port.
+// Server serves one port, or two that share all limits.
 type Server struct {
 	http     *fasthttp.Server
 	http2    *h2.Server
@@ -82,15 +83,8 @@ type Server struct {
 	log      zerolog.Logger
 }
 
-// Listen opens the port.
+// Listen opens the ports.
 func Listen(o Options) (*Server, error) {
-	var config net.ListenConfig
-	config.SetMultipathTCP(false) // it does not support what ignoreNewClients needs
-	port, err := config.Listen(context.Background(), "tcp", o.Addr)
-	if err != nil {
-		return nil, err
-	}
-	limitSendBuffers(port.(*net.TCPListener))
 	noLog := zerolog.Nop() // its messages quote requests, which may contain secrets
 	server := &fasthttp.Server{Logger: &noLog, NoDefaultServerHeader: true, NoDefaultContentType: true, DisablePreParseMultipartForm: true}
 	s := &Server{http: server, handler: o.Handler, stopped: make(chan struct{}), log: o.Log}
@@ -106,7 +100,7 @@ func Listen(o Options) (*Server, error) {
 		return cmp.Or(o.LimitAddr(ip), ip) // LimitAddr is invalid for a trusted proxy
 	}
 	s.listener = &listener{
-		TCPListener: port.(*net.TCPListener), tls: o.TLS, log: o.Log, writeTimeout: o.WriteTimeout,
+		log: o.Log, writeTimeout: o.WriteTimeout,
 		limits: connLimits{
 			total: MaxClientConns(), addr: o.LimitAddr,
 			perClient: budget.New("max_connections_per_client", budget.Limit{PerClient: o.MaxConnsPerClient}, o.Registerer),
@@ -117,6 +111,14 @@ func Listen(o Options) (*Server, error) {
 		serveHTTP2:         s.serveHTTP2, closeIdleHTTP2: s.http2.CloseIdle,
 		open: map[*Conn]struct{}{}, parked: map[*Conn]struct{}{},
 	}
+	err := s.listener.listen(o.Addr, o.TLS)
+	if err == nil && o.PlainAddr != "" {
+		err = s.listener.listen(o.PlainAddr, nil)
+	}
+	if err != nil {
+		return nil, errors.Join(err, s.Close())
+	}
+	s.listener.mainPort = s.listener.ports[0].Addr().(*net.TCPAddr).Port
 	metric.GaugeFunc(o.Registerer, "gateway_connections_open", "Open client connections.",
 		func() float64 { return float64(s.listener.openConns()) })
 	s.configure(o)
@@ -140,7 +142,7 @@ func (s *Server) configure(o Options) {
 	h.ConnState = func(conn net.Conn, state fasthttp.ConnState) { unwrap(conn).onState(state) }
 	h.ErrorHandler = func(ctx *fasthttp.RequestCtx, err error) {
 		if _, isNetErr := errors.AsType[*net.OpError](err); isNetErr && !ConnOf(ctx).received {
-			return // browsers and load balancers open connections ahead of need, and close them without a request
+			return // browsers and load balancers open connections speculatively, and close them without a request
 		}
 		s.respondInvalid(ctx, classifyReadError(err))
 	}
@@ -227,14 +229,23 @@ func classifyReadError(err error) error {
 	return problem.BadRequest
 }
 
-// Addr returns the address of the port.
-func (s *Server) Addr() string { return s.listener.Addr().String() }
+// Addr returns the address of the first port.
+func (s *Server) Addr() string { return s.listener.ports[0].Addr().String() }
 
-// Serve accepts connections until StopAccepting.
+// MainPort returns the number of the server's first port, on whichever port the connection has arrived.
+func (c *Conn) MainPort() int { return c.listener.mainPort }
+
+// Serve accepts connections until StopAccepting, or until a port fails.
 func (s *Server) Serve() error {
 	defer close(s.stopped)
-	if err := s.http.Serve(s.listener); err != nil {
-		return fmt.Errorf("cannot serve on %s: %w", s.Addr(), err)
+	ended := make(chan error, len(s.listener.ports))
+	for _, p := range s.listener.ports {
+		go func() { ended <- s.http.Serve(p) }() // ends when the port is closed
+	}
+	for range s.listener.ports {
+		if err := <-ended; err != nil {
+			return fmt.Errorf("cannot accept connections: %w", err)
+		}
 	}
 	return nil
 }
@@ -257,11 +268,13 @@ func (s *Server) WatchDisconnects(ctx context.Context) {
 	}
 }
 
-// StopAccepting closes the port. Clients that have just connected can still send a request.
+// StopAccepting closes the ports. Clients that have just connected can still send a request.
 func (s *Server) StopAccepting(ctx context.Context) {
-	ignoreNewClients(s.listener.TCPListener)
 	s.listener.stopping.Store(true)
-	_ = s.listener.SetDeadline(time.Now().Add(handshakeTime)) // then Accept drains the backlog and closes the port
+	for _, p := range s.listener.ports {
+		ignoreNewClients(p.TCPListener)
+		_ = p.SetDeadline(time.Now().Add(handshakeTime)) // then Accept drains the backlog and closes the port
+	}
 	select {
 	case <-s.stopped:
 		time.Sleep(firstRequestGrace)
@@ -296,5 +309,10 @@ func (s *Server) waitForHijacked(ctx context.Context) error {
 	return nil
 }
 
-// Close closes the port at once.
-func (s *Server) Close() error { return s.listener.Close() }
+// Close closes the ports at once.
+func (s *Server) Close() (err error) {
+	for _, p := range s.listener.ports {
+		err = errors.Join(err, p.Close())
+	}
+	return err
+}

@@ -36,7 +36,7 @@ func TestPanicInTheHandlerReturns500(t *testing.T) {
 	}
 }
 
-// Each client can use a part of the memory for bodies. All clients of a load balancer for TCP must not share one part.
+// Each client can use a part of the memory for bodies. The clients behind a TCP load balancer must each get their own.
 func TestHTTP2ClientBehindLoadBalancer(t *testing.T) {
 	t.Parallel()
 	s := newServer(t, func(o *Options) {

@@ -37,7 +37,7 @@ func sendProgress(conn *net.TCPConn) (received uint64, pause time.Duration) {
 }
 
 // progressOf also counts the packets behind a lost one (SACK). On a slow link with a long queue, the retransmission
-// needs seconds, and Bytes_acked stands still for so long. See TestProgressOnLinkWithLongQueue.
+// needs seconds, and Bytes_acked does not advance meanwhile. See TestProgressOnLinkWithLongQueue.
 func progressOf(info *unix.TCPInfo) (received uint64, pause time.Duration) {
 	behindLoss := uint64(info.Sacked) * uint64(info.Snd_mss)
 	// Tiny packets must not count as full ones.

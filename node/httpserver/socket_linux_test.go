@@ -19,7 +19,7 @@ import (
 // A client that requests large responses and does not read them must not use up the memory of the kernel.
 func TestUnreadResponseNeedsLittleMemory(t *testing.T) {
 	t.Parallel()
-	l := newServer(t, func(o *Options) { o.WriteTimeout = 100 * time.Millisecond }).listener
+	l := newServer(t, func(o *Options) { o.WriteTimeout = 100 * time.Millisecond }).listener.ports[0]
 	client := dial(t, l.Addr().String())
 	conn, err := l.Accept()
 	if err != nil {
@@ -46,7 +46,7 @@ func TestUnreadResponseNeedsLittleMemory(t *testing.T) {
 
 func TestKernelReportsProgress(t *testing.T) {
 	t.Parallel()
-	l := newServer(t, nil).listener
+	l := newServer(t, nil).listener.ports[0]
 	dial(t, l.Addr().String())
 	accepted, err := l.Accept()
 	if err != nil {
@@ -63,16 +63,19 @@ func TestKernelReportsProgress(t *testing.T) {
 	})
 }
 
-// The numbers are those of a link with 40 kbit/s and a queue of 6 seconds. Its downloads broke off at the first lost
+// The numbers come from a link with 40 kbit/s and a queue of 6 seconds. Its downloads broke off at the first lost
 // packet.
 func TestProgressOnLinkWithLongQueue(t *testing.T) {
 	t.Parallel()
 	f := func(name string, info unix.TCPInfo, want uint64, wantPause time.Duration) {
 		t.Helper()
-		info.Bytes_acked, info.Snd_mss, info.Last_data_sent, info.Last_ack_recv = 40_000, 1448, 3000, 200
-		if got, pause := progressOf(&info); got != want || pause != wantPause {
-			t.Errorf("%s: got %d bytes and a pause of %s, want %d and %s", name, got, pause, want, wantPause)
-		}
+		t.Run(name, func(t *testing.T) {
+			t.Helper()
+			info.Bytes_acked, info.Snd_mss, info.Last_data_sent, info.Last_ack_recv = 40_000, 1448, 3000, 200
+			if got, pause := progressOf(&info); got != want || pause != wantPause {
+				t.Errorf("got %d bytes and a pause of %s, want %d and %s", got, pause, want, wantPause)
+			}
+		})
 	}
 	const lastAck = 200 * time.Millisecond
 	f("packets in the queue", unix.TCPInfo{Bytes_sent: 86_000, Unacked: 32}, 40_000, lastAck)
@@ -87,7 +90,7 @@ func TestProgressOnLinkWithLongQueue(t *testing.T) {
 func TestCloseWaitsForASlowClient(t *testing.T) {
 	t.Parallel()
 	const size = 100_000
-	l := newServer(t, func(o *Options) { o.WriteTimeout = time.Minute }).listener
+	l := newServer(t, func(o *Options) { o.WriteTimeout = time.Minute }).listener.ports[0]
 	dialer := net.Dialer{Control: func(_, _ string, raw syscall.RawConn) error {
 		return raw.Control(func(fd uintptr) { unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUF, 16<<10) })
 	}}

@@ -8,14 +8,14 @@ import (
 )
 
 const (
-	// maxRecordBatch is the most bytes of records in one write. It is enough for all that an HTTP/2 connection sends at
-	// once.
+	// maxRecordBatch is the maximum size of one batched write, in bytes. It is enough for all that an HTTP/2 connection
+	// sends at once.
 	maxRecordBatch = 96 << 10
 	// recordOverhead is the least that TLS adds to the content of a record: 5 bytes of header and 16 of authentication
 	// tag. With a higher number, the last record of a write would not be sent.
 	recordOverhead = 21
-	// maxAlert is more than an alert has. An alert never begins a batch: after a failed write, no record follows it,
-	// and the buffer would be lost.
+	// maxAlert is an upper bound on the size of a TLS alert. An alert never begins a batch: after a failed write, no
+	// record follows it, and the buffer would be lost.
 	maxAlert = 512
 )
 
@@ -28,7 +28,7 @@ type recordBatcher struct {
 	net.Conn
 
 	expected atomic.Int64 // bytes of content that are still to come; 0 or less: records are sent at once
-	size     int          // of the records in batch
+	size     int          // bytes in batch
 	batch    *[]byte      // from recordBatches; nil: no record waits. crypto/tls never calls Write concurrently
 }
 

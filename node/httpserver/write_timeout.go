@@ -24,7 +24,7 @@ type timedSocket struct {
 	timeout  time.Duration
 	progress func(*net.TCPConn) (received uint64, pause time.Duration) // see sendProgress
 
-	deadline      atomic.Int64 // of writes, in nanoseconds after openedAt; 0: it was not set by setTimeout
+	deadline      atomic.Int64 // write deadline, in nanoseconds after openedAt; 0: it was not set by setTimeout
 	isInterrupted atomic.Bool  // by SetDeadline or by the timeout
 	received      uint64       // bytes, at the last timeout
 }

@@ -5,9 +5,11 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
-// slowClient returns a socket whose client receives so many bytes each second, until it stops.
+// slowClient returns a socket whose client reads bytesPerSecond until stopAfter.
 func slowClient(t *testing.T, bytesPerSecond int, stopAfter time.Duration) *timedSocket {
 	t.Helper()
 	server, client := net.Pipe()
@@ -32,14 +34,17 @@ func TestWriteWaitsWhileTheClientReceives(t *testing.T) {
 	const size = 100_000
 	f := func(name string, bytesPerSecond int, stopAfter time.Duration, wantBytes int, wantTime time.Duration) {
 		t.Helper()
-		synctest.Test(t, func(t *testing.T) {
-			s, start := slowClient(t, bytesPerSecond, stopAfter), time.Now()
-			s.setTimeout(s.timeout)
-			n, err := s.Write(make([]byte, size))
-			if took := time.Since(start); n != wantBytes || isTimeout(err) != (n < size) || took != wantTime {
-				t.Errorf("%s: wrote %d bytes in %s (error %v), want %d in %s", name, n, took, err, wantBytes, wantTime)
-			}
-			time.Sleep(stopAfter) // until the client ends
+		t.Run(testutil.CaseName(name), func(t *testing.T) {
+			t.Helper()
+			synctest.Test(t, func(t *testing.T) {
+				s, start := slowClient(t, bytesPerSecond, stopAfter), time.Now()
+				s.setTimeout(s.timeout)
+				n, err := s.Write(make([]byte, size))
+				if took := time.Since(start); n != wantBytes || isTimeout(err) != (n < size) || took != wantTime {
+					t.Errorf("wrote %d bytes in %s (error %v), want %d in %s", n, took, err, wantBytes, wantTime)
+				}
+				time.Sleep(stopAfter) // until the client ends
+			})
 		})
 	}
 	f("40 kbit/s", 5000, 20*time.Second, size, 19500*time.Millisecond)
@@ -83,16 +88,19 @@ func TestEachWriteHasTheWholeTimeout(t *testing.T) {
 	t.Parallel()
 	f := func(name string, sinceLastWrite func(*timedSocket)) {
 		t.Helper()
-		synctest.Test(t, func(t *testing.T) {
-			s := slowClient(t, 1, 0)
-			s.renewTimeout()
-			sinceLastWrite(s)
-			start := time.Now()
-			s.renewTimeout()
-			_, err := s.Write([]byte("x"))
-			if took := time.Since(start); !isTimeout(err) || took < s.timeout || took > s.timeout+s.timeout/16 {
-				t.Errorf("%s: got %v after %s, want a timeout after %s or a little later", name, err, took, s.timeout)
-			}
+		t.Run(name, func(t *testing.T) {
+			t.Helper()
+			synctest.Test(t, func(t *testing.T) {
+				s := slowClient(t, 1, 0)
+				s.renewTimeout()
+				sinceLastWrite(s)
+				start := time.Now()
+				s.renewTimeout()
+				_, err := s.Write([]byte("x"))
+				if took := time.Since(start); !isTimeout(err) || took < s.timeout || took > s.timeout+s.timeout/16 {
+					t.Errorf("got %v after %s, want a timeout after %s or a little later", err, took, s.timeout)
+				}
+			})
 		})
 	}
 	f("a short pause", func(*timedSocket) { time.Sleep(300 * time.Millisecond) })

@@ -1,10 +1,16 @@
-// Package meter finds a number, such as the tokens that a language model has used, in a JSON response while it is forwarded.
+// Package meter finds a number, such as the tokens that a language model has used, in a JSON response while
+// it is forwarded.
 //
 // It reads the structure of the document and needs little memory, however long the response is. Text inside strings is
 // skipped, so what a model writes cannot set its own price.
+//
+// An expression has paths such as usage.total_tokens, sums of paths with +, and alternatives with |. In a stream of
+// documents, each path has its largest number, because usage is cumulative. Of the alternatives, the largest one
+// counts, because clients choose the form of the response.
 package meter
 
 import (
+	"cmp"
 	"encoding/json"
 	"math"
 	"slices"
@@ -17,21 +23,40 @@ const (
 	maxKeyLen = 256  // longer keys match no path
 )
 
-// Meter finds the number at one path. Documents can follow each other, as in NDJSON. Then the largest number counts.
+// LLMTokens is the expression for all input and output tokens in the responses of language models.
+const LLMTokens = "usage.total_tokens" + // OpenAI: Chat Completions, Responses, Embeddings
+	"|response.usage.total_tokens" + // OpenAI: a stream of Responses
+	"|usageMetadata.totalTokenCount" + // Gemini
+	// Anthropic has no total, and input_tokens leaves out the cached ones. A stream has the input in its first event.
+	"|usage.input_tokens+usage.cache_creation_input_tokens+usage.cache_read_input_tokens+usage.output_tokens" +
+	"|message.usage.input_tokens+message.usage.cache_creation_input_tokens+message.usage.cache_read_input_tokens" +
+	"+usage.output_tokens"
+
+// field is a node in the tree of all paths of an expression.
+type field struct {
+	children map[string]*field
+	value    float64 // the largest number so far
+	found    bool
+}
+
+// container is an open object or array.
+type container struct {
+	kind  byte   // { or [
+	field *field // nil: no path leads through it
+}
+
+// Meter evaluates an expression. Documents can follow each other, as in NDJSON, or be the elements of one array.
 type Meter struct {
-	path   []string
-	events bool // the documents are in the data lines of an event stream
+	root   field
+	sums   [][]*field // the alternatives
+	events bool       // the documents are in the data lines of an event stream
 
-	value float64
-	found bool
-
-	nesting []byte // { or [ for each open object or array
-	matched int    // number of open objects that are on the path
-	onPath  bool   // the last key is on the path, too
+	nesting []container
+	next    *field // field for the value after the last key; nil: no path leads there
 	state   state
-	text    []byte // of the current key or number
+	text    []byte // the current key or number
 	escaped bool   // the last byte of a string was a backslash
-	broken  bool   // the document is no JSON
+	broken  bool   // the document is not JSON
 
 	line []byte // the beginning of the current line of an event stream, up to the length of its field name
 }
@@ -50,18 +75,46 @@ const (
 	afterValue
 )
 
-// New returns a meter for a path such as "usage.total_tokens". events is true for event streams.
-func New(path string, events bool) *Meter {
-	return &Meter{path: strings.Split(path, "."), events: events}
+// IsValid reports whether text is an expression. It has no empty keys, and no spaces around them.
+func IsValid(text string) bool {
+	keys := strings.Split(strings.NewReplacer("|", ".", "+", ".").Replace(text), ".")
+	return !slices.ContainsFunc(keys, func(key string) bool { return key == "" || key != strings.TrimSpace(key) })
 }
 
-// Value returns the number, rounded up. ok is false if there is none, or if it is below zero.
+// New returns a meter for an expression. events is true for event streams.
+func New(expression string, events bool) *Meter {
+	m := &Meter{events: events}
+	for alternative := range strings.SplitSeq(expression, "|") {
+		var sum []*field
+		for path := range strings.SplitSeq(alternative, "+") {
+			f := &m.root
+			for key := range strings.SplitSeq(path, ".") {
+				if f.children == nil {
+					f.children = map[string]*field{}
+				}
+				f.children[key] = cmp.Or(f.children[key], &field{})
+				f = f.children[key]
+			}
+			sum = append(sum, f)
+		}
+		m.sums = append(m.sums, sum)
+	}
+	return m
+}
+
+// Value returns the result, rounded up. In a sum, a missing number is 0. ok is false if all numbers are missing.
+// Numbers below zero count as missing.
 func (m *Meter) Value() (n int, ok bool) {
 	m.endNumber()
-	if !m.found || m.value < 0 {
-		return 0, false
+	largest := 0.0
+	for _, sum := range m.sums {
+		total := 0.0
+		for _, f := range sum {
+			total, ok = total+f.value, ok || f.found
+		}
+		largest = max(largest, total)
 	}
-	return int(min(math.Ceil(m.value), math.MaxInt32*1024)), true
+	return int(min(math.Ceil(largest), math.MaxInt32*1024)), ok
 }
 
 // Write reads the next part of the response. It never fails.
@@ -93,7 +146,7 @@ func (m *Meter) readEvent(c byte) {
 }
 
 func (m *Meter) reset() {
-	m.nesting, m.matched, m.state, m.broken = m.nesting[:0], 0, beforeValue, false
+	m.nesting, m.next, m.state, m.broken = m.nesting[:0], nil, beforeValue, false
 }
 
 // read reads a byte of a document.
@@ -164,7 +217,7 @@ func (m *Meter) readString(c byte) {
 		m.state = afterValue
 		return
 	case c == '"':
-		m.state, m.onPath = afterKey, m.matched == len(m.nesting) && m.isNextKey()
+		m.state, m.next = afterKey, m.findKey()
 		return
 	}
 	if m.state == inKey {
@@ -178,16 +231,16 @@ func (m *Meter) append(c byte) {
 	}
 }
 
-// open begins an object or array. If its key is the next one of the path, the path continues in it.
+// open begins an object or array. Paths begin in a document, and lead only through objects.
 func (m *Meter) open(c byte) {
 	if len(m.nesting) >= maxDepth {
 		m.broken = true
 		return
 	}
-	if c == '{' && m.matched == len(m.nesting) && (len(m.nesting) == 0 || m.onPath) {
-		m.matched++
+	if len(m.nesting) == 0 || len(m.nesting) == 1 && m.top() == '[' {
+		m.next = &m.root
 	}
-	m.nesting = append(m.nesting, c)
+	m.nesting, m.next = append(m.nesting, container{c, m.next}), nil
 	m.state = beforeValue
 	if c == '{' {
 		m.state = beforeKey
@@ -195,8 +248,7 @@ func (m *Meter) open(c byte) {
 }
 
 func (m *Meter) close() {
-	m.nesting = m.nesting[:len(m.nesting)-1]
-	m.matched = min(m.matched, len(m.nesting))
+	m.nesting, m.next = m.nesting[:len(m.nesting)-1], nil
 	m.state = afterValue
 }
 
@@ -204,34 +256,33 @@ func (m *Meter) top() byte {
 	if len(m.nesting) == 0 {
 		return 0
 	}
-	return m.nesting[len(m.nesting)-1]
+	return m.nesting[len(m.nesting)-1].kind
 }
 
-// isNextKey reports whether the last key is the one that the path has at this depth.
-func (m *Meter) isNextKey() bool {
-	if len(m.nesting) > len(m.path) {
-		return false
+// findKey returns the field for the last key, or nil.
+func (m *Meter) findKey() *field {
+	object := m.nesting[len(m.nesting)-1].field
+	if object == nil {
+		return nil
 	}
-	want := m.path[len(m.nesting)-1]
 	if !slices.Contains(m.text, '\\') {
-		return string(m.text) == want
+		return object.children[string(m.text)]
 	}
 	var key string
-	err := json.Unmarshal([]byte(`"`+string(m.text)+`"`), &key)
-	return err == nil && key == want
+	_ = json.Unmarshal([]byte(`"`+string(m.text)+`"`), &key) // no path has an empty key
+	return object.children[key]
 }
 
-// endNumber compares a number with the largest one so far, if it is at the path.
+// endNumber compares a number with the largest one so far, if it is at a path.
 func (m *Meter) endNumber() {
 	if m.state != inNumber {
 		return
 	}
 	m.state = afterValue
-	if !m.onPath || m.matched != len(m.nesting) || len(m.nesting) != len(m.path) {
+	if m.next == nil {
 		return
 	}
-	n, err := strconv.ParseFloat(string(m.text), 64)
-	if err == nil && (!m.found || n > m.value) {
-		m.value, m.found = n, true
+	if n, err := strconv.ParseFloat(string(m.text), 64); err == nil && n >= m.next.value {
+		m.next.value, m.next.found = n, true
 	}
 }

@@ -7,23 +7,28 @@ import (
 	"math/rand/v2"
 	"strings"
 	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 func TestMeter(t *testing.T) {
 	t.Parallel()
 	f := func(path, body string, want int, found bool) {
 		t.Helper()
-		for _, size := range []int{1, 3, len(body) + 1} {
-			m := New(path, strings.HasPrefix(body, "data:") || strings.HasPrefix(body, "event:"))
-			for rest := body; rest != ""; {
-				n := min(size, len(rest))
-				_, _ = m.Write([]byte(rest[:n]))
-				rest = rest[n:]
+		t.Run(testutil.CaseName(path, body), func(t *testing.T) {
+			t.Helper()
+			for _, size := range []int{1, 3, len(body) + 1} {
+				m := New(path, strings.HasPrefix(body, "data:") || strings.HasPrefix(body, "event:"))
+				for rest := body; rest != ""; {
+					n := min(size, len(rest))
+					_, _ = m.Write([]byte(rest[:n]))
+					rest = rest[n:]
+				}
+				if got, ok := m.Value(); got != want || ok != found {
+					t.Errorf("%s in %s, %d bytes at a time: got %d, %v; want %d, %v", path, body, size, got, ok, want, found)
+				}
 			}
-			if got, ok := m.Value(); got != want || ok != found {
-				t.Errorf("%s in %s, %d bytes at a time: got %d, %v; want %d, %v", path, body, size, got, ok, want, found)
-			}
-		}
+		})
 	}
 	f("usage.total_tokens", `{"id":"x","usage":{"prompt_tokens":3,"total_tokens":42}}`, 42, true)
 	f("usage.total_tokens", " {\n \"usage\" : { \"total_tokens\" : 42 } } ", 42, true)
@@ -32,15 +37,15 @@ func TestMeter(t *testing.T) {
 	f("total", `{"total":1e3}`, 1000, true)
 	f("total", `{"\u0074otal":5}`, 5, true)
 
-	// Only the exact place in the document counts, never what a model has written.
+	// Only the exact path in the document counts, never what a model has written.
 	f("usage.total", `{"text":"\"usage\":{\"total\":1}","usage":{"total":9}}`, 9, true)
 	f("usage.total", `{"text":"{\"usage\":{\"total\":1}}"}`, 0, false)
 	f("usage.total", `{"choices":[{"usage":{"total":1}}],"arguments":{"usage":{"total":2}}}`, 0, false)
 	f("usage.total", `{"usage":[{"total":1}],"total":3}`, 0, false)
-	f("usage.total", `[{"usage":{"total":1}}]`, 0, false)
+	f("usage.total", `[[{"usage":{"total":1}}],{"a":[{"usage":{"total":1}}]}]`, 0, false)
 	f("total", `{"a":[1,2,3],"b":{"total":4}}`, 0, false)
 
-	// A value that is no number is no cost.
+	// Non-numeric values are ignored.
 	f("total", `{"total":"7"}`, 0, false)
 	f("total", `{"total":null}`, 0, false)
 	f("total", `{"total":-7}`, 0, false)
@@ -55,9 +60,19 @@ func TestMeter(t *testing.T) {
 	f("usage.total", "event: a\r\ndata:{\"usage\":{\"total\":12}}\r\n\r\ndata: {\"usage\":{\"total\":3}}\r\n", 12, true)
 	f("usage.total", "data: {\"text\":\"data: {\\\"usage\\\":{\\\"total\\\":99}}\"}\n\n: {\"usage\":{\"total\":98}}\n", 0, false)
 	f("usage.total", "data: {\"usage\":{\"total\":12", 12, true) // the connection broke
+	f("usage.total", `[{"usage":{"total":1}}, {"usage":{"total":12}},99]`, 12, true)
+
+	// Sums and alternatives.
+	f("u.in+u.out", `{"u":{"in":40,"out":2}}`, 42, true)
+	f("u.in+u.out", `{"u":{"in":null,"out":2}}`, 2, true)
+	f("u.in+u.out", `{"u":{"in":-40,"out":2}}`, 2, true)
+	f("u.in+u.out", `{"u":{"in":40,"out":1}} {"u":{"out":2}}`, 42, true)
+	f("a|b.c", `{"b":{"c":5}}`, 5, true)
+	f("a|b+c|d", `{"a":1,"b":2,"c":3,"d":4}`, 5, true)
+	f("a|b+c", `{"d":4}`, 0, false)
 }
 
-// Random documents have the same number as encoding/json finds.
+// In random documents, the meter finds the same number as encoding/json.
 func TestMeterMatchesEncodingJSON(t *testing.T) {
 	t.Parallel()
 	rng := rand.New(rand.NewPCG(1, 2))
@@ -92,6 +107,9 @@ func TestMeterMatchesEncodingJSON(t *testing.T) {
 		for _, key := range path {
 			object, _ := want.(map[string]any)
 			want = object[key]
+		}
+		if _, isStream := document.([]any); isStream {
+			continue
 		}
 		n, isNumber := want.(int)
 		m := New(strings.Join(path, "."), false)

@@ -17,8 +17,8 @@ import (
 
 var errEncodedBody = problem.EncodedBody.Because("a middleware reads the body, and the request has a Content-Encoding")
 
-// clientBody is a large or encoded request body as middleware sees it. It is only read if a middleware asks for it, and then
-// completely, so that it can be forwarded unchanged.
+// clientBody is a large or encoded request body as middleware sees it. It is only read if a middleware asks for it, and
+// then completely, so that it can be forwarded unchanged.
 type clientBody struct {
 	call   *Call
 	data   []byte
@@ -40,8 +40,8 @@ func (b *clientBody) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// WriteTo implements [io.WriterTo], which c.Body uses. It begins at the start, also if a middleware has read a part before. Otherwise, a
-// signature could cover only the rest.
+// WriteTo implements [io.WriterTo], which c.Body uses. It begins at the start, even if a middleware has read a part
+// before. Otherwise, a signature could cover only the rest.
 func (b *clientBody) WriteTo(w io.Writer) (int64, error) {
 	if err := b.readOnce(); err != nil {
 		return 0, err
@@ -72,7 +72,8 @@ func (b *clientBody) readAll() (err error) {
 
 // readError returns why the middleware has seen something other than the body, or nil.
 func (b *clientBody) readError() error {
-	// For an encoding that it does not know, c.Body reads nothing. It sets one of these statuses, and returns the text of an error.
+	// For an encoding that it does not know, c.Body reads nothing. It sets one of these statuses, and returns the text
+	// of an error.
 	status := b.call.ctx.Response.StatusCode()
 	if (status == fasthttp.StatusUnsupportedMediaType || status == fasthttp.StatusNotImplemented) && isEncoded(&b.call.ctx.Request.Header) {
 		return errEncodedBody
@@ -85,8 +86,11 @@ func isEncoded(h *fasthttp.RequestHeader) bool {
 	return len(lines) > 1 || len(lines) == 1 && len(lines[0]) > 0 && !bytes.EqualFold(lines[0], []byte("identity"))
 }
 
-// upstreamBody is a streamed response as middleware sees it. What it reads stays in memory, so that is limited. The rest flows to the
-// client.
+// errIncompleteResponse hides the cause from handlers, because some store the text and send it to later clients.
+var errIncompleteResponse = errors.New("the gateway could not read the whole response")
+
+// upstreamBody is a streamed response as middleware sees it. What it reads stays in memory, so that is limited. The
+// rest flows to the client.
 type upstreamBody struct {
 	mu      sync.Mutex // held while the upstream sends
 	source  io.ReadCloser
@@ -103,7 +107,8 @@ func (b *upstreamBody) Read(p []byte) (int, error) {
 	}
 	n, err := b.source.Read(p)
 	if b.reserve != nil && b.err == nil {
-		// After an error, fasthttp makes its text the body. The client must not get that with the status of the upstream.
+		// After an error, fasthttp makes its text the body. The client must not get that with the status of
+		// the upstream.
 		switch {
 		case err == nil, errors.Is(err, io.EOF):
 			b.err = b.reserve(n)
@@ -114,7 +119,7 @@ func (b *upstreamBody) Read(p []byte) (int, error) {
 		}
 	}
 	if b.err != nil {
-		return 0, b.err
+		return 0, errIncompleteResponse
 	}
 	return n, err
 }
@@ -139,8 +144,8 @@ func (b *upstreamBody) flow() io.ReadCloser {
 	return b.source
 }
 
-// handlerStream is a response body that a middleware has set. It is read and closed after the handler has returned, where a
-// panic would end the process.
+// handlerStream is a response body that a middleware has set. It is read and closed after the handler has returned,
+// where a panic would end the process.
 type handlerStream struct {
 	call   *Call
 	source io.Reader

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"net"
 	"net/netip"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -19,6 +18,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/panics"
 	"github.com/go-api-gateway-pro/gateway/node/httpserver"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
+	"github.com/go-api-gateway-pro/gateway/proxy/router"
 	"github.com/go-api-gateway-pro/gateway/telemetry"
 )
 
@@ -29,8 +29,10 @@ type Request struct {
 	HTTP            *fasthttp.RequestCtx // a small body is complete, a large one is a stream
 	Context         context.Context
 	Cancel          context.CancelFunc // ends Context; it can be called after the request has ended
-	Timeout         time.Duration      // of the middleware and the upstream together
+	Timeout         time.Duration      // for the middleware and the upstream together
 	ID              string
+	RouteName       string
+	Params          router.Params
 	Span            telemetry.Span
 	Principal       auth.Principal
 	IdentityHeaders []string // the gateway sets these, so the client's are hidden
@@ -44,8 +46,8 @@ type Gateway interface {
 	ReadBody(isForm bool) ([]byte, error)
 	// StopBody interrupts a read of the request body. It is called while other methods run.
 	StopBody()
-	// ReserveMemory accounts for bytes of the response that a handler reads.
-	ReserveMemory(bytes int) error
+	// ReserveResponse accounts for bytes of the response that a handler reads.
+	ReserveResponse(bytes int) error
 	// Next runs the steps after the middleware. Only the deadline of ctx counts: a handler cancels its context when
 	// it returns, but the response may be a stream.
 	Next(ctx context.Context, h *Handoff) error
@@ -54,7 +56,7 @@ type Gateway interface {
 // Handoff is a request that has passed the middleware. Its header and body in [Request.HTTP] have been updated.
 type Handoff struct {
 	Identity *Identity // nil: no middleware has named a user
-	// Changes describes the request headers that middleware has added, changed or removed. It belongs into the cache key.
+	// Changes describes the request headers that middleware has added, changed or removed. It belongs in the cache key.
 	Changes string
 	// Deadline is the end of [Request.Timeout]. Next postpones it by the time in queues.
 	Deadline time.Time
@@ -67,18 +69,20 @@ type Handoff struct {
 // Middleware ends with its request. But a handler can keep its fiber.Ctx, as Fiber's sse and timeout do. So it gets a
 // RequestCtx that is never used again, and reaches the gateway only through [Call.whileRunning].
 type Call struct {
-	// AuthFailure is 401 or 403 if a middleware has rejected the request with this status before it was forwarded, else 0.
+	// AuthFailure is 401 or 403 if a middleware has rejected the request with this status before it was
+	// forwarded, else 0.
 	AuthFailure int
 
 	registry  *Registry
 	req       Request
 	ctx       *fasthttp.RequestCtx // request and response as the middleware sees them
+	uri       fasthttp.URI         // before the middleware
 	timeLimit *timeLimit
 
 	requestBody  clientBody
 	response     fasthttp.Response // see [Handoff.Response]
 	responseBody upstreamBody
-	headers      []field // of the response, set before c.Next
+	headers      []field // response headers set before c.Next
 
 	mu       sync.Mutex
 	progress progress
@@ -138,12 +142,8 @@ func (call *Call) copyRequest() {
 
 	from, to := &req.HTTP.Request, &call.ctx.Request
 	req.writeHeader(&to.Header)
-	var uri fasthttp.URI // set in parts, because fasthttp would find another host in //a//b?://
-	uri.SetScheme(req.Client.Scheme)
-	uri.SetHost(req.Client.Authority())
-	uri.SetPath(req.Path)
-	uri.SetQueryString(strings.TrimPrefix(req.Query, "?"))
-	to.SetURI(&uri)
+	req.writeURI(&call.uri)
+	to.SetURI(&call.uri)
 
 	call.requestBody.call = call
 	if !from.IsBodyStream() {
@@ -192,8 +192,8 @@ func (call *Call) catchPanic(f func() error) error {
 	return panics.Catch(&call.registry.Log, call.req.ID, f)
 }
 
-// next is what c.Next of the last middleware calls. ctx is its c.Context.
-func (call *Call) next(ctx context.Context) error {
+// next is what c.Next of the last middleware calls.
+func (call *Call) next(c fiber.Ctx) error {
 	return call.whileRunning(func() error {
 		if call.progress != notForwarded {
 			return errors.New("c.Next was called a second time")
@@ -201,7 +201,7 @@ func (call *Call) next(ctx context.Context) error {
 		call.progress = forwardFailed
 		start := call.registry.Now()
 		defer func() { call.inner.Store(int64(call.registry.Now().Sub(start))) }()
-		if err := call.forward(ctx); err != nil {
+		if err := call.forward(c); err != nil {
 			return &gatewayError{err, call.registry.ProblemOf(err)}
 		}
 		call.progress = forwarded
@@ -211,7 +211,10 @@ func (call *Call) next(ctx context.Context) error {
 }
 
 // forward hands the request back to the gateway, with what the middleware has changed.
-func (call *Call) forward(ctx context.Context) error {
+func (call *Call) forward(c fiber.Ctx) error {
+	if err := call.checkTarget(c); err != nil {
+		return err
+	}
 	if call.timeLimit.isUp.Load() {
 		return problem.UpstreamTimeout.Because("timed out before the request was forwarded, timeout_ms is %d and counts the time of the middleware",
 			call.req.Timeout.Milliseconds())
@@ -238,7 +241,7 @@ func (call *Call) forward(ctx context.Context) error {
 	}
 	defer resume()
 	call.response.Header.SetNoDefaultContentType(true)
-	err := call.req.Gateway.Next(ctx, handoff)
+	err := call.req.Gateway.Next(c.Context(), handoff)
 	call.timeLimit.deadline = handoff.Deadline
 	return err
 }
@@ -266,7 +269,7 @@ func (call *Call) applyChanges() error {
 		to.SetBodyRaw(from.Body())
 		size = len(from.Body())
 	case stream != &call.requestBody:
-		return errors.New("a middleware has replaced the request body by a stream; it must use SetBody")
+		return errors.New("a middleware replaced the request body with a stream; it must use SetBody")
 	case call.requestBody.isRead: // as a form, which Fiber would write differently
 		to.SetBodyRaw(call.requestBody.data)
 		size = len(call.requestBody.data)

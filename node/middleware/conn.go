@@ -8,8 +8,8 @@ import (
 
 var errNoConn = errors.New("middleware cannot use the connection of the client")
 
-// clientConn is the connection of the client as middleware sees it: its addresses. Whatever it wrote to the connection, for
-// example with c.SendEarlyHints, could end up in another response.
+// clientConn is the connection of the client as middleware sees it: its addresses. Whatever it wrote to the connection,
+// for example with c.SendEarlyHints, could end up in another response.
 type clientConn struct{ net.Conn }
 
 func (clientConn) Read([]byte) (int, error)  { return 0, errNoConn }

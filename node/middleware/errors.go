@@ -9,7 +9,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
-// Error is an error that a middleware has returned. Clients see the message of a [*fiber.Error], and nothing of others.
+// Error is an error that a middleware has returned. Clients see the message of a [*fiber.Error], but no
+// other error text.
 type Error struct {
 	name string
 	err  error

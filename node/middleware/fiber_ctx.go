@@ -2,12 +2,13 @@ package middleware
 
 import (
 	"bufio"
+	"cmp"
 
 	"github.com/gofiber/fiber/v3"
 )
 
-// fiberCtx is Fiber's context with a recover for the one goroutine that it starts. The methods that return a context must return this
-// one, as in c.Status(200).SendStreamWriter(f).
+// fiberCtx is Fiber's context with the parameters of the gateway's route, and a recover for the one goroutine that
+// Fiber starts. The methods that return a context must return this one, as in c.Status(200).SendStreamWriter(f).
 type fiberCtx struct{ *fiber.DefaultCtx }
 
 // Status implements [fiber.Ctx].
@@ -22,6 +23,15 @@ func (c *fiberCtx) Type(extension string, charset ...string) fiber.Ctx {
 	return c
 }
 
+// Params implements [fiber.Ctx].
+func (c *fiberCtx) Params(name string, defaultValue ...string) string {
+	req := &callOf(c).req
+	return cmp.Or(req.Params(req.Path, name), cmp.Or(defaultValue...))
+}
+
+// Req implements [fiber.Ctx].
+func (c *fiberCtx) Req() fiber.Req { return fiberReq{c.DefaultCtx.Req(), c} }
+
 // Res implements [fiber.Ctx].
 func (c *fiberCtx) Res() fiber.Res { return fiberRes{c.DefaultCtx.Res(), c} }
 
@@ -33,7 +43,18 @@ func (c *fiberCtx) SendStreamWriter(write func(*bufio.Writer)) error {
 	})
 }
 
-// fiberRes leads the same methods back to the context.
+// fiberReq delegates Params back to the context.
+type fiberReq struct {
+	fiber.Req
+	ctx *fiberCtx
+}
+
+// Params implements [fiber.Req].
+func (r fiberReq) Params(name string, defaultValue ...string) string {
+	return r.ctx.Params(name, defaultValue...)
+}
+
+// fiberRes delegates the overridden response methods back to the context.
 type fiberRes struct {
 	fiber.Res
 	ctx *fiberCtx

@@ -29,7 +29,8 @@ func (req *Request) writeHeader(h *fasthttp.RequestHeader) {
 	}
 }
 
-// parseAllCookies adds the cookies that fasthttp's parser drops, such as JSON. Otherwise, a middleware could neither see nor delete them.
+// parseAllCookies adds the cookies that fasthttp's parser drops, such as JSON. Otherwise, a middleware could neither
+// see nor delete them.
 func parseAllCookies(h *fasthttp.RequestHeader) {
 	for pair := range bytes.SplitSeq(bytes.Clone(header.Cookies(h)), []byte(";")) {
 		name, value, _ := bytes.Cut(pair, []byte("="))
@@ -39,8 +40,8 @@ func parseAllCookies(h *fasthttp.RequestHeader) {
 	}
 }
 
-// cookiesToForward returns the cookies as the client has sent them, unless a middleware has changed them. fasthttp would write
-// them differently, for example without quotes.
+// cookiesToForward returns the cookies as the client has sent them, unless a middleware has changed them. fasthttp
+// would write them differently, for example without quotes.
 func cookiesToForward(original, afterMiddleware *fasthttp.RequestHeader) []byte {
 	sent, now := bytes.Clone(header.Cookies(original)), header.Cookies(afterMiddleware)
 	if len(sent) == 0 || bytes.Equal(sent, now) {
@@ -55,8 +56,9 @@ func cookiesToForward(original, afterMiddleware *fasthttp.RequestHeader) []byte 
 	return now
 }
 
-// changedFields returns the request headers that were added, changed or removed, each with all its values. Comparing single
-// lines would let a client pass off one of its own as the change of a middleware, see TestCacheKeyHasChangesOfMiddleware.
+// changedFields returns the request headers that were added, changed or removed, each with all its values. Comparing
+// single lines would let a client pass off one of its own as the change of a middleware, see
+// TestCacheKeyHasChangesOfMiddleware.
 func changedFields(original, afterMiddleware *fasthttp.RequestHeader) string {
 	before, after := linesByName(original), linesByName(afterMiddleware)
 	var changed []string
@@ -88,8 +90,8 @@ func linesByName(h *fasthttp.RequestHeader) map[string][]byte {
 // field is a line of a header.
 type field struct{ name, value string }
 
-// keptHeaders returns the headers that middleware has set. They are also in errors, and in the response of the upstream. Headers that
-// describe the body are left out.
+// keptHeaders returns the headers that middleware has set. They are also in errors, and in the response of the
+// upstream. Headers that describe the body are left out.
 func keptHeaders(h *fasthttp.ResponseHeader) []field {
 	var kept []field
 	for name, value := range h.All() {
@@ -114,7 +116,8 @@ func setHeaders(h *fasthttp.ResponseHeader, own []field) {
 	}
 }
 
-// SetErrorHeaders adds the headers of middleware to an error. They do not replace headers of the gateway such as Cache-Control.
+// SetErrorHeaders adds the headers of middleware to an error. They do not replace headers of the gateway such as
+// Cache-Control.
 func (call *Call) SetErrorHeaders(h *fasthttp.ResponseHeader) {
 	setHeaders(h, slices.DeleteFunc(call.headers, func(own field) bool {
 		canReplace := isListHeader(own.name) || own.name == "Www-Authenticate"

@@ -1,8 +1,8 @@
-// Package middleware runs the Fiber handlers that people compile into their gateway. It is the only package of the data
+// Package middleware runs the Fiber handlers that users compile into their gateway. It is the only package of the data
 // path that knows Fiber.
 //
-// [Chain.Run] gives the handlers a copy of the request. When the last one calls c.Next, their changes to the headers, the
-// body and the user are applied to the real request, and [Gateway.Next] takes it through the remaining steps. The
+// [Chain.Run] gives the handlers a copy of the request. When the last one calls c.Next, their changes to the headers,
+// the body and the user are applied to the real request, and [Gateway.Next] takes it through the remaining steps. The
 // handlers then see the response, and what they leave behind goes to the client.
 //
 // Bodies are read lazily: one that no handler asks for is streamed as on any other route. The price of the copy is an
@@ -11,8 +11,6 @@ package middleware
 
 import (
 	"errors"
-	"maps"
-	"slices"
 	"strings"
 	"time"
 
@@ -24,14 +22,6 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/metric"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
-
-// Handlers are the middleware that people have compiled into their gateway, by the names that routes use.
-type Handlers map[string]fiber.Handler
-
-// Names returns the names in alphabetical order. It skips nil handlers.
-func (m Handlers) Names() []string {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(m)), func(name string) bool { return m[name] == nil })
-}
 
 // Options configure a [Registry].
 type Options struct {
@@ -53,11 +43,14 @@ type Registry struct {
 // NewRegistry returns a Registry and registers its metrics.
 func NewRegistry(o Options) *Registry {
 	return &Registry{o, metric.HistogramVec(o.Registerer, "gateway_middleware_duration_seconds",
-		"Time that a middleware took, without those after it and the upstream.", []float64{.0001, .001, .01, .1, 1, 10}, "middleware")}
+		"Time spent in a middleware, excluding later middleware and the upstream.", []float64{.0001, .001, .01, .1, 1, 10}, "middleware")}
 }
 
 // Chain runs the middleware of a route, one after the other. It is safe for concurrent use.
 type Chain struct {
+	Names    []string
+	Settings []any // for each name, see [Handlers.NewSettings]
+
 	registry *Registry
 	handler  fasthttp.RequestHandler
 }
@@ -66,8 +59,8 @@ type Chain struct {
 const methods = "GET HEAD POST PUT PATCH DELETE OPTIONS TRACE CONNECT QUERY COPY MOVE LOCK UNLOCK MKCOL PROPFIND PROPPATCH " +
 	"SEARCH REPORT MKCALENDAR ACL BIND UNBIND REBIND LINK UNLINK ORDERPATCH VERSION-CONTROL CHECKIN CHECKOUT UNCHECKOUT MERGE PURGE"
 
-// Chain returns the chain of these handlers, which must all exist.
-func (r *Registry) Chain(names []string) *Chain {
+// Chain returns the chain of these handlers, which must all exist, with their decoded settings.
+func (r *Registry) Chain(names []string, settings []any) *Chain {
 	newCtx := func(app *fiber.App) fiber.CustomCtx { return &fiberCtx{DefaultCtx: fiber.NewDefaultCtx(app)} }
 	app := fiber.NewWithCustomCtx(newCtx, fiber.Config{
 		CaseSensitive: true, StrictRouting: true, RequestMethods: strings.Fields(methods),
@@ -80,12 +73,12 @@ func (r *Registry) Chain(names []string) *Chain {
 		c.SetContext(callOf(c).req.Context)
 		return c.Next()
 	})
-	for _, name := range names {
-		app.Use(r.measure(name, r.Handlers[name]))
+	for i, name := range names {
+		app.Use(r.measure(name, r.Handlers.bind(name, settings[i])))
 	}
-	next := func(c fiber.Ctx) error { return callOf(c).next(c.Context()) }
+	next := func(c fiber.Ctx) error { return callOf(c).next(c) }
 	app.Use(next, next) // the second one returns an error, to a middleware that calls c.Next twice
-	return &Chain{registry: r, handler: app.Handler()}
+	return &Chain{Names: names, Settings: settings, registry: r, handler: app.Handler()}
 }
 
 // measure adds the metrics and the span of a middleware, and finds out which one has ended a request.
@@ -118,10 +111,30 @@ func User(c fiber.Ctx) string {
 	if id, isSet := c.RequestCtx().UserValue(identityKey{}).(*Identity); isSet {
 		return id.User
 	}
-	if call, ok := c.RequestCtx().UserValue(callKey{}).(*Call); ok { // a test can run a handler without a gateway
-		return call.req.Principal.User
+	return requestOf(c).Principal.User
+}
+
+// Claims returns a copy of the claims of the user, or nil.
+func Claims(c fiber.Ctx) map[string]any {
+	if id, isSet := c.RequestCtx().UserValue(identityKey{}).(*Identity); isSet {
+		claims := map[string]any{"sub": id.User}
+		for name, value := range id.Claims {
+			claims[name] = value
+		}
+		return claims
 	}
-	return ""
+	return requestOf(c).Principal.Claims()
+}
+
+// RouteName returns the name of the route in logs and metrics.
+func RouteName(c fiber.Ctx) string { return requestOf(c).RouteName }
+
+// requestOf returns an empty request if a test runs a handler without a gateway.
+func requestOf(c fiber.Ctx) *Request {
+	if call, ok := c.RequestCtx().UserValue(callKey{}).(*Call); ok {
+		return &call.req
+	}
+	return &Request{}
 }
 
 // SetUser names the user who sends the request. The claims are treated like a token's claims.

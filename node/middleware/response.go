@@ -16,7 +16,7 @@ func (call *Call) showResponse() {
 	copyHead(from, to)
 	if from.IsBodyStream() {
 		body := &call.responseBody
-		body.reserve, body.source = call.req.Gateway.ReserveMemory, from.BodyStream().(io.ReadCloser)
+		body.reserve, body.source = call.req.Gateway.ReserveResponse, from.BodyStream().(io.ReadCloser)
 		to.SetBodyStream(body, max(from.Header.ContentLength(), -1))
 	} else if call.req.HasCache {
 		to.SetBody(from.Body()) // a copy, because others get the stored response too
@@ -26,7 +26,7 @@ func (call *Call) showResponse() {
 	setHeaders(&to.Header, call.headers)
 }
 
-var errAbandoned = problem.UpstreamTimeout.Because("a middleware has given up on a handler that still runs; use timeout_ms instead of Fiber's timeout")
+var errAbandoned = problem.UpstreamTimeout.Because("a middleware abandoned a handler that is still running; use timeout_ms instead of Fiber's timeout")
 
 // respond makes the result of the middleware the response.
 func (call *Call) respond() error {
@@ -60,7 +60,8 @@ func (call *Call) respond() error {
 // result returns the error with which the chain has ended. It also sets AuthFailure.
 func (call *Call) result() error {
 	ctx, failure := call.req.Context, cmp.Or(call.failure.Load(), &Error{err: call.err})
-	err := cmp.Or(call.requestBody.err, call.responseBody.err, call.err) // the middleware may have seen an incomplete body
+	// The middleware may have seen an incomplete body.
+	err := cmp.Or(call.requestBody.err, call.responseBody.err, call.err)
 	_, isOfGateway := errors.AsType[*gatewayError](err)
 	isCancelled := ctx.Err() != nil && errors.Is(err, ctx.Err())
 	switch {

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// timeLimit is the time that the middleware and the upstream have together. Unlike the deadline of a context, it
-// stands still during an upload, and does not apply to a streamed response.
+// timeLimit is the time that the middleware and the upstream have together. Unlike the deadline of a context, it is
+// paused during an upload, and does not apply to a streamed response.
 type timeLimit struct {
 	deadline time.Time
 	timer    *time.Timer

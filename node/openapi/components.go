@@ -69,7 +69,7 @@ func (e errorResponse) response(limited bool) response {
 	}}
 }
 
-// headerRefs refers to the headers of a response: X-Request-ID, some more, and those that describe the rate limit of the client.
+// headerRefs refers to the headers of a response: X-Request-ID, the given extra headers, and the rate limit headers.
 func headerRefs(limited bool, more ...string) map[string]any {
 	names := append(more, "X-Request-ID")
 	if limited {
@@ -82,17 +82,30 @@ func headerRefs(limited bool, more ...string) map[string]any {
 	return refs
 }
 
-// newComponents returns the parts that many operations refer to. Describing them once keeps the document small.
-func newComponents() components {
-	c := components{
-		SecuritySchemes: map[string]map[string]string{
-			"bearer": {"type": "http", "scheme": "bearer", "bearerFormat": "JWT"},
-			"apiKey": {"type": "apiKey", "in": "header", "name": auth.APIKeyHeader},
-		},
-		Schemas:   map[string]any{"Problem": problemSchema()},
-		Headers:   headerComponents(),
-		Responses: map[string]response{},
+// keySchemes returns the security schemes for API keys. Of several headers, clients only need the first.
+func keySchemes(c auth.KeyAuth) map[string]map[string]string {
+	schemes := map[string]map[string]string{}
+	if len(c.Headers) > 0 {
+		schemes["apiKey"] = map[string]string{"type": "apiKey", "in": "header", "name": c.Headers[0]}
 	}
+	if c.Query != "" {
+		schemes["apiKeyInQuery"] = map[string]string{"type": "apiKey", "in": "query", "name": c.Query}
+	}
+	if c.Basic {
+		schemes["basic"] = map[string]string{"type": "http", "scheme": "basic"}
+	}
+	return schemes
+}
+
+// newComponents returns the parts that many operations refer to. Describing them once keeps the document small.
+func newComponents(keyAuth auth.KeyAuth) components {
+	c := components{
+		SecuritySchemes: keySchemes(keyAuth),
+		Schemas:         map[string]any{"Problem": problemSchema()},
+		Headers:         headerComponents(),
+		Responses:       map[string]response{},
+	}
+	c.SecuritySchemes["bearer"] = map[string]string{"type": "http", "scheme": "bearer", "bearerFormat": "JWT"}
 	for _, limited := range []bool{false, true} {
 		for _, e := range errorResponses() {
 			c.Responses[responseName(e.status, limited)] = e.response(limited)
@@ -124,9 +137,9 @@ func problemSchema() map[string]any {
 		"required": []string{"type", "title", "status", "code", "request_id"},
 		"properties": map[string]any{
 			"type":       text("always about:blank"),
-			"title":      text("for people; may change"),
+			"title":      text("human-readable; may change"),
 			"status":     map[string]any{"type": "integer", "minimum": 400, "maximum": 599},
-			"code":       text("for programs; never changes"),
+			"code":       text("machine-readable; never changes"),
 			"request_id": text("identifies the request in logs and traces"),
 		},
 	}

@@ -1,13 +1,14 @@
 // Package openapi describes the configured routes as an OpenAPI 3.0 document.
 //
-// It covers what the gateway knows: paths, methods, authentication, rate limits and its own errors. It does not know the
-// bodies of upstream services.
+// It covers what the gateway knows: paths, methods, authentication, rate limits and its own errors. Only upstreams know
+// their operations and bodies: [Upstream] translates their documents for the clients of a route.
 package openapi
 
 import (
 	"cmp"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -81,7 +82,7 @@ func Document(cfg *config.Config, version string) ([]byte, error) {
 		},
 		Servers:    []server{{URL: "/"}},
 		Paths:      map[string]map[string]operation{},
-		Components: newComponents(),
+		Components: newComponents(cfg.APIKeyAuth),
 	}
 	paths := newPathsBuilder(doc.Paths)
 	for _, path := range cfg.Server.Builtin.DataPaths() {
@@ -95,6 +96,40 @@ func Document(cfg *config.Config, version string) ([]byte, error) {
 		return nil, fmt.Errorf("cannot encode the OpenAPI document: %w", err)
 	}
 	return out, nil
+}
+
+// Overview returns a human-oriented document for routes with the same hosts. Unlike [Document], it does not spell out
+// all that a route matches: each path has the methods that the route names, or else only GET.
+func Overview(cfg *config.Config, routes []*config.Route, title, version string) ([]byte, error) {
+	doc := document{
+		OpenAPI: "3.0.3",
+		Info:    info{Title: title, Version: version, Description: "These routes name no OpenAPI document."},
+		Servers: servers(routes[0].Hosts), Paths: map[string]map[string]operation{},
+		Components: newComponents(cfg.APIKeyAuth),
+	}
+	if doc.Servers == nil {
+		doc.Servers = []server{{URL: "/"}}
+	}
+	entries, err := rankPaths(routes)
+	if err != nil {
+		return nil, err
+	}
+	paths := newPathsBuilder(doc.Paths)
+	for _, e := range entries {
+		if e.rank-hasHost(e.route) == rankWildcardRoot {
+			continue
+		}
+		op, shown := routeOperation(cfg, e.route), methods(e.route)
+		op.Servers = nil
+		if len(e.route.Methods) == 0 {
+			op.Summary, shown = "Accepts other methods too", []string{"get"}
+		}
+		for _, method := range shown {
+			op.RequestBody = body(cfg, e.route, method)
+			paths.add(e.template, method, op)
+		}
+	}
+	return json.Marshal(doc)
 }
 
 // builtin describes a built-in endpoint. Built-in endpoints have no rate limits and no authentication.
@@ -140,7 +175,9 @@ func securityRequirements(cfg *config.Config, r *config.Route) []map[string][]st
 		accepted = append(accepted, map[string][]string{"bearer": {}})
 	}
 	if len(cfg.APIKeys) > 0 || slices.Contains(r.Issuers, auth.APIKeyIssuer) {
-		accepted = append(accepted, map[string][]string{"apiKey": {}})
+		for _, scheme := range slices.Sorted(maps.Keys(keySchemes(cfg.APIKeyAuth))) {
+			accepted = append(accepted, map[string][]string{scheme: {}})
+		}
 	}
 	if r.AuthOptional {
 		accepted = append(accepted, map[string][]string{})
@@ -225,12 +262,9 @@ func body(cfg *config.Config, r *config.Route, method string) *requestBody {
 	}
 }
 
-// describe returns the hosts and rate limits of a route as text.
+// describe returns the rate limits of a route as text.
 func describe(r *config.Route) string {
 	var lines []string
-	if len(r.Hosts) > 0 {
-		lines = append(lines, "On "+strings.Join(r.Hosts, ", ")+":")
-	}
 	for _, l := range r.RateLimits {
 		lines = append(lines, "At most "+l.String()+".")
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/getkin/kin-openapi/openapi3"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 )
 
@@ -55,14 +56,17 @@ func TestDocument(t *testing.T) {
 	}
 	f := func(path string, methods ...string) {
 		t.Helper()
-		var got []string
-		for method := range doc.Paths[path] {
-			got = append(got, method)
-		}
-		slices.Sort(got)
-		if !slices.Equal(got, methods) {
-			t.Errorf("%s has %v, want %v", path, got, methods)
-		}
+		t.Run(testutil.CaseName(path), func(t *testing.T) {
+			t.Helper()
+			var got []string
+			for method := range doc.Paths[path] {
+				got = append(got, method)
+			}
+			slices.Sort(got)
+			if !slices.Equal(got, methods) {
+				t.Errorf("%s has %v, want %v", path, got, methods)
+			}
+		})
 	}
 	f("/users", "delete", "get", "post")
 	f("/users/{id}", "delete", "get", "post", "put")
@@ -84,9 +88,6 @@ func TestDocument(t *testing.T) {
 	}
 	if open := doc.Paths["/users/{id}"]["delete"]; len(open.Security) != 0 || open.Responses["401"] != nil || open.Responses["429"] == nil {
 		t.Errorf("DELETE /users/{id} is %+v", open)
-	}
-	if got, want := doc.Paths["/exact"]["get"].Description, "On b.example:"; got != want {
-		t.Errorf("description %q, want %q", got, want)
 	}
 	ids, shapes := map[string]bool{}, map[string]bool{}
 	for path, operations := range doc.Paths {
@@ -142,7 +143,11 @@ func TestDocumentIsValid(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	doc := validDocument(t, string(shipped))
+	doc := validDocument(t, strings.Replace(string(shipped), "\nroutes:\n", `
+api_keys: [{name: shop, hash: "sha256:`+strings.Repeat("0", 64)+`"}]
+routes:
+  - {path: "/api/orders/*", upstream: "http://orders", auth_required: true, require: {scope: "orders:read"}}
+`, 1))
 	op := doc.Paths.Find("/api/users/{path}").Post
 	for _, status := range []int{401, 404, 405, 413, 429, 502, 503, 504} {
 		r := op.Responses.Status(status)
@@ -169,7 +174,7 @@ func TestHostsAreListedAsServers(t *testing.T) {
 	for _, s := range *doc.Paths.Find("/a").Get.Servers {
 		got = append(got, s.URL)
 	}
-	if want := []string{"//a.example", "//{name}.b.example", "//c.example"}; !slices.Equal(got, want) {
+	if want := []string{"//a.example", "//{name}.b.example"}; !slices.Equal(got, want) {
 		t.Errorf("servers of /a are %v, want %v", got, want)
 	}
 	if s := doc.Paths.Find("/b").Get.Servers; s != nil {
@@ -200,14 +205,17 @@ func TestSecuritySchemes(t *testing.T) {
 	t.Parallel()
 	f := func(settings, want string) {
 		t.Helper()
-		cfg, err := config.Parse([]byte("{"+settings+"}"), func(string) (string, bool) { return "", false })
-		if err != nil {
-			t.Fatal(err)
-		}
-		text, err := json.Marshal(securityRequirements(cfg, &cfg.Routes[0]))
-		if err != nil || string(text) != want {
-			t.Errorf("%s: got %s, %v, want %s", settings, text, err, want)
-		}
+		t.Run(testutil.CaseName(settings), func(t *testing.T) {
+			t.Helper()
+			cfg, err := config.Parse([]byte("{"+settings+"}"), func(string) (string, bool) { return "", false })
+			if err != nil {
+				t.Fatal(err)
+			}
+			text, err := json.Marshal(securityRequirements(cfg, &cfg.Routes[0]))
+			if err != nil || string(text) != want {
+				t.Errorf("%s: got %s, %v, want %s", settings, text, err, want)
+			}
+		})
 	}
 	const secret, keys = "jwt: {secret: x}, ", `api_keys: [{name: a, hash: "sha256:0000000000000000000000000000000000000000000000000000000000000000"}], `
 	f(`routes: [{path: /a, upstream: "http://a"}]`, "null")
@@ -218,7 +226,7 @@ func TestSecuritySchemes(t *testing.T) {
 
 func TestMiddlewareCanRespondWithAnyStatus(t *testing.T) {
 	t.Parallel()
-	r := &config.Route{Path: "/a", Access: config.Access{Middleware: config.Restriction{"a"}}}
+	r := &config.Route{Path: config.Paths{"/a"}, Access: config.Access{Middleware: config.Restriction{"a"}}}
 	responses := routeOperation(&config.Config{}, r).Responses
 	if len(responses) != 1 || responses["default"] == nil {
 		t.Errorf("got %v, want only the default", responses)

@@ -22,36 +22,52 @@ func newPathsBuilder(paths map[string]map[string]operation) *pathsBuilder {
 	return &pathsBuilder{paths: paths, templates: map[string]string{}, ids: map[string]bool{}}
 }
 
-// addRoutes adds the most specific routes first, because they win over wildcards. Routes that only differ in their hosts
-// share an operation. Of these, the route for all hosts comes first.
-func (p *pathsBuilder) addRoutes(cfg *config.Config) error {
-	const (
-		rankExact = 2 * iota // the next odd number is for routes with hosts
-		rankWildcardRoot
-		rankWildcard
-	)
-	type entry struct {
-		route    *config.Route
-		template string
-		rank     int
-	}
-	var entries []entry
-	for i := range cfg.Routes {
-		r := &cfg.Routes[i]
-		if len(r.Headers) > 0 {
+const (
+	rankExact = 2 * iota // the next odd number is for routes with hosts
+	rankWildcardRoot
+	rankWildcard
+)
+
+// entry is one path template of a route.
+type entry struct {
+	route    *config.Route
+	template string
+	rank     int
+}
+
+// rankPaths returns the most specific paths first, because they win over wildcards. Of routes that only differ in their
+// hosts, the route for all hosts comes first.
+func rankPaths(routes []*config.Route) (entries []entry, err error) {
+	for _, r := range routes {
+		if r.IsVariant() {
 			continue // OpenAPI can describe only one of them
 		}
-		t, err := router.ParseTemplate(r.Path)
-		if err != nil {
-			return fmt.Errorf("cannot describe routes[%d]: %w", i, err)
+		for _, path := range r.Path {
+			t, err := router.ParseTemplate(path)
+			if err != nil {
+				return nil, fmt.Errorf("cannot describe the route %s: %w", r.Label(), err)
+			}
+			if !t.CatchAll {
+				entries = append(entries, entry{r, t.Path, rankExact + hasHost(r)})
+				continue
+			}
+			entries = append(entries, entry{r, t.Path, rankWildcardRoot + hasHost(r)},
+				entry{r, wildcardTemplate(t), rankWildcard + hasHost(r)})
 		}
-		if !t.CatchAll {
-			entries = append(entries, entry{r, t.Path, rankExact + hasHost(r)})
-			continue
-		}
-		entries = append(entries, entry{r, t.Path, rankWildcardRoot + hasHost(r)}, entry{r, wildcardTemplate(t), rankWildcard + hasHost(r)})
 	}
 	slices.SortStableFunc(entries, func(a, b entry) int { return a.rank - b.rank })
+	return entries, nil
+}
+
+func (p *pathsBuilder) addRoutes(cfg *config.Config) error {
+	var routes []*config.Route
+	for i := range cfg.Routes {
+		routes = append(routes, &cfg.Routes[i])
+	}
+	entries, err := rankPaths(routes)
+	if err != nil {
+		return err
+	}
 	for _, e := range entries {
 		op := routeOperation(cfg, e.route)
 		for _, method := range methods(e.route) {
@@ -76,7 +92,7 @@ func wildcardTemplate(t router.Template) string {
 
 var parameterName = regexp.MustCompile(`\{(\w+)\}`)
 
-// add adds an operation. If there is one already, it stays, and the hosts of the new one are added to it.
+// add adds an operation, unless there is one already. Routes of different hosts are not merged: their rules differ.
 func (p *pathsBuilder) add(template, method string, op operation) {
 	anonymous := parameterName.ReplaceAllString(template, "{}")
 	if known, ok := p.templates[anonymous]; ok {
@@ -86,14 +102,7 @@ func (p *pathsBuilder) add(template, method string, op operation) {
 	if p.paths[template] == nil {
 		p.paths[template] = map[string]operation{}
 	}
-	if existing, ok := p.paths[template][method]; ok {
-		if len(op.Servers) > 0 {
-			existing.Description = strings.TrimSpace(existing.Description + " " + op.Description)
-			if len(existing.Servers) > 0 { // otherwise it is for all hosts
-				existing.Servers = append(slices.Clone(existing.Servers), op.Servers...)
-			}
-			p.paths[template][method] = existing
-		}
+	if _, exists := p.paths[template][method]; exists {
 		return
 	}
 	op.OperationID = p.operationID(method, template)

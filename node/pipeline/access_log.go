@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/limiter"
+	"github.com/go-api-gateway-pro/gateway/node/problem"
+	"github.com/go-api-gateway-pro/gateway/node/refusal"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 	"github.com/go-api-gateway-pro/gateway/telemetry"
 )
@@ -44,6 +46,8 @@ func (req *request) writeAccessLog(took time.Duration) {
 		Str("limit_source", rateLimit.Source.String()).
 		Bytes("client_ip", req.Client.IP.AppendTo(clientIP[:0])).
 		Str("user", telemetry.Sanitize(req.principal.User)).
+		Str("host", telemetry.Sanitize(req.Host)).
+		Bytes("user_agent", telemetry.Sanitize(req.ctx.Request.Header.UserAgent())).
 		Int64("bytes_in", in).
 		Int64("bytes_out", out)
 	if req.outcome.waited > 0 {
@@ -59,15 +63,44 @@ func (req *request) writeAccessLog(took time.Duration) {
 	if limitName != "" {
 		line = line.Str("limit_name", limitName).Str("limit_key", telemetry.Sanitize(limitKey))
 	}
+	if req.outcome.upstream.MissedRetry && req.body.whyNotKept != "" {
+		line = line.Str("no_retry", req.body.whyNotKept)
+	}
 	if err := req.loggedError(); err != nil {
 		line = line.Str("error", telemetry.Sanitize(err.Error()))
 	}
 	line.Send()
 }
 
+// recordRefusal offers a refused request to the sample of recent refusals, regardless of log.access.
+func (req *request) recordRefusal(took time.Duration) {
+	err := cmp.Or(req.outcome.denial, req.outcome.err)
+	if err == nil || req.status() == problem.ClientClosedRequest.Status {
+		return
+	}
+	kind, routeKey := refusal.Kind{Route: req.label, Code: "denied"}, ""
+	if req.outcome.denial == nil {
+		kind.Code = problemOf(err).Code
+	}
+	if req.route != nil {
+		routeKey = req.route.Key
+	}
+	req.pipeline.Refusals.Add(req.start.Add(took), kind, routeKey, func() refusal.Refusal {
+		_, limitKey := req.limits.RejectedBy()
+		return refusal.Refusal{
+			Status: req.status(), Cause: err.Error(), Limit: req.limits.RejectedByID(), LimitKey: limitKey,
+			Request: refusal.Request{
+				ID: req.id, Method: req.Method, Host: req.Host, Path: req.Path,
+				ClientIP: req.Client.IP.String(), User: req.principal.User,
+			},
+		}
+	})
+}
+
 // loggedError returns why the request has failed or its response has ended early, or nil.
 func (req *request) loggedError() error {
-	// To the other parts, a shutdown looks like a client that has left. WebSockets are closed without waiting, which is their normal end.
+	// Elsewhere, a shutdown looks like a client disconnect. WebSockets are closed without waiting, which is
+	// their normal end.
 	if req.conn.IsClosedByShutdown() && req.exchange.Tunnel == nil {
 		return errShutdown
 	}

@@ -3,15 +3,20 @@ package pipeline
 import (
 	"testing"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 func TestAppendMillis(t *testing.T) {
 	t.Parallel()
 	f := func(d time.Duration, want string) {
 		t.Helper()
-		if got := string(appendMillis(nil, d)); got != want {
-			t.Errorf("%v: got %s, want %s", d, got, want)
-		}
+		t.Run(testutil.CaseName(d), func(t *testing.T) {
+			t.Helper()
+			if got := string(appendMillis(nil, d)); got != want {
+				t.Errorf("%v: got %s, want %s", d, got, want)
+			}
+		})
 	}
 	f(0, "0")
 	f(999, "0")

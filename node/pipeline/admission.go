@@ -15,8 +15,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
-// checkAdmission rejects a request if the client address is not allowed, if the client has cancelled too many requests, if the body is
-// too large, or if too many requests are in progress. That happens before anything is charged to the client.
+// checkAdmission rejects a request if the client address is not allowed, if the client has cancelled too
+// many requests, if the body is too large, or if too many requests are in progress. That happens before
+// anything is charged to the client.
 func (req *request) checkAdmission() error {
 	if req.conn.IsBlocked() {
 		return problem.RateLimited.Because("the client has cancelled too many requests, or has too many in progress")
@@ -33,7 +34,7 @@ func (req *request) checkAdmission() error {
 // inflightLimits count the requests in progress on the node.
 type inflightLimits struct {
 	node     *budget.Budget
-	queued   budget.Counter // the requests of node that wait in the queue of a limit
+	queued   budget.Counter // the subset of node that is queued by a limit
 	rejected *prometheus.CounterVec
 }
 
@@ -49,11 +50,12 @@ func newInflightLimits(registry prometheus.Registerer) *inflightLimits {
 	return l
 }
 
-// capacity returns how many requests the node can have in progress: server.max_in_flight, unless the file descriptors run out before.
+// capacity returns how many requests the node can have in progress: server.max_in_flight, unless the file descriptors
+// run out first.
 func capacity(c *config.Server) int {
 	most := cmp.Or(c.MaxInFlight, math.MaxInt)
 	if conns := httpserver.MaxClientConns(); conns > 0 {
-		most = min(most, conns/2) // each needs two
+		most = min(most, conns/2) // each request needs two connections
 	}
 	return most
 }
@@ -62,12 +64,16 @@ func inflightLimit(c *config.Server) budget.Limit {
 	return budget.Limit{Total: c.MaxInFlight, PerClient: cmp.Or(c.MaxInFlightPerClient, budget.Quarter(capacity(c)).PerClient)}
 }
 
-// maxQueued returns how many requests can wait in queues. The other half of the node stays free for requests that can start.
+// maxQueued returns how many requests can wait in queues. The other half of the node stays free for
+// requests that can start.
 func maxQueued(c *config.Server) int { return capacity(c) / 2 }
 
 // acquireInflight counts the request on the node and on the route until it ends. This is the one limit on a client's
 // requests in progress, wherever they then wait: in a queue, for the cache, or as a WebSocket.
 func (req *request) acquireInflight() error {
+	if req.dryRun != nil {
+		return nil
+	}
 	limits := req.pipeline.inflight
 	switch err := limits.node.Acquire(req.limitAddr, 1); {
 	case errors.Is(err, budget.ErrPerClient):

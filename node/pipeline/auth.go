@@ -5,21 +5,23 @@ import (
 	"cmp"
 	"errors"
 	"slices"
+	"strconv"
 
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/internal/header"
+	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
 	"github.com/go-api-gateway-pro/gateway/node/limits"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
-// authenticate finds out who sends the request, if the route wants to know.
+// authenticate identifies the client if the route uses authentication.
 func (req *request) authenticate() error {
 	if req.route.Access.Auth.Verifier == nil {
 		return nil
 	}
-	credentials, err := readCredentials(&req.ctx.Request.Header, req.snapshot.Config.JWT.Cookie())
+	credentials, err := req.readCredentials()
 	if err != nil {
 		return err
 	}
@@ -31,7 +33,7 @@ func (req *request) authenticate() error {
 		return err
 	}
 	start := req.pipeline.options.Now()
-	req.principal, err = req.route.Access.Auth.Authenticate(credentials)
+	req.principal, err = req.authPolicy().Authenticate(credentials)
 	if req.span.Recorded() {
 		errorType := ""
 		if err != nil {
@@ -39,55 +41,130 @@ func (req *request) authenticate() error {
 		}
 		req.span.Step("auth", start, req.pipeline.options.Now(), errorType)
 	}
-	// Clients log in again after a 401, but not after a 429. Credentials that this node cannot judge yet are no failure.
+	// Clients log in again after a 401, but not after a 429. Credentials that this node cannot verify yet do not count
+	// as a failure.
 	if err == nil || errors.Is(err, auth.ErrOutdated) || errors.Is(err, auth.ErrNotLoaded) {
 		return err
 	}
-	return cmp.Or(req.limits.ChargeFailedAuth(req.context, err, fasthttp.StatusUnauthorized), req.route.ExplainAuth(err))
+	return cmp.Or(req.limits.ChargeFailedAuth(err, fasthttp.StatusUnauthorized), req.route.ExplainAuth(err))
 }
 
 // readCredentials rejects requests with two credentials of the same kind, because the upstream might read the other
 // one.
-func readCredentials(h *fasthttp.RequestHeader, cookie string) (auth.Credentials, error) {
-	var c auth.Credentials
-	var err error
+func (req *request) readCredentials() (c auth.Credentials, err error) {
+	h, cfg := &req.ctx.Request.Header, req.snapshot.Config
 	if c.Authorization, err = onlyValue(h.PeekAll(fasthttp.HeaderAuthorization)); err != nil {
 		return auth.Credentials{}, err
 	}
-	if c.APIKey, err = onlyValue(h.PeekAll(auth.APIKeyHeader)); err != nil {
-		return auth.Credentials{}, err
+	isAmbiguous := false
+	addKey := func(key []byte) {
+		if len(key) > 0 {
+			c.APIKey, isAmbiguous = key, isAmbiguous || c.APIKey != nil && !bytes.Equal(key, c.APIKey)
+		}
 	}
-	if c.AreAmbiguous() {
-		return auth.Credentials{}, problem.AmbiguousCredentials
-	}
-	if cookie != "" {
-		if c.Cookie, err = onlyCookie(h, cookie); err != nil {
+	for _, name := range cfg.APIKeyAuth.Headers {
+		key, err := onlyValue(h.PeekAll(name))
+		if err != nil {
 			return auth.Credentials{}, err
 		}
+		addKey(key)
+	}
+	if req.sent.queryKey != "" {
+		addKey([]byte(req.sent.queryKey))
+	}
+	// A password or token sent along with an API key may be meant for the upstream. Supabase clients send both.
+	verifier := req.snapshot.Verifier
+	if req.acceptsBasic() {
+		if name, key := auth.CutBasic(c.Authorization); len(key) > 0 && (c.APIKey == nil || verifier.IsAPIKey(key)) {
+			c.KeyName = name
+			addKey(key)
+		}
+	}
+	if c.APIKey != nil {
+		if _, onlyKeys := req.route.AcceptsKeys(); onlyKeys && !verifier.IsBearerAPIKey(c.Authorization) {
+			c.Authorization = nil
+		}
+	}
+	cookies := 0
+	if name := cfg.JWT.Cookie(); name != "" {
+		c.Cookie, cookies = firstCookie(h, name)
+	}
+	if isAmbiguous || cookies > 1 || c.AreAmbiguous() {
+		return auth.Credentials{}, problem.AmbiguousCredentials
 	}
 	return c, nil
 }
 
-// headersToRemove appends the names of headers that the upstream must not receive from the client. They include every header with an API key of the
-// gateway, also on routes without authentication.
-//
-// An unknown X-API-Key may be meant for the upstream. It is only removed if the configuration has api_keys. So POST /keys cannot break such a route.
-func (req *request) headersToRemove(names []string, removesToken bool) []string {
-	s := req.snapshot
-	names = append(names, s.IdentityHeaders...)
-	if len(s.Config.APIKeys) > 0 || s.Verifier.HasAPIKeys() && slices.ContainsFunc(req.ctx.Request.Header.PeekAll(auth.APIKeyHeader), s.Verifier.IsAPIKey) {
-		names = append(names, auth.APIKeyHeader)
+// acceptsBasic reports whether the route accepts API keys by Basic authentication.
+func (req *request) acceptsBasic() (accepts bool) {
+	if req.snapshot.Config.APIKeyAuth.Basic && req.route != nil {
+		accepts, _ = req.route.AcceptsKeys()
 	}
-	if removesToken || req.hasBearerAPIKey() {
+	return accepts
+}
+
+// takeQueryKey moves the API key out of the query. So it reaches no cache key, middleware, authorization service or
+// {uri}, and only [request.queryWithKey] brings it back.
+func (req *request) takeQueryKey() {
+	if name := req.snapshot.Config.APIKeyAuth.Query; name != "" && req.Query != "" {
+		req.sent.queryKey = reqvalue.Parameter(req.Query, name)
+		req.Query, _ = reqvalue.WithoutParameter(req.Query, name)
+	}
+}
+
+// queryWithKey returns the query, including the API key if the receiver may see it.
+func (req *request) queryWithKey(mayKnowKey bool) string {
+	if !mayKnowKey {
+		return req.Query
+	}
+	return reqvalue.WithParameter(req.Query, req.snapshot.Config.APIKeyAuth.Query, req.sent.queryKey)
+}
+
+// APIKeys implements [limits.Values].
+func (req *request) APIKeys() (keys []byte) {
+	add := func(place, key string) {
+		if key != "" {
+			keys = strconv.AppendQuote(append(keys, place...), key)
+		}
+	}
+	add("?", req.sent.queryKey)
+	for _, name := range req.snapshot.Config.APIKeyAuth.Headers {
+		for _, key := range req.ctx.Request.Header.PeekAll(name) {
+			add(name, string(key))
+		}
+	}
+	return keys
+}
+
+// headersToRemove appends the names of headers that the upstream must not receive from the client. They include every
+// header with an API key of the gateway, even on routes without authentication, unless api_key_auth.forward is true.
+//
+// An unknown X-API-Key may be meant for the upstream. It is only removed if the configuration has api_keys. So POST
+// /keys cannot break such a route.
+func (req *request) headersToRemove(names []string, removesToken bool) []string {
+	s, h := req.snapshot, &req.ctx.Request.Header
+	names = append(names, s.IdentityHeaders...)
+	removesKeys := !s.Config.APIKeyAuth.Forward && s.Verifier.HasAPIKeys()
+	for _, name := range s.Config.APIKeyAuth.Headers {
+		if removesKeys && (len(s.Config.APIKeys) > 0 || slices.ContainsFunc(h.PeekAll(name), s.Verifier.IsAPIKey)) {
+			names = append(names, name)
+		}
+	}
+	if removesToken || removesKeys && req.hasKeyInAuthorization() {
 		names = append(names, fasthttp.HeaderAuthorization)
 	}
 	return names
 }
 
-// hasBearerAPIKey reports whether the header Authorization contains an API key of the gateway.
-func (req *request) hasBearerAPIKey() bool {
-	v := req.snapshot.Verifier
-	return v.HasAPIKeys() && slices.ContainsFunc(req.ctx.Request.Header.PeekAll(fasthttp.HeaderAuthorization), v.IsBearerAPIKey)
+// hasKeyInAuthorization reports whether the Authorization header contains an API key of the gateway.
+func (req *request) hasKeyInAuthorization() bool {
+	v, h := req.snapshot.Verifier, &req.ctx.Request.Header
+	return v.HasAPIKeys() && slices.ContainsFunc(h.PeekAll(fasthttp.HeaderAuthorization), func(value []byte) bool {
+		if req.snapshot.Config.APIKeyAuth.Basic || req.principal.Issuer == auth.APIKeyIssuer {
+			return v.HasAPIKey(value)
+		}
+		return v.IsBearerAPIKey(value) // does not hash each JWT
+	})
 }
 
 // onlyValue returns the value of a header that may be sent once, and nil if it is absent.
@@ -101,15 +178,14 @@ func onlyValue(values [][]byte) ([]byte, error) {
 	return nil, problem.AmbiguousCredentials
 }
 
-// onlyCookie returns the value of a cookie that may be sent once, and nil if it is absent.
-func onlyCookie(h *fasthttp.RequestHeader, name string) (only []byte, err error) {
-	found := false
+// firstCookie returns the value of the first cookie with a name, and how many there are.
+func firstCookie(h *fasthttp.RequestHeader, name string) (first []byte, count int) {
 	for pair := range bytes.SplitSeq(header.Cookies(h), []byte(";")) {
-		if value, ok := header.CookieValue(pair, name); ok && found {
-			return nil, problem.AmbiguousCredentials
-		} else if ok {
-			only, found = value, true
+		if value, ok := header.CookieValue(pair, name); ok {
+			if count++; count == 1 {
+				first = value
+			}
 		}
 	}
-	return only, nil
+	return first, count
 }

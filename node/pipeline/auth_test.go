@@ -10,16 +10,20 @@ import (
 
 // It is not parallel, because allocations are counted for the whole process.
 func TestReadingCredentialsDoesNotAllocate(t *testing.T) {
-	var h fasthttp.RequestHeader
+	p, _ := newTestPipeline(t, `
+jwt: {secret: a-secret-that-only-the-tests-use-0123456, cookie: session}
+routes: [{path: /, auth_required: true, respond: {}}]`)
+	req := &request{snapshot: p.Snapshot(), route: p.Snapshot().Routes[0], ctx: &fasthttp.RequestCtx{}}
+	h := &req.ctx.Request.Header
 	raw := "GET / HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer x.y.z\r\nX-API-Key: the-key\r\nCookie: a=b; session=token\r\nAccept: */*\r\n\r\n"
 	if err := h.Read(bufio.NewReader(strings.NewReader(raw))); err != nil {
 		t.Fatal(err)
 	}
-	got, err := readCredentials(&h, "session")
+	got, err := req.readCredentials()
 	if err != nil || string(got.Authorization) != "Bearer x.y.z" || string(got.APIKey) != "the-key" || string(got.Cookie) != "token" {
 		t.Fatalf("got %q, %q, %q, %v", got.Authorization, got.APIKey, got.Cookie, err)
 	}
-	if n := testing.AllocsPerRun(100, func() { _, _ = readCredentials(&h, "session") }); n > 0 {
+	if n := testing.AllocsPerRun(100, func() { _, _ = req.readCredentials() }); n > 0 {
 		t.Errorf("%g allocations", n)
 	}
 }

@@ -30,7 +30,7 @@ func benchmarkRequest(b *testing.B) *request {
 	}
 	return &request{
 		pipeline: &Pipeline{options: Options{AccessLog: telemetry.NewAccessLog(io.Discard, cfg.Log)}},
-		snapshot: &routes.Snapshot{Config: &cfg}, ctx: &fasthttp.RequestCtx{}, span: tracing.Start("", "", false),
+		snapshot: &routes.Snapshot{Config: &cfg}, ctx: &fasthttp.RequestCtx{}, span: tracing.Start(&fasthttp.RequestHeader{}, false),
 		id: newRequestID(), start: time.Now(), label: "/api/users/*",
 		Request: httpserver.Request{Method: "GET", Path: "/api/users/1", Client: header.Forwarded{IP: netip.MustParseAddr("192.0.2.1")}},
 		conn:    &httpserver.Conn{}, principal: auth.Principal{User: "alice"},

@@ -22,10 +22,10 @@ import (
 )
 
 const (
-	// maxReplayableBody is the size up to which a body is read completely, so that the request can be retried.
+	// maxReplayableBody is the size up to which a body is read completely on every route.
 	maxReplayableBody = httpserver.MaxBufferedBody
 
-	// firstBuffer is how much memory a larger body gets at first, in bytes.
+	// firstBuffer is the initial buffer size for a larger body, in bytes.
 	firstBuffer = 64 << 10
 
 	// minBodyRate is the rate, in bytes per second, below which a client is too slow.
@@ -95,6 +95,45 @@ func (req *request) prepareBody() error {
 	return nil
 }
 
+// keepBodyForRetries reads a larger body completely if the route may retry the request. If the body is too large, or
+// there is no memory for it, it stays a stream and is sent once.
+func (req *request) keepBodyForRetries() error {
+	r, body, retry := &req.ctx.Request, &req.body, &req.route.Config.Retry
+	if !r.IsBodyStream() || retry.Attempts == 0 || !slices.Contains(retry.Methods, req.Method) {
+		return nil
+	}
+	if body.noMinRate {
+		body.whyNotKept = "the route streams request bodies: it has stream: true, or the request is gRPC"
+		return nil
+	}
+	var complete bool
+	var err error
+	if before := body.waited; body.size <= retry.MaxBodyBytes {
+		// One extra byte, to detect the end of a chunked body.
+		complete, err = body.readAhead(retry.MaxBodyBytes+1, req.ReserveMemory)
+		req.postponeDeadline(body.waited - before)
+	}
+	switch {
+	case errors.Is(err, problem.Overloaded):
+		body.whyNotKept = fmt.Sprintf(noMemory, req.snapshot.Config.Server.MaxBufferedBytes)
+	case err != nil:
+		return err
+	case !complete:
+		body.whyNotKept = fmt.Sprintf("the body is too large; %s.retry.max_body_bytes is %d", req.route.Key, retry.MaxBodyBytes)
+	default:
+		r.SetBodyRaw(body.buffered)
+		r.Header.SetContentLength(len(body.buffered))
+	}
+	return nil
+}
+
+// isBodyCompressed reports whether the request has a content coding.
+func (req *request) isBodyCompressed() bool {
+	return slices.ContainsFunc(req.ctx.Request.Header.PeekAll(fasthttp.HeaderContentEncoding), func(coding []byte) bool {
+		return len(coding) > 0 && string(coding) != "identity"
+	})
+}
+
 // requestBody is a streamed request body. It bounds the size, and the time that the client may take.
 type requestBody struct {
 	isPrepared bool // see [request.prepareBody]; the other fields are only set if the body is a stream
@@ -109,21 +148,24 @@ type requestBody struct {
 	maxBytes int64
 	messages grpc.MessageLimit
 	read     int64
-	ended    atomic.Bool // read while an upload goes on
+	ended    atomic.Bool // read concurrently with the upload
 
-	waited      time.Duration // for the client, in all reads together
+	waited      time.Duration // total time spent waiting for the client
 	idleTimeout time.Duration // between two reads
-	noMinRate   bool          // the client may be as slow as it likes
+	noMinRate   bool          // minBodyRate does not apply
 
-	buffered  []byte // the beginning, which was read before the request was forwarded
-	reserved  int    // bytes of memory for it
+	buffered  []byte // the prefix that was read before forwarding
+	reserved  int    // bytes reserved for buffered
 	bufferPos int
 	isShared  bool // a middleware may keep buffered, so the next request must not reuse it
 	stopped   atomic.Bool
+
+	whyNotKept string // for the access log, see [request.keepBodyForRetries]
 }
 
-// readAhead reads until limit bytes are buffered, and reports whether that is the whole body. The buffer grows with what
-// arrives, so that an announced size alone uses no memory. Before it does, reserve is called with the additional bytes.
+// readAhead reads until limit bytes are buffered, and reports whether that is the whole body. The buffer
+// grows with what arrives, so that an announced size alone uses no memory. Before it does, reserve is
+// called with the additional bytes.
 func (b *requestBody) readAhead(limit int, reserve func(bytes int) error) (complete bool, err error) {
 	if b.size >= 0 {
 		limit = min(limit, b.size)
@@ -145,7 +187,7 @@ func (b *requestBody) readAhead(limit int, reserve func(bytes int) error) (compl
 	return b.ended.Load() || len(b.buffered) == b.size, nil
 }
 
-const noMemory = "the bodies that middleware reads need too much memory; server.max_buffered_bytes is %d, and one client can use a quarter of it"
+const noMemory = "buffered request bodies need too much memory; server.max_buffered_bytes is %d, and one client can use a quarter of it"
 
 // ReserveMemory takes bytes from server.max_buffered_bytes until the request ends.
 func (req *request) ReserveMemory(bytes int) error {
@@ -170,6 +212,14 @@ func (b *requestBody) Read(p []byte) (int, error) {
 		return n, nil
 	}
 	return b.readClient(p)
+}
+
+// Waited implements [protection.Upload].
+func (b *requestBody) Waited() (waited time.Duration, isComplete bool) {
+	if !b.ended.Load() {
+		return 0, false
+	}
+	return b.waited, true // it no longer changes
 }
 
 var errStopped = errors.New("the response is complete")
@@ -217,8 +267,8 @@ func (b *requestBody) readClient(p []byte) (int, error) {
 	return 0, &proxy.BodyError{Err: problem.RequestTimeout.Because(tooSlow, b.server.ReadTimeoutMS, minBodyRate)}
 }
 
-// timeout returns how long the next read may take. The time in which the request waits for something else does not count
-// against the client.
+// timeout returns how long the next read may take. The time in which the request waits for something else does not
+// count against the client.
 func (b *requestBody) timeout() time.Duration {
 	if b.noMinRate {
 		return b.idleTimeout

@@ -13,8 +13,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/httpserver"
 )
 
-// A body of many small chunks must not keep a CPU busy while other requests wait. The test is not parallel, because it changes
-// the number of CPUs.
+// A body of many small chunks must not keep a CPU busy while other requests wait. The test is not parallel, because it
+// changes the number of CPUs.
 func TestSmallChunksDoNotDelayOthers(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
 	client, server := net.Pipe()

@@ -1,21 +1,42 @@
 package pipeline
 
 import (
-	"bytes"
+	"cmp"
 	"encoding/json"
+	"errors"
 	"net/http"
+	"net/netip"
+	"net/url"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/docs"
+	"github.com/go-api-gateway-pro/gateway/node/httpserver"
+	"github.com/go-api-gateway-pro/gateway/node/limits"
+	"github.com/go-api-gateway-pro/gateway/node/openapi"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
+	"github.com/go-api-gateway-pro/gateway/node/routes"
 	"github.com/go-api-gateway-pro/gateway/telemetry"
 )
 
-// builtin is an endpoint of the gateway itself. It gets the Accept header.
-type builtin func(accept string) (builtinResponse, error)
+// builtin is an endpoint of the gateway itself.
+type builtin func(builtinRequest) (builtinResponse, error)
+
+// builtinRequest is a request for a built-in endpoint on either port.
+type builtinRequest struct {
+	types, encodings string // the headers Accept and Accept-Encoding
+	query            url.Values
+	snapshot         *routes.Snapshot
+	client           netip.Addr
+	isAdmin          bool // it is on the admin port
+}
+
+// document returns the entry of /docs that the query names, or nil.
+func (r builtinRequest) document() *routes.Document {
+	return r.snapshot.FindDocument(r.query.Get("api"))
+}
 
 // builtinResponse is the response of a built-in endpoint.
 type builtinResponse struct {
@@ -31,17 +52,21 @@ func (p *Pipeline) allBuiltins() map[string]builtin {
 		"/health":       health,
 		"/ready":        p.ready,
 		"/metrics":      p.metrics,
-		"/openapi.json": p.openapi,
+		"/openapi.json": describeAPIs,
 	}
 	for _, asset := range docs.Assets() {
-		all[asset.Path] = func(string) (builtinResponse, error) {
+		all[asset.Path] = func(r builtinRequest) (builtinResponse, error) {
+			var hosts []string
+			if d := r.document(); d != nil {
+				hosts = d.Hosts
+			}
 			return builtinResponse{
 				status: http.StatusOK, contentType: asset.ContentType, contentEncoding: asset.Encoding,
-				contentSecurityPolicy: docs.Policy, body: asset.Body,
+				contentSecurityPolicy: docs.Policy(hosts), body: asset.Body,
 			}, nil
 		}
 	}
-	all["/docs/"] = all["/docs"] // as people type it
+	all["/docs/"] = all["/docs"] // a common way to type it
 	return all
 }
 
@@ -75,7 +100,21 @@ func (req *request) respondBuiltin(endpoint builtin) error {
 	if req.Method != http.MethodGet && req.Method != http.MethodHead {
 		return problem.MethodNotAllowed.Because("built-in endpoints allow only GET and HEAD")
 	}
-	resp, err := endpoint(string(req.ctx.Request.Header.Peek("Accept")))
+	h := &req.ctx.Request.Header
+	r := builtinRequest{
+		types: string(h.Peek("Accept")), encodings: string(h.Peek("Accept-Encoding")),
+		snapshot: req.snapshot, client: req.Client.IP,
+	}
+	r.query, _ = url.ParseQuery(strings.TrimPrefix(req.Query, "?")) // malformed parameters are left out
+	if req.Path == "/openapi.json" {
+		if denied, err := req.authorizeReader(r.document()); denied || err != nil {
+			return err
+		}
+	}
+	if req.assumes("the built-in endpoint succeeds") {
+		return nil
+	}
+	resp, err := endpoint(r)
 	if err != nil {
 		return err
 	}
@@ -84,6 +123,41 @@ func (req *request) respondBuiltin(endpoint builtin) error {
 	req.ctx.Response.SetStatusCode(resp.status)
 	req.ctx.Response.SetBodyRaw(resp.body)
 	return nil
+}
+
+var errNotALogin = errors.New("the upstream has not seen the credentials")
+
+// authorizeReader applies the access rules of a route to a request for the document of its upstream. d can be nil.
+func (req *request) authorizeReader(d *routes.Document) (denied bool, err error) {
+	if d == nil || d.Route == nil {
+		return false, nil
+	}
+	req.useRoute(d.Route)
+	// A document is served on every host and without a rate limit. So response_headers must not make it cacheable or
+	// turn it into HTML, and compress must not cost CPU time and a copy for each reader.
+	req.isDocument = true
+	// An authorization service has rules by host and path. The client must not choose which ones apply.
+	defer func(sent httpserver.Request) { req.Request = sent }(req.Request)
+	req.Path, req.Query, req.Client.Host = d.Path, "", cmp.Or(openapi.ExampleHost(d.Route.Config), req.Client.Host)
+	if err := req.checkAdmission(); err != nil {
+		return false, err
+	}
+	req.releaseRouteInflight() // readers who wait for a slow document must not use up max_in_flight of the route
+
+	if d.Route.Access.Middleware != nil { // it may enforce access, or cache the document as a response of the route
+		return false, problem.Forbidden.Because("%s.middleware keeps its document on the admin port", d.Route.Key)
+	}
+	if err := req.limits.ReserveLogin(); err != nil {
+		return false, err
+	}
+	if err := req.authenticate(); err != nil {
+		return false, err
+	}
+	if denied, err := req.askAuthService(); denied || err != nil {
+		return denied, err
+	}
+	req.limits.SettleLogin(limits.Result{Err: errNotALogin}) // otherwise the 200 would count as a successful login
+	return false, nil
 }
 
 // respondToServerOptions lists the methods that the gateway supports. Routes may allow fewer.
@@ -98,10 +172,13 @@ func (p *Pipeline) AdminHandlers() map[string]http.HandlerFunc {
 	handlers := map[string]http.HandlerFunc{}
 	for path, endpoint := range p.selectBuiltins(p.Snapshot().Config.Server.Builtin.AdminPaths()) {
 		handlers[path] = func(w http.ResponseWriter, r *http.Request) {
-			resp, err := endpoint(r.Header.Get("Accept"))
+			resp, err := endpoint(builtinRequest{
+				types: r.Header.Get("Accept"), encodings: r.Header.Get("Accept-Encoding"),
+				query: r.URL.Query(), snapshot: p.Snapshot(), isAdmin: true,
+			})
 			if err != nil {
 				p.options.Log.Error().Err(err).Str("path", path).Msg("built-in endpoint failed")
-				http.Error(w, problem.Internal.Title, http.StatusInternalServerError)
+				http.Error(w, problemOf(err).Title, problemOf(err).Status)
 				return
 			}
 			resp.setHeaders(w.Header().Set)
@@ -125,18 +202,19 @@ func (r builtinResponse) setHeaders(set func(name, value string)) {
 	}
 }
 
-// health is 200 as long as the process lives.
-func health(string) (builtinResponse, error) {
+// health responds with 200 as long as the process is running.
+func health(builtinRequest) (builtinResponse, error) {
 	return jsonResponse(http.StatusOK, map[string]string{"status": "ok"})
 }
 
-// maxLoadingTime is how long a node that cannot load the API keys and revocations is not ready. Then it serves what it can.
+// maxLoadingTime is how long a node that cannot load the API keys and revocations is not ready. Then it
+// serves what it can.
 const maxLoadingTime = 30 * time.Second
 
 // ready is 503 while the node waits for the keys of its issuers or for shared state, and while it is draining.
 // A node without Redis is degraded, but
 // ready: a cluster that loses Redis must not lose all its nodes at once.
-func (p *Pipeline) ready(string) (builtinResponse, error) {
+func (p *Pipeline) ready(builtinRequest) (builtinResponse, error) {
 	if p.IsDraining() {
 		return jsonResponse(http.StatusServiceUnavailable, map[string]string{"status": "draining"})
 	}
@@ -149,26 +227,43 @@ func (p *Pipeline) ready(string) (builtinResponse, error) {
 	if !p.options.Keys.IsReady() || !isLoaded && p.options.Now().Sub(p.started) < maxLoadingTime {
 		return jsonResponse(http.StatusServiceUnavailable, map[string]string{"status": "starting"})
 	}
-	mode, status := p.options.Limiter.Mode(), "ready"
-	if !isLoaded || mode == limiter.ModeLocal && len(p.Snapshot().Config.Redis.Addrs) > 0 {
+	mode, status := p.options.Limits.Mode(), "ready"
+	if !isLoaded || mode == limiter.ModeLocal && p.Snapshot().Config.Redis.Enabled() {
 		status = "degraded"
 	}
 	return jsonResponse(http.StatusOK, map[string]string{"status": status, "limits": mode})
 }
 
-// metrics takes some milliseconds of CPU time, and the data port has no rate limit for it. So it runs only once at a
-// time, and clients cannot keep all CPUs busy with it.
-func (p *Pipeline) metrics(accept string) (builtinResponse, error) {
+// metrics takes some milliseconds of CPU time, and the data port has no rate limit for it. So scrapes are serialized,
+// and clients cannot keep all CPUs busy with it.
+func (p *Pipeline) metrics(a builtinRequest) (builtinResponse, error) {
 	p.gathering.Lock()
 	defer p.gathering.Unlock()
-	var body bytes.Buffer
-	format := telemetry.NegotiateMetrics(accept)
-	err := format.Write(&body, p.options.Registry)
-	return builtinResponse{status: http.StatusOK, contentType: format.ContentType, body: body.Bytes()}, err
+	h, body, err := telemetry.Scrape(p.options.Registry, a.types, a.encodings)
+	return builtinResponse{
+		status: http.StatusOK, contentType: h.Get("Content-Type"), contentEncoding: h.Get("Content-Encoding"), body: body,
+	}, err
 }
 
-func (p *Pipeline) openapi(string) (builtinResponse, error) {
-	body, err := p.Snapshot().OpenAPI()
+// describeAPIs responds with the document of all routes, with one entry of /docs, or with the names of the entries.
+func describeAPIs(r builtinRequest) (builtinResponse, error) {
+	load := r.snapshot.OpenAPI
+	switch d := r.document(); {
+	case d != nil:
+		load = d.Load
+	case r.query.Has("api"):
+		return builtinResponse{}, problem.NoRoute.Because("api must be a name that /openapi.json?index lists")
+	case r.query.Has("index"):
+		names := []string{}
+		for _, d := range r.snapshot.Documents() {
+			if r.isAdmin || d.Route == nil || d.Route.CheckAddress(r.client) == nil {
+				names = append(names, d.Name)
+			}
+		}
+		// On the admin port, "Try it out" requests would reach the admin API, with the reader's session.
+		return jsonResponse(http.StatusOK, map[string]any{"apis": names, "try_it_out": !r.isAdmin})
+	}
+	body, err := load()
 	return builtinResponse{status: http.StatusOK, contentType: "application/json", body: body}, err
 }
 

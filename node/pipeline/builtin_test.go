@@ -27,7 +27,7 @@ func TestMetricsAreCollectedOnceAtATime(t *testing.T) {
 	var requests sync.WaitGroup
 	for range 4 {
 		requests.Go(func() {
-			if _, err := p.metrics(""); err != nil {
+			if _, err := p.metrics(builtinRequest{}); err != nil {
 				t.Error(err)
 			}
 		})

@@ -6,6 +6,7 @@ import (
 
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/routes"
 )
@@ -43,10 +44,13 @@ func TestCORSPolicy(t *testing.T) {
 	anyOrigin := config.CORS{AllowOrigins: []string{"*"}}
 	f := func(c config.CORS, want string, headers ...string) {
 		t.Helper()
-		got := responseHeaders(c, false, headers, "Access-Control-Allow-Origin", "Access-Control-Allow-Credentials", "Vary", "Access-Control-Allow-Private-Network")
-		if got != want {
-			t.Errorf("%v %q: got %q, want %q", c.AllowOrigins, headers, got, want)
-		}
+		t.Run(testutil.CaseName(headers, want), func(t *testing.T) {
+			t.Helper()
+			got := responseHeaders(c, false, headers, "Access-Control-Allow-Origin", "Access-Control-Allow-Credentials", "Vary", "Access-Control-Allow-Private-Network")
+			if got != want {
+				t.Errorf("%v %q: got %q, want %q", c.AllowOrigins, headers, got, want)
+			}
+		})
 	}
 	f(config.CORS{}, "*; true; ; true", "Origin: https://evil.example") // without a policy, the headers of the upstream are kept
 	f(oneOrigin, "https://app.example; ; Origin; ", "Origin: https://app.example")
@@ -73,11 +77,14 @@ func TestPreflightPolicy(t *testing.T) {
 	}
 	f := func(want string, headers ...string) {
 		t.Helper()
-		got := responseHeaders(c, true, headers, "Access-Control-Allow-Origin", "Access-Control-Allow-Methods", "Access-Control-Allow-Headers",
-			"Access-Control-Max-Age", "Access-Control-Expose-Headers", "Vary")
-		if got != want {
-			t.Errorf("%q: got %q, want %q", headers, got, want)
-		}
+		t.Run(testutil.CaseName(headers), func(t *testing.T) {
+			t.Helper()
+			got := responseHeaders(c, true, headers, "Access-Control-Allow-Origin", "Access-Control-Allow-Methods", "Access-Control-Allow-Headers",
+				"Access-Control-Max-Age", "Access-Control-Expose-Headers", "Vary")
+			if got != want {
+				t.Errorf("%q: got %q, want %q", headers, got, want)
+			}
+		})
 	}
 	const vary = "Origin, Access-Control-Request-Method, Access-Control-Request-Headers"
 	f("https://app.example; GET, PUT; Authorization; 600; ; "+vary, "Origin: https://app.example")

@@ -59,7 +59,7 @@ func problemOf(err error) *problem.Problem {
 	return problem.Internal
 }
 
-// respondWithError replaces the response by a problem.
+// respondWithError replaces the response with a problem.
 func (req *request) respondWithError(err error) {
 	p, resp := problemOf(err), &req.ctx.Response
 	if p == problem.TooManyConnections {
@@ -77,28 +77,42 @@ func (req *request) respondWithError(err error) {
 	resp.Header.Set("X-Content-Type-Options", "nosniff")
 	switch {
 	case p.Status == fasthttp.StatusUnauthorized, p == problem.Forbidden:
-		resp.Header.Set("WWW-Authenticate", challenge(p))
+		if p != problem.Forbidden && req.acceptsBasic() {
+			resp.Header.Add("WWW-Authenticate", `Basic realm="api-gateway"`)
+		}
+		resp.Header.Add("WWW-Authenticate", req.challenge(p))
 	case p.Status == fasthttp.StatusMethodNotAllowed:
 		resp.Header.Set("Allow", allowedMethods(err))
 	}
-	if problem.PrefersHTML(string(req.ctx.Request.Header.Peek("Accept"))) {
+	switch custom, isPage := req.snapshot.ErrorPages, problem.PrefersHTML(string(req.ctx.Request.Header.Peek("Accept"))); {
+	case isPage && custom.HTML != "":
+		resp.Header.SetContentType(problem.PageType)
+		resp.SetBodyRaw(p.FillHTML(custom.HTML, req.id))
+	case isPage:
 		resp.Header.SetContentType(problem.PageType)
 		resp.Header.Set("Content-Security-Policy", "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'")
 		resp.SetBodyRaw(p.Page(req.id, req.limits.Decision.RetryAfter))
-		return
+	case custom.JSON != "":
+		resp.Header.SetContentType("application/json")
+		resp.SetBodyRaw(p.FillJSON(custom.JSON, req.id))
+	default:
+		resp.SetBodyRaw(p.Body(req.id))
 	}
-	resp.SetBodyRaw(p.Body(req.id))
 }
 
-// challenge returns the value of WWW-Authenticate (RFC 6750 section 3).
-func challenge(p *problem.Problem) string {
+// challenge returns the value of WWW-Authenticate (RFC 6750 section 3, RFC 9728 section 5.1).
+func (req *request) challenge(p *problem.Problem) string {
+	text := `Bearer realm="api-gateway"`
 	switch p {
 	case problem.TokenInvalid:
-		return `Bearer realm="api-gateway", error="invalid_token"`
+		text += `, error="invalid_token"`
 	case problem.Forbidden:
-		return `Bearer realm="api-gateway", error="insufficient_scope"`
+		text += `, error="insufficient_scope"`
 	}
-	return `Bearer realm="api-gateway"`
+	if req.route != nil && req.route.Config.ResourceMetadata != "" {
+		text += `, resource_metadata="` + req.route.Config.ResourceMetadata + `"`
+	}
+	return text
 }
 
 func allowedMethods(err error) string {

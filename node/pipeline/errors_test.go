@@ -2,19 +2,20 @@ package pipeline
 
 import (
 	"io"
-	"net/http"
 	"strings"
 	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 func TestPanicInAStepReturns500(t *testing.T) {
 	t.Parallel()
 	p, logs := newTestPipeline(t, "routes: []")
-	p.builtins["/panic"] = func(string) (builtinResponse, error) { panic("inside knowledge") }
+	p.builtins["/panic"] = func(builtinRequest) (builtinResponse, error) { panic("inside knowledge") }
 	url := serve(t, p)
-	f := func(path string, status int, want string) {
+	expect := func(path string, status int, want string) {
 		t.Helper()
-		resp, err := http.Get(url + path)
+		resp, err := testutil.Client.Get(url + path)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -24,8 +25,8 @@ func TestPanicInAStepReturns500(t *testing.T) {
 			t.Errorf("%s: got status %d and %s, %v, want %d with %s", path, resp.StatusCode, body, err, status, want)
 		}
 	}
-	f("/panic", 500, `"code":"internal"`)
-	f("/health", 200, `"ok"`)
+	expect("/panic", 500, `"code":"internal"`)
+	expect("/health", 200, `"ok"`)
 	if logs.Line("inside knowledge", "errors_test.go") == "" {
 		t.Errorf("the log has neither the cause nor its position: %s", logs)
 	}

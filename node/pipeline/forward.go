@@ -7,12 +7,19 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/internal/deadline"
+	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
 	"github.com/go-api-gateway-pro/gateway/node/httpserver"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 )
 
 // forward sends the request to the upstream. The response may be complete, a stream, or a WebSocket.
 func (req *request) forward() (err error) {
+	if err := req.passGate(); err != nil {
+		return err
+	}
+	if req.permit.IsUnderLimit() {
+		defer req.conn.WatchClosely()() // the tuner must learn that responses come too late for their clients
+	}
 	exchange := &req.exchange
 	req.fillExchange(exchange, &req.ctx.Request, req.response)
 	if req.acceptsInterim() {
@@ -23,17 +30,17 @@ func (req *request) forward() (err error) {
 		exchange.OnBody = req.limits.MeterBody
 	}
 	if !req.limits.HasCostInBody() {
-		req.outcome.upstream, err = req.route.Upstream.Forward(req.context, exchange)
+		req.outcome.upstream, err = req.permit.Forward(req.context, req.route.Upstream, exchange)
 		req.limits.ReadCosts(req.response)
 		return err
 	}
 
 	// The cost comes last in the body, and a client could disconnect just before. So once such a body has begun, the
-	// call goes on without the client. Errors contain no cost.
-	exchange.Remove = append(exchange.Remove, "Accept-Encoding", "Range")
+	// call continues without the client. Errors contain no cost.
+	askForPlainBody(exchange)
 	ctx, cancel := req.detachedContext()
 	detach := context.AfterFunc(req.context, cancel)
-	req.outcome.upstream, err = req.route.Upstream.Forward(deadline.Inherit(ctx, req.context), exchange)
+	req.outcome.upstream, err = req.permit.Forward(deadline.Inherit(ctx, req.context), req.route.Upstream, exchange)
 	if req.limits.ReadCosts(req.response) && req.response.IsBodyStream() && req.response.StatusCode() < fasthttp.StatusBadRequest {
 		exchange.ReadToEnd()
 		detach()
@@ -41,8 +48,14 @@ func (req *request) forward() (err error) {
 	return err
 }
 
-// acceptsInterim reports whether the client gets 1xx responses. Over HTTP/1.1, many programs take one for the final response, and nginx before
-// 1.29 hangs. So only browsers and other clients with the Fetch standard get them there, and not through a proxy.
+// askForPlainBody makes the upstream send the whole body without compression, so that its cost can be read.
+func askForPlainBody(exchange *proxy.Exchange) {
+	exchange.Remove = append(exchange.Remove, "Accept-Encoding", "Sec-WebSocket-Extensions", "Range")
+}
+
+// acceptsInterim reports whether the client gets 1xx responses. Over HTTP/1.1, many programs take one for the final
+// response, and nginx before 1.29 hangs. So only browsers and other clients that follow the Fetch standard get them
+// there, and not through a proxy.
 func (req *request) acceptsInterim() bool {
 	h := &req.ctx.Request.Header
 	understands := len(h.Peek("Sec-Fetch-Mode")) > 0 && !req.HasProxyHeader
@@ -56,41 +69,34 @@ func (req *request) SendInterim(h *fasthttp.ResponseHeader) {
 	req.conn.SendInterim(h)
 }
 
-// respondItself sends the response that the configuration contains for the route.
-func (req *request) respondItself() error {
-	resp, fixed := req.response, req.route.Config.Respond
-	resp.SetStatusCode(fixed.Status)
-	resp.SetBodyString(fixed.Body)
-	for name, value := range fixed.Headers {
-		resp.Header.Set(name, value)
-	}
-	return nil
-}
-
 // fillExchange lists what the upstream is to receive. For the cache, request and response are copies.
 func (req *request) fillExchange(ex *proxy.Exchange, request *fasthttp.Request, response *fasthttp.Response) {
 	jwt := req.snapshot.Config.JWT
 	removesToken := req.route.Access.Auth.Verifier != nil && !jwt.ForwardToken()
+	target := req.route.Rewrite.For(req.Path)
 	*ex = proxy.Exchange{
 		Request:    request,
 		Response:   response,
 		Host:       req.Host,
-		Path:       req.route.UpstreamPath(req.Path),
-		Query:      req.Query,
+		Path:       target.Path(req.Path),
+		Query:      target.Query(req.Path, req.queryWithKey(req.snapshot.Config.APIKeyAuth.Forward), req),
 		PublicPath: req.Path,
 		Client:     req.proxyClient(),
 		Upgrade:    proxy.IsWebSocketUpgrade(request),
 		GRPC:       req.grpc(),
 		RequestID:  req.id,
 		Trace:      req.pipeline.options.Tracing.Propagated(req.span),
+		Injector:   req.pipeline.options.Tracing.Injector(),
 		Remove:     req.headersToRemove(ex.Remove[:0], removesToken),
 		Headers:    ex.Headers[:0],
+		Values:     reqvalue.Capture(req, req.route.Upstream.Values),
+		HashKey:    req.Value(req.route.Upstream.HashBy),
 	}
 	if removesToken {
 		ex.RemoveCookie = jwt.Cookie()
 	}
 	if req.destination != "" {
-		ex.Destination = req.route.UpstreamPath(req.destination)
+		ex.Destination = req.route.Rewrite.For(req.destination).Path(req.destination)
 	}
 	for _, h := range req.principal.Headers {
 		ex.Headers = append(ex.Headers, proxy.Header(h))
@@ -100,7 +106,16 @@ func (req *request) fillExchange(ex *proxy.Exchange, request *fasthttp.Request, 
 
 // proxyClient describes the client to package proxy.
 func (req *request) proxyClient() proxy.Client {
-	return proxy.Client{Forwarded: req.Client, LimitAddr: req.limitAddr, User: req.principal.User}
+	return proxy.Client{Forwarded: req.Client, LimitAddr: req.limitAddr}
+}
+
+// compressResponse comes last, so the cache, the middleware and the header rules see the uncompressed response.
+func (req *request) compressResponse() {
+	resp := &req.ctx.Response
+	if !resp.IsBodyStream() {
+		_, req.exchange.BytesSent = req.bodySizes() // the log and cost_from count uncompressed bytes, as for a stream
+	}
+	req.pipeline.compressor.Compress(req.compression, resp)
 }
 
 // startWebSocket connects the client to the upstream after the 101 response. A middleware can still prevent that.
@@ -117,7 +132,7 @@ func (req *request) startWebSocket() {
 	})
 }
 
-// streamToHTTP10 sends a body of unknown length to a client that does not know chunked encoding. The end of the
+// streamToHTTP10 sends a body of unknown length to a client that does not support chunked encoding. The end of the
 // connection is the end of the body.
 func (req *request) streamToHTTP10() {
 	resp, conn := &req.ctx.Response, req.conn

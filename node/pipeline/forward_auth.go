@@ -13,15 +13,15 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy"
 )
 
-// askAuthService asks the authorization service of the route, if there is one. If it denies the request, its answer becomes the
-// response.
+// askAuthService asks the authorization service of the route, if there is one. If it denies the request, its answer
+// becomes the response.
 func (req *request) askAuthService() (denied bool, err error) {
 	service := req.route.Access.AuthService
-	if service == nil {
+	if service == nil || req.assumes("the service in forward_auth allows the request, and adds no user or header") {
 		return false, nil
 	}
 	remove := req.snapshot.IdentityHeaders
-	if req.hasBearerAPIKey() {
+	if req.hasKeyInAuthorization() {
 		remove = req.headersToRemove(nil, true)
 	}
 	question := forwardauth.Question{
@@ -29,6 +29,7 @@ func (req *request) askAuthService() (denied bool, err error) {
 		Identity: req.principal.Headers, Remove: remove,
 		OnStart: func(exchange *proxy.Exchange) {
 			exchange.RequestID, exchange.Trace = req.id, req.pipeline.options.Tracing.Propagated(req.span)
+			exchange.Injector = req.pipeline.options.Tracing.Injector()
 		},
 	}
 	isCached := false
@@ -54,12 +55,12 @@ func (req *request) askAuthService() (denied bool, err error) {
 	return false, nil
 }
 
-// deny sends the answer of the authorization service to the client. A gRPC client gets a status that it understands. Wrong
-// credentials count as a failed authentication.
+// deny sends the answer of the authorization service to the client. A gRPC client gets a status that it understands.
+// Wrong credentials count as a failed authentication.
 func (req *request) deny(answer *fasthttp.Response) error {
 	status := answer.StatusCode()
 	if status == fasthttp.StatusUnauthorized || status == fasthttp.StatusForbidden {
-		if err := req.limits.ChargeFailedAuth(req.context, nil, status); err != nil {
+		if err := req.limits.ChargeFailedAuth(nil, status); err != nil {
 			return err
 		}
 	}

@@ -5,6 +5,8 @@ import (
 	"net/http/httptest"
 	"testing"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 // A slow client must not leave the upstream less time to respond. Its timeouts would then open the circuit breaker.
@@ -14,7 +16,7 @@ func TestUpstreamTimeoutBeginsWhenRequestIsForwarded(t *testing.T) {
 	defer upstream.Close()
 	p, _ := newTestPipeline(t, `routes: [{path: "/", upstream: "`+upstream.URL+`"}]`)
 	p.options.Now = func() time.Time { return time.Now().Add(-time.Hour) } // the request arrived an hour ago
-	resp, err := http.Get(serve(t, p) + "/")
+	resp, err := testutil.Client.Get(serve(t, p) + "/")
 	if err != nil {
 		t.Fatal(err)
 	}

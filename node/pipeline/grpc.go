@@ -7,8 +7,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/grpc"
 )
 
-// grpc returns how the request calls gRPC, or "" if it is not a call. Without a route, only the client is known. Clients choose
-// their content type, so it must never decide alone: the errors of gRPC have the status 200.
+// grpc returns the gRPC format of the request, or "" if it is not gRPC. Without a route, only the client is known.
+// Clients choose their content type, so it must never decide alone: gRPC errors have HTTP status 200.
 func (req *request) grpc() grpc.Format {
 	if req.sent.grpc != "" && (req.route == nil || req.route.ServesGRPC()) {
 		return req.sent.grpc
@@ -16,7 +16,7 @@ func (req *request) grpc() grpc.Format {
 	return ""
 }
 
-// completeGRPCError adds to an error what follows from the other headers of the response.
+// completeGRPCError adds the error details that are derived from the other response headers.
 func (req *request) completeGRPCError() {
 	format := req.grpc()
 	if req.outcome.err == nil || format == "" {
@@ -29,7 +29,8 @@ func (req *request) completeGRPCError() {
 	}
 }
 
-// status returns the status of the response for logs, metrics and traces. gRPC always sends 200, so its own status is translated.
+// status returns the status of the response for logs, metrics and traces. gRPC always sends 200, so its own
+// status is translated.
 func (req *request) status() int {
 	h := &req.ctx.Response.Header
 	status := grpc.HTTPStatus(h)
@@ -55,7 +56,10 @@ func (req *request) applyGRPCTimeout() {
 // respondToEnvoy answers a call of Envoy's rate limit API.
 func (req *request) respondToEnvoy() (err error) {
 	if req.grpc() != grpc.Native {
-		return problem.BadRequest.Because("not a call of gRPC")
+		return problem.BadRequest.Because("not a gRPC call")
+	}
+	if req.assumes("the body is a valid call of the rate limit service") {
+		return nil
 	}
 	if err := req.prepareBody(); err != nil {
 		return err

@@ -1,7 +1,6 @@
 package pipeline
 
 import (
-	"net/http"
 	"testing"
 	"time"
 
@@ -14,8 +13,11 @@ import (
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/httpserver"
+	"github.com/go-api-gateway-pro/gateway/node/limits"
+	"github.com/go-api-gateway-pro/gateway/node/protection"
 	"github.com/go-api-gateway-pro/gateway/node/routes"
 	"github.com/go-api-gateway-pro/gateway/proxy"
+	"github.com/go-api-gateway-pro/gateway/proxy/cache"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 	"github.com/go-api-gateway-pro/gateway/telemetry"
 )
@@ -28,6 +30,11 @@ func newTestPipeline(tb testing.TB, text string) (*Pipeline, *testutil.Buffer) {
 
 func newTestPipelineAt(tb testing.TB, text string, now func() time.Time) (*Pipeline, *testutil.Buffer) {
 	tb.Helper()
+	return newTestPipelineWith(tb, text, now, &coordinator{})
+}
+
+func newTestPipelineWith(tb testing.TB, text string, now func() time.Time, peer protection.Peer) (*Pipeline, *testutil.Buffer) {
+	tb.Helper()
 	logs, registry := &testutil.Buffer{}, prometheus.NewRegistry()
 	log := zerolog.New(logs)
 	cfg := parse(tb, text)
@@ -35,16 +42,21 @@ func newTestPipelineAt(tb testing.TB, text string, now func() time.Time) (*Pipel
 	if err != nil {
 		tb.Fatal(err)
 	}
-	limits := limiter.New(limiter.Options{Log: log, Registerer: registry})
+	rates := limiter.New(limiter.Options{Log: log, Registerer: registry})
 	jwtKeys, backends := keys.New(keys.Options{Log: log, Registerer: registry}), proxy.New(pool.Options{Log: log, Registerer: registry}, nil)
+	responses := cache.New(cache.Options{MaxBytes: 1 << 20, IsClientError: IsClientError, Log: log})
 	tb.Cleanup(func() {
+		responses.Close()
 		backends.Close()
 		jwtKeys.Close()
-		limits.Close()
+		rates.Close()
 	})
 	p := New(Options{
-		Options: routes.Options{Now: now, Requests: telemetry.NewRequests(registry), Backends: backends, Keys: jwtKeys, Registry: registry},
-		Log:     log, AccessLog: telemetry.NewAccessLog(logs, cfg.Log), Tracing: tracing, Limiter: limits,
+		Options: routes.Options{
+			Now: now, Requests: telemetry.NewRequests(registry), Backends: backends, Keys: jwtKeys, Registry: registry,
+			Cache: responses, Protection: protection.New(peer, log, registry),
+		},
+		Log: log, AccessLog: telemetry.NewAccessLog(logs, cfg.Log), Tracing: tracing, Limits: limits.NewEnforcer(rates, log, now),
 	}, cfg)
 	snapshot, err := p.Compile(cfg)
 	if err != nil {
@@ -74,10 +86,10 @@ func serve(t *testing.T, p *Pipeline) string {
 	if err != nil {
 		t.Fatal(err)
 	}
+	go server.WatchDisconnects(t.Context())
 	served := make(chan error, 1)
 	go func() { served <- server.Serve() }()
 	t.Cleanup(func() {
-		http.DefaultClient.CloseIdleConnections()
 		server.StopAccepting(t.Context())
 		server.Shutdown(t.Context())
 		if err := <-served; err != nil {

@@ -7,21 +7,21 @@ import (
 	"net/http/httptest"
 	"strconv"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
-// loginTest is a gateway with a clock that stands still. Its clients have the same address.
+// loginTest is a gateway with a frozen clock. Its clients have the same address.
 type loginTest struct {
 	*testing.T
 
-	start   time.Time
-	elapsed atomic.Int64
-	config  auth.Issuers
-	url     string
+	start  time.Time
+	clock  *testutil.Clock
+	config auth.Issuers
+	url    string
 }
 
 const (
@@ -39,6 +39,7 @@ func newLoginTest(t *testing.T) *loginTest {
 	t.Cleanup(upstream.Close)
 	hash := sha256.Sum256([]byte(testAPIKey))
 	l := &loginTest{T: t, start: time.Now()}
+	l.clock = testutil.NewClock(l.start)
 	p, _ := newTestPipelineAt(t, `
 jwt: {secret: a-secret-that-only-this-test-uses}
 api_keys: [{name: a, hash: "sha256:`+hex.EncodeToString(hash[:])+`"}]
@@ -46,7 +47,7 @@ routes:
   - {path: "/limited", upstream: "`+upstream.URL+`", auth_required: true, rate_limit: {rate: 1, per: hour, burst: 5, key_by: ip}}
   - {path: "/blocks", upstream: "`+upstream.URL+`", auth_required: true, rate_limit: {rate: 5, per: hour, key_by: ip, cost_from: "status:401", block_s: 900}}
   - {path: "/other", upstream: "`+upstream.URL+`", auth_required: true}
-`, func() time.Time { return l.start.Add(time.Duration(l.elapsed.Load())) })
+`, l.clock.Now)
 	l.config, l.url = p.Snapshot().Config.JWT, serve(t, p)
 	return l
 }
@@ -68,7 +69,7 @@ func (l *loginTest) expect(want int, what, path, header, value string) {
 		l.Fatal(err)
 	}
 	request.Header.Set(header, value)
-	resp, err := http.DefaultClient.Do(request)
+	resp, err := testutil.Client.Do(request)
 	if err != nil {
 		l.Fatal(err)
 	}
@@ -78,8 +79,8 @@ func (l *loginTest) expect(want int, what, path, header, value string) {
 	}
 }
 
-// A client that sends wrong credentials must not use much CPU time. Until it has sent many, others behind the same address can log
-// in. API keys always work, because their check costs nothing.
+// A client that sends wrong credentials must not use much CPU time. Until it has sent many, others behind the same
+// address can log in. API keys always work, because their check costs nothing.
 func TestWrongCredentialsLockOutAClient(t *testing.T) {
 	t.Parallel()
 	l := newLoginTest(t)
@@ -97,7 +98,7 @@ func TestWrongCredentialsLockOutAClient(t *testing.T) {
 	l.expect(200, "the same as a bearer token", "/other", "Authorization", "Bearer "+testAPIKey)
 	l.expect(429, "a new token while the client is locked out", "/other", "Authorization", l.token("bob", 0))
 	l.expect(200, "a token that was verified before", "/other", "Authorization", known)
-	l.elapsed.Store(int64(lockoutTime))
+	l.clock.Advance(lockoutTime)
 	l.expect(200, "the right key afterwards", "/other", "X-API-Key", testAPIKey)
 	l.expect(200, "a new token afterwards", "/other", "Authorization", l.token("bob", 0))
 }
@@ -116,7 +117,7 @@ func TestLargeCredentialsCountAsSeveralAttempts(t *testing.T) {
 	l.expect(429, "a new token while the client is locked out", "/other", "Authorization", l.token("bob", 0))
 }
 
-// After a night, everybody in an office has an expired token. These clients must learn that they have to log in again.
+// In the morning, everybody in an office has an expired token. These clients must learn that they have to log in again.
 func TestExpiredTokensAreNoFailedAttempts(t *testing.T) {
 	t.Parallel()
 	l := newLoginTest(t)
@@ -126,7 +127,8 @@ func TestExpiredTokensAreNoFailedAttempts(t *testing.T) {
 	l.expect(200, "a new token", "/limited", "Authorization", l.token("alice", 0))
 }
 
-// A limit for failures counts credentials that the gateway rejects, but no expired tokens, and no requests without credentials.
+// A limit for failures counts credentials that the gateway rejects, but not expired tokens or requests without
+// credentials.
 func TestLimitCountsRejectedCredentials(t *testing.T) {
 	t.Parallel()
 	l := newLoginTest(t)
@@ -143,7 +145,8 @@ func TestLimitCountsRejectedCredentials(t *testing.T) {
 	l.expect(200, "another route", "/other", "X-API-Key", testAPIKey)
 }
 
-// Requests that are rejected because of failed attempts on another route are refunded the token that they have reserved.
+// Requests that are rejected because of failed attempts on another route are refunded the token that they have
+// reserved.
 func TestLockedOutClientKeepsItsLoginTokens(t *testing.T) {
 	t.Parallel()
 	l := newLoginTest(t)
@@ -153,6 +156,6 @@ func TestLockedOutClientKeepsItsLoginTokens(t *testing.T) {
 	for range 10 {
 		l.expect(429, "a new token while the client is locked out", "/blocks", "Authorization", l.token("bob", 0))
 	}
-	l.elapsed.Store(int64(lockoutTime))
+	l.clock.Advance(lockoutTime)
 	l.expect(200, "the right key afterwards", "/blocks", "X-API-Key", testAPIKey)
 }

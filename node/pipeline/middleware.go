@@ -31,11 +31,11 @@ func (req *request) runMiddleware() (err error) {
 	req.middleware, err = req.route.Access.Middleware.Run(middleware.Request{
 		Request: req.Request, HTTP: req.ctx, Context: req.context, Cancel: req.cancel, Timeout: req.route.Timeout(),
 		ID: req.id, Span: req.span, Principal: req.principal, IdentityHeaders: req.snapshot.IdentityHeaders,
-		HasCache: req.route.Cache != nil, Gateway: req,
+		HasCache: req.route.Cache != nil, RouteName: req.route.Label, Params: req.route.Params.For(req.Path), Gateway: req,
 	})
 	req.exchange.Response = &req.ctx.Response // gets the trailers of a streamed body from now on
 	if status := req.middleware.AuthFailure; status != 0 {
-		err = cmp.Or(req.limits.ChargeFailedAuth(req.context, nil, status), err)
+		err = cmp.Or(req.limits.ChargeFailedAuth(nil, status), err)
 	}
 	if err != nil {
 		req.respondWithError(err)
@@ -63,7 +63,7 @@ func (req *request) Next(ctx context.Context, h *middleware.Handoff) (err error)
 // ReadBody implements [middleware.Gateway]. A body that can never fit is a 413, and one that does not fit now a 503.
 func (req *request) ReadBody(isForm bool) ([]byte, error) {
 	const (
-		copies        = 2   // fasthttp makes one
+		copies        = 2   // fasthttp makes a copy
 		bytesPerField = 150 // fasthttp parses all fields of a form when one is read; a client can send one in two bytes
 	)
 	checkFits := func(size int) error {
@@ -89,6 +89,16 @@ func (req *request) ReadBody(isForm bool) ([]byte, error) {
 		return req.body.buffered, reserve(bytesPerField * bytes.Count(req.body.buffered, []byte("&")))
 	}
 	return req.body.buffered, nil
+}
+
+// ReserveResponse implements [middleware.Gateway]. A response that can never fit is a 500, because a retry
+// would not help.
+func (req *request) ReserveResponse(size int) error {
+	if req.held.memory+size > req.pipeline.bodyMemory.Limit().PerClient {
+		return problem.Internal.Because("a middleware reads a response that is too large; server.max_buffered_bytes is %d, "+
+			"and one client can use a quarter of it", req.snapshot.Config.Server.MaxBufferedBytes)
+	}
+	return req.ReserveMemory(size)
 }
 
 // StopBody implements [middleware.Gateway].

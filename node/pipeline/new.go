@@ -1,6 +1,7 @@
 package pipeline
 
 import (
+	"context"
 	"maps"
 	"slices"
 	"sync"
@@ -9,40 +10,47 @@ import (
 
 	"github.com/rs/zerolog"
 
+	"github.com/go-api-gateway-pro/gateway/auth/clientip"
 	"github.com/go-api-gateway-pro/gateway/internal/budget"
 	"github.com/go-api-gateway-pro/gateway/internal/metric"
-	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/limits"
 	"github.com/go-api-gateway-pro/gateway/node/middleware"
+	"github.com/go-api-gateway-pro/gateway/node/refusal"
 	"github.com/go-api-gateway-pro/gateway/node/routes"
+	"github.com/go-api-gateway-pro/gateway/proxy/compress"
 	"github.com/go-api-gateway-pro/gateway/telemetry"
 )
 
-// Options are the parts that requests use. They survive every reload.
+// Options are the components that requests use. They survive every reload.
 type Options struct {
 	routes.Options
 
 	Log        zerolog.Logger
 	AccessLog  telemetry.AccessLog
 	Tracing    *telemetry.Tracing
-	Limiter    *limiter.Limiter
+	Limits     *limits.Enforcer
 	Middleware middleware.Handlers
 	// Started is closed when the node has caught up with the cluster. Until then it is not ready.
 	Started <-chan struct{}
+	// HTTPChallenge answers a certificate authority. It is only called for the domains of server.tls.acme.
+	HTTPChallenge func(ctx context.Context, domain, path string) (string, error)
 }
 
 // Pipeline handles the requests of one node. It is safe for concurrent use.
 type Pipeline struct {
-	Stats Stats
+	Stats    Stats
+	Refusals refusal.Log
 
 	options    Options
 	started    time.Time
 	compiler   *routes.Compiler
-	enforcer   *limits.Enforcer
 	builtins   map[string]builtin // by path
 	bodyMemory *budget.Budget     // for bodies that are read before they are forwarded
 	inflight   *inflightLimits
+	compressor *compress.Compressor
+
+	trustedCallers clientip.Networks // callers whose sampling decision is honored
 
 	gathering sync.Mutex // held while metrics are collected
 	snapshot  atomic.Pointer[routes.Snapshot]
@@ -53,11 +61,13 @@ type Pipeline struct {
 func New(o Options, cfg *config.Config) *Pipeline {
 	handlers := middleware.NewRegistry(middleware.Options{Handlers: o.Middleware, Now: o.Now, Log: o.Log, Registerer: o.Registry, ProblemOf: problemOf})
 	p := &Pipeline{
-		options: o, started: o.Now(), compiler: routes.NewCompiler(o.Options, handlers), enforcer: limits.NewEnforcer(o.Limiter, o.Now),
+		options: o, started: o.Now(), compiler: routes.NewCompiler(o.Options, handlers),
 		inflight: newInflightLimits(o.Registry), bodyMemory: budget.New("max_buffered_bytes", budget.Quarter(cfg.Server.MaxBufferedBytes), o.Registry),
 	}
+	p.trustedCallers, _ = clientip.ParseNetworks("", cfg.Otel.TrustedCallers) // checked with the configuration
+	p.compressor = compress.New(o.Registry)
 	p.builtins = p.selectBuiltins(cfg.Server.Builtin.DataPaths())
-	metric.BoolFunc(o.Registry, "gateway_draining", "Whether the node is stopping (1) and only finishes requests in progress.", p.IsDraining)
+	metric.BoolFunc(o.Registry, "gateway_draining", "1 while the node is draining: it only finishes requests in progress.", p.IsDraining)
 	return p
 }
 
@@ -68,6 +78,11 @@ func (p *Pipeline) Compile(cfg *config.Config) (*routes.Snapshot, error) {
 
 // Snapshot returns the configuration in use.
 func (p *Pipeline) Snapshot() *routes.Snapshot { return p.snapshot.Load() }
+
+// Unmatched returns the label and the metrics of the requests that have no route.
+func (p *Pipeline) Unmatched() (string, *telemetry.Route) {
+	return labelUnmatched, p.options.Requests.Route(labelUnmatched)
+}
 
 // Use replaces the configuration. Requests in progress keep the old one.
 func (p *Pipeline) Use(s *routes.Snapshot) {
@@ -80,8 +95,11 @@ func (p *Pipeline) Use(s *routes.Snapshot) {
 // metrics of removed routes.
 func (p *Pipeline) PruneUnused() {
 	s := p.Snapshot()
-	p.compiler.Retain(s, slices.AppendSeq([]string{labelUnmatched, labelPreflight}, maps.Keys(p.builtins)))
-	p.options.Limiter.Retain(s.Limits.IDs())
+	p.compiler.Retain(s, slices.AppendSeq([]string{labelUnmatched, labelPreflight, labelHTTPPort}, maps.Keys(p.builtins)))
+	p.options.Limits.Retain(s.Limits)
+	// A full gate evicts a request of its heaviest caller, but a full node rejects any new request. So the
+	// gate fills first.
+	p.options.Protection.Retain(s.Protection, maxQueued(&s.Config.Server)/2)
 }
 
 // StartDraining makes /ready fail, and asks clients to use another connection for their next request.

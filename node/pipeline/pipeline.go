@@ -1,4 +1,5 @@
-// Package pipeline is what happens to a request, in order. Start reading at [request.process].
+// Package pipeline takes a request through all steps, from routing to the access log. Start reading at
+// [request.process].
 //
 // Each request works with one [routes.Snapshot] of the configuration from start to end. Reloading the configuration
 // compiles a new snapshot and replaces the pointer; requests in progress are not affected.
@@ -6,6 +7,7 @@
 // To add a step, write a method of request that returns an error of package problem to reject the request, and call
 // it in process. [problemOf] translates the errors of other packages. Unknown errors become a 500.
 // If a setting causes the error, name it and its value with [problem.Problem.Because].
+// If the step needs the network or changes the node, guard that part with [request.assumes] for dry runs.
 package pipeline
 
 import (
@@ -28,6 +30,9 @@ func (p *Pipeline) Handle(ctx *fasthttp.RequestCtx, r httpserver.Request, invali
 		req.startWebSocket()
 	}
 	req.setResponseHeaders()
+	if req.route != nil && req.route.Config.Compress && !req.isDocument {
+		req.compressResponse()
+	}
 	if req.needsHTTP10Stream() {
 		req.streamToHTTP10()
 	}
@@ -47,6 +52,9 @@ func (req *request) process() error {
 	if req.Path == "*" {
 		return req.respondToServerOptions() // 204
 	}
+	if responded, err := req.respondOnHTTPPort(); responded {
+		return err // 308; 200 or 404 for an ACME challenge
+	}
 	if builtin := req.findBuiltin(); builtin != nil {
 		return req.respondBuiltin(builtin) // 200, 405
 	}
@@ -56,7 +64,7 @@ func (req *request) process() error {
 	if err := req.checkAdmission(); err != nil {
 		return err // 403, 413, 429, 503
 	}
-	if err := req.limits.ReserveLogin(req.context); err != nil {
+	if err := req.limits.ReserveLogin(); err != nil {
 		return err // 429
 	}
 	if err := req.authenticate(); err != nil {
@@ -65,7 +73,7 @@ func (req *request) process() error {
 	if denied, err := req.askAuthService(); denied || err != nil {
 		return err // the status of the service; 503 if it does not respond
 	}
-	if req.route.Access.Middleware != nil {
+	if req.route.Access.Middleware != nil && !req.assumes("the middleware passes the request on unchanged") {
 		return req.runMiddleware() // whatever the middleware responds; the last one continues with the next step
 	}
 	return req.limitAndForward()
@@ -83,18 +91,30 @@ func (req *request) limitAndForward() error {
 		return err // 499; 400, 408, 413 because of the body
 	}
 	req.limits.Admit()
-	if req.route.Config.Respond != nil {
-		return req.respondItself() // the status in the configuration
+	if req.redirect() {
+		return nil // 308, or the status in the configuration
+	}
+	if req.route.Response != nil {
+		req.route.Response.Write(req.response, req)
+		return nil // the status in the configuration
 	}
 	if err := req.prepareBody(); err != nil {
 		return err // 400, 408, 413
 	}
-	if req.usesCache() {
-		return req.respondThroughCache() // as forward; 504 if the client wants only a stored response, and there is none
+	if err := req.keepBodyForRetries(); err != nil {
+		return err // 400, 408, 413
 	}
-	// The response of the upstream, or 502 if it failed, 503 if no address is available, 504 if it was too slow. A streamed
-	// body can still cause a 400, 408 or 413.
-	return req.forward()
+	if req.dryRun != nil {
+		req.preview()
+		return nil
+	}
+	if req.usesCache() {
+		// As forward; 504 if the client wants only a stored response, and there is none.
+		return req.refundIfOverloaded(req.respondThroughCache())
+	}
+	// The response of the upstream, or 502 if it failed, 503 if it is overloaded or no address is available, 504 if it
+	// was too slow. A streamed body can still cause a 400, 408 or 413.
+	return req.refundIfOverloaded(req.forward())
 }
 
 // catchPanic turns a panic into an error, which is a 500.

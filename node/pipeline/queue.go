@@ -11,9 +11,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
-// Wait implements [limits.Queue]. It waits until an admitted request can start. Meanwhile, the request does not count for max_in_flight of its route,
-// which protects the upstream.
-func (req *request) Wait(waiter *limiter.Waiter) error {
+// Wait implements [limits.Queue]. It waits until an admitted request can start. Meanwhile, the request does not count
+// for max_in_flight of its route, which protects the upstream.
+func (req *request) Wait(waiter limiter.Waiter) error {
 	p, server := req.pipeline, &req.snapshot.Config.Server
 	if most := maxQueued(server); most == 0 || !p.inflight.queued.TryAcquire(most) {
 		waiter.Leave()
@@ -36,27 +36,54 @@ func (req *request) Wait(waiter *limiter.Waiter) error {
 	case errors.Is(err, limiter.ErrTooLong):
 		return err
 	case errors.Is(err, limiter.ErrStops):
-		return problem.Overloaded.Because("the node stops while the request is queued; server.drain_timeout_ms is %d", server.DrainTimeoutMS)
+		return problem.Overloaded.Because("the node began to shut down while the request was queued; server.drain_timeout_ms is %d", server.DrainTimeoutMS)
 	case err != nil:
 		return fmt.Errorf("%w while the request was queued", context.Canceled)
 	}
 	return req.acquireRouteInflight()
 }
 
-// postponeDeadline keeps the time in a queue or of an upload from counting for timeout_ms.
+// passGate queues the request while the upstream is overloaded, until it gets a permit.
+func (req *request) passGate() error {
+	if req.route.Protection == nil {
+		return nil
+	}
+	before := req.outcome.waited
+	req.permit.Begin(req.route.Protection, req, req.Client.IP)
+	err := req.permit.Acquire(req)
+	// Unlike checkConnectedAfterQueue, this reads no body: a slow client would hold the permit meanwhile.
+	if err == nil && req.outcome.waited > before && req.conn.HasDisconnected() {
+		err = fmt.Errorf("%w while the request was queued", context.Canceled)
+	}
+	if err != nil {
+		req.permit.Release()
+	}
+	return err
+}
+
+// refundIfOverloaded returns err. A request that was rejected at the gate of its upstream costs its caller nothing.
+func (req *request) refundIfOverloaded(err error) error {
+	if errors.Is(err, problem.Overloaded) {
+		req.limits.RevokeAdmission()
+	}
+	return err
+}
+
+// postponeDeadline excludes time spent queued or uploading from timeout_ms.
 func (req *request) postponeDeadline(by time.Duration) {
 	if !req.deadline.IsZero() {
 		req.deadline = req.deadline.Add(by)
 	}
 }
 
-// maxReadAhead is more than the socket buffers of both sides hold, so it is all that a client can have sent before it left.
+// maxReadAhead is more than the socket buffers of both sides hold, so it is all that a client can have sent
+// before it left.
 const maxReadAhead = 16 << 20
 
-// checkConnectedAfterQueue returns an error if the client has given up while its request waited. It will probably try again,
-// which must not have the same effect twice.
+// checkConnectedAfterQueue returns an error if the client has given up while its request waited. It will probably try
+// again, which must not have the same effect twice.
 //
-// Over HTTP/1.1, the end of the connection arrives behind the body. So that is read first, as far as there is memory for it.
+// Over HTTP/1.1, the end of the connection arrives after the body. So the body is read first, as far as memory allows.
 func (req *request) checkConnectedAfterQueue() error {
 	if req.outcome.waited == 0 {
 		return nil

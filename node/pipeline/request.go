@@ -15,16 +15,18 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/httpserver"
 	"github.com/go-api-gateway-pro/gateway/node/limits"
 	"github.com/go-api-gateway-pro/gateway/node/middleware"
+	"github.com/go-api-gateway-pro/gateway/node/protection"
 	"github.com/go-api-gateway-pro/gateway/node/routes"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
+	"github.com/go-api-gateway-pro/gateway/proxy/compress"
 	"github.com/go-api-gateway-pro/gateway/proxy/grpc"
 	"github.com/go-api-gateway-pro/gateway/telemetry"
 )
 
 // request is everything that the steps know about one request. It is reused after the request.
 type request struct {
-	// What the request begins with.
+	// Set when the request begins.
 	httpserver.Request
 	pipeline  *Pipeline
 	snapshot  *routes.Snapshot
@@ -33,60 +35,67 @@ type request struct {
 	id        string
 	start     time.Time
 	sent      sent
-	limitAddr netip.Addr // under which per-client limits count the client; see [clientip.Resolver.LimitAddr]
+	limitAddr netip.Addr // key for per-client limits; see [clientip.Resolver.LimitAddr]
 	span      telemetry.Span
 	// context ends when the client disconnects, a deadline passes, the drain ends, or the request is finished.
 	context context.Context
 	cancel  context.CancelFunc
+	dryRun  *DryRun // nil: a client has sent the request
 
-	// What the steps add, in their order.
+	// Set by the steps, in order.
 	route       *routes.Route // nil: no route matches, or a built-in endpoint responds
+	isDocument  bool          // only the route's access rules apply, see authorizeReader
 	label       string        // the route in logs, metrics and traces: a pattern, never a path
 	cors        *routes.CORS
 	destination string // see [request.readDestination]
+	compression compress.Request
 	held        held
 	principal   auth.Principal
-	service     forwardauth.Answer // of the authorization service
+	service     forwardauth.Answer // from the authorization service
 	middleware  *middleware.Call   // nil: none has run
 	limits      limits.Reservations
 	body        requestBody
+	permit      protection.Permit
 	exchange    proxy.Exchange
 	outcome     outcome
 
 	// What a middleware can change for the steps after it.
 	response     *fasthttp.Response // to fill in; without middleware, the response of ctx
-	deadline     time.Time          // for the upstream's response; zero: timeout_ms begins when the request is forwarded
+	deadline     time.Time          // for the upstream's response; zero: timeout_ms starts at forwarding
 	cacheVariant string             // is added to the cache key
 }
 
 // held is what a request has taken from the budgets of the node, until it ends.
 type held struct {
-	node, route bool // it counts for their max_in_flight
+	node, route bool // counted towards the max_in_flight of each
 	memory      int  // bytes of server.max_buffered_bytes
 }
 
-// sent is what the end of a request needs from its header. It is read first, because a middleware can change the header.
+// sent holds the request header values that are needed at the end. They are copied first, because
+// middleware can change the header.
 type sent struct {
 	isHTTP10 bool
-	grpc     grpc.Format // as far as the client decides; see request.grpc
+	grpc     grpc.Format // what the client claims; see request.grpc
 	origin   string      // for CORS
+	queryKey string      // see [request.takeQueryKey]
 }
 
 // outcome is what the access log and the metrics say about the result of a request.
 type outcome struct {
-	waited   time.Duration // in queues, because a limit has wait_ms
+	waited   time.Duration // in queues, because a limit has wait_ms or the upstream is overloaded
 	latency  time.Duration // until a WebSocket or an event stream began; 0 for other responses
 	upstream proxy.Result
 	cache    cache.Outcome // empty: the route has no cache
-	err      error         // why the response is a problem, which has no details
+	err      error         // the cause, which the problem response does not reveal
 	denial   error         // why the authorization service or the rate limit API has denied it in a response of its own
-	isProbe  bool          // a health check or a scrape of metrics, which has succeeded
+	isProbe  bool          // a successful health check or metrics scrape
 }
 
 // Labels of requests without a route.
 const (
 	labelUnmatched = "unmatched"
 	labelPreflight = "preflight"
+	labelHTTPPort  = "http_port" // redirects to https, and ACME challenges
 )
 
 //nolint:gochecknoglobals // a pool holds no state
@@ -95,21 +104,28 @@ var requestPool = sync.Pool{New: func() any { return new(request) }}
 // newRequest starts the context, the trace and the metrics of a request.
 func (p *Pipeline) newRequest(ctx *fasthttp.RequestCtx, r httpserver.Request) *request {
 	req, h := requestPool.Get().(*request), &ctx.Request.Header
-	req.Request, req.pipeline, req.snapshot = r, p, p.Snapshot()
-	req.ctx, req.response, req.conn = ctx, &ctx.Response, httpserver.ConnOf(ctx)
-	req.id, req.start = requestID(h.Peek("X-Request-Id")), p.options.Now()
-	req.sent = sent{isHTTP10: !h.IsHTTP11(), grpc: grpc.RequestFormat(h, req.conn.IsHTTP2()), origin: originOf(h)}
-	req.label, req.cors = labelUnmatched, req.snapshot.CORS
-	trusted := r.IsProxied && req.snapshot.Proxies.IsTrustedProxy(r.Client.IP)
-	req.span = p.options.Tracing.Start(string(h.Peek("Traceparent")), string(h.Peek("Tracestate")), trusted)
+	req.begin(p, p.Snapshot(), ctx, r)
+	trusted := r.IsProxied && req.snapshot.Proxies.IsTrustedProxy(r.Client.IP) || p.trustedCallers.Contains(r.Client.IP)
+	req.span = p.options.Tracing.Start(h, trusted)
 	req.context, req.cancel = context.WithCancel(req.span.Context())
 	req.conn.CancelOnDisconnect(req.cancel, req.start)
-	req.limitAddr = req.snapshot.Proxies.LimitAddr(req.Client.IP)
 	p.options.Requests.InFlight().Inc()
 	return req
 }
 
-// detachedContext returns a context for an upstream call that goes on without its client: others wait for the response, or its
+// begin initializes the request. It has no other side effects.
+func (req *request) begin(p *Pipeline, s *routes.Snapshot, ctx *fasthttp.RequestCtx, r httpserver.Request) {
+	h := &ctx.Request.Header
+	req.Request, req.pipeline, req.snapshot = r, p, s
+	req.ctx, req.response, req.conn = ctx, &ctx.Response, httpserver.ConnOf(ctx)
+	req.id, req.start = requestID(h.Peek("X-Request-Id")), p.options.Now()
+	req.sent = sent{isHTTP10: !h.IsHTTP11(), grpc: grpc.RequestFormat(h, req.conn.IsHTTP2()), origin: originOf(h)}
+	req.takeQueryKey()
+	req.label, req.cors = labelUnmatched, req.snapshot.CORS
+	req.limitAddr = req.snapshot.Proxies.LimitAddr(req.Client.IP)
+}
+
+// detachedContext returns a context for an upstream call that outlives its client: others wait for the response, or its
 // cost is still to be read. It has the trace of the request, and only ends with cancel.
 func (req *request) detachedContext() (ctx context.Context, cancel context.CancelFunc) {
 	return context.WithCancel(context.WithoutCancel(req.context))
@@ -129,8 +145,8 @@ func (req *request) finishAfterLastByte() {
 		req.outcome.latency = req.pipeline.options.Now().Sub(req.start) // they stay open as long as the client likes
 		req.conn.StayOpen()
 	}
-	if req.grpc() == "" { // its status can come last
-		req.limits.SettleLogin(req.status(), req.errorForLimits())
+	if req.grpc() == "" { // the gRPC status can arrive in the trailers
+		req.limits.SettleLogin(limits.Result{Status: req.status(), Header: &req.ctx.Response.Header, Err: req.errorForLimits()})
 	}
 	req.ctx.SetUserValue(requestKey{}, req)
 }
@@ -145,20 +161,29 @@ func (req *request) finish() {
 	p := req.pipeline
 	req.conn.EndRequest(req.isBodyUnread())
 	took, status := p.options.Now().Sub(req.start), req.status()
-	latency := cmp.Or(req.outcome.latency, took) - req.outcome.waited // a wait that the configuration asks for is no slow response
-	_, sent := req.bodySizes()
-	req.limits.Settle(limits.Result{Status: status, Err: req.errorForLimits(), WasSent: req.outcome.upstream.WasSent, BytesSent: sent, Took: took})
+	latency := cmp.Or(req.outcome.latency, took) - req.outcome.waited // configured queueing does not count as latency
+	received, sent := req.bodySizes()
+	if received > 0 && req.limits.HasCostInBody() && req.isBodyCompressed() {
+		received = int64(req.route.MaxBodyBytes) // the gateway does not decompress it, so it assumes the worst
+	}
+	req.limits.Settle(limits.Result{
+		Status: status, Header: &req.ctx.Response.Header, Err: req.errorForLimits(),
+		WasSent: req.outcome.upstream.WasSent, BytesSent: sent, Took: took, RequestBytes: received,
+		IsCutShort: req.exchange.IsCutShort,
+	})
 	req.metrics().Observe(req.Method, status, latency, req.span.Exemplar())
 	req.endSpan()
 	p.Stats.observe(status, latency)
 	p.options.Requests.InFlight().Dec()
 	req.writeAccessLog(took)
+	req.recordRefusal(took)
 	httpserver.DropTrailers(req.ctx)
 	req.release()
 }
 
 func (req *request) release() {
 	req.cancel()
+	req.permit.Release()
 	req.releaseInflight()
 	req.middleware.Release()
 	req.releaseMemory()
@@ -173,7 +198,7 @@ func (req *request) release() {
 }
 
 func (req *request) metrics() *telemetry.Route {
-	if req.route != nil {
+	if req.route != nil && !req.isDocument {
 		return req.route.Metrics
 	}
 	return req.pipeline.options.Requests.Route(req.label)
@@ -189,7 +214,7 @@ func (req *request) endSpan() {
 		Client: req.Client.IP.String(), UserAgent: string(req.ctx.Request.Header.UserAgent()),
 		Status: req.status(),
 	}
-	if req.label != labelUnmatched && req.label != labelPreflight {
+	if req.label != labelUnmatched && req.label != labelPreflight && req.label != labelHTTPPort {
 		end.Route = req.label
 	}
 	if req.outcome.err != nil {

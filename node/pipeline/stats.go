@@ -8,8 +8,8 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// Stats counts the requests of the last second for the cluster page. Latencies are counted in powers of two of a
-// microsecond.
+// Stats counts the requests of the last second for the cluster page. Latencies are counted in power-of-two buckets of
+// microseconds.
 type Stats struct {
 	latencies   [40]atomic.Uint64
 	errors      atomic.Uint64

@@ -11,7 +11,8 @@ import (
 // PageType is the media type of [Problem.Page].
 const PageType = "text/html; charset=utf-8"
 
-// Page returns the response body for a person in a browser. With a 429, wait is the time until the next request can be admitted.
+// Page returns the response body for a person in a browser. With a 429, wait is the time until the next
+// request can be admitted.
 func (p *Problem) Page(requestID string, wait time.Duration) []byte {
 	return fmt.Appendf(nil, `<!doctype html>
 <html lang="en">
@@ -36,7 +37,7 @@ func (p *Problem) advice(wait time.Duration) string {
 	case p.Status == 401:
 		return "Please sign in, then open this page again."
 	case p.Status == 403:
-		return "You have no access to this page. The operator of this site can help you."
+		return "You do not have access to this page. The operator of this site can help you."
 	case p.Status == 404:
 		return "There is no page at this address."
 	case p.Status == 429 && wait > time.Minute:
@@ -44,11 +45,11 @@ func (p *Problem) advice(wait time.Duration) string {
 	case p.Status == 429:
 		return "Please wait a moment, then try again."
 	case p.Status == 413:
-		return "What you have sent is too large."
+		return "The data you sent is too large."
 	case p.Status >= 500:
 		return "This page is not available. Please try again in a minute."
 	}
-	return "This did not work. Please try again, or tell the operator of this site."
+	return "Something went wrong. Please try again, or contact the operator of this site."
 }
 
 // roundUp returns a time of more than a minute as text, such as "15 minutes".
@@ -63,10 +64,10 @@ func roundUp(wait time.Duration) string {
 	return fmt.Sprintf("%d days", (wait+day-1)/day)
 }
 
-// PrefersHTML reports whether an Accept header asks for HTML rather than JSON. Browsers do so when they open a page. Programs accept
-// anything, or JSON.
+// PrefersHTML reports whether an Accept header asks for HTML rather than JSON. Browsers do so when they open a page.
+// Programs accept anything, or JSON.
 func PrefersHTML(accept string) bool {
-	quality := func(types ...string) float64 { // of the first type in the header
+	quality := func(types ...string) float64 { // q-value of the first type that the header lists
 		for _, wanted := range types {
 			for part := range strings.SplitSeq(accept, ",") {
 				name, parameters, _ := strings.Cut(part, ";")

@@ -4,15 +4,20 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 func TestPrefersHTML(t *testing.T) {
 	t.Parallel()
 	f := func(accept string, want bool) {
 		t.Helper()
-		if got := PrefersHTML(accept); got != want {
-			t.Errorf("%q: got %v, want %v", accept, got, want)
-		}
+		t.Run(testutil.CaseName(accept), func(t *testing.T) {
+			t.Helper()
+			if got := PrefersHTML(accept); got != want {
+				t.Errorf("%q: got %v, want %v", accept, got, want)
+			}
+		})
 	}
 	f("text/html,application/xhtml+xml,application/xml;q=0.9,image/avif,image/webp,*/*;q=0.8", true) // Firefox, Chrome
 	f("TEXT/HTML", true)
@@ -44,8 +49,10 @@ func TestPageSaysHowLongToWait(t *testing.T) {
 		5*time.Hour + time.Second:      "in 6 hours.",
 		20 * 24 * time.Hour:            "in 20 days.",
 	} {
-		if page := string(RateLimited.Page("1", wait)); !strings.Contains(page, want) {
-			t.Errorf("%v: the page does not contain %q:\n%s", wait, want, page)
-		}
+		t.Run(wait.String(), func(t *testing.T) {
+			if page := string(RateLimited.Page("1", wait)); !strings.Contains(page, want) {
+				t.Errorf("%v: the page does not contain %q:\n%s", wait, want, page)
+			}
+		})
 	}
 }

@@ -11,8 +11,8 @@ import (
 // Problem is an error as clients see it. The cause is only logged.
 type Problem struct {
 	Status int
-	Code   string // for programs: never changes
-	Title  string // for people: may change
+	Code   string // machine-readable; never changes
+	Title  string // human-readable; may change
 }
 
 // Error returns the code.
@@ -23,8 +23,8 @@ func (p *Problem) Because(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", p, fmt.Sprintf(format, args...))
 }
 
-// WithProxyHint adds the usual remedy to the reason for [TooManyConnections]. Behind a load balancer that is not trusted,
-// all clients count as one.
+// WithProxyHint adds the usual remedy to the reason for [TooManyConnections]. Behind a load balancer that is not
+// trusted, all clients count as one.
 func WithProxyHint(err error) error {
 	return fmt.Errorf("%w; if the client is a load balancer, add it to server.trusted_proxies", err)
 }
@@ -51,7 +51,8 @@ var (
 	TooManyConnections   = define(429, "too-many-connections", "Too many connections or requests in progress from this IP address.")
 	RateLimited          = define(429, "rate-limited", "Too many requests.")
 	QuotaExceeded        = define(429, "quota-exceeded", "The quota is used up.")
-	ConcurrencyExceeded  = define(429, "concurrency-exceeded", "Too many parallel requests.")
+	QuotaUnavailable     = define(429, "quota-unavailable", "The quota cannot be checked right now.")
+	ConcurrencyExceeded  = define(429, "concurrency-exceeded", "The concurrency limit has been reached.")
 	HeadersTooLarge      = define(431, "headers-too-large", "The request headers are too large.")
 	ClientClosedRequest  = define(499, "client-closed-request", "The client closed the connection.")
 	Internal             = define(500, "internal", "Internal gateway error.")
@@ -62,7 +63,7 @@ var (
 	NoUpstream           = define(503, "no-upstream", "No upstream is available.")
 	CircuitOpen          = define(503, "circuit-open", "The upstream is unavailable (circuit breaker open).")
 	UpstreamTimeout      = define(504, "upstream-timeout", "The upstream did not respond in time.")
-	NotCached            = define(504, "not-cached", "The response is not in the cache, and the request allows no other one.")
+	NotCached            = define(504, "not-cached", "The response is not in the cache, and the request allows only a cached response.")
 	HTTPVersion          = define(505, "http-version", "HTTP version not supported.")
 )
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"net/netip"
+	"reflect"
 	"slices"
 	"strings"
 
@@ -41,7 +42,7 @@ func (r *Route) CheckAddress(ip netip.Addr) error {
 			return problem.AddressDenied.Because("%s.deny has %s", r.Key, network)
 		}
 	}
-	if len(rules.allow) > 0 && !rules.allow.Contain(ip) {
+	if len(rules.allow) > 0 && !rules.allow.Contains(ip) {
 		return problem.AddressDenied.Because("%s.allow is %s", r.Key, abbreviate(r.Config.Allow))
 	}
 	return nil
@@ -61,16 +62,19 @@ func (c *Compiler) compileAccess(s *Snapshot) (err error) {
 	s.Verifier, err = auth.NewVerifier(cfg.JWT, auth.Options{
 		Now: o.Now, Keys: o.Keys, Revocations: o.Revocations, APIKeys: cfg.APIKeys, StoredKeys: o.APIKeys,
 		Claims: s.Limits.Claims, Requirements: requirements, Decisions: c.decisions, FailsOpen: cfg.Redis.OnNotLoaded == "open",
+		KeepsAllClaims: slices.ContainsFunc(s.Routes, func(r *Route) bool { return len(r.Config.Middleware) > 0 }),
 	})
 	if err != nil {
 		return fmt.Errorf("cannot use jwt: %w", err)
 	}
-	if err := cfg.CheckMiddleware(c.middleware.Handlers.Names()); err != nil {
+	settings, err := cfg.DecodeMiddlewareSettings(c.middleware.Handlers)
+	if err != nil {
 		return err
 	}
 
-	services, chains, addresses := shared[*forwardauth.Service]{}, shared[*middleware.Chain]{}, shared[*addressRules]{}
-	for _, r := range s.Routes {
+	services, addresses := shared[*forwardauth.Service]{}, shared[*addressRules]{}
+	var chains []*middleware.Chain
+	for i, r := range s.Routes {
 		if r.Config.Authenticates() {
 			r.Access.Auth.Verifier, r.Access.Auth.Optional = s.Verifier, r.Config.AuthOptional
 		}
@@ -81,7 +85,7 @@ func (c *Compiler) compileAccess(s *Snapshot) (err error) {
 			})
 		}
 		if names := r.Config.Middleware; len(names) > 0 {
-			r.Access.Middleware = chains.get(names, func() *middleware.Chain { return c.middleware.Chain(names) })
+			r.Access.Middleware = c.internChain(&chains, names, settings[i])
 		}
 		allow, errAllow := clientip.ParseNetworks("allow", r.Config.Allow)
 		deny, errDeny := clientip.ParseNetworks("deny", r.Config.Deny)
@@ -95,6 +99,19 @@ func (c *Compiler) compileAccess(s *Snapshot) (err error) {
 	return nil
 }
 
+// internChain adds a chain to the list unless an equal one is there. It cannot use [shared], because settings can have
+// pointers, and secrets that all print alike.
+func (c *Compiler) internChain(chains *[]*middleware.Chain, names []string, settings []any) *middleware.Chain {
+	for _, chain := range *chains {
+		if slices.Equal(chain.Names, names) && reflect.DeepEqual(chain.Settings, settings) {
+			return chain
+		}
+	}
+	chain := c.middleware.Chain(names, settings)
+	*chains = append(*chains, chain)
+	return chain
+}
+
 // shared has one value for each distinct setting.
 type shared[T any] map[string]T
 
@@ -104,6 +121,13 @@ func (s shared[T]) get(setting any, create func() T) T {
 		s[key] = create()
 	}
 	return s[key]
+}
+
+// AcceptsKeys reports whether the route authenticates API keys, and whether it accepts nothing else.
+func (r *Route) AcceptsKeys() (accepts, only bool) {
+	issuers := r.Config.Issuers
+	accepts = r.Config.Authenticates() && (len(issuers) == 0 || slices.Contains(issuers, auth.APIKeyIssuer))
+	return accepts, accepts && len(issuers) == 1
 }
 
 // ExplainAuth adds the setting to an error of [auth.Policy.Authenticate]. Invalid credentials name theirs already.

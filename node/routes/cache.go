@@ -3,11 +3,14 @@ package routes
 import (
 	"crypto/sha256"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/internal/metric"
+	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
 	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
@@ -16,9 +19,11 @@ import (
 // Cache is how a route uses the cache of the node.
 type Cache struct {
 	Policy *cache.Policy
-	// ID is a part of the cache key. It changes with everything that decides what the upstream receives, and with cache.vary.
-	// Other changes of the configuration keep the stored responses.
+	// ID is a part of the cache key. It changes with everything that decides what the upstream receives, and with
+	// cache.vary. Other changes of the configuration keep the stored responses.
 	ID string
+	// Values lists the request values that the upstream receives. They are a part of the cache key too.
+	Values []reqvalue.Name
 
 	// The series exist before the first request, so that Prometheus notices the first stale response.
 	Requests     map[cache.Outcome]prometheus.Counter
@@ -26,8 +31,14 @@ type Cache struct {
 }
 
 func (m *cacheMetrics) newCache(r *config.Route, routeID string, cacheBytes int) *Cache {
-	id := sha256.Sum256(fmt.Appendf(nil, "%s %q %v %q %q %t %+v %v %q", // a hash, because request headers can contain secrets
-		routeID, r.URL, r.Upstreams, r.Rewrite, r.StripPrefix, r.PreserveHost, r.TLS, rewrite.Compile(r.RequestHeaders), r.Cache.Vary))
+	rules := []rewrite.CompiledRules{rewrite.Compile(r.RequestHeaders)} // the configuration prints their values as ***
+	for _, u := range r.Upstreams {
+		rules = append(rules, rewrite.Compile(u.RequestHeaders))
+	}
+	// A hash, because request headers can contain secrets.
+	id := sha256.Sum256(fmt.Appendf(nil, "%s %q %v %q %q %t %+v %v %q %q %t",
+		routeID, r.URL, r.Upstreams, r.Rewrite, r.StripPrefix, r.PreserveHost, r.TLS, rules, r.Cache.Vary,
+		r.UpstreamHost, r.PrefixRedirects))
 	c := &Cache{
 		ID: string(id[:]), Requests: map[cache.Outcome]prometheus.Counter{}, StaleIfError: m.staleIfError.WithLabelValues(r.Label()),
 		Policy: &cache.Policy{
@@ -41,7 +52,18 @@ func (m *cacheMetrics) newCache(r *config.Route, routeID string, cacheBytes int)
 	return c
 }
 
-// Counts returns how many requests were answered from memory, and how many of them because the upstream fails. c can be nil.
+// sentValues returns the request values that the upstream of a route receives. A forwarded API key in the query is one
+// of them: the cache does not see it in the URL, and the upstream cannot list it in Vary.
+func (r *Route) sentValues(keyAuth auth.KeyAuth) []reqvalue.Name {
+	names := slices.Concat(r.Upstream.Values, reqvalue.Compile(r.Config.Rewrite, reqvalue.InURLPart).Names())
+	if keyAuth.Forward && keyAuth.Query != "" {
+		names = append(names, reqvalue.Name{Kind: reqvalue.Query, Field: keyAuth.Query})
+	}
+	return names
+}
+
+// Counts returns how many requests were answered from memory, and how many of them because the upstream
+// fails. c can be nil.
 func (c *Cache) Counts() (fromMemory, staleIfError uint64) {
 	if c == nil {
 		return 0, 0
@@ -58,15 +80,15 @@ type cacheMetrics struct {
 // newCacheMetrics registers the metrics of the cache, which can be nil.
 func newCacheMetrics(registry prometheus.Registerer, responses *cache.Cache) cacheMetrics {
 	if responses != nil {
-		metric.GaugeFunc(registry, "gateway_cache_bytes", "Memory of stored responses.", func() float64 { return float64(responses.Stats().Bytes) })
+		metric.GaugeFunc(registry, "gateway_cache_bytes", "Memory used by stored responses.", func() float64 { return float64(responses.Stats().Bytes) })
 		metric.GaugeFunc(registry, "gateway_cache_urls", "URLs with a stored response.", func() float64 { return float64(responses.Stats().URLs) })
-		metric.CounterFunc(registry, "gateway_cache_evictions_total", "URLs that were removed because the memory was full.", func() float64 { return float64(responses.Stats().Evictions) })
-		metric.CounterFunc(registry, "gateway_cache_purges_total", "Purges that this node has applied, also those from other nodes.", func() float64 { return float64(responses.Stats().Purges) })
-		metric.CounterFunc(registry, "gateway_cache_invalidations_dropped_total", "Changed URLs of which the other nodes were not told, because there were too many.",
+		metric.CounterFunc(registry, "gateway_cache_evictions_total", "URLs evicted because the cache was full.", func() float64 { return float64(responses.Stats().Evictions) })
+		metric.CounterFunc(registry, "gateway_cache_purges_total", "Purges that this node has applied, including purges from other nodes.", func() float64 { return float64(responses.Stats().Purges) })
+		metric.CounterFunc(registry, "gateway_cache_invalidations_dropped_total", "Invalidations that were not sent to other nodes because there were too many.",
 			func() float64 { return float64(responses.Stats().DroppedInvalidations) })
 	}
 	return cacheMetrics{
 		requests:     metric.CounterVec(registry, "gateway_cache_requests_total", "Requests on routes with a cache, by where the response came from.", "route", "result"),
-		staleIfError: metric.CounterVec(registry, "gateway_cache_stale_if_error_total", "Requests that got a stale response because the upstream fails.", "route"),
+		staleIfError: metric.CounterVec(registry, "gateway_cache_stale_if_error_total", "Requests that got a stale response because the upstream failed.", "route"),
 	}
 }

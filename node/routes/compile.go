@@ -12,6 +12,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
+	"github.com/go-api-gateway-pro/gateway/auth/apikeys"
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
 	"github.com/go-api-gateway-pro/gateway/auth/keys"
 	"github.com/go-api-gateway-pro/gateway/auth/revocation"
@@ -21,6 +22,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/middleware"
 	"github.com/go-api-gateway-pro/gateway/node/openapi"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
+	"github.com/go-api-gateway-pro/gateway/node/protection"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
 	"github.com/go-api-gateway-pro/gateway/proxy/grpc"
@@ -36,9 +38,10 @@ type Options struct {
 	Registry    *prometheus.Registry
 	Requests    *telemetry.Requests
 	Backends    *proxy.Proxy
+	Protection  *protection.Set // nil: none
 	Keys        *keys.Keyring
 	Revocations *revocation.List
-	APIKeys     *auth.KeyStore
+	APIKeys     *apikeys.Store
 	Cache       *cache.Cache // nil: none
 }
 
@@ -48,6 +51,7 @@ type Compiler struct {
 	middleware   *middleware.Registry
 	decisions    *auth.Decisions
 	cacheMetrics cacheMetrics
+	translating  sync.Mutex // so that the OpenAPI documents of many routes do not take CPU and memory at once
 
 	mu       sync.Mutex
 	inFlight map[string]*budget.Counter // by route ID
@@ -67,28 +71,37 @@ func (c *Compiler) Compile(cfg *config.Config) (s *Snapshot, err error) {
 		Config: cfg, CORS: NewCORS(cfg.CORS), IdentityHeaders: cfg.IdentityHeaders(), lenient: router.NewLenient(cfg.Matches()),
 		OpenAPI: sync.OnceValues(func() ([]byte, error) { return openapi.Document(cfg, c.options.Version) }),
 	}
+	s.Documents = sync.OnceValue(func() []*Document { return c.listDocuments(s) })
 	if s.router, err = router.New(cfg.Matches()); err != nil {
 		return nil, err
 	}
 	if s.Proxies, err = clientip.NewResolver(cfg.Server.TrustedProxies, cfg.Server.IPv6Prefix); err != nil {
 		return nil, err
 	}
+	if s.ErrorPages, err = cfg.ErrorPages.Load(); err != nil {
+		return nil, err
+	}
+	if cfg.Defaults != nil {
+		s.ErrorHeaders = rewrite.Compile(cfg.Defaults.ResponseHeaders.Rules)
+	}
 	s.Limits = limits.NewSet(cfg, s.Proxies)
+	var forwarders []*proxy.Forwarder
 	for i := range cfg.Routes {
 		route, err := c.compileRoute(s, &cfg.Routes[i], fmt.Sprintf("routes[%d]", i))
 		if err != nil {
 			return nil, err
 		}
-		s.Routes = append(s.Routes, route)
+		s.Routes, forwarders = append(s.Routes, route), append(forwarders, route.Upstream)
 		s.MaxBodyBytes = max(s.MaxBodyBytes, route.MaxBodySize(grpc.WebText))
 		s.HasCache = s.HasCache || route.Cache != nil
 	}
-	for i, route := range s.Routes {
-		if len(route.Config.Headers) > 0 {
-			base := s.Routes[cfg.BaseOf(i)]
-			base.headerMatches = append(base.headerMatches, route)
-		}
+	if c.options.Protection != nil {
+		s.Protection = c.options.Protection.Compile(cfg, forwarders, s.Proxies)
 	}
+	for i, protected := range s.Protection {
+		s.Routes[i].Protection = protected
+	}
+	s.linkVariants()
 	if err := c.compileAccess(s); err != nil {
 		return nil, err
 	}
@@ -99,8 +112,9 @@ func (c *Compiler) compileRoute(s *Snapshot, cfg *config.Route, key string) (r *
 	id := routeID(cfg)
 	r = &Route{
 		Config: cfg, Key: key, Label: cfg.Label(), Metrics: c.options.Requests.Route(cfg.Label()),
-		Limits: s.Limits.AddRoute(cfg, id, key), CORS: s.CORS, ResponseHeaders: rewrite.Compile(cfg.ResponseHeaders),
+		Limits: s.Limits.AddRoute(cfg, id, key), CORS: s.CORS, ResponseHeaders: rewrite.Compile(cfg.ResponseHeaders.Rules),
 		MaxBodyBytes: int(cmp.Or(cfg.MaxBodyBytes, s.Config.Server.BodyLimitBytes)),
+		patterns:     router.NewPatterns(cfg.Path),
 	}
 	switch {
 	case r.IsRateLimitService() && r.MaxBodyBytes > limits.MaxEnvoyRequest:
@@ -112,18 +126,31 @@ func (c *Compiler) compileRoute(s *Snapshot, cfg *config.Route, key string) (r *
 		r.ErrBodyTooLarge = problem.BodyTooLarge.Because("server.body_limit_bytes is %d", r.MaxBodyBytes)
 	}
 	if cfg.Rewrite != "" {
-		if r.rewrite, err = router.NewRewrite(cfg.Path, cfg.Rewrite); err != nil {
+		if r.Rewrite, err = router.NewPerPath(cfg.Path, cfg.Rewrite, router.NewTarget); err != nil {
+			return nil, err
+		}
+	}
+	if len(cfg.Middleware) > 0 {
+		if r.Params, err = router.NewPerPath(cfg.Path, "", router.NewParams); err != nil {
 			return nil, err
 		}
 	}
 	if cfg.CORS != nil {
 		r.CORS = NewCORS(*cfg.CORS)
 	}
-	if cfg.Respond == nil {
-		r.Upstream = c.options.Backends.Forwarder(id, cfg.UpstreamConfig)
+	switch {
+	case cfg.Redirect != nil:
+		if r.Redirect, err = router.NewPerPath(cfg.Path, cfg.Redirect.To, router.NewRedirect); err != nil {
+			return nil, err
+		}
+	case cfg.Respond != nil:
+		r.Response = newResponse(cfg)
+	default:
+		r.Upstream = c.options.Backends.Forwarder(id, cfg.UpstreamConfig, cfg.Hosts...)
 	}
 	if cfg.Cache != nil && r.Upstream != nil && c.options.Cache != nil {
-		r.Cache = c.cacheMetrics.newCache(cfg, id, s.Config.Server.CacheBytes)
+		r.Cache = c.cacheMetrics.newCache(cfg, id+" "+r.Label, s.Config.Server.CacheBytes) // purges use the label
+		r.Cache.Values = r.sentValues(s.Config.APIKeyAuth)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -132,22 +159,26 @@ func (c *Compiler) compileRoute(s *Snapshot, cfg *config.Route, key string) (r *
 	return r, nil
 }
 
-// routeID returns the key for the limits and other state of a route: its methods, hosts, path and headers. Changes of other routes do
-// not affect it.
+// routeID returns the key for the limits and other state of a route: its methods, hosts, paths and conditions.
+// Changes of other routes do not affect it.
 func routeID(r *config.Route) string {
 	id := strings.Join(slices.Sorted(slices.Values(r.Methods)), ",")
 	if id != "" {
 		id += " "
 	}
-	id += strings.ToLower(strings.Join(slices.Sorted(slices.Values(r.Hosts)), ",")) + r.Path
+	id += strings.ToLower(strings.Join(slices.Sorted(slices.Values(r.Hosts)), ","))
+	id += strings.Join(slices.Sorted(slices.Values(r.Path)), " ")
 	for _, name := range slices.Sorted(maps.Keys(r.Headers)) {
 		id += fmt.Sprintf(" %s=%q", name, r.Headers[name])
+	}
+	for _, name := range slices.Sorted(maps.Keys(r.Query)) {
+		id += fmt.Sprintf(" ?%s=%q", name, r.Query[name])
 	}
 	return id
 }
 
-// Retain releases everything that a snapshot does not need, such as upstream connections and the metrics of removed routes.
-// The request metrics with one of otherLabels stay. Requests in progress on older snapshots can finish.
+// Retain releases everything that a snapshot does not need, such as upstream connections and the metrics of removed
+// routes. The request metrics with one of otherLabels stay. Requests in progress on older snapshots can finish.
 func (c *Compiler) Retain(s *Snapshot, otherLabels []string) {
 	var upstreams []*proxy.Forwarder
 	labels, counters := map[string]bool{}, map[*budget.Counter]bool{}

@@ -10,6 +10,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/go-api-gateway-pro/gateway/auth/keys"
+	"github.com/go-api-gateway-pro/gateway/internal/secret"
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/middleware"
 	"github.com/go-api-gateway-pro/gateway/proxy"
@@ -45,15 +47,18 @@ func TestRouteID(t *testing.T) {
 	t.Parallel()
 	f := func(want string, r config.Route) {
 		t.Helper()
-		if got := routeID(&r); got != want {
-			t.Errorf("got %q, want %q", got, want)
-		}
+		t.Run(testutil.CaseName(want), func(t *testing.T) {
+			t.Helper()
+			if got := routeID(&r); got != want {
+				t.Errorf("got %q, want %q", got, want)
+			}
+		})
 	}
-	f("/a/*", config.Route{Path: "/a/*"})
-	f("GET,POST /a/*", config.Route{Path: "/a/*", Methods: []string{"POST", "GET"}})
-	f("a.example,b.example/a/*", config.Route{Path: "/a/*", Hosts: []string{"b.example", "A.example"}})
+	f("/a/*", config.Route{Path: config.Paths{"/a/*"}})
+	f("GET,POST /a/*", config.Route{Path: config.Paths{"/a/*"}, Methods: []string{"POST", "GET"}})
+	f("a.example,b.example/a/*", config.Route{Path: config.Paths{"/a/*"}, Hosts: []string{"b.example", "A.example"}})
 	f(`GET b.example/a/* X-Canary="1"`, config.Route{
-		Path: "/a/*", Methods: []string{"GET"}, Hosts: []string{"b.example"}, Headers: map[string]string{"X-Canary": "1"},
+		Path: config.Paths{"/a/*"}, Methods: []string{"GET"}, Hosts: []string{"b.example"}, Headers: map[string]string{"X-Canary": "1"},
 	})
 }
 
@@ -65,7 +70,10 @@ func newTestCompiler(t *testing.T) *Compiler {
 		backends.Close()
 		jwtKeys.Close()
 	})
-	handlers := middleware.Handlers{"tenant": func(c fiber.Ctx) error { return c.Next() }}
+	handlers := middleware.Handlers{
+		"tenant": func(c fiber.Ctx) error { return c.Next() },
+		"key":    middleware.WithSettings[map[string]secret.String](func(c fiber.Ctx, _ map[string]secret.String) error { return c.Next() }),
+	}
 	return NewCompiler(
 		Options{Now: time.Now, Registry: registry, Requests: telemetry.NewRequests(registry), Backends: backends, Keys: jwtKeys},
 		middleware.NewRegistry(middleware.Options{Handlers: handlers, Registerer: registry}))

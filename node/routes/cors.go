@@ -23,7 +23,7 @@ type CORS struct {
 	maxAge      string
 }
 
-// NewCORS compiles a section cors.
+// NewCORS compiles a cors section.
 func NewCORS(c config.CORS) *CORS {
 	return &CORS{
 		origins:     c.AllowOrigins,
@@ -49,7 +49,7 @@ func (c *CORS) Apply(origin string, h *fasthttp.ResponseHeader, preflight bool) 
 	} else if !c.anyOrigin {
 		h.Add("Vary", "Origin")
 	}
-	if !c.anyOrigin && (origin == "" || !slices.Contains(c.origins, origin)) {
+	if !c.anyOrigin && !slices.ContainsFunc(c.origins, func(allowed string) bool { return matchOrigin(allowed, origin) }) {
 		return
 	}
 	if c.anyOrigin {
@@ -68,6 +68,17 @@ func (c *CORS) Apply(origin string, h *fasthttp.ResponseHeader, preflight bool) 
 	if c.expose != "" {
 		h.Set("Access-Control-Expose-Headers", c.expose)
 	}
+}
+
+// matchOrigin compares an origin with an allowed one, in which * stands for one or more labels of the host.
+func matchOrigin(allowed, origin string) bool {
+	scheme, domain, hasWildcard := strings.Cut(allowed, "*")
+	if !hasWildcard {
+		return origin == allowed
+	}
+	host, hasScheme := strings.CutPrefix(origin, scheme)
+	labels, hasDomain := strings.CutSuffix(host, domain)
+	return hasScheme && hasDomain && labels != "" && strings.Trim(labels, "abcdefghijklmnopqrstuvwxyz0123456789-_.") == ""
 }
 
 // IsCORSHeader reports whether a response header belongs to CORS.

@@ -15,29 +15,38 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/limits"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
+	"github.com/go-api-gateway-pro/gateway/node/protection"
+	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
 
 // Snapshot is a compiled configuration. It never changes.
 type Snapshot struct {
-	Config   *config.Config
-	Routes   []*Route // in the order of the configuration
-	Limits   *limits.Set
-	CORS     *CORS // for requests without a route
-	Verifier *auth.Verifier
-	Proxies  *clientip.Resolver // finds clients behind trusted proxies
+	Config     *config.Config
+	Routes     []*Route // in the order of the configuration
+	Limits     *limits.Set
+	Protection []*protection.Route // one per route
+	CORS       *CORS               // for requests without a route
+	Verifier   *auth.Verifier
+	Proxies    *clientip.Resolver // finds clients behind trusted proxies
+
+	// ErrorHeaders are the response_headers of defaults, for errors that have no route.
+	ErrorHeaders rewrite.CompiledRules
 
 	IdentityHeaders []string               // the gateway sets these, so clients may not
 	MaxBodyBytes    int                    // the size of the largest body over HTTP/1.1 that a route accepts
 	HasCache        bool                   // at least one route has a cache
 	OpenAPI         func() ([]byte, error) // generates the document at the first call
+	Documents       func() []*Document     // lists the entries of /docs at the first call
+
+	ErrorPages problem.Templates
 
 	router  *router.Router
 	lenient *router.LenientRouter
 }
 
-// Match returns the route for a method, host and canonical path, or an error of package router. It ignores routes that
-// match on headers, and it does not protect access rules: use [Snapshot.Find] for a request that is to be served.
+// Match returns the route for a method, host and canonical path, or an error of package router. It ignores
+// variants, and it does not protect access rules: use [Snapshot.Find] for a request that is to be served.
 func (s *Snapshot) Match(method, host, path string) (*Route, error) {
 	i, err := s.router.Match(method, host, path)
 	if err != nil {
@@ -47,34 +56,35 @@ func (s *Snapshot) Match(method, host, path string) (*Route, error) {
 }
 
 // Find returns the route for a request. Besides the errors of package router, it returns [problem.AmbiguousPath] if
-// another server may read the path so that the client avoids an access rule.
-func (s *Snapshot) Find(method, host, path string, h *fasthttp.RequestHeader) (*Route, error) {
+// another server may read the path or the query so that the client bypasses an access rule.
+func (s *Snapshot) Find(method, host, path, query string, h *fasthttp.RequestHeader) (*Route, error) {
 	base, err := s.Match(method, host, path)
 	if err != nil {
 		return nil, err
 	}
-	route := base.matchHeaders(h)
+	route, isAmbiguous := base.selectVariant(query, h)
 	if base.Config.AllowAmbiguousPath {
 		return route, nil
 	}
-	isHarmless := func(i int) bool {
+	isHarmless := func(i int, pattern string) bool {
 		other := s.Routes[i]
-		if other == base || !router.SameLocation(base.Config.Path, other.Config.Path) {
+		if other == base || !router.SameLocation(base.patterns.For(path), pattern) {
 			return other == base
 		}
 		// /a often redirects to /a/. That is harmless, unless /a is protected and /a/* is not.
-		access := other.matchHeaders(h).Access
-		return access == Access{} || access == route.Access
+		other, isAmbiguous := other.selectVariant(query, h)
+		return !isAmbiguous && (other.Access == Access{} || other.Access == route.Access)
 	}
-	// These can have rules for paths that the router does not know, such as one for /admin, which //admin would avoid.
+	// These can have rules for paths that the router does not know, such as one for /admin, which //admin would bypass.
 	hasOwnRules := route.Access.Middleware != nil || route.Access.AuthService != nil
-	if hasOwnRules && router.HasSecondReading(path) || s.lenient.IsAmbiguous(method, host, path, isHarmless) {
+	isAmbiguous = isAmbiguous || hasOwnRules && router.HasSecondReading(path)
+	if isAmbiguous || s.lenient.IsAmbiguous(method, host, path, isHarmless) {
 		return nil, problem.AmbiguousPath.Because("%s.allow_ambiguous_path is false", base.Key)
 	}
 	return route, nil
 }
 
-// AcceptsProxyHeader reports whether a connection from this address may begin with a header of the PROXY protocol.
+// AcceptsProxyHeader reports whether a connection from this address may begin with a PROXY protocol header.
 func (s *Snapshot) AcceptsProxyHeader(peer netip.Addr) bool {
 	return s.Config.Server.ProxyProtocol && s.Proxies.IsTrustedProxy(peer)
 }

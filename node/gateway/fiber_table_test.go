@@ -1,0 +1,139 @@
+package gateway_test
+
+import (
+	"crypto/rand"
+	"io"
+	"maps"
+	"net/http"
+	"strings"
+	"testing"
+
+	"github.com/gofiber/fiber/v3"
+	"github.com/gofiber/fiber/v3/middleware/adaptor"
+	"github.com/gofiber/fiber/v3/middleware/cache"
+	"github.com/gofiber/fiber/v3/middleware/cors"
+	"github.com/gofiber/fiber/v3/middleware/csrf"
+	"github.com/gofiber/fiber/v3/middleware/earlydata"
+	"github.com/gofiber/fiber/v3/middleware/encryptcookie"
+	"github.com/gofiber/fiber/v3/middleware/hostauthorization"
+	"github.com/gofiber/fiber/v3/middleware/idempotency"
+	"github.com/gofiber/fiber/v3/middleware/limiter"
+	"github.com/gofiber/fiber/v3/middleware/logger"
+	recoverer "github.com/gofiber/fiber/v3/middleware/recover"
+	"github.com/gofiber/fiber/v3/middleware/redirect"
+	"github.com/gofiber/fiber/v3/middleware/responsetime"
+	"github.com/gofiber/fiber/v3/middleware/rewrite"
+	"github.com/gofiber/fiber/v3/middleware/session"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/node/gateway"
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+)
+
+// Fiber's middleware streams or buffers bodies as docs/reference/middleware.md says. The bodies exceed the memory for
+// one client, so a buffered response becomes a 500, and a buffered upload a 413.
+func TestTableOfFibersMiddleware(t *testing.T) {
+	t.Parallel()
+	all := fibersMiddleware()
+	maps.Copy(all, gateway.Middleware{
+		"adaptor":           adaptor.HTTPMiddleware(func(next http.Handler) http.Handler { return next }),
+		"cache":             cache.New(),
+		"cors":              cors.New(),
+		"csrf":              csrf.New(),
+		"earlydata":         earlydata.New(),
+		"encryptcookie":     encryptcookie.New(encryptcookie.Config{Key: encryptcookie.GenerateKey(32)}),
+		"hostauthorization": hostauthorization.New(hostauthorization.Config{AllowedHosts: []string{"127.0.0.1"}}),
+		"idempotency":       idempotency.New(idempotency.Config{Next: func(c fiber.Ctx) bool { return c.Query("type") == "" }}),
+		"limiter":           limiter.New(limiter.Config{Max: 100}),
+		"logger":            logger.New(logger.Config{Stream: io.Discard}),
+		"recover":           recoverer.New(),
+		"redirect":          redirect.New(redirect.Config{Rules: map[string]string{"/old": "/new"}}),
+		"responsetime":      responsetime.New(),
+		"rewrite":           rewrite.New(rewrite.Config{Rules: map[string]string{"/rewrite/*": "/$1"}}),
+		"session":           session.New(),
+	})
+	large, upstream := strings.Repeat("x", 300_000), harness.StartUpstream(t)
+	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
+		io.Copy(io.Discard, r.Body)
+		if query := r.URL.Query(); query.Has("type") {
+			w.Header().Set("Content-Type", "text/"+query.Get("type"))
+			w.Header()["Etag"] = query["etag"]
+			io.WriteString(w, large)
+		}
+	})
+	var routes []string
+	for _, name := range all.Names() {
+		routes = append(routes, `{path: "/`+name+`/*", upstream: "${UPSTREAM}", middleware: [`+name+`]}`)
+	}
+	n := startRoutes(t, upstream, all, "["+strings.Join(routes, ", ")+"]", "max_buffered_bytes: 1048576")
+
+	type statuses struct{ events, download, downloadWithETag, upload int }
+	streamed := statuses{200, 200, 200, 200}
+	for name, want := range map[string]statuses{
+		"adaptor":           {200, 200, 200, 413},
+		"compress":          {200, 200, 500, 200},
+		"etag":              {200, 500, 500, 200},
+		"cache":             {500, 500, 500, 200},
+		"idempotency":       {500, 500, 500, 200},
+		"basicauth":         streamed,
+		"cors":              streamed,
+		"csrf":              streamed,
+		"earlydata":         streamed,
+		"encryptcookie":     streamed,
+		"helmet":            streamed,
+		"hostauthorization": streamed,
+		"keyauth":           streamed,
+		"limiter":           streamed,
+		"logger":            streamed,
+		"recover":           streamed,
+		"redirect":          streamed,
+		"requestid":         streamed,
+		"responsetime":      streamed,
+		"session":           streamed,
+	} {
+		t.Run(name, func(t *testing.T) {
+			// Each middleware that asks for credentials finds them.
+			headers := []string{"Accept-Encoding", "gzip", "X-API-Key", "correct"}
+			if name == "basicauth" {
+				headers = append(headers, "Authorization", "Basic am9objpkb2U=")
+			}
+			c := client(t, false)
+			expect := func(status int, method, target, body string) (resp harness.Response) {
+				t.Helper()
+				testutil.Eventually(t, "the last request has released its memory", func() bool {
+					resp = send(t, c, method, n.URL("/"+name+target), body, append(headers, "X-Idempotency-Key", rand.Text()+"0123456789")...)
+					return resp.Status != 503
+				})
+				if resp.Status != status {
+					t.Errorf("%s %s: got %d, want %d", method, target, resp.Status, status)
+				}
+				return resp
+			}
+			if cookie, _, _ := strings.Cut(expect(200, "GET", "/small", "").Header.Get("Set-Cookie"), ";"); name == "csrf" {
+				headers = append(headers, "Cookie", cookie, "X-Csrf-Token", strings.TrimPrefix(cookie, "csrf_="))
+			}
+			expect(want.events, "GET", "/events?type=event-stream", "")
+			expect(want.download, "GET", "/download?type=plain", "")
+			expect(want.downloadWithETag, "GET", "/file?type=plain&etag=%221%22", "")
+			expect(want.upload, "POST", "/upload", large)
+		})
+	}
+	t.Run("rewrite", func(t *testing.T) {
+		if resp := harness.Request(t, "GET", n.URL("/rewrite/small"), ""); resp.Status != 500 {
+			t.Errorf("got %d for a changed path, want 500", resp.Status)
+		}
+	})
+}
+
+// fasthttp makes the text of a read error the body, and Fiber's idempotency stores it.
+func TestStoredResponseHasNoCauseOfAnError(t *testing.T) {
+	t.Parallel()
+	n := startRoutes(t, harness.StartUpstream(t), gateway.Middleware{"once": idempotency.New()},
+		`[{path: /a, upstream: "${UPSTREAM}", middleware: [once]}]`, "max_buffered_bytes: 1048576")
+	for range 2 {
+		resp := harness.Request(t, "POST", n.URL("/a?size=300000"), "", "X-Idempotency-Key", strings.Repeat("0", 36))
+		if strings.Contains(resp.Body, "max_buffered_bytes") {
+			t.Errorf("got %d and %s", resp.Status, resp.Body)
+		}
+	}
+}

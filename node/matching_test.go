@@ -1,0 +1,205 @@
+package node_test
+
+import (
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+)
+
+func TestDefaultHeaderRulesAddUp(t *testing.T) {
+	t.Parallel()
+	n, _ := start(t, `
+defaults:
+  upstream: "${UPSTREAM}"
+  request_headers: {remove: [Remote-User], set: {X-Shared: default, X-Own: default}}
+  response_headers: {set: {X-Frame-Options: DENY, Cache-Control: "max-age=60"}, add: {Link: "<default>"}}
+routes:
+  - {path: /own, request_headers: {set: {x-own: route}}, response_headers: {add: {Link: "<route>"}}}
+  - {path: /frame, response_headers: {remove: [x-frame-options]}}
+  - {path: /private, methods: [GET], auth_required: true}
+`)
+	resp := n.Get("/own", "Remote-User", "root")
+	got := http.Header(received(t, resp).Headers)
+	if got.Get("Remote-User") != "" || got.Get("X-Shared") != "default" || !slices.Equal(got.Values("X-Own"), []string{"route"}) {
+		t.Errorf("the upstream received %v", got)
+	}
+	if h := resp.Header; h.Get("X-Frame-Options") != "DENY" || !slices.Equal(h.Values("Link"), []string{"<default>", "<route>"}) {
+		t.Errorf("the client received %v", h)
+	}
+	for _, path := range []string{"/frame", "/docs"} {
+		if got := n.Get(path).Header.Get("X-Frame-Options"); got != "" {
+			t.Errorf("%s has X-Frame-Options: %s", path, got)
+		}
+	}
+	for status, request := range map[int]string{401: "GET /private", 404: "GET /nowhere", 405: "PUT /private", 400: "GET /a/../b"} {
+		t.Run(testutil.CaseName(request), func(t *testing.T) {
+			resp := harness.RequestRaw(t, n.Addr, request+" HTTP/1.1\r\nHost: a\r\n\r\n")
+			if resp.Status != status || resp.Header.Get("X-Frame-Options") != "DENY" || resp.Header.Get("Cache-Control") != "no-store" {
+				t.Errorf("%s: got %d with %v", request, resp.Status, resp.Header)
+			}
+		})
+	}
+}
+
+func TestRouteWithSeveralPathsIsOneRoute(t *testing.T) {
+	t.Parallel()
+	n, _ := start(t, `
+routes:
+  - name: hooks
+    path: ["/hooks/:id/*", "/hooks/old/:id(digits)/*", "/e*/:id/*"]
+    rewrite: "/v2/:id/*"
+    upstream: "${UPSTREAM}"
+    rate_limit: {rate: 3, per: day}
+`)
+	for _, path := range []string{"/hooks/7/a", "/hooks/old/7/a", "/events/7/a"} {
+		if got := received(t, n.Get(path)).URI; got != "/v2/7/a" {
+			t.Errorf("%s: the upstream received %s", path, got)
+		}
+	}
+	n.Get("/e/7").CheckProblem(t, 429, "rate-limited")
+	if metrics := n.Get("/metrics").Body; !strings.Contains(metrics, `route="hooks"`) || strings.Contains(metrics, `route="/hooks`) {
+		t.Error("the metrics do not use the name of the route")
+	}
+	if document := n.Get("/openapi.json").Body; !strings.Contains(document, `"/hooks/old/{id}"`) || !strings.Contains(document, `"/e{part1}/{id}"`) {
+		t.Errorf("paths are missing in %s", document)
+	}
+}
+
+func TestPurgeByNameRemovesAllPathsOfARoute(t *testing.T) {
+	t.Parallel()
+	upstream := harness.StartUpstream(t)
+	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("Cache-Control", "max-age=600") })
+	const token = "a-token-for-the-admin-port"
+	n := harness.Start(t, harness.Config{Token: token, Routes: []string{
+		`name: shop, path: [/a, /b], cache: {}, upstream: "` + upstream.URL + `"`,
+	}}.YAML())
+	n.Token = token
+	expect := func(want int) {
+		t.Helper()
+		for _, path := range []string{"/a", "/b", "/a", "/b"} {
+			n.Get(path)
+		}
+		if got := upstream.Count(); got != want {
+			t.Errorf("the upstream received %d requests, want %d", got, want)
+		}
+	}
+	expect(2)
+	if resp := n.AdminRequest("POST", "/cache/purge", `{"route": "shop"}`); resp.Status != http.StatusAccepted {
+		t.Fatalf("got %d: %s", resp.Status, resp.Body)
+	}
+	expect(4)
+}
+
+func TestGlobalRateLimitForEachClient(t *testing.T) {
+	t.Parallel()
+	byIP := func(_ *testing.T, client string) []string { return []string{"X-Forwarded-For", "203.0.113." + client} }
+	byUser := func(t *testing.T, client string) []string {
+		t.Helper()
+		return []string{"Authorization", "Bearer " + harness.Token(t, client)}
+	}
+	headers := map[string]func(*testing.T, string) []string{"ip": byIP, "user": byUser, "claim:sub": byUser}
+	for keyBy, header := range headers {
+		t.Run(testutil.CaseName(keyBy), func(t *testing.T) {
+			n, _ := start(t, `
+global_rate_limit: {rate: 2, per: day, key_by: "`+keyBy+`"}
+defaults: {respond: {}, auth_optional: true}
+routes: [{path: /a}, {path: /b}]
+`, `trusted_proxies: ["127.0.0.1"]`)
+			var got []int
+			for _, request := range []struct{ path, client string }{{"/a", "1"}, {"/b", "1"}, {"/a", "1"}, {"/a", "2"}} {
+				got = append(got, n.Get(request.path, header(t, request.client)...).Status)
+			}
+			if !slices.Equal(got, []int{200, 200, 429, 200}) {
+				t.Errorf("%s: got %v", keyBy, got)
+			}
+			if policy := n.Get("/a", header(t, "3")...).Header.Get("RateLimit-Policy"); !strings.HasPrefix(policy, `"global-`) {
+				t.Errorf("%s: the policy is %s", keyBy, policy)
+			}
+		})
+	}
+}
+
+func TestMostSpecificVariantWins(t *testing.T) {
+	t.Parallel()
+	routes := []string{
+		`{path: [/a, /b], respond: {body: base}, cors: {allow_origins: ["*"]}}`,
+		`{path: [/b, /a], query: {service: "*"}, respond: {body: any}}`,
+		`{path: [/a, /b], query: {service: wms}, respond: {body: wms}}`,
+		`{path: [/a, /b], headers: {Accept: "*+json*"}, respond: {body: json}}`,
+		`{path: [/a, /b], headers: {Accept: "*"}, query: {service: wfs}, respond: {body: both}}`,
+	}
+	for range 2 {
+		slices.Reverse(routes)
+		n, _ := start(t, "routes: ["+strings.Join(routes, ", ")+"]")
+		f := func(want, target string, headers ...string) {
+			t.Helper()
+			t.Run(testutil.CaseName(target), func(t *testing.T) {
+				t.Helper()
+				got := n.For(t).Get(target, append(headers, "Origin", "https://a")...)
+				if got.Body != want || got.Header.Get("Access-Control-Allow-Origin") != "*" {
+					t.Errorf("%s with %q: got %q with %v, want %q", target, headers, got.Body, got.Header, want)
+				}
+			})
+		}
+		f("base", "/a?other=wms", "Accept", "application/json")
+		f("any", "/a?service=x")
+		f("wms", "/b?a=1&SERVICE=WMS")
+		f("wms", "/b?service=x&service=wms")
+		f("json", "/a?service=wms", "Accept", "application/activity+JSON, text/html")
+		f("both", "/a?service=wfs", "Accept", "application/ld+json")
+	}
+}
+
+// Upstreams disagree about repeated parameters and about ";". That must not let a client choose its access rules.
+func TestQueryCannotAvoidAccessRules(t *testing.T) {
+	t.Parallel()
+	n, _ := start(t, `
+defaults: {upstream: "${UPSTREAM}"}
+routes:
+  - {path: /private, allow: ["10.0.0.0/8"]}
+  - {path: /private, query: {beta: "*"}}
+  - {path: /private, query: {page: public}, allow: []}
+  - {path: /open}
+  - {path: /open, query: {do: list-all}}
+  - {path: /open, query: {do: delete}, auth_required: true}
+  - {path: /open, query: {userId: "1"}, auth_required: true}
+  - {path: /allowed, allow_ambiguous_path: true}
+  - {path: /allowed, query: {do: delete}, auth_required: true}
+`)
+	for target, want := range map[string]int{
+		"/private?beta=1": 403, "/private?page=public": 200, "/private?page=public&page=secret": 400, "/private?a=1;page=public": 400,
+		"/open?do=x&do=y;z": 200, "/open?d%6F=DELETE": 401, "/open?do=list-all&do=delete": 400, "/open?a=1;do=delete": 400,
+		"/allowed?do=x&do=delete": 401, "/private?PAGE=public": 400, "/open?DO=list-all": 200, "/open?userId=1": 401,
+		"/open?userId[]=1": 400, "/open?[do]=delete": 400, "/open?do%00x=delete": 400, "/open?a[do]=delete": 200,
+	} {
+		t.Run(testutil.CaseName(target, want), func(t *testing.T) {
+			if got := n.For(t).Get(target).Status; got != want {
+				t.Errorf("%s: got %d, want %d", target, got, want)
+			}
+		})
+	}
+}
+
+// Only the paths that a request matches count, not the others in the lists of their routes.
+func TestPathListsCannotAvoidABlockedPath(t *testing.T) {
+	t.Parallel()
+	n, _ := start(t, `
+routes:
+  - {path: ["/*", "/private", "/shop/*"], upstream: "${UPSTREAM}"}
+  - {path: ["/", "/internal/*", "/private/*"], respond: {status: 403}}
+  - {path: ["/shop", "/store"], redirect: "/shop/"}
+`)
+	for target, want := range map[string]int{
+		"/internal/x": 403, "//internal/x": 400, "/INTERNAL/x": 400, "/private;a/x": 400, "/shop/": 200, "/a//b": 200,
+	} {
+		t.Run(testutil.CaseName(target, want), func(t *testing.T) {
+			if got := n.For(t).Get(target).Status; got != want {
+				t.Errorf("%s: got %d, want %d", target, got, want)
+			}
+		})
+	}
+}

@@ -1,0 +1,91 @@
+package pipeline
+
+import (
+	"context"
+
+	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/auth"
+	"github.com/go-api-gateway-pro/gateway/node/httpserver"
+	"github.com/go-api-gateway-pro/gateway/node/limits"
+	"github.com/go-api-gateway-pro/gateway/node/routes"
+	"github.com/go-api-gateway-pro/gateway/proxy"
+)
+
+// DryRun is what the steps have done with a simulated request. It can contain secrets.
+type DryRun struct {
+	Request httpserver.Request
+	HTTP    *fasthttp.RequestCtx // has the request, and the response of the gateway
+	Route   *routes.Route        // nil: none
+	Label   string               // the route in the access log
+	Status  int                  // as in the access log; 200 if the request is forwarded
+	Err     error                // why the request is rejected, as in the access log
+	Code    string               // problem code that the client gets for Err
+	User    string
+
+	Limits    []limits.Check
+	Upstreams []proxy.Preview // empty: the gateway responds itself
+	Assumed   []string        // one sentence for each step that was skipped
+
+	auth auth.DryRun
+}
+
+// DryRun takes a simulated request through [request.process] with a snapshot, which need not be in use. Nothing is
+// forwarded, charged, counted or logged.
+func (p *Pipeline) DryRun(s *routes.Snapshot, simulated httpserver.Simulated, credentials auth.DryRun) *DryRun {
+	server := &s.Config.Server
+	ctx, r, err := simulated.Read(server.Port, server.HeaderLimitBytes, s.Proxies)
+	run := &DryRun{Request: r, HTTP: ctx, auth: credentials}
+	req := &request{dryRun: run}
+	req.begin(p, s, ctx, r)
+	req.context, req.cancel = context.WithCancel(context.Background())
+	defer req.cancel()
+	if err != nil {
+		req.respondWithError(explainReadError(err, server))
+	} else if err := req.process(); err != nil {
+		req.respondWithError(err)
+	}
+	req.setResponseHeaders()
+
+	run.Route, run.Label, run.Status, run.User = req.route, req.label, req.status(), req.principal.User
+	run.Limits = req.limits.Checks()
+	if run.Err = req.outcome.err; run.Err != nil {
+		run.Code = problemOf(run.Err).Code
+	}
+	if run.auth.SkippedSignature {
+		req.assumes("the signature of the token is valid")
+	}
+	return run
+}
+
+// assumes reports whether this is a dry run. Then it notes the result of a step, which the caller must skip.
+func (req *request) assumes(result string) bool {
+	if req.dryRun != nil {
+		req.dryRun.Assumed = append(req.dryRun.Assumed, result)
+	}
+	return req.dryRun != nil
+}
+
+func (req *request) authPolicy() auth.Policy {
+	if req.dryRun != nil {
+		return req.dryRun.auth.Policy(req.route.Access.Auth)
+	}
+	return req.route.Access.Auth
+}
+
+// preview takes the place of the cache and of [request.forward] in a dry run.
+func (req *request) preview() {
+	if req.route.Config.Cache != nil {
+		req.assumes("the cache passes the request on unchanged")
+	}
+	req.assumes("the upstream is available, and responds with 200")
+	exchange := &req.exchange
+	req.fillExchange(exchange, &req.ctx.Request, req.response)
+	if req.limits.HasCostInBody() {
+		askForPlainBody(exchange)
+	}
+	if req.dryRun.auth.IsForAPIKey() && !req.snapshot.Config.APIKeyAuth.Forward {
+		exchange.Remove = append(exchange.Remove, fasthttp.HeaderAuthorization) // as for a real key
+	}
+	req.dryRun.Upstreams = req.route.Upstream.Preview(exchange)
+}

@@ -1,0 +1,116 @@
+package pipeline
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/internal/header"
+	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
+)
+
+// Value implements [reqvalue.Source]. For a header that the gateway sets, it returns the value of the gateway: a rule
+// that copies X-User-ID must not copy a forged one.
+func (req *request) Value(name reqvalue.Name) string {
+	if name.Kind != reqvalue.Header {
+		return req.readValue(name)
+	}
+	if header.Same(name.Field, "X-Request-Id") {
+		return req.id
+	}
+	if !header.IsOneOf([]byte(name.Field), req.snapshot.IdentityHeaders) {
+		return req.readValue(name)
+	}
+	for _, h := range req.service.Headers {
+		if header.Same(h.Name, name.Field) {
+			return h.Value
+		}
+	}
+	for _, h := range req.principal.Headers {
+		if header.Same(h.Name, name.Field) {
+			return h.Value
+		}
+	}
+	return ""
+}
+
+// readValue returns a value of the request. Of several headers, parameters or cookies with one name, the first counts.
+func (req *request) readValue(name reqvalue.Name) string {
+	switch name.Kind {
+	case reqvalue.IP:
+		return req.Client.IP.String()
+	case reqvalue.User:
+		return req.principal.User
+	case reqvalue.Scheme:
+		return req.Client.Scheme
+	case reqvalue.Host:
+		if req.Client.Host != "" {
+			return strings.ToLower(req.Client.Authority())
+		}
+	case reqvalue.URI:
+		if strings.HasPrefix(req.Path, "/") { // and not "*"
+			return req.Client.Prefix + req.Path + req.Query
+		}
+	case reqvalue.Header:
+		return string(req.ctx.Request.Header.Peek(name.Field))
+	case reqvalue.Claim:
+		return req.principal.Claim(slices.Index(req.snapshot.Limits.Claims, name.Field))
+	case reqvalue.Query:
+		if name.Field == req.snapshot.Config.APIKeyAuth.Query {
+			return req.sent.queryKey
+		}
+		return reqvalue.Parameter(req.Query, name.Field)
+	case reqvalue.Cookie:
+		value, _ := firstCookie(&req.ctx.Request.Header, name.Field)
+		return string(value)
+	}
+	return ""
+}
+
+// LimitKey implements [limits.Values].
+func (req *request) LimitKey(name reqvalue.Name) (value string, isAPIKey bool) {
+	h, keyAuth := &req.ctx.Request.Header, &req.snapshot.Config.APIKeyAuth
+	value = req.readValue(name)
+	switch name.Kind {
+	case reqvalue.Host: // as the router reads it
+		host, _ := header.SplitHost(value)
+		return strings.TrimSuffix(host, "."), false
+	case reqvalue.Header:
+		if len(h.PeekAll(name.Field)) > 1 && !header.Same(name.Field, fasthttp.HeaderCookie) {
+			header.Del(h, name.Field)
+			header.Add(h, []byte(name.Field), []byte(value))
+		}
+		return value, header.IsOneOf([]byte(name.Field), keyAuth.Headers)
+	case reqvalue.Query:
+		if others, n := reqvalue.WithoutParameter(req.Query, name.Field); n > 1 || value == "" {
+			req.Query = reqvalue.WithParameter(others, name.Field, value)
+		}
+		return value, name.Field == keyAuth.Query
+	case reqvalue.Cookie:
+		if _, n := firstCookie(h, name.Field); n > 1 {
+			line := []byte(name.Field + "=" + value + "; " + string(header.WithoutCookie(header.Cookies(h), name.Field)))
+			header.Del(h, fasthttp.HeaderCookie)
+			header.Add(h, []byte(fasthttp.HeaderCookie), bytes.TrimSuffix(line, []byte("; ")))
+		}
+	}
+	return value, false
+}
+
+// valuesVariant returns the part of the cache key that stands for the request values that the upstream receives. It is
+// a hash, because they can be credentials.
+func (req *request) valuesVariant() string {
+	names := req.route.Cache.Values
+	if len(names) == 0 {
+		return ""
+	}
+	var text []byte
+	for _, name := range names {
+		text = strconv.AppendQuote(text, req.Value(name))
+	}
+	sum := sha256.Sum256(text)
+	return string(sum[:])
+}

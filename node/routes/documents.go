@@ -1,0 +1,123 @@
+package routes
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"net/url"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/node/config"
+	"github.com/go-api-gateway-pro/gateway/node/openapi"
+	"github.com/go-api-gateway-pro/gateway/node/problem"
+	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
+)
+
+const (
+	// documentTimeout is the time that an upstream has to send its whole OpenAPI document.
+	documentTimeout = 5 * time.Second
+	// documentTTL is how long the document, or the failure to get it, is cached. Readers have no rate limit, so this
+	// is what protects the upstream.
+	documentTTL = 10 * time.Second
+)
+
+// Document is one entry of /docs: the OpenAPI document of an upstream, or an overview of the other routes of a host.
+type Document struct {
+	Name  string // unique
+	Hosts []string
+	Route *Route // whose access rules apply; nil for an overview
+	Path  string // the path sent to the route's authorization service
+	// Load returns the document in JSON. It can take documentTimeout, and is safe for concurrent use.
+	Load func() ([]byte, error)
+}
+
+// FindDocument returns the document with a name, or nil.
+func (s *Snapshot) FindDocument(name string) *Document {
+	for _, d := range s.Documents() {
+		if d.Name == name {
+			return d
+		}
+	}
+	return nil
+}
+
+// listDocuments returns the documents of upstreams in the order of their routes, and then the overviews.
+func (c *Compiler) listDocuments(s *Snapshot) (list []*Document) {
+	labels, byHosts := map[string]int{}, map[string][]*config.Route{}
+	for _, r := range s.Routes {
+		if r.Config.IsVariant() {
+			continue // the entry of its base route describes it
+		}
+		if r.Config.OpenAPI == "" {
+			hosts := strings.ToLower(strings.Join(slices.Sorted(slices.Values(r.Config.Hosts)), ", "))
+			byHosts[hosts] = append(byHosts[hosts], r.Config)
+			continue
+		}
+		d := c.upstreamDocument(s, r)
+		if labels[r.Label]++; labels[r.Label] > 1 {
+			d.Name += fmt.Sprintf(" (%d)", labels[r.Label])
+		}
+		list = append(list, d)
+	}
+	for _, hosts := range slices.Sorted(maps.Keys(byHosts)) {
+		name, routes := "Routes on "+cmp.Or(hosts, "all hosts"), byHosts[hosts]
+		load := func() ([]byte, error) { return openapi.Overview(s.Config, routes, name, c.options.Version) }
+		list = append(list, &Document{Name: name, Hosts: routes[0].Hosts, Load: sync.OnceValues(load)})
+	}
+	return list
+}
+
+func (c *Compiler) upstreamDocument(s *Snapshot, r *Route) *Document {
+	host, base := openapi.ExampleHost(r.Config), r.Upstream.BasePath()
+	target, _ := url.Parse(r.Config.OpenAPI) // checked with the configuration
+	upstream := &openapi.Upstream{Config: s.Config, Route: r.Config, BasePath: base}
+	upstream.Forward = func(method, path string) string {
+		isBuiltin := slices.Contains(s.Config.Server.Builtin.DataPaths(), path) && !r.Config.ReplacesBuiltin(path)
+		if winner, _ := s.Match(method, host, path); winner != r || isBuiltin {
+			return ""
+		}
+		return base + rewrite.StripPrefix(r.Rewrite.For(path).Path(path), r.Config.StripPrefix)
+	}
+	load := func() ([]byte, error) {
+		// Not the context of a reader, because the result is for all of them.
+		ctx, cancel := context.WithTimeout(context.Background(), documentTimeout)
+		defer cancel()
+		body, err := r.Upstream.Fetch(ctx, host, target, openapi.MaxBytes)
+		if err == nil {
+			c.translating.Lock()
+			defer c.translating.Unlock()
+			body, err = upstream.Translate(body)
+		}
+		if err != nil {
+			return nil, problem.UpstreamFailed.Because("%s.openapi is %s: %v", r.Key, target.Path, err)
+		}
+		return body, nil
+	}
+	return &Document{
+		Name: r.Label, Hosts: r.Config.Hosts, Route: r, Path: upstream.DocumentPath(),
+		Load: cached(load, c.options.Now),
+	}
+}
+
+// cached collapses concurrent calls of load, and keeps the result for documentTTL.
+func cached(load func() ([]byte, error), now func() time.Time) func() ([]byte, error) {
+	var (
+		mu     sync.Mutex
+		expiry time.Time
+		body   []byte
+		err    error
+	)
+	return func() ([]byte, error) {
+		mu.Lock()
+		defer mu.Unlock()
+		if !now().Before(expiry) {
+			body, err = load()
+			expiry = now().Add(documentTTL)
+		}
+		return body, err
+	}
+}

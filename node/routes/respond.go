@@ -1,0 +1,61 @@
+package routes
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
+	"github.com/go-api-gateway-pro/gateway/node/config"
+	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
+)
+
+// Response is the compiled setting respond.
+type Response struct {
+	status  int
+	headers rewrite.CompiledRules
+	body    reqvalue.Template
+	values  []reqvalue.Name // in the headers and the body
+	isTyped bool            // the body has values, so browsers must not guess its type
+}
+
+const plainText = "text/plain; charset=utf-8"
+
+func newResponse(c *config.Route) *Response {
+	contentType := "" // the last one wins, as in the response
+	for _, headers := range []map[string]string{c.Respond.Headers, c.ResponseHeaders.Set, c.ResponseHeaders.Add} {
+		for name, value := range headers {
+			if strings.EqualFold(name, fasthttp.HeaderContentType) {
+				contentType = value
+			}
+		}
+	}
+	r := &Response{
+		status: c.Respond.Status, headers: rewrite.Compile(rewrite.Rules[string]{Set: c.Respond.Headers}),
+		body: reqvalue.Compile(c.Respond.Body, reqvalue.InBody(cmp.Or(contentType, plainText))),
+	}
+	r.values, r.isTyped = append(r.headers.Values(), r.body.Names()...), len(r.body.Names()) > 0
+	return r
+}
+
+// Write fills in the response to a request.
+func (r *Response) Write(resp *fasthttp.Response, values reqvalue.Source) {
+	body, _ := r.body.Expand(values)
+	resp.SetStatusCode(r.status)
+	resp.SetBodyString(body)
+	if r.isTyped {
+		resp.Header.SetContentType(plainText)
+		resp.Header.Set("X-Content-Type-Options", "nosniff")
+	}
+	KeepPrivate(&resp.Header, r.values)
+	r.headers.Response(&resp.Header, false, values)
+}
+
+// KeepPrivate tells caches in front not to store a response that contains values of one client.
+func KeepPrivate(h *fasthttp.ResponseHeader, values []reqvalue.Name) {
+	if slices.ContainsFunc(values, func(name reqvalue.Name) bool { return !name.IsInURL() }) {
+		h.Set(fasthttp.HeaderCacheControl, "no-store")
+	}
+}
