@@ -79,7 +79,7 @@ services:
   # the upstreams.
   gateway:
     <<: *common
-    image: gateway:dev  # always the same name: with another one, scaling would replace the running gateways
+    image: gateway:dev  # a fixed name: if it changed, scaling would replace the running gateways
     build: {<<: *build, target: gateway}
     expose: ["8080"]
     depends_on:
@@ -102,22 +102,15 @@ services:
       OTEL_SAMPLE_RATIO: ${OTEL_SAMPLE_RATIO:-1}
       USERS_UPSTREAM: ${USERS_UPSTREAM:-http://users-service:8080}
       PUBLIC_UPSTREAM: ${PUBLIC_UPSTREAM:-http://public-service:8080}
-      LOGIN_UPSTREAM: ${LOGIN_UPSTREAM:-http://users-service:9003}
-      GRPC_UPSTREAM: ${GRPC_UPSTREAM:-h2c://users-service:8080}
       # Without a value, config.yaml has the default.
       ADMIN_HOSTS:
-      CLUSTER_LABEL:
       DRAIN_DELAY_MS:
-      DRAIN_TIMEOUT_MS:
       JWT_SECOND_SECRET:
       JWT_SECRET:
       LOG_ACCESS:
-      LOG_ACCESS_SAMPLE:
       LOG_LEVEL:
       MIN_MEMBERS:
-      REDIS_KEY_PREFIX:
       REDIS_PASSWORD:
-      REDIS_USERNAME:
     volumes: ["config:/etc/gateway:ro"]
 
   users-service: &echo
@@ -125,19 +118,14 @@ services:
     build: {<<: *build, target: echo}
     expose: ["8080"]
     mem_limit: 128m
-    environment:
-      ECHO_NAME: users-service
-      GOMEMLIMIT: 115MiB
-      # The example login service for /login and /api/account. It asks for no password, so it is off in production.
-      ECHO_LOGIN_ADDR: 0.0.0.0:9003
-      GATEWAY_ENV: ${GATEWAY_ENV:-development}
+    environment: {ECHO_NAME: users-service, GOMEMLIMIT: 115MiB}
 
   public-service:
     <<: *echo
     environment: {ECHO_NAME: public-service, GOMEMLIMIT: 115MiB}
 
   # Quotas and revoked tokens stay in a volume. With noeviction, a full Redis rejects writes and the gateways use local
-  # limits. Otherwise it would delete buckets, which are then full again.
+  # limits. Otherwise it would evict buckets, which resets their limits.
   redis:
     <<: *common
     image: redis:7-alpine

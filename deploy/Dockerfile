@@ -2,7 +2,7 @@
 
 # GO_IMAGE can be set to the same image in a registry of your network, and GOPROXY to your module proxy.
 ARG GO_IMAGE=golang:1.26-alpine
-# The compiler runs on the architecture of this machine, also for images of another one. Without BuildKit, both are the same.
+# The compiler runs natively and cross-compiles for the target. Without BuildKit, the target is always this machine.
 ARG BUILDPLATFORM=${BUILDPLATFORM:-linux}
 FROM --platform=$BUILDPLATFORM $GO_IMAGE AS build
 WORKDIR /src
@@ -13,18 +13,19 @@ ENV CGO_ENABLED=0 GOOS=$TARGETOS GOARCH=$TARGETARCH GOFLAGS="-trimpath -buildvcs
 # profile changes. A package that is missing here is compiled below. The list must reach every module, so that a
 # rebuild needs no network (TestDockerfileDownloadsAllModulesFirst).
 COPY go.mod go.sum cmd/gateway/default.pgo ./
-RUN go build -tags nethttpomithttp2 \
+RUN go build -tags nethttpomithttp2,grpcnotrace \
         github.com/MicahParks/jwkset github.com/fsnotify/fsnotify github.com/go-redis/redis_rate/v10 \
         github.com/gofiber/fiber/v3 golang.org/x/crypto/acme github.com/hashicorp/memberlist github.com/prometheus/client_golang/prometheus/collectors \
-        github.com/prometheus/common/expfmt github.com/rs/zerolog github.com/swaggest/swgui/v5/static \
-        go.opentelemetry.io/otel/sdk/trace go.opentelemetry.io/proto/slim/otlp/collector/trace/v1 \
+        github.com/prometheus/client_golang/prometheus/promhttp github.com/rs/zerolog github.com/spf13/cobra github.com/swaggest/swgui/v5/static \
+        go.opentelemetry.io/otel/exporters/otlp/otlptrace/otlptracehttp go.opentelemetry.io/contrib/propagators/b3 \
         github.com/dunglas/httpsfv github.com/golang-jwt/jwt/v5 github.com/pires/go-proxyproto go.yaml.in/yaml/v3 \
         github.com/KimMachineGun/automemlimit/memlimit
 
 COPY . .
 ARG VERSION=dev COMMIT=
-# The gateway has its own HTTP/2, so that of net/http is left out.
-RUN go build -tags nethttpomithttp2 -ldflags "-s -w -X github.com/go-api-gateway-pro/gateway/node/gateway.version=$VERSION -X github.com/go-api-gateway-pro/gateway/node/gateway.commit=$COMMIT" -o /out/ ./cmd/gateway && \
+# The gateway has its own HTTP/2, so net/http's is left out. So are gRPC's debug pages, which the
+# OTLP exporter imports: they would add 13 MB.
+RUN go build -tags nethttpomithttp2,grpcnotrace -ldflags "-s -w -X github.com/go-api-gateway-pro/gateway/node/gateway.version=$VERSION -X github.com/go-api-gateway-pro/gateway/node/gateway.commit=$COMMIT" -o /out/ ./cmd/gateway && \
     go build -ldflags "-s -w" -o /out/ ./cmd/echo
 
 FROM scratch AS echo
@@ -50,6 +51,6 @@ USER 65532:65532
 # 8080: requests. 7946: gossip.
 EXPOSE 8080 7946
 HEALTHCHECK --interval=5s --timeout=3s --start-period=10s --retries=3 \
-    CMD ["/gateway", "-healthcheck", "-config", "/etc/gateway/config.yaml"]
+    CMD ["/gateway", "healthcheck", "--config", "/etc/gateway/config.yaml"]
 ENTRYPOINT ["/gateway"]
 CMD ["-config", "/etc/gateway/config.yaml"]

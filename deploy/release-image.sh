@@ -19,7 +19,7 @@ cat >"$dir/config.json" <<END
   "User": "65532:65532", "Env": ["GATEWAY_ENV=production"], "ExposedPorts": {"8080/tcp": {}, "7946/tcp": {}},
   "Entrypoint": ["/gateway"], "Cmd": ["-config", "/etc/gateway/config.yaml"],
   "Healthcheck": {
-   "Test": ["CMD", "/gateway", "-healthcheck", "-config", "/etc/gateway/config.yaml"],
+   "Test": ["CMD", "/gateway", "healthcheck", "--config", "/etc/gateway/config.yaml"],
    "Interval": 5000000000, "Timeout": 3000000000, "StartPeriod": 10000000000, "Retries": 3},
   "Labels": {
    "org.opencontainers.image.title": "API gateway", "org.opencontainers.image.licenses": "MIT",

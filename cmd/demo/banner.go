@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"time"
 
 	"github.com/go-api-gateway-pro/gateway/node/cli"
 )
@@ -17,6 +18,7 @@ const commands = `Type here to break something:
   redis stop | redis start       the Redis that holds the limits
   kill 2     | start 2           a node
   fail users | heal users        an upstream; also public
+  flood users                    overload it, until heal users
   status     | help | quit       or Ctrl-C`
 
 // printBanner prints the addresses and commands to try, within 80 columns. The expected result is on a line above each
@@ -79,12 +81,12 @@ func (d *demo) printAddresses(w io.Writer) {
 
 // writeToken writes a token to a file, because it is too long for the examples.
 func (d *demo) writeToken() (path string, err error) {
-	var token strings.Builder
-	if err := cli.PrintToken(&token, d.opts.config, tokenUser, "", d.environment(d.members[0])); err != nil {
+	token, err := cli.Token{User: tokenUser, TTL: 24 * time.Hour}.Sign(d.opts.config, d.environment(d.members[0]))
+	if err != nil {
 		return "", fmt.Errorf("cannot create a token: %w", err)
 	}
 	path = filepath.Join(d.opts.dir, "token")
-	if err := os.WriteFile(path, []byte(token.String()), 0o600); err != nil {
+	if err := os.WriteFile(path, []byte(token+"\n"), 0o600); err != nil {
 		return "", fmt.Errorf("cannot write a token, choose another directory with -dir: %w", err)
 	}
 	return path, nil

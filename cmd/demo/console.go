@@ -9,8 +9,8 @@ import (
 	"strings"
 )
 
-// runCommands executes the lines of in until ctx ends or one of them is quit. It continues after the end of in, so that the
-// demo also runs without a terminal.
+// runCommands executes the lines of in until ctx ends or one of them is quit. It continues after the end of in, so that
+// the demo also runs without a terminal.
 func (d *demo) runCommands(ctx context.Context, in io.Reader) {
 	defer d.printf("stopping")
 	lines := readLines(ctx, in)
@@ -37,7 +37,8 @@ func (d *demo) runCommands(ctx context.Context, in io.Reader) {
 	}
 }
 
-// readLines returns the lines of in. Its goroutine may outlive ctx, because reading from a terminal cannot be interrupted.
+// readLines returns the lines of in. Its goroutine may outlive ctx, because reading from a terminal cannot be
+// interrupted.
 func readLines(ctx context.Context, in io.Reader) <-chan string {
 	lines := make(chan string)
 	go func() {
@@ -67,6 +68,8 @@ func (d *demo) execute(ctx context.Context, words []string) (string, error) {
 		return d.setFailing(object, true)
 	case "heal":
 		return d.setFailing(object, false)
+	case "flood":
+		return d.flood(ctx, object)
 	case "status":
 		return d.status(ctx), nil
 	case "help":
@@ -114,8 +117,11 @@ func (d *demo) restartNode(ctx context.Context, object string) (string, error) {
 	return fmt.Sprintf("node %d is running again on http://%s, the cluster has %d nodes", m.number, m.addrs.data, len(d.running())), err
 }
 
-// setFailing makes an upstream respond with errors, or ends that.
+// setFailing makes an upstream respond with errors, or ends that. Both end its flood.
 func (d *demo) setFailing(name string, failing bool) (string, error) {
+	if name == d.users.name {
+		d.endFlood()
+	}
 	for _, u := range []*upstream{d.users, d.public} {
 		switch {
 		case u.name != name:

@@ -13,10 +13,10 @@ import (
 	"sync"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/echoserver"
 	"github.com/go-api-gateway-pro/gateway/internal/term"
 	"github.com/go-api-gateway-pro/gateway/node"
 	"github.com/go-api-gateway-pro/gateway/node/gateway"
-	"github.com/go-api-gateway-pro/gateway/tests/echoserver"
 )
 
 const (
@@ -29,7 +29,7 @@ type demo struct {
 	opts    options
 	env     func(name string) (value string, found bool)
 	addrs   addresses
-	log     io.Writer // of the nodes; whole lines, from many goroutines
+	log     io.Writer // shared by the nodes; whole lines, from many goroutines
 	logName string
 	style   term.Style
 	files   files
@@ -39,16 +39,18 @@ type demo struct {
 	users, public *upstream
 	members       []*member
 
-	closers []func() // run in reverse
+	endFlood func()   // can be called at any time
+	closers  []func() // run in reverse
 
 	outMu sync.Mutex // guards out
 	out   io.Writer
 }
 
-// start starts all parts in the order in which they depend on each other. It waits until all nodes know each other. After an
-// error, it stops everything again.
+// start starts all parts in the order in which they depend on each other. It waits until all nodes know each other.
+// After an error, it stops everything again.
 func start(ctx context.Context, opts options, t terminal) (*demo, error) {
 	d := &demo{opts: opts, env: t.lookupEnv, out: t.out, style: term.NewStyle(t.out, t.lookupEnv), files: files{original: opts.config, dir: opts.dir}}
+	d.endFlood = func() {}
 	if err := d.startParts(ctx, t.err); err != nil {
 		d.close()
 		return nil, err
@@ -204,6 +206,7 @@ func (d *demo) onClose(f func()) { d.closers = append(d.closers, f) }
 
 // close stops all parts, the last started first, and waits until they have stopped.
 func (d *demo) close() {
+	d.endFlood()
 	for _, f := range slices.Backward(d.closers) {
 		f()
 	}

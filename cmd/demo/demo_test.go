@@ -22,8 +22,6 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-func TestMain(m *testing.M) { harness.Main(m) }
-
 // demoSession is a running demo.
 type demoSession struct {
 	t        *testing.T
@@ -32,13 +30,13 @@ type demoSession struct {
 	stop     context.CancelFunc
 	exitCode chan int
 	gateway  string // URL of the load balancer
-	token    string // of a user
-	dir      string // has the configuration files of the nodes
+	token    string // a user's JWT
+	dir      string // holds the nodes' configuration files
 	config   string // path of the file that the demo copies to all nodes
 }
 
-// startDemo runs the demo until the test ends. It uses the shipped configuration with these changes,
-// each an old and a new text.
+// startDemo runs the demo until the test ends. changes are pairs of old and new text to replace in the shipped
+// configuration.
 func startDemo(t *testing.T, adminToken string, changes ...string) *demoSession {
 	t.Helper()
 	ctx, stop := context.WithCancel(t.Context())
@@ -47,7 +45,7 @@ func startDemo(t *testing.T, adminToken string, changes ...string) *demoSession 
 	d.config = filepath.Join(d.dir, "config.yaml")
 	// On a busy machine Redis may take longer than 50 ms.
 	changes = append(changes, "timeout_ms: 50 ", "timeout_ms: 1000 ")
-	d.write(d.config, strings.NewReplacer(changes...).Replace(d.read("../../config.yaml")))
+	d.write(d.config, strings.NewReplacer(changes...).Replace(d.read("config.yaml")))
 	ports := testutil.Ports(t, 14)
 	args := strings.Fields(fmt.Sprintf("-node-port %d -admin-port %d -gossip-port %d -redis-port %d -port %d -upstream-port %d -config %s -dir %s",
 		ports[0], ports[3], ports[6], ports[9], ports[10], ports[11], d.config, d.dir))
@@ -240,7 +238,7 @@ func TestDemo(t *testing.T) {
 	if err := d.input.Close(); err != nil {
 		t.Fatal(err)
 	}
-	testutil.Eventually(t, "all requests pass again", func() bool { // the breaker lets traffic return slowly
+	testutil.Eventually(t, "all requests pass again", func() bool { // the breaker ramps traffic up slowly
 		status, _ := d.get("/api/users/42", d.token)
 		return status == 200
 	})
@@ -254,13 +252,13 @@ func TestDemo(t *testing.T) {
 	}
 }
 
-// When a node is restarted quickly, the demo prints twice that it has joined. It does not repeat what another node reports later.
+// A node that restarts quickly is reported as joining twice, but another node's report of the same event is suppressed.
 func TestRepeatedEvents(t *testing.T) {
 	t.Parallel()
 	var out testutil.Buffer
 	p := eventPrinter{demo: &demo{out: &out}, printed: map[string]printedEvent{}}
 	joined := dashboard.Event{Kind: "member", Severity: "ok", Subject: "node 3", Text: "joined the cluster"}
-	f := func(node int, after time.Duration, want int) {
+	report := func(node int, after time.Duration, want int) {
 		t.Helper()
 		e := joined
 		e.At = time.Unix(1000, 0).Add(after)
@@ -268,10 +266,10 @@ func TestRepeatedEvents(t *testing.T) {
 			t.Errorf("node %d, after %v: got\n%swant %d lines", node, after, out.String(), want)
 		}
 	}
-	f(1, 0, 1)
-	f(1, time.Second, 2)
-	f(2, 1100*time.Millisecond, 2)
-	f(2, time.Minute, 3)
+	report(1, 0, 1)
+	report(1, time.Second, 2)
+	report(2, 1100*time.Millisecond, 2)
+	report(2, time.Minute, 3)
 }
 
 // The demo reports when the configuration of one node or of all nodes changes.
@@ -303,7 +301,8 @@ func TestConfigChangesAreReported(t *testing.T) {
 func TestBannerAndInvalidCommands(t *testing.T) {
 	t.Parallel()
 	d := startDemo(t, "")
-	for line := range strings.Lines(strings.ReplaceAll(d.output.String(), d.dir, "bin/demo")) {
+	banner := d.find(`(?s)^(.*What happens in the cluster:)`) // events with longer lines may follow
+	for line := range strings.Lines(strings.ReplaceAll(banner, d.dir, "bin/demo")) {
 		if n := utf8.RuneCountInString(strings.TrimSuffix(line, "\n")); n > 80 {
 			t.Errorf("got a line of %d columns, want at most 80: %s", n, line)
 		}
@@ -314,9 +313,9 @@ func TestBannerAndInvalidCommands(t *testing.T) {
 
 	d.enter("dance", `unknown command "dance"`)
 	d.enter("kill 9", `must be from 1 to 3, got "9"`)
-	d.enter("start 1", "node 1 is running already")
+	d.enter("start 1", "node 1 is already running")
 	d.enter("redis", `must be stop or start, got ""`)
-	d.enter("redis start", "redis is running already")
+	d.enter("redis start", "redis is already running")
 	d.enter("fail us", `must be users or public, got "us"`)
 	d.enter("quit", "stopping")
 	if code := <-d.exitCode; code != 0 {
@@ -341,7 +340,7 @@ func TestPortsInUse(t *testing.T) {
 	}
 	defer l.Close()
 	addr := l.Addr().String()
-	code, out := runDemo(t, "-config ../../config.yaml -node-port 0 -gossip-port 0 -upstream-port 0 -redis-port 0 -port "+port(addr)+" -admin-port "+port(addr))
+	code, out := runDemo(t, "-config config.yaml -node-port 0 -gossip-port 0 -upstream-port 0 -redis-port 0 -port "+port(addr)+" -admin-port "+port(addr))
 	if code != 1 {
 		t.Errorf("got exit code %d, want 1", code)
 	}
@@ -356,9 +355,12 @@ func TestInvalidFlags(t *testing.T) {
 	t.Parallel()
 	f := func(args string, wantCode int, want string) {
 		t.Helper()
-		if code, out := runDemo(t, args); code != wantCode || !strings.Contains(out, want) {
-			t.Errorf("%s: got exit code %d and %q, want %d and %q", args, code, out, wantCode, want)
-		}
+		t.Run(testutil.CaseName(args), func(t *testing.T) {
+			t.Helper()
+			if code, out := runDemo(t, args); code != wantCode || !strings.Contains(out, want) {
+				t.Errorf("%s: got exit code %d and %q, want %d and %q", args, code, out, wantCode, want)
+			}
+		})
 	}
 	f("-help", 0, "-node-port")
 	f("-nope", 2, "-nope")
@@ -366,4 +368,14 @@ func TestInvalidFlags(t *testing.T) {
 	f("-nodes 0", 2, "-nodes: must be from 1 to 9, got 0")
 	f("-port 70000", 2, "-port: must be from 0 to 65535, got 70000")
 	f("-config missing.yaml", 1, "cannot find missing.yaml")
+}
+
+func TestAdminTokenAllowsChanges(t *testing.T) {
+	t.Parallel()
+	const token = "play-with-the-cluster"
+	url := startDemo(t, token).find(`cluster page (http://[^/\s]+)`) + "/cache/purge"
+	resp := harness.Request(t, http.MethodPost, url, `{"all": true}`, "Authorization", "Bearer "+token)
+	if resp.Status != http.StatusOK && resp.Status != http.StatusAccepted {
+		t.Errorf("got %d and %s, want a purge", resp.Status, resp.Body)
+	}
 }

@@ -42,7 +42,7 @@ func (d *demo) printEvents(ctx context.Context) {
 // eventPrinter reads the events from the running node with the lowest number.
 type eventPrinter struct {
 	demo    *demo
-	last    time.Time // of the newest event that was printed
+	last    time.Time // time of the newest printed event
 	printed map[string]printedEvent
 	names   map[string]string // what to print instead of the names of nodes and the addresses of upstreams
 }
@@ -53,8 +53,8 @@ type printedEvent struct {
 	node int
 }
 
-// repeatAfter is how long a line is not printed again if another node reports it. When the node from which the demo reads
-// is stopped, the next one reports its latest events again.
+// repeatAfter is how long a line is not printed again if another node reports it. When the node from which the demo
+// reads is stopped, the next one reports its latest events again.
 const repeatAfter = 3 * time.Second
 
 func (p *eventPrinter) poll(ctx context.Context) {
@@ -112,7 +112,7 @@ func (p *eventPrinter) rememberNames(v dashboard.View) {
 	}
 }
 
-// replaceNames replaces the names of nodes by their numbers, and the addresses of upstreams by their names.
+// replaceNames replaces the names of nodes with their numbers, and the addresses of upstreams by their names.
 func (p *eventPrinter) replaceNames(text string) string {
 	for name, replacement := range p.names {
 		text = strings.ReplaceAll(text, name, replacement)

@@ -9,8 +9,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/configfile"
 )
 
-// files are the configuration files of the nodes. Each node has its own copy of the original, so that one of them can be
-// changed. In the copies, a route has the middleware greet, which other gateways with the original do not know.
+// files are the configuration files of the nodes. Each node has its own copy of the original, so that one
+// of them can be changed.
 type files struct {
 	original, dir string
 	last          []byte // text of the original when it was copied
@@ -29,8 +29,8 @@ func (f *files) create(nodes int) error {
 	return f.copyToNodes(nodes)
 }
 
-// copyToNodes copies the original to all nodes if it has changed. An empty file is ignored, because some editors write one
-// first.
+// copyToNodes copies the original to all nodes if it has changed. An empty file is ignored, because some
+// editors write one first.
 func (f *files) copyToNodes(nodes int) error {
 	text, err := configfile.Read(f.original)
 	if err != nil {
@@ -52,9 +52,8 @@ func (f *files) copyToNodes(nodes int) error {
 	if err != nil {
 		return fmt.Errorf("cannot read %s: %w", f.original, err)
 	}
-	withFunction := bytes.Replace(raw, []byte("middleware: []"), []byte("middleware: [greet]"), 1)
 	for number := 1; number <= nodes; number++ {
-		if err := replace(f.path(number), withFunction); err != nil {
+		if err := replace(f.path(number), raw); err != nil {
 			return fmt.Errorf("cannot copy %s: %w", f.original, err)
 		}
 	}

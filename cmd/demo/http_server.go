@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/tests/echoserver"
+	"github.com/go-api-gateway-pro/gateway/internal/echoserver"
 )
 
 const (

@@ -32,7 +32,7 @@ func newLoadBalancer(nodes []string) *loadBalancer {
 	}}
 }
 
-// handler forwards requests unchanged, except for the X-Forwarded headers. Those of the client are removed.
+// handler forwards requests unchanged, except for the X-Forwarded headers. The client's values are removed.
 func (l *loadBalancer) handler(errorLog io.Writer) http.Handler {
 	return &httputil.ReverseProxy{
 		Rewrite: func(r *httputil.ProxyRequest) {

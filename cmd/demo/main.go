@@ -1,10 +1,10 @@
-// Command demo runs a whole cluster in one process: gateway nodes behind a round-robin load balancer, the Redis that they
-// share, and the two upstreams and the login service of the shipped configuration. Typed commands stop and start the parts.
-// Each event in the cluster is printed as one line.
+// Command demo runs a whole cluster in one process: gateway nodes behind a round-robin load balancer, the Redis that
+// they share, and the two upstreams and the login service of the shipped configuration. Typed commands stop and start
+// the parts. Each event in the cluster is printed as one line.
 //
-// The nodes run the same code as in production. Each reads its own copy of the configuration file and has its own ports and
-// environment variables. If the original file changes, it is copied to all nodes. The demo cannot show a crash: a killed
-// node closes its port at once, but it still leaves the cluster in an orderly way.
+// The nodes run the same code as in production. Each reads its own copy of the configuration file and has its own ports
+// and environment variables. If the original file changes, it is copied to all nodes. The demo cannot show a crash: a
+// killed node closes its port at once, but it still leaves the cluster gracefully.
 //
 // The demo checks all ports before it starts anything, and names the flag for each one that is in use. If a node fails
 // later, the others continue. The demo also continues after the end of standard input.
@@ -54,7 +54,7 @@ func run(ctx context.Context, args []string, t terminal) int {
 	d, err := start(ctx, opts, t)
 	if err != nil {
 		if ctx.Err() != nil {
-			return 0 // interrupted while starting, which is no failure
+			return 0 // interrupted during startup, which is not a failure
 		}
 		for _, e := range strictyaml.SplitErrors(err) {
 			fmt.Fprintln(t.err, e)
@@ -96,9 +96,9 @@ func parse(args []string, out io.Writer) (options, error) {
 	flags.IntVar(&o.adminPort, "admin-port", 9901, "first `port` of the nodes' admin ports")
 	flags.IntVar(&o.gossipPort, "gossip-port", 7951, "first `port` of the nodes' gossip")
 	flags.IntVar(&o.upstreamPort, "upstream-port", 9001, "first `port` of the two upstreams and the login service")
-	flags.IntVar(&o.redisPort, "redis-port", 6390, "`port` of the Redis")
-	flags.IntVar(&o.nodes, "nodes", 3, "how `many` nodes, 1 to 9")
-	flags.StringVar(&o.config, "config", "config.yaml", "configuration `file` of all nodes")
+	flags.IntVar(&o.redisPort, "redis-port", 6390, "`port` of Redis")
+	flags.IntVar(&o.nodes, "nodes", 3, "`number` of nodes, 1 to 9")
+	flags.StringVar(&o.config, "config", "cmd/demo/config.yaml", "configuration `file` of all nodes")
 	flags.StringVar(&o.dir, "dir", "bin/demo", "`directory` for the nodes' own files, the log and a token; one for each demo that runs")
 	flags.BoolVar(&o.verbose, "v", false, "write the nodes' logs to standard error, not to a file")
 	if err := flags.Parse(args); err != nil {

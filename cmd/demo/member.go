@@ -15,8 +15,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/dashboard"
 )
 
-// member is one node of the demo, which may be stopped. It always uses the same ports. start and kill must not be called
-// concurrently.
+// member is one node of the demo, which may be stopped. It always uses the same ports. start and kill must not be
+// called concurrently.
 type member struct {
 	number int
 	addrs  nodeAddresses
@@ -29,7 +29,7 @@ type member struct {
 // start starts the node. It calls failed if the node stops by itself.
 func (m *member) start(opts node.Options, failed func(error)) error {
 	if m.running() {
-		return fmt.Errorf("node %d is running already", m.number)
+		return fmt.Errorf("node %d is already running", m.number)
 	}
 	n, err := node.New(opts)
 	if err != nil {
@@ -74,31 +74,26 @@ func (m *member) kill() error {
 	return nil
 }
 
-// environment returns the environment variables of a node. Variables that the demo does not set are those of the process.
-// Those that could connect a node to something outside the demo are empty.
+// environment returns the environment variables of a node. Variables that the demo does not set are inherited from the
+// process. Variables that could connect a node to something outside the demo are empty.
 func (d *demo) environment(m *member) func(name string) (string, bool) {
 	set := map[string]string{
-		"GATEWAY_ENV":       "development",
-		"GATEWAY_HOST":      loopback,
-		"PORT":              port(m.addrs.data),
-		"ADMIN_HOST":        loopback,
-		"ADMIN_PORT":        port(m.addrs.admin),
-		"TRUSTED_PROXIES":   loopback,
-		"DRAIN_DELAY_MS":    "0",
-		"DRAIN_TIMEOUT_MS":  "2000",
-		"REDIS_ADDR":        d.redis.addr,
-		"REDIS_USERNAME":    "",
-		"REDIS_PASSWORD":    "",
-		"REDIS_KEY_PREFIX":  "",
-		"MIN_MEMBERS":       "",
-		"CLUSTER_BIND":      m.addrs.gossip,
-		"CLUSTER_ADVERTISE": "",
-		"CLUSTER_JOIN":      d.joinAddr(m),
-		"CLUSTER_LABEL":     "demo",
-		"USERS_UPSTREAM":    d.users.url,
-		"GRPC_UPSTREAM":     strings.Replace(d.users.url, "http", "h2c", 1),
-		"PUBLIC_UPSTREAM":   d.public.url,
-		"LOGIN_UPSTREAM":    "http://" + d.addrs.login,
+		"GATEWAY_ENV":     "development",
+		"GATEWAY_HOST":    loopback,
+		"PORT":            port(m.addrs.data),
+		"ADMIN_HOST":      loopback,
+		"ADMIN_PORT":      port(m.addrs.admin),
+		"TRUSTED_PROXIES": loopback,
+		"DRAIN_DELAY_MS":  "0",
+		"REDIS_ADDR":      d.redis.addr,
+		"REDIS_PASSWORD":  "",
+		"MIN_MEMBERS":     "",
+		"CLUSTER_BIND":    m.addrs.gossip,
+		"CLUSTER_JOIN":    d.joinAddr(m),
+		"USERS_UPSTREAM":  d.users.url,
+		"GRPC_UPSTREAM":   strings.Replace(d.users.url, "http", "h2c", 1),
+		"PUBLIC_UPSTREAM": d.public.url,
+		"LOGIN_UPSTREAM":  "http://" + d.addrs.login,
 	}
 	return func(name string) (string, bool) {
 		if value, found := set[name]; found {
@@ -108,7 +103,8 @@ func (d *demo) environment(m *member) func(name string) (string, bool) {
 	}
 }
 
-// joinAddr returns the gossip address that m joins: that of a running node, or of the next one, which may start later.
+// joinAddr returns the gossip address that m joins. It belongs to a running node, or else to the next node, which may
+// start later.
 func (d *demo) joinAddr(m *member) string {
 	for _, other := range d.members {
 		if other != m && other.running() {
@@ -133,7 +129,8 @@ const maxView = 1 << 20
 
 // fetchView reads the view from the admin port of a node. It may be called concurrently.
 func (d *demo) fetchView(ctx context.Context, m *member) (dashboard.View, error) {
-	ctx, cancel := context.WithTimeout(ctx, 10*time.Second) // the node may wait for others for one, and the machine may be busy
+	// The node may wait a second for the others, and the machine may be busy.
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+m.addrs.admin+"/cluster", nil)
 	if err != nil {

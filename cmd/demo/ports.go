@@ -20,7 +20,8 @@ type addresses struct {
 
 type nodeAddresses struct{ data, admin, gossip string }
 
-// planAddresses chooses all ports. It opens them for a moment to find free ones. The error joins all ports that are in use.
+// planAddresses chooses all ports. It opens them for a moment to find free ones. The error joins all ports
+// that are in use.
 func (o options) planAddresses() (addresses, error) {
 	var ports portReservations
 	defer ports.release()

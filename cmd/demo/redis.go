@@ -23,7 +23,7 @@ func startRedis(addr string) (*redisServer, error) {
 
 func (r *redisServer) start() error {
 	if r.up {
-		return errors.New("redis is running already")
+		return errors.New("redis is already running")
 	}
 	if err := r.server.StartAddr(r.addr); err != nil {
 		return fmt.Errorf("cannot start redis on %s: %w", r.addr, err)
@@ -35,7 +35,7 @@ func (r *redisServer) start() error {
 // stop closes all connections and the port.
 func (r *redisServer) stop() error {
 	if !r.up {
-		return errors.New("redis is stopped already")
+		return errors.New("redis is already stopped")
 	}
 	r.server.Close()
 	r.up = false

@@ -4,9 +4,10 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"sync/atomic"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/tests/echoserver"
+	"github.com/go-api-gateway-pro/gateway/internal/echoserver"
 )
 
 // upstream is an echo server.
@@ -14,22 +15,31 @@ type upstream struct {
 	name    string
 	url     string
 	failing bool
+	isSmall atomic.Bool // it has only floodWorkers, and each request takes floodWork
 	server  *httpServer
 	client  http.Client
 }
 
 func startUpstream(name, addr string, errorLog io.Writer) (*upstream, error) {
 	echo := echoserver.New(name)
+	u := &upstream{name: name, url: "http://" + addr, client: http.Client{Timeout: 10 * time.Second}}
+	workers := make(chan struct{}, floodWorkers)
 	server, err := serve(addr, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if u.isSmall.Load() {
+			workers <- struct{}{}
+			time.Sleep(floodWork)
+			<-workers
+		}
 		if name == "public" {
-			w.Header().Set("Cache-Control", "max-age=0, stale-if-error=3600") // for the tutorial in docs/cache.md
+			w.Header().Set("Cache-Control", "max-age=0, stale-if-error=3600") // for docs/start/tutorial.md
 		}
 		echo.ServeHTTP(w, r)
 	}), errorLog)
 	if err != nil {
 		return nil, fmt.Errorf("cannot start upstream %s: %w", name, err)
 	}
-	return &upstream{name: name, url: "http://" + addr, server: server, client: http.Client{Timeout: 10 * time.Second}}, nil
+	u.server = server
+	return u, nil
 }
 
 // fail makes the upstream respond to every request with 503 until heal is called.

@@ -1,8 +1,8 @@
 // Command echo is the test upstream of the gateway. It responds with the request that it received, and fails on demand.
-// Package tests/echoserver describes how to request failures.
+// Package internal/echoserver describes how to request failures.
 //
-// After SIGTERM or SIGINT it waits up to ten seconds for requests in progress. With -healthcheck it checks the server at its
-// address instead and exits with 0 or 1, for containers without a shell.
+// After SIGTERM or SIGINT it waits up to ten seconds for requests in progress. With -healthcheck it checks the server
+// at its address instead and exits with 0 or 1, for containers without a shell.
 package main
 
 import (
@@ -20,7 +20,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/tests/echoserver"
+	"github.com/go-api-gateway-pro/gateway/internal/echoserver"
 )
 
 const (

@@ -5,7 +5,6 @@ import (
 	"context"
 	"io"
 	"net"
-	"net/http"
 	"strings"
 	"testing"
 
@@ -17,16 +16,19 @@ import (
 func TestParse(t *testing.T) {
 	f := func(env map[string]string, args string, want options) {
 		t.Helper()
-		for _, key := range []string{"ECHO_ADDR", "ECHO_NAME", "ECHO_LOGIN_ADDR", "GATEWAY_ENV"} {
-			t.Setenv(key, env[key])
-		}
-		got, err := parse(strings.Fields(args), io.Discard)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if diff := cmp.Diff(want, got, cmp.AllowUnexported(options{})); diff != "" {
-			t.Errorf("%v %s: options differ (-want +got):\n%s", env, args, diff)
-		}
+		t.Run(testutil.CaseName(env, args), func(t *testing.T) {
+			t.Helper()
+			for _, key := range []string{"ECHO_ADDR", "ECHO_NAME", "ECHO_LOGIN_ADDR", "GATEWAY_ENV"} {
+				t.Setenv(key, env[key])
+			}
+			got, err := parse(strings.Fields(args), io.Discard)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if diff := cmp.Diff(want, got, cmp.AllowUnexported(options{})); diff != "" {
+				t.Errorf("%v %s: options differ (-want +got):\n%s", env, args, diff)
+			}
+		})
 	}
 	env := map[string]string{"ECHO_ADDR": "0.0.0.0:8080", "ECHO_NAME": "users"}
 	f(nil, "", options{addr: "127.0.0.1:9001", name: "echo"})
@@ -39,9 +41,11 @@ func TestParse(t *testing.T) {
 func TestParseErrors(t *testing.T) {
 	t.Parallel()
 	for _, args := range []string{"-nope", "stray", "-healthcheck=maybe"} {
-		if _, err := parse(strings.Fields(args), io.Discard); err == nil {
-			t.Errorf("%s: got no error", args)
-		}
+		t.Run(args, func(t *testing.T) {
+			if _, err := parse(strings.Fields(args), io.Discard); err == nil {
+				t.Errorf("%s: got no error", args)
+			}
+		})
 	}
 }
 
@@ -63,7 +67,7 @@ func TestServerFinishesRequestsBeforeItStops(t *testing.T) {
 		})
 	}
 
-	resp, err := http.Get("http://" + ln.Addr().String() + "/?sse=2&every_ms=50")
+	resp, err := testutil.Client.Get("http://" + ln.Addr().String() + "/?sse=2&every_ms=50")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,4 +1,4 @@
-# Settings of the chart. docs/kubernetes.md shows how to install it.
+# Settings of the chart. docs/operate/kubernetes.md shows how to install it.
 
 image:
   repository: ghcr.io/go-api-gateway-pro/gateway
@@ -13,16 +13,20 @@ autoscaling:                       # by CPU; replaces replicas
   maxReplicas: 10
   targetCPUUtilization: 70         # percent
 
-# A Redis without persistent storage. Limits survive its restart, because the nodes know what they have admitted.
+# One Redis with a volume. While it restarts, each node enforces its share of the limits.
 redis:
   enabled: true
   image: redis:7-alpine
   address: ""                      # host:port of your own Redis, with enabled: false
-  password: ""                     # empty: random for the Redis of the chart, none for yours
+  password: ""                     # empty: random for the bundled Redis, none for your own
+  persistence:
+    enabled: true                  # false: quotas may reset when Redis restarts, see docs/concepts/rate-limiting.md
+    size: 2Gi
+    storageClass: ""               # empty: the default class of the cluster
 
-# The name of a Secret with JWT_SECRET, ADMIN_TOKEN, CLUSTER_SECRET_KEY and maybe REDIS_PASSWORD. Empty: the chart creates one
+# The name of a Secret with JWT_SECRET, ADMIN_TOKEN, CLUSTER_SECRET_KEY and optionally REDIS_PASSWORD. Empty: the chart creates one
 # with random values, which stay the same after an upgrade. Tools that only render the chart, such as Argo CD, cannot read the
-# old values, so they need a Secret of yours.
+# old values, so they need an existing Secret.
 existingSecret: ""
 
 service:
@@ -46,7 +50,7 @@ metricsFrom:
 # Networks of the ingress controller, which may set X-Forwarded-For.
 trustedProxies: []
 
-# The configuration of the gateway. docs/configuration.md lists all keys. The chart sets what its pods need, such as ports and the
+# The configuration of the gateway. docs/reference/configuration.md lists all keys. The chart sets what its pods need, such as ports and the
 # address of Redis; you can add other keys, for example redis: {username: gateway, tls: {enabled: true}}. Running nodes reload a
 # change, except for server, admin, redis, cluster, log and otel, which replaces the pods.
 config:

@@ -32,7 +32,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "p99 latency of {{ $labels.route }} is {{ $value | humanizeDuration }}"
-          description: This includes the time of the upstream. Traces show which part is slow.
+          description: This includes upstream latency. Traces show which part is slow.
 
       - alert: GatewaysMissing
         expr: absent(up{job="gateway"})
@@ -40,7 +40,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Prometheus finds no gateway
-          description: All gateways are gone, or their scrape job has another name than gateway.
+          description: All gateways are gone, or their scrape job is not named gateway.
 
       - alert: GatewayDown
         expr: up{job="gateway"} == 0
@@ -56,7 +56,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: a gateway stopped responding without leaving the cluster
-          description: It crashed, was killed or is isolated. Gateways that are stopped in the usual way leave first.
+          description: It crashed, was killed or is isolated. A gateway that shuts down gracefully leaves first.
 
       - alert: GatewayRedisLost
         expr: gateway_limiter_breaker_state > 0
@@ -64,7 +64,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} uses local limits, because Redis is slow or unavailable"
-          description: Each member enforces its share of every limit. With uneven traffic, the cluster admits less than the limit. The log says why, as reason.
+          description: Each member enforces its share of every limit. With uneven traffic, the cluster admits less than the limit. The reason field in the log says why.
 
       - alert: GatewayBreakerOpen
         expr: max by (backend) (gateway_breaker_state) >= 2
@@ -87,8 +87,16 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "the cache answers for the upstream of {{ $labels.route }}, which fails"
-          description: Clients get old responses, and errors for everything that is not stored.
+          summary: "the cache serves stale responses for {{ $labels.route }}, whose upstream is failing"
+          description: Clients get stale responses, and errors for everything that is not cached.
+
+      - alert: GatewayUpstreamOverloaded
+        expr: sum by (upstream) (rate(gateway_overload_rejected_total[1m])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.upstream }} is overloaded, and requests are rejected"
+          description: The cluster page names the heaviest callers. Limit them, or add capacity.
 
       - alert: GatewayRetryBudgetSpent
         expr: sum by (upstream) (rate(gateway_upstream_retry_budget_exhausted_total[1m])) > 0
@@ -96,7 +104,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "the retry budget of {{ $labels.upstream }} is exhausted"
-          description: Failed requests are not retried any more. See retry.budget_ratio.
+          description: Failed requests are no longer retried. See retry.budget_ratio.
 
       - alert: GatewayUpstreamUnhealthy
         expr: max by (backend) (gateway_upstream_healthy) == 0
@@ -139,7 +147,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} rejects gossip ({{ $labels.reason }})"
-          description: A node has another key or label, or a key was changed in the wrong order.
+          description: A node has a different key or label, or a key was changed in the wrong order.
 
       - alert: GatewayWeakSecret
         expr: gateway_weak_secret == 1

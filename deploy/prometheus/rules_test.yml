@@ -35,7 +35,7 @@ tests:
           - exp_labels: {severity: "warning", route: "/a"}
             exp_annotations:
               summary: "p99 latency of /a is 2.485s"
-              description: "This includes the time of the upstream. Traces show which part is slow."
+              description: "This includes upstream latency. Traces show which part is slow."
   - name: GatewaySlow keeps quiet
     interval: 15s
     input_series:
@@ -55,7 +55,7 @@ tests:
           - exp_labels: {severity: "critical", job: "gateway"}
             exp_annotations:
               summary: "Prometheus finds no gateway"
-              description: "All gateways are gone, or their scrape job has another name than gateway."
+              description: "All gateways are gone, or their scrape job is not named gateway."
   - name: GatewaysMissing keeps quiet
     interval: 15s
     input_series:
@@ -92,7 +92,7 @@ tests:
           - exp_labels: {severity: "critical"}
             exp_annotations:
               summary: "a gateway stopped responding without leaving the cluster"
-              description: "It crashed, was killed or is isolated. Gateways that are stopped in the usual way leave first."
+              description: "It crashed, was killed or is isolated. A gateway that shuts down gracefully leaves first."
   - name: GatewayFailed keeps quiet while the cluster shrinks
     interval: 15s
     input_series:
@@ -111,7 +111,7 @@ tests:
           - exp_labels: {severity: "warning", instance: "a"}
             exp_annotations:
               summary: "a uses local limits, because Redis is slow or unavailable"
-              description: "Each member enforces its share of every limit. With uneven traffic, the cluster admits less than the limit. The log says why, as reason."
+              description: "Each member enforces its share of every limit. With uneven traffic, the cluster admits less than the limit. The reason field in the log says why."
   - name: GatewayRedisLost keeps quiet
     interval: 15s
     input_series:
@@ -171,8 +171,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: "warning", route: "/a"}
             exp_annotations:
-              summary: "the cache answers for the upstream of /a, which fails"
-              description: "Clients get old responses, and errors for everything that is not stored."
+              summary: "the cache serves stale responses for /a, whose upstream is failing"
+              description: "Clients get stale responses, and errors for everything that is not cached."
   - name: GatewayRespondsFromCache keeps quiet after a short failure, and while responses are only renewed
     interval: 15s
     input_series:
@@ -181,6 +181,26 @@ tests:
     alert_rule_test:
       - {eval_time: 5m, alertname: GatewayRespondsFromCache, exp_alerts: []}
       - {eval_time: 8m, alertname: GatewayRespondsFromCache, exp_alerts: []}
+  - name: GatewayUpstreamOverloaded fires
+    interval: 15s
+    input_series:
+      - {series: 'gateway_overload_rejected_total{instance="a", upstream="x:80"}', values: '0+10x40'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: GatewayUpstreamOverloaded, exp_alerts: []}
+      - eval_time: 8m
+        alertname: GatewayUpstreamOverloaded
+        exp_alerts:
+          - exp_labels: {severity: "warning", upstream: "x:80"}
+            exp_annotations:
+              summary: "x:80 is overloaded, and requests are rejected"
+              description: "The cluster page names the heaviest callers. Limit them, or add capacity."
+  - name: GatewayUpstreamOverloaded keeps quiet after a short burst, and while requests only wait
+    interval: 15s
+    input_series:
+      - {series: 'gateway_overload_rejected_total{instance="a", upstream="x:80"}', values: '0+10x8 80x32'}
+      - {series: 'gateway_overload_queued_total{instance="a", upstream="x:80"}', values: '0+10x40'}
+    alert_rule_test:
+      - {eval_time: 8m, alertname: GatewayUpstreamOverloaded, exp_alerts: []}
   - name: GatewayRetryBudgetSpent fires
     interval: 15s
     input_series:
@@ -192,7 +212,7 @@ tests:
           - exp_labels: {severity: "warning", upstream: "x:80"}
             exp_annotations:
               summary: "the retry budget of x:80 is exhausted"
-              description: "Failed requests are not retried any more. See retry.budget_ratio."
+              description: "Failed requests are no longer retried. See retry.budget_ratio."
   - name: GatewayRetryBudgetSpent keeps quiet
     interval: 15s
     input_series:
@@ -300,7 +320,7 @@ tests:
           - exp_labels: {severity: "warning", instance: "a", reason: "key"}
             exp_annotations:
               summary: "a rejects gossip (key)"
-              description: "A node has another key or label, or a key was changed in the wrong order."
+              description: "A node has a different key or label, or a key was changed in the wrong order."
   - name: GatewayPeerRejected keeps quiet
     interval: 15s
     input_series:

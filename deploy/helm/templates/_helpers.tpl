@@ -39,7 +39,7 @@ cluster:
   bind: "0.0.0.0:7946"
   advertise: "${CLUSTER_ADVERTISE}"
   join: ["{{ .Release.Name }}-gossip:7946"]
-  secret_key: ["${CLUSTER_SECRET_KEY}", "${CLUSTER_SECRET_KEY_OTHER:-}"]  # the second one is for key changes
+  secret_key: ["${CLUSTER_SECRET_KEY}", "${CLUSTER_SECRET_KEY_OTHER:-}"]  # the second one is for key rotation
 log: {skip_probes: true}
 {{- end }}
 

@@ -6,7 +6,7 @@ metadata:
 spec:
   {{- $running := lookup "apps/v1" "Deployment" .Release.Namespace .Release.Name }}
   {{- if and .Values.autoscaling.enabled $running }}
-  replicas: {{ $running.spec.replicas }}  # as the autoscaler has chosen it
+  replicas: {{ $running.spec.replicas }}  # keep the autoscaler's choice
   {{- else }}
   replicas: {{ include "gateway.minReplicas" . }}
   {{- end }}
@@ -20,7 +20,7 @@ spec:
     metadata:
       labels: {{- include "gateway.labels" . | nindent 8 }}
       annotations:
-        # Running pods cannot load a change of these, so it replaces the pods.
+        # These settings cannot be reloaded, so changing them restarts the pods.
         checksum/restart: {{ list .Values.redis.password (include "gateway.minReplicas" .) (pick .Values.config "server" "admin" "redis" "cluster" "log" "otel") | toJson | sha256sum | trunc 8 | quote }}
     spec:
       automountServiceAccountToken: false
@@ -82,7 +82,7 @@ spec:
             timeoutSeconds: 2
             failureThreshold: 2
           lifecycle:
-            # The pod serves requests until load balancers have noticed that it stops.
+            # The pod serves requests until load balancers have noticed that it is terminating.
             preStop: {sleep: {seconds: 5}}
           volumeMounts:
             - {name: config, mountPath: /etc/gateway, readOnly: true}  # a subPath would not be updated

@@ -1,4 +1,19 @@
 {{- if .Values.redis.enabled }}
+{{- $volume := .Values.redis.persistence }}
+{{- if $volume.enabled }}
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: {{ .Release.Name }}-redis
+  labels: {app.kubernetes.io/name: redis, app.kubernetes.io/instance: {{ .Release.Name }}}
+spec:
+  accessModes: [ReadWriteOnce]
+  resources: {requests: {storage: {{ $volume.size | quote }}}}
+  {{- with $volume.storageClass }}
+  storageClassName: {{ . | quote }}
+  {{- end }}
+---
+{{- end }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -20,12 +35,13 @@ spec:
         runAsNonRoot: true
         runAsUser: 999
         runAsGroup: 999
+        fsGroup: 999
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: redis
           image: {{ .Values.redis.image }}
-          # No files: the nodes restore what Redis forgets. It must not delete buckets when its memory is full.
-          command: [sh, -c, 'exec redis-server --protected-mode no --save "" --appendonly no --maxmemory 200mb --maxmemory-policy noeviction --requirepass "$REDIS_PASSWORD"']
+          # A node restores only the quotas of callers that it has seen, so Redis persists them. It must not evict buckets.
+          command: [sh, -c, 'exec redis-server --protected-mode no --save "" --dir /data --appendonly {{ ternary "yes" "no" $volume.enabled }} --maxmemory 200mb --maxmemory-policy noeviction --requirepass "$REDIS_PASSWORD"']
           env:
             - name: REDIS_PASSWORD
               valueFrom: {secretKeyRef: {name: {{ include "gateway.secret" . }}, key: REDIS_PASSWORD, optional: true}}
@@ -33,7 +49,9 @@ spec:
             - {name: redis, containerPort: 6379}
           resources:
             requests: {cpu: 100m, memory: 64Mi}
-            limits: {memory: 256Mi}
+            limits: {memory: 512Mi}  # an AOF rewrite can need twice maxmemory
+          volumeMounts:
+            - {name: data, mountPath: /data}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -44,6 +62,13 @@ spec:
           livenessProbe:
             tcpSocket: {port: redis}
             periodSeconds: 10
+      volumes:
+        - name: data
+          {{- if $volume.enabled }}
+          persistentVolumeClaim: {claimName: {{ .Release.Name }}-redis}
+          {{- else }}
+          emptyDir: {}
+          {{- end }}
 ---
 apiVersion: v1
 kind: Service

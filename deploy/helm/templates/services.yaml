@@ -7,7 +7,7 @@ metadata:
 spec:
   type: {{ .Values.service.type }}
   {{- if ne .Values.service.type "ClusterIP" }}
-  externalTrafficPolicy: Local  # keeps the addresses of clients
+  externalTrafficPolicy: Local  # preserves client IP addresses
   {{- end }}
   selector: {{- include "gateway.selector" . | nindent 4 }}
   ports:

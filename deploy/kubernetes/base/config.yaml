@@ -1,5 +1,5 @@
 # The configuration of every pod. Running pods reload it. Changes of server, admin, redis, cluster, otel and log
-# need a rolling restart. docs/configuration.md lists all keys. Validate it first: gateway -check config.yaml
+# need a rolling restart. docs/reference/configuration.md lists all keys. Validate it first: gateway check config.yaml
 
 server:
   host: "0.0.0.0"
@@ -23,7 +23,7 @@ cluster:
   bind: "0.0.0.0:7946"
   advertise: "${CLUSTER_ADVERTISE}"
   join: ["gateway-gossip:7946"]
-  secret_key: ["${CLUSTER_SECRET_KEY}", "${CLUSTER_SECRET_KEY_OTHER:-}"]  # the second one is for key changes
+  secret_key: ["${CLUSTER_SECRET_KEY}", "${CLUSTER_SECRET_KEY_OTHER:-}"]  # the second one is for key rotation
 
 log: {skip_probes: true}
 

@@ -74,7 +74,7 @@ spec:
             timeoutSeconds: 2
             failureThreshold: 2
           lifecycle:
-            # The pod serves requests until load balancers have noticed that it stops.
+            # The pod serves requests until load balancers have noticed that it is terminating.
             preStop: {sleep: {seconds: 5}}
           volumeMounts:
             - {name: config, mountPath: /etc/gateway, readOnly: true}  # a subPath would not be updated

@@ -1,0 +1,7 @@
+# Put this file beside your Linux binary and its configuration, then:
+#   docker build -t my-gateway .
+#   docker run -e STRIPE_SECRET -p 8080:8080 my-gateway
+FROM gcr.io/distroless/static:nonroot
+COPY my-gateway config.yaml /
+ENV GATEWAY_ENV=production
+ENTRYPOINT ["/my-gateway", "-config", "/config.yaml"]

@@ -1,0 +1,82 @@
+package main
+
+import (
+	"crypto/hmac"
+	"crypto/sha256"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/gofiber/fiber/v3"
+
+	"github.com/go-api-gateway-pro/gateway/node/gateway"
+)
+
+func TestSignatures(t *testing.T) {
+	t.Parallel()
+	const ( // the test vector in GitHub's documentation
+		secret    = "It's a Secret to Everybody"
+		body      = "Hello, World!"
+		signature = "sha256=757107ea0eb2509fc211221cce984b8a37570b6d7586c22c46f4379c8b043e17"
+	)
+	sign := func(prefix string) string {
+		mac := hmac.New(sha256.New, []byte(secret))
+		io.WriteString(mac, prefix+body)
+		return fmt.Sprintf("%x", mac.Sum(nil))
+	}
+	fromGitHub := http.Header{"X-Hub-Signature-256": {signature}}
+	fromSlack := func(at string) http.Header {
+		return http.Header{"X-Slack-Request-Timestamp": {at}, "X-Slack-Signature": {"v0=" + sign("v0:"+at+":")}}
+	}
+	fromStripe := func(at string) http.Header {
+		return http.Header{"Stripe-Signature": {"t=" + at + ",v1=with-the-previous-secret,v1=" + sign(at+".")}}
+	}
+	now, expired := fmt.Sprint(time.Now().Unix()), fmt.Sprint(time.Now().Add(-6*time.Minute).Unix())
+
+	for _, tt := range []struct {
+		name       string
+		middleware func(fiber.Ctx, settings) error
+		header     http.Header
+		body, want string
+	}{
+		{"github", github, fromGitHub, body, "200 github"},
+		{"github, changed body", github, fromGitHub, "changed", "401 Unauthorized"},
+		{"github, unsigned", github, http.Header{}, body, "401 Unauthorized"},
+		{"slack", slack, fromSlack(now), body, "200 slack"},
+		{"slack, changed body", slack, fromSlack(now), "changed", "401 Unauthorized"},
+		{"slack, replayed", slack, fromSlack(expired), body, "401 Unauthorized"},
+		{"stripe", stripe, fromStripe(now), body, "200 stripe"},
+		{"stripe, changed body", stripe, fromStripe(now), "changed", "401 Unauthorized"},
+		{"stripe, replayed", stripe, fromStripe(expired), body, "401 Unauthorized"},
+		{"stripe, unsigned", stripe, http.Header{}, body, "401 Unauthorized"},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			app := fiber.New()
+			app.Use(func(c fiber.Ctx) error { return tt.middleware(c, settings{Secret: secret}) })
+			app.Post("/", func(c fiber.Ctx) error { return c.SendString(gateway.User(c)) }) // stands in for the upstream
+
+			req := httptest.NewRequest(http.MethodPost, "/", strings.NewReader(tt.body))
+			req.Header = tt.header.Clone()
+			resp, err := app.Test(req, fiber.TestConfig{Timeout: 0}) // the default is too short for a busy machine
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer resp.Body.Close()
+			text, err := io.ReadAll(resp.Body)
+			if got := fmt.Sprintf("%d %s", resp.StatusCode, text); err != nil || got != tt.want {
+				t.Errorf("got %q, %v, want %q", got, err, tt.want)
+			}
+		})
+	}
+}
+
+func TestEmptySecretIsInvalid(t *testing.T) {
+	t.Parallel()
+	if err := new(settings).Validate(); err == nil {
+		t.Error("an empty secret is accepted")
+	}
+}

@@ -1,0 +1,51 @@
+# The configuration of `make run`. Edit it while the demo runs, and all three nodes reload it.
+# The demo sets the variables, so that each node has its own ports.
+
+routes:
+  - path: "/api/users/*"
+    upstream: "${USERS_UPSTREAM}"
+    methods: ["GET", "POST", "PUT", "DELETE"]
+    strip_prefix: "/api/users"
+    auth_required: true
+    middleware: [greet]                # cmd/demo/greet.go
+    rate_limit: {rps: 100, burst: 150, key_by: "user"}
+    timeout_ms: 5000
+    retry: {attempts: 3, backoff_ms: 100}
+    breaker: {failures: 5, open_ms: 5000}
+    overload: {}                       # try it with `flood users`
+
+  - path: "/api/public/*"
+    upstream: "${PUBLIC_UPSTREAM}"
+    methods: ["GET"]
+    health_check: {path: "/health", interval_ms: 5000}
+    cache: {stale_if_error_s: 3600}    # try it with `fail public`
+    rate_limit: {rps: 200, burst: 250, key_by: "ip"}
+    timeout_ms: 3000
+
+  - path: "/api/account/*"             # an authorization service decides about these requests
+    upstream: "${USERS_UPSTREAM}"
+    forward_auth: {url: "${LOGIN_UPSTREAM}/check", response_headers: ["X-User"], user_header: "X-User"}
+    rate_limit: {rps: 10, key_by: "user"}
+
+  - path: "/login"
+    upstream: "${LOGIN_UPSTREAM}"
+
+  - path: "/echo.Echo/*"               # gRPC
+    upstream: "${GRPC_UPSTREAM}"
+
+global_rate_limit: {rps: 1000, burst: 1200, key_by: "global"}
+
+plans:
+  default: [{name: "daily", quota: 1000000, per: "day"}]
+  pro: [{name: "monthly", quota: 100000000, per: "month"}]
+
+jwt: {secret: "${JWT_SECRET:-change-me-in-production}", issuer: "api-gateway"}
+
+server: {host: "127.0.0.1", port: "${PORT}", trusted_proxies: ["127.0.0.1"], drain_delay_ms: 0, drain_timeout_ms: 2000}
+admin: {port: "${ADMIN_PORT}", token: "${ADMIN_TOKEN:-}"}
+redis:
+  addrs: ["${REDIS_ADDR}"]
+  timeout_ms: 50                       # if Redis takes longer, local limits decide
+cluster: {bind: "${CLUSTER_BIND}", join: ["${CLUSTER_JOIN:-}"], label: "demo"}
+log: {level: "${LOG_LEVEL:-info}", skip_probes: true}
+otel: {endpoint: "${OTEL_ENDPOINT:-}"}

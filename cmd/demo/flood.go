@@ -1,0 +1,118 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"sync"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/node/cli"
+)
+
+// During a flood, the upstream can do 66 requests a second. That is less than the rate limit of one user.
+const (
+	floodWorkers = 4
+	floodWork    = 60 * time.Millisecond // for each request
+	floodClients = 40                    // concurrent requests of the heavy caller
+
+	floodWarmUp  = 40              // requests that show the nodes the usual latency
+	floodReports = 2 * time.Second // time between two lines
+)
+
+// flood overloads the upstream users with the requests of mallory, while bob sends one at a time. It goes on until
+// d.endFlood is called.
+func (d *demo) flood(ctx context.Context, name string) (string, error) {
+	if name != d.users.name {
+		return "", fmt.Errorf("upstream: must be users, got %q", name)
+	}
+	d.endFlood()
+	bob, mallory := &floodCaller{name: "bob"}, &floodCaller{name: "mallory"}
+	client := &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: floodClients}}
+	for _, c := range []*floodCaller{bob, mallory} {
+		token, err := cli.Token{User: c.name, TTL: 24 * time.Hour}.Sign(d.opts.config, d.environment(d.members[0]))
+		if err != nil {
+			return "", fmt.Errorf("cannot create a token: %w", err)
+		}
+		c.client, c.url, c.token = client, "http://"+d.addrs.gateway+"/api/users/1", token
+	}
+
+	ctx, cancel := context.WithCancel(ctx)
+	var running sync.WaitGroup
+	d.users.isSmall.Store(true)
+	d.endFlood = func() {
+		cancel()
+		running.Wait()
+		client.CloseIdleConnections()
+		d.users.isSmall.Store(false)
+	}
+	keepSending := func(c *floodCaller) {
+		for ctx.Err() == nil {
+			c.send(ctx)
+		}
+	}
+	running.Go(func() {
+		for i := 0; i < floodWarmUp && ctx.Err() == nil; i++ {
+			bob.send(ctx)
+		}
+		d.printf("%s %s, alone", d.style.Warn("flood   "), bob.report())
+		running.Go(func() { keepSending(bob) })
+		for range floodClients {
+			running.Go(func() { keepSending(mallory) })
+		}
+		for reports := time.Tick(floodReports); ; {
+			select {
+			case <-ctx.Done():
+				return
+			case <-reports:
+				d.printf("%s %s; %s", d.style.Warn("flood   "), bob.report(), mallory.report())
+			}
+		}
+	})
+	return fmt.Sprintf("users has only %d workers, and mallory floods it; heal users ends that", floodWorkers), nil
+}
+
+// floodCaller is a user who sends requests.
+type floodCaller struct {
+	name, url, token string
+	client           *http.Client
+
+	mu             sync.Mutex // guards the counts since the last report
+	served, failed int
+	took           time.Duration // total for the served requests
+}
+
+func (c *floodCaller) send(ctx context.Context) {
+	start, isServed := time.Now(), false
+	if r, err := http.NewRequestWithContext(ctx, http.MethodGet, c.url, nil); err == nil {
+		r.Header.Set("Authorization", "Bearer "+c.token)
+		if resp, err := c.client.Do(r); err == nil {
+			_, _ = io.Copy(io.Discard, resp.Body) // so that the connection is used again
+			_ = resp.Body.Close()
+			isServed = resp.StatusCode == http.StatusOK
+		}
+	}
+	c.mu.Lock()
+	if isServed {
+		c.served, c.took = c.served+1, c.took+time.Since(start)
+	} else {
+		c.failed++
+	}
+	c.mu.Unlock()
+	if !isServed {
+		time.Sleep(floodWork) // errors come at once, so the flood would take all of the CPU
+	}
+}
+
+// report describes the requests since its last call.
+func (c *floodCaller) report() string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	text := fmt.Sprintf("%s: %d served in %d ms each", c.name, c.served, c.took.Milliseconds()/int64(max(c.served, 1)))
+	if c.failed > 0 {
+		text += fmt.Sprintf(", %d rejected", c.failed)
+	}
+	c.served, c.failed, c.took = 0, 0, 0
+	return text
+}
