@@ -16,11 +16,13 @@ import (
 
 	"github.com/redis/go-redis/v9/logging"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-var resultsFile = flag.String("results", "", "file to write the table to")
+var (
+	resultsFile = flag.String("results", "", "file to write the table to")
+	attempts    = flag.Int("attempts", 4, "how often to measure a scenario while the machine is too busy for valid results")
+)
 
 func TestMain(m *testing.M) {
 	logging.Disable() // it would report every failed connection to Redis, and Redis fails on purpose
@@ -35,9 +37,13 @@ func BenchmarkAccuracy(b *testing.B) {
 	}
 	t := table{began: time.Now()}
 	for _, s := range list {
-		t.add(b, s.name, func(b *testing.B) []row { return measure(b, s).rows() })
+		t.add(b, s.name, func(b *testing.B) []row {
+			r := measure(b, s)
+			r.report(b)
+			return r.rows()
+		})
 	}
-	for _, p := range slices.Concat(quotaProducts(), costProducts(), parallelProducts(), waitingProducts(), provenProducts()) {
+	for _, p := range slices.Concat(quotaProducts(), costProducts(), parallelProducts(), waitingProducts(), outageProducts(), dataLossProducts(), provenProducts()) {
 		if !testing.Short() || p.isQuick {
 			t.add(b, p.name, func(b *testing.B) []row { return measureProduct(b, p) })
 		}
@@ -49,16 +55,13 @@ func BenchmarkAccuracy(b *testing.B) {
 	}
 }
 
-// maxMeasurements is how often a scenario is measured if the machine is too busy for its figures.
-const maxMeasurements = 4
-
-// add measures a scenario and adds its figures.
+// add measures a scenario and adds its metrics.
 func (t *table) add(b *testing.B, name string, measure func(*testing.B) []row) {
 	var rows []row
-	for i := range maxMeasurements {
+	for i := range *attempts {
 		b.Run(name, func(b *testing.B) { rows = measure(b) })
 		isInvalid := slices.ContainsFunc(rows, func(r row) bool { return r.verdict == invalid })
-		if !isInvalid || testing.Short() || i == maxMeasurements-1 {
+		if !isInvalid || testing.Short() || i == *attempts-1 {
 			break
 		}
 		b.Logf("%s: the machine was too busy, measuring again", name)
@@ -77,25 +80,20 @@ const size = 3
 
 // cluster is what a scenario runs on.
 type cluster struct {
+	*harness.Topology
+
 	tb       testing.TB
-	ports    []int
 	redis    *harness.Redis
+	masters  []*harness.Redis // of a Redis Cluster, beginning with redis; none: a single Redis
 	upstream *harness.Upstream
-	addrs    []string // of the nodes
-	configs  []harness.Config
-	nodes    []*harness.Node  // none if the scenario measures another design
-	relays   []*harness.Relay // from each node to Redis; none: they connect directly
-	gossip   *harness.Gossip
+	addrs    []string        // of the nodes
+	nodes    []*harness.Node // none if the scenario measures another design
 }
 
 // newCluster starts Redis and an upstream.
 func newCluster(tb testing.TB) *cluster {
 	tb.Helper()
-	ports := testutil.Ports(tb, 1+2*size)
-	return &cluster{
-		tb: tb, ports: ports, redis: harness.StartRedisServer(tb, ports[0]), upstream: harness.StartUpstream(tb),
-		addrs: testutil.Addresses(ports[1 : 1+size]),
-	}
+	return &cluster{tb: tb, redis: harness.StartRedis(tb), upstream: harness.StartUpstream(tb)}
 }
 
 func startCluster(tb testing.TB, s scenario) *cluster {
@@ -129,17 +127,16 @@ func startCluster(tb testing.TB, s scenario) *cluster {
 // startNodes starts all nodes with the same routes and limits.
 func (c *cluster) startNodes(config harness.Config, relayRedis bool) {
 	c.tb.Helper()
-	c.gossip = harness.StartGossip(c.tb, c.ports[1+size:])
 	config.Server, config.More = `trusted_proxies: ["127.0.0.1"], drain_delay_ms: 0`, "log: {access: \"off\"}\n"+config.More
-	config.Redis, config.RedisTimeout, config.Join = c.redis.Addr, int(redisTimeout.Milliseconds()), strings.Join(c.gossip.Addrs, ",")
-	for i := range size {
-		config.Port, config.Bind, config.Advertise = c.ports[1+i], c.gossip.Binds[i], c.gossip.Addrs[i]
-		if relayRedis {
-			c.relays = append(c.relays, harness.StartRelay(c.tb, c.redis.Addr))
-			config.Redis = c.relays[i].Addr
-		}
-		c.configs = append(c.configs, config)
-		c.nodes = append(c.nodes, harness.StartProcess(c.tb, config.YAML()))
+	config.Redis, config.RedisTimeout = c.redis.Addr, int(redisTimeout.Milliseconds())
+	c.Topology = harness.StartTopology(c.tb, size, config)
+	if relayRedis {
+		c.RelayRedis(c.tb, c.redis.Addr)
+	}
+	for _, config := range c.Configs {
+		n := harness.StartProcess(c.tb, config.YAML())
+		n.Token = config.Token
+		c.nodes, c.addrs = append(c.nodes, n), append(c.addrs, n.Addr)
 	}
 }
 
@@ -218,7 +215,7 @@ func (r *run) recordArrivals() func() [][]time.Duration {
 	}
 }
 
-// record notes the state of the nodes under a name, so that figures can refer to it.
+// record notes the state of the nodes under a name, so that metrics can refer to it.
 func (r *run) record(name string) {
 	if name == "" {
 		return
@@ -270,7 +267,7 @@ type limit struct {
 	per         string // of the rate; empty: second
 	cost        int    // of each request; 0: 1
 	strict      bool
-	global      bool // it is the global limit, not that of a route
+	global      bool // it is the global limit, not a route's limit
 }
 
 func (l limit) config() string {

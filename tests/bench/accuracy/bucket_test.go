@@ -4,9 +4,11 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
-// bucket is an exact token bucket. It shares no code with the limiter, which is measured by it.
+// bucket is an exact token bucket. It shares no code with the limiter, for which it is the reference.
 type bucket struct {
 	interval time.Duration // of one token
 	burst    int
@@ -45,7 +47,7 @@ func between(times []time.Duration, from, to time.Duration) []time.Duration {
 	return times[first:max(first, last)]
 }
 
-// excessOfSecond returns the most that one second of sorted times has beyond the rate, at least 0.
+// excessOfSecond returns the largest excess over the rate in any second of the sorted times, or 0.
 func excessOfSecond(times []time.Duration, rate float64) float64 {
 	most, first := 0, 0
 	for last := range times {
@@ -57,7 +59,7 @@ func excessOfSecond(times []time.Duration, rate float64) float64 {
 	return max(0, float64(most)-rate)
 }
 
-// excessOfAnyWindow returns the most that a window of any length has beyond its length times the rate:
+// excessOfAnyWindow returns the largest excess over the rate in a window of any length:
 // the smallest burst that explains the sorted times.
 func excessOfAnyWindow(times []time.Duration, rate float64) float64 {
 	var most, level float64
@@ -83,9 +85,11 @@ func every(first, gap time.Duration, n int) []time.Duration {
 func TestExactBucketAdmitsBurstAndRefill(t *testing.T) {
 	f := func(want int, sent []time.Duration, l limit) {
 		t.Helper()
-		if got := exactAdmissions(sent, l); got != want {
-			t.Errorf("%+v admits %d of %d, want %d", l, got, len(sent), want)
-		}
+		t.Run(testutil.CaseName(want, "of", len(sent)), func(t *testing.T) {
+			if got := exactAdmissions(sent, l); got != want {
+				t.Errorf("%+v admits %d of %d, want %d", l, got, len(sent), want)
+			}
+		})
 	}
 	f(10, every(0, 0, 30), limit{rate: 10, burst: 10})
 	f(19, every(0, time.Millisecond, 1000), limit{rate: 10, burst: 10})
@@ -101,10 +105,12 @@ func TestExcess(t *testing.T) {
 	steady := every(0, 10*time.Millisecond, 500)
 	f := func(times []time.Duration, wantSecond, wantWindow float64) {
 		t.Helper()
-		second, window := excessOfSecond(times, 100), excessOfAnyWindow(times, 100)
-		if second != wantSecond || window < wantWindow-1e-6 || window > wantWindow+1e-6 {
-			t.Errorf("%d times have %v beyond the rate in a second and %v in any window, want %v and %v", len(times), second, window, wantSecond, wantWindow)
-		}
+		t.Run(testutil.CaseName(len(times), "requests"), func(t *testing.T) {
+			second, window := excessOfSecond(times, 100), excessOfAnyWindow(times, 100)
+			if second != wantSecond || window < wantWindow-1e-6 || window > wantWindow+1e-6 {
+				t.Errorf("%d times have %v beyond the rate in a second and %v in any window, want %v and %v", len(times), second, window, wantSecond, wantWindow)
+			}
+		})
 	}
 	f(nil, 0, 0)
 	f(steady, 0, 1)
@@ -114,7 +120,7 @@ func TestExcess(t *testing.T) {
 	f(append(steady[:200:200], every(2*time.Second, time.Millisecond, 150)...), 135, 1+149*.9)
 }
 
-// What the exact bucket admits keeps the bounds of every scenario, whenever requests are sent.
+// The exact bucket stays within the bounds of every scenario, whenever requests are sent.
 func TestExactBucketKeepsBounds(t *testing.T) {
 	b := newBucket(200, 50)
 	var admitted []time.Duration
@@ -135,9 +141,11 @@ func TestBetween(t *testing.T) {
 	times := every(0, time.Second, 10)
 	f := func(want int, from, to time.Duration) {
 		t.Helper()
-		if got := len(between(times, from, to)); got != want {
-			t.Errorf("got %d from %s to %s, want %d", got, from, to, want)
-		}
+		t.Run(testutil.CaseName(from, to), func(t *testing.T) {
+			if got := len(between(times, from, to)); got != want {
+				t.Errorf("got %d from %s to %s, want %d", got, from, to, want)
+			}
+		})
 	}
 	f(10, 0, 10*time.Second)
 	f(2, 3*time.Second, 5*time.Second)

@@ -4,8 +4,8 @@ import (
 	"context"
 	"io"
 	"log"
-	"net"
 	"net/http"
+	"net/http/httptest"
 	"net/http/httputil"
 	"net/url"
 	"sync"
@@ -31,24 +31,20 @@ func startDesign(c *cluster, s scenario) {
 	if err != nil {
 		c.tb.Fatal(err)
 	}
-	for _, addr := range c.addrs {
+	for range size {
 		limit := s.design(c.tb, c.redis.Addr, s.loads[0].limit)
 		proxy := httputil.NewSingleHostReverseProxy(upstream)
 		proxy.Transport = &http.Transport{MaxIdleConnsPerHost: 64 * size}
 		proxy.ErrorLog = log.New(io.Discard, "", 0)
-		listener, err := net.Listen("tcp", addr)
-		if err != nil {
-			c.tb.Fatal(err)
-		}
-		server := &http.Server{ReadHeaderTimeout: time.Minute, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if status := limit(r.URL.Path); status != http.StatusOK {
 				w.WriteHeader(status)
 				return
 			}
 			proxy.ServeHTTP(w, r)
-		})}
-		go func() { _ = server.Serve(listener) }() // always returns an error
-		c.tb.Cleanup(func() { _ = server.Close() })
+		}))
+		c.tb.Cleanup(server.Close)
+		c.addrs = append(c.addrs, server.Listener.Addr().String())
 	}
 }
 
@@ -84,7 +80,7 @@ type check struct {
 	limit redis_rate.Limit
 }
 
-// checks are those of a request that is limited globally, by user and by address. Only the global
+// checks returns the checks of a request that is limited globally, by user and by address. Only the global
 // bucket is ever empty.
 func checks(l limit, path string) []check {
 	plenty := redis_rate.PerSecond(100_000)

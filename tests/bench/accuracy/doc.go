@@ -9,6 +9,6 @@
 //
 //	go test -run '^$' -bench . -benchtime 1x -timeout 30m ./tests/bench/accuracy -args -results RESULTS.md
 //
-// runs every scenario and fails if a figure is out of its bounds. -bench Accuracy/Redis_killed runs
-// some of them. With -short, small scenarios run for seconds, and figures are only logged.
+// runs every scenario and fails if a metric is out of its bounds. -bench Accuracy/Redis_killed runs
+// some of them. With -short, small scenarios run for seconds, and metrics are only logged.
 package accuracy

@@ -8,11 +8,11 @@ import (
 	"time"
 )
 
-// bound is a figure of a run and where it must lie.
+// bound is a metric of a run and its allowed range.
 type bound struct {
-	figure      string
-	least, most float64 // -inf and inf: the figure is shown, but has no bounds
-	// measure returns the figure and how it is shown. NaN means that this run cannot tell it.
+	metric      string
+	least, most float64 // -inf and inf: the metric is shown, but has no bounds
+	// measure returns the metric and how it is shown. NaN means that this run could not measure it.
 	measure func(*run) (value float64, text string)
 }
 
@@ -63,7 +63,7 @@ func (r *run) sum(from, to, metric string, labels ...string) float64 {
 	return sum
 }
 
-// admitted compares all admissions with what a bucket allows that is full n times: at the start, and
+// admitted compares all admissions with the allowance of a bucket that is full n times: at the start, and
 // after each loss of its state.
 func admitted(n int, least, most float64) bound {
 	name := "admitted / (B + R·T)"
@@ -144,7 +144,7 @@ func serverErrors() bound {
 	}}
 }
 
-// slowChecks is the ratio of limit checks that take longer than the timeout of Redis and 2 ms for the
+// slowChecks is the ratio of limit checks that take longer than the Redis timeout and 2 ms for the
 // scheduler. Twice the ratio of timers that are as late does not count: a check passes the scheduler
 // twice.
 func slowChecks(from, to string) bound {
@@ -173,7 +173,7 @@ func excessWhenDown(most float64) bound {
 }
 
 // excessWhenUp is the second around the return of Redis with the most admissions beyond the rate. It
-// says nothing unless every node has returned to Redis.
+// is invalid unless every node has returned to Redis.
 func excessWhenUp(most float64) bound {
 	return bound{"1 s excess when Redis returns / B", -inf, most, func(r *run) (float64, string) {
 		const metric, toRedis = "gateway_limiter_mode_switches_total", `to="redis"`
@@ -189,7 +189,7 @@ func excessWhenUp(most float64) bound {
 	}}
 }
 
-// failedCalls verifies that the fault of Redis took effect.
+// failedCalls verifies that the Redis fault took effect.
 func failedCalls() bound {
 	return bound{"Redis calls late or broken (the fault took effect)", .02, 1, func(r *run) (float64, string) {
 		const metric = "gateway_limiter_redis_calls_total"
@@ -208,13 +208,13 @@ func evictedKeys() bound {
 }
 
 func switchesToLocal() bound {
-	return shown(bound{figure: "switches to local limits", measure: func(r *run) (float64, string) {
+	return shown(bound{metric: "switches to local limits", measure: func(r *run) (float64, string) {
 		return number(r.sum(begin, end, "gateway_limiter_mode_switches_total", `to="local"`))
 	}})
 }
 
 func slowestResponse() bound {
-	return shown(bound{figure: "slowest response", measure: func(r *run) (float64, string) {
+	return shown(bound{metric: "slowest response", measure: func(r *run) (float64, string) {
 		return 0, r.results[0].Slowest().Took.Round(time.Millisecond).String()
 	}})
 }
@@ -222,7 +222,7 @@ func slowestResponse() bound {
 func ratio(v float64) (value float64, text string)  { return v, fmt.Sprintf("%.4f", v) }
 func number(v float64) (value float64, text string) { return v, fmt.Sprintf("%.0f", v) }
 
-// problem says why the figures of a run mean nothing. It is empty if they do.
+// problem returns why a run is invalid, or "" if it is valid.
 func (r *run) problem() string {
 	late, lost := 0, 0
 	for _, result := range r.results[0] {

@@ -3,7 +3,6 @@ package accuracy
 import (
 	"context"
 	"fmt"
-	"io"
 	"math"
 	"math/rand/v2"
 	"net/http"
@@ -18,7 +17,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-// product is an experiment with limits that products are sold by: quotas, parallel requests, real costs and plans. The
+// product is an experiment with the limits of paid APIs: quotas, concurrency, actual costs and plans. The
 // requests are counted at the upstream, or by their statuses.
 type product struct {
 	name    string
@@ -26,11 +25,12 @@ type product struct {
 	routes  []string
 	plans   string
 	relays  bool // nodes reach Redis through relays, which can inject faults
-	isQuick bool // enough for a busy machine
+	masters int  // of a Redis Cluster; 0: a single Redis
+	isQuick bool // also runs with -short
 	run     func(*products)
 }
 
-// products are the nodes of one experiment, and its figures.
+// products are the nodes of one experiment, and its metrics.
 type products struct {
 	*cluster
 	product product
@@ -45,7 +45,13 @@ func measureProduct(tb testing.TB, e product) []row {
 	for i, route := range e.routes {
 		routes[i] = fmt.Sprintf("upstream: %q, %s", c.upstream.URL, route)
 	}
-	c.startNodes(harness.Config{Routes: routes, More: e.plans}, e.relays)
+	config := harness.Config{Routes: routes, More: e.plans, Token: "a-token-for-the-admin-port"}
+	if e.masters > 0 {
+		c.redis.Stop()
+		c.masters = harness.StartRedisCluster(tb, e.masters)
+		c.redis, config.RedisMore = c.masters[0], "mode: cluster"
+	}
+	c.startNodes(config, e.relays)
 	harness.WaitForMembers(tb, c.nodes)
 	harness.WaitForRedis(tb, c.nodes...)
 	p := &products{cluster: c, product: e, timers: watchTimers()}
@@ -60,9 +66,9 @@ func measureProduct(tb testing.TB, e product) []row {
 	return p.rows
 }
 
-// figure adds a row to the table.
-func (p *products) figure(name string, value, least, most float64, format string, args ...any) {
-	b := bound{figure: name, least: least, most: most}
+// addRow adds a row to the table.
+func (p *products) addRow(name string, value, least, most float64, format string, args ...any) {
+	b := bound{metric: name, least: least, most: most}
 	verdict := holds
 	if math.IsNaN(value) || value < least || value > most {
 		verdict = missed
@@ -72,35 +78,19 @@ func (p *products) figure(name string, value, least, most float64, format string
 
 // get sends a request to a node for a caller and returns its status, or 0.
 func (p *products) get(node int, path, caller string, headers ...string) int {
-	resp := p.open(node, path, caller, headers...)
-	if resp == nil {
-		return 0
-	}
-	defer resp.Body.Close()
-	if _, err := io.Copy(io.Discard, resp.Body); err != nil {
-		return 0
-	}
-	return resp.StatusCode
+	headers = append([]string{"X-Caller", caller}, headers...)
+	resp, _ := productClient.Send(context.Background(), http.MethodGet, "http://"+p.addrs[node%size]+path, "", headers...)
+	return resp.Status
 }
 
 // open is like get, but the response continues until its body is closed.
-func (p *products) open(node int, path, caller string, headers ...string) *http.Response {
-	req, err := http.NewRequestWithContext(context.Background(), http.MethodGet, "http://"+p.addrs[node%size]+path, nil)
-	if err != nil {
-		p.tb.Fatal(err)
-	}
-	req.Header.Set("X-Caller", caller)
-	for i := 0; i < len(headers); i += 2 {
-		req.Header.Set(headers[i], headers[i+1])
-	}
-	resp, err := productClient.Do(req)
-	if err != nil {
-		return nil
-	}
+func (p *products) open(node int, path, caller string) *http.Response {
+	url := "http://" + p.addrs[node%size] + path
+	resp, _ := productClient.Open(context.Background(), http.MethodGet, url, "", "X-Caller", caller) // nil after an error
 	return resp
 }
 
-var productClient = &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 256}, Timeout: 5 * time.Minute}
+var productClient = &harness.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 256}, Timeout: 5 * time.Minute}
 
 // offer sends requests at a steady rate to some of the nodes, and returns how many were admitted.
 func (p *products) offer(perSecond int, duration time.Duration, caller string, nodes ...int) int {
@@ -125,8 +115,8 @@ func (p *products) respondWithCost() {
 	})
 }
 
-// stream lets the upstream send events. Each value in end ends one stream, and closing it ends all. most is the largest number of
-// requests at the same time.
+// stream lets the upstream send events. Each value in end ends one stream, and closing it ends all. most is the largest
+// number of requests at the same time.
 func (p *products) stream() (end chan struct{}, most *atomic.Int64) {
 	end = make(chan struct{})
 	var current atomic.Int64
@@ -168,13 +158,15 @@ func quotaProducts() []product {
 				losing.Go(func() { time.Sleep(300 * time.Millisecond); lose(p) })
 				passed += p.offer(quotaLoad, 6*time.Second, "ann", 0, 1, 2)
 				losing.Wait()
-				p.figure("admitted / quota", float64(passed)/quotaSize, .97, 1.01, "%d", passed)
+				harness.WaitForRedis(p.tb, p.nodes...) // until then, nodes admit only a little
+				passed += p.offer(quotaLoad, 4*time.Second, "ann", 0, 1, 2)
+				p.addRow("admitted / quota", float64(passed)/quotaSize, .97, 1.01, "%d", passed)
 
 				passed = p.offer(quotaLoad, 3*time.Second, "bob", 0)
 				time.Sleep(1100 * time.Millisecond) // at most a second until the nodes notice the loss
 				lose(p)
 				passed += p.offer(quotaLoad, 6*time.Second, "bob", 1)
-				p.figure("the same, and the caller moves to another node", float64(passed)/quotaSize, .97, 1+2*float64(quotaLoad)/quotaSize, "%d", passed)
+				p.addRow("the same, and the caller moves to another node", float64(passed)/quotaSize, .97, 1+2*float64(quotaLoad)/quotaSize, "%d", passed)
 			},
 		}
 	}
@@ -195,10 +187,11 @@ func quotaProducts() []product {
 			name: "quota, one node cut off from Redis", load: "10,000 per month, 1500/s", routes: []string{route}, relays: true,
 			run: func(p *products) {
 				before := p.offer(quotaLoad, 3*time.Second, "ann", 0, 1, 2)
-				p.relays[size-1].SetFault(harness.Hang, 1)
+				p.RedisRelays[size-1].SetFault(harness.Hang, 1)
 				left := quotaSize - before
 				after := p.offer(quotaLoad, 7*time.Second, "ann", 0, 1, 2)
-				p.figure("admitted / what was left", float64(after)/float64(left), .97, 1+1./size, "%d of %d", after, left)
+				most := 1 + (quotaSize*.05/size+1)/float64(left)
+				p.addRow("admitted / what was left", float64(after)/float64(left), .97, most, "%d of %d", after, left)
 			},
 		},
 		{
@@ -218,8 +211,8 @@ func quotaProducts() []product {
 				}
 				before := count("")
 				after := count("pro")
-				p.figure("admitted before", float64(before), 30, 30, "%d", before)
-				p.figure("admitted after", float64(after), 70, 70, "%d", after)
+				p.addRow("admitted before", float64(before), 30, 30, "%d", before)
+				p.addRow("admitted after", float64(after), 70, 70, "%d", after)
 			},
 		},
 	}
@@ -228,7 +221,8 @@ func quotaProducts() []product {
 func costProducts() []product {
 	const budget = 40_000
 	route := fmt.Sprintf(`path: "/a", rate_limits: [{key_by: "header:X-Caller", quota: %d, per: month, cost: 700, cost_from: "json:usage.total_tokens"}]`, budget)
-	// spend uses three quarters of a budget, then sends 50 requests at once. It returns the tokens of all admitted requests.
+	// spend uses three quarters of a budget, then sends 50 requests at once. It returns the tokens of all admitted
+	// requests.
 	spend := func(p *products, caller string, cost func() int) int {
 		used := 0
 		request := func(node, tokens int) int {
@@ -256,7 +250,7 @@ func costProducts() []product {
 			run: func(p *products) {
 				p.respondWithCost()
 				used := spend(p, "ann", func() int { return 700 })
-				p.figure("used / budget", float64(used)/budget, .9, 1, "%d", used)
+				p.addRow("used / budget", float64(used)/budget, .9, 1, "%d", used)
 			},
 		},
 		{
@@ -271,8 +265,8 @@ func costProducts() []product {
 					over := float64(used)/budget - 1
 					sum, worst = sum+over, max(worst, over)
 				}
-				p.figure("beyond the budget, mean of 20 runs", sum/runs, -inf, .05, "%.4f", sum/runs)
-				p.figure("the same, worst run", worst, -inf, .25, "%.4f", worst)
+				p.addRow("beyond the budget, mean of 20 runs", sum/runs, -inf, .05, "%.4f", sum/runs)
+				p.addRow("the same, worst run", worst, -inf, .25, "%.4f", worst)
 			},
 		},
 		{
@@ -289,7 +283,7 @@ func costProducts() []product {
 				start := time.Now()
 				p.offer(60, 15*time.Second, "ann", 0, 1, 2)
 				due := 2000 + 1000*time.Since(start).Seconds()
-				p.figure("used / (B + R·T)", float64(used.Load())/due, .9, 1.01, "%.4f", float64(used.Load())/due)
+				p.addRow("used / (B + R·T)", float64(used.Load())/due, .9, 1.01, "%.4f", float64(used.Load())/due)
 			},
 		},
 	}
@@ -327,11 +321,11 @@ func parallelProducts() []product {
 			name: "4 parallel requests", load: "12 clients that send all the time", routes: []string{four}, isQuick: true,
 			run: func(p *products) {
 				most := greedy(p)
-				p.figure("most at once at the upstream", float64(most), 4, 4, "%d", most)
+				p.addRow("most at once at the upstream", float64(most), 4, 4, "%d", most)
 				p.redis.Stop()
 				waitForLocalLimits(p.cluster)
 				most = greedy(p)
-				p.figure("the same without Redis", float64(most), 3, 4, "%d", most)
+				p.addRow("the same without Redis", float64(most), 3, 4, "%d", most)
 			},
 		},
 		{
@@ -344,7 +338,7 @@ func parallelProducts() []product {
 						rejected++
 					}
 				}
-				p.figure("rejected", float64(rejected), 0, 0, "%d", rejected)
+				p.addRow("rejected", float64(rejected), 0, 0, "%d", rejected)
 			},
 		},
 		{
@@ -363,7 +357,7 @@ func parallelProducts() []product {
 					time.Sleep(10 * time.Millisecond)
 				}
 				took := time.Since(start).Seconds()
-				p.figure("all 4 slots are free after, s", took, 0, 16, "%.1f", took)
+				p.addRow("all 4 permits are free after, s", took, 0, 16, "%.1f", took)
 				for _, resp := range open {
 					_ = resp.Body.Close()
 				}
@@ -385,7 +379,7 @@ func parallelProducts() []product {
 					}
 					worst = max(worst, time.Since(start))
 				}
-				p.figure("its slot is free after, ms, worst of 20", float64(worst.Milliseconds()), 0, 50, "%d", worst.Milliseconds())
+				p.addRow("its permit is free after, ms, worst of 20", float64(worst.Milliseconds()), 0, 50, "%d", worst.Milliseconds())
 			},
 		},
 		{
@@ -401,8 +395,8 @@ func parallelProducts() []product {
 				before := p.redis.Scripts()
 				passed := p.offer(600, 5*time.Second, "ann", 0, 1, 2)
 				perRequest := float64(p.redis.Scripts()-before) / 3000
-				p.figure("admitted", float64(passed), 0, 0, "%d", passed)
-				p.figure("scripts per request", perRequest, 0, .6, "%.2f", perRequest)
+				p.addRow("admitted", float64(passed), 0, 0, "%d", passed)
+				p.addRow("scripts per request", perRequest, 0, .6, "%.2f", perRequest)
 			},
 		},
 	}
@@ -413,17 +407,18 @@ func provenProducts() []product {
 	proven := func(name, dir, test string) product {
 		return product{name: name, load: "`go test -run " + test + " ./" + dir + "`", run: func(p *products) {
 			out, err := exec.Command("go", "test", "-count=1", "-pgo=off", "-v", "-run", "^"+test+"$", "../../../"+dir).CombinedOutput()
-			passed := strings.Count(string(out), "--- PASS: Test")
+			passed := strings.Count(string(out), "\n--- PASS: Test") // without subtests, which are indented
 			if err != nil {
 				p.tb.Logf("%s", out)
 				passed = 0
 			}
-			p.figure("passed tests", float64(passed), 1, inf, "%d", passed)
+			p.addRow("passed tests", float64(passed), 1, inf, "%d", passed)
 		}}
 	}
 	return []product{
 		proven("days with 23 and 25 hours, last second of a month", "limiter", "TestQuotaBeginsAgainAtMidnight"),
 		proven("nginx and Caddy respond with 429 and Retry-After", "tests/integration", "TestLimitsForOtherProxies"),
+		proven("a master that is cut off stops writing, its successor writes", "tests/release/machines", "TestCutOffMasterStopsWriting"),
 		proven("the script and the nodes compute the same", "limiter", "TestDecisionsMatchReference"),
 		proven("the same for quotas", "limiter", "TestQuotaMatchesReference"),
 	}

@@ -19,10 +19,10 @@ const (
 	offered = 3 * rate // requests per second
 )
 
-// scenario is a load on a new cluster, what happens meanwhile, and the bounds of the figures.
+// scenario is a load on a new cluster, what happens meanwhile, and the bounds of the metrics.
 type scenario struct {
 	name     string
-	loads    []load // figures are about the first one
+	loads    []load // metrics are about the first one
 	duration time.Duration
 	events   []event // in order of time
 	bounds   []bound // the rows of the table
@@ -35,7 +35,7 @@ type scenario struct {
 // event is something that happens to the cluster under load.
 type event struct {
 	at   time.Duration  // since the start of the load
-	name string         // by which figures refer to the moment before it; empty: none does
+	name string         // names the moment before the event, for metrics; may be empty
 	do   func(*cluster) // nil: only the moment matters
 }
 
@@ -103,7 +103,7 @@ func healthyRedis() []scenario {
 			bounds: []bound{admitted(1, -inf, 1.001), admittedOfExact(.95, 1.01)},
 		},
 		{
-			// This is the heaviest load. So a node is most likely to miss the timeout of Redis and to
+			// This is the heaviest load. So a node is most likely to miss the Redis timeout and to
 			// limit locally for a moment, which costs some admissions.
 			name: "100 rejected client addresses beside a shared bucket", duration: 15 * second, events: afterBurst(),
 			loads:  append(overload(sharedBucket()), load{limit: limit{keyBy: "ip", rate: 1, per: "minute", burst: 1}, rate: 2000, clients: 100}),
@@ -156,7 +156,7 @@ func slowRedis() []scenario {
 		faulty("Redis replies cut in the middle", redisFault(harness.MidReply, .5), failedCalls()),
 		faulty("Redis does not reply", redisFault(harness.Hang, 1), failedCalls()),
 		faulty("Redis refuses connections", func(c *cluster) {
-			for _, relay := range c.relays {
+			for _, relay := range c.RedisRelays {
 				relay.Close()
 			}
 		}),
@@ -175,7 +175,7 @@ func lostState() []scenario {
 		faulty("FLUSHALL under load", flushRedis, admitted(1, .95, 1.05)),
 		// Redis knows the age of keys in seconds only, so it may evict a bucket that is in use.
 		faulty("eviction (allkeys-lru)", fillRedis, admitted(1, .95, 1.05), evictedKeys()),
-		faulty("out of memory (noeviction)", func(c *cluster) { c.configureRedis("maxmemory-policy", "noeviction", "maxmemory", "1") }, admitted(1, .95, 1.02)),
+		faulty("out of memory (noeviction)", func(c *cluster) { c.redis.Configure("maxmemory-policy", "noeviction", "maxmemory", "1") }, admitted(1, .95, 1.02)),
 	}
 }
 
@@ -187,8 +187,8 @@ func partitions() []scenario {
 			events: []event{{2 * second, faultBegins, do}}, bounds: []bound{admittedBetween(faultBegins, end, .95, most), serverErrors()},
 		}
 	}
-	fromRedis := func(c *cluster) { c.relays[size-1].SetFault(harness.Hang, 1) }
-	fromPeers := func(c *cluster) { c.gossip.Isolate(size - 1) }
+	fromRedis := func(c *cluster) { c.RedisRelays[size-1].SetFault(harness.Hang, 1) }
+	fromPeers := func(c *cluster) { c.Gossip.Isolate(size - 1) }
 	return []scenario{
 		isolated("one node cut off from Redis", fromRedis, 1.02),
 		isolated("one node cut off from its peers", fromPeers, 1.02),
@@ -233,32 +233,19 @@ func waitForLocalLimits(c *cluster) { harness.WaitForLocalLimits(c.tb, c.nodes..
 func restartNode(i int) func(*cluster) {
 	return func(c *cluster) {
 		c.nodes[i].Stop()
-		c.nodes[i] = harness.StartProcess(c.tb, c.configs[i].YAML())
+		c.nodes[i] = harness.StartProcess(c.tb, c.Configs[i].YAML())
+		c.nodes[i].Token = c.Configs[i].Token
 	}
 }
 
 // redisFault affects this ratio of the replies to every node.
 func redisFault(fault harness.Fault, ratio float64) func(*cluster) {
-	return func(c *cluster) {
-		for _, relay := range c.relays {
-			relay.SetFault(fault, ratio)
-		}
-	}
-}
-
-// configureRedis sets options, given as names and values.
-func (c *cluster) configureRedis(options ...string) {
-	c.tb.Helper()
-	for option := range slices.Chunk(options, 2) {
-		if err := c.redis.Client.ConfigSet(c.tb.Context(), option[0], option[1]).Err(); err != nil {
-			c.tb.Fatalf("cannot configure Redis: %v", err)
-		}
-	}
+	return func(c *cluster) { c.SetRedisFault(fault, ratio) }
 }
 
 // fillRedis writes 16 MB into a Redis that may use 8, so that it evicts keys.
 func fillRedis(c *cluster) {
-	c.configureRedis("maxmemory-policy", "allkeys-lru", "maxmemory", "8mb")
+	c.redis.Configure("maxmemory-policy", "allkeys-lru", "maxmemory", "8mb")
 	value := strings.Repeat("x", 4096)
 	for batch := range 256 {
 		pipe := c.redis.Client.Pipeline()

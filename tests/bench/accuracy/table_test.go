@@ -7,26 +7,28 @@ import (
 	"testing"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/bench/results"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-// row is one figure in the table.
-type row struct{ scenario, load, duration, figure, bounds, observed, verdict string }
+// row is one metric in the table.
+type row struct{ scenario, load, duration, metric, bounds, observed, verdict string }
 
 const (
 	holds   = "holds"
 	missed  = "MISSED"
-	invalid = "INVALID" // the machine was too busy for this figure
+	invalid = "INVALID" // the machine was too busy for this metric
 	noBound = "–"
 )
 
 func (r row) failed() bool { return r.verdict == missed || r.verdict == invalid }
 
 func (r row) String() string {
-	return fmt.Sprintf("%-7s %s: %s: %s, bounds %s", r.verdict, r.scenario, r.figure, r.observed, r.bounds)
+	return fmt.Sprintf("%-7s %s: %s: %s, bounds %s", r.verdict, r.scenario, r.metric, r.observed, r.bounds)
 }
 
-// rows compares the figures of a run with their bounds.
+// rows compares the metrics of a run with their bounds.
 func (r *run) rows() []row {
 	var rows []row
 	for _, b := range r.scenario.bounds {
@@ -35,9 +37,31 @@ func (r *run) rows() []row {
 		if verdict == invalid {
 			observed = strings.TrimSpace(observed + " " + r.problem())
 		}
-		rows = append(rows, row{r.scenario.name, r.scenario.String(), r.scenario.duration.String(), b.figure, b.String(), observed, verdict})
+		rows = append(rows, row{r.scenario.name, r.scenario.String(), r.scenario.duration.String(), b.metric, b.String(), observed, verdict})
 	}
 	return rows
+}
+
+// report passes the run to the benchmark report, where it replaces an earlier attempt.
+func (r *run) report(tb testing.TB) {
+	record := func(metric string, values ...float64) {
+		results.Record(tb, results.Key(r.scenario.name, metric), values...)
+	}
+	for _, b := range r.scenario.bounds {
+		value, _ := b.measure(r)
+		record(b.metric, value)
+	}
+	for name, m := range r.moments {
+		record(name+", s", m.at.Seconds())
+	}
+	var perSecond []float64
+	for at := second; at <= r.scenario.duration; at += second {
+		perSecond = append(perSecond, float64(len(between(r.admitted, at-second, at))))
+	}
+	record("admitted per second", perSecond...)
+	record("limit", r.rate())
+	record("burst", float64(r.limit().burst))
+	record("sent", float64(r.scenario.loads[0].rate))
 }
 
 func (r *run) verdict(b bound, value float64) string {
@@ -106,10 +130,10 @@ func (t *table) String() string {
 	add("Commit %s, %s, `make bench-accuracy`, %s.", machine.Commit, t.began.UTC().Format("2006-01-02 15:04 MST"), time.Since(t.began).Round(time.Second))
 	add("Machine: %s cores, shared by nodes, Redis, upstream and load; %s, Redis %s.\n", machine.Cores, machine.Go, machine.Redis)
 	add("Three nodes and one Redis. Admissions are counted at the upstream. R is the rate in tokens per second, B the burst, T the duration of the load. " +
-		"A figure marked – has no bounds. A figure out of its bounds is INVALID if the machine was too busy, " +
+		"A metric marked – has no bounds. A result outside its bounds is INVALID if the machine was too busy, " +
 		"so that more than 1 %% of its timers were late: run it again on a quiet one.\n")
-	add("%d figures hold, %d missed, %d invalid.\n", count[holds], count[missed], count[invalid])
-	add("| scenario | load | T | figure | bounds | observed | verdict |")
+	add("%d checks hold, %d missed, %d invalid.\n", count[holds], count[missed], count[invalid])
+	add("| scenario | load | T | metric | bounds | observed | verdict |")
 	add("|---|---|---|---|---|---|---|")
 	last := ""
 	for _, r := range t.rows {
@@ -118,7 +142,7 @@ func (t *table) String() string {
 			name, load, duration = "", "", ""
 		}
 		last = r.scenario
-		add("| %s | %s | %s | %s | %s | %s | %s |", name, load, duration, r.figure, r.bounds, r.observed, r.verdict)
+		add("| %s | %s | %s | %s | %s | %s | %s |", name, load, duration, r.metric, r.bounds, r.observed, r.verdict)
 	}
 	return b.String()
 }
@@ -138,16 +162,18 @@ func fiveSeconds(admitted []time.Duration, bounds ...bound) *run {
 func TestVerdicts(t *testing.T) {
 	f := func(want string, r *run) {
 		t.Helper()
-		if got := r.rows()[0]; got.verdict != want || got.failed() != (want == missed || want == invalid) {
-			t.Errorf("got %v, want %s", got, want)
-		}
+		t.Run(testutil.CaseName(len(r.admitted), want), func(t *testing.T) {
+			if got := r.rows()[0]; got.verdict != want || got.failed() != (want == missed || want == invalid) {
+				t.Errorf("got %v, want %s", got, want)
+			}
+		})
 	}
 	admissions := func(n int) []time.Duration { return every(0, time.Millisecond/2, n) }
 	f(holds, fiveSeconds(admissions(6000), admitted(1, .985, 1.001)))
 	f(missed, fiveSeconds(admissions(6007), admitted(1, .985, 1.001)))
 	f(missed, fiveSeconds(admissions(5909), admitted(1, .985, 1.001)))
 	f(noBound, fiveSeconds(admissions(9000), shown(admitted(1, 0, 0))))
-	f(invalid, fiveSeconds(nil, bound{figure: "x", measure: func(*run) (float64, string) { return math.NaN(), "" }}))
+	f(invalid, fiveSeconds(nil, bound{metric: "x", measure: func(*run) (float64, string) { return math.NaN(), "" }}))
 
 	f(holds, fiveSeconds(every(0, 0, 1000), anyWindow()))
 	f(missed, fiveSeconds(every(0, 0, 1002), anyWindow()))
@@ -167,13 +193,15 @@ func TestVerdicts(t *testing.T) {
 func TestRunIsInvalidWithoutItsLoad(t *testing.T) {
 	f := func(want string, requests int, change func(*harness.Result)) {
 		t.Helper()
-		r := fiveSeconds(nil, serverErrors())
-		for i := range requests {
-			change(&r.results[0][i])
-		}
-		if got := r.rows()[0]; got.verdict != want {
-			t.Errorf("%d changed requests: got %v, want %s", requests, got, want)
-		}
+		t.Run(testutil.CaseName(requests, want), func(t *testing.T) {
+			r := fiveSeconds(nil, serverErrors())
+			for i := range requests {
+				change(&r.results[0][i])
+			}
+			if got := r.rows()[0]; got.verdict != want {
+				t.Errorf("%d changed requests: got %v, want %s", requests, got, want)
+			}
+		})
 	}
 	late := func(r *harness.Result) { r.Late = time.Second }
 	f(holds, 100, late)
@@ -191,15 +219,17 @@ func TestSlowChecksNeedTimersOnTime(t *testing.T) {
 	}
 	f := func(want string, delays timers) {
 		t.Helper()
-		r := fiveSeconds(nil, slowChecks(begin, end))
-		r.timers = delays
-		r.moments = map[string]moment{
-			begin: {nodes: []harness.Samples{nil, nil}},
-			end:   {nodes: []harness.Samples{histogram(600, 600), histogram(400, 395)}},
-		}
-		if got := r.rows()[0]; got.verdict != want {
-			t.Errorf("got %v, want %s", got, want)
-		}
+		t.Run(want, func(t *testing.T) {
+			r := fiveSeconds(nil, slowChecks(begin, end))
+			r.timers = delays
+			r.moments = map[string]moment{
+				begin: {nodes: []harness.Samples{nil, nil}},
+				end:   {nodes: []harness.Samples{histogram(600, 600), histogram(400, 395)}},
+			}
+			if got := r.rows()[0]; got.verdict != want {
+				t.Errorf("got %v, want %s", got, want)
+			}
+		})
 	}
 	f(missed, timers{})
 	f(holds, timers{late: .0025})
@@ -216,11 +246,13 @@ func TestExcessWhenUpNeedsEveryNode(t *testing.T) {
 	}
 	f := func(want string, up, last moment) {
 		t.Helper()
-		r := fiveSeconds(nil, excessWhenUp(.4))
-		r.moments = map[string]moment{redisUp: up, end: last}
-		if got := r.rows()[0]; got.verdict != want {
-			t.Errorf("got %v, want %s", got, want)
-		}
+		t.Run(testutil.CaseName(len(up.nodes), "nodes", want), func(t *testing.T) {
+			r := fiveSeconds(nil, excessWhenUp(.4))
+			r.moments = map[string]moment{redisUp: up, end: last}
+			if got := r.rows()[0]; got.verdict != want {
+				t.Errorf("got %v, want %s", got, want)
+			}
+		})
 	}
 	f(holds, switches(0, 1, 0), switches(1, 2, 3))
 	f(invalid, switches(0, 1, 0), switches(3, 1, 1))
@@ -231,7 +263,7 @@ func TestTable(t *testing.T) {
 	r := fiveSeconds(every(0, time.Millisecond/2, 6000), admitted(1, .985, 1.001), serverErrors())
 	text := (&table{rows: r.rows()}).String()
 	for _, want := range []string{
-		"`make bench-accuracy`", "2 figures hold, 0 missed, 0 invalid.",
+		"`make bench-accuracy`", "2 checks hold, 0 missed, 0 invalid.",
 		"| a scenario | R=1000 B=1000, 3000/s even | 5s | admitted / (B + R·T) | 0.985 … 1.001 | 1.0000 | holds |",
 		"|  |  |  | 5xx | 0 | 0 | holds |",
 	} {

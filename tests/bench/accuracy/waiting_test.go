@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// waitingProducts are limits whose requests wait in line.
+// waitingProducts are limits whose requests wait in a queue.
 func waitingProducts() []product {
 	const rate50 = `path: "/a", rate_limits: [{key_by: "header:X-Caller", rps: 50, burst: 10, wait_ms: 5000}]`
 	return []product{
@@ -19,7 +19,7 @@ func waitingProducts() []product {
 				arrivals := p.sendAll(40, 10*time.Second, nil)
 				p.admittedWhileWaiting(arrivals, .985, 1.001)
 				excess := excessOfAnyWindow(arrivals, 50)
-				p.figure("most in any window beyond R·w", excess, 0, 10*1.01+1, "%.1f", excess) // the +1 is the request that begins the window
+				p.addRow("most in any window beyond R·w", excess, 0, 10*1.01+1, "%.1f", excess) // the +1 is the request that begins the window
 			},
 		},
 		{
@@ -39,17 +39,17 @@ func waitingProducts() []product {
 			routes: []string{`path: "/a", rate_limits: [{key_by: "header:X-Caller", rps: 20, burst: 1, wait_ms: 4000}]`},
 		},
 		{
-			name: "a line for 4 slots", load: "100 clients, requests of 100 ms", isQuick: true, run: slotLine,
+			name: "a queue for 4 permits", load: "100 clients, requests of 100 ms", isQuick: true, run: permitQueue,
 			routes: []string{`path: "/a", rate_limits: [{key_by: "header:X-Caller", concurrency: 4, wait_ms: 60000}]`},
 		},
 		{
-			name: "a node with waiting requests is killed", load: "60 clients for 4 slots, requests of 100 ms", run: slotLineOfKilledNode,
+			name: "a node with waiting requests is killed", load: "60 clients for 4 permits, requests of 100 ms", run: permitQueueOfKilledNode,
 			routes: []string{`path: "/a", rate_limits: [{key_by: "header:X-Caller", concurrency: 4, wait_ms: 60000}]`},
 		},
 	}
 }
 
-// sendAll lets clients send one request after the other, and returns when the upstream has received them, since the first one.
+// sendAll has clients send sequential requests, and returns their arrival times at the upstream, relative to the first.
 func (p *products) sendAll(clients int, duration time.Duration, meanwhile func()) (arrivals []time.Duration) {
 	var mu sync.Mutex
 	start := time.Now()
@@ -79,11 +79,11 @@ func (p *products) admittedWhileWaiting(arrivals []time.Duration, least, most fl
 	const from = time.Second
 	last := arrivals[len(arrivals)-1]
 	ratio := float64(len(between(arrivals, from, last))) / (50 * (last - from).Seconds())
-	p.figure("admitted / (R·t)", ratio, least, most, "%.4f", ratio)
+	p.addRow("admitted / (R·t)", ratio, least, most, "%.4f", ratio)
 }
 
-// leavingClients counts the requests that are served beside those that the limit allows. Nobody else can use the place of a client that has
-// left without a word.
+// leavingClients compares the served requests with what the limit allows, while two thirds of the clients disconnect
+// after a second in the queue.
 func leavingClients(p *products) {
 	const perSecond, duration = 20, 10 * time.Second
 	var served atomic.Int64
@@ -97,17 +97,9 @@ func leavingClients(p *products) {
 				ctx, cancel = context.WithTimeout(context.Background(), time.Second)
 			}
 			defer cancel()
-			req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+p.addrs[i%size]+"/a", nil)
-			if err != nil {
-				p.tb.Error(err)
-				return
-			}
-			req.Header.Set("X-Caller", "ann")
-			if resp, err := productClient.Do(req); err == nil {
-				if resp.StatusCode == http.StatusOK {
-					served.Add(1)
-				}
-				_ = resp.Body.Close()
+			resp, _ := productClient.Send(ctx, http.MethodGet, "http://"+p.addrs[i%size]+"/a", "", "X-Caller", "ann")
+			if resp.Status == http.StatusOK {
+				served.Add(1)
 			}
 		})
 	}
@@ -115,11 +107,11 @@ func leavingClients(p *products) {
 	inTime := served.Load()
 	all.Wait()
 	ratio := float64(inTime) / (perSecond * took.Seconds())
-	p.figure("served / (R·t)", ratio, .95, 1.01, "%.4f", ratio)
+	p.addRow("served / (R·t)", ratio, .95, 1.01, "%.4f", ratio)
 }
 
-// slotLine measures how much of the time the slots are idle although requests wait for them.
-func slotLine(p *products) {
+// permitQueue measures how much of the time the permits are idle although requests wait for them.
+func permitQueue(p *products) {
 	const clients, each, took = 100, 3, 100 * time.Millisecond
 	var current, most atomic.Int64
 	p.upstream.Handle(func(http.ResponseWriter, *http.Request) {
@@ -140,12 +132,12 @@ func slotLine(p *products) {
 	}
 	all.Wait()
 	idle := 100 * (1 - (clients*each*took/4).Seconds()/time.Since(start).Seconds())
-	p.figure("time in which the slots are idle, %", idle, -1, 3, "%.1f", idle)
-	p.figure("most at once at the upstream", float64(most.Load()), 4, 4, "%d", most.Load())
+	p.addRow("time in which the permits are idle, %", idle, -1, 3, "%.1f", idle)
+	p.addRow("most at once at the upstream", float64(most.Load()), 4, 4, "%d", most.Load())
 }
 
-// slotLineOfKilledNode measures how long it takes until requests start again.
-func slotLineOfKilledNode(p *products) {
+// permitQueueOfKilledNode measures how long it takes until requests start again.
+func permitQueueOfKilledNode(p *products) {
 	const took = 100 * time.Millisecond
 	var mu sync.Mutex
 	var last time.Time
@@ -173,8 +165,8 @@ func slotLineOfKilledNode(p *products) {
 	time.Sleep(2 * time.Second)
 	p.nodes[2].Kill()
 	all.Wait()
-	p.figure("longest pause, s", longest.Seconds(), 0, 5, "%.1f", longest.Seconds())
+	p.addRow("longest pause, s", longest.Seconds(), 0, 5, "%.1f", longest.Seconds())
 	time.Sleep(15 * time.Second)
 	keys := p.redis.Client.Keys(context.Background(), "*:requests*").Val()
-	p.figure("keys of the limit in Redis after 15 s", float64(len(keys)), 0, 0, "%d", len(keys))
+	p.addRow("keys of the limit in Redis after 15 s", float64(len(keys)), 0, 0, "%d", len(keys))
 }

@@ -6,7 +6,7 @@
 //
 // The load generator ([Load]) is our own because neither wrk nor h2load can do what the benchmarks
 // need. wrk has no constant rate. h2load (1.52) sends the same headers with every request, so that it
-// cannot play many users. Its --rps holds for each connection, which makes all connections send in the
+// cannot simulate many users. Its --rps holds for each connection, which makes all connections send in the
 // same millisecond. It measures from the moment a request is sent, which hides stalls.
 package benchenv
 
@@ -25,7 +25,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-// The cores. On a machine of two there is no third.
+// The benchmarks need only two cores.
 const (
 	proxyCore = 0
 	otherCore = 1
@@ -122,30 +122,13 @@ func (e *Env) Build(pkg string) string {
 		return binary
 	}
 	binary := filepath.Join(e.dir, filepath.Base(pkg))
-	e.build(".", pkg, binary)
-	e.binaries[pkg] = binary
-	return binary
-}
-
-// BuildCommit builds the gateway of another commit, and returns the path of the binary.
-func (e *Env) BuildCommit(commit string) string {
-	e.tb.Helper()
-	dir := e.tb.TempDir()
-	if out, err := exec.Command("sh", "-c", `git archive "$0" | tar -x -C "$1"`, commit, dir).CombinedOutput(); err != nil {
-		e.tb.Fatalf("cannot read commit %s: %v: %s", commit, err, out)
-	}
-	binary := filepath.Join(dir, "gateway")
-	e.build(dir, "./cmd/gateway", binary)
-	return binary
-}
-
-func (e *Env) build(module, pkg, binary string) {
-	e.tb.Helper()
-	tags := "nethttpomithttp2"
+	tags := "nethttpomithttp2,grpcnotrace"
 	if pkg == "./cmd/echo" {
 		tags = ""
 	}
-	e.Go("build", "-C", module, "-tags", tags, "-pgo", "cmd/gateway/default.pgo", "-trimpath", "-ldflags", "-s -w", "-o", binary, pkg)
+	e.Go("build", "-tags", tags, "-pgo", "cmd/gateway/default.pgo", "-trimpath", "-ldflags", "-s -w", "-o", binary, pkg)
+	e.binaries[pkg] = binary
+	return binary
 }
 
 // Go runs the go command on all cores, and returns its output.
@@ -160,16 +143,11 @@ func (e *Env) Go(args ...string) string {
 	return string(out)
 }
 
-// NginxForwards is a location that forwards to the upstream. It does not write large responses to files, which would cost more.
+// NginxForwards is a location that forwards to the upstream. It does not write large responses to files, which would
+// cost more.
 const NginxForwards = `location / {
   proxy_pass http://up; proxy_http_version 1.1; proxy_set_header Connection ""; proxy_max_temp_file_size 0; client_max_body_size 0;
 }`
-
-// NginxProxy returns the command of an nginx that forwards to the upstream and does nothing else.
-func (e *Env) NginxProxy(addr string) []string {
-	e.tb.Helper()
-	return e.Nginx(addr, NginxForwards)
-}
 
 // StartEcho starts the echo server, which also responds to gRPC, and returns its address.
 func (e *Env) StartEcho() string {
@@ -179,7 +157,8 @@ func (e *Env) StartEcho() string {
 	return addr
 }
 
-// Nginx returns the command of an nginx with one location. listen is host:port and options. directives are for the block http.
+// Nginx returns the command of an nginx with one location. listen is host:port and options. directives are for the http
+// block.
 func (e *Env) Nginx(listen, location string, directives ...string) []string {
 	e.tb.Helper()
 	_, port, _ := strings.Cut(listen, ":")
@@ -194,4 +173,26 @@ http {
   server { listen %[4]s; %[5]s }
 }`, e.dir, name, e.Upstream, listen, location, strings.Join(directives, " ")))
 	return []string{"nginx", "-c", config, "-p", e.dir}
+}
+
+// HAProxy returns the command of a haproxy. bind is host:port and options. backend has the lines of its only backend.
+func (e *Env) HAProxy(bind string, backend ...string) []string {
+	e.tb.Helper()
+	return []string{"haproxy", "-db", "-f", e.File("haproxy-"+strings.Fields(bind)[0]+".cfg", `
+global
+  nbthread 1
+  maxconn 1000
+  ssl-load-extra-del-ext
+defaults
+  mode http
+  timeout connect 5s
+  timeout client 30s
+  timeout server 30s
+  http-reuse always
+frontend in
+  bind `+bind+`
+  default_backend up
+backend up
+  `+strings.Join(backend, "\n  ")+`
+`)}
 }

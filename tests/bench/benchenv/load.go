@@ -23,7 +23,7 @@ type Load struct {
 	Addrs    []string      // each gets the same number of connections
 	Requests int           // 0: no limit
 	Duration time.Duration // 0: no limit
-	// Rate is the number of requests per second, at equal distances. 0: each connection sends its next
+	// Rate is the number of requests per second, evenly spaced. 0: each connection sends its next
 	// request as soon as it has a response.
 	Rate float64
 	// Request returns the next request to Addrs[i]: a GET without a body. The bytes may change after the next call.
@@ -44,8 +44,8 @@ const (
 	sliceLength     = 100 * time.Microsecond
 )
 
-// Run sends the load. It fails the benchmark at the first response that is not a 200: figures from
-// errors would mean nothing.
+// Run sends the load. It fails the benchmark at the first response that is not a 200: the latency of
+// errors is meaningless.
 func (l Load) Run(tb testing.TB) Latency {
 	tb.Helper()
 	latency, err := l.run(tb.Context())
@@ -92,7 +92,7 @@ type sender struct {
 	start time.Time
 	conns []conn
 	polls []unix.PollFd // of conns
-	idle  []int         // indexes of conns, the one that is idle for longest first
+	idle  []int         // indexes of conns, least recently used first
 	sent  int
 	took  []time.Duration
 }
@@ -130,7 +130,7 @@ func (s *sender) run(ctx context.Context) error {
 	for {
 		wait, err := s.sendDue()
 		if err != nil || len(s.idle) == len(s.conns) && wait < 0 {
-			return err // all responses are there
+			return err // all responses have arrived
 		}
 		if wait < 0 {
 			wait = responseTimeout

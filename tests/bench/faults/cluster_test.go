@@ -1,6 +1,7 @@
 package faults
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"net"
@@ -30,27 +31,25 @@ const (
 
 // cluster is what a fault is injected into. The nodes reach Redis and each other through relays.
 type cluster struct {
+	*harness.Topology // of maxSize nodes
+
 	tb        testing.TB
 	needs     setup
 	nodes     []*harness.Node
-	configs   []harness.Config // of maxSize nodes
 	nginx     *nginx
 	redis     *harness.Redis
 	upstreams []*harness.Upstream // two for the route /free, one for the route /limited
-	relays    []*harness.Relay    // from each node to Redis
-	gossip    *harness.Gossip
-	collector *harness.Relay // to a trace collector; nil: there is none
+	collector *harness.Relay      // to a trace collector; nil: there is none
 
 	redisClock *redisClock
-	nodeClock  atomic.Int64 // what the clock of the last node is ahead, in ns
+	nodeClock  atomic.Int64 // clock offset of the last node, in ns
 	idleConns  []net.Conn   // that use up the file descriptors of the last node
 }
 
 // startCluster returns when the cluster is healthy.
 func startCluster(tb testing.TB, needs setup) *cluster {
 	tb.Helper()
-	ports := testutil.Ports(tb, 3*maxSize+2)
-	c := &cluster{tb: tb, needs: needs, redis: harness.StartRedisServer(tb, ports[3*maxSize])}
+	c := &cluster{tb: tb, needs: needs, redis: harness.StartRedis(tb)}
 	if needs.redisClock {
 		c.redisClock = newRedisClock(tb)
 		c.redis.Stop()
@@ -63,26 +62,25 @@ func startCluster(tb testing.TB, needs setup) *cluster {
 	for range 3 {
 		c.upstreams = append(c.upstreams, harness.StartUpstream(tb))
 	}
-	c.gossip = harness.StartGossip(tb, ports[2*maxSize:3*maxSize])
-	c.configure(ports)
+	c.configure()
 	for i := range size {
 		c.start(i)
 	}
 	tb.Cleanup(func() {
-		for i, n := range c.nodes {
-			if i != last || !needs.nodeClock {
-				n.Kill() // to stop as in a deployment takes seconds
+		for _, n := range c.nodes {
+			if n.Process != nil {
+				n.Kill() // a graceful shutdown takes seconds
 			}
 		}
 	})
-	c.nginx = startNginx(tb, testutil.Loopback(ports[3*maxSize+1]), c.configs[:size])
+	c.nginx = startNginx(tb, c.Configs[:size])
 	c.waitUntilHealthy()
 	return c
 }
 
-func (c *cluster) configure(ports []int) {
+func (c *cluster) configure() {
 	common := harness.Config{
-		Server: `trusted_proxies: ["127.0.0.1"]`, More: `log: {access: errors}`, RedisTimeout: 50, Join: strings.Join(c.gossip.Addrs[:size], ","),
+		Server: `trusted_proxies: ["127.0.0.1"]`, More: `log: {access: errors}`, RedisTimeout: 50,
 		Routes: []string{
 			fmt.Sprintf(`path: "/free/*", upstreams: [{url: %q}, {url: %q}], timeout_ms: 1000, retry: {attempts: 2, backoff_ms: 10}, breaker: {open_ms: 1000}`,
 				c.upstreams[0].URL, c.upstreams[1].URL),
@@ -98,14 +96,12 @@ func (c *cluster) configure(ports []int) {
 	if c.collector != nil {
 		common.Otel = c.collector.Addr
 	}
-	for i := range maxSize {
-		config := common
-		config.Port, config.AdminPort, config.Bind, config.Advertise = ports[i], ports[maxSize+i], c.gossip.Binds[i], c.gossip.Addrs[i]
-		c.relays = append(c.relays, harness.StartRelay(c.tb, c.redis.Addr))
-		if !c.needs.sentinels {
-			config.Redis = c.relays[i].Addr
-		}
-		c.configs = append(c.configs, config)
+	c.Topology = harness.StartTopology(c.tb, maxSize, common)
+	for i := range c.Configs {
+		c.Configs[i].Join = strings.Join(c.Gossip.Addrs[:size], ",") // the other nodes rarely run
+	}
+	if !c.needs.sentinels {
+		c.RelayRedis(c.tb, c.redis.Addr)
 	}
 }
 
@@ -120,13 +116,13 @@ func (c *cluster) start(i int) {
 			c.tb.Fatal(err)
 		}
 		defer disk.Close()
-		n = harness.StartProcessWithLog(c.tb, c.configs[i], disk)
+		n = harness.StartProcessWithLog(c.tb, c.Configs[i], disk)
 	case i == last && c.needs.nodeClock:
-		n = harness.StartWithClock(c.tb, c.configs[i].YAML(), func() time.Time {
+		n = harness.StartWithClock(c.tb, c.Configs[i].YAML(), func() time.Time {
 			return changeWallClock(time.Now(), time.Duration(c.nodeClock.Load()))
 		})
 	default:
-		n = harness.StartProcess(c.tb, c.configs[i].YAML())
+		n = harness.StartProcess(c.tb, c.Configs[i].YAML())
 	}
 	if i == len(c.nodes) {
 		c.nodes = append(c.nodes, n)
@@ -163,7 +159,7 @@ type status struct {
 	configs      int // different configurations in the cluster
 }
 
-// status returns false if node i does not respond within two seconds. It may wait for other nodes for one.
+// status returns false if node i does not respond within two seconds. A node may wait one second for its peers.
 func (c *cluster) status(i int) (status, bool) {
 	var ready harness.Ready
 	var cluster harness.Cluster
@@ -185,13 +181,9 @@ func (c *cluster) status(i int) (status, bool) {
 }
 
 func get(url string, v any) bool {
-	client := http.Client{Timeout: 2 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
-	resp, err := client.Get(url)
-	if err != nil {
-		return false
-	}
-	defer resp.Body.Close()
-	return json.NewDecoder(resp.Body).Decode(v) == nil
+	client := harness.Client{Timeout: 2 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
+	resp, err := client.Send(context.Background(), http.MethodGet, url, "")
+	return err == nil && json.Unmarshal([]byte(resp.Body), v) == nil
 }
 
 // countNodes returns how many nodes respond and fulfil a condition.
@@ -222,16 +214,9 @@ func (c *cluster) waitUntilHealthy() {
 	testutil.Eventually(c.tb, "the cluster is healthy", c.isHealthy)
 }
 
-func (c *cluster) configureRedis(option, value string) {
-	c.tb.Helper()
-	if err := c.redis.Client.ConfigSet(c.tb.Context(), option, value).Err(); err != nil {
-		c.tb.Fatalf("cannot configure Redis: %v", err)
-	}
-}
-
 // changedConfig returns the configuration of node i with another timeout for odd versions.
 func (c *cluster) changedConfig(i, version int) string {
-	return strings.Replace(c.configs[i].YAML(), "timeout_ms: 1000", fmt.Sprintf("timeout_ms: %d", 1000+version%2), 1)
+	return strings.Replace(c.Configs[i].YAML(), "timeout_ms: 1000", fmt.Sprintf("timeout_ms: %d", 1000+version%2), 1)
 }
 
 func (c *cluster) write(path, text string) {

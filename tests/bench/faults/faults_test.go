@@ -73,11 +73,7 @@ func shortFaults() []fault {
 
 func redisFaults() []fault {
 	setFault := func(f harness.Fault, ratio float64) func(*cluster) {
-		return func(c *cluster) {
-			for _, relay := range c.relays {
-				relay.SetFault(f, ratio)
-			}
-		}
+		return func(c *cluster) { c.SetRedisFault(f, ratio) }
 	}
 	return []fault{
 		{
@@ -97,16 +93,13 @@ func redisFaults() []fault {
 		},
 		{
 			name: "redis refuses connections", duration: 6 * second, guarantee: unnoticed(), tookEffect: allLimitLocally,
-			inject: func(c *cluster) { forEach(c.relays, (*harness.Relay).Close) },
-			undo:   func(c *cluster) { forEach(c.relays, (*harness.Relay).Open) },
+			inject: func(c *cluster) { forEach(c.RedisRelays, (*harness.Relay).Close) },
+			undo:   func(c *cluster) { forEach(c.RedisRelays, (*harness.Relay).Open) },
 		},
 		{
 			name: "redis out of memory", duration: 6 * second, guarantee: unnoticed(), tookEffect: allLimitLocally,
-			inject: func(c *cluster) {
-				c.configureRedis("maxmemory-policy", "noeviction")
-				c.configureRedis("maxmemory", "1")
-			},
-			undo: func(c *cluster) { c.configureRedis("maxmemory", "0") },
+			inject: func(c *cluster) { c.redis.Configure("maxmemory-policy", "noeviction", "maxmemory", "1") },
+			undo:   func(c *cluster) { c.redis.Configure("maxmemory", "0") },
 		},
 		{
 			// The fault ends when the sentinels have made the replica the master.
@@ -124,7 +117,7 @@ func nodeFaults() []fault {
 			undo:   func(c *cluster) { c.start(last) },
 		},
 		{
-			// nginx may not send requests again that the node has received. They wait, and get a 504 if
+			// nginx must not retry requests that the node has received. They wait, and get a 504 if
 			// their timeout is over when the node resumes.
 			name: "node paused for 10 s", duration: 10 * second, guarantee: guarantee{onlyInFlight: true, stall: 12 * second, admitted: 1.1, fullBuckets: 1},
 			inject: func(c *cluster) { c.nodes[last].Signal(syscall.SIGSTOP) },
@@ -146,11 +139,11 @@ func nodeFaults() []fault {
 }
 
 func partitions() []fault {
-	fromRedis := func(c *cluster) { c.relays[last].SetFault(harness.Hang, 1) }
-	fromPeers := func(c *cluster) { c.gossip.Isolate(last) }
+	fromRedis := func(c *cluster) { c.RedisRelays[last].SetFault(harness.Hang, 1) }
+	fromPeers := func(c *cluster) { c.Gossip.Isolate(last) }
 	reconnect := func(c *cluster) {
-		c.gossip.Isolate(harness.NoNode)
-		c.relays[last].SetFault(harness.NoFault, 0)
+		c.Gossip.Isolate(harness.NoNode)
+		c.RedisRelays[last].SetFault(harness.NoFault, 0)
 	}
 	isAlone := func(c *cluster) bool { s, ok := c.status(last); return ok && s.members == 1 }
 	return []fault{
@@ -214,11 +207,11 @@ func upstreamFaults() []fault {
 	}
 }
 
-// otherFaults are of things that no request needs.
+// otherFaults affect components outside the request path.
 func otherFaults() []fault {
 	losesTraces := func(c *cluster) bool { return c.nodes[last].Metrics().Sum("gateway_trace_spans_dropped_total") > 0 }
 	isRejected := func(c *cluster) bool { return c.nodes[last].Log.Line("config reload failed") != "" }
-	restore := func(c *cluster) { c.nodes[last].Replace(c.configs[last].YAML()) }
+	restore := func(c *cluster) { c.nodes[last].Replace(c.Configs[last].YAML()) }
 	return []fault{
 		{
 			name: "trace collector refuses connections", needs: setup{traceCollector: true}, duration: 8 * second, guarantee: unnoticed(),
@@ -235,13 +228,13 @@ func otherFaults() []fault {
 		{
 			name: "configuration half-written", duration: 4 * second, guarantee: unnoticed(), tookEffect: isRejected,
 			inject: func(c *cluster) { text := c.changedConfig(last, 1); c.write(c.nodes[last].File, text[:len(text)/2]) },
-			undo:   func(c *cluster) { c.write(c.nodes[last].File, c.configs[last].YAML()) },
+			undo:   func(c *cluster) { c.write(c.nodes[last].File, c.Configs[last].YAML()) },
 		},
 		{
 			name: "configuration replaced by a symbolic link", duration: 4 * second, guarantee: unnoticed(),
-			inject:     func(c *cluster) { c.link("..v1", c.configs[last].YAML()); c.link("..v2", c.changedConfig(last, 1)) },
+			inject:     func(c *cluster) { c.link("..v1", c.Configs[last].YAML()); c.link("..v2", c.changedConfig(last, 1)) },
 			tookEffect: func(c *cluster) bool { return c.countNodes(func(s status) bool { return s.configs == 2 }) > 0 },
-			undo:       func(c *cluster) { c.link("..v3", c.configs[last].YAML()) },
+			undo:       func(c *cluster) { c.link("..v3", c.Configs[last].YAML()) },
 		},
 	}
 }
@@ -295,7 +288,7 @@ func operations() []fault {
 			},
 			undo: func(c *cluster) {
 				for i := range size {
-					c.nodes[i].Replace(c.configs[i].YAML())
+					c.nodes[i].Replace(c.Configs[i].YAML())
 				}
 			},
 		},
@@ -303,7 +296,7 @@ func operations() []fault {
 			for i := size; i < maxSize; i++ {
 				c.start(i)
 			}
-			c.nginx.setNodes(c.configs)
+			c.nginx.setNodes(c.Configs)
 			c.waitUntilHealthy()
 			time.Sleep(3 * second)
 			leaving := c.nodes[2:]
@@ -314,7 +307,7 @@ func operations() []fault {
 			for _, n := range leaving {
 				n.ExitCode()
 			}
-			c.nginx.setNodes(c.configs[:2])
+			c.nginx.setNodes(c.Configs[:2])
 		}},
 	}
 }

@@ -15,31 +15,20 @@ import (
 
 // nginx balances the load with the configuration in deploy/nginx.
 type nginx struct {
-	tb   testing.TB
-	addr string
-	dir  string
-	cmd  *exec.Cmd
+	tb      testing.TB
+	addr    string
+	dir     string
+	process *harness.Process
 }
 
-func startNginx(tb testing.TB, addr string, nodes []harness.Config) *nginx {
+func startNginx(tb testing.TB, nodes []harness.Config) *nginx {
 	tb.Helper()
-	n := &nginx{addr: addr, tb: tb, dir: tb.TempDir()}
+	n := &nginx{addr: testutil.Loopback(testutil.Ports(tb, 1)[0]), tb: tb, dir: tb.TempDir()}
 	n.write(nodes)
-	errorLog := filepath.Join(n.dir, "error.log")
-	n.cmd = exec.Command("nginx", "-p", n.dir, "-c", "nginx.conf", "-e", errorLog)
-	if err := n.cmd.Start(); err != nil {
-		tb.Fatalf("cannot start nginx: %v", err)
-	}
-	tb.Cleanup(func() {
-		_ = n.cmd.Process.Signal(syscall.SIGTERM) // ends the workers too
-		_ = n.cmd.Wait()
-		if text, err := os.ReadFile(errorLog); tb.Failed() && err == nil {
-			tb.Logf("end of the log of nginx:\n%s", text[max(0, len(text)-3000):])
-		}
-	})
+	n.process = harness.StartServer(tb, exec.Command("nginx", "-p", n.dir, "-c", "nginx.conf", "-e", "stderr"))
 	testutil.Eventually(tb, "nginx responds", func() bool {
 		var ready harness.Ready
-		return get("http://"+addr+"/ready", &ready)
+		return get("http://"+n.addr+"/ready", &ready)
 	})
 	return n
 }
@@ -48,9 +37,7 @@ func startNginx(tb testing.TB, addr string, nodes []harness.Config) *nginx {
 func (n *nginx) setNodes(nodes []harness.Config) {
 	n.tb.Helper()
 	n.write(nodes)
-	if err := n.cmd.Process.Signal(syscall.SIGHUP); err != nil {
-		n.tb.Fatalf("cannot reload nginx: %v", err)
-	}
+	n.process.Signal(syscall.SIGHUP)
 }
 
 // write adapts the configuration in deploy/nginx: the nodes are a list instead of a name in Docker's
@@ -80,7 +67,7 @@ func (n *nginx) write(nodes []harness.Config) {
 		fmt.Fprintf(&servers, "server %s max_fails=0; ", testutil.Loopback(node.Port))
 	}
 	text = `
-worker_processes 1; daemon off; pid nginx.pid; error_log error.log warn; worker_rlimit_nofile 16384;
+worker_processes 1; daemon off; pid nginx.pid; error_log stderr warn; worker_rlimit_nofile 16384;
 events { worker_connections 8192; }
 http {
   client_body_temp_path t1; proxy_temp_path t2; fastcgi_temp_path t3; uwsgi_temp_path t4; scgi_temp_path t5;

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
@@ -30,7 +31,7 @@ type outcome struct {
 	beyondLimit         int           // requests of all users beyond what the guarantee allows
 	admitted            float64       // of the busiest user, as a ratio of what the limit allows
 	stall               time.Duration // the slowest response
-	late                time.Duration // the request that was sent latest after its time
+	late                time.Duration // the longest delay in sending a request
 	firstFailure        string
 	lastFailure         time.Time
 }
@@ -177,12 +178,14 @@ func TestEvaluateCountsProblems(t *testing.T) {
 	start := time.Now()
 	f := func(name string, i int, change func(*request), want outcome) {
 		t.Helper()
-		requests := hundred(start)
-		change(&requests[i])
-		got := evaluate(requests, start.Add(500*time.Millisecond), start.Add(510*time.Millisecond), guarantee{fullBuckets: 2, admitted: 1})
-		if got.failed != want.failed || got.failedLater != want.failedLater || got.lost != want.lost || got.duplicated != want.duplicated || got.beyondLimit != 0 {
-			t.Errorf("%s: got %+v, want %+v", name, got, want)
-		}
+		t.Run(name, func(t *testing.T) {
+			requests := hundred(start)
+			change(&requests[i])
+			got := evaluate(requests, start.Add(500*time.Millisecond), start.Add(510*time.Millisecond), guarantee{fullBuckets: 2, admitted: 1})
+			if got.failed != want.failed || got.failedLater != want.failedLater || got.lost != want.lost || got.duplicated != want.duplicated || got.beyondLimit != 0 {
+				t.Errorf("got %+v, want %+v", got, want)
+			}
+		})
 	}
 	f("no problem", 0, func(*request) {}, outcome{})
 	f("a success that no upstream has seen", 0, func(r *request) { r.arrivals = 0 }, outcome{lost: 1})
@@ -216,10 +219,12 @@ func TestEvaluateMeasuresTimesAndAdmissions(t *testing.T) {
 func TestViolations(t *testing.T) {
 	f := func(g guarantee, o outcome, want string) {
 		t.Helper()
-		g.stall = second
-		if got := strings.Join(g.violations(o), "; "); !strings.HasPrefix(got, want) || want == "" && got != "" {
-			t.Errorf("%+v with %+v: got %q, want %q", g, o, got, want)
-		}
+		t.Run(testutil.CaseName(o.failed, want), func(t *testing.T) {
+			g.stall = second
+			if got := strings.Join(g.violations(o), "; "); !strings.HasPrefix(got, want) || want == "" && got != "" {
+				t.Errorf("%+v with %+v: got %q, want %q", g, o, got, want)
+			}
+		})
 	}
 	f(guarantee{}, outcome{requests: 9, stall: second}, "")
 	f(guarantee{failed: 3}, outcome{failed: 3, failedLater: 3}, "")

@@ -1,6 +1,7 @@
 package faults
 
 import (
+	"cmp"
 	"context"
 	"flag"
 	"fmt"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/redis/go-redis/v9/logging"
 
+	"github.com/go-api-gateway-pro/gateway/tests/bench/results"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
@@ -26,10 +28,14 @@ const (
 	loadAfter       = time.Second             // the recovery
 	effectTimeout   = 15 * time.Second        // of a fault: nodes notice a lost peer after 12 s at most
 	recoveryTimeout = 30 * time.Second
+	pollInterval    = 20 * time.Millisecond
 	signalTime      = 50 * time.Millisecond // until a signal and its consequences have reached everybody
 )
 
-var resultsFile = flag.String("results", "", "file to write the table to")
+var (
+	resultsFile = flag.String("results", "", "file to write the table to")
+	loadRate    = flag.Int("rate", 0, "requests per second, instead of each fault's own rate")
+)
 
 func TestMain(m *testing.M) {
 	logging.Disable() // it would report every failed connection to Redis, and Redis fails on purpose
@@ -49,6 +55,9 @@ func BenchmarkFaults(b *testing.B) {
 			r := measure(b, f)
 			t.rows = append(t.rows, r)
 			b.Log(r)
+			results.Record(b, results.Key(f.name, "requests"), float64(r.outcome.requests))
+			results.Record(b, results.Key(f.name, "failed or lost"), float64(r.outcome.failed+r.outcome.lost))
+			results.Record(b, results.Key(f.name, "slowest, ms"), float64(r.outcome.stall.Milliseconds()))
 			if len(r.problems) > 0 && !testing.Short() {
 				b.Fail()
 			}
@@ -85,7 +94,7 @@ func measure(tb testing.TB, f fault) result {
 	began := time.Now()
 	f.inject(c)
 	injected := time.Now().Add(signalTime)
-	if f.tookEffect != nil && !isTrueWithin(effectTimeout, func() bool { return f.tookEffect(c) }) {
+	if f.tookEffect != nil && !harness.Poll(effectTimeout, pollInterval, func() bool { return f.tookEffect(c) }) {
 		r.problems = append(r.problems, "the fault took no effect")
 	}
 	time.Sleep(time.Until(began.Add(f.duration)))
@@ -93,7 +102,7 @@ func measure(tb testing.TB, f fault) result {
 		f.undo(c)
 	}
 	ended := time.Now()
-	if !isTrueWithin(recoveryTimeout, c.isHealthy) {
+	if !harness.Poll(recoveryTimeout, pollInterval, c.isHealthy) {
 		r.problems = append(r.problems, "not healthy after "+recoveryTimeout.String())
 	}
 	r.recovery = time.Since(ended)
@@ -110,26 +119,15 @@ func measure(tb testing.TB, f fault) result {
 	return r
 }
 
-func isTrueWithin(timeout time.Duration, ok func() bool) bool {
-	for start := time.Now(); !ok(); time.Sleep(20 * time.Millisecond) {
-		if time.Since(start) > timeout {
-			return false
-		}
-	}
-	return true
-}
-
 // sendLoad sends requests to nginx until the context ends. A third is sent by two users, at twice the
 // rate that their limit allows. A sixth are POSTs.
 func (c *cluster) sendLoad(ctx context.Context, rate int) []request {
-	if rate == 0 {
-		rate = defaultRate
-	}
+	rate = cmp.Or(*loadRate, rate, defaultRate)
 	tokens := map[string]string{"ann": harness.Token(c.tb, "ann"), "bob": harness.Token(c.tb, "bob")}
 	var wrong sync.Map // indexes of requests that got the response to another one
-	results := harness.Load{
+	responses := harness.Load{
 		URLs: []string{"http://" + c.nginx.addr}, Rate: rate, MaxInFlight: 8000,
-		NewConnections: true, // a client sends requests again when a kept connection breaks
+		NewConnections: true, // the client would retry when a keep-alive connection breaks
 		Prepare: func(i int, req *http.Request) {
 			r := newRequest(i)
 			req.URL.Path, req.URL.RawQuery = "/free/"+r.id, fmt.Sprintf("delay_ms=%d", responseTime.Milliseconds())
@@ -149,8 +147,8 @@ func (c *cluster) sendLoad(ctx context.Context, rate int) []request {
 			}
 		},
 	}.Run(ctx)
-	requests := make([]request, len(results))
-	for i, result := range results {
+	requests := make([]request, len(responses))
+	for i, result := range responses {
 		requests[i] = newRequest(i)
 		requests[i].Result = result
 		_, requests[i].wrongResponse = wrong.Load(i)

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/tests/bench/benchenv"
+	"github.com/go-api-gateway-pro/gateway/tests/bench/results"
 )
 
 const (
@@ -50,7 +51,8 @@ func startContentServer(tb testing.TB) string {
 	return server.Listener.Addr().String()
 }
 
-// newClient returns a client that speaks HTTP/2 over TLS, and HTTP/1.1 without. network can slow its connections down, or is nil.
+// newClient returns a client that speaks HTTP/2 over TLS, and HTTP/1.1 without. network can slow its connections down,
+// or is nil.
 func newClient(network func(*net.TCPConn) net.Conn) *http.Client {
 	return &http.Client{Timeout: time.Minute, Transport: &http.Transport{
 		ForceAttemptHTTP2: true, TLSClientConfig: &tls.Config{InsecureSkipVerify: true},
@@ -90,13 +92,14 @@ func check(tb testing.TB, p proxy, err error) {
 
 // cpuDuring returns the CPU time that the proxy uses while f runs.
 func (p proxy) cpuDuring(f func()) time.Duration {
-	before, _ := p.CPU()
+	before := p.CPU()
 	f()
-	after, _ := p.CPU()
+	after := p.CPU()
 	return after - before
 }
 
-// responsesOverTLS measures the microseconds of CPU per response, with 4 connections of 16 streams. All proxies use the same cipher.
+// responsesOverTLS measures the microseconds of CPU per response, with 4 connections of 16 streams. All proxies use the
+// same cipher.
 func responsesOverTLS(size int) func(testing.TB, proxy) float64 {
 	return func(tb testing.TB, p proxy) float64 {
 		return measureHTTP2(tb, p.Proxy, []string{
@@ -139,7 +142,8 @@ func download(tb testing.TB, p proxy) float64 {
 	return benchenv.Milliseconds(p.cpuDuring(func() { check(tb, p, get(client, bytesURL("http", p, size), size)) })) / gib
 }
 
-// requestBesideDownload returns the median time of small requests in milliseconds, while a download fills their connection.
+// requestBesideDownload returns the median time of small requests in milliseconds, while a download fills their
+// connection.
 func requestBesideDownload(tb testing.TB, p proxy) float64 {
 	client := newClient(newSlowConn)
 	defer client.CloseIdleConnections()
@@ -161,7 +165,7 @@ func requestBesideDownload(tb testing.TB, p proxy) float64 {
 		time.Sleep(duration() / 20)
 	}
 	requests.Wait()
-	return benchenv.Quartiles(times).Median
+	return results.Quartiles(times).Median
 }
 
 // uploadFromFarAway returns the time of an upload in milliseconds, on a connection that is open already.

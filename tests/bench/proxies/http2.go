@@ -6,59 +6,35 @@ import (
 	"fmt"
 	"os/exec"
 	"regexp"
+	"slices"
 	"strconv"
-	"strings"
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/tests/bench/benchenv"
 )
 
-// http2Load is a load that h2load sends to nginx and to the gateway.
-type http2Load struct {
-	name                 string
-	connections, streams int // streams of each connection
-	isGRPC               bool
-	most                 float64 // CPU time of the gateway that it should use at most, compared with nginx
-}
-
-func http2Loads() []http2Load {
-	return []http2Load{
-		{"HTTP/2, 64 connections with one stream each", 64, 1, false, 1.4},
-		{"HTTP/2, 4 connections with 16 streams each", 4, 16, false, 1.0},
-		{"gRPC, 4 connections with 16 streams each", 4, 16, true, 0.6},
+// http2Scenarios returns the scenarios with HTTP/2 and gRPC without TLS. Each has 64 requests in flight.
+func http2Scenarios(tb testing.TB, env *benchenv.Env) []scenario {
+	start := func(upstream, location string) []proxy {
+		return slices.Concat(
+			startIfInstalled(env, nameNginx, func(addr string) []string { return env.Nginx(addr+" http2", location) }),
+			startBareGateway(env, nil, upstream),
+		)
 	}
-}
-
-// compareHTTP2 returns a table of the gateway beside nginx. Both only forward.
-func compareHTTP2(tb testing.TB, env *benchenv.Env) string {
-	var b strings.Builder
-	b.WriteString("\n| CPU per request, µs | nginx | gateway | gateway to nginx | target |\n|---|---|---|---|---|\n")
-	grpc := env.StartEcho()
-	message := env.File("message", "\x00\x00\x00\x00\x07\n\x05hello")
-	for _, load := range http2Loads() {
-		upstream, location := "http://"+env.Upstream, benchenv.NginxForwards
-		args := []string{"-c", strconv.Itoa(load.connections), "-m", strconv.Itoa(load.streams), "-D", fmt.Sprint(duration().Milliseconds(), "ms")}
-		if load.isGRPC {
-			upstream, location = "h2c://"+grpc, "location / { grpc_pass grpc://"+grpc+"; }"
-			args = append(args, "-d", message, "-H", "content-type: application/grpc", "-H", "te: trailers")
-		}
-		addr := env.Addr()
-		nginx := env.StartProxy(addr, env.Nginx(addr+" http2", location)...)
-		addr = env.Addr()
-		gateway := env.StartProxy(addr, bareGateway(env, nil, upstream)(addr)...)
-		var rivals, own, ratios []float64
-		for range roundsOr(5) {
-			rivals = append(rivals, measureHTTP2(tb, nginx, append(args, "http://"+nginx.Addr+"/route/0/x")))
-			own = append(own, measureHTTP2(tb, gateway, append(args, "http://"+gateway.Addr+"/route/0/x")))
-			ratios = append(ratios, own[len(own)-1]/rivals[len(rivals)-1])
-		}
-		nginx.Stop()
-		gateway.Stop()
-		itself := func(f float64) float64 { return f }
-		fmt.Fprintf(&b, "| %s | %s | %s | %s | ≤ %.1f |\n", load.name, benchenv.SpreadOf(rivals, itself).Format("%.1f"),
-			benchenv.SpreadOf(own, itself).Format("%.1f"), benchenv.SpreadOf(ratios, itself).Format("%.2f"), load.most)
+	load := func(name string, proxies []proxy, args ...string) scenario {
+		return scenario{name, []string{cpuPerRequest}, proxies, 5, func(p proxy) []float64 {
+			length, url := fmt.Sprint(duration().Milliseconds(), "ms"), "http://"+p.Addr+"/route/0/x"
+			return []float64{measureHTTP2(tb, p.Proxy, append(args, "-D", length, url))}
+		}}
 	}
-	return b.String()
+	echo, message := env.StartEcho(), env.File("message", "\x00\x00\x00\x00\x07\n\x05hello")
+	plain := start("http://"+env.Upstream, benchenv.NginxForwards)
+	grpc := start("h2c://"+echo, "location / { grpc_pass grpc://"+echo+"; }")
+	return []scenario{
+		load("HTTP/2, 1 stream per connection", plain, "-c", "64", "-m", "1"),
+		load("HTTP/2, 16 streams per connection", plain, "-c", "4", "-m", "16"),
+		load("gRPC", grpc, "-c", "4", "-m", "16", "-d", message, "-H", "content-type: application/grpc", "-H", "te: trailers"),
+	}
 }
 
 var succeeded = regexp.MustCompile(`(\d+) succeeded, 0 failed, 0 errored`)
@@ -66,9 +42,9 @@ var succeeded = regexp.MustCompile(`(\d+) succeeded, 0 failed, 0 errored`)
 // measureHTTP2 returns the CPU time per request in microseconds.
 func measureHTTP2(tb testing.TB, p *benchenv.Proxy, args []string) float64 {
 	tb.Helper()
-	before, _ := p.CPU()
+	before := p.CPU()
 	out, err := exec.Command("h2load", args...).CombinedOutput()
-	after, _ := p.CPU()
+	after := p.CPU()
 	match := succeeded.FindSubmatch(out)
 	if err != nil || match == nil {
 		tb.Fatalf("h2load %v: %v\n%s", args, err, out)

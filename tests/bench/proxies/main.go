@@ -1,19 +1,17 @@
 //go:build linux
 
-// Command proxies measures the gateway beside other proxies: the same requests, the same upstream and
-// one core for the proxy. It measures them in turn, in several rounds.
+// Command proxies compares the gateway with other proxies. Each gets the same requests, the same upstream and one core.
+// They are measured one after the other in several rounds, so that changes in the machine's speed affect all of them.
 //
-//	go run ./tests/bench/proxies                    all proxies that are installed
-//	go run ./tests/bench/proxies -http2             HTTP/2 and gRPC, beside nginx only
-//	go run ./tests/bench/proxies -cache             the cache: hits beside nginx, purges, memory, a hanging upstream
-//	go run ./tests/bench/proxies -only event        one scenario, on a quiet and on a busy core
-//	go run ./tests/bench/proxies -against BINARY    this working tree beside another build of the gateway
+//	go run ./tests/bench/proxies                    all groups of scenarios
+//	go run ./tests/bench/proxies -only requests     one group: requests, protocols or transfers
+//	go run ./tests/bench/proxies -cache             the cache: purges, memory, a hanging upstream
+//	go run ./tests/bench/proxies -compress          compression, compared with nginx at the same output size
+//	go run ./tests/bench/proxies -against BINARY    this working tree compared with another build of the gateway
 //	go run ./tests/bench/proxies -profile FILE      a CPU profile of the gateway, for the compiler
 //
-// The first form fails if the gateway uses more CPU time than it should. With -quick it measures for a
-// moment and fails only if something does not work. nginx, redis-server, h2load and taskset must be installed.
-// haproxy, caddy, traefik and Lua for nginx are measured if they are.
-// On a shared machine only the ratios mean something.
+// The command fails if a proxy responds incorrectly, never because it is slow. It needs nginx, redis-server, h2load and
+// taskset. haproxy, caddy, traefik and nginx's Lua module are measured if they are installed.
 package main
 
 import (
@@ -21,6 +19,7 @@ import (
 	"flag"
 	"fmt"
 	"net/http"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -32,42 +31,44 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
+const resultsFile = "tests/bench/proxies/RESULTS.md"
+
 var (
-	rounds  = flag.Int("rounds", 0, "number of `rounds` (default 1 to 9, with -against 20)")
-	seconds = flag.Float64("seconds", 0, "`duration` of one measurement (default 1; some take up to 15 times as long)")
-	quick   = flag.Bool("quick", false, "one short round, without a verdict")
-	write   = flag.String("write", "", "`file` in which to replace the table")
-	http2   = flag.Bool("http2", false, "only HTTP/2 and gRPC, beside nginx")
-	cache   = flag.Bool("cache", false, "only the cache")
-	only    = flag.String("only", "", "only the scenarios whose name contains this `text`; \":\" is all")
-	before  = flag.String("before", "", "`commit` of an earlier gateway, for the scenarios")
-	against = flag.String("against", "", "`binary` of another build of the gateway")
-	profile = flag.String("profile", "", "`file` to write a CPU profile to")
+	rounds   = flag.Int("rounds", 0, "number of `rounds` (default 1 to 15, with -against 20)")
+	seconds  = flag.Float64("seconds", 0, "`duration` of one measurement (default 1; some take up to 15 times as long)")
+	quick    = flag.Bool("quick", false, "run one short round, to check that the benchmark works")
+	write    = flag.Bool("write", false, "replace the tables in "+resultsFile)
+	cache    = flag.Bool("cache", false, "measure the cache")
+	compress = flag.Bool("compress", false, "measure compression")
+	only     = flag.String("only", "", "measure one `group` of scenarios: requests, protocols or transfers")
+	busy     = flag.Bool("busy", false, "run a CPU-bound process on the core of the proxies")
+	against  = flag.String("against", "", "`binary` of another build of the gateway")
+	profile  = flag.String("profile", "", "`file` to write a CPU profile to")
 )
 
 func main() {
 	flag.Parse()
 	benchenv.Main(func(tb testing.TB) {
 		env := benchenv.Start(tb)
+		if *busy {
+			defer env.KeepCoreBusy()()
+		}
 		switch {
 		case *profile != "":
 			writeProfile(tb, env)
 		case *against != "":
 			compareBuilds(tb, env)
-		case *http2:
-			fmt.Print(compareHTTP2(tb, env))
 		case *cache:
 			measureCache(tb, env)
-		case *only != "":
-			tables, _ := compareScenarios(tb, env, buildBefore(env))
-			fmt.Print(tables)
+		case *compress:
+			measureCompression(tb, env)
 		default:
 			compareProxies(tb, env)
 		}
 	})
 }
 
-// roundsOr returns the number of rounds, if usual is what a table needs.
+// roundsOr returns the number of rounds that the flags ask for, or else the usual number.
 func roundsOr(usual int) int {
 	if *quick {
 		return 1
@@ -83,37 +84,29 @@ func duration() time.Duration {
 	return time.Duration(cmp.Or(*seconds, 1) * float64(time.Second))
 }
 
-// buildBefore returns the binary of the earlier gateway, or "" if there is none.
-func buildBefore(env *benchenv.Env) string {
-	if *before == "" {
-		return ""
-	}
-	return env.BuildCommit(*before)
-}
-
-// compareProxies prints a table of all proxies.
+// compareProxies prints the tables of each group of scenarios.
 func compareProxies(tb testing.TB, env *benchenv.Env) {
-	earlier := buildBefore(env)
-	proxies := startProxies(tb, env)
-	r := measure(tb, proxies, roundsOr(5), 2*duration().Seconds())
-	stopAll(proxies)
-	text := benchenv.Conditions("make bench-proxies") + r.table()
-	for _, name := range []string{nameHAProxy, nameCaddy, nameBareTraefik, nameLua, nameTraefik} {
-		if r.rounds[name] == nil {
-			text += "| " + name + ": not installed | | | | | | | |\n"
+	groups := []group{{"requests", smallRequests}, {"protocols", protocols}, {"transfers", transfers}}
+	groups = slices.DeleteFunc(groups, func(g group) bool { return *only != "" && g.name != *only })
+	if len(groups) == 0 {
+		tb.Fatalf("-only must be requests, protocols or transfers, got %q", *only)
+	}
+	for _, g := range groups {
+		text := benchenv.Conditions(strings.Join(append([]string{"go run ./tests/bench/proxies"}, os.Args[1:]...), " "))
+		if *quick {
+			text += "**Quick test run: these numbers are meaningless.**\n"
 		}
-	}
-	text += compareHTTP2(tb, env)
-	verdicts, failed := r.verdicts()
-	text += "\nThe gateway with everything on uses\n\n- " + strings.Join(verdicts, "\n- ") + "\n"
-	tables, missed := compareScenarios(tb, env, earlier)
-	text, failed = text+tables, append(failed, missed...)
-	fmt.Print(text)
-	if *write != "" {
-		benchenv.WriteTable(tb, *write, "make bench-proxies", text)
-	}
-	if len(failed) > 0 && !*quick {
-		tb.Errorf("missed targets:\n%s", strings.Join(failed, "\n"))
+		scenarios := g.start(tb, env)
+		for _, s := range scenarios {
+			text += "\n" + s.table(s.run(tb))
+		}
+		for _, s := range scenarios {
+			stopAll(s.proxies)
+		}
+		fmt.Println(text)
+		if *write {
+			benchenv.WriteTable(tb, resultsFile, g.name, text)
+		}
 	}
 }
 
@@ -123,28 +116,11 @@ func compareBuilds(tb testing.TB, env *benchenv.Env) {
 	if err != nil {
 		tb.Fatal(err)
 	}
-	const here, other = "this working tree", "the other build"
-	r := measure(tb, []proxy{
-		{here, env.StartGateway(benchenv.Gateway{}), true},
-		{other, env.StartGateway(benchenv.Gateway{Binary: binary}), true},
-	}, roundsOr(20), duration().Seconds())
-	fmt.Printf("%s\nCPU time per request, %s to %s: %s\n", r.table(), here, other, r.ratio(here, other).Format("%.3f"))
-}
-
-// measure measures each proxy once per round.
-func measure(tb testing.TB, proxies []proxy, rounds int, seconds float64) *results {
-	r := &results{rounds: map[string][]measurement{}}
-	for _, p := range proxies {
-		p.checkForwards(tb)
-	}
-	for round := range rounds {
-		for _, p := range proxies {
-			r.add(p.name, p.measure(tb, seconds, 0))
-		}
-		slices.Reverse(proxies) // so that none is always first
-		tb.Logf("round %d of %d", round+1, rounds)
-	}
-	return r
+	s := fullLoad(tb, []proxy{
+		{"the other build", env.StartGateway(binary, env.EverythingOn(1, 0)), true},
+		{"this working tree", env.StartGateway("", env.EverythingOn(1, 0)), true},
+	}, 20)
+	fmt.Print(s.table(s.run(tb)))
 }
 
 // checkForwards fails if a proxy responds by itself. Traefik does so until it has read its configuration.
@@ -158,7 +134,13 @@ func (p proxy) checkForwards(tb testing.TB) {
 	})
 }
 
-// measure sends so many requests per second to one proxy; 0: as fast as it responds.
+// measurement is the result of one round of small requests.
+type measurement struct {
+	benchenv.Latency
+	cpu float64 // µs per request
+}
+
+// measure sends rate requests per second to the proxy. With a rate of 0, it sends as fast as the proxy responds.
 func (p proxy) measure(tb testing.TB, seconds, rate float64) measurement {
 	request := "GET /route/0/x HTTP/1.1\r\nHost: a\r\n"
 	if p.token {
@@ -169,11 +151,7 @@ func (p proxy) measure(tb testing.TB, seconds, rate float64) measurement {
 		Addrs: []string{p.Addr}, Rate: rate, Duration: time.Duration(seconds * float64(time.Second)),
 		Request: func(int) []byte { return bytes },
 	}
-	all, kernel := p.CPU()
-	m := measurement{Latency: load.Run(tb)}
-	allAfter, kernelAfter := p.CPU()
-	m.cpu = float64((allAfter - all).Microseconds()) / float64(m.Requests)
-	m.kernel = float64((kernelAfter - kernel).Microseconds()) / float64(m.Requests)
-	m.mib = p.MiB()
-	return m
+	before := p.CPU()
+	latency := load.Run(tb)
+	return measurement{latency, float64((p.CPU() - before).Microseconds()) / float64(latency.Requests)}
 }

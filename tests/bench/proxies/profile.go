@@ -16,12 +16,11 @@ import (
 // uses it (cmd/gateway/default.pgo).
 func writeProfile(tb testing.TB, env *benchenv.Env) {
 	duration := cmp.Or(*seconds, 30)
-	admin := env.Addr()
-	p := proxy{nameFull, env.StartGateway(benchenv.Gateway{Admin: admin}), true}
+	p := proxy{nameFull, env.StartGateway("", env.EverythingOn(1, 0)), true}
 	written := make(chan error, 1)
 	go func() {
 		defer close(written)
-		url := fmt.Sprintf("http://%s/debug/pprof/profile?seconds=%.0f", admin, duration)
+		url := fmt.Sprintf("http://%s/debug/pprof/profile?seconds=%.0f", p.Node.Admin, duration)
 		resp := harness.Request(tb, "GET", url, "")
 		written <- os.WriteFile(*profile, []byte(resp.Body), 0o644)
 	}()

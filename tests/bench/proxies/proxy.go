@@ -19,21 +19,19 @@ import (
 type proxy struct {
 	name string
 	*benchenv.Proxy
-	token bool // requests have a token
+	token bool // requests need a JWT
 }
 
 const (
-	nameNginx       = "nginx, bare"
+	nameNginx       = "nginx"
 	nameTunedNginx  = "nginx, large buffers"
-	nameHAProxy     = "haproxy, bare"
-	nameCaddy       = "caddy, bare"
-	nameBareTraefik = "traefik, bare"
-	nameBare        = "gateway, bare"
-	nameLua         = "nginx with Lua, one limit in Redis"
-	nameTraefik     = "traefik, one limit in Redis"
-	nameNaive       = "naive gateway, three limits in turn"
+	nameHAProxy     = "haproxy"
+	nameCaddy       = "Caddy"
+	nameBareTraefik = "Traefik"
+	nameBare        = "gateway"
+	nameLua         = "nginx with Lua, one limit"
+	nameTraefik     = "Traefik, one limit"
 	nameFull        = "gateway, everything on"
-	nameBefore      = "earlier gateway, everything on"
 )
 
 // command returns the command line of a proxy that listens on addr, or nil if a part of it is not installed.
@@ -46,7 +44,7 @@ func startIfInstalled(env *benchenv.Env, name string, c command) []proxy {
 	if args == nil || !isInstalled(args[0]) {
 		return nil
 	}
-	return []proxy{{name, env.StartProxy(addr, args...), name == nameNaive}}
+	return []proxy{{name, env.StartProxy(addr, args...), false}}
 }
 
 func isInstalled(program string) bool {
@@ -58,7 +56,7 @@ func isInstalled(program string) bool {
 func startForwarders(tb testing.TB, env *benchenv.Env, cert *benchenv.Certificate) []proxy {
 	proxies := slices.Concat(
 		startIfInstalled(env, nameNginx, nginx(env, cert, "")),
-		startIfInstalled(env, nameBare, bareGateway(env, cert, "http://"+env.Upstream)),
+		startBareGateway(env, cert, "http://"+env.Upstream),
 		startIfInstalled(env, nameHAProxy, haproxy(env, cert)),
 		startIfInstalled(env, nameCaddy, caddy(env, cert)),
 		startIfInstalled(env, nameBareTraefik, traefik(env, cert, "")),
@@ -81,21 +79,15 @@ func startProxies(tb testing.TB, env *benchenv.Env) []proxy {
 	limit := `{rateLimit: {average: 100000, burst: 100000, redis: {endpoints: ["` + env.Redis.Addr + `"]}}}`
 	return slices.Concat(
 		startForwarders(tb, env, nil),
-		startIfInstalled(env, "fasthttp, bare proxy loop", func(addr string) []string {
-			return []string{env.Build("./tests/bench/proxies/minimal"), addr, env.Upstream}
-		}),
 		startIfInstalled(env, nameLua, nginxWithLua(env)),
 		startIfInstalled(env, nameTraefik, traefik(env, nil, limit)),
-		startIfInstalled(env, nameNaive, func(addr string) []string {
-			return []string{env.Build("./tests/bench/proxies/naive"), addr, env.Upstream, env.Redis.Addr, harness.Secret}
-		}),
-		[]proxy{{nameFull, env.StartGateway(benchenv.Gateway{}), true}},
+		[]proxy{{nameFull, env.StartGateway("", env.EverythingOn(1, 0)), true}},
 	)
 }
 
 func stopAll(proxies []proxy) {
 	for _, p := range proxies {
-		p.Stop()
+		p.Kill()
 	}
 }
 
@@ -112,8 +104,8 @@ func nginx(env *benchenv.Env, cert *benchenv.Certificate, settings string) comma
 	}
 }
 
-// nginxWithLua has the cheapest shared limit that people build: one counter in Redis for each address and second. It needs the Debian
-// packages libnginx-mod-http-lua and lua-nginx-redis.
+// nginxWithLua has the cheapest shared limit that people build: one counter in Redis for each address and second. It
+// needs the Debian packages libnginx-mod-http-lua and lua-nginx-redis.
 func nginxWithLua(env *benchenv.Env) command {
 	return func(addr string) []string {
 		const modules = "/usr/lib/nginx/modules/"
@@ -142,23 +134,7 @@ func haproxy(env *benchenv.Env, cert *benchenv.Certificate) command {
 		if cert != nil {
 			bind += " ssl alpn h2 crt " + cert.File
 		}
-		return []string{"haproxy", "-db", "-f", env.File("haproxy-"+addr+".cfg", `
-global
-  nbthread 1
-  maxconn 1000
-  ssl-load-extra-del-ext
-defaults
-  mode http
-  timeout connect 5s
-  timeout client 30s
-  timeout server 30s
-  http-reuse always
-frontend in
-  bind `+bind+`
-  default_backend up
-backend up
-  server one `+env.Upstream+`
-`)}
+		return env.HAProxy(bind, "server one "+env.Upstream)
 	}
 }
 
@@ -196,21 +172,17 @@ http:
 	}
 }
 
-// bareGateway only forwards.
-func bareGateway(env *benchenv.Env, cert *benchenv.Certificate, upstream string) command {
-	return func(addr string) []string {
-		host, port, _ := strings.Cut(addr, ":")
-		config := fmt.Sprintf(`
-server: {host: %q, port: %s, body_limit_bytes: 16777216%s}
-admin: {port: 0}
-log: {access: "off"}
-routes: [{path: "/route/0/*", upstream: %q}]
-`, host, port, tlsSetting(cert), upstream)
-		return []string{env.Build("./cmd/gateway"), "-config", env.File("bare-"+port+".yaml", config)}
-	}
+const noAccessLog = `log: {access: "off"}`
+
+// startBareGateway starts a gateway that only forwards.
+func startBareGateway(env *benchenv.Env, cert *benchenv.Certificate, upstream string) []proxy {
+	return []proxy{{name: nameBare, Proxy: env.StartGateway("", harness.Config{
+		Server: "body_limit_bytes: 16777216" + tlsSetting(cert), More: noAccessLog,
+		Routes: []string{fmt.Sprintf(`path: "/route/0/*", upstream: %q`, upstream)},
+	})}}
 }
 
-// tlsSetting returns what follows the other keys of the gateway's section server. It is empty without a certificate.
+// tlsSetting returns what follows the other keys of the gateway's server section. It is empty without a certificate.
 func tlsSetting(cert *benchenv.Certificate) string {
 	if cert == nil {
 		return ""

@@ -3,86 +3,50 @@
 package main
 
 import (
-	"fmt"
 	"slices"
-	"strings"
+	"testing"
 
-	"github.com/go-api-gateway-pro/gateway/tests/bench/benchenv"
+	"github.com/go-api-gateway-pro/gateway/tests/bench/results"
 )
 
-// measurement is what a proxy did in one round.
-type measurement struct {
-	benchenv.Latency
-	cpu    float64 // µs per request
-	kernel float64 // µs of it in the kernel
-	mib    float64 // memory at the end
-}
+// cell identifies the rounds of one proxy and one metric.
+type cell struct{ proxy, metric string }
 
-// results are the measurements of all proxies.
-type results struct {
-	names  []string                 // in the order of the table
-	rounds map[string][]measurement // by name
-}
-
-func (r *results) add(name string, m measurement) {
-	if !slices.Contains(r.names, name) {
-		r.names = append(r.names, name)
-	}
-	r.rounds[name] = append(r.rounds[name], m)
-}
-
-// ratio compares the CPU time of two proxies within each round, because the machine affects both.
-func (r *results) ratio(name, to string) benchenv.Spread {
-	var ratios []float64
-	for i, m := range r.rounds[name] {
-		ratios = append(ratios, m.cpu/r.rounds[to][i].cpu)
-	}
-	return benchenv.SpreadOf(ratios, func(ratio float64) float64 { return ratio })
-}
-
-// targets are the most CPU time that the gateway with everything on should use, compared with others.
-var targets = []struct {
-	name string
-	most float64
-}{{nameNginx, 1.5}, {nameTraefik, 0.4}}
-
-// verdicts compares the gateway with its targets. Those that it misses are also in failed.
-func (r *results) verdicts() (all, failed []string) {
-	for _, target := range targets {
-		if len(r.rounds[target.name]) == 0 {
-			continue // not installed
+// run measures each proxy once per round.
+func (s scenario) run(tb testing.TB) map[cell][]float64 {
+	values, proxies := map[cell][]float64{}, slices.Clone(s.proxies)
+	for range roundsOr(s.rounds) {
+		for _, p := range proxies {
+			for i, value := range s.measure(p) {
+				c := cell{p.name, s.metrics[i]}
+				values[c] = append(values[c], value)
+			}
 		}
-		ratio := r.ratio(nameFull, target.name)
-		verdict := fmt.Sprintf("%s × the CPU time of %s, target ≤ %.2f", ratio.Format("%.2f"), target.name, target.most)
-		all = append(all, verdict)
-		if ratio.Median > target.most {
-			failed = append(failed, verdict)
-		}
+		slices.Reverse(proxies) // so that none is always first
 	}
-	return all, failed
+	for c, rounds := range values {
+		results.Record(tb, results.Key(s.name, c.proxy, c.metric), rounds...)
+	}
+	tb.Logf("measured %s", s.name)
+	return values
 }
 
-// table returns the medians and ranges over the rounds, in Markdown.
-func (r *results) table() string {
-	var b strings.Builder
-	fmt.Fprintf(&b, "Responses of 1 KiB. Median and range of %d rounds.\n", len(r.rounds[r.names[0]]))
-	b.WriteString("\n| | requests/s | p50, ms | p99, ms | CPU per request, µs | of it in the kernel | to the first | memory, MiB |\n")
-	b.WriteString("|---|---|---|---|---|---|---|---|\n")
-	for _, name := range r.names {
-		column := func(layout string, figure func(measurement) float64) string {
-			return benchenv.SpreadOf(r.rounds[name], figure).Format(layout)
+// table returns the medians and quartiles in Markdown. The first metric is also compared with the baseline. That ratio
+// is taken within each round, because the speed of the machine changes between rounds.
+func (s scenario) table(values map[cell][]float64) string {
+	baseline := s.proxies[0].name
+	text := results.Header(append([]string{s.name, s.metrics[0], "relative to " + baseline}, s.metrics[1:]...)...)
+	for _, p := range s.proxies {
+		row := []string{p.name}
+		for _, metric := range s.metrics {
+			q := results.Quartiles(values[cell{p.name, metric}])
+			row = append(row, results.Number(q.Median)+" ("+results.Number(q.Low)+"–"+results.Number(q.High)+")")
 		}
-		fmt.Fprintf(&b, "| %s |", strings.Join([]string{
-			name,
-			column("%.0f", func(m measurement) float64 { return m.PerSecond }),
-			column("%.1f", func(m measurement) float64 { return benchenv.Milliseconds(m.P50) }),
-			column("%.1f", func(m measurement) float64 { return benchenv.Milliseconds(m.P99) }),
-			column("%.1f", func(m measurement) float64 { return m.cpu }),
-			column("%.1f", func(m measurement) float64 { return m.kernel }),
-			r.ratio(name, r.names[0]).Format("%.2f"),
-			column("%.0f", func(m measurement) float64 { return m.mib }),
-		}, " | "))
-		b.WriteString("\n")
+		var ratios []float64
+		for round, value := range values[cell{p.name, s.metrics[0]}] {
+			ratios = append(ratios, value/values[cell{baseline, s.metrics[0]}][round])
+		}
+		text += results.Row(slices.Insert(row, 2, results.Quartiles(ratios).Format("%.3f"))...)
 	}
-	return b.String()
+	return text
 }

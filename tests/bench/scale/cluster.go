@@ -7,7 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/bench/benchenv"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
@@ -17,8 +16,8 @@ type size struct {
 	nodes, routes, users, idle int
 
 	rate      float64 // requests per second, on all nodes together
-	userLimit int     // see [benchenv.Gateway]
-	// chooseUser returns the user of the next request to a node. nil: all users take turns.
+	userLimit int     // see [benchenv.Env.EverythingOn]
+	// chooseUser returns the user of the next request to a node. nil: round robin.
 	chooseUser func(node int) int
 }
 
@@ -28,6 +27,9 @@ const (
 	defaultUsers  = 10
 
 	warmUpRequests = 40 * calmUsers // until their leases no longer grow
+
+	// statusTime is how long nodes exchange their status after GET /cluster, which the harness polls at startup.
+	statusTime = 12 * time.Second
 )
 
 // cluster is the nodes of a measurement, and the requests to them.
@@ -49,32 +51,24 @@ func startCluster(tb testing.TB, env *benchenv.Env, s size) *cluster {
 	for i := range s.users {
 		c.tokens = append(c.tokens, harness.Token(tb, fmt.Sprintf("user-%d", i)))
 	}
-	join := ""
-	for range s.nodes {
-		bind := env.Addr()
-		c.nodes = append(c.nodes, env.StartGateway(benchenv.Gateway{Routes: s.routes, UserLimit: s.userLimit, Bind: bind, Join: join}))
-		join = bind
-	}
+	c.nodes = env.StartCluster(s.nodes, "", env.EverythingOn(s.routes, s.userLimit))
 	for _, n := range c.nodes {
-		testutil.Eventually(tb, fmt.Sprintf("%s uses Redis and sees %d members", n.Addr, s.nodes), func() bool {
-			m := harness.ParseMetrics(c.metricsPage(n))
-			return m.Sum("gateway_cluster_members") == float64(s.nodes) && m.Sum("gateway_limiter_mode", `mode="redis"`) == 1
-		})
+		harness.WaitForRedis(tb, n.Node)
+		n.Node.Metrics() // the measured memory includes a scrape
+	}
+	if s.nodes > 1 && !*quick {
+		time.Sleep(statusTime)
 	}
 	return c
 }
 
 func (c *cluster) stop() {
 	for _, n := range c.nodes {
-		n.Stop()
+		n.Kill()
 	}
 }
 
-func (c *cluster) metricsPage(n *benchenv.Proxy) string {
-	return harness.Request(c.tb, "GET", "http://"+n.Addr+"/metrics", "").Body
-}
-
-// load returns a load on all nodes. Routes and users take turns and continue where the last load ended.
+// load returns a load on all nodes. It cycles through routes and users, and continues where the last load ended.
 func (c *cluster) load() benchenv.Load {
 	var addrs []string
 	for _, n := range c.nodes {
@@ -106,8 +100,7 @@ func (c *cluster) warmUp() {
 // cpu returns the processor time that all nodes have used.
 func (c *cluster) cpu() (sum time.Duration) {
 	for _, n := range c.nodes {
-		all, _ := n.CPU()
-		sum += all
+		sum += n.CPU()
 	}
 	return sum
 }

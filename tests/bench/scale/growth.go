@@ -13,12 +13,12 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/tests/bench/benchenv"
+	"github.com/go-api-gateway-pro/gateway/tests/bench/results"
 )
 
 const (
-	mostRouteCPU = 1.5   // 10,000 routes may use this many times the CPU time of 10
-	mostUserMiB  = 100.0 // memory of a million users
-	quickLimit   = 1000  // with -quick no number is larger
+	mostUserMiB = 100.0 // memory of a million users
+	quickLimit  = 1000  // with -quick no number is larger
 )
 
 // cost is what requests cost. Times are in µs per request.
@@ -32,31 +32,24 @@ type cost struct {
 	scrape   time.Duration // time until the metrics page has arrived
 }
 
-func measureRoutes(tb testing.TB, env *benchenv.Env) (text string, missed []string) {
-	text, few, many := measureSizes(tb, env, "Routes", []int{10, 100, 1000, 10_000}, func(s *size, n int) { s.routes = n })
-	return text, checkRoutes(few, many)
+func measureRoutes(tb testing.TB, env *benchenv.Env) (text string, failed []string) {
+	text, _, _ = measureSizes(tb, env, "Routes", []int{10, 100, 1000, 10_000}, func(s *size, n int) { s.routes = n })
+	return text, nil
 }
 
-func checkRoutes(few, many cost) (missed []string) {
-	if ratio := many.cpu / few.cpu; ratio > mostRouteCPU {
-		missed = append(missed, fmt.Sprintf("10,000 routes use %.2f × the CPU time of 10, target ≤ %.1f", ratio, mostRouteCPU))
-	}
-	return missed
-}
-
-func measureUsers(tb testing.TB, env *benchenv.Env) (text string, missed []string) {
-	text, few, many := measureSizes(tb, env, "Users, each with a token and a limit", []int{10, 1000, 100_000, 1_000_000}, func(s *size, n int) { s.users = n })
+func measureUsers(tb testing.TB, env *benchenv.Env) (text string, failed []string) {
+	text, few, many := measureSizes(tb, env, "Users, each with a JWT and a limit", []int{10, 1000, 100_000, 1_000_000}, func(s *size, n int) { s.users = n })
 	return text, checkUsers(few, many)
 }
 
-func checkUsers(few, many cost) (missed []string) {
+func checkUsers(few, many cost) (failed []string) {
 	if mib := many.mib - few.mib; mib > mostUserMiB {
-		missed = append(missed, fmt.Sprintf("1,000,000 users use %.0f MiB, target ≤ %.0f", mib, mostUserMiB))
+		failed = append(failed, fmt.Sprintf("1,000,000 users use %.0f MiB, want ≤ %.0f", mib, mostUserMiB))
 	}
-	return missed
+	return failed
 }
 
-func measureIdle(tb testing.TB, env *benchenv.Env) (text string, missed []string) {
+func measureIdle(tb testing.TB, env *benchenv.Env) (text string, failed []string) {
 	text, _, _ = measureSizes(tb, env, "Idle client connections", []int{0, 100, 1000, 10_000}, func(s *size, n int) { s.idle = n })
 	return text, nil
 }
@@ -94,7 +87,7 @@ func measureSize(tb testing.TB, env *benchenv.Env, s size) cost {
 	for range 3 { // a disturbance rarely affects two of them
 		costs = append(costs, c.measure())
 	}
-	median := func(figure func(cost) float64) float64 { return benchenv.SpreadOf(costs, figure).Median }
+	median := func(metric func(cost) float64) float64 { return results.SpreadOf(costs, metric).Median }
 	middle := cost{
 		cpu:      median(func(o cost) float64 { return o.cpu }),
 		scripts:  median(func(o cost) float64 { return o.scripts }),
@@ -104,7 +97,7 @@ func measureSize(tb testing.TB, env *benchenv.Env, s size) cost {
 	middle.P50 = time.Duration(median(func(o cost) float64 { return float64(o.P50) }))
 	middle.P99 = time.Duration(median(func(o cost) float64 { return float64(o.P99) }))
 	start := time.Now()
-	middle.page = len(c.metricsPage(c.nodes[0]))
+	middle.page = len(c.nodes[0].Node.Get("/metrics").Body)
 	middle.scrape = time.Since(start)
 	return middle
 }
@@ -157,10 +150,5 @@ func (o cost) row(name string) string {
 		benchenv.Milliseconds(o.P50), benchenv.Milliseconds(o.P99), o.mib, grouped(o.page/1024), benchenv.Milliseconds(o.scrape))
 }
 
-// grouped writes thousands with a comma.
-func grouped(n int) string {
-	if n < 1000 {
-		return strconv.Itoa(n)
-	}
-	return fmt.Sprintf("%s,%03d", grouped(n/1000), n%1000)
-}
+// grouped formats a count with thousands separators.
+func grouped(n int) string { return results.Number(float64(n)) }

@@ -1,12 +1,11 @@
 //go:build linux
 
 // Command scale measures how the cost of a request grows with the number of nodes, routes, users and
-// idle connections. It also measures the memory of a node over time, and its slowest responses beside
-// those of nginx.
+// idle connections. It also measures the memory of a node over time.
 //
 //	go run ./tests/bench/scale [-seconds 6] [-only nodes] [-write FILE]
 //
-// It prints a table for each and fails if the gateway misses a target. With -quick it measures for a
+// It prints a table for each and fails if memory or Redis load grows too much. With -quick it measures for a
 // moment, leaves out the largest numbers and fails only if something does not work. It needs the programs
 // that tests/bench/proxies needs, and 20,000 file descriptors for the idle connections.
 //
@@ -29,7 +28,7 @@ import (
 
 var (
 	seconds = flag.Float64("seconds", 6, "`duration` of one measurement")
-	quick   = flag.Bool("quick", false, "measure for a moment, without a verdict")
+	quick   = flag.Bool("quick", false, "run briefly, to check that the benchmark works")
 	only    = flag.String("only", "", "measure one `table`: "+strings.Join(names(), ", "))
 	write   = flag.String("write", "", "`file` in which to replace the tables")
 )
@@ -37,8 +36,8 @@ var (
 // table is one part of the output.
 type table struct {
 	name string
-	// measure returns the table in Markdown and the targets that the gateway misses.
-	measure func(tb testing.TB, env *benchenv.Env) (text string, missed []string)
+	// measure returns the table in Markdown and the checks that failed.
+	measure func(tb testing.TB, env *benchenv.Env) (text string, failed []string)
 }
 
 func tables() []table {
@@ -49,7 +48,6 @@ func tables() []table {
 		{"users", measureUsers},
 		{"idle", measureIdle},
 		{"memory", measureMemory},
-		{"latency", measureLatency},
 	}
 }
 
@@ -80,15 +78,15 @@ func main() {
 			if *only != "" && *only != t.name {
 				continue
 			}
-			part, missed := t.measure(tb, env)
+			part, failed := t.measure(tb, env)
 			text += "\n" + part
 			fmt.Print("\n" + part)
-			if len(missed) > 0 && !*quick {
-				tb.Errorf("missed: %s", strings.Join(missed, "; "))
+			if len(failed) > 0 && !*quick {
+				tb.Errorf("failed: %s", strings.Join(failed, "; "))
 			}
 		}
 		if *write != "" {
-			benchenv.WriteTable(tb, *write, "make bench-scale", text)
+			benchenv.WriteTable(tb, *write, "scale", text)
 		}
 	})
 }

@@ -23,7 +23,7 @@ type sample struct {
 }
 
 // measureMemory sends requests to one node as fast as it responds, and reads its memory in between.
-func measureMemory(tb testing.TB, env *benchenv.Env) (text string, missed []string) {
+func measureMemory(tb testing.TB, env *benchenv.Env) (text string, failed []string) {
 	c := startCluster(tb, env, size{nodes: 1, routes: defaultRoutes, users: memoryUsers})
 	defer c.stop()
 	text = "**Memory over time**, at full speed\n\n| requests | memory |\n|---|---|\n"
@@ -39,15 +39,15 @@ func measureMemory(tb testing.TB, env *benchenv.Env) (text string, missed []stri
 	return text, checkGrowth(samples)
 }
 
-// checkGrowth compares the most memory in both halves.
-func checkGrowth(samples []sample) (missed []string) {
+// checkGrowth compares the peak memory of both halves.
+func checkGrowth(samples []sample) (failed []string) {
 	half := len(samples) / 2
 	most := func(part []sample) float64 {
 		return slices.MaxFunc(part, func(a, b sample) int { return int(a.mib*1000 - b.mib*1000) }).mib
 	}
 	before, after := most(samples[:half]), most(samples[half:])
 	if after > mostGrowth*before {
-		missed = append(missed, fmt.Sprintf("memory grows from %.1f to %.1f MiB, target ≤ 5 %%", before, after))
+		failed = append(failed, fmt.Sprintf("memory grows from %.1f to %.1f MiB, want ≤ 5 %%", before, after))
 	}
-	return missed
+	return failed
 }

@@ -19,9 +19,9 @@ const (
 	mostScripts = 1.5  // 30 nodes may need this many times the scripts of 3, with the node chosen by user
 )
 
-// measureNodes measures clusters whose users stay far below their limits. There is no global limit, because its scripts depend on the time,
-// and not on the requests: up to 30 per second on each node.
-func measureNodes(tb testing.TB, env *benchenv.Env) (text string, missed []string) {
+// measureNodes measures clusters whose users stay far below their limits. There is no global limit, because its scripts
+// depend on the time, and not on the requests: up to 30 per second on each node.
+func measureNodes(tb testing.TB, env *benchenv.Env) (text string, failed []string) {
 	text = fmt.Sprintf("**Nodes of a cluster**: the cost of a request if the load balancer uses round robin, or chooses the node by user. %d users send\n"+
 		"%s requests/s together. Each may send %d.\n\n", calmUsers, grouped(calmRate), calmLimit) +
 		"| | Redis scripts: round robin | by user | CPU of Redis: round robin | by user | CPU of all nodes: round robin | by user |\n" +
@@ -47,15 +47,15 @@ func measureNodes(tb testing.TB, env *benchenv.Env) (text string, missed []strin
 	return text, checkNodes(three, thirty)
 }
 
-func checkNodes(three, thirty cost) (missed []string) {
+func checkNodes(three, thirty cost) (failed []string) {
 	if ratio := thirty.scripts / three.scripts; ratio > mostScripts {
-		missed = append(missed, fmt.Sprintf("30 nodes need %.2f × the scripts of 3, target ≤ %.1f", ratio, mostScripts))
+		failed = append(failed, fmt.Sprintf("30 nodes need %.2f × the scripts of 3, want ≤ %.1f", ratio, mostScripts))
 	}
-	return missed
+	return failed
 }
 
 // measureSimulation runs a test of the limiter with up to 300 nodes, because only tests can have virtual time.
-func measureSimulation(_ testing.TB, env *benchenv.Env) (text string, missed []string) {
+func measureSimulation(_ testing.TB, env *benchenv.Env) (text string, failed []string) {
 	nodes := "1,3,10,30,100,300"
 	if *quick {
 		nodes = "3"

@@ -1,10 +1,10 @@
 // Package soak runs a cluster under load for a long time and measures whether the nodes keep growing.
 //
-// Users and client addresses are new ones all the time. Meanwhile the configuration changes, upstreams
+// Users and client addresses keep changing. Meanwhile the configuration changes, upstreams
 // restart, and clients open connections, WebSockets and event streams. No request may fail. At the end,
 // no node may have more memory, goroutines or file descriptors than after its warm-up.
 //
-//	go test -run '^$' -bench . -benchtime 1x -timeout 0 ./tests/bench/soak -args -duration 30m -rate 600 -results ../../../docs/soak.md
+//	go test -run '^$' -bench . -benchtime 1x -timeout 0 ./tests/bench/soak -args -duration 30m -rate 600 -results ../../../tests/bench/soak/RESULTS.md
 //
 // With -short, it runs for seconds, and what fails is only logged.
 package soak

@@ -10,8 +10,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-// figure is something of a node that must not grow.
-type figure struct {
+// resource is a metric of a node that must not grow.
+type resource struct {
 	name, metric string
 	unit         float64 // of the metric
 	slack        float64 // growth that is allowed, in units; or maxGrowth, if that is more
@@ -20,14 +20,14 @@ type figure struct {
 
 const maxGrowth = 0.10
 
-var figures = []figure{
+var resources = []resource{
 	{"resident memory, MiB", "process_resident_memory_bytes", 1 << 20, 6, 0},
 	{"heap after a collection, MiB", "go_memstats_heap_alloc_bytes", 1 << 20, 4, 0},
 	{"goroutines", "go_goroutines", 1, 100, 10},
 	{"file descriptors", "process_open_fds", 1, 100, 10},
 }
 
-// sample has the value of each figure at a time of the run.
+// sample has the value of each resource at a time of the run.
 type sample struct {
 	at     time.Duration
 	values []float64
@@ -37,13 +37,13 @@ type sample struct {
 func takeSample(n *harness.Node, began time.Time) sample {
 	n.AdminRequest("GET", "/debug/pprof/heap?gc=1", "")
 	metrics, s := n.Metrics(), sample{at: time.Since(began)}
-	for _, f := range figures {
-		s.values = append(s.values, metrics.Sum(f.metric)/f.unit)
+	for _, res := range resources {
+		s.values = append(s.values, metrics.Sum(res.metric)/res.unit)
 	}
 	return s
 }
 
-// observed is what a node had under load, and before and after it.
+// observed holds the samples of a node before, during and after the load.
 type observed struct {
 	samples       []sample
 	before, after sample
@@ -51,17 +51,15 @@ type observed struct {
 
 // waitForRest waits up to a minute until connections and goroutines of the load are gone.
 func (o *observed) waitForRest(n *harness.Node, began time.Time) {
-	for start := time.Now(); time.Since(start) < time.Minute; time.Sleep(time.Second) {
+	harness.Poll(time.Minute, time.Second, func() bool {
 		o.after = takeSample(n, began)
-		if !slices.ContainsFunc(figures, func(f figure) bool { return !o.growth(f).isAtRest() }) {
-			return
-		}
-	}
+		return !slices.ContainsFunc(resources, func(res resource) bool { return !o.growth(res).isAtRest() })
+	})
 }
 
-// growth is how one figure of one node developed.
+// growth is how one resource of one node developed.
 type growth struct {
-	figure
+	resource
 	before, after float64 // the load
 	warm, end     float64 // lower quartiles of the second and the last fifth of the run
 	perHour       float64 // slope of the regression line after the first fifth
@@ -69,9 +67,9 @@ type growth struct {
 
 // growth leaves out the first fifth of the run, in which the node warms up. It uses lower quartiles: a
 // leak raises the minimum, a short stall does not.
-func (o *observed) growth(f figure) growth {
-	n := slices.Index(figures, f)
-	g := growth{figure: f, before: o.before.values[n], after: o.after.values[n]}
+func (o *observed) growth(res resource) growth {
+	n := slices.Index(resources, res)
+	g := growth{resource: res, before: o.before.values[n], after: o.after.values[n]}
 	if fifth := len(o.samples) / 5; fifth > 0 {
 		warm := o.samples[fifth:]
 		g.warm, g.end, g.perHour = lowerQuartile(warm[:fifth], n), lowerQuartile(warm[len(warm)-fifth:], n), slopePerHour(warm, n)
@@ -81,7 +79,7 @@ func (o *observed) growth(f figure) growth {
 
 func (g growth) isAtRest() bool { return g.atRest == 0 || g.after <= g.before+g.atRest }
 
-// holds reports whether the figure did not grow.
+// holds reports whether the resource did not grow.
 func (g growth) holds() bool {
 	return g.end <= max(g.warm*(1+maxGrowth), g.warm+g.slack) && g.isAtRest()
 }
@@ -112,9 +110,9 @@ func slopePerHour(samples []sample, n int) float64 {
 	return covariance / variance
 }
 
-// halfHour has a sample each ten seconds. All figures have the same values.
+// halfHour has a sample each ten seconds. All resources have the same values.
 func halfHour(value func(i int) float64) *observed {
-	all := func(v float64) []float64 { return slices.Repeat([]float64{v}, len(figures)) }
+	all := func(v float64) []float64 { return slices.Repeat([]float64{v}, len(resources)) }
 	o := &observed{before: sample{values: all(20)}, after: sample{values: all(20)}}
 	for i := range 180 {
 		o.samples = append(o.samples, sample{time.Duration(i) * 10 * time.Second, all(value(i))})
@@ -125,11 +123,13 @@ func halfHour(value func(i int) float64) *observed {
 func TestGrowth(t *testing.T) {
 	f := func(name string, want bool, value func(i int) float64) {
 		t.Helper()
-		for _, figure := range figures {
-			if g := halfHour(value).growth(figure); g.holds() != want {
-				t.Errorf("%s: %s: holds is %t, want %t", name, g, g.holds(), want)
+		t.Run(name, func(t *testing.T) {
+			for _, resource := range resources {
+				if g := halfHour(value).growth(resource); g.holds() != want {
+					t.Errorf("%s: holds is %t, want %t", g, g.holds(), want)
+				}
 			}
-		}
+		})
 	}
 	f("constant", true, func(int) float64 { return 50 })
 	f("warm-up", true, func(i int) float64 { return 500 - 400/float64(1+i) })
@@ -143,16 +143,16 @@ func TestGrowth(t *testing.T) {
 // Memory may remain after the load. Goroutines and file descriptors may not.
 func TestGrowthAfterLoad(t *testing.T) {
 	o := halfHour(func(int) float64 { return 50 })
-	for n, f := range figures {
+	for n, res := range resources {
 		o.after.values[n] = 31
-		if g, want := o.growth(f), f.atRest == 0; g.holds() != want {
+		if g, want := o.growth(res), res.atRest == 0; g.holds() != want {
 			t.Errorf("%s: holds is %t, want %t", g, g.holds(), want)
 		}
 	}
 }
 
 func TestSlopeIsPerHour(t *testing.T) {
-	g := halfHour(func(i int) float64 { return 7 + float64(i)/360 }).growth(figures[0]) // an hour has 360 samples
+	g := halfHour(func(i int) float64 { return 7 + float64(i)/360 }).growth(resources[0]) // an hour has 360 samples
 	if math.Abs(g.perHour-1) > 1e-6 {
 		t.Errorf("got %v per hour, want 1", g.perHour)
 	}

@@ -29,8 +29,8 @@ func (r *run) problems() []string {
 		}
 	}
 	for i := range r.nodes {
-		for _, f := range figures {
-			if g := r.nodes[i].growth(f); *duration >= minDuration && !g.holds() {
+		for _, res := range resources {
+			if g := r.nodes[i].growth(res); *duration >= minDuration && !g.holds() {
 				all = append(all, fmt.Sprintf("node %d: %s", i+1, g))
 			}
 		}
@@ -45,20 +45,20 @@ func (r *run) String() string {
 	machine := harness.Inspect()
 	add("# Soak\n")
 	add("Commit %s, %s, `make bench-soak DURATION=%s RATE=%d`, %s cores, %s.\n", machine.Commit, time.Now().UTC().Format("2006-01-02 15:04 MST"), *duration, *rate, machine.Cores, machine.Go)
-	add("Three nodes, one Redis and three upstreams under a steady load, in which users and client addresses are new ones all the time. Meanwhile:\n"+
+	add("Three nodes, one Redis and three upstreams under a steady load, in which users and client addresses keep changing. Meanwhile:\n"+
 		"%d reloads of every node, %d restarts of an upstream, %d WebSockets.\n", r.cluster.reloads, r.restarts, r.sockets)
 	add("| requests | sent | status 200 | median | 99th percentile |\n|---|---|---|---|---|")
 	for _, l := range r.loads {
 		add("| %s | %d | %d | %.2f ms | %.2f ms |", l.name, len(l.results), l.results.Count(http.StatusOK), percentile(l.results, .5), percentile(l.results, .99))
 	}
-	add("\nA figure grew if the lower quartile of its last fifth of the run is more than %.0f %% above that of the second fifth, and\n"+
+	add("\nA resource grew if its lower quartile in the last fifth of the run is more than %.0f %% above that of the second fifth, and\n"+
 		"more than %g MiB of resident memory, %g MiB of heap or %g goroutines or file descriptors. It also grew if more than %g goroutines\n"+
 		"or file descriptors remain after the load than there were before it. The nodes warm up in the first fifth. %d samples of each node.\n",
-		100*maxGrowth, figures[0].slack, figures[1].slack, figures[2].slack, figures[2].atRest, len(r.nodes[0].samples))
-	add("| node | figure | before | second fifth | last fifth | after | slope per hour | verdict |\n|---|---|---|---|---|---|---|---|")
+		100*maxGrowth, resources[0].slack, resources[1].slack, resources[2].slack, resources[2].atRest, len(r.nodes[0].samples))
+	add("| node | resource | before | second fifth | last fifth | after | slope per hour | verdict |\n|---|---|---|---|---|---|---|---|")
 	for i := range r.nodes {
-		for _, f := range figures {
-			g := r.nodes[i].growth(f)
+		for _, res := range resources {
+			g := r.nodes[i].growth(res)
 			verdict := map[bool]string{true: "holds", false: "MISSED"}[g.holds()]
 			if *duration < minDuration {
 				verdict = "– (too short)"
@@ -74,7 +74,7 @@ func (r *run) String() string {
 	return b.String()
 }
 
-// percentile returns the time in ms in which this part of the requests got a response.
+// percentile returns a latency quantile in ms. part is between 0 and 1.
 func percentile(results harness.Results, part float64) float64 {
 	if len(results) == 0 {
 		return 0

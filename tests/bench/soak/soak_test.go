@@ -57,7 +57,7 @@ func BenchmarkSoak(b *testing.B) {
 const size = 3 // nodes
 
 // cluster is nodes that share two upstreams. The upstream of the streams never restarts: the gateway
-// cannot repeat a broken stream.
+// cannot retry a broken stream.
 type cluster struct {
 	tb        testing.TB
 	nodes     []*harness.Node
@@ -72,27 +72,26 @@ func startCluster(tb testing.TB) *cluster {
 	tb.Helper()
 	c := &cluster{tb: tb, upstreams: []*harness.Upstream{harness.StartUpstream(tb), harness.StartUpstream(tb)}}
 	pool := fmt.Sprintf(`upstreams: [{url: %q}, {url: %q}], retry: {attempts: 3, backoff_ms: 20}, breaker: {open_ms: 500}`, c.upstreams[0].URL, c.upstreams[1].URL)
-	redis, streams, ports := harness.StartRedis(tb), harness.StartUpstream(tb), testutil.Ports(tb, 3*size)
+	redis, streams := harness.StartRedis(tb), harness.StartUpstream(tb)
 	log, err := os.OpenFile(os.DevNull, os.O_WRONLY, 0) // an access log of half an hour is large
 	if err != nil {
 		tb.Fatal(err)
 	}
 	defer log.Close()
-	for i := range size {
-		config := harness.Config{
-			Port: ports[i], AdminPort: ports[size+i], Server: `trusted_proxies: ["127.0.0.1"], max_connections_per_client: 0, drain_delay_ms: 0`,
-			Redis: redis.Addr, RedisTimeout: 50, Global: "rps: 100000",
-			Bind: testutil.Loopback(ports[2*size+i]), Join: strings.Join(testutil.Addresses(ports[2*size:]), ","),
-			Routes: []string{
-				`path: "/users/*", auth_required: true, rate_limit: {rps: 100, burst: 150, key_by: user}, ` + pool,
-				`path: "/public/*", rate_limit: {rps: 200, burst: 250, key_by: ip}, ` + pool,
-				`path: "/streams/*", strip_prefix: "/streams", stream: true, upstream: "` + streams.URL + `"`,
-			},
-		}
-		c.configs = append(c.configs, config)
-		c.nodes = append(c.nodes, harness.StartProcessWithLog(tb, config, log))
+	common := harness.Config{
+		Server: `trusted_proxies: ["127.0.0.1"], max_connections_per_client: 0, drain_delay_ms: 0`,
+		Redis:  redis.Addr, RedisTimeout: 50, Global: "rps: 100000",
+		Routes: []string{
+			`path: "/users/*", auth_required: true, rate_limit: {rps: 100, burst: 150, key_by: user}, ` + pool,
+			`path: "/public/*", rate_limit: {rps: 200, burst: 250, key_by: ip}, ` + pool,
+			`path: "/streams/*", strip_prefix: "/streams", stream: true, upstream: "` + streams.URL + `"`,
+		},
 	}
-	harness.WaitForMembers(tb, c.nodes)
+	c.nodes = harness.StartClusterWith(tb, size, common, func(config harness.Config) *harness.Node {
+		config = config.WithFreePorts(tb)
+		c.configs = append(c.configs, config)
+		return harness.StartProcessWithLog(tb, config, log)
+	})
 	harness.WaitForRedis(tb, c.nodes...)
 	return c
 }
@@ -114,7 +113,7 @@ func (c *cluster) reload() {
 
 // restartUpstreams stops one upstream after the other for a second, until the context ends.
 func (c *cluster) restartUpstreams(ctx context.Context, interval time.Duration) (restarts int) {
-	for ; wait(ctx, interval); restarts++ {
+	for ; harness.Sleep(ctx, interval); restarts++ {
 		upstream := c.upstreams[restarts%len(c.upstreams)]
 		upstream.Stop()
 		time.Sleep(time.Second)
@@ -123,17 +122,7 @@ func (c *cluster) restartUpstreams(ctx context.Context, interval time.Duration) 
 	return restarts
 }
 
-// wait returns false if the context has ended.
-func wait(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
-	}
-}
-
-// load is one kind of requests.
+// load is one kind of request.
 type load struct {
 	name string
 	harness.Load
@@ -176,7 +165,7 @@ func (c *cluster) useWebSockets(ctx context.Context) (succeeded int, failed []st
 		hello    = "\x81\x85\x00\x00\x00\x00hello\x88\x80\x00\x00\x00\x00" // a text frame and a close frame, masked with zeros
 		response = "\x81\x05hello\x88\x00"
 	)
-	for i := 0; wait(ctx, time.Second); i++ {
+	for i := 0; harness.Sleep(ctx, time.Second); i++ {
 		got, err := converse(c.nodes[i%len(c.nodes)].URL("/streams/ws"), hello)
 		if got == response {
 			succeeded++
@@ -196,7 +185,7 @@ func converse(url, text string) (string, error) {
 		return "", err
 	}
 	req.Header = http.Header{"Connection": {"Upgrade"}, "Upgrade": {"websocket"}, "Sec-Websocket-Version": {"13"}, "Sec-Websocket-Key": {"dGhlIHNhbXBsZSBub25jZQ=="}}
-	resp, err := http.DefaultTransport.RoundTrip(req)
+	resp, err := testutil.Client.Transport.RoundTrip(req)
 	if err != nil {
 		return "", err
 	}
@@ -230,7 +219,7 @@ func soak(tb testing.TB) *run {
 	for i, n := range c.nodes {
 		r.nodes[i].before = takeSample(n, began)
 	}
-	// Many addresses at once fill what the nodes remember of their clients.
+	// A burst of addresses fills the per-client tables of the nodes.
 	warmUp, cancel := context.WithTimeout(tb.Context(), *duration/60)
 	defer cancel()
 	harness.Load{URLs: r.loads[1].URLs, Rate: 20_000, MaxInFlight: 16, Prepare: func(i int, req *http.Request) { fromNewAddress(i+1<<23, req) }}.Run(warmUp)
@@ -244,7 +233,7 @@ func soak(tb testing.TB) *run {
 	running.Go(func() { r.restarts = c.restartUpstreams(ctx, min(3*time.Minute, *duration/3)) })
 	running.Go(func() { r.sockets, r.socketErrors = c.useWebSockets(ctx) })
 	nextReload := began
-	for wait(ctx, min(10*time.Second, *duration/30)) {
+	for harness.Sleep(ctx, min(10*time.Second, *duration/30)) {
 		for i, n := range c.nodes {
 			r.nodes[i].samples = append(r.nodes[i].samples, takeSample(n, began))
 		}

@@ -1,0 +1,82 @@
+//go:build linux
+
+package main
+
+import (
+	"io"
+	"math"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+)
+
+const (
+	workers  = 8
+	meanWork = 40 * time.Millisecond
+	capacity = float64(workers * time.Second / meanWork) // requests per second
+)
+
+// backend has an unbounded queue, and also does the work of requests whose clients have left. It only keeps a timetable
+// of its workers, so a busy machine does not lower its capacity.
+type backend struct {
+	requests atomic.Int64 // of the heavy and the light callers
+	attacks  atomic.Int64 // requests of the slow client; they need no worker, so only a proxy can let them block others
+	fails    atomic.Bool
+	work     atomic.Int64 // mean of a request, in nanoseconds
+
+	mu     sync.Mutex
+	freeAt []time.Time // of each worker
+}
+
+func newBackend(workers int) *backend {
+	b := &backend{freeAt: make([]time.Time, workers)}
+	b.work.Store(int64(meanWork))
+	return b
+}
+
+func (b *backend) serve() *httptest.Server {
+	server := httptest.NewUnstartedServer(b)
+	server.Config.ConnState = func(conn net.Conn, state http.ConnState) {
+		if state == http.StateNew {
+			_ = conn.(*net.TCPConn).SetWriteBuffer(128 << 10) // or each slow reader would cost megabytes
+		}
+	}
+	server.Start()
+	return server
+}
+
+func (b *backend) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if r.URL.Path == attackPath {
+		b.attacks.Add(1)
+		_, err := io.Copy(io.Discard, r.Body)
+		w.Header().Set("Content-Type", r.Header.Get("Accept"))
+		for event := []byte("data: " + strings.Repeat("x", 1<<16) + "\n\n"); err == nil; {
+			_, err = w.Write(event)
+		}
+		return
+	}
+	if b.requests.Add(1); b.fails.Load() {
+		w.WriteHeader(http.StatusInternalServerError)
+		return
+	}
+	const sigma = 0.3 // of a log-normal distribution
+	work := time.Duration(float64(b.work.Load()) * math.Exp(sigma*rand.NormFloat64()-sigma*sigma/2))
+	harness.Sleep(r.Context(), time.Until(b.schedule(time.Now(), work)))
+}
+
+// schedule gives work to the worker that is free first, and returns when it will be done.
+func (b *backend) schedule(now time.Time, work time.Duration) time.Time {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	i := slices.Index(b.freeAt, slices.MinFunc(b.freeAt, time.Time.Compare))
+	b.freeAt[i] = now.Add(max(b.freeAt[i].Sub(now), 0) + work)
+	return b.freeAt[i]
+}

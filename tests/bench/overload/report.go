@@ -1,0 +1,137 @@
+//go:build linux
+
+package main
+
+import (
+	"fmt"
+	"math"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/tests/bench/benchenv"
+	"github.com/go-api-gateway-pro/gateway/tests/bench/results"
+)
+
+// stats are the result of a trial. A value without any requests is NaN, which passes no check.
+type stats struct {
+	goodput    float64 // successful responses per second that arrive before the scenario ends
+	success    float64 // percentage of all requests
+	light      float64 // percentage of the light callers' requests that succeed
+	afterwards float64 // percentage of the requests after the scenario that succeed
+	share      float64 // percentage of the requests that the first backend gets
+	p99        float64 // of the successful requests, in milliseconds
+	lag        float64 // p99 of how late the requests were sent, in milliseconds
+	rejected   int     // responses other than 200
+	timeouts   int
+}
+
+func summarize(during, afterwards []*response, length time.Duration) (f stats) {
+	var light []*response
+	var took, lags []time.Duration
+	for _, r := range during {
+		if lags = append(lags, r.lag); r.isLight {
+			light = append(light, r)
+		}
+		switch r.status {
+		case http.StatusOK:
+			// Later responses would let a proxy with a long queue exceed the capacity.
+			if took = append(took, r.took); r.due+r.lag+r.took <= length {
+				f.goodput++
+			}
+		case 0:
+			f.timeouts++
+		default:
+			f.rejected++
+		}
+	}
+	f.goodput /= length.Seconds()
+	f.success, f.light, f.afterwards = successRate(during), successRate(light), successRate(afterwards)
+	f.p99, f.lag = p99(took), p99(lags)
+	return f
+}
+
+func successRate(responses []*response) float64 {
+	succeeded := 0
+	for _, r := range responses {
+		if r.status == http.StatusOK {
+			succeeded++
+		}
+	}
+	return percent(succeeded, len(responses))
+}
+
+func percent(part, all int) float64 { return 100 * float64(part) / float64(all) }
+
+func p99(times []time.Duration) float64 {
+	if slices.Sort(times); len(times) == 0 {
+		return math.NaN()
+	}
+	return benchenv.Milliseconds(times[len(times)*99/100])
+}
+
+// record passes the result to the benchmark report.
+func (t *trial) record(tb testing.TB) {
+	for metric, value := range map[string]float64{
+		"sent": t.rate, "capacity": capacity, "goodput": t.stats.goodput, "light": t.stats.light,
+	} {
+		results.Record(tb, results.Key(t.name, t.setup.name, metric), value)
+	}
+}
+
+// verdict lists the checks of a trial, and marks the failed ones.
+func (t *trial) verdict() (text string, isMet bool) {
+	if t.setup.name != t.setups[0].name {
+		return "", true
+	}
+	var texts []string
+	isMet = true
+	for _, check := range t.checks {
+		if !check.isMet(t.stats) {
+			check.text, isMet = "**failed: "+check.text+"**", false
+		}
+		texts = append(texts, check.text)
+	}
+	return strings.Join(texts, ", "), isMet
+}
+
+func tables(trials []*trial) string {
+	overloads := "| scenario | proxy | goodput | light callers | p99 | rejected | timeouts | afterwards | checks |\n" +
+		"|---|---|--:|--:|--:|--:|--:|--:|---|\n"
+	balancing := "| scenario | proxy | share of that backend | p99 | timeouts | checks |\n|---|---|--:|--:|--:|---|\n"
+	for i, t := range trials {
+		f, name := t.stats, t.name
+		if i > 0 && trials[i-1].name == name {
+			name = ""
+		}
+		if verdict, _ := t.verdict(); t.isBalanced {
+			balancing += fmt.Sprintf("| %s | %s | %.1f %% | %.0f ms | %d | %s |\n",
+				name, t.setup.name, f.share, f.p99, f.timeouts, verdict)
+		} else {
+			overloads += fmt.Sprintf("| %s | %s | %.0f/s | %.1f %% | %.0f ms | %d | %d | %.0f %% | %s |\n",
+				name, t.setup.name, f.goodput, f.light, f.p99, f.rejected, f.timeouts, f.afterwards, verdict)
+		}
+	}
+	lag := results.SpreadOf(trials, func(t *trial) float64 { return t.stats.lag }).Format("%.0f")
+	return fmt.Sprintf("%d trials ran at once. Requests were sent %s ms late (p99; median and range of the trials).\n\n",
+		*parallel, lag) + overloads + "\n" + balancing
+}
+
+// timeline shows in which second of a trial the requests have failed.
+func timeline(responses []*response) string {
+	bySecond := map[int][]*response{}
+	for _, r := range responses {
+		second := int(r.due / time.Second)
+		bySecond[second] = append(bySecond[second], r)
+	}
+	good, light, slowest := "  succeeded", "  light %  ", "  p99 ms   "
+	for second := range len(bySecond) {
+		f := summarize(bySecond[second], nil, time.Second)
+		good += fmt.Sprintf("%4d", len(bySecond[second])-f.rejected-f.timeouts)
+		light += fmt.Sprintf("%4.0f", f.light)
+		slowest += fmt.Sprintf("%4.0f", f.p99)
+	}
+	return good + "\n" + light + "\n" + slowest
+}

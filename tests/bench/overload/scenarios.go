@@ -1,0 +1,107 @@
+//go:build linux
+
+package main
+
+import "fmt"
+
+// scenario is what happens after a warm-up in which all is well.
+type scenario struct {
+	name    string
+	rate    float64 // requests per second
+	seconds float64
+	setups  []setup
+	checks  []check // for the first setup
+
+	isRoomy          bool    // the upstream has a worker for every request
+	isBalanced       bool    // the upstream has three backends instead of one
+	slowdown         float64 // of the first backend; 0: none
+	fails            bool    // the first backend responds with 500 at once
+	lightRate        float64 // of all light callers together; 0: 90
+	heavyUsers       int     // the heavy caller poses as this many users; 0: one
+	lightPath        string  // empty: the path of the heavy caller
+	killsCoordinator bool    // after half of the time
+	attack           *attack // by one more caller
+}
+
+func scenarios() []scenario {
+	all := []setup{protected, gatewayDefaults, nginxDefaults, haproxyDefaults, gatewayFixed, nginxFixed, haproxyFixed}
+	limited := []setup{protected, gatewayDefaults, gatewayFixed, nginxFixed, haproxyFixed}
+	balancers, alone := []setup{gatewayDefaults, nginxLeastConn, haproxyLeastConn}, []setup{protected}
+	served := []check{minGoodput(175), minLight(99), minAfterwards(99)}
+	load := func(factor float64, checks ...check) scenario {
+		name := fmt.Sprintf("%g × load", factor)
+		return scenario{name: name, rate: factor * capacity, seconds: 20, setups: all, checks: checks}
+	}
+	attacked := func(factor float64, a attack, checks ...check) scenario {
+		name := fmt.Sprintf("%g × load and %s", factor, a.name)
+		return scenario{name: name, rate: factor * capacity, seconds: 20, setups: alone, checks: checks, attack: &a}
+	}
+	return []scenario{
+		load(0.8, noRejection()),
+		load(1.1),
+		load(1.5, served...),
+		load(3, served...),
+		{name: "3 × load for 60 s", rate: 600, seconds: 60, setups: alone, checks: []check{minGoodput(190), minLight(99)}},
+		{
+			name: "3 × load, the coordinator is killed", rate: 600, seconds: 30, killsCoordinator: true,
+			setups: alone, checks: []check{minGoodput(180), minLight(99)},
+		},
+		{name: "3 × load from 1,000 users", rate: 600, seconds: 20, heavyUsers: 1000, setups: alone},
+		{
+			name: "3 × load from 1,000 users, light callers have high priority", rate: 600, seconds: 20, heavyUsers: 1000,
+			lightPath: "/checkout", setups: alone, checks: []check{minLight(99)},
+		},
+		attacked(0.8, slowUploads, noRejection(), minLight(99)),
+		attacked(0.8, slowDownloads, noRejection(), minLight(99)),
+		attacked(0.8, slowEvents, noRejection(), minLight(99)),
+		attacked(3, slowUploads, served...),
+		attacked(3, slowDownloads, served...),
+		attacked(3, slowEvents, served...),
+		{
+			name: "healthy, but 10 times slower; 300/s sent", rate: 300, seconds: 20, isRoomy: true, slowdown: 10,
+			setups: limited, checks: []check{noRejection(), minSuccess(95)},
+		},
+		{
+			name: "the capacity falls to 67/s; 160/s sent", rate: 160, lightRate: 30, seconds: 20, slowdown: 3,
+			setups: limited, checks: []check{minGoodput(60), minLight(95)},
+		},
+		{
+			name: "one backend responds with 500 at once", rate: 240, seconds: 20, isBalanced: true, fails: true,
+			setups: balancers, checks: []check{maxShare(10)},
+		},
+		{
+			name: "one backend is 10 times slower", rate: 240, seconds: 60, isBalanced: true, slowdown: 10,
+			setups: balancers,
+		},
+	}
+}
+
+// check is a condition on which requests succeed. Latency is only reported.
+type check struct {
+	text  string
+	isMet func(stats) bool
+}
+
+func minGoodput(rate float64) check {
+	return check{fmt.Sprintf("≥ %g/s", rate), func(s stats) bool { return s.goodput >= rate }}
+}
+
+func minSuccess(percent float64) check {
+	return check{fmt.Sprintf("≥ %g %% succeed", percent), func(s stats) bool { return s.success >= percent }}
+}
+
+func minLight(percent float64) check {
+	return check{fmt.Sprintf("light ≥ %g %%", percent), func(s stats) bool { return s.light >= percent }}
+}
+
+func minAfterwards(percent float64) check {
+	return check{fmt.Sprintf("afterwards ≥ %g %%", percent), func(s stats) bool { return s.afterwards >= percent }}
+}
+
+func maxShare(percent float64) check {
+	return check{fmt.Sprintf("share ≤ %g %%", percent), func(s stats) bool { return s.share <= percent }}
+}
+
+func noRejection() check {
+	return check{"no rejection", func(s stats) bool { return s.rejected == 0 }}
+}
