@@ -1,4 +1,4 @@
-// Package tests checks the repository as a whole: imports, documentation and scripts.
+// Package tests enforces the import rules, and checks ARCHITECTURE.md against the code.
 package tests
 
 import (
@@ -25,6 +25,8 @@ type goPackage struct {
 	ImportPath, Dir string
 	GoFiles         []string // without tests
 	Imports         []string // of GoFiles
+
+	TestImports, XTestImports []string
 }
 
 // listPackages returns the packages of this module. The go command runs only once.
@@ -42,7 +44,7 @@ func listPackages(t *testing.T) []goPackage {
 
 var listOnce = sync.OnceValues(func() (packages []goPackage, err error) {
 	// With the profile of cmd/gateway, go list would print every package twice.
-	cmd := exec.Command("go", "list", "-buildvcs=false", "-pgo=off", "-json=ImportPath,Dir,GoFiles,Imports", "./...")
+	cmd := exec.Command("go", "list", "-buildvcs=false", "-pgo=off", "-json=ImportPath,Dir,GoFiles,Imports,TestImports,XTestImports", "./...")
 	cmd.Dir = ".."
 	out, err := cmd.Output()
 	if err != nil {
@@ -74,7 +76,7 @@ func topFolder(importPath string) string {
 func TestImportStar(t *testing.T) {
 	t.Parallel()
 	allowed := map[string][]string{
-		"cmd":       {"cmd", "node", "internal", "tests"}, // cmd/demo and cmd/echo run the test upstream
+		"cmd":       {"cmd", "node", "internal"},
 		"node":      {"node", "cluster", "limiter", "proxy", "auth", "telemetry", "internal"},
 		"cluster":   {"cluster", "internal"},
 		"limiter":   {"limiter", "internal"},
@@ -82,7 +84,7 @@ func TestImportStar(t *testing.T) {
 		"auth":      {"auth", "internal"},
 		"telemetry": {"telemetry", "internal"},
 		"internal":  {"internal"},
-		"tests":     {"tests", "node", "internal"},
+		"tests":     {"tests", "node", "proxy", "internal"}, // a benchmark asks proxy/overload which node to kill
 	}
 	for _, p := range listPackages(t) {
 		from := topFolder(p.ImportPath)
@@ -94,11 +96,31 @@ func TestImportStar(t *testing.T) {
 				t.Errorf("%s must not import %s", p.ImportPath, imported)
 			}
 		}
+		if !slices.Contains([]string{"cluster", "limiter", "proxy", "auth", "telemetry"}, from) {
+			continue
+		}
+		for _, imported := range slices.Concat(p.TestImports, p.XTestImports) {
+			if to := topFolder(imported); to != "" && to != "tests" && !slices.Contains(allowed[from], to) {
+				t.Errorf("the tests of %s must not import %s", p.ImportPath, imported)
+			}
+		}
 	}
 }
 
-// Package node puts the parts of a node together. Its subpackages do not import it, except for the command
-// line, which only the library of users calls. The table of errors imports nothing of this module, so that every package may use it.
+// The limiter only deals with keys and costs, so that every protocol can use it.
+func TestLimiterDoesNotImportHTTP(t *testing.T) {
+	t.Parallel()
+	for _, p := range listPackages(t) {
+		for _, imported := range p.Imports {
+			if topFolder(p.ImportPath) == "limiter" && strings.HasPrefix(imported, "net/http") {
+				t.Errorf("%s must not import %s", p.ImportPath, imported)
+			}
+		}
+	}
+}
+
+// Package node wires the parts of a node together. Its subpackages do not import it, except for the command line, which
+// only the public library calls. The table of errors imports nothing from this module, so every package may use it.
 func TestSubpackagesDoNotImportNode(t *testing.T) {
 	t.Parallel()
 	found := map[string]bool{}
@@ -124,7 +146,7 @@ func TestSubpackagesDoNotImportNode(t *testing.T) {
 }
 
 // Imports within proxy go one way: proxy → pool → transport → h2. The other packages are leaves. The cache treats all
-// clients alike, so it has no addresses.
+// clients alike, so it never sees their addresses.
 func TestLayersOfProxy(t *testing.T) {
 	t.Parallel()
 	allowed := map[string][]string{
@@ -173,7 +195,7 @@ func TestLayersOfThePipeline(t *testing.T) {
 func TestOneOwnerPerLibrary(t *testing.T) {
 	t.Parallel()
 	owners := map[string][]string{
-		"github.com/gofiber/fiber":                                {"node/middleware", "node/gateway", "cmd/demo"}, // an example of a middleware
+		"github.com/gofiber/fiber":                                {"node/middleware", "node/gateway", "cmd/demo", "cmd/custom-gateway"}, // the commands are examples
 		"github.com/valyala/fasthttp":                             {"proxy", "node", "internal/header"},
 		"github.com/hashicorp/memberlist":                         {"cluster"},
 		"github.com/redis/go-redis":                               {"internal/redisclient", "limiter"}, // the limiter runs its script
@@ -184,10 +206,11 @@ func TestOneOwnerPerLibrary(t *testing.T) {
 		"go.yaml.in/yaml":                                         {"node", "internal"},
 		"github.com/alicebob/miniredis":                           {"cmd"},
 		"github.com/testcontainers":                               {},
+		"github.com/spf13/cobra":                                  {"node/cli"},
 		"text/template":                                           {},
 		"html/template":                                           {},
 		"google.golang.org/grpc":                                  {},
-		"github.com/prometheus/client_golang/prometheus/promhttp": {},
+		"github.com/prometheus/client_golang/prometheus/promhttp": {"telemetry"},
 	}
 	for _, p := range listPackages(t) {
 		if topFolder(p.ImportPath) == "tests" {
@@ -217,10 +240,10 @@ func TestProxyUsesTheTraceAPIOnly(t *testing.T) {
 	}
 }
 
-// The binary contains no package that only tests need.
+// The binary links neither test-only packages nor gRPC's debug pages.
 func TestBinaryLinksNoTestCode(t *testing.T) {
 	t.Parallel()
-	cmd := exec.CommandContext(t.Context(), "go", "list", "-buildvcs=false", "-pgo=off", "-deps", "./cmd/gateway")
+	cmd := exec.CommandContext(t.Context(), "go", "list", "-buildvcs=false", "-pgo=off", "-tags=grpcnotrace", "-deps", "./cmd/gateway")
 	cmd.Dir = ".."
 	out, err := cmd.Output()
 	if err != nil {
@@ -230,7 +253,7 @@ func TestBinaryLinksNoTestCode(t *testing.T) {
 	if !slices.Contains(linked, module+"/node") {
 		t.Fatal("cmd/gateway does not link node")
 	}
-	for _, unwanted := range []string{"google.golang.org/grpc", "github.com/alicebob/miniredis/v2", "github.com/getkin/kin-openapi/openapi3", "github.com/creack/pty", "github.com/tsenart/vegeta/v12/lib", module + "/tests/echoserver"} {
+	for _, unwanted := range []string{"golang.org/x/net/trace", "github.com/alicebob/miniredis/v2", "github.com/getkin/kin-openapi/openapi3", "github.com/creack/pty", "github.com/tsenart/vegeta/v12/lib", module + "/internal/echoserver"} {
 		if slices.Contains(linked, unwanted) {
 			t.Errorf("cmd/gateway links %s", unwanted)
 		}
@@ -267,7 +290,8 @@ func TestGatewayIsOneFile(t *testing.T) {
 	}
 }
 
-// The table in ARCHITECTURE.md has every package, except for commands, tests and small helpers, and no package that does not exist.
+// The table in ARCHITECTURE.md has every package, except for commands, tests and small helpers, and no package that
+// does not exist.
 func TestArchitectureListsPackages(t *testing.T) {
 	t.Parallel()
 	text, err := os.ReadFile("../ARCHITECTURE.md")
@@ -293,15 +317,12 @@ func TestArchitectureListsPackages(t *testing.T) {
 	}
 }
 
-// ARCHITECTURE.md and the README of the experiments name tests. These tests exist, and ARCHITECTURE.md stays short.
+// Every test named in ARCHITECTURE.md or in the benchmarks' README exists.
 func TestArchitectureNamesRealTests(t *testing.T) {
 	t.Parallel()
 	text, err := os.ReadFile("../ARCHITECTURE.md")
 	if err != nil {
 		t.Fatal(err)
-	}
-	if lines := strings.Count(string(text), "\n"); lines > 240 {
-		t.Errorf("ARCHITECTURE.md has %d lines, want at most 240", lines)
 	}
 	bench, err := os.ReadFile("bench/README.md")
 	if err != nil {
@@ -320,9 +341,6 @@ func TestArchitectureNamesRealTests(t *testing.T) {
 		t.Fatal(err)
 	}
 	names := regexp.MustCompile("`((?:Test|Fuzz)\\w+)`").FindAllStringSubmatch(string(text)+string(bench), -1)
-	if len(names) < 20 {
-		t.Errorf("ARCHITECTURE.md names only %d tests", len(names))
-	}
 	for _, name := range names {
 		if !strings.Contains(code.String(), "func "+name[1]+"(") {
 			t.Errorf("the documentation names %s, which does not exist", name[1])

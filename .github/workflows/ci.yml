@@ -14,7 +14,7 @@ jobs:
   check:
     runs-on: ubuntu-latest
     timeout-minutes: 30
-    env: {TESTCONTAINERS_RYUK_DISABLED: "true", CGO_ENABLED: "0", RELEASE_BINARY: bin/gateway}
+    env: {TESTCONTAINERS_RYUK_DISABLED: "true", CGO_ENABLED: "0"}
     steps:
       - uses: actions/checkout@d23441a48e516b6c34aea4fa41551a30e30af803 # v6.1.0
         with: {fetch-depth: 0}
@@ -23,18 +23,15 @@ jobs:
       - uses: actions/setup-node@249970729cb0ef3589644e2896645e5dc5ba9c38 # v6.5.0
         with: {node-version: "24"}
       - name: Install the programs that tests start
-        run: sudo apt-get update -qq && sudo apt-get install -y -qq redis-server nginx-light haproxy caddy lua5.4 shellcheck wrk nghttp2-client apache2 subversion libapache2-mod-svn cadaver docker-registry skopeo python3-django jupyter-notebook prometheus prometheus-alertmanager gettext-base openssl
+        run: sudo apt-get update -qq && sudo apt-get install -y -qq redis-server nginx-light haproxy caddy lua5.4 shellcheck wrk nghttp2-client apache2 subversion libapache2-mod-svn cadaver docker-registry skopeo python3-django jupyter-notebook prometheus prometheus-alertmanager gettext-base openssl jq
       - run: make lint
-      - run: make build
-      - run: make release PLATFORMS=linux/amd64
       - name: Allow tests to create networks
         run: sudo sysctl -q kernel.apparmor_restrict_unprivileged_userns=0
-      - run: make test
+      - run: make test FULL=1
       - run: make test-race
-      - run: make test-browser
-      - run: make test-apps
+      - run: make test-docs
+      - run: make test-release
       - run: make test-chaos
-      - run: make test-kubernetes
       - run: make test-interop
       - run: make bench-short
       - run: make vuln
@@ -56,7 +53,9 @@ jobs:
         run: sudo docker cp "$(docker create ${{ matrix.image }}):/usr/local/bin/${{ matrix.server }}" /usr/local/bin/
       - name: Install the other programs that these tests start
         run: sudo apt-get update -qq && sudo apt-get install -y -qq nginx-light haproxy caddy lua5.4
-      - run: tests/run.sh ./limiter ./tests/integration ./tests/nodes
+      - run: tests/run.sh ./limiter ./tests/integration
+        env: {FULL: "1"}
+      - run: tests/run.sh -run TestUpgradeAndBack ./tests/release
 
   fuzz:
     if: github.event_name == 'schedule'

@@ -46,7 +46,7 @@ func TestRandomFaults(t *testing.T) {
 				// for the failure detector.
 				if pause := []time.Duration{0, 0, 0, 0, 0, 50, 200, 500, 1000, 4000}[random.IntN(10)]; pause > 0 {
 					c.observe()
-					time.Sleep(pause * time.Millisecond)
+					c.useLimits(pause * time.Millisecond)
 					c.observe()
 				}
 			}
@@ -104,7 +104,7 @@ func (c *cluster) injectFault(random *rand.Rand) (repair func()) {
 	return func() { c.start(a) }
 }
 
-// The following sequences each gave back access that an administrator had revoked.
+// The following sequences each restored access that an administrator had revoked.
 
 func TestChangesOnAnIsolatedNodeThatRestarts(t *testing.T) {
 	c := startCluster(t)

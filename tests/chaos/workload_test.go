@@ -3,86 +3,78 @@
 package chaos
 
 import (
-	"crypto/hmac"
-	"crypto/sha256"
-	"encoding/base64"
 	"encoding/json"
 	"fmt"
-	"io"
 	"math/rand/v2"
 	"net/http"
-	"net/http/httptest"
 	"strconv"
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-// secret signs the tokens, and is the admin token.
-const secret = "a-secret-for-the-chaos-tests-0123456789"
+const adminToken = "a-secret-for-the-chaos-tests-0123456789"
 
 // workload is what the client has created. Each key, token and page is used for one change, and a key also for its
 // deletion, so the expected state never depends on the order of two changes.
 type workload struct {
-	client   *http.Client
+	client   harness.Client
 	upstream string
 	edited   sync.Map // the paths of the pages that have version 1 instead of 0
 
 	serial int     // the last number in a subject or of a push
 	probes []probe // what is observed
 	keys   []string
+
+	callers    []*caller // of the limits
+	zoneAtNoon string    // a time zone in which no day ends during the test
 }
 
 // probe is the request that observes a subject.
 type probe struct{ subject, path, credential string }
 
 func (c *cluster) startUpstream() {
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	upstream := harness.StartUpstream(c.t)
+	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/permits" {
+			streamForever(w, r)
+			return
+		}
 		w.Header().Set("Cache-Control", "public, max-age=86400")
 		_, isEdited := c.edited.Load(r.URL.Path)
 		fmt.Fprint(w, map[bool]int{true: 1}[isEdited])
-	}))
-	c.t.Cleanup(server.Close)
-	c.upstream, c.client = server.URL, server.Client()
-	c.client.Timeout = patience
+	})
+	c.upstream, c.client = upstream.URL, harness.Client{Timeout: patience, Transport: &http.Transport{}}
+	c.zoneAtNoon = fmt.Sprintf("Etc/GMT%+d", time.Now().UTC().Hour()-12)
 }
 
-// sharedConfig returns the sections that a push replaces. The image has version 0.
-func (c *cluster) sharedConfig(version int) string {
-	return fmt.Sprintf(`jwt: {secret: %q, issuer: chaos}
-routes:
-  - {path: /version, respond: {body: "%d"}}
-  - {path: /private, auth_required: true, respond: {body: "0"}}
-  - {path: "/pages/*", upstream: %q, cache: {stale_if_error_s: 1}}
-`, secret, version, c.upstream)
+// routes returns what a push changes. A new disk has version 0.
+func (c *cluster) routes(version int) []string {
+	return append([]string{
+		fmt.Sprintf(`path: /version, respond: {body: "%d"}`, version),
+		`path: /private, auth_required: true, respond: {body: "0"}`,
+		fmt.Sprintf(`path: "/pages/*", upstream: %q, cache: {stale_if_error_s: 1}`, c.upstream),
+	}, c.limitRoutes()...)
 }
 
 // send returns the status and the body of the response, or 0 if there is none.
 func (c *cluster) send(method, url, credential, body string) (int, string) {
-	request, err := http.NewRequest(method, "http://"+url, strings.NewReader(body))
-	c.must(err)
 	// Many failed attempts from one address would get a 429, which hides whether a key is valid.
-	request.Header.Set("X-Forwarded-For", fmt.Sprintf("10.0.%d.%d", rand.IntN(256), rand.IntN(256)))
+	headers := []string{"X-Forwarded-For", fmt.Sprintf("10.0.%d.%d", rand.IntN(256), rand.IntN(256))}
 	if credential != "" {
-		request.Header.Set("Authorization", "Bearer "+credential)
+		headers = append(headers, "Authorization", "Bearer "+credential)
 	}
-	response, err := c.client.Do(request)
-	if err != nil {
-		return 0, ""
-	}
-	defer response.Body.Close()
-	text, err := io.ReadAll(response.Body)
-	if err != nil {
-		return 0, ""
-	}
-	return response.StatusCode, string(text)
+	response, _ := c.client.Send(c.t.Context(), method, "http://"+url, body, headers...)
+	return response.Status, response.Body
 }
 
 // administer sends a request such as "POST /keys" to the admin port, and records the change with the status.
 func (c *cluster) administer(m *machine, change event, request, body string) (isAcknowledged bool, response string) {
 	method, path, _ := strings.Cut(request, " ")
 	change.actor = m.name
-	change.status, response = c.send(method, m.admin+path, secret, body)
+	change.status, response = c.send(method, m.admin+path, adminToken, body)
 	c.record(change)
 	if isAcknowledged = change.status == 200 || change.status == 201; !isAcknowledged && response != "" {
 		fmt.Fprintln(c.history, "  #", strings.Join(strings.Fields(response), " "))
@@ -124,12 +116,8 @@ func (c *cluster) deleteKey(m *machine) bool {
 
 func (c *cluster) revoke(m *machine) bool {
 	id, expiry := c.newSubject("token"), time.Now().Add(12*time.Hour).Unix()
-	encode := base64.RawURLEncoding.EncodeToString
-	token := encode([]byte(`{"alg":"HS256","typ":"JWT"}`)) + "." +
-		encode(fmt.Appendf(nil, `{"iss":"chaos","sub":"ann","jti":%q,"iat":%d,"exp":%d}`, id, time.Now().Unix(), expiry))
-	mac := hmac.New(sha256.New, []byte(secret))
-	mac.Write([]byte(token))
-	p := probe{id, "/private", token + "." + encode(mac.Sum(nil))}
+	claims := map[string]any{"iss": "api-gateway", "sub": "ann", "jti": id, "iat": time.Now().Unix(), "exp": expiry}
+	p := probe{id, "/private", harness.SignToken(c.t, "HS256", harness.Secret, claims)}
 	if status, response := c.send("GET", m.addr+p.path, p.credential, ""); status == 401 {
 		c.t.Fatalf("%s refuses a token that was never revoked: %s", m.name, response)
 	}
@@ -156,7 +144,8 @@ func (c *cluster) pushInMinority(m *machine) bool { return c.pushWith(m, "?allow
 func (c *cluster) pushWith(m *machine, query string) bool {
 	c.serial++
 	change := event{action: "push", subject: "config", version: c.serial}
-	ok, _ := c.administer(m, change, "POST /cluster/config"+query, c.sharedConfig(c.serial))
+	config := fmt.Sprintf("jwt: {secret: %q}\nroutes: [{%s}]\n", harness.Secret, strings.Join(c.routes(c.serial), "}, {"))
+	ok, _ := c.administer(m, change, "POST /cluster/config"+query, config)
 	return ok
 }
 
@@ -174,7 +163,7 @@ func (c *cluster) observe() {
 		if m.process == nil || m.paused {
 			continue
 		}
-		if m.hasExited() {
+		if m.process.HasExited() {
 			c.t.FailNow() // the cleanup names the process
 		}
 		see := func(p probe) {
@@ -205,7 +194,7 @@ func (c *cluster) observeUntilReady(m *machine) {
 
 // settle waits for the running nodes to converge, and ends the test if a rule is broken. No link may be cut.
 func (c *cluster) settle() {
-	poll(func() bool {
+	harness.Poll(patience, pollInterval, func() bool {
 		c.observe()
 		return len(c.checker.differences()) == 0 || len(c.checker.violations) > 0
 	})

@@ -1,4 +1,4 @@
-package tests
+package docs
 
 import (
 	"io/fs"
@@ -21,25 +21,31 @@ var (
 // pages returns the text of every Markdown file. The keys are paths from the root of the repository.
 func pages(t *testing.T) map[string]string {
 	t.Helper()
+	return files(t, ".md")
+}
+
+// files is like pages, for the files whose names end with suffix.
+func files(t *testing.T, suffix string) map[string]string {
+	t.Helper()
 	out := map[string]string{}
-	err := filepath.WalkDir("..", func(path string, d fs.DirEntry, err error) error {
+	err := filepath.WalkDir("../..", func(path string, d fs.DirEntry, err error) error {
 		switch {
 		case err != nil:
 			return err
 		case d.IsDir() && slices.Contains([]string{".git", "bin", "dist", "node_modules"}, d.Name()):
 			return filepath.SkipDir
-		case filepath.Ext(path) != ".md":
+		case !strings.HasSuffix(path, suffix):
 			return nil
 		}
 		text, err := os.ReadFile(path)
-		out[strings.TrimPrefix(filepath.ToSlash(path), "../")] = string(text)
+		out[strings.TrimPrefix(filepath.ToSlash(path), "../../")] = string(text)
 		return err
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if len(out) < 8 {
-		t.Fatalf("found only %d Markdown files", len(out))
+	if len(out) < 3 {
+		t.Fatalf("found only %d files named *%s", len(out), suffix)
 	}
 	return out
 }
@@ -79,7 +85,7 @@ func TestDocumentationLinks(t *testing.T) {
 			if link != "" {
 				target = filepath.ToSlash(filepath.Join(filepath.Dir(page), link))
 			}
-			if _, err := os.Stat(filepath.Join("..", target)); err != nil {
+			if _, err := os.Stat(filepath.Join("../..", target)); err != nil {
 				t.Errorf("%s links to %s, which does not exist", page, m[1])
 				continue
 			}
@@ -90,5 +96,31 @@ func TestDocumentationLinks(t *testing.T) {
 	}
 	if count < 30 {
 		t.Errorf("found only %d links", count)
+	}
+}
+
+func TestIndexLinksToEveryPage(t *testing.T) {
+	t.Parallel()
+	all := pages(t)
+	for page := range all {
+		name, isDoc := strings.CutPrefix(page, "docs/")
+		if isDoc && name != "README.md" && !strings.Contains(all["docs/README.md"], "]("+name+")") {
+			t.Errorf("docs/README.md has no link to %s", name)
+		}
+	}
+}
+
+// Error messages, comments and alerts name pages too.
+func TestPagesNamedInCodeExist(t *testing.T) {
+	t.Parallel()
+	all, named := pages(t), regexp.MustCompile(`((?:tests/)?docs/[\w/-]+\.md)(?:#([\w-]+))?`)
+	for _, suffix := range []string{".go", ".yaml", ".yml"} {
+		for file, text := range files(t, suffix) {
+			for _, m := range named.FindAllStringSubmatch(text, -1) {
+				if page, exists := all[m[1]]; !exists || m[2] != "" && !anchors(page)[m[2]] {
+					t.Errorf("%s names %s, which does not exist", file, m[0])
+				}
+			}
+		}
 	}
 }

@@ -2,7 +2,9 @@ package harness
 
 import (
 	"bufio"
+	"context"
 	"encoding/json"
+	"fmt"
 	"io"
 	"net"
 	"net/http"
@@ -11,7 +13,7 @@ import (
 	"time"
 )
 
-// requestTimeout only ends a test that would hang.
+// requestTimeout only keeps a failing test from hanging.
 const requestTimeout = time.Minute
 
 // Response is a response whose body has been read.
@@ -21,25 +23,38 @@ type Response struct {
 	Body   string
 }
 
-// Request sends one request on a new connection. headers alternate between names and values.
-func Request(tb testing.TB, method, url, body string, headers ...string) Response {
-	tb.Helper()
-	req, err := http.NewRequestWithContext(tb.Context(), method, url, strings.NewReader(body))
+// Client returns errors instead of failing the test, for requests that are sent during faults.
+type Client http.Client
+
+// Open sends a request. headers alternate between names and values. The caller must close the response body.
+func (c *Client) Open(ctx context.Context, method, url, body string, headers ...string) (*http.Response, error) {
+	req, err := http.NewRequestWithContext(ctx, method, url, strings.NewReader(body))
 	if err != nil {
-		tb.Fatal(err)
+		return nil, err
 	}
 	for i := 0; i+1 < len(headers); i += 2 {
 		req.Header.Add(headers[i], headers[i+1])
 	}
-	client := http.Client{
+	return (*http.Client)(c).Do(req)
+}
+
+// Send is like [Client.Open], but reads the body. After an error, the status is 0.
+func (c *Client) Send(ctx context.Context, method, url, body string, headers ...string) (Response, error) {
+	return read(c.Open(ctx, method, url, body, headers...))
+}
+
+// Request sends one request on a new connection. headers alternate between names and values.
+func Request(tb testing.TB, method, url, body string, headers ...string) Response {
+	tb.Helper()
+	client := Client{
 		Timeout: requestTimeout, Transport: &http.Transport{DisableKeepAlives: true},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
-	resp, err := client.Do(req)
+	resp, err := client.Send(tb.Context(), method, url, body, headers...)
 	if err != nil {
 		tb.Fatalf("%s %s: %v", method, url, err)
 	}
-	return read(tb, resp)
+	return resp
 }
 
 // RequestRaw sends bytes as they are and returns the first response.
@@ -52,21 +67,23 @@ func RequestRaw(tb testing.TB, addr, request string) Response {
 	defer conn.Close()
 	_ = conn.SetDeadline(time.Now().Add(requestTimeout))
 	go func() { _, _ = io.WriteString(conn, request) }() // the response may come before all is sent
-	resp, err := http.ReadResponse(bufio.NewReader(conn), nil)
+	resp, err := read(http.ReadResponse(bufio.NewReader(conn), nil))
 	if err != nil {
 		tb.Fatalf("no response to %.60q: %v", request, err)
 	}
-	return read(tb, resp)
+	return resp
 }
 
-func read(tb testing.TB, resp *http.Response) Response {
-	tb.Helper()
+func read(resp *http.Response, err error) (Response, error) {
+	if err != nil {
+		return Response{}, err
+	}
 	defer resp.Body.Close()
 	body, err := io.ReadAll(resp.Body)
 	if err != nil {
-		tb.Fatalf("cannot read the response: %v", err)
+		return Response{}, fmt.Errorf("cannot read the body: %w", err)
 	}
-	return Response{Status: resp.StatusCode, Header: resp.Header, Body: string(body)}
+	return Response{Status: resp.StatusCode, Header: resp.Header, Body: string(body)}, nil
 }
 
 // JSON decodes the body into v.

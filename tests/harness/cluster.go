@@ -8,25 +8,26 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
-// StartCluster starts nodes that form one cluster, in the process of the test. It returns when each
+// StartCluster starts nodes that form one cluster, in the test process. It returns when each
 // node sees all others.
 func StartCluster(tb testing.TB, size int, c Config) []*Node {
 	tb.Helper()
-	return startCluster(tb, size, c, Start)
+	return StartClusterWith(tb, size, c, func(c Config) *Node { return Start(tb, c.YAML()) })
 }
 
-// StartProcesses is like [StartCluster], but each node runs in a process of its own.
+// StartProcesses is like [StartCluster], but each node runs in a separate process.
 func StartProcesses(tb testing.TB, size int, c Config) []*Node {
 	tb.Helper()
-	return startCluster(tb, size, c, StartProcess)
+	return StartClusterWith(tb, size, c, func(c Config) *Node { return StartProcess(tb, c.YAML()) })
 }
 
-func startCluster(tb testing.TB, size int, c Config, start func(testing.TB, string, ...string) *Node) []*Node {
+// StartClusterWith is like [StartCluster], but calls start for each node.
+func StartClusterWith(tb testing.TB, size int, c Config, start func(Config) *Node) []*Node {
 	tb.Helper()
 	c.Bind = "127.0.0.1:0"
 	var nodes []*Node
 	for range size {
-		n := start(tb, c.YAML())
+		n := start(c)
 		n.Token = c.Token
 		nodes = append(nodes, n)
 		c.Join = nodes[0].Cluster().Own().Address

@@ -7,10 +7,10 @@ import (
 	"testing"
 )
 
-var codeBlock = regexp.MustCompile("(?ms)^ *```(\\w*)\n(.*?)^ *```$")
+var codeBlock = regexp.MustCompile("(?ms)^ *```([^\n]*)\n(.*?)^ *```$")
 
-// CommandBlocks returns the blocks of shell commands in a section of a Markdown file, or in the whole file if section is
-// empty. Blocks with a language, such as yaml, contain no commands.
+// CommandBlocks returns the blocks of shell commands in a section of a Markdown file, or in the whole file if section
+// is empty. Blocks with a language, such as yaml, contain no commands.
 func CommandBlocks(tb testing.TB, file, section string) []string {
 	tb.Helper()
 	raw, err := os.ReadFile(file)

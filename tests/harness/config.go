@@ -4,6 +4,9 @@ import (
 	"cmp"
 	"fmt"
 	"strings"
+	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 // Secret signs the tokens of [Config]. It is strong enough for production.
@@ -13,19 +16,28 @@ const Secret = "a-secret-that-only-the-tests-use-0123456"
 type Config struct {
 	Port         int      // of the data port; 0: a free one
 	AdminPort    int      // 0: a free one
-	Server       string   // more keys of the section server, as in `drain_delay_ms: 0`
+	Server       string   // more keys of the server section, as in `drain_delay_ms: 0`
 	Token        string   // of the admin port; empty: the port is read-only
 	Secret       string   // signs JWTs; empty: Secret
 	Redis        string   // address; empty: limits are local
 	RedisTimeout int      // in ms; 0: a second, so that a busy machine does not switch to local limits
-	RedisMore    string   // more keys of the section redis, as in `db: 1`
+	RedisMore    string   // more keys of the redis section, as in `db: 1`
 	Bind         string   // gossip address; empty: a cluster of one
 	Advertise    string   // gossip address that other nodes use, if it is not Bind
 	Join         string   // gossip addresses of other nodes, separated by commas
+	NoClusterKey bool     // leaves gossip unencrypted
 	Global       string   // keys of the global rate limit
 	Otel         string   // address of a trace collector, which receives every trace
 	Routes       []string // the keys of each route
 	More         string   // further sections, as YAML
+}
+
+// WithFreePorts returns c with a data port and an admin port that are known in advance and survive a restart.
+func (c Config) WithFreePorts(tb testing.TB) Config {
+	tb.Helper()
+	ports := testutil.Ports(tb, 2)
+	c.Port, c.AdminPort = ports[0], ports[1]
+	return c
 }
 
 // YAML returns the text of the configuration file.
@@ -38,8 +50,12 @@ func (c Config) YAML() string {
 	if c.Redis != "" {
 		add(`redis: {addrs: [%q], timeout_ms: %d, %s}`, c.Redis, cmp.Or(c.RedisTimeout, 1000), c.RedisMore)
 	}
-	add(`cluster: {bind: %q, advertise: %q, join: ["%s"], secret_key: "one-key-for-all-nodes"}`,
-		c.Bind, c.Advertise, strings.ReplaceAll(c.Join, ",", `", "`))
+	key := `secret_key: "one-key-for-all-nodes"`
+	if c.NoClusterKey {
+		key = ""
+	}
+	add(`cluster: {bind: %q, advertise: %q, join: ["%s"], %s}`,
+		c.Bind, c.Advertise, strings.ReplaceAll(c.Join, ",", `", "`), key)
 	if c.Otel != "" {
 		add(`otel: {endpoint: %q, sample_ratio: 1}`, c.Otel)
 	}

@@ -8,8 +8,11 @@
 //	})
 //	resp := nodes[0].Get("/users/1")
 //
-// Everything listens on 127.0.0.1 and stops with the test. A node runs in the process of the test
-// ([Start]) or, for signals and exit codes, in a process of its own ([StartProcess]).
+// Everything listens on 127.0.0.1 and stops with the test. A node runs in the test process
+// ([Start]) or, for signals and exit codes, in a separate process ([StartProcess]).
+//
+// The chaos tests and the benchmarks use the same parts: [Spawn] starts every server process, [Topology] connects a
+// cluster through relays that inject faults, and [Load] and [Client] send requests that may fail.
 //
 // Tests must pass on a busy machine. They wait with [testutil.Eventually] for what must happen, and
 // never assert that something happened quickly.

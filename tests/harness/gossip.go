@@ -3,6 +3,7 @@ package harness
 import (
 	"net"
 	"strconv"
+	"strings"
 	"sync"
 	"testing"
 
@@ -13,7 +14,7 @@ import (
 const NoNode = -1
 
 // Gossip is the network between the nodes. Each node advertises the address of a relay, so that the test can isolate a
-// node from its peers. Each listens on another loopback address, by which the relays recognise it. Only Linux has these.
+// node from its peers. Each listens on its own loopback address, which identifies it to the relays. This needs Linux.
 type Gossip struct {
 	Binds []string // where the nodes listen
 	Addrs []string // where the others reach them
@@ -30,7 +31,7 @@ func StartGossip(tb testing.TB, ports []int) *Gossip {
 	for i, port := range ports {
 		g.Binds = append(g.Binds, net.JoinHostPort(nodeIP(i), strconv.Itoa(port)))
 		g.Addrs = append(g.Addrs, testutil.Loopback(port))
-		g.relays = append(g.relays, startRelay(tb, port, g.Binds[i], func(client net.Addr) bool { return g.allows(client, i) }))
+		g.relays = append(g.relays, startRelay(tb, port, g.Binds[i], func(ip string) bool { return g.allows(ip, i) }))
 	}
 	return g
 }
@@ -47,9 +48,49 @@ func (g *Gossip) Isolate(i int) {
 	}
 }
 
+// Cut drops the traffic between nodes i and j; see [Relay.Cut].
+func (g *Gossip) Cut(i, j int) (heal func()) {
+	healI, healJ := g.relays[i].cutClient(nodeIP(j)), g.relays[j].cutClient(nodeIP(i))
+	return func() { healI(); healJ() }
+}
+
 // allows reports whether a client may connect to node i.
-func (g *Gossip) allows(client net.Addr, i int) bool {
+func (g *Gossip) allows(clientIP string, i int) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return g.isolated == NoNode || g.isolated != i && client.(*net.TCPAddr).IP.String() != nodeIP(g.isolated)
+	return g.isolated == NoNode || g.isolated != i && clientIP != nodeIP(g.isolated)
+}
+
+// Topology is the wiring of a cluster whose links can fail. The caller starts a node with each configuration.
+type Topology struct {
+	Configs     []Config
+	Gossip      *Gossip
+	RedisRelays []*Relay // from each node to Redis, after RelayRedis
+}
+
+// StartTopology derives the configuration of each node from c, and relays the gossip between them.
+func StartTopology(tb testing.TB, size int, c Config) *Topology {
+	tb.Helper()
+	t := &Topology{Gossip: StartGossip(tb, testutil.Ports(tb, size))}
+	for i := range size {
+		c.Bind, c.Advertise, c.Join = t.Gossip.Binds[i], t.Gossip.Addrs[i], strings.Join(t.Gossip.Addrs, ",")
+		t.Configs = append(t.Configs, c.WithFreePorts(tb))
+	}
+	return t
+}
+
+// RelayRedis configures each node to reach the Redis at addr through its own relay.
+func (t *Topology) RelayRedis(tb testing.TB, addr string) {
+	tb.Helper()
+	for i := range t.Configs {
+		t.RedisRelays = append(t.RedisRelays, StartRelay(tb, addr))
+		t.Configs[i].Redis = t.RedisRelays[i].Addr
+	}
+}
+
+// SetRedisFault calls [Relay.SetFault] for each node.
+func (t *Topology) SetRedisFault(fault Fault, ratio float64) {
+	for _, relay := range t.RedisRelays {
+		relay.SetFault(fault, ratio)
+	}
 }

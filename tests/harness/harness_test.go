@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/echoserver"
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
-	"github.com/go-api-gateway-pro/gateway/tests/echoserver"
 )
 
 func TestParseMetrics(t *testing.T) {
@@ -26,9 +26,11 @@ h_count 10
 `)
 	f := func(want float64, name string, labels ...string) {
 		t.Helper()
-		if got := m.Sum(name, labels...); got != want {
-			t.Errorf("%s%v: got %v, want %v", name, labels, got, want)
-		}
+		t.Run(testutil.CaseName(name, labels), func(t *testing.T) {
+			if got := m.Sum(name, labels...); got != want {
+				t.Errorf("%s%v: got %v, want %v", name, labels, got, want)
+			}
+		})
 	}
 	f(107, "x")
 	f(7, "x", `status="2xx"`)
@@ -61,7 +63,7 @@ func TestLoadRecordsEveryOutcome(t *testing.T) {
 	if s := got.Slowest(); s.Took < 50*time.Millisecond {
 		t.Errorf("the slowest took %s, want at least 50ms: %+v", s.Took, s)
 	}
-	if took := got.Duration(); took < 95*time.Millisecond {
+	if took := got[0].Late + got.Duration(); took < 95*time.Millisecond {
 		t.Errorf("40 requests at 400 a second took %s, want about 100ms", took)
 	}
 }

@@ -20,7 +20,7 @@ const (
 // Load sends requests at a steady rate, however long the responses take.
 type Load struct {
 	Method string   // empty: GET; requests with other methods have a short body
-	URLs   []string // used in turn
+	URLs   []string // used round-robin
 	Count  int      // number of requests; 0: until the context ends
 	Rate   int      // requests per second
 	Token  string   // bearer token; empty: none
@@ -34,10 +34,10 @@ type Load struct {
 	OnResponse func(i int, resp *http.Response, body string) // receives each complete response, if not nil
 }
 
-// Result is what became of one request.
+// Result is the outcome of one request.
 type Result struct {
 	URL    string
-	Late   time.Duration // between the time that the rate demands and Sent
+	Late   time.Duration // from the scheduled time to Sent
 	Sent   time.Time
 	Took   time.Duration // until the last byte of the response
 	Status int           // 0: no complete response
@@ -61,7 +61,7 @@ func (l Load) Run(ctx context.Context) Results {
 	var sent []*Result
 	var requests sync.WaitGroup
 	for due := time.Now(); l.Count == 0 || len(sent) < l.Count; due = due.Add(l.gap(random)) {
-		if !waitUntil(ctx, due) {
+		if !Sleep(ctx, time.Until(due)) {
 			break
 		}
 		i, result := len(sent), &Result{}
@@ -89,17 +89,6 @@ func (l Load) gap(random *rand.Rand) time.Duration {
 		return time.Duration(random.ExpFloat64() * float64(gap))
 	}
 	return gap
-}
-
-// waitUntil returns false if ctx has ended.
-func waitUntil(ctx context.Context, due time.Time) bool {
-	if wait := time.Until(due); wait > 0 {
-		select {
-		case <-ctx.Done():
-		case <-time.After(wait):
-		}
-	}
-	return ctx.Err() == nil
 }
 
 // send fills in everything but the times.

@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// Machine is what a run stands on.
+// Machine describes the hardware and software of a run.
 type Machine struct{ Cores, Go, Redis, Commit string }
 
 // Inspect runs the tools of the system. Values that they do not return are "unknown".

@@ -44,13 +44,25 @@ func (s Samples) Sum(name string, labels ...string) float64 {
 	return sum
 }
 
-// LateChecks returns how many checks of limits were decided without Redis, and how many calls got no reply in time. If there are
-// any, the machine was too busy for exact numbers.
+// SumBy adds up the series of a name for each value of a label.
+func (s Samples) SumBy(name, label string) map[string]float64 {
+	sums := map[string]float64{}
+	for _, one := range s {
+		if _, rest, found := strings.Cut(","+one.labels, ","+label+`="`); found && one.name == name {
+			value, _, _ := strings.Cut(rest, `"`)
+			sums[value] += one.value
+		}
+	}
+	return sums
+}
+
+// LateChecks returns how many rate limit checks were decided without Redis, and how many calls got no reply in time. If
+// there are any, the machine was too busy for exact numbers.
 func (s Samples) LateChecks() float64 {
 	return s.Sum("gateway_limiter_decisions_total", `source="local"`) + s.FailedCalls()
 }
 
-// FailedCalls returns how many calls of Redis failed.
+// FailedCalls returns how many Redis calls failed.
 func (s Samples) FailedCalls() float64 {
 	return s.Sum("gateway_limiter_redis_calls_total", `outcome="timeout"`) + s.Sum("gateway_limiter_redis_calls_total", `outcome="error"`)
 }

@@ -4,10 +4,8 @@ import (
 	"context"
 	"errors"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -18,21 +16,20 @@ import (
 
 // Node is a running gateway.
 type Node struct {
-	Addr  string          // data port, as host:port
-	Admin string          // admin port, as host:port
-	File  string          // path of the configuration file
-	Token string          // sent to the admin port; empty: none
-	Log   testutil.Buffer // JSON lines
+	Addr  string           // data port, as host:port
+	Admin string           // admin port, as host:port
+	File  string           // path of the configuration file
+	Token string           // sent to the admin port; empty: none
+	Log   *testutil.Buffer // JSON lines
 
-	Gateway *node.Node // nil: it runs in a process of its own
+	Gateway  *node.Node // nil: it runs in a separate process
+	*Process            // nil: it runs in the test process
 
-	tb        testing.TB
-	terminate func()        // stops the node like SIGTERM
-	stopped   chan struct{} // closed when it has stopped
-	process   *exec.Cmd     // nil: it runs in the process of the test
+	tb   testing.TB
+	stop func() // nil: it never started
 }
 
-// Start runs a node in the process of the test. It returns when the node accepts connections.
+// Start runs a node in the test process. It returns when the node accepts connections.
 // config is the text of its configuration file; env holds variables for it, each as NAME=value.
 func Start(tb testing.TB, config string, env ...string) *Node {
 	tb.Helper()
@@ -52,7 +49,7 @@ func StartWithClock(tb testing.TB, config string, now func() time.Time) *Node {
 	return newNode(tb, config).start(node.Options{Lookup: lookup(nil), Now: now})
 }
 
-// StartWithMiddleware is like [Start], with functions that routes can name.
+// StartWithMiddleware is like [Start], with middleware that routes can name.
 func StartWithMiddleware(tb testing.TB, config string, middleware middleware.Handlers, env ...string) *Node {
 	tb.Helper()
 	return StartWithOptions(tb, config, node.Options{Lookup: lookup(env), Middleware: middleware})
@@ -66,16 +63,20 @@ func StartWithOptions(tb testing.TB, config string, options node.Options) *Node 
 
 func (n *Node) start(options node.Options) *Node {
 	n.tb.Helper()
-	options.Path, options.Log, options.Version = n.File, &n.Log, "test"
+	options.Path, options.Log, options.Version = n.File, n.Log, "test"
 	gateway, err := node.New(options)
 	if err != nil {
 		n.tb.Fatalf("cannot start a node: %v", err)
 	}
 	n.Gateway, n.Addr, n.Admin = gateway, gateway.Addr(), gateway.AdminAddr()
 	ctx, cancel := context.WithCancel(context.Background())
-	n.terminate = cancel
+	stopped := make(chan struct{})
+	n.stop = func() {
+		cancel()
+		<-stopped
+	}
 	go func() {
-		defer close(n.stopped)
+		defer close(stopped)
 		if err := gateway.Run(ctx); err != nil {
 			n.tb.Errorf("node %s stopped with an error: %v", n.Addr, err)
 		}
@@ -83,7 +84,7 @@ func (n *Node) start(options node.Options) *Node {
 	return n
 }
 
-// newNode writes the configuration file and registers the end of the node.
+// newNode writes the configuration file and registers the node's cleanup.
 func newNode(tb testing.TB, config string) *Node {
 	tb.Helper()
 	n := newNodeWithFile(tb, filepath.Join(tb.TempDir(), "config.yaml"))
@@ -92,14 +93,14 @@ func newNode(tb testing.TB, config string) *Node {
 }
 
 func newNodeWithFile(tb testing.TB, path string) *Node {
-	n := &Node{tb: tb, File: path, stopped: make(chan struct{})}
+	n := &Node{tb: tb, File: path, Log: new(testutil.Buffer)}
 	tb.Cleanup(func() {
-		if n.terminate == nil {
-			return // it never started
+		if n.stop == nil {
+			return
 		}
 		n.Stop()
 		if tb.Failed() {
-			logFailed(tb, "node "+n.Addr, &n.Log)
+			logFailed(tb, "node "+n.Addr, n.Log)
 		}
 	})
 	return n
@@ -116,29 +117,16 @@ func lookup(env []string) func(string) (string, bool) {
 	}
 }
 
+// For returns a handle to the same node whose requests report their failures to tb. Subtests need it for a node that
+// their parent has started, because only the parent may call its own Fatal.
+func (n *Node) For(tb testing.TB) *Node {
+	handle := *n
+	handle.tb = tb
+	return &handle
+}
+
 // Stop stops the node as a deployment does and waits until it has stopped.
-func (n *Node) Stop() {
-	n.terminate()
-	<-n.stopped
-}
-
-// Kill ends the process of a node without warning.
-func (n *Node) Kill() {
-	n.Signal(syscall.SIGKILL)
-	<-n.stopped
-}
-
-// Signal sends a signal to the process of a node. It does nothing if the process has ended.
-func (n *Node) Signal(signal syscall.Signal) { _ = n.process.Process.Signal(signal) }
-
-// ExitCode waits until the process of a node ends. It returns -1 if a signal ended it.
-func (n *Node) ExitCode() int {
-	<-n.stopped
-	return n.process.ProcessState.ExitCode()
-}
-
-// PID returns the process id of a node that runs in a process of its own.
-func (n *Node) PID() int { return n.process.Process.Pid }
+func (n *Node) Stop() { n.stop() }
 
 // Replace replaces the configuration file atomically, as editors do. The node reloads by itself.
 func (n *Node) Replace(config string) {
@@ -152,9 +140,12 @@ func (n *Node) Replace(config string) {
 	}
 }
 
-// logFailed writes the log of a program to a file, so that the reason of a failed test stays visible. In CI, where the file would be
-// lost, it prints the last lines.
+// logFailed writes the log of a program to a file, so that it does not bury the failure message. In CI, where the file
+// would be lost, it prints the last lines.
 func logFailed(tb testing.TB, program string, log *testutil.Buffer) {
+	if log.String() == "" {
+		return
+	}
 	if os.Getenv("CI") == "true" {
 		lines := strings.Split(strings.TrimSpace(log.String()), "\n")
 		tb.Logf("log of %s:\n%s", program, strings.Join(lines[max(0, len(lines)-40):], "\n"))

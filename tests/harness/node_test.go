@@ -9,7 +9,7 @@ import (
 
 func TestMain(m *testing.M) { Main(m) }
 
-// Nodes behave the same in the process of the test and in processes of their own.
+// Nodes behave the same in the test process and in separate processes.
 func TestClusters(t *testing.T) {
 	for name, start := range map[string]func(testing.TB, int, Config) []*Node{"one process": StartCluster, "processes": StartProcesses} {
 		t.Run(name, func(t *testing.T) {

@@ -2,21 +2,21 @@ package harness
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
-	"io"
 	"net"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node/cli"
 )
 
-// runAsGateway is the variable that makes a test binary behave as the gateway's.
+// runAsGateway is the variable that makes a test binary run as the gateway.
 const runAsGateway = "HARNESS_RUN_AS_GATEWAY"
 
 // Main is the TestMain of packages that start gateways as processes. Such a process is the test
@@ -70,15 +70,15 @@ func Run(tb testing.TB, env []string, args ...string) Output {
 	return Output{Code: cmd.ProcessState.ExitCode(), Stdout: stdout.String(), Stderr: stderr.String()}
 }
 
-// StartProcess is like [Start], but the node runs in a process of its own. The package needs [Main]
+// StartProcess is like [Start], but the node runs in a separate process. The package needs [Main]
 // as its TestMain.
 func StartProcess(tb testing.TB, config string, env ...string) *Node {
 	tb.Helper()
 	return newNode(tb, config).startAndWait(os.Args[0], env)
 }
 
-// StartProgram is like [StartProcess] with a configuration file that exists already. program is the path of a gateway, such as an
-// older release. os.Args[0] is the current one.
+// StartProgram is like [StartProcess] with a configuration file that exists already. program is the path of a gateway,
+// such as an older release. os.Args[0] is the current one.
 func StartProgram(tb testing.TB, program, path string, env ...string) *Node {
 	tb.Helper()
 	return newNodeWithFile(tb, path).startAndWait(program, env)
@@ -88,12 +88,14 @@ func StartProgram(tb testing.TB, program, path string, env ...string) *Node {
 func (n *Node) startAndWait(program string, env []string) *Node {
 	tb := n.tb
 	tb.Helper()
-	n.startProcess(program, &n.Log, env)
+	cmd := command(program, env)
+	cmd.Stdout, cmd.Stderr = n.Log, n.Log
+	n.spawn(cmd)
 	testutil.Eventually(tb, "the node logs its addresses", func() bool {
 		var line struct{ Addr, Admin string }
 		_ = json.Unmarshal([]byte(n.Log.Line(`"message":"serving"`)), &line) // "" until it serves
 		n.Addr, n.Admin = line.Addr, line.Admin
-		return n.Addr != "" || n.hasStopped()
+		return n.Addr != "" || n.HasExited()
 	})
 	if n.Addr == "" {
 		tb.Fatalf("the node ended with exit code %d:\n%s", n.ExitCode(), n.Log.String())
@@ -101,45 +103,49 @@ func (n *Node) startAndWait(program string, env []string) *Node {
 	return n
 }
 
-// StartProcessWithLog is like [StartProcess], but the log goes to a file, such as /dev/full. The
-// addresses cannot be read from the log, so both ports of c must be set.
+// StartProcessWithLog is like [StartProcess], but the log goes to a file, such as /dev/full. See [StartCommand].
 func StartProcessWithLog(tb testing.TB, c Config, log *os.File) *Node {
 	tb.Helper()
-	n := newNode(tb, c.YAML())
+	cmd := Command(nil)
+	cmd.Stdout, cmd.Stderr = log, log
+	return StartCommand(tb, cmd, filepath.Join(tb.TempDir(), "config.yaml"), c)
+}
+
+// StartCommand writes c to path, and starts a gateway whose command, environment and output the caller has chosen. The
+// addresses cannot be read from the log, so both ports must be set: see [Config.WithFreePorts].
+func StartCommand(tb testing.TB, cmd *exec.Cmd, path string, c Config) *Node {
+	tb.Helper()
+	n := newNodeWithFile(tb, path)
 	n.Addr, n.Admin, n.Token = testutil.Loopback(c.Port), testutil.Loopback(c.AdminPort), c.Token
-	n.startProcess(os.Args[0], log, nil)
-	testutil.Eventually(tb, "the node listens on "+n.Addr, func() bool { return isListening(n.Addr) || n.hasStopped() })
+	n.Replace(c.YAML())
+	n.spawn(cmd)
+	n.WaitForPort(tb, n.Addr)
+	n.WaitForPort(tb, n.Admin)
 	return n
 }
 
-func (n *Node) startProcess(program string, log io.Writer, env []string) {
+func (n *Node) spawn(cmd *exec.Cmd) {
 	n.tb.Helper()
-	n.process = command(program, env, "-config", n.File)
-	n.process.Stdout, n.process.Stderr = log, log
-	if err := n.process.Start(); err != nil {
-		n.tb.Fatalf("cannot start a node: %v", err)
-	}
-	n.terminate = func() {
-		n.Signal(syscall.SIGCONT) // a paused process would never handle SIGTERM
-		n.Signal(syscall.SIGTERM)
-		time.AfterFunc(stopTimeout, func() { n.Signal(syscall.SIGKILL) })
-	}
-	go func() {
-		defer close(n.stopped)
-		_ = n.process.Wait() // the exit code has the same information
-	}()
+	cmd.Args = append(cmd.Args, "-config", n.File)
+	n.Process = Spawn(n.tb, cmd)
+	n.stop = n.Terminate
 }
 
-// stopTimeout is longer than any drain timeout in the tests.
-const stopTimeout = 2 * time.Minute
-
-func (n *Node) hasStopped() bool {
-	select {
-	case <-n.stopped:
-		return true
-	default:
-		return false
-	}
+// StartServer runs another program, such as nginx, until the test ends, and reports its output if the test fails. The
+// program gets SIGTERM, so that it can end its child processes, unless the context of cmd has already killed it.
+func StartServer(tb testing.TB, cmd *exec.Cmd) *Process {
+	tb.Helper()
+	var log testutil.Buffer
+	cmd.Stdout, cmd.Stderr = &log, &log
+	cmd.SysProcAttr = cmp.Or(cmd.SysProcAttr, &syscall.SysProcAttr{}) // SIGKILL would orphan its children
+	p := Spawn(tb, cmd)
+	tb.Cleanup(func() {
+		p.Terminate()
+		if tb.Failed() {
+			logFailed(tb, cmd.Args[0], &log)
+		}
+	})
+	return p
 }
 
 // WaitForServer waits until a TCP port accepts connections.

@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -23,13 +24,13 @@ import (
 // Redis is a server that keeps nothing on disk: redis-server if it is installed, otherwise an
 // embedded one.
 type Redis struct {
-	Addr   string
-	Client *redis.Client
-	Env    []string // added to the environment of redis-server when it starts again
+	Addr    string
+	Client  *redis.Client
+	Process *Process // of redis-server; nil: the server is embedded
+	Env     []string // added to the environment of redis-server when it starts again
 
 	tb       testing.TB
 	args     []string             // of redis-server
-	process  *exec.Cmd            // nil: not running, or embedded
 	embedded *miniredis.Miniredis // nil: redis-server is used
 	scripts  atomic.Int64         // scripts that the embedded server has run
 	paused   sync.RWMutex         // locked for writing while the embedded server is paused
@@ -70,6 +71,31 @@ func StartRedisServer(tb testing.TB, port int, args ...string) *Redis {
 	return r
 }
 
+// StartRedisCluster runs a Redis Cluster without replicas.
+func StartRedisCluster(tb testing.TB, masters int) (servers []*Redis) {
+	tb.Helper()
+	const slots = 16384
+	ports := testutil.Ports(tb, 2*masters) // for clients and for the other servers
+	for i := range masters {
+		master := StartRedisServer(tb, ports[i], "--cluster-enabled", "yes", "--cluster-port", strconv.Itoa(ports[masters+i]))
+		for _, command := range [][]any{
+			{"cluster", "addslotsrange", i * slots / masters, (i+1)*slots/masters - 1},
+			{"cluster", "meet", "127.0.0.1", ports[0], ports[masters]},
+		} {
+			if err := master.Client.Do(tb.Context(), command...).Err(); err != nil {
+				tb.Fatalf("cannot form a Redis Cluster: %v", err)
+			}
+		}
+		servers = append(servers, master)
+	}
+	for _, master := range servers {
+		testutil.Eventually(tb, master.Addr+" sees the whole cluster", func() bool {
+			return strings.Contains(master.Client.ClusterInfo(tb.Context()).Val(), "cluster_state:ok")
+		})
+	}
+	return servers
+}
+
 func newRedis(tb testing.TB, port int) *Redis {
 	r := &Redis{tb: tb, Addr: testutil.Loopback(port)}
 	r.Client = redis.NewClient(&redis.Options{
@@ -80,7 +106,7 @@ func newRedis(tb testing.TB, port int) *Redis {
 	tb.Cleanup(func() {
 		_ = r.Client.Close()
 		r.Stop()
-		if tb.Failed() && r.embedded == nil {
+		if tb.Failed() {
 			logFailed(tb, "redis-server on "+r.Addr, &r.log)
 		}
 	})
@@ -94,12 +120,9 @@ func (r *Redis) Start() {
 		r.startEmbedded()
 		return
 	}
-	r.process = exec.Command(redisProgram(), r.args...)
-	r.process.Env = append(os.Environ(), r.Env...)
-	r.process.Stdout, r.process.Stderr = &r.log, &r.log
-	if err := r.process.Start(); err != nil {
-		r.tb.Fatalf("cannot start redis-server: %v", err)
-	}
+	cmd := exec.Command(redisProgram(), r.args...)
+	cmd.Env, cmd.Stdout, cmd.Stderr = append(os.Environ(), r.Env...), &r.log, &r.log
+	r.Process = Spawn(r.tb, cmd)
 	testutil.Eventually(r.tb, "redis-server responds on "+r.Addr, func() bool {
 		return isListening(r.Addr) && r.Client.Ping(context.Background()).Err() == nil
 	})
@@ -127,14 +150,12 @@ func (r *Redis) Stop() {
 	case r.embedded != nil:
 		r.Resume() // or Close would wait for requests that wait for Resume
 		r.embedded.Close()
-	case r.process != nil:
-		_ = r.process.Process.Kill()
-		_ = r.process.Wait() // killed: always an error
-		r.process = nil
+	case r.Process != nil:
+		r.Process.Kill()
 	}
 }
 
-// Pause lets the server hang: connections stay open, and requests wait until Resume.
+// Pause makes the server hang: connections stay open, and requests wait until Resume.
 func (r *Redis) Pause() {
 	r.tb.Helper()
 	if r.embedded == nil {
@@ -160,8 +181,19 @@ func (r *Redis) Resume() {
 // Signal sends a signal to redis-server.
 func (r *Redis) Signal(signal syscall.Signal) {
 	r.tb.Helper()
-	if err := r.process.Process.Signal(signal); err != nil {
-		r.tb.Fatalf("cannot signal redis-server: %v", err)
+	if r.Process.HasExited() {
+		r.tb.Fatal("cannot signal redis-server: it has exited")
+	}
+	r.Process.Signal(signal)
+}
+
+// Configure sets options of redis-server, given as alternating names and values.
+func (r *Redis) Configure(options ...string) {
+	r.tb.Helper()
+	for option := range slices.Chunk(options, 2) {
+		if err := r.Client.ConfigSet(r.tb.Context(), option[0], option[1]).Err(); err != nil {
+			r.tb.Fatalf("cannot configure Redis: %v", err)
+		}
 	}
 }
 

@@ -1,6 +1,8 @@
 package harness
 
 import (
+	"io"
+	"net"
 	"testing"
 	"time"
 
@@ -13,11 +15,17 @@ func TestPausedRedisHandlesRequestsAfterResume(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			r := start(t)
-			r.Client.Ping(t.Context()) // opens a connection
+			conn, err := net.Dial("tcp", r.Addr)
+			if err != nil {
+				t.Fatal(err)
+			}
 			r.Pause()
-			if err := r.Client.WithTimeout(50*time.Millisecond).Set(t.Context(), "key", "value", 0).Err(); err == nil {
+			_, _ = io.WriteString(conn, "*3\r\n$3\r\nSET\r\n$3\r\nkey\r\n$5\r\nvalue\r\n")
+			_ = conn.SetReadDeadline(time.Now().Add(50 * time.Millisecond)) // a write deadline could lose the request
+			if _, err := conn.Read(make([]byte, 1)); err == nil {
 				t.Error("the paused server responded")
 			}
+			conn.Close()
 			r.Resume()
 			testutil.Eventually(t, "the request is handled", func() bool { return r.Client.Get(t.Context(), "key").Val() == "value" })
 			r.Pause()

@@ -24,6 +24,7 @@ const (
 
 const (
 	replyDelay  = 200 * time.Millisecond // of a slow reply: four times the default Redis timeout
+	healDelay   = 250 * time.Millisecond // at most, until a connection notices the end of a cut
 	relayBuffer = 64 << 10
 )
 
@@ -36,8 +37,8 @@ type activeFault struct {
 // Relay forwards TCP connections to a target and injects faults. It is safe for concurrent use.
 type Relay struct {
 	Addr    string
-	target  string
-	allowed func(client net.Addr) bool // whether a new connection is forwarded
+	target  atomic.Pointer[string]
+	allowed func(clientIP string) bool // whether a new connection is forwarded
 	tb      testing.TB
 	active  atomic.Pointer[activeFault]
 	running sync.WaitGroup
@@ -45,17 +46,19 @@ type Relay struct {
 	mu    sync.Mutex // guards the rest
 	ln    net.Listener
 	conns map[net.Conn]struct{}
+	cuts  map[string]int // number of active cuts, by client IP address
 }
 
 // StartRelay forwards connections to the target until the test ends.
 func StartRelay(tb testing.TB, target string) *Relay {
 	tb.Helper()
-	return startRelay(tb, testutil.Ports(tb, 1)[0], target, func(net.Addr) bool { return true })
+	return startRelay(tb, testutil.Ports(tb, 1)[0], target, func(string) bool { return true })
 }
 
-func startRelay(tb testing.TB, port int, target string, allowed func(client net.Addr) bool) *Relay {
+func startRelay(tb testing.TB, port int, target string, allowed func(clientIP string) bool) *Relay {
 	tb.Helper()
-	r := &Relay{tb: tb, Addr: testutil.Loopback(port), target: target, allowed: allowed, conns: map[net.Conn]struct{}{}}
+	r := &Relay{tb: tb, Addr: testutil.Loopback(port), allowed: allowed, conns: map[net.Conn]struct{}{}, cuts: map[string]int{}}
+	r.SetTarget(target)
 	r.SetFault(NoFault, 0)
 	r.Open()
 	tb.Cleanup(func() {
@@ -65,8 +68,31 @@ func startRelay(tb testing.TB, port int, target string, allowed func(client net.
 	return r
 }
 
-// SetFault sets the fault of this ratio of the replies, from 0 to 1. Hang affects everything.
+// SetFault applies a fault to a fraction of the replies, from 0 to 1. Hang affects everything.
 func (r *Relay) SetFault(fault Fault, ratio float64) { r.active.Store(&activeFault{fault, ratio}) }
+
+// SetTarget redirects new connections, like a virtual IP address that moves to another server.
+func (r *Relay) SetTarget(addr string) { r.target.Store(&addr) }
+
+// Cut drops all traffic as a firewall does, so that senders run into their timeouts. Unlike [Hang], it also hides that
+// one side has closed a connection, and heal closes the connections that have lost data. Cuts may overlap.
+func (r *Relay) Cut() (heal func()) { return r.cutClient("127.0.0.1") }
+
+func (r *Relay) cutClient(ip string) (heal func()) {
+	add := func(n int) {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.cuts[ip] += n
+	}
+	add(1)
+	return func() { add(-1) }
+}
+
+func (r *Relay) isCut(ip string) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.cuts[ip] > 0 && r.ln != nil
+}
 
 // Open accepts connections again after Close.
 func (r *Relay) Open() {
@@ -111,10 +137,11 @@ func (r *Relay) closeConns() {
 // forward connects a client to the target until either side closes.
 func (r *Relay) forward(client net.Conn) {
 	defer client.Close()
-	if !r.allowed(client.RemoteAddr()) {
+	ip := client.RemoteAddr().(*net.TCPAddr).IP.String()
+	if !r.allowed(ip) {
 		return
 	}
-	server, err := net.Dial("tcp", r.target)
+	server, err := net.Dial("tcp", *r.target.Load())
 	if err != nil {
 		return
 	}
@@ -123,10 +150,8 @@ func (r *Relay) forward(client net.Conn) {
 		return
 	}
 	defer r.untrack(client, server)
-	r.running.Go(func() {
-		copyChunks(client, server, func(chunk []byte) bool { return r.sendRequest(server, chunk) })
-	})
-	copyChunks(server, client, func(chunk []byte) bool { return r.sendReply(client, chunk) })
+	r.running.Go(func() { r.copyChunks(ip, client, server, r.sendRequest) })
+	r.copyChunks(ip, server, client, r.sendReply)
 }
 
 // track remembers connections for Close. It returns false if the relay is closed.
@@ -149,13 +174,19 @@ func (r *Relay) untrack(conns ...net.Conn) {
 
 // copyChunks passes everything that it reads to deliver until that returns false. Then it closes
 // both connections, which ends the other direction as well.
-func copyChunks(from, to net.Conn, deliver func([]byte) bool) {
+func (r *Relay) copyChunks(clientIP string, from, to net.Conn, deliver func(io.Writer, []byte) bool) {
 	defer from.Close()
 	defer to.Close()
 	buf := make([]byte, relayBuffer)
 	for {
 		n, err := from.Read(buf)
-		if n > 0 && !deliver(buf[:n]) || err != nil {
+		if r.isCut(clientIP) {
+			for r.isCut(clientIP) {
+				time.Sleep(healDelay)
+			}
+			return
+		}
+		if n > 0 && !deliver(to, buf[:n]) || err != nil {
 			return
 		}
 	}

@@ -3,6 +3,7 @@ package harness
 import (
 	"bufio"
 	"net"
+	"os"
 	"runtime"
 	"testing"
 	"time"
@@ -64,10 +65,10 @@ func sendLine(c net.Conn) (response string, err error) {
 
 func TestRelayInjectsFaults(t *testing.T) {
 	r := StartRelay(t, startEcho(t))
-	f := func(what, want string, failing bool) {
+	expect := func(what, want string, failing bool) {
 		t.Helper()
-		timeout := 10 * time.Second
-		if failing {
+		timeout := requestTimeout
+		if want == "" {
 			timeout = 200 * time.Millisecond
 		}
 		got, err := talk(t, r.Addr, timeout)
@@ -75,22 +76,22 @@ func TestRelayInjectsFaults(t *testing.T) {
 			t.Errorf("%s: got %q, %v; want %q, an error: %t", what, got, err, want, failing)
 		}
 	}
-	f("no fault", "hello\n", false)
+	expect("no fault", "hello\n", false)
 	r.SetFault(MidReply, 1)
-	f("incomplete reply", "hel", true)
+	expect("incomplete reply", "hel", true)
 	r.SetFault(Hang, 1)
-	f("hanging", "", true)
+	expect("hanging", "", true)
 	r.SetFault(NoFault, 0)
-	f("no fault again", "hello\n", false)
+	expect("no fault again", "hello\n", false)
 	r.Close()
-	f("closed", "", true)
+	expect("closed", "", true)
 }
 
 func TestRelayDelays(t *testing.T) {
 	r := StartRelay(t, startEcho(t))
 	r.SetFault(Slow, 1)
 	start := time.Now()
-	if got, err := talk(t, r.Addr, 5*time.Second); got != "hello\n" || err != nil {
+	if got, err := talk(t, r.Addr, requestTimeout); got != "hello\n" || err != nil {
 		t.Fatalf("got %q, %v", got, err)
 	}
 	if took := time.Since(start); took < replyDelay {
@@ -116,8 +117,8 @@ func TestRelayCloseBreaksOpenConnections(t *testing.T) {
 	}
 }
 
-// An isolated node neither sends nor receives. The others still reach each other, and connections of before are closed.
-func TestGossipIsolatesOneNode(t *testing.T) {
+// An isolated node neither sends nor receives. The others still reach each other, and existing connections are closed.
+func TestGossipIsolatesNodesAndCutsLinks(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		NotRun(t, "isolated nodes", "only one loopback address")
 	}
@@ -135,24 +136,36 @@ func TestGossipIsolatesOneNode(t *testing.T) {
 		t.Cleanup(func() { c.Close() })
 		return c
 	}
-	f := func(want bool, from, to int) {
+	expect := func(want bool, from, to int) {
 		t.Helper()
 		if _, err := sendLine(connect(from, to)); (err == nil) != want {
 			t.Errorf("node %d reaches node %d: %t, want %t", from, to, err == nil, want)
 		}
 	}
-	f(true, 0, 2)
+	expect(true, 0, 2)
 	open := connect(2, 0)
 	if _, err := sendLine(open); err != nil {
 		t.Fatal(err)
 	}
 	g.Isolate(2)
 	if _, err := sendLine(open); err == nil {
-		t.Error("a connection of before still works")
+		t.Error("an existing connection still works")
 	}
-	f(true, 0, 1)
-	f(false, 0, 2)
-	f(false, 2, 0)
+	expect(true, 0, 1)
+	expect(false, 0, 2)
+	expect(false, 2, 0)
 	g.Isolate(NoNode)
-	f(true, 0, 2)
+	expect(true, 0, 2)
+
+	heal := g.Cut(0, 2)
+	g.Cut(2, 0)() // healing an overlapping cut leaves the first one in place
+	expect(true, 1, 2)
+	for _, c := range []net.Conn{connect(0, 2), connect(2, 0)} {
+		_ = c.SetDeadline(time.Now().Add(50 * time.Millisecond))
+		if _, err := sendLine(c); !os.IsTimeout(err) {
+			t.Errorf("got %v on a link that is cut, want a timeout", err)
+		}
+	}
+	heal()
+	expect(true, 0, 2)
 }

@@ -57,8 +57,8 @@ func NotRun(tb testing.TB, part, reason string) {
 	tb.Skip(line)
 }
 
-// RequireRelease skips a test of what `make build` and `make release` have built, if RELEASE_BINARY does not name the binary.
-// Building a release takes minutes. CI does it.
+// RequireRelease skips a test of what `make build` and `make release` have built, if RELEASE_BINARY does not name the
+// binary. `make test-release` and `make test-docs` set it.
 func RequireRelease(tb testing.TB) (binary string) {
 	tb.Helper()
 	binary = os.Getenv("RELEASE_BINARY")

@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/echoserver"
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
-	"github.com/go-api-gateway-pro/gateway/tests/echoserver"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
@@ -34,7 +34,7 @@ func deleteKey(t *testing.T, n *harness.Node, name string) {
 	}
 }
 
-// awaitKey waits until all nodes respond so to a key.
+// awaitKey waits until all nodes respond to a key with this status.
 func awaitKey(t *testing.T, key string, status int, nodes ...*harness.Node) {
 	t.Helper()
 	for i, n := range nodes {
@@ -68,7 +68,13 @@ func TestKeysWorkWithoutRedisAndAfterRestart(t *testing.T) {
 
 	redis.Start()
 	harness.WaitForRedis(t, nodes...)
-	deleteKey(t, nodes[0], "leaks") // now it is durable
+	// A node whose breaker never opened may not have reconnected yet. Until it has, changes get a 202.
+	testutil.Eventually(t, "the deletion is durable", func() bool {
+		return nodes[0].AdminRequest("DELETE", "/keys/leaks", "").Status == 200
+	})
+	testutil.Eventually(t, "the second node can write to Redis", func() bool {
+		return nodes[1].AdminRequest("POST", "/auth/revocations", `{"jti": "unrelated"}`).Status == 200
+	})
 	late := addKey(t, nodes[1], `{"name": "late"}`)
 	for _, n := range nodes {
 		n.Stop()
@@ -138,9 +144,12 @@ func TestKeyErrors(t *testing.T) {
 	n := startNode(t, config, config.YAML())
 	f := func(method, path, body string, status int, want string) {
 		t.Helper()
-		if resp := n.AdminRequest(method, path, body); resp.Status != status || !strings.Contains(resp.Body, want) {
-			t.Errorf("%s %s %s: got %d %s, want %d with %s", method, path, body, resp.Status, resp.Body, status, want)
-		}
+		t.Run(testutil.CaseName(method, path, body), func(t *testing.T) {
+			t.Helper()
+			if resp := n.For(t).AdminRequest(method, path, body); resp.Status != status || !strings.Contains(resp.Body, want) {
+				t.Errorf("%s %s %s: got %d %s, want %d with %s", method, path, body, resp.Status, resp.Body, status, want)
+			}
+		})
 	}
 	f("POST", "/keys", `{}`, 400, `"field":"name"`)
 	f("POST", "/keys", `{"name": "file"}`, 409, "must differ")
@@ -154,10 +163,20 @@ func TestKeyErrors(t *testing.T) {
 	f("POST", "/keys/a/rotate", `{}`, 400, "must be from 0 to 31622400, got null")
 	f("POST", "/keys/a/rotate", `{"overlap_s": 1}`, 404, "GET /keys")
 	f("GET", "/keys?limit=0", "", 400, "must be from 1 to 1000")
-	config.Redis = ""
-	n = startNode(t, config, config.YAML())
-	f("POST", "/keys", `{"name": "a"}`, 202, `"durable": false`)
-	f("DELETE", "/keys/a", "", 202, `"durable": false`)
+}
+
+func TestKeyChangesOfASingleNodeWithoutRedisAreNotDurable(t *testing.T) {
+	t.Parallel()
+	n := harness.StartCluster(t, 1, harness.Config{Token: adminToken})[0]
+	change := func(method, path, body string) {
+		t.Helper()
+		resp := n.AdminRequest(method, path, body)
+		if resp.Status != 202 || !strings.Contains(resp.Body, `"durable": false`) {
+			t.Errorf("%s %s: got %d %s, want 202 and not durable", method, path, resp.Status, resp.Body)
+		}
+	}
+	change("POST", "/keys", `{"name": "a"}`)
+	change("DELETE", "/keys/a", "")
 }
 
 // Each kind of change is one line in the log of every node, and one row of its page.
@@ -176,7 +195,7 @@ func TestEveryChangeIsRecordedOnAllNodes(t *testing.T) {
 	n.Token = "token-of-ann"
 	n.Get("/a")
 	count := 0
-	f := func(method, path, body, want string) {
+	change := func(method, path, body, want string) {
 		t.Helper()
 		if resp := n.AdminRequest(method, path, body); resp.Status > 299 {
 			t.Fatalf("%s %s: got %d %s", method, path, resp.Status, resp.Body)
@@ -194,21 +213,22 @@ func TestEveryChangeIsRecordedOnAllNodes(t *testing.T) {
 			}
 		}
 	}
-	f("POST", "/cluster/breakers", `{"backend": "`+upstream.Addr+`", "state": "open", "for_s": 600}`, `override_breaker\|`+upstream.Addr+`\|auto\|open for 600 s`)
-	f("POST", "/limits/daily", `{"return": 1}`, `return_tokens\|daily\|1 used\|0 used, 1 returned`)
-	f("POST", "/cache/purge", `{"route": "/a"}`, `purge\|route /a\|\d URLs on this node\|none`)
-	f("POST", "/auth/revocations", `{"user": "eve"}`, `revoke\|user eve\|accepted\|revoked until 2`)
-	f("DELETE", "/auth/revocations", `{"user": "eve"}`, `delete_revocation\|user eve\|revoked until .*\|accepted`)
-	f("POST", "/keys", `{"name": "shop", "scope": "a"}`, `add_key\|shop\|none\|.*"scope":"a"`)
-	f("DELETE", "/keys/shop", "", `delete_key\|shop\|.*"scope":"a".*\|none`)
-	const before, after = `routes\[/a\].timeout_ms: 5001`, `routes\[/a\].timeout_ms: 9001`
+	change("POST", "/cluster/breakers", `{"backend": "`+upstream.Addr+`", "state": "open", "for_s": 600}`, `override_breaker\|`+upstream.Addr+`\|auto\|open for 600 s`)
+	change("POST", "/limits/daily", `{"return": 1}`, `return_tokens\|daily\|1 used\|0 used, 1 refunded`)
+	change("POST", "/cache/purge", `{"route": "/a"}`, `purge\|route /a\|\d URLs on this node\|none`)
+	change("POST", "/auth/revocations", `{"user": "eve"}`, `revoke\|user eve\|accepted\|revoked until 2`)
+	change("DELETE", "/auth/revocations", `{"user": "eve"}`, `delete_revocation\|user eve\|revoked until .*\|accepted`)
+	change("POST", "/keys", `{"name": "shop", "scope": "a"}`, `add_key\|shop\|none\|.*"scope":"a"`)
+	change("DELETE", "/keys/shop", "", `delete_key\|shop\|.*"scope":"a".*\|none`)
+	const secret = `jwt\[0\].secret: \*\*\*; `
+	const before, after = secret + `routes\[/a\].timeout_ms: 5001`, secret + `routes\[/a\].timeout_ms: 9001`
 	next := strings.NewReplacer("timeout_ms: 5001", "timeout_ms: 9001", harness.Secret, "another-"+harness.Secret).Replace(config.YAML())
-	next = regexp.MustCompile(`(admin|cluster): .*`).ReplaceAllString(next, "")           // they differ between the nodes
-	f("POST", "/cluster/config", next, `push\|configuration \w+\|`+before+`\|`+after+`$`) // without the secret
-	f("POST", "/cluster/rollback", "", `rollback\|configuration \w+\|`+after+`\|`+before+`$`)
+	next = regexp.MustCompile(`(admin|cluster): .*`).ReplaceAllString(next, "")                // they differ between the nodes
+	change("POST", "/cluster/config", next, `push\|configuration \w+\|`+before+`\|`+after+`$`) // without the secret
+	change("POST", "/cluster/rollback", "", `rollback\|configuration \w+\|`+after+`\|`+before+`$`)
 }
 
-// The page, the audit log and Redis have the names of buckets.
+// Bucket names appear on the cluster page, in the audit log and in Redis, so they must not contain API keys.
 func TestLimitByHeaderDoesNotRevealKeys(t *testing.T) {
 	t.Parallel()
 	redis := harness.StartRedis(t)
@@ -256,14 +276,14 @@ func TestNewNodeHasKeysThatRedisHasLost(t *testing.T) {
 	}
 }
 
-// A customer upgrades, and then replaces a secret. The quota belongs to the name, so what is used stays used.
+// A customer upgrades, and then replaces a secret. The quota belongs to the name, so its usage carries over.
 func TestKeyLifeCycle(t *testing.T) {
 	t.Parallel()
 	config := revocationConfig(t, harness.StartRedis(t))
 	config.More = "plans: {default: [{key_by: user, quota: 1, per: month}], pro: [{key_by: user, quota: 3, per: month}]}"
 	n := startNode(t, config, config.YAML())
 	harness.WaitForRedis(t, n)
-	f := func(method, path, body string, status int, want string) (key string) {
+	send := func(method, path, body string, status int, want string) (key string) {
 		t.Helper()
 		var answer struct{ Key string }
 		resp := n.AdminRequest(method, path, body)
@@ -278,16 +298,16 @@ func TestKeyLifeCycle(t *testing.T) {
 			t.Errorf("%s: got status %d, want %d", what, got, status)
 		}
 	}
-	first := f("POST", "/keys", `{"name": "shop", "expires_at": "2100-01-01T00:00:00Z"}`, 201, `"durable": true`)
+	first := send("POST", "/keys", `{"name": "shop", "expires_at": "2100-01-01T00:00:00Z"}`, 201, `"durable": true`)
 	expect("the default plan", first, 200)
-	f("PATCH", "/keys/shop", `{"claims": {"plan": "por"}}`, 400, `must be one of default, pro, got \"por\"`)
-	f("PATCH", "/keys/shop", `{"claims": {"plan": "pro"}}`, 200, "2100-01-01")
-	f("PATCH", "/keys/shop", `{"expires_at": null}`, 200, "\"pro\"\n  },\n  \"created_at\"")
-	second := f("POST", "/keys/shop/rotate", `{"overlap_s": 3600}`, 200, `"name": "shop"`)
+	send("PATCH", "/keys/shop", `{"claims": {"plan": "por"}}`, 400, `must be one of default, pro, got \"por\"`)
+	send("PATCH", "/keys/shop", `{"claims": {"plan": "pro"}}`, 200, "2100-01-01")
+	send("PATCH", "/keys/shop", `{"expires_at": null}`, 200, "\"pro\"\n  },\n  \"created_at\"")
+	second := send("POST", "/keys/shop/rotate", `{"overlap_s": 3600}`, 200, `"name": "shop"`)
 	expect("the old secret during the overlap", first, 200)
 	expect("the new secret", second, 200)
 	expect("the fourth request of the name", second, 429)
-	third := f("POST", "/keys/shop/rotate", `{"overlap_s": 0}`, 200, "")
+	third := send("POST", "/keys/shop/rotate", `{"overlap_s": 0}`, 200, "")
 	n.Stop()
 	n = startNode(t, config, config.YAML())
 	expect("the first secret after a restart", first, 401)

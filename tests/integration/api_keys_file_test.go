@@ -1,4 +1,4 @@
-package nodes
+package integration
 
 import (
 	"os"
@@ -13,8 +13,8 @@ import (
 // newKey returns a key and its line for the configuration.
 func newKey(t *testing.T, name string) (key, line string) {
 	t.Helper()
-	out := harness.Run(t, nil, "-new-key", name)
-	parts := regexp.MustCompile(`(?s)^key, shown only now:\n(\w+)\n.*\n(- .*\n)$`).FindStringSubmatch(out.Stdout)
+	out := harness.Run(t, nil, "keys", "generate", name)
+	parts := regexp.MustCompile(`(?s)^key, shown only once:\n(\w+)\n.*\n(- .*\n)$`).FindStringSubmatch(out.Stdout)
 	if out.Code != 0 || parts == nil {
 		t.Fatalf("got exit code %d and %q", out.Code, out.Stdout)
 	}
@@ -50,10 +50,13 @@ func TestAPIKeysFile(t *testing.T) {
 	testutil.Eventually(t, "the node accepts the new key", accepts(alone, second))
 
 	pushed := writeFile(t, routes+"cors: {max_age_s: 5}\n") // in a directory without keys
-	if out := harness.Run(t, []string{"ADMIN_TOKEN=" + adminToken}, "-push", pushed, "-to", alone.Admin); out.Code != 0 {
+	if out := harness.Run(t, []string{"ADMIN_TOKEN=" + adminToken}, "push", pushed, "--admin", alone.Admin); out.Code != 0 {
 		t.Fatalf("the push has failed: %s%s", out.Stdout, out.Stderr)
 	}
-	write("keys.yaml", secondLine)
+	// Atomically, because the node would refuse both keys if it read the truncated file.
+	if err := os.Rename(write("next", secondLine), filepath.Join(dir, "keys.yaml")); err != nil {
+		t.Fatal(err)
+	}
 	testutil.Eventually(t, "the node refuses the removed key", func() bool { return !accepts(alone, first)() })
 	if !accepts(alone, second)() {
 		t.Error("the node refuses the key that is still in the file")

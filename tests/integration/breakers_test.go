@@ -1,4 +1,4 @@
-package nodes
+package integration
 
 import (
 	"context"
@@ -47,7 +47,7 @@ func checkStatus(t *testing.T, n *harness.Node, want int) {
 	}
 }
 
-// When the breaker of one node opens, the next failure opens that of any other node.
+// When the breaker of one node opens, the next failure on any other node opens its breaker too.
 func TestOpenBreakerMakesPeersOpenSooner(t *testing.T) {
 	t.Parallel()
 	upstream, nodes := startBreakers(t, forever)

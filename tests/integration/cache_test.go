@@ -12,7 +12,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-// startCaches runs three nodes with a cache in front of one upstream, and returns how many requests that gets.
+// startCaches runs three nodes with a cache in front of one upstream, and returns the upstream's request counter.
 func startCaches(t *testing.T) (nodes []*harness.Node, upstream *harness.Upstream, requests *atomic.Int64) {
 	t.Helper()
 	upstream, requests = harness.StartUpstream(t), &atomic.Int64{}
@@ -23,6 +23,7 @@ func startCaches(t *testing.T) (nodes []*harness.Node, upstream *harness.Upstrea
 		fmt.Fprint(w, r.URL.Path)
 	})
 	c := harness.Config{Bind: "127.0.0.1:0", Token: "a-token-for-the-admin-port", Routes: []string{fmt.Sprintf(`path: "/*", upstream: %q, cache: {}`, upstream.URL)}}
+	c.Server = slowClients
 	for range 3 {
 		n := startNode(t, c, c.YAML())
 		c.Join = n.Cluster().Own().Address
@@ -32,35 +33,41 @@ func startCaches(t *testing.T) (nodes []*harness.Node, upstream *harness.Upstrea
 	return nodes, upstream, requests
 }
 
-// An operator removes responses from all nodes, and a POST does so too.
+// Both a purge and a POST invalidate stored responses on all nodes.
 func TestChangesReachAllCaches(t *testing.T) {
 	t.Parallel()
 	nodes, _, requests := startCaches(t)
-	send := func(n *harness.Node, method string) {
+	send := func(t *testing.T, n *harness.Node, method string) {
+		t.Helper()
 		harness.RequestRaw(t, n.Addr, method+" /items/1 HTTP/1.1\r\nHost: shop.example\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
 	}
-	load := func() {
+	load := func(t *testing.T) {
+		t.Helper()
 		for _, n := range nodes {
-			send(n, "GET")
+			send(t, n, "GET")
 		}
 	}
-	f := func(name string, remove func()) {
+	f := func(name string, remove func(*testing.T)) {
 		t.Helper()
-		load()
-		before := requests.Load()
-		if load(); requests.Load() != before {
-			t.Errorf("%s: the page is not stored", name)
-		}
-		remove()
-		before = requests.Load()
-		testutil.Eventually(t, name+": all nodes ask the upstream again", func() bool {
-			load()
-			return requests.Load() == before+3
+		t.Run(name, func(t *testing.T) {
+			t.Helper()
+			load(t)
+			before := requests.Load()
+			if load(t); requests.Load() != before {
+				t.Error("the response is not stored")
+			}
+			remove(t)
+			before = requests.Load()
+			testutil.Eventually(t, "all nodes ask the upstream again", func() bool {
+				load(t)
+				return requests.Load() == before+3
+			})
 		})
 	}
-	purge := func(body string) func() {
-		return func() {
-			if resp := nodes[1].AdminRequest("POST", "/cache/purge", body); resp.Status != 200 {
+	purge := func(body string) func(*testing.T) {
+		return func(t *testing.T) {
+			t.Helper()
+			if resp := nodes[1].For(t).AdminRequest("POST", "/cache/purge", body); resp.Status != 200 {
 				t.Errorf("%s: got status %d and %s", body, resp.Status, resp.Body)
 			}
 		}
@@ -69,16 +76,18 @@ func TestChangesReachAllCaches(t *testing.T) {
 	f("tag", purge(`{"tag": "items/1"}`))
 	f("route", purge(`{"route": "/*"}`))
 	f("everything", purge(`{"all": true}`))
-	f("POST", func() { send(nodes[2], "POST") })
+	f("POST", func(t *testing.T) { send(t, nodes[2], "POST") })
 	for _, body := range []string{`{}`, `{"path": "items"}`, `{"path": "/a", "all": true}`, `{"route": "/unknown"}`, `{"paths": "/a"}`, `x`} {
-		if resp := nodes[0].AdminRequest("POST", "/cache/purge", body); resp.Status != 400 {
-			t.Errorf("%s: got status %d and %s, want 400", body, resp.Status, resp.Body)
-		}
+		t.Run(testutil.CaseName("invalid", body), func(t *testing.T) {
+			if resp := nodes[0].For(t).AdminRequest("POST", "/cache/purge", body); resp.Status != 400 {
+				t.Errorf("%s: got status %d and %s, want 400", body, resp.Status, resp.Body)
+			}
+		})
 	}
 }
 
-// A thousand clients want the same page at the same moment, and then the upstream dies.
-// It is not parallel: beside other tests and with the race detector, clients run into timeouts.
+// A thousand clients request the same URL at the same moment, and then the upstream dies. It is not parallel: beside
+// other tests and with the race detector, clients run into timeouts.
 func TestCacheUnderLoad(t *testing.T) {
 	nodes, upstream, requests := startCaches(t)
 	loadAll := func(name string) {
@@ -105,21 +114,24 @@ func TestPurgeMatchesEverySpelling(t *testing.T) {
 	t.Parallel()
 	nodes, _, requests := startCaches(t)
 	for _, path := range []string{"/café/a/b", "/caf%c3%a9/a/b", "/%63af%C3%A9/a/b", "/café/*"} {
-		nodes[0].Get("/caf%C3%A9/a/b")
-		before := requests.Load()
-		if nodes[0].Get("/caf%c3%a9/%61/b"); requests.Load() != before {
-			t.Errorf("%s: the upstream got a request for a stored page", path)
-		}
-		if resp := nodes[0].AdminRequest("POST", "/cache/purge", `{"path": "`+path+`"}`); resp.Status != 200 {
-			t.Errorf("%s: got status %d and %s", path, resp.Status, resp.Body)
-		}
-		if nodes[0].Get("/caf%C3%A9/a/b"); requests.Load() != before+1 {
-			t.Errorf("%s: the page is still stored", path)
-		}
+		t.Run(testutil.CaseName(path), func(t *testing.T) {
+			n := nodes[0].For(t)
+			n.Get("/caf%C3%A9/a/b")
+			before := requests.Load()
+			if n.Get("/caf%c3%a9/%61/b"); requests.Load() != before {
+				t.Errorf("%s: the upstream got a request for a stored response", path)
+			}
+			if resp := n.AdminRequest("POST", "/cache/purge", `{"path": "`+path+`"}`); resp.Status != 200 {
+				t.Errorf("%s: got status %d and %s", path, resp.Status, resp.Body)
+			}
+			if n.Get("/caf%C3%A9/a/b"); requests.Load() != before+1 {
+				t.Errorf("%s: the response is still stored", path)
+			}
+		})
 	}
 }
 
-// Without Redis, a purge is durable once another member has it, also one without a cache.
+// Without Redis, a purge is durable once another member has it, even a member without a cache.
 func TestNodeWithoutCacheConfirmsAPurge(t *testing.T) {
 	t.Parallel()
 	c := harness.Config{Bind: "127.0.0.1:0", Token: "a-token-for-the-admin-port", Routes: []string{`path: "/*", upstream: "http://127.0.0.1:1"`}}

@@ -1,4 +1,4 @@
-package nodes
+package integration
 
 import (
 	"fmt"
@@ -23,8 +23,8 @@ func limitedConfig(redis string, upstream *harness.Upstream) harness.Config {
 	return harness.Config{Redis: redis, Routes: []string{`path: "/limited", ` + route, `path: "/other", ` + route}}
 }
 
-// waitForDivisor waits until the limiters know all nodes. They count them every 100 ms, and a node that loses Redis before that takes itself
-// for the only one.
+// waitForDivisor waits until the limiters know all nodes. They count them every 100 ms, and a node that loses Redis
+// before that assumes that it is alone.
 func waitForDivisor(t *testing.T, nodes []*harness.Node) {
 	t.Helper()
 	for _, n := range nodes {
@@ -111,7 +111,7 @@ func TestRateLimitIsSharedByCluster(t *testing.T) {
 }
 
 // Without Redis each of the three nodes enforces a third of the limit, rounded down.
-func TestRateLimitSurvivesRedisOutage(t *testing.T) {
+func TestClusterLimitSurvivesRedisOutage(t *testing.T) {
 	t.Parallel()
 	redis, upstream := harness.StartRedis(t), harness.StartUpstream(t)
 	nodes := harness.StartCluster(t, 3, limitedConfig(redis.Addr, upstream))

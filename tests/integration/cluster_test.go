@@ -1,7 +1,6 @@
-package nodes
+package integration
 
 import (
-	"flag"
 	"fmt"
 	"slices"
 	"strings"
@@ -14,13 +13,8 @@ import (
 
 const adminToken = "a-token-for-the-tests"
 
-// TestMain runs more tests at once than there are cores: nearly all the time they wait for gossip.
-func TestMain(m *testing.M) {
-	if err := flag.Set("test.parallel", "8"); err != nil {
-		panic(err)
-	}
-	harness.Main(m) // reads the command line, which wins
-}
+// slowClients has the server settings for tests with so many clients that one may wait seconds for the CPU.
+const slowClients = "drain_delay_ms: 0, read_timeout_ms: 60000, write_timeout_ms: 60000"
 
 // edit replaces a part of a node's configuration file.
 func edit(t *testing.T, n *harness.Node, old, replacement string) {
@@ -127,7 +121,7 @@ func TestGossipKeyIsReplacedByReload(t *testing.T) {
 			edit(t, n, steps[i], steps[i+1])
 			testutil.Eventually(t, n.Addr+" uses the keys", func() bool { return n.Log.Count("gossip keys replaced") == i+1 })
 		}
-		// What was encrypted before has been received when the new configurations have.
+		// Once the new versions have arrived, so have all messages that were encrypted with the previous key.
 		testutil.Eventually(t, "all nodes know that all use the keys", func() bool {
 			return !slices.ContainsFunc(nodes, func(n *harness.Node) bool {
 				return slices.ContainsFunc(n.Cluster().Members, func(m harness.Member) bool { return m.Config.Version != i+2 })

@@ -31,11 +31,13 @@ func TestNginxSkipsRemovedGatewayQuickly(t *testing.T) {
 	config += "upstream gateway { server " + silentAddress(t) + " max_fails=0; server " + harness.StartUpstream(t).Addr + " max_fails=0 backup; }\n"
 	startProxy(t, addrs[2], nginxConfig(config), "nginx", nginxArgs()...)
 	for i, port := range []string{"HTTP", "gRPC", "the admin port"} {
-		// A busy machine makes some requests slow. A long connect timeout makes all of them slow.
-		testutil.Eventually(t, "a request for "+port+" is served within 300 ms", func() bool {
-			start := time.Now()
-			status := harness.Request(t, "GET", "http://"+addrs[i]+"/a", "").Status
-			return status == 200 && time.Since(start) < 300*time.Millisecond
+		t.Run(port, func(t *testing.T) {
+			// A busy machine makes some requests slow. A long connect timeout makes all of them slow.
+			testutil.Eventually(t, "a request for "+port+" is served within 300 ms", func() bool {
+				start := time.Now()
+				status := harness.Request(t, "GET", "http://"+addrs[i]+"/a", "").Status
+				return status == 200 && time.Since(start) < 300*time.Millisecond
+			})
 		})
 	}
 }

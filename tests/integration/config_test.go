@@ -6,44 +6,51 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-// A node with an invalid configuration does not start. It prints the same errors as -check.
+// A node with an invalid configuration does not start. It prints the same errors as `gateway check`.
 func TestInvalidConfigIsRejected(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "config.yaml")
 	if err := os.WriteFile(path, []byte("server: {port: -1}\nlog: {level: loud}\nroutes: []\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	check := func(path string, want ...string) {
+	f := func(path string, want ...string) {
 		t.Helper()
-		started, checked := harness.Run(t, nil, "-config", path), harness.Run(t, nil, "-check", path)
-		if started != checked || started.Code != 1 {
-			t.Errorf("-config returned %+v and -check %+v, want the same with exit code 1", started, checked)
-		}
-		for _, text := range want {
-			if !strings.Contains(started.Stderr, text) {
-				t.Errorf("got %q, want %q in it", started.Stderr, text)
+		t.Run(filepath.Base(path), func(t *testing.T) {
+			t.Helper()
+			started, checked := harness.Run(t, nil, "-config", path), harness.Run(t, nil, "check", path)
+			if started != checked || started.Code != 1 {
+				t.Errorf("-config returned %+v and check %+v, want the same with exit code 1", started, checked)
 			}
-		}
+			for _, text := range want {
+				if !strings.Contains(started.Stderr, text) {
+					t.Errorf("got %q, want %q in it", started.Stderr, text)
+				}
+			}
+		})
 	}
-	check(path, "server.port: must be between 0 and 65535, got -1", `log.level: must be one of debug, info, warn, error, got "loud"`)
-	check(path+".missing", path+".missing")
+	f(path, "server.port: must be between 0 and 65535, got -1", `log.level: must be one of debug, info, warn, error, got "loud"`)
+	f(path+".missing", path+".missing")
 }
 
 // The configuration file of this repository is valid, but not with its default secret in production.
 func TestShippedConfigNeedsStrongSecretInProduction(t *testing.T) {
 	t.Parallel()
-	check := func(code int, want string, env ...string) {
+	f := func(code int, want string, env ...string) {
 		t.Helper()
-		out := harness.Run(t, env, "-check", "../../config.yaml")
-		if out.Code != code || !strings.Contains(out.Stderr, want) || (want == "") != (out.Stderr == "") {
-			t.Errorf("%v: got exit code %d and %q, want %d and %q", env, out.Code, out.Stderr, code, want)
-		}
+		t.Run(testutil.CaseName(env), func(t *testing.T) {
+			t.Helper()
+			out := harness.Run(t, env, "check", "../../config.yaml")
+			if out.Code != code || !strings.Contains(out.Stderr, want) || (want == "") != (out.Stderr == "") {
+				t.Errorf("%v: got exit code %d and %q, want %d and %q", env, out.Code, out.Stderr, code, want)
+			}
+		})
 	}
-	check(0, "")
-	check(0, "", "GATEWAY_ENV=production", "JWT_SECRET="+harness.Secret)
-	check(1, "jwt.secret: must be strong when GATEWAY_ENV=production: is the public default", "GATEWAY_ENV=production")
-	check(1, "is shorter than 32 bytes (14)", "GATEWAY_ENV=production", "JWT_SECRET=s3cret-of-mine")
+	f(0, "")
+	f(0, "", "GATEWAY_ENV=production", "JWT_SECRET="+harness.Secret)
+	f(1, "jwt.secret: must be strong when GATEWAY_ENV=production: is the public default", "GATEWAY_ENV=production")
+	f(1, "is shorter than 32 bytes (14)", "GATEWAY_ENV=production", "JWT_SECRET=s3cret-of-mine")
 }

@@ -1,6 +1,6 @@
-// Package integration tests gateways and their limiter with Redis: what clients see while Redis
-// works, fails and returns, alone, behind Sentinel, as a Redis Cluster and over TLS.
+// Package integration tests running gateways from outside: alone and as a cluster, with their metrics and traces, and
+// while a node, an upstream or Redis (standalone, Sentinel, Cluster, TLS) fails and returns.
 //
-// The limits refill so slowly (one request per day) that a test can count exactly, however long it
-// takes. What was admitted is counted at the upstream or in Redis.
+// The limits refill so slowly (one request per day) that a test can count exactly, however long it takes. Admitted
+// requests are counted at the upstream or in Redis.
 package integration

@@ -1,10 +1,9 @@
-package nodes
+package integration
 
 import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -47,7 +46,7 @@ func TestCrashIsNoticedWithin12Seconds(t *testing.T) {
 				for i := range c.crashed {
 					groups[address(len(survivors)+i+1)] = i + 1
 				}
-				net.partition(groups)
+				net.Partition(groups)
 				waitWithin(t, 12*time.Second, "the survivors see only each other", func() bool {
 					return allSee(survivors, len(survivors))
 				})
@@ -56,8 +55,8 @@ func TestCrashIsNoticedWithin12Seconds(t *testing.T) {
 	}
 }
 
-// On a busy machine, a process can stand still for seconds. It stays a member, unless its refutation misses a peer.
-// Gossip is random, so that happens in about one cluster of 3,000.
+// On a busy machine, a process can stall for seconds. It stays a member, unless its refutation misses a peer. Gossip is
+// random, so that happens in about one cluster of 3,000.
 func TestStalledPeerStaysMember(t *testing.T) {
 	const clusters, allowed = 100, 2
 	dropped := 0
@@ -91,7 +90,7 @@ func TestStateCrossesBrokenLink(t *testing.T) {
 			g.SetBroadcast(p.AddState("breakers", g))
 			groups = append(groups, g)
 		}
-		net.breakLink(1, 2)
+		net.BreakLink(address(1), address(2))
 		b := groups[0].Add(breaker.Backend{Name: "backend", Config: breaker.DefaultConfig()})
 		for range breaker.DefaultConfig().Failures {
 			ticket, _ := b.Admit()
@@ -117,9 +116,9 @@ func TestWrongClockIsReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net, logs, registry := newNetwork(t), &testutil.Buffer{}, prometheus.NewRegistry()
 		observer := net.startPeerWith(t, func(o *cluster.Options) { o.Log, o.Registerer = zerolog.New(logs), registry }, 1)
-		var offset atomic.Int64
+		clock := testutil.NewRunningClock()
 		other := net.startPeerWith(t, func(o *cluster.Options) {
-			o.Now = func() time.Time { return time.Now().Add(time.Duration(offset.Load())) }
+			o.Now = clock.Now
 		}, 2, 1)
 		for _, step := range []struct {
 			offset, want time.Duration
@@ -130,14 +129,14 @@ func TestWrongClockIsReported(t *testing.T) {
 			{0, 0, 1},
 			{-6 * time.Second, -6 * time.Second, 2},
 		} {
-			offset.Store(int64(step.offset))
+			clock.Set(time.Now().Add(step.offset))
 			time.Sleep(time.Minute)
 			other.SetMeta(func(f *cluster.Meta) { f.WithoutRedis = !f.WithoutRedis }) // must not reset the offset
 			time.Sleep(200 * time.Millisecond)
 			if got := observer.Members()[1].ClockOffset; got != step.want {
 				t.Errorf("clock off by %s: got %s, want %s", step.offset, got, step.want)
 			}
-			if got := strings.Count(logs.String(), "clock of member is off"); got != step.warnings {
+			if got := strings.Count(logs.String(), "member clock is skewed"); got != step.warnings {
 				t.Errorf("clock off by %s: got %d warnings so far, want %d", step.offset, got, step.warnings)
 			}
 			families, _ := registry.Gather()

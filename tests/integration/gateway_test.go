@@ -8,8 +8,8 @@ import (
 
 	"github.com/go-redis/redis_rate/v10"
 
+	"github.com/go-api-gateway-pro/gateway/internal/echoserver"
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
-	"github.com/go-api-gateway-pro/gateway/tests/echoserver"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
@@ -37,7 +37,8 @@ func checkHeaders(t *testing.T, resp harness.Response, want map[string]string) {
 	}
 }
 
-// Each user has a bucket in Redis. Programs that use redis_rate, which begins all keys with "rate:", can take tokens from it.
+// Each user has a bucket in Redis. Programs that use redis_rate, which begins all keys with "rate:", can take tokens
+// from it.
 func TestUserRateLimitInRedis(t *testing.T) {
 	t.Parallel()
 	n, redis, _ := startWithRedis(t)

@@ -4,9 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
-	"os"
 	"os/exec"
 	"strings"
 	"sync"
@@ -23,22 +21,9 @@ func startNodeJS(t *testing.T) string {
 	harness.Require(t, "HTTP/2 upstreams of Node.js", "node")
 	port := testutil.Ports(t, 1)[0]
 	cmd := exec.CommandContext(t.Context(), "node", "testdata/http2_upstream.mjs", fmt.Sprint(port))
-	cmd.Stderr = os.Stderr
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		_ = cmd.Process.Kill()
-		_ = cmd.Wait()
-	})
+	harness.StartServer(t, cmd)
 	addr := testutil.Loopback(port)
-	testutil.Eventually(t, "Node.js accepts connections", func() bool {
-		conn, err := net.Dial("tcp", addr)
-		if err == nil {
-			_ = conn.Close()
-		}
-		return err == nil
-	})
+	harness.WaitForServer(t, addr)
 	return addr
 }
 
@@ -52,7 +37,7 @@ func startGoHTTP2(t *testing.T) string {
 			<-r.Context().Done()
 			return
 		case "/slow":
-			time.Sleep(time.Second) // also if the client has left
+			time.Sleep(time.Second) // even if the client has left
 		}
 		_, _ = io.Copy(io.Discard, r.Body)
 		_, _ = io.WriteString(w, "ok")
@@ -60,7 +45,7 @@ func startGoHTTP2(t *testing.T) string {
 	return upstream.Addr
 }
 
-// One client cannot take an HTTP/2 upstream away from the others, whatever it sends.
+// One client cannot make an HTTP/2 upstream unavailable to the others, whatever it sends.
 func TestClientCannotBlockHTTP2Upstream(t *testing.T) {
 	t.Parallel()
 	for name, start := range map[string]func(*testing.T) string{"Go": startGoHTTP2, "Node.js": startNodeJS} {
@@ -95,6 +80,7 @@ routes: [{path: "/*", upstream: "h2c://%s", auth_required: false, timeout_ms: 50
 					path = "/slow"
 				}
 				if resp := harness.Request(t, method, node.URL(path), body, "X-Forwarded-For", "192.0.2.2"); resp.Status != http.StatusOK {
+					t.Log("first upstream errors:", node.Log.Line(`"status":502`), node.Log.Line(`"status":504`))
 					t.Fatalf("%s %s, request %d: got %d %s, want 200", method, path, i, resp.Status, resp.Body)
 				}
 			}
@@ -112,7 +98,7 @@ func sendAs(ctx context.Context, node *harness.Node, method, path, body string, 
 	for _, field := range fields {
 		req.Header.Set(field, "x")
 	}
-	if resp, err := http.DefaultClient.Do(req); err == nil {
+	if resp, err := testutil.Client.Do(req); err == nil {
 		_, _ = io.Copy(io.Discard, resp.Body)
 		_ = resp.Body.Close()
 	}

@@ -22,8 +22,9 @@ import (
 )
 
 const (
-	longTimeout  = 1000 // ms; a busy machine keeps it
-	shortTimeout = 500  // ms; for tests that wait until checks time out
+	noTimeout    = 60_000 // ms; outlasts any stall, but is not valid in a configuration file
+	longTimeout  = 1000   // ms; the maximum of redis.timeout_ms
+	shortTimeout = 500    // ms; for tests that wait until checks time out
 )
 
 // testLimiter is the limiter of a gateway, without the gateway.
@@ -34,7 +35,7 @@ type testLimiter struct {
 	registry *prometheus.Registry
 }
 
-// testRights returns the documented rights, for the keys of startLimiter.
+// testRights returns the documented ACL rules, for the keys of startLimiter.
 func testRights(t *testing.T) string {
 	t.Helper()
 	return strings.Replace(documentedRights(t, rightsOfGateway), "~gateway:", "~rate:test:", 1)
@@ -132,8 +133,8 @@ func (l *testLimiter) decide(checks int, b ...limiter.Bucket) (allowed, byRedis 
 
 // checkInTime fails the test if check returns an error although Redis has answered everything in time.
 //
-// On a slow machine a reply may take longer than the limiter waits. It then decides by itself, and
-// exact numbers mean nothing. In that case check runs again, with another id for its buckets.
+// On a slow machine a reply may take longer than the limiter waits. It then decides locally, and exact numbers mean
+// nothing. In that case check runs again, with another id for its buckets.
 func checkInTime(t *testing.T, check func(id string, isLate func() bool) error, metrics ...func() harness.Samples) {
 	t.Helper()
 	count := func() (late float64) {
@@ -173,18 +174,18 @@ func tokensLeft(t *testing.T, server *harness.Redis, b limiter.Bucket) int {
 	if err != nil {
 		t.Fatalf("cannot read bucket %s: %v", bucketKey(b), err)
 	}
-	// Returned tokens are a number of their own, see limiter/limit.lua.
-	returned, err := server.Client.Get(t.Context(), "rate:"+bucketKey(b)+":returned").Float64()
+	// Refunded tokens have a separate key, see limiter/gcra.lua.
+	refunded, err := server.Client.Get(t.Context(), "rate:"+bucketKey(b)+":refunded").Float64()
 	if err != nil && !errors.Is(err, redis.Nil) {
-		t.Fatalf("cannot read what was returned to %s: %v", bucketKey(b), err)
+		t.Fatalf("cannot read the refunds of %s: %v", bucketKey(b), err)
 	}
-	return got.Remaining + int(math.Round(returned*float64(limit.Rate)/limit.Period.Seconds()))
+	return got.Remaining + int(math.Round(refunded*float64(limit.Rate)/limit.Period.Seconds()))
 }
 
-// outage is a failure of Redis and its end.
+// outage makes Redis fail and recover.
 type outage struct {
 	begin, end func()
-	servers    []*harness.Redis // where each bucket is after the end
+	servers    []*harness.Redis // the server that has each bucket after the recovery
 }
 
 // checkOutage sends requests before, during and after an outage. All of them must pass, and each must
@@ -226,8 +227,7 @@ func checkOutage(t *testing.T, l *testLimiter, o outage, b ...limiter.Bucket) {
 		}
 	}
 	for _, line := range []string{"limiter: redis unavailable", "limiter: redis available again"} {
-		if l.log.Count(line) == 0 {
-			t.Errorf("the log does not say %q:\n%s", line, l.log.String())
-		}
+		// The limiter logs a change of mode after it has taken effect.
+		testutil.Eventually(t, "the log says "+line, func() bool { return l.log.Count(line) > 0 })
 	}
 }

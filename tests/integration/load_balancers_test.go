@@ -13,23 +13,23 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/go-api-gateway-pro/gateway/internal/echoserver"
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
-	"github.com/go-api-gateway-pro/gateway/tests/echoserver"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-// nginx and HAProxy send each user to the same node with the configurations of docs/production.md.
+// nginx and HAProxy send each user to the same node with the configurations of docs/operate/load-balancer.md.
 func TestLoadBalancersChooseNodeByUser(t *testing.T) {
 	t.Parallel()
 	if runtime.GOOS != "linux" {
 		harness.NotRun(t, "load balancers that choose the node by user", "only one loopback address")
 	}
-	f := func(program, language string, wrap func(string) string, args ...string) {
+	f := func(program, heading string, wrap func(string) string, args ...string) {
 		t.Run(program, func(t *testing.T) {
 			t.Parallel()
 			harness.Require(t, "choosing the node by user with "+program, program)
 			b := startBalancedNodes(t)
-			config := documentedExample(t, "production.md", "Choose the node by user", language)
+			config := documentedExample(t, "operate/load-balancer.md", heading, program)
 			replace := []string{"listen 80;", "listen " + b.addr + ";", "bind :80", "bind " + b.addr}
 			for i, n := range b.nodes {
 				replace = append(replace, fmt.Sprintf("10.0.0.1%d:8080", i+1), n.Addr)
@@ -40,7 +40,7 @@ func TestLoadBalancersChooseNodeByUser(t *testing.T) {
 	}
 	f("nginx", "nginx", nginxConfig, nginxArgs()...)
 	// Another thread may still count the last request as in progress. Then hash-balance-factor can choose another node.
-	f("haproxy", "haproxy", func(config string) string { return "global\n    nbthread 1\n" + config }, "-db", "-f", "config")
+	f("haproxy", "HAProxy", func(config string) string { return "global\n    nbthread 1\n" + config }, "-db", "-f", "config")
 }
 
 // balancedNodes are three gateways and the address of the load balancer in front of them.
@@ -53,12 +53,12 @@ type balancedNodes struct {
 	requests int // sent so far
 }
 
-// caller is somebody whose requests must all reach the same node.
+// caller is a client whose requests must all reach the same node.
 type caller struct{ name, header, value, address string }
 
 func startBalancedNodes(t *testing.T) *balancedNodes {
 	t.Helper()
-	const perKind = 30 // so many that each node has some of each kind
+	const perKind = 30 // enough that each node has some of each kind
 	b := &balancedNodes{t: t, addr: testutil.Loopback(testutil.Ports(t, 1)[0])}
 	keys := ""
 	for i := range perKind {
@@ -72,7 +72,7 @@ func startBalancedNodes(t *testing.T) *balancedNodes {
 	}
 	upstream := harness.StartUpstream(t)
 	server := strings.NewReplacer("server: {", "server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0, ", "10.0.0.5", "127.0.0.1").
-		Replace(documentedExample(t, "production.md", "Choose the node by user", "yaml"))
+		Replace(documentedExample(t, "operate/load-balancer.md", "Configure the gateway", "yaml"))
 	for i := range 3 {
 		b.nodes = append(b.nodes, harness.Start(t, fmt.Sprintf(`%sadmin: {port: 0}
 jwt: {secret: %q, cookie: session}
@@ -114,8 +114,8 @@ func (b *balancedNodes) check() {
 	})
 }
 
-// nodeOfEach sends a request for each caller and returns the nodes that have answered. Callers with credentials change their
-// address each time.
+// nodeOfEach sends a request for each caller and returns the nodes that have answered. Callers with credentials change
+// their address each time.
 func (b *balancedNodes) nodeOfEach() map[string]string {
 	b.t.Helper()
 	nodes := map[string]string{}

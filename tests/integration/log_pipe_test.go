@@ -21,15 +21,15 @@ func startWithPipe(t *testing.T) (n *harness.Node, reader *os.File) {
 	fill(writer)
 	ports := testutil.Ports(t, 2)
 	return harness.StartProcessWithLog(t, harness.Config{
-		Port: ports[0], AdminPort: ports[1], Server: "drain_delay_ms: 0, drain_timeout_ms: 100",
+		Port: ports[0], AdminPort: ports[1], Server: "drain_delay_ms: 0, drain_timeout_ms: 600000",
 		Routes: []string{`path: "/", upstream: "http://127.0.0.1:1"`},
 	}, writer), reader
 }
 
 // fill writes to a pipe until it is full.
 func fill(pipe *os.File) {
-	_ = pipe.SetWriteDeadline(time.Now().Add(100 * time.Millisecond))
 	for line := make([]byte, 4096); ; {
+		_ = pipe.SetWriteDeadline(time.Now().Add(100 * time.Millisecond))
 		if _, err := pipe.Write(line); err != nil {
 			return
 		}
@@ -54,7 +54,7 @@ func TestFullLogPipeDoesNotPreventStop(t *testing.T) {
 	t.Parallel()
 	n, _ := startWithPipe(t)
 	n.Stop()
-	if n.ExitCode() < 0 {
-		t.Error("the node did not stop after SIGTERM and had to be killed")
+	if code := n.ExitCode(); code != 0 {
+		t.Errorf("got exit code %d, want 0; below 0, the node did not stop and had to be killed", code)
 	}
 }

@@ -1,4 +1,4 @@
-package observability
+package integration
 
 import (
 	"fmt"
@@ -27,18 +27,18 @@ func TestMetricsFollowPrometheusConventions(t *testing.T) {
 	}
 }
 
-// These are metrics that the gateway of these tests does not have. Others check them.
+// The gateway of these tests does not export these metrics. Other tests check them.
 const (
-	onlyWithTLS       = "gateway_certificate_expiry_timestamp_seconds"
-	onlyWithFunctions = "gateway_middleware_duration_seconds"
+	onlyWithTLS        = "gateway_certificate_expiry_timestamp_seconds"
+	onlyWithMiddleware = "gateway_middleware_duration_seconds"
 )
 
-// docs/observability.md lists exactly the metrics that exist.
+// docs/reference/metrics.md lists exactly the metrics that exist.
 func TestMetricsAreDocumented(t *testing.T) {
 	t.Parallel()
 	g := startGateway(t)
 	g.updateAllMetrics(t)
-	text, err := os.ReadFile("../../docs/observability.md")
+	text, err := os.ReadFile("../../docs/reference/metrics.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -50,7 +50,7 @@ func TestMetricsAreDocumented(t *testing.T) {
 		}
 	}
 	existing := metricNames(g.metricsPage(t))
-	existing[onlyWithTLS], existing[onlyWithFunctions] = true, true
+	existing[onlyWithTLS], existing[onlyWithMiddleware] = true, true
 	for name := range existing {
 		if !documented[name] && !strings.HasPrefix(name, "go_") && !strings.HasPrefix(name, "process_") {
 			t.Errorf("%s is not documented", name)
@@ -98,7 +98,7 @@ func TestSeriesDoNotGrowWithClients(t *testing.T) {
 	}
 	g.metricsPage(t) // creates the series of /metrics itself
 	before := countSeries(1)
-	// A busy machine may add a few series, such as that of status 5xx.
+	// A busy machine may add a few series, such as one for status 5xx.
 	if after := countSeries(2); after >= before+clients {
 		t.Errorf("got %d series after %d new clients, and %d before", after, clients, before)
 	}

@@ -13,8 +13,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/echoserver"
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
-	"github.com/go-api-gateway-pro/gateway/tests/echoserver"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
@@ -27,11 +27,11 @@ const (
 	session       = "Cookie: session=ann"
 )
 
-// The example of docs/migration/kong.md behaves as the page says.
+// The example of docs/migrate/kong.md behaves as the page says.
 func TestMigrationFromKong(t *testing.T) {
 	t.Parallel()
 	e := newMigrationExample(t)
-	e.startGateway(documentedExample(t, "migration/kong.md", "After", "yaml"))
+	e.startGateway(documentedExample(t, "migrate/kong.md", "After", "yaml"))
 
 	e.get("/catalog/a?fail=1&reset=1").reaches("catalog", "/catalog/a?fail=1&reset=1") // a retry
 	e.get("/catalog/b?fail=1").hasStatus(503)                                          // no retry
@@ -60,15 +60,15 @@ func TestMigrationFromKong(t *testing.T) {
 	e.get("/orders", secondAcmeKey).reaches("orders", "/v1/")
 	e.get("/orders/", secondAcmeKey).reaches("orders", "/v1/")
 	e.get("/orders/7", secondAcmeKey).hasStatus(429).clientGets("Retry-After", "12")
-	e.elapsed.Add(int64(12 * time.Second))
+	e.clock.Advance(12 * time.Second)
 	e.get("/orders/7", acmeKey).hasStatus(200)
 	e.get("/orders/7", acmeKey).hasStatus(429)
 }
 
-// The commands of the page convert the keys of Kong, and its nginx lets clients keep the header of Kong.
+// The commands of the page convert the keys of Kong, and its setting lets clients keep the header of Kong.
 func TestMigrationOfAPIKeys(t *testing.T) {
 	t.Parallel()
-	harness.Require(t, "API keys of Kong", "sh", "sha256sum", "nginx")
+	harness.Require(t, "API keys of Kong", "sh", "sha256sum")
 	e, dir := newMigrationExample(t), t.TempDir()
 	write := func(name, text string) {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
@@ -76,33 +76,33 @@ func TestMigrationOfAPIKeys(t *testing.T) {
 		}
 	}
 	// Editors can omit the last line break.
-	write("keys.txt", strings.TrimSpace(documentedExample(t, "migration/kong.md", "API keys", "text")))
-	cmd := exec.CommandContext(t.Context(), "sh", "-ec", strings.Join(harness.CommandBlocks(t, "../../docs/migration/kong.md", "API keys"), ""))
+	write("keys.txt", strings.TrimSpace(documentedExample(t, "migrate/kong.md", "API keys", "text")))
+	cmd := exec.CommandContext(t.Context(), "sh", "-ec", strings.Join(harness.CommandBlocks(t, "../../docs/migrate/kong.md", "API keys"), ""))
 	cmd.Dir = dir
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("cannot convert the keys: %v\n%s", err, out)
 	}
-	after := documentedExample(t, "migration/kong.md", "After", "yaml")
+	after := documentedExample(t, "migrate/kong.md", "After", "yaml")
 	withFile := regexp.MustCompile(`(?m)^api_keys:\n( .*\n)+`).ReplaceAllString(after, "api_keys_file: keys.yaml\n")
 	if withFile == after {
 		t.Fatal("the example has no section api_keys")
 	}
-	write("config.yaml", e.localGateway(withFile))
-	gateway := harness.StartFile(t, filepath.Join(dir, "config.yaml"))
-	e.startNginx(strings.ReplaceAll(documentedExample(t, "migration/kong.md", "API keys", "nginx"), "gateway:8000", gateway.Addr))
+	write("config.yaml", e.localGateway(withFile+documentedExample(t, "migrate/kong.md", "API keys", "yaml")))
+	e.addr = harness.StartFile(t, filepath.Join(dir, "config.yaml")).Addr
 
 	e.get("/orders/7", "apikey: example-key-of-acme").reaches("orders", "/v1/7").
 		upstreamGets("X-Consumer-Username", "acme").upstreamGets("apikey", "")
 	e.get("/orders/7", secondAcmeKey).upstreamGets("X-Consumer-Username", "acme")
 	e.get("/orders/7", guestKey).hasStatus(403)
+	e.get("/orders/7?apikey=example-key-of-acme").reaches("orders", "/v1/7")
 	e.get("/orders/7", "apikey: unknown").hasStatus(401)
 }
 
-// The example of docs/migration/traefik.md behaves as the page says.
+// The example of docs/migrate/traefik.md behaves as the page says.
 func TestMigrationFromTraefik(t *testing.T) {
 	t.Parallel()
 	e := newMigrationExample(t)
-	e.startGateway(documentedExample(t, "migration/traefik.md", "After", "yaml"))
+	e.startGateway(documentedExample(t, "migrate/traefik.md", "After", "yaml"))
 
 	e.get("/basket", "X-Debug: 1", "X-User: root").reaches("shop", "/basket").upstreamGets("Host", "shop.example.com").
 		upstreamGets("X-Debug", "").upstreamGets("X-User", "").clientGets("X-Frame-Options", "DENY")
@@ -132,19 +132,20 @@ func TestMigrationFromTraefik(t *testing.T) {
 	if e.upstreams["login"].Count() != 11 {
 		t.Errorf("the login service received %d requests, want 11, with the one above the limit", e.upstreams["login"].Count())
 	}
-	e.elapsed.Add(int64(2 * time.Second))
+	e.clock.Advance(2 * time.Second)
 	e.get("/api/users").hasStatus(401)
 	e.get("/api/users", session).hasStatus(200)
 }
 
-// nginx and the gateway give the same results with the examples of docs/migration/nginx.md, except where the page says so.
+// nginx and the gateway give the same results with the examples of docs/migrate/nginx.md, except where the page says
+// so.
 func TestMigrationFromNginx(t *testing.T) {
 	t.Parallel()
 	t.Run("nginx", func(t *testing.T) {
 		t.Parallel()
 		harness.Require(t, "migration from nginx", "nginx")
 		e := newMigrationExample(t)
-		e.startNginx(documentedExample(t, "migration/nginx.md", "Before", "nginx"))
+		e.startNginx(documentedExample(t, "migrate/nginx.md", "Before", "nginx"))
 
 		e.get("/api/orders").hasStatus(301)
 		e.get("/internal").hasStatus(301)
@@ -160,7 +161,7 @@ func TestMigrationFromNginx(t *testing.T) {
 	t.Run("gateway", func(t *testing.T) {
 		t.Parallel()
 		e := newMigrationExample(t)
-		e.startGateway(documentedExample(t, "migration/nginx.md", "After", "yaml"))
+		e.startGateway(documentedExample(t, "migrate/nginx.md", "After", "yaml"))
 
 		e.get("/api/orders").reaches("orders", "/v2")
 		e.get("/internal").hasStatus(403)
@@ -206,14 +207,8 @@ func checkSameAsNginx(e *migrationExample) {
 // The example for ingress-nginx behaves as its annotations are documented.
 func TestMigrationFromIngressNginx(t *testing.T) {
 	t.Parallel()
-	page, err := os.ReadFile("../../docs/migration/nginx.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, after, _ := strings.Cut(string(page), "\n### After\n\n```yaml\n")
-	after, _, _ = strings.Cut(after, "```")
 	e := newMigrationExample(t)
-	e.startGateway("server:\n  port: 8080\n" + after)
+	e.startGateway("server:\n  port: 8080\n" + documentedExample(t, "migrate/ingress-nginx.md", "After", "yaml"))
 
 	e.get("/ordersX").hasStatus(404)
 	e.send("POST", "/orders", 2*mebibyte+1).hasStatus(413)
@@ -225,13 +220,13 @@ func TestMigrationFromIngressNginx(t *testing.T) {
 	e.get("/orders/7").hasStatus(429)
 }
 
-// migrationExample is a proxy that runs an example of docs/migration, with an upstream for each host name in it.
+// migrationExample is a proxy that runs an example of docs/migrate, with an upstream for each host name in it.
 type migrationExample struct {
 	t           *testing.T
 	addr        string
 	upstreams   map[string]*harness.Upstream
 	loginHeader atomic.Pointer[http.Header] // of the last request to the login service
-	elapsed     atomic.Int64                // ns; the clock of the gateway moves only by this, so limits are exact on a busy machine
+	clock       *testutil.Clock             // of the gateway; it stands still, so limits are exact on a busy machine
 }
 
 func newMigrationExample(t *testing.T) *migrationExample {
@@ -274,9 +269,8 @@ func (e *migrationExample) localGateway(config string) string {
 }
 
 func (e *migrationExample) startGateway(config string) {
-	start := time.Now()
-	now := func() time.Time { return start.Add(time.Duration(e.elapsed.Load())) }
-	e.addr = harness.StartWithClock(e.t, e.localGateway(config), now).Addr
+	e.clock = testutil.NewClock(time.Now())
+	e.addr = harness.StartWithClock(e.t, e.localGateway(config), e.clock.Now).Addr
 }
 
 func (e *migrationExample) startNginx(config string) {
@@ -291,7 +285,8 @@ func (e *migrationExample) get(path string, headers ...string) exchange {
 	return e.send("GET", path, 0, headers...)
 }
 
-// send sends a request whose path nobody has cleaned. The host is shop.example.com, unless the first header is another one.
+// send sends a request without normalizing its path. The host is shop.example.com, unless the first header is another
+// one.
 func (e *migrationExample) send(method, path string, bodyBytes int, headers ...string) exchange {
 	e.t.Helper()
 	if len(headers) == 0 || !strings.HasPrefix(headers[0], "Host:") {

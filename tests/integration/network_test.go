@@ -1,4 +1,4 @@
-package nodes
+package integration
 
 import (
 	"bytes"
@@ -16,18 +16,19 @@ import (
 	"github.com/rs/zerolog"
 
 	"github.com/go-api-gateway-pro/gateway/cluster"
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
-// network connects peers in memory. It counts what they send, and it can be partitioned: then packets
-// are lost and connections time out, as with real networks.
+// network runs memberlist on the simulated network. Between peers that cannot reach each other, packets are lost and
+// connections time out.
 type network struct {
-	packets, bytes atomic.Int64 // sent
+	testutil.Network
+
+	bytes atomic.Int64 // sent
 
 	mu           sync.Mutex // guards the fields below
 	ports        map[string]*port
-	groups       map[string]int // of a partition, by address; other addresses are in group 0
-	broken       [2]string      // addresses of two peers that cannot reach each other
-	stalled      string         // address of a peer whose traffic waits
+	stalled      string // address of a peer whose traffic waits
 	stalledUntil time.Time
 }
 
@@ -44,7 +45,9 @@ var _ memberlist.Transport = (*port)(nil)
 func newNetwork(t *testing.T) *network {
 	// Runs after the peers have left. By then the last attempts of memberlist to connect have ended.
 	t.Cleanup(func() { time.Sleep(time.Minute) })
-	return &network{ports: map[string]*port{}, groups: map[string]int{}}
+	n := &network{ports: map[string]*port{}}
+	n.Delay = n.delay
+	return n
 }
 
 func (n *network) attach(addr string) *port {
@@ -58,22 +61,7 @@ func (n *network) attach(addr string) *port {
 	return p
 }
 
-// partition lets only peers of the same group reach each other. Addresses that are not named are in
-// group 0, so nil ends a partition.
-func (n *network) partition(groups map[string]int) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.groups = groups
-}
-
-// breakLink separates two peers. Both still reach all others.
-func (n *network) breakLink(a, b int) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.broken = [2]string{address(a), address(b)}
-}
-
-// stall holds back the packets from and to a peer for a time, as if its process stood still. Streams fail meanwhile.
+// stall holds back the packets from and to a peer for a time, as if its process were paused. Streams fail meanwhile.
 func (n *network) stall(peer int, d time.Duration) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -94,7 +82,7 @@ func (n *network) delay(from, to string) time.Duration {
 func (n *network) reach(from, to string) *port {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.groups[from] != n.groups[to] || n.broken == [2]string{from, to} || n.broken == [2]string{to, from} {
+	if !n.CanReach(from, to) {
 		return nil
 	}
 	return n.ports[to]
@@ -105,21 +93,15 @@ func (p *port) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
 }
 
 func (p *port) WriteTo(b []byte, to string) (time.Time, error) {
-	p.net.packets.Add(1)
 	p.net.bytes.Add(int64(len(b)))
 	if dst := p.net.reach(p.addr.String(), to); dst != nil {
 		buf := bytes.Clone(b)
-		deliver := func() {
+		p.net.Send(p.addr.String(), to, func() {
 			select {
 			case dst.packets <- &memberlist.Packet{Buf: buf, From: net.UDPAddrFromAddrPort(p.addr), Timestamp: time.Now()}:
 			default: // lost, as when a socket buffer is full
 			}
-		}
-		if delay := p.net.delay(p.addr.String(), to); delay > 0 {
-			time.AfterFunc(delay, deliver)
-		} else {
-			deliver()
-		}
+		})
 	}
 	return time.Now(), nil
 }
@@ -177,7 +159,7 @@ func (n *network) startPeer(t *testing.T, i int, peers ...int) *cluster.Peer {
 	return n.startPeerWith(t, func(*cluster.Options) {}, i, peers...)
 }
 
-// startPeerWith is startPeer with a change of the options.
+// startPeerWith is startPeer with modified options.
 func (n *network) startPeerWith(t *testing.T, change func(*cluster.Options), i int, peers ...int) *cluster.Peer {
 	t.Helper()
 	var join []string

@@ -1,4 +1,4 @@
-package nodes
+package integration
 
 import (
 	"bytes"
@@ -7,7 +7,6 @@ import (
 	"slices"
 	"testing"
 	"testing/synctest"
-	"time"
 
 	"github.com/hashicorp/memberlist"
 
@@ -16,16 +15,11 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 )
 
-// nextRelease is a member as a later release could be. Its metadata have another field, its messages have a newer version, more
-// fields and elements of unknown kinds, and it shares a state that this release does not have.
+// nextRelease simulates a member that runs a later release. Its metadata has another field, its messages have a newer
+// version, more fields and elements of unknown kinds, and it shares a state that this release does not have.
 type nextRelease struct {
 	list   *memberlist.Memberlist
 	states map[string]cluster.State
-}
-
-// shared is what both releases share.
-func shared(name string, members func() []string) (breakers *breaker.Group, records *cluster.Records) {
-	return breaker.NewGroup(breaker.Options{Self: name, Members: members}), cluster.NewRecords(name, time.Hour, time.Now)
 }
 
 func (n *nextRelease) NodeMeta(int) []byte {
@@ -41,7 +35,7 @@ func (n *nextRelease) LocalState(bool) []byte {
 	return out
 }
 
-// newerMessage returns a message of the next release with the elements of one of this release.
+// newerMessage returns a message of the next release with the same elements as a message of this release.
 func newerMessage(key string, message []byte) []byte {
 	data := []byte{wire.Version + 1}
 	for r := wire.Open(message); r.More(); {
@@ -89,11 +83,10 @@ func TestNextReleaseJoinsThisOne(t *testing.T) {
 		net := newNetwork(t)
 		this := net.startPeer(t, 1)
 		next := &nextRelease{}
-		thisBreakers, thisRecords := shared(this.Name(), func() []string { return []string{"node-1", "next"} })
-		nextBreakers, nextRecords := shared("next", next.names)
-		next.states = map[string]cluster.State{"breakers": nextBreakers, "records": nextRecords}
+		thisBreakers := breaker.NewGroup(breaker.Options{Self: this.Name(), Members: this.Names})
+		nextBreakers := breaker.NewGroup(breaker.Options{Self: "next", Members: next.names})
+		next.states = map[string]cluster.State{"breakers": nextBreakers}
 		thisBreakers.SetBroadcast(this.AddState("breakers", thisBreakers))
-		sendRecord := this.AddState("records", thisRecords)
 
 		conf := memberlist.DefaultLANConfig()
 		conf.Name, conf.Label, conf.Transport, conf.Delegate = "next", "test", net.attach(address(2)), next
@@ -103,7 +96,6 @@ func TestNextReleaseJoinsThisOne(t *testing.T) {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { next.list.Shutdown() })
-		nextRecords.Set([]byte("is part of the full state"))
 		if _, err := next.list.Join([]string{address(1)}); err != nil {
 			t.Fatal(err)
 		}
@@ -122,7 +114,6 @@ func TestNextReleaseJoinsThisOne(t *testing.T) {
 		}
 		fail(thisBreakers, "a")
 		fail(nextBreakers, "b")
-		sendRecord(thisRecords.Set([]byte("is broadcast")))
 		synctest.Wait()
 		openedBy := func(g *breaker.Group) (by []string) {
 			for _, s := range g.Status() {
@@ -134,9 +125,6 @@ func TestNextReleaseJoinsThisOne(t *testing.T) {
 			if got := openedBy(g); !slices.Equal(got, []string{"node-1", "next"}) {
 				t.Errorf("%s release knows breakers that %q opened, want one of each", name, got)
 			}
-		}
-		if len(thisRecords.All()) != 2 || len(nextRecords.All()) != 2 {
-			t.Errorf("this release has %v, and the next one %v, want two records each", thisRecords.All(), nextRecords.All())
 		}
 	})
 }

@@ -1,13 +1,15 @@
-package observability
+package integration
 
 import (
-	"io"
 	"net/http"
 	"net/http/httptest"
+	"strings"
 	"testing"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testkeys"
 )
 
 // allFeatures is a configuration that uses every feature that has metrics of its own.
@@ -26,7 +28,7 @@ routes:
      rate_limits: [{key_by: user, rps: 1000}, {key_by: ip, rps: 5000}, {key_by: "header:X-Tenant", rps: 5000}, {key_by: "claim:plan", rps: 5000}]}
   - {path: "/open/*", upstream: "${UPSTREAM}", rate_limits: [{key_by: ip, rate: 100000, per: day}]}
   - {path: "/tight", upstream: "${UPSTREAM}", rate_limit: {rate: 1, per: hour, burst: 1}}
-  - {path: "/checked", upstream: "${CHECKED}", health_check: {path: "/health", interval_ms: 1000, timeout_ms: 1000}}
+  - {path: "/checked", upstream: "${CHECKED}", overload: {}, health_check: {path: "/health", interval_ms: 1000, timeout_ms: 1000}}
   - {path: "/stored", upstream: "${UPSTREAM}", cache: {}}
   - {path: "/dead", upstream: "http://127.0.0.1:1", breaker: {failures: 2, open_ms: 60000}}
 `
@@ -40,15 +42,20 @@ type gateway struct {
 
 func startGateway(t *testing.T) gateway {
 	t.Helper()
+	jwks := testkeys.JWKS(t, testkeys.JWK(t, testkeys.Private().RSA.Public())) // without a key, the start waits 30 s
 	keys := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		_, _ = io.WriteString(w, `{"keys": []}`)
+		_, _ = w.Write(jwks)
 	}))
 	t.Cleanup(keys.Close)
 	checked := harness.StartUpstream(t)
 	n := harness.Start(t, allFeatures, "REDIS="+harness.StartRedis(t).Addr, "COLLECTOR="+startCollector(t).URL,
 		"SECRET="+harness.Secret, "KEYS="+keys.URL, "UPSTREAM="+harness.StartUpstream(t).URL, "CHECKED="+checked.URL)
 	harness.WaitForRedis(t, n)
-	return gateway{n, checked.Addr}
+	g := gateway{n, checked.Addr}
+	testutil.Eventually(t, "the first tick of overload protection has published its metrics", func() bool {
+		return strings.Contains(g.metricsPage(t), "gateway_overload_rejected_total{")
+	})
+	return g
 }
 
 // metricsPage returns the metrics in Prometheus' text format.
@@ -72,24 +79,24 @@ func bearer(t *testing.T, user string) string {
 // updateAllMetrics sends requests that change every metric.
 func (g gateway) updateAllMetrics(t *testing.T) {
 	t.Helper()
-	f := func(want int, path string, headers ...string) {
+	expect := func(want int, path string, headers ...string) {
 		t.Helper()
 		if got := g.Get(path, headers...).Status; got != want {
 			t.Errorf("got status %d for %s, want %d", got, path, want)
 		}
 	}
-	f(200, "/users/1?fail=1", "Authorization", bearer(t, "u")) // the upstream fails once, and the gateway retries
-	f(401, "/users/1")
-	f(401, "/users/1", "X-API-Key", "unknown")
-	f(200, "/open/1")
-	f(200, "/checked")
-	f(200, "/stored")
-	f(200, "/tight")
-	f(429, "/tight")
-	f(502, "/dead")
-	f(502, "/dead")
-	f(503, "/dead") // the breaker is open
-	f(404, "/unknown")
+	expect(200, "/users/1?fail=1", "Authorization", bearer(t, "u")) // the upstream fails once, and the gateway retries
+	expect(401, "/users/1")
+	expect(401, "/users/1", "X-API-Key", "unknown")
+	expect(200, "/open/1")
+	expect(200, "/checked")
+	expect(200, "/stored")
+	expect(200, "/tight")
+	expect(429, "/tight")
+	expect(502, "/dead")
+	expect(502, "/dead")
+	expect(503, "/dead") // the breaker is open
+	expect(404, "/unknown")
 	resp := harness.Request(t, "OPTIONS", g.URL("/open/1"), "", "Origin", "https://a", "Access-Control-Request-Method", "GET")
 	if resp.Status != http.StatusNoContent {
 		t.Errorf("got status %d for a preflight request, want 204", resp.Status)

@@ -12,19 +12,19 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-// nginx and Caddy enforce limits of the gateway with the configurations of docs/limits.md.
+// nginx and Caddy enforce limits of the gateway with the configurations of docs/guides/rate-limit-service.md.
 func TestLimitsForOtherProxies(t *testing.T) {
 	t.Parallel()
-	example := func(language string) string {
-		return documentedExample(t, "limits.md", "Limits for other proxies", language)
+	example := func(heading, language string) string {
+		return documentedExample(t, "guides/rate-limit-service.md", heading, language)
 	}
 	f := func(program, config string, args ...string) {
 		t.Run(program, func(t *testing.T) {
 			t.Parallel()
 			harness.Require(t, "limits for "+program, program)
 			upstream := harness.StartUpstream(t)
-			gateway := harness.Start(t, strings.NewReplacer("server: {", "server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0, ", "10.0.0.0/8", "127.0.0.0/8",
-				"quota: 10000", "quota: 2", "per: day", "per: month").Replace(example("yaml"))+"admin: {port: 0}\n")
+			gateway := harness.Start(t, strings.Replace(example("Set up the gateway", "yaml"),
+				"server: {", "server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0, ", 1)+"admin: {port: 0}\n")
 			addr := testutil.Loopback(testutil.Ports(t, 1)[0])
 			startProxy(t, addr, strings.NewReplacer("listen 80;", "listen "+addr+";", ":80 {", "http://"+addr+" {",
 				"127.0.0.1:8080", gateway.Addr, "127.0.0.1:9000", upstream.Addr).Replace(config), program, args...)
@@ -39,8 +39,8 @@ func TestLimitsForOtherProxies(t *testing.T) {
 			}
 		})
 	}
-	f("nginx", nginxConfig(example("nginx")), nginxArgs()...)
-	f("caddy", "{\n\tadmin off\n}\n"+example("caddy"), "run", "--config", "config", "--adapter", "caddyfile")
+	f("nginx", nginxConfig(example("nginx", "nginx")), nginxArgs()...)
+	f("caddy", "{\n\tadmin off\n}\n"+example("Caddy", "caddy"), "run", "--config", "config", "--adapter", "caddyfile")
 }
 
 // documentedExample returns the first code block in a language below a heading of a page in docs.
@@ -52,22 +52,22 @@ func documentedExample(t *testing.T, page, heading, language string) string {
 	}
 	_, section, _ := strings.Cut(string(text), "\n## "+heading+"\n")
 	section, _, _ = strings.Cut(section, "\n## ")
-	match := regexp.MustCompile("(?ms)^```" + language + "\n(.*?)^```").FindStringSubmatch(section)
+	match := regexp.MustCompile("(?ms)^```" + language + "(?: title=\\S+)?\n(.*?)^```").FindStringSubmatch(section)
 	if match == nil {
 		t.Fatalf("%s has no example for %s below %q", page, language, heading)
 	}
 	return match[1]
 }
 
-// nginxConfig returns a complete configuration around the part inside of http.
+// nginxConfig returns a complete configuration around the part inside the http block.
 func nginxConfig(http string) string {
 	return "daemon off;\nmaster_process off;\npid pid;\nerror_log stderr;\nevents {}\nhttp {\naccess_log off;\n" + http + "}\n"
 }
 
 func nginxArgs() []string { return []string{"-p", ".", "-c", "config", "-e", "stderr"} }
 
-// startProxy runs another proxy until the test ends. Its configuration is the file "config" in its directory. It returns when the
-// proxy listens on addr.
+// startProxy runs another proxy until the test ends. Its configuration is the file "config" in its directory. It
+// returns when the proxy listens on addr.
 func startProxy(t *testing.T, addr, config, program string, args ...string) {
 	t.Helper()
 	dir := t.TempDir()
@@ -76,17 +76,6 @@ func startProxy(t *testing.T, addr, config, program string, args ...string) {
 	}
 	cmd := exec.CommandContext(t.Context(), program, args...)
 	cmd.Dir, cmd.Env = dir, append(os.Environ(), "HOME="+dir)
-	var log testutil.Buffer
-	cmd.Stdout, cmd.Stderr = &log, &log
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		_ = cmd.Process.Kill()
-		_ = cmd.Wait()
-		if t.Failed() {
-			t.Logf("log of %s:\n%s", program, log.String())
-		}
-	})
+	harness.StartServer(t, cmd)
 	harness.WaitForServer(t, addr)
 }

@@ -1,4 +1,4 @@
-package nodes
+package integration
 
 import (
 	"slices"
@@ -25,7 +25,7 @@ const (
 func checkConvergence(t *testing.T, times []time.Duration) {
 	t.Helper()
 	slices.Sort(times)
-	if times[len(times)-2] > usualConvergence {
+	if len(times) > 1 && times[len(times)-2] > usualConvergence { // -run may select a single cluster
 		t.Errorf("the clusters needed %v to agree on their members, want at most %s for all but one", times, usualConvergence)
 	}
 }
@@ -94,14 +94,14 @@ func checkPartition(t *testing.T, duration time.Duration) time.Duration {
 	waitWithin(t, convergence, "every peer sees nine members", func() bool { return allSee(peers, 9) })
 	time.Sleep(time.Minute)
 
-	net.partition(map[string]int{address(1): 1, address(2): 1, address(3): 1})
+	net.Partition(map[string]int{address(1): 1, address(2): 1, address(3): 1})
 	time.Sleep(duration)
 	if duration >= time.Minute {
 		waitWithin(t, convergence, "the six and the three peers see only each other", func() bool {
 			return slices.Equal(sizes(peers), []int{6, 6, 6, 6, 6, 6, 3, 3, 3})
 		})
 	}
-	net.partition(nil)
+	net.Partition(nil)
 	took := waitWithin(t, convergence, "every peer sees nine members again", func() bool { return allSee(peers, 9) })
 	// For some seconds a peer may still remove another that it suspected during the partition.
 	time.Sleep(2 * time.Minute)
@@ -122,36 +122,35 @@ func TestClusterMergesWithoutSeed(t *testing.T) {
 		if err := seed.Leave(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		net.partition(map[string]int{address(3): 1})
+		net.Partition(map[string]int{address(3): 1})
 		waitWithin(t, 30*time.Second, "each sees only itself", func() bool { return allSee(pair, 1) })
 		time.Sleep(10 * time.Minute)
-		net.partition(nil)
+		net.Partition(nil)
 		took := waitWithin(t, usualConvergence, "both see two members again", func() bool { return allSee(pair, 2) })
 		t.Logf("the cluster merged after %s", took)
 	})
 }
 
-// The others receive the last record of a peer that leaves, and do not try to reach its address again, as they would after a
-// failure.
+// The others receive the last message of a peer that leaves, and do not try to reach its address again, as they would
+// after a failure.
 func TestPeersNoticeLeave(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newNetwork(t)
 		others := []*cluster.Peer{net.startPeer(t, 1), net.startPeer(t, 2, 1)}
 		leaver := net.startPeer(t, 3, 1)
 		waitWithin(t, usualConvergence, "each peer sees three members", func() bool { return allSee(others, 3) && leaver.Size() == 3 })
-		received := cluster.NewRecords("node-1", time.Hour, time.Now)
-		others[0].AddState("records", received)
-		own := cluster.NewRecords("node-3", time.Hour, time.Now)
-		send := leaver.AddState("records", own)
-		send(own.Set([]byte("the last")))
+		received := make(chan string, 2)
+		others[0].Handle("notes", func(message []byte) error { received <- string(message); return nil })
+		send := leaver.Handle("notes", func([]byte) error { return nil })
+		send([]byte("the last"))
 		for range 2 {
 			if err := leaver.Leave(t.Context()); err != nil {
 				t.Fatal(err)
 			}
 		}
 		waitWithin(t, time.Second, "the others see two members", func() bool { return allSee(others, 2) })
-		if all := received.All(); len(all) != 1 || string(all[0].Payload) != "the last" {
-			t.Errorf("got the records %+v, want the last one of the peer that left", all)
+		if len(received) != 1 || <-received != "the last" {
+			t.Error("the last message of the peer that left is lost")
 		}
 		leaver.Join(t.Context())
 		send([]byte("after leaving")) // must do nothing
@@ -164,7 +163,8 @@ func TestPeersNoticeLeave(t *testing.T) {
 	})
 }
 
-// Without Redis, each node enforces its part of a limit. After a scale-down, the join lists still name the nodes that have left.
+// Without Redis, each node enforces its part of a limit. After a scale-down, the join lists still name the nodes that
+// have left.
 func TestPeersThatLeftAreNotExpected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newNetwork(t)
@@ -192,7 +192,7 @@ func TestPeersThatLeftAreNotExpected(t *testing.T) {
 		expect(3, "after two have left")
 		peers = append(peers, net.startPeer(t, 4, 1))
 		expect(4, "after one has come back")
-		net.partition(map[string]int{address(4): 1})
+		net.Partition(map[string]int{address(4): 1})
 		peers = peers[:3]
 		expect(4, "while it is isolated")
 	})
@@ -206,10 +206,10 @@ func TestIdleGossipTraffic(t *testing.T) {
 		peers := startPeers(t, net, n)
 		waitWithin(t, convergence, "every peer sees all members", func() bool { return allSee(peers, n) })
 		time.Sleep(time.Minute) // until the messages about joining have ended
-		bytes, packets := net.bytes.Load(), net.packets.Load()
+		bytes, packets := net.bytes.Load(), net.Sent()
 		time.Sleep(duration)
 		perSecond := func(sent int64) float64 { return float64(sent) / duration.Seconds() / n }
-		t.Logf("each of nine idle peers sends %.0f bytes/s in %.1f packets/s", perSecond(net.bytes.Load()-bytes), perSecond(net.packets.Load()-packets))
+		t.Logf("each of nine idle peers sends %.0f bytes/s in %.1f packets/s", perSecond(net.bytes.Load()-bytes), perSecond(int64(net.Sent()-packets)))
 		if got := perSecond(net.bytes.Load() - bytes); got > 2_000 {
 			t.Errorf("a peer sends %.0f bytes/s, want at most 2,000", got)
 		}

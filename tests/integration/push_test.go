@@ -1,4 +1,4 @@
-package nodes
+package integration
 
 import (
 	"fmt"
@@ -20,8 +20,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-// ownSections stay as they are in the file of each node. A node joins all that run already: in a cluster
-// of nine, gossip alone may take half a minute to tell each node of every other.
+// ownSections stay as they are in the file of each node. A node joins all running nodes: in a cluster of nine, gossip
+// alone may take half a minute to tell each node of every other.
 const ownSections = `# node ${SELF}'s own
 server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}
 admin: {port: 0, token: "${TOKEN}"}
@@ -207,8 +207,8 @@ func TestPushUnderLoad(t *testing.T) {
 	}
 }
 
-// request may run beside the test. It returns the status and the allowed origin. The gateway does not
-// retry a POST that it has sent, so a connection that a push breaks is not hidden by a retry.
+// request may be called from any goroutine. It returns the status and the allowed origin. The gateway does not retry a
+// POST that it has sent, so a connection that a push breaks is not hidden by a retry.
 func request(t *testing.T, url, origin string) (int, string) {
 	req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, url, nil)
 	if err != nil {
@@ -216,7 +216,7 @@ func request(t *testing.T, url, origin string) (int, string) {
 		return 0, ""
 	}
 	req.Header.Set("Origin", origin)
-	resp, err := http.DefaultClient.Do(req)
+	resp, err := testutil.Client.Do(req)
 	if err != nil {
 		t.Error(err)
 		return 0, ""
@@ -273,10 +273,11 @@ func TestPushIsRejectedByAllIfOneNodeRejectsIt(t *testing.T) {
 		"server: belongs to each node: must be absent or equal to the node's own, differs in drain_delay_ms")
 	rejecting.Replace(ownSections + sharedSections("other"))
 	testutil.Eventually(t, "the third node runs another version", func() bool { return rejecting.Get("/other").Status == http.StatusOK })
-	check(sharedSections("new"), "from its own file; -force replaces it")
+	check(sharedSections("new"), "from its own file; --force replaces it")
 }
 
-// A node that was off during two pushes runs the newest version before its first request. It does not block the next push.
+// A node that was down during two pushes runs the newest version before its first request. It does not block the next
+// push.
 func TestNodeThatWasOffCatchesUp(t *testing.T) {
 	t.Parallel()
 	c := startPushCluster(t, 3)
@@ -294,7 +295,8 @@ func TestNodeThatWasOffCatchesUp(t *testing.T) {
 	c.commit(c.nodes[2], sharedSections("newest"))
 }
 
-// A node with an old binary must not go on with an old configuration, in which a route lacks the function that protects it.
+// A node with an old binary must not go on with an old configuration, in which a route lacks the middleware that
+// protects it.
 func TestNodeWithoutAMiddlewareAcceptsNoRequests(t *testing.T) {
 	t.Parallel()
 	config := func(join, middleware string) string {
@@ -313,7 +315,7 @@ routes: [{path: /a, respond: {}%s}]
 	testutil.Eventually(t, "the node sees that it cannot use the configuration", func() bool {
 		return older.Log.Line("accepting no requests until") != ""
 	})
-	client := http.Client{Timeout: 300 * time.Millisecond}
+	client := http.Client{Transport: testutil.Client.Transport, Timeout: 300 * time.Millisecond}
 	if resp, err := client.Get(older.URL("/a")); err == nil {
 		_ = resp.Body.Close()
 		t.Errorf("the node responds with %s", resp.Status)
@@ -324,7 +326,7 @@ routes: [{path: /a, respond: {}%s}]
 	}
 }
 
-// A configuration that was withdrawn while a node was off does not come back with it.
+// A configuration that was rolled back while a node was down does not come back with it.
 func TestRollback(t *testing.T) {
 	t.Parallel()
 	c := startPushCluster(t, 3)
@@ -334,10 +336,10 @@ func TestRollback(t *testing.T) {
 	c.nodes[2].Stop()
 	c.nodes = c.nodes[:2]
 	rollback := func() (int, string) {
-		out := harness.Run(t, []string{"ADMIN_TOKEN=" + adminToken}, "-rollback", "-to", c.nodes[1].Admin)
+		out := harness.Run(t, []string{"ADMIN_TOKEN=" + adminToken}, "rollback", "--admin", c.nodes[1].Admin)
 		return out.Code, out.Stdout + out.Stderr
 	}
-	testutil.Eventually(t, "the push is taken back", func() bool {
+	testutil.Eventually(t, "the push is rolled back", func() bool {
 		code, out := rollback()
 		return code == 0 && strings.Contains(out, "committed: all members run ")
 	})
@@ -399,27 +401,31 @@ func TestPushWithSharedConfigFile(t *testing.T) {
 func TestPushCommand(t *testing.T) {
 	t.Parallel()
 	c := startPushCluster(t, 2)
-	push := func(text, token string) (int, string) {
-		out := harness.Run(t, []string{"ADMIN_TOKEN=" + token}, "-push", writeFile(t, text), "-to", c.nodes[1].Admin)
+	push := func(t *testing.T, text, token string) (int, string) {
+		t.Helper()
+		out := harness.Run(t, []string{"ADMIN_TOKEN=" + token}, "push", writeFile(t, text), "--admin", c.nodes[1].Admin)
 		return out.Code, out.Stdout + out.Stderr
 	}
-	check := func(text, token, want string) {
+	f := func(text, token, want string) {
 		t.Helper()
-		if code, out := push(text, token); code != 1 || !strings.Contains(out, want) {
-			t.Errorf("got exit code %d and\n%s\nwant 1 and %q", code, out, want)
-		}
+		t.Run(testutil.CaseName(want), func(t *testing.T) {
+			t.Helper()
+			if code, out := push(t, text, token); code != 1 || !strings.Contains(out, want) {
+				t.Errorf("got exit code %d and\n%s\nwant 1 and %q", code, out, want)
+			}
+		})
 	}
 	testutil.Eventually(t, "all nodes respond to the push in time and commit it", func() bool {
-		code, out := push(sharedSections("new"), adminToken)
+		code, out := push(t, sharedSections("new"), adminToken)
 		return code == 0 && strings.Contains(out, "committed: all members run ")
 	})
-	check(sharedSections("new")+"    colour: red\n", adminToken, "cannot parse YAML")
-	check(strings.Replace(sharedSections("new"), "GET", "not a method", 1), adminToken, "cors.allow_methods[0]: must be an HTTP token")
-	check(sharedSections("newer"), "wrong", "admin token required")
-	check(strings.Repeat("#", 1<<20+1), adminToken, "a configuration must have at most 1048576 bytes")
+	f(sharedSections("new")+"    colour: red\n", adminToken, "cannot parse YAML")
+	f(strings.Replace(sharedSections("new"), "GET", "not a method", 1), adminToken, "cors.allow_methods[0]: must be an HTTP token")
+	f(sharedSections("newer"), "wrong", "admin token required")
+	f(strings.Repeat("#", 1<<20+1), adminToken, "a configuration must have at most 1048576 bytes")
 }
 
-// A new node that cannot replace its file serves requests all the same, and says that it differs.
+// A new node that cannot replace its file still serves requests, and reports the drift.
 func TestNewReadOnlyNodeReportsDrift(t *testing.T) {
 	t.Parallel()
 	c := startPushCluster(t, 1)

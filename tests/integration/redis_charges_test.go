@@ -9,7 +9,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-// Redis handles the checks that it received while it hung when it continues. They are charged once.
+// When Redis resumes, it runs the checks that it received while it hung. They are charged once.
 func TestChecksAreChargedOnceWhenRedisHangs(t *testing.T) {
 	t.Parallel()
 	redis := harness.StartRedis(t)

@@ -143,6 +143,7 @@ func TestRedisCluster(t *testing.T) {
 		{"TwoLimitersAdmitExactly", testTwoLimitersAdmitExactly},
 		{"MissingScriptIsSentAgain", testMissingScriptIsSentAgain},
 		{"LeasesSaveRoundTrips", testLeasesSaveRoundTrips},
+		{"Lockout", testLockoutInCluster},
 		{"SlotMoves", testSlotMoves},
 		{"MasterIsKilled", testMasterIsKilled}, // last: the master stays dead
 	} {
@@ -154,8 +155,8 @@ func TestRedisCluster(t *testing.T) {
 	}
 }
 
-// A request with buckets on three masters passes only if none of them is empty. Otherwise the others
-// get their tokens back.
+// A request with buckets on three masters passes only if none of them is empty. Otherwise the other buckets are
+// refunded.
 func testDenialIsChargedNowhere(t *testing.T, c *redisCluster) {
 	const burst = 5
 	l, other := c.startLimiter(t, nil), c.startLimiter(t, nil)
@@ -187,8 +188,7 @@ func testDenialIsChargedNowhere(t *testing.T, c *redisCluster) {
 	}
 }
 
-// The smaller of two buckets on different masters decides. The larger one gets back the tokens of the
-// requests that were denied.
+// The smaller of two buckets on different masters decides. The larger one is refunded for the denied requests.
 func testTwoLimitersAdmitExactly(t *testing.T, c *redisCluster) {
 	const small, large, workers, each = 50, 1000, 8, 20
 	limiters := []*testLimiter{c.startLimiter(t, nil), c.startLimiter(t, nil)}
@@ -203,7 +203,7 @@ func testTwoLimitersAdmitExactly(t *testing.T, c *redisCluster) {
 		if allowed.Load() != small {
 			return fmt.Errorf("%d of %d requests passed, want %d", allowed.Load(), workers*each, small)
 		}
-		testutil.Eventually(t, "tokens are put back", func() bool { return tokensLeft(t, c.servers[1], b[1]) == large-small || isLate() })
+		testutil.Eventually(t, "the tokens are refunded", func() bool { return tokensLeft(t, c.servers[1], b[1]) == large-small || isLate() })
 		return nil
 	}, limiters[0].Metrics, limiters[1].Metrics)
 }
@@ -224,8 +224,8 @@ func testMissingScriptIsSentAgain(t *testing.T, c *redisCluster) {
 	}, l.Metrics)
 }
 
-// A limiter draws tokens ahead, so that not each request costs a round trip. How many it draws depends
-// on the requests per second, so its clock stands still.
+// A limiter leases tokens, so that most requests need no round trip. The size of a lease depends on the requests per
+// second, so its clock stands still.
 func testLeasesSaveRoundTrips(t *testing.T, c *redisCluster) {
 	const checks, fewScripts = 1000, 200
 	start := time.Now()
@@ -293,7 +293,7 @@ func testMasterIsKilled(t *testing.T, c *redisCluster) {
 		},
 		end: func() {
 			returns := l.Metrics().Sum("gateway_limiter_mode_switches_total", `to="redis"`)
-			probes := regexp.MustCompile(`cmdstat_ping:calls=\d+`)
+			probes := regexp.MustCompile(`cmdstat_incr:calls=\d+`)
 			for range 3 {
 				before := probes.FindString(c.servers[1].Info("commandstats"))
 				testutil.Eventually(t, "the limiter uses the other masters", func() bool {

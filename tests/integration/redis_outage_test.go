@@ -75,8 +75,8 @@ func checkGatewayOutage(t *testing.T, redis *harness.Redis, timeout int, begin, 
 	failedBefore := failedCalls()
 	harness.WaitForRedis(t, nodes...)
 	clients.Wait()
-	// Redis may have forgotten what was admitted before the outage, but it learns what was admitted
-	// during it, unless the call that says so fails. Each node forgives less than one token.
+	// Redis may have lost what was admitted before the outage, but it learns what was admitted during it, unless the
+	// call that says so fails. Each node forgives less than one token.
 	after := countAdmitted(t, nodes, "/limited", 2*burst)
 	if most := burst - during + len(nodes); after > most && failedCalls() == failedBefore {
 		t.Errorf("%d requests were admitted after the outage, want at most %d", after, most)

@@ -13,27 +13,28 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-// Rights of users in Redis, as docs/production.md has them after these words.
+// In docs/operate/redis.md, the ACL rules of each Redis user follow these words.
 const (
 	rightsOfGateway  = "ACL SETUSER gateway on >PASSWORD "
 	rightsInCluster  = "on every server, and add `"
-	rightsOfSentinel = "A user for sentinels needs\n`"
+	rightsOfSentinel = "On the sentinels, the user needs\n`"
 )
 
 func documentedRights(t *testing.T, after string) string {
 	t.Helper()
-	page, err := os.ReadFile("../../docs/production.md")
+	page, err := os.ReadFile("../../docs/operate/redis.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	_, rights, found := strings.Cut(string(page), after)
 	if !found {
-		t.Fatalf("docs/production.md does not contain %q", after)
+		t.Fatalf("docs/operate/redis.md does not contain %q", after)
 	}
 	return rights[:strings.IndexAny(rights, "`\n")]
 }
 
-// addRedisUser creates the user "gateway" with the password "secret". The test fails if the user needs more rights.
+// addRedisUser creates the user "gateway" with the password "secret". The test fails if the user needs more
+// permissions.
 func addRedisUser(t *testing.T, server *harness.Redis, rights string) {
 	t.Helper()
 	args := []any{"acl", "setuser", "gateway", "on", ">secret"}
@@ -50,7 +51,7 @@ func addRedisUser(t *testing.T, server *harness.Redis, rights string) {
 	})
 }
 
-// Everything that uses Redis works with the documented rights, and needs all of them.
+// Everything that uses Redis works with the documented ACL rules, and needs all of them.
 func TestDocumentedRedisRights(t *testing.T) {
 	t.Parallel()
 	harness.Require(t, "rights in Redis", "redis-server")
@@ -59,10 +60,10 @@ func TestDocumentedRedisRights(t *testing.T) {
 	addRedisUser(t, redis, rights)
 	upstream := harness.StartUpstream(t)
 	c := harness.Config{Redis: redis.Addr, RedisMore: "username: gateway, password: secret", Bind: "127.0.0.1:0", Token: "a-token-for-the-admin-port", Routes: []string{
-		`path: "/a", respond: {status: 200}, rate_limits: [{key_by: ip, rps: 100}, {key_by: ip, quota: 5, per: day, name: daily}]`,
+		`path: "/a", respond: {status: 200}, rate_limits: [{key_by: ip, rps: 100}, {key_by: "header:X-Id", quota: 5, per: month, name: monthly}]`,
 		fmt.Sprintf(`path: "/b", upstream: %q, rate_limit: {key_by: ip, concurrency: 1}`, upstream.URL),
-		`path: "/line", respond: {status: 200}, rate_limit: {key_by: ip, rate: 200, per: day, burst: 1, wait_ms: 600000}`,
-		fmt.Sprintf(`path: "/slots", upstream: %q, rate_limit: {key_by: ip, concurrency: 1, wait_ms: 600000}`, upstream.URL),
+		`path: "/queue", respond: {status: 200}, rate_limit: {key_by: ip, rate: 200, per: day, burst: 1, wait_ms: 600000}`,
+		fmt.Sprintf(`path: "/permits", upstream: %q, rate_limit: {key_by: ip, concurrency: 1, wait_ms: 600000}`, upstream.URL),
 	}}
 	start := func(server string) *harness.Node {
 		c.Server = server
@@ -76,27 +77,40 @@ func TestDocumentedRedisRights(t *testing.T) {
 	addKey(t, first, `{"name": "shop"}`)
 	first.AdminRequest("GET", "/keys", "")
 	redis.Client.HSet(t.Context(), redis.Client.Keys(t.Context(), "*:map:revocations:*").Val()[0], "", "1", "forged", "x") // the nodes delete it
-	for range 5 {
-		first.Get("/a")
-	}
-	redis.Client.ScriptFlush(t.Context()) // as after a restart of Redis
-	if got := second.Get("/a").Status; got != 429 {
-		t.Errorf("the other node responds with status %d, want 429, because the quota is used up", got)
-	}
+	checkInTime(t, func(id string, _ func() bool) error {
+		for range 5 {
+			first.Get("/a", "X-Id", id)
+		}
+		redis.Client.ScriptFlush(t.Context()) // as after a restart of Redis
+		if got := second.Get("/a", "X-Id", id).Status; got != 429 {
+			return fmt.Errorf("the other node responds with status %d, want 429, because the quota is used up", got)
+		}
+		return nil
+	}, first.Metrics, second.Metrics)
 	if got := second.Get("/b").Status; got != 200 {
 		t.Errorf("got status %d, want 200", got)
 	}
-	if got := second.Get("/slots").Status; got != 200 {
-		t.Errorf("got status %d, want 200", got)
+	send := func(n *harness.Node, path string, hasArrived func() bool) net.Conn {
+		client, err := net.Dial("tcp", n.Addr)
+		if err != nil {
+			t.Fatal(err)
+		}
+		fmt.Fprintf(client, "GET %s HTTP/1.1\r\nHost: a\r\n\r\n", path)
+		testutil.Eventually(t, "a request for "+path+" has arrived", hasArrived)
+		return client
 	}
-	first.Get("/line")
-	client, err := net.Dial("tcp", first.Addr)
-	if err != nil {
-		t.Fatal(err)
+	isQueuedAt := func(n *harness.Node) func() bool {
+		return func() bool { return n.Metrics().Sum("gateway_limiter_waiting_requests") == 1 }
 	}
-	fmt.Fprint(client, "GET /line HTTP/1.1\r\nHost: a\r\n\r\n")
-	testutil.Eventually(t, "a request waits", func() bool { return first.Metrics().Sum("gateway_limiter_waiting_requests") == 1 })
-	_ = client.Close() // the other nodes get a message, because the request has left the line
+	first.Get("/queue")
+	_ = send(first, "/queue", isQueuedAt(first)).Close() // the other nodes get a message, because the request has left the queue
+	upstream.Fail("delay_ms=600000")
+	served := upstream.Count()
+	holder := send(second, "/permits", func() bool { return upstream.Count() > served })
+	next := send(second, "/permits", isQueuedAt(second))
+	_ = holder.Close()
+	testutil.Eventually(t, "the queued request gets the permit", func() bool { return upstream.Count() > served+1 })
+	_ = next.Close()
 	third := start(`drain_delay_ms: 0, tls: {acme: {domains: [a.example], directory_url: "https://127.0.0.1:1/"}}`)
 	testutil.Eventually(t, "the node orders a certificate", func() bool { return len(redis.Client.Keys(t.Context(), "*:lock:*").Val()) > 0 })
 	third.Stop()

@@ -7,24 +7,37 @@ import (
 	"math/rand/v2"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
 // tokenInterval is so long that no token is refilled during the test.
 const tokenInterval = 10 * time.Hour
 
-const limitScript = "../../limiter/limit.lua"
+// readScript returns the text of a script that has these parts.
+func readScript(t *testing.T, files ...string) (script string) {
+	t.Helper()
+	for _, file := range files {
+		part, err := os.ReadFile(filepath.Join("../../limiter", file))
+		if err != nil {
+			t.Fatal(err)
+		}
+		script += string(part)
+	}
+	return script
+}
 
 // scriptBucket is a bucket as a node remembers it, in tokens.
 type scriptBucket struct {
-	kind           int // 0: token bucket, 1: quota, 2: concurrency limit
+	kind           int // 0: token bucket, 1: quota
 	wait           int // tokens for which a request can wait
-	used, returned int
+	used, refunded int
 	leased         int   // the lease of this node. It is used up when the next call renews it
 	renewedAt      int64 // when Redis has returned the lease
 }
@@ -39,14 +52,14 @@ type scriptItem struct {
 // scriptRunner runs the script with keys and arguments. Without keys, it deletes all data.
 type scriptRunner func(t *testing.T, keys []string, args []any) []int64
 
-// The script does what its comment says, for random requests with several buckets, also if Redis loses its data.
+// The script does what its comment says, for random requests with several buckets, even if Redis loses its data.
 func TestLimiterScript(t *testing.T) {
 	t.Parallel()
 	t.Run("Redis", func(t *testing.T) {
 		t.Parallel()
-		compareScript(t, runInRedis(t, harness.StartRedis(t)))
+		compareScript(t, runInRedis(t, harness.StartRedis(t), "leases.lua", "gcra.lua"))
 	})
-	// Some servers with the protocol of Redis have a newer Lua.
+	// Some Redis-compatible servers have a newer Lua.
 	t.Run("Lua 5.4", func(t *testing.T) {
 		t.Parallel()
 		harness.Require(t, "limiter script in Lua 5.4", "lua5.4")
@@ -54,12 +67,9 @@ func TestLimiterScript(t *testing.T) {
 	})
 }
 
-func runInRedis(t *testing.T, redis *harness.Redis) scriptRunner {
+func runInRedis(t *testing.T, redis *harness.Redis, files ...string) scriptRunner {
 	t.Helper()
-	script, err := os.ReadFile(limitScript)
-	if err != nil {
-		t.Fatal(err)
-	}
+	script := readScript(t, files...)
 	return func(t *testing.T, keys []string, args []any) []int64 {
 		t.Helper()
 		if len(keys) == 0 {
@@ -68,7 +78,7 @@ func runInRedis(t *testing.T, redis *harness.Redis) scriptRunner {
 			}
 			return nil
 		}
-		result, err := redis.Client.Eval(t.Context(), string(script), keys, args...).Int64Slice()
+		result, err := redis.Client.Eval(t.Context(), script, keys, args...).Int64Slice()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -78,7 +88,11 @@ func runInRedis(t *testing.T, redis *harness.Redis) scriptRunner {
 
 func runInLua(t *testing.T) scriptRunner {
 	t.Helper()
-	cmd := exec.CommandContext(t.Context(), "lua5.4", "testdata/redis.lua", limitScript)
+	script := filepath.Join(t.TempDir(), "script.lua")
+	if err := os.WriteFile(script, []byte(readScript(t, "leases.lua", "gcra.lua")), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	cmd := exec.CommandContext(t.Context(), "lua5.4", "testdata/redis.lua", script)
 	cmd.Stderr = os.Stderr
 	in, err := cmd.StdinPipe()
 	if err != nil {
@@ -122,11 +136,10 @@ func compareScript(t *testing.T, run scriptRunner) {
 	t.Helper()
 	for seed := range uint64(8) {
 		rng := rand.New(rand.NewPCG(seed, 7))
-		burst, buckets := 1+rng.IntN(30), []scriptBucket{{kind: 0}, {kind: 1}, {kind: 2}, {kind: 0, wait: 2}}
+		burst, buckets := 1+rng.IntN(30), []scriptBucket{{kind: 0}, {kind: 1}, {kind: 0, wait: 2}}
 		for step := range 80 {
 			if rng.IntN(20) == 0 {
 				run(t, nil, nil)
-				buckets[2].used = 0 // nodes add their requests again with the next renewal
 			}
 			var keys []string
 			var args []any
@@ -140,7 +153,7 @@ func compareScript(t *testing.T, run scriptRunner) {
 				if rng.IntN(5) == 0 {
 					it.debt = rng.IntN(9) - 4
 				}
-				keep, slot, wait := 0, "", int64(-1)
+				keep, wait := 0, int64(-1)
 				switch b.kind {
 				case 0:
 					if it.extra = rng.IntN(10) * min(it.need, 1); b.wait > 0 {
@@ -148,21 +161,18 @@ func compareScript(t *testing.T, run scriptRunner) {
 					}
 				case 1:
 					keep = 86_400
-				case 2:
-					it = scriptItem{need: min(it.need, 1), want: min(it.need, 1), required: it.required}
-					slot = fmt.Sprint("request", step)
 				}
 				items = append(items, it)
 				key := fmt.Sprintf("rate:model:%d:%d", seed, i)
-				keys = append(keys, key, "{"+key+"}:returned", "{"+key+"}:leases")
+				keys = append(keys, key, "{"+key+"}:refunded", "{"+key+"}:leases")
 				interval := int64(tokenInterval)
 				fill := interval * int64(burst)
 				if it.required || b.wait > 0 {
 					wait = interval * int64(b.wait)
 				}
 				args = append(args, interval, fill, fill+interval*int64(b.wait), it.need, it.want, interval*int64(it.debt),
-					interval*int64(b.used), interval*int64(b.returned), keep, slot, wait,
-					b.renewedAt, interval*int64(b.leased), 0, interval*int64(min(b.leased, b.used)), it.extra, 0)
+					interval*int64(b.used), interval*int64(b.refunded), keep, wait, 0, int64(20*time.Second),
+					1+step, 0, b.renewedAt, interval*int64(b.leased), 0, interval*int64(min(b.leased, b.used)), it.extra)
 			}
 			before := fmt.Sprintf("%+v", buckets)
 			want, got := expectedResult(buckets, items, burst), run(t, keys, args)
@@ -183,9 +193,9 @@ func expectedResult(buckets []scriptBucket, items []scriptItem, burst int) (take
 	rejected := false
 	for i, it := range items {
 		b := &buckets[i]
-		returned := min(max(-it.debt, 0), b.used)
-		b.used = min(b.used+max(it.debt, 0), burst+b.wait) - returned
-		b.returned += returned
+		refunded := min(max(-it.debt, 0), b.used)
+		b.used = min(b.used+max(it.debt, 0), burst+b.wait) - refunded
+		b.refunded += refunded
 		left := burst - b.used
 		taken = append(taken, 0)
 		if it.need > 0 && it.need <= left+b.wait {
@@ -204,54 +214,59 @@ func expectedResult(buckets []scriptBucket, items []scriptItem, burst int) (take
 	return taken
 }
 
-// The limit holds after somebody has replaced what Redis knows about a bucket of one token. At worst, the token is used up.
+// The limit holds after somebody has replaced what Redis knows about a bucket of one token. At worst, the token is used
+// up.
 func TestLimiterScriptAfterManipulation(t *testing.T) {
 	t.Parallel()
 	server := harness.StartRedis(t)
-	run := runInRedis(t, server)
-	keys := []string{"rate:bucket", "rate:bucket:returned", "rate:bucket:leases"}
+	run := runInRedis(t, server, "leases.lua", "gcra.lua")
+	keys := []string{"rate:bucket", "rate:bucket:refunded", "rate:bucket:leases"}
 	interval := int64(tokenInterval)
-	args := []any{interval, interval, interval, 1, 1, 0, 0, 0, 0, "", 0, 0, 0, 0, 0, 0, 0}
+	args := []any{interval, interval, interval, 1, 1, 0, 0, 0, 0, 0, 0, int64(20 * time.Second), 1, 0, 0, 0, 0, 0, 0}
 	for _, key := range keys {
 		for _, value := range []string{"", "x", "nan", "inf", "-inf", "1e300", "1e18", "-1e300", "1 1 1 1 1", "9e99 1 1 1 1"} {
-			run(t, nil, nil)
-			if value == "" {
-				server.Client.RPush(t.Context(), key, "x")
-			} else {
-				server.Client.Set(t.Context(), key, value, 0)
-			}
-			first, second := run(t, keys, args), run(t, keys, args)
-			if isFull := key == keys[0] && slices.Contains([]string{"inf", "1e300", "1e18"}, value); (first[1] == 1) == isFull || second[1] != 0 {
-				t.Errorf("%s is %q: the first call took %d tokens, the second one %d", key, value, first[1], second[1])
-			}
-			if untilFull := time.Duration(second[2]) * time.Microsecond; (untilFull - tokenInterval).Abs() > time.Hour {
-				t.Errorf("%s is %q: the bucket is full in %s, want %s", key, value, untilFull, tokenInterval)
-			}
+			t.Run(testutil.CaseName(key, value), func(t *testing.T) {
+				run(t, nil, nil)
+				if value == "" {
+					server.Client.RPush(t.Context(), key, "x")
+				} else {
+					server.Client.Set(t.Context(), key, value, 0)
+				}
+				first, second := run(t, keys, args), run(t, keys, args)
+				if isFull := key == keys[0] && slices.Contains([]string{"inf", "1e300", "1e18"}, value); (first[1] == 1) == isFull || second[1] != 0 {
+					t.Errorf("%s is %q: the first call took %d tokens, the second one %d", key, value, first[1], second[1])
+				}
+				if untilFull := time.Duration(second[2]) * time.Microsecond; (untilFull - tokenInterval).Abs() > time.Hour {
+					t.Errorf("%s is %q: the bucket is full in %s, want %s", key, value, untilFull, tokenInterval)
+				}
+			})
 		}
 	}
 }
 
-// The same for a line in front of one slot: the first request gets the slot, and the second one waits.
-func TestSlotLineAfterManipulation(t *testing.T) {
+// A semaphore with one permit also survives manipulated keys: the first request gets the permit, and the second one
+// waits.
+func TestSemaphoreAfterManipulation(t *testing.T) {
 	t.Parallel()
 	server := harness.StartRedis(t)
-	run := runInRedis(t, server)
-	keys := []string{"rate:requests", "rate:requests:returned", "rate:requests:leases"}
-	interval := int64(tokenInterval)
+	run := runInRedis(t, server, "semaphore/semaphore.lua")
+	keys := []string{"rate:permits", "rate:permits:queue", "rate:permits:nodes"}
 	for _, key := range keys {
 		for _, value := range []string{"", "x"} {
-			run(t, nil, nil)
-			if value == "" {
-				server.Client.RPush(t.Context(), key, "x")
-			} else {
-				server.Client.Set(t.Context(), key, value, 0)
-			}
-			for i := range int64(3) {
-				got := run(t, keys, []any{interval, interval, interval, 1, 1, 0, 0, 0, 0, fmt.Sprint("node:", i), 5 * interval, -1, 0, 0, 0, 0, 0})
-				if before := got[2] * int64(time.Microsecond) / interval; got[1] != 1 || before != i+1 {
-					t.Errorf("%s is %q: call %d returned %v, want a place behind %d others", key, value, i, got, i)
+			t.Run(testutil.CaseName(key, value), func(t *testing.T) {
+				run(t, nil, nil)
+				if value == "" {
+					server.Client.RPush(t.Context(), key, "x")
+				} else {
+					server.Client.Set(t.Context(), key, value, 0)
 				}
-			}
+				for i := range int64(3) {
+					got := run(t, keys, []any{"node", 1, 5, 3, 0, 0, 0, fmt.Sprint("node:", i)})
+					if want := []int64{0, 1, i, min(i+1, 2)}; !slices.Equal(got, want) {
+						t.Errorf("%s is %q: call %d returned %v, want %v", key, value, i, got, want)
+					}
+				}
+			})
 		}
 	}
 }

@@ -114,7 +114,7 @@ func TestLimiterFollowsSentinelFailover(t *testing.T) {
 		}, b)
 		before := tokensLeft(t, s.replica, b)
 		hanging.Resume()
-		s.master.Resume() // still takes itself for the master
+		s.master.Resume() // it still acts as the master
 		testutil.Eventually(t, "the new master decides", func() bool {
 			if l.allow(1, b) == 0 {
 				t.Error("a request was denied after the old master was back")

@@ -14,8 +14,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-// Somebody who could write to Redis for a moment has replaced every value. Afterwards, the nodes use Redis again, nobody is locked
-// out, and Redis keeps new revocations.
+// Somebody who could write to Redis for a moment has replaced every value. Afterwards, the nodes use Redis again,
+// nobody is locked out, and Redis keeps new revocations.
 func TestManipulatedRedisRecovers(t *testing.T) {
 	t.Parallel()
 	text := func(value string) func(redis.Pipeliner, string) {
@@ -25,7 +25,7 @@ func TestManipulatedRedisRecovers(t *testing.T) {
 		"a text": text("x"), "a long text": text(strings.Repeat("x", 9<<20)), "not a number": text("nan"), "infinity": text("inf"),
 		"a high number": text("1e300"), "a low number": text("-1e300"), "the highest integer": text(fmt.Sprint(math.MaxInt64)),
 		"a list": func(p redis.Pipeliner, key string) { p.RPush(t.Context(), key, "x") },
-		"requests without end": func(p redis.Pipeliner, key string) {
+		"permits that never expire": func(p redis.Pipeliner, key string) {
 			p.ZAdd(t.Context(), key, redis.Z{Score: math.Inf(1), Member: "x"})
 		},
 	} {
@@ -75,8 +75,8 @@ func checkManipulatedRedis(t *testing.T, write func(p redis.Pipeliner, key strin
 	testutil.Eventually(t, "requests are admitted", func() bool { return n.Get("/limited").Status == 200 })
 }
 
-// Somebody has used up a quota of a month, and much more. An operator can give it back.
-func TestManipulatedQuotaCanBeReturned(t *testing.T) {
+// Somebody has used up a monthly quota many times over. An operator can refund it.
+func TestManipulatedQuotaCanBeRefunded(t *testing.T) {
 	t.Parallel()
 	server := harness.StartRedis(t)
 	config := revocationConfig(t, server)
@@ -97,25 +97,18 @@ func TestManipulatedQuotaCanBeReturned(t *testing.T) {
 	server.Client.Set(t.Context(), key, "1e300", 0)
 	testutil.Eventually(t, "the quota is used up", func() bool { return n.Get("/a").Status == 429 })
 	if resp := n.AdminRequest("POST", "/limits/monthly", `{"return": 100000000000}`); resp.Status != 200 {
-		t.Fatalf("cannot return tokens: %d %s", resp.Status, resp.Body)
+		t.Fatalf("cannot refund tokens: %d %s", resp.Status, resp.Body)
 	}
 	if got := n.Get("/a").Status; got != 200 {
-		t.Errorf("after the return: got status %d, want 200", got)
+		t.Errorf("after the refund: got status %d, want 200", got)
 	}
 }
 
-// What the nodes share in Redis can be replaced, and a lock ends, whatever somebody else has written.
+// Shared values in Redis can be overwritten, and locks expire, whatever somebody else has written.
 func TestSharedValuesAfterManipulation(t *testing.T) {
 	t.Parallel()
 	server, ctx := harness.StartRedis(t), t.Context()
-	c := redisclient.DefaultConfig()
-	c.Addrs, c.TimeoutMS = []string{server.Addr}, longTimeout
-	client, err := redisclient.New(c, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer client.Close()
-	values := redisclient.Values{Client: client}
+	values := redisclient.Values{Client: newRedisClient(t, redisAt(server.Addr))}
 	get := func(what, want string) {
 		t.Helper()
 		if got, err := values.Get(ctx, "a"); string(got) != want || err != nil {
@@ -154,9 +147,9 @@ func TestSharedValuesAfterManipulation(t *testing.T) {
 		t.Errorf("whoever waits for a lock has extended it to %s", left)
 	}
 	server.Client.Persist(ctx, key)
-	lock("a lock without an end", false)
+	lock("a lock without an expiry", false)
 	if left := server.Client.TTL(ctx, key).Val(); left <= 0 || left > time.Hour {
-		t.Errorf("the lock ends in %s, want an hour", left)
+		t.Errorf("the lock expires in %s, want an hour", left)
 	}
 	if err := values.Unlock(ctx, "b"); err != nil {
 		t.Error(err)

@@ -11,7 +11,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -19,7 +18,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-// All nodes refuse a revoked token, also those that join later. If the revocation is deleted, all accept the token again.
+// All nodes refuse a revoked token, including nodes that join later. If the revocation is deleted, all accept the token
+// again.
 func TestRevocationReachesAllNodes(t *testing.T) {
 	t.Parallel()
 	config := revocationConfig(t, harness.StartRedis(t))
@@ -36,7 +36,8 @@ func TestRevocationReachesAllNodes(t *testing.T) {
 	expectStatus(t, 401, nodes...)
 }
 
-// Redis keeps what was decided while no node is running, also if cluster.secret_key was changed in the three documented steps.
+// Redis keeps revocations while no node is running, even if cluster.secret_key was changed in the three documented
+// steps.
 func TestRevocationSurvivesKeyChangeAndRestart(t *testing.T) {
 	t.Parallel()
 	redis := harness.StartRedis(t)
@@ -90,38 +91,40 @@ func TestColdStartWithoutRedisFailsClosed(t *testing.T) {
 	config.Redis, config.Routes = relay.Addr, append(config.Routes, `path: "/open", respond: {}`)
 	config.More = fmt.Sprintf(`api_keys: [{name: file, hash: "sha256:%x"}]`, sha256.Sum256([]byte("of-the-file")))
 	n := startNode(t, config, config.YAML())
-	key := addKey(t, n, `{"name": "shop"}`)
+	key, leaked := addKey(t, n, `{"name": "shop"}`), addKey(t, n, `{"name": "leaked"}`)
 	decide(t, n, "POST")
 	n.Stop()
 	relay.Close()
 
-	var ahead atomic.Int64
-	n = harness.StartWithClock(t, config.YAML(), func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) })
+	clock := testutil.NewRunningClock()
+	n = harness.StartWithClock(t, config.YAML(), clock.Now)
 	n.Token = config.Token
-	f := func(what string, resp harness.Response, status int, body string) {
+	expect := func(what string, resp harness.Response, status int, body string) {
 		t.Helper()
 		if resp.Status != status || !strings.Contains(resp.Body, body) {
 			t.Errorf("%s: got %d %s, want %d with %s", what, resp.Status, resp.Body, status, body)
 		}
 	}
 	for range 30 { // more than the limit for failed logins
-		f("a stored key", n.Get("/private", "X-API-Key", key), 503, "keys-unavailable")
+		expect("a stored key", n.Get("/private", "X-API-Key", key), 503, "keys-unavailable")
 	}
 	expectStatus(t, 503, n)
-	f("a key of the file", n.Get("/private", "X-API-Key", "of-the-file"), 200, "")
-	f("an open route", n.Get("/open"), 200, "")
-	f("the list", n.AdminRequest("GET", "/keys", ""), 503, "not loaded")
-	f("a deletion", n.AdminRequest("DELETE", "/keys/shop", ""), 503, "not loaded")
-	ahead.Store(int64(-time.Hour)) // however slow this machine is
-	f("readiness at first", n.Get("/ready"), 503, "starting")
-	ahead.Store(int64(30 * time.Second))
-	f("readiness after 30 s", n.Get("/ready"), 200, "degraded")
+	expect("a key of the file", n.Get("/private", "X-API-Key", "of-the-file"), 200, "")
+	expect("an open route", n.Get("/open"), 200, "")
+	expect("the list", n.AdminRequest("GET", "/keys", ""), 503, "not loaded")
+	expect("a deletion", n.AdminRequest("DELETE", "/keys/leaked", ""), 202, `"durable": false`)
+	clock.Set(time.Now().Add(-time.Hour)) // however slow this machine is
+	expect("readiness at first", n.Get("/ready"), 503, "starting")
+	clock.Set(time.Now().Add(30 * time.Second))
+	expect("readiness after 30 s", n.Get("/ready"), 200, "degraded")
 
 	config.RedisMore = "on_not_loaded: open"
 	expectStatus(t, 200, startNode(t, config, config.YAML()))
 	relay.Open()
 	expectStatus(t, 401, n)
 	awaitKey(t, key, 200, n)
+	expect("the deleted key", n.Get("/private", "X-API-Key", leaked), 401, "")
+	expect("the deletion again", n.AdminRequest("DELETE", "/keys/leaked", ""), 200, `"durable": true`)
 }
 
 // The file is read-only as in containers, so the node does not wait for pushes.
@@ -145,7 +148,7 @@ func TestNewNodeWithoutRedisWaitsForRevocations(t *testing.T) {
 	}
 }
 
-// The body of a revocation arrives while the node stops. Either it gets no answer, or it holds.
+// The body of a revocation arrives while the node stops. Either it gets no answer, or the revocation persists.
 func TestRevocationDuringShutdownIsNotLost(t *testing.T) {
 	t.Parallel()
 	config := revocationConfig(t, harness.StartRedis(t))
@@ -198,7 +201,7 @@ func decide(t *testing.T, n *harness.Node, method string) {
 	}
 }
 
-// expectStatus waits until all nodes respond so to the token.
+// expectStatus waits until all nodes respond to the token with this status.
 func expectStatus(t *testing.T, status int, nodes ...*harness.Node) {
 	t.Helper()
 	token := harness.SignToken(t, "HS256", harness.Secret, map[string]any{
@@ -214,24 +217,29 @@ func expectStatus(t *testing.T, status int, nodes ...*harness.Node) {
 func TestRevocationErrors(t *testing.T) {
 	t.Parallel()
 	n := harness.StartCluster(t, 1, harness.Config{Token: "a-token-for-the-admin-port"})[0]
-	try := func(method, body string, status int) {
+	expect := func(t *testing.T, method, body string, status int) {
 		t.Helper()
-		if resp := n.AdminRequest(method, "/auth/revocations", body); resp.Status != status {
+		if resp := n.For(t).AdminRequest(method, "/auth/revocations", body); resp.Status != status {
 			t.Errorf("%s %s: got %d %s, want %d", method, body, resp.Status, resp.Body, status)
 		}
 	}
-	f := func(body string, status int) {
+	f := func(method, body string) {
 		t.Helper()
-		try("POST", body, status)
+		t.Run(testutil.CaseName(method, body), func(t *testing.T) {
+			t.Helper()
+			expect(t, method, body, 400)
+		})
 	}
-	f(`{"user": "alice"}`, 202)
-	f(`{"user": "key:shop"}`, 400)
-	f(`{"user": "alice", "jti": "a"}`, 400)
-	f(`{"jti": "a", "exp": 1}`, 400)
-	f(`{"jti": 1}`, 400)
-	f(`{"token": "a"}`, 400)
-	f(``, 400)
-	try("DELETE", `{"user": "alice"}`, 202)
-	try("DELETE", `{"user": "alice"}`, 404)
-	try("DELETE", `{"name": "alice"}`, 400)
+	f("POST", `{"user": "key:shop"}`)
+	f("POST", `{"user": "alice", "jti": "a"}`)
+	f("POST", `{"jti": "a", "exp": 1}`)
+	f("POST", `{"jti": 1}`)
+	f("POST", `{"token": "a"}`)
+	f("POST", ``)
+	f("DELETE", `{"name": "alice"}`)
+	t.Run("deleted twice", func(t *testing.T) {
+		expect(t, "POST", `{"user": "alice"}`, 202)
+		expect(t, "DELETE", `{"user": "alice"}`, 202)
+		expect(t, "DELETE", `{"user": "alice"}`, 404)
+	})
 }

@@ -1,4 +1,4 @@
-package observability
+package integration
 
 import (
 	"os"
@@ -9,6 +9,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
@@ -86,9 +87,12 @@ func TestSelectedMetrics(t *testing.T) {
 	t.Parallel()
 	f := func(expr string, want ...string) {
 		t.Helper()
-		if got := selectedMetrics(expr); !slices.Equal(got, want) {
-			t.Errorf("%s: got %q, want %q", expr, got, want)
-		}
+		t.Run(testutil.CaseName(expr), func(t *testing.T) {
+			t.Helper()
+			if got := selectedMetrics(expr); !slices.Equal(got, want) {
+				t.Errorf("%s: got %q, want %q", expr, got, want)
+			}
+		})
 	}
 	f(`sum by (a, b) (rate(x_total{job="gateway", c=~"$c"}[5m])) / (sum (y) > 1) or vector(0)`, "x_total", "y")
 	f(`histogram_quantile(0.99, sum by (le) (rate(a_bucket[1m]))) > 1e3 and on (x) b:c:d`, "a_bucket", "b:c:d")
@@ -96,10 +100,10 @@ func TestSelectedMetrics(t *testing.T) {
 }
 
 // rules_test.yml has a case in which each alert fires and one in which it does not. The runbook
-// docs/operations.md describes each alert.
+// docs/operate/alerts.md describes each alert.
 func TestEveryAlertIsTestedAndDocumented(t *testing.T) {
 	t.Parallel()
-	operations, err := os.ReadFile("../../docs/operations.md")
+	runbook, err := os.ReadFile("../../docs/operate/alerts.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -131,8 +135,8 @@ func TestEveryAlertIsTestedAndDocumented(t *testing.T) {
 	}
 	for _, g := range file.Groups {
 		for _, r := range g.Rules {
-			if !strings.Contains(string(operations), r.Alert) {
-				t.Errorf("%s is not in docs/operations.md", r.Alert)
+			if !strings.Contains(string(runbook), r.Alert) {
+				t.Errorf("%s is not in docs/operate/alerts.md", r.Alert)
 			}
 			if !fires[r.Alert+r.Record] || !silent[r.Alert] {
 				t.Errorf("%s: a case in which it fires: %t, one in which it does not: %t", r.Alert+r.Record, fires[r.Alert+r.Record], silent[r.Alert])

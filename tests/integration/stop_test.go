@@ -121,7 +121,7 @@ func TestSIGTERMUnderLoadLosesNoRequest(t *testing.T) {
 	}
 }
 
-// A killed node cannot say that it leaves. The others notice that it no longer responds.
+// A killed node cannot announce that it is leaving. The others notice that it no longer responds.
 func TestKilledNodeIsRemovedFromCluster(t *testing.T) {
 	t.Parallel()
 	upstream := harness.StartUpstream(t)

@@ -1,4 +1,4 @@
-package observability
+package integration
 
 import (
 	"encoding/json"
@@ -12,8 +12,8 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
-	collectorpb "go.opentelemetry.io/proto/slim/otlp/collector/trace/v1"
-	tracepb "go.opentelemetry.io/proto/slim/otlp/trace/v1"
+	collectorpb "go.opentelemetry.io/proto/otlp/collector/trace/v1"
+	tracepb "go.opentelemetry.io/proto/otlp/trace/v1"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
@@ -32,7 +32,10 @@ func startCollector(t *testing.T) *collector {
 	t.Helper()
 	c := &collector{}
 	c.Server = httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-		body, _ := io.ReadAll(r.Body)
+		body, err := io.ReadAll(r.Body)
+		if err != nil {
+			return // a node that stops may abort its last export
+		}
 		var request collectorpb.ExportTraceServiceRequest
 		if err := proto.Unmarshal(body, &request); err != nil {
 			t.Errorf("the collector cannot decode %q: %v", body, err)
@@ -62,7 +65,7 @@ func (c *collector) waitForTrace(t *testing.T, id string) []string {
 			if fmt.Sprintf("%x", span.GetTraceId()) != id {
 				continue
 			}
-			// Authentication and the limiter also have spans if they took long, which a busy machine decides.
+			// Authentication and the limiter also have spans if they are slow, as they can be on a busy machine.
 			if text := describe(span); text != "internal limiter" && text != "internal auth" {
 				found = append(found, text)
 			}
@@ -171,13 +174,15 @@ func TestTraceShowsFailedStep(t *testing.T) {
 		{"redis-down", withoutRedis, "/open/1", []string{"internal limiter redis_down", "client GET 200", "server GET /open/* /open/* 200"}},
 	}
 	local.Get("/health")
-	for _, tt := range tests {
+	for _, tt := range tests { // before the subtests, so that one export has all traces
 		tt.node.Get(tt.path, "X-Request-ID", tt.requestID)
 	}
 	for _, tt := range tests {
-		if diff := cmp.Diff(tt.want, c.waitForTrace(t, traceID(t, tt.node, tt.requestID))); diff != "" {
-			t.Errorf("%s: spans differ (-want +got):\n%s", tt.requestID, diff)
-		}
+		t.Run(tt.requestID, func(t *testing.T) {
+			if diff := cmp.Diff(tt.want, c.waitForTrace(t, traceID(t, tt.node, tt.requestID))); diff != "" {
+				t.Errorf("spans differ (-want +got):\n%s", diff)
+			}
+		})
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()

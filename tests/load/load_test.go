@@ -9,6 +9,7 @@ import (
 	"net/url"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -101,19 +102,21 @@ func TestThresholds(t *testing.T) {
 	flood := []string{"SECONDS=1", "USER_RPS=50", "USER_BURST=30", "IP_RPS=100", "IP_BURST=50"}
 	var running sync.WaitGroup
 	defer running.Wait()
-	slots := make(chan struct{}, 4) // more scripts would only wait for the processor
+	permits := make(chan struct{}, 4) // more scripts would only wait for the processor
 	f := func(name, script string, env []string, g *target, want ...string) {
-		running.Go(func() {
-			slots <- struct{}{}
-			defer func() { <-slots }()
-			g.seen, g.admitted = map[bool]int{}, map[bool]int{}
-			server := httptest.NewServer(g)
-			defer server.Close()
-			missed, output := runScript(t, script, server.URL, env...)
-			isMissed := func(threshold string) bool { return slices.Contains(missed, threshold) }
-			if len(want) == 0 && len(missed) > 0 || slices.ContainsFunc(want, func(w string) bool { return !isMissed(w) }) {
-				t.Errorf("%s, %s: missed %q, want %q\n%s", script, name, missed, want, output)
-			}
+		running.Go(func() { // the scripts mostly wait, and t.Parallel would run only one per core
+			t.Run(testutil.CaseName(filepath.Base(script), name), func(t *testing.T) {
+				permits <- struct{}{}
+				defer func() { <-permits }()
+				g.seen, g.admitted = map[bool]int{}, map[bool]int{}
+				server := httptest.NewServer(g)
+				defer server.Close()
+				missed, output := runScript(t, script, server.URL, env...)
+				isMissed := func(threshold string) bool { return slices.Contains(missed, threshold) }
+				if len(want) == 0 && len(missed) > 0 || slices.ContainsFunc(want, func(w string) bool { return !isMissed(w) }) {
+					t.Errorf("missed %q, want %q\n%s", missed, want, output)
+				}
+			})
 		})
 	}
 	const (
@@ -128,9 +131,9 @@ func TestThresholds(t *testing.T) {
 	f("slow responses", steady, []string{"DURATION=300ms", "SHARE=0.1", "P99_MS=20"}, &target{delay: 60 * time.Millisecond}, latency)
 	f("more load than k6 can offer", steady, []string{"DURATION=5ms", "SHARE=1000", noLatencyLimit}, &target{}, dropped)
 
-	f("all is well", steady, throughput, &target{})
-	f("errors", steady, throughput, &target{failEvery: 1}, errorRate)
-	f("slow responses", steady, []string{"PROFILE=throughput", "DURATION=300ms", "P99_MS=20"}, &target{delay: 60 * time.Millisecond}, latency)
+	f("throughput", steady, throughput, &target{})
+	f("throughput with errors", steady, throughput, &target{failEvery: 1}, errorRate)
+	f("throughput with slow responses", steady, []string{"PROFILE=throughput", "DURATION=300ms", "P99_MS=20"}, &target{delay: 60 * time.Millisecond}, latency)
 
 	tooMany := []string{"admitted{scope:user} count<=", "admitted{scope:ip} count<="}
 	tooFew := []string{"admitted{scope:user} count>=", "admitted{scope:ip} count>="}
@@ -158,7 +161,7 @@ func TestUnknownProfileIsAnError(t *testing.T) {
 func balance(t *testing.T, nodes []*harness.Node) string {
 	t.Helper()
 	var next atomic.Int64
-	server := httptest.NewServer(&httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) {
+	server := httptest.NewServer(&httputil.ReverseProxy{Transport: testutil.Client.Transport, Rewrite: func(r *httputil.ProxyRequest) {
 		r.SetURL(&url.URL{Scheme: "http", Host: nodes[int(next.Add(1))%len(nodes)].Addr})
 	}})
 	t.Cleanup(server.Close)
@@ -201,15 +204,16 @@ func TestSteadyLoadPassesOnTheShippedConfig(t *testing.T) {
 }
 
 // The script offers 30 requests to a limit of 20 that does not refill. Nodes that share the limit admit
-// 20 requests. Nodes that do not share it admit all.
+// 20 requests. Nodes that do not share it admit all. The limit is strict, because a node that gets its ten requests at
+// once, after a stall of the machine, would lease tokens that no later request uses.
 func TestClusterLoadFindsNodesThatDoNotShareLimits(t *testing.T) {
 	t.Parallel()
 	harness.Require(t, "k6 scripts", "node")
 	env := []string{"JWT_SECRET=" + harness.Secret, "SECONDS=1", "USER_RPS=10", "USER_BURST=10", "IP_RPS=10", "IP_BURST=10"}
 	upstream := harness.StartUpstream(t)
 	config := harness.Config{Routes: []string{
-		`path: "/api/users/*", upstream: "` + upstream.URL + `", auth_required: true, rate_limits: [{rate: 1, per: day, burst: 20, key_by: user}], retry: {attempts: 5}`,
-		`path: "/api/public/*", upstream: "` + upstream.URL + `", rate_limits: [{rate: 1, per: day, burst: 20, key_by: ip}], retry: {attempts: 5}`,
+		`path: "/api/users/*", upstream: "` + upstream.URL + `", auth_required: true, rate_limits: [{rate: 1, per: day, burst: 20, key_by: user, strict: true}], retry: {attempts: 5}`,
+		`path: "/api/public/*", upstream: "` + upstream.URL + `", rate_limits: [{rate: 1, per: day, burst: 20, key_by: ip, strict: true}], retry: {attempts: 5}`,
 	}}
 	var alone []*harness.Node
 	for range 3 {

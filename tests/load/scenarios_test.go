@@ -51,7 +51,7 @@ func TestScenariosHaveTheLimitsOfTheShippedConfig(t *testing.T) {
 	want := map[string]config.RateLimit{"global": *c.GlobalRateLimit}
 	for _, target := range s.Scenarios["steady"].Targets {
 		for _, route := range c.Routes {
-			if strings.HasPrefix(target.Path, strings.TrimSuffix(route.Path, "*")) {
+			if strings.HasPrefix(target.Path, strings.TrimSuffix(route.Path[0], "*")) {
 				want[target.Limit] = route.RateLimits[0]
 			}
 		}

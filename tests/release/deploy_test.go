@@ -1,4 +1,4 @@
-package tests
+package release
 
 import (
 	"os"
@@ -21,7 +21,7 @@ func TestRollingRestartKeepsHealthyGateways(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, c := range map[string]struct {
-		before, health, after string // containers; health is that of new ones
+		before, health, after string // containers; health applies to new containers
 		succeeds              bool
 	}{
 		"new gateways are healthy":         {"a healthy\nb healthy\n", "healthy", "new1 healthy\nnew2 healthy", true},
@@ -34,7 +34,7 @@ func TestRollingRestartKeepsHealthyGateways(t *testing.T) {
 			if err := os.WriteFile(state, []byte(c.before), 0o600); err != nil {
 				t.Fatal(err)
 			}
-			cmd := exec.Command("../deploy/rolling.sh")
+			cmd := exec.Command("../../deploy/rolling.sh")
 			cmd.Env = append(os.Environ(), "PATH="+fakeDocker+":"+os.Getenv("PATH"), "STATE="+state, "NEW="+c.health, "HEALTH_TIMEOUT=1", "COMPOSE=docker compose")
 			if out, err := cmd.CombinedOutput(); (err == nil) != c.succeeds {
 				t.Errorf("rolling.sh: %v\n%s", err, out)
@@ -53,11 +53,11 @@ func TestRollingRestartKeepsHealthyGateways(t *testing.T) {
 // Docker Compose sets every variable of config.yaml that makes sense there, or passes it on.
 func TestComposePassesVariablesOn(t *testing.T) {
 	t.Parallel()
-	config, err := os.ReadFile("../config.yaml")
+	config, err := os.ReadFile("../../config.yaml")
 	if err != nil {
 		t.Fatal(err)
 	}
-	raw, err := os.ReadFile("../docker-compose.yml")
+	raw, err := os.ReadFile("../../docker-compose.yml")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -69,7 +69,7 @@ func TestComposePassesVariablesOn(t *testing.T) {
 	if err := yaml.Unmarshal(raw, &compose); err != nil {
 		t.Fatal(err)
 	}
-	fixed := []string{"GATEWAY_HOST", "PORT", "ADMIN_PORT", "NAME", "CLUSTER_ADVERTISE", "REDIS_SENTINEL_PASSWORD", "TLS_CERT_FILE", "TLS_KEY_FILE"}
+	fixed := []string{"GATEWAY_HOST", "PORT", "ADMIN_PORT", "NAME"}
 	for _, match := range regexp.MustCompile(`\$\{([A-Z_]+):-`).FindAllStringSubmatch(string(config), -1) {
 		if _, ok := compose.Services["gateway"].Environment[match[1]]; !ok && !slices.Contains(fixed, match[1]) {
 			t.Errorf("docker-compose.yml does not pass %s on to the gateway", match[1])
@@ -77,20 +77,21 @@ func TestComposePassesVariablesOn(t *testing.T) {
 	}
 }
 
-// The first layer of the Dockerfile downloads all modules, so that a rebuild after a change of the code needs no network.
+// The first layer of the Dockerfile downloads all modules, so that a rebuild after a change of the code needs no
+// network.
 func TestDockerfileDownloadsAllModulesFirst(t *testing.T) {
 	t.Parallel()
 	modules := func(packages ...string) []string {
 		args := []string{"list", "-buildvcs=false", "-pgo=off", "-deps", "-f", "{{with .Module}}{{if not .Main}}{{.Path}}{{end}}{{end}}"}
 		cmd := exec.Command("go", append(args, packages...)...)
-		cmd.Dir, cmd.Env = "..", append(os.Environ(), "GOOS=linux")
+		cmd.Dir, cmd.Env = "../..", append(os.Environ(), "GOOS=linux")
 		out, err := cmd.Output()
 		if err != nil {
 			t.Fatalf("go list %v: %v", packages, err)
 		}
 		return slices.Compact(slices.Sorted(strings.FieldsSeq(string(out))))
 	}
-	_, layer, _ := strings.Cut(read(t, "deploy/Dockerfile"), "-tags nethttpomithttp2")
+	_, layer, _ := strings.Cut(read(t, "deploy/Dockerfile"), "-tags nethttpomithttp2,grpcnotrace")
 	layer, _, _ = strings.Cut(layer, "\n\n")
 	downloaded := modules(strings.Fields(strings.ReplaceAll(layer, `\`, ""))...)
 	for _, needed := range modules("./cmd/gateway", "./cmd/echo") {

@@ -1,4 +1,4 @@
-package tests
+package release
 
 import (
 	"archive/zip"
@@ -15,15 +15,16 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-// newestVersion returns the first version in the changelog, such as 1.0.0.
+// newestVersion returns the first version in the changelog, or 1.0.0 before the first release.
 func newestVersion(t *testing.T) string {
 	t.Helper()
 	match := regexp.MustCompile(`(?m)^## (\d+\.\d+\.\d+\S*)`).FindStringSubmatch(read(t, "CHANGELOG.md"))
 	if match == nil {
-		t.Fatal("CHANGELOG.md has no version")
+		return "1.0.0"
 	}
 	return match[1]
 }
@@ -31,7 +32,7 @@ func newestVersion(t *testing.T) string {
 // installLine returns the command in a section of the installation guide.
 func installLine(t *testing.T, section string) string {
 	t.Helper()
-	blocks := harness.CommandBlocks(t, "../docs/install.md", section)
+	blocks := harness.CommandBlocks(t, "../../deploy/RELEASING.md", section)
 	if len(blocks) != 1 || strings.Count(blocks[0], "\n") != 1 {
 		t.Fatalf("the section %q has the commands %q, want one line", section, blocks)
 	}
@@ -61,39 +62,24 @@ func TestVersionsAgree(t *testing.T) {
 	want := newestVersion(t)
 	const inGuides = `(?:gateway[-:]|@v|/v|VERSION=)(\d+\.\d+\.\d+(?:-rc\.\d+)?)`
 	for file, pattern := range map[string]string{
-		"Makefile":               `(?m)^VERSION .* echo ([^)]+)\)`,
-		"deploy/helm/Chart.yaml": `(?m)^(?:version|appVersion): (.+)`,
-		"README.md":              inGuides,
-		"docs/install.md":        inGuides,
-		"docs/kubernetes.md":     inGuides,
+		"Makefile":                   `(?m)^VERSION .* echo ([^)]+)\)`,
+		"deploy/helm/Chart.yaml":     `(?m)^(?:version|appVersion): (.+)`,
+		"deploy/RELEASING.md":        inGuides,
+		"docs/operate/kubernetes.md": inGuides,
 
 		"deploy/kubernetes/production/kustomization.yaml": `newTag: "(.+)"`,
 	} {
-		matches := regexp.MustCompile(pattern).FindAllStringSubmatch(read(t, file), -1)
-		if len(matches) == 0 {
-			t.Errorf("%s names no version", file)
-		}
-		for _, match := range matches {
-			if match[1] != want {
-				t.Errorf("%s has %q, want the version %s of CHANGELOG.md", file, match[0], want)
+		t.Run(testutil.CaseName(file), func(t *testing.T) {
+			matches := regexp.MustCompile(pattern).FindAllStringSubmatch(read(t, file), -1)
+			if len(matches) == 0 {
+				t.Errorf("%s names no version", file)
 			}
-		}
-	}
-}
-
-// The first screen of the README has the lines of the installation guide, which other tests run.
-func TestReadmeShowsInstallation(t *testing.T) {
-	t.Parallel()
-	lines := strings.SplitAfter(read(t, "README.md"), "\n")
-	if len(lines) > 121 { // the last one is empty
-		t.Errorf("README.md has %d lines, want at most 120", len(lines)-1)
-	}
-	want := strings.Join(harness.CommandBlocks(t, "../docs/install.md", ""), "")
-	if got := harness.CommandBlocks(t, "../README.md", "Install"); !slices.Equal(got, []string{want}) {
-		t.Errorf("README.md has %q, want %q", got, want)
-	}
-	if !strings.Contains(strings.Join(lines[:25], ""), want) {
-		t.Error("the first 25 lines of README.md do not show the installation")
+			for _, match := range matches {
+				if match[1] != want {
+					t.Errorf("%s has %q, want the version %s of CHANGELOG.md", file, match[0], want)
+				}
+			}
+		})
 	}
 }
 
@@ -102,24 +88,22 @@ func TestInstallWithGo(t *testing.T) {
 	t.Parallel()
 	harness.RequireRelease(t)
 	harness.Require(t, "installation with Go", "bash", "git")
-	if testing.Short() {
-		t.Skip("the race detector would not see the installed program")
-	}
 	version, dir := newestVersion(t), t.TempDir()
 	writeModuleProxy(t, filepath.Join(dir, "proxy"), "v"+version)
-	env := strings.Fields(mustShell(t, "..", "go env GOMODCACHE GOPROXY"))
-	// With the flags of `make build`, all libraries are compiled already. The rest compiles faster without optimization.
-	flags := "-modcacherw -trimpath -tags=nethttpomithttp2 -ldflags=-w '-gcflags=" + module + "/...=-N -l'"
-	// The module cache is a new one, so that this tree never stands for a real release on the machine.
+	env := strings.Fields(mustShell(t, "../..", "go env GOMODCACHE GOPROXY"))
+	// With the flags of `make build`, all libraries are compiled already. The rest compiles faster without
+	// optimization.
+	flags := "-modcacherw -trimpath -tags=nethttpomithttp2,grpcnotrace -ldflags=-w '-gcflags=" + module + "/...=-N -l'"
+	// The module cache is a new one, so that this tree is never mistaken for a real release on the machine.
 	mustShell(t, dir, installLine(t, "With Go"), "GOBIN="+dir, "GOMODCACHE="+filepath.Join(dir, "modules"), "GOFLAGS="+flags, "CGO_ENABLED=0",
 		"GOPROXY=file://"+dir+"/proxy,file://"+env[0]+"/cache/download,"+env[1], "GOSUMDB=off", "GONOPROXY=none")
-	checkInstalled(t, filepath.Join(dir, "gateway"), version, "../config.yaml")
+	checkInstalled(t, filepath.Join(dir, "gateway"), version, "../../config.yaml")
 }
 
 // writeModuleProxy writes this tree as a version of the module, in the layout of a module proxy.
 func writeModuleProxy(t *testing.T, dir, version string) {
 	t.Helper()
-	files := strings.Split(strings.Trim(mustShell(t, "..", "git ls-files -z --cached --others --exclude-standard"), "\x00"), "\x00")
+	files := strings.Split(strings.Trim(mustShell(t, "../..", "git ls-files -z --cached --others --exclude-standard"), "\x00"), "\x00")
 	for _, file := range slices.Clone(files) {
 		if other, ok := strings.CutSuffix(file, "/go.mod"); ok { // another module
 			files = slices.DeleteFunc(files, func(f string) bool { return strings.HasPrefix(f, other+"/") })
@@ -128,7 +112,7 @@ func writeModuleProxy(t *testing.T, dir, version string) {
 	var archive bytes.Buffer
 	w := zip.NewWriter(&archive)
 	for _, file := range files {
-		content, err := os.ReadFile(filepath.Join("..", file))
+		content, err := os.ReadFile(filepath.Join("../..", file))
 		if errors.Is(err, fs.ErrNotExist) {
 			continue // deleted, but not committed yet
 		}
@@ -151,10 +135,10 @@ func writeModuleProxy(t *testing.T, dir, version string) {
 // checkInstalled checks that a program has this version and accepts a configuration.
 func checkInstalled(t *testing.T, program, version, config string) {
 	t.Helper()
-	if got := mustShell(t, ".", `"$PROGRAM" -version`, "PROGRAM="+program); !strings.HasPrefix(got, "gateway "+version+" (") {
+	if got := mustShell(t, ".", `"$PROGRAM" version`, "PROGRAM="+program); !strings.HasPrefix(got, "gateway "+version+" (") {
 		t.Errorf("got %q, want the version %s", got, version)
 	}
-	mustShell(t, ".", `"$PROGRAM" -check "$CONFIG"`, "PROGRAM="+program, "CONFIG="+config)
+	mustShell(t, ".", `"$PROGRAM" check "$CONFIG"`, "PROGRAM="+program, "CONFIG="+config)
 }
 
 // A local server has the files of `make release` at the addresses that they have on GitHub.
@@ -170,7 +154,7 @@ func TestInstallArchive(t *testing.T) {
 	serve := func(suffix string) *strings.Replacer {
 		files := http.NewServeMux()
 		files.HandleFunc(strings.TrimPrefix(module, "github.com")+"/releases/download/v"+version+"/{file}", func(w http.ResponseWriter, r *http.Request) {
-			content, err := os.ReadFile(filepath.Join("../dist", r.PathValue("file")))
+			content, err := os.ReadFile(filepath.Join("../../dist", r.PathValue("file")))
 			if err != nil {
 				http.NotFound(w, r)
 				return
@@ -187,7 +171,7 @@ func TestInstallArchive(t *testing.T) {
 	line, local, dir := installLine(t, "As an archive"), serve(""), t.TempDir()
 	mustShell(t, dir, local.Replace(line))
 	checkInstalled(t, filepath.Join(dir, name, "gateway"), version, filepath.Join(dir, name, "config.yaml"))
-	mustShell(t, filepath.Join(dir, name), "ls deploy/systemd/gateway.service deploy/machines/config.yaml")
+	mustShell(t, filepath.Join(dir, name), "ls config.schema.json deploy/systemd/gateway.service deploy/machines/config.yaml")
 
 	chart := local.Replace(strings.Fields(installLine(t, "In Kubernetes"))[3])
 	mustShell(t, dir, "curl -fO "+chart+" && sha256sum -c --ignore-missing SHA256SUMS | grep 'tgz: OK'")

@@ -1,4 +1,4 @@
-package integration
+package release
 
 import (
 	"bytes"
@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	// beforeFirstRelease is the commit that stands for the last release as long as there is none.
-	beforeFirstRelease = "d5e6c2208cac163265eab71e31fe999e6d80274f"
+	// beforeFirstRelease is the commit that stands in for the last release until there is one.
+	beforeFirstRelease = "70487eaa86cc89c5cb550b9bf70b0008e25056f4"
 
 	oldVersion = "last-release"
 	newVersion = "test" // of harness.Main
@@ -44,10 +44,10 @@ func TestLastRelease(t *testing.T) {
 	}
 }
 
-// buildLastRelease returns the path of its program.
+// buildLastRelease builds the last release and returns the path of its binary.
 //
-// The directory of a package is part of its key in Go's build cache. So an overlay shows Go the old files at the place of the
-// current ones, and Go compiles only the packages that have changed since, and those that import them.
+// The directory of a package is part of its key in Go's build cache. So an overlay shows Go the old files in place of
+// the current ones, and Go compiles only the packages that have changed since, and those that import them.
 func buildLastRelease(t *testing.T) string {
 	t.Helper()
 	const part = "upgrade from the last release"

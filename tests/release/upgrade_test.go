@@ -1,4 +1,4 @@
-package integration
+package release
 
 import (
 	"context"
@@ -25,18 +25,16 @@ import (
 )
 
 const (
-	upgradeGuide = "../../docs/upgrading.md"
+	upgradeGuide = "../../docs/operate/upgrades.md"
 	upgradeToken = "a-token-for-the-admin-port"
 	smallLimit   = 4 // requests of a user on /bucket and /quota
 )
 
-// Three nodes of the last release are replaced one by one by the current build, and back, as the guide says. No request is sent twice,
-// and none may fail. After each step, the nodes are one cluster with the same limits, revocations, breakers and configuration.
+// Three nodes of the last release are replaced one by one by the current build, and back, as the guide says. No request
+// is sent twice, and none may fail. After each step, the nodes are one cluster with the same limits, revocations,
+// breakers and configuration.
 func TestUpgradeAndBack(t *testing.T) {
 	t.Parallel()
-	if testing.Short() {
-		t.Skip("builds the last release")
-	}
 	harness.Require(t, "upgrade from the last release", "redis-server", "bash", "curl")
 	old := buildLastRelease(t)
 	c := startUpgradeCluster(t, old)
@@ -77,13 +75,13 @@ func checkUnknownKeyIsNamed(t *testing.T, program string) {
 	if err := os.WriteFile(file, []byte("routes: [{path: /a, respond: {}}]\nadmin: {later_key: 1}\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	out, err := exec.Command(program, "-check", file).CombinedOutput()
+	out, err := exec.Command(program, "check", file).CombinedOutput()
 	if err == nil || !strings.Contains(string(out), "config.yaml:2") || !strings.Contains(string(out), "later_key") {
 		t.Errorf("got %v and %q, want an error with the key and its line", err, out)
 	}
 }
 
-// upgradeCluster is three nodes behind a load balancer that never tries a request again.
+// upgradeCluster is three nodes behind a load balancer that never retries a request.
 type upgradeCluster struct {
 	t        *testing.T
 	nodes    []*harness.Node
@@ -105,7 +103,7 @@ func startUpgradeCluster(t *testing.T, program string) *upgradeCluster {
 	c := &upgradeCluster{t: t, upstream: harness.StartUpstream(t), slow: harness.StartUpstream(t), stopped: harness.StartUpstream(t)}
 	zone := "UTC"
 	if time.Now().UTC().Hour() == 23 {
-		zone = "Asia/Tokyo" // the day of a quota must not end during the test
+		zone = "Asia/Tokyo" // a daily quota must not reset during the test
 	}
 	gossip := testutil.Addresses(testutil.Ports(t, 3))
 	config := harness.Config{
@@ -134,7 +132,8 @@ func startUpgradeCluster(t *testing.T, program string) *upgradeCluster {
 	return c
 }
 
-// start starts a node that joins these peers. With the address of a peer that does not run yet, it would wait ten seconds.
+// start starts a node that joins these peers. With the address of a peer that does not run yet, it would wait ten
+// seconds.
 func (c *upgradeCluster) start(program, file string, peers []*harness.Node) *harness.Node {
 	c.t.Helper()
 	var env []string
@@ -183,7 +182,7 @@ func (c *upgradeCluster) replace(i int, program, version string) {
 	c.follow(blocks[0], program, c.nodes[i])
 	others := slices.Delete(slices.Clone(c.nodes), i, i+1)
 	c.balance(others)
-	c.wasRedisLate() // the metrics of the node end with it
+	c.wasRedisLate() // the node's metrics are lost when it stops
 	c.stopDuringRequest(c.nodes[i])
 	harness.WaitForMembers(t, others)
 
@@ -203,7 +202,8 @@ func (c *upgradeCluster) replace(i int, program, version string) {
 // follow runs commands of the guide for a node, and returns their output.
 func (c *upgradeCluster) follow(commands, program string, n *harness.Node) string {
 	c.t.Helper()
-	adapt := strings.NewReplacer("./gateway", program, "/etc/gateway/config.yaml", n.File, "127.0.0.1:8080", n.Addr, "127.0.0.1:9901", n.Admin)
+	adapt := strings.NewReplacer("./gateway check", program+" check",
+		"/etc/gateway/config.yaml", n.File, "127.0.0.1:8080", n.Addr, "127.0.0.1:9901", n.Admin)
 	cmd := exec.CommandContext(c.t.Context(), "bash", "-e", "-c", adapt.Replace(commands))
 	cmd.Env = harness.Command([]string{"ADMIN_TOKEN=" + upgradeToken}).Env
 	out, err := cmd.CombinedOutput()
@@ -239,7 +239,8 @@ func (c *upgradeCluster) stopDuringRequest(n *harness.Node) {
 	}
 }
 
-// checkSharedState changes what the nodes share through one of them. All nodes must follow, and keep what earlier steps have done.
+// checkSharedState changes what the nodes share through one of them. All nodes must follow, and keep what earlier steps
+// have done.
 func (c *upgradeCluster) checkSharedState(via *harness.Node) {
 	t := c.t
 	t.Helper()
@@ -277,7 +278,7 @@ func (c *upgradeCluster) checkSharedState(via *harness.Node) {
 	}
 }
 
-// wasRedisLate reports whether the machine has been too busy for exact numbers. An error from Redis is no such excuse.
+// wasRedisLate reports whether the machine has been too busy for exact numbers. Errors from Redis do not count as late.
 func (c *upgradeCluster) wasRedisLate() bool {
 	for _, n := range c.nodes {
 		if !c.late && n.Metrics().Sum("gateway_limiter_redis_calls_total", `outcome="timeout"`) > 0 {

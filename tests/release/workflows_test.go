@@ -1,4 +1,4 @@
-package tests
+package release
 
 import (
 	"cmp"
@@ -12,6 +12,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
@@ -24,10 +25,10 @@ type workflowStep struct {
 // workflowSteps returns the steps of all jobs in .github/workflows.
 func workflowSteps(t *testing.T) []workflowStep {
 	t.Helper()
-	files, _ := filepath.Glob("../.github/workflows/*")
+	files, _ := filepath.Glob("../../.github/workflows/*")
 	var steps []workflowStep
 	for _, file := range files {
-		source := read(t, strings.TrimPrefix(file, "../"))
+		source := read(t, strings.TrimPrefix(file, "../../"))
 		var workflow struct {
 			Jobs map[string]struct {
 				Uses  string // a job can be another workflow
@@ -69,8 +70,8 @@ func TestActionsArePinned(t *testing.T) {
 	}
 }
 
-// Each run: block is run here, is run by .ci/run, or has a reason why neither is possible. The keys are the name of a step, or its
-// command if it has no name.
+// Each run: block is run here, is run by .ci/run, or has a reason why neither is possible. The keys are the name of a
+// step, or its command if it has no name.
 func TestWorkflowCommands(t *testing.T) {
 	t.Parallel()
 	harness.Require(t, "commands of the workflows", "bash", "make")
@@ -82,8 +83,9 @@ func TestWorkflowCommands(t *testing.T) {
 		// .ci/run runs these with less work: one platform, 50 seeds, Debian's Redis, the seed inputs of the fuzz tests.
 		"make release": dryRun("MAKEFLAGS=-n", "for platform in linux/amd64 linux/arm64 darwin/amd64 darwin/arm64;"),
 		"go test ./cluster/push -run TestRandomFaults -seeds 2000": dryRun("GOFLAGS=-n -vet=off", `-test.run=TestRandomFaults -seeds 2000`),
-		"tests/run.sh ./limiter ./tests/integration ./tests/nodes": dryRun("GOFLAGS=-n -vet=off", "/nodes.test "),
-		"make fuzz FUZZTIME=2m": dryRun("MAKEFLAGS=-n", "-fuzztime 2m"),
+		"tests/run.sh ./limiter ./tests/integration":               dryRun("GOFLAGS=-n -vet=off", "/integration.test "),
+		"tests/run.sh -run TestUpgradeAndBack ./tests/release":     dryRun("GOFLAGS=-n", "/release.test "),
+		"make fuzz FUZZTIME=2m":                                    dryRun("MAKEFLAGS=-n", "-fuzztime 2m"),
 	}
 	notRun := map[string]string{
 		"Install the programs that tests start":             "it changes the machine; TestWorkflowInstallsPrograms checks the list",
@@ -111,10 +113,11 @@ func TestWorkflowCommands(t *testing.T) {
 	}
 }
 
-// dryRun runs a block with a variable that lets make or go only print their commands. They still fail for an unknown target or package.
+// dryRun runs a block with a variable that tells make or go to only print their commands. They still fail for an
+// unknown target or package.
 func dryRun(variable, want string) func(*testing.T, workflowStep) {
 	return func(t *testing.T, step workflowStep) {
-		if out := mustShell(t, "..", step.Run, variable); !strings.Contains(out, want) {
+		if out := mustShell(t, "../..", step.Run, variable); !strings.Contains(out, want) {
 			t.Errorf("%q is missing in the commands. They end with:\n%s", want, out[max(0, len(out)-2000):])
 		}
 	}
@@ -130,16 +133,19 @@ func testTagCheck(t *testing.T, step workflowStep) {
 		{"# Changelog\n## 1.1.0\n### Added\n## 1.0.0\n", "v1.0.0", false},
 		{"# Changelog\n## Unreleased\n## 1.0.0\n", "v1.1.0", false},
 	} {
-		if err := os.WriteFile(filepath.Join(dir, "CHANGELOG.md"), []byte(c.changelog), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		if out, err := shell(t, dir, step.Run, "GITHUB_REF_NAME="+c.tag); (err == nil) != c.ok {
-			t.Errorf("%+v: got %v %s", c, err, out)
-		}
+		t.Run(testutil.CaseName(c.tag, c.changelog), func(t *testing.T) {
+			if err := os.WriteFile(filepath.Join(dir, "CHANGELOG.md"), []byte(c.changelog), 0o600); err != nil {
+				t.Fatal(err)
+			}
+			if out, err := shell(t, dir, step.Run, "GITHUB_REF_NAME="+c.tag); (err == nil) != c.ok {
+				t.Errorf("%+v: got %v %s", c, err, out)
+			}
+		})
 	}
 }
 
-// publish runs a block as for the tag of the newest version. It returns the calls of docker and gh, which have stand-ins.
+// publish runs a block as for the tag of the newest version. It returns the calls of docker and gh, which have
+// stand-ins.
 func publish(t *testing.T, dir string, step workflowStep) string {
 	t.Helper()
 	programs, err := filepath.Abs("testdata/workflows")
@@ -155,7 +161,7 @@ func publish(t *testing.T, dir string, step workflowStep) string {
 }
 
 func testPublishImage(t *testing.T, step workflowStep) {
-	calls := publish(t, "..", step)
+	calls := publish(t, "../..", step)
 	image := regexp.MustCompile(`ghcr\.io/\S+`).FindString(installLine(t, "With Docker"))
 	for _, want := range []string{
 		"docker login ghcr.io -u ann --password-stdin\npassword secret\n", "--platform linux/amd64,linux/arm64 ",

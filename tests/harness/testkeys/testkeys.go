@@ -20,7 +20,7 @@ import (
 	"testing"
 )
 
-// Private returns private keys for all tests of a process, because it takes long to generate an RSA key.
+// Private returns private keys for all tests of a process, because generating an RSA key is slow.
 var Private = sync.OnceValue(func() (keys struct {
 	RSA, WeakRSA    *rsa.PrivateKey
 	P256, OtherP256 *ecdsa.PrivateKey

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
@@ -104,29 +105,30 @@ type request struct {
 	body           string
 	chunked        bool
 	respond        http.HandlerFunc
+	label          string // describes the response in the name of the subtest
 }
 
 // send sends the request to addr. It returns what the upstream and the client received.
-func (c *comparer) send(client *http.Transport, req request, addr string) (upstream, response *message) {
-	c.t.Helper()
+func (c *comparer) send(t *testing.T, client *http.Transport, req request, addr string) (upstream, response *message) {
+	t.Helper()
 	c.mu.Lock()
 	c.respond, c.received = req.respond, nil
 	c.mu.Unlock()
-	response = c.roundTrip(client, req, addr)
+	response = c.roundTrip(t, client, req, addr)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.received, response
 }
 
-func (c *comparer) roundTrip(client *http.Transport, r request, addr string) *message {
-	c.t.Helper()
+func (c *comparer) roundTrip(t *testing.T, client *http.Transport, r request, addr string) *message {
+	t.Helper()
 	var body io.Reader
 	if r.body != "" || r.chunked {
 		body = strings.NewReader(r.body)
 	}
-	req, err := http.NewRequestWithContext(c.t.Context(), r.method, "http://"+addr+r.target, body)
+	req, err := http.NewRequestWithContext(t.Context(), r.method, "http://"+addr+r.target, body)
 	if err != nil {
-		c.t.Fatal(err)
+		t.Fatal(err)
 	}
 	req.Host = c.direct // the gateway sends the host of the upstream as well
 	add(req.Header, r.header)
@@ -152,7 +154,7 @@ func add(h http.Header, lines []string) {
 	}
 }
 
-// compare fails the test if the gateway changes the request or its response.
+// compare runs a subtest that fails if the gateway changes the request or its response.
 func (c *comparer) compare(r request) {
 	c.t.Helper()
 	if r.method == "" {
@@ -164,17 +166,32 @@ func (c *comparer) compare(r request) {
 	if r.respond == nil {
 		r.respond = func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "hello") }
 	}
-	for _, route := range c.routes {
-		wantRequest, wantResponse := c.send(route.client, r, c.direct)
-		gotRequest, gotResponse := c.send(route.client, r, route.gateway)
-		if wantRequest == nil || gotRequest == nil {
-			c.t.Errorf("%s: the upstream received no request; the client received %+v", r, gotResponse)
-			continue
+	c.t.Run(r.name(), func(t *testing.T) {
+		t.Helper()
+		for _, route := range c.routes {
+			wantRequest, wantResponse := c.send(t, route.client, r, c.direct)
+			gotRequest, gotResponse := c.send(t, route.client, r, route.gateway)
+			if wantRequest == nil || gotRequest == nil {
+				t.Errorf("%s: the upstream received no request; the client received %+v", r, gotResponse)
+				continue
+			}
+			for _, difference := range append(differences("request", wantRequest, gotRequest), differences("response", wantResponse, gotResponse)...) {
+				t.Errorf("%s: %s: %s", wantResponse.line, r, difference)
+			}
 		}
-		for _, difference := range append(differences("request", wantRequest, gotRequest), differences("response", wantResponse, gotResponse)...) {
-			c.t.Errorf("%s: %s: %s", wantResponse.line, r, difference)
-		}
+	})
+}
+
+// name returns the name of the request's subtest.
+func (r request) name() string {
+	parts := []any{r.method, r.target, r.header, r.label}
+	if r.body != "" {
+		parts = append(parts, len(r.body), "bytes")
 	}
+	if r.chunked {
+		parts = append(parts, "chunked")
+	}
+	return testutil.CaseName(parts...)
 }
 
 // String identifies the request in error messages.

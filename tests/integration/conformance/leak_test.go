@@ -3,6 +3,7 @@ package conformance
 import (
 	"bufio"
 	"context"
+	"flag"
 	"fmt"
 	"io"
 	"net"
@@ -20,6 +21,12 @@ import (
 )
 
 // The tests in this file measure the whole process, so they do not run in parallel with others.
+
+// `make bench-leaks` sets larger numbers.
+var (
+	requests    = flag.Int("requests", 2000, "number of requests of TestFaultsLeakNothing")
+	connections = flag.Int("connections", 500, "number of connections of TestIdleConnectionsAreCheap")
+)
 
 // faultyUpstream responds as the path says.
 func faultyUpstream(w http.ResponseWriter, r *http.Request) {
@@ -71,7 +78,7 @@ func (c mixedClient) send(ctx context.Context, i int) error {
 	return c.request(ctx, "GET", "/", "")
 }
 
-// sendFailing sends a request that the upstream or the client breaks off. Nothing depends on its result.
+// sendFailing sends a request that the upstream or the client aborts. Nothing depends on its result.
 func (c mixedClient) sendFailing(ctx context.Context, i int) {
 	switch i % 6 {
 	case 0:
@@ -152,7 +159,6 @@ func checkBusyFunctions(t *testing.T, client mixedClient) {
 
 // After any kind of failed request, no goroutine, connection or in-flight request remains.
 func TestFaultsLeakNothing(t *testing.T) {
-	const requests = 2000
 	var upstreamConns atomic.Int64
 	upstream := httptest.NewUnstartedServer(http.HandlerFunc(faultyUpstream))
 	upstream.Config.ConnState = func(_ net.Conn, s http.ConnState) {
@@ -173,7 +179,7 @@ func TestFaultsLeakNothing(t *testing.T) {
 	var workers sync.WaitGroup
 	for range 16 {
 		workers.Go(func() {
-			for i := int(next.Add(1)); i <= requests; i = int(next.Add(1)) {
+			for i := int(next.Add(1)); i <= *requests; i = int(next.Add(1)) {
 				if err := client.send(t.Context(), i); err != nil {
 					t.Error(err)
 				}
@@ -216,7 +222,7 @@ func TestIdleConnectionsAreCheap(t *testing.T) {
 		_ = resp.Body.Close()
 	}
 	before := memory()
-	conns := make([]net.Conn, 500)
+	conns := make([]net.Conn, *connections)
 	for i := range conns {
 		conn, err := net.Dial("tcp", gateway.Addr)
 		if err != nil {

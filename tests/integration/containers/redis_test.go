@@ -1,3 +1,5 @@
+// Package containers tests gateways with services that testcontainers starts. It is a separate package so that the
+// other integration tests do not link the Docker client.
 package containers
 
 import (
@@ -12,12 +14,15 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-// Gateways share a limit through the Redis image that docker-compose.yml names, and limit by themselves
-// when it is gone.
+// Gateways share a limit through the Redis image that docker-compose.yml names, and fall back to local limits when it
+// is gone.
 func TestRateLimitWithRedisContainer(t *testing.T) {
-	t.Parallel()
-	requireDocker(t)
-	redis, err := testcontainers.Run(t.Context(), image("redis"),
+	image := harness.ComposeImage("../../../docker-compose.yml", "redis")
+	if reason := harness.MissingForContainers(image); reason != "" {
+		harness.NotRun(t, "container tests", reason)
+	}
+	t.Setenv("TESTCONTAINERS_RYUK_DISABLED", "true") // the test removes its container, so it needs no reaper image
+	redis, err := testcontainers.Run(t.Context(), image,
 		testcontainers.WithLogger(log.TestLogger(t)),
 		testcontainers.WithCmd("redis-server", "--protected-mode", "no"),
 		testcontainers.WithExposedPorts("6379/tcp"),

@@ -108,10 +108,11 @@ func gitServer() application {
 	}
 }
 
-// startApache starts Apache with the given configuration, in which ${DIR} is the folder of its files. prepare creates them.
+// startApache starts Apache with the given configuration, in which ${DIR} is the folder of its files. prepare creates
+// them.
 func startApache(t *testing.T, addr, config string, prepare func(dir string)) {
 	t.Helper()
-	// Not a folder of the test, because only its owner may enter that, and Apache gives up the rights of root.
+	// Not t.TempDir, which only its owner can access, because Apache drops its root privileges.
 	dir, err := os.MkdirTemp("", "apache")
 	if err != nil {
 		t.Fatal(err)
@@ -121,7 +122,7 @@ func startApache(t *testing.T, addr, config string, prepare func(dir string)) {
 	var modules strings.Builder
 	for _, name := range []string{"mpm_event", "authz_core", "authz_user", "authn_core", "authn_file", "auth_basic", "alias", "env", "cgi", "dav", "dav_fs", "dav_svn"} {
 		file := "/usr/lib/apache2/modules/mod_" + name + ".so"
-		if _, err := os.Stat(file); err != nil { // that of Subversion is a package of its own
+		if _, err := os.Stat(file); err != nil { // Subversion's module is packaged separately
 			harness.NotRun(t, "Apache behind the gateway", "no "+file)
 		}
 		modules.WriteString("LoadModule " + name + "_module " + file + "\n")

@@ -8,7 +8,6 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
-	"syscall"
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
@@ -17,10 +16,10 @@ import (
 
 // application is a server program and what its users do with it.
 type application struct {
-	name     string                                  // as in docs/applications.md
+	name     string                                  // as in docs/guides/applications.md
 	programs []string                                // that must be installed
 	start    func(t *testing.T, addr string)         // starts the server; it may still need a moment to listen
-	use      func(t *testing.T, url, session string) // the session is a name that no other use of the same server has
+	use      func(t *testing.T, url, session string) // session is unique for each call on one server
 }
 
 func TestApplications(t *testing.T) {
@@ -29,7 +28,7 @@ func TestApplications(t *testing.T) {
 	for _, a := range []application{webDAV(), subversion(), gitServer(), registry(), django(), notebook()} {
 		route, found := settings[a.name]
 		if !found {
-			t.Errorf("docs/applications.md does not have %q", a.name)
+			t.Errorf("docs/guides/applications.md does not have %q", a.name)
 		}
 		delete(settings, a.name)
 		t.Run(a.name, func(t *testing.T) {
@@ -49,14 +48,14 @@ func TestApplications(t *testing.T) {
 		})
 	}
 	for name := range settings {
-		t.Errorf("docs/applications.md has %q, which no test has tried", name)
+		t.Errorf("docs/guides/applications.md has %q, which no test has tried", name)
 	}
 }
 
-// documentedSettings returns what the first table of docs/applications.md adds to the route of each application.
+// documentedSettings returns what the first table of docs/guides/applications.md adds to the route of each application.
 func documentedSettings(t *testing.T) map[string]string {
 	t.Helper()
-	text, err := os.ReadFile("../../docs/applications.md")
+	text, err := os.ReadFile("../../../docs/guides/applications.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -68,7 +67,8 @@ func documentedSettings(t *testing.T) map[string]string {
 	return settings
 }
 
-// startNginx starts nginx in front of an application, with the lines that most applications name in their documentation.
+// startNginx starts nginx in front of an application, with the lines that most applications name in their
+// documentation.
 func startNginx(t *testing.T, upstream string) (url string) {
 	t.Helper()
 	addr := testutil.Loopback(testutil.Ports(t, 1)[0])
@@ -109,18 +109,7 @@ func start(t *testing.T, dir, program string, args ...string) {
 	t.Helper()
 	cmd := exec.Command(program, args...)
 	cmd.Dir, cmd.Env = dir, environment(dir)
-	var log testutil.Buffer
-	cmd.Stdout, cmd.Stderr = &log, &log
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		_ = cmd.Process.Signal(syscall.SIGTERM) // so that it can end its own processes
-		_ = cmd.Wait()
-		if t.Failed() {
-			t.Logf("log of %s:\n%s", program, log.String())
-		}
-	})
+	harness.StartServer(t, cmd)
 }
 
 // run runs a client until it ends, and returns what it has printed.
@@ -140,7 +129,7 @@ func runWithInput(t *testing.T, dir, input, program string, args ...string) stri
 	return string(output)
 }
 
-// environment keeps the settings of the developer away from the programs.
+// environment isolates the programs from the developer's settings.
 func environment(home string) []string {
 	return append(os.Environ(), "HOME="+home, "LC_ALL=C.UTF-8", "GIT_CONFIG_NOSYSTEM=1", "http_proxy=", "HTTP_PROXY=", "no_proxy=*")
 }

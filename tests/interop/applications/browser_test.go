@@ -10,7 +10,7 @@ import (
 	"github.com/chromedp/chromedp"
 )
 
-// browserTimeout only ends a test that would hang.
+// browserTimeout only guards against a hanging test.
 const browserTimeout = 5 * time.Minute
 
 func django() application {
@@ -73,7 +73,7 @@ func submit(form string) chromedp.Action {
 	})
 }
 
-// browse runs actions in a browser of their own.
+// browse runs actions in a new browser.
 func browse(t *testing.T, what string, actions ...chromedp.Action) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), browserTimeout)

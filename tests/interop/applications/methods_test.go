@@ -40,9 +40,11 @@ func TestDjangoGetsNoMethodInLowerCase(t *testing.T) {
 		fmt.Sprintf(`path: "/items/*", methods: [DELETE], upstream: "http://%s", auth_required: true`, addr),
 	}}.YAML())
 	for method, want := range map[string]int{"DELETE": 401, "delete": 400, "Delete": 400} {
-		if resp := harness.Request(t, method, node.URL("/items/7"), ""); resp.Status != want {
-			t.Errorf("%s without a token: got %d and %q, want %d", method, resp.Status, resp.Body, want)
-		}
+		t.Run(method, func(t *testing.T) {
+			if resp := harness.Request(t, method, node.URL("/items/7"), ""); resp.Status != want {
+				t.Errorf("%s without a token: got %d and %q, want %d", method, resp.Status, resp.Body, want)
+			}
+		})
 	}
 	if resp := harness.Request(t, "DELETE", node.URL("/items/7"), "", "Authorization", "Bearer "+harness.Token(t, "ann")); resp.Body != "deleted 7" {
 		t.Errorf("with a token: got %d and %q", resp.Status, resp.Body)

@@ -21,7 +21,7 @@ func registry() application {
 			program := filepath.Join(dir, "program")
 			largeFile(t, program)
 			// The script creates an image with any file as its program.
-			image := run(t, "../..", "deploy/release-image.sh", program, "amd64", "1.0", "commit")
+			image := run(t, "../../..", "deploy/release-image.sh", program, "amd64", "1.0", "commit")
 			writeFile(t, filepath.Join(dir, "image.tar"), image)
 			remote := "docker://" + strings.TrimPrefix(url, "http://") + "/team/" + session + ":1.0"
 			run(t, dir, "skopeo", "--insecure-policy", "copy", "--dest-tls-verify=false", "docker-archive:image.tar", remote)

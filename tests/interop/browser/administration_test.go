@@ -12,6 +12,7 @@ import (
 
 	"github.com/chromedp/chromedp"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
@@ -38,11 +39,12 @@ func TestPageListsKeysAndChanges(t *testing.T) {
 	p.expectNoProblems()
 }
 
-// The node has the section admin of docs/administration.md. The proxy sends what oauth2-proxy sends after a login.
+// The node has the section admin of docs/operate/administrators.md. The proxy sends what oauth2-proxy sends after a
+// login.
 func TestPageBehindSingleSignOn(t *testing.T) {
 	t.Parallel()
 	requireBrowser(t)
-	guide, err := os.ReadFile("../../docs/administration.md")
+	guide, err := os.ReadFile("../../../docs/operate/administrators.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -54,6 +56,7 @@ func TestPageBehindSingleSignOn(t *testing.T) {
 	n.Get("/a")
 	openAs := func(email string) *page {
 		forward := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: n.Admin})
+		forward.Transport = testutil.Client.Transport
 		proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			r.Header.Set("X-Forwarded-Email", email)
 			forward.ServeHTTP(w, r)
@@ -70,6 +73,8 @@ func TestPageBehindSingleSignOn(t *testing.T) {
 	eve.waitFor("the change", has("#changes", "bob@example.com"))
 	eve.waitFor("disabled buttons", `[...document.querySelectorAll("#breakers button")].every((b) => b.disabled)`)
 	eve.waitFor("the reason", has("#read-only", "role operator"))
+	bob.waitFor("the forms of an operator", hasActions("explain,caller,revoke,purge"))
+	eve.waitFor("the forms of a viewer", hasActions("explain,caller"))
 	bob.expectNoProblems()
 	eve.expectNoProblems()
 }

@@ -2,9 +2,12 @@ package browser
 
 import (
 	"context"
+	"flag"
 	"fmt"
 	"net/url"
+	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
@@ -20,10 +23,12 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-// browserTimeout only ends a test that would hang.
+var screenshots = flag.String("screenshots", "", "directory for screenshots of the cluster page; empty: none")
+
+// browserTimeout only guards against a hanging test.
 const browserTimeout = 10 * time.Minute
 
-// page is a page in a browser of its own.
+// page is a page in a separate browser.
 type page struct {
 	t      *testing.T
 	ctx    context.Context
@@ -159,4 +164,37 @@ func (p *page) resize(scheme string, width, height int64) {
 	p.run("change the window",
 		emulation.SetEmulatedMedia().WithFeatures([]*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: scheme}}),
 		chromedp.EmulateViewport(width, height))
+}
+
+// click waits for an element and clicks it. It uses no coordinates, because an update can move the element.
+func (p *page) click(selector string) {
+	p.t.Helper()
+	p.waitFor(selector, fmt.Sprintf(
+		`((e) => e?.checkVisibility() && !e.disabled && (e.focus(), e.click(), true))(document.querySelector(%q))`, selector))
+}
+
+// screenshot saves the first screen and the whole page if the flag asks for it.
+func (p *page) screenshot(name string) {
+	p.t.Helper()
+	if *screenshots == "" {
+		return
+	}
+	var screen, whole []byte
+	p.run("take a screenshot", chromedp.CaptureScreenshot(&screen), chromedp.FullScreenshot(&whole, 100))
+	for suffix, image := range map[string][]byte{".png": screen, "-whole.png": whole} {
+		if err := os.WriteFile(filepath.Join(*screenshots, name+suffix), image, 0o600); err != nil {
+			p.t.Fatal(err)
+		}
+	}
+}
+
+// screenshots saves the page as a phone and as a desktop show it.
+func (p *page) screenshots(name string) {
+	p.t.Helper()
+	if *screenshots != "" {
+		p.resize("light", 390, 844)
+		p.screenshot(name + "-phone")
+		p.resize("light", 1400, 1200)
+		p.screenshot(name)
+	}
 }

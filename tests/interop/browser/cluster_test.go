@@ -38,7 +38,7 @@ func startCluster(t *testing.T) *cluster {
 	return c
 }
 
-// openBreaker lets the upstream of /users/* fail until its breaker is open.
+// openBreaker makes the upstream of /users/* fail until its breaker is open.
 func (c *cluster) openBreaker() {
 	c.t.Helper()
 	c.users.Fail("status=503")
@@ -60,7 +60,7 @@ func (c *cluster) pushConfig() {
 	}
 }
 
-// changeConfig gives the second node another configuration than the others have.
+// changeConfig gives the second node a different configuration from the others.
 func (c *cluster) changeConfig() {
 	c.t.Helper()
 	text, err := os.ReadFile(c.nodes[1].File)

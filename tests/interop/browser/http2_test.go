@@ -11,7 +11,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-// callEcho sends a message with gRPC-Web and returns the response as text. The message is the string "hello" in protobuf.
+// callEcho sends a message with gRPC-Web and returns the response as text. The message is the string "hello" in
+// protobuf.
 const callEcho = `fetch(%q, {
 	method: "POST", headers: {"Content-Type": "application/grpc-web+proto", "X-Grpc-Web": "1"},
 	body: new Uint8Array([0, 0, 0, 0, 7, 10, 5, 104, 101, 108, 108, 111]),

@@ -1,16 +1,10 @@
 package browser
 
 import (
-	"context"
-	"flag"
 	"fmt"
-	"os"
-	"path/filepath"
 	"slices"
-	"sync"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"
@@ -18,8 +12,6 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
-
-var screenshots = flag.String("screenshots", "", "directory for screenshots of the cluster page; empty: none")
 
 // The cluster page shows each fault, controls the breakers, and shows when it is disconnected.
 func TestClusterPage(t *testing.T) {
@@ -130,7 +122,7 @@ func (c *cluster) killNode(p *page) {
 	row := fmt.Sprintf(`[data-name="%s"]`, name)
 	c.nodes[2].Kill()
 	p.waitFor("that the node sends no status", has(row, "no status")+" && "+has("#summary", "1 without status"))
-	p.waitFor("that the node is gone", fmt.Sprintf("!document.querySelector(%q)", row)+" && "+has("#events", name+" failed"))
+	p.waitFor("that the node is lost", has(row, "lost")+" && "+has("#events", name+" failed"))
 }
 
 // Without an admin token the page is read-only and says why. It also warns of settings that production
@@ -147,6 +139,7 @@ func TestReadOnlyPage(t *testing.T) {
 	p.waitFor("a breaker", `document.querySelector("#breakers button")`)
 	p.waitFor("disabled buttons", `[...document.querySelectorAll("#breakers button")].every((b) => b.disabled)`)
 	p.waitFor("the reason", has("#read-only", "admin.token"))
+	p.waitFor("only forms that change nothing", hasActions("explain,caller"))
 	p.waitFor("the warning", has("#warnings", "jwt.secret"))
 	p.waitFor("no button to log out", `document.querySelector("#logout").hidden`)
 	if status := postOverride(t, n, upstream.Addr); status != 403 {
@@ -159,8 +152,7 @@ func TestReadOnlyPage(t *testing.T) {
 func TestPageFitsEveryWindow(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
-	stopLoad := c.startLoad()
-	defer stopLoad()
+	c.send(100, "", "/users/1", "/users/2", "/catalog/7", "/search")
 	c.changeConfig()
 	c.openBreaker()
 	c.addKey()
@@ -170,41 +162,17 @@ func TestPageFitsEveryWindow(t *testing.T) {
 	p.waitFor("the key", has("#keys", "shop"))
 	p.waitFor("two configurations", has("#summary", "2, drift"))
 	p.waitFor("an exhausted limit", `document.querySelector('[data-route="/catalog/*"] .bar.error')`)
-	if *screenshots != "" {
-		time.Sleep(40 * time.Second) // the charts show a minute
-	}
-	f := func(name, scheme string, width, height int64) {
+	checkWindow := func(name, scheme string, width, height int64) {
 		t.Helper()
 		p.resize(scheme, width, height)
 		p.waitFor("its full width", fmt.Sprintf("document.documentElement.scrollWidth <= %d", width))
-		if *screenshots == "" {
-			return
-		}
-		var image []byte
-		p.run("take a screenshot", chromedp.FullScreenshot(&image, 100))
-		if err := os.WriteFile(filepath.Join(*screenshots, name+".png"), image, 0o600); err != nil {
-			t.Fatal(err)
-		}
+		p.screenshot(name)
 	}
-	f("light", "light", 1280, 800)
-	f("dark", "dark", 1280, 800)
-	f("wide", "light", 1920, 1000)
-	f("tablet", "light", 800, 1000)
-	f("phone", "light", 360, 740)
-	f("phone-dark", "dark", 360, 740)
+	checkWindow("light", "light", 1280, 800)
+	checkWindow("dark", "dark", 1280, 800)
+	checkWindow("wide", "light", 1920, 1000)
+	checkWindow("tablet", "light", 800, 1000)
+	checkWindow("phone", "light", 360, 740)
+	checkWindow("phone-dark", "dark", 360, 740)
 	p.expectNoProblems()
-}
-
-// startLoad sends requests to all nodes until stop is called.
-func (c *cluster) startLoad() (stop func()) {
-	ctx, cancel := context.WithCancel(context.Background())
-	load := harness.Load{Count: 100_000, Rate: 100}
-	for _, path := range []string{"/users/1", "/users/2", "/catalog/7", "/search"} {
-		for _, n := range c.nodes {
-			load.URLs = append(load.URLs, n.URL(path))
-		}
-	}
-	var sending sync.WaitGroup
-	sending.Go(func() { load.Run(ctx) })
-	return func() { cancel(); sending.Wait() }
 }

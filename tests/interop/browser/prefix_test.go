@@ -11,6 +11,8 @@ import (
 	"testing"
 
 	"github.com/chromedp/chromedp"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 // The page works under a path prefix and behind a load balancer that sends each request to another node.
@@ -21,7 +23,7 @@ func TestPageBehindLoadBalancer(t *testing.T) {
 	var next atomic.Int64
 	var requests [3]atomic.Int64 // by node
 	mux := http.NewServeMux()
-	mux.Handle("/admin/", http.StripPrefix("/admin", &httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) {
+	mux.Handle("/admin/", http.StripPrefix("/admin", &httputil.ReverseProxy{Transport: testutil.Client.Transport, Rewrite: func(r *httputil.ProxyRequest) {
 		i := next.Add(1) % 3
 		requests[i].Add(1)
 		r.SetURL(&url.URL{Scheme: "http", Host: c.nodes[i].Admin})

@@ -18,8 +18,8 @@ import (
 
 const (
 	passedFile = "passed.txt"
-	page       = "../../docs/cache-tests.md"
-	resultFile = "../../bin/cache-tests.json" // in the format of the suite
+	page       = "../../../tests/interop/cachesuite/RESULTS.md"
+	resultFile = "../../../bin/cache-tests.json" // in the format of the suite
 )
 
 // Every case in passed.txt must pass, and the documentation must give a reason for each of the others.
@@ -54,7 +54,7 @@ func TestPublicSuite(t *testing.T) {
 // suite is a checkout of the tests.
 type suite struct{ checkout string }
 
-// result is that of one case.
+// result is the outcome of one case.
 type result struct {
 	passed  bool
 	isSetup bool // the case could not run, for example because a response was not stored
@@ -72,7 +72,7 @@ func (r *result) UnmarshalJSON(text []byte) error {
 	return err
 }
 
-// kinds returns which cases are "required" and which are "optimal". Those that only observe a cache are left out.
+// kinds returns which cases are "required" and which are "optimal". Purely informational cases are left out.
 func (s suite) kinds(t *testing.T) map[string]string {
 	t.Helper()
 	const script = `
@@ -94,13 +94,7 @@ func (s suite) run(t *testing.T) map[string]result {
 	server := s.command(t, []string{
 		"npm_config_protocol=http", fmt.Sprint("npm_config_port=", port), "npm_config_pidfile=" + filepath.Join(t.TempDir(), "pid"),
 	}, "test-engine/server/server.mjs")
-	if err := server.Start(); err != nil {
-		t.Fatal(err)
-	}
-	defer func() {
-		_ = server.Process.Kill()
-		_ = server.Wait()
-	}()
+	harness.StartServer(t, server)
 	harness.WaitForServer(t, testutil.Loopback(port))
 	gateway := harness.Start(t, read(t, "gateway.yaml"), "UPSTREAM=http://"+testutil.Loopback(port))
 
@@ -147,7 +141,7 @@ func (s suite) command(t *testing.T, env []string, args ...string) *exec.Cmd {
 	return cmd
 }
 
-// summary counts the results. A case that could not run is no failure of the cache.
+// summary counts the results. A case that could not run does not count as a failure.
 func summary(kinds map[string]string, results map[string]result) string {
 	all, passed, failed := map[string]int{}, map[string]int{}, 0
 	for id, kind := range kinds {

@@ -1,5 +1,5 @@
-// A stand-in for the npm package undici. The suite needs it only to see 1xx responses. Node.js contains the same library, but programs can import
-// only its fetch.
+// A stand-in for the npm package undici. The suite needs it only to see 1xx responses. Node.js contains the same
+// library, but programs can import only its fetch.
 await fetch('data:,') // loads the library
 const agent = globalThis[Symbol.for('undici.globalDispatcher.1')]
 

@@ -1,4 +1,4 @@
-package interop
+package protocols
 
 import (
 	"crypto/tls"
@@ -93,10 +93,10 @@ type acmeCluster struct {
 	nodes  []*harness.Node
 	pebble *httptest.Server
 	redis  *harness.Redis
-	start  func(port int, httpAddr string) // starts another node
+	start  func(port, httpPort int) // starts another node
 }
 
-// startACMECluster starts the nodes behind a load balancer, which gives each challenge to another one.
+// startACMECluster starts the nodes behind a load balancer, which sends each challenge to a different node.
 func startACMECluster(t *testing.T, overHTTP bool, lifetime time.Duration) *acmeCluster {
 	t.Helper()
 	ports := testutil.Ports(t, 8)
@@ -109,24 +109,24 @@ func startACMECluster(t *testing.T, overHTTP bool, lifetime time.Duration) *acme
 	pebble, caFile := startPebble(t, ports[6], ports[7], lifetime)
 	c := &acmeCluster{pebble: pebble, redis: harness.StartRedis(t)}
 	config := harness.Config{Redis: c.redis.Addr, Bind: "127.0.0.1:0", Routes: []string{`path: "/a", respond: {status: 200}`}}
-	c.start = func(port int, httpAddr string) {
+	c.start = func(port, httpPort int) {
 		t.Helper()
 		config.Port = port
-		config.Server = fmt.Sprintf("drain_delay_ms: 0, tls: {acme: {domains: [%s], directory_url: %q, ca_file: %q, http_address: %q}}",
-			domain, pebble.URL+wfe.DirectoryPath, caFile, httpAddr)
+		config.Server = fmt.Sprintf("drain_delay_ms: 0, tls: {acme: {domains: [%s], directory_url: %q, ca_file: %q}}, http_port: %d",
+			domain, pebble.URL+wfe.DirectoryPath, caFile, httpPort)
 		c.nodes = append(c.nodes, harness.Start(t, config.YAML()))
 		config.Join = c.nodes[0].Cluster().Own().Address
 	}
-	for i, addr := range httpAddrs {
+	for i, httpPort := range ports[3:6] {
 		if !overHTTP {
-			addr = ""
+			httpPort = 0
 		}
-		c.start(ports[i], addr)
+		c.start(ports[i], httpPort)
 	}
 	return c
 }
 
-// serial returns the number of the certificate that all nodes have, or is empty.
+// serial returns the serial number of the certificate that all nodes share, or "" if there is none.
 func (c *acmeCluster) serial(t *testing.T) string {
 	t.Helper()
 	common := ""
@@ -138,7 +138,7 @@ func (c *acmeCluster) serial(t *testing.T) string {
 		leaf := conn.ConnectionState().PeerCertificates[0]
 		_ = conn.Close()
 		if !strings.HasPrefix(leaf.Issuer.CommonName, "Pebble") {
-			return "" // self-signed, until there is another one
+			return "" // self-signed, until one has been issued
 		}
 		if err := leaf.VerifyHostname(domain); err != nil {
 			t.Error(err)
@@ -152,7 +152,7 @@ func (c *acmeCluster) serial(t *testing.T) string {
 	return common
 }
 
-// waitForSerial waits until all nodes have the same certificate, another one than before.
+// waitForSerial waits until all nodes have the same new certificate.
 func (c *acmeCluster) waitForSerial(t *testing.T, before string) (serial string) {
 	t.Helper()
 	testutil.Eventually(t, "all nodes have the same new certificate", func() bool {
@@ -162,8 +162,8 @@ func (c *acmeCluster) waitForSerial(t *testing.T, before string) (serial string)
 	return serial
 }
 
-// One node orders the certificate, any node answers the challenge, and all nodes have the same certificate. They keep it without
-// the authority and without Redis.
+// One node orders the certificate, any node answers the challenge, and all nodes have the same certificate. They keep
+// it without the certificate authority and without Redis.
 func TestCertificatesFromACME(t *testing.T) {
 	t.Parallel()
 	c := startACMECluster(t, false, 24*time.Hour)
@@ -175,7 +175,7 @@ func TestCertificatesFromACME(t *testing.T) {
 	}
 
 	c.pebble.Close()
-	c.start(0, "")
+	c.start(0, 0)
 	testutil.Eventually(t, "a node that starts without the authority has the certificate, too", func() bool { return c.serial(t) == first })
 	c.redis.Stop()
 	if got := c.serial(t); got != first {

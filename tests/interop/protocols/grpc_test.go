@@ -1,6 +1,6 @@
-// Package interop tests HTTP/2 and gRPC with the suites of others. It is a module of its own, because the gateway needs neither of
-// their libraries.
-package interop
+// Package protocols tests the gateway with third-party test suites and SDKs. It is a separate module, because the
+// gateway needs none of their libraries.
+package protocols
 
 import (
 	"context"
@@ -116,7 +116,7 @@ func runCases(t *testing.T, conn *grpc.ClientConn) {
 	})
 }
 
-// The gateway's own errors are statuses that gRPC clients understand. Logs and metrics have the matching status of HTTP.
+// The gateway's own errors are statuses that gRPC clients understand. Logs and metrics have the matching HTTP status.
 func TestGRPCErrors(t *testing.T) {
 	t.Parallel()
 	upstream := startServer(t)
@@ -127,7 +127,7 @@ func TestGRPCErrors(t *testing.T) {
 		`path: "/grpc.testing.TestService/FullDuplexCall", upstream: "h2c://` + upstream + `", timeout_ms: 100`,
 	}, More: "log: {access: all}"}.YAML())
 	client, ctx := testpb.NewTestServiceClient(connect(t, gateway.Addr, false)), t.Context()
-	f := func(want codes.Code, httpStatus int, err error) *status.Status {
+	expect := func(want codes.Code, httpStatus int, err error) *status.Status {
 		t.Helper()
 		got := status.Convert(err)
 		if got.Code() != want {
@@ -140,10 +140,10 @@ func TestGRPCErrors(t *testing.T) {
 	}
 	for range 2 {
 		_, err := client.EmptyCall(ctx, &testpb.Empty{})
-		f(codes.OK, 200, err)
+		expect(codes.OK, 200, err)
 	}
 	_, err := client.EmptyCall(ctx, &testpb.Empty{})
-	limited := f(codes.ResourceExhausted, 429, err)
+	limited := expect(codes.ResourceExhausted, 429, err)
 	if len(limited.Details()) != 1 {
 		t.Fatalf("got the details %v, want the time to wait", limited.Details())
 	}
@@ -151,21 +151,21 @@ func TestGRPCErrors(t *testing.T) {
 		t.Errorf("got the details %v, want the time to wait", limited.Details())
 	}
 	_, err = client.UnaryCall(ctx, &testpb.SimpleRequest{})
-	f(codes.Unauthenticated, 401, err)
+	expect(codes.Unauthenticated, 401, err)
 	_, err = client.UnaryCall(metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+harness.Token(t, "ann")), &testpb.SimpleRequest{})
-	f(codes.OK, 200, err)
+	expect(codes.OK, 200, err)
 	for _, httpStatus := range []int{502, 503} { // then the breaker is open
 		stream, err := client.StreamingOutputCall(ctx, &testpb.StreamingOutputCallRequest{})
 		if err == nil {
 			_, err = stream.Recv()
 		}
-		f(codes.Unavailable, httpStatus, err)
+		expect(codes.Unavailable, httpStatus, err)
 	}
 	stream, err := client.FullDuplexCall(ctx) // the server waits for a message
 	if err == nil {
 		_, err = stream.Recv()
 	}
-	f(codes.DeadlineExceeded, 504, err)
+	expect(codes.DeadlineExceeded, 504, err)
 }
 
 // The test upstream sends each message back.
@@ -178,9 +178,9 @@ func TestEcho(t *testing.T) {
 	if err != nil || reply.GetValue() != "hello" {
 		t.Errorf("got %q, %v, want the message", reply.GetValue(), err)
 	}
-	for _, command := range harness.CommandBlocks(t, "../../docs/proxying.md", "HTTP/2 and gRPC") {
+	for _, command := range harness.CommandBlocks(t, "../../../docs/guides/grpc.md", "") {
 		command = strings.NewReplacer("127.0.0.1:8080", gateway.Addr, "grpcurl", "go tool grpcurl",
-			"cmd/echo", "../../cmd/echo").Replace(command)
+			"cmd/echo", "../../../cmd/echo").Replace(command)
 		if out, err := exec.Command("sh", "-c", command).CombinedOutput(); err != nil || !strings.Contains(string(out), "hello") {
 			t.Errorf("%s: %v\n%s", command, err, out)
 		}
@@ -229,7 +229,7 @@ func TestEnvoyRateLimits(t *testing.T) {
 	}
 }
 
-// A status of the upstream counts like the matching one of HTTP.
+// The breaker counts an upstream's gRPC status like the matching HTTP status.
 func TestGRPCStatusOpensBreaker(t *testing.T) {
 	t.Parallel()
 	upstream := startServer(t, grpc.UnaryInterceptor(func(context.Context, any, *grpc.UnaryServerInfo, grpc.UnaryHandler) (any, error) {

@@ -1,4 +1,4 @@
-package interop
+package protocols
 
 import (
 	"net"
@@ -15,11 +15,11 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-// exception is the one case that fails: without TLS, the gateway takes an invalid preface for a malformed request over HTTP/1.1,
-// and responds to that.
+// exception is the one case that fails: without TLS, the gateway takes an invalid preface for a malformed request over
+// HTTP/1.1, and responds to that.
 const exception = "Sends invalid connection preface"
 
-// The server follows the specification in all cases of h2spec, in strict mode, but one.
+// The server passes all but one of the h2spec cases in strict mode.
 func TestH2Spec(t *testing.T) {
 	gateway := harness.Start(t, harness.Config{Routes: []string{`path: "/*", respond: {body: "long enough for the cases about flow control"}`}}.YAML())
 	host, port, _ := net.SplitHostPort(gateway.Addr)

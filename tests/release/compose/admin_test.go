@@ -1,4 +1,4 @@
-package containers
+package compose
 
 import (
 	"bufio"
@@ -21,8 +21,8 @@ type adminClient struct {
 	http *http.Client
 }
 
-// testAdminPort checks the cluster page behind nginx: one login is valid for all gateways, events are not
-// buffered, and requests of other sites are rejected.
+// testAdminPort checks the cluster page behind nginx: one login is valid for all gateways, events are not buffered, and
+// cross-site requests are rejected.
 func (s *stack) testAdminPort(t *testing.T) {
 	jar, err := cookiejar.New(nil)
 	if err != nil {
@@ -53,7 +53,7 @@ func (c *adminClient) logIn() {
 	}
 }
 
-// overrideBreaker sends several requests, so that other gateways than that of the login receive some.
+// overrideBreaker sends several requests, so that some reach a gateway that did not handle the login.
 func (c *adminClient) overrideBreaker() {
 	c.t.Helper()
 	var cluster harness.Cluster

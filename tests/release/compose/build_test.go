@@ -1,4 +1,4 @@
-package containers
+package compose
 
 import (
 	"fmt"
@@ -17,10 +17,10 @@ func buildContext() string {
 	return filepath.Join(os.TempDir(), fmt.Sprintf("gatewaytest%d", os.Getpid()))
 }
 
-// prepareBuild fills the build context. The programs are compiled here instead of in the first stage of the
-// Dockerfile, because nothing is compiled again that has not changed.
+// prepareBuild fills the build context. The programs are compiled here instead of in the first stage of the Dockerfile,
+// to reuse Go's build cache.
 var prepareBuild = sync.OnceValue(func() error {
-	dockerfile, err := os.ReadFile("../../deploy/Dockerfile")
+	dockerfile, err := os.ReadFile("../../../deploy/Dockerfile")
 	if err != nil {
 		return err
 	}
@@ -34,11 +34,11 @@ var prepareBuild = sync.OnceValue(func() error {
 		"--interval=5s --timeout=3s --start-period=10s", "--interval=2s --timeout=60s --start-period=10m",
 		"--interval=5s --timeout=3s --start-period=5s", "--interval=1h").Replace(stages)
 	const script = `mkdir -p "$0/etc/ssl/certs" "$0/deploy" && touch "$0/etc/ssl/certs/ca-certificates.crt" &&
-		cp ../../config.yaml "$0" && printf %s "$1" >"$0/deploy/Dockerfile" &&
-		(cd ../.. && export CGO_ENABLED=0 GOOS=linux &&
-			go build -pgo=off -tags nethttpomithttp2 -ldflags '-s -w' -o bin/tests/out/ ./cmd/gateway &&
+		cp ../../../config.yaml "$0" && printf %s "$1" >"$0/deploy/Dockerfile" &&
+		(cd ../../.. && export CGO_ENABLED=0 GOOS=linux &&
+			go build -pgo=off -tags nethttpomithttp2,grpcnotrace -ldflags '-s -w' -o bin/tests/out/ ./cmd/gateway &&
 			go build -pgo=off -ldflags '-s -w' -o bin/tests/out/ ./cmd/echo) &&
-		cp -R ../../bin/tests/out "$0" && chmod -R a+rX "$0"`
+		cp -R ../../../bin/tests/out "$0" && chmod -R a+rX "$0"`
 	if out, err := exec.Command("sh", "-c", script, buildContext(), "FROM scratch AS echo\nLABEL "+testLabel+"="+stages).CombinedOutput(); err != nil {
 		return fmt.Errorf("cannot prepare the images: %w\n%s", err, out)
 	}

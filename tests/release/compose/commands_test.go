@@ -1,4 +1,4 @@
-package containers
+package compose
 
 import (
 	"encoding/json"
@@ -16,7 +16,7 @@ import (
 // documented returns the first command in a page of the documentation that starts with these words.
 func documented(t *testing.T, page, start string) string {
 	t.Helper()
-	text, err := os.ReadFile(filepath.Join("../..", page))
+	text, err := os.ReadFile(filepath.Join("../../..", page))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -29,7 +29,7 @@ func documented(t *testing.T, page, start string) string {
 
 // testCommands runs the commands of the documentation that no other test of the stack runs.
 func (s *stack) testCommands(t *testing.T) {
-	const page = "docs/operations.md"
+	const page = "docs/operate/compose.md"
 	t.Run("create a token", func(t *testing.T) {
 		command := documented(t, page, "docker compose exec")
 		token := strings.TrimSpace(s.run(strings.Replace(command, " exec ", " exec -T ", 1))) // there is no terminal
@@ -40,7 +40,7 @@ func (s *stack) testCommands(t *testing.T) {
 	})
 	t.Run("show the cluster", func(t *testing.T) {
 		harness.Require(t, "commands of the operations guide", "curl")
-		for _, block := range harness.CommandBlocks(t, filepath.Join("../..", page), "Health and status") {
+		for _, block := range harness.CommandBlocks(t, filepath.Join("../../..", page), "Check the cluster") {
 			command := strings.ReplaceAll(block, "http://127.0.0.1:9901", s.adminURL)
 			testutil.Eventually(t, "the documented command prints three members", func() bool {
 				var cluster harness.Cluster
@@ -60,7 +60,7 @@ func (s *stack) testCommands(t *testing.T) {
 // testNginxReload replaces the configuration of nginx, as editors do.
 func (s *stack) testNginxReload(t *testing.T) {
 	s.replace("deploy/nginx/default.conf", `return 200 "ok\n"`, `return 200 "reloaded"`)
-	s.run(strings.Replace(documented(t, "docs/operations.md", "docker compose exec nginx"), " exec ", " exec -T ", 1))
+	s.run(strings.Replace(documented(t, "docs/operate/compose.md", "docker compose exec nginx"), " exec ", " exec -T ", 1))
 	testutil.Eventually(t, "nginx uses the new file", func() bool {
 		return s.exec("nginx", "wget -qO- http://127.0.0.1/nginx-health || true") == "reloaded"
 	})

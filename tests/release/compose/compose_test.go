@@ -1,4 +1,4 @@
-package containers
+package compose
 
 import (
 	"fmt"
@@ -24,7 +24,6 @@ func TestComposeStack(t *testing.T) {
 	t.Run("parallel", func(t *testing.T) {
 		for name, test := range map[string]func(*stack, *testing.T){
 			"documented commands":                           (*stack).testCommands,
-			"login service":                                 (*stack).testLogin,
 			"gRPC through nginx":                            (*stack).testGRPC,
 			"clients cannot forge headers of nginx":         (*stack).testForgedHeaders,
 			"only nginx is reachable from other machines":   (*stack).testPublishedPorts,
@@ -81,18 +80,6 @@ func (s *stack) testGRPC(t *testing.T) {
 	if err := callGRPC(client, s.published("nginx", "81")); err != nil {
 		t.Error(err)
 	}
-}
-
-// testLogin uses the routes of config.yaml that need a login service.
-func (s *stack) testLogin(t *testing.T) {
-	login := harness.Request(t, "POST", s.URL+"/login", "user=bob", "Content-Type", "application/x-www-form-urlencoded")
-	cookie, _, _ := strings.Cut(login.Header.Get("Set-Cookie"), ";")
-	if login.Status != http.StatusSeeOther || cookie == "" {
-		t.Fatalf("got status %d and the cookie %q, want 303 and a session", login.Status, cookie)
-	}
-	testutil.Eventually(t, "the upstream learns the user", func() bool { // the login service has only a second
-		return strings.Contains(harness.Request(t, "GET", s.URL+"/api/account/me", "", "Cookie", cookie).Body, `"X-User":["bob"]`)
-	})
 }
 
 // testForgedHeaders sends headers that the gateways accept from nginx only.
@@ -172,7 +159,7 @@ func (s *stack) testReload(t *testing.T) {
 		return strings.Fields(docker(t, append([]string{"inspect", "--format", "{{.State.StartedAt}}"}, s.containers("gateway")...)...))
 	}
 	before := startTimes()
-	s.replace("config.yaml", "response_headers: {set: {}, add: {}, remove: []}", `response_headers: {set: {X-Edition: "2"}, add: {}, remove: []}`)
+	s.replace("config.yaml", "auth_required: true\n", "auth_required: true\n    response_headers: {set: {X-Edition: '2'}}\n")
 	testutil.Eventually(t, "all gateways have loaded the new configuration", func() bool {
 		members := s.cluster(t).Members
 		return len(members) == 3 && !slices.ContainsFunc(members, func(m harness.Member) bool { return m.Config.Version != 2 })

@@ -1,4 +1,4 @@
-package containers
+package compose
 
 import (
 	"strings"
@@ -22,7 +22,7 @@ func (s *stack) testDashboard(t *testing.T) {
 		}
 		docker(t, "kill", s.containers("redis")[0])
 
-		panels, _ := harness.Dashboard(t, "../../deploy/grafana/dashboards/gateway.json")
+		panels, _ := harness.Dashboard(t, "../../../deploy/grafana/dashboards/gateway.json")
 		if len(panels) < 30 {
 			t.Fatalf("the dashboard has %d panels, want at least 30", len(panels))
 		}

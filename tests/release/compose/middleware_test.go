@@ -1,33 +1,31 @@
-package containers
+package compose
 
 import (
 	"os"
 	"os/exec"
-	"regexp"
 	"strconv"
 	"strings"
 	"testing"
 )
 
-// The Dockerfile in docs/middleware.md makes an image of somebody's own gateway. Here it has an empty base image, and the gateway of this
-// repository.
+// The example's Dockerfile builds an image that refuses weak secrets. Here it gets an empty base image and our binary.
 func TestDockerfileOfMiddlewareGuide(t *testing.T) {
 	t.Parallel()
 	requireDocker(t)
 	if err := prepareBuild(); err != nil {
 		t.Fatal(err)
 	}
-	page, err := os.ReadFile("../../docs/middleware.md")
+	dockerfile, err := os.ReadFile("../../../cmd/custom-gateway/Dockerfile")
 	if err != nil {
 		t.Fatal(err)
 	}
-	match := regexp.MustCompile("(?s)```dockerfile\nFROM gcr.io/distroless/static:nonroot\n(.*?)```").FindSubmatch(page)
-	if match == nil {
-		t.Fatal("the guide has no Dockerfile with the expected base image")
+	_, instructions, found := strings.Cut(string(dockerfile), "FROM gcr.io/distroless/static:nonroot\n")
+	if !found {
+		t.Fatal("the Dockerfile does not have the expected base image")
 	}
-	image := "functionstest" + strconv.Itoa(os.Getpid())
+	image := "middlewaretest" + strconv.Itoa(os.Getpid())
 	const script = `cp "$0/out/gateway" my-gateway && cp "$0/config.yaml" . && printf %s "$1" >Dockerfile && docker build -q -t "$2" .`
-	build := exec.Command("sh", "-c", script, buildContext(), "FROM scratch\n"+string(match[1]), image)
+	build := exec.Command("sh", "-c", script, buildContext(), "FROM scratch\n"+instructions, image)
 	build.Dir = t.TempDir()
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("%v:\n%s", err, out)

@@ -1,4 +1,4 @@
-package containers
+package compose
 
 import (
 	"strings"
@@ -7,7 +7,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-// A quota stays used after `docker compose down` and `up`. Only Redis runs in a container, because that is much faster.
+// Quota usage survives `docker compose down` and `up`. Only Redis runs in a container, because that is much faster.
 func TestComposeKeepsQuotas(t *testing.T) {
 	t.Parallel()
 	requireDocker(t)
@@ -28,6 +28,6 @@ func TestComposeKeepsQuotas(t *testing.T) {
 		t.Fatalf("got status %d, want 200", got)
 	}
 	first.Stop() // otherwise it would restore the quota
-	s.run(documented(t, "docs/operations.md", "docker compose down"))
+	s.run(documented(t, "docs/operate/compose.md", "docker compose down"))
 	start().Get("/a").CheckProblem(t, 429, "quota-exceeded")
 }

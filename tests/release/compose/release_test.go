@@ -1,4 +1,4 @@
-package containers
+package compose
 
 import (
 	"cmp"
@@ -23,14 +23,14 @@ func TestRelease(t *testing.T) {
 	harness.RequireRelease(t)
 	t.Parallel()
 	requireDocker(t)
-	const dist = "../../dist"
+	const dist = "../../../dist"
 	check := exec.Command("sha256sum", "--check", "--strict", "SHA256SUMS")
 	check.Dir = dist
 	if out, err := check.CombinedOutput(); err != nil {
 		t.Fatalf("the checksums are wrong: %v\n%s", err, out)
 	}
 	notes, err := os.ReadFile(filepath.Join(dist, "NOTES.md"))
-	if err != nil || !strings.Contains(string(notes), "### Added") {
+	if err != nil || !strings.Contains(string(notes), "\n### ") {
 		t.Errorf("got the notes %.100q, %v, want the newest part of CHANGELOG.md", notes, err)
 	}
 	var materials struct{ Components []struct{ Name string } }
@@ -51,19 +51,19 @@ func TestRelease(t *testing.T) {
 	testInstallLine(t, match[1])
 }
 
-// testInstallLine runs the line for Docker of the installation guide, with this image instead of the published one.
+// testInstallLine runs the Docker command of the installation guide, with this image instead of the published one.
 func testInstallLine(t *testing.T, image string) {
 	t.Helper()
 	name, addr := "installtest"+strconv.Itoa(os.Getpid()), testutil.Loopback(testutil.Ports(t, 1)[0])
-	line := documented(t, "docs/install.md", "docker run ")
+	line := documented(t, "deploy/RELEASING.md", "docker run ")
 	line = regexp.MustCompile(`ghcr\.io/\S+`).ReplaceAllString(line, image)
 	line = strings.NewReplacer("--name gateway", "--name "+name, "127.0.0.1:8080", addr).Replace(line)
 	t.Cleanup(func() { docker(t, "rm", "-f", name) })
 	if out, err := exec.Command("sh", "-c", line).CombinedOutput(); err != nil {
 		t.Fatalf("%s: %v\n%s", line, err, out)
 	}
-	testutil.Eventually(t, "the container responds to /api/status", func() bool {
-		resp, err := http.Get("http://" + addr + "/api/status")
+	testutil.Eventually(t, "the container responds to /health", func() bool {
+		resp, err := testutil.Client.Get("http://" + addr + "/health")
 		if err != nil {
 			return false
 		}
@@ -81,13 +81,13 @@ func onlyFile(t *testing.T, dir, pattern string) string {
 	return files[0]
 }
 
-// TestDockerfile builds the images with the Dockerfile alone. This takes minutes, unless GO_IMAGE names an image of the compiler that
-// has the packages.
+// TestDockerfile builds the images with the Dockerfile alone. This takes minutes, unless GO_IMAGE names an image of the
+// compiler that has the packages.
 func TestDockerfile(t *testing.T) {
+	// Not parallel: the compiler would starve the Compose stack.
 	harness.RequireRelease(t)
-	t.Parallel()
 	requireDocker(t)
-	root, err := filepath.Abs("../..")
+	root, err := filepath.Abs("../../..")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,4 +1,4 @@
-package containers
+package compose
 
 import (
 	"encoding/json"
@@ -97,7 +97,7 @@ func renderedServices(t *testing.T) map[string]service {
 	t.Helper()
 	args := append(slices.Clone(composeCommand()), "-f", "docker-compose.yml", "--profile", "load", "config")
 	cmd := exec.Command(args[0], args[1:]...)
-	cmd.Dir = "../.."
+	cmd.Dir = "../../.."
 	out, err := cmd.Output()
 	if err != nil {
 		t.Fatalf("cannot render docker-compose.yml: %v", err)
@@ -111,8 +111,7 @@ func renderedServices(t *testing.T) map[string]service {
 	return project.Services
 }
 
-// volumeSource returns what a volume mounts. Version 1 of Docker Compose prints a text, version 2 an
-// object.
+// volumeSource returns what a volume mounts. Version 1 of Docker Compose prints a string, version 2 an object.
 func volumeSource(volume any) string {
 	if object, ok := volume.(map[string]any); ok {
 		source, _ := object["source"].(string)

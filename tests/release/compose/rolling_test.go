@@ -1,4 +1,4 @@
-package containers
+package compose
 
 import (
 	"net/http"
@@ -11,8 +11,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-// testScaling replaces the two gateways that are left by a new version, and starts another one, while clients send requests.
-// Half of these are POST requests, which must not be sent twice. gRPC is called at the same time.
+// testScaling replaces the two gateways that are left by a new version, and starts another one, while clients send
+// requests. Half of these are POST requests, which must not be sent twice. gRPC is called at the same time.
 func (s *stack) testScaling(t *testing.T) {
 	client, url := newGRPCClient(t), s.published("nginx", "81")
 	var calls sync.WaitGroup
@@ -30,12 +30,18 @@ func (s *stack) testScaling(t *testing.T) {
 	defer calls.Wait()
 	defer ended.Store(true)
 	load := harness.Load{URLs: []string{s.URL + "/api/users/x"}, Rate: 60, Token: harness.Token(t, "ann")}
+	var firstError sync.Once
+	load.OnResponse = func(_ int, resp *http.Response, body string) {
+		if resp.StatusCode != http.StatusOK {
+			firstError.Do(func() { t.Logf("the first error: %s", body) })
+		}
+	}
 	var posts harness.Results
 	gets := during(t, load, func() {
 		load.Method = http.MethodPost
 		posts = during(t, load, func() {
 			old := s.containers("gateway")
-			s.run(documented(t, "docs/operations.md", "make rolling"))
+			s.run(documented(t, "docs/operate/compose.md", "make rolling"))
 			replaced := s.containers("gateway")
 			if len(replaced) != 2 || containsAny(replaced, old) {
 				t.Fatalf("the gateways were %v and are %v, want as many others", old, replaced)

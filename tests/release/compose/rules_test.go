@@ -1,4 +1,4 @@
-package containers
+package compose
 
 import (
 	"os/exec"
@@ -9,10 +9,10 @@ import (
 )
 
 // The configuration of Prometheus is valid, and the alert rules pass their own tests in
-// deploy/prometheus/rules_test.yml. promtool is the installed one or that of the image.
+// deploy/prometheus/rules_test.yml. If promtool is not installed, it runs from the Prometheus image.
 func TestAlertRules(t *testing.T) {
 	t.Parallel()
-	dir, err := filepath.Abs("../../deploy/prometheus")
+	dir, err := filepath.Abs("../../../deploy/prometheus")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -24,10 +24,12 @@ func TestAlertRules(t *testing.T) {
 		promtool = []string{"docker", "run", "--rm", "--network", "none", "-v", dir + ":/rules:ro", "-w", "/rules", "--entrypoint", "promtool", image("prom/prometheus")}
 	}
 	for _, args := range [][]string{{"check", "config", "prometheus.yml"}, {"test", "rules", "rules_test.yml"}} {
-		cmd := exec.Command(promtool[0], append(promtool[1:], args...)...)
-		cmd.Dir = dir
-		if out, err := cmd.CombinedOutput(); err != nil {
-			t.Errorf("promtool %v: %v\n%s", args, err, out)
-		}
+		t.Run(args[1], func(t *testing.T) {
+			cmd := exec.Command(promtool[0], append(promtool[1:], args...)...)
+			cmd.Dir = dir
+			if out, err := cmd.CombinedOutput(); err != nil {
+				t.Errorf("promtool %v: %v\n%s", args, err, out)
+			}
+		})
 	}
 }

@@ -1,4 +1,4 @@
-package containers
+package compose
 
 import (
 	"context"
@@ -53,7 +53,8 @@ func startStack(t *testing.T) *stack {
 	return s
 }
 
-// newStack prepares a project without starting it. Projects that run at the same time need different names and numbers, 0 or 1.
+// newStack prepares a project without starting it. Projects that run at the same time need different names and numbers,
+// 0 or 1.
 func newStack(t *testing.T, name string, number int) *stack {
 	t.Helper()
 	s := &stack{t: t, dir: t.TempDir(), project: fmt.Sprint(name, os.Getpid()), subnet: freeSubnet(number)}
@@ -72,12 +73,12 @@ func newStack(t *testing.T, name string, number int) *stack {
 // scale starts or stops gateways until there are n.
 func (s *stack) scale(n int) {
 	s.t.Helper()
-	command := documented(s.t, "docs/operations.md", "docker compose up")
+	command := documented(s.t, "docs/operate/compose.md", "docker compose up -d")
 	s.run(regexp.MustCompile(`gateway=\d+`).ReplaceAllString(command, fmt.Sprintf("gateway=%d", n)))
 }
 
-// run runs a command of the documentation with the installed version of Docker Compose, and returns what it prints. `up`
-// starts in the background, and without the services whose images are large.
+// run runs a command of the documentation with the installed version of Docker Compose, and returns what it prints.
+// `up` starts in the background, and without the services whose images are large.
 func (s *stack) run(command string) string {
 	s.t.Helper()
 	if strings.HasPrefix(command, "docker compose up") {
@@ -111,14 +112,14 @@ func isReady(url string) bool {
 // umask is.
 func (s *stack) copyFiles() {
 	s.t.Helper()
-	script := `cp -R ../../Makefile ../../docker-compose.yml ../../config.yaml ../../deploy "$0" && chmod -R a+rX "$0"`
+	script := `cp -R ../../../Makefile ../../../docker-compose.yml ../../../config.yaml ../../../deploy "$0" && chmod -R a+rX "$0"`
 	if out, err := exec.Command("sh", "-c", script, s.dir).CombinedOutput(); err != nil {
 		s.t.Fatalf("cannot copy the files of the deployment: %v\n%s", err, out)
 	}
 }
 
-// replace changes texts in a copied file. Each must occur: otherwise the original has changed, and
-// the test must follow.
+// replace replaces strings in a copied file. Each must occur: otherwise the original has changed, and the test needs an
+// update.
 func (s *stack) replace(file string, pairs ...string) {
 	s.t.Helper()
 	path := filepath.Join(s.dir, file)
@@ -175,17 +176,20 @@ func freeSubnet(number int) string {
 	}
 }
 
-// adaptConfig sets rate limits that do not depend on time, and time limits that a busy machine keeps.
+// adaptConfig sets rate limits that do not depend on time, and timeouts that are long enough for a busy machine.
 func (s *stack) adaptConfig() {
 	s.t.Helper()
 	s.replace("config.yaml",
 		`{rps: 100, burst: 150, key_by: "user"}`, `{rps: 5000, key_by: "user"}`,
 		`{rps: 200, burst: 250, key_by: "ip"}`, fmt.Sprintf(`{rate: 1, per: "hour", burst: %d, key_by: "ip", strict: true}`, burst),
 		"timeout_ms: 50 ", "timeout_ms: 1000 ",
-		// Connecting to the upstream may time out, which has a limit of its own.
-		"attempts: 3 ", "attempts: 10 ", "budget_ratio: 0.2 ", "budget_ratio: 1 ", "breaker: {failures: 5,", "breaker: {failures: 1000,",
-		"timeout_ms: 5000 ", "timeout_ms: 60000 ",
+		// Connecting to the upstream has a separate timeout, which may still expire.
+		"retry: {attempts: 3,", "breaker: {failures: 1000}\n    retry: {attempts: 10, budget_ratio: 1,",
+		"timeout_ms: 5000\n", "timeout_ms: 60000\n",
+		// The cache and the failing routes are for the panels of the dashboard.
 		"timeout_ms: 3000\n", `timeout_ms: 60000
+    cache: {stale_if_error_s: 3600}
+  - {path: "/echo.Echo/*", upstream: "h2c://users-service:8080", timeout_ms: 60000, retry: {attempts: 10, budget_ratio: 1}, breaker: {failures: 1000}}
   - {path: "/flaky/*", upstream: "${PUBLIC_UPSTREAM:-http://127.0.0.1:9002}", retry: {attempts: 1, backoff_ms: 1}, breaker: {failures: 1000}}
   - {path: "/dead", upstream: "http://127.0.0.1:1", breaker: {failures: 2, open_ms: 1000}}
 `)
@@ -258,7 +262,7 @@ func (s *stack) published(service, port string) string {
 	return "http://" + net.JoinHostPort("127.0.0.1", published)
 }
 
-// during sends requests until work is done, and returns what became of them.
+// during sends requests until work is done, and returns their results.
 func during(t *testing.T, load harness.Load, work func()) harness.Results {
 	t.Helper()
 	ctx, stop := context.WithCancel(t.Context())

@@ -10,8 +10,8 @@ import (
 	"testing"
 )
 
-// The commands of docs/kubernetes.md run in a shell, without a cluster. They name only what the manifests contain, and the
-// Secret that they create passes the checks of the gateway.
+// The commands of docs/operate/kubernetes.md run in a shell, without a cluster. They name only what the manifests
+// contain, and the Secret that they create passes the checks of the gateway.
 func TestDocumentedCommandsMatchManifests(t *testing.T) {
 	t.Parallel()
 	const token = "a-token-for-the-admin-port"
@@ -24,7 +24,7 @@ func TestDocumentedCommandsMatchManifests(t *testing.T) {
 		`docker build .* --target echo .*`,
 		`docker tag ` + local + ` registry.example.com/` + local,
 		`docker push registry.example.com/` + local,
-		`helm (install|upgrade) gateway ` + regexp.QuoteMeta(installLine(t)[3]) + ` --namespace gateway .*`,
+		`helm (install|upgrade) gateway deploy/helm --namespace gateway .*`,
 		`kubectl apply -f deploy/kubernetes/production/namespace.yaml`,
 		`kubectl apply -k deploy/kubernetes/(base|production)`,
 		`kubectl -n gateway create secret generic gateway( --from-literal=\S+)+`,
@@ -44,16 +44,16 @@ func TestDocumentedCommandsMatchManifests(t *testing.T) {
 	for _, match := range regexp.MustCompile(`--from-literal=(\w+)=(\S+)`).FindAllStringSubmatch(commands, -1) {
 		secrets[match[1]] = match[2]
 	}
-	if out, err := gateway(t, o, secrets, "-check", write(t, o.text(t))).CombinedOutput(); err != nil {
+	if out, err := gateway(t, o, secrets, "check", write(t, o.text(t))).CombinedOutput(); err != nil {
 		t.Errorf("the gateway rejects the documented Secret: %v\n%s", err, out)
 	}
 }
 
-// runDocumentedCommands runs the blocks of commands in docs/kubernetes.md, and each kubectl command in its text. It returns
-// the calls of kubectl, docker and curl, one in each line.
+// runDocumentedCommands runs the blocks of commands in docs/operate/kubernetes.md, and each kubectl command in its
+// text. It returns the calls of kubectl, docker and curl, one in each line.
 func runDocumentedCommands(t *testing.T, token string) string {
 	t.Helper()
-	page, err := os.ReadFile("../../docs/kubernetes.md")
+	page, err := os.ReadFile("../../../docs/operate/kubernetes.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -74,7 +74,7 @@ func runDocumentedCommands(t *testing.T, token string) string {
 	}
 	log := filepath.Join(t.TempDir(), "log")
 	cmd := exec.CommandContext(t.Context(), "sh", "-e", "-c", script+"wait")
-	cmd.Dir = "../.."
+	cmd.Dir = "../../.."
 	cmd.Env = append(os.Environ(), "PATH="+programs+":"+os.Getenv("PATH"), "LOG="+log, "TOKEN="+base64.StdEncoding.EncodeToString([]byte(token)))
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)

@@ -62,7 +62,7 @@ var program = sync.OnceValues(func() (string, error) {
 		return "", err
 	}
 	cmd := exec.Command("go", "build", "-pgo=off", "-o", dir, "./cmd/gateway")
-	cmd.Dir = "../.."
+	cmd.Dir = "../../.."
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return dir, fmt.Errorf("%w\n%s", err, out)
 	}
@@ -77,13 +77,13 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// strong is a secret of each kind as docs/kubernetes.md makes them.
+// strong returns a secret of each kind, like the ones that docs/operate/kubernetes.md generates.
 func strong() map[string]string {
 	s := base64.StdEncoding.EncodeToString([]byte("0123456789abcdef0123456789abcdef"))
 	return map[string]string{"JWT_SECRET": s, "ADMIN_TOKEN": s, "CLUSTER_SECRET_KEY": s}
 }
 
-// gateway is a command of the gateway with the container's environment and the secrets.
+// gateway returns a gateway command with the container's environment and the secrets.
 func gateway(t *testing.T, o *objects, secrets map[string]string, args ...string) *exec.Cmd {
 	t.Helper()
 	path, err := program()
@@ -114,7 +114,7 @@ func write(t *testing.T, text string) string {
 	return path
 }
 
-// The configuration of the ConfigMap passes -check with strong secrets. It fails with any placeholder
+// The configuration of the ConfigMap passes the check with strong secrets. It fails with any placeholder
 // of secret.yaml.
 func TestConfigurationRejectsPlaceholders(t *testing.T) {
 	t.Parallel()
@@ -124,20 +124,22 @@ func TestConfigurationRejectsPlaceholders(t *testing.T) {
 		t.Fatalf("the Secret has %d keys, want %d", len(placeholders), len(strong()))
 	}
 	path := write(t, base.text(t))
-	if out, err := gateway(t, base, strong(), "-check", path).CombinedOutput(); err != nil {
+	if out, err := gateway(t, base, strong(), "check", path).CombinedOutput(); err != nil {
 		t.Errorf("with strong secrets: %v\n%s", err, out)
 	}
 	for name, fault := range map[string]string{"JWT_SECRET": "jwt.secret:", "ADMIN_TOKEN": "admin.token:", "CLUSTER_SECRET_KEY": "cluster.secret_key:"} {
-		secrets := strong()
-		secrets[name] = placeholders[name]
-		out, err := gateway(t, base, secrets, "-check", path).CombinedOutput()
-		var exit *exec.ExitError
-		if !errors.As(err, &exit) || exit.ExitCode() != 1 || !strings.Contains(string(out), ": error: "+fault) {
-			t.Errorf("with the placeholder of %s: %v\n%s", name, err, out)
-		}
+		t.Run(name, func(t *testing.T) {
+			secrets := strong()
+			secrets[name] = placeholders[name]
+			out, err := gateway(t, base, secrets, "check", path).CombinedOutput()
+			var exit *exec.ExitError
+			if !errors.As(err, &exit) || exit.ExitCode() != 1 || !strings.Contains(string(out), ": error: "+fault) {
+				t.Errorf("with the placeholder of %s: %v\n%s", name, err, out)
+			}
+		})
 	}
 	production := build(t, "production")
-	if out, err := gateway(t, production, strong(), "-check", write(t, production.text(t))).CombinedOutput(); err != nil {
+	if out, err := gateway(t, production, strong(), "check", write(t, production.text(t))).CombinedOutput(); err != nil {
 		t.Errorf("the overlay: %v\n%s", err, out)
 	}
 }
@@ -169,23 +171,23 @@ func TestGatewayRespondsToProbes(t *testing.T) {
 	data, admin := start(t, gateway(t, o, strong(), "-config", write(t, text)))
 	_, c := o.pod(t)
 	token := strong()["ADMIN_TOKEN"]
-	f := func(addr, path, token string, want int) {
+	expect := func(addr, path, token string, want int) {
 		t.Helper()
 		if status, body := get(t, "http://"+addr+path, token); status != want {
 			t.Errorf("%s: got status %d, want %d\n%s", path, status, want, body)
 		}
 	}
 	for _, probe := range []string{c.StartupProbe.HTTPGet.Path, c.LivenessProbe.HTTPGet.Path, c.ReadinessProbe.HTTPGet.Path} {
-		f(data, probe, "", 200)
+		expect(data, probe, "", 200)
 	}
 	if c.LivenessProbe.HTTPGet.Path != "/health" || c.ReadinessProbe.HTTPGet.Path != "/ready" || c.ReadinessProbe.HTTPGet.Port.StrVal != "http" || c.LivenessProbe.HTTPGet.Port.StrVal != "http" {
 		t.Errorf("the probes are %+v and %+v, want /health and /ready on port http", c.LivenessProbe.HTTPGet, c.ReadinessProbe.HTTPGet)
 	}
-	f(data, "/metrics", "", 404)
-	f(data, "/docs", "", 404)
-	f(admin, "/metrics", "", 401)
-	f(admin, "/metrics", token, 200)
-	f(admin, "/cluster", token, 200)
+	expect(data, "/metrics", "", 404)
+	expect(data, "/docs", "", 404)
+	expect(admin, "/metrics", "", 401)
+	expect(admin, "/metrics", token, 200)
+	expect(admin, "/cluster", token, 200)
 }
 
 // start runs the gateway until the test ends. It returns the addresses of its ports, which are in its

@@ -1,4 +1,4 @@
-module github.com/go-api-gateway-pro/gateway/tests/kubernetes
+module github.com/go-api-gateway-pro/gateway/tests/release/kubernetes
 
 go 1.26.0
 

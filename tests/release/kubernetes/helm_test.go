@@ -18,7 +18,7 @@ import (
 
 // renderChart returns the objects of the Helm chart with some other values.
 func renderChart(values map[string]any) (*objects, error) {
-	return renderChartAt("../../deploy/helm", values)
+	return renderChartAt("../../../deploy/helm", values)
 }
 
 // renderChartAt is like renderChart for a directory or an archive.
@@ -60,7 +60,7 @@ func renderChartAt(path string, values map[string]any) (*objects, error) {
 // The same as `helm lint --strict deploy/helm`.
 func TestChartLint(t *testing.T) {
 	t.Parallel()
-	for _, m := range lint.All("../../deploy/helm", nil, "gateway", true).Messages {
+	for _, m := range lint.All("../../../deploy/helm", nil, "gateway", true).Messages {
 		if m.Severity >= support.WarningSev {
 			t.Error(m)
 		}
@@ -115,7 +115,7 @@ func TestChartMergesConfig(t *testing.T) {
 	}
 	secrets := strong()
 	secrets["REDIS_PASSWORD"] = secrets["ADMIN_TOKEN"]
-	if out, err := gateway(t, o, secrets, "-check", write(t, o.text(t))).CombinedOutput(); err != nil {
+	if out, err := gateway(t, o, secrets, "check", write(t, o.text(t))).CombinedOutput(); err != nil {
 		t.Errorf("%v\n%s", err, out)
 	}
 	if text := o.text(t); !strings.Contains(text, "username: gateway") || !strings.Contains(text, "${REDIS_ADDR:-}") {
@@ -141,7 +141,7 @@ func TestChartSecretsAreStrong(t *testing.T) {
 	for name, value := range o.secrets["gateway"].Data {
 		secrets[name] = string(value)
 	}
-	if out, err := gateway(t, o, secrets, "-check", write(t, o.text(t))).CombinedOutput(); err != nil {
+	if out, err := gateway(t, o, secrets, "check", write(t, o.text(t))).CombinedOutput(); err != nil {
 		t.Errorf("%v\n%s", err, out)
 	}
 }
@@ -174,5 +174,38 @@ func TestChartHasRedis(t *testing.T) {
 	_, c := o.pod(t)
 	if got := environment(c)["REDIS_ADDR"]; got != name+":6379" {
 		t.Errorf("the gateway uses the Redis %s", got)
+	}
+}
+
+// An update of the machines restarts the gateways and Redis, so only a volume keeps the quotas.
+func TestChartRedisKeepsItsData(t *testing.T) {
+	t.Parallel()
+	const name = "gateway-redis"
+	render := func(persistence map[string]any) (o *objects, command string) {
+		t.Helper()
+		o, err := renderChart(map[string]any{"redis": map[string]any{"persistence": persistence}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return o, strings.Join(o.deployments[name].Spec.Template.Spec.Containers[0].Command, " ")
+	}
+	o, command := render(map[string]any{})
+	pod := o.deployments[name].Spec.Template.Spec
+	volume, mount := pod.Volumes[0], pod.Containers[0].VolumeMounts[0]
+	if volume.PersistentVolumeClaim == nil || o.claims[volume.PersistentVolumeClaim.ClaimName] == nil || mount.Name != volume.Name {
+		t.Fatalf("Redis mounts %+v of %+v, want a claim of the chart", mount, volume)
+	}
+	if !strings.Contains(command, "--dir "+mount.MountPath+" --appendonly yes") || pod.SecurityContext.FSGroup == nil {
+		t.Errorf("Redis does not or cannot write to its volume: %s", command)
+	}
+	if class := o.claims[name].Spec.StorageClassName; class != nil {
+		t.Errorf("got the storage class %q, want none, which selects the default", *class)
+	}
+	o, _ = render(map[string]any{"size": "5Gi", "storageClass": "fast"})
+	if got := o.claims[name].Spec; got.Resources.Requests.Storage().String() != "5Gi" || *got.StorageClassName != "fast" {
+		t.Errorf("got the claim %+v, want 5Gi of the class fast", got)
+	}
+	if o, command = render(map[string]any{"enabled": false}); len(o.claims) != 0 || !strings.Contains(command, "--appendonly no") {
+		t.Errorf("without persistence, got %d claims and the command %s", len(o.claims), command)
 	}
 }

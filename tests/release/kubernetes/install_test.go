@@ -11,14 +11,14 @@ import (
 
 func installGuide(t *testing.T) string {
 	t.Helper()
-	page, err := os.ReadFile("../../docs/install.md")
+	page, err := os.ReadFile("../../../deploy/RELEASING.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	return string(page)
 }
 
-// installLine returns the words of the line for Helm in the installation guide. The fourth is the address of the chart.
+// installLine returns the words of the Helm command in the installation guide. The fourth is the address of the chart.
 func installLine(t *testing.T) []string {
 	t.Helper()
 	line := regexp.MustCompile(`(?m)^helm install gateway https://\S+\.tgz --namespace gateway --create-namespace$`).FindString(installGuide(t))
@@ -34,7 +34,7 @@ func TestChartOfRelease(t *testing.T) {
 	const version = "7.8.9"
 	archive := filepath.Join(t.TempDir(), filepath.Base(installLine(t)[3]))
 	cmd := exec.CommandContext(t.Context(), "deploy/release-chart.sh", version, archive)
-	cmd.Dir = "../.."
+	cmd.Dir = "../../.."
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}

@@ -20,23 +20,23 @@ func TestSelectorsMatchPods(t *testing.T) {
 	t.Parallel()
 	allBuilds(t, func(t *testing.T, o *objects) {
 		template, _ := o.pod(t)
-		f := func(what string, s *metav1.LabelSelector) {
+		check := func(what string, s *metav1.LabelSelector) {
 			t.Helper()
 			selector, err := metav1.LabelSelectorAsSelector(s)
 			if err != nil || selector.Empty() || !selector.Matches(labels.Set(template.Labels)) {
 				t.Errorf("the selector of %s is %s (%v); the pods have %v", what, selector, err, template.Labels)
 			}
 		}
-		f("the Deployment", o.deployments["gateway"].Spec.Selector)
-		f("the PodDisruptionBudget", o.budgets["gateway"].Spec.Selector)
+		check("the Deployment", o.deployments["gateway"].Spec.Selector)
+		check("the PodDisruptionBudget", o.budgets["gateway"].Spec.Selector)
 		for name, s := range o.services {
-			f("Service "+name, &metav1.LabelSelector{MatchLabels: s.Spec.Selector})
+			check("Service "+name, &metav1.LabelSelector{MatchLabels: s.Spec.Selector})
 		}
 		for name, p := range o.policies {
-			f("NetworkPolicy "+name, &p.Spec.PodSelector)
+			check("NetworkPolicy "+name, &p.Spec.PodSelector)
 		}
 		for _, c := range template.Spec.TopologySpreadConstraints {
-			f("the spread over "+c.TopologyKey, c.LabelSelector)
+			check("the spread over "+c.TopologyKey, c.LabelSelector)
 		}
 		for name, a := range o.autoscalers {
 			if r := a.Spec.ScaleTargetRef; r.Kind != "Deployment" || r.APIVersion != "apps/v1" || o.deployments[r.Name] == nil {
@@ -49,10 +49,10 @@ func TestSelectorsMatchPods(t *testing.T) {
 	})
 }
 
-// The ports of the pod are those of its configuration, and the defaults of the shipped config.yaml.
+// The pod's ports match its configuration, and the defaults of the shipped config.yaml.
 func TestPortsMatchConfiguration(t *testing.T) {
 	t.Parallel()
-	shipped, err := os.ReadFile("../../config.yaml")
+	shipped, err := os.ReadFile("../../../config.yaml")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -135,10 +135,10 @@ func TestNetworkPolicies(t *testing.T) {
 	})
 }
 
-// The policy in docs/production.md permits what every gateway needs.
+// The policy in docs/operate/kubernetes.md permits what every gateway needs.
 func TestDocumentedOutgoingPolicy(t *testing.T) {
 	t.Parallel()
-	page, err := os.ReadFile("../../docs/production.md")
+	page, err := os.ReadFile("../../../docs/operate/kubernetes.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -18,7 +18,7 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
-const manifests = "../../deploy/kubernetes/"
+const manifests = "../../../deploy/kubernetes/"
 
 // objects is what kustomize or Helm builds, by kind and name.
 type objects struct {
@@ -26,6 +26,7 @@ type objects struct {
 	services    map[string]*corev1.Service
 	configs     map[string]*corev1.ConfigMap
 	secrets     map[string]*corev1.Secret
+	claims      map[string]*corev1.PersistentVolumeClaim
 	budgets     map[string]*policyv1.PodDisruptionBudget
 	policies    map[string]*networkingv1.NetworkPolicy
 	autoscalers map[string]*autoscalingv2.HorizontalPodAutoscaler
@@ -89,6 +90,8 @@ func (o *objects) add(kind, name string, text []byte) error {
 		return decode(&o.configs, name, text)
 	case "v1 Secret":
 		return decode(&o.secrets, name, text)
+	case "v1 PersistentVolumeClaim":
+		return decode(&o.claims, name, text)
 	case "policy/v1 PodDisruptionBudget":
 		return decode(&o.budgets, name, text)
 	case "networking.k8s.io/v1 NetworkPolicy":
@@ -107,7 +110,7 @@ func decode[T any](into *map[string]*T, name string, text []byte) error {
 	if err != nil {
 		return err
 	}
-	// The API server's decoder: unlike encoding/json it tells a from A.
+	// The API server's decoder: unlike encoding/json it is case-sensitive.
 	faults, err := json.UnmarshalStrict(asJSON, object)
 	if err := errors.Join(append(faults, err)...); err != nil {
 		return err
@@ -148,9 +151,11 @@ func TestUnknownFieldsAreRejected(t *testing.T) {
 		t.Error(err)
 	}
 	for _, field := range []string{"selectors", "Selector"} {
-		if err := o.add("v1 Service", "a", []byte(strings.Replace(good, "selector", field, 1))); err == nil {
-			t.Errorf("spec.%s is taken for a field of a Service", field)
-		}
+		t.Run(field, func(t *testing.T) {
+			if err := o.add("v1 Service", "a", []byte(strings.Replace(good, "selector", field, 1))); err == nil {
+				t.Errorf("spec.%s is taken for a field of a Service", field)
+			}
+		})
 	}
 	if err := o.add("v1 Pod", "a", nil); err == nil {
 		t.Error("a kind that no test looks at is taken")

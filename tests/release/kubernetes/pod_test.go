@@ -11,7 +11,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 )
 
-// The pod has only the rights that it needs.
+// The pod has only the privileges that it needs.
 func TestPodHasMinimalRights(t *testing.T) {
 	t.Parallel()
 	allBuilds(t, func(t *testing.T, o *objects) {
@@ -20,24 +20,24 @@ func TestPodHasMinimalRights(t *testing.T) {
 		if pod == nil || own == nil {
 			t.Fatal("want security contexts on pod and container")
 		}
-		f := func(what string, ok bool) {
+		expect := func(what string, ok bool) {
 			t.Helper()
 			if !ok {
 				t.Errorf("want %s", what)
 			}
 		}
-		f("runAsNonRoot and the image's user 65532", is(pod.RunAsNonRoot, true) && is(pod.RunAsUser, 65532) && is(pod.RunAsGroup, 65532))
-		f("seccomp RuntimeDefault", pod.SeccompProfile != nil && pod.SeccompProfile.Type == corev1.SeccompProfileTypeRuntimeDefault)
-		f("a read-only root file system", is(own.ReadOnlyRootFilesystem, true))
-		f("no privilege escalation", is(own.AllowPrivilegeEscalation, false))
-		f("no capability", own.Capabilities != nil && slices.Equal(own.Capabilities.Drop, []corev1.Capability{"ALL"}) && len(own.Capabilities.Add) == 0)
-		f("no service account's token", is(template.Spec.AutomountServiceAccountToken, false))
-		f("no variables of Services", is(template.Spec.EnableServiceLinks, false))
-		f("not the host's network", !template.Spec.HostNetwork && !template.Spec.HostPID)
+		expect("runAsNonRoot and the image's user 65532", is(pod.RunAsNonRoot, true) && is(pod.RunAsUser, 65532) && is(pod.RunAsGroup, 65532))
+		expect("seccomp RuntimeDefault", pod.SeccompProfile != nil && pod.SeccompProfile.Type == corev1.SeccompProfileTypeRuntimeDefault)
+		expect("a read-only root file system", is(own.ReadOnlyRootFilesystem, true))
+		expect("no privilege escalation", is(own.AllowPrivilegeEscalation, false))
+		expect("no capability", own.Capabilities != nil && slices.Equal(own.Capabilities.Drop, []corev1.Capability{"ALL"}) && len(own.Capabilities.Add) == 0)
+		expect("no service account's token", is(template.Spec.AutomountServiceAccountToken, false))
+		expect("no variables of Services", is(template.Spec.EnableServiceLinks, false))
+		expect("not the host's network", !template.Spec.HostNetwork && !template.Spec.HostPID)
 	})
 }
 
-// The gateway derives the memory limit of its garbage collector from that of the container.
+// The gateway derives the memory limit of its garbage collector from the container's limit.
 func TestPodHasResourceLimits(t *testing.T) {
 	t.Parallel()
 	allBuilds(t, func(t *testing.T, o *objects) {
@@ -109,7 +109,7 @@ func TestMinMembersMatchReplicas(t *testing.T) {
 // `make docker` builds the image of the base. The overlay uses a release of it.
 func TestImageIsBuiltByMakeDocker(t *testing.T) {
 	t.Parallel()
-	makefile, err := os.ReadFile("../../Makefile")
+	makefile, err := os.ReadFile("../../../Makefile")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -126,7 +126,7 @@ func TestImageIsBuiltByMakeDocker(t *testing.T) {
 
 func is[T comparable](p *T, want T) bool { return p != nil && *p == want }
 
-// environment is the container's, with references to the pod's address and to each other resolved.
+// environment returns the container's variables, with references to the pod's address and to each other resolved.
 func environment(c *corev1.Container) map[string]string {
 	env := map[string]string{}
 	for _, e := range c.Env {
@@ -134,7 +134,7 @@ func environment(c *corev1.Container) map[string]string {
 		if e.ValueFrom != nil && e.ValueFrom.FieldRef != nil && e.ValueFrom.FieldRef.FieldPath == "status.podIP" {
 			value = "10.1.2.3"
 		}
-		for name, known := range env { // only those above it, as the kubelet does
+		for name, known := range env { // only earlier variables, as the kubelet does
 			value = strings.ReplaceAll(value, "$("+name+")", known)
 		}
 		env[e.Name] = value

@@ -9,6 +9,7 @@ import (
 	"net/http/httptest"
 	"net/url"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -18,10 +19,10 @@ import (
 )
 
 const (
-	guide  = "../../docs/machines.md"
+	guide  = "../../../docs/operate/systemd.md"
 	domain = "api.example.com"
 	client = "127.0.0.99" // not a trusted proxy
-	quota  = 30
+	quota  = 240          // without Redis, each gateway admits a third of 5 %: 4 requests
 )
 
 // deployment is the running setup of the guide.
@@ -32,7 +33,8 @@ type deployment struct {
 	alerts   testutil.Buffer // a line for each message of Alertmanager: the path and the body
 }
 
-// TestThreeMachines follows the guide with the real programs. Then the machine of the master fails, and finally all machines.
+// TestThreeMachines follows the guide with the real programs. Then the machine of the master fails, and finally all
+// machines.
 func TestThreeMachines(t *testing.T) {
 	t.Parallel()
 	requireGuide(t)
@@ -41,15 +43,14 @@ func TestThreeMachines(t *testing.T) {
 	d.checkMonitoring()
 
 	// On a busy machine, the sentinels may have changed the roles already.
-	master, replica, third := d.machines[0], d.machines[1], d.machines[2]
-	testutil.Eventually(t, "one Redis is the master of the other", func() bool {
-		master, replica = replica, master
-		return strings.Contains(master.redis("6379", "info", "replication"), "state=online")
-	})
+	master, replicas := waitForMaster(t, d.machines...)
+	second, third := replicas[0], replicas[1]
 	for i := range 12 {
 		d.expect(200, d.machines[i%3], "ann")
 	}
-	testutil.Eventually(t, "the replica has the quota", func() bool { return strings.Contains(replica.redis("6379", "keys", "*daily*"), "ann") })
+	for _, m := range replicas {
+		testutil.Eventually(t, "the replica has the quota", func() bool { return strings.Contains(m.redis("6379", "keys", "*daily*"), "ann") })
+	}
 
 	earlierAlerts := len(d.alerts.String()) // Prometheus has started before the gateways
 	master.kill("haproxy", "gateway", "redis-server", "redis-sentinel")
@@ -58,8 +59,8 @@ func TestThreeMachines(t *testing.T) {
 	for range duringFailover {
 		d.expect(200, third, "ann")
 	}
-	testutil.Eventually(t, "the replica is the master", func() bool { return strings.HasPrefix(replica.redis("6379", "role"), "master") })
-	d.waitForRedis(replica, third)
+	waitForMaster(t, replicas...)
+	d.waitForRedis(replicas...)
 	t.Logf("the gateways use the new master after %s", time.Since(failedAt))
 	admitted := 12 + duringFailover
 	for admitted < 2*quota && d.get(third, "ann").Status == 200 {
@@ -75,14 +76,22 @@ func TestThreeMachines(t *testing.T) {
 		return firing.MatchString(d.alerts.String()[earlierAlerts:])
 	})
 
-	third.kill("gateway")
-	replica.kill("gateway", "redis-server")
-	replica.start("redis-server", "gateway")
-	third.start("gateway")
-	d.waitForRedis(replica, third)
+	for _, m := range replicas {
+		m.kill("gateway", "redis-server")
+	}
+	for _, m := range replicas {
+		m.start("redis-server", "gateway")
+	}
+	// Until then, min-replicas-to-write refuses the script, and a gateway admits its share of a quota that it does not
+	// know.
+	testutil.Eventually(t, "the master has a replica again", func() bool {
+		both := second.redis("6379", "info", "replication") + third.redis("6379", "info", "replication")
+		return strings.Contains(both, "min_slaves_good_slaves:1")
+	})
+	d.waitForRedis(replicas...)
 	testutil.Eventually(t, "HAProxy uses the gateways again", func() bool { return d.get(third, "bob").Status == 200 })
 	d.expect(429, third, "ann")
-	if denied := replica.redis("6379", "acl", "log") + third.redis("26379", "acl", "log"); denied != "" {
+	if denied := second.redis("6379", "acl", "log") + third.redis("6379", "acl", "log") + third.redis("26379", "acl", "log"); denied != "" {
 		t.Errorf("Redis or the sentinel has denied something:\n%s", denied)
 	}
 }
@@ -102,12 +111,14 @@ func deploy(t *testing.T, config ...string) *deployment {
 		_, _ = io.WriteString(&d.alerts, r.URL.Path+" "+strings.TrimSpace(string(body))+"\n")
 	}))
 	t.Cleanup(receiver.Close)
-	changes := map[string][]string{ // for a busy machine, a short test and a user without root rights
+	changes := map[string][]string{ // for a busy machine, a short test and a user without root privileges
 		"config.yaml": {
 			"http://10.0.0.30:9000", harness.StartUpstream(t).URL, "timeout_ms: 50", "timeout_ms: 1000",
-			"quota: 10000, per: day", "quota: 30, per: month", "auth_required: true", "auth_required: true\n    timeout_ms: 60000",
+			"quota: 10000, per: day", "quota: 240, per: month", "rps: 100,", "rps: 1000,",
+			"auth_required: true", "auth_required: true\n    timeout_ms: 60000",
 		},
 		"haproxy.cfg":      {"user haproxy", "nbthread 1", "group haproxy", "maxconn 100", "timeout check 5s", "timeout check 60s"},
+		"redis.conf":       {"min-replicas-max-lag 3", "min-replicas-max-lag 60"},
 		"rules.yml":        {"for: 30s", "for: 0s"},
 		"alertmanager.yml": {"https://alerts.example.com", receiver.URL, "group_wait: 10s", "group_wait: 0s\n  group_interval: 1s"},
 	}
@@ -122,30 +133,45 @@ func deploy(t *testing.T, config ...string) *deployment {
 	d.monitor.mustFollow("Create the secrets", "Prometheus and alerts")
 	s.secrets = read(t, d.monitor.path("secrets.env"))
 	d.monitor.start("prometheus-alertmanager", "prometheus")
-	for i, redis := range [][]string{{"Start the master"}, {"Start the replica"}, nil} {
-		m := s.newMachine(i + 1)
-		m.mustFollow(append(append([]string{"Prepare each machine"}, redis...), "Start the gateways")...)
-		if redis != nil {
-			m.start("redis-server")
-		}
-		d.machines = append(d.machines, m)
-	}
-	// A sentinel looks for replicas when it starts, and then only every 10 seconds.
-	testutil.Eventually(t, "the replica is up to date", func() bool {
-		return strings.Contains(d.machines[0].redis("6379", "info", "replication"), "state=online")
-	})
+	d.machines = s.installMachines()
 	for _, service := range []string{"redis-sentinel", "gateway", "haproxy"} {
 		for _, m := range d.machines {
 			m.start(service)
 		}
 	}
 	for _, m := range d.machines {
-		testutil.Eventually(t, m.address+" sees three gateways with Redis, a replica and three sentinels", func() bool {
+		testutil.Eventually(t, m.address+" sees three gateways with Redis, two replicas and three sentinels", func() bool {
 			out := m.follow("Check the cluster")
-			return strings.Count(out, `"mode": "redis"`) == 3 && strings.Contains(out, "status=ok") && strings.Contains(out, "slaves=1,sentinels=3")
+			return strings.Count(out, `"mode": "redis"`) == 3 && strings.Contains(out, "status=ok") && strings.Contains(out, "slaves=2,sentinels=3")
 		})
 	}
 	return d
+}
+
+// installMachines follows the guide on the three machines, and starts only Redis.
+func (s *setup) installMachines() (machines []*machine) {
+	s.t.Helper()
+	for i, redis := range []string{"Start the master", "Start the replicas", "Start the replicas"} {
+		m := s.newMachine(i + 1)
+		m.mustFollow("Prepare each machine", redis, "Start the gateways")
+		m.start("redis-server")
+		machines = append(machines, m)
+	}
+	waitForMaster(s.t, machines...) // a sentinel looks for replicas when it starts, and then only every 10 seconds
+	return machines
+}
+
+// waitForMaster waits until the Redis of one machine is the master of all others.
+func waitForMaster(t *testing.T, machines ...*machine) (master *machine, replicas []*machine) {
+	t.Helper()
+	i := -1
+	testutil.Eventually(t, "one Redis is the master of the others", func() bool {
+		i = slices.IndexFunc(machines, func(m *machine) bool {
+			return strings.Count(m.redis("6379", "info", "replication"), "state=online") == len(machines)-1
+		})
+		return i >= 0
+	})
+	return machines[i], slices.Concat(machines[:i], machines[i+1:])
 }
 
 // checkLoadBalancers checks what an upstream learns through each HAProxy, and what clients cannot reach.
@@ -237,14 +263,14 @@ func (d *deployment) get(m *machine, user string) harness.Response {
 	return harness.Response{Status: resp.StatusCode, Header: resp.Header, Body: string(body)}
 }
 
-// The users in Redis have the rights of the production checklist, which other tests keep complete and minimal.
+// The users in Redis have the documented ACL rules, which other tests keep complete and minimal.
 func TestRedisUsersHaveDocumentedRights(t *testing.T) {
 	t.Parallel()
-	checklist := read(t, "../../docs/production.md")
+	page := read(t, "../../../docs/operate/redis.md")
 	for _, file := range []string{"redis.conf", "sentinel.conf"} {
-		_, rights, _ := strings.Cut(read(t, "../../deploy/machines/"+file), "user gateway on >${REDIS_PASSWORD} ")
-		if !regexp.MustCompile("(PASSWORD |`)"+regexp.QuoteMeta(strings.TrimSpace(rights))+"[`\n]").MatchString(checklist) || rights == "" {
-			t.Errorf("%s has the rights %q, which differ from those in docs/production.md", file, rights)
+		_, rights, _ := strings.Cut(read(t, "../../../deploy/machines/"+file), "user gateway on >${REDIS_PASSWORD} ")
+		if !regexp.MustCompile("(PASSWORD |`)"+regexp.QuoteMeta(strings.TrimSpace(rights))+"[`\n]").MatchString(page) || rights == "" {
+			t.Errorf("%s has the rights %q, which differ from those in docs/operate/redis.md", file, rights)
 		}
 	}
 }

@@ -15,9 +15,6 @@ func TestMain(m *testing.M) { harness.Main(m) }
 // require skips a test that this machine cannot run.
 func require(t *testing.T, part string, programs ...string) {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("it tests files, so a second run with the race detector finds nothing new")
-	}
 	if runtime.GOOS != "linux" {
 		harness.NotRun(t, part, "not Linux")
 	}
@@ -44,7 +41,7 @@ func write(t *testing.T, path, text string) {
 	}
 }
 
-// replace changes texts. Each must occur: otherwise the original has changed, and the test must follow.
+// replace replaces strings. Each must occur: otherwise the original has changed, and the test needs an update.
 func replace(t *testing.T, text string, pairs ...string) string {
 	t.Helper()
 	for i := 0; i < len(pairs); i += 2 {

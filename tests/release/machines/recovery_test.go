@@ -23,10 +23,10 @@ type recovery struct {
 func TestRecoveryFromLeakedSecrets(t *testing.T) {
 	t.Parallel()
 	requireGuide(t)
-	r := &recovery{deployment: deploy(t, "drain_delay_ms: 2000", "drain_delay_ms: 0"), blocks: harness.CommandBlocks(t, "../../SECURITY.md", "When a secret has leaked")}
+	r := &recovery{deployment: deploy(t, "drain_delay_ms: 2000", "drain_delay_ms: 0"), blocks: harness.CommandBlocks(t, "../../../SECURITY.md", "When a secret has leaked")}
 	first := r.machines[0]
 
-	leaked := lastLine(r.on(first, "gateway -to $ADDRESS:9901 -add-key shop"))
+	leaked := lastLine(r.on(first, "gateway keys add shop --admin $ADDRESS:9901"))
 	r.await("the key", "8080", "/api/a", leaked, 200)
 	key := lastLine(r.on(first, r.next()))
 	r.await("the leaked key", "8080", "/api/a", leaked, 401)
@@ -123,7 +123,7 @@ func (r *recovery) on(m *machine, block string) (out string) {
 	return out
 }
 
-// await waits until all gateways respond so to a bearer token.
+// await waits until all gateways respond to a bearer token with this status.
 func (r *recovery) await(what, port, path, token string, status int) {
 	r.t.Helper()
 	for _, m := range r.machines {

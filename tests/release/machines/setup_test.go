@@ -49,9 +49,9 @@ func newSetup(t *testing.T, changes map[string][]string) *setup {
 func (s *setup) newMachine(number int) *machine {
 	s.t.Helper()
 	m := &machine{setup: s, root: s.t.TempDir(), address: fmt.Sprintf("127.0.0.%d", number), running: map[string]*exec.Cmd{}}
-	files, _ := filepath.Glob("../../deploy/machines/*")
-	for _, file := range append(files, unitFile, "../../deploy/prometheus/rules.yml") {
-		write(s.t, m.path(strings.TrimPrefix(file, "../../")), m.adapt(replace(s.t, read(s.t, file), s.changes[filepath.Base(file)]...)))
+	files, _ := filepath.Glob("../../../deploy/machines/*")
+	for _, file := range append(files, unitFile, "../../../deploy/prometheus/rules.yml") {
+		write(s.t, m.path(strings.TrimPrefix(file, "../../../")), m.adapt(replace(s.t, read(s.t, file), s.changes[filepath.Base(file)]...)))
 	}
 	write(s.t, m.path("site.pem"), s.site)
 	write(s.t, m.path("secrets.env"), s.secrets)
@@ -91,8 +91,8 @@ func (m *machine) adapt(text string) string {
 		"/etc/", m.root+"/etc/", "/var/lib/", m.root+"/var/lib/", "/usr/local/", m.root+"/usr/local/").Replace(text)
 }
 
-// follow runs the commands of these sections of the guide in one shell, and returns what they print. It leaves out what needs
-// root: packages, users and systemctl. [machine.start] starts the programs instead.
+// follow runs the commands of these sections of the guide in one shell, and returns what they print. It leaves out what
+// needs root: packages, users and systemctl. [machine.start] starts the programs instead.
 func (m *machine) follow(sections ...string) string {
 	m.t.Helper()
 	var script string

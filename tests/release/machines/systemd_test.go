@@ -16,7 +16,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
-const unitFile = "../../deploy/systemd/gateway.service"
+const unitFile = "../../../deploy/systemd/gateway.service"
 
 // systemd accepts the unit without a warning, and rates its hardening.
 func TestUnitIsValidAndHardened(t *testing.T) {

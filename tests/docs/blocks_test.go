@@ -1,0 +1,121 @@
+package docs
+
+import (
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// A step is one thing that the reader of a guide does: save a file, or run commands.
+type step struct {
+	line   int    // where the code block starts in the page
+	file   string // the name under which text is saved; empty if text is commands
+	text   string
+	output string // what the commands print; empty if the page does not show it
+	retry  bool   // the commands are repeated until they print the output
+}
+
+var (
+	fencedBlock = regexp.MustCompile("(?ms)^ *```([^\n]*)\n(.*?)^ *```$")
+	blockTitle  = regexp.MustCompile(`title="([^"]+)"`)
+)
+
+// parseSteps returns the steps of a page. README.md in this directory describes the notation.
+func parseSteps(page string) []step {
+	var steps []step
+	end, previousInfo := 0, ""
+	for _, m := range fencedBlock.FindAllStringSubmatchIndex(page, -1) {
+		prose, info, text := strings.TrimSpace(page[end:m[0]]), page[m[2]:m[3]], page[m[4]:m[5]]
+		line := 1 + strings.Count(page[:m[0]], "\n")
+		switch title := blockTitle.FindStringSubmatch(info); {
+		case title != nil:
+			steps = append(steps, step{line: line, file: title[1], text: text})
+		case info == "sh":
+			steps = append(steps, step{line: line, text: text, retry: strings.HasSuffix(prose, "<!-- retry -->")})
+		case info == "text" && previousInfo == "sh" && prose == "":
+			steps[len(steps)-1].output = text
+		}
+		end, previousInfo = m[1], info
+	}
+	return steps
+}
+
+// outputMatches compares two outputs, ignoring empty lines and the amount of white space. In want, "…" matches any
+// text within a line, or any number of lines if it stands alone.
+func outputMatches(got, want string) bool {
+	var pattern strings.Builder
+	for line := range strings.Lines(collapseSpace(want)) {
+		if line == "…\n" {
+			pattern.WriteString(`(?:.*\n)*`)
+		} else {
+			pattern.WriteString(strings.ReplaceAll(regexp.QuoteMeta(line), "…", ".*"))
+		}
+	}
+	return regexp.MustCompile("^" + pattern.String() + "$").MatchString(collapseSpace(got))
+}
+
+func collapseSpace(text string) string {
+	var out strings.Builder
+	for line := range strings.Lines(text) {
+		if words := strings.Fields(line); len(words) > 0 {
+			out.WriteString(strings.Join(words, " ") + "\n")
+		}
+	}
+	return out.String()
+}
+
+func TestParseSteps(t *testing.T) {
+	t.Parallel()
+	page := strings.ReplaceAll(`~yaml title="a.yaml"
+a: 1
+~
+<!-- retry -->
+~sh
+cat a.yaml
+~
+
+~text
+a: 1
+~
+~sh
+true
+~
+This is not its output:
+~text
+b
+~
+`, "~", "```")
+	want := []step{
+		{line: 1, file: "a.yaml", text: "a: 1\n"},
+		{line: 5, text: "cat a.yaml\n", output: "a: 1\n", retry: true},
+		{line: 12, text: "true\n"},
+	}
+	if got := parseSteps(page); !slices.Equal(got, want) {
+		t.Errorf("got %+v, want %+v", got, want)
+	}
+}
+
+func TestOutputMatches(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		name, got, want string
+		matches         bool
+	}{
+		{"white space", "   3  200\r\n\r\nok", "3 200\nok\n", true},
+		{"other text", "429\n", "200\n", false},
+		{"extra line at the end", "200\n429\n", "200\n", false},
+		{"extra line at the start", "429\n200\n", "200\n", false},
+		{"no output", "", "200\n", false},
+		{"dots are literal", "abc\n", "a.c\n", false},
+		{"wildcard within a line", "id: 17,\n", "id: …,\n", true},
+		{"wildcard ends with its line", "id: 17\nerror\n", "id: …\n", false},
+		{"wildcard for lines", "a\nb\nc\nd\n", "a\n…\nd\n…\n", true},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			if got := outputMatches(c.got, c.want); got != c.matches {
+				t.Errorf("outputMatches(%q, %q) = %t", c.got, c.want, got)
+			}
+		})
+	}
+}

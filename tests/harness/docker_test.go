@@ -1,0 +1,29 @@
+package harness
+
+import (
+	"net"
+	"testing"
+	"time"
+)
+
+// Machines without a connection to a registry skip the tests instead of failing or hanging.
+func TestUnavailableImageIsReported(t *testing.T) {
+	t.Parallel()
+	present := ComposeImage("../../docker-compose.yml", "redis")
+	if reason := MissingForContainers(present); reason != "" {
+		NotRun(t, "container tests", reason)
+	}
+	silent, err := net.Listen("tcp", "127.0.0.1:0") // accepts connections and never responds
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer silent.Close()
+	for _, image := range []string{"127.0.0.1:1/a:1", silent.Addr().String() + "/a:1"} {
+		if got := findUnavailable([]string{present, image}, time.Second); got != image {
+			t.Errorf("got %q, want %q", got, image)
+		}
+	}
+	if got, want := MissingForContainers("127.0.0.1:1/a:1"), "image 127.0.0.1:1/a:1 cannot be pulled"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}

@@ -1,0 +1,299 @@
+package integration
+
+import (
+	"bytes"
+	"context"
+	"net"
+	"slices"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/limiter"
+	"github.com/go-api-gateway-pro/gateway/limiter/lockout"
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+)
+
+// testLockout is one of three nodes.
+type testLockout struct {
+	*lockout.Lockout
+
+	isLocal       atomic.Bool
+	health        *redisclient.Health
+	calls, checks atomic.Int64
+}
+
+func (l *testLockout) CountCall(error) { l.calls.Add(1) }
+
+func (l *testLockout) CountCheck(limiter.Source, time.Duration) { l.checks.Add(1) }
+
+func startLockout(t *testing.T, c redisclient.Config, dial redisclient.DialFunc) *testLockout {
+	t.Helper()
+	c.KeyPrefix = "rate:test"
+	client, err := redisclient.New(c, dial)
+	if err != nil {
+		t.Fatal(err)
+	}
+	start := time.Now()
+	l := &testLockout{health: redisclient.NewHealth(client, redisclient.HealthOptions{Now: func() int64 { return int64(time.Since(start)) }})}
+	l.Lockout = lockout.New(lockout.Options{
+		Redis: client, Health: l.health, Metrics: l,
+		Cluster: func() limiter.ClusterView { return limiter.ClusterView{Members: 3, Local: l.isLocal.Load()} },
+	})
+	t.Cleanup(func() {
+		l.Close()
+		_ = client.Close()
+	})
+	return l
+}
+
+func redisAt(addr string) redisclient.Config {
+	c := redisclient.DefaultConfig()
+	c.Addrs, c.TimeoutMS = []string{addr}, longTimeout
+	return c
+}
+
+// reliableRedisAt is for tests that count exactly, so that no call may time out when the machine stalls.
+func reliableRedisAt(addr string) redisclient.Config {
+	c := redisAt(addr)
+	c.TimeoutMS = noTimeout
+	return c
+}
+
+func failuresOf(key string) lockout.Bucket {
+	limit := &limiter.Limit{ID: "login", Scope: limiter.ScopeIP, Rate: 6, Capacity: 6, Period: time.Hour}
+	return lockout.Bucket{Limit: limit, Key: key, Block: 15 * time.Minute}
+}
+
+func (l *testLockout) login(key string, outcome lockout.Outcome) limiter.Decision {
+	a, _ := l.Begin(failuresOf(key), lockout.Request{CanFail: true})
+	defer a.End(outcome)
+	return a.Check()
+}
+
+// checkLockoutIsShared uses every command that the package sends.
+func checkLockoutIsShared(t *testing.T, first, second *testLockout, key string) {
+	t.Helper()
+	for i := range 6 {
+		if d := first.login(key, lockout.Failed); !d.Allowed || d.Remaining != 5-i || d.Source != limiter.SourceRedis {
+			t.Fatalf("failure %d of %s: got %+v", i+1, key, d)
+		}
+	}
+	if d := second.login(key, lockout.Succeeded); d.Allowed || d.RetryAfter < 14*time.Minute || d.RetryAfter > 15*time.Minute {
+		t.Errorf("the other node got %+v, want a lockout of 15 minutes", d)
+	}
+	second.Refund(failuresOf(key), 2)
+	// A read that overlaps with the refresh in the background does not lower the debt.
+	testutil.Eventually(t, "the first node sees the refund of 2", func() bool { return first.used(key) == 4 })
+}
+
+func testLockoutInCluster(t *testing.T, c *redisCluster) {
+	config := redisclient.DefaultConfig()
+	config.Mode, config.Addrs = redisclient.ModeCluster, testutil.Addresses(c.ports[:2])
+	config.Username, config.Password, config.TimeoutMS = "gateway", "secret", noTimeout
+	first, second := startLockout(t, config, nil), startLockout(t, config, nil)
+	for i := range 10 { // on all masters
+		checkLockoutIsShared(t, first, second, strconv.Itoa(i))
+	}
+}
+
+func TestLockoutKeysHaveThePrefixAndExpire(t *testing.T) {
+	t.Parallel()
+	server := harness.StartRedis(t)
+	c := reliableRedisAt(server.Addr)
+	checkLockoutIsShared(t, startLockout(t, c, nil), startLockout(t, c, nil), "ann")
+	const want = "rate:test:rate:{login:ann}600000"
+	if got := server.Client.Keys(t.Context(), "*").Val(); !slices.Equal(got, []string{want}) || server.Client.TTL(t.Context(), want).Val() <= 0 {
+		t.Errorf("Redis has the keys %q, want %s with an expiry", got, want)
+	}
+}
+
+func (l *testLockout) used(key string) int { return l.Refund(failuresOf(key), 0).Used }
+
+func TestRedisLearnsTheRealNumberOfFailuresOfAnOutage(t *testing.T) {
+	t.Parallel()
+	server := harness.StartRedis(t)
+	c := reliableRedisAt(server.Addr)
+	cutOff, other := startLockout(t, c, nil), startLockout(t, c, nil)
+	other.login("ann", lockout.Failed)
+	cutOff.isLocal.Store(true)
+	for i := range 3 {
+		if d := cutOff.login("ann", lockout.Failed); d.Allowed != (i < 2) {
+			t.Errorf("failure %d got %+v, want that a third of 6 is allowed", i+1, d)
+		}
+	}
+	cutOff.isLocal.Store(false)
+	testutil.Eventually(t, "both nodes know of three failures", func() bool { return other.used("ann") == 3 && cutOff.used("ann") == 3 })
+}
+
+// lossyConn lets Redis run a script, but discards the reply while dropReplies is set, so that the call times out.
+type lossyConn struct {
+	net.Conn
+
+	dropReplies *atomic.Bool
+	isDropping  bool
+}
+
+func (c *lossyConn) Write(p []byte) (int, error) {
+	c.isDropping = c.dropReplies.Load() && bytes.Contains(p, []byte("evalsha"))
+	return c.Conn.Write(p)
+}
+
+func (c *lossyConn) Read(p []byte) (int, error) {
+	for {
+		if n, err := c.Conn.Read(p); err != nil || !c.isDropping {
+			return n, err
+		}
+	}
+}
+
+func TestTypoDuringAFailedCallCountsOnce(t *testing.T) {
+	t.Parallel()
+	f := func(what string, dial redisclient.DialFunc, fault, repair func(*harness.Redis)) {
+		t.Helper()
+		t.Run(what, func(t *testing.T) {
+			t.Helper()
+			server := harness.StartRedis(t)
+			l, other := startLockout(t, redisAt(server.Addr), dial), startLockout(t, redisAt(server.Addr), nil)
+			a, _ := l.Begin(failuresOf("ann"), lockout.Request{CanFail: true})
+			testutil.Eventually(t, "Redis knows the script", func() bool { return a.Check().Source == limiter.SourceRedis })
+			fault(server)
+			a.End(lockout.Failed)
+			repair(server)
+			testutil.Eventually(t, "both nodes know of one failure after "+what, func() bool { return l.used("ann") == 1 && other.used("ann") == 1 })
+		})
+	}
+	f("an error", nil, (*harness.Redis).Stop, (*harness.Redis).Start)
+
+	// Pausing Redis would not do: on an unused connection of the pool, the handshake would time out, and the script
+	// would never be sent.
+	var dropReplies atomic.Bool
+	dial := func(ctx context.Context, network, addr string) (net.Conn, error) {
+		conn, err := new(net.Dialer).DialContext(ctx, network, addr)
+		return &lossyConn{Conn: conn, dropReplies: &dropReplies}, err
+	}
+	f("a lost reply", dial, func(*harness.Redis) { dropReplies.Store(true) }, func(*harness.Redis) { dropReplies.Store(false) })
+}
+
+func TestRefundWithoutRedisErasesNoFailuresOfOtherNodes(t *testing.T) {
+	t.Parallel()
+	server := harness.StartRedis(t)
+	c := reliableRedisAt(server.Addr)
+	cutOff, other := startLockout(t, c, nil), startLockout(t, c, nil)
+	for range 5 {
+		other.login("ann", lockout.Failed)
+	}
+	cutOff.isLocal.Store(true)
+	cutOff.login("ann", lockout.Failed)
+	if got := cutOff.Refund(failuresOf("ann"), 6); got.Used != 0 {
+		t.Errorf("the node itself got %+v", got)
+	}
+	cutOff.isLocal.Store(false)
+	if got := []int{cutOff.used("ann"), other.used("ann")}; !slices.Equal(got, []int{5, 5}) {
+		t.Errorf("the nodes know of %v failures, want the 5 that Redis has counted", got)
+	}
+}
+
+func TestLoginsOpenTheBreakerOfAHangingRedis(t *testing.T) {
+	t.Parallel()
+	server := harness.StartRedis(t)
+	l := startLockout(t, redisAt(server.Addr), nil)
+	l.login("ann", lockout.Succeeded)
+	if l.calls.Load() != 1 || l.checks.Load() != 1 {
+		t.Errorf("the metrics have %d calls and %d checks, want one each", l.calls.Load(), l.checks.Load())
+	}
+	server.Pause()
+	defer server.Resume()
+	for range redisclient.FailuresToOpen {
+		if d := l.login("ann", lockout.Succeeded); !d.Allowed || d.Source != limiter.SourceLocal {
+			t.Errorf("got %+v", d)
+		}
+	}
+	if l.health.IsAvailable() || l.health.Reason() != redisclient.ReasonTimeout {
+		t.Errorf("the breaker has the state %d and the reason %q", l.health.State(), l.health.Reason())
+	}
+}
+
+// In random order, 100 per second, the reports would take minutes.
+func TestUnsentFailuresDoNotWaitBehindLockouts(t *testing.T) {
+	t.Parallel()
+	server := harness.StartRedis(t)
+	l := startLockout(t, reliableRedisAt(server.Addr), nil)
+	l.isLocal.Store(true)
+	for i := range 40_000 {
+		l.Charge(failuresOf("flood "+strconv.Itoa(i)), 6)
+	}
+	for i := range 250 {
+		l.login(strconv.Itoa(i), lockout.Failed)
+	}
+	l.isLocal.Store(false)
+	testutil.Eventually(t, "Redis knows of all failures", func() bool { return server.Client.DBSize(t.Context()).Val() == 250 })
+}
+
+func TestRefundSurvivesARestartOfRedis(t *testing.T) {
+	t.Parallel()
+	server := harness.StartRedis(t)
+	c := reliableRedisAt(server.Addr)
+	first, second := startLockout(t, c, nil), startLockout(t, c, nil)
+	for range 6 {
+		first.login("ann", lockout.Failed)
+	}
+	second.Refund(failuresOf("ann"), 6)
+	testutil.Eventually(t, "a node without requests learns of the refund", func() bool { return first.Callers()[0].Used == 0 })
+	server.Stop()
+	if d := first.login("ann", lockout.Succeeded); !d.Allowed || d.Source != limiter.SourceLocal {
+		t.Errorf("during the restart: got %+v", d)
+	}
+	server.Start() // without data and scripts
+	testutil.Eventually(t, "Redis admits the caller", func() bool {
+		d := first.login("ann", lockout.Succeeded)
+		return d.Allowed && d.Source == limiter.SourceRedis
+	})
+}
+
+func TestLockoutWithAWrongPasswordForRedisCountsLocally(t *testing.T) {
+	t.Parallel()
+	c := redisAt(harness.StartRedis(t).Addr)
+	c.Username, c.Password = "nobody", "wrong"
+	if d := startLockout(t, c, nil).login("ann", lockout.Failed); !d.Allowed || d.Source != limiter.SourceLocal {
+		t.Errorf("got %+v", d)
+	}
+}
+
+// distantConn counts round trips, and takes 30 ms for each.
+type distantConn struct {
+	net.Conn
+	roundTrips *atomic.Int64
+}
+
+func (c distantConn) Write(b []byte) (int, error) {
+	c.roundTrips.Add(1)
+	time.Sleep(30 * time.Millisecond)
+	return c.Conn.Write(b)
+}
+
+// Concurrent logins are pipelined. With a round trip each, these would take two seconds, and half of them would exceed
+// the longest redis.timeout_ms. The test is not parallel, so that the logins start together.
+func TestDistantRedisDecidesManyLoginsAtOnce(t *testing.T) {
+	var roundTrips atomic.Int64
+	l := startLockout(t, reliableRedisAt(harness.StartRedis(t).Addr), func(ctx context.Context, network, addr string) (net.Conn, error) {
+		conn, err := (&net.Dialer{}).DialContext(ctx, network, addr)
+		return distantConn{conn, &roundTrips}, err
+	})
+	var all sync.WaitGroup
+	for i := range 500 {
+		all.Go(func() {
+			if d := l.login(strconv.Itoa(i), lockout.Succeeded); !d.Allowed || d.Source != limiter.SourceRedis {
+				t.Errorf("login %d: got %+v", i, d)
+			}
+		})
+	}
+	all.Wait()
+	if got := roundTrips.Load(); got > 100 {
+		t.Errorf("500 logins took %d round trips, want at most 100", got)
+	}
+}

@@ -1,0 +1,91 @@
+package browser
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/chromedp/chromedp/kb"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+)
+
+// submit opens a form, fills in pairs of names and values, waits for a result with a text, and returns its last word.
+func (p *page) submit(action, want string, fields ...string) string {
+	p.t.Helper()
+	p.click(fmt.Sprintf("[data-action=%q]", action))
+	for i := 0; i < len(fields); i += 2 {
+		eval[string](p, fmt.Sprintf(`document.querySelector("#action [name=%s]").value = %q`, fields[i], fields[i+1]))
+	}
+	p.click(".submit button")
+	p.waitFor("the result of "+action, has("#result", want))
+	words := strings.Fields(eval[string](p, `document.querySelector("#result").innerText`))
+	p.screenshots(action)
+	p.press(kb.Escape)
+	p.waitFor("no result any more", `!document.querySelector("#result")`)
+	return words[len(words)-1]
+}
+
+// hasActions returns an expression that is true if the page offers exactly these forms.
+func hasActions(names string) string {
+	return fmt.Sprintf(`[...document.querySelectorAll("[data-action]")].filter((b) => b.checkVisibility())
+		.map((b) => b.dataset.action).join() === %q`, names)
+}
+
+// Each form is checked by what clients get afterwards.
+func TestForms(t *testing.T) {
+	t.Parallel()
+	requireBrowser(t)
+	upstream := harness.StartUpstream(t)
+	config := harness.Config{Token: adminToken, Redis: harness.StartRedis(t).Addr, Routes: []string{
+		`path: /a, auth_required: true, upstream: "` + upstream.URL + `"`,
+		`path: "/quota/*", auth_required: true, respond: {}, rate_limit: {quota: 1, per: month, key_by: user}`,
+		`path: /cached, cache: {ttl_s: 3600}, upstream: "` + upstream.URL + `"`,
+	}}.YAML()
+	n := harness.Start(t, config)
+	n.Token = adminToken
+	harness.WaitForRedis(t, n)
+	expect := func(want int, path, token string) {
+		t.Helper()
+		if got := n.Get(path, "Authorization", "Bearer "+token).Status; got != want {
+			t.Fatalf("%s: got status %d, want %d", path, got, want)
+		}
+	}
+	p := openPage(t, "http://"+n.Admin+"/")
+	p.logIn()
+
+	p.submit("explain", "routes[0].auth_required", "url", "https://example.com/a")
+	p.submit("explain", upstream.URL+"/a", "url", "https://example.com/a", "claims", "sub=ann", "headers", "X-A: b")
+
+	first := p.submit("addKey", "Copy the key", "name", "shop", "claims", "team=a", "expires", "2099-01-31")
+	expect(200, "/a", first)
+	second := p.submit("rotateKey", "Copy the key", "overlap", "0")
+	expect(401, "/a", first)
+	expect(200, "/a", second)
+	p.submit("deleteKey", "Deleted shop")
+	expect(401, "/a", second)
+
+	ann := harness.Token(t, "ann")
+	expect(200, "/quota/1", ann)
+	expect(429, "/quota/1", ann)
+	p.click("#filter")
+	p.press("429")
+	p.waitFor("the setting", has("#refusals tr:only-child code", "routes[1].rate_limit"))
+	p.click("#refusals button")
+	p.waitFor("the used quota", has("#result", "1 of 1 used"))
+	p.click(".submit button:nth-child(2)")
+	p.waitFor("the refund", has("#result", "0 of 1 used"))
+	p.press(kb.Escape)
+	expect(200, "/quota/1", ann)
+
+	p.submit("revoke", "Revoked ann", "value", "ann")
+	expect(401, "/a", ann)
+	n.Get("/cached")
+	p.submit("purge", "URLs on this node: 1", "value", "/cached")
+	n.AdminRequest("POST", "/cluster/config", config+"  - {path: /new, respond: {}}\n")
+	expect(200, "/new", "")
+	p.submit("rollback", "All members run")
+	expect(404, "/new", "")
+	p.expectNoProblems()
+	p.submit("addKey", "▲ name ", "name", "no spaces!")
+}

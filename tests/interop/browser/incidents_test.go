@@ -1,0 +1,175 @@
+package browser
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/chromedp/chromedp/kb"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+)
+
+// startShop starts three nodes with 120 routes to 20 services, and requests to some of them.
+func startShop(t *testing.T) (*cluster, map[string]*harness.Upstream) {
+	t.Helper()
+	requireBrowser(t)
+	settings := map[string]string{
+		"payments": `health_check: {path: /health, interval_ms: 2000, timeout_ms: 2000}`,
+		"users":    `breaker: {failures: 3, open_ms: 3600000}, retry: {attempts: 0}`,
+		"reports":  `overload: {}, timeout_ms: 600000`,
+		"orders": `auth_required: true, require: {scope: orders}, allow: [127.0.0.0/8], ` +
+			`rate_limit: {rps: 100, key_by: user}`,
+		"search":  `methods: [GET], rate_limit: {rate: 600, per: minute, burst: 600}`,
+		"catalog": `methods: [GET], rate_limit: {rps: 200}`,
+	}
+	services := map[string]*harness.Upstream{}
+	var routes []string
+	for _, name := range []string{
+		"accounts", "billing", "cart", "catalog", "coupons", "delivery", "feeds", "gifts", "images", "invoices",
+		"loyalty", "mail", "news", "offers", "orders", "payments", "reports", "search", "stock", "users",
+	} {
+		services[name] = harness.StartUpstream(t)
+		for _, prefix := range []string{"", "/v2", "/v3", "/mobile", "/partner", "/internal"} {
+			routes = append(routes,
+				fmt.Sprintf(`path: "%s/%s/*", upstream: %q, %s`, prefix, name, services[name].URL, settings[name]))
+		}
+	}
+	c := &cluster{t: t, redis: harness.StartRedis(t), users: services["users"], catalog: services["catalog"]}
+	c.nodes = harness.StartProcesses(t, 3,
+		harness.Config{Token: adminToken, Redis: c.redis.Addr, Global: "rps: 5000", Routes: routes})
+	harness.WaitForRedis(t, c.nodes...)
+	c.send(30, "",
+		"/catalog/7", "/accounts/1", "/search/a", "/cart/1", "/billing/1", "/v2/catalog/7", "/users/1", "/wp-login.php")
+	return c, services
+}
+
+// send sends requests to all nodes until the test ends.
+func (c *cluster) send(rate int, token string, paths ...string) {
+	ctx, cancel := context.WithCancel(context.Background())
+	load := harness.Load{Count: 100_000, Rate: rate, Token: token}
+	for _, path := range paths {
+		for _, n := range c.nodes {
+			load.URLs = append(load.URLs, n.URL(path))
+		}
+	}
+	var sending sync.WaitGroup
+	sending.Go(func() { load.Run(ctx) })
+	c.t.Cleanup(func() { cancel(); sending.Wait() })
+}
+
+// findOnFirstScreen waits until one line of the problems has the texts, and can be read without scrolling.
+func (p *page) findOnFirstScreen(text, cause string) {
+	p.t.Helper()
+	for _, size := range [][2]int64{{360, 640}, {1280, 720}} {
+		p.resize("light", size[0], size[1])
+		p.waitFor(fmt.Sprintf("%q and %q on the first screen of %v", text, cause, size), fmt.Sprintf(
+			`[...document.querySelectorAll("#health h2, #health li")].some((e) => {
+				const box = e.getBoundingClientRect();
+				return e.innerText.includes(%q) && e.innerText.includes(%q) && box.height > 0 &&
+					box.bottom + scrollY <= %d && document.documentElement.scrollWidth <= %d;
+			})`, text, cause, size[1], size[0]))
+	}
+}
+
+// The incidents accumulate, so each must fit on the screen with all earlier ones.
+func TestIncidentsAreOnTheFirstScreen(t *testing.T) {
+	t.Parallel()
+	c, services := startShop(t)
+	p := openPage(t, "http://"+c.nodes[0].Admin+"/")
+	p.logIn()
+	p.findOnFirstScreen("No problems: 3 members, 120 routes", "")
+	p.waitFor("the unmatched requests", has(`[data-route="unmatched"] [data-label="4xx"]`, "100 %"))
+	if *screenshots != "" {
+		time.Sleep(40 * time.Second) // the charts show a minute
+	}
+	p.screenshots("healthy")
+
+	var added struct{ Key string }
+	c.nodes[0].AdminRequest("POST", "/keys", `{"name": "shop", "scope": "orders"}`).JSON(t, &added)
+	c.nodes[0].AdminRequest("POST", "/keys/shop/rotate", `{"overlap_s": 0}`)
+	c.send(5, added.Key, "/partner/orders/7")
+	p.findOnFirstScreen("Route /partner/orders/* answers", "the API key shop was rotated")
+	p.waitFor("the failing route first", has("#routes tbody.down:first-of-type", "/partner/orders/*"))
+
+	services["payments"].Stop()
+	p.findOnFirstScreen(services["payments"].Addr+" fails its health check", "connection refused")
+	p.waitFor("a red backend", has("#breakers .down:first-child", "connection refused"))
+	p.waitFor("its routes, which have no requests", has(`[data-route="/payments/*"]`, "backend down"))
+
+	lost := c.nodes[2].Cluster().Self
+	c.nodes[2].Kill()
+	p.findOnFirstScreen(lost+" is lost", "")
+	p.waitFor("a red member", has("#members .down", lost))
+	p.screenshots("incidents") // docs/images/cluster-page.png
+
+	p.click(`#problems [data-kind="route"] button`)
+	p.waitFor("what applies to the route", has("#route-facts", "with token, allow, require")+" && "+
+		has("#route-facts", "all routes")+" && "+has("#route-settings", `allow: ["127.0.0.0/8"]`))
+	p.waitFor("4xx in the chart", `document.querySelector("#route-chart").children[1].getBBox().height > 0`)
+	p.screenshots("route")
+	p.press(kb.Escape)
+
+	c.openBreaker()
+	p.findOnFirstScreen("breaker of "+c.users.Addr+" is open", "status 503")
+	c.changeConfig()
+	p.findOnFirstScreen("runs a different configuration", "")
+	c.redis.Stop()
+	p.findOnFirstScreen("has no Redis", "")
+
+	for range 20 {
+		c.nodes[0].Get("/reports/1")
+	}
+	services["reports"].Handle(func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
+	c.send(20, "", "/reports/1")
+	defer services["reports"].Stop()
+	p.findOnFirstScreen(services["reports"].Addr, "overloaded")
+	p.waitFor("the limit", has("#overload", services["reports"].Addr))
+	p.findOnFirstScreen("requests with 5xx", "503") // routes are last in the list
+	p.screenshots("all-incidents")
+	p.expectNoProblems()
+}
+
+func TestLargeConfiguration(t *testing.T) {
+	t.Parallel()
+	requireBrowser(t)
+	var routes []string
+	for i := range 1000 { // only the last backend gets requests
+		routes = append(routes,
+			fmt.Sprintf(`path: "/team%d/*", upstream: "http://127.0.0.1:%d", rate_limit: {rps: 100}`, i, 200-i%200))
+	}
+	n := harness.Start(t, harness.Config{Routes: routes}.YAML())
+	p := openPage(t, "http://"+n.Admin+"/")
+	p.waitFor("collapsed lists", has("#routes-more", "995 more without problems")+" && "+has("#breakers-more", "195 more"))
+	testutil.Eventually(t, "the last route is first", func() bool {
+		n.Get("/team999/a")
+		return eval[bool](p, has("#routes tbody.down:first-of-type", "/team999/*")+" && "+
+			has("#problems", "127.0.0.1:1 cannot be reached"))
+	})
+	height := eval[int](p, "document.documentElement.scrollHeight")
+	if height > 2000 {
+		t.Errorf("the page is %d px high, want at most 2000", height)
+	}
+	t.Logf("%d px high; an update takes %.1f ms", height, eval[float64](p, `Math.min(...[1, 2, 3, 4, 5].map(() => {
+		const start = performance.now();
+		document.dispatchEvent(new Event("redraw"));
+		document.body.offsetHeight;
+		return performance.now() - start;
+	}))`))
+	p.screenshots("1000-routes")
+	p.click("#routes-more button")
+	p.waitFor("more routes", has("#routes-more", "895 more"))
+	p.click("#filter")
+	p.press("TEAM777")
+	p.waitFor("one route", has("#routes-more", "1 of 1,000 match"))
+	p.click("#routes button")
+	p.waitFor("its settings", has("#route-settings", `path: "/team777/*"`))
+	p.click("#route-explain")
+	p.click(".submit button")
+	p.waitFor("an explanation, also without an admin token", has("#result", "127.0.0.1:23/team777/"))
+	p.expectNoProblems()
+}

@@ -1,3 +1,0 @@
-// Package machines tests the files for machines without containers: the systemd unit in deploy/systemd, and the setup that
-// docs/machines.md builds from deploy/machines.
-package machines
