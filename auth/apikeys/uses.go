@@ -1,0 +1,190 @@
+package apikeys
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	// useInterval is the time between two exchanges with the [UseStore].
+	useInterval = 5 * time.Second
+	// maxUnstored is how many uses a node stores each time. The rest wait for the next exchange.
+	maxUnstored = 5000
+	// latestUses is how many uses a node fetches each time, for [Store.Recent].
+	latestUses = 200
+)
+
+// UseStore keeps the last use of each key on any node, in Unix seconds by name. redisclient.Times describes the
+// methods. Uses change too often for the replicated map.
+type UseStore interface {
+	Record(ctx context.Context, times map[string]int64) error
+	Get(ctx context.Context, names []string) (map[string]int64, error)
+	Latest(ctx context.Context, n int) (map[string]int64, error)
+}
+
+// keyUses has the last uses that this node knows.
+type keyUses struct {
+	store UseStore // nil: each node knows only its own
+
+	mu     sync.RWMutex // guards byName
+	byName map[string]*keyUse
+}
+
+type keyUse struct {
+	at     atomic.Int64 // Unix seconds
+	stored atomic.Int64 // the latest time that the store is known to have
+}
+
+// RecordUse notes that a stored or configured key was used. Only its first use allocates.
+func (s *Store) RecordUse(name string, at time.Time) { s.uses.record(name, at.Unix()) }
+
+// record notes a use, unless a later one is known. Only the first use of a key allocates.
+func (u *keyUses) record(name string, at int64) *keyUse {
+	u.mu.RLock()
+	use := u.byName[name]
+	u.mu.RUnlock()
+	if use == nil {
+		u.mu.Lock()
+		use = cmp.Or(u.byName[name], new(keyUse))
+		u.byName[name] = use
+		u.mu.Unlock()
+	}
+	for known := use.at.Load(); known < at && !use.at.CompareAndSwap(known, at); {
+		known = use.at.Load()
+	}
+	return use
+}
+
+// Run exchanges the last uses with the other nodes, until ctx ends. What cannot be stored is tried again.
+func (s *Store) Run(ctx context.Context) {
+	for s.uses.store != nil && ctx.Err() == nil {
+		select {
+		case <-time.After(useInterval):
+		case <-ctx.Done(): // and stores the last uses
+		}
+		exchangeCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
+		s.exchangeUses(exchangeCtx)
+		cancel()
+	}
+}
+
+func (s *Store) exchangeUses(ctx context.Context) {
+	unstored := map[string]int64{}
+	s.uses.mu.Lock()
+	for name, use := range s.uses.byName {
+		if !s.hasName(name) {
+			delete(s.uses.byName, name)
+		} else if at := use.at.Load(); at > use.stored.Load() && len(unstored) < maxUnstored {
+			unstored[name] = at
+		}
+	}
+	s.uses.mu.Unlock()
+	s.mu.RLock()
+	hasKeys := len(s.names)+len(s.configured) > 0
+	s.mu.RUnlock()
+	if hasKeys && s.uses.store.Record(ctx, unstored) == nil {
+		s.learnUses(unstored, nil)
+		s.learnUses(s.uses.store.Latest(ctx, latestUses))
+	}
+}
+
+// learnUses notes times that the store has.
+func (s *Store) learnUses(times map[string]int64, err error) {
+	now := s.now().Unix()
+	for name, at := range times {
+		if err == nil && 0 < at && at <= now && s.hasName(name) { // a time in the future would hide all uses until then
+			s.uses.record(name, at).stored.Store(at)
+		}
+	}
+}
+
+func (s *Store) hasName(name string) bool {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	_, isConfigured := s.configured[name]
+	return isConfigured || len(s.names[name]) > 0
+}
+
+// Listed is an API key with its last use.
+type Listed struct {
+	Info
+
+	Source     string    `json:"source"` // admin or config
+	LastUsedAt time.Time `json:"last_used_at,omitzero"`
+}
+
+// each calls f for all keys that are not deleted, including configured keys. f must not use the store.
+func (s *Store) each(f func(Listed)) {
+	now := s.now()
+	s.mu.RLock()
+	stored, configured := slices.Collect(maps.Values(s.keys)), s.configured // it is replaced, never modified
+	s.mu.RUnlock()
+	for _, k := range stored {
+		if !k.IsDeleted && k.isListed(now) {
+			f(s.withLastUse(Listed{Info: k.Info, Source: "admin"}))
+		}
+	}
+	for _, k := range configured {
+		f(s.withLastUse(Listed{Info: k, Source: "config"}))
+	}
+}
+
+func (s *Store) withLastUse(k Listed) Listed {
+	s.uses.mu.RLock()
+	defer s.uses.mu.RUnlock()
+	// Ignore uses of an earlier key with this name.
+	if use := s.uses.byName[k.Name]; use != nil && use.at.Load() >= max(k.CreatedAt.Unix(), 1) {
+		k.LastUsedAt = time.Unix(use.at.Load(), 0).UTC()
+	}
+	return k
+}
+
+// first returns the first n of the keys that pass a filter, in the given order, and how many pass it.
+func (s *Store) first(n int, passes func(*Listed) bool, order func(a, b Listed) int) (keys []Listed, total int) {
+	keys = []Listed{}
+	s.each(func(k Listed) {
+		if !passes(&k) {
+			return
+		}
+		total++
+		if i, _ := slices.BinarySearchFunc(keys, k, order); i < n {
+			keys = slices.Insert(keys[:min(len(keys), n-1)], i, k)
+		}
+	})
+	return keys, total
+}
+
+// List returns up to limit keys whose names sort after a name, which can be empty. next is the value of after for the
+// following page, or "" on the last one.
+func (s *Store) List(ctx context.Context, after string, limit int) (keys []Listed, next string) {
+	keys, total := s.first(limit, func(k *Listed) bool { return k.Name > after }, func(a, b Listed) int {
+		return cmp.Or(strings.Compare(a.Name, b.Name), a.CreatedAt.Compare(b.CreatedAt))
+	})
+	if total > len(keys) {
+		next = keys[len(keys)-1].Name
+	}
+	if s.uses.store != nil && len(keys) > 0 {
+		names := make([]string, len(keys))
+		for i := range keys {
+			names[i] = keys[i].Name
+		}
+		s.learnUses(s.uses.store.Get(ctx, names))
+		for i := range keys {
+			keys[i] = s.withLastUse(keys[i])
+		}
+	}
+	return keys, next
+}
+
+// Recent returns the n keys that were last used or added, and the number of all keys.
+func (s *Store) Recent(n int) (keys []Listed, total int) {
+	return s.first(n, func(*Listed) bool { return true }, func(a, b Listed) int {
+		return cmp.Or(cmp.Or(b.LastUsedAt, b.CreatedAt).Compare(cmp.Or(a.LastUsedAt, a.CreatedAt)), strings.Compare(a.Name, b.Name))
+	})
+}

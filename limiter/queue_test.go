@@ -1,0 +1,346 @@
+package limiter
+
+import (
+	"bytes"
+	"context"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"golang.org/x/time/rate"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
+)
+
+// waitInQueue checks one bucket as the pipeline does, and returns whether the request can start.
+func waitInQueue(ctx context.Context, l *Limiter, b Bucket) (Decision, bool) {
+	d := reserve(ctx, l, []Bucket{b})
+	return d.Decision, d.Allowed && (d.Waiter == nil || d.Waiter.Wait(ctx) == nil)
+}
+
+// Three nodes delay each request exactly as long as golang.org/x/time/rate, an independent implementation, does.
+func TestWaitMatchesReference(t *testing.T) {
+	t.Parallel()
+	seeds := testutil.Size[uint64](1, 20)
+	for seed := range 2 * seeds {
+		t.Run(testutil.CaseName("seed", seed), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				rng := rand.New(rand.NewPCG(seed, 2))
+				nodes := []*Limiter{newTest(t, nil)}
+				if seed%2 == 0 {
+					nodes = threeNodes(t, NewFakeRedis(t))
+				}
+				perSec, burst, maxWait := 1+rng.IntN(50), 1+rng.IntN(20), time.Duration(rng.IntN(5000))*time.Millisecond
+				limit := perSecond("r", ScopeUser, perSec, burst)
+				limit.Wait = maxWait
+				reference := rate.NewLimiter(rate.Limit(perSec), burst)
+				var all sync.WaitGroup
+				for i := range 400 {
+					wait(time.Duration(rng.IntN(2_000_000/perSec)) * time.Microsecond)
+					cost := 1 + rng.IntN(min(burst, 3))
+					now := time.Now()
+					r := reference.ReserveN(now, cost)
+					want := r.DelayFrom(now)
+					isClose := (want - maxWait).Abs() < 50*time.Microsecond // rounding decides
+					if want > maxWait || isClose {
+						r.CancelAt(now)
+					}
+					if isClose {
+						continue
+					}
+					all.Go(func() {
+						d, allowed := waitInQueue(t.Context(), nodes[i%len(nodes)], Bucket{Limit: limit, Key: "ann", Cost: cost})
+						took := time.Since(now)
+						switch {
+						case allowed != (want <= maxWait):
+							t.Errorf("seed %d, request %d: allowed %t after %s, want a wait of %s, at most %s", seed, i, allowed, took, want, maxWait)
+						case allowed && (took-want).Abs() > 100*time.Microsecond:
+							t.Errorf("seed %d, request %d: waited %s, want %s", seed, i, took, want)
+						case !allowed && (took > time.Millisecond || d.RetryAfter > want-maxWait+100*time.Microsecond):
+							t.Errorf("seed %d, request %d: rejected after %s, Retry-After %s; want at once, %s", seed, i, took, d.RetryAfter, want-maxWait)
+						}
+					})
+					synctest.Wait()
+				}
+				all.Wait()
+			})
+		})
+	}
+}
+
+// When requests leave the queue, the requests behind them start earlier, on all nodes.
+func TestLeavingTheQueueMovesOthersUp(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		nodes := threeNodes(t, NewFakeRedis(t))
+		limit := perSecond("r", ScopeUser, 10, 1)
+		limit.Wait = 10 * time.Second
+		b := Bucket{Limit: limit, Key: "ann"}
+		for i := range 6 { // so that all nodes subscribe
+			waitInQueue(t.Context(), nodes[i%3], b)
+		}
+		wait(time.Second)
+		start := time.Now()
+		started := make([]time.Duration, 32)
+		var all sync.WaitGroup
+		send := func(i int, ctx context.Context) {
+			all.Go(func() {
+				if _, allowed := waitInQueue(ctx, nodes[i%3], b); allowed {
+					started[i] = time.Since(start)
+				}
+			})
+			wait(time.Millisecond)
+		}
+		leaving, leave := context.WithCancel(t.Context())
+		for i := range 31 {
+			ctx := t.Context()
+			if i >= 5 && i < 15 {
+				ctx = leaving
+			}
+			send(i, ctx)
+		}
+		leave()
+		wait(5 * time.Millisecond)
+		send(31, t.Context()) // joins at the end
+		all.Wait()
+		position := 0
+		for i, at := range started {
+			if i >= 5 && i < 15 {
+				if at != 0 {
+					t.Errorf("request %d started after %s, although its client has left", i, at)
+				}
+				continue
+			}
+			if want := time.Duration(position) * 100 * time.Millisecond; (at - want).Abs() > time.Millisecond {
+				t.Errorf("request %d started after %s, want %s", i, at, want)
+			}
+			position++
+		}
+	})
+}
+
+// A reload adds a queue to a limit. Tokens that were leased earlier must not let requests bypass the queue.
+func TestQueueHasNoLeases(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := NewFakeRedis(t)
+		l := newTest(t, s.Use)
+		limit := perSecond("r", ScopeUser, 100, 100)
+		admitted(t, l, 10, Bucket{Limit: limit, Key: "ann"})
+		withQueue := *limit
+		withQueue.Wait = time.Second
+		if d := reserve(t.Context(), l, []Bucket{{Limit: &withQueue, Key: "ann"}}); d.Source != SourceRedis || d.Remaining != 89 {
+			t.Errorf("got %+v, want a decision of Redis that leaves 89 tokens", d)
+		}
+	})
+}
+
+// leave queues a request until its client disconnects after d, and then ends it.
+func leave(t *testing.T, l *Limiter, d time.Duration, b ...Bucket) {
+	t.Helper()
+	ctx, cancel := context.WithCancel(t.Context())
+	decision := reserve(ctx, l, b)
+	if decision.Waiter == nil {
+		t.Errorf("got %+v, want a request that waits", decision)
+		cancel()
+		return
+	}
+	time.AfterFunc(d, cancel)
+	if decision.Waiter.Wait(ctx) == nil {
+		t.Error("the request has started, want that its client leaves before")
+	}
+	decision.commit(func(string) (int, bool) { return 0, true })
+}
+
+// If the cost is known only after the response, a request that leaves the queue gets its reservation refunded once.
+func TestLeavingTheQueueRefundsReservedTokensOnce(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l := newTest(t, NewFakeRedis(t).Use)
+		perDay := quota("q", 100, Day)
+		perDay.CostFrom = "ms"
+		queued := perSecond("r", ScopeUser, 1, 1)
+		queued.Wait = time.Minute
+		budget, rate := Bucket{Limit: perDay, Key: "ann", Cost: 10}, Bucket{Limit: queued, Key: "ann"}
+		reserve(t.Context(), l, []Bucket{budget, rate})
+		admitted(t, l, 4, budget)
+		leave(t, l, time.Millisecond, budget, rate)
+		synctest.Wait() // Redis has the refund
+		if got := l.Refund(budget, 0).Used; got != 50 {
+			t.Errorf("%d tokens are used, want 50 as before", got)
+		}
+		if got := l.store.buckets["rate:test:{q:ann:2027-01-15}"].averageCost; got != 0 {
+			t.Errorf("the average cost is %d, want that no request has a cost yet", got)
+		}
+	})
+}
+
+// Clients cannot hoard tokens: what a bucket has refilled while a request waited for another limit is not refunded too.
+func TestLeavingTheQueueRefundsNothingThatWasRefilled(t *testing.T) {
+	t.Parallel()
+	withAndWithoutRedis(t, func(t *testing.T, l *Limiter) {
+		limit := perSecond("queued", ScopeUser, 1, 1)
+		limit.Wait = time.Minute
+		queued, other := Bucket{Limit: limit, Key: "ann"}, Bucket{Limit: perSecond("other", ScopeUser, 10, 10), Key: "ann"}
+		admitted(t, l, 1, queued)
+		var all sync.WaitGroup
+		for range 8 {
+			all.Go(func() { leave(t, l, 900*time.Millisecond, queued, other) })
+		}
+		wait(890 * time.Millisecond)
+		first := admitted(t, l, 10, other)
+		all.Wait()
+		wait(10 * time.Millisecond)
+		if second := admitted(t, l, 10, other); first < 8 || second > 2 {
+			t.Errorf("%d requests are admitted, and %d more after the others have left; want 8, and 20 ms of refill", first, second)
+		}
+	})
+}
+
+// A Redis that does not answer a subscription does not keep a node from stopping.
+func TestCloseWhileRedisDoesNotConfirmSubscription(t *testing.T) {
+	fakeredis.WithFaults(t, func(t *testing.T) {
+		s := NewFakeRedis(t)
+		l := newTest(t, s.Use)
+		limit := perSecond("r", ScopeUser, 1, 1)
+		limit.Wait = time.Minute
+		b := Bucket{Limit: limit, Key: "ann"}
+		admitted(t, l, 1, b)
+		s.Replies(func(b []byte) ([]byte, bool) {
+			if bytes.Contains(b, []byte("subscribe")) {
+				return nil, true
+			}
+			return b, true
+		})
+		waitInQueue(t.Context(), l, b)
+		start := time.Now()
+		l.Close()
+		if took := time.Since(start); took > 2*time.Second {
+			t.Errorf("the limiter stops after %s", took)
+		}
+	})
+}
+
+// After an outage, Redis receives the refunds of requests that have left the queue. These refunds must not let several
+// requests start at the same moment.
+func TestQueueKeepsRateAfterOutage(t *testing.T) {
+	for _, leavesDuringOutage := range []bool{true, false} {
+		t.Run(strconv.FormatBool(leavesDuringOutage), func(t *testing.T) {
+			fakeredis.WithFaults(t, func(t *testing.T) {
+				s := NewFakeRedis(t)
+				l := newTest(t, s.Use)
+				limit := perSecond("r", ScopeUser, 1, 1)
+				limit.Wait = time.Minute
+				b, start := Bucket{Limit: limit, Key: "ann"}, time.Now()
+				admitted(t, l, 1, b)
+				leaving, leave := context.WithCancel(t.Context())
+				var all sync.WaitGroup
+				started := make([]time.Duration, 10)
+				sendLeaving := func() {
+					for range 10 {
+						all.Go(func() { waitInQueue(leaving, l, b) })
+					}
+					synctest.Wait()
+				}
+				if leavesDuringOutage {
+					sendLeaving()
+				}
+				for i := range started {
+					all.Go(func() {
+						waitInQueue(t.Context(), l, b)
+						started[i] = time.Since(start)
+					})
+				}
+				synctest.Wait()
+				s.Requests(fakeredis.Lose)
+				for l.Mode() == ModeRedis {
+					admitted(t, l, 1, Bucket{Limit: limit, Key: "bob"})
+					wait(10 * time.Millisecond)
+				}
+				if leavesDuringOutage {
+					leave()
+				} else {
+					sendLeaving()
+				}
+				s.Requests(nil)
+				for l.Mode() != ModeRedis {
+					wait(10 * time.Millisecond)
+				}
+				leave()
+				all.Wait()
+				slices.Sort(started)
+				for i, at := range started {
+					if want := time.Duration(i+1) * time.Second; (at - want).Abs() > 100*time.Millisecond {
+						t.Errorf("request %d has started after %s, want %s", i, at, want)
+					}
+				}
+			})
+		})
+	}
+}
+
+// Other programs may share the Redis server. Messages with impossible numbers are ignored.
+func TestQueueIgnoresImpossibleMessages(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := NewFakeRedis(t)
+		l := newTest(t, s.Use)
+		limit := perSecond("r", ScopeUser, 1, 1)
+		limit.Wait = time.Minute
+		b := Bucket{Limit: limit, Key: "ann"}
+		admitted(t, l, 1, b)
+		start := time.Now()
+		time.AfterFunc(500*time.Millisecond, func() {
+			for _, numbers := range []string{"0 -9000000 1", "0 9000000000000000 9000000000000000", "0 9000000 1", "0 x 1", "0 0", "", "0 0 999999999999999999999"} {
+				s.Publish("rate:test:refunds", numbers+" rate:test:{r:ann}")
+			}
+		})
+		if _, allowed := waitInQueue(t.Context(), l, b); !allowed || time.Since(start).Round(time.Millisecond) != time.Second {
+			t.Errorf("the request has started after %s (%t), want 1s", time.Since(start), allowed)
+		}
+	})
+}
+
+// After a reload raises a rate, a request that leaves the queue is refunded one token, not as many as the new rate
+// refills in one old interval.
+func TestLeavingTheQueueAfterReload(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l := newTest(t, NewFakeRedis(t).Use)
+		slow, fast := perSecond("r", ScopeUser, 1, 1), perSecond("r", ScopeUser, 10, 10)
+		slow.Period, slow.Wait = time.Minute, time.Hour
+		admitted(t, l, 1, Bucket{Limit: slow, Key: "ann"})
+		time.AfterFunc(time.Millisecond, func() { admitted(t, l, 10, Bucket{Limit: fast, Key: "ann"}) })
+		leave(t, l, 2*time.Millisecond, Bucket{Limit: slow, Key: "ann"})
+		wait(time.Millisecond)
+		if got := admitted(t, l, 10, Bucket{Limit: fast, Key: "ann"}); got > 1 {
+			t.Errorf("%d requests are admitted, want 1", got)
+		}
+	})
+}
+
+// Any request can report another request's unused tokens. The queue must move up even if the reporting request is not
+// queued.
+func TestUnusedTokensMoveQueueUp(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l := newTest(t, NewFakeRedis(t).Use)
+		limit := perSecond("r", ScopeUser, 1, 10)
+		limit.Wait, limit.CostFrom = time.Minute, "ms"
+		first := reserve(t.Context(), l, []Bucket{{Limit: limit, Key: "ann", Cost: 10}})
+		start := time.Now()
+		time.AfterFunc(time.Second, func() {
+			first.commit(func(string) (int, bool) { return 0, true })
+			admitted(t, l, 1, Bucket{Limit: limit, Key: "ann", NoWait: true})
+		})
+		waitInQueue(t.Context(), l, Bucket{Limit: limit, Key: "ann", Cost: 5})
+		if took := time.Since(start); took > 2*time.Second {
+			t.Errorf("the request has started after %s, want 1s", took)
+		}
+	})
+}

@@ -1,0 +1,143 @@
+package integration
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+)
+
+const adminToken = "a-token-for-the-tests"
+
+// slowClients has the server settings for tests with so many clients that one may wait seconds for the CPU.
+const slowClients = "drain_delay_ms: 0, read_timeout_ms: 60000, write_timeout_ms: 60000"
+
+// edit replaces a part of a node's configuration file.
+func edit(t *testing.T, n *harness.Node, old, replacement string) {
+	t.Helper()
+	text := readFile(t, n.File)
+	if !strings.Contains(text, old) {
+		t.Fatalf("no %q in the configuration:\n%s", old, text)
+	}
+	n.Replace(strings.Replace(text, old, replacement, 1))
+}
+
+func TestClusterShowsConfigOfEachNode(t *testing.T) {
+	t.Parallel()
+	nodes := harness.StartCluster(t, 3, harness.Config{Routes: []string{`path: "/*", upstream: "http://127.0.0.1:1"`}})
+	waitForConfigs := func(count int) {
+		t.Helper()
+		testutil.Eventually(t, fmt.Sprintf("every node sees %d configurations", count), func() bool {
+			return !slices.ContainsFunc(nodes, func(n *harness.Node) bool {
+				hashes := map[string]bool{}
+				for _, m := range n.Cluster().Members {
+					hashes[m.Config.Hash] = true
+				}
+				return len(hashes) != count || n.Metrics().Sum("gateway_cluster_config_versions") != float64(count)
+			})
+		})
+	}
+	waitForLog := func(message string) {
+		t.Helper()
+		testutil.Eventually(t, "the log says: "+message, func() bool { return nodes[0].Log.Line(message) != "" })
+	}
+	waitForConfigs(1)
+
+	edit(t, nodes[1], `path: "/*"`, `path: "/changed"`)
+	waitForConfigs(2)
+	waitForLog("members run different configurations")
+	edit(t, nodes[1], `path: "/changed"`, `path: "/*"`)
+	waitForConfigs(1)
+	waitForLog("all members run the same configuration")
+
+	version := nodes[1].Cluster().Own().Config.Version
+	edit(t, nodes[1], `path: "/*"`, `path: [broken`)
+	testutil.Eventually(t, "another node sees that the file was rejected", func() bool {
+		return slices.ContainsFunc(nodes[0].Cluster().Members, func(m harness.Member) bool {
+			return m.Name == nodes[1].Cluster().Self && m.Config.Result == "rejected" && m.Config.Version == version
+		})
+	})
+}
+
+// Each node shows the status of all others.
+func TestClusterShowsStatusOfEachNode(t *testing.T) {
+	t.Parallel()
+	start := time.Now()
+	redis, upstream := harness.StartRedis(t), harness.StartUpstream(t)
+	nodes := harness.StartCluster(t, 2, harness.Config{
+		Redis:  redis.Addr,
+		Routes: []string{fmt.Sprintf(`path: "/*", upstream: %q`, upstream.URL)},
+	})
+	name := nodes[1].Cluster().Self
+	var got map[string]any
+	testutil.Eventually(t, "one node shows the requests and the mode of the other", func() bool {
+		nodes[1].Get("/")
+		var cluster struct{ Members []map[string]any }
+		nodes[0].AdminRequest("GET", "/cluster", "").JSON(t, &cluster)
+		i := slices.IndexFunc(cluster.Members, func(m map[string]any) bool { return m["name"] == name })
+		if i < 0 {
+			return false
+		}
+		got = cluster.Members[i]
+		rps, _ := got["rps"].(float64) // null if the status has not arrived in time
+		p99, _ := got["p99_ms"].(float64)
+		return rps > 0 && p99 > 0 && got["mode"] == "redis"
+	})
+	want := []string{
+		"address", "responses_429", "config", "draining", "drifted", "errors_5xx", "health_score", "history", "mode", "name", "p99_ms", "rps",
+		"uptime_s", "version",
+	}
+	for _, key := range want {
+		if _, found := got[key]; !found {
+			t.Errorf("no %s in %v", key, got)
+		}
+	}
+	if len(got) != len(want) || got["version"] != "test" {
+		t.Errorf("got %v, want the keys %v and version test", got, want)
+	}
+	config, _ := got["config"].(map[string]any)
+	loaded, err := time.Parse(time.RFC3339Nano, fmt.Sprint(config["loaded_at"]))
+	if config["version"] != 1.0 || config["hash"] == "" || config["result"] != "ok" || err != nil || loaded.Before(start) || loaded.After(time.Now()) {
+		t.Errorf("got config %v, want version 1, a hash, result ok, and the time of the start", config)
+	}
+	if info := nodes[1].Metrics().Sum("gateway_config_info", fmt.Sprintf("hash=%q", config["hash"]), `version="1"`); info != 1 {
+		t.Errorf("gateway_config_info of hash %s is %v, want 1", config["hash"], info)
+	}
+}
+
+// The gossip key is replaced in three steps, each on one node after the other. No message is lost,
+// and the nodes still notice when one of them leaves.
+func TestGossipKeyIsReplacedByReload(t *testing.T) {
+	t.Parallel()
+	const next = "the-second-key-for-all-nodes"
+	nodes := harness.StartCluster(t, 3, harness.Config{})
+	steps := []string{`"one-key-for-all-nodes"`, `["one-key-for-all-nodes", "` + next + `"]`, `["` + next + `", "one-key-for-all-nodes"]`, `["` + next + `"]`}
+	for i := range steps[1:] {
+		for _, n := range nodes {
+			edit(t, n, steps[i], steps[i+1])
+			testutil.Eventually(t, n.Addr+" uses the keys", func() bool { return n.Log.Count("gossip keys replaced") == i+1 })
+		}
+		// Once the new versions have arrived, so have all messages that were encrypted with the previous key.
+		testutil.Eventually(t, "all nodes know that all use the keys", func() bool {
+			return !slices.ContainsFunc(nodes, func(n *harness.Node) bool {
+				return slices.ContainsFunc(n.Cluster().Members, func(m harness.Member) bool { return m.Config.Version != i+2 })
+			})
+		})
+	}
+	nodes[2].Stop()
+	nodes = nodes[:2]
+	harness.WaitForMembers(t, nodes)
+	for _, n := range nodes {
+		testutil.Eventually(t, "the metric counts two members", func() bool { return n.Metrics().Sum("gateway_cluster_members") == 2 })
+		if rejected := n.Metrics().Sum("gateway_cluster_rejected_total", `reason="key"`); rejected != 0 {
+			t.Errorf("%s rejected %v messages because of their key", n.Addr, rejected)
+		}
+		if n.Log.Line(next) != "" || n.Log.Line("one-key-for-all-nodes") != "" {
+			t.Error("a key is in the log")
+		}
+	}
+}

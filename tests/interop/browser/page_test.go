@@ -1,0 +1,178 @@
+package browser
+
+import (
+	"fmt"
+	"slices"
+	"syscall"
+	"testing"
+
+	"github.com/chromedp/chromedp"
+	"github.com/chromedp/chromedp/kb"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+)
+
+// The cluster page shows each fault, controls the breakers, and shows when it is disconnected.
+func TestClusterPage(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t)
+	p := openPage(t, "http://"+c.nodes[0].Admin+"/")
+	p.logIn()
+	p.waitFor("three members", `document.querySelectorAll("#members tr").length === 3`)
+	p.waitFor("that it is connected", has("#link", "live"))
+	p.waitFor("that limits are in Redis", has("#summary", "Redis"))
+
+	for range 5 {
+		c.nodes[0].Get("/search", "Authorization", "Bearer "+harness.Token(t, "ann"))
+	}
+	p.waitFor("the user with a used quota", has("#callers", "ann")+" && "+has("#callers", "100 %")+" && "+has("#routes", "5 requests in each calendar month for each user"))
+	c.openBreaker()
+	p.waitFor("the open breaker", has(c.breakerRow(), "open")+" && "+has("#events", "breaker opened"))
+	c.overrideBreakerByKeyboard(p)
+	c.users.Heal()
+	c.restartRedis(p)
+	c.changeConfig()
+	row := fmt.Sprintf(`[data-name="%s"]`, c.nodes[1].Cluster().Self)
+	p.waitFor("the node with another configuration", has(row, "drift")+" && "+has("#summary", "2, drift"))
+	c.pushConfig()
+	p.waitFor("the rejected push", has("#pushes", "rejected, through "+c.nodes[0].Cluster().Self))
+	c.killNode(p)
+	p.expectNoProblems()
+
+	c.nodes[0].Signal(syscall.SIGSTOP)
+	p.waitFor("that it is disconnected", has("#link", "disconnected")+` && document.title.includes("disconnected")`)
+	c.nodes[0].Signal(syscall.SIGCONT)
+	p.waitFor("that it is connected again", has("#link", "live")+` && !document.title.includes("disconnected")`)
+}
+
+// logIn types a wrong token and then the right one.
+func (p *page) logIn() {
+	p.t.Helper()
+	p.waitFor("the login form", `document.activeElement?.id === "token"`)
+	p.press("another-token-than-the-admin-token" + kb.Enter)
+	p.waitFor("that the token is wrong", has("main", "not the admin token")+` && document.activeElement?.id === "token"`)
+	p.takeProblems() // the browser logs the 401
+	p.press(adminToken + kb.Enter)
+	p.waitFor("the cluster", `document.querySelector("#members")`)
+}
+
+// breakerRow selects the row of the upstream that fails.
+func (c *cluster) breakerRow() string { return fmt.Sprintf(`[data-backend="%s"]`, c.users.Addr) }
+
+// overrideBreakerByKeyboard closes the breaker and ends the override, with the Tab and Enter keys only.
+func (c *cluster) overrideBreakerByKeyboard(p *page) {
+	c.t.Helper()
+	if status := postOverride(c.t, c.nodes[0], c.users.Addr); status != 401 {
+		c.t.Errorf("got status %d for an override without a token, want 401", status)
+	}
+	if status := postOverride(c.t, c.nodes[0], c.users.Addr, "Authorization", "Bearer wrong"); status != 401 {
+		c.t.Errorf("got status %d for an override with a wrong token, want 401", status)
+	}
+	button := fmt.Sprintf("document.querySelector(%q)", c.breakerRow()+` [data-mode="closed"]`)
+	p.run("remove the focus", chromedp.Evaluate("document.activeElement.blur()", nil))
+	for tabs := 0; !eval[bool](p, "document.activeElement === "+button); tabs++ {
+		if tabs > 40 {
+			c.t.Fatal("the Tab key does not reach the button")
+		}
+		p.press(kb.Tab)
+	}
+	p.waitFor("the focus", `getComputedStyle(document.activeElement).outlineStyle !== "none"`)
+	// The focus survives updates of the page. Requests change the numbers on it.
+	p.run("count updates", chromedp.Evaluate(`window.updates = 0; new MutationObserver(() => window.updates++)
+		.observe(document.body, {subtree: true, childList: true, characterData: true, attributes: true})`, nil))
+	testutil.Eventually(c.t, "the page has been updated twice", func() bool {
+		c.nodes[0].Get("/search")
+		return eval[int](p, "window.updates") >= 2
+	})
+	if !eval[bool](p, "document.activeElement === "+button) {
+		c.t.Error("the button has lost the focus after an update")
+	}
+	p.press(kb.Enter)
+	p.waitFor("the result", has("#message", "is forced closed"))
+	testutil.Eventually(c.t, "all nodes know the override", func() bool {
+		return !slices.ContainsFunc(c.nodes, func(n *harness.Node) bool {
+			override := n.Cluster().Breaker(c.users.Addr).Override
+			return override == nil || override.State != "closed"
+		})
+	})
+	p.waitFor("the override", button+`.ariaPressed === "true"`)
+	p.press(kb.Tab + " ") // the next button is Auto
+	p.waitFor("the end of the override", has("#message", "is no longer overridden"))
+	p.waitFor("the button Auto", fmt.Sprintf(`document.querySelector(%q).ariaPressed === "true"`, c.breakerRow()+` [data-mode="auto"]`))
+}
+
+func (c *cluster) restartRedis(p *page) {
+	c.t.Helper()
+	c.redis.Stop()
+	for _, n := range c.nodes {
+		testutil.Eventually(c.t, n.Addr+" has local limits", func() bool {
+			n.Get("/search") // nodes notice an outage when they need Redis
+			return n.Ready().Limits == "local"
+		})
+	}
+	p.waitFor("the nodes without Redis", has("#summary", "local limits on 3")+" && "+has("#redis", "3 of 3")+" && "+has("#events", "Redis unavailable"))
+	c.redis.Start()
+	p.waitFor("that all nodes use Redis again", has("#redis", "All members use Redis")+" && "+has("#events", "Redis available again"))
+}
+
+func (c *cluster) killNode(p *page) {
+	c.t.Helper()
+	name := c.nodes[2].Cluster().Self
+	row := fmt.Sprintf(`[data-name="%s"]`, name)
+	c.nodes[2].Kill()
+	p.waitFor("that the node sends no status", has(row, "no status")+" && "+has("#summary", "1 without status"))
+	p.waitFor("that the node is lost", has(row, "lost")+" && "+has("#events", name+" failed"))
+}
+
+// Without an admin token the page is read-only and says why. It also warns of settings that production
+// must not have.
+func TestReadOnlyPage(t *testing.T) {
+	t.Parallel()
+	requireBrowser(t)
+	upstream := harness.StartUpstream(t)
+	n := harness.Start(t, harness.Config{
+		Secret: "change-me-in-production", Routes: []string{`path: "/a", upstream: "` + upstream.URL + `"`},
+	}.YAML())
+	n.Get("/a")
+	p := openPage(t, "http://"+n.Admin+"/")
+	p.waitFor("a breaker", `document.querySelector("#breakers button")`)
+	p.waitFor("disabled buttons", `[...document.querySelectorAll("#breakers button")].every((b) => b.disabled)`)
+	p.waitFor("the reason", has("#read-only", "admin.token"))
+	p.waitFor("only forms that change nothing", hasActions("explain,caller"))
+	p.waitFor("the warning", has("#warnings", "jwt.secret"))
+	p.waitFor("no button to log out", `document.querySelector("#logout").hidden`)
+	if status := postOverride(t, n, upstream.Addr); status != 403 {
+		t.Errorf("got status %d for an override without admin.token, want 403", status)
+	}
+	p.expectNoProblems()
+}
+
+// The page has a dark mode and never scrolls sideways.
+func TestPageFitsEveryWindow(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t)
+	c.send(100, "", "/users/1", "/users/2", "/catalog/7", "/search")
+	c.changeConfig()
+	c.openBreaker()
+	c.addKey()
+	p := openPage(t, "http://"+c.nodes[0].Admin+"/")
+	p.logIn()
+	p.waitFor("the open breaker", has(c.breakerRow(), "open"))
+	p.waitFor("the key", has("#keys", "shop"))
+	p.waitFor("two configurations", has("#summary", "2, drift"))
+	p.waitFor("an exhausted limit", `document.querySelector('[data-route="/catalog/*"] .bar.error')`)
+	checkWindow := func(name, scheme string, width, height int64) {
+		t.Helper()
+		p.resize(scheme, width, height)
+		p.waitFor("its full width", fmt.Sprintf("document.documentElement.scrollWidth <= %d", width))
+		p.screenshot(name)
+	}
+	checkWindow("light", "light", 1280, 800)
+	checkWindow("dark", "dark", 1280, 800)
+	checkWindow("wide", "light", 1920, 1000)
+	checkWindow("tablet", "light", 800, 1000)
+	checkWindow("phone", "light", 360, 740)
+	checkWindow("phone-dark", "dark", 360, 740)
+	p.expectNoProblems()
+}

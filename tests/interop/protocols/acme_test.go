@@ -1,0 +1,192 @@
+package protocols
+
+import (
+	"crypto/tls"
+	"fmt"
+	"io"
+	"log"
+	"net"
+	"net/http/httptest"
+	"os"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/letsencrypt/challtestsrv"
+	"github.com/letsencrypt/pebble/v2/ca"
+	"github.com/letsencrypt/pebble/v2/db"
+	"github.com/letsencrypt/pebble/v2/va"
+	"github.com/letsencrypt/pebble/v2/wfe"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+)
+
+const domain = "api.example.com"
+
+// startPebble starts Let's Encrypt's small ACME server. It sends challenges to two ports of this machine.
+func startPebble(t *testing.T, httpPort, tlsPort int, lifetime time.Duration) (server *httptest.Server, caFile string) {
+	t.Helper()
+	_ = os.Setenv("PEBBLE_VA_NOSLEEP", "1")
+	silent := log.New(io.Discard, "", 0)
+	dnsAddr := testutil.Loopback(testutil.Ports(t, 1)[0])
+	dns, err := challtestsrv.New(challtestsrv.Config{DNSAddrs: []string{dnsAddr}, Log: silent})
+	if err != nil {
+		t.Fatal(err)
+	}
+	dns.SetDefaultDNSIPv4("127.0.0.1")
+	dns.SetDefaultDNSIPv6("")
+	go dns.Run()
+	t.Cleanup(dns.Shutdown)
+
+	store := db.NewMemoryStore()
+	authority := ca.New(silent, store, "", "ecdsa", 0, 1, map[string]ca.Profile{"default": {ValidityPeriod: uint64(lifetime.Seconds())}})
+	frontend := wfe.New(silent, store, va.New(silent, httpPort, tlsPort, false, dnsAddr, store), authority, []string{"pebble"}, false, false, 1, 1)
+	certFile, keyFile := testutil.WriteCertificate(t, t.TempDir(), "pebble")
+	pair, err := tls.LoadX509KeyPair(certFile, keyFile)
+	if err != nil {
+		t.Fatal(err)
+	}
+	server = httptest.NewUnstartedServer(frontend.Handler())
+	server.TLS = &tls.Config{Certificates: []tls.Certificate{pair}}
+	server.Config.ErrorLog = silent
+	server.StartTLS()
+	t.Cleanup(server.Close)
+	return server, certFile
+}
+
+// balance forwards the connections on a port to the addresses in turn.
+func balance(t *testing.T, port int, addrs []string) {
+	t.Helper()
+	ln, err := net.Listen("tcp", testutil.Loopback(port))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = ln.Close() })
+	var next atomic.Uint32
+	go func() {
+		for {
+			client, err := ln.Accept()
+			if err != nil {
+				return
+			}
+			go func() {
+				defer client.Close()
+				for range addrs { // some nodes may not have started yet
+					node, err := net.Dial("tcp", addrs[int(next.Add(1))%len(addrs)])
+					if err != nil {
+						continue
+					}
+					defer node.Close()
+					go func() { _, _ = io.Copy(node, client) }()
+					_, _ = io.Copy(client, node)
+					return
+				}
+			}()
+		}
+	}()
+}
+
+// acmeCluster is three nodes that get certificates from Pebble.
+type acmeCluster struct {
+	nodes  []*harness.Node
+	pebble *httptest.Server
+	redis  *harness.Redis
+	start  func(port, httpPort int) // starts another node
+}
+
+// startACMECluster starts the nodes behind a load balancer, which sends each challenge to a different node.
+func startACMECluster(t *testing.T, overHTTP bool, lifetime time.Duration) *acmeCluster {
+	t.Helper()
+	ports := testutil.Ports(t, 8)
+	tlsAddrs, httpAddrs := testutil.Addresses(ports[:3]), testutil.Addresses(ports[3:6])
+	if overHTTP {
+		balance(t, ports[6], httpAddrs)
+	} else {
+		balance(t, ports[7], tlsAddrs)
+	}
+	pebble, caFile := startPebble(t, ports[6], ports[7], lifetime)
+	c := &acmeCluster{pebble: pebble, redis: harness.StartRedis(t)}
+	config := harness.Config{Redis: c.redis.Addr, Bind: "127.0.0.1:0", Routes: []string{`path: "/a", respond: {status: 200}`}}
+	c.start = func(port, httpPort int) {
+		t.Helper()
+		config.Port = port
+		config.Server = fmt.Sprintf("drain_delay_ms: 0, tls: {acme: {domains: [%s], directory_url: %q, ca_file: %q}}, http_port: %d",
+			domain, pebble.URL+wfe.DirectoryPath, caFile, httpPort)
+		c.nodes = append(c.nodes, harness.Start(t, config.YAML()))
+		config.Join = c.nodes[0].Cluster().Own().Address
+	}
+	for i, httpPort := range ports[3:6] {
+		if !overHTTP {
+			httpPort = 0
+		}
+		c.start(ports[i], httpPort)
+	}
+	return c
+}
+
+// serial returns the serial number of the certificate that all nodes share, or "" if there is none.
+func (c *acmeCluster) serial(t *testing.T) string {
+	t.Helper()
+	common := ""
+	for i, n := range c.nodes {
+		conn, err := tls.Dial("tcp", n.Addr, &tls.Config{ServerName: domain, InsecureSkipVerify: true})
+		if err != nil {
+			return ""
+		}
+		leaf := conn.ConnectionState().PeerCertificates[0]
+		_ = conn.Close()
+		if !strings.HasPrefix(leaf.Issuer.CommonName, "Pebble") {
+			return "" // self-signed, until one has been issued
+		}
+		if err := leaf.VerifyHostname(domain); err != nil {
+			t.Error(err)
+		}
+		if serial := leaf.SerialNumber.String(); i == 0 {
+			common = serial
+		} else if serial != common {
+			return ""
+		}
+	}
+	return common
+}
+
+// waitForSerial waits until all nodes have the same new certificate.
+func (c *acmeCluster) waitForSerial(t *testing.T, before string) (serial string) {
+	t.Helper()
+	testutil.Eventually(t, "all nodes have the same new certificate", func() bool {
+		serial = c.serial(t)
+		return serial != "" && serial != before
+	})
+	return serial
+}
+
+// One node orders the certificate, any node answers the challenge, and all nodes have the same certificate. They keep
+// it without the certificate authority and without Redis.
+func TestCertificatesFromACME(t *testing.T) {
+	t.Parallel()
+	c := startACMECluster(t, false, 24*time.Hour)
+	first := c.waitForSerial(t, "")
+
+	// Health checks name no domain.
+	if conn, err := tls.Dial("tcp", c.nodes[0].Addr, &tls.Config{InsecureSkipVerify: true}); err != nil || conn.Close() != nil {
+		t.Errorf("without a domain: %v", err)
+	}
+
+	c.pebble.Close()
+	c.start(0, 0)
+	testutil.Eventually(t, "a node that starts without the authority has the certificate, too", func() bool { return c.serial(t) == first })
+	c.redis.Stop()
+	if got := c.serial(t); got != first {
+		t.Errorf("without Redis: got the certificate %q, want %s", got, first)
+	}
+}
+
+// All nodes use the next certificate without a restart. The challenges arrive over HTTP.
+func TestCertificatesAreRenewed(t *testing.T) {
+	t.Parallel()
+	c := startACMECluster(t, true, 20*time.Second)
+	first := c.waitForSerial(t, "")
+	c.waitForSerial(t, first)
+}
