@@ -14,7 +14,7 @@ import (
 
 const (
 	// beforeFirstRelease is the commit that stands in for the last release until there is one.
-	beforeFirstRelease = "70487eaa86cc89c5cb550b9bf70b0008e25056f4"
+	beforeFirstRelease = "a038a796d6ee62f0488a224d417e8a4a17981358"
 
 	oldVersion = "last-release"
 	newVersion = "test" // of harness.Main
