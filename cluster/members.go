@@ -218,10 +218,10 @@ func (t *memberTable) markLeaving(name string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if l, isLost := t.lost[name]; isLost { // the message came late
-		t.departed++
 		delete(t.lost, name)
 		t.addLeftLocked(l.addr)
 		if !l.wasDraining {
+			t.departed++
 			t.emitChangeLocked(Member{Name: name, Address: l.addr}, memberLeft) // corrects "member lost"
 		}
 	}

@@ -155,6 +155,21 @@ func TestExpectedMembers(t *testing.T) {
 	}
 }
 
+// Limits are divided by fewer nodes for each departure, so counting one twice would admit too much.
+func TestDrainedMemberDepartsOnce(t *testing.T) {
+	t.Parallel()
+	table := newMemberTable(Member{Name: "self", Self: true}, time.Now)
+	n := node("a")
+	table.record(0, n)
+	n.Meta = wireMeta{Meta: Meta{Draining: true}}.encode()
+	table.record(0, n)
+	table.remove(0, "a")
+	table.markLeaving("a") // arrives after the gossip
+	if got := table.current.Load().departed; got != 1 {
+		t.Errorf("got %d departures, want 1", got)
+	}
+}
+
 func TestMeta(t *testing.T) {
 	t.Parallel()
 	want := wireMeta{Started: 1234567890123456789, Version: "v1.2.3", Meta: Meta{WithoutRedis: true, Draining: true, ConfigHash: "0123456789abcdef", Rejected: true}}
