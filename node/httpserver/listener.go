@@ -211,11 +211,10 @@ func (l *listener) reject(socket *net.TCPConn, isTLS bool) {
 		if isTLS {
 			return
 		}
-		_ = socket.SetDeadline(time.Now().Add(rejectTime))
-		body := problem.TooManyConnections.Body("")
+		body := problem.TooManyConnections.Body("") // so small that the write to a new socket never blocks
 		_, _ = fmt.Fprintf(socket, "HTTP/1.1 429 Too Many Requests\r\nContent-Type: %s\r\n"+
 			"Cache-Control: no-store\r\nRetry-After: 1\r\nConnection: close\r\nContent-Length: %d\r\n\r\n%s", problem.ContentType, len(body), body)
-		if socket.CloseWrite() == nil {
+		if socket.CloseWrite() == nil && socket.SetReadDeadline(time.Now().Add(rejectTime)) == nil {
 			_, _ = io.CopyN(io.Discard, socket, rejectBytes)
 		}
 	})

@@ -64,16 +64,10 @@ func TestRejectedConnectionsNeedNoFreeDescriptor(t *testing.T) {
 		_ = l.Close()
 		<-accepting
 	}()
-	// On a busy machine, a connection can be closed before the response is written.
-	testutil.Eventually(t, "the second connection gets a 429", func() bool {
-		response, err := io.ReadAll(second)
-		if err == nil && strings.HasPrefix(string(response), "HTTP/1.1 429 ") && strings.Contains(string(response), "Cache-Control: no-store\r\n") {
-			return true
-		}
-		_ = second.Close()
-		second = dial(t, l.Addr().String())
-		return false
-	})
+	response, err := io.ReadAll(second)
+	if err != nil || !strings.HasPrefix(string(response), "HTTP/1.1 429 ") || !strings.Contains(string(response), "Cache-Control: no-store\r\n") {
+		t.Errorf("the second connection got %q and %v, want a 429 that is not stored", response, err)
+	}
 }
 
 func TestIdleConnectionsAreClosedWhenDescriptorsRunOut(t *testing.T) {
