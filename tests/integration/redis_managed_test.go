@@ -9,7 +9,6 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
@@ -97,15 +96,15 @@ func TestIdleTLSConnectionsThatRedisHasClosed(t *testing.T) {
 // Session tickets do not make the client replace its spare connections.
 func TestSpareTLSConnectionsAreUsed(t *testing.T) {
 	t.Parallel()
-	_, addr, certificate := startRedisWithTLS(t)
+	server, addr, certificate := startRedisWithTLS(t)
 	c := redisclient.DefaultConfig()
 	c.URL, c.TLS.CAFile = secret.String("rediss://"+addr), certificate
-	testutil.Eventually(t, "a first call needs no new connection", func() bool { // a busy machine can cost one
-		client := newRedisClient(t, c)
-		defer client.Close()
-		time.Sleep(300 * time.Millisecond) // for the tickets
-		return client.Ping(t.Context()).Err() == nil && client.PoolStats().Misses == 0
-	})
+	client := newRedisClient(t, c)
+	testutil.Eventually(t, "the spare connections are open", func() bool { return client.PoolStats().TotalConns == redisclient.MinConns })
+	server.Info("server") // Redis does one thing at a time, so it has ended the handshakes and sent the tickets
+	if err := client.Ping(t.Context()).Err(); err != nil || client.PoolStats().Misses > 0 {
+		t.Errorf("the first call got %v, and opened %d connections", err, client.PoolStats().Misses)
+	}
 }
 
 // startClosingProxy closes each connection after its first command, as twemproxy does if it does not know the command.
@@ -205,8 +204,10 @@ func TestStandaloneModeNeverReturnsToARedisCluster(t *testing.T) {
 	}
 }
 
+// Redis takes a TLS handshake for an unfinished command, and waits. The embedded one closes the connection instead.
 func TestLogSaysThatRedisHasNoTLS(t *testing.T) {
 	t.Parallel()
+	harness.Require(t, "Redis without TLS", "redis-server")
 	c := harness.Config{
 		Routes: []string{`path: /a, respond: {status: 200}, rate_limit: {key_by: ip, quota: 5, per: month}`},
 		More:   fmt.Sprintf(`redis: {url: "rediss://%s"}`, harness.StartRedis(t).Addr),

@@ -224,8 +224,12 @@ func TestLimiterScriptAfterManipulation(t *testing.T) {
 	interval := int64(tokenInterval)
 	args := []any{interval, interval, interval, 1, 1, 0, 0, 0, 0, 0, 0, int64(20 * time.Second), 1, 0, 0, 0, 0, 0, 0}
 	for _, key := range keys {
-		for _, value := range []string{"", "x", "nan", "inf", "-inf", "1e300", "1e18", "-1e300", "1 1 1 1 1", "9e99 1 1 1 1"} {
+		// The Lua of the embedded Redis reads an exponent only after a decimal point, and cannot read "inf".
+		for _, value := range []string{"", "x", "nan", "inf", "-inf", "1.0e300", "1.0e18", "-1.0e300", "1 1 1 1 1", "9e99 1 1 1 1"} {
 			t.Run(testutil.CaseName(key, value), func(t *testing.T) {
+				if value == "inf" {
+					harness.Require(t, "infinite numbers in Redis", "redis-server")
+				}
 				run(t, nil, nil)
 				if value == "" {
 					server.Client.RPush(t.Context(), key, "x")
@@ -233,7 +237,7 @@ func TestLimiterScriptAfterManipulation(t *testing.T) {
 					server.Client.Set(t.Context(), key, value, 0)
 				}
 				first, second := run(t, keys, args), run(t, keys, args)
-				if isFull := key == keys[0] && slices.Contains([]string{"inf", "1e300", "1e18"}, value); (first[1] == 1) == isFull || second[1] != 0 {
+				if isFull := key == keys[0] && slices.Contains([]string{"inf", "1.0e300", "1.0e18"}, value); (first[1] == 1) == isFull || second[1] != 0 {
 					t.Errorf("%s is %q: the first call took %d tokens, the second one %d", key, value, first[1], second[1])
 				}
 				if untilFull := time.Duration(second[2]) * time.Microsecond; (untilFull - tokenInterval).Abs() > time.Hour {

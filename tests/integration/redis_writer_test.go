@@ -23,7 +23,7 @@ func TestManipulatedRedisRecovers(t *testing.T) {
 	}
 	for name, write := range map[string]func(redis.Pipeliner, string){
 		"a text": text("x"), "a long text": text(strings.Repeat("x", 9<<20)), "not a number": text("nan"), "infinity": text("inf"),
-		"a high number": text("1e300"), "a low number": text("-1e300"), "the highest integer": text(fmt.Sprint(math.MaxInt64)),
+		"a high number": text("1.0e300"), "a low number": text("-1.0e300"), "the highest integer": text(fmt.Sprint(math.MaxInt64)),
 		"a list": func(p redis.Pipeliner, key string) { p.RPush(t.Context(), key, "x") },
 		"permits that never expire": func(p redis.Pipeliner, key string) {
 			p.ZAdd(t.Context(), key, redis.Z{Score: math.Inf(1), Member: "x"})
@@ -51,13 +51,13 @@ func checkManipulatedRedis(t *testing.T, write func(p redis.Pipeliner, key strin
 		keys = server.Client.Keys(t.Context(), "*").Val()
 		return len(keys) >= 4
 	})
-	var manipulated *redis.StringCmd
+	const untouched = "a key that no node uses"
 	_, err := server.Client.TxPipelined(t.Context(), func(p redis.Pipeliner) error {
 		for _, key := range keys {
 			p.Del(t.Context(), key)
 			write(p, key)
-			manipulated = p.Dump(t.Context(), key)
 		}
+		write(p, untouched)
 		return nil
 	})
 	if err != nil {
@@ -68,11 +68,17 @@ func checkManipulatedRedis(t *testing.T, write func(p redis.Pipeliner, key strin
 	for _, key := range keys {
 		testutil.Eventually(t, key+" has another value, or expires", func() bool {
 			n.Get("/limited")
-			return server.Client.TTL(t.Context(), key).Val() != -1 || server.Client.Dump(t.Context(), key).Val() != manipulated.Val()
+			return server.Client.TTL(t.Context(), key).Val() != -1 || valueOf(t, server, key) != valueOf(t, server, untouched)
 		})
 	}
 	harness.WaitForRedis(t, n)
 	testutil.Eventually(t, "requests are admitted", func() bool { return n.Get("/limited").Status == 200 })
+}
+
+// valueOf returns a string, a list or a sorted set as text. The embedded Redis can DUMP only strings.
+func valueOf(t *testing.T, server *harness.Redis, key string) string {
+	c, ctx := server.Client, t.Context()
+	return fmt.Sprint(c.Type(ctx, key).Val(), c.Get(ctx, key).Val(), c.LRange(ctx, key, 0, -1).Val(), c.ZRange(ctx, key, 0, -1).Val())
 }
 
 // Somebody has used up a monthly quota many times over. An operator can refund it.
@@ -94,7 +100,7 @@ func TestManipulatedQuotaCanBeRefunded(t *testing.T) {
 		}
 		return len(keys) > 0
 	})
-	server.Client.Set(t.Context(), key, "1e300", 0)
+	server.Client.Set(t.Context(), key, "1.0e300", 0)
 	testutil.Eventually(t, "the quota is used up", func() bool { return n.Get("/a").Status == 429 })
 	if resp := n.AdminRequest("POST", "/limits/monthly", `{"return": 100000000000}`); resp.Status != 200 {
 		t.Fatalf("cannot refund tokens: %d %s", resp.Status, resp.Body)
