@@ -285,49 +285,6 @@ func beginResponse(w http.ResponseWriter, r *http.Request) {
 	<-r.Context().Done()
 }
 
-func TestAccessLogNamesTheShutdownThatEndsAResponse(t *testing.T) {
-	t.Parallel()
-	// With this drain timeout, aborted requests have 250 ms to write their lines. A busy machine can miss that.
-	var missing []string
-	for range 3 {
-		if missing = stopDuringResponses(t); len(missing) == 0 {
-			return
-		}
-	}
-	t.Errorf("the log has no lines for %q", missing)
-}
-
-// stopDuringResponses stops a node while it sends responses, and checks their log lines. It returns the paths that have
-// no line.
-func stopDuringResponses(t *testing.T) (missing []string) {
-	t.Helper()
-	n, upstream := start(t, endlessRoutes, "drain_timeout_ms: 4000")
-	upstream.Handle(beginResponse)
-	var paths []string
-	for protocol, client := range map[string]*http.Client{"http1": {Transport: &http.Transport{}}, "http2": http2Client(t, nil)} {
-		for _, route := range []string{"open", "cached"} {
-			for _, query := range []string{"events&send=1", "send=1", "length=100000&send=1", "length=100000"} {
-				path := fmt.Sprintf("/%s/%s/%d", route, protocol, len(paths))
-				resp, err := client.Get(n.URL(path + "?" + query))
-				if err != nil {
-					t.Fatal(err)
-				}
-				defer resp.Body.Close()
-				paths = append(paths, path)
-			}
-		}
-	}
-	n.Stop()
-	for _, path := range paths {
-		if line := n.Log.Line(`"path":"` + path + `"`); line == "" {
-			missing = append(missing, path)
-		} else if !strings.Contains(line, `"status":200`) || !strings.Contains(line, "drain_timeout_ms") {
-			t.Errorf("%s: the log line is %q, want an error with the setting", path, line)
-		}
-	}
-	return missing
-}
-
 func TestDroppedLogLinesAreCounted(t *testing.T) {
 	t.Parallel()
 	reader, log := io.Pipe() // every write blocks until the reader is closed

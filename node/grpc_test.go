@@ -1,14 +1,12 @@
 package node_test
 
 import (
-	"context"
 	"encoding/base64"
 	"encoding/binary"
 	"fmt"
 	"io"
 	"net/http"
 	"strings"
-	"sync"
 	"testing"
 
 	"google.golang.org/protobuf/encoding/protowire"
@@ -209,49 +207,4 @@ routes:
 		}
 	}
 	waitForLog(t, n, "more than 128 descriptors")
-}
-
-// Each descriptor costs a Redis call, so a client that has given up must not cause further ones.
-func TestEnvoyRequestEndsWithItsClient(t *testing.T) {
-	t.Parallel()
-	// The client must disconnect within redis.timeout_ms, which is at most a second. A busy machine can miss that.
-	testutil.Retry(t, "the request is logged with status 499", func() bool {
-		return strings.Contains(abandonEnvoyRequest(t), `"status":499`)
-	})
-}
-
-// abandonEnvoyRequest disconnects while a new node waits for Redis, and returns the log line of the request.
-func abandonEnvoyRequest(t *testing.T) string {
-	t.Helper()
-	redis := harness.StartRedis(t)
-	n := harness.Start(t, configFile(`
-redis: {addrs: ["`+redis.Addr+`"], timeout_ms: 1000}
-log: {access: all}
-routes: [{path: "/limits", respond: {rate_limit_service: true}, rate_limits: [{key_by: "header:path", rate: 1, per: day}]}]
-`, "body_limit_bytes: 10000"))
-	testutil.Eventually(t, "the node uses Redis", func() bool { return strings.Contains(n.Get("/ready").Body, `"redis"`) })
-	redis.Pause() // the first call takes a second
-	defer redis.Resume()
-	ctx, disconnect := context.WithCancel(t.Context())
-	defer disconnect()
-	message := strings.Repeat(envoyRequest(1, "path", "/x"), 128)
-	body := string(binary.BigEndian.AppendUint32([]byte{0}, uint32(len(message)))) + message
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, n.URL("/limits"), strings.NewReader(body))
-	if err != nil {
-		t.Fatal(err)
-	}
-	req.Header.Set("Content-Type", "application/grpc")
-	var calling sync.WaitGroup
-	calling.Go(func() {
-		defer disconnect()
-		if resp, err := http2Client(t, nil).Do(req); err == nil {
-			_ = resp.Body.Close()
-		}
-	})
-	testutil.Eventually(t, "the request is in progress", func() bool {
-		return ctx.Err() != nil || n.Metrics().Sum("http_requests_in_flight") == 2 // including the one for /metrics
-	})
-	disconnect()
-	calling.Wait()
-	return waitForLog(t, n, `"route":"/limits"`)
 }

@@ -22,7 +22,7 @@ import (
 )
 
 // timeout only ends tests that would hang.
-const timeout = 2 * time.Minute
+const timeout = testutil.Timeout
 
 func TestMain(m *testing.M) { harness.Main(leakCheck{m}) }
 
@@ -75,11 +75,8 @@ func run(tb testing.TB, config string, log io.Writer) (gateway *node.Node, stop 
 }
 
 // configFile returns a configuration with extra keys for the server section. ${UPSTREAM} is the URL of the upstream,
-// and ${HTTP2_UPSTREAM} its h2c URL. If the configuration has a quota, it calls [testutil.AvoidMidnight].
+// and ${HTTP2_UPSTREAM} its h2c URL. Quotas do not reset during a test, see [harness.QuotasAtNoon].
 func configFile(sections string, server ...string) string {
-	if strings.Contains(sections, "quota:") {
-		testutil.AvoidMidnight(time.Minute)
-	}
 	keys := strings.Join(server, ", ")
 	for _, key := range []string{
 		"drain_delay_ms: 0", "body_limit_bytes: 1000", "header_limit_bytes: 2048",
@@ -92,7 +89,7 @@ func configFile(sections string, server ...string) string {
 	if !strings.Contains(sections, "jwt:") {
 		sections = fmt.Sprintf("jwt: {secret: %q, forward_claims: {sub: X-User-ID, tenant: X-Tenant}}\n", harness.Secret) + sections
 	}
-	return "server: {host: 127.0.0.1, port: 0, " + keys + "}\nadmin: {port: 0}\n" + sections
+	return "server: {host: 127.0.0.1, port: 0, " + keys + "}\nadmin: {port: 0}\n" + harness.QuotasAtNoon(sections)
 }
 
 // reload replaces the configuration file with a valid one, and returns once it is in effect.

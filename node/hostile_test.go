@@ -186,21 +186,14 @@ func TestMaxConnectionsPerClient(t *testing.T) {
 	first, _ := dial(t, n, "")
 	dial(t, n, "")
 	dial(t, n, "")
-	attempts := 0
-	// On a busy machine, a connection can be closed before the response is written.
-	testutil.Eventually(t, "the fourth connection gets a response", func() bool {
-		attempts++
-		_, r := dial(t, n, "")
-		resp, err := http.ReadResponse(r, nil)
-		if err != nil {
-			return false
-		}
-		body, _ := io.ReadAll(resp.Body)
-		if resp.StatusCode != 429 || !resp.Close || !bytes.Contains(body, []byte("too-many-connections")) {
-			t.Errorf("the fourth connection got status %d and %s", resp.StatusCode, body)
-		}
-		return true
-	})
+	_, r := dial(t, n, "")
+	resp, err := http.ReadResponse(r, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if body, _ := io.ReadAll(resp.Body); resp.StatusCode != 429 || !resp.Close || !bytes.Contains(body, []byte("too-many-connections")) {
+		t.Errorf("the fourth connection got status %d and %s", resp.StatusCode, body)
+	}
 	waitForLog(t, n, "connection rejected", `"client_ip":"127.0.0.1"`, "server.max_connections_per_client is 3", "server.trusted_proxies")
 	if got := openConns(t, n); got != 3 {
 		t.Errorf("%g connections are open, want 3", got)
@@ -211,8 +204,8 @@ func TestMaxConnectionsPerClient(t *testing.T) {
 		t.Errorf("status %d on a new connection", got)
 	}
 	metrics := harness.ParseMetrics(n.AdminRequest("GET", "/metrics", "").Body)
-	if got := metrics.Sum("gateway_client_limit_rejected_total"); got != float64(attempts) {
-		t.Errorf("%g rejected connections are counted, want %d", got, attempts)
+	if got := metrics.Sum("gateway_client_limit_rejected_total"); got != 1 {
+		t.Errorf("%g rejected connections are counted, want 1", got)
 	}
 }
 

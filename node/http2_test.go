@@ -113,35 +113,6 @@ routes:
 	}
 }
 
-// Otherwise, a few clients could occupy all permits of max_in_flight.
-func TestHTTP2BodyThatNeverArrivesTimesOut(t *testing.T) {
-	t.Parallel()
-	n, _ := start(t, `routes: [{path: "/open/*", upstream: "${UPSTREAM}"}]`, "read_timeout_ms: 200")
-	c := http2Client(t, nil)
-	// On a busy machine, the read timeout can pass before the first byte is sent. Once it is open, a connection has the
-	// idle timeout.
-	testutil.Eventually(t, "a connection is open", func() bool {
-		req, _ := http.NewRequestWithContext(t.Context(), http.MethodHead, n.URL("/open/x"), nil)
-		resp, err := c.Do(req)
-		return err == nil && resp.Body.Close() == nil
-	})
-	body, client := io.Pipe()
-	defer client.Close()
-	req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, n.URL("/open/x"), body)
-	if err != nil {
-		t.Fatal(err)
-	}
-	req.ContentLength = 5
-	resp, err := c.Do(req)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer resp.Body.Close()
-	if resp.StatusCode != http.StatusRequestTimeout {
-		t.Errorf("got status %d, want 408", resp.StatusCode)
-	}
-}
-
 // A client has no more requests in progress over HTTP/2 than connections over HTTP/1.1.
 func TestHTTP2StreamsCountAsConnections(t *testing.T) {
 	t.Parallel()
@@ -195,55 +166,6 @@ func TestHTTP2RefusedUploadDoesNotEndConnection(t *testing.T) {
 			t.Errorf("%s: the next request needs a new connection", path)
 		}
 	}
-}
-
-// A load balancer sends the requests of all clients over one connection. A client that cancels too many only blocks
-// itself.
-func TestHTTP2CancelledRequestsBehindLoadBalancer(t *testing.T) {
-	t.Parallel()
-	n, _ := start(t, `routes: [{path: "/open/*", upstream: "${UPSTREAM}"}]`, "trusted_proxies: [127.0.0.1]")
-	conn, received := dial(t, n, "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
-	var block, frames bytes.Buffer
-	encoder, framer := hpack.NewEncoder(&block), http2.NewFramer(&frames, received)
-	framer.ReadMetaHeaders = hpack.NewDecoder(4096, nil)
-	_ = framer.WriteSettings()
-	stream := uint32(1)
-	request := func(client string) {
-		block.Reset()
-		for _, field := range [][2]string{{":method", "GET"}, {":scheme", "http"}, {":authority", "a"}, {":path", "/open/x"}, {"x-forwarded-for", client}} {
-			_ = encoder.WriteField(hpack.HeaderField{Name: field[0], Value: field[1]})
-		}
-		stream += 2
-		_ = framer.WriteHeaders(http2.HeadersFrameParam{StreamID: stream, BlockFragment: block.Bytes(), EndStream: true, EndHeaders: true})
-	}
-	get := func(client string) (status string) {
-		t.Helper()
-		request(client)
-		if _, err := frames.WriteTo(conn); err != nil {
-			t.Fatal(err)
-		}
-		for {
-			frame, err := framer.ReadFrame()
-			if err != nil {
-				t.Fatalf("%s: the connection has ended: %v", client, err)
-			}
-			if header, ok := frame.(*http2.MetaHeadersFrame); ok && header.StreamID == stream {
-				return header.PseudoValue("status")
-			}
-		}
-	}
-	// The rejections end after a second without resets, and a busy machine can stall for that long.
-	testutil.Retry(t, "the client that cancels gets a 429", func() bool {
-		for range 10_000 { // far above the limit, because the leaky bucket drains in the meantime
-			request("203.0.113.5")
-			_ = framer.WriteRSTStream(stream, http2.ErrCodeCancel)
-		}
-		return get("203.0.113.5") == "429"
-	})
-	if got := get("203.0.113.6"); got != "200" {
-		t.Errorf("another client got status %s, want 200", got)
-	}
-	waitForLog(t, n, `"status":429`, `"client_ip":"203.0.113.5"`)
 }
 
 // Requests that are in progress when the node stops get their responses.

@@ -103,13 +103,8 @@ func TestBothPortsShareTheLimitOfConnections(t *testing.T) {
 	if _, err := dialTLS(t, n, &tls.Config{InsecureSkipVerify: true}); err != nil {
 		t.Fatal(err)
 	}
-	// On a busy machine, a rejected connection can be closed before the response is written.
-	testutil.Retry(t, "the second connection gets a response", func() bool {
-		_, r := dial(t, &harness.Node{Addr: addr}, "GET /a HTTP/1.1\r\nHost: a\r\n\r\n")
-		resp, err := http.ReadResponse(r, nil)
-		if err == nil && resp.StatusCode != 429 {
-			t.Errorf("got status %d, want 429", resp.StatusCode)
-		}
-		return err == nil
-	})
+	_, r := dial(t, &harness.Node{Addr: addr}, "")
+	if resp, err := http.ReadResponse(r, nil); err != nil || resp.StatusCode != 429 {
+		t.Errorf("the second connection got %v and %v, want status 429", resp, err)
+	}
 }

@@ -151,48 +151,6 @@ func TestClientsCannotMakeTokensCheap(t *testing.T) {
 	f("bodiless", 0, 200, `{}`, 100, "Content-Encoding", "gzip")
 }
 
-// The provider has done the work, although its usage report never arrives.
-func TestTokensOfResponsesThatDoNotEnd(t *testing.T) {
-	t.Parallel()
-	n, upstream := start(t, `defaults:
-  upstream: "${UPSTREAM}"
-  max_body_bytes: 2000
-  rate_limit: {name: tokens, quota: 1000000, per: month, key_by: "header:X-Team", cost: 10, cost_from: llm_tokens}
-routes: [{path: /broken}, {path: /late, timeout_ms: 1000}]`)
-	const events = `data: {"message":{"usage":{"input_tokens":20}}}` + "\n\n"
-	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
-		_, _ = io.Copy(io.Discard, r.Body)
-		if r.URL.Path == "/late" {
-			<-r.Context().Done()
-			return
-		}
-		w.Header().Set("Content-Type", "text/event-stream")
-		_, _ = io.WriteString(w, events+strings.Repeat("\n", 4000-len(events)))
-		_ = http.NewResponseController(w).Flush()
-		panic(http.ErrAbortHandler)
-	})
-	for team, want := range map[string]int{"broken": 1500, "late": 500} {
-		t.Run(team, func(t *testing.T) {
-			post := func() {
-				req, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, n.URL("/"+team), strings.NewReader(strings.Repeat("a", 2000)))
-				req.Header.Set("X-Team", team)
-				if resp, err := testutil.Client.Do(req); err == nil {
-					_, _ = io.Copy(io.Discard, resp.Body)
-					_ = resp.Body.Close()
-				}
-			}
-			before := upstream.Count()
-			testutil.Eventually(t, fmt.Sprint(team, " pays ", want), func() bool {
-				used := limitOf(n, t, "tokens", team).Used
-				if used == 0 && upstream.Count() == before { // a busy machine can reach timeout_ms before it forwards
-					post()
-				}
-				return want <= used && used < want+100 // the text of an error counts too
-			})
-		})
-	}
-}
-
 func TestMCPClientFindsItsLogin(t *testing.T) {
 	t.Parallel()
 	guide, err := os.ReadFile("../docs/guides/language-models.md")

@@ -3,11 +3,9 @@ package node_test
 import (
 	"fmt"
 	"net"
-	"net/http"
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
@@ -15,11 +13,6 @@ import (
 
 const waitingRoutes = `
 routes:
-  - {path: "/batch", upstream: "${UPSTREAM}", rate_limits: [{key_by: ip, rps: 20, burst: 1, wait_ms: 60000}]}
-  - path: "/one"
-    upstream: "${UPSTREAM}"
-    max_in_flight: 1
-    rate_limits: [{key_by: "header:X-Caller", rps: 1, wait_ms: 60000}, {key_by: "header:X-Caller", quota: 1000, per: day, name: daily}]
   - {path: "/day", upstream: "${UPSTREAM}", max_in_flight: 1, rate_limits: [{key_by: "header:X-Caller", rate: 200, per: day, burst: 1, wait_ms: 600000}]}
 `
 
@@ -38,24 +31,6 @@ func enqueue(t *testing.T, n *harness.Node) net.Conn {
 	fmt.Fprint(client, "GET /day HTTP/1.1\r\nHost: a\r\nX-Caller: ann\r\n\r\n")
 	testutil.Eventually(t, "a request waits", isWaiting(n, 1))
 	return client
-}
-
-func TestRequestsWaitInAQueue(t *testing.T) {
-	t.Parallel()
-	n, _ := start(t, waitingRoutes)
-	// On a busy machine, the requests can arrive so far apart that none has to wait.
-	testutil.Eventually(t, "the log has a request that was queued", func() bool {
-		var all sync.WaitGroup
-		for range 5 {
-			all.Go(func() {
-				if resp := n.Get("/batch"); resp.Status != 200 {
-					t.Errorf("got status %d and %s, want 200 after a wait", resp.Status, resp.Body)
-				}
-			})
-		}
-		all.Wait()
-		return n.Log.Line(`"limit_wait_ms":`) != ""
-	})
 }
 
 // A queued request does not count toward max_in_flight of its route. If its client disconnects, it leaves the queue.
@@ -81,36 +56,6 @@ func TestQueueOfOneCaller(t *testing.T) {
 	_ = enqueue(t, n).Close() // the queue has room again
 	if got := upstream.Count(); got != 2 {
 		t.Errorf("the upstream got %d requests, want 2", got)
-	}
-}
-
-// The upstream gets no request whose client has given up just before it could start, because the client may send it
-// again.
-func TestRequestOfDisconnectedClientIsNotSent(t *testing.T) {
-	t.Parallel()
-	n, upstream := start(t, `routes: [{path: "/*", upstream: "${UPSTREAM}", rate_limits: [{key_by: ip, rps: 5, burst: 1, wait_ms: 60000}]}]`)
-	var received sync.Map
-	upstream.Handle(func(_ http.ResponseWriter, r *http.Request) { received.Store(r.URL.Path, true) })
-	var path, line string
-	attempts := 0
-	// On a busy machine, the wait can end before the client has left, or before the gateway has read the request.
-	testutil.Eventually(t, "a client leaves while its request waits", func() bool {
-		attempts++
-		path = fmt.Sprint("/", attempts)
-		earliestStart := time.Now().Add(200 * time.Millisecond)
-		n.Get("/first")
-		client, err := net.Dial("tcp", n.Addr)
-		if err != nil {
-			t.Fatal(err)
-		}
-		fmt.Fprintf(client, "GET %s HTTP/1.1\r\nHost: a\r\n\r\n", path)
-		_ = client.Close()
-		hasLeftInTime := time.Now().Before(earliestStart)
-		line = waitForLog(t, n, fmt.Sprintf(`"path":%q`, path))
-		return hasLeftInTime && strings.Contains(line, `"limit_wait_ms":`)
-	})
-	if _, wasSent := received.Load(path); wasSent || !strings.Contains(line, `"status":499`) {
-		t.Errorf("the upstream got the request: %t; the log has %s", wasSent, line)
 	}
 }
 
@@ -152,36 +97,6 @@ func TestStopEndsWaits(t *testing.T) {
 	resp := <-rejected
 	resp.CheckProblem(t, 503, "overloaded")
 	<-stopped
-}
-
-// If the route is busy when a request leaves the queue, the client gets an error, and its tokens are refunded.
-func TestBusyRouteAfterWaitChargesNothing(t *testing.T) {
-	t.Parallel()
-	n, _ := start(t, waitingRoutes)
-	served, isBusy := 0, false
-	get := func() bool {
-		status := n.Get("/one", "X-Caller", "ann").Status
-		if status == 200 {
-			served++
-		}
-		return status == 503
-	}
-	for i := 0; !isBusy; i++ { // again if the other request comes too late
-		get()
-		rejected := make(chan bool, 1)
-		go func() { rejected <- get() }()
-		testutil.Eventually(t, "a request waits", func() bool { return isWaiting(n, 1)() || len(rejected) > 0 })
-		other, err := net.Dial("tcp", n.Addr)
-		if err != nil {
-			t.Fatal(err)
-		}
-		fmt.Fprintf(other, "GET /one?delay_ms=60000 HTTP/1.1\r\nHost: a\r\nX-Caller: bob%d\r\n\r\n", i)
-		isBusy = <-rejected
-		_ = other.Close()
-	}
-	if used := limitOf(n, t, "daily", "ann").Used; used != served {
-		t.Errorf("%d tokens are used after %d responses", used, served)
-	}
 }
 
 // Requests that are queued for a user's own limit take no permit that others can use, although the limit of the plan

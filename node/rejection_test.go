@@ -36,7 +36,6 @@ type refusalTest struct {
 
 	n        *harness.Node
 	upstream *harness.Upstream
-	want     string
 }
 
 // gets returns a function that sends a number of requests.
@@ -258,11 +257,7 @@ func boundCases() []refusalCase {
 			provoke: raw("POST", "Content-Length: 200000\r\n\r\nsome bytes"), want: "server.max_buffered_bytes is 1048576",
 		},
 		{name: "header", problem: problem.HeadersTooLarge, route: toUpstream, provoke: raw("GET", "A: "+strings.Repeat(planted, 500)), want: "server.header_limit_bytes is 2048"},
-		{name: "slow header", problem: problem.RequestTimeout, server: "read_timeout_ms: 200", route: toUpstream, provoke: untilRefused(raw("GET", "")), want: "server.read_timeout_ms is 200"},
-		{
-			name: "slow body", problem: problem.RequestTimeout, server: "read_timeout_ms: 200", route: toUpstream + "max_body_bytes: 20000",
-			provoke: untilRefused(raw("POST", "Content-Length: 20000\r\n\r\nsome bytes")), want: "server.read_timeout_ms is 200, and after it a body needs 1024 bytes per second",
-		},
+		// TestSlowRequestsTimeOut has the cases of server.read_timeout_ms.
 		{
 			name: "slow stream", problem: problem.RequestTimeout, route: toUpstream + "max_body_bytes: 20000, stream: true, idle_timeout_ms: 50, middleware: [reads]",
 			provoke: raw("POST", "Content-Length: 20000\r\n\r\nsome bytes"), want: "routes[1].idle_timeout_ms is 50",
@@ -300,21 +295,6 @@ func boundCases() []refusalCase {
 		},
 		{name: "not cached", problem: problem.NotCached, route: toUpstream + "cache: {}", provoke: gets(1, "Cache-Control", "only-if-cached"), want: "only-if-cached"},
 		{name: "two lengths", problem: problem.BadRequest, route: toUpstream, provoke: raw("POST", "Content-Length: 1\r\n"+chunk(1)), want: "both Content-Length and Transfer-Encoding"},
-	}
-}
-
-// untilRefused repeats a request. On a busy machine, a short read timeout can pass before the first byte is sent, and
-// then nothing is logged.
-func untilRefused(provoke func(*refusalTest)) func(*refusalTest) {
-	return func(r *refusalTest) {
-		var last time.Time
-		testutil.Eventually(r, "a request is refused", func() bool {
-			if time.Since(last) > 200*time.Millisecond {
-				provoke(r)
-				last = time.Now()
-			}
-			return r.n.Log.Line(r.want) != ""
-		})
 	}
 }
 
@@ -356,7 +336,7 @@ func (c refusalCase) run(t *testing.T) {
 		options.Now = func() time.Time { return now }
 	}
 	n := harness.StartWithOptions(t, text, options)
-	c.provoke(&refusalTest{T: t, n: n, upstream: upstream, want: c.want})
+	c.provoke(&refusalTest{T: t, n: n, upstream: upstream})
 	status := ""
 	if c.problem != nil {
 		status = fmt.Sprintf(`"status":%d`, c.problem.Status)

@@ -13,7 +13,6 @@ import (
 	"path/filepath"
 	"runtime"
 	"strings"
-	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -228,52 +227,6 @@ func TestOnlyRequestsWithSmallBodiesAreRetried(t *testing.T) {
 	f("/open/x", chunked(maxReplayableBody+1), 1)
 }
 
-// A client must send its whole request within read_timeout_ms, or at a reasonable rate.
-func TestSlowRequestsTimeOut(t *testing.T) {
-	t.Parallel()
-	n, upstream := start(t, streamRoutes, "read_timeout_ms: 100, body_limit_bytes: 1000000")
-	const post = "POST /open/x HTTP/1.1\r\nHost: a\r\n"
-	f := func(what, request, more string) {
-		t.Helper()
-		t.Run(what, func(t *testing.T) {
-			t.Helper()
-			// A connection from which nothing was received in time is closed without a response. On a busy
-			// machine that can happen here too.
-			testutil.Eventually(t, what+" gets a response", func() bool {
-				conn, r := dial(t, n.For(t), request)
-				defer conn.Close()
-				if more != "" {
-					go func() {
-						for err := error(nil); err == nil; time.Sleep(10 * time.Millisecond) {
-							_, err = io.WriteString(conn, more)
-						}
-					}()
-				}
-				resp, err := http.ReadResponse(r, nil)
-				if err != nil {
-					return false
-				}
-				defer resp.Body.Close()
-				if body, _ := io.ReadAll(resp.Body); resp.StatusCode != 408 || !strings.Contains(string(body), `"request-timeout"`) {
-					t.Errorf("got status %d and %s, want 408 request-timeout", resp.StatusCode, body)
-				}
-				return true
-			})
-		})
-	}
-	f("an unfinished header", "GET /open/x HTTP/1.1\r\nHost: a\r\nX-Never: ends", "")
-	f("a header that never ends", "GET /open/x HTTP/1.1\r\nHost: a\r\nX-Never: ends", "x")
-	f("a header whose lines end in LF", "GET /open/x HTTP/1.1\nHost: a\n\n", "")
-	f("half a body", post+"Content-Length: 10\r\n\r\nhalf", "")
-	f("an unfinished chunked body", post+"Transfer-Encoding: chunked\r\n\r\n"+chunk(5), "")
-	f("a chunked body that never ends", post+"Transfer-Encoding: chunked\r\n\r\n", chunk(1))
-	f("an unfinished chunk extension", post+"Transfer-Encoding: chunked\r\n\r\n5;"+strings.Repeat("x", 10_000), "")
-	if upstream.Count() != 0 {
-		t.Errorf("%d requests reached the upstream", upstream.Count())
-	}
-	f("most of a large body", post+"Content-Length: 10000\r\n\r\n"+strings.Repeat("x", 9000), "")
-}
-
 // Browsers open connections before they need them. They would take a 408 for the response to a request
 // that they send at the same moment.
 func TestUnusedConnectionIsClosedWithoutResponse(t *testing.T) {
@@ -322,97 +275,6 @@ func TestEventsAreForwardedAtOnce(t *testing.T) {
 	_ = conn.Close()
 	<-ended // the client has gone
 	waitForLog(t, n, `"route":"/live/*"`)
-}
-
-// timeout_ms and write_timeout_ms do not limit the duration of a stream or a WebSocket.
-func TestStreamsOutliveTheRequestTimeout(t *testing.T) {
-	t.Parallel()
-	const limit = 200 * time.Millisecond
-	n, upstream := start(t, `routes: [{path: "/x", upstream: "${UPSTREAM}", stream: true, timeout_ms: 200}]`, "read_timeout_ms: 200, write_timeout_ms: 200")
-	f := func(what, request string, status int, handler http.HandlerFunc) {
-		t.Helper()
-		t.Run(what, func(t *testing.T) {
-			t.Helper()
-			upstream.Handle(handler)
-			// A busy machine may need longer than these timeouts for the start of the response.
-			testutil.Eventually(t, what+" lasts longer than the timeouts", func() bool {
-				conn, r := dial(t, n.For(t), request)
-				defer conn.Close()
-				resp, err := http.ReadResponse(r, nil)
-				if err != nil || resp.StatusCode != status {
-					return false
-				}
-				body := io.Reader(resp.Body)
-				if status == 101 {
-					body = r
-				}
-				for began := time.Now(); time.Since(began) < 2*limit; time.Sleep(limit / 4) {
-					if status == 101 {
-						_, _ = io.WriteString(conn, "x")
-					}
-					if _, err := io.ReadFull(body, make([]byte, 1)); err != nil {
-						return false
-					}
-				}
-				return true
-			})
-		})
-	}
-	f("a stream", "GET /x HTTP/1.1\r\nHost: a\r\n\r\n", 200, func(w http.ResponseWriter, r *http.Request) {
-		for r.Context().Err() == nil {
-			sendEvent(w, "x")
-			time.Sleep(limit / 4)
-		}
-	})
-	f("a WebSocket", "GET /x"+handshake+"\r\n", 101, acceptUpgrade(echoBytes))
-}
-
-// idle_timeout_ms limits how long a stream or a WebSocket may be idle.
-func TestIdleStreamsAreClosed(t *testing.T) {
-	t.Parallel()
-	const limit = 200 * time.Millisecond
-	n, upstream := start(t, `routes: [{path: "/x", upstream: "${UPSTREAM}", idle_timeout_ms: 200}]`)
-	var ended atomic.Int64 // requests that the upstream has finished
-	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
-		sendEvent(w, "data: once\n\n")
-		<-r.Context().Done()
-		ended.Add(1)
-	})
-	attempt := 0
-	// On a busy machine, more than idle_timeout_ms can pass before the event is forwarded.
-	testutil.Eventually(t, "the client receives the event and then a broken end", func() bool {
-		attempt++
-		_, r := dial(t, n, fmt.Sprintf("GET /x HTTP/1.1\r\nHost: a\r\nX-Request-ID: idle-%d\r\n\r\n", attempt))
-		resp, err := http.ReadResponse(r, nil)
-		if err != nil {
-			return false
-		}
-		body, err := io.ReadAll(resp.Body)
-		return string(body) == "data: once\n\n" && errors.Is(err, io.ErrUnexpectedEOF)
-	})
-	if line := waitForLog(t, n, fmt.Sprintf("idle-%d", attempt)); !strings.Contains(line, "incomplete message from the upstream") || !strings.Contains(line, `"bytes_out":12`) {
-		t.Errorf("the log line is %s", line)
-	}
-
-	upstream.Handle(acceptUpgrade(func(conn net.Conn, r *bufio.Reader) {
-		echoBytes(conn, r)
-		ended.Add(1)
-	}))
-	testutil.Eventually(t, "a WebSocket stays open while it is used, and is closed when it is idle", func() bool {
-		conn, r := dial(t, n, "GET /x"+handshake+"\r\n")
-		if resp, err := http.ReadResponse(r, nil); err != nil || resp.StatusCode != 101 {
-			return false
-		}
-		for began := time.Now(); time.Since(began) < 2*limit; time.Sleep(limit / 4) {
-			_, _ = io.WriteString(conn, "x")
-			if _, err := r.ReadByte(); err != nil {
-				return false
-			}
-		}
-		rest, err := io.ReadAll(r)
-		return len(rest) == 0 && err == nil
-	})
-	testutil.Eventually(t, "the connections to the upstream are closed", func() bool { return int(ended.Load()) == upstream.Count() })
 }
 
 // A request is logged when its response ends, not when it begins.

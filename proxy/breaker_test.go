@@ -209,7 +209,7 @@ func TestUpstreamThatShedsLoadIsNotDead(t *testing.T) {
 		})
 		backends := newProxy(pool.Options{Dial: up.dial})
 		defer end(backends)
-		u := backends.Forwarder("", configFor(up.url))
+		u := backends.Forwarder("", configFor(up.url, func(c *UpstreamConfig) { c.TimeoutMS = 120_000 }))
 		shed := func() {
 			for range 20 {
 				_, _ = u.Forward(t.Context(), newExchange(t, get("/")))

@@ -12,12 +12,12 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/valyala/fasthttp"
 	"go.uber.org/goleak"
 
 	"github.com/go-api-gateway-pro/gateway/internal/header"
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 )
@@ -182,7 +182,7 @@ func (b *testServer) last(t *testing.T) string {
 }
 
 // testTimeout only limits tests that would block.
-const testTimeout = 2 * time.Minute
+const testTimeout = testutil.Timeout
 
 func newTestProxy(t *testing.T, o pool.Options) *Proxy {
 	t.Helper()

@@ -11,52 +11,30 @@ import (
 	"time"
 )
 
-const (
-	// timeout limits how long a failing test waits. It is generous, because test machines can be
-	// slow.
-	timeout = 2 * time.Minute
+// Timeout is how long a test waits for something that must happen. Only a failing test waits that long.
+const Timeout = 30 * time.Second
 
+const (
 	// slowWait is the wait that is worth a log line. The generous timeout would otherwise hide a slow fixture.
 	slowWait = 10 * time.Second
 
 	pollInterval = 10 * time.Millisecond
 )
 
-// Eventually waits until ok returns true, and fails the test after the timeout. condition describes
-// the expected state.
+// Eventually waits until ok returns true, and fails the test after [Timeout]. condition describes the expected
+// state. It is for states that stay once they are reached, and not for repeating a scenario until it passes.
 func Eventually(tb testing.TB, condition string, ok func() bool) {
 	tb.Helper()
 	start := time.Now()
 	for checked := start; !ok(); checked = time.Now() {
-		if time.Since(start) > timeout {
-			tb.Fatalf("not true after %s: %s", timeout, condition)
+		if time.Since(start) > Timeout {
+			tb.Fatalf("not true after %s: %s", Timeout, condition)
 		}
 		// A check takes CPU time from what it waits for, so a slow one is repeated less often.
 		time.Sleep(max(pollInterval, 3*time.Since(checked)))
 	}
 	if took := time.Since(start); took > slowWait {
 		tb.Logf("waited %s until %s", took.Round(time.Second), condition)
-	}
-}
-
-// Retry repeats a scenario that a stalled machine can spoil, because it races with a timeout that tests cannot raise.
-// Unlike [Eventually], it fails the test after three attempts, so that a rare success does not hide a defect.
-func Retry(tb testing.TB, condition string, ok func() bool) {
-	tb.Helper()
-	const attempts = 3
-	for range attempts {
-		if ok() {
-			return
-		}
-	}
-	tb.Fatalf("not true in %d attempts: %s", attempts, condition)
-}
-
-// AvoidMidnight waits for the next day in UTC if it would begin during a test of that duration, and reset its quotas.
-func AvoidMidnight(duration time.Duration) {
-	const day = 24 * time.Hour
-	if left := time.Until(time.Now().Truncate(day).Add(day)); left < duration {
-		time.Sleep(left + time.Second)
 	}
 }
 
@@ -88,6 +66,12 @@ func (b *Buffer) String() string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.text.String()
+}
+
+// Tail returns the last 40 lines.
+func (b *Buffer) Tail() string {
+	lines := strings.Split(strings.TrimSpace(b.String()), "\n")
+	return strings.Join(lines[max(0, len(lines)-40):], "\n")
 }
 
 // Line returns the first complete line that contains all parts, or "" if there is none.

@@ -14,7 +14,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/limiter"
 )
 
-// The tests with Redis are in tests/integration.
+// The tests with a real Redis are in tests/integration.
 
 const block = 15 * time.Minute
 

@@ -9,11 +9,13 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/rs/zerolog"
 
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/pipes"
 )
 
 // get returns a response and its body. An empty token is not sent.
@@ -126,16 +128,22 @@ func TestNumberOfEventStreamsIsLimited(t *testing.T) {
 
 func TestCloseEndsStreamsWithoutReset(t *testing.T) {
 	t.Parallel()
-	// Close waits half a second for the streams, which can be too short on a busy machine.
-	testutil.Eventually(t, "the stream ends without an error", func() bool {
-		s, _ := counting(t, "")
-		resp := request(t.Context(), t, s, "/events", "")
+	synctest.Test(t, func(t *testing.T) {
+		s, listener := newServer(t, Options{Page: func() any { return "state" }}), pipes.Listen()
+		go s.http.Serve(listener) //nolint:errcheck // it ends with Close
+		resp, err := (&http.Client{Transport: &http.Transport{DialContext: listener.Dial}}).Get("http://localhost/events")
+		if err != nil || resp.StatusCode != http.StatusOK {
+			t.Fatalf("got %v and %v, want status 200", resp, err)
+		}
 		defer resp.Body.Close()
-		if err := s.Close(t.Context()); err != nil {
+		closed := make(chan error, 1)
+		go func() { closed <- s.Close(t.Context()) }()
+		if _, err := io.ReadAll(resp.Body); err != nil {
+			t.Errorf("the stream ends with %v", err)
+		}
+		if err := <-closed; err != nil {
 			t.Errorf("Close returns %v", err)
 		}
-		_, err := io.ReadAll(resp.Body)
-		return err == nil
 	})
 }
 

@@ -3,6 +3,7 @@ package gateway_test
 import (
 	"bufio"
 	"cmp"
+	"flag"
 	"fmt"
 	"io"
 	"net"
@@ -68,7 +69,11 @@ func FuzzOneReading(f *testing.F) {
 		return `  - {upstream: "${UPSTREAM}", preserve_host: true, allow_ambiguous_path: true, cache: {}, middleware: [show], ` +
 			`response_headers: {set: {Route: ` + name + `}}, ` + keys + "}\n"
 	}
-	n := harness.StartWithMiddleware(f, "server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0, read_timeout_ms: 1000}\nadmin: {port: 0}\nlog: {access: \"off\"}\nroutes:\n"+
+	readTimeout := "60000"
+	if flag.Lookup("test.fuzz").Value.String() != "" {
+		readTimeout = "1000" // generated requests can announce a body that never comes
+	}
+	n := harness.StartWithMiddleware(f, "server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0, read_timeout_ms: "+readTimeout+"}\nadmin: {port: 0}\nlog: {access: \"off\"}\nroutes:\n"+
 		route("rest", `path: "/*"`)+route("delete", `path: "/a/*", methods: [DELETE]`)+route("other", `path: "/*", hosts: [other]`),
 		gateway.Middleware{"show": show}, "UPSTREAM="+upstream.URL)
 	routeOf := func(method, host, path string) string {
@@ -89,15 +94,14 @@ func FuzzOneReading(f *testing.F) {
 		}
 		defer conn.Close()
 		_ = conn.(*net.TCPConn).SetLinger(0) // saves local ports
-		_ = conn.SetDeadline(time.Now().Add(time.Minute))
+		_ = conn.SetDeadline(time.Now().Add(testutil.Timeout))
 		fmt.Fprintf(conn, "%s %s HTTP/1.1\r\nHost: %s\r\n%s\r\n\r\n", method, target, host, lines)
 		return http.ReadResponse(bufio.NewReader(io.LimitReader(conn, 1<<20)), &http.Request{Method: "HEAD"})
 	}
-	// Rejected inputs are skipped below, so check that not all are. A busy machine can reach the read timeout.
-	testutil.Eventually(f, "an ordinary request is accepted", func() bool {
-		resp, err := send(f, "GET", "/a/x?first", "h", "X-Other: 1")
-		return err == nil && resp.Header.Get("Upstream-Saw") != ""
-	})
+	// Rejected inputs are skipped below, so check that not all are.
+	if resp, err := send(f, "GET", "/a/x?first", "h", "X-Other: 1"); err != nil || resp.Header.Get("Upstream-Saw") == "" {
+		f.Fatalf("an ordinary request got %v and %v", resp, err)
+	}
 	f.Fuzz(func(t *testing.T, method, target, host, lines string) {
 		if strings.ContainsAny(method+target+host, " \t\r\n") || host == "" {
 			return // the request would have other parts than this test believes

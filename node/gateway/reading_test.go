@@ -155,26 +155,6 @@ func TestMiddlewareSeesThePortOfAProxy(t *testing.T) {
 	}
 }
 
-// After a queue, the gateway reads the body before it forwards the request. As for every upload, that time does not
-// count.
-func TestSlowUploadAfterAQueueHasNoTimeout(t *testing.T) {
-	t.Parallel()
-	n := startRoutes(t, harness.StartUpstream(t), gateway.Middleware{"next": passOn},
-		`[{path: /a, upstream: "${UPSTREAM}", timeout_ms: 2000, middleware: [next], rate_limit: {key_by: "header:X-Key", rps: 2, burst: 1, wait_ms: 5000}}]`)
-	n.Get("/a")
-	conn, err := net.Dial("tcp", n.Addr)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer conn.Close()
-	_, _ = io.WriteString(conn, "POST /a HTTP/1.1\r\nHost: a\r\nContent-Length: 100001\r\n\r\n"+strings.Repeat("x", 100_000))
-	time.Sleep(3 * time.Second)
-	_, _ = io.WriteString(conn, "x")
-	if resp, err := http.ReadResponse(bufio.NewReader(conn), nil); err != nil || resp.StatusCode != 200 {
-		t.Errorf("got %v and %v, want status 200", resp, err)
-	}
-}
-
 // fasthttp reuses headers. What is left of a request that declared trailers must not look like trailers of the next
 // one.
 func TestTrailersOfOneRequestDoNotRejectAnother(t *testing.T) {

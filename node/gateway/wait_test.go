@@ -80,7 +80,7 @@ func TestQueueTimeoutCreatesNoTokens(t *testing.T) {
 	n := harness.StartWithMiddleware(t, `
 server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}
 admin: {port: 0}
-global_rate_limit: {quota: 10, per: month}
+global_rate_limit: {`+harness.QuotasAtNoon("quota: 10, per: month")+`}
 routes:
   - {path: /queue, upstream: "`+upstream.URL+`", middleware: [next], rate_limit: {key_by: ip, concurrency: 1, wait_ms: 10}}
   - {path: /other, respond: {}}

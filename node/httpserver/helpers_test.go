@@ -21,7 +21,7 @@ import (
 )
 
 // timeout only ends tests that would hang.
-const timeout = 2 * time.Minute
+const timeout = testutil.Timeout
 
 // testServer responds to every request with 200.
 type testServer struct {

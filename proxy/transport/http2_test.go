@@ -16,10 +16,12 @@ import (
 
 	"github.com/rs/zerolog"
 	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
 // testTimeout only limits tests that would block.
-const testTimeout = time.Minute
+const testTimeout = testutil.Timeout
 
 func optionsFor(addr net.Addr) Options {
 	log := zerolog.Nop()

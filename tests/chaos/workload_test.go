@@ -28,8 +28,7 @@ type workload struct {
 	probes []probe // what is observed
 	keys   []string
 
-	callers    []*caller // of the limits
-	zoneAtNoon string    // a time zone in which no day ends during the test
+	callers []*caller // of the limits
 }
 
 // probe is the request that observes a subject.
@@ -47,7 +46,6 @@ func (c *cluster) startUpstream() {
 		fmt.Fprint(w, map[bool]int{true: 1}[isEdited])
 	})
 	c.upstream, c.client = upstream.URL, harness.Client{Timeout: patience, Transport: &http.Transport{}}
-	c.zoneAtNoon = fmt.Sprintf("Etc/GMT%+d", time.Now().UTC().Hour()-12)
 }
 
 // routes returns what a push changes. A new disk has version 0.

@@ -12,7 +12,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
@@ -32,9 +31,6 @@ func TestGuides(t *testing.T) {
 		}
 		t.Run(strings.TrimPrefix(page, "docs/"), func(t *testing.T) {
 			t.Parallel()
-			if strings.Contains(text, "quota:") {
-				testutil.AvoidMidnight(guideTimeout)
-			}
 			term := openTerminal(t, binaries)
 			for _, s := range parseSteps(text) {
 				if err := term.follow(s); err != nil {
@@ -87,7 +83,7 @@ func openTerminal(t *testing.T, binaries string) *terminal {
 // follow returns an error if the result of a step differs from the page.
 func (term *terminal) follow(s step) error {
 	if s.file != "" {
-		return term.save(s.file, s.text)
+		return term.save(s.file, harness.QuotasAtNoon(s.text))
 	}
 	for deadline := time.Now().Add(retryTimeout); ; time.Sleep(200 * time.Millisecond) {
 		output, status, err := term.run(s)

@@ -11,10 +11,9 @@ import (
 	"strings"
 	"testing"
 	"time"
-)
 
-// requestTimeout only keeps a failing test from hanging.
-const requestTimeout = time.Minute
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+)
 
 // Response is a response whose body has been read.
 type Response struct {
@@ -47,7 +46,7 @@ func (c *Client) Send(ctx context.Context, method, url, body string, headers ...
 func Request(tb testing.TB, method, url, body string, headers ...string) Response {
 	tb.Helper()
 	client := Client{
-		Timeout: requestTimeout, Transport: &http.Transport{DisableKeepAlives: true},
+		Timeout: testutil.Timeout, Transport: &http.Transport{DisableKeepAlives: true},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
 	resp, err := client.Send(tb.Context(), method, url, body, headers...)
@@ -65,7 +64,7 @@ func RequestRaw(tb testing.TB, addr, request string) Response {
 		tb.Fatal(err)
 	}
 	defer conn.Close()
-	_ = conn.SetDeadline(time.Now().Add(requestTimeout))
+	_ = conn.SetDeadline(time.Now().Add(testutil.Timeout))
 	go func() { _, _ = io.WriteString(conn, request) }() // the response may come before all is sent
 	resp, err := read(http.ReadResponse(bufio.NewReader(conn), nil))
 	if err != nil {

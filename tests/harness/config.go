@@ -3,8 +3,10 @@ package harness
 import (
 	"cmp"
 	"fmt"
+	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
@@ -69,5 +71,22 @@ func (c Config) YAML() string {
 	for _, route := range c.Routes {
 		add(`  - {%s}`, route)
 	}
-	return b.String()
+	return QuotasAtNoon(b.String())
+}
+
+//nolint:gochecknoglobals // constants
+var (
+	zoneAtNoon = fmt.Sprintf("Etc/GMT%+d", time.Now().UTC().Hour()-12)
+	quotaKey   = regexp.MustCompile(`\bquota: \d+, [^}]*`)
+)
+
+// QuotasAtNoon gives each quota without a time zone one in which the tests have begun at about noon. So no day, week or
+// month ends during a test.
+func QuotasAtNoon(config string) string {
+	return quotaKey.ReplaceAllStringFunc(config, func(keys string) string {
+		if strings.Contains(keys, "time_zone:") {
+			return keys
+		}
+		return strings.Replace(keys, ",", ", time_zone: "+zoneAtNoon+",", 1)
+	})
 }

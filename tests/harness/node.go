@@ -2,7 +2,6 @@ package harness
 
 import (
 	"context"
-	"errors"
 	"os"
 	"path/filepath"
 	"strings"
@@ -140,25 +139,9 @@ func (n *Node) Replace(config string) {
 	}
 }
 
-// logFailed writes the log of a program to a file, so that it does not bury the failure message. In CI, where the file
-// would be lost, it prints the last lines.
+// logFailed prints the end of a program's log.
 func logFailed(tb testing.TB, program string, log *testutil.Buffer) {
-	if log.String() == "" {
-		return
-	}
-	if os.Getenv("CI") == "true" {
-		lines := strings.Split(strings.TrimSpace(log.String()), "\n")
-		tb.Logf("log of %s:\n%s", program, strings.Join(lines[max(0, len(lines)-40):], "\n"))
-		return
-	}
-	file, err := os.CreateTemp("", "gateway-test-*.log")
-	if err != nil {
-		tb.Log(err)
-		return
-	}
-	_, err = file.WriteString(log.String())
-	tb.Logf("log of %s: %s", program, file.Name())
-	if err = errors.Join(err, file.Close()); err != nil {
-		tb.Log(err)
+	if tail := log.Tail(); tail != "" {
+		tb.Logf("end of the log of %s:\n%s", program, tail)
 	}
 }

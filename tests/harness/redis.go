@@ -100,7 +100,7 @@ func newRedis(tb testing.TB, port int) *Redis {
 	r := &Redis{tb: tb, Addr: testutil.Loopback(port)}
 	r.Client = redis.NewClient(&redis.Options{
 		Addr: r.Addr, MaxRetries: -1, DialerRetries: 1,
-		DialTimeout: requestTimeout, ReadTimeout: requestTimeout, WriteTimeout: requestTimeout,
+		DialTimeout: testutil.Timeout, ReadTimeout: testutil.Timeout, WriteTimeout: testutil.Timeout,
 		MaintNotificationsConfig: &maintnotifications.Config{Mode: maintnotifications.ModeDisabled},
 	})
 	tb.Cleanup(func() {

@@ -67,7 +67,7 @@ func TestRelayInjectsFaults(t *testing.T) {
 	r := StartRelay(t, startEcho(t))
 	expect := func(what, want string, failing bool) {
 		t.Helper()
-		timeout := requestTimeout
+		timeout := testutil.Timeout
 		if want == "" {
 			timeout = 200 * time.Millisecond
 		}
@@ -91,7 +91,7 @@ func TestRelayDelays(t *testing.T) {
 	r := StartRelay(t, startEcho(t))
 	r.SetFault(Slow, 1)
 	start := time.Now()
-	if got, err := talk(t, r.Addr, requestTimeout); got != "hello\n" || err != nil {
+	if got, err := talk(t, r.Addr, testutil.Timeout); got != "hello\n" || err != nil {
 		t.Fatalf("got %q, %v", got, err)
 	}
 	if took := time.Since(start); took < replyDelay {

@@ -10,8 +10,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
-// stopTimeout is longer than any drain timeout in the tests.
-const stopTimeout = 2 * time.Minute
+// stopTimeout is longer than the default drain timeout.
+const stopTimeout = 45 * time.Second
 
 // Process is a child process, such as a gateway, Redis or nginx. Its methods may also be called after it has exited.
 type Process struct {

@@ -37,28 +37,35 @@ func checkHeaders(t *testing.T, resp harness.Response, want map[string]string) {
 	}
 }
 
-// Each user has a bucket in Redis. Programs that use redis_rate, which begins all keys with "rate:", can take tokens
-// from it.
+// Each user has a bucket in Redis. Programs that use redis_rate, which begins all keys with "rate:", share it.
 func TestUserRateLimitInRedis(t *testing.T) {
 	t.Parallel()
-	n, redis, _ := startWithRedis(t)
-	limiter, limit := redis_rate.NewLimiter(redis.Client), redis_rate.Limit{Rate: 1, Burst: 3, Period: time.Hour}
-	var first, denied harness.Response
-	checkInTime(t, func(id string, isLate func() bool) error {
-		bearer := "Bearer " + harness.Token(t, "ada"+id)
-		first = n.Get("/users/7", "Authorization", bearer)
-		key := "gateway:{/users/*|user/hour:ada" + id + "}" // prefix, limit, user
-		got, err := limiter.AllowN(t.Context(), key, limit, 2)
-		denied = n.Get("/users/7", "Authorization", bearer)
+	const burst = 100_000 // more than this test can send
+	redis := harness.StartRedis(t)
+	n := harness.Start(t, harness.Config{Redis: redis.Addr, RedisMore: `key_prefix: "rate:gateway"`, Routes: []string{
+		fmt.Sprintf(`path: "/users/*", respond: {}, auth_required: true, rate_limit: {rate: 20, per: hour, burst: %d, key_by: user, strict: true}`, burst),
+	}}.YAML())
+	get := func(user string) int {
+		return n.Get("/users/7", "Authorization", "Bearer "+harness.Token(t, user)).Status
+	}
+	take := func(user string, tokens int) (left int) {
+		key := "gateway:{/users/*|user/hour:" + user + "}" // prefix, limit, user
+		got, err := redis_rate.NewLimiter(redis.Client).AllowAtMost(t.Context(), key, redis_rate.Limit{Rate: 20, Burst: burst, Period: time.Hour}, tokens)
 		if err != nil {
-			return err
+			t.Fatal(err)
 		}
-		if got.Allowed != 2 || got.Remaining != 0 || isLate() {
-			return fmt.Errorf("redis_rate got %+v, want both tokens that are left", got)
-		}
-		return nil
-	}, n.Metrics)
+		return got.Remaining
+	}
+	take("ada", burst)
+	testutil.Eventually(t, "the node sees that redis_rate has emptied the bucket", func() bool { return get("ada") == 429 })
+	testutil.Eventually(t, "redis_rate sees the requests of another user", func() bool { return get("eve") == 200 && take("eve", 0) < burst-1 })
+}
 
+func TestHeadersOfAUserRateLimit(t *testing.T) {
+	t.Parallel()
+	n, _, _ := startWithRedis(t)
+	get := func() harness.Response { return n.Get("/users/7", "Authorization", "Bearer "+harness.Token(t, "ada")) }
+	first, _, _, denied := get(), get(), get(), get()
 	if first.Status != 200 {
 		t.Errorf("got status %d, want 200", first.Status)
 	}

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"math"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -129,32 +128,6 @@ func (l *testLimiter) decide(checks int, b ...limiter.Bucket) (allowed, byRedis 
 		}
 	}
 	return allowed, byRedis
-}
-
-// checkInTime fails the test if check returns an error although Redis has answered everything in time.
-//
-// On a slow machine a reply may take longer than the limiter waits. It then decides locally, and exact numbers mean
-// nothing. In that case check runs again, with another id for its buckets.
-func checkInTime(t *testing.T, check func(id string, isLate func() bool) error, metrics ...func() harness.Samples) {
-	t.Helper()
-	count := func() (late float64) {
-		for _, m := range metrics {
-			late += m().LateChecks()
-		}
-		return late
-	}
-	var err error
-	id := 0
-	testutil.Eventually(t, "Redis replies to everything in time", func() bool {
-		id++
-		before := count()
-		isLate := func() bool { return count() != before }
-		err = check(strconv.Itoa(id), isLate)
-		return err == nil || !isLate()
-	})
-	if err != nil {
-		t.Error(err)
-	}
 }
 
 // hourly returns a limit that refills one token per hour, which is never during a test. Redis decides

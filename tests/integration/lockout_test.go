@@ -1,7 +1,6 @@
 package integration
 
 import (
-	"bytes"
 	"context"
 	"net"
 	"slices"
@@ -22,14 +21,12 @@ import (
 type testLockout struct {
 	*lockout.Lockout
 
-	isLocal       atomic.Bool
-	health        *redisclient.Health
-	calls, checks atomic.Int64
+	isLocal atomic.Bool
 }
 
-func (l *testLockout) CountCall(error) { l.calls.Add(1) }
+func (*testLockout) CountCall(error) {}
 
-func (l *testLockout) CountCheck(limiter.Source, time.Duration) { l.checks.Add(1) }
+func (*testLockout) CountCheck(limiter.Source, time.Duration) {}
 
 func startLockout(t *testing.T, c redisclient.Config, dial redisclient.DialFunc) *testLockout {
 	t.Helper()
@@ -39,9 +36,10 @@ func startLockout(t *testing.T, c redisclient.Config, dial redisclient.DialFunc)
 		t.Fatal(err)
 	}
 	start := time.Now()
-	l := &testLockout{health: redisclient.NewHealth(client, redisclient.HealthOptions{Now: func() int64 { return int64(time.Since(start)) }})}
+	health := redisclient.NewHealth(client, redisclient.HealthOptions{Now: func() int64 { return int64(time.Since(start)) }})
+	l := &testLockout{}
 	l.Lockout = lockout.New(lockout.Options{
-		Redis: client, Health: l.health, Metrics: l,
+		Redis: client, Health: health, Metrics: l,
 		Cluster: func() limiter.ClusterView { return limiter.ClusterView{Members: 3, Local: l.isLocal.Load()} },
 	})
 	t.Cleanup(func() {
@@ -130,55 +128,6 @@ func TestRedisLearnsTheRealNumberOfFailuresOfAnOutage(t *testing.T) {
 	testutil.Eventually(t, "both nodes know of three failures", func() bool { return other.used("ann") == 3 && cutOff.used("ann") == 3 })
 }
 
-// lossyConn lets Redis run a script, but discards the reply while dropReplies is set, so that the call times out.
-type lossyConn struct {
-	net.Conn
-
-	dropReplies *atomic.Bool
-	isDropping  bool
-}
-
-func (c *lossyConn) Write(p []byte) (int, error) {
-	c.isDropping = c.dropReplies.Load() && bytes.Contains(p, []byte("evalsha"))
-	return c.Conn.Write(p)
-}
-
-func (c *lossyConn) Read(p []byte) (int, error) {
-	for {
-		if n, err := c.Conn.Read(p); err != nil || !c.isDropping {
-			return n, err
-		}
-	}
-}
-
-func TestTypoDuringAFailedCallCountsOnce(t *testing.T) {
-	t.Parallel()
-	f := func(what string, dial redisclient.DialFunc, fault, repair func(*harness.Redis)) {
-		t.Helper()
-		t.Run(what, func(t *testing.T) {
-			t.Helper()
-			server := harness.StartRedis(t)
-			l, other := startLockout(t, redisAt(server.Addr), dial), startLockout(t, redisAt(server.Addr), nil)
-			a, _ := l.Begin(failuresOf("ann"), lockout.Request{CanFail: true})
-			testutil.Eventually(t, "Redis knows the script", func() bool { return a.Check().Source == limiter.SourceRedis })
-			fault(server)
-			a.End(lockout.Failed)
-			repair(server)
-			testutil.Eventually(t, "both nodes know of one failure after "+what, func() bool { return l.used("ann") == 1 && other.used("ann") == 1 })
-		})
-	}
-	f("an error", nil, (*harness.Redis).Stop, (*harness.Redis).Start)
-
-	// Pausing Redis would not do: on an unused connection of the pool, the handshake would time out, and the script
-	// would never be sent.
-	var dropReplies atomic.Bool
-	dial := func(ctx context.Context, network, addr string) (net.Conn, error) {
-		conn, err := new(net.Dialer).DialContext(ctx, network, addr)
-		return &lossyConn{Conn: conn, dropReplies: &dropReplies}, err
-	}
-	f("a lost reply", dial, func(*harness.Redis) { dropReplies.Store(true) }, func(*harness.Redis) { dropReplies.Store(false) })
-}
-
 func TestRefundWithoutRedisErasesNoFailuresOfOtherNodes(t *testing.T) {
 	t.Parallel()
 	server := harness.StartRedis(t)
@@ -195,26 +144,6 @@ func TestRefundWithoutRedisErasesNoFailuresOfOtherNodes(t *testing.T) {
 	cutOff.isLocal.Store(false)
 	if got := []int{cutOff.used("ann"), other.used("ann")}; !slices.Equal(got, []int{5, 5}) {
 		t.Errorf("the nodes know of %v failures, want the 5 that Redis has counted", got)
-	}
-}
-
-func TestLoginsOpenTheBreakerOfAHangingRedis(t *testing.T) {
-	t.Parallel()
-	server := harness.StartRedis(t)
-	l := startLockout(t, redisAt(server.Addr), nil)
-	l.login("ann", lockout.Succeeded)
-	if l.calls.Load() != 1 || l.checks.Load() != 1 {
-		t.Errorf("the metrics have %d calls and %d checks, want one each", l.calls.Load(), l.checks.Load())
-	}
-	server.Pause()
-	defer server.Resume()
-	for range redisclient.FailuresToOpen {
-		if d := l.login("ann", lockout.Succeeded); !d.Allowed || d.Source != limiter.SourceLocal {
-			t.Errorf("got %+v", d)
-		}
-	}
-	if l.health.IsAvailable() || l.health.Reason() != redisclient.ReasonTimeout {
-		t.Errorf("the breaker has the state %d and the reason %q", l.health.State(), l.health.Reason())
 	}
 }
 

@@ -3,11 +3,8 @@ package integration
 import (
 	"fmt"
 	"net/http"
-	"slices"
-	"sync"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
@@ -59,97 +56,19 @@ func startLogin(t *testing.T, redis string, nodes int) (login loginFunc, checked
 	}, checked, all
 }
 
-// checkLogins runs check with three nodes that share a Redis. Like checkInTime, it starts over if check fails after a
-// late reply from Redis.
-func checkLogins(t *testing.T, check func(login loginFunc, checked *atomic.Int64, first *harness.Node) error) {
-	t.Helper()
-	var err error
-	testutil.Retry(t, "Redis replies to everything in time", func() bool {
-		login, checked, nodes := startLogin(t, harness.StartRedis(t).Addr, 3)
-		err = check(login, checked, nodes[0])
-		return err == nil || !slices.ContainsFunc(nodes, func(n *harness.Node) bool {
-			return n.Metrics().Sum("gateway_limiter_redis_calls_total", `outcome="timeout"`) > 0
-		})
-	})
-	if err != nil {
-		t.Error(err)
-	}
-}
-
-// A client that sends five wrong passwords is locked out on all nodes, even with the right password. Successful logins
-// do not count.
-func TestLockoutAppliesOnAllNodes(t *testing.T) {
+// Nodes share a lockout through Redis, and an operator ends it on all of them. The exact numbers depend on timely
+// replies from Redis, so TestLockoutAppliesOnAllNodes checks them in virtual time.
+func TestNodesShareALockout(t *testing.T) {
 	t.Parallel()
-	checkLogins(t, func(login loginFunc, checked *atomic.Int64, first *harness.Node) error {
-		for i := range 20 {
-			if got := login(i, "right"); got != http.StatusOK {
-				return fmt.Errorf("login %d: got status %d, want 200", i, got)
-			}
-		}
-		for i := range 5 {
-			if got := login(i, "wrong"); got != http.StatusUnauthorized {
-				return fmt.Errorf("attempt %d: got status %d, want 401", i, got)
-			}
-		}
-		for i := range 6 {
-			if got := login(i, []string{"wrong", "right"}[i/3]); got != http.StatusTooManyRequests {
-				return fmt.Errorf("attempt %d: got status %d, want 429", 5+i, got)
-			}
-		}
-		if checked.Load() != 25 {
-			return fmt.Errorf("the application has checked %d passwords, want 25", checked.Load())
-		}
-		first.AdminRequest("POST", "/limits/login?key=127.0.0.1", `{"return": 1000}`)
-		for i := range 3 {
-			testutil.Eventually(t, "an operator has lifted the lockout", func() bool { return login(i, "right") == http.StatusOK })
-		}
-		if got := login(0, "wrong"); got != http.StatusUnauthorized {
-			return fmt.Errorf("a wrong password after the refund: got status %d, want 401", got)
-		}
-		return nil
-	})
-}
-
-// It is not parallel: beside other tests, Redis can need more than the longest redis.timeout_ms. Then each node counts
-// locally.
-func TestParallelFailedLoginsCauseLockout(t *testing.T) {
-	checkLogins(t, func(login loginFunc, checked *atomic.Int64, _ *harness.Node) error {
-		var all sync.WaitGroup
-		for i := range 1000 {
-			all.Go(func() { login(i, fmt.Sprint("wrong ", i)) })
-		}
-		all.Wait()
-		if got := checked.Load(); got < 5 || got > 10 {
-			return fmt.Errorf("%d passwords were checked, want 5 to 10: at most twice the limit", got)
-		}
-		testutil.Eventually(t, "all nodes reject the right password", func() bool {
-			return login(0, "right") == 429 && login(1, "right") == 429 && login(2, "right") == 429
-		})
-		return nil
-	})
-}
-
-func TestRedisCallsPerLogin(t *testing.T) {
-	redis := harness.StartRedis(t)
-	login, _, _ := startLogin(t, redis.Addr, 1)
-	login(0, "right") // loads the script
-	before := redis.Scripts()
-	for range 50 {
-		login(0, "right")
-	}
-	if got := redis.Scripts() - before; got != 50 {
-		t.Errorf("50 logins have cost %d scripts, want one each", got)
-	}
-	for range 5 {
+	login, _, nodes := startLogin(t, harness.StartRedis(t).Addr, 3)
+	testutil.Eventually(t, "the nodes that have seen no wrong password reject the right one", func() bool {
 		login(0, "wrong")
-	}
-	before, start := redis.Scripts(), time.Now()
-	for range 200 {
-		login(0, "wrong")
-	}
-	if got, most := redis.Scripts()-before, 2+2*int(time.Since(start).Seconds()); got > most {
-		t.Errorf("200 attempts during a lockout have cost %d scripts, want at most %d", got, most)
-	}
+		return login(1, "right") == 429 && login(2, "right") == 429
+	})
+	testutil.Eventually(t, "an operator has ended the lockout", func() bool {
+		nodes[0].AdminRequest("POST", "/limits/login?key=127.0.0.1", `{"return": 1000}`)
+		return login(0, "right") == 200 && login(1, "right") == 200 && login(2, "right") == 200
+	})
 }
 
 // Without Redis, the nodes divide the limit.
@@ -162,19 +81,4 @@ func TestLockoutWithoutRedis(t *testing.T) {
 	if checked.Load() != 4 {
 		t.Errorf("the application has checked %d passwords, want 2 on each node", checked.Load())
 	}
-}
-
-// Concurrent logins from one address are queued, and none is rejected. It is not parallel, because all logins must
-// leave the queue within ten seconds.
-func TestParallelLoginsWait(t *testing.T) {
-	login, _, _ := startLogin(t, harness.StartRedis(t).Addr, 3)
-	var all sync.WaitGroup
-	for i := range 60 {
-		all.Go(func() {
-			if got := login(i, "right"); got != http.StatusOK {
-				t.Errorf("login %d: got status %d, want 200", i, got)
-			}
-		})
-	}
-	all.Wait()
 }

@@ -9,6 +9,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
@@ -16,9 +17,6 @@ func TestMain(m *testing.M) { harness.Main(leakCheck{m}) }
 
 // leakCheck fails the run if goroutines are left after all tests.
 type leakCheck struct{ *testing.M }
-
-// leakTimeout is much longer than the Redis client needs to notice that it was closed: a second.
-const leakTimeout = time.Minute
 
 func (c leakCheck) Run() int {
 	_ = flag.Set("test.parallel", "16") // these tests mostly wait; the command line may say otherwise
@@ -30,7 +28,7 @@ func (c leakCheck) Run() int {
 		goleak.IgnoreAnyFunction("github.com/valyala/fasthttp.(*workerPool).Start.func2"),
 	}
 	err := goleak.Find(fasthttp...)
-	for start := time.Now(); err != nil && time.Since(start) < leakTimeout; {
+	for start := time.Now(); err != nil && time.Since(start) < testutil.Timeout; {
 		err = goleak.Find(fasthttp...)
 	}
 	if err != nil {

@@ -390,9 +390,10 @@ func TestPushWithSharedConfigFile(t *testing.T) {
 			}
 		}
 	}
-	if left, _ := filepath.Glob(filepath.Join(filepath.Dir(file), ".*")); len(left) > 0 {
-		t.Errorf("other files are left: %v", left)
-	}
+	testutil.Eventually(t, "no other file is left", func() bool {
+		left, err := filepath.Glob(filepath.Join(filepath.Dir(file), ".*"))
+		return err == nil && len(left) == 0
+	})
 	if text := readFile(t, file); text != ownSections+sharedSections("newer") {
 		t.Errorf("the file is not what was pushed:\n%s", text)
 	}

@@ -1,7 +1,6 @@
 package integration
 
 import (
-	"fmt"
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
@@ -22,18 +21,15 @@ func TestFlushedRedisAllowsNoMoreRequests(t *testing.T) {
 	t.Parallel()
 	const burst = 20
 	redis := harness.StartRedis(t)
-	l := startLimiterWithRedis(t, redis.Addr, longTimeout)
-	checkInTime(t, func(id string, _ func() bool) error {
-		b := limiter.Bucket{Limit: hourly("flushed", burst), Key: id}
-		before := l.allow(burst/2, b)
-		if err := redis.Client.FlushAll(t.Context()).Err(); err != nil {
-			return err
-		}
-		if after := l.allow(2*burst, b); before != burst/2 || after != burst/2 {
-			return fmt.Errorf("%d requests passed before and %d after the buckets were deleted, want %d each", before, after, burst/2)
-		}
-		return nil
-	}, l.Metrics)
+	l := startLimiterWithRedis(t, redis.Addr, noTimeout)
+	b := limiter.Bucket{Limit: hourly("flushed", burst), Key: "ann"}
+	before := l.allow(burst/2, b)
+	if err := redis.Client.FlushAll(t.Context()).Err(); err != nil {
+		t.Fatal(err)
+	}
+	if after := l.allow(2*burst, b); before != burst/2 || after != burst/2 {
+		t.Errorf("%d requests passed before and %d after the buckets were deleted, want %d each", before, after, burst/2)
+	}
 }
 
 // The limiter logs once that Redis may delete buckets, not after each outage.

@@ -125,7 +125,7 @@ func (c *redisCluster) bucketOn(master int, limit *limiter.Limit) limiter.Bucket
 func (c *redisCluster) startLimiter(t *testing.T, now func() time.Time) *testLimiter {
 	t.Helper()
 	config := redisclient.DefaultConfig()
-	config.Mode, config.Addrs, config.TimeoutMS = redisclient.ModeCluster, testutil.Addresses(c.ports[:2]), longTimeout
+	config.Mode, config.Addrs, config.TimeoutMS = redisclient.ModeCluster, testutil.Addresses(c.ports[:2]), noTimeout
 	config.Username, config.Password = "gateway", "secret"
 	l := startLimiter(t, config, now)
 	l.waitForRedis()
@@ -161,30 +161,27 @@ func testDenialIsChargedNowhere(t *testing.T, c *redisCluster) {
 	const burst = 5
 	l, other := c.startLimiter(t, nil), c.startLimiter(t, nil)
 	for empty := range 1 << masters { // one bit for each master
-		checkInTime(t, func(id string, isLate func() bool) error {
-			var buckets []limiter.Bucket
-			for i := range masters {
-				b := c.bucketOn(i, hourly(fmt.Sprintf("denial%d-%s-%d", empty, id, i), burst))
-				if empty&(1<<i) != 0 {
-					other.allow(burst, b) // l has to find out
-				}
-				buckets = append(buckets, b)
+		var buckets []limiter.Bucket
+		for i := range masters {
+			b := c.bucketOn(i, hourly(fmt.Sprintf("denial%d-%d", empty, i), burst))
+			if empty&(1<<i) != 0 {
+				other.allow(burst, b) // l has to find out
 			}
-			if d := l.Check(t.Context(), buckets, nil); d.Source != limiter.SourceRedis || d.Allowed != (empty == 0) {
-				return fmt.Errorf("empty buckets %03b: got %+v, want a decision by Redis, allowed %t", empty, d, empty == 0)
+			buckets = append(buckets, b)
+		}
+		if d := l.Check(t.Context(), buckets, nil); d.Source != limiter.SourceRedis || d.Allowed != (empty == 0) {
+			t.Fatalf("empty buckets %03b: got %+v, want a decision by Redis, allowed %t", empty, d, empty == 0)
+		}
+		for i, b := range buckets {
+			want := burst
+			if empty&(1<<i) != 0 {
+				want = 0
+			} else if empty == 0 {
+				want = burst - 1
 			}
-			for i, b := range buckets {
-				want := burst
-				if empty&(1<<i) != 0 {
-					want = 0
-				} else if empty == 0 {
-					want = burst - 1
-				}
-				testutil.Eventually(t, fmt.Sprintf("empty buckets %03b: bucket %d has %d tokens", empty, i, want),
-					func() bool { return tokensLeft(t, c.servers[i], b) == want || isLate() })
-			}
-			return nil
-		}, l.Metrics, other.Metrics)
+			testutil.Eventually(t, fmt.Sprintf("empty buckets %03b: bucket %d has %d tokens", empty, i, want),
+				func() bool { return tokensLeft(t, c.servers[i], b) == want })
+		}
 	}
 }
 
@@ -192,36 +189,30 @@ func testDenialIsChargedNowhere(t *testing.T, c *redisCluster) {
 func testTwoLimitersAdmitExactly(t *testing.T, c *redisCluster) {
 	const small, large, workers, each = 50, 1000, 8, 20
 	limiters := []*testLimiter{c.startLimiter(t, nil), c.startLimiter(t, nil)}
-	checkInTime(t, func(id string, isLate func() bool) error {
-		b := []limiter.Bucket{c.bucketOn(0, hourly("small"+id, small)), c.bucketOn(1, hourly("large"+id, large))}
-		var allowed atomic.Int64
-		var all sync.WaitGroup
-		for i := range workers {
-			all.Go(func() { allowed.Add(int64(limiters[i%2].allow(each, b...))) })
-		}
-		all.Wait()
-		if allowed.Load() != small {
-			return fmt.Errorf("%d of %d requests passed, want %d", allowed.Load(), workers*each, small)
-		}
-		testutil.Eventually(t, "the tokens are refunded", func() bool { return tokensLeft(t, c.servers[1], b[1]) == large-small || isLate() })
-		return nil
-	}, limiters[0].Metrics, limiters[1].Metrics)
+	b := []limiter.Bucket{c.bucketOn(0, hourly("small", small)), c.bucketOn(1, hourly("large", large))}
+	var allowed atomic.Int64
+	var all sync.WaitGroup
+	for i := range workers {
+		all.Go(func() { allowed.Add(int64(limiters[i%2].allow(each, b...))) })
+	}
+	all.Wait()
+	if allowed.Load() != small {
+		t.Fatalf("%d of %d requests passed, want %d", allowed.Load(), workers*each, small)
+	}
+	testutil.Eventually(t, "the tokens are refunded", func() bool { return tokensLeft(t, c.servers[1], b[1]) == large-small })
 }
 
 func testMissingScriptIsSentAgain(t *testing.T, c *redisCluster) {
 	l := c.startLimiter(t, nil)
-	checkInTime(t, func(id string, _ func() bool) error {
-		b := []limiter.Bucket{c.bucketOn(0, hourly("script"+id, 5)), c.bucketOn(2, hourly("script"+id, 5))}
-		for want := 4; want >= 0; want-- {
-			for i := range masters {
-				c.do(i, "script", "flush")
-			}
-			if d := l.Check(t.Context(), b, nil); d.Source != limiter.SourceRedis || d.Remaining != want {
-				return fmt.Errorf("got %+v, want %d left, by Redis", d, want)
-			}
+	b := []limiter.Bucket{c.bucketOn(0, hourly("script", 5)), c.bucketOn(2, hourly("script", 5))}
+	for want := 4; want >= 0; want-- {
+		for i := range masters {
+			c.do(i, "script", "flush")
 		}
-		return nil
-	}, l.Metrics)
+		if d := l.Check(t.Context(), b, nil); d.Source != limiter.SourceRedis || d.Remaining != want {
+			t.Fatalf("got %+v, want %d left, by Redis", d, want)
+		}
+	}
 }
 
 // A limiter leases tokens, so that most requests need no round trip. The size of a lease depends on the requests per

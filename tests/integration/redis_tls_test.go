@@ -1,7 +1,6 @@
 package integration
 
 import (
-	"fmt"
 	"strconv"
 	"testing"
 
@@ -32,15 +31,12 @@ func TestRedisOverTLS(t *testing.T) {
 	}
 	t.Run("TrustedCertificate", func(t *testing.T) {
 		t.Parallel()
-		l := start(t, tlsPort, trusted, longTimeout)
+		l := start(t, tlsPort, trusted, noTimeout)
 		l.waitForRedis()
-		checkInTime(t, func(id string, _ func() bool) error {
-			b := limiter.Bucket{Limit: hourly("trusted", burst), Key: id}
-			if got := l.allow(2*burst, b); got != burst || tokensLeft(t, redis, b) != 0 {
-				return fmt.Errorf("%d requests passed and Redis has %d tokens left, want %d and 0", got, tokensLeft(t, redis, b), burst)
-			}
-			return nil
-		}, l.Metrics)
+		b := limiter.Bucket{Limit: hourly("trusted", burst), Key: "ann"}
+		if got := l.allow(2*burst, b); got != burst || tokensLeft(t, redis, b) != 0 {
+			t.Errorf("%d requests passed and Redis has %d tokens left, want %d and 0", got, tokensLeft(t, redis, b), burst)
+		}
 	})
 	for _, test := range []struct {
 		name, caFile, cause string

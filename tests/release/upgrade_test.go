@@ -101,18 +101,14 @@ type upgradeCluster struct {
 func startUpgradeCluster(t *testing.T, program string) *upgradeCluster {
 	t.Helper()
 	c := &upgradeCluster{t: t, upstream: harness.StartUpstream(t), slow: harness.StartUpstream(t), stopped: harness.StartUpstream(t)}
-	zone := "UTC"
-	if time.Now().UTC().Hour() == 23 {
-		zone = "Asia/Tokyo" // a daily quota must not reset during the test
-	}
 	gossip := testutil.Addresses(testutil.Ports(t, 3))
 	config := harness.Config{
 		Redis: harness.StartRedis(t).Addr, Token: upgradeToken, Join: "${PEER_0:-},${PEER_1:-}",
 		Routes: []string{
 			fmt.Sprintf(`path: /load, upstream: %q, auth_required: true, timeout_ms: 60000,
-				rate_limit: {name: load, key_by: user, quota: 1000000, per: day, time_zone: %s, strict: true}`, c.upstream.URL, zone),
+				rate_limit: {name: load, key_by: user, quota: 1000000, per: day, strict: true}`, c.upstream.URL),
 			fmt.Sprintf(`path: /bucket, respond: {}, auth_required: true, rate_limit: {key_by: user, rate: 1, per: day, burst: %d}`, smallLimit),
-			fmt.Sprintf(`path: /quota, respond: {}, auth_required: true, rate_limit: {key_by: user, quota: %d, per: day, time_zone: %s}`, smallLimit, zone),
+			fmt.Sprintf(`path: /quota, respond: {}, auth_required: true, rate_limit: {key_by: user, quota: %d, per: day}`, smallLimit),
 			fmt.Sprintf(`path: /slow, upstream: %q, timeout_ms: 60000`, c.slow.URL),
 			fmt.Sprintf(`path: /stopped, upstream: %q`, c.stopped.URL),
 			`path: /step, auth_required: true, respond: {body: "step 0"}`,

@@ -114,7 +114,7 @@ func deploy(t *testing.T, config ...string) *deployment {
 	changes := map[string][]string{ // for a busy machine, a short test and a user without root privileges
 		"config.yaml": {
 			"http://10.0.0.30:9000", harness.StartUpstream(t).URL, "timeout_ms: 50", "timeout_ms: 1000",
-			"quota: 10000, per: day", "quota: 240, per: month", "rps: 100,", "rps: 1000,",
+			"quota: 10000, per: day", harness.QuotasAtNoon("quota: 240, per: month"), "rps: 100,", "rps: 1000,",
 			"auth_required: true", "auth_required: true\n    timeout_ms: 60000",
 		},
 		"haproxy.cfg":      {"user haproxy", "nbthread 1", "group haproxy", "maxconn 100", "timeout check 5s", "timeout check 60s"},

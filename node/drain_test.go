@@ -1,0 +1,43 @@
+package node
+
+import (
+	"net/netip"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/gofiber/fiber/v3"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/node/httpserver"
+	"github.com/go-api-gateway-pro/gateway/node/middleware"
+)
+
+// Requests that the end of the drain aborts need a moment to write their lines, and the log waits for them.
+func TestLogWaitsForAbortedRequests(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const abortedAfter = 3 * time.Second // the last quarter of drain_timeout_ms is for the teardown
+		var log testutil.Buffer
+		n, err := New(Options{
+			Text: []byte(`
+server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0, drain_timeout_ms: 4000}
+admin: {port: 0}
+routes: [{path: /slow, respond: {}, middleware: [slow]}]`),
+			Log: &log, Lookup: func(string) (string, bool) { return "", false },
+			Middleware: middleware.Handlers{"slow": func(fiber.Ctx) error {
+				time.Sleep(abortedAfter + 100*time.Millisecond)
+				return nil
+			}},
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		request := httpserver.Simulated{Header: "GET /slow HTTP/1.1\r\nHost: a\r\n\r\n", Peer: netip.IPv6Loopback()}
+		go n.pipeline.Handle(request.Read(0, 4096, n.pipeline.Snapshot().Proxies))
+		n.teardown.push("requests", n.drain) // as Run does, which would wait for the network
+		if err := n.stop(); err != nil || log.Line(`"path":"/slow"`) == "" {
+			t.Errorf("got %v and the log\n%s\nwant a line for the request", err, log.Tail())
+		}
+	})
+}
