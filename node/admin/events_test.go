@@ -130,7 +130,7 @@ func TestCloseEndsStreamsWithoutReset(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s, listener := newServer(t, Options{Page: func() any { return "state" }}), pipes.Listen()
-		go s.http.Serve(listener) //nolint:errcheck // it ends with Close
+		go s.http.Serve(listener)
 		resp, err := (&http.Client{Transport: &http.Transport{DialContext: listener.Dial}}).Get("http://localhost/events")
 		if err != nil || resp.StatusCode != http.StatusOK {
 			t.Fatalf("got %v and %v, want status 200", resp, err)

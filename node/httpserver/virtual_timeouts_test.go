@@ -258,7 +258,7 @@ func TestHTTP2CancelledRequestsBehindLoadBalancer(t *testing.T) {
 		expect := func(client, status string) {
 			b.Helper()
 			request(client)
-			go io.Copy(conn, bytes.NewReader(bytes.Clone(frames.Next(frames.Len())))) //nolint:errcheck // the read fails too
+			go io.Copy(conn, bytes.NewReader(bytes.Clone(frames.Next(frames.Len()))))
 			for {
 				frame, err := framer.ReadFrame()
 				b.must(err)
@@ -301,7 +301,7 @@ func TestAccessLogNamesTheShutdownThatEndsAResponse(t *testing.T) {
 					resp, err := client.Get("http://a" + path + "?" + query)
 					b.must(err)
 					defer resp.Body.Close()
-					go io.Copy(io.Discard, resp.Body) //nolint:errcheck // it breaks off
+					go io.Copy(io.Discard, resp.Body)
 					paths = append(paths, path)
 				}
 			}

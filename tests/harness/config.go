@@ -74,7 +74,6 @@ func (c Config) YAML() string {
 	return QuotasAtNoon(b.String())
 }
 
-//nolint:gochecknoglobals // constants
 var (
 	zoneAtNoon = fmt.Sprintf("Etc/GMT%+d", time.Now().UTC().Hour()-12)
 	quotaKey   = regexp.MustCompile(`\bquota: \d+, [^}]*`)

@@ -20,6 +20,9 @@ import (
 const goTest = "test -json -vet=off -timeout 15m -p 4 -parallel 8 -pgo=off -ldflags=-w"
 
 func main() {
+	if len(os.Args) > 2 && os.Args[1] == "-watchdog" {
+		os.Exit(watch(exec.Command(os.Args[2], os.Args[3:]...), os.Stdout, maxSilence))
+	}
 	passed, err := run(".", os.Args[1:], os.Stdout)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "cannot run the tests:", err)

@@ -2,10 +2,12 @@ package main
 
 import (
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 )
 
 // Each case runs the real go command, on a module of its own.
@@ -37,4 +39,17 @@ func TestRun(t *testing.T) {
 	f("process exits", `func TestA(t *testing.T) { println("why"); os.Exit(3) }`, nil, `why\n.*FAIL: 1 passed, 1 failed, 0 skipped`)
 	f("does not build", `func TestA(t *testing.T) { why() }`, nil, `.*undefined: why\n.*FAIL: 0 passed, 1 failed, 0 skipped`)
 	f("first of two runs fails", "", []string{"-count=x", "+", "."}, `.*-count.*FAIL: 1 passed, 0 failed, 0 skipped`)
+}
+
+func TestWatchdog(t *testing.T) {
+	t.Parallel()
+	f := func(script string, silence time.Duration, wantCode int, want string) {
+		t.Helper()
+		var out strings.Builder
+		if code := watch(exec.Command("sh", "-c", script), &out, silence); code != wantCode || out.String() != want {
+			t.Errorf("%s: got exit code %d and %q, want %d and %q", script, code, &out, wantCode, want)
+		}
+	}
+	f("echo a; echo b >&2; exit 3", time.Hour, 3, "a\nb\n")
+	f("ulimit -c 0; exec sleep 3600", time.Second, -1, "ended because no test has begun or ended for 1s\n")
 }
