@@ -208,7 +208,7 @@ func TestAccessLogLeavesOutSuccessfulProbes(t *testing.T) {
 		t.Helper()
 		t.Run(testutil.CaseName(sections), func(t *testing.T) {
 			t.Helper()
-			n, _ := start(t, sections)
+			n, _ := start(t, sections, publicMetrics)
 			for _, path := range []string{"/health", "/ready", "/metrics"} {
 				n.Get(path)
 			}
@@ -302,7 +302,7 @@ func TestDroppedLogLinesAreCounted(t *testing.T) {
 			_, _ = io.Copy(io.Discard, resp.Body)
 		}
 	}
-	metrics := harness.ParseMetrics(harness.Request(t, "GET", "http://"+gateway.Addr()+"/metrics", "").Body)
+	metrics := harness.ParseMetrics(harness.Request(t, "GET", "http://"+gateway.AdminAddr()+"/metrics", "").Body)
 	if got := metrics.Sum("gateway_log_dropped_total"); got < surplus || got > queue+3*surplus { // other lines are queued too
 		t.Errorf("%g lines dropped, want %d to %d", got, surplus, queue+3*surplus)
 	}

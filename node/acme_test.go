@@ -196,17 +196,11 @@ func (s *acmeServer) expectCertificate(t *testing.T, n *harness.Node) {
 	roots := x509.NewCertPool()
 	roots.AddCert(s.pair.Leaf)
 	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{ServerName: domain, RootCAs: roots}}}
-	var metrics []byte
 	testutil.Eventually(t, "the node has the certificate", func() bool {
-		resp, err := client.Get("https://" + n.Addr + "/metrics")
-		if err != nil {
-			return false
-		}
-		defer resp.Body.Close()
-		metrics, err = io.ReadAll(resp.Body)
-		return err == nil
+		resp, err := client.Get("https://" + n.Addr + "/health")
+		return err == nil && resp.Body.Close() == nil
 	})
-	expiry := harness.ParseMetrics(string(metrics)).Sum("gateway_certificate_expiry_timestamp_seconds", `domain="`+domain+`"`)
+	expiry := n.Metrics().Sum("gateway_certificate_expiry_timestamp_seconds", `domain="`+domain+`"`)
 	if int64(expiry) < time.Now().Unix() {
 		t.Errorf("the metric says that the certificate expires at %v", expiry)
 	}

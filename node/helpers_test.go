@@ -49,6 +49,9 @@ func (c leakCheck) Run() int {
 	return 1
 }
 
+// publicMetrics is the default of the server section, which tests have to ask for.
+const publicMetrics = "builtin: {metrics: data}"
+
 // start runs a node and an upstream until the test ends. It takes the same arguments as [configFile].
 func start(tb testing.TB, sections string, server ...string) (*harness.Node, *harness.Upstream) {
 	tb.Helper()
@@ -80,6 +83,7 @@ func configFile(sections string, server ...string) string {
 	keys := strings.Join(server, ", ")
 	for _, key := range []string{
 		"drain_delay_ms: 0", "body_limit_bytes: 1000", "header_limit_bytes: 2048",
+		"builtin: {metrics: admin}",                         // see harness.Node.MetricsPage
 		"read_timeout_ms: 60000", "write_timeout_ms: 60000", // so that a busy machine does not reach them
 	} {
 		if name, _, _ := strings.Cut(key, ":"); !strings.Contains(keys, name) {

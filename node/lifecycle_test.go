@@ -140,7 +140,7 @@ func TestStopWithHangingTraceCollector(t *testing.T) {
 // A node that has stopped must not respond, even if its process still runs.
 func TestStopAbortsRequestsAfterTheDrainTimeout(t *testing.T) {
 	t.Parallel()
-	gateway, stop := run(t, configFile("routes: []", "drain_timeout_ms: 400"), io.Discard)
+	gateway, stop := run(t, configFile("routes: []", "drain_timeout_ms: 400", publicMetrics), io.Discard)
 	received, release := gateway.BlockMetrics()
 	conn, err := net.Dial("tcp", gateway.Addr())
 	if err != nil {

@@ -61,7 +61,7 @@ routes:
 		}
 	}
 	n.Get("/e/7").CheckProblem(t, 429, "rate-limited")
-	if metrics := n.Get("/metrics").Body; !strings.Contains(metrics, `route="hooks"`) || strings.Contains(metrics, `route="/hooks`) {
+	if metrics := n.MetricsPage().Body; !strings.Contains(metrics, `route="hooks"`) || strings.Contains(metrics, `route="/hooks`) {
 		t.Error("the metrics do not use the name of the route")
 	}
 	if document := n.Get("/openapi.json").Body; !strings.Contains(document, `"/hooks/old/{id}"`) || !strings.Contains(document, `"/e{part1}/{id}"`) {

@@ -197,7 +197,7 @@ func TestEveryErrorResponseIsInOpenAPI(t *testing.T) {
 
 // It is not parallel, because body decoders are global.
 func TestBuiltinEndpointsMatchOpenAPI(t *testing.T) {
-	n, _ := start(t, errorRoutes)
+	n, _ := start(t, errorRoutes, publicMetrics)
 	c := newOpenAPIChecker(t, n)
 	openapi3filter.RegisterBodyDecoder("text/html", openapi3filter.FileBodyDecoder)
 	defer openapi3filter.UnregisterBodyDecoder("text/html")

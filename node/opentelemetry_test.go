@@ -84,7 +84,7 @@ func TestPropagators(t *testing.T) {
 
 func TestMetricsAreCompressed(t *testing.T) {
 	t.Parallel()
-	n, _ := start(t, tracedRoute)
+	n, _ := start(t, tracedRoute, publicMetrics)
 	resp := n.Get("/metrics", "Accept-Encoding", "gzip")
 	if resp.Header.Get("Content-Encoding") != "gzip" || !strings.HasPrefix(resp.Body, "\x1f\x8b") {
 		t.Errorf("got %v, want gzip", resp.Header)

@@ -250,7 +250,7 @@ func TestPanicReturns500(t *testing.T) {
 
 func TestBuiltinEndpoints(t *testing.T) {
 	t.Parallel()
-	n, _ := start(t, basicRoutes)
+	n, _ := start(t, basicRoutes, "builtin: {}")
 	n.Get("/open/x")
 	testutil.Eventually(t, "the request is counted and no longer in flight", func() bool {
 		metrics := n.Metrics()

@@ -250,7 +250,7 @@ routes:
 	f("REPORT", "/calendar/1")
 	f("GET", "/projects/group%2Fproject/files//a%5Cb%09c/./d")
 	harness.Request(t, "MKCOL", n.URL("/files/a"), "")
-	if metrics := n.Get("/metrics").Body; !strings.Contains(metrics, `method="OTHER"`) || strings.Contains(metrics, "MKCOL") {
+	if metrics := n.MetricsPage().Body; !strings.Contains(metrics, `method="OTHER"`) || strings.Contains(metrics, "MKCOL") {
 		t.Error("the metrics do not count the unknown methods as one")
 	}
 }

@@ -119,7 +119,7 @@ func TestDeclaredLengthReservesNoMemory(t *testing.T) {
 		dial(t, n, "POST /open/x HTTP/1.1\r\nHost: a\r\nContent-Length: 4194304\r\n\r\n"+strings.Repeat("x", i%3*5000))
 	}
 	testutil.Eventually(t, "the requests with a part of their body are in flight", func() bool {
-		return n.Metrics().Sum("http_requests_in_flight") == clients*2/3+1 // and the one for /metrics
+		return n.Metrics().Sum("http_requests_in_flight") == clients*2/3
 	})
 	if grown := liveHeap() - before; grown > 24<<20 {
 		t.Errorf("the heap grew by %d MiB", grown>>20)

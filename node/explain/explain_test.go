@@ -237,7 +237,7 @@ func TestAdminEndpointChangesNothing(t *testing.T) {
     rate_limits: [{key_by: global, rate: 1, per: day}, {rate: 3, per: day, cost_from: "status:401"}]`, upstream.URL)},
 	}.YAML())
 	state := func() (text string) {
-		for line := range strings.Lines(gateway.Get("/metrics").Body) {
+		for line := range strings.Lines(gateway.MetricsPage().Body) {
 			if strings.Contains(line, `route="a"`) || strings.HasPrefix(line, "gateway_auth") {
 				text += line
 			}

@@ -119,7 +119,7 @@ func TestMiddlewareHandlesGRPC(t *testing.T) {
 	if string(body) != message || resp.Trailer.Get("Grpc-Status") != "0" || resp.Header.Get("X-Served-For") != "acme" {
 		t.Errorf("got %v, %q and %v, want the message with the middleware's header", resp, body, err)
 	}
-	if want := `gateway_middleware_duration_seconds_count{middleware="tenant"} 2`; !strings.Contains(n.Get("/metrics").Body, want) {
+	if want := `gateway_middleware_duration_seconds_count{middleware="tenant"} 2`; !strings.Contains(n.MetricsPage().Body, want) {
 		t.Errorf("the metrics do not contain %s", want)
 	}
 }

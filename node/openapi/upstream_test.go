@@ -251,7 +251,7 @@ func TestBadDocumentCostsOnlyItsEntry(t *testing.T) {
 				"name: bad, path: /bad/*, strip_prefix: /bad, breaker: {failures: 1}",
 				`name: good, path: /items, upstream: "`+good.URL+`"`).YAML())
 			n.Get("/openapi.json?api=bad").CheckProblem(t, 502, "upstream-failed")
-			for line := range strings.Lines(n.Get("/metrics").Body) {
+			for line := range strings.Lines(n.MetricsPage().Body) {
 				isFailure := strings.Contains(line, `route="bad"`) && strings.Contains(line, `"5xx"`)
 				if isFailure && !strings.HasSuffix(line, " 0\n") {
 					t.Errorf("the route seems to fail: %s", line)

@@ -72,7 +72,7 @@ func (c *cluster) closeStreams(stopping *machine) {
 
 // decisions returns how many decisions each source has made on a node, or nil if the node does not answer.
 func (c *cluster) decisions(m *machine) map[string]float64 {
-	status, text := c.send("GET", m.addr+"/metrics", "", "")
+	status, text := c.send("GET", m.admin+"/metrics", adminToken, "")
 	if status != 200 {
 		return nil
 	}

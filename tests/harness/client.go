@@ -132,8 +132,23 @@ func (n *Node) AdminRequest(method, path, body string, headers ...string) Respon
 	return Request(n.tb, method, "http://"+n.Admin+path, body, headers...)
 }
 
-// Metrics requests /metrics.
+// Metrics returns the current metrics.
 func (n *Node) Metrics() Samples {
 	n.tb.Helper()
-	return ParseMetrics(n.Get("/metrics").Body)
+	return ParseMetrics(n.MetricsPage().Body)
+}
+
+// MetricsPage requests /metrics from the admin port, where [Config] puts it. If it is on the data port, this takes a
+// second, because readers there share a response for that long.
+func (n *Node) MetricsPage(headers ...string) Response {
+	n.tb.Helper()
+	resp := n.AdminRequest(http.MethodGet, "/metrics", "", headers...)
+	if resp.Status != http.StatusOK {
+		time.Sleep(time.Second)
+		resp = n.Get("/metrics", headers...)
+	}
+	if resp.Status != http.StatusOK {
+		n.tb.Fatalf("got status %d for /metrics; does the node need its Token?", resp.Status)
+	}
+	return resp
 }

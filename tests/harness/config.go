@@ -46,7 +46,11 @@ func (c Config) WithFreePorts(tb testing.TB) Config {
 func (c Config) YAML() string {
 	var b strings.Builder
 	add := func(format string, args ...any) { fmt.Fprintf(&b, format+"\n", args...) }
-	add(`server: {host: "127.0.0.1", port: %d, %s}`, c.Port, cmp.Or(c.Server, "drain_delay_ms: 0"))
+	server := cmp.Or(c.Server, "drain_delay_ms: 0")
+	if !strings.Contains(server, "builtin:") {
+		server = "builtin: {metrics: admin}, " + server // see Node.MetricsPage
+	}
+	add(`server: {host: "127.0.0.1", port: %d, %s}`, c.Port, server)
 	add(`admin: {host: "127.0.0.1", port: %d, token: %q}`, c.AdminPort, c.Token)
 	add(`jwt: {secret: %q}`, cmp.Or(c.Secret, Secret))
 	if c.Redis != "" {

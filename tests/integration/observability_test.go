@@ -61,11 +61,7 @@ func startGateway(t *testing.T) gateway {
 // metricsPage returns the metrics in Prometheus' text format.
 func (g gateway) metricsPage(t *testing.T) string {
 	t.Helper()
-	resp := g.Get("/metrics", "Accept", "text/plain")
-	if resp.Status != http.StatusOK {
-		t.Fatalf("got status %d for /metrics, want 200", resp.Status)
-	}
-	return resp.Body
+	return g.For(t).MetricsPage("Accept", "text/plain").Body
 }
 
 // bearer returns an Authorization header for a user. The claim "plan" is the user as well.

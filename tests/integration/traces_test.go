@@ -137,7 +137,7 @@ func TestTraceHasEveryAttempt(t *testing.T) {
 		t.Errorf("spans differ (-want +got):\n%s", diff)
 	}
 	exemplar := regexp.MustCompile(`http_request_duration_seconds_bucket\{route="/users/\*",le="[^"]+"\} 1 # \{trace_id="` + id + `"\}`)
-	if page := n.Get("/metrics", "Accept", "application/openmetrics-text;version=1.0.0").Body; !exemplar.MatchString(page) {
+	if page := n.MetricsPage("Accept", "application/openmetrics-text;version=1.0.0").Body; !exemplar.MatchString(page) {
 		t.Errorf("no exemplar has the trace id %s", id)
 	}
 	c.mu.Lock()

@@ -97,7 +97,7 @@ func measureSize(tb testing.TB, env *benchenv.Env, s size) cost {
 	middle.P50 = time.Duration(median(func(o cost) float64 { return float64(o.P50) }))
 	middle.P99 = time.Duration(median(func(o cost) float64 { return float64(o.P99) }))
 	start := time.Now()
-	middle.page = len(c.nodes[0].Node.Get("/metrics").Body)
+	middle.page = len(c.nodes[0].Node.MetricsPage().Body)
 	middle.scrape = time.Since(start)
 	return middle
 }

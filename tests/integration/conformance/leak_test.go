@@ -190,9 +190,9 @@ func TestFaultsLeakNothing(t *testing.T) {
 	client.transport.CloseIdleConnections()
 	testutil.Eventually(t, "all connections to the upstream are closed, the idle ones after some seconds", func() bool { return upstreamConns.Load() == 0 })
 	testutil.Eventually(t, "no goroutine handles a connection", func() bool { return countGoroutines(busyFunctions...) == 0 })
-	testutil.Eventually(t, "the metrics count only the request for the metrics", func() bool {
+	testutil.Eventually(t, "the metrics count no request and no connection", func() bool {
 		m := gateway.Metrics()
-		return m.Sum("http_requests_in_flight") == 1 && m.Sum("gateway_connections_open") == 1 && m.Sum("gateway_websockets_active") == 0
+		return m.Sum("http_requests_in_flight") == 0 && m.Sum("gateway_connections_open") == 0 && m.Sum("gateway_websockets_active") == 0
 	})
 }
 
