@@ -24,6 +24,6 @@ func (c *Conn) SendInterim(h *fasthttp.ResponseHeader) {
 		text = fmt.Appendf(text, "%s: %s\r\n", name, value)
 	}
 	if _, err := c.Write(append(text, "\r\n"...)); err != nil {
-		c.abort() // a part of it may have been sent, so nothing can follow
+		c.Abort() // a part of it may have been sent, so nothing can follow
 	}
 }

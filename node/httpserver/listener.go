@@ -332,7 +332,7 @@ func (l *listener) closeAll() {
 	defer l.mu.Unlock()
 	for conn := range l.open {
 		conn.disconnect.byShutdown.Store(true) // first, because the request can end as soon as the socket is closed
-		conn.abort()
+		conn.Abort()
 	}
 }
 

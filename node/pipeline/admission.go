@@ -28,7 +28,10 @@ func (req *request) checkAdmission() error {
 	if bodySize(&req.ctx.Request) > req.route.MaxBodySize(req.grpc()) {
 		return req.route.ErrBodyTooLarge
 	}
-	return req.acquireInflight()
+	if err := req.acquireNodeInflight(); err != nil || req.dryRun != nil {
+		return err
+	}
+	return req.acquireRouteInflight()
 }
 
 // inflightLimits count the requests in progress on the node.
@@ -68,10 +71,10 @@ func inflightLimit(c *config.Server) budget.Limit {
 // requests that can start.
 func maxQueued(c *config.Server) int { return capacity(c) / 2 }
 
-// acquireInflight counts the request on the node and on the route until it ends. This is the one limit on a client's
-// requests in progress, wherever they then wait: in a queue, for the cache, or as a WebSocket.
-func (req *request) acquireInflight() error {
-	if req.dryRun != nil {
+// acquireNodeInflight counts the request once on the node, until it ends. This is the one limit on a client's requests
+// in progress, wherever they then wait: in a queue, for the cache, or as a WebSocket.
+func (req *request) acquireNodeInflight() error {
+	if req.dryRun != nil || req.held.node {
 		return nil
 	}
 	limits := req.pipeline.inflight
@@ -83,7 +86,7 @@ func (req *request) acquireInflight() error {
 		return problem.Overloaded.Because("server.max_in_flight is %d", limits.node.Limit().Total)
 	}
 	req.held.node = true
-	return req.acquireRouteInflight()
+	return nil
 }
 
 func (req *request) acquireRouteInflight() error {

@@ -1,6 +1,7 @@
 package pipeline
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -187,7 +188,7 @@ func (b *requestBody) readAhead(limit int, reserve func(bytes int) error) (compl
 	return b.ended.Load() || len(b.buffered) == b.size, nil
 }
 
-const noMemory = "buffered request bodies need too much memory; server.max_buffered_bytes is %d, and one client can use a quarter of it"
+const noMemory = "buffered bodies need too much memory; server.max_buffered_bytes is %d, and one client can use a quarter of it"
 
 // ReserveMemory takes bytes from server.max_buffered_bytes until the request ends.
 func (req *request) ReserveMemory(bytes int) error {
@@ -196,6 +197,24 @@ func (req *request) ReserveMemory(bytes int) error {
 	}
 	req.held.memory += bytes
 	return nil
+}
+
+// reserveOwnBody takes the memory for a large response that the gateway has built, until it is sent. If there is none,
+// the client gets a short error instead.
+func (req *request) reserveOwnBody() {
+	resp, memory, client := &req.ctx.Response, req.pipeline.bodyMemory, req.limitAddr
+	isOwn := req.outcome.err != nil || req.outcome.denial != nil || req.label == "/openapi.json" ||
+		req.route != nil && req.route.Response != nil
+	if !isOwn || resp.IsBodyStream() || len(resp.Body()) <= httpserver.MaxBufferedBody {
+		return
+	}
+	if size := len(resp.Body()); memory.Acquire(client, size) == nil {
+		req.afterSend(func() { memory.Release(client, size) })
+		return
+	}
+	req.respondWithError(cmp.Or(req.outcome.err, problem.Overloaded.Because(noMemory, memory.Limit().Total)))
+	resp.Header.SetContentType(problem.ContentType) // instead of error_pages
+	resp.SetBodyRaw(problemOf(req.outcome.err).Body(req.id))
 }
 
 func (req *request) releaseMemory() {

@@ -2,6 +2,7 @@ package pipeline
 
 import (
 	"cmp"
+	"context"
 	"encoding/json"
 	"errors"
 	"net/http"
@@ -10,6 +11,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/prometheus/common/expfmt"
 
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/docs"
@@ -26,11 +29,12 @@ type builtin func(builtinRequest) (builtinResponse, error)
 
 // builtinRequest is a request for a built-in endpoint on either port.
 type builtinRequest struct {
-	types, encodings string // the headers Accept and Accept-Encoding
-	query            url.Values
-	snapshot         *routes.Snapshot
-	client           netip.Addr
-	isAdmin          bool // it is on the admin port
+	types       string // the Accept header
+	acceptsGzip bool
+	query       url.Values
+	snapshot    *routes.Snapshot
+	client      netip.Addr
+	isAdmin     bool // it is on the admin port
 }
 
 // document returns the entry of /docs that the query names, or nil.
@@ -45,6 +49,7 @@ type builtinResponse struct {
 	contentEncoding       string
 	contentSecurityPolicy string
 	body                  []byte
+	evicted               context.Context // ends when the readers of body must be closed; can be nil
 }
 
 func (p *Pipeline) allBuiltins() map[string]builtin {
@@ -102,7 +107,7 @@ func (req *request) respondBuiltin(endpoint builtin) error {
 	}
 	h := &req.ctx.Request.Header
 	r := builtinRequest{
-		types: string(h.Peek("Accept")), encodings: string(h.Peek("Accept-Encoding")),
+		types: string(h.Peek("Accept")), acceptsGzip: h.HasAcceptEncoding("gzip"),
 		snapshot: req.snapshot, client: req.Client.IP,
 	}
 	r.query, _ = url.ParseQuery(strings.TrimPrefix(req.Query, "?")) // malformed parameters are left out
@@ -114,11 +119,24 @@ func (req *request) respondBuiltin(endpoint builtin) error {
 	if req.assumes("the built-in endpoint succeeds") {
 		return nil
 	}
+	isProbe := req.Path == "/health" || req.Path == "/ready"
+	if !isProbe {
+		if err := req.acquireNodeInflight(); err != nil {
+			return err
+		}
+		req.held.node = false // a client that does not read keeps the response in progress
+		budget, client := req.pipeline.inflight.node, req.limitAddr
+		req.afterSend(func() { budget.Release(client, 1) })
+	}
 	resp, err := endpoint(r)
 	if err != nil {
 		return err
 	}
-	req.outcome.isProbe = resp.status == http.StatusOK && (req.Path == "/health" || req.Path == "/ready" || req.Path == "/metrics")
+	if resp.evicted != nil {
+		stop := context.AfterFunc(resp.evicted, req.conn.Abort)
+		req.afterSend(func() { stop() })
+	}
+	req.outcome.isProbe = resp.status == http.StatusOK && (isProbe || req.Path == "/metrics")
 	resp.setHeaders(req.ctx.Response.Header.Set)
 	req.ctx.Response.SetStatusCode(resp.status)
 	req.ctx.Response.SetBodyRaw(resp.body)
@@ -173,7 +191,7 @@ func (p *Pipeline) AdminHandlers() map[string]http.HandlerFunc {
 	for path, endpoint := range p.selectBuiltins(p.Snapshot().Config.Server.Builtin.AdminPaths()) {
 		handlers[path] = func(w http.ResponseWriter, r *http.Request) {
 			resp, err := endpoint(builtinRequest{
-				types: r.Header.Get("Accept"), encodings: r.Header.Get("Accept-Encoding"),
+				types: r.Header.Get("Accept"), acceptsGzip: strings.Contains(r.Header.Get("Accept-Encoding"), "gzip"),
 				query: r.URL.Query(), snapshot: p.Snapshot(), isAdmin: true,
 			})
 			if err != nil {
@@ -234,15 +252,50 @@ func (p *Pipeline) ready(builtinRequest) (builtinResponse, error) {
 	return jsonResponse(http.StatusOK, map[string]string{"status": status, "limits": mode})
 }
 
-// metrics takes some milliseconds of CPU time, and the data port has no rate limit for it. So scrapes are serialized,
-// and clients cannot keep all CPUs busy with it.
-func (p *Pipeline) metrics(a builtinRequest) (builtinResponse, error) {
-	p.gathering.Lock()
-	defer p.gathering.Unlock()
-	h, body, err := telemetry.Scrape(p.options.Registry, a.types, a.encodings)
-	return builtinResponse{
+// Anybody can request /metrics on the data port, and leave the response unread. So readers share a scrape for scrapeTTL,
+// and only maxScrapes are alive. These are more than the formats, so no client can evict a scrape before it has expired.
+const scrapeTTL, maxScrapes = time.Second, 8
+
+// scrape is a rendered response to /metrics.
+type scrape struct {
+	builtinResponse
+
+	format string
+	expiry time.Time
+	evict  context.CancelFunc // closes its readers
+}
+
+// metrics renders one response at a time, so that scrapes cannot keep all CPUs busy. The admin port gets a fresh one.
+func (p *Pipeline) metrics(r builtinRequest) (builtinResponse, error) {
+	offered, encoding := expfmt.DefaultOpenMetricsAcceptedFormats(), ""
+	accepted := expfmt.NegotiateAccept(http.Header{"Accept": {r.types}}, offered...).FormatType()
+	if accepted != expfmt.TypeOpenMetrics && accepted != expfmt.TypeProtoDelim {
+		accepted = expfmt.TypeTextPlain
+	}
+	if r.acceptsGzip {
+		encoding = "gzip"
+	}
+	contentType := string(expfmt.NewFormat(accepted))
+
+	p.scraping.Lock()
+	defer p.scraping.Unlock()
+	for _, s := range p.scrapes {
+		if !r.isAdmin && s.format == contentType+encoding && p.options.Now().Before(s.expiry) {
+			return s.builtinResponse, nil
+		}
+	}
+	h, body, err := telemetry.Scrape(p.options.Registry, contentType, encoding)
+	s := scrape{format: contentType + encoding, expiry: p.options.Now().Add(scrapeTTL), builtinResponse: builtinResponse{
 		status: http.StatusOK, contentType: h.Get("Content-Type"), contentEncoding: h.Get("Content-Encoding"), body: body,
-	}, err
+	}}
+	if err == nil && !r.isAdmin {
+		s.evicted, s.evict = context.WithCancel(context.Background())
+		if p.scrapes = append(p.scrapes, s); len(p.scrapes) > maxScrapes {
+			p.scrapes[0].evict()
+			p.scrapes = slices.Delete(p.scrapes, 0, 1)
+		}
+	}
+	return s.builtinResponse, err
 }
 
 // describeAPIs responds with the document of all routes, with one entry of /docs, or with the names of the entries.

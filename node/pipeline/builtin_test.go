@@ -14,7 +14,7 @@ import (
 // Clients cannot keep all CPUs busy with /metrics.
 func TestMetricsAreCollectedOnceAtATime(t *testing.T) {
 	t.Parallel()
-	p := &Pipeline{options: Options{Options: routes.Options{Registry: prometheus.NewRegistry()}}}
+	p := &Pipeline{options: Options{Options: routes.Options{Registry: prometheus.NewRegistry(), Now: time.Now}}}
 	var running atomic.Int32
 	p.options.Registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "slow", Help: "Slow."}, func() float64 {
 		if running.Add(1) > 1 {
@@ -27,7 +27,7 @@ func TestMetricsAreCollectedOnceAtATime(t *testing.T) {
 	var requests sync.WaitGroup
 	for range 4 {
 		requests.Go(func() {
-			if _, err := p.metrics(builtinRequest{}); err != nil {
+			if _, err := p.metrics(builtinRequest{isAdmin: true}); err != nil {
 				t.Error(err)
 			}
 		})

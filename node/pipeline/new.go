@@ -52,9 +52,10 @@ type Pipeline struct {
 
 	trustedCallers clientip.Networks // callers whose sampling decision is honored
 
-	gathering sync.Mutex // held while metrics are collected
-	snapshot  atomic.Pointer[routes.Snapshot]
-	draining  atomic.Bool
+	scraping sync.Mutex // guards scrapes, and is held while metrics are rendered
+	scrapes  []scrape   // the oldest first
+	snapshot atomic.Pointer[routes.Snapshot]
+	draining atomic.Bool
 }
 
 // New returns a pipeline. It needs a configuration before it can handle requests: see [Pipeline.Use].

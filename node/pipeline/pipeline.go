@@ -26,6 +26,7 @@ func (p *Pipeline) Handle(ctx *fasthttp.RequestCtx, r httpserver.Request, invali
 	} else if err := req.catchPanic(req.process); err != nil { // 500
 		req.respondWithError(err)
 	}
+	req.reserveOwnBody()
 	if req.exchange.Tunnel != nil {
 		req.startWebSocket()
 	}
@@ -56,7 +57,7 @@ func (req *request) process() error {
 		return err // 308; 200 or 404 for an ACME challenge
 	}
 	if builtin := req.findBuiltin(); builtin != nil {
-		return req.respondBuiltin(builtin) // 200, 405
+		return req.respondBuiltin(builtin) // 200, 405, 429, 503
 	}
 	if err := req.findRoute(); err != nil {
 		return err // 400, 404, 405

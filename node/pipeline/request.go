@@ -151,6 +151,13 @@ func (req *request) finishAfterLastByte() {
 	req.ctx.SetUserValue(requestKey{}, req)
 }
 
+// afterSend makes fasthttp call f when the response has been sent or has failed. By then, req is reused.
+func (req *request) afterSend(f closer) { req.ctx.SetUserValue(&f, f) }
+
+type closer func()
+
+func (f closer) Close() error { f(); return nil }
+
 // Close implements [io.Closer] for finishAfterLastByte.
 func (req *request) Close() error {
 	return req.catchPanic(func() error { req.finish(); return nil })
