@@ -2,6 +2,7 @@ package node_test
 
 import (
 	"fmt"
+	"io"
 	"net/http"
 	"strconv"
 	"strings"
@@ -93,6 +94,60 @@ routes: [{path: "/login", upstream: "${UPSTREAM}", rate_limit: {key_by: ip, rate
 		}
 	}
 	n.Get("/login", "Authorization", rightPassword).CheckProblem(t, 429, "rate-limited")
+}
+
+// A client can end its attempt in many ways before the status arrives. Only a failure of the upstream is free.
+func TestAttemptsWithoutAStatusCount(t *testing.T) {
+	t.Parallel()
+	hang := func(_ http.ResponseWriter, r *http.Request) {
+		_, _ = io.Copy(io.Discard, r.Body)
+		<-r.Context().Done()
+	}
+	call := func(timeout string) func(*testing.T, *harness.Node) {
+		return func(t *testing.T, n *harness.Node) {
+			req, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, n.URL("/login"), strings.NewReader("\x00\x00\x00\x00\x00"))
+			req.Header = http.Header{"Content-Type": {"application/grpc-web"}, "Grpc-Timeout": {timeout}, "Authorization": {wrongPassword}}
+			if resp, err := testutil.Client.Do(req); err == nil { // the response may break off
+				_, _ = io.Copy(io.Discard, resp.Body)
+				_ = resp.Body.Close()
+			}
+		}
+	}
+	for _, c := range []struct {
+		name, route string
+		upstream    http.HandlerFunc
+		attempt     func(*testing.T, *harness.Node)
+		want        int
+	}{
+		{"deadline", toHTTP2, hang, call("100m"), 1},
+		{"deadline at the authorization service", toHTTP2 + `forward_auth: {url: "${UPSTREAM}", timeout_ms: 60000},`, hang, call("100m"), 1},
+		{"deadline after the header", toHTTP2, func(w http.ResponseWriter, r *http.Request) {
+			w.Header().Set("Content-Type", "application/grpc")
+			w.(http.Flusher).Flush()
+			hang(w, r)
+		}, call("100m"), 1},
+		{"deadline that the upstream notices first", toHTTP2, func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("Content-Type", "application/grpc")
+			w.Header().Set("Grpc-Status", "4")
+		}, call("1H"), 1},
+		{"broken chunk", toUpstream + "max_body_bytes: 100000,", hang, func(t *testing.T, n *harness.Node) {
+			dial(t, n, "POST /login HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n"+chunk(9000)+"broken\r\n")
+		}, 1},
+		{"upstream is too slow", toHTTP2 + "timeout_ms: 50,", hang, call("1H"), 0},
+		{"upstream fails", toHTTP2, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }, call("1H"), 0},
+		{"upstream is down", `upstream: "h2c://127.0.0.1:1",`, hang, call("1H"), 0},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
+			n, upstream := start(t, `routes: [{path: /login, `+c.route+` rate_limit: {name: login, rate: 5, per: hour, cost_from: "status:401"}}]`)
+			upstream.Handle(c.upstream)
+			c.attempt(t, n)
+			line := waitForLog(t, n, `"path":"/login"`)
+			if got := limitOf(n, t, "login", "127.0.0.1").Used; got != c.want {
+				t.Errorf("%d failures are counted, want %d: %s", got, c.want, line)
+			}
+		})
+	}
 }
 
 // Without Redis, only the node knows the failures.

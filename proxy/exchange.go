@@ -158,6 +158,8 @@ type Result struct {
 	Tries int
 	// WasSent reports whether an upstream may have received the request.
 	WasSent bool
+	// HasUpstreamFailed reports that the last attempt got no response because the upstream is down, broken or too slow.
+	HasUpstreamFailed bool
 	// MissedRetry reports that the last attempt would have been repeated if the request body were not a stream.
 	MissedRetry bool
 }

@@ -116,7 +116,7 @@ func (f *forwardCall) attempt(c *candidate, ticket pool.Ticket) (addressChanged 
 	f.setURL(f.ex, &f.out.Header, c.upstream.url)
 	span := f.startSpan(c)
 	f.send(c)
-	f.result.Status = f.last.Status
+	f.result.Status, f.result.HasUpstreamFailed = f.last.Status, f.last.Outcome.IsUpstreamFailure()
 	f.result.WasSent = f.result.WasSent || f.last.Outcome.WasSent()
 	if f.last.Status == fasthttp.StatusTooManyRequests && f.hasBackups && c.upstream.hasSharedAccount {
 		f.recordAccountLimit(c)

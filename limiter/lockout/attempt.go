@@ -32,8 +32,8 @@ const (
 	Unjudged  Outcome = iota // nothing is known about the credentials
 	Succeeded                // the credentials were accepted
 	Failed                   // the credentials were wrong
-	// Abandoned means that the client has left. That is a failure, because an attacker could infer the result from the
-	// delay and leave before being charged. Known credentials are charged only when they are evicted.
+	// Abandoned means that the client has ended the attempt. That is a failure, because an attacker could infer the result
+	// from the delay and leave before being charged. Known credentials are charged only when they are evicted.
 	Abandoned
 )
 

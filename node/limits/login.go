@@ -2,7 +2,6 @@ package limits
 
 import (
 	"bytes"
-	"context"
 	"encoding/binary"
 	"errors"
 	"slices"
@@ -135,15 +134,15 @@ func (r *Reservations) join(d limiter.Decision) bool {
 	return d.Allowed
 }
 
-// SettleLogin ends the attempts of the request; only Status, Err and Header of the result are read. Call it as soon as
-// the status is known, because the body can be a stream that never ends.
+// SettleLogin ends the attempts of the request; only Status, Err, Header and IsAbandoned of the result are read. Call
+// it as soon as the status is known, because the body can be a stream that never ends.
 func (r *Reservations) SettleLogin(result Result) {
 	for _, a := range r.login.attempts {
 		switch {
+		case result.IsAbandoned && r.login.CanFail:
+			a.End(lockout.Abandoned)
 		case !r.mayHaveFailed(result.Err):
 			a.End(lockout.Unjudged)
-		case errors.Is(result.Err, context.Canceled):
-			a.End(lockout.Abandoned)
 		case r.login.awaitsChallenge && isChallenge(&result): // WebDAV clients send their password only afterwards
 			a.End(lockout.Unjudged)
 		case slices.Contains(a.limit.failures, result.Status):
@@ -159,7 +158,7 @@ func (r *Reservations) SettleLogin(result Result) {
 // mayHaveFailed reports whether a request that has ended with err may have had a wrong password or key. A request
 // without credentials has not, nor one with an expired token, nor one whose user lacks a permission.
 func (r *Reservations) mayHaveFailed(err error) bool {
-	if err == nil || errors.Is(err, ErrMiddleware) || errors.Is(err, context.Canceled) {
+	if err == nil || errors.Is(err, ErrMiddleware) {
 		return r.login.CanFail
 	}
 	return errors.Is(err, auth.ErrInvalid) && !errors.Is(err, auth.ErrOutdated)

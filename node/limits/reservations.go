@@ -233,6 +233,8 @@ type Result struct {
 	WasSent   bool  // to the upstream
 	BytesSent int64 // response body size
 	Took      time.Duration
+	// IsAbandoned means that the client has ended the request before it got a status.
+	IsAbandoned bool
 
 	RequestBytes int64 // uncompressed request body size
 	IsCutShort   bool  // the end of a streamed response was not read

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"net/netip"
 	"sync"
 	"time"
@@ -176,7 +177,7 @@ func (req *request) finish() {
 	req.limits.Settle(limits.Result{
 		Status: status, Header: &req.ctx.Response.Header, Err: req.errorForLimits(),
 		WasSent: req.outcome.upstream.WasSent, BytesSent: sent, Took: took, RequestBytes: received,
-		IsCutShort: req.exchange.IsCutShort,
+		IsCutShort: req.exchange.IsCutShort, IsAbandoned: req.isAbandoned(status),
 	})
 	req.metrics().Observe(req.Method, status, latency, req.span.Exemplar())
 	req.endSpan()
@@ -186,6 +187,20 @@ func (req *request) finish() {
 	req.recordRefusal(took)
 	httpserver.DropTrailers(req.ctx)
 	req.release()
+}
+
+// isAbandoned reports whether the request got no status, although the upstream is not to blame. Clients have many ways to
+// cause that, and an attacker can tell a wrong password from the delay.
+func (req *request) isAbandoned(status int) bool {
+	upstream, err := &req.outcome.upstream, req.outcome.err
+	if upstream.WasSent && upstream.Status == 0 && !upstream.HasUpstreamFailed || errors.Is(err, context.Canceled) {
+		return true
+	}
+	// A gRPC client sets a deadline, which the upstream may notice first. And its status comes after the response header.
+	deadline, hasDeadline := req.context.Deadline()
+	hasEnded := req.context.Err() != nil || hasDeadline && !time.Now().Before(deadline)
+	hasNoStatus := err != nil || req.exchange.IsCutShort && req.exchange.BytesSent == 0
+	return req.grpc() != "" && (hasEnded && hasNoStatus || hasDeadline && err == nil && status == fasthttp.StatusGatewayTimeout)
 }
 
 func (req *request) release() {

@@ -199,6 +199,9 @@ func (o Outcome) String() string {
 	}[o]
 }
 
+// IsUpstreamFailure reports whether the upstream is down, broken or too slow.
+func (o Outcome) IsUpstreamFailure() bool { return DialFailed <= o && o <= Malformed || o == TimedOut }
+
 // WasSent reports whether the upstream may have received the request.
 func (o Outcome) WasSent() bool { return o < DialFailed || o > FailedBeforeWrite }
 
