@@ -11,6 +11,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/auth/keys"
 	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
@@ -47,6 +48,8 @@ type Config struct {
 	LeewayS int `yaml:"leeway_s"`
 	// UserClaim is the claim that contains the user.
 	UserClaim string `yaml:"user_claim"`
+	// UserPrefix comes before the user claim and before sub, so that equal names of two issuers are different users.
+	UserPrefix string `yaml:"user_prefix"`
 	// ForwardClaims maps claims to headers for the upstream. Client headers with these names must be removed, see
 	// [Issuers.ClaimHeaders].
 	ForwardClaims map[string]string `yaml:"forward_claims"`
@@ -83,6 +86,9 @@ func (c Config) problems() []error {
 	}
 	if c.UserClaim == "" {
 		problems = append(problems, errors.New(`user_claim: must name a claim, got ""`))
+	}
+	if header.CheckValue(c.UserPrefix) != nil || isReservedUser(c.UserPrefix) {
+		problems = append(problems, fmt.Errorf("user_prefix: must be text for a header that does not begin with key: or cert:, got %q", c.UserPrefix))
 	}
 	return append(problems, c.forwardProblems()...)
 }

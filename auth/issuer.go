@@ -21,6 +21,7 @@ type issuer struct {
 	secrets         jwt.VerificationKeySet // for HMAC algorithms; can be empty
 	sources         keys.Sources
 	userClaim       string
+	userPrefix      string
 	forwardedClaims []forwardedClaim
 	leeway          time.Duration
 	parser          *jwt.Parser
@@ -39,7 +40,7 @@ func newIssuer(c Config, path string, sources keys.Sources, now func() time.Time
 	return &issuer{
 		name: c.Name, iss: c.Issuer, secrets: secrets, sources: sources, userClaim: c.UserClaim, forwardedClaims: sortedForwardedClaims(c.ForwardClaims),
 		leeway: leeway, parser: jwt.NewParser(options...), validator: jwt.NewValidator(options...),
-		settings: newIssuerSettings(c, path),
+		userPrefix: c.UserPrefix, settings: newIssuerSettings(c, path),
 	}
 }
 

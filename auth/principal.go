@@ -17,9 +17,9 @@ import (
 // Principal is an authenticated user. It is cached and shared between requests, so it must not be
 // modified. Its strings remain valid after the request.
 type Principal struct {
-	// User is the value of the user claim. It is never empty.
+	// User is the value of the user claim, after the prefix of its issuer. It is never empty.
 	User string
-	// Issuer is the name of the issuer. Two of them can have users with the same name.
+	// Issuer is the name of the issuer.
 	Issuer string
 	// Headers are the forwarded claims, sorted by claim.
 	Headers []Header

@@ -204,14 +204,27 @@ func (v *Verifier) verify(token string, keyGeneration uint64) (Principal, error)
 	return p, nil
 }
 
-// principalOfToken creates a Principal from the claims of a verified token.
-func (v *Verifier) principalOfToken(claims jwt.MapClaims, issuer *issuer) (Principal, error) {
-	p, err := v.principalOf(claims, issuer, issuer.name)
+// principalOfToken creates a Principal from the claims of a verified token. As in Kubernetes, the user gets the prefix of
+// the issuer. So does sub, which upstreams receive by default.
+func (v *Verifier) principalOfToken(claims jwt.MapClaims, from *issuer) (Principal, error) {
+	for _, claim := range slices.Compact([]string{from.userClaim, "sub"}) {
+		name := forwardedText(claims[claim])
+		user := from.userPrefix + name
+		isOwner := func(i *issuer) bool {
+			return len(i.userPrefix) > len(from.userPrefix) && strings.HasPrefix(user, i.userPrefix)
+		}
+		switch {
+		case isReservedUser(user):
+			return Principal{}, errReservedUser
+		case slices.ContainsFunc(v.issuers, isOwner):
+			return Principal{}, fmt.Errorf("%w: the user has the user_prefix of another entry of jwt", ErrInvalid)
+		case name != "" && from.userPrefix != "":
+			claims[claim] = user
+		}
+	}
+	p, err := v.principalOf(claims, from, from.name)
 	if err != nil {
 		return Principal{}, err
-	}
-	if isReservedUser(p.User) {
-		return Principal{}, errReservedUser
 	}
 	p.tokenID, _ = claims["jti"].(string)
 	if issued, err := claims.GetIssuedAt(); err == nil && issued != nil {

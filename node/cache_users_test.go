@@ -52,7 +52,7 @@ func TestCacheVariesByUser(t *testing.T) {
 	service := startAuthService(t, func(w http.ResponseWriter, r *http.Request) { w.Header().Set("X-Shop", r.Header.Get("Cookie")) })
 	const issuer = `cookie: token, forward_claims: {sub: X-User-ID, tenant: X-Tenant}, secret: "` + harness.Secret + `"`
 	n := startWithMiddleware(t, `
-jwt: [{name: staff, issuer: staff, `+issuer+`}, {name: partners, issuer: partners, `+issuer+`}]
+jwt: [{name: staff, user_prefix: "", issuer: staff, `+issuer+`}, {name: partners, user_prefix: "", issuer: partners, `+issuer+`}]
 api_keys: [{name: ann, hash: "`+keyHash("key-of-ann-key-of-ann")+`"}, {name: bob, hash: "`+keyHash("key-of-bob-key-of-bob")+`"}]
 routes:
   - {path: "/service", upstream: "${UPSTREAM}", cache: {}, forward_auth: {url: "`+service+`", timeout_ms: 60000, response_headers: [X-Shop]}}

@@ -58,8 +58,8 @@ func (p identityProvider) token(t *testing.T) string {
 // keys and the gossip address of another node.
 const issuerRoutes = `
 jwt:
-  - {name: own, issuer: api-gateway, secret: "` + harness.Secret + `"}
-  - {name: partner, issuer: partner, jwks_url: %q, algorithms: [ES256]}
+  - {name: own, user_prefix: "", issuer: api-gateway, secret: "` + harness.Secret + `"}
+  - {name: partner, user_prefix: "partner:", issuer: partner, jwks_url: %q, algorithms: [ES256]}
 cluster: {bind: "127.0.0.1:0", join: [%q]}
 routes: [{path: "/users/*", upstream: "${UPSTREAM}", auth_required: true}]
 `

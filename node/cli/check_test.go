@@ -149,7 +149,7 @@ func TestCheckWithoutEnvironment(t *testing.T) {
 	const config = `
 server: {port: "${PORT}", trusted_proxies: "${PROXIES}", tls: {cert_file: missing.pem, key_file: missing.key}}
 admin: {host: 0.0.0.0, token: "${TOKEN}"}
-jwt: [{name: a, issuer: a, secret: "${SECRET}"}, {name: b, issuer: b, public_key_file: missing.pem, algorithms: [RS256]}]
+jwt: [{name: a, issuer: a, user_prefix: "", secret: "${SECRET}"}, {name: b, issuer: b, user_prefix: "", public_key_file: missing.pem, algorithms: [RS256]}]
 redis: {url: "${REDIS_URL}"}
 cluster: {bind: "${ADDRESS}:7946", join: ["${PEERS}"], secret_key: "${GOSSIP_KEY}"}
 log: {level: "${LEVEL:-info}"}

@@ -146,7 +146,7 @@ func missingKeys(rules, others map[string]any) []string {
 
 // The keys of changes that can admit more callers or requests, beyond the access rules of routes.
 var (
-	credentialKeys = regexp.MustCompile(`^jwt\[[^]]*\]($|\.(secret|public_key_file|jwks_url|issuer|audience)$)|` +
+	credentialKeys = regexp.MustCompile(`^jwt\[[^]]*\]($|\.(secret|public_key_file|jwks_url|issuer|audience|user_prefix)$)|` +
 		`^api_keys\[[^]]*\]($|\.)|cors\.allow_(origins|credentials)$|\.allow_ambiguous_path$|\.(except|shadow)$`)
 	limitKeys = regexp.MustCompile(`^(global_rate_limit|plans\.[^.]+|routes\[.*\]\.rate_limit\[[^]]*\])$`)
 )

@@ -52,9 +52,9 @@ server: {port: -1}
 admin: {token: `+devAdminToken+`}
 cluster: {secret_key: `+devClusterKey+`}
 jwt:
-  - {name: a, issuer: a, secret: `+auth.DevSecret+`}
-  - {name: b, issuer: b, algorithms: [RS256], jwks_url: "http://b.example/keys"}
-  - {name: c, issuer: c, algorithms: [RS256], jwks_url: "http://c.example/keys", public_key_file: /does/not/exist}
+  - {name: a, issuer: a, user_prefix: "", secret: `+auth.DevSecret+`}
+  - {name: b, issuer: b, user_prefix: "", algorithms: [RS256], jwks_url: "http://b.example/keys"}
+  - {name: c, issuer: c, user_prefix: "", algorithms: [RS256], jwks_url: "http://c.example/keys", public_key_file: /does/not/exist}
 `), func(name string) (string, bool) { return "production", name == "GATEWAY_ENV" })
 	for path, line := range map[string]int{
 		"server.port": 2, "admin.token": 3, "cluster.secret_key": 4, "jwt[0].secret": 6, "jwt[1].jwks_url": 7, "jwt[2].jwks_url": 8, "jwt[2].public_key_file": 8,

@@ -57,11 +57,21 @@ func (c *Config) validateTogether() error {
 	}
 	allowed := c.JWT.Names()
 	errs = append(errs, c.validateACME())
+	for i, entry := range c.JWT {
+		if key := fmt.Sprintf("jwt[%d].user_prefix", i); len(c.JWT) > 1 && !c.source.IsSet(key) {
+			errs = append(errs, fmt.Errorf(`%s: must be written if jwt has several entries, such as "%s:", got none; `+
+				"it may be empty, and entries with the same prefix have the same users", key, entry.Name))
+		}
+	}
 	for i, r := range c.Routes {
 		errs = append(errs, check.Section(fmt.Sprintf("routes[%d]", i), r.Cache.validateSize(c.Server.CacheBytes)))
 		errs = append(errs, c.validateStripPrefix(i))
 		for j, name := range r.Issuers {
 			errs = append(errs, check.OneOf(fmt.Sprintf("routes[%d].issuers[%d]", i, j), name, allowed...))
+		}
+		if len(c.JWT) > 1 && r.Require != nil && len(r.Issuers) == 0 {
+			errs = append(errs, fmt.Errorf("routes[%d].issuers: must name the entries of jwt whose tokens can meet require, "+
+				"got none; allowed: %s", i, strings.Join(allowed, ", ")))
 		}
 		if r.IsVariant() {
 			errs = append(errs, check.Section(fmt.Sprintf("routes[%d]", i), c.validateVariant(i)))

@@ -173,12 +173,12 @@ func TestWithoutSecrets(t *testing.T) {
 	e := load(t, `admin: {token: "${ADMIN}"}
 error_pages: {html: missing.html}
 jwt:
-  - {name: own, issuer: a, secret: "${JWT}"}
-  - {name: partner, issuer: b, public_key_file: missing.pem, algorithms: [RS256]}
+  - {name: own, issuer: a, user_prefix: "", secret: "${JWT}"}
+  - {name: partner, issuer: b, user_prefix: "", public_key_file: missing.pem, algorithms: [RS256]}
 api_keys: [{name: ci, hash: "sha256:${HASH}", scope: read}]
 routes:
   - {path: /a, upstream: "${API}", auth_required: true, issuers: [partner], rewrite: "?id=${ID}"}
-  - {path: /k, upstream: "https://k", auth_required: true, require: {scope: read},
+  - {path: /k, upstream: "https://k", auth_required: true, require: {scope: read}, issuers: [api_keys],
      upstream_tls: {ca_file: missing.pem}}`)
 	expect(t, e, as("/a", "iss=b"), "forwarded to ${API}/a?id=$ID", "not set, in api_keys[0].hash, jwt[0].secret")
 	expect(t, e, as("/a", "sub=ann"), "403", "routes[0].issuers is [partner]")
