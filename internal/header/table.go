@@ -15,6 +15,7 @@ package header
 import (
 	"bytes"
 	"slices"
+	"strings"
 )
 
 // Class is a set of properties of a header name.
@@ -183,6 +184,14 @@ func Same[T string | []byte](a T, b string) bool {
 // IsOneOf reports whether a server can take a name for one in the list.
 func IsOneOf(name []byte, list []string) bool {
 	return slices.ContainsFunc(list, func(other string) bool { return Same(name, other) })
+}
+
+// MatchesOneOf is like [IsOneOf], but a * at the end of a pattern stands for any text.
+func MatchesOneOf(name []byte, patterns []string) bool {
+	return slices.ContainsFunc(patterns, func(pattern string) bool {
+		prefix, isPrefix := strings.CutSuffix(pattern, "*")
+		return Same(name, prefix) || isPrefix && len(name) > len(prefix) && Same(name[:len(prefix)], prefix)
+	})
 }
 
 // AppendNormalized appends a name in lower case, with a hyphen for each character that is not a letter or digit.

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
 )
 
@@ -129,7 +130,7 @@ func (c *Config) mergeHeaderRules(own, defaults fields, path, origin string) {
 			// If both add a header, the map needs two spellings of its name.
 			spellings := []string{name.String(), strings.ToUpper(name.String()), strings.ToLower(name.String())}
 			free := slices.IndexFunc(spellings, isFree)
-			if free >= 0 && !slices.Contains(overridden, strings.ToLower(name.String())) {
+			if free >= 0 && !header.MatchesOneOf([]byte(name.String()), overridden) {
 				own[key].SetMapIndex(reflect.ValueOf(spellings[free]), value)
 				c.source.Inherit(path+"."+key+"."+spellings[free], origin+"."+key+"."+name.String())
 			}

@@ -57,6 +57,17 @@ func TestMistakesAreErrors(t *testing.T) {
 	f(`path: [/a, "/api/**"], strip_prefix: /a`, "path[1]: must have at most one * in a segment; write /*")
 	f(`path: []`, "path: must be a canonical path")
 	f(`path: ["/a/:id", /b], rewrite: "/:id"`, `not :id, got "/:id" for "/b"`)
+	f(`request_headers: {remove: ["X-*-Id"]}`, "request_headers.remove[0]: must have * only at the end of a name in remove")
+	f(`response_headers: {set: {"X-*": a}}`, "response_headers.set.X-*: must have * only at the end of a name in remove")
+	issuers := func(second, route, want string) {
+		t.Helper()
+		file(t, `jwt: [{name: a, issuer: a, secret: a, user_prefix: ""}, {name: b, issuer: b, secret: b`+second+`}]
+routes: [{path: /a, respond: {}, auth_required: true`+route+`}]`, want)
+	}
+	issuers(`, user_prefix: ""`, `, require: {scope: a}, issuers: [a]`, "")
+	issuers(``, ``, `jwt[1].user_prefix: must be written if jwt has several entries, such as "b:"`)
+	issuers(`, user_prefix: "key:b"`, ``, "jwt[1].user_prefix: must be text for a header that does not begin with key: or cert:")
+	issuers(`, user_prefix: "b:"`, `, require: {scope: a}`, "routes[0].issuers: must name the entries of jwt whose tokens can meet require")
 	f(`gzip: true`, "write compress: true")
 	f(`root: /var/www`, "docs/migrate/nginx.md")
 	file(t, `server: {body_limit_bytes: 0}`, "or unlimited, got 0")

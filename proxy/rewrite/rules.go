@@ -3,6 +3,7 @@ package rewrite
 import (
 	"errors"
 	"fmt"
+	"iter"
 	"maps"
 	"slices"
 	"strings"
@@ -21,7 +22,7 @@ import (
 type Rules[V ~string] struct {
 	Set    map[string]V `yaml:"set"`
 	Add    map[string]V `yaml:"add"`
-	Remove []string     `yaml:"remove"`
+	Remove []string     `yaml:"remove"` // a name can end in *
 }
 
 // Validate returns all errors, which begin with the name of the section. It does not quote header values, because they
@@ -29,6 +30,9 @@ type Rules[V ~string] struct {
 func (r Rules[V]) Validate(section string) error {
 	var errs []error
 	for i, name := range r.Remove {
+		if prefix, isPattern := strings.CutSuffix(name, "*"); isPattern {
+			name = prefix + "x" // any name that it matches
+		}
 		errs = append(errs, check.Field(fmt.Sprintf("%s.remove[%d]", section, i), checkRuleName(name)))
 	}
 	errs = append(errs, ValidateHeaders(section+".set", r.Set), ValidateHeaders(section+".add", r.Add))
@@ -53,10 +57,18 @@ func checkRuleName(name string) error {
 	if !httptoken.IsValid(name) {
 		return fmt.Errorf("must be a valid header name, got %q", name)
 	}
-	if class := header.ClassOf(name); class.Has(header.Framing) || class.Has(header.HopByHop) && !class.Has(header.Credential) || header.Same(name, "Date") {
+	if strings.Contains(name, "*") {
+		return errors.New("must have * only at the end of a name in remove, as in X-Internal-*")
+	}
+	if isControlled(name) {
 		return fmt.Errorf("must not be a field that the gateway controls, got %q", name)
 	}
 	return nil
+}
+
+func isControlled(name string) bool {
+	class := header.ClassOf(name)
+	return class.Has(header.Framing) || class.Has(header.HopByHop) && !class.Has(header.Credential) || header.Same(name, "Date")
 }
 
 func checkRuleValue(value string) error {
@@ -106,7 +118,7 @@ func (c *CompiledRules) Values() (names []reqvalue.Name) {
 // Otherwise one client could cause an error that a shared cache stores for everybody.
 func (c *CompiledRules) Response(h *fasthttp.ResponseHeader, isError bool, values reqvalue.Source) {
 	applies := func(name string) bool { return !isError || !header.ClassOf(name).Has(header.Freshness) }
-	for _, name := range c.remove {
+	for _, name := range c.removed(h.All()) {
 		if applies(name) {
 			h.Del(name)
 		}
@@ -128,7 +140,7 @@ func (c *CompiledRules) Response(h *fasthttp.ResponseHeader, isError bool, value
 
 // Interim removes from a 1xx response what the rules remove or replace in the final one.
 func (c *CompiledRules) Interim(h *fasthttp.ResponseHeader) {
-	for _, name := range c.remove {
+	for _, name := range c.removed(h.All()) {
 		h.Del(name)
 	}
 	for _, f := range c.set {
@@ -146,7 +158,7 @@ func (c *CompiledRules) Request(h *fasthttp.RequestHeader, values reqvalue.Sourc
 			header.Delete(h, func(name, _ []byte, _ header.Class) bool { return header.Same(name, f.Name) })
 		}
 	}
-	header.Del(h, c.remove...)
+	header.Del(h, c.removed(header.Fields(h))...)
 	for _, f := range c.set {
 		if len(h.PeekAll(f.Name)) > 0 {
 			header.Del(h, f.Name)
@@ -158,7 +170,20 @@ func (c *CompiledRules) Request(h *fasthttp.RequestHeader, values reqvalue.Sourc
 	}
 }
 
+// removed returns the names of the fields that remove matches. A pattern leaves out what no rule may name.
+func (c *CompiledRules) removed(fields iter.Seq2[[]byte, []byte]) (names []string) {
+	if len(c.remove) == 0 {
+		return nil
+	}
+	for name := range fields {
+		if header.MatchesOneOf(name, c.remove) && !isControlled(string(name)) {
+			names = append(names, string(name))
+		}
+	}
+	return names
+}
+
 // Replaces reports whether a rule sets or removes a header, or a confusable one such as X_Role for X-Role.
 func (c *CompiledRules) Replaces(name []byte) bool {
-	return header.IsOneOf(name, c.remove) || slices.ContainsFunc(c.set, func(f field) bool { return header.Same(name, f.Name) })
+	return header.MatchesOneOf(name, c.remove) || slices.ContainsFunc(c.set, func(f field) bool { return header.Same(name, f.Name) })
 }
