@@ -252,7 +252,9 @@ routes:
   - {path: "/open/*", upstream: "${UPSTREAM}", auth_required: true}
   - {path: "/denied", upstream: "${UPSTREAM}", deny: ["127.0.0.1"]}
   - {path: "/denied/*", upstream: "${UPSTREAM}", deny: ["127.0.0.1"]}
-  - {path: "/denied/*", headers: {X-Beta: "*"}, upstream: "${UPSTREAM}", deny: []}
+  - {path: "/beta", upstream: "${UPSTREAM}"}
+  - {path: "/beta", headers: {X-Beta: "*"}, respond: {}, auth_required: true}
+  - {path: "/beta/*", upstream: "${UPSTREAM}"}
 `)
 	f := func(path string, want int) {
 		t.Helper()
@@ -271,10 +273,8 @@ routes:
 	f("/open", 301)
 	f("/open/", 401)
 	f("/denied/", 403)
-	if got := n.Get("/denied/x", "X-Beta", "1").Status; got != 200 {
-		t.Errorf("the open header match: got status %d, want 200", got)
-	}
-	n.Get("/denied/", "X-Beta", "1").CheckProblem(t, 400, "ambiguous-path")
+	f("/beta/", 200)
+	n.Get("/beta/", "X-Beta", "1").CheckProblem(t, 400, "ambiguous-path")
 }
 
 // Flask and Django convert the method to upper case, so they would run the handler for DELETE.

@@ -1,6 +1,8 @@
 package node_test
 
 import (
+	"fmt"
+	"maps"
 	"net/http"
 	"slices"
 	"strings"
@@ -42,6 +44,47 @@ routes:
 				t.Errorf("%s: got %d with %v", request, resp.Status, resp.Header)
 			}
 		})
+	}
+}
+
+func TestRemoveHeadersByPrefix(t *testing.T) {
+	t.Parallel()
+	n, upstream := start(t, `
+defaults: {upstream: "${UPSTREAM}", request_headers: {set: {X-Internal-Default: a}}}
+routes:
+  - path: /a
+    request_headers: {remove: ["X-Internal-*", "X-Forwarded-P*"], set: {X-Internal-Own: b}}
+    response_headers: {remove: ["x-debug-*", "Content-L*"]}
+`)
+	h := http.Header(received(t, n.Get("/a", "X-Internal-Role", "admin", "x_internal_role", "admin", "X-Internal-Own", "evil", "X-Internal", "stays")).Headers)
+	names := slices.DeleteFunc(slices.Sorted(maps.Keys(h)), func(name string) bool {
+		return !strings.Contains(strings.ToLower(name), "internal") && !strings.HasPrefix(name, "X-Forwarded-P")
+	})
+	if !slices.Equal(names, []string{"X-Internal", "X-Internal-Own"}) || !slices.Equal(h["X-Internal-Own"], []string{"b"}) {
+		t.Errorf("the upstream received %v", h)
+	}
+	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header()["X-Debug-Host"], w.Header()["Content-Language"], w.Header()["X-Debugger"] = []string{"a", "b"}, []string{"en"}, []string{"stays"}
+		w.Header().Set("Content-Length", "100000")
+		_, _ = w.Write(make([]byte, 100_000))
+	})
+	h = n.Get("/a").Header
+	if got := fmt.Sprint(h["X-Debug-Host"], h["Content-Language"], h["X-Debugger"], h["Content-Length"]); got != "[] [] [stays] [100000]" {
+		t.Errorf("the client received %v", h)
+	}
+}
+
+func TestDenyOfARouteAddsToTheDefault(t *testing.T) {
+	t.Parallel()
+	n, _ := start(t, `
+defaults: {respond: {}, deny: [203.0.113.1]}
+routes: [{path: /a, deny: [203.0.113.2]}, {path: /b}]
+`, "trusted_proxies: [127.0.0.1]")
+	for request, want := range map[string]int{"/a 1": 403, "/a 2": 403, "/a 3": 200, "/b 1": 403, "/b 2": 200} {
+		path, client, _ := strings.Cut(request, " ")
+		if got := n.Get(path, "X-Forwarded-For", "203.0.113."+client).Status; got != want {
+			t.Errorf("%s: got status %d, want %d", request, got, want)
+		}
 	}
 }
 
@@ -151,36 +194,6 @@ func TestMostSpecificVariantWins(t *testing.T) {
 		f("wms", "/b?service=x&service=wms")
 		f("json", "/a?service=wms", "Accept", "application/activity+JSON, text/html")
 		f("both", "/a?service=wfs", "Accept", "application/ld+json")
-	}
-}
-
-// Upstreams disagree about repeated parameters and about ";". That must not let a client choose its access rules.
-func TestQueryCannotAvoidAccessRules(t *testing.T) {
-	t.Parallel()
-	n, _ := start(t, `
-defaults: {upstream: "${UPSTREAM}"}
-routes:
-  - {path: /private, allow: ["10.0.0.0/8"]}
-  - {path: /private, query: {beta: "*"}}
-  - {path: /private, query: {page: public}, allow: []}
-  - {path: /open}
-  - {path: /open, query: {do: list-all}}
-  - {path: /open, query: {do: delete}, auth_required: true}
-  - {path: /open, query: {userId: "1"}, auth_required: true}
-  - {path: /allowed, allow_ambiguous_path: true}
-  - {path: /allowed, query: {do: delete}, auth_required: true}
-`)
-	for target, want := range map[string]int{
-		"/private?beta=1": 403, "/private?page=public": 200, "/private?page=public&page=secret": 400, "/private?a=1;page=public": 400,
-		"/open?do=x&do=y;z": 200, "/open?d%6F=DELETE": 401, "/open?do=list-all&do=delete": 400, "/open?a=1;do=delete": 400,
-		"/allowed?do=x&do=delete": 401, "/private?PAGE=public": 400, "/open?DO=list-all": 200, "/open?userId=1": 401,
-		"/open?userId[]=1": 400, "/open?[do]=delete": 400, "/open?do%00x=delete": 400, "/open?a[do]=delete": 200,
-	} {
-		t.Run(testutil.CaseName(target, want), func(t *testing.T) {
-			if got := n.For(t).Get(target).Status; got != want {
-				t.Errorf("%s: got %d, want %d", target, got, want)
-			}
-		})
 	}
 }
 

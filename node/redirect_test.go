@@ -36,8 +36,8 @@ routes:
 	f("POST /old/7/a%20b?x=%7Bip%7D&x", "", 308, "/new/7/a%20b?x=%7Bip%7D&x")
 	f("GET /old/7", prefix, 308, "/p/new/7")
 	f("GET /www/a?b", "", 308, "https://www.a.example/www/a?b")
-	f("GET /away/a?from=1&b=2", prefix+"X-Lang: a&b\r\n", 308, "https://b.example/v2/a?b=2&lang=a%26b#top")
-	f("GET /login?a=1", "", 308, "/in?a=1&next=%2Flogin%3Fa%3D1")
+	f("GET /away/a?from=1&b=2", prefix+"X-Lang: a&b\r\n", 308, "https://b.example/v2/a?lang=a%26b&b=2#top")
+	f("GET /login?a=1", "", 308, "/in?next=%2Flogin%3Fa%3D1&a=1")
 	f("GET /private", "", 401, "")
 
 	// None of them leads to another site.
@@ -62,13 +62,13 @@ func TestRewriteChangesTheQuery(t *testing.T) {
 	t.Parallel()
 	n, _ := start(t, `
 routes:
-  - {path: "/users/:id/*", rewrite: "/user?id=:id&rest=*&debug=&by={user}", upstream: "${UPSTREAM}"}
+  - {path: "/users/:id/*", rewrite: "/user?id=:id&rest=*&debug=&by={header:X-By}", upstream: "${UPSTREAM}"}
   - {path: "/api/*", strip_prefix: /api, rewrite: "?v=2&pretty", upstream: "${UPSTREAM}"}`)
 	for path, want := range map[string]string{
-		"/users/7/a/b?x=%41&debug=1":                    "/user?x=%41&id=7&rest=a%2Fb",
+		"/users/7/a/b?x=%41&debug=1":                    "/user?id=7&rest=a%2Fb&x=%41",
 		"/users/7&admin=1+%20":                          "/user?id=7%26admin%3D1%2B+&rest=",
 		"/users/7?id=1&ID=2&%69d=3&id[]=4&a;id=5&by=me": "/user?id=7&rest=",
-		"/api/a?v=1&b":                                  "/a?b&v=2&pretty",
+		"/api/a?v=1&b":                                  "/a?v=2&pretty&b",
 	} {
 		t.Run(testutil.CaseName(path), func(t *testing.T) {
 			if got := received(t, n.For(t).Get(path)).URI; got != want {

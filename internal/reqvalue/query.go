@@ -6,8 +6,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-
-	"github.com/go-api-gateway-pro/gateway/internal/header"
+	"unicode"
+	"unicode/utf8"
 )
 
 // In this file, a query is empty or begins with "?". Parameters that stay keep their order and their spelling.
@@ -22,21 +22,20 @@ func Parameter(query, name string) string {
 	return ""
 }
 
-// Readings returns each value that some server can read for a parameter, and whether it is an ordinary pair with
-// exactly this name. Other pairs have an alias of the name, or follow a semicolon, at which older libraries also split.
-func Readings(query, name string) iter.Seq2[string, bool] {
-	return func(yield func(value string, isOrdinary bool) bool) {
-		read := func(pair string, isWhole bool) (goesOn bool) {
+// Readings returns each value that some server can read for a parameter: also under an alias of its name, and after a
+// semicolon, at which older libraries split too.
+func Readings(query, name string) iter.Seq[string] {
+	return func(yield func(value string) bool) {
+		read := func(pair string) (goesOn bool) {
 			key, value, _ := strings.Cut(pair, "=")
-			key = unescape(key)
-			return !canReadAs(key, name) || yield(unescape(value), isWhole && key == name)
+			return !canReadAs(unescape(key), name) || yield(unescape(value))
 		}
 		for pair := range strings.SplitSeq(strings.TrimPrefix(query, "?"), "&") {
-			if !read(pair, true) {
+			if !read(pair) {
 				return
 			}
 			for piece := range strings.SplitSeq(pair, ";") {
-				if piece != pair && !read(piece, false) {
+				if piece != pair && !read(piece) {
 					return
 				}
 			}
@@ -44,17 +43,43 @@ func Readings(query, name string) iter.Seq2[string, bool] {
 	}
 }
 
-// canReadAs reports whether some server takes a decoded key for a name. ASP.NET ignores the case. PHP reads user.id as
-// user_id and id[] as id, and stops at a NUL. Express reads [id] as id.
+// canReadAs reports whether some server may take a decoded key for a name. Servers differ in the case and the
+// punctuation that they ignore, so only letters and digits count. Brackets select a part of a parameter: id[x] is id.
 func canReadAs(key, name string) bool {
-	if strings.EqualFold(key, name) {
-		return true
+	if root, _, isNested := strings.Cut(name, "["); isNested && isPartOf(key, root) {
+		// In PHP, a key for the whole array replaces it, and one that is nested too deeply deletes it.
+		if whole, _, _ := strings.Cut(key, "\x00"); isPartOf(name, whole) || strings.Count(key, "[") > maxNesting {
+			return true
+		}
 	}
-	key, _, _ = strings.Cut(strings.TrimLeft(key, " ["), "\x00")
-	if len(key) > len(name) && (key[len(name)] == '[' || key[len(name)] == ']') {
-		key = key[:len(name)]
+	return isPartOf(key, name)
+}
+
+const maxNesting = 32 // half of PHP's max_input_nesting_level
+
+// isPartOf reports whether a key has the letters and digits of a name, and no others before a bracket or a NUL.
+func isPartOf(key, name string) bool {
+	rest := strings.Map(foldLetter, name)
+	for i, r := range key {
+		if rest == "" && i > 0 && (r == '[' || r == ']' || r == 0) {
+			return true
+		}
+		if letter := foldLetter(r); letter >= 0 {
+			if !strings.HasPrefix(rest, string(letter)) {
+				return false
+			}
+			rest = rest[utf8.RuneLen(letter):]
+		}
 	}
-	return header.Same(key, name)
+	return rest == "" && key != ""
+}
+
+// foldLetter returns a letter or a digit in lower case, and -1 for other characters.
+func foldLetter(r rune) rune {
+	if !unicode.IsLetter(r) && !unicode.IsDigit(r) {
+		return -1
+	}
+	return unicode.ToLower(unicode.ToUpper(r))
 }
 
 // WithoutParameter removes all pairs that have one of the [Readings] of a parameter, and counts them.

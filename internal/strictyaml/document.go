@@ -3,6 +3,7 @@ package strictyaml
 import (
 	"cmp"
 	"errors"
+	"reflect"
 	"regexp"
 	"slices"
 	"strconv"
@@ -39,6 +40,46 @@ func newDocument(text []byte, positions map[string]Position, secrets []*yaml.Nod
 
 // AsWritten returns a decoded text with its variables instead of their values, which may be secrets.
 func (d *Document) AsWritten(text string) string { return cmp.Or(d.written[text], text) }
+
+// Derive returns a text that was assembled from decoded ones, and records what [Document.AsWritten] shows for it.
+func (d *Document) Derive(text, written string) string {
+	if text != written {
+		d.written[text] = written
+	}
+	return text
+}
+
+// Show returns a decoded value as maps, lists and scalars, without secrets. Texts have their variables instead of their
+// values. A secret is *** unless it only names a variable.
+func (d *Document) Show(v reflect.Value) any {
+	if v = reflect.Indirect(v); !v.IsValid() {
+		return nil
+	}
+	if marshaler, ok := reflect.TypeAssert[yaml.Marshaler](v); ok {
+		value, _ := marshaler.MarshalYAML() // it only shows a list of one without the list
+		v = reflect.ValueOf(value)
+	}
+	switch {
+	case v.Kind() == reflect.Slice:
+		list := make([]any, v.Len())
+		for i := range list {
+			list[i] = d.Show(v.Index(i))
+		}
+		return list
+	case hasKeys(v.Type()):
+		section := map[string]any{}
+		for key, value := range d.children("", v, nil) {
+			section[key] = d.Show(value)
+		}
+		return section
+	case v.Kind() == reflect.String && reference.MatchString(d.written[v.String()]):
+		return d.written[v.String()]
+	case v.Kind() == reflect.String, v.Kind() == reflect.Struct:
+		_, shown := d.format(v)
+		return shown
+	}
+	return v.Interface()
+}
 
 // IsSet reports whether the file has a value for a path.
 func (d *Document) IsSet(path string) bool {

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net/textproto"
-	"reflect"
 	"regexp"
 	"slices"
 
@@ -16,8 +15,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/forwardauth"
 )
 
-// Access has the rules that decide who may use a route. A variant inherits the rules that it does not set, because
-// clients choose their headers and query.
+// Access has the rules that decide who may use a route. A variant also has the rules of its base route, see
+// [Config.inheritBases].
 type Access struct {
 	AuthRequired bool                `yaml:"auth_required"`
 	AuthOptional bool                `yaml:"auth_optional"` // allows missing credentials, but not invalid ones
@@ -62,31 +61,6 @@ func (a *Access) validateAccess() error {
 		errs = append(errs, check.Section("require", a.Require.Validate()))
 	}
 	return errors.Join(errs...)
-}
-
-// inheritAccess gives each variant the rules that it does not set itself. They come from the route that it replaces.
-// Otherwise, clients could bypass a rule by sending a header.
-func (c *Config) inheritAccess(source *strictyaml.Document) {
-	for i := range c.Routes {
-		base := -1
-		if c.Routes[i].IsVariant() {
-			base = c.BaseOf(i)
-		}
-		if base < 0 {
-			continue
-		}
-		own, inherited := &c.Routes[i].Access, c.Routes[base].Access
-		if own.AuthRequired {
-			inherited.AuthOptional = false // a route cannot have both
-		}
-		values := strictyaml.FieldsOf(reflect.ValueOf(inherited))
-		for key, rule := range strictyaml.FieldsOf(reflect.ValueOf(own).Elem()) {
-			if path := fmt.Sprintf("routes[%d].%s", i, key); !source.IsSet(path) {
-				rule.Set(values[key])
-				source.Inherit(path, fmt.Sprintf("routes[%d].%s", base, key))
-			}
-		}
-	}
 }
 
 // IdentityHeaders returns the headers that tell upstreams who the user is. Clients must not be able to send them, on

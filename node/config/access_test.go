@@ -12,49 +12,120 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/forwardauth"
 )
 
+// parseVariant parses a variant and its base route, which comes second. Both have the upstream http://a, unless their
+// keys name another.
+func parseVariant(base, variant string, more ...string) (*Config, error) {
+	return Parse([]byte(`
+jwt: [{name: staff, issuer: a, secret: a, user_prefix: ""}, {name: partners, issuer: b, secret: b, user_prefix: "b:"}]
+defaults: {upstream: "http://a"}
+routes:
+  - {path: /a, headers: {X-Beta: "1"}, `+variant+`}
+  - {path: /a, `+base+`}
+`+strings.Join(more, "\n")), env())
+}
+
+const (
+	elsewhere = `upstream: "http://b", `
+	session   = `forward_auth: {url: "http://login"}, `
+	noSession = `forward_auth: {url: "off"}, `
+	staff     = `auth_required: true, issuers: [staff], `
+)
+
 // Clients choose their headers, so they must not avoid a rule by sending one.
-func TestRouteWithHeadersInheritsAccess(t *testing.T) {
+func TestVariantMeetsTheAccessRulesOfItsBase(t *testing.T) {
 	t.Parallel()
 	f := func(base, variant string, want Access) {
 		t.Helper()
 		t.Run(testutil.CaseName(base, variant), func(t *testing.T) {
 			t.Helper()
-			cfg, err := Parse([]byte(`jwt: {secret: a}
-routes:
-  - {path: /a, headers: {X-Beta: "1"}, respond: {}`+variant+`}
-  - {path: /a, respond: {}`+base+`}
-  - {path: /a, headers: {X-Beta: "*"}, respond: {}}`), env())
+			cfg, err := parseVariant(base, variant, `  - {path: /a, headers: {X-Beta: "*"}, respond: {}}`)
 			if err != nil {
-				t.Errorf("%s and %s: %v", base, variant, err)
-				return
+				t.Fatal(err)
 			}
 			if diff := cmp.Diff(want, cfg.Routes[0].Access); diff != "" {
-				t.Errorf("%s and %s: %s", base, variant, diff)
+				t.Error(diff)
 			}
-			if diff := cmp.Diff(cfg.Routes[1].Access, cfg.Routes[2].Access); diff != "" {
-				t.Errorf("%s is not inherited: %s", base, diff)
+			alone, _ := parseVariant(base, "")
+			if diff := cmp.Diff(alone.Routes[1].Access, cfg.Routes[2].Access); diff != "" {
+				t.Errorf("another variant differs from the base: %s", diff)
 			}
 		})
 	}
-	off := &forwardauth.Config{}
-	off.SetDefaults()
-	off.URL = forwardauth.Off
-	scope := &auth.Requirement{Scope: "a"}
+	service := func(url string) *forwardauth.Config {
+		c := &forwardauth.Config{}
+		c.SetDefaults()
+		c.URL = url
+		return c
+	}
+	const networks = `allow: ["10.0.0.0/8"], deny: ["10.0.0.1"]`
+	f(networks, ``, Access{Allow: Restriction{"10.0.0.0/8"}, Deny: []string{"10.0.0.1"}})
+	f(networks, networks, Access{Allow: Restriction{"10.0.0.0/8"}, Deny: []string{"10.0.0.1"}})
+	f(networks, elsewhere+`allow: ["10.1.0.0/16"], deny: ["10.1.0.1"]`, Access{Allow: Restriction{"10.1.0.0/16"}, Deny: []string{"10.0.0.1", "10.1.0.1"}})
+	f(`allow: ["10.0.0.0/8"]`, `allow: `, Access{Allow: Restriction{"10.0.0.0/8"}})
+	f(`middleware: [a, b]`, elsewhere+`middleware: [c, a]`, Access{Middleware: Restriction{"a", "b", "c"}})
+	f(noSession, ``, Access{ForwardAuth: service("off")})
+	f(``, noSession, Access{ForwardAuth: service("off")})
+	f(`auth_optional: true`, ``, Access{AuthOptional: true})
+	f(`auth_optional: true`, elsewhere+`auth_required: true`, Access{AuthRequired: true})
+	f(`respond: {status: 403}`, `auth_required: true`, Access{AuthRequired: true})
 
-	f(`, allow: ["10.0.0.0/8"], deny: ["10.0.0.1"]`, ``, Access{Allow: Restriction{"10.0.0.0/8"}, Deny: []string{"10.0.0.1"}})
-	f(`, allow: ["10.0.0.0/8"], deny: ["10.0.0.1"]`, `, allow: []`, Access{Allow: Restriction{}, Deny: []string{"10.0.0.1"}})
-	f(`, allow: ["10.0.0.0/8"]`, `, allow: `, Access{Allow: Restriction{"10.0.0.0/8"}})
-	f(`, forward_auth: {url: "off"}`, ``, Access{ForwardAuth: off})
-	f(``, `, forward_auth: {url: "off"}`, Access{ForwardAuth: off})
+	const scope = staff + `require: {scope: a}`
+	all := Access{AuthRequired: true, Require: &auth.Requirement{Scope: "a"}, Issuers: Restriction{"staff"}}
+	f(scope, ``, all)
+	f(scope, scope, all)
+	f(scope, `auth_required: "${NONE:-}", auth_optional: false`, all)
+	f(scope, elsewhere+`require: {scope: b, claims: {c: d}}`,
+		Access{AuthRequired: true, Require: &auth.Requirement{Scope: "a b", Claims: map[string]string{"c": "d"}}, Issuers: Restriction{"staff"}})
 
-	const required = `, auth_required: true, require: {scope: a}, issuers: [api_keys]`
-	all := Access{AuthRequired: true, Require: scope, Issuers: Restriction{"api_keys"}}
-	f(required, ``, all)
-	f(required, `, auth_required: "${NONE:-}", auth_optional: false`, all)
-	f(required, `, require: {scope: b}, issuers: []`, Access{AuthRequired: true, Require: &auth.Requirement{Scope: "b"}, Issuers: Restriction{}})
-	f(`, auth_optional: true`, ``, Access{AuthOptional: true})
-	f(`, auth_optional: true`, `, auth_optional: false`, Access{})
-	f(`, auth_optional: true`, `, auth_required: true`, Access{AuthRequired: true})
+	// Another kind of authentication.
+	f(session, noSession+scope, Access{AuthRequired: true, Require: all.Require, Issuers: all.Issuers, ForwardAuth: service("off")})
+	f(staff, session+`auth_required: false`, Access{ForwardAuth: service("http://login")})
+	f(scope, `issuers: [api_keys]`, Access{AuthRequired: true, Require: all.Require, Issuers: Restriction{"api_keys"}})
+}
+
+func TestVariantCannotWeakenItsBaseNorProtectItsUpstream(t *testing.T) {
+	t.Parallel()
+	f := func(base, variant, want string, more ...string) {
+		t.Helper()
+		t.Run(testutil.CaseName(base, variant), func(t *testing.T) {
+			t.Helper()
+			if _, err := parseVariant(base, variant, more...); len(check.Flatten(err)) != 1 || !strings.HasPrefix(err.Error(), "routes[0]."+want) {
+				t.Errorf("got %v, want one error with %q", err, want)
+			}
+		})
+	}
+	const weakens = ": must not switch off or change what routes[1] requires"
+	f(`auth_required: true`, elsewhere+`auth_required: false`, "auth_required"+weakens)
+	f(`auth_optional: true`, `auth_optional: false`, "auth_optional"+weakens)
+	f(`auth_required: true, `+session, `auth_required: false`, "auth_required"+weakens)
+	f(`auth_required: true, `+session, noSession, "forward_auth"+weakens)
+	f(session, noSession, "forward_auth"+weakens)
+	f(session, noSession+`auth_optional: true`, "forward_auth"+weakens)
+	f(session, elsewhere+`forward_auth: {url: "http://other"}`, "forward_auth"+weakens)
+	f(``, noSession, "forward_auth"+weakens, `forward_auth: {url: "http://login"}`)
+	f(staff, `issuers: []`, "issuers"+weakens)
+	f(staff, elsewhere+`issuers: [partners]`, "issuers"+weakens)
+	f(staff+`require: {claims: {role: a}}`, elsewhere+`require: {claims: {role: b}}`, "require"+weakens)
+	f(`allow: [10.0.0.0/8]`, `allow: []`, "allow"+weakens)
+	f(`allow: [10.0.0.0/8]`, elsewhere+`allow: [10.0.0.0/7]`, "allow"+weakens)
+	f(`deny: [10.0.0.1]`, `deny: []`, "deny"+weakens)
+	f(`middleware: [a]`, `middleware: []`, "middleware"+weakens)
+	f(`middleware: [a], middleware_settings: {a: {key: 1}}`, `middleware_settings: {a: {key: 2}}`, "middleware_settings"+weakens)
+	f(`rate_limit: {rps: 1}`, `rate_limit: []`, "rate_limit"+weakens)
+	f(`request_headers: {set: {X-Role: user}}`, `request_headers: {set: {x_role: admin}}`, "request_headers"+weakens)
+	f(`request_headers: {set: {X-Role: user}}`, `request_headers: {add: {X-Role: admin}}`, "request_headers"+weakens)
+	f(`request_headers: {add: {X-Role: user}}`, `request_headers: {remove: ["X-*"]}`, "request_headers"+weakens)
+	f(`rewrite: "?tenant=a"`, `rewrite: "/b?Tenant="`, "rewrite"+weakens)
+
+	const stricter = ": must not be stricter than in routes[1], which has the same upstream"
+	f(``, `auth_required: true`, "auth_required"+stricter)
+	f(``, `auth_required: true, upstream: "http://A:80/admin"`, "auth_required"+stricter)
+	f(``, `deny: [10.0.0.1], upstreams: [{url: "http://b"}, {url: "http://a", backup: true}]`, "deny"+stricter)
+	f(``, `middleware: [a]`, "middleware"+stricter)
+	f(session, `auth_required: true`, "auth_required"+stricter)
+	f(staff, `require: {scope: admin}`, "require"+stricter)
+	f(session, noSession+`auth_required: true, allow: [10.0.0.0/8]`, "allow"+stricter)
+	f(elsewhere, `auth_required: true`, "auth_required: must not be stricter than in routes[2]", `  - {path: /a, headers: {X-Beta: "2"}}`)
 }
 
 // The position points to the text that must change.

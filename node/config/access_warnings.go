@@ -18,10 +18,10 @@ import (
 )
 
 // hiddenRouteWarnings names access rules that clients can bypass by their choice of host. The host decides before the
-// path, so /* with hosts wins over /admin/* without. A route with hosts for the very same path is taken as intended.
+// path, so /* with hosts wins over /admin/* without. A route with hosts for the very same path is taken as intended if
+// it has a key for authentication, or for each of these rules.
 func (c *Config) hiddenRouteWarnings() (warnings []string) {
-	const warning = "routes[%d] has hosts, so it gets %s%s instead of routes[%d], without its %s. " +
-		"Add a route for %[3]s with these hosts."
+	const warning = "routes[%d] has hosts, so it gets %s%s instead of routes[%d], without its %s. %s"
 	routes, _ := router.New(c.Matches()) // the configuration is valid
 	compared, rules := map[[2]int]bool{}, make([]map[string]any, len(c.Routes))
 	for i := range c.Routes {
@@ -33,13 +33,19 @@ func (c *Config) hiddenRouteWarnings() (warnings []string) {
 			continue
 		}
 		j, err := routes.Match(request.method, request.host, request.path)
-		if err != nil || i == j || compared[[2]int{i, j}] || !c.Routes[j].hides(hidden, request.pattern) {
+		if err != nil || i == j || compared[[2]int{i, j}] || len(c.Routes[j].Hosts) == 0 || !c.Routes[j].bypasses(hidden) {
 			continue
 		}
-		compared[[2]int{i, j}] = true
-		if missing := missingKeys(rules[i], rules[j]); len(missing) > 0 {
-			warnings = append(warnings,
-				fmt.Sprintf(warning, j, request.host, request.pattern, i, strings.Join(missing, ", ")))
+		missing, advice := missingKeys(rules[i], rules[j]), "Add a route for "+request.pattern+" with these hosts."
+		if slices.Contains(c.Routes[j].Path, request.pattern) {
+			isSet := func(key string) bool { return c.source.IsSet(fmt.Sprintf("routes[%d].%s", j, key)) }
+			if slices.ContainsFunc([]string{"auth_required", "auth_optional", "forward_auth"}, isSet) {
+				continue
+			}
+			missing, advice = slices.DeleteFunc(missing, isSet), "Repeat these keys, or write auth_required: false if it is public."
+		}
+		if compared[[2]int{i, j}] = len(missing) > 0; len(missing) > 0 {
+			warnings = append(warnings, fmt.Sprintf(warning, j, request.host, request.pattern, i, strings.Join(missing, ", "), advice))
 		}
 	}
 	return warnings
@@ -60,36 +66,13 @@ func (c *Config) methodWarnings() (warnings []string) {
 		for _, method := range []string{"POST", "PUT", "PATCH", "DELETE"} {
 			j, err := routes.Match(method, request.host, request.path)
 			if err != nil || compared[[2]int{i, j}] || slices.Contains(protected.Methods, method) ||
-				slices.Contains(c.Routes[j].Path, request.pattern) || !c.Routes[j].sharesUpstream(protected) {
+				slices.Contains(c.Routes[j].Path, request.pattern) || !c.Routes[j].bypasses(protected) {
 				continue
 			}
 			compared[[2]int{i, j}] = true
 			if missing := missingKeys(c.accessRules(protected), c.accessRules(&c.Routes[j])); len(missing) > 0 {
 				warnings = append(warnings, fmt.Sprintf(warning, j, method, request.pattern, strings.Join(missing, ", "), i))
 			}
-		}
-	}
-	return warnings
-}
-
-// variantWarnings names request headers that a route sets or removes, but that clients can send by choosing a variant.
-// Variants do not inherit header rules, since these may hold the credentials of another upstream.
-func (c *Config) variantWarnings() (warnings []string) {
-	const warning = "routes[%d] lets clients send %s, which routes[%d] sets or removes. " +
-		"Repeat these request_headers, or move them to defaults."
-	controlled := func(r *Route) []string {
-		return ruleNames(fieldsOf(fieldsOf(reflect.ValueOf(r))["request_headers"]), "set", "remove")
-	}
-	for i := range c.Routes {
-		variant := &c.Routes[i]
-		if !variant.IsVariant() || len(variant.upstreamURLs()) == 0 {
-			continue
-		}
-		base, own := c.BaseOf(i), controlled(variant)
-		lost := slices.DeleteFunc(controlled(&c.Routes[base]), func(name string) bool { return slices.Contains(own, name) })
-		if len(lost) > 0 {
-			slices.Sort(lost)
-			warnings = append(warnings, fmt.Sprintf(warning, i, strings.Join(lost, ", "), base))
 		}
 	}
 	return warnings
@@ -102,17 +85,21 @@ func (r *Route) acceptsUnnamed(host string) bool {
 	})
 }
 
-// hides reports whether r, which gets requests for a pattern of another route, does so by its hosts and sends them to
-// the same upstream.
-func (r *Route) hides(other *Route, pattern string) bool {
-	return len(r.Hosts) > 0 && !slices.Contains(r.Path, pattern) && r.sharesUpstream(other)
+// bypasses reports whether r reaches an upstream that another route protects. A route that refuses all requests
+// protects its path on every upstream.
+func (r *Route) bypasses(other *Route) bool {
+	return r.sharesUpstream(other) || other.refusesAll() && len(r.upstreamURLs()) > 0
 }
 
-// sharesUpstream reports whether r reaches an upstream that another route protects. A route that refuses all requests
-// protects its path on every upstream.
+// sharesUpstream reports whether two routes forward to the same host and port.
 func (r *Route) sharesUpstream(other *Route) bool {
+	port := func(u *url.URL) string {
+		return cmp.Or(u.Port(), map[string]string{"https": "443", "h2": "443"}[u.Scheme], "80")
+	}
 	return slices.ContainsFunc(r.upstreamURLs(), func(a *url.URL) bool {
-		return other.refusesAll() || slices.ContainsFunc(other.upstreamURLs(), func(b *url.URL) bool { return a.Host == b.Host })
+		return slices.ContainsFunc(other.upstreamURLs(), func(b *url.URL) bool {
+			return strings.EqualFold(a.Hostname(), b.Hostname()) && port(a) == port(b)
+		})
 	})
 }
 

@@ -206,10 +206,10 @@ func parseConfig(text []byte, vars variables, prepare func(*Config) error) (*Con
 	source, err := decode(text, vars, &cfg)
 	errs := check.Flatten(err)
 	if source != nil { // it is YAML
-		cfg.inherit(source)
+		inherited := cfg.inherit(source)
 		cfg.applyDefaults()
 		further := prepare(&cfg)
-		found := check.Flatten(errors.Join(cfg.validate(), further))
+		found := check.Flatten(errors.Join(cfg.validate(), inherited, further))
 		if vars.allowsUnset { // without its environment, a configuration also lacks its certificates and keys
 			found = slices.DeleteFunc(found, func(err error) bool { return errors.Is(err, os.ErrNotExist) })
 		}
@@ -219,7 +219,7 @@ func parseConfig(text []byte, vars variables, prepare func(*Config) error) (*Con
 		return nil, errors.Join(errs...)
 	}
 	cfg.routeWarnings = sync.OnceValue(func() []string {
-		return slices.Concat(cfg.mistakeWarnings(), cfg.hiddenRouteWarnings(), cfg.methodWarnings(), cfg.variantWarnings())
+		return slices.Concat(cfg.mistakeWarnings(), cfg.hiddenRouteWarnings(), cfg.methodWarnings())
 	})
 	cfg.hash = configfile.Hash(text)
 	return &cfg, nil

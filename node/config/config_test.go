@@ -158,7 +158,7 @@ func TestInvalidConfigs(t *testing.T) {
 		"routes[2].headers: must differ from the conditions of routes[1], got the same")
 	f(`jwt: {secret: a}
 routes: [{path: "/a", upstream: "http://a", auth_required: true}, {path: "/a", upstream: "http://b", auth_required: false`+headers+`}]`,
-		"routes[1].auth_required: must be true as in routes[0], got false; clients could choose the header")
+		"routes[1].auth_required: must not switch off or change what routes[0] requires")
 	f(`server: {tls: {acme: {domains: [a.example]}}}`, "server.tls.acme: needs redis.addrs", "server.tls.acme: needs cluster.secret_key")
 	f(`server: {tls: {acme: {domains: ["*.example"]}}}`, "server.tls.acme.domains[0]: must be a domain in lower case",
 		"server.tls.acme: needs redis.addrs", "server.tls.acme: needs cluster.secret_key")
@@ -539,8 +539,7 @@ func TestExamples(t *testing.T) {
 	certFile, keyFile := testutil.WriteCertificate(t, t.TempDir(), "gateway")
 	files := strings.NewReplacer("gateway.crt", certFile, "clients.crt", certFile, "gateway.key", keyFile)
 	for _, example := range examples {
-		c, err := Parse([]byte(files.Replace(string(example[1]))), env("JWT_SECRET", "a-secret-with-more-than-32-characters", "LLM_KEY", "a-key"))
-		if err != nil {
+		if _, err := Parse([]byte(files.Replace(string(example[1]))), env("JWT_SECRET", "a-secret-with-more-than-32-characters", "LLM_KEY", "a-key")); err != nil {
 			t.Errorf("%s\n%v", example[1], err)
 		} else if loops := c.loginLoopWarnings(); len(loops) > 0 {
 			t.Errorf("%s\n%s", example[1], loops)

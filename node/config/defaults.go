@@ -48,14 +48,14 @@ func (c *Config) validateDefaults() error {
 	return errors.Join(errs...)
 }
 
-// inherit completes the routes with the defaults, and then the variants with the access rules of their base routes.
-func (c *Config) inherit(source *strictyaml.Document) {
+// inherit completes the routes with the defaults, and then the variants with the rules of their base routes.
+func (c *Config) inherit(source *strictyaml.Document) error {
 	c.source = source
 	c.allowKeyHeaders()
 	for i := 0; i < len(c.Routes) && c.Defaults != nil; i++ {
 		c.inheritDefaults(&c.Routes[i], fmt.Sprintf("routes[%d]", i))
 	}
-	c.inheritAccess(source)
+	return c.inheritBases()
 }
 
 // allowKeyHeaders adds the headers that carry API keys to each cors section that has the default allow_headers.
@@ -85,7 +85,7 @@ func (c *Config) inheritDefaults(r *Route, path string) {
 		}
 	}
 	if r.IsVariant() {
-		skipped = append(skipped, "cors", "allow_ambiguous_path", "openapi") // they belong to its base route
+		skipped = append(skipped, "cors", "allow_ambiguous_path", "openapi", "rate_limit", "request_headers") // its base has them
 	}
 	if isSet("auth_required") && !r.AuthRequired || r.AuthOptional {
 		skipped = append(skipped, "require")
@@ -97,6 +97,7 @@ func (c *Config) inheritDefaults(r *Route, path string) {
 		delete(defaults, key)
 	}
 	c.mergeSection(own, defaults, path, "defaults")
+	r.Deny = union(r.Deny, c.Defaults.Deny)
 }
 
 // mergeSection copies the values that the file sets at origin, but not at path.

@@ -75,7 +75,7 @@ func TestDiffOpensAccess(t *testing.T) {
 			`GET a.test/admin/* loses auth_required (route a.test/*)`,
 		},
 		"variant": {
-			`[{path: /a}, {path: /a, query: {b: "1"}, auth_required: true}]`, `[{path: /a}]`,
+			`[{path: /a}, {path: /a, query: {b: "1"}, auth_required: true, upstream: "http://b"}]`, `[{path: /a}]`,
 			`GET /a with ?b=1 loses auth_required (route /a)`,
 		},
 		"method":       {`[{path: /a, methods: [GET]}]`, `[{path: /a}]`, `POST /a is new and has no access rules`},

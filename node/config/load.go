@@ -102,7 +102,7 @@ func Relocate(err error, pushed []byte) error {
 		}
 	}
 	if source != nil {
-		cfg.inherit(source)
+		_ = cfg.inherit(source) // errs has its errors
 		source.Locate(errs)
 	}
 	return errors.Join(errs...)

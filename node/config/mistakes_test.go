@@ -145,9 +145,11 @@ func TestMistakesAreWarnings(t *testing.T) {
 	f(reading+`{path: /*, upstream: "http://b"}`, "")
 	f(reading+`{path: /*, auth_required: true}`, "")
 	f(`{path: /admin/*, methods: [POST], auth_required: true}, {path: /*}`, "")
-	file(t, `routes: [{path: /*, upstream: "http://a", request_headers: {remove: [Remote-User], set: {A: b}}},
-		{path: /*, upstream: "http://b", query: {beta: "1"}, request_headers: {remove: [a]}}]`,
-		"routes[1] lets clients send remote-user, which routes[0] sets or removes.")
+	f(admin+`{path: /admin/*, hosts: [h]}`, "routes[1] has hosts, so it gets h/admin/* instead of routes[0], without its auth_required. Repeat")
+	f(admin+`{path: /admin/*, hosts: [h], auth_required: false}`, "")
+	f(admin+`{path: /admin/*, hosts: [h], forward_auth: {url: "http://login"}}`, "")
+	f(`{path: /a, allow: [10.0.0.0/8]}, {path: /a, hosts: [h], allow: [10.1.0.0/16]}`, "")
+	f(`{path: /users/login}, {path: /users/*, forward_auth: {url: "http://a/verify"}}`, "")
 	f(admin+`{path: /admin/logo, hosts: [h]}`, "")
 	f(`{path: /admin/*, hosts: [i], auth_required: true}, {path: /*, hosts: [h]}`, "")
 }

@@ -40,6 +40,13 @@ func (r *Route) templates() map[string]string {
 	return texts
 }
 
+// IdentityInRewrite returns the user and the claims that rewrite passes to the upstream.
+func (r *Route) IdentityInRewrite() []reqvalue.Name {
+	return slices.DeleteFunc(reqvalue.Compile(r.Rewrite, reqvalue.InURLPart).Names(), func(name reqvalue.Name) bool {
+		return name.Kind != reqvalue.User && name.Kind != reqvalue.Claim
+	})
+}
+
 func addTexts[V ~string](texts map[string]string, prefix string, headers map[string]V) {
 	for name, value := range headers {
 		texts[prefix+name] = string(value)

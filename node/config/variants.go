@@ -93,10 +93,6 @@ func (c *Config) validateVariant(i int) error {
 	if err := c.findTie(i); err != nil {
 		errs = append(errs, fmt.Errorf("%s: %w", key, err))
 	}
-	if c.Routes[base].AuthRequired && !r.AuthRequired {
-		errs = append(errs, fmt.Errorf("auth_required: must be true as in routes[%d], got false; "+
-			"clients could choose the %s", base, key))
-	}
 	if r.CORS != nil || r.AllowAmbiguousPath {
 		errs = append(errs, fmt.Errorf("%s: must not be used together with cors and allow_ambiguous_path, "+
 			"which belong to routes[%d]", key, base))

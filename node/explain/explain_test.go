@@ -130,7 +130,7 @@ routes:
   - {path: /s, respond: {status: 302, body: SECRET, headers: {X-A: SECRET, Location: "/${SET}"}}}`)
 	expect(t, e, get("/a?author=ann&k=SECRET&access_token=SECRET%2Bquery", "Authorization: Bearer SECRET-token",
 		"Cookie: a=b; s=SECRET/cookie", "X-Customer: SECRET", "X-Token: http://b/0123456789ab"),
-		"http://a/***/b?author=ann&", "appid=***", "X-Plain: ***", "X-Copy: Bearer ***", "X-From: 192.0.2.1")
+		"http://a/***/b?appid=***&", "&author=ann&", "appid=***", "X-Plain: ***", "X-Copy: Bearer ***", "X-From: 192.0.2.1")
 	expect(t, e, get("/r"), "Location: https://b.test/***")
 	expect(t, e, get("/s"), "Location: /***")
 }

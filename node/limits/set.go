@@ -51,19 +51,24 @@ func NewSet(cfg *config.Config, addresses *clientip.Resolver) *Set {
 }
 
 // AddRoute compiles the limits of a route. Under id, its buckets outlive a reload. setting is where the route is in the
-// configuration, such as routes[2].
-func (s *Set) AddRoute(c *config.Route, id, setting string) *Route {
+// configuration, such as routes[2]. A variant also gets the limits and buckets of base, which is nil for other routes.
+func (s *Set) AddRoute(c *config.Route, id, setting string, base *Route) *Route {
 	r := &Route{
 		set: s, label: c.Label(), countsFailures: s.planCountsFailures,
 		failedAuth: builtInLimit(failedAuthRPS), errFailedAuth: errFailedAuth,
 	}
-	if s.global != nil {
+	if base != nil {
+		r.All, r.failedAuth, r.errFailedAuth = slices.Clone(base.All), base.failedAuth, base.errFailedAuth
+	} else if s.global != nil {
 		r.All = append(r.All, s.global)
 	}
 	for i := range c.RateLimits {
 		l := newLimit(id, check.Element(setting+".rate_limit", i, len(c.RateLimits)), &c.RateLimits[i], s.Claims)
+		if base != nil && slices.ContainsFunc(base.All, func(other *Limit) bool { return other.ID == l.ID }) {
+			continue // the variant repeats a named limit
+		}
 		r.All = append(r.All, l)
-		if l.Scope == limiter.ScopeIP && len(l.keys) == 1 && l.Kind == limiter.TokenBucket && l.CostFrom == "" && !l.Shadow {
+		if base == nil && l.Scope == limiter.ScopeIP && len(l.keys) == 1 && l.Kind == limiter.TokenBucket && l.CostFrom == "" && !l.Shadow {
 			r.failedAuth, r.errFailedAuth = &l.Limit, problem.RateLimited.Because("too many failed logins; %s", l.describe())
 		}
 	}

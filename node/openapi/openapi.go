@@ -227,7 +227,7 @@ func mayReturn(r *config.Route, status int) bool {
 	case 401:
 		return r.Authenticates()
 	case 403:
-		return r.Require != nil || len(r.Issuers)+len(r.Allow)+len(r.Deny) > 0
+		return r.Require != nil || len(r.Issuers)+len(r.Allow)+len(r.Deny)+len(r.IdentityInRewrite()) > 0
 	case 505: // for unknown HTTP versions, which the document cannot describe
 		return false
 	}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/panics"
 	"github.com/go-api-gateway-pro/gateway/node/httpserver"
+	"github.com/go-api-gateway-pro/gateway/node/limits"
 )
 
 // Handle fills in the response to one request. fasthttp sends it afterwards. Whatever happens, the request is logged,
@@ -85,6 +86,9 @@ func (req *request) limitAndForward() error {
 	if req.route.IsRateLimitService() {
 		return req.respondToEnvoy() // 200, 400
 	}
+	if err := req.checkIdentityInRewrite(); err != nil {
+		return err // 403
+	}
 	if err := req.limits.Reserve(req.context); err != nil {
 		return err // 429
 	}
@@ -92,12 +96,9 @@ func (req *request) limitAndForward() error {
 		return err // 499; 400, 408, 413 because of the body
 	}
 	req.limits.Admit()
-	if req.redirect() {
-		return nil // 308, or the status in the configuration
-	}
-	if req.route.Response != nil {
-		req.route.Response.Write(req.response, req)
-		return nil // the status in the configuration
+	if req.redirect() || req.route.Response.Write(req.response, req) {
+		req.limits.SettleLogin(limits.Result{Err: errNotALogin}) // whatever the status is
+		return nil                                               // 308, or the status in the configuration
 	}
 	if err := req.prepareBody(); err != nil {
 		return err // 400, 408, 413

@@ -11,6 +11,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
+	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
 // Value implements [reqvalue.Source]. For a header that the gateway sets, it returns the value of the gateway: a rule
@@ -36,6 +37,18 @@ func (req *request) Value(name reqvalue.Name) string {
 		}
 	}
 	return ""
+}
+
+// checkIdentityInRewrite rejects a request that lacks the value of a parameter such as ?tenant={claim:tenant}. The
+// upstream could take the missing filter for all tenants.
+func (req *request) checkIdentityInRewrite() error {
+	mayComeLater := req.route.Access.AuthService != nil || req.route.Access.Middleware != nil // than a dry run can see
+	for _, name := range req.route.Identity {
+		if req.Value(name) == "" && (!mayComeLater || !req.assumes("the request gets {"+name.String()+"} for rewrite")) {
+			return problem.Forbidden.Because("%s.rewrite needs {%s}", req.route.Key, name)
+		}
+	}
+	return nil
 }
 
 // readValue returns a value of the request. Of several headers, parameters or cookies with one name, the first counts.

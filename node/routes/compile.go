@@ -112,9 +112,13 @@ func (c *Compiler) compileRoute(s *Snapshot, cfg *config.Route, key string) (r *
 	id := routeID(cfg)
 	r = &Route{
 		Config: cfg, Key: key, Label: cfg.Label(), Metrics: c.options.Requests.Route(cfg.Label()),
-		Limits: s.Limits.AddRoute(cfg, id, key), CORS: s.CORS, ResponseHeaders: rewrite.Compile(cfg.ResponseHeaders.Rules),
+		CORS: s.CORS, ResponseHeaders: rewrite.Compile(cfg.ResponseHeaders.Rules),
 		MaxBodyBytes: int(cmp.Or(cfg.MaxBodyBytes, s.Config.Server.BodyLimitBytes)),
-		patterns:     router.NewPatterns(cfg.Path),
+		patterns:     router.NewPatterns(cfg.Path), readsQuery: len(cfg.Query) > 0 || strings.Contains(cfg.Rewrite, "?"),
+		Identity: cfg.IdentityInRewrite(),
+	}
+	if !cfg.IsVariant() {
+		r.Limits = s.Limits.AddRoute(cfg, id, key, nil)
 	}
 	switch {
 	case r.IsRateLimitService() && r.MaxBodyBytes > limits.MaxEnvoyRequest:

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/budget"
+	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/limits"
 	"github.com/go-api-gateway-pro/gateway/node/protection"
@@ -33,6 +34,7 @@ type Route struct {
 	ResponseHeaders rewrite.CompiledRules
 
 	Rewrite  *router.PerPath[*router.Target]   // nil: path and query are forwarded as they are
+	Identity []reqvalue.Name                   // the user and the claims in Rewrite, which a request must have
 	Redirect *router.PerPath[*router.Redirect] // nil: none
 	Params   *router.PerPath[router.Params]    // nil without middleware
 	Response *Response                         // nil: none
@@ -43,6 +45,7 @@ type Route struct {
 	patterns   *router.PerPath[string]
 	variants   []*Route          // the most specific first
 	conditions router.Conditions // of a variant
+	readsQuery bool              // it or a variant matches or rewrites the query
 }
 
 // Timeout is the time that the middleware and the upstream have together.

@@ -7,6 +7,7 @@ package routes
 
 import (
 	"net/netip"
+	"strings"
 
 	"github.com/valyala/fasthttp"
 
@@ -19,6 +20,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
+
+// maxParameters leaves room for the gateway's own parameters among the first thousand, which PHP and Express read.
+const maxParameters = 900
 
 // Snapshot is a compiled configuration. It never changes.
 type Snapshot struct {
@@ -56,13 +60,17 @@ func (s *Snapshot) Match(method, host, path string) (*Route, error) {
 }
 
 // Find returns the route for a request. Besides the errors of package router, it returns [problem.AmbiguousPath] if
-// another server may read the path or the query so that the client bypasses an access rule.
+// another server may read the path so that the client bypasses an access rule, and [problem.BadRequest] if it may
+// ignore a parameter that matters.
 func (s *Snapshot) Find(method, host, path, query string, h *fasthttp.RequestHeader) (*Route, error) {
 	base, err := s.Match(method, host, path)
 	if err != nil {
 		return nil, err
 	}
-	route, isAmbiguous := base.selectVariant(query, h)
+	if base.readsQuery && strings.Count(query, "&")+strings.Count(query, ";") >= maxParameters {
+		return nil, problem.BadRequest.Because("%s matches or rewrites the query, which may have %d parameters", base.Key, maxParameters)
+	}
+	route := base.selectVariant(query, h)
 	if base.Config.AllowAmbiguousPath {
 		return route, nil
 	}
@@ -72,13 +80,12 @@ func (s *Snapshot) Find(method, host, path, query string, h *fasthttp.RequestHea
 			return other == base
 		}
 		// /a often redirects to /a/. That is harmless, unless /a is protected and /a/* is not.
-		other, isAmbiguous := other.selectVariant(query, h)
-		return !isAmbiguous && (other.Access == Access{} || other.Access == route.Access)
+		other = other.selectVariant(query, h)
+		return other.Access == Access{} || other.Access == route.Access
 	}
 	// These can have rules for paths that the router does not know, such as one for /admin, which //admin would bypass.
 	hasOwnRules := route.Access.Middleware != nil || route.Access.AuthService != nil
-	isAmbiguous = isAmbiguous || hasOwnRules && router.HasSecondReading(path)
-	if isAmbiguous || s.lenient.IsAmbiguous(method, host, path, isHarmless) {
+	if hasOwnRules && router.HasSecondReading(path) || s.lenient.IsAmbiguous(method, host, path, isHarmless) {
 		return nil, problem.AmbiguousPath.Because("%s.allow_ambiguous_path is false", base.Key)
 	}
 	return route, nil

@@ -7,13 +7,14 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// linkVariants gives each route its variants, the most specific one first.
+// linkVariants gives each route its variants, the most specific one first, and each variant the limits of its base.
 func (s *Snapshot) linkVariants() {
 	for i, route := range s.Routes {
 		if route.Config.IsVariant() {
 			base := s.Routes[s.Config.BaseOf(i)]
 			route.conditions, route.CORS = route.Config.Conditions(), base.CORS
-			base.variants = append(base.variants, route)
+			route.Limits = s.Limits.AddRoute(route.Config, routeID(route.Config), route.Key, base.Limits)
+			base.variants, base.readsQuery = append(base.variants, route), base.readsQuery || route.readsQuery
 		}
 	}
 	for _, base := range s.Routes {
@@ -24,46 +25,22 @@ func (s *Snapshot) linkVariants() {
 	}
 }
 
-// selectVariant returns the most specific variant that a request matches, or the route itself. isAmbiguous means that
-// an upstream can read the query so that other access rules would apply.
-func (r *Route) selectVariant(query string, h *fasthttp.RequestHeader) (selected *Route, isAmbiguous bool) {
+// selectVariant returns the most specific variant that a request matches, or the route itself.
+func (r *Route) selectVariant(query string, h *fasthttp.RequestHeader) *Route {
 	for _, variant := range r.variants {
-		some, all := variant.matches(query, h)
-		if !some {
-			continue
-		}
-		selected = cmp.Or(selected, variant)
-		if variant.Access != selected.Access {
-			return selected, true
-		}
-		if all {
-			return selected, false
+		if variant.MeetsConditions(query, h) {
+			return variant
 		}
 	}
-	selected = cmp.Or(selected, r)
-	return selected, selected.Access != r.Access
+	return r
 }
 
 // MeetsConditions reports whether a request has the headers and query parameters that the route asks for.
 func (r *Route) MeetsConditions(query string, h *fasthttp.RequestHeader) bool {
-	some, _ := r.matches(query, h)
-	return some
-}
-
-// matches reports whether a request fulfils the conditions of a variant for some servers, and whether it does for all.
-func (r *Route) matches(query string, h *fasthttp.RequestHeader) (some, all bool) {
-	all = true
 	for _, c := range r.conditions {
-		isCertain := true
-		if c.IsQuery {
-			some, isCertain = c.MatchesQuery(query)
-		} else {
-			some = slices.ContainsFunc(h.PeekAll(c.Name), c.Matches)
+		if c.IsQuery && !c.MatchesQuery(query) || !c.IsQuery && !slices.ContainsFunc(h.PeekAll(c.Name), c.Matches) {
+			return false
 		}
-		if !some {
-			return false, false
-		}
-		all = all && isCertain
 	}
-	return true, all
+	return true
 }

@@ -39,6 +39,21 @@ func (r Rules[V]) Validate(section string) error {
 	return errors.Join(errs...)
 }
 
+// Inherit adds the rules of base. It returns false if r has another rule for a header that base sets or adds.
+func (r *Rules[V]) Inherit(base Rules[V]) (ok bool) {
+	own := Rules[V]{Set: maps.Collect(maps.All(r.Set)), Add: maps.Collect(maps.All(r.Add))}
+	maps.DeleteFunc(own.Set, func(name string, value V) bool { return base.Set[name] == value })
+	maps.DeleteFunc(own.Add, func(name string, value V) bool { return base.Add[name] == value })
+	own.Remove = slices.DeleteFunc(slices.Clone(r.Remove), func(name string) bool { return slices.Contains(base.Remove, name) })
+	names := slices.Concat(own.Remove, slices.Collect(maps.Keys(own.Set)), slices.Collect(maps.Keys(own.Add)))
+	maps.Copy(own.Set, base.Set)
+	maps.Copy(own.Add, base.Add)
+	*r = Rules[V]{own.Set, own.Add, slices.Concat(base.Remove, own.Remove)}
+	return !slices.ContainsFunc(slices.AppendSeq(slices.Collect(maps.Keys(base.Set)), maps.Keys(base.Add)), func(name string) bool {
+		return header.MatchesOneOf([]byte(name), names)
+	})
+}
+
 // ValidateHeaders validates headers that the configuration contains at a path.
 func ValidateHeaders[V ~string](path string, headers map[string]V) error {
 	var errs []error

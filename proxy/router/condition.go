@@ -35,15 +35,14 @@ func (c Condition) Matches(value []byte) bool {
 	return false
 }
 
-// MatchesQuery reports whether a server can find a matching parameter in a raw query, and whether all servers do.
-// They disagree about which of several values counts, and about the [reqvalue.Readings] that are not ordinary.
-func (c Condition) MatchesQuery(query string) (some, all bool) {
-	all = true
-	for value, isOrdinary := range reqvalue.Readings(query, c.Name) {
-		matches := c.Matches([]byte(value))
-		some, all = some || matches, all && matches && isOrdinary
+// MatchesQuery reports whether some server can find a matching parameter in a raw query.
+func (c Condition) MatchesQuery(query string) bool {
+	for value := range reqvalue.Readings(query, c.Name) {
+		if c.Matches([]byte(value)) {
+			return true
+		}
 	}
-	return some, some && all
+	return false
 }
 
 // Conditions are the match conditions of one route. A request must fulfil all of them.

@@ -33,26 +33,15 @@ func TestConditionMatches(t *testing.T) {
 
 func TestConditionMatchesQuery(t *testing.T) {
 	t.Parallel()
-	f := func(query string, wantSome, wantAll bool) {
-		t.Helper()
+	for query, want := range map[string]bool{
+		"": false, "?service": false, "?x=service=w+s": false, "?services=w+s": false,
+		"?a=1;b=2&service=W+S": true, "?SERVICE=w+s": true, "?%73ervice=w%20s": true, "?service=other&service=w+s": true,
+		"?service=w+s&service=other": true, "?a=1;service=w+s": true, "?service=w+s;a=1": true, "?]service=w+s": true,
+	} {
 		t.Run(testutil.CaseName(query), func(t *testing.T) {
-			t.Helper()
-			some, all := Condition{IsQuery: true, Name: "service", Value: "w s"}.MatchesQuery(query)
-			if some != wantSome || all != wantAll {
-				t.Errorf("%s: got %t and %t", query, some, all)
+			if got := (Condition{IsQuery: true, Name: "service", Value: "w s"}).MatchesQuery(query); got != want {
+				t.Errorf("%s: got %t", query, got)
 			}
 		})
 	}
-	f("", false, false)
-	f("?service", false, false)
-	f("?x=service=w+s", false, false)
-	f("?a=1;b=2&service=W+S", true, true)
-	f("?SERVICE=w+s", true, false)
-	f("?%73ervice=w%20s&service=w+s", true, true)
-	f("?service=other&service=w+s", true, false)
-	f("?service=w+s&service=other", true, false)
-	f("?a=1;service=w+s", true, false)
-	f("?service=w+s;a=1", true, false)
-	f("?service=w+s&service[]=other", true, false)
-	f("?service=w+s&a=1;service=other", true, false)
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/url"
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/go-api-gateway-pro/gateway/internal/header"
@@ -62,6 +63,23 @@ func NewTarget(routePath, template string) (t *Target, err error) {
 	return t, nil
 }
 
+// InheritParameters returns a template that has the parameters of the template base before its own. ok is false if it
+// has one of their names with another value.
+func InheritParameters(template, base string) (merged string, ok bool) {
+	path, query, _ := strings.Cut(template, "?")
+	_, forced, hasQuery := strings.Cut(base, "?")
+	if !hasQuery {
+		return template, true
+	}
+	inherited := strings.Split(forced, "&")
+	own := slices.DeleteFunc(strings.Split(query, "&"), func(pair string) bool { return pair == "" || slices.Contains(inherited, pair) })
+	return path + "?" + strings.Join(slices.Concat(inherited, own), "&"), !slices.ContainsFunc(inherited, func(pair string) bool {
+		name, _, _ := strings.Cut(pair, "=")
+		_, repeated := reqvalue.WithoutParameter("?"+strings.Join(own, "&"), reqvalue.DecodeEscapes(name))
+		return repeated > 0
+	})
+}
+
 // Path returns the new path for a canonical path that matched the route. t can be nil.
 func (t *Target) Path(path string) string {
 	if t == nil || t.path == nil {
@@ -70,25 +88,25 @@ func (t *Target) Path(path string) string {
 	return t.path.Apply(path)
 }
 
-// Query returns the new query of a request. If a value is missing, the parameter is only removed. t can be nil.
+// Query returns the new query of a request. The parameters of the template come first, because some servers ignore all
+// after the first thousand. If a value is missing, the parameter is only removed. t can be nil.
 func (t *Target) Query(path, query string, values reqvalue.Source) string {
-	if t == nil {
+	if t == nil || len(t.parameters) == 0 {
 		return query
 	}
+	forced := ""
 	for _, p := range t.parameters {
 		query, _ = reqvalue.WithoutParameter(query, p.name)
-	}
-	for _, p := range t.parameters {
 		pair, isComplete := p.pair.Expand(values)
 		if p.fromPath != nil {
 			value, _ := url.PathUnescape(p.fromPath.Apply(path)[1:]) // a canonical path has only valid escapes
 			pair += url.QueryEscape(value)
 		}
 		if isComplete {
-			query = reqvalue.WithPair(query, pair)
+			forced = reqvalue.WithPair(forced, pair)
 		}
 	}
-	return query
+	return reqvalue.WithPair(forced, strings.TrimPrefix(query, "?"))
 }
 
 // Redirect is the template of redirect: a [Target] that can also have an origin, request values in its path, and a
