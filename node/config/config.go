@@ -8,11 +8,10 @@ import (
 	_ "embed"
 	"errors"
 	"os"
+	"reflect"
 	"slices"
 	"strings"
 	"sync"
-
-	"go.yaml.in/yaml/v3"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
@@ -261,20 +260,5 @@ func (c *Config) Source() *strictyaml.Document { return c.source }
 // Hash identifies the sections that all nodes share, see [configfile.Hash].
 func (c *Config) Hash() string { return c.hash }
 
-// Redacted returns the configuration with "***" instead of secrets. The type secret.String does that.
-func (c *Config) Redacted() map[string]any { return redact(*c) }
-
-// Redacted is like [Config.Redacted] for one route.
-func (r *Route) Redacted() map[string]any { return redact(*r) }
-
-func redact(section any) map[string]any {
-	text, err := yaml.Marshal(section)
-	if err != nil {
-		panic("BUG: cannot encode the configuration: " + err.Error())
-	}
-	var out map[string]any
-	if err := yaml.Unmarshal(text, &out); err != nil {
-		panic("BUG: cannot decode the encoded configuration: " + err.Error())
-	}
-	return out
-}
+// Redacted returns the configuration without secrets, see [strictyaml.Document.Show].
+func (c *Config) Redacted() map[string]any { return c.source.Show(reflect.ValueOf(c)).(map[string]any) }

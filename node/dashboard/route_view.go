@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"maps"
 	"net/url"
+	"reflect"
 	"slices"
 
 	"github.com/go-api-gateway-pro/gateway/node/config"
@@ -44,7 +45,7 @@ type RouteDetail struct {
 	StepS   int         `json:"step_s"`
 	History []Responses `json:"history"` // one element for each step, newest last
 	// Settings are the keys of the route with all that it inherits, and without secrets.
-	Settings map[string]any `json:"settings,omitempty"`
+	Settings any `json:"settings,omitempty"`
 }
 
 // RouteDetail describes a route by its position in the configuration. It returns false if there is no such route.
@@ -66,7 +67,7 @@ func (d *Dashboard) RouteDetail(index int, withSettings bool) (RouteDetail, bool
 		if len(snapshot.Config.CORS.AllowOrigins) > 0 {
 			c.CORS = cmp.Or(c.CORS, &snapshot.Config.CORS)
 		}
-		detail.Settings = c.Redacted()
+		detail.Settings = snapshot.Config.Source().Show(reflect.ValueOf(c))
 	}
 	return detail, true
 }

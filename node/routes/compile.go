@@ -163,8 +163,8 @@ func (c *Compiler) compileRoute(s *Snapshot, cfg *config.Route, key string) (r *
 	return r, nil
 }
 
-// routeID returns the key for the limits and other state of a route: its methods, hosts, paths and conditions.
-// Changes of other routes do not affect it.
+// routeID returns the key for the limits and other state of a route: its methods, hosts, paths and a hash of its
+// conditions. Changes of other routes do not affect it.
 func routeID(r *config.Route) string {
 	id := strings.Join(slices.Sorted(slices.Values(r.Methods)), ",")
 	if id != "" {
@@ -172,11 +172,8 @@ func routeID(r *config.Route) string {
 	}
 	id += strings.ToLower(strings.Join(slices.Sorted(slices.Values(r.Hosts)), ","))
 	id += strings.Join(slices.Sorted(slices.Values(r.Path)), " ")
-	for _, name := range slices.Sorted(maps.Keys(r.Headers)) {
-		id += fmt.Sprintf(" %s=%q", name, r.Headers[name])
-	}
-	for _, name := range slices.Sorted(maps.Keys(r.Query)) {
-		id += fmt.Sprintf(" ?%s=%q", name, r.Query[name])
+	if r.IsVariant() { // the values can be secrets, and IDs appear in Redis and on the cluster page
+		id += " " + limits.HashKey(fmt.Sprintf("%q %q", r.Headers, r.Query))
 	}
 	return id
 }
