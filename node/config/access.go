@@ -37,6 +37,15 @@ type Access struct {
 // Authenticates reports whether the route checks credentials.
 func (a *Access) Authenticates() bool { return a.AuthRequired || a.AuthOptional }
 
+// authService returns the URL of the route's authorization service, or "" if there is none.
+func (c *Config) authService(r *Route) string {
+	service := cmp.Or(r.ForwardAuth, c.ForwardAuth)
+	if service == nil || service.URL == forwardauth.Off {
+		return ""
+	}
+	return service.URL
+}
+
 // quotableURL matches absolute URLs that need no escaping in a quoted string of a header.
 var quotableURL = regexp.MustCompile(`^https?://[\w.:\[\]-]+(/[\w.~:/?@!$&'()*+,;=%-]*)?$`)
 

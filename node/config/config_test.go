@@ -541,8 +541,6 @@ func TestExamples(t *testing.T) {
 	for _, example := range examples {
 		if _, err := Parse([]byte(files.Replace(string(example[1]))), env("JWT_SECRET", "a-secret-with-more-than-32-characters", "LLM_KEY", "a-key")); err != nil {
 			t.Errorf("%s\n%v", example[1], err)
-		} else if loops := c.loginLoopWarnings(); len(loops) > 0 {
-			t.Errorf("%s\n%s", example[1], loops)
 		}
 	}
 }

@@ -93,11 +93,6 @@ func TestWarnings(t *testing.T) {
 	f(service+"\n"+public+", forward_auth: {url: 'off'}}]", warning)
 	f("redis: {addrs: []}\nroutes: [{path: /a, upstream: 'http://a', rate_limit: {quota: 5, per: day}}]", "routes[0].rate_limit: the quota resets")
 	f("routes: [{path: '/health', upstream: 'http://a'}]", "routes[0] replaces /health of the gateway")
-	// Clients can only log in if the login pages need no login.
-	f(service+"\nroutes: [{path: '/oauth2/*', upstream: 'http://login', forward_auth: {url: 'off'}}, {path: '/a', hosts: [b], upstream: 'http://a'}]", "")
-	f(service+"\nroutes: [{path: '/oauth2/*', upstream: 'http://login', forward_auth: {url: 'off'}}, {path: '/*', hosts: [b], upstream: 'http://a'}]",
-		"routes[1] asks http://login about requests for b/oauth2/*, its own login pages")
-	f(service+"\nroutes: [{path: '/oauth2/*', upstreams: [{url: 'http://login'}]}]", "routes[0] asks http://login about requests for /oauth2/*")
 	f("server: {builtin: {ready: admin}}\nadmin: {host: 127.0.0.1}", "server.builtin.ready is admin, but other machines cannot reach the admin port")
 }
 

@@ -264,15 +264,16 @@ func (c *Config) validateShadows() error {
 	first := map[string]int{}
 	for i := range c.Routes {
 		r := &c.Routes[i]
-		url := r.URL
+		address := r.URL
 		if primary := slices.IndexFunc(r.Upstreams, func(u proxy.WeightedURL) bool { return !u.Backup }); primary >= 0 {
-			url = r.Upstreams[primary].URL
+			address = r.Upstreams[primary].URL
 		}
-		if r.Overload == nil || url == "" {
+		server, err := url.Parse(address)
+		if r.Overload == nil || address == "" || err != nil {
 			continue
 		}
-		if other, ok := first[serverOf(url)]; !ok {
-			first[serverOf(url)] = i
+		if other, ok := first[server.Host]; !ok {
+			first[server.Host] = i
 		} else if c.Routes[other].Overload.Shadow != r.Overload.Shadow {
 			errs = append(errs, fmt.Errorf("routes[%d].overload.shadow: must be %t as in routes[%d], "+
 				"which has the same upstream, got %t", i, !r.Overload.Shadow, other, r.Overload.Shadow))
