@@ -96,6 +96,34 @@ routes: [{path: "/login", upstream: "${UPSTREAM}", rate_limit: {key_by: ip, rate
 	n.Get("/login", "Authorization", rightPassword).CheckProblem(t, 429, "rate-limited")
 }
 
+// An upstream that obeys a deadline which the gateway does not know would seem to have failed. The attempt would be free,
+// and it would count against the circuit breaker.
+func TestUpstreamGetsOnlyADeadlineThatTheGatewayEnforces(t *testing.T) {
+	t.Parallel()
+	n, upstream := start(t, `routes: [{path: /grpc, `+toHTTP2+`}, {path: /http, `+toUpstream+`}]`)
+	upstream.Handle(func(w http.ResponseWriter, r *http.Request) { w.Header()["X-Got"] = r.Header["Grpc-Timeout"] })
+	f := func(path, contentType, timeouts, want string) {
+		t.Helper()
+		req, _ := http.NewRequestWithContext(t.Context(), http.MethodPost, n.URL(path), http.NoBody)
+		req.Header = http.Header{"Content-Type": {contentType}, "Grpc-Timeout": strings.Fields(timeouts)}
+		resp, err := testutil.Client.Do(req)
+		if err != nil {
+			t.Fatal(err)
+		}
+		_ = resp.Body.Close()
+		if got := resp.Header.Get("X-Got"); got != want || resp.StatusCode != http.StatusOK {
+			t.Errorf("%s, %s, %s: status %d, the upstream got %q, want %q", path, contentType, timeouts, resp.StatusCode, got, want)
+		}
+	}
+	f("/grpc", "application/grpc-web", "1H", "1H")
+	f("/grpc", "application/grpc-web", "0m", "")
+	f("/grpc", "application/grpc-web", "+80m", "")
+	f("/grpc", "application/grpc-web", "x 80m", "")
+	f("/grpc", "application/grpc-web", "1H 80m", "")
+	f("/grpc", "application/grpc", "80m", "") // over HTTP/1.1
+	f("/http", "application/grpc-web", "80m", "")
+}
+
 // A client can end its attempt in many ways before the status arrives. Only a failure of the upstream is free.
 func TestAttemptsWithoutAStatusCount(t *testing.T) {
 	t.Parallel()

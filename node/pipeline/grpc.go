@@ -3,6 +3,7 @@ package pipeline
 import (
 	"context"
 
+	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/proxy/grpc"
 )
@@ -43,13 +44,15 @@ func (req *request) status() int {
 	return status
 }
 
-// applyGRPCTimeout gives the context the deadline of a gRPC client, if there is one.
+// applyGRPCTimeout gives the context the deadline of a gRPC client, or removes the header. An upstream that obeyed a
+// deadline unknown to the gateway would get the blame for it, from the circuit breaker and from login lockouts.
 func (req *request) applyGRPCTimeout() {
-	if req.grpc() == "" {
-		return
-	}
-	if timeout := grpc.ParseTimeout(req.ctx.Request.Header.Peek("Grpc-Timeout")); timeout > 0 {
-		req.context, req.cancel = context.WithDeadline(req.context, req.start.Add(timeout))
+	h := &req.ctx.Request.Header
+	switch values := h.PeekAll("Grpc-Timeout"); {
+	case len(values) == 1 && req.grpc() != "" && grpc.ParseTimeout(values[0]) > 0:
+		req.context, req.cancel = context.WithDeadline(req.context, req.start.Add(grpc.ParseTimeout(values[0])))
+	case len(values) > 0:
+		header.Del(h, "Grpc-Timeout")
 	}
 }
 

@@ -199,7 +199,8 @@ func (o Outcome) String() string {
 	}[o]
 }
 
-// IsUpstreamFailure reports whether the upstream is down, broken or too slow.
+// IsUpstreamFailure reports whether the upstream is down, broken or too slow. A client can cause HeaderTooLarge, with
+// a value that the upstream repeats.
 func (o Outcome) IsUpstreamFailure() bool { return DialFailed <= o && o <= Malformed || o == TimedOut }
 
 // WasSent reports whether the upstream may have received the request.
