@@ -205,18 +205,25 @@ func (v *Verifier) verify(token string, keyGeneration uint64) (Principal, error)
 }
 
 // principalOfToken creates a Principal from the claims of a verified token. As in Kubernetes, the user gets the prefix of
-// the issuer. So does sub, which upstreams receive by default.
+// the issuer. So does sub, which upstreams receive by default, and a claim that takes its header.
 func (v *Verifier) principalOfToken(claims jwt.MapClaims, from *issuer) (Principal, error) {
-	for _, claim := range slices.Compact([]string{from.userClaim, "sub"}) {
+	names := []string{from.userClaim, "sub"}
+	for _, f := range from.forwardedClaims {
+		if strings.EqualFold(f.header, defaultUserHeader) {
+			names = append(names, f.claim)
+		}
+	}
+	slices.Sort(names)
+	for _, claim := range slices.Compact(names) {
 		name := forwardedText(claims[claim])
 		user := from.userPrefix + name
-		isOwner := func(i *issuer) bool {
+		hasLongerPrefix := func(i *issuer) bool {
 			return len(i.userPrefix) > len(from.userPrefix) && strings.HasPrefix(user, i.userPrefix)
 		}
 		switch {
 		case isReservedUser(user):
 			return Principal{}, errReservedUser
-		case slices.ContainsFunc(v.issuers, isOwner):
+		case slices.ContainsFunc(v.issuers, hasLongerPrefix):
 			return Principal{}, fmt.Errorf("%w: the user has the user_prefix of another entry of jwt", ErrInvalid)
 		case name != "" && from.userPrefix != "":
 			claims[claim] = user

@@ -20,6 +20,7 @@ func TestUsersOfTwoIssuersAreDifferentUsers(t *testing.T) {
   - {name: old-staff, issuer: old-staff, user_prefix: "", `+secret+`}
   - {name: partners, issuer: partners, user_prefix: "partner:", `+secret+`}
   - {name: mail, issuer: mail, user_prefix: "partner:mail:", user_claim: email, `+secret+`}
+  - {name: ldap, issuer: ldap, user_prefix: "ldap:", forward_claims: {email: x-user-id}, `+secret+`}
   - {name: k, issuer: k, user_prefix: k, `+secret+`}`)
 	n := harness.Start(t, text, "UPSTREAM="+harness.StartUpstream(t).URL)
 	n.Token = c.Token
@@ -41,6 +42,7 @@ func TestUsersOfTwoIssuersAreDifferentUsers(t *testing.T) {
 	expectUser("old-staff", "42", "42", "42")
 	get("staff", "42").CheckProblem(t, 429, "quota-exceeded")
 	expectUser("mail", "42", "partner:mail:42", "partner:mail:a@b")
+	expectUser("ldap", "42", "ldap:a@b", "ldap:42")
 
 	n.AdminRequest("POST", "/auth/revocations", `{"user": "partner:9"}`)
 	get("partners", "9").CheckProblem(t, 401, "token-invalid")
