@@ -126,14 +126,17 @@ func TestSecretsInConditionsStaySecret(t *testing.T) {
 		`path: /a, headers: {X-Origin-Verify: "${SECRET}"}, query: {key: "k-${SECRET}"}, respond: {body: "Hello ${SECRET}"},
 		  response_headers: {set: {X-Seen: "${SECRET}"}}, rate_limit: {rate: 1, per: day}`,
 		`path: /b, upstream: "http://127.0.0.1:1/${SECRET}", request_headers: {set: {A: "${OTHER}", B: "${UNSET:-` + planted + `-default}", C: ` + planted + `-literal}}`,
+		`path: /c, upstream: "http://a", rewrite: "${QUERY}", auth_required: true, require: {scope: "${SECRET} b"}`,
+		`path: /c, upstream: "http://b", rewrite: "?beta=1", query: {beta: "1"}, require: {scope: c}`,
+		`path: /c, upstream: "http://c", query: {beta: "2"}`,
 	}}
-	n := harness.Start(t, c.YAML(), "SECRET="+planted, "OTHER="+planted+"-other")
+	n := harness.Start(t, c.YAML(), "SECRET="+planted, "OTHER="+planted+"-other", "QUERY=?key="+planted)
 	n.Token = c.Token
 	testutil.Eventually(t, "the limit rejects a request, and is in Redis", func() bool {
 		return n.Get("/a?key=k-"+planted, "X-Origin-Verify", planted).Status == 429 && len(redis.Client.Keys(t.Context(), "*ip/day*").Val()) > 0
 	})
 	shown := map[string]string{"Redis": fmt.Sprint(redis.Client.Keys(t.Context(), "*").Val()), "the log": n.Log.String()}
-	for _, page := range []string{"/cluster", "/refusals", "/routes/1", "/routes/2", "/config", "/metrics"} {
+	for _, page := range []string{"/cluster", "/refusals", "/routes/1", "/routes/2", "/routes/3", "/routes/4", "/config", "/metrics"} {
 		shown[page] = n.AdminRequest("GET", page, "").Body
 	}
 	for place, text := range shown {

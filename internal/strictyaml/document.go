@@ -41,10 +41,11 @@ func newDocument(text []byte, positions map[string]Position, secrets []*yaml.Nod
 // AsWritten returns a decoded text with its variables instead of their values, which may be secrets.
 func (d *Document) AsWritten(text string) string { return cmp.Or(d.written[text], text) }
 
-// Derive returns a text that was assembled from decoded ones, and records what [Document.AsWritten] shows for it.
-func (d *Document) Derive(text, written string) string {
-	if text != written {
-		d.written[text] = written
+// Derive returns a text that was assembled from two decoded ones. If they have variables, [Document.AsWritten] shows
+// both instead of it, with a + between them.
+func (d *Document) Derive(text, first, second string) string {
+	if d.written[text] == "" && d.written[first]+d.written[second] != "" {
+		d.written[text] = d.AsWritten(first) + " + " + d.AsWritten(second)
 	}
 	return text
 }

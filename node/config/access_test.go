@@ -83,6 +83,27 @@ func TestVariantMeetsTheAccessRulesOfItsBase(t *testing.T) {
 	f(scope, `issuers: [api_keys]`, Access{AuthRequired: true, Require: all.Require, Issuers: Restriction{"api_keys"}})
 }
 
+// The base has no use for these defaults, but a variant that authenticates has.
+func TestVariantOfAPublicRouteKeepsTheDefaultRules(t *testing.T) {
+	t.Parallel()
+	cfg, err := Parse([]byte(`
+jwt: {name: staff, secret: a}
+defaults: {upstream: "http://a", auth_required: true, issuers: [staff], require: {scope: api}}
+routes:
+  - {path: /a, `+session+`auth_required: false}
+  - {path: /a, headers: {Authorization: "Bearer *"}, `+noSession+`auth_required: true}
+  - {path: /a, headers: {X-Beta: "1"}}`), env())
+	if err != nil {
+		t.Fatal(err)
+	}
+	if bearer := cfg.Routes[1]; bearer.Require == nil || bearer.Require.Scope != "api" || len(bearer.Issuers) != 1 {
+		t.Errorf("got %+v, want the default scope and issuers", bearer.Access)
+	}
+	if diff := cmp.Diff(cfg.Routes[0].Access, cfg.Routes[2].Access); diff != "" {
+		t.Errorf("a variant without rules differs from the base: %s", diff)
+	}
+}
+
 func TestVariantCannotWeakenItsBaseNorProtectItsUpstream(t *testing.T) {
 	t.Parallel()
 	f := func(base, variant, want string, more ...string) {
@@ -105,6 +126,7 @@ func TestVariantCannotWeakenItsBaseNorProtectItsUpstream(t *testing.T) {
 	f(``, noSession, "forward_auth"+weakens, `forward_auth: {url: "http://login"}`)
 	f(staff, `issuers: []`, "issuers"+weakens)
 	f(staff, elsewhere+`issuers: [partners]`, "issuers"+weakens)
+	f(staff, elsewhere+`issuers: [staff, api_keys]`, "issuers"+weakens)
 	f(staff+`require: {claims: {role: a}}`, elsewhere+`require: {claims: {role: b}}`, "require"+weakens)
 	f(`allow: [10.0.0.0/8]`, `allow: []`, "allow"+weakens)
 	f(`allow: [10.0.0.0/8]`, elsewhere+`allow: [10.0.0.0/7]`, "allow"+weakens)
@@ -115,6 +137,7 @@ func TestVariantCannotWeakenItsBaseNorProtectItsUpstream(t *testing.T) {
 	f(`request_headers: {set: {X-Role: user}}`, `request_headers: {set: {x_role: admin}}`, "request_headers"+weakens)
 	f(`request_headers: {set: {X-Role: user}}`, `request_headers: {add: {X-Role: admin}}`, "request_headers"+weakens)
 	f(`request_headers: {add: {X-Role: user}}`, `request_headers: {remove: ["X-*"]}`, "request_headers"+weakens)
+	f(`request_headers: {remove: ["X-*"]}`, `request_headers: {set: {X-Role: "{header:X-Role}"}}`, "request_headers"+weakens)
 	f(`rewrite: "?tenant=a"`, `rewrite: "/b?Tenant="`, "rewrite"+weakens)
 
 	const stricter = ": must not be stricter than in routes[1], which has the same upstream"

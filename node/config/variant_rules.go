@@ -26,7 +26,7 @@ func (c *Config) inheritBases() error {
 			bases[i] = c.BaseOf(i)
 			for _, key := range c.inheritBase(i, bases[i]) {
 				errs = append(errs, fmt.Errorf("routes[%d].%s: must not switch off or change what routes[%d] requires, "+
-					"because clients choose the variant; leave it out, or only add to it", i, key, bases[i]))
+					"because clients choose the variant; leave it out, or make it stricter", i, key, bases[i]))
 			}
 		}
 	}
@@ -41,7 +41,8 @@ func (c *Config) inheritBases() error {
 				for _, key := range missingKeys(c.accessRules(r), c.accessRules(&c.Routes[j])) {
 					if slices.Contains(added, key) {
 						errs = append(errs, fmt.Errorf("routes[%d].%s: must not be stricter than in routes[%d], which has the same "+
-							"upstream, because clients can avoid the variant; move it there, or use another path", i, key, j))
+							"upstream, because clients can avoid the variant; move it there, or use another path. For \"cookie or "+
+							"bearer token\", see docs/reference/routing.md", i, key, j))
 					}
 				}
 			}
@@ -59,8 +60,10 @@ func (c *Config) inheritBase(i, b int) (contradictions []string) {
 		base.Issuers = nil // the variant has another kind of authentication
 	}
 	inherited := fieldsOf(reflect.ValueOf(base.Access))
+	hasOwnAuth := c.source.IsSet(path+"auth_required") && r.AuthRequired || c.source.IsSet(path+"auth_optional") && r.AuthOptional
 	for key, rule := range fieldsOf(reflect.ValueOf(&r.Access)) {
-		if !c.source.IsSet(path + key) {
+		keepsDefault := hasOwnAuth && inherited[key].IsZero() // a public base has not taken defaults.require
+		if !c.source.IsSet(path+key) && !keepsDefault {
 			rule.Set(inherited[key])
 			c.source.Inherit(path+key, fmt.Sprintf("routes[%d].%s", b, key))
 		}
@@ -85,7 +88,8 @@ func (c *Config) inheritBase(i, b int) (contradictions []string) {
 	check("middleware_settings", c.source.IsSet(path+"middleware_settings") && !addEntries(&r.MiddlewareSettings, base.MiddlewareSettings))
 	if base.Require != nil {
 		r.Require = new(*cmp.Or(r.Require, base.Require))
-		r.Require.Scope = strings.Join(union(strings.Fields(base.Require.Scope), strings.Fields(r.Require.Scope)), " ")
+		scopes := union(strings.Fields(base.Require.Scope), strings.Fields(r.Require.Scope))
+		r.Require.Scope = c.source.Derive(strings.Join(scopes, " "), base.Require.Scope, r.Require.Scope)
 		check("require", !addEntries(&r.Require.Claims, base.Require.Claims))
 	}
 	if len(r.upstreamURLs()) > 0 {
@@ -93,9 +97,8 @@ func (c *Config) inheritBase(i, b int) (contradictions []string) {
 			c.source.Inherit(path+"request_headers", fmt.Sprintf("routes[%d].request_headers", b))
 		}
 		check("request_headers", !r.RequestHeaders.Inherit(base.RequestHeaders))
-		written, _ := router.InheritParameters(c.source.AsWritten(r.Rewrite), c.source.AsWritten(base.Rewrite))
 		rewrite, ok := router.InheritParameters(r.Rewrite, base.Rewrite)
-		r.Rewrite = c.source.Derive(rewrite, written)
+		r.Rewrite = c.source.Derive(rewrite, base.Rewrite, r.Rewrite)
 		check("rewrite", !ok)
 	}
 	return contradictions
@@ -110,9 +113,9 @@ func (c *Config) replacesAuthentication(r, base *Route) bool {
 	hasJWT := func(issuers []string) bool {
 		return slices.ContainsFunc(c.JWT, func(entry auth.Config) bool { return slices.Contains(issuers, entry.Name) })
 	}
-	others := without(r.Issuers, base.Issuers)
-	return r.AuthRequired && base.AuthRequired && len(base.Issuers) > 0 && len(others) > 0 &&
-		(!hasJWT(others) || !hasJWT(base.Issuers)) && reflect.DeepEqual(r.ForwardAuth, base.ForwardAuth)
+	isDisjoint := len(r.Issuers) > 0 && len(base.Issuers) > 0 && slices.Equal(without(r.Issuers, base.Issuers), r.Issuers)
+	return r.AuthRequired && base.AuthRequired && isDisjoint &&
+		(!hasJWT(r.Issuers) || !hasJWT(base.Issuers)) && reflect.DeepEqual(r.ForwardAuth, base.ForwardAuth)
 }
 
 // isWithin reports whether a list of networks is not empty, and allows no address that the outer list does not.

@@ -39,19 +39,27 @@ func (r Rules[V]) Validate(section string) error {
 	return errors.Join(errs...)
 }
 
-// Inherit adds the rules of base. It returns false if r has another rule for a header that base sets or adds.
+// Inherit adds the rules of base. It returns false if r has another rule for a header that base has a rule for.
 func (r *Rules[V]) Inherit(base Rules[V]) (ok bool) {
 	own := Rules[V]{Set: maps.Collect(maps.All(r.Set)), Add: maps.Collect(maps.All(r.Add))}
 	maps.DeleteFunc(own.Set, func(name string, value V) bool { return base.Set[name] == value })
 	maps.DeleteFunc(own.Add, func(name string, value V) bool { return base.Add[name] == value })
 	own.Remove = slices.DeleteFunc(slices.Clone(r.Remove), func(name string) bool { return slices.Contains(base.Remove, name) })
-	names := slices.Concat(own.Remove, slices.Collect(maps.Keys(own.Set)), slices.Collect(maps.Keys(own.Add)))
+	ok = !own.writesOneOf(base.names()) && !base.writesOneOf(own.names())
 	maps.Copy(own.Set, base.Set)
 	maps.Copy(own.Add, base.Add)
 	*r = Rules[V]{own.Set, own.Add, slices.Concat(base.Remove, own.Remove)}
-	return !slices.ContainsFunc(slices.AppendSeq(slices.Collect(maps.Keys(base.Set)), maps.Keys(base.Add)), func(name string) bool {
-		return header.MatchesOneOf([]byte(name), names)
-	})
+	return ok
+}
+
+func (r Rules[V]) names() []string {
+	return slices.Concat(r.Remove, slices.Collect(maps.Keys(r.Set)), slices.Collect(maps.Keys(r.Add)))
+}
+
+// writesOneOf reports whether r sets or adds a header that matches one of the patterns.
+func (r Rules[V]) writesOneOf(patterns []string) bool {
+	r.Remove = nil
+	return slices.ContainsFunc(r.names(), func(name string) bool { return header.MatchesOneOf([]byte(name), patterns) })
 }
 
 // ValidateHeaders validates headers that the configuration contains at a path.
