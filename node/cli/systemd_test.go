@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
@@ -43,7 +44,7 @@ func TestUnitReportsWhatTheNodeDid(t *testing.T) {
 	harness.StartProcess(t, file("info", "first"), env...).Kill() // it leaves its socket behind
 	reload(1, "cannot reach the node")
 	message := make([]byte, 64)
-	_ = systemd.SetReadDeadline(time.Now().Add(time.Minute))
+	_ = systemd.SetReadDeadline(time.Now().Add(testutil.Timeout))
 	if size, _, err := systemd.ReadFrom(message); err != nil || string(message[:size]) != "READY=1" {
 		t.Errorf("got %q, %v, want READY=1", message, err)
 	}

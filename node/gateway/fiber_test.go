@@ -36,7 +36,7 @@ func client(tb testing.TB, http2 bool) *http.Client {
 	transport.Protocols.SetHTTP1(!http2)
 	transport.Protocols.SetUnencryptedHTTP2(http2)
 	tb.Cleanup(transport.CloseIdleConnections)
-	return &http.Client{Transport: transport, Timeout: time.Minute}
+	return &http.Client{Transport: transport, Timeout: testutil.Timeout}
 }
 
 // open sends a request and returns the response before its body has arrived.

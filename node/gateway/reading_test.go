@@ -73,7 +73,7 @@ func TestTrailersAreRejectedAtTheFirstLine(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer conn.Close()
-			_ = conn.SetDeadline(time.Now().Add(time.Minute))
+			_ = conn.SetDeadline(time.Now().Add(testutil.Timeout))
 			_, _ = io.WriteString(conn, "POST "+path+" HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n0\r\n"+end)
 			if resp, err := http.ReadResponse(bufio.NewReader(conn), nil); err != nil || resp.StatusCode != status || resp.Close != closes {
 				t.Errorf("%s: got %v and %v, want status %d", path, resp, err, status)
