@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -176,7 +177,7 @@ func (c *Config) mistakeWarnings() (warnings []string) {
 			below, _ := router.CommonPath(path+"*", "/*")
 			isPrefix := strings.HasSuffix(path, "/") && (path != "/" || len(c.Routes) == 1) && len(r.Methods) == 0
 			if isPrefix && !slices.Contains(r.Path, strings.TrimSuffix(path, "/")) {
-				if _, err := routes.Match("GET", append(slices.Clip(r.Hosts), c.hosts()...)[0], below); errors.Is(err, router.ErrNoRoute) {
+				if _, err := routes.Match("GET", cmp.Or(r.Hosts...), below); errors.Is(err, router.ErrNoRoute) {
 					warn("%s matches only %s, and paths below it get a 404. For all of them, write %[2]s*.", key, path)
 				}
 			}

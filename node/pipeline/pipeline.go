@@ -81,6 +81,18 @@ func (req *request) process() error {
 	return req.limitAndForward()
 }
 
+// respondItself responds with the redirect or the fixed response of the route. It returns false if there is none.
+func (req *request) respondItself() bool {
+	if !req.redirect() {
+		if req.route.Response == nil {
+			return false
+		}
+		req.route.Response.Write(req.response, req)
+	}
+	req.limits.SettleLogin(limits.Result{Err: errNotALogin}) // whatever the status is
+	return true
+}
+
 // limitAndForward has the steps after authentication, and after the middleware if the route has any.
 func (req *request) limitAndForward() error {
 	if req.route.IsRateLimitService() {
@@ -96,9 +108,8 @@ func (req *request) limitAndForward() error {
 		return err // 499; 400, 408, 413 because of the body
 	}
 	req.limits.Admit()
-	if req.redirect() || req.route.Response.Write(req.response, req) {
-		req.limits.SettleLogin(limits.Result{Err: errNotALogin}) // whatever the status is
-		return nil                                               // 308, or the status in the configuration
+	if req.respondItself() {
+		return nil // 308, or the status in the configuration
 	}
 	if err := req.prepareBody(); err != nil {
 		return err // 400, 408, 413

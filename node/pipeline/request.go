@@ -153,11 +153,11 @@ func (req *request) finishAfterLastByte() {
 }
 
 // afterSend makes fasthttp call f when the response has been sent or has failed. By then, req is reused.
-func (req *request) afterSend(f closer) { req.ctx.SetUserValue(&f, f) }
+func (req *request) afterSend(f closeFunc) { req.ctx.SetUserValue(&f, f) }
 
-type closer func()
+type closeFunc func()
 
-func (f closer) Close() error { f(); return nil }
+func (f closeFunc) Close() error { f(); return nil }
 
 // Close implements [io.Closer] for finishAfterLastByte.
 func (req *request) Close() error {

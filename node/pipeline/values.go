@@ -43,7 +43,7 @@ func (req *request) Value(name reqvalue.Name) string {
 // upstream could take the missing filter for all tenants.
 func (req *request) checkIdentityInRewrite() error {
 	mayComeLater := req.route.Access.AuthService != nil || req.route.Access.Middleware != nil // than a dry run can see
-	for _, name := range req.route.Identity {
+	for _, name := range req.route.RequiredValues {
 		if req.Value(name) == "" && (!mayComeLater || !req.assumes("the request gets {"+name.String()+"} for rewrite")) {
 			return problem.Forbidden.Because("%s.rewrite needs {%s}", req.route.Key, name)
 		}

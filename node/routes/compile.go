@@ -115,7 +115,7 @@ func (c *Compiler) compileRoute(s *Snapshot, cfg *config.Route, key string) (r *
 		CORS: s.CORS, ResponseHeaders: rewrite.Compile(cfg.ResponseHeaders.Rules),
 		MaxBodyBytes: int(cmp.Or(cfg.MaxBodyBytes, s.Config.Server.BodyLimitBytes)),
 		patterns:     router.NewPatterns(cfg.Path), readsQuery: len(cfg.Query) > 0 || strings.Contains(cfg.Rewrite, "?"),
-		Identity: cfg.IdentityInRewrite(),
+		RequiredValues: cfg.IdentityInRewrite(),
 	}
 	if !cfg.IsVariant() {
 		r.Limits = s.Limits.AddRoute(cfg, id, key, nil)

@@ -40,11 +40,8 @@ func newResponse(c *config.Route) *Response {
 	return r
 }
 
-// Write fills in the response to a request. It returns false if r is nil.
-func (r *Response) Write(resp *fasthttp.Response, values reqvalue.Source) bool {
-	if r == nil {
-		return false
-	}
+// Write fills in the response to a request.
+func (r *Response) Write(resp *fasthttp.Response, values reqvalue.Source) {
 	body, _ := r.body.Expand(values)
 	resp.SetStatusCode(r.status)
 	resp.SetBodyString(body)
@@ -54,7 +51,6 @@ func (r *Response) Write(resp *fasthttp.Response, values reqvalue.Source) bool {
 	}
 	KeepPrivate(&resp.Header, r.values)
 	r.headers.Response(&resp.Header, false, values)
-	return true
 }
 
 // KeepPrivate tells caches in front not to store a response that contains values of one client.

@@ -33,8 +33,9 @@ type Route struct {
 	Protection      *protection.Route // nil: no route protects the upstream from overload
 	ResponseHeaders rewrite.CompiledRules
 
+	RequiredValues []reqvalue.Name // the user and the claims in Rewrite
+
 	Rewrite  *router.PerPath[*router.Target]   // nil: path and query are forwarded as they are
-	Identity []reqvalue.Name                   // the user and the claims in Rewrite, which a request must have
 	Redirect *router.PerPath[*router.Redirect] // nil: none
 	Params   *router.PerPath[router.Params]    // nil without middleware
 	Response *Response                         // nil: none
