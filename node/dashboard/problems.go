@@ -111,7 +111,7 @@ func failingClass(r Responses) string {
 // routeProblems lists the routes with 5xx first.
 func routeProblems(view *View) (problems []Problem) {
 	failing := slices.DeleteFunc(slices.Clone(view.Routes), func(r Route) bool { return r.Failing == "" })
-	slices.SortFunc(failing, func(a, b Route) int {
+	slices.SortStableFunc(failing, func(a, b Route) int {
 		return cmp.Or(cmp.Compare(b.Failing, a.Failing), cmp.Compare(a.Route, b.Route))
 	})
 	for _, r := range failing {
