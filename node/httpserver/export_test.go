@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// ServePipe serves a connection of 127.0.0.1 whose bytes and deadlines are those of pipe, so that it works in virtual
+// ServePipe serves a connection of 127.0.0.1 that reads, writes and times out through pipe, so that it works in virtual
 // time. socket must be connected. It carries no data, and only answers the questions that the server asks the kernel.
 func (s *Server) ServePipe(pipe net.Conn, socket *net.TCPConn) {
 	l := s.listener
