@@ -183,3 +183,22 @@ func TestReloadUnderLoadLosesNoRequest(t *testing.T) {
 		t.Error("want version 10: the first, and nine valid changes")
 	}
 }
+
+func TestReloadLogsTheDifference(t *testing.T) {
+	t.Parallel()
+	file := func(secret, keys string) string {
+		return configFile("jwt: {secret: " + secret + "}\n" + `routes: [{path: /a, respond: {}, ` + keys + `}]`)
+	}
+	n := harness.Start(t, file("hunter1", "auth_required: true"))
+	n.Replace(file("hunter2", "auth_required: false"))
+	for _, want := range []string{
+		`"warning":"GET /a loses auth_required (route /a)"`,
+		`"key":"jwt[0].secret","old":"***","new":"***"`,
+		`"key":"routes[/a].auth_required","old":"true","new":"false"`,
+	} {
+		testutil.Eventually(t, "the log has "+want, func() bool { return n.Log.Count(`"version":2`, want) == 1 })
+	}
+	if strings.Contains(n.Log.String(), "hunter") {
+		t.Errorf("the log has a secret:\n%s", n.Log)
+	}
+}

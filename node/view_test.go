@@ -76,7 +76,7 @@ func TestClusterEndpointHasNoNullLists(t *testing.T) {
 	n, _ := start(t, `routes: [{path: /a, upstream: "${UPSTREAM}"}]`)
 	var state map[string]any
 	n.AdminRequest("GET", "/cluster", "").JSON(t, &state)
-	for _, list := range []string{"warnings", "members", "breakers", "pushes", "events", "certificates", "routes"} {
+	for _, list := range []string{"warnings", "members", "breakers", "events", "certificates", "routes"} {
 		if _, isList := state[list].([]any); !isList {
 			t.Errorf("%s is %v, want a list", list, state[list])
 		}

@@ -67,4 +67,3 @@ jobs:
       - uses: actions/setup-go@924ae3a1cded613372ab5595356fb5720e22ba16 # v6.5.0
         with: {go-version: "1.26", check-latest: true}  # go.mod would select 1.26.0
       - run: make fuzz FUZZTIME=2m
-      - run: go test ./cluster/push -run TestRandomFaults -seeds 2000

@@ -60,7 +60,7 @@ func TestRoles(t *testing.T) {
 			"POST /cluster/breakers", "POST /limits/a", "POST /cache/purge", "POST /auth/revocations", "DELETE /auth/revocations",
 			"GET /config", "GET /debug/pprof/", "GET /debug/pprof/heap", "GET /debug/pprof/cmdline", "GET /debug/pprof/profile?seconds=99",
 		},
-		Admin: {"POST /cluster/config", "POST /cluster/rollback", "POST /keys", "DELETE /keys/a"},
+		Admin: {"POST /keys", "DELETE /keys/a"},
 	}
 	order := []Role{Viewer, Operator, Admin}
 	for i, needed := range order {
@@ -203,7 +203,7 @@ func TestRemovedUserCannotFinishARequest(t *testing.T) {
 	t.Parallel()
 	access := team()
 	s := startTeam(t, func() *Access { return access })
-	for _, path := range []string{"/keys", "/cluster/breakers", "/cluster/rollback"} { // without Options.Rollback, the last one would panic
+	for _, path := range []string{"/keys", "/cluster/breakers"} {
 		access = team()
 		removeAdmin := onRead(func() { access = &Access{Tokens: team().Tokens[:1]} })
 		req := httptest.NewRequest(http.MethodPost, "http://127.0.0.1"+path, io.MultiReader(removeAdmin, strings.NewReader(`{"name": "late"}`)))

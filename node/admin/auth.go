@@ -71,8 +71,8 @@ func (a *authenticator) requireAuth(next http.Handler) http.Handler {
 		if u.Method == authOpen && r.URL.Path == "/route" && !isFromOtherSite(r) {
 			isRead = true // its POST changes nothing
 		}
-		if r.ContentLength != 0 && (u.Role != Admin || u.Method == authOpen) {
-			limitBodyTime(w) // only pushes are large, and slow bodies must not occupy all connections
+		if r.ContentLength != 0 {
+			limitBodyTime(w) // slow bodies must not occupy all connections
 		}
 		switch {
 		case !a.acceptsHost(r.Host):

@@ -12,7 +12,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 )
 
-// maxRequestBytes bounds the body of a request, except for config pushes.
+// maxRequestBytes bounds the body of a request.
 const maxRequestBytes = 4 << 10
 
 // readJSON decodes the body of a request. If it is not like the example, readJSON responds and returns false.

@@ -37,7 +37,6 @@ func TestResponsesMatchTheDocument(t *testing.T) {
 	harness.WaitForRedis(t, n)
 	n.Get("/items/1")
 	n.Get("/items/1") // is refused
-	config.Global = "rps: 2000"
 
 	c := newChecker(t, n)
 	c.call("GET /api/openapi.json", "", 200)
@@ -47,14 +46,6 @@ func TestResponsesMatchTheDocument(t *testing.T) {
 	c.call("GET /refusals", "", 200)
 	c.call("GET /routes/0", "", 200)
 	c.call("GET /routes/9", "", 404)
-
-	c.call("POST /cluster/diff", config.YAML(), 200)
-	c.call("POST /cluster/diff", "routes: 1", 409)
-	c.call("POST /cluster/rollback", "", 409)
-	c.call("POST /cluster/config?force=false&allow_minority=true", config.YAML(), 200)
-	c.call("POST /cluster/config", "routes: 1", 409)
-	c.call("POST /cluster/config?force=perhaps", "", 400)
-	c.call("POST /cluster/rollback", "", 200)
 
 	c.call("POST /cluster/breakers", `{"backend": "`+upstream.Addr+`", "state": "open", "for_s": 600}`, 200)
 	c.call("POST /cluster/breakers", example, 404)

@@ -119,58 +119,6 @@ paths:
         "404": {description: There is no such route, content: *errors}
         <<: *access
 
-  /cluster/config:
-    post:
-      operationId: pushConfig
-      tags: [Configuration]
-      summary: Push a configuration to all members
-      x-role: admin
-      parameters:
-        - $ref: "#/components/parameters/Force"
-        - $ref: "#/components/parameters/AllowMinority"
-      requestBody:
-        description: The configuration file
-        required: true
-        content: {application/yaml: {}}
-      responses: &pushResponses
-        "200":
-          description: All members run the configuration
-          content: &push {application/json: {schema: {$ref: "#/components/schemas/Push"}}}
-        "202": {description: "Accepted, but not all members run it yet", content: *push}
-        "400": {description: A parameter is neither true nor false, content: *text}
-        "409": {description: "Not applied; `error` and `members` say why", content: *push}
-        "413": {description: The body is larger than 1 MiB, content: *text}
-        <<: *access
-
-  /cluster/diff:
-    post:
-      operationId: diffConfig
-      tags: [Configuration]
-      summary: Show what a push would change on this node
-      x-role: admin
-      requestBody:
-        description: The configuration file
-        required: true
-        content: {application/yaml: {}}
-      responses:
-        "200":
-          description: The changes, without secrets
-          content: {application/json: {schema: {$ref: "#/components/schemas/Difference"}}}
-        "409": {description: This node would reject the configuration, content: *text}
-        "413": {description: The body is larger than 1 MiB, content: *text}
-        <<: *access
-
-  /cluster/rollback:
-    post:
-      operationId: rollBackConfig
-      tags: [Configuration]
-      summary: Roll back to the configuration before the last push
-      x-role: admin
-      parameters:
-        - $ref: "#/components/parameters/Force"
-        - $ref: "#/components/parameters/AllowMinority"
-      responses: *pushResponses
-
   /limits/{name}:
     parameters:
       - name: name
@@ -484,16 +432,6 @@ components:
 
   parameters:
     KeyName: {name: name, in: path, required: true, description: The name of the key, schema: {type: string}}
-    Force:
-      name: force
-      in: query
-      description: Do not require that all live members accept the configuration
-      schema: {type: boolean}
-    AllowMinority:
-      name: allow_minority
-      in: query
-      description: Proceed even if fewer than half of the known members take part
-      schema: {type: boolean}
 
   responses:
     Invalid: {description: The request is invalid, content: *errors}

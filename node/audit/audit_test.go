@@ -24,7 +24,7 @@ func TestEachNodeLogsEachChangeOnce(t *testing.T) {
 	const changes = maxEvents + 10
 	difference := strings.Repeat("é", maxShown) + "the end"
 	for i := range changes {
-		first.Record(Event{Who: "ann", Action: "push", Subject: fmt.Sprint(i), New: difference})
+		first.Record(Event{Who: "ann", Action: "update_key", Subject: fmt.Sprint(i), New: difference})
 		network.Sync()
 		clock.Advance(time.Second)
 	}

@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	// adminTimeout is longer than a push or a profile can take.
+	// adminTimeout is longer than a profile can take.
 	adminTimeout = 70 * time.Second
 	// maxResponse is more than a page of API keys or a profile needs.
 	maxResponse = 64 << 20
@@ -27,10 +27,10 @@ const (
 var errNoResponse = errors.New("cannot read the response, so the result is unknown; see gateway status")
 
 // call sends a request to the admin API and returns the body of the response. It also decodes the body into result,
-// unless that is nil. A body of the type []byte is sent as it is, and any other as JSON.
+// unless that is nil. The body is sent as JSON.
 func (a *app) call(method, path string, body, result any) (json.RawMessage, error) {
-	content, isRaw := body.([]byte)
-	if !isRaw && body != nil {
+	var content []byte
+	if body != nil {
 		content, _ = json.Marshal(body) // it has only strings, numbers and times
 	}
 	base := strings.TrimSuffix(a.admin, "/")

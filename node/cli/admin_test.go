@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
-	"os"
 	"regexp"
 	"strings"
 	"testing"
@@ -184,27 +183,6 @@ func TestStatusNamesWhatIsDegraded(t *testing.T) {
 		`  backend \S+ fails its health check: .*refused\n`)
 	o.await("status --json", 1, `"problems": \[\s+\{\s+"kind": "member"`)
 	o.await("events", 0, ` member +\S+ `)
-}
-
-func TestDryRunPrintsWhatThePushPrints(t *testing.T) {
-	t.Parallel()
-	o := startOperator(t, `path: /a, auth_required: true, respond: {}`)
-	path := t.TempDir() + "/new.yaml"
-	write := func(route string) {
-		text := harness.Config{Routes: []string{route}}.YAML()
-		text = regexp.MustCompile(`(admin|cluster|redis): .*`).ReplaceAllString(text, "") // they belong to the node
-		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-	write(`path: /a, respnd: {}`)
-	o.run("push --dry-run "+path, 1, `did you mean respond`)
-	write(`path: /a, respond: {}`)
-	const difference = `^~ routes\[/a\].auth_required: true -> false\nwarning: may open access: GET /a loses auth_required .*\n`
-	o.run("push --dry-run "+path, 0, difference+`dry run: 1 change, nothing was pushed\n$`)
-	o.expectStatus(401, "")
-	o.run("push "+path, 0, difference+`committed`)
-	o.expectStatus(200, "")
 }
 
 func TestRefusalsOfAnotherMember(t *testing.T) {

@@ -54,7 +54,7 @@ func (a *app) checkCommand() *cobra.Command {
 // loadConfig reads and checks the configuration file as a starting node does. The error joins every problem found.
 func (a *app) loadConfig(noEnv bool) (cfg *config.Config, err error) {
 	if noEnv {
-		cfg, err = config.LoadWithoutEnvironment(a.config)
+		cfg, err = config.LoadIncomplete(a.config, nil)
 	} else {
 		cfg, err = config.Load(a.config, nil)
 	}

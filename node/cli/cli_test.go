@@ -86,13 +86,14 @@ func TestExitCodes(t *testing.T) {
 	f(1, "token", "alice", "--config", invalid)
 	f(1, "token", "alice", "--config", valid) // there is no secret
 	f(1, "healthcheck", "--config", invalid+".missing")
-	f(1, "push", valid, "--admin", "127.0.0.1:1")
-	f(1, "push", valid+".missing")
+	f(0, "diff", valid, valid)
+	f(1, "diff", valid, invalid)
+	f(2, "diff", valid)
 	f(0, "admins", "generate", "ann@example.com", "--role", "operator")
 	f(1, "keys", "list", "--admin", "127.0.0.1:1")
 	f(2, "admins", "generate", "ann", "--role", "root")
 	f(2, "status", "--admin", "")
-	f(2, "push", valid, "--admin", "ftp://a")
+	f(2, "status", "--admin", "ftp://a")
 	f(2, "keys")
 	f(2, "keys", "ad", "a")
 	f(2, "keys", "delete", "")
@@ -181,7 +182,7 @@ func TestProxy(t *testing.T) {
 		t.Errorf("the upstream got %d requests, want 2", upstream.Count())
 	}
 	expect(t, nil, 0, `^ok: 1 member, 1 route\n`, "status", "--admin", serving.Admin)
-	expect(t, nil, 1, `403`, "push", writeConfig(t, "routes: []"), "--admin", serving.Admin)
+	expect(t, nil, 1, `403`, "keys", "add", "a", "--admin", serving.Admin)
 }
 
 // runOnTerminal returns what the gateway prints to a terminal.

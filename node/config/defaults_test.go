@@ -79,19 +79,15 @@ routes:
 		"routes[0].retry.backoff_ms": 11, "routes[1].timeout_ms": 12,
 	}
 	_, err := Parse([]byte(text), env())
-	check := func(err error, shift int) {
-		t.Helper()
-		got := map[string]int{}
-		for line := range strings.SplitSeq(fmt.Sprint(err), "\n") {
-			var number int
-			_, _ = fmt.Sscanf(line[max(strings.LastIndex(line, "(line "), 0):], "(line %d)", &number)
-			path, _, _ := strings.Cut(line, ": ")
-			got[path] = number - shift
-		}
-		if diff := cmp.Diff(want, got); diff != "" {
-			t.Errorf("%s\n%v", diff, err)
-		}
+	got := map[string]int{}
+	for line := range strings.SplitSeq(fmt.Sprint(err), "\n") {
+		var number int
+		_, _ = fmt.Sscanf(line[max(strings.LastIndex(line, "(line "), 0):], "(line %d)", &number)
+		path, _, _ := strings.Cut(line, ": ")
+		got[path] = number
 	}
-	check(err, 0)
-	check(Relocate(err, []byte("# pushed\n"+text)), 1)
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("%s\n%v", diff, err)
+	}
+
 }

@@ -4,12 +4,10 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-
-	"github.com/go-api-gateway-pro/gateway/node/admin"
 )
 
 // diffOf compares two lists of routes, which further sections can follow.
-func diffOf(t *testing.T, before, after string) admin.Difference {
+func diffOf(t *testing.T, before, after string) Difference {
 	t.Helper()
 	parse := func(routes string) *Config {
 		text := "defaults: {upstream: 'http://app'}\nroutes: " + routes

@@ -22,7 +22,7 @@ func (e ErrorPages) Load() (problem.Templates, error) {
 	var errs []error
 	switch {
 	case e.HTML == "" || strings.HasPrefix(strings.TrimSpace(e.HTML), "<"):
-	case !strings.HasSuffix(e.HTML, ".html"): // otherwise, a push could publish the private key of a node
+	case !strings.HasSuffix(e.HTML, ".html"): // so that a mistake cannot publish a private key
 		errs = append(errs, fmt.Errorf("error_pages.html: must be a file named *.html, or begin with <, got %q", e.HTML))
 	default:
 		page, err := os.ReadFile(e.HTML)

@@ -8,7 +8,6 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
-	"github.com/go-api-gateway-pro/gateway/node/configfile"
 )
 
 func TestWeakSecretIsRejectedInProduction(t *testing.T) {
@@ -94,23 +93,6 @@ func TestWarnings(t *testing.T) {
 	f("redis: {addrs: []}\nroutes: [{path: /a, upstream: 'http://a', rate_limit: {quota: 5, per: day}}]", "routes[0].rate_limit: the quota resets")
 	f("routes: [{path: '/health', upstream: 'http://a'}]", "routes[0] replaces /health of the gateway")
 	f("server: {builtin: {ready: admin}}\nadmin: {host: 127.0.0.1}", "server.builtin.ready is admin, but other machines cannot reach the admin port")
-}
-
-// The line number refers to the pushed text, not to the node's file.
-func TestErrorsNameTheLineOfThePush(t *testing.T) {
-	t.Parallel()
-	pushed := "routes:\n  - path: /x\n    upstream: http://127.0.0.1:1\n    rate_limit:\n      rps: 0\n    colour: red\njwt:\ncors:\n"
-	text, err := configfile.Merge([]byte("server: {port: 1}\n\nroutes: []\n"), []byte(pushed))
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, err = Parse(text, func(string) (string, bool) { return "", false })
-	got := Relocate(err, []byte(pushed)).Error()
-	for _, want := range []string{"routes[0].rate_limit.rps: must be at least 1, got 0 (line 5)", "routes[0].colour: unknown key", "(line 2)"} {
-		if !strings.Contains(got, want) {
-			t.Errorf("got %s\nwant %q", got, want)
-		}
-	}
 }
 
 func TestOnRedisDownWithoutRedisIsAWarning(t *testing.T) {

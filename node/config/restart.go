@@ -19,7 +19,7 @@ func RestartRequired(running, next *Config) []string {
 	if wasEncrypted == isEncrypted { // keys can be rotated, but encryption cannot be switched on or off
 		reloadable = append(reloadable, "cluster.secret_key")
 	}
-	var changed []string
+	changed := []string{}
 	after := strictyaml.FieldsOf(reflect.ValueOf(*next))
 	for section, before := range strictyaml.FieldsOf(reflect.ValueOf(*running)) {
 		if !configfile.IsNodeLocal(section) {

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/cluster"
-	"github.com/go-api-gateway-pro/gateway/cluster/push"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
 )
 
@@ -23,7 +22,6 @@ func TestEvents(t *testing.T) {
 		return clusterState{
 			members:  map[string]cluster.Member{"a": running("h1"), "b": running("h1")},
 			breakers: map[string]Breaker{"up:80": {State: "closed", By: []string{}}},
-			pushes:   map[string]push.Report{"1": {Push: "1", Outcome: push.Committed}},
 		}
 	}
 	f := func(name string, change func(s *clusterState), want ...string) {
@@ -59,12 +57,6 @@ func TestEvents(t *testing.T) {
 	f("an override", func(s *clusterState) {
 		s.breakers["up:80"] = Breaker{State: "closed", Override: &Override{State: "closed", By: "a", Until: until}}
 	}, "breaker info: up:80 forced closed through a until 03:04:05 UTC")
-	f("a lost push", func(s *clusterState) { s.pushes["1"] = push.Report{Push: "1", Outcome: push.Lost, Coordinator: "b"} },
-		"push error: configuration push lost, sent through b")
-	f("a push", func(s *clusterState) {
-		s.pushes["2"] = push.Report{Push: "2", Outcome: push.Rejected, Coordinator: "b", Hash: "0123456789abcdef"}
-	},
-		"push error: 01234567 push rejected, sent through b")
 	f("a stale response", func(s *clusterState) { s.staleAt = map[string]time.Time{"/x": until} },
 		"cache error: route /x serves stale responses because its upstream is failing")
 	f("a purge", func(s *clusterState) {

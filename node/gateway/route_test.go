@@ -133,9 +133,6 @@ func TestMiddlewareSettingsAreChecked(t *testing.T) {
 			if strings.Contains(string(shown), "s3cret") {
 				t.Errorf("a value is visible in %s", shown)
 			}
-			if err := config.Relocate(err, text); err.Error() != want {
-				t.Errorf("for a push, got %v, want %s", err, want)
-			}
 		})
 	}
 	const at = "routes[0].middleware_settings."

@@ -85,17 +85,11 @@ func (p *Pipeline) Unmatched() (string, *telemetry.Route) {
 	return labelUnmatched, p.options.Requests.Route(labelUnmatched)
 }
 
-// Use replaces the configuration. Requests in progress keep the old one.
+// Use replaces the configuration. Requests in progress keep the old one. It releases what the new configuration does not
+// need, such as the upstream connections and metrics of removed routes.
 func (p *Pipeline) Use(s *routes.Snapshot) {
 	p.snapshot.Store(s)
 	p.inflight.node.SetLimit(inflightLimit(&s.Config.Server))
-	p.PruneUnused()
-}
-
-// PruneUnused releases everything that the configuration in use does not need, such as upstream connections and
-// metrics of removed routes.
-func (p *Pipeline) PruneUnused() {
-	s := p.Snapshot()
 	p.compiler.Retain(s, slices.AppendSeq([]string{labelUnmatched, labelPreflight, labelHTTPPort}, maps.Keys(p.builtins)))
 	p.options.Limits.Retain(s.Limits)
 	// A full gate evicts a request of its heaviest caller, but a full node rejects any new request. So the

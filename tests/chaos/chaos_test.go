@@ -25,8 +25,8 @@ func TestRandomFaults(t *testing.T) {
 	for seed := *firstSeed; seed < *firstSeed+*seeds; seed++ {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			c, random := startCluster(t), rand.New(rand.NewPCG(seed, 0))
-			c.insist(c.nodes[0], c.addKey, c.addKey, c.addKey, c.revoke, c.push)
-			changes := []func(*machine) bool{c.addKey, c.addKey, c.deleteKey, c.deleteKey, c.revoke, c.revoke, c.purge, c.push}
+			c.insist(c.nodes[0], c.addKey, c.addKey, c.addKey, c.revoke)
+			changes := []func(*machine) bool{c.addKey, c.addKey, c.deleteKey, c.deleteKey, c.revoke, c.revoke, c.purge}
 			var repairs []func()
 			for range *steps {
 				switch dice := random.IntN(10); {
@@ -54,7 +54,7 @@ func TestRandomFaults(t *testing.T) {
 				repair()
 			}
 			c.settle()
-			c.insist(c.nodes[0], c.addKey, c.push) // the cluster still accepts changes
+			c.insist(c.nodes[0], c.addKey) // the cluster still accepts changes
 			c.settle()
 		})
 	}
@@ -140,41 +140,5 @@ func TestGatewaysStartBeforeRedis(t *testing.T) {
 		c.observeUntilReady(m)
 	}
 	c.start(c.redis)
-	c.settle()
-}
-
-func TestSideWithMorePushesLosesToNewerPush(t *testing.T) {
-	c := startCluster(t)
-	g1, g2, g3 := c.nodes[0], c.nodes[1], c.nodes[2]
-	heal := c.cut(g3, g1, g2, c.redis)
-	c.insist(g3, c.pushInMinority, c.pushInMinority, c.pushInMinority, c.pushInMinority)
-	c.insist(g1, c.push)
-	heal()
-	c.settle()
-}
-
-func TestOldMachineReturns(t *testing.T) {
-	c := startCluster(t)
-	g1, g2, g3 := c.nodes[0], c.nodes[1], c.nodes[2]
-	c.insist(g1, c.push, c.push, c.push, c.push)
-	c.settle()
-	c.stop(syscall.SIGTERM, g3)
-	c.loseDisk(g1, g2, c.redis)
-	c.start(c.redis, g1, g2)
-	c.observeUntilReady(g1)
-	c.observeUntilReady(g2)
-	c.insist(g1, c.push)
-	c.start(g3)
-	c.settle()
-}
-
-func TestNewNodeAfterManyPushes(t *testing.T) {
-	c := startCluster(t)
-	for range 20 {
-		c.insist(c.nodes[0], c.push)
-	}
-	c.settle()
-	c.loseDisk(c.nodes[2])
-	c.start(c.nodes[2])
 	c.settle()
 }

@@ -11,9 +11,9 @@ import (
 type event struct {
 	actor   string // a node, "redis" or "test"
 	action  string // see [checker.apply]
-	subject string // "key-N", "token-N", "page-N", "config", or the other end of a link
+	subject string // "key-N", "token-N", "page-N", "ready", or the other end of a link
 	status  int    // of the HTTP response; 0: there was none
-	version int    // of a page or of the configuration; later versions are higher
+	version int    // of a page; later versions are higher
 }
 
 func (e event) String() string {
@@ -50,30 +50,27 @@ func (p *promise) isKeptBy(seen event) bool {
 // checker reads a history, one event after the other. The package comment has its rules.
 type checker struct {
 	violations []string
-	promises   []*promise // the newest first, so that a violation names the last push
+	promises   []*promise // the newest first, so that a violation names the last change
 	released   int        // promises that have lost their last known copy
 
 	running  map[string]map[string]event // the last observation of each running node, by subject
 	accepted map[string]map[string]bool  // the subjects for which each running node has answered 200
-	rejected map[int]bool                // versions of the configuration
-	outages  int                         // cut links and paused nodes
 }
 
 func newChecker() *checker {
-	return &checker{running: map[string]map[string]event{}, accepted: map[string]map[string]bool{}, rejected: map[int]bool{}}
+	return &checker{running: map[string]map[string]event{}, accepted: map[string]map[string]bool{}}
 }
 
 func (c *checker) apply(e event) {
 	switch e.action {
-	case "add", "delete", "revoke", "purge", "push":
+	case "add", "delete", "revoke", "purge":
 		c.change(e)
 	case "sees":
 		c.observe(e)
 	case "starts":
 		c.start(e.actor)
-	case "heals", "resumes":
-		c.outages--
-	case "loses-link", "pauses", "stops", "loses-disk", "lags", "fails-over":
+	case "loses-link", "heals", "pauses", "resumes": // no copy is lost
+	case "stops", "loses-disk", "lags", "fails-over":
 		c.fault(e)
 	case "settled":
 		c.violations = append(c.violations, c.differences()...)
@@ -93,28 +90,19 @@ func (c *checker) change(e event) {
 	if e.action == "delete" && e.status != 404 { // even a deletion without an answer may take effect
 		c.promises = slices.DeleteFunc(c.promises, func(p *promise) bool { return p.subject == e.subject && p.action == "add" })
 	}
-	if e.action == "push" && e.status == 409 {
-		c.rejected[e.version] = true
-	}
 	if e.status != 200 && e.status != 201 {
 		return
 	}
-	p := &promise{event: e, replicas: map[string]knowledge{e.actor: hasCopy}}
-	if e.action != "push" {
-		p.replicas["redis"] = hasCopy
-	}
+	p := &promise{event: e, replicas: map[string]knowledge{e.actor: hasCopy, "redis": hasCopy}}
 	c.promises = slices.Insert(c.promises, 0, p)
 }
 
-// observe applies rules 3 to 5, and learns of new copies.
+// observe applies rules 3 and 4, and learns of new copies.
 func (c *checker) observe(seen event) {
 	node := seen.actor
 	c.running[node][seen.subject] = seen
 	if !seen.isAnswer() {
 		return
-	}
-	if seen.subject == "config" && c.rejected[seen.version] {
-		c.violate("%q, but that push was rejected", seen)
 	}
 	for _, p := range c.promises {
 		if p.subject != seen.subject {
@@ -139,8 +127,7 @@ func (c *checker) observe(seen event) {
 	}
 }
 
-// start decides to which promises rule 4 binds a new process. Its sources are Redis and the running nodes. A push can
-// only be expected from a node that it reaches, because a node that is alone starts with its file.
+// start decides to which promises rule 4 binds a new process. Its sources are Redis and the running nodes.
 func (c *checker) start(node string) {
 	if node == "redis" {
 		return
@@ -149,13 +136,9 @@ func (c *checker) start(node string) {
 		hasSource, isAnyBehind := p.replicas["redis"] == hasCopy, false
 		for other := range c.running {
 			isAnyBehind = isAnyBehind || p.replicas[other] == mayLack
-			hasSource = hasSource || p.action == "push" && p.replicas[other] == hasCopy && c.outages == 0
 		}
 		if hasSource && !isAnyBehind && p.replicas[node] == mayLack {
 			p.replicas[node] = mustLoad
-		}
-		if p.action == "push" && p.replicas[node] == mayLack {
-			p.excuseStartingNodes()
 		}
 	}
 	c.running[node], c.accepted[node] = map[string]event{}, map[string]bool{}
@@ -168,19 +151,11 @@ func (p *promise) excuseStartingNodes() {
 
 // fault applies rule 2.
 func (c *checker) fault(e event) {
-	switch e.action {
-	case "loses-link", "pauses":
-		c.outages++
-	case "stops":
+	if e.action == "stops" {
 		delete(c.running, e.actor)
 	}
 	c.promises = slices.DeleteFunc(c.promises, func(p *promise) bool {
 		switch {
-		case p.action == "push":
-			p.excuseStartingNodes()
-			if e.action == "loses-disk" {
-				delete(p.replicas, e.actor)
-			}
 		case e.action == "lags":
 			p.unlagged = p.replicas["redis"] == hasCopy
 		case e.actor == "redis" && (e.action == "loses-disk" || e.action == "fails-over" && !p.unlagged):
@@ -197,7 +172,7 @@ func (c *checker) fault(e event) {
 	})
 }
 
-// differences returns how the last observations break rule 6.
+// differences returns how the last observations break rule 5.
 func (c *checker) differences() (found []string) {
 	first := map[string]event{} // by subject
 	for _, node := range slices.Sorted(maps.Keys(c.running)) {

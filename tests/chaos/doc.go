@@ -1,31 +1,28 @@
 // Package chaos tests that a cluster never loses what it has acknowledged, in the manner of Jepsen. Three gateway
-// processes and a Redis server run under overlapping faults while a client changes API keys, revocations, cached
-// responses and the configuration over HTTP. Every fault, change and observation is an event of a history, which a
-// checker reads.
+// processes and a Redis server run under overlapping faults while a client changes API keys, revocations and cached
+// responses over HTTP. Every fault, change and observation is an event of a history, which a checker reads.
 //
 // The checker shares no code with the gateway and has no clock. Its rules:
 //
 //  1. A change that was answered with 200 or 201 is a promise. Any other answer promises nothing.
 //  2. A promise holds while one known copy survives. Redis and the node that answered have one, and so has each node
-//     that is seen to apply the change. A copy ends with its process, or when Redis loses its data. The copies of a
-//     push are on the disks of the nodes.
+//     that is seen to apply the change. A copy ends with its process, or when Redis loses its data.
 //  3. A node that has a copy never shows the old state again.
 //  4. A node that starts never shows the old state, unless it could have loaded it from a replica that is behind. It
 //     may answer 503 instead.
-//  5. No node runs a rejected push.
-//  6. After the last fault, all nodes are ready, keep all promises, and agree on keys, tokens and the configuration.
+//  5. After the last fault, all nodes are ready, keep all promises, and agree on keys and tokens.
 //
 // Between the steps, callers use a quota, a rate and a concurrency limit. A second checker compares each decision with
 // "Limits under faults" in docs/concepts/rate-limiting.md. A busy machine makes nodes decide alone without any fault,
 // so the checker learns from the metrics whether Redis has decided.
 //
-//  7. No node admits a request beyond what it knows to be used. When Redis decides, the node and Redis both know the
+//  6. No node admits a request beyond what it knows to be used. When Redis decides, the node and Redis both know the
 //     higher of their counts, also after a loss of data.
-//  8. A node that cannot reach Redis admits at most its lease and a third of what else it knows to be left. Of a
+//  7. A node that cannot reach Redis admits at most its lease and a third of what else it knows to be left. Of a
 //     quota, it admits one request, whenever it has read it, and the tokens that it has not refunded yet.
-//  9. Redis grants no more permits than the limit, and a node that decides alone no more than a third.
-//  10. The first request of a caller is admitted.
-//  11. A quota is called exceeded only if it may be used up. Otherwise the code is quota-unavailable, with Retry-After 5.
+//  8. Redis grants no more permits than the limit, and a node that decides alone no more than a third.
+//  9. The first request of a caller is admitted.
+//  10. A quota is called exceeded only if it may be used up. Otherwise the code is quota-unavailable, with Retry-After 5.
 //
 // What depends on time is left to `make bench-accuracy`: refills, callers who stay with one node, and how soon nodes
 // restore an empty Redis.

@@ -13,9 +13,7 @@ func TestChecker(t *testing.T) {
 		notLoaded = "has started after"
 		revoked   = "g1 revoke token-1 200; "
 		deleted   = "g1 add key-1 201; g1 delete key-1 200; "
-		pushed    = "g1 push config 200 1; g2 sees config 200 1; "
 		coldStart = "g1 stops; g2 stops; redis stops; g1 starts; "
-		newDisk   = "g2 stops; g2 loses-disk; g2 starts; "
 		settled   = "; test settled"
 	)
 	// Each history begins with two running nodes. want is a part of the only violation, or "" for none.
@@ -42,15 +40,6 @@ func TestChecker(t *testing.T) {
 		"start with empty Redis":   {revoked + "g2 stops; g2 starts; redis loses-disk; g2 sees token-1 200", ""},
 		"a purge is lost":          {"g1 purge page-1 200 1; g2 sees page-1 200 0" + settled, lost},
 		"a cache miss is no copy":  {"g1 purge page-1 200 1; g2 sees page-1 200 1; g1 stops; redis loses-disk; g3 starts; g3 sees page-1 200 0" + settled, ""},
-		"an older push wins":       {pushed + "g1 push config 200 2; g2 sees config 200 1" + settled, lost},
-		"a partial push may win":   {pushed + "g1 push config 202 2; g1 sees config 200 2; g2 sees config 200 2" + settled, ""},
-		"a rejected push runs":     {"g1 push config 409 1; g2 sees config 200 1", "was rejected"},
-		"a disk keeps a push":      {pushed + coldStart + "g1 sees config 200 0", cameBack},
-		"new node runs its image":  {pushed + newDisk + "g2 sees config 200 0", notLoaded},
-		"new node is not ready":    {pushed + newDisk + "g2 sees config 503", ""},
-		"new node is cut off":      {pushed + "g1 loses-link g2; " + newDisk + "g2 sees config 200 0", ""},
-		"new node after a split":   {pushed + "g1 loses-link g2; g1 heals g2; " + newDisk + "g2 sees config 200 0", notLoaded},
-		"all disks are new":        {pushed + "g1 stops; g1 loses-disk; " + newDisk + "g2 sees config 200 0" + settled, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			checker := newChecker()

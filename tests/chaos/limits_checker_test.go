@@ -48,7 +48,7 @@ type view struct {
 	held, heldInRedis int // permits, and those of them that Redis must know
 }
 
-// limitChecker applies rules 7 to 11 of the package comment.
+// limitChecker applies rules 6 to 10 of the package comment.
 type limitChecker struct {
 	accounts  map[string]*account
 	cuts      map[string]int // faults between each node and Redis
@@ -132,7 +132,7 @@ func (c *limitChecker) decide(d decision) (violation string) {
 	return violation
 }
 
-// takeToken applies rules 7 and 8.
+// takeToken applies rules 6 and 7.
 func (a *account) takeToken(d decision, v *view, kind string, mayReachRedis bool) (violation string) {
 	limit := tokens
 	if a.hasLostData { // a refund can then be restored twice: that of a late reply, or of a lease
@@ -171,7 +171,7 @@ func (a *account) takeToken(d decision, v *view, kind string, mayReachRedis bool
 	return violation
 }
 
-// takePermit applies rule 9.
+// takePermit applies rule 8.
 func (a *account) takePermit(d decision, v *view) (violation string) {
 	if d.result != "admitted" {
 		return ""
@@ -193,7 +193,7 @@ func (a *account) takePermit(d decision, v *view) (violation string) {
 	return ""
 }
 
-// reject applies rules 10 and 11.
+// reject applies rules 9 and 10.
 func (a *account) reject(d decision, kind string) (violation string) {
 	switch {
 	case a.requests == 1:

@@ -24,7 +24,7 @@ type workload struct {
 	upstream string
 	edited   sync.Map // the paths of the pages that have version 1 instead of 0
 
-	serial int     // the last number in a subject or of a push
+	serial int     // the last number in a subject
 	probes []probe // what is observed
 	keys   []string
 
@@ -48,10 +48,8 @@ func (c *cluster) startUpstream() {
 	c.upstream, c.client = upstream.URL, harness.Client{Timeout: patience, Transport: &http.Transport{}}
 }
 
-// routes returns what a push changes. A new disk has version 0.
-func (c *cluster) routes(version int) []string {
+func (c *cluster) routes() []string {
 	return append([]string{
-		fmt.Sprintf(`path: /version, respond: {body: "%d"}`, version),
 		`path: /private, auth_required: true, respond: {body: "0"}`,
 		fmt.Sprintf(`path: "/pages/*", upstream: %q, cache: {stale_if_error_s: 1}`, c.upstream),
 	}, c.limitRoutes()...)
@@ -135,18 +133,6 @@ func (c *cluster) purge(m *machine) bool {
 	return ok
 }
 
-func (c *cluster) push(m *machine) bool { return c.pushWith(m, "") }
-
-func (c *cluster) pushInMinority(m *machine) bool { return c.pushWith(m, "?allow_minority") }
-
-func (c *cluster) pushWith(m *machine, query string) bool {
-	c.serial++
-	change := event{action: "push", subject: "config", version: c.serial}
-	config := fmt.Sprintf("jwt: {secret: %q}\nroutes: [{%s}]\n", harness.Secret, strings.Join(c.routes(c.serial), "}, {"))
-	ok, _ := c.administer(m, change, "POST /cluster/config"+query, config)
-	return ok
-}
-
 // insist repeats each change until it is acknowledged.
 func (c *cluster) insist(m *machine, changes ...func(*machine) bool) {
 	c.t.Helper()
@@ -155,7 +141,7 @@ func (c *cluster) insist(m *machine, changes ...func(*machine) bool) {
 	}
 }
 
-// observe records what the running nodes answer for all subjects. The configuration counts once a node is ready.
+// observe records what the running nodes answer for all subjects.
 func (c *cluster) observe() {
 	for _, m := range c.nodes {
 		if m.process == nil || m.paused {
@@ -169,11 +155,7 @@ func (c *cluster) observe() {
 			version, _ := strconv.Atoi(body) // 0 for an error
 			c.record(event{m.name, "sees", p.subject, status, version})
 		}
-		if status, _ := c.send("GET", m.addr+"/ready", "", ""); status == 200 {
-			see(probe{"config", "/version", ""})
-		} else {
-			c.record(event{m.name, "sees", "config", status, 0})
-		}
+		see(probe{"ready", "/ready", ""})
 		for _, p := range c.probes {
 			see(p)
 		}

@@ -78,8 +78,8 @@ func TestReferenceOfAuditActions(t *testing.T) {
 	var actions []string
 	for path, source := range productionCode(t) {
 		if strings.HasPrefix(path, "node/admin/") {
-			// Two handlers serve several endpoints, and take the action as an argument.
-			actions = append(actions, captures(`(?:Action: +|s\.push\(|s\.changeRevocations\()"(\w+)"`, source)...)
+			// One handler serves two endpoints, and takes the action as an argument.
+			actions = append(actions, captures(`(?:Action: +|s\.changeRevocations\()"(\w+)"`, source)...)
 		}
 	}
 	_, row, _ := strings.Cut(logSection(t, "Audit log"), "| `action` |")

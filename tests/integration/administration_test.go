@@ -5,8 +5,6 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"os"
-	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
@@ -220,12 +218,6 @@ func TestEveryChangeIsRecordedOnAllNodes(t *testing.T) {
 	change("DELETE", "/auth/revocations", `{"user": "eve"}`, `delete_revocation\|user eve\|revoked until .*\|accepted`)
 	change("POST", "/keys", `{"name": "shop", "scope": "a"}`, `add_key\|shop\|none\|.*"scope":"a"`)
 	change("DELETE", "/keys/shop", "", `delete_key\|shop\|.*"scope":"a".*\|none`)
-	const secret = `jwt\[0\].secret: \*\*\*; `
-	const before, after = secret + `routes\[/a\].timeout_ms: 5001`, secret + `routes\[/a\].timeout_ms: 9001`
-	next := strings.NewReplacer("timeout_ms: 5001", "timeout_ms: 9001", harness.Secret, "another-"+harness.Secret).Replace(config.YAML())
-	next = regexp.MustCompile(`(admin|cluster): .*`).ReplaceAllString(next, "")                // they differ between the nodes
-	change("POST", "/cluster/config", next, `push\|configuration \w+\|`+before+`\|`+after+`$`) // without the secret
-	change("POST", "/cluster/rollback", "", `rollback\|configuration \w+\|`+after+`\|`+before+`$`)
 }
 
 // Bucket names appear on the cluster page, in the audit log and in Redis, so they must not contain API keys.
@@ -256,7 +248,7 @@ func TestLimitByHeaderDoesNotRevealKeys(t *testing.T) {
 	}
 }
 
-// Redis can be empty after a failover. The file is read-only as in Kubernetes, so the node does not wait for pushes.
+// Redis can be empty after a failover.
 func TestNewNodeHasKeysThatRedisHasLost(t *testing.T) {
 	t.Parallel()
 	config := revocationConfig(t, harness.StartRedis(t))
@@ -265,12 +257,8 @@ func TestNewNodeHasKeysThatRedisHasLost(t *testing.T) {
 	gossip := harness.StartRelay(t, first.Cluster().Own().Address)
 	gossip.SetFault(harness.Slow, 1)
 	config.Join, config.RedisMore = gossip.Addr, "key_prefix: empty"
-	path := filepath.Join(t.TempDir(), "config.yaml")
-	if err := os.WriteFile(path, []byte(config.YAML()), 0o400); err != nil {
-		t.Fatal(err)
-	}
 	start := time.Now()
-	got := harness.StartFile(t, path).Get("/private", "X-API-Key", key).Status
+	got := harness.Start(t, config.YAML()).Get("/private", "X-API-Key", key).Status
 	if got != 200 && time.Since(start) < 2*time.Second { // on a busy machine, the node can give up
 		t.Errorf("the first request got status %d, want 200", got)
 	}

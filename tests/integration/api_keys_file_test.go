@@ -21,7 +21,7 @@ func newKey(t *testing.T, name string) (key, line string) {
 	return parts[1], parts[2]
 }
 
-// A node notices when the file with the API keys changes. It still does after a push.
+// A node notices when the file with the API keys changes.
 func TestAPIKeysFile(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -49,10 +49,6 @@ func TestAPIKeysFile(t *testing.T) {
 	write("keys.yaml", firstLine+secondLine)
 	testutil.Eventually(t, "the node accepts the new key", accepts(alone, second))
 
-	pushed := writeFile(t, routes+"cors: {max_age_s: 5}\n") // in a directory without keys
-	if out := harness.Run(t, []string{"ADMIN_TOKEN=" + adminToken}, "push", pushed, "--admin", alone.Admin); out.Code != 0 {
-		t.Fatalf("the push has failed: %s%s", out.Stdout, out.Stderr)
-	}
 	// Atomically, because the node would refuse both keys if it read the truncated file.
 	if err := os.Rename(write("next", secondLine), filepath.Join(dir, "keys.yaml")); err != nil {
 		t.Fatal(err)

@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"net"
 	"net/http"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -127,7 +125,6 @@ func TestColdStartWithoutRedisFailsClosed(t *testing.T) {
 	expect("the deletion again", n.AdminRequest("DELETE", "/keys/leaked", ""), 200, `"durable": true`)
 }
 
-// The file is read-only as in containers, so the node does not wait for pushes.
 func TestNewNodeWithoutRedisWaitsForRevocations(t *testing.T) {
 	t.Parallel()
 	config := harness.Config{Token: "a-token-for-the-admin-port", Bind: "127.0.0.1:0", Routes: []string{`path: "/private", auth_required: true, respond: {}`}}
@@ -136,13 +133,9 @@ func TestNewNodeWithoutRedisWaitsForRevocations(t *testing.T) {
 	gossip := harness.StartRelay(t, first.Cluster().Own().Address)
 	gossip.SetFault(harness.Slow, 1)
 	config.Join = gossip.Addr
-	path := filepath.Join(t.TempDir(), "config.yaml")
-	if err := os.WriteFile(path, []byte(config.YAML()), 0o400); err != nil {
-		t.Fatal(err)
-	}
 	token := harness.SignToken(t, "HS256", harness.Secret, map[string]any{"iss": "api-gateway", "sub": "alice", "exp": time.Now().Add(time.Hour).Unix()})
 	start := time.Now()
-	got := harness.StartFile(t, path).Get("/private", "Authorization", "Bearer "+token).Status
+	got := harness.Start(t, config.YAML()).Get("/private", "Authorization", "Bearer "+token).Status
 	if got != 401 && time.Since(start) < 2*time.Second { // on a busy machine, the node can give up
 		t.Errorf("the first request got status %d, want 401", got)
 	}

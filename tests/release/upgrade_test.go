@@ -10,7 +10,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -111,7 +110,7 @@ func startUpgradeCluster(t *testing.T, program string) *upgradeCluster {
 			fmt.Sprintf(`path: /quota, respond: {}, auth_required: true, rate_limit: {key_by: user, quota: %d, per: day}`, smallLimit),
 			fmt.Sprintf(`path: /slow, upstream: %q, timeout_ms: 60000`, c.slow.URL),
 			fmt.Sprintf(`path: /stopped, upstream: %q`, c.stopped.URL),
-			`path: /step, auth_required: true, respond: {body: "step 0"}`,
+			`path: /step, auth_required: true, respond: {}`,
 		},
 	}
 	for _, config.Bind = range gossip {
@@ -241,19 +240,9 @@ func (c *upgradeCluster) checkSharedState(via *harness.Node) {
 	t := c.t
 	t.Helper()
 	c.steps++
-	file, err := os.ReadFile(via.File)
-	if err != nil {
-		t.Fatal(err)
-	}
-	file = regexp.MustCompile(`(?m)^cluster: .*`).ReplaceAll(file, nil) // differs between the nodes
-	step := "step " + strconv.Itoa(c.steps)
-	c.admin(via, "/cluster/config", strings.Replace(string(file), "step "+strconv.Itoa(c.steps-1), step, 1))
 	c.admin(via, "/auth/revocations", fmt.Sprintf(`{"jti": "stolen-%d"}`, c.steps))
 	for _, n := range c.nodes {
 		at := fmt.Sprintf("with %q, %s ", c.versions, n.Addr)
-		if got := n.Get("/step", authorization(t, "ann", "valid")...).Body; got != step {
-			t.Errorf("%sresponds %q, want the pushed %q", at, got, step)
-		}
 		for i := range c.steps {
 			jti := "stolen-" + strconv.Itoa(i+1)
 			testutil.Eventually(t, at+"rejects "+jti, func() bool { return n.Get("/step", authorization(t, "ann", jti)...).Status == 401 })

@@ -82,10 +82,9 @@ func TestWorkflowCommands(t *testing.T) {
 
 		// .ci/run runs these with less work: one platform, 50 seeds, Debian's Redis, the seed inputs of the fuzz tests.
 		"make release": dryRun("MAKEFLAGS=-n", "for platform in linux/amd64 linux/arm64 darwin/amd64 darwin/arm64;"),
-		"go test ./cluster/push -run TestRandomFaults -seeds 2000": dryRun("GOFLAGS=-n -vet=off", `-test.run=TestRandomFaults -seeds 2000`),
-		"tests/run.sh ./limiter ./tests/integration":               dryRun("GOFLAGS=-n -vet=off", "/integration.test "),
-		"tests/run.sh -run TestUpgradeAndBack ./tests/release":     dryRun("GOFLAGS=-n", "/release.test "),
-		"make fuzz FUZZTIME=2m":                                    dryRun("MAKEFLAGS=-n", "-fuzztime 2m"),
+		"tests/run.sh ./limiter ./tests/integration":           dryRun("GOFLAGS=-n -vet=off", "/integration.test "),
+		"tests/run.sh -run TestUpgradeAndBack ./tests/release": dryRun("GOFLAGS=-n", "/release.test "),
+		"make fuzz FUZZTIME=2m":                                dryRun("MAKEFLAGS=-n", "-fuzztime 2m"),
 	}
 	notRun := map[string]string{
 		"Install the programs that tests start":             "it changes the machine; TestWorkflowInstallsPrograms checks the list",

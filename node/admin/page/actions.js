@@ -75,15 +75,6 @@ const actions = {
     buttons: [["Purge", "operator", (v) => change("POST", "cache/purge", { [v.by]: v.by === "all" || v.value },
       (r) => `Purged. URLs on this node: ${count(r.removed_here)}.`)]],
   },
-  rollback: {
-    title: "Roll back the configuration", about: "All members return to the configuration that they ran before the last push.", once: true,
-    fields: [],
-    buttons: [["Roll back", "admin", async () => {
-      const r = await call("POST", "cluster/rollback");
-      if (r.outcome === "committed") return `All members run ${r.hash.slice(0, 8)}.`;
-      throw new Error([`The rollback is ${r.outcome}.`, r.error, ...(r.members ?? []).map((m) => m.error && `${m.name}: ${m.error}`)].filter(Boolean).join("\n"));
-    }]],
-  },
 };
 
 /** Sends a change, and adds the warnings of its receipt to the description of the result. */

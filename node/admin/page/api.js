@@ -8,9 +8,7 @@ export const may = (me, role) => role === "viewer" || (me.method !== "open" && r
 /** Returns the JSON of the response, or throws an error with a human-readable message. */
 export async function call(method, path, body) {
   const response = await fetch(path, { method, headers: { "Content-Type": "application/json" }, body: JSON.stringify(body) });
-  // A rejected rollback has the status 409 and a result. Errors have another content type.
-  const hasResult = response.ok || response.status === 409;
-  if (hasResult && response.headers.get("Content-Type") === "application/json") return response.json();
+  if (response.ok && response.headers.get("Content-Type") === "application/json") return response.json();
   throw new Error(await errorText(response));
 }
 

@@ -78,19 +78,6 @@ function events(state) {
   }, () => {});
 }
 
-const outcomes = { committed: "ok", partial: "error", lost: "error", rejected: "info" };
-
-/** The versions that operators have pushed, with the reasons of members that do not run the current one. */
-function pushes(state) {
-  byId("pushes-section").hidden = state.pushes.length === 0;
-  each(byId("pushes"), state.pushes, (p) => JSON.stringify(p), (p) => {
-    const severity = outcomes[p.outcome] ?? "info";
-    const reasons = p.members.filter((m) => m.error).map((m) => `${m.name}: ${m.error}`);
-    return el("li", {}, el("time", { datetime: p.at }, clock(p.at)), el("span", { class: `sign ${severity}` }, signs[severity]),
-      el("p", {}, el("b", {}, `${p.number} (${p.hash.slice(0, 8)})`), ` ${[`${p.outcome}, through ${p.coordinator}`, p.error, ...reasons].filter(Boolean).join("; ")}`));
-  }, () => {});
-}
-
 function title(state) {
   const n = state.problems.length;
   document.title = `${n > 0 ? `▲ ${plural(n, "problem")} · ` : ""}Gateway cluster, ${plural(state.members.length, "member")}`;
@@ -122,7 +109,6 @@ function draw(state, me) {
   changes(state);
   callers(state);
   decisions(state);
-  pushes(state);
   events(state);
   actionButtons(state, me);
 }

@@ -82,10 +82,6 @@ func TestForms(t *testing.T) {
 	expect(401, "/a", ann)
 	n.Get("/cached")
 	p.submit("purge", "URLs on this node: 1", "value", "/cached")
-	n.AdminRequest("POST", "/cluster/config", config+"  - {path: /new, respond: {}}\n")
-	expect(200, "/new", "")
-	p.submit("rollback", "All members run")
-	expect(404, "/new", "")
 	p.expectNoProblems()
 	p.submit("addKey", "▲ name ", "name", "no spaces!")
 }

@@ -48,18 +48,6 @@ func (c *cluster) openBreaker() {
 	})
 }
 
-// pushConfig pushes the file of the first node. The others reject it, because its own sections differ from theirs.
-func (c *cluster) pushConfig() {
-	c.t.Helper()
-	text, err := os.ReadFile(c.nodes[0].File)
-	if err != nil {
-		c.t.Fatal(err)
-	}
-	if resp := c.nodes[0].AdminRequest("POST", "/cluster/config", string(text)); resp.Status != http.StatusConflict {
-		c.t.Errorf("got status %d, want 409: %s", resp.Status, resp.Body)
-	}
-}
-
 // changeConfig gives the second node a different configuration from the others.
 func (c *cluster) changeConfig() {
 	c.t.Helper()

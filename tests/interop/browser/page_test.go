@@ -35,8 +35,6 @@ func TestClusterPage(t *testing.T) {
 	c.changeConfig()
 	row := fmt.Sprintf(`[data-name="%s"]`, c.nodes[1].Cluster().Self)
 	p.waitFor("the node with another configuration", has(row, "drift")+" && "+has("#summary", "2, drift"))
-	c.pushConfig()
-	p.waitFor("the rejected push", has("#pushes", "rejected, through "+c.nodes[0].Cluster().Self))
 	c.killNode(p)
 	p.expectNoProblems()
 

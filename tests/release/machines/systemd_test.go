@@ -64,25 +64,19 @@ func TestUnitRuns(t *testing.T) {
 		return c.YAML()
 	}
 	s := installService(t, version("first"))
-	addr, admin := testutil.Loopback(c.Port), "http://"+testutil.Loopback(c.AdminPort)
+	addr := testutil.Loopback(c.Port)
 	s.root("systemctl start $NAME")
 	harness.WaitForServer(t, addr)
 	if got := harness.Request(t, "GET", "http://"+addr+"/version", "").Body; got != "first" {
 		t.Errorf("got %q, want first", got)
 	}
 
-	pushed := harness.Request(t, "POST", admin+"/cluster/config", version("pushed"), "Authorization", "Bearer "+token)
-	if file := s.root("cat $DIR/gateway/config.yaml"); pushed.Status != 200 || !strings.Contains(file, "pushed") {
-		t.Errorf("the push ends with status %d and %s, and the file is\n%s", pushed.Status, pushed.Body, file)
-	}
-
-	// The gateway does not notice a change through a hard link in another directory, so only SIGHUP can load it.
 	pid := s.property("MainPID")
-	s.root(`ln $DIR/gateway/config.yaml $DIR/link && printf %s "$1" >$DIR/link && systemctl reload $NAME`, version("reloaded"))
+	s.root(`printf %s "$1" >$DIR/gateway/config.yaml && systemctl reload $NAME`, version("reloaded"))
 	testutil.Eventually(t, "the gateway has reloaded its file", func() bool {
 		return harness.Request(t, "GET", "http://"+addr+"/version", "").Body == "reloaded"
 	})
-	s.root("echo unknown: key >>$DIR/link && ! systemctl reload $NAME")
+	s.root("echo unknown: key >>$DIR/gateway/config.yaml && ! systemctl reload $NAME")
 	if now := s.property("MainPID"); now != pid {
 		t.Errorf("the process was %s and is %s, want the same", pid, now)
 	}
