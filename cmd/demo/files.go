@@ -1,7 +1,7 @@
 package main
 
 import (
-	"bytes"
+	"cmp"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -13,7 +13,7 @@ import (
 // of them can be changed.
 type files struct {
 	original, dir string
-	last          []byte // text of the original when it was copied
+	last          configfile.Contents // the original when it was copied
 }
 
 // path returns the path of the copy for a node.
@@ -32,32 +32,24 @@ func (f *files) create(nodes int) error {
 // copyToNodes copies the original to all nodes if it has changed. An empty file is ignored, because some
 // editors write one first.
 func (f *files) copyToNodes(nodes int) error {
-	text, err := configfile.Read(f.original)
-	if err != nil {
+	contents, err := configfile.Read(f.original)
+	if err = cmp.Or(err, contents.APIKeysErr); err != nil {
 		return fmt.Errorf("cannot read %s: %w", f.original, err)
 	}
-	if len(text) == 0 || bytes.Equal(text, f.last) {
+	if len(contents.Text) == 0 || contents.Equal(f.last) {
 		return nil
 	}
-	if keysFile := configfile.APIKeysFile(f.original); keysFile != "" {
-		keys, err := os.ReadFile(keysFile)
-		if err == nil {
-			err = replace(filepath.Join(f.dir, filepath.Base(keysFile)), keys)
+	if keysPath := configfile.APIKeysPath(f.path(1), contents.Text); keysPath != "" {
+		if err := replace(keysPath, contents.APIKeys); err != nil {
+			return fmt.Errorf("cannot write %s: %w", keysPath, err)
 		}
-		if err != nil {
-			return fmt.Errorf("cannot copy %s: %w", keysFile, err)
-		}
-	}
-	raw, err := configfile.ReadRaw(f.original)
-	if err != nil {
-		return fmt.Errorf("cannot read %s: %w", f.original, err)
 	}
 	for number := 1; number <= nodes; number++ {
-		if err := replace(f.path(number), raw); err != nil {
+		if err := replace(f.path(number), contents.Text); err != nil {
 			return fmt.Errorf("cannot copy %s: %w", f.original, err)
 		}
 	}
-	f.last = text
+	f.last = contents
 	return nil
 }
 

@@ -92,6 +92,26 @@ func (d *Document) IsSet(path string) bool {
 // [Document.IsSet] does not change.
 func (d *Document) Inherit(path, origin string) { d.origins[path] = origin }
 
+// Include decodes the root of another file, which may be nil, into what dst points to, as if it stood at path. The
+// value at origin names that file. All values and problems get its position.
+func (d *Document) Include(root *yaml.Node, dst any, path, origin string, options Options) error {
+	if root == nil {
+		return nil
+	}
+	moveTo(root, d.Positions[origin])
+	decoder := newDecoder(options)
+	decoder.positions, decoder.written = d.Positions, d.written
+	decoder.decodeValue(root, reflect.ValueOf(dst).Elem(), path)
+	return errors.Join(decoder.errs...)
+}
+
+func moveTo(n *yaml.Node, p Position) {
+	n.Line, n.Column = p.Line, p.Column
+	for _, child := range n.Content {
+		moveTo(child, p)
+	}
+}
+
 // Position returns where the value at a path is written, even if it was inherited.
 func (d *Document) Position(path string) Position {
 	p, _ := d.position(path)

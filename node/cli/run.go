@@ -20,6 +20,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
 	"github.com/go-api-gateway-pro/gateway/node"
 	"github.com/go-api-gateway-pro/gateway/node/config"
+	"github.com/go-api-gateway-pro/gateway/node/configfile"
 )
 
 func (a *app) runCommand() *cobra.Command {
@@ -47,7 +48,7 @@ func (a *app) proxyCommand() *cobra.Command {
 			return err
 		}
 		text := fmt.Appendf(nil, proxyConfig, host, port, to, limit)
-		_, err = config.LoadText(text, nil)
+		_, err = config.LoadContents(configfile.Contents{Text: text}, nil)
 		if p, ok := errors.AsType[*strictyaml.Problem](err); ok {
 			flags := strings.NewReplacer("server.host", "--host", "routes[0].upstream", "--to", "routes[0].rate_limit.", "--")
 			return usageError("%s", flags.Replace(p.Message()))

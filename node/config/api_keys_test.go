@@ -19,7 +19,7 @@ func TestInvalidAPIKeyCostsOneKey(t *testing.T) {
 	if _, err := Parse(text, env()); err == nil {
 		t.Error("gateway check accepts an invalid key")
 	}
-	cfg, err := LoadText(text, env())
+	cfg, err := loadText(text, env())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -83,7 +83,17 @@ func TestAPIKeysFile(t *testing.T) {
 	f("api_keys_file: ../keys.yaml\n", "api_keys_file: must be the name of a file in the directory of the configuration, got \"../keys.yaml\"")
 	f("api_keys_file: section.yaml\n", "api_keys_file: must contain a list of keys")
 	f("api_keys_file: keys.yaml\napi_keys: []\n", "api_keys_file: must not be used together with api_keys, got both")
-	if cfg, err := load(t, "jwt: {leeway_s: 1}\napi_keys:\n\n# partners\napi_keys_file: indented.yaml\n"); err != nil || len(cfg.APIKeys) != 2 {
-		t.Errorf("with api_keys that a push has removed: %v", err)
+	f("api_keys_file: ${FILE:-indented.yaml}\n", `api_keys_file: must be the name of a file in the directory of the configuration, got "${FILE`)
+	write(t, "invalid.yaml", "\n\n\n- {name: one, hash: planted}\n- {name: two, colour: red}\n")
+	f("log: {}\napi_keys_file: invalid.yaml\n", "api_keys[0].hash: must be sha256: and 64 hexadecimal digits (printf %s KEY | sha256sum) (line 2)")
+	f("log: {}\napi_keys_file: invalid.yaml\n", "api_keys[1].colour: unknown key, allowed: claims, hash, name, scope (line 2)")
+	for layout, text := range map[string]string{
+		"JSON":           `{"jwt": {"secret": "s"}, "api_keys_file": "indented.yaml"}`,
+		"indented":       "  jwt: {secret: s}\n  api_keys_file: indented.yaml\n",
+		"empty api_keys": "api_keys:\napi_keys_file: indented.yaml\n",
+	} {
+		if cfg, err := load(t, text); err != nil || len(cfg.APIKeys) != 2 {
+			t.Errorf("%s: got error %v, want two keys", layout, err)
+		}
 	}
 }

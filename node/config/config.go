@@ -38,7 +38,7 @@ type Config struct {
 	Otel            telemetry.TraceConfig `yaml:"otel"`
 	JWT             auth.Issuers          `yaml:"jwt"`
 	APIKeys         []auth.APIKey         `yaml:"api_keys"`
-	APIKeysFile     string                `yaml:"api_keys_file"` // configfile.Read has put its keys into APIKeys
+	APIKeysFile     string                `yaml:"api_keys_file"` // its keys are in APIKeys
 	APIKeyAuth      auth.KeyAuth          `yaml:"api_key_auth"`
 	CORS            CORS                  `yaml:"cors"`
 	ErrorPages      ErrorPages            `yaml:"error_pages"`
@@ -54,7 +54,7 @@ type Config struct {
 	hash   string
 	source *strictyaml.Document
 
-	ignoredAPIKeys []error // see LoadText
+	ignoredAPIKeys []error // see LoadContents
 	isProduction   bool    // GATEWAY_ENV says so
 
 	// routeWarnings runs once, because it tries many requests and the cluster page asks every second.
@@ -183,9 +183,9 @@ func (c *Config) applyDefaults() {
 	}
 }
 
-// Parse decodes and checks a configuration. The error joins all problems. [LoadText] checks more.
+// Parse decodes and checks a configuration. The error joins all problems. [LoadContents] checks more.
 func Parse(text []byte, lookup strictyaml.Lookup) (*Config, error) {
-	return parseConfig(text, variables{lookup: lookup}, func(*Config) error { return nil })
+	return parseConfig(configfile.Contents{Text: text}, variables{lookup: lookup}, func(*Config) error { return nil })
 }
 
 // variables says where the values of ${NAME} come from, see [strictyaml.Options].
@@ -196,7 +196,8 @@ type variables struct {
 
 // parseConfig calls prepare before it checks the configuration. prepare can change it, and its problems are reported
 // with the others.
-func parseConfig(text []byte, vars variables, prepare func(*Config) error) (*Config, error) {
+func parseConfig(contents configfile.Contents, vars variables, prepare func(*Config) error) (*Config, error) {
+	text := contents.Text
 	if len(bytes.TrimSpace(text)) == 0 {
 		// Some editors write an empty file first.
 		return nil, &strictyaml.Problem{Text: "must hold a configuration, got an empty file"}
@@ -206,9 +207,10 @@ func parseConfig(text []byte, vars variables, prepare func(*Config) error) (*Con
 	errs := check.Flatten(err)
 	if source != nil { // it is YAML
 		inherited := cfg.inherit(source)
+		included := cfg.includeAPIKeys(contents, vars)
 		cfg.applyDefaults()
 		further := prepare(&cfg)
-		found := check.Flatten(errors.Join(cfg.validate(), inherited, further))
+		found := check.Flatten(errors.Join(cfg.validate(), inherited, included, further))
 		if vars.allowsUnset { // without its environment, a configuration also lacks its certificates and keys
 			found = slices.DeleteFunc(found, func(err error) bool { return errors.Is(err, os.ErrNotExist) })
 		}

@@ -7,7 +7,9 @@ import (
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
+	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/node/configfile"
 )
 
 func TestWeakSecretIsRejectedInProduction(t *testing.T) {
@@ -17,7 +19,7 @@ func TestWeakSecretIsRejectedInProduction(t *testing.T) {
 		t.Run(testutil.CaseName(text, env), func(t *testing.T) {
 			t.Helper()
 			lookup := func(name string) (string, bool) { return env, name == "GATEWAY_ENV" }
-			_, err := LoadText([]byte(text), lookup)
+			_, err := loadText([]byte(text), lookup)
 			if got := fmt.Sprint(err); !strings.HasPrefix(got, want) {
 				t.Errorf("%s in %q: got %q, want %q", text, env, got, want)
 			} else if strings.Contains(got, "weak-one") {
@@ -46,7 +48,7 @@ func TestWeakSecretIsRejectedInProduction(t *testing.T) {
 // Otherwise, an operator learns of the next reason only at the next start.
 func TestProductionReportsEveryReasonAtOnce(t *testing.T) {
 	t.Parallel()
-	_, err := LoadText([]byte(`
+	_, err := loadText([]byte(`
 server: {port: -1}
 admin: {token: `+devAdminToken+`}
 cluster: {secret_key: `+devClusterKey+`}
@@ -70,7 +72,7 @@ func TestWarnings(t *testing.T) {
 		t.Helper()
 		t.Run(testutil.CaseName(text), func(t *testing.T) {
 			t.Helper()
-			c, err := LoadText([]byte(text), nil)
+			c, err := loadText([]byte(text), nil)
 			if err != nil {
 				t.Fatalf("%s: %v", text, err)
 			}
@@ -107,7 +109,7 @@ func TestOnRedisDownWithoutRedisIsAWarning(t *testing.T) {
 		{"with Redis", "open", "redis: {addrs: [redis:6379]}", false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			cfg, err := LoadText([]byte("global_rate_limit: {rps: 1, on_redis_down: "+c.mode+"}\n"+c.redis), env())
+			cfg, err := loadText([]byte("global_rate_limit: {rps: 1, on_redis_down: "+c.mode+"}\n"+c.redis), env())
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -116,4 +118,8 @@ func TestOnRedisDownWithoutRedisIsAWarning(t *testing.T) {
 			}
 		})
 	}
+}
+
+func loadText(text []byte, lookup strictyaml.Lookup) (*Config, error) {
+	return LoadContents(configfile.Contents{Text: text}, lookup)
 }

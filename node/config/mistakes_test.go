@@ -160,7 +160,7 @@ func TestNotes(t *testing.T) {
 		t.Helper()
 		t.Run(testutil.CaseName(environment, text), func(t *testing.T) {
 			t.Helper()
-			c, err := LoadText([]byte(text), env("GATEWAY_ENV", environment))
+			c, err := loadText([]byte(text), env("GATEWAY_ENV", environment))
 			if err != nil {
 				t.Fatalf("%s: %v", text, err)
 			}

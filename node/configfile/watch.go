@@ -50,7 +50,8 @@ func NewWatcher(path string) (*Watcher, error) {
 
 func stateOf(path string) fileState {
 	var state fileState
-	for _, file := range []string{path, APIKeysFile(path)} {
+	text, _ := os.ReadFile(path)
+	for _, file := range []string{path, APIKeysPath(path, text)} {
 		if info, err := os.Stat(file); err == nil {
 			state.size += info.Size()
 			if info.ModTime().After(state.changed) {

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net/netip"
 	"os"
-	"path/filepath"
 	"regexp"
 	"strings"
 	"time"
@@ -30,7 +29,11 @@ import (
 // Load returns an Explainer for a configuration file. It opens no port and no connection, and needs no secrets. With a
 // nil lookup, no variable is set.
 func Load(path string, lookup strictyaml.Lookup, handlers middleware.Handlers) (*Explainer, error) {
-	cfg, err := readConfig(path, lookup)
+	contents, err := configfile.Read(path)
+	if err != nil {
+		return nil, err
+	}
+	cfg, err := config.ParseIncomplete(contents, lookup)
 	if err != nil {
 		return nil, err
 	}
@@ -56,22 +59,6 @@ func Load(path string, lookup strictyaml.Lookup, handlers middleware.Handlers) (
 		return nil, err
 	}
 	return e, nil
-}
-
-// readConfig reads a configuration, with its api_keys_file if that exists.
-func readConfig(path string, lookup strictyaml.Lookup) (*config.Config, error) {
-	text, err := configfile.ReadRaw(path)
-	if err != nil {
-		return nil, err
-	}
-	cfg, err := config.ParseIncomplete(text, lookup)
-	if err != nil || cfg.APIKeysFile == "" || isMissing(filepath.Join(filepath.Dir(path), cfg.APIKeysFile)) {
-		return cfg, err
-	}
-	if text, err = configfile.IncludeAPIKeys(path, text); err != nil {
-		return nil, err
-	}
-	return config.ParseIncomplete(text, lookup)
 }
 
 func isMissing(path string) bool {

@@ -13,26 +13,6 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
 )
 
-// section is a top-level key with all its lines, including the comments directly above it.
-type section struct {
-	name  string
-	value *yaml.Node
-}
-
-// sectionIndex returns -1 if there is no such section.
-func sectionIndex(all []section, name string) int {
-	return slices.IndexFunc(all, func(s section) bool { return s.name == name })
-}
-
-// splitSections returns the top-level keys of a file.
-func splitSections(text []byte) (out []section, err error) {
-	root, err := strictyaml.Parse(text)
-	for i := 0; root != nil && root.Kind == yaml.MappingNode && i+1 < len(root.Content); i += 2 {
-		out = append(out, section{name: root.Content[i].Value, value: root.Content[i+1]})
-	}
-	return out, err
-}
-
 // IsNodeLocal reports whether a section may differ between nodes.
 func IsNodeLocal(section string) bool {
 	return slices.Contains([]string{"server", "admin", "cluster", "redis", "otel", "log"}, section)
@@ -47,9 +27,6 @@ func Hash(text []byte) string {
 	var doc map[string]any
 	if err := yaml.Unmarshal(text, &doc); err != nil {
 		return "" // cannot happen for a text that was decoded before
-	}
-	if name, _ := doc[apiKeysFileKey].(string); name != "" {
-		delete(doc, apiKeysKey)
 	}
 	maps.DeleteFunc(doc, func(section string, value any) bool {
 		return value == nil || !isShared(section) // an empty section is the same as a missing one
