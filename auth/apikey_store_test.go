@@ -12,7 +12,6 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 	"github.com/go-api-gateway-pro/gateway/internal/replicated/replicatedtest"
-	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
 
@@ -205,7 +204,7 @@ func TestLaterChangesDoNotRestoreAccess(t *testing.T) {
 func TestNotLoadedIsNotEmpty(t *testing.T) {
 	t.Parallel()
 	at := newClock()
-	inRedis, _ := replicated.NewStore(redisclient.Hashes{}, []secret.String{"key"})
+	inRedis := replicated.NewStore(redisclient.Hashes{}, nil) // it is never read
 	group := replicated.NewGroup(replicated.Options{Now: at.Now, Store: inRedis})
 	options := Options{
 		Now: at.Now, Keys: newTestKeyring(t, nil), APIKeys: []APIKey{{Name: "file", Hash: hashOf("the-key")}},
@@ -242,7 +241,7 @@ func TestDeletionBeforeTheKeysAreLoaded(t *testing.T) {
 	rotated, other := rotate(t, loaded, "shop", at.Now().Add(time.Hour)), addKey(t, loaded, apikeys.Info{Name: "other", CreatedAt: at.Now()})
 	expectKey(t, "at first", policy, leaked, "", nil)
 
-	inRedis, _ := replicated.NewStore(redisclient.Hashes{}, []secret.String{"key"})
+	inRedis := replicated.NewStore(redisclient.Hashes{}, nil) // it is never read
 	cold := replicated.NewGroup(replicated.Options{
 		Now: func() time.Time { return at.Now().Add(time.Minute) }, Store: inRedis,
 		Members: func() []string { return []string{"0"} }, Send: func(_ []string, message []byte) { _ = group.Merge(message) },

@@ -9,6 +9,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/cluster"
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
+	"github.com/go-api-gateway-pro/gateway/internal/sealed"
 	"github.com/go-api-gateway-pro/gateway/node/audit"
 )
 
@@ -19,7 +20,8 @@ const mapsTopic = "maps"
 type sharedState struct {
 	group       *replicated.Group
 	store       *replicated.Store // in Redis; nil without Redis or cluster.secret_key
-	keys        cluster.Keys      // encryption keys of the store
+	keyring     sealed.Keyring    // of everything that is encrypted in Redis
+	keys        cluster.Keys      // in the keyring
 	revocations *revocation.List
 	apiKeys     *apikeys.Store
 	audit       *audit.Log
@@ -27,13 +29,14 @@ type sharedState struct {
 
 // buildSharedState creates the maps. Without a key, they are not kept in Redis, because anyone who can write there
 // could forge them.
-func (n *Node) buildSharedState(keys cluster.Keys) (err error) {
+func (n *Node) buildSharedState(keys cluster.Keys) error {
 	s := &n.shared
 	var uses apikeys.UseStore
 	if n.redis != nil && len(keys) > 0 {
-		if s.store, err = replicated.NewStore(redisclient.Hashes{Client: n.redis}, keys); err != nil {
+		if err := s.keyring.Use(keys); err != nil {
 			return err
 		}
+		s.store = replicated.NewStore(redisclient.Hashes{Client: n.redis}, &s.keyring)
 		s.keys, uses = keys, redisclient.Times{Client: n.redis, Name: "api_keys"}
 	}
 	s.group = replicated.NewGroup(replicated.Options{
@@ -58,7 +61,7 @@ func (n *Node) useStoreKeys(keys cluster.Keys) error {
 	if s.store == nil || slices.Equal(keys, s.keys) {
 		return nil
 	}
-	if err := s.store.UseKeys(keys); err != nil {
+	if err := s.keyring.Use(keys); err != nil {
 		return err
 	}
 	s.keys = keys

@@ -85,7 +85,7 @@ func (n *Node) loadCertificates(cfg config.ServerTLS) ([]*certfile.Reloader, err
 }
 
 // newCertificateManager returns nil if no certificates are ordered automatically.
-func (n *Node) newCertificateManager() (_ *certificates.Manager, err error) {
+func (n *Node) newCertificateManager() (*certificates.Manager, error) {
 	cfg := n.pipeline.Snapshot().Config
 	if len(cfg.Server.TLS.ACME.Domains) == 0 {
 		return nil, nil //nolint:nilnil // there is none
@@ -103,10 +103,7 @@ func (n *Node) newCertificateManager() (_ *certificates.Manager, err error) {
 		return nil, errors.New("both Redis and cluster.secret_key are required")
 	}
 	values := redisclient.Values{Client: n.redis}
-	if n.certificateStore, err = sealed.New(values, cfg.Cluster.SecretKey); err != nil {
-		return nil, err
-	}
-	o.Values, o.Locks, o.Key = n.certificateStore, values, cfg.Cluster.SecretKey[0]
+	o.Values, o.Locks, o.Key = sealed.Store{Values: values, Keyring: &n.shared.keyring}, values, cfg.Cluster.SecretKey[0]
 	return certificates.New(o)
 }
 

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
+	"github.com/go-api-gateway-pro/gateway/internal/sealed"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 )
@@ -129,7 +130,9 @@ func (c *testCluster) restart(i int) *testNode {
 		return names
 	}
 	if c.redis != nil {
-		o.Store, _ = NewStore(c.redis, c.keys)
+		keyring := new(sealed.Keyring)
+		_ = keyring.Use(c.keys) // there is a key
+		o.Store = NewStore(c.redis, keyring)
 	}
 	options := c.options
 	options.OnChange = func(e Entry) {

@@ -23,7 +23,8 @@ func TestStore(t *testing.T) {
 	t.Parallel()
 	m := memory{}
 	withKeys := func(keys ...secret.String) *Store {
-		s, err := New(m, keys)
+		s := &Store{Values: m, Keyring: new(Keyring)}
+		err := s.Keyring.Use(keys)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -45,7 +46,7 @@ func TestStore(t *testing.T) {
 	expect("a new key and the old one", "a", withKeys("new key", "old key"), "private", nil)
 	expect("the new key afterwards", "a", withKeys("new key"), "private", nil)
 	expect("the old key afterwards", "a", s, "", ErrUnreadable)
-	if err := s.UseKeys([]secret.String{"new key"}); err != nil {
+	if err := s.Keyring.Use([]secret.String{"new key"}); err != nil {
 		t.Fatal(err)
 	}
 	expect("after the key was replaced", "a", s, "private", nil)
@@ -56,7 +57,7 @@ func TestStore(t *testing.T) {
 	expect("a changed value", "a", s, "", ErrUnreadable)
 	m["a"] = []byte("x")
 	expect("a forged value", "a", s, "", ErrUnreadable)
-	if err := s.UseKeys(nil); err == nil {
+	if err := s.Keyring.Use(nil); err == nil {
 		t.Error("a store without keys has no error")
 	}
 }

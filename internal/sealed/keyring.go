@@ -1,0 +1,60 @@
+package sealed
+
+import (
+	"crypto/aes"
+	"crypto/cipher"
+	"crypto/hkdf"
+	"crypto/hmac"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"sync/atomic"
+
+	"github.com/go-api-gateway-pro/gateway/internal/secret"
+)
+
+// Keyring has the keys that are derived from cluster.secret_key. It is safe for concurrent use after the first call
+// of [Keyring.Use].
+type Keyring struct{ keys atomic.Pointer[[]Key] }
+
+// Key is what is derived from one key of the cluster.
+type Key struct {
+	cipher.AEAD        // AES-256-GCM. Seal and Open take no nonce.
+	Fingerprint string // identifies the key without revealing it
+
+	nameKey []byte
+}
+
+// Use replaces the keys. There must be at least one.
+func (r *Keyring) Use(secrets []secret.String) error {
+	if len(secrets) == 0 {
+		return errors.New("there is no key to encrypt values with")
+	}
+	keys := make([]Key, len(secrets))
+	for i, s := range secrets {
+		key := &keys[i]
+		valueKey, errValues := hkdf.Key(sha256.New, []byte(s), nil, "values in Redis", 32)
+		nameKey, errNames := hkdf.Key(sha256.New, []byte(s), nil, "names in Redis", sha256.Size)
+		block, err := aes.NewCipher(valueKey)
+		if err := errors.Join(errValues, errNames, err); err != nil {
+			return err
+		}
+		if key.AEAD, err = cipher.NewGCMWithRandomNonce(block); err != nil {
+			return err
+		}
+		key.nameKey = nameKey
+		key.Fingerprint = key.Hide("")[:8]
+	}
+	r.keys.Store(&keys)
+	return nil
+}
+
+// Keys returns the current keys. The first one encrypts, and all can decrypt.
+func (r *Keyring) Keys() []Key { return *r.keys.Load() }
+
+// Hide returns what stands for a name in Redis.
+func (k Key) Hide(name string) string {
+	mac := hmac.New(sha256.New, k.nameKey)
+	mac.Write([]byte(name))
+	return hex.EncodeToString(mac.Sum(nil)[:16])
+}
