@@ -36,6 +36,9 @@ func NewCall(ctx context.Context, command []any) Call {
 // NoRetry is called by go-redis.
 func (Call) NoRetry() bool { return true }
 
+// HasReply reports whether Redis has returned a value.
+func (c Call) HasReply() bool { return c.Val() != nil }
+
 // Load loads a script on several connections at once. So no request has to wait for the script or for a
 // handshake, which would take longer than the timeout if Redis is far away. It ignores errors, since
 // [Client.Run] works without it.
@@ -52,7 +55,7 @@ func (c *Client) Load(ctx context.Context, script Script, conns int) {
 // Run sends calls in one write, and sets their results. If Redis does not know the script, it has executed nothing, so
 // these calls are sent again with the source.
 func (c *Client) Run(ctx context.Context, script Script, calls []Call) {
-	c.pipeline(ctx, calls)
+	SendOnce(ctx, c, calls)
 	var missed []Call
 	for i := range calls {
 		if redis.HasErrorPrefix(calls[i].Err(), "NOSCRIPT") {
@@ -61,20 +64,27 @@ func (c *Client) Run(ctx context.Context, script Script, calls []Call) {
 		}
 	}
 	if len(missed) > 0 {
-		c.pipeline(ctx, missed)
+		SendOnce(ctx, c, missed)
 	}
 }
 
-func (c *Client) pipeline(ctx context.Context, calls []Call) {
+// Once is a command that go-redis must not repeat after a broken connection, so its NoRetry returns true.
+type Once interface {
+	redis.Cmder
+	HasReply() bool
+}
+
+// SendOnce sends commands in one write, and sets their results.
+func SendOnce[C Once](ctx context.Context, c *Client, commands []C) {
 	pipe := c.Pipeline()
-	for _, call := range calls {
-		_ = pipe.Process(ctx, call) // only queues
+	for _, cmd := range commands {
+		_ = pipe.Process(ctx, cmd) // only queues
 	}
 	_, err := pipe.Exec(ctx)
-	for _, call := range calls {
+	for _, cmd := range commands {
 		// If a new connection fails, for example because of a wrong password, go-redis sets no error.
-		if err != nil && call.Err() == nil && call.Val() == nil {
-			call.SetErr(err)
+		if err != nil && cmd.Err() == nil && !cmd.HasReply() {
+			cmd.SetErr(err)
 		}
 	}
 }

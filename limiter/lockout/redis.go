@@ -86,6 +86,9 @@ type call struct {
 // NoRetry is called by go-redis.
 func (*call) NoRetry() bool { return true }
 
+// HasReply reports whether Redis has returned a value.
+func (c *call) HasReply() bool { return c.Val() != nil }
+
 // EvalSha runs a script. If Redis does not know it, redis_rate calls Eval.
 func (c *client) EvalSha(ctx context.Context, digest string, keys []string, args ...any) *redis.Cmd {
 	return c.script(ctx, []any{"evalsha", digest}, keys[0], args)
@@ -125,16 +128,8 @@ func (c *client) sendBatch(calls []*call) {
 	// must still count.
 	ctx, cancel := context.WithTimeout(context.Background(), c.redis.SetupTimeout)
 	defer cancel()
-	pipe := c.redis.Pipeline()
+	redisclient.SendOnce(ctx, c.redis, calls)
 	for _, call := range calls {
-		_ = pipe.Process(ctx, call) // only queues
-	}
-	_, err := pipe.Exec(ctx)
-	for _, call := range calls {
-		// go-redis sets no error if a new connection fails, for example by a wrong password. redis_rate would panic.
-		if err != nil && call.Err() == nil && call.Val() == nil {
-			call.SetErr(err)
-		}
 		if call.Err() == nil {
 			c.health.Replied()
 		}
