@@ -1,7 +1,5 @@
-// Package secret provides the type of all secrets in the configuration.
+// Package secret provides the type of all secrets in the configuration, and the rules for masking secrets in other texts.
 package secret
-
-import "strings"
 
 // String is a secret, such as a password. It prints as "***" in logs, errors, JSON and YAML. To use it, convert it to a
 // string.
@@ -11,15 +9,7 @@ func (s String) String() string {
 	if s == "" {
 		return ""
 	}
-	return "***"
-}
-
-// InURL replaces what may be a password in a URL, which can be invalid.
-func InURL(text string) string {
-	if i := strings.LastIndexByte(text, '@'); i >= 0 {
-		return "***" + text[i:]
-	}
-	return text
+	return Mask
 }
 
 // GoString is used by %#v.

@@ -5,6 +5,8 @@ import (
 	"reflect"
 
 	"go.yaml.in/yaml/v3"
+
+	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
 // Deferred is a value whose type is only known after the file was decoded. Any part of it may be a secret, so it is
@@ -16,7 +18,7 @@ type Deferred struct {
 }
 
 // MarshalText is used by JSON and YAML.
-func (Deferred) MarshalText() ([]byte, error) { return []byte("***"), nil }
+func (Deferred) MarshalText() ([]byte, error) { return []byte(secret.Mask), nil }
 
 // Decode decodes the value into what dst points to, after calling its SetDefaults if it has one. The
 // problems begin with path.

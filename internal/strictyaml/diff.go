@@ -9,6 +9,8 @@ import (
 	"strings"
 
 	"go.yaml.in/yaml/v3"
+
+	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
 // Change is a value that differs between two files. Secrets are ***, and text from a variable is shown as it was
@@ -145,7 +147,7 @@ func (d *Document) format(v reflect.Value) (exact, shown string) {
 			_ = deferred.node.Decode(&value) // the decoder has visited it
 		}
 		text, _ := yaml.Marshal(value)
-		return string(text), "***"
+		return string(text), secret.Mask
 	case reflect.Slice:
 		exacts, texts := make([]string, v.Len()), make([]string, v.Len())
 		for i := range v.Len() {

@@ -10,6 +10,8 @@ import (
 	"strings"
 
 	"go.yaml.in/yaml/v3"
+
+	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
 // Position is the position of a value in a file. Both numbers start at 1; columns count characters.
@@ -174,14 +176,14 @@ func (d *Document) redactLong(n *yaml.Node, first []rune, start int) {
 		d.lines[n.Line-1] = string(first[:start+1]) + strings.Repeat("*", end-start-1) + string(first[end:])
 		return
 	}
-	d.lines[n.Line-1] = string(first[:start]) + "***"
+	d.lines[n.Line-1] = string(first[:start]) + secret.Mask
 	indent := len(string(first)) - len(strings.TrimLeft(string(first), " "))
 	for i := n.Line; i < len(d.lines); i++ {
 		text := strings.TrimLeft(d.lines[i], " ")
 		if text != "" && len(d.lines[i])-len(text) <= indent {
 			return
 		}
-		d.lines[i] = "***"
+		d.lines[i] = secret.Mask
 	}
 }
 

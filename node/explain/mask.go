@@ -14,13 +14,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
 )
 
-const (
-	masked = "***"
-	// minSecretLength keeps a cookie such as lang=en from masking every "en". Shorter values are only masked by name.
-	minSecretLength = 8
-	// minTokenLength is the length from which a part of a configured URL counts as a token, if it has a digit.
-	minTokenLength = 16
-)
+// minSecretLength keeps a cookie such as lang=en from masking every "en". Shorter values are only masked by name.
+const minSecretLength = 8
 
 var (
 	parameter = regexp.MustCompile(`([?&])([^?&=#\s]+)=([^&#\s]+)`)
@@ -115,7 +110,7 @@ func (m *mask) addURL(text string) {
 	}
 	for _, part := range split(origin.ReplaceAllString(text, ""), "/?&=#{}") {
 		isFromEnvironment := !strings.Contains(written, part)
-		if isFromEnvironment || len(part) >= minTokenLength && strings.ContainsAny(part, "0123456789") {
+		if isFromEnvironment || secret.LooksLikeToken(part) {
 			m.secrets = appendSpellings(m.secrets, part)
 		}
 	}
@@ -170,7 +165,7 @@ func (m *mask) without(text string, values []string) string {
 		if !isHidden[i] {
 			out = append(out, text[i])
 		} else if i == 0 || !isHidden[i-1] {
-			out = append(out, masked...)
+			out = append(out, secret.Mask...)
 		}
 	}
 	return string(out)
@@ -179,7 +174,7 @@ func (m *mask) without(text string, values []string) string {
 // header returns the value of a header for the upstream without secrets.
 func (m *mask) header(name, value string) string {
 	if m.isCredential(name) || header.IsOneOf([]byte(name), m.headers) {
-		return masked
+		return secret.Mask
 	}
 	return m.text(value)
 }

@@ -3,11 +3,10 @@ package limits
 import (
 	"cmp"
 	"fmt"
-	"hash/maphash"
 	"slices"
-	"strconv"
 	"strings"
 
+	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
@@ -59,7 +58,6 @@ func (r *Reservations) RejectedByID() string { return r.rejection.id }
 // empty strings.
 //
 // Header values in the key are replaced by fingerprints, because they can be API keys, cookies or passwords.
-// Fingerprints use a random seed, so that readers of the log cannot test passwords against them.
 func (r *Reservations) RejectedBy() (name, bucketKey string) {
 	keys := r.rejection.keys
 	if !slices.ContainsFunc(keys, func(k key) bool { return k.scope == limiter.ScopeHeader }) {
@@ -68,7 +66,7 @@ func (r *Reservations) RejectedBy() (name, bucketKey string) {
 	parts, address := strings.SplitN(r.rejection.key, ",", len(keys)), r.ipKey()
 	for i, part := range parts {
 		if keys[i].scope == limiter.ScopeHeader && part != address { // the address replaces a missing header
-			parts[i] = "hidden:" + strconv.FormatUint(maphash.String(r.enforcer.seed, part)>>32, 16)
+			parts[i] = secret.Fingerprint(part)
 		}
 	}
 	return r.rejection.name, strings.Join(parts, ",")

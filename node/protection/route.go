@@ -10,6 +10,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
+	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/limits"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
@@ -104,7 +105,7 @@ func (r *Route) nameOf(c caller) string {
 	case c.value == "":
 		return reqvalue.IP + ":" + r.addresses.LimitKey(c.ip)
 	case r.isSecret || len(c.value) > maxNameLength:
-		return limits.HashKey(c.value)
+		return secret.Hash(c.value)
 	}
 	return r.fairBy.Kind + ":" + c.value
 }

@@ -3,8 +3,8 @@ package refusal
 import (
 	"regexp"
 	"strings"
-	"unicode"
 
+	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/telemetry"
 )
@@ -12,13 +12,9 @@ import (
 const (
 	maxCauseBytes = 400
 	maxFieldBytes = 128
-	// minSecretBytes is the length from which a path segment may be a token, as in the URL of a webhook.
-	minSecretBytes = 20
 )
 
 var (
-	// urlPath matches a URL with its path and query. Viewers may not read them, because they can contain tokens.
-	urlPath = regexp.MustCompile(`(https?://[^/?\s"]+)[/?][^\s"]+`)
 	// fullSetting matches a key with its section, as [problem.Problem.Because] names it.
 	fullSetting = regexp.MustCompile(
 		`(?:^|[ (])(global_rate_limit[\w.]*|(?:routes|server|plans|jwt|redis|forward_auth)[.\[][\w.\[\]-]+)(?:[ ,;]|$)`)
@@ -29,23 +25,11 @@ var (
 // mask hides what may be a credential, and replaces each text with a short, printable copy.
 func (r *Refusal) mask() {
 	// The margin allows recognizing a token that begins just before the cutoff.
-	segments := strings.Split(shorten(r.Path, 2*maxFieldBytes), "/")
-	for i, segment := range segments {
-		if looksRandom(segment) {
-			segments[i] = "***"
-		}
-	}
-	r.Path = strings.Join(segments, "/")
-	r.Cause = urlPath.ReplaceAllString(shorten(r.Cause, maxCauseBytes), "$1/***")
+	r.Path = secret.InPath(shorten(r.Path, 2*maxFieldBytes))
+	r.Cause = secret.InError(shorten(r.Cause, maxCauseBytes))
 	for _, text := range []*string{&r.ID, &r.Method, &r.Host, &r.Path, &r.User, &r.LimitKey} {
 		*text = shorten(*text, maxFieldBytes)
 	}
-}
-
-// looksRandom reports whether a path segment is long and consists of more than lower-case words.
-func looksRandom(segment string) bool {
-	return len(segment) >= minSecretBytes &&
-		strings.ContainsFunc(segment, func(r rune) bool { return unicode.IsDigit(r) || unicode.IsUpper(r) })
 }
 
 // shorten always copies, because the text can point into the buffer of a connection.

@@ -17,6 +17,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth/keys"
 	"github.com/go-api-gateway-pro/gateway/auth/revocation"
 	"github.com/go-api-gateway-pro/gateway/internal/budget"
+	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/limits"
 	"github.com/go-api-gateway-pro/gateway/node/middleware"
@@ -173,7 +174,7 @@ func routeID(r *config.Route) string {
 	id += strings.ToLower(strings.Join(slices.Sorted(slices.Values(r.Hosts)), ","))
 	id += strings.Join(slices.Sorted(slices.Values(r.Path)), " ")
 	if r.IsVariant() { // the values can be secrets, and IDs appear in Redis and on the cluster page
-		id += " " + limits.HashKey(fmt.Sprintf("%q %q", r.Headers, r.Query))
+		id += " " + secret.Hash(fmt.Sprintf("%q %q", r.Headers, r.Query))
 	}
 	return id
 }

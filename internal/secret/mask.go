@@ -1,0 +1,61 @@
+package secret
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"hash/maphash"
+	"regexp"
+	"strconv"
+	"strings"
+	"unicode"
+)
+
+// Mask is shown instead of a secret.
+const Mask = "***"
+
+// minTokenLength is the length from which a part of a URL may be a token, as in the URL of a webhook.
+const minTokenLength = 16
+
+// LooksLikeToken reports whether a path segment or a parameter is long, and consists of more than lower-case words.
+func LooksLikeToken(part string) bool {
+	return len(part) >= minTokenLength &&
+		strings.ContainsFunc(part, func(r rune) bool { return unicode.IsDigit(r) || unicode.IsUpper(r) })
+}
+
+// InPath masks the segments of a path that look like tokens.
+func InPath(path string) string {
+	segments := strings.Split(path, "/")
+	for i, segment := range segments {
+		if LooksLikeToken(segment) {
+			segments[i] = Mask
+		}
+	}
+	return strings.Join(segments, "/")
+}
+
+// InURL masks what may be a password in a URL, which can be invalid.
+func InURL(text string) string {
+	if i := strings.LastIndexByte(text, '@'); i >= 0 {
+		return Mask + text[i:]
+	}
+	return text
+}
+
+var urlWithPath = regexp.MustCompile(`(https?://[^/?\s"]+)[/?][^\s"]+`)
+
+// InError masks the paths and queries of the URLs that the text of an error quotes.
+func InError(text string) string { return urlWithPath.ReplaceAllString(text, "$1/"+Mask) }
+
+// Hash returns what stands for a secret in a name that all nodes must agree on, such as the key of a bucket.
+func Hash(value string) string {
+	sum := sha256.Sum256([]byte(value))
+	return string(hex.AppendEncode(append(make([]byte, 0, 64), "hash:"...), sum[:16]))
+}
+
+var seed = maphash.MakeSeed()
+
+// Fingerprint returns what stands for a secret in a log. Unlike a [Hash], it differs between processes, so that readers
+// cannot test passwords against it.
+func Fingerprint(value string) string {
+	return "hidden:" + strconv.FormatUint(maphash.String(seed, value)>>32, 16)
+}
