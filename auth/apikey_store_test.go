@@ -210,7 +210,7 @@ func TestNotLoadedIsNotEmpty(t *testing.T) {
 		Now: at.Now, Keys: newTestKeyring(t, nil), APIKeys: []APIKey{{Name: "file", Hash: hashOf("the-key")}},
 		StoredKeys: apikeys.New(group, nil), Revocations: revocation.New(group),
 	}
-	token, _ := SignToken(Issuers{testConfig()}, "alice", time.Hour, at.Now())
+	token, _ := SignToken(Issuers{testConfig()}, "alice", time.Hour, at.Now(), nil)
 	generated, _ := NewAPIKey("a")
 	for failsOpen, wantForToken := range map[bool]error{false: ErrNotLoaded, true: nil} {
 		t.Run(fmt.Sprint("fails open ", failsOpen), func(t *testing.T) {

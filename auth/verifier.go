@@ -259,14 +259,9 @@ func cutBearer(authorization []byte) (token []byte, ok bool) {
 // isJWT reports whether a bearer token is a JWT, which has three parts with a dot between them. Others are API keys.
 func isJWT(token []byte) bool { return bytes.Count(token, []byte(".")) == 2 }
 
-// SignToken creates a token for development and tests. An entry must have a secret and an HMAC algorithm;
-// the first one is used.
-func SignToken(issuers Issuers, subject string, ttl time.Duration, now time.Time) (string, error) {
-	return SignTokenWithClaims(issuers, subject, ttl, now, nil)
-}
-
-// SignTokenWithClaims is [SignToken] with more claims. They replace standard claims of the same name.
-func SignTokenWithClaims(issuers Issuers, subject string, ttl time.Duration, now time.Time, more map[string]string) (string, error) {
+// SignToken creates a token for development with the first issuer that has a secret and an HMAC algorithm. more has
+// further claims, which replace standard claims of the same name.
+func SignToken(issuers Issuers, subject string, ttl time.Duration, now time.Time, more map[string]string) (string, error) {
 	entry := slices.IndexFunc(issuers, func(c Config) bool { return len(c.Secret) > 0 && slices.ContainsFunc(c.Algorithms, keys.IsHMAC) })
 	if entry < 0 {
 		return "", errors.New("cannot sign token: jwt.secret and an HMAC algorithm such as HS256 are required")

@@ -87,7 +87,7 @@ func TestVerifyScheme(t *testing.T) {
 	t.Parallel()
 	at := newClock()
 	v := newTestVerifier(t, testConfig(), at)
-	token, err := SignToken(Issuers{testConfig()}, "alice", time.Hour, at.Now())
+	token, err := SignToken(Issuers{testConfig()}, "alice", time.Hour, at.Now(), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -341,7 +341,7 @@ func TestSignToken(t *testing.T) {
 	at := newClock()
 	c := testConfig()
 	c.Audience, c.UserClaim = "shop", "uid"
-	token, err := SignToken(Issuers{c}, "alice", time.Minute, at.Now())
+	token, err := SignToken(Issuers{c}, "alice", time.Minute, at.Now(), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -349,9 +349,9 @@ func TestSignToken(t *testing.T) {
 		t.Errorf("got %+v, %v", p, err)
 	}
 	for name, bad := range map[string]func() (string, error){
-		"no secret":   func() (string, error) { return SignToken(Issuers{DefaultConfig()}, "alice", time.Minute, at.Now()) },
-		"no user":     func() (string, error) { return SignToken(Issuers{c}, "", time.Minute, at.Now()) },
-		"no lifetime": func() (string, error) { return SignToken(Issuers{c}, "alice", 0, at.Now()) },
+		"no secret":   func() (string, error) { return SignToken(Issuers{DefaultConfig()}, "alice", time.Minute, at.Now(), nil) },
+		"no user":     func() (string, error) { return SignToken(Issuers{c}, "", time.Minute, at.Now(), nil) },
+		"no lifetime": func() (string, error) { return SignToken(Issuers{c}, "alice", 0, at.Now(), nil) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			if token, err := bad(); err == nil {

@@ -21,8 +21,8 @@ const (
 	lostTTL      = time.Hour // how long the node tries to reach a lost member
 )
 
-// quorumTTL is how long a failed member counts in [Peer.Known].
-const quorumTTL = 10 * time.Minute
+// failedTTL is how long a failed member counts in [Peer.Known].
+const failedTTL = 10 * time.Minute
 
 // Member is one live node of the cluster.
 type Member struct {
@@ -313,15 +313,15 @@ func (t *memberTable) lostAddrs() []netip.AddrPort {
 	return out
 }
 
-// Known returns how many members a quorum is counted from: the live members, and the members that failed within the
-// last ten minutes without leaving. A node that has run for less than ten minutes cannot know how long the nodes behind
+// Known returns how many members the cluster should have: the live members, and the members that failed within the last
+// ten minutes without leaving. A node that has run for less than ten minutes cannot know how long the nodes behind
 // [Config.Join] have been away, so its result is at least [Peer.Expected].
 func (p *Peer) Known() int { return p.table.countKnown(p.started) }
 
 func (t *memberTable) countKnown(started time.Time) int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	snapshot, since := t.current.Load(), t.now().Add(-quorumTTL)
+	snapshot, since := t.current.Load(), t.now().Add(-failedTTL)
 	known := len(snapshot.members) + len(t.failedLocked())
 	if started.After(since) {
 		return max(known, snapshot.expected)
@@ -338,7 +338,7 @@ func (p *Peer) Failed() []Member {
 }
 
 func (t *memberTable) failedLocked() []Member {
-	snapshot, since := t.current.Load(), t.now().Add(-quorumTTL)
+	snapshot, since := t.current.Load(), t.now().Add(-failedTTL)
 	failed := map[string]Member{} // by address, because a node has a new name after each restart
 	for name, l := range t.lost {
 		isMissed := l.at.After(since) && !l.wasDraining && !snapshot.addrs[l.addr] && !t.left[l.addr]

@@ -39,7 +39,7 @@ func BenchmarkChain(b *testing.B) {
 func benchmarkToken(b *testing.B) string {
 	cfg := auth.DefaultConfig()
 	cfg.Secret = secret.List{testSecret}
-	token, err := auth.SignToken(auth.Issuers{cfg}, "alice", time.Hour, time.Now())
+	token, err := auth.SignToken(auth.Issuers{cfg}, "alice", time.Hour, time.Now(), nil)
 	if err != nil {
 		b.Fatal(err)
 	}

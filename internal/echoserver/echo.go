@@ -86,9 +86,6 @@ func New(name string) *Server {
 	return s
 }
 
-// Handler returns an upstream as an [http.Handler].
-func Handler(name string) http.Handler { return New(name) }
-
 // Count returns the number of requests, including failed ones. Requests to /health, /_fail and /_heal do not
 // count.
 func (s *Server) Count() int {

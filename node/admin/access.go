@@ -22,7 +22,7 @@ type Role string
 const (
 	Viewer   Role = "viewer"   // sees the page and the statistics
 	Operator Role = "operator" // overrides breakers, refunds tokens, purges and revokes
-	Admin    Role = "admin"    // changes the configuration and API keys
+	Admin    Role = "admin"    // also manages API keys
 )
 
 func (r Role) includes(other Role) bool {

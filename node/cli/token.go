@@ -35,7 +35,7 @@ func (t Token) Sign(path string, lookup strictyaml.Lookup) (string, error) {
 			return "", fmt.Errorf("--issuer: must be the name of a jwt entry, got %q", t.Issuer)
 		}
 	}
-	return auth.SignTokenWithClaims(issuers, t.User, t.TTL, time.Now(), t.Claims)
+	return auth.SignToken(issuers, t.User, t.TTL, time.Now(), t.Claims)
 }
 
 func (a *app) tokenCommand() *cobra.Command {

@@ -55,7 +55,7 @@ routes:
 // token returns a token that was issued this long ago and was valid for an hour.
 func (l *loginTest) token(user string, age time.Duration) string {
 	l.Helper()
-	token, err := auth.SignToken(l.config, user, time.Hour, l.start.Add(-age))
+	token, err := auth.SignToken(l.config, user, time.Hour, l.start.Add(-age), nil)
 	if err != nil {
 		l.Fatal(err)
 	}
