@@ -1,6 +1,7 @@
 package node_test
 
 import (
+	"crypto/sha256"
 	"fmt"
 	"net/http"
 	"strings"
@@ -186,16 +187,13 @@ routes:
 	}
 }
 
-// The keys of limits appear in Redis and on the admin port.
+// The keys of limits appear in Redis.
 func TestCredentialsInLimitKeysAreHashed(t *testing.T) {
 	t.Parallel()
-	n, _ := start(t, `routes: [{path: "/*", upstream: "${UPSTREAM}", rate_limit: {key_by: ["header:X-Auth", "header:X-Signature"], rate: 1, per: day}}]`)
+	n, _ := start(t, `routes: [{path: "/*", upstream: "${UPSTREAM}", rate_limit: {name: signed, key_by: ["header:X-Auth", "header:X-Signature"], rate: 1, per: day}}]`)
 	n.Get("/", "X-Auth", "first-value", "X-Signature", "second-value")
-	testutil.Eventually(t, "the cluster page has the key", func() bool {
-		page := n.AdminRequest("GET", "/cluster", "").Body
-		if strings.Contains(page, "-value") {
-			t.Fatalf("the page shows a credential: %s", page)
-		}
-		return strings.Contains(page, "hash:")
-	})
+	key := fmt.Sprintf("hash:%.16x,hash:%.16x", sha256.Sum256([]byte("first-value")), sha256.Sum256([]byte("second-value")))
+	if got := limitOf(n, t, "signed", key).Used; got != 1 {
+		t.Errorf("the bucket %s has %d used, want 1", key, got)
+	}
 }

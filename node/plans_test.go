@@ -184,19 +184,11 @@ func TestOperatorCanRefundTokens(t *testing.T) {
 		t.Errorf("after a refund of 3: got %s", got)
 	}
 	var state struct {
-		Callers []struct {
-			Key, Limit string
-			Used       float64
-		}
 		Routes []struct{ Limits []struct{ ID, About string } }
 	}
-	testutil.Eventually(t, "the cluster page shows the caller", func() bool {
-		n.AdminRequest("GET", "/cluster", "").JSON(t, &state)
-		return len(state.Callers) == 1
-	})
-	limit := state.Routes[0].Limits[0]
-	if c := state.Callers[0]; c.Key != "ann" || c.Limit != limit.ID || c.Used != 1 || limit.About != "5 requests in each calendar month for each user" {
-		t.Errorf("the caller is %+v, the limit %+v", c, limit)
+	n.AdminRequest("GET", "/cluster", "").JSON(t, &state)
+	if l := state.Routes[0].Limits[0]; l.ID != "/a|user/quota-month" || l.About != "5 requests in each calendar month for each user" {
+		t.Errorf("the cluster page shows the limit as %+v", l)
 	}
 	f := func(status int, want, path, body string) {
 		t.Helper()

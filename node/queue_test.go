@@ -3,7 +3,6 @@ package node_test
 import (
 	"fmt"
 	"net"
-	"strings"
 	"sync"
 	"testing"
 
@@ -40,9 +39,6 @@ func TestQueueOfOneCaller(t *testing.T) {
 	n, upstream := start(t, waitingRoutes)
 	n.Get("/day", "X-Caller", "ann") // the next tokens come after 432 and 864 seconds
 	client := enqueue(t, n)
-	testutil.Eventually(t, "the cluster page shows it", func() bool {
-		return strings.Contains(n.AdminRequest("GET", "/cluster", "").Body, `"waiting": 1`)
-	})
 	resp := n.Get("/day", "X-Caller", "ann")
 	if resp.CheckProblem(t, 429, "rate-limited"); resp.Header.Get("Retry-After") == "" {
 		t.Errorf("the 429 has no Retry-After: %v", resp.Header)

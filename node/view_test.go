@@ -17,8 +17,6 @@ type limitState struct {
 	Per    string
 	Burst  int
 	Shadow bool
-	Used   float64
-	Denied int
 }
 
 func TestClusterEndpointShowsLimits(t *testing.T) {
@@ -47,13 +45,13 @@ routes:
 	testutil.Eventually(t, "the last second is shown", func() bool {
 		state = clusterState{}
 		n.AdminRequest("GET", "/cluster", "").JSON(t, &state)
-		return len(state.Routes) == 2 && len(state.Routes[0].Limits) == 2 && state.Routes[0].Limits[0].Denied > 0 &&
+		return len(state.Routes) == 2 && len(state.Routes[0].Limits) == 2 &&
 			state.Routes[0].RPS > 0 && len(state.Members) == 1 && state.Members[0].Limited > 0 && state.Redis.Decisions["local"] > 0
 	})
-	if l := state.Routes[0].Limits[0]; l.Used < 0.5 || l.Used > 1 || l.KeyBy != "ip" || l.Rate != 1 || l.Burst != 4 || l.Per != "day" {
+	if l := state.Routes[0].Limits[0]; l.KeyBy != "ip" || l.Rate != 1 || l.Burst != 4 || l.Per != "day" {
 		t.Errorf("the first limit is %+v", l)
 	}
-	if l := state.Routes[0].Limits[1]; !l.Shadow || l.Name != "hourly" || l.Per != "hour" || l.KeyBy != "user" || l.Used <= 0 {
+	if l := state.Routes[0].Limits[1]; !l.Shadow || l.Name != "hourly" || l.Per != "hour" || l.KeyBy != "user" {
 		t.Errorf("the second limit is %+v", l)
 	}
 	if state.Global == nil || state.Global.Burst != 2000 || state.Redis.Configured {

@@ -3,23 +3,16 @@ package dashboard
 import (
 	"encoding/json"
 	"fmt"
-	"math"
 	"testing"
-
-	"github.com/go-api-gateway-pro/gateway/limiter"
-	"github.com/go-api-gateway-pro/gateway/node/limits"
-	"github.com/go-api-gateway-pro/gateway/node/routes"
 )
 
 // While a dashboard is open, each member sends its status every second.
 func TestUsageInLargeClusterIsSmallAndHasFailingRoutes(t *testing.T) {
 	t.Parallel()
-	s := &sample{snapshot: &routes.Snapshot{Limits: &limits.Set{}}}
+	s := &sample{}
 	for i := range 2000 {
 		name := fmt.Sprintf("/a/rather/long/path/%d/*", i)
-		s.snapshot.Limits.All = append(s.snapshot.Limits.All, &limits.Limit{Limit: limiter.Limit{ID: name}})
 		s.routes = append(s.routes, routeUsage{label: name, requests: 9999, recent: Responses{49999, 999, 999}})
-		s.limits = append(s.limits, limitUsage{used: 1, denied: 9999})
 	}
 	s.routes = append(s.routes, routeUsage{label: "/quiet", recent: Responses{5, 5, 0}})
 	got := s.busiest(100)
@@ -72,25 +65,18 @@ func TestUsageMeter(t *testing.T) {
 	expect(7, 7) // was absent for a second
 }
 
-// Routes and limits that this node does not know are ignored.
+// Routes that this node does not know are ignored.
 func TestUsageOfAllMembersIsAdded(t *testing.T) {
 	t.Parallel()
 	statuses := map[string]Status{
 		"self": {Usage: usage{Routes: []sharedRoute{{nameHash("/a"), 1000, 1000, 1000}}}},
 		"other": {Usage: usage{
 			Routes: []sharedRoute{{nameHash("/a"), 7, 2, 4}, {nameHash("/removed"), 1, 1, 1}},
-			Limits: []sharedLimit{{nameHash("/a|ip"), 900, 5, 2}, {math.MaxUint64, 1, 1}},
 		}},
-		"third": {Usage: usage{Limits: []sharedLimit{{nameHash("/a|ip"), 2500, 1, 1}}}},
 	}
 	route := routeUsage{requests: 3, errors: 1, fromCache: 1}
 	route.add(newReports(statuses, "self"), "/a")
 	if route != (routeUsage{requests: 10, errors: 3, fromCache: 5}) {
 		t.Errorf("the route has %+v", route)
-	}
-	limit := limitUsage{used: 0.5, denied: 4, waiting: 1}
-	limit.add(newReports(statuses, "self"), "/a|ip")
-	if limit != (limitUsage{1, 10, 4}) {
-		t.Errorf("the limit has %+v", limit)
 	}
 }

@@ -9,7 +9,7 @@ import { overload } from "./overload.js";
 import { problems } from "./problems.js";
 import { refusals } from "./refusals.js";
 import { route } from "./route.js";
-import { callers, decisions, routes } from "./routes.js";
+import { decisions, routes } from "./routes.js";
 import { listen } from "./stream.js";
 import { linkBackends, upstreams } from "./upstreams.js";
 
@@ -107,7 +107,6 @@ function draw(state, me) {
   refusals(state);
   keys(state);
   changes(state);
-  callers(state);
   decisions(state);
   events(state);
   actionButtons(state, me);

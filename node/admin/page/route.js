@@ -2,7 +2,7 @@
 import { openAction } from "./actions.js";
 import { call } from "./api.js";
 import { attribute, byId, each, el, text } from "./dom.js";
-import { ago, allowance, count, measure, percent } from "./format.js";
+import { ago, allowance, count, measure } from "./format.js";
 import { redraw } from "./lists.js";
 import { healthOf } from "./upstreams.js";
 
@@ -37,7 +37,7 @@ export function route(state) {
 }
 
 function facts(r, state) {
-  const limit = (owner) => (l) => `${owner}${allowance(l)}${l.shadow ? " (shadow)" : ""}: ${percent(l.used)} used`;
+  const limit = (owner) => (l) => `${owner}${allowance(l)}${l.shadow ? " (shadow)" : ""}`;
   const hasUser = r.auth !== "none" || r.access?.some((key) => key === "forward_auth" || key === "middleware");
   return [
     ["Problem", state.problems.filter((p) => p.kind === "route" && p.subject === r.route).flatMap((p) => [p.text, p.cause])],

@@ -1,5 +1,4 @@
 // The table of routes with their limits, and where the limits are decided.
-import { openAction } from "./actions.js";
 import { attribute, button, byId, cell, each, el, text } from "./dom.js";
 import { allowance, count, percent } from "./format.js";
 import { visible } from "./lists.js";
@@ -18,45 +17,25 @@ export function routes(state) {
     ...state.plans.map((p) => ({ route: `plan ${p.plan}`, limits: p.limits })),
   ].filter(Boolean).map((r) => ({ upstreams: [], backends: [], methods: [], limits: [], rps: null, ...r }));
   const shown = visible("routes", state.routes.map((r, index) => ({ ...r, index })), texts, rank);
-  each(byId("routes"), [{ key: "head" }, ...shown, ...others], (r) => r.key ?? `${r.index} ${r.route} ${r.limits.length}`, group, fill);
+  each(byId("routes"), [...shown, ...others], (r) => `${r.index} ${r.route}`, row, fill);
 }
 
-/** The users, addresses and values that are closest to a limit. */
-export function callers(state) {
-  byId("callers-section").hidden = state.callers.length === 0;
-  each(byId("callers"), state.callers, (c) => `${c.limit} ${c.key}`, (c) => {
-    const name = button(c.key || "everybody", () => openAction("caller", c, true), "plain");
-    return el("tr", {}, el("th", { scope: "row" }, name, el("small", {}, c.limit)), el("td", {}, bar()), el("td", { class: "number" }));
-  }, (tr, c) => {
-    fillBar(tr.querySelector(".bar"), c.used);
-    text(tr.lastElementChild, percent(c.used));
-  });
-}
-
-/** Makes the rows of a route, one for each limit. */
-function group(r) {
-  if (r.key === "head") return byId("routes").tHead;
-  const lines = Math.max(r.limits.length, 1);
-  const body = el("tbody", { role: "rowgroup", "data-route": r.route });
-  const parts = { note: el("span", { class: "badge warn" }), about: el("small"), rps: cell("Requests/s", "number"), refused: cell("4xx", "number"), failed: cell("5xx", "number"), limits: [] };
+function row(r) {
+  const parts = {
+    note: el("span", { class: "badge warn" }), about: el("small"),
+    rps: cell("Requests/s", "number"), refused: cell("4xx", "number"), failed: cell("5xx", "number"), limits: cell("Limits", "limits"),
+  };
   const name = r.index === undefined ? r.route : button(r.route, () => openRoute(r.index), "plain");
-  const first = [el("th", { scope: "rowgroup", role: "rowheader", "data-label": "Route" }, name, " ", parts.note, parts.about), parts.rps, parts.refused, parts.failed];
-  for (const td of first) td.rowSpan = lines;
-  for (let i = 0; i < lines; i++) {
-    const limit = { about: cell("Limit", "limit"), bar: bar(), denied: cell("Denied/s", "number") };
-    parts.limits.push(limit);
-    const level = cell("Used (emptiest bucket)", "level");
-    level.append(limit.bar);
-    body.append(el("tr", { role: "row" }, ...(i === 0 ? first : []), limit.about, level, limit.denied));
-  }
-  body.parts = parts;
-  return body;
+  const tr = el("tr", { role: "row", "data-route": r.route },
+    el("th", { scope: "row", role: "rowheader", "data-label": "Route" }, name, " ", parts.note, parts.about),
+    parts.rps, parts.refused, parts.failed, parts.limits);
+  tr.parts = parts;
+  return tr;
 }
 
-function fill(body, r) {
-  if (!body.parts) return;
-  const { parts } = body;
-  attribute(body, "class", r.failing ? "down" : r.index === undefined ? "shared" : null);
+function fill(tr, r) {
+  const { parts } = tr;
+  attribute(tr, "class", r.failing ? "down" : r.index === undefined ? "shared" : null);
   text(parts.about, [r.note, r.methods.join(" "), ...access(r), r.upstreams.length > 0 && `→\u00a0${r.upstreams.join(", ")}`,
     r.rps > 0 && r.cache_hit_ratio !== undefined && `${percent(r.cache_hit_ratio)} from the cache`].filter(Boolean).join(" · "));
   text(parts.note, r.backends.some(isDown) ? "▲ backend down" : "");
@@ -66,33 +45,12 @@ function fill(body, r) {
     text(td, r.rps === null ? "" : !n ? "–" : share < 0.01 ? "< 1 %" : percent(share));
     attribute(td, "class", n > 0 ? `number ${severity}` : "number");
   }
-  parts.limits.forEach((line, i) => fillLimit(line, r.limits[i]));
+  text(parts.limits, r.limits.map(describeLimit).join("\n"));
 }
 
-function fillLimit(line, l) {
-  if (!l) {
-    line.bar.hidden = true;
-    return;
-  }
-  const kind = [l.strict && "strict", l.shadow && "shadow, denies nothing", l.name, l.waiting > 0 && `${count(l.waiting)} waiting`].filter(Boolean).join(", ");
-  text(line.about, `${allowance(l)}${kind ? ` (${kind})` : ""}`);
-  fillBar(line.bar, l.used);
-  text(line.denied, count(l.denied));
-  attribute(line.denied, "class", l.denied > 0 ? "number warn" : "number");
-}
-
-function bar() {
-  return el("div", { class: "bar" }, el("div", { class: "track" }, el("div", { class: "filled" })), el("span"));
-}
-
-function fillBar(node, used) {
-  level(node, used, percent(used));
-  attribute(node, "class", used >= 0.9 ? "bar error" : used >= 0.6 ? "bar warn" : "bar");
-}
-
-function level(node, ratio, label) {
-  node.querySelector(".filled").style.width = `${(ratio * 100).toFixed(1)}%`;
-  text(node.lastElementChild, label);
+function describeLimit(l) {
+  const kind = [l.strict && "strict", l.shadow && "shadow, denies nothing", l.name].filter(Boolean).join(", ");
+  return `${allowance(l)}${kind ? ` (${kind})` : ""}`;
 }
 
 const sources = [
@@ -112,11 +70,11 @@ export function decisions(state) {
   const rare = (name) => name === "open" || name === "closed";
   const shown = sources.filter(([name]) => !rare(name) || redis.decisions[name] > 0);
   each(byId("decisions"), shown, ([name]) => name, ([name, about]) => {
-    const share = el("td", {}, bar());
+    const share = el("td", {}, el("div", { class: "bar" }, el("div", { class: "filled" })));
     return el("tr", { "data-source": name }, el("th", { scope: "row" }, name, el("small", {}, about)), share, el("td", { class: "number" }));
   }, (tr, [name]) => {
     const n = redis.decisions[name] ?? 0;
-    level(tr.querySelector(".bar"), total > 0 ? n / total : 0, "");
+    tr.querySelector(".filled").style.width = `${((100 * n) / Math.max(total, 1)).toFixed(1)}%`;
     text(tr.lastElementChild, count(n));
     attribute(tr, "class", n === 0 ? "none" : null);
   });

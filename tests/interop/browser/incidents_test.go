@@ -94,7 +94,7 @@ func TestIncidentsAreOnTheFirstScreen(t *testing.T) {
 	c.nodes[0].AdminRequest("POST", "/keys/shop/rotate", `{"overlap_s": 0}`)
 	c.send(5, added.Key, "/partner/orders/7")
 	p.findOnFirstScreen("Route /partner/orders/* answers", "the API key shop was rotated")
-	p.waitFor("the failing route first", has("#routes tbody.down:first-of-type", "/partner/orders/*"))
+	p.waitFor("the failing route first", has("#routes tr.down:first-of-type", "/partner/orders/*"))
 
 	services["payments"].Stop()
 	p.findOnFirstScreen(services["payments"].Addr+" fails its health check", "connection refused")
@@ -147,7 +147,7 @@ func TestLargeConfiguration(t *testing.T) {
 	p.waitFor("collapsed lists", has("#routes-more", "995 more without problems")+" && "+has("#breakers-more", "195 more"))
 	testutil.Eventually(t, "the last route is first", func() bool {
 		n.Get("/team999/a")
-		return eval[bool](p, has("#routes tbody.down:first-of-type", "/team999/*")+" && "+
+		return eval[bool](p, has("#routes tr.down:first-of-type", "/team999/*")+" && "+
 			has("#problems", "127.0.0.1:1 cannot be reached"))
 	})
 	height := eval[int](p, "document.documentElement.scrollHeight")

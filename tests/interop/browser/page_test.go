@@ -23,10 +23,7 @@ func TestClusterPage(t *testing.T) {
 	p.waitFor("that it is connected", has("#link", "live"))
 	p.waitFor("that limits are in Redis", has("#summary", "Redis"))
 
-	for range 5 {
-		c.nodes[0].Get("/search", "Authorization", "Bearer "+harness.Token(t, "ann"))
-	}
-	p.waitFor("the user with a used quota", has("#callers", "ann")+" && "+has("#callers", "100 %")+" && "+has("#routes", "5 requests in each calendar month for each user"))
+	p.waitFor("the quota", has("#routes", "5 requests in each calendar month for each user"))
 	c.openBreaker()
 	p.waitFor("the open breaker", has(c.breakerRow(), "open")+" && "+has("#events", "breaker opened"))
 	c.overrideBreakerByKeyboard(p)
@@ -159,7 +156,7 @@ func TestPageFitsEveryWindow(t *testing.T) {
 	p.waitFor("the open breaker", has(c.breakerRow(), "open"))
 	p.waitFor("the key", has("#keys", "shop"))
 	p.waitFor("two configurations", has("#summary", "2, drift"))
-	p.waitFor("an exhausted limit", `document.querySelector('[data-route="/catalog/*"] .bar.error')`)
+	p.waitFor("the refusals of an exhausted limit", has("#refusals", "429"))
 	checkWindow := func(name, scheme string, width, height int64) {
 		t.Helper()
 		p.resize(scheme, width, height)
