@@ -159,23 +159,6 @@ func TestParallelRequestsCannotAllPass(t *testing.T) {
 	})
 }
 
-func TestClosestCallers(t *testing.T) {
-	t.Parallel()
-	l := newTest(t, func(o *Options) { o.Now = newClock().Now })
-	limit := quota("q", 10, Day)
-	for i := range 40 {
-		admitted(t, l, i%11, Bucket{Limit: limit, Key: string(rune('A' + i))})
-	}
-	admitted(t, l, 9, Bucket{Limit: perSecond("global", ScopeGlobal, 1, 10)})
-	all := l.Closest()
-	if len(all) != maxClosest || all[0].Used != 1 || all[len(all)-1].Used < 0.5 {
-		t.Fatalf("got %d callers: %+v", len(all), all)
-	}
-	if first := all[0]; first.Limit != limit || first.Key != string(rune('A'+10)) {
-		t.Errorf("the first is %+v, want the key K", first)
-	}
-}
-
 // withAndWithoutRedis runs a test in virtual time.
 func withAndWithoutRedis(t *testing.T, test func(t *testing.T, l *Limiter)) {
 	t.Helper()

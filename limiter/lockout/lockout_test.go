@@ -183,18 +183,15 @@ func TestOnRedisDown(t *testing.T) {
 	}
 }
 
-func TestRefundAndUsage(t *testing.T) {
+func TestRefundForgivesFailures(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		l, b := oneOf(1), tenPerHour("ann")
 		parallel(t, l, 10, strconv.Itoa, 0, Failed)
-		if got := l.Callers(); len(got) != 1 || got[0].Key != "ann" || got[0].Used != 1 {
-			t.Errorf("got the callers %+v", got)
-		}
 		if got := l.Refund(b, 3); got != (limiter.BucketState{Capacity: 10, Used: 7, Remaining: 3, ResetAfter: 42 * time.Minute}) {
 			t.Errorf("after a refund of 3: got %+v", got)
 		}
-		if got := l.Refund(b, 100_000_000_000); got.Remaining != 10 || l.Callers()[0].Used > 0 {
+		if got := l.Refund(b, 100_000_000_000); got.Remaining != 10 || got.ResetAfter > 0 {
 			t.Errorf("after a refund of everything: got %+v", got)
 		}
 	})
@@ -211,8 +208,10 @@ func TestFloodOfKeysIsBoundedAndEndsNoLockout(t *testing.T) {
 		if _, isLockedOut := l.Peek(func() Bucket { return b }); !isLockedOut || len(l.callers) > maxCallers {
 			t.Errorf("locked out: %t, with %d callers", isLockedOut, len(l.callers))
 		}
-		if key := l.Callers()[0].Key; len(key) > 100 {
-			t.Errorf("the node keeps a key of %d bytes", len(key))
+		for name := range l.callers {
+			if len(name) > 100 {
+				t.Errorf("the node keeps a name of %d bytes", len(name))
+			}
 		}
 	})
 }

@@ -139,7 +139,7 @@ func (s *Set) decideLocallyLocked(p *Permit, queueRoom int, v limiter.ClusterVie
 	if v.Local {
 		s.grantLocallyLocked(sem, v) // the share may have grown
 	}
-	v.Local, p.source, sem.inUse = true, limiter.SourceLocal, 0
+	v.Local, p.source = true, limiter.SourceLocal
 	switch {
 	case sem.limit.OnRedisDown == limiter.DownClosed:
 		p.source = limiter.SourceClosed

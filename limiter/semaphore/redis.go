@@ -164,7 +164,7 @@ func (s *Set) noteReplyLocked(c *call) {
 	if c.err != nil {
 		return
 	}
-	c.semaphore.inUse, c.semaphore.waiting, c.semaphore.failedSyncs = c.inUse, c.waiting, 0
+	c.semaphore.waiting, c.semaphore.failedSyncs = c.waiting, 0
 	if c.lost > 0 {
 		s.renewLocked(c.semaphore)
 	}

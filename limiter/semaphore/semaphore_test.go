@@ -313,8 +313,8 @@ func TestDistantRedis(t *testing.T) {
 	})
 }
 
-// A shadow limit reports what it would reject. Nothing stays in memory but the statistics.
-func TestShadowLimitAndUsage(t *testing.T) {
+// A shadow limit reports what it would reject. Nothing stays in memory.
+func TestShadowLimit(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s := newTest(t, use(fakeredis.New(t)))
@@ -323,10 +323,6 @@ func TestShadowLimitAndUsage(t *testing.T) {
 		first, second := acquire(t.Context(), s, b), acquire(t.Context(), s, b)
 		if first.Shadow != nil || !second.Allowed || second.Shadow != b.Limit || second.permit != nil {
 			t.Errorf("got %+v and %+v, want both admitted, and the second one reported", first, second)
-		}
-		usage, closest := s.limiter.Usage()["c"], s.limiter.Closest()
-		if usage != (limiter.Usage{Used: 1, Denied: 1}) || len(closest) != 1 || closest[0].Key != "ann" {
-			t.Errorf("the usage is %+v, and the closest callers are %+v", usage, closest)
 		}
 		first.release()
 		first.release()

@@ -172,7 +172,10 @@ func TestRefundSurvivesARestartOfRedis(t *testing.T) {
 		first.login("ann", lockout.Failed)
 	}
 	second.Refund(failuresOf("ann"), 6)
-	testutil.Eventually(t, "a node without requests learns of the refund", func() bool { return first.Callers()[0].Used == 0 })
+	testutil.Eventually(t, "a node without requests learns of the refund", func() bool {
+		_, isLockedOut := first.Peek(func() lockout.Bucket { return failuresOf("ann") })
+		return !isLockedOut
+	})
 	server.Stop()
 	if d := first.login("ann", lockout.Succeeded); !d.Allowed || d.Source != limiter.SourceLocal {
 		t.Errorf("during the restart: got %+v", d)
