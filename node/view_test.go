@@ -28,7 +28,7 @@ routes:
 `)
 	type clusterState struct {
 		Members []struct {
-			Limited int `json:"responses_429"`
+			Limited int `json:"responses_4xx"`
 		}
 		Redis struct {
 			Configured bool

@@ -1,25 +1,79 @@
 package telemetry
 
 import (
+	"maps"
+	"strconv"
 	"testing"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-func TestCounts(t *testing.T) {
+func TestSampleCountsRequestsSinceTheLastOne(t *testing.T) {
 	t.Parallel()
-	route := NewRequests(prometheus.NewRegistry()).Route("/a")
-	expect := func(want [3]uint64) {
+	r := NewRequests(prometheus.NewRegistry())
+	route := r.Route("/a")
+	expect := func(want map[string]Counts) {
 		t.Helper()
-		if requests, clientErrors, failed := route.Counts(); [3]uint64{requests, clientErrors, failed} != want {
-			t.Errorf("counts %d requests, %d with 4xx, %d with 5xx; want %d", requests, clientErrors, failed, want)
+		if got, _ := r.Sample(); !maps.Equal(got, want) {
+			t.Errorf("got %v, want %v", got, want)
 		}
 	}
-	expect([3]uint64{})
+	expect(nil)
 	route.Observe("GET", 200, time.Millisecond, "")
 	route.Observe("POST", 503, time.Millisecond, "")
 	route.Observe("POST", 429, time.Millisecond, "")
 	route.Observe("BREW", 599, time.Millisecond, "")
-	expect([3]uint64{4, 1, 2})
+	expect(map[string]Counts{"/a": {4, 1, 2}})
+	expect(nil)
+	route.Observe("POST", 429, time.Millisecond, "")
+	expect(map[string]Counts{"/a": {1, 1, 0}})
+
+	r.Retain(nil)
+	r.Route("/a").Observe("GET", 200, time.Millisecond, "") // a route that is added again starts at zero
+	expect(map[string]Counts{"/a": {1, 0, 0}})
+}
+
+// The expected values are the results of histogram_quantile.
+func TestSampleInterpolatesP99(t *testing.T) {
+	t.Parallel()
+	r := NewRequests(prometheus.NewRegistry())
+	observe := func(label string, requests int, d time.Duration) {
+		for range requests {
+			r.Route(label).Observe("GET", 200, d, "")
+		}
+	}
+	expect := func(want time.Duration) {
+		t.Helper()
+		if _, got := r.Sample(); got.Round(time.Microsecond) != want {
+			t.Errorf("got p99 %s, want %s", got, want)
+		}
+	}
+	expect(0)
+
+	// The 99th request is the first of two between 250 and 500 ms. Rounding up to a power of two would give 524 ms.
+	observe("/fast", 98, time.Millisecond)
+	observe("/slow", 2, 289*time.Millisecond)
+	expect(375 * time.Millisecond)
+
+	observe("/slow", 100, 17*time.Millisecond) // the earlier requests no longer count
+	expect(19950 * time.Microsecond)
+	observe("/fast", 1, time.Microsecond)
+	expect(495 * time.Microsecond)
+	observe("/slow", 1, time.Hour)
+	expect(10 * time.Minute)
+	expect(0)
+}
+
+//nolint:paralleltest // counts allocations
+func TestSampleDoesNotReadHistogramsOfIdleRoutes(t *testing.T) {
+	const routes = 2000
+	r := NewRequests(prometheus.NewRegistry())
+	for i := range routes {
+		r.Route(strconv.Itoa(i)).Observe("GET", 200, time.Millisecond, "")
+	}
+	r.Sample()
+	if got := testing.AllocsPerRun(1, func() { r.Sample() }) / routes; got >= float64(len(durationBuckets)) {
+		t.Errorf("got %.1f allocations for each route, want fewer than a histogram has buckets", got)
+	}
 }

@@ -42,7 +42,8 @@ type Requests struct {
 type Route struct {
 	requests *Requests
 	label    string
-	deleted  bool // guarded by requests.mu
+	deleted  bool    // guarded by requests.mu
+	sampled  reading // only for [Requests.Sample]
 
 	series [len(methods)][len(classes)]atomic.Pointer[routeSeries]
 }
@@ -50,7 +51,7 @@ type Route struct {
 // routeSeries are the metrics of requests with the same method and class of statuses.
 type routeSeries struct {
 	total    prometheus.Counter
-	duration prometheus.Observer // of the whole route
+	duration prometheus.Histogram // of the whole route
 }
 
 // NewRequests registers the request metrics. It panics if they are already registered.
@@ -60,7 +61,7 @@ func NewRequests(reg prometheus.Registerer) *Requests {
 			"Finished requests, by route template, method and status class.", routeLabel, "method", "status"),
 		duration: metric.HistogramVec(reg, "http_request_duration_seconds",
 			"Time from the start of the request to the end of the response, or to the beginning of a stream, by route template.",
-			durationBuckets(), routeLabel),
+			durationBuckets[:], routeLabel),
 		inFlight: metric.Gauge(reg, "http_requests_in_flight", "Requests currently in progress."),
 		routes:   map[string]*Route{},
 	}
@@ -68,11 +69,11 @@ func NewRequests(reg prometheus.Registerer) *Requests {
 
 // durationBuckets are narrow between 1 ms and 100 ms, for accurate quantiles. There each bound is
 // at most 1.5 times the previous one. Language models and uploads take minutes.
-func durationBuckets() []float64 {
-	return []float64{
-		.0005, .001, .0015, .002, .003, .004, .005, .0075, .01, .015, .02, .03, .04, .05, .075, .1, .25, .5, 1, 2.5, 5, 10,
-		30, 60, 120, 300, 600,
-	}
+//
+//nolint:gochecknoglobals // constant
+var durationBuckets = [...]float64{
+	.0005, .001, .0015, .002, .003, .004, .005, .0075, .01, .015, .02, .03, .04, .05, .075, .1, .25, .5, 1, 2.5, 5, 10,
+	30, 60, 120, 300, 600,
 }
 
 // InFlight returns the gauge of active requests. The caller updates it.
@@ -122,13 +123,13 @@ func (route *Route) Observe(method string, status int, d time.Duration, traceID 
 	if s == nil {
 		return // the route was deleted
 	}
-	s.total.Inc()
 	if traceID == "" {
 		s.duration.Observe(d.Seconds())
-		return
+	} else {
+		//nolint:forcetypeassert // a histogram takes exemplars
+		s.duration.(prometheus.ExemplarObserver).ObserveWithExemplar(d.Seconds(), prometheus.Labels{"trace_id": traceID})
 	}
-	//nolint:forcetypeassert // a histogram takes exemplars
-	s.duration.(prometheus.ExemplarObserver).ObserveWithExemplar(d.Seconds(), prometheus.Labels{"trace_id": traceID})
+	s.total.Inc() // last, because [Requests.Sample] reads the histogram only when a counter has changed
 }
 
 // createSeries returns nil if the route was deleted, because the series would otherwise never be
@@ -139,9 +140,10 @@ func (route *Route) createSeries(method, class int) *routeSeries {
 	if route.deleted {
 		return nil
 	}
+	//nolint:forcetypeassert // a vector of histograms has histograms
 	s := &routeSeries{
 		total:    route.requests.total.WithLabelValues(route.label, methods[method], classes[class]),
-		duration: route.requests.duration.WithLabelValues(route.label),
+		duration: route.requests.duration.WithLabelValues(route.label).(prometheus.Histogram),
 	}
 	route.series[method][class].Store(s)
 	return s

@@ -178,7 +178,7 @@ func TestMetricsErrors(t *testing.T) {
 
 func TestDurationBucketsFitObjectives(t *testing.T) {
 	t.Parallel()
-	bounds := durationBuckets()
+	bounds := durationBuckets[:]
 	for i, bound := range bounds[1:] {
 		if bound > .001 && bound <= .1 && bound > 1.51*bounds[i] {
 			t.Errorf("from %g to %g is a step too wide", bounds[i], bound)

@@ -36,12 +36,12 @@ type Status struct {
 
 // Stats are the health of a member, and its requests in the last second. They are nil if its status has not arrived.
 type Stats struct {
-	UptimeS     *int64   `json:"uptime_s"`
-	HealthScore *int     `json:"health_score"`
-	RPS         *uint64  `json:"rps"`
-	P99MS       *float64 `json:"p99_ms"`
-	Errors      *uint64  `json:"errors_5xx"`
-	RateLimited *uint64  `json:"responses_429"`
+	UptimeS      *int64   `json:"uptime_s"`
+	HealthScore  *int     `json:"health_score"`
+	RPS          *uint64  `json:"rps"`
+	P99MS        *float64 `json:"p99_ms"`
+	Errors       *uint64  `json:"errors_5xx"`
+	ClientErrors *uint64  `json:"responses_4xx"`
 
 	// RedisFailure is why the member uses local limits: timeout, connection or error. Otherwise, it is empty.
 	RedisFailure string `json:"redis_failure,omitempty"`

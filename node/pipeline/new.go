@@ -39,7 +39,6 @@ type Options struct {
 
 // Pipeline handles the requests of one node. It is safe for concurrent use.
 type Pipeline struct {
-	Stats    Stats
 	Refusals refusal.Log
 
 	options    Options
@@ -80,17 +79,15 @@ func (p *Pipeline) Compile(cfg *config.Config) (*routes.Snapshot, error) {
 // Snapshot returns the configuration in use.
 func (p *Pipeline) Snapshot() *routes.Snapshot { return p.snapshot.Load() }
 
-// Unmatched returns the label and the metrics of the requests that have no route.
-func (p *Pipeline) Unmatched() (string, *telemetry.Route) {
-	return labelUnmatched, p.options.Requests.Route(labelUnmatched)
-}
+// Requests returns the metrics of the requests.
+func (p *Pipeline) Requests() *telemetry.Requests { return p.options.Requests }
 
 // Use replaces the configuration. Requests in progress keep the old one. It releases what the new configuration does not
 // need, such as the upstream connections and metrics of removed routes.
 func (p *Pipeline) Use(s *routes.Snapshot) {
 	p.snapshot.Store(s)
 	p.inflight.node.SetLimit(inflightLimit(&s.Config.Server))
-	p.compiler.Retain(s, slices.AppendSeq([]string{labelUnmatched, labelPreflight, labelHTTPPort}, maps.Keys(p.builtins)))
+	p.compiler.Retain(s, slices.AppendSeq([]string{LabelUnmatched, labelPreflight, labelHTTPPort}, maps.Keys(p.builtins)))
 	p.options.Limits.Retain(s.Limits)
 	// A full gate evicts a request of its heaviest caller, but a full node rejects any new request. So the
 	// gate fills first.

@@ -94,7 +94,7 @@ type outcome struct {
 
 // Labels of requests without a route.
 const (
-	labelUnmatched = "unmatched"
+	LabelUnmatched = "unmatched"
 	labelPreflight = "preflight"
 	labelHTTPPort  = "http_port" // redirects to https, and ACME challenges
 )
@@ -122,7 +122,7 @@ func (req *request) begin(p *Pipeline, s *routes.Snapshot, ctx *fasthttp.Request
 	req.id, req.start = requestID(h.Peek("X-Request-Id")), p.options.Now()
 	req.sent = sent{isHTTP10: !h.IsHTTP11(), grpc: grpc.RequestFormat(h, req.conn.IsHTTP2()), origin: originOf(h)}
 	req.takeQueryKey()
-	req.label, req.cors = labelUnmatched, req.snapshot.CORS
+	req.label, req.cors = LabelUnmatched, req.snapshot.CORS
 	req.limitAddr = req.snapshot.Proxies.LimitAddr(req.Client.IP)
 }
 
@@ -181,7 +181,6 @@ func (req *request) finish() {
 	})
 	req.metrics().Observe(req.Method, status, latency, req.span.Exemplar())
 	req.endSpan()
-	p.Stats.observe(status, latency)
 	p.options.Requests.InFlight().Dec()
 	req.writeAccessLog(took)
 	req.recordRefusal(took)
@@ -236,7 +235,7 @@ func (req *request) endSpan() {
 		Client: req.Client.IP.String(), UserAgent: string(req.ctx.Request.Header.UserAgent()),
 		Status: req.status(),
 	}
-	if req.label != labelUnmatched && req.label != labelPreflight && req.label != labelHTTPPort {
+	if req.label != LabelUnmatched && req.label != labelPreflight && req.label != labelHTTPPort {
 		end.Route = req.label
 	}
 	if req.outcome.err != nil {

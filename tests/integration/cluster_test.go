@@ -89,7 +89,7 @@ func TestClusterShowsStatusOfEachNode(t *testing.T) {
 		return rps > 0 && p99 > 0 && got["mode"] == "redis"
 	})
 	want := []string{
-		"address", "responses_429", "config", "draining", "drifted", "errors_5xx", "health_score", "history", "mode", "name", "p99_ms", "rps",
+		"address", "responses_4xx", "config", "draining", "drifted", "errors_5xx", "health_score", "history", "mode", "name", "p99_ms", "rps",
 		"uptime_s", "version",
 	}
 	for _, key := range want {

@@ -19,7 +19,7 @@ function row(m) {
     state: el("span"), health: el("small"),
     config: el("code"), drift: el("span"),
     rps: el("span"), rpsLine: sparkline(), p99: el("span"), p99Line: sparkline(),
-    limited: cell("429/s", "number"), failed: cell("5xx/s", "number"), up: cell("Up", "number"),
+    refused: cell("4xx/s", "number"), failed: cell("5xx/s", "number"), up: cell("Up", "number"),
   };
   const name = el("th", { scope: "row", role: "rowheader", "data-label": "Node" });
   name.append(parts.name, " ", parts.self, parts.address);
@@ -28,7 +28,7 @@ function row(m) {
     cellOf("Configuration", "config", parts.config, parts.drift),
     cellOf("Requests/s", "number lined", parts.rpsLine, parts.rps),
     cellOf("p99 ms", "number lined", parts.p99Line, parts.p99),
-    parts.limited, parts.failed, parts.up);
+    parts.refused, parts.failed, parts.up);
   tr.parts = parts;
   return tr;
 }
@@ -45,7 +45,7 @@ function fill(parts, m, state) {
   draw(parts.rpsLine, m.history.rps ?? []);
   text(parts.p99, measure(m.p99_ms));
   draw(parts.p99Line, m.history.p99_ms ?? []);
-  text(parts.limited, count(m.responses_429));
+  text(parts.refused, count(m.responses_4xx));
   text(parts.failed, count(m.errors_5xx));
   attribute(parts.failed, "class", m.errors_5xx > 0 ? "number error" : "number");
   text(parts.up, duration(m.uptime_s));

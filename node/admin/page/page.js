@@ -28,7 +28,7 @@ function figures(state) {
     ["Members", `${live}${known > live ? ` of ${known}` : ""}${silent > 0 ? `, ${silent} without status` : ""}`, known > live || silent > 0],
     ["Requests/s", count(sum(state.members, (m) => m.rps)), false],
     ["Worst p99", `${measure(Math.max(0, ...state.members.map((m) => m.p99_ms)))} ms`, false],
-    ["429/s", count(sum(state.members, (m) => m.responses_429)), false],
+    ["4xx/s", count(sum(state.members, (m) => m.responses_4xx)), false],
     ["5xx/s", count(failed), failed > 0],
     ["Open breakers", count(open), open > 0],
     ["Configurations", configs > 1 ? `${configs}, drift` : count(configs), configs > 1],
