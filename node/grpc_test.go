@@ -9,8 +9,6 @@ import (
 	"strings"
 	"testing"
 
-	"google.golang.org/protobuf/encoding/protowire"
-
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
@@ -38,7 +36,6 @@ routes:
   - {path: "/dead", upstream: "h2c://127.0.0.1:1"}
   - {path: "/users", upstream: "h2c://127.0.0.1:1", auth_required: true}
   - {path: "/staff", upstream: "h2c://127.0.0.1:1", deny: ["0.0.0.0/0"]}
-  - {path: "/limits", respond: {rate_limit_service: true}, rate_limits: [{key_by: "header:path", rate: 1, per: day}]}
   - {path: "/limited", upstream: "h2c://127.0.0.1:1", rate_limit: {rate: 1, per: day, burst: 1, key_by: ip}}
 `))
 	expect := func(t *testing.T, path, message, want string, headers ...string) harness.Response {
@@ -56,7 +53,7 @@ routes:
 			expect(t, path, message, want, headers...)
 		})
 	}
-	f("/limits", "garbage", "3")
+	f("/a/..%2Fb", "", "3")
 	f("/slow", "", "4", "Grpc-Timeout", "1m") // a millisecond
 	f("/staff", "", "7")
 	f("/slow", strings.Repeat("a", 1001), "8")
@@ -156,55 +153,4 @@ func TestGRPCMessagesAreLimited(t *testing.T) {
 	f("application/grpc-web", message(901), tooLarge)
 	f("application/grpc-web-text", encode(message(900)), "")
 	f("application/grpc-web-text", encode(message(904)), tooLarge)
-}
-
-// envoyRequest returns a RateLimitRequest with one descriptor.
-func envoyRequest(hits uint64, entries ...string) string {
-	field := func(message []byte, number protowire.Number, value []byte) []byte {
-		return protowire.AppendBytes(protowire.AppendTag(message, number, protowire.BytesType), value)
-	}
-	var descriptor []byte
-	for i := 0; i < len(entries); i += 2 {
-		descriptor = field(descriptor, 1, field(field(nil, 1, []byte(entries[i])), 2, []byte(entries[i+1])))
-	}
-	request := field(field(nil, 1, []byte("edge")), 2, descriptor)
-	return string(protowire.AppendVarint(protowire.AppendTag(request, 3, protowire.VarintType), hits))
-}
-
-// Envoy asks whether a request exceeds a limit. tests/interop/protocols does the same with the generated client.
-func TestEnvoyRateLimits(t *testing.T) {
-	t.Parallel()
-	const path = "/envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit"
-	n := harness.Start(t, configFile(`
-routes:
-  - path: `+path+`
-    respond: {rate_limit_service: true}
-    rate_limits: [{key_by: ["header:domain", "header:tenant"], rate: 1, per: day, burst: 10}, {key_by: "header:path", rate: 1, per: day, burst: 3}]
-`, "body_limit_bytes: unlimited"))
-	// The response starts with the code for all descriptors. The status of the only one starts with the same code.
-	const allowed, rejected, remaining = "\x08\x01", "\x08\x02", "\x18"
-	expect := func(code, rest string, hits uint64, entries ...string) {
-		t.Helper()
-		message := callGRPC(t, n, path, envoyRequest(hits, entries...)).Body[5:]
-		if !strings.HasPrefix(message, code) || !strings.Contains(message[len(code):], code+rest) {
-			t.Errorf("%d × %q: got %q, want %q twice, then %q", hits, entries, message, code, rest)
-		}
-	}
-	expect(allowed, remaining+"\x06", 4, "tenant", "acme")
-	expect(allowed, remaining+"\x00", 6, "tenant", "acme")
-	expect(rejected, "", 1, "tenant", "acme")
-	expect(allowed, "", 1, "tenant", "other")
-	expect(rejected, "", 4, "path", "/x")
-	expect(allowed, "", 3, "path", "/x")
-	expect(allowed, "", 1, "unknown", "x")
-
-	for message, want := range map[string]string{
-		strings.Repeat(envoyRequest(1, "tenant", "acme"), 129): "3", // one descriptor more than allowed
-		strings.Repeat("a", 5<<20):                             "8",
-	} {
-		if got := callGRPC(t, n, path, message).Header.Get("Grpc-Status"); got != want {
-			t.Errorf("%d bytes: got status %q, want %s", len(message), got, want)
-		}
-	}
-	waitForLog(t, n, "more than 128 descriptors")
 }

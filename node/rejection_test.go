@@ -162,11 +162,6 @@ func limitCases() []refusalCase {
 			name: "gRPC", problem: problem.RateLimited, route: toHTTP2 + "rate_limit: {rate: 1, per: day}", provoke: calls(2, ""),
 			want: "routes[1].rate_limit is {key_by: ip, rate: 1, per: day}", limit: "ip-day 127.0.0.1",
 		},
-		{
-			name: "Envoy", route: `respond: {rate_limit_service: true}, rate_limit: {key_by: "header:key", rate: 1, per: day}`,
-			provoke: calls(2, envoyRequest(1, "key", planted)+envoyRequest(1, "other", "allowed")),
-			want:    "routes[1].rate_limit is {key_by: header:key, rate: 1, per: day}", limit: "header-day " + hidden,
-		},
 	}
 }
 
@@ -248,10 +243,6 @@ func boundCases() []refusalCase {
 		{name: "body", problem: problem.BodyTooLarge, route: toUpstream, provoke: raw("POST", "Content-Length: 100000\r\n\r\n"), want: "server.body_limit_bytes is 1000"},
 		{name: "body in chunks", problem: problem.BodyTooLarge, route: toUpstream + "max_body_bytes: 9", provoke: raw("POST", chunk(10)), want: "routes[1].max_body_bytes is 9"},
 		{name: "message", problem: problem.BodyTooLarge, route: toHTTP2 + "max_body_bytes: 3", provoke: calls(1, "four"), want: "routes[1].max_body_bytes is 3"},
-		{
-			name: "message of Envoy", problem: problem.BodyTooLarge, route: "respond: {rate_limit_service: true}, max_body_bytes: unlimited, rate_limit: {key_by: 'header:a', rps: 1}",
-			provoke: raw("POST", "Content-Length: 5000000\r\n\r\nsome bytes"), want: "routes[1].respond.rate_limit_service accepts 4194304 bytes",
-		},
 		{
 			name: "body for a middleware", problem: problem.BodyTooLarge, server: "max_buffered_bytes: 1048576", route: toUpstream + "middleware: [reads], max_body_bytes: unlimited",
 			provoke: raw("POST", "Content-Length: 200000\r\n\r\nsome bytes"), want: "server.max_buffered_bytes is 1048576",

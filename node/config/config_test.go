@@ -523,8 +523,7 @@ func TestExamples(t *testing.T) {
 	var examples [][][]byte
 	for _, page := range []string{
 		"guides/forward-auth.md", "guides/language-models.md", "guides/plans-and-quotas.md",
-		"guides/rate-limit-service.md", "guides/rate-limits.md", "reference/http.md",
-		"guides/https.md",
+		"guides/rate-limits.md", "reference/http.md", "guides/https.md",
 	} {
 		text, err := os.ReadFile("../../docs/" + page)
 		if err != nil {

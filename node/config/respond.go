@@ -14,8 +14,6 @@ type Respond struct {
 	Status  int               `yaml:"status"`
 	Body    string            `yaml:"body"`
 	Headers map[string]string `yaml:"headers"`
-	// RateLimitService responds to the rate limit API of Envoy instead.
-	RateLimitService bool `yaml:"rate_limit_service"`
 }
 
 // SetDefaults sets the defaults of a new element.
@@ -27,9 +25,6 @@ func (r *Route) validateRespond() error {
 		check.Between("respond.status", r.Respond.Status, 200, 599),
 		rewrite.ValidateHeaders("respond.headers", r.Respond.Headers),
 		r.validateWithoutUpstream("respond"),
-	}
-	if r.Respond.RateLimitService && (r.Respond.Body != "" || len(r.Respond.Headers) > 0 || r.Respond.Status != http.StatusOK) {
-		errs = append(errs, errors.New("respond.rate_limit_service: must not be used together with status, body or headers"))
 	}
 	if s := r.Respond.Status; r.Respond.Body != "" && (s == http.StatusNoContent || s == http.StatusNotModified) {
 		errs = append(errs, fmt.Errorf("respond.body: must be empty if the status is %d, got %q", s, r.Respond.Body))

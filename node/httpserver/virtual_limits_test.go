@@ -1,8 +1,6 @@
 package httpserver_test
 
 import (
-	"context"
-	"encoding/binary"
 	"fmt"
 	"io"
 	"net/http"
@@ -10,7 +8,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
@@ -113,32 +110,6 @@ func (b *bubble) withRedis() *fakeredis.Server {
 	server := fakeredis.New(b)
 	b.redis = func() *redisclient.Client { return server.Connect("") }
 	return server
-}
-
-// Each descriptor costs a Redis call, so a client that has given up must not cause further ones.
-func TestEnvoyRequestEndsWithItsClient(t *testing.T) {
-	t.Parallel()
-	inBubble(t, nil, func(b *bubble) {
-		redis := b.withRedis()
-		g := b.start(`routes: [{path: /x, respond: {rate_limit_service: true}, rate_limit: {key_by: "header:path", rate: 1, per: day}}]`)
-		const descriptor = "\x12\x0c\x0a\x0a\x0a\x04path\x12\x02/x" // with one entry: path is /x
-		message := "\x0a\x04edge" + strings.Repeat(descriptor, 128)
-		body := string(binary.BigEndian.AppendUint32([]byte{0}, uint32(len(message)))) + message
-		ctx, cancel := context.WithCancel(b.Context())
-		req, _ := http.NewRequestWithContext(ctx, http.MethodPost, "http://a/x", strings.NewReader(body))
-		req.Header.Set("Content-Type", "application/grpc")
-		before, release := redis.Scripts(), redis.HoldReplies()
-		time.AfterFunc(time.Millisecond, cancel)
-		if resp, err := g.client(true).Do(req); err == nil {
-			b.Fatalf("got a response before Redis has replied: %v, %v", resp.Header, resp.Body.Close())
-		}
-		synctest.Wait()
-		release()
-		g.expectLog(`"status":499`)
-		if got := redis.Scripts() - before; got > 2 {
-			b.Errorf("Redis got %d scripts, want the first one and at most its refund", got)
-		}
-	})
 }
 
 // checkPassword is a login page.

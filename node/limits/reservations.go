@@ -243,7 +243,9 @@ type Result struct {
 // Settle commits or refunds each reservation, and releases all permits.
 func (r *Reservations) Settle(result Result) {
 	r.SettleLogin(result)
-	r.releasePermits(0)
+	for _, permit := range r.permits {
+		permit.Release()
+	}
 	for i := range r.list {
 		reservation := &r.list[i]
 		switch limit := reservation.Limit; {
@@ -261,28 +263,4 @@ func (r *Reservations) Settle(result Result) {
 			reservation.Refund()
 		}
 	}
-}
-
-// releasePermits releases the permits from this index on.
-func (r *Reservations) releasePermits(first int) {
-	for _, permit := range r.permits[first:] {
-		permit.Release()
-	}
-}
-
-// chargeNow is charge for a request that another proxy forwards. Its tokens stay charged if all limits admit it.
-func (r *Reservations) chargeNow(ctx context.Context, buckets []limiter.Bucket) error {
-	firstToken, firstPermit := len(r.list), len(r.permits)
-	err := r.charge(ctx, buckets)
-	for i := firstToken; i < len(r.list); i++ {
-		if err == nil {
-			r.list[i].Commit()
-		} else {
-			r.list[i].Refund()
-		}
-	}
-	r.releasePermits(firstPermit)
-	// Otherwise the headers would list the limits of every descriptor.
-	r.list, r.permits = r.list[:firstToken], r.permits[:firstPermit]
-	return err
 }

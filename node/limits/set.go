@@ -72,7 +72,6 @@ func (s *Set) AddRoute(c *config.Route, id, setting string, base *Route) *Route 
 			r.failedAuth, r.errFailedAuth = &l.Limit, problem.RateLimited.Because("too many failed logins; %s", l.describe())
 		}
 	}
-	isForEnvoy := c.Respond != nil && c.Respond.RateLimitService
 	for _, l := range r.All {
 		s.add(l)
 		r.countsFailures = r.countsFailures || l.failures != nil
@@ -81,7 +80,7 @@ func (s *Set) AddRoute(c *config.Route, id, setting string, base *Route) *Route 
 		switch {
 		case l.failures != nil && !l.needsUser():
 			r.login = append(r.login, l)
-		case l.isByAddress() && !hasPermitQueue && !isForEnvoy:
+		case l.isByAddress() && !hasPermitQueue:
 			r.byAddress = append(r.byAddress, l)
 		default:
 			r.rest = append(r.rest, l)

@@ -60,7 +60,7 @@ func (req *request) prepareBody() error {
 		return req.route.ErrBodyTooLarge // for the configuration that was in use when the request arrived
 	}
 	size, format := bodySize(r), req.grpc()
-	messages, isGRPCStream := grpc.MessageLimit{}, req.route.AcceptsStreams(format)
+	messages, isGRPCStream := grpc.MessageLimit{}, format == grpc.Native
 	if isGRPCStream {
 		messages.MaxBytes = req.route.MaxBodyBytes
 	}

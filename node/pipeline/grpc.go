@@ -4,7 +4,6 @@ import (
 	"context"
 
 	"github.com/go-api-gateway-pro/gateway/internal/header"
-	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/proxy/grpc"
 )
 
@@ -54,19 +53,4 @@ func (req *request) applyGRPCTimeout() {
 	case len(values) > 0:
 		header.Del(h, "Grpc-Timeout")
 	}
-}
-
-// respondToEnvoy answers a call of Envoy's rate limit API.
-func (req *request) respondToEnvoy() (err error) {
-	if req.grpc() != grpc.Native {
-		return problem.BadRequest.Because("not a gRPC call")
-	}
-	if req.assumes("the body is a valid call of the rate limit service") {
-		return nil
-	}
-	if err := req.prepareBody(); err != nil {
-		return err
-	}
-	req.outcome.denial, err = req.limits.AnswerEnvoy(req.context, req.ctx.Request.Body(), req.response)
-	return err
 }

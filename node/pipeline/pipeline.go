@@ -95,9 +95,6 @@ func (req *request) respondItself() bool {
 
 // limitAndForward has the steps after authentication, and after the middleware if the route has any.
 func (req *request) limitAndForward() error {
-	if req.route.IsRateLimitService() {
-		return req.respondToEnvoy() // 200, 400
-	}
 	if err := req.checkIdentityInRewrite(); err != nil {
 		return err // 403
 	}

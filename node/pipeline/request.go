@@ -88,7 +88,7 @@ type outcome struct {
 	upstream proxy.Result
 	cache    cache.Outcome // empty: the route has no cache
 	err      error         // the cause, which the problem response does not reveal
-	denial   error         // why the authorization service or the rate limit API has denied it in a response of its own
+	denial   error         // why the authorization service has denied it in a response of its own
 	isProbe  bool          // a successful health check or metrics scrape
 }
 

@@ -121,13 +121,9 @@ func (c *Compiler) compileRoute(s *Snapshot, cfg *config.Route, key string) (r *
 	if !cfg.IsVariant() {
 		r.Limits = s.Limits.AddRoute(cfg, id, key, nil)
 	}
-	switch {
-	case r.IsRateLimitService() && r.MaxBodyBytes > limits.MaxEnvoyRequest:
-		r.MaxBodyBytes = limits.MaxEnvoyRequest
-		r.ErrBodyTooLarge = problem.BodyTooLarge.Because("%s.respond.rate_limit_service accepts %d bytes", key, r.MaxBodyBytes)
-	case cfg.MaxBodyBytes != 0:
+	if cfg.MaxBodyBytes != 0 {
 		r.ErrBodyTooLarge = problem.BodyTooLarge.Because("%s.max_body_bytes is %d", key, r.MaxBodyBytes)
-	default:
+	} else {
 		r.ErrBodyTooLarge = problem.BodyTooLarge.Because("server.body_limit_bytes is %d", r.MaxBodyBytes)
 	}
 	if cfg.Rewrite != "" {

@@ -52,20 +52,9 @@ type Route struct {
 // Timeout is the time that the middleware and the upstream have together.
 func (r *Route) Timeout() time.Duration { return time.Duration(r.Config.TimeoutMS) * time.Millisecond }
 
-// IsRateLimitService reports whether the route answers Envoy's rate limit API.
-func (r *Route) IsRateLimitService() bool {
-	return r.Config.Respond != nil && r.Config.Respond.RateLimitService
-}
-
 // ServesGRPC reports whether the route leads to a server that can speak gRPC.
 func (r *Route) ServesGRPC() bool {
-	return r.Upstream != nil && r.Upstream.UsesHTTP2() || r.IsRateLimitService()
-}
-
-// AcceptsStreams reports whether calls in this format can have any number of messages. Browsers, and proxies that ask
-// for rate limits, send one.
-func (r *Route) AcceptsStreams(format grpc.Format) bool {
-	return format == grpc.Native && r.Upstream != nil
+	return r.Upstream != nil && r.Upstream.UsesHTTP2()
 }
 
 // MaxBodySize returns the size of the largest body that a request may have. format is its gRPC format, or "".
@@ -73,7 +62,7 @@ func (r *Route) MaxBodySize(format grpc.Format) int {
 	switch {
 	case format == "" || !r.ServesGRPC():
 		return r.MaxBodyBytes
-	case r.AcceptsStreams(format):
+	case format == grpc.Native: // can have any number of messages, whereas browsers send one
 		return math.MaxInt // grpc.MessageLimit limits each message
 	case format == grpc.WebText:
 		return base64.StdEncoding.EncodedLen(grpc.PrefixSize + r.MaxBodyBytes)

@@ -37,12 +37,12 @@ func (m *MessageLimit) Accept(part []byte) bool {
 	return true
 }
 
-// AppendBytes appends a protobuf field with a string or a message.
-func AppendBytes(b []byte, field protowire.Number, value []byte) []byte {
+// appendBytes appends a protobuf field with a string or a message.
+func appendBytes(b []byte, field protowire.Number, value []byte) []byte {
 	return protowire.AppendBytes(protowire.AppendTag(b, field, protowire.BytesType), value)
 }
 
-// AppendNumber appends a protobuf field with an unsigned integer.
-func AppendNumber(b []byte, field protowire.Number, value uint64) []byte {
+// appendNumber appends a protobuf field with an unsigned integer.
+func appendNumber(b []byte, field protowire.Number, value uint64) []byte {
 	return protowire.AppendVarint(protowire.AppendTag(b, field, protowire.VarintType), value)
 }

@@ -91,9 +91,9 @@ func SetRetryInfo(h *fasthttp.ResponseHeader, httpStatus int, message string) {
 	if err != nil {
 		return
 	}
-	retryInfo := AppendBytes(nil, 1, AppendNumber(nil, 1, uint64(seconds)))
-	detail := AppendBytes(AppendBytes(nil, 1, []byte("type.googleapis.com/google.rpc.RetryInfo")), 2, retryInfo)
-	status := AppendNumber(nil, 1, uint64(codeOf(httpStatus)))
-	status = AppendBytes(AppendBytes(status, 2, []byte(message)), 3, detail)
+	retryInfo := appendBytes(nil, 1, appendNumber(nil, 1, uint64(seconds)))
+	detail := appendBytes(appendBytes(nil, 1, []byte("type.googleapis.com/google.rpc.RetryInfo")), 2, retryInfo)
+	status := appendNumber(nil, 1, uint64(codeOf(httpStatus)))
+	status = appendBytes(appendBytes(status, 2, []byte(message)), 3, detail)
 	h.Set("Grpc-Status-Details-Bin", base64.RawStdEncoding.EncodeToString(status))
 }

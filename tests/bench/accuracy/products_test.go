@@ -417,7 +417,6 @@ func provenProducts() []product {
 	}
 	return []product{
 		proven("days with 23 and 25 hours, last second of a month", "limiter", "TestQuotaBeginsAgainAtMidnight"),
-		proven("nginx and Caddy respond with 429 and Retry-After", "tests/integration", "TestLimitsForOtherProxies"),
 		proven("a master that is cut off stops writing, its successor writes", "tests/release/machines", "TestCutOffMasterStopsWriting"),
 		proven("the script and the nodes compute the same", "limiter", "TestDecisionsMatchReference"),
 		proven("the same for quotas", "limiter", "TestQuotaMatchesReference"),

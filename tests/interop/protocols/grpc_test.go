@@ -12,8 +12,6 @@ import (
 	"testing"
 	"time"
 
-	common "github.com/envoyproxy/go-control-plane/envoy/extensions/common/ratelimit/v3"
-	ratelimit "github.com/envoyproxy/go-control-plane/envoy/service/ratelimit/v3"
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -184,48 +182,6 @@ func TestEcho(t *testing.T) {
 		if out, err := exec.Command("sh", "-c", command).CombinedOutput(); err != nil || !strings.Contains(string(out), "hello") {
 			t.Errorf("%s: %v\n%s", command, err, out)
 		}
-	}
-}
-
-// Envoy asks whether a request exceeds a limit.
-func TestEnvoyRateLimits(t *testing.T) {
-	t.Parallel()
-	gateway := harness.Start(t, harness.Config{Routes: []string{
-		`path: "/envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit", respond: {rate_limit_service: true}, rate_limits: [` +
-			`{key_by: ["header:domain", "header:tenant"], quota: 10, per: day}, {key_by: "header:path", rate: 1, per: day, burst: 3}]`,
-	}}.YAML())
-	client := ratelimit.NewRateLimitServiceClient(connect(t, gateway.Addr, false))
-	ask := func(hits uint32, entries ...string) *ratelimit.RateLimitResponse {
-		t.Helper()
-		descriptor := &common.RateLimitDescriptor{}
-		for i := 0; i < len(entries); i += 2 {
-			descriptor.Entries = append(descriptor.Entries, &common.RateLimitDescriptor_Entry{Key: entries[i], Value: entries[i+1]})
-		}
-		resp, err := client.ShouldRateLimit(t.Context(), &ratelimit.RateLimitRequest{
-			Domain: "edge", Descriptors: []*common.RateLimitDescriptor{descriptor}, HitsAddend: hits,
-		})
-		if err != nil {
-			t.Fatal(err)
-		}
-		return resp
-	}
-	admitted := 0
-	for range 15 {
-		if ask(0, "tenant", "acme").GetOverallCode() == ratelimit.RateLimitResponse_OK {
-			admitted++
-		}
-	}
-	if admitted != 10 {
-		t.Errorf("%d of 15 requests were admitted, want 10", admitted)
-	}
-	if resp := ask(4, "tenant", "other"); resp.GetOverallCode() != ratelimit.RateLimitResponse_OK || resp.GetStatuses()[0].GetLimitRemaining() != 6 {
-		t.Errorf("after 4 of 10: got %v", resp)
-	}
-	if resp := ask(4, "path", "/x"); resp.GetOverallCode() != ratelimit.RateLimitResponse_OVER_LIMIT {
-		t.Errorf("4 of 3: got %v", resp)
-	}
-	if resp := ask(0, "unknown", "x"); resp.GetOverallCode() != ratelimit.RateLimitResponse_OK {
-		t.Errorf("without a limit: got %v", resp)
 	}
 }
 
