@@ -7,10 +7,9 @@ import (
 
 // Bucket is what a request is charged to.
 type Bucket struct {
-	Limit  *Limit // not nil, and valid
-	Key    string // user, address or value; empty for a global limit
-	Cost   int    // tokens; less than 1 counts as 1
-	NoWait bool   // the request is rejected if it would have to wait in a queue
+	Limit *Limit // not nil, and valid
+	Key   string // user, address or value; empty for a global limit
+	Cost  int    // tokens; less than 1 counts as 1
 
 	item int // index in the query
 }

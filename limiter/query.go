@@ -97,11 +97,9 @@ func (l *Limiter) newQuery(buckets []Bucket, now int64) *query {
 // add adds a bucket. If it is there already, the costs are added up.
 func (q *query) add(prefix string, b *Bucket, now int64, wall time.Time) {
 	start, it := len(q.keys), item{limit: b.Limit, cost: max(b.Cost, 1)}
-	switch {
-	case b.Limit.Shadow:
+	it.maxDelay = int64(b.Limit.Wait)
+	if b.Limit.Shadow {
 		it.maxDelay = -1
-	case !b.NoWait:
-		it.maxDelay = int64(b.Limit.Wait)
 	}
 	q.keys = AppendKey(q.keys, prefix, b.Limit.ID, b.Key)
 	if b.Limit.Kind == Quota {

@@ -336,7 +336,9 @@ func TestUnusedTokensMoveQueueUp(t *testing.T) {
 		start := time.Now()
 		time.AfterFunc(time.Second, func() {
 			first.commit(func(string) (int, bool) { return 0, true })
-			admitted(t, l, 1, Bucket{Limit: limit, Key: "ann", NoWait: true})
+			withoutQueue := *limit
+			withoutQueue.Wait = 0
+			admitted(t, l, 1, Bucket{Limit: &withoutQueue, Key: "ann"})
 		})
 		waitInQueue(t.Context(), l, Bucket{Limit: limit, Key: "ann", Cost: 5})
 		if took := time.Since(start); took > 2*time.Second {

@@ -54,7 +54,7 @@ type Permit struct {
 func (s *Set) Acquire(ctx context.Context, b limiter.Bucket) (*Permit, limiter.Decision) {
 	start, limit := time.Now(), b.Limit
 	var maxWait time.Duration
-	if hasQueue(limit) && !b.NoWait {
+	if hasQueue(limit) {
 		maxWait = limit.Wait
 		if end, ok := ctx.Deadline(); ok {
 			maxWait = min(maxWait, end.Sub(start))

@@ -148,7 +148,7 @@ func stageOf(b limiter.Bucket) stage {
 }
 
 // canWait reports whether a request can wait in the queue of a bucket.
-func canWait(b limiter.Bucket) bool { return b.Limit.Wait > 0 && !b.NoWait }
+func canWait(b limiter.Bucket) bool { return b.Limit.Wait > 0 }
 
 func needsPermit(b limiter.Bucket) bool { return b.Limit.Kind == limiter.Concurrency }
 
