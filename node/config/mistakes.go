@@ -33,9 +33,13 @@ var (
 	headerValueKey = regexp.MustCompile(`\.(re(?:quest|sponse)_headers\.(?:set|add)|respond\.headers)\.(.+)$`)
 	targetKey      = regexp.MustCompile(`^(routes\[\d+\]|defaults)\.(rewrite|redirect(\.to)?)$`)
 	upstreamKey    = regexp.MustCompile(`^(routes\[\d+\]|defaults)\.(upstream|upstreams\[\d+\]\.url)$`)
-	nginxVariable  = regexp.MustCompile(`\$([a-z][a-z0-9_]*)`)
 	captureGroup   = regexp.MustCompile(`\$\d`)
 	pathParameter  = regexp.MustCompile(`/:[A-Za-z]\w*(/|$)|/\*$`)
+
+	// nginxVariable matches only the common variables, because $ is also a part of prices, hashes and OData paths.
+	nginxVariable = regexp.MustCompile(`\$((binary_)?remote_addr|remote_user|host|server_name|server_port|scheme|` +
+		`(request_|document_)?uri|(is_)?args|query_string|request_id|connection_upgrade|` +
+		`proxy_host|proxy_add_x_forwarded_for|(http|arg|cookie)_[a-z0-9_]+)\b`)
 )
 
 // rejectForeignSyntax rejects text that would be sent literally. It does not quote the text, which may be a secret.
@@ -56,8 +60,6 @@ func rejectForeignSyntax(path, text string) error {
 		return errors.New("must not be a header rule; write preserve_host: true, or upstream_host for a fixed name")
 	case isRequest && (header == "upgrade" || header == "connection"):
 		return errors.New("must not be a header rule; delete it, WebSockets need no setting")
-	case header == "access-control-allow-origin" && strings.Contains(text, "$http_origin"):
-		return errors.New("must not contain the nginx variable $http_origin; list the origins in cors.allow_origins")
 	case strings.HasSuffix(section, ".set") && text == "":
 		return errors.New("must not be empty; to delete a header, list it in remove")
 	case (header == "" || isLocation) && captureGroup.MatchString(text):
@@ -65,11 +67,9 @@ func rejectForeignSyntax(path, text string) error {
 			"rewrite and redirect can use :id and /* of path", captureGroup.FindString(text))
 	case isLocation && pathParameter.MatchString(text):
 		return errors.New("must not contain :id or /*, which would be sent literally; write redirect instead")
-	}
-	for _, match := range nginxVariable.FindAllStringSubmatch(text, -1) {
-		if advice := insteadOfVariable(match[1], header == "" && strings.HasSuffix(path, ".rewrite")); advice != "" {
-			return fmt.Errorf("must not contain the nginx variable %s; %s", match[0], advice)
-		}
+	case nginxVariable.MatchString(text):
+		return fmt.Errorf("must not contain the nginx variable %s; "+
+			"write a request value from the table in docs/reference/request-values.md", nginxVariable.FindString(text))
 	}
 	return nil
 }
@@ -82,43 +82,12 @@ func rejectForeignUpstream(text string) error {
 		return errors.New("must not be a Unix socket; let the application listen on a port of 127.0.0.1")
 	}
 	host, _, _ := strings.Cut(address, "/")
-	isVariable := func(match []string) bool { return insteadOfVariable(match[1], false) != "" }
 	if strings.Count(host, "$") > strings.Count(host, "${") || captureGroup.MatchString(text) ||
-		slices.ContainsFunc(nginxVariable.FindAllStringSubmatch(text, -1), isVariable) {
+		nginxVariable.MatchString(text) {
 		return errors.New("must not contain an nginx variable; write a fixed address, or ${NAME} for an environment " +
 			"variable. Path and query are added, and rewrite changes them")
 	}
 	return nil
-}
-
-// insteadOfVariable says what replaces a variable of nginx in a header or a URL. It returns "" for other names.
-func insteadOfVariable(name string, isRewrite bool) string {
-	switch name {
-	case "remote_addr", "binary_remote_addr":
-		return "write {ip}; X-Real-IP and X-Forwarded-For need no rule"
-	case "host", "http_host", "server_name":
-		return "write {host}"
-	case "scheme":
-		return "write {scheme}"
-	case "remote_user":
-		return "write {user}"
-	case "request_uri", "uri", "document_uri", "args", "query_string", "is_args":
-		if isRewrite {
-			return "write /* for the rest of the path; the query is kept"
-		}
-		return "write {uri}, which is the path with the query"
-	case "proxy_add_x_forwarded_for", "proxy_host", "server_port", "request_id", "connection_upgrade":
-		return "delete it, the gateway sets X-Forwarded-*, X-Request-ID and the headers of WebSockets itself"
-	}
-	kind, rest, _ := strings.Cut(name, "_")
-	if kind == "http" {
-		rest = strings.ReplaceAll(rest, "_", "-")
-	}
-	value := map[string]string{"http": "header", "arg": "query", "cookie": "cookie"}[kind]
-	if value != "" && rest != "" {
-		return "write {" + value + ":" + rest + "}"
-	}
-	return ""
 }
 
 // validateStripPrefix rejects a prefix that no request on the route has. One in defaults need not fit every route.
