@@ -66,8 +66,6 @@ func TestVersionsAgree(t *testing.T) {
 		"deploy/helm/Chart.yaml":     `(?m)^(?:version|appVersion): (.+)`,
 		"deploy/RELEASING.md":        inGuides,
 		"docs/operate/kubernetes.md": inGuides,
-
-		"deploy/kubernetes/production/kustomization.yaml": `newTag: "(.+)"`,
 	} {
 		t.Run(testutil.CaseName(file), func(t *testing.T) {
 			matches := regexp.MustCompile(pattern).FindAllStringSubmatch(read(t, file), -1)

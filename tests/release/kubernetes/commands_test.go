@@ -15,7 +15,7 @@ import (
 func TestDocumentedCommandsMatchManifests(t *testing.T) {
 	t.Parallel()
 	const token = "a-token-for-the-admin-port"
-	o := build(t, "production")
+	o := build(t)
 	_, c := o.pod(t)
 	admin := port(o.config(t).Admin.Port)
 	local := filepath.Base(c.Image) // without the registry
@@ -25,12 +25,12 @@ func TestDocumentedCommandsMatchManifests(t *testing.T) {
 		`docker tag ` + local + ` registry.example.com/` + local,
 		`docker push registry.example.com/` + local,
 		`helm (install|upgrade) gateway deploy/helm --namespace gateway .*`,
-		`kubectl apply -f deploy/kubernetes/production/namespace.yaml`,
-		`kubectl apply -k deploy/kubernetes/(base|production)`,
+		`helm template gateway deploy/helm --namespace gateway .* --set existingSecret=gateway`,
+		`kubectl create namespace gateway`,
+		`kubectl -n gateway apply -f -`,
 		`kubectl -n gateway create secret generic gateway( --from-literal=\S+)+`,
 		`kubectl -n gateway get secret gateway -o jsonpath={.data.ADMIN_TOKEN}`,
 		`kubectl -n gateway (logs|rollout status|rollout restart) deployment/gateway`,
-		`kubectl -n gateway scale deployment/gateway --replicas=\d+`,
 		`kubectl -n gateway port-forward deployment/gateway ` + admin,
 		`curl .*-H Authorization: Bearer ` + token + ` http://127.0.0.1:` + admin + `/cluster`,
 	}, "|") + `)$`)
@@ -63,11 +63,6 @@ func runDocumentedCommands(t *testing.T, token string) string {
 			script += match[2] + match[3] + "\n"
 		}
 	}
-	binary, err := program()
-	if err != nil {
-		t.Fatalf("cannot build the gateway: %v", err)
-	}
-	script = strings.ReplaceAll(script, "bin/gateway", binary)
 	programs, err := filepath.Abs("testdata") // stand in for kubectl, docker and curl
 	if err != nil {
 		t.Fatal(err)

@@ -4,14 +4,12 @@ import (
 	"bufio"
 	"encoding/base64"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strings"
 	"sync"
 	"testing"
 
@@ -114,61 +112,20 @@ func write(t *testing.T, text string) string {
 	return path
 }
 
-// The configuration of the ConfigMap passes the check with strong secrets. It fails with any placeholder
-// of secret.yaml.
-func TestConfigurationRejectsPlaceholders(t *testing.T) {
-	t.Parallel()
-	base := build(t, "base")
-	placeholders := base.secrets["gateway"].StringData
-	if len(placeholders) != len(strong()) {
-		t.Fatalf("the Secret has %d keys, want %d", len(placeholders), len(strong()))
-	}
-	path := write(t, base.text(t))
-	if out, err := gateway(t, base, strong(), "check", path).CombinedOutput(); err != nil {
-		t.Errorf("with strong secrets: %v\n%s", err, out)
-	}
-	for name, fault := range map[string]string{"JWT_SECRET": "jwt.secret:", "ADMIN_TOKEN": "admin.token:", "CLUSTER_SECRET_KEY": "cluster.secret_key:"} {
-		t.Run(name, func(t *testing.T) {
-			secrets := strong()
-			secrets[name] = placeholders[name]
-			out, err := gateway(t, base, secrets, "check", path).CombinedOutput()
-			var exit *exec.ExitError
-			if !errors.As(err, &exit) || exit.ExitCode() != 1 || !strings.Contains(string(out), ": error: "+fault) {
-				t.Errorf("with the placeholder of %s: %v\n%s", name, err, out)
-			}
-		})
-	}
-	production := build(t, "production")
-	if out, err := gateway(t, production, strong(), "check", write(t, production.text(t))).CombinedOutput(); err != nil {
-		t.Errorf("the overlay: %v\n%s", err, out)
-	}
-}
-
 // A gateway with the configuration of the ConfigMap responds to the probes, and to Prometheus only with
 // the token.
 func TestGatewayRespondsToProbes(t *testing.T) {
 	t.Parallel()
-	o := build(t, "base")
-	cfg := o.config(t)
-	text := o.text(t)
-	for _, change := range []struct {
-		from, to string
-		times    int
-	}{
-		{`host: "0.0.0.0"`, `host: "127.0.0.1"`, 2},
-		{"port: " + port(cfg.Server.Port) + "\n", "port: 0\n", 1},
-		{"port: " + port(cfg.Admin.Port) + "\n", "port: 0\n", 1},
-		{`bind: "` + cfg.Cluster.Bind + `"`, `bind: "127.0.0.1:0"`, 1},
-		{`advertise: "${CLUSTER_ADVERTISE}"`, `advertise: ""`, 1},
-		{`join: ["` + cfg.Cluster.Join[0] + `"]`, `join: []`, 1},
-		{`addrs: ["${REDIS_ADDR:-}"]`, `addrs: []`, 1},
-	} {
-		if got := strings.Count(text, change.from); got != change.times {
-			t.Fatalf("config.yaml has %q %d times, want %d", change.from, got, change.times)
-		}
-		text = strings.ReplaceAll(text, change.from, change.to)
+	o, err := renderChart(map[string]any{"config": map[string]any{
+		"server":  map[string]any{"host": "127.0.0.1", "port": 0},
+		"admin":   map[string]any{"host": "127.0.0.1", "port": 0},
+		"cluster": map[string]any{"bind": "127.0.0.1:0", "advertise": "", "join": []any{}},
+		"redis":   map[string]any{"addrs": []any{}},
+	}})
+	if err != nil {
+		t.Fatal(err)
 	}
-	data, admin := start(t, gateway(t, o, strong(), "-config", write(t, text)))
+	data, admin := start(t, gateway(t, o, strong(), "-config", write(t, o.text(t))))
 	_, c := o.pod(t)
 	token := strong()["ADMIN_TOKEN"]
 	expect := func(addr, path, token string, want int) {

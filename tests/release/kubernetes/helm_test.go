@@ -136,7 +136,7 @@ func TestChartMergesConfig(t *testing.T) {
 // The chart creates secrets that the gateway accepts in production.
 func TestChartSecretsAreStrong(t *testing.T) {
 	t.Parallel()
-	o := build(t, "helm")
+	o := build(t)
 	secrets := map[string]string{}
 	for name, value := range o.secrets["gateway"].Data {
 		secrets[name] = string(value)

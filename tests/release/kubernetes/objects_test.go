@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"strings"
-	"sync"
 	"testing"
 
 	appsv1 "k8s.io/api/apps/v1"
@@ -13,14 +12,10 @@ import (
 	networkingv1 "k8s.io/api/networking/v1"
 	policyv1 "k8s.io/api/policy/v1"
 	"sigs.k8s.io/json"
-	"sigs.k8s.io/kustomize/api/krusty"
-	"sigs.k8s.io/kustomize/kyaml/filesys"
 	"sigs.k8s.io/yaml"
 )
 
-const manifests = "../../../deploy/kubernetes/"
-
-// objects is what kustomize or Helm builds, by kind and name.
+// objects is what Helm renders, by kind and name.
 type objects struct {
 	deployments map[string]*appsv1.Deployment
 	services    map[string]*corev1.Service
@@ -30,56 +25,22 @@ type objects struct {
 	budgets     map[string]*policyv1.PodDisruptionBudget
 	policies    map[string]*networkingv1.NetworkPolicy
 	autoscalers map[string]*autoscalingv2.HorizontalPodAutoscaler
-	namespaces  map[string]*corev1.Namespace
-	homes       []string // "Kind/name namespace" of everything
 }
 
-// builds has what kustomize builds from each folder of deploy/kubernetes, and what Helm builds. The tests only read it.
-var builds = sync.OnceValues(func() (map[string]*objects, error) {
-	all := map[string]*objects{}
-	for _, folder := range []string{"base", "production"} {
-		o, err := runKustomize(folder)
-		if err != nil {
-			return nil, fmt.Errorf("cannot build %s: %w", folder, err)
-		}
-		all[folder] = o
-	}
-	var err error
-	if all["helm"], err = renderChart(map[string]any{"redis": map[string]any{"enabled": false, "address": "redis:6379"}}); err != nil {
-		return nil, fmt.Errorf("cannot render the Helm chart: %w", err)
-	}
-	return all, nil
-})
-
-func build(t *testing.T, folder string) *objects {
+// build renders the chart with an autoscaler and without its own Redis, so that all objects belong to the gateway.
+func build(t *testing.T) *objects {
 	t.Helper()
-	all, err := builds()
+	o, err := renderChart(map[string]any{
+		"redis":       map[string]any{"enabled": false, "address": "redis:6379"},
+		"autoscaling": map[string]any{"enabled": true},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	return all[folder]
+	return o
 }
 
-// runKustomize decodes strictly: a field that the Kubernetes API does not know is an error.
-func runKustomize(folder string) (*objects, error) {
-	built, err := krusty.MakeKustomizer(krusty.MakeDefaultOptions()).Run(filesys.MakeFsOnDisk(), manifests+folder)
-	if err != nil {
-		return nil, err
-	}
-	var o objects
-	for _, r := range built.Resources() {
-		text, err := r.AsYAML()
-		if err == nil {
-			err = o.add(r.GetApiVersion()+" "+r.GetKind(), r.GetName(), text)
-		}
-		if err != nil {
-			return nil, fmt.Errorf("%s %s: %w", r.GetKind(), r.GetName(), err)
-		}
-		o.homes = append(o.homes, r.GetKind()+"/"+r.GetName()+" "+r.GetNamespace())
-	}
-	return &o, nil
-}
-
+// add decodes strictly: a field that the Kubernetes API does not know is an error.
 func (o *objects) add(kind, name string, text []byte) error {
 	switch kind {
 	case "apps/v1 Deployment":
@@ -98,8 +59,6 @@ func (o *objects) add(kind, name string, text []byte) error {
 		return decode(&o.policies, name, text)
 	case "autoscaling/v2 HorizontalPodAutoscaler":
 		return decode(&o.autoscalers, name, text)
-	case "v1 Namespace":
-		return decode(&o.namespaces, name, text)
 	}
 	return fmt.Errorf("%s is not expected here", kind)
 }
@@ -130,17 +89,6 @@ func (o *objects) pod(t *testing.T) (*corev1.PodTemplateSpec, *corev1.Container)
 		t.Fatal("want a Deployment gateway with one container")
 	}
 	return &d.Spec.Template, &d.Spec.Template.Spec.Containers[0]
-}
-
-// allBuilds runs f on the base, on the overlay and on the Helm chart.
-func allBuilds(t *testing.T, f func(t *testing.T, o *objects)) {
-	t.Helper()
-	for _, folder := range []string{"base", "production", "helm"} {
-		t.Run(folder, func(t *testing.T) {
-			t.Parallel()
-			f(t, build(t, folder))
-		})
-	}
 }
 
 func TestUnknownFieldsAreRejected(t *testing.T) {

@@ -1,8 +1,6 @@
 package kubernetes
 
 import (
-	"os"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -14,113 +12,94 @@ import (
 // The pod has only the privileges that it needs.
 func TestPodHasMinimalRights(t *testing.T) {
 	t.Parallel()
-	allBuilds(t, func(t *testing.T, o *objects) {
-		template, c := o.pod(t)
-		pod, own := template.Spec.SecurityContext, c.SecurityContext
-		if pod == nil || own == nil {
-			t.Fatal("want security contexts on pod and container")
+	o := build(t)
+	template, c := o.pod(t)
+	pod, own := template.Spec.SecurityContext, c.SecurityContext
+	if pod == nil || own == nil {
+		t.Fatal("want security contexts on pod and container")
+	}
+	expect := func(what string, ok bool) {
+		t.Helper()
+		if !ok {
+			t.Errorf("want %s", what)
 		}
-		expect := func(what string, ok bool) {
-			t.Helper()
-			if !ok {
-				t.Errorf("want %s", what)
-			}
-		}
-		expect("runAsNonRoot and the image's user 65532", is(pod.RunAsNonRoot, true) && is(pod.RunAsUser, 65532) && is(pod.RunAsGroup, 65532))
-		expect("seccomp RuntimeDefault", pod.SeccompProfile != nil && pod.SeccompProfile.Type == corev1.SeccompProfileTypeRuntimeDefault)
-		expect("a read-only root file system", is(own.ReadOnlyRootFilesystem, true))
-		expect("no privilege escalation", is(own.AllowPrivilegeEscalation, false))
-		expect("no capability", own.Capabilities != nil && slices.Equal(own.Capabilities.Drop, []corev1.Capability{"ALL"}) && len(own.Capabilities.Add) == 0)
-		expect("no service account's token", is(template.Spec.AutomountServiceAccountToken, false))
-		expect("no variables of Services", is(template.Spec.EnableServiceLinks, false))
-		expect("not the host's network", !template.Spec.HostNetwork && !template.Spec.HostPID)
-	})
+	}
+	expect("runAsNonRoot and the image's user 65532", is(pod.RunAsNonRoot, true) && is(pod.RunAsUser, 65532) && is(pod.RunAsGroup, 65532))
+	expect("seccomp RuntimeDefault", pod.SeccompProfile != nil && pod.SeccompProfile.Type == corev1.SeccompProfileTypeRuntimeDefault)
+	expect("a read-only root file system", is(own.ReadOnlyRootFilesystem, true))
+	expect("no privilege escalation", is(own.AllowPrivilegeEscalation, false))
+	expect("no capability", own.Capabilities != nil && slices.Equal(own.Capabilities.Drop, []corev1.Capability{"ALL"}) && len(own.Capabilities.Add) == 0)
+	expect("no service account's token", is(template.Spec.AutomountServiceAccountToken, false))
+	expect("no variables of Services", is(template.Spec.EnableServiceLinks, false))
+	expect("not the host's network", !template.Spec.HostNetwork && !template.Spec.HostPID)
 }
 
 // The gateway derives the memory limit of its garbage collector from the container's limit.
 func TestPodHasResourceLimits(t *testing.T) {
 	t.Parallel()
-	allBuilds(t, func(t *testing.T, o *objects) {
-		_, c := o.pod(t)
-		if c.Resources.Limits.Memory().IsZero() {
-			t.Error("want a limit of memory")
-		}
-		if c.Resources.Requests.Cpu().IsZero() || c.Resources.Requests.Memory().IsZero() || c.Resources.Limits.Cpu().IsZero() {
-			t.Error("want requests of CPU and memory and a limit of CPU")
-		}
-	})
+	o := build(t)
+	_, c := o.pod(t)
+	if c.Resources.Limits.Memory().IsZero() {
+		t.Error("want a limit of memory")
+	}
+	if c.Resources.Requests.Cpu().IsZero() || c.Resources.Requests.Memory().IsZero() || c.Resources.Limits.Cpu().IsZero() {
+		t.Error("want requests of CPU and memory and a limit of CPU")
+	}
 }
 
 // Kubernetes waits as long as the configured shutdown takes.
 func TestGracePeriodCoversShutdown(t *testing.T) {
 	t.Parallel()
-	allBuilds(t, func(t *testing.T, o *objects) {
-		template, c := o.pod(t)
-		server := o.config(t).Server
-		if c.Lifecycle == nil || c.Lifecycle.PreStop == nil || c.Lifecycle.PreStop.Sleep == nil {
-			t.Fatal("want a preStop that sleeps: the image has no shell")
-		}
-		const spare = 2000
-		needs := c.Lifecycle.PreStop.Sleep.Seconds*1000 + server.DrainTimeoutMS + spare
-		if grace := *template.Spec.TerminationGracePeriodSeconds * 1000; grace < needs {
-			t.Errorf("terminationGracePeriodSeconds is %d ms, want at least preStop, drain_timeout_ms and %d: %d", grace, spare, needs)
-		}
-		if server.DrainDelayMS <= 0 || server.DrainDelayMS >= server.DrainTimeoutMS {
-			t.Errorf("drain_delay_ms is %d, want above 0 and below drain_timeout_ms %d", server.DrainDelayMS, server.DrainTimeoutMS)
-		}
-		r := c.ReadinessProbe
-		if notice := int64(r.PeriodSeconds*r.FailureThreshold) * 1000; notice > server.DrainDelayMS+c.Lifecycle.PreStop.Sleep.Seconds*1000 {
-			t.Errorf("/ready is given up on after %d ms, when the listener is closed", notice)
-		}
-	})
+	o := build(t)
+	template, c := o.pod(t)
+	server := o.config(t).Server
+	if c.Lifecycle == nil || c.Lifecycle.PreStop == nil || c.Lifecycle.PreStop.Sleep == nil {
+		t.Fatal("want a preStop that sleeps: the image has no shell")
+	}
+	const spare = 2000
+	needs := c.Lifecycle.PreStop.Sleep.Seconds*1000 + server.DrainTimeoutMS + spare
+	if grace := *template.Spec.TerminationGracePeriodSeconds * 1000; grace < needs {
+		t.Errorf("terminationGracePeriodSeconds is %d ms, want at least preStop, drain_timeout_ms and %d: %d", grace, spare, needs)
+	}
+	if server.DrainDelayMS <= 0 || server.DrainDelayMS >= server.DrainTimeoutMS {
+		t.Errorf("drain_delay_ms is %d, want above 0 and below drain_timeout_ms %d", server.DrainDelayMS, server.DrainTimeoutMS)
+	}
+	r := c.ReadinessProbe
+	if notice := int64(r.PeriodSeconds*r.FailureThreshold) * 1000; notice > server.DrainDelayMS+c.Lifecycle.PreStop.Sleep.Seconds*1000 {
+		t.Errorf("/ready is given up on after %d ms, when the listener is closed", notice)
+	}
 }
 
 // Kubernetes updates a mounted directory, but never a subPath.
 func TestConfigurationIsMountedAsDirectory(t *testing.T) {
 	t.Parallel()
-	allBuilds(t, func(t *testing.T, o *objects) {
-		template, c := o.pod(t)
-		if len(c.VolumeMounts) != 1 || len(template.Spec.Volumes) != 1 || template.Spec.Volumes[0].ConfigMap == nil {
-			t.Fatal("want one volume, the ConfigMap's")
-		}
-		m, v := c.VolumeMounts[0], template.Spec.Volumes[0]
-		if m.Name != v.Name || m.SubPath != "" || !m.ReadOnly || v.ConfigMap.Name != "gateway" {
-			t.Errorf("mount %+v of %+v: want ConfigMap gateway, read-only, without subPath", m, v.ConfigMap)
-		}
-		if want := []string{"-config", m.MountPath + "/config.yaml"}; !slices.Equal(c.Args, want) {
-			t.Errorf("arguments %q, want %q", c.Args, want)
-		}
-	})
+	o := build(t)
+	template, c := o.pod(t)
+	if len(c.VolumeMounts) != 1 || len(template.Spec.Volumes) != 1 || template.Spec.Volumes[0].ConfigMap == nil {
+		t.Fatal("want one volume, the ConfigMap's")
+	}
+	m, v := c.VolumeMounts[0], template.Spec.Volumes[0]
+	if m.Name != v.Name || m.SubPath != "" || !m.ReadOnly || v.ConfigMap.Name != "gateway" {
+		t.Errorf("mount %+v of %+v: want ConfigMap gateway, read-only, without subPath", m, v.ConfigMap)
+	}
+	if want := []string{"-config", m.MountPath + "/config.yaml"}; !slices.Equal(c.Args, want) {
+		t.Errorf("arguments %q, want %q", c.Args, want)
+	}
 }
 
 // Without Redis, a gateway divides the limits by at least the smallest number of pods.
-func TestMinMembersMatchReplicas(t *testing.T) {
+func TestNumbersOfPodsAgree(t *testing.T) {
 	t.Parallel()
-	base := build(t, "base")
-	if got, want := base.config(t).Redis.Fallback.MinMembers, *base.deployments["gateway"].Spec.Replicas; got != want {
-		t.Errorf("redis.fallback.min_members is %d with %d replicas", got, want)
+	o := build(t)
+	a := o.autoscalers["gateway"]
+	if a == nil || a.Spec.MinReplicas == nil || a.Spec.MaxReplicas <= *a.Spec.MinReplicas {
+		t.Fatalf("want an autoscaler with room, got %+v", a)
 	}
-	production := build(t, "production")
-	if got, want := production.config(t).Redis.Fallback.MinMembers, *production.autoscalers["gateway"].Spec.MinReplicas; got != want {
-		t.Errorf("redis.fallback.min_members is %d with at least %d replicas", got, want)
+	if got := o.config(t).Redis.Fallback.MinMembers; got != *a.Spec.MinReplicas {
+		t.Errorf("redis.fallback.min_members is %d with at least %d replicas", got, *a.Spec.MinReplicas)
 	}
-}
-
-// `make docker` builds the image of the base. The overlay uses a release of it.
-func TestImageIsBuiltByMakeDocker(t *testing.T) {
-	t.Parallel()
-	makefile, err := os.ReadFile("../../../Makefile")
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, c := build(t, "base").pod(t)
-	if !regexp.MustCompile(`(?m)^\tdocker build .* -t ` + regexp.QuoteMeta(c.Image) + `( |$)`).Match(makefile) {
-		t.Errorf("make docker makes no image %s", c.Image)
-	}
-	name, _, _ := strings.Cut(c.Image, ":")
-	_, c = build(t, "production").pod(t)
-	if !regexp.MustCompile(`/` + regexp.QuoteMeta(name) + `:\d+\.\d+\.\d+$`).MatchString(c.Image) {
-		t.Errorf("the overlay's image is %s, want a registry's %s with a version", c.Image, name)
+	if b := o.budgets["gateway"].Spec.MaxUnavailable; b == nil || b.IntValue() < 1 || b.IntValue() >= int(*a.Spec.MinReplicas) {
+		t.Errorf("the disruption budget allows %v of %d pods to go", b, *a.Spec.MinReplicas)
 	}
 }
 
