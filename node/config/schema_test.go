@@ -89,7 +89,7 @@ func TestSchemaIsCurrent(t *testing.T) {
 		}
 		return "A section with " + strings.Join(slices.Compact(keys), ", ") + "."
 	}
-	schema := strictyaml.Schema(Default(), strictyaml.SchemaOptions{
+	schema := generateSchema(Default(), schemaOptions{
 		Options: decoderOptions(variables{}), Describe: describe,
 		Shared: map[reflect.Type]string{
 			reflect.TypeFor[Route](): "routes[]", reflect.TypeFor[RateLimit](): "rate_limit", reflect.TypeFor[CORS](): "cors",

@@ -1,14 +1,16 @@
-package strictyaml
+package config
 
 import (
 	"maps"
 	"reflect"
 	"strings"
+
+	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
 )
 
-// SchemaOptions configure [Schema]. In their paths, [] stands for any element of a list.
-type SchemaOptions struct {
-	Options
+// schemaOptions configure [generateSchema]. In their paths, [] stands for any element of a list.
+type schemaOptions struct {
+	strictyaml.Options
 
 	// Shared has a path for each section that occurs in several places. The schema describes it once, at that path.
 	Shared map[reflect.Type]string
@@ -19,9 +21,9 @@ type SchemaOptions struct {
 // schema is a JSON Schema.
 type schema = map[string]any
 
-// Schema returns a JSON Schema (draft 2020-12) for the files that [Decode] decodes into a struct with these defaults.
-// It covers keys and types, not ranges or rules between keys.
-func Schema(defaults any, options SchemaOptions) map[string]any {
+// generateSchema returns a JSON Schema (draft 2020-12) for the files that [strictyaml.Decode] decodes into a struct with
+// these defaults. It covers keys and types, not ranges or rules between keys.
+func generateSchema(defaults any, options schemaOptions) map[string]any {
 	// Any value can be empty, quoted or a variable.
 	scalar := func(typ, quoted string) schema {
 		return schema{"type": []string{typ, "string", "null"}, "pattern": `\$\{|^(` + quoted + `)$`}
@@ -49,8 +51,8 @@ func refTo(path string) schema { return schema{"$ref": "#/$defs/" + definitionNa
 
 func anyOf(alternatives ...schema) schema { return schema{"anyOf": alternatives} }
 
-// value has the cases of [decoder.decodeValue].
-func (o *SchemaOptions) value(v reflect.Value, path string) schema {
+// value has the cases of decodeValue in package strictyaml.
+func (o *schemaOptions) value(v reflect.Value, path string) schema {
 	typ := v.Type()
 	switch v.Kind() {
 	case reflect.Pointer:
@@ -67,7 +69,7 @@ func (o *SchemaOptions) value(v reflect.Value, path string) schema {
 	case reflect.Slice:
 		element := o.value(newValue(typ.Elem()).Elem(), path+"[]")
 		list := schema{"type": []string{"array", "null"}, "items": element}
-		if _, ok := v.Interface().(oneOrMany); ok {
+		if _, ok := v.Interface().(interface{ OneOrMany() }); ok {
 			return anyOf(element, list)
 		}
 		if !hasKeys(typ) { // a variable can hold the elements
@@ -84,7 +86,7 @@ func (o *SchemaOptions) value(v reflect.Value, path string) schema {
 	case reflect.Float64:
 		return refTo("number")
 	default:
-		if number, ok := v.Interface().(named); ok {
+		if number, ok := v.Interface().(interface{ NamedValue() (string, int64) }); ok {
 			name, _ := number.NamedValue()
 			return anyOf(refTo("integer"), schema{"const": name})
 		}
@@ -92,14 +94,14 @@ func (o *SchemaOptions) value(v reflect.Value, path string) schema {
 	}
 }
 
-func (o *SchemaOptions) section(v reflect.Value, path string) schema {
-	if v.Type() == reflect.TypeFor[Deferred]() {
+func (o *schemaOptions) section(v reflect.Value, path string) schema {
+	if v.Type() == reflect.TypeFor[strictyaml.Deferred]() {
 		return schema{}
 	}
 	properties := map[string]schema{}
-	for key, field := range FieldsOf(v) {
-		property := o.value(field, join(path, key))
-		property["description"] = o.Describe(join(path, key))
+	for key, field := range strictyaml.FieldsOf(v) {
+		property := o.value(field, joinPath(path, key))
+		property["description"] = o.Describe(joinPath(path, key))
 		// Other zero values can stand for a default that is computed later.
 		if field.Kind() == reflect.Bool || !field.IsZero() && !hasKeys(reflect.Indirect(field).Type()) {
 			property["default"] = field.Interface()
@@ -112,8 +114,26 @@ func (o *SchemaOptions) section(v reflect.Value, path string) schema {
 		}
 	}
 	section := schema{"type": []string{"object", "null"}, "properties": properties, "additionalProperties": false}
-	if short, ok := v.Interface().(shorthand); ok {
+	if short, ok := v.Interface().(interface{ Shorthand() string }); ok {
 		return anyOf(properties[short.Shorthand()], section)
 	}
 	return section
+}
+
+// newValue returns a pointer to a value with its defaults.
+func newValue(t reflect.Type) reflect.Value {
+	v := reflect.New(t)
+	if d, ok := v.Interface().(interface{ SetDefaults() }); ok {
+		d.SetDefaults()
+	}
+	return v
+}
+
+func joinPath(path, key string) string { return strings.TrimPrefix(path+"."+key, ".") }
+
+func hasKeys(t reflect.Type) bool {
+	if t.Kind() == reflect.Slice {
+		return hasKeys(t.Elem())
+	}
+	return t.Kind() == reflect.Map || t.Kind() == reflect.Struct && t != reflect.TypeFor[strictyaml.Deferred]()
 }
