@@ -1,0 +1,115 @@
+package adminapi
+
+import (
+	"cmp"
+	"encoding"
+	"encoding/json"
+	"flag"
+	"os"
+	"reflect"
+	"strings"
+	"testing"
+	"time"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/go-api-gateway-pro/gateway/auth/apikeys"
+	"github.com/go-api-gateway-pro/gateway/auth/revocation"
+	"github.com/go-api-gateway-pro/gateway/internal/replicated"
+	"github.com/go-api-gateway-pro/gateway/node/admin"
+	"github.com/go-api-gateway-pro/gateway/node/dashboard"
+	"github.com/go-api-gateway-pro/gateway/node/explain"
+	"github.com/go-api-gateway-pro/gateway/node/refusal"
+)
+
+var updateSchema = flag.Bool("update-schema", false, "write openapi.json")
+
+// responseTypes returns the generated schemas by their names in components/schemas.
+func responseTypes() map[string]any {
+	return map[string]any{
+		"Cluster":     dashboard.View{},
+		"Explanation": explain.Result{},
+		"Refusal":     refusal.Refusal{},
+		"RouteDetail": dashboard.RouteDetail{},
+		"Key":         apikeys.Info{},
+		"KeyPage":     admin.KeyPage{},
+		"NewKey":      admin.NewKey{},
+		"Receipt":     replicated.Receipt{},
+		"Revocation":  revocation.Revocation{},
+	}
+}
+
+type object = map[string]any
+
+func TestDocumentIsCurrent(t *testing.T) {
+	t.Parallel()
+	source, err := os.ReadFile("openapi.yaml")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var doc object
+	if err := yaml.Unmarshal(source, &doc); err != nil {
+		t.Fatal(err)
+	}
+	doc["info"].(object)["version"] = "dev"
+	schemas := doc["components"].(object)["schemas"].(object)
+	for name, value := range responseTypes() {
+		schemas[name] = schemaOf(reflect.TypeOf(value))
+	}
+	text, err := json.MarshalIndent(doc, "", "  ")
+	if text = append(text, '\n'); err == nil && *updateSchema {
+		err = os.WriteFile("openapi.json", text, 0o644)
+	} else if string(text) != document {
+		t.Error("openapi.json is out of date: run make schema")
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// schemaOf describes how encoding/json writes a type. The type must not be recursive.
+func schemaOf(t reflect.Type) object {
+	switch kind := t.Kind(); {
+	case kind == reflect.Pointer:
+		schema := schemaOf(t.Elem())
+		schema["nullable"] = true
+		return schema
+	case t == reflect.TypeFor[time.Time]():
+		return object{"type": "string", "format": "date-time"}
+	case kind == reflect.String, t.Implements(reflect.TypeFor[encoding.TextMarshaler]()):
+		return object{"type": "string"}
+	case kind == reflect.Bool:
+		return object{"type": "boolean"}
+	case kind >= reflect.Int && kind <= reflect.Uint64:
+		return object{"type": "integer", "format": "int64"}
+	case kind == reflect.Float32, kind == reflect.Float64:
+		return object{"type": "number"}
+	case kind == reflect.Slice, kind == reflect.Array:
+		return object{"type": "array", "nullable": true, "items": schemaOf(t.Elem())}
+	case kind == reflect.Map:
+		return object{"type": "object", "nullable": true, "additionalProperties": schemaOf(t.Elem())}
+	case kind == reflect.Struct:
+		return schemaOfStruct(t)
+	}
+	return object{"nullable": true} // any value
+}
+
+func schemaOfStruct(t reflect.Type) object {
+	properties, required := object{}, []string{}
+	for _, field := range reflect.VisibleFields(t) {
+		name, options, _ := strings.Cut(field.Tag.Get("json"), ",")
+		if field.Anonymous || !field.IsExported() || name == "-" {
+			continue
+		}
+		name = cmp.Or(name, field.Name)
+		properties[name] = schemaOf(field.Type)
+		if !strings.Contains(options, "omit") {
+			required = append(required, name)
+		}
+	}
+	schema := object{"type": "object", "properties": properties}
+	if len(required) > 0 { // OpenAPI 3.0 forbids an empty list
+		schema["required"] = required
+	}
+	return schema
+}
