@@ -5,189 +5,196 @@ import "time"
 const (
 	// denyCacheTime is how long an empty bucket is believed to be empty without a call. Another node may have raised
 	// the limit, or an operator may have refunded tokens.
-	denyCacheTime = int64(time.Second)
-	// emptyBackoff is the time between two calls for a busy bucket that was empty. It is shorter than
-	// busyTime. So the first call asks for everything that was refilled, and the requests that arrive
-	// before its reply cause no further calls.
-	emptyBackoff = int64(48 * time.Millisecond)
-	// rounding is the precision of the times that Redis returns.
-	rounding = int64(time.Microsecond)
+	denyCacheTime = time.Second
+	// emptyBackoff is what is refilled between two calls for a busy bucket that was empty. It takes less than busyTime.
+	// So the first call asks for all of it, and the requests that arrive before its reply cause no further calls.
+	emptyBackoff = debt(48 * time.Millisecond)
 )
 
-// bucket is what this node knows about a bucket of the cluster. Points in time are nanoseconds since the limiter was
-// created. Amounts of tokens are the nanoseconds in which they are refilled.
+// bucket is what this node knows about a bucket of the cluster. For a rate, its three parts add up like this:
+//
+//	now                         redis.tat                             local.tat
+//	 |---- used ----|-- lease --|---- unsynced usage x scaledFor ----|
+//	 |------- redisDebt --------|------------- localDebt ------------|
 type bucket struct {
 	entry
 
-	limit     *Limit
-	windowEnd int64 // end of a quota's window
-
-	redis redisLevel
-	// tat is the theoretical arrival time, as far as this node can tell. It is redis.tat plus what was admitted
-	// locally, times scaledFor.
-	tat       int64
-	scaledFor int // number of nodes
-	// unsynced is what Redis must still charge, because it was admitted locally, or because a request has cost more
-	// than was reserved. It is negative for a refund.
-	unsynced int64
-	// deferredRefund is what an operator has refunded during an outage beyond the known usage. It waits for a reply.
-	deferredRefund int64
-	// refunded only grows. It is at least the sum of all refunds that this node knows of.
-	refunded int64
-	// outageStart is when this node began to decide a quota locally; 0: Redis has replied since.
-	outageStart int64
-
-	lease       lease
-	pending     int // tokens that calls in progress are asking for
-	demand      demand
-	averageCost int // recent average in tokens, for costs known only at the end; 0: unknown
+	redis redisState // what Redis has charged
+	local localState // what this node has changed since
+	lease lease      // what Redis has charged, but this node has not used yet
 }
 
-// redisLevel is the state of a bucket in Redis.
-type redisLevel struct {
-	tat      int64
-	refunded int64
-	nodes    int // nodes that recently renewed a lease; 0: the limit has no leases
-
-	readAt, readTAT       int64 // the time of the last reply (0: there was none), and the TAT in it
-	interval, burstOffset int64 // the limit's values at that time; used to detect a reload
-	// uncertainSince is the time of a failed call that Redis may have executed; 0: none. tat and refunded then include
-	// its changes.
-	uncertainSince int64
-	isStale        bool // Redis has lost data since the last reply
+// redisState is the bucket in Redis, as far as this node knows.
+type redisState struct {
+	tat            bucketTime // when the bucket is full
+	refunded       debt       // the refund counter, which resets when its key expires
+	pending        tokens     // what the calls in progress ask for
+	uncertainSince instant    // when a call failed that Redis may have executed, see [bucket.assume]; 0: none
+	isStale        bool       // Redis has lost data since the last reply
+	reply          lastReply  // leases, refunds and failed calls change the fields above, but not this one
 }
 
-// refillTime returns how long it takes to refill the bucket, as far as this node can tell.
-func (b *bucket) refillTime(now int64) int64 { return max(b.tat-b.limit.clock(now), 0) }
-
-// usedTime is refillTime without the tokens that this node has leased, but not used yet.
-func (b *bucket) usedTime(now int64) int64 {
-	return max(b.refillTime(now)-times(b.limit.interval(), b.lease.tokens), 0)
+// lastReply is the newest reply for a bucket.
+type lastReply struct {
+	at                    instant    // when its call was sent; 0: there was none
+	tat                   bucketTime // the TAT that it reported
+	nodes                 int        // how many nodes had recently renewed a lease; 0: the limit has no leases
+	interval, burstOffset debt       // the limit's values at that time, by which a reload is detected
 }
+
+// localState is what this node has admitted, refunded and learned without Redis.
+type localState struct {
+	// tat is when the bucket is full, assuming that every other node has admitted as much without Redis as this one.
+	// With 3 nodes, each token admitted here moves it 3 intervals beyond redis.tat.
+	tat bucketTime
+	// refundsSeen sums up the refunds of all nodes and never resets, so that [Reservation.refundable] can tell how much
+	// was refunded since a charge. It may count a refund twice, which only makes later refunds smaller.
+	refundsSeen debt
+
+	scaledFor      int     // the number of nodes that tat assumes
+	unsynced       debt    // what the next call must charge: local admissions and corrected costs, less refunds
+	deferredRefund debt    // what an operator has refunded in an outage beyond the known usage; it waits for a reply
+	outageStart    instant // when this node began to decide a quota locally; 0: Redis has replied since
+	averageCost    tokens  // the recent average of costs that are known only at the end; 0: unknown
+}
+
+// totalDebt returns what is missing in the bucket, as far as this node can tell.
+func (b *bucket) totalDebt(now instant) debt { return max(b.local.tat.sub(b.limit.clock(now)), 0) }
+
+// redisDebt returns what is missing in Redis.
+func (b *bucket) redisDebt(now instant) debt { return max(b.redis.tat.sub(b.limit.clock(now)), 0) }
+
+// localDebt returns what is missing beyond redisDebt.
+func (b *bucket) localDebt(now instant) debt { return max(b.totalDebt(now)-b.redisDebt(now), 0) }
+
+// leasedDebt returns what this node has leased, but not used yet.
+func (b *bucket) leasedDebt() debt { return b.limit.debtOf(b.lease.tokens) }
+
+// usedDebt returns what requests have used.
+func (b *bucket) usedDebt(now instant) debt { return max(b.totalDebt(now)-b.leasedDebt(), 0) }
 
 // knownRefunds returns the refunds that Redis must have. The keys of a rate expire when it would be full without its
 // refunds, and then the counter resets.
-func (b *bucket) knownRefunds(now int64) int64 {
-	if b.limit.Kind == TokenBucket && b.redis.tat+b.redis.refunded-rounding <= now {
+func (b *bucket) knownRefunds(now instant) debt {
+	if b.limit.Kind == TokenBucket && b.redis.tat.add(b.redis.refunded-rounding) <= b.limit.clock(now) {
 		return 0
 	}
 	return b.redis.refunded
 }
 
-// knownWait is the deny cache. It returns how long the item has to wait for its tokens according to the last reply,
-// since other nodes can only have taken more. If there is no recent reply, or if there may be enough
-// tokens, it returns 0.
-func (b *bucket) knownWait(it *item, now int64) int64 {
-	if b.redis.readAt == 0 || now-b.redis.readAt >= denyCacheTime || b.redis.burstOffset != it.limit.burstOffset() {
+// availableAt returns when Redis has n tokens for the item, unless other nodes take them.
+func (it *item) availableAt(n tokens) bucketTime {
+	return it.bucket.redis.tat.add(n.toDebt(it.interval) - it.burstOffset)
+}
+
+// knownShortfall is the deny cache. It returns what the item lacks according to the last reply, since other nodes can
+// only have taken more. If there is no recent reply, or if there may be enough tokens, it returns 0.
+func (it *item) knownShortfall(now instant) debt {
+	b, last := it.bucket, &it.bucket.redis.reply
+	if last.at == 0 || now.sub(last.at) >= denyCacheTime || last.burstOffset != it.limit.burstOffset() {
 		return 0
 	}
-	until := b.redis.tat + times(it.interval, it.cost) + times(it.interval, b.pending) - it.burstOffset - max(it.maxDelay, 0)
-	if b.wasEmptyAndBusy(it) {
+	until := it.availableAt(it.cost).add(b.redis.pending.toDebt(it.interval) - it.maxDelay)
+	if it.wasEmptyAndBusy() {
 		// If all nodes asked for every single token, each would cost a call.
-		until = max(until, b.redis.readAt+it.emptyBackoff())
+		until = max(until, b.limit.clock(last.at).add(it.emptyBackoff()))
 	}
-	if wait := until - b.limit.clock(now); wait > rounding {
-		return wait
+	if shortfall := until.sub(b.limit.clock(now)); shortfall > rounding {
+		return shortfall
 	}
 	return 0
 }
 
 // wasEmptyAndBusy reports whether a busy rate had too few tokens for the item in the last reply.
-func (b *bucket) wasEmptyAndBusy(it *item) bool {
-	return it.leaseSize > 0 && b.limit.Kind == TokenBucket &&
-		b.redis.tat+times(it.interval, it.cost)-it.burstOffset > b.redis.readAt
+func (it *item) wasEmptyAndBusy() bool {
+	b := it.bucket
+	return it.leaseSize > 0 && b.limit.Kind == TokenBucket && it.availableAt(it.cost) > b.limit.clock(b.redis.reply.at)
 }
 
-// emptyBackoff is shorter for a small bucket, which would otherwise be full before the next call.
-func (it *item) emptyBackoff() int64 { return min(emptyBackoff, it.burstOffset/2) }
+// emptyBackoff is less for a small bucket, which would otherwise be full before the next call.
+func (it *item) emptyBackoff() debt { return min(emptyBackoff, it.burstOffset/2) }
 
 // addUnsynced notes a charge, or a negative amount for a refund. Every other node is expected to need as much.
-func (b *bucket) addUnsynced(amount int64, v view) {
+func (b *bucket) addUnsynced(amount debt, v view) {
 	b.rescale(v)
-	b.unsynced += amount
-	b.refunded += max(-amount, 0)
-	b.tat += times(amount, b.nodes(v))
+	b.local.unsynced += amount
+	b.local.refundsSeen += max(-amount, 0)
+	b.local.tat = b.local.tat.add(amount.times(b.local.scaledFor))
 }
 
 // takeUnsynced returns what the next call charges. Tokens that have been refilled since are not part of it. Example:
 // a burst of 10, 4 tokens used without Redis, 1 refilled since: 3.
-func (b *bucket) takeUnsynced(v view) int64 {
+func (b *bucket) takeUnsynced(v view) debt {
 	b.rescale(v)
-	clock := b.limit.clock(v.now)
-	used := max(b.tat-max(b.redis.tat, clock), 0) / int64(b.scaledFor)
-	refundable := max(b.redis.tat-clock, 0)
-	amount := max(min(b.unsynced, used), -refundable)
-	b.unsynced = 0
+	used, refundable := b.localDebt(v.now)/debt(b.local.scaledFor), b.redisDebt(v.now)
+	amount := max(min(b.local.unsynced, used), -refundable)
+	b.local.unsynced = 0
 	if amount < 0 && b.limit.Kind == Quota {
-		b.tat = max(b.tat, b.redis.tat) // other nodes can get the refunded tokens, even if this node gets no reply
+		// Other nodes can get the refunded tokens, even if this node gets no reply.
+		b.local.tat = max(b.local.tat, b.redis.tat)
 	}
 	return amount
 }
 
 // assume notes a change that Redis may or may not have received. The next call sends the absolute level instead of the
 // delta, so it is idempotent.
-func (b *bucket) assume(amount, now int64) {
-	b.redis.tat = max(b.redis.tat, b.limit.clock(now)) + amount
+func (b *bucket) assume(amount debt, now instant) {
+	b.redis.tat = max(b.redis.tat, b.limit.clock(now)).add(amount)
 	b.redis.refunded += max(-amount, 0)
 	b.redis.uncertainSince = now
 }
 
 // update adopts the reply to a call that was sent at this time.
-func (b *bucket) update(it *item, sent int64, answer *itemReply, v view) {
-	r := &b.redis
-	if sent < r.readAt {
+func (b *bucket) update(it *item, sent instant, answer *itemReply, v view) {
+	r, local := &b.redis, &b.local
+	if sent < r.reply.at {
 		return // a newer reply arrived first
 	}
-	tat, refunded := b.limit.clock(sent)+answer.offset, answer.refunded
+	tat, refunded := b.limit.clock(sent).add(answer.offset), answer.refunded
 	if sent < r.uncertainSince { // a call that has failed since may be missing in this reply
 		tat, refunded = max(tat, r.tat), max(refunded, r.refunded)
 	} else {
 		r.uncertainSince = 0
 	}
-	b.refunded += max(refunded-r.refunded, 0)
-	r.tat, r.refunded, r.nodes, r.readAt, r.readTAT = tat, refunded, answer.nodes, sent, tat
-	r.interval, r.burstOffset, r.isStale = it.limit.interval(), it.limit.burstOffset(), false
-	b.scaledFor, b.outageStart = b.nodes(v), 0
-	b.unsynced, b.deferredRefund = b.unsynced-b.deferredRefund, 0
-	b.tat = r.tat + times(b.unsynced, b.scaledFor)
-	if b.scaledFor > 1 && b.wasEmptyAndBusy(it) {
+	local.refundsSeen += max(refunded-r.refunded, 0)
+	r.tat, r.refunded, r.isStale = tat, refunded, false
+	r.reply = lastReply{at: sent, tat: tat, nodes: answer.nodes, interval: it.limit.interval(), burstOffset: it.limit.burstOffset()}
+	local.scaledFor, local.outageStart = b.nodes(v), 0
+	local.unsynced, local.deferredRefund = local.unsynced-local.deferredRefund, 0
+	local.tat = tat.add(local.unsynced.times(local.scaledFor))
+	if local.scaledFor > 1 && it.wasEmptyAndBusy() {
 		// Other nodes take what is refilled until the next call. If that call fails, this node must not admit these
 		// tokens again.
-		b.tat += it.emptyBackoff()
+		local.tat = local.tat.add(it.emptyBackoff())
 	}
 }
 
 // expectedCost returns what to reserve for a request whose cost is only known when it ends: the average of the last
 // ones, or what is left if that is less. Otherwise a few expensive requests could make the rest of a quota unusable.
-func (b *bucket) expectedCost(it *item, v view) int {
+func (it *item) expectedCost(v view) tokens {
 	interval, burstOffset := it.limit.share(v.shares(it.limit), v.Members, it.cost)
-	return max(it.cost, min(b.averageCost, tokens(burstOffset+max(it.maxDelay, 0)-b.refillTime(v.now), interval)))
+	left := burstOffset + it.maxDelay - it.bucket.totalDebt(v.now)
+	return max(it.cost, min(it.bucket.local.averageCost, left.toTokens(interval)))
 }
 
-// admission describes the bucket to a client that Redis or a lease has admitted.
-func (b *bucket) admission(it *item, now int64) result {
-	// Leased tokens are not used yet.
-	offset := max(b.redis.tat-b.limit.clock(now)-times(it.interval, b.lease.tokens), 0)
-	return result{allowed: true, resetAfter: b.resetAfter(offset, now), remaining: tokens(it.burstOffset-offset, it.interval)}
+// admission describes the bucket to a client that Redis or a lease has admitted. Leased tokens count as remaining.
+func (it *item) admission(now instant) result {
+	b := it.bucket
+	used := max(b.redisDebt(now)-b.lease.tokens.toDebt(it.interval), 0)
+	return result{allowed: true, resetAfter: b.timeToRefill(used, now), remaining: (it.burstOffset - used).toTokens(it.interval)}
 }
 
-// rejection describes the bucket to a client that would have to wait.
-func (b *bucket) rejection(it *item, now, wait int64) result {
-	r := b.admission(it, now)
-	r.allowed, r.retryAfter = false, b.retryAfter(wait, now)
+// rejection describes the bucket to a client who lacks some tokens.
+func (it *item) rejection(shortfall debt, now instant) result {
+	r := it.admission(now)
+	r.allowed, r.retryAfter = false, it.bucket.timeToRefill(max(shortfall, 1), now)
 	return r
 }
 
-// resetAfter returns the time until all tokens are back, if a rate needs refillTime.
-func (b *bucket) resetAfter(refillTime, now int64) time.Duration {
+// timeToRefill returns the time until a debt is refilled. A quota is refilled when its window ends.
+func (b *bucket) timeToRefill(d debt, now instant) time.Duration {
 	if b.limit.Kind == Quota {
-		return time.Duration(max(b.windowEnd-now, 1))
+		return max(b.windowEnd.sub(now), 1)
 	}
-	return time.Duration(refillTime)
+	return time.Duration(d)
 }
-
-// retryAfter returns the time until a request is admitted, if a rate needs wait.
-func (b *bucket) retryAfter(wait, now int64) time.Duration { return b.resetAfter(max(wait, 1), now) }
-
-// tokens returns how many tokens are refilled in the given time.
-func tokens(t, interval int64) int { return int(max(t+rounding, 0) / interval) }

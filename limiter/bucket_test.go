@@ -85,8 +85,8 @@ func TestClusterSize(t *testing.T) {
 	t.Parallel()
 	size, departed := 3, 0
 	c := newClusterSize(Options{Size: func() int { return size }, Departed: func() int { return departed }})
-	sec := int64(time.Second)
-	expect := func(at int64, n int, hold bool, want int) {
+	sec := instant(time.Second)
+	expect := func(at instant, n int, hold bool, want int) {
 		t.Helper()
 		size = n
 		if got := c.get(at, hold); got != want {
@@ -102,8 +102,8 @@ func TestClusterSize(t *testing.T) {
 	expect(70*sec, 1, true, 4)
 	expect(500*sec, 1, true, 4) // does not shrink
 	departed++
-	expect(500*sec+sizeRefresh, 1, true, 3) // unless a member announces that it is leaving
-	expect(501*sec, 6, true, 6)             // but it may grow
+	expect((500 * sec).add(sizeRefresh), 1, true, 3) // unless a member announces that it is leaving
+	expect(501*sec, 6, true, 6)                      // but it may grow
 	expect(502*sec, 1, false, 6)
 	expect(562*sec, 1, false, 1)
 	expect(563*sec, 100_000, false, redisclient.MaxMembers)

@@ -83,7 +83,10 @@ func (q *query) decision() Decision {
 				d.Shadow = it.limit
 			}
 		case q.allowed:
-			d.describeFewest(it)
+			hasFewest := d.Limit == nil || partLeft(int(it.result.remaining), it.limit) < partLeft(d.Remaining, d.Limit)
+			if hasFewest && it.limit.Scope != ScopeGlobal { // clients must not learn how much others use
+				d.describe(it)
+			}
 		case q.rejects(it) && (d.Limit == nil || it.result.retryAfter > d.RetryAfter):
 			d.describe(it)
 			d.RetryAfter, d.Unconfirmed = it.result.retryAfter, it.result.unconfirmed
@@ -104,16 +107,6 @@ func (d *Decision) Join(earlier *Decision) {
 // partLeft makes limits with different bursts comparable.
 func partLeft(remaining int, l *Limit) float64 { return float64(remaining) / float64(l.Capacity) }
 
-// describeFewest describes the item if it has fewer tokens left than the one that d describes, relative to the bursts.
-func (d *Decision) describeFewest(it *item) {
-	if it.limit.Scope == ScopeGlobal {
-		return // clients must not learn how much others use
-	}
-	if d.Limit == nil || partLeft(it.result.remaining, it.limit) < partLeft(d.Remaining, d.Limit) {
-		d.describe(it)
-	}
-}
-
 func (d *Decision) describe(it *item) {
-	d.Limit, d.Remaining, d.ResetAfter = it.limit, it.result.remaining, it.result.resetAfter
+	d.Limit, d.Remaining, d.ResetAfter = it.limit, int(it.result.remaining), it.result.resetAfter
 }

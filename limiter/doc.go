@@ -6,7 +6,8 @@
 // The generic cell rate algorithm (ITU-T I.371) is a token bucket that is stored as one number: the theoretical arrival
 // time (TAT), at which the bucket will be full again. Each token taken moves the TAT by the emission interval, which is
 // the period divided by the rate. A request is admitted if the TAT stays within the burst offset (burst × interval)
-// from now. Nothing has to run to refill a bucket, and most amounts of tokens in this package are given as times.
+// from now. Nothing has to run to refill a bucket, and most amounts of tokens in this package are debts: the time in
+// which they are refilled. units.go has the units, and bucket.go what a node knows about a bucket.
 //
 // A quota is the same arithmetic with a clock that always shows 0, and a new bucket for each day, week or month.
 //

@@ -11,24 +11,31 @@ local too_few, too_few_in_another = 0, -1
 local tolerance = 0.000001 -- stored times are rounded to 60 ns, so a bucket of ten would sometimes have nine tokens
 local max_refunded = 1000000000 -- seconds; larger values lose precision and overflow Go's integers
 
--- Reads the keys and arguments of a bucket. Amounts of tokens are times, unless they are called tokens.
+-- Reads the keys of a bucket and its argument, which is scriptArgs of redis.go as JSON. From here on, times are in
+-- seconds. Amounts are debts (the time in which they are refilled), unless they are called tokens.
 local function read_bucket(i)
-  local at, number = 19 * (i - 1), tonumber
+  local args = cjson.decode(ARGV[i])
+  local limit, request, known = args.Limit, args.Request, args.Known
   return {
     key = KEYS[3 * i - 2], refunded_key = KEYS[3 * i - 1], lease_key = KEYS[3 * i],
-    interval = ARGV[at + 1] / second, -- emission interval: the time in which one token is refilled
-    burst_offset = ARGV[at + 2] / second, -- the time in which an empty bucket is refilled
-    max_offset = ARGV[at + 3] / second, -- the time in which the deepest overdraft is refilled
-    need = number(ARGV[at + 4]), -- tokens that the request needs
-    want = number(ARGV[at + 5]), -- tokens to take if available
-    unsynced = ARGV[at + 6] / second, -- what the node has admitted without Redis; negative for a refund
-    known_offset = ARGV[at + 7] / second, -- the time until the bucket is full, as far as the node knows
-    known_refunded = ARGV[at + 8] / second, -- the refunds, as far as the node knows
-    quota_ttl = number(ARGV[at + 9]), -- seconds for which a quota is kept; 0: this is a rate
-    max_delay = ARGV[at + 10] / second, -- how long the request can be queued; negative: a shadow limit
-    position = ARGV[at + 11], -- queue position of the refunded request
-    idle_timeout = ARGV[at + 12] / second, -- how long a node counts as using the bucket after its last renewal
-    lease = read_lease(at + 12), -- nil: the node does not renew its lease
+
+    interval = limit.Interval / second, -- emission interval: the debt of one token
+    burst_offset = limit.BurstOffset / second, -- the debt of an empty bucket
+    max_offset = limit.MaxOffset / second, -- the debt of the deepest overdraft
+    idle_timeout = limit.IdleTimeout / second, -- how long a node counts as using the bucket after its last renewal
+    quota_ttl = floor(limit.QuotaTTL / second), -- how long a quota is kept; 0: this is a rate
+    is_shadow = limit.IsShadow, -- too few tokens do not reject the request
+
+    need = request.Need, -- tokens that the request needs
+    want = request.Want, -- tokens to take if available
+    max_delay = request.MaxDelay / second, -- how long the request can be queued
+
+    known_offset = known.Offset / second, -- the debt of the bucket, as far as the node knows
+    known_refunded = known.Refunded / second, -- the refunds, as far as the node knows
+    unsynced = known.Unsynced / second, -- what the node has admitted without Redis; negative for a refund
+    position = known.Position, -- queue position of the refunded request
+
+    lease = args.Lease and read_lease(args.Lease), -- nil: the node does not renew its lease
     taken = too_few,
   }
 end
@@ -76,9 +83,9 @@ for i = 1, #KEYS / 3 do
   local b = read_bucket(i)
   load(b)
   local left = b.burst_offset - (b.tat - b.refunded - b.clock) + tolerance
-  if b.need * b.interval <= left + max(b.max_delay, 0) then -- a queued request overdraws the bucket
+  if b.need * b.interval <= left + b.max_delay then -- a queued request overdraws the bucket
     b.taken = max(b.need, min(b.want, floor(left / b.interval)), b.need + spare_tokens(b, left))
-  elseif b.need > 0 and b.max_delay >= 0 then
+  elseif b.need > 0 and not b.is_shadow then
     rejected = true
   end
   buckets[i] = b

@@ -65,12 +65,12 @@ func TestRejectedRequestUsesNoLease(t *testing.T) {
 		busy, user := Bucket{Limit: busyLimit(1000)}, Bucket{Limit: perSecond("u", ScopeUser, 1, 1), Key: "ann"}
 		c.offer(t, 100*time.Millisecond, 200, busy)
 		admitted(t, l, 1, user)
-		left := func() int { return l.store.buckets["rate:test:{busy:}"].lease.tokens }
+		left := func() int { return int(l.store.buckets["rate:test:{busy:}"].lease.tokens) }
 		before := left()
 		if before == 0 {
 			t.Fatal("nothing is leased")
 		}
-		l.store.buckets["rate:test:{u:ann}"].redis.readAt = 0 // so that Redis is asked
+		l.store.buckets["rate:test:{u:ann}"].redis.reply.at = 0 // so that Redis is asked
 		if got := admitted(t, l, 1, busy, user); got != 0 || left() != before {
 			t.Errorf("admitted %d, and the leased tokens went from %d to %d; want 0 and no change", got, before, left())
 		}
@@ -121,8 +121,8 @@ func TestLeaseSize(t *testing.T) {
 		t.Run(testutil.CaseName(cost, members, demand, want), func(t *testing.T) {
 			t.Helper()
 			b := &bucket{}
-			b.demand.current = demand
-			if got := b.leaseSize(&l, cost, members); got != want {
+			b.lease.demand.current = demand
+			if got := int(b.leaseSize(&l, tokens(cost), members)); got != want {
 				t.Errorf("%+v, cost %d, %d nodes, demand %v: takes %d at once, want %d", l, cost, members, demand, got, want)
 			}
 		})
@@ -146,10 +146,10 @@ func TestLeaseSize(t *testing.T) {
 func TestDemand(t *testing.T) {
 	t.Parallel()
 	var d demand
-	add := func(at time.Duration, n int, want float64) {
+	add := func(at time.Duration, n tokens, want float64) {
 		t.Helper()
-		d.add(n, int64(at))
-		if got := d.tokens(); got != want {
+		d.add(n, instant(at))
+		if got := d.estimate(); got != want {
 			t.Errorf("at %s: got %v, want %v", at, got, want)
 		}
 	}
@@ -183,7 +183,7 @@ func TestLateTokensAreUsedByNextRequests(t *testing.T) {
 		if left := s.tokensIn(t, busy); left < 985 || left > 995 {
 			t.Errorf("%d tokens left, want 995 at most, and the lease", left)
 		}
-		if b := l.store.buckets["rate:test:{busy:}"]; b.unsynced != 0 {
+		if b := l.store.buckets["rate:test:{busy:}"]; b.local.unsynced != 0 {
 			t.Errorf("the node wants to charge Redis again: %+v", b)
 		}
 	})
@@ -203,7 +203,7 @@ func TestCloseRefundsLeases(t *testing.T) {
 				used, leased := 0, 0
 				for used < 20 || leased == 0 {
 					used += admitted(t, l, 1, b)
-					leased = l.store.find(l.newQuery([]Bucket{b}, l.now()), l.now()).lease.tokens
+					leased = int(l.store.find(l.newQuery([]Bucket{b}, l.now()), l.now()).lease.tokens)
 				}
 				l.Close()
 				if left := s.tokensIn(t, b); left != limit.Capacity-used {
@@ -276,7 +276,7 @@ func TestReloadEndsLeases(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newTestNode(t)
 		c.offer(t, 5*time.Second, 300, Bucket{Limit: perSecond("r", ScopeUser, 1000, 1000), Key: "ann"})
-		if leased := c.limiter.store.buckets["rate:test:{r:ann}"].lease.tokens; leased < 20 {
+		if leased := int(c.limiter.store.buckets["rate:test:{r:ann}"].lease.tokens); leased < 20 {
 			t.Fatalf("%d tokens are leased, want at least 20", leased)
 		}
 		if got := admitted(t, c.limiter, 200, Bucket{Limit: perSecond("r", ScopeUser, 10, 10), Key: "ann"}); got > 10 {
@@ -293,7 +293,7 @@ func TestLeasesOfKilledNodeEnd(t *testing.T) {
 		killed, b := newTest(t, s.Use), Bucket{Limit: perSecond("r", ScopeUser, 100, 100), Key: "ann"}
 		admitted(t, killed, 1, b)
 		killed.store.mu.Lock()
-		leased := killed.store.buckets["rate:test:{r:ann}"].lease.tokens
+		leased := int(killed.store.buckets["rate:test:{r:ann}"].lease.tokens)
 		killed.store.mu.Unlock()
 		wait(20 * time.Second)
 		if left := s.tokensIn(t, b); leased != firstLease || left != 100-leased {
@@ -316,7 +316,7 @@ func TestLeasesOfAnn(t *testing.T) {
 		var leases []int
 		for range 90 { // 10 per second
 			if d := a.Check(t.Context(), []Bucket{ann}, nil); d.Source == SourceRedis {
-				leases = append(leases, a.store.buckets["rate:test:{r:ann}"].lease.tokens)
+				leases = append(leases, int(a.store.buckets["rate:test:{r:ann}"].lease.tokens))
 			}
 			wait(100 * time.Millisecond)
 		}
@@ -351,12 +351,12 @@ func TestExpensiveRequestIsAdmittedAfterCheapOne(t *testing.T) {
 // reply from Redis must not count as used tokens, or clients would be rejected for that long.
 func TestLeaseRefundAfterLocalDecisions(t *testing.T) {
 	t.Parallel()
-	b := &bucket{limit: perSecond("u", ScopeUser, 100, 150), scaledFor: 1}
-	now := int64(time.Minute)
-	b.redis.tat, b.lease.tokens = now-int64(9*time.Second), 10
-	b.tat = now + int64(20*time.Millisecond) // two requests
+	b := &bucket{entry: entry{limit: perSecond("u", ScopeUser, 100, 150)}, local: localState{scaledFor: 1}}
+	now := instant(time.Minute)
+	b.redis.tat, b.lease.tokens = b.limit.clock(now.add(-9*time.Second)), 10
+	b.local.tat = b.limit.clock(now.add(20 * time.Millisecond)) // two requests
 	b.refundLease(view{now: now, ClusterView: ClusterView{Members: 1, Local: true}})
-	if got := time.Duration(b.refillTime(now)); got > 20*time.Millisecond {
+	if got := time.Duration(b.totalDebt(now)); got > 20*time.Millisecond {
 		t.Errorf("the bucket is full after %s, want 20ms", got)
 	}
 }

@@ -23,16 +23,16 @@ local function parse(value, highest)
 end
 
 -- Reads the arguments that describe the lease of the calling node.
-local function read_lease(at)
-  return ARGV[at + 1] ~= "0" and {
-    id = ARGV[at + 1], -- renewal ID; increases with each renewal
-    first_lost = tonumber(ARGV[at + 2]), -- the node has had no reply to a renewal since this id; 0: none is missing
-    renewed_in = floor((ARGV[at + 3] / 1000000 - epoch) / lease_seconds), -- period of the last renewal
-    leased = ARGV[at + 4] / second, -- what the lease had then
-    unused = ARGV[at + 5] / second, -- what is left of it
-    missing = ARGV[at + 6] / second, -- what is left, or was used and is not refilled yet
-    extra = tonumber(ARGV[at + 7]), -- tokens to lease if the bucket can spare them
-  } or nil
+local function read_lease(lease)
+  return {
+    id = lease.ID, -- renewal ID; increases with each renewal
+    first_lost = lease.FirstLost, -- the node has had no reply to a renewal since this id; 0: none is missing
+    renewed_in = floor((lease.RenewedAt / 1000000 - epoch) / lease_seconds), -- period of the last renewal
+    leased = lease.Leased / second, -- what the lease had then
+    unused = lease.Unused / second, -- what is left of it
+    missing = lease.Missing / second, -- what is left, or was used and is not refilled yet
+    extra = lease.Extra, -- tokens to lease if the bucket can spare them
+  }
 end
 
 -- Counts the nodes that use a rate, in rounds of one idle timeout. l.nodes have renewed a lease in this round, and
@@ -51,6 +51,16 @@ local function count_nodes(b, l, last, renewed_in)
 end
 
 -- Sets b.leases to the leases of all nodes, and returns the lowest TAT that they allow.
+--
+-- The record was written in the period `last`. It has the sums of the leases of that period (leased) and of the one
+-- before (old_leased). Each sum counts as missing until the end of the following period, and is refilled from then on:
+--
+--   period       |  last - 1  |    last    |  last + 1  |  last + 2
+--   old_leased   |========= counts ========|-- refills -->
+--   leased                    |========= counts ========|-- refills -->
+--                                          t1           t2
+--
+-- At t1, both sums are missing, so TAT >= t1 + leased + old_leased. At t2, leased still is, so TAT >= t2 + leased.
 local function load_rate_leases(b, record)
   local l, tat = {nodes = 0, leased = 0, recent_nodes = 0, old_leased = 0, record = record}, 0
   local last, nodes, leased, recent_nodes, old_leased = string.match(record or "", "^(%d+) (%d+) (%d+) (%d+) (%d+)$")
@@ -63,10 +73,11 @@ local function load_rate_leases(b, record)
     old_leased = min(old_leased / second, most - leased)
     if last == period then
       l.leased, l.old_leased = leased, old_leased
-    elseif last == period - 1 then -- a lease is refilled from the time when it stops counting
+    elseif last == period - 1 then -- between t1 and t2
       l.old_leased, tat = leased, period * lease_seconds + leased + old_leased
-    else
-      tat = (last + 1) * lease_seconds + leased + max(old_leased, lease_seconds)
+    else -- after t2: the higher of the two bounds, with t2 = t1 + lease_seconds
+      local t1 = (last + 1) * lease_seconds
+      tat = t1 + leased + max(old_leased, lease_seconds)
     end
   end
   local own = b.lease or {leased = 0, unused = 0, missing = 0, renewed_in = period}

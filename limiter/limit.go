@@ -1,9 +1,9 @@
 package limiter
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
-	"math"
 	"slices"
 	"time"
 )
@@ -171,12 +171,7 @@ func (l *Limit) appendWindow(to []byte, now time.Time) []byte {
 	return now.AppendFormat(to, "2006-01-02")
 }
 
-func (l *Limit) location() *time.Location {
-	if l.TimeZone == nil {
-		return time.UTC
-	}
-	return l.TimeZone
-}
+func (l *Limit) location() *time.Location { return cmp.Or(l.TimeZone, time.UTC) }
 
 // longestWindow returns the length of a day, a week or a long month.
 func (l *Limit) longestWindow() time.Duration {
@@ -189,59 +184,51 @@ func (l *Limit) longestWindow() time.Duration {
 	return 24 * time.Hour
 }
 
-// tokenTime is the emission interval of a quota. Any value would do, because its clock always shows 0.
-const tokenTime = int64(time.Millisecond)
+const (
+	quotaClock = bucketTime(0)          // what the clock of a quota always shows, because time does not refill it
+	tokenTime  = debt(time.Millisecond) // the emission interval of a quota; any value would do
+)
 
-// clock returns the time by which the bucket is refilled.
-func (l *Limit) clock(now int64) int64 {
+// clock returns what the clock of a bucket shows.
+func (l *Limit) clock(now instant) bucketTime {
 	if l.Kind == TokenBucket {
-		return now
+		return bucketTime(now)
 	}
-	return 0
+	return quotaClock
 }
 
-// interval returns the emission interval: the time in which one token is refilled, in nanoseconds.
-func (l *Limit) interval() int64 {
+// interval returns the emission interval: the debt of one token.
+func (l *Limit) interval() debt {
 	if l.Kind != TokenBucket {
 		return tokenTime
 	}
-	return max((int64(l.Period)+int64(l.Rate)-1)/int64(l.Rate), 1)
+	return max((debt(l.Period)+debt(l.Rate)-1)/debt(l.Rate), 1) // rounded up
 }
 
-// burstOffset returns the time in which an empty bucket is refilled, in nanoseconds.
-func (l *Limit) burstOffset() int64 { return l.interval() * int64(l.Capacity) }
+func (l *Limit) debtOf(n tokens) debt { return n.toDebt(l.interval()) }
 
-// maxOffset returns the refill time from the deepest overdraft. Queued and underestimated requests overdraw a bucket. A
+// burstOffset returns the debt of an empty bucket.
+func (l *Limit) burstOffset() debt { return l.interval() * debt(l.Capacity) }
+
+// maxOffset returns the debt of the deepest overdraft. Queued and underestimated requests overdraw a bucket. A
 // quota is only bounded by the largest possible quota, because a user can have two plans at the same time.
-func (l *Limit) maxOffset() int64 {
+func (l *Limit) maxOffset() debt {
 	switch {
 	case l.Kind == Quota:
 		return maxQuota * tokenTime
 	case l.CostFrom != "":
-		return 2*l.burstOffset() + int64(l.Wait)
+		return 2*l.burstOffset() + debt(l.Wait)
 	}
-	return l.burstOffset() + int64(l.Wait)
+	return l.burstOffset() + debt(l.Wait)
 }
 
 // share returns interval and burstOffset for nodes that may use only n of all equal shares of the bucket. A request
 // must fit even if that is less than its cost, or it could never be admitted.
-func (l *Limit) share(n, all, cost int) (interval, burstOffset int64) {
+func (l *Limit) share(n, all int, cost tokens) (interval, burstOffset debt) {
 	interval, burstOffset = l.interval(), l.burstOffset()
 	if n >= all {
 		return interval, burstOffset
 	}
-	interval = scale(interval, float64(all)/float64(n))
-	return interval, max(burstOffset, times(interval, min(cost, l.Capacity)))
-}
-
-// maxTime is the longest time for calculations. Sums of a few of them fit into an int64.
-const maxTime = math.MaxInt64 / 8
-
-func scale(t int64, by float64) int64 { return int64(math.Min(math.Ceil(float64(t)*by), maxTime)) }
-
-func times(t int64, n int) int64 {
-	if n > 0 && t > maxTime/int64(n) {
-		return maxTime
-	}
-	return t * int64(n)
+	interval = interval.scale(float64(all) / float64(n))
+	return interval, max(burstOffset, min(cost, tokens(l.Capacity)).toDebt(interval))
 }

@@ -66,11 +66,11 @@ type nodeClock struct {
 	epoch   atomic.Int64 // Unix time in nanoseconds at which the limiter was created, by the Redis clock
 }
 
-// now returns the nanoseconds since the limiter was created. It is never 0, which stands for an unknown time.
-func (c *nodeClock) now() int64 { return max(int64(c.clock().Sub(c.created)), 0) + 1 }
+// now is never 0, which stands for an unknown time.
+func (c *nodeClock) now() instant { return max(instant(c.clock().Sub(c.created)), 0) + 1 }
 
 // wallTime returns the time that decides when a quota resets. It follows Redis, so that all nodes agree.
-func (c *nodeClock) wallTime(now int64) time.Time { return time.Unix(0, c.epoch.Load()+now) }
+func (c *nodeClock) wallTime(now instant) time.Time { return time.Unix(0, c.epoch.Load()+int64(now)) }
 
 // background is the work that no request waits for.
 type background struct {
@@ -117,7 +117,7 @@ func newLimiter(o Options) *Limiter {
 	l.ctx, l.stop = context.WithCancel(context.Background())
 	l.batcher = redisclient.NewBatcher(l.send)
 	l.health = redisclient.NewHealth(o.Redis, redisclient.HealthOptions{
-		Now: l.now, Rand: o.Rand, MembersWithoutRedis: o.MembersWithoutRedis, Log: o.Log,
+		Now: func() int64 { return int64(l.now()) }, Rand: o.Rand, MembersWithoutRedis: o.MembersWithoutRedis, Log: o.Log,
 	})
 	l.health.Watch(&watcher{Limiter: l})
 	return l
@@ -181,13 +181,13 @@ type BucketState struct {
 	ResetAfter time.Duration // as in [Decision]
 }
 
-// Refund puts tokens back into a bucket for an operator, and returns its state afterwards. With 0 tokens, it only reads
-// the state. It waits for Redis. Without Redis, the state is what this node knows, and Redis gets the refund later.
-func (l *Limiter) Refund(b Bucket, tokens int) BucketState {
+// Refund puts n tokens back into a bucket for an operator, and returns its state afterwards. With 0 tokens, it only
+// reads the state. It waits for Redis. Without Redis, it returns what this node knows, and refunds later.
+func (l *Limiter) Refund(b Bucket, n int) BucketState {
 	bucket := l.store.find(l.newQuery([]Bucket{b}, l.now()), l.now())
 	l.syncNow(bucket) // the node may not know yet how much there is to refund
-	if tokens > 0 {
-		l.store.refundTokens(bucket, tokens, l.view())
+	if n > 0 {
+		l.store.refundTokens(bucket, tokens(n), l.view())
 		l.syncNow(bucket)
 	}
 	return l.store.state(bucket, l.now())

@@ -19,7 +19,7 @@ const (
 	// without Redis.
 	settleTime = 2 * leaseTime
 	// Such a caller can pause for pauseTime, or until pauseTokens are refilled if that takes longer.
-	pauseTime   = int64(time.Minute)
+	pauseTime   = time.Minute
 	pauseTokens = 10
 )
 
@@ -42,7 +42,7 @@ func (s *store) decideLocallyLocked(q *query, v view) {
 		}
 		if q.allowed && it.result.allowed {
 			interval, _ := it.limit.share(1, b.nodes(v), it.cost)
-			b.tat = it.limit.clock(v.now) + b.refillTime(v.now) + times(interval, it.cost)
+			b.local.tat = it.limit.clock(v.now).add(b.totalDebt(v.now) + it.cost.toDebt(interval))
 		}
 	}
 	s.enqueueLocked(q)
@@ -51,7 +51,7 @@ func (s *store) decideLocallyLocked(q *query, v view) {
 // noteUnsynced notes that Redis must still be charged for an item, if the request was admitted.
 func (it *item) noteUnsynced(q *query) {
 	if q.allowed && it.result.allowed {
-		it.bucket.unsynced += times(it.limit.interval(), it.cost)
+		it.bucket.local.unsynced += it.limit.debtOf(it.cost)
 	}
 }
 
@@ -61,61 +61,87 @@ func (it *item) localResult(v view) result {
 	interval, burstOffset := limit.share(1, b.nodes(v), it.cost)
 	b.rescale(v)
 	// The limit may have been lowered.
-	b.tat = min(b.tat, limit.clock(v.now)+scale(limit.maxOffset(), float64(b.nodes(v))))
-	before := b.refillTime(v.now)
-	after := before + times(interval, it.cost)
+	b.local.tat = min(b.local.tat, limit.clock(v.now).add(limit.maxOffset().scale(float64(b.nodes(v)))))
+	before := b.totalDebt(v.now)
+	after := before + it.cost.toDebt(interval)
 
 	isUnconfirmed := limit.Kind == Quota && v.hasRedis
 	if isUnconfirmed {
-		b.outageStart = cmp.Or(b.outageStart, v.outageStart)
-		burstOffset = min(burstOffset, b.quotaWithoutRedis(times(interval, it.cost), v.now))
+		b.local.outageStart = cmp.Or(b.local.outageStart, v.outageStart)
+		burstOffset = min(burstOffset, b.quotaWithoutRedis(it.cost.toDebt(interval), v.now))
 	}
-	r := result{remaining: tokens(burstOffset-before, interval), resetAfter: b.resetAfter(before, v.now)}
+	r := result{remaining: (burstOffset - before).toTokens(interval), resetAfter: b.timeToRefill(before, v.now)}
 	switch delay := after - burstOffset; {
 	case limit.OnRedisDown == DownClosed:
 		r.remaining, r.retryAfter = 0, DefaultRetry
-	case limit.OnRedisDown == DownOpen || delay <= max(it.maxDelay, 0):
+	case limit.OnRedisDown == DownOpen || delay <= it.maxDelay:
 		if delay > 0 && limit.OnRedisDown != DownOpen {
-			it.ticket = ticket{startsAt: v.now + delay}
+			it.ticket = ticket{startsAt: v.now.add(time.Duration(delay))}
 		}
-		return result{allowed: true, remaining: tokens(burstOffset-after, interval), resetAfter: b.resetAfter(after, v.now)}
+		return result{allowed: true, remaining: (burstOffset - after).toTokens(interval), resetAfter: b.timeToRefill(after, v.now)}
 	default:
-		r.retryAfter = b.retryAfter(delay-max(it.maxDelay, 0), v.now)
+		r.retryAfter = b.timeToRefill(delay-it.maxDelay, v.now)
 	}
 	if isUnconfirmed {
 		r.retryAfter = r.resetAfter
-		if b.redis.tat+b.unsynced+times(tokenTime, it.cost) <= limit.burstOffset()+rounding { // not known to be used up
+		knownDebt := b.redis.tat.sub(quotaClock) + b.local.unsynced
+		if knownDebt+limit.debtOf(it.cost) <= limit.burstOffset()+rounding { // the quota may have tokens left
 			r.unconfirmed, r.retryAfter = true, min(unconfirmedRetry, r.resetAfter)
 		}
 	}
 	return r
 }
 
-// quotaWithoutRedis returns up to which TAT the cluster may use a quota during an outage: a small part beyond the last
+// quotaWithoutRedis returns up to which debt the cluster may use a quota during an outage: a small part beyond the last
 // reply, but at least one request for each node, plus what the quota allows on average for the time of the outage.
 // However recent that reply is, the caller may have used up the quota on other nodes since.
 //
 // Several outages do not add up. Only a reply grants the part again, and it also reveals that the quota is used up.
-func (b *bucket) quotaWithoutRedis(oneRequestEach, now int64) int64 {
+func (b *bucket) quotaWithoutRedis(oneRequestEach debt, now instant) debt {
 	quota := b.limit.burstOffset()
-	outage := float64(now-b.outageStart) / float64(b.limit.longestWindow())
-	return b.redis.readTAT + max(quota/100*quotaPercentWithoutRedis, oneRequestEach) + scale(quota, outage)
+	outage := float64(now.sub(b.local.outageStart)) / float64(b.limit.longestWindow())
+	return b.redis.reply.tat.sub(quotaClock) + max(quota/100*quotaPercentWithoutRedis, oneRequestEach) + quota.scale(outage)
 }
 
 // nodes returns the divisor of the bucket without Redis: the number of nodes that use it, if the count in the last
 // reply is still valid, and otherwise the number of members.
 //
-// The nodes that take more than 1/N add up to the limit at most, because each of them has counted all others. Of any
-// two, the node with the later reply has counted the other, because Redis counts a node for as long as that node trusts
-// its own reply. So it has seen several nodes, and has been using the bucket since before the earlier reply, see
-// [lease.settledAt].
+// The nodes that take more than 1/N add up to the limit at most, because each of them has counted all others. Take any
+// two of them, and let A have the earlier reply:
+//
+//	A:                reply |------------- idle timeout -------------|
+//	B:  activeSince |------ more than an idle timeout ------| reply
+//	                                                            ^ the outage begins
+//
+// A trusts its count for one idle timeout, and Redis counts A for at least as long. So B has counted A, and with it
+// several nodes. B trusts such a count only after it has been active for more than an idle timeout, see
+// [lease.settledAt]. So B was already active at the time of A's reply, and A has counted B too.
 func (b *bucket) nodes(v view) int {
-	r, l := &b.redis, &b.lease
-	if r.nodes == 0 || r.nodes >= v.Members || r.readAt < l.settledAt(r.nodes) ||
+	r, l := &b.redis.reply, &b.lease
+	if r.nodes == 0 || r.nodes >= v.Members || r.at < l.settledAt(r.nodes) ||
 		l.isIdle(v.outageStart, min(l.idleTimeout, b.limit.idleTimeout())) { // a reload may have shortened it
 		return v.Members
 	}
 	return r.nodes
+}
+
+// isIdle reports whether the last renewal is older than the timeout.
+func (l *lease) isIdle(now instant, timeout time.Duration) bool {
+	return now >= l.expiresAt.add(timeout-leaseTime)
+}
+
+// settledAt returns the earliest time at which a reply with this node count can be trusted. If there are others, they
+// must all have had the time to learn of this node, or to become idle.
+func (l *lease) settledAt(nodes int) instant {
+	if nodes > 1 {
+		return l.activeSince.add(leaseTime + l.idleTimeout)
+	}
+	return l.activeSince.add(settleTime)
+}
+
+// awaitRecount distrusts the number of nodes for two idle timeouts. Redis needs that long to count them all again.
+func (l *lease) awaitRecount(now instant) {
+	l.activeSince = now.add(max(2*l.idleTimeout-settleTime, 0))
 }
 
 // idleTimeout returns for how long after its last call a node counts as using a bucket. It covers the longest pause of
@@ -124,17 +150,17 @@ func (b *bucket) nodes(v view) int {
 // A caller who pauses until the bucket is full does not need the whole rate. Large buckets allow less than
 // that, because Redis must remember every caller for that long, and a node that the caller has left keeps
 // its share meanwhile.
-func (l *Limit) idleTimeout() int64 {
-	pause := min(l.burstOffset(), max(pauseTime, times(l.interval(), pauseTokens)))
+func (l *Limit) idleTimeout() time.Duration {
+	pause := time.Duration(min(l.burstOffset(), max(debt(pauseTime), l.debtOf(pauseTokens))))
 	withoutCall := leaseTime - keepAliveTime
 	return (pause + withoutCall + leaseTime - 1) / leaseTime * leaseTime
 }
 
-// rescale corrects the TAT after the number of nodes has changed.
+// rescale corrects the local TAT after the number of nodes has changed.
 func (b *bucket) rescale(v view) {
-	start, nodes := max(b.redis.tat, b.limit.clock(v.now)), b.nodes(v)
-	if b.scaledFor != 0 && b.scaledFor != nodes && b.tat > start {
-		b.tat = start + scale(b.tat-start, float64(nodes)/float64(b.scaledFor))
+	local, nodes := &b.local, b.nodes(v)
+	if old := b.localDebt(v.now); local.scaledFor != 0 && local.scaledFor != nodes {
+		local.tat = local.tat.add(old.scale(float64(nodes)/float64(local.scaledFor)) - old)
 	}
-	b.scaledFor = nodes
+	local.scaledFor = nodes
 }

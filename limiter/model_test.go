@@ -41,7 +41,7 @@ func (r *reference) checkReminder(t *testing.T, l *Limiter, key string) {
 	}
 	r.take(time.Now(), 0)
 	l.syncNow(b)
-	left := float64(r.limit.Capacity) - float64(max(b.redis.tat-l.now(), 0))/float64(r.limit.interval())
+	left := float64(r.limit.Capacity) - float64(b.redisDebt(l.now()))/float64(r.limit.interval())
 	if most := r.tokens + l.redis.Timeout.Seconds()*float64(r.limit.Rate); left < r.tokens-1e-3 || left > most+1e-3 {
 		t.Fatalf("%d/s, burst %d: %.4f tokens are left after Redis lost data, want %.4f to %.4f", r.limit.Rate, r.limit.Capacity, left, r.tokens, most)
 	}

@@ -34,25 +34,26 @@ type query struct {
 	state   atomic.Int32
 	replied chan struct{} // receives a value when Redis has decided
 	timer   *time.Timer
-	args    []any // script arguments
+	args    []any // the commands of its calls
 }
 
 // item is the check of one bucket.
 type item struct {
-	scriptArgs
-
 	limit     *Limit
 	bucket    *bucket
-	cost      int   // in tokens
-	keyEnd    int   // end offset in the query's keys
-	windowEnd int64 // end of a quota's window
+	cost      tokens
+	maxDelay  debt    // how far the request may overdraw the bucket, and so how long it may be queued
+	keyEnd    int     // end offset in the query's keys
+	windowEnd instant // end of a quota's window
 	charge    charge
 
-	decidedBy decider
-	leaseSize int // tokens to lease however full the bucket is, see [bucket.leaseSize]
+	decidedBy             decider
+	interval, burstOffset debt   // of the share of the bucket that nodes with Redis may use
+	leaseSize             tokens // what to lease however full the bucket is, see [bucket.leaseSize]
+	args                  scriptArgs
 
-	taken       int  // what Redis has returned: tokens, 0 if there were too few, -1 if another bucket had too few
-	isUncertain bool // the call has failed, and Redis may have executed it
+	taken       tokens // see [itemReply]
+	isUncertain bool   // the call has failed, and Redis may have executed it
 	result      result
 	ticket      ticket
 }
@@ -70,7 +71,7 @@ const (
 // result is the decision of one bucket. [Decision] explains the fields.
 type result struct {
 	allowed, unconfirmed   bool
-	remaining              int
+	remaining              tokens
 	retryAfter, resetAfter time.Duration
 }
 
@@ -81,7 +82,7 @@ func newQuery() *query {
 }
 
 // newQuery returns a query for these buckets. It reuses the memory of an earlier one.
-func (l *Limiter) newQuery(buckets []Bucket, now int64) *query {
+func (l *Limiter) newQuery(buckets []Bucket, now instant) *query {
 	q := l.queries.Get().(*query)
 	clear(q.items)
 	clear(q.args)
@@ -95,16 +96,15 @@ func (l *Limiter) newQuery(buckets []Bucket, now int64) *query {
 }
 
 // add adds a bucket. If it is there already, the costs are added up.
-func (q *query) add(prefix string, b *Bucket, now int64, wall time.Time) {
-	start, it := len(q.keys), item{limit: b.Limit, cost: max(b.Cost, 1)}
-	it.maxDelay = int64(b.Limit.Wait)
-	if b.Limit.Shadow {
-		it.maxDelay = -1
+func (q *query) add(prefix string, b *Bucket, now instant, wall time.Time) {
+	start, it := len(q.keys), item{limit: b.Limit, cost: tokens(max(b.Cost, 1))}
+	if !b.Limit.Shadow {
+		it.maxDelay = debt(b.Limit.Wait)
 	}
 	q.keys = AppendKey(q.keys, prefix, b.Limit.ID, b.Key)
 	if b.Limit.Kind == Quota {
 		q.keys = b.Limit.appendWindow(append(q.keys, ':'), wall)
-		it.windowEnd = now + int64(b.Limit.WindowEnd(wall).Sub(wall))
+		it.windowEnd = now.add(b.Limit.WindowEnd(wall).Sub(wall))
 	}
 	q.keys = append(q.keys, '}')
 	for i := range q.items {

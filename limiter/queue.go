@@ -39,18 +39,16 @@ var (
 // 300 ms. Then the client of the first one disconnects, and its token is refunded. Redis sends a message to all nodes,
 // and the others start after 100 and 200 ms.
 type ticket struct {
-	startsAt int64 // 0: at once
-	// position orders the requests of all nodes. It is the number that Redis stores for the bucket after this request,
-	// in microseconds, and only grows. 0: this node has decided locally.
-	position int64
-	refunded int64 // the refunds of the bucket before this request
+	startsAt instant  // 0: at once
+	position position // 0: this node has decided locally
+	refunded debt     // the refunds of the bucket before this request
 }
 
 // ticketOf returns the ticket of an item whose tokens Redis has taken.
-func ticketOf(it *item, answer *itemReply, now int64) ticket {
-	t := ticket{position: answer.at + (answer.offset+answer.refunded)/int64(time.Microsecond), refunded: answer.refunded}
+func ticketOf(it *item, answer *itemReply, now instant) ticket {
+	t := ticket{position: position(answer.at) + position((answer.offset+answer.refunded)/microsecond), refunded: answer.refunded}
 	if delay := answer.offset - it.burstOffset; delay > rounding {
-		t.startsAt = now + delay
+		t.startsAt = now.add(time.Duration(delay))
 	}
 	return t
 }
@@ -108,7 +106,7 @@ func (l *Limiter) EndWaits(after time.Duration) {
 	s := l.store
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.waitsEndAt = l.now() + int64(after)
+	s.waitsEndAt = l.now().add(after)
 	for _, queue := range s.queues {
 		for _, entry := range queue {
 			entry.query.timer.Reset(0)
@@ -117,7 +115,7 @@ func (l *Limiter) EndWaits(after time.Duration) {
 }
 
 // startsAt returns when all tokens of an admitted request are available; 0: now.
-func (q *query) startsAt() (at int64) {
+func (q *query) startsAt() (at instant) {
 	for i := range q.items {
 		at = max(at, q.items[i].ticket.startsAt)
 	}
@@ -135,14 +133,14 @@ func (s *store) enqueueLocked(q *query) {
 }
 
 // tryStart dequeues a request if it can start. Otherwise, it sets the timer of the request, or returns [ErrStops].
-func (s *store) tryStart(q *query, now int64) (starts bool, err error) {
+func (s *store) tryStart(q *query, now instant) (starts bool, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch at := q.startsAt(); {
 	case at > s.waitsEndAt:
 		return false, ErrStops
 	case at > now:
-		q.timer.Reset(time.Duration(at - now))
+		q.timer.Reset(at.sub(now))
 		return false, nil
 	}
 	s.dequeueLocked(q)
@@ -160,11 +158,11 @@ func (s *store) dequeueLocked(q *query) {
 }
 
 // moveUpLocked lets requests of this node start earlier.
-func (s *store) moveUpLocked(key string, by, now int64, isBehind func(ticket) bool) {
+func (s *store) moveUpLocked(key string, by debt, now instant, isBehind func(ticket) bool) {
 	for _, entry := range s.queues[key] {
 		if t := &entry.item.ticket; t.startsAt > 0 && isBehind(*t) {
-			t.startsAt -= min(by, t.startsAt-1)
-			entry.query.timer.Reset(time.Duration(entry.query.startsAt() - now))
+			t.startsAt = max(t.startsAt.add(-time.Duration(by)), 1) // 0 would mean that it never waited
+			entry.query.timer.Reset(entry.query.startsAt().sub(now))
 		}
 	}
 }
@@ -185,20 +183,21 @@ func (l *Limiter) listen() {
 }
 
 // receiveRefund moves up the requests that were queued after the refunded request and before the message.
-func (s *store) receiveRefund(message string, now int64) {
-	var position, amount, refunded int64 // microseconds
+func (s *store) receiveRefund(message string, now instant) {
+	var leaver position       // of the request that has left the queue
+	var amount, refunded debt // the message has them in microseconds
 	fields := strings.SplitN(message, " ", 4)
-	n, _ := fmt.Sscan(message, &position, &amount, &refunded)
+	n, _ := fmt.Sscan(message, &leaver, &amount, &refunded)
 	if n < 3 || len(fields) < 4 || amount <= 0 || amount > refunded+1 || refunded > maxRefunded {
 		return // not published by the script
 	}
-	amount, refunded = amount*int64(time.Microsecond), refunded*int64(time.Microsecond)
+	amount, refunded = amount*microsecond, refunded*microsecond
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.moveUpLocked(fields[3], amount, now, func(t ticket) bool { return t.position > position && t.refunded < refunded })
+	s.moveUpLocked(fields[3], amount, now, func(t ticket) bool { return t.position > leaver && t.refunded < refunded })
 	if b := s.buckets[fields[3]]; b != nil && b.redis.refunded < refunded {
 		news := refunded - b.redis.refunded
-		b.redis.refunded, b.redis.tat = refunded, b.redis.tat-news
-		b.refunded, b.tat = b.refunded+news, b.tat-news
+		b.redis.refunded, b.redis.tat = refunded, b.redis.tat.add(-news)
+		b.local.refundsSeen, b.local.tat = b.local.refundsSeen+news, b.local.tat.add(-news)
 	}
 }

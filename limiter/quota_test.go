@@ -155,7 +155,7 @@ func TestLostDataIsRestoredForAllCallers(t *testing.T) {
 		known, other := newTest(t, s.Use), newTest(t, s.Use)
 		b := Bucket{Limit: quota("q", 1000, Month), Key: "ann"}
 		admitted(t, known, 600, b)
-		wait(2 * time.Duration(leaseTime)) // unused tokens have been refunded
+		wait(2 * leaseTime) // unused tokens have been refunded
 		s.FlushAll()
 		wait(2 * time.Second)
 		if got := admitted(t, other, 1000, b); got != 400 {
@@ -196,7 +196,7 @@ func TestQuotaLosesNoTokens(t *testing.T) {
 			used += admitted(t, a, 1, q)
 			wait(time.Millisecond)
 		}
-		wait(2 * time.Duration(leaseTime)) // unused tokens have been refunded
+		wait(2 * leaseTime) // unused tokens have been refunded
 		if state := b.Refund(q, 0); state.Used != used || state.Remaining != 10_000-used {
 			t.Errorf("got %+v after %d requests", state, used)
 		}

@@ -3,6 +3,7 @@ package limiter
 import (
 	"context"
 	_ "embed" // the script
+	"encoding/json"
 	"slices"
 	"time"
 
@@ -20,42 +21,60 @@ var (
 	gcraScript string
 )
 
-// scriptArgs are the arguments of the script for one bucket. read_bucket in gcra.lua and read_lease in leases.lua
-// explain them under the same names. Times are in nanoseconds.
+// scriptArgs are the arguments of the script for one bucket. They are sent as one JSON object, from which read_bucket
+// in gcra.lua reads them by name. Debts and durations are in nanoseconds.
 type scriptArgs struct {
-	interval, burstOffset, maxOffset int64 // of the share of the bucket that nodes with Redis may use
-	need, want                       int
-	unsynced                         int64
-	knownOffset, knownRefunded       int64
-	quotaTTL, maxDelay, position     int64
-	idleTimeout                      int64
+	Limit   limitArgs
+	Request requestArgs
+	Known   knownArgs
+	Lease   leaseArgs `json:",omitzero"` // the zero value: the call does not renew the lease
+}
 
-	renewal leaseArgs // the zero value: the call does not renew the lease
+type limitArgs struct {
+	Interval, BurstOffset, MaxOffset debt          // see the methods of [Limit]
+	IdleTimeout                      time.Duration // see [Limit.idleTimeout]
+	QuotaTTL                         time.Duration // how long Redis keeps a quota; 0: this is a rate
+	IsShadow                         bool          // too few tokens do not reject the request
+}
+
+type requestArgs struct {
+	Need, Want tokens // the fewest and the most to take
+	MaxDelay   debt   // how far Need may overdraw the bucket
+}
+
+// knownArgs is what the node knows, and Redis may not.
+type knownArgs struct {
+	Offset, Refunded debt     // the lowest debt and refund counter that Redis can have, unless it has lost data
+	Unsynced         debt     // what to charge first; negative for a refund
+	Position         position `json:",string"` // of the refunded request; a Lua number would round it
 }
 
 type leaseArgs struct {
-	id, firstLost, renewedAt int64
-	leased, unused, missing  int64
-	extra                    int
+	ID             int64      `json:",string"` // grows with each renewal; a Lua number would round it
+	FirstLost      int64      // see [renewalState]
+	RenewedAt      unixMicros // when Redis executed the last renewal
+	Leased, Unused debt       // what the lease had then, and what is left of it
+	Missing        debt       // what is left, or was used and is not refilled yet
+	Extra          tokens     // what to lease if the bucket can spare it
 }
 
-// appendTo appends the arguments in the order of the script. Pointers save an allocation for each.
-func (a *scriptArgs) appendTo(args []any) []any {
-	l := &a.renewal
-	return append(args, &a.interval, &a.burstOffset, &a.maxOffset, &a.need, &a.want, &a.unsynced,
-		&a.knownOffset, &a.knownRefunded, &a.quotaTTL, &a.maxDelay, &a.position, &a.idleTimeout,
-		&l.id, &l.firstLost, &l.renewedAt, &l.leased, &l.unused, &l.missing, &l.extra)
-}
+// MarshalBinary is called by go-redis.
+func (a *scriptArgs) MarshalBinary() ([]byte, error) { return json.Marshal(a) }
 
-// startCall notes that a call for this item is in progress, and fills in what the node knows. The store must be locked.
-func (it *item) startCall(v view) {
-	b := it.bucket
-	b.pending += it.want
-	it.unsynced, it.maxOffset = b.takeUnsynced(v), it.limit.maxOffset()
-	it.knownOffset, it.knownRefunded = b.redis.tat-rounding-it.limit.clock(v.now), b.knownRefunds(v.now)
-	it.idleTimeout, it.renewal = it.limit.idleTimeout(), b.startRenewal(it, v)
-	if it.limit.Kind == Quota {
-		it.quotaTTL = (max(b.windowEnd-v.now, 0) + int64(quotaKept)) / int64(time.Second)
+// startCall notes that a call for this item is in progress, and fills in its arguments. The store must be locked.
+func (it *item) startCall(need, want tokens, v view) {
+	b, l := it.bucket, it.limit
+	b.redis.pending += want
+	it.args = scriptArgs{
+		Limit: limitArgs{
+			Interval: it.interval, BurstOffset: it.burstOffset, MaxOffset: l.maxOffset(), IdleTimeout: l.idleTimeout(), IsShadow: l.Shadow,
+		},
+		Request: requestArgs{Need: need, Want: want, MaxDelay: it.maxDelay},
+		Known:   knownArgs{Offset: b.redis.tat.sub(l.clock(v.now)) - rounding, Refunded: b.knownRefunds(v.now), Unsynced: b.takeUnsynced(v)},
+		Lease:   it.startRenewal(want, v.now),
+	}
+	if l.Kind == Quota {
+		it.args.Limit.QuotaTTL = max(b.windowEnd.sub(v.now), 0) + quotaKept
 	}
 }
 
@@ -118,9 +137,9 @@ func (l *Limiter) send(batch []*query) {
 }
 
 // learnTime notes the time of Redis, which is the first value of a reply.
-func (l *Limiter) learnTime(values []int64, sent int64) {
+func (l *Limiter) learnTime(values []int64, sent instant) {
 	if len(values) > 0 {
-		l.epoch.Store(values[0]*int64(time.Microsecond) - sent)
+		l.epoch.Store(values[0]*int64(time.Microsecond) - int64(sent))
 		l.health.Replied()
 	}
 }
@@ -152,9 +171,9 @@ func (l *Limiter) newCall(ctx context.Context, q *query, items []item) redisclie
 	for i := range items {
 		if it := &items[i]; it.decidedBy == byRedis {
 			if it.limit.Kind == TokenBucket {
-				it.knownOffset -= int64(l.redis.Timeout) // the call may take that long
+				it.args.Known.Offset -= debt(l.redis.Timeout) // the call may take that long
 			}
-			q.args = it.appendTo(q.args)
+			q.args = append(q.args, &it.args)
 		}
 	}
 	return redisclient.NewCall(ctx, slices.Clip(q.args[start:]))

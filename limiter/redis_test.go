@@ -162,7 +162,7 @@ func TestSwitchToLocalAllowsNoSecondBurst(t *testing.T) {
 		if l.Mode() != ModeLocal {
 			t.Fatalf("mode is %s, want local", l.Mode())
 		}
-		leased := l.store.buckets["rate:test:{r:ann}"].lease.tokens
+		leased := int(l.store.buckets["rate:test:{r:ann}"].lease.tokens)
 		d := l.Check(t.Context(), []Bucket{b}, nil)
 		if want := (70-leased)/2 + leased - 1; leased == 0 || !d.Allowed || d.Source != SourceLocal || d.Remaining != want {
 			t.Errorf("got %+v, want %d left: its lease of %d, and half of the others that were left, less this one", d, want, leased)
@@ -224,9 +224,12 @@ func TestAlmostFullBucketIsStored(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s := NewFakeRedis(t)
-		const second, refunded = int64(time.Second), 1 // nanosecond, which the stored time cannot express
-		args := []any{second, second, second, 0, 0, 0, 0, refunded, 0, 0, 0, leaseTime, 0, 0, 0, 0, 0, 0, 0}
-		if err := s.Client(t).Eval(t.Context(), leasesScript+gcraScript, []string{"rate:a", "{rate:a}:returned", "{rate:a}:leases"}, args...).Err(); err != nil {
+		const second, refunded = debt(time.Second), 1 // nanosecond, which the stored time cannot express
+		args := &scriptArgs{
+			Limit: limitArgs{Interval: second, BurstOffset: second, MaxOffset: second, IdleTimeout: leaseTime},
+			Known: knownArgs{Refunded: refunded},
+		}
+		if err := s.Client(t).Eval(t.Context(), leasesScript+gcraScript, []string{"rate:a", "{rate:a}:returned", "{rate:a}:leases"}, args).Err(); err != nil {
 			t.Error(err)
 		}
 	})

@@ -3,7 +3,6 @@ package limiter
 import (
 	"errors"
 	"fmt"
-	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 )
@@ -12,18 +11,18 @@ const valuesPerItem = 4 // values that the script returns per bucket, after the 
 
 // reply is what came back for a query.
 type reply struct {
-	sent  int64
+	sent  instant
 	items []itemReply // one per item that Redis decides
 	err   error       // set if any item failed
 }
 
 // itemReply is what the script has returned for one bucket, or an error.
 type itemReply struct {
-	at       int64 // Unix time of Redis in microseconds
-	taken    int   // tokens, 0 if there were too few, -1 if another bucket had too few
-	offset   int64 // the time until the bucket is full
-	refunded int64
-	nodes    int // nodes that recently renewed a lease
+	at       unixMicros // when Redis executed the call
+	taken    tokens     // 0: there were too few; -1: another bucket had too few
+	offset   debt       // what is missing in the bucket afterwards
+	refunded debt       // the refund counter of the bucket
+	nodes    int        // nodes that recently renewed a lease
 	err      error
 }
 
@@ -36,8 +35,8 @@ func (r *reply) add(items int, values []int64, err error) {
 		it := itemReply{err: err}
 		if err == nil {
 			v := values[1+valuesPerItem*i:]
-			it.at, it.taken, it.nodes = values[0], int(v[0]), int(v[3])
-			it.offset, it.refunded = v[1]*int64(time.Microsecond), v[2]*int64(time.Microsecond)
+			it.at, it.taken, it.nodes = unixMicros(values[0]), tokens(v[0]), int(v[3])
+			it.offset, it.refunded = debt(v[1])*microsecond, debt(v[2])*microsecond
 		}
 		r.items = append(r.items, it)
 	}
@@ -75,43 +74,40 @@ func (s *store) updateBucketsLocked(q *query, r *reply, v view) {
 	for it := range q.called() {
 		b, answer := it.bucket, &replies[0]
 		replies = replies[1:]
-		b.pending -= it.want
+		b.redis.pending -= it.args.Request.Want
+		it.taken, it.isUncertain = answer.taken, answer.err != nil && !redisclient.WasNotExecuted(answer.err)
+		it.endRenewal(r.sent, answer)
 		switch {
 		case answer.err == nil:
-			it.taken = answer.taken
 			if q.state.Load() == waiting && it.taken > 0 && it.limit.Wait > 0 {
 				it.ticket = ticketOf(it, answer, v.now)
 			}
-			b.endRenewal(it, r.sent, answer)
 			b.update(it, r.sent, answer, v)
-			s.metrics.reconciled.Add(float64(max(it.unsynced, 0) / it.limit.interval()))
-		case redisclient.WasNotExecuted(answer.err):
-			b.endRenewal(it, r.sent, answer)
-			b.unsynced += it.unsynced
-			b.tat = max(b.tat, b.redis.tat+times(b.unsynced, b.nodes(v))) // another reply may have come meanwhile
-		default:
-			it.isUncertain = true
-			b.endRenewal(it, r.sent, answer)
-			b.assume(it.unsynced, v.now)
+			s.metrics.reconciled.Add(float64(max(it.args.Known.Unsynced, 0) / it.limit.interval()))
+		case it.isUncertain:
+			b.assume(it.args.Known.Unsynced, v.now)
+		default: // Redis has not executed the call, and the reply to another one may have come meanwhile
+			b.local.unsynced += it.args.Known.Unsynced
+			b.local.tat = max(b.local.tat, b.redis.tat.add(b.local.unsynced.times(b.nodes(v))))
 		}
 	}
 }
 
 // reconcile compares a local admission with what Redis has taken for it.
-func (it *item) reconcile(q *query, now int64) {
+func (it *item) reconcile(q *query, now instant) {
 	switch {
 	case !q.allowed || !it.result.allowed:
 	case it.taken > 0: // Redis has charged the request
 		it.taken = max(it.taken-it.cost, 0)
 	case it.isUncertain: // it may have
-		it.bucket.assume(times(it.limit.interval(), it.cost), now)
+		it.bucket.assume(it.limit.debtOf(it.cost), now)
 	default: // it has not
 		it.noteUnsynced(q)
 	}
 }
 
 // decideByReplyLocked decides a query by the reply of Redis.
-func (s *store) decideByReplyLocked(q *query, sent int64) {
+func (s *store) decideByReplyLocked(q *query, sent instant) {
 	q.allowed, q.source = true, SourceRedis
 	for it := range q.called() {
 		q.allowed = q.allowed && (it.taken != 0 || it.limit.Shadow)
@@ -120,17 +116,15 @@ func (s *store) decideByReplyLocked(q *query, sent int64) {
 		q.restoreLeases()
 	}
 	for it := range q.called() {
-		b := it.bucket
 		if it.taken == 0 {
-			tat := b.redis.tat + times(it.interval, it.cost)
-			it.result = b.rejection(it, sent, tat-it.burstOffset-max(it.maxDelay, 0)-it.limit.clock(sent))
+			it.result = it.rejection(it.availableAt(it.cost).sub(it.limit.clock(sent))-it.maxDelay, sent)
 			continue
 		}
 		if q.allowed {
 			it.taken -= it.cost
 		}
 		s.leaseSurplusLocked(it)
-		it.result = b.admission(it, sent)
+		it.result = it.admission(sent)
 	}
 	s.enqueueLocked(q)
 }
@@ -143,5 +137,5 @@ func (s *store) leaseSurplusLocked(it *item) {
 		left = b.addToLease(it.taken)
 		s.metrics.leaseGranted.Add(float64(it.taken - left))
 	}
-	b.unsynced -= times(it.limit.interval(), left)
+	b.local.unsynced -= it.limit.debtOf(left)
 }

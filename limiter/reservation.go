@@ -22,16 +22,16 @@ type Reservation struct {
 
 	limiter *Limiter // nil: the reservation is settled
 	bucket  *bucket
-	cost    int // in tokens
+	cost    tokens
 	charge  charge
 	queued  *item // has the position in the queue; nil: the request did not have to wait
 }
 
 // charge is the state of a bucket when a request took its tokens. It bounds a later refund.
 type charge struct {
-	at       int64
-	refunded int64 // [bucket.refunded] at that time
-	nodes    int   // how often the request was charged: once, or once for each node while Redis is down
+	at          instant
+	refundsSeen debt // see [localState]
+	nodes       int  // how often the request was charged: once, or once for each node while Redis is down
 }
 
 // appendReservations appends what an admitted query has taken.
@@ -47,7 +47,7 @@ func (q *query) appendReservations(list []Reservation, l *Limiter, buckets []Buc
 		}
 		r := Reservation{
 			BaseCost: b.Cost,
-			Limit:    it.limit, Key: b.Key, Remaining: it.result.remaining, ResetAfter: it.result.resetAfter,
+			Limit:    it.limit, Key: b.Key, Remaining: int(it.result.remaining), ResetAfter: it.result.resetAfter,
 			limiter: l, bucket: it.bucket, cost: it.cost, charge: it.charge,
 		}
 		if !q.source.Fallback() {
@@ -61,9 +61,6 @@ func (q *query) appendReservations(list []Reservation, l *Limiter, buckets []Buc
 	return list
 }
 
-// IsSettled reports whether the reservation has been committed or refunded.
-func (r *Reservation) IsSettled() bool { return r.limiter == nil }
-
 // settle returns the limiter, or nil if the reservation was settled before.
 func (r *Reservation) settle() *Limiter {
 	l := r.limiter
@@ -76,14 +73,14 @@ func (r *Reservation) Commit() { r.settle() }
 
 // CommitCost replaces the reserved tokens with the real cost, see [Limit.CostFrom]. If that is unknown or negative,
 // they stay charged. No request costs more than the capacity of the limit.
-func (r *Reservation) CommitCost(tokens int, isKnown bool) {
+func (r *Reservation) CommitCost(cost int, isKnown bool) {
 	l := r.settle()
 	switch {
 	case l == nil:
-	case !isKnown || tokens < 0:
+	case !isKnown || cost < 0:
 		l.metrics.unknownCosts.Inc()
 	default:
-		l.store.correct(r, min(tokens, r.Limit.Capacity), l.view())
+		l.store.correct(r, tokens(min(cost, r.Limit.Capacity)), l.view())
 	}
 }
 
@@ -101,17 +98,15 @@ func (r *Reservation) Refund() {
 
 // correct replaces the reserved cost with the real one. Like a refund, it does not return tokens that time
 // has refilled.
-func (s *store) correct(r *Reservation, cost int, v view) {
+func (s *store) correct(r *Reservation, cost tokens, v view) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	b := r.bucket
-	difference := times(r.Limit.interval(), cost-r.cost)
-	b.addUnsynced(max(difference, -r.refundable(times(r.Limit.interval(), r.cost), v.now)), v)
+	difference := r.Limit.debtOf(cost - r.cost)
+	b.addUnsynced(max(difference, -r.refundable(r.Limit.debtOf(r.cost), v.now)), v)
 	s.noteDirtyLocked(b)
-	if b.averageCost == 0 {
-		b.averageCost = max(cost, 1)
-	}
-	b.averageCost = max((3*b.averageCost+cost+3)/4, 1) // rounded up
+	average := cmp.Or(b.local.averageCost, max(cost, 1))
+	b.local.averageCost = max((3*average+cost+3)/4, 1) // rounded up
 }
 
 // refund returns the tokens of a reservation. If other nodes have to learn of it at once, it returns the call that
@@ -121,15 +116,15 @@ func (s *store) refund(r *Reservation, v view) (call *query) {
 	defer s.mu.Unlock()
 	b := r.bucket
 	interval := min(r.Limit.interval(), b.limit.interval()) // a reload may have changed the limit
-	amount := r.refundable(times(interval, r.cost), v.now)
+	amount := r.refundable(r.cost.toDebt(interval), v.now)
 	if b.expireLease(v); !v.Local && v.now < b.lease.expiresAt {
 		// The next requests can use these tokens without a call. Otherwise a client that is always rejected
 		// would cause one each time. A lease has whole tokens, and 99 % of one is enough, because a little
 		// of it is always refilled.
-		whole := int((amount + interval/100) / interval)
+		whole := tokens((amount + interval/100) / interval)
 		left := b.addToLease(whole)
-		amount = times(interval, left)
-		b.refunded += times(interval, whole-left)
+		amount = left.toDebt(interval)
+		b.local.refundsSeen += (whole - left).toDebt(interval)
 	}
 	b.addUnsynced(-amount, v)
 	s.noteDirtyLocked(b)
@@ -140,7 +135,7 @@ func (s *store) refund(r *Reservation, v view) (call *query) {
 			call = syncQuery(v, b)
 		}
 	case v.Local:
-		s.moveUpLocked(b.key(), times(amount, b.nodes(v)), v.now, func(other ticket) bool { return other.startsAt > r.queued.ticket.startsAt })
+		s.moveUpLocked(b.key(), amount.times(b.nodes(v)), v.now, func(other ticket) bool { return other.startsAt > r.queued.ticket.startsAt })
 		for _, entry := range s.queues[b.key()] {
 			// Otherwise, they would move up again when Redis is back and learns of these tokens.
 			entry.item.ticket.position = 0
@@ -149,13 +144,12 @@ func (s *store) refund(r *Reservation, v view) (call *query) {
 		call = syncQuery(v, b)
 		// Redis does not know which requests are behind one that this node has admitted locally. So none of
 		// them moves up.
-		call.items[0].position = cmp.Or(r.queued.ticket.position, math.MaxInt64)
+		call.items[0].args.Known.Position = cmp.Or(r.queued.ticket.position, math.MaxInt64)
 	}
 	return call
 }
 
-// refundable returns how much of a cost has not been refilled yet. Both are given as the time in which they
-// are refilled.
+// refundable returns how much of a cost has not been refilled yet.
 //
 // A bucket that has been full since the charge would look the same without it. Refunding such tokens would
 // let clients save them for later, and exceed the burst. So the refund is at most the fewest tokens that
@@ -164,11 +158,11 @@ func (s *store) refund(r *Reservation, v view) (call *query) {
 // Example: a bucket gets one token per second, and 5 are missing after the charge. Two seconds later, at least 3 still
 // are, and a cost of 4 is refunded as 3. If other requests have been refunded 2 in the meantime, only the part of its
 // own cost that cannot have been refilled is certain: 2.
-func (r *Reservation) refundable(cost, now int64) int64 {
+func (r *Reservation) refundable(cost debt, now instant) debt {
 	if r.Limit.Kind != TokenBucket || r.queued != nil && r.queued.ticket.startsAt > now {
 		return cost
 	}
-	elapsed := now - r.charge.at
-	missing := (int64(r.ResetAfter)-elapsed)/int64(r.charge.nodes) - (r.bucket.refunded - r.charge.refunded)
-	return min(max(missing, cost-elapsed, 0), cost)
+	refilled := debt(now.sub(r.charge.at))
+	missing := (debt(r.ResetAfter)-refilled)/debt(r.charge.nodes) - (r.bucket.local.refundsSeen - r.charge.refundsSeen)
+	return min(max(missing, cost-refilled, 0), cost)
 }

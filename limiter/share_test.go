@@ -96,7 +96,7 @@ func TestRefundedLeaseIsNotUsedWithoutRedis(t *testing.T) {
 		l := newWithoutProber(t, s, ofThree)
 		b := Bucket{Limit: quota("q", 6000, Month), Key: "ann"}
 		used := admitted(t, l, 20, b)
-		wait(time.Duration(leaseTime))
+		wait(leaseTime)
 		s.Replies(fakeredis.Lose)
 		(&watcher{Limiter: l}).Sync(t.Context(), redisclient.Tick)
 		s.Replies(nil)

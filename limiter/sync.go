@@ -18,7 +18,7 @@ const (
 type watcher struct {
 	*Limiter
 
-	leasesCheckedAt int64 // when the buckets were last searched for expired leases
+	leasesCheckedAt instant // when the buckets were last searched for expired leases
 	warnedEviction  bool
 }
 
@@ -39,7 +39,8 @@ func (w *watcher) Prepare(ctx context.Context) error {
 	probe := newQuery()
 	limit := &Limit{Rate: 1, Capacity: 1, Period: time.Second}
 	probe.items = []item{{limit: limit, bucket: w.store.newBucket([]byte(w.prefix+"{probe}"), limit), decidedBy: byRedis}}
-	probe.items[0].scriptArgs = scriptArgs{interval: 1, burstOffset: 1, maxOffset: 1, need: 1, want: 1, maxDelay: -1}
+	probe.items[0].args.Limit = limitArgs{Interval: 1, BurstOffset: 1, MaxOffset: 1, IsShadow: true}
+	probe.items[0].args.Request = requestArgs{Need: 1, Want: 1}
 	calls, sent := w.appendCalls(ctx, nil, probe), w.now()
 	w.redis.Run(ctx, w.script, calls)
 	values, err := calls[0].Result()
@@ -64,10 +65,10 @@ func (w *watcher) Sync(ctx context.Context, event redisclient.Event) {
 	switch v := w.view(); {
 	case event == redisclient.DataLost:
 		w.store.updateAll(func(b *bucket) {
-			b.redis.isStale = b.redis.isStale || b.refillTime(v.now) > 0 || b.lease.tokens > 0 || b.knownRefunds(v.now) > 0
+			b.redis.isStale = b.redis.isStale || b.totalDebt(v.now) > 0 || b.lease.tokens > 0 || b.knownRefunds(v.now) > 0
 			b.lease.awaitRecount(v.now)
 		})
-	case v.now-w.leasesCheckedAt >= leaseTime/2:
+	case v.now.sub(w.leasesCheckedAt) >= leaseTime/2:
 		w.leasesCheckedAt = v.now
 		w.store.updateAll(func(b *bucket) { b.expireLease(v) })
 	}
@@ -105,8 +106,8 @@ func (l *Limiter) syncNow(b *bucket) {
 
 // isDirty reports whether the node and Redis must compare a bucket, even if no request uses it.
 func (b *bucket) isDirty() bool {
-	return b.unsynced != 0 || b.deferredRefund != 0 ||
-		b.redis.uncertainSince != 0 || b.redis.isStale || b.outageStart != 0 || b.lease.firstLost != 0
+	return b.local.unsynced != 0 || b.local.deferredRefund != 0 ||
+		b.redis.uncertainSince != 0 || b.redis.isStale || b.local.outageStart != 0 || b.lease.renewal.firstLost != 0
 }
 
 // noteDirtyLocked must follow each change of a bucket.
@@ -150,7 +151,7 @@ func syncQuery(v view, buckets ...*bucket) *query {
 	for _, b := range buckets {
 		it := item{limit: b.limit, bucket: b, decidedBy: byRedis}
 		it.interval, it.burstOffset = b.limit.interval(), b.limit.burstOffset()
-		it.startCall(v)
+		it.startCall(0, 0, v)
 		q.items = append(q.items, it)
 	}
 	return q

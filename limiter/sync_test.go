@@ -260,7 +260,7 @@ func TestUnsyncedUsageSurvivesOverlappingCalls(t *testing.T) {
 					calls, replies = append(calls, q), append(replies, reply{sent: l.now()})
 				}
 				replies[0].add(1, nil, err)
-				replies[1].add(1, []int64{0, 1, tokenTime / int64(time.Microsecond), 0, 0}, nil)
+				replies[1].add(1, []int64{0, 1, int64(tokenTime / microsecond), 0, 0}, nil)
 				wait(time.Millisecond)
 				order := []int{1, 0}
 				if failsFirst {
@@ -271,8 +271,8 @@ func TestUnsyncedUsageSurvivesOverlappingCalls(t *testing.T) {
 				}
 				next := l.newQuery([]Bucket{b}, l.now())
 				l.store.decideWithoutCall(next, l.view())
-				if it := &next.items[0]; it.unsynced+it.knownOffset < 500*tokenTime-rounding {
-					t.Errorf("%v, first %t: the next call reports a debt of %d and a level of %d tokens, want 500 at least", err, failsFirst, it.unsynced/tokenTime, it.knownOffset/tokenTime)
+				if known := next.items[0].args.Known; known.Unsynced+known.Offset < 500*tokenTime-rounding {
+					t.Errorf("%v, first %t: the next call reports a debt of %d and a level of %d tokens, want 500 at least", err, failsFirst, known.Unsynced/tokenTime, known.Offset/tokenTime)
 				}
 			})
 		})
@@ -298,15 +298,15 @@ func TestUnsyncedUsageOfOneServer(t *testing.T) {
 					t.Fatal("decided without a call")
 				}
 				r := reply{sent: l.now()}
-				r.add(1, []int64{0, 1, tokenTime / int64(time.Microsecond), 0, 0}, nil)
+				r.add(1, []int64{0, 1, int64(tokenTime / microsecond), 0, 0}, nil)
 				r.add(1, nil, err)
 				l.store.complete(q, r, l.view())
 				ann, bob := q.items[0].bucket, q.items[1].bucket
-				if !q.allowed || ann.unsynced != 0 || ann.redis.tat != tokenTime {
-					t.Errorf("%v: allowed %t; ann has a debt of %d and %d used, want none and one token", err, q.allowed, ann.unsynced, ann.redis.tat)
+				if !q.allowed || ann.local.unsynced != 0 || ann.redis.tat.sub(0) != tokenTime {
+					t.Errorf("%v: allowed %t; ann has a debt of %d and %d used, want none and one token", err, q.allowed, ann.local.unsynced, ann.redis.tat)
 				}
-				if bob.unsynced != times(tokenTime, wantDebt) || bob.redis.tat != times(tokenTime, wantKnown) {
-					t.Errorf("%v: bob has a debt of %d and %d used, want %d and %d tokens", err, bob.unsynced, bob.redis.tat, wantDebt, wantKnown)
+				if bob.local.unsynced != tokenTime.times(wantDebt) || bob.redis.tat.sub(0) != tokenTime.times(wantKnown) {
+					t.Errorf("%v: bob has a debt of %d and %d used, want %d and %d tokens", err, bob.local.unsynced, bob.redis.tat, wantDebt, wantKnown)
 				}
 			})
 		})

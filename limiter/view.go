@@ -19,10 +19,10 @@ type ClusterView struct {
 type view struct {
 	ClusterView
 
-	now         int64 // since the limiter was created
-	outageStart int64 // when this node could last use Redis
-	hasRedis    bool  // one is configured
-	isStalled   bool  // see [redisclient.Health.IsStalled]
+	now         instant
+	outageStart instant // when this node could last use Redis
+	hasRedis    bool    // one is configured
+	isStalled   bool    // see [redisclient.Health.IsStalled]
 }
 
 // Cluster returns the current view of the cluster.
@@ -30,10 +30,10 @@ func (l *Limiter) Cluster() ClusterView { return l.view().ClusterView }
 
 func (l *Limiter) view() view { return l.viewAt(l.now()) }
 
-func (l *Limiter) viewAt(now int64) view {
-	v := view{now: now, outageStart: now, hasRedis: l.redis != nil, isStalled: l.health.IsStalled(now)}
+func (l *Limiter) viewAt(now instant) view {
+	v := view{now: now, outageStart: now, hasRedis: l.redis != nil, isStalled: l.health.IsStalled(int64(now))}
 	if v.Local = !l.health.IsAvailable(); v.Local {
-		v.outageStart = l.health.DownSince()
+		v.outageStart = instant(l.health.DownSince())
 	}
 	v.Members = l.size.get(now, v.Local && v.hasRedis)
 	v.WithoutRedis = min(int(l.size.withoutRedis.Load()), v.Members-1)
@@ -52,8 +52,8 @@ func (v view) shares(limit *Limit) int {
 }
 
 const (
-	sizeMemory  = int64(time.Minute)
-	sizeRefresh = int64(100 * time.Millisecond)
+	sizeMemory  = time.Minute
+	sizeRefresh = 100 * time.Millisecond
 )
 
 // clusterSize is the number by which limits are divided without Redis. It is the largest size of the last minute,
@@ -67,7 +67,7 @@ type clusterSize struct {
 
 	current      atomic.Int64
 	withoutRedis atomic.Int64 // result of membersWithoutRedis
-	due          atomic.Int64 // time of the next refresh
+	due          atomic.Int64 // the instant of the next refresh
 
 	mu           sync.Mutex
 	seen         []sizeAt // newest last. Earlier ones are larger, so the first is the largest
@@ -75,7 +75,7 @@ type clusterSize struct {
 }
 
 type sizeAt struct {
-	at   int64
+	at   instant
 	size int
 }
 
@@ -86,8 +86,8 @@ func newClusterSize(o Options) *clusterSize {
 }
 
 // get returns the divisor. If hold is true, nodes that have disappeared still count.
-func (c *clusterSize) get(now int64, hold bool) int {
-	if now >= c.due.Load() && c.mu.TryLock() {
+func (c *clusterSize) get(now instant, hold bool) int {
+	if now >= instant(c.due.Load()) && c.mu.TryLock() {
 		c.refreshLocked(now, hold)
 		c.mu.Unlock()
 	}
@@ -98,8 +98,8 @@ func (c *clusterSize) get(now int64, hold bool) int {
 	return size
 }
 
-func (c *clusterSize) refreshLocked(now int64, hold bool) {
-	c.due.Store(now + sizeRefresh)
+func (c *clusterSize) refreshLocked(now instant, hold bool) {
+	c.due.Store(int64(now.add(sizeRefresh)))
 	if c.membersWithoutRedis != nil {
 		c.withoutRedis.Store(int64(max(c.membersWithoutRedis(), 0)))
 	}
@@ -118,7 +118,7 @@ func (c *clusterSize) refreshLocked(now int64, hold bool) {
 		c.seen = c.seen[:len(c.seen)-1]
 	}
 	c.seen = append(c.seen, sizeAt{at: now, size: size})
-	for !hold && now-c.seen[0].at > sizeMemory {
+	for !hold && now.sub(c.seen[0].at) > sizeMemory {
 		c.seen = c.seen[1:]
 	}
 	c.current.Store(int64(c.seen[0].size))

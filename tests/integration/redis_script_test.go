@@ -2,6 +2,7 @@ package integration
 
 import (
 	"bufio"
+	"encoding/json"
 	"fmt"
 	"math"
 	"math/rand/v2"
@@ -47,6 +48,19 @@ type scriptItem struct {
 	need, want, debt int
 	extra            int // tokens to lease
 	required         bool
+}
+
+// argGroup is a group of scriptArgs in limiter/redis.go.
+type argGroup map[string]any
+
+// scriptArg returns the argument of the script for one bucket.
+func scriptArg(t *testing.T, limit, request, known, lease argGroup) string {
+	t.Helper()
+	text, err := json.Marshal(map[string]argGroup{"Limit": limit, "Request": request, "Known": known, "Lease": lease})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
 }
 
 // scriptRunner runs the script with keys and arguments. Without keys, it deletes all data.
@@ -153,26 +167,34 @@ func compareScript(t *testing.T, run scriptRunner) {
 				if rng.IntN(5) == 0 {
 					it.debt = rng.IntN(9) - 4
 				}
-				keep, wait := 0, int64(-1)
+				var keep time.Duration
 				switch b.kind {
 				case 0:
 					if it.extra = rng.IntN(10) * min(it.need, 1); b.wait > 0 {
 						it.want, it.extra = it.need, 0 // such limits have no leases
 					}
 				case 1:
-					keep = 86_400
+					keep = 24 * time.Hour
 				}
 				items = append(items, it)
 				key := fmt.Sprintf("rate:model:%d:%d", seed, i)
 				keys = append(keys, key, "{"+key+"}:refunded", "{"+key+"}:leases")
 				interval := int64(tokenInterval)
-				fill := interval * int64(burst)
-				if it.required || b.wait > 0 {
-					wait = interval * int64(b.wait)
-				}
-				args = append(args, interval, fill, fill+interval*int64(b.wait), it.need, it.want, interval*int64(it.debt),
-					interval*int64(b.used), interval*int64(b.refunded), keep, wait, 0, int64(20*time.Second),
-					1+step, 0, b.renewedAt, interval*int64(b.leased), 0, interval*int64(min(b.leased, b.used)), it.extra)
+				fill, wait := interval*int64(burst), interval*int64(b.wait)
+				args = append(args, scriptArg(t,
+					argGroup{
+						"Interval": interval, "BurstOffset": fill, "MaxOffset": fill + wait, "IdleTimeout": 20 * time.Second,
+						"QuotaTTL": keep, "IsShadow": !it.required && b.wait == 0,
+					},
+					argGroup{"Need": it.need, "Want": it.want, "MaxDelay": wait},
+					argGroup{
+						"Offset": interval * int64(b.used), "Refunded": interval * int64(b.refunded),
+						"Unsynced": interval * int64(it.debt), "Position": "0",
+					},
+					argGroup{
+						"ID": fmt.Sprint(1 + step), "FirstLost": 0, "RenewedAt": b.renewedAt, "Leased": interval * int64(b.leased),
+						"Unused": 0, "Missing": interval * int64(min(b.leased, b.used)), "Extra": it.extra,
+					}))
 			}
 			before := fmt.Sprintf("%+v", buckets)
 			want, got := expectedResult(buckets, items, burst), run(t, keys, args)
@@ -222,7 +244,11 @@ func TestLimiterScriptAfterManipulation(t *testing.T) {
 	run := runInRedis(t, server, "leases.lua", "gcra.lua")
 	keys := []string{"rate:bucket", "rate:bucket:refunded", "rate:bucket:leases"}
 	interval := int64(tokenInterval)
-	args := []any{interval, interval, interval, 1, 1, 0, 0, 0, 0, 0, 0, int64(20 * time.Second), 1, 0, 0, 0, 0, 0, 0}
+	args := []any{scriptArg(t,
+		argGroup{"Interval": interval, "BurstOffset": interval, "MaxOffset": interval, "IdleTimeout": 20 * time.Second, "QuotaTTL": 0},
+		argGroup{"Need": 1, "Want": 1, "MaxDelay": 0},
+		argGroup{"Offset": 0, "Refunded": 0, "Unsynced": 0, "Position": "0"},
+		argGroup{"ID": "1", "FirstLost": 0, "RenewedAt": 0, "Leased": 0, "Unused": 0, "Missing": 0, "Extra": 0})}
 	for _, key := range keys {
 		// The Lua of the embedded Redis reads an exponent only after a decimal point, and cannot read "inf".
 		for _, value := range []string{"", "x", "nan", "inf", "-inf", "1.0e300", "1.0e18", "-1.0e300", "1 1 1 1 1", "9e99 1 1 1 1"} {

@@ -26,6 +26,9 @@ local commands = {
 redis = {call = function(command, ...) return commands[command](...) end}
 redis.pcall = redis.call
 
+-- The arguments have only objects, numbers, booleans and plain strings, so they are Lua tables but for their names.
+cjson = {decode = function(text) return load("return " .. text:gsub('"(%w+)":', "%1="))() end}
+
 for line in io.lines() do
   if line == "" then
     data = {}
