@@ -22,7 +22,8 @@ import (
 const (
 	// MinConns is how many connections stay open, even when they are not used.
 	MinConns = 4
-	// MaxConns is enough for the workers of two [Batcher]s, and for the calls that are not batched.
+	// MaxConns is one connection for each worker of the three [Batcher]s: rates, permits and lockouts. If all workers
+	// are busy, a call that is not batched waits for a connection, for at most the timeout.
 	MaxConns = 3 * MinConns
 
 	minDialTimeout = 100 * time.Millisecond
