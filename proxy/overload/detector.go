@@ -11,6 +11,17 @@ const (
 
 	shortWindow = 8   // samples in the means that must follow a change at once
 	longWindow  = 200 // samples in the other means
+
+	// A sudden flood raises the alarm before the latency has doubled, if far more requests are running than usual, and
+	// the latency has begun to rise. Either sign alone is normal: a burst that the upstream can serve, or jitter.
+	floodFactor  = 4   // times the usual number of running requests
+	floodExcess  = 0.2 // the logarithm of a latency that is 22 % higher than usual
+	floodSamples = 3   // responses since the last tick, so that one slow response is not enough
+
+	// minRunning is the fewest running requests of a flood or a stall. Fewer occur by chance on a quiet upstream.
+	minRunning = 8
+	// stallFactor is how many times older than expected the running requests are when the upstream has stalled.
+	stallFactor = 1.5
 )
 
 // average is the mean of the first samples, and then an exponentially weighted moving average.
@@ -93,13 +104,13 @@ func (d *detector) isAlarming(running int, meanAge float64) bool {
 
 	// An upstream that shares its CPU between all requests finishes none of them, so there are no samples.
 	hasNoNormalResponse := d.recent.n == 0 || d.recent.mean >= math.Ln2
-	isStalled := hasNoNormalResponse && d.duration.n >= shortWindow && meanAge > minLatency+1.5*(d.duration.mean+d.spread())
+	isStalled := hasNoNormalResponse && d.duration.n >= shortWindow && meanAge > minLatency+stallFactor*(d.duration.mean+d.spread())
 
 	// Responses show the queue as it was when they began. In a sudden flood, it is far longer by the time they double.
-	isFlooded := float64(running) >= 8+4*d.running.mean && d.latency.mean > minLatency &&
-		d.recent.n >= 3 && d.recent.mean > 0.2+d.noise()
+	isFlooded := float64(running) >= minRunning+floodFactor*d.running.mean && d.latency.mean > minLatency &&
+		d.recent.n >= floodSamples && d.recent.mean > floodExcess+d.noise()
 
-	return hasDoubled && running > 1 || isFlooded || isStalled && running >= 8
+	return hasDoubled && running > 1 || isFlooded || isStalled && running >= minRunning
 }
 
 // learn moves the baseline towards the recent samples. It is the mean of a minute, or of 100 samples if they take
