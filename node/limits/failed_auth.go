@@ -67,7 +67,7 @@ func (r *Reservations) CheckLockout(v Verifier, isKnown func() bool) error {
 	if !isLockedOut || isKnown() {
 		return nil
 	}
-	r.join(d)
+	r.recordLockoutDecision(d)
 	r.rejectAddress()
 	return errLockedOut
 }
@@ -96,7 +96,11 @@ func (r *Reservations) ChargeFailedAuth(cause error, status int) error {
 			return err
 		}
 	}
-	if isCounted || r.join(r.enforcer.failedAuth.Charge(lockout.Bucket{Limit: r.route.failedAuth, Key: r.ipKey()}, 1)) {
+	if isCounted {
+		return nil
+	}
+	r.recordLockoutDecision(r.enforcer.failedAuth.Charge(lockout.Bucket{Limit: r.route.failedAuth, Key: r.ipKey()}, 1))
+	if r.Decision.Allowed {
 		return nil
 	}
 

@@ -96,7 +96,7 @@ func (r *Reservations) beginAttempt(l *Limit) error {
 	r.login.attempts = append(r.login.attempts, attempt{Attempt: a, limit: l})
 	if isQueued {
 		if err := r.caller.Queue.Wait(a); errors.Is(err, limiter.ErrTooLong) {
-			r.join(limiter.Decision{Limit: bucket.Limit, Source: limiter.SourceLocal, RetryAfter: time.Second})
+			r.recordLockoutDecision(limiter.Decision{Limit: bucket.Limit, Source: limiter.SourceLocal, RetryAfter: time.Second})
 			r.rejection = rejection{name: l.Name, key: bucket.Key, keys: l.keys}
 			return problem.ConcurrencyExceeded.Because("too many logins of the caller are in progress, because %s", l.describe())
 		} else if err != nil {
@@ -108,7 +108,8 @@ func (r *Reservations) beginAttempt(l *Limit) error {
 	d.Took = e.now().Sub(start)
 	r.traceCheck(&d)
 	r.login.attempts[len(r.login.attempts)-1].decision = d
-	if !r.join(d) {
+	r.recordLockoutDecision(d)
+	if !r.Decision.Allowed {
 		return r.reject(bucket)
 	}
 	return nil
@@ -119,9 +120,9 @@ func (l *Limit) failureBucket(b limiter.Bucket) lockout.Bucket {
 	return lockout.Bucket{Limit: b.Limit, Key: b.Key, Block: time.Duration(l.Config.BlockS) * time.Second, Configured: &l.Limit}
 }
 
-// join counts a decision of package lockout, and adds it to the request's decision. It reports whether the
-// request passes.
-func (r *Reservations) join(d limiter.Decision) bool {
+// recordLockoutDecision counts a decision of package lockout in the metrics, and merges it into r.Decision. A shadow
+// limit leaves the request allowed.
+func (r *Reservations) recordLockoutDecision(d limiter.Decision) {
 	r.enforcer.limiter.Count(d.Limit, d.Allowed, d.Source)
 	switch {
 	case d.Limit.Shadow && !d.Allowed:
@@ -131,7 +132,6 @@ func (r *Reservations) join(d limiter.Decision) bool {
 	}
 	d.Join(&r.Decision)
 	r.Decision = d
-	return d.Allowed
 }
 
 // SettleLogin ends the attempts of the request; only Status, Err, Header and IsAbandoned of the result are read. Call

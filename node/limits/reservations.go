@@ -175,7 +175,7 @@ func (r *Reservations) charge(ctx context.Context, buckets []limiter.Bucket) err
 		tokens = buckets[:slices.IndexFunc(buckets, needsPermit)]
 	}
 	if len(tokens) > 0 {
-		if err := r.follow(r.enforcer.limiter.Check(checkCtx, tokens, &r.list), tokens); err != nil {
+		if err := r.enforce(r.enforcer.limiter.Check(checkCtx, tokens, &r.list), tokens); err != nil {
 			return err
 		}
 	}
@@ -184,15 +184,15 @@ func (r *Reservations) charge(ctx context.Context, buckets []limiter.Bucket) err
 		if permit != nil {
 			r.permits = append(r.permits, permit)
 		}
-		if err := r.follow(decision, buckets[i:i+1]); err != nil {
+		if err := r.enforce(decision, buckets[i:i+1]); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// follow rejects the request or lets it wait, as the decision about these buckets says.
-func (r *Reservations) follow(decision limiter.Decision, buckets []limiter.Bucket) error {
+// enforce rejects the request or lets it wait in a queue, as the decision about these buckets says.
+func (r *Reservations) enforce(decision limiter.Decision, buckets []limiter.Bucket) error {
 	r.traceCheck(&decision)
 	decision.Join(&r.Decision)
 	r.Decision = decision
