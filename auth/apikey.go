@@ -11,6 +11,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/auth/apikeys"
 	"github.com/go-api-gateway-pro/gateway/auth/revocation"
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
@@ -65,16 +66,16 @@ func ValidAPIKeys(keys []APIKey) ([]APIKey, error) {
 	var problems []error
 	names, hashes := map[string]bool{}, map[string]bool{}
 	for i, k := range keys {
-		before := len(problems)
-		for _, err := range k.problems() {
-			problems = append(problems, fmt.Errorf("api_keys[%d].%w", i, err))
+		before, path := len(problems), fmt.Sprintf("api_keys[%d]", i)
+		if err := errors.Join(k.problems()...); err != nil {
+			problems = append(problems, check.Section(path, err))
 		}
 		hash := strings.ToLower(string(k.Hash))
 		if names[k.Name] {
-			problems = append(problems, fmt.Errorf("api_keys[%d].name: must be unique, got %q again", i, k.Name))
+			problems = append(problems, check.Errorf(path+".name", "must be unique, got %q again", k.Name))
 		}
 		if hashes[hash] {
-			problems = append(problems, fmt.Errorf("api_keys[%d].hash: must be unique, got the same key again", i))
+			problems = append(problems, check.Errorf(path+".hash", "must be unique, got the same key again"))
 		}
 		if names[k.Name], hashes[hash] = true, true; len(problems) == before {
 			valid = append(valid, k)
@@ -98,10 +99,10 @@ func ParseHash(hash secret.String) (sum [sha256.Size]byte, err error) {
 	digits, found := strings.CutPrefix(string(hash), hashPrefix)
 	raw, err := hex.DecodeString(digits)
 	if !found || err != nil || len(raw) != len(sum) {
-		return sum, errors.New("hash: must be sha256: and 64 hexadecimal digits (printf %s KEY | sha256sum)")
+		return sum, check.Errorf("hash", "must be sha256: and 64 hexadecimal digits (printf %%s KEY | sha256sum)")
 	}
 	if sum = [sha256.Size]byte(raw); sum == sha256.Sum256(nil) { // KEY was not set
-		return sum, errors.New("hash: must be the hash of a key, got the hash of an empty string")
+		return sum, check.Errorf("hash", "must be the hash of a key, got the hash of an empty string")
 	}
 	return sum, nil
 }

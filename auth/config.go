@@ -1,7 +1,6 @@
 package auth
 
 import (
-	"errors"
 	"fmt"
 	"maps"
 	"net/netip"
@@ -85,27 +84,30 @@ func (c Config) problems() []error {
 		problems = append(problems, err)
 	}
 	if c.UserClaim == "" {
-		problems = append(problems, errors.New(`user_claim: must name a claim, got ""`))
+		problems = append(problems, check.Errorf("user_claim", `must name a claim, got ""`))
 	}
 	if header.CheckValue(c.UserPrefix) != nil || isReservedUser(c.UserPrefix) {
-		problems = append(problems, fmt.Errorf("user_prefix: must be text for a header that does not begin with key: or cert:, got %q", c.UserPrefix))
+		problems = append(problems, check.Errorf("user_prefix", "must be text for a header that does not begin with key: or cert:, got %q",
+			c.UserPrefix))
 	}
 	return append(problems, c.forwardProblems()...)
 }
 
 func (c Config) algorithmProblems() []error {
 	if len(c.Algorithms) == 0 {
-		return []error{fmt.Errorf("algorithms: must list at least one, allowed: %s, got none", strings.Join(keys.Algorithms(), ", "))}
+		return []error{check.Errorf("algorithms", "must list at least one, allowed: %s, got none", strings.Join(keys.Algorithms(), ", "))}
 	}
 	var problems []error
 	for i, name := range c.Algorithms {
 		if !slices.Contains(keys.Algorithms(), name) {
-			problems = append(problems, fmt.Errorf("algorithms[%d]: must be one of %s, got %q", i, strings.Join(keys.Algorithms(), ", "), name))
+			problems = append(problems, check.Errorf(fmt.Sprintf("algorithms[%d]", i), "must be one of %s, got %q",
+				strings.Join(keys.Algorithms(), ", "), name))
 		}
 	}
 	usesPublicKeys := c.PublicKeyFile != "" || c.JWKSURL != ""
 	if usesPublicKeys && len(problems) == 0 && !slices.ContainsFunc(c.Algorithms, keys.IsAsymmetric) {
-		problems = append(problems, fmt.Errorf("algorithms: must list one for public keys, such as RS256, got %s", strings.Join(c.Algorithms, ", ")))
+		problems = append(problems, check.Errorf("algorithms", "must list one for public keys, such as RS256, got %s",
+			strings.Join(c.Algorithms, ", ")))
 	}
 	return problems
 }
@@ -115,22 +117,22 @@ func (c Config) keyProblems() []error {
 	for i, key := range c.Secret {
 		switch path := check.Element("secret", i, len(c.Secret)); {
 		case key == "": // anyone could sign tokens with it
-			problems = append(problems, errors.New(path+": must not be empty in a list"))
+			problems = append(problems, check.Errorf(path, "must not be empty in a list"))
 		case strings.Contains(string(key), "-----BEGIN "):
-			problems = append(problems, errors.New(path+": must not be a PEM key, which belongs in public_key_file"))
+			problems = append(problems, check.Errorf(path, "must not be a PEM key, which belongs in public_key_file"))
 		}
 	}
 	if c.JWKSURL != "" {
 		u, err := url.Parse(c.JWKSURL)
 		if err != nil || u.Scheme != "https" && u.Scheme != "http" || u.Host == "" || u.User != nil || u.Fragment != "" {
-			problems = append(problems, errors.New("jwks_url: must be an https URL without user and password"))
+			problems = append(problems, check.Errorf("jwks_url", "must be an https URL without user and password"))
 		}
 	}
 	if c.Name == APIKeyIssuer || c.Name == certificateIssuer {
-		problems = append(problems, fmt.Errorf("name: must not be %s or %s, which are reserved, got %q", APIKeyIssuer, certificateIssuer, c.Name))
+		problems = append(problems, check.Errorf("name", "must not be %s or %s, which are reserved, got %q", APIKeyIssuer, certificateIssuer, c.Name))
 	}
 	if c.Cookie != "" && !httptoken.IsValid(c.Cookie) {
-		problems = append(problems, fmt.Errorf("cookie: must be a cookie name, got %q", c.Cookie))
+		problems = append(problems, check.Errorf("cookie", "must be a cookie name, got %q", c.Cookie))
 	}
 	return problems
 }
@@ -143,14 +145,14 @@ func (c Config) forwardProblems() []error {
 		field := "forward_claims." + claim
 		if claim == "" {
 			field = `forward_claims[""]`
-			problems = append(problems, fmt.Errorf(`%s: must name a claim, got ""`, field))
+			problems = append(problems, check.Errorf(field, `must name a claim, got ""`))
 		}
 		if problem := HeaderProblem(header); problem != "" {
-			problems = append(problems, fmt.Errorf("%s: %s, got %q", field, problem, header))
+			problems = append(problems, check.Errorf(field, "%s, got %q", problem, header))
 		}
 		key := strings.ToLower(header)
 		if first, used := usedBy[key]; used {
-			problems = append(problems, fmt.Errorf("%s: must be a distinct header, got %q, which %s uses", field, header, first))
+			problems = append(problems, check.Errorf(field, "must be a distinct header, got %q, which %s uses", header, first))
 			continue
 		}
 		usedBy[key] = "forward_claims." + claim

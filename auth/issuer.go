@@ -164,13 +164,11 @@ func (l Issuers) path(i int, field string) string {
 // secrets, see [Issuers.WeakSecrets].
 func (l Issuers) Validate() error {
 	if len(l) == 0 {
-		return errors.New("jwt: must have an entry, got an empty list")
+		return check.Errorf("jwt", "must have an entry, got an empty list")
 	}
 	var problems []error
 	for i, c := range l {
-		for _, err := range c.problems() {
-			problems = append(problems, fmt.Errorf("%s%w", l.path(i, ""), err))
-		}
+		problems = append(problems, check.Section(check.Element("jwt", i, len(l)), errors.Join(c.problems()...)))
 		if len(l) > 1 {
 			problems = append(problems, l.uniqueProblems(i)...)
 		}
@@ -188,14 +186,15 @@ func (l Issuers) uniqueProblems(i int) []error {
 			return field.name == "name" && other.Name == field.value || field.name == "issuer" && other.Issuer == field.value
 		})
 		if field.value == "" || others {
-			problems = append(problems, fmt.Errorf("%s: must be unique and not empty, got %q", l.path(i, field.name), field.value))
+			problems = append(problems, check.Errorf(l.path(i, field.name), "must be unique and not empty, got %q", field.value))
 		}
 	}
 	if c.Cookie != first.Cookie {
-		problems = append(problems, fmt.Errorf("%s: must be the same as in jwt[0] (%q), got %q", l.path(i, "cookie"), first.Cookie, c.Cookie))
+		problems = append(problems, check.Errorf(l.path(i, "cookie"), "must be the same as in jwt[0] (%q), got %q", first.Cookie, c.Cookie))
 	}
 	if c.ForwardToken != first.ForwardToken {
-		problems = append(problems, fmt.Errorf("%s: must be the same as in jwt[0] (%t), got %t", l.path(i, "forward_token"), first.ForwardToken, c.ForwardToken))
+		problems = append(problems, check.Errorf(l.path(i, "forward_token"), "must be the same as in jwt[0] (%t), got %t",
+			first.ForwardToken, c.ForwardToken))
 	}
 	return problems
 }
@@ -249,7 +248,7 @@ func (l Issuers) CheckKeyFiles() error {
 			continue
 		}
 		if err := keys.CheckFile(c.PublicKeyFile); err != nil {
-			return fmt.Errorf("%s: %w", l.path(i, "public_key_file"), err)
+			return check.Errorf(l.path(i, "public_key_file"), "%w", err)
 		}
 	}
 	return nil

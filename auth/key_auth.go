@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
 )
@@ -26,11 +27,11 @@ func (k KeyAuth) Validate() error {
 	var problems []error
 	for i, name := range k.Headers {
 		if problem := HeaderProblem(name); problem != "" && !header.Same(name, APIKeyHeader) {
-			problems = append(problems, fmt.Errorf("headers[%d]: %s, got %q", i, problem, name))
+			problems = append(problems, check.Errorf(fmt.Sprintf("headers[%d]", i), "%s, got %q", problem, name))
 		}
 	}
 	if k.Query != "" && !httptoken.IsValid(k.Query) {
-		problems = append(problems, fmt.Errorf("query: must be the name of a parameter such as apikey, got %q", k.Query))
+		problems = append(problems, check.Errorf("query", "must be the name of a parameter such as apikey, got %q", k.Query))
 	}
 	return errors.Join(problems...)
 }

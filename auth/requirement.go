@@ -2,11 +2,12 @@ package auth
 
 import (
 	"errors"
-	"fmt"
 	"maps"
 	"reflect"
 	"slices"
 	"strings"
+
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 )
 
 // Requirement lists the scopes and claims that a user must have.
@@ -23,11 +24,11 @@ type Requirement struct {
 func (r Requirement) Validate() error {
 	var problems []error
 	if len(strings.Fields(r.Scope)) == 0 && len(r.Claims) == 0 {
-		problems = append(problems, errors.New("scope: must name a scope unless claims does, got nothing"))
+		problems = append(problems, check.Errorf("scope", "must name a scope unless claims does, got nothing"))
 	}
 	for _, claim := range slices.Sorted(maps.Keys(r.Claims)) {
 		if claim == "" || r.Claims[claim] == "" {
-			problems = append(problems, fmt.Errorf("claims.%s: must name a claim and its value, got %q", claim, r.Claims[claim]))
+			problems = append(problems, check.Errorf("claims."+claim, "must name a claim and its value, got %q", r.Claims[claim]))
 		}
 	}
 	return errors.Join(problems...)

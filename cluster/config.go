@@ -8,6 +8,7 @@ import (
 	"strconv"
 
 	"github.com/go-api-gateway-pro/gateway/cluster/transport"
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 )
 
 const maxLabel = 255 // bytes; the packet header has one byte for the length
@@ -38,7 +39,7 @@ func DefaultConfig() Config {
 	return Config{Bind: "127.0.0.1:7946", Label: "gateway"}
 }
 
-// Validate returns all errors. Each starts with the name of the key. They never contain the secret key.
+// Validate returns all errors. Each is a [check.FieldError]. They never contain the secret key.
 func (c Config) Validate() error {
 	return errors.Join(c.checkBind(), c.checkAdvertise(), c.checkJoin(), transport.ValidateKeys(c.SecretKey), c.checkLabel())
 }
@@ -49,10 +50,10 @@ func (c Config) checkBind() error {
 	}
 	addr, err := parseAddr(c.Bind)
 	if err != nil {
-		return fmt.Errorf("bind: must be ip:port, such as 0.0.0.0:7946, got %q", c.Bind)
+		return check.Errorf("bind", "must be ip:port, such as 0.0.0.0:7946, got %q", c.Bind)
 	}
 	if len(c.SecretKey) == 0 && !addr.Addr().IsLoopback() {
-		return fmt.Errorf("bind: %s needs secret_key: gossip without a key is allowed on loopback only", c.Bind)
+		return check.Errorf("bind", "%s needs secret_key: gossip without a key is allowed on loopback only", c.Bind)
 	}
 	return nil
 }
@@ -63,7 +64,7 @@ func (c Config) checkAdvertise() error {
 	}
 	addr, err := parseAddr(c.Advertise)
 	if err != nil || addr.Addr().IsUnspecified() {
-		return fmt.Errorf("advertise: must be the ip:port at which others reach this node, got %q", c.Advertise)
+		return check.Errorf("advertise", "must be the ip:port at which others reach this node, got %q", c.Advertise)
 	}
 	return nil
 }
@@ -75,10 +76,10 @@ func (c Config) checkJoin() error {
 			continue
 		}
 		if c.Bind == "" {
-			errs = append(errs, fmt.Errorf("join[%d]: needs bind, which is empty: a node without it cannot reach %q", i, peer))
+			errs = append(errs, check.Errorf(fmt.Sprintf("join[%d]", i), "needs bind, which is empty: a node without it cannot reach %q", peer))
 		}
 		if _, _, err := splitPeer(peer); err != nil {
-			errs = append(errs, fmt.Errorf("join[%d]: must be host:port with a port from 1 to 65535, got %q", i, peer))
+			errs = append(errs, check.Errorf(fmt.Sprintf("join[%d]", i), "must be host:port with a port from 1 to 65535, got %q", peer))
 		}
 	}
 	return errors.Join(errs...)
@@ -86,7 +87,7 @@ func (c Config) checkJoin() error {
 
 func (c Config) checkLabel() error {
 	if c.Bind != "" && c.Label == "" || len(c.Label) > maxLabel {
-		return fmt.Errorf("label: must be 1 to %d bytes, got %d", maxLabel, len(c.Label))
+		return check.Errorf("label", "must be 1 to %d bytes, got %d", maxLabel, len(c.Label))
 	}
 	return nil
 }

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 )
 
 // Kind is how the tokens of a limit are replenished.
@@ -84,59 +86,59 @@ type Limit struct {
 // Validate returns all errors. They name the keys of the configuration.
 func (l Limit) Validate() error {
 	var errs []error
-	fail := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
+	fail := func(path, format string, args ...any) { errs = append(errs, check.Errorf(path, format, args...)) }
 	if l.ID == "" || len(l.ID) > maxIDLen {
-		fail("id: must be 1 to %d bytes, got %d", maxIDLen, len(l.ID))
+		fail("id", "must be 1 to %d bytes, got %d", maxIDLen, len(l.ID))
 	}
 	if !slices.Contains(scopes(), l.Scope) {
-		fail("key_by: must be one of global, user, ip, header:NAME, claim:NAME, got %q", l.Scope)
+		fail("key_by", "must be one of global, user, ip, header:NAME, claim:NAME, got %q", l.Scope)
 	}
 	if !slices.Contains([]string{"", DownShare, DownClosed, DownOpen}, l.OnRedisDown) {
-		fail("on_redis_down: must be one of share, closed, open, got %q", l.OnRedisDown)
+		fail("on_redis_down", "must be one of share, closed, open, got %q", l.OnRedisDown)
 	}
 	switch l.Kind {
 	case TokenBucket:
 		l.validateRate(fail)
 	case Quota:
 		if l.Capacity < 1 || l.Capacity > maxQuota {
-			fail("quota: must be from 1 to %d, got %d", maxQuota, l.Capacity)
+			fail("quota", "must be from 1 to %d, got %d", maxQuota, l.Capacity)
 		}
 		if l.Window != Day && l.Window != Week && l.Window != Month {
-			fail("per: must be day, week or month for a quota, got %q", l.Window)
+			fail("per", "must be day, week or month for a quota, got %q", l.Window)
 		}
 	case Concurrency:
 		if l.Capacity < 1 || l.Capacity > maxConcurrency {
-			fail("concurrency: must be from 1 to %d, got %d", maxConcurrency, l.Capacity)
+			fail("concurrency", "must be from 1 to %d, got %d", maxConcurrency, l.Capacity)
 		}
 	}
 	return errors.Join(errs...)
 }
 
-func (l Limit) validateRate(fail func(format string, args ...any)) {
+func (l Limit) validateRate(fail func(path, format string, args ...any)) {
 	if l.Rate < 1 {
-		fail("rps: must be at least 1, got %d", l.Rate)
+		fail("rps", "must be at least 1, got %d", l.Rate)
 	}
 	if l.Capacity < 1 {
-		fail("burst: must be at least 1, got %d", l.Capacity)
+		fail("burst", "must be at least 1, got %d", l.Capacity)
 	}
 	if l.Period < time.Millisecond {
-		fail("per: must be at least 1ms, got %s", l.Period)
+		fail("per", "must be at least 1ms, got %s", l.Period)
 	}
 	if l.Rate < 1 || l.Capacity < 1 || l.Period < time.Millisecond {
 		return // the rest would divide by them
 	}
 	if perSecond := float64(l.Rate) / l.Period.Seconds(); perSecond > maxRate {
-		fail("rps: must be at most %d per second, got %.0f", maxRate, perSecond)
+		fail("rps", "must be at most %d per second, got %.0f", maxRate, perSecond)
 	}
 	if fill := float64(l.Capacity) / float64(l.Rate) * l.Period.Seconds(); fill > maxFillTime.Seconds() {
-		fail("burst: must fill within 366 days, got %d, which takes %.0f days", l.Capacity, fill/86400)
+		fail("burst", "must fill within 366 days, got %d, which takes %.0f days", l.Capacity, fill/86400)
 	}
 }
 
 // ValidateCost returns an error if requests of this cost can never be admitted.
 func (l Limit) ValidateCost(cost int) error {
 	if cost < 1 || cost > l.Capacity {
-		return fmt.Errorf("cost: must be from 1 to the %s %d, got %d", [...]string{"burst", "quota", "concurrency"}[l.Kind], l.Capacity, cost)
+		return check.Errorf("cost", "must be from 1 to the %s %d, got %d", [...]string{"burst", "quota", "concurrency"}[l.Kind], l.Capacity, cost)
 	}
 	return nil
 }

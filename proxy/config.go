@@ -117,11 +117,11 @@ func DefaultUpstreamConfig() UpstreamConfig {
 	}
 }
 
-// Validate returns all problems joined. Each message starts with the path of the field.
+// Validate returns all problems joined. Each is a [check.FieldError].
 func (c UpstreamConfig) Validate() error {
 	var prefixErr error
 	if c.StripPrefix != "" && !router.IsPlainPath(c.StripPrefix) {
-		prefixErr = fmt.Errorf("strip_prefix: must be a canonical path such as /api/users, got %q", c.StripPrefix)
+		prefixErr = check.Errorf("strip_prefix", "must be a canonical path such as /api/users, got %q", c.StripPrefix)
 	}
 	health := cmp.Or(c.HealthCheck, &pool.HealthCheckConfig{})
 	return errors.Join(
@@ -179,8 +179,7 @@ func checkConsistent[T any](routes []UpstreamConfig, section string, sectionOf f
 			if !known {
 				first[a.Address] = i
 			} else if !reflect.DeepEqual(sectionOf(routes[other]), value) {
-				errs = append(errs, fmt.Errorf("routes[%d].%s: must be the same as in routes[%d], which has the same upstream %s%s",
-					i, section, other, w.URL, hint))
+				errs = append(errs, check.Errorf(fmt.Sprintf("routes[%d].%s", i, section), "must be the same as in routes[%d], which has the same upstream %s%s", other, w.URL, hint))
 			}
 		}
 	}
@@ -202,7 +201,7 @@ func (c UpstreamConfig) checkURLs() error {
 	}
 	errs := []error{check.Between("upstreams", len(c.Upstreams), 1, maxUpstreams)}
 	if c.URL != "" {
-		errs = append(errs, errors.New("upstreams: must not be set together with upstream"))
+		errs = append(errs, check.Errorf("upstreams", "must not be set together with upstream"))
 	}
 	seen := map[pool.Address]int{}
 	for i, w := range c.Upstreams {
@@ -211,12 +210,12 @@ func (c UpstreamConfig) checkURLs() error {
 		errs = append(errs, check.Field(at+".url", err), check.Between(at+".weight", w.Weight, 1, maxWeight))
 		errs = append(errs, w.RequestHeaders.Validate(at+".request_headers"))
 		if first, twice := seen[a.Address]; twice && err == nil {
-			errs = append(errs, fmt.Errorf("%s.url: must differ from upstreams[%d] in host or port, got %q", at, first, w.URL))
+			errs = append(errs, check.Errorf(at+".url", "must differ from upstreams[%d] in host or port, got %q", first, w.URL))
 		}
 		seen[a.Address] = i
 	}
 	if !slices.ContainsFunc(c.Upstreams, func(w WeightedURL) bool { return !w.Backup }) {
-		errs = append(errs, errors.New("upstreams[0].backup: must be false for at least one of the upstreams"))
+		errs = append(errs, check.Errorf("upstreams[0].backup", "must be false for at least one of the upstreams"))
 	}
 	return errors.Join(errs...)
 }
@@ -225,7 +224,7 @@ func checkHost(field, host string) error {
 	const allowed = "abcdefghijklmnopqrstuvwxyz0123456789-._:[]"
 	u, err := url.Parse("//" + host)
 	if host != "" && (err != nil || u.Hostname() == "" || strings.Trim(strings.ToLower(host), allowed) != "") {
-		return fmt.Errorf("%s: must be host[:port] such as bucket.example.com, got %q", field, host)
+		return check.Errorf(field, "must be host[:port] such as bucket.example.com, got %q", host)
 	}
 	return nil
 }
@@ -252,7 +251,7 @@ func checkBalance(balance, hashBy string) error {
 		return err
 	}
 	if _, ok := reqvalue.ParseName(hashBy); !ok {
-		return fmt.Errorf("hash_by: must be one of %s, got %q", reqvalue.Allowed, hashBy)
+		return check.Errorf("hash_by", "must be one of %s, got %q", reqvalue.Allowed, hashBy)
 	}
 	return nil
 }

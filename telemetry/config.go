@@ -99,13 +99,13 @@ type TraceConfig struct {
 func (c TraceConfig) Validate() error {
 	var problems []error
 	if _, err := c.url(); err != nil {
-		problems = append(problems, fmt.Errorf("endpoint: %w", err))
+		problems = append(problems, check.Errorf("endpoint", "%w", err))
 	}
 	for _, name := range slices.Sorted(maps.Keys(c.Headers)) {
 		if !httpguts.ValidHeaderFieldName(name) {
-			problems = append(problems, fmt.Errorf("headers: must have header names as keys, got %q", name))
+			problems = append(problems, check.Errorf("headers", "must have header names as keys, got %q", name))
 		} else if !httpguts.ValidHeaderFieldValue(string(c.Headers[name])) {
-			problems = append(problems, fmt.Errorf("headers.%s: must not contain line breaks or control characters", name))
+			problems = append(problems, check.Errorf("headers."+name, "must not contain line breaks or control characters"))
 		}
 	}
 	if c.SampleRatio != nil {

@@ -5,11 +5,11 @@ package apikeys
 
 import (
 	"crypto/rand"
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
 
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 )
 
@@ -19,15 +19,15 @@ const GeneratedLength = 52
 // Generate returns a secret of 256 random bits.
 func Generate() string { return rand.Text() + rand.Text() }
 
-// Problems checks the name and the claims of a key. Each error begins with the name of a field.
+// Problems checks the name and the claims of a key. Each error is a [check.FieldError].
 func Problems(name string, claims map[string]string) []error {
 	var problems []error
 	if !isName(name) {
-		problems = append(problems, fmt.Errorf("name: must be 1 to 64 letters, digits and -._, got %.80q", name))
+		problems = append(problems, check.Errorf("name", "must be 1 to 64 letters, digits and -._, got %.80q", name))
 	}
 	for _, claim := range slices.Sorted(maps.Keys(claims)) {
 		if err := header.CheckValue(claims[claim]); err != nil {
-			problems = append(problems, fmt.Errorf("claims.%s: must be plain text, got one that %w", claim, err))
+			problems = append(problems, check.Errorf("claims."+claim, "must be plain text, got one that %w", err))
 		}
 	}
 	return problems

@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 )
@@ -162,18 +163,18 @@ func (s *Store) removeLocked(id secretHash) {
 	}
 }
 
-// validate returns all problems joined. Each begins with the name of a field.
+// validate returns all problems joined. Each is a [check.FieldError].
 func (k *Info) validate() error {
 	problems := Problems(k.Name, k.Claims)
 	if err := header.CheckValue(k.Scope); err != nil {
-		problems = append(problems, fmt.Errorf("scope: must be plain text, got one that %w", err))
+		problems = append(problems, check.Errorf("scope", "must be plain text, got one that %w", err))
 	}
 	return errors.Join(problems...)
 }
 
 func (s *Store) checkExpiry(at time.Time) error {
 	if !at.IsZero() && !at.After(s.now()) {
-		return fmt.Errorf("expires_at: must be in the future, got %s", at.Format(time.RFC3339))
+		return check.Errorf("expires_at", "must be in the future, got %s", at.Format(time.RFC3339))
 	}
 	return nil
 }

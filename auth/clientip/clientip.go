@@ -170,7 +170,7 @@ func ParseNetworks(name string, list []string) (Networks, error) {
 	for i, text := range list {
 		prefix, ok := parsePrefix(text)
 		if !ok {
-			problems = append(problems, fmt.Errorf("%s[%d]: must be an address or a CIDR such as 10.0.0.0/8, got %q", name, i, text))
+			problems = append(problems, check.Errorf(fmt.Sprintf("%s[%d]", name, i), "must be an address or a CIDR such as 10.0.0.0/8, got %q", text))
 			continue
 		}
 		out = append(out, prefix)

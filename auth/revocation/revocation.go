@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 )
 
@@ -180,15 +181,16 @@ func (l *List) combine(list []Revocation) (all Revocation, isRevoked bool) {
 func (v Revocation) validate(now time.Time) error {
 	switch length := len(v.TokenID + v.User); {
 	case (v.TokenID == "") == (v.User == ""):
-		return errors.New("jti: exactly one of jti and user must be set")
+		return check.Errorf("jti", "exactly one of jti and user must be set")
 	case length > maxNameLength:
-		return fmt.Errorf("jti, user: must have at most %d bytes, got %d", maxNameLength, length)
+		return check.Errorf("jti, user", "must have at most %d bytes, got %d", maxNameLength, length)
 	case !v.Until.After(now):
-		return fmt.Errorf("exp: must be in the future, got %s", v.Until.UTC().Format(time.RFC3339))
+		return check.Errorf("exp", "must be in the future, got %s", v.Until.UTC().Format(time.RFC3339))
 	case v.Until.After(now.Add(maxTime)):
-		return fmt.Errorf("exp: must be at most a year from now, got %s", v.Until.UTC().Format(time.RFC3339))
+		return check.Errorf("exp", "must be at most a year from now, got %s", v.Until.UTC().Format(time.RFC3339))
 	case strings.HasPrefix(v.User, APIKeyUser):
-		return fmt.Errorf("user: must not be an API key, which is refused after DELETE /keys/NAME or after its removal from the configuration, got %q", v.User)
+		return check.Errorf("user", "must not be an API key, which is refused after DELETE /keys/NAME or after its removal from the configuration, got %q",
+			v.User)
 	}
 	return nil
 }

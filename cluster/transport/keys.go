@@ -36,7 +36,7 @@ func ValidateKeys(k Keys) error {
 	var errs []error
 	for i, key := range k {
 		if len(key) < minKey {
-			errs = append(errs, fmt.Errorf("%s: must be at least %d bytes, got %d", check.Element("secret_key", i, len(k)), minKey, len(key)))
+			errs = append(errs, check.Errorf(check.Element("secret_key", i, len(k)), "must be at least %d bytes, got %d", minKey, len(key)))
 		}
 	}
 	return errors.Join(errs...)

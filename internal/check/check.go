@@ -1,4 +1,4 @@
-// Package check has checks that the settings of several packages need. Each error starts with the path of its setting.
+// Package check has checks that the settings of several packages need. Its errors are of the type [FieldError].
 package check
 
 import (
@@ -8,12 +8,44 @@ import (
 	"strings"
 )
 
+// FieldError is an invalid value in a configuration or in a request to the admin API.
+type FieldError struct {
+	Path string `json:"field"` // such as routes[3].rate_limit.rps; empty: the error is not about one field
+	Text string `json:"error"` // what is allowed, and what was found
+
+	cause error
+}
+
+// Errorf returns a [FieldError]. The format can wrap an error with %w.
+func Errorf(path, format string, args ...any) error {
+	cause := fmt.Errorf(format, args...)
+	return &FieldError{path, cause.Error(), cause}
+}
+
+// Error returns "path: text", or only the text if there is no path.
+func (e *FieldError) Error() string { return strings.TrimPrefix(e.Path+": ", ": ") + e.Text }
+
+// Unwrap returns the cause, such as a missing file.
+func (e *FieldError) Unwrap() error { return e.cause }
+
+// Fields returns a copy of each error that is joined in err. Errors of other types have no path.
+func Fields(err error) (fields []*FieldError) {
+	for _, e := range Flatten(err) {
+		field := FieldError{"", e.Error(), e}
+		if own, ok := e.(*FieldError); ok { //nolint:errorlint // the text of a wrapper must not be lost
+			field = *own
+		}
+		fields = append(fields, &field)
+	}
+	return fields
+}
+
 // Between accepts a number from low to high, but not NaN.
 func Between[T int | float64](path string, got, low, high T) error {
 	if low <= got && got <= high {
 		return nil
 	}
-	return fmt.Errorf("%s: must be between %v and %v, got %v", path, low, high, got)
+	return Errorf(path, "must be between %v and %v, got %v", low, high, got)
 }
 
 // OneOf accepts the allowed values.
@@ -21,14 +53,18 @@ func OneOf(path, got string, allowed ...string) error {
 	if slices.Contains(allowed, got) {
 		return nil
 	}
-	return fmt.Errorf("%s: must be one of %s, got %q", path, strings.Join(allowed, ", "), got)
+	return Errorf(path, "must be one of %s, got %q", strings.Join(allowed, ", "), got)
 }
 
 // Section adds the path of a section to each joined error.
 func Section(path string, err error) error {
 	var errs []error
-	for _, e := range Flatten(err) {
-		errs = append(errs, fmt.Errorf("%s.%w", path, e))
+	for _, e := range Fields(err) {
+		if e.Path != "" {
+			e.Path = "." + e.Path
+		}
+		e.Path = path + e.Path
+		errs = append(errs, e)
 	}
 	return errors.Join(errs...)
 }
@@ -62,5 +98,5 @@ func Field(field string, err error) error {
 	if err == nil {
 		return nil
 	}
-	return fmt.Errorf("%s: %w", field, err)
+	return Errorf(field, "%w", err)
 }

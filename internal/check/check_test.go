@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
@@ -30,4 +31,21 @@ func TestErrorsNameTheSetting(t *testing.T) {
 	f(Section("a", nil), "<nil>")
 	f(Section("a", errors.Join(OneOf("b", "z", "x"), errors.Join(Between("c", 1, 2, 3)))),
 		"a.b: must be one of x, got \"z\"\na.c: must be between 2 and 3, got 1")
+}
+
+func TestFieldsKeepPathTextAndCause(t *testing.T) {
+	t.Parallel()
+	shared, cause := Errorf("claims.a: b", "must be: short"), errors.New("cannot read: no file")
+	err := Section("s", errors.Join(shared, Field("file", cause), cause))
+	var got []string
+	for _, e := range Fields(err) {
+		got = append(got, e.Path, e.Text)
+	}
+	want := []string{"s.claims.a: b", "must be: short", "s.file", "cannot read: no file", "s", "cannot read: no file"}
+	if !slices.Equal(got, want) || !errors.Is(err, cause) {
+		t.Errorf("got %q, want %q with the cause", got, want)
+	}
+	if got := shared.Error(); got != "claims.a: b: must be: short" {
+		t.Errorf("Section has changed its argument to %q", got)
+	}
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/redis/go-redis/v9/maintnotifications"
 
 	"github.com/go-api-gateway-pro/gateway/internal/certfile"
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 )
 
 const (
@@ -218,10 +219,10 @@ type TLSConfig struct {
 
 func (c TLSConfig) validate() error {
 	if c != (TLSConfig{}) && !c.Enabled {
-		return errors.New("tls.enabled: must be true when another key of tls is set, got false")
+		return check.Errorf("tls.enabled", "must be true when another key of tls is set, got false")
 	}
 	if (c.CertFile == "") != (c.KeyFile == "") {
-		return fmt.Errorf("tls: must have both cert_file and key_file or neither, got %q and %q", c.CertFile, c.KeyFile)
+		return check.Errorf("tls", "must have both cert_file and key_file or neither, got %q and %q", c.CertFile, c.KeyFile)
 	}
 	return nil
 }
@@ -235,13 +236,13 @@ func (c TLSConfig) config() (*tls.Config, error) {
 	var err error
 	if c.CAFile != "" {
 		if out.RootCAs, err = certfile.ReadRoots(c.CAFile); err != nil {
-			return nil, fmt.Errorf("tls.ca_file: %w", err)
+			return nil, check.Errorf("tls.ca_file", "%w", err)
 		}
 	}
 	if c.CertFile != "" {
 		own, err := certfile.NewReloader(c.CertFile, c.KeyFile, nil)
 		if err != nil {
-			return nil, fmt.Errorf("tls.cert_file: %w", err)
+			return nil, check.Errorf("tls.cert_file", "%w", err)
 		}
 		out.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return own.Certificate(), nil }
 	}

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
@@ -80,39 +81,39 @@ func DefaultConfig() Config {
 // Enabled reports whether the node has a Redis.
 func (c Config) Enabled() bool { return c.URL != "" || len(c.addresses()) > 0 }
 
-// Validate returns all errors. Each starts with the name of the key.
+// Validate returns all errors. Each is a [check.FieldError].
 func (c Config) Validate() error {
 	c, err := c.expandURL()
 	if err != nil {
 		return err // further errors could be its consequences
 	}
 	var errs []error
-	fail := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
+	fail := func(path, format string, args ...any) { errs = append(errs, check.Errorf(path, format, args...)) }
 	c.validateMode(fail)
 	for i, addr := range c.Addrs {
 		if strings.Contains(addr, "://") {
-			fail("addrs[%d]: must be host:port, got %q; use the key url for a URL", i, secret.InURL(addr))
+			fail(fmt.Sprintf("addrs[%d]", i), "must be host:port, got %q; use the key url for a URL", secret.InURL(addr))
 		} else if addr != "" && !validAddr(addr) {
-			fail("addrs[%d]: must be host:port with a port from 1 to 65535, got %q", i, secret.InURL(addr))
+			fail(fmt.Sprintf("addrs[%d]", i), "must be host:port with a port from 1 to 65535, got %q", secret.InURL(addr))
 		}
 	}
 	if c.Username != "" && c.Password == "" {
-		fail("password: must not be empty when username is set")
+		fail("password", "must not be empty when username is set")
 	}
 	if c.DB < 0 || c.DB > maxDB {
-		fail("db: must be from 0 to %d, got %d", maxDB, c.DB)
+		fail("db", "must be from 0 to %d, got %d", maxDB, c.DB)
 	}
 	if c.TimeoutMS < minTimeoutMS || c.TimeoutMS > maxTimeoutMS {
-		fail("timeout_ms: must be from %d to %d, got %d", minTimeoutMS, maxTimeoutMS, c.TimeoutMS)
+		fail("timeout_ms", "must be from %d to %d, got %d", minTimeoutMS, maxTimeoutMS, c.TimeoutMS)
 	}
 	if len(c.KeyPrefix) > maxPrefixLen {
-		fail("key_prefix: must be at most %d bytes, got %d", maxPrefixLen, len(c.KeyPrefix))
+		fail("key_prefix", "must be at most %d bytes, got %d", maxPrefixLen, len(c.KeyPrefix))
 	}
 	if c.OnNotLoaded != "closed" && c.OnNotLoaded != "open" {
-		fail("on_not_loaded: must be closed or open, got %q", c.OnNotLoaded)
+		fail("on_not_loaded", "must be closed or open, got %q", c.OnNotLoaded)
 	}
 	if n := c.Fallback.MinMembers; n < 1 || n > MaxMembers {
-		fail("fallback.min_members: must be from 1 to %d, got %d", MaxMembers, n)
+		fail("fallback.min_members", "must be from 1 to %d, got %d", MaxMembers, n)
 	}
 	if err := c.TLS.validate(); err != nil {
 		errs = append(errs, err)
@@ -121,30 +122,30 @@ func (c Config) Validate() error {
 }
 
 // validateMode checks the fields whose meaning depends on the mode.
-func (c Config) validateMode(fail func(string, ...any)) {
+func (c Config) validateMode(fail func(path, format string, args ...any)) {
 	n := len(c.addresses())
 	switch c.Mode {
 	case ModeStandalone:
 		if n > 1 {
-			fail("addrs: must be at most one address in mode %s, got %d; for a replica, use mode %s with the addresses of three sentinels",
+			fail("addrs", "must be at most one address in mode %s, got %d; for a replica, use mode %s with the addresses of three sentinels",
 				ModeStandalone, n, ModeSentinel)
 		}
 	case ModeSentinel:
 		if n > 0 && c.MasterName == "" {
-			fail("master_name: must not be empty in mode %s", ModeSentinel)
+			fail("master_name", "must not be empty in mode %s", ModeSentinel)
 		}
 	case ModeCluster:
 		if c.DB != 0 {
-			fail("db: must be 0 in mode %s, got %d", ModeCluster, c.DB)
+			fail("db", "must be 0 in mode %s, got %d", ModeCluster, c.DB)
 		}
 	default:
-		fail("mode: must be one of %s, %s, %s, got %q", ModeStandalone, ModeSentinel, ModeCluster, c.Mode)
+		fail("mode", "must be one of %s, %s, %s, got %q", ModeStandalone, ModeSentinel, ModeCluster, c.Mode)
 	}
 	if c.MasterName != "" && c.Mode != ModeSentinel {
-		fail("master_name: must be empty in mode %s, got %q", c.Mode, c.MasterName)
+		fail("master_name", "must be empty in mode %s, got %q", c.Mode, c.MasterName)
 	}
 	if c.SentinelUsername != "" && c.SentinelPassword == "" {
-		fail("sentinel_password: must not be empty when sentinel_username is set")
+		fail("sentinel_password", "must not be empty when sentinel_username is set")
 	}
 }
 

@@ -2,13 +2,12 @@ package redisclient
 
 import (
 	"cmp"
-	"errors"
-	"fmt"
 	"net"
 	"net/url"
 	"strconv"
 	"strings"
 
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
@@ -35,13 +34,13 @@ func (c Config) expandURL() (Config, error) {
 		username, password = "", username
 	}
 	replaced := func(key string) error {
-		return fmt.Errorf("%s: must not be set together with url, which replaces it", key)
+		return check.Errorf(key, "must not be set together with url, which replaces it")
 	}
 	switch {
 	case u.RawQuery != "":
-		return c, errors.New("url: must not have options after a ?; use the other keys of redis, or write %3F in a password")
+		return c, check.Errorf("url", "must not have options after a ?; use the other keys of redis, or write %%3F in a password")
 	case username != "" && password == "":
-		return c, errors.New("url: must have a password after the username")
+		return c, check.Errorf("url", "must have a password after the username")
 	case len(c.addresses()) > 0:
 		return c, replaced("addrs")
 	case c.Username != "":
@@ -51,16 +50,16 @@ func (c Config) expandURL() (Config, error) {
 	case c.DB != 0:
 		return c, replaced("db")
 	case c.TLS != (TLSConfig{}) && u.Scheme == "redis":
-		return c, errors.New("url: must begin with rediss:// when a key of tls is set, got redis://")
+		return c, check.Errorf("url", "must begin with rediss:// when a key of tls is set, got redis://")
 	case c.Mode == ModeSentinel:
-		return c, errors.New("url: must be empty in mode sentinel; list the sentinels in addrs")
+		return c, check.Errorf("url", "must be empty in mode sentinel; list the sentinels in addrs")
 	case c.Mode == ModeCluster && db != 0:
-		return c, errors.New("url: must have the database 0 or none in mode cluster")
+		return c, check.Errorf("url", "must have the database 0 or none in mode cluster")
 	}
 	c.URL, c.Addrs, c.Username, c.Password, c.DB = "", []string{addr}, username, secret.String(password), db
 	c.TLS.Enabled = u.Scheme == "rediss"
 	return c, nil
 }
 
-var errMalformedURL = errors.New("url: must be redis://user:password@host:port/db, or rediss:// for TLS, where only the " +
-	"host is required; percent-encode special characters in the password, such as %2F for /")
+var errMalformedURL = check.Errorf("url", "must be redis://user:password@host:port/db, or rediss:// for TLS, where only the "+
+	"host is required; percent-encode special characters in the password, such as %%2F for /")

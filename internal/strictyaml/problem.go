@@ -33,15 +33,10 @@ func (p *Problem) Message() string {
 	return p.Path + ": " + p.Text
 }
 
-// Problems turns joined errors that start with a path into problems.
-func Problems(err error) []error {
-	var out []error
-	for _, e := range check.Flatten(err) {
-		path, text, found := strings.Cut(e.Error(), ": ")
-		if !found {
-			path, text = "", e.Error()
-		}
-		out = append(out, &Problem{Path: path, Text: text})
+// Problems turns joined [check.FieldError] values into problems, which have no position yet.
+func Problems(err error) (out []error) {
+	for _, e := range check.Fields(err) {
+		out = append(out, &Problem{Path: e.Path, Text: e.Text})
 	}
 	return out
 }

@@ -66,7 +66,7 @@ func (a *Access) Validate() error {
 	_, err := clientip.ParseNetworks("trusted_proxies", a.TrustedProxies)
 	errs := []error{err, a.validateUserHeader()}
 	if a.Token != "" && len(a.Token) < 16 {
-		errs = append(errs, fmt.Errorf("token: must have at least 16 characters, got %d", len(a.Token)))
+		errs = append(errs, check.Errorf("token", "must have at least 16 characters, got %d", len(a.Token)))
 	}
 	hashes, users := map[[sha256.Size]byte]bool{sha256.Sum256([]byte(a.Token)): true}, map[string]bool{}
 	for i, account := range a.Tokens {
@@ -75,13 +75,13 @@ func (a *Access) Validate() error {
 		sum, err := auth.ParseHash(account.Hash)
 		switch {
 		case account.Hash == "" && a.UserHeader == "":
-			errs = append(errs, fmt.Errorf("%s.hash: must be set unless user_header is; gateway admins generate NAME creates one", path))
+			errs = append(errs, check.Errorf(path+".hash", "must be set unless user_header is; gateway admins generate NAME creates one"))
 		case account.Hash == "" && users[account.Name]:
-			errs = append(errs, fmt.Errorf("%s.name: must be unique among the entries without a hash, got %q again", path, account.Name))
+			errs = append(errs, check.Errorf(path+".name", "must be unique among the entries without a hash, got %q again", account.Name))
 		case account.Hash == "":
 			users[account.Name] = true
 		case err == nil && hashes[sum]:
-			errs = append(errs, fmt.Errorf("%s.hash: must be unique and differ from admin.token, got the same token again", path))
+			errs = append(errs, check.Errorf(path+".hash", "must be unique and differ from admin.token, got the same token again"))
 		default:
 			hashes[sum] = true
 		}
@@ -94,11 +94,11 @@ func (a *Access) validateUserHeader() error {
 	case a.UserHeader == "":
 		return nil
 	case len(a.TrustedProxies) == 0:
-		return errors.New("trusted_proxies: must have the address of the proxy that sends user_header, got none")
+		return check.Errorf("trusted_proxies", "must have the address of the proxy that sends user_header, got none")
 	case !slices.ContainsFunc(a.Tokens, func(account Account) bool { return account.Hash == "" }):
-		return errors.New("tokens: must have a name and a role without a hash for the users that user_header names, got none")
+		return check.Errorf("tokens", "must have a name and a role without a hash for the users that user_header names, got none")
 	case !httptoken.IsValid(a.UserHeader):
-		return fmt.Errorf("user_header: must be the name of a header, got %q", a.UserHeader)
+		return check.Errorf("user_header", "must be the name of a header, got %q", a.UserHeader)
 	}
 	return nil
 }
@@ -107,10 +107,10 @@ func (a *Access) validateUserHeader() error {
 func (a Account) Validate() error {
 	errs := []error{check.OneOf("role", string(a.Role), string(Viewer), string(Operator), string(Admin))}
 	if !isName(a.Name) {
-		errs = append(errs, fmt.Errorf("name: must be 1 to %d printable characters, and not %s, got %.300q", maxNameLength, sharedTokenName, a.Name))
+		errs = append(errs, check.Errorf("name", "must be 1 to %d printable characters, and not %s, got %.300q", maxNameLength, sharedTokenName, a.Name))
 	}
 	if a.Name == everybody && a.Hash != "" {
-		errs = append(errs, errors.New(`name: must not be "*" for a token`))
+		errs = append(errs, check.Errorf("name", `must not be "*" for a token`))
 	}
 	if _, err := auth.ParseHash(a.Hash); err != nil && a.Hash != "" {
 		errs = append(errs, err)

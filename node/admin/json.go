@@ -84,9 +84,8 @@ type fieldError struct {
 
 // fieldErrors converts joined errors that begin with the name of a field.
 func fieldErrors(err error) (errs []fieldError) {
-	for _, e := range check.Flatten(err) {
-		field, text, _ := strings.Cut(e.Error(), ": ")
-		errs = append(errs, fieldError{field, text})
+	for _, e := range check.Fields(err) {
+		errs = append(errs, fieldError{e.Path, e.Text})
 	}
 	return errs
 }

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/auth/apikeys"
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 	"github.com/go-api-gateway-pro/gateway/node/audit"
 )
@@ -198,7 +199,7 @@ const planClaim = "plan"
 // checkPlan refuses a plan that the configuration does not have, because the key would silently get the default one.
 func (s *Server) checkPlan(plan string) error {
 	if plans := s.opts.Plans(); plan != "" && len(plans) > 0 && !slices.Contains(plans, plan) {
-		return fmt.Errorf("claims.plan: must be one of %s, got %q", strings.Join(plans, ", "), plan)
+		return check.Errorf("claims.plan", "must be one of %s, got %q", strings.Join(plans, ", "), plan)
 	}
 	return nil
 }

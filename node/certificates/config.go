@@ -7,6 +7,7 @@ import (
 	"net/url"
 	"strings"
 
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
@@ -22,20 +23,21 @@ type Config struct {
 	StorageDir string `yaml:"storage_dir"`
 }
 
-// Validate returns all problems joined. Each starts with the name of a field.
+// Validate returns all problems joined. Each is a [check.FieldError].
 func (c Config) Validate() error {
 	var problems []error
 	for i, domain := range c.Domains {
 		name := strings.Trim(domain, "abcdefghijklmnopqrstuvwxyz0123456789-.")
 		if name != "" || !strings.Contains(strings.Trim(domain, "."), ".") || net.ParseIP(domain) != nil {
-			problems = append(problems, fmt.Errorf("domains[%d]: must be a domain in lower case such as api.example.com, without wildcards, got %q", i, domain))
+			problems = append(problems, check.Errorf(fmt.Sprintf("domains[%d]", i), "must be a domain in lower case such as api.example.com, without wildcards, got %q",
+				domain))
 		}
 	}
 	if len(c.Domains) == 0 && (c.Email != "" || c.DirectoryURL != "" || c.CAFile != "" || c.StorageDir != "") {
-		problems = append(problems, errors.New("domains: must name a domain if another key is set, got none"))
+		problems = append(problems, check.Errorf("domains", "must name a domain if another key is set, got none"))
 	}
 	if u, err := url.Parse(c.DirectoryURL); c.DirectoryURL != "" && (err != nil || u.Scheme != "https" || u.Host == "") {
-		problems = append(problems, fmt.Errorf("directory_url: must be an https URL, got %q", secret.InURL(c.DirectoryURL)))
+		problems = append(problems, check.Errorf("directory_url", "must be an https URL, got %q", secret.InURL(c.DirectoryURL)))
 	}
 	return errors.Join(problems...)
 }

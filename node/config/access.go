@@ -3,7 +3,6 @@ package config
 import (
 	"cmp"
 	"errors"
-	"fmt"
 	"net/textproto"
 	"regexp"
 	"slices"
@@ -54,18 +53,18 @@ func (a *Access) validateAccess() error {
 	_, deny := clientip.ParseNetworks("deny", a.Deny)
 	errs := []error{allow, deny, check.Section("forward_auth", a.ForwardAuth.Validate())}
 	if a.AuthRequired && a.AuthOptional {
-		errs = append(errs, errors.New("auth_optional: must be false if auth_required is true, got true"))
+		errs = append(errs, check.Errorf("auth_optional", "must be false if auth_required is true, got true"))
 	}
 	if len(a.Issuers) > 0 && !a.Authenticates() {
-		errs = append(errs, errors.New("issuers: needs auth_required: true or auth_optional: true, got a route that checks no credentials"))
+		errs = append(errs, check.Errorf("issuers", "needs auth_required: true or auth_optional: true, got a route that checks no credentials"))
 	}
 	if a.ResourceMetadata != "" && !quotableURL.MatchString(a.ResourceMetadata) {
-		errs = append(errs, fmt.Errorf("resource_metadata: must be an http or https URL such as "+
+		errs = append(errs, check.Errorf("resource_metadata", "must be an http or https URL such as "+
 			"https://example.com/.well-known/oauth-protected-resource, got %q", a.ResourceMetadata))
 	}
 	if a.Require != nil {
 		if !a.AuthRequired {
-			errs = append(errs, errors.New("require: needs auth_required: true, got a route that allows unauthenticated requests"))
+			errs = append(errs, check.Errorf("require", "needs auth_required: true, got a route that allows unauthenticated requests"))
 		}
 		errs = append(errs, check.Section("require", a.Require.Validate()))
 	}

@@ -34,7 +34,7 @@ func (c *Cache) BodyLimit(cacheBytes int) int {
 // validateSize returns an error if the cache of the node is too small for max_body_bytes.
 func (c *Cache) validateSize(cacheBytes int) error {
 	if most := cache.MaxBody(cacheBytes); c != nil && cacheBytes > 0 && c.MaxBodyBytes > most {
-		return fmt.Errorf("cache.max_body_bytes: must be at most %d, which is 1/32 of server.cache_bytes, got %d", most, c.MaxBodyBytes)
+		return check.Errorf("cache.max_body_bytes", "must be at most %d, which is 1/32 of server.cache_bytes, got %d", most, c.MaxBodyBytes)
 	}
 	return nil
 }
@@ -48,7 +48,7 @@ func (c *Cache) Validate() error {
 	}
 	for i, name := range c.Vary {
 		if !httptoken.IsValid(name) {
-			errs = append(errs, fmt.Errorf("vary[%d]: must be the name of a header, got %q", i, name))
+			errs = append(errs, check.Errorf(fmt.Sprintf("vary[%d]", i), "must be the name of a header, got %q", name))
 		}
 	}
 	return errors.Join(errs...)

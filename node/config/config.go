@@ -251,7 +251,7 @@ func canBeOff(path string) bool {
 var Schema string
 
 // Locate turns an error that was found after parsing into a [strictyaml.Problem] with its position. The error must
-// begin with a path.
+// be a [check.FieldError], or join several.
 func (c *Config) Locate(err error) error {
 	return errors.Join(c.source.Locate(strictyaml.Problems(err))...)
 }

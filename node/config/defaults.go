@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
 )
@@ -42,7 +43,7 @@ func (c *Config) validateDefaults() error {
 	errs := []error{c.Defaults.ResponseHeaders.Validate("response_headers")} // they also apply without a route
 	for _, key := range identityKeys() {
 		if c.source.IsSet("defaults." + key) {
-			errs = append(errs, fmt.Errorf("%s: must be in a route, because it tells routes apart", key))
+			errs = append(errs, check.Errorf(key, "must be in a route, because it tells routes apart"))
 		}
 	}
 	return errors.Join(errs...)

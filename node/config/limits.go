@@ -33,7 +33,7 @@ func (c *Config) LimitClaims() []string {
 func (c *Config) validatePlans() error {
 	var errs []error
 	if _, ok := c.Plans[DefaultPlan]; !ok && len(c.Plans) > 0 {
-		errs = append(errs, fmt.Errorf("plans.%s: must be set for users without a plan; [] allows everything", DefaultPlan))
+		errs = append(errs, check.Errorf("plans."+DefaultPlan, "must be set for users without a plan; [] allows everything"))
 	}
 	for name, limits := range c.Plans {
 		errs = append(errs, check.Section("plans", limits.validate(name)))
@@ -45,14 +45,15 @@ func (c *Config) validatePlans() error {
 func (limits RateLimits) validate(path string) error {
 	var errs []error
 	if n := len(limits); n > MaxLimits {
-		errs = append(errs, fmt.Errorf("%s: must have at most %d elements, got %d", path, MaxLimits, n))
+		errs = append(errs, check.Errorf(path, "must have at most %d elements, got %d", MaxLimits, n))
 	}
 	seen := map[string]bool{}
 	for i := range limits {
 		l, itemPath := &limits[i], check.Element(path, i, len(limits))
 		errs = append(errs, check.Section(itemPath, l.Validate()))
 		if seen[l.idSuffix()] {
-			errs = append(errs, fmt.Errorf("%s.key_by: must differ from the other limits here, or its per or name must, got %q again", itemPath, l.KeyBy.String()))
+			errs = append(errs, check.Errorf(itemPath+".key_by", "must differ from the other limits here, or its per or name must, got %q again",
+				l.KeyBy.String()))
 		}
 		seen[l.idSuffix()] = true
 	}
@@ -96,7 +97,7 @@ func (c *Config) validateNames() error {
 	for _, l := range c.allLimits() {
 		name, limit := l.config.Name, values{l.config.Limit(""), l.config.KeyBy.String()}
 		if known, ok := first[name]; name != "" && ok && !reflect.DeepEqual(known, limit) {
-			errs = append(errs, fmt.Errorf("%s.name: must not be shared with a limit that has different settings, got %q", l.path, name))
+			errs = append(errs, check.Errorf(l.path+".name", "must not be shared with a limit that has different settings, got %q", name))
 			continue
 		}
 		first[name] = limit

@@ -66,7 +66,7 @@ func (c *Config) DecodeMiddlewareSettings(known KnownMiddleware) ([][]any, error
 func decodeSettings(text strictyaml.Deferred, settings any, path string) (errs []error) {
 	defer func() {
 		if cause := recover(); cause != nil {
-			errs = strictyaml.Problems(fmt.Errorf("%s: cannot be read into %T: %v", path, settings, cause))
+			errs = strictyaml.Problems(check.Errorf(path, "cannot be read into %T: %v", settings, cause))
 		}
 	}()
 	if err := text.Decode(settings, path); err != nil {
@@ -74,11 +74,11 @@ func decodeSettings(text strictyaml.Deferred, settings any, path string) (errs [
 	}
 	if own, ok := settings.(interface{ Validate() error }); ok {
 		for _, err := range check.Flatten(own.Validate()) {
-			if key, _, hasKey := strings.Cut(err.Error(), ": "); hasKey && !strings.Contains(key, " ") {
-				errs = append(errs, check.Section(path, err))
-			} else {
-				errs = append(errs, check.Field(path, err))
+			// Middleware cannot import package check, so its errors name a key as in "times: must be at least 1".
+			if key, text, hasKey := strings.Cut(err.Error(), ": "); hasKey && !strings.Contains(key, " ") {
+				err = &check.FieldError{Path: key, Text: text}
 			}
+			errs = append(errs, check.Section(path, err))
 		}
 	}
 	return strictyaml.Problems(errors.Join(errs...))

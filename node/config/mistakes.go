@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
@@ -94,8 +95,8 @@ func rejectForeignUpstream(text string) error {
 func (c *Config) validateStripPrefix(i int) error {
 	r, key := &c.Routes[i], fmt.Sprintf("routes[%d].strip_prefix", i)
 	if strings.Contains(r.StripPrefix, "/:") || strings.Contains(r.StripPrefix, "*") {
-		return fmt.Errorf("%s: must be literal text without :id or *, got %q; "+
-			`write rewrite: "/*" to keep only what /* matches`, key, r.StripPrefix)
+		return check.Errorf(key, "must be literal text without :id or *, got %q; "+
+			`write rewrite: "/*" to keep only what /* matches`, r.StripPrefix)
 	}
 	canMatch := func(path string) bool {
 		_, exists := router.CommonPath(path, strings.TrimSuffix(r.StripPrefix, "/")+"/*")
@@ -104,8 +105,7 @@ func (c *Config) validateStripPrefix(i int) error {
 	paths := r.validPaths()
 	isOwn := c.source.IsSet(key) && router.IsPlainPath(r.StripPrefix)
 	if isOwn && len(paths) > 0 && !slices.ContainsFunc(paths, canMatch) {
-		return fmt.Errorf("%s: must be whole segments at the beginning of %s, got %q; write rewrite for other changes",
-			key, paths[0], r.StripPrefix)
+		return check.Errorf(key, "must be whole segments at the beginning of %s, got %q; write rewrite for other changes", paths[0], r.StripPrefix)
 	}
 	return nil
 }

@@ -246,25 +246,25 @@ var limitName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$`)
 // Validate returns all errors of the limit.
 func (l *RateLimit) Validate() error {
 	var errs []error
-	fail := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
+	fail := func(path, format string, args ...any) { errs = append(errs, check.Errorf(path, format, args...)) }
 	l.validateKind(fail)
 	l.validateCostFrom(fail)
 	l.validateBlock(fail)
 	l.validateExceptions(fail)
 	l.validateWait(fail)
 	if l.Name != "" && !limitName.MatchString(l.Name) {
-		fail("name: must be up to 64 letters, digits, dots, dashes or underscores, got %q", l.Name)
+		fail("name", "must be up to 64 letters, digits, dots, dashes or underscores, got %q", l.Name)
 	}
 	for _, key := range l.KeyBy {
 		if _, ok := reqvalue.ParseName(key); !ok && l.KeyBy.String() != limiter.ScopeGlobal {
-			fail("key_by: must be one of global, %s, or a list without global, got %q", reqvalue.Allowed, l.KeyBy.String())
+			fail("key_by", "must be one of global, %s, or a list without global, got %q", reqvalue.Allowed, l.KeyBy.String())
 			return errors.Join(errs...)
 		}
 	}
 	limit := l.Limit("limit")
-	for _, err := range check.Flatten(limit.Validate()) {
-		if text, isRate := strings.CutPrefix(err.Error(), "rps:"); isRate && l.Rate != 0 {
-			err = errors.New("rate:" + text)
+	for _, err := range check.Fields(limit.Validate()) {
+		if err.Path == "rps" && l.Rate != 0 {
+			err.Path = "rate" // both keys set limit.Rate
 		}
 		errs = append(errs, err)
 	}
@@ -275,7 +275,7 @@ func (l *RateLimit) Validate() error {
 }
 
 // validateKind rejects keys that belong to another kind of limit.
-func (l *RateLimit) validateKind(fail func(format string, args ...any)) {
+func (l *RateLimit) validateKind(fail func(path, format string, args ...any)) {
 	switch {
 	case l.Quota != 0:
 		l.rejectRate("quota", fail)
@@ -286,60 +286,60 @@ func (l *RateLimit) validateKind(fail func(format string, args ...any)) {
 	}
 	if l.Concurrency != 0 {
 		if l.Quota != 0 {
-			fail("concurrency: must not be used together with quota, got both")
+			fail("concurrency", "must not be used together with quota, got both")
 		}
 		if l.Per != "" || l.Cost > 1 || l.CostFrom != "" {
-			fail("concurrency: must not be used together with per, cost or cost_from, because each request holds one permit until it ends")
+			fail("concurrency", "must not be used together with per, cost or cost_from, because each request holds one permit until it ends")
 		}
 	}
 	if l.TimeZone != "" && l.Quota == 0 {
-		fail("time_zone: must only be used with quota, got %q", l.TimeZone)
+		fail("time_zone", "must only be used with quota, got %q", l.TimeZone)
 	} else if _, err := location(l.TimeZone); err != nil {
-		fail("time_zone: must be an IANA time zone, such as Europe/Berlin, got %q", l.TimeZone)
+		fail("time_zone", "must be an IANA time zone, such as Europe/Berlin, got %q", l.TimeZone)
 	}
 }
 
-func (l *RateLimit) validateRate(fail func(format string, args ...any)) {
+func (l *RateLimit) validateRate(fail func(path, format string, args ...any)) {
 	if l.RPS != 0 && l.Rate != 0 {
-		fail("rate: must not be used together with rps, got both")
+		fail("rate", "must not be used together with rps, got both")
 	}
 	if l.Per != "" && l.Rate == 0 {
-		fail("per: needs rate or quota, got %q without them", l.Per)
+		fail("per", "needs rate or quota, got %q without them", l.Per)
 	}
 	if !slices.Contains([]string{"", "second", "minute", "hour", "day"}, l.Per) {
-		fail("per: must be one of second, minute, hour, day, got %q", l.Per)
+		fail("per", "must be one of second, minute, hour, day, got %q", l.Per)
 	}
 }
 
 // rejectRate rejects the keys of a rate in a limit of another kind.
-func (l *RateLimit) rejectRate(kind string, fail func(format string, args ...any)) {
+func (l *RateLimit) rejectRate(kind string, fail func(path, format string, args ...any)) {
 	for _, other := range []struct {
 		key   string
 		value int
 	}{{"rps", l.RPS}, {"rate", l.Rate}, {"burst", l.Burst}} {
 		if other.value != 0 {
-			fail("%s: must not be used together with %s, got %d", other.key, kind, other.value)
+			fail(other.key, "must not be used together with %s, got %d", kind, other.value)
 		}
 	}
 }
 
 // validateExceptions checks the per-caller overrides and exemptions.
-func (l *RateLimit) validateExceptions(fail func(format string, args ...any)) {
+func (l *RateLimit) validateExceptions(fail func(path, format string, args ...any)) {
 	if name, _ := reqvalue.ParseName(l.NumberFrom); l.NumberFrom != "" && name.Kind != reqvalue.Claim {
-		fail("number_from: must be claim:NAME, got %q", l.NumberFrom)
+		fail("number_from", "must be claim:NAME, got %q", l.NumberFrom)
 	}
 	_, err := clientip.ParseNetworks("except", l.Except)
-	for _, err := range check.Flatten(err) {
-		fail("%w", err)
+	for _, err := range check.Fields(err) {
+		fail(err.Path, "%s", err.Text)
 	}
 }
 
-func (l *RateLimit) validateWait(fail func(format string, args ...any)) {
+func (l *RateLimit) validateWait(fail func(path, format string, args ...any)) {
 	if l.WaitMS < 0 || l.WaitMS > maxWaitMS {
-		fail("wait_ms: must be from 0 to %d, got %d", maxWaitMS, l.WaitMS)
+		fail("wait_ms", "must be from 0 to %d, got %d", maxWaitMS, l.WaitMS)
 	}
 	if l.WaitMS != 0 && l.Quota != 0 {
-		fail("wait_ms: must not be used with a quota, got %d", l.WaitMS)
+		fail("wait_ms", "must not be used with a quota, got %d", l.WaitMS)
 	}
 }
 
@@ -347,7 +347,7 @@ func (l *RateLimit) validateWait(fail func(format string, args ...any)) {
 const LLMTokens = "llm_tokens"
 
 // validateCostFrom checks where the real cost comes from.
-func (l *RateLimit) validateCostFrom(fail func(format string, args ...any)) {
+func (l *RateLimit) validateCostFrom(fail func(path, format string, args ...any)) {
 	from, name, _ := strings.Cut(l.CostFrom, ":")
 	valid := false
 	switch from {
@@ -361,7 +361,7 @@ func (l *RateLimit) validateCostFrom(fail func(format string, args ...any)) {
 		valid = len(l.FailureCodes()) > 0
 	}
 	if !valid {
-		fail("cost_from: must be one of llm_tokens, json:PATH such as json:usage.total_tokens or json:in+out|total, "+
+		fail("cost_from", "must be one of llm_tokens, json:PATH such as json:usage.total_tokens or json:in+out|total, "+
 			"header:NAME, bytes, ms, status:CODES such as status:401,403, got %q", l.CostFrom)
 	}
 }
@@ -379,18 +379,19 @@ func (l *RateLimit) FailureCodes() (codes []int) {
 	return codes
 }
 
-func (l *RateLimit) validateBlock(fail func(format string, args ...any)) {
+func (l *RateLimit) validateBlock(fail func(path, format string, args ...any)) {
 	isRate := l.Quota == 0 && l.Concurrency == 0
 	if l.BlockS < 0 || l.BlockS > maxBlockS {
-		fail("block_s: must be from 0 to %d, got %d", maxBlockS, l.BlockS)
+		fail("block_s", "must be from 0 to %d, got %d", maxBlockS, l.BlockS)
 	}
 	if l.BlockS != 0 && (!isRate || l.FailureCodes() == nil || l.WaitMS != 0) {
-		fail("block_s: needs a rate and cost_from: status:CODES, and must not be used together with wait_ms, got %d", l.BlockS)
+		fail("block_s", "needs a rate and cost_from: status:CODES, and must not be used together with wait_ms, got %d", l.BlockS)
 	}
 	if l.FailureCodes() != nil && l.BlockS == 0 && (l.Quota != 0 || l.WaitMS != 0) {
-		fail("cost_from: status:CODES needs a rate, such as rate: 10, per: day, and must not be used together with quota or wait_ms, got %q", l.CostFrom)
+		fail("cost_from", "status:CODES needs a rate, such as rate: 10, per: day, and must not be used together with quota or wait_ms, got %q",
+			l.CostFrom)
 	}
 	if l.FailureCodes() != nil && l.Cost > 1 {
-		fail("cost: must not be used together with cost_from: status:CODES, because each failure costs 1, got %d", l.Cost)
+		fail("cost", "must not be used together with cost_from: status:CODES, because each failure costs 1, got %d", l.Cost)
 	}
 }

@@ -2,10 +2,10 @@ package config
 
 import (
 	"errors"
-	"fmt"
 	"net/http"
 	"slices"
 
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
 
@@ -25,10 +25,10 @@ func (r *Route) validateRedirect() error {
 	_, err := router.NewPerPath(r.validPaths(), r.Redirect.To, router.NewRedirect)
 	errs := []error{err, r.validateWithoutUpstream("redirect")}
 	if !slices.Contains([]int{301, 302, 303, 307, 308}, r.Redirect.Status) {
-		errs = append(errs, fmt.Errorf("redirect.status: must be 301, 302, 303, 307 or 308, got %d", r.Redirect.Status))
+		errs = append(errs, check.Errorf("redirect.status", "must be 301, 302, 303, 307 or 308, got %d", r.Redirect.Status))
 	}
 	if r.Respond != nil || r.Rewrite != "" {
-		errs = append(errs, errors.New("redirect: must not be used together with respond or rewrite, got both"))
+		errs = append(errs, check.Errorf("redirect", "must not be used together with respond or rewrite, got both"))
 	}
 	return errors.Join(errs...)
 }

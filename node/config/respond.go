@@ -2,7 +2,6 @@ package config
 
 import (
 	"errors"
-	"fmt"
 	"net/http"
 
 	"github.com/go-api-gateway-pro/gateway/internal/check"
@@ -27,7 +26,7 @@ func (r *Route) validateRespond() error {
 		r.validateWithoutUpstream("respond"),
 	}
 	if s := r.Respond.Status; r.Respond.Body != "" && (s == http.StatusNoContent || s == http.StatusNotModified) {
-		errs = append(errs, fmt.Errorf("respond.body: must be empty if the status is %d, got %q", s, r.Respond.Body))
+		errs = append(errs, check.Errorf("respond.body", "must be empty if the status is %d, got %q", s, r.Respond.Body))
 	}
 	return errors.Join(errs...)
 }
@@ -36,12 +35,11 @@ func (r *Route) validateRespond() error {
 func (r *Route) validateWithoutUpstream(key string) error {
 	var errs []error
 	if r.URL != "" || len(r.Upstreams) > 0 {
-		errs = append(errs, errors.New(key+": must not be used together with upstream, got both"))
+		errs = append(errs, check.Errorf(key, "must not be used together with upstream, got both"))
 	}
 	for _, l := range r.RateLimits {
 		if l.Concurrency != 0 || l.CostFrom != "" {
-			errs = append(errs, fmt.Errorf("%s: must not be used with limits on the response of an upstream, got a limit of %s",
-				key, l.String()))
+			errs = append(errs, check.Errorf(key, "must not be used with limits on the response of an upstream, got a limit of %s", l.String()))
 		}
 	}
 	return errors.Join(errs...)

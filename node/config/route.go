@@ -140,11 +140,11 @@ func (r *Route) validateOpenAPI() error {
 	case r.OpenAPI == "":
 		return nil
 	case err != nil || !router.IsPlainPath(path) || strings.ContainsAny(query, " #"):
-		return fmt.Errorf("openapi: must be a path on the upstream such as /openapi.json, got %q", r.OpenAPI)
+		return check.Errorf("openapi", "must be a path on the upstream such as /openapi.json, got %q", r.OpenAPI)
 	case r.Respond != nil || r.Redirect != nil:
-		return errors.New("openapi: must be in a route with an upstream, got respond or redirect")
+		return check.Errorf("openapi", "must be in a route with an upstream, got respond or redirect")
 	case r.IsVariant():
-		return errors.New("openapi: must be in the route without headers and query, got it in a route that matches on them")
+		return check.Errorf("openapi", "must be in the route without headers and query, got it in a route that matches on them")
 	}
 	return nil
 }
@@ -160,11 +160,9 @@ func (c *Config) validateRouteNames() error {
 		switch {
 		case r.Name == "":
 		case !limitName.MatchString(r.Name):
-			errs = append(errs, fmt.Errorf("%s.name: must be up to 64 letters, digits, dots, dashes or underscores, got %q",
-				key, r.Name))
+			errs = append(errs, check.Errorf(key+".name", "must be up to 64 letters, digits, dots, dashes or underscores, got %q", r.Name))
 		case users[r.Name] != "":
-			errs = append(errs, fmt.Errorf("%s.name: must differ from the name of %s, got %q",
-				key, users[r.Name], r.Name))
+			errs = append(errs, check.Errorf(key+".name", "must differ from the name of %s, got %q", users[r.Name], r.Name))
 		default:
 			users[r.Name] = key
 		}
@@ -201,7 +199,7 @@ func (r *Route) validateRequestRules() error {
 		_, err := router.NewPerPath(r.validPaths(), r.Rewrite, router.NewTarget)
 		errs = append(errs, err)
 		if r.StripPrefix != "" && !strings.HasPrefix(r.Rewrite, "?") {
-			errs = append(errs, errors.New("rewrite: must not be used together with strip_prefix, got both"))
+			errs = append(errs, check.Errorf("rewrite", "must not be used together with strip_prefix, got both"))
 		}
 	}
 	return errors.Join(errs...)
@@ -217,7 +215,7 @@ func (BodyLimit) NamedValue() (name string, value int64) { return "unlimited", u
 
 func (l BodyLimit) validate(path string, least BodyLimit) error {
 	if l < least || l > unlimitedBody {
-		return fmt.Errorf("%s: must be a number of bytes from %d, or unlimited, got %d", path, int(least), int(l))
+		return check.Errorf(path, "must be a number of bytes from %d, or unlimited, got %d", int(least), int(l))
 	}
 	return nil
 }
@@ -249,7 +247,7 @@ func (o *Overload) SetDefaults() { o.FairBy, o.Priority = reqvalue.User, "normal
 func (o *Overload) Validate() error {
 	var errFairBy error
 	if _, ok := reqvalue.ParseName(o.FairBy); !ok {
-		errFairBy = fmt.Errorf("fair_by: must be one of %s, got %q", reqvalue.Allowed, o.FairBy)
+		errFairBy = check.Errorf("fair_by", "must be one of %s, got %q", reqvalue.Allowed, o.FairBy)
 	}
 	return errors.Join(
 		errFairBy,
@@ -275,8 +273,8 @@ func (c *Config) validateShadows() error {
 		if other, ok := first[server.Host]; !ok {
 			first[server.Host] = i
 		} else if c.Routes[other].Overload.Shadow != r.Overload.Shadow {
-			errs = append(errs, fmt.Errorf("routes[%d].overload.shadow: must be %t as in routes[%d], "+
-				"which has the same upstream, got %t", i, !r.Overload.Shadow, other, r.Overload.Shadow))
+			errs = append(errs, check.Errorf(fmt.Sprintf("routes[%d].overload.shadow", i), "must be %t as in routes[%d], "+
+				"which has the same upstream, got %t", !r.Overload.Shadow, other, r.Overload.Shadow))
 		}
 	}
 	return errors.Join(errs...)

@@ -19,7 +19,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
 
-// validate returns all problems. Each starts with the path of its setting.
+// validate returns all problems. Each is a [check.FieldError].
 func (c *Config) validate() error {
 	_, callersErr := clientip.ParseNetworks("otel.trusted_callers", c.Otel.TrustedCallers)
 	errs := []error{
@@ -52,15 +52,15 @@ func (c *Config) validate() error {
 func (c *Config) validateTogether() error {
 	var errs []error
 	if c.needsCredentials() && !c.JWT.VerifiesTokens() && len(c.APIKeys) == 0 && c.Server.TLS.ClientCAFile == "" {
-		errs = append(errs, errors.New("jwt.secret: must be set when a route has auth_required or auth_optional, "+
+		errs = append(errs, check.Errorf("jwt.secret", "must be set when a route has auth_required or auth_optional, "+
 			"unless public_key_file, jwks_url, api_keys or server.tls.client_ca_file is set, or the route has issuers: [api_keys]"))
 	}
 	allowed := c.JWT.Names()
 	errs = append(errs, c.validateACME())
 	for i, entry := range c.JWT {
 		if key := fmt.Sprintf("jwt[%d].user_prefix", i); len(c.JWT) > 1 && !c.source.IsSet(key) {
-			errs = append(errs, fmt.Errorf(`%s: must be written if jwt has several entries, such as "%s:", got none; `+
-				"it may be empty, and entries with the same prefix have the same users", key, entry.Name))
+			errs = append(errs, check.Errorf(key, `must be written if jwt has several entries, such as "%s:", got none; `+
+				"it may be empty, and entries with the same prefix have the same users", entry.Name))
 		}
 	}
 	for i, r := range c.Routes {
@@ -70,8 +70,8 @@ func (c *Config) validateTogether() error {
 			errs = append(errs, check.OneOf(fmt.Sprintf("routes[%d].issuers[%d]", i, j), name, allowed...))
 		}
 		if len(c.JWT) > 1 && r.Require != nil && len(r.Issuers) == 0 {
-			errs = append(errs, fmt.Errorf("routes[%d].issuers: must name the entries of jwt whose tokens can meet require, "+
-				"got none; allowed: %s", i, strings.Join(allowed, ", ")))
+			errs = append(errs, check.Errorf(fmt.Sprintf("routes[%d].issuers", i), "must name the entries of jwt whose tokens can meet require, "+
+				"got none; allowed: %s", strings.Join(allowed, ", ")))
 		}
 		if r.IsVariant() {
 			errs = append(errs, check.Section(fmt.Sprintf("routes[%d]", i), c.validateVariant(i)))
@@ -94,19 +94,21 @@ func (c *Config) validateACME() error {
 		return nil
 	}
 	var errs []error
-	fail := func(text string) { errs = append(errs, errors.New("server.tls.acme"+text)) }
+	fail := func(key, text string) {
+		errs = append(errs, &check.FieldError{Path: "server.tls.acme" + key, Text: text})
+	}
 	if acme.StorageDir != "" {
 		if slices.ContainsFunc(c.Cluster.Join, func(addr string) bool { return addr != "" }) {
-			fail(".storage_dir: must be empty if cluster.join is set, because nodes share certificates through Redis")
+			fail(".storage_dir", "must be empty if cluster.join is set, because nodes share certificates through Redis")
 		}
 		return errors.Join(errs...)
 	}
 	if !c.Redis.Enabled() {
-		fail(": needs redis.addrs or redis.url, because Redis keeps the certificates for all nodes, " +
+		fail("", "needs redis.addrs or redis.url, because Redis keeps the certificates for all nodes, "+
 			"or storage_dir on a single node")
 	}
 	if len(c.Cluster.SecretKey) == 0 {
-		fail(": needs cluster.secret_key, which encrypts the private keys, or storage_dir on a single node")
+		fail("", "needs cluster.secret_key, which encrypts the private keys, or storage_dir on a single node")
 	}
 	return errors.Join(errs...)
 }
@@ -152,15 +154,15 @@ func (s Server) Validate() error {
 		check.OneOf("builtin.openapi", s.Builtin.OpenAPI, "data", "admin", "off"),
 	}
 	if s.DrainDelayMS >= s.DrainTimeoutMS {
-		errs = append(errs, fmt.Errorf("drain_delay_ms: must be less than drain_timeout_ms (%d), got %d", s.DrainTimeoutMS, s.DrainDelayMS))
+		errs = append(errs, check.Errorf("drain_delay_ms", "must be less than drain_timeout_ms (%d), got %d", s.DrainTimeoutMS, s.DrainDelayMS))
 	}
 	if s.HTTPPort != 0 && !s.TLS.IsEnabled() {
-		errs = append(errs, fmt.Errorf("http_port: must be 0 unless tls.cert_file or tls.acme is set, got %d", s.HTTPPort))
+		errs = append(errs, check.Errorf("http_port", "must be 0 unless tls.cert_file or tls.acme is set, got %d", s.HTTPPort))
 	} else if s.HTTPPort != 0 && s.HTTPPort == s.Port {
-		errs = append(errs, fmt.Errorf("http_port: must differ from port, got %d", s.HTTPPort))
+		errs = append(errs, check.Errorf("http_port", "must differ from port, got %d", s.HTTPPort))
 	}
 	if s.ProxyProtocol && len(s.TrustedProxies) == 0 {
-		errs = append(errs, errors.New("proxy_protocol: must be false unless trusted_proxies are set, got true"))
+		errs = append(errs, check.Errorf("proxy_protocol", "must be false unless trusted_proxies are set, got true"))
 	}
 	_, err := clientip.NewResolver(s.TrustedProxies, s.IPv6Prefix)
 	return errors.Join(append(errs, err, s.TLS.Validate())...)
@@ -173,12 +175,12 @@ func (t ServerTLS) Validate() error {
 		errs = append(errs, c.validate(fmt.Sprintf("tls.certificates[%d].", i)))
 	}
 	if !t.IsEnabled() && (len(t.Certificates) > 0 || t.ClientCAFile != "") {
-		errs = append(errs, errors.New("tls.certificates, tls.client_ca_file: need tls.cert_file and tls.key_file, or tls.acme"))
+		errs = append(errs, check.Errorf("tls.certificates, tls.client_ca_file", "need tls.cert_file and tls.key_file, or tls.acme"))
 	}
 	errs = append(errs, check.Section("tls.acme", t.ACME.Validate()))
 	if t.ClientCAFile != "" {
 		if _, err := t.ClientCAs(); err != nil {
-			errs = append(errs, fmt.Errorf("tls.client_ca_file: %w", err))
+			errs = append(errs, check.Errorf("tls.client_ca_file", "%w", err))
 		}
 	}
 	return errors.Join(errs...)
@@ -189,13 +191,13 @@ func (t ServerTLS) IsEnabled() bool { return t.CertFile != "" || len(t.ACME.Doma
 
 func (c Certificate) validate(path string) error {
 	if (c.CertFile == "") != (c.KeyFile == "") {
-		return fmt.Errorf("%scert_file: must be set together with %skey_file, got %q and %q", path, path, c.CertFile, c.KeyFile)
+		return check.Errorf(path+"cert_file", "must be set together with %skey_file, got %q and %q", path, c.CertFile, c.KeyFile)
 	}
 	if c.CertFile == "" {
 		return nil
 	}
 	if _, err := certfile.NewReloader(c.CertFile, c.KeyFile, nil); err != nil {
-		return fmt.Errorf("%scert_file: %w", path, err)
+		return check.Errorf(path+"cert_file", "%w", err)
 	}
 	return nil
 }
@@ -209,7 +211,7 @@ func (a Admin) Validate() error {
 	addr, err := netip.ParseAddr(a.Host)
 	loopback := a.Host == "localhost" || err == nil && addr.IsLoopback()
 	if !a.NeedsLogin() && !loopback {
-		errs = append(errs, fmt.Errorf("token: must be set when host is not loopback, got none with host %q, and no tokens", a.Host))
+		errs = append(errs, check.Errorf("token", "must be set when host is not loopback, got none with host %q, and no tokens", a.Host))
 	}
 	for i, name := range a.Hosts {
 		errs = append(errs, ipOrHostName(fmt.Sprintf("hosts[%d]", i), name))
@@ -222,12 +224,12 @@ func (c CORS) Validate() error {
 	errs := []error{check.Between("max_age_s", c.MaxAgeS, 0, 86_400)}
 	for i, o := range c.AllowOrigins {
 		if !isOrigin(o) {
-			errs = append(errs, fmt.Errorf("allow_origins[%d]: must be * or scheme://host[:port] as browsers write it, got %q; "+
-				"for all subdomains, write https://*.example.com", i, o))
+			errs = append(errs, check.Errorf(fmt.Sprintf("allow_origins[%d]", i), "must be * or scheme://host[:port] as browsers write it, got %q; "+
+				"for all subdomains, write https://*.example.com", o))
 		}
 	}
 	if c.AllowCredentials && slices.Contains(c.AllowOrigins, "*") {
-		errs = append(errs, errors.New(`allow_credentials: must be false while allow_origins has "*", got true; `+
+		errs = append(errs, check.Errorf("allow_credentials", `must be false while allow_origins has "*", got true; `+
 			"list the origins, such as https://*.example.com"))
 	}
 	for _, list := range []struct {
@@ -237,9 +239,9 @@ func (c CORS) Validate() error {
 		for i, v := range list.values {
 			switch {
 			case !httptoken.IsValid(v):
-				errs = append(errs, fmt.Errorf("%s[%d]: must be an HTTP token, got %q", list.name, i, v))
+				errs = append(errs, check.Errorf(fmt.Sprintf("%s[%d]", list.name, i), "must be an HTTP token, got %q", v))
 			case v == "*" && c.AllowCredentials:
-				errs = append(errs, fmt.Errorf(`%s[%d]: must be a name when allow_credentials is true, because browsers then take "*" literally`, list.name, i))
+				errs = append(errs, check.Errorf(fmt.Sprintf("%s[%d]", list.name, i), `must be a name when allow_credentials is true, because browsers then take "*" literally`))
 			}
 		}
 	}
@@ -269,7 +271,7 @@ func isOrigin(s string) bool {
 
 func ipOrLocalhost(path, v string) error {
 	if _, err := netip.ParseAddr(v); err != nil && v != "localhost" {
-		return fmt.Errorf("%s: must be an IP address or localhost, got %q", path, v)
+		return check.Errorf(path, "must be an IP address or localhost, got %q", v)
 	}
 	return nil
 }
@@ -279,7 +281,7 @@ func ipOrHostName(path, v string) error {
 	const letters = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-."
 	isName := v != "" && strings.Trim(v, letters) == "" && strings.Trim(v, "0123456789.") != ""
 	if ipOrLocalhost(path, v) != nil && !isName {
-		return fmt.Errorf("%s: must be an IP address or a host name, got %q", path, v)
+		return check.Errorf(path, "must be an IP address or a host name, got %q", v)
 	}
 	return nil
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
 
@@ -25,8 +26,8 @@ func (c *Config) inheritBases() error {
 		if c.Routes[i].IsVariant() && c.BaseOf(i) >= 0 {
 			bases[i] = c.BaseOf(i)
 			for _, key := range c.inheritBase(i, bases[i]) {
-				errs = append(errs, fmt.Errorf("routes[%d].%s: must not switch off or change what routes[%d] requires, "+
-					"because clients choose the variant; leave it out, or make it stricter", i, key, bases[i]))
+				errs = append(errs, check.Errorf(fmt.Sprintf("routes[%d].%s", i, key), "must not switch off or change what routes[%d] requires, "+
+					"because clients choose the variant; leave it out, or make it stricter", bases[i]))
 			}
 		}
 	}
@@ -40,9 +41,9 @@ func (c *Config) inheritBases() error {
 			if other, isVariant := bases[j]; (j == bases[i] || isVariant && other == bases[i]) && r.sharesUpstream(&c.Routes[j]) {
 				for _, key := range missingKeys(c.accessRules(r), c.accessRules(&c.Routes[j])) {
 					if slices.Contains(added, key) {
-						errs = append(errs, fmt.Errorf("routes[%d].%s: must not be stricter than in routes[%d], which has the same "+
+						errs = append(errs, check.Errorf(fmt.Sprintf("routes[%d].%s", i, key), "must not be stricter than in routes[%d], which has the same "+
 							"upstream, because clients can avoid the variant; move it there, or use another path. For \"cookie or "+
-							"bearer token\", see docs/reference/routing.md", i, key, j))
+							"bearer token\", see docs/reference/routing.md", j))
 					}
 				}
 			}

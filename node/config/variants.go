@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
@@ -62,20 +63,18 @@ func (c *Config) variantsOf(base int) map[string]*Route {
 // validateConditions checks the names and values in headers and query.
 func (r *Route) validateConditions() error {
 	var errs []error
-	check := func(key, kind string, values map[string]string, isName func(string) bool) {
+	validate := func(key, kind string, values map[string]string, isName func(string) bool) {
 		for _, name := range slices.Sorted(maps.Keys(values)) {
 			value := values[name]
 			if inner := strings.TrimSuffix(strings.TrimPrefix(value, "*"), "*"); !isName(name) || value == "" {
-				errs = append(errs, fmt.Errorf("%s.%s: must be a %s and its value, or * for any, got %q",
-					key, name, kind, value))
+				errs = append(errs, check.Errorf(key+"."+name, "must be a %s and its value, or * for any, got %q", kind, value))
 			} else if strings.Contains(inner, "*") {
-				errs = append(errs, fmt.Errorf("%s.%s: must have * only at its ends, as in *json*, got %q",
-					key, name, value))
+				errs = append(errs, check.Errorf(key+"."+name, "must have * only at its ends, as in *json*, got %q", value))
 			}
 		}
 	}
-	check("headers", "header", r.Headers, httptoken.IsValid)
-	check("query", "parameter", r.Query, func(name string) bool { return name != "" })
+	validate("headers", "header", r.Headers, httptoken.IsValid)
+	validate("query", "parameter", r.Query, func(name string) bool { return name != "" })
 	return errors.Join(errs...)
 }
 
@@ -86,16 +85,16 @@ func (c *Config) validateVariant(i int) error {
 		key = "query"
 	}
 	if base < 0 {
-		return fmt.Errorf("%s: needs a route without %[1]s for the same path, methods and hosts, "+
+		return check.Errorf(key, "needs a route without %s for the same path, methods and hosts, "+
 			"which all other requests use, got none", key)
 	}
 	var errs []error
 	if err := c.findTie(i); err != nil {
-		errs = append(errs, fmt.Errorf("%s: %w", key, err))
+		errs = append(errs, check.Errorf(key, "%w", err))
 	}
 	if r.CORS != nil || r.AllowAmbiguousPath {
-		errs = append(errs, fmt.Errorf("%s: must not be used together with cors and allow_ambiguous_path, "+
-			"which belong to routes[%d]", key, base))
+		errs = append(errs, check.Errorf(key, "must not be used together with cors and allow_ambiguous_path, "+
+			"which belong to routes[%d]", base))
 	}
 	return errors.Join(errs...)
 }

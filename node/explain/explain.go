@@ -9,7 +9,6 @@ package explain
 import (
 	"cmp"
 	"errors"
-	"fmt"
 	"maps"
 	"net/netip"
 	"regexp"
@@ -19,6 +18,7 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
 	"github.com/go-api-gateway-pro/gateway/node/httpserver"
@@ -54,23 +54,23 @@ var urlParts = regexp.MustCompile(`^(?:(https?)://([^/?#@\s]+))?([/?][^#\s]*)?(?
 func (r Request) simulate(credentials *auth.DryRun) (httpserver.Simulated, error) {
 	var errs []error
 	if !httptoken.IsValid(r.Method) {
-		errs = append(errs, fmt.Errorf("method: must be a method such as GET, got %q", r.Method))
+		errs = append(errs, check.Errorf("method", "must be a method such as GET, got %q", r.Method))
 	}
 	url := urlParts.FindStringSubmatch(r.URL)
 	if url == nil || r.URL == "" {
-		errs = append(errs, errors.New("url: must be like https://example.com/a or /a, without a user or spaces"))
+		errs = append(errs, check.Errorf("url", "must be like https://example.com/a or /a, without a user or spaces"))
 	}
 	peer, err := netip.ParseAddr(cmp.Or(r.IP, DefaultIP))
 	if err != nil {
-		errs = append(errs, fmt.Errorf("ip: must be an IP address, got %q", r.IP))
+		errs = append(errs, check.Errorf("ip", "must be an IP address, got %q", r.IP))
 	}
 	hasHost := false
 	for _, line := range r.Headers {
 		switch name, _, found := strings.Cut(line, ":"); {
 		case !found || !httptoken.IsValid(name) || strings.ContainsAny(line, "\r\n"):
-			errs = append(errs, errors.New(`headers: each must be one line such as "Accept: text/html"`))
+			errs = append(errs, check.Errorf("headers", `each must be one line such as "Accept: text/html"`))
 		case len(r.Claims) > 0 && strings.EqualFold(name, "Authorization"):
-			errs = append(errs, errors.New("claims: must not be used together with an Authorization header, got both"))
+			errs = append(errs, check.Errorf("claims", "must not be used together with an Authorization header, got both"))
 		case strings.EqualFold(name, "Host"):
 			hasHost = true
 		}
@@ -131,7 +131,7 @@ type Explainer struct {
 // Running returns an Explainer for the configuration that a pipeline uses now.
 func Running(p *pipeline.Pipeline) *Explainer { return &Explainer{pipeline: p, snapshot: p.Snapshot()} }
 
-// Explain explains a request. If that is invalid, each of the joined errors begins with the name of a field.
+// Explain explains a request. If that is invalid, each of the joined errors is a [check.FieldError].
 func (e *Explainer) Explain(r Request) (*Result, error) {
 	credentials := auth.DryRun{Claims: r.Claims, IsOffline: e.isOffline}
 	simulated, err := r.simulate(&credentials)

@@ -15,6 +15,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/auth/keys"
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/configfile"
@@ -90,7 +91,7 @@ func replaceMissing(cfg *config.Config) (assumed []string, err error) {
 			unknown = append(unknown, path)
 		default:
 			errs = append(errs,
-				fmt.Errorf("%s: affects how requests are handled, so its variable must be set or have a default", path))
+				check.Errorf(path, "affects how requests are handled, so its variable must be set or have a default"))
 		}
 	}
 	if len(errs) > 0 {

@@ -42,7 +42,7 @@ func (c *Config) SetDefaults() {
 	*c = Config{TimeoutMS: 1000, RequestHeaders: []string{"Accept", "Authorization", "Cookie", "User-Agent"}}
 }
 
-// Validate returns all problems joined. Each starts with the name of a field.
+// Validate returns all problems joined. Each is a [check.FieldError].
 func (c *Config) Validate() error {
 	if c == nil || c.URL == Off {
 		return nil
@@ -54,21 +54,21 @@ func (c *Config) Validate() error {
 	}
 	for i, name := range c.ResponseHeaders {
 		if problem := auth.HeaderProblem(name); problem != "" && !strings.EqualFold(name, "Authorization") {
-			problems = append(problems, fmt.Errorf("response_headers[%d]: %s, got %q", i, problem, name))
+			problems = append(problems, check.Errorf(fmt.Sprintf("response_headers[%d]", i), "%s, got %q", problem, name))
 		}
 	}
 	if c.UserHeader != "" {
 		problems = append(problems, checkNames("user_header", []string{c.UserHeader}))
 	} else if len(c.Claims) > 0 {
-		problems = append(problems, errors.New("user_header: must be set together with claims, got none"))
+		problems = append(problems, check.Errorf("user_header", "must be set together with claims, got none"))
 	}
 	for _, claim := range slices.Sorted(maps.Keys(c.Claims)) {
 		if claim == "" || !httptoken.IsValid(c.Claims[claim]) {
-			problems = append(problems, fmt.Errorf("claims.%s: must map a claim to a header, got %q", claim, c.Claims[claim]))
+			problems = append(problems, check.Errorf("claims."+claim, "must map a claim to a header, got %q", c.Claims[claim]))
 		}
 	}
 	if c.StaleMS > 0 && c.CacheMS == 0 {
-		problems = append(problems, fmt.Errorf("stale_ms: must be 0 unless cache_ms is set, got %d", c.StaleMS))
+		problems = append(problems, check.Errorf("stale_ms", "must be 0 unless cache_ms is set, got %d", c.StaleMS))
 	}
 	return errors.Join(problems...)
 }
@@ -86,10 +86,10 @@ func (c *Config) IdentityHeaders() []string {
 func checkURL(text string) error {
 	u, err := url.Parse(text)
 	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" || u.User != nil || u.Fragment != "" {
-		return fmt.Errorf("url: must be an http or https URL without user and fragment, or off, got %q", secret.InURL(text))
+		return check.Errorf("url", "must be an http or https URL without user and fragment, or off, got %q", secret.InURL(text))
 	}
 	if path := u.EscapedPath(); path != "" && !router.IsPlainPath(path) {
-		return fmt.Errorf("url: must have a canonical path, got %q", secret.InURL(text))
+		return check.Errorf("url", "must have a canonical path, got %q", secret.InURL(text))
 	}
 	return nil
 }
@@ -97,7 +97,7 @@ func checkURL(text string) error {
 func checkNames(field string, names []string) error {
 	for i, name := range names {
 		if !httptoken.IsValid(name) {
-			return fmt.Errorf("%s[%d]: must be the name of a header, got %q", field, i, name)
+			return check.Errorf(fmt.Sprintf("%s[%d]", field, i), "must be the name of a header, got %q", name)
 		}
 	}
 	return nil

@@ -32,7 +32,7 @@ func DefaultConfig() Config {
 	return Config{Failures: 5, WindowMS: 10_000, OpenMS: 5_000}
 }
 
-// Validate returns all problems joined. Each message starts with the name of the field.
+// Validate returns all problems joined. Each is a [check.FieldError].
 func (c Config) Validate() error {
 	return errors.Join(
 		check.Between("failures", c.Failures, 1, maxFailures),

@@ -69,7 +69,7 @@ type Config struct {
 	HealthCheck   *HealthCheckConfig
 }
 
-// Validate checks the sections and returns all problems joined. Each message starts with the path of the field.
+// Validate checks the sections and returns all problems joined. Each is a [check.FieldError].
 func (c Config) Validate() error {
 	var errs []error
 	if c.Breaker != nil {
@@ -87,7 +87,7 @@ func (c Config) Validate() error {
 			check.Between("health_check.timeout_ms", health.TimeoutMS, 1, health.IntervalMS))
 		path, query, _ := strings.Cut(health.Path, "?")
 		if !router.IsPlainPath(path) || strings.ContainsFunc(query, func(r rune) bool { return r <= ' ' || r > '~' || r == '#' }) {
-			errs = append(errs, fmt.Errorf("health_check.path: must be a canonical path such as /health, got %q", health.Path))
+			errs = append(errs, check.Errorf("health_check.path", "must be a canonical path such as /health, got %q", health.Path))
 		}
 	}
 	_, err := c.TLS.load(&tls.Config{}, nil)

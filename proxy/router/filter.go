@@ -2,9 +2,10 @@ package router
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 )
 
 // filter restricts the segments that a wildcard matches: "eyJ*", "*.png" or ":id(digits)". The zero value matches all
@@ -121,9 +122,8 @@ func findTies(routes []Match, patterns []routePattern) (problems []error) {
 				continue
 			}
 			if path, exists := commonPath(p.pattern, q.pattern); exists {
-				problems = append(problems, fmt.Errorf(
-					"%s: must have more or less text around * than %s of routes[%d], because both match %s, got %q",
-					p.key, q.text, q.route, path, p.text))
+				problems = append(problems, check.Errorf(p.key,
+					"must have more or less text around * than %s of routes[%d], because both match %s, got %q", q.text, q.route, path, p.text))
 			}
 		}
 	}

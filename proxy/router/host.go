@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 )
 
 // maxHost is the maximum length of a DNS name. Longer names match no host.
@@ -15,11 +17,11 @@ func checkHosts(i int, hosts []string) error {
 	for j, host := range hosts {
 		at := fmt.Sprintf("routes[%d].hosts[%d]", i, j)
 		if !isHost(host) {
-			problems = append(problems, fmt.Errorf("%s: must be a name such as api.example.com or *.example.com, without port, got %q", at, host))
+			problems = append(problems, check.Errorf(at, "must be a name such as api.example.com or *.example.com, without port, got %q", host))
 		}
 		same := func(other string) bool { return strings.EqualFold(host, other) }
 		if slices.ContainsFunc(hosts[:j], same) {
-			problems = append(problems, fmt.Errorf("%s: must appear once, got %q again", at, host))
+			problems = append(problems, check.Errorf(at, "must appear once, got %q again", host))
 		}
 	}
 	return errors.Join(problems...)

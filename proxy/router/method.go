@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
 )
 
@@ -22,7 +23,7 @@ func checkMethods(i int, methods []string) error {
 	var problems []error
 	for j, method := range methods {
 		if err := CheckMethod(method); err != nil {
-			problems = append(problems, fmt.Errorf("routes[%d].methods[%d]: %w", i, j, err))
+			problems = append(problems, check.Errorf(fmt.Sprintf("routes[%d].methods[%d]", i, j), "%w", err))
 		}
 	}
 	return errors.Join(problems...)

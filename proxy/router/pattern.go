@@ -6,6 +6,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 )
 
 // pattern is the parsed path of a route.
@@ -105,7 +107,7 @@ type Template struct {
 func ParseTemplate(text string) (Template, error) {
 	p, err := parsePattern(text)
 	if err != nil {
-		return Template{}, fmt.Errorf("path: %w, got %q", err, text)
+		return Template{}, check.Errorf("path", "%w, got %q", err, text)
 	}
 	t := Template{CatchAll: p.catchAll}
 	for _, s := range p.segments {

@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 )
 
 // Rewrite creates the upstream path from the request path. It is immutable and safe for concurrent use.
@@ -20,24 +22,24 @@ type part struct {
 }
 
 // NewRewrite parses a template such as "/v2/people/:id/*" for a route's path. Parameters are replaced by their values
-// in the request path. A trailing "/*" is replaced by what the route's "/*" matched. Errors start with "rewrite: ".
+// in the request path. A trailing "/*" is replaced by what the route's "/*" matched. Errors have the path rewrite.
 func NewRewrite(path, template string) (*Rewrite, error) {
 	from, err := parsePattern(path)
 	if err != nil {
-		return nil, fmt.Errorf("rewrite: needs a valid path, got %q for %q", template, path)
+		return nil, check.Errorf("rewrite", "needs a valid path, got %q for %q", template, path)
 	}
 	to, err := parsePattern(template)
 	if err != nil {
-		return nil, fmt.Errorf("rewrite: %w, got %q", err, template)
+		return nil, check.Errorf("rewrite", "%w, got %q", err, template)
 	}
 	if to.catchAll && !from.catchAll {
-		return nil, fmt.Errorf("rewrite: must end in /* only if path does, got %q for %q", template, path)
+		return nil, check.Errorf("rewrite", "must end in /* only if path does, got %q for %q", template, path)
 	}
 	r := &Rewrite{keepTail: to.catchAll, prefix: len(from.segments)}
 	for _, s := range to.segments {
 		next, err := from.part(s)
 		if err != nil {
-			return nil, fmt.Errorf("rewrite: %w, got %q for %q", err, template, path)
+			return nil, check.Errorf("rewrite", "%w, got %q for %q", err, template, path)
 		}
 		r.parts = append(r.parts, next)
 	}

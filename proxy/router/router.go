@@ -117,7 +117,7 @@ func parsePaths(route int, paths []string) (patterns []routePattern, err error) 
 		key := check.Element(fmt.Sprintf("routes[%d].path", route), j, len(paths))
 		p, invalid := parsePattern(text)
 		if invalid != nil {
-			err = errors.Join(err, fmt.Errorf("%s: %w, got %q", key, invalid, text))
+			err = errors.Join(err, check.Errorf(key, "%w, got %q", invalid, text))
 		}
 		patterns = append(patterns, routePattern{p, route, key, text})
 	}
@@ -127,17 +127,15 @@ func parsePaths(route int, paths []string) (patterns []routePattern, err error) 
 func (r *Router) add(m Match, p routePattern) error {
 	if len(m.Hosts) == 0 {
 		if conflict := r.anyHost.methodsOf(p.pattern).register(int32(p.route+1), m.Methods); conflict != nil {
-			return fmt.Errorf("%s: must differ from the path of routes[%d] for the same method (%s), got %q",
-				p.key, conflict.route-1, conflict.method, p.text)
+			return check.Errorf(p.key, "must differ from the path of routes[%d] for the same method (%s), got %q", conflict.route-1, conflict.method, p.text)
 		}
 		return nil
 	}
 	var problems []error
 	for _, host := range m.Hosts {
 		if conflict := r.hostTree(host).methodsOf(p.pattern).register(int32(p.route+1), m.Methods); conflict != nil {
-			problems = append(problems, fmt.Errorf(
-				"%s: must differ from the path of routes[%d] for the same method (%s) and host (%s), got %q",
-				p.key, conflict.route-1, conflict.method, host, p.text))
+			problems = append(problems, check.Errorf(p.key,
+				"must differ from the path of routes[%d] for the same method (%s) and host (%s), got %q", conflict.route-1, conflict.method, host, p.text))
 		}
 	}
 	return errors.Join(problems...)

@@ -2,13 +2,12 @@ package router
 
 import (
 	"cmp"
-	"errors"
-	"fmt"
 	"net/url"
 	"regexp"
 	"slices"
 	"strings"
 
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
 )
@@ -30,7 +29,7 @@ type parameter struct {
 // urlText matches what a query or a fragment can contain without escapes, and braces.
 var urlText = regexp.MustCompile(`^[\w.~!$&'()*+,;=:@/?%\[\]{}-]*$`)
 
-// NewTarget parses a template for a route's path. Errors start with "rewrite: ".
+// NewTarget parses a template for a route's path. Errors have the path rewrite.
 func NewTarget(routePath, template string) (t *Target, err error) {
 	t = &Target{}
 	path, query, hasQuery := strings.Cut(template, "?")
@@ -47,7 +46,7 @@ func NewTarget(routePath, template string) (t *Target, err error) {
 		var p parameter
 		p.name, err = url.QueryUnescape(key)
 		if err != nil || key == "" || strings.Contains(key, "{") || !urlText.MatchString(pair) {
-			return nil, fmt.Errorf("rewrite: must have an encoded query such as ?id=:id&set=1&remove=, got %q", template)
+			return nil, check.Errorf("rewrite", "must have an encoded query such as ?id=:id&set=1&remove=, got %q", template)
 		}
 		if strings.HasPrefix(value, ":") || value == "*" {
 			if p.fromPath, err = NewRewrite(routePath, "/"+value); err != nil {
@@ -132,12 +131,12 @@ var redirectURL = regexp.MustCompile(
 // sameHost matches an origin that keeps the host of the request. https://{host}.cdn.example is another host.
 var sameHost = regexp.MustCompile(`://\{host\}(:\d+)?$`)
 
-// NewRedirect parses a template for a route's path. Errors start with "redirect: ".
+// NewRedirect parses a template for a route's path. Errors have the path redirect.
 func NewRedirect(routePath, template string) (*Redirect, error) {
 	match := redirectURL.FindStringSubmatch(template)
 	if match == nil || match[1]+match[2]+match[3] == "" {
-		return nil, fmt.Errorf(
-			"redirect: must be a path or an http(s) URL with only {scheme} and {host} before the path, got %q", template)
+		return nil, check.Errorf("redirect",
+			"must be a path or an http(s) URL with only {scheme} and {host} before the path, got %q", template)
 	}
 	r := &Redirect{
 		Values:     reqvalue.Compile(template, reqvalue.InURL).Names(),
@@ -153,7 +152,7 @@ func NewRedirect(routePath, template string) (*Redirect, error) {
 	}
 	var err error
 	if r.target, err = NewTarget(routePath, strings.Join(segments, "/")+match[4]); err != nil {
-		return nil, errors.New("redirect" + strings.TrimPrefix(err.Error(), "rewrite"))
+		return nil, check.Errorf("redirect", "%s", check.Fields(err)[0].Text)
 	}
 	return r, nil
 }
