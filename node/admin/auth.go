@@ -25,6 +25,11 @@ const contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 
 // maxLoginBytes bounds the body of a login.
 const maxLoginBytes = 4 << 10
 
+var (
+	errOtherOrigin  = errors.New("the Origin must match the origin of this page")
+	errSessionEnded = errors.New("the session has ended")
+)
+
 // authenticator finds out who sends a request, and checks the Host header.
 type authenticator struct {
 	names    []string // allowed in the Host header, besides IP addresses and localhost
@@ -76,21 +81,21 @@ func (a *authenticator) requireAuth(next http.Handler) http.Handler {
 		}
 		switch {
 		case !a.acceptsHost(r.Host):
-			http.Error(w, "Host must be an IP address, localhost, admin.host or one of admin.hosts", http.StatusMisdirectedRequest)
+			writeError(w, http.StatusMisdirectedRequest, errors.New("the Host must be an IP address, localhost, admin.host or one of admin.hosts"))
 		case u.Method == authOpen && !isRead:
-			http.Error(w, "read-only without admin.token", http.StatusForbidden)
+			writeError(w, http.StatusForbidden, errors.New("read-only without admin.token"))
 		case r.URL.Path == "/login", isRead && strings.HasPrefix(r.URL.Path, pagePath):
 			next.ServeHTTP(w, r) // the files are not secret, and the login page needs them
 		case u.Method == authUnknown && isRead && strings.Contains(r.Header.Get("Accept"), "text/html"):
 			redirect(w, r, "login")
 		case u.Method == authUnknown:
 			w.Header().Set("WWW-Authenticate", `Bearer realm="admin"`)
-			http.Error(w, "admin token required", http.StatusUnauthorized)
+			writeError(w, http.StatusUnauthorized, errors.New("admin token required"))
 		case strings.HasPrefix(r.URL.Path, "/debug/") && isFromOtherSite(r):
-			http.Error(w, "cross-site requests for profiles are not allowed", http.StatusForbidden)
+			writeError(w, http.StatusForbidden, errors.New("cross-site requests for profiles are not allowed"))
 		case u.Method != authToken && !isRead && !isSameOrigin(r):
 			// Browsers send cookies, including a proxy's, with cross-site requests too.
-			http.Error(w, "Origin must match the origin of this page", http.StatusForbidden)
+			writeError(w, http.StatusForbidden, errOtherOrigin)
 		default:
 			known := r.WithContext(context.WithValue(r.Context(), userKey{}, u))
 			known.Body = checkedBody{r.Body, func() bool { return a.authenticate(r) == u }}
@@ -111,7 +116,7 @@ type checkedBody struct {
 func (b checkedBody) Read(to []byte) (int, error) {
 	n, err := b.ReadCloser.Read(to)
 	if err == io.EOF && !b.isSameUser() {
-		return 0, errors.New("the session has ended")
+		return 0, errSessionEnded
 	}
 	return n, err
 }
@@ -125,7 +130,7 @@ func (a *authenticator) requireRole(role Role, next http.HandlerFunc) http.Handl
 			return
 		}
 		a.log.Warn().Str("who", u.Name).Stringer("address", a.accounts().clientIP(r)).Str("endpoint", r.Pattern).Msg("administrator lacks a role")
-		http.Error(w, fmt.Sprintf("this needs the role %s in admin.tokens, but %q has %s", role, u.Name, cmp.Or(u.Role, "none")), http.StatusForbidden)
+		writeError(w, http.StatusForbidden, fmt.Errorf("this needs the role %s in admin.tokens, but %q has %s", role, u.Name, cmp.Or(u.Role, "none")))
 	}
 }
 
@@ -195,7 +200,7 @@ func isFromOtherSite(r *http.Request) bool {
 // login returns a session cookie for the token. It needs no authentication, so only the login page itself may send it.
 func (a *authenticator) login(w http.ResponseWriter, r *http.Request) {
 	if !isSameOrigin(r) {
-		http.Error(w, "Origin must match the origin of this page", http.StatusForbidden)
+		writeError(w, http.StatusForbidden, errOtherOrigin)
 		return
 	}
 	limitBodyTime(w)

@@ -11,12 +11,12 @@ import (
 // purge responds to POST /cache/purge.
 func (s *Server) purge(w http.ResponseWriter, r *http.Request) {
 	var purge cache.Purge
-	if !s.readJSON(w, r, &purge, `{"path": "/items/*"}`) {
+	if !readJSON(w, r, &purge, `{"path": "/items/*"}`) {
 		return
 	}
 	removed, change, err := s.opts.Purge(purge)
 	if err != nil {
-		s.reject(w, http.StatusBadRequest, fieldError{"", err.Error()})
+		writeError(w, http.StatusBadRequest, err)
 		return
 	}
 	event := audit.Event{Action: "purge", Subject: purge.String(), Old: fmt.Sprintf("%d URLs on this node", removed), New: "none"}

@@ -2,6 +2,7 @@ package admin
 
 import (
 	"encoding/json"
+	"errors"
 	"net/http"
 	"sync"
 	"time"
@@ -81,7 +82,7 @@ func (s *Server) events(w http.ResponseWriter, r *http.Request) {
 	u := userOf(r)
 	if !s.broadcaster.subscribe(u.Name) {
 		w.Header().Set("Retry-After", "5")
-		http.Error(w, "too many pages are open on this node", http.StatusServiceUnavailable)
+		writeError(w, http.StatusServiceUnavailable, errors.New("too many pages are open on this node"))
 		return
 	}
 	defer s.broadcaster.unsubscribe(u.Name)

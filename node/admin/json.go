@@ -16,22 +16,22 @@ import (
 const maxRequestBytes = 4 << 10
 
 // readJSON decodes the body of a request. If it is not like the example, readJSON responds and returns false.
-func (s *Server) readJSON(w http.ResponseWriter, r *http.Request, into any, example string) bool {
+func readJSON(w http.ResponseWriter, r *http.Request, into any, example string) bool {
 	body := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxRequestBytes))
 	body.DisallowUnknownFields()
 	err := body.Decode(into)
 	if err == nil && body.Decode(&struct{}{}) == io.EOF {
 		return true
 	}
-	problem := fieldError{"", "body must be one JSON object such as " + example}
+	problem := &check.FieldError{Text: "body must be one JSON object such as " + example}
 	if wrong, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
-		problem.Field = wrong.Field
+		problem.Path = wrong.Field
 	} else if _, ok := errors.AsType[*http.MaxBytesError](err); ok {
 		problem.Text = fmt.Sprintf("body must be at most %d bytes", maxRequestBytes)
 	} else if err != nil && err != io.EOF {
 		problem.Text += ": " + strings.TrimPrefix(err.Error(), "json: ")
 	}
-	s.reject(w, http.StatusBadRequest, problem)
+	writeError(w, http.StatusBadRequest, problem)
 	return false
 }
 
@@ -56,7 +56,7 @@ func (s *Server) serveJSON(value func() any) http.HandlerFunc {
 		}
 		if s.auth.authenticate(r) != userOf(r) {
 			// The wait can take minutes, see TestRemovedUserGetsNoResponseThatHasWaited.
-			http.Error(w, "the session has ended", http.StatusUnauthorized)
+			writeError(w, http.StatusUnauthorized, errSessionEnded)
 			return
 		}
 		_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(responseTimeout)) // net/http supports it
@@ -68,7 +68,7 @@ func (s *Server) writeJSON(w http.ResponseWriter, status int, value any) {
 	body, err := json.MarshalIndent(value, "", "  ")
 	if err != nil {
 		s.opts.Log.Error().Err(err).Msg("cannot encode an admin response")
-		http.Error(w, "internal error", http.StatusInternalServerError)
+		writeError(w, http.StatusInternalServerError, errors.New("internal error"))
 		return
 	}
 	w.Header().Set("Content-Type", "application/json")
@@ -76,27 +76,40 @@ func (s *Server) writeJSON(w http.ResponseWriter, status int, value any) {
 	_, _ = w.Write(append(body, '\n')) // fails only if the client has disconnected
 }
 
-// fieldError is an error in one field of a request.
-type fieldError struct {
-	Field string `json:"field"`
-	Text  string `json:"error"`
-}
-
-// fieldErrors converts joined errors that begin with the name of a field.
-func fieldErrors(err error) (errs []fieldError) {
-	for _, e := range check.Fields(err) {
-		errs = append(errs, fieldError{e.Path, e.Text})
-	}
-	return errs
-}
-
-// reject responds with one or more errors.
-func (s *Server) reject(w http.ResponseWriter, status int, errs ...fieldError) {
-	body, err := json.Marshal(map[string]any{"status": status, "errors": errs})
-	if err != nil {
-		s.opts.Log.Error().Err(err).Msg("cannot encode an error response")
-	}
+// writeError writes every error response of the port. It lists each error that is joined in err, with its field if it
+// is a [check.FieldError].
+func writeError(w http.ResponseWriter, status int, err error) {
 	w.Header().Set("Content-Type", "application/problem+json")
 	w.WriteHeader(status)
-	_, _ = w.Write(append(body, '\n')) // fails only if the client has disconnected
+	// It fails only if the client has disconnected.
+	_ = json.NewEncoder(w).Encode(map[string]any{"status": status, "errors": check.Fields(err)})
 }
+
+// textErrorWriter passes the plain text errors of handlers from other packages to [writeError]: the 404 and 405 of
+// [http.ServeMux], and the errors of profiles and built-in endpoints. Like [http.Error], they write their text at once.
+type textErrorWriter struct {
+	http.ResponseWriter
+
+	status int // of an error whose text is the next write; 0: none
+}
+
+// WriteHeader implements [http.ResponseWriter].
+func (w *textErrorWriter) WriteHeader(status int) {
+	if status >= http.StatusBadRequest && strings.HasPrefix(w.Header().Get("Content-Type"), "text/plain") {
+		w.status = status
+	} else {
+		w.ResponseWriter.WriteHeader(status)
+	}
+}
+
+// Write implements [http.ResponseWriter].
+func (w *textErrorWriter) Write(text []byte) (int, error) {
+	if w.status == 0 {
+		return w.ResponseWriter.Write(text)
+	}
+	writeError(w.ResponseWriter, w.status, errors.New(strings.TrimSpace(string(text))))
+	return len(text), nil
+}
+
+// Unwrap is for [http.ResponseController].
+func (w *textErrorWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }

@@ -1,12 +1,18 @@
 package admin
 
 import (
+	"encoding/json"
 	"net/http"
 	"net/http/httptest"
+	"os"
+	"regexp"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 )
 
 // stalledClient reads nothing, so a write only ends at its deadline.
@@ -76,4 +82,51 @@ func TestRemovedUserGetsNoResponseThatHasWaited(t *testing.T) {
 		}
 		time.Sleep(time.Minute) // until all have ended
 	})
+}
+
+// The source is read because a ServeMux cannot list its patterns.
+func TestEveryErrorHasTheSameForm(t *testing.T) {
+	t.Parallel()
+	access := team()
+	s := startWith(t, Options{Access: func() *Access { return access }, Builtin: map[string]http.HandlerFunc{
+		"/docs": func(w http.ResponseWriter, _ *http.Request) { http.Error(w, "broken", http.StatusBadGateway) },
+	}})
+	f := func(s *Server, request, body string, status int, headers ...string) {
+		t.Helper()
+		got := sendFrom(s, "192.0.2.9", request, body, headers...)
+		var problem struct {
+			Status int
+			Errors []check.FieldError
+		}
+		err := json.Unmarshal(got.Body.Bytes(), &problem)
+		if err != nil || got.Code != status || got.Header().Get("Content-Type") != "application/problem+json" ||
+			problem.Status != status || len(problem.Errors) == 0 || problem.Errors[0].Text == "" {
+			t.Errorf("%s: got %d %v %s, want %d and a list of errors", request, got.Code, got.Header(), got.Body, status)
+		}
+	}
+	const asViewer, asAdmin = "Authorization: Bearer viewer", "Authorization: Bearer admin"
+	source, err := os.ReadFile("admin.go")
+	endpoints := regexp.MustCompile(`handle\((\w+), "([A-Z]+) (/\S*)"`).FindAllStringSubmatch(string(source), -1)
+	if err != nil || len(endpoints) == 0 {
+		t.Fatalf("found no endpoints: %v", err)
+	}
+	for _, endpoint := range endpoints {
+		role, method, path := endpoint[1], endpoint[2], strings.TrimSuffix(endpoint[3], "{$}")
+		request := method + " " + path
+		f(s, request, "", http.StatusUnauthorized)
+		f(s, "PUT "+path, "", http.StatusMethodNotAllowed, asAdmin)
+		if role != "Viewer" {
+			f(s, request, "", http.StatusForbidden, asViewer)
+		}
+		if method != http.MethodGet && path != "/logout" && request != "DELETE /keys/{name}" {
+			f(s, request, "{", http.StatusBadRequest, asAdmin)
+		}
+	}
+	for _, path := range []string{"/nothing", "/page/nothing.js", "/routes/x", "/debug/pprof/nothing"} {
+		f(s, "GET "+path, "", http.StatusNotFound, asAdmin)
+	}
+	f(s, "GET /debug/pprof/trace?seconds=61", "", http.StatusBadRequest, asAdmin)
+	f(s, "GET /docs", "", http.StatusBadGateway, asAdmin)
+	f(s, "POST /login", "", http.StatusForbidden)
+	f(start(t, ""), "POST /keys", "{}", http.StatusForbidden)
 }

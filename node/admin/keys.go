@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"net/http"
 	"slices"
 	"strconv"
@@ -50,7 +49,7 @@ func (s *Server) listKeys(w http.ResponseWriter, r *http.Request) {
 	query := r.URL.Query()
 	limit, err := strconv.Atoi(cmp.Or(query.Get("limit"), strconv.Itoa(maxKeysPerPage)))
 	if err != nil || limit < 1 || limit > maxKeysPerPage {
-		s.reject(w, http.StatusBadRequest, fieldError{"limit", fmt.Sprintf("must be from 1 to %d, got %.20q", maxKeysPerPage, query.Get("limit"))})
+		writeError(w, http.StatusBadRequest, check.Errorf("limit", "must be from 1 to %d, got %.20q", maxKeysPerPage, query.Get("limit")))
 		return
 	}
 	s.serveJSON(func() any {
@@ -62,11 +61,11 @@ func (s *Server) listKeys(w http.ResponseWriter, r *http.Request) {
 // addKey responds to POST /keys.
 func (s *Server) addKey(w http.ResponseWriter, r *http.Request) {
 	var request KeyRequest
-	if !s.readJSON(w, r, &request, `{"name": "shop", "scope": "orders:read", "claims": {"plan": "pro"}, "expires_at": "2030-01-31T00:00:00Z"}`) {
+	if !readJSON(w, r, &request, `{"name": "shop", "scope": "orders:read", "claims": {"plan": "pro"}, "expires_at": "2030-01-31T00:00:00Z"}`) {
 		return
 	}
 	if err := s.checkPlan(request.Claims[planClaim]); err != nil {
-		s.rejectKey(w, request.Name, err)
+		rejectKey(w, request.Name, err)
 		return
 	}
 	info := apikeys.Info{
@@ -79,7 +78,7 @@ func (s *Server) addKey(w http.ResponseWriter, r *http.Request) {
 		isDurable, err = s.commitSecret(r, added)
 	}
 	if err != nil {
-		s.rejectKey(w, info.Name, err)
+		rejectKey(w, info.Name, err)
 		return
 	}
 	event := audit.Event{Action: "add_key", Subject: info.Name, Old: "none", New: describeKey(info)}
@@ -109,7 +108,7 @@ func (s *Server) updateKey(w http.ResponseWriter, r *http.Request) {
 		Claims    nullable[map[string]*string] `json:"claims"`
 		ExpiresAt nullable[time.Time]          `json:"expires_at"`
 	}
-	if !s.readJSON(w, r, &request, `{"scope": "orders:read", "claims": {"plan": "pro", "team": null}, "expires_at": "2030-01-31T00:00:00Z"}`) {
+	if !readJSON(w, r, &request, `{"scope": "orders:read", "claims": {"plan": "pro", "team": null}, "expires_at": "2030-01-31T00:00:00Z"}`) {
 		return
 	}
 	name, patch := r.PathValue("name"), apikeys.Patch{Scope: request.Scope.value, ExpiresAt: request.ExpiresAt.value}
@@ -117,12 +116,12 @@ func (s *Server) updateKey(w http.ResponseWriter, r *http.Request) {
 		patch.Claims, patch.RemovesClaims = *claims, *claims == nil
 	}
 	if err := s.checkPlan(*cmp.Or(patch.Claims[planClaim], new(""))); err != nil {
-		s.rejectKey(w, name, err)
+		rejectKey(w, name, err)
 		return
 	}
 	was, is, changes, err := s.opts.Keys.Update(name, patch)
 	if err != nil {
-		s.rejectKey(w, name, err)
+		rejectKey(w, name, err)
 		return
 	}
 	event := audit.Event{Action: "update_key", Subject: name, Old: describeKey(was), New: describeKey(is)}
@@ -143,12 +142,12 @@ func (s *Server) rotateKey(w http.ResponseWriter, r *http.Request) {
 	var request struct {
 		OverlapS *int64 `json:"overlap_s"`
 	}
-	if !s.readJSON(w, r, &request, `{"overlap_s": 3600}`) {
+	if !readJSON(w, r, &request, `{"overlap_s": 3600}`) {
 		return
 	}
 	if most := int64(maxOverlap.Seconds()); request.OverlapS == nil || *request.OverlapS < 0 || *request.OverlapS > most {
 		got, _ := json.Marshal(request.OverlapS)
-		s.reject(w, http.StatusBadRequest, fieldError{"overlap_s", fmt.Sprintf("must be from 0 to %d, got %s", most, got)})
+		writeError(w, http.StatusBadRequest, check.Errorf("overlap_s", "must be from 0 to %d, got %s", most, got))
 		return
 	}
 	name, oldUntil := r.PathValue("name"), s.opts.Now().UTC().Add(time.Duration(*request.OverlapS)*time.Second).Truncate(time.Second)
@@ -161,7 +160,7 @@ func (s *Server) rotateKey(w http.ResponseWriter, r *http.Request) {
 		changes, err = added.EndOthers(oldUntil)
 	}
 	if err != nil {
-		s.rejectKey(w, name, err)
+		rejectKey(w, name, err)
 		return
 	}
 	event := audit.Event{Action: "rotate_key", Subject: name, Old: "valid until " + oldUntil.Format(time.RFC3339), New: "a new secret"}
@@ -181,7 +180,7 @@ func (s *Server) deleteKey(w http.ResponseWriter, r *http.Request) {
 		was.Name, changes, err = name, append(changes, earlier.([]replicated.Change)...), nil
 	}
 	if err != nil {
-		s.rejectKey(w, name, err)
+		rejectKey(w, name, err)
 		return
 	}
 	event := audit.Event{Action: "delete_key", Subject: name, Old: describeKey(was), New: "none"}
@@ -204,18 +203,18 @@ func (s *Server) checkPlan(plan string) error {
 	return nil
 }
 
-func (s *Server) rejectKey(w http.ResponseWriter, name string, err error) {
+func rejectKey(w http.ResponseWriter, name string, err error) {
 	switch {
 	case errors.Is(err, apikeys.ErrExists):
-		s.reject(w, http.StatusConflict, fieldError{"name", fmt.Sprintf("must differ from the names that GET /keys lists, got %q", name)})
+		writeError(w, http.StatusConflict, check.Errorf("name", "must differ from the names that GET /keys lists, got %q", name))
 	case errors.Is(err, apikeys.ErrNotFound):
-		s.reject(w, http.StatusNotFound, fieldError{"name", fmt.Sprintf("must be one that GET /keys lists, got %q", name)})
+		writeError(w, http.StatusNotFound, check.Errorf("name", "must be one that GET /keys lists, got %q", name))
 	case errors.Is(err, apikeys.ErrTooMany), errors.Is(err, apikeys.ErrInConfig), errors.Is(err, apikeys.ErrExpired):
-		s.reject(w, http.StatusConflict, fieldError{"", err.Error()})
+		writeError(w, http.StatusConflict, err)
 	case errors.Is(err, apikeys.ErrNotLoaded), errors.Is(err, errNotDurable):
-		s.reject(w, http.StatusServiceUnavailable, fieldError{"", err.Error()})
+		writeError(w, http.StatusServiceUnavailable, err)
 	default:
-		s.reject(w, http.StatusBadRequest, fieldErrors(err)...)
+		writeError(w, http.StatusBadRequest, err)
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"strings"
 
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/audit"
 )
@@ -19,23 +20,22 @@ func (s *Server) limit(w http.ResponseWriter, r *http.Request) {
 		Return int `json:"return"`
 	}
 	if r.Method == http.MethodPost {
-		if !s.readJSON(w, r, &request, `{"return": 500}`) {
+		if !readJSON(w, r, &request, `{"return": 500}`) {
 			return
 		}
-		if request.Return < 1 || request.Return > maxRefund {
-			s.reject(w, http.StatusBadRequest, fieldError{"return", fmt.Sprintf("must be between 1 and %d, got %d", maxRefund, request.Return)})
+		if err := check.Between("return", request.Return, 1, maxRefund); err != nil {
+			writeError(w, http.StatusBadRequest, err)
 			return
 		}
 	}
 	name, key := r.PathValue("name"), r.URL.Query().Get("key")
 	limit := s.opts.FindLimit(name)
 	if limit == nil {
-		reason := fmt.Sprintf("the limit must be a name or id from gateway limits list or GET /cluster, got %q", name)
-		s.reject(w, http.StatusNotFound, fieldError{"", reason})
+		writeError(w, http.StatusNotFound, fmt.Errorf("the limit must be a name or id from gateway limits list or GET /cluster, got %q", name))
 		return
 	}
 	if key == "" && limit.Scope != limiter.ScopeGlobal {
-		s.reject(w, http.StatusBadRequest, fieldError{"key", "must be the user, address or value that is limited, got nothing"})
+		writeError(w, http.StatusBadRequest, check.Errorf("key", "must be the user, address or value that is limited, got nothing"))
 		return
 	}
 	bucket := limiter.Bucket{Limit: limit, Key: key}

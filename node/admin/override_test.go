@@ -11,7 +11,6 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
-
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 )
 
@@ -66,16 +65,16 @@ func TestOverride(t *testing.T) {
 	post(``, 400, "must be one JSON object")
 	post(`[]`, 400, "must be one JSON object")
 	post(`{} {}`, 400, "must be one JSON object")
-	post(`{}`, 400, "name of a backend, got nothing", "open, closed, auto, got nothing")
-	post(`{"backend": 7, "state": "shut", "for_s": 1}`, 400, "name of a backend, got 7", `open, closed, auto, got \"shut\"`)
-	post(`{"backend": "a:80", "state": "open"}`, 400, "between 1 and 86400, got nothing")
-	post(`{"backend": "a:80", "state": "open", "for_s": 0}`, 400, "between 1 and 86400, got 0")
+	post(`{}`, 400, `open, closed, auto, got \"\"`)
+	post(`{"backend": 7, "state": "open", "for_s": 1}`, 400, `"field":"backend"`)
+	post(`{"backend": "a:80", "state": "shut", "for_s": 1}`, 400, `open, closed, auto, got \"shut\"`)
+	post(`{"backend": "a:80", "state": "open"}`, 400, "between 1 and 86400, got 0")
 	post(`{"backend": "a:80", "state": "open", "for_s": 86401}`, 400, "between 1 and 86400, got 86401")
-	post(`{"backend": "a:80", "state": "open", "for_s": 1.5}`, 400, "between 1 and 86400, got 1.5")
-	post(`{"backend": "a:80", "state": "open", "for_s": 1, "for": 2}`, 400, "unknown field, allowed: backend, for_s, state")
+	post(`{"backend": "a:80", "state": "open", "for_s": 1.5}`, 400, `"field":"for_s"`)
+	post(`{"backend": "a:80", "state": "open", "for_s": 1, "for": 2}`, 400, `unknown field \"for\"`)
 	post(`{"backend": "unknown", "state": "open", "for_s": 1}`, 404, "must be one that GET /cluster lists")
 	post(`{"backend": "full", "state": "open", "for_s": 1}`, 409, "too many")
-	post(`{"backend": "`+strings.Repeat("a", maxRequestBytes)+`"}`, 413, "at most 4096 bytes")
+	post(`{"backend": "`+strings.Repeat("a", maxRequestBytes)+`"}`, 400, "at most 4096 bytes")
 	if len(got) != 4 {
 		t.Errorf("%d overrides passed on, want 4", len(got))
 	}

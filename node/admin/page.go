@@ -3,10 +3,11 @@ package admin
 import (
 	"bytes"
 	"embed"
-	"fmt"
 	"net/http"
 	"path"
 	"strconv"
+
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 )
 
 // pagePath is the URL path of the files that the pages load.
@@ -68,6 +69,6 @@ func (s *Server) routeDetail(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 	}
-	text := fmt.Sprintf("must be the position of a route in GET /cluster, from 0, got %.20q", r.PathValue("index"))
-	s.reject(w, http.StatusNotFound, fieldError{"index", text})
+	err := check.Errorf("index", "must be the position of a route in GET /cluster, from 0, got %.20q", r.PathValue("index"))
+	writeError(w, http.StatusNotFound, err)
 }

@@ -19,7 +19,7 @@ func (s *Server) changeRevocations(action string, change func(revocation.Revocat
 			User    string `json:"user"`
 			Expiry  int64  `json:"exp"` // as in the token; 0: unknown
 		}
-		if !s.readJSON(w, r, &request, `{"jti": "…", "exp": 1800000000} or {"user": "alice"}`) {
+		if !readJSON(w, r, &request, `{"jti": "…", "exp": 1800000000} or {"user": "alice"}`) {
 			return
 		}
 		entry := revocation.Revocation{TokenID: request.TokenID, User: request.User}
@@ -30,11 +30,11 @@ func (s *Server) changeRevocations(action string, change func(revocation.Revocat
 		entry, changed, err := change(entry)
 		switch {
 		case errors.Is(err, revocation.ErrTooMany):
-			s.reject(w, http.StatusConflict, fieldError{"", err.Error()})
+			writeError(w, http.StatusConflict, err)
 		case errors.Is(err, revocation.ErrNotRevoked):
-			s.reject(w, http.StatusNotFound, fieldError{"", err.Error()})
+			writeError(w, http.StatusNotFound, err)
 		case err != nil:
-			s.reject(w, http.StatusBadRequest, fieldErrors(err)...)
+			writeError(w, http.StatusBadRequest, err)
 		default:
 			event := audit.Event{Action: action, Subject: entry.Subject(), Old: old, New: s.opts.Revoked.Describe(entry)}
 			s.writeReceipt(w, http.StatusOK, entry, s.record(r, event, changed...))

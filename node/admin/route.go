@@ -14,12 +14,12 @@ type RouteRequest struct {
 // explainRoute responds to POST /route. It changes nothing. It is not a GET, because the request can have credentials.
 func (s *Server) explainRoute(w http.ResponseWriter, r *http.Request) {
 	request := RouteRequest{Method: http.MethodGet}
-	if !s.readJSON(w, r, &request, `{"method": "GET", "url": "https://example.com/a"}`) {
+	if !readJSON(w, r, &request, `{"method": "GET", "url": "https://example.com/a"}`) {
 		return
 	}
 	result, err := s.opts.Explain(request)
 	if err != nil {
-		s.reject(w, http.StatusBadRequest, fieldErrors(err)...)
+		writeError(w, http.StatusBadRequest, err)
 		return
 	}
 	s.writeJSON(w, http.StatusOK, result)

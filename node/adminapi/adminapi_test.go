@@ -50,7 +50,7 @@ func TestResponsesMatchTheDocument(t *testing.T) {
 	c.call("POST /cluster/breakers", `{"backend": "`+upstream.Addr+`", "state": "open", "for_s": 600}`, 200)
 	c.call("POST /cluster/breakers", example, 404)
 	c.call("POST /cluster/breakers", `{}`, 400)
-	c.call("POST /cluster/breakers", strings.Repeat(" ", 4097), 413)
+	c.call("POST /cluster/breakers", strings.Repeat(" ", 4097), 400)
 
 	c.call("POST /route", example, 200)
 	c.call("POST /route", `{"url": "/other", "headers": {"Accept": "text/html"}, "ip": "10.0.0.1"}`, 200)

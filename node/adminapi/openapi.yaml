@@ -10,6 +10,8 @@ info:
 
     A change responds with 200 or 201 only if it is durable. After a 202 it is in effect but may be lost: repeat it.
     `unconfirmed` lists the live members that have not confirmed it yet.
+
+    Every error has the schema `Errors`, including the 404 and 405 for an unknown path or method.
 servers:
   - url: .. # relative to this document, so that it works below the path prefix of a proxy
 security:
@@ -44,7 +46,7 @@ paths:
           content: {text/event-stream: {}}
         "503":
           description: This user has too many open streams on this node
-          content: &text {text/plain: {schema: {type: string}}}
+          content: &errors {application/problem+json: {schema: {$ref: "#/components/schemas/Errors"}}}
         <<: *access
 
   /refusals:
@@ -82,9 +84,8 @@ paths:
         "400": {$ref: "#/components/responses/Invalid"}
         "404":
           description: No route has this backend
-          content: &errors {application/problem+json: {schema: {$ref: "#/components/schemas/Errors"}}}
+          content: *errors
         "409": {description: The override cannot be stored, content: *errors}
-        "413": {description: The body is larger than 4 KiB, content: *errors}
         <<: *access
 
   /config:
@@ -435,9 +436,9 @@ components:
 
   responses:
     Invalid: {description: The request is invalid, content: *errors}
-    Unauthorized: {description: The token is missing or wrong, content: *text}
-    Forbidden: {description: "The role is too low, or the port is read-only", content: *text}
-    WrongHost: {description: "Host is not an IP address, localhost, `admin.host` or in `admin.hosts`", content: *text}
+    Unauthorized: {description: The token is missing or wrong, content: *errors}
+    Forbidden: {description: "The role is too low, or the port is read-only", content: *errors}
+    WrongHost: {description: "Host is not an IP address, localhost, `admin.host` or in `admin.hosts`", content: *errors}
     Unavailable:
       description: The node is starting, has not loaded the keys and revocations, or cannot store a new secret
       content: *errors

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 )
 
@@ -66,17 +67,15 @@ func (a *app) call(method, path string, body, result any) (json.RawMessage, erro
 	return text, nil
 }
 
-// reasonIn returns the errors in a response as one line.
+// reasonIn returns the errors in a response of the admin port as one line. Any other body is from a proxy.
 func reasonIn(body []byte) string {
-	var problem struct {
-		Errors []struct{ Field, Error string }
-	}
+	var problem struct{ Errors []check.FieldError }
 	if json.Unmarshal(body, &problem) != nil {
 		return strings.TrimSpace(string(body))
 	}
 	var reasons []string
 	for _, e := range problem.Errors {
-		reasons = append(reasons, strings.TrimPrefix(e.Field+": "+e.Error, ": "))
+		reasons = append(reasons, e.Error())
 	}
 	return strings.Join(reasons, "; ")
 }

@@ -14,12 +14,8 @@ export async function call(method, path, body) {
 
 async function errorText(response) {
   if (response.status === 401) return "the session has ended, log in again";
-  // A proxy responds with a whole page, such as the login form of oauth2-proxy after its session has ended.
-  if (response.headers.get("Content-Type")?.startsWith("text/html")) return `a proxy responded with ${response.status}, reload the page`;
-  const body = await response.text();
-  try {
-    return JSON.parse(body).errors.map((e) => [e.field, e.error].filter(Boolean).join(" ")).join("; ");
-  } catch {
-    return body.trim() || `status ${response.status}`;
-  }
+  // Anything else is from a proxy, such as the login form of oauth2-proxy after its session has ended.
+  if (response.headers.get("Content-Type") !== "application/problem+json") return `a proxy responded with ${response.status}, reload the page`;
+  const { errors } = await response.json();
+  return errors.map((e) => [e.field, e.error].filter(Boolean).join(" ")).join("; ");
 }
