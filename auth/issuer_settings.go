@@ -9,6 +9,7 @@ import (
 	"github.com/golang-jwt/jwt/v5"
 
 	"github.com/go-api-gateway-pro/gateway/auth/keys"
+	"github.com/go-api-gateway-pro/gateway/internal/setting"
 )
 
 // issuerSettings describe the settings of an issuer for the access log, each as in "jwt.audience is shop".
@@ -16,55 +17,55 @@ import (
 type issuerSettings struct {
 	accepted []string // algorithms
 
-	algorithms, secrets, publicKeys, issuer, audience, leeway string
+	algorithms, secrets, publicKeys, issuer, audience, leeway error
 }
 
 func newIssuerSettings(c Config, path string) issuerSettings {
-	var sources []string
-	if c.PublicKeyFile != "" {
-		sources = append(sources, path+"public_key_file is "+c.PublicKeyFile)
+	describe := func(key, value string) error { return setting.Errorf("%s %s", setting.Path(path+key), value) }
+	url, _, _ := strings.Cut(c.JWKSURL, "?") // a query can contain a secret
+	publicKeys := describe("public_key_file", "and jwks_url are not set")
+	switch {
+	case c.PublicKeyFile != "" && url != "":
+		publicKeys = describe("public_key_file", "is "+c.PublicKeyFile+", "+path+"jwks_url is "+url)
+	case c.PublicKeyFile != "":
+		publicKeys = describe("public_key_file", "is "+c.PublicKeyFile)
+	case url != "":
+		publicKeys = describe("jwks_url", "is "+url)
 	}
-	if c.JWKSURL != "" {
-		url, _, _ := strings.Cut(c.JWKSURL, "?") // a query can contain a secret
-		sources = append(sources, path+"jwks_url is "+url)
-	}
-	if len(sources) == 0 {
-		sources = append(sources, path+"public_key_file and jwks_url are not set")
-	}
-	secrets := fmt.Sprintf("%ssecret has %d keys", path, len(c.Secret))
+	secrets := fmt.Sprintf("has %d keys", len(c.Secret))
 	if len(c.Secret) == 1 {
-		secrets = path + "secret has 1 key"
+		secrets = "has 1 key"
 	}
 	return issuerSettings{
-		accepted: c.Algorithms, algorithms: path + "algorithms is [" + strings.Join(c.Algorithms, ", ") + "]",
-		secrets: secrets, publicKeys: strings.Join(sources, ", "),
-		issuer: path + "issuer is " + c.Issuer, audience: path + "audience is " + c.Audience, leeway: fmt.Sprintf("%sleeway_s is %d", path, c.LeewayS),
+		accepted: c.Algorithms, algorithms: describe("algorithms", "is ["+strings.Join(c.Algorithms, ", ")+"]"),
+		secrets: describe("secret", secrets), publicKeys: publicKeys, issuer: describe("issuer", "is "+c.Issuer),
+		audience: describe("audience", "is "+c.Audience), leeway: describe("leeway_s", fmt.Sprint("is ", c.LeewayS)),
 	}
 }
 
 // explain adds the setting that made the parser reject a token, if there is one.
 func (s *issuerSettings) explain(token *jwt.Token, err error) error {
-	var setting string
+	var cause error
 	isUnverified := errors.Is(err, jwt.ErrTokenSignatureInvalid) || errors.Is(err, keys.ErrNoKey) || errors.Is(err, ErrUnavailable)
 	switch {
 	case token.Method == nil: // the token is malformed
 		return err
 	case !slices.Contains(s.accepted, token.Method.Alg()):
-		setting = s.algorithms
+		cause = s.algorithms
 	case isUnverified && keys.IsAsymmetric(token.Method.Alg()):
-		setting = s.publicKeys
+		cause = s.publicKeys
 	case isUnverified:
-		setting = s.secrets
+		cause = s.secrets
 	case errors.Is(err, jwt.ErrTokenInvalidIssuer), lacksClaim(err, "iss"):
-		setting = s.issuer
+		cause = s.issuer
 	case errors.Is(err, jwt.ErrTokenInvalidAudience), lacksClaim(err, "aud"):
-		setting = s.audience
+		cause = s.audience
 	case errors.Is(err, jwt.ErrTokenNotValidYet), errors.Is(err, jwt.ErrTokenUsedBeforeIssued):
-		setting = s.leeway
+		cause = s.leeway
 	default:
 		return err
 	}
-	return fmt.Errorf("%w; %s", err, setting)
+	return fmt.Errorf("%w; %w", err, cause)
 }
 
 // lacksClaim matches the error message, because the library has one error for all missing claims.

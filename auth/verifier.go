@@ -16,6 +16,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth/apikeys"
 	"github.com/go-api-gateway-pro/gateway/auth/keys"
 	"github.com/go-api-gateway-pro/gateway/auth/revocation"
+	"github.com/go-api-gateway-pro/gateway/internal/setting"
 )
 
 var (
@@ -37,7 +38,7 @@ var (
 	errExpired    = fmt.Errorf("%w: the token or certificate has expired", ErrOutdated)
 	errRevoked    = fmt.Errorf("%w: the token or certificate is revoked", ErrOutdated)
 
-	errRevocationsNotLoaded = fmt.Errorf("%w; redis.on_not_loaded is closed", ErrNotLoaded)
+	errRevocationsNotLoaded = setting.Errorf("%w; %s is closed", ErrNotLoaded, setting.Path("redis.on_not_loaded"))
 
 	errComma = errors.New("is a list with a comma inside an element")
 )

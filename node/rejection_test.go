@@ -1,6 +1,7 @@
 package node_test
 
 import (
+	"encoding/json"
 	"fmt"
 	"net/http"
 	"regexp"
@@ -15,6 +16,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node"
 	"github.com/go-api-gateway-pro/gateway/node/middleware"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
+	"github.com/go-api-gateway-pro/gateway/node/refusal"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
@@ -342,6 +344,24 @@ func (c refusalCase) run(t *testing.T) {
 	}
 	if secret := n.Log.Line(planted, `"bytes_out"`); secret != "" {
 		t.Errorf("the log contains a secret: %s", secret)
+	}
+	if c.name != "node stops" { // its admin port is closed
+		c.checkSetting(t, n)
+	}
+}
+
+// checkSetting checks that GET /refusals has the full path of the setting that the log names.
+func (c refusalCase) checkSetting(t *testing.T, n *harness.Node) {
+	var refusals []refusal.Refusal
+	if err := json.Unmarshal([]byte(n.AdminRequest("GET", "/refusals", "").Body), &refusals); err != nil {
+		t.Fatal(err)
+	}
+	hasNone := slices.Contains([]string{"encoded body", "method", "not cached", "timeout of a call", "two lengths"}, c.name)
+	if !slices.ContainsFunc(refusals, func(r refusal.Refusal) bool {
+		isNamed := strings.Contains(r.Cause, strings.TrimPrefix(r.Setting, "routes[1]."))
+		return isNamed && (r.Setting == "") == hasNone
+	}) {
+		t.Errorf("got the refusals %+v, want one with the setting that its cause names", refusals)
 	}
 }
 

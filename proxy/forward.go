@@ -12,6 +12,7 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/internal/budget"
+	"github.com/go-api-gateway-pro/gateway/internal/setting"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
@@ -216,13 +217,13 @@ func (f *forwardCall) finalError() error {
 		kind = f.timeoutError()
 	case transport.NoFreeConn:
 		limits := f.current.Conns.Config()
-		kind = fmt.Errorf("%w, connections.max is %d, connections.wait_ms is %d", ErrNoBackend, limits.Max, limits.WaitMS)
+		kind = setting.Errorf("%w, %s is %d, connections.wait_ms is %d", ErrNoBackend, setting.OfRoute("connections.max"), limits.Max, limits.WaitMS)
 		if time.Until(f.deadline) <= 0 {
 			kind = f.timeoutError()
 		}
 	case transport.ClientLimited:
 		limit := f.current.Conns.Config().MaxPerClient
-		return fmt.Errorf("cannot forward to %s: %w, connections.max_per_client is %d", f.result.Upstream, ErrClientLimit, limit)
+		return setting.Errorf("cannot forward to %s: %w, %s is %d", f.result.Upstream, ErrClientLimit, setting.OfRoute("connections.max_per_client"), limit)
 	case transport.ClientBodyFailed, transport.RequestTooLarge:
 		return fmt.Errorf("cannot forward to %s: %w", f.result.Upstream, f.last.Err)
 	case transport.Aborted:
@@ -239,9 +240,9 @@ func (f *forwardCall) timeoutError() error {
 	}
 	switch {
 	case f.config.Retry.TryTimeoutMS > 0 && !f.isUpload && now.Before(f.deadline):
-		return fmt.Errorf("%w, retry.try_timeout_ms is %d", ErrTimeout, f.config.Retry.TryTimeoutMS)
+		return setting.Errorf("%w, %s is %d", ErrTimeout, setting.OfRoute("retry.try_timeout_ms"), f.config.Retry.TryTimeoutMS)
 	case f.isUpload:
-		return fmt.Errorf("%w, timeout_ms is %d, and idle_timeout_ms is %d during the upload", ErrTimeout, f.config.TimeoutMS, f.config.IdleTimeoutMS)
+		return setting.Errorf("%w, %s is %d, and idle_timeout_ms is %d during the upload", ErrTimeout, setting.OfRoute("timeout_ms"), f.config.TimeoutMS, f.config.IdleTimeoutMS)
 	}
-	return fmt.Errorf("%w, timeout_ms is %d", ErrTimeout, f.config.TimeoutMS)
+	return setting.Errorf("%w, %s is %d", ErrTimeout, setting.OfRoute("timeout_ms"), f.config.TimeoutMS)
 }

@@ -120,7 +120,7 @@ func TestLimiterDoesNotImportHTTP(t *testing.T) {
 }
 
 // Package node wires the parts of a node together. Its subpackages do not import it, except for the command line, which
-// only the public library calls. The table of errors imports nothing from this module, so every package may use it.
+// only the public library calls. The table of errors imports only internal/setting, so every package may use it.
 func TestSubpackagesDoNotImportNode(t *testing.T) {
 	t.Parallel()
 	found := map[string]bool{}
@@ -129,8 +129,8 @@ func TestSubpackagesDoNotImportNode(t *testing.T) {
 		found[name] = true
 		for _, imported := range p.Imports {
 			switch {
-			case name == "node/problem" && topFolder(imported) != "":
-				t.Errorf("%s must not import %s: it imports nothing of this module", name, imported)
+			case name == "node/problem" && topFolder(imported) != "" && imported != module+"/internal/setting":
+				t.Errorf("%s must not import %s: it imports only internal/setting", name, imported)
 			case strings.HasPrefix(name, "node/") && name != "node/cli" && imported == module+"/node":
 				t.Errorf("%s must not import package node", name)
 			case strings.HasPrefix(name, "node") && name != "node/gateway" && imported == module+"/node/cli":

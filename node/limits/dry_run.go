@@ -31,7 +31,7 @@ func (r *Reservations) Checks() (checks []Check) {
 		if l.except.Contains(r.caller.IP) {
 			continue
 		}
-		check := Check{Setting: l.setting, About: l.Config.String(), IsShadow: l.Shadow}
+		check := Check{Setting: string(l.setting), About: l.Config.String(), IsShadow: l.Shadow}
 		if l.Config.NumberFrom != "" {
 			check.About += ", or the number in " + l.Config.NumberFrom
 		}

@@ -98,7 +98,7 @@ func (r *Reservations) beginAttempt(l *Limit) error {
 		if err := r.caller.Queue.Wait(a); errors.Is(err, limiter.ErrTooLong) {
 			r.recordLockoutDecision(limiter.Decision{Limit: bucket.Limit, Source: limiter.SourceLocal, RetryAfter: time.Second})
 			r.rejection = rejection{name: l.Name, key: bucket.Key, keys: l.keys}
-			return problem.ConcurrencyExceeded.Because("too many logins of the caller are in progress, because %s", l.describe())
+			return problem.ConcurrencyExceeded.Because("too many logins of the caller are in progress, because %w", l.describe())
 		} else if err != nil {
 			return err
 		}

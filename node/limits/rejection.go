@@ -34,9 +34,9 @@ func (r *Reservations) reject(b limiter.Bucket) error {
 	}
 	switch {
 	case r.Decision.Source == limiter.SourceClosed && l.OnRedisDown == limiter.DownClosed:
-		return refusal.Because("Redis is unavailable, and %s.on_redis_down is closed", l.setting)
+		return refusal.Because("Redis is unavailable, and %s is closed", l.setting+".on_redis_down")
 	case r.Decision.Unconfirmed:
-		return refusal.Because("Redis is unavailable, and the caller has used what this node may admit without it; %s", l.describe())
+		return refusal.Because("Redis is unavailable, and the caller has used what this node may admit without it; %w", l.describe())
 	case b.Limit != &l.Limit && b.Limit != &l.byIP: // see [Limit.withNumber]
 		return fmt.Errorf("%w: the claim of the caller is %d", l.errExceeded, cmp.Or(b.Limit.Rate, b.Limit.Capacity))
 	}

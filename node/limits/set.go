@@ -69,7 +69,7 @@ func (s *Set) AddRoute(c *config.Route, id, setting string, base *Route) *Route 
 		}
 		r.All = append(r.All, l)
 		if base == nil && l.Scope == limiter.ScopeIP && len(l.keys) == 1 && l.Kind == limiter.TokenBucket && l.CostFrom == "" && !l.Shadow {
-			r.failedAuth, r.errFailedAuth = &l.Limit, problem.RateLimited.Because("too many failed logins; %s", l.describe())
+			r.failedAuth, r.errFailedAuth = &l.Limit, problem.RateLimited.Because("too many failed logins; %w", l.describe())
 		}
 	}
 	for _, l := range r.All {

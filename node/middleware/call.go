@@ -16,6 +16,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/panics"
+	"github.com/go-api-gateway-pro/gateway/internal/setting"
 	"github.com/go-api-gateway-pro/gateway/node/httpserver"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
@@ -216,8 +217,8 @@ func (call *Call) forward(c fiber.Ctx) error {
 		return err
 	}
 	if call.timeLimit.isUp.Load() {
-		return problem.UpstreamTimeout.Because("timed out before the request was forwarded, timeout_ms is %d and counts the time of the middleware",
-			call.req.Timeout.Milliseconds())
+		return problem.UpstreamTimeout.Because("timed out before the request was forwarded, %s is %d and counts the time of the middleware",
+			setting.OfRoute("timeout_ms"), call.req.Timeout.Milliseconds())
 	}
 	if err := call.requestBody.readError(); err != nil {
 		return err

@@ -7,6 +7,7 @@ import (
 
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/internal/setting"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
@@ -66,7 +67,7 @@ func (call *Call) result() error {
 	isCancelled := ctx.Err() != nil && errors.Is(err, ctx.Err())
 	switch {
 	case call.timeLimit.isUp.Load() && (isCancelled || err == nil && call.ctx.Response.IsBodyStream()):
-		return problem.UpstreamTimeout.Because("timeout_ms is %d and counts the time of middleware %s", call.req.Timeout.Milliseconds(), failure.name)
+		return problem.UpstreamTimeout.Because("%s is %d and counts the time of middleware %s", setting.OfRoute("timeout_ms"), call.req.Timeout.Milliseconds(), failure.name)
 	case isOfGateway, isCancelled, call.requestBody.err != nil, call.responseBody.err != nil:
 		return err
 	}

@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/setting"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/node/refusal"
@@ -78,17 +79,19 @@ func (req *request) recordRefusal(took time.Duration) {
 	if err == nil || req.status() == problem.ClientClosedRequest.Status {
 		return
 	}
-	kind, routeKey := refusal.Kind{Route: req.label, Code: "denied"}, ""
+	kind, p := refusal.Kind{Route: req.label, Code: "denied"}, problemOf(err)
 	if req.outcome.denial == nil {
-		kind.Code = problemOf(err).Code
+		kind.Code = p.Code
 	}
-	if req.route != nil {
-		routeKey = req.route.Key
-	}
-	req.pipeline.Refusals.Add(req.start.Add(took), kind, routeKey, func() refusal.Refusal {
+	req.pipeline.Refusals.Add(req.start.Add(took), kind, func() refusal.Refusal {
+		routeKey := ""
+		if req.route != nil {
+			routeKey = req.route.Key
+		}
 		_, limitKey := req.limits.RejectedBy()
 		return refusal.Refusal{
 			Status: req.status(), Cause: err.Error(), Limit: req.limits.RejectedByID(), LimitKey: limitKey,
+			Setting: setting.Of(err, p.Setting, routeKey),
 			Request: refusal.Request{
 				ID: req.id, Method: req.Method, Host: req.Host, Path: req.Path,
 				ClientIP: req.Client.IP.String(), User: req.principal.User,

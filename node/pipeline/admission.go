@@ -10,6 +10,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/budget"
 	"github.com/go-api-gateway-pro/gateway/internal/metric"
+	"github.com/go-api-gateway-pro/gateway/internal/setting"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/httpserver"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
@@ -80,10 +81,10 @@ func (req *request) acquireNodeInflight() error {
 	limits := req.pipeline.inflight
 	switch err := limits.node.Acquire(req.limitAddr, 1); {
 	case errors.Is(err, budget.ErrPerClient):
-		return problem.TooManyConnections.Because("server.max_in_flight_per_client is %d", limits.node.Limit().PerClient)
+		return problem.TooManyConnections.Because("%s is %d", setting.Path("server.max_in_flight_per_client"), limits.node.Limit().PerClient)
 	case err != nil:
 		limits.rejected.WithLabelValues("node").Inc()
-		return problem.Overloaded.Because("server.max_in_flight is %d", limits.node.Limit().Total)
+		return problem.Overloaded.Because("%s is %d", setting.Path("server.max_in_flight"), limits.node.Limit().Total)
 	}
 	req.held.node = true
 	return nil
@@ -92,7 +93,7 @@ func (req *request) acquireNodeInflight() error {
 func (req *request) acquireRouteInflight() error {
 	if !req.route.InFlight.TryAcquire(req.route.Config.MaxInFlight) {
 		req.pipeline.inflight.rejected.WithLabelValues("route").Inc()
-		return problem.Overloaded.Because("%s.max_in_flight is %d", req.route.Key, req.route.Config.MaxInFlight)
+		return problem.Overloaded.Because("%s is %d", req.route.Setting("max_in_flight"), req.route.Config.MaxInFlight)
 	}
 	req.held.route = true
 	return nil

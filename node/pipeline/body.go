@@ -14,6 +14,7 @@ import (
 
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/internal/setting"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/httpserver"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
@@ -116,7 +117,7 @@ func (req *request) keepBodyForRetries() error {
 	}
 	switch {
 	case errors.Is(err, problem.Overloaded):
-		body.whyNotKept = fmt.Sprintf(noMemory, req.snapshot.Config.Server.MaxBufferedBytes)
+		body.whyNotKept = fmt.Sprintf(noMemory, maxBuffered, req.snapshot.Config.Server.MaxBufferedBytes)
 	case err != nil:
 		return err
 	case !complete:
@@ -188,12 +189,15 @@ func (b *requestBody) readAhead(limit int, reserve func(bytes int) error) (compl
 	return b.ended.Load() || len(b.buffered) == b.size, nil
 }
 
-const noMemory = "buffered bodies need too much memory; server.max_buffered_bytes is %d, and one client can use a quarter of it"
+const (
+	maxBuffered = setting.Path("server.max_buffered_bytes")
+	noMemory    = "buffered bodies need too much memory; %s is %d, and one client can use a quarter of it"
+)
 
 // ReserveMemory takes bytes from server.max_buffered_bytes until the request ends.
 func (req *request) ReserveMemory(bytes int) error {
 	if req.pipeline.bodyMemory.Acquire(req.limitAddr, bytes) != nil {
-		return problem.Overloaded.Because(noMemory, req.snapshot.Config.Server.MaxBufferedBytes)
+		return problem.Overloaded.Because(noMemory, maxBuffered, req.snapshot.Config.Server.MaxBufferedBytes)
 	}
 	req.held.memory += bytes
 	return nil
@@ -212,7 +216,7 @@ func (req *request) reserveOwnBody() {
 		req.afterSend(func() { memory.Release(client, size) })
 		return
 	}
-	req.respondWithError(cmp.Or(req.outcome.err, problem.Overloaded.Because(noMemory, memory.Limit().Total)))
+	req.respondWithError(cmp.Or(req.outcome.err, problem.Overloaded.Because(noMemory, maxBuffered, memory.Limit().Total)))
 	resp.Header.SetContentType(problem.ContentType) // instead of error_pages
 	resp.SetBodyRaw(problemOf(req.outcome.err).Body(req.id))
 }
@@ -280,10 +284,10 @@ func (b *requestBody) readClient(p []byte) (int, error) {
 	case time.Now().Before(deadline):
 		return 0, &proxy.BodyError{Err: explainReadError(classifyBodyError(err), b.server)}
 	case b.noMinRate:
-		return 0, &proxy.BodyError{Err: problem.RequestTimeout.Because("%s.idle_timeout_ms is %d", b.route.Key, b.route.Config.IdleTimeoutMS)}
+		return 0, &proxy.BodyError{Err: problem.RequestTimeout.Because("%s is %d", b.route.Setting("idle_timeout_ms"), b.route.Config.IdleTimeoutMS)}
 	}
-	const tooSlow = "server.read_timeout_ms is %d, and after it a body needs %d bytes per second"
-	return 0, &proxy.BodyError{Err: problem.RequestTimeout.Because(tooSlow, b.server.ReadTimeoutMS, minBodyRate)}
+	const tooSlow = "%s is %d, and after it a body needs %d bytes per second"
+	return 0, &proxy.BodyError{Err: problem.RequestTimeout.Because(tooSlow, setting.Path("server.read_timeout_ms"), b.server.ReadTimeoutMS, minBodyRate)}
 }
 
 // timeout returns how long the next read may take. The time in which the request waits for something else does not

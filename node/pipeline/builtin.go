@@ -163,7 +163,7 @@ func (req *request) authorizeReader(d *routes.Document) (denied bool, err error)
 	req.releaseRouteInflight() // readers who wait for a slow document must not use up max_in_flight of the route
 
 	if d.Route.Access.Middleware != nil { // it may enforce access, or cache the document as a response of the route
-		return false, problem.Forbidden.Because("%s.middleware keeps its document on the admin port", d.Route.Key)
+		return false, problem.Forbidden.Because("%s keeps its document on the admin port", d.Route.Setting("middleware"))
 	}
 	if err := req.limits.ReserveLogin(); err != nil {
 		return false, err

@@ -8,6 +8,7 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
+	"github.com/go-api-gateway-pro/gateway/internal/setting"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/forwardauth"
 	"github.com/go-api-gateway-pro/gateway/node/limits"
@@ -126,11 +127,11 @@ func allowedMethods(err error) string {
 func explainReadError(err error, c *config.Server) error {
 	switch {
 	case errors.Is(err, problem.TooManyConnections):
-		return problem.TooManyConnections.Because("server.max_connections_per_client is %d", c.MaxConnectionsPerClient)
+		return problem.TooManyConnections.Because("%s is %d", setting.Path("server.max_connections_per_client"), c.MaxConnectionsPerClient)
 	case err == problem.HeadersTooLarge: //nolint:errorlint // a wrapped one already names its bound
-		return problem.HeadersTooLarge.Because("server.header_limit_bytes is %d", c.HeaderLimitBytes)
+		return problem.HeadersTooLarge.Because("%s is %d", setting.Path("server.header_limit_bytes"), c.HeaderLimitBytes)
 	case errors.Is(err, problem.RequestTimeout):
-		return problem.RequestTimeout.Because("server.read_timeout_ms is %d", c.ReadTimeoutMS)
+		return problem.RequestTimeout.Because("%s is %d", setting.Path("server.read_timeout_ms"), c.ReadTimeoutMS)
 	}
 	return err
 }

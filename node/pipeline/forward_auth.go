@@ -2,11 +2,11 @@ package pipeline
 
 import (
 	"errors"
-	"fmt"
 	"strings"
 
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/internal/setting"
 	"github.com/go-api-gateway-pro/gateway/node/forwardauth"
 	"github.com/go-api-gateway-pro/gateway/node/limits"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
@@ -42,7 +42,7 @@ func (req *request) askAuthService() (denied bool, err error) {
 	}
 	if errors.Is(err, forwardauth.ErrUnavailable) {
 		section, url, timeoutMS := req.authServiceSettings()
-		return false, fmt.Errorf("%w; %s.url is %s, %[2]s.timeout_ms is %[4]d", err, section, url, timeoutMS)
+		return false, setting.Errorf("%w; %s is %s, %s.timeout_ms is %d", err, section+".url", url, section, timeoutMS)
 	} else if err != nil {
 		return false, err
 	}
@@ -65,7 +65,7 @@ func (req *request) deny(answer *fasthttp.Response) error {
 		}
 	}
 	section, url, _ := req.authServiceSettings()
-	req.outcome.denial = fmt.Errorf("denied by the authorization service: %s.url is %s", section, url)
+	req.outcome.denial = setting.Errorf("denied by the authorization service: %s is %s", section+".url", url)
 	switch {
 	case req.grpc() == "":
 		answer.CopyTo(&req.ctx.Response)
@@ -78,10 +78,10 @@ func (req *request) deny(answer *fasthttp.Response) error {
 }
 
 // authServiceSettings returns the settings of the route's authorization service, for the access log.
-func (req *request) authServiceSettings() (section, url string, timeoutMS int) {
+func (req *request) authServiceSettings() (section setting.Path, url string, timeoutMS int) {
 	c, section := req.snapshot.Config.ForwardAuth, "forward_auth"
 	if own := req.route.Config.ForwardAuth; own != nil {
-		c, section = own, req.route.Key+".forward_auth"
+		c, section = own, req.route.Setting("forward_auth")
 	}
 	url, _, _ = strings.Cut(c.URL, "?") // a query can contain a secret
 	return section, url, c.TimeoutMS

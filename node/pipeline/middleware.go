@@ -68,7 +68,7 @@ func (req *request) ReadBody(isForm bool) ([]byte, error) {
 	)
 	checkFits := func(size int) error {
 		if req.held.memory+size > req.pipeline.bodyMemory.Limit().PerClient {
-			return problem.BodyTooLarge.Because(noMemory, req.snapshot.Config.Server.MaxBufferedBytes)
+			return problem.BodyTooLarge.Because(noMemory, maxBuffered, req.snapshot.Config.Server.MaxBufferedBytes)
 		}
 		return nil
 	}
@@ -95,8 +95,8 @@ func (req *request) ReadBody(isForm bool) ([]byte, error) {
 // would not help.
 func (req *request) ReserveResponse(size int) error {
 	if req.held.memory+size > req.pipeline.bodyMemory.Limit().PerClient {
-		return problem.Internal.Because("a middleware reads a response that is too large; server.max_buffered_bytes is %d, "+
-			"and one client can use a quarter of it", req.snapshot.Config.Server.MaxBufferedBytes)
+		return problem.Internal.Because("a middleware reads a response that is too large; %s is %d, "+
+			"and one client can use a quarter of it", maxBuffered, req.snapshot.Config.Server.MaxBufferedBytes)
 	}
 	return req.ReserveMemory(size)
 }

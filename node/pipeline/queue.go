@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/setting"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/httpserver"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
@@ -17,11 +18,11 @@ func (req *request) Wait(waiter limiter.Waiter) error {
 	p, server := req.pipeline, &req.snapshot.Config.Server
 	if most := maxQueued(server); most == 0 || !p.inflight.queued.TryAcquire(most) {
 		waiter.Leave()
-		cause := fmt.Sprintf("server.max_in_flight is %d", server.MaxInFlight)
+		cause := setting.Errorf("%s is %d", setting.Path("server.max_in_flight"), server.MaxInFlight)
 		if capacity(server) != server.MaxInFlight {
-			cause = fmt.Sprintf("the limit of open files allows %d connections", httpserver.MaxClientConns())
+			cause = fmt.Errorf("the limit of open files allows %d connections", httpserver.MaxClientConns())
 		}
-		return problem.Overloaded.Because("too many requests are queued; %d can wait, because %s", most, cause)
+		return problem.Overloaded.Because("too many requests are queued; %d can wait, because %w", most, cause)
 	}
 	defer p.inflight.queued.Release()
 	defer req.conn.WatchClosely()()
@@ -36,7 +37,8 @@ func (req *request) Wait(waiter limiter.Waiter) error {
 	case errors.Is(err, limiter.ErrTooLong):
 		return err
 	case errors.Is(err, limiter.ErrStops):
-		return problem.Overloaded.Because("the node began to shut down while the request was queued; server.drain_timeout_ms is %d", server.DrainTimeoutMS)
+		return problem.Overloaded.Because("the node began to shut down while the request was queued; %s is %d",
+			setting.Path("server.drain_timeout_ms"), server.DrainTimeoutMS)
 	case err != nil:
 		return fmt.Errorf("%w while the request was queued", context.Canceled)
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
+	"github.com/go-api-gateway-pro/gateway/internal/setting"
 	"github.com/go-api-gateway-pro/gateway/node/limits"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/node/routes"
@@ -86,7 +87,7 @@ func (req *request) readDestination(route *routes.Route) error {
 	host, _ := header.SplitHost(target.Host) // many proxies leave the port out of Host
 	publicHost, _ := header.SplitHost(req.Client.Host)
 	if host != "" && !strings.EqualFold(host, publicHost) || !req.leadsTo(route, req.Method, path) {
-		return problem.BadDestination.Because("the Destination header must name the same host, and a path of %s", route.Key)
+		return problem.BadDestination.Because("the Destination header must name the same host, and a path of %s", setting.Path(route.Key))
 	}
 	req.destination = path
 	return nil
@@ -180,7 +181,7 @@ func (req *request) respondOnHTTPPort() (responded bool, err error) {
 	}
 	req.label = labelHTTPPort
 	if host == "" {
-		return true, problem.BadRequest.Because("the redirect of server.http_port needs a Host header")
+		return true, problem.BadRequest.Because("the redirect of %s needs a Host header", setting.Path("server.http_port"))
 	}
 	// If the client has used a port other than http_port, something maps the ports, as Docker does with 80:8080. Then
 	// server.port is not public either.

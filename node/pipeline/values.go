@@ -45,7 +45,7 @@ func (req *request) checkIdentityInRewrite() error {
 	mayComeLater := req.route.Access.AuthService != nil || req.route.Access.Middleware != nil // than a dry run can see
 	for _, name := range req.route.RequiredValues {
 		if req.Value(name) == "" && (!mayComeLater || !req.assumes("the request gets {"+name.String()+"} for rewrite")) {
-			return problem.Forbidden.Because("%s.rewrite needs {%s}", req.route.Key, name)
+			return problem.Forbidden.Because("%s needs {%s}", req.route.Setting("rewrite"), name)
 		}
 	}
 	return nil

@@ -6,6 +6,8 @@ package problem
 import (
 	"encoding/json"
 	"fmt"
+
+	"github.com/go-api-gateway-pro/gateway/internal/setting"
 )
 
 // Problem is an error as clients see it. The cause is only logged.
@@ -13,14 +15,18 @@ type Problem struct {
 	Status int
 	Code   string // machine-readable; never changes
 	Title  string // human-readable; may change
+
+	// Setting is the usual cause, for errors that carry no setting of their own.
+	Setting setting.Name
 }
 
 // Error returns the code.
 func (p *Problem) Error() string { return p.Code }
 
-// Because adds the reason for a rejection: the setting that causes it, and its value. Only the access log shows it.
+// Because adds the reason for a rejection, which clients do not see: the setting that causes it, and its value. The
+// error carries the setting if that is an argument, see [setting.Errorf].
 func (p *Problem) Because(format string, args ...any) error {
-	return fmt.Errorf("%w: %s", p, fmt.Sprintf(format, args...))
+	return fmt.Errorf("%w: %w", p, setting.Errorf(format, args...))
 }
 
 // WithProxyHint adds the usual remedy to the reason for [TooManyConnections]. Behind a load balancer that is not
@@ -43,7 +49,7 @@ var (
 	TokenInvalid         = define(401, "token-invalid", "The credentials are invalid.")
 	Forbidden            = define(403, "forbidden", "Insufficient permissions.")
 	AddressDenied        = define(403, "address-denied", "Access from this IP address is not allowed.")
-	NoRoute              = define(404, "no-route", "No route matches this path.")
+	NoRoute              = define(404, "no-route", "No route matches this path.").causedBy(setting.Path("routes"))
 	MethodNotAllowed     = define(405, "method-not-allowed", "The method is not allowed for this path.")
 	RequestTimeout       = define(408, "request-timeout", "The request did not arrive in time.")
 	BodyTooLarge         = define(413, "body-too-large", "The request body is too large.")
@@ -56,12 +62,12 @@ var (
 	HeadersTooLarge      = define(431, "headers-too-large", "The request headers are too large.")
 	ClientClosedRequest  = define(499, "client-closed-request", "The client closed the connection.")
 	Internal             = define(500, "internal", "Internal gateway error.")
-	UpstreamFailed       = define(502, "upstream-failed", "The upstream could not be reached or sent an invalid response.")
+	UpstreamFailed       = define(502, "upstream-failed", "The upstream could not be reached or sent an invalid response.").causedBy(setting.OfRoute("upstream"))
 	KeysUnavailable      = define(503, "keys-unavailable", "Credentials cannot be verified at the moment.")
 	AuthUnavailable      = define(503, "auth-unavailable", "Requests cannot be authorized at the moment.")
 	Overloaded           = define(503, "overloaded", "Too many concurrent requests.")
-	NoUpstream           = define(503, "no-upstream", "No upstream is available.")
-	CircuitOpen          = define(503, "circuit-open", "The upstream is unavailable (circuit breaker open).")
+	NoUpstream           = define(503, "no-upstream", "No upstream is available.").causedBy(setting.OfRoute("upstream"))
+	CircuitOpen          = define(503, "circuit-open", "The upstream is unavailable (circuit breaker open).").causedBy(setting.OfRoute("breaker"))
 	UpstreamTimeout      = define(504, "upstream-timeout", "The upstream did not respond in time.")
 	NotCached            = define(504, "not-cached", "The response is not in the cache, and the request allows only a cached response.")
 	HTTPVersion          = define(505, "http-version", "HTTP version not supported.")
@@ -71,8 +77,13 @@ var (
 func All() []*Problem { return all }
 
 func define(status int, code, title string) *Problem {
-	p := &Problem{status, code, title}
+	p := &Problem{Status: status, Code: code, Title: title}
 	all = append(all, p)
+	return p
+}
+
+func (p *Problem) causedBy(name setting.Name) *Problem {
+	p.Setting = name
 	return p
 }
 

@@ -2,6 +2,7 @@ package protection
 
 import (
 	"cmp"
+	"fmt"
 	"net/netip"
 	"time"
 
@@ -11,6 +12,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
+	"github.com/go-api-gateway-pro/gateway/internal/setting"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/limits"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
@@ -68,8 +70,8 @@ func (s *Set) Compile(cfg *config.Config, forwarders []*proxy.Forwarder, address
 			Priority: priorities[c.Priority], MaxWait: time.Duration(c.WaitMS) * time.Millisecond,
 			Timeout: time.Duration(route.TimeoutMS) * time.Millisecond,
 		}
-		r.errRejected = problem.Overloaded.Because("the upstream %s is overloaded; see routes[%d].overload.wait_ms",
-			f.Name(), i)
+		r.errRejected = problem.Overloaded.Because("the upstream %s is overloaded; see %s",
+			f.Name(), setting.Path(fmt.Sprintf("routes[%d].overload.wait_ms", i)))
 		routes[i] = &r
 	}
 	return routes

@@ -92,8 +92,8 @@ func (w *window) allow(now time.Time, limit int) bool {
 }
 
 // Add records a refusal. It only calls describe if the refusal is part of the sample, and copies the texts of the
-// result. routeKey is where the route is in the configuration, such as routes[2], or "".
-func (l *Log) Add(now time.Time, kind Kind, routeKey string, describe func() Refusal) {
+// result.
+func (l *Log) Add(now time.Time, kind Kind, describe func() Refusal) {
 	if !l.admit(now, kind) {
 		return
 	}
@@ -101,7 +101,6 @@ func (l *Log) Add(now time.Time, kind Kind, routeKey string, describe func() Ref
 	kind.Route = strings.Clone(kind.Route) // the label of a built-in endpoint is the path of the request
 	r.Kind, r.At, r.Count = kind, now.UTC(), 1
 	r.mask()
-	r.Setting = findSetting(&r, routeKey)
 
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -14,10 +14,10 @@ var start = time.Unix(1_800_000_000, 0)
 func TestFloodIsSampledAndEvictsNoOtherKind(t *testing.T) {
 	t.Parallel()
 	var l Log
-	l.Add(start, Kind{"/a", "token-invalid"}, "", func() Refusal { return Refusal{Cause: "expired"} })
+	l.Add(start, Kind{"/a", "token-invalid"}, func() Refusal { return Refusal{Cause: "expired"} })
 	described := 0
 	for i := range 100_000 {
-		l.Add(start.Add(time.Second+time.Duration(i)*time.Millisecond), Kind{"/a", "rate-limited"}, "", func() Refusal {
+		l.Add(start.Add(time.Second+time.Duration(i)*time.Millisecond), Kind{"/a", "rate-limited"}, func() Refusal {
 			described++
 			return Refusal{Request: Request{User: fmt.Sprint(i)}}
 		})
@@ -33,7 +33,7 @@ func TestFloodOnManyRoutesIsBounded(t *testing.T) {
 	var l Log
 	described := 0
 	for i := range 1000 {
-		l.Add(start.Add(time.Duration(i)), Kind{Route: fmt.Sprint(i)}, "", func() Refusal { described++; return Refusal{} })
+		l.Add(start.Add(time.Duration(i)), Kind{Route: fmt.Sprint(i)}, func() Refusal { described++; return Refusal{} })
 	}
 	if got := l.Latest(""); described != 200 || len(l.kinds) != 100 || got[0].Route != "199" || got[99].Route != "100" {
 		t.Errorf("described %d refusals, and kept %d kinds: %+v", described, len(l.kinds), got)
@@ -67,28 +67,11 @@ func TestMask(t *testing.T) {
 	}
 }
 
-func TestFindSetting(t *testing.T) {
-	t.Parallel()
-	for cause, want := range map[string]string{
-		"quota-exceeded: plans.pro[0] is {quota: 5}":                          "plans.pro[0]",
-		"rate-limited: global_rate_limit is {rps: 5}":                         "global_rate_limit",
-		"the upstream a is overloaded; see routes[1].overload.wait_ms":        "routes[1].overload.wait_ms",
-		"cannot forward to server.example.com:80: timeout, timeout_ms is 500": "routes[7].timeout_ms",
-		"the API key my_key has expired":                                      "",
-	} {
-		t.Run(testutil.CaseName(cause), func(t *testing.T) {
-			if got := findSetting(&Refusal{Cause: cause}, "routes[7]"); got != want {
-				t.Errorf("%s: got %q, want %q", cause, got, want)
-			}
-		})
-	}
-}
-
 func BenchmarkFlood(b *testing.B) {
 	var l Log
 	b.ReportAllocs()
 	for now := start; b.Loop(); now = now.Add(10 * time.Microsecond) {
-		l.Add(now, Kind{"/api/users/*", "rate-limited"}, "routes[0]", func() Refusal {
+		l.Add(now, Kind{"/api/users/*", "rate-limited"}, func() Refusal {
 			return Refusal{Cause: "rate-limited: routes[0].rate_limit is {rps: 5}"}
 		})
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
+	"github.com/go-api-gateway-pro/gateway/internal/setting"
 	"github.com/go-api-gateway-pro/gateway/node/forwardauth"
 	"github.com/go-api-gateway-pro/gateway/node/middleware"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
@@ -39,11 +40,11 @@ func (r *Route) CheckAddress(ip netip.Addr) error {
 	}
 	for _, network := range rules.deny {
 		if network.Contains(ip) {
-			return problem.AddressDenied.Because("%s.deny has %s", r.Key, network)
+			return problem.AddressDenied.Because("%s has %s", r.Setting("deny"), network)
 		}
 	}
 	if len(rules.allow) > 0 && !rules.allow.Contains(ip) {
-		return problem.AddressDenied.Because("%s.allow is %s", r.Key, abbreviate(r.Config.Allow))
+		return problem.AddressDenied.Because("%s is %s", r.Setting("allow"), abbreviate(r.Config.Allow))
 	}
 	return nil
 }
@@ -130,27 +131,31 @@ func (r *Route) AcceptsKeys() (accepts, only bool) {
 	return accepts, accepts && len(issuers) == 1
 }
 
+// Setting returns the full path of a key of the route.
+func (r *Route) Setting(key string) setting.Path { return setting.Path(r.Key + "." + key) }
+
 // ExplainAuth adds the setting to an error of [auth.Policy.Authenticate]. Invalid credentials name theirs already.
 func (r *Route) ExplainAuth(err error) error {
 	if errors.Is(err, auth.ErrMissing) {
-		return fmt.Errorf("%w: %s.auth_required is true", auth.ErrMissing, r.Key)
+		return setting.Errorf("%w: %s is true", auth.ErrMissing, r.Setting("auth_required"))
 	}
 	if !errors.Is(err, auth.ErrForbidden) {
 		return err
 	}
-	var settings []string
+	var settings []any // a path and its value, in turns
 	if required := r.Config.Require; required != nil {
 		if required.Scope != "" {
-			settings = append(settings, fmt.Sprintf("%s.require.scope is %s", r.Key, required.Scope))
+			settings = append(settings, r.Setting("require.scope"), required.Scope)
 		}
 		for _, claim := range slices.Sorted(maps.Keys(required.Claims)) {
-			settings = append(settings, fmt.Sprintf("%s.require.claims.%s is %s", r.Key, claim, required.Claims[claim]))
+			settings = append(settings, r.Setting("require.claims."+claim), required.Claims[claim])
 		}
 	}
 	if len(r.Config.Issuers) > 0 {
-		settings = append(settings, fmt.Sprintf("%s.issuers is %s", r.Key, abbreviate(r.Config.Issuers)))
+		settings = append(settings, r.Setting("issuers"), abbreviate(r.Config.Issuers))
 	}
-	return fmt.Errorf("%w: %s", auth.ErrForbidden, strings.Join(settings, ", "))
+	format := strings.TrimPrefix(strings.Repeat(", %s is %s", len(settings)/2), ", ")
+	return fmt.Errorf("%w: %w", auth.ErrForbidden, setting.Errorf(format, settings...))
 }
 
 // abbreviate returns the beginning of a list, as in "[a, b, c, d] and 2 more".

@@ -18,6 +18,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth/revocation"
 	"github.com/go-api-gateway-pro/gateway/internal/budget"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
+	"github.com/go-api-gateway-pro/gateway/internal/setting"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/limits"
 	"github.com/go-api-gateway-pro/gateway/node/middleware"
@@ -122,9 +123,9 @@ func (c *Compiler) compileRoute(s *Snapshot, cfg *config.Route, key string) (r *
 		r.Limits = s.Limits.AddRoute(cfg, id, key, nil)
 	}
 	if cfg.MaxBodyBytes != 0 {
-		r.ErrBodyTooLarge = problem.BodyTooLarge.Because("%s.max_body_bytes is %d", key, r.MaxBodyBytes)
+		r.ErrBodyTooLarge = problem.BodyTooLarge.Because("%s is %d", r.Setting("max_body_bytes"), r.MaxBodyBytes)
 	} else {
-		r.ErrBodyTooLarge = problem.BodyTooLarge.Because("server.body_limit_bytes is %d", r.MaxBodyBytes)
+		r.ErrBodyTooLarge = problem.BodyTooLarge.Because("%s is %d", setting.Path("server.body_limit_bytes"), r.MaxBodyBytes)
 	}
 	if cfg.Rewrite != "" {
 		if r.Rewrite, err = router.NewPerPath(cfg.Path, cfg.Rewrite, router.NewTarget); err != nil {

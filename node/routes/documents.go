@@ -93,7 +93,7 @@ func (c *Compiler) upstreamDocument(s *Snapshot, r *Route) *Document {
 			body, err = upstream.Translate(body)
 		}
 		if err != nil {
-			return nil, problem.UpstreamFailed.Because("%s.openapi is %s: %v", r.Key, target.Path, err)
+			return nil, problem.UpstreamFailed.Because("%s is %s: %v", r.Setting("openapi"), target.Path, err)
 		}
 		return body, nil
 	}

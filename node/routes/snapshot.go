@@ -13,6 +13,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
+	"github.com/go-api-gateway-pro/gateway/internal/setting"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/limits"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
@@ -68,7 +69,7 @@ func (s *Snapshot) Find(method, host, path, query string, h *fasthttp.RequestHea
 		return nil, err
 	}
 	if base.readsQuery && strings.Count(query, "&")+strings.Count(query, ";") >= maxParameters {
-		return nil, problem.BadRequest.Because("%s matches or rewrites the query, which may have %d parameters", base.Key, maxParameters)
+		return nil, problem.BadRequest.Because("%s matches or rewrites the query, which may have %d parameters", setting.Path(base.Key), maxParameters)
 	}
 	route := base.selectVariant(query, h)
 	if base.Config.AllowAmbiguousPath {
@@ -86,7 +87,7 @@ func (s *Snapshot) Find(method, host, path, query string, h *fasthttp.RequestHea
 	// These can have rules for paths that the router does not know, such as one for /admin, which //admin would bypass.
 	hasOwnRules := route.Access.Middleware != nil || route.Access.AuthService != nil
 	if hasOwnRules && router.HasSecondReading(path) || s.lenient.IsAmbiguous(method, host, path, isHarmless) {
-		return nil, problem.AmbiguousPath.Because("%s.allow_ambiguous_path is false", base.Key)
+		return nil, problem.AmbiguousPath.Because("%s is false", base.Setting("allow_ambiguous_path"))
 	}
 	return route, nil
 }
