@@ -28,14 +28,14 @@ const (
 // APIKey configures an API key, an alternative to tokens.
 type APIKey struct {
 	// Name identifies the key. The user is "key:NAME".
-	Name string `yaml:"name"`
+	Name string `yaml:"name" is:"grant"`
 	// Hash is "sha256:" followed by the SHA-256 of the key in hex. Unsalted hashes are only safe
 	// for random keys, for example of 32 bytes.
-	Hash secret.String `yaml:"hash"`
+	Hash secret.String `yaml:"hash" is:"grant placeholder"`
 	// Scope lists the scopes of the key, separated by spaces.
-	Scope string `yaml:"scope"`
+	Scope string `yaml:"scope" is:"grant"`
 	// Claims are treated like the claims of a token.
-	Claims map[string]string `yaml:"claims"`
+	Claims map[string]string `yaml:"claims" is:"grant"`
 }
 
 // NewAPIKey returns a random key and its configuration.

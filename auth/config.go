@@ -26,20 +26,20 @@ type Config struct {
 	Name string `yaml:"name"`
 	// Secret has the keys for the HMAC algorithms (HS256, HS384, HS512). Each of them verifies tokens, and [SignToken]
 	// uses the first.
-	Secret secret.List `yaml:"secret"`
+	Secret secret.List `yaml:"secret" is:"grant placeholder"`
 	// PublicKeyFile contains PEM public keys. A line "kid: NAME" above a key sets its ID. Changes
 	// are detected within 5 s.
-	PublicKeyFile string `yaml:"public_key_file"`
+	PublicKeyFile string `yaml:"public_key_file" is:"grant placeholder"`
 	// JWKSURL is the URL of a JSON Web Key Set (RFC 7517). It is fetched every 5 min, and whenever a token has an
 	// unknown kid, at most every 10 s.
-	JWKSURL string `yaml:"jwks_url"`
+	JWKSURL string `yaml:"jwks_url" is:"grant placeholder"`
 	// JWKSAllowHTTP allows a JWKSURL without TLS in production, for a network that is trusted.
 	JWKSAllowHTTP bool `yaml:"jwks_allow_http"`
 	// Issuer is the required iss claim. If empty, it is not checked. With several entries, it selects the
 	// one for a token.
-	Issuer string `yaml:"issuer"`
+	Issuer string `yaml:"issuer" is:"grant placeholder"`
 	// Audience must be in the aud claim. If empty, it is not checked.
-	Audience string `yaml:"audience"`
+	Audience string `yaml:"audience" is:"grant placeholder"`
 	// Algorithms lists the accepted signature algorithms: HS256, HS384, HS512, RS256, RS384, RS512,
 	// PS256, PS384, PS512, ES256, ES384, ES512, EdDSA.
 	Algorithms []string `yaml:"algorithms"`
@@ -48,7 +48,7 @@ type Config struct {
 	// UserClaim is the claim that contains the user.
 	UserClaim string `yaml:"user_claim"`
 	// UserPrefix comes before the user claim and before sub, so that equal names of two issuers are different users.
-	UserPrefix string `yaml:"user_prefix"`
+	UserPrefix string `yaml:"user_prefix" is:"grant"`
 	// ForwardClaims maps claims to headers for the upstream. Client headers with these names must be removed, see
 	// [Issuers.ClaimHeaders].
 	ForwardClaims map[string]string `yaml:"forward_claims"`

@@ -13,7 +13,7 @@ import (
 
 // KeyAuth says where requests carry API keys. A key always works as a bearer token too.
 type KeyAuth struct {
-	Headers []string `yaml:"headers"`
+	Headers []string `yaml:"headers" is:"placeholder"`
 	// Query is the name of a query parameter, or "". Browsers cannot set headers for a WebSocket.
 	Query string `yaml:"query"`
 	// Forward lets upstreams receive the key.

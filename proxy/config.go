@@ -25,50 +25,50 @@ import (
 type UpstreamConfig struct {
 	// URL has the scheme http or https, or for HTTP/2 h2c (clear text) or h2 (TLS). Its path is prepended to the
 	// path of every request.
-	URL string `yaml:"upstream"`
+	URL string `yaml:"upstream" is:"url sent placeholder"`
 	// Upstreams lists several weighted upstreams. It replaces URL.
-	Upstreams []WeightedURL `yaml:"upstreams"`
+	Upstreams []WeightedURL `yaml:"upstreams" is:"sent" excludes:"upstream"`
 	// Balance is p2c, round_robin or hash.
 	Balance string `yaml:"balance"`
 	// HashBy is the key for Balance hash, see [reqvalue.Name].
 	HashBy string `yaml:"hash_by"`
 	// StripPrefix is removed from the request path. It matches whole segments only.
-	StripPrefix string `yaml:"strip_prefix"`
+	StripPrefix string `yaml:"strip_prefix" is:"sent"`
 	// PreserveHost forwards the client's Host header.
-	PreserveHost bool `yaml:"preserve_host"`
+	PreserveHost bool `yaml:"preserve_host" is:"sent"`
 	// UpstreamHost is a fixed Host header, which wins over PreserveHost. The TLS server name still comes from the URL.
-	UpstreamHost string `yaml:"upstream_host"`
+	UpstreamHost string `yaml:"upstream_host" is:"sent" excludes:"preserve_host"`
 	// PrefixRedirects is for applications that do not know their prefix: all their redirects get it.
-	PrefixRedirects bool `yaml:"prefix_redirects"`
+	PrefixRedirects bool `yaml:"prefix_redirects" is:"sent"`
 	// TranslateDestination gives the Destination of a WebDAV request the address of the upstream. Otherwise it keeps
 	// the public one.
 	TranslateDestination bool `yaml:"translate_destination"`
 	// TimeoutMS limits a request including all retries.
-	TimeoutMS int `yaml:"timeout_ms"`
+	TimeoutMS int `yaml:"timeout_ms" is:"runtime"`
 	// IdleTimeoutMS limits how long streamed bodies and WebSockets may be idle. Their total duration is not limited.
-	IdleTimeoutMS int         `yaml:"idle_timeout_ms"`
-	Retry         RetryConfig `yaml:"retry"`
+	IdleTimeoutMS int         `yaml:"idle_timeout_ms" is:"runtime"`
+	Retry         RetryConfig `yaml:"retry" is:"runtime"`
 	// Breaker, Connections and HealthCheck belong to the upstream. If several routes use it, they
 	// share these settings, and only one route has to define them.
-	Breaker        *breaker.Config              `yaml:"breaker"`
-	Connections    *pool.ConnectionsConfig      `yaml:"connections"`
-	HealthCheck    *pool.HealthCheckConfig      `yaml:"health_check"`
-	RequestHeaders rewrite.Rules[secret.String] `yaml:"request_headers"`
+	Breaker        *breaker.Config              `yaml:"breaker" is:"runtime"`
+	Connections    *pool.ConnectionsConfig      `yaml:"connections" is:"runtime"`
+	HealthCheck    *pool.HealthCheckConfig      `yaml:"health_check" is:"off runtime"`
+	RequestHeaders rewrite.Rules[secret.String] `yaml:"request_headers" is:"sent placeholder base"`
 	// TLS applies to https and h2 URLs.
-	TLS pool.TLSConfig `yaml:"upstream_tls"`
+	TLS pool.TLSConfig `yaml:"upstream_tls" is:"sent runtime"`
 	// UseHTTPSProxy connects through the proxy in HTTPS_PROXY, unless NO_PROXY excludes the upstream.
 	UseHTTPSProxy bool `yaml:"use_https_proxy"`
 }
 
 // WeightedURL is one of several upstreams of a route.
 type WeightedURL struct {
-	URL string `yaml:"url"`
+	URL string `yaml:"url" is:"url placeholder"`
 	// Weight applies to every address that the host name resolves to.
 	Weight int `yaml:"weight"`
 	// Backup means that the upstream only gets requests while no other one of the route is available.
 	Backup bool `yaml:"backup"`
 	// RequestHeaders apply after the rules of the route, and only to requests for this upstream.
-	RequestHeaders rewrite.Rules[secret.String] `yaml:"request_headers"`
+	RequestHeaders rewrite.Rules[secret.String] `yaml:"request_headers" is:"placeholder"`
 }
 
 // SetDefaults is called for each list element before it is decoded.

@@ -30,7 +30,7 @@ type LogConfig struct {
 	// Level is the minimum level: debug, info, warn or error, in any case.
 	Level string `yaml:"level"`
 	// Access selects the requests in the access log: all, errors (status 400 and above) or off.
-	Access string `yaml:"access"`
+	Access string `yaml:"access" is:"off"`
 	// AccessSample is the fraction of successful requests (status below 400) to log, 0 to 1. Errors
 	// are always logged.
 	AccessSample float64 `yaml:"access_sample"`

@@ -55,17 +55,14 @@ type Options struct {
 	// AllowsUnset makes a value a placeholder if it needs a variable that is not set. [Document.Add] drops
 	// its problems.
 	AllowsUnset bool
-	// CanBeOff reports whether the text or optional section at a path can be off. Helm and other tools for YAML 1.1
-	// replace that word by false.
-	CanBeOff func(path string) bool
-	// Quote returns the text that stands for the value of a variable at a path. It can be nil.
-	Quote func(path, value string) string
+	// Quote returns the text that stands for the value of a variable in a key. It can be nil.
+	Quote func(key Key, value string) string
 	// Aliases are other names of keys.
 	Aliases map[string]string
 	// Advice says what to write instead of an unknown key.
 	Advice map[string]string
-	// CheckText, if set, can reject the text at a path as it is written, before its variables are expanded.
-	CheckText func(path, text string) error
+	// CheckText, if set, can reject the text of a key as it is written, before its variables are expanded.
+	CheckText func(key Key, text string) error
 }
 
 // decoder decodes a YAML document and collects all problems instead of stopping at the first.
@@ -76,6 +73,7 @@ type decoder struct {
 	replaced  map[string][]*yaml.Node // see [Document.Replaced]
 	written   map[string]string       // see [Document.AsWritten]
 	nodes     int                     // decoded so far
+	key       Key                     // of the value that is being decoded
 	errs      []error
 }
 
@@ -179,8 +177,16 @@ func (d *decoder) decodeValue(n *yaml.Node, dst reflect.Value, path string) {
 	}
 }
 
+// decodeField decodes one value of the section or map at a path.
+func (d *decoder) decodeField(n *yaml.Node, f Field, path string) {
+	parent := d.key
+	d.key = f.Key
+	d.decodeValue(n, f.Value, join(path, f.Name))
+	d.key = parent
+}
+
 func (d *decoder) decodePointer(n *yaml.Node, dst reflect.Value, path string) {
-	if (n.Value == "off" || strings.EqualFold(n.Value, "false")) && d.options.CanBeOff(path) {
+	if (n.Value == "off" || strings.EqualFold(n.Value, "false")) && d.key.Is("off") {
 		return
 	}
 	fresh := newValue(dst.Type().Elem())
@@ -195,15 +201,18 @@ func (d *decoder) decodeStruct(n *yaml.Node, dst reflect.Value, path string) {
 		d.deferValue(n, deferred, path)
 		return
 	}
+	fields := map[string]Field{}
+	for _, f := range d.key.Fields(dst) {
+		fields[f.Name] = f
+	}
 	if short, ok := dst.Interface().(shorthand); ok && n.Kind == yaml.ScalarNode {
-		d.decodeValue(n, FieldsOf(dst)[short.Shorthand()], join(path, short.Shorthand()))
+		d.decodeField(n, fields[short.Shorthand()], path)
 		return
 	}
 	if n.Kind != yaml.MappingNode {
 		d.fail(n, path, "must be a section of keys, got %s", TypeOf(n))
 		return
 	}
-	fields := FieldsOf(dst)
 	seen := map[string]bool{}
 	content := d.withMergedKeys(n, path)
 	for i := 0; i+1 < len(content); i += 2 {
@@ -223,7 +232,7 @@ func (d *decoder) decodeStruct(n *yaml.Node, dst reflect.Value, path string) {
 			d.failUnknownKey(key, keyPath, slices.Sorted(maps.Keys(fields)))
 			d.secrets = append(d.secrets, val) // an unknown value may be a secret
 		default:
-			d.decodeValue(val, field, keyPath)
+			d.decodeField(val, field, path)
 		}
 		seen[name] = true
 	}
@@ -304,7 +313,7 @@ func (d *decoder) decodeMap(n *yaml.Node, dst reflect.Value, path string) {
 	for i := 0; i+1 < len(content); i += 2 {
 		key := content[i].Value
 		elem := newValue(dst.Type().Elem())
-		d.decodeValue(content[i+1], elem.Elem(), join(path, key))
+		d.decodeField(content[i+1], Field{d.key.entry(key), elem.Elem()}, path)
 		if out.MapIndex(reflect.ValueOf(key)).IsValid() {
 			d.fail(content[i], join(path, key), "must appear once, got a duplicate")
 		}
@@ -320,7 +329,7 @@ func (d *decoder) decodeScalar(n *yaml.Node, dst reflect.Value, path string) {
 		return
 	}
 	if d.options.CheckText != nil {
-		if err := d.options.CheckText(path, n.Value); err != nil {
+		if err := d.options.CheckText(d.key, n.Value); err != nil {
 			d.fail(n, path, "%v", err)
 		}
 	}
@@ -334,7 +343,7 @@ func (d *decoder) decodeScalar(n *yaml.Node, dst reflect.Value, path string) {
 	text, err := expand(n.Value, func(name string) (string, bool) {
 		value, isSet := d.lookup(name)
 		if d.options.Quote != nil {
-			value = d.options.Quote(path, value)
+			value = d.options.Quote(d.key, value)
 		}
 		return value, isSet
 	})
@@ -343,7 +352,7 @@ func (d *decoder) decodeScalar(n *yaml.Node, dst reflect.Value, path string) {
 		return
 	}
 	if dst.Kind() == reflect.String {
-		if d.options.CanBeOff(path) && strings.EqualFold(text, "false") {
+		if d.key.Is("off") && strings.EqualFold(text, "false") {
 			text = "off"
 		}
 		if text != "" && strings.Contains(n.Value, "${") {
@@ -382,7 +391,7 @@ func (d *decoder) markIfUnknown(n *yaml.Node, path string) bool {
 	_, err := expand(n.Value, d.lookup)
 	isUnknown := errors.Is(err, errNoDefault)
 	if isUnknown {
-		d.positions[path] = Position{Line: n.Line, Column: n.Column, IsUnknown: true}
+		d.positions[path] = Position{Line: n.Line, Column: n.Column, IsUnknown: true, Key: d.key}
 	}
 	return isUnknown
 }
@@ -494,14 +503,8 @@ func newValue(t reflect.Type) reflect.Value {
 // FieldsOf returns the fields of a struct, including embedded fields, by their YAML keys.
 func FieldsOf(v reflect.Value) map[string]reflect.Value {
 	fields := map[string]reflect.Value{}
-	for i := range v.NumField() {
-		name, options, _ := strings.Cut(v.Type().Field(i).Tag.Get("yaml"), ",")
-		switch {
-		case options == "inline":
-			maps.Copy(fields, FieldsOf(v.Field(i)))
-		case name != "" && name != "-":
-			fields[name] = v.Field(i)
-		}
+	for _, f := range (Key{}).Fields(v) {
+		fields[f.Name] = f.Value
 	}
 	return fields
 }

@@ -28,7 +28,7 @@ type server struct {
 	Port    int      `yaml:"port"`
 	Ratio   float64  `yaml:"ratio"`
 	Proxies []string `yaml:"proxies"`
-	Access  string   `yaml:"access"`
+	Access  string   `yaml:"access" is:"off"`
 }
 
 type route struct {
@@ -71,7 +71,7 @@ func env(pairs ...string) Lookup {
 func decode(text string, lookup Lookup) (settings, *Document, error) {
 	var s settings
 	document, err := Decode([]byte(text), &s, Options{
-		Lookup: lookup, CanBeOff: func(path string) bool { return path == "server.access" }, Aliases: map[string]string{"timeout": "timeout_ms"},
+		Lookup: lookup, Aliases: map[string]string{"timeout": "timeout_ms"},
 	})
 	return s, document, err
 }

@@ -19,6 +19,8 @@ type Change struct {
 	Key string `json:"key"` // such as routes[/shop/*].timeout_ms
 	Old string `json:"old"`
 	New string `json:"new"`
+
+	Of Key `json:"-"` // the properties of Key
 }
 
 // identified is implemented by list elements that [Diff] recognizes at another index. It uses the long name if several
@@ -31,7 +33,7 @@ type identified interface {
 // section that was added or removed, it lists the values that are not defaults.
 func Diff(before, after any, beforeSource, afterSource *Document) []Change {
 	d := differ{before: beforeSource, after: afterSource, changes: []Change{}}
-	d.compare("", reflect.ValueOf(before), reflect.ValueOf(after))
+	d.compare("", Key{}, reflect.ValueOf(before), reflect.ValueOf(after))
 	return d.changes
 }
 
@@ -41,7 +43,7 @@ type differ struct {
 }
 
 // compare adds the changes at and below a path. A missing value is the zero [reflect.Value] or a nil pointer.
-func (d *differ) compare(path string, a, b reflect.Value) {
+func (d *differ) compare(path string, key Key, a, b reflect.Value) {
 	a, b = reflect.Indirect(a), reflect.Indirect(b)
 	if !a.IsValid() && !b.IsValid() {
 		return
@@ -51,24 +53,24 @@ func (d *differ) compare(path string, a, b reflect.Value) {
 		old, oldShown := d.before.format(a)
 		current, currentShown := d.after.format(b)
 		if old != current {
-			d.changes = append(d.changes, Change{path, oldShown, currentShown})
+			d.changes = append(d.changes, Change{path, oldShown, currentShown, key})
 		}
 		return
 	}
 	isAdded, isRemoved, first := !a.IsValid(), !b.IsValid(), len(d.changes)
 	if isAdded || isRemoved {
-		d.changes = append(d.changes, Change{path, "{}", "{}"})
+		d.changes = append(d.changes, Change{path, "{}", "{}", key})
 		defaults := newValue(typ).Elem()
 		a, b = cmp.Or(a, defaults), cmp.Or(b, defaults)
 	}
 	isShared := map[string]bool{}
 	d.before.findSharedNames(a, isShared)
 	d.after.findSharedNames(b, isShared)
-	old, current := d.before.children(path, a, isShared), d.after.children(path, b, isShared)
+	old, current := d.before.children(path, key, a, isShared), d.after.children(path, key, b, isShared)
 	all := maps.Clone(old)
 	maps.Copy(all, current)
-	for _, key := range slices.Sorted(maps.Keys(all)) {
-		d.compare(key, old[key], current[key])
+	for _, at := range slices.Sorted(maps.Keys(all)) {
+		d.compare(at, all[at].Key, old[at].Value, current[at].Value)
 	}
 	for i := first; i < len(d.changes); i++ { // the defaults only stood in for the missing section
 		if isAdded {
@@ -88,16 +90,16 @@ func hasKeys(t reflect.Type) bool {
 }
 
 // children returns the values in a section or list by their paths.
-func (d *Document) children(path string, v reflect.Value, isShared map[string]bool) map[string]reflect.Value {
-	values := map[string]reflect.Value{}
+func (d *Document) children(path string, key Key, v reflect.Value, isShared map[string]bool) map[string]Field {
+	values := map[string]Field{}
 	switch v.Kind() {
 	case reflect.Struct:
-		for key, field := range FieldsOf(v) {
-			values[join(path, key)] = field
+		for _, field := range key.Fields(v) {
+			values[join(path, field.Name)] = field
 		}
 	case reflect.Map:
-		for key, element := range v.Seq2() {
-			values[join(path, key.String())] = element
+		for name, element := range v.Seq2() {
+			values[join(path, name.String())] = Field{key.entry(name.String()), element}
 		}
 	default:
 		for i := range v.Len() {
@@ -105,7 +107,7 @@ func (d *Document) children(path string, v reflect.Value, isShared map[string]bo
 			if isShared[name] {
 				name = long
 			}
-			values[path+"["+name+"]"] = v.Index(i)
+			values[path+"["+name+"]"] = Field{key, v.Index(i)}
 		}
 	}
 	return values

@@ -19,6 +19,7 @@ type Position struct {
 	Line, Column int
 	IsEmpty      bool // the value keeps its default
 	IsUnknown    bool // the value is a placeholder, see [Options.AllowsUnset]
+	Key          Key  // only of a placeholder
 }
 
 // Document is the text of a file and the positions of its values.
@@ -71,8 +72,8 @@ func (d *Document) Show(v reflect.Value) any {
 		return list
 	case hasKeys(v.Type()):
 		section := map[string]any{}
-		for key, value := range d.children("", v, nil) {
-			section[key] = d.Show(value)
+		for key, value := range d.children("", Key{}, v, nil) {
+			section[key] = d.Show(value.Value)
 		}
 		return section
 	case v.Kind() == reflect.String && reference.MatchString(d.written[v.String()]):

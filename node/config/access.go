@@ -18,7 +18,7 @@ import (
 // [Config.inheritBases].
 type Access struct {
 	AuthRequired bool                `yaml:"auth_required"`
-	AuthOptional bool                `yaml:"auth_optional"` // allows missing credentials, but not invalid ones
+	AuthOptional bool                `yaml:"auth_optional" excludes:"auth_required"` // allows missing credentials, but not invalid ones
 	Require      *auth.Requirement   `yaml:"require"`
 	Issuers      Restriction         `yaml:"issuers"`      // accepted jwt entries, and api_keys; empty: all
 	ForwardAuth  *forwardauth.Config `yaml:"forward_auth"` // nil: the top-level forward_auth
@@ -27,7 +27,7 @@ type Access struct {
 	Middleware   Restriction         `yaml:"middleware"`   // names of middleware in this binary, in running order
 
 	// MiddlewareSettings are keyed by middleware name. Each middleware defines the type of its settings.
-	MiddlewareSettings map[string]strictyaml.Deferred `yaml:"middleware_settings"`
+	MiddlewareSettings map[string]strictyaml.Deferred `yaml:"middleware_settings" is:"runtime"`
 
 	// ResourceMetadata is the URL at which OAuth clients learn where to log in (RFC 9728), or "".
 	ResourceMetadata string `yaml:"resource_metadata"`

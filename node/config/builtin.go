@@ -11,11 +11,11 @@ import (
 
 // Builtin says which port serves a built-in endpoint: data, admin or off.
 type Builtin struct {
-	Health  string `yaml:"health"`
-	Ready   string `yaml:"ready"`
-	Metrics string `yaml:"metrics"`
-	Docs    string `yaml:"docs"`
-	OpenAPI string `yaml:"openapi"`
+	Health  string `yaml:"health" is:"off"`
+	Ready   string `yaml:"ready" is:"off"`
+	Metrics string `yaml:"metrics" is:"off"`
+	Docs    string `yaml:"docs" is:"off"`
+	OpenAPI string `yaml:"openapi" is:"off runtime"`
 }
 
 // DataPaths returns the built-in paths that the data port serves.

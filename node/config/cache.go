@@ -20,7 +20,7 @@ type Cache struct {
 	StaleIfErrorS int `yaml:"stale_if_error_s"`
 	MaxBodyBytes  int `yaml:"max_body_bytes"` // larger responses are not stored; 0: see [Cache.BodyLimit]
 	// Vary lists request headers that change the response, for upstreams that do not send Vary.
-	Vary []string `yaml:"vary"`
+	Vary []string `yaml:"vary" is:"sent"`
 }
 
 const maxStaleS = 365 * 24 * 60 * 60

@@ -1,6 +1,23 @@
 // Package config is the configuration: its sections, defaults and checks.
 //
 // Each section belongs to the package that uses it, with its defaults and checks. This package combines them.
+//
+// # Properties of keys
+//
+// The struct tag "is" lists the properties of a key, see [strictyaml.Key]. A * marks the ones that nested keys inherit.
+//
+//	off           It can be off.
+//	template      It can contain request values such as {ip}, so the values of variables are quoted.
+//	header, url   It has header values, or a URL or a part of one. The syntax of other proxies is an error there.
+//	sent*         It decides what the upstream receives or responds, so a change empties the cache of the route.
+//	grant         A change can admit more requests, which [Config.Diff] points out.
+//	runtime*      A dry run does not read it, so its variables need not be set.
+//	placeholder*  A dry run can use a placeholder if its variables are not set.
+//	identity      It tells routes apart, so it has no default.
+//	base          A variant takes it from its base route, not from the defaults.
+//
+// The tag "excludes" lists the keys that a route cannot use together with this one. If the route sets either key of such
+// a pair, it gets no default for the other.
 package config
 
 import (
@@ -31,17 +48,17 @@ import (
 // The others should be equal on all nodes.
 type Config struct {
 	Server          Server                `yaml:"server"`
-	Admin           Admin                 `yaml:"admin"`
-	Redis           redisclient.Config    `yaml:"redis"`
-	Cluster         cluster.Config        `yaml:"cluster"`
-	Log             telemetry.LogConfig   `yaml:"log"`
-	Otel            telemetry.TraceConfig `yaml:"otel"`
-	JWT             auth.Issuers          `yaml:"jwt"`
-	APIKeys         []auth.APIKey         `yaml:"api_keys"`
+	Admin           Admin                 `yaml:"admin" is:"runtime"`
+	Redis           redisclient.Config    `yaml:"redis" is:"runtime"`
+	Cluster         cluster.Config        `yaml:"cluster" is:"runtime"`
+	Log             telemetry.LogConfig   `yaml:"log" is:"runtime"`
+	Otel            telemetry.TraceConfig `yaml:"otel" is:"runtime"`
+	JWT             auth.Issuers          `yaml:"jwt" is:"grant"`
+	APIKeys         []auth.APIKey         `yaml:"api_keys" is:"grant"`
 	APIKeysFile     string                `yaml:"api_keys_file"` // its keys are in APIKeys
 	APIKeyAuth      auth.KeyAuth          `yaml:"api_key_auth"`
 	CORS            CORS                  `yaml:"cors"`
-	ErrorPages      ErrorPages            `yaml:"error_pages"`
+	ErrorPages      ErrorPages            `yaml:"error_pages" is:"runtime"`
 	ForwardAuth     *forwardauth.Config   `yaml:"forward_auth"` // default for routes without their own
 	GlobalRateLimit *RateLimit            `yaml:"global_rate_limit"`
 	// Plans are limits for all routes together. The claim "plan" of a user selects one, and "default" is
@@ -63,13 +80,13 @@ type Config struct {
 
 // Server configures the data port. Most settings need a restart, see [RestartRequired].
 type Server struct {
-	Host             string    `yaml:"host"`
-	Port             int       `yaml:"port"` // 0 picks a free one
-	ReadTimeoutMS    int       `yaml:"read_timeout_ms"`
-	WriteTimeoutMS   int       `yaml:"write_timeout_ms"`
-	IdleTimeoutMS    int       `yaml:"idle_timeout_ms"`
-	DrainDelayMS     int       `yaml:"drain_delay_ms"`   // how long the port stays open after /ready began to fail
-	DrainTimeoutMS   int       `yaml:"drain_timeout_ms"` // for the whole shutdown, including the delay
+	Host             string    `yaml:"host" is:"runtime"`
+	Port             int       `yaml:"port" is:"runtime"` // 0 picks a free one
+	ReadTimeoutMS    int       `yaml:"read_timeout_ms" is:"runtime"`
+	WriteTimeoutMS   int       `yaml:"write_timeout_ms" is:"runtime"`
+	IdleTimeoutMS    int       `yaml:"idle_timeout_ms" is:"runtime"`
+	DrainDelayMS     int       `yaml:"drain_delay_ms" is:"runtime"`   // how long the port stays open after /ready began to fail
+	DrainTimeoutMS   int       `yaml:"drain_timeout_ms" is:"runtime"` // for the whole shutdown, including the delay
 	BodyLimitBytes   BodyLimit `yaml:"body_limit_bytes"`
 	MaxInFlight      int       `yaml:"max_in_flight"`      // requests at once; 0: no limit
 	MaxBufferedBytes int       `yaml:"max_buffered_bytes"` // memory for request bodies: retries, queues, middleware
@@ -84,7 +101,7 @@ type Server struct {
 	TrustedProxies          []string  `yaml:"trusted_proxies"`
 	ProxyProtocol           bool      `yaml:"proxy_protocol"` // trusted proxies may send a PROXY protocol header
 	IPv6Prefix              int       `yaml:"ipv6_prefix"`    // bits of an IPv6 network that counts as one client
-	TLS                     ServerTLS `yaml:"tls"`
+	TLS                     ServerTLS `yaml:"tls" is:"runtime"`
 	Builtin                 Builtin   `yaml:"builtin"`
 	// HTTPPort is a port without TLS beside Port. 0: none.
 	HTTPPort int `yaml:"http_port"`
@@ -121,11 +138,11 @@ type Admin struct {
 
 // CORS configures the CORS headers. It is off if AllowOrigins is empty.
 type CORS struct {
-	AllowOrigins     []string `yaml:"allow_origins"` // "*" or scheme://host[:port]
+	AllowOrigins     []string `yaml:"allow_origins" is:"grant placeholder"` // "*" or scheme://host[:port]
 	AllowMethods     []string `yaml:"allow_methods"`
 	AllowHeaders     []string `yaml:"allow_headers"`
 	ExposeHeaders    []string `yaml:"expose_headers"`
-	AllowCredentials bool     `yaml:"allow_credentials"`
+	AllowCredentials bool     `yaml:"allow_credentials" is:"grant"`
 	MaxAgeS          int      `yaml:"max_age_s"`
 }
 
@@ -220,7 +237,8 @@ func parseConfig(contents configfile.Contents, vars variables, prepare func(*Con
 		return nil, errors.Join(errs...)
 	}
 	cfg.routeWarnings = sync.OnceValue(func() []string {
-		return slices.Concat(cfg.mistakeWarnings(), cfg.hiddenRouteWarnings(), cfg.methodWarnings())
+		return slices.Concat(cfg.valueWarnings(), cfg.builtinWarnings(), cfg.mistakeWarnings(),
+			cfg.hiddenRouteWarnings(), cfg.methodWarnings())
 	})
 	cfg.hash = configfile.Hash(text)
 	return &cfg, nil
@@ -234,15 +252,9 @@ func decode(text []byte, vars variables, cfg *Config) (*strictyaml.Document, err
 func decoderOptions(vars variables) strictyaml.Options {
 	return strictyaml.Options{
 		Lookup: vars.lookup, AllowsUnset: vars.allowsUnset,
-		CanBeOff: canBeOff, Aliases: map[string]string{"rate_limits": "rate_limit"},
-		Advice: foreignKeys(), CheckText: rejectForeignSyntax, Quote: quoteVariable,
+		Aliases: map[string]string{"rate_limits": "rate_limit"},
+		Advice:  foreignKeys(), CheckText: rejectForeignSyntax, Quote: quoteVariable,
 	}
-}
-
-func canBeOff(path string) bool {
-	_, key, _ := strings.Cut(path, ".") // relative to a route or to defaults
-	return key == "cache" || key == "health_check" || key == "overload" ||
-		strings.HasPrefix(path, "server.builtin.") || path == "log.access" || strings.HasSuffix(path, "forward_auth.url")
 }
 
 // Schema is the JSON Schema of a configuration file. `make schema` generates it from [Config] and its reference page.

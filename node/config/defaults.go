@@ -17,33 +17,17 @@ import (
 // fields are the values of a section by their keys.
 type fields = map[string]reflect.Value
 
-// identityKeys tell routes apart, so they have no defaults.
-func identityKeys() []string { return []string{"name", "path", "headers", "query"} }
-
-// alternativeKeys are groups of which a route can use only one key. If it has one, it gets no default for the others.
-func alternativeKeys(rewrite string) [][]string {
-	groups := [][]string{
-		{"upstream", "upstreams", "respond", "redirect"},
-		{"openapi", "respond", "redirect"},
-		{"redirect", "rewrite"},
-		{"redirect", "strip_prefix"},
-		{"preserve_host", "upstream_host"},
-		{"auth_required", "auth_optional"},
-	}
-	if strings.HasPrefix(rewrite, "/") { // it does not only change the query
-		groups = append(groups, []string{"rewrite", "strip_prefix"})
-	}
-	return groups
-}
+// keys returns the keys of the route with their values.
+func (r *Route) keys() []strictyaml.Field { return strictyaml.Key{}.Fields(reflect.ValueOf(r).Elem()) }
 
 func (c *Config) validateDefaults() error {
 	if c.Defaults == nil {
 		return nil
 	}
 	errs := []error{c.Defaults.ResponseHeaders.Validate("response_headers")} // they also apply without a route
-	for _, key := range identityKeys() {
-		if c.source.IsSet("defaults." + key) {
-			errs = append(errs, check.Errorf(key, "must be in a route, because it tells routes apart"))
+	for _, key := range c.Defaults.keys() {
+		if key.Is("identity") && c.source.IsSet("defaults."+key.Name) {
+			errs = append(errs, check.Errorf(key.Name, "must be in a route, because it tells routes apart"))
 		}
 	}
 	return errors.Join(errs...)
@@ -79,14 +63,24 @@ func (c *Config) allowKeyHeaders() {
 func (c *Config) inheritDefaults(r *Route, path string) {
 	own, defaults := fieldsOf(reflect.ValueOf(r)), fieldsOf(reflect.ValueOf(c.Defaults))
 	isSet := func(key string) bool { return c.source.IsSet(path + "." + key) }
-	skipped := identityKeys()
-	for _, group := range alternativeKeys(cmp.Or(r.Rewrite, c.Defaults.Rewrite)) {
-		if slices.ContainsFunc(group, func(key string) bool { return isSet(key) && !own[key].IsZero() }) {
-			skipped = append(skipped, slices.DeleteFunc(group, isSet)...)
+	var skipped []string
+	exclude := func(a, b string) {
+		if isSet(a) && !own[a].IsZero() && !isSet(b) {
+			skipped = append(skipped, b)
+		} else if isSet(b) && !own[b].IsZero() && !isSet(a) {
+			skipped = append(skipped, a)
 		}
 	}
-	if r.IsVariant() {
-		skipped = append(skipped, "cors", "allow_ambiguous_path", "openapi", "rate_limit", "request_headers") // its base has them
+	for _, key := range r.keys() {
+		if key.Is("identity") || key.Is("base") && r.IsVariant() {
+			skipped = append(skipped, key.Name)
+		}
+		for other := range strings.FieldsSeq(key.Tag.Get("excludes")) {
+			exclude(key.Name, other)
+		}
+	}
+	if strings.HasPrefix(cmp.Or(r.Rewrite, c.Defaults.Rewrite), "/") { // it does not only change the query
+		exclude("rewrite", "strip_prefix")
 	}
 	if isSet("auth_required") && !r.AuthRequired || r.AuthOptional {
 		skipped = append(skipped, "require")
@@ -129,7 +123,8 @@ func (c *Config) mergeHeaderRules(own, defaults fields, path, origin string) {
 		}
 		isFree := func(name string) bool { return !own[key].MapIndex(reflect.ValueOf(name)).IsValid() }
 		for name, value := range defaults[key].Seq2() {
-			// If both add a header, the map needs two spellings of its name.
+			// If the route and the defaults both add X-Tag, both values must be sent. A map has one value for each
+			// key, but header names ignore case, so the default is stored as X-TAG or x-tag.
 			spellings := []string{name.String(), strings.ToUpper(name.String()), strings.ToLower(name.String())}
 			free := slices.IndexFunc(spellings, isFree)
 			if free >= 0 && !header.MatchesOneOf([]byte(name.String()), overridden) {

@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
@@ -31,11 +32,8 @@ func foreignKeys() map[string]string {
 }
 
 var (
-	headerValueKey = regexp.MustCompile(`\.(re(?:quest|sponse)_headers\.(?:set|add)|respond\.headers)\.(.+)$`)
-	targetKey      = regexp.MustCompile(`^(routes\[\d+\]|defaults)\.(rewrite|redirect(\.to)?)$`)
-	upstreamKey    = regexp.MustCompile(`^(routes\[\d+\]|defaults)\.(upstream|upstreams\[\d+\]\.url)$`)
-	captureGroup   = regexp.MustCompile(`\$\d`)
-	pathParameter  = regexp.MustCompile(`/:[A-Za-z]\w*(/|$)|/\*$`)
+	captureGroup  = regexp.MustCompile(`\$\d`)
+	pathParameter = regexp.MustCompile(`/:[A-Za-z]\w*(/|$)|/\*$`)
 
 	// nginxVariable matches only the common variables, because $ is also a part of prices, hashes and OData paths.
 	nginxVariable = regexp.MustCompile(`\$((binary_)?remote_addr|remote_user|host|server_name|server_port|scheme|` +
@@ -44,24 +42,24 @@ var (
 )
 
 // rejectForeignSyntax rejects text that would be sent literally. It does not quote the text, which may be a secret.
-func rejectForeignSyntax(path, text string) error {
-	if upstreamKey.MatchString(path) {
+func rejectForeignSyntax(key strictyaml.Key, text string) error {
+	header := ""
+	switch {
+	case key.Is("header"):
+		header = strings.ToLower(key.Name)
+	case !key.Is("url"):
+		return nil
+	case !key.Is("template"):
 		return rejectForeignUpstream(text)
 	}
-	var section, header string
-	if match := headerValueKey.FindStringSubmatch(path); match != nil {
-		section, header = match[1], strings.ToLower(match[2])
-	} else if !targetKey.MatchString(path) {
-		return nil
-	}
-	isRequest := strings.HasPrefix(section, "request")
+	isRequest := key.IsIn("sent")
 	isLocation := !isRequest && header == "location"
 	switch {
 	case isRequest && header == "host":
 		return errors.New("must not be a header rule; write preserve_host: true, or upstream_host for a fixed name")
 	case isRequest && (header == "upgrade" || header == "connection"):
 		return errors.New("must not be a header rule; delete it, WebSockets need no setting")
-	case strings.HasSuffix(section, ".set") && text == "":
+	case key.Parent == "set" && text == "":
 		return errors.New("must not be empty; to delete a header, list it in remove")
 	case (header == "" || isLocation) && captureGroup.MatchString(text):
 		return fmt.Errorf("must not contain %s, because there are no regular expressions; "+

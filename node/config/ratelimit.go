@@ -39,14 +39,14 @@ const DefaultPlan = "default"
 //   - Concurrency is the number of requests that can be in progress at the same time.
 type RateLimit struct {
 	KeyBy       KeyBy  `yaml:"key_by"`
-	RPS         int    `yaml:"rps"`
-	Rate        int    `yaml:"rate"`
-	Quota       int    `yaml:"quota"`
-	Concurrency int    `yaml:"concurrency"`
-	Per         string `yaml:"per"`       // second (default), minute, hour or day; for a quota day, week or month
-	TimeZone    string `yaml:"time_zone"` // where the days of a quota begin, such as Europe/Berlin; empty: UTC
-	Burst       int    `yaml:"burst"`     // 0: the same as RPS or Rate
-	Cost        int    `yaml:"cost"`      // tokens for each request; 0: 1
+	RPS         int    `yaml:"rps" is:"placeholder"`
+	Rate        int    `yaml:"rate" is:"placeholder"`
+	Quota       int    `yaml:"quota" is:"placeholder"`
+	Concurrency int    `yaml:"concurrency" is:"placeholder"`
+	Per         string `yaml:"per"`                    // second (default), minute, hour or day; for a quota day, week or month
+	TimeZone    string `yaml:"time_zone"`              // where the days of a quota begin, such as Europe/Berlin; empty: UTC
+	Burst       int    `yaml:"burst" is:"placeholder"` // 0: the same as RPS or Rate
+	Cost        int    `yaml:"cost"`                   // tokens for each request; 0: 1
 	// CostFrom says where a response contains the real cost: llm_tokens, json:PATH, header:NAME, bytes or ms. Cost is
 	// reserved until then. With status:401,403, only requests that fail with one of these codes cost something.
 	CostFrom string `yaml:"cost_from"`
@@ -56,14 +56,14 @@ type RateLimit struct {
 	// Concurrency.
 	NumberFrom string `yaml:"number_from"`
 	// Except are the networks or addresses of clients to which the limit does not apply.
-	Except []string `yaml:"except"`
+	Except []string `yaml:"except" is:"grant"`
 	// WaitMS is how long a request waits in a queue instead of being rejected.
-	WaitMS int `yaml:"wait_ms"`
+	WaitMS int `yaml:"wait_ms" is:"runtime"`
 	// Name identifies the limit. Limits with the same name share their buckets.
 	Name        string `yaml:"name"`
-	Strict      bool   `yaml:"strict"`        // ask Redis for every request, without leases
-	Shadow      bool   `yaml:"shadow"`        // only count what would be rejected
-	OnRedisDown string `yaml:"on_redis_down"` // share (default), closed or open
+	Strict      bool   `yaml:"strict"`            // ask Redis for every request, without leases
+	Shadow      bool   `yaml:"shadow" is:"grant"` // only count what would be rejected
+	OnRedisDown string `yaml:"on_redis_down"`     // share (default), closed or open
 }
 
 // RateLimits are the limits of a route or plan.

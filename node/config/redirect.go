@@ -11,7 +11,7 @@ import (
 
 // Redirect sends the clients of a route to another URL.
 type Redirect struct {
-	To     string `yaml:"to"` // see [router.Redirect]
+	To     string `yaml:"to" is:"template url"` // see [router.Redirect]
 	Status int    `yaml:"status"`
 }
 

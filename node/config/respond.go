@@ -11,8 +11,8 @@ import (
 // Respond is a response that the gateway sends itself, without an upstream.
 type Respond struct {
 	Status  int               `yaml:"status"`
-	Body    string            `yaml:"body"`
-	Headers map[string]string `yaml:"headers"`
+	Body    string            `yaml:"body" is:"template runtime"`
+	Headers map[string]string `yaml:"headers" is:"template header placeholder"`
 }
 
 // SetDefaults sets the defaults of a new element.

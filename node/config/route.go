@@ -18,39 +18,39 @@ import (
 
 // Route configures the requests for one or more paths.
 type Route struct {
-	Name    string      `yaml:"name"` // in logs and metrics; empty: see [Route.Label]
-	Path    Paths       `yaml:"path"`
+	Name    string      `yaml:"name" is:"identity"` // in logs and metrics; empty: see [Route.Label]
+	Path    Paths       `yaml:"path" is:"identity"`
 	Methods Restriction `yaml:"methods"` // empty: all but TRACE and CONNECT
 	Hosts   Restriction `yaml:"hosts"`   // empty: all hosts
 	// Headers and Query make the route a variant: it replaces the same route without them, for requests that have all
 	// of these headers and parameters. See [router.Condition].
-	Headers map[string]string `yaml:"headers"`
-	Query   map[string]string `yaml:"query"`
+	Headers map[string]string `yaml:"headers" is:"placeholder identity"`
+	Query   map[string]string `yaml:"query" is:"identity"`
 
 	Access `yaml:",inline"`
 
-	RateLimits RateLimits `yaml:"rate_limit"` // or rate_limits
+	RateLimits RateLimits `yaml:"rate_limit" is:"base"` // or rate_limits
 
-	Rewrite         string                `yaml:"rewrite"` // template of the path and query that the upstream receives
-	CORS            *CORS                 `yaml:"cors"`    // replaces the global section
+	Rewrite         string                `yaml:"rewrite" is:"template url sent placeholder"` // template of the path and query that the upstream receives
+	CORS            *CORS                 `yaml:"cors" is:"base"`                             // replaces the global section
 	MaxInFlight     int                   `yaml:"max_in_flight"`
 	MaxBodyBytes    BodyLimit             `yaml:"max_body_bytes"` // 0: server.body_limit_bytes
-	ResponseHeaders rewrite.ResponseRules `yaml:"response_headers"`
+	ResponseHeaders rewrite.ResponseRules `yaml:"response_headers" is:"placeholder"`
 
 	// AllowAmbiguousPath allows paths that some servers would resolve to another route.
-	AllowAmbiguousPath bool `yaml:"allow_ambiguous_path"`
+	AllowAmbiguousPath bool `yaml:"allow_ambiguous_path" is:"grant base"`
 
 	// Cache stores responses of the upstream. nil: none.
-	Cache *Cache `yaml:"cache"`
+	Cache *Cache `yaml:"cache" is:"off runtime"`
 
 	// Overload protects the upstream from more requests than it can handle. nil: only if another route has it.
-	Overload *Overload `yaml:"overload"`
+	Overload *Overload `yaml:"overload" is:"off runtime"`
 
 	// Respond is the response of a route without an upstream.
-	Respond *Respond `yaml:"respond"`
+	Respond *Respond `yaml:"respond" excludes:"upstream upstreams openapi"`
 
 	// Redirect sends clients to another URL, instead of an upstream.
-	Redirect *Redirect `yaml:"redirect"`
+	Redirect *Redirect `yaml:"redirect" excludes:"upstream upstreams openapi respond rewrite strip_prefix"`
 
 	// TrailingSlash is remove to redirect /a/ to /a. Empty or keep: the path is forwarded as it is.
 	TrailingSlash string `yaml:"trailing_slash"`
@@ -59,7 +59,7 @@ type Route struct {
 	Compress bool `yaml:"compress"`
 
 	// OpenAPI is the path and query of the OpenAPI document on the upstream, for /docs. Empty: none.
-	OpenAPI string `yaml:"openapi"`
+	OpenAPI string `yaml:"openapi" is:"runtime base"`
 
 	// Stream forwards bodies without buffering, however slow they are.
 	Stream bool `yaml:"stream"`
@@ -237,7 +237,7 @@ type Overload struct {
 	// if that is longer.
 	WaitMS int `yaml:"wait_ms"`
 	// Shadow only reports. It belongs to the upstream.
-	Shadow bool `yaml:"shadow"`
+	Shadow bool `yaml:"shadow" is:"grant"`
 }
 
 // SetDefaults is called before the section is decoded.

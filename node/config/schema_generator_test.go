@@ -56,11 +56,7 @@ func (o *schemaOptions) value(v reflect.Value, path string) schema {
 	typ := v.Type()
 	switch v.Kind() {
 	case reflect.Pointer:
-		target := o.value(newValue(typ.Elem()).Elem(), path)
-		if o.CanBeOff(path) {
-			return anyOf(target, schema{"enum": []any{"off", false}})
-		}
-		return target
+		return o.value(newValue(typ.Elem()).Elem(), path)
 	case reflect.Struct:
 		if shared, ok := o.Shared[typ]; ok {
 			return refTo(shared)
@@ -99,8 +95,12 @@ func (o *schemaOptions) section(v reflect.Value, path string) schema {
 		return schema{}
 	}
 	properties := map[string]schema{}
-	for key, field := range strictyaml.FieldsOf(v) {
+	for _, f := range (strictyaml.Key{}).Fields(v) {
+		key, field := f.Name, f.Value
 		property := o.value(field, joinPath(path, key))
+		if field.Kind() == reflect.Pointer && f.Is("off") {
+			property = anyOf(property, schema{"enum": []any{"off", false}})
+		}
 		property["description"] = o.Describe(joinPath(path, key))
 		// Other zero values can stand for a default that is computed later.
 		if field.Kind() == reflect.Bool || !field.IsZero() && !hasKeys(reflect.Indirect(field).Type()) {

@@ -6,51 +6,25 @@ import (
 	"slices"
 
 	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
+	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
 )
 
-// templatePath matches the paths of the texts that can contain request values, see [Route.templates].
-var templatePath = regexp.MustCompile(`_headers\.(set|add)\.|\.respond\.|\.(rewrite|redirect\.to)$`)
-
 // quoteVariable keeps the value of an environment variable literal. It can be a password with braces.
-func quoteVariable(path, value string) string {
-	if templatePath.MatchString(path) {
+func quoteVariable(key strictyaml.Key, value string) string {
+	if key.Is("template") {
 		return reqvalue.Quote(value)
 	}
 	return value
 }
 
 // templates returns the texts of the route that can contain request values, by their paths.
-func (r *Route) templates() map[string]string {
-	texts := map[string]string{"rewrite": r.Rewrite}
-	addTexts(texts, "request_headers.set.", r.RequestHeaders.Set)
-	addTexts(texts, "request_headers.add.", r.RequestHeaders.Add)
-	for i, u := range r.Upstreams {
-		addTexts(texts, fmt.Sprintf("upstreams[%d].request_headers.set.", i), u.RequestHeaders.Set)
-		addTexts(texts, fmt.Sprintf("upstreams[%d].request_headers.add.", i), u.RequestHeaders.Add)
-	}
-	addTexts(texts, "response_headers.set.", r.ResponseHeaders.Set)
-	addTexts(texts, "response_headers.add.", r.ResponseHeaders.Add)
-	if r.Redirect != nil {
-		texts["redirect"] = r.Redirect.To
-	}
-	if r.Respond != nil {
-		texts["respond.body"] = r.Respond.Body
-		addTexts(texts, "respond.headers.", r.Respond.Headers)
-	}
-	return texts
-}
+func (r *Route) templates() map[string]string { return strictyaml.ValuesIn(r, "template") }
 
 // IdentityInRewrite returns the user and the claims that rewrite passes to the upstream.
 func (r *Route) IdentityInRewrite() []reqvalue.Name {
 	return slices.DeleteFunc(reqvalue.Compile(r.Rewrite, reqvalue.InURLPart).Names(), func(name reqvalue.Name) bool {
 		return name.Kind != reqvalue.User && name.Kind != reqvalue.Claim
 	})
-}
-
-func addTexts[V ~string](texts map[string]string, prefix string, headers map[string]V) {
-	for name, value := range headers {
-		texts[prefix+name] = string(value)
-	}
 }
 
 // valueClaims returns the claims that routes use as request values.

@@ -34,7 +34,7 @@ type Outcome struct {
 // Test runs a YAML list of tests. The error joins the problems of that text; a failed test is not an error.
 func (e *Explainer) Test(text []byte, lookup strictyaml.Lookup) ([]Outcome, error) {
 	var cases []testCase
-	options := strictyaml.Options{Lookup: lookup, AllowsUnset: true, CanBeOff: func(string) bool { return false }}
+	options := strictyaml.Options{Lookup: lookup, AllowsUnset: true}
 	source, err := strictyaml.Decode(text, &cases, options)
 	if err != nil {
 		return nil, err

@@ -67,16 +67,7 @@ func isMissing(path string) bool {
 	return errors.Is(err, os.ErrNotExist)
 }
 
-var (
-	// irrelevant matches the settings that a dry run does not read.
-	irrelevant = regexp.MustCompile(`^(admin|redis|cluster|log|otel|error_pages)\.|^server\.(host|port)$|_ms$|` +
-		`\.((upstream_)?tls|openapi|health_check|middleware_settings|retry|` +
-		`breaker|connections|cache|overload|respond\.body)\b`)
-	// replaceable matches the settings for which a placeholder will do: secrets, URLs and the numbers of limits.
-	replaceable = regexp.MustCompile(`\.(secret|(request_|response_)?headers|allow_origins)\b|` +
-		`\.(public_key_file|jwks_url|issuer|audience|hash|upstream|url|rewrite|rps|rate|burst|quota|concurrency)$`)
-	variable = regexp.MustCompile(`\$\{(\w+)[^}]*\}`)
-)
+var variable = regexp.MustCompile(`\$\{(\w+)[^}]*\}`)
 
 // replaceMissing makes a configuration compile without its secrets and files, and returns what that assumes. It fails
 // if a setting that affects request handling is unknown, such as allow: a guess could let a test pass.
@@ -85,9 +76,9 @@ func replaceMissing(cfg *config.Config) (assumed []string, err error) {
 	var unknown []string
 	var errs []error
 	for _, path := range source.Unknown() {
-		switch {
-		case irrelevant.MatchString(path):
-		case replaceable.MatchString(path):
+		switch key := source.Position(path).Key; {
+		case key.IsIn("runtime"):
+		case key.IsIn("placeholder"):
 			unknown = append(unknown, path)
 		default:
 			errs = append(errs,

@@ -20,21 +20,21 @@ const Off = "off"
 
 // Config configures an authorization service.
 type Config struct {
-	URL       string `yaml:"url"`
-	TimeoutMS int    `yaml:"timeout_ms"` // for the whole response
+	URL       string `yaml:"url" is:"off placeholder"`
+	TimeoutMS int    `yaml:"timeout_ms" is:"runtime"` // for the whole response
 	// RequestHeaders are the headers of the client that the service receives, besides X-Forwarded-* and the
 	// verified claims.
-	RequestHeaders []string `yaml:"request_headers"`
+	RequestHeaders []string `yaml:"request_headers" is:"placeholder"`
 	// ResponseHeaders are the headers of the answer that the upstream receives. Clients cannot send them.
-	ResponseHeaders []string `yaml:"response_headers"`
+	ResponseHeaders []string `yaml:"response_headers" is:"placeholder"`
 	// UserHeader is the header of the answer with the name of the user. Empty: the service does not name the user.
 	UserHeader string `yaml:"user_header"`
 	// Claims maps claims of the user to headers of the answer.
 	Claims map[string]string `yaml:"claims"`
 	// CacheMS is how long an answer is cached. 0: the service is asked about each request.
-	CacheMS int `yaml:"cache_ms"`
+	CacheMS int `yaml:"cache_ms" is:"runtime"`
 	// StaleMS is how much longer an answer stays valid while the service does not respond.
-	StaleMS int `yaml:"stale_ms"`
+	StaleMS int `yaml:"stale_ms" is:"runtime"`
 }
 
 // SetDefaults sets the defaults of a new section.

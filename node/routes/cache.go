@@ -11,9 +11,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/internal/metric"
 	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
+	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
-	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
 )
 
 // Cache is how a route uses the cache of the node.
@@ -31,14 +31,8 @@ type Cache struct {
 }
 
 func (m *cacheMetrics) newCache(r *config.Route, routeID string, cacheBytes int) *Cache {
-	rules := []rewrite.CompiledRules{rewrite.Compile(r.RequestHeaders)} // the configuration prints their values as ***
-	for _, u := range r.Upstreams {
-		rules = append(rules, rewrite.Compile(u.RequestHeaders))
-	}
 	// A hash, because request headers can contain secrets.
-	id := sha256.Sum256(fmt.Appendf(nil, "%s %q %v %q %q %t %+v %v %q %q %t",
-		routeID, r.URL, r.Upstreams, r.Rewrite, r.StripPrefix, r.PreserveHost, r.TLS, rules, r.Cache.Vary,
-		r.UpstreamHost, r.PrefixRedirects))
+	id := sha256.Sum256(fmt.Appendf(nil, "%q %q", routeID, strictyaml.ValuesIn(r, "sent")))
 	c := &Cache{
 		ID: string(id[:]), Requests: map[cache.Outcome]prometheus.Counter{}, StaleIfError: m.staleIfError.WithLabelValues(r.Label()),
 		Policy: &cache.Policy{

@@ -20,8 +20,8 @@ import (
 // values. A value is a [reqvalue.Template]. Values for requests can be credentials for the upstream, so there V is
 // [secret.String].
 type Rules[V ~string] struct {
-	Set    map[string]V `yaml:"set"`
-	Add    map[string]V `yaml:"add"`
+	Set    map[string]V `yaml:"set" is:"template header"`
+	Add    map[string]V `yaml:"add" is:"template header"`
 	Remove []string     `yaml:"remove"` // a name can end in *
 }
 

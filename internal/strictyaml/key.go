@@ -1,0 +1,66 @@
+package strictyaml
+
+import (
+	"reflect"
+	"strings"
+)
+
+// Key is a key in a file, with the properties that its struct field lists in the tag "is". The elements of a list or
+// map have the properties of its field. This package knows one property, "off": the text or optional section can be
+// off. Helm and other tools for YAML 1.1 replace that word by false.
+type Key struct {
+	Name, Parent string // such as X-Tenant and set, for request_headers.set.X-Tenant
+	Tag          reflect.StructTag
+
+	outer string // the properties of all sections around the key
+}
+
+// Is reports whether the key has a property.
+func (k Key) Is(property string) bool { return has(k.Tag.Get("is"), property) }
+
+// IsIn reports whether the key or a section around it has a property.
+func (k Key) IsIn(property string) bool { return k.Is(property) || has(k.outer, property) }
+
+func has(list, word string) bool { return strings.Contains(" "+list+" ", " "+word+" ") }
+
+// entry returns a key of the map at k.
+func (k Key) entry(name string) Key { return Key{name, k.Name, k.Tag, k.outer} }
+
+// Fields returns the keys and values of the struct at k, including embedded fields. The zero Key is the top level.
+func (k Key) Fields(v reflect.Value) (fields []Field) {
+	outer := k.outer + " " + k.Tag.Get("is")
+	for field, value := range v.Fields() {
+		switch name, options, _ := strings.Cut(field.Tag.Get("yaml"), ","); {
+		case options == "inline":
+			fields = append(fields, k.Fields(value)...)
+		case name != "" && name != "-":
+			fields = append(fields, Field{Key{name, k.Name, field.Tag, outer}, value})
+		}
+	}
+	return fields
+}
+
+// Field is a key and its value.
+type Field struct {
+	Key
+	Value reflect.Value
+}
+
+// ValuesIn returns the values in a section that are in a key with a property, by their paths. It does not hide secrets.
+func ValuesIn(section any, property string) map[string]string {
+	values, d := map[string]string{}, new(Document)
+	var visit func(path string, f Field)
+	visit = func(path string, f Field) {
+		if v := reflect.Indirect(f.Value); v.IsValid() && hasKeys(v.Type()) {
+			isShared := map[string]bool{}
+			d.findSharedNames(v, isShared)
+			for path, child := range d.children(path, f.Key, v, isShared) {
+				visit(path, child)
+			}
+		} else if f.IsIn(property) {
+			values[path], _ = d.format(v)
+		}
+	}
+	visit("", Field{Value: reflect.ValueOf(section)})
+	return values
+}
