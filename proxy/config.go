@@ -119,15 +119,12 @@ func DefaultUpstreamConfig() UpstreamConfig {
 
 // Validate returns all problems joined. Each is a [check.FieldError].
 func (c UpstreamConfig) Validate() error {
-	var prefixErr error
-	if c.StripPrefix != "" && !router.IsPlainPath(c.StripPrefix) {
-		prefixErr = check.Errorf("strip_prefix", "must be a canonical path such as /api/users, got %q", c.StripPrefix)
-	}
 	health := cmp.Or(c.HealthCheck, &pool.HealthCheckConfig{})
 	return errors.Join(
 		c.checkURLs(),
 		checkBalance(c.Balance, c.HashBy),
-		prefixErr,
+		check.If(c.StripPrefix != "" && !router.IsPlainPath(c.StripPrefix),
+			"strip_prefix", "must be a canonical path such as /api/users, got %q", c.StripPrefix),
 		checkHost("upstream_host", c.UpstreamHost),
 		checkHost("health_check.host", health.Host),
 		rewrite.ValidateHeaders("health_check.headers", health.Headers),
@@ -197,17 +194,17 @@ func (c UpstreamConfig) urls() []WeightedURL {
 func (c UpstreamConfig) checkURLs() error {
 	if len(c.Upstreams) == 0 {
 		_, err := parseURL(c.URL)
-		return check.Field("upstream", err)
+		return check.Section("upstream", err)
 	}
-	errs := []error{check.Between("upstreams", len(c.Upstreams), 1, maxUpstreams)}
-	if c.URL != "" {
-		errs = append(errs, check.Errorf("upstreams", "must not be set together with upstream"))
+	errs := []error{
+		check.Between("upstreams", len(c.Upstreams), 1, maxUpstreams),
+		check.If(c.URL != "", "upstreams", "must not be set together with upstream"),
 	}
 	seen := map[pool.Address]int{}
 	for i, w := range c.Upstreams {
 		at := fmt.Sprintf("upstreams[%d]", i)
 		a, err := parseURL(w.URL)
-		errs = append(errs, check.Field(at+".url", err), check.Between(at+".weight", w.Weight, 1, maxWeight))
+		errs = append(errs, check.Section(at+".url", err), check.Between(at+".weight", w.Weight, 1, maxWeight))
 		errs = append(errs, w.RequestHeaders.Validate(at+".request_headers"))
 		if first, twice := seen[a.Address]; twice && err == nil {
 			errs = append(errs, check.Errorf(at+".url", "must differ from upstreams[%d] in host or port, got %q", first, w.URL))
@@ -223,10 +220,8 @@ func (c UpstreamConfig) checkURLs() error {
 func checkHost(field, host string) error {
 	const allowed = "abcdefghijklmnopqrstuvwxyz0123456789-._:[]"
 	u, err := url.Parse("//" + host)
-	if host != "" && (err != nil || u.Hostname() == "" || strings.Trim(strings.ToLower(host), allowed) != "") {
-		return check.Errorf(field, "must be host[:port] such as bucket.example.com, got %q", host)
-	}
-	return nil
+	return check.If(host != "" && (err != nil || u.Hostname() == "" || strings.Trim(strings.ToLower(host), allowed) != ""),
+		field, "must be host[:port] such as bucket.example.com, got %q", host)
 }
 
 func (c RetryConfig) validate() error {
@@ -238,7 +233,7 @@ func (c RetryConfig) validate() error {
 		check.Between("retry.max_body_bytes", c.MaxBodyBytes, 0, 1<<30),
 	}
 	for i, method := range c.Methods {
-		errs = append(errs, check.Field(fmt.Sprintf("retry.methods[%d]", i), router.CheckMethod(method)))
+		errs = append(errs, check.Section(fmt.Sprintf("retry.methods[%d]", i), router.CheckMethod(method)))
 	}
 	for i, status := range c.Statuses {
 		errs = append(errs, check.Between(fmt.Sprintf("retry.statuses[%d]", i), status, 400, 599))
@@ -250,10 +245,8 @@ func checkBalance(balance, hashBy string) error {
 	if err := check.OneOf("balance", balance, balanceP2C, balanceRoundRobin, balanceHash); err != nil {
 		return err
 	}
-	if _, ok := reqvalue.ParseName(hashBy); !ok {
-		return check.Errorf("hash_by", "must be one of %s, got %q", reqvalue.Allowed, hashBy)
-	}
-	return nil
+	_, isValue := reqvalue.ParseName(hashBy)
+	return check.If(!isValue, "hash_by", "must be one of %s, got %q", reqvalue.Allowed, hashBy)
 }
 
 // upstreamURL is a parsed URL of the configuration.

@@ -40,23 +40,26 @@ func Fields(err error) (fields []*FieldError) {
 	return fields
 }
 
-// Between accepts a number from low to high, but not NaN.
-func Between[T int | float64](path string, got, low, high T) error {
-	if low <= got && got <= high {
+// If returns a [FieldError] if a value is invalid, and otherwise nil.
+func If(isInvalid bool, path, format string, args ...any) error {
+	if !isInvalid {
 		return nil
 	}
-	return Errorf(path, "must be between %v and %v, got %v", low, high, got)
+	return Errorf(path, format, args...)
+}
+
+// Between accepts a number from low to high, but not NaN.
+func Between[T int | float64](path string, got, low, high T) error {
+	isBetween := low <= got && got <= high
+	return If(!isBetween, path, "must be between %v and %v, got %v", low, high, got)
 }
 
 // OneOf accepts the allowed values.
 func OneOf(path, got string, allowed ...string) error {
-	if slices.Contains(allowed, got) {
-		return nil
-	}
-	return Errorf(path, "must be one of %s, got %q", strings.Join(allowed, ", "), got)
+	return If(!slices.Contains(allowed, got), path, "must be one of %s, got %q", strings.Join(allowed, ", "), got)
 }
 
-// Section adds the path of a section to each joined error.
+// Section puts each joined error below a path. An error without a path of its own gets this one.
 func Section(path string, err error) error {
 	var errs []error
 	for _, e := range Fields(err) {
@@ -91,12 +94,4 @@ func Flatten(err error) []error {
 		out = append(out, Flatten(e)...)
 	}
 	return out
-}
-
-// Field puts the name of a field before an error. It returns nil for nil.
-func Field(field string, err error) error {
-	if err == nil {
-		return nil
-	}
-	return Errorf(field, "%w", err)
 }

@@ -36,7 +36,7 @@ func TestErrorsNameTheSetting(t *testing.T) {
 func TestFieldsKeepPathTextAndCause(t *testing.T) {
 	t.Parallel()
 	shared, cause := Errorf("claims.a: b", "must be: short"), errors.New("cannot read: no file")
-	err := Section("s", errors.Join(shared, Field("file", cause), cause))
+	err := Section("s", errors.Join(shared, Section("file", cause), cause))
 	var got []string
 	for _, e := range Fields(err) {
 		got = append(got, e.Path, e.Text)

@@ -221,10 +221,8 @@ func (c TLSConfig) validate() error {
 	if c != (TLSConfig{}) && !c.Enabled {
 		return check.Errorf("tls.enabled", "must be true when another key of tls is set, got false")
 	}
-	if (c.CertFile == "") != (c.KeyFile == "") {
-		return check.Errorf("tls", "must have both cert_file and key_file or neither, got %q and %q", c.CertFile, c.KeyFile)
-	}
-	return nil
+	return check.If((c.CertFile == "") != (c.KeyFile == ""),
+		"tls", "must have both cert_file and key_file or neither, got %q and %q", c.CertFile, c.KeyFile)
 }
 
 // config reads the files. It returns nil without encryption.

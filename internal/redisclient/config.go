@@ -87,66 +87,43 @@ func (c Config) Validate() error {
 	if err != nil {
 		return err // further errors could be its consequences
 	}
-	var errs []error
-	fail := func(path, format string, args ...any) { errs = append(errs, check.Errorf(path, format, args...)) }
-	c.validateMode(fail)
+	errs := []error{c.validateMode()}
 	for i, addr := range c.Addrs {
-		if strings.Contains(addr, "://") {
-			fail(fmt.Sprintf("addrs[%d]", i), "must be host:port, got %q; use the key url for a URL", secret.InURL(addr))
-		} else if addr != "" && !validAddr(addr) {
-			fail(fmt.Sprintf("addrs[%d]", i), "must be host:port with a port from 1 to 65535, got %q", secret.InURL(addr))
-		}
+		path, shown, isURL := fmt.Sprintf("addrs[%d]", i), secret.InURL(addr), strings.Contains(addr, "://")
+		errs = append(errs,
+			check.If(isURL, path, "must be host:port, got %q; use the key url for a URL", shown),
+			check.If(!isURL && addr != "" && !validAddr(addr),
+				path, "must be host:port with a port from 1 to 65535, got %q", shown))
 	}
-	if c.Username != "" && c.Password == "" {
-		fail("password", "must not be empty when username is set")
-	}
-	if c.DB < 0 || c.DB > maxDB {
-		fail("db", "must be from 0 to %d, got %d", maxDB, c.DB)
-	}
-	if c.TimeoutMS < minTimeoutMS || c.TimeoutMS > maxTimeoutMS {
-		fail("timeout_ms", "must be from %d to %d, got %d", minTimeoutMS, maxTimeoutMS, c.TimeoutMS)
-	}
-	if len(c.KeyPrefix) > maxPrefixLen {
-		fail("key_prefix", "must be at most %d bytes, got %d", maxPrefixLen, len(c.KeyPrefix))
-	}
-	if c.OnNotLoaded != "closed" && c.OnNotLoaded != "open" {
-		fail("on_not_loaded", "must be closed or open, got %q", c.OnNotLoaded)
-	}
-	if n := c.Fallback.MinMembers; n < 1 || n > MaxMembers {
-		fail("fallback.min_members", "must be from 1 to %d, got %d", MaxMembers, n)
-	}
-	if err := c.TLS.validate(); err != nil {
-		errs = append(errs, err)
-	}
-	return errors.Join(errs...)
+	return errors.Join(append(errs,
+		check.If(c.Username != "" && c.Password == "", "password", "must not be empty when username is set"),
+		check.If(c.DB < 0 || c.DB > maxDB, "db", "must be from 0 to %d, got %d", maxDB, c.DB),
+		check.If(c.TimeoutMS < minTimeoutMS || c.TimeoutMS > maxTimeoutMS,
+			"timeout_ms", "must be from %d to %d, got %d", minTimeoutMS, maxTimeoutMS, c.TimeoutMS),
+		check.If(len(c.KeyPrefix) > maxPrefixLen,
+			"key_prefix", "must be at most %d bytes, got %d", maxPrefixLen, len(c.KeyPrefix)),
+		check.If(c.OnNotLoaded != "closed" && c.OnNotLoaded != "open",
+			"on_not_loaded", "must be closed or open, got %q", c.OnNotLoaded),
+		check.If(c.Fallback.MinMembers < 1 || c.Fallback.MinMembers > MaxMembers,
+			"fallback.min_members", "must be from 1 to %d, got %d", MaxMembers, c.Fallback.MinMembers),
+		c.TLS.validate(),
+	)...)
 }
 
 // validateMode checks the fields whose meaning depends on the mode.
-func (c Config) validateMode(fail func(path, format string, args ...any)) {
+func (c Config) validateMode() error {
 	n := len(c.addresses())
-	switch c.Mode {
-	case ModeStandalone:
-		if n > 1 {
-			fail("addrs", "must be at most one address in mode %s, got %d; for a replica, use mode %s with the addresses of three sentinels",
-				ModeStandalone, n, ModeSentinel)
-		}
-	case ModeSentinel:
-		if n > 0 && c.MasterName == "" {
-			fail("master_name", "must not be empty in mode %s", ModeSentinel)
-		}
-	case ModeCluster:
-		if c.DB != 0 {
-			fail("db", "must be 0 in mode %s, got %d", ModeCluster, c.DB)
-		}
-	default:
-		fail("mode", "must be one of %s, %s, %s, got %q", ModeStandalone, ModeSentinel, ModeCluster, c.Mode)
-	}
-	if c.MasterName != "" && c.Mode != ModeSentinel {
-		fail("master_name", "must be empty in mode %s, got %q", c.Mode, c.MasterName)
-	}
-	if c.SentinelUsername != "" && c.SentinelPassword == "" {
-		fail("sentinel_password", "must not be empty when sentinel_username is set")
-	}
+	return errors.Join(
+		check.OneOf("mode", c.Mode, ModeStandalone, ModeSentinel, ModeCluster),
+		check.If(c.Mode == ModeStandalone && n > 1, "addrs", "must be at most one address in mode %s, got %d; "+
+			"for a replica, use mode %s with the addresses of three sentinels", c.Mode, n, ModeSentinel),
+		check.If(c.Mode == ModeSentinel && n > 0 && c.MasterName == "", "master_name", "must not be empty in mode %s", c.Mode),
+		check.If(c.Mode == ModeCluster && c.DB != 0, "db", "must be 0 in mode %s, got %d", c.Mode, c.DB),
+		check.If(c.Mode != ModeSentinel && c.MasterName != "",
+			"master_name", "must be empty in mode %s, got %q", c.Mode, c.MasterName),
+		check.If(c.SentinelUsername != "" && c.SentinelPassword == "",
+			"sentinel_password", "must not be empty when sentinel_username is set"),
+	)
 }
 
 // addresses returns the addresses that are not empty.

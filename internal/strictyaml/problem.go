@@ -26,12 +26,7 @@ func (p *Problem) Error() string {
 }
 
 // Message is Error without the line.
-func (p *Problem) Message() string {
-	if p.Path == "" {
-		return p.Text
-	}
-	return p.Path + ": " + p.Text
-}
+func (p *Problem) Message() string { return (&check.FieldError{Path: p.Path, Text: p.Text}).Error() }
 
 // Problems turns joined [check.FieldError] values into problems, which have no position yet.
 func Problems(err error) (out []error) {

@@ -6,9 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"net/http"
-	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/auth/apikeys"
@@ -197,8 +195,8 @@ const planClaim = "plan"
 
 // checkPlan refuses a plan that the configuration does not have, because the key would silently get the default one.
 func (s *Server) checkPlan(plan string) error {
-	if plans := s.opts.Plans(); plan != "" && len(plans) > 0 && !slices.Contains(plans, plan) {
-		return check.Errorf("claims.plan", "must be one of %s, got %q", strings.Join(plans, ", "), plan)
+	if plans := s.opts.Plans(); plan != "" && len(plans) > 0 {
+		return check.OneOf("claims."+planClaim, plan, plans...)
 	}
 	return nil
 }

@@ -36,7 +36,7 @@ func (s *Server) override(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	mode, err := breaker.ParseMode(request.State)
-	err = check.Field("state", err)
+	err = check.Section("state", err)
 	if mode != breaker.Auto {
 		err = errors.Join(err, check.Between("for_s", request.ForS, 1, int(breaker.MaxOverride/time.Second)))
 	}

@@ -51,21 +51,18 @@ var quotableURL = regexp.MustCompile(`^https?://[\w.:\[\]-]+(/[\w.~:/?@!$&'()*+,
 func (a *Access) validateAccess() error {
 	_, allow := clientip.ParseNetworks("allow", a.Allow)
 	_, deny := clientip.ParseNetworks("deny", a.Deny)
-	errs := []error{allow, deny, check.Section("forward_auth", a.ForwardAuth.Validate())}
-	if a.AuthRequired && a.AuthOptional {
-		errs = append(errs, check.Errorf("auth_optional", "must be false if auth_required is true, got true"))
-	}
-	if len(a.Issuers) > 0 && !a.Authenticates() {
-		errs = append(errs, check.Errorf("issuers", "needs auth_required: true or auth_optional: true, got a route that checks no credentials"))
-	}
-	if a.ResourceMetadata != "" && !quotableURL.MatchString(a.ResourceMetadata) {
-		errs = append(errs, check.Errorf("resource_metadata", "must be an http or https URL such as "+
-			"https://example.com/.well-known/oauth-protected-resource, got %q", a.ResourceMetadata))
+	errs := []error{
+		allow, deny, check.Section("forward_auth", a.ForwardAuth.Validate()),
+		check.If(a.AuthRequired && a.AuthOptional, "auth_optional", "must be false if auth_required is true, got true"),
+		check.If(len(a.Issuers) > 0 && !a.Authenticates(),
+			"issuers", "needs auth_required: true or auth_optional: true, got a route that checks no credentials"),
+		check.If(a.ResourceMetadata != "" && !quotableURL.MatchString(a.ResourceMetadata), "resource_metadata",
+			"must be an http or https URL such as https://example.com/.well-known/oauth-protected-resource, got %q",
+			a.ResourceMetadata),
+		check.If(a.Require != nil && !a.AuthRequired,
+			"require", "needs auth_required: true, got a route that allows unauthenticated requests"),
 	}
 	if a.Require != nil {
-		if !a.AuthRequired {
-			errs = append(errs, check.Errorf("require", "needs auth_required: true, got a route that allows unauthenticated requests"))
-		}
 		errs = append(errs, check.Section("require", a.Require.Validate()))
 	}
 	return errors.Join(errs...)

@@ -47,9 +47,8 @@ func (c *Cache) Validate() error {
 		check.Between("max_body_bytes", c.MaxBodyBytes, 0, 1<<30),
 	}
 	for i, name := range c.Vary {
-		if !httptoken.IsValid(name) {
-			errs = append(errs, check.Errorf(fmt.Sprintf("vary[%d]", i), "must be the name of a header, got %q", name))
-		}
+		errs = append(errs, check.If(!httptoken.IsValid(name),
+			fmt.Sprintf("vary[%d]", i), "must be the name of a header, got %q", name))
 	}
 	return errors.Join(errs...)
 }

@@ -245,20 +245,23 @@ var limitName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$`)
 
 // Validate returns all errors of the limit.
 func (l *RateLimit) Validate() error {
-	var errs []error
-	fail := func(path, format string, args ...any) { errs = append(errs, check.Errorf(path, format, args...)) }
-	l.validateKind(fail)
-	l.validateCostFrom(fail)
-	l.validateBlock(fail)
-	l.validateExceptions(fail)
-	l.validateWait(fail)
-	if l.Name != "" && !limitName.MatchString(l.Name) {
-		fail("name", "must be up to 64 letters, digits, dots, dashes or underscores, got %q", l.Name)
+	numberFrom, _ := reqvalue.ParseName(l.NumberFrom)
+	_, exceptErr := clientip.ParseNetworks("except", l.Except)
+	errs := []error{
+		l.validateKind(),
+		l.validateCost(),
+		check.If(l.NumberFrom != "" && numberFrom.Kind != reqvalue.Claim,
+			"number_from", "must be claim:NAME, got %q", l.NumberFrom),
+		exceptErr,
+		check.If(l.WaitMS < 0 || l.WaitMS > maxWaitMS, "wait_ms", "must be from 0 to %d, got %d", maxWaitMS, l.WaitMS),
+		check.If(l.WaitMS != 0 && l.Quota != 0, "wait_ms", "must not be used with a quota, got %d", l.WaitMS),
+		check.If(l.Name != "" && !limitName.MatchString(l.Name),
+			"name", "must be up to 64 letters, digits, dots, dashes or underscores, got %q", l.Name),
 	}
 	for _, key := range l.KeyBy {
 		if _, ok := reqvalue.ParseName(key); !ok && l.KeyBy.String() != limiter.ScopeGlobal {
-			fail("key_by", "must be one of global, %s, or a list without global, got %q", reqvalue.Allowed, l.KeyBy.String())
-			return errors.Join(errs...)
+			return errors.Join(append(errs, check.Errorf("key_by",
+				"must be one of global, %s, or a list without global, got %q", reqvalue.Allowed, l.KeyBy.String()))...)
 		}
 	}
 	limit := l.Limit("limit")
@@ -275,79 +278,36 @@ func (l *RateLimit) Validate() error {
 }
 
 // validateKind rejects keys that belong to another kind of limit.
-func (l *RateLimit) validateKind(fail func(path, format string, args ...any)) {
-	switch {
-	case l.Quota != 0:
-		l.rejectRate("quota", fail)
-	case l.Concurrency != 0:
-		l.rejectRate("concurrency", fail)
-	default:
-		l.validateRate(fail)
+func (l *RateLimit) validateKind() error {
+	kind := "concurrency"
+	if l.Quota != 0 {
+		kind = "quota"
 	}
-	if l.Concurrency != 0 {
-		if l.Quota != 0 {
-			fail("concurrency", "must not be used together with quota, got both")
-		}
-		if l.Per != "" || l.Cost > 1 || l.CostFrom != "" {
-			fail("concurrency", "must not be used together with per, cost or cost_from, because each request holds one permit until it ends")
-		}
+	isRate := l.Quota == 0 && l.Concurrency == 0
+	rejectRate := func(key string, value int) error {
+		return check.If(!isRate && value != 0, key, "must not be used together with %s, got %d", kind, value)
 	}
-	if l.TimeZone != "" && l.Quota == 0 {
-		fail("time_zone", "must only be used with quota, got %q", l.TimeZone)
-	} else if _, err := location(l.TimeZone); err != nil {
-		fail("time_zone", "must be an IANA time zone, such as Europe/Berlin, got %q", l.TimeZone)
-	}
-}
-
-func (l *RateLimit) validateRate(fail func(path, format string, args ...any)) {
-	if l.RPS != 0 && l.Rate != 0 {
-		fail("rate", "must not be used together with rps, got both")
-	}
-	if l.Per != "" && l.Rate == 0 {
-		fail("per", "needs rate or quota, got %q without them", l.Per)
-	}
-	if !slices.Contains([]string{"", "second", "minute", "hour", "day"}, l.Per) {
-		fail("per", "must be one of second, minute, hour, day, got %q", l.Per)
-	}
-}
-
-// rejectRate rejects the keys of a rate in a limit of another kind.
-func (l *RateLimit) rejectRate(kind string, fail func(path, format string, args ...any)) {
-	for _, other := range []struct {
-		key   string
-		value int
-	}{{"rps", l.RPS}, {"rate", l.Rate}, {"burst", l.Burst}} {
-		if other.value != 0 {
-			fail(other.key, "must not be used together with %s, got %d", kind, other.value)
-		}
-	}
-}
-
-// validateExceptions checks the per-caller overrides and exemptions.
-func (l *RateLimit) validateExceptions(fail func(path, format string, args ...any)) {
-	if name, _ := reqvalue.ParseName(l.NumberFrom); l.NumberFrom != "" && name.Kind != reqvalue.Claim {
-		fail("number_from", "must be claim:NAME, got %q", l.NumberFrom)
-	}
-	_, err := clientip.ParseNetworks("except", l.Except)
-	for _, err := range check.Fields(err) {
-		fail(err.Path, "%s", err.Text)
-	}
-}
-
-func (l *RateLimit) validateWait(fail func(path, format string, args ...any)) {
-	if l.WaitMS < 0 || l.WaitMS > maxWaitMS {
-		fail("wait_ms", "must be from 0 to %d, got %d", maxWaitMS, l.WaitMS)
-	}
-	if l.WaitMS != 0 && l.Quota != 0 {
-		fail("wait_ms", "must not be used with a quota, got %d", l.WaitMS)
-	}
+	_, zoneErr := location(l.TimeZone)
+	return errors.Join(
+		rejectRate("rps", l.RPS), rejectRate("rate", l.Rate), rejectRate("burst", l.Burst),
+		check.If(isRate && l.RPS != 0 && l.Rate != 0, "rate", "must not be used together with rps, got both"),
+		check.If(isRate && l.Per != "" && l.Rate == 0, "per", "needs rate or quota, got %q without them", l.Per),
+		check.If(isRate && !slices.Contains([]string{"", "second", "minute", "hour", "day"}, l.Per),
+			"per", "must be one of second, minute, hour, day, got %q", l.Per),
+		check.If(l.Concurrency != 0 && l.Quota != 0, "concurrency", "must not be used together with quota, got both"),
+		check.If(l.Concurrency != 0 && (l.Per != "" || l.Cost > 1 || l.CostFrom != ""), "concurrency",
+			"must not be used together with per, cost or cost_from, because each request holds one permit until it ends"),
+		check.If(l.TimeZone != "" && l.Quota == 0, "time_zone", "must only be used with quota, got %q", l.TimeZone),
+		check.If(zoneErr != nil && l.Quota != 0,
+			"time_zone", "must be an IANA time zone, such as Europe/Berlin, got %q", l.TimeZone),
+	)
 }
 
 // LLMTokens is the value of cost_from for the usage that language models report.
 const LLMTokens = "llm_tokens"
 
-// validateCostFrom checks where the real cost comes from.
-func (l *RateLimit) validateCostFrom(fail func(path, format string, args ...any)) {
+// validateCost checks where the real cost comes from, and the keys of a limit that counts failures.
+func (l *RateLimit) validateCost() error {
 	from, name, _ := strings.Cut(l.CostFrom, ":")
 	valid := false
 	switch from {
@@ -360,10 +320,18 @@ func (l *RateLimit) validateCostFrom(fail func(path, format string, args ...any)
 	case "status":
 		valid = len(l.FailureCodes()) > 0
 	}
-	if !valid {
-		fail("cost_from", "must be one of llm_tokens, json:PATH such as json:usage.total_tokens or json:in+out|total, "+
-			"header:NAME, bytes, ms, status:CODES such as status:401,403, got %q", l.CostFrom)
-	}
+	isRate, countsFailures := l.Quota == 0 && l.Concurrency == 0, l.FailureCodes() != nil
+	return errors.Join(
+		check.If(!valid, "cost_from", "must be one of llm_tokens, json:PATH such as json:usage.total_tokens or "+
+			"json:in+out|total, header:NAME, bytes, ms, status:CODES such as status:401,403, got %q", l.CostFrom),
+		check.If(l.BlockS < 0 || l.BlockS > maxBlockS, "block_s", "must be from 0 to %d, got %d", maxBlockS, l.BlockS),
+		check.If(l.BlockS != 0 && (!isRate || !countsFailures || l.WaitMS != 0), "block_s",
+			"needs a rate and cost_from: status:CODES, and must not be used together with wait_ms, got %d", l.BlockS),
+		check.If(countsFailures && l.BlockS == 0 && (l.Quota != 0 || l.WaitMS != 0), "cost_from", "status:CODES needs "+
+			"a rate, such as rate: 10, per: day, and must not be used together with quota or wait_ms, got %q", l.CostFrom),
+		check.If(countsFailures && l.Cost > 1, "cost",
+			"must not be used together with cost_from: status:CODES, because each failure costs 1, got %d", l.Cost),
+	)
 }
 
 // FailureCodes returns the codes in status:CODES, or nil if CostFrom is something else.
@@ -377,21 +345,4 @@ func (l *RateLimit) FailureCodes() (codes []int) {
 		codes = append(codes, code)
 	}
 	return codes
-}
-
-func (l *RateLimit) validateBlock(fail func(path, format string, args ...any)) {
-	isRate := l.Quota == 0 && l.Concurrency == 0
-	if l.BlockS < 0 || l.BlockS > maxBlockS {
-		fail("block_s", "must be from 0 to %d, got %d", maxBlockS, l.BlockS)
-	}
-	if l.BlockS != 0 && (!isRate || l.FailureCodes() == nil || l.WaitMS != 0) {
-		fail("block_s", "needs a rate and cost_from: status:CODES, and must not be used together with wait_ms, got %d", l.BlockS)
-	}
-	if l.FailureCodes() != nil && l.BlockS == 0 && (l.Quota != 0 || l.WaitMS != 0) {
-		fail("cost_from", "status:CODES needs a rate, such as rate: 10, per: day, and must not be used together with quota or wait_ms, got %q",
-			l.CostFrom)
-	}
-	if l.FailureCodes() != nil && l.Cost > 1 {
-		fail("cost", "must not be used together with cost_from: status:CODES, because each failure costs 1, got %d", l.Cost)
-	}
 }

@@ -23,12 +23,10 @@ func (Redirect) Shorthand() string { return "to" }
 
 func (r *Route) validateRedirect() error {
 	_, err := router.NewPerPath(r.validPaths(), r.Redirect.To, router.NewRedirect)
-	errs := []error{err, r.validateWithoutUpstream("redirect")}
-	if !slices.Contains([]int{301, 302, 303, 307, 308}, r.Redirect.Status) {
-		errs = append(errs, check.Errorf("redirect.status", "must be 301, 302, 303, 307 or 308, got %d", r.Redirect.Status))
-	}
-	if r.Respond != nil || r.Rewrite != "" {
-		errs = append(errs, check.Errorf("redirect", "must not be used together with respond or rewrite, got both"))
-	}
-	return errors.Join(errs...)
+	return errors.Join(
+		err, r.validateWithoutUpstream("redirect"),
+		check.If(!slices.Contains([]int{301, 302, 303, 307, 308}, r.Redirect.Status),
+			"redirect.status", "must be 301, 302, 303, 307 or 308, got %d", r.Redirect.Status),
+		check.If(r.Respond != nil || r.Rewrite != "", "redirect", "must not be used together with respond or rewrite, got both"),
+	)
 }

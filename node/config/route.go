@@ -197,10 +197,8 @@ func (r *Route) validateRequestRules() error {
 	}
 	if r.Rewrite != "" {
 		_, err := router.NewPerPath(r.validPaths(), r.Rewrite, router.NewTarget)
-		errs = append(errs, err)
-		if r.StripPrefix != "" && !strings.HasPrefix(r.Rewrite, "?") {
-			errs = append(errs, check.Errorf("rewrite", "must not be used together with strip_prefix, got both"))
-		}
+		errs = append(errs, err, check.If(r.StripPrefix != "" && !strings.HasPrefix(r.Rewrite, "?"),
+			"rewrite", "must not be used together with strip_prefix, got both"))
 	}
 	return errors.Join(errs...)
 }
@@ -214,10 +212,8 @@ const unlimitedBody = 1 << 60 // bytes
 func (BodyLimit) NamedValue() (name string, value int64) { return "unlimited", unlimitedBody }
 
 func (l BodyLimit) validate(path string, least BodyLimit) error {
-	if l < least || l > unlimitedBody {
-		return check.Errorf(path, "must be a number of bytes from %d, or unlimited, got %d", int(least), int(l))
-	}
-	return nil
+	return check.If(l < least || l > unlimitedBody,
+		path, "must be a number of bytes from %d, or unlimited, got %d", int(least), int(l))
 }
 
 // String returns the limit for documentation.
@@ -245,12 +241,9 @@ func (o *Overload) SetDefaults() { o.FairBy, o.Priority = reqvalue.User, "normal
 
 // Validate returns all errors of the section.
 func (o *Overload) Validate() error {
-	var errFairBy error
-	if _, ok := reqvalue.ParseName(o.FairBy); !ok {
-		errFairBy = check.Errorf("fair_by", "must be one of %s, got %q", reqvalue.Allowed, o.FairBy)
-	}
+	_, isValue := reqvalue.ParseName(o.FairBy)
 	return errors.Join(
-		errFairBy,
+		check.If(!isValue, "fair_by", "must be one of %s, got %q", reqvalue.Allowed, o.FairBy),
 		check.OneOf("priority", o.Priority, "high", "normal", "low"),
 		check.Between("wait_ms", o.WaitMS, 0, 3_600_000),
 	)

@@ -93,24 +93,17 @@ func (c *Config) validateACME() error {
 	if len(acme.Domains) == 0 {
 		return nil
 	}
-	var errs []error
-	fail := func(key, text string) {
-		errs = append(errs, &check.FieldError{Path: "server.tls.acme" + key, Text: text})
-	}
+	const path = "server.tls.acme"
 	if acme.StorageDir != "" {
-		if slices.ContainsFunc(c.Cluster.Join, func(addr string) bool { return addr != "" }) {
-			fail(".storage_dir", "must be empty if cluster.join is set, because nodes share certificates through Redis")
-		}
-		return errors.Join(errs...)
+		return check.If(slices.ContainsFunc(c.Cluster.Join, func(addr string) bool { return addr != "" }),
+			path+".storage_dir", "must be empty if cluster.join is set, because nodes share certificates through Redis")
 	}
-	if !c.Redis.Enabled() {
-		fail("", "needs redis.addrs or redis.url, because Redis keeps the certificates for all nodes, "+
-			"or storage_dir on a single node")
-	}
-	if len(c.Cluster.SecretKey) == 0 {
-		fail("", "needs cluster.secret_key, which encrypts the private keys, or storage_dir on a single node")
-	}
-	return errors.Join(errs...)
+	return errors.Join(
+		check.If(!c.Redis.Enabled(), path, "needs redis.addrs or redis.url, because Redis keeps the certificates for "+
+			"all nodes, or storage_dir on a single node"),
+		check.If(len(c.Cluster.SecretKey) == 0,
+			path, "needs cluster.secret_key, which encrypts the private keys, or storage_dir on a single node"),
+	)
 }
 
 // needsCredentials reports whether the configuration must say how to verify clients.
@@ -152,17 +145,14 @@ func (s Server) Validate() error {
 		check.OneOf("builtin.metrics", s.Builtin.Metrics, "data", "admin", "off"),
 		check.OneOf("builtin.docs", s.Builtin.Docs, "data", "admin", "off"),
 		check.OneOf("builtin.openapi", s.Builtin.OpenAPI, "data", "admin", "off"),
-	}
-	if s.DrainDelayMS >= s.DrainTimeoutMS {
-		errs = append(errs, check.Errorf("drain_delay_ms", "must be less than drain_timeout_ms (%d), got %d", s.DrainTimeoutMS, s.DrainDelayMS))
-	}
-	if s.HTTPPort != 0 && !s.TLS.IsEnabled() {
-		errs = append(errs, check.Errorf("http_port", "must be 0 unless tls.cert_file or tls.acme is set, got %d", s.HTTPPort))
-	} else if s.HTTPPort != 0 && s.HTTPPort == s.Port {
-		errs = append(errs, check.Errorf("http_port", "must differ from port, got %d", s.HTTPPort))
-	}
-	if s.ProxyProtocol && len(s.TrustedProxies) == 0 {
-		errs = append(errs, check.Errorf("proxy_protocol", "must be false unless trusted_proxies are set, got true"))
+		check.If(s.DrainDelayMS >= s.DrainTimeoutMS,
+			"drain_delay_ms", "must be less than drain_timeout_ms (%d), got %d", s.DrainTimeoutMS, s.DrainDelayMS),
+		check.If(s.HTTPPort != 0 && !s.TLS.IsEnabled(),
+			"http_port", "must be 0 unless tls.cert_file or tls.acme is set, got %d", s.HTTPPort),
+		check.If(s.HTTPPort != 0 && s.TLS.IsEnabled() && s.HTTPPort == s.Port,
+			"http_port", "must differ from port, got %d", s.HTTPPort),
+		check.If(s.ProxyProtocol && len(s.TrustedProxies) == 0,
+			"proxy_protocol", "must be false unless trusted_proxies are set, got true"),
 	}
 	_, err := clientip.NewResolver(s.TrustedProxies, s.IPv6Prefix)
 	return errors.Join(append(errs, err, s.TLS.Validate())...)
@@ -174,14 +164,12 @@ func (t ServerTLS) Validate() error {
 	for i, c := range t.Certificates {
 		errs = append(errs, c.validate(fmt.Sprintf("tls.certificates[%d].", i)))
 	}
-	if !t.IsEnabled() && (len(t.Certificates) > 0 || t.ClientCAFile != "") {
-		errs = append(errs, check.Errorf("tls.certificates, tls.client_ca_file", "need tls.cert_file and tls.key_file, or tls.acme"))
-	}
+	errs = append(errs, check.If(!t.IsEnabled() && (len(t.Certificates) > 0 || t.ClientCAFile != ""),
+		"tls.certificates, tls.client_ca_file", "need tls.cert_file and tls.key_file, or tls.acme"))
 	errs = append(errs, check.Section("tls.acme", t.ACME.Validate()))
 	if t.ClientCAFile != "" {
-		if _, err := t.ClientCAs(); err != nil {
-			errs = append(errs, check.Errorf("tls.client_ca_file", "%w", err))
-		}
+		_, err := t.ClientCAs()
+		errs = append(errs, check.Section("tls.client_ca_file", err))
 	}
 	return errors.Join(errs...)
 }
@@ -196,10 +184,8 @@ func (c Certificate) validate(path string) error {
 	if c.CertFile == "" {
 		return nil
 	}
-	if _, err := certfile.NewReloader(c.CertFile, c.KeyFile, nil); err != nil {
-		return check.Errorf(path+"cert_file", "%w", err)
-	}
-	return nil
+	_, err := certfile.NewReloader(c.CertFile, c.KeyFile, nil)
+	return check.Section(path+"cert_file", err)
 }
 
 // ClientCAs reads ClientCAFile.
@@ -270,18 +256,13 @@ func isOrigin(s string) bool {
 }
 
 func ipOrLocalhost(path, v string) error {
-	if _, err := netip.ParseAddr(v); err != nil && v != "localhost" {
-		return check.Errorf(path, "must be an IP address or localhost, got %q", v)
-	}
-	return nil
+	_, err := netip.ParseAddr(v)
+	return check.If(err != nil && v != "localhost", path, "must be an IP address or localhost, got %q", v)
 }
 
 // ipOrHostName accepts an IP address or a DNS name.
 func ipOrHostName(path, v string) error {
 	const letters = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-."
 	isName := v != "" && strings.Trim(v, letters) == "" && strings.Trim(v, "0123456789.") != ""
-	if ipOrLocalhost(path, v) != nil && !isName {
-		return check.Errorf(path, "must be an IP address or a host name, got %q", v)
-	}
-	return nil
+	return check.If(ipOrLocalhost(path, v) != nil && !isName, path, "must be an IP address or a host name, got %q", v)
 }

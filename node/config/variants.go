@@ -88,15 +88,11 @@ func (c *Config) validateVariant(i int) error {
 		return check.Errorf(key, "needs a route without %s for the same path, methods and hosts, "+
 			"which all other requests use, got none", key)
 	}
-	var errs []error
-	if err := c.findTie(i); err != nil {
-		errs = append(errs, check.Errorf(key, "%w", err))
-	}
-	if r.CORS != nil || r.AllowAmbiguousPath {
-		errs = append(errs, check.Errorf(key, "must not be used together with cors and allow_ambiguous_path, "+
-			"which belong to routes[%d]", base))
-	}
-	return errors.Join(errs...)
+	return errors.Join(
+		check.Section(key, c.findTie(i)),
+		check.If(r.CORS != nil || r.AllowAmbiguousPath,
+			key, "must not be used together with cors and allow_ambiguous_path, which belong to routes[%d]", base),
+	)
 }
 
 // findTie returns an error if a request can match variant i and an earlier one, and no variant is more specific.

@@ -153,5 +153,5 @@ func (c TLSConfig) load(base *tls.Config, onReload func(error)) (*tls.Config, er
 			return reloader.Certificate(), nil
 		}
 	}
-	return out, errors.Join(check.Field("ca_file", caErr), check.Field("cert_file", certErr))
+	return out, errors.Join(check.Section("ca_file", caErr), check.Section("cert_file", certErr))
 }

@@ -33,7 +33,7 @@ func (r Rules[V]) Validate(section string) error {
 		if prefix, isPattern := strings.CutSuffix(name, "*"); isPattern {
 			name = prefix + "x" // any name that it matches
 		}
-		errs = append(errs, check.Field(fmt.Sprintf("%s.remove[%d]", section, i), checkRuleName(name)))
+		errs = append(errs, check.Section(fmt.Sprintf("%s.remove[%d]", section, i), checkRuleName(name)))
 	}
 	errs = append(errs, ValidateHeaders(section+".set", r.Set), ValidateHeaders(section+".add", r.Add))
 	return errors.Join(errs...)
@@ -67,9 +67,9 @@ func ValidateHeaders[V ~string](path string, headers map[string]V) error {
 	var errs []error
 	for _, name := range slices.Sorted(maps.Keys(headers)) {
 		at := path + "." + name
-		errs = append(errs, check.Field(at, checkRuleName(name)), check.Field(at, checkRuleValue(string(headers[name]))))
+		errs = append(errs, check.Section(at, checkRuleName(name)), check.Section(at, checkRuleValue(string(headers[name]))))
 		if reqvalue.InHeader(name) == reqvalue.InURL {
-			errs = append(errs, check.Field(at, reqvalue.CheckURL(string(headers[name]))))
+			errs = append(errs, check.Section(at, reqvalue.CheckURL(string(headers[name]))))
 		}
 	}
 	return errors.Join(errs...)
