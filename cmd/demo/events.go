@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/dashboard"
 )
@@ -124,7 +124,7 @@ func (p *eventPrinter) replaceNames(text string) string {
 func (d *demo) printConfigErrors() {
 	for _, m := range d.members {
 		if _, err := config.Load(d.files.path(m.number), d.environment(m)); err != nil {
-			d.printf("%s", strictyaml.SplitErrors(err)[0])
+			d.printf("%s", check.Flatten(err)[0])
 			return
 		}
 	}

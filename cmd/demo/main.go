@@ -26,7 +26,7 @@ import (
 	"os/signal"
 	"syscall"
 
-	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 )
 
 func main() {
@@ -56,7 +56,7 @@ func run(ctx context.Context, args []string, t terminal) int {
 		if ctx.Err() != nil {
 			return 0 // interrupted during startup, which is not a failure
 		}
-		for _, e := range strictyaml.SplitErrors(err) {
+		for _, e := range check.Flatten(err) {
 			fmt.Fprintln(t.err, e)
 		}
 		return 1

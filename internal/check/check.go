@@ -13,17 +13,29 @@ type FieldError struct {
 	Path string `json:"field"` // such as routes[3].rate_limit.rps; empty: the error is not about one field
 	Text string `json:"error"` // what is allowed, and what was found
 
+	// Line and Column are the position in a file. They start at 1, and columns count characters. 0: unknown.
+	Line, Column int    `json:"-"`
+	Source       string `json:"-"` // the text of that line, with secrets masked
+
 	cause error
 }
 
 // Errorf returns a [FieldError]. The format can wrap an error with %w.
 func Errorf(path, format string, args ...any) error {
 	cause := fmt.Errorf(format, args...)
-	return &FieldError{path, cause.Error(), cause}
+	return &FieldError{Path: path, Text: cause.Error(), cause: cause}
 }
 
-// Error returns "path: text", or only the text if there is no path.
-func (e *FieldError) Error() string { return strings.TrimPrefix(e.Path+": ", ": ") + e.Text }
+// Error returns a text such as "routes[3].rate_limit.rps: must be at least 1, got 0 (line 41)".
+func (e *FieldError) Error() string {
+	if e.Line > 0 {
+		return fmt.Sprintf("%s (line %d)", e.Message(), e.Line)
+	}
+	return e.Message()
+}
+
+// Message is Error without the line.
+func (e *FieldError) Message() string { return strings.TrimPrefix(e.Path+": ", ": ") + e.Text }
 
 // Unwrap returns the cause, such as a missing file.
 func (e *FieldError) Unwrap() error { return e.cause }
@@ -31,7 +43,7 @@ func (e *FieldError) Unwrap() error { return e.cause }
 // Fields returns a copy of each error that is joined in err. Errors of other types have no path.
 func Fields(err error) (fields []*FieldError) {
 	for _, e := range Flatten(err) {
-		field := FieldError{"", e.Error(), e}
+		field := FieldError{Text: e.Error(), cause: e}
 		if own, ok := e.(*FieldError); ok { //nolint:errorlint // the text of a wrapper must not be lost
 			field = *own
 		}

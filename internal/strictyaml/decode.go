@@ -52,7 +52,7 @@ type restriction interface{ MustNotBeEmptied() }
 type Options struct {
 	// Lookup is nil if there is no environment.
 	Lookup Lookup
-	// AllowsUnset makes a value a placeholder if it needs a variable that is not set. [Document.Add] drops
+	// AllowsUnset makes a value a placeholder if it needs a variable that is not set. [Document.Join] drops
 	// its problems.
 	AllowsUnset bool
 	// Quote returns the text that stands for the value of a variable in a key. It can be nil.
@@ -113,7 +113,7 @@ func Parse(text []byte) (*yaml.Node, error) {
 	var second yaml.Node
 	switch err := dec.Decode(&second); {
 	case err == nil:
-		return nil, &Problem{Line: second.Line, Column: second.Column, Text: "must hold one YAML document, got several"}
+		return nil, &check.FieldError{Line: second.Line, Column: second.Column, Text: "must hold one YAML document, got several"}
 	case !errors.Is(err, io.EOF):
 		return nil, syntaxProblem(text, err)
 	}
@@ -121,7 +121,7 @@ func Parse(text []byte) (*yaml.Node, error) {
 }
 
 func (d *decoder) fail(n *yaml.Node, path, format string, args ...any) {
-	d.errs = append(d.errs, &Problem{Line: n.Line, Column: n.Column, Path: path, Text: fmt.Sprintf(format, args...)})
+	d.errs = append(d.errs, &check.FieldError{Line: n.Line, Column: n.Column, Path: path, Text: fmt.Sprintf(format, args...)})
 }
 
 // failExpansion reports a variable that cannot be expanded. The position points to the variable if it is on the first

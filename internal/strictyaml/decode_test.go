@@ -183,8 +183,8 @@ func TestSourceLinesHideSecrets(t *testing.T) {
 		t.Run(testutil.CaseName(text), func(t *testing.T) {
 			t.Helper()
 			_, document, err := decode(text, env())
-			for _, e := range document.Add(check.Flatten(err), nil) {
-				if p, ok := errors.AsType[*Problem](e); !ok || strings.Contains(p.Source, "planted") || !strings.Contains(p.Source, "***") {
+			for _, e := range check.Flatten(document.Join(err, nil)) {
+				if p, ok := errors.AsType[*check.FieldError](e); !ok || strings.Contains(p.Source, "planted") || !strings.Contains(p.Source, "***") {
 					t.Errorf("%s\ngives %+v", text, e)
 				}
 			}

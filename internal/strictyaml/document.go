@@ -11,6 +11,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
@@ -206,48 +207,45 @@ func closingQuote(line []rune, start int, quote rune) int {
 	return 0
 }
 
-// Add returns the problems of the decoder and the problems that later checks have found. Each value is reported once:
-// what could not be decoded has the wrong value in later checks.
-func (d *Document) Add(notDecoded, found []error) []error {
-	failed := map[string]bool{}
-	for _, e := range notDecoded {
-		if p, ok := errors.AsType[*Problem](e); ok {
-			failed[p.Path] = true
-		}
+// Join returns the errors of the decoder and the errors that later checks have found, with their positions. Each value
+// is reported once: what could not be decoded has the wrong value in later checks.
+func (d *Document) Join(notDecoded, found error) error {
+	failed, errs := map[string]bool{}, []error{notDecoded}
+	for _, e := range check.Fields(notDecoded) {
+		failed[e.Path] = true
 	}
-	reported := map[Problem]bool{}
-	found = slices.DeleteFunc(found, func(e error) bool {
-		p, ok := errors.AsType[*Problem](e)
-		if !ok {
-			return false
-		}
-		at, isInherited := d.position(p.Path)
-		original := Problem{Line: at.Line, Column: at.Column, Text: p.Text}
+	reported := map[check.FieldError]bool{}
+	for _, e := range check.Fields(found) {
+		at, isInherited := d.position(e.Path)
+		original := check.FieldError{Line: at.Line, Column: at.Column, Text: e.Text}
 		isRepeated := isInherited && reported[original]
 		reported[original] = true
-		return isRepeated || at.IsUnknown || failed[p.Path] || failed[parentPath(p.Path)]
-	})
-	return d.Locate(append(notDecoded, found...))
-}
-
-// Locate sets the source line of each [Problem], and its position if it has none. A missing value has the position of
-// its section.
-func (d *Document) Locate(errs []error) []error {
-	for _, e := range errs {
-		p, ok := errors.AsType[*Problem](e)
-		if !ok {
-			continue
-		}
-		if p.Line == 0 {
-			pos, _ := d.position(p.Path)
-			p.Line, p.Column = pos.Line, pos.Column
-		}
-		if p.Line > 0 && p.Line <= len(d.lines) {
-			p.Source = strings.TrimRight(d.lines[p.Line-1], "\r")
+		if !isRepeated && !at.IsUnknown && !failed[e.Path] && !failed[parentPath(e.Path)] {
+			errs = append(errs, e)
 		}
 	}
-	return errs
+	return d.Locate(errors.Join(errs...))
 }
+
+// Locate returns each joined error as a [check.FieldError] with its position and its source line. A missing value has
+// the position of its section.
+func (d *Document) Locate(err error) error {
+	var errs []error
+	for _, e := range check.Fields(err) {
+		if e.Line == 0 {
+			at := d.Position(e.Path)
+			e.Line, e.Column = at.Line, at.Column
+		}
+		if e.Line > 0 && e.Line <= len(d.lines) {
+			e.Source = strings.TrimRight(d.lines[e.Line-1], "\r")
+		}
+		errs = append(errs, e)
+	}
+	return errors.Join(errs...)
+}
+
+// parentPath returns the path of the section or list that contains a value.
+func parentPath(path string) string { return path[:max(strings.LastIndexAny(path, ".["), 0)] }
 
 var (
 	syntaxLine = regexp.MustCompile(`^yaml: (?:line (\d+): )?((?s).*)$`)
@@ -271,13 +269,12 @@ func syntaxProblem(text []byte, err error) error {
 	if parserError.MatchString(message) {
 		message += " in the section that begins here"
 	}
-	d := newDocument(text, nil, nil)
-	line = min(line, len(d.lines))
-	p := &Problem{Line: line, Text: "cannot parse YAML: " + message}
-	if key, _, found := strings.Cut(d.lines[line-1], ":"); found {
-		d.lines[line-1] = key + ": …"
+	lines := strings.Split(string(text), "\n")
+	line = min(line, len(lines))
+	source := strings.TrimRight(lines[line-1], "\r")
+	if key, _, found := strings.Cut(source, ":"); found {
+		source = key + ": …" // the value can be a secret
 	}
-	d.Locate([]error{p})
-	p.Column = len(p.Source) - len(strings.TrimLeft(p.Source, " ")) + 1
-	return p
+	column := len(source) - len(strings.TrimLeft(source, " ")) + 1
+	return &check.FieldError{Text: "cannot parse YAML: " + message, Line: line, Column: column, Source: source}
 }

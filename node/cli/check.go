@@ -1,12 +1,10 @@
 package cli
 
 import (
-	"errors"
 	"fmt"
 
 	"github.com/spf13/cobra"
 
-	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 )
 
@@ -71,11 +69,7 @@ func (a *app) printInvalid(err error) error {
 	}
 	result := checkResult{Warnings: []string{}, Notes: []string{}}
 	for _, e := range sortedErrors(err) {
-		p, ok := errors.AsType[*strictyaml.Problem](e)
-		if !ok {
-			p = &strictyaml.Problem{Text: e.Error()}
-		}
-		result.Errors = append(result.Errors, checkError{p.Line, p.Column, p.Path, p.Text})
+		result.Errors = append(result.Errors, checkError{e.Line, e.Column, e.Path, e.Text})
 	}
 	return exitError{exitFailure, a.print(result)}
 }

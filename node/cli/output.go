@@ -3,7 +3,6 @@ package cli
 import (
 	"cmp"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -13,7 +12,7 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/term"
 )
 
@@ -75,22 +74,15 @@ func printErrors(w io.Writer, path string, err error, style term.Style) {
 }
 
 // sortedErrors returns the errors joined in err in the order of the file. Errors without a position are first.
-func sortedErrors(err error) []error {
-	position := func(err error) []int {
-		if p, ok := errors.AsType[*strictyaml.Problem](err); ok {
-			return []int{p.Line, p.Column}
-		}
-		return []int{0, 0}
-	}
-	errs := strictyaml.SplitErrors(err)
-	slices.SortStableFunc(errs, func(a, b error) int { return slices.Compare(position(a), position(b)) })
+func sortedErrors(err error) []*check.FieldError {
+	errs := check.Fields(err)
+	slices.SortStableFunc(errs, func(a, b *check.FieldError) int { return cmp.Or(a.Line-b.Line, a.Column-b.Column) })
 	return errs
 }
 
-func printError(w io.Writer, path string, err error, style term.Style) {
-	p, ok := errors.AsType[*strictyaml.Problem](err)
-	if !ok || p.Line == 0 {
-		fmt.Fprintln(w, style.Bad("error: ")+err.Error())
+func printError(w io.Writer, path string, p *check.FieldError, style term.Style) {
+	if p.Line == 0 {
+		fmt.Fprintln(w, style.Bad("error: ")+p.Error())
 		return
 	}
 	column := max(p.Column, 1)

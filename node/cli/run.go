@@ -17,7 +17,7 @@ import (
 	"github.com/KimMachineGun/automemlimit/memlimit"
 	"github.com/spf13/cobra"
 
-	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/node"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/configfile"
@@ -49,7 +49,7 @@ func (a *app) proxyCommand() *cobra.Command {
 		}
 		text := fmt.Appendf(nil, proxyConfig, host, port, to, limit)
 		_, err = config.LoadContents(configfile.Contents{Text: text}, nil)
-		if p, ok := errors.AsType[*strictyaml.Problem](err); ok {
+		if p, ok := errors.AsType[*check.FieldError](err); ok {
 			flags := strings.NewReplacer("server.host", "--host", "routes[0].upstream", "--to", "routes[0].rate_limit.", "--")
 			return usageError("%s", flags.Replace(p.Message()))
 		}

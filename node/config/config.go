@@ -217,24 +217,23 @@ func parseConfig(contents configfile.Contents, vars variables, prepare func(*Con
 	text := contents.Text
 	if len(bytes.TrimSpace(text)) == 0 {
 		// Some editors write an empty file first.
-		return nil, &strictyaml.Problem{Text: "must hold a configuration, got an empty file"}
+		return nil, &check.FieldError{Text: "must hold a configuration, got an empty file"}
 	}
 	cfg := Default()
 	source, err := decode(text, vars, &cfg)
-	errs := check.Flatten(err)
-	if source != nil { // it is YAML
-		inherited := cfg.inherit(source)
-		included := cfg.includeAPIKeys(contents, vars)
-		cfg.applyDefaults()
-		further := prepare(&cfg)
-		found := check.Flatten(errors.Join(cfg.validate(), inherited, included, further))
-		if vars.allowsUnset { // without its environment, a configuration also lacks its certificates and keys
-			found = slices.DeleteFunc(found, func(err error) bool { return errors.Is(err, os.ErrNotExist) })
-		}
-		errs = source.Add(errs, strictyaml.Problems(errors.Join(found...)))
+	if source == nil { // it is not YAML
+		return nil, err
 	}
-	if len(errs) > 0 {
-		return nil, errors.Join(errs...)
+	inherited := cfg.inherit(source)
+	included := cfg.includeAPIKeys(contents, vars)
+	cfg.applyDefaults()
+	further := prepare(&cfg)
+	found := check.Flatten(errors.Join(cfg.validate(), inherited, included, further))
+	if vars.allowsUnset { // without its environment, a configuration also lacks its certificates and keys
+		found = slices.DeleteFunc(found, func(err error) bool { return errors.Is(err, os.ErrNotExist) })
+	}
+	if err := source.Join(err, errors.Join(found...)); err != nil {
+		return nil, err
 	}
 	cfg.routeWarnings = sync.OnceValue(func() []string {
 		return slices.Concat(cfg.valueWarnings(), cfg.builtinWarnings(), cfg.mistakeWarnings(),
@@ -261,12 +260,6 @@ func decoderOptions(vars variables) strictyaml.Options {
 //
 //go:embed config.schema.json
 var Schema string
-
-// Locate turns an error that was found after parsing into a [strictyaml.Problem] with its position. The error must
-// be a [check.FieldError], or join several.
-func (c *Config) Locate(err error) error {
-	return errors.Join(c.source.Locate(strictyaml.Problems(err))...)
-}
 
 // Source returns the positions of the values in the file.
 func (c *Config) Source() *strictyaml.Document { return c.source }

@@ -32,7 +32,7 @@ func (c *Config) DecodeMiddlewareSettings(known KnownMiddleware) ([][]any, error
 	all, names := make([][]any, len(c.Routes)), known.Names()
 	var errs []error
 	fail := func(path, format string, args ...any) {
-		errs = append(errs, &strictyaml.Problem{Path: path, Text: fmt.Sprintf(format, args...)})
+		errs = append(errs, check.Errorf(path, format, args...))
 	}
 	for i := range c.Routes {
 		r, section := &c.Routes[i], fmt.Sprintf("routes[%d].middleware_settings", i)
@@ -46,7 +46,7 @@ func (c *Config) DecodeMiddlewareSettings(known KnownMiddleware) ([][]any, error
 			case err != nil:
 				fail(at, "%v", err)
 			case settings != nil:
-				errs = append(errs, decodeSettings(r.MiddlewareSettings[name], settings, section+"."+name)...)
+				errs = append(errs, decodeSettings(r.MiddlewareSettings[name], settings, section+"."+name))
 			}
 			all[i] = append(all[i], settings)
 		}
@@ -58,20 +58,21 @@ func (c *Config) DecodeMiddlewareSettings(known KnownMiddleware) ([][]any, error
 			}
 		}
 	}
-	return all, errors.Join(c.source.Add(nil, errs)...)
+	return all, c.source.Join(nil, errors.Join(errs...))
 }
 
 // decodeSettings decodes and validates the settings of one middleware. Their type is not ours, and a panic because of
 // it must not end a node that reloads its configuration.
-func decodeSettings(text strictyaml.Deferred, settings any, path string) (errs []error) {
+func decodeSettings(text strictyaml.Deferred, settings any, path string) (err error) {
 	defer func() {
 		if cause := recover(); cause != nil {
-			errs = strictyaml.Problems(check.Errorf(path, "cannot be read into %T: %v", settings, cause))
+			err = check.Errorf(path, "cannot be read into %T: %v", settings, cause)
 		}
 	}()
 	if err := text.Decode(settings, path); err != nil {
-		return check.Flatten(err)
+		return err
 	}
+	var errs []error
 	if own, ok := settings.(interface{ Validate() error }); ok {
 		for _, err := range check.Flatten(own.Validate()) {
 			// Middleware cannot import package check, so its errors name a key as in "times: must be at least 1".
@@ -81,5 +82,5 @@ func decodeSettings(text strictyaml.Deferred, settings any, path string) (errs [
 			errs = append(errs, check.Section(path, err))
 		}
 	}
-	return strictyaml.Problems(errors.Join(errs...))
+	return errors.Join(errs...)
 }

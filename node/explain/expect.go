@@ -45,7 +45,7 @@ func (e *Explainer) Test(text []byte, lookup strictyaml.Lookup) ([]Outcome, erro
 	var errs []error
 	fail := func(path, text string) { // without the source line, which can have credentials
 		at := source.Position(path)
-		errs = append(errs, &strictyaml.Problem{Line: at.Line, Column: at.Column, Path: path, Text: text})
+		errs = append(errs, &check.FieldError{Line: at.Line, Column: at.Column, Path: path, Text: text})
 	}
 	for _, path := range source.Unknown() {
 		if !strings.HasSuffix(path, "].upstream_url") {

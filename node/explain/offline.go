@@ -86,7 +86,7 @@ func replaceMissing(cfg *config.Config) (assumed []string, err error) {
 		}
 	}
 	if len(errs) > 0 {
-		return nil, cfg.Locate(errors.Join(errs...))
+		return nil, cfg.Source().Locate(errors.Join(errs...))
 	}
 	cfg.ErrorPages = config.ErrorPages{}
 	for i := range cfg.JWT {
