@@ -41,13 +41,13 @@ const (
 
 // Access is the part of the admin section that says who may use the port. It can change without a restart.
 type Access struct {
-	Token  secret.String `yaml:"token"` // has the role admin
-	Tokens []Account     `yaml:"tokens"`
+	Token  secret.String `yaml:"token" is:"reloadable"` // has the role admin
+	Tokens []Account     `yaml:"tokens" is:"reloadable"`
 	// UserHeader contains the name of a user that a single sign-on proxy has verified.
-	UserHeader string `yaml:"user_header"`
+	UserHeader string `yaml:"user_header" is:"reloadable"`
 	// TrustedProxies may send UserHeader and X-Forwarded-For. The data port's proxies are not trusted here: they are
 	// often whole networks.
-	TrustedProxies []string `yaml:"trusted_proxies"`
+	TrustedProxies []string `yaml:"trusted_proxies" is:"reloadable"`
 }
 
 // Account is a user or program that may use the port.

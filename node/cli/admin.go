@@ -53,7 +53,7 @@ func (a *app) call(method, path string, body, result any) (json.RawMessage, erro
 	}
 	defer resp.Body.Close()
 	text, err := io.ReadAll(io.LimitReader(resp.Body, maxResponse))
-	// A rejected push has the status 409 and a result. Errors have another content type.
+	// Errors have another content type, and so has the login page of a proxy.
 	hasResult := result != nil && resp.Header.Get("Content-Type") == "application/json"
 	if err == nil && !hasResult && (result != nil || resp.StatusCode != http.StatusOK) {
 		return nil, fmt.Errorf("%s responded with %s: %s", a.admin, resp.Status, reasonIn(text))

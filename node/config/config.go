@@ -11,6 +11,9 @@
 //	header, url   It has header values, or a URL or a part of one. The syntax of other proxies is an error there.
 //	sent*         It decides what the upstream receives or responds, so a change empties the cache of the route.
 //	grant         A change can admit more requests, which [Config.Diff] points out.
+//	limit         It has rate limits, whose removal [Config.Diff] points out.
+//	local         It is a section that may differ between nodes, and that a node reads only when it starts.
+//	reloadable    It is in a local section, but can change without a restart.
 //	runtime*      A dry run does not read it, so its variables need not be set.
 //	placeholder*  A dry run can use a placeholder if its variables are not set.
 //	identity      It tells routes apart, so it has no default.
@@ -44,15 +47,14 @@ import (
 	"github.com/go-api-gateway-pro/gateway/telemetry"
 )
 
-// Config is a configuration file. The sections Server, Admin, Redis, Cluster, Log and Otel may differ between nodes.
-// The others should be equal on all nodes.
+// Config is a configuration file. The sections that are not local should be equal on all nodes.
 type Config struct {
-	Server          Server                `yaml:"server"`
-	Admin           Admin                 `yaml:"admin" is:"runtime"`
-	Redis           redisclient.Config    `yaml:"redis" is:"runtime"`
-	Cluster         cluster.Config        `yaml:"cluster" is:"runtime"`
-	Log             telemetry.LogConfig   `yaml:"log" is:"runtime"`
-	Otel            telemetry.TraceConfig `yaml:"otel" is:"runtime"`
+	Server          Server                `yaml:"server" is:"local"`
+	Admin           Admin                 `yaml:"admin" is:"local runtime"`
+	Redis           redisclient.Config    `yaml:"redis" is:"local runtime"`
+	Cluster         cluster.Config        `yaml:"cluster" is:"local runtime"`
+	Log             telemetry.LogConfig   `yaml:"log" is:"local runtime"`
+	Otel            telemetry.TraceConfig `yaml:"otel" is:"local runtime"`
 	JWT             auth.Issuers          `yaml:"jwt" is:"grant"`
 	APIKeys         []auth.APIKey         `yaml:"api_keys" is:"grant"`
 	APIKeysFile     string                `yaml:"api_keys_file"` // its keys are in APIKeys
@@ -60,10 +62,10 @@ type Config struct {
 	CORS            CORS                  `yaml:"cors"`
 	ErrorPages      ErrorPages            `yaml:"error_pages" is:"runtime"`
 	ForwardAuth     *forwardauth.Config   `yaml:"forward_auth"` // default for routes without their own
-	GlobalRateLimit *RateLimit            `yaml:"global_rate_limit"`
+	GlobalRateLimit *RateLimit            `yaml:"global_rate_limit" is:"limit"`
 	// Plans are limits for all routes together. The claim "plan" of a user selects one, and "default" is
 	// for all others.
-	Plans map[string]RateLimits `yaml:"plans"`
+	Plans map[string]RateLimits `yaml:"plans" is:"limit"`
 	// Defaults has the keys for routes that do not set them. Routes already contains them.
 	Defaults *Route  `yaml:"defaults"`
 	Routes   []Route `yaml:"routes"`
@@ -85,22 +87,22 @@ type Server struct {
 	ReadTimeoutMS    int       `yaml:"read_timeout_ms" is:"runtime"`
 	WriteTimeoutMS   int       `yaml:"write_timeout_ms" is:"runtime"`
 	IdleTimeoutMS    int       `yaml:"idle_timeout_ms" is:"runtime"`
-	DrainDelayMS     int       `yaml:"drain_delay_ms" is:"runtime"`   // how long the port stays open after /ready began to fail
-	DrainTimeoutMS   int       `yaml:"drain_timeout_ms" is:"runtime"` // for the whole shutdown, including the delay
+	DrainDelayMS     int       `yaml:"drain_delay_ms" is:"runtime reloadable"`   // how long the port stays open after /ready began to fail
+	DrainTimeoutMS   int       `yaml:"drain_timeout_ms" is:"runtime reloadable"` // for the whole shutdown, including the delay
 	BodyLimitBytes   BodyLimit `yaml:"body_limit_bytes"`
-	MaxInFlight      int       `yaml:"max_in_flight"`      // requests at once; 0: no limit
-	MaxBufferedBytes int       `yaml:"max_buffered_bytes"` // memory for request bodies: retries, queues, middleware
-	CacheBytes       int       `yaml:"cache_bytes"`        // memory for stored responses of all routes; 0: no cache
+	MaxInFlight      int       `yaml:"max_in_flight" is:"reloadable"` // requests at once; 0: no limit
+	MaxBufferedBytes int       `yaml:"max_buffered_bytes"`            // memory for request bodies: retries, queues, middleware
+	CacheBytes       int       `yaml:"cache_bytes"`                   // memory for stored responses of all routes; 0: no cache
 	HeaderLimitBytes int       `yaml:"header_limit_bytes"`
 	// MaxInFlightPerClient limits the requests in progress of one client address. 0: a quarter of MaxInFlight, or of
 	// the requests that the file descriptors allow if that is less, or if MaxInFlight is 0.
-	MaxInFlightPerClient int `yaml:"max_in_flight_per_client"`
+	MaxInFlightPerClient int `yaml:"max_in_flight_per_client" is:"reloadable"`
 	// MaxConnectionsPerClient limits the connections of one IPv4 address or one IPv6 network of IPv6Prefix bits. It
 	// does not apply to trusted proxies. 0 means no limit.
 	MaxConnectionsPerClient int       `yaml:"max_connections_per_client"`
-	TrustedProxies          []string  `yaml:"trusted_proxies"`
-	ProxyProtocol           bool      `yaml:"proxy_protocol"` // trusted proxies may send a PROXY protocol header
-	IPv6Prefix              int       `yaml:"ipv6_prefix"`    // bits of an IPv6 network that counts as one client
+	TrustedProxies          []string  `yaml:"trusted_proxies" is:"reloadable"`
+	ProxyProtocol           bool      `yaml:"proxy_protocol" is:"reloadable"` // trusted proxies may send a PROXY protocol header
+	IPv6Prefix              int       `yaml:"ipv6_prefix" is:"reloadable"`    // bits of an IPv6 network that counts as one client
 	TLS                     ServerTLS `yaml:"tls" is:"runtime"`
 	Builtin                 Builtin   `yaml:"builtin"`
 	// HTTPPort is a port without TLS beside Port. 0: none.
@@ -239,7 +241,7 @@ func parseConfig(contents configfile.Contents, vars variables, prepare func(*Con
 		return slices.Concat(cfg.valueWarnings(), cfg.builtinWarnings(), cfg.mistakeWarnings(),
 			cfg.hiddenRouteWarnings(), cfg.methodWarnings())
 	})
-	cfg.hash = configfile.Hash(text)
+	cfg.hash = cfg.hashShared(text)
 	return &cfg, nil
 }
 
@@ -264,7 +266,8 @@ var Schema string
 // Source returns the positions of the values in the file.
 func (c *Config) Source() *strictyaml.Document { return c.source }
 
-// Hash identifies the sections that all nodes share, see [configfile.Hash].
+// Hash identifies the sections that are not local. It does not depend on their order and layout, on the values of
+// variables, or on the keys in an api_keys_file.
 func (c *Config) Hash() string { return c.hash }
 
 // Redacted returns the configuration without secrets, see [strictyaml.Document.Show].

@@ -29,7 +29,7 @@ type Route struct {
 
 	Access `yaml:",inline"`
 
-	RateLimits RateLimits `yaml:"rate_limit" is:"base"` // or rate_limits
+	RateLimits RateLimits `yaml:"rate_limit" is:"base limit"` // or rate_limits
 
 	Rewrite         string                `yaml:"rewrite" is:"template url sent placeholder"` // template of the path and query that the upstream receives
 	CORS            *CORS                 `yaml:"cors" is:"base"`                             // replaces the global section

@@ -1,0 +1,81 @@
+package config
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"reflect"
+	"slices"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
+)
+
+// localSections returns the sections that may differ between nodes.
+func (c *Config) localSections() []strictyaml.Field {
+	sections := strictyaml.Key{}.Fields(reflect.ValueOf(*c))
+	return slices.DeleteFunc(sections, func(f strictyaml.Field) bool { return !f.Is("local") })
+}
+
+// RestartRequired returns the changed settings that need a restart, in alphabetical order.
+func RestartRequired(running, next *Config) []string {
+	changed := []string{}
+	if (len(running.Cluster.SecretKey) == 0) != (len(next.Cluster.SecretKey) == 0) {
+		changed = append(changed, "cluster.secret_key") // keys can be rotated, but encryption cannot be switched on or off
+	}
+	nextSections := next.localSections()
+	for i, section := range running.localSections() {
+		values := strictyaml.FieldsOf(nextSections[i].Value)
+		for _, f := range section.Fields(section.Value) {
+			if !f.Is("reloadable") && !reflect.DeepEqual(f.Value.Interface(), values[f.Name].Interface()) {
+				changed = append(changed, section.Name+"."+f.Name)
+			}
+		}
+	}
+	slices.Sort(changed)
+	return changed
+}
+
+// hashShared returns the [Config.Hash] of the text that c was decoded from.
+func (c *Config) hashShared(text []byte) string {
+	var doc map[string]any
+	if err := yaml.Unmarshal(text, &doc); err != nil {
+		return "" // cannot happen for a text that was decoded before
+	}
+	for _, section := range c.localSections() {
+		delete(doc, section.Name)
+	}
+	maps.DeleteFunc(doc, func(section string, value any) bool {
+		return value == nil || strictyaml.IsExtension(section) // an empty section is the same as a missing one
+	})
+	canonical, err := json.Marshal(stringKeys(doc)) // sorts keys
+	if err != nil {
+		return ""
+	}
+	sum := sha256.Sum256(canonical)
+	return hex.EncodeToString(sum[:8])
+}
+
+// stringKeys turns keys such as 1 and true into strings, because all keys in JSON are strings.
+func stringKeys(v any) any {
+	switch v := v.(type) {
+	case map[string]any:
+		for key, value := range v {
+			v[key] = stringKeys(value)
+		}
+	case map[any]any:
+		out := make(map[string]any, len(v))
+		for key, value := range v {
+			out[fmt.Sprint(key)] = stringKeys(value)
+		}
+		return out
+	case []any:
+		for i := range v {
+			v[i] = stringKeys(v[i])
+		}
+	}
+	return v
+}
