@@ -32,7 +32,6 @@ routes:
 		}
 		Redis struct {
 			Configured bool
-			Decisions  map[string]int
 		}
 		Global *limitState `json:"global_rate_limit"`
 		Routes []struct {
@@ -46,7 +45,7 @@ routes:
 		state = clusterState{}
 		n.AdminRequest("GET", "/cluster", "").JSON(t, &state)
 		return len(state.Routes) == 2 && len(state.Routes[0].Limits) == 2 &&
-			state.Routes[0].RPS > 0 && len(state.Members) == 1 && state.Members[0].Limited > 0 && state.Redis.Decisions["local"] > 0
+			state.Routes[0].RPS > 0 && len(state.Members) == 1 && state.Members[0].Limited > 0
 	})
 	if l := state.Routes[0].Limits[0]; l.KeyBy != "ip" || l.Rate != 1 || l.Burst != 4 || l.Per != "day" {
 		t.Errorf("the first limit is %+v", l)
@@ -96,9 +95,6 @@ func TestClusterEndpointShowsTheCache(t *testing.T) {
 	upstream.Stop()
 	keepRequesting(t, n.URL("/page"))
 	var state struct {
-		Breakers []struct {
-			FromCache struct{ Requests int } `json:"from_cache"`
-		}
 		Routes []struct {
 			HitRatio *float64 `json:"cache_hit_ratio"`
 		}
@@ -106,7 +102,7 @@ func TestClusterEndpointShowsTheCache(t *testing.T) {
 	}
 	testutil.Eventually(t, "the requests from the cache are shown", func() bool {
 		n.AdminRequest("GET", "/cluster", "").JSON(t, &state)
-		return *state.Routes[0].HitRatio > 0 && len(state.Breakers) == 1 && state.Breakers[0].FromCache.Requests > 0
+		return *state.Routes[0].HitRatio > 0
 	})
 	if state.Routes[1].HitRatio != nil {
 		t.Errorf("a route without a cache has the hit ratio %g", *state.Routes[1].HitRatio)
@@ -114,10 +110,9 @@ func TestClusterEndpointShowsTheCache(t *testing.T) {
 	if got := n.AdminRequest("POST", "/cache/purge", `{"path": "/page"}`); got.Status != 202 {
 		t.Fatalf("got status %d for a purge: %s", got.Status, got.Body)
 	}
-	for _, want := range []string{"route /page serves stale responses because its upstream is failing", "cache purged through " + n.Cluster().Self + ": /page"} {
-		testutil.Eventually(t, want, func() bool {
-			n.AdminRequest("GET", "/cluster", "").JSON(t, &state)
-			return slices.ContainsFunc(state.Events, func(e struct{ Subject, Text string }) bool { return e.Subject+" "+e.Text == want })
-		})
-	}
+	want := "cache purged through " + n.Cluster().Self + ": /page"
+	testutil.Eventually(t, want, func() bool {
+		n.AdminRequest("GET", "/cluster", "").JSON(t, &state)
+		return slices.ContainsFunc(state.Events, func(e struct{ Subject, Text string }) bool { return e.Subject+" "+e.Text == want })
+	})
 }

@@ -123,10 +123,5 @@ func (f *Forwarder) ArePrimariesDown() bool {
 // HasBackups reports whether one of the upstreams is a backup.
 func (f *Forwarder) HasBackups() bool { return f.hasBackups }
 
-// HasBackend reports whether requests can go to a backend, by its name in [pool.Manager.Breakers].
-func (f *Forwarder) HasBackend(name string) bool {
-	return slices.ContainsFunc(f.loadCandidates().all, func(c *candidate) bool { return c.Name == name })
-}
-
 // UsesHTTP2 reports whether the first upstream speaks HTTP/2.
 func (f *Forwarder) UsesHTTP2() bool { return f.upstreams[0].Address.HTTP2 }

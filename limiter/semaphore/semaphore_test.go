@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"github.com/rs/zerolog"
 	"go.uber.org/goleak"
 
@@ -336,7 +337,8 @@ func TestShadowLimit(t *testing.T) {
 func TestQueueMovesWhileOnlyItsCallsFail(t *testing.T) {
 	fakeredis.WithFaults(t, func(t *testing.T) {
 		r := fakeredis.New(t)
-		node := newTest(t, use(r))
+		registry := prometheus.NewRegistry()
+		node := newTest(t, func(o *limiter.Options) { use(r)(o); o.Registerer = registry })
 		r.Requests(func(b []byte) ([]byte, bool) { // with too few keys, the script fails
 			return bytes.ReplaceAll(b, []byte("3\r\n$27\r\nrate:test:{gpu:"), []byte("0\r\n$27\r\nrate:test:{gpu:")), true
 		})
@@ -350,9 +352,10 @@ func TestQueueMovesWhileOnlyItsCallsFail(t *testing.T) {
 				t.Fatal("the breaker has opened")
 			}
 		}
+		local := localDecisions(t, registry)
 		s.note(func() {
-			if len(s.started) != 4 || s.most != 1 || node.limiter.Decisions()["local"] != 5 {
-				t.Errorf("%d requests have started, at most %d at once, decided by %v; want 4, 1, local", len(s.started), s.most, node.limiter.Decisions())
+			if len(s.started) != 4 || s.most != 1 || local != 5 {
+				t.Errorf("%d requests have started, at most %d at once, %g were decided locally; want 4, 1, 5", len(s.started), s.most, local)
 			}
 		})
 		s.all.Wait()
@@ -382,4 +385,22 @@ func TestReleaseWhileAnOutageEnds(t *testing.T) {
 			}
 		}
 	})
+}
+
+func localDecisions(t *testing.T, registry prometheus.Gatherer) (sum float64) {
+	t.Helper()
+	families, err := registry.Gather()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, family := range families {
+		for _, m := range family.GetMetric() {
+			for _, label := range m.GetLabel() {
+				if family.GetName() == "gateway_limiter_check_duration_seconds" && label.GetValue() == "local" {
+					sum += float64(m.GetHistogram().GetSampleCount())
+				}
+			}
+		}
+	}
+	return sum
 }

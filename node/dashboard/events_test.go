@@ -57,8 +57,6 @@ func TestEvents(t *testing.T) {
 	f("an override", func(s *clusterState) {
 		s.breakers["up:80"] = Breaker{State: "closed", Override: &Override{State: "closed", By: "a", Until: until}}
 	}, "breaker info: up:80 forced closed through a until 03:04:05 UTC")
-	f("a stale response", func(s *clusterState) { s.staleAt = map[string]time.Time{"/x": until} },
-		"cache error: route /x serves stale responses because its upstream is failing")
 	f("a purge", func(s *clusterState) {
 		s.purges = map[string]cache.KnownPurge{"1": {Purge: cache.Purge{Tag: "item-42"}, By: "b"}}
 	}, "cache info: cache purged through b: tag item-42")
@@ -74,8 +72,7 @@ func TestEventsOfRecovery(t *testing.T) {
 			"gone:80": {State: "half_open"},
 			"up:80":   {State: "half_open", Override: &Override{State: "open", By: "a"}},
 		},
-		staleAt: map[string]time.Time{"/x": {}},
-		purges:  map[string]cache.KnownPurge{"1": {}},
+		purges: map[string]cache.KnownPurge{"1": {}},
 	}
 	after := clusterState{
 		members:  map[string]cluster.Member{"a": running("h1"), "b": running("h1")},
@@ -89,7 +86,6 @@ func TestEventsOfRecovery(t *testing.T) {
 		"c left the cluster", "a Redis available again", "b loaded configuration h1",
 		"cluster all members run the same configuration",
 		"up:80 breaker closed", "up:80 no longer forced open", "gone:80 no longer in use, its breaker was open",
-		"route /x has served no stale response for a minute",
 	}
 	if !slices.Equal(got, want) {
 		t.Errorf("got  %q\nwant %q", got, want)

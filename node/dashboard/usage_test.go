@@ -4,6 +4,9 @@ import (
 	"encoding/json"
 	"fmt"
 	"testing"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 )
 
 // While a dashboard is open, each member sends its status every second.
@@ -78,5 +81,19 @@ func TestUsageOfAllMembersIsAdded(t *testing.T) {
 	route.add(newReports(statuses, "self"), "/a")
 	if route != (routeUsage{requests: 10, errors: 3, fromCache: 5}) {
 		t.Errorf("the route has %+v", route)
+	}
+}
+
+func TestProbesDoNotShortenAnOutage(t *testing.T) {
+	t.Parallel()
+	var since map[string]time.Time
+	for second, c := range []struct {
+		state string
+		want  int64 // 0: not open
+	}{{"closed", 0}, {"open", 1}, {"half_open", 1}, {"open", 1}, {"closed", 0}, {"open", 5}} {
+		since = openSince(since, []breaker.Status{{Backend: "a:80", State: c.state, Since: time.Unix(int64(second), 0)}})
+		if got, isOpen := since["a:80"]; isOpen != (c.want > 0) || isOpen && got.Unix() != c.want {
+			t.Errorf("second %d: got %v, want open since second %d", second, since, c.want)
+		}
 	}
 }

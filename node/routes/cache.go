@@ -56,13 +56,12 @@ func (r *Route) sentValues(keyAuth auth.KeyAuth) []reqvalue.Name {
 	return names
 }
 
-// Counts returns how many requests were answered from memory, and how many of them because the upstream
-// fails. c can be nil.
-func (c *Cache) Counts() (fromMemory, staleIfError uint64) {
+// Served returns how many requests were answered from memory. c can be nil.
+func (c *Cache) Served() uint64 {
 	if c == nil {
-		return 0, 0
+		return 0
 	}
-	return metric.Value(c.Requests[cache.Hit]) + metric.Value(c.Requests[cache.Stale]), metric.Value(c.StaleIfError)
+	return metric.Value(c.Requests[cache.Hit]) + metric.Value(c.Requests[cache.Stale])
 }
 
 // cacheMetrics count the requests on routes with a cache.

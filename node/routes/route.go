@@ -69,8 +69,3 @@ func (r *Route) MaxBodySize(format grpc.Format) int {
 	}
 	return grpc.PrefixSize + r.MaxBodyBytes
 }
-
-// UsesBackend reports whether requests on the route can go to a backend, by its name in [pool.Manager.Breakers].
-func (r *Route) UsesBackend(name string) bool {
-	return r.Upstream != nil && r.Upstream.HasBackend(name)
-}

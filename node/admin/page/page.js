@@ -9,7 +9,7 @@ import { overload } from "./overload.js";
 import { problems } from "./problems.js";
 import { refusals } from "./refusals.js";
 import { route } from "./route.js";
-import { decisions, routes } from "./routes.js";
+import { redisUse, routes } from "./routes.js";
 import { listen } from "./stream.js";
 import { linkBackends, upstreams } from "./upstreams.js";
 
@@ -107,7 +107,7 @@ function draw(state, me) {
   refusals(state);
   keys(state);
   changes(state);
-  decisions(state);
+  redisUse(state);
   events(state);
   actionButtons(state, me);
 }

@@ -53,12 +53,7 @@ function describeLimit(l) {
   return `${allowance(l)}${kind ? ` (${kind})` : ""}`;
 }
 
-const sources = [
-  ["lease", "tokens leased from Redis"], ["redis", "Redis"], ["deny_cache", "cached denial"],
-  ["local", "local limit"], ["open", "on_redis_down: open"], ["closed", "on_redis_down: closed"],
-];
-
-export function decisions(state) {
+export function redisUse(state) {
   const { redis } = state;
   const local = redis.members_local;
   const summary = !redis.configured
@@ -66,16 +61,4 @@ export function decisions(state) {
     : local === 0 ? "● All members use Redis." : `▲ ${local} of ${state.members.length} members use local limits.`;
   text(byId("redis"), summary);
   attribute(byId("redis"), "class", redis.configured && local > 0 ? "redis warn" : "redis");
-  const total = Object.values(redis.decisions).reduce((a, b) => a + b, 0);
-  const rare = (name) => name === "open" || name === "closed";
-  const shown = sources.filter(([name]) => !rare(name) || redis.decisions[name] > 0);
-  each(byId("decisions"), shown, ([name]) => name, ([name, about]) => {
-    const share = el("td", {}, el("div", { class: "bar" }, el("div", { class: "filled" })));
-    return el("tr", { "data-source": name }, el("th", { scope: "row" }, name, el("small", {}, about)), share, el("td", { class: "number" }));
-  }, (tr, [name]) => {
-    const n = redis.decisions[name] ?? 0;
-    tr.querySelector(".filled").style.width = `${((100 * n) / Math.max(total, 1)).toFixed(1)}%`;
-    text(tr.lastElementChild, count(n));
-    attribute(tr, "class", n === 0 ? "none" : null);
-  });
 }

@@ -1,7 +1,7 @@
 // The table of backends with their health, their circuit breakers and the buttons that override these.
 import { call, may } from "./api.js";
 import { attribute, badge, byId, cellOf, each, el, text } from "./dom.js";
-import { ago, between, clock, count, duration } from "./format.js";
+import { ago, between, count, duration } from "./format.js";
 import { visible } from "./lists.js";
 
 const healths = {
@@ -48,7 +48,7 @@ export function upstreams(state, me) {
 function row(b) {
   const parts = {
     health: el("span"), downOn: el("small"), error: el("span"), errorAt: el("small"), state: el("span"), since: el("small"), probe: el("small"),
-    routes: el("small"), forced: el("small"), cached: el("small"), buttons: {},
+    routes: el("small"), forced: el("small"), buttons: {},
   };
   const group = el("div", { class: "buttons", role: "group", "aria-label": `Override the breaker of ${b.backend}` });
   for (const mode of ["open", "closed", "auto"]) {
@@ -57,7 +57,7 @@ function row(b) {
     parts.buttons[mode] = button;
     group.append(button);
   }
-  const tr = el("tr", { role: "row", "data-backend": b.backend }, el("th", { scope: "row", role: "rowheader", "data-label": "Backend" }, b.backend, parts.routes, parts.cached),
+  const tr = el("tr", { role: "row", "data-backend": b.backend }, el("th", { scope: "row", role: "rowheader", "data-label": "Backend" }, b.backend, parts.routes),
     cellOf("Health", "half", parts.health, parts.downOn), cellOf("Breaker", "half", parts.state, parts.since, parts.probe),
     cellOf("", "", parts.error, parts.errorAt), cellOf("Override", "override", group, parts.forced));
   tr.parts = parts;
@@ -72,7 +72,6 @@ function fill(parts, b, state, writable) {
   text(parts.downOn, b.down_on ? `on ${names(b.down_on)}` : "");
   text(parts.error, b.last_error ?? "");
   text(parts.errorAt, b.last_error ? ago(b.last_error_at, state.now) : "");
-  text(parts.cached, b.from_cache ? `${count(b.from_cache.requests)} requests answered from the cache since ${clock(b.from_cache.since).slice(0, 5)}` : "");
   text(parts.since, b.since && b.state !== "closed" ? `for ${duration(between(b.since, state.now))}${b.by.length > 0 ? `, by ${names(b.by)}` : ""}` : "");
   text(parts.probe, b.next_probe ? `next probe ${inTime(between(state.now, b.next_probe))}` : "");
   const forced = b.override?.state ?? "auto";
