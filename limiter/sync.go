@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 )
 
@@ -87,7 +88,7 @@ func (l *Limiter) syncDirty(ctx context.Context) {
 		if q := l.store.takeDirty(l.view()); len(q.items) > 0 {
 			l.send([]*query{q})
 		}
-		if left > bucketsPerSync && !redisclient.Sleep(ctx, syncPause) {
+		if left > bucketsPerSync && !deadline.Sleep(ctx, syncPause) {
 			return
 		}
 	}

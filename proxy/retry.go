@@ -8,6 +8,7 @@ import (
 
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
@@ -77,10 +78,7 @@ func (f *forwardCall) waitForRetry() bool {
 			return false
 		}
 	}
-	select {
-	case <-time.After(wait):
-	case <-f.ctx.Done():
-	}
+	deadline.Sleep(f.ctx, wait)
 	return true
 }
 

@@ -9,6 +9,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 )
 
 const (
@@ -64,10 +66,7 @@ func (u *keyUses) record(name string, at int64) *keyUse {
 // Run exchanges the last uses with the other nodes, until ctx ends. What cannot be stored is tried again.
 func (s *Store) Run(ctx context.Context) {
 	for s.uses.store != nil && ctx.Err() == nil {
-		select {
-		case <-time.After(useInterval):
-		case <-ctx.Done(): // and stores the last uses
-		}
+		deadline.Sleep(ctx, useInterval) // if ctx ends, the last uses are still stored
 		exchangeCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
 		s.exchangeUses(exchangeCtx)
 		cancel()

@@ -1,10 +1,20 @@
-// Package deadline separates the deadline of a context from its cancellation.
+// Package deadline has helpers for contexts and time.
 package deadline
 
 import (
 	"context"
 	"time"
 )
+
+// Sleep waits for d, and returns false if ctx ends first.
+func Sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-ctx.Done():
+		return false
+	case <-time.After(d):
+		return true
+	}
+}
 
 // Inherit returns a context that ends with ctx only, but reports the deadline of other if that is earlier. It is for
 // work that plans by the deadline of a request, and must not be interrupted when the request is cancelled.

@@ -34,6 +34,8 @@ import (
 	"sync/atomic"
 	"time"
 	"unicode/utf8"
+
+	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 )
 
 const (
@@ -265,14 +267,7 @@ func wait(r *http.Request, d time.Duration) bool {
 	if d == 0 {
 		return true
 	}
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-r.Context().Done():
-		return false
-	}
+	return deadline.Sleep(r.Context(), d)
 }
 
 func writeJSON(w http.ResponseWriter, status int, v any) {

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/rs/zerolog"
+
+	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 )
 
 // States of the circuit breaker. The metric shows these numbers.
@@ -343,12 +345,12 @@ func (h *Health) nextBackoff() time.Duration {
 // backOff sleeps for d, or until another node uses Redis again, but at least for minBackoff. It returns
 // false when ctx ends.
 func (h *Health) backOff(ctx context.Context, d time.Duration) bool {
-	if !Sleep(ctx, min(d, minBackoff)) {
+	if !deadline.Sleep(ctx, min(d, minBackoff)) {
 		return false
 	}
 	before := h.MembersWithoutRedis()
 	for rest := d - minBackoff; rest > 0; rest -= peerInterval {
-		if !Sleep(ctx, min(rest, peerInterval)) {
+		if !deadline.Sleep(ctx, min(rest, peerInterval)) {
 			return false
 		}
 		now := h.MembersWithoutRedis()

@@ -14,6 +14,8 @@ import (
 
 	"github.com/redis/go-redis/v9"
 	"github.com/rs/zerolog"
+
+	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 )
 
 // Script is a Lua script that returns a list of integers.
@@ -94,7 +96,7 @@ func SendOnce[C Once](ctx context.Context, c *Client, commands []C) {
 // the key prefix up to its first brace, because that is the part that a script can find in a key.
 func (c *Client) Listen(ctx context.Context, channel string, log zerolog.Logger, receive func(message string)) {
 	prefix, _, _ := strings.Cut(c.Prefix, "{")
-	for warned := false; ctx.Err() == nil; Sleep(ctx, probeInterval) {
+	for warned := false; ctx.Err() == nil; deadline.Sleep(ctx, probeInterval) {
 		err := c.subscribe(ctx, prefix+channel, receive)
 		if isReply(err) && !warned {
 			warned = true
@@ -159,16 +161,4 @@ func WasNotExecuted(err error) bool {
 func isReply(err error) bool {
 	var reply redis.Error
 	return errors.As(err, &reply)
-}
-
-// Sleep waits until d has passed. It returns false if ctx ends first.
-func Sleep(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-ctx.Done():
-		return false
-	case <-timer.C:
-		return true
-	}
 }

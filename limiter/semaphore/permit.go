@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 )
@@ -62,7 +63,7 @@ func (s *Set) Acquire(ctx context.Context, b limiter.Bucket) (*Permit, limiter.D
 		s.listen()
 	}
 	p, first := s.try(ctx, b, maxWait, hasQueue(limit))
-	if first == released && p.source == limiter.SourceRedis && !hasQueue(limit) && redisclient.Sleep(ctx, retryPause) {
+	if first == released && p.source == limiter.SourceRedis && !hasQueue(limit) && deadline.Sleep(ctx, retryPause) {
 		p, first = s.try(ctx, b, 0, true)
 	}
 

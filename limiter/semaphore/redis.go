@@ -13,6 +13,7 @@ import (
 
 	"github.com/rs/zerolog"
 
+	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 )
@@ -251,7 +252,7 @@ func (s *Set) run() {
 			}
 			if err := s.sync(s.ctx, true); err != nil && s.ctx.Err() == nil {
 				s.health.Report(err)
-				redisclient.Sleep(s.ctx, syncBackoff)
+				deadline.Sleep(s.ctx, syncBackoff)
 			}
 		}
 	}

@@ -20,6 +20,7 @@ import (
 
 	"github.com/rs/zerolog"
 
+	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 	"github.com/go-api-gateway-pro/gateway/internal/sealed"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
@@ -142,20 +143,10 @@ func (m *Manager) keepCertificate(ctx context.Context, domain string) {
 			m.renew(ctx, domain)
 		}
 		if m.Certificate(domain) == nil {
-			pause(ctx, firstCheckTime)
+			deadline.Sleep(ctx, firstCheckTime)
 		} else {
-			pause(ctx, checkTime)
+			deadline.Sleep(ctx, checkTime)
 		}
-	}
-}
-
-// pause returns false if ctx ends first.
-func pause(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
 	}
 }
 
@@ -189,7 +180,7 @@ func (m *Manager) use(domain string, certificate *tls.Certificate) {
 func (m *Manager) renew(ctx context.Context, domain string) {
 	orderCtx, cancel := context.WithTimeout(ctx, orderTimeout)
 	defer cancel()
-	if !m.replace(orderCtx, domain, secondOrderTime) && pause(orderCtx, secondOrderTime) {
+	if !m.replace(orderCtx, domain, secondOrderTime) && deadline.Sleep(orderCtx, secondOrderTime) {
 		m.replace(orderCtx, domain, retryTime)
 	}
 	if ctx.Err() != nil || !isDue(m.Certificate(domain)) {

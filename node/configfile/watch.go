@@ -4,6 +4,8 @@ import (
 	"context"
 	"os"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 )
 
 const (
@@ -21,8 +23,6 @@ const (
 func Watch(ctx context.Context, path string, changed func()) {
 	config, keys := watchedFile{path: path}, watchedFile{}
 	changedAt, isReported := time.Now(), false
-	ticker := time.NewTicker(pollInterval)
-	defer ticker.Stop()
 	for {
 		isConfigChanged := config.poll()
 		if isConfigChanged {
@@ -35,10 +35,8 @@ func Watch(ctx context.Context, path string, changed func()) {
 			isReported = true
 			changed()
 		}
-		select {
-		case <-ctx.Done():
+		if !deadline.Sleep(ctx, pollInterval) {
 			return
-		case <-ticker.C:
 		}
 	}
 }

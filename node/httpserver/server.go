@@ -18,6 +18,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
 	"github.com/go-api-gateway-pro/gateway/internal/budget"
+	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 	"github.com/go-api-gateway-pro/gateway/internal/metric"
 	"github.com/go-api-gateway-pro/gateway/internal/panics"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
@@ -300,10 +301,8 @@ func (c *Conn) DelayShutdown() { c.delaysShutdown.Store(true) }
 // waitForHijacked waits for the connections of [Conn.DelayShutdown].
 func (s *Server) waitForHijacked(ctx context.Context) error {
 	for s.listener.isShutdownDelayed() {
-		select {
-		case <-ctx.Done():
+		if !deadline.Sleep(ctx, shutdownCheckPause) {
 			return ctx.Err()
-		case <-time.After(shutdownCheckPause):
 		}
 	}
 	return nil

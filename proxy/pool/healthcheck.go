@@ -12,6 +12,7 @@ import (
 	"github.com/rs/zerolog"
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 	"github.com/go-api-gateway-pro/gateway/proxy/grpc"
 	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
@@ -74,10 +75,8 @@ func (p *Pool) restartChecksLocked(h healthCheck) {
 func (p *Pool) runChecks(ctx context.Context, h healthCheck) {
 	interval := float64(time.Duration(h.IntervalMS) * time.Millisecond)
 	for wait := p.env.Rand() * interval; ; wait = (0.9 + 0.2*p.env.Rand()) * interval {
-		select {
-		case <-ctx.Done():
+		if !deadline.Sleep(ctx, time.Duration(wait)) {
 			return
-		case <-time.After(time.Duration(wait)):
 		}
 		var checks sync.WaitGroup
 		for _, b := range *p.Backends() {
