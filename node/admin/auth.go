@@ -67,6 +67,9 @@ func userOf(r *http.Request) user {
 	return u
 }
 
+// bodyTimeout keeps slow bodies from occupying all connections.
+const bodyTimeout = 5 * time.Second
+
 // requireAuth rejects requests with a Host header that is not allowed, and requests from unknown users.
 func (a *authenticator) requireAuth(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -77,7 +80,7 @@ func (a *authenticator) requireAuth(next http.Handler) http.Handler {
 			isRead = true // its POST changes nothing
 		}
 		if r.ContentLength != 0 {
-			limitBodyTime(w) // slow bodies must not occupy all connections
+			_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(bodyTimeout)) // net/http supports it
 		}
 		switch {
 		case !a.acceptsHost(r.Host):
@@ -132,11 +135,6 @@ func (a *authenticator) requireRole(role Role, next http.HandlerFunc) http.Handl
 		a.log.Warn().Str("who", u.Name).Stringer("address", a.accounts().clientIP(r)).Str("endpoint", r.Pattern).Msg("administrator lacks a role")
 		writeError(w, http.StatusForbidden, fmt.Errorf("this needs the role %s in admin.tokens, but %q has %s", role, u.Name, cmp.Or(u.Role, "none")))
 	}
-}
-
-// limitBodyTime limits the time for the body of a request.
-func limitBodyTime(w http.ResponseWriter) {
-	_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(5 * time.Second)) // net/http supports it
 }
 
 // secureHeaders sets the security headers of every response. The built-in /docs page replaces the
@@ -203,7 +201,6 @@ func (a *authenticator) login(w http.ResponseWriter, r *http.Request) {
 		writeError(w, http.StatusForbidden, errOtherOrigin)
 		return
 	}
-	limitBodyTime(w)
 	r.Body = http.MaxBytesReader(w, r.Body, maxLoginBytes)
 	token := r.PostFormValue("token")
 	account := a.checkToken(r, token)

@@ -22,9 +22,8 @@ import (
 const (
 	// maxEvents is how many events the nodes remember. The page shows them all.
 	maxEvents = 200
-	// maxShared and maxShown are the length in bytes of a field that is sent to the other nodes, and of one that the
-	// page shows. The log of the node that has received a change always has all of it.
-	maxShared, maxShown = 64 << 10, 2000
+	// maxFieldBytes is the longest field that the nodes remember. The node that receives a change logs all of it.
+	maxFieldBytes = 8 << 10
 )
 
 // Event is something that an administrator has done.
@@ -63,8 +62,8 @@ func New(group *replicated.Group, self string, log zerolog.Logger) *Log {
 func (l *Log) Record(e Event) replicated.Change {
 	e.ID, e.At, e.Through = rand.Text(), l.now().UTC(), l.self
 	l.write(e)
-	value, _ := json.Marshal(e.shortened(maxShared))
-	change, _ := l.shared.Set(e.ID, value, time.Time{}) // only Old and New can be long, so it fits
+	value, _ := json.Marshal(e.shortened())
+	change, _ := l.shared.Set(e.ID, value, time.Time{}) // it fits, and the map evicts
 	return change
 }
 
@@ -76,21 +75,16 @@ func (l *Log) index(entry replicated.Entry) {
 		delete(l.events, entry.Key) // it was evicted
 		return
 	}
-	l.events[entry.Key] = e.shortened(maxShown)
+	l.events[entry.Key] = e.shortened()
 	if e.Through != l.self && !e.At.Before(l.startedAt) {
 		l.write(e)
 	}
 }
 
-func (e Event) shortened(length int) Event {
+func (e Event) shortened() Event {
 	for _, field := range []*string{&e.ID, &e.Who, &e.Address, &e.Through, &e.Action, &e.Subject, &e.Old, &e.New} {
-		limit := maxShown
-		if field == &e.Old || field == &e.New {
-			limit = length
-		}
-		if len(*field) > limit {
-			const more = "…"
-			*field = strings.ToValidUTF8((*field)[:limit-len(more)], "") + more
+		if len(*field) > maxFieldBytes {
+			*field = strings.ToValidUTF8((*field)[:maxFieldBytes-len("…")], "") + "…"
 		}
 	}
 	return e

@@ -22,7 +22,7 @@ func TestEachNodeLogsEachChangeOnce(t *testing.T) {
 	first, firstLines := start("first")
 	second, secondLines := start("second")
 	const changes = maxEvents + 10
-	difference := strings.Repeat("é", maxShown) + "the end"
+	difference := strings.Repeat("é", maxFieldBytes/2-10) + "the end"
 	for i := range changes {
 		first.Record(Event{Who: "ann", Action: "update_key", Subject: fmt.Sprint(i), New: difference})
 		network.Sync()
@@ -32,7 +32,7 @@ func TestEachNodeLogsEachChangeOnce(t *testing.T) {
 	network.Sync()
 	for _, l := range []*Log{first, second, later} {
 		recent := l.Recent()
-		if c := recent[0]; len(recent) != maxEvents || c.Subject != fmt.Sprint(changes-1) || c.Through != "first" || len(c.New) > maxShown {
+		if c := recent[0]; len(recent) != maxEvents || c.Subject != fmt.Sprint(changes-1) || c.Through != "first" || len(c.New) > maxFieldBytes {
 			t.Errorf("%s has %d changes, and the first is %.200v", l.self, len(recent), fmt.Sprint(c))
 		}
 	}
