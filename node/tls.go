@@ -90,9 +90,13 @@ func (n *Node) newCertificateManager() (*certificates.Manager, error) {
 	if len(cfg.Server.TLS.ACME.Domains) == 0 {
 		return nil, nil //nolint:nilnil // there is none
 	}
-	o := certificates.Options{Config: cfg.Server.TLS.ACME, HasHTTPPort: cfg.Server.HTTPPort != 0, Log: n.log}
-	if o.Config.StorageDir != "" {
-		directory, key, err := certificates.OpenDirectory(o.Config.StorageDir)
+	c := cfg.Server.TLS.ACME
+	o := certificates.Options{
+		Domains: c.Domains, Email: c.Email, DirectoryURL: c.DirectoryURL, CAFile: c.CAFile,
+		HasHTTPPort: cfg.Server.HTTPPort != 0, Log: n.log,
+	}
+	if c.StorageDir != "" {
+		directory, key, err := certificates.OpenDirectory(c.StorageDir)
 		if err != nil {
 			return nil, fmt.Errorf("storage_dir: %w", err)
 		}

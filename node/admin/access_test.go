@@ -14,6 +14,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/limiter"
+	"github.com/go-api-gateway-pro/gateway/node/config"
 )
 
 func hashOf(token string) secret.String {
@@ -21,13 +22,16 @@ func hashOf(token string) secret.String {
 }
 
 // team has a token for each role, which is the name of the role. 192.0.2.1 is a single sign-on proxy.
-func team() *Access {
-	return &Access{UserHeader: "X-Email", TrustedProxies: []string{"192.0.2.1"}, Tokens: []Account{
-		{"vera", hashOf("viewer"), Viewer}, {"otto", hashOf("operator"), Operator}, {"ada", hashOf("admin"), Admin}, {"ann@example.com", "", Admin},
+func team() *config.AdminAccess {
+	return &config.AdminAccess{UserHeader: "X-Email", TrustedProxies: []string{"192.0.2.1"}, Tokens: []config.Account{
+		{Name: "vera", Hash: hashOf("viewer"), Role: config.RoleViewer},
+		{Name: "otto", Hash: hashOf("operator"), Role: config.RoleOperator},
+		{Name: "ada", Hash: hashOf("admin"), Role: config.RoleAdmin},
+		{Name: "ann@example.com", Role: config.RoleAdmin},
 	}}
 }
 
-func startTeam(t *testing.T, access func() *Access) *Server {
+func startTeam(t *testing.T, access func() *config.AdminAccess) *Server {
 	t.Helper()
 	return startWith(t, Options{
 		Access: access, Cluster: func() any { return nil }, Page: func() any { return map[string]int{"n": 1} },
@@ -52,17 +56,17 @@ func sendFrom(s *Server, from, request, body string, headers ...string) *httptes
 func TestRoles(t *testing.T) {
 	t.Parallel()
 	access := team()
-	s := startTeam(t, func() *Access { return access })
+	s := startTeam(t, func() *config.AdminAccess { return access })
 	tooLarge := strings.Repeat("x", 2<<20) // so nothing is changed
-	needs := map[Role][]string{
-		Viewer: {"GET /", "GET /whoami", "GET /cluster", "GET /keys", "GET /limits/a", "GET /auth/revocations", "HEAD /events", "POST /route"},
-		Operator: {
+	needs := map[config.Role][]string{
+		config.RoleViewer: {"GET /", "GET /whoami", "GET /cluster", "GET /keys", "GET /limits/a", "GET /auth/revocations", "HEAD /events", "POST /route"},
+		config.RoleOperator: {
 			"POST /cluster/breakers", "POST /limits/a", "POST /cache/purge", "POST /auth/revocations", "DELETE /auth/revocations",
 			"GET /config", "GET /debug/pprof/", "GET /debug/pprof/heap", "GET /debug/pprof/cmdline", "GET /debug/pprof/profile?seconds=99",
 		},
-		Admin: {"POST /keys", "DELETE /keys/a"},
+		config.RoleAdmin: {"POST /keys", "DELETE /keys/a"},
 	}
-	order := []Role{Viewer, Operator, Admin}
+	order := []config.Role{config.RoleViewer, config.RoleOperator, config.RoleAdmin}
 	for i, needed := range order {
 		for _, request := range needs[needed] {
 			for j, role := range order {
@@ -78,7 +82,7 @@ func TestRoles(t *testing.T) {
 func TestSingleSignOn(t *testing.T) {
 	t.Parallel()
 	access := team()
-	s := startTeam(t, func() *Access { return access })
+	s := startTeam(t, func() *config.AdminAccess { return access })
 	const proxy, ann = "192.0.2.1", "X-Email: ann@example.com"
 	expect := func(want int, from, request string, headers ...string) {
 		t.Helper()
@@ -108,10 +112,10 @@ func TestSingleSignOn(t *testing.T) {
 	}
 
 	access = team()
-	access.Tokens = append(access.Tokens, Account{Name: everybody, Role: Viewer})
+	access.Tokens = append(access.Tokens, config.Account{Name: config.Everybody, Role: config.RoleViewer})
 	expect(200, proxy, "GET /cluster", "X-Email: eve@example.com")
 	expect(403, proxy, "POST /auth/revocations", "X-Email: eve@example.com", ownOrigin)
-	expect(401, proxy, "GET /cluster", "X-Email: "+sharedTokenName)
+	expect(401, proxy, "GET /cluster", "X-Email: "+config.SharedTokenName)
 }
 
 // Hashes may be in a repository that many users can read.
@@ -130,7 +134,7 @@ func TestHashIsNotEnoughToLogIn(t *testing.T) {
 
 func TestSessionFollowsItsAccount(t *testing.T) {
 	t.Parallel()
-	var access atomic.Pointer[Access]
+	var access atomic.Pointer[config.AdminAccess]
 	access.Store(team())
 	s := startTeam(t, access.Load)
 	login := sendFrom(s, "192.0.2.9", "POST /login", "token=operator", ownOrigin, "Content-Type: application/x-www-form-urlencoded")
@@ -146,20 +150,20 @@ func TestSessionFollowsItsAccount(t *testing.T) {
 	if _, ok := page.next(); !ok {
 		t.Fatal("the page gets no state")
 	}
-	access.Store(&Access{Tokens: []Account{{"otto", hashOf("next"), Admin}, {"otto", hashOf("operator"), Viewer}}})
+	access.Store(&config.AdminAccess{Tokens: []config.Account{{Name: "otto", Hash: hashOf("next"), Role: config.RoleAdmin}, {Name: "otto", Hash: hashOf("operator"), Role: config.RoleViewer}}})
 	expect(`"role": "viewer"`)
 	s.Publish()
 	if _, ok := page.next(); ok {
 		t.Error("the page continues with the old role")
 	}
-	access.Store(&Access{Tokens: []Account{{"otto", hashOf("next"), Admin}}})
+	access.Store(&config.AdminAccess{Tokens: []config.Account{{Name: "otto", Hash: hashOf("next"), Role: config.RoleAdmin}}})
 	expect("admin token required")
 }
 
 func TestViewerCannotUseUpTheEventStreams(t *testing.T) {
 	t.Parallel()
 	access := team()
-	s := startTeam(t, func() *Access { return access })
+	s := startTeam(t, func() *config.AdminAccess { return access })
 	for range maxSubscribers {
 		listen(t, s, "Authorization: Bearer viewer")
 	}
@@ -168,7 +172,7 @@ func TestViewerCannotUseUpTheEventStreams(t *testing.T) {
 
 func TestAccessErrors(t *testing.T) {
 	t.Parallel()
-	f := func(change func(*Access), want string) {
+	f := func(change func(*config.AdminAccess), want string) {
 		t.Helper()
 		t.Run(testutil.CaseName(want), func(t *testing.T) {
 			t.Helper()
@@ -179,18 +183,18 @@ func TestAccessErrors(t *testing.T) {
 			}
 		})
 	}
-	f(func(*Access) {}, "<nil>")
-	f(func(a *Access) { a.Tokens[1].Name = "vera" }, "<nil>")
-	f(func(a *Access) { a.Tokens[0].Role = "" }, `tokens[0].role: must be one of viewer, operator, admin, got ""`)
-	f(func(a *Access) { a.Tokens[0].Name = "a\n" }, "tokens[0].name: must be 1 to 254 printable")
-	f(func(a *Access) { a.Tokens[0].Name = everybody }, `tokens[0].name: must not be "*"`)
-	f(func(a *Access) { a.Tokens[0].Hash = "the-token-itself" }, "tokens[0].hash: must be sha256:")
-	f(func(a *Access) { a.Tokens[1].Hash = hashOf("viewer") }, "tokens[1].hash: must be unique")
-	f(func(a *Access) { a.Tokens = append(a.Tokens, a.Tokens[3]) }, "tokens[4].name: must be unique")
-	f(func(a *Access) { a.UserHeader = "" }, "tokens[3].hash: must be set unless user_header is")
-	f(func(a *Access) { a.UserHeader = "a b" }, "user_header: must be the name of a header")
-	f(func(a *Access) { a.TrustedProxies = nil }, "trusted_proxies: must have the address")
-	f(func(a *Access) { a.Tokens = a.Tokens[:3] }, "tokens: must have a name and a role without a hash")
+	f(func(*config.AdminAccess) {}, "<nil>")
+	f(func(a *config.AdminAccess) { a.Tokens[1].Name = "vera" }, "<nil>")
+	f(func(a *config.AdminAccess) { a.Tokens[0].Role = "" }, `tokens[0].role: must be one of viewer, operator, admin, got ""`)
+	f(func(a *config.AdminAccess) { a.Tokens[0].Name = "a\n" }, "tokens[0].name: must be 1 to 254 printable")
+	f(func(a *config.AdminAccess) { a.Tokens[0].Name = config.Everybody }, `tokens[0].name: must not be "*"`)
+	f(func(a *config.AdminAccess) { a.Tokens[0].Hash = "the-token-itself" }, "tokens[0].hash: must be sha256:")
+	f(func(a *config.AdminAccess) { a.Tokens[1].Hash = hashOf("viewer") }, "tokens[1].hash: must be unique")
+	f(func(a *config.AdminAccess) { a.Tokens = append(a.Tokens, a.Tokens[3]) }, "tokens[4].name: must be unique")
+	f(func(a *config.AdminAccess) { a.UserHeader = "" }, "tokens[3].hash: must be set unless user_header is")
+	f(func(a *config.AdminAccess) { a.UserHeader = "a b" }, "user_header: must be the name of a header")
+	f(func(a *config.AdminAccess) { a.TrustedProxies = nil }, "trusted_proxies: must have the address")
+	f(func(a *config.AdminAccess) { a.Tokens = a.Tokens[:3] }, "tokens: must have a name and a role without a hash")
 }
 
 // onRead is a body that calls a function when it is read.
@@ -202,10 +206,10 @@ func (f onRead) Read([]byte) (int, error) { f(); return 0, io.EOF }
 func TestRemovedUserCannotFinishARequest(t *testing.T) {
 	t.Parallel()
 	access := team()
-	s := startTeam(t, func() *Access { return access })
+	s := startTeam(t, func() *config.AdminAccess { return access })
 	for _, path := range []string{"/keys", "/cluster/breakers"} {
 		access = team()
-		removeAdmin := onRead(func() { access = &Access{Tokens: team().Tokens[:1]} })
+		removeAdmin := onRead(func() { access = &config.AdminAccess{Tokens: team().Tokens[:1]} })
 		req := httptest.NewRequest(http.MethodPost, "http://127.0.0.1"+path, io.MultiReader(removeAdmin, strings.NewReader(`{"name": "late"}`)))
 		req.Header.Set("Authorization", "Bearer admin")
 		w := httptest.NewRecorder()

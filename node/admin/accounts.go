@@ -7,13 +7,14 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
+	"github.com/go-api-gateway-pro/gateway/node/config"
 )
 
 // user is the sender of a request. It is the response of GET /whoami.
 type user struct {
-	Name   string     `json:"name"`
-	Role   Role       `json:"role"` // "": none, the user may do nothing
-	Method authMethod `json:"method"`
+	Name   string      `json:"name"`
+	Role   config.Role `json:"role"` // "": none, the user may do nothing
+	Method authMethod  `json:"method"`
 }
 
 // authMethod is how a user was recognized.
@@ -27,21 +28,21 @@ const (
 	authProxy   authMethod = "proxy"
 )
 
-// accounts is a compiled [Access]. It never changes.
+// accounts is a compiled [config.AdminAccess]. It never changes.
 type accounts struct {
-	*Access
+	*config.AdminAccess
 
 	// byHash has the accounts with a token. The lookup is safe against timing attacks, because attackers cannot choose
 	// the hash of their input.
 	byHash  map[[sha256.Size]byte]*tokenAccount
-	roles   map[string]Role // roles of the users that a proxy names
+	roles   map[string]config.Role // roles of the users that a proxy names
 	proxies *clientip.Resolver
 }
 
 // tokenAccount is an account with a token.
 type tokenAccount struct {
 	name     string
-	role     Role
+	role     config.Role
 	sessions sessionCipher
 }
 
@@ -54,14 +55,14 @@ func (a *tokenAccount) user(method authMethod) user {
 }
 
 // compileAccounts compiles settings that are valid.
-func compileAccounts(access *Access) *accounts {
-	a := &accounts{Access: access, byHash: map[[sha256.Size]byte]*tokenAccount{}, roles: map[string]Role{}}
+func compileAccounts(access *config.AdminAccess) *accounts {
+	a := &accounts{AdminAccess: access, byHash: map[[sha256.Size]byte]*tokenAccount{}, roles: map[string]config.Role{}}
 	a.proxies, _ = clientip.NewResolver(access.TrustedProxies, clientip.DefaultIPv6Prefix)
-	add := func(sum [sha256.Size]byte, name string, role Role) {
+	add := func(sum [sha256.Size]byte, name string, role config.Role) {
 		a.byHash[sum] = &tokenAccount{name: name, role: role, sessions: newSessionCipher(sum)}
 	}
 	if access.Token != "" {
-		add(sha256.Sum256([]byte(access.Token)), sharedTokenName, Admin)
+		add(sha256.Sum256([]byte(access.Token)), config.SharedTokenName, config.RoleAdmin)
 	}
 	for _, account := range access.Tokens {
 		if account.Hash == "" {
@@ -85,12 +86,12 @@ func (a *accounts) namedByProxy(r *http.Request) (u user, found bool) {
 	if len(names) == 0 || !a.proxies.IsTrustedProxy(peerAddr(r)) {
 		return user{}, false
 	}
-	if len(names) > 1 || !isName(names[0]) { // the proxy may have kept a value that the client sent
+	if len(names) > 1 || !config.IsAccountName(names[0]) { // the proxy may have kept a value that the client sent
 		return user{}, true
 	}
 	role, isListed := a.roles[names[0]]
 	if !isListed {
-		role = a.roles[everybody]
+		role = a.roles[config.Everybody]
 	}
 	return user{Name: names[0], Role: role, Method: authProxy}, true
 }

@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"github.com/rs/zerolog"
+
+	"github.com/go-api-gateway-pro/gateway/node/config"
 )
 
 // contentSecurityPolicy forbids inline scripts, resources of other origins and embedding in frames.
@@ -33,7 +35,7 @@ var (
 // authenticator finds out who sends a request, and checks the Host header.
 type authenticator struct {
 	names    []string // allowed in the Host header, besides IP addresses and localhost
-	access   func() *Access
+	access   func() *config.AdminAccess
 	compiled atomic.Pointer[accounts]
 	throttle *loginThrottle
 	now      func() time.Time
@@ -52,7 +54,7 @@ func newAuthenticator(opts Options) *authenticator {
 // accounts returns the accounts of the running configuration.
 func (a *authenticator) accounts() *accounts {
 	access, compiled := a.access(), a.compiled.Load()
-	if compiled == nil || compiled.Access != access {
+	if compiled == nil || compiled.AdminAccess != access {
 		compiled = compileAccounts(access)
 		a.compiled.Store(compiled)
 	}
@@ -125,10 +127,10 @@ func (b checkedBody) Read(to []byte) (int, error) {
 }
 
 // requireRole rejects requests from users with a lower role.
-func (a *authenticator) requireRole(role Role, next http.HandlerFunc) http.HandlerFunc {
+func (a *authenticator) requireRole(role config.Role, next http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		u := userOf(r)
-		if u.Role.includes(role) {
+		if u.Role.Includes(role) {
 			next(w, r)
 			return
 		}
@@ -154,7 +156,7 @@ func secureHeaders(h http.Header) {
 func (a *authenticator) authenticate(r *http.Request) user {
 	accounts := a.accounts()
 	if !accounts.NeedsLogin() {
-		return user{Role: Admin, Method: authOpen}
+		return user{Role: config.RoleAdmin, Method: authOpen}
 	}
 	if u, found := accounts.namedByProxy(r); found {
 		return u

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/node/config"
 )
 
 // stalledClient reads nothing, so a write only ends at its deadline.
@@ -37,7 +38,7 @@ func TestSlowReaderKeepsFewResponsesInMemory(t *testing.T) {
 	t.Parallel()
 	access := team()
 	var rendered atomic.Int32
-	s := startWith(t, Options{Access: func() *Access { return access }, Cluster: func() any { return rendered.Add(1) }})
+	s := startWith(t, Options{Access: func() *config.AdminAccess { return access }, Cluster: func() any { return rendered.Add(1) }})
 	synctest.Test(t, func(t *testing.T) {
 		s.auth.throttle = newLoginThrottle() // its channels must belong to this bubble
 		get := func(token string) {
@@ -65,7 +66,7 @@ func TestSlowReaderKeepsFewResponsesInMemory(t *testing.T) {
 // A client can make its requests wait for many minutes, by not reading the responses before them.
 func TestRemovedUserGetsNoResponseThatHasWaited(t *testing.T) {
 	t.Parallel()
-	var access atomic.Pointer[Access]
+	var access atomic.Pointer[config.AdminAccess]
 	access.Store(team())
 	s := startWith(t, Options{Access: access.Load, Cluster: func() any { return nil }})
 	synctest.Test(t, func(t *testing.T) {
@@ -76,7 +77,7 @@ func TestRemovedUserGetsNoResponseThatHasWaited(t *testing.T) {
 			go s.http.Handler.ServeHTTP(&stalledClient{ResponseRecorder: httptest.NewRecorder()}, req)
 		}
 		synctest.Wait()
-		time.AfterFunc(time.Second, func() { access.Store(&Access{Tokens: team().Tokens[:1]}) })
+		time.AfterFunc(time.Second, func() { access.Store(&config.AdminAccess{Tokens: team().Tokens[:1]}) })
 		if got := sendFrom(s, "192.0.2.9", "GET /config", "", "Authorization: Bearer operator"); got.Code != http.StatusUnauthorized {
 			t.Errorf("got %d %s, want 401", got.Code, got.Body)
 		}
@@ -88,7 +89,7 @@ func TestRemovedUserGetsNoResponseThatHasWaited(t *testing.T) {
 func TestEveryErrorHasTheSameForm(t *testing.T) {
 	t.Parallel()
 	access := team()
-	s := startWith(t, Options{Access: func() *Access { return access }, Builtin: map[string]http.HandlerFunc{
+	s := startWith(t, Options{Access: func() *config.AdminAccess { return access }, Builtin: map[string]http.HandlerFunc{
 		"/docs": func(w http.ResponseWriter, _ *http.Request) { http.Error(w, "broken", http.StatusBadGateway) },
 	}})
 	f := func(s *Server, request, body string, status int, headers ...string) {
@@ -106,7 +107,7 @@ func TestEveryErrorHasTheSameForm(t *testing.T) {
 	}
 	const asViewer, asAdmin = "Authorization: Bearer viewer", "Authorization: Bearer admin"
 	source, err := os.ReadFile("admin.go")
-	endpoints := regexp.MustCompile(`handle\((\w+), "([A-Z]+) (/\S*)"`).FindAllStringSubmatch(string(source), -1)
+	endpoints := regexp.MustCompile(`handle\(config\.Role(\w+), "([A-Z]+) (/\S*)"`).FindAllStringSubmatch(string(source), -1)
 	if err != nil || len(endpoints) == 0 {
 		t.Fatalf("found no endpoints: %v", err)
 	}

@@ -34,7 +34,7 @@ func TestEveryEndpointIsInTheOpenAPIDocument(t *testing.T) {
 		}
 	}
 	notAPI := regexp.MustCompile(` /(login|logout|\{\$\}|debug/pprof/.*)$`)
-	registers := regexp.MustCompile(`\((?:(\w+), )?"([A-Z]+ /\S*)"`)
+	registers := regexp.MustCompile(`\((?:config\.Role(\w+), )?"([A-Z]+ /\S*)"`)
 	for _, match := range registers.FindAllStringSubmatch(read("admin.go"), -1) {
 		role, pattern := strings.ToLower(match[1]), match[2]
 		if roles[pattern] != role && !notAPI.MatchString(pattern) {
@@ -47,7 +47,7 @@ func TestEveryEndpointIsInTheOpenAPIDocument(t *testing.T) {
 	}
 
 	sources, _ := filepath.Glob("*.go")
-	readsParameter := regexp.MustCompile(`(?:queryFlag\(r, |[qQ]uery(?:\(\))?\.Get\()"(\w+)"`)
+	readsParameter := regexp.MustCompile(`[qQ]uery(?:\(\))?\.Get\("(\w+)"`)
 	for _, source := range sources {
 		for _, match := range readsParameter.FindAllStringSubmatch(read(source), -1) {
 			if !regexp.MustCompile(`name: ` + match[1] + `,?\s+in: query`).MatchString(read(file)) {

@@ -8,6 +8,7 @@ import (
 	"strconv"
 
 	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/node/config"
 )
 
 // pagePath is the URL path of the files that the pages load.
@@ -64,7 +65,7 @@ func pageFile(w http.ResponseWriter, r *http.Request) {
 // routeDetail responds to GET /routes/{index}. The settings need the same role as GET /config.
 func (s *Server) routeDetail(w http.ResponseWriter, r *http.Request) {
 	if index, err := strconv.Atoi(r.PathValue("index")); err == nil {
-		if detail, found := s.opts.RouteDetail(index, userOf(r).Role.includes(Operator)); found {
+		if detail, found := s.opts.RouteDetail(index, userOf(r).Role.Includes(config.RoleOperator)); found {
 			s.writeJSON(w, http.StatusOK, detail)
 			return
 		}

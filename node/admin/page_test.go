@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/node/config"
 )
 
 // The pages follow their Content-Security-Policy and work behind a proxy with a path prefix. All files
@@ -80,7 +81,7 @@ func TestViewerGetsNoSettingsOfRoutes(t *testing.T) {
 	t.Parallel()
 	access := team()
 	s := startWith(t, Options{
-		Access:      func() *Access { return access },
+		Access:      func() *config.AdminAccess { return access },
 		RouteDetail: func(_ int, withSettings bool) (any, bool) { return withSettings, true },
 	})
 	for role, want := range map[string]string{"viewer": "false\n", "operator": "true\n"} {

@@ -24,7 +24,7 @@ import (
 // the domain. Any node can answer: the answer depends only on the token of the challenge, which is in the store, and on
 // the key of the account.
 type authority struct {
-	config        Config
+	email         string
 	store         *store
 	client        *acme.Client
 	challengeType string
@@ -32,7 +32,6 @@ type authority struct {
 
 // newAuthority needs the cluster key: all nodes must have the same account, so its key is derived from it.
 func newAuthority(o Options, s *store, key secret.String) (*authority, error) {
-	c := o.Config
 	seed, err := hkdf.Key(sha256.New, []byte(key), nil, "account", 32)
 	if err != nil {
 		return nil, err
@@ -41,15 +40,15 @@ func newAuthority(o Options, s *store, key secret.String) (*authority, error) {
 	if err != nil {
 		return nil, err // happens for one key in 4 billion
 	}
-	client := &acme.Client{Key: account, DirectoryURL: c.DirectoryURL, UserAgent: "api-gateway"}
-	if c.CAFile != "" {
-		roots, err := certfile.ReadRoots(c.CAFile)
+	client := &acme.Client{Key: account, DirectoryURL: o.DirectoryURL, UserAgent: "api-gateway"}
+	if o.CAFile != "" {
+		roots, err := certfile.ReadRoots(o.CAFile)
 		if err != nil {
 			return nil, fmt.Errorf("ca_file: %w", err)
 		}
 		client.HTTPClient = &http.Client{Transport: &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: &tls.Config{RootCAs: roots}}}
 	}
-	a := &authority{config: c, store: s, client: client, challengeType: overTLS}
+	a := &authority{email: o.Email, store: s, client: client, challengeType: overTLS}
 	if o.HasHTTPPort {
 		a.challengeType = overHTTP
 	}
@@ -59,8 +58,8 @@ func newAuthority(o Options, s *store, key secret.String) (*authority, error) {
 // order returns a new certificate. This takes seconds, sometimes minutes.
 func (a *authority) order(ctx context.Context, domain string) (*tls.Certificate, error) {
 	account := &acme.Account{}
-	if a.config.Email != "" {
-		account.Contact = []string{"mailto:" + a.config.Email}
+	if a.email != "" {
+		account.Contact = []string{"mailto:" + a.email}
 	}
 	if _, err := a.client.Register(ctx, account, acme.AcceptTOS); err != nil && !errors.Is(err, acme.ErrAccountAlreadyExists) {
 		return nil, fmt.Errorf("cannot register an account: %w", err)

@@ -4,8 +4,6 @@ import (
 	"context"
 	"crypto/tls"
 	"fmt"
-	"slices"
-	"strings"
 
 	"golang.org/x/crypto/acme"
 )
@@ -46,12 +44,7 @@ func (a *authority) answerTLS(hello *tls.ClientHelloInfo) (*tls.Certificate, err
 	return &certificate, err
 }
 
-// IsHTTPChallenge reports whether a request without TLS is for the challenges of one of the domains.
-func (c Config) IsHTTPChallenge(domain, path string) bool {
-	return strings.HasPrefix(path, "/.well-known/acme-challenge/") && slices.Contains(c.Domains, domain)
-}
-
-// HTTPChallenge returns the body of the response to a request for which [Config.IsHTTPChallenge] is true.
+// HTTPChallenge returns the body of the response to a request below /.well-known/acme-challenge/.
 func (m *Manager) HTTPChallenge(ctx context.Context, domain, path string) (string, error) {
 	a := m.authority.Load()
 	token, err := a.token(ctx, domain)

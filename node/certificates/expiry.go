@@ -25,7 +25,7 @@ func ExpiryOf(certificate *tls.Certificate) Expiry {
 // Expiries returns the certificate expiry of each domain.
 func (m *Manager) Expiries() []Expiry {
 	var all []Expiry
-	for _, domain := range m.options.Config.Domains {
+	for _, domain := range m.options.Domains {
 		all = append(all, Expiry{domain, expiry(m.Certificate(domain))})
 	}
 	return all

@@ -58,7 +58,10 @@ type Manager struct {
 
 // Options configure a [Manager].
 type Options struct {
-	Config Config
+	Domains []string // each gets a certificate of its own
+	// The keys of the same names in server.tls.acme.
+	Email, DirectoryURL, CAFile string
+
 	Values sealed.Values // shared by all nodes; includes private keys
 	Locks  Locks
 	Key    secret.String // the cluster key, or the key from [OpenDirectory]
@@ -70,7 +73,7 @@ type Options struct {
 // New returns a manager. It orders nothing before [Manager.Run].
 func New(o Options) (*Manager, error) {
 	m := &Manager{
-		options: o, store: &store{values: o.Values, locks: o.Locks, authority: o.Config.DirectoryURL}, certificates: map[string]*tls.Certificate{},
+		options: o, store: &store{values: o.Values, locks: o.Locks, authority: o.DirectoryURL}, certificates: map[string]*tls.Certificate{},
 	}
 	m.order = func(ctx context.Context, domain string) (*tls.Certificate, error) {
 		return m.authority.Load().order(ctx, domain)
@@ -79,7 +82,7 @@ func New(o Options) (*Manager, error) {
 	if err != nil {
 		return nil, err
 	}
-	if m.selfSigned, err = newSelfSigned(o.Config.Domains[0]); err != nil {
+	if m.selfSigned, err = newSelfSigned(o.Domains[0]); err != nil {
 		return nil, err
 	}
 	return m, nil
@@ -103,7 +106,7 @@ func (m *Manager) Certificate(domain string) *tls.Certificate {
 
 // AnyCertificate returns a certificate for clients that name no domain, such as health checks.
 func (m *Manager) AnyCertificate() *tls.Certificate {
-	for _, domain := range m.options.Config.Domains {
+	for _, domain := range m.options.Domains {
 		if certificate := m.Certificate(domain); certificate != nil {
 			return certificate
 		}
@@ -120,7 +123,7 @@ func (m *Manager) Challenge(hello *tls.ClientHelloInfo) (*tls.Certificate, error
 func (m *Manager) Load() {
 	ctx, cancel := context.WithTimeout(context.Background(), loadTimeout)
 	defer cancel()
-	for _, domain := range m.options.Config.Domains {
+	for _, domain := range m.options.Domains {
 		m.compareWithStore(ctx, domain)
 	}
 }
@@ -128,7 +131,7 @@ func (m *Manager) Load() {
 // Run gets a certificate for each domain and renews it in time. It ends with ctx.
 func (m *Manager) Run(ctx context.Context) {
 	var running sync.WaitGroup
-	for _, domain := range m.options.Config.Domains {
+	for _, domain := range m.options.Domains {
 		running.Go(func() { m.keepCertificate(ctx, domain) })
 	}
 	running.Wait()

@@ -67,7 +67,7 @@ func startNodes(t *testing.T, store *memory, i *issuer) []*Manager {
 	t.Helper()
 	var nodes []*Manager
 	for range 3 {
-		m, err := New(Options{Config: Config{Domains: []string{domain}}, Values: store, Locks: store, Key: "key", Log: zerolog.Nop()})
+		m, err := New(Options{Domains: []string{domain}, Values: store, Locks: store, Key: "key", Log: zerolog.Nop()})
 		if err != nil {
 			t.Fatal(err)
 		}

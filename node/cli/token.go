@@ -10,7 +10,6 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
-	"github.com/go-api-gateway-pro/gateway/node/admin"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 )
 
@@ -66,12 +65,12 @@ func (a *app) adminsCommand() *cobra.Command {
 	generate := a.command("generate NAME", "Print a new admin token and its line for admin.tokens", jsonFlag, func(args []string) error {
 		token, entry := auth.NewAPIKey(args[0])
 		name, hash := entry.Name, string(entry.Hash)
-		if err := (admin.Account{Name: name, Hash: entry.Hash, Role: admin.Role(role)}).Validate(); err != nil {
+		if err := (config.Account{Name: name, Hash: entry.Hash, Role: config.Role(role)}).Validate(); err != nil {
 			return exitError{exitUsage, err}
 		}
 		return a.print(map[string]string{"token": token, "name": name, "hash": hash, "role": role},
 			"token, shown only once:", token, "line for admin.tokens:", fmt.Sprintf("- {name: %q, hash: %q, role: %s}", name, hash, role))
 	})
-	generate.Flags().StringVar(&role, "role", string(admin.Viewer), "`ROLE`: viewer, operator or admin")
+	generate.Flags().StringVar(&role, "role", string(config.RoleViewer), "`ROLE`: viewer, operator or admin")
 	return group("admins", "Create tokens for the admin port", generate)
 }

@@ -11,20 +11,19 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
-	"github.com/go-api-gateway-pro/gateway/node/forwardauth"
 )
 
 // Access has the rules that decide who may use a route. A variant also has the rules of its base route, see
 // [Config.inheritBases].
 type Access struct {
-	AuthRequired bool                `yaml:"auth_required"`
-	AuthOptional bool                `yaml:"auth_optional" excludes:"auth_required"` // allows missing credentials, but not invalid ones
-	Require      *auth.Requirement   `yaml:"require"`
-	Issuers      Restriction         `yaml:"issuers"`      // accepted jwt entries, and api_keys; empty: all
-	ForwardAuth  *forwardauth.Config `yaml:"forward_auth"` // nil: the top-level forward_auth
-	Allow        Restriction         `yaml:"allow"`        // CIDRs; empty: all clients
-	Deny         []string            `yaml:"deny"`         // CIDRs; wins over Allow
-	Middleware   Restriction         `yaml:"middleware"`   // names of middleware in this binary, in running order
+	AuthRequired bool              `yaml:"auth_required"`
+	AuthOptional bool              `yaml:"auth_optional" excludes:"auth_required"` // allows missing credentials, but not invalid ones
+	Require      *auth.Requirement `yaml:"require"`
+	Issuers      Restriction       `yaml:"issuers"`      // accepted jwt entries, and api_keys; empty: all
+	ForwardAuth  *ForwardAuth      `yaml:"forward_auth"` // nil: the top-level forward_auth
+	Allow        Restriction       `yaml:"allow"`        // CIDRs; empty: all clients
+	Deny         []string          `yaml:"deny"`         // CIDRs; wins over Allow
+	Middleware   Restriction       `yaml:"middleware"`   // names of middleware in this binary, in running order
 
 	// MiddlewareSettings are keyed by middleware name. Each middleware defines the type of its settings.
 	MiddlewareSettings map[string]strictyaml.Deferred `yaml:"middleware_settings" is:"runtime"`
@@ -39,7 +38,7 @@ func (a *Access) Authenticates() bool { return a.AuthRequired || a.AuthOptional 
 // authService returns the URL of the route's authorization service, or "" if there is none.
 func (c *Config) authService(r *Route) string {
 	service := cmp.Or(r.ForwardAuth, c.ForwardAuth)
-	if service == nil || service.URL == forwardauth.Off {
+	if service == nil || service.URL == ForwardAuthOff {
 		return ""
 	}
 	return service.URL
@@ -73,7 +72,7 @@ func (a *Access) validateAccess() error {
 func (c *Config) IdentityHeaders() []string {
 	canNameUser := func(r Route) bool {
 		service := cmp.Or(r.ForwardAuth, c.ForwardAuth)
-		return r.Authenticates() || len(r.Middleware) > 0 || service != nil && service.URL != forwardauth.Off
+		return r.Authenticates() || len(r.Middleware) > 0 || service != nil && service.URL != ForwardAuthOff
 	}
 	if !slices.ContainsFunc(c.Routes, canNameUser) {
 		return nil

@@ -9,7 +9,6 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
-	"github.com/go-api-gateway-pro/gateway/node/forwardauth"
 )
 
 // parseVariant parses a variant and its base route, which comes second. Both have the upstream http://a, unless their
@@ -51,8 +50,8 @@ func TestVariantMeetsTheAccessRulesOfItsBase(t *testing.T) {
 			}
 		})
 	}
-	service := func(url string) *forwardauth.Config {
-		c := &forwardauth.Config{}
+	service := func(url string) *ForwardAuth {
+		c := &ForwardAuth{}
 		c.SetDefaults()
 		c.URL = url
 		return c

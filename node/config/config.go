@@ -40,10 +40,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
 	"github.com/go-api-gateway-pro/gateway/limiter"
-	"github.com/go-api-gateway-pro/gateway/node/admin"
-	"github.com/go-api-gateway-pro/gateway/node/certificates"
 	"github.com/go-api-gateway-pro/gateway/node/configfile"
-	"github.com/go-api-gateway-pro/gateway/node/forwardauth"
 	"github.com/go-api-gateway-pro/gateway/telemetry"
 )
 
@@ -61,7 +58,7 @@ type Config struct {
 	APIKeyAuth      auth.KeyAuth          `yaml:"api_key_auth"`
 	CORS            CORS                  `yaml:"cors"`
 	ErrorPages      ErrorPages            `yaml:"error_pages" is:"runtime"`
-	ForwardAuth     *forwardauth.Config   `yaml:"forward_auth"` // default for routes without their own
+	ForwardAuth     *ForwardAuth          `yaml:"forward_auth"` // default for routes without their own
 	GlobalRateLimit *RateLimit            `yaml:"global_rate_limit" is:"limit"`
 	// Plans are limits for all routes together. The claim "plan" of a user selects one, and "default" is
 	// for all others.
@@ -111,31 +108,10 @@ type Server struct {
 	HTTPRedirect bool `yaml:"http_redirect"`
 }
 
-// ServerTLS names the certificates of the data port. Without one, it does not use TLS.
-type ServerTLS struct {
-	Certificate `yaml:",inline"`
-
-	// Certificates are used for clients that ask for one of their host names. All others get the first certificate.
-	Certificates []Certificate `yaml:"certificates"`
-	// ACME gets certificates automatically.
-	ACME certificates.Config `yaml:"acme"`
-	// ClientCAFile contains the PEM CA certificates that verify client certificates. Without it, clients send none.
-	ClientCAFile string `yaml:"client_ca_file"`
-}
-
 // Certificate names the PEM files of a certificate and its key. Changed files are reloaded automatically.
 type Certificate struct {
 	CertFile string `yaml:"cert_file"`
 	KeyFile  string `yaml:"key_file"`
-}
-
-// Admin configures the admin port. Without a token it must listen on loopback.
-type Admin struct {
-	Host  string   `yaml:"host"`  // an IP address, or a host name
-	Port  int      `yaml:"port"`  // 0 picks a free one
-	Hosts []string `yaml:"hosts"` // more names allowed in the Host header, such as a proxy's
-
-	admin.Access `yaml:",inline"`
 }
 
 // CORS configures the CORS headers. It is off if AllowOrigins is empty.

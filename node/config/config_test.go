@@ -13,7 +13,6 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
-	"github.com/go-api-gateway-pro/gateway/node/forwardauth"
 )
 
 // env returns a lookup function for variables, given as names and values.
@@ -104,7 +103,7 @@ func TestOffCanBeFalse(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if cfg.Server.Builtin.Docs != "off" || cfg.Log.Access != "off" || cfg.ForwardAuth.URL != forwardauth.Off {
+	if cfg.Server.Builtin.Docs != "off" || cfg.Log.Access != "off" || cfg.ForwardAuth.URL != ForwardAuthOff {
 		t.Errorf("got %q, %q and %q, want off", cfg.Server.Builtin.Docs, cfg.Log.Access, cfg.ForwardAuth.URL)
 	}
 }

@@ -19,7 +19,6 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
-	"github.com/go-api-gateway-pro/gateway/node/forwardauth"
 )
 
 var updateSchema = flag.Bool("update-schema", false, "write config.schema.json")
@@ -93,7 +92,7 @@ func TestSchemaIsCurrent(t *testing.T) {
 		Options: decoderOptions(variables{}), Describe: describe,
 		Shared: map[reflect.Type]string{
 			reflect.TypeFor[Route](): "routes[]", reflect.TypeFor[RateLimit](): "rate_limit", reflect.TypeFor[CORS](): "cors",
-			reflect.TypeFor[auth.Config](): "jwt", reflect.TypeFor[forwardauth.Config](): "forward_auth",
+			reflect.TypeFor[auth.Config](): "jwt", reflect.TypeFor[ForwardAuth](): "forward_auth",
 		},
 	})
 	for key := range unused {

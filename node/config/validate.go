@@ -87,25 +87,6 @@ func (c *Config) validateTogether() error {
 	return errors.Join(append(errs, err)...)
 }
 
-// validateACME checks what other sections must contain for automatic certificates.
-func (c *Config) validateACME() error {
-	acme := c.Server.TLS.ACME
-	if len(acme.Domains) == 0 {
-		return nil
-	}
-	const path = "server.tls.acme"
-	if acme.StorageDir != "" {
-		return check.If(slices.ContainsFunc(c.Cluster.Join, func(addr string) bool { return addr != "" }),
-			path+".storage_dir", "must be empty if cluster.join is set, because nodes share certificates through Redis")
-	}
-	return errors.Join(
-		check.If(!c.Redis.Enabled(), path, "needs redis.addrs or redis.url, because Redis keeps the certificates for "+
-			"all nodes, or storage_dir on a single node"),
-		check.If(len(c.Cluster.SecretKey) == 0,
-			path, "needs cluster.secret_key, which encrypts the private keys, or storage_dir on a single node"),
-	)
-}
-
 // needsCredentials reports whether the configuration must say how to verify clients.
 func (c *Config) needsCredentials() bool {
 	return slices.ContainsFunc(c.Routes, func(r Route) bool {
@@ -190,20 +171,6 @@ func (c Certificate) validate(path string) error {
 
 // ClientCAs reads ClientCAFile.
 func (t ServerTLS) ClientCAs() (*x509.CertPool, error) { return certfile.ReadRoots(t.ClientCAFile) }
-
-// Validate returns all errors of the section.
-func (a Admin) Validate() error {
-	errs := []error{ipOrHostName("host", a.Host), check.Between("port", a.Port, 0, 65535), a.Access.Validate()}
-	addr, err := netip.ParseAddr(a.Host)
-	loopback := a.Host == "localhost" || err == nil && addr.IsLoopback()
-	if !a.NeedsLogin() && !loopback {
-		errs = append(errs, check.Errorf("token", "must be set when host is not loopback, got none with host %q, and no tokens", a.Host))
-	}
-	for i, name := range a.Hosts {
-		errs = append(errs, ipOrHostName(fmt.Sprintf("hosts[%d]", i), name))
-	}
-	return errors.Join(errs...)
-}
 
 // Validate returns all errors of the section.
 func (c CORS) Validate() error {

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"sync"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/node/config"
 )
 
 const (
@@ -54,7 +56,7 @@ type remembered struct {
 	failed         bool // the service did not respond
 }
 
-func newCache(c Config) *cache {
+func newCache(c config.ForwardAuth) *cache {
 	ms := func(n int) time.Duration { return time.Duration(n) * time.Millisecond }
 	return &cache{fresh: ms(c.CacheMS), stale: ms(c.StaleMS), grace: ms(c.TimeoutMS), current: map[key]*remembered{}}
 }

@@ -21,6 +21,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/internal/header"
+	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 )
 
@@ -32,7 +33,7 @@ var ErrUnavailable = errors.New("the authorization service gave no usable answer
 
 // Service is an authorization service. It is safe for concurrent use.
 type Service struct {
-	config   Config
+	config   config.ForwardAuth
 	upstream *proxy.Forwarder
 	path     string
 	query    string // from the URL, including the "?"
@@ -45,7 +46,7 @@ type Service struct {
 type Identify func(user string, claims map[string]string) (auth.Principal, error)
 
 // New returns a service. Its connections and its circuit breaker belong to backends.
-func New(c Config, backends *proxy.Proxy, identify Identify, now func() time.Time) (*Service, error) {
+func New(c config.ForwardAuth, backends *proxy.Proxy, identify Identify, now func() time.Time) (*Service, error) {
 	u, err := url.Parse(c.URL)
 	if err != nil {
 		return nil, err

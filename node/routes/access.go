@@ -13,6 +13,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
 	"github.com/go-api-gateway-pro/gateway/internal/setting"
+	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/forwardauth"
 	"github.com/go-api-gateway-pro/gateway/node/middleware"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
@@ -79,7 +80,7 @@ func (c *Compiler) compileAccess(s *Snapshot) (err error) {
 		if r.Config.Authenticates() {
 			r.Access.Auth.Verifier, r.Access.Auth.Optional = s.Verifier, r.Config.AuthOptional
 		}
-		if service := cmp.Or(r.Config.ForwardAuth, cfg.ForwardAuth); service != nil && service.URL != forwardauth.Off {
+		if service := cmp.Or(r.Config.ForwardAuth, cfg.ForwardAuth); service != nil && service.URL != config.ForwardAuthOff {
 			r.Access.AuthService = services.get(*service, func() (created *forwardauth.Service) {
 				created, err = forwardauth.New(*service, o.Backends, s.Verifier.Identify, o.Now)
 				return created

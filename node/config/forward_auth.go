@@ -1,4 +1,4 @@
-package forwardauth
+package config
 
 import (
 	"errors"
@@ -15,11 +15,11 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
 
-// Off is the URL of a route that does not use the service of the other routes.
-const Off = "off"
+// ForwardAuthOff is the URL of a route that does not use the service of the other routes.
+const ForwardAuthOff = "off"
 
-// Config configures an authorization service.
-type Config struct {
+// ForwardAuth configures an authorization service.
+type ForwardAuth struct {
 	URL       string `yaml:"url" is:"off placeholder"`
 	TimeoutMS int    `yaml:"timeout_ms" is:"runtime"` // for the whole response
 	// RequestHeaders are the headers of the client that the service receives, besides X-Forwarded-* and the
@@ -38,19 +38,19 @@ type Config struct {
 }
 
 // SetDefaults sets the defaults of a new section.
-func (c *Config) SetDefaults() {
-	*c = Config{TimeoutMS: 1000, RequestHeaders: []string{"Accept", "Authorization", "Cookie", "User-Agent"}}
+func (c *ForwardAuth) SetDefaults() {
+	*c = ForwardAuth{TimeoutMS: 1000, RequestHeaders: []string{"Accept", "Authorization", "Cookie", "User-Agent"}}
 }
 
 // Validate returns all problems joined. Each is a [check.FieldError].
-func (c *Config) Validate() error {
-	if c == nil || c.URL == Off {
+func (c *ForwardAuth) Validate() error {
+	if c == nil || c.URL == ForwardAuthOff {
 		return nil
 	}
 	problems := []error{
-		checkURL(c.URL), check.Between("timeout_ms", c.TimeoutMS, 1, 60_000), check.Between("cache_ms", c.CacheMS, 0, 3_600_000),
-		check.Between("stale_ms", c.StaleMS, 0, 86_400_000), checkNames("request_headers", c.RequestHeaders),
-		checkNames("response_headers", c.ResponseHeaders),
+		checkServiceURL(c.URL), check.Between("timeout_ms", c.TimeoutMS, 1, 60_000), check.Between("cache_ms", c.CacheMS, 0, 3_600_000),
+		check.Between("stale_ms", c.StaleMS, 0, 86_400_000), checkHeaderNames("request_headers", c.RequestHeaders),
+		checkHeaderNames("response_headers", c.ResponseHeaders),
 	}
 	for i, name := range c.ResponseHeaders {
 		if problem := auth.HeaderProblem(name); problem != "" && !strings.EqualFold(name, "Authorization") {
@@ -58,7 +58,7 @@ func (c *Config) Validate() error {
 		}
 	}
 	if c.UserHeader != "" {
-		problems = append(problems, checkNames("user_header", []string{c.UserHeader}))
+		problems = append(problems, checkHeaderNames("user_header", []string{c.UserHeader}))
 	} else if len(c.Claims) > 0 {
 		problems = append(problems, check.Errorf("user_header", "must be set together with claims, got none"))
 	}
@@ -75,7 +75,7 @@ func (c *Config) Validate() error {
 
 // IdentityHeaders returns the headers of the answer that say who the user is. Clients must not be able to send them to
 // an upstream. Authorization is not among them, because other routes may need the client's header.
-func (c *Config) IdentityHeaders() []string {
+func (c *ForwardAuth) IdentityHeaders() []string {
 	names := slices.AppendSeq(slices.Clone(c.ResponseHeaders), maps.Values(c.Claims))
 	if c.UserHeader != "" {
 		names = append(names, c.UserHeader)
@@ -83,7 +83,7 @@ func (c *Config) IdentityHeaders() []string {
 	return slices.DeleteFunc(names, func(name string) bool { return strings.EqualFold(name, "Authorization") })
 }
 
-func checkURL(text string) error {
+func checkServiceURL(text string) error {
 	u, err := url.Parse(text)
 	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" || u.User != nil || u.Fragment != "" {
 		return check.Errorf("url", "must be an http or https URL without user and fragment, or off, got %q", secret.InURL(text))
@@ -94,7 +94,7 @@ func checkURL(text string) error {
 	return nil
 }
 
-func checkNames(field string, names []string) error {
+func checkHeaderNames(field string, names []string) error {
 	for i, name := range names {
 		if !httptoken.IsValid(name) {
 			return check.Errorf(fmt.Sprintf("%s[%d]", field, i), "must be the name of a header, got %q", name)

@@ -1,9 +1,10 @@
-package admin
+package config
 
 import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"net/netip"
 	"slices"
 	"strings"
 	"unicode"
@@ -15,32 +16,56 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
-// Role says what a user may do. Each role includes the lower roles.
+// Admin configures the admin port. Without a token it must listen on loopback.
+type Admin struct {
+	Host  string   `yaml:"host"`  // an IP address, or a host name
+	Port  int      `yaml:"port"`  // 0 picks a free one
+	Hosts []string `yaml:"hosts"` // more names allowed in the Host header, such as a proxy's
+
+	AdminAccess `yaml:",inline"`
+}
+
+// Validate returns all errors of the section.
+func (a Admin) Validate() error {
+	errs := []error{ipOrHostName("host", a.Host), check.Between("port", a.Port, 0, 65535), a.AdminAccess.Validate()}
+	addr, err := netip.ParseAddr(a.Host)
+	loopback := a.Host == "localhost" || err == nil && addr.IsLoopback()
+	if !a.NeedsLogin() && !loopback {
+		errs = append(errs, check.Errorf("token", "must be set when host is not loopback, got none with host %q, and no tokens", a.Host))
+	}
+	for i, name := range a.Hosts {
+		errs = append(errs, ipOrHostName(fmt.Sprintf("hosts[%d]", i), name))
+	}
+	return errors.Join(errs...)
+}
+
+// Role says what a user of the admin port may do. Each role includes the lower roles.
 type Role string
 
 // The roles.
 const (
-	Viewer   Role = "viewer"   // sees the page and the statistics
-	Operator Role = "operator" // overrides breakers, refunds tokens, purges and revokes
-	Admin    Role = "admin"    // also manages API keys
+	RoleViewer   Role = "viewer"   // sees the page and the statistics
+	RoleOperator Role = "operator" // overrides breakers, refunds tokens, purges and revokes
+	RoleAdmin    Role = "admin"    // also manages API keys
 )
 
-func (r Role) includes(other Role) bool {
-	order := []Role{Viewer, Operator, Admin}
+// Includes reports whether a user with this role may do what the other role allows.
+func (r Role) Includes(other Role) bool {
+	order := []Role{RoleViewer, RoleOperator, RoleAdmin}
 	return slices.Index(order, r) >= slices.Index(order, other)
 }
 
 const (
-	// sharedTokenName is the name of everybody who has admin.token.
-	sharedTokenName = "admin.token"
-	// everybody is the wildcard entry for all other users that a proxy names.
-	everybody = "*"
+	// SharedTokenName is the name of everybody who has admin.token.
+	SharedTokenName = "admin.token"
+	// Everybody is the wildcard entry for all other users that a proxy names.
+	Everybody = "*"
 	// maxNameLength is the maximum length of an email address.
 	maxNameLength = 254
 )
 
-// Access is the part of the admin section that says who may use the port. It can change without a restart.
-type Access struct {
+// AdminAccess is the part of the admin section that says who may use the admin port. It can change without a restart.
+type AdminAccess struct {
 	Token  secret.String `yaml:"token" is:"reloadable"` // has the role admin
 	Tokens []Account     `yaml:"tokens" is:"reloadable"`
 	// UserHeader contains the name of a user that a single sign-on proxy has verified.
@@ -50,7 +75,7 @@ type Access struct {
 	TrustedProxies []string `yaml:"trusted_proxies" is:"reloadable"`
 }
 
-// Account is a user or program that may use the port.
+// Account is a user or program that may use the admin port.
 type Account struct {
 	Name string `yaml:"name"`
 	// Hash is the token's hash, as for API keys. Without it, the account is for the user that UserHeader names.
@@ -59,10 +84,10 @@ type Account struct {
 }
 
 // NeedsLogin reports whether clients must authenticate. Otherwise, the port is read-only.
-func (a *Access) NeedsLogin() bool { return a.Token != "" || len(a.Tokens) > 0 }
+func (a *AdminAccess) NeedsLogin() bool { return a.Token != "" || len(a.Tokens) > 0 }
 
 // Validate returns all errors. They contain no hashes, because someone may have entered the token itself.
-func (a *Access) Validate() error {
+func (a *AdminAccess) Validate() error {
 	_, err := clientip.ParseNetworks("trusted_proxies", a.TrustedProxies)
 	errs := []error{err, a.validateUserHeader()}
 	if a.Token != "" && len(a.Token) < 16 {
@@ -89,7 +114,7 @@ func (a *Access) Validate() error {
 	return errors.Join(errs...)
 }
 
-func (a *Access) validateUserHeader() error {
+func (a *AdminAccess) validateUserHeader() error {
 	switch {
 	case a.UserHeader == "":
 		return nil
@@ -105,11 +130,11 @@ func (a *Access) validateUserHeader() error {
 
 // Validate returns all errors of an account.
 func (a Account) Validate() error {
-	errs := []error{check.OneOf("role", string(a.Role), string(Viewer), string(Operator), string(Admin))}
-	if !isName(a.Name) {
-		errs = append(errs, check.Errorf("name", "must be 1 to %d printable characters, and not %s, got %.300q", maxNameLength, sharedTokenName, a.Name))
+	errs := []error{check.OneOf("role", string(a.Role), string(RoleViewer), string(RoleOperator), string(RoleAdmin))}
+	if !IsAccountName(a.Name) {
+		errs = append(errs, check.Errorf("name", "must be 1 to %d printable characters, and not %s, got %.300q", maxNameLength, SharedTokenName, a.Name))
 	}
-	if a.Name == everybody && a.Hash != "" {
+	if a.Name == Everybody && a.Hash != "" {
 		errs = append(errs, check.Errorf("name", `must not be "*" for a token`))
 	}
 	if _, err := auth.ParseHash(a.Hash); err != nil && a.Hash != "" {
@@ -118,7 +143,8 @@ func (a Account) Validate() error {
 	return errors.Join(errs...)
 }
 
-func isName(name string) bool {
+// IsAccountName reports whether an account can have this name.
+func IsAccountName(name string) bool {
 	isHidden := func(r rune) bool { return !unicode.IsPrint(r) || r == unicode.ReplacementChar }
-	return name != "" && name != sharedTokenName && len(name) <= maxNameLength && !strings.ContainsFunc(name, isHidden)
+	return name != "" && name != SharedTokenName && len(name) <= maxNameLength && !strings.ContainsFunc(name, isHidden)
 }

@@ -1,0 +1,39 @@
+package config
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+)
+
+func TestInvalidForwardAuth(t *testing.T) {
+	t.Parallel()
+	f := func(want string, change func(*ForwardAuth)) {
+		t.Helper()
+		t.Run(testutil.CaseName(want), func(t *testing.T) {
+			t.Helper()
+			var c ForwardAuth
+			c.SetDefaults()
+			c.URL = "http://auth.example.com/check?from=gateway"
+			change(&c)
+			err := c.Validate()
+			if want == "" && err != nil || want != "" && (err == nil || !strings.HasPrefix(err.Error(), want)) {
+				t.Errorf("%+v: got the error %v, want %q", c, err, want)
+			}
+		})
+	}
+	f("", func(*ForwardAuth) {})
+	f("", func(c *ForwardAuth) { *c = ForwardAuth{URL: ForwardAuthOff} })
+	f("", func(c *ForwardAuth) { c.UserHeader, c.Claims = "X-User", map[string]string{"tenant": "X-Tenant"} })
+	f(`url: must be an http or https URL without user and fragment, or off, got "ftp://a"`, func(c *ForwardAuth) { c.URL = "ftp://a" })
+	f("url: must be", func(c *ForwardAuth) { c.URL = "http://user@a" })
+	f(`url: must have a canonical path, got "http://a/b/../c"`, func(c *ForwardAuth) { c.URL = "http://a/b/../c" })
+	f("timeout_ms: must be between 1 and 60000, got 0", func(c *ForwardAuth) { c.TimeoutMS = 0 })
+	f("cache_ms: must be between", func(c *ForwardAuth) { c.CacheMS = -1 })
+	f("stale_ms: must be 0 unless cache_ms is set, got 5", func(c *ForwardAuth) { c.StaleMS = 5 })
+	f(`request_headers[0]: must be the name of a header, got "a b"`, func(c *ForwardAuth) { c.RequestHeaders = []string{"a b"} })
+	f("response_headers[1]: ", func(c *ForwardAuth) { c.ResponseHeaders = []string{"Authorization", "Content-Length"} })
+	f("user_header: must be set together with claims, got none", func(c *ForwardAuth) { c.Claims = map[string]string{"tenant": "X-Tenant"} })
+	f("claims.tenant: must map a claim to a header", func(c *ForwardAuth) { c.UserHeader, c.Claims = "X-User", map[string]string{"tenant": ""} })
+}

@@ -1,0 +1,80 @@
+package config
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"net/url"
+	"slices"
+	"strings"
+
+	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/internal/secret"
+)
+
+// ServerTLS names the certificates of the data port. Without one, it does not use TLS.
+type ServerTLS struct {
+	Certificate `yaml:",inline"`
+
+	// Certificates are used for clients that ask for one of their host names. All others get the first certificate.
+	Certificates []Certificate `yaml:"certificates"`
+	// ACME gets certificates automatically.
+	ACME ACME `yaml:"acme"`
+	// ClientCAFile contains the PEM CA certificates that verify client certificates. Without it, clients send none.
+	ClientCAFile string `yaml:"client_ca_file"`
+}
+
+// ACME configures certificates that a certificate authority issues automatically, as Let's Encrypt does.
+type ACME struct {
+	Domains []string `yaml:"domains"` // each gets a certificate of its own
+	Email   string   `yaml:"email"`   // for notices from the certificate authority
+	// DirectoryURL is the ACME server's directory. Empty: Let's Encrypt.
+	DirectoryURL string `yaml:"directory_url"`
+	// CAFile contains certificates in PEM that verify the ACME server. Empty: the system roots.
+	CAFile string `yaml:"ca_file"`
+	// StorageDir keeps the certificates and the key of the account on a single node. Empty: Redis keeps them.
+	StorageDir string `yaml:"storage_dir"`
+}
+
+// Validate returns all problems joined. Each is a [check.FieldError].
+func (c ACME) Validate() error {
+	var problems []error
+	for i, domain := range c.Domains {
+		name := strings.Trim(domain, "abcdefghijklmnopqrstuvwxyz0123456789-.")
+		if name != "" || !strings.Contains(strings.Trim(domain, "."), ".") || net.ParseIP(domain) != nil {
+			problems = append(problems, check.Errorf(fmt.Sprintf("domains[%d]", i), "must be a domain in lower case such as api.example.com, without wildcards, got %q",
+				domain))
+		}
+	}
+	if len(c.Domains) == 0 && (c.Email != "" || c.DirectoryURL != "" || c.CAFile != "" || c.StorageDir != "") {
+		problems = append(problems, check.Errorf("domains", "must name a domain if another key is set, got none"))
+	}
+	if u, err := url.Parse(c.DirectoryURL); c.DirectoryURL != "" && (err != nil || u.Scheme != "https" || u.Host == "") {
+		problems = append(problems, check.Errorf("directory_url", "must be an https URL, got %q", secret.InURL(c.DirectoryURL)))
+	}
+	return errors.Join(problems...)
+}
+
+// IsHTTPChallenge reports whether a request without TLS is for the challenges of one of the domains.
+func (c ACME) IsHTTPChallenge(domain, path string) bool {
+	return strings.HasPrefix(path, "/.well-known/acme-challenge/") && slices.Contains(c.Domains, domain)
+}
+
+// validateACME checks what other sections must contain for automatic certificates.
+func (c *Config) validateACME() error {
+	acme := c.Server.TLS.ACME
+	if len(acme.Domains) == 0 {
+		return nil
+	}
+	const path = "server.tls.acme"
+	if acme.StorageDir != "" {
+		return check.If(slices.ContainsFunc(c.Cluster.Join, func(addr string) bool { return addr != "" }),
+			path+".storage_dir", "must be empty if cluster.join is set, because nodes share certificates through Redis")
+	}
+	return errors.Join(
+		check.If(!c.Redis.Enabled(), path, "needs redis.addrs or redis.url, because Redis keeps the certificates for "+
+			"all nodes, or storage_dir on a single node"),
+		check.If(len(c.Cluster.SecretKey) == 0,
+			path, "needs cluster.secret_key, which encrypts the private keys, or storage_dir on a single node"),
+	)
+}
