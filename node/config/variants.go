@@ -1,13 +1,18 @@
 package config
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
+	"net/netip"
 	"net/textproto"
+	"reflect"
 	"slices"
 	"strings"
 
+	"github.com/go-api-gateway-pro/gateway/auth"
+	"github.com/go-api-gateway-pro/gateway/auth/clientip"
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
@@ -124,4 +129,134 @@ func (c *Config) findTie(i int) error {
 		}
 	}
 	return nil
+}
+
+// inheritBases adds the rules of their base routes to the variants. Clients choose their headers and query, so they can
+// select a variant, and they can avoid it. Therefore a variant cannot switch a rule off, and stricter access rules
+// protect only an upstream that no other choice reaches.
+func (c *Config) inheritBases() error {
+	var errs []error
+	bases := map[int]int{}
+	for i := range c.Routes {
+		if c.Routes[i].IsVariant() && c.BaseOf(i) >= 0 {
+			bases[i] = c.BaseOf(i)
+			for _, key := range c.inheritBase(i, bases[i]) {
+				errs = append(errs, check.Errorf(fmt.Sprintf("routes[%d].%s", i, key), "must not switch off or change what routes[%d] requires, "+
+					"because clients choose the variant; leave it out, or make it stricter", bases[i]))
+			}
+		}
+	}
+	for _, i := range slices.Sorted(maps.Keys(bases)) {
+		r, base := &c.Routes[i], &c.Routes[bases[i]]
+		added := missingKeys(c.accessRules(r), c.accessRules(base))
+		if c.replacesAuthentication(r, base) {
+			added = without(added, []string{"auth_required", "issuers", "require", "forward_auth"})
+		}
+		for j := 0; j < len(c.Routes) && len(errs) == 0; j++ {
+			if other, isVariant := bases[j]; (j == bases[i] || isVariant && other == bases[i]) && r.sharesUpstream(&c.Routes[j]) {
+				for _, key := range missingKeys(c.accessRules(r), c.accessRules(&c.Routes[j])) {
+					if slices.Contains(added, key) {
+						errs = append(errs, check.Errorf(fmt.Sprintf("routes[%d].%s", i, key), "must not be stricter than in routes[%d], which has the same "+
+							"upstream, because clients can avoid the variant; move it there, or use another path. For \"cookie or "+
+							"bearer token\", see docs/reference/routing.md", j))
+					}
+				}
+			}
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// inheritBase adds the rules of route b to variant i. It returns the keys with which the variant contradicts them.
+func (c *Config) inheritBase(i, b int) (contradictions []string) {
+	r, base, path := &c.Routes[i], c.Routes[b], fmt.Sprintf("routes[%d].", i)
+	if c.source.IsSet(path+"auth_required") && r.AuthRequired {
+		base.AuthOptional = false // a route cannot have both
+	} else if c.source.IsSet(path+"auth_required") && base.AuthRequired {
+		base.Issuers = nil // the variant has another kind of authentication
+	}
+	inherited := fieldsOf(reflect.ValueOf(base.Access))
+	hasOwnAuth := c.source.IsSet(path+"auth_required") && r.AuthRequired || c.source.IsSet(path+"auth_optional") && r.AuthOptional
+	for key, rule := range fieldsOf(reflect.ValueOf(&r.Access)) {
+		keepsDefault := hasOwnAuth && inherited[key].IsZero() // a public base has not taken defaults.require
+		if !c.source.IsSet(path+key) && !keepsDefault {
+			rule.Set(inherited[key])
+			c.source.Inherit(path+key, fmt.Sprintf("routes[%d].%s", b, key))
+		}
+	}
+	check := func(key string, isContradiction bool) {
+		if isContradiction {
+			contradictions = append(contradictions, key)
+		}
+	}
+	if !c.replacesAuthentication(r, &base) {
+		check("auth_required", base.AuthRequired && !r.AuthRequired)
+		check("auth_optional", base.AuthOptional && !r.Authenticates())
+		check("issuers", len(base.Issuers) > 0 && (len(r.Issuers) == 0 || len(without(r.Issuers, base.Issuers)) > 0))
+		check("forward_auth", c.authService(&base) != "" &&
+			!reflect.DeepEqual(cmp.Or(r.ForwardAuth, c.ForwardAuth), cmp.Or(base.ForwardAuth, c.ForwardAuth)))
+	}
+	check("allow", len(base.Allow) > 0 && !isWithin(r.Allow, base.Allow))
+	check("deny", len(base.Deny) > 0 && len(r.Deny) == 0)
+	check("middleware", len(base.Middleware) > 0 && len(r.Middleware) == 0)
+	check("rate_limit", len(base.RateLimits) > 0 && len(r.RateLimits) == 0 && c.source.IsSet(path+"rate_limit"))
+	r.Deny, r.Middleware = union(base.Deny, r.Deny), union(base.Middleware, r.Middleware)
+	check("middleware_settings", c.source.IsSet(path+"middleware_settings") && !addEntries(&r.MiddlewareSettings, base.MiddlewareSettings))
+	if base.Require != nil {
+		r.Require = new(*cmp.Or(r.Require, base.Require))
+		scopes := union(strings.Fields(base.Require.Scope), strings.Fields(r.Require.Scope))
+		r.Require.Scope = c.source.Derive(strings.Join(scopes, " "), base.Require.Scope, r.Require.Scope)
+		check("require", !addEntries(&r.Require.Claims, base.Require.Claims))
+	}
+	if len(r.upstreamURLs()) > 0 {
+		if !c.source.IsSet(path + "request_headers") {
+			c.source.Inherit(path+"request_headers", fmt.Sprintf("routes[%d].request_headers", b))
+		}
+		check("request_headers", !r.RequestHeaders.Inherit(base.RequestHeaders))
+		rewrite, ok := router.InheritParameters(r.Rewrite, base.Rewrite)
+		r.Rewrite = c.source.Derive(rewrite, base.Rewrite, r.Rewrite)
+		check("rewrite", !ok)
+	}
+	return contradictions
+}
+
+// replacesAuthentication reports whether a variant requires another kind of authentication instead of the kind that its
+// base requires. The kinds are forward_auth, JWTs, API keys and client certificates.
+func (c *Config) replacesAuthentication(r, base *Route) bool {
+	if asks, baseAsks := c.authService(r) != "", c.authService(base) != ""; asks != baseAsks {
+		return r.AuthRequired == baseAsks && base.AuthRequired == asks
+	}
+	hasJWT := func(issuers []string) bool {
+		return slices.ContainsFunc(c.JWT, func(entry auth.Config) bool { return slices.Contains(issuers, entry.Name) })
+	}
+	isDisjoint := len(r.Issuers) > 0 && len(base.Issuers) > 0 && slices.Equal(without(r.Issuers, base.Issuers), r.Issuers)
+	return r.AuthRequired && base.AuthRequired && isDisjoint &&
+		(!hasJWT(r.Issuers) || !hasJWT(base.Issuers)) && reflect.DeepEqual(r.ForwardAuth, base.ForwardAuth)
+}
+
+// isWithin reports whether a list of networks is not empty, and allows no address that the outer list does not.
+func isWithin(inner, outer []string) bool {
+	own, _ := clientip.ParseNetworks("", inner) // validateAccess reports the errors
+	allowed, _ := clientip.ParseNetworks("", outer)
+	return len(inner) > 0 && !slices.ContainsFunc(own, func(a netip.Prefix) bool {
+		return !slices.ContainsFunc(allowed, func(b netip.Prefix) bool { return b.Bits() <= a.Bits() && b.Contains(a.Addr()) })
+	})
+}
+
+func without(list, others []string) []string {
+	return slices.DeleteFunc(slices.Clone(list), func(element string) bool { return slices.Contains(others, element) })
+}
+
+func union(first, second []string) []string { return slices.Concat(first, without(second, first)) }
+
+// addEntries replaces a map with a copy that has more entries. It returns false if one of them had another value.
+func addEntries[V any](own *map[string]V, more map[string]V) bool {
+	all := maps.Collect(maps.All(*own))
+	for key, value := range more {
+		if old, exists := all[key]; exists && !reflect.DeepEqual(old, value) {
+			return false
+		}
+		all[key], *own = value, all
+	}
+	return true
 }

@@ -1,0 +1,106 @@
+package config
+
+import (
+	"encoding/json"
+	"errors"
+	"net/http"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/node/problem"
+	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
+	"github.com/go-api-gateway-pro/gateway/proxy/router"
+)
+
+// Respond is a response that the gateway sends itself, without an upstream.
+type Respond struct {
+	Status  int               `yaml:"status"`
+	Body    string            `yaml:"body" is:"template runtime"`
+	Headers map[string]string `yaml:"headers" is:"template header placeholder"`
+}
+
+// SetDefaults sets the defaults of a new element.
+func (r *Respond) SetDefaults() { r.Status = http.StatusOK }
+
+// validateRespond checks a route without an upstream.
+func (r *Route) validateRespond() error {
+	errs := []error{
+		check.Between("respond.status", r.Respond.Status, 200, 599),
+		rewrite.ValidateHeaders("respond.headers", r.Respond.Headers),
+		r.validateWithoutUpstream("respond"),
+	}
+	if s := r.Respond.Status; r.Respond.Body != "" && (s == http.StatusNoContent || s == http.StatusNotModified) {
+		errs = append(errs, check.Errorf("respond.body", "must be empty if the status is %d, got %q", s, r.Respond.Body))
+	}
+	return errors.Join(errs...)
+}
+
+// validateWithoutUpstream rejects the settings that need an upstream. key is the setting that replaces it.
+func (r *Route) validateWithoutUpstream(key string) error {
+	var errs []error
+	if r.URL != "" || len(r.Upstreams) > 0 {
+		errs = append(errs, check.Errorf(key, "must not be used together with upstream, got both"))
+	}
+	for _, l := range r.RateLimits {
+		if l.Concurrency != 0 || l.CostFrom != "" {
+			errs = append(errs, check.Errorf(key, "must not be used with limits on the response of an upstream, got a limit of %s", l.String()))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// Redirect sends the clients of a route to another URL.
+type Redirect struct {
+	To     string `yaml:"to" is:"template url"` // see [router.Redirect]
+	Status int    `yaml:"status"`
+}
+
+// SetDefaults sets the defaults of a new section. With a 308, clients keep the method and the body.
+func (r *Redirect) SetDefaults() { r.Status = http.StatusPermanentRedirect }
+
+// Shorthand lets the configuration contain the URL instead of the section.
+func (Redirect) Shorthand() string { return "to" }
+
+func (r *Route) validateRedirect() error {
+	_, err := router.NewPerPath(r.validPaths(), r.Redirect.To, router.NewRedirect)
+	return errors.Join(
+		err, r.validateWithoutUpstream("redirect"),
+		check.If(!slices.Contains([]int{301, 302, 303, 307, 308}, r.Redirect.Status),
+			"redirect.status", "must be 301, 302, 303, 307 or 308, got %d", r.Redirect.Status),
+		check.If(r.Respond != nil || r.Rewrite != "", "redirect", "must not be used together with respond or rewrite, got both"),
+	)
+}
+
+// ErrorPages replace the bodies of the gateway's own errors, see [problem.Templates].
+type ErrorPages struct {
+	HTML string `yaml:"html"` // the name of a file, or the page itself if it begins with "<"
+	JSON string `yaml:"json"`
+}
+
+// Load reads and checks the templates. Each error is a [check.FieldError].
+func (e ErrorPages) Load() (problem.Templates, error) {
+	t := problem.Templates(e)
+	var errs []error
+	switch {
+	case e.HTML == "" || strings.HasPrefix(strings.TrimSpace(e.HTML), "<"):
+	case !strings.HasSuffix(e.HTML, ".html"): // so that a mistake cannot publish a private key
+		errs = append(errs, check.Errorf("error_pages.html", "must be a file named *.html, or begin with <, got %q", e.HTML))
+	default:
+		page, err := os.ReadFile(e.HTML)
+		if t.HTML = string(page); err != nil {
+			errs = append(errs, check.Errorf("error_pages.html", "must be a readable file: %w", err))
+		}
+	}
+	if e.JSON != "" && !json.Valid(problem.Internal.FillJSON(e.JSON, "any-id")) {
+		errs = append(errs, check.Errorf("error_pages.json", "must be JSON, "+
+			"with {code}, {title} and {request_id} inside quotes, got %q", e.JSON))
+	}
+	return t, errors.Join(errs...)
+}
+
+func (e ErrorPages) validate() error {
+	_, err := e.Load()
+	return err
+}
