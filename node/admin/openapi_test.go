@@ -10,10 +10,10 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// The source is read because a ServeMux cannot list its patterns. Package adminapi checks requests and responses.
+// The source is read because a ServeMux cannot list its patterns. TestResponsesMatchTheDocument checks requests and responses.
 func TestEveryEndpointIsInTheOpenAPIDocument(t *testing.T) {
 	t.Parallel()
-	const file = "../adminapi/openapi.yaml"
+	const file = "openapi.yaml"
 	read := func(name string) string {
 		text, err := os.ReadFile(name)
 		if err != nil {

@@ -36,7 +36,7 @@ func TestReferenceOfErrors(t *testing.T) {
 func TestReferenceOfAdminAPI(t *testing.T) {
 	t.Parallel()
 	var api struct{ Paths map[string]map[string]any }
-	if err := yaml.Unmarshal([]byte(read(t, "node/adminapi/openapi.yaml")), &api); err != nil {
+	if err := yaml.Unmarshal([]byte(read(t, "node/admin/openapi.yaml")), &api); err != nil {
 		t.Fatal(err)
 	}
 	var actual []string

@@ -1,4 +1,4 @@
-package adminapi
+package admin
 
 import (
 	"cmp"
@@ -16,7 +16,6 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth/apikeys"
 	"github.com/go-api-gateway-pro/gateway/auth/revocation"
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
-	"github.com/go-api-gateway-pro/gateway/node/admin"
 	"github.com/go-api-gateway-pro/gateway/node/dashboard"
 	"github.com/go-api-gateway-pro/gateway/node/explain"
 	"github.com/go-api-gateway-pro/gateway/node/refusal"
@@ -32,8 +31,8 @@ func responseTypes() map[string]any {
 		"Refusal":     refusal.Refusal{},
 		"RouteDetail": dashboard.RouteDetail{},
 		"Key":         apikeys.Info{},
-		"KeyPage":     admin.KeyPage{},
-		"NewKey":      admin.NewKey{},
+		"KeyPage":     KeyPage{},
+		"NewKey":      NewKey{},
 		"Receipt":     replicated.Receipt{},
 		"Revocation":  revocation.Revocation{},
 	}
@@ -59,7 +58,7 @@ func TestDocumentIsCurrent(t *testing.T) {
 	text, err := json.MarshalIndent(doc, "", "  ")
 	if text = append(text, '\n'); err == nil && *updateSchema {
 		err = os.WriteFile("openapi.json", text, 0o644)
-	} else if string(text) != document {
+	} else if string(text) != string(document) {
 		t.Error("openapi.json is out of date: run make schema")
 	}
 	if err != nil {
