@@ -9,8 +9,8 @@ import (
 	"github.com/gofiber/fiber/v3"
 
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
-	"github.com/go-api-gateway-pro/gateway/node/httpserver"
 	"github.com/go-api-gateway-pro/gateway/node/middleware"
+	"github.com/go-api-gateway-pro/gateway/node/server"
 )
 
 // Requests that the end of the drain aborts need a moment to write their lines, and the log waits for them.
@@ -33,7 +33,7 @@ routes: [{path: /slow, respond: {}, middleware: [slow]}]`),
 		if err != nil {
 			t.Fatal(err)
 		}
-		request := httpserver.Simulated{Header: "GET /slow HTTP/1.1\r\nHost: a\r\n\r\n", Peer: netip.IPv6Loopback()}
+		request := server.Simulated{Header: "GET /slow HTTP/1.1\r\nHost: a\r\n\r\n", Peer: netip.IPv6Loopback()}
 		go n.pipeline.Handle(request.Read(0, 4096, n.pipeline.Snapshot().Proxies))
 		n.teardown.push("requests", n.drain) // as Run does, which would wait for the network
 		if err := n.stop(); err != nil || log.Line(`"path":"/slow"`) == "" {

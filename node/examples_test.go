@@ -15,7 +15,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node/config"
-	"github.com/go-api-gateway-pro/gateway/node/configfile"
+	"github.com/go-api-gateway-pro/gateway/node/config/file"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
@@ -161,7 +161,7 @@ func checkExample(t *testing.T, text string, cases []exampleCase) {
 		"${ANON_KEY_HASH}", fmt.Sprintf("%x", sha256.Sum256([]byte("anon-key"))),
 		"${SERVICE_KEY_HASH}", fmt.Sprintf("%x", sha256.Sum256([]byte("service-key"))),
 	).Replace(text)
-	cfg, err := config.LoadContents(configfile.Contents{Text: []byte(text)}, func(name string) (string, bool) { return "production", name == "GATEWAY_ENV" })
+	cfg, err := config.LoadContents(file.Contents{Text: []byte(text)}, func(name string) (string, bool) { return "production", name == "GATEWAY_ENV" })
 	if err != nil {
 		t.Fatal(err)
 	}

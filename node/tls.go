@@ -8,8 +8,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/certfile"
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 	"github.com/go-api-gateway-pro/gateway/internal/sealed"
-	"github.com/go-api-gateway-pro/gateway/node/certificates"
 	"github.com/go-api-gateway-pro/gateway/node/config"
+	"github.com/go-api-gateway-pro/gateway/node/server/acme"
 )
 
 // serverTLS returns the TLS configuration of the data port, or nil if no certificate is configured. A changed
@@ -20,7 +20,7 @@ func (n *Node) serverTLS(cfg config.ServerTLS) (*tls.Config, error) {
 		return nil, err
 	}
 	n.certificateFiles = files
-	n.registry.MustRegister(certificates.Collector(n.expiries))
+	n.registry.MustRegister(acme.Collector(n.expiries))
 	if n.certificates, err = n.newCertificateManager(); err != nil {
 		return nil, fmt.Errorf("cannot use server.tls.acme: %w", err)
 	}
@@ -29,7 +29,7 @@ func (n *Node) serverTLS(cfg config.ServerTLS) (*tls.Config, error) {
 	}
 	out := &tls.Config{MinVersion: tls.VersionTLS12, NextProtos: []string{"h2", "http/1.1"}, GetCertificate: n.selectCertificate}
 	if n.certificates != nil {
-		out.NextProtos = append(out.NextProtos, certificates.ChallengeProtocol)
+		out.NextProtos = append(out.NextProtos, acme.ChallengeProtocol)
 	}
 	if cfg.ClientCAFile != "" {
 		if out.ClientCAs, err = cfg.ClientCAs(); err != nil {
@@ -44,7 +44,7 @@ func (n *Node) serverTLS(cfg config.ServerTLS) (*tls.Config, error) {
 func (n *Node) selectCertificate(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 	files := n.certificateFiles
 	if n.certificates != nil {
-		if certificates.IsChallenge(hello) {
+		if acme.IsChallenge(hello) {
 			return n.certificates.Challenge(hello)
 		}
 		if certificate := n.certificates.Certificate(hello.ServerName); certificate != nil {
@@ -85,37 +85,37 @@ func (n *Node) loadCertificates(cfg config.ServerTLS) ([]*certfile.Reloader, err
 }
 
 // newCertificateManager returns nil if no certificates are ordered automatically.
-func (n *Node) newCertificateManager() (*certificates.Manager, error) {
+func (n *Node) newCertificateManager() (*acme.Manager, error) {
 	cfg := n.pipeline.Snapshot().Config
 	if len(cfg.Server.TLS.ACME.Domains) == 0 {
 		return nil, nil //nolint:nilnil // there is none
 	}
 	c := cfg.Server.TLS.ACME
-	o := certificates.Options{
+	o := acme.Options{
 		Domains: c.Domains, Email: c.Email, DirectoryURL: c.DirectoryURL, CAFile: c.CAFile,
 		HasHTTPPort: cfg.Server.HTTPPort != 0, Log: n.log,
 	}
 	if c.StorageDir != "" {
-		directory, key, err := certificates.OpenDirectory(c.StorageDir)
+		directory, key, err := acme.OpenDirectory(c.StorageDir)
 		if err != nil {
 			return nil, fmt.Errorf("storage_dir: %w", err)
 		}
 		o.Values, o.Locks, o.Key = directory, directory, key
-		return certificates.New(o)
+		return acme.New(o)
 	}
 	if n.shared.store == nil {
 		return nil, errors.New("both Redis and cluster.secret_key are required")
 	}
 	values := redisclient.Values{Client: n.redis}
 	o.Values, o.Locks, o.Key = sealed.Store{Values: values, Keyring: &n.shared.keyring}, values, cfg.Cluster.SecretKey[0]
-	return certificates.New(o)
+	return acme.New(o)
 }
 
 // expiries returns when the certificates of the data port expire.
-func (n *Node) expiries() []certificates.Expiry {
-	all := []certificates.Expiry{}
+func (n *Node) expiries() []acme.Expiry {
+	all := []acme.Expiry{}
 	for _, c := range n.certificateFiles {
-		all = append(all, certificates.ExpiryOf(c.Certificate()))
+		all = append(all, acme.ExpiryOf(c.Certificate()))
 	}
 	if n.certificates != nil {
 		all = append(all, n.certificates.Expiries()...)

@@ -62,7 +62,7 @@ type Header struct{ Name, Value string }
 type BodyError = transport.BodyError
 
 // Exchange is one request and its response. Forward resets Response, so set response headers after it.
-// It does not change the header of Request, which package httpserver has cleaned, and does not read its target.
+// It does not change the header of Request, which package server has cleaned, and does not read its target.
 //
 // A request with a body stream is sent only once. If Response has a body stream after Forward, the
 // exchange lasts until that stream is closed. Over HTTP/2, both bodies are sent at the same time. If the

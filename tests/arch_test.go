@@ -170,11 +170,11 @@ func TestLayersOfProxy(t *testing.T) {
 // that routes refer to their limits and middleware.
 func TestLayersOfThePipeline(t *testing.T) {
 	t.Parallel()
-	layers := []string{"node/pipeline", "node/routes", "node/limits", "node/middleware", "node/httpserver"}
+	layers := []string{"node/pipeline", "node/routes", "node/limits", "node/middleware", "node/server"}
 	allowed := map[string][]string{
 		"node/pipeline":   layers[1:],
 		"node/routes":     {"node/limits", "node/middleware"},
-		"node/middleware": {"node/httpserver"},
+		"node/middleware": {"node/server"},
 	}
 	for _, p := range listPackages(t) {
 		name := strings.TrimPrefix(p.ImportPath, module+"/")

@@ -6,14 +6,14 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/go-api-gateway-pro/gateway/node/configfile"
+	"github.com/go-api-gateway-pro/gateway/node/config/file"
 )
 
 // files are the configuration files of the nodes. Each node has its own copy of the original, so that one
 // of them can be changed.
 type files struct {
 	original, dir string
-	last          configfile.Contents // the original when it was copied
+	last          file.Contents // the original when it was copied
 }
 
 // path returns the path of the copy for a node.
@@ -32,14 +32,14 @@ func (f *files) create(nodes int) error {
 // copyToNodes copies the original to all nodes if it has changed. An empty file is ignored, because some
 // editors write one first.
 func (f *files) copyToNodes(nodes int) error {
-	contents, err := configfile.Read(f.original)
+	contents, err := file.Read(f.original)
 	if err = cmp.Or(err, contents.APIKeysErr); err != nil {
 		return fmt.Errorf("cannot read %s: %w", f.original, err)
 	}
 	if len(contents.Text) == 0 || contents.Equal(f.last) {
 		return nil
 	}
-	if keysPath := configfile.APIKeysPath(f.path(1), contents.Text); keysPath != "" {
+	if keysPath := file.APIKeysPath(f.path(1), contents.Text); keysPath != "" {
 		if err := replace(keysPath, contents.APIKeys); err != nil {
 			return fmt.Errorf("cannot write %s: %w", keysPath, err)
 		}

@@ -20,7 +20,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/node"
 	"github.com/go-api-gateway-pro/gateway/node/config"
-	"github.com/go-api-gateway-pro/gateway/node/configfile"
+	"github.com/go-api-gateway-pro/gateway/node/config/file"
 )
 
 func (a *app) runCommand() *cobra.Command {
@@ -48,7 +48,7 @@ func (a *app) proxyCommand() *cobra.Command {
 			return err
 		}
 		text := fmt.Appendf(nil, proxyConfig, host, port, to, limit)
-		_, err = config.LoadContents(configfile.Contents{Text: text}, nil)
+		_, err = config.LoadContents(file.Contents{Text: text}, nil)
 		if p, ok := errors.AsType[*check.FieldError](err); ok {
 			flags := strings.NewReplacer("server.host", "--host", "routes[0].upstream", "--to", "routes[0].rate_limit.", "--")
 			return usageError("%s", flags.Replace(p.Message()))

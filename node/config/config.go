@@ -40,7 +40,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
 	"github.com/go-api-gateway-pro/gateway/limiter"
-	"github.com/go-api-gateway-pro/gateway/node/configfile"
+	"github.com/go-api-gateway-pro/gateway/node/config/file"
 	"github.com/go-api-gateway-pro/gateway/telemetry"
 )
 
@@ -180,7 +180,7 @@ func (c *Config) applyDefaults() {
 
 // Parse decodes and checks a configuration. The error joins all problems. [LoadContents] checks more.
 func Parse(text []byte, lookup strictyaml.Lookup) (*Config, error) {
-	return parseConfig(configfile.Contents{Text: text}, variables{lookup: lookup}, func(*Config) error { return nil })
+	return parseConfig(file.Contents{Text: text}, variables{lookup: lookup}, func(*Config) error { return nil })
 }
 
 // variables says where the values of ${NAME} come from, see [strictyaml.Options].
@@ -191,7 +191,7 @@ type variables struct {
 
 // parseConfig calls prepare before it checks the configuration. prepare can change it, and its problems are reported
 // with the others.
-func parseConfig(contents configfile.Contents, vars variables, prepare func(*Config) error) (*Config, error) {
+func parseConfig(contents file.Contents, vars variables, prepare func(*Config) error) (*Config, error) {
 	text := contents.Text
 	if len(bytes.TrimSpace(text)) == 0 {
 		// Some editors write an empty file first.

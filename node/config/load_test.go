@@ -9,7 +9,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
-	"github.com/go-api-gateway-pro/gateway/node/configfile"
+	"github.com/go-api-gateway-pro/gateway/node/config/file"
 )
 
 func TestWeakSecretIsRejectedInProduction(t *testing.T) {
@@ -121,5 +121,5 @@ func TestOnRedisDownWithoutRedisIsAWarning(t *testing.T) {
 }
 
 func loadText(text []byte, lookup strictyaml.Lookup) (*Config, error) {
-	return LoadContents(configfile.Contents{Text: text}, lookup)
+	return LoadContents(file.Contents{Text: text}, lookup)
 }

@@ -7,8 +7,8 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/limiter"
-	"github.com/go-api-gateway-pro/gateway/node/certificates"
 	"github.com/go-api-gateway-pro/gateway/node/refusal"
+	"github.com/go-api-gateway-pro/gateway/node/server/acme"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 )
 
@@ -51,7 +51,7 @@ func TestFindProblems(t *testing.T) {
 		{Kind: kind, At: now, Status: 502, Cause: "another class", Count: 50},
 		{Kind: kind, At: now.Add(-time.Hour), Status: 429, Cause: "old", Count: 50},
 	}}, "route /a answers 9 of 10 requests with 4xx: 401 expired")
-	f(View{Certificates: []certificates.Expiry{{Domain: "a", Expires: now.Add(time.Hour)}, {Domain: "b", Expires: now.Add(-time.Hour)}}},
+	f(View{Certificates: []acme.Expiry{{Domain: "a", Expires: now.Add(time.Hour)}, {Domain: "b", Expires: now.Add(-time.Hour)}}},
 		"there is no valid certificate for b")
 }
 

@@ -21,10 +21,10 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
-	"github.com/go-api-gateway-pro/gateway/node/httpserver"
 	"github.com/go-api-gateway-pro/gateway/node/limits"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline"
 	"github.com/go-api-gateway-pro/gateway/node/routes"
+	"github.com/go-api-gateway-pro/gateway/node/server"
 )
 
 // DefaultIP is reserved for documentation (RFC 5737), so no rule is likely to name it.
@@ -51,7 +51,7 @@ func HeaderLines(headers map[string]string) (lines []string) {
 var urlParts = regexp.MustCompile(`^(?:(https?)://([^/?#@\s]+))?([/?][^#\s]*)?(?:#.*)?$`)
 
 // simulate returns the request as a client would send it. Errors quote neither URL nor headers, which can be secret.
-func (r Request) simulate(credentials *auth.DryRun) (httpserver.Simulated, error) {
+func (r Request) simulate(credentials *auth.DryRun) (server.Simulated, error) {
 	var errs []error
 	if !httptoken.IsValid(r.Method) {
 		errs = append(errs, check.Errorf("method", "must be a method such as GET, got %q", r.Method))
@@ -76,7 +76,7 @@ func (r Request) simulate(credentials *auth.DryRun) (httpserver.Simulated, error
 		}
 	}
 	if len(errs) > 0 {
-		return httpserver.Simulated{}, errors.Join(errs...)
+		return server.Simulated{}, errors.Join(errs...)
 	}
 	lines := append([]string{r.Method + " /" + strings.TrimPrefix(url[3], "/") + " HTTP/1.1"}, r.Headers...)
 	if !hasHost {
@@ -86,7 +86,7 @@ func (r Request) simulate(credentials *auth.DryRun) (httpserver.Simulated, error
 		lines = append(lines, "Authorization: "+credentials.Authorization())
 	}
 	text := strings.Join(lines, "\r\n") + "\r\n\r\n"
-	return httpserver.Simulated{Header: text, Peer: peer.Unmap(), IsTLS: url[1] == "https"}, nil
+	return server.Simulated{Header: text, Peer: peer.Unmap(), IsTLS: url[1] == "https"}, nil
 }
 
 // Result is what the gateway does with a request. Its exported fields contain no secrets.

@@ -18,7 +18,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
 	"github.com/go-api-gateway-pro/gateway/node/config"
-	"github.com/go-api-gateway-pro/gateway/node/configfile"
+	"github.com/go-api-gateway-pro/gateway/node/config/file"
 	"github.com/go-api-gateway-pro/gateway/node/middleware"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline"
 	"github.com/go-api-gateway-pro/gateway/node/routes"
@@ -30,7 +30,7 @@ import (
 // Load returns an Explainer for a configuration file. It opens no port and no connection, and needs no secrets. With a
 // nil lookup, no variable is set.
 func Load(path string, lookup strictyaml.Lookup, handlers middleware.Handlers) (*Explainer, error) {
-	contents, err := configfile.Read(path)
+	contents, err := file.Read(path)
 	if err != nil {
 		return nil, err
 	}

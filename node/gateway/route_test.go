@@ -12,7 +12,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node/config"
-	"github.com/go-api-gateway-pro/gateway/node/configfile"
+	"github.com/go-api-gateway-pro/gateway/node/config/file"
 	"github.com/go-api-gateway-pro/gateway/node/gateway"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
@@ -123,7 +123,7 @@ func TestMiddlewareSettingsAreChecked(t *testing.T) {
 		t.Run(testutil.CaseName(middleware, settings), func(t *testing.T) {
 			t.Helper()
 			text := []byte("routes:\n- path: /a\n  respond: {}\n  middleware: [" + middleware + "]\n  middleware_settings:\n    " + settings)
-			cfg, err := config.ParseIncomplete(configfile.Contents{Text: text}, nil)
+			cfg, err := config.ParseIncomplete(file.Contents{Text: text}, nil)
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -17,15 +17,15 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/panics"
 	"github.com/go-api-gateway-pro/gateway/internal/setting"
-	"github.com/go-api-gateway-pro/gateway/node/httpserver"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
+	"github.com/go-api-gateway-pro/gateway/node/server"
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
 	"github.com/go-api-gateway-pro/gateway/telemetry"
 )
 
 // Request is a request that enters a [Chain].
 type Request struct {
-	httpserver.Request
+	server.Request
 
 	HTTP            *fasthttp.RequestCtx // a small body is complete, a large one is a stream
 	Context         context.Context

@@ -12,8 +12,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/metric"
 	"github.com/go-api-gateway-pro/gateway/internal/setting"
 	"github.com/go-api-gateway-pro/gateway/node/config"
-	"github.com/go-api-gateway-pro/gateway/node/httpserver"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
+	"github.com/go-api-gateway-pro/gateway/node/server"
 )
 
 // checkAdmission rejects a request if the client address is not allowed, if the client has cancelled too
@@ -58,7 +58,7 @@ func newInflightLimits(registry prometheus.Registerer) *inflightLimits {
 // run out first.
 func capacity(c *config.Server) int {
 	most := cmp.Or(c.MaxInFlight, math.MaxInt)
-	if conns := httpserver.MaxClientConns(); conns > 0 {
+	if conns := server.MaxClientConns(); conns > 0 {
 		most = min(most, conns/2) // each request needs two connections
 	}
 	return most

@@ -14,9 +14,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/config"
-	"github.com/go-api-gateway-pro/gateway/node/httpserver"
 	"github.com/go-api-gateway-pro/gateway/node/limits"
 	"github.com/go-api-gateway-pro/gateway/node/routes"
+	"github.com/go-api-gateway-pro/gateway/node/server"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 	"github.com/go-api-gateway-pro/gateway/telemetry"
 )
@@ -32,8 +32,8 @@ func benchmarkRequest(b *testing.B) *request {
 		pipeline: &Pipeline{options: Options{AccessLog: telemetry.NewAccessLog(io.Discard, cfg.Log)}},
 		snapshot: &routes.Snapshot{Config: &cfg}, ctx: &fasthttp.RequestCtx{}, span: tracing.Start(&fasthttp.RequestHeader{}, false),
 		id: newRequestID(), start: time.Now(), label: "/api/users/*",
-		Request: httpserver.Request{Method: "GET", Path: "/api/users/1", Client: header.Forwarded{IP: netip.MustParseAddr("192.0.2.1")}},
-		conn:    &httpserver.Conn{}, principal: auth.Principal{User: "alice"},
+		Request: server.Request{Method: "GET", Path: "/api/users/1", Client: header.Forwarded{IP: netip.MustParseAddr("192.0.2.1")}},
+		conn:    &server.Conn{}, principal: auth.Principal{User: "alice"},
 		outcome: outcome{
 			upstream: proxy.Result{Upstream: "192.0.2.2:8080", Tries: 1},
 		},

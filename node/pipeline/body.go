@@ -16,16 +16,16 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/setting"
 	"github.com/go-api-gateway-pro/gateway/node/config"
-	"github.com/go-api-gateway-pro/gateway/node/httpserver"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/node/routes"
+	"github.com/go-api-gateway-pro/gateway/node/server"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 	"github.com/go-api-gateway-pro/gateway/proxy/grpc"
 )
 
 const (
 	// maxReplayableBody is the size up to which a body is read completely on every route.
-	maxReplayableBody = httpserver.MaxBufferedBody
+	maxReplayableBody = server.MaxBufferedBody
 
 	// firstBuffer is the initial buffer size for a larger body, in bytes.
 	firstBuffer = 64 << 10
@@ -47,7 +47,7 @@ func (req *request) isBodyUnread() bool {
 	if body := &req.body; body.source != nil { // the request may have lost its stream when it was forwarded
 		return !body.ended.Load() && (body.size < 0 || body.read < int64(body.size))
 	}
-	return req.ctx.Request.IsBodyStream() || httpserver.IsBodyWithheld(&req.ctx.Request)
+	return req.ctx.Request.IsBodyStream() || server.IsBodyWithheld(&req.ctx.Request)
 }
 
 // prepareBody reads small bodies completely, so that the request can be retried. Larger ones are streamed.
@@ -57,7 +57,7 @@ func (req *request) prepareBody() error {
 	}
 	req.body.isPrepared = true
 	r := &req.ctx.Request
-	if httpserver.IsBodyWithheld(r) {
+	if server.IsBodyWithheld(r) {
 		return req.route.ErrBodyTooLarge // for the configuration that was in use when the request arrived
 	}
 	size, format := bodySize(r), req.grpc()
@@ -142,7 +142,7 @@ type requestBody struct {
 
 	source io.Reader
 	header *fasthttp.RequestHeader
-	conn   *httpserver.Conn
+	conn   *server.Conn
 	route  *routes.Route
 	server *config.Server
 
@@ -209,7 +209,7 @@ func (req *request) reserveOwnBody() {
 	resp, memory, client := &req.ctx.Response, req.pipeline.bodyMemory, req.limitAddr
 	isOwn := req.outcome.err != nil || req.outcome.denial != nil || req.label == "/openapi.json" ||
 		req.route != nil && req.route.Response != nil
-	if !isOwn || resp.IsBodyStream() || len(resp.Body()) <= httpserver.MaxBufferedBody {
+	if !isOwn || resp.IsBodyStream() || len(resp.Body()) <= server.MaxBufferedBody {
 		return
 	}
 	if size := len(resp.Body()); memory.Acquire(client, size) == nil {
@@ -277,7 +277,7 @@ func (b *requestBody) readClient(p []byte) (int, error) {
 		return n, nil
 	case errors.Is(err, io.EOF) && (b.size < 0 || b.read == int64(b.size)):
 		b.ended.Store(true)
-		if httpserver.HasTrailers(b.header) {
+		if server.HasTrailers(b.header) {
 			return 0, &proxy.BodyError{Err: problem.Trailers}
 		}
 		return n, io.EOF

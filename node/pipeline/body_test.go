@@ -10,20 +10,20 @@ import (
 
 	"github.com/valyala/fasthttp"
 
-	"github.com/go-api-gateway-pro/gateway/node/httpserver"
+	"github.com/go-api-gateway-pro/gateway/node/server"
 )
 
 // A body of many small chunks must not keep a CPU busy while other requests wait. The test is not parallel, because it
 // changes the number of CPUs.
 func TestSmallChunksDoNotDelayOthers(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
-	client, server := net.Pipe()
+	client, conn := net.Pipe()
 	defer client.Close()
-	defer server.Close()
+	defer conn.Close()
 	const chunks = 1000
 	body := requestBody{
 		source: iotest.OneByteReader(strings.NewReader(strings.Repeat("a", chunks))), header: &fasthttp.RequestHeader{},
-		conn: &httpserver.Conn{Conn: server}, size: -1, maxBytes: chunks, noMinRate: true,
+		conn: &server.Conn{Conn: conn}, size: -1, maxBytes: chunks, noMinRate: true,
 	}
 	turns := 0
 	var end atomic.Bool

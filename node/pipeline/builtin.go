@@ -16,11 +16,11 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/docs"
-	"github.com/go-api-gateway-pro/gateway/node/httpserver"
 	"github.com/go-api-gateway-pro/gateway/node/limits"
 	"github.com/go-api-gateway-pro/gateway/node/openapi"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/node/routes"
+	"github.com/go-api-gateway-pro/gateway/node/server"
 	"github.com/go-api-gateway-pro/gateway/telemetry"
 )
 
@@ -155,7 +155,7 @@ func (req *request) authorizeReader(d *routes.Document) (denied bool, err error)
 	// turn it into HTML, and compress must not cost CPU time and a copy for each reader.
 	req.isDocument = true
 	// An authorization service has rules by host and path. The client must not choose which ones apply.
-	defer func(sent httpserver.Request) { req.Request = sent }(req.Request)
+	defer func(sent server.Request) { req.Request = sent }(req.Request)
 	req.Path, req.Query, req.Client.Host = d.Path, "", cmp.Or(openapi.ExampleHost(d.Route.Config), req.Client.Host)
 	if err := req.checkAdmission(); err != nil {
 		return false, err

@@ -6,15 +6,15 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
-	"github.com/go-api-gateway-pro/gateway/node/httpserver"
 	"github.com/go-api-gateway-pro/gateway/node/limits"
 	"github.com/go-api-gateway-pro/gateway/node/routes"
+	"github.com/go-api-gateway-pro/gateway/node/server"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 )
 
 // DryRun is what the steps have done with a simulated request. It can contain secrets.
 type DryRun struct {
-	Request httpserver.Request
+	Request server.Request
 	HTTP    *fasthttp.RequestCtx // has the request, and the response of the gateway
 	Route   *routes.Route        // nil: none
 	Label   string               // the route in the access log
@@ -32,7 +32,7 @@ type DryRun struct {
 
 // DryRun takes a simulated request through [request.process] with a snapshot, which need not be in use. Nothing is
 // forwarded, charged, counted or logged.
-func (p *Pipeline) DryRun(s *routes.Snapshot, simulated httpserver.Simulated, credentials auth.DryRun) *DryRun {
+func (p *Pipeline) DryRun(s *routes.Snapshot, simulated server.Simulated, credentials auth.DryRun) *DryRun {
 	server := &s.Config.Server
 	ctx, r, err := simulated.Read(server.Port, server.HeaderLimitBytes, s.Proxies)
 	run := &DryRun{Request: r, HTTP: ctx, auth: credentials}

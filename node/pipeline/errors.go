@@ -123,7 +123,7 @@ func allowedMethods(err error) string {
 	return "GET, HEAD"
 }
 
-// explainReadError adds the setting to an error of package httpserver, which does not know the configuration.
+// explainReadError adds the setting to an error of package server, which does not know the configuration.
 func explainReadError(err error, c *config.Server) error {
 	switch {
 	case errors.Is(err, problem.TooManyConnections):

@@ -8,7 +8,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
-	"github.com/go-api-gateway-pro/gateway/node/httpserver"
+	"github.com/go-api-gateway-pro/gateway/node/server"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 )
 
@@ -126,7 +126,7 @@ func (req *request) startWebSocket() {
 		req.exchange.Tunnel = nil
 		return
 	}
-	httpserver.Hijack(req.ctx, tunnel.Run, func() {
+	server.Hijack(req.ctx, tunnel.Run, func() {
 		tunnel.Close()
 		req.finish()
 	})
@@ -140,7 +140,7 @@ func (req *request) streamToHTTP10() {
 	resp.Header.SetContentLength(-2) // fasthttp: until the connection closes
 	req.ctx.HijackSetNoResponse(true)
 	conn.DelayShutdown()
-	httpserver.Hijack(req.ctx, func(client net.Conn) {
+	server.Hijack(req.ctx, func(client net.Conn) {
 		defer resp.CloseBodyStream() //nolint:errcheck // the client sees an incomplete body
 		conn.SendUntilClose(func() error {
 			if _, err := resp.Header.WriteTo(client); err != nil {

@@ -12,10 +12,10 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/config"
-	"github.com/go-api-gateway-pro/gateway/node/httpserver"
 	"github.com/go-api-gateway-pro/gateway/node/limits"
 	"github.com/go-api-gateway-pro/gateway/node/protection"
 	"github.com/go-api-gateway-pro/gateway/node/routes"
+	"github.com/go-api-gateway-pro/gateway/node/server"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
@@ -78,7 +78,7 @@ func parse(tb testing.TB, text string) *config.Config {
 // serve runs a pipeline on a port until the test ends. It returns the URL.
 func serve(t *testing.T, p *Pipeline) string {
 	t.Helper()
-	server, err := httpserver.Listen(httpserver.Options{
+	server, err := server.Listen(server.Options{
 		Addr: "127.0.0.1:0", ReadTimeout: time.Minute, WriteTimeout: time.Minute, IdleTimeout: time.Minute, MaxHeaderBytes: 16 << 10,
 		LimitAddr: p.Snapshot().Proxies.LimitAddr, MaxBodyBytes: func() int { return p.Snapshot().MaxBodyBytes },
 		Proxies: func() *clientip.Resolver { return p.Snapshot().Proxies }, Handler: p.Handle, Log: p.options.Log, Registerer: p.options.Registry,

@@ -14,13 +14,13 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/internal/panics"
-	"github.com/go-api-gateway-pro/gateway/node/httpserver"
 	"github.com/go-api-gateway-pro/gateway/node/limits"
+	"github.com/go-api-gateway-pro/gateway/node/server"
 )
 
 // Handle fills in the response to one request. fasthttp sends it afterwards. Whatever happens, the request is logged,
-// counted and traced. invalid is why package httpserver rejects the request, or nil.
-func (p *Pipeline) Handle(ctx *fasthttp.RequestCtx, r httpserver.Request, invalid error) {
+// counted and traced. invalid is why package server rejects the request, or nil.
+func (p *Pipeline) Handle(ctx *fasthttp.RequestCtx, r server.Request, invalid error) {
 	req := p.newRequest(ctx, r)
 	if invalid != nil {
 		req.respondWithError(explainReadError(invalid, &req.snapshot.Config.Server)) // 400, 408, 429, 431, 505

@@ -8,19 +8,19 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/setting"
 	"github.com/go-api-gateway-pro/gateway/limiter"
-	"github.com/go-api-gateway-pro/gateway/node/httpserver"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
+	"github.com/go-api-gateway-pro/gateway/node/server"
 )
 
 // Wait implements [limits.Queue]. It waits until an admitted request can start. Meanwhile, the request does not count
 // for max_in_flight of its route, which protects the upstream.
 func (req *request) Wait(waiter limiter.Waiter) error {
-	p, server := req.pipeline, &req.snapshot.Config.Server
-	if most := maxQueued(server); most == 0 || !p.inflight.queued.TryAcquire(most) {
+	p, c := req.pipeline, &req.snapshot.Config.Server
+	if most := maxQueued(c); most == 0 || !p.inflight.queued.TryAcquire(most) {
 		waiter.Leave()
-		cause := setting.Errorf("%s is %d", setting.Path("server.max_in_flight"), server.MaxInFlight)
-		if capacity(server) != server.MaxInFlight {
-			cause = fmt.Errorf("the limit of open files allows %d connections", httpserver.MaxClientConns())
+		cause := setting.Errorf("%s is %d", setting.Path("server.max_in_flight"), c.MaxInFlight)
+		if capacity(c) != c.MaxInFlight {
+			cause = fmt.Errorf("the limit of open files allows %d connections", server.MaxClientConns())
 		}
 		return problem.Overloaded.Because("too many requests are queued; %d can wait, because %w", most, cause)
 	}
@@ -38,7 +38,7 @@ func (req *request) Wait(waiter limiter.Waiter) error {
 		return err
 	case errors.Is(err, limiter.ErrStops):
 		return problem.Overloaded.Because("the node began to shut down while the request was queued; %s is %d",
-			setting.Path("server.drain_timeout_ms"), server.DrainTimeoutMS)
+			setting.Path("server.drain_timeout_ms"), c.DrainTimeoutMS)
 	case err != nil:
 		return fmt.Errorf("%w while the request was queued", context.Canceled)
 	}

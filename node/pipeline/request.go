@@ -13,11 +13,11 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/node/forwardauth"
-	"github.com/go-api-gateway-pro/gateway/node/httpserver"
 	"github.com/go-api-gateway-pro/gateway/node/limits"
 	"github.com/go-api-gateway-pro/gateway/node/middleware"
 	"github.com/go-api-gateway-pro/gateway/node/protection"
 	"github.com/go-api-gateway-pro/gateway/node/routes"
+	"github.com/go-api-gateway-pro/gateway/node/server"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
 	"github.com/go-api-gateway-pro/gateway/proxy/compress"
@@ -28,10 +28,10 @@ import (
 // request is everything that the steps know about one request. It is reused after the request.
 type request struct {
 	// Set when the request begins.
-	httpserver.Request
+	server.Request
 	pipeline  *Pipeline
 	snapshot  *routes.Snapshot
-	conn      *httpserver.Conn
+	conn      *server.Conn
 	ctx       *fasthttp.RequestCtx
 	id        string
 	start     time.Time
@@ -103,7 +103,7 @@ const (
 var requestPool = sync.Pool{New: func() any { return new(request) }}
 
 // newRequest starts the context, the trace and the metrics of a request.
-func (p *Pipeline) newRequest(ctx *fasthttp.RequestCtx, r httpserver.Request) *request {
+func (p *Pipeline) newRequest(ctx *fasthttp.RequestCtx, r server.Request) *request {
 	req, h := requestPool.Get().(*request), &ctx.Request.Header
 	req.begin(p, p.Snapshot(), ctx, r)
 	trusted := r.IsProxied && req.snapshot.Proxies.IsTrustedProxy(r.Client.IP) || p.trustedCallers.Contains(r.Client.IP)
@@ -115,10 +115,10 @@ func (p *Pipeline) newRequest(ctx *fasthttp.RequestCtx, r httpserver.Request) *r
 }
 
 // begin initializes the request. It has no other side effects.
-func (req *request) begin(p *Pipeline, s *routes.Snapshot, ctx *fasthttp.RequestCtx, r httpserver.Request) {
+func (req *request) begin(p *Pipeline, s *routes.Snapshot, ctx *fasthttp.RequestCtx, r server.Request) {
 	h := &ctx.Request.Header
 	req.Request, req.pipeline, req.snapshot = r, p, s
-	req.ctx, req.response, req.conn = ctx, &ctx.Response, httpserver.ConnOf(ctx)
+	req.ctx, req.response, req.conn = ctx, &ctx.Response, server.ConnOf(ctx)
 	req.id, req.start = requestID(h.Peek("X-Request-Id")), p.options.Now()
 	req.sent = sent{isHTTP10: !h.IsHTTP11(), grpc: grpc.RequestFormat(h, req.conn.IsHTTP2()), origin: originOf(h)}
 	req.takeQueryKey()
@@ -184,7 +184,7 @@ func (req *request) finish() {
 	p.options.Requests.InFlight().Dec()
 	req.writeAccessLog(took)
 	req.recordRefusal(took)
-	httpserver.DropTrailers(req.ctx)
+	server.DropTrailers(req.ctx)
 	req.release()
 }
 

@@ -123,7 +123,7 @@ func (c mixedClient) sendRaw(request string) {
 
 // busyFunctions handle a connection of a client or an upstream. The idle workers of fasthttp do not count.
 var busyFunctions = []string{
-	"fasthttp.(*Server).serveConn", "httpserver.(*listener).unpark", "httpserver.(*listener).reject", "proxy.(*Tunnel)", "proxy.(*forwardCall)",
+	"fasthttp.(*Server).serveConn", "server.(*listener).unpark", "server.(*listener).reject", "proxy.(*Tunnel)", "proxy.(*forwardCall)",
 }
 
 // countGoroutines counts the goroutines that run one of these functions.
@@ -147,7 +147,7 @@ func checkBusyFunctions(t *testing.T, client mixedClient) {
 	if err := client.request(ctx, "GET", "/", ""); err != nil {
 		t.Fatal(err)
 	}
-	testutil.Eventually(t, "a goroutine waits for the next request", func() bool { return countGoroutines("httpserver.(*listener).unpark") > 0 })
+	testutil.Eventually(t, "a goroutine waits for the next request", func() bool { return countGoroutines("server.(*listener).unpark") > 0 })
 	var hanging sync.WaitGroup
 	defer hanging.Wait()
 	defer cancel()

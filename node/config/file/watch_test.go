@@ -1,0 +1,63 @@
+package file
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+func TestWatch(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	path := filepath.Join(dir, "config.yaml")
+	must := func(errs ...error) {
+		t.Helper()
+		if err := errors.Join(errs...); err != nil {
+			t.Error(err)
+		}
+	}
+	write := func(name, text string) error { return os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600) }
+	must(write("config.yaml", "routes: []"))
+	synctest.Test(t, func(t *testing.T) {
+		var reports atomic.Int32
+		ctx, stop := context.WithCancel(t.Context())
+		defer stop()
+		go Watch(ctx, path, func() { reports.Add(1) })
+		expect := func(what string, wait time.Duration, want int32) {
+			t.Helper()
+			time.Sleep(wait)
+			synctest.Wait()
+			if got := reports.Swap(0); got != want {
+				t.Errorf("%s: %d reports, want %d", what, got, want)
+			}
+		}
+		expect("the file may have changed before the call", 2*time.Second, 1)
+
+		// A program that writes the file in parts may pause after a valid half.
+		must(write("config.yaml", "log: {}\n"))
+		expect("a pause after the first half", 900*time.Millisecond, 0)
+		must(write("config.yaml", "log: {}\napi_keys_file: keys.yaml\n"))
+		expect("just after the second half", 900*time.Millisecond, 0)
+		expect("the file is complete", 2*time.Second, 1)
+		must(write("other.log", "a line"))
+		expect("another file has changed", time.Minute, 0)
+
+		must(write("keys.yaml", "[]"))
+		expect("the missing keys have arrived", 2*time.Second, 1)
+		must(os.Chtimes(path, time.Time{}, time.Unix(1, 0)))
+		expect("only the time has changed", 2*time.Second, 1)
+		// Nix and reproducible images give all files the same time.
+		next := filepath.Join(dir, "next")
+		must(write("next", "log: {}\napi_keys_file: more.yaml\n"), os.Chtimes(next, time.Time{}, time.Unix(1, 0)), os.Rename(next, path))
+		expect("another file with the same size and time", 2*time.Second, 1)
+		must(os.Chmod(path, 0o640))
+		expect("the permissions have changed", 2*time.Second, 1)
+		must(os.Remove(path))
+		expect("the file is gone", time.Minute, 1)
+	})
+}

@@ -1,0 +1,73 @@
+package acme
+
+import (
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
+	"math/big"
+	"time"
+)
+
+// maxRemaining is the longest time before the expiry of a certificate when the next one is ordered.
+const maxRemaining = 30 * 24 * time.Hour
+
+// isDue reports whether it is time for the next certificate: when a third of its lifetime remains.
+func isDue(certificate *tls.Certificate) bool {
+	if certificate == nil {
+		return true
+	}
+	leaf := certificate.Leaf
+	return time.Until(leaf.NotAfter) < min(leaf.NotAfter.Sub(leaf.NotBefore)/3, maxRemaining)
+}
+
+// isNewer reports whether a was issued after b. Each can be nil.
+func isNewer(a, b *tls.Certificate) bool {
+	return a != nil && (b == nil || a.Leaf.NotBefore.After(b.Leaf.NotBefore))
+}
+
+// expiry returns the zero time for nil.
+func expiry(certificate *tls.Certificate) time.Time {
+	if certificate == nil {
+		return time.Time{}
+	}
+	return certificate.Leaf.NotAfter
+}
+
+// encode returns the private key and the chain in PEM.
+func encode(certificate *tls.Certificate) ([]byte, error) {
+	key, err := x509.MarshalPKCS8PrivateKey(certificate.PrivateKey)
+	if err != nil {
+		return nil, err
+	}
+	out := pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key})
+	for _, der := range certificate.Certificate {
+		out = append(out, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})...)
+	}
+	return out, nil
+}
+
+// decode is the inverse of encode. It returns nil for invalid input.
+func decode(text []byte) *tls.Certificate {
+	certificate, err := tls.X509KeyPair(text, text)
+	if err != nil {
+		return nil
+	}
+	return &certificate
+}
+
+// newSelfSigned returns a certificate that clients do not trust.
+func newSelfSigned(domain string) (*tls.Certificate, error) {
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		return nil, err
+	}
+	template := &x509.Certificate{SerialNumber: big.NewInt(1), DNSNames: []string{domain}, NotAfter: time.Now().Add(10 * 365 * 24 * time.Hour)}
+	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
+	if err != nil {
+		return nil, err
+	}
+	return &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, nil
+}

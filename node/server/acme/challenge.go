@@ -1,0 +1,58 @@
+package acme
+
+import (
+	"context"
+	"crypto/tls"
+	"fmt"
+
+	"golang.org/x/crypto/acme"
+)
+
+// The names of the two kinds of challenges (RFC 8737 and RFC 8555, section 8.3).
+const (
+	overTLS  = "tls-alpn-01"
+	overHTTP = "http-01"
+)
+
+// ChallengeProtocol must be among the protocols of the TLS server.
+const ChallengeProtocol = acme.ALPNProto
+
+// IsChallenge reports whether the client is a certificate authority that sends a challenge.
+func IsChallenge(hello *tls.ClientHelloInfo) bool {
+	return len(hello.SupportedProtos) == 1 && hello.SupportedProtos[0] == ChallengeProtocol
+}
+
+// tokenName is the name of a token in the store.
+func tokenName(domain string) string { return "token " + domain }
+
+// token returns the token of the last challenge for a domain.
+func (a *authority) token(ctx context.Context, domain string) (string, error) {
+	text, err := a.store.get(ctx, tokenName(domain))
+	if err == nil && text == nil {
+		err = fmt.Errorf("no challenge is expected for %q", domain)
+	}
+	return string(text), err
+}
+
+// answerTLS returns the certificate that answers a challenge.
+func (a *authority) answerTLS(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
+	token, err := a.token(hello.Context(), hello.ServerName)
+	if err != nil {
+		return nil, err
+	}
+	certificate, err := a.client.TLSALPN01ChallengeCert(token, hello.ServerName)
+	return &certificate, err
+}
+
+// HTTPChallenge returns the body of the response to a request below /.well-known/acme-challenge/.
+func (m *Manager) HTTPChallenge(ctx context.Context, domain, path string) (string, error) {
+	a := m.authority.Load()
+	token, err := a.token(ctx, domain)
+	if err != nil {
+		return "", err
+	}
+	if path != a.client.HTTP01ChallengePath(token) {
+		return "", fmt.Errorf("the challenge for %q has a different token", domain)
+	}
+	return a.client.HTTP01ChallengeResponse(token)
+}

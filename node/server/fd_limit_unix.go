@@ -1,0 +1,19 @@
+//go:build unix
+
+package server
+
+import "syscall"
+
+// maxReservedFDs is how many file descriptors are reserved for upstreams, Redis and files.
+const maxReservedFDs = 1024
+
+// MaxClientConns returns how many client connections the file descriptor limit allows. Where there are few descriptors,
+// half of them are reserved. 0 means no limit.
+func MaxClientConns() int {
+	var limit syscall.Rlimit
+	if syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit) != nil {
+		return 0
+	}
+	total := int(min(limit.Cur, 1<<30)) //nolint:gosec // bounded
+	return total - min(maxReservedFDs, total/2)
+}

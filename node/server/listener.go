@@ -1,0 +1,345 @@
+package server
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"os"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/rs/zerolog"
+
+	"github.com/go-api-gateway-pro/gateway/internal/budget"
+	"github.com/go-api-gateway-pro/gateway/internal/rawsock"
+	"github.com/go-api-gateway-pro/gateway/node/problem"
+)
+
+const (
+	// handshakeTime is how long clients that are just connecting can complete their TCP handshake before the port
+	// closes.
+	handshakeTime = 20 * time.Millisecond
+
+	// evictionSample is how many idle connections are compared to find one that has been idle for a long time.
+	evictionSample = 64
+
+	// maxRejecting is how many clients can receive a 429 for too many connections at the same time.
+	maxRejecting = 64
+	rejectTime   = 500 * time.Millisecond
+	rejectBytes  = 256 << 10 // read from such a client, so that closing does not reset the connection
+)
+
+// listener tracks the connections of all ports and bounds their number.
+type listener struct {
+	ports    []*port // the port for [Options.Addr] first
+	mainPort int     // the number of the first port
+
+	log                zerolog.Logger
+	writeTimeout       time.Duration
+	limits             connLimits
+	acceptsProxyHeader func(netip.Addr) bool // see [Options.AcceptsProxyHeader]; nil: never
+	rejects            rejects
+	serveConn          func(net.Conn) // serves a connection that was parked
+	serveHTTP2         func(*Conn)
+	closeIdleHTTP2     func(deadline time.Time) bool // see [h2.Server.CloseIdle]
+	stopping           atomic.Bool                   // no new clients
+
+	mu          sync.Mutex // guards the fields below
+	open        map[*Conn]struct{}
+	parked      map[*Conn]struct{}
+	closingIdle bool // no connection is parked any more
+}
+
+// port accepts connections. Unlike fasthttp it keeps accepting when the process runs out of file descriptors.
+type port struct {
+	*net.TCPListener
+
+	listener *listener
+	tls      *tls.Config // nil: no TLS
+	draining bool        // Accept only returns what the kernel has already accepted
+}
+
+// listen opens one more port.
+func (l *listener) listen(addr string, tlsConfig *tls.Config) error {
+	var config net.ListenConfig
+	config.SetMultipathTCP(false) // it does not support what ignoreNewClients needs
+	socket, err := config.Listen(context.Background(), "tcp", addr)
+	if err != nil {
+		return err
+	}
+	limitSendBuffers(socket.(*net.TCPListener))
+	l.ports = append(l.ports, &port{TCPListener: socket.(*net.TCPListener), listener: l, tls: tlsConfig})
+	return nil
+}
+
+// connLimits bounds the number of connections.
+type connLimits struct {
+	total     int // for all clients; Accept waits beyond it; 0: no limit
+	perClient *budget.Budget
+	// addr returns the address under which the connections of a client are counted; invalid: not counted.
+	addr func(client netip.Addr) netip.Addr
+}
+
+// rejects is the state for rejecting clients that have too many connections.
+type rejects struct {
+	log     zerolog.Logger // writes few lines, because one client can open thousands of connections per second
+	sem     chan struct{}  // a semaphore of maxRejecting
+	running sync.WaitGroup
+}
+
+// Accept returns the next connection. After [Server.StopAccepting] it returns the connections that the kernel has
+// already accepted, then io.EOF.
+func (p *port) Accept() (net.Conn, error) {
+	for {
+		if p.draining && !hasPendingConn(p.TCPListener) {
+			_ = p.Close()
+			return nil, io.EOF
+		}
+		socket, err := p.AcceptTCP()
+		switch {
+		case err == nil:
+			if conn := p.listener.newConn(socket, p.tls); conn != nil {
+				p.listener.waitForFreeFDs()
+				return conn, nil
+			}
+		case errors.Is(err, os.ErrDeadlineExceeded):
+			p.draining = true
+			_ = p.SetDeadline(time.Time{})
+		case errors.Is(err, syscall.EMFILE), errors.Is(err, syscall.ENFILE):
+			time.Sleep(50 * time.Millisecond)
+		default:
+			return nil, err
+		}
+	}
+}
+
+// newConn wraps a socket. It returns nil if its client has too many connections.
+func (l *listener) newConn(socket *net.TCPConn, tlsConfig *tls.Config) net.Conn {
+	conn := &Conn{socket: socket, listener: l, ip: netip.IPv4Unspecified()}
+	if addr, ok := socket.RemoteAddr().(*net.TCPAddr); ok {
+		conn.ip = addr.AddrPort().Addr().Unmap()
+	}
+	conn.timed = timedSocket{Conn: rawsock.Wrap(socket), tcp: socket, openedAt: time.Now(), timeout: l.writeTimeout, progress: sendProgress}
+	conn.Conn = &conn.timed
+	if !l.count(conn) {
+		l.reject(socket, tlsConfig != nil)
+		return nil
+	}
+	l.mu.Lock()
+	l.open[conn] = struct{}{}
+	l.mu.Unlock()
+	if l.acceptsProxyHeader != nil && l.acceptsProxyHeader(conn.ip) {
+		conn.Conn = &proxiedConn{Conn: conn.Conn, conn: conn}
+	}
+	if tlsConfig == nil {
+		return conn
+	}
+	conn.records = &recordBatcher{Conn: conn.Conn}
+	conn.Conn = tls.Server(conn.records, tlsConfig)
+	return tlsConn{conn}
+}
+
+// count charges a connection, or a stream of an HTTP/2 connection, to its client. It returns false if the client may
+// not have more.
+func (l *listener) count(conn *Conn) bool {
+	key := l.limits.addr(conn.ip)
+	if !key.IsValid() {
+		return true // a trusted proxy, whose client may be counted after the PROXY header
+	}
+	if l.limits.perClient.Acquire(key, 1) != nil {
+		if line := l.rejects.log.Warn(); line.Enabled() { // without a request, the access log has no line for it
+			err := problem.TooManyConnections.Because("server.max_connections_per_client is %d", l.limits.perClient.Limit().PerClient)
+			line.Stringer("client_ip", conn.ip).Err(problem.WithProxyHint(err)).Msg("connection rejected (rate-limited log)")
+		}
+		return false
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	conn.limitKey = key
+	return true
+}
+
+// uncount reverses count, and returns the key under which the connection was counted. Calling it again does nothing.
+func (l *listener) uncount(conn *Conn) (key netip.Addr) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if key, conn.limitKey = conn.limitKey, (netip.Addr{}); key.IsValid() {
+		l.limits.perClient.Release(key, 1)
+	}
+	return key
+}
+
+// countAgain reverses uncount, even if that exceeds the limit.
+func (l *listener) countAgain(conn *Conn, key netip.Addr) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if _, isOpen := l.open[conn]; isOpen {
+		conn.limitKey = key
+		l.limits.perClient.Force(key, 1)
+	}
+}
+
+// untrack removes a closed connection. A stream stays counted until its response was sent.
+func (l *listener) untrack(conn *Conn) {
+	l.mu.Lock()
+	_, wasOpen := l.open[conn]
+	delete(l.open, conn)
+	l.mu.Unlock()
+	if wasOpen {
+		l.uncount(conn)
+	}
+}
+
+// reject responds with 429 and closes the connection. Clients on TLS, and clients beyond maxRejecting, only see the
+// connection close.
+func (l *listener) reject(socket *net.TCPConn, isTLS bool) {
+	select {
+	case l.rejects.sem <- struct{}{}:
+	default:
+		_ = socket.Close()
+		return
+	}
+	l.rejects.running.Go(func() {
+		defer func() { <-l.rejects.sem }()
+		defer socket.Close()
+		if isTLS {
+			return
+		}
+		body := problem.TooManyConnections.Body("") // so small that the write to a new socket never blocks
+		_, _ = fmt.Fprintf(socket, "HTTP/1.1 429 Too Many Requests\r\nContent-Type: %s\r\n"+
+			"Cache-Control: no-store\r\nRetry-After: 1\r\nConnection: close\r\nContent-Length: %d\r\n\r\n%s", problem.ContentType, len(body), body)
+		if socket.CloseWrite() == nil && socket.SetReadDeadline(time.Now().Add(rejectTime)) == nil {
+			_, _ = io.CopyN(io.Discard, socket, rejectBytes)
+		}
+	})
+}
+
+// waitForFreeFDs waits while there are more connections than file descriptors for them. It closes idle connections
+// to make room. Without it, requests would fail because their upstream connection gets no descriptor.
+func (l *listener) waitForFreeFDs() {
+	for l.isFull() && !l.stopping.Load() {
+		pause := 50 * time.Millisecond
+		if l.evictIdleConn() {
+			pause = time.Millisecond // until it has closed
+		}
+		time.Sleep(pause)
+	}
+}
+
+// isFull reports whether there are more connections than file descriptors for them.
+func (l *listener) isFull() bool { return l.limits.total > 0 && l.openConns() > l.limits.total }
+
+// evictIdleConn closes a connection that has been idle for a long time. It returns false if none is idle.
+func (l *listener) evictIdleConn() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	var oldest *Conn
+	compared := 0
+	for conn := range l.parked {
+		if oldest == nil || conn.idleDeadline.Before(oldest.idleDeadline) {
+			oldest = conn
+		}
+		if compared++; compared == evictionSample {
+			break
+		}
+	}
+	var deadline time.Time
+	if oldest != nil {
+		deadline = oldest.idleDeadline
+	}
+	if l.closeIdleHTTP2(deadline) {
+		return true
+	}
+	if oldest == nil {
+		return false
+	}
+	delete(l.parked, oldest)
+	endRead(oldest)
+	return true
+}
+
+// endRead makes a pending read return at once.
+func endRead(conn *Conn) { _ = conn.Conn.SetReadDeadline(time.Unix(1, 0)) }
+
+func (l *listener) openConns() int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return len(l.open)
+}
+
+// park waits for the next request of an idle connection without holding its buffers. It returns false when idle
+// connections are being closed.
+func (l *listener) park(conn *Conn) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.closingIdle || conn.Conn.SetReadDeadline(conn.idleDeadline) != nil {
+		return false
+	}
+	l.parked[conn] = struct{}{}
+	go l.unpark(conn) // ends with the connection, at the latest in closeAll
+	return true
+}
+
+// unpark waits for the first byte of the next request, and gives the connection back to fasthttp.
+func (l *listener) unpark(conn *Conn) {
+	n, err := conn.Conn.Read(conn.firstByte[:])
+	conn.peeked, conn.idle = conn.firstByte[:n], false
+	l.mu.Lock()
+	delete(l.parked, conn)
+	l.mu.Unlock()
+	switch {
+	case n == 0 || err != nil:
+		_ = conn.Close()
+	case conn.records != nil:
+		l.serveConn(tlsConn{conn})
+	default:
+		l.serveConn(conn)
+	}
+}
+
+// closeIdle closes the parked connections. fasthttp closes the other idle connections.
+func (l *listener) closeIdle() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.closingIdle = true
+	for conn := range l.parked {
+		endRead(conn)
+	}
+}
+
+// isShutdownDelayed reports whether a connection of [Conn.DelayShutdown] is open.
+func (l *listener) isShutdownDelayed() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for conn := range l.open {
+		if conn.delaysShutdown.Load() {
+			return true
+		}
+	}
+	return false
+}
+
+// closeAll closes all connections and aborts their requests.
+func (l *listener) closeAll() {
+	l.rejects.running.Wait()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for conn := range l.open {
+		conn.disconnect.byShutdown.Store(true) // first, because the request can end as soon as the socket is closed
+		conn.Abort()
+	}
+}
+
+// Close closes the port. Closing it again is not an error.
+func (p *port) Close() error {
+	if err := p.TCPListener.Close(); !errors.Is(err, net.ErrClosed) {
+		return err
+	}
+	return nil
+}

@@ -1,0 +1,289 @@
+package server
+
+import (
+	"bytes"
+	"cmp"
+	"fmt"
+	"net/netip"
+	"strconv"
+	"strings"
+
+	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/auth/clientip"
+	"github.com/go-api-gateway-pro/gateway/internal/header"
+	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
+	"github.com/go-api-gateway-pro/gateway/node/problem"
+	"github.com/go-api-gateway-pro/gateway/proxy/router"
+)
+
+// Bounds for the parts of a header. Each part needs about 80 bytes once fasthttp has parsed it, and a client can send
+// one in two bytes.
+const (
+	maxHeaderLines       = 200 // Apache, Envoy and HAProxy allow 100
+	maxCookies           = 400 // browsers keep 180 for a domain
+	maxConnectionOptions = 32  // real clients send up to 4
+)
+
+// Causes for the access log. They do not quote the request, which may contain secrets.
+var (
+	errRequestLine    = fmt.Errorf("%w: the method, the target or the host is invalid", problem.BadRequest)
+	errHeaderLine     = fmt.Errorf("%w: a header line is invalid", problem.BadRequest)
+	errTwoLengths     = fmt.Errorf("%w: the request has both Content-Length and Transfer-Encoding", problem.BadRequest)
+	errTooManyLines   = fmt.Errorf("%w: more than %d header lines", problem.HeadersTooLarge, maxHeaderLines)
+	errTooManyCookies = fmt.Errorf("%w: more than %d cookies", problem.HeadersTooLarge, maxCookies)
+	errTooManyOptions = fmt.Errorf("%w: more than %d options in Connection", problem.HeadersTooLarge, maxConnectionOptions)
+)
+
+// Request is a request as parsed once, on arrival. All later steps use it, and none parses the target or the
+// X-Forwarded-* headers again. So the router, the middleware, the cache and the upstream cannot disagree.
+type Request struct {
+	Method string
+	Host   string // from the Host header, with the port; it selects the route
+	Path   string // canonical, see [router.CanonicalPath]; "*" for OPTIONS *
+	Query  string // empty, or it begins with "?"
+
+	// Client has the address of the client, and the URL that it has used.
+	Client header.Forwarded
+	// IsProxied means that the connection comes from a trusted proxy.
+	IsProxied bool
+	// HasProxyHeader means that the request had an X-Forwarded-For, so there is probably a proxy, trusted or not.
+	HasProxyHeader bool
+	// MethodOverride is the method that a header such as X-HTTP-Method-Override names, in upper case. Empty: none.
+	MethodOverride string
+}
+
+// unreadRequest returns what is known about a request that could not be read.
+func unreadRequest(conn *Conn) Request {
+	return Request{Method: "OTHER", Client: header.Forwarded{IP: conn.ip, Peer: conn.ip}}
+}
+
+// readRequest validates a request and reads it. It removes the headers that the sender may not set.
+//
+// After [router.ErrBadPath], the result is complete and has the path as it was sent. After other errors, the connection
+// cannot be used again.
+func readRequest(ctx *fasthttp.RequestCtx, proxies *clientip.Resolver) (Request, error) {
+	conn, h := ConnOf(ctx), &ctx.Request.Header
+	if err := validate(h); err != nil {
+		return unreadRequest(conn), err
+	}
+	r := Request{Method: methodName(h.Method()), Host: string(h.Host()), HasProxyHeader: len(h.Peek("X-Forwarded-For")) > 0}
+	path, query, isValid := splitTarget(h)
+	if !isValid {
+		return unreadRequest(conn), errRequestLine
+	}
+	r.Client = header.Forwarded{Peer: conn.ip, Scheme: "http", Host: r.Host}
+	if ctx.IsTLS() {
+		r.Client.Scheme = "https"
+	}
+	if r.Client.IP, r.IsProxied = findClient(conn, h, proxies); r.IsProxied {
+		readForwarded(h, &r.Client)
+	}
+	if r.Client.Port == "" {
+		r.Client.Port = portOf(r.Client.Scheme, r.Client.Host)
+	}
+	if err := r.cleanHeader(h); err != nil {
+		return unreadRequest(conn), err
+	}
+	r.Query = string(query)
+	var err error
+	if string(path) == "*" {
+		r.Path = "*"
+	} else if r.Path, err = router.CanonicalPath(path); err != nil {
+		r.Path = string(path)
+	}
+	return r, err
+}
+
+// validate rejects requests that fasthttp accepts but that another server may read differently, and headers with too
+// many parts.
+func validate(h *fasthttp.RequestHeader) error {
+	switch protocol := string(h.Protocol()); {
+	case protocol != "HTTP/1.1" && protocol != "HTTP/1.0":
+		return problem.HTTPVersion
+	case !httptoken.IsMethod(h.Method()), !isValidHost(h.Host()):
+		return errRequestLine
+	case HasTrailers(h):
+		return problem.Trailers
+	case hasTooManyLines(h):
+		return errTooManyLines
+	case countParts(h.PeekAll(fasthttp.HeaderCookie), ';') > maxCookies:
+		return errTooManyCookies
+	case countParts(h.PeekAll(fasthttp.HeaderConnection), ',') > maxConnectionOptions:
+		return errTooManyOptions
+	}
+	return validateHeaderLines(h.RawHeaders())
+}
+
+// hasTooManyLines checks an HTTP/1.1 header, which ends with an empty line. cleanHeader counts the fields of HTTP/2.
+func hasTooManyLines(h *fasthttp.RequestHeader) bool {
+	return bytes.Count(h.RawHeaders(), []byte("\n")) > maxHeaderLines+1
+}
+
+func countParts(lines [][]byte, separator byte) (n int) {
+	for _, line := range lines {
+		n += 1 + bytes.Count(line, []byte{separator})
+	}
+	return n
+}
+
+// splitTarget cuts the path and the query out of the request target (RFC 9112 section 3.2). fasthttp's URI parser is
+// not used, because it reads //a/admin?:// as the path /admin.
+//
+// An absolute URL is only valid if its host equals the Host header. The RFC prefers the host of the URL, but other
+// servers use the Host header.
+func splitTarget(h *fasthttp.RequestHeader) (path, query []byte, isValid bool) {
+	path, _, _ = bytes.Cut(h.RequestURI(), []byte("#"))
+	if string(path) == "*" {
+		return path, nil, h.IsOptions()
+	}
+	if i := bytes.IndexByte(path, '?'); i >= 0 {
+		path, query = path[:i], path[i:]
+	}
+	if bytes.HasPrefix(path, []byte("/")) {
+		return path, query, len(h.Host()) > 0 || !bytes.HasPrefix(path, []byte("//")) // others would read a host there
+	}
+	scheme, authority, isURL := bytes.Cut(path, []byte("://"))
+	path = []byte("/")
+	if i := bytes.IndexByte(authority, '/'); i >= 0 {
+		authority, path = authority[:i], authority[i:]
+	}
+	return path, query, isURL && httptoken.IsValid(scheme) && bytes.EqualFold(authority, h.Host())
+}
+
+// findClient returns the address of the client behind trusted proxies, and whether there is such a proxy.
+func findClient(conn *Conn, h *fasthttp.RequestHeader, proxies *clientip.Resolver) (ip netip.Addr, isProxied bool) {
+	if conn.carrier().hasUnknownClient || !proxies.IsTrustedProxy(conn.ip) {
+		return proxies.ClientIP(conn.ip, nil), false
+	}
+	return proxies.ClientIP(conn.ip, h.PeekAll("X-Forwarded-For")), true
+}
+
+// readForwarded reads the public URL from the headers of a trusted proxy. It ignores invalid values, because many
+// proxies pass on what the client has sent.
+func readForwarded(h *fasthttp.RequestHeader, client *header.Forwarded) {
+	first := func(name string) []byte { // in a chain of proxies, the first one saw the client
+		value, _, _ := bytes.Cut(h.Peek(name), []byte(","))
+		return bytes.TrimSpace(value)
+	}
+	client.Chain = string(bytes.Join(h.PeekAll("X-Forwarded-For"), []byte(", ")))
+	switch scheme := first("X-Forwarded-Proto"); {
+	case header.Same(scheme, "https"), header.Same(scheme, "wss"): // Traefik names the schemes of WebSocket
+		client.Scheme = "https"
+	case header.Same(scheme, "http"), header.Same(scheme, "ws"):
+		client.Scheme = "http"
+	}
+	if host := first("X-Forwarded-Host"); len(host) > 0 && isValidHost(host) {
+		client.Host = string(host)
+	}
+	if port := string(first("X-Forwarded-Port")); port != "" {
+		if _, err := strconv.ParseUint(port, 10, 16); err == nil {
+			client.Port = port
+		}
+	}
+	for _, prefix := range h.PeekAll("X-Forwarded-Prefix") {
+		if router.IsPlainPath(string(prefix)) {
+			client.Prefix += strings.TrimSuffix(string(prefix), "/")
+		}
+	}
+}
+
+// portOf returns the port in host, or the default port of the scheme.
+func portOf(scheme, host string) string {
+	_, port := header.SplitHost(host)
+	if scheme == "https" {
+		return cmp.Or(port, "443")
+	}
+	return cmp.Or(port, "80")
+}
+
+// cleanHeader removes what no later step may see: the headers that Connection lists, headers that only a trusted proxy
+// may send, and aliases (X_Real_IP for X-Real-IP) of names that the gateway checks. It also reads the method override.
+func (r *Request) cleanHeader(h *fasthttp.RequestHeader) error {
+	const checked = header.HopByHop | header.Framing | header.Forwarding | header.URLOverride | header.MethodOverride | header.Representation
+	var options []string
+	for _, line := range h.PeekAll(fasthttp.HeaderConnection) {
+		options = header.AppendConnectionOptions(options, line)
+	}
+	lines := 0
+	header.Delete(h, func(name, value []byte, class header.Class) bool {
+		switch lines++; {
+		case header.IsOneOf(name, options):
+			return true
+		case class.Has(checked) && !class.Has(header.CGIVariable) && header.MayBeAlias(name):
+			return true
+		case class.Has(header.Forwarding | header.URLOverride):
+			return !r.IsProxied
+		case class.Has(header.MethodOverride):
+			method := bytes.ToUpper(value) // as frameworks do
+			if r.MethodOverride == "" && httptoken.IsMethod(method) {
+				r.MethodOverride = string(method)
+			}
+			// Frameworks disagree on which of two counts.
+			return r.MethodOverride == "" || r.MethodOverride != string(method)
+		}
+		return false
+	})
+	if lines > maxHeaderLines {
+		return errTooManyLines
+	}
+	return nil
+}
+
+// HasTrailers reports whether a request has trailers or declares them. The gateway rejects these requests, because
+// fasthttp accepts trailers that other servers read differently, and hides how they were written.
+func HasTrailers(h *fasthttp.RequestHeader) bool { return len(h.PeekTrailerKeys()) > 0 }
+
+// methodName returns a method as a string. Common ones need no allocation.
+func methodName(method []byte) string {
+	for _, common := range [...]string{"GET", "POST", "PUT", "DELETE", "PATCH", "HEAD", "OPTIONS"} {
+		if string(method) == common {
+			return common
+		}
+	}
+	return string(method)
+}
+
+// isValidHost accepts a host with an optional port (RFC 3986 section 3.2.2), and no host at all. User information is
+// not allowed, because fasthttp would turn it into an Authorization header.
+func isValidHost(host []byte) bool {
+	for _, b := range host {
+		isAlphanumeric := '0' <= b && b <= '9' || 'a' <= b|0x20 && b|0x20 <= 'z'
+		if !isAlphanumeric && strings.IndexByte("-._~%!$&'()*+;=:[]", b) < 0 {
+			return false
+		}
+	}
+	return true
+}
+
+// validateHeaderLines checks the header as it was received. It rejects lines that do not end in CRLF or continue the
+// line before (RFC 9112 section 5.2), names that are not tokens, and requests that have both Content-Length and
+// Transfer-Encoding (section 6.3).
+func validateHeaderLines(raw []byte) error {
+	hasLength, hasEncoding := false, false
+	for len(raw) > 0 {
+		end := bytes.IndexByte(raw, '\n')
+		if end < 1 || raw[end-1] != '\r' {
+			return errHeaderLine
+		}
+		line := raw[:end-1]
+		raw = raw[end+1:]
+		if len(line) == 0 {
+			break
+		}
+		name := line[:max(0, bytes.IndexByte(line, ':'))]
+		if !httptoken.IsValid(name) {
+			return errHeaderLine
+		}
+		switch len(name) {
+		case len("Content-Length"):
+			hasLength = hasLength || bytes.EqualFold(name, []byte("Content-Length"))
+		case len("Transfer-Encoding"):
+			hasEncoding = hasEncoding || bytes.EqualFold(name, []byte("Transfer-Encoding"))
+		}
+	}
+	if hasLength && hasEncoding {
+		return errTwoLengths
+	}
+	return nil
+}

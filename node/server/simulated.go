@@ -1,0 +1,40 @@
+package server
+
+import (
+	"bufio"
+	"net/netip"
+	"strings"
+
+	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/auth/clientip"
+)
+
+// Simulated is an HTTP/1.1 request that no client has sent. It has no body, and its connection has no socket.
+type Simulated struct {
+	Header string // from the request line to the empty line
+	Peer   netip.Addr
+	IsTLS  bool
+}
+
+// Read reads the request as a server on this port does. It returns the arguments of [Options.Handler].
+func (s Simulated) Read(port, maxHeaderBytes int, proxies *clientip.Resolver) (*fasthttp.RequestCtx, Request, error) {
+	ctx, conn := &fasthttp.RequestCtx{}, &Conn{ip: s.Peer, listener: &listener{mainPort: port}}
+	if s.IsTLS {
+		ctx.Init2(tlsConn{conn}, nil, true)
+	} else {
+		ctx.Init2(conn, nil, true)
+	}
+	h := &ctx.Request.Header
+	h.SetNoDefaultContentType(true)
+	err := h.Read(bufio.NewReaderSize(strings.NewReader(s.Header), maxHeaderBytes))
+	if err == nil {
+		err = new(fasthttp.URI).Parse(h.Host(), h.RequestURI()) // as the server of fasthttp does
+	}
+	if err != nil {
+		return ctx, unreadRequest(conn), classifyReadError(err)
+	}
+	h.Del(fasthttp.HeaderExpect) // otherwise the missing body would look withheld
+	r, err := readRequest(ctx, proxies)
+	return ctx, r, err
+}

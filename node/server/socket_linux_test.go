@@ -1,0 +1,121 @@
+package server
+
+import (
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"os"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+)
+
+// A client that requests large responses and does not read them must not use up the memory of the kernel.
+func TestUnreadResponseNeedsLittleMemory(t *testing.T) {
+	t.Parallel()
+	l := newServer(t, func(o *Options) { o.WriteTimeout = 100 * time.Millisecond }).listener.ports[0]
+	client := dial(t, l.Addr().String())
+	conn, err := l.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	written := 0
+	for err == nil {
+		var n int
+		n, err = conn.Write(make([]byte, 32<<10))
+		written += n
+	}
+	if written > 1<<20 {
+		t.Errorf("the kernel stores %d bytes", written)
+	}
+	_ = conn.Close()
+	port := netip.MustParseAddrPort(client.RemoteAddr().String()).Port()
+	peer := netip.MustParseAddrPort(client.LocalAddr().String()).Port()
+	socket := fmt.Sprintf(" 0100007F:%04X 0100007F:%04X ", port, peer)
+	testutil.Eventually(t, "the kernel has dropped the connection", func() bool {
+		sockets, err := os.ReadFile("/proc/net/tcp")
+		return err == nil && !strings.Contains(string(sockets), socket)
+	})
+}
+
+func TestKernelReportsProgress(t *testing.T) {
+	t.Parallel()
+	l := newServer(t, nil).listener.ports[0]
+	dial(t, l.Addr().String())
+	accepted, err := l.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer accepted.Close()
+	if _, err := accepted.Write(make([]byte, minProgress)); err != nil {
+		t.Fatal(err)
+	}
+	s := &unwrap(accepted).timed
+	testutil.Eventually(t, "the client has acknowledged the bytes, and a pause has begun", func() bool {
+		received, pause := s.progress(s.tcp)
+		return received == minProgress && pause > 0
+	})
+}
+
+// The numbers come from a link with 40 kbit/s and a queue of 6 seconds. Its downloads broke off at the first lost
+// packet.
+func TestProgressOnLinkWithLongQueue(t *testing.T) {
+	t.Parallel()
+	f := func(name string, info unix.TCPInfo, want uint64, wantPause time.Duration) {
+		t.Helper()
+		t.Run(name, func(t *testing.T) {
+			t.Helper()
+			info.Bytes_acked, info.Snd_mss, info.Last_data_sent, info.Last_ack_recv = 40_000, 1448, 3000, 200
+			if got, pause := progressOf(&info); got != want || pause != wantPause {
+				t.Errorf("got %d bytes and a pause of %s, want %d and %s", got, pause, want, wantPause)
+			}
+		})
+	}
+	const lastAck = 200 * time.Millisecond
+	f("packets in the queue", unix.TCPInfo{Bytes_sent: 86_000, Unacked: 32}, 40_000, lastAck)
+	f("packets behind a lost one", unix.TCPInfo{Bytes_sent: 112_000, Bytes_retrans: 20_000, Unacked: 36, Sacked: 17}, 40_000+17*1448, lastAck)
+	f("packets of one byte", unix.TCPInfo{Bytes_sent: 40_040, Bytes_retrans: 4, Unacked: 36, Sacked: 17}, 40_036, lastAck)
+	f("the client only responds to probes", unix.TCPInfo{Bytes_sent: 40_000}, 40_000, 3*time.Second)
+	f("Linux before 4.19 has no Bytes_sent", unix.TCPInfo{Unacked: 36, Sacked: 17}, 40_000, lastAck)
+}
+
+// The kernel drops a closed connection after the timeout of setAckTimeout, even if a client with a small window keeps
+// reading.
+func TestCloseWaitsForASlowClient(t *testing.T) {
+	t.Parallel()
+	const size = 100_000
+	l := newServer(t, func(o *Options) { o.WriteTimeout = time.Minute }).listener.ports[0]
+	dialer := net.Dialer{Control: func(_, _ string, raw syscall.RawConn) error {
+		return raw.Control(func(fd uintptr) { unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUF, 16<<10) })
+	}}
+	client, err := dialer.Dial("tcp", l.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	conn, err := l.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	unwrap(conn).socket.SetWriteBuffer(2 * size)
+	if _, err := conn.Write(make([]byte, size)); err != nil {
+		t.Fatal(err)
+	}
+	closed := make(chan error, 1)
+	go func() { closed <- conn.Close() }()
+	select {
+	case <-closed:
+		t.Fatal("the socket was closed before the end of the response was sent")
+	case <-time.After(100 * time.Millisecond):
+	}
+	if n, err := io.Copy(io.Discard, client); n != size || err != nil {
+		t.Errorf("received %d bytes: %v", n, err)
+	}
+	testutil.Eventually(t, "Close has returned", func() bool { return len(closed) == 1 })
+}

@@ -1,0 +1,28 @@
+package server
+
+import (
+	"bufio"
+	"net/http"
+	"strings"
+	"testing"
+)
+
+// FuzzValidateHeaderLines checks that net/http reads valid headers in the same way.
+func FuzzValidateHeaderLines(f *testing.F) {
+	f.Add("Host: a\r\nContent-Length: 1\r\n\r\n")
+	f.Add("Host: a\r\nTransfer-Encoding: chunked\r\nContent-Length: 1\r\n\r\n")
+	f.Add("A: b\r\n c\r\n\r\n")
+	f.Add("A: b\n\r\n")
+	f.Fuzz(func(t *testing.T, raw string) {
+		if validateHeaderLines([]byte(raw)) != nil {
+			return
+		}
+		req, err := http.ReadRequest(bufio.NewReader(strings.NewReader("GET / HTTP/1.1\r\n" + raw)))
+		if err != nil {
+			return // net/http rejects it as well
+		}
+		if len(req.TransferEncoding) > 0 && strings.Contains(strings.ToLower(raw), "\ncontent-length:") {
+			t.Errorf("%q has both Content-Length and Transfer-Encoding", raw)
+		}
+	})
+}

@@ -1,0 +1,272 @@
+package server_test
+
+import (
+	"bufio"
+	"context"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"net/netip"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/rs/zerolog"
+	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/auth/clientip"
+	"github.com/go-api-gateway-pro/gateway/auth/keys"
+	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
+	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/limiter"
+	"github.com/go-api-gateway-pro/gateway/node/config"
+	"github.com/go-api-gateway-pro/gateway/node/limits"
+	"github.com/go-api-gateway-pro/gateway/node/middleware"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline"
+	"github.com/go-api-gateway-pro/gateway/node/protection"
+	"github.com/go-api-gateway-pro/gateway/node/routes"
+	"github.com/go-api-gateway-pro/gateway/node/server"
+	"github.com/go-api-gateway-pro/gateway/proxy"
+	"github.com/go-api-gateway-pro/gateway/proxy/cache"
+	"github.com/go-api-gateway-pro/gateway/proxy/pool"
+	"github.com/go-api-gateway-pro/gateway/telemetry"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/pipes"
+)
+
+// The tests in the files virtual_*_test.go run the whole path of a request in virtual time: server, pipeline, limits,
+// proxy and upstream. They are for claims that race with a timeout, which a busy machine would win now and then. They
+// are in this package because only its tests can give the server a pipe instead of a socket.
+
+// bubble is a test in virtual time, with an upstream.
+type bubble struct {
+	*testing.T
+
+	// Set these before start.
+	redis      func() *redisclient.Client // nil: there is no Redis
+	members    int                        // 0: one
+	middleware middleware.Handlers
+
+	received atomic.Int64 // requests to the upstream
+	upstream *pipes.Listener
+	socketTo string // a real port, see [server.Server.ServePipe]
+}
+
+// inBubble runs a test in virtual time. In configurations, ${UPSTREAM} is the URL of a server with this handler, or of
+// one that responds with 200 if it is nil.
+func inBubble(t *testing.T, upstream http.HandlerFunc, test func(*bubble)) {
+	t.Helper()
+	// Goroutines that wait for the network or never end must start outside of the bubble.
+	port := httptest.NewServer(nil)
+	defer port.Close()
+	new(fasthttp.ResponseHeader).Header() // starts the goroutine that updates the Date header
+
+	synctest.Test(t, func(t *testing.T) {
+		b := &bubble{T: t, upstream: pipes.Listen(), socketTo: port.Listener.Addr().String()}
+		server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if b.received.Add(1); upstream != nil {
+				upstream(w, r)
+			}
+		})}
+		go func() { _ = server.Serve(b.upstream) }()
+		t.Cleanup(func() {
+			_ = server.Close()
+			time.Sleep(time.Minute) // until the goroutines of closed connections have ended
+		})
+		test(b)
+	})
+}
+
+// gateway is the data port of a node.
+type gateway struct {
+	*bubble
+
+	log      testutil.Buffer
+	limits   *limits.Enforcer
+	pipeline *pipeline.Pipeline
+	server   *server.Server
+
+	mu    sync.Mutex
+	conns []net.Conn // the server's ends
+}
+
+// start runs a gateway until the test ends.
+func (b *bubble) start(text string) *gateway {
+	b.Helper()
+	cfg, err := config.Parse([]byte(text), func(name string) (string, bool) { return "http://192.0.2.1", name == "UPSTREAM" })
+	b.must(err)
+	g, registry := &gateway{bubble: b}, prometheus.NewRegistry()
+	g.buildPipeline(cfg, registry)
+	milliseconds := func(n int) time.Duration { return time.Duration(n) * time.Millisecond }
+	s := g.pipeline.Snapshot()
+	g.server, err = server.Listen(server.Options{
+		Addr: "127.0.0.1:0", ReadTimeout: milliseconds(cfg.Server.ReadTimeoutMS), WriteTimeout: milliseconds(cfg.Server.WriteTimeoutMS),
+		IdleTimeout: milliseconds(cfg.Server.IdleTimeoutMS), MaxHeaderBytes: cfg.Server.HeaderLimitBytes,
+		LimitAddr:    func(client netip.Addr) netip.Addr { return s.Proxies.LimitAddr(client) },
+		MaxBodyBytes: func() int { return s.MaxBodyBytes }, Proxies: func() *clientip.Resolver { return s.Proxies },
+		Handler: g.pipeline.Handle, Log: zerolog.New(&g.log), Registerer: registry,
+	})
+	b.must(err)
+	go g.server.WatchDisconnects(b.Context())
+	b.Cleanup(func() {
+		g.abortRequests()
+		b.must(g.server.Close())
+		if b.Failed() {
+			b.Logf("log of the gateway:\n%s", g.log.Tail())
+		}
+	})
+	synctest.Wait()
+	return g
+}
+
+func (g *gateway) buildPipeline(cfg *config.Config, registry *prometheus.Registry) {
+	log := zerolog.New(&g.log)
+	tracing, err := telemetry.NewTracing(cfg.Otel, telemetry.Service{}, log, registry)
+	g.must(err)
+	options := limiter.Options{Log: log, Registerer: registry, Size: func() int { return max(g.members, 1) }}
+	if g.redis != nil {
+		options.Redis = g.redis()
+	}
+	rates, jwtKeys := limiter.New(options), keys.New(keys.Options{Log: log, Registerer: registry})
+	g.limits = limits.NewEnforcer(rates, log, time.Now)
+	backends := proxy.New(pool.Options{Log: log, Registerer: registry, Dial: g.upstream.Dial}, nil)
+	responses := cache.New(cache.Options{MaxBytes: cfg.Server.CacheBytes, IsClientError: pipeline.IsClientError, Log: log})
+	for _, stop := range []func(){rates.Close, g.limits.Close, jwtKeys.Close, backends.Close, responses.Close} {
+		g.Cleanup(stop)
+	}
+	g.pipeline = pipeline.New(pipeline.Options{
+		Options: routes.Options{
+			Now: time.Now, Requests: telemetry.NewRequests(registry), Backends: backends, Keys: jwtKeys, Registry: registry,
+			Cache: responses, Protection: protection.New(alone{}, log, registry),
+		},
+		Log: log, AccessLog: telemetry.NewAccessLog(&g.log, cfg.Log), Tracing: tracing, Limits: g.limits, Middleware: g.middleware,
+	}, cfg)
+	snapshot, err := g.pipeline.Compile(cfg)
+	g.must(err)
+	g.pipeline.Use(snapshot)
+}
+
+// alone is a cluster of one.
+type alone struct{}
+
+func (alone) Name() string                                   { return "node" }
+func (alone) Names() []string                                { return nil }
+func (alone) Handle(string, func([]byte) error) func([]byte) { return nil }
+func (alone) Send([]string, string, []byte)                  {}
+
+func (b *bubble) must(err error) {
+	b.Helper()
+	if err != nil {
+		b.Fatal(err)
+	}
+}
+
+// abortRequests does what a node does when its drain timeout has passed.
+func (g *gateway) abortRequests() {
+	passed, cancel := context.WithCancel(context.Background())
+	cancel()
+	g.server.Shutdown(passed)
+	g.mu.Lock()
+	for _, pipe := range g.conns {
+		_ = pipe.Close() // the server has only closed the sockets
+	}
+	g.mu.Unlock()
+	g.pipeline.WaitForRequests(time.Second)
+}
+
+// pipeEnd closes the socket of its connection too, so that the server sees that the client has left.
+type pipeEnd struct {
+	net.Conn
+
+	socket net.Conn
+}
+
+func (p pipeEnd) Close() error {
+	_ = p.socket.Close() // the other end may have closed it
+	return p.Conn.Close()
+}
+
+func (g *gateway) connect(context.Context, string, string) (net.Conn, error) {
+	socket, err := net.Dial("tcp", g.socketTo)
+	if err != nil {
+		return nil, err
+	}
+	client, server := net.Pipe()
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.conns = append(g.conns, pipeEnd{server, socket})
+	go g.server.ServePipe(pipeEnd{server, socket}, socket.(*net.TCPConn))
+	return pipeEnd{client, socket}, nil
+}
+
+// dial opens a connection and sends text. It returns when the gateway has done all that takes no time.
+func (g *gateway) dial(text string) (net.Conn, *bufio.Reader) {
+	g.Helper()
+	conn, err := g.connect(g.Context(), "", "")
+	g.must(err)
+	go func() { _, _ = io.WriteString(conn, text) }() // the gateway may never read all of it
+	synctest.Wait()
+	return conn, bufio.NewReader(conn)
+}
+
+// client returns a client for HTTP/1.1 or HTTP/2. Every URL leads to this gateway.
+func (g *gateway) client(http2 bool) *http.Client {
+	transport := &http.Transport{DialContext: g.connect, Protocols: new(http.Protocols)}
+	transport.Protocols.SetHTTP1(!http2)
+	transport.Protocols.SetUnencryptedHTTP2(http2)
+	return &http.Client{Transport: transport, Timeout: time.Hour}
+}
+
+// send sends a request on a new connection, reads as much of the response as arrives, and returns the status. headers
+// alternate between names and values.
+func (g *gateway) send(method, path, body string, headers ...string) int {
+	req, _ := http.NewRequestWithContext(g.Context(), method, "http://a"+path, strings.NewReader(body))
+	for i := 0; i < len(headers); i += 2 {
+		req.Header.Set(headers[i], headers[i+1])
+	}
+	client := g.client(false)
+	defer client.CloseIdleConnections()
+	resp, err := client.Do(req)
+	if err != nil {
+		g.Errorf("%s %s: %v", method, path, err)
+		return 0
+	}
+	defer resp.Body.Close()
+	_, _ = io.Copy(io.Discard, resp.Body)
+	return resp.StatusCode
+}
+
+func (g *gateway) get(path string, headers ...string) int {
+	return g.send(http.MethodGet, path, "", headers...)
+}
+
+// readResponse expects a response with this status.
+func (g *gateway) readResponse(r *bufio.Reader, status int) *http.Response {
+	g.Helper()
+	resp, err := http.ReadResponse(r, nil)
+	if g.must(err); resp.StatusCode != status {
+		g.Fatalf("got status %d, want %d", resp.StatusCode, status)
+	}
+	return resp
+}
+
+// expectLog expects a line that contains all parts.
+func (g *gateway) expectLog(parts ...string) {
+	g.Helper()
+	if synctest.Wait(); g.log.Line(parts...) == "" {
+		g.Errorf("the log has no line with %q", parts)
+	}
+}
+
+// refund does what POST /limits/NAME does, and returns how many tokens the caller has used afterwards.
+func (g *gateway) refund(name, key string, tokens int) (used int) {
+	synctest.Wait()
+	all := g.pipeline.Snapshot().Limits
+	return g.limits.Refund(all, limiter.Bucket{Limit: all.Find(name), Key: key}, tokens).Used
+}
+
+func (g *gateway) used(name, key string) int { return g.refund(name, key, 0) }

@@ -1,0 +1,220 @@
+package server_test
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"runtime"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
+)
+
+func TestRequestsWaitInAQueue(t *testing.T) {
+	t.Parallel()
+	inBubble(t, nil, func(b *bubble) {
+		g := b.start(`routes: [{path: /x, upstream: "${UPSTREAM}", rate_limit: {key_by: ip, rps: 20, burst: 1, wait_ms: 60000}}]`)
+		var all sync.WaitGroup
+		for range 5 {
+			all.Go(func() {
+				if got := g.get("/x"); got != 200 {
+					b.Errorf("got status %d, want 200 after a wait", got)
+				}
+			})
+		}
+		all.Wait()
+		for _, ms := range []string{"50", "100", "150", "200"} {
+			g.expectLog(`"limit_wait_ms":` + ms)
+		}
+	})
+}
+
+// The upstream gets no request whose client has given up just before it could start, because the client may send it
+// again.
+func TestRequestOfDisconnectedClientIsNotSent(t *testing.T) {
+	t.Parallel()
+	if runtime.GOOS != "linux" {
+		t.Skip("only Linux reports that a client has left")
+	}
+	inBubble(t, nil, func(b *bubble) {
+		g := b.start(`routes: [{path: /x, upstream: "${UPSTREAM}", rate_limit: {key_by: ip, rps: 5, burst: 1, wait_ms: 60000}}]`)
+		g.get("/x")
+		client, _ := g.dial(get + "\r\n")
+		time.Sleep(199 * time.Millisecond)
+		b.must(client.Close())
+		time.Sleep(time.Second)
+		g.expectLog(`"status":499`, `"limit_wait_ms":200`)
+		if got := b.received.Load(); got != 1 {
+			b.Errorf("the upstream got %d requests, want only the first one", got)
+		}
+	})
+}
+
+// If the route is busy when a request leaves the queue, the client gets an error, and its tokens are refunded.
+func TestBusyRouteAfterWaitChargesNothing(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(_ http.ResponseWriter, r *http.Request) {
+		if r.Header.Get("X-Caller") == "bob" {
+			<-r.Context().Done()
+		}
+	}, func(b *bubble) {
+		g := b.start(`
+routes:
+  - path: /x
+    upstream: "${UPSTREAM}"
+    max_in_flight: 1
+    rate_limits: [{key_by: "header:X-Caller", rps: 1, wait_ms: 60000}, {key_by: "header:X-Caller", quota: 1000, per: day, name: daily}]`)
+		g.get("/x", "X-Caller", "ann")
+		_, queued := g.dial(get + "X-Caller: ann\r\n\r\n")
+		g.dial(get + "X-Caller: bob\r\n\r\n")
+		g.readResponse(queued, 503)
+		if got := g.used("daily", "ann"); got != 1 {
+			b.Errorf("%d tokens are used after one response", got)
+		}
+	})
+}
+
+// The provider has done the work, although its usage report never arrives.
+func TestTokensOfResponsesThatDoNotEnd(t *testing.T) {
+	t.Parallel()
+	const events = `data: {"message":{"usage":{"input_tokens":20}}}` + "\n\n"
+	inBubble(t, func(w http.ResponseWriter, r *http.Request) {
+		_, _ = io.Copy(io.Discard, r.Body)
+		if r.URL.Path == "/late" {
+			<-r.Context().Done()
+			return
+		}
+		sendEvent(w, events+strings.Repeat("\n", 4000-len(events)))
+		panic(http.ErrAbortHandler)
+	}, func(b *bubble) {
+		g := b.start(`
+defaults:
+  upstream: "${UPSTREAM}"
+  rate_limit: {name: tokens, quota: 1000000, per: month, key_by: "header:X-Team", cost: 10, cost_from: llm_tokens}
+routes: [{path: /broken}, {path: /late, timeout_ms: 1000}]`)
+		for team, want := range map[string]int{"broken": 1500, "late": 500} {
+			g.send(http.MethodPost, "/"+team, strings.Repeat("a", 2000), "X-Team", team)
+			if got := g.used("tokens", team); got < want || got >= want+100 { // the text of an error counts too
+				b.Errorf("%s pays %d, want %d", team, got, want)
+			}
+		}
+	})
+}
+
+// withRedis gives all gateways that start later one Redis.
+func (b *bubble) withRedis() *fakeredis.Server {
+	server := fakeredis.New(b)
+	b.redis = func() *redisclient.Client { return server.Connect("") }
+	return server
+}
+
+// checkPassword is a login page.
+func checkPassword(w http.ResponseWriter, r *http.Request) {
+	time.Sleep(100 * time.Millisecond)
+	if r.Header.Get("Authorization") != "Basic right" {
+		w.WriteHeader(http.StatusUnauthorized)
+	}
+}
+
+// loginCluster is three gateways that share a Redis, and allow five wrong passwords.
+type loginCluster []*gateway
+
+func (b *bubble) startLoginCluster() (c loginCluster, redis *fakeredis.Server) {
+	redis, b.members = b.withRedis(), 3
+	for range b.members {
+		c = append(c, b.start(`routes:
+  - {path: /login, upstream: "${UPSTREAM}", rate_limit: {key_by: ip, rate: 5, per: hour, cost_from: "status:401,403", block_s: 900, name: login}}`))
+	}
+	return c, redis
+}
+
+func (c loginCluster) login(node int, password string) (status int) {
+	return c[node%len(c)].get("/login", "Authorization", "Basic "+password)
+}
+
+// expect sends a password to one node after the other.
+func (c loginCluster) expect(times int, password string, want int) {
+	c[0].Helper()
+	for i := range times {
+		if got := c.login(i, password); got != want {
+			c[0].Errorf("attempt %d with the %s password: got status %d, want %d", i, password, got, want)
+		}
+	}
+}
+
+// A client that sends five wrong passwords is locked out on all nodes, even with the right password. Successful logins
+// do not count.
+func TestLockoutAppliesOnAllNodes(t *testing.T) {
+	t.Parallel()
+	inBubble(t, checkPassword, func(b *bubble) {
+		c, _ := b.startLoginCluster()
+		c.expect(20, "right", 200)
+		c.expect(5, "wrong", 401)
+		c.expect(3, "wrong", 429)
+		c.expect(3, "right", 429)
+		if got := b.received.Load(); got != 25 {
+			b.Errorf("the application has checked %d passwords, want 25", got)
+		}
+		c[0].refund("login", "127.0.0.1", 1000)
+		time.Sleep(time.Second) // until the other nodes read the lockout again
+		c.expect(3, "right", 200)
+		c.expect(1, "wrong", 401)
+	})
+}
+
+func TestParallelFailedLoginsCauseLockout(t *testing.T) {
+	t.Parallel()
+	inBubble(t, checkPassword, func(b *bubble) {
+		c, _ := b.startLoginCluster()
+		var all sync.WaitGroup
+		for i := range 1000 {
+			all.Go(func() { c.login(i, fmt.Sprint("wrong", i)) })
+		}
+		all.Wait()
+		if got := b.received.Load(); got < 5 || got > 10 {
+			b.Errorf("%d passwords were checked, want 5 to 10: at most twice the limit", got)
+		}
+		c.expect(3, "right", 429)
+	})
+}
+
+// Concurrent logins from one address are queued, and none is rejected.
+func TestParallelLoginsWait(t *testing.T) {
+	t.Parallel()
+	inBubble(t, checkPassword, func(b *bubble) {
+		c, _ := b.startLoginCluster()
+		var all sync.WaitGroup
+		for i := range 60 {
+			all.Go(func() {
+				if got := c.login(i, "right"); got != 200 {
+					b.Errorf("login %d: got status %d, want 200", i, got)
+				}
+			})
+		}
+		all.Wait()
+	})
+}
+
+func TestRedisCallsPerLogin(t *testing.T) {
+	t.Parallel()
+	inBubble(t, checkPassword, func(b *bubble) {
+		c, redis := b.startLoginCluster()
+		c.expect(1, "right", 200) // loads the script
+		before := redis.Scripts()
+		c.expect(50, "right", 200)
+		if got := redis.Scripts() - before; got != 50 {
+			b.Errorf("50 logins have cost %d scripts, want one each", got)
+		}
+		c.expect(5, "wrong", 401)
+		c.expect(3, "wrong", 429)
+		before = redis.Scripts()
+		c.expect(200, "wrong", 429)
+		if got := redis.Scripts() - before; got != 0 {
+			b.Errorf("200 attempts during a lockout have cost %d scripts, want none", got)
+		}
+	})
+}
