@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
-	"github.com/go-api-gateway-pro/gateway/node/routes"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
 )
 
 const firstConfig = "server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}\nadmin: {port: 0}\n" + `routes: [{path: /first, upstream: "http://127.0.0.1:1"}]` + "\n"

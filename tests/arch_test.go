@@ -170,11 +170,11 @@ func TestLayersOfProxy(t *testing.T) {
 // that routes refer to their limits and middleware.
 func TestLayersOfThePipeline(t *testing.T) {
 	t.Parallel()
-	layers := []string{"node/pipeline", "node/routes", "node/limits", "node/middleware", "node/server"}
+	layers := []string{"node/pipeline", "node/pipeline/routes", "node/pipeline/limits", "node/pipeline/middleware", "node/server"}
 	allowed := map[string][]string{
-		"node/pipeline":   layers[1:],
-		"node/routes":     {"node/limits", "node/middleware"},
-		"node/middleware": {"node/server"},
+		"node/pipeline":            layers[1:],
+		"node/pipeline/routes":     {"node/pipeline/limits", "node/pipeline/middleware"},
+		"node/pipeline/middleware": {"node/server"},
 	}
 	for _, p := range listPackages(t) {
 		name := strings.TrimPrefix(p.ImportPath, module+"/")
@@ -195,7 +195,7 @@ func TestLayersOfThePipeline(t *testing.T) {
 func TestOneOwnerPerLibrary(t *testing.T) {
 	t.Parallel()
 	owners := map[string][]string{
-		"github.com/gofiber/fiber":                                {"node/middleware", "node/gateway", "cmd/demo", "cmd/custom-gateway"}, // the commands are examples
+		"github.com/gofiber/fiber":                                {"node/pipeline/middleware", "node/gateway", "cmd/demo", "cmd/custom-gateway"}, // the commands are examples
 		"github.com/valyala/fasthttp":                             {"proxy", "node", "internal/header"},
 		"github.com/hashicorp/memberlist":                         {"cluster"},
 		"github.com/redis/go-redis":                               {"internal/redisclient", "limiter"}, // the limiter runs its script

@@ -18,7 +18,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 	"github.com/go-api-gateway-pro/gateway/node/dashboard"
 	"github.com/go-api-gateway-pro/gateway/node/explain"
-	"github.com/go-api-gateway-pro/gateway/node/refusal"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/refusal"
 )
 
 var updateSchema = flag.Bool("update-schema", false, "write openapi.json")

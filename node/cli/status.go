@@ -10,7 +10,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/go-api-gateway-pro/gateway/node/dashboard"
-	"github.com/go-api-gateway-pro/gateway/node/refusal"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/refusal"
 )
 
 func (a *app) statusCommand() *cobra.Command {

@@ -4,15 +4,15 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/go-api-gateway-pro/gateway/node/protection"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/gate"
 	"github.com/go-api-gateway-pro/gateway/proxy/overload"
 )
 
 func TestOverloadsAreSummedOverMembers(t *testing.T) {
 	t.Parallel()
 	member := func(callers ...overload.CallerStatus) Status {
-		gate := overload.Status{Mode: overload.Protecting, Limit: 5, Running: 4, Waiting: 10}
-		return Status{Overload: []protection.Status{{Upstream: "api:80", Status: gate, Callers: callers}}}
+		upstream := overload.Status{Mode: overload.Protecting, Limit: 5, Running: 4, Waiting: 10}
+		return Status{Overload: []gate.Status{{Upstream: "api:80", Status: upstream, Callers: callers}}}
 	}
 	alice, bob := overload.CallerStatus{Name: "alice", Running: 1, Waiting: 5}, overload.CallerStatus{Name: "bob", Waiting: 7}
 	got := fmt.Sprint(sumOverloads(map[string]Status{"a": member(bob, alice), "b": member(alice), "c": {}}))

@@ -7,7 +7,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/limiter"
-	"github.com/go-api-gateway-pro/gateway/node/refusal"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/refusal"
 	"github.com/go-api-gateway-pro/gateway/node/server/acme"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 )

@@ -14,7 +14,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node/explain"
-	"github.com/go-api-gateway-pro/gateway/node/middleware"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/middleware"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 

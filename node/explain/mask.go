@@ -10,7 +10,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
-	"github.com/go-api-gateway-pro/gateway/node/routes"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
 	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
 )
 

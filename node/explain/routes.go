@@ -11,7 +11,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline"
-	"github.com/go-api-gateway-pro/gateway/node/routes"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
 

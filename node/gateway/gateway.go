@@ -12,7 +12,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/node/cli"
-	"github.com/go-api-gateway-pro/gateway/node/middleware"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/middleware"
 )
 
 const module = "github.com/go-api-gateway-pro/gateway"

@@ -16,8 +16,8 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/setting"
 	"github.com/go-api-gateway-pro/gateway/node/config"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
-	"github.com/go-api-gateway-pro/gateway/node/routes"
 	"github.com/go-api-gateway-pro/gateway/node/server"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 	"github.com/go-api-gateway-pro/gateway/proxy/grpc"
@@ -237,7 +237,7 @@ func (b *requestBody) Read(p []byte) (int, error) {
 	return b.readClient(p)
 }
 
-// Waited implements [protection.Upload].
+// Waited implements [gate.Upload].
 func (b *requestBody) Waited() (waited time.Duration, isComplete bool) {
 	if !b.ended.Load() {
 		return 0, false

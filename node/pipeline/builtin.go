@@ -15,11 +15,10 @@ import (
 	"github.com/prometheus/common/expfmt"
 
 	"github.com/go-api-gateway-pro/gateway/limiter"
-	"github.com/go-api-gateway-pro/gateway/node/docs"
-	"github.com/go-api-gateway-pro/gateway/node/limits"
-	"github.com/go-api-gateway-pro/gateway/node/openapi"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/openapi"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
-	"github.com/go-api-gateway-pro/gateway/node/routes"
 	"github.com/go-api-gateway-pro/gateway/node/server"
 	"github.com/go-api-gateway-pro/gateway/telemetry"
 )
@@ -59,7 +58,7 @@ func (p *Pipeline) allBuiltins() map[string]builtin {
 		"/metrics":      p.metrics,
 		"/openapi.json": describeAPIs,
 	}
-	for _, asset := range docs.Assets() {
+	for _, asset := range openapi.Assets() {
 		all[asset.Path] = func(r builtinRequest) (builtinResponse, error) {
 			var hosts []string
 			if d := r.document(); d != nil {
@@ -67,7 +66,7 @@ func (p *Pipeline) allBuiltins() map[string]builtin {
 			}
 			return builtinResponse{
 				status: http.StatusOK, contentType: asset.ContentType, contentEncoding: asset.Encoding,
-				contentSecurityPolicy: docs.Policy(hosts), body: asset.Body,
+				contentSecurityPolicy: openapi.Policy(hosts), body: asset.Body,
 			}, nil
 		}
 	}

@@ -8,7 +8,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/go-api-gateway-pro/gateway/node/routes"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
 )
 
 // Clients cannot keep all CPUs busy with /metrics.

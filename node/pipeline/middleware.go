@@ -8,8 +8,8 @@ import (
 	"math"
 
 	"github.com/go-api-gateway-pro/gateway/internal/deadline"
-	"github.com/go-api-gateway-pro/gateway/node/limits"
-	"github.com/go-api-gateway-pro/gateway/node/middleware"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/middleware"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 

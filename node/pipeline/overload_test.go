@@ -16,7 +16,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
-	"github.com/go-api-gateway-pro/gateway/node/protection"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/gate"
 	"github.com/go-api-gateway-pro/gateway/proxy/overload"
 )
 
@@ -143,8 +143,8 @@ func (g *gated) occupy(reject bool) {
 	}
 }
 
-func (g *gated) status() protection.Status {
-	return append(g.pipeline.options.Protection.Limited(), protection.Status{})[0]
+func (g *gated) status() gate.Status {
+	return append(g.pipeline.options.Protection.Limited(), gate.Status{})[0]
 }
 
 func (g *gated) waitFor(running, waiting int) {
@@ -465,7 +465,7 @@ func (noValues) Value(reqvalue.Name) string { return "" }
 // It is not parallel, because allocations are counted for the whole process.
 func TestGateWithoutAlarmAllocatesNothing(t *testing.T) {
 	p, _ := newTestPipeline(t, `routes: [{path: "/*", upstream: "http://127.0.0.1:1", overload: {}}]`)
-	route, permit := p.Snapshot().Routes[0], new(protection.Permit)
+	route, permit := p.Snapshot().Routes[0], new(gate.Permit)
 	testutil.Eventually(t, "the address is known", func() bool { return !route.Upstream.ArePrimariesDown() })
 	allocations := testing.AllocsPerRun(100, func() {
 		permit.Begin(route.Protection, noValues{}, netip.IPv6Loopback())

@@ -12,11 +12,11 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
-	"github.com/go-api-gateway-pro/gateway/node/forwardauth"
-	"github.com/go-api-gateway-pro/gateway/node/limits"
-	"github.com/go-api-gateway-pro/gateway/node/middleware"
-	"github.com/go-api-gateway-pro/gateway/node/protection"
-	"github.com/go-api-gateway-pro/gateway/node/routes"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/forwardauth"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/gate"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/middleware"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
 	"github.com/go-api-gateway-pro/gateway/node/server"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
@@ -56,7 +56,7 @@ type request struct {
 	middleware  *middleware.Call   // nil: none has run
 	limits      limits.Reservations
 	body        requestBody
-	permit      protection.Permit
+	permit      gate.Permit
 	exchange    proxy.Exchange
 	outcome     outcome
 

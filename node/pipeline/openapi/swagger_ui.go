@@ -1,5 +1,4 @@
-// Package docs embeds the Swagger UI page. It needs no files from the internet and no inline scripts.
-package docs
+package openapi
 
 import (
 	_ "embed"
@@ -34,8 +33,8 @@ type Asset struct {
 	Body                        []byte
 }
 
-// Assets returns all files of the page. The library contains some of them only compressed. They are sent as they are,
-// because all browsers support gzip.
+// Assets returns all files of the Swagger UI page, which needs no others and no inline scripts. The library contains
+// some of them only compressed. They are sent as they are, because all browsers support gzip.
 func Assets() []Asset {
 	const (
 		html = "text/html; charset=utf-8"

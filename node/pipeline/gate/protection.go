@@ -1,9 +1,9 @@
-// Package protection connects package overload to a node: to its routes, its requests, the clock and the other members.
+// Package gate connects package overload to a node: to its routes, its requests, the clock and the other members.
 //
 // A [Set] has one controller for each upstream that a route protects with the key overload. Controllers survive
 // reloads. A request passes the gate of its upstream with a [Permit], which also decides what the request says about
 // the upstream, and how long a slow client can keep others waiting.
-package protection
+package gate
 
 import (
 	"cmp"

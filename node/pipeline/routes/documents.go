@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/node/config"
-	"github.com/go-api-gateway-pro/gateway/node/openapi"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/openapi"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
 )

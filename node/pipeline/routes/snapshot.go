@@ -15,9 +15,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
 	"github.com/go-api-gateway-pro/gateway/internal/setting"
 	"github.com/go-api-gateway-pro/gateway/node/config"
-	"github.com/go-api-gateway-pro/gateway/node/limits"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/gate"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
-	"github.com/go-api-gateway-pro/gateway/node/protection"
 	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
@@ -30,8 +30,8 @@ type Snapshot struct {
 	Config     *config.Config
 	Routes     []*Route // in the order of the configuration
 	Limits     *limits.Set
-	Protection []*protection.Route // one per route
-	CORS       *CORS               // for requests without a route
+	Protection []*gate.Route // one per route
+	CORS       *CORS         // for requests without a route
 	Verifier   *auth.Verifier
 	Proxies    *clientip.Resolver // finds clients behind trusted proxies
 

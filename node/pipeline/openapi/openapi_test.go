@@ -139,7 +139,7 @@ func TestDocumentIsValid(t *testing.T) {
 	validDocument(t, routes)
 	validDocument(t, "routes: []")
 	validDocument(t, "server: {builtin: {docs: off, metrics: admin}}")
-	shipped, err := os.ReadFile("../../config.yaml")
+	shipped, err := os.ReadFile("../../../config.yaml")
 	if err != nil {
 		t.Fatal(err)
 	}

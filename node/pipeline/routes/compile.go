@@ -20,11 +20,11 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/internal/setting"
 	"github.com/go-api-gateway-pro/gateway/node/config"
-	"github.com/go-api-gateway-pro/gateway/node/limits"
-	"github.com/go-api-gateway-pro/gateway/node/middleware"
-	"github.com/go-api-gateway-pro/gateway/node/openapi"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/gate"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/middleware"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/openapi"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
-	"github.com/go-api-gateway-pro/gateway/node/protection"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
 	"github.com/go-api-gateway-pro/gateway/proxy/grpc"
@@ -40,7 +40,7 @@ type Options struct {
 	Registry    *prometheus.Registry
 	Requests    *telemetry.Requests
 	Backends    *proxy.Proxy
-	Protection  *protection.Set // nil: none
+	Protection  *gate.Set // nil: none
 	Keys        *keys.Keyring
 	Revocations *revocation.List
 	APIKeys     *apikeys.Store

@@ -14,8 +14,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
 	"github.com/go-api-gateway-pro/gateway/internal/setting"
 	"github.com/go-api-gateway-pro/gateway/node/config"
-	"github.com/go-api-gateway-pro/gateway/node/forwardauth"
-	"github.com/go-api-gateway-pro/gateway/node/middleware"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/forwardauth"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/middleware"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 

@@ -8,8 +8,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/budget"
 	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
 	"github.com/go-api-gateway-pro/gateway/node/config"
-	"github.com/go-api-gateway-pro/gateway/node/limits"
-	"github.com/go-api-gateway-pro/gateway/node/protection"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/gate"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 	"github.com/go-api-gateway-pro/gateway/proxy/grpc"
 	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
@@ -26,11 +26,11 @@ type Route struct {
 
 	Access          Access
 	Limits          *limits.Route
-	InFlight        *budget.Counter   // for max_in_flight
-	CORS            *CORS             // its own rules, or else the global ones
-	Cache           *Cache            // nil: none
-	Upstream        *proxy.Forwarder  // nil: the gateway responds itself
-	Protection      *protection.Route // nil: no route protects the upstream from overload
+	InFlight        *budget.Counter  // for max_in_flight
+	CORS            *CORS            // its own rules, or else the global ones
+	Cache           *Cache           // nil: none
+	Upstream        *proxy.Forwarder // nil: the gateway responds itself
+	Protection      *gate.Route      // nil: no route protects the upstream from overload
 	ResponseHeaders rewrite.CompiledRules
 
 	RequiredValues []reqvalue.Name // the user and the claims in Rewrite
