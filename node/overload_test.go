@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
-	"github.com/go-api-gateway-pro/gateway/node/dashboard"
+	"github.com/go-api-gateway-pro/gateway/node/admin/status"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
@@ -29,7 +29,7 @@ func TestAlarmOfOneNodeLimitsTheCluster(t *testing.T) {
 		testutil.Eventually(t, "the node has a limit", func() bool { return n.Metrics().Sum("gateway_overload_limit") > 0 })
 	}
 	testutil.Eventually(t, "another node shows the running requests", func() bool {
-		var view struct{ Overload []dashboard.Overload }
+		var view struct{ Overload []status.Overload }
 		nodes[1].AdminRequest(http.MethodGet, "/cluster", "").JSON(t, &view)
 		return len(view.Overload) == 1 && view.Overload[0].Upstream == upstream.Addr && view.Overload[0].Running == 10
 	})

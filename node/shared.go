@@ -10,7 +10,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 	"github.com/go-api-gateway-pro/gateway/internal/sealed"
-	"github.com/go-api-gateway-pro/gateway/node/audit"
+	"github.com/go-api-gateway-pro/gateway/node/admin/audit"
 )
 
 // mapsTopic is the topic of the messages about replicated maps.

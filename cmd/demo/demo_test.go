@@ -18,7 +18,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
-	"github.com/go-api-gateway-pro/gateway/node/dashboard"
+	"github.com/go-api-gateway-pro/gateway/node/admin/status"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
@@ -196,7 +196,7 @@ func TestDemo(t *testing.T) {
 
 	// On a busy machine, nodes can give up on a slow Redis. Then stopping it would change nothing.
 	testutil.Eventually(t, "all nodes use Redis", func() bool {
-		var view dashboard.View
+		var view status.View
 		resp := harness.Request(t, http.MethodGet, d.find(`cluster page (http://\S+)`)+"cluster", "")
 		return json.Unmarshal([]byte(resp.Body), &view) == nil && len(view.Members) == 3 && view.Redis.LocalMembers == 0
 	})
@@ -257,7 +257,7 @@ func TestRepeatedEvents(t *testing.T) {
 	t.Parallel()
 	var out testutil.Buffer
 	p := eventPrinter{demo: &demo{out: &out}, printed: map[string]printedEvent{}}
-	joined := dashboard.Event{Kind: "member", Severity: "ok", Subject: "node 3", Text: "joined the cluster"}
+	joined := status.Event{Kind: "member", Severity: "ok", Subject: "node 3", Text: "joined the cluster"}
 	report := func(node int, after time.Duration, want int) {
 		t.Helper()
 		e := joined

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/node/admin/status"
 	"github.com/go-api-gateway-pro/gateway/node/config"
-	"github.com/go-api-gateway-pro/gateway/node/dashboard"
 )
 
 const pollInterval = 200 * time.Millisecond
@@ -76,7 +76,7 @@ func (p *eventPrinter) poll(ctx context.Context) {
 	}
 }
 
-func (p *eventPrinter) print(e dashboard.Event, node int) {
+func (p *eventPrinter) print(e status.Event, node int) {
 	line := p.replaceNames(e.Subject + ": " + e.Text)
 	before := p.printed[line]
 	if node != before.node && e.At.Sub(before.at) < repeatAfter {
@@ -99,7 +99,7 @@ func (p *eventPrinter) print(e dashboard.Event, node int) {
 }
 
 // rememberNames learns which node has which name. The number of a node stays the same when it is started again.
-func (p *eventPrinter) rememberNames(v dashboard.View) {
+func (p *eventPrinter) rememberNames(v status.View) {
 	for _, member := range v.Members {
 		for i, addrs := range p.demo.addrs.nodes {
 			if addrs.gossip == member.Address {

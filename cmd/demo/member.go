@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/node"
-	"github.com/go-api-gateway-pro/gateway/node/dashboard"
+	"github.com/go-api-gateway-pro/gateway/node/admin/status"
 )
 
 // member is one node of the demo, which may be stopped. It always uses the same ports. start and kill must not be
@@ -120,32 +120,32 @@ func (d *demo) joinAddr(m *member) string {
 func port(addr string) string { return addr[strings.LastIndexByte(addr, ':')+1:] }
 
 // hasAllConfigs reports whether the configuration of every member is known.
-func hasAllConfigs(v dashboard.View) bool {
-	return !slices.ContainsFunc(v.Members, func(m dashboard.Member) bool { return m.Config.Hash == "" })
+func hasAllConfigs(v status.View) bool {
+	return !slices.ContainsFunc(v.Members, func(m status.Member) bool { return m.Config.Hash == "" })
 }
 
 // maxView is the largest response of GET /cluster in bytes. Nine nodes need much less.
 const maxView = 1 << 20
 
 // fetchView reads the view from the admin port of a node. It may be called concurrently.
-func (d *demo) fetchView(ctx context.Context, m *member) (dashboard.View, error) {
+func (d *demo) fetchView(ctx context.Context, m *member) (status.View, error) {
 	// The node may wait a second for the others, and the machine may be busy.
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+m.addrs.admin+"/cluster", nil)
 	if err != nil {
-		return dashboard.View{}, fmt.Errorf("cannot reach node %d: %w", m.number, err)
+		return status.View{}, fmt.Errorf("cannot reach node %d: %w", m.number, err)
 	}
 	token, _ := d.env("ADMIN_TOKEN") // without a token, everyone has read access
 	req.Header.Set("Authorization", "Bearer "+token)
 	resp, err := d.client.Do(req)
 	if err != nil {
-		return dashboard.View{}, fmt.Errorf("cannot reach node %d: %w", m.number, err)
+		return status.View{}, fmt.Errorf("cannot reach node %d: %w", m.number, err)
 	}
 	defer resp.Body.Close()
-	var v dashboard.View
+	var v status.View
 	if err := json.NewDecoder(io.LimitReader(resp.Body, maxView)).Decode(&v); err != nil {
-		return dashboard.View{}, fmt.Errorf("cannot read the response of node %d: %w", m.number, err)
+		return status.View{}, fmt.Errorf("cannot read the response of node %d: %w", m.number, err)
 	}
 	return v, nil
 }

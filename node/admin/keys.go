@@ -12,7 +12,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth/apikeys"
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
-	"github.com/go-api-gateway-pro/gateway/node/audit"
+	"github.com/go-api-gateway-pro/gateway/node/admin/audit"
 )
 
 // KeyRequest is the body of POST /keys.

@@ -8,7 +8,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/limiter"
-	"github.com/go-api-gateway-pro/gateway/node/audit"
+	"github.com/go-api-gateway-pro/gateway/node/admin/audit"
 )
 
 // maxRefund is the largest number of tokens that can be refunded at once. It equals the largest quota.

@@ -16,8 +16,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth/apikeys"
 	"github.com/go-api-gateway-pro/gateway/auth/revocation"
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
-	"github.com/go-api-gateway-pro/gateway/node/dashboard"
-	"github.com/go-api-gateway-pro/gateway/node/explain"
+	"github.com/go-api-gateway-pro/gateway/node/admin/explain"
+	"github.com/go-api-gateway-pro/gateway/node/admin/status"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/refusal"
 )
 
@@ -26,10 +26,10 @@ var updateSchema = flag.Bool("update-schema", false, "write openapi.json")
 // responseTypes returns the generated schemas by their names in components/schemas.
 func responseTypes() map[string]any {
 	return map[string]any{
-		"Cluster":     dashboard.View{},
+		"Cluster":     status.View{},
 		"Explanation": explain.Result{},
 		"Refusal":     refusal.Refusal{},
-		"RouteDetail": dashboard.RouteDetail{},
+		"RouteDetail": status.RouteDetail{},
 		"Key":         apikeys.Info{},
 		"KeyPage":     KeyPage{},
 		"NewKey":      NewKey{},

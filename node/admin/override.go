@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/check"
-	"github.com/go-api-gateway-pro/gateway/node/audit"
+	"github.com/go-api-gateway-pro/gateway/node/admin/audit"
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 )
 

@@ -7,7 +7,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/auth/revocation"
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
-	"github.com/go-api-gateway-pro/gateway/node/audit"
+	"github.com/go-api-gateway-pro/gateway/node/admin/audit"
 )
 
 // changeRevocations returns a handler for POST and DELETE /auth/revocations. change revokes tokens, or

@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/go-api-gateway-pro/gateway/auth/revocation"
-	"github.com/go-api-gateway-pro/gateway/node/dashboard"
+	"github.com/go-api-gateway-pro/gateway/node/admin/status"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
 )
 
@@ -56,9 +56,9 @@ user, address or value that is limited. The API key shop is the user key:shop.`
 		a.listCommand("list", "List all limits", "NAME\tOF\tKEY BY\tALLOWS", listLimits), lookUp, reset)
 }
 
-func listLimits(view *dashboard.View) (_ any, rows []string) {
-	all := []dashboard.Limit{}
-	add := func(owner string, limits ...dashboard.Limit) {
+func listLimits(view *status.View) (_ any, rows []string) {
+	all := []status.Limit{}
+	add := func(owner string, limits ...status.Limit) {
 		for _, l := range limits {
 			all, rows = append(all, l), append(rows, row(cmp.Or(l.Name, l.ID), owner, l.KeyBy, l.About))
 		}
@@ -95,7 +95,7 @@ func (a *app) breakersCommand() *cobra.Command {
 	)
 }
 
-func listBreakers(view *dashboard.View) (_ any, rows []string) {
+func listBreakers(view *status.View) (_ any, rows []string) {
 	for _, b := range view.Breakers {
 		var until time.Time
 		if b.Override != nil {

@@ -10,7 +10,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
 	"github.com/go-api-gateway-pro/gateway/node/admin"
-	"github.com/go-api-gateway-pro/gateway/node/explain"
+	"github.com/go-api-gateway-pro/gateway/node/admin/explain"
 )
 
 func (a *app) routeCommand() *cobra.Command {

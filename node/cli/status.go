@@ -9,14 +9,14 @@ import (
 	"github.com/spf13/cobra"
 	"go.yaml.in/yaml/v3"
 
-	"github.com/go-api-gateway-pro/gateway/node/dashboard"
+	"github.com/go-api-gateway-pro/gateway/node/admin/status"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/refusal"
 )
 
 func (a *app) statusCommand() *cobra.Command {
 	return a.command("status", "Show the members; fail if anything is degraded", apiFlags, func([]string) error {
-		var problems []dashboard.Problem
-		err := show(a, "/cluster", func(view dashboard.View) []string {
+		var problems []status.Problem
+		err := show(a, "/cluster", func(view status.View) []string {
 			problems = view.Problems
 			return describeStatus(&view)
 		})
@@ -27,7 +27,7 @@ func (a *app) statusCommand() *cobra.Command {
 	})
 }
 
-func describeStatus(view *dashboard.View) []string {
+func describeStatus(view *status.View) []string {
 	lines := []string{"ok: " + pluralize(len(view.Members), "member") + ", " + pluralize(len(view.Routes), "route")}
 	if len(view.Problems) > 0 {
 		lines[0] = "degraded:"
@@ -55,9 +55,9 @@ func orEmpty[T any](value *T) any {
 
 // listCommand returns a command that prints one list of GET /cluster. list returns the elements for --json,
 // and their rows.
-func (a *app) listCommand(use, short, header string, list func(*dashboard.View) (any, []string)) *cobra.Command {
+func (a *app) listCommand(use, short, header string, list func(*status.View) (any, []string)) *cobra.Command {
 	return a.command(use, short, apiFlags, func([]string) error {
-		var view dashboard.View
+		var view status.View
 		if _, err := a.call(http.MethodGet, "/cluster", nil, &view); err != nil {
 			return err
 		}
@@ -81,7 +81,7 @@ func (a *app) refusalsCommand() *cobra.Command {
 
 func (a *app) eventsCommand() *cobra.Command {
 	return a.listCommand("events", "List the latest events that a node has seen", "TIME\tKIND\tSUBJECT\tEVENT",
-		func(view *dashboard.View) (_ any, rows []string) {
+		func(view *status.View) (_ any, rows []string) {
 			for _, e := range view.Events {
 				rows = append(rows, row(e.At, e.Kind, e.Subject, e.Text))
 			}
@@ -91,7 +91,7 @@ func (a *app) eventsCommand() *cobra.Command {
 
 func (a *app) auditCommand() *cobra.Command {
 	return a.listCommand("audit", "Show the audit log: who changed what", "TIME\tWHO\tACTION\tSUBJECT\tNEW",
-		func(view *dashboard.View) (_ any, rows []string) {
+		func(view *status.View) (_ any, rows []string) {
 			for _, c := range view.Changes {
 				rows = append(rows, row(c.At, c.Who, c.Action, c.Subject, strings.ReplaceAll(c.New, "\n", "; ")))
 			}

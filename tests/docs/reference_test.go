@@ -58,7 +58,7 @@ func TestReferenceOfLogs(t *testing.T) {
 	// telemetry.AccessLog.Line writes the first two fields.
 	fields := append([]string{"time", "level"}, loggedFields(t, "node/pipeline/access_log.go", "writeAccessLog")...)
 	checkReference(t, firstColumn(logSection(t, "Access log")), fields)
-	checkReference(t, firstColumn(logSection(t, "Audit log")), loggedFields(t, "node/audit/audit.go", "write"))
+	checkReference(t, firstColumn(logSection(t, "Audit log")), loggedFields(t, "node/admin/audit/audit.go", "write"))
 }
 
 func TestReferenceOfEvents(t *testing.T) {
@@ -66,7 +66,7 @@ func TestReferenceOfEvents(t *testing.T) {
 	const field = `\b(?:Str|Stringer|Bytes|Bool|Int|Uint|Float|Dur|Time|Any|AnErr|RawJSON)\d*s?\("(\w+)",`
 	fields := []string{"level", "message"} // zerolog adds these
 	for path, source := range productionCode(t) {
-		if path != "node/pipeline/access_log.go" && path != "node/audit/audit.go" {
+		if path != "node/pipeline/access_log.go" && path != "node/admin/audit/audit.go" {
 			fields = append(fields, captures(field, source)...)
 		}
 	}

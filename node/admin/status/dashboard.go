@@ -1,10 +1,10 @@
-// Package dashboard collects everything that the cluster page shows: the members, their recent history, breakers,
+// Package status collects everything that the cluster page shows: the members, their recent history, breakers,
 // routes, limits and events. Nothing here affects request handling.
 //
 // Every node shows the whole cluster. Node metadata, such as the limiter mode and the hash of the configuration, is
 // always known for each member, see [cluster.Meta]. All other statistics are in its [Status], which the members only
 // send while somebody looks at a page or asks for GET /cluster. So an idle node costs the same in every cluster.
-package dashboard
+package status
 
 import (
 	"context"
@@ -19,7 +19,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/cluster"
 	"github.com/go-api-gateway-pro/gateway/internal/metric"
 	"github.com/go-api-gateway-pro/gateway/limiter"
-	"github.com/go-api-gateway-pro/gateway/node/audit"
+	"github.com/go-api-gateway-pro/gateway/node/admin/audit"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/gate"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/refusal"

@@ -13,8 +13,8 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/echoserver"
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/node/admin/explain"
 	"github.com/go-api-gateway-pro/gateway/node/config"
-	"github.com/go-api-gateway-pro/gateway/node/explain"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 

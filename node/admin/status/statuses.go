@@ -1,4 +1,4 @@
-package dashboard
+package status
 
 import (
 	"encoding/json"
