@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 	"github.com/go-api-gateway-pro/gateway/node/admin/status"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 )
@@ -23,14 +24,7 @@ func (d *demo) printEvents(ctx context.Context) {
 	printer := eventPrinter{demo: d, last: time.Now(), printed: map[string]printedEvent{}, names: map[string]string{}}
 	go func() {
 		defer close(done)
-		ticker := time.NewTicker(pollInterval)
-		defer ticker.Stop()
-		for {
-			select {
-			case <-ctx.Done():
-				return
-			case <-ticker.C:
-			}
+		for deadline.Sleep(ctx, pollInterval) {
 			if err := d.files.copyToNodes(len(d.addrs.nodes)); err != nil {
 				d.printf("%s %v", d.style.Bad("config"), err)
 			}

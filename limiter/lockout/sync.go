@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 )
@@ -80,19 +81,12 @@ func (l *Lockout) countFailure(c *caller) {
 
 // run reports all unsent failures and refreshes some lockouts in each interval, until ctx ends.
 func (l *Lockout) run(ctx context.Context) {
-	ticker := time.NewTicker(refreshInterval)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-ticker.C:
-			// If these waited for the caller's next request, other nodes would not know of the failures of an outage,
-			// and the next outage would bring back a lockout that an operator has ended.
-			for l.refresh(maps.Keys(l.unsent)) {
-			}
-			l.refresh(maps.Keys(l.watched))
+	for deadline.Sleep(ctx, refreshInterval) {
+		// If these waited for the caller's next request, other nodes would not know of the failures of an outage,
+		// and the next outage would bring back a lockout that an operator has ended.
+		for l.refresh(maps.Keys(l.unsent)) {
 		}
+		l.refresh(maps.Keys(l.watched))
 	}
 }
 

@@ -253,19 +253,13 @@ func (s *Server) Serve() error {
 
 // WatchDisconnects aborts requests whose clients have disconnected, until ctx ends.
 func (s *Server) WatchDisconnects(ctx context.Context) {
-	ticker := time.NewTicker(disconnectCheckMin)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case now := <-ticker.C:
-			s.listener.mu.Lock()
-			for conn := range s.listener.open {
-				conn.checkDisconnect(now)
-			}
-			s.listener.mu.Unlock()
+	for deadline.Sleep(ctx, disconnectCheckMin) {
+		now := time.Now()
+		s.listener.mu.Lock()
+		for conn := range s.listener.open {
+			conn.checkDisconnect(now)
 		}
+		s.listener.mu.Unlock()
 	}
 }
 
