@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/node/admin/status"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 )
 
@@ -81,12 +82,14 @@ func TestViewerGetsNoSettingsOfRoutes(t *testing.T) {
 	t.Parallel()
 	access := team()
 	s := startWith(t, Options{
-		Access:      func() *config.AdminAccess { return access },
-		RouteDetail: func(_ int, withSettings bool) (any, bool) { return withSettings, true },
+		Access: func() *config.AdminAccess { return access },
+		RouteDetail: func(_ int, withSettings bool) (status.RouteDetail, bool) {
+			return status.RouteDetail{Settings: withSettings}, true
+		},
 	})
-	for role, want := range map[string]string{"viewer": "false\n", "operator": "true\n"} {
+	for role, want := range map[string]string{"viewer": `"settings": false`, "operator": `"settings": true`} {
 		t.Run(role, func(t *testing.T) {
-			if got := sendFrom(s, "192.0.2.9", "GET /routes/0", "", "Authorization: Bearer "+role).Body.String(); got != want {
+			if got := sendFrom(s, "192.0.2.9", "GET /routes/0", "", "Authorization: Bearer "+role).Body.String(); !strings.Contains(got, want) {
 				t.Errorf("%s gets the settings: %q, want %q", role, got, want)
 			}
 		})

@@ -1,6 +1,10 @@
 package admin
 
-import "net/http"
+import (
+	"net/http"
+
+	"github.com/go-api-gateway-pro/gateway/node/admin/explain"
+)
 
 // RouteRequest is the body of POST /route: a request to explain.
 type RouteRequest struct {
@@ -13,14 +17,19 @@ type RouteRequest struct {
 
 // explainRoute responds to POST /route. It changes nothing. It is not a GET, because the request can have credentials.
 func (s *Server) explainRoute(w http.ResponseWriter, r *http.Request) {
-	request := RouteRequest{Method: http.MethodGet}
-	if !readJSON(w, r, &request, `{"method": "GET", "url": "https://example.com/a"}`) {
+	in := RouteRequest{Method: http.MethodGet}
+	if !readJSON(w, r, &in, `{"method": "GET", "url": "https://example.com/a"}`) {
 		return
 	}
-	result, err := s.opts.Explain(request)
+	result, err := explain.Running(s.opts.Pipeline).Explain(explain.Request{
+		Method: in.Method, URL: in.URL, Headers: explain.HeaderLines(in.Headers), IP: in.IP, Claims: in.Claims,
+	})
 	if err != nil {
 		writeError(w, http.StatusBadRequest, err)
 		return
 	}
-	s.writeJSON(w, http.StatusOK, result)
+	s.writeJSON(w, http.StatusOK, struct {
+		*explain.Result
+		Text string `json:"text"`
+	}{result, result.Text()})
 }
