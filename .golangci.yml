@@ -45,7 +45,7 @@ linters:
         linters: [forbidigo]
       - path: _test\.go
         linters: [funlen, gocognit, gochecknoglobals, errcheck, unparam]
-      - path: ^(tests|internal/testutil|internal/echoserver)/
+      - path: ^(tests|internal/echoserver)/
         linters: [funlen, gocognit, gochecknoglobals]
       # Stamped by the linker.
       - path: ^cmd/

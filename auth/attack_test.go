@@ -13,8 +13,8 @@ import (
 	"github.com/golang-jwt/jwt/v5"
 
 	"github.com/go-api-gateway-pro/gateway/auth/keys"
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testkeys"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // everyWay returns a verifier that allows every algorithm and has a key for each.

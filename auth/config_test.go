@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 func TestDefaultConfigIsValid(t *testing.T) {

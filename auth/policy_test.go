@@ -15,9 +15,9 @@ import (
 	promtest "github.com/prometheus/client_golang/prometheus/testutil"
 
 	"github.com/go-api-gateway-pro/gateway/auth/revocation"
-	"github.com/go-api-gateway-pro/gateway/internal/replicated/replicatedtest"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/replicatedtest"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 func hashOf(key string) secret.String {

@@ -16,7 +16,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/auth/keys"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 const testSecret = "a secret of more than thirty-two bytes"
@@ -349,7 +349,9 @@ func TestSignToken(t *testing.T) {
 		t.Errorf("got %+v, %v", p, err)
 	}
 	for name, bad := range map[string]func() (string, error){
-		"no secret":   func() (string, error) { return SignToken(Issuers{DefaultConfig()}, "alice", time.Minute, at.Now(), nil) },
+		"no secret": func() (string, error) {
+			return SignToken(Issuers{DefaultConfig()}, "alice", time.Minute, at.Now(), nil)
+		},
 		"no user":     func() (string, error) { return SignToken(Issuers{c}, "", time.Minute, at.Now(), nil) },
 		"no lifetime": func() (string, error) { return SignToken(Issuers{c}, "alice", 0, at.Now(), nil) },
 	} {

@@ -9,8 +9,8 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/internal/wire"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // Each connection costs a TLS handshake. The peers reach each other only through recorders, which count connections.

@@ -6,8 +6,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/internal/wire"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // If one state cannot be encoded or merged, the others are still synced.

@@ -5,8 +5,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 func TestOnRedisDown(t *testing.T) {

@@ -15,8 +15,8 @@ import (
 	"github.com/rs/zerolog"
 
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 func writes(l *Limiter) float64 { return promtest.ToFloat64(l.metrics.writes) }

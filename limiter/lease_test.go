@@ -10,8 +10,8 @@ import (
 
 	promtest "github.com/prometheus/client_golang/prometheus/testutil"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // testNode is a limiter and its Redis.

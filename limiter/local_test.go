@@ -13,7 +13,7 @@ import (
 	"github.com/redis/go-redis/v9/logging"
 	"go.uber.org/goleak"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 func TestMain(m *testing.M) {

@@ -9,8 +9,8 @@ import (
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // keyHash returns the hash of an API key as the configuration has it.

@@ -8,9 +8,9 @@ import (
 
 	"github.com/gofiber/fiber/v3"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/middleware"
 	"github.com/go-api-gateway-pro/gateway/node/server"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // Requests that the end of the drain aborts need a moment to write their lines, and the log waits for them.

@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // startAuthService starts an authorization service and returns its URL.

@@ -16,9 +16,9 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/go-api-gateway-pro/gateway/internal/echoserver"
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // timeout only ends tests that would hang.

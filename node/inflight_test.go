@@ -5,8 +5,8 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // holdRequest sends a request to which the upstream responds only after release is called. It returns

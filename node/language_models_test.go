@@ -9,8 +9,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 func TestLargeBodiesAreRetried(t *testing.T) {

@@ -5,7 +5,7 @@ import (
 	"math"
 	"testing"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 func TestLogMemoryLimit(t *testing.T) {

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 const firstConfig = "server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}\nadmin: {port: 0}\n" + `routes: [{path: /first, upstream: "http://127.0.0.1:1"}]` + "\n"

@@ -5,9 +5,9 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node/admin/status"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // The nodes without an alarm of their own can only learn their limit from the orders of the coordinator.

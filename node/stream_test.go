@@ -17,8 +17,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // maxReplayableBody is the size in bytes up to which the gateway reads a body before it forwards the request.

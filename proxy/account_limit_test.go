@@ -7,8 +7,8 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 func TestDefaultOfRetryAfter(t *testing.T) {

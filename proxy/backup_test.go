@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // withBackup is a route to backendA, with backendB as its backup.

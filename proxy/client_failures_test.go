@@ -14,9 +14,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 	"github.com/go-api-gateway-pro/gateway/proxy/transport"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // These tests check what one client can do to the others.

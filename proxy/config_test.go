@@ -5,10 +5,10 @@ import (
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 func TestUpstreamConfigValidate(t *testing.T) {

@@ -15,8 +15,8 @@ import (
 	"github.com/valyala/fasthttp"
 	"github.com/valyala/fasthttp/fasthttputil"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 func status(code int) string {

@@ -11,10 +11,10 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
 	"github.com/go-api-gateway-pro/gateway/proxy/transport"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // sent forwards the request and returns what the upstream received.

@@ -19,10 +19,10 @@ import (
 
 	"github.com/valyala/fasthttp"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/proxy/grpc"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 	"github.com/go-api-gateway-pro/gateway/proxy/transport"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // http2Upstream is a server of Go's standard library that speaks only HTTP/2. It returns its URL and counts its

@@ -17,8 +17,8 @@ import (
 
 	"golang.org/x/net/http/httpproxy"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 func useHTTPSProxy(c *UpstreamConfig) { c.UseHTTPSProxy = true }

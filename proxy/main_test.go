@@ -17,9 +17,9 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/go-api-gateway-pro/gateway/internal/header"
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 func TestMain(m *testing.M) {

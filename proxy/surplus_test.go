@@ -12,8 +12,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // startSurplusUpstream starts an upstream that sends one response on its first connection. When the test

@@ -12,9 +12,9 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/internal/header"
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // gateway serves u to clients like a node, and returns its address.

@@ -5,7 +5,7 @@ import (
 	"net/netip"
 	"testing"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 func newTestAddresses(tb testing.TB, trusted ...string) *Resolver {

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testkeys"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 func TestParsePEM(t *testing.T) {

@@ -16,9 +16,9 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 func TestMain(m *testing.M) {

@@ -14,8 +14,8 @@ import (
 
 	"github.com/rs/zerolog"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/pipes"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // get returns a response and its body. An empty token is not sent.

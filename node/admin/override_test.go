@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 func TestOverride(t *testing.T) {

@@ -9,8 +9,8 @@ import (
 
 	"github.com/gofiber/fiber/v3"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/middleware"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 type signatureSettings struct {

@@ -25,9 +25,9 @@ import (
 	"github.com/gofiber/fiber/v3/middleware/timeout"
 	"github.com/redis/go-redis/v9"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node/gateway"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // client returns a client that speaks HTTP/1.1, or HTTP/2 without TLS.

@@ -15,9 +15,9 @@ import (
 
 	"github.com/gofiber/fiber/v3"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node/gateway"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // FuzzOneReading checks that all parts agree on the method, the host and the path of every request that is accepted.

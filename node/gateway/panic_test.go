@@ -12,8 +12,8 @@ import (
 
 	"github.com/gofiber/fiber/v3"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node/gateway"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // panicker panics in the method with its name.

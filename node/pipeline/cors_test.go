@@ -6,9 +6,9 @@ import (
 
 	"github.com/valyala/fasthttp"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // responseHeaders returns headers of the response to a request with the given headers, in the order of names. The

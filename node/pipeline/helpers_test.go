@@ -9,7 +9,6 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
 	"github.com/go-api-gateway-pro/gateway/auth/keys"
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/gate"
@@ -20,6 +19,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 	"github.com/go-api-gateway-pro/gateway/telemetry"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // newTestPipeline returns a pipeline that uses a configuration. It is not listening.

@@ -6,7 +6,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // It is not parallel, because it limits the file descriptors of the process.

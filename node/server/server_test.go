@@ -12,8 +12,8 @@ import (
 	"github.com/rs/zerolog"
 	"github.com/valyala/fasthttp"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/proxy/h2"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 func TestPanicInTheHandlerReturns500(t *testing.T) {

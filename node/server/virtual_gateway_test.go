@@ -22,7 +22,6 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
 	"github.com/go-api-gateway-pro/gateway/auth/keys"
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline"
@@ -36,6 +35,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 	"github.com/go-api-gateway-pro/gateway/telemetry"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/pipes"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // The tests in the files virtual_*_test.go run the whole path of a request in virtual time: server, pipeline, limits,

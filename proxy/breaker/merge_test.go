@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/internal/wire"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // listener returns a group that only receives messages.

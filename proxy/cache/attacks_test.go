@@ -14,8 +14,8 @@ import (
 
 	"github.com/valyala/fasthttp"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // obedient returns a gateway whose upstream responds with the given Cache-Control. A request can dictate another

@@ -14,8 +14,8 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/internal/panics"
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // client sends a GET request in the background.

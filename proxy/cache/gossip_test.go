@@ -13,9 +13,9 @@ import (
 	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
-	"github.com/go-api-gateway-pro/gateway/internal/replicated/replicatedtest"
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
+	"github.com/go-api-gateway-pro/gateway/tests/replicatedtest"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // testCluster has gateways whose messages arrive only when the test delivers them.

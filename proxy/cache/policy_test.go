@@ -9,8 +9,8 @@ import (
 
 	"github.com/valyala/fasthttp"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 func TestDefaultTTL(t *testing.T) {

@@ -8,8 +8,8 @@ import (
 
 	"github.com/valyala/fasthttp"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // The stored body is "body of the upstream", with 20 bytes.

@@ -16,10 +16,10 @@ import (
 
 	"golang.org/x/net/http2"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 	"github.com/go-api-gateway-pro/gateway/proxy/grpc"
 	"github.com/go-api-gateway-pro/gateway/proxy/transport"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // Health checks use the protocol of the upstream. gRPC servers have a standard service for them.

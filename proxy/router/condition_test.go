@@ -3,7 +3,7 @@ package router
 import (
 	"testing"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 func TestConditionMatches(t *testing.T) {

@@ -9,8 +9,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // The middleware guide works in a module outside this repository. TestGuides cannot follow it, because the go command

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // Secret signs the tokens of [Config]. It is strong enough for production.

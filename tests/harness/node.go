@@ -8,9 +8,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/middleware"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // Node is a running gateway.

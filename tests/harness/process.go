@@ -12,8 +12,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node/cli"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // runAsGateway is the variable that makes a test binary run as the gateway.

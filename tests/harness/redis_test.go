@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 func TestPausedRedisHandlesRequestsAfterResume(t *testing.T) {

@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/echoserver"
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 func addKey(t *testing.T, n *harness.Node, body string) string {

@@ -12,8 +12,8 @@ import (
 	"github.com/rs/zerolog"
 
 	"github.com/go-api-gateway-pro/gateway/cluster"
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // settledPeers returns n peers that have seen each other for a while, in the order of their addresses.

@@ -9,8 +9,8 @@ import (
 	"github.com/go-redis/redis_rate/v10"
 
 	"github.com/go-api-gateway-pro/gateway/internal/echoserver"
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // startWithRedis runs a node with three routes and a global limit of 20 requests.

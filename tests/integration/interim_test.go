@@ -5,8 +5,8 @@ import (
 	"net/http"
 	"testing"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // nginx before 1.29 does not understand 1xx responses. Pages of applications that send them must still load.

@@ -14,8 +14,8 @@ import (
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/internal/echoserver"
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // nginx and HAProxy send each user to the same node with the configurations of docs/operate/load-balancer.md.

@@ -11,10 +11,10 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/limiter/lockout"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // testLockout is one of three nodes.

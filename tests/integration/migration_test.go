@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/echoserver"
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 const (

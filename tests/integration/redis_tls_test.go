@@ -5,9 +5,9 @@ import (
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // If the limiter cannot verify Redis or Redis has no TLS, it limits locally and logs why. It never

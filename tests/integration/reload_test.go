@@ -3,8 +3,8 @@ package integration
 import (
 	"testing"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // A node keeps its configuration when the file becomes invalid. It reports that in /cluster, in its

@@ -15,8 +15,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // newestVersion returns the first version in the changelog, or 1.0.0 before the first release.

@@ -8,8 +8,8 @@ import (
 
 	"github.com/rs/zerolog"
 
-	"github.com/go-api-gateway-pro/gateway/internal/replicated/replicatedtest"
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/replicatedtest"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 func TestEachNodeLogsEachChangeOnce(t *testing.T) {

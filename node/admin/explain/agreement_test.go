@@ -12,10 +12,10 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/echoserver"
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node/admin/explain"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // dice makes random configurations and requests.

@@ -12,10 +12,10 @@ import (
 
 	"github.com/gofiber/fiber/v3"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node/admin/explain"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/middleware"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 const apiKey = "the-key-of-the-tests"

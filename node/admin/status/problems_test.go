@@ -5,11 +5,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/refusal"
 	"github.com/go-api-gateway-pro/gateway/node/server/acme"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // TestStatusNamesWhatIsDegraded in node/cli stages the other problems on a running cluster.

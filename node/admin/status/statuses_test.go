@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/cluster"
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // fakeCluster connects members in memory. Each message takes a millisecond.

@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/cluster"
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/proxy"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // If two configurations are equally common, the older one wins.

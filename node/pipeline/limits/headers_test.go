@@ -8,8 +8,8 @@ import (
 	"github.com/dunglas/httpsfv"
 	"github.com/valyala/fasthttp"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/limiter"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // The headers are structured fields (RFC 9651) and agree with each other.

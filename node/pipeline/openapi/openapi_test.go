@@ -10,8 +10,8 @@ import (
 
 	"github.com/getkin/kin-openapi/openapi3"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/node/config"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 const routes = `

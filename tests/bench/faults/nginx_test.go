@@ -9,8 +9,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // nginx balances the load with the configuration in deploy/nginx.

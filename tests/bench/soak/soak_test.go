@@ -17,8 +17,8 @@ import (
 
 	"github.com/redis/go-redis/v9/logging"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 var (

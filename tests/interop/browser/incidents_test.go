@@ -10,8 +10,8 @@ import (
 
 	"github.com/chromedp/chromedp/kb"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // startShop starts three nodes with 120 routes to 20 services, and requests to some of them.

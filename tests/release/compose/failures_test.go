@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/internal/testutil"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // testKill kills a gateway and removes it. Only requests that it is processing may fail.
