@@ -119,29 +119,65 @@ func TestLimiterDoesNotImportHTTP(t *testing.T) {
 	}
 }
 
-// Package node wires the parts of a node together. Its subpackages do not import it, except for the command line, which
-// only the public library calls. The table of errors imports only internal/setting, so every package may use it.
-func TestSubpackagesDoNotImportNode(t *testing.T) {
+// Within node, imports go one way: gateway → cli → node → admin → pipeline → {server, config} → problem. A subpackage
+// belongs to the layer of its folder. The table of errors imports only package setting from this module, so every
+// package may use it.
+func TestLayersOfNode(t *testing.T) {
 	t.Parallel()
-	found := map[string]bool{}
+	heights := map[string]int{"gateway": 7, "cli": 6, "": 5, "admin": 4, "pipeline": 3, "server": 2, "config": 2, "problem": 1}
+	layerOf := func(importPath string) string { return strings.Split(strings.TrimPrefix(importPath, module)+"/", "/")[2] }
 	for _, p := range listPackages(t) {
-		name := strings.TrimPrefix(p.ImportPath, module+"/")
-		found[name] = true
+		if topFolder(p.ImportPath) != "node" {
+			continue
+		}
+		from := layerOf(p.ImportPath)
+		if heights[from] == 0 {
+			t.Errorf("%s is in no layer", p.ImportPath)
+		}
 		for _, imported := range p.Imports {
-			switch {
-			case name == "node/problem" && topFolder(imported) != "" && imported != module+"/internal/setting":
-				t.Errorf("%s must not import %s: it imports only internal/setting", name, imported)
-			case strings.HasPrefix(name, "node/") && name != "node/cli" && imported == module+"/node":
-				t.Errorf("%s must not import package node", name)
-			case strings.HasPrefix(name, "node") && name != "node/gateway" && imported == module+"/node/cli":
-				t.Errorf("%s must not import the command line", name)
+			goesUp := topFolder(imported) == "node" && layerOf(imported) != from && heights[layerOf(imported)] >= heights[from]
+			if goesUp || from == "problem" && topFolder(imported) != "" && imported != module+"/internal/setting" {
+				t.Errorf("%s must not import %s", p.ImportPath, imported)
 			}
 		}
 	}
-	for _, name := range []string{"node", "node/cli", "node/problem"} {
-		if !found[name] {
-			t.Errorf("package %s does not exist", name)
+}
+
+// A package with more files is probably two concepts.
+func TestFilesPerPackage(t *testing.T) {
+	t.Parallel()
+	for _, p := range listPackages(t) {
+		if topFolder(p.ImportPath) != "tests" && len(p.GoFiles) > 20 {
+			t.Errorf("%s has %d files, want at most 20", p.ImportPath, len(p.GoFiles))
 		}
+	}
+}
+
+// maxProductionLines keeps the gateway small enough to read. Raise it only by what a feature is worth, and only after
+// you have looked for code to delete. Code that moves to tests/ lowers it.
+const maxProductionLines = 59_072
+
+// It counts as `git ls-files '*.go' | grep -v _test.go | grep -v '^tests/' | xargs cat | wc -l` does.
+func TestProductionLines(t *testing.T) {
+	t.Parallel()
+	lines := 0
+	for _, p := range listPackages(t) {
+		if topFolder(p.ImportPath) == "tests" {
+			continue
+		}
+		files, _ := filepath.Glob(filepath.Join(p.Dir, "*.go")) // also for other platforms
+		for _, file := range files {
+			text, err := os.ReadFile(file)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if !strings.HasSuffix(file, "_test.go") {
+				lines += strings.Count(string(text), "\n")
+			}
+		}
+	}
+	if t.Logf("%d production lines", lines); lines > maxProductionLines {
+		t.Errorf("there are %d production lines, want at most %d", lines, maxProductionLines)
 	}
 }
 
@@ -166,26 +202,18 @@ func TestLayersOfProxy(t *testing.T) {
 	}
 }
 
-// The data path in node has layers too: the pipeline knows the parts, and they know neither it nor each other, except
-// that routes refer to their limits and middleware.
+// The pipeline knows its parts, and they do not know it. Nor do they know each other, except that routes refer to their
+// parts, and that the gate names callers as limits do.
 func TestLayersOfThePipeline(t *testing.T) {
 	t.Parallel()
-	layers := []string{"node/pipeline", "node/pipeline/routes", "node/pipeline/limits", "node/pipeline/middleware", "node/server"}
-	allowed := map[string][]string{
-		"node/pipeline":            layers[1:],
-		"node/pipeline/routes":     {"node/pipeline/limits", "node/pipeline/middleware"},
-		"node/pipeline/middleware": {"node/server"},
-	}
+	const pipeline = module + "/node/pipeline"
 	for _, p := range listPackages(t) {
-		name := strings.TrimPrefix(p.ImportPath, module+"/")
 		for _, imported := range p.Imports {
-			to := strings.TrimPrefix(imported, module+"/")
-			if slices.Contains(layers, name) && slices.Contains(layers, to) && !slices.Contains(allowed[name], to) {
-				t.Errorf("%s must not import %s", name, to)
+			isAllowed := p.ImportPath == pipeline+"/routes" && imported != pipeline ||
+				p.ImportPath == pipeline+"/gate" && imported == pipeline+"/limits"
+			if strings.HasPrefix(p.ImportPath, pipeline+"/") && strings.HasPrefix(imported, pipeline) && !isAllowed {
+				t.Errorf("%s must not import %s", p.ImportPath, imported)
 			}
-		}
-		if isDataPath := slices.Contains(layers, name) || topFolder(p.ImportPath) == "proxy"; isDataPath && len(p.GoFiles) > 20 {
-			t.Errorf("%s has %d files; more than 20 are probably two concepts", name, len(p.GoFiles))
 		}
 	}
 }
