@@ -52,10 +52,7 @@ func Hash(value string) string {
 	return string(hex.AppendEncode(append(make([]byte, 0, 64), "hash:"...), sum[:16]))
 }
 
-var seed = maphash.MakeSeed()
-
-// Fingerprint returns what stands for a secret in a log. Unlike a [Hash], it differs between processes, so that readers
-// cannot test passwords against it.
-func Fingerprint(value string) string {
+// Fingerprint returns what stands for a secret in a log. With a random seed, readers cannot test passwords against it.
+func Fingerprint(seed maphash.Seed, value string) string {
 	return "hidden:" + strconv.FormatUint(maphash.String(seed, value)>>32, 16)
 }

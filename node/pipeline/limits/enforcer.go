@@ -1,6 +1,7 @@
 package limits
 
 import (
+	"hash/maphash"
 	"net/netip"
 	"strings"
 	"time"
@@ -22,7 +23,8 @@ type Enforcer struct {
 	failedAuth, floods *lockout.Lockout
 	floodLimit         *limiter.Limit
 
-	now func() time.Time
+	now  func() time.Time
+	seed maphash.Seed // for the fingerprints in [Reservations.RejectedBy]
 }
 
 // NewEnforcer returns an Enforcer that uses l and its Redis. The caller must call [Enforcer.Close] before it closes l.
@@ -33,7 +35,7 @@ func NewEnforcer(l *limiter.Limiter, log zerolog.Logger, now func() time.Time) *
 	return &Enforcer{
 		limiter: l, semaphores: semaphore.New(l, log), logins: lockout.New(shared),
 		failedAuth: lockout.New(local), floods: lockout.New(local), floodLimit: builtInLimit(floodRPS),
-		now: now,
+		now: now, seed: maphash.MakeSeed(),
 	}
 }
 

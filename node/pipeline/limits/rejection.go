@@ -66,7 +66,7 @@ func (r *Reservations) RejectedBy() (name, bucketKey string) {
 	parts, address := strings.SplitN(r.rejection.key, ",", len(keys)), r.ipKey()
 	for i, part := range parts {
 		if keys[i].scope == limiter.ScopeHeader && part != address { // the address replaces a missing header
-			parts[i] = secret.Fingerprint(part)
+			parts[i] = secret.Fingerprint(r.enforcer.seed, part)
 		}
 	}
 	return r.rejection.name, strings.Join(parts, ",")
