@@ -53,12 +53,11 @@ func (a *app) call(method, path string, body, result any) (json.RawMessage, erro
 	}
 	defer resp.Body.Close()
 	text, err := io.ReadAll(io.LimitReader(resp.Body, maxResponse))
-	// Errors have another content type, and so has the login page of a proxy.
-	hasResult := result != nil && resp.Header.Get("Content-Type") == "application/json"
-	if err == nil && !hasResult && (result != nil || resp.StatusCode != http.StatusOK) {
+	// A proxy can respond instead of the node: with an error in JSON, or with a login page and the status 200.
+	if err == nil && (resp.StatusCode/100 != 2 || result != nil && resp.Header.Get("Content-Type") != "application/json") {
 		return nil, fmt.Errorf("%s responded with %s: %s", a.admin, resp.Status, reasonIn(text))
 	}
-	if err == nil && hasResult {
+	if err == nil && result != nil {
 		err = json.Unmarshal(text, result)
 	}
 	if err != nil {
@@ -70,7 +69,7 @@ func (a *app) call(method, path string, body, result any) (json.RawMessage, erro
 // reasonIn returns the errors in a response of the admin port as one line. Any other body is from a proxy.
 func reasonIn(body []byte) string {
 	var problem struct{ Errors []check.FieldError }
-	if json.Unmarshal(body, &problem) != nil {
+	if json.Unmarshal(body, &problem) != nil || len(problem.Errors) == 0 {
 		return strings.TrimSpace(string(body))
 	}
 	var reasons []string

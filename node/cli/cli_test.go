@@ -4,6 +4,9 @@ import (
 	"encoding/base64"
 	"encoding/json"
 	"errors"
+	"io"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -220,5 +223,18 @@ func TestColorOnlyOnTerminal(t *testing.T) {
 	}
 	if out := harness.Run(t, []string{"TERM=xterm"}, "check", invalid); strings.Contains(out.Stderr, escape) {
 		t.Errorf("got colors in a pipe: %q", out.Stderr)
+	}
+}
+
+func TestErrorOfAProxyIsNoSuccess(t *testing.T) {
+	t.Parallel()
+	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Type", "application/json")
+		w.WriteHeader(http.StatusForbidden)
+		_, _ = io.WriteString(w, `{"message": "ask the platform team"}`)
+	}))
+	defer proxy.Close()
+	for _, command := range []string{"status", "keys list", "keys delete shop"} {
+		expect(t, nil, 1, `403 Forbidden: .*ask the platform team`, append(strings.Fields(command), "--admin", proxy.URL)...)
 	}
 }
