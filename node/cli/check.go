@@ -91,6 +91,9 @@ func (a *app) diffCommand() *cobra.Command {
 			if err != nil {
 				return a.printInvalid(err)
 			}
+			if cfg.APIKeysFile != "" {
+				cfg.APIKeys = nil // a placeholder
+			}
 			configs = append(configs, cfg)
 		}
 		difference := configs[0].Diff(configs[1])

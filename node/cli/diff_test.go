@@ -26,6 +26,10 @@ func TestDiff(t *testing.T) {
 			"~ routes[/a].upstream: ${UNSET} -> http://a/${SECRET}\n1 change\n",
 		},
 		"a path that is not set": {`routes: [{path: "${UNSET}", respond: {}}]`, `routes: [{path: "${UNSET}", respond: {}}]`, "0 changes\n"},
+		"a new file of keys": {
+			"routes: []", "api_keys_file: keys.yaml",
+			"+ api_keys_file: keys.yaml\nwarning: may open access: api_keys_file changes\n1 change\n",
+		},
 		"a missing file of keys": {"api_keys_file: missing.yaml", "api_keys_file: missing.yaml", "0 changes\n"},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -54,7 +54,7 @@ type Config struct {
 	Otel            telemetry.TraceConfig `yaml:"otel" is:"local runtime"`
 	JWT             auth.Issuers          `yaml:"jwt" is:"grant"`
 	APIKeys         []auth.APIKey         `yaml:"api_keys" is:"grant"`
-	APIKeysFile     string                `yaml:"api_keys_file"` // its keys are in APIKeys
+	APIKeysFile     string                `yaml:"api_keys_file" is:"grant"` // its keys are in APIKeys
 	APIKeyAuth      auth.KeyAuth          `yaml:"api_key_auth"`
 	CORS            CORS                  `yaml:"cors"`
 	ErrorPages      ErrorPages            `yaml:"error_pages" is:"runtime"`
