@@ -1,13 +1,13 @@
 package node
 
 import (
+	"io"
 	"os"
 	"path/filepath"
 	"slices"
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 const firstConfig = "server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}\nadmin: {port: 0}\n" + `routes: [{path: /first, upstream: "http://127.0.0.1:1"}]` + "\n"
@@ -15,8 +15,7 @@ const firstConfig = "server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}\nadmi
 // offlineNode is a node that handles no requests. It reads its configuration file only when Reload is called.
 type offlineNode struct {
 	*Node
-	t   *testing.T
-	log *testutil.Buffer
+	t *testing.T
 }
 
 func newOfflineNode(t *testing.T) offlineNode {
@@ -25,13 +24,7 @@ func newOfflineNode(t *testing.T) offlineNode {
 	if err := os.WriteFile(path, []byte(firstConfig), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	return openOfflineNode(t, path)
-}
-
-func openOfflineNode(t *testing.T, path string) offlineNode {
-	t.Helper()
-	log := &testutil.Buffer{}
-	n, err := New(Options{Path: path, Log: log, Lookup: func(string) (string, bool) { return "", false }})
+	n, err := New(Options{Path: path, Log: io.Discard, Lookup: func(string) (string, bool) { return "", false }})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -41,7 +34,7 @@ func openOfflineNode(t *testing.T, path string) offlineNode {
 			t.Error(err)
 		}
 	})
-	return offlineNode{Node: n, t: t, log: log}
+	return offlineNode{Node: n, t: t}
 }
 
 // edit changes the file and reloads it.
@@ -54,13 +47,6 @@ func (n offlineNode) edit(text string) error {
 func (n offlineNode) write(text string) {
 	n.t.Helper()
 	if err := os.WriteFile(n.options.Path, []byte(text), 0o600); err != nil {
-		n.t.Fatal(err)
-	}
-}
-
-func (n offlineNode) mustEdit(text string) {
-	n.t.Helper()
-	if err := n.edit(text); err != nil {
 		n.t.Fatal(err)
 	}
 }

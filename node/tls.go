@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/go-api-gateway-pro/gateway/internal/certfile"
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 	"github.com/go-api-gateway-pro/gateway/internal/sealed"
 	"github.com/go-api-gateway-pro/gateway/node/config"
@@ -98,7 +99,7 @@ func (n *Node) newCertificateManager() (*acme.Manager, error) {
 	if c.StorageDir != "" {
 		directory, key, err := acme.OpenDirectory(c.StorageDir)
 		if err != nil {
-			return nil, fmt.Errorf("storage_dir: %w", err)
+			return nil, check.Section("storage_dir", err)
 		}
 		o.Values, o.Locks, o.Key = directory, directory, key
 		return acme.New(o)

@@ -58,7 +58,7 @@ routes:
 	}
 }
 
-// keepRequesting sends requests until the test ends. The dashboard shows only the last second, which would be empty
+// keepRequesting sends requests until the test ends. The page shows only the last second, which would be empty
 // between two slow polls.
 func keepRequesting(t *testing.T, url string) {
 	t.Helper()
@@ -80,7 +80,7 @@ func TestClusterEndpointHasNoNullLists(t *testing.T) {
 	}
 }
 
-// The dashboard shows how often the cache has stood in for an upstream, and who has purged it.
+// The page shows the hit ratio of the cache, and who has purged it.
 func TestClusterEndpointShowsTheCache(t *testing.T) {
 	t.Parallel()
 	const token = "an-admin-token-of-the-tests"

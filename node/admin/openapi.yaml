@@ -1,4 +1,4 @@
-# The source of openapi.json: `make schema` adds the responseTypes of generate_test.go. Statuses must be in quotes.
+# The source of openapi.json: `make schema` adds the responseTypes of openapi_generator_test.go. Statuses must be in quotes.
 openapi: 3.0.3
 info:
   title: Gateway admin API

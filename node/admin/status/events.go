@@ -35,8 +35,8 @@ type clusterState struct {
 	purges   map[string]cache.KnownPurge
 }
 
-func (d *Dashboard) clusterState() clusterState {
-	o := &d.options
+func (c *Collector) clusterState() clusterState {
+	o := &c.options
 	s := clusterState{members: map[string]cluster.Member{}, breakers: map[string]Breaker{}, purges: map[string]cache.KnownPurge{}}
 	for _, m := range o.Cluster.Members() {
 		s.members[m.Name] = m

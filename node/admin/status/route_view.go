@@ -49,16 +49,16 @@ type RouteDetail struct {
 }
 
 // RouteDetail describes a route by its position in the configuration. It returns false if there is no such route.
-func (d *Dashboard) RouteDetail(index int, withSettings bool) (RouteDetail, bool) {
-	snapshot := d.options.Pipeline.Snapshot()
+func (c *Collector) RouteDetail(index int, withSettings bool) (RouteDetail, bool) {
+	snapshot := c.options.Pipeline.Snapshot()
 	if index < 0 || index >= len(snapshot.Routes) {
 		return RouteDetail{}, false
 	}
-	latest, _, _ := d.history.snapshot()
+	latest, _, _ := c.history.snapshot()
 	latest = cmp.Or(latest, &sample{})
 	r := snapshot.Routes[index]
 	detail := RouteDetail{
-		Route: r.Label, Node: d.options.Cluster.Name(),
+		Route: r.Label, Node: c.options.Cluster.Name(),
 		StepS: chartStep, History: latest.traffic[r.Label].chart(latest.second),
 	}
 	if withSettings {
@@ -93,8 +93,8 @@ type Limit struct {
 
 // addLimits adds all routes, plans and limits. latest is nil before the first sample, and it is ignored if it belongs
 // to an earlier configuration.
-func (d *Dashboard) addLimits(view *View, latest *sample, statuses map[string]Status) {
-	snapshot, others := d.options.Pipeline.Snapshot(), newReports(statuses, d.options.Cluster.Name())
+func (c *Collector) addLimits(view *View, latest *sample, statuses map[string]Status) {
+	snapshot, others := c.options.Pipeline.Snapshot(), newReports(statuses, c.options.Cluster.Name())
 	routeUsages := make([]routeUsage, len(snapshot.Routes))
 	if latest != nil && latest.snapshot == snapshot {
 		copy(routeUsages, latest.routes)

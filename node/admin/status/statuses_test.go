@@ -84,7 +84,7 @@ func (c *fakeCluster) sentWithin(d time.Duration) int {
 	return c.network.Sent() - before
 }
 
-// 300 members send their statuses only while a dashboard is open, and only to the node that needs them.
+// 300 members send their statuses only while a collector is open, and only to the node that needs them.
 func TestStatusesAreSentOnDemand(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const size = 300

@@ -9,7 +9,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 )
 
-// While a dashboard is open, each member sends its status every second.
+// While a collector is open, each member sends its status every second.
 func TestUsageInLargeClusterIsSmallAndHasFailingRoutes(t *testing.T) {
 	t.Parallel()
 	s := &sample{}

@@ -99,20 +99,20 @@ type Override struct {
 }
 
 // CompleteView is like View, but it waits until the statuses of all members have arrived, for at most a second.
-func (d *Dashboard) CompleteView() View {
-	d.statuses.wait()
-	return d.View()
+func (c *Collector) CompleteView() View {
+	c.statuses.wait()
+	return c.View()
 }
 
 // Refusals returns the latest refusals of all members, newest first. It waits as CompleteView does.
-func (d *Dashboard) Refusals() []refusal.Refusal {
-	d.statuses.wait()
-	return d.mergeRefusals(d.statuses.current())
+func (c *Collector) Refusals() []refusal.Refusal {
+	c.statuses.wait()
+	return c.mergeRefusals(c.statuses.current())
 }
 
-func (d *Dashboard) mergeRefusals(statuses map[string]Status) []refusal.Refusal {
-	self := d.options.Cluster.Name()
-	all := d.options.Pipeline.Refusals.Latest(self)
+func (c *Collector) mergeRefusals(statuses map[string]Status) []refusal.Refusal {
+	self := c.options.Cluster.Name()
+	all := c.options.Pipeline.Refusals.Latest(self)
 	for name, status := range statuses {
 		if name != self {
 			all = append(all, status.Refusals...)
@@ -123,17 +123,17 @@ func (d *Dashboard) mergeRefusals(statuses map[string]Status) []refusal.Refusal 
 
 // View returns the current state of the cluster, with the statuses that have arrived. It asks the members to keep
 // sending their statuses.
-func (d *Dashboard) View() View {
-	o := &d.options
-	d.statuses.ask()
-	cfg, statuses, members := o.Pipeline.Snapshot().Config, d.statuses.current(), o.Cluster.Members()
-	latest, histories, events := d.history.snapshot()
+func (c *Collector) View() View {
+	o := &c.options
+	c.statuses.ask()
+	cfg, statuses, members := o.Pipeline.Snapshot().Config, c.statuses.current(), o.Cluster.Members()
+	latest, histories, events := c.history.snapshot()
 	view := View{
 		Self: o.Cluster.Name(), Now: o.Now().UTC(), Warnings: append([]string{}, cfg.Warnings()...),
 		Members: []Member{}, Breakers: []Breaker{}, Overload: sumOverloads(statuses), Events: events,
 		Certificates: o.Certificates(), Changes: o.Changes(), Keys: newKeys(o.Keys(maxShownKeys)),
 		Redis: Redis{Configured: cfg.Redis.Enabled()},
-		Lost:  []LostMember{}, Refusals: d.mergeRefusals(statuses),
+		Lost:  []LostMember{}, Refusals: c.mergeRefusals(statuses),
 		Backends: mergeBackends(o.Backends.Statuses(), o.Cluster.Name(), statuses),
 	}
 	for _, m := range o.Cluster.Failed() {
@@ -155,7 +155,7 @@ func (d *Dashboard) View() View {
 		}
 		view.Breakers = append(view.Breakers, row)
 	}
-	d.addLimits(&view, latest, statuses)
+	c.addLimits(&view, latest, statuses)
 	view.Problems = findProblems(&view, o.Cluster.Known())
 	return view
 }

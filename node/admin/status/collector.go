@@ -28,7 +28,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
 )
 
-// Options are the parts of the node that the dashboard reads.
+// Options are the parts of the node that the collector reads.
 type Options struct {
 	Now          func() time.Time
 	Log          zerolog.Logger
@@ -45,8 +45,8 @@ type Options struct {
 	Changes      func() []audit.Event // newest first
 }
 
-// Dashboard collects what the cluster page shows. It is safe for concurrent use.
-type Dashboard struct {
+// Collector collects what the cluster page shows. It is safe for concurrent use.
+type Collector struct {
 	options        Options
 	started        time.Time
 	statuses       *statuses
@@ -56,9 +56,9 @@ type Dashboard struct {
 	drifted        bool // members ran different configurations at the last check
 }
 
-// New returns a dashboard that is empty until [Dashboard.Run]. It must be called before the node joins its cluster.
-func New(o Options) *Dashboard {
-	return &Dashboard{
+// New returns a collector that is empty until [Collector.Run]. It must be called before the node joins its cluster.
+func New(o Options) *Collector {
+	return &Collector{
 		options: o, started: o.Now(), statuses: newStatuses(o.Cluster, o.Now), usage: &usageMeter{}, history: &history{},
 		configVersions: metric.Gauge(o.Registry, "gateway_cluster_config_versions",
 			"Number of different configurations that live members run; more than 1 is drift."),
@@ -66,29 +66,29 @@ func New(o Options) *Dashboard {
 }
 
 // Run counts what happens in each second until ctx ends. It calls changed whenever the page has changed.
-func (d *Dashboard) Run(ctx context.Context, changed func()) {
+func (c *Collector) Run(ctx context.Context, changed func()) {
 	seconds := time.NewTicker(statusInterval)
 	defer seconds.Stop()
-	d.update()
+	c.update()
 	for {
 		changed()
 		select {
 		case <-ctx.Done():
 			return
 		case <-seconds.C:
-			d.update()
-		case <-d.statuses.next(): // the page has just been opened, so it does not wait for the next second
+			c.update()
+		case <-c.statuses.next(): // the page has just been opened, so it does not wait for the next second
 		}
 	}
 }
 
 // update records the last second of this node, and what has changed in the cluster.
-func (d *Dashboard) update() {
-	o, s, loaded := &d.options, d.usage.sample(&d.options), d.options.Config()
+func (c *Collector) update() {
+	o, s, loaded := &c.options, c.usage.sample(&c.options), c.options.Config()
 	members, refusals := len(o.Cluster.Names()), o.Pipeline.Refusals.Latest(o.Cluster.Name())
-	d.statuses.publish(Status{
+	c.statuses.publish(Status{
 		Stats: Stats{
-			UptimeS:      new(int64(o.Now().Sub(d.started).Seconds())),
+			UptimeS:      new(int64(o.Now().Sub(c.started).Seconds())),
 			HealthScore:  new(o.Cluster.HealthScore()),
 			RPS:          new(s.total.Requests),
 			P99MS:        new(float64(s.p99.Microseconds()) / 1000),
@@ -103,29 +103,29 @@ func (d *Dashboard) update() {
 		Refusals: refusals[:min(len(refusals), room(refusal.MaxListed, members))],
 		Overload: o.Protection.Limited(),
 	})
-	d.history.append(s, d.statuses.current())
-	state := d.clusterState()
-	d.checkDrift(state.members)
-	d.history.recordEvents(state, o.Now())
+	c.history.append(s, c.statuses.current())
+	state := c.clusterState()
+	c.checkDrift(state.members)
+	c.history.recordEvents(state, o.Now())
 }
 
 // checkDrift logs when members start or stop running different configurations.
-func (d *Dashboard) checkDrift(members map[string]cluster.Member) {
+func (c *Collector) checkDrift(members map[string]cluster.Member) {
 	byHash := map[string][]string{}
 	for _, name := range slices.Sorted(maps.Keys(members)) {
 		if hash := members[name].ConfigHash; hash != "" {
 			byHash[hash] = append(byHash[hash], name)
 		}
 	}
-	d.configVersions.Set(float64(len(byHash)))
+	c.configVersions.Set(float64(len(byHash)))
 	drifted := len(byHash) > 1
-	if drifted == d.drifted {
+	if drifted == c.drifted {
 		return
 	}
-	d.drifted = drifted
+	c.drifted = drifted
 	if drifted {
-		d.options.Log.Warn().Int("versions", len(byHash)).Any("members", byHash).Msg("members run different configurations")
+		c.options.Log.Warn().Int("versions", len(byHash)).Any("members", byHash).Msg("members run different configurations")
 		return
 	}
-	d.options.Log.Info().Msg("all members run the same configuration")
+	c.options.Log.Info().Msg("all members run the same configuration")
 }
