@@ -72,6 +72,7 @@ type decoder struct {
 	secrets   []*yaml.Node            // must not be quoted in errors
 	replaced  map[string][]*yaml.Node // see [Document.Replaced]
 	written   map[string]string       // see [Document.AsWritten]
+	guessed   []string                // see [Document.Guessed]
 	nodes     int                     // decoded so far
 	key       Key                     // of the value that is being decoded
 	errs      []error
@@ -96,7 +97,7 @@ func Decode(text []byte, dst any, options Options) (*Document, error) {
 		d.decodeValue(root, reflect.ValueOf(dst).Elem(), "")
 	}
 	document := newDocument(text, d.positions, d.secrets)
-	document.Replaced, document.written = d.replaced, d.written
+	document.Replaced, document.Guessed, document.written = d.replaced, d.guessed, d.written
 	return document, errors.Join(d.errs...)
 }
 
@@ -337,6 +338,8 @@ func (d *decoder) decodeScalar(n *yaml.Node, dst reflect.Value, path string) {
 		setPlaceholder(dst, n.Value)
 		if dst.Kind() == reflect.String {
 			d.written[dst.String()] = n.Value
+		} else {
+			d.guessed = append(d.guessed, path)
 		}
 		return
 	}

@@ -128,7 +128,7 @@ func (d *Document) identity(list reflect.Value, i int) (short, long string) {
 	}
 	short = fmt.Sprint(i)
 	if name, ok := FieldsOf(list.Index(i))["name"]; ok {
-		short = cmp.Or(name.String(), short)
+		short = cmp.Or(d.AsWritten(name.String()), short)
 	}
 	return short, fmt.Sprint(short, " #", i)
 }

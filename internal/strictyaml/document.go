@@ -28,6 +28,8 @@ type Document struct {
 	Positions map[string]Position // by path
 	// Replaced has the values that merge keys would have added at a path, if the section did not have its own.
 	Replaced map[string][]*yaml.Node
+	// Guessed has the paths of the numbers and booleans that are placeholders. Unlike texts, they look like real values.
+	Guessed []string
 
 	written map[string]string // see [Document.AsWritten]
 	lines   []string          // secrets replaced

@@ -118,5 +118,8 @@ func describeDifference(d config.Difference) (lines []string) {
 	for _, key := range d.NeedsRestart {
 		lines = append(lines, "warning: needs a restart: "+key)
 	}
+	for _, key := range d.NotCompared {
+		lines = append(lines, "warning: a placeholder was compared, because a variable is not set: "+sanitize(key))
+	}
 	return append(lines, pluralize(len(d.Changes), "change"))
 }

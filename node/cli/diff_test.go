@@ -25,6 +25,15 @@ func TestDiff(t *testing.T) {
 			`routes: [{path: /a, upstream: "${UNSET}"}]`, `routes: [{path: /a, upstream: "http://a/${SECRET}"}]`,
 			"~ routes[/a].upstream: ${UNSET} -> http://a/${SECRET}\n1 change\n",
 		},
+		"a boolean that is not set": {
+			"routes: [{path: /a, respond: {}, auth_required: true}]\njwt: {secret: s}", "routes: [{path: /a, respond: {}, auth_required: '${UNSET}'}]\njwt: {secret: s}",
+			"warning: a placeholder was compared, because a variable is not set: routes[0].auth_required\n0 changes\n",
+		},
+		"a name and a host": {
+			`routes: [{name: "${SECRET}", hosts: ["${SECRET}"], path: /a, respond: {}, allow: [10.0.0.0/8]}]`,
+			`routes: [{name: "${SECRET}", hosts: ["${SECRET}"], path: /a, respond: {}}]`,
+			"- routes[${SECRET}].allow: 10.0.0.0/8\nwarning: may open access: GET ${SECRET}/a loses allow (route ${SECRET})\n1 change\n",
+		},
 		"a path that is not set": {`routes: [{path: "${UNSET}", respond: {}}]`, `routes: [{path: "${UNSET}", respond: {}}]`, "0 changes\n"},
 		"a new file of keys": {
 			"routes: []", "api_keys_file: keys.yaml",

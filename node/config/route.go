@@ -104,7 +104,7 @@ func (r *Route) Label() string {
 
 // Identity names the route in the difference between two configurations, see [strictyaml.Diff].
 func (r *Route) Identity(source *strictyaml.Document) (short, long string) {
-	short = r.Name
+	short = source.AsWritten(r.Name)
 	if short == "" {
 		if len(r.Hosts) > 0 {
 			short = source.AsWritten(r.Hosts[0])
