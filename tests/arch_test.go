@@ -125,7 +125,9 @@ func TestLimiterDoesNotImportHTTP(t *testing.T) {
 func TestLayersOfNode(t *testing.T) {
 	t.Parallel()
 	heights := map[string]int{"gateway": 7, "cli": 6, "": 5, "admin": 4, "pipeline": 3, "server": 2, "config": 2, "problem": 1}
-	layerOf := func(importPath string) string { return strings.Split(strings.TrimPrefix(importPath, module)+"/", "/")[2] }
+	layerOf := func(importPath string) string {
+		return strings.Split(strings.TrimPrefix(importPath, module)+"/", "/")[2]
+	}
 	for _, p := range listPackages(t) {
 		if topFolder(p.ImportPath) != "node" {
 			continue

@@ -89,5 +89,4 @@ routes:
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("%s\n%v", diff, err)
 	}
-
 }

@@ -62,12 +62,12 @@ func (c *Collector) RouteDetail(index int, withSettings bool) (RouteDetail, bool
 		StepS: chartStep, History: latest.traffic[r.Label].chart(latest.second),
 	}
 	if withSettings {
-		c := *r.Config
-		c.ForwardAuth, c.MaxBodyBytes = cmp.Or(c.ForwardAuth, snapshot.Config.ForwardAuth), config.BodyLimit(r.MaxBodyBytes)
+		route := *r.Config
+		route.ForwardAuth, route.MaxBodyBytes = cmp.Or(route.ForwardAuth, snapshot.Config.ForwardAuth), config.BodyLimit(r.MaxBodyBytes)
 		if len(snapshot.Config.CORS.AllowOrigins) > 0 {
-			c.CORS = cmp.Or(c.CORS, &snapshot.Config.CORS)
+			route.CORS = cmp.Or(route.CORS, &snapshot.Config.CORS)
 		}
-		detail.Settings = snapshot.Config.Source().Show(reflect.ValueOf(c))
+		detail.Settings = snapshot.Config.Source().Show(reflect.ValueOf(route))
 	}
 	return detail, true
 }
