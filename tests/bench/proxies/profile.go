@@ -15,7 +15,7 @@ import (
 // writeProfile writes a CPU profile of the gateway with everything on under full load. The compiler
 // uses it (cmd/gateway/default.pgo).
 func writeProfile(tb testing.TB, env *benchenv.Env) {
-	duration := cmp.Or(*seconds, 30)
+	duration := cmp.Or(*seconds, 25) // the request for the profile times out after 30 s
 	p := proxy{nameFull, env.StartGateway("", env.EverythingOn(1, 0)), true}
 	written := make(chan error, 1)
 	go func() {
