@@ -29,6 +29,7 @@ ssh() (
 // The commands of "Change three machines" in the guide, with three processes.
 func TestChangeThreeMachines(t *testing.T) {
 	t.Parallel()
+	harness.Require(t, "the guide for a change on three machines", "sh", "cat", "install", "mv", "sed")
 	sockets, work := t.TempDir(), t.TempDir()
 	env := []string{"PROGRAM=" + os.Args[0], "ADMIN_TOKEN=" + adminToken, "sockets=" + sockets}
 	file := func(route string) string {
