@@ -21,7 +21,7 @@ import (
 // withBackup is a route to backendA, with backendB as its backup.
 func withBackup(change ...func(*UpstreamConfig)) UpstreamConfig {
 	// The backup is the first one, because the order in the file does not matter.
-	upstreams := several(WeightedURL{URL: "http://" + backendB, Weight: 1, Backup: true}, WeightedURL{URL: "http://" + backendA, Weight: 1})
+	upstreams := several(WeightedURL{URL: "http://" + backendB, Backup: true}, WeightedURL{URL: "http://" + backendA})
 	return configFor("", append([]func(*UpstreamConfig){upstreams, attempts(1)}, change...)...)
 }
 
@@ -104,7 +104,7 @@ func TestBackupNeedsNoRetryBudget(t *testing.T) {
 				}})
 				defer end(b)
 				u := b.Forwarder("", withBackup(attempts(len(addresses)),
-					several(WeightedURL{URL: "http://eu", Weight: 1}, WeightedURL{URL: "http://" + backendB, Weight: 1, Backup: true})))
+					several(WeightedURL{URL: "http://eu"}, WeightedURL{URL: "http://" + backendB, Backup: true})))
 				var running sync.WaitGroup
 				for range 10 * pool.MaxRetryBurst {
 					running.Go(func() { sentTo(t, u) })
@@ -129,7 +129,7 @@ func TestLastRetryReachesTheBackup(t *testing.T) {
 		b := newProxy(pool.Options{Resolve: n.resolve, Dial: w.dial})
 		defer end(b)
 		u := b.Forwarder("", withBackup(func(c *UpstreamConfig) { c.Retry.Statuses = []int{500} },
-			several(WeightedURL{URL: "http://eu", Weight: 1}, WeightedURL{URL: "http://" + backendB, Weight: 1, Backup: true})))
+			several(WeightedURL{URL: "http://eu"}, WeightedURL{URL: "http://" + backendB, Backup: true})))
 		if got := sentTo(t, u); got != backendB || len(w.heads(first))+len(w.heads(second)) != 1 {
 			t.Errorf("got the response of %s, want one attempt at the upstream and one at the backup", got)
 		}
@@ -239,7 +239,7 @@ func TestBackupReplacesUnknownName(t *testing.T) {
 					return n.resolve(ctx, host)
 				}})
 				defer end(b)
-				u := b.Forwarder("", withBackup(several(WeightedURL{URL: "http://eu", Weight: 1}, WeightedURL{URL: "http://" + backendB, Weight: 1, Backup: true})))
+				u := b.Forwarder("", withBackup(several(WeightedURL{URL: "http://eu"}, WeightedURL{URL: "http://" + backendB, Backup: true})))
 				if got := sentTo(t, u); got != wantFirst {
 					t.Errorf("the first request went to %s, want %s", got, wantFirst)
 				}
@@ -276,7 +276,7 @@ func TestOrderOfBackups(t *testing.T) {
 		defer end(b)
 		var upstreams []WeightedURL
 		for i, addr := range addrs {
-			upstreams = append(upstreams, WeightedURL{URL: "http://" + addr, Weight: 1, Backup: i >= 2})
+			upstreams = append(upstreams, WeightedURL{URL: "http://" + addr, Backup: i >= 2})
 		}
 		u := b.Forwarder("", configFor("", several(upstreams...), attempts(2), balance(balanceHash), func(c *UpstreamConfig) { c.HashBy = "user" }))
 		w.set(addrs[0], 503)

@@ -63,16 +63,19 @@ type UpstreamConfig struct {
 // WeightedURL is one of several upstreams of a route.
 type WeightedURL struct {
 	URL string `yaml:"url" is:"url placeholder"`
-	// Weight applies to every address that the host name resolves to.
-	Weight int `yaml:"weight"`
+	// Weight is the share of all addresses of the upstream together. If no upstream of a route has one, all addresses
+	// compete. Otherwise nil counts as 1.
+	Weight *int `yaml:"weight"`
 	// Backup means that the upstream only gets requests while no other one of the route is available.
 	Backup bool `yaml:"backup"`
 	// RequestHeaders apply after the rules of the route, and only to requests for this upstream.
 	RequestHeaders rewrite.Rules[secret.String] `yaml:"request_headers" is:"placeholder"`
 }
 
-// SetDefaults is called for each list element before it is decoded.
-func (w *WeightedURL) SetDefaults() { w.Weight = 1 }
+func (w WeightedURL) weight() int { return *cmp.Or(w.Weight, new(1)) }
+
+// IsPrimary reports whether the upstream gets requests while all is well.
+func (w WeightedURL) IsPrimary() bool { return !w.Backup && w.weight() > 0 }
 
 // RetryConfig limits retries.
 type RetryConfig struct {
@@ -183,12 +186,12 @@ func checkConsistent[T any](routes []UpstreamConfig, section string, sectionOf f
 	return errors.Join(errs...)
 }
 
-// urls returns the upstreams from either URL or Upstreams.
+// urls returns the upstreams that can get requests, from either URL or Upstreams.
 func (c UpstreamConfig) urls() []WeightedURL {
 	if len(c.Upstreams) > 0 {
-		return c.Upstreams
+		return slices.DeleteFunc(slices.Clone(c.Upstreams), func(w WeightedURL) bool { return w.weight() == 0 })
 	}
-	return []WeightedURL{{URL: c.URL, Weight: 1}}
+	return []WeightedURL{{URL: c.URL}}
 }
 
 func (c UpstreamConfig) checkURLs() error {
@@ -204,7 +207,7 @@ func (c UpstreamConfig) checkURLs() error {
 	for i, w := range c.Upstreams {
 		at := fmt.Sprintf("upstreams[%d]", i)
 		a, err := parseURL(w.URL)
-		errs = append(errs, check.Section(at+".url", err), check.Between(at+".weight", w.Weight, 1, maxWeight))
+		errs = append(errs, check.Section(at+".url", err), check.Between(at+".weight", w.weight(), 0, maxWeight))
 		errs = append(errs, w.RequestHeaders.Validate(at+".request_headers"))
 		if first, twice := seen[a.Address]; twice && err == nil {
 			errs = append(errs, check.Errorf(at+".url", "must differ from upstreams[%d] in host or port, got %q", first, w.URL))
@@ -213,6 +216,8 @@ func (c UpstreamConfig) checkURLs() error {
 	}
 	if !slices.ContainsFunc(c.Upstreams, func(w WeightedURL) bool { return !w.Backup }) {
 		errs = append(errs, check.Errorf("upstreams[0].backup", "must be false for at least one of the upstreams"))
+	} else if !slices.ContainsFunc(c.Upstreams, WeightedURL.IsPrimary) {
+		errs = append(errs, check.Errorf("upstreams", "must have a weight above 0 for an upstream that is no backup, got only 0"))
 	}
 	return errors.Join(errs...)
 }

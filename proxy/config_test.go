@@ -46,13 +46,15 @@ func TestUpstreamConfigValidate(t *testing.T) {
 	several := func(urls ...WeightedURL) func(*UpstreamConfig) {
 		return func(c *UpstreamConfig) { c.URL, c.Upstreams = "", urls }
 	}
-	f("", several(WeightedURL{URL: "http://a", Weight: 1}, WeightedURL{URL: "https://a", Weight: 1000}, WeightedURL{URL: "http://a:81/v1", Weight: 5}))
-	f("upstreams[1].url: must be an http, https, h2c or h2 URL", several(WeightedURL{URL: "http://a", Weight: 1}, WeightedURL{URL: "b", Weight: 1}))
-	f("upstreams[0].weight: must be between 1 and 1000, got 0", several(WeightedURL{URL: "http://a", Weight: 0}))
-	f(`upstreams[1].url: must differ from upstreams[0] in host or port, got "http://A/x"`, several(WeightedURL{URL: "http://a:80", Weight: 1}, WeightedURL{URL: "http://A/x", Weight: 1}))
-	f("", several(WeightedURL{URL: "http://a", Weight: 1, Backup: true}, WeightedURL{URL: "http://b", Weight: 1}))
-	f("upstreams[0].backup: must be false for at least one", several(WeightedURL{URL: "http://a", Weight: 1, Backup: true}, WeightedURL{URL: "http://b", Weight: 1, Backup: true}))
-	f("upstreams: must not be set together with upstream", func(c *UpstreamConfig) { c.Upstreams = []WeightedURL{{URL: "http://a", Weight: 1}} })
+	f("", several(WeightedURL{URL: "http://a"}, WeightedURL{URL: "https://a", Weight: new(1000)}, WeightedURL{URL: "http://a:81/v1", Weight: new(5)}))
+	f("upstreams[1].url: must be an http, https, h2c or h2 URL", several(WeightedURL{URL: "http://a"}, WeightedURL{URL: "b"}))
+	f("upstreams[0].weight: must be between 0 and 1000, got -1", several(WeightedURL{URL: "http://a", Weight: new(-1)}))
+	f("upstreams: must have a weight above 0 for an upstream that is no backup, got only 0",
+		several(WeightedURL{URL: "http://a", Weight: new(0)}, WeightedURL{URL: "http://b", Backup: true}))
+	f(`upstreams[1].url: must differ from upstreams[0] in host or port, got "http://A/x"`, several(WeightedURL{URL: "http://a:80"}, WeightedURL{URL: "http://A/x"}))
+	f("", several(WeightedURL{URL: "http://a", Backup: true}, WeightedURL{URL: "http://b"}))
+	f("upstreams[0].backup: must be false for at least one", several(WeightedURL{URL: "http://a", Backup: true}, WeightedURL{URL: "http://b", Backup: true}))
+	f("upstreams: must not be set together with upstream", func(c *UpstreamConfig) { c.Upstreams = []WeightedURL{{URL: "http://a"}} })
 	f(`balance: must be one of p2c, round_robin, hash, got "random"`, func(c *UpstreamConfig) { c.Balance = "random" })
 	f("", func(c *UpstreamConfig) { c.Balance, c.HashBy = "hash", "header:X-Tenant" })
 	f(`hash_by: must be one of ip, user, scheme, host, uri, header:NAME, claim:NAME, query:NAME, cookie:NAME, got "header:"`, func(c *UpstreamConfig) { c.HashBy = "header:" })

@@ -14,10 +14,11 @@
 // # Load balancing
 //
 // The first attempt and each retry select a backend in the same way. The candidates are ranked: untried ones with a
-// free connection, saturated ones, backups, and then backends that leave the request to a backup because of slow start
-// or an account limit. The last resort is a backend that this request has already tried, or any but a backup once the
-// retry budget is used up. Unhealthy backends and backends with an open breaker are skipped. Within the best rank, the
-// setting balance decides: the power of two choices (Mitzenmacher, 2001), smooth weighted round robin (nginx) or
+// free connection, saturated ones, ones before their first health check, backups, and then backends that leave the
+// request to another upstream because of slow start or an account limit. The last resort is a backend that this request
+// has already tried, or any but a backup once the retry budget is used up. Unhealthy backends and backends with an open
+// breaker are skipped. Within the best rank, written weights select the upstream, by smooth weighted round robin (nginx)
+// or by the hash. Then the setting balance selects the backend: by two choices (least_busy.go), round robin or
 // rendezvous hashing.
 //
 // # Retries

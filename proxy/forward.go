@@ -111,7 +111,7 @@ func (f *forwardCall) attempt(c *candidate, ticket pool.Ticket) (addressChanged 
 	f.result.Tries++
 	f.result.Upstream, f.result.IsBackup = c.Addr, c.upstream.isBackup
 	f.last = transport.Result{Outcome: transport.Aborted} // in case of a panic
-	defer f.recordAttempt(c, ticket, f.startTiming(c))
+	defer f.recordAttempt(c, ticket)
 
 	f.undoUpstreamRules()
 	f.setURL(f.ex, &f.out.Header, c.upstream.url)
@@ -119,7 +119,7 @@ func (f *forwardCall) attempt(c *candidate, ticket pool.Ticket) (addressChanged 
 	f.send(c)
 	f.result.Status, f.result.HasUpstreamFailed = f.last.Status, f.last.Outcome.IsUpstreamFailure()
 	f.result.WasSent = f.result.WasSent || f.last.Outcome.WasSent()
-	if f.last.Status == fasthttp.StatusTooManyRequests && f.hasBackups && c.upstream.hasSharedAccount {
+	if f.last.Status == fasthttp.StatusTooManyRequests && c.upstream.hasSharedAccount {
 		f.recordAccountLimit(c)
 	}
 	c.upstream.Metrics.CountAttempt(&f.last)

@@ -24,7 +24,7 @@ func TestSeveralUpstreams(t *testing.T) {
 	t.Parallel()
 	a, b := startTestServer(t, always(ok)), startTestServer(t, always(ok))
 	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor("", balance("round_robin"),
-		several(WeightedURL{URL: a.url + "/v1", Weight: 3}, WeightedURL{URL: b.url, Weight: 1})))
+		several(WeightedURL{URL: a.url + "/v1", Weight: new(3)}, WeightedURL{URL: b.url})))
 	for range 8 {
 		forward(t, u, newExchange(t, get("/x?q=1")))
 	}
@@ -43,7 +43,7 @@ func TestRetryAtAnotherUpstream(t *testing.T) {
 	t.Parallel()
 	a, b := startTestServer(t, always(status(503))), startTestServer(t, always(ok))
 	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor("", balance("round_robin"), attempts(1),
-		several(WeightedURL{URL: a.url + "/v1", Weight: 1}, WeightedURL{URL: b.url + "/v2", Weight: 1})))
+		several(WeightedURL{URL: a.url + "/v1"}, WeightedURL{URL: b.url + "/v2"})))
 	for range 4 {
 		ex := newExchange(t, get("/x?q=1"))
 		if forward(t, u, ex); ex.Response.StatusCode() != 200 {
@@ -61,7 +61,7 @@ func TestSameKeySameBackend(t *testing.T) {
 	t.Parallel()
 	a, b := startTestServer(t, always(ok)), startTestServer(t, always(ok))
 	u := newTestProxy(t, pool.Options{}).Forwarder("", configFor("", balance("hash"), func(c *UpstreamConfig) { c.HashBy = "user" },
-		several(WeightedURL{URL: a.url, Weight: 1}, WeightedURL{URL: b.url, Weight: 1})))
+		several(WeightedURL{URL: a.url}, WeightedURL{URL: b.url})))
 	used := map[string]string{}
 	for i := range 50 {
 		user := fmt.Sprint("user-", i%40) // the ports are random, so ten users would share one backend in 1 of 512 runs
@@ -140,7 +140,7 @@ func TestSaturatedBackendIsAvoided(t *testing.T) {
 	defer release()
 	other := startTestServer(t, always(ok))
 	b := newTestProxy(t, pool.Options{Rand: func() float64 { return 0 }}) // so that the first backend is chosen first
-	u := b.Forwarder("", configFor("", balance("round_robin"), several(WeightedURL{URL: up.url, Weight: 1}, WeightedURL{URL: other.url, Weight: 1}),
+	u := b.Forwarder("", configFor("", balance("round_robin"), several(WeightedURL{URL: up.url}, WeightedURL{URL: other.url}),
 		func(c *UpstreamConfig) { c.Connections = &pool.ConnectionsConfig{Max: 1, WaitMS: 120_000} }))
 	b.Retain([]*Forwarder{u})
 	ex := newExchange(t, get("/"))

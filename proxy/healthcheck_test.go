@@ -174,7 +174,7 @@ func TestHealthCheckRequest(t *testing.T) {
 		synctest.Wait()
 		for _, addr := range []string{backendA, backendB} {
 			heads := w.heads(addr)
-			if len(heads) != 10 {
+			if len(heads) != 11 { // the first one at once
 				t.Errorf("%s received %d health checks in ten seconds", addr, len(heads))
 			}
 			if want := "GET /health?full HTTP/1.1\nUser-Agent: gateway-health-check\nHost: users\nConnection: close\n\n"; heads[0] != want {
@@ -190,7 +190,7 @@ func TestHealthCheckLooksLikeARequest(t *testing.T) {
 		w := newFakeNetwork(backendA)
 		b := newProxy(pool.Options{Dial: w.dial})
 		defer end(b)
-		c := configFor("", several(WeightedURL{URL: "http://" + backendA, Weight: 1}))
+		c := configFor("", several(WeightedURL{URL: "http://" + backendA}))
 		c.HealthCheck = &pool.HealthCheckConfig{Path: "/", IntervalMS: 1000, TimeoutMS: 300}
 		reload := func(want ...string) {
 			t.Helper()
@@ -277,7 +277,6 @@ func TestReloadChangesHealthChecks(t *testing.T) {
 		w.set(backendA, 503)
 		time.Sleep(3 * time.Second)
 		synctest.Wait()
-		asked := len(w.heads(backendA))
 		if sumOf(t, reg, "gateway_upstream_healthy") != 1 {
 			t.Error("the gauge does not show one healthy of two")
 		}
@@ -296,6 +295,9 @@ func TestReloadChangesHealthChecks(t *testing.T) {
 		if got := servedBy(t, u); got != backendB {
 			t.Errorf("after a change of the interval served by %q", got)
 		}
+
+		synctest.Wait()
+		asked := len(w.heads(backendA))
 
 		// If health checks are removed, their results do not count and no more checks are sent.
 		without := u.config

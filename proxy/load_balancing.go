@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/cespare/xxhash/v2"
@@ -23,7 +22,8 @@ const (
 )
 
 // pick selects the backend of the next attempt, whether that is the first one or a retry. It takes the best rank that
-// has a candidate whose breaker admits the request, and lets the setting balance choose within that rank.
+// has a candidate whose breaker admits the request, an upstream within that rank if they have weights, and then
+// lets the setting balance choose a backend.
 func (f *forwardCall) pick() (*candidate, pool.Ticket, error) {
 	set, err := f.waitForCandidates()
 	if err != nil {
@@ -39,12 +39,6 @@ func (f *forwardCall) pick() (*candidate, pool.Ticket, error) {
 	for _, c := range set.all { // only once: a backend whose rank changes in between would be skipped
 		ranks = append(ranks, f.rankOf(c, ignoreHealth))
 	}
-	var key uint64
-	if f.config.Balance == balanceHash {
-		key = f.ex.hash()
-	} else if f.config.Balance == balanceRoundRobin && set.equalWeights {
-		key = uint64(f.rrOffset.Add(1) - 1)
-	}
 	for r := range rankUnhealthy {
 		candidates := make([]*candidate, 0, 16)
 		for i, c := range set.all {
@@ -53,11 +47,11 @@ func (f *forwardCall) pick() (*candidate, pool.Ticket, error) {
 			}
 		}
 		for len(candidates) > 0 {
-			i := f.balance(set, candidates, key)
-			if ticket, ok := candidates[i].Admit(f.ex.Client.LimitAddr, f.isUpload); ok {
-				return candidates[i], ticket, nil
+			start, end, turn := f.pickUpstream(candidates)
+			if c, ticket := f.pickAdmitted(candidates[start:end], turn); c != nil {
+				return c, ticket, nil
 			}
-			candidates = slices.Delete(candidates, i, i+1)
+			candidates = slices.Delete(candidates, start, end)
 		}
 	}
 	wait := time.Duration(math.MaxInt64)
@@ -68,15 +62,28 @@ func (f *forwardCall) pick() (*candidate, pool.Ticket, error) {
 	return nil, pool.Ticket{}, open
 }
 
+// pickAdmitted returns nil if no breaker admits the request. It overwrites the candidates.
+func (f *forwardCall) pickAdmitted(candidates []*candidate, turn uint32) (*candidate, pool.Ticket) {
+	for len(candidates) > 0 {
+		i := f.balance(candidates, turn)
+		if ticket, ok := candidates[i].Admit(f.ex.Client.LimitAddr, f.isUpload); ok {
+			return candidates[i], ticket
+		}
+		candidates = slices.Delete(candidates, i, i+1)
+	}
+	return nil, pool.Ticket{}
+}
+
 // rank orders the candidates for the next attempt, best first.
 type rank uint8
 
 const (
 	rankUntried         rank = iota // not tried yet, has a free connection
 	rankSaturated                   // not tried yet, all connections in use
+	rankUnchecked                   // not tried yet, and its first health check has not ended
 	rankBackup                      // as rankUntried, but a backup
 	rankSaturatedBackup             // as rankSaturated, but a backup
-	rankAfterBackup                 // available, but a backup should get the request
+	rankAfterBackup                 // available, but a backup or another account should get the request
 	rankLastResort                  // already tried for this request, or not a backup although onlyBackups is set
 	rankUnhealthy                   // never selected
 )
@@ -95,9 +102,11 @@ func (f *forwardCall) rankOf(c *candidate, ignoreHealth bool) rank {
 		return rankLastResort
 	// The addresses of a provider fail together.
 	case f.hasBackups && f.isLastRetry() && c.upstream == f.current.upstream,
-		f.hasBackups && c.upstream.AccountLimit.AppliesTo(f.ex.Client.LimitAddr, f.now()),
+		c.upstream.hasSharedAccount && c.upstream.AccountLimit.AppliesTo(f.ex.Client.LimitAddr, f.now()),
 		f.hasBackups && c.SlowStartShare(f.now()) < f.rand():
 		return rankAfterBackup
+	case f.config.HealthCheck != nil && !c.WasChecked():
+		return rankUnchecked
 	case c.Conns.IsFull():
 		return rankSaturated
 	}
@@ -109,35 +118,34 @@ type candidate struct {
 	*pool.Backend
 	upstream  *routeUpstream
 	transport transport.Transport
-	weight    int
-	latency   peakEWMA // for p2c
-	wrrCredit int      // for weighted round robin; guarded by candidateSet.mu
+
+	track // for p2c
 }
 
 // candidateSet holds all backends of a route. It is replaced when addresses change.
 type candidateSet struct {
-	lists        []*[]*pool.Backend // the lists it was built from, to detect changes
-	all          []*candidate       // backups last
-	equalWeights bool
-	created      time.Time
-
-	mu sync.Mutex
+	lists []*[]*pool.Backend // the lists it was built from, to detect changes
+	all   []*candidate       // in the order of their upstreams, so backups are last
 }
 
 // loadCandidates returns the current backends. The set is empty until a name is resolved.
 func (f *Forwarder) loadCandidates() *candidateSet {
 	isCurrent := func(list *[]*pool.Backend, u routeUpstream) bool { return list == u.Backends() }
-	if set := f.cachedCandidates.Load(); set != nil && slices.EqualFunc(set.lists, f.upstreams, isCurrent) {
-		return set
+	old := f.cachedCandidates.Load()
+	if slices.EqualFunc(old.lists, f.upstreams, isCurrent) {
+		return old
 	}
-	set := &candidateSet{equalWeights: true, created: time.Now()}
+	set := &candidateSet{}
 	for i := range f.upstreams {
 		u := &f.upstreams[i]
 		list := u.Backends()
 		set.lists = append(set.lists, list)
-		set.equalWeights = set.equalWeights && u.weight == f.upstreams[0].weight
 		for _, b := range *list {
-			set.all = append(set.all, &candidate{Backend: b, upstream: u, transport: u.Transport(b), weight: u.weight})
+			if known := slices.IndexFunc(old.all, func(c *candidate) bool { return c.Backend == b }); known >= 0 {
+				set.all = append(set.all, old.all[known]) // with its track
+			} else {
+				set.all = append(set.all, &candidate{Backend: b, upstream: u, transport: u.Transport(b)})
+			}
 		}
 	}
 	f.cachedCandidates.Store(set)
@@ -168,84 +176,78 @@ func (f *forwardCall) waitForCandidates() (*candidateSet, error) {
 	return nil, err
 }
 
-// balance returns the index of one of the candidates. key is the hash of the request, or its number for round robin.
-func (f *Forwarder) balance(set *candidateSet, candidates []*candidate, key uint64) int {
+// pickUpstream returns the range of the candidates that belong to one upstream, which it selects by weight. Without
+// weights, all candidates compete. turn counts how often the range was returned, for round robin.
+func (f *forwardCall) pickUpstream(candidates []*candidate) (start, end int, turn uint32) {
+	if !f.hasWeights {
+		return 0, len(candidates), f.turns.Add(1) - 1
+	}
+	upstreams := make([]*routeUpstream, 0, 16)
+	for _, c := range candidates {
+		upstreams = append(upstreams, c.upstream)
+	}
+	var chosen *routeUpstream
+	if distinct := slices.Compact(slices.Clone(upstreams)); f.config.Balance == balanceHash {
+		chosen = rendezvous(distinct, f.ex.hash())
+	} else {
+		chosen, turn = f.smoothWeightedRR(distinct)
+	}
+	start = slices.Index(upstreams, chosen)
+	for end = start; end < len(upstreams) && upstreams[end] == chosen; {
+		end++
+	}
+	return start, end, turn
+}
+
+// balance returns the index of one of the candidates.
+func (f *forwardCall) balance(candidates []*candidate, turn uint32) int {
 	switch {
 	case len(candidates) == 1:
 		return 0
-	case f.config.Balance == balanceRoundRobin && set.equalWeights:
-		return int(key % uint64(len(candidates)))
 	case f.config.Balance == balanceRoundRobin:
-		return set.smoothWeightedRR(candidates)
+		return int(turn % uint32(len(candidates)))
 	case f.config.Balance == balanceHash:
-		return rendezvous(candidates, key)
+		return slices.Index(candidates, rendezvous(candidates, f.ex.hash()))
 	}
-	return powerOfTwoChoices(candidates, f.rand, set.now())
-}
-
-// powerOfTwoChoices picks two random backends by weight and selects the cheaper one. This is
-// nearly as even as comparing all backends, and requests do not all go to the same one. If both
-// have the same cost, the first one is used. It is also used if the weights differ: otherwise, a
-// backend with a small weight would mostly be idle, and get more than its share.
-func powerOfTwoChoices(candidates []*candidate, rand func() float64, now time.Duration) int {
-	total := 0
-	for _, c := range candidates {
-		total += c.weight
-	}
-	first := pickByWeight(candidates, -1, rand()*float64(total))
-	second := pickByWeight(candidates, first, rand()*float64(total-candidates[first].weight))
-	a, b := candidates[first], candidates[second]
-	if a.weight == b.weight && b.isCheaperThan(a, now) {
-		return second
-	}
-	return first
-}
-
-// pickByWeight returns the backend at position at, where each backend covers a range as long as
-// its weight. It skips one index.
-func pickByWeight(candidates []*candidate, skip int, at float64) int {
-	last := 0
-	for i, c := range candidates {
-		if i == skip {
-			continue
-		}
-		last = i
-		if at -= float64(c.weight); at < 0 {
-			break
-		}
-	}
-	return last
+	return f.twoChoices(candidates)
 }
 
 // smoothWeightedRR is nginx's smooth weighted round robin. Weights 5, 1, 1 give the order a a b a c a a.
-func (set *candidateSet) smoothWeightedRR(candidates []*candidate) int {
-	set.mu.Lock()
-	defer set.mu.Unlock()
-	best, total := 0, 0
-	for i, c := range candidates {
-		c.wrrCredit += c.weight
-		total += c.weight
-		if c.wrrCredit > candidates[best].wrrCredit {
-			best = i
+func (f *Forwarder) smoothWeightedRR(upstreams []*routeUpstream) (best *routeUpstream, turn uint32) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	best, total := upstreams[0], 0
+	for _, u := range upstreams {
+		u.credit += u.weight
+		total += u.weight
+		if u.credit > best.credit {
+			best = u
 		}
 	}
-	candidates[best].wrrCredit -= total
-	return best
+	best.credit -= total
+	best.turns++
+	return best, best.turns
 }
 
-// rendezvous returns the backend with the highest score for the key. Scores depend only on the key and the address, so
-// all nodes select the same backend, even if their versions differ. If a backend is added or removed, only its own keys
-// move. Each backend receives keys in proportion to its weight (Schindelhauer and Schomaker,
-// "Weighted distributed hash tables", 2005).
-func rendezvous(candidates []*candidate, key uint64) int {
-	best, bestHash := 0, uint64(0)
+// hashTarget is an upstream or a backend. Its ID depends only on its address.
+type hashTarget interface{ idAndWeight() (uint64, int) }
+
+func (c *candidate) idAndWeight() (uint64, int)     { return c.ID, 1 }
+func (u *routeUpstream) idAndWeight() (uint64, int) { return xxhash.Sum64String(u.Name), u.weight }
+
+// rendezvous returns the target with the highest score for the key. Scores depend only on the key and the address, so
+// all nodes select the same target, even if their versions differ. If a target is added or removed, only its own keys
+// move. Each target receives keys in proportion to its weight (Schindelhauer and Schomaker, "Weighted distributed hash
+// tables", 2005).
+func rendezvous[T hashTarget](targets []T, key uint64) (best T) {
 	var pair [16]byte
 	binary.LittleEndian.PutUint64(pair[:8], key)
-	for i, c := range candidates {
-		binary.LittleEndian.PutUint64(pair[8:], c.ID)
-		hashed := xxhash.Sum64(pair[:])
-		if i == 0 || hasHigherScore(hashed, c.weight, bestHash, candidates[best].weight) {
-			best, bestHash = i, hashed
+	bestHash, bestWeight := uint64(0), 0
+	for i, target := range targets {
+		id, weight := target.idAndWeight()
+		binary.LittleEndian.PutUint64(pair[8:], id)
+		if hashed := xxhash.Sum64(pair[:]); i == 0 || hasHigherScore(hashed, weight, bestHash, bestWeight) {
+			best, bestHash, bestWeight = target, hashed, weight
 		}
 	}
 	return best

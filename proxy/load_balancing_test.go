@@ -18,20 +18,28 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
-// candidatesOf returns idle backends with these weights.
-func candidatesOf(weights ...int) []*candidate {
-	var out []*candidate
-	for i, w := range weights {
+// candidatesOf returns idle backends whose last response was a success.
+func candidatesOf(n int) (out []*candidate) {
+	for i := range n {
 		addr := fmt.Sprintf("192.0.2.%d:80", i)
 		b := &pool.Backend{Addr: addr, ID: xxhash.Sum64String(addr), Conns: pool.NewConnLimiter(pool.ConnectionsConfig{Max: 1000}, nil)}
-		out = append(out, &candidate{Backend: b, weight: w})
+		out = append(out, &candidate{Backend: b})
+		out[i].hasSucceeded.Store(true)
+	}
+	return out
+}
+
+func upstreamsOf(weights ...int) (out []*routeUpstream) {
+	for i, w := range weights {
+		u := &pool.Upstream{Pool: &pool.Pool{Name: fmt.Sprintf("192.0.2.%d:80", i)}}
+		out = append(out, &routeUpstream{Upstream: u, weight: w, rotation: &rotation{}})
 	}
 	return out
 }
 
 // shares returns the percentage of choices for each backend.
-func shares(candidates []*candidate, n int, choose func(i int) int) []float64 {
-	out := make([]float64, len(candidates))
+func shares(count, n int, choose func(i int) int) []float64 {
+	out := make([]float64, count)
 	for i := range n {
 		out[choose(i)] += 100 / float64(n)
 	}
@@ -48,18 +56,20 @@ func near(t *testing.T, what string, got []float64, want ...float64) {
 	}
 }
 
-func TestIdleBackendsAreChosenByWeight(t *testing.T) {
+func TestUpstreamsAreChosenByWeight(t *testing.T) {
 	t.Parallel()
-	random := rand.New(rand.NewPCG(1, 2))
 	f := func(weights []int, want ...float64) {
 		t.Helper()
 		t.Run(testutil.CaseName(weights), func(t *testing.T) {
 			t.Helper()
-			candidates := candidatesOf(weights...)
-			near(t, "p2c", shares(candidates, 20_000, func(int) int { return powerOfTwoChoices(candidates, random.Float64, 0) }), want...)
-			near(t, "hash", shares(candidates, 20_000, func(i int) int { return rendezvous(candidates, xxhash.Sum64String(fmt.Sprint("user", i))) }), want...)
-			set := &candidateSet{}
-			near(t, "round robin", shares(candidates, 20_000, func(int) int { return set.smoothWeightedRR(candidates) }), want...)
+			upstreams := upstreamsOf(weights...)
+			near(t, "hash", shares(len(weights), 20_000, func(i int) int {
+				return slices.Index(upstreams, rendezvous(upstreams, xxhash.Sum64String(fmt.Sprint("user", i))))
+			}), want...)
+			near(t, "round robin", shares(len(weights), 20_000, func(int) int {
+				chosen, _ := new(Forwarder).smoothWeightedRR(upstreams)
+				return slices.Index(upstreams, chosen)
+			}), want...)
 		})
 	}
 	f([]int{1, 1}, 50, 50)
@@ -69,40 +79,35 @@ func TestIdleBackendsAreChosenByWeight(t *testing.T) {
 	f([]int{1000, 1}, 99.9, 0.1)
 }
 
-// These requests do not end, so they show how p2c spreads load. Each backend gets load by its weight, and
-// none gets much more than its share.
-func TestP2CSpreadsLoadByWeight(t *testing.T) {
+// These requests do not end, so they show how p2c spreads load.
+func TestP2CSpreadsLoadEvenly(t *testing.T) {
 	t.Parallel()
-	random := rand.New(rand.NewPCG(1, 2))
-	candidates := candidatesOf(1, 1, 2, 4)
+	f, candidates := &Forwarder{rand: rand.New(rand.NewPCG(1, 2)).Float64}, candidatesOf(8)
 	for range 800 {
-		_ = candidates[powerOfTwoChoices(candidates, random.Float64, 0)].Conns.Acquire(t.Context(), netip.Addr{}, 0) // the limit is not reached
+		_ = candidates[f.twoChoices(candidates)].Conns.Acquire(t.Context(), netip.Addr{}, 0) // the limit is not reached
 	}
-	for i, want := range []int{100, 100, 200, 400} {
-		if got := candidates[i].Conns.InUse(); got < want*9/10 || got > want*11/10 {
-			t.Errorf("backend %d has %d requests, want about %d", i, got, want)
+	for i, c := range candidates {
+		if got := c.Conns.InUse(); got < 90 || got > 110 {
+			t.Errorf("backend %d has %d requests, want about 100", i, got)
 		}
 	}
 }
 
-func TestP2CAvoidsSlowBackends(t *testing.T) {
+func TestP2CAvoidsTheBusyBackend(t *testing.T) {
 	t.Parallel()
-	random := rand.New(rand.NewPCG(1, 2))
-	candidates := candidatesOf(1, 1)
+	f, candidates := &Forwarder{rand: rand.New(rand.NewPCG(1, 2)).Float64}, candidatesOf(3)
 	_ = candidates[0].Conns.Acquire(t.Context(), netip.Addr{}, 0) // the limit is not reached
-	for range 100 {
-		if powerOfTwoChoices(candidates, random.Float64, 0) != 1 {
-			t.Fatal("the busy one of two was chosen")
-		}
-	}
+	near(t, "one of two", shares(2, 1000, func(int) int { return f.twoChoices(candidates[:2]) }), 0, 100)
+	near(t, "one of three", shares(3, 20_000, func(int) int { return f.twoChoices(candidates) }), 0)
 }
 
 func TestWeightedRoundRobinIsSmooth(t *testing.T) {
 	t.Parallel()
-	candidates, set := candidatesOf(5, 1, 1), &candidateSet{}
+	upstreams := upstreamsOf(5, 1, 1)
 	var order strings.Builder
 	for range 14 {
-		order.WriteByte("abc"[set.smoothWeightedRR(candidates)])
+		chosen, _ := new(Forwarder).smoothWeightedRR(upstreams)
+		order.WriteByte("abc"[slices.Index(upstreams, chosen)])
 	}
 	if got := order.String(); got != "aabacaaaabacaa" {
 		t.Errorf("got %s", got)
@@ -120,7 +125,7 @@ func TestHashMovesFewKeys(t *testing.T) {
 			moved := 0
 			for i := range keys {
 				key := xxhash.Sum64String(fmt.Sprint("key", i))
-				from, to := before[rendezvous(before, key)], after[rendezvous(after, key)]
+				from, to := rendezvous(before, key), rendezvous(after, key)
 				if from == to {
 					continue
 				}
@@ -133,7 +138,7 @@ func TestHashMovesFewKeys(t *testing.T) {
 			}
 		})
 	}
-	ten := candidatesOf(1, 1, 1, 1, 1, 1, 1, 1, 1, 1)
+	ten := candidatesOf(10)
 	f(ten, ten[:9], 0.1, func(from, _ *candidate) bool { return from == ten[9] })
 	f(ten[:9], ten, 0.1, func(_, to *candidate) bool { return to == ten[9] })
 	reversed := slices.Clone(ten)
@@ -144,9 +149,9 @@ func TestHashMovesFewKeys(t *testing.T) {
 // All nodes of a cluster must choose the same backend, even if their versions differ.
 func TestHashIsStable(t *testing.T) {
 	t.Parallel()
-	chosen := ""
+	chosen, upstreams := "", upstreamsOf(1, 1, 2)
 	for i := range 20 {
-		chosen += strconv.Itoa(rendezvous(candidatesOf(1, 1, 2), xxhash.Sum64String(fmt.Sprint("user", i))))
+		chosen += strconv.Itoa(slices.Index(upstreams, rendezvous(upstreams, xxhash.Sum64String(fmt.Sprint("user", i)))))
 	}
 	if chosen != "21111212010200200222" {
 		t.Errorf("got %s", chosen)
@@ -177,7 +182,7 @@ func TestConnectionBecomesFreeDuringSelection(t *testing.T) {
 		}
 		return time.Now()
 	}})
-	u := b.Forwarder("", configFor("", several(WeightedURL{URL: "http://" + backendA, Weight: 1}, WeightedURL{URL: "http://" + backendB, Weight: 1})))
+	u := b.Forwarder("", configFor("", several(WeightedURL{URL: "http://" + backendA}, WeightedURL{URL: "http://" + backendB})))
 	if _, err := b.Override(backendB, "open", time.Hour); err != nil {
 		t.Fatal(err)
 	}
@@ -194,14 +199,13 @@ func TestConnectionBecomesFreeDuringSelection(t *testing.T) {
 }
 
 func BenchmarkChoose(b *testing.B) {
-	candidates := candidatesOf(1, 1, 1, 1, 1, 1, 1, 1)
-	set := &candidateSet{equalWeights: true}
+	candidates := candidatesOf(8)
 	for _, policy := range []string{balanceP2C, balanceRoundRobin, balanceHash} {
-		u := &Forwarder{config: UpstreamConfig{Balance: policy}, rand: rand.Float64}
+		u := &forwardCall{Forwarder: &Forwarder{config: UpstreamConfig{Balance: policy}, rand: rand.Float64}, ex: &Exchange{}}
 		b.Run(policy, func(b *testing.B) {
 			b.ReportAllocs()
 			for b.Loop() {
-				u.balance(set, candidates, uint64(u.rrOffset.Add(1)))
+				u.balance(candidates, u.turns.Add(1))
 			}
 		})
 	}

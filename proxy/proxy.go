@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -37,13 +38,15 @@ func (p *Proxy) Forwarder(route string, c UpstreamConfig, hosts ...string) *Forw
 		f.HashBy, _ = reqvalue.ParseName(c.HashBy)
 	}
 	// A random start keeps routes with few requests from all using the first address.
-	f.rrOffset.Store(uint32(f.rand() * (1 << 32)))
+	f.turns.Store(uint32(f.rand() * (1 << 32)))
+	f.cachedCandidates.Store(&candidateSet{})
 	var backups []routeUpstream
 	for _, w := range c.urls() {
 		url, _ := parseURL(w.URL) // an invalid URL has no host, so every request fails with ErrNoBackend
+		f.hasWeights = f.hasWeights || w.Weight != nil
 		settings := c.poolConfig(url)
 		settings.HealthCheck = c.healthCheckFor(w, url, hosts)
-		u := routeUpstream{Upstream: p.Upstream(route, settings), url: url, weight: w.Weight, isBackup: w.Backup}
+		u := routeUpstream{Upstream: p.Upstream(route, settings), url: url, weight: w.weight(), isBackup: w.Backup, rotation: &rotation{}}
 		u.headers, u.hasSharedAccount = rewrite.Compile(w.RequestHeaders), setsCredential(c.RequestHeaders, w.RequestHeaders)
 		f.Values = append(f.Values, u.headers.Values()...)
 		if w.Backup {
@@ -78,6 +81,7 @@ type Forwarder struct {
 	config     UpstreamConfig
 	upstreams  []routeUpstream // at least one; backups last, because the first names the route in metrics and errors
 	hasBackups bool
+	hasWeights bool // the configuration has a weight for at least one upstream
 	timeout    time.Duration
 	headers    rewrite.CompiledRules
 	now        func() time.Time
@@ -87,7 +91,8 @@ type Forwarder struct {
 	ignoresFailures bool
 
 	cachedCandidates atomic.Pointer[candidateSet]
-	rrOffset         atomic.Uint32 // for round robin
+	turns            atomic.Uint32 // for round robin without weights
+	mu               sync.Mutex    // guards the rotation of each upstream
 }
 
 // routeUpstream is one upstream of a route. Several routes can share its pool.
@@ -100,6 +105,14 @@ type routeUpstream struct {
 	headers  rewrite.CompiledRules // applied in addition to the route's rules
 	// hasSharedAccount means that all clients use one credential, so that a 429 can be about all of them.
 	hasSharedAccount bool
+
+	*rotation
+}
+
+// rotation is the state of an upstream in weighted round robin.
+type rotation struct {
+	credit int
+	turns  uint32
 }
 
 // Name returns the name of the first upstream, see [pool.Pool.Name].

@@ -149,7 +149,7 @@ func TestReloadOfTLSSettingsKeepsHealthButNoConnections(t *testing.T) {
 	reg := prometheus.NewRegistry()
 	p := newTestProxy(t, pool.Options{Registerer: reg, TLS: &tls.Config{InsecureSkipVerify: true}}) //nolint:gosec // a test
 	reload := func(serverName string) *Forwarder {
-		f := p.Forwarder("", configFor("", balance("round_robin"), several(WeightedURL{URL: up.URL, Weight: 1}, WeightedURL{URL: down.URL, Weight: 1}),
+		f := p.Forwarder("", configFor("", balance("round_robin"), several(WeightedURL{URL: up.URL}, WeightedURL{URL: down.URL}),
 			func(c *UpstreamConfig) {
 				c.TLS.ServerName = serverName
 				c.HealthCheck = &pool.HealthCheckConfig{Path: "/health", IntervalMS: 100, TimeoutMS: int(testTimeout.Milliseconds())}

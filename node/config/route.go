@@ -256,7 +256,7 @@ func (c *Config) validateShadows() error {
 	for i := range c.Routes {
 		r := &c.Routes[i]
 		address := r.URL
-		if primary := slices.IndexFunc(r.Upstreams, func(u proxy.WeightedURL) bool { return !u.Backup }); primary >= 0 {
+		if primary := slices.IndexFunc(r.Upstreams, proxy.WeightedURL.IsPrimary); primary >= 0 {
 			address = r.Upstreams[primary].URL
 		}
 		server, err := url.Parse(address)

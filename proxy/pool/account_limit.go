@@ -7,13 +7,13 @@ import (
 	"time"
 )
 
-// clientsToLimitAll is how many clients must get a 429 before all clients use the backup. A computer often has two
+// clientsToLimitAll is how many clients must get a 429 before all clients use another upstream. A computer often has two
 // addresses, one for IPv4 and one for IPv6, so two are not enough.
 const clientsToLimitAll = 3
 
 // AccountLimit remembers which clients got a 429 because of a rate limit for the account that the gateway has at an
-// upstream. Their requests go to the backup of the route. One client can provoke a 429, for example with requests that
-// are too large, so the others follow only after several clients.
+// upstream. Their requests go to another upstream of the route. One client can provoke a 429, for example with requests
+// that are too large, so the others follow only after several clients.
 type AccountLimit struct {
 	mu      sync.Mutex
 	clients []limitedClient // the last ones, at most clientsToLimitAll
@@ -35,7 +35,7 @@ func (l *AccountLimit) Add(client netip.Addr, until, now time.Time) {
 	l.clients = append(l.clients, limitedClient{client, until})
 }
 
-// AppliesTo reports whether requests of a client should go to a backup.
+// AppliesTo reports whether requests of a client should go to another upstream.
 func (l *AccountLimit) AppliesTo(client netip.Addr, now time.Time) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

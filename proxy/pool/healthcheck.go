@@ -12,7 +12,6 @@ import (
 	"github.com/rs/zerolog"
 	"github.com/valyala/fasthttp"
 
-	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 	"github.com/go-api-gateway-pro/gateway/proxy/grpc"
 	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
@@ -20,7 +19,7 @@ import (
 const (
 	// maxConcurrentChecks limits concurrent health checks of all upstreams.
 	maxConcurrentChecks = 32
-	// healthThreshold is the number of consecutive results needed to mark a backend healthy or unhealthy.
+	// healthThreshold is the number of consecutive results needed to change the health after the first check.
 	healthThreshold = 2
 	// slowStartTime is how long it takes until a backend that is healthy again gets all requests of its backup.
 	slowStartTime = 5 * time.Second
@@ -41,6 +40,9 @@ func (h healthCheck) equals(other healthCheck) bool {
 // IsHealthy reports the result of health checks. Without them, it is true.
 func (b *Backend) IsHealthy() bool { return !b.unhealthy.Load() }
 
+// WasChecked reports whether the first health check has ended. Until then, a backend counts as healthy.
+func (b *Backend) WasChecked() bool { return b.wasChecked.Load() }
+
 // SlowStartShare returns the share of requests that should return to the backend from its backup. It is 0.1 when the
 // backend has become healthy, and at least 1 after slowStartTime.
 func (b *Backend) SlowStartShare(now time.Time) float64 {
@@ -57,6 +59,7 @@ func (p *Pool) restartChecksLocked(h healthCheck) {
 	if h.Path == "" {
 		for _, b := range p.all {
 			b.unhealthy.Store(false)
+			b.wasChecked.Store(false)
 			b.Breaker.SetHealthy(true)
 			p.env.metrics.healthy.DeleteLabelValues(b.Name)
 		}
@@ -70,14 +73,10 @@ func (p *Pool) restartChecksLocked(h healthCheck) {
 	p.env.spawn(func() { p.runChecks(ctx, h) })
 }
 
-// runChecks checks all backends at regular intervals until ctx ends. The start and the intervals are random, so that
-// the nodes of a cluster do not check at the same time.
+// runChecks checks all backends until ctx ends: at once, after a change of their addresses, and at regular intervals.
+// The intervals are random, so that the nodes of a cluster do not check at the same time.
 func (p *Pool) runChecks(ctx context.Context, h healthCheck) {
-	interval := float64(time.Duration(h.IntervalMS) * time.Millisecond)
-	for wait := p.env.Rand() * interval; ; wait = (0.9 + 0.2*p.env.Rand()) * interval {
-		if !deadline.Sleep(ctx, time.Duration(wait)) {
-			return
-		}
+	for interval := time.Duration(h.IntervalMS) * time.Millisecond; ctx.Err() == nil; {
 		var checks sync.WaitGroup
 		for _, b := range *p.Backends() {
 			select {
@@ -91,6 +90,11 @@ func (p *Pool) runChecks(ctx context.Context, h healthCheck) {
 			}
 		}
 		checks.Wait()
+		select {
+		case <-ctx.Done():
+		case <-p.newBackends:
+		case <-time.After(time.Duration((0.9 + 0.2*p.env.Rand()) * float64(interval))):
+		}
 	}
 }
 
@@ -162,13 +166,14 @@ func (p *Pool) recordCheck(ctx context.Context, b *Backend, err error) {
 	counter.Inc()
 	if b.checkStreak++; passed == b.IsHealthy() {
 		b.checkStreak = 0
-	} else if b.checkStreak >= healthThreshold {
+	} else if b.checkStreak >= healthThreshold || !b.WasChecked() {
 		if passed {
 			b.healthyAgainAt.Store(p.env.Now().UnixNano())
 		}
 		p.setHealthyLocked(b, passed)
 		p.env.Log.WithLevel(level).Err(err).Str("backend", b.Name).Bool("healthy", passed).Msg("backend health changed")
 	}
+	b.wasChecked.Store(true)
 	// The breaker shares the health with the other nodes. If all backends are unhealthy, the checks are probably wrong.
 	// Then all are reported as healthy, so that their breakers do not block requests.
 	list := *p.Backends()

@@ -28,6 +28,7 @@ type Pool struct {
 	env         *environment
 	current     atomic.Pointer[[]*Backend] // replaced, never modified
 	familyCheck familyCheck
+	newBackends chan struct{} // wakes up the health checks; has the capacity 1
 
 	mu         sync.Mutex
 	settings   settings
@@ -66,7 +67,7 @@ func newPool(env *environment, c Config) *Pool {
 	name := c.Address.name(c.Address.Host)
 	p := &Pool{
 		Address: c.Address, Name: name, Metrics: env.metrics.forPool(name), Retries: &RetryBudget{origin: env.Now()},
-		env: env, settings: defaultSettings(),
+		env: env, settings: defaultSettings(), newBackends: make(chan struct{}, 1),
 		all: map[netip.Addr]*Backend{}, connectors: map[TLSConfig]*connector{}, accounts: map[string]*AccountLimit{},
 	}
 	if c.Breaker != nil {
@@ -128,6 +129,9 @@ func (p *Pool) updateBackendsLocked() {
 	}
 	if old := *p.Backends(); !slices.Equal(old, list) {
 		p.current.Store(&list)
+		if p.stopChecks != nil && len(p.newBackends) == 0 { // p.mu guards all sends
+			p.newBackends <- struct{}{}
+		}
 		p.env.Log.Info().Str("upstream", p.Name).Int("was", len(old)).Int("backends", len(list)).Bool("ipv6", ips[0].Is6()).
 			Msg("upstream addresses changed")
 	}

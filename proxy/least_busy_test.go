@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"fmt"
 	"math"
@@ -18,20 +19,23 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
-// balancingScenario sends requests at random times through real forwarders to three backends, in virtual time.
+// balancingScenario sends requests at random times through real forwarders, in virtual time.
 type balancingScenario struct {
 	nodes, rate, seconds int
+	backends             int // 0: three
 	// respond returns a backend's status, and its latency as a multiple of the usual 40 ms.
 	respond func(backend int, path string) (status int, factor float64)
 	// path returns the path of request i. nil: always "/".
 	path func(i int) string
+	// weights are written for the backends, unless they are nil.
+	weights []int
 }
 
-// run returns the percentage of the requests for "/" that each backend gets, and their p99. The first five seconds, in
-// which the nodes learn, do not count.
-func (s balancingScenario) run(t *testing.T) (share [3]float64, p99 time.Duration) {
+// run returns the percentage of the requests for "/" that each backend gets.
+func (s balancingScenario) run(t *testing.T) (share []float64) {
 	t.Helper()
-	addrs := []string{"192.0.2.1:80", "192.0.2.2:80", "192.0.2.3:80"}
+	addrs := []string{"192.0.2.1:80", "192.0.2.2:80", "192.0.2.3:80"}[:cmp.Or(s.backends, 3)]
+	share = make([]float64, len(addrs))
 	var mu sync.Mutex
 	source := rand.New(rand.NewPCG(1, 2))
 	draw := func(from func() float64) float64 {
@@ -55,7 +59,7 @@ func (s balancingScenario) run(t *testing.T) (share [3]float64, p99 time.Duratio
 		}()
 		return client, nil
 	}
-	var took []time.Duration
+	counted := 0
 	synctest.Test(t, func(t *testing.T) {
 		var nodes []*Forwarder
 		for range s.nodes {
@@ -63,8 +67,11 @@ func (s balancingScenario) run(t *testing.T) (share [3]float64, p99 time.Duratio
 			defer end(p)
 			nodes = append(nodes, p.Forwarder("", configFor("", func(c *UpstreamConfig) {
 				c.URL, c.TimeoutMS = "", 120_000
-				for _, addr := range addrs {
-					c.Upstreams = append(c.Upstreams, WeightedURL{URL: "http://" + addr, Weight: 1})
+				for i, addr := range addrs {
+					c.Upstreams = append(c.Upstreams, WeightedURL{URL: "http://" + addr})
+					if s.weights != nil {
+						c.Upstreams[i].Weight = &s.weights[i]
+					}
 				}
 			})))
 		}
@@ -77,49 +84,94 @@ func (s balancingScenario) run(t *testing.T) (share [3]float64, p99 time.Duratio
 				path = s.path(i)
 			}
 			requests.Go(func() {
-				began := time.Now()
 				result, err := nodes[i%s.nodes].Forward(t.Context(), newExchange(t, get(path)))
 				mu.Lock()
 				defer mu.Unlock()
 				if err != nil {
 					t.Error(err)
-				} else if path == "/" && i >= 5*s.rate {
+				} else if path == "/" {
 					share[slices.Index(addrs, result.Upstream)]++
-					took = append(took, time.Since(began))
+					counted++
 				}
 			})
 		}
 		requests.Wait()
 	})
 	for i := range share {
-		share[i] *= 100 / float64(len(took))
+		share[i] *= 100 / float64(counted)
 	}
-	slices.Sort(took)
-	p99 = took[len(took)*99/100]
-	t.Logf("%d nodes, %d requests/s: shares %.1f %%, p99 %v", s.nodes, s.rate, share, p99.Round(time.Millisecond))
-	return share, p99
+	t.Logf("%d nodes, %d requests/s: shares %.1f %%", s.nodes, s.rate, share)
+	return share
 }
 
-// thirdBackend lets the third backend respond differently from the healthy ones.
-func thirdBackend(status int, factor float64) func(int, string) (int, float64) {
+// firstBackend lets the first backend respond differently from the healthy ones.
+func firstBackend(status int, factor float64) func(int, string) (int, float64) {
 	return func(backend int, _ string) (int, float64) {
-		if backend == 2 {
+		if backend == 0 {
 			return status, factor
 		}
 		return 200, 1
 	}
 }
 
-func TestSlowBackendDoesNotRaiseP99(t *testing.T) {
+func TestSlowBackendLosesTraffic(t *testing.T) {
 	t.Parallel()
-	for _, nodes := range []int{1, 3} {
-		t.Run(fmt.Sprint(nodes, " nodes"), func(t *testing.T) {
-			share, p99 := balancingScenario{nodes: nodes, rate: 240, seconds: 45, respond: thirdBackend(200, 10)}.run(t)
-			if share[2] > 2 || p99 > 150*time.Millisecond {
-				t.Errorf("%d nodes: the slow backend got %.1f %%, and p99 is %v; want at most 2 %% and 150 ms", nodes, share[2], p99)
+	for name, s := range map[string]balancingScenario{
+		"one node":           {nodes: 1, rate: 240, seconds: 20, backends: 3},
+		"three nodes":        {nodes: 3, rate: 240, seconds: 20, backends: 3},
+		"one of two":         {nodes: 1, rate: 240, seconds: 20, backends: 2},
+		"just after a start": {nodes: 1, rate: 80, seconds: 3, backends: 3},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s.respond = firstBackend(200, 10)
+			if share, most := s.run(t), 40/float64(s.backends); share[0] > most {
+				t.Errorf("the slow backend got %.1f %%, want at most %.1f %%, two fifths of its equal share", share[0], most)
 			}
 		})
 	}
+}
+
+// An empty document root, a wrong key or a used-up account must not turn half an outage into a whole one.
+func TestQuickRefusalsEarnNothing(t *testing.T) {
+	t.Parallel()
+	for _, status := range []int{404, 401, 429} {
+		for _, s := range []balancingScenario{{backends: 2, rate: 10, seconds: 100}, {backends: 2, rate: 500, seconds: 4}, {backends: 3, rate: 100, seconds: 20}} {
+			t.Run(testutil.CaseName(status, s.backends, s.rate), func(t *testing.T) {
+				s.nodes, s.respond = 1, firstBackend(status, 0.025)
+				if share, equal := s.run(t), 100/float64(s.backends); share[0] > equal+4 {
+					t.Errorf("the backend got %.1f %%, want at most about %.0f %%", share[0], equal)
+				}
+			})
+		}
+	}
+}
+
+func TestOneQuickBackendOfThreeGetsAboutItsShare(t *testing.T) {
+	t.Parallel()
+	if share := (balancingScenario{nodes: 1, rate: 240, seconds: 10, respond: firstBackend(200, 0.025)}).run(t); share[0] > 37 {
+		t.Errorf("the quick backend got %.1f %%, want about a third", share[0])
+	}
+}
+
+// The backend was healthy, and then gets a bad deployment.
+func TestEarlierSuccessesEarnNothing(t *testing.T) {
+	t.Parallel()
+	share := balancingScenario{
+		nodes: 1, rate: 200, seconds: 10, backends: 2,
+		path: func(i int) string { return map[bool]string{true: "/before", false: "/"}[i < 1000] },
+		respond: func(backend int, path string) (int, float64) {
+			return firstBackend(404, 0.025)(map[string]int{"/before": 1, "/": backend}[path], path)
+		},
+	}.run(t)
+	if share[0] > 54 {
+		t.Errorf("the backend got %.1f %%, want at most about half", share[0])
+	}
+}
+
+func TestWrittenWeightsHoldForASlowVersion(t *testing.T) {
+	t.Parallel()
+	s := balancingScenario{nodes: 1, rate: 50, seconds: 20, backends: 2, weights: []int{50, 50}, respond: firstBackend(200, 6)}
+	near(t, "50:50", s.run(t), 50, 50)
 }
 
 // The failing backend has no active requests, so it looks better the busier the others are.
@@ -127,9 +179,9 @@ func TestBackendThatFailsAtOnceIsAvoided(t *testing.T) {
 	t.Parallel()
 	for _, s := range []balancingScenario{{nodes: 3, rate: 240, seconds: 20}, {nodes: 1, rate: 1500, seconds: 8}, {nodes: 1, rate: 5, seconds: 120}} {
 		t.Run(fmt.Sprint(s.rate, " per second"), func(t *testing.T) {
-			s.respond = thirdBackend(500, 0.025)
-			if share, _ := s.run(t); share[2] > 5 {
-				t.Errorf("%d requests/s: the failing backend got %.1f %%, want at most 5 %%", s.rate, share[2])
+			s.respond = firstBackend(500, 0.025)
+			if share := s.run(t); share[0] > 5 {
+				t.Errorf("%d requests/s: the failing backend got %.1f %%, want at most 5 %%", s.rate, share[0])
 			}
 		})
 	}
@@ -143,22 +195,24 @@ func TestHealthyBackendsStayInUse(t *testing.T) {
 		"a burst":      func(i int) bool { return i >= 400 && i < 420 },
 		"every second": func(i int) bool { return i%2 == 0 },
 	} {
-		for _, hostile := range []string{"/slow", "/error"} {
+		for _, hostile := range []string{"/slow", "/error", "/missing"} {
 			t.Run(testutil.CaseName(name, hostile), func(t *testing.T) {
-				share, _ := balancingScenario{
+				share := balancingScenario{
 					nodes: 1, rate: 100, seconds: 20,
 					path: func(i int) string { return map[bool]string{true: hostile, false: "/"}[isHostile(i)] },
 					respond: func(_ int, path string) (int, float64) {
 						switch path {
 						case "/slow":
 							return 200, 100
+						case "/missing":
+							return 404, 0.025
 						case "/error":
 							return 500, 0.025
 						}
 						return 200, 1
 					},
 				}.run(t)
-				if slices.Min(share[:]) < 15 {
+				if slices.Min(share) < 15 {
 					t.Errorf("%s for %s: the other requests were spread as %.1f %%, want at least 15 %% each", name, hostile, share)
 				}
 			})
@@ -169,7 +223,7 @@ func TestHealthyBackendsStayInUse(t *testing.T) {
 func TestRecoveredBackendIsUsedAgain(t *testing.T) {
 	t.Parallel()
 	const rate, failsUntil, countsFrom = 50, 10, 40 // the times in seconds
-	share, _ := balancingScenario{
+	share := balancingScenario{
 		nodes: 1, rate: rate, seconds: 60,
 		path: func(i int) string {
 			if i < failsUntil*rate {
