@@ -47,6 +47,8 @@ func (f *Forwarder) twoChoices(candidates []*candidate) int {
 		}
 	}
 	if len(succeeding) == 0 {
+		// Errors that all share say nothing about one. Otherwise, the first backend to recover would get all requests.
+		candidates[first].streak.Store(nil)
 		return first
 	}
 	slices.SortStableFunc(succeeding, func(a, b load) int { return a.active - b.active })

@@ -39,6 +39,7 @@ func (f *forwardCall) pick() (*candidate, pool.Ticket, error) {
 	for _, c := range set.all { // only once: a backend whose rank changes in between would be skipped
 		ranks = append(ranks, f.rankOf(c, ignoreHealth))
 	}
+	turn := f.turns.Add(1) - 1
 	for r := range rankUnhealthy {
 		candidates := make([]*candidate, 0, 16)
 		for i, c := range set.all {
@@ -47,7 +48,7 @@ func (f *forwardCall) pick() (*candidate, pool.Ticket, error) {
 			}
 		}
 		for len(candidates) > 0 {
-			start, end, turn := f.pickUpstream(candidates)
+			start, end, turn := f.pickUpstream(candidates, turn)
 			if c, ticket := f.pickAdmitted(candidates[start:end], turn); c != nil {
 				return c, ticket, nil
 			}
@@ -80,7 +81,7 @@ type rank uint8
 const (
 	rankUntried         rank = iota // not tried yet, has a free connection
 	rankSaturated                   // not tried yet, all connections in use
-	rankUnchecked                   // not tried yet, and its first health check has not ended
+	rankUnchecked                   // not tried yet, and has not passed a health check
 	rankBackup                      // as rankUntried, but a backup
 	rankSaturatedBackup             // as rankSaturated, but a backup
 	rankAfterBackup                 // available, but a backup or another account should get the request
@@ -105,7 +106,7 @@ func (f *forwardCall) rankOf(c *candidate, ignoreHealth bool) rank {
 		c.upstream.hasSharedAccount && c.upstream.AccountLimit.AppliesTo(f.ex.Client.LimitAddr, f.now()),
 		f.hasBackups && c.SlowStartShare(f.now()) < f.rand():
 		return rankAfterBackup
-	case f.config.HealthCheck != nil && !c.WasChecked():
+	case f.config.HealthCheck != nil && !c.HasPassed():
 		return rankUnchecked
 	case c.Conns.IsFull():
 		return rankSaturated
@@ -177,10 +178,10 @@ func (f *forwardCall) waitForCandidates() (*candidateSet, error) {
 }
 
 // pickUpstream returns the range of the candidates that belong to one upstream, which it selects by weight. Without
-// weights, all candidates compete. turn counts how often the range was returned, for round robin.
-func (f *forwardCall) pickUpstream(candidates []*candidate) (start, end int, turn uint32) {
+// weights, all candidates compete. For round robin, it also returns the turn of the upstream, or else of the route.
+func (f *forwardCall) pickUpstream(candidates []*candidate, turn uint32) (start, end int, _ uint32) {
 	if !f.hasWeights {
-		return 0, len(candidates), f.turns.Add(1) - 1
+		return 0, len(candidates), turn
 	}
 	upstreams := make([]*routeUpstream, 0, 16)
 	for _, c := range candidates {

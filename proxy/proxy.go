@@ -9,6 +9,7 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
+	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
 )
@@ -40,14 +41,20 @@ func (p *Proxy) Forwarder(route string, c UpstreamConfig, hosts ...string) *Forw
 	// A random start keeps routes with few requests from all using the first address.
 	f.turns.Store(uint32(f.rand() * (1 << 32)))
 	f.cachedCandidates.Store(&candidateSet{})
+	f.hasWeights = slices.ContainsFunc(c.Upstreams, func(w WeightedURL) bool { return w.Weight != nil })
+	f.hasBackups = slices.ContainsFunc(c.urls(), func(w WeightedURL) bool { return w.Backup })
+	// A credential of the route is the same account at each upstream. Only a backup is meant to take over from it.
+	var routeRules rewrite.Rules[secret.String]
+	if f.hasBackups {
+		routeRules = c.RequestHeaders
+	}
 	var backups []routeUpstream
 	for _, w := range c.urls() {
 		url, _ := parseURL(w.URL) // an invalid URL has no host, so every request fails with ErrNoBackend
-		f.hasWeights = f.hasWeights || w.Weight != nil
 		settings := c.poolConfig(url)
 		settings.HealthCheck = c.healthCheckFor(w, url, hosts)
 		u := routeUpstream{Upstream: p.Upstream(route, settings), url: url, weight: w.weight(), isBackup: w.Backup, rotation: &rotation{}}
-		u.headers, u.hasSharedAccount = rewrite.Compile(w.RequestHeaders), setsCredential(c.RequestHeaders, w.RequestHeaders)
+		u.headers, u.hasSharedAccount = rewrite.Compile(w.RequestHeaders), setsCredential(routeRules, w.RequestHeaders)
 		f.Values = append(f.Values, u.headers.Values()...)
 		if w.Backup {
 			backups = append(backups, u)
@@ -55,7 +62,7 @@ func (p *Proxy) Forwarder(route string, c UpstreamConfig, hosts ...string) *Forw
 			f.upstreams = append(f.upstreams, u)
 		}
 	}
-	f.upstreams, f.hasBackups = append(f.upstreams, backups...), len(backups) > 0
+	f.upstreams = append(f.upstreams, backups...)
 	return f
 }
 

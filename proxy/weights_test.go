@@ -13,6 +13,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
+	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
 	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
@@ -194,9 +195,8 @@ func TestUncheckedBackendIsBetterThanNone(t *testing.T) {
 func TestAccountLimitIsRememberedWithoutABackup(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		v := newVersions(1, 1, several(WeightedURL{URL: "http://stable"}, WeightedURL{URL: "http://canary"}), attempts(1), func(c *UpstreamConfig) {
-			c.Retry.Statuses, c.RequestHeaders.Set = []int{429}, map[string]secret.String{"Api-Key": "shared"}
-		})
+		v := newVersions(1, 1, several(WeightedURL{URL: "http://stable", RequestHeaders: apiKey("a")}, WeightedURL{URL: "http://canary", RequestHeaders: apiKey("b")}),
+			attempts(1), func(c *UpstreamConfig) { c.Retry.Statuses = []int{429} })
 		defer end(v.Proxy)
 		v.network.set("10.0.2.1:80", 429)
 		near(t, "the free account", []float64{percentWith("10.0.1.", v.send(t, 150))}, 100)
@@ -221,5 +221,66 @@ func TestFailingBackendStaysAvoidedWhenAddressesChange(t *testing.T) {
 		if v.send(t, 100); v.forwarder.loadCandidates() == before || len(v.network.heads("10.0.2.1:80")) != failed+1 {
 			t.Errorf("want new addresses and one probe, got %d requests", len(v.network.heads("10.0.2.1:80"))-failed)
 		}
+	})
+}
+
+func apiKey(key secret.String) rewrite.Rules[secret.String] {
+	return rewrite.Rules[secret.String]{Set: map[string]secret.String{"Api-Key": key}}
+}
+
+func TestLimitOfTheRoutesAccountMovesNobodyToTheCanary(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		v := newVersions(1, 1, weights(9, 1), func(c *UpstreamConfig) { c.RequestHeaders = apiKey("shared") })
+		defer end(v.Proxy)
+		v.network.set("10.0.1.1:80", 429)
+		near(t, "the canary", []float64{percentWith("10.0.2.", v.send(t, 100))}, 10)
+	})
+}
+
+func TestAllBackendsReturnAfterASharedOutage(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		v := newVersions(8, 0, several(WeightedURL{URL: "http://stable"}))
+		defer end(v.Proxy)
+		for i := range 8 {
+			v.network.set(fmt.Sprintf("10.0.1.%d:80", i+1), 500)
+		}
+		for range 2000 {
+			v.send(t, 1)
+			time.Sleep(10 * time.Millisecond)
+		}
+		v.resolveTo(&v.stable, "10.0.1.", 8)
+		if used := slices.Compact(slices.Sorted(slices.Values(v.send(t, 500)))); len(used) != 8 {
+			t.Errorf("only %v are used", used)
+		}
+	})
+}
+
+func TestRoundRobinUsesAllBackups(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		v := newVersions(1, 2, several(WeightedURL{URL: "http://stable"}, WeightedURL{URL: "http://canary", Backup: true}), balance(balanceRoundRobin))
+		defer end(v.Proxy)
+		if _, err := v.Override("stable:80/10.0.1.1:80", "open", time.Hour); err != nil {
+			t.Fatal(err)
+		}
+		near(t, "one of two backups", []float64{percentWith("10.0.2.1", v.send(t, 100))}, 50)
+	})
+}
+
+func TestFirstPassedCheckIsEnough(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		checks := func(c *UpstreamConfig) {
+			c.HealthCheck = &pool.HealthCheckConfig{Path: "/ready", IntervalMS: 1000, TimeoutMS: 300}
+		}
+		v := newVersions(1, 1, several(WeightedURL{URL: "http://stable"}), checks)
+		defer end(v.Proxy)
+		v.network.set("10.0.2.1:80", 503)
+		v.configure(several(WeightedURL{URL: "http://stable"}, WeightedURL{URL: "http://canary"}), checks, balance(balanceRoundRobin))
+		v.network.set("10.0.2.1:80", 200)
+		time.Sleep(1200 * time.Millisecond)
+		near(t, "the backend that has started", []float64{percentWith("10.0.2.", v.send(t, 10))}, 50)
 	})
 }

@@ -38,7 +38,7 @@ type Backend struct {
 	wasConnected atomic.Bool  // a connection has been opened
 	lastFailure  atomic.Pointer[failure]
 
-	wasChecked     atomic.Bool  // a health check has ended
+	hasPassed      atomic.Bool  // a health check has succeeded
 	unhealthy      atomic.Bool  // the result of health checks
 	healthyAgainAt atomic.Int64 // Unix time in nanoseconds; 0: it was never unhealthy
 	checkStreak    int          // consecutive checks that contradict unhealthy; guarded by Pool.mu

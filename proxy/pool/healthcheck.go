@@ -19,7 +19,7 @@ import (
 const (
 	// maxConcurrentChecks limits concurrent health checks of all upstreams.
 	maxConcurrentChecks = 32
-	// healthThreshold is the number of consecutive results needed to change the health after the first check.
+	// healthThreshold is the number of consecutive results needed to change the health, once a backend has passed.
 	healthThreshold = 2
 	// slowStartTime is how long it takes until a backend that is healthy again gets all requests of its backup.
 	slowStartTime = 5 * time.Second
@@ -40,8 +40,8 @@ func (h healthCheck) equals(other healthCheck) bool {
 // IsHealthy reports the result of health checks. Without them, it is true.
 func (b *Backend) IsHealthy() bool { return !b.unhealthy.Load() }
 
-// WasChecked reports whether the first health check has ended. Until then, a backend counts as healthy.
-func (b *Backend) WasChecked() bool { return b.wasChecked.Load() }
+// HasPassed reports whether a health check has ever succeeded.
+func (b *Backend) HasPassed() bool { return b.hasPassed.Load() }
 
 // SlowStartShare returns the share of requests that should return to the backend from its backup. It is 0.1 when the
 // backend has become healthy, and at least 1 after slowStartTime.
@@ -59,7 +59,7 @@ func (p *Pool) restartChecksLocked(h healthCheck) {
 	if h.Path == "" {
 		for _, b := range p.all {
 			b.unhealthy.Store(false)
-			b.wasChecked.Store(false)
+			b.hasPassed.Store(false)
 			b.Breaker.SetHealthy(true)
 			p.env.metrics.healthy.DeleteLabelValues(b.Name)
 		}
@@ -73,12 +73,24 @@ func (p *Pool) restartChecksLocked(h healthCheck) {
 	p.env.spawn(func() { p.runChecks(ctx, h) })
 }
 
-// runChecks checks all backends until ctx ends: at once, after a change of their addresses, and at regular intervals.
-// The intervals are random, so that the nodes of a cluster do not check at the same time.
+// runChecks checks all backends at once, and then at regular intervals until ctx ends. The intervals are random, so that
+// the nodes of a cluster do not check at the same time. A new address does not wait for the next interval.
 func (p *Pool) runChecks(ctx context.Context, h healthCheck) {
-	for interval := time.Duration(h.IntervalMS) * time.Millisecond; ctx.Err() == nil; {
+	interval, regular := float64(time.Duration(h.IntervalMS)*time.Millisecond), time.After(0)
+	for {
+		onlyNew := false
+		select {
+		case <-ctx.Done():
+			return
+		case <-p.newBackends:
+			onlyNew = true
+		case <-regular:
+		}
 		var checks sync.WaitGroup
 		for _, b := range *p.Backends() {
+			if onlyNew && b.HasPassed() {
+				continue
+			}
 			select {
 			case p.env.checks <- struct{}{}:
 				checks.Go(func() {
@@ -89,11 +101,8 @@ func (p *Pool) runChecks(ctx context.Context, h healthCheck) {
 			case <-ctx.Done():
 			}
 		}
-		checks.Wait()
-		select {
-		case <-ctx.Done():
-		case <-p.newBackends:
-		case <-time.After(time.Duration((0.9 + 0.2*p.env.Rand()) * float64(interval))):
+		if checks.Wait(); !onlyNew {
+			regular = time.After(time.Duration((0.9 + 0.2*p.env.Rand()) * interval))
 		}
 	}
 }
@@ -166,14 +175,14 @@ func (p *Pool) recordCheck(ctx context.Context, b *Backend, err error) {
 	counter.Inc()
 	if b.checkStreak++; passed == b.IsHealthy() {
 		b.checkStreak = 0
-	} else if b.checkStreak >= healthThreshold || !b.WasChecked() {
+	} else if b.checkStreak >= healthThreshold || !b.HasPassed() {
 		if passed {
 			b.healthyAgainAt.Store(p.env.Now().UnixNano())
 		}
 		p.setHealthyLocked(b, passed)
 		p.env.Log.WithLevel(level).Err(err).Str("backend", b.Name).Bool("healthy", passed).Msg("backend health changed")
 	}
-	b.wasChecked.Store(true)
+	b.hasPassed.Store(passed || b.HasPassed())
 	// The breaker shares the health with the other nodes. If all backends are unhealthy, the checks are probably wrong.
 	// Then all are reported as healthy, so that their breakers do not block requests.
 	list := *p.Backends()
