@@ -111,8 +111,6 @@ type Exchange struct {
 	Interim transport.InterimSender
 	// OnBody is called with each part of a streamed response that is read. It can be nil.
 	OnBody func(part []byte)
-	// BeforeRead is called when the client is ready for the next part of a streamed response. It can be nil.
-	BeforeRead func()
 
 	Output
 }

@@ -12,7 +12,7 @@ routes:
     timeout_ms: 5000
     retry: {attempts: 3, backoff_ms: 100}
     breaker: {failures: 5, open_ms: 5000}
-    overload: {}                       # try it with `flood users`
+    overload: {wait_ms: 1000}          # try it with `flood users`
 
   - path: "/api/public/*"
     upstream: "${PUBLIC_UPSTREAM}"

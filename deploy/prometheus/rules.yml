@@ -91,11 +91,11 @@ groups:
           description: Clients get stale responses, and errors for everything that is not cached.
 
       - alert: GatewayUpstreamOverloaded
-        expr: sum by (upstream) (rate(gateway_overload_rejected_total[1m])) > 0
+        expr: sum by (upstream) (gateway_overload_waiting) > 0 or sum by (upstream) (rate(gateway_overload_rejected_total[1m])) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.upstream }} is overloaded, and requests are rejected"
+          summary: "{{ $labels.upstream }} is overloaded, and requests wait or are rejected"
           description: The cluster page names the heaviest callers. Limit them, or add capacity.
 
       - alert: GatewayRetryBudgetSpent

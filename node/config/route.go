@@ -225,15 +225,20 @@ func (l BodyLimit) String() string {
 }
 
 // Overload turns on overload protection for the upstream of a route. The other routes of that upstream then pass the
-// same gate, with the defaults if they have no section of their own.
+// same gate, with the defaults if they have no section of their own, unless it is off.
 type Overload struct {
 	FairBy   string `yaml:"fair_by"`  // who counts as one caller, see [reqvalue.Name]; without this value, the address
 	Priority string `yaml:"priority"` // high, normal or low
-	// WaitMS is how long a request can wait for an overloaded upstream. 0: a second, or the mean duration of a request
-	// if that is longer.
+	// WaitMS is how long a request can wait for an overloaded upstream. 0: until its timeout_ms.
 	WaitMS int `yaml:"wait_ms"`
 	// Shadow only reports. It belongs to the upstream.
 	Shadow bool `yaml:"shadow" is:"grant"`
+}
+
+// HasOverloadOff reports whether a route or its defaults say overload: off, rather than nothing.
+func (c *Config) HasOverloadOff(route int) bool {
+	isSet := c.source.IsSet(fmt.Sprintf("routes[%d].overload", route)) || c.source.IsSet("defaults.overload")
+	return isSet && c.Routes[route].Overload == nil
 }
 
 // SetDefaults is called before the section is decoded.

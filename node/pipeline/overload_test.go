@@ -115,10 +115,6 @@ func (g *gated) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		for part := make([]byte, 1<<16); flush() == nil && r.Context().Err() == nil; {
 			_, _ = w.Write(part)
 		}
-	case "/thinking":
-		w.Header().Set("Content-Type", "text/event-stream")
-		_ = flush()
-		<-r.Context().Done()
 	case "/socket":
 		conn, _, _ := http.NewResponseController(w).Hijack()
 		defer conn.Close()
@@ -384,13 +380,6 @@ func TestSlowReadersAndStreamsDoNotBlock(t *testing.T) {
 	if s := g.status(); s.Running != 0 || s.Queued != 0 {
 		t.Errorf("got %+v, want that the permits were released with the headers", s)
 	}
-
-	// An event stream in response to a POST holds a permit, but only while the client reads it.
-	testutil.Eventually(t, "the stream holds a permit", func() bool {
-		g.expect(g.send(t.Context(), http.MethodPost, "/thinking", nil), 200)
-		time.Sleep(50 * time.Millisecond) // longer than a client may take
-		return g.status().Running == 1
-	})
 	g.expect(g.send(t.Context(), http.MethodPost, "/endless?type=text/event-stream", nil), 200)
 	g.expect(g.get("/a"), 200)
 }
@@ -475,4 +464,18 @@ func TestGateWithoutAlarmAllocatesNothing(t *testing.T) {
 	if allocations > 0 {
 		t.Errorf("got %v allocations, want none", allocations)
 	}
+}
+
+func TestOverloadOffBypassesTheGate(t *testing.T) {
+	t.Parallel()
+	g := newGated(t, `
+	- {path: "/*", upstream: "UPSTREAM", overload: {}}
+	- {path: "/off/*", upstream: "UPSTREAM", overload: off}
+	- {path: "/other/*", upstream: "UPSTREAM"}`)
+	g.occupy(false)
+	g.expect(g.get("/off/a"), 200)
+	waiting := g.get("/other/a")
+	testutil.Eventually(t, "the wait is logged", func() bool { return g.logs.Count("requests wait for overload protection") == 1 })
+	g.proceed <- struct{}{}
+	g.expect(waiting, 200)
 }

@@ -26,9 +26,10 @@
 //
 // # Trade-offs
 //
-// Experiments take time: seconds for requests of 40 ms, and minutes for requests of 10 s. A false alarm delays
-// requests. If the capacity is known and never changes, a fixed concurrency limit is better. TestSimulation prints
-// the results of all scenarios with -v, including the weak ones.
+// Experiments take time: seconds for requests of 40 ms, and minutes for requests of 10 s. A false alarm ends as soon as
+// new requests are answered at their usual speed, so an endpoint that is overloaded alone gets no protection. If the
+// capacity is known and never changes, a fixed concurrency limit is better. TestSimulation prints the results of all
+// scenarios with -v, including the weak ones.
 //
 // The package knows no HTTP, no network and no clock, so that the simulation runs the same code as the gateway. Each
 // argument named now is the time since any fixed moment.

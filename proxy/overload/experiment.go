@@ -5,6 +5,9 @@ import (
 	"time"
 )
 
+// minDeadline is the least time for one phase of an experiment.
+const minDeadline = 10 * time.Second
+
 // experiment is the measurement of the latency at one limit.
 type experiment struct {
 	Cohort // summed over the cluster
@@ -24,7 +27,7 @@ const (
 	collecting              // requests that start belong to the cohort
 	awaiting                // the cohort is complete, but its responses are not
 	finished
-	abandoned // there is hardly any traffic
+	abandoned // there is hardly any traffic, or a phase has passed its deadline
 )
 
 // advance takes the experiment through its phases. sum is the report of the whole cluster, and size is how many
@@ -56,6 +59,10 @@ func (x *experiment) advance(now time.Duration, sum Report, size float64) {
 			next = finished
 		}
 	case finished, abandoned:
+	}
+	// The time in which the permits would serve the cohort twice. Otherwise, long polls could keep any limit in place.
+	if next == x.phase && elapsed > minDeadline+seconds((4+2*size/max(limit, 1))*(sum.Duration+sum.Spread)) {
+		next = abandoned
 	}
 	if next != x.phase {
 		x.phase, x.since = next, now

@@ -16,8 +16,8 @@ const (
 	// orderOverdue is the time without an order after which a gate raises its limit, once.
 	orderOverdue = 5 * TickInterval
 
-	// defaultWait is the minimum MaxWait of a request that has none.
-	defaultWait = time.Second
+	// minNewestFirst is the least time for which the queue serves the newest request first after a client has left.
+	minNewestFirst = 500 * time.Millisecond
 )
 
 // Priority orders the queue. A request only starts while no request with a higher priority waits on its node.
@@ -45,8 +45,7 @@ type Request struct {
 	Caller   string
 	Class    uint8 // a hash of caller and route; the requests of one class take similar times
 	Priority Priority
-	// MaxWait is how long the request can wait once the overload is proven. 0: a second, or the mean duration of a
-	// request if that is longer.
+	// MaxWait is how long the request can wait once the overload is proven. 0: as long as Timeout.
 	MaxWait time.Duration
 	// Timeout is how long the request can wait in any case.
 	Timeout time.Duration
@@ -133,7 +132,7 @@ func (g *Gate) Leave(now time.Duration, r *Request) bool {
 		return false
 	}
 	g.queue.remove(r)
-	g.leftUntil = now + g.maxWait(r)/2
+	g.leftUntil = now + max(minNewestFirst, seconds(g.detector.duration.mean)/2)
 	return true
 }
 
@@ -218,7 +217,7 @@ func (g *Gate) tick(now time.Duration) *Report {
 	}
 	switch hasLimit := g.order.Limit > 0; {
 	case isAlarming && (!hasLimit || g.settings.Shadow):
-		g.apply(now, Order{Limit: g.presentLimit()})
+		g.apply(now, Order{Limit: g.presentLimit(), Suspected: true})
 	case hasLimit && now > g.orderEnds:
 		g.apply(now, Order{})
 	case g.order.ClusterLimit > 0 && now > g.orderEnds-orderLease+orderOverdue:
@@ -252,17 +251,13 @@ func (g *Gate) expire(now time.Duration) {
 	for e := g.queue.requests.Front(); e != nil; {
 		r := e.Value.(*Request)
 		e = e.Next()
-		waited, maxWait := now-r.arrived, g.maxWait(r)
+		waited, maxWait := now-r.arrived, cmp.Or(r.MaxWait, r.Timeout)
 		newestFirst = newestFirst || g.order.Reject && waited > maxWait/2
 		if g.order.Reject && waited > maxWait || waited > r.Timeout {
 			g.reject(r)
 		}
 	}
 	g.queue.setNewestFirst(newestFirst)
-}
-
-func (g *Gate) maxWait(r *Request) time.Duration {
-	return cmp.Or(r.MaxWait, max(defaultWait, seconds(g.detector.duration.mean)))
 }
 
 // obey follows an order of the tuner.
@@ -297,7 +292,13 @@ func (g *Gate) hasRoom() bool { return g.order.Limit == 0 || g.running.count() <
 
 // dispatch starts as many waiting requests as the limit allows.
 func (g *Gate) dispatch(now time.Duration) {
-	for g.queue.len() > 0 && (g.hasRoom() || g.settings.Shadow) {
+	for g.queue.len() > 0 {
+		// While the alarm can be false, long polls must not keep everybody else from a healthy upstream. Afterwards, a
+		// flood from many callers would pass in this way, and no experiment could prove it.
+		isExempt := g.order.Suspected && g.queue.turns.callers[0].running == 0
+		if !g.hasRoom() && !isExempt && !g.settings.Shadow {
+			return
+		}
 		r := g.queue.pop(now)
 		r.started = now
 		g.running.add(now)

@@ -65,19 +65,32 @@ func TestFullQueueEvictsFromTheLongest(t *testing.T) {
 }
 
 func TestWaitsEndOnlyWithProofOrTimeout(t *testing.T) {
+	const s = time.Second
 	for _, c := range []struct {
-		isProven     bool
-		waited       time.Duration
-		wantRejected int
-	}{{false, 2 * time.Second, 0}, {false, 11 * time.Second, 1}, {true, time.Second / 2, 0}, {true, 2 * time.Second, 1}} {
-		t.Run(fmt.Sprint("proven ", c.isProven, " after ", c.waited), func(t *testing.T) {
+		isProven        bool
+		maxWait, waited time.Duration
+		wantRejected    int
+	}{{false, s, 2 * s, 0}, {false, s, 11 * s, 1}, {true, s, s / 2, 0}, {true, s, 2 * s, 1}, {true, 0, 9 * s, 0}, {true, 0, 11 * s, 1}} {
+		t.Run(fmt.Sprint(c), func(t *testing.T) {
 			g := newFullGate(10)
 			g.obey(0, Order{Experiment: 1, Limit: 1, Reject: c.isProven})
-			g.add(0, "a", Normal)
-			if g.tick(c.waited); len(g.rejected) != c.wantRejected {
-				t.Errorf("%+v: rejected %v", c, g.rejected)
+			rejected := 0
+			g.Enqueue(0, &Request{Caller: "a", MaxWait: c.maxWait, Timeout: 10 * s}, func(bool) { rejected++ })
+			if g.tick(c.waited); rejected != c.wantRejected {
+				t.Errorf("%d requests are rejected, want %d", rejected, c.wantRejected)
 			}
 		})
+	}
+}
+
+func TestExperimentHasADeadline(t *testing.T) {
+	x := experiment{phase: awaiting}
+	longPolls := Report{Limit: 8, Running: 8, Demand: 100, Duration: 0.03, Cohort: Cohort{Started: 16, Ended: 8}}
+	if x.advance(5*time.Second, longPolls, 16); x.phase != awaiting {
+		t.Errorf("got phase %d after 5 s, want that it still waits", x.phase)
+	}
+	if x.advance(11*time.Second, longPolls, 16); x.phase != abandoned {
+		t.Errorf("got phase %d after 11 s, want that it is abandoned", x.phase)
 	}
 }
 

@@ -63,9 +63,10 @@ type Order struct {
 	Experiment   int  `json:"experiment"` // 0: there is no limit
 	Limit        int  `json:"limit"`      // for this node; 0: keep the current concurrency
 	ClusterLimit int  `json:"cluster_limit"`
-	Collect      bool `json:"collect"` // requests that start now belong to the cohort
-	Reject       bool `json:"reject"`  // the overload is proven, so requests that wait too long are rejected
-	Rebase       bool `json:"rebase"`  // the present latency does not come from the load, so it is the baseline now
+	Collect      bool `json:"collect"`   // requests that start now belong to the cohort
+	Suspected    bool `json:"suspected"` // no experiment has confirmed the alarm yet
+	Reject       bool `json:"reject"`    // the overload is proven, so requests that wait too long are rejected
+	Rebase       bool `json:"rebase"`    // the present latency does not come from the load, so it is the baseline now
 }
 
 // maxNumber is more than any number in a message, and small enough for sums and conversions to int.

@@ -130,10 +130,10 @@ func (t *tuner) facts(now time.Duration) facts {
 
 	var f facts
 	for fact, holds := range map[facts]bool{
-		mostlyLost: x.Lost > x.Samples/2 && excess >= 0.5,
+		mostlyLost: x.Lost > x.Samples/2 && excess >= slowExcess,
 		partlyLost: x.Lost > x.Samples/10,
 		saturated:  x.isSaturated(),
-		slow:       excess >= 0.5,
+		slow:       excess >= slowExcess,
 		verySlow:   excess > 1,
 		fast:       latency <= minLatency,
 		canLower:   latency > minLatency && x.concurrency()*stepFactor >= float64(len(t.members)),

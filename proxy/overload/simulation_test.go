@@ -1,11 +1,12 @@
 package overload
 
 import (
-	"cmp"
 	"flag"
 	"math"
 	"math/rand/v2"
 	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 var seeds = flag.Uint64("seeds", 1, "how often the simulation runs each scenario; the worst run counts")
@@ -122,11 +123,7 @@ func healthyUpstreams() []scenario {
 		api().with("0.8 times the load", 98, 99, nearCapacity),
 		uneven().with("uneven requests at 0.8", 98, 99, nearCapacity),
 		model().with("whole answers at 0.8", 98, 99, nearCapacity),
-		// A known weakness: near capacity, short queues do form, and count as proof of overload.
-		model().with("streamed answers at 0.8", 97, 99, func(s *scenario) {
-			nearCapacity(s)
-			s.streams, s.maxRejected = true, 1.5
-		}),
+		model().with("streamed answers at 0.8", 98, 99, func(s *scenario) { nearCapacity(s); s.streams = true }),
 		roomy().with("10 times the traffic", 98, 99, func(s *scenario) { s.load = 5 }),
 		roomy().with("10 times slower", 98, 99, func(s *scenario) {
 			s.speed = func(_ int, t float64) float64 { return choose(t > 0, 0.1, 1) }
@@ -173,8 +170,8 @@ func laterScenarios() []scenario {
 		}),
 		api().with("a third of the requests fails at once", 85, 99, func(s *scenario) { s.errors = 1. / 3 }),
 		// The result depends heavily on the seed: other traffic takes the capacity that a lower limit frees, which
-		// hides its effect.
-		api().with("half of the capacity goes to traffic past the gateway", 55, 55, func(s *scenario) {
+		// hides its effect. 40 seeds give 43 to 98 %.
+		api().with("half of the capacity goes to traffic past the gateway", 40, 40, func(s *scenario) {
 			s.bypass, s.usableLoad, s.lightLoad = 0.5, 0.5, 0.2
 		}),
 		api().with("protection is turned on after the collapse", 70, 75, func(s *scenario) { s.warm, s.queued = 0, 400 }),
@@ -213,7 +210,7 @@ func TestSimulation(t *testing.T) {
 					t.Errorf("useful work and light callers: got %.1f and %.1f %%, want at least %g and %g",
 						worst.useful, worst.light, s.minUseful, s.minLight)
 				}
-				if s.isHealthy && worst.rejected > cmp.Or(s.maxRejected, 1) {
+				if s.isHealthy && worst.rejected > 0 {
 					t.Errorf("%.1f %% of the requests to a healthy upstream were rejected", worst.rejected)
 				}
 			})
@@ -239,5 +236,64 @@ func TestNoMessagesWithoutAnAlarm(t *testing.T) {
 func TestSimulationIsDeterministic(t *testing.T) {
 	if a, b := simulate(api(), 1), simulate(api(), 1); a != b {
 		t.Errorf("got %+v and %+v", a, b)
+	}
+}
+
+// A healthy upstream without any limit gets 40 requests/s of 30 ms. Then slow requests are added.
+func TestSlowRequestsBlockNoOthers(t *testing.T) {
+	for name, c := range map[string]struct {
+		rate, seconds, sigma float64
+		callers              int // of the slow requests
+	}{
+		"a slow endpoint": {10, 5, 0.4, 5000},
+		"long polls":      {4, 20, 0.1, 5000},
+		"one attacker":    {20, 25, 0.01, 1},
+	} {
+		for _, nodes := range []int{1, 3} {
+			t.Run(testutil.CaseName(name, nodes), func(t *testing.T) {
+				t.Parallel()
+				s := roomy()
+				s.nodes, s.timeout, s.heavyTimeout, s.length, s.capacity, s.lights, s.heavyNames = nodes, 5, 30, 120, 100, 5000, c.callers
+				s.lightLoad, s.heavyWarmLoad, s.load = 0.4, 0, 0.4+c.rate/100
+				s.work = func(r *rand.Rand, isHeavy bool) float64 {
+					return choose(isHeavy, lognormal(c.seconds, c.sigma), lognormal(0.03, 0.4))(r, isHeavy)
+				}
+				for seed := range max(*seeds, 10) {
+					if r := simulate(s, seed+1); r.light < 100 || r.rejected > 0 {
+						t.Errorf("seed %d: %.1f %% of the fast requests succeed, and %.1f %% of all are rejected", seed+1, r.light, r.rejected)
+					}
+				}
+			})
+		}
+	}
+}
+
+// Twice the capacity arrives for 5 s of every 30, and the clients wait for 30 s.
+func TestQueueThatDrainsCostsNoRequest(t *testing.T) {
+	for _, nodes := range []int{1, 3} {
+		s := api()
+		s.nodes, s.work, s.capacity, s.load, s.timeout, s.length, s.isHealthy = nodes, lognormal(0.2, 0.3), 40, 2, 30, 180, true
+		s.loadAt = func(t float64) float64 { return choose(math.Mod(t, 30) < 5, 1., 0) }
+		for seed := range max(*seeds, 10) {
+			if r := simulate(s, seed+1); r.rejected > 0 || r.light < 100 {
+				t.Errorf("%d nodes, seed %d: got %+v, want no failure", nodes, seed+1, r)
+			}
+		}
+	}
+}
+
+// The queue that 200 connections make takes 2 s, and the other callers give up after 1 s.
+func TestFloodDoesNotBecomeTheBaseline(t *testing.T) {
+	for _, history := range []float64{6, 120} {
+		for _, nodes := range []int{1, 3} {
+			s := api()
+			s.nodes, s.workers, s.capacity, s.warm, s.lights, s.lightLoad, s.heavyWarmLoad = nodes, 4, 100, history, 5, 0.1, 0
+			s.connections, s.heavyTimeout = 200, 30
+			for seed := range max(*seeds, 10) {
+				if r := simulate(s, seed+1); r.light < 80 {
+					t.Errorf("after %g s on %d nodes, seed %d: %.1f %% of the other callers' requests succeed", history, nodes, seed+1, r.light)
+				}
+			}
+		}
 	}
 }

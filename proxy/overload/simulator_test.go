@@ -26,7 +26,7 @@ type scenario struct {
 	speed     func(running int, t float64) float64 // of each request; nil: 1
 	work      func(r *rand.Rand, isHeavy bool) float64
 	capacity  float64 // requests per second
-	streams   bool    // the first byte comes after 0.2 s, and the rest takes the time
+	streams   bool    // the header comes 0.2 s after the work has begun, which releases the permit
 	errors    float64 // share of the requests that fail at once
 	instant   float64 // load of one more caller, whose requests need no worker and do not count
 	queued    int     // the upstream's backlog before the nodes start
@@ -55,7 +55,6 @@ type scenario struct {
 
 	// Pass thresholds, in percent.
 	minUseful, minLight float64
-	maxRejected         float64 // of a healthy upstream; 0: 1
 }
 
 // result is the outcome of a scenario, in percent.
@@ -81,11 +80,11 @@ func (e *events) Pop() any          { x := (*e)[len(*e)-1]; *e = (*e)[:len(*e)-1
 
 type job struct {
 	Request
-	gate                   *Gate // nil: the request bypasses the gateway
-	work, sent, timeout    float64
-	isHeavy, isAbandoned   bool
-	isObserved, isReleased bool
-	then                   func(succeeded bool)
+	gate                 *Gate // nil: the request bypasses the gateway
+	work, sent, timeout  float64
+	isHeavy, isAbandoned bool
+	isReleased           bool
+	then                 func(succeeded bool)
 }
 
 type simulator struct {
@@ -276,7 +275,7 @@ func (s *simulator) send(caller int, then func(succeeded bool)) {
 		j.isAbandoned = true
 		if j.gate.Leave(s.clock(), &j.Request) {
 			then(false)
-		} else if j.isObserved || j.caller == nil || !j.gate.KeepsAbandoned() {
+		} else if j.caller == nil || !j.gate.KeepsAbandoned() {
 			s.finish(j, Lost)
 		}
 	})
@@ -300,23 +299,12 @@ func (s *simulator) enter(j *job, decide func(admitted bool)) {
 	}
 }
 
-func (s *simulator) observe(j *job, outcome Outcome) {
-	if j.isObserved {
-		return
-	}
-	j.isObserved = true
-	if j.isAbandoned {
-		outcome = Lost
-	}
-	j.gate.Observe(s.clock(), &j.Request, outcome)
-}
-
 func (s *simulator) finish(j *job, outcome Outcome) {
 	if j.isReleased || j.gate == nil {
 		return
 	}
 	j.isReleased = true
-	s.observe(j, outcome)
+	j.gate.Observe(s.clock(), &j.Request, choose(j.isAbandoned, Lost, outcome))
 	j.gate.Release(s.clock(), &j.Request)
 	succeeded := outcome == Answered && s.now-j.sent <= j.timeout
 	if succeeded && j.sent >= s.warm {
@@ -352,7 +340,7 @@ func (s *simulator) runUpstream(add *job) {
 	for len(s.backlog) > 0 && len(s.active) < workers {
 		j := s.backlog[0]
 		if s.backlog = s.backlog[1:]; s.streams {
-			s.after(0.2*math.Exp(0.3*s.rand.NormFloat64()), func() { s.observe(j, Answered) })
+			s.after(0.2*math.Exp(0.3*s.rand.NormFloat64()), func() { s.finish(j, Answered) })
 		}
 		heap.Push(&s.active, event{s.progress + j.work, func() { s.finish(j, Answered) }})
 	}

@@ -11,6 +11,9 @@ const (
 	// stepFactor is the ratio of two limits in a row. A smaller step would be lost in the noise.
 	stepFactor = 0.6
 
+	// slowExcess is the logarithm of a latency that is well above the baseline: by 65 %.
+	slowExcess = 0.5
+
 	neededProofs = 2  // experiments that must show a queue before requests are rejected
 	longestRest  = 27 // experiments
 
@@ -96,7 +99,7 @@ func (t *tuner) tick(now time.Duration, live []string) map[string]Order {
 	for _, name := range live { // including members without an alarm, or they would take what the others give up
 		orders[name] = Order{
 			Experiment: t.number, Limit: shares[name], ClusterLimit: int(math.Round(t.limit)),
-			Collect: t.current.phase == collecting, Reject: t.proofs >= neededProofs,
+			Collect: t.current.phase == collecting, Suspected: t.state == alarmed, Reject: t.proofs >= neededProofs,
 		}
 	}
 	return orders
@@ -122,10 +125,11 @@ func (t *tuner) measure(now time.Duration) {
 		t.limit = float64(sum.Limit)
 	}
 	t.current.advance(now, sum, t.previous.nextSize())
-	if t.current.phase == abandoned {
+	// If new requests are answered as fast as usual, they have not waited inside the upstream.
+	isFalseAlarm := t.state == alarmed && t.current.Samples >= shortWindow && t.current.meanExcess() < slowExcess
+	if t.current.phase == abandoned || isFalseAlarm {
 		t.state = idle
-	}
-	if t.current.phase == finished {
+	} else if t.current.phase == finished {
 		f, x := t.facts(now), t.current
 		t.weighEvidence(now, f)
 		t.act(now, decide(t.state, f))

@@ -56,6 +56,7 @@ type upstream struct {
 	meanDuration atomic.Int64    // per request, in nanoseconds; a copy that requests read without a lock
 	counted      overload.Totals // what the metrics have
 	isAnnounced  bool            // the log says that protection has begun
+	quietUntil   time.Duration   // until then, the log does not repeat that requests wait
 }
 
 // message is an [overload.Message] on its way to another member.
@@ -160,8 +161,8 @@ func (s *Set) receive(data []byte) error {
 	return nil
 }
 
-// publish updates the metrics of an upstream, and logs when its protection begins and ends. An alarm alone is not
-// logged, because it can be false.
+// publish updates the metrics of an upstream, and logs when its protection begins and ends. An alarm can be false,
+// so it is only logged if requests wait.
 func (s *Set) publish(u *upstream) {
 	status := u.Gate.Status()
 	s.limit.WithLabelValues(u.name).Set(float64(status.Limit))
@@ -170,6 +171,11 @@ func (s *Set) publish(u *upstream) {
 	s.rejected.WithLabelValues(u.name).Add(float64(status.Rejected - u.counted.Rejected))
 	u.counted = status.Totals
 
+	if status.Waiting > 0 && s.now() >= u.quietUntil {
+		u.quietUntil = s.now() + time.Minute
+		s.log.Warn().Str("upstream", u.name).Int("limit", status.Limit).Int("waiting", status.Waiting).
+			Msg("requests wait for overload protection")
+	}
 	switch isShadow := status.Mode == overload.Shadowing; {
 	case !u.isAnnounced && (isShadow || status.Mode == overload.Protecting):
 		u.isAnnounced = true

@@ -1,7 +1,6 @@
 package gate
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"net/netip"
@@ -18,13 +17,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/overload"
 )
 
-const (
-	// minClientTime is how long a request can wait for its client with a permit, however fast the upstream is.
-	minClientTime = 25 * time.Millisecond
-
-	// maxStreamPause is how long an event stream keeps its permit while the upstream sends nothing.
-	maxStreamPause = time.Second
-)
+// minClientTime is how long a request can wait for its client with a permit, however fast the upstream is.
+const minClientTime = 25 * time.Millisecond
 
 // Upload is the body stream of a request.
 type Upload interface {
@@ -39,24 +33,15 @@ type Permit struct {
 	route   *Route
 	caller  caller
 	request overload.Request
-	state   state
+	isHeld  bool
 	started time.Duration // when the request got the permit
 
 	decision chan bool // from the gate; nil: there was no limit
 
-	// The timer takes the permit from a slow client. While it runs, state and request belong to it.
+	// The timer takes the permit from a slow client. While it runs, isHeld and request belong to it.
 	timer     *time.Timer
 	timerDone sync.WaitGroup
 }
-
-// state is what the request has yet to report to the gate.
-type state uint8
-
-const (
-	notHeld   state = iota
-	running         // its outcome and its end
-	streaming       // its end
-)
 
 // Begin reads who has sent the request. The later methods need nothing of the request, so they can outlive it.
 func (p *Permit) Begin(r *Route, values reqvalue.Source, ip netip.Addr) {
@@ -73,7 +58,7 @@ func (p *Permit) Acquire(queue limits.Queue) error {
 	}
 	now := r.set.now()
 	if r.upstream.Gate.Pass(now, &p.request) {
-		p.state, p.started = running, now
+		p.isHeld, p.started = true, now
 		return nil
 	}
 	decision := make(chan bool, 1)
@@ -100,7 +85,7 @@ func (p *Permit) follow(admitted bool) error {
 	if !admitted {
 		return limiter.ErrTooLong
 	}
-	p.state, p.started = running, p.route.set.now()
+	p.isHeld, p.started = true, p.route.set.now()
 	return nil
 }
 
@@ -141,9 +126,9 @@ func (w waiter) Leave() {
 }
 
 // Forward is [proxy.Forwarder.Forward] with all its retries. The permit is released with the header of the response,
-// so a slow reader holds none. Only an event stream that is work for the upstream keeps it.
+// so a slow reader or a stream holds none.
 func (p *Permit) Forward(ctx context.Context, f *proxy.Forwarder, ex *proxy.Exchange) (proxy.Result, error) {
-	if p.state == notHeld {
+	if !p.isHeld {
 		return f.Forward(ctx, ex)
 	}
 	gate, set := &p.route.upstream.Gate, p.route.set
@@ -155,7 +140,7 @@ func (p *Permit) Forward(ctx context.Context, f *proxy.Forwarder, ex *proxy.Exch
 	}
 	upload := p.watchUpload(ex.Request)
 	result, err := f.Forward(ctx, ex)
-	if p.stopTimer(); p.state == notHeld {
+	if p.stopTimer(); !p.isHeld {
 		return result, err
 	}
 
@@ -168,13 +153,7 @@ func (p *Permit) Forward(ctx context.Context, f *proxy.Forwarder, ex *proxy.Exch
 			outcome = overload.Inconclusive // the latency is the client's
 		}
 	}
-	gate.Observe(now, &p.request, outcome)
-	p.state = streaming
-	if err == nil && isStreamedWork(ex) {
-		p.watchStream(ex)
-	} else {
-		p.release()
-	}
+	p.release(outcome)
 	return result, err
 }
 
@@ -218,41 +197,10 @@ func (p *Permit) watchUpload(r *fasthttp.Request) Upload {
 	}
 	p.startTimer(p.clientTime(), func() {
 		if !isComplete() {
-			p.release()
+			p.release(overload.Inconclusive)
 		}
 	})
 	return upload
-}
-
-// isStreamedWork reports whether the upstream still works after the header, as a language model does.
-func isStreamedWork(ex *proxy.Exchange) bool {
-	return ex.Response.IsBodyStream() && (!ex.Request.Header.IsGet() || ex.OnBody != nil) &&
-		bytes.HasPrefix(ex.Response.Header.ContentType(), []byte("text/event-stream"))
-}
-
-// watchStream keeps the permit while events flow, at most for timeout_ms. A stream that pauses is a subscription. As
-// for an upload, all waits for the client together can take the time of an average request.
-func (p *Permit) watchStream(ex *proxy.Exchange) {
-	set, end, next := p.route.set, p.started+p.request.Timeout, ex.OnBody
-	clientTime, writingSince := p.clientTime(), set.now()
-	p.startTimer(min(clientTime, maxStreamPause), p.release)
-	timer := p.timer
-	releaseAfter := func(d time.Duration) {
-		if set.now() < end && timer.Stop() {
-			timer.Reset(d)
-		}
-	}
-	ex.BeforeRead = func() {
-		clientTime -= set.now() - writingSince
-		releaseAfter(maxStreamPause)
-	}
-	ex.OnBody = func(part []byte) {
-		writingSince = set.now()
-		releaseAfter(min(clientTime, maxStreamPause))
-		if next != nil {
-			next(part)
-		}
-	}
 }
 
 func (p *Permit) startTimer(after time.Duration, f func()) {
@@ -274,17 +222,15 @@ func (p *Permit) stopTimer() {
 // Release returns the permit if the request still holds it.
 func (p *Permit) Release() {
 	p.stopTimer()
-	p.release()
+	p.release(overload.Inconclusive)
 }
 
-func (p *Permit) release() {
-	if p.state == notHeld {
+func (p *Permit) release(outcome overload.Outcome) {
+	if !p.isHeld {
 		return
 	}
 	gate, now := &p.route.upstream.Gate, p.route.set.now()
-	if p.state == running {
-		gate.Observe(now, &p.request, overload.Inconclusive)
-	}
+	gate.Observe(now, &p.request, outcome)
 	gate.Release(now, &p.request)
-	p.state = notHeld
+	p.isHeld = false
 }

@@ -54,7 +54,7 @@ func (s *Set) Compile(cfg *config.Config, forwarders []*proxy.Forwarder, address
 
 	routes := make([]*Route, len(forwarders))
 	for i, f := range forwarders {
-		if f == nil || protected[f.Name()].upstream == nil {
+		if f == nil || protected[f.Name()].upstream == nil || cfg.HasOverloadOff(i) {
 			continue
 		}
 		r, route := protected[f.Name()], &cfg.Routes[i]
