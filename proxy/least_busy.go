@@ -62,8 +62,8 @@ func (f *Forwarder) twoChoices(candidates []*candidate) int {
 // recordAttempt tells the circuit breaker and p2c how the last attempt has ended.
 func (f *forwardCall) recordAttempt(c *candidate, ticket pool.Ticket) {
 	isCounted := c.Done(ticket, &f.last, time.Since(f.began))
-	if !isCounted && f.last.Outcome != transport.Answered {
-		return // it says nothing about the backend
+	if len(f.candidates.all) == 1 || !isCounted && f.last.Outcome != transport.Answered {
+		return // there is no choice, or the attempt says nothing about the backend
 	}
 	c.hasSucceeded.Store(!isCounted && f.last.Status < fasthttp.StatusBadRequest)
 	switch streak := c.streak.Load(); {

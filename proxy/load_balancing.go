@@ -83,19 +83,20 @@ const (
 	rankSaturated                   // not tried yet, all connections in use
 	rankUnchecked                   // not tried yet, and has not passed a health check
 	rankBackup                      // as rankUntried, but a backup
-	rankSaturatedBackup             // as rankSaturated, but a backup
+	rankSaturatedBackup             // as rankSaturated or rankUnchecked, but a backup
 	rankAfterBackup                 // available, but a backup or another account should get the request
 	rankLastResort                  // already tried for this request, or not a backup although onlyBackups is set
 	rankUnhealthy                   // never selected
 )
 
 func (f *forwardCall) rankOf(c *candidate, ignoreHealth bool) rank {
+	isUnchecked := f.config.HealthCheck != nil && !c.HasPassed()
 	switch {
 	case !ignoreHealth && !c.IsHealthy():
 		return rankUnhealthy
 	case f.wasTried(c):
 		return rankLastResort
-	case c.upstream.isBackup && c.Conns.IsFull():
+	case c.upstream.isBackup && (isUnchecked || c.Conns.IsFull()):
 		return rankSaturatedBackup
 	case c.upstream.isBackup:
 		return rankBackup
@@ -106,7 +107,7 @@ func (f *forwardCall) rankOf(c *candidate, ignoreHealth bool) rank {
 		c.upstream.hasSharedAccount && c.upstream.AccountLimit.AppliesTo(f.ex.Client.LimitAddr, f.now()),
 		f.hasBackups && c.SlowStartShare(f.now()) < f.rand():
 		return rankAfterBackup
-	case f.config.HealthCheck != nil && !c.HasPassed():
+	case isUnchecked:
 		return rankUnchecked
 	case c.Conns.IsFull():
 		return rankSaturated

@@ -115,6 +115,10 @@ func (g *gated) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		for part := make([]byte, 1<<16); flush() == nil && r.Context().Err() == nil; {
 			_, _ = w.Write(part)
 		}
+	case "/thinking":
+		w.Header().Set("Content-Type", "text/event-stream")
+		_ = flush()
+		<-r.Context().Done()
 	case "/socket":
 		conn, _, _ := http.NewResponseController(w).Hijack()
 		defer conn.Close()
@@ -375,13 +379,12 @@ func TestSlowReadersAndStreamsDoNotBlock(t *testing.T) {
 	g.limitToOne(false)
 	g.expect(g.get("/endless?type=video/mp4"), 200)
 	g.expect(g.get("/endless?type=text/event-stream"), 200)
+	g.expect(g.send(t.Context(), http.MethodPost, "/thinking", nil), 200)
 	g.expect(g.get("/socket", "Connection", "Upgrade", "Upgrade", "websocket",
 		"Sec-WebSocket-Version", "13", "Sec-WebSocket-Key", "dGhlIHNhbXBsZSBub25jZQ=="), 101)
 	if s := g.status(); s.Running != 0 || s.Queued != 0 {
 		t.Errorf("got %+v, want that the permits were released with the headers", s)
 	}
-	g.expect(g.send(t.Context(), http.MethodPost, "/endless?type=text/event-stream", nil), 200)
-	g.expect(g.get("/a"), 200)
 }
 
 func TestErrorsAreNoSamples(t *testing.T) {

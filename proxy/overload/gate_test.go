@@ -75,7 +75,7 @@ func TestWaitsEndOnlyWithProofOrTimeout(t *testing.T) {
 			g := newFullGate(10)
 			g.obey(0, Order{Experiment: 1, Limit: 1, Reject: c.isProven})
 			rejected := 0
-			g.Enqueue(0, &Request{Caller: "a", MaxWait: c.maxWait, Timeout: 10 * s}, func(bool) { rejected++ })
+			g.Enqueue(0, &Request{Caller: "a", MaxWait: c.maxWait, Timeout: 10 * s}, func(admitted bool) { rejected += choose(admitted, -1, 1) })
 			if g.tick(c.waited); rejected != c.wantRejected {
 				t.Errorf("%d requests are rejected, want %d", rejected, c.wantRejected)
 			}
@@ -83,15 +83,33 @@ func TestWaitsEndOnlyWithProofOrTimeout(t *testing.T) {
 	}
 }
 
+func TestIdleCallerStartsOnlyWhileTheAlarmIsUnconfirmed(t *testing.T) {
+	for isSuspected, want := range map[bool][]string{true: {"a", "b"}, false: nil} {
+		g := newFullGate(10)
+		g.obey(0, Order{Experiment: 1, Limit: 1, Suspected: isSuspected})
+		g.admitted = nil
+		for _, caller := range []string{"a", "a", "b"} {
+			g.add(0, caller, Normal)
+		}
+		if !slices.Equal(g.admitted, want) {
+			t.Errorf("suspected %t: admitted %v, want %v", isSuspected, g.admitted, want)
+		}
+	}
+}
+
 func TestExperimentHasADeadline(t *testing.T) {
-	x := experiment{phase: awaiting}
-	longPolls := Report{Limit: 8, Running: 8, Demand: 100, Duration: 0.03, Cohort: Cohort{Started: 16, Ended: 8}}
-	if x.advance(5*time.Second, longPolls, 16); x.phase != awaiting {
-		t.Errorf("got phase %d after 5 s, want that it still waits", x.phase)
+	var tuner tuner
+	longPolls := Report{Limit: 8, Running: 8, Demand: 100, Duration: 0.03}
+	for now := time.Duration(0); now < 12*time.Second; now += TickInterval {
+		tuner.receive(now, "node", longPolls)
+		if longPolls.Experiment = tuner.tick(now, []string{"node"})["node"].Experiment; longPolls.Experiment == 0 {
+			if now < minDeadline {
+				t.Errorf("the limit was lifted after %v", now)
+			}
+			return
+		}
 	}
-	if x.advance(11*time.Second, longPolls, 16); x.phase != abandoned {
-		t.Errorf("got phase %d after 11 s, want that it is abandoned", x.phase)
-	}
+	t.Error("the limit is still in place")
 }
 
 func TestLimitRisesOnceWhileTheCoordinatorIsSilent(t *testing.T) {

@@ -253,7 +253,7 @@ func TestSlowRequestsBlockNoOthers(t *testing.T) {
 			t.Run(testutil.CaseName(name, nodes), func(t *testing.T) {
 				t.Parallel()
 				s := roomy()
-				s.nodes, s.timeout, s.heavyTimeout, s.length, s.capacity, s.lights, s.heavyNames = nodes, 5, 30, 120, 100, 5000, c.callers
+				s.nodes, s.timeout, s.heavyTimeout, s.length, s.capacity, s.lights, s.heavyNames = nodes, 1, 30, 120, 100, 5000, c.callers
 				s.lightLoad, s.heavyWarmLoad, s.load = 0.4, 0, 0.4+c.rate/100
 				s.work = func(r *rand.Rand, isHeavy bool) float64 {
 					return choose(isHeavy, lognormal(c.seconds, c.sigma), lognormal(0.03, 0.4))(r, isHeavy)

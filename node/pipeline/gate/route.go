@@ -70,8 +70,11 @@ func (s *Set) Compile(cfg *config.Config, forwarders []*proxy.Forwarder, address
 			Priority: priorities[c.Priority], MaxWait: time.Duration(c.WaitMS) * time.Millisecond,
 			Timeout: time.Duration(route.TimeoutMS) * time.Millisecond,
 		}
-		r.errRejected = problem.Overloaded.Because("the upstream %s is overloaded; see %s",
-			f.Name(), setting.Path(fmt.Sprintf("routes[%d].overload.wait_ms", i)))
+		cause := setting.Path(fmt.Sprintf("routes[%d].overload", i))
+		if c.WaitMS > 0 {
+			cause += ".wait_ms"
+		}
+		r.errRejected = problem.Overloaded.Because("the upstream %s is overloaded; see %s", f.Name(), cause)
 		routes[i] = &r
 	}
 	return routes
