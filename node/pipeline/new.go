@@ -90,8 +90,8 @@ func (p *Pipeline) Use(s *routes.Snapshot) {
 	p.compiler.Retain(s, slices.AppendSeq([]string{LabelUnmatched, labelPreflight, labelHTTPPort}, maps.Keys(p.builtins)))
 	p.options.Limits.Retain(s.Limits)
 	// A full gate evicts a request of its heaviest caller, but a full node rejects any new request. So the
-	// gate fills first.
-	p.options.Protection.Retain(s.Protection, maxQueued(&s.Config.Server)/2)
+	// gate fills first, also before max_in_flight_per_client, and leaves room for other queues.
+	p.options.Protection.Retain(s.Protection, maxQueued(&s.Config.Server)/4)
 }
 
 // StartDraining makes /ready fail, and asks clients to use another connection for their next request.

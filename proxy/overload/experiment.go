@@ -27,7 +27,8 @@ const (
 	collecting              // requests that start belong to the cohort
 	awaiting                // the cohort is complete, but its responses are not
 	finished
-	abandoned // there is hardly any traffic, or a phase has passed its deadline
+	abandoned // there is hardly any traffic
+	overdue   // a phase has passed its deadline
 )
 
 // advance takes the experiment through its phases. sum is the report of the whole cluster, and size is how many
@@ -58,11 +59,11 @@ func (x *experiment) advance(now time.Duration, sum Report, size float64) {
 		if x.Ended >= 0.9*x.Started {
 			next = finished
 		}
-	case finished, abandoned:
+	case finished, abandoned, overdue:
 	}
 	// The time in which the permits would serve the cohort twice. Otherwise, long polls could keep any limit in place.
 	if next == x.phase && elapsed > minDeadline+seconds((4+2*size/max(limit, 1))*(sum.Duration+sum.Spread)) {
-		next = abandoned
+		next = overdue
 	}
 	if next != x.phase {
 		x.phase, x.since = next, now

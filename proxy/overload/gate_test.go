@@ -97,19 +97,25 @@ func TestIdleCallerStartsOnlyWhileTheAlarmIsUnconfirmed(t *testing.T) {
 	}
 }
 
+// Long polls hold all permits, or the upstream pauses. It must not get the whole queue of a proven overload at once.
 func TestExperimentHasADeadline(t *testing.T) {
-	var tuner tuner
-	longPolls := Report{Limit: 8, Running: 8, Demand: 100, Duration: 0.03}
-	for now := time.Duration(0); now < 12*time.Second; now += TickInterval {
-		tuner.receive(now, "node", longPolls)
-		if longPolls.Experiment = tuner.tick(now, []string{"node"})["node"].Experiment; longPolls.Experiment == 0 {
-			if now < minDeadline {
-				t.Errorf("the limit was lifted after %v", now)
+	for proofs, wantLimit := range map[int]int{0: 0, neededProofs: 13} {
+		tuner, stuck := tuner{}, Report{Limit: 8, Running: 8, Demand: 100, Duration: 0.03}
+		for now := time.Duration(0); now < 12*time.Second && stuck.Experiment <= 1; now += TickInterval {
+			tuner.receive(now, "node", stuck)
+			tuner.proofs = proofs
+			order := tuner.tick(now, []string{"node"})["node"]
+			if stuck.Experiment = order.Experiment; order.Experiment != 1 {
+				if now < minDeadline || order.Limit != wantLimit {
+					t.Errorf("%d proofs: got the limit %d after %v, want %d after the deadline", proofs, order.Limit, now, wantLimit)
+				}
+				break
 			}
-			return
+		}
+		if stuck.Experiment == 1 {
+			t.Errorf("%d proofs: the experiment has not ended", proofs)
 		}
 	}
-	t.Error("the limit is still in place")
 }
 
 func TestLimitRisesOnceWhileTheCoordinatorIsSilent(t *testing.T) {

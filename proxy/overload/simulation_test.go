@@ -179,6 +179,7 @@ func laterScenarios() []scenario {
 		api().with("the same, and the flood begins with a pause of 1 s", 85, 90, func(s *scenario) {
 			s.instant, s.speed = 0.1, func(_ int, t float64) float64 { return choose(0 < t && t < 1, 0.001, 1) }
 		}),
+		api().with("a fifth of the flood skips the queue", 85, 95, func(s *scenario) { s.instant, s.length = 0.6, 20 }),
 		api().with("the heavy caller hangs up after 50 ms", 85, 95, func(s *scenario) {
 			s.heavyTimeout, s.usableLoad = 0.05, 0.45
 		}),

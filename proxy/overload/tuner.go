@@ -125,11 +125,15 @@ func (t *tuner) measure(now time.Duration) {
 		t.limit = float64(sum.Limit)
 	}
 	t.current.advance(now, sum, t.previous.nextSize())
-	// If new requests are answered as fast as usual, they have not waited inside the upstream.
-	isFalseAlarm := t.state == alarmed && t.current.Samples >= shortWindow && t.current.meanExcess() < slowExcess
-	if t.current.phase == abandoned || isFalseAlarm {
+	// If most new requests are answered as fast as usual, they have not waited inside the upstream.
+	c := &t.current.Cohort
+	isFalseAlarm := t.state == alarmed && c.Samples >= shortWindow && c.Ended >= c.Started/2 && c.meanExcess() < slowExcess
+	switch phase := t.current.phase; {
+	case phase == overdue && t.proofs >= neededProofs: // the upstream may only pause, and must not get the whole queue
+		t.act(now, stepUp)
+	case phase == overdue, phase == abandoned, isFalseAlarm:
 		t.state = idle
-	} else if t.current.phase == finished {
+	case phase == finished:
 		f, x := t.facts(now), t.current
 		t.weighEvidence(now, f)
 		t.act(now, decide(t.state, f))
