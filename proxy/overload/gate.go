@@ -293,9 +293,9 @@ func (g *Gate) hasRoom() bool { return g.order.Limit == 0 || g.running.count() <
 // dispatch starts as many waiting requests as the limit allows.
 func (g *Gate) dispatch(now time.Duration) {
 	for g.queue.len() > 0 {
-		// While the alarm can be false, long polls must not keep everybody else from a healthy upstream. Afterwards, a
-		// flood from many callers would pass in this way, and no experiment could prove it.
-		isExempt := g.order.Suspected && g.queue.turns.callers[0].running == 0
+		// While the alarm can be false, long polls must not keep everybody else from a healthy upstream. The exemption
+		// ends with the first result, and at twice the limit, because a flood from many callers passes in the same way.
+		isExempt := g.order.Suspected && g.queue.turns.callers[0].running == 0 && g.running.count() < 2*g.order.Limit
 		if !g.hasRoom() && !isExempt && !g.settings.Shadow {
 			return
 		}

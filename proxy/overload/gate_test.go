@@ -84,11 +84,11 @@ func TestWaitsEndOnlyWithProofOrTimeout(t *testing.T) {
 }
 
 func TestIdleCallerStartsOnlyWhileTheAlarmIsUnconfirmed(t *testing.T) {
-	for isSuspected, want := range map[bool][]string{true: {"a", "b"}, false: nil} {
+	for isSuspected, want := range map[bool][]string{true: {"a", "b", "c"}, false: {"a"}} {
 		g := newFullGate(10)
-		g.obey(0, Order{Experiment: 1, Limit: 1, Suspected: isSuspected})
+		g.obey(0, Order{Experiment: 1, Limit: 2, Suspected: isSuspected})
 		g.admitted = nil
-		for _, caller := range []string{"a", "a", "b"} {
+		for _, caller := range []string{"a", "a", "b", "c", "d"} {
 			g.add(0, caller, Normal)
 		}
 		if !slices.Equal(g.admitted, want) {
