@@ -1,4 +1,5 @@
-// Package secret provides the type of all secrets in the configuration, and the rules for masking secrets in other texts.
+// Package secret provides the type of all secrets in the configuration, and the rules for masking secrets in other
+// texts.
 package secret
 
 // String is a secret, such as a password. It prints as "***" in logs, errors, JSON and YAML. To use it, convert it to a

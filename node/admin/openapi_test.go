@@ -10,7 +10,8 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// The source is read because a ServeMux cannot list its patterns. TestResponsesMatchTheDocument checks requests and responses.
+// The source is read because a ServeMux cannot list its patterns. TestResponsesMatchTheDocument checks requests and
+// responses.
 func TestEveryEndpointIsInTheOpenAPIDocument(t *testing.T) {
 	t.Parallel()
 	const file = "openapi.yaml"

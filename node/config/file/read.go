@@ -14,7 +14,8 @@ import (
 type Contents struct {
 	Text    []byte
 	APIKeys []byte // nil if the file was not read
-	// APIKeysErr says why the api_keys_file could not be read. It is reported with the other errors of the configuration.
+	// APIKeysErr says why the api_keys_file could not be read. It is reported with the other errors of the
+	// configuration.
 	APIKeysErr error
 }
 
