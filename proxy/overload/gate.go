@@ -18,6 +18,9 @@ const (
 
 	// minNewestFirst is the least time for which the queue serves the newest request first after a client has left.
 	minNewestFirst = 500 * time.Millisecond
+
+	// maxExempt is how many requests can run beyond the limit of an unconfirmed alarm.
+	maxExempt = 12
 )
 
 // Priority orders the queue. A request only starts while no request with a higher priority waits on its node.
@@ -294,8 +297,9 @@ func (g *Gate) hasRoom() bool { return g.order.Limit == 0 || g.running.count() <
 func (g *Gate) dispatch(now time.Duration) {
 	for g.queue.len() > 0 {
 		// While the alarm can be false, long polls must not keep everybody else from a healthy upstream. The exemption
-		// ends with the first result, and at twice the limit, because a flood from many callers passes in the same way.
-		isExempt := g.order.Suspected && g.queue.turns.callers[0].running == 0 && g.running.count() < 2*g.order.Limit
+		// is small and ends with the first result, because a flood from many callers passes in the same way.
+		isExempt := g.order.Suspected && g.queue.turns.callers[0].running == 0 &&
+			g.running.count() < g.order.Limit+maxExempt
 		if !g.hasRoom() && !isExempt && !g.settings.Shadow {
 			return
 		}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -84,14 +85,14 @@ func TestWaitsEndOnlyWithProofOrTimeout(t *testing.T) {
 }
 
 func TestIdleCallerStartsOnlyWhileTheAlarmIsUnconfirmed(t *testing.T) {
-	for isSuspected, want := range map[bool][]string{true: {"a", "b", "c"}, false: {"a"}} {
+	for isSuspected, want := range map[bool]string{true: "abcdefghijklm", false: "a"} {
 		g := newFullGate(10)
 		g.obey(0, Order{Experiment: 1, Limit: 2, Suspected: isSuspected})
 		g.admitted = nil
-		for _, caller := range []string{"a", "a", "b", "c", "d"} {
-			g.add(0, caller, Normal)
+		for _, caller := range "aabcdefghijklmno" {
+			g.add(0, string(caller), Normal)
 		}
-		if !slices.Equal(g.admitted, want) {
+		if strings.Join(g.admitted, "") != want {
 			t.Errorf("suspected %t: admitted %v, want %v", isSuspected, g.admitted, want)
 		}
 	}

@@ -35,7 +35,7 @@ const (
 	canLower                     // the upstream is not fast, and each node can keep one permit
 	elastic                      // the latency has followed the limit, so requests wait inside the upstream
 	inelastic                    // it has not moved with the limit at all
-	drained                      // it has fallen to the baseline, by more than the limit explains
+	drained                      // it is at the baseline, and not because of the limit
 	restIsOver                   // the rest has lasted long enough, or the latency has changed by half
 	calm                         // no request has waited for a long time
 
@@ -139,7 +139,7 @@ func (t *tuner) facts(now time.Duration) facts {
 		canLower:   latency > minLatency && x.concurrency()*stepFactor >= float64(len(t.members)),
 		elastic:    isStep && e >= elasticFrom,
 		inelastic:  e < 0.25,
-		drained:    e > 1.5 && excess < 0.3,
+		drained:    (e > 1.5 || !t.previous.isSaturated()) && excess < 0.3,
 		restIsOver: t.rest.left <= 1 || math.Abs(excess-t.previous.meanExcess()) >= 0.4,
 		calm:       !x.isSaturated() && now-t.saturatedAt > 10*time.Second+10*seconds(latency),
 	} {

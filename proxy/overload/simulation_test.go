@@ -283,8 +283,31 @@ func TestQueueThatDrainsCostsNoRequest(t *testing.T) {
 	}
 }
 
-// The queue that 200 connections make takes 2 s, and the other callers give up after 1 s.
-func TestFloodDoesNotBecomeTheBaseline(t *testing.T) {
+// At 0.8 times the capacity, a burst can raise an alarm. Its queue then drains, whatever the limit is.
+func TestBurstBelowTheCapacityCostsNoRequest(t *testing.T) {
+	s := api()
+	s.warm, s.length, s.load, s.isHealthy = 5, 20, 0.8, true
+	for seed := range max(*seeds, 40) {
+		if r := simulate(s, seed+1); r.timeouts > 0 || r.rejected > 0 {
+			t.Errorf("seed %d: got %+v, want no failure", seed+1, r)
+		}
+	}
+}
+
+// All callers of a flood are idle, so they start without a permit while the alarm is unconfirmed.
+func TestFloodFromManyCallersSparesHighPriority(t *testing.T) {
+	s := api()
+	s.warm, s.length, s.heavyNames, s.lightPriority = 5, 20, 1000, High
+	for seed := range max(*seeds, 40) {
+		if r := simulate(s, seed+1); r.light < 99 {
+			t.Errorf("seed %d: %.1f %% of the requests with high priority succeed", seed+1, r.light)
+		}
+	}
+}
+
+// The queue that 200 connections make takes 2 s, and the other callers give up after 1 s. If they waited instead, the
+// flooded latency could become the baseline; see "What it does not cover" in the guide.
+func TestLatencyAtWhichClientsGiveUpDoesNotBecomeTheBaseline(t *testing.T) {
 	for _, history := range []float64{6, 120} {
 		for _, nodes := range []int{1, 3} {
 			s := api()

@@ -63,6 +63,7 @@ type result struct {
 	light    float64 // successful requests of the light callers
 	rejected float64
 	messages int
+	timeouts int // clients that gave up
 }
 
 type event struct {
@@ -103,8 +104,8 @@ type simulator struct {
 	progressAt float64
 	plan       int // invalidates earlier wake-ups of the upstream
 
-	sentWork, usefulWork                    float64
-	sent, rejected, lightSent, lightSuccess float64
+	sentWork, usefulWork                               float64
+	sent, succeeded, rejected, lightSent, lightSuccess float64
 }
 
 func simulate(sc scenario, seed uint64) result {
@@ -127,7 +128,7 @@ func simulate(sc scenario, seed uint64) result {
 	}
 	return result{
 		useful: min(100*s.usefulWork/possible, 100), light: 100 * s.lightSuccess / s.lightSent,
-		rejected: 100 * s.rejected / s.sent, messages: s.network.Sent(),
+		rejected: 100 * s.rejected / s.sent, messages: s.network.Sent(), timeouts: int(s.sent - s.succeeded - s.rejected),
 	}
 }
 
@@ -314,6 +315,7 @@ func (s *simulator) finish(j *job, outcome Outcome) {
 		if !j.isHeavy {
 			s.lightSuccess++
 		}
+		s.succeeded++
 	}
 	j.then(succeeded)
 }
