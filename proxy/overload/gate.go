@@ -72,8 +72,7 @@ type Settings struct {
 // Gate admits the requests of one node to one upstream. It is safe for concurrent use, and requests take no lock while
 // there is no limit.
 //
-// A request gets a permit from [Gate.Pass], or else from [Gate.Enqueue]. Then its owner calls [Gate.Observe] and
-// [Gate.Release], once each and in this order.
+// A request gets a permit from [Gate.Pass], or else from [Gate.Enqueue]. Then its owner calls [Gate.Release] once.
 type Gate struct {
 	isLimited            atomic.Bool
 	running              inFlight
@@ -150,9 +149,10 @@ func (g *Gate) KeepsAbandoned() bool {
 	return !g.settings.Shadow
 }
 
-// Observe records the first byte of the response, or that there will be none.
-func (g *Gate) Observe(now time.Duration, r *Request, outcome Outcome) {
+// Release takes the permit back at the first byte of the response, or when it is clear that there will be none.
+func (g *Gate) Release(now time.Duration, r *Request, outcome Outcome) {
 	latency := now - r.started
+	g.durations.put(r.Class, latency)
 	if r.caller == nil && !g.isLimited.Load() {
 		// Nobody knows how long a lost request would have taken. If there are many, the running ones are old.
 		if outcome == Answered {
@@ -161,6 +161,7 @@ func (g *Gate) Observe(now time.Duration, r *Request, outcome Outcome) {
 		if outcome == Lost {
 			g.lost.Add(1)
 		}
+		g.running.remove(r.started) // if a limit begins at this moment, the next tick hands the permit on
 		return
 	}
 	g.lock(now)
@@ -178,17 +179,6 @@ func (g *Gate) Observe(now time.Duration, r *Request, outcome Outcome) {
 	if r.experiment != 0 && r.experiment == g.order.Experiment {
 		g.cohort.add(result)
 	}
-}
-
-// Release takes the permit back.
-func (g *Gate) Release(now time.Duration, r *Request) {
-	g.durations.put(r.Class, now-r.started)
-	if r.caller == nil && !g.isLimited.Load() {
-		g.running.remove(r.started) // if a limit begins at this moment, the next tick hands the permit on
-		return
-	}
-	g.lock(now)
-	defer g.mu.Unlock()
 	g.running.remove(r.started)
 	if r.caller != nil {
 		g.queue.release(r)

@@ -45,7 +45,7 @@ func TestOrderIsPriorityThenRoundRobin(t *testing.T) {
 	g.add(4, "light", Normal)
 	g.add(5, "high", High)
 	for i := range 6 {
-		g.Release(time.Duration(10+i), g.holder)
+		g.Release(time.Duration(10+i), g.holder, Answered)
 	}
 	if want := []string{"high", "heavy", "light", "heavy", "low"}; !slices.Equal(g.admitted, want) {
 		t.Errorf("got %v, want %v", g.admitted, want)
@@ -147,8 +147,7 @@ func TestRequestsTakeNoLockWithoutALimit(t *testing.T) {
 			var r Request
 			g.Pass(time.Hour, &r)
 			g.KeepsAbandoned()
-			g.Observe(2*time.Hour, &r, Answered)
-			g.Release(2*time.Hour, &r)
+			g.Release(2*time.Hour, &r, Answered)
 		})
 	}
 	if requests.Wait(); g.running.count() != 0 {
@@ -187,8 +186,8 @@ func TestClientThatMostlyWaitedAtTheGateIsNoLoss(t *testing.T) {
 			g := newFullGate(10)
 			g.obey(0, Order{Experiment: 1, Limit: 1, Collect: true})
 			g.add(0, "a", Normal)
-			g.Release(waited, g.holder)
-			g.Observe(time.Second, g.holder, Lost)
+			g.Release(waited, g.holder, Inconclusive)
+			g.Release(time.Second, g.holder, Lost)
 			if c := g.tick(time.Second).Cohort; c.Samples != 1 || c.Lost != wantLost {
 				t.Errorf("after %v of a second at the gate: got %+v, want one sample and %v lost", waited, c, wantLost)
 			}
@@ -203,7 +202,7 @@ func TestMeanDurationFallsSoonAfterAnOverload(t *testing.T) {
 		for range 60 {
 			var r Request
 			g.Pass(0, &r)
-			g.Release(duration, &r)
+			g.Release(duration, &r, Answered)
 		}
 	}
 	if g.tick(time.Second); g.MeanDuration() > 80*time.Millisecond {

@@ -305,8 +305,7 @@ func (s *simulator) finish(j *job, outcome Outcome) {
 		return
 	}
 	j.isReleased = true
-	j.gate.Observe(s.clock(), &j.Request, choose(j.isAbandoned, Lost, outcome))
-	j.gate.Release(s.clock(), &j.Request)
+	j.gate.Release(s.clock(), &j.Request, choose(j.isAbandoned, Lost, outcome))
 	succeeded := outcome == Answered && s.now-j.sent <= j.timeout
 	if succeeded && j.sent >= s.warm {
 		if s.now < s.warm+s.length || s.isHealthy {

@@ -229,8 +229,6 @@ func (p *Permit) release(outcome overload.Outcome) {
 	if !p.isHeld {
 		return
 	}
-	gate, now := &p.route.upstream.Gate, p.route.set.now()
-	gate.Observe(now, &p.request, outcome)
-	gate.Release(now, &p.request)
+	p.route.upstream.Gate.Release(p.route.set.now(), &p.request, outcome)
 	p.isHeld = false
 }
