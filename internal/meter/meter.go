@@ -13,6 +13,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"math"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -21,6 +22,7 @@ import (
 const (
 	maxDepth  = 1000 // of nested objects and arrays; encoding/json has a similar limit
 	maxKeyLen = 256  // longer keys match no path
+	headLen   = 32   // bytes of an event that errorEvent and emptyEvent need
 )
 
 // LLMTokens is the expression for all input and output tokens in the responses of language models.
@@ -31,6 +33,13 @@ const LLMTokens = "usage.total_tokens" + // OpenAI: Chat Completions, Responses,
 	"|usage.input_tokens+usage.cache_creation_input_tokens+usage.cache_read_input_tokens+usage.output_tokens" +
 	"|message.usage.input_tokens+message.usage.cache_creation_input_tokens+message.usage.cache_read_input_tokens" +
 	"+usage.output_tokens"
+
+// How the events of language models begin if they have no content, without white space. All other events count as
+// content, so that an unknown format is never free.
+var (
+	errorEvent = regexp.MustCompile(`^\{("error":\{|"type":"(error|response\.failed)")`)
+	emptyEvent = regexp.MustCompile(`^($|\[DONE]|\{"type":"(ping|message_start|response\.(created|in_progress))")`)
+)
 
 // field is a node in the tree of all paths of an expression.
 type field struct {
@@ -59,6 +68,10 @@ type Meter struct {
 	broken  bool   // the document is not JSON
 
 	line []byte // the beginning of the current line of an event stream, up to the length of its field name
+
+	head                 []byte // the beginning of the current event, without white space
+	documents            int    // complete objects and arrays
+	hasError, hasContent bool   // some event was an error, or had content
 }
 
 // state is what comes next in a document.
@@ -117,6 +130,20 @@ func (m *Meter) Value() (n int, ok bool) {
 	return int(min(math.Ceil(largest), math.MaxInt32*1024)), ok
 }
 
+// Events describes a stream that has ended: how many of its events were JSON, whether one was the error of a language
+// model, and whether one had content.
+func (m *Meter) Events() (n int, hasError, hasContent bool) {
+	m.endEvent()
+	return m.documents, m.hasError, m.hasContent
+}
+
+func (m *Meter) endEvent() {
+	isError := errorEvent.Match(m.head)
+	m.hasError = m.hasError || isError
+	m.hasContent = m.hasContent || !isError && !emptyEvent.Match(m.head)
+	m.head = m.head[:0]
+}
+
 // Write reads the next part of the response. It never fails.
 func (m *Meter) Write(p []byte) (int, error) {
 	for _, c := range p {
@@ -136,6 +163,7 @@ func (m *Meter) readEvent(c byte) {
 	switch {
 	case c == '\n' || c == '\r':
 		m.endNumber()
+		m.endEvent()
 		m.line = m.line[:0]
 		m.reset()
 	case len(m.line) < len(dataField):
@@ -151,6 +179,9 @@ func (m *Meter) reset() {
 
 // read reads a byte of a document.
 func (m *Meter) read(c byte) {
+	if len(m.head) < headLen && c > ' ' {
+		m.head = append(m.head, c)
+	}
 	if m.broken {
 		return
 	}
@@ -250,6 +281,10 @@ func (m *Meter) open(c byte) {
 func (m *Meter) close() {
 	m.nesting, m.next = m.nesting[:len(m.nesting)-1], nil
 	m.state = afterValue
+	if len(m.nesting) == 0 {
+		m.documents++
+		m.endEvent()
+	}
 }
 
 func (m *Meter) top() byte {

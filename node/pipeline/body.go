@@ -129,13 +129,6 @@ func (req *request) keepBodyForRetries() error {
 	return nil
 }
 
-// isBodyCompressed reports whether the request has a content coding.
-func (req *request) isBodyCompressed() bool {
-	return slices.ContainsFunc(req.ctx.Request.Header.PeekAll(fasthttp.HeaderContentEncoding), func(coding []byte) bool {
-		return len(coding) > 0 && string(coding) != "identity"
-	})
-}
-
 // requestBody is a streamed request body. It bounds the size, and the time that the client may take.
 type requestBody struct {
 	isPrepared bool // see [request.prepareBody]; the other fields are only set if the body is a stream

@@ -171,9 +171,6 @@ func (req *request) finish() {
 	took, status := p.options.Now().Sub(req.start), req.status()
 	latency := cmp.Or(req.outcome.latency, took) - req.outcome.waited // configured queueing does not count as latency
 	received, sent := req.bodySizes()
-	if received > 0 && req.limits.HasCostInBody() && req.isBodyCompressed() {
-		received = int64(req.route.MaxBodyBytes) // the gateway does not decompress it, so it assumes the worst
-	}
 	req.limits.Settle(limits.Result{
 		Status: status, Header: &req.ctx.Response.Header, Err: req.errorForLimits(),
 		WasSent: req.outcome.upstream.WasSent, BytesSent: sent, Took: took, RequestBytes: received,

@@ -2,10 +2,8 @@ package server_test
 
 import (
 	"fmt"
-	"io"
 	"net/http"
 	"runtime"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -74,33 +72,6 @@ routes:
 		g.readResponse(queued, 503)
 		if got := g.used("daily", "ann"); got != 1 {
 			b.Errorf("%d tokens are used after one response", got)
-		}
-	})
-}
-
-// The provider has done the work, although its usage report never arrives.
-func TestTokensOfResponsesThatDoNotEnd(t *testing.T) {
-	t.Parallel()
-	const events = `data: {"message":{"usage":{"input_tokens":20}}}` + "\n\n"
-	inBubble(t, func(w http.ResponseWriter, r *http.Request) {
-		_, _ = io.Copy(io.Discard, r.Body)
-		if r.URL.Path == "/late" {
-			<-r.Context().Done()
-			return
-		}
-		sendEvent(w, events+strings.Repeat("\n", 4000-len(events)))
-		panic(http.ErrAbortHandler)
-	}, func(b *bubble) {
-		g := b.start(`
-defaults:
-  upstream: "${UPSTREAM}"
-  rate_limit: {name: tokens, quota: 1000000, per: month, key_by: "header:X-Team", cost: 10, cost_from: llm_tokens}
-routes: [{path: /broken}, {path: /late, timeout_ms: 1000}]`)
-		for team, want := range map[string]int{"broken": 1500, "late": 500} {
-			g.send(http.MethodPost, "/"+team, strings.Repeat("a", 2000), "X-Team", team)
-			if got := g.used("tokens", team); got < want || got >= want+100 { // the text of an error counts too
-				b.Errorf("%s pays %d, want %d", team, got, want)
-			}
 		}
 	})
 }

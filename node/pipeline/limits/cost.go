@@ -2,6 +2,7 @@ package limits
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -17,11 +18,11 @@ import (
 
 // costMeter finds the real cost of a request in a header or in the body of its response.
 type costMeter struct {
-	from  string       // as in cost_from, such as "json:usage.total_tokens"
-	json  *meter.Meter // nil: the cost is in a header, or the body is not JSON
-	value int          // in tokens
-	known bool
-	read  int64 // bytes of the body, even after the client has left
+	from     string       // as in cost_from, such as "json:usage.total_tokens"
+	json     *meter.Meter // nil: the cost is in a header, or the body is not JSON
+	value    int          // in tokens
+	known    bool
+	isStream bool // of events: server-sent events, NDJSON or a WebSocket
 }
 
 // HasCost reports whether a limit learns the cost of the request from the response.
@@ -53,9 +54,14 @@ func (r *Reservations) ReadCosts(resp *fasthttp.Response) (isInBody bool) {
 			name = meter.LLMTokens
 			fallthrough
 		case "json":
-			if isJSON, isEventStream := jsonType(resp); isJSON {
+			// Other types could contain what a client or a model has written.
+			t := mediaType(resp)
+			isEventStream, isJSON := t == "text/event-stream", strings.HasSuffix(t, "json")
+			if (isEventStream || isJSON) && len(resp.Header.ContentEncoding()) == 0 {
 				c.json, isInBody = meter.New(name, isEventStream), true
 			}
+			isWebSocket := resp.StatusCode() == fasthttp.StatusSwitchingProtocols
+			c.isStream = isEventStream || strings.HasSuffix(t, "ndjson") || isWebSocket
 		}
 		r.costs = append(r.costs, c)
 	}
@@ -65,18 +71,9 @@ func (r *Reservations) ReadCosts(resp *fasthttp.Response) (isInBody bool) {
 	return isInBody
 }
 
-// jsonType reports whether a response can contain a cost. Other types could contain what a client or a
-// model has written.
-func jsonType(resp *fasthttp.Response) (isJSON, isEventStream bool) {
+func mediaType(resp *fasthttp.Response) string {
 	contentType, _, _ := bytes.Cut(resp.Header.ContentType(), []byte(";"))
-	switch t := strings.ToLower(string(bytes.TrimSpace(contentType))); {
-	case len(resp.Header.ContentEncoding()) > 0:
-		return false, false
-	case t == "text/event-stream":
-		return true, true
-	default:
-		return strings.HasSuffix(t, "json"), false // also application/problem+json and application/x-ndjson
-	}
+	return strings.ToLower(string(bytes.TrimSpace(contentType)))
 }
 
 // MeterBody reads the next part of a streamed response body.
@@ -84,13 +81,15 @@ func (r *Reservations) MeterBody(part []byte) {
 	for i := range r.costs {
 		if c := &r.costs[i]; c.json != nil {
 			_, _ = c.json.Write(part) // never fails
-			c.read += int64(len(part))
 		}
 	}
 }
 
-// bytesPerToken is the rule of thumb that OpenAI and Google give for English text.
-const bytesPerToken = 4
+const (
+	bytesPerToken = 4 // the rule of thumb that OpenAI and Google give for English text
+	// maxPromptCosts bounds the estimate of a prompt, as a multiple of cost. Images have many bytes and few tokens.
+	maxPromptCosts = 100
+)
 
 // realCost returns what a forwarded request has cost. It is unknown if the response should contain the
 // cost, but does not.
@@ -109,14 +108,27 @@ func (r *Reservations) realCost(taken *limiter.Reservation, result *Result) (tok
 	if c.json != nil {
 		c.value, c.known = c.json.Value()
 	}
-	// Clients can ask for a response without usage, or leave before it. Some servers send zeros instead of none, and an
-	// Anthropic stream that is cut short has reported only its input.
 	hasGivenUp := errors.Is(result.Err, context.Canceled) || result.Err != nil && result.Status == fasthttp.StatusGatewayTimeout
-	isServed := result.Status < fasthttp.StatusBadRequest || hasGivenUp
-	if limit.CostFrom == config.LLMTokens && (c.value == 0 || result.IsCutShort) && isServed {
-		size := result.RequestBytes + max(result.BytesSent, c.read)
-		return max(c.value, int(size/bytesPerToken), taken.BaseCost), true
+	if limit.CostFrom == config.LLMTokens && (result.Status < fasthttp.StatusBadRequest || hasGivenUp) {
+		return c.llmTokens(taken.BaseCost, result.RequestBytes, result.IsCutShort || hasGivenUp), true
 	}
 	// Upstreams report no cost with an error. If the gateway or the client has given up, the cost is unknown.
 	return c.value, c.known || result.Err == nil && result.Status >= fasthttp.StatusBadRequest
+}
+
+// llmTokens returns the usage that a language model has reported, or an estimate: clients can ask for a stream without
+// usage, or leave before it. Some servers send zeros instead of no usage.
+func (c *costMeter) llmTokens(cost int, requestBytes int64, isCutShort bool) int {
+	events, hasError, hasContent := 0, false, false
+	if c.isStream && c.json != nil {
+		events, hasError, hasContent = c.json.Events()
+	}
+	switch {
+	case hasError && !hasContent:
+		return 0
+	case hasError || isCutShort || c.isStream && c.value == 0: // a broken stream may have reported only its input
+		prompt := min(int(requestBytes/bytesPerToken), maxPromptCosts*cost)
+		return max(c.value, max(cost, prompt)+events)
+	}
+	return cmp.Or(c.value, cost)
 }

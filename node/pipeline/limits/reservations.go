@@ -236,7 +236,7 @@ type Result struct {
 	// IsAbandoned means that the client has ended the request before it got a status.
 	IsAbandoned bool
 
-	RequestBytes int64 // uncompressed request body size
+	RequestBytes int64 // request body size, as received
 	IsCutShort   bool  // the end of a streamed response was not read
 }
 
