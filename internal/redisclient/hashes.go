@@ -5,6 +5,7 @@ import (
 	"errors"
 	"os"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/redis/go-redis/v9"
@@ -15,6 +16,7 @@ const (
 	versionLength = 28
 	// One command carries at most this many fields and about this many bytes, so that it does not delay rate limits.
 	batchFields, batchBytes = 200, 128 << 10
+	ownersName              = "owner"
 )
 
 // Hashes are Redis hashes in which each field has a version, and the higher version wins.
@@ -107,16 +109,19 @@ func (h Hashes) Scan(ctx context.Context, hash string, each func(Field)) error {
 	}
 }
 
-// Owner returns what SetOwner has stored under a name, or "".
-func (h Hashes) Owner(ctx context.Context, name string) (string, error) {
-	owner, err := Values(h).Get(ctx, "owner:"+name)
-	return string(owner), err
+// Owners returns what SetOwners has stored, or nothing.
+func (h Hashes) Owners(ctx context.Context) ([]string, error) {
+	text, err := Values(h).Get(ctx, ownersName)
+	return strings.Fields(string(text)), err
 }
 
-// SetOwner notes who writes the hashes with a name.
-func (h Hashes) SetOwner(ctx context.Context, name, owner string) error {
-	return Values(h).Put(ctx, "owner:"+name, []byte(owner))
+// SetOwners records who writes the hashes, and who did before. The names must not contain spaces.
+func (h Hashes) SetOwners(ctx context.Context, owners []string) error {
+	return Values(h).Put(ctx, ownersName, []byte(strings.Join(owners, " ")))
 }
+
+// OwnersKey returns the Redis key that has the owners.
+func (h Hashes) OwnersKey() string { return Values(h).valueKey(ownersName) }
 
 // Now returns the time of Redis.
 func (h Hashes) Now(ctx context.Context) (time.Time, error) { return h.Client.Time(ctx).Result() }

@@ -22,6 +22,7 @@
 //     if they still differ. It reads for at most a tenth of the time. This repairs whatever was lost.
 //  8. Not loaded is not empty. With Redis, a map is loaded once it has been read from there, or from a member whose map
 //     was loaded.
+//  9. A node without the cluster key that owns the maps in Redis neither reads nor writes them, see [Store].
 //
 // # Trade-offs
 //

@@ -26,7 +26,7 @@ type fakeRedis struct {
 	mu     sync.Mutex
 	hashes map[string]map[string]redisclient.Field
 	err    error
-	owner  string
+	owners []string
 	isFull bool // writes fail
 	scans  int
 	bytes  int // written
@@ -79,16 +79,25 @@ func (r *fakeRedis) flush() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	clear(r.hashes)
+	r.owners = nil
 }
 
 func (r *fakeRedis) Now(context.Context) (time.Time, error) { return time.Now(), nil }
 
-func (r *fakeRedis) Owner(context.Context, string) (string, error) { return r.owner, nil }
+func (r *fakeRedis) Owners(context.Context) ([]string, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Clone(r.owners), r.err
+}
 
-func (r *fakeRedis) SetOwner(_ context.Context, _, owner string) error {
-	r.owner = owner
+func (r *fakeRedis) SetOwners(_ context.Context, owners []string) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.owners = owners
 	return nil
 }
+
+func (r *fakeRedis) OwnersKey() string { return "owner" }
 
 // testCluster is a set of nodes with one map each. Messages are queued until deliver is called.
 type testCluster struct {
@@ -418,6 +427,7 @@ func TestEntriesSurviveAChangeOfTheClusterKey(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t, 1, true, MapOptions{Capacity: 10})
 		c.commit(0, c.set(0, "a", "1"))
+		_ = c.reconcile(0)
 		c.keys = []secret.String{"wrong"}
 		c.restart(0)
 		_ = c.reconcile(0)
@@ -433,7 +443,7 @@ func TestEntriesSurviveAChangeOfTheClusterKey(t *testing.T) {
 // A node with a wrong or a retired key would accept what has been revoked.
 func TestAMapUnderAnotherKeyIsNotEmpty(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newTestCluster(t, 1, true, MapOptions{Capacity: 10, FailsClosed: true})
+		c := newTestCluster(t, 1, true, MapOptions{Capacity: 10})
 		expectLoaded := func(want bool, keys ...secret.String) {
 			t.Helper()
 			c.keys = keys
@@ -442,7 +452,8 @@ func TestAMapUnderAnotherKeyIsNotEmpty(t *testing.T) {
 				t.Errorf("with %d keys, the first of which is %s: loaded is %t", len(keys), string(keys[0]), !want)
 			}
 		}
-		expectLoaded(true, "any key, while there is no entry")
+		expectLoaded(true, "old")
+		expectLoaded(false, "wrong, although there is no entry yet")
 		expectLoaded(true, "old")
 		c.commit(0, c.set(0, "a", "1"))
 		_ = c.reconcile(0)
@@ -453,6 +464,68 @@ func TestAMapUnderAnotherKeyIsNotEmpty(t *testing.T) {
 		expectLoaded(true, "new", "old")
 		expectLoaded(true, "new")
 		expectLoaded(false, "old")
+	})
+}
+
+// Node 0 misses some steps of a rotation that node 1 completes. What it calls durable must be readable with the new key.
+func TestANodeThatMissesARotation(t *testing.T) {
+	t.Parallel()
+	f := func(what string, restarts bool, want string, keys ...secret.String) {
+		t.Run(what, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c := newTestCluster(t, 2, true, MapOptions{Capacity: 10})
+				c.network.DropIf(func(_, _ string) bool { return true })
+				start := func(i int, keys ...secret.String) {
+					c.keys = keys
+					c.restart(i)
+					_ = c.reconcile(i)
+				}
+				start(0, keys...)
+				c.commit(0, c.set(0, "a", "1"))
+				start(1, "new", "old")
+				start(1, "new")
+				if restarts {
+					start(0, keys...)
+				}
+				if got := c.commit(0, c.set(0, "a", "2")).Durable; got != (want == "a:2") {
+					t.Errorf("durable is %t", got)
+				}
+				_ = c.reconcile(0)
+				if !c.nodes[0].IsLoaded() {
+					t.Error("the node is not loaded any more")
+				}
+				start(1, "new")
+				c.expect("with the new key", 1, want)
+			})
+		})
+	}
+	f("all steps", false, "a:1", "old")
+	f("the last two steps", false, "a:2", "old", "new")
+	f("the last two steps, and restarts", true, "a:2", "old", "new")
+}
+
+func TestOnlyTheOwnerDecidesWhetherAKeyIsWrong(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t, 2, true, MapOptions{Capacity: 10})
+		_ = c.reconcile(0)
+		c.keys = []secret.String{"wrong"}
+		store := c.restart(1).group.options.Store
+		expectWrong := func(what string, want bool) {
+			t.Helper()
+			if err := c.reconcile(1); err == nil || store.HasWrongKey() != want || c.nodes[1].IsLoaded() {
+				t.Errorf("%s: got %v, wrong key %t, loaded %t", what, err, store.HasWrongKey(), c.nodes[1].IsLoaded())
+			}
+		}
+		c.redis.err = errors.New("down")
+		expectWrong("Redis is down", false)
+		c.redis.err = nil
+		expectWrong("Redis is back", true)
+		c.redis.flush()
+		expectWrong("Redis has lost its data", true)
+		_ = store.keyring.Use([]secret.String{"key"})
+		if err := c.reconcile(1); err != nil || store.HasWrongKey() {
+			t.Errorf("with the right key: got %v", err)
+		}
 	})
 }
 

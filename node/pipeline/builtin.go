@@ -225,7 +225,7 @@ func health(builtinRequest) (builtinResponse, error) {
 }
 
 // maxLoadingTime is how long a node that cannot load the API keys and revocations is not ready. Then it
-// serves what it can.
+// serves what it can, unless its cluster.secret_key is wrong: a rollout must stop at the first such node.
 const maxLoadingTime = 30 * time.Second
 
 // ready is 503 while the node waits for the keys of its issuers or for shared state, and while it is draining.
@@ -241,7 +241,8 @@ func (p *Pipeline) ready(builtinRequest) (builtinResponse, error) {
 		return jsonResponse(http.StatusServiceUnavailable, map[string]string{"status": "starting"})
 	}
 	isLoaded := p.options.Revocations.IsLoaded() && p.options.APIKeys.IsLoaded()
-	if !p.options.Keys.IsReady() || !isLoaded && p.options.Now().Sub(p.started) < maxLoadingTime {
+	mustLoad := p.options.Now().Sub(p.started) < maxLoadingTime || p.options.Store.HasWrongKey()
+	if !p.options.Keys.IsReady() || !isLoaded && mustLoad {
 		return jsonResponse(http.StatusServiceUnavailable, map[string]string{"status": "starting"})
 	}
 	mode, status := p.options.Limits.Mode(), "ready"

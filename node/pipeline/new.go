@@ -13,6 +13,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
 	"github.com/go-api-gateway-pro/gateway/internal/budget"
 	"github.com/go-api-gateway-pro/gateway/internal/metric"
+	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/middleware"
@@ -33,6 +34,8 @@ type Options struct {
 	Middleware middleware.Handlers
 	// Started is closed when the node has caught up with the cluster. Until then it is not ready.
 	Started <-chan struct{}
+	// Store has the shared state in Redis. It is nil without Redis or cluster.secret_key.
+	Store *replicated.Store
 	// HTTPChallenge answers a certificate authority. It is only called for the domains of server.tls.acme.
 	HTTPChallenge func(ctx context.Context, domain, path string) (string, error)
 }
