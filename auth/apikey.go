@@ -184,6 +184,8 @@ func (v *Verifier) verifyStoredKey(sum [sha256.Size]byte, now time.Time) (Princi
 		return Principal{}, fmt.Errorf("%w: the API key %s has expired", ErrOutdated, k.Name)
 	case !until.IsZero() && !now.Before(until):
 		return Principal{}, fmt.Errorf("%w: the API key %s was rotated", ErrOutdated, k.Name)
+	case k.IsUnsupported:
+		return Principal{}, fmt.Errorf("%w: the API key %s needs a later release of the gateway", ErrOutdated, k.Name)
 	}
 	if p, err := v.keyCache.get(sum[:], k.Generation, now); err == nil {
 		return p, nil

@@ -7,8 +7,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -19,8 +19,8 @@ import (
 )
 
 const (
-	// maxKeyEntries is the capacity of the map. A key needs one entry, even when it is deleted, and one
-	// more for each rotation.
+	// maxKeyEntries is the capacity of the map. A key needs one entry, even when it is deleted, and one more for each
+	// rotation, and for each claim or scope that was changed.
 	maxKeyEntries = 500_000
 	// tombstoneTime is how long the deletion or expiry of a key or secret is remembered, so that an older backup of
 	// Redis cannot undo it.
@@ -28,8 +28,10 @@ const (
 	// expiredTime is how long a key is still listed after it has expired.
 	expiredTime = 30 * 24 * time.Hour
 
-	// The map has three kinds of entries. Each prefix is followed by a hash: of a secret, or of a nameDeletion.
-	keyEntry, secretEntry, deletionEntry = "k", "s", "d"
+	// The map has three kinds of entries. Each prefix is followed by a hash: the ID of a key, or the hash of a
+	// nameDeletion. The name of a change follows the ID.
+	keyEntry, changeEntry, deletionEntry = "k", "c", "d"
+	secretPrefix                         = "secret."
 )
 
 // Errors of a [Store].
@@ -39,7 +41,7 @@ var (
 	ErrInConfig  = errors.New("this key is in the configuration, change it there")
 	ErrExpired   = errors.New("this key has expired, change its expires_at first")
 	ErrNotLoaded = errors.New("API keys and revocations are not loaded yet")
-	ErrTooMany   = fmt.Errorf("there are %d keys, rotations and deletions in the last 400 days, which is the limit", maxKeyEntries)
+	ErrTooMany   = fmt.Errorf("keys and their changes have %d entries, which is the limit", maxKeyEntries)
 )
 
 // Info describes an API key. It contains nothing secret.
@@ -60,14 +62,12 @@ type Key struct {
 
 	IsDeleted  bool   `json:"deleted,omitempty"`
 	Generation uint64 `json:"-"` // differs after each change, for the cache of principals
+	// IsUnsupported means that a later release has restricted or changed the key in a way that this one does not know.
+	IsUnsupported bool `json:"-"`
 
-	id secretHash // hash of its first secret
-}
-
-// storedSecret is a secret of a key that has been rotated. Until then, the only secret of a key needs no entry.
-type storedSecret struct {
-	Key   []byte    `json:"key"`            // its ID
-	Until time.Time `json:"until,omitzero"` // zero: it is the current one
+	id      secretHash // hash of its first secret
+	entry   []byte     // the key as it was created, but with its current expiry, which the entry must outlast
+	changes []change   // sorted
 }
 
 // nameDeletion is a tombstone for all keys with a name that were created up to a given time. A node that
@@ -81,9 +81,9 @@ type nameDeletion struct {
 // Store has the API keys that administrators add while the cluster runs. It is an index of a replicated map, and safe
 // for concurrent use. Its changes are in effect on this node at once; the caller commits them.
 //
-// A deletion is final, and secrets have entries of their own. So a change of claims on a node that was cut off cannot
-// bring back a key or a secret. If two nodes add the same name at the same moment, both keys are valid, and each later
-// change applies to both.
+// A deletion is final, and each change has an entry of its own. So a node that was cut off cannot bring back
+// a key, a secret or a field that it did not set. If two nodes add the same name at the same moment, both keys are
+// valid, and each later change applies to both.
 type Store struct {
 	now      func() time.Time
 	shared   *replicated.Map
@@ -91,12 +91,13 @@ type Store struct {
 	hasKeys  atomic.Bool // saves the lock while there are none
 	changing sync.Mutex  // held while a change reads and writes the map
 
-	mu         sync.RWMutex        // guards the fields below
-	keys       map[secretHash]*Key // by ID
-	secrets    map[secretHash]storedSecret
-	names      map[string][]*Key    // without deleted keys
-	deletedAt  map[string]time.Time // time of the latest nameDeletion, by name
-	configured map[string]Info      // the keys of the configuration, by name
+	mu         sync.RWMutex              // guards the fields below
+	keys       map[secretHash]*Key       // by ID
+	secrets    map[secretHash]secretHash // the ID of the key, for each secret from a rotation
+	changes    map[secretHash][]change   // by ID of the key; sorted
+	names      map[string][]*Key         // without deleted keys
+	deletedAt  map[string]time.Time      // time of the latest nameDeletion, by name
+	configured map[string]Info           // the keys of the configuration, by name
 	generation uint64
 }
 
@@ -104,30 +105,39 @@ type Store struct {
 func New(group *replicated.Group, uses UseStore) *Store {
 	s := &Store{
 		now: group.Now, uses: keyUses{store: uses, byName: map[string]*keyUse{}},
-		keys: map[secretHash]*Key{}, secrets: map[secretHash]storedSecret{}, names: map[string][]*Key{},
-		deletedAt: map[string]time.Time{},
+		keys: map[secretHash]*Key{}, secrets: map[secretHash]secretHash{}, names: map[string][]*Key{},
+		changes: map[secretHash][]change{}, deletedAt: map[string]time.Time{},
 	}
 	s.shared = group.NewMap(replicated.MapOptions{Name: "api_keys", Capacity: maxKeyEntries, FailsClosed: true, OnChange: s.index})
 	return s
 }
 
 func (s *Store) index(e replicated.Entry) {
-	if len(e.Key) != len(keyEntry)+sha256.Size {
+	const nameStart = len(keyEntry) + sha256.Size
+	if len(e.Key) < nameStart || len(e.Key) > nameStart && e.Key[:1] != changeEntry {
 		return
 	}
-	kind, hash := e.Key[:1], secretHash([]byte(e.Key[1:]))
+	kind, hash := e.Key[:1], secretHash([]byte(e.Key[1:nameStart]))
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.hasKeys.Store(true)
 	switch kind {
-	case secretEntry:
-		var secret storedSecret
-		if delete(s.secrets, hash); json.Unmarshal(e.Value, &secret) == nil && len(secret.Key) == sha256.Size {
-			s.secrets[hash] = secret
+	case changeEntry:
+		name := e.Key[nameStart:]
+		if s.changes[hash] = withChange(s.changes[hash], name, e.Value); len(s.changes[hash]) == 0 {
+			delete(s.changes, hash)
+		}
+		if secret, ok := strings.CutPrefix(name, secretPrefix); ok && len(secret) == sha256.Size {
+			if delete(s.secrets, secretHash([]byte(secret))); len(e.Value) > 0 {
+				s.secrets[secretHash([]byte(secret))] = hash
+			}
+		}
+		if k := s.keys[hash]; k != nil {
+			s.addLocked(*k)
 		}
 	case keyEntry:
 		s.removeLocked(hash)
-		k := Key{id: hash}
+		k := Key{id: hash, entry: e.Value}
 		if json.Unmarshal(e.Value, &k) == nil && (k.IsDeleted || len(Problems(k.Name, k.Claims)) == 0) {
 			s.addLocked(k)
 		}
@@ -136,14 +146,16 @@ func (s *Store) index(e replicated.Entry) {
 		if json.Unmarshal(e.Value, &deletion) == nil && deletion.At.After(s.deletedAt[deletion.Name]) {
 			s.deletedAt[deletion.Name] = deletion.At
 			for _, k := range slices.Clone(s.names[deletion.Name]) {
-				s.removeLocked(k.id)
 				s.addLocked(*k)
 			}
 		}
 	}
 }
 
+// addLocked adds or replaces a key, with its changes applied.
 func (s *Store) addLocked(k Key) {
+	s.removeLocked(k.id)
+	k.applyChanges(s.changes[k.id])
 	if at, ok := s.deletedAt[k.Name]; ok && !k.CreatedAt.After(at) {
 		k.IsDeleted = true
 	}
@@ -195,9 +207,9 @@ func (s *Store) SetConfigured(keys []Info) {
 
 // NewSecret is a secret that has not been disclosed yet.
 type NewSecret struct {
-	Key    string // only its hash is kept
-	Info   Info
-	Change replicated.Change
+	Key     string // only its hash is kept
+	Info    Info
+	Changes []replicated.Change
 	// Discard invalidates the secret, for example because it could not be stored.
 	Discard func() replicated.Change
 	// EndOthers makes the earlier secrets of a rotated key expire at this time at the latest.
@@ -225,8 +237,9 @@ func (s *Store) Add(info Info) (NewSecret, error) {
 	s.mu.RUnlock()
 	key := Generate()
 	id := sha256.Sum256([]byte(key))
-	change, err := s.set(keyEntry, id, info, info.ExpiresAt)
-	return NewSecret{Key: key, Info: info, Change: change, Discard: func() replicated.Change { return s.deleteKey(id, info.Name) }}, err
+	changes, err := s.set(write{entryKey(keyEntry, id), info, info.ExpiresAt})
+	discard := func() replicated.Change { return s.deleteKey(id, info.Name) }
+	return NewSecret{Key: key, Info: info, Changes: changes, Discard: discard}, err
 }
 
 // Patch changes a key, as a JSON merge patch does (RFC 7396).
@@ -247,33 +260,48 @@ func (s *Store) Update(name string, patch Patch) (was, is Info, changes []replic
 	if err != nil {
 		return was, is, nil, err
 	}
-	was, is = keys[0].Info, keys[0].Info
-	is.Scope, is.ExpiresAt = *cmp.Or(patch.Scope, &was.Scope), *cmp.Or(patch.ExpiresAt, &was.ExpiresAt)
-	is.Claims = map[string]string{}
-	if !patch.RemovesClaims {
-		maps.Copy(is.Claims, was.Claims)
-	}
-	for claim, value := range patch.Claims {
-		if delete(is.Claims, claim); value != nil {
-			is.Claims[claim] = *value
-		}
-	}
-	if err := errors.Join(is.validate(), s.checkExpiry(*cmp.Or(patch.ExpiresAt, &time.Time{}))); err != nil {
+	values := Info{Name: name, Scope: *cmp.Or(patch.Scope, new("")), Claims: withoutRemoved(patch.Claims)}
+	if err := errors.Join(values.validate(), s.checkExpiry(*cmp.Or(patch.ExpiresAt, &time.Time{}))); err != nil {
 		return was, is, nil, err
 	}
-	for _, k := range keys {
-		fields := map[string]any{} // so that the fields of later releases stay
-		decoder := json.NewDecoder(bytes.NewReader(s.shared.Get(keyEntry + string(k.id[:]))))
-		decoder.UseNumber()
-		_ = decoder.Decode(&fields)
-		fields["scope"], fields["claims"], fields["expires_at"] = is.Scope, is.Claims, is.ExpiresAt
-		change, err := s.set(keyEntry, k.id, fields, is.ExpiresAt)
-		if err != nil {
-			return was, is, nil, err
-		}
-		changes = append(changes, change)
+	at, patches := s.nextChangeTime(keys), map[string]map[string]any{}
+	if patch.Scope != nil {
+		patches["scope"] = map[string]any{"at": at, "scope": patch.Scope}
 	}
-	return was, is, changes, nil
+	if patch.RemovesClaims {
+		patches["claims"] = map[string]any{"at": at, "claims": nil}
+	}
+	for claim, value := range patch.Claims {
+		patches["claims."+claim] = map[string]any{"at": at, "claims": map[string]any{claim: value}}
+	}
+	var writes []write
+	for _, k := range keys {
+		for field, value := range patches {
+			writes = append(writes, write{key: entryKey(changeEntry, k.id) + field, value: value})
+		}
+		if patch.ExpiresAt != nil {
+			fields := map[string]any{} // so that the fields of later releases stay
+			decoder := json.NewDecoder(bytes.NewReader(k.entry))
+			decoder.UseNumber()
+			_ = decoder.Decode(&fields)
+			fields["expires_at"] = patch.ExpiresAt
+			writes = append(writes, write{entryKey(keyEntry, k.id), fields, *patch.ExpiresAt})
+		}
+	}
+	changes, err = s.set(writes...)
+	updated, _ := s.Find(keys[0].id)
+	return keys[0].Info, cmp.Or(updated, keys[0]).Info, changes, err
+}
+
+// nextChangeTime returns [change.At] for a change of the given keys.
+func (s *Store) nextChangeTime(keys []*Key) int64 {
+	at := s.now().UnixMicro()
+	for _, k := range keys {
+		if len(k.changes) > 0 {
+			at = max(at, k.changes[len(k.changes)-1].At+1)
+		}
+	}
+	return at
 }
 
 // Rotate adds a secret to a key. The others stay valid until [NewSecret.EndOthers] is called. The error is
@@ -288,32 +316,31 @@ func (s *Store) Rotate(name string) (NewSecret, error) {
 	if s.checkExpiry(keys[0].ExpiresAt) != nil {
 		return NewSecret{}, ErrExpired
 	}
-	others := s.secretsOf(keys)
-	key := Generate()
-	hash := sha256.Sum256([]byte(key))
-	added := NewSecret{Key: key, Info: keys[0].Info}
-	added.Change, err = s.set(secretEntry, hash, storedSecret{Key: keys[0].id[:]}, time.Time{})
-	added.Discard = func() replicated.Change {
-		return s.shared.SetFinal(secretEntry+string(hash[:]), nil, s.now().Add(tombstoneTime))
-	}
-	added.EndOthers = func(at time.Time) (changes []replicated.Change, err error) {
-		for hash, secret := range others {
-			if !secret.Until.IsZero() && !secret.Until.After(at) {
-				continue
-			}
-			ends := at
-			if secret.Until = at; bytes.Equal(secret.Key, hash[:]) {
-				ends = time.Time{} // without its entry, the first secret would be valid again
-			}
-			change, err := s.set(secretEntry, hash, secret, ends)
-			if err != nil {
-				return changes, err
-			}
-			changes = append(changes, change)
+	added, rotation := NewSecret{Key: Generate(), Info: keys[0].Info}, change{At: s.nextChangeTime(keys)}
+	entry := rotationKey(keys[0].id, added.Key)
+	added.Changes, err = s.set(write{key: entry, value: rotation})
+	added.Discard = func() replicated.Change { return s.shared.SetFinal(entry, nil, s.now().Add(tombstoneTime)) }
+	added.EndOthers = func(at time.Time) ([]replicated.Change, error) {
+		if rotation.OthersUntil = at; !at.After(s.now()) {
+			rotation.OthersUntil = time.Unix(0, 0).UTC() // in the past even for a node whose clock is behind
 		}
-		return changes, nil
+		writes := []write{{key: entry, value: rotation}}
+		for _, k := range keys[1:] { // they are rotated to a secret that nobody gets
+			writes = append(writes, write{key: rotationKey(k.id, Generate()), value: rotation})
+		}
+		for _, c := range slices.Backward(keys[0].changes) {
+			if !c.OthersUntil.IsZero() { // the previous rotation can expire, because this one ends the same secrets
+				writes = append(writes, write{entryKey(changeEntry, keys[0].id) + c.name, c.value, at})
+				break
+			}
+		}
+		return s.set(writes...)
 	}
 	return added, err
+}
+
+func rotationKey(id secretHash, secret string) string {
+	return entryKey(changeEntry, id) + entryKey(secretPrefix, sha256.Sum256([]byte(secret)))
 }
 
 // Delete deletes a key with all its secrets, and returns its last state. If the keys are not loaded, it deletes every
@@ -326,17 +353,17 @@ func (s *Store) Delete(name string) (was Info, changes []replicated.Change, err 
 		return was, nil, ErrNotFound
 	} else if errors.Is(err, ErrNotLoaded) {
 		deletion := nameDeletion{name, s.now().UTC()}
-		change, err := s.set(deletionEntry, sha256.Sum256(fmt.Append(nil, deletion)), deletion, time.Time{})
-		return Info{Name: name}, []replicated.Change{change}, err
+		key := entryKey(deletionEntry, sha256.Sum256(fmt.Append(nil, deletion)))
+		changes, err = s.set(write{key: key, value: deletion})
+		return Info{Name: name}, changes, err
 	} else if err != nil {
 		return was, nil, err
 	}
 	for _, k := range keys {
 		changes = append(changes, s.deleteKey(k.id, name))
-	}
-	for hash := range s.secretsOf(keys) { // they have ended with the key; this only lets their entries expire
-		if key := secretEntry + string(hash[:]); s.shared.Get(key) != nil {
-			changes = append(changes, s.shared.SetFinal(key, s.shared.Get(key), s.now().Add(tombstoneTime)))
+		for _, c := range k.changes { // they have ended with the key; this only lets their entries expire
+			key := entryKey(changeEntry, k.id) + c.name
+			changes = append(changes, s.shared.SetFinal(key, c.value, s.now().Add(tombstoneTime)))
 		}
 	}
 	return keys[0].Info, changes, nil
@@ -344,23 +371,37 @@ func (s *Store) Delete(name string) (was Info, changes []replicated.Change, err 
 
 func (s *Store) deleteKey(id secretHash, name string) replicated.Change {
 	value, _ := json.Marshal(Key{Info: Info{Name: name}, IsDeleted: true}) // cannot fail
-	return s.shared.SetFinal(keyEntry+string(id[:]), value, s.now().Add(tombstoneTime))
+	return s.shared.SetFinal(entryKey(keyEntry, id), value, s.now().Add(tombstoneTime))
 }
 
-// set writes an entry for something that expires at the given time, or never if the time is zero.
-func (s *Store) set(kind string, hash secretHash, value any, ends time.Time) (replicated.Change, error) {
-	text, err := json.Marshal(value)
-	if err != nil {
-		return replicated.Change{}, err
+func entryKey(kind string, hash secretHash) string { return kind + string(hash[:]) }
+
+// write is an entry to be set.
+type write struct {
+	key   string
+	value any
+	ends  time.Time // the entry is kept for tombstoneTime after this; zero: for ever
+}
+
+// set writes entries in the given order, until one fails.
+func (s *Store) set(writes ...write) (changes []replicated.Change, err error) {
+	for _, w := range writes {
+		text, err := json.Marshal(w.value)
+		if err != nil {
+			return nil, err
+		}
+		if !w.ends.IsZero() {
+			w.ends = w.ends.Add(tombstoneTime)
+		}
+		change, err := s.shared.Set(w.key, text, w.ends)
+		if errors.Is(err, replicated.ErrFull) {
+			return nil, ErrTooMany
+		} else if err != nil {
+			return nil, err
+		}
+		changes = append(changes, change)
 	}
-	if !ends.IsZero() {
-		ends = ends.Add(tombstoneTime)
-	}
-	change, err := s.shared.Set(kind+string(hash[:]), text, ends)
-	if errors.Is(err, replicated.ErrFull) {
-		err = ErrTooMany
-	}
-	return change, err
+	return changes, nil
 }
 
 // named returns the keys with a name; usually there is one.
@@ -388,22 +429,6 @@ func (k *Key) isListed(now time.Time) bool {
 	return k.ExpiresAt.IsZero() || now.Sub(k.ExpiresAt) <= expiredTime
 }
 
-// secretsOf returns all secrets of the given keys, including expired ones.
-func (s *Store) secretsOf(keys []*Key) map[secretHash]storedSecret {
-	secrets := map[secretHash]storedSecret{}
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	for _, k := range keys {
-		secrets[k.id] = storedSecret{Key: k.id[:]}
-		for hash, secret := range s.secrets {
-			if secretHash(secret.Key) == k.id {
-				secrets[hash] = secret
-			}
-		}
-	}
-	return secrets
-}
-
 // IsEmpty reports whether there is no key and never was one. s can be nil.
 func (s *Store) IsEmpty() bool { return s == nil || !s.hasKeys.Load() && s.IsLoaded() }
 
@@ -415,8 +440,13 @@ func (s *Store) Find(hash [sha256.Size]byte) (k *Key, until time.Time) {
 	}
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	if secret, isRotated := s.secrets[hash]; isRotated {
-		return s.keys[secretHash(secret.Key)], secret.Until
+	id := cmp.Or(s.secrets[hash], hash)
+	for _, c := range slices.Backward(s.changes[id]) {
+		if strings.TrimPrefix(c.name, secretPrefix) == string(hash[:]) {
+			break // only later rotations end a secret
+		} else if !c.OthersUntil.IsZero() && (until.IsZero() || c.OthersUntil.Before(until)) {
+			until = c.OthersUntil
+		}
 	}
-	return s.keys[hash], until
+	return s.keys[id], until
 }

@@ -57,7 +57,7 @@ func TestUpdateKeepsFieldsOfLaterReleases(t *testing.T) {
 	t.Parallel()
 	store, entry := newStore(newClock()), keyEntry+strings.Repeat("x", 32)
 	_, _ = store.shared.Set(entry, []byte(`{"name": "shop", "only_from": "10.0.0.0/8"}`), time.Time{})
-	if _, _, _, err := store.Update("shop", Patch{Scope: new("a")}); err != nil {
+	if _, _, _, err := store.Update("shop", Patch{Scope: new("a"), ExpiresAt: &time.Time{}}); err != nil {
 		t.Fatal(err)
 	}
 	if got := string(store.shared.Get(entry)); !strings.Contains(got, `"only_from":"10.0.0.0/8"`) {

@@ -80,7 +80,7 @@ func (s *Server) addKey(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	event := audit.Event{Action: "add_key", Subject: info.Name, Old: "none", New: describeKey(info)}
-	receipt := s.record(r, event, added.Change)
+	receipt := s.record(r, event, added.Changes...)
 	receipt.Durable = isDurable // durability of the key, regardless of the audit event
 	s.writeReceipt(w, http.StatusCreated, NewKey{added.Key, added.Info}, receipt)
 }
@@ -90,7 +90,7 @@ var errNotDurable = errors.New("the key cannot be stored in Redis or, without Re
 // commitSecret discards a new secret if it is not durable, so that nobody is given one that stops working. A single
 // node without Redis has no durable storage, so it keeps the secret.
 func (s *Server) commitSecret(r *http.Request, added apikeys.NewSecret) (isDurable bool, err error) {
-	isDurable = s.opts.Shared.Commit(context.WithoutCancel(r.Context()), added.Change).Durable
+	isDurable = s.opts.Shared.Commit(context.WithoutCancel(r.Context()), added.Changes...).Durable
 	if isDurable || s.opts.IsAlone() {
 		return isDurable, nil
 	}
@@ -162,7 +162,7 @@ func (s *Server) rotateKey(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	event := audit.Event{Action: "rotate_key", Subject: name, Old: "valid until " + oldUntil.Format(time.RFC3339), New: "a new secret"}
-	s.writeReceipt(w, http.StatusOK, NewKey{added.Key, added.Info}, s.record(r, event, append(changes, added.Change)...))
+	s.writeReceipt(w, http.StatusOK, NewKey{added.Key, added.Info}, s.record(r, event, changes...))
 }
 
 // deleteKey responds to DELETE /keys/NAME.
