@@ -47,14 +47,13 @@ const (
 	maxRate        = 100_000         // per second and bucket; for higher rates, the stored time is too coarse
 	maxQuota       = 100_000_000_000 // tokens in each window
 	maxConcurrency = 10_000          // Redis keeps a list of the requests of each caller
-	maxIDLen       = 256
 	maxFillTime    = 366 * 24 * time.Hour
 )
 
 // Limit is a limit for the whole cluster. Limits with the same ID share their buckets, even after a reload. A Limit
 // must not be changed after it was passed to [Limiter.Check].
 type Limit struct {
-	ID    string // 1 to 256 bytes
+	ID    string // part of the Redis keys
 	Name  string // in response headers
 	Scope string // global, user, ip, header or claim
 	Kind  Kind
@@ -87,9 +86,6 @@ type Limit struct {
 func (l Limit) Validate() error {
 	var errs []error
 	fail := func(path, format string, args ...any) { errs = append(errs, check.Errorf(path, format, args...)) }
-	if l.ID == "" || len(l.ID) > maxIDLen {
-		fail("id", "must be 1 to %d bytes, got %d", maxIDLen, len(l.ID))
-	}
 	if !slices.Contains(scopes(), l.Scope) {
 		fail("key_by", "must be one of global, user, ip, header:NAME, claim:NAME, got %q", l.Scope)
 	}
@@ -133,6 +129,11 @@ func (l Limit) validateRate(fail func(path, format string, args ...any)) {
 	if fill := float64(l.Capacity) / float64(l.Rate) * l.Period.Seconds(); fill > maxFillTime.Seconds() {
 		fail("burst", "must fill within 366 days, got %d, which takes %.0f days", l.Capacity, fill/86400)
 	}
+}
+
+// MaxNumber returns the largest valid Rate of a token bucket, or the largest valid Capacity of another limit.
+func (l *Limit) MaxNumber() int {
+	return [...]int{TokenBucket: int(maxRate * l.Period.Seconds()), Quota: maxQuota, Concurrency: maxConcurrency}[l.Kind]
 }
 
 // ValidateCost returns an error if requests of this cost can never be admitted.

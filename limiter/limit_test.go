@@ -22,7 +22,7 @@ func TestLimitValidate(t *testing.T) {
 	f(func(*Limit) {})
 	f(func(l *Limit) { l.Rate = 100_000 })
 	f(func(l *Limit) { l.Rate, l.Period = 6_000_000, time.Minute })
-	f(func(l *Limit) { l.ID = "" }, `id: must be 1 to 256 bytes, got 0`)
+	f(func(l *Limit) { l.ID = strings.Repeat("/path ", 100) })
 	f(func(l *Limit) { l.Scope = "planet" }, `key_by: must be one of global, user, ip, header:NAME, claim:NAME, got "planet"`)
 	f(func(l *Limit) { l.OnRedisDown = "panic" }, `on_redis_down: must be one of share, closed, open, got "panic"`)
 	f(func(l *Limit) { l.Rate, l.Capacity = 0, 0 }, `rps: must be at least 1, got 0`, `burst: must be at least 1, got 0`)

@@ -2,6 +2,7 @@ package node_test
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -49,7 +50,7 @@ routes:
 	}
 	expectAdmitted("/except", 10, "ann", nil)
 	expectAdmitted("/other", 1, "ann", nil)
-	for _, invalid := range []any{nil, 0, -3, 1.5, "many", int64(1) << 62} {
+	for _, invalid := range []any{nil, 0, -3, 1.5, "many"} {
 		expectAdmitted("/quota", 1, fmt.Sprint("user", invalid), invalid)
 	}
 	expectAdmitted("/quota", 3, "bob", 6)
@@ -57,6 +58,47 @@ routes:
 	expectAdmitted("/quota", 1, "eve", 1)    // the cost is above the quota
 	expectAdmitted("/rate", 6, "ann", 3)     // keyed by IP address, which all users share
 	expectAdmitted("/low", 1, "ann", 4)      // the burst is at least 1
+}
+
+func TestNumberFromIsNeverIgnoredSilently(t *testing.T) {
+	t.Parallel()
+	var paths []string
+	for i := range 12 {
+		paths = append(paths, fmt.Sprintf("/a-path-of-27-characters/%02d", i))
+	}
+	n, _ := start(t, `
+defaults: {upstream: "${UPSTREAM}", auth_required: true}
+routes:
+  - {path: [`+strings.Join(paths, ", ")+`], rate_limit: {key_by: user, rate: 60, per: minute, number_from: "claim:n"}}
+  - {path: /burst, rate_limit: {key_by: user, rps: 10, burst: 20, number_from: "claim:n"}}
+  - {path: /quota, rate_limit: {key_by: user, quota: 10, per: day, number_from: "claim:n"}}
+  - {path: /permits, rate_limit: {key_by: user, concurrency: 10, number_from: "claim:n"}}
+`)
+	f := func(path string, claim any, wantLimit string, wantInvalid float64) {
+		t.Helper()
+		const metric = "gateway_limiter_invalid_claims_total"
+		before := n.Metrics().Sum(metric)
+		token := harness.SignToken(t, "HS256", harness.Secret, map[string]any{
+			"iss": "api-gateway", "sub": fmt.Sprint(claim), "exp": time.Now().Add(time.Hour).Unix(), "n": claim,
+		})
+		resp := n.Get(path, "Authorization", "Bearer "+token)
+		limit, invalid := resp.Header.Get("X-Ratelimit-Limit"), n.Metrics().Sum(metric)-before
+		if resp.Status != 200 || limit != wantLimit || invalid != wantInvalid {
+			t.Errorf("%s with the claim %v: got status %d, limit %s and %v invalid claims, want 200, %s and %v",
+				path, claim, resp.Status, limit, invalid, wantLimit, wantInvalid)
+		}
+	}
+	f(paths[0], 900, "900", 0)
+	f(paths[0], 5, "5", 0)
+	f(paths[0], nil, "60", 0)
+	f(paths[0], 10_000_000, "6000000", 0)
+	f("/burst", 10_000_000, "200000", 0)
+	f("/quota", int64(1)<<62, "100000000000", 0)
+	f("/quota", strings.Repeat("9", 30), "100000000000", 0)
+	f("/permits", 10_001, "10000", 0)
+	for _, invalid := range []any{0, -3, 1.5, "many", true} {
+		f("/quota", invalid, "10", 1)
+	}
 }
 
 func TestLimitKeys(t *testing.T) {

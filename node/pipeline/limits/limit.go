@@ -107,10 +107,12 @@ func (l *Limit) withNumber(n int) *limiter.Limit {
 func (r *Reservations) bucket(l *Limit) limiter.Bucket {
 	bucket := limiter.Bucket{Limit: &l.Limit, Cost: l.cost}
 	if claim := r.caller.Principal.Claim(l.number); claim != "" { // an error of Atoi would cost an allocation
-		if number, err := strconv.Atoi(claim); err == nil {
-			if own := l.withNumber(number); own.Validate() == nil {
-				bucket.Limit, bucket.Cost = own, min(l.cost, own.Capacity)
-			}
+		// Atoi returns 0 for text, and the largest int for a number that is too large.
+		if number, _ := strconv.Atoi(claim); number > 0 {
+			bucket.Limit = l.withNumber(min(number, l.MaxNumber()))
+			bucket.Cost = min(l.cost, bucket.Limit.Capacity)
+		} else if !r.caller.IsDryRun {
+			r.enforcer.limiter.CountInvalidClaim()
 		}
 	}
 	if l.Scope == limiter.ScopeGlobal {
