@@ -3,6 +3,7 @@ package pipeline
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"math"
 	"time"
 
@@ -55,17 +56,23 @@ func newInflightLimits(registry prometheus.Registerer) *inflightLimits {
 }
 
 // capacity returns how many requests the node can have in progress: server.max_in_flight, unless the file descriptors
-// run out first.
+// run out first. Further connections wait to be accepted, so only the streams of HTTP/2 can exceed the descriptors.
 func capacity(c *config.Server) int {
-	most := cmp.Or(c.MaxInFlight, math.MaxInt)
-	if conns := server.MaxClientConns(); conns > 0 {
-		most = min(most, conns/2) // each request needs two connections
+	return min(cmp.Or(c.MaxInFlight, math.MaxInt), cmp.Or(server.MaxClientConns(), math.MaxInt))
+}
+
+// explainCapacity names what bounds [capacity].
+func explainCapacity(c *config.Server) error {
+	if most := capacity(c); most != c.MaxInFlight {
+		return fmt.Errorf("the limit of open files allows %d requests", most)
 	}
-	return most
+	return setting.Errorf("%s is %d", setting.Path("server.max_in_flight"), c.MaxInFlight)
 }
 
 func inflightLimit(c *config.Server) budget.Limit {
-	return budget.Limit{Total: c.MaxInFlight, PerClient: cmp.Or(c.MaxInFlightPerClient, budget.Quarter(capacity(c)).PerClient)}
+	limit := budget.Quarter(capacity(c))
+	limit.PerClient = cmp.Or(c.MaxInFlightPerClient, limit.PerClient)
+	return limit
 }
 
 // maxQueued returns how many requests can wait in queues. The other half of the node stays free for
@@ -84,7 +91,7 @@ func (req *request) acquireNodeInflight() error {
 		return problem.TooManyConnections.Because("%s is %d", setting.Path("server.max_in_flight_per_client"), limits.node.Limit().PerClient)
 	case err != nil:
 		limits.rejected.WithLabelValues("node").Inc()
-		return problem.Overloaded.Because("%s is %d", setting.Path("server.max_in_flight"), limits.node.Limit().Total)
+		return problem.Overloaded.Because("%w", explainCapacity(&req.snapshot.Config.Server))
 	}
 	req.held.node = true
 	return nil

@@ -9,7 +9,6 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/setting"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
-	"github.com/go-api-gateway-pro/gateway/node/server"
 )
 
 // Wait implements [limits.Queue]. It waits until an admitted request can start. Meanwhile, the request does not count
@@ -18,11 +17,7 @@ func (req *request) Wait(waiter limiter.Waiter) error {
 	p, c := req.pipeline, &req.snapshot.Config.Server
 	if most := maxQueued(c); most == 0 || !p.inflight.queued.TryAcquire(most) {
 		waiter.Leave()
-		cause := setting.Errorf("%s is %d", setting.Path("server.max_in_flight"), c.MaxInFlight)
-		if capacity(c) != c.MaxInFlight {
-			cause = fmt.Errorf("the limit of open files allows %d connections", server.MaxClientConns())
-		}
-		return problem.Overloaded.Because("too many requests are queued; %d can wait, because %w", most, cause)
+		return problem.Overloaded.Because("too many requests are queued; %d can wait, because %w", most, explainCapacity(c))
 	}
 	defer p.inflight.queued.Release()
 	defer req.conn.WatchClosely()()

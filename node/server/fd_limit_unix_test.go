@@ -30,6 +30,6 @@ func TestDescriptorsAreReserved(t *testing.T) {
 			}
 		})
 	}
-	f(1000, 500)
-	f(3000, 1976)
+	f(1000, 250)
+	f(3000, 988)
 }

@@ -4,13 +4,12 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"net"
 	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -27,6 +26,8 @@ const (
 
 	userRate  = 40 // requests per second that the limited route allows each user
 	userBurst = 60
+
+	fewDescriptors = 256 // the limit of the last node, see [setup]
 )
 
 // cluster is what a fault is injected into. The nodes reach Redis and each other through relays.
@@ -43,7 +44,9 @@ type cluster struct {
 
 	redisClock *redisClock
 	nodeClock  atomic.Int64 // clock offset of the last node, in ns
-	idleConns  []net.Conn   // that use up the file descriptors of the last node
+
+	slowRequests sync.WaitGroup         // that use up the file descriptors of the last node
+	slowFailure  atomic.Pointer[string] // nil: none of them has failed
 }
 
 // startCluster returns when the cluster is healthy.
@@ -90,6 +93,10 @@ func (c *cluster) configure() {
 	if c.needs.fullLogDisk {
 		common.More = `log: {access: all}`
 	}
+	if c.needs.fewDescriptors {
+		common.Server += ", max_in_flight_per_client: 10000" // the load stands for many clients, but has one address
+		common.Routes = append(common.Routes, fmt.Sprintf(`path: "/slow", upstream: %q`, harness.StartUpstream(c.tb).URL))
+	}
 	if c.needs.sentinels {
 		common.More += fmt.Sprintf("\nredis: {mode: sentinel, master_name: main, addrs: [%s]}", strings.Join(c.redis.StartSentinels(), ", "))
 	}
@@ -117,6 +124,11 @@ func (c *cluster) start(i int) {
 		}
 		defer disk.Close()
 		n = harness.StartProcessWithLog(c.tb, c.Configs[i], disk)
+	case i == last && c.needs.fewDescriptors:
+		gateway := harness.Command(nil)
+		cmd := exec.Command("prlimit", fmt.Sprint("--nofile=", fewDescriptors), gateway.Path)
+		cmd.Env = gateway.Env
+		n = harness.StartCommand(c.tb, cmd, filepath.Join(c.tb.TempDir(), "config.yaml"), c.Configs[i])
 	case i == last && c.needs.nodeClock:
 		n = harness.StartWithClock(c.tb, c.Configs[i].YAML(), func() time.Time {
 			return changeWallClock(time.Now(), time.Duration(c.nodeClock.Load()))
@@ -246,36 +258,16 @@ func (c *cluster) link(version, config string) {
 	}
 }
 
-// exhaustDescriptors leaves the last node 60 file descriptors, and uses 24 of them.
+// exhaustDescriptors sends more slow requests to the last node than it has file descriptors for, since each needs two.
+// All of them must succeed.
 func (c *cluster) exhaustDescriptors() {
-	c.tb.Helper()
-	open, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", c.nodes[last].PID()))
-	if err != nil {
-		c.tb.Fatal(err)
-	}
-	c.limitDescriptors(len(open) + 60)
-	for range 24 {
-		conn, err := net.Dial("tcp", c.nodes[last].Addr)
-		if err != nil {
-			c.tb.Fatal(err)
-		}
-		c.idleConns = append(c.idleConns, conn)
-	}
-}
-
-func (c *cluster) releaseDescriptors() {
-	c.tb.Helper()
-	for _, conn := range c.idleConns {
-		conn.Close()
-	}
-	c.limitDescriptors(4096)
-}
-
-// limitDescriptors sets the soft limit. Only root could raise the hard limit again.
-func (c *cluster) limitDescriptors(n int) {
-	c.tb.Helper()
-	out, err := exec.Command("prlimit", "--pid", strconv.Itoa(c.nodes[last].PID()), fmt.Sprintf("--nofile=%d:", n)).CombinedOutput()
-	if err != nil {
-		c.tb.Fatalf("cannot limit the file descriptors: %v\n%s", err, out)
+	client := harness.Client{Timeout: recoveryTimeout, Transport: &http.Transport{DisableKeepAlives: true}}
+	url := c.nodes[last].URL("/slow?delay_ms=2000")
+	for range fewDescriptors * 5 / 8 {
+		c.slowRequests.Go(func() {
+			if resp, err := client.Send(context.Background(), http.MethodGet, url, ""); resp.Status != http.StatusOK {
+				c.slowFailure.Store(new(fmt.Sprintf("a slow request failed: status %d, error %v", resp.Status, err)))
+			}
+		})
 	}
 }

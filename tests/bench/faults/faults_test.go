@@ -32,6 +32,7 @@ type setup struct {
 	nodeClock      bool // the clock of the last node can be changed
 	traceCollector bool // all requests are traced
 	fullLogDisk    bool // the last node cannot write its log
+	fewDescriptors bool // the last node starts with a low limit of file descriptors
 }
 
 // guarantee is what must hold despite a fault. Besides, no request may be lost, no POST may reach an
@@ -124,11 +125,12 @@ func nodeFaults() []fault {
 			undo:   func(c *cluster) { c.nodes[last].Signal(syscall.SIGCONT) },
 		},
 		{
-			// The node closes idle connections after 5 s. Until then it cannot connect to Redis either.
-			name: "node out of file descriptors", duration: 8 * second, guarantee: guarantee{stall: 7 * second, admitted: 1.1, fullBuckets: 1},
+			// New connections wait behind the slow requests, of which the node serves 64 at a time.
+			name: "node out of file descriptors", needs: setup{fewDescriptors: true}, duration: 8 * second,
+			guarantee:  guarantee{stall: 7 * second, admitted: 1.1, fullBuckets: 1},
 			inject:     (*cluster).exhaustDescriptors,
 			tookEffect: func(c *cluster) bool { _, responds := c.status(last); return !responds },
-			undo:       (*cluster).releaseDescriptors,
+			undo:       func(c *cluster) { c.slowRequests.Wait() },
 		},
 		{
 			name: "disk full under a node's log", needs: setup{fullLogDisk: true}, duration: 6 * second, guarantee: unnoticed(),

@@ -102,6 +102,9 @@ func measure(tb testing.TB, f fault) result {
 		f.undo(c)
 	}
 	ended := time.Now()
+	if failure := c.slowFailure.Load(); failure != nil {
+		r.problems = append(r.problems, *failure)
+	}
 	if !harness.Poll(recoveryTimeout, pollInterval, c.isHealthy) {
 		r.problems = append(r.problems, "not healthy after "+recoveryTimeout.String())
 	}

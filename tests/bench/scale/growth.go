@@ -50,7 +50,7 @@ func checkUsers(few, many cost) (failed []string) {
 }
 
 func measureIdle(tb testing.TB, env *benchenv.Env) (text string, failed []string) {
-	text, _, _ = measureSizes(tb, env, "Idle client connections", []int{0, 100, 1000, 10_000}, func(s *size, n int) { s.idle = n })
+	text, _, _ = measureSizes(tb, env, "Idle client connections", []int{0, 100, 1000, 9000}, func(s *size, n int) { s.idle = n })
 	return text, nil
 }
 
