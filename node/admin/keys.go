@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"net/http"
 	"strconv"
 	"time"
@@ -86,6 +87,7 @@ func (s *Server) addKey(w http.ResponseWriter, r *http.Request) {
 }
 
 var errNotDurable = errors.New("the key cannot be stored in Redis or, without Redis, on another member; the log of this node has the cause")
+var errNotCurrent = errors.New("this node may have missed changes, and cannot ask Redis or, without Redis, a member")
 
 // commitSecret discards a new secret if it is not durable, so that nobody is given one that stops working. A single
 // node without Redis has no durable storage, so it keeps the secret.
@@ -149,6 +151,10 @@ func (s *Server) rotateKey(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	name, oldUntil := r.PathValue("name"), s.opts.Now().UTC().Add(time.Duration(*request.OverlapS)*time.Second).Truncate(time.Second)
+	if err := s.opts.Shared.Reconcile(r.Context()); err != nil { // or clocks would order this and an earlier rotation
+		rejectKey(w, name, fmt.Errorf("%w: %w", errNotCurrent, err))
+		return
+	}
 	added, err := s.opts.Keys.Rotate(name)
 	if err == nil {
 		_, err = s.commitSecret(r, added)
@@ -169,12 +175,18 @@ func (s *Server) rotateKey(w http.ResponseWriter, r *http.Request) {
 func (s *Server) deleteKey(w http.ResponseWriter, r *http.Request) {
 	name, wasLoaded := r.PathValue("name"), s.opts.Keys.IsLoaded()
 	was, changes, err := s.opts.Keys.Delete(name)
-	if errors.Is(err, apikeys.ErrNotFound) { // it may have been added on a node that shares only Redis with this one
-		_ = s.opts.Shared.Reconcile(r.Context())
-		was, changes, err = s.opts.Keys.Delete(name)
+	isUnknown := errors.Is(err, apikeys.ErrNotFound)
+	if isUnknown { // it may have been added on a node that is cut off from this one
+		if cause := s.opts.Shared.Reconcile(r.Context()); cause != nil {
+			err = fmt.Errorf("%w: %w", errNotCurrent, cause)
+		} else if !s.opts.IsAlone() && !s.opts.Shared.Commit(r.Context()).Durable { // without Redis, a member must reply
+			err = errNotCurrent
+		} else {
+			was, changes, err = s.opts.Keys.Delete(name)
+		}
 	}
 	// A deletion that was not durable can be repeated until it is.
-	if earlier, isPending := s.pendingDeletions.LoadAndDelete(name); isPending && (err == nil || errors.Is(err, apikeys.ErrNotFound)) {
+	if earlier, isPending := s.pendingDeletions.LoadAndDelete(name); isPending && (err == nil || isUnknown) {
 		was.Name, changes, err = name, append(changes, earlier.([]replicated.Change)...), nil
 	}
 	if err != nil {
@@ -209,7 +221,7 @@ func rejectKey(w http.ResponseWriter, name string, err error) {
 		writeError(w, http.StatusNotFound, check.Errorf("name", "must be one that GET /keys lists, got %q", name))
 	case errors.Is(err, apikeys.ErrTooMany), errors.Is(err, apikeys.ErrInConfig), errors.Is(err, apikeys.ErrExpired):
 		writeError(w, http.StatusConflict, err)
-	case errors.Is(err, apikeys.ErrNotLoaded), errors.Is(err, errNotDurable):
+	case errors.Is(err, apikeys.ErrNotLoaded), errors.Is(err, errNotDurable), errors.Is(err, errNotCurrent):
 		writeError(w, http.StatusServiceUnavailable, err)
 	default:
 		writeError(w, http.StatusBadRequest, err)

@@ -24,3 +24,15 @@ func TestNullRemovesAllClaims(t *testing.T) {
 	send("PATCH", "/keys/shop", `{"claims": {}}`, 2)
 	send("PATCH", "/keys/shop", `{"claims": null}`, 0)
 }
+
+func TestNodeWithoutItsMembersDoesNotKnowThatAKeyIsMissing(t *testing.T) {
+	t.Parallel()
+	s := newServer(t, Options{Access: withToken("token")})
+	s.opts.IsAlone = func() bool { return false }
+	s.Serve()
+	req, w := httptest.NewRequest("DELETE", "http://127.0.0.1/keys/shop", nil), httptest.NewRecorder()
+	req.Header.Set("Authorization", "Bearer token")
+	if s.http.Handler.ServeHTTP(w, req); w.Code != http.StatusServiceUnavailable {
+		t.Errorf("got %d %s, want 503", w.Code, w.Body)
+	}
+}

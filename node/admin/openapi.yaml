@@ -440,7 +440,7 @@ components:
     Forbidden: {description: "The role is too low, or the port is read-only", content: *errors}
     WrongHost: {description: "Host is not an IP address, localhost, `admin.host` or in `admin.hosts`", content: *errors}
     Unavailable:
-      description: The node is starting, has not loaded the keys and revocations, or cannot store a new secret
+      description: The node is starting, may lack keys or revocations, or cannot store a new secret
       content: *errors
 
   schemas:
