@@ -36,6 +36,8 @@ func TestRandomFaults(t *testing.T) {
 					i := random.IntN(len(repairs))
 					repairs[i]()
 					repairs = slices.Delete(repairs, i, i+1)
+				case dice == 9:
+					c.runRace(c.drawRace(random))
 				default:
 					m, change := c.nodes[random.IntN(len(c.nodes))], changes[random.IntN(len(changes))]
 					if m.process != nil && !m.paused {

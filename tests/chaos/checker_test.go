@@ -11,7 +11,7 @@ import (
 type event struct {
 	actor   string // a node, "redis" or "test"
 	action  string // see [checker.apply]
-	subject string // "key-N", "token-N", "page-N", "ready", or the other end of a link
+	subject string // "key-N", "key-N.FIELD", "key-N.secret-N", "token-N", "page-N", "ready", or the end of a link
 	status  int    // of the HTTP response; 0: there was none
 	version int    // of a page; later versions are higher
 }
@@ -21,7 +21,12 @@ func (e event) String() string {
 }
 
 // isAnswer reports whether an observation shows a state. A node may be unavailable until the faults have ended.
-func (e event) isAnswer() bool { return e.status == 200 || e.status == 401 }
+func (e event) isAnswer() bool { return e.status == 200 || e.status == 401 || e.status == 403 }
+
+// endsSecret reports whether a change makes a secret of an API key invalid.
+func (e event) endsSecret() bool {
+	return e.action == "delete" || e.action == "expire" || e.action == "rotate-out"
+}
 
 // knowledge is what the history proves about one replica and one change.
 type knowledge int
@@ -41,8 +46,10 @@ type promise struct {
 
 // isKeptBy reports whether an answer shows the change.
 func (p *promise) isKeptBy(seen event) bool {
-	if p.action == "delete" || p.action == "revoke" {
+	if p.endsSecret() || p.action == "revoke" {
 		return seen.status == 401
+	} else if p.action == "restrict" {
+		return seen.status == 401 || seen.status == 403
 	}
 	return seen.status == 200 && seen.version >= p.version
 }
@@ -63,7 +70,7 @@ func newChecker() *checker {
 
 func (c *checker) apply(e event) {
 	switch e.action {
-	case "add", "delete", "revoke", "purge":
+	case "add", "delete", "revoke", "purge", "restrict", "expire", "rotate-out":
 		c.change(e)
 	case "sees":
 		c.observe(e)
@@ -87,8 +94,13 @@ func (c *checker) violate(format string, args ...any) {
 
 // change applies rule 1.
 func (c *checker) change(e event) {
-	if e.action == "delete" && e.status != 404 { // even a deletion without an answer may take effect
-		c.promises = slices.DeleteFunc(c.promises, func(p *promise) bool { return p.subject == e.subject && p.action == "add" })
+	isAddition := func(p *promise) bool { return p.subject == e.subject && p.action == "add" }
+	if e.endsSecret() && e.status != 404 { // even a deletion without an answer may take effect
+		c.promises = slices.DeleteFunc(c.promises, isAddition)
+	}
+	i := slices.IndexFunc(c.promises, isAddition)
+	if e.action == "delete" && i >= 0 && c.promises[i].replicas["redis"] == hasCopy {
+		c.violate("%q, but Redis has %q", e, c.promises[i].event)
 	}
 	if e.status != 200 && e.status != 201 {
 		return
@@ -117,7 +129,8 @@ func (c *checker) observe(seen event) {
 			return
 		case !p.isKeptBy(seen): // the node is behind
 		case p.action == "purge": // a node also loads the new page if it has never stored the old one
-		case p.action == "delete" && known == mayLack && !c.accepted[node][p.subject]: // it may never have had the key
+		case p.action == "restrict" && seen.status == 401: // the key is unknown or has expired
+		case p.endsSecret() && known == mayLack && !c.accepted[node][p.subject]: // it may never have had the key
 		default:
 			p.replicas[node] = hasCopy
 		}

@@ -4,13 +4,18 @@
 //
 // The checker shares no code with the gateway and has no clock. Its rules:
 //
-//  1. A change that was answered with 200 or 201 is a promise. Any other answer promises nothing.
+//  1. A change that was answered with 200 or 201 is a promise. Any other answer promises nothing, but a
+//     deletion must not get a 404 while Redis has the key.
 //  2. A promise holds while one known copy survives. Redis and the node that answered have one, and so has each node
 //     that is seen to apply the change. A copy ends with its process, or when Redis loses its data.
 //  3. A node that has a copy never shows the old state again.
 //  4. A node that starts never shows the old state, unless it could have loaded it from a replica that is behind. It
 //     may answer 503 instead.
 //  5. After the last fault, all nodes are ready, keep all promises, and agree on keys and tokens.
+//
+// Some steps are races: two nodes on different sides of a partition patch different fields of one key, or both rotate
+// it. The same rules apply to each field and each secret. A rotation without overlap promises the end of all secrets
+// that were issued before it, and every rotation promises that its own secret works until then.
 //
 // Between the steps, callers use a quota, a rate and a concurrency limit. A second checker compares each decision with
 // "Limits under faults" in docs/concepts/rate-limiting.md. A busy machine makes nodes decide alone without any fault,

@@ -13,6 +13,9 @@ func TestChecker(t *testing.T) {
 		notLoaded = "has started after"
 		revoked   = "g1 revoke token-1 200; "
 		deleted   = "g1 add key-1 201; g1 delete key-1 200; "
+		narrowed  = "g1 add key-1 201; g1 restrict key-1.scope 200; "
+		rotated   = "g1 add key-1 201; g1 add secret-2 200; g1 rotate-out key-1 200; "
+		onlyOnG1  = "g1 add key-1 201; redis loses-disk; "
 		coldStart = "g1 stops; g2 stops; redis stops; g1 starts; "
 		settled   = "; test settled"
 	)
@@ -30,7 +33,15 @@ func TestChecker(t *testing.T) {
 		"a tombstone has spread":   {deleted + "g2 sees key-1 200; g2 sees key-1 401; redis loses-disk; g1 stops; g2 sees key-1 200", cameBack},
 		"401 is no tombstone":      {deleted + "g2 sees key-1 401; g2 sees key-1 200", ""},
 		"a deletion may have run":  {"g1 add key-1 201; g1 delete key-1 0; g1 sees key-1 401" + settled, ""},
-		"404 deletes nothing":      {"g1 add key-1 201; g2 delete key-1 404; g1 sees key-1 401", cameBack},
+		"404 deletes nothing":      {onlyOnG1 + "g2 delete key-1 404; g1 sees key-1 401", cameBack},
+		"404 for a key in Redis":   {"g1 add key-1 201; g2 delete key-1 404", "Redis has"},
+		"a scope comes back":       {narrowed + "g2 sees key-1.scope 403; g2 sees key-1.scope 200", cameBack},
+		"a scope stays":            {narrowed + "g2 sees key-1.scope 200" + settled, lost},
+		"401 is no restriction":    {narrowed + "g2 sees key-1.scope 401; g2 sees key-1.scope 200", ""},
+		"an expiry is undone":      {"g1 add key-1 201; g1 expire key-1 200; g1 sees key-1 200", cameBack},
+		"a secret comes back":      {rotated + "g1 sees key-1 401; g1 sees key-1 200", cameBack},
+		"a secret is missed":       {rotated + "g2 rotate-out secret-2 200; g1 sees secret-2 200" + settled, lost},
+		"the new secret is ended":  {rotated + "g2 sees secret-2 401" + settled, lost},
 		"failover keeps old write": {revoked + "redis lags; redis fails-over; g1 stops; g2 sees token-1 200" + settled, lost},
 		"failover loses new write": {"redis lags; " + revoked + "redis fails-over; g1 stops; g2 sees token-1 200" + settled, ""},
 		"cold start with 503":      {revoked + coldStart + "g1 sees token-1 503", ""},

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -18,7 +19,7 @@ import (
 const adminToken = "a-secret-for-the-chaos-tests-0123456789"
 
 // workload is what the client has created. Each key, token and page is used for one change, and a key also for its
-// deletion, so the expected state never depends on the order of two changes.
+// deletion, so the expected state never depends on the order of two changes. Only a [race] changes a key twice.
 type workload struct {
 	client   harness.Client
 	upstream string
@@ -49,10 +50,10 @@ func (c *cluster) startUpstream() {
 }
 
 func (c *cluster) routes() []string {
-	return append([]string{
+	return slices.Concat([]string{
 		`path: /private, auth_required: true, respond: {body: "0"}`,
 		fmt.Sprintf(`path: "/pages/*", upstream: %q, cache: {stale_if_error_s: 1}`, c.upstream),
-	}, c.limitRoutes()...)
+	}, raceRoutes, c.limitRoutes())
 }
 
 // send returns the status and the body of the response, or 0 if there is none.

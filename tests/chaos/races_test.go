@@ -1,0 +1,166 @@
+//go:build linux
+
+package chaos
+
+import (
+	"encoding/json"
+	"fmt"
+	"math/rand/v2"
+	"testing"
+	"time"
+)
+
+// race is two changes to a new key, on both sides of a partition.
+type race struct {
+	first, second *machine // the second is cut off from the other nodes
+	changes       [2]keyChange
+	redis         redisInRace
+}
+
+// redisInRace is whether Redis can tell the second node of the first change.
+type redisInRace int
+
+const (
+	redisShared redisInRace = iota
+	redisCutOff
+	redisEmptied // between the changes, so both can be durable although neither node knows of the other
+)
+
+// racedKey is the key of a race. Its name is also the subject of its first secret.
+type racedKey struct {
+	name, firstSecret string
+	secrets           []string // subjects
+}
+
+type keyChange func(*machine, *racedKey)
+
+// raceRoutes each need one field of a new key.
+var raceRoutes = []string{
+	`path: /scope, auth_required: true, require: {scope: write}, respond: {body: "0"}`,
+	`path: /team, auth_required: true, require: {claims: {team: a}}, respond: {body: "0"}`,
+	`path: /role, auth_required: true, require: {claims: {role: a}}, respond: {body: "0"}`,
+}
+
+// drawRace draws the same random numbers whatever the processes do.
+func (c *cluster) drawRace(random *rand.Rand) race {
+	nodes, redis := random.Perm(len(c.nodes)), redisInRace(random.IntN(3))
+	changes := []keyChange{c.narrowScope, c.changeTeam, c.removeRole, c.expire}
+	if random.IntN(2) == 0 {
+		changes = []keyChange{c.rotate, c.rotate, c.rotateWithOverlap}
+		if redis == redisCutOff { // a rotation needs Redis
+			redis = redisEmptied
+		}
+	}
+	order := random.Perm(len(changes))
+	return race{c.nodes[nodes[0]], c.nodes[nodes[1]], [2]keyChange{changes[order[0]], changes[order[1]]}, redis}
+}
+
+// runRace reports false if the key could not be added.
+func (c *cluster) runRace(r race) bool {
+	if r.first.process == nil || r.first.paused || r.second.process == nil || r.second.paused {
+		return false
+	}
+	key := &racedKey{name: c.newSubject("key")}
+	body := fmt.Sprintf(`{"name": %q, "scope": "read write", "claims": {"team": "a", "role": "a"}}`, key.name)
+	ok, response := c.administer(r.first, event{action: "add", subject: key.name}, "POST /keys", body)
+	if !ok {
+		return false
+	}
+	key.firstSecret = c.watchSecret(key, key.name, response)
+	c.observe()
+
+	var others []*machine
+	for _, m := range c.nodes {
+		if m != r.second {
+			others = append(others, m)
+		}
+	}
+	if r.redis == redisCutOff {
+		others = append(others, c.redis)
+	}
+	heal := c.cut(r.second, others...)
+	r.changes[0](r.first, key)
+	if r.redis == redisEmptied && c.redis.process != nil && !c.redis.paused {
+		c.loseDisk(c.redis)
+		c.start(c.redis)
+	}
+	r.changes[1](r.second, key)
+	c.observe()
+	heal()
+	return true
+}
+
+// watchSecret observes the secret in a response from now on, and returns it.
+func (c *cluster) watchSecret(key *racedKey, subject, response string) string {
+	var issued struct{ Key string }
+	c.must(json.Unmarshal([]byte(response), &issued))
+	c.probes, key.secrets = append(c.probes, probe{subject, "/private", issued.Key}), append(key.secrets, subject)
+	return issued.Key
+}
+
+func (c *cluster) narrowScope(m *machine, key *racedKey) {
+	c.restrict(m, key, "scope", `{"scope": "read"}`)
+}
+
+func (c *cluster) changeTeam(m *machine, key *racedKey) {
+	c.restrict(m, key, "team", `{"claims": {"team": "b"}}`)
+}
+
+func (c *cluster) removeRole(m *machine, key *racedKey) {
+	c.restrict(m, key, "role", `{"claims": {"role": null}}`)
+}
+
+// restrict takes away what the route of a field needs.
+func (c *cluster) restrict(m *machine, key *racedKey, field, patch string) {
+	subject := key.name + "." + field
+	c.probes = append(c.probes, probe{subject, "/" + field, key.firstSecret})
+	c.administer(m, event{action: "restrict", subject: subject}, "PATCH /keys/"+key.name, patch)
+}
+
+// expire returns after the new expiry, because the checker has no clock. A very slow node responds with 400.
+func (c *cluster) expire(m *machine, key *racedKey) {
+	at := time.Now().Add(time.Second)
+	patch := fmt.Sprintf(`{"expires_at": %q}`, at.Format(time.RFC3339Nano))
+	status, _ := c.send("PATCH", m.admin+"/keys/"+key.name, adminToken, patch)
+	time.Sleep(time.Until(at))
+	c.record(event{actor: m.name, action: "expire", subject: key.name, status: status})
+}
+
+// rotate promises the end of every secret that was issued before, on whichever node.
+func (c *cluster) rotate(m *machine, key *racedKey) {
+	earlier := key.secrets
+	status := c.sendRotation(m, key, 0)
+	for _, subject := range earlier {
+		c.record(event{actor: m.name, action: "rotate-out", subject: subject, status: status})
+	}
+}
+
+// rotateWithOverlap ends no secret while the test runs.
+func (c *cluster) rotateWithOverlap(m *machine, key *racedKey) { c.sendRotation(m, key, 86400) }
+
+func (c *cluster) sendRotation(m *machine, key *racedKey, overlap int) (status int) {
+	body := fmt.Sprintf(`{"overlap_s": %d}`, overlap)
+	status, response := c.send("POST", m.admin+"/keys/"+key.name+"/rotate", adminToken, body)
+	subject := fmt.Sprint(key.name, ".secret-", len(key.secrets)+1)
+	if c.record(event{actor: m.name, action: "add", subject: subject, status: status}); status == 200 || status == 202 {
+		c.watchSecret(key, subject, response)
+	} else if status == 400 || status == 401 {
+		c.t.Fatalf("the gateway does not understand a rotation: %s", response)
+	}
+	return status
+}
+
+// Each of these races restored access that an administrator had taken away.
+func TestChangesToOneKeyInAPartition(t *testing.T) {
+	c := startCluster(t)
+	g1, g3 := c.nodes[0], c.nodes[2]
+	for _, r := range []race{
+		{g1, g3, [2]keyChange{c.narrowScope, c.changeTeam}, redisCutOff},
+		{g1, g3, [2]keyChange{c.expire, c.removeRole}, redisCutOff},
+		{g1, g3, [2]keyChange{c.rotate, c.rotateWithOverlap}, redisEmptied},
+		{g1, g3, [2]keyChange{c.rotate, c.rotate}, redisEmptied},
+	} {
+		c.insist(g1, func(*machine) bool { return c.runRace(r) })
+		c.settle()
+	}
+}
