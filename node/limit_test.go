@@ -101,6 +101,27 @@ routes:
 	}
 }
 
+func TestQuotaOfNamedRouteSurvivesChanges(t *testing.T) {
+	t.Parallel()
+	n, _ := start(t, `routes: [{name: orders, path: /a, upstream: "${UPSTREAM}", rate_limit: {quota: 3, per: month}}]`)
+	if got := statuses(n, "/a", 2); got != "2×200" {
+		t.Fatalf("got %s", got)
+	}
+	reload(t, n, configFile(`routes:
+  - {name: other, path: /other, upstream: "${UPSTREAM}", rate_limit: {quota: 3, per: month}}
+  - name: orders
+    path: [/a, /b]
+    methods: [GET]
+    upstream: "${UPSTREAM}"
+    rate_limit: [{quota: 100, per: day}, {quota: 4, per: month}]`))
+	if got, want := statuses(n, "/b", 4), "2×200 2×429"; got != want {
+		t.Errorf("the changed route: got %s, want %s", got, want)
+	}
+	if got, want := statuses(n, "/other", 4), "3×200 1×429"; got != want {
+		t.Errorf("the new route: got %s, want %s", got, want)
+	}
+}
+
 func TestLimitKeys(t *testing.T) {
 	t.Parallel()
 	n, _ := start(t, limitedRoutes)

@@ -18,7 +18,7 @@ import (
 
 // Route configures the requests for one or more paths.
 type Route struct {
-	Name    string      `yaml:"name" is:"identity"` // in logs and metrics; empty: see [Route.Label]
+	Name    string      `yaml:"name" is:"identity"` // in logs, metrics and the IDs of limits; empty: see [Route.Label]
 	Path    Paths       `yaml:"path" is:"identity"`
 	Methods Restriction `yaml:"methods"` // empty: all but TRACE and CONNECT
 	Hosts   Restriction `yaml:"hosts"`   // empty: all hosts

@@ -50,9 +50,13 @@ func NewSet(cfg *config.Config, addresses *clientip.Resolver) *Set {
 	return s
 }
 
-// AddRoute compiles the limits of a route. Under id, its buckets outlive a reload. setting is where the route is in the
-// configuration, such as routes[2]. A variant also gets the limits and buckets of base, which is nil for other routes.
+// AddRoute compiles the limits of a route. Its buckets outlive a reload under its name, or under id if it has none.
+// setting is where the route is in the configuration, such as routes[2]. A variant also gets the limits and buckets of
+// base, which is nil for other routes.
 func (s *Set) AddRoute(c *config.Route, id, setting string, base *Route) *Route {
+	if c.Name != "" {
+		id = "route:" + c.Name
+	}
 	r := &Route{
 		set: s, label: c.Label(), countsFailures: s.planCountsFailures,
 		failedAuth: builtInLimit(failedAuthRPS), errFailedAuth: errFailedAuth,

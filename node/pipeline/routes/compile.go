@@ -161,8 +161,8 @@ func (c *Compiler) compileRoute(s *Snapshot, cfg *config.Route, key string) (r *
 	return r, nil
 }
 
-// routeID returns the key for the limits and other state of a route: its methods, hosts, paths and a hash of its
-// conditions. Changes of other routes do not affect it.
+// routeID returns the key for the state of a route, and for its limits if it has no name: its methods, hosts, paths and
+// a hash of its conditions. Changes of other routes do not affect it.
 func routeID(r *config.Route) string {
 	id := strings.Join(slices.Sorted(slices.Values(r.Methods)), ",")
 	if id != "" {
