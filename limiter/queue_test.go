@@ -124,6 +124,65 @@ func TestLeavingTheQueueMovesOthersUp(t *testing.T) {
 	})
 }
 
+// Under overload, the first requests in the queue are those whose clients have just given up. Here, that is only
+// noticed when they can start. Their tokens go to the next requests, and nobody starts sooner than the limit allows.
+func TestQueueKeepsRateWhenClientsTimeOut(t *testing.T) {
+	t.Parallel()
+	const interval, duration = 50 * time.Millisecond, 10 * time.Second
+	f := func(hasRedis bool, least, most time.Duration) {
+		t.Helper()
+		t.Run(testutil.CaseName(hasRedis, least, most), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				nodes := []*Limiter{newTest(t, nil)}
+				if hasRedis {
+					nodes = threeNodes(t, NewFakeRedis(t))
+				}
+				limit := perSecond("r", ScopeUser, 20, 1)
+				limit.Wait = 4 * time.Second
+				rng, start := rand.New(rand.NewPCG(1, 2)), time.Now()
+				var mu sync.Mutex
+				var served []time.Duration
+				var all sync.WaitGroup
+				for i := 0; time.Since(start) < duration; i++ {
+					leavesAt := time.Now().Add(least + time.Duration(rng.Int64N(int64(most-least)+1)))
+					all.Go(func() {
+						ctx, cancel := context.WithCancel(t.Context())
+						defer cancel()
+						defer time.AfterFunc(time.Until(leavesAt)+400*time.Millisecond, cancel).Stop()
+						r := reserve(t.Context(), nodes[i%len(nodes)], []Bucket{{Limit: limit, Key: "ann"}})
+						if !r.Allowed || r.Waiter != nil && r.Waiter.Wait(ctx) != nil {
+							return
+						}
+						if wait(time.Millisecond); time.Now().After(leavesAt) {
+							r.refund()
+							return
+						}
+						mu.Lock()
+						defer mu.Unlock()
+						served = append(served, time.Since(start))
+					})
+					wait(interval / 3)
+				}
+				all.Wait()
+				inTime, _ := slices.BinarySearch(served, duration)
+				if want := int(duration/interval) * 9 / 10; inTime < want {
+					t.Errorf("%d requests are served, want at least %d", inTime, want)
+				}
+				for i := 1; i < len(served); i++ {
+					if gap := served[i] - served[i-1]; gap < interval-100*time.Microsecond {
+						t.Errorf("request %d starts %s after the previous one, want %s", i, gap, interval)
+					}
+				}
+			})
+		})
+	}
+	for _, hasRedis := range []bool{true, false} {
+		f(hasRedis, time.Second, time.Second)
+		f(hasRedis, 500*time.Millisecond, 1500*time.Millisecond)
+		f(hasRedis, 3*time.Second, 3*time.Second)
+	}
+}
+
 // A reload adds a queue to a limit. Tokens that were leased earlier must not let requests bypass the queue.
 func TestQueueHasNoLeases(t *testing.T) {
 	t.Parallel()

@@ -117,7 +117,7 @@ func (s *store) refund(r *Reservation, v view) (call *query) {
 	b := r.bucket
 	interval := min(r.Limit.interval(), b.limit.interval()) // a reload may have changed the limit
 	amount := r.refundable(r.cost.toDebt(interval), v.now)
-	if b.expireLease(v); !v.Local && v.now < b.lease.expiresAt {
+	if b.expireLease(v); !v.Local && r.Limit.canLease() && v.now < b.lease.expiresAt {
 		// The next requests can use these tokens without a call. Otherwise a client that is always rejected
 		// would cause one each time. A lease has whole tokens, and 99 % of one is enough, because a little
 		// of it is always refilled.
@@ -158,11 +158,18 @@ func (s *store) refund(r *Reservation, v view) (call *query) {
 // Example: a bucket gets one token per second, and 5 are missing after the charge. Two seconds later, at least 3 still
 // are, and a cost of 4 is refunded as 3. If other requests have been refunded 2 in the meantime, only the part of its
 // own cost that cannot have been refilled is certain: 2.
+//
+// The tokens of a queued request only begin to be refilled when it can start. So if its client turns out to be gone at
+// that moment, the next request gets them. See TestQueueKeepsRateWhenClientsTimeOut.
 func (r *Reservation) refundable(cost debt, now instant) debt {
-	if r.Limit.Kind != TokenBucket || r.queued != nil && r.queued.ticket.startsAt > now {
+	if r.Limit.Kind != TokenBucket {
 		return cost
+	}
+	takenAt := r.charge.at
+	if r.queued != nil {
+		takenAt = max(takenAt, r.queued.ticket.startsAt)
 	}
 	refilled := debt(now.sub(r.charge.at))
 	missing := (debt(r.ResetAfter)-refilled)/debt(r.charge.nodes) - (r.bucket.local.refundsSeen - r.charge.refundsSeen)
-	return min(max(missing, cost-refilled, 0), cost)
+	return min(max(missing, cost-debt(now.sub(takenAt)), 0), cost)
 }
