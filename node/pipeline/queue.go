@@ -20,7 +20,7 @@ func (req *request) Wait(waiter limiter.Waiter) error {
 		return problem.Overloaded.Because("too many requests are queued; %d can wait, because %w", most, explainCapacity(c))
 	}
 	defer p.inflight.queued.Release()
-	defer req.conn.WatchClosely()()
+	defer req.conn.WatchWhileQueued()()
 	req.releaseRouteInflight()
 
 	start := p.options.Now()

@@ -4,6 +4,7 @@ import (
 	"context"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 )
 
@@ -37,8 +38,7 @@ func (c *Conn) CancelOnDisconnect(cancel context.CancelFunc, now time.Time) {
 	}
 }
 
-// WatchClosely notices a disconnect sooner, until stop is called. It is for a request in a queue, because others wait
-// behind it.
+// WatchClosely notices a disconnect sooner, until stop is called. The request can read its body meanwhile.
 func (c *Conn) WatchClosely() (stop func()) {
 	setLongest := func(interval time.Duration) {
 		c.disconnect.mu.Lock()
@@ -47,6 +47,31 @@ func (c *Conn) WatchClosely() (stop func()) {
 	}
 	setLongest(disconnectCheckMin)
 	return func() { setLongest(disconnectCheckMax) }
+}
+
+// WatchWhileQueued notices a disconnect at once, until stop is called. Nothing may read from the connection meanwhile.
+//
+// In an overloaded queue, most clients give up just before their request can start. With periodic checks, each of them
+// would delay the requests behind it by a round trip to Redis.
+func (c *Conn) WatchWhileQueued() (stop func()) {
+	socket, ok := c.timed.Conn.(syscall.Conn)
+	if !ok {
+		return func() {} // a stream of HTTP/2, which its connection aborts
+	}
+	_ = c.socket.SetReadDeadline(time.Time{})
+	var watching sync.WaitGroup
+	watching.Go(func() {
+		// Read calls the function whenever something arrives, and consumes nothing.
+		raw, err := socket.SyscallConn()
+		if err == nil && raw.Read(func(uintptr) bool { return peerClosed(c.socket) }) == nil {
+			c.disconnect.abort()
+		}
+	})
+	return func() {
+		endRead(c)
+		watching.Wait()
+		_ = c.socket.SetReadDeadline(time.Now().Add(c.listener.readTimeout)) // fasthttp may skip an unread body
+	}
 }
 
 // HasDisconnected reports whether the client has disconnected. It is exact, while the context is cancelled up to half a

@@ -41,6 +41,7 @@ type listener struct {
 	mainPort int     // the number of the first port
 
 	log                zerolog.Logger
+	readTimeout        time.Duration
 	writeTimeout       time.Duration
 	limits             connLimits
 	acceptsProxyHeader func(netip.Addr) bool // see [Options.AcceptsProxyHeader]; nil: never

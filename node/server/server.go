@@ -101,7 +101,7 @@ func Listen(o Options) (*Server, error) {
 		return cmp.Or(o.LimitAddr(ip), ip) // LimitAddr is invalid for a trusted proxy
 	}
 	s.listener = &listener{
-		log: o.Log, writeTimeout: o.WriteTimeout,
+		log: o.Log, readTimeout: o.ReadTimeout, writeTimeout: o.WriteTimeout,
 		limits: connLimits{
 			total: MaxClientConns(), addr: o.LimitAddr,
 			perClient: budget.New("max_connections_per_client", budget.Limit{PerClient: o.MaxConnsPerClient}, o.Registerer),

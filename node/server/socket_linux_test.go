@@ -1,6 +1,7 @@
 package server
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"net"
@@ -118,4 +119,31 @@ func TestCloseWaitsForASlowClient(t *testing.T) {
 		t.Errorf("received %d bytes: %v", n, err)
 	}
 	testutil.Eventually(t, "Close has returned", func() bool { return len(closed) == 1 })
+}
+
+// No periodic check runs in this test. The read timeout does not end the watch, and the body stays readable.
+func TestDisconnectOfQueuedRequestIsNoticedAtOnce(t *testing.T) {
+	t.Parallel()
+	port := newServer(t, nil).listener.ports[0]
+	client := dial(t, port.Addr().String())
+	accepted, err := port.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	conn := unwrap(closeLater(t, accepted))
+	ctx, cancel := context.WithCancel(t.Context())
+	conn.CancelOnDisconnect(cancel, time.Now())
+
+	stop := conn.WatchWhileQueued()
+	fmt.Fprint(client, "body")
+	stop()
+	if _, err := io.ReadFull(conn, make([]byte, 4)); err != nil || ctx.Err() != nil {
+		t.Fatalf("got %v and %v, want the body of a request that continues", err, ctx.Err())
+	}
+
+	endRead(conn)
+	defer conn.WatchWhileQueued()()
+	fmt.Fprint(client, "unread")
+	_ = client.Close()
+	testutil.Eventually(t, "the request is cancelled", func() bool { return ctx.Err() != nil })
 }
