@@ -2,6 +2,7 @@ package accuracy
 
 import (
 	"context"
+	"math/rand/v2"
 	"net/http"
 	"slices"
 	"sync"
@@ -34,10 +35,17 @@ func waitingProducts() []product {
 				p.admittedWhileWaiting(arrivals, .95, 1.05)
 			},
 		},
-		{
-			name: "two thirds of the clients leave after a second", load: "R=20 B=1, 60/s", run: leavingClients,
-			routes: []string{`path: "/a", rate_limits: [{key_by: "header:X-Caller", rps: 20, burst: 1, wait_ms: 4000}]`},
-		},
+		leavingClients("two thirds of the clients leave after a second", 10*time.Second, .95, func(i int) time.Duration {
+			if i%3 == 0 {
+				return time.Minute
+			}
+			return time.Second
+		}),
+		leavingClients("all clients leave after 1 s", 20*time.Second, .9, func(int) time.Duration { return time.Second }),
+		leavingClients("all clients leave after 0.5 to 1.5 s", 20*time.Second, .9, func(i int) time.Duration {
+			return time.Second/2 + time.Duration(rand.New(rand.NewPCG(uint64(i), 1)).Int64N(int64(time.Second)))
+		}),
+		leavingClients("all clients leave after 3 s", 20*time.Second, .9, func(int) time.Duration { return 3 * time.Second }),
 		{
 			name: "a queue for 4 permits", load: "100 clients, requests of 100 ms", isQuick: true, run: permitQueue,
 			routes: []string{`path: "/a", rate_limits: [{key_by: "header:X-Caller", concurrency: 4, wait_ms: 60000}]`},
@@ -82,20 +90,29 @@ func (p *products) admittedWhileWaiting(arrivals []time.Duration, least, most fl
 	p.addRow("admitted / (R·t)", ratio, least, most, "%.4f", ratio)
 }
 
-// leavingClients compares the served requests with what the limit allows, while two thirds of the clients disconnect
-// after a second in the queue.
-func leavingClients(p *products) {
-	const perSecond, duration = 20, 10 * time.Second
+// leavingClients overloads a queue with clients that disconnect before wait_ms: client i after patience(i). They must
+// be served at least this part of the rate.
+func leavingClients(name string, duration time.Duration, least float64, patience func(i int) time.Duration) product {
+	return product{
+		name: name, load: "R=20 B=1, 60/s",
+		routes: []string{`path: "/a", rate_limits: [{key_by: "header:X-Caller", rps: 20, burst: 1, wait_ms: 4000}]`},
+		run: func(p *products) {
+			ratio := p.servedOfRate(duration, patience)
+			p.addRow("served / (R·t)", ratio, least, 1.01, "%.4f", ratio)
+		},
+	}
+}
+
+// servedOfRate compares the responses that reach their clients in time with a rate of 20 requests per second.
+func (p *products) servedOfRate(duration time.Duration, patience func(i int) time.Duration) float64 {
+	const perSecond = 20
 	var served atomic.Int64
 	var all sync.WaitGroup
 	start := time.Now()
 	for i := range int(3 * perSecond * duration.Seconds()) {
 		time.Sleep(time.Until(start.Add(time.Duration(i) * time.Second / (3 * perSecond))))
 		all.Go(func() {
-			ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
-			if i%3 > 0 {
-				ctx, cancel = context.WithTimeout(context.Background(), time.Second)
-			}
+			ctx, cancel := context.WithTimeout(context.Background(), patience(i))
 			defer cancel()
 			resp, _ := productClient.Send(ctx, http.MethodGet, "http://"+p.addrs[i%size]+"/a", "", "X-Caller", "ann")
 			if resp.Status == http.StatusOK {
@@ -106,8 +123,7 @@ func leavingClients(p *products) {
 	took := time.Since(start)
 	inTime := served.Load()
 	all.Wait()
-	ratio := float64(inTime) / (perSecond * took.Seconds())
-	p.addRow("served / (R·t)", ratio, .95, 1.01, "%.4f", ratio)
+	return float64(inTime) / (perSecond * took.Seconds())
 }
 
 // permitQueue measures how much of the time the permits are idle although requests wait for them.
