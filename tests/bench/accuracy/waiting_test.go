@@ -41,11 +41,15 @@ func waitingProducts() []product {
 			}
 			return time.Second
 		}),
-		leavingClients("all clients leave after 1 s", 20*time.Second, .9, func(int) time.Duration { return time.Second }),
+		leavingClients("all clients leave after 1 s", 20*time.Second, .9, func(int) time.Duration {
+			return time.Second
+		}),
 		leavingClients("all clients leave after 0.5 to 1.5 s", 20*time.Second, .9, func(i int) time.Duration {
 			return time.Second/2 + time.Duration(rand.New(rand.NewPCG(uint64(i), 1)).Int64N(int64(time.Second)))
 		}),
-		leavingClients("all clients leave after 3 s", 20*time.Second, .9, func(int) time.Duration { return 3 * time.Second }),
+		leavingClients("all clients leave after 3 s", 20*time.Second, .9, func(int) time.Duration {
+			return 3 * time.Second
+		}),
 		{
 			name: "a queue for 4 permits", load: "100 clients, requests of 100 ms", isQuick: true, run: permitQueue,
 			routes: []string{`path: "/a", rate_limits: [{key_by: "header:X-Caller", concurrency: 4, wait_ms: 60000}]`},
