@@ -3,6 +3,7 @@ package node_test
 import (
 	"fmt"
 	"net/http"
+	"net/url"
 	"slices"
 	"strings"
 	"testing"
@@ -114,6 +115,36 @@ func limitOf(n *harness.Node, t *testing.T, limit, key string) (state struct{ Us
 	t.Helper()
 	n.For(t).AdminRequest("GET", "/limits/"+limit+"?key="+key, "").JSON(t, &state)
 	return state
+}
+
+// A lookup has no token, so it knows neither the plan nor the claims of the caller.
+func TestLookupOmitsCapacityOfPlanOrClaim(t *testing.T) {
+	t.Parallel()
+	n, _ := start(t, `
+plans:
+  default: [{quota: 10, per: month}, {quota: 7, per: day}, {concurrency: 1}]
+  pro: [{quota: 1000, per: month}, {quota: 7, per: day}, {concurrency: 5}]
+routes:
+  - {path: /a, upstream: "${UPSTREAM}", auth_required: true}
+  - path: /b
+    upstream: "${UPSTREAM}"
+    auth_required: true
+    rate_limit: {name: own, key_by: user, quota: 5, per: day, number_from: "claim:n"}
+`)
+	n.Get("/a", userOf(t, "paul", "pro")...)
+	f := func(limit, user, want string) {
+		t.Helper()
+		var state map[string]any
+		n.AdminRequest("GET", "/limits/"+url.PathEscape(limit)+"?key="+user, "").JSON(t, &state)
+		if got := fmt.Sprint(state["used"], state["capacity"], state["remaining"]); got != want {
+			t.Errorf("%s of %s: got used, capacity and remaining %s, want %s", limit, user, got, want)
+		}
+	}
+	f("plan|user/quota-month", "paul", "1 <nil> <nil>") // he may have changed his plan since
+	f("plan|user/quota-month", "served-by-another-node", "0 <nil> <nil>")
+	f("plan|user/concurrency", "served-by-another-node", "0 <nil> <nil>")
+	f("own", "paul", "0 <nil> <nil>")
+	f("plan|user/quota-day", "paul", "1 7 6") // all plans agree
 }
 
 // A request costs what its response says. The text that a model writes cannot change that.

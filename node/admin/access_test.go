@@ -35,7 +35,7 @@ func startTeam(t *testing.T, access func() *config.AdminAccess) *Server {
 	t.Helper()
 	return startWith(t, Options{
 		Access: access, Cluster: func() any { return nil }, Page: func() any { return map[string]int{"n": 1} },
-		FindLimit: func(string) *limiter.Limit { return nil },
+		FindLimit: func(string) (*limiter.Limit, bool) { return nil, false },
 	})
 }
 

@@ -29,7 +29,7 @@ func (s *Server) limit(w http.ResponseWriter, r *http.Request) {
 		}
 	}
 	name, key := r.PathValue("name"), r.URL.Query().Get("key")
-	limit := s.opts.FindLimit(name)
+	limit, variesByCaller := s.opts.FindLimit(name)
 	if limit == nil {
 		writeError(w, http.StatusNotFound, fmt.Errorf("the limit must be a name or id from gateway limits list or GET /cluster, got %q", name))
 		return
@@ -48,8 +48,11 @@ func (s *Server) limit(w http.ResponseWriter, r *http.Request) {
 			Old: fmt.Sprint(usedBefore, " used"), New: fmt.Sprintf("%d used, %d refunded", state.Used, request.Return),
 		})
 	}
-	s.writeJSON(w, http.StatusOK, map[string]any{
-		"limit": name, "key": key, "capacity": state.Capacity, "used": state.Used, "remaining": state.Remaining,
-		"reset_s": int(math.Ceil(state.ResetAfter.Seconds())),
-	})
+	usage := map[string]any{
+		"limit": name, "key": key, "used": state.Used, "reset_s": int(math.Ceil(state.ResetAfter.Seconds())),
+	}
+	if !variesByCaller { // only the caller's token has the plan and the claims
+		usage["capacity"], usage["remaining"] = state.Capacity, state.Remaining
+	}
+	s.writeJSON(w, http.StatusOK, usage)
 }

@@ -466,11 +466,14 @@ components:
         for_s: {type: integer, description: How long the override lasts. Required unless the state is `auto`.}
     Usage:
       type: object
-      required: [limit, key, capacity, used, remaining, reset_s]
+      required: [limit, key, used, reset_s]
       properties:
         limit: {type: string}
         key: {type: string}
-        capacity: {type: integer, format: int64, description: "The burst, quota or concurrency"}
+        capacity:
+          type: integer
+          format: int64
+          description: The burst, quota or concurrency. Omitted if it depends on the caller's plan or claim.
         used: {type: integer, format: int64}
-        remaining: {type: integer, format: int64}
+        remaining: {type: integer, format: int64, description: Omitted together with `capacity`}
         reset_s: {type: integer, description: Seconds until the bucket is full again}

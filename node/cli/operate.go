@@ -2,6 +2,7 @@ package cli
 
 import (
 	"cmp"
+	"encoding/json"
 	"net/http"
 	"net/url"
 	"strings"
@@ -16,9 +17,10 @@ import (
 
 // bucketState is the response of /limits/NAME.
 type bucketState struct {
-	Limit, Key                string
-	Capacity, Used, Remaining int
-	ResetS                    time.Duration `json:"reset_s"`
+	Limit, Key          string
+	Used                int
+	Capacity, Remaining json.Number   // empty: they depend on the plan or a claim
+	ResetS              time.Duration `json:"reset_s"`
 }
 
 func describeBucket(b bucketState) []string {

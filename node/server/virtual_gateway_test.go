@@ -266,7 +266,8 @@ func (g *gateway) expectLog(parts ...string) {
 func (g *gateway) refund(name, key string, tokens int) (used int) {
 	synctest.Wait()
 	all := g.pipeline.Snapshot().Limits
-	return g.limits.Refund(all, limiter.Bucket{Limit: all.Find(name), Key: key}, tokens).Used
+	limit, _ := all.Find(name)
+	return g.limits.Refund(all, limiter.Bucket{Limit: limit, Key: key}, tokens).Used
 }
 
 func (g *gateway) used(name, key string) int { return g.refund(name, key, 0) }

@@ -30,8 +30,9 @@ type Limit struct {
 	except   clientip.Networks
 	failures []int // the statuses that count; nil: the limit counts all requests
 
-	setting     setting.Path // where the limit is in the configuration, such as routes[2].rate_limit
-	errExceeded error        // built once, because clients cause it all the time
+	variesByCaller bool         // see [Set.Find]
+	setting        setting.Path // where the limit is in the configuration, such as routes[2].rate_limit
+	errExceeded    error        // built once, because clients cause it all the time
 }
 
 // key is one element of key_by.

@@ -18,9 +18,9 @@ type Set struct {
 	Plans  map[string][]*Limit // by the name of the plan; they hold for all routes together
 	Claims []string            // claims that a principal must keep, for bucket keys and plan selection
 
-	global             *Limit          // nil: there is none
-	planClaim          int             // index in Claims
-	ids                map[string]bool // the IDs in All
+	global             *Limit            // nil: there is none
+	planClaim          int               // index in Claims
+	byID               map[string]*Limit // the limits in All
 	addresses          *clientip.Resolver
 	hasRedis           bool
 	planCountsFailures bool // a limit of a plan counts failed logins
@@ -41,7 +41,7 @@ type Route struct {
 
 // NewSet compiles the global limit and the plans. addresses decides which addresses count as one client.
 func NewSet(cfg *config.Config, addresses *clientip.Resolver) *Set {
-	s := &Set{Claims: cfg.LimitClaims(), ids: map[string]bool{}, addresses: addresses, hasRedis: cfg.Redis.Enabled()}
+	s := &Set{Claims: cfg.LimitClaims(), byID: map[string]*Limit{}, addresses: addresses, hasRedis: cfg.Redis.Enabled()}
 	s.planClaim = slices.Index(s.Claims, config.PlanClaim)
 	if cfg.GlobalRateLimit != nil {
 		s.global = newLimit("global", "global_rate_limit", cfg.GlobalRateLimit, s.Claims)
@@ -113,10 +113,12 @@ func (s *Set) compilePlans(plans map[string]config.RateLimits) {
 }
 
 func (s *Set) add(l *Limit) {
-	if !s.ids[l.ID] {
-		s.ids[l.ID] = true
+	if s.byID[l.ID] == nil {
+		s.byID[l.ID] = l
 		s.All = append(s.All, l)
 	}
+	first := s.byID[l.ID]
+	first.variesByCaller = first.variesByCaller || l.number >= 0 || l.Capacity != first.Capacity
 }
 
 // plan returns the limits of the user's plan. Requests without a user have none.
@@ -130,17 +132,17 @@ func (s *Set) plan(user *auth.Principal) []*Limit {
 	return s.Plans[config.DefaultPlan]
 }
 
-// Find returns the limit with this name or ID, or nil.
-func (s *Set) Find(name string) *limiter.Limit {
+// Find returns the limit with this name or ID, or nil, and whether its capacity depends on the caller's plan or claim.
+func (s *Set) Find(name string) (limit *limiter.Limit, variesByCaller bool) {
 	for _, l := range s.All {
 		switch name {
 		case l.Config.Name, l.ID:
-			return &l.Limit
+			return &l.Limit, l.variesByCaller
 		case l.byIP.ID:
-			return &l.byIP
+			return &l.byIP, l.variesByCaller
 		}
 	}
-	return nil
+	return nil, false
 }
 
 // IDs returns the IDs of the limits whose buckets the limiter must keep.
