@@ -14,7 +14,8 @@
 //     tombstone from [Map.SetFinal] also wins against later writes.
 //  3. A merge never refuses an entry because the map is full, or the replicas would not converge. Only [Map.Set] checks
 //     the capacity. Twice the capacity is the bound against faulty members.
-//  4. Values are opaque and are passed on byte for byte, so old nodes keep the fields of later releases.
+//  4. Values and unknown fields of an entry are passed on byte for byte, so old nodes keep what later releases add. An
+//     entry in Redis that a node can decrypt but not decode stays there.
 //  5. Entries expire in whole hours, or digests would differ all the time. Readers check the exact time themselves.
 //  6. [Group.Commit] says whether changes are durable: stored in Redis or, if there is no Redis, on another member.
 //  7. Members exchange a digest for each of 256 ranges of keys, and pull the ranges that differ, one page at a time.

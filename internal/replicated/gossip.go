@@ -171,7 +171,7 @@ page:
 			if e.Key <= at.after {
 				continue
 			}
-			if len(entries) > 0 && len(entries)+len(e.Key)+len(e.Value) > pageSize {
+			if len(entries) > 0 && len(entries)+e.size() > pageSize {
 				break page
 			}
 			entries, at.after = wire.AppendBytes(entries, e.encode()), e.Key

@@ -33,6 +33,9 @@ func Open(message []byte) *Reader {
 // More reports whether there is another value.
 func (r *Reader) More() bool { return len(r.rest) > 0 }
 
+// Rest returns what has not been read yet. The result shares the memory of the message.
+func (r *Reader) Rest() []byte { return r.rest }
+
 // Err returns the first error.
 func (r *Reader) Err() error { return r.err }
 
