@@ -14,6 +14,10 @@ type Meta struct {
 	Rejected     bool   `json:"rejected,omitempty"`      // its file is invalid, so it runs an earlier configuration
 }
 
+// protocolLevel tells the other members which formats this node understands. A release raises it when it adds something
+// that older nodes must not ignore, and uses the addition only once all members have that level.
+const protocolLevel = 1
+
 // SetMeta changes the metadata of this node. The function must not block.
 func (p *Peer) SetMeta(change func(*Meta)) {
 	if p.table.changeMeta(change) {
@@ -36,7 +40,9 @@ func (p *Peer) publishMeta() {
 
 func (p *Peer) ownMeta() wireMeta {
 	meta, revision := p.table.ownMeta()
-	return wireMeta{Started: p.started.UnixNano(), Version: p.options.Version, Revision: revision, Meta: meta}
+	return wireMeta{
+		Started: p.started.UnixNano(), Version: p.options.Version, Protocol: protocolLevel, Revision: revision, Meta: meta,
+	}
 }
 
 type metaMessage struct {
@@ -58,6 +64,7 @@ func (p *Peer) receiveMeta(msg []byte) error {
 type wireMeta struct {
 	Started  int64  `json:"started"`  // start of the process by its own clock, in Unix nanoseconds
 	Version  string `json:"version"`  // version of the binary
+	Protocol uint8  `json:"protocol"` // see protocolLevel
 	Revision uint32 `json:"revision"` // counts the changes, because messages and gossip overtake each other
 	Meta
 }

@@ -24,7 +24,7 @@ const (
 	leaveBroadcastTimeout = time.Second
 	gossipInterval        = 100 * time.Millisecond // between two rounds
 	maxName               = 255                    // bytes
-	maxVersion            = 60                     // bytes; escaped as JSON, it must fit into 512 bytes of metadata
+	maxVersion            = 56                     // bytes; escaped as JSON, it must fit into 512 bytes of metadata
 )
 
 // Options configure a [Peer].
@@ -35,7 +35,7 @@ type Options struct {
 	// known name with another address is rejected.
 	Name string
 
-	// Version is the version of the program, which the other members see. At most 60 bytes.
+	// Version is the version of the program, which the other members see. At most 56 bytes.
 	Version string
 
 	Log        zerolog.Logger

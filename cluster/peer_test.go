@@ -534,7 +534,7 @@ func TestNewErrors(t *testing.T) {
 		})
 	}
 	f("no name", func(o *Options) { o.Name = "" }, "name must be 1 to 255 bytes, got 0")
-	f("long version", func(o *Options) { o.Version = strings.Repeat("v", 61) }, "version must be at most 60 bytes, got 61")
+	f("long version", func(o *Options) { o.Version = strings.Repeat("v", 57) }, "version must be at most 56 bytes, got 57")
 	f("invalid address", func(o *Options) { o.Config.Bind = "localhost" }, "invalid cluster config: bind: must be ip:port")
 	f("address in use", func(o *Options) { o.Config.Bind = taken.Addr() }, "cannot gossip on "+taken.Addr())
 }
