@@ -108,7 +108,7 @@ func New(group *replicated.Group, uses UseStore) *Store {
 		keys: map[secretHash]*Key{}, secrets: map[secretHash]secretHash{}, names: map[string][]*Key{},
 		changes: map[secretHash][]change{}, deletedAt: map[string]time.Time{},
 	}
-	s.shared = group.NewMap(replicated.MapOptions{Name: "api_keys", Capacity: maxKeyEntries, FailsClosed: true, OnChange: s.index})
+	s.shared = group.NewMap(replicated.MapOptions{Name: "api_keys", Capacity: maxKeyEntries, OnChange: s.index})
 	return s
 }
 

@@ -78,7 +78,7 @@ type subject struct{ tokenID, user string }
 // New returns an empty list.
 func New(group *replicated.Group) *List {
 	l := &List{now: group.Now, entries: map[subject][]Revocation{}}
-	l.shared = group.NewMap(replicated.MapOptions{Name: "revocations", Capacity: maxEntries, FailsClosed: true, OnChange: l.index})
+	l.shared = group.NewMap(replicated.MapOptions{Name: "revocations", Capacity: maxEntries, OnChange: l.index})
 	return l
 }
 
