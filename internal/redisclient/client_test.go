@@ -211,3 +211,12 @@ func TestLongTimeoutAlsoAppliesToConnecting(t *testing.T) {
 		t.Errorf("connecting may take %s, want %s", got, cfg.timeout())
 	}
 }
+
+// Nodes of different releases must find each other's certificates and locks.
+func TestNamesOfValuesAndLocks(t *testing.T) {
+	t.Parallel()
+	v := Values{Client: &Client{Prefix: "gateway:"}}
+	if value, lock := v.valueKey("a"), v.lockKey("a"); value != "gateway:value:a" || lock != "gateway:lock:a" {
+		t.Errorf("got %s and %s", value, lock)
+	}
+}

@@ -2,7 +2,10 @@ package acme
 
 import (
 	"context"
+	"maps"
+	"slices"
 	"sync"
+	"testing"
 	"time"
 )
 
@@ -44,4 +47,24 @@ func (m *memory) Unlock(_ context.Context, name string) error {
 	defer m.mu.Unlock()
 	delete(m.locks, name)
 	return nil
+}
+
+// A release that renames these orders all certificates again, and cannot answer the challenges of older nodes.
+func TestNamesInTheStore(t *testing.T) {
+	t.Parallel()
+	shared := newMemory()
+	s := &store{values: shared, locks: shared, authority: "https://ca.example/directory"}
+	s.lock(t.Context(), "a.example", time.Minute)
+	for _, name := range []string{"a.example", tokenName("a.example")} {
+		if err := s.put(t.Context(), name, []byte("value")); err != nil {
+			t.Fatal(err)
+		}
+	}
+	want := []string{"a.example https://ca.example/directory", "token a.example https://ca.example/directory"}
+	if got := slices.Sorted(maps.Keys(shared.values)); !slices.Equal(got, want) {
+		t.Errorf("got the values %q, want %q", got, want)
+	}
+	if got := slices.Collect(maps.Keys(shared.locks)); !slices.Equal(got, want[:1]) {
+		t.Errorf("got the locks %q, want %q", got, want[:1])
+	}
 }
