@@ -13,19 +13,16 @@ import (
 )
 
 const (
-	// beforeFirstRelease is the commit that stands in for the last release until there is one.
-	beforeFirstRelease = "a038a796d6ee62f0488a224d417e8a4a17981358"
-
 	oldVersion = "last-release"
 	newVersion = "test" // of harness.Main
 )
 
-// lastRelease returns the newest tag of a release before HEAD in a repository.
+// lastRelease returns the newest tag of a release before HEAD in a repository, or HEAD if there is none.
 func lastRelease(repository string) string {
 	// With the suffix, v1.1.0-rc.1 is older than v1.1.0.
 	out, _ := exec.Command("git", "-C", repository, "-c", "versionsort.suffix=-",
 		"tag", "--list", "v[0-9]*", "--merged", "HEAD", "--no-contains", "HEAD", "--sort=-v:refname").Output()
-	return append(strings.Fields(string(out)), beforeFirstRelease)[0]
+	return append(strings.Fields(string(out)), "HEAD")[0]
 }
 
 func TestLastRelease(t *testing.T) {
@@ -34,7 +31,8 @@ func TestLastRelease(t *testing.T) {
 	dir := t.TempDir()
 	runIn(t, dir, "git", "init", "-q")
 	for _, step := range []struct{ tag, want string }{
-		{"v1.9.0", beforeFirstRelease}, {"v1.10.0-rc.1", "v1.9.0"}, {"v1.10.0", "v1.10.0-rc.1"}, {"very-new", "v1.10.0"}, {"other", "v1.10.0"},
+		{"v1.9.0", "HEAD"}, {"v1.10.0-rc.1", "v1.9.0"}, {"v1.10.0", "v1.10.0-rc.1"},
+		{"very-new", "v1.10.0"}, {"other", "v1.10.0"},
 	} {
 		runIn(t, dir, "sh", "-c", `export GIT_CONFIG_GLOBAL=/dev/null
 			git -c user.name=a -c user.email=a@example.com commit -q --allow-empty -m "$0" && git tag "$0"`, step.tag)
