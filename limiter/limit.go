@@ -133,7 +133,8 @@ func (l Limit) validateRate(fail func(path, format string, args ...any)) {
 
 // MaxNumber returns the largest valid Rate of a token bucket, or the largest valid Capacity of another limit.
 func (l *Limit) MaxNumber() int {
-	return [...]int{TokenBucket: int(maxRate * l.Period.Seconds()), Quota: maxQuota, Concurrency: maxConcurrency}[l.Kind]
+	perPeriod := int(maxRate * l.Period.Seconds())
+	return [...]int{TokenBucket: perPeriod, Quota: maxQuota, Concurrency: maxConcurrency}[l.Kind]
 }
 
 // ValidateCost returns an error if requests of this cost can never be admitted.

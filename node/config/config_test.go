@@ -327,7 +327,8 @@ func TestInvalidLimits(t *testing.T) {
 	f(`{rps: 5, key_by: "header:X Y"}`, ".key_by: must be one of")
 	f(`{rps: 5, key_by: "ip:x"}`, ".key_by: must be one of")
 	f(`{rps: 5, key_by: claim}`, ".key_by: must be one of")
-	f(`{quota: 5, per: month}, {quota: 6, per: month, time_zone: Asia/Tokyo}`, `[1].key_by: must differ from the other limits`)
+	f(`{quota: 5, per: month}, {quota: 6, per: month, time_zone: Asia/Tokyo}`,
+		`[1].key_by: must differ from the other limits`)
 	f(`{rps: 5, key_by: ip}, {rps: 6, key_by: ip}`, `[1].key_by: must differ from the other limits here`)
 	f(`{rps: 5, key_by: ip, name: a}, {rps: 6, key_by: user, name: a}`, `[1].key_by: must differ`, `[1].name: must not be shared with a limit that has different settings, got "a"`)
 	f(`{rps: 5, key_by: "header:A", name: a}, {rps: 5, key_by: "header:B", name: a}`, `[1].key_by: must differ`, `[1].name: must not be shared with a limit`)

@@ -121,7 +121,8 @@ func TestMistakesAreWarnings(t *testing.T) {
 	f(`{path: /login/}, {path: /*}`, "")
 
 	const redis = "redis: {addrs: [redis:6379]}\ndefaults: {upstream: 'http://a'}\n"
-	file(t, redis+"routes: [{path: /a, rate_limit: [{rps: 5}, {quota: 5, per: day}]}]", "routes[0].rate_limit[1]: the quota resets")
+	file(t, redis+"routes: [{path: /a, rate_limit: [{rps: 5}, {quota: 5, per: day}]}]",
+		"routes[0].rate_limit[1]: the quota resets")
 	file(t, redis+"routes: [{path: /a, rate_limit: {name: daily, quota: 5, per: day}}]", "")
 	file(t, redis+"routes: [{path: /a, name: orders, rate_limit: {quota: 5, per: day}}]", "")
 	file(t, redis+"plans: {default: [{quota: 5, per: day}]}\nglobal_rate_limit: {quota: 5, per: day}", "")
