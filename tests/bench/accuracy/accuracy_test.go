@@ -133,7 +133,10 @@ func (c *cluster) startNodes(config harness.Config, relayRedis bool) {
 	if relayRedis {
 		c.RelayRedis(c.tb, c.redis.Addr)
 	}
-	for _, config := range c.Configs {
+	for i, config := range c.Configs {
+		if i == 0 {
+			config.Join = "" // or it would wait ten seconds for the nodes that start after it
+		}
 		n := harness.StartProcess(c.tb, config.YAML())
 		n.Token = config.Token
 		c.nodes, c.addrs = append(c.nodes, n), append(c.addrs, n.Addr)
