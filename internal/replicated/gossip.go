@@ -195,7 +195,7 @@ func (g *Group) mergePage(m *Map, from string, r *wire.Reader) {
 		g.pull(m, from, next)
 		return
 	}
-	if r.Err() == nil && next.wasLoaded {
+	if r.Err() == nil && next.wasLoaded && !g.options.Store.HasWrongKey() { // then the member has missed a rotation too
 		m.loaded.Store(true)
 	}
 	g.mu.Lock()
@@ -210,13 +210,34 @@ func (g *Group) CatchUp(ctx context.Context) {
 	case <-g.tried:
 	case <-ctx.Done():
 	}
-	incomplete := g.resumePulls()
-	for ; len(incomplete) > 0 && ctx.Err() == nil; incomplete = g.resumePulls() {
-		time.Sleep(5 * time.Millisecond)
-	}
-	for m := range incomplete {
+	for m := range g.awaitPulls(ctx) {
 		m.isBehind.Store(true)
 	}
+}
+
+// Refresh fetches what the live members and Redis have, so that the caller can tell a missing entry from one that has
+// not arrived yet. It fails if Redis does not answer or, without Redis, if there is no member or one does not answer.
+func (g *Group) Refresh(ctx context.Context) error {
+	others := g.others()
+	for _, member := range others {
+		for _, m := range g.maps {
+			g.pull(m, member, cursor{wasLoaded: true})
+		}
+	}
+	pullCtx, cancel := context.WithTimeout(ctx, commitTimeout)
+	defer cancel()
+	if incomplete := g.awaitPulls(pullCtx); g.options.Store == nil && (len(others) == 0 || len(incomplete) > 0) {
+		return errors.New("not all members have answered")
+	}
+	return g.Reconcile(ctx)
+}
+
+// awaitPulls waits until all pulls are complete or ctx ends, and returns the maps with pulls that are not complete.
+func (g *Group) awaitPulls(ctx context.Context) (incomplete map[*Map]bool) {
+	for incomplete = g.resumePulls(); len(incomplete) > 0 && ctx.Err() == nil; incomplete = g.resumePulls() {
+		time.Sleep(5 * time.Millisecond)
+	}
+	return incomplete
 }
 
 // appendDigests appends an element with the index and the digest of each range that is not empty.

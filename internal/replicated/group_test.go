@@ -504,6 +504,51 @@ func TestANodeThatMissesARotation(t *testing.T) {
 	f("the last two steps, and restarts", true, "a:2", "old", "new")
 }
 
+// Node 0 is one step of the rotation behind. If the old key became the owner again, the new one would stay locked out.
+func TestRotationSurvivesALossOfData(t *testing.T) {
+	for name, restored := range map[string]func(owners []string) []string{
+		"empty Redis": func([]string) []string { return nil },
+		"old backup":  func(owners []string) []string { return owners[1:] },
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c := newTestCluster(t, 2, true, MapOptions{Capacity: 10})
+				start := func(i int, keys ...secret.String) error {
+					c.keys = keys
+					c.restart(i)
+					return c.reconcile(i)
+				}
+				_, _ = start(0, "old", "new"), start(1, "new", "old")
+				loseData := func() {
+					owners := c.redis.owners
+					c.redis.flush()
+					c.redis.owners = restored(owners)
+				}
+				loseData()
+				if err := errors.Join(c.reconcile(1), c.reconcile(0), start(0, "new", "old"), start(1, "new")); err != nil {
+					t.Fatalf("during the rotation: %v", err)
+				}
+				if loseData(); c.reconcile(1) != nil {
+					t.Error("after the rotation, the node takes its key for a wrong one")
+				}
+			})
+		})
+	}
+}
+
+func TestNodeWithAWrongKeyDoesNotLoadFromAMember(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t, 2, true, MapOptions{Capacity: 10})
+		_ = c.reconcile(0)
+		c.redis.owners = []string{"of a rotation that both nodes have missed"}
+		c.restart(1)
+		_ = c.reconcile(1)
+		if c.exchange(0, 1); c.nodes[1].IsLoaded() {
+			t.Error("the node is loaded")
+		}
+	})
+}
+
 func TestOnlyTheOwnerDecidesWhetherAKeyIsWrong(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newTestCluster(t, 2, true, MapOptions{Capacity: 10})

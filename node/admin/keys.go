@@ -87,7 +87,7 @@ func (s *Server) addKey(w http.ResponseWriter, r *http.Request) {
 }
 
 var errNotDurable = errors.New("the key cannot be stored in Redis or, without Redis, on another member; the log of this node has the cause")
-var errNotCurrent = errors.New("this node may have missed changes, and cannot ask Redis or, without Redis, a member")
+var errNotCurrent = errors.New("this node may have missed changes, and cannot fetch them")
 
 // commitSecret discards a new secret if it is not durable, so that nobody is given one that stops working. A single
 // node without Redis has no durable storage, so it keeps the secret.
@@ -177,10 +177,8 @@ func (s *Server) deleteKey(w http.ResponseWriter, r *http.Request) {
 	was, changes, err := s.opts.Keys.Delete(name)
 	isUnknown := errors.Is(err, apikeys.ErrNotFound)
 	if isUnknown { // it may have been added on a node that is cut off from this one
-		if cause := s.opts.Shared.Reconcile(r.Context()); cause != nil {
+		if cause := s.opts.Shared.Refresh(r.Context()); cause != nil && !s.opts.IsAlone() {
 			err = fmt.Errorf("%w: %w", errNotCurrent, cause)
-		} else if !s.opts.IsAlone() && !s.opts.Shared.Commit(r.Context()).Durable { // without Redis, a member must reply
-			err = errNotCurrent
 		} else {
 			was, changes, err = s.opts.Keys.Delete(name)
 		}
