@@ -29,6 +29,9 @@ func TestKeyWithAnUnknownRestrictionIsRefused(t *testing.T) {
 		"in another form":    {`{"name": "shop", "requires": ["allowed_ips"]}`, "", ErrOutdated},
 		"unreadable field":   {plain, `{"at": 1, "requires": true}`, ErrOutdated},
 		"unreadable change":  {plain, `{"at": "noon"}`, ErrOutdated},
+		"in a rotation":      {plain, `{"at": 1, "others_until": "2100-01-01T00:00:00Z", "requires": {"a": 1}}`, ErrOutdated},
+		"list as the scope":  {`{"name": "shop", "scope": ["a"]}`, "", ErrOutdated},
+		"unreadable flag":    {`{"name": "shop", "deleted": 1}`, "", ErrOutdated},
 		"invalid claim":      {plain, `{"at": 1, "claims": {"team": "a\nb"}}`, ErrOutdated},
 	} {
 		t.Run(name, func(t *testing.T) {

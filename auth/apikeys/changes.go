@@ -13,6 +13,8 @@ type change struct {
 	At int64 `json:"at"` // Unix microseconds; later than every change of the key that the writer has seen
 	// OthersUntil is when a rotation ends all earlier secrets at the latest, even those that its writer did not know.
 	OthersUntil time.Time `json:"others_until,omitzero"`
+	// Requires is where later releases must put restrictions, because other unknown fields are ignored.
+	Requires map[string]*any `json:"requires,omitempty"`
 
 	name  string // "scope", "claims", "claims.NAME", or secretPrefix and the hash of the new secret
 	value json.RawMessage
@@ -22,7 +24,9 @@ type change struct {
 func withChange(changes []change, name string, value []byte) []change {
 	changes = slices.DeleteFunc(slices.Clone(changes), func(c change) bool { return c.name == name })
 	if c := (change{name: name, value: value}); len(value) > 0 {
-		_ = json.Unmarshal(value, &c) // applyChanges gets the same error, and refuses the key
+		if json.Unmarshal(value, &c) != nil {
+			c.OthersUntil = time.Time{} // so that applyChanges gets the same error, and refuses the key
+		}
 		changes = append(changes, c)
 	}
 	slices.SortFunc(changes, func(a, b change) int {
@@ -38,12 +42,11 @@ func (k *Key) applyChanges(changes []change) {
 
 		Scope  string             `json:"scope"`
 		Claims map[string]*string `json:"claims"`
-		// Requires is where later releases must put restrictions, because other unknown fields are ignored.
-		Requires map[string]*any `json:"requires"`
 	}
-	k.changes, k.IsUnsupported = changes, json.Unmarshal(k.entry, &fields) != nil
+	k.changes, k.IsUnsupported = changes, json.Unmarshal(k.entry, &fields) != nil || k.isUnreadable
 	for _, c := range changes {
-		if c.OthersUntil.IsZero() && json.Unmarshal(c.value, &fields) != nil {
+		isPlainRotation := !c.OthersUntil.IsZero() && c.Requires == nil // a key can have thousands
+		if !isPlainRotation && json.Unmarshal(c.value, &fields) != nil {
 			k.IsUnsupported = true
 		}
 	}

@@ -68,6 +68,8 @@ type Key struct {
 	id      secretHash // hash of its first secret
 	entry   []byte     // the key as it was created, but with its current expiry, which the entry must outlast
 	changes []change   // sorted
+
+	isUnreadable bool // a later release has changed the form of a field in entry
 }
 
 // nameDeletion is a tombstone for all keys with a name that were created up to a given time. A node that
@@ -138,7 +140,7 @@ func (s *Store) index(e replicated.Entry) {
 	case keyEntry:
 		s.removeLocked(hash)
 		k := Key{id: hash, entry: e.Value}
-		if json.Unmarshal(e.Value, &k) == nil && (k.IsDeleted || len(Problems(k.Name, k.Claims)) == 0) {
+		if k.isUnreadable = json.Unmarshal(e.Value, &k) != nil; k.IsDeleted || isName(k.Name) {
 			s.addLocked(k)
 		}
 	case deletionEntry:
@@ -252,7 +254,7 @@ type Patch struct {
 }
 
 // Update changes a key, and keeps its secrets. The error is [ErrNotFound], [ErrInConfig] or [ErrNotLoaded], or it
-// names fields as for [Store.Add].
+// names fields as for [Store.Add]. After [ErrTooMany], some fields may have changed.
 func (s *Store) Update(name string, patch Patch) (was, is Info, changes []replicated.Change, err error) {
 	s.changing.Lock()
 	defer s.changing.Unlock()
