@@ -22,7 +22,7 @@ import (
 const (
 	maxDepth  = 1000 // of nested objects and arrays; encoding/json has a similar limit
 	maxKeyLen = 256  // longer keys match no path
-	headLen   = 32   // bytes of an event that errorEvent and emptyEvent need
+	headLen   = 40   // bytes of an event that errorEvent and emptyEvent need
 )
 
 // LLMTokens is the expression for all input and output tokens in the responses of language models.
@@ -37,8 +37,9 @@ const LLMTokens = "usage.total_tokens" + // OpenAI: Chat Completions, Responses,
 // How the events of language models begin if they have no content, without white space. All other events count as
 // content, so that an unknown format is never free.
 var (
-	errorEvent = regexp.MustCompile(`^\{("error":\{|"type":"(error|response\.failed)")`)
-	emptyEvent = regexp.MustCompile(`^($|\[DONE]|\{"type":"(ping|message_start|response\.(created|in_progress))")`)
+	errorEvent = regexp.MustCompile(`^\{("error":[{"]|"type":"(error|response\.failed)")`)
+	emptyEvent = regexp.MustCompile(`^($|\[DONE]|\{"type":"(ping|message_start|content_block_start|` +
+		`response\.(created|in_progress|output_item\.added|content_part\.added))")`)
 )
 
 // field is a node in the tree of all paths of an expression.
