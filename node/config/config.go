@@ -87,7 +87,7 @@ type Server struct {
 	DrainDelayMS     int       `yaml:"drain_delay_ms" is:"runtime reloadable"`   // how long the port stays open after /ready began to fail
 	DrainTimeoutMS   int       `yaml:"drain_timeout_ms" is:"runtime reloadable"` // for the whole shutdown, including the delay
 	BodyLimitBytes   BodyLimit `yaml:"body_limit_bytes"`
-	MaxInFlight      int       `yaml:"max_in_flight" is:"reloadable"` // requests at once; 0: no limit
+	MaxInFlight      int       `yaml:"max_in_flight" is:"reloadable"` // requests at once; 0: as file descriptors allow
 	MaxBufferedBytes int       `yaml:"max_buffered_bytes"`            // memory for request bodies: retries, queues, middleware
 	CacheBytes       int       `yaml:"cache_bytes"`                   // memory for stored responses of all routes; 0: no cache
 	HeaderLimitBytes int       `yaml:"header_limit_bytes"`

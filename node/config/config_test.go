@@ -319,6 +319,7 @@ func TestInvalidLimits(t *testing.T) {
 	f(`{rps: 5, cost_from: "json:a.b+c|d"}`)
 	f(`{rps: 5, cost_from: "json:a+"}`, ".cost_from: must be one of")
 	f(`{rps: 5, cost_from: "json:a | b"}`, ".cost_from: must be one of")
+	f(`{rps: 5, cost_from: llm_tokens}`, ".cost: must be set with llm_tokens")
 	f(`{rps: 5, cost_from: "json:"}`, ".cost_from: must be one of llm_tokens, json:PATH such as json:usage.total_tokens or json:in+out|total, header:NAME, bytes, ms, status:CODES such as status:401,403, got \"json:\"")
 	f(`{rps: 5, key_by: [user, global]}`, ".key_by: must be one of global, "+reqvalue.Allowed+", or a list without global, got \"user+global\"")
 	f(`{rps: 5, name: "a b"}`, `.name: must be up to 64 letters, digits, dots, dashes or underscores, got "a b"`)

@@ -322,6 +322,8 @@ func (l *RateLimit) validateCost() error {
 	}
 	isRate, countsFailures := l.Quota == 0 && l.Concurrency == 0, l.FailureCodes() != nil
 	return errors.Join(
+		check.If(l.CostFrom == LLMTokens && l.Cost == 0, "cost", "must be set with llm_tokens, such as 2000, because "+
+			"it bounds the estimate for a response without usage, got none"),
 		check.If(!valid, "cost_from", "must be one of llm_tokens, json:PATH such as json:usage.total_tokens or "+
 			"json:in+out|total, header:NAME, bytes, ms, status:CODES such as status:401,403, got %q", l.CostFrom),
 		check.If(l.BlockS < 0 || l.BlockS > maxBlockS, "block_s", "must be from 0 to %d, got %d", maxBlockS, l.BlockS),
