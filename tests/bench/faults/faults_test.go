@@ -127,7 +127,7 @@ func nodeFaults() []fault {
 		{
 			// New connections wait behind the slow requests, of which the node serves 64 at a time.
 			name: "node out of file descriptors", needs: setup{fewDescriptors: true}, duration: 8 * second,
-			guarantee:  guarantee{stall: 7 * second, admitted: 1.1, fullBuckets: 1},
+			guarantee:  guarantee{stall: 7 * second, admitted: 1.02, fullBuckets: 1},
 			inject:     (*cluster).exhaustDescriptors,
 			tookEffect: func(c *cluster) bool { _, responds := c.status(last); return !responds },
 			undo:       func(c *cluster) { c.slowRequests.Wait() },
