@@ -176,8 +176,10 @@ func TestMeta(t *testing.T) {
 	if got := decodeMeta(want.encode()); got != want {
 		t.Errorf("got %v, want %v", got, want)
 	}
-	worst := wireMeta{Started: math.MaxInt64, Revision: math.MaxUint32, Protocol: math.MaxUint8,
-		Version: strings.Repeat("<", maxVersion), Meta: want.Meta}.encode()
+	worst := wireMeta{
+		Started: math.MaxInt64, Revision: math.MaxUint32, Protocol: math.MaxUint8,
+		Version: strings.Repeat("<", maxVersion), Meta: want.Meta,
+	}.encode()
 	if len(worst) > memberlist.MetaMaxSize {
 		t.Errorf("the metadata can have %d bytes, and memberlist allows %d", len(worst), memberlist.MetaMaxSize)
 	}

@@ -86,8 +86,10 @@ func (s *Server) addKey(w http.ResponseWriter, r *http.Request) {
 	s.writeReceipt(w, http.StatusCreated, NewKey{added.Key, added.Info}, receipt)
 }
 
-var errNotDurable = errors.New("the key cannot be stored in Redis or, without Redis, on another member; the log of this node has the cause")
-var errNotCurrent = errors.New("this node may have missed changes, and cannot fetch them")
+var (
+	errNotDurable = errors.New("the key cannot be stored in Redis or, without Redis, on another member; the log of this node has the cause")
+	errNotCurrent = errors.New("this node may have missed changes, and cannot fetch them")
+)
 
 // commitSecret discards a new secret if it is not durable, so that nobody is given one that stops working. A single
 // node without Redis has no durable storage, so it keeps the secret.

@@ -108,6 +108,8 @@ func (c *Config) validateStripPrefix(i int) error {
 	return nil
 }
 
+func isUnnamedQuota(l RateLimit) bool { return l.Quota > 0 && l.Name == "" }
+
 // mistakeWarnings names settings that probably do not do what their author expects.
 func (c *Config) mistakeWarnings() (warnings []string) {
 	warn := func(format string, args ...any) { warnings = append(warnings, fmt.Sprintf(format, args...)) }
@@ -125,12 +127,10 @@ func (c *Config) mistakeWarnings() (warnings []string) {
 		if slices.Contains(r.Hosts, "_") {
 			warn("%s.hosts has _, which matches only a host of that name. For all hosts, omit hosts.", key)
 		}
-		for j, l := range r.RateLimits {
-			if l.Quota > 0 && l.Name == "" && r.Name == "" {
-				warn("%s: the quota resets when the paths, methods, hosts or conditions of the route change. "+
-					"Give the route or the limit a name, which resets it once.",
-					check.Element(key+".rate_limit", j, len(r.RateLimits)))
-			}
+		if j := slices.IndexFunc(r.RateLimits, isUnnamedQuota); j >= 0 && r.Name == "" {
+			warn("%s: the quota resets when the paths, methods, hosts or conditions of the route change. "+
+				"Give the route or the limit a name, which resets it once.",
+				check.Element(key+".rate_limit", j, len(r.RateLimits)))
 		}
 		for _, section := range []string{"request_headers", "response_headers"} {
 			if lost := c.lostRules(key+"."+section, fieldsOf(fieldsOf(reflect.ValueOf(r))[section])); len(lost) > 0 {

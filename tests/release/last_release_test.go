@@ -31,8 +31,11 @@ func TestLastRelease(t *testing.T) {
 	dir := t.TempDir()
 	runIn(t, dir, "git", "init", "-q")
 	for _, step := range []struct{ tag, want string }{
-		{"v1.9.0", "HEAD"}, {"v1.10.0-rc.1", "v1.9.0"}, {"v1.10.0", "v1.10.0-rc.1"},
-		{"very-new", "v1.10.0"}, {"other", "v1.10.0"},
+		{"v1.9.0", "HEAD"},
+		{"v1.10.0-rc.1", "v1.9.0"},
+		{"v1.10.0", "v1.10.0-rc.1"},
+		{"very-new", "v1.10.0"},
+		{"other", "v1.10.0"},
 	} {
 		runIn(t, dir, "sh", "-c", `export GIT_CONFIG_GLOBAL=/dev/null
 			git -c user.name=a -c user.email=a@example.com commit -q --allow-empty -m "$0" && git tag "$0"`, step.tag)
