@@ -59,6 +59,16 @@ func (p *Peer) WaitForSync(ctx context.Context) {
 	}
 }
 
+// HasSynced reports whether another member has sent its state since the start, or there is none to wait for.
+func (p *Peer) HasSynced() bool {
+	select {
+	case <-p.joiner.synced:
+		return true
+	default:
+		return p.instance.Load() == nil
+	}
+}
+
 // startJoining starts the joiner if it does not run yet. It returns false after Leave.
 func (p *Peer) startJoining() bool {
 	p.lifecycleMu.Lock()

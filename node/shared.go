@@ -41,7 +41,8 @@ func (n *Node) buildSharedState(keys cluster.Keys) error {
 	}
 	s.group = replicated.NewGroup(replicated.Options{
 		Self: n.cluster.Name(), Members: n.cluster.Names, Store: s.store, Now: n.options.Now, Log: n.log,
-		Send: func(members []string, message []byte) { n.cluster.Send(members, mapsTopic, message) },
+		Send:      func(members []string, message []byte) { n.cluster.Send(members, mapsTopic, message) },
+		HasJoined: n.cluster.HasSynced,
 	})
 	s.revocations, s.apiKeys, s.audit = revocation.New(s.group), apikeys.New(s.group, uses), audit.New(s.group, n.cluster.Name(), n.log)
 

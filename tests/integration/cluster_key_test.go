@@ -48,6 +48,20 @@ func TestNodeWithWrongClusterKeyStaysUnready(t *testing.T) {
 	expectStatus(t, 200, startNode(t, config, withClusterKeys(config, newClusterKey)))
 }
 
+// The operator puts the right key behind a mistyped one, or skips the first step of a rotation on one node.
+func TestNodeThatCannotJoinDoesNotChangeTheKeyInRedis(t *testing.T) {
+	t.Parallel()
+	config := revocationConfig(t, harness.StartRedis(t))
+	config.Bind = "127.0.0.1:0"
+	healthy := startNode(t, config, withClusterKeys(config, oldClusterKey))
+	decide(t, healthy, "POST")
+	config.Join = healthy.Cluster().Own().Address
+	startNode(t, config, withClusterKeys(config, newClusterKey, oldClusterKey)).Stop() // which compares with Redis
+	if resp := healthy.AdminRequest("POST", "/auth/revocations", `{"user": "bob"}`); resp.Status != 200 {
+		t.Errorf("a revocation: got %d %s, want 200", resp.Status, resp.Body)
+	}
+}
+
 func TestNodeThatMissedARotationCallsNothingDurable(t *testing.T) {
 	t.Parallel()
 	config := revocationConfig(t, harness.StartRedis(t))
