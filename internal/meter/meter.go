@@ -22,7 +22,7 @@ import (
 const (
 	maxDepth  = 1000 // of nested objects and arrays; encoding/json has a similar limit
 	maxKeyLen = 256  // longer keys match no path
-	headLen   = 40   // bytes of an event that errorEvent and emptyEvent need
+	headLen   = 512  // bytes of an event that errorEvent and emptyEvent need
 )
 
 // LLMTokens is the expression for all input and output tokens in the responses of language models.
@@ -39,7 +39,8 @@ const LLMTokens = "usage.total_tokens" + // OpenAI: Chat Completions, Responses,
 var (
 	errorEvent = regexp.MustCompile(`^\{("error":[{"]|"type":"(error|response\.failed)")`)
 	emptyEvent = regexp.MustCompile(`^($|\[DONE]|\{"type":"(ping|message_start|content_block_start|` +
-		`response\.(created|in_progress|output_item\.added|content_part\.added))")`)
+		`response\.(created|in_progress|output_item\.added|content_part\.added))")|` +
+		`"delta":\{"role":"assistant"(,"content":(""|null))?(,"refusal":null)?}`)
 )
 
 // field is a node in the tree of all paths of an expression.

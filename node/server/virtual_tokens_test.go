@@ -90,7 +90,9 @@ func TestTokenEstimate(t *testing.T) {
 	f("error in an empty block", 2000, stream(`data: {"type":"content_block_start","index":0}`+"\n\n", overloaded), 0)
 	f("error in an empty item", 2000, stream(`data: {"type":"response.output_item.added"}`+"\n\n",
 		`data: {"type":"response.content_part.added"}`+"\n\n", responseFailed), 0)
-	f("error after the role", 2000, stream(`data: {"choices":[{"delta":{"role":"assistant"}}]}`+"\n\n", openAIError), 502)
+	withRole := strings.Replace(openAIChunk, `"content"`, `"role":"assistant","content"`, 1)
+	f("error after the role", 2000, stream(strings.Replace(withRole, "Hi", "", 1), openAIError), 0)
+	f("error after the role with content", 2000, stream(withRole, openAIError), 502)
 	f("error after content", 2000, stream(openAIChunk, openAIError), 502)
 	f("error after content and usage", 4000, stream(messageStart, messageDelta, overloaded), 1004)
 	f("content after an error", 2000, stream(openAIError, openAIChunk), 502)
