@@ -509,6 +509,7 @@ func TestRotationSurvivesALossOfData(t *testing.T) {
 	for name, restored := range map[string]func(owners []string) []string{
 		"empty Redis": func([]string) []string { return nil },
 		"old backup":  func(owners []string) []string { return owners[1:] },
+		"a node with a wrong key has found Redis empty": func([]string) []string { return []string{"wrong"} },
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
