@@ -46,7 +46,7 @@ func TestRedisURL(t *testing.T) {
 		t.Fatal(err)
 	}
 	c := harness.Config{
-		Token: "a-token-for-the-admin-port", Routes: []string{`path: /a, respond: {status: 200}, rate_limit: {key_by: ip, quota: 5, per: month}`},
+		Token: "a-token-for-the-admin-port", Routes: []string{`path: /a, name: a, respond: {status: 200}, rate_limit: {key_by: ip, quota: 5, per: month}`},
 		More: fmt.Sprintf(`redis: {url: "rediss://gateway:planted%%2F%%40%%25@%s/3", tls: {ca_file: %q}, timeout_ms: 1000}`, addr, certificate),
 	}
 	n := startNode(t, c, c.YAML())
@@ -209,7 +209,7 @@ func TestLogSaysThatRedisHasNoTLS(t *testing.T) {
 	t.Parallel()
 	harness.Require(t, "Redis without TLS", "redis-server")
 	c := harness.Config{
-		Routes: []string{`path: /a, respond: {status: 200}, rate_limit: {key_by: ip, quota: 5, per: month}`},
+		Routes: []string{`path: /a, name: a, respond: {status: 200}, rate_limit: {key_by: ip, quota: 5, per: month}`},
 		More:   fmt.Sprintf(`redis: {url: "rediss://%s"}`, harness.StartRedis(t).Addr),
 	}
 	n := startNode(t, c, c.YAML())
