@@ -35,13 +35,13 @@ server:
 admin:
   host: "${ADMIN_HOST:-127.0.0.1}"
   port: ${ADMIN_PORT:-9901}
-  hosts: ["${ADMIN_HOSTS:-}"]                            # DNS names under which browsers open the cluster page
+  allowed_hosts: ["${ADMIN_HOSTS:-}"]                    # DNS names under which browsers open the cluster page
   token: "${ADMIN_TOKEN:-}"                              # empty: read-only, and only on loopback
 redis:
   addrs: ["${REDIS_ADDR:-}"]                             # empty: rate limits are counted in memory
   password: "${REDIS_PASSWORD:-}"
   timeout_ms: 50                                         # if Redis takes longer, local limits decide
-  fallback: {min_members: "${MIN_MEMBERS:-1}"}           # without Redis, limits are divided by at least this many nodes
+  min_nodes: "${MIN_NODES:-1}"                           # without Redis, limits are divided by at least this many nodes
 cluster:
   bind: "${CLUSTER_BIND:-}"                              # empty: a single node
   join: ["${CLUSTER_JOIN:-}"]

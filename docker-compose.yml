@@ -109,7 +109,7 @@ services:
       JWT_SECRET:
       LOG_ACCESS:
       LOG_LEVEL:
-      MIN_MEMBERS:
+      MIN_NODES:
       REDIS_PASSWORD:
     volumes: ["config:/etc/gateway:ro"]
 

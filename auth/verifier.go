@@ -38,7 +38,7 @@ var (
 	errExpired    = fmt.Errorf("%w: the token or certificate has expired", ErrOutdated)
 	errRevoked    = fmt.Errorf("%w: the token or certificate is revoked", ErrOutdated)
 
-	errRevocationsNotLoaded = setting.Errorf("%w; %s is closed", ErrNotLoaded, setting.Path("redis.on_not_loaded"))
+	errRevocationsNotLoaded = setting.Errorf("%w; %s is closed", ErrNotLoaded, setting.Path("redis.on_revocations_missing"))
 
 	errComma = errors.New("is a list with a comma inside an element")
 )

@@ -23,8 +23,8 @@ const (
 // Options configure a [Limiter].
 type Options struct {
 	Redis *redisclient.Client // nil: each node has its own buckets
-	// MinMembers is the smallest number by which limits are divided without Redis.
-	MinMembers int
+	// MinNodes is the smallest number by which limits are divided without Redis.
+	MinNodes int
 	// Size returns the number of nodes, including this one. Departed returns how many others have left gracefully since
 	// the start. MembersWithoutRedis returns how many others have no Redis. All are called several times a second and
 	// must not block. nil: this is the only node.

@@ -67,23 +67,23 @@ func sameDecision(t *testing.T, got, want Decision) {
 
 func TestLocalShare(t *testing.T) {
 	t.Parallel()
-	f := func(members, minMembers, n, want, later int) {
+	f := func(members, minNodes, n, want, later int) {
 		t.Helper()
-		t.Run(testutil.CaseName(members, minMembers), func(t *testing.T) {
+		t.Run(testutil.CaseName(members, minNodes), func(t *testing.T) {
 			t.Helper()
 			c := newClock()
 			l := newTest(t, func(o *Options) {
 				o.Now = c.Now
 				o.Size = func() int { return members }
-				o.MinMembers = minMembers
+				o.MinNodes = minNodes
 			})
 			b := Bucket{Limit: perSecond("r", ScopeUser, 50, 100), Key: "ann"}
 			if got := admitted(t, l, n, b); got != want {
-				t.Errorf("%d members, min %d: admitted %d of %d, want %d", members, minMembers, got, n, want)
+				t.Errorf("%d members, min %d: admitted %d of %d, want %d", members, minNodes, got, n, want)
 			}
 			c.Advance(time.Second)
 			if got := admitted(t, l, n, b); got != later {
-				t.Errorf("%d members, min %d: a second later admitted %d of %d, want %d", members, minMembers, got, n, later)
+				t.Errorf("%d members, min %d: a second later admitted %d of %d, want %d", members, minNodes, got, n, later)
 			}
 		})
 	}
@@ -247,7 +247,7 @@ func TestConcurrentChecksAdmitExactly(t *testing.T) {
 }
 
 // Three nodes that lose Redis and each other together admit one limit. For a minute they use the last known
-// number of members, after that min_members.
+// number of members, after that min_nodes.
 func TestFullPartitionAdmitsOneLimit(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

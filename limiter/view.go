@@ -80,7 +80,7 @@ type sizeAt struct {
 }
 
 func newClusterSize(o Options) *clusterSize {
-	c := &clusterSize{members: o.Size, departed: o.Departed, membersWithoutRedis: o.MembersWithoutRedis, minimum: max(o.MinMembers, 1)}
+	c := &clusterSize{members: o.Size, departed: o.Departed, membersWithoutRedis: o.MembersWithoutRedis, minimum: max(o.MinNodes, 1)}
 	c.refreshLocked(0, false)
 	return c
 }

@@ -40,7 +40,7 @@ const accessRoutes = `
 routes:
   - {path: "/open/*", upstream: "${UPSTREAM}"}
   - {path: "/users/*", upstream: "${UPSTREAM}", auth_required: true, rate_limit: {rate: 1, per: day, burst: 1, key_by: user}}
-  - {path: "/shadow", upstream: "${UPSTREAM}", rate_limits: [{rate: 1, per: day, burst: 1, key_by: ip, shadow: true}]}
+  - {path: "/shadow", upstream: "${UPSTREAM}", rate_limit: [{rate: 1, per: day, burst: 1, key_by: ip, shadow: true}]}
   - {path: "/dead", upstream: "http://127.0.0.1:1"}
 `
 
@@ -197,8 +197,8 @@ func TestAccessLogSettings(t *testing.T) {
 	f("access: all", "good", "bad", "worse")
 	f("access: errors", "bad", "worse")
 	f(`access: "off"`)
-	f("access_sample: 0", "bad", "worse")
-	f("access_sample: 1", "good", "bad", "worse")
+	f("access_sample_ratio: 0", "bad", "worse")
+	f("access_sample_ratio: 1", "good", "bad", "worse")
 }
 
 // Load balancers and Prometheus would otherwise fill the log of a gateway without traffic.

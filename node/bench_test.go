@@ -59,7 +59,7 @@ func benchmarkNode(b *testing.B) net.Conn {
 		"jwt: {secret: " + testSecret + "}\ncors: {allow_origins: [\"https://app.example\"]}\n" +
 		"global_rate_limit: {rps: 100000, burst: 100000000, key_by: global}\n" +
 		"routes: [{path: /api/*, upstream: \"http://" + up.Addr().String() + "\", auth_required: true, strip_prefix: /api,\n" +
-		"  rate_limits: [{rps: 100000, burst: 100000000, key_by: user}, {rps: 100000, burst: 100000000, key_by: ip}]}]\n"
+		"  rate_limit: [{rps: 100000, burst: 100000000, key_by: user}, {rps: 100000, burst: 100000000, key_by: ip}]}]\n"
 	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 		b.Fatal(err)
 	}

@@ -519,7 +519,7 @@ func TestCachePassesPreconditionsToTheUpstream(t *testing.T) {
 func TestLargestCachedBodyIsHonouredOrRejected(t *testing.T) {
 	t.Parallel()
 	const route = `routes: [{path: "/*", upstream: "${UPSTREAM}", cache: {max_body_bytes: 20000000}}]`
-	n, upstream := start(t, route, "cache_bytes: 640000000")
+	n, upstream := start(t, route, "max_cache_bytes: 640000000")
 	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Cache-Control", "max-age=600")
 		w.Header().Set("Content-Length", "20000000")
@@ -532,6 +532,6 @@ func TestLargestCachedBodyIsHonouredOrRejected(t *testing.T) {
 	}
 	_, err := config.Parse([]byte(route), func(string) (string, bool) { return upstream.URL, true })
 	if want := "routes[0].cache.max_body_bytes: must be at most 8388608"; err == nil || !strings.Contains(err.Error(), want) {
-		t.Errorf("with the default cache_bytes: got %v, want %s", err, want)
+		t.Errorf("with the default max_cache_bytes: got %v, want %s", err, want)
 	}
 }

@@ -55,7 +55,7 @@ func TestCacheVariesByUser(t *testing.T) {
 jwt: [{name: staff, user_prefix: "", issuer: staff, `+issuer+`}, {name: partners, user_prefix: "", issuer: partners, `+issuer+`}]
 api_keys: [{name: ann, hash: "`+keyHash("key-of-ann-key-of-ann")+`"}, {name: bob, hash: "`+keyHash("key-of-bob-key-of-bob")+`"}]
 routes:
-  - {path: "/service", upstream: "${UPSTREAM}", cache: {}, forward_auth: {url: "`+service+`", timeout_ms: 60000, response_headers: [X-Shop]}}
+  - {path: "/service", upstream: "${UPSTREAM}", cache: {}, forward_auth: {url: "`+service+`", timeout_ms: 60000, upstream_headers: [X-Shop]}}
   - {path: "/http2", upstream: "${HTTP2_UPSTREAM}", auth_optional: true, cache: {}}
   - {path: "/*", upstream: "${UPSTREAM}", auth_optional: true, cache: {}}
 `, nil)

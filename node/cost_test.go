@@ -23,8 +23,8 @@ func TestDisconnectingDoesNotAvoidTheCost(t *testing.T) {
 			t.Helper()
 			t.Parallel()
 			n, upstream := start(t, `routes:
-  - {path: "/1", upstream: "${UPSTREAM}", rate_limits: [{name: one, quota: 1000, per: month, key_by: "header:X-Team", cost: 10, cost_from: "json:usage.total_tokens"}]}
-  - {path: "/2", upstream: "${HTTP2_UPSTREAM}", rate_limits: [{name: two, quota: 1000, per: month, key_by: "header:X-Team", cost: 10, cost_from: "json:usage.total_tokens"}]}
+  - {path: "/1", upstream: "${UPSTREAM}", rate_limit: [{name: one, quota: 1000, per: month, key_by: "header:X-Team", cost: 10, cost_from: "json:usage.total_tokens"}]}
+  - {path: "/2", upstream: "${HTTP2_UPSTREAM}", rate_limit: [{name: two, quota: 1000, per: month, key_by: "header:X-Team", cost: 10, cost_from: "json:usage.total_tokens"}]}
 `, fmt.Sprint("write_timeout_ms: ", writeTimeoutMS), "body_limit_bytes: 100000")
 			left := make(chan struct{})
 			upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
@@ -77,7 +77,7 @@ func TestDisconnectingDoesNotAvoidTheCost(t *testing.T) {
 func TestRangesDoNotAvoidTheCost(t *testing.T) {
 	t.Parallel()
 	n, upstream := start(t, `routes:
-  - {path: "/a", upstream: "${UPSTREAM}", rate_limits: [{name: tokens, quota: 1000, per: month, key_by: "header:X-Team", cost: 10, cost_from: "json:usage.total_tokens"}]}
+  - {path: "/a", upstream: "${UPSTREAM}", rate_limit: [{name: tokens, quota: 1000, per: month, key_by: "header:X-Team", cost: 10, cost_from: "json:usage.total_tokens"}]}
 `)
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "application/json")

@@ -34,7 +34,7 @@ func TestQueuedUploadOfDisconnectedClientIsNotForwarded(t *testing.T) {
 routes:
   - path: "/*"
     upstream: "${UPSTREAM}"
-    rate_limits: [{key_by: global, concurrency: 1, wait_ms: 600000}, {key_by: ip, quota: 1000, per: month}]
+    rate_limit: [{key_by: global, concurrency: 1, wait_ms: 600000}, {key_by: ip, quota: 1000, per: month}]
 `, "body_limit_bytes: 2000000")
 	for _, size := range []int{10_000, 200_000, 1_000_000} {
 		release := holdRequest(t, n, upstream, "/first")

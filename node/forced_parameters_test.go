@@ -49,7 +49,7 @@ routes:
   - {path: /matched, query: {page: public}}
   - {path: /plain, rewrite: /other}
   - {path: /plain, headers: {X-Beta: "1"}}
-`, "header_limit_bytes: 16384")
+`, "max_header_bytes: 16384")
 	for path, want := range map[string]int{"/forced": 400, "/matched": 400, "/plain": 200} {
 		if got := n.Get(path + "?" + strings.Repeat("a&", 1000) + "page=public").Status; got != want {
 			t.Errorf("%s with 1,001 parameters: got status %d, want %d", path, got, want)

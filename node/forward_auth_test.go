@@ -45,7 +45,7 @@ func login(w http.ResponseWriter, r *http.Request) {
 }
 
 const forwardAuthRoutes = `
-forward_auth: {url: "%s/check?a=b", timeout_ms: 60000, response_headers: [X-User, X-Question, X-Missing], user_header: X-User, claims: {plan: X-Plan}}
+forward_auth: {url: "%s/check?a=b", timeout_ms: 60000, upstream_headers: [X-User, X-Question, X-Missing], user_header: X-User, claims: {plan: X-Plan}}
 plans: {default: [{rps: 5}], pro: [{name: pro, rps: 50}]}
 routes:
   - {path: "/private/*", upstream: "${UPSTREAM}", rate_limit: {rps: 10, key_by: user}}
@@ -93,7 +93,7 @@ func TestForwardAuthReceivesVerifiedIdentity(t *testing.T) {
 		w.Header().Set("X-Seen", strings.Join(append(r.Header.Values("X-User-Id"), r.Header.Values("X_user_id")...), "|"))
 	})
 	n, _ := start(t, `
-forward_auth: {url: "`+url+`", timeout_ms: 60000, request_headers: [X-User-ID, X_User_ID], response_headers: [X-Seen], user_header: X-Login, claims: {team: X-Team}, cache_ms: 60000}
+forward_auth: {url: "`+url+`", timeout_ms: 60000, request_headers: [X-User-ID, X_User_ID], upstream_headers: [X-Seen], user_header: X-Login, claims: {team: X-Team}, ttl_s: 60}
 routes: [{path: "/private/*", upstream: "${UPSTREAM}", auth_optional: true}]
 `)
 	f := func(user string) {
@@ -126,7 +126,7 @@ func TestForwardAuthSeesWhatUpstreamSees(t *testing.T) {
 		w.Header().Set("X-Cookie", r.Header.Get("Cookie"))
 	})
 	n, _ := start(t, `
-forward_auth: {url: "`+url+`", timeout_ms: 60000, response_headers: [X-Path, X-Cookie], cache_ms: 60000}
+forward_auth: {url: "`+url+`", timeout_ms: 60000, upstream_headers: [X-Path, X-Cookie], ttl_s: 60}
 routes: [{path: "/private/*", upstream: "${UPSTREAM}"}]
 `)
 	const cookies = `session={"u":"alice"}; a="b"`
@@ -151,7 +151,7 @@ func TestForwardAuthLimitsFailedAttempts(t *testing.T) {
 		}
 	})
 	n, _ := start(t, `
-forward_auth: {url: "`+url+`", timeout_ms: 60000, cache_ms: 60000}
+forward_auth: {url: "`+url+`", timeout_ms: 60000, ttl_s: 60}
 routes: [{path: "/private/*", upstream: "${UPSTREAM}", rate_limit: {key_by: ip, rate: 10, per: day}}]
 `)
 	good := []string{"Authorization", "Basic YTpzZWNyZXQ="}
@@ -235,7 +235,7 @@ func TestForwardAuthRevalidatesAnswerOnce(t *testing.T) {
 	at := testutil.NewRunningClock()
 	n := harness.StartWithClock(t, harness.Config{
 		Routes: []string{`path: "/private/*", respond: {status: 200}`},
-		More:   `forward_auth: {url: "` + url + `", cache_ms: 60000, timeout_ms: 60000}`,
+		More:   `forward_auth: {url: "` + url + `", ttl_s: 60, timeout_ms: 60000}`,
 	}.YAML(), at.Now)
 	for range 3 {
 		if got := n.Get("/private/1").Status; got != 200 || questions.Load() != 1 {
@@ -262,7 +262,7 @@ func TestForwardAuthRevalidatesAnswerOnce(t *testing.T) {
 	}
 }
 
-// While the service is down, stale answers are used for stale_ms.
+// While the service is down, stale answers are used for stale_if_error_s.
 func TestForwardAuthUsesStaleAnswers(t *testing.T) {
 	t.Parallel()
 	var isDown atomic.Bool
@@ -274,7 +274,7 @@ func TestForwardAuthUsesStaleAnswers(t *testing.T) {
 	at := testutil.NewRunningClock()
 	n := harness.StartWithClock(t, harness.Config{
 		Routes: []string{`path: "/private/*", upstream: "` + harness.StartUpstream(t).URL + `"`},
-		More:   `forward_auth: {url: "` + url + `", timeout_ms: 60000, cache_ms: 1000, stale_ms: 600000}`,
+		More:   `forward_auth: {url: "` + url + `", timeout_ms: 60000, ttl_s: 1, stale_if_error_s: 600}`,
 	}.YAML(), at.Now)
 	expect := func(after time.Duration, path string, want int) {
 		t.Helper()

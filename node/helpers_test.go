@@ -82,7 +82,7 @@ func run(tb testing.TB, config string, log io.Writer) (gateway *node.Node, stop 
 func configFile(sections string, server ...string) string {
 	keys := strings.Join(server, ", ")
 	for _, key := range []string{
-		"drain_delay_ms: 0", "body_limit_bytes: 1000", "header_limit_bytes: 2048",
+		"drain_delay_ms: 0", "body_limit_bytes: 1000", "max_header_bytes: 2048",
 		"builtin: {metrics: admin}",                         // see harness.Node.MetricsPage
 		"read_timeout_ms: 60000", "write_timeout_ms: 60000", // so that a busy machine does not reach them
 	} {

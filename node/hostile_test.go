@@ -15,7 +15,7 @@ import (
 const streamRoutes = `
 routes:
   - {path: "/open/*", upstream: "${UPSTREAM}", strip_prefix: /open, retry: {attempts: 3, backoff_ms: 1}}
-  - {path: "/live/*", upstream: "${UPSTREAM}", strip_prefix: /live, stream: true}
+  - {path: "/live/*", upstream: "${UPSTREAM}", strip_prefix: /live, stream_requests: true}
   - {path: "/users/*", upstream: "${UPSTREAM}", auth_required: true}
 `
 
@@ -298,7 +298,7 @@ routes:
 // The memory and CPU time for a header grow with the number of its parts, not with its size.
 func TestHeaderWithTooManyPartsIsRejected(t *testing.T) {
 	t.Parallel()
-	n, _ := start(t, `routes: [{path: "/*", upstream: "${UPSTREAM}"}]`, "header_limit_bytes: 32768")
+	n, _ := start(t, `routes: [{path: "/*", upstream: "${UPSTREAM}"}]`, "max_header_bytes: 32768")
 	lines := func(count int) (headers []string) {
 		for i := range count {
 			headers = append(headers, fmt.Sprint("A", i), "b")

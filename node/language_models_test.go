@@ -20,7 +20,7 @@ func TestLargeBodiesAreRetried(t *testing.T) {
 routes:
   - {path: /a, retry: {`+retry+`, max_body_bytes: 200000}}
   - {path: /memory, retry: {`+retry+`}}
-  - {path: /stream, retry: {`+retry+`}, stream: true}
+  - {path: /stream, retry: {`+retry+`}, stream_requests: true}
 `, "max_buffered_bytes: 1048576")
 	f := func(path string, size int, isChunked bool, noRetry string) {
 		t.Helper()
@@ -64,7 +64,7 @@ routes:
 		f("/a", 200_000, isChunked, "")
 		f("/a", 200_001, isChunked, "routes[0].retry.max_body_bytes is 200000")
 		f("/memory", 300_000, isChunked, "server.max_buffered_bytes is 1048576")
-		f("/stream", 50_000, isChunked, "stream: true")
+		f("/stream", 50_000, isChunked, "stream_requests: true")
 	}
 }
 

@@ -11,15 +11,15 @@ import (
 
 const limitedRoutes = `
 routes:
-  - {path: "/tenant", upstream: "${UPSTREAM}", rate_limits: [{rate: 1, per: day, burst: 2, key_by: "header:X-Tenant"}]}
-  - {path: "/plan", upstream: "${UPSTREAM}", auth_required: true, rate_limits: [{rate: 1, per: day, burst: 2, key_by: "claim:plan"}, {rate: 1, per: day, burst: 3, key_by: "claim:org"}]}
-  - {path: "/mcp", upstream: "${UPSTREAM}", auth_required: true, rate_limits: [{key_by: [user, "header:Mcp-Name"], rate: 2, per: day}]}
-  - {path: "/cost", upstream: "${UPSTREAM}", rate_limits: [{rate: 1, per: day, burst: 10, cost: 4, key_by: ip}]}
-  - {path: "/both", upstream: "${UPSTREAM}", rate_limits: [{rate: 1, per: hour, burst: 5, key_by: ip}, {rate: 1, per: day, burst: 3, key_by: ip}]}
-  - {path: "/shadow", upstream: "${UPSTREAM}", rate_limits: [{rate: 1, per: day, burst: 2, key_by: ip, shadow: true}]}
-  - {path: "/login", upstream: "${UPSTREAM}", rate_limits: [{rate: 1, per: day, burst: 2, key_by: user, name: login}, {rate: 1, per: day, burst: 6, key_by: ip, name: login-ip}]}
-  - {path: "/a", upstream: "${UPSTREAM}", rate_limits: [{rate: 1, per: day, burst: 3, key_by: ip, name: shared}]}
-  - {path: "/b", upstream: "${UPSTREAM}", rate_limits: [{rate: 1, per: day, burst: 3, key_by: ip, name: shared}]}
+  - {path: "/tenant", upstream: "${UPSTREAM}", rate_limit: [{rate: 1, per: day, burst: 2, key_by: "header:X-Tenant"}]}
+  - {path: "/plan", upstream: "${UPSTREAM}", auth_required: true, rate_limit: [{rate: 1, per: day, burst: 2, key_by: "claim:plan"}, {rate: 1, per: day, burst: 3, key_by: "claim:org"}]}
+  - {path: "/mcp", upstream: "${UPSTREAM}", auth_required: true, rate_limit: [{key_by: [user, "header:Mcp-Name"], rate: 2, per: day}]}
+  - {path: "/cost", upstream: "${UPSTREAM}", rate_limit: [{rate: 1, per: day, burst: 10, cost: 4, key_by: ip}]}
+  - {path: "/both", upstream: "${UPSTREAM}", rate_limit: [{rate: 1, per: hour, burst: 5, key_by: ip}, {rate: 1, per: day, burst: 3, key_by: ip}]}
+  - {path: "/shadow", upstream: "${UPSTREAM}", rate_limit: [{rate: 1, per: day, burst: 2, key_by: ip, shadow: true}]}
+  - {path: "/login", upstream: "${UPSTREAM}", rate_limit: [{rate: 1, per: day, burst: 2, key_by: user, name: login}, {rate: 1, per: day, burst: 6, key_by: ip, name: login-ip}]}
+  - {path: "/a", upstream: "${UPSTREAM}", rate_limit: [{rate: 1, per: day, burst: 3, key_by: ip, name: shared}]}
+  - {path: "/b", upstream: "${UPSTREAM}", rate_limit: [{rate: 1, per: day, burst: 3, key_by: ip, name: shared}]}
 `
 
 func TestLimitsWithExceptionsAndOwnNumbers(t *testing.T) {
@@ -27,11 +27,11 @@ func TestLimitsWithExceptionsAndOwnNumbers(t *testing.T) {
 	n, _ := start(t, `
 jwt: {secret: "`+harness.Secret+`"}
 routes:
-  - {path: "/except", upstream: "${UPSTREAM}", rate_limits: [{rate: 1, per: day, key_by: ip, except: ["127.0.0.0/8"]}]}
-  - {path: "/other", upstream: "${UPSTREAM}", rate_limits: [{rate: 1, per: day, key_by: ip, except: ["10.0.0.0/8"]}]}
-  - {path: "/rate", upstream: "${UPSTREAM}", auth_required: true, rate_limits: [{rate: 2, per: day, burst: 4, number_from: "claim:rpm"}]}
-  - {path: "/low", upstream: "${UPSTREAM}", auth_required: true, rate_limits: [{rate: 100, per: day, burst: 10, key_by: user, number_from: "claim:rpm"}]}
-  - {path: "/quota", upstream: "${UPSTREAM}", auth_required: true, rate_limits: [{quota: 2, per: week, cost: 2, key_by: user, number_from: "claim:rpm"}]}
+  - {path: "/except", upstream: "${UPSTREAM}", rate_limit: [{rate: 1, per: day, key_by: ip, except: ["127.0.0.0/8"]}]}
+  - {path: "/other", upstream: "${UPSTREAM}", rate_limit: [{rate: 1, per: day, key_by: ip, except: ["10.0.0.0/8"]}]}
+  - {path: "/rate", upstream: "${UPSTREAM}", auth_required: true, rate_limit: [{rate: 2, per: day, burst: 4, number_from: "claim:rpm"}]}
+  - {path: "/low", upstream: "${UPSTREAM}", auth_required: true, rate_limit: [{rate: 100, per: day, burst: 10, key_by: user, number_from: "claim:rpm"}]}
+  - {path: "/quota", upstream: "${UPSTREAM}", auth_required: true, rate_limit: [{quota: 2, per: week, cost: 2, key_by: user, number_from: "claim:rpm"}]}
 `)
 	expectAdmitted := func(path string, want int, user string, number any) {
 		t.Helper()

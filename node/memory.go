@@ -13,9 +13,9 @@ func (n *Node) LogMemoryLimit(limit int64, err error) {
 	}
 	n.log.Info().Int64("gomemlimit_bytes", limit).Msg("memory limit in use")
 	snapshot := n.pipeline.Snapshot()
-	needed := int64(snapshot.Config.Server.CacheBytes)*3/2 + 60<<20 // the rule of docs/reference/cache.md
+	needed := int64(snapshot.Config.Server.MaxCacheBytes)*3/2 + 60<<20 // the rule of docs/reference/cache.md
 	if n.cache != nil && snapshot.HasCache && limit < needed {
 		n.log.Warn().Int64("gomemlimit_bytes", limit).Int64("needed_bytes", needed).
-			Msg("memory limit is too low for a full cache; raise it or lower server.cache_bytes")
+			Msg("memory limit is too low for a full cache; raise it or lower server.max_cache_bytes")
 	}
 }

@@ -108,8 +108,8 @@ routes:
   - {path: "/users/*", upstream: "${UPSTREAM}", auth_required: true, require: {scope: admin}}
   - {path: "/far", upstream: "${UPSTREAM}", deny: ["127.0.0.0/8"]}
   - {path: "/few", upstream: "${UPSTREAM}", rate_limit: {rate: 1, per: day}}
-  - {path: "/daily", upstream: "${UPSTREAM}", rate_limits: [{quota: 1, per: day}]}
-  - {path: "/single/*", upstream: "${UPSTREAM}", rate_limits: [{concurrency: 1}]}
+  - {path: "/daily", upstream: "${UPSTREAM}", rate_limit: [{quota: 1, per: day}]}
+  - {path: "/single/*", upstream: "${UPSTREAM}", rate_limit: [{concurrency: 1}]}
   - {path: "/stored", upstream: "${UPSTREAM}", cache: {}}
   - {path: "/dead", upstream: "http://127.0.0.1:1", breaker: {failures: 3, open_ms: 600000}}
 `

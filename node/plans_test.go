@@ -95,7 +95,7 @@ routes:
 
 func TestKeyLists(t *testing.T) {
 	t.Parallel()
-	n, _ := start(t, `routes: [{path: "/a", upstream: "${UPSTREAM}", auth_required: true, rate_limits: [{quota: 2, per: day, key_by: [user, "header:X-Tool"]}]}]`)
+	n, _ := start(t, `routes: [{path: "/a", upstream: "${UPSTREAM}", auth_required: true, rate_limit: [{quota: 2, per: day, key_by: [user, "header:X-Tool"]}]}]`)
 	expect := func(want, user, tool string) {
 		t.Helper()
 		if got := statuses(n, "/a", 3, append(userOf(t, user, ""), "X-Tool", tool)...); got != want {
@@ -151,10 +151,10 @@ routes:
 func TestRealCost(t *testing.T) {
 	t.Parallel()
 	n, upstream := start(t, `routes:
-  - {path: "/json", upstream: "${UPSTREAM}", rate_limits: [{name: json, quota: 1000, per: month, key_by: "header:X-Team", cost: 10, cost_from: "json:usage.total_tokens"}]}
-  - {path: "/header", upstream: "${UPSTREAM}", rate_limits: [{name: header, quota: 1000, per: month, key_by: "header:X-Team", cost: 10, cost_from: "header:X-Cost"}]}
-  - {path: "/bytes", upstream: "${UPSTREAM}", rate_limits: [{name: bytes, quota: 1000, per: month, key_by: "header:X-Team", cost: 10, cost_from: bytes}]}
-  - {path: "/dead", upstream: "http://127.0.0.1:1", rate_limits: [{name: dead, quota: 1000, per: month, key_by: "header:X-Team", cost: 10, cost_from: "json:usage.total_tokens"}]}
+  - {path: "/json", upstream: "${UPSTREAM}", rate_limit: [{name: json, quota: 1000, per: month, key_by: "header:X-Team", cost: 10, cost_from: "json:usage.total_tokens"}]}
+  - {path: "/header", upstream: "${UPSTREAM}", rate_limit: [{name: header, quota: 1000, per: month, key_by: "header:X-Team", cost: 10, cost_from: "header:X-Cost"}]}
+  - {path: "/bytes", upstream: "${UPSTREAM}", rate_limit: [{name: bytes, quota: 1000, per: month, key_by: "header:X-Team", cost: 10, cost_from: bytes}]}
+  - {path: "/dead", upstream: "http://127.0.0.1:1", rate_limit: [{name: dead, quota: 1000, per: month, key_by: "header:X-Team", cost: 10, cost_from: "json:usage.total_tokens"}]}
 `)
 	teams := 0
 	f := func(want int, path string, status int, contentType string, parts ...string) {
@@ -197,7 +197,7 @@ func TestRealCost(t *testing.T) {
 func TestOperatorCanRefundTokens(t *testing.T) {
 	t.Parallel()
 	const token = "an-admin-token-of-the-tests"
-	config := configFile(`routes: [{path: "/a", upstream: "${UPSTREAM}", auth_required: true, rate_limits: [{quota: 5, per: month, key_by: user}]}]`)
+	config := configFile(`routes: [{path: "/a", upstream: "${UPSTREAM}", auth_required: true, rate_limit: [{quota: 5, per: month, key_by: user}]}]`)
 	n := harness.Start(t, strings.Replace(config, "admin: {", "admin: {token: "+token+", ", 1), "UPSTREAM="+harness.StartUpstream(t).URL)
 	n.Token = token
 	n.Get("/a", userOf(t, "ann", "")...)
@@ -241,7 +241,7 @@ func TestRouteResponds(t *testing.T) {
 	t.Parallel()
 	n, upstream := start(t, `routes:
   - {path: "/old/*", respond: {status: 301, headers: {Location: "https://new.example/"}}}
-  - {path: "/check", respond: {status: 204}, rate_limits: [{key_by: "header:X-Tool", quota: 1, per: day}]}
+  - {path: "/check", respond: {status: 204}, rate_limit: [{key_by: "header:X-Tool", quota: 1, per: day}]}
   - {path: "/status", respond: {body: '{"up": true}', headers: {Content-Type: application/json}}}
 `)
 	if resp := n.Get("/old/page"); resp.Status != 301 || resp.Header.Get("Location") != "https://new.example/" || resp.Body != "" {

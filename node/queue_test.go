@@ -12,7 +12,7 @@ import (
 
 const waitingRoutes = `
 routes:
-  - {path: "/day", upstream: "${UPSTREAM}", max_in_flight: 1, rate_limits: [{key_by: "header:X-Caller", rate: 200, per: day, burst: 1, wait_ms: 600000}]}
+  - {path: "/day", upstream: "${UPSTREAM}", max_in_flight: 1, rate_limit: [{key_by: "header:X-Caller", rate: 200, per: day, burst: 1, wait_ms: 600000}]}
 `
 
 // isWaiting returns a condition for the number of requests that wait.
@@ -62,7 +62,7 @@ func TestWaitingRequestHasNoPermit(t *testing.T) {
 routes:
   - path: "/day"
     upstream: "${UPSTREAM}"
-    rate_limits: [{key_by: global, concurrency: 1}, {key_by: "header:X-Caller", rate: 200, per: day, burst: 2, wait_ms: 600000}]
+    rate_limit: [{key_by: global, concurrency: 1}, {key_by: "header:X-Caller", rate: 200, per: day, burst: 2, wait_ms: 600000}]
 `)
 	n.Get("/day", "X-Caller", "ann")
 	n.Get("/day", "X-Caller", "ann")
@@ -132,10 +132,10 @@ func TestQueuesInAnotherOrder(t *testing.T) {
 	const gpu, db = "{name: gpu, key_by: global, concurrency: 1, wait_ms: 30000}", "{name: db, key_by: global, concurrency: 1, wait_ms: 30000}"
 	n, upstream := start(t, `
 routes:
-  - {path: "/gpu", upstream: "${UPSTREAM}", rate_limits: [`+gpu+`]}
-  - {path: "/db", upstream: "${UPSTREAM}", rate_limits: [`+db+`]}
-  - {path: "/one", upstream: "${UPSTREAM}", rate_limits: [`+gpu+`, `+db+`]}
-  - {path: "/other", upstream: "${UPSTREAM}", rate_limits: [`+db+`, `+gpu+`]}
+  - {path: "/gpu", upstream: "${UPSTREAM}", rate_limit: [`+gpu+`]}
+  - {path: "/db", upstream: "${UPSTREAM}", rate_limit: [`+db+`]}
+  - {path: "/one", upstream: "${UPSTREAM}", rate_limit: [`+gpu+`, `+db+`]}
+  - {path: "/other", upstream: "${UPSTREAM}", rate_limit: [`+db+`, `+gpu+`]}
 `)
 	releaseGPU, releaseDB := holdRequest(t, n, upstream, "/gpu"), holdRequest(t, n, upstream, "/db")
 	var all sync.WaitGroup
@@ -157,8 +157,8 @@ func TestRequestsWaitForPermits(t *testing.T) {
 	t.Parallel()
 	n, upstream := start(t, `
 routes:
-  - {path: "/gpu", upstream: "${UPSTREAM}", rate_limits: [{key_by: ip, concurrency: 1, wait_ms: 60000, name: gpu}]}
-  - {path: "/hurry", upstream: "${UPSTREAM}", rate_limits: [{key_by: ip, concurrency: 1, wait_ms: 50}]}
+  - {path: "/gpu", upstream: "${UPSTREAM}", rate_limit: [{key_by: ip, concurrency: 1, wait_ms: 60000, name: gpu}]}
+  - {path: "/hurry", upstream: "${UPSTREAM}", rate_limit: [{key_by: ip, concurrency: 1, wait_ms: 50}]}
 `)
 	release := holdRequest(t, n, upstream, "/gpu")
 	second := make(chan harness.Response)

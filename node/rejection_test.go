@@ -104,7 +104,7 @@ func limitCases() []refusalCase {
 	return []refusalCase{
 		{
 			name: "one of three limits", problem: problem.RateLimited, sections: "global_rate_limit: {rps: 1000}\nplans: {default: [{quota: 9, per: day}]}",
-			route: needsLogin + "rate_limits: [{key_by: ip, rps: 100}, {key_by: user, rate: 1, per: day, burst: 2}]", provoke: getsAs(3, nil),
+			route: needsLogin + "rate_limit: [{key_by: ip, rps: 100}, {key_by: user, rate: 1, per: day, burst: 2}]", provoke: getsAs(3, nil),
 			want: "rate-limited: routes[1].rate_limit[1] is {key_by: user, rate: 1, per: day, burst: 2}", limit: "user-day alice",
 		},
 		{
@@ -140,7 +140,7 @@ func limitCases() []refusalCase {
 			want: "routes[1].rate_limit is {key_by: ip, concurrency: 1}", limit: "ip-concurrency 127.0.0.1",
 		},
 		{
-			name: "queue for permits", problem: problem.ConcurrencyExceeded, route: toUpstream + "rate_limits: [{rps: 9}, {key_by: global, concurrency: 1, wait_ms: 50}]",
+			name: "queue for permits", problem: problem.ConcurrencyExceeded, route: toUpstream + "rate_limit: [{rps: 9}, {key_by: global, concurrency: 1, wait_ms: 50}]",
 			provoke: beside(gets(1)), want: "routes[1].rate_limit[1] is {key_by: global, concurrency: 1, wait_ms: 50}", limit: "global-concurrency ",
 		},
 		{
@@ -249,10 +249,10 @@ func boundCases() []refusalCase {
 			name: "body for a middleware", problem: problem.BodyTooLarge, server: "max_buffered_bytes: 1048576", route: toUpstream + "middleware: [reads], max_body_bytes: unlimited",
 			provoke: raw("POST", "Content-Length: 200000\r\n\r\nsome bytes"), want: "server.max_buffered_bytes is 1048576",
 		},
-		{name: "header", problem: problem.HeadersTooLarge, route: toUpstream, provoke: raw("GET", "A: "+strings.Repeat(planted, 500)), want: "server.header_limit_bytes is 2048"},
+		{name: "header", problem: problem.HeadersTooLarge, route: toUpstream, provoke: raw("GET", "A: "+strings.Repeat(planted, 500)), want: "server.max_header_bytes is 2048"},
 		// TestSlowRequestsTimeOut has the cases of server.read_timeout_ms.
 		{
-			name: "slow stream", problem: problem.RequestTimeout, route: toUpstream + "max_body_bytes: 20000, stream: true, idle_timeout_ms: 50, middleware: [reads]",
+			name: "slow stream", problem: problem.RequestTimeout, route: toUpstream + "max_body_bytes: 20000, stream_requests: true, idle_timeout_ms: 50, middleware: [reads]",
 			provoke: raw("POST", "Content-Length: 20000\r\n\r\nsome bytes"), want: "routes[1].idle_timeout_ms is 50",
 		},
 		{

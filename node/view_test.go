@@ -23,7 +23,7 @@ func TestClusterEndpointShowsLimits(t *testing.T) {
 	t.Parallel()
 	n, _ := start(t, `global_rate_limit: {rps: 1000, burst: 2000, key_by: global}
 routes:
-  - {path: "/a/*", upstream: "${UPSTREAM}", methods: [GET], rate_limits: [{rate: 1, per: day, burst: 4, key_by: ip}, {rate: 10, per: hour, key_by: user, name: hourly, shadow: true}]}
+  - {path: "/a/*", upstream: "${UPSTREAM}", methods: [GET], rate_limit: [{rate: 1, per: day, burst: 4, key_by: ip}, {rate: 10, per: hour, key_by: user, name: hourly, shadow: true}]}
   - {path: "/b", upstream: "http://127.0.0.1:1/x"}
 `)
 	type clusterState struct {

@@ -31,16 +31,16 @@ type LogConfig struct {
 	Level string `yaml:"level"`
 	// Access selects the requests in the access log: all, errors (status 400 and above) or off.
 	Access string `yaml:"access" is:"off"`
-	// AccessSample is the fraction of successful requests (status below 400) to log, 0 to 1. Errors
+	// AccessSampleRatio is the fraction of successful requests (status below 400) to log, 0 to 1. Errors
 	// are always logged.
-	AccessSample float64 `yaml:"access_sample"`
+	AccessSampleRatio float64 `yaml:"access_sample_ratio"`
 	// SkipProbes leaves successful health checks and scrapes of metrics out of the access log.
 	SkipProbes bool `yaml:"skip_probes"`
 }
 
 // DefaultLogConfig logs all requests, and messages from level info.
 func DefaultLogConfig() LogConfig {
-	return LogConfig{Level: zerolog.LevelInfoValue, Access: AccessAll, AccessSample: 1}
+	return LogConfig{Level: zerolog.LevelInfoValue, Access: AccessAll, AccessSampleRatio: 1}
 }
 
 // Validate returns all problems joined.
@@ -49,7 +49,7 @@ func (c LogConfig) Validate() error {
 	return errors.Join(
 		levelErr,
 		check.OneOf("access", c.Access, AccessAll, AccessErrors, AccessOff),
-		check.Between("access_sample", c.AccessSample, 0, 1),
+		check.Between("access_sample_ratio", c.AccessSampleRatio, 0, 1),
 	)
 }
 
@@ -75,7 +75,7 @@ func (c LogConfig) LogsAccess(status int, rand func() float64) bool {
 	if status >= 400 {
 		return c.Access != AccessOff
 	}
-	return c.Access == AccessAll && (c.AccessSample >= 1 || rand() < c.AccessSample)
+	return c.Access == AccessAll && (c.AccessSampleRatio >= 1 || rand() < c.AccessSampleRatio)
 }
 
 // TraceConfig configures tracing. What it leaves empty comes from the standard variables OTEL_* of the process. The

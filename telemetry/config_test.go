@@ -32,9 +32,9 @@ func TestLogConfigValidate(t *testing.T) {
 	}
 	f(LogConfig{Level: "info", Access: "some"}, `access: must be one of all, errors, off, got "some"`)
 	f(LogConfig{Level: "LOUD", Access: "off"}, `level: must be one of debug, info, warn, error, got "LOUD"`)
-	f(LogConfig{Level: "info", Access: "all", AccessSample: 1.5}, "access_sample: must be between 0 and 1, got 1.5")
-	f(LogConfig{Level: "info", Access: "all", AccessSample: -1}, "access_sample: must be between 0 and 1, got -1")
-	f(LogConfig{Level: "info", Access: "all", AccessSample: math.NaN()}, "access_sample: must be between 0 and 1, got NaN")
+	f(LogConfig{Level: "info", Access: "all", AccessSampleRatio: 1.5}, "access_sample_ratio: must be between 0 and 1, got 1.5")
+	f(LogConfig{Level: "info", Access: "all", AccessSampleRatio: -1}, "access_sample_ratio: must be between 0 and 1, got -1")
+	f(LogConfig{Level: "info", Access: "all", AccessSampleRatio: math.NaN()}, "access_sample_ratio: must be between 0 and 1, got NaN")
 	f(LogConfig{}, `level: must be one of debug, info, warn, error, got ""`+"\n"+`access: must be one of all, errors, off, got ""`)
 }
 
@@ -44,7 +44,7 @@ func TestLogsAccess(t *testing.T) {
 		t.Helper()
 		t.Run(testutil.CaseName(access, share, chance, status), func(t *testing.T) {
 			t.Helper()
-			c := LogConfig{Access: access, AccessSample: share}
+			c := LogConfig{Access: access, AccessSampleRatio: share}
 			if got := c.LogsAccess(status, func() float64 { return chance }); got != want {
 				t.Errorf("%s of %g, %d: got %v", access, share, status, got)
 			}

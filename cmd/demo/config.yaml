@@ -24,7 +24,7 @@ routes:
 
   - path: "/api/account/*"             # an authorization service decides about these requests
     upstream: "${USERS_UPSTREAM}"
-    forward_auth: {url: "${LOGIN_UPSTREAM}/check", response_headers: ["X-User"], user_header: "X-User"}
+    forward_auth: {url: "${LOGIN_UPSTREAM}/check", upstream_headers: ["X-User"], user_header: "X-User"}
     rate_limit: {rps: 10, key_by: "user"}
 
   - path: "/login"

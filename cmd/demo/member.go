@@ -87,7 +87,7 @@ func (d *demo) environment(m *member) func(name string) (string, bool) {
 		"DRAIN_DELAY_MS":  "0",
 		"REDIS_ADDR":      d.redis.addr,
 		"REDIS_PASSWORD":  "",
-		"MIN_MEMBERS":     "",
+		"MIN_NODES":       "",
 		"CLUSTER_BIND":    m.addrs.gossip,
 		"CLUSTER_JOIN":    d.joinAddr(m),
 		"USERS_UPSTREAM":  d.users.url,

@@ -18,7 +18,7 @@ routes:
     path: "/media/*"
     forward_auth:
       url: "http://backend:8000/api/v1.0/documents/media-auth/"
-      response_headers: [Authorization, X-Amz-Date, X-Amz-Content-SHA256]
+      upstream_headers: [Authorization, X-Amz-Date, X-Amz-Content-SHA256]
     rewrite: "/docs-media/*"
     upstream_host: "minio:9000"
     upstream: "http://minio:9000"

@@ -29,7 +29,7 @@ redis:
   sentinel_username: gateway
   sentinel_password: "${REDIS_PASSWORD}"
   timeout_ms: 50
-  fallback: {min_members: 3}
+  min_nodes: 3
 
 log: {skip_probes: true}
 

@@ -38,18 +38,12 @@ type Config struct {
 	TimeoutMS int `yaml:"timeout_ms"`
 	// KeyPrefix is the beginning of all keys, before a colon. It separates clusters that share one Redis.
 	KeyPrefix string `yaml:"key_prefix"`
-	// OnNotLoaded says what happens to valid tokens while a node that has just started has not loaded the revocations:
-	// closed answers 503, open accepts them.
-	OnNotLoaded string `yaml:"on_not_loaded"`
-	// Fallback configures the limits without Redis.
-	Fallback FallbackConfig `yaml:"fallback"`
-}
-
-// FallbackConfig configures the limits without Redis.
-type FallbackConfig struct {
-	// MinMembers is the smallest number of nodes by which limits are divided. Set it to the planned size of the
-	// cluster, so that it is right even for a node that sees no other.
-	MinMembers int `yaml:"min_members"`
+	// OnRevocationsMissing says what happens to valid tokens while a node that has just started has not loaded the
+	// revocations: closed answers 503, open accepts them.
+	OnRevocationsMissing string `yaml:"on_revocations_missing"`
+	// MinNodes is the smallest number of nodes by which limits are divided without Redis. Set it to the planned size of
+	// the cluster, so that it is right even for a node that sees no other.
+	MinNodes int `yaml:"min_nodes"`
 }
 
 // Values of [Config.Mode].
@@ -71,10 +65,10 @@ const (
 // DefaultConfig returns the configuration without Redis.
 func DefaultConfig() Config {
 	return Config{
-		Mode:        ModeStandalone,
-		TimeoutMS:   50,
-		OnNotLoaded: "closed",
-		Fallback:    FallbackConfig{MinMembers: 1},
+		Mode:                 ModeStandalone,
+		TimeoutMS:            50,
+		OnRevocationsMissing: "closed",
+		MinNodes:             1,
 	}
 }
 
@@ -102,10 +96,10 @@ func (c Config) Validate() error {
 			"timeout_ms", "must be from %d to %d, got %d", minTimeoutMS, maxTimeoutMS, c.TimeoutMS),
 		check.If(len(c.KeyPrefix) > maxPrefixLen,
 			"key_prefix", "must be at most %d bytes, got %d", maxPrefixLen, len(c.KeyPrefix)),
-		check.If(c.OnNotLoaded != "closed" && c.OnNotLoaded != "open",
-			"on_not_loaded", "must be closed or open, got %q", c.OnNotLoaded),
-		check.If(c.Fallback.MinMembers < 1 || c.Fallback.MinMembers > MaxMembers,
-			"fallback.min_members", "must be from 1 to %d, got %d", MaxMembers, c.Fallback.MinMembers),
+		check.If(c.OnRevocationsMissing != "closed" && c.OnRevocationsMissing != "open",
+			"on_revocations_missing", "must be closed or open, got %q", c.OnRevocationsMissing),
+		check.If(c.MinNodes < 1 || c.MinNodes > MaxMembers,
+			"min_nodes", "must be from 1 to %d, got %d", MaxMembers, c.MinNodes),
 		c.TLS.validate(),
 	)...)
 }

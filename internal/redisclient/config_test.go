@@ -46,7 +46,7 @@ func TestConfigValidate(t *testing.T) {
 	f(func(c *Config) { c.Username = "u" }, `password: must not be empty when username is set`)
 	f(func(c *Config) { c.DB = -1 }, `db: must be from 0 to 1048576, got -1`)
 	f(func(c *Config) { c.KeyPrefix = strings.Repeat("x", 129) }, `key_prefix: must be at most 128 bytes, got 129`)
-	f(func(c *Config) { c.TimeoutMS, c.Fallback.MinMembers = 0, 0 },
-		`timeout_ms: must be from 1 to 1000, got 0`, `fallback.min_members: must be from 1 to 1000, got 0`)
+	f(func(c *Config) { c.TimeoutMS, c.MinNodes = 0, 0 },
+		`timeout_ms: must be from 1 to 1000, got 0`, `min_nodes: must be from 1 to 1000, got 0`)
 	f(func(c *Config) { c.TimeoutMS = 1001 }, `timeout_ms: must be from 1 to 1000, got 1001`)
 }

@@ -7,7 +7,6 @@ package strictyaml
 
 import (
 	"bytes"
-	"cmp"
 	"crypto/sha256"
 	"errors"
 	"fmt"
@@ -57,8 +56,6 @@ type Options struct {
 	AllowsUnset bool
 	// Quote returns the text that stands for the value of a variable in a key. It can be nil.
 	Quote func(key Key, value string) string
-	// Aliases are other names of keys.
-	Aliases map[string]string
 	// Advice says what to write instead of an unknown key.
 	Advice map[string]string
 	// CheckText, if set, can reject the text of a key as it is written, before its variables are expanded.
@@ -218,7 +215,7 @@ func (d *decoder) decodeStruct(n *yaml.Node, dst reflect.Value, path string) {
 	content := d.withMergedKeys(n, path)
 	for i := 0; i+1 < len(content); i += 2 {
 		key, val := content[i], content[i+1]
-		name := cmp.Or(d.options.Aliases[key.Value], key.Value)
+		name := key.Value
 		keyPath := join(path, name)
 		field, known := fields[name]
 		switch {

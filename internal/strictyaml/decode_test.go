@@ -71,7 +71,7 @@ func env(pairs ...string) Lookup {
 func decode(text string, lookup Lookup) (settings, *Document, error) {
 	var s settings
 	document, err := Decode([]byte(text), &s, Options{
-		Lookup: lookup, Aliases: map[string]string{"timeout": "timeout_ms"},
+		Lookup: lookup,
 	})
 	return s, document, err
 }
@@ -129,7 +129,6 @@ func TestOrdinaryYAML(t *testing.T) {
 	f(`keys: "${KEY}"`, `keys: "a key, with $${ONE} comma"`)
 	f(`keys: ["${KEY}", "${UNSET:-}"]`, `keys: "a key, with $${ONE} comma"`)
 	f("only: {path: /a}", "only: [{path: /a}]")
-	f("only: {timeout: 7}", "only: {timeout_ms: 7}")
 }
 
 // Ambiguous input is an error that names the offending line.
@@ -162,7 +161,6 @@ func TestAmbiguousYAML(t *testing.T) {
 	f("x-a: {b: 1, b: 2}", `x-a: cannot parse YAML: yaml: unmarshal errors:
   line 1: mapping key "b" already defined at line 1 (line 1)`)
 	f("x-a: &a {b: *a}", "x-a: cannot parse YAML: yaml: anchor 'a' value contains itself (line 1)")
-	f("only: {timeout: 7, timeout_ms: 7}", "only.timeout_ms: must appear once, got a duplicate (line 1)")
 	f("only: [{stream: 5}]", `only.stream: must be true or false, got "5" (line 1)`)
 	f("only: [{}, {stream: 5}]", `only[1].stream: must be true or false, got "5" (line 1)`)
 	f(`only: "${UNSET:-}"`, `only: must be a section of keys, got "${UNSET:-}" (line 1)`)

@@ -45,7 +45,7 @@ type authenticator struct {
 func newAuthenticator(opts Options) *authenticator {
 	name, _, _ := net.SplitHostPort(opts.Addr)
 	return &authenticator{
-		names: append([]string{name}, opts.Hosts...), access: opts.Access, throttle: newLoginThrottle(), now: opts.Now,
+		names: append([]string{name}, opts.AllowedHosts...), access: opts.Access, throttle: newLoginThrottle(), now: opts.Now,
 		// An attacker who guesses tokens must not fill the log.
 		log: opts.Log.Sample(&zerolog.BurstSampler{Burst: 5, Period: time.Second}),
 	}
@@ -86,7 +86,7 @@ func (a *authenticator) requireAuth(next http.Handler) http.Handler {
 		}
 		switch {
 		case !a.acceptsHost(r.Host):
-			writeError(w, http.StatusMisdirectedRequest, errors.New("the Host must be an IP address, localhost, admin.host or one of admin.hosts"))
+			writeError(w, http.StatusMisdirectedRequest, errors.New("the Host must be an IP address, localhost, admin.host or one of admin.allowed_hosts"))
 		case u.Method == authOpen && !isRead:
 			writeError(w, http.StatusForbidden, errors.New("read-only without admin.token"))
 		case r.URL.Path == "/login", isRead && strings.HasPrefix(r.URL.Path, pagePath):

@@ -25,7 +25,7 @@ type testPort struct {
 
 func newTestPort(token string) *testPort {
 	d := &testPort{clock: testutil.NewClock(time.Unix(1_700_000_000, 0))}
-	d.auth = newAuthenticator(Options{Addr: "gateway.internal:9901", Hosts: []string{"gateway.example"}, Access: withToken(token), Log: zerolog.New(&d.logs), Now: d.clock.Now})
+	d.auth = newAuthenticator(Options{Addr: "gateway.internal:9901", AllowedHosts: []string{"gateway.example"}, Access: withToken(token), Log: zerolog.New(&d.logs), Now: d.clock.Now})
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /login", page("login.html"))
 	mux.HandleFunc("GET "+pagePath+"{file}", pageFile)
@@ -210,7 +210,7 @@ func TestHostIsChecked(t *testing.T) {
 	f("localhost:9901", 200)
 	f("gateway.internal:9901", 200)
 	f("GATEWAY.internal", 200)
-	f("gateway.example", 200) // one of admin.hosts
+	f("gateway.example", 200) // one of admin.allowed_hosts
 	f("www.gateway.example", 421)
 	f("rebound.example:9901", 421) // DNS rebinding: another name for the same address
 	f("127.0.0.1.rebound.example", 421)

@@ -438,7 +438,7 @@ components:
     Invalid: {description: The request is invalid, content: *errors}
     Unauthorized: {description: The token is missing or wrong, content: *errors}
     Forbidden: {description: "The role is too low, or the port is read-only", content: *errors}
-    WrongHost: {description: "Host is not an IP address, localhost, `admin.host` or in `admin.hosts`", content: *errors}
+    WrongHost: {description: "Host is not an IP address, localhost, `admin.host` or in `admin.allowed_hosts`", content: *errors}
     Unavailable:
       description: The node is starting, may lack keys or revocations, or cannot store a new secret
       content: *errors

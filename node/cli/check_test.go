@@ -51,7 +51,7 @@ FILE:1:1: error: sever: unknown key, did you mean server?
 FILE:3:3: error: log.lvel: unknown key, did you mean level?
     3 |   lvel: ****
       |   ^
-FILE:4:3: error: log.colour: unknown key, allowed: access, access_sample, level, skip_probes
+FILE:4:3: error: log.colour: unknown key, allowed: access, access_sample_ratio, level, skip_probes
     4 |   colour: ***
       |   ^
 3 errors

@@ -18,9 +18,9 @@ import (
 
 // Admin configures the admin port. Without a token it must listen on loopback.
 type Admin struct {
-	Host  string   `yaml:"host"`  // an IP address, or a host name
-	Port  int      `yaml:"port"`  // 0 picks a free one
-	Hosts []string `yaml:"hosts"` // more names allowed in the Host header, such as a proxy's
+	Host         string   `yaml:"host"`          // an IP address, or a host name
+	Port         int      `yaml:"port"`          // 0 picks a free one
+	AllowedHosts []string `yaml:"allowed_hosts"` // more names allowed in the Host header, such as a proxy's
 
 	AdminAccess `yaml:",inline"`
 }
@@ -33,8 +33,8 @@ func (a Admin) Validate() error {
 	if !a.NeedsLogin() && !loopback {
 		errs = append(errs, check.Errorf("token", "must be set when host is not loopback, got none with host %q, and no tokens", a.Host))
 	}
-	for i, name := range a.Hosts {
-		errs = append(errs, ipOrHostName(fmt.Sprintf("hosts[%d]", i), name))
+	for i, name := range a.AllowedHosts {
+		errs = append(errs, ipOrHostName(fmt.Sprintf("allowed_hosts[%d]", i), name))
 	}
 	return errors.Join(errs...)
 }

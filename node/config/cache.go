@@ -34,7 +34,7 @@ func (c *Cache) BodyLimit(cacheBytes int) int {
 // validateSize returns an error if the cache of the node is too small for max_body_bytes.
 func (c *Cache) validateSize(cacheBytes int) error {
 	if most := cache.MaxBody(cacheBytes); c != nil && cacheBytes > 0 && c.MaxBodyBytes > most {
-		return check.Errorf("cache.max_body_bytes", "must be at most %d, which is 1/32 of server.cache_bytes, got %d", most, c.MaxBodyBytes)
+		return check.Errorf("cache.max_body_bytes", "must be at most %d, which is 1/32 of server.max_cache_bytes, got %d", most, c.MaxBodyBytes)
 	}
 	return nil
 }

@@ -89,8 +89,8 @@ type Server struct {
 	BodyLimitBytes   BodyLimit `yaml:"body_limit_bytes"`
 	MaxInFlight      int       `yaml:"max_in_flight" is:"reloadable"` // requests at once; 0: as file descriptors allow
 	MaxBufferedBytes int       `yaml:"max_buffered_bytes"`            // memory for request bodies: retries, queues, middleware
-	CacheBytes       int       `yaml:"cache_bytes"`                   // memory for stored responses of all routes; 0: no cache
-	HeaderLimitBytes int       `yaml:"header_limit_bytes"`
+	MaxCacheBytes    int       `yaml:"max_cache_bytes"`               // memory for stored responses of all routes; 0: no cache
+	MaxHeaderBytes   int       `yaml:"max_header_bytes"`
 	// MaxInFlightPerClient limits the requests in progress of one client address. 0: a quarter of MaxInFlight, or of
 	// the requests that the file descriptors allow if that is less, or if MaxInFlight is 0.
 	MaxInFlightPerClient int `yaml:"max_in_flight_per_client" is:"reloadable"`
@@ -142,7 +142,7 @@ func Default() Config {
 			Host: "0.0.0.0", Port: 8080, HTTPRedirect: true,
 			ReadTimeoutMS: 5000, WriteTimeoutMS: 5000, IdleTimeoutMS: 75_000,
 			DrainDelayMS: 2000, DrainTimeoutMS: 130_000,
-			BodyLimitBytes: 4 << 20, HeaderLimitBytes: 16 << 10, MaxConnectionsPerClient: 1024, MaxInFlight: 10_000, MaxBufferedBytes: 256 << 20, CacheBytes: 256 << 20,
+			BodyLimitBytes: 4 << 20, MaxHeaderBytes: 16 << 10, MaxConnectionsPerClient: 1024, MaxInFlight: 10_000, MaxBufferedBytes: 256 << 20, MaxCacheBytes: 256 << 20,
 			IPv6Prefix: clientip.DefaultIPv6Prefix,
 			Builtin:    Builtin{Health: "data", Ready: "data", Metrics: "data", Docs: "data", OpenAPI: "data"},
 		},
@@ -229,8 +229,7 @@ func decode(text []byte, vars variables, cfg *Config) (*strictyaml.Document, err
 func decoderOptions(vars variables) strictyaml.Options {
 	return strictyaml.Options{
 		Lookup: vars.lookup, AllowsUnset: vars.allowsUnset,
-		Aliases: map[string]string{"rate_limits": "rate_limit"},
-		Advice:  foreignKeys(), CheckText: rejectForeignSyntax, Quote: quoteVariable,
+		Advice: foreignKeys(), CheckText: rejectForeignSyntax, Quote: quoteVariable,
 	}
 }
 

@@ -204,7 +204,7 @@ routes: [{path: "/a", upstream: "http://a", auth_required: true}, {path: "/a", u
 	f("otel: {trusted_callers: [office]}", "otel.trusted_callers[0]: ")
 	f("otel: {sample_ratio: 2}", "otel.sample_ratio: ")
 	f("log: {access: some}", "log.access: must be one of all, errors, off, got \"some\"")
-	f("log: {access_sample: 2}", "log.access_sample: must be between 0 and 1, got 2")
+	f("log: {access_sample_ratio: 2}", "log.access_sample_ratio: must be between 0 and 1, got 2")
 	f("redis: {mode: ring}", "redis.mode: ")
 	f("redis: {addrs: [nowhere]}", "redis.addrs[0]: ")
 	f(`cluster: {bind: "0.0.0.0:7946"}`, "cluster.bind: ")
@@ -256,17 +256,11 @@ func TestRateLimitSpellings(t *testing.T) {
 			}
 		})
 	}
-	for _, key := range []string{"rate_limit", "rate_limits"} {
-		f(key+": {rps: 5}", 5)
-		f(key+": [{rps: 5}]", 5)
-		f(key+": [{rps: 5}, {rps: 6, key_by: user}]", 5, 6)
-		f(key + ": []")
-		f(key + ": ")
-	}
-	_, err := Parse([]byte("routes:\n  - path: /a\n    upstream: http://a\n    rate_limit: {rps: 5}\n    rate_limits: [{rps: 6}]"), env())
-	if want := "routes[0].rate_limit: must appear once, got a duplicate (line 5)"; err == nil || err.Error() != want {
-		t.Errorf("both names: got %v, want %s", err, want)
-	}
+	f("rate_limit: {rps: 5}", 5)
+	f("rate_limit: [{rps: 5}]", 5)
+	f("rate_limit: [{rps: 5}, {rps: 6, key_by: user}]", 5, 6)
+	f("rate_limit: []")
+	f("rate_limit: ")
 }
 
 func TestInvalidLimits(t *testing.T) {
@@ -275,7 +269,7 @@ func TestInvalidLimits(t *testing.T) {
 		t.Helper()
 		t.Run(testutil.CaseName(limits), func(t *testing.T) {
 			t.Helper()
-			_, err := Parse([]byte(`routes: [{path: "/a", upstream: "http://a", rate_limits: [`+limits+`]}]`), env())
+			_, err := Parse([]byte(`routes: [{path: "/a", upstream: "http://a", rate_limit: [`+limits+`]}]`), env())
 			got := check.Flatten(err)
 			if len(got) != len(want) {
 				t.Fatalf("%s: got %v, want %d faults", limits, err, len(want))

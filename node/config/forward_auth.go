@@ -25,16 +25,16 @@ type ForwardAuth struct {
 	// RequestHeaders are the headers of the client that the service receives, besides X-Forwarded-* and the
 	// verified claims.
 	RequestHeaders []string `yaml:"request_headers" is:"placeholder"`
-	// ResponseHeaders are the headers of the answer that the upstream receives. Clients cannot send them.
-	ResponseHeaders []string `yaml:"response_headers" is:"placeholder"`
+	// UpstreamHeaders are the headers of the answer that the upstream receives. Clients cannot send them.
+	UpstreamHeaders []string `yaml:"upstream_headers" is:"placeholder"`
 	// UserHeader is the header of the answer with the name of the user. Empty: the service does not name the user.
 	UserHeader string `yaml:"user_header"`
 	// Claims maps claims of the user to headers of the answer.
 	Claims map[string]string `yaml:"claims"`
-	// CacheMS is how long an answer is cached. 0: the service is asked about each request.
-	CacheMS int `yaml:"cache_ms" is:"runtime"`
-	// StaleMS is how much longer an answer stays valid while the service does not respond.
-	StaleMS int `yaml:"stale_ms" is:"runtime"`
+	// TTLS is how many seconds an answer is cached. 0: the service is asked about each request.
+	TTLS int `yaml:"ttl_s" is:"runtime"`
+	// StaleIfErrorS is how many seconds longer an answer stays valid while the service does not respond.
+	StaleIfErrorS int `yaml:"stale_if_error_s" is:"runtime"`
 }
 
 // SetDefaults sets the defaults of a new section.
@@ -48,13 +48,13 @@ func (c *ForwardAuth) Validate() error {
 		return nil
 	}
 	problems := []error{
-		checkServiceURL(c.URL), check.Between("timeout_ms", c.TimeoutMS, 1, 60_000), check.Between("cache_ms", c.CacheMS, 0, 3_600_000),
-		check.Between("stale_ms", c.StaleMS, 0, 86_400_000), checkHeaderNames("request_headers", c.RequestHeaders),
-		checkHeaderNames("response_headers", c.ResponseHeaders),
+		checkServiceURL(c.URL), check.Between("timeout_ms", c.TimeoutMS, 1, 60_000),
+		check.Between("ttl_s", c.TTLS, 0, 3600), check.Between("stale_if_error_s", c.StaleIfErrorS, 0, 86_400),
+		checkHeaderNames("request_headers", c.RequestHeaders), checkHeaderNames("upstream_headers", c.UpstreamHeaders),
 	}
-	for i, name := range c.ResponseHeaders {
+	for i, name := range c.UpstreamHeaders {
 		if problem := auth.HeaderProblem(name); problem != "" && !strings.EqualFold(name, "Authorization") {
-			problems = append(problems, check.Errorf(fmt.Sprintf("response_headers[%d]", i), "%s, got %q", problem, name))
+			problems = append(problems, check.Errorf(fmt.Sprintf("upstream_headers[%d]", i), "%s, got %q", problem, name))
 		}
 	}
 	if c.UserHeader != "" {
@@ -67,8 +67,8 @@ func (c *ForwardAuth) Validate() error {
 			problems = append(problems, check.Errorf("claims."+claim, "must map a claim to a header, got %q", c.Claims[claim]))
 		}
 	}
-	if c.StaleMS > 0 && c.CacheMS == 0 {
-		problems = append(problems, check.Errorf("stale_ms", "must be 0 unless cache_ms is set, got %d", c.StaleMS))
+	if c.StaleIfErrorS > 0 && c.TTLS == 0 {
+		problems = append(problems, check.Errorf("stale_if_error_s", "must be 0 unless ttl_s is set, got %d", c.StaleIfErrorS))
 	}
 	return errors.Join(problems...)
 }
@@ -76,7 +76,7 @@ func (c *ForwardAuth) Validate() error {
 // IdentityHeaders returns the headers of the answer that say who the user is. Clients must not be able to send them to
 // an upstream. Authorization is not among them, because other routes may need the client's header.
 func (c *ForwardAuth) IdentityHeaders() []string {
-	names := slices.AppendSeq(slices.Clone(c.ResponseHeaders), maps.Values(c.Claims))
+	names := slices.AppendSeq(slices.Clone(c.UpstreamHeaders), maps.Values(c.Claims))
 	if c.UserHeader != "" {
 		names = append(names, c.UserHeader)
 	}

@@ -29,7 +29,7 @@ type Route struct {
 
 	Access `yaml:",inline"`
 
-	RateLimits RateLimits `yaml:"rate_limit" is:"base limit"` // or rate_limits
+	RateLimits RateLimits `yaml:"rate_limit" is:"base limit"`
 
 	Rewrite         string                `yaml:"rewrite" is:"template url sent placeholder"` // template of the path and query that the upstream receives
 	CORS            *CORS                 `yaml:"cors" is:"base"`                             // replaces the global section
@@ -61,8 +61,8 @@ type Route struct {
 	// OpenAPI is the path and query of the OpenAPI document on the upstream, for /docs. Empty: none.
 	OpenAPI string `yaml:"openapi" is:"runtime base"`
 
-	// Stream forwards bodies without buffering, however slow they are.
-	Stream bool `yaml:"stream"`
+	// StreamRequests forwards request bodies without buffering, however slow they are.
+	StreamRequests bool `yaml:"stream_requests"`
 
 	proxy.UpstreamConfig `yaml:",inline"`
 }

@@ -108,11 +108,6 @@ func (o *schemaOptions) section(v reflect.Value, path string) schema {
 		}
 		properties[key] = property
 	}
-	for alias, key := range o.Aliases {
-		if property, ok := properties[key]; ok {
-			properties[alias] = property
-		}
-	}
 	section := schema{"type": []string{"object", "null"}, "properties": properties, "additionalProperties": false}
 	if short, ok := v.Interface().(interface{ Shorthand() string }); ok {
 		return anyOf(properties[short.Shorthand()], section)

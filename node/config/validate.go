@@ -64,7 +64,7 @@ func (c *Config) validateTogether() error {
 		}
 	}
 	for i, r := range c.Routes {
-		errs = append(errs, check.Section(fmt.Sprintf("routes[%d]", i), r.Cache.validateSize(c.Server.CacheBytes)))
+		errs = append(errs, check.Section(fmt.Sprintf("routes[%d]", i), r.Cache.validateSize(c.Server.MaxCacheBytes)))
 		errs = append(errs, c.validateStripPrefix(i))
 		for j, name := range r.Issuers {
 			errs = append(errs, check.OneOf(fmt.Sprintf("routes[%d].issuers[%d]", i, j), name, allowed...))
@@ -118,8 +118,8 @@ func (s Server) Validate() error {
 		check.Between("max_in_flight", s.MaxInFlight, 0, 1_000_000),
 		check.Between("max_in_flight_per_client", s.MaxInFlightPerClient, 0, 1_000_000),
 		check.Between("max_buffered_bytes", s.MaxBufferedBytes, 1<<20, 1<<40),
-		check.Between("cache_bytes", s.CacheBytes, 0, 1<<40),
-		check.Between("header_limit_bytes", s.HeaderLimitBytes, 1<<10, 1<<20),
+		check.Between("max_cache_bytes", s.MaxCacheBytes, 0, 1<<40),
+		check.Between("max_header_bytes", s.MaxHeaderBytes, 1<<10, 1<<20),
 		check.Between("max_connections_per_client", s.MaxConnectionsPerClient, 0, 1<<20),
 		check.OneOf("builtin.health", s.Builtin.Health, "data", "admin", "off"),
 		check.OneOf("builtin.ready", s.Builtin.Ready, "data", "admin", "off"),

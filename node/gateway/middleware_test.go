@@ -80,7 +80,7 @@ func TestMiddlewareReadsTheBody(t *testing.T) {
 		gateway.SetUser(c, "partner", nil)
 		return c.Next()
 	}
-	n, _ := start(t, gateway.Middleware{"sign": sign}, `, max_body_bytes: 1000000, rate_limits: [{key_by: user, rate: 1, per: day, burst: 6}]`)
+	n, _ := start(t, gateway.Middleware{"sign": sign}, `, max_body_bytes: 1000000, rate_limit: [{key_by: user, rate: 1, per: day, burst: 6}]`)
 	for _, size := range []int{0, 10, 8 << 10, 8<<10 + 1, 100_000, 999_999} {
 		body := strings.Repeat("x", size)
 		hash := hmac.New(sha256.New, []byte("secret"))

@@ -77,7 +77,7 @@ func (req *request) prepareBody() error {
 		size: size, maxBytes: int64(req.route.MaxBodySize(format)), messages: messages, buffered: body.buffered[:0],
 		idleTimeout: time.Duration(req.snapshot.Config.Server.ReadTimeoutMS) * time.Millisecond,
 	}
-	streams := req.route.Config.Stream || isGRPCStream
+	streams := req.route.Config.StreamRequests || isGRPCStream
 	if streams {
 		body.idleTimeout, body.noMinRate = time.Duration(req.route.Config.IdleTimeoutMS)*time.Millisecond, true
 	}
@@ -105,7 +105,7 @@ func (req *request) keepBodyForRetries() error {
 		return nil
 	}
 	if body.noMinRate {
-		body.whyNotKept = "the route streams request bodies: it has stream: true, or the request is gRPC"
+		body.whyNotKept = "the route streams request bodies: it has stream_requests: true, or the request is gRPC"
 		return nil
 	}
 	var complete bool

@@ -34,7 +34,7 @@ type DryRun struct {
 // forwarded, charged, counted or logged.
 func (p *Pipeline) DryRun(s *routes.Snapshot, simulated server.Simulated, credentials auth.DryRun) *DryRun {
 	server := &s.Config.Server
-	ctx, r, err := simulated.Read(server.Port, server.HeaderLimitBytes, s.Proxies)
+	ctx, r, err := simulated.Read(server.Port, server.MaxHeaderBytes, s.Proxies)
 	run := &DryRun{Request: r, HTTP: ctx, auth: credentials}
 	req := &request{dryRun: run}
 	req.begin(p, s, ctx, r)

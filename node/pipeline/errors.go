@@ -129,7 +129,7 @@ func explainReadError(err error, c *config.Server) error {
 	case errors.Is(err, problem.TooManyConnections):
 		return problem.TooManyConnections.Because("%s is %d", setting.Path("server.max_connections_per_client"), c.MaxConnectionsPerClient)
 	case err == problem.HeadersTooLarge: //nolint:errorlint // a wrapped one already names its bound
-		return problem.HeadersTooLarge.Because("%s is %d", setting.Path("server.header_limit_bytes"), c.HeaderLimitBytes)
+		return problem.HeadersTooLarge.Because("%s is %d", setting.Path("server.max_header_bytes"), c.MaxHeaderBytes)
 	case errors.Is(err, problem.RequestTimeout):
 		return problem.RequestTimeout.Because("%s is %d", setting.Path("server.read_timeout_ms"), c.ReadTimeoutMS)
 	}

@@ -105,7 +105,7 @@ func (b *bubble) start(text string) *gateway {
 	s := g.pipeline.Snapshot()
 	g.server, err = server.Listen(server.Options{
 		Addr: "127.0.0.1:0", ReadTimeout: milliseconds(cfg.Server.ReadTimeoutMS), WriteTimeout: milliseconds(cfg.Server.WriteTimeoutMS),
-		IdleTimeout: milliseconds(cfg.Server.IdleTimeoutMS), MaxHeaderBytes: cfg.Server.HeaderLimitBytes,
+		IdleTimeout: milliseconds(cfg.Server.IdleTimeoutMS), MaxHeaderBytes: cfg.Server.MaxHeaderBytes,
 		LimitAddr:    func(client netip.Addr) netip.Addr { return s.Proxies.LimitAddr(client) },
 		MaxBodyBytes: func() int { return s.MaxBodyBytes }, Proxies: func() *clientip.Resolver { return s.Proxies },
 		Handler: g.pipeline.Handle, Log: zerolog.New(&g.log), Registerer: registry,
@@ -134,7 +134,7 @@ func (g *gateway) buildPipeline(cfg *config.Config, registry *prometheus.Registr
 	rates, jwtKeys := limiter.New(options), keys.New(keys.Options{Log: log, Registerer: registry})
 	g.limits = limits.NewEnforcer(rates, log, time.Now)
 	backends := proxy.New(pool.Options{Log: log, Registerer: registry, Dial: g.upstream.Dial}, nil)
-	responses := cache.New(cache.Options{MaxBytes: cfg.Server.CacheBytes, IsClientError: pipeline.IsClientError, Log: log})
+	responses := cache.New(cache.Options{MaxBytes: cfg.Server.MaxCacheBytes, IsClientError: pipeline.IsClientError, Log: log})
 	for _, stop := range []func(){rates.Close, g.limits.Close, jwtKeys.Close, backends.Close, responses.Close} {
 		g.Cleanup(stop)
 	}

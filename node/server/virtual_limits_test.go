@@ -65,7 +65,7 @@ routes:
   - path: /x
     upstream: "${UPSTREAM}"
     max_in_flight: 1
-    rate_limits: [{key_by: "header:X-Caller", rps: 1, wait_ms: 60000}, {key_by: "header:X-Caller", quota: 1000, per: day, name: daily}]`)
+    rate_limit: [{key_by: "header:X-Caller", rps: 1, wait_ms: 60000}, {key_by: "header:X-Caller", quota: 1000, per: day, name: daily}]`)
 		g.get("/x", "X-Caller", "ann")
 		_, queued := g.dial(get + "X-Caller: ann\r\n\r\n")
 		g.dial(get + "X-Caller: bob\r\n\r\n")

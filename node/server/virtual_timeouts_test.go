@@ -129,7 +129,7 @@ func TestStreamsOutliveTheRequestTimeout(t *testing.T) {
 	t.Parallel()
 	const config = `
 server: {read_timeout_ms: 200, write_timeout_ms: 200}
-routes: [{path: /x, upstream: "${UPSTREAM}", stream: true, timeout_ms: 200}]`
+routes: [{path: /x, upstream: "${UPSTREAM}", stream_requests: true, timeout_ms: 200}]`
 	inBubble(t, func(w http.ResponseWriter, _ *http.Request) {
 		for range 20 {
 			sendEvent(w, "x")

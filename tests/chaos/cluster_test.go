@@ -71,7 +71,7 @@ func startCluster(t *testing.T) *cluster {
 	c.redis = c.newRedis()
 	c.network = harness.StartTopology(t, 3, harness.Config{
 		Server: "drain_delay_ms: 0, trusted_proxies: [127.0.0.1]", Token: adminToken, More: `log: {access: "off"}`,
-		RedisTimeout: 500, RedisMore: "fallback: {min_members: 3}", Routes: c.routes(),
+		RedisTimeout: 500, RedisMore: "min_nodes: 3", Routes: c.routes(),
 	})
 	c.network.RelayRedis(t, c.redis.addr)
 	for i, config := range c.network.Configs {

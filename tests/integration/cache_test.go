@@ -139,7 +139,7 @@ func TestNodeWithoutCacheConfirmsAPurge(t *testing.T) {
 	if resp := n.AdminRequest("POST", "/cache/purge", `{"all": true}`); resp.Status != 202 {
 		t.Errorf("alone: got %d %s, want 202", resp.Status, resp.Body)
 	}
-	c.Join, c.Server = n.Cluster().Own().Address, "drain_delay_ms: 0, cache_bytes: 0"
+	c.Join, c.Server = n.Cluster().Own().Address, "drain_delay_ms: 0, max_cache_bytes: 0"
 	harness.WaitForMembers(t, []*harness.Node{n, startNode(t, c, c.YAML())})
 	testutil.Eventually(t, "the purge is durable", func() bool {
 		return n.AdminRequest("POST", "/cache/purge", `{"all": true}`).Status == 200

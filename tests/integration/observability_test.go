@@ -25,8 +25,8 @@ cors: {allow_origins: ["https://a"]}
 global_rate_limit: {rps: 100000}
 routes:
   - {path: "/users/*", upstream: "${UPSTREAM}", auth_required: true, retry: {attempts: 2, backoff_ms: 1},
-     rate_limits: [{key_by: user, rps: 1000}, {key_by: ip, rps: 5000}, {key_by: "header:X-Tenant", rps: 5000}, {key_by: "claim:plan", rps: 5000}]}
-  - {path: "/open/*", upstream: "${UPSTREAM}", rate_limits: [{key_by: ip, rate: 100000, per: day}]}
+     rate_limit: [{key_by: user, rps: 1000}, {key_by: ip, rps: 5000}, {key_by: "header:X-Tenant", rps: 5000}, {key_by: "claim:plan", rps: 5000}]}
+  - {path: "/open/*", upstream: "${UPSTREAM}", rate_limit: [{key_by: ip, rate: 100000, per: day}]}
   - {path: "/tight", upstream: "${UPSTREAM}", rate_limit: {rate: 1, per: hour, burst: 1}}
   - {path: "/checked", upstream: "${CHECKED}", overload: {}, health_check: {path: "/health", interval_ms: 1000, timeout_ms: 1000}}
   - {path: "/stored", upstream: "${UPSTREAM}", cache: {}}

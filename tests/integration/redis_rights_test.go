@@ -60,7 +60,7 @@ func TestDocumentedRedisRights(t *testing.T) {
 	addRedisUser(t, redis, rights)
 	upstream := harness.StartUpstream(t)
 	c := harness.Config{Redis: redis.Addr, RedisMore: "username: gateway, password: secret", Bind: "127.0.0.1:0", Token: "a-token-for-the-admin-port", Routes: []string{
-		`path: "/a", respond: {status: 200}, rate_limits: [{key_by: ip, rps: 100}, {key_by: ip, quota: 5, per: month}]`,
+		`path: "/a", respond: {status: 200}, rate_limit: [{key_by: ip, rps: 100}, {key_by: ip, quota: 5, per: month}]`,
 		fmt.Sprintf(`path: "/b", upstream: %q, rate_limit: {key_by: ip, concurrency: 1}`, upstream.URL),
 		`path: "/queue", respond: {status: 200}, rate_limit: {key_by: ip, rate: 200, per: day, burst: 1, wait_ms: 600000}`,
 		fmt.Sprintf(`path: "/permits", upstream: %q, rate_limit: {key_by: ip, concurrency: 1, wait_ms: 600000}`, upstream.URL),

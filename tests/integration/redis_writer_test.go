@@ -41,7 +41,7 @@ func checkManipulatedRedis(t *testing.T, write func(p redis.Pipeliner, key strin
 	server := harness.StartRedis(t)
 	config := revocationConfig(t, server)
 	config.Routes = append(config.Routes, fmt.Sprintf(
-		`path: "/limited", upstream: %q, rate_limits: [{key_by: global, rps: 20}, {key_by: ip, concurrency: 1}]`, harness.StartUpstream(t).URL))
+		`path: "/limited", upstream: %q, rate_limit: [{key_by: global, rps: 20}, {key_by: ip, concurrency: 1}]`, harness.StartUpstream(t).URL))
 	n := startNode(t, config, config.YAML())
 	harness.WaitForRedis(t, n)
 	decide(t, n, "POST")
@@ -86,7 +86,7 @@ func TestManipulatedQuotaCanBeRefunded(t *testing.T) {
 	t.Parallel()
 	server := harness.StartRedis(t)
 	config := revocationConfig(t, server)
-	config.Routes = []string{`path: "/a", respond: {status: 200}, rate_limits: [{name: "monthly", key_by: global, quota: 5, per: month}]`}
+	config.Routes = []string{`path: "/a", respond: {status: 200}, rate_limit: [{name: "monthly", key_by: global, quota: 5, per: month}]`}
 	n := startNode(t, config, config.YAML())
 	harness.WaitForRedis(t, n)
 	if got := n.Get("/a").Status; got != 200 {

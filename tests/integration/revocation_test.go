@@ -116,7 +116,7 @@ func TestColdStartWithoutRedisFailsClosed(t *testing.T) {
 	clock.Set(time.Now().Add(30 * time.Second))
 	expect("readiness after 30 s", n.Get("/ready"), 200, "degraded")
 
-	config.RedisMore = "on_not_loaded: open"
+	config.RedisMore = "on_revocations_missing: open"
 	expectStatus(t, 200, startNode(t, config, config.YAML()))
 	relay.Open()
 	expectStatus(t, 401, n)

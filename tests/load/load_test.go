@@ -212,8 +212,8 @@ func TestClusterLoadFindsNodesThatDoNotShareLimits(t *testing.T) {
 	env := []string{"JWT_SECRET=" + harness.Secret, "SECONDS=1", "USER_RPS=10", "USER_BURST=10", "IP_RPS=10", "IP_BURST=10"}
 	upstream := harness.StartUpstream(t)
 	config := harness.Config{Routes: []string{
-		`path: "/api/users/*", upstream: "` + upstream.URL + `", auth_required: true, rate_limits: [{rate: 1, per: day, burst: 20, key_by: user, strict: true}], retry: {attempts: 5}`,
-		`path: "/api/public/*", upstream: "` + upstream.URL + `", rate_limits: [{rate: 1, per: day, burst: 20, key_by: ip, strict: true}], retry: {attempts: 5}`,
+		`path: "/api/users/*", upstream: "` + upstream.URL + `", auth_required: true, rate_limit: [{rate: 1, per: day, burst: 20, key_by: user, strict: true}], retry: {attempts: 5}`,
+		`path: "/api/public/*", upstream: "` + upstream.URL + `", rate_limit: [{rate: 1, per: day, burst: 20, key_by: ip, strict: true}], retry: {attempts: 5}`,
 	}}
 	var alone []*harness.Node
 	for range 3 {

@@ -34,7 +34,7 @@ admin:
 redis:
   addrs: ["${REDIS_ADDR:-}"]
   password: "${REDIS_PASSWORD:-}"
-  fallback: {min_members: {{ include "gateway.minReplicas" . }}}
+  min_nodes: {{ include "gateway.minReplicas" . }}
 cluster:
   bind: "0.0.0.0:7946"
   advertise: "${CLUSTER_ADVERTISE}"

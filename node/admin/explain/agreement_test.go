@@ -34,7 +34,7 @@ func (d dice) some(n int, options ...string) (chosen []string) {
 }
 
 func (d dice) config(upstream *harness.Upstream) string {
-	text := fmt.Sprintf(`server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0, header_limit_bytes: 2048,
+	text := fmt.Sprintf(`server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0, max_header_bytes: 2048,
   read_timeout_ms: 60000, write_timeout_ms: 60000, trusted_proxies: [%s]}
 admin: {port: 0}
 jwt: {secret: %q, forward_token: %s, forward_claims: {sub: X-User-ID, team: X-Team}}
@@ -60,7 +60,7 @@ routes:
 				"auth_required: true, issuers: [api_keys]|auth_required: true, require: {claims: {team: red}}",
 		))
 		// The limit by address replaces the one for failed logins, which would be used up.
-		keys = append(keys, "rate_limits: [{key_by: ip, rps: 100000}, {rps: 100000, "+d.one("key_by: user",
+		keys = append(keys, "rate_limit: [{key_by: ip, rps: 100000}, {rps: 100000, "+d.one("key_by: user",
 			`key_by: "header:X-Beta"`, `key_by: "query:v"`, `key_by: user, cost_from: "json:n"`)+"}]")
 		if d.IntN(5) == 0 {
 			keys = append(keys, d.one(`redirect: "https://new.test{uri}"`, "respond: {status: 418}"))

@@ -110,7 +110,7 @@ routes:
   - path: /*
     upstream: "http://a"
     auth_required: true
-    rate_limits: [{rps: 5, cost_from: "status:401"}, {key_by: user, concurrency: 2, except: [192.0.2.0/24]}]`)
+    rate_limit: [{rps: 5, cost_from: "status:401"}, {key_by: user, concurrency: 2, except: [192.0.2.0/24]}]`)
 	expect(t, e, as("/", "sub=ann", "plan=pro"), "no limit is used up", "burst 5; counted as 192.0.2.1\n"+
 		"          plans.pro: 9 requests in each calendar day for each user; counted as ann\n")
 }
@@ -234,7 +234,7 @@ func TestAdminEndpointChangesNothing(t *testing.T) {
 		More: fmt.Sprintf("api_keys: [{name: ci, hash: %q}]", keyHash),
 		Routes: []string{fmt.Sprintf(`name: a, path: /a, upstream: %q, timeout_ms: 60000,
     auth_required: true, max_in_flight: 1,
-    rate_limits: [{key_by: global, rate: 1, per: day}, {rate: 3, per: day, cost_from: "status:401"}]`, upstream.URL)},
+    rate_limit: [{key_by: global, rate: 1, per: day}, {rate: 3, per: day, cost_from: "status:401"}]`, upstream.URL)},
 	}.YAML())
 	state := func() (text string) {
 		for line := range strings.Lines(gateway.MetricsPage().Body) {

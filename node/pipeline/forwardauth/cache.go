@@ -57,8 +57,10 @@ type remembered struct {
 }
 
 func newCache(c config.ForwardAuth) *cache {
-	ms := func(n int) time.Duration { return time.Duration(n) * time.Millisecond }
-	return &cache{fresh: ms(c.CacheMS), stale: ms(c.StaleMS), grace: ms(c.TimeoutMS), current: map[key]*remembered{}}
+	return &cache{
+		fresh: time.Duration(c.TTLS) * time.Second, stale: time.Duration(c.StaleIfErrorS) * time.Second,
+		grace: time.Duration(c.TimeoutMS) * time.Millisecond, current: map[key]*remembered{},
+	}
 }
 
 // use says what to do with the answer of get.

@@ -7,11 +7,11 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/config"
 )
 
-// A stale answer is used while another request revalidates it, but only until that request times out. stale_ms applies
+// A stale answer is used while another request revalidates it, but only until that request times out. stale_if_error_s applies
 // only after the service has failed to respond. Otherwise, a session could outlive its expiry.
 func TestStaleAnswersAreUsedOnlyWhileServiceFails(t *testing.T) {
 	t.Parallel()
-	c := newCache(config.ForwardAuth{CacheMS: 1000, TimeoutMS: 5000, StaleMS: 600_000})
+	c := newCache(config.ForwardAuth{TTLS: 1, TimeoutMS: 5000, StaleIfErrorS: 600})
 	now := time.Now()
 	var session key
 	c.put(session, Answer{}, now)

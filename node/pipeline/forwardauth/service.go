@@ -60,7 +60,7 @@ func New(c config.ForwardAuth, backends *proxy.Proxy, identify Identify, now fun
 	if u.RawQuery != "" {
 		s.query = "?" + u.RawQuery
 	}
-	if c.CacheMS > 0 {
+	if c.TTLS > 0 {
 		s.answers = newCache(c)
 	}
 	return s, nil
@@ -194,7 +194,7 @@ func (s *Service) answer(response *fasthttp.Response) (Answer, error) {
 	}
 	var a Answer
 	h := &response.Header
-	for _, name := range s.config.ResponseHeaders {
+	for _, name := range s.config.UpstreamHeaders {
 		a.Headers = append(a.Headers, proxy.Header{Name: name, Value: joinValues(h.PeekAll(name))})
 	}
 	for _, cookie := range h.PeekAll(fasthttp.HeaderSetCookie) {

@@ -63,7 +63,7 @@ func (c *Compiler) compileAccess(s *Snapshot) (err error) {
 	}
 	s.Verifier, err = auth.NewVerifier(cfg.JWT, auth.Options{
 		Now: o.Now, Keys: o.Keys, Revocations: o.Revocations, APIKeys: cfg.APIKeys, StoredKeys: o.APIKeys,
-		Claims: s.Limits.Claims, Requirements: requirements, Decisions: c.decisions, FailsOpen: cfg.Redis.OnNotLoaded == "open",
+		Claims: s.Limits.Claims, Requirements: requirements, Decisions: c.decisions, FailsOpen: cfg.Redis.OnRevocationsMissing == "open",
 		KeepsAllClaims: slices.ContainsFunc(s.Routes, func(r *Route) bool { return len(r.Config.Middleware) > 0 }),
 	})
 	if err != nil {

@@ -151,7 +151,7 @@ func (c *Compiler) compileRoute(s *Snapshot, cfg *config.Route, key string) (r *
 		r.Upstream = c.options.Backends.Forwarder(id, cfg.UpstreamConfig, cfg.Hosts...)
 	}
 	if cfg.Cache != nil && r.Upstream != nil && c.options.Cache != nil {
-		r.Cache = c.cacheMetrics.newCache(cfg, id+" "+r.Label, s.Config.Server.CacheBytes) // purges use the label
+		r.Cache = c.cacheMetrics.newCache(cfg, id+" "+r.Label, s.Config.Server.MaxCacheBytes) // purges use the label
 		r.Cache.Values = r.sentValues(s.Config.APIKeyAuth)
 	}
 	c.mu.Lock()

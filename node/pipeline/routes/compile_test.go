@@ -27,7 +27,7 @@ func TestCompilingGrowsLinearly(t *testing.T) {
 		var text strings.Builder
 		text.WriteString("jwt: {secret: a-secret-of-32-bytes-or-even-more}\nroutes:\n")
 		for i := range routes {
-			fmt.Fprintf(&text, "  - {path: \"/r%d/*\", upstream: \"http://127.0.0.1:1\", rate_limits: [{key_by: \"claim:tenant\", rps: 1}, {key_by: ip, rps: 1}]}\n", i)
+			fmt.Fprintf(&text, "  - {path: \"/r%d/*\", upstream: \"http://127.0.0.1:1\", rate_limit: [{key_by: \"claim:tenant\", rps: 1}, {key_by: ip, rps: 1}]}\n", i)
 		}
 		cfg := parse(t, text.String())
 		return testing.AllocsPerRun(1, func() {

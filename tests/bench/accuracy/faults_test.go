@@ -14,7 +14,7 @@ import (
 
 // limitRoute returns a route whose limit has the same name as its path.
 func limitRoute(name, limit string) string {
-	return fmt.Sprintf(`path: "/%s", rate_limits: [{name: %[1]s, key_by: "header:X-Caller", %s}]`, name, limit)
+	return fmt.Sprintf(`path: "/%s", rate_limit: [{name: %[1]s, key_by: "header:X-Caller", %s}]`, name, limit)
 }
 
 // send sends requests one after the other, to each of the nodes in turn, and returns how many were admitted.

@@ -144,7 +144,7 @@ func (p *products) stream() (end chan struct{}, most *atomic.Int64) {
 const quotaSize, quotaLoad = 10_000, 1500
 
 func quotaProducts() []product {
-	const route = `path: "/quota", rate_limits: [{key_by: "header:X-Caller", quota: 10000, per: month}]`
+	const route = `path: "/quota", rate_limit: [{key_by: "header:X-Caller", quota: 10000, per: month}]`
 	lossOf := func(name string, lose func(*products)) product {
 		return product{
 			name: "quota, " + name, load: "10,000 per month, 1500/s", routes: []string{route},
@@ -220,7 +220,7 @@ func quotaProducts() []product {
 
 func costProducts() []product {
 	const budget = 40_000
-	route := fmt.Sprintf(`path: "/a", rate_limits: [{key_by: "header:X-Caller", quota: %d, per: month, cost: 700, cost_from: "json:usage.total_tokens"}]`, budget)
+	route := fmt.Sprintf(`path: "/a", rate_limit: [{key_by: "header:X-Caller", quota: %d, per: month, cost: 700, cost_from: "json:usage.total_tokens"}]`, budget)
 	// spend uses three quarters of a budget, then sends 50 requests at once. It returns the tokens of all admitted
 	// requests.
 	spend := func(p *products, caller string, cost func() int) int {
@@ -271,7 +271,7 @@ func costProducts() []product {
 		},
 		{
 			name: "tokens per minute", load: "60,000 per minute, 50 each, 3 times as many",
-			routes: []string{`path: "/quota", rate_limits: [{key_by: "header:X-Caller", rate: 60000, per: minute, burst: 2000, cost: 50, cost_from: "json:usage.total_tokens"}]`},
+			routes: []string{`path: "/quota", rate_limit: [{key_by: "header:X-Caller", rate: 60000, per: minute, burst: 2000, cost: 50, cost_from: "json:usage.total_tokens"}]`},
 			run: func(p *products) {
 				var used atomic.Int64
 				p.upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
@@ -290,7 +290,7 @@ func costProducts() []product {
 }
 
 func parallelProducts() []product {
-	const four = `path: "/a", rate_limits: [{key_by: "header:X-Caller", concurrency: 4}]`
+	const four = `path: "/a", rate_limit: [{key_by: "header:X-Caller", concurrency: 4}]`
 	greedy := func(p *products) int64 {
 		end, most := p.stream()
 		defer close(end)
@@ -330,7 +330,7 @@ func parallelProducts() []product {
 		},
 		{
 			name: "one request after the other, limit 1", load: "1,000, each to the next node", isQuick: true,
-			routes: []string{`path: "/a", rate_limits: [{key_by: "header:X-Caller", concurrency: 1}]`},
+			routes: []string{`path: "/a", rate_limit: [{key_by: "header:X-Caller", concurrency: 1}]`},
 			run: func(p *products) {
 				rejected := 0
 				for i := range 1000 {

@@ -12,7 +12,7 @@ import (
 
 // waitingProducts are limits whose requests wait in a queue.
 func waitingProducts() []product {
-	const rate50 = `path: "/a", rate_limits: [{key_by: "header:X-Caller", rps: 50, burst: 10, wait_ms: 5000}]`
+	const rate50 = `path: "/a", rate_limit: [{key_by: "header:X-Caller", rps: 50, burst: 10, wait_ms: 5000}]`
 	return []product{
 		{
 			name: "clients wait for a rate", load: "R=50 B=10, 40 clients that send all the time", routes: []string{rate50}, isQuick: true,
@@ -52,11 +52,11 @@ func waitingProducts() []product {
 		}),
 		{
 			name: "a queue for 4 permits", load: "100 clients, requests of 100 ms", isQuick: true, run: permitQueue,
-			routes: []string{`path: "/a", rate_limits: [{key_by: "header:X-Caller", concurrency: 4, wait_ms: 60000}]`},
+			routes: []string{`path: "/a", rate_limit: [{key_by: "header:X-Caller", concurrency: 4, wait_ms: 60000}]`},
 		},
 		{
 			name: "a node with waiting requests is killed", load: "60 clients for 4 permits, requests of 100 ms", run: permitQueueOfKilledNode,
-			routes: []string{`path: "/a", rate_limits: [{key_by: "header:X-Caller", concurrency: 4, wait_ms: 60000}]`},
+			routes: []string{`path: "/a", rate_limit: [{key_by: "header:X-Caller", concurrency: 4, wait_ms: 60000}]`},
 		},
 	}
 }
@@ -99,7 +99,7 @@ func (p *products) admittedWhileWaiting(arrivals []time.Duration, least, most fl
 func leavingClients(name string, duration time.Duration, least float64, patience func(i int) time.Duration) product {
 	return product{
 		name: name, load: "R=20 B=1, 60/s",
-		routes: []string{`path: "/a", rate_limits: [{key_by: "header:X-Caller", rps: 20, burst: 1, wait_ms: 4000}]`},
+		routes: []string{`path: "/a", rate_limit: [{key_by: "header:X-Caller", rps: 20, burst: 1, wait_ms: 4000}]`},
 		run: func(p *products) {
 			ratio := p.servedOfRate(duration, patience)
 			p.addRow("served / (R·t)", ratio, least, 1.01, "%.4f", ratio)

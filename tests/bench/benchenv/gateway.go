@@ -46,7 +46,7 @@ cors: {allow_origins: ["https://app.example"]}`,
 	if userLimit > 0 {
 		c.Global, limits = "", fmt.Sprintf("{name: users, key_by: user, rps: %[1]d, burst: %[1]d}", userLimit)
 	}
-	const route = `path: "/route/%d/*", upstream: "http://%s", auth_required: true, rate_limits: [%s], retry: {attempts: 2}`
+	const route = `path: "/route/%d/*", upstream: "http://%s", auth_required: true, rate_limit: [%s], retry: {attempts: 2}`
 	for i := range routes {
 		c.Routes = append(c.Routes, fmt.Sprintf(route, i, e.Upstream, limits))
 	}

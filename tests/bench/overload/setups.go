@@ -31,7 +31,7 @@ var (
 		`path: "/api/*", overload: {}`, `path: /checkout, overload: {priority: high}`)}
 	gatewayDefaults = setup{"gateway, defaults", gateway(false, `path: "/api/*"`)}
 	gatewayFixed    = setup{"gateway, fixed limits", gateway(true,
-		`path: "/api/*", rate_limits: [{key_by: user, concurrency: 12}, {key_by: global, concurrency: 16, wait_ms: 500}]`)}
+		`path: "/api/*", rate_limit: [{key_by: user, concurrency: 12}, {key_by: global, concurrency: 16, wait_ms: 500}]`)}
 
 	nginxDefaults  = setup{"nginx, defaults", nginx("", "")}
 	nginxFixed     = setup{"nginx, `max_conns=5`", nginx("", "max_conns=5")}

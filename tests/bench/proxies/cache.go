@@ -75,7 +75,7 @@ func (b *cacheBench) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // config returns the configuration of a node whose route has a cache and a timeout. cert can be nil.
 func (b *cacheBench) config(cacheMiB int, timeout time.Duration, cert *benchenv.Certificate) harness.Config {
-	const server = "cache_bytes: %d, write_timeout_ms: 60000, trusted_proxies: [127.0.0.1]%s"
+	const server = "max_cache_bytes: %d, write_timeout_ms: 60000, trusted_proxies: [127.0.0.1]%s"
 	const route = `path: "/*", upstream: "http://%s", timeout_ms: %d, connections: {max: 2048}, cache: {stale_if_error_s: 3600}`
 	return harness.Config{
 		Server: fmt.Sprintf(server, cacheMiB<<20, tlsSetting(cert)), Token: cacheToken, Bind: "127.0.0.1:0",

@@ -84,7 +84,7 @@ func startCluster(tb testing.TB) *cluster {
 		Routes: []string{
 			`path: "/users/*", auth_required: true, rate_limit: {rps: 100, burst: 150, key_by: user}, ` + pool,
 			`path: "/public/*", rate_limit: {rps: 200, burst: 250, key_by: ip}, ` + pool,
-			`path: "/streams/*", strip_prefix: "/streams", stream: true, upstream: "` + streams.URL + `"`,
+			`path: "/streams/*", strip_prefix: "/streams", stream_requests: true, upstream: "` + streams.URL + `"`,
 		},
 	}
 	c.nodes = harness.StartClusterWith(tb, size, common, func(config harness.Config) *harness.Node {

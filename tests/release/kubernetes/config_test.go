@@ -25,9 +25,7 @@ type settings struct {
 	}
 	Admin struct{ Port int64 }
 	Redis struct {
-		Fallback struct {
-			MinMembers int32 `json:"min_members"`
-		}
+		MinNodes int32 `json:"min_nodes"`
 	}
 	Cluster struct {
 		Bind string

@@ -86,14 +86,14 @@ func TestChartValues(t *testing.T) {
 	if got := c.EnvFrom[0].SecretRef.Name; got != "mine" || len(o.secrets) != 0 {
 		t.Errorf("got the Secret %s, want mine, and none from the chart", got)
 	}
-	if got := o.config(t).Redis.Fallback.MinMembers; got != 5 || *o.deployments["gateway"].Spec.Replicas != 5 {
-		t.Errorf("got min_members %d, want 5 as the replicas", got)
+	if got := o.config(t).Redis.MinNodes; got != 5 || *o.deployments["gateway"].Spec.Replicas != 5 {
+		t.Errorf("got min_nodes %d, want 5 as the replicas", got)
 	}
 	o, err = renderChart(map[string]any{"autoscaling": map[string]any{"enabled": true, "minReplicas": 4}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if o.autoscalers["gateway"] == nil || *o.deployments["gateway"].Spec.Replicas != 4 || o.config(t).Redis.Fallback.MinMembers != 4 {
+	if o.autoscalers["gateway"] == nil || *o.deployments["gateway"].Spec.Replicas != 4 || o.config(t).Redis.MinNodes != 4 {
 		t.Error("the values of the autoscaler do not replace the replicas")
 	}
 }

@@ -95,8 +95,8 @@ func TestNumbersOfPodsAgree(t *testing.T) {
 	if a == nil || a.Spec.MinReplicas == nil || a.Spec.MaxReplicas <= *a.Spec.MinReplicas {
 		t.Fatalf("want an autoscaler with room, got %+v", a)
 	}
-	if got := o.config(t).Redis.Fallback.MinMembers; got != *a.Spec.MinReplicas {
-		t.Errorf("redis.fallback.min_members is %d with at least %d replicas", got, *a.Spec.MinReplicas)
+	if got := o.config(t).Redis.MinNodes; got != *a.Spec.MinReplicas {
+		t.Errorf("redis.min_nodes is %d with at least %d replicas", got, *a.Spec.MinReplicas)
 	}
 	if b := o.budgets["gateway"].Spec.MaxUnavailable; b == nil || b.IntValue() < 1 || b.IntValue() >= int(*a.Spec.MinReplicas) {
 		t.Errorf("the disruption budget allows %v of %d pods to go", b, *a.Spec.MinReplicas)
