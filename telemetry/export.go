@@ -1,6 +1,7 @@
 package telemetry
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -26,9 +27,19 @@ func (c TraceConfig) isEnabled() bool {
 func variable(name string) string { return strings.ToLower(strings.TrimSpace(os.Getenv(name))) }
 
 // newExporter returns the official exporter. It reads the variables OTEL_EXPORTER_OTLP_*, and the options replace them.
-func newExporter(c TraceConfig) (sdktrace.SpanExporter, error) {
+func newExporter(c TraceConfig, log zerolog.Logger) (sdktrace.SpanExporter, error) {
+	protocol := cmp.Or(variable("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL"), variable("OTEL_EXPORTER_OTLP_PROTOCOL"))
+	if protocol != "" && protocol != "http/protobuf" {
+		log.Warn().Str("protocol", protocol).
+			Msg("ignoring OTEL_EXPORTER_OTLP_PROTOCOL; traces are sent as http/protobuf, for which collectors use port 4318")
+	}
+	if c.Endpoint == "" && variable("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT") == "" { // that one is a complete URL
+		c.Endpoint = strings.TrimSpace(os.Getenv("OTEL_EXPORTER_OTLP_ENDPOINT"))
+	}
 	var options []otlptracehttp.Option
-	if endpoint, _ := c.url(); endpoint != "" { // Validate has checked it
+	if endpoint, err := c.url(); err != nil { // Validate has checked the key
+		return nil, fmt.Errorf("OTEL_EXPORTER_OTLP_ENDPOINT %w", err)
+	} else if endpoint != "" {
 		options = append(options, otlptracehttp.WithEndpointURL(endpoint))
 	}
 	if len(c.Headers) > 0 {

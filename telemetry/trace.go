@@ -55,7 +55,7 @@ func NewTracing(c TraceConfig, service Service, log zerolog.Logger, reg promethe
 		return &Tracing{tracer: noop.NewTracerProvider().Tracer(tracerName)}, nil
 	}
 	logSDKProblems(log)
-	exporter, err := newExporter(c)
+	exporter, err := newExporter(c, log)
 	if err != nil {
 		return nil, err
 	}

@@ -91,8 +91,29 @@ func TestVariablesDecideWhatIsRecorded(t *testing.T) {
 }
 
 func TestUnknownNamesAreReported(t *testing.T) {
-	log := traceWithVariables(t, TraceConfig{Endpoint: newCollector(t).URL}, nil, "OTEL_TRACES_SAMPLER=xray", "OTEL_PROPAGATORS=jaeger")
-	if !strings.Contains(log, "ignoring OTEL_TRACES_SAMPLER") || !strings.Contains(log, `"name":"jaeger"`) {
-		t.Errorf("got the log %s", log)
+	log := traceWithVariables(t, TraceConfig{Endpoint: newCollector(t).URL}, nil, "OTEL_TRACES_SAMPLER=xray", "OTEL_PROPAGATORS=jaeger",
+		"OTEL_EXPORTER_OTLP_PROTOCOL=grpc")
+	for _, want := range []string{"ignoring OTEL_TRACES_SAMPLER", `"name":"jaeger"`, `"protocol":"grpc"`} {
+		if !strings.Contains(log, want) {
+			t.Errorf("got the log %s, want %s", log, want)
+		}
+	}
+}
+
+func TestEndpointVariableIsReadLikeTheKey(t *testing.T) {
+	for _, form := range []string{"localhost:PORT", "127.0.0.1:PORT", "http://localhost:PORT/", "http://localhost:PORT/v1/traces"} {
+		t.Run(form, func(t *testing.T) {
+			c := newCollector(t)
+			endpoint := strings.Replace(form, "PORT", c.URL[strings.LastIndex(c.URL, ":")+1:], 1)
+			log := traceWithVariables(t, TraceConfig{SampleRatio: new(1.0)}, nil, "OTEL_EXPORTER_OTLP_ENDPOINT="+endpoint)
+			if len(c.spans()) != 1 || c.path != "/v1/traces" {
+				t.Errorf("got %d spans at %s, and the log %s", len(c.spans()), c.path, log)
+			}
+		})
+	}
+	t.Setenv("OTEL_EXPORTER_OTLP_ENDPOINT", "collector")
+	_, err := NewTracing(TraceConfig{}, Service{}, zerolog.Nop(), prometheus.NewRegistry())
+	if want := `OTEL_EXPORTER_OTLP_ENDPOINT must be host:port or an http(s) URL, got "collector"`; err == nil || err.Error() != want {
+		t.Errorf("got %v, want %s", err, want)
 	}
 }
