@@ -1,6 +1,7 @@
 package node_test
 
 import (
+	"errors"
 	"fmt"
 	"net/http"
 	"os"
@@ -34,6 +35,11 @@ routes: [{path: "/app", upstream: "${UPSTREAM}"}]`, page))
 	f("/other", "*/*", "application/json",
 		`{"status": 404, "message": "no-route: No route matches this path.", "id": "\u003c\"{code}"}`)
 	f("/app", "text/html", "text/plain; charset=utf-8", "own\n")
+
+	if err := errors.Join(os.WriteFile(page, []byte("edited"), 0o600), n.Gateway.Reload()); err != nil {
+		t.Fatal(err)
+	}
+	f("/other", "text/html", "text/html; charset=utf-8", "edited")
 
 	reload(t, n, configFile(`error_pages: {html: "<p>{code}"}`))
 	f("/other", "text/html", "text/html; charset=utf-8", "<p>no-route")

@@ -59,7 +59,7 @@ func TestUnchangedFileIsNotReloaded(t *testing.T) {
 	t.Parallel()
 	n := newOfflineNode(t)
 	before := n.pipeline.Snapshot()
-	if err := n.edit(firstConfig); err != nil || n.pipeline.Snapshot() != before {
+	if err := n.reloader.reload(false); err != nil || n.pipeline.Snapshot() != before {
 		t.Errorf("an unchanged file was reloaded: %v", err)
 	}
 }

@@ -33,10 +33,12 @@ func (n *Node) serverTLS(cfg config.ServerTLS) (*tls.Config, error) {
 		out.NextProtos = append(out.NextProtos, acme.ChallengeProtocol)
 	}
 	if cfg.ClientCAFile != "" {
-		if out.ClientCAs, err = cfg.ClientCAs(); err != nil {
-			return nil, fmt.Errorf("cannot use server.tls.client_ca_file: %w", err)
-		}
 		out.ClientAuth = tls.VerifyClientCertIfGiven // routes decide whether they need one
+		out.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) {
+			current := out.Clone()
+			current.ClientCAs = n.pipeline.Snapshot().ClientCAs
+			return current, nil
+		}
 	}
 	return out, nil
 }

@@ -230,3 +230,45 @@ routes:
 		t.Errorf("the certificate of a trusted proxy: got status %d, want 401", resp.Status)
 	}
 }
+
+// An operator replaces the certificate authority of the clients, and sends SIGHUP.
+func TestReloadReadsClientCAFile(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	certFile, keyFile := testutil.WriteCertificate(t, dir, "gateway")
+	newClient := func() *http.Client { // its certificate overwrites the CA file
+		pair, err := tls.LoadX509KeyPair(testutil.WriteCertificate(t, dir, "billing"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return &http.Client{Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{
+			InsecureSkipVerify: true, ClientSessionCache: tls.NewLRUClientSessionCache(1),
+			GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil },
+		}}}
+	}
+	old := newClient()
+	n, _ := start(t, `routes: [{path: /a, upstream: "${UPSTREAM}", auth_required: true}]`,
+		fmt.Sprintf("tls: {cert_file: %q, key_file: %q, client_ca_file: %q}", certFile, keyFile, filepath.Join(dir, "billing.crt")))
+	get := func(c *http.Client) (isAccepted, isResumed bool) {
+		resp, err := c.Get("https://" + n.Addr + "/a")
+		if err != nil {
+			return false, false
+		}
+		defer resp.Body.Close()
+		return resp.StatusCode == http.StatusOK, resp.TLS.DidResume
+	}
+	get(old)
+	if isAccepted, isResumed := get(old); !isAccepted || !isResumed {
+		t.Fatalf("before the reload: accepted %t, resumed %t", isAccepted, isResumed)
+	}
+	current := newClient()
+	if err := n.Gateway.Reload(); err != nil {
+		t.Fatal(err)
+	}
+	if isAccepted, _ := get(current); !isAccepted {
+		t.Error("the new certificate authority is not trusted")
+	}
+	if isAccepted, _ := get(old); isAccepted {
+		t.Error("the old certificate authority is still trusted")
+	}
+}

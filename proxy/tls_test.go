@@ -73,6 +73,29 @@ func TestUpstreamTLS(t *testing.T) {
 	f("a lost file", pool.TLSConfig{CAFile: path("absent")}, "")
 }
 
+func TestReloadReadsCAFile(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	up, p := secureUpstream(t, dir), newTestProxy(t, pool.Options{})
+	reloadAndForward := func() error {
+		f := p.Forwarder("", configFor(up.URL, func(c *UpstreamConfig) {
+			c.TLS = pool.TLSConfig{
+				CAFile: filepath.Join(dir, "server.crt"), CertFile: filepath.Join(dir, "client.crt"), KeyFile: filepath.Join(dir, "client.key"),
+			}
+		}))
+		p.Retain([]*Forwarder{f})
+		_, err := f.Forward(t.Context(), newExchange(t, get("/")))
+		return err
+	}
+	if err := reloadAndForward(); err != nil {
+		t.Fatal(err)
+	}
+	testutil.WriteCertificate(t, dir, "server")
+	if err := reloadAndForward(); !errors.Is(err, ErrUpstream) {
+		t.Errorf("with another certificate authority in the file: got %v", err)
+	}
+}
+
 func TestTLSConfigReportsAllProblems(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

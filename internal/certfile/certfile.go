@@ -10,8 +10,12 @@ import (
 	"time"
 )
 
-// ReadRoots reads trusted root certificates.
+// ReadRoots reads trusted root certificates. Without a file name it returns nil, which in [tls.Config] means the roots
+// of the system.
 func ReadRoots(file string) (*x509.CertPool, error) {
+	if file == "" {
+		return nil, nil //nolint:nilnil // see above
+	}
 	text, err := os.ReadFile(file)
 	if err != nil {
 		return nil, fmt.Errorf("cannot read root certificates: %w", err)

@@ -230,13 +230,11 @@ func (c TLSConfig) config() (*tls.Config, error) {
 	if !c.Enabled {
 		return nil, nil
 	}
-	out := &tls.Config{MinVersion: tls.VersionTLS12, ServerName: c.ServerName}
-	var err error
-	if c.CAFile != "" {
-		if out.RootCAs, err = certfile.ReadRoots(c.CAFile); err != nil {
-			return nil, check.Errorf("tls.ca_file", "%w", err)
-		}
+	roots, err := certfile.ReadRoots(c.CAFile)
+	if err != nil {
+		return nil, check.Errorf("tls.ca_file", "%w", err)
 	}
+	out := &tls.Config{MinVersion: tls.VersionTLS12, ServerName: c.ServerName, RootCAs: roots}
 	if c.CertFile != "" {
 		own, err := certfile.NewReloader(c.CertFile, c.KeyFile, nil)
 		if err != nil {

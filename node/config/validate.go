@@ -147,12 +147,8 @@ func (t ServerTLS) Validate() error {
 	}
 	errs = append(errs, check.If(!t.IsEnabled() && (len(t.Certificates) > 0 || t.ClientCAFile != ""),
 		"tls.certificates, tls.client_ca_file", "need tls.cert_file and tls.key_file, or tls.acme"))
-	errs = append(errs, check.Section("tls.acme", t.ACME.Validate()))
-	if t.ClientCAFile != "" {
-		_, err := t.ClientCAs()
-		errs = append(errs, check.Section("tls.client_ca_file", err))
-	}
-	return errors.Join(errs...)
+	_, err := t.ClientCAs()
+	return errors.Join(append(errs, check.Section("tls.acme", t.ACME.Validate()), check.Section("tls.client_ca_file", err))...)
 }
 
 // IsEnabled reports whether the data port uses TLS.
@@ -169,7 +165,7 @@ func (c Certificate) validate(path string) error {
 	return check.Section(path+"cert_file", err)
 }
 
-// ClientCAs reads ClientCAFile.
+// ClientCAs reads ClientCAFile. Without one, it returns nil.
 func (t ServerTLS) ClientCAs() (*x509.CertPool, error) { return certfile.ReadRoots(t.ClientCAFile) }
 
 // Validate returns all errors of the section.

@@ -127,7 +127,7 @@ func (c *HealthCheckConfig) SetDefaults() { *c = HealthCheckConfig{IntervalMS: 5
 // value uses the system's root certificates and no client certificate.
 type TLSConfig struct {
 	// CAFile contains the trusted root certificates in PEM format. They replace the system's and
-	// are read when the upstream is created.
+	// are read at each reload.
 	CAFile string `yaml:"ca_file"`
 	// CertFile and KeyFile are the client certificate, see [certfile.Reloader].
 	CertFile string `yaml:"cert_file"`

@@ -20,6 +20,12 @@ type connector struct {
 	transports map[*Backend]transport.Transport // guarded by Pool.mu
 }
 
+// connectorKey has the text of the CA file, so that a reload notices a change in it.
+type connectorKey struct {
+	settings TLSConfig
+	roots    string
+}
+
 func (p *Pool) newConnector(settings TLSConfig) *connector {
 	c := &connector{transports: map[*Backend]transport.Transport{}}
 	if !p.Address.TLS {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"maps"
 	"net/netip"
+	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -34,7 +35,7 @@ type Pool struct {
 	settings   settings
 	dns        dnsState
 	all        map[netip.Addr]*Backend // current and recently removed ones
-	connectors map[TLSConfig]*connector
+	connectors map[connectorKey]*connector
 	accounts   map[string]*AccountLimit // by route
 	stopChecks context.CancelFunc       // nil without health checks
 	closed     bool
@@ -68,7 +69,7 @@ func newPool(env *environment, c Config) *Pool {
 	p := &Pool{
 		Address: c.Address, Name: name, Metrics: env.metrics.forPool(name), Retries: &RetryBudget{origin: env.Now()},
 		env: env, settings: defaultSettings(), newBackends: make(chan struct{}, 1),
-		all: map[netip.Addr]*Backend{}, connectors: map[TLSConfig]*connector{}, accounts: map[string]*AccountLimit{},
+		all: map[netip.Addr]*Backend{}, connectors: map[connectorKey]*connector{}, accounts: map[string]*AccountLimit{},
 	}
 	if c.Breaker != nil {
 		p.settings.breaker = *c.Breaker
@@ -91,13 +92,15 @@ func (p *Pool) newUpstream(route string, c Config) *Upstream {
 	if !p.Address.TLS {
 		c.TLS = TLSConfig{}
 	}
-	if p.connectors[c.TLS] == nil {
-		p.connectors[c.TLS] = p.newConnector(c.TLS)
+	roots, _ := os.ReadFile(c.TLS.CAFile) // newConnector reports the error
+	key := connectorKey{c.TLS, string(roots)}
+	if p.connectors[key] == nil {
+		p.connectors[key] = p.newConnector(c.TLS)
 	}
 	if p.accounts[route] == nil {
 		p.accounts[route] = &AccountLimit{}
 	}
-	return &Upstream{Pool: p, AccountLimit: p.accounts[route], config: c, connector: p.connectors[c.TLS]}
+	return &Upstream{Pool: p, AccountLimit: p.accounts[route], config: c, connector: p.connectors[key]}
 }
 
 // Backends returns the current backends, sorted by address. The list is empty until the name is resolved. It must not

@@ -83,6 +83,9 @@ func (c *Compiler) Compile(cfg *config.Config) (s *Snapshot, err error) {
 	if s.ErrorPages, err = cfg.ErrorPages.Load(); err != nil {
 		return nil, err
 	}
+	if s.ClientCAs, err = cfg.Server.TLS.ClientCAs(); err != nil {
+		return nil, err
+	}
 	if cfg.Defaults != nil {
 		s.ErrorHeaders = rewrite.Compile(cfg.Defaults.ResponseHeaders.Rules)
 	}

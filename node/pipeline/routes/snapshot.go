@@ -6,6 +6,7 @@
 package routes
 
 import (
+	"crypto/x509"
 	"net/netip"
 	"strings"
 
@@ -34,6 +35,7 @@ type Snapshot struct {
 	CORS       *CORS         // for requests without a route
 	Verifier   *auth.Verifier
 	Proxies    *clientip.Resolver // finds clients behind trusted proxies
+	ClientCAs  *x509.CertPool     // verify client certificates; nil: clients send none
 
 	// ErrorHeaders are the response_headers of defaults, for errors that have no route.
 	ErrorHeaders rewrite.CompiledRules
