@@ -26,7 +26,7 @@ func setAddrs(conf *memberlist.Config, c Config) error {
 	conf.BindAddr, conf.BindPort = bind.Addr().String(), int(bind.Port())
 	conf.AdvertiseAddr, conf.AdvertisePort = conf.BindAddr, conf.BindPort
 	if c.Advertise != "" {
-		advertise, err := parseAddr(c.Advertise)
+		advertise, err := parseAdvertise(c.Advertise)
 		if err != nil {
 			return fmt.Errorf("cannot parse advertise address %q: %w", c.Advertise, err)
 		}

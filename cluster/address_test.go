@@ -34,6 +34,9 @@ func TestSetAddrs(t *testing.T) {
 	f(Config{Bind: "127.0.0.1:5"}, "127.0.0.1", 5)
 	f(Config{Bind: "0.0.0.0:5", Advertise: "10.1.2.3:6"}, "10.1.2.3", 6)
 	f(Config{Bind: "0.0.0.0:5", Advertise: "10.1.2.3:0"}, "10.1.2.3", 5)
+	f(Config{Bind: "0.0.0.0:5", Advertise: "10.1.2.3"}, "10.1.2.3", 5)
+	f(Config{Bind: "0.0.0.0:5", Advertise: "fd00::7"}, "fd00::7", 5)
+	f(Config{Bind: "0.0.0.0:5", Advertise: "[fd00::7]:6"}, "fd00::7", 6)
 	f(Config{Bind: "[::1]:5"}, "::1", 5)
 }
 

@@ -18,8 +18,8 @@ type Config struct {
 	// Bind is the TCP ip:port for gossip. Port 0 selects a free port. Empty: a cluster of one.
 	Bind string `yaml:"bind"`
 
-	// Advertise is the ip:port that other members use. Port 0 is the port of Bind. Empty: the address of Bind or, if
-	// that is 0.0.0.0, the local address from which this node reaches the Join peers.
+	// Advertise is the IP address or ip:port that other members use. The port defaults to the port of Bind. Empty: the
+	// address of Bind or, if that is 0.0.0.0, the local address from which this node reaches the Join peers.
 	Advertise string `yaml:"advertise"`
 
 	// Join contains the host:port of other members. A host can resolve to many addresses, including this node. Empty
@@ -62,9 +62,9 @@ func (c Config) checkAdvertise() error {
 	if c.Advertise == "" {
 		return nil
 	}
-	addr, err := parseAddr(c.Advertise)
+	addr, err := parseAdvertise(c.Advertise)
 	if err != nil || addr.Addr().IsUnspecified() {
-		return check.Errorf("advertise", "must be the ip:port at which others reach this node, got %q", c.Advertise)
+		return check.Errorf("advertise", "must be the IP address or ip:port at which others reach this node, got %q", c.Advertise)
 	}
 	return nil
 }
@@ -102,6 +102,15 @@ func parseAddr(s string) (netip.AddrPort, error) {
 		return netip.AddrPort{}, fmt.Errorf("address %s has a zone", s)
 	}
 	return addr, nil
+}
+
+// parseAdvertise is like parseAddr, but also accepts an IP address alone, with port 0. Kubernetes gives a pod its
+// address in that form, and a port cannot simply be appended to an IPv6 address.
+func parseAdvertise(s string) (netip.AddrPort, error) {
+	if _, err := netip.ParseAddr(s); err == nil {
+		s = net.JoinHostPort(s, "0")
+	}
+	return parseAddr(s)
 }
 
 func splitPeer(s string) (host string, port uint16, err error) {
