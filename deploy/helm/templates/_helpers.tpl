@@ -8,6 +8,33 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
+{{- with .Values.commonLabels }}
+{{ toYaml . }}
+{{- end }}
+{{- end }}
+
+{{- define "gateway.redisSelector" -}}
+app.kubernetes.io/name: redis
+app.kubernetes.io/instance: {{ .Release.Name }}
+{{- end }}
+
+{{- /* Without a version, so that an upgrade of the chart does not restart Redis. */}}
+{{- define "gateway.redisLabels" -}}
+{{ include "gateway.redisSelector" . }}
+{{- with .Values.commonLabels }}
+{{ toYaml . }}
+{{- end }}
+{{- end }}
+
+{{- /* The fields that the pods of the gateway and of Redis have in common. */}}
+{{- define "gateway.podSpec" -}}
+automountServiceAccountToken: false
+enableServiceLinks: false  # variables of Services must not change the configuration
+{{- range $field := list "imagePullSecrets" "serviceAccountName" "priorityClassName" "nodeSelector" "tolerations" }}
+{{- with get $.Values $field }}
+{{ dict $field . | toYaml }}
+{{- end }}
+{{- end }}
 {{- end }}
 
 {{- define "gateway.secret" -}}
@@ -37,12 +64,41 @@ redis:
   min_nodes: {{ include "gateway.minReplicas" . }}
 cluster:
   bind: "0.0.0.0:7946"
-  advertise: "${CLUSTER_ADVERTISE}"
+  advertise: "${POD_IP}"
   join: ["{{ .Release.Name }}-gossip:7946"]
   secret_key: ["${CLUSTER_SECRET_KEY}", "${CLUSTER_SECRET_KEY_OTHER:-}"]  # the second one is for key rotation
 log: {skip_probes: true}
 {{- end }}
 
+{{- /* A section of the value config replaces these sections. Merging would add our secret to the user's issuer. */}}
+{{- define "gateway.defaultConfig" -}}
+jwt: {secret: "${JWT_SECRET}", issuer: api-gateway}
+routes:
+  - path: /api/status
+    respond: {status: 200, body: '{"status": "up"}', headers: {Content-Type: application/json}}
+{{- end }}
+
 {{- define "gateway.config" -}}
-{{ mustMergeOverwrite (include "gateway.ownConfig" . | fromYaml) .Values.config | toYaml }}
+{{- $config := mustMergeOverwrite (include "gateway.ownConfig" . | fromYaml) (deepCopy .Values.config) }}
+{{- range $section, $default := include "gateway.defaultConfig" . | fromYaml }}
+  {{- if not (hasKey $config $section) }}{{ $_ := set $config $section $default }}{{ end }}
+{{- end }}
+{{- if .Values.podMonitor.enabled }}
+  {{- $viewer := dict "name" "pod-monitor" "role" "viewer" "hash" "${METRICS_TOKEN_HASH}" }}
+  {{- $tokens := $config.admin.tokens | default list }}
+  {{- $_ := set $config.admin "tokens" (append (kindIs "map" $tokens | ternary (list $tokens) $tokens) $viewer) }}
+{{- end }}
+{{- toYaml $config }}
+{{- end }}
+
+{{- /* The protocol of server.port: http or https. */}}
+{{- define "gateway.scheme" -}}
+{{- $tls := (.Values.config.server).tls | default dict }}
+{{- if or $tls.cert_file ($tls.acme | default dict).domains }}https{{ else }}http{{ end }}
+{{- end }}
+
+{{- /* With server.http_port, the main port is the one for https, even if a load balancer has the certificate. */}}
+{{- define "gateway.servicePort" -}}
+{{- $isSecure := or (eq (include "gateway.scheme" .) "https") (not (empty (.Values.config.server).http_port)) }}
+{{- .Values.service.port | default (ternary 443 80 $isSecure) }}
 {{- end }}

@@ -1,14 +1,17 @@
+{{- $config := include "gateway.config" . | fromYaml }}
+{{- $scheme := include "gateway.scheme" . | upper -}}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: {{ .Release.Name }}
   labels: {{- include "gateway.labels" . | nindent 4 }}
 spec:
+  {{- /* The autoscaler's choice must survive an upgrade, also by tools such as Argo CD, for which lookup finds nothing. */}}
   {{- $running := lookup "apps/v1" "Deployment" .Release.Namespace .Release.Name }}
-  {{- if and .Values.autoscaling.enabled $running }}
-  replicas: {{ $running.spec.replicas }}  # keep the autoscaler's choice
-  {{- else }}
-  replicas: {{ include "gateway.minReplicas" . }}
+  {{- if not .Values.autoscaling.enabled }}
+  replicas: {{ .Values.replicas }}
+  {{- else if $running }}
+  replicas: {{ $running.spec.replicas }}
   {{- end }}
   selector:
     matchLabels: {{- include "gateway.selector" . | nindent 6 }}
@@ -18,66 +21,64 @@ spec:
   minReadySeconds: 5  # time to join the cluster
   template:
     metadata:
-      labels: {{- include "gateway.labels" . | nindent 8 }}
+      labels: {{- merge (dict) .Values.podLabels (include "gateway.labels" . | fromYaml) | toYaml | nindent 8 }}
       annotations:
         # These settings cannot be reloaded, so changing them restarts the pods.
-        checksum/restart: {{ list .Values.redis.password (include "gateway.minReplicas" .) (pick .Values.config "server" "admin" "redis" "cluster" "log" "otel") | toJson | sha256sum | trunc 8 | quote }}
+        checksum/restart: {{ list .Values.redis.password .Values.podMonitor.enabled (include "gateway.minReplicas" .) (pick .Values.config "server" "admin" "redis" "cluster" "log" "otel") | toJson | sha256sum | trunc 8 | quote }}
+        {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
-      automountServiceAccountToken: false
-      enableServiceLinks: false  # variables of Services must not change the configuration
+      {{- include "gateway.podSpec" . | nindent 6 }}
       # preStop, server.drain_timeout_ms and 5 s more.
-      terminationGracePeriodSeconds: {{ add (div (include "gateway.config" . | fromYaml).server.drain_timeout_ms 1000) 10 }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
-        seccompProfile: {type: RuntimeDefault}
+      terminationGracePeriodSeconds: {{ add (div $config.server.drain_timeout_ms 1000) 10 }}
+      securityContext: {{- toYaml .Values.podSecurityContext | nindent 8 }}
+      {{- with .Values.affinity }}
+      affinity: {{- toYaml . | nindent 8 }}
+      {{- end }}
+      {{- with .Values.topologySpreadConstraints }}
       topologySpreadConstraints:
-        - topologyKey: kubernetes.io/hostname
-          maxSkew: 1
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels: {{- include "gateway.selector" . | nindent 14 }}
-          matchLabelKeys: [pod-template-hash]  # spreads the new pods of a rollout evenly
-        - topologyKey: topology.kubernetes.io/zone
-          maxSkew: 1
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels: {{- include "gateway.selector" . | nindent 14 }}
-          matchLabelKeys: [pod-template-hash]  # spreads the new pods of a rollout evenly
+        {{- /* pod-template-hash spreads the new pods of a rollout evenly. */}}
+        {{- $ownPods := dict "labelSelector" (dict "matchLabels" (include "gateway.selector" $ | fromYaml)) "matchLabelKeys" (list "pod-template-hash") }}
+        {{- range . }}
+        {{- merge (dict) . (hasKey . "labelSelector" | ternary dict $ownPods) | list | toYaml | nindent 8 }}
+        {{- end }}
+      {{- end }}
       containers:
         - name: gateway
           image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           args: ["-config", "/etc/gateway/config.yaml"]
           ports:
-            - {name: http, containerPort: 8080}
-            - {name: admin, containerPort: 9901}
+            - {name: http, containerPort: {{ $config.server.port }}}
+            {{- with $config.server.http_port }}
+            - {name: http-plain, containerPort: {{ . }}}
+            {{- end }}
+            - {name: admin, containerPort: {{ $config.admin.port }}}
             - {name: gossip, containerPort: 7946}
           env:
             - {name: GATEWAY_ENV, value: production}
             - {name: REDIS_ADDR, value: "{{ if .Values.redis.enabled }}{{ .Release.Name }}-redis:6379{{ else }}{{ .Values.redis.address }}{{ end }}"}
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
-            - {name: CLUSTER_ADVERTISE, value: "$(POD_IP):7946"}  # IPv6: "[$(POD_IP)]:7946"
+            {{- with .Values.env }}{{ toYaml . | nindent 12 }}{{ end }}
           envFrom:
             - secretRef: {name: {{ include "gateway.secret" . }}}
+            {{- with .Values.envFrom }}{{ toYaml . | nindent 12 }}{{ end }}
           resources: {{- toYaml .Values.resources | nindent 12 }}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
           startupProbe:
-            httpGet: {path: /health, port: http}
+            httpGet: {path: /health, port: http, scheme: {{ $scheme }}}
             periodSeconds: 1
             failureThreshold: 30
           livenessProbe:
-            httpGet: {path: /health, port: http}
+            httpGet: {path: /health, port: http, scheme: {{ $scheme }}}
             periodSeconds: 10
             timeoutSeconds: 3
             failureThreshold: 3
           readinessProbe:
-            httpGet: {path: /ready, port: http}
+            httpGet: {path: /ready, port: http, scheme: {{ $scheme }}}
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 2

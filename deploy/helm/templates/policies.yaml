@@ -1,3 +1,4 @@
+{{- if .Values.networkPolicy.enabled }}
 # Allowed incoming connections. Outgoing connections are not restricted.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -11,11 +12,16 @@ spec:
   ingress:
     - ports:  # requests from all sources
         - {port: http}
+        {{- if (.Values.config.server).http_port }}
+        - {port: http-plain}
+        {{- end }}
     - ports:  # gossip between the pods
         - {port: gossip}
       from:
         - podSelector:
             matchLabels: {{- include "gateway.selector" . | nindent 14 }}
+{{- /* A rule without sources would allow all of them. */}}
+{{- if .Values.networkPolicy.metricsFrom }}
 ---
 # Only metricsFrom can reach the admin port. It also needs the token.
 apiVersion: networking.k8s.io/v1
@@ -30,8 +36,6 @@ spec:
   ingress:
     - ports:
         - {port: admin}
-      from:
-        - namespaceSelector:
-            matchLabels: {kubernetes.io/metadata.name: {{ .Values.metricsFrom.namespace }}}
-          podSelector:
-            matchLabels: {{- toYaml .Values.metricsFrom.podLabels | nindent 14 }}
+      from: {{- toYaml .Values.networkPolicy.metricsFrom | nindent 8 }}
+{{- end }}
+{{- end }}

@@ -5,7 +5,7 @@ apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   name: {{ .Release.Name }}-redis
-  labels: {app.kubernetes.io/name: redis, app.kubernetes.io/instance: {{ .Release.Name }}}
+  labels: {{- include "gateway.redisLabels" . | nindent 4 }}
 spec:
   accessModes: [ReadWriteOnce]
   resources: {requests: {storage: {{ $volume.size | quote }}}}
@@ -18,25 +18,19 @@ apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: {{ .Release.Name }}-redis
-  labels: {app.kubernetes.io/name: redis, app.kubernetes.io/instance: {{ .Release.Name }}}
+  labels: {{- include "gateway.redisLabels" . | nindent 4 }}
 spec:
   replicas: 1
   strategy: {type: Recreate}
   selector:
-    matchLabels: {app.kubernetes.io/name: redis, app.kubernetes.io/instance: {{ .Release.Name }}}
+    matchLabels: {{- include "gateway.redisSelector" . | nindent 6 }}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: redis, app.kubernetes.io/instance: {{ .Release.Name }}}
+      labels: {{- include "gateway.redisLabels" . | nindent 8 }}
       annotations: {checksum/password: {{ .Values.redis.password | sha256sum | trunc 8 | quote }}}
     spec:
-      automountServiceAccountToken: false
-      enableServiceLinks: false
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 999
-        runAsGroup: 999
-        fsGroup: 999
-        seccompProfile: {type: RuntimeDefault}
+      {{- include "gateway.podSpec" . | nindent 6 }}
+      securityContext: {{- toYaml .Values.redis.podSecurityContext | nindent 8 }}
       containers:
         - name: redis
           image: {{ .Values.redis.image }}
@@ -74,21 +68,22 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ .Release.Name }}-redis
-  labels: {app.kubernetes.io/name: redis, app.kubernetes.io/instance: {{ .Release.Name }}}
+  labels: {{- include "gateway.redisLabels" . | nindent 4 }}
 spec:
-  selector: {app.kubernetes.io/name: redis, app.kubernetes.io/instance: {{ .Release.Name }}}
+  selector: {{- include "gateway.redisSelector" . | nindent 4 }}
   ports:
     - {name: redis, port: 6379, targetPort: redis}
+{{- if .Values.networkPolicy.enabled }}
 ---
 # Only the gateway can reach Redis.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: {{ .Release.Name }}-redis
-  labels: {app.kubernetes.io/name: redis, app.kubernetes.io/instance: {{ .Release.Name }}}
+  labels: {{- include "gateway.redisLabels" . | nindent 4 }}
 spec:
   podSelector:
-    matchLabels: {app.kubernetes.io/name: redis, app.kubernetes.io/instance: {{ .Release.Name }}}
+    matchLabels: {{- include "gateway.redisSelector" . | nindent 6 }}
   policyTypes: [Ingress]
   ingress:
     - ports:
@@ -96,4 +91,5 @@ spec:
       from:
         - podSelector:
             matchLabels: {{- include "gateway.selector" . | nindent 14 }}
+{{- end }}
 {{- end }}

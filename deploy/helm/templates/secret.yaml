@@ -1,6 +1,3 @@
-{{- if and .Values.existingSecret .Values.redis.password }}
-{{- fail "redis.password has no effect with existingSecret: put REDIS_PASSWORD into that Secret" }}
-{{- end }}
 {{- if not .Values.existingSecret }}
 {{- $old := (lookup "v1" "Secret" .Release.Namespace .Release.Name).data | default dict }}
 apiVersion: v1
@@ -12,6 +9,11 @@ type: Opaque
 data:
   {{- range list "JWT_SECRET" "ADMIN_TOKEN" "CLUSTER_SECRET_KEY" }}
   {{ . }}: {{ get $old . | default (randAlphaNum 43 | b64enc) }}
+  {{- end }}
+  {{- if .Values.podMonitor.enabled }}
+  {{- $token := get $old "METRICS_TOKEN" | b64dec | default (randAlphaNum 43) }}
+  METRICS_TOKEN: {{ $token | b64enc }}
+  METRICS_TOKEN_HASH: {{ print "sha256:" (sha256sum $token) | b64enc }}
   {{- end }}
   {{- if or .Values.redis.password (not .Values.redis.enabled) }}
   REDIS_PASSWORD: {{ .Values.redis.password | b64enc | quote }}

@@ -7,11 +7,18 @@ metadata:
 spec:
   type: {{ .Values.service.type }}
   {{- if ne .Values.service.type "ClusterIP" }}
-  externalTrafficPolicy: Local  # preserves client IP addresses
+  externalTrafficPolicy: {{ .Values.service.externalTrafficPolicy | default "Local" }}
+  {{- end }}
+  {{- range $field := list "loadBalancerClass" "loadBalancerSourceRanges" "ipFamilyPolicy" }}
+  {{- with get $.Values.service $field }}{{ dict $field . | toYaml | nindent 2 }}{{ end }}
   {{- end }}
   selector: {{- include "gateway.selector" . | nindent 4 }}
   ports:
-    - {name: http, port: {{ .Values.service.port }}, targetPort: http, appProtocol: http}
+    {{- $scheme := include "gateway.scheme" . }}
+    - {name: {{ $scheme }}, port: {{ include "gateway.servicePort" . }}, targetPort: http, appProtocol: {{ $scheme }}}
+    {{- if (.Values.config.server).http_port }}
+    - {name: http-plain, port: 80, targetPort: http-plain, appProtocol: http}
+    {{- end }}
 ---
 # The pods find each other through this name. It includes pods that are not ready yet.
 apiVersion: v1

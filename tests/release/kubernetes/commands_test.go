@@ -58,7 +58,7 @@ func runDocumentedCommands(t *testing.T, token string) string {
 		t.Fatal(err)
 	}
 	script := ""
-	for _, match := range regexp.MustCompile("(?ms)^ *```(\\w*)\n(.*?)^ *```$|`(kubectl [^`]+)`").FindAllStringSubmatch(string(page), -1) {
+	for _, match := range regexp.MustCompile("(?ms)^ *```([^\n]*)\n(.*?)^ *```$|`(kubectl [^`]+)`").FindAllStringSubmatch(string(page), -1) {
 		if match[1] == "" { // no language
 			script += match[2] + match[3] + "\n"
 		}

@@ -2,6 +2,7 @@ package kubernetes
 
 import (
 	"bufio"
+	"crypto/tls"
 	"encoding/base64"
 	"encoding/json"
 	"fmt"
@@ -10,9 +11,12 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
+	"strings"
 	"sync"
 	"testing"
 
+	corev1 "k8s.io/api/core/v1"
 	"sigs.k8s.io/yaml"
 )
 
@@ -20,10 +24,14 @@ import (
 type settings struct {
 	Server struct {
 		Port           int64
+		HTTPPort       int64 `json:"http_port"`
 		DrainDelayMS   int64 `json:"drain_delay_ms"`
 		DrainTimeoutMS int64 `json:"drain_timeout_ms"`
 	}
-	Admin struct{ Port int64 }
+	Admin struct {
+		Port   int64
+		Tokens []struct{ Name, Role string }
+	}
 	Redis struct {
 		MinNodes int32 `json:"min_nodes"`
 	}
@@ -79,23 +87,23 @@ func strong() map[string]string {
 	return map[string]string{"JWT_SECRET": s, "ADMIN_TOKEN": s, "CLUSTER_SECRET_KEY": s}
 }
 
-// gateway returns a gateway command with the container's environment and the secrets.
-func gateway(t *testing.T, o *objects, secrets map[string]string, args ...string) *exec.Cmd {
+// gateway returns a gateway command with the container's environment. The variables add secrets or replace values.
+func gateway(t *testing.T, o *objects, variables map[string]string, args ...string) *exec.Cmd {
 	t.Helper()
 	path, err := program()
 	if err != nil {
 		t.Fatalf("cannot build the gateway: %v", err)
 	}
 	_, c := o.pod(t)
-	if len(c.EnvFrom) != 1 || c.EnvFrom[0].SecretRef == nil || c.EnvFrom[0].SecretRef.Name != "gateway" {
+	if len(c.EnvFrom) == 0 || c.EnvFrom[0].SecretRef == nil || c.EnvFrom[0].SecretRef.Name != "gateway" {
 		t.Fatalf("the container takes its environment from %+v, want Secret gateway", c.EnvFrom)
 	}
 	cmd := exec.CommandContext(t.Context(), path, args...)
 	cmd.Env = []string{}
-	for name, value := range secrets {
+	for name, value := range environment(c) {
 		cmd.Env = append(cmd.Env, name+"="+value)
 	}
-	for name, value := range environment(c) {
+	for name, value := range variables {
 		cmd.Env = append(cmd.Env, name+"="+value)
 	}
 	return cmd
@@ -111,38 +119,40 @@ func write(t *testing.T, text string) string {
 }
 
 // A gateway with the configuration of the ConfigMap responds to the probes, and to Prometheus only with
-// the token.
+// a token.
 func TestGatewayRespondsToProbes(t *testing.T) {
 	t.Parallel()
-	o, err := renderChart(map[string]any{"config": map[string]any{
-		"server":  map[string]any{"host": "127.0.0.1", "port": 0},
-		"admin":   map[string]any{"host": "127.0.0.1", "port": 0},
-		"cluster": map[string]any{"bind": "127.0.0.1:0", "advertise": "", "join": []any{}},
-		"redis":   map[string]any{"addrs": []any{}},
-	}})
-	if err != nil {
-		t.Fatal(err)
+	for name, values := range map[string]string{"plain": "", "TLS": tlsValues(t)} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			o := render(t, values, `{redis: {enabled: false}, podMonitor: {enabled: true}, config: {cluster: {join: []}}}`)
+			secrets := o.secret()
+			secrets["POD_IP"] = "127.0.0.1"
+			local := strings.NewReplacer("0.0.0.0", "127.0.0.1", "8080", "0", "9901", "0", "7946", "0")
+			text := regexp.MustCompile(`(?m)^  (host|port|bind): .*`).ReplaceAllStringFunc(o.text(t), local.Replace)
+			data, admin := start(t, gateway(t, o, secrets, "-config", write(t, text)))
+			expect := func(url, token string, want int) {
+				t.Helper()
+				if status, body := get(t, url, token); status != want {
+					t.Errorf("%s: got status %d, want %d\n%s", url, status, want, body)
+				}
+			}
+			_, c := o.pod(t)
+			for probe, path := range map[*corev1.Probe]string{c.StartupProbe: "/health", c.LivenessProbe: "/health", c.ReadinessProbe: "/ready"} {
+				if probe.HTTPGet.Path != path || probe.HTTPGet.Port.StrVal != "http" {
+					t.Errorf("got the probe %+v, want %s on the port http", probe.HTTPGet, path)
+				}
+				expect(string(probe.HTTPGet.Scheme)+"://"+data+path, "", 200)
+			}
+			data, admin = string(c.ReadinessProbe.HTTPGet.Scheme)+"://"+data, "http://"+admin
+			expect(data+"/api/status", "", 200)
+			expect(data+"/metrics", "", 404)
+			expect(data+"/docs", "", 404)
+			expect(admin+"/metrics", "", 401)
+			expect(admin+"/metrics", secrets["METRICS_TOKEN"], 200)
+			expect(admin+"/cluster", secrets["ADMIN_TOKEN"], 200)
+		})
 	}
-	data, admin := start(t, gateway(t, o, strong(), "-config", write(t, o.text(t))))
-	_, c := o.pod(t)
-	token := strong()["ADMIN_TOKEN"]
-	expect := func(addr, path, token string, want int) {
-		t.Helper()
-		if status, body := get(t, "http://"+addr+path, token); status != want {
-			t.Errorf("%s: got status %d, want %d\n%s", path, status, want, body)
-		}
-	}
-	for _, probe := range []string{c.StartupProbe.HTTPGet.Path, c.LivenessProbe.HTTPGet.Path, c.ReadinessProbe.HTTPGet.Path} {
-		expect(data, probe, "", 200)
-	}
-	if c.LivenessProbe.HTTPGet.Path != "/health" || c.ReadinessProbe.HTTPGet.Path != "/ready" || c.ReadinessProbe.HTTPGet.Port.StrVal != "http" || c.LivenessProbe.HTTPGet.Port.StrVal != "http" {
-		t.Errorf("the probes are %+v and %+v, want /health and /ready on port http", c.LivenessProbe.HTTPGet, c.ReadinessProbe.HTTPGet)
-	}
-	expect(data, "/metrics", "", 404)
-	expect(data, "/docs", "", 404)
-	expect(admin, "/metrics", "", 401)
-	expect(admin, "/metrics", token, 200)
-	expect(admin, "/cluster", token, 200)
 }
 
 // start runs the gateway until the test ends. It returns the addresses of its ports, which are in its
@@ -183,7 +193,9 @@ func get(t *testing.T, url, token string) (int, string) {
 	if token != "" {
 		req.Header.Set("Authorization", "Bearer "+token)
 	}
-	resp, err := http.DefaultClient.Do(req)
+	// Like the kubelet, this client does not verify certificates.
+	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}}
+	resp, err := client.Do(req)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -93,7 +93,7 @@ func TestChartValues(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if o.autoscalers["gateway"] == nil || *o.deployments["gateway"].Spec.Replicas != 4 || o.config(t).Redis.MinNodes != 4 {
+	if o.autoscalers["gateway"] == nil || o.deployments["gateway"].Spec.Replicas != nil || o.config(t).Redis.MinNodes != 4 {
 		t.Error("the values of the autoscaler do not replace the replicas")
 	}
 }
@@ -115,9 +115,7 @@ func TestChartMergesConfig(t *testing.T) {
 	}
 	secrets := strong()
 	secrets["REDIS_PASSWORD"] = secrets["ADMIN_TOKEN"]
-	if out, err := gateway(t, o, secrets, "check", write(t, o.text(t))).CombinedOutput(); err != nil {
-		t.Errorf("%v\n%s", err, out)
-	}
+	o.check(t, secrets)
 	if text := o.text(t); !strings.Contains(text, "username: gateway") || !strings.Contains(text, "${REDIS_ADDR:-}") {
 		t.Errorf("got the configuration\n%s\nwant the username and the address of Redis", text)
 	}
@@ -137,13 +135,7 @@ func TestChartMergesConfig(t *testing.T) {
 func TestChartSecretsAreStrong(t *testing.T) {
 	t.Parallel()
 	o := build(t)
-	secrets := map[string]string{}
-	for name, value := range o.secrets["gateway"].Data {
-		secrets[name] = string(value)
-	}
-	if out, err := gateway(t, o, secrets, "check", write(t, o.text(t))).CombinedOutput(); err != nil {
-		t.Errorf("%v\n%s", err, out)
-	}
+	o.check(t, o.secret())
 }
 
 // The Redis of the chart can be reached by the gateway only.

@@ -11,6 +11,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	networkingv1 "k8s.io/api/networking/v1"
 	policyv1 "k8s.io/api/policy/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"sigs.k8s.io/json"
 	"sigs.k8s.io/yaml"
 )
@@ -25,6 +26,15 @@ type objects struct {
 	budgets     map[string]*policyv1.PodDisruptionBudget
 	policies    map[string]*networkingv1.NetworkPolicy
 	autoscalers map[string]*autoscalingv2.HorizontalPodAutoscaler
+	monitors    map[string]*podMonitor
+}
+
+// podMonitor belongs to the Prometheus Operator. TestPodMonitor checks its fields.
+type podMonitor struct {
+	metav1.TypeMeta   `json:",inline"`
+	metav1.ObjectMeta `json:"metadata"`
+
+	Spec map[string]any `json:"spec"`
 }
 
 // build renders the chart with an autoscaler and without its own Redis, so that all objects belong to the gateway.
@@ -59,6 +69,8 @@ func (o *objects) add(kind, name string, text []byte) error {
 		return decode(&o.policies, name, text)
 	case "autoscaling/v2 HorizontalPodAutoscaler":
 		return decode(&o.autoscalers, name, text)
+	case "monitoring.coreos.com/v1 PodMonitor":
+		return decode(&o.monitors, name, text)
 	}
 	return fmt.Errorf("%s is not expected here", kind)
 }

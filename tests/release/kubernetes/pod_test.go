@@ -3,7 +3,6 @@ package kubernetes
 import (
 	"slices"
 	"strconv"
-	"strings"
 	"testing"
 
 	corev1 "k8s.io/api/core/v1"
@@ -105,16 +104,13 @@ func TestNumbersOfPodsAgree(t *testing.T) {
 
 func is[T comparable](p *T, want T) bool { return p != nil && *p == want }
 
-// environment returns the container's variables, with references to the pod's address and to each other resolved.
+// environment returns the container's variables, with an address for the pod.
 func environment(c *corev1.Container) map[string]string {
 	env := map[string]string{}
 	for _, e := range c.Env {
 		value := e.Value
 		if e.ValueFrom != nil && e.ValueFrom.FieldRef != nil && e.ValueFrom.FieldRef.FieldPath == "status.podIP" {
 			value = "10.1.2.3"
-		}
-		for name, known := range env { // only earlier variables, as the kubelet does
-			value = strings.ReplaceAll(value, "$("+name+")", known)
 		}
 		env[e.Name] = value
 	}

@@ -1,0 +1,19 @@
+{{- if .Values.podMonitor.enabled }}
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  name: {{ .Release.Name }}
+  labels: {{- merge (dict) .Values.podMonitor.labels (include "gateway.labels" . | fromYaml) | toYaml | nindent 4 }}
+spec:
+  jobLabel: app.kubernetes.io/name  # the alerts and the dashboard need the job name gateway
+  selector:
+    matchLabels: {{- include "gateway.selector" . | nindent 6 }}
+  podMetricsEndpoints:
+    - port: admin
+      path: /metrics
+      {{- with .Values.podMonitor.interval }}
+      interval: {{ . }}
+      {{- end }}
+      authorization:
+        credentials: {name: {{ include "gateway.secret" . }}, key: METRICS_TOKEN}
+{{- end }}
