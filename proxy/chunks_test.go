@@ -71,8 +71,8 @@ func TestChunksCanArriveInAnyParts(t *testing.T) {
 		r := startChunkedResponse(t)
 		var counted strings.Builder
 		r.OnBody = func(part []byte) { counted.Write(part) }
-		next := map[string]string{"<": "1\r\n>\r\n" + body[:cut], ">": body[cut:]}
-		r.onChunk = func(data string) { r.send(next[data]) }
+		next := map[byte]string{'<': "1\r\n>\r\n" + body[:cut], '>': body[cut:]}
+		r.onChunk = func(data string) { r.send(next[data[0]]) }
 		r.send("1\r\n<\r\n")
 		if err := r.copyToClient(); err != nil || r.received.String() != want || string(r.Response.Header.Peek("X-Sum")) != "4" {
 			t.Errorf("cut at %d: got %q, trailer %q and %v", cut, r.received.String(), r.Response.Header.Peek("X-Sum"), err)
@@ -80,6 +80,19 @@ func TestChunksCanArriveInAnyParts(t *testing.T) {
 		if counted.String() != want || r.BytesSent != int64(len(want)) {
 			t.Errorf("cut at %d: counted %q and %d bytes", cut, counted.String(), r.BytesSent)
 		}
+	}
+}
+
+func TestChunksThatHaveArrivedAreSentTogether(t *testing.T) {
+	t.Parallel()
+	for _, incomplete := range []string{"", "1", "1\r\n", "1\r\nd\r", "0\r\n"} {
+		t.Run(testutil.CaseName(incomplete), func(t *testing.T) {
+			r, part := startChunkedResponse(t), make([]byte, 100)
+			r.send("1\r\na\r\n1\r\nb\r\n1;x=y\r\nc\r\n" + incomplete)
+			if n, err := r.Response.BodyStream().Read(part); string(part[:n]) != "abc" || err != nil {
+				t.Errorf("got %q and %v", part[:n], err)
+			}
+		})
 	}
 }
 

@@ -44,7 +44,7 @@ func (t *http1) receive(c *conn, req *Request, resp *fasthttp.Response) Result {
 		parsed.StreamBody = true
 		_ = parsed.ReadBody(c.reader, 0) // only creates the stream
 		c.readTimeout = req.IdleTimeout
-		result.Body = &http1Body{conn: c, parsed: parsed}
+		result.Body = &http1Body{conn: c, parsed: parsed, isChunked: size == chunked}
 	default:
 		err := resp.ReadBody(c.reader, 0)
 		if err == nil && size == chunked {
@@ -77,26 +77,35 @@ func readFinalHeader(c *conn, h *fasthttp.ResponseHeader, interim InterimSender)
 }
 
 // hasAllChunks reports whether b contains a complete chunked body. It only decides between buffering and streaming;
-// fasthttp parses the body in both cases. It also returns true for a malformed size, because reading then fails at
-// once.
+// fasthttp parses the body in both cases.
 func hasAllChunks(b []byte) bool {
 	for {
-		line, rest, ok := bytes.Cut(b, []byte("\r\n"))
-		if !ok {
-			return false
+		rest, isLast, isComplete := cutChunk(b)
+		if isLast || !isComplete {
+			return isComplete
 		}
-		digits, _, _ := bytes.Cut(line, []byte(";"))
-		size, err := strconv.ParseUint(string(bytes.TrimRight(digits, " \t")), 16, 24)
-		switch {
-		case err != nil:
-			return !errors.Is(err, strconv.ErrRange) // a chunk of 16 MiB is in no buffer
-		case size == 0:
-			return bytes.HasPrefix(rest, []byte("\r\n")) || bytes.Contains(rest, []byte("\r\n\r\n"))
-		case len(rest) < int(size)+2:
-			return false
-		}
-		b = rest[size+2:]
+		b = rest
 	}
+}
+
+// cutChunk removes the first chunk of b. isComplete means that it can be read without waiting. The last chunk includes
+// the trailers. A malformed size counts as a complete last chunk, because reading then fails at once.
+func cutChunk(b []byte) (rest []byte, isLast, isComplete bool) {
+	line, rest, ok := bytes.Cut(b, []byte("\r\n"))
+	if !ok {
+		return nil, false, false
+	}
+	digits, _, _ := bytes.Cut(line, []byte(";"))
+	size, err := strconv.ParseUint(string(bytes.TrimRight(digits, " \t")), 16, 24)
+	switch {
+	case err != nil:
+		return nil, true, !errors.Is(err, strconv.ErrRange) // a chunk of 16 MiB is in no buffer
+	case size == 0:
+		return nil, true, bytes.HasPrefix(rest, []byte("\r\n")) || bytes.Contains(rest, []byte("\r\n\r\n"))
+	case len(rest) < int(size)+2:
+		return nil, false, false
+	}
+	return rest[size+2:], false, true
 }
 
 // parseFailure classifies an error that occurred after the first byte of the response.
@@ -115,13 +124,27 @@ func parseFailure(err error) Result {
 
 // http1Body reads the rest of a response from its connection.
 type http1Body struct {
-	conn   *conn
-	parsed *fasthttp.Response // its body stream decodes the framing
-	ended  bool
+	conn      *conn
+	parsed    *fasthttp.Response // its body stream decodes the framing
+	isChunked bool
+	ended     bool
 }
 
+// Read returns all chunks that have arrived, while fasthttp returns one at a time. Otherwise, each row of an export would
+// be compressed and sent on its own.
 func (b *http1Body) Read(p []byte) (int, error) {
-	n, err := b.parsed.BodyStream().Read(p)
+	body, r := b.parsed.BodyStream(), b.conn.reader
+	n, err := body.Read(p)
+	for err == nil && n < len(p) && b.isChunked {
+		// A short read has ended a chunk or emptied the buffer, so what is buffered begins with a size.
+		arrived, _ := r.Peek(r.Buffered()) // does not block
+		if _, isLast, isComplete := cutChunk(arrived); isLast || !isComplete {
+			break
+		}
+		var more int
+		more, err = body.Read(p[n:])
+		n += more
+	}
 	b.ended = b.ended || errors.Is(err, io.EOF)
 	return n, err
 }
