@@ -116,7 +116,7 @@ func (f *Forwarder) setURL(ex *Exchange, h *fasthttp.RequestHeader, to upstreamU
 
 // rewriteResponse prepares the header of the upstream's response for the client.
 func (f *forwardCall) rewriteResponse() {
-	ex, h, from := f.ex, &f.ex.Response.Header, f.current.upstream.Address
+	ex, h, from := f.ex, &f.ex.Response.Header, f.current.upstream.url
 	if !from.HTTP2 && len(h.Peek("Date")) == 0 {
 		rewrite.AddDate(h, f.now())
 	}
@@ -124,7 +124,7 @@ func (f *forwardCall) rewriteResponse() {
 		path, _, _ := bytes.Cut(f.out.Header.RequestURI(), []byte("?"))
 		public := rewrite.URL{Scheme: ex.Client.Scheme, Host: ex.Client.Host, Path: ex.Client.Prefix + cmp.Or(ex.PublicPath, ex.Path)}
 		sent := rewrite.URL{Scheme: from.Scheme(), Host: string(f.out.Header.Host()), Path: string(path)}
-		rewrite.Redirects(h, public, sent, f.config.PrefixRedirects)
+		rewrite.Redirects(h, public, sent, from.authority, f.config.PrefixRedirects)
 	}
 	if ex.Tunnel != nil {
 		setUpgrade(h)

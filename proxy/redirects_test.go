@@ -9,13 +9,14 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
-// received forwards a request to an upstream whose response has these header lines. UP stands for its host and port. It
-// returns the values of a header that the client gets, joined by " | ".
+// received forwards a request to an upstream whose response has these header lines. UP stands for its address, PORT for
+// its port. It returns the values of a header that the client gets, joined by " | ".
 func received(t *testing.T, c UpstreamConfig, path, header, name string, change ...func(*Exchange)) string {
 	t.Helper()
 	var up *testServer
 	up = startTestServer(t, func(int, string) string {
-		return "HTTP/1.1 302 Found\r\n" + strings.ReplaceAll(header, "UP", up.addr) + "\r\nContent-Length: 0\r\n\r\n"
+		_, port, _ := strings.Cut(up.addr, ":")
+		return "HTTP/1.1 302 Found\r\n" + strings.NewReplacer("UP", up.addr, "PORT", port).Replace(header) + "\r\nContent-Length: 0\r\n\r\n"
 	})
 	c.URL = strings.Replace(c.URL, "UP", up.addr, 1)
 	ex := newExchange(t, get(path))
@@ -77,7 +78,35 @@ func TestRedirects(t *testing.T) {
 	f(shop, "/shop/a", "http://127.0.0.1/", "http://127.0.0.1/")
 	f(shop, "/shop/a", "http://UP@login.example/", "http://UP@login.example/")
 	f(shop, "/shop/a", "app://UP/login", "app://UP/login")
-	f(shop, "/shop/a", "//UP/login", "//UP/login")
+	f(shop, "/shop/a", "//login.example/a", "//login.example/a")
+	f(shop, "/shop/a", "///UP/login", "///UP/login")
+}
+
+func TestRedirectsToEachFormOfTheAddress(t *testing.T) {
+	t.Parallel()
+	f := func(c UpstreamConfig, location, want string) {
+		t.Helper()
+		t.Run(testutil.CaseName(c.PreserveHost, c.UpstreamHost, location), func(t *testing.T) {
+			t.Helper()
+			if got := received(t, c, "/shop/docs", "Location: "+location, "Location"); got != want {
+				t.Errorf("got %s, want %s", got, want)
+			}
+		})
+	}
+	named := configFor("http://UP", strip("/shop"), func(c *UpstreamConfig) { c.UpstreamHost = "app.internal" })
+	preserved := configFor("http://UP", strip("/shop"), func(c *UpstreamConfig) { c.PreserveHost = true })
+	f(configFor("http://UP", strip("/shop")), "//UP/login", "/shop/login")
+	f(named, "http://app.internal/login", "/shop/login")
+	f(named, "http://app.internal:PORT/docs/", "/shop/docs/")
+	f(named, "http://UP/login", "/shop/login")
+	f(named, "http://app.internal:1/login", "http://app.internal:1/login")
+	f(preserved, "http://shop.example:PORT/docs/", "/shop/docs/")
+	f(preserved, "http://shop.example:PORT/login", "/login")
+	f(preserved, "http://UP/login", "/shop/login")
+	f(preserved, "http://shop.example:1/login", "http://shop.example:1/login")
+	if got := received(t, named, "/", "Set-Cookie: a=b; Domain=127.0.0.1", "Set-Cookie"); got != "a=b" {
+		t.Errorf("got the cookie %s", got)
+	}
 }
 
 func TestRefreshHeader(t *testing.T) {

@@ -16,6 +16,7 @@ type redirectRewriter struct {
 	publicHost, clientPath string // what the client has requested, in front of any trusted proxy
 	// scheme, host and path are the address of the request as the upstream knows it.
 	scheme, host, path string
+	address            string // the host and port in the URL of the upstream; host differs with preserve_host or upstream_host
 	// publicBase and base are the prefixes in which the two paths differ, see differentBases.
 	publicBase, base string
 	prefixAll        bool // see [Redirects]
@@ -35,10 +36,11 @@ type URL struct{ Scheme, Host, Path string }
 
 // Redirects replaces the address of the upstream with the public one in the redirects and cookies of a response, as
 // nginx's proxy_redirect and proxy_cookie_path do. public is what the client has asked for, and sent is what the
-// upstream has received. With prefixAll, a URL without a host or with the public host gets the removed prefix too.
-func Redirects(response *fasthttp.ResponseHeader, public, sent URL, prefixAll bool) {
+// upstream at address has received. With prefixAll, a URL without a host or with the public host gets the removed prefix
+// too.
+func Redirects(response *fasthttp.ResponseHeader, public, sent URL, address string, prefixAll bool) {
 	t := redirectRewriter{scheme: sent.Scheme, host: sent.Host, path: sent.Path, publicHost: public.Host, clientPath: public.Path}
-	t.prefixAll = prefixAll
+	t.address, t.prefixAll = address, prefixAll
 	t.publicBase, t.base = differentBases(t.clientPath, t.path)
 	t.translateHeader(response, "Location", 0)
 	t.translateHeader(response, "Content-Location", 0)
@@ -58,20 +60,23 @@ func (t *redirectRewriter) translateHeader(h *fasthttp.ResponseHeader, name stri
 // publicURL translates a URL, unless it names another host. The result has no host: a client could send a wrong one in
 // Host or X-Forwarded-Host, and a cache in front would then redirect others there.
 func (t *redirectRewriter) publicURL(url string) string {
-	if strings.HasPrefix(url, "/") {
+	scheme, rest, _ := strings.Cut(url, "://")
+	if strings.HasPrefix(url, "//") {
+		scheme, rest = t.scheme, url[len("//"):]
+	} else if strings.HasPrefix(url, "/") {
 		path, query := cutBefore(url, "?#")
 		if path = t.publicPath(path, t.prefixAll && !beginsWithHost(path)); beginsWithHost(path) {
 			return url
 		}
 		return path + query
 	}
-	scheme, rest, _ := strings.Cut(url, "://")
 	host, rest := cutBefore(rest, "/?#")
-	if !t.isOwn(strings.ToLower(scheme), host) {
+	isOwn, isPublic := t.classify(strings.ToLower(scheme), host)
+	if !isOwn {
 		return url
 	}
 	path, query := cutBefore(rest, "?#")
-	path = t.publicPath(cmp.Or(path, "/"), t.prefixAll || !t.knowsPublicHost())
+	path = t.publicPath(cmp.Or(path, "/"), t.prefixAll || !isPublic)
 	if beginsWithHost(path) {
 		path = "/." + path
 	}
@@ -91,19 +96,25 @@ func cutBefore(text, chars string) (before, after string) {
 	return text, ""
 }
 
-// isOwn reports whether a URL begins with the address of the upstream.
-func (t *redirectRewriter) isOwn(scheme, host string) bool {
+// classify reports whether a scheme and host name the upstream, and whether they do so by the public name, which the
+// upstream has received because of preserve_host.
+func (t *redirectRewriter) classify(scheme, host string) (isOwn, isPublic bool) {
 	if scheme != "http" && scheme != "https" {
-		return false
+		return false, false
 	}
-	if t.knowsPublicHost() && scheme != t.scheme {
-		return false // the application requires https, and would redirect the client again and again
+	is := func(own string) bool {
+		return strings.EqualFold(withoutDefaultPort(scheme, host), withoutDefaultPort(t.scheme, own))
 	}
-	return strings.EqualFold(withoutDefaultPort(scheme, host), withoutDefaultPort(t.scheme, t.host))
+	// nginx and Apache combine the name in the Host header with the port on which they listen.
+	name, _ := header.SplitHost(t.host)
+	_, port := header.SplitHost(t.address)
+	if !is(t.host) && !is(strings.TrimSuffix(name+":"+port, ":")) {
+		return is(t.address), false
+	}
+	// With another scheme, the application requires https, and would redirect the client again and again.
+	isPublic = t.host == t.publicHost
+	return !isPublic || scheme == t.scheme, isPublic
 }
-
-// knowsPublicHost reports whether the upstream received the public host, because of preserve_host.
-func (t *redirectRewriter) knowsPublicHost() bool { return t.host == t.publicHost }
 
 func withoutDefaultPort(scheme, host string) string {
 	if scheme == "https" {
@@ -184,8 +195,9 @@ func (t *redirectRewriter) publicCookie(cookie string) string {
 func (t *redirectRewriter) isOwnDomain(domain string) bool {
 	domain = "." + strings.ToLower(strings.TrimPrefix(domain, "."))
 	own, _ := header.SplitHost(strings.ToLower(t.host))
+	configured, _ := header.SplitHost(strings.ToLower(t.address))
 	public, _ := header.SplitHost(strings.ToLower(t.publicHost))
-	return domain == "."+own && !strings.HasSuffix("."+public, domain)
+	return (domain == "."+own || domain == "."+configured) && !strings.HasSuffix("."+public, domain)
 }
 
 // cookiePath translates the path of a cookie, unless the client would send the cookie back anyway. So cookies for /
