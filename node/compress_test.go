@@ -135,6 +135,14 @@ func TestCompressedResponsesCanBeRevalidated(t *testing.T) {
 		f(path, "identity", `"v1"`)
 		f(path+"?weak=W/", "gzip", `W/"v1"`)
 	}
+	for _, path := range append(paths, "/off/") { // a route for changes often has other settings
+		if got := harness.Request(t, "PUT", n.URL(path), "", "If-Match", `"v1+gzip"`).Status; got != 200 {
+			t.Errorf("%s: a tag without W/ got status %d", path, got)
+		}
+	}
+	if got := n.Get("/plain/", "If-None-Match", `"v1+gzip"`); got.Status != 304 || got.Header.Get("Etag") != `W/"v1+gzip"` {
+		t.Errorf("a tag without W/ got %d with %v", got.Status, got.Header)
+	}
 }
 
 // Each part arrives before the upstream sends the next. Then the upstream either ends with a trailer, or fails.

@@ -46,7 +46,7 @@ func (req *request) useRoute(route *routes.Route) {
 	h := &req.ctx.Request.Header
 	req.route, req.cors = route, route.CORS
 	req.applyGRPCTimeout()
-	if route.Config.Compress {
+	if req.snapshot.HasCompression { // an entity tag can come back on another route, such as one for PUT
 		req.compression = compress.ReadRequest(h, req.limitAddr)
 	}
 	req.limits.Begin(req.pipeline.options.Limits, route.Limits, limits.Caller{

@@ -10,6 +10,7 @@ package compress
 import (
 	"bytes"
 	"net/netip"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -35,9 +36,12 @@ const (
 	codingZstd = "zstd"
 )
 
+// gzipInParts names the encoders for gzip streams of unknown length, which can arrive row by row.
+const gzipInParts = "gzip in parts"
+
 // Compressor has the encoders of a node. It is safe for concurrent use.
 type Compressor struct {
-	encoders map[string]*sync.Pool // by coding
+	encoders map[string]*sync.Pool // by coding, and for gzipInParts
 	streams  budget.Budget
 	skipped  prometheus.Counter
 }
@@ -45,7 +49,9 @@ type Compressor struct {
 // New returns a Compressor. It allocates encoders when they are first needed.
 func New(r prometheus.Registerer) *Compressor {
 	c := &Compressor{
-		encoders: map[string]*sync.Pool{codingGzip: {New: newGzipEncoder}, codingZstd: {New: newZstdEncoder}},
+		encoders: map[string]*sync.Pool{
+			codingGzip: {New: newGzipEncoder}, gzipInParts: {New: newGzipInPartsEncoder}, codingZstd: {New: newZstdEncoder},
+		},
 		skipped: metric.Counter(r, "gateway_compression_skipped_total",
 			"Streamed responses that were sent uncompressed because too many encoders were in use."),
 	}
@@ -66,7 +72,9 @@ type Request struct {
 func ReadRequest(h *fasthttp.RequestHeader, client netip.Addr) Request {
 	r := Request{coding: negotiate(joinLines(h, fasthttp.HeaderAcceptEncoding)), isHead: h.IsHead(), client: client}
 	r.ifNoneMatch = restoreTags(h, fasthttp.HeaderIfNoneMatch)
-	restoreTags(h, fasthttp.HeaderIfMatch) // a weak tag would never match
+	restoreTags(h, fasthttp.HeaderIfMatch)
+	restoreTags(h, "If") // WebDAV, RFC 4918 section 10.4
+	// If-Range must not match: the client would append uncompressed bytes to compressed ones.
 	return r
 }
 
@@ -76,7 +84,7 @@ func (c *Compressor) Compress(r Request, resp *fasthttp.Response) {
 	if h.StatusCode() == fasthttp.StatusNotModified {
 		addVary(h)
 		for _, coding := range [...]string{r.coding, codingZstd, codingGzip} {
-			if tag := weakTag(h, coding); tag != "" && strings.Contains(r.ifNoneMatch, tag) {
+			if tag := weakTag(h, coding); tag != "" && strings.Contains(r.ifNoneMatch, tag[len("W/"):]) {
 				h.Set(fasthttp.HeaderETag, tag) // it must name the response that the client has
 			}
 		}
@@ -133,28 +141,32 @@ func negotiate(accepted string) (best string) {
 	return best
 }
 
-// isSuitable reports whether a response has a whole body of text that may be changed.
+// isSuitable reports whether a response has a whole body that shrinks and may be changed.
 func isSuitable(h *fasthttp.ResponseHeader) bool {
 	status := h.StatusCode()
 	if status < fasthttp.StatusOK || status == fasthttp.StatusNoContent || status == fasthttp.StatusPartialContent {
 		return false
 	}
 	describesBytes := []string{"Content-Encoding", "Content-Range", "Content-Digest", "Repr-Digest", "Digest", "Content-Md5"}
-	return isText(string(h.ContentType())) &&
+	return isCompressible(string(h.ContentType())) &&
 		!slices.ContainsFunc(describesBytes, func(name string) bool { return len(h.Peek(name)) > 0 }) &&
 		!strings.Contains(strings.ToLower(joinLines(h, "Cache-Control")), "no-transform")
 }
 
-func isText(contentType string) bool {
+func isCompressible(contentType string) bool {
 	name, _, _ := strings.Cut(strings.ToLower(contentType), ";")
 	switch name = strings.TrimSpace(name); name {
 	case "text/event-stream":
 		return false
-	case "application/json", "application/x-ndjson", "application/xml", "application/javascript", "application/x-javascript":
+	case "font/ttf", "font/otf", "font/sfnt", "font/collection", "application/vnd.ms-fontobject": // WOFF is compressed
 		return true
 	}
-	isStructured := strings.HasSuffix(name, "+json") || strings.HasSuffix(name, "+xml")
-	return strings.HasPrefix(name, "text/") || isStructured && !strings.HasPrefix(name, "application/grpc")
+	// The format is the subtype or its suffix (RFC 6838 section 4.2.8), as in application/x-yaml and image/svg+xml.
+	switch strings.TrimPrefix(name[strings.LastIndexAny(name, "/+")+1:], "x-") {
+	case "json", "ndjson", "jsonl", "jsonlines", "json-seq", "xml", "yaml", "toml", "javascript", "wasm", "font-ttf":
+		return !strings.HasPrefix(name, "application/grpc")
+	}
+	return strings.HasPrefix(name, "text/")
 }
 
 func addVary(h *fasthttp.ResponseHeader) {
@@ -179,23 +191,16 @@ func weakTag(h *fasthttp.ResponseHeader, coding string) string {
 	return "W/" + string(tag) + "+" + coding + `"`
 }
 
-// restoreTags reverses weakTag in a header with a list of tags. It returns the list as it was.
+// ownTag matches a result of weakTag. Some clients remove its W/, because a weak tag never matches in If-Match.
+var ownTag = regexp.MustCompile(`(?:W/)?("[^"]*)\+(?:gzip|zstd)"`)
+
+// restoreTags reverses weakTag in a header. It returns the value as it was.
 func restoreTags(h *fasthttp.RequestHeader, name string) string {
 	sent := joinLines(h, name)
-	if !strings.Contains(sent, "+") {
-		return sent
+	if strings.Contains(sent, "+") {
+		h.Del(name)
+		h.Set(name, ownTag.ReplaceAllString(sent, `$1"`))
 	}
-	tags := strings.Split(sent, ",")
-	for i, tag := range tags {
-		strong, isWeak := strings.CutPrefix(strings.TrimSpace(tag), "W/")
-		for _, coding := range [...]string{codingGzip, codingZstd} {
-			if original, isOwn := strings.CutSuffix(strong, "+"+coding+`"`); isWeak && isOwn {
-				tags[i] = original + `"`
-			}
-		}
-	}
-	h.Del(name)
-	h.Set(name, strings.Join(tags, ","))
 	return sent
 }
 

@@ -1,6 +1,7 @@
 package compress
 
 import (
+	"fmt"
 	"io"
 	"maps"
 	"net/netip"
@@ -33,6 +34,26 @@ func TestNegotiate(t *testing.T) {
 	}
 }
 
+func TestTagsAreRestored(t *testing.T) {
+	t.Parallel()
+	f := func(name, sent, want string) {
+		t.Helper()
+		t.Run(testutil.CaseName(name, sent), func(t *testing.T) {
+			t.Helper()
+			var h fasthttp.RequestHeader
+			h.Set(name, sent)
+			if ReadRequest(&h, netip.Addr{}); string(h.Peek(name)) != want {
+				t.Errorf("got %s, want %s", h.Peek(name), want)
+			}
+		})
+	}
+	f("If-Match", `"v1+gzip"`, `"v1"`)
+	f("If-None-Match", `W/"a", W/"b,c+zstd", "d+br", "e+gzip+gzip"`, `W/"a", "b,c", "d+br", "e+gzip"`)
+	f("If", `([W/"v1+gzip"])`, `(["v1"])`)
+	f("If", `</a+gzip> (<urn:uuid:1> ["a"]) (Not ["b+zstd"])`, `</a+gzip> (<urn:uuid:1> ["a"]) (Not ["b"])`)
+	f("If-Range", `"v1+gzip"`, `"v1+gzip"`)
+}
+
 func TestWhatIsCompressed(t *testing.T) {
 	t.Parallel()
 	c := New(prometheus.NewRegistry())
@@ -53,10 +74,12 @@ func TestWhatIsCompressed(t *testing.T) {
 			}
 		})
 	}
-	for _, name := range []string{"text/css", "Application/JSON ; charset=utf-8", "image/svg+xml", "application/problem+json"} {
+	for _, name := range []string{"text/css", "Application/JSON ; charset=utf-8", "image/svg+xml", "application/problem+json",
+		"application/wasm", "font/ttf", "font/otf", "application/yaml", "application/x-yaml", "application/openapi+yaml", "application/jsonl",
+		"application/x-ndjson", "application/x-javascript"} {
 		f(true, 200, minSize, name)
 	}
-	for _, name := range []string{"image/png", "text/event-stream; charset=utf-8", "application/grpc+json", "application/grpc-web-text"} {
+	for _, name := range []string{"image/png", "font/woff2", "application/epub+zip", "text/event-stream; charset=utf-8", "application/grpc+json", "application/grpc-web-text"} {
 		f(false, 200, minSize, name)
 	}
 	f(true, 404, minSize, "text/html")
@@ -82,6 +105,37 @@ func TestShortStreamDoesNotLookComplete(t *testing.T) {
 	resp := streamed(New(prometheus.NewRegistry()), Request{coding: codingGzip}, "short", minSize)
 	if _, err := io.ReadAll(resp.BodyStream()); err == nil {
 		t.Error("the stream ended without an error")
+	}
+}
+
+// rowReader returns one row for each read.
+type rowReader struct{ rows []string }
+
+func (r *rowReader) Read(p []byte) (int, error) {
+	if len(r.rows) == 0 {
+		return 0, io.EOF
+	}
+	n := copy(p, r.rows[0])
+	r.rows = r.rows[1:]
+	return n, nil
+}
+
+func TestRowsThatArriveOneByOneShrink(t *testing.T) {
+	t.Parallel()
+	var rows []string
+	for i := range 5000 {
+		rows = append(rows, fmt.Sprintf("%d,user%d@example.com,%d,2026-01-%02d\n", i, i, i*7919%1000, 1+i%28))
+	}
+	for _, coding := range []string{codingGzip, codingZstd} {
+		t.Run(coding, func(t *testing.T) {
+			var resp fasthttp.Response
+			resp.Header.SetContentType("text/csv")
+			resp.SetBodyStream(&rowReader{rows}, -1)
+			New(prometheus.NewRegistry()).Compress(Request{coding: coding}, &resp)
+			if got, plain := len(resp.Body()), len(strings.Join(rows, "")); got >= plain {
+				t.Errorf("%d bytes became %d", plain, got)
+			}
+		})
 	}
 }
 

@@ -99,6 +99,7 @@ func (c *Compiler) Compile(cfg *config.Config) (s *Snapshot, err error) {
 		s.Routes, forwarders = append(s.Routes, route), append(forwarders, route.Upstream)
 		s.MaxBodyBytes = max(s.MaxBodyBytes, route.MaxBodySize(grpc.WebText))
 		s.HasCache = s.HasCache || route.Cache != nil
+		s.HasCompression = s.HasCompression || route.Config.Compress
 	}
 	if c.options.Protection != nil {
 		s.Protection = c.options.Protection.Compile(cfg, forwarders, s.Proxies)

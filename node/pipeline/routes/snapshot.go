@@ -43,6 +43,7 @@ type Snapshot struct {
 	IdentityHeaders []string               // the gateway sets these, so clients may not
 	MaxBodyBytes    int                    // the size of the largest body over HTTP/1.1 that a route accepts
 	HasCache        bool                   // at least one route has a cache
+	HasCompression  bool                   // at least one route compresses
 	OpenAPI         func() ([]byte, error) // generates the document at the first call
 	Documents       func() []*Document     // lists the entries of /docs at the first call
 
