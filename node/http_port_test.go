@@ -66,6 +66,32 @@ func TestHTTPPortBehindALoadBalancerThatTerminatesTLS(t *testing.T) {
 	}
 }
 
+func TestHTTPPortWithoutACertificate(t *testing.T) {
+	t.Parallel()
+	port := testutil.Ports(t, 1)[0]
+	n, _ := start(t, `routes: [{path: "/*", upstream: "${UPSTREAM}"}, {path: "/api/*", upstream: "${UPSTREAM}"}]`,
+		fmt.Sprintf("http_port: %d, trusted_proxies: [127.0.0.1]", port))
+	addrs := map[string]string{"port": n.Addr, "http_port": testutil.Loopback(port)}
+	f := func(key, path, proto, want string) {
+		t.Helper()
+		t.Run(testutil.CaseName(key, path, proto), func(t *testing.T) {
+			t.Helper()
+			resp := harness.RequestRaw(t, addrs[key], fmt.Sprintf("GET %s HTTP/1.1\r\nHost: a:%d\r\nX-Forwarded-Proto: %s\r\n\r\n", path, port, proto))
+			if got := fmt.Sprint(resp.Status, resp.Header.Get("Location")); got != want {
+				t.Errorf("got %s, want %s", got, want)
+			}
+		})
+	}
+	for key := range addrs {
+		f(key, "/x", "http", "308https://a/x")
+		f(key, "/api/x", "http", "308https://a/api/x")
+		f(key, "/api/x", "https", "200")
+		f(key, "/ready", "http", "200")
+	}
+	f("http_port", "/x", "", "308https://a/x")
+	f("port", "/x", "", "200") // from a TCP load balancer, or from within the cluster
+}
+
 func TestHTTPPortServesTheRoutes(t *testing.T) {
 	t.Parallel()
 	n, _, addr := startWithHTTPPort(t, "http_redirect: false")

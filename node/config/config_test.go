@@ -163,7 +163,8 @@ routes: [{path: "/a", upstream: "http://a", auth_required: true}, {path: "/a", u
 		"server.tls.acme: needs redis.addrs", "server.tls.acme: needs cluster.secret_key")
 	const acme = `tls: {acme: {domains: [a.example], storage_dir: /var/lib/gateway}}`
 	f(`server: {port: 80, http_port: 80, `+acme+`}`, "server.http_port: must differ from port, got 80")
-	f(`server: {http_port: 80}`, "server.http_port: must be 0 unless tls.cert_file or tls.acme is set, got 80")
+	f(`server: {http_port: 80}`, "server.http_port: needs tls.cert_file or tls.acme, or trusted_proxies for a load balancer with the certificate, got 80")
+	f(`server: {port: 80, http_port: 80, trusted_proxies: [10.0.0.1]}`, "server.http_port: must differ from port, got 80")
 	f(`{server: {`+acme+`}, cluster: {bind: "127.0.0.1:0", join: ["127.0.0.1:1"]}}`,
 		"server.tls.acme.storage_dir: must be empty if cluster.join is set")
 	f(`routes: [{path: "/a", upstream: "http://a", balance: random}]`, `routes[0].balance: must be one of p2c, round_robin, hash, got "random" (line 1)`)

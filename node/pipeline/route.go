@@ -161,6 +161,10 @@ func (req *request) respondOnHTTPPort() (responded bool, err error) {
 	if server.HTTPPort == 0 || req.ctx.IsTLS() {
 		return false, nil
 	}
+	// Without TLS, server.port is plain too. It only redirects if a trusted proxy has named the scheme.
+	if req.conn.IsOnMainPort() && len(req.ctx.Request.Header.Peek("X-Forwarded-Proto")) == 0 {
+		return false, nil
+	}
 	host, _ := header.SplitHost(strings.ToLower(req.Client.Host))
 	if server.TLS.ACME.IsHTTPChallenge(host, req.Path) {
 		req.label = labelHTTPPort
@@ -185,7 +189,7 @@ func (req *request) respondOnHTTPPort() (responded bool, err error) {
 	}
 	// If the client has used a port other than http_port, something maps the ports, as Docker does with 80:8080. Then
 	// server.port is not public either.
-	if port := req.conn.MainPort(); port != 443 && req.Client.Port == strconv.Itoa(server.HTTPPort) {
+	if port := req.conn.MainPort(); server.TLS.IsEnabled() && port != 443 && req.Client.Port == strconv.Itoa(server.HTTPPort) {
 		host += ":" + strconv.Itoa(port)
 	}
 	req.response.SetStatusCode(fasthttp.StatusPermanentRedirect)

@@ -236,6 +236,12 @@ func (s *Server) Addr() string { return s.listener.ports[0].Addr().String() }
 // MainPort returns the number of the server's first port, on whichever port the connection has arrived.
 func (c *Conn) MainPort() int { return c.listener.mainPort }
 
+// IsOnMainPort reports whether the connection has arrived on the first port. A [Simulated] one has not.
+func (c *Conn) IsOnMainPort() bool {
+	socket := c.carrier().socket
+	return socket != nil && socket.LocalAddr().(*net.TCPAddr).Port == c.MainPort()
+}
+
 // Serve accepts connections until StopAccepting, or until a port fails.
 func (s *Server) Serve() error {
 	defer close(s.stopped)
