@@ -15,6 +15,8 @@ type Credentials struct {
 	KeyName       []byte // the name that APIKey must have, from Basic authentication; nil: any
 	Cookie        []byte // value of the cookie named in Config.Cookie
 	Certificate   []byte // client certificate that the TLS handshake has verified, in DER
+	// Parameter is the value of KeyAuth.Query. It may be meant for the upstream, so it only counts if there is nothing else.
+	Parameter []byte
 }
 
 // Policy is the authentication policy of a route. The zero value allows every request.
@@ -103,6 +105,9 @@ func (c Credentials) pick() (credentialKind, []byte) {
 	}
 	if len(c.Cookie) > 0 {
 		return cookieToken, c.Cookie
+	}
+	if len(c.Parameter) > 0 {
+		return apiKey, c.Parameter
 	}
 	return credentialNone, nil
 }

@@ -61,7 +61,7 @@ routes:
 
 func TestValuesInErrorsWithoutARoute(t *testing.T) {
 	t.Parallel()
-	n, _ := start(t, `
+	n, _ := start(t, fmt.Sprintf(`api_keys: [{name: a, hash: "sha256:%x"}]`, sha256.Sum256([]byte("secret")))+`
 api_key_auth: {query: apikey}
 defaults: {response_headers: {set: {X-Ip: "{ip}", X-Uri: "{uri}", X-User: "{user}{claim:tenant}", X-Fixed: a}}}
 routes: [{path: /a, methods: [GET], upstream: "${UPSTREAM}"}]`)
@@ -102,8 +102,8 @@ routes:
 		{"GET /maps/a?apikey=" + keyOfAnn + "&service=WMS", "", "wms /a?service=WMS\n!" + keyOfAnn},
 		{"GET /maps/a?apikey=wrong", "", "< 401"},
 		{"GET /maps?apikey=" + keyOfAnn, "Accept: text/html", "< 308\n< Location: /maps/?apikey=" + keyOfAnn},
-		{"GET /same?apikey=k&b", "", "< 308\n< Location: https://a.example:8443/a?b&apikey=k"},
-		{"GET /other?apikey=k&b", "", "< 308\n< Location: https://a.example.cdn.example/a?b"},
+		{"GET /same?apikey=" + keyOfAnn + "&b", "", "< 308\n< Location: https://a.example:8443/a?b&apikey=" + keyOfAnn},
+		{"GET /other?apikey=" + keyOfAnn + "&b", "", "< 308\n< Location: https://a.example.cdn.example/a?b"},
 		// The upstream does not get a pair that hides a key, so that pair must not select the route either.
 		{"GET /maps/a?apikey=" + keyOfAnn + "&service=wms;apikey=1", "", "customers /a"},
 	})

@@ -25,6 +25,7 @@ func startWithKeys(t *testing.T, keyAuth string) (*harness.Node, *harness.Upstre
 routes:
   - {path: /keys, upstream: "${UPSTREAM}", auth_required: true, issuers: [api_keys], request_headers: {set: {X-Uri: "{uri}"}}}
   - {path: /any, upstream: "${UPSTREAM}", auth_required: true}
+  - {path: /optional, upstream: "${UPSTREAM}", auth_optional: true}
   - {path: /public, upstream: "${UPSTREAM}"}
   - {path: /cached, upstream: "${UPSTREAM}", cache: {}}
   - {path: /limited, upstream: "${UPSTREAM}", rate_limit: {key_by: ["query:k", "header:X-Client"], rate: 1, per: day}}
@@ -97,6 +98,29 @@ func TestAPIKeyLocations(t *testing.T) {
 	waitForLog(t, n, "/limited", "limit_key")
 	if text := n.Log.String() + n.AdminRequest("GET", "/cluster", "").Body; strings.Contains(text, "key-of") {
 		t.Errorf("a key has leaked: %s", text)
+	}
+}
+
+func TestForeignValuesStayInTheQuery(t *testing.T) {
+	t.Parallel()
+	n, upstream := startWithKeys(t, "{query: key}")
+	f := func(uri, want string, headers ...string) {
+		t.Helper()
+		if got := received(t, n.Get(uri, headers...)).URI; got != want {
+			t.Errorf("%s: the upstream got %s, want %s", uri, got, want)
+		}
+	}
+	for _, query := range []string{"?action=rp&key=abc123&login=ann", "?Key=colour&key[0]=x&q=1", "?key="} {
+		f("/public"+query, "/public"+query)
+		f("/optional"+query, "/optional"+query)
+		f("/keys"+query, "/keys"+query, "X-API-Key", keyOfAnn)
+	}
+	f("/public?key=a&q=1&Key="+keyOfAnn, "/public?q=1")
+
+	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("Cache-Control", "max-age=600") })
+	n.Get("/cached?key=colour")
+	if status := n.Get("/cached?key=colour").Header.Get("Cache-Status"); !strings.Contains(status, "hit") {
+		t.Errorf("got %s, want a hit", status)
 	}
 }
 

@@ -29,6 +29,9 @@ func (req *request) authenticate() error {
 	if req.snapshot.Config.Server.TLS.ClientCAFile != "" && !req.IsProxied {
 		credentials.Certificate = req.conn.ClientCertificate()
 	}
+	if !req.route.Access.Auth.Optional {
+		credentials.Parameter = []byte(req.keyParameter())
+	}
 	if err := req.limits.CheckLockout(limits.Internal, func() bool { return req.route.Access.Auth.IsKnown(credentials) }); err != nil {
 		return err
 	}
@@ -104,12 +107,28 @@ func (req *request) acceptsBasic() (accepts bool) {
 }
 
 // takeQueryKey moves the API key out of the query. So it reaches no cache key, middleware, authorization service or
-// {uri}, and only [request.queryWithKey] brings it back.
+// {uri}, and only [request.queryWithKey] brings it back. Other values stay, because applications use names such as
+// "key" too, for example in links that reset a password.
 func (req *request) takeQueryKey() {
-	if name := req.snapshot.Config.APIKeyAuth.Query; name != "" && req.Query != "" {
-		req.sent.queryKey = reqvalue.Parameter(req.Query, name)
-		req.Query, _ = reqvalue.WithoutParameter(req.Query, name)
+	name := req.snapshot.Config.APIKeyAuth.Query
+	if name == "" || req.Query == "" {
+		return
 	}
+	for value := range reqvalue.Readings(req.Query, name) {
+		if req.snapshot.Verifier.IsAPIKey([]byte(value)) {
+			req.sent.queryKey = value
+			req.Query, _ = reqvalue.WithoutParameter(req.Query, name)
+			return
+		}
+	}
+}
+
+// keyParameter returns the value of the parameter for API keys, whether or not it is a key of the gateway.
+func (req *request) keyParameter() string {
+	if name := req.snapshot.Config.APIKeyAuth.Query; name != "" {
+		return cmp.Or(req.sent.queryKey, reqvalue.Parameter(req.Query, name))
+	}
+	return ""
 }
 
 // queryWithKey returns the query, including the API key if the receiver may see it.
@@ -121,13 +140,16 @@ func (req *request) queryWithKey(mayKnowKey bool) string {
 }
 
 // APIKeys implements [limits.Values].
-func (req *request) APIKeys() (keys []byte) {
+func (req *request) APIKeys() []byte { return req.joinKeys(req.keyParameter()) }
+
+// joinKeys joins a key from the query and the values of the headers for API keys.
+func (req *request) joinKeys(queryKey string) (keys []byte) {
 	add := func(place, key string) {
 		if key != "" {
 			keys = strconv.AppendQuote(append(keys, place...), key)
 		}
 	}
-	add("?", req.sent.queryKey)
+	add("?", queryKey)
 	for _, name := range req.snapshot.Config.APIKeyAuth.Headers {
 		for _, key := range req.ctx.Request.Header.PeekAll(name) {
 			add(name, string(key))

@@ -128,7 +128,7 @@ routes:
       - {url: "http://b/0123456789abcSECRET", backup: true, request_headers: {add: {X-Other: "SECRET {ip}"}}}
   - {path: /r, redirect: "https://b.test/${SET}"}
   - {path: /s, respond: {status: 302, body: SECRET, headers: {X-A: SECRET, Location: "/${SET}"}}}`)
-	expect(t, e, get("/a?author=ann&k=SECRET&access_token=SECRET%2Bquery", "Authorization: Bearer SECRET-token",
+	expect(t, e, get("/a?author=ann&k=SECRET-key&access_token=SECRET%2Bquery", "Authorization: Bearer SECRET-token",
 		"Cookie: a=b; s=SECRET/cookie", "X-Customer: SECRET", "X-Token: http://b/0123456789ab"),
 		"http://a/***/b?appid=***&", "&author=ann&", "appid=***", "X-Plain: ***", "X-Copy: Bearer ***", "X-From: 192.0.2.1")
 	expect(t, e, get("/r"), "Location: https://b.test/***")
