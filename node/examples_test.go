@@ -98,7 +98,12 @@ func exampleCases() map[string][]exampleCase {
 		"supabase": {
 			{"GET /rest/v1/a", "apikey: anon-key\nAuthorization: Bearer a.b.c", "postgrest /a\n> Apikey: anon-key\n> Authorization: Bearer a.b.c"},
 			{"GET http://a.example/rest/v1/a?apikey=anon-key&id=eq.1", "", "postgrest /a?id=eq.1"},
-			{"POST /graphql/v1?apikey=anon-key", "", "postgrest /rpc/graphql"},
+			{"POST /graphql/v1?apikey=anon-key", "", "postgrest /rpc/graphql\n> Content-Profile: graphql_public"},
+			{
+				"OPTIONS /rest/v1/a", "Origin: https://app.example\nAccess-Control-Request-Method: PATCH",
+				"< 204\n< Access-Control-Allow-Origin: *\n< Access-Control-Allow-Headers: Authorization, *",
+			},
+			{"GET /rest/v1/a", "Origin: https://app.example\napikey: anon-key", "postgrest /a\n< Access-Control-Expose-Headers: *"},
 			{"GET /auth/v1/verify?token=1", "", "gotrue /verify?token=1"},
 			{"GET /auth/v1/user", "", "< 401\n< {\"message\": *"},
 			{"GET /customer/v1/privileged/metrics", "apikey: anon-key", "< 403"},
@@ -136,6 +141,7 @@ func TestExampleWithEverydayKeys(t *testing.T) {
 	checkExample(t, `
 server: {port: 443, http_port: 80, tls: {cert_file: a.pem, key_file: a.key}}
 defaults: {preserve_host: true, compress: true, response_headers: {set: {X-Frame-Options: DENY}}}
+api_keys: [{name: anon, hash: "sha256:${ANON_KEY_HASH}"}]
 api_key_auth: {headers: [apikey], query: apikey}
 routes:
   - {path: "/old/:id/*", redirect: "/new/:id/*"}
@@ -143,7 +149,7 @@ routes:
 `, []exampleCase{
 		{"GET http://a.example/e/1?apikey=k", "", "< 308\n< Location: https://a.example/e/1?apikey=k"},
 		{"GET /old/7/a?b=c", "", "< 308\n< Location: /new/7/a?b=c\n< X-Frame-Options: DENY"},
-		{"GET /e/1?apikey=secret&a=b", "", "app /e/1?a=b\n> X-Url: https://a.example/e/1?a=b\n> Host: a.example\n!secret"},
+		{"GET /e/1?apikey=anon-key&a=b", "", "app /e/1?a=b\n> X-Url: https://a.example/e/1?a=b\n> Host: a.example\n!anon-key"},
 		{"POST /hooks/1", "Accept-Encoding: gzip", "app /hooks/1\n< Content-Encoding: gzip\n< X-Frame-Options: DENY"},
 		{"GET /other", "", "< 404\n< X-Frame-Options: DENY"},
 	})

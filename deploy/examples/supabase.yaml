@@ -10,6 +10,10 @@ api_keys:
   - {name: anon, hash: "sha256:${ANON_KEY_HASH}"}
   - {name: service_role, hash: "sha256:${SERVICE_KEY_HASH}", scope: admin}
 api_key_auth: {headers: [apikey], query: apikey, basic: true, forward: true}
+cors:                               # supabase-js sends many headers of its own; "*" does not cover Authorization
+  allow_origins: ["*"]
+  allow_headers: [Authorization, "*"]
+  expose_headers: ["*"]
 error_pages: {json: '{"message": "{title}"}'}
 defaults:
   auth_required: true
@@ -24,7 +28,11 @@ routes:
     auth_required: false
     upstream: "http://gotrue:9999"
   - {name: rest, path: "/rest/v1/*", strip_prefix: /rest/v1, upstream: "http://postgrest:3000"}
-  - {name: graphql, path: "/graphql/v1", rewrite: "/rpc/graphql?apikey=", upstream: "http://postgrest:3000"}
+  - name: graphql
+    path: "/graphql/v1"
+    rewrite: "/rpc/graphql?apikey="
+    request_headers: {set: {Content-Profile: graphql_public}}
+    upstream: "http://postgrest:3000"
   - name: metrics                   # Prometheus logs in as service_role, with the key as its password
     path: "/customer/v1/privileged/*"
     rewrite: "/privileged/*?apikey="
