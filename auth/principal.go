@@ -33,8 +33,8 @@ type Principal struct {
 
 func (p Principal) meets(i int) bool { return i < len(p.requirementsMet) && p.requirementsMet[i] }
 
-// Claim returns the value of the claim Options.Claims[i] if it is a string, number or boolean,
-// otherwise "". It does not allocate.
+// Claim returns the value of the claim Options.Claims[i]. A list is joined as in a forwarded header, and an object is "".
+// It does not allocate.
 func (p Principal) Claim(i int) string {
 	if i < 0 || i >= len(p.claimValues) {
 		return ""
@@ -74,7 +74,7 @@ func sortedForwardedClaims(claims map[string]string) []forwardedClaim {
 // principalOf creates a Principal from verified claims. The settings contain the claim with the user and the claims to
 // forward. Routes can require the issuer by its name.
 func (v *Verifier) principalOf(claims map[string]any, settings *issuer, issuerName string) (Principal, error) {
-	user, err := claimText(claims[settings.userClaim])
+	user, err := claimText(findClaim(claims, settings.userClaim))
 	if err != nil {
 		return Principal{}, fmt.Errorf("%w: claim %q %w", ErrInvalid, settings.userClaim, err)
 	}
@@ -86,18 +86,39 @@ func (v *Verifier) principalOf(claims map[string]any, settings *issuer, issuerNa
 		p.allClaims, _ = json.Marshal(claims) // they were decoded from JSON, or are strings
 	}
 	for _, name := range v.claimNames {
-		text, _ := scalarText(claims[name])
+		claim := findClaim(claims, name)
+		text, isScalar := scalarText(claim)
+		if !isScalar {
+			text = forwardedText(claim)
+		}
 		p.claimValues = append(p.claimValues, text)
 	}
 	for _, r := range v.requirements {
 		p.requirementsMet = append(p.requirementsMet, r.isMetBy(claims, issuerName))
 	}
 	for _, f := range settings.forwardedClaims {
-		if value := forwardedText(claims[f.claim]); value != "" {
+		if value := forwardedText(findClaim(claims, f.claim)); value != "" {
 			p.Headers = append(p.Headers, Header{Name: f.header, Value: value})
 		}
 	}
 	return p, nil
+}
+
+// findClaim returns the claim that a name in the configuration means, or nil. The exact name comes first, as in Auth0's
+// https://example.com/roles. Otherwise the name is a path, as in Keycloak's realm_access.roles. The parts of a path can
+// contain dots too.
+func findClaim(claims map[string]any, name string) any {
+	if claim, exists := claims[name]; exists {
+		return claim
+	}
+	for i := strings.LastIndexByte(name, '.'); i >= 0; i = strings.LastIndexByte(name[:i], '.') {
+		if object, isObject := claims[name[:i]].(map[string]any); isObject {
+			if claim := findClaim(object, name[i+1:]); claim != nil {
+				return claim
+			}
+		}
+	}
+	return nil
 }
 
 // forwardedText converts a claim to a header value. It leaves out what a header cannot contain, such as a group with a

@@ -1,6 +1,7 @@
 package auth
 
 import (
+	"encoding/json"
 	"testing"
 
 	"github.com/golang-jwt/jwt/v5"
@@ -36,7 +37,7 @@ func TestPrincipal(t *testing.T) {
 func TestPrincipalKeepsClaims(t *testing.T) {
 	at := newClock()
 	token := sign(t, jwt.SigningMethodHS256, []byte(testSecret), claimsAt(at, jwt.MapClaims{
-		"tenant": "acme", "plan": 7, "vip": true, "roles": []any{"a"}, "org": map[string]any{"id": 1},
+		"tenant": "acme", "plan": 7, "vip": true, "roles": []any{"a", "c,d", "b"}, "org": map[string]any{"id": 1},
 	}))
 	v, err := NewVerifier(Issuers{testConfig()}, Options{Now: at.Now, Keys: newTestKeyring(t, nil), Claims: []string{"tenant", "plan", "vip", "roles", "org", "none"}})
 	if err != nil {
@@ -47,7 +48,7 @@ func TestPrincipalKeepsClaims(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for i, want := range []string{"acme", "7", "true", "", "", "", ""} {
+		for i, want := range []string{"acme", "7", "true", "a,b", "", "", ""} {
 			if got := p.Claim(i); got != want {
 				t.Errorf("claim %d is %q, want %q", i, got, want)
 			}
@@ -59,6 +60,33 @@ func TestPrincipalKeepsClaims(t *testing.T) {
 	if got := (Principal{}).Claim(0) + (Principal{}).Claim(-1); got != "" {
 		t.Errorf("got claim %q of no user", got)
 	}
+}
+
+func TestFindClaim(t *testing.T) {
+	t.Parallel()
+	f := func(text, name string, want any) {
+		t.Helper()
+		t.Run(testutil.CaseName(text, name), func(t *testing.T) {
+			t.Helper()
+			var claims map[string]any
+			if err := json.Unmarshal([]byte(text), &claims); err != nil {
+				t.Fatal(err)
+			}
+			if got := findClaim(claims, name); got != want {
+				t.Errorf("got %v, want %v", got, want)
+			}
+		})
+	}
+	f(`{"realm_access": {"roles": "a"}}`, "realm_access.roles", "a")
+	f(`{"https://example.com/roles": "a"}`, "https://example.com/roles", "a")
+	f(`{"https://example.com/app": {"role": "a"}}`, "https://example.com/app.role", "a")
+	f(`{"resource_access": {"shop.example": {"roles": "a"}, "shop": {}}}`, "resource_access.shop.example.roles", "a")
+	f(`{"a.b": "exact", "a": {"b": "nested"}}`, "a.b", "exact")
+	f(`{"a.b": null, "a": {"b": "nested"}}`, "a.b", nil)
+	f(`{"a.b": {}, "a": {"b": {"c": "d"}}}`, "a.b.c", "d")
+	f(`{"a": "b"}`, "a.b", nil)
+	f(`{"a": [{"b": "c"}]}`, "a.b", nil)
+	f(`{"a": {"b": "c"}}`, ".a.b.", nil)
 }
 
 // A claim that is not a valid header value is omitted. The token stays valid.

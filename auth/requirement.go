@@ -45,7 +45,7 @@ func (r Requirement) isMetBy(claims map[string]any, issuer string) bool {
 		}
 	}
 	for claim, want := range r.Claims {
-		if !claimContains(claims[claim], want) {
+		if !claimContains(findClaim(claims, claim), want) {
 			return false
 		}
 	}

@@ -216,7 +216,7 @@ func (v *Verifier) principalOfToken(claims jwt.MapClaims, from *issuer) (Princip
 	}
 	slices.Sort(names)
 	for _, claim := range slices.Compact(names) {
-		name := forwardedText(claims[claim])
+		name := forwardedText(findClaim(claims, claim))
 		user := from.userPrefix + name
 		hasLongerPrefix := func(i *issuer) bool {
 			return len(i.userPrefix) > len(from.userPrefix) && strings.HasPrefix(user, i.userPrefix)
@@ -227,7 +227,7 @@ func (v *Verifier) principalOfToken(claims jwt.MapClaims, from *issuer) (Princip
 		case slices.ContainsFunc(v.issuers, hasLongerPrefix):
 			return Principal{}, fmt.Errorf("%w: the user has the user_prefix of another entry of jwt", ErrInvalid)
 		case name != "" && from.userPrefix != "":
-			claims[claim] = user
+			claims[claim] = user // an exact name hides a nested claim
 		}
 	}
 	p, err := v.principalOf(claims, from, from.name)

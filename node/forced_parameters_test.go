@@ -33,7 +33,9 @@ routes:
 	expect("/other?from=evil&a=1", "/other?a=1")
 
 	n.Get("/tenant", "Authorization", tokenWith(t, nil)).CheckProblem(t, 403, "forbidden")
-	n.Get("/tenant", "Authorization", tokenWith(t, map[string]any{"tenant": []string{"acme"}})).CheckProblem(t, 403, "forbidden")
+	n.Get("/tenant", "Authorization", tokenWith(t, map[string]any{"tenant": []string{}})).CheckProblem(t, 403, "forbidden")
+	token = tokenWith(t, map[string]any{"tenant": []string{"acme", "a&b"}})
+	expect("/tenant", "/tenant?tenant_id=acme%2Ca%26b")
 	n.Get("/filter").CheckProblem(t, 403, "forbidden")
 	waitForLog(t, n, "routes[0].rewrite needs {claim:tenant}")
 }
