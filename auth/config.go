@@ -73,9 +73,21 @@ func DefaultConfig() Config {
 // SetDefaults sets the defaults of an entry.
 func (c *Config) SetDefaults() { *c = DefaultConfig() }
 
+// HasPublicKeys reports whether a key file or a JWKS is configured.
+func (c Config) HasPublicKeys() bool { return c.PublicKeyFile != "" || c.JWKSURL != "" }
+
 // verifiesTokens reports whether any keys are configured.
-func (c Config) verifiesTokens() bool {
-	return len(c.Secret) > 0 || c.PublicKeyFile != "" || c.JWKSURL != ""
+func (c Config) verifiesTokens() bool { return len(c.Secret) > 0 || c.HasPublicKeys() }
+
+// AlgorithmsOfKeys returns the default of Algorithms. It can list all that use public keys, because each key only
+// verifies the algorithms of its own type.
+func (c Config) AlgorithmsOfKeys() []string {
+	return slices.DeleteFunc(keys.Algorithms(), func(name string) bool {
+		if keys.IsAsymmetric(name) {
+			return !c.HasPublicKeys()
+		}
+		return name != "HS256" || len(c.Secret) == 0 && c.HasPublicKeys() // the others need longer secrets
+	})
 }
 
 func (c Config) problems() []error {
@@ -104,8 +116,7 @@ func (c Config) algorithmProblems() []error {
 				strings.Join(keys.Algorithms(), ", "), name))
 		}
 	}
-	usesPublicKeys := c.PublicKeyFile != "" || c.JWKSURL != ""
-	if usesPublicKeys && len(problems) == 0 && !slices.ContainsFunc(c.Algorithms, keys.IsAsymmetric) {
+	if c.HasPublicKeys() && len(problems) == 0 && !slices.ContainsFunc(c.Algorithms, keys.IsAsymmetric) {
 		problems = append(problems, check.Errorf("algorithms", "must list one for public keys, such as RS256, got %s",
 			strings.Join(c.Algorithms, ", ")))
 	}

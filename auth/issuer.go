@@ -155,8 +155,8 @@ func (l Issuers) MarshalYAML() (any, error) {
 	return []Config(l), nil
 }
 
-// path returns the path of a field of an entry in the configuration.
-func (l Issuers) path(i int, field string) string {
+// Path returns the path of a field of an entry in the configuration.
+func (l Issuers) Path(i int, field string) string {
 	return check.Element("jwt", i, len(l)) + "." + field
 }
 
@@ -186,14 +186,14 @@ func (l Issuers) uniqueProblems(i int) []error {
 			return field.name == "name" && other.Name == field.value || field.name == "issuer" && other.Issuer == field.value
 		})
 		if field.value == "" || others {
-			problems = append(problems, check.Errorf(l.path(i, field.name), "must be unique and not empty, got %q", field.value))
+			problems = append(problems, check.Errorf(l.Path(i, field.name), "must be unique and not empty, got %q", field.value))
 		}
 	}
 	if c.Cookie != first.Cookie {
-		problems = append(problems, check.Errorf(l.path(i, "cookie"), "must be the same as in jwt[0] (%q), got %q", first.Cookie, c.Cookie))
+		problems = append(problems, check.Errorf(l.Path(i, "cookie"), "must be the same as in jwt[0] (%q), got %q", first.Cookie, c.Cookie))
 	}
 	if c.ForwardToken != first.ForwardToken {
-		problems = append(problems, check.Errorf(l.path(i, "forward_token"), "must be the same as in jwt[0] (%t), got %t",
+		problems = append(problems, check.Errorf(l.Path(i, "forward_token"), "must be the same as in jwt[0] (%t), got %t",
 			first.ForwardToken, c.ForwardToken))
 	}
 	return problems
@@ -248,7 +248,7 @@ func (l Issuers) CheckKeyFiles() error {
 			continue
 		}
 		if err := keys.CheckFile(c.PublicKeyFile); err != nil {
-			return check.Errorf(l.path(i, "public_key_file"), "%w", err)
+			return check.Errorf(l.Path(i, "public_key_file"), "%w", err)
 		}
 	}
 	return nil
@@ -263,7 +263,7 @@ func (l Issuers) WeakSecrets() []WeakSecret {
 	for i, c := range l {
 		for n, key := range c.Secret {
 			if reason := c.weakSecretReason(key); reason != "" {
-				weak = append(weak, WeakSecret{Path: check.Element(l.path(i, "secret"), n, len(c.Secret)), Reason: reason})
+				weak = append(weak, WeakSecret{Path: check.Element(l.Path(i, "secret"), n, len(c.Secret)), Reason: reason})
 			}
 		}
 	}
@@ -275,7 +275,7 @@ func (l Issuers) InsecureJWKS() []string {
 	var paths []string
 	for i, c := range l {
 		if c.hasInsecureJWKS() {
-			paths = append(paths, l.path(i, "jwks_url"))
+			paths = append(paths, l.Path(i, "jwks_url"))
 		}
 	}
 	return paths

@@ -111,7 +111,7 @@ func NewVerifier(issuers Issuers, opts Options) (*Verifier, error) {
 		if err != nil {
 			return nil, fmt.Errorf("cannot verify tokens: public_key_file: %w", err)
 		}
-		v.issuers = append(v.issuers, newIssuer(c, issuers.path(i, ""), sources, opts.Now))
+		v.issuers = append(v.issuers, newIssuer(c, issuers.Path(i, ""), sources, opts.Now))
 		v.sources = append(v.sources, sources...)
 	}
 	var err error

@@ -230,7 +230,7 @@ func TestAccessLogLeavesOutSuccessfulProbes(t *testing.T) {
 	f(skip, "/ready 405")
 	f("routes: []", "/health 200", "/metrics 200", "/ready 200", "/ready 405")
 	f(skip+`routes: [{path: /health, upstream: "${UPSTREAM}"}]`, "/health 200", "/ready 405")
-	f(skip+`jwt: {jwks_url: "http://127.0.0.1:1/keys", algorithms: [RS256]}`, "/ready 405", "/ready 503")
+	f(skip+`jwt: {issuer: api-gateway, jwks_url: "http://127.0.0.1:1/keys", algorithms: [RS256]}`, "/ready 405", "/ready 503")
 }
 
 func TestBlockedLogWriterDoesNotBlockRequests(t *testing.T) {

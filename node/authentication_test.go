@@ -181,7 +181,7 @@ func TestIdentityHeaderTricks(t *testing.T) {
 func TestStartsWhileKeysAreUnavailable(t *testing.T) {
 	t.Parallel()
 	n, _ := start(t, `
-jwt: {jwks_url: "http://127.0.0.1:1/keys", algorithms: [RS256]}
+jwt: {issuer: api-gateway, jwks_url: "http://127.0.0.1:1/keys", algorithms: [RS256]}
 routes: [{path: "/users/*", upstream: "${UPSTREAM}", auth_required: true}]
 `)
 	token := func(issuer string) string { return harness.SignToken(t, "RS256", "", map[string]any{"iss": issuer}) }

@@ -59,7 +59,7 @@ func (p identityProvider) token(t *testing.T) string {
 const issuerRoutes = `
 jwt:
   - {name: own, user_prefix: "", issuer: api-gateway, secret: "` + harness.Secret + `"}
-  - {name: partner, user_prefix: "partner:", issuer: partner, jwks_url: %q, algorithms: [ES256]}
+  - {name: partner, user_prefix: "partner:", issuer: partner, jwks_url: %q}
 cluster: {bind: "127.0.0.1:0", join: [%q]}
 routes: [{path: "/users/*", upstream: "${UPSTREAM}", auth_required: true}]
 `

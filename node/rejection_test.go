@@ -210,7 +210,7 @@ func loginCases() []refusalCase {
 			want: "jwt.leeway_s is 30",
 		},
 		{
-			name: "no keys", problem: problem.KeysUnavailable, sections: jwtSection + `algorithms: [RS256], jwks_url: "http://127.0.0.1:1/keys?` + planted + `"}`,
+			name: "no keys", problem: problem.KeysUnavailable, sections: jwtSection + `issuer: api-gateway, jwks_url: "http://127.0.0.1:1/keys?` + planted + `"}`,
 			route: needsLogin, provoke: signedGets(1, "RS256", "", nil), want: "jwt.jwks_url is http://127.0.0.1:1/keys",
 		},
 		{

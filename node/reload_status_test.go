@@ -35,7 +35,7 @@ func TestReloadRetriesRejectedFile(t *testing.T) {
 	t.Parallel()
 	n := newOfflineNode(t)
 	key := filepath.Join(t.TempDir(), "key.pem")
-	withKey := firstConfig + "\njwt: {public_key_file: " + key + ", algorithms: [EdDSA]}\n"
+	withKey := firstConfig + "\njwt: {issuer: api-gateway, public_key_file: " + key + ", algorithms: [EdDSA]}\n"
 	if err := n.edit(withKey); err == nil {
 		t.Fatal("a missing key file is no error")
 	}

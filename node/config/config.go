@@ -157,8 +157,13 @@ func Default() Config {
 	}
 }
 
-// applyDefaults sets defaults that depend on the section of a limit.
+// applyDefaults sets defaults that depend on other settings: the algorithms of an issuer, and the key of a limit.
 func (c *Config) applyDefaults() {
+	for i := range c.JWT {
+		if !c.source.IsSet(c.JWT.Path(i, "algorithms")) {
+			c.JWT[i].Algorithms = c.JWT[i].AlgorithmsOfKeys()
+		}
+	}
 	for _, l := range c.allLimits() {
 		if len(l.config.KeyBy) > 0 {
 			continue

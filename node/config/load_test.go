@@ -39,10 +39,39 @@ func TestWeakSecretIsRejectedInProduction(t *testing.T) {
 	f("admin: {token: "+devAdminToken+"}", "production", "admin.token: must not be the public default when GATEWAY_ENV=production")
 	f("cluster: {secret_key: "+devClusterKey+"}", "production", "cluster.secret_key: must not be the public default when GATEWAY_ENV=production")
 	f("jwt: {secret: "+auth.DevSecret+"}", "development", "<nil>")
-	f("jwt: {jwks_url: http://id.example/keys, algorithms: [RS256]}", "production", "jwt.jwks_url: must be https when GATEWAY_ENV=production")
-	f("jwt: {jwks_url: http://id.example/keys, algorithms: [RS256]}", "", "<nil>")
-	f("jwt: {jwks_url: http://id.example/keys, jwks_allow_http: true, algorithms: [RS256]}", "production", "<nil>")
-	f("jwt: {public_key_file: /does/not/exist, algorithms: [RS256]}", "", "jwt.public_key_file: ")
+	f("jwt: {issuer: api-gateway, jwks_url: http://id.example/keys, algorithms: [RS256]}", "production", "jwt.jwks_url: must be https when GATEWAY_ENV=production")
+	f("jwt: {issuer: api-gateway, jwks_url: http://id.example/keys, algorithms: [RS256]}", "", "<nil>")
+	f("jwt: {issuer: api-gateway, jwks_url: http://id.example/keys, jwks_allow_http: true, algorithms: [RS256]}", "production", "<nil>")
+	f("jwt: {issuer: api-gateway, public_key_file: /does/not/exist, algorithms: [RS256]}", "", "jwt.public_key_file: ")
+}
+
+func TestDefaultsOfAnIssuerFollowFromItsKeys(t *testing.T) {
+	t.Parallel()
+	f := func(jwt, want string) {
+		t.Helper()
+		t.Run(testutil.CaseName(jwt), func(t *testing.T) {
+			t.Helper()
+			cfg, err := Parse([]byte("jwt: "+jwt), nil)
+			got := fmt.Sprint(err)
+			if err == nil {
+				got = fmt.Sprint(cfg.JWT[len(cfg.JWT)-1].Algorithms)
+			}
+			if !strings.HasPrefix(got, want) {
+				t.Errorf("got %s, want %s", got, want)
+			}
+		})
+	}
+	const jwks, public = `jwks_url: "https://login.example/jwks"`, "RS256 RS384 RS512 PS256 PS384 PS512 ES256 ES384 ES512 EdDSA]"
+	const needsIssuer = "jwt.issuer: must be written with jwks_url or public_key_file, got none"
+	f("{"+jwks+", algorithms: [RS256]}", needsIssuer)
+	f("[{public_key_file: key.pem}]", needsIssuer)
+	f("{secret: a}", "[HS256]")
+	f(`{issuer: "", `+jwks+"}", "["+public)
+	f("{issuer: a, public_key_file: key.pem}", "["+public)
+	f("{issuer: a, secret: a, "+jwks+"}", "[HS256 "+public)
+	f("[{issuer: a, algorithms: [ES256], "+jwks+"}]", "[ES256]")
+	f(`[{name: a, user_prefix: a, secret: a}, {name: b, user_prefix: b, issuer: b, `+jwks+"}]", "["+public)
+	f("{issuer: a, algorithms: [], "+jwks+"}", "jwt.algorithms: must list at least one")
 }
 
 // Otherwise, an operator learns of the next reason only at the next start.

@@ -58,6 +58,10 @@ func (c *Config) validateTogether() error {
 	allowed := c.JWT.Names()
 	errs = append(errs, c.validateACME())
 	for i, entry := range c.JWT {
+		if key := c.JWT.Path(i, "issuer"); entry.HasPublicKeys() && !c.source.IsSet(key) {
+			errs = append(errs, check.Errorf(key, `must be written with jwks_url or public_key_file, got none; `+
+				`copy the claim iss of a token, or write "" to accept any`))
+		}
 		if key := fmt.Sprintf("jwt[%d].user_prefix", i); len(c.JWT) > 1 && !c.source.IsSet(key) {
 			errs = append(errs, check.Errorf(key, `must be written if jwt has several entries, such as "%s:", got none; `+
 				"it may be empty, and entries with the same prefix have the same users", entry.Name))

@@ -120,7 +120,6 @@ func TestReloadRemovesSeriesOfDeletedRoutes(t *testing.T) {
 	before := g.Metrics()
 
 	text := strings.Replace(allFeatures, `, jwks_url: "${KEYS}"`, "", 1)
-	text = strings.Replace(text, "algorithms: [HS256, RS256]", "algorithms: [HS256]", 1)
 	text, _, _ = strings.Cut(text, `  - {path: "/checked"`)
 	g.Replace(text)
 	testutil.Eventually(t, "the node has reloaded", func() bool {

@@ -149,7 +149,7 @@ func TestMaskConfirmsNoPartOfASecret(t *testing.T) {
 func TestUsesNoNetwork(t *testing.T) {
 	t.Parallel()
 	other := harness.StartUpstream(t)
-	e := load(t, strings.ReplaceAll(`jwt: {jwks_url: "URL", algorithms: [RS256]}
+	e := load(t, strings.ReplaceAll(`jwt: {issuer: api-gateway, jwks_url: "URL", algorithms: [RS256]}
 server: {port: 8443, http_port: 8000, tls: {cert_file: missing.pem, key_file: missing.key}}
 routes:
   - {path: /*, upstream: "URL", health_check: {path: /}, auth_required: true, forward_auth: {url: "URL"},
