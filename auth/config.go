@@ -26,7 +26,7 @@ type Config struct {
 	Name string `yaml:"name"`
 	// Secret has the keys for the HMAC algorithms (HS256, HS384, HS512). Each of them verifies tokens, and [SignToken]
 	// uses the first.
-	Secret secret.List `yaml:"secret" is:"grant placeholder"`
+	Secret secret.List `yaml:"secret" is:"single grant placeholder"`
 	// PublicKeyFile contains PEM public keys. A line "kid: NAME" above a key sets its ID. Changes
 	// are detected within 5 s.
 	PublicKeyFile string `yaml:"public_key_file" is:"grant placeholder"`

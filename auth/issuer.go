@@ -144,17 +144,6 @@ func (i *issuer) validity(claims jwt.MapClaims) (from, until time.Time) {
 // Issuers are the entries of jwt. The iss claim of a token selects the one that verifies it.
 type Issuers []Config
 
-// OneOrMany lets a single entry be written without a list.
-func (Issuers) OneOrMany() {}
-
-// MarshalYAML writes a single entry without a list.
-func (l Issuers) MarshalYAML() (any, error) {
-	if len(l) == 1 {
-		return l[0], nil
-	}
-	return []Config(l), nil
-}
-
 // Path returns the path of a field of an entry in the configuration.
 func (l Issuers) Path(i int, field string) string {
 	return check.Element("jwt", i, len(l)) + "." + field

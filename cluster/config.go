@@ -28,7 +28,7 @@ type Config struct {
 
 	// SecretKey encrypts and authenticates gossip. Without a key, Bind must be a loopback address. [Peer.UseKeys]
 	// changes the keys of a running cluster.
-	SecretKey Keys `yaml:"secret_key" is:"reloadable"`
+	SecretKey Keys `yaml:"secret_key" is:"single reloadable"`
 
 	// Label separates clusters that can reach each other. Nodes with another label are rejected. 1 to 255 bytes.
 	Label string `yaml:"label"`

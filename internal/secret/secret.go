@@ -21,6 +21,3 @@ func (s String) MarshalText() ([]byte, error) { return []byte(s.String()), nil }
 
 // List is a secret that can be rotated without downtime. The first one is used, and all are accepted.
 type List []String
-
-// OneOrMany lets the configuration contain a single secret instead of a list.
-func (List) OneOrMany() {}

@@ -32,9 +32,6 @@ const maxNodes = 1_000_000
 // defaulter is implemented by list elements and optional sections with defaults.
 type defaulter interface{ SetDefaults() }
 
-// oneOrMany is implemented by lists that can be written as their element if they have only one.
-type oneOrMany interface{ OneOrMany() }
-
 // shorthand is implemented by sections that can be written as the value of one of their keys.
 type shorthand interface{ Shorthand() (key string) }
 
@@ -42,10 +39,6 @@ type shorthand interface{ Shorthand() (key string) }
 type named interface {
 	NamedValue() (name string, value int64)
 }
-
-// restriction is implemented by lists that allow everything if they are empty. An error is better than a list that is
-// empty only because its variables are.
-type restriction interface{ MustNotBeEmptied() }
 
 // Options configure the decoder.
 type Options struct {
@@ -248,33 +241,26 @@ func (d *decoder) failUnknownKey(key *yaml.Node, path string, allowed []string) 
 	d.fail(key, path, "unknown key, allowed: %s", strings.Join(allowed, ", "))
 }
 
+// decodeList also accepts a single value, as a list of one.
 func (d *decoder) decodeList(n *yaml.Node, dst reflect.Value, path string) {
 	items, typ := n.Content, dst.Type().Elem()
-	_, canBeOne := dst.Interface().(oneOrMany)
-	switch {
-	case n.Kind == yaml.SequenceNode:
-	case !canBeOne && !isVariable(n.Value):
-		d.fail(n, path, "must be a list, got %s", TypeOf(n))
-		return
-	case n.Value != "" || n.Kind == yaml.MappingNode || typ.Kind() == reflect.Struct:
+	if n.Kind != yaml.SequenceNode {
 		items = []*yaml.Node{n}
 	}
-	out := reflect.MakeSlice(dst.Type(), 0, len(items))
-	for _, item := range items {
-		for _, part := range d.expandElement(item, typ) {
-			at := fmt.Sprintf("%s[%d]", path, out.Len())
-			if canBeOne {
-				at = check.Element(path, out.Len(), len(items))
-			}
-			elem := newValue(typ)
-			d.decodeValue(part, elem.Elem(), at)
-			out = reflect.Append(out, elem.Elem())
+	var elements []*yaml.Node
+	if n.Kind != yaml.ScalarNode || n.Value != "" || typ.Kind() == reflect.Struct { // a template can leave ""
+		for _, item := range items {
+			elements = append(elements, d.expandElement(item, typ)...)
 		}
 	}
-	if _, isRestriction := dst.Interface().(restriction); isRestriction && len(items) > 0 && out.Len() == 0 {
-		d.fail(n, path, "must have an element, got only variables that expand to nothing; an empty list would allow everything")
+	if d.key.Is("restriction") && len(items) > 0 && len(elements) == 0 {
+		d.fail(n, path, "must have an element, got only values that expand to nothing; an empty list would allow everything")
 	}
-	dst.Set(out)
+	dst.Set(reflect.MakeSlice(dst.Type(), len(elements), len(elements)))
+	for i, element := range elements {
+		dst.Index(i).Set(newValue(typ).Elem())
+		d.decodeValue(element, dst.Index(i), d.key.element(path, i, len(elements)))
+	}
 }
 
 // expandElement returns the elements that one element of a list stands for: none if its variables are empty, and

@@ -17,10 +17,10 @@ import (
 
 // settings is a configuration with every type of value.
 type settings struct {
-	Server server  `yaml:"server"`
-	Routes []route `yaml:"routes"`
-	Keys   keys    `yaml:"keys"`
-	Only   only    `yaml:"only"`
+	Server server          `yaml:"server"`
+	Routes []route         `yaml:"routes"`
+	Keys   []secret.String `yaml:"keys"`
+	Only   []route         `yaml:"only" is:"single"`
 }
 
 type server struct {
@@ -36,7 +36,7 @@ type route struct {
 
 	Path    string                   `yaml:"path"`
 	Stream  bool                     `yaml:"stream"`
-	Allow   allowed                  `yaml:"allow"`
+	Allow   []string                 `yaml:"allow" is:"restriction"`
 	Headers map[string]string        `yaml:"headers"`
 	Secrets map[string]secret.String `yaml:"secrets"`
 	Status  []int                    `yaml:"statuses"`
@@ -47,18 +47,6 @@ type sharedKeys struct {
 }
 
 func (r *route) SetDefaults() { r.TimeoutMS = 5 }
-
-type keys []secret.String
-
-func (keys) OneOrMany() {}
-
-type only []route
-
-func (only) OneOrMany() {}
-
-type allowed []string
-
-func (allowed) MustNotBeEmptied() {}
 
 func env(pairs ...string) Lookup {
 	vars := map[string]string{}
@@ -128,6 +116,7 @@ func TestOrdinaryYAML(t *testing.T) {
 	f(route(`statuses: ["${STATUSES}"]`), route("statuses: [502, 503]"))
 	f(`keys: "${KEY}"`, `keys: "a key, with $${ONE} comma"`)
 	f(`keys: ["${KEY}", "${UNSET:-}"]`, `keys: "a key, with $${ONE} comma"`)
+	f(`server: {proxies: "a,b"}`, `server: {proxies: ["a,b"]}`) // only variables are split
 	f("only: {path: /a}", "only: [{path: /a}]")
 }
 
@@ -166,10 +155,9 @@ func TestAmbiguousYAML(t *testing.T) {
 	f(`only: "${UNSET:-}"`, `only: must be a section of keys, got "${UNSET:-}" (line 1)`)
 	f("server: {x-a: 1}", "server.x-a: unknown key, allowed: access, host, port, proxies, ratio (line 1)")
 	f("x-a: &a {server: {port: 1}}\n<<: *a", "<<: unknown key, allowed: "+strings.Join(slices.Sorted(maps.Keys(FieldsOf(reflect.ValueOf(settings{})))), ", ")+" (line 2)")
-	f(`server: {proxies: "10.0.0.1,10.0.0.2"}`, `server.proxies: must be a list, got "10.0.0.1,10.0.0.2" (line 1)`)
-	for _, value := range []string{`"${EMPTY}"`, `["${EMPTY}"]`, `["${UNSET:-}"]`, `"${UNSET:-}"`} {
+	for _, value := range []string{`"${EMPTY}"`, `["${EMPTY}"]`, `["${UNSET:-}"]`, `"${UNSET:-}"`, `""`} {
 		f(route("allow: "+value),
-			"routes[0].allow: must have an element, got only variables that expand to nothing; an empty list would allow everything (line 1)")
+			"routes[0].allow: must have an element, got only values that expand to nothing; an empty list would allow everything (line 1)")
 	}
 }
 

@@ -58,25 +58,24 @@ func (d *Document) Derive(text, first, second string) string {
 
 // Show returns a decoded value as maps, lists and scalars, without secrets. Texts have their variables instead of their
 // values. A secret is *** unless it only names a variable.
-func (d *Document) Show(v reflect.Value) any {
-	if v = reflect.Indirect(v); !v.IsValid() {
+func (d *Document) Show(v reflect.Value) any { return d.show(Field{Value: v}) }
+
+func (d *Document) show(f Field) any {
+	switch v := reflect.Indirect(f.Value); {
+	case !v.IsValid():
 		return nil
-	}
-	if marshaler, ok := reflect.TypeAssert[yaml.Marshaler](v); ok {
-		value, _ := marshaler.MarshalYAML() // it only shows a list of one without the list
-		v = reflect.ValueOf(value)
-	}
-	switch {
+	case v.Kind() == reflect.Slice && v.Len() == 1 && f.Is("single"):
+		return d.show(Field{f.Key, v.Index(0)})
 	case v.Kind() == reflect.Slice:
 		list := make([]any, v.Len())
 		for i := range list {
-			list[i] = d.Show(v.Index(i))
+			list[i] = d.show(Field{f.Key, v.Index(i)})
 		}
 		return list
 	case hasKeys(v.Type()):
 		section := map[string]any{}
-		for key, value := range d.children("", Key{}, v, nil) {
-			section[key] = d.Show(value.Value)
+		for key, value := range d.children("", f.Key, v, nil) {
+			section[key] = d.show(value)
 		}
 		return section
 	case v.Kind() == reflect.String && reference.MatchString(d.written[v.String()]):
@@ -84,8 +83,9 @@ func (d *Document) Show(v reflect.Value) any {
 	case v.Kind() == reflect.String, v.Kind() == reflect.Struct:
 		_, shown := d.format(v)
 		return shown
+	default:
+		return v.Interface()
 	}
-	return v.Interface()
 }
 
 // IsSet reports whether the file has a value for a path.

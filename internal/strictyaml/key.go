@@ -1,13 +1,19 @@
 package strictyaml
 
 import (
+	"fmt"
 	"reflect"
 	"strings"
+
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 )
 
 // Key is a key in a file, with the properties that its struct field lists in the tag "is". The elements of a list or
-// map have the properties of its field. This package knows one property, "off": the text or optional section can be
-// off. Helm and other tools for YAML 1.1 replace that word by false.
+// map have the properties of its field. This package knows these properties:
+//
+//	off          The text or section can be off. Helm and other tools for YAML 1.1 replace that word by false.
+//	single       The list usually has one element, which then has no index in paths and is shown without the list.
+//	restriction  The list allows everything if it is empty, so it must not be empty only because its variables are.
 type Key struct {
 	Name, Parent string // such as X-Tenant and set, for request_headers.set.X-Tenant
 	Tag          reflect.StructTag
@@ -25,6 +31,14 @@ func has(list, word string) bool { return strings.Contains(" "+list+" ", " "+wor
 
 // entry returns a key of the map at k.
 func (k Key) entry(name string) Key { return Key{name, k.Name, k.Tag, k.outer} }
+
+// element returns the path of an element of the list at k.
+func (k Key) element(path string, i, length int) string {
+	if k.Is("single") {
+		return check.Element(path, i, length)
+	}
+	return fmt.Sprintf("%s[%d]", path, i)
+}
 
 // Fields returns the keys and values of the struct at k, including embedded fields. The zero Key is the top level.
 func (k Key) Fields(v reflect.Value) (fields []Field) {

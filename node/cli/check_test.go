@@ -141,7 +141,7 @@ func TestCheckJSON(t *testing.T) {
 		})
 	}
 	f("routes: []", 0, `{"valid":true,"errors":[],"warnings":[],"notes":[]}`)
-	f("routes: 5", 1, `{"valid":false,"errors":[{"line":1,"column":9,"path":"routes","message":"must be a list, got \"5\""}],"warnings":[],"notes":[]}`)
+	f("routes: 5", 1, `{"valid":false,"errors":[{"line":1,"column":9,"path":"routes[0]","message":"must be a section of keys, got \"5\""}],"warnings":[],"notes":[]}`)
 }
 
 func TestCheckWithoutEnvironment(t *testing.T) {

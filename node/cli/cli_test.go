@@ -217,7 +217,7 @@ func TestColorOnlyOnTerminal(t *testing.T) {
 		t.Errorf("got no colors on a terminal: %q", got)
 	}
 	for _, env := range []string{"NO_COLOR=1", "TERM=dumb"} {
-		if got := runOnTerminal(t, []string{env}, "check", invalid); strings.Contains(got, escape) || !strings.Contains(got, "routes: must be a list") {
+		if got := runOnTerminal(t, []string{env}, "check", invalid); strings.Contains(got, escape) || !strings.Contains(got, "routes[0]: must be a section") {
 			t.Errorf("%s: got %q, want the error without colors", env, got)
 		}
 	}

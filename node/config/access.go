@@ -19,11 +19,11 @@ type Access struct {
 	AuthRequired bool              `yaml:"auth_required"`
 	AuthOptional bool              `yaml:"auth_optional" excludes:"auth_required"` // allows missing credentials, but not invalid ones
 	Require      *auth.Requirement `yaml:"require"`
-	Issuers      Restriction       `yaml:"issuers"`      // accepted jwt entries, and api_keys; empty: all
-	ForwardAuth  *ForwardAuth      `yaml:"forward_auth"` // nil: the top-level forward_auth
-	Allow        Restriction       `yaml:"allow"`        // CIDRs; empty: all clients
-	Deny         []string          `yaml:"deny"`         // CIDRs; wins over Allow
-	Middleware   Restriction       `yaml:"middleware"`   // names of middleware in this binary, in running order
+	Issuers      []string          `yaml:"issuers" is:"restriction"`    // accepted jwt entries, and api_keys; empty: all
+	ForwardAuth  *ForwardAuth      `yaml:"forward_auth"`                // nil: the top-level forward_auth
+	Allow        []string          `yaml:"allow" is:"restriction"`      // CIDRs; empty: all clients
+	Deny         []string          `yaml:"deny"`                        // CIDRs; wins over Allow
+	Middleware   []string          `yaml:"middleware" is:"restriction"` // names of middleware in this binary, in running order
 
 	// MiddlewareSettings are keyed by middleware name. Each middleware defines the type of its settings.
 	MiddlewareSettings map[string]strictyaml.Deferred `yaml:"middleware_settings" is:"runtime"`

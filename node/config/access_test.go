@@ -57,11 +57,11 @@ func TestVariantMeetsTheAccessRulesOfItsBase(t *testing.T) {
 		return c
 	}
 	const networks = `allow: ["10.0.0.0/8"], deny: ["10.0.0.1"]`
-	f(networks, ``, Access{Allow: Restriction{"10.0.0.0/8"}, Deny: []string{"10.0.0.1"}})
-	f(networks, networks, Access{Allow: Restriction{"10.0.0.0/8"}, Deny: []string{"10.0.0.1"}})
-	f(networks, elsewhere+`allow: ["10.1.0.0/16"], deny: ["10.1.0.1"]`, Access{Allow: Restriction{"10.1.0.0/16"}, Deny: []string{"10.0.0.1", "10.1.0.1"}})
-	f(`allow: ["10.0.0.0/8"]`, `allow: `, Access{Allow: Restriction{"10.0.0.0/8"}})
-	f(`middleware: [a, b]`, elsewhere+`middleware: [c, a]`, Access{Middleware: Restriction{"a", "b", "c"}})
+	f(networks, ``, Access{Allow: []string{"10.0.0.0/8"}, Deny: []string{"10.0.0.1"}})
+	f(networks, networks, Access{Allow: []string{"10.0.0.0/8"}, Deny: []string{"10.0.0.1"}})
+	f(networks, elsewhere+`allow: ["10.1.0.0/16"], deny: ["10.1.0.1"]`, Access{Allow: []string{"10.1.0.0/16"}, Deny: []string{"10.0.0.1", "10.1.0.1"}})
+	f(`allow: ["10.0.0.0/8"]`, `allow: `, Access{Allow: []string{"10.0.0.0/8"}})
+	f(`middleware: [a, b]`, elsewhere+`middleware: [c, a]`, Access{Middleware: []string{"a", "b", "c"}})
 	f(noSession, ``, Access{ForwardAuth: service("off")})
 	f(``, noSession, Access{ForwardAuth: service("off")})
 	f(`auth_optional: true`, ``, Access{AuthOptional: true})
@@ -69,17 +69,17 @@ func TestVariantMeetsTheAccessRulesOfItsBase(t *testing.T) {
 	f(`respond: {status: 403}`, `auth_required: true`, Access{AuthRequired: true})
 
 	const scope = staff + `require: {scope: a}`
-	all := Access{AuthRequired: true, Require: &auth.Requirement{Scope: "a"}, Issuers: Restriction{"staff"}}
+	all := Access{AuthRequired: true, Require: &auth.Requirement{Scope: "a"}, Issuers: []string{"staff"}}
 	f(scope, ``, all)
 	f(scope, scope, all)
 	f(scope, `auth_required: "${NONE:-}", auth_optional: false`, all)
 	f(scope, elsewhere+`require: {scope: b, claims: {c: d}}`,
-		Access{AuthRequired: true, Require: &auth.Requirement{Scope: "a b", Claims: map[string]string{"c": "d"}}, Issuers: Restriction{"staff"}})
+		Access{AuthRequired: true, Require: &auth.Requirement{Scope: "a b", Claims: map[string]string{"c": "d"}}, Issuers: []string{"staff"}})
 
 	// Another kind of authentication.
 	f(session, noSession+scope, Access{AuthRequired: true, Require: all.Require, Issuers: all.Issuers, ForwardAuth: service("off")})
 	f(staff, session+`auth_required: false`, Access{ForwardAuth: service("http://login")})
-	f(scope, `issuers: [api_keys]`, Access{AuthRequired: true, Require: all.Require, Issuers: Restriction{"api_keys"}})
+	f(scope, `issuers: [api_keys]`, Access{AuthRequired: true, Require: all.Require, Issuers: []string{"api_keys"}})
 }
 
 // The base has no use for these defaults, but a variant that authenticates has.

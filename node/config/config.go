@@ -4,9 +4,9 @@
 //
 // # Properties of keys
 //
-// The struct tag "is" lists the properties of a key, see [strictyaml.Key]. A * marks the ones that nested keys inherit.
+// The struct tag "is" lists the properties of a key, besides those that the decoder knows, see [strictyaml.Key]. A *
+// marks the ones that nested keys inherit.
 //
-//	off           It can be off.
 //	template      It can contain request values such as {ip}, so the values of variables are quoted.
 //	header, url   It has header values, or a URL or a part of one. The syntax of other proxies is an error there.
 //	sent*         It decides what the upstream receives or responds, so a change empties the cache of the route.
@@ -52,7 +52,7 @@ type Config struct {
 	Cluster         cluster.Config        `yaml:"cluster" is:"local runtime"`
 	Log             telemetry.LogConfig   `yaml:"log" is:"local runtime"`
 	Otel            telemetry.TraceConfig `yaml:"otel" is:"local runtime"`
-	JWT             auth.Issuers          `yaml:"jwt" is:"grant"`
+	JWT             auth.Issuers          `yaml:"jwt" is:"single grant"`
 	APIKeys         []auth.APIKey         `yaml:"api_keys" is:"grant"`
 	APIKeysFile     string                `yaml:"api_keys_file" is:"grant"` // its keys are in APIKeys
 	APIKeyAuth      auth.KeyAuth          `yaml:"api_key_auth"`
@@ -62,7 +62,7 @@ type Config struct {
 	GlobalRateLimit *RateLimit            `yaml:"global_rate_limit" is:"limit"`
 	// Plans are limits for all routes together. The claim "plan" of a user selects one, and "default" is
 	// for all others.
-	Plans map[string]RateLimits `yaml:"plans" is:"limit"`
+	Plans map[string]RateLimits `yaml:"plans" is:"single limit"`
 	// Defaults has the keys for routes that do not set them. Routes already contains them.
 	Defaults *Route  `yaml:"defaults"`
 	Routes   []Route `yaml:"routes"`

@@ -134,7 +134,7 @@ func TestInvalidConfigs(t *testing.T) {
 	}
 	for _, key := range []string{"allow", "hosts", "methods"} {
 		f(`routes: [{path: "/a", upstream: "http://a", `+key+`: ["${EMPTY}", "${NONE:-}"]}]`,
-			"routes[0]."+key+": must have an element, got only variables that expand to nothing")
+			"routes[0]."+key+": must have an element, got only values that expand to nothing")
 	}
 	f("sever: {port: 1}", "sever: unknown key, did you mean server?")
 	f("server: {prot: 1}", "server.prot: unknown key, did you mean port? (line 1)")
@@ -148,7 +148,7 @@ func TestInvalidConfigs(t *testing.T) {
 	f("server: {builtin: {docs: maybe}}", `server.builtin.docs: must be one of data, admin, off, got "maybe"`)
 	f("server: {port: 1, port: 2}", "server.port: must appear once")
 	f("server: {max_in_flight: -1}", "server.max_in_flight: must be between 0 and 1000000, got -1")
-	f("routes: 5", `routes: must be a list, got "5"`)
+	f("routes: 5", `routes[0]: must be a section of keys, got "5"`)
 	f("server: {tls: {cert_file: a}}", `server.tls.cert_file: must be set together with tls.key_file, got "a" and ""`)
 	f("server: {tls: {cert_file: /absent, key_file: /absent}}", "server.tls.cert_file: cannot use the certificate in /absent")
 	const headers = `, headers: {X-Beta: "1"}`

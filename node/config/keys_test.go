@@ -1,6 +1,7 @@
 package config
 
 import (
+	"errors"
 	"os"
 	"reflect"
 	"regexp"
@@ -14,11 +15,12 @@ import (
 func TestTagsUseTheDocumentedProperties(t *testing.T) {
 	t.Parallel()
 	source, err := os.ReadFile("config.go")
-	if err != nil {
+	decoder, decoderErr := os.ReadFile("../../internal/strictyaml/key.go")
+	if err := errors.Join(err, decoderErr); err != nil {
 		t.Fatal(err)
 	}
 	uses := map[string]int{}
-	for _, line := range regexp.MustCompile(`(?m)^//\t([a-z, ]+?)\*?  `).FindAllStringSubmatch(string(source), -1) {
+	for _, line := range regexp.MustCompile(`(?m)^//\t([a-z, ]+?)\*?  `).FindAllStringSubmatch(string(source)+string(decoder), -1) {
 		for property := range strings.SplitSeq(line[1], ", ") {
 			uses[property] = 0
 		}

@@ -38,7 +38,7 @@ const DefaultPlan = "default"
 //   - A quota allows Quota tokens in each calendar day, week or month.
 //   - Concurrency is the number of requests that can be in progress at the same time.
 type RateLimit struct {
-	KeyBy       KeyBy  `yaml:"key_by"`
+	KeyBy       KeyBy  `yaml:"key_by" is:"single"`
 	RPS         int    `yaml:"rps" is:"placeholder"`
 	Rate        int    `yaml:"rate" is:"placeholder"`
 	Quota       int    `yaml:"quota" is:"placeholder"`
@@ -69,15 +69,9 @@ type RateLimit struct {
 // RateLimits are the limits of a route or plan.
 type RateLimits []RateLimit
 
-// OneOrMany allows a single limit without a list.
-func (RateLimits) OneOrMany() {}
-
 // KeyBy selects the bucket key: global, or a [reqvalue.Name]. With several, each combination has a bucket. The default
 // is ip, global for global_rate_limit, and user in a plan.
 type KeyBy []string
-
-// OneOrMany allows a single value without brackets.
-func (KeyBy) OneOrMany() {}
 
 // String returns the keys as in "user+header:X-Tool".
 func (k KeyBy) String() string { return strings.Join(k, "+") }

@@ -18,10 +18,10 @@ import (
 
 // Route configures the requests for one or more paths.
 type Route struct {
-	Name    string      `yaml:"name" is:"identity"` // in logs, metrics and the IDs of limits; empty: see [Route.Label]
-	Path    Paths       `yaml:"path" is:"identity"`
-	Methods Restriction `yaml:"methods"` // empty: all but TRACE and CONNECT
-	Hosts   Restriction `yaml:"hosts"`   // empty: all hosts
+	Name    string   `yaml:"name" is:"identity"`        // in logs, metrics and the IDs of limits; empty: see [Route.Label]
+	Path    []string `yaml:"path" is:"single identity"` // patterns, see [router.Match]
+	Methods []string `yaml:"methods" is:"restriction"`  // empty: all but TRACE and CONNECT
+	Hosts   []string `yaml:"hosts" is:"restriction"`    // empty: all hosts
 	// Headers and Query make the route a variant: it replaces the same route without them, for requests that have all
 	// of these headers and parameters. See [router.Condition].
 	Headers map[string]string `yaml:"headers" is:"placeholder identity"`
@@ -29,7 +29,7 @@ type Route struct {
 
 	Access `yaml:",inline"`
 
-	RateLimits RateLimits `yaml:"rate_limit" is:"base limit"`
+	RateLimits RateLimits `yaml:"rate_limit" is:"single base limit"`
 
 	Rewrite         string                `yaml:"rewrite" is:"template url sent placeholder"` // template of the path and query that the upstream receives
 	CORS            *CORS                 `yaml:"cors" is:"base"`                             // replaces the global section
@@ -66,26 +66,6 @@ type Route struct {
 
 	proxy.UpstreamConfig `yaml:",inline"`
 }
-
-// Paths are the patterns of a route, see [router.Match].
-type Paths []string
-
-// OneOrMany allows a single path without a list.
-func (Paths) OneOrMany() {}
-
-// MarshalYAML shows a single path without a list.
-func (p Paths) MarshalYAML() (any, error) {
-	if len(p) == 1 {
-		return p[0], nil
-	}
-	return []string(p), nil
-}
-
-// Restriction is a list that allows everything if it is empty.
-type Restriction []string
-
-// MustNotBeEmptied marks a list that must not become empty because its variables are.
-func (Restriction) MustNotBeEmptied() {}
 
 // SetDefaults sets the defaults of a new element.
 func (r *Route) SetDefaults() { r.UpstreamConfig = proxy.DefaultUpstreamConfig() }

@@ -64,14 +64,7 @@ func (o *schemaOptions) value(v reflect.Value, path string) schema {
 		return o.section(v, path)
 	case reflect.Slice:
 		element := o.value(newValue(typ.Elem()).Elem(), path+"[]")
-		list := schema{"type": []string{"array", "null"}, "items": element}
-		if _, ok := v.Interface().(interface{ OneOrMany() }); ok {
-			return anyOf(element, list)
-		}
-		if !hasKeys(typ) { // a variable can hold the elements
-			list["type"], list["pattern"] = []string{"array", "string", "null"}, `^\$\{[^}]*\}$`
-		}
-		return list
+		return anyOf(element, schema{"type": "array", "items": element})
 	case reflect.Map:
 		element := o.value(newValue(typ.Elem()).Elem(), path+".*")
 		return schema{"type": []string{"object", "null"}, "additionalProperties": element}

@@ -226,7 +226,7 @@ func TestSecuritySchemes(t *testing.T) {
 
 func TestMiddlewareCanRespondWithAnyStatus(t *testing.T) {
 	t.Parallel()
-	r := &config.Route{Path: config.Paths{"/a"}, Access: config.Access{Middleware: config.Restriction{"a"}}}
+	r := &config.Route{Path: []string{"/a"}, Access: config.Access{Middleware: []string{"a"}}}
 	responses := routeOperation(&config.Config{}, r).Responses
 	if len(responses) != 1 || responses["default"] == nil {
 		t.Errorf("got %v, want only the default", responses)

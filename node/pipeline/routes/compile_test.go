@@ -54,11 +54,11 @@ func TestRouteID(t *testing.T) {
 			}
 		})
 	}
-	f("/a/*", config.Route{Path: config.Paths{"/a/*"}})
-	f("GET,POST /a/*", config.Route{Path: config.Paths{"/a/*"}, Methods: []string{"POST", "GET"}})
-	f("a.example,b.example/a/*", config.Route{Path: config.Paths{"/a/*"}, Hosts: []string{"b.example", "A.example"}})
+	f("/a/*", config.Route{Path: []string{"/a/*"}})
+	f("GET,POST /a/*", config.Route{Path: []string{"/a/*"}, Methods: []string{"POST", "GET"}})
+	f("a.example,b.example/a/*", config.Route{Path: []string{"/a/*"}, Hosts: []string{"b.example", "A.example"}})
 	f(`GET b.example/a/* hash:3e485406cbed6d12dc36bb6cdf4705a7`, config.Route{
-		Path: config.Paths{"/a/*"}, Methods: []string{"GET"}, Hosts: []string{"b.example"}, Headers: map[string]string{"X-Canary": "1"},
+		Path: []string{"/a/*"}, Methods: []string{"GET"}, Hosts: []string{"b.example"}, Headers: map[string]string{"X-Canary": "1"},
 	})
 }
 
