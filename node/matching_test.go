@@ -166,6 +166,21 @@ routes: [{path: /a}, {path: /b}]
 	}
 }
 
+func TestSeveralGlobalRateLimits(t *testing.T) {
+	t.Parallel()
+	n, _ := start(t, `
+global_rate_limit: [{rate: 3, per: day}, {rate: 2, per: day, key_by: ip}]
+routes: [{path: /a, respond: {}}]
+`, `trusted_proxies: ["127.0.0.1"]`)
+	var got []int
+	for _, client := range []string{"1", "1", "1", "2", "2"} {
+		got = append(got, n.Get("/a", "X-Forwarded-For", "203.0.113."+client).Status)
+	}
+	if want := []int{200, 200, 429, 200, 429}; !slices.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}
+
 func TestMostSpecificVariantWins(t *testing.T) {
 	t.Parallel()
 	routes := []string{

@@ -33,7 +33,7 @@ routes:
 		Redis struct {
 			Configured bool
 		}
-		Global *limitState `json:"global_rate_limit"`
+		Global []limitState `json:"global_rate_limit"`
 		Routes []struct {
 			RPS    int
 			Limits []limitState
@@ -53,7 +53,7 @@ routes:
 	if l := state.Routes[0].Limits[1]; !l.Shadow || l.Name != "hourly" || l.Per != "hour" || l.KeyBy != "user" {
 		t.Errorf("the second limit is %+v", l)
 	}
-	if state.Global == nil || state.Global.Burst != 2000 || state.Redis.Configured {
+	if len(state.Global) != 1 || state.Global[0].Burst != 2000 || state.Redis.Configured {
 		t.Errorf("the global limit is %+v, Redis is %+v", state.Global, state.Redis)
 	}
 }

@@ -65,9 +65,7 @@ func listLimits(view *status.View) (_ any, rows []string) {
 			all, rows = append(all, l), append(rows, row(cmp.Or(l.Name, l.ID), owner, l.KeyBy, l.About))
 		}
 	}
-	if view.Global != nil {
-		add("all routes", *view.Global)
-	}
+	add("all routes", view.Global...)
 	for _, plan := range view.Plans {
 		add("plan "+plan.Plan, plan.Limits...)
 	}

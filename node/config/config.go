@@ -30,7 +30,6 @@ import (
 	"os"
 	"reflect"
 	"slices"
-	"strings"
 	"sync"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
@@ -59,7 +58,7 @@ type Config struct {
 	CORS            CORS                  `yaml:"cors"`
 	ErrorPages      ErrorPages            `yaml:"error_pages" is:"runtime"`
 	ForwardAuth     *ForwardAuth          `yaml:"forward_auth"` // default for routes without their own
-	GlobalRateLimit *RateLimit            `yaml:"global_rate_limit" is:"limit"`
+	GlobalRateLimit RateLimits            `yaml:"global_rate_limit" is:"single limit"`
 	// Plans are limits for all routes together. The claim "plan" of a user selects one, and "default" is
 	// for all others.
 	Plans map[string]RateLimits `yaml:"plans" is:"single limit"`
@@ -164,22 +163,24 @@ func (c *Config) applyDefaults() {
 			c.JWT[i].Algorithms = c.JWT[i].AlgorithmsOfKeys()
 		}
 	}
-	for _, l := range c.allLimits() {
-		if len(l.config.KeyBy) > 0 {
-			continue
-		}
-		section, _, _ := strings.Cut(l.path, ".")
-		switch section {
-		case "global_rate_limit":
-			l.config.KeyBy = KeyBy{limiter.ScopeGlobal}
-		case "plans":
-			l.config.KeyBy = KeyBy{limiter.ScopeUser}
-		default:
-			l.config.KeyBy = KeyBy{limiter.ScopeIP}
+	setKey := func(limits RateLimits, scope string) {
+		for i := range limits {
+			if len(limits[i].KeyBy) == 0 {
+				limits[i].KeyBy = KeyBy{scope}
+			}
 		}
 	}
-	if l := c.GlobalRateLimit; l != nil && l.Name == "" && l.KeyBy.Scope() != limiter.ScopeGlobal {
-		l.Name = "global-" + l.defaultName() // clients see it in RateLimit-Policy, beside the limits of the route
+	setKey(c.GlobalRateLimit, limiter.ScopeGlobal)
+	for _, limits := range c.Plans {
+		setKey(limits, limiter.ScopeUser)
+	}
+	for i := range c.Routes {
+		setKey(c.Routes[i].RateLimits, limiter.ScopeIP)
+	}
+	for i, l := range c.GlobalRateLimit {
+		if l.Name == "" && l.KeyBy.Scope() != limiter.ScopeGlobal {
+			c.GlobalRateLimit[i].Name = "global-" + l.defaultName() // clients see it in RateLimit-Policy, beside a route's limits
+		}
 	}
 }
 

@@ -382,7 +382,7 @@ func TestLimitDefaults(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := cfg.GlobalRateLimit.Limit("g"); got.Scope != "global" || got.Capacity != 5 {
+	if got := cfg.GlobalRateLimit[0].Limit("g"); got.Scope != "global" || got.Capacity != 5 {
 		t.Errorf("the cluster's limit is %+v", got)
 	}
 	if got := cfg.Routes[0].RateLimits[0].Limit("r"); got.Scope != "ip" || got.Capacity != 7 || got.Period != time.Second {

@@ -74,9 +74,7 @@ func (c *Config) allLimits() []limitAt {
 			all = append(all, limitAt{check.Element(path, i, len(limits)), &limits[i]})
 		}
 	}
-	if c.GlobalRateLimit != nil {
-		all = append(all, limitAt{"global_rate_limit", c.GlobalRateLimit})
-	}
+	add("global_rate_limit", c.GlobalRateLimit)
 	for _, name := range slices.Sorted(maps.Keys(c.Plans)) {
 		add("plans."+name, c.Plans[name])
 	}

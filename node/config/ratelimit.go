@@ -23,7 +23,7 @@ const (
 	maxBlockS = 24 * 60 * 60
 )
 
-// MaxLimits is the largest number of limits of one route, and of one plan.
+// MaxLimits is the largest number of limits of one route, of one plan, and in global_rate_limit.
 const MaxLimits = 8
 
 // PlanClaim is the claim that selects a plan.
@@ -66,7 +66,7 @@ type RateLimit struct {
 	OnRedisDown string `yaml:"on_redis_down"`     // share (default), closed or open
 }
 
-// RateLimits are the limits of a route or plan.
+// RateLimits are the limits of a route, of a plan, or of all routes together.
 type RateLimits []RateLimit
 
 // KeyBy selects the bucket key: global, or a [reqvalue.Name]. With several, each combination has a bucket. The default

@@ -36,11 +36,9 @@ func (c *Config) validate() error {
 		check.Section("cors", c.CORS.Validate()),
 		c.ErrorPages.validate(),
 		check.Section("forward_auth", c.ForwardAuth.Validate()),
+		c.GlobalRateLimit.validate("global_rate_limit"),
 		c.validatePlans(),
 		check.Section("defaults", c.validateDefaults()),
-	}
-	if c.GlobalRateLimit != nil {
-		errs = append(errs, check.Section("global_rate_limit", c.GlobalRateLimit.Validate()))
 	}
 	for i := range c.Routes {
 		errs = append(errs, check.Section(fmt.Sprintf("routes[%d]", i), c.Routes[i].Validate()))

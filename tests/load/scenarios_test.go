@@ -48,7 +48,7 @@ func loadConfig(t *testing.T, path string) *config.Config {
 func TestScenariosHaveTheLimitsOfTheShippedConfig(t *testing.T) {
 	t.Parallel()
 	s, c := readScenarios(t), loadConfig(t, "../../config.yaml")
-	want := map[string]config.RateLimit{"global": *c.GlobalRateLimit}
+	want := map[string]config.RateLimit{"global": c.GlobalRateLimit[0]}
 	for _, target := range s.Scenarios["steady"].Targets {
 		for _, route := range c.Routes {
 			if strings.HasPrefix(target.Path, strings.TrimSuffix(route.Path[0], "*")) {

@@ -146,6 +146,6 @@ function field({ label, options, value, ...attributes }, given) {
 }
 
 function limitNames(state) {
-  const all = [state.global_rate_limit, ...[...state.plans, ...state.routes].flatMap((owner) => owner.limits)].filter(Boolean);
+  const all = [...state.global_rate_limit, ...[...state.plans, ...state.routes].flatMap((owner) => owner.limits)];
   return el("datalist", { id: "limit-names" }, ...[...new Map(all.map((l) => [l.name || l.id, l.about]))].map(([value, about]) => el("option", { value }, about)));
 }

@@ -44,7 +44,7 @@ function facts(r, state) {
     ["Matches", [`${r.methods.join(", ") || "any method"} · ${r.hosts?.join(", ") ?? "any host"} · ${r.paths.join(", ")}`]],
     ["Access", [access(r).join(", ") || "public"]],
     ["Limits", [
-      ...r.limits.map(limit("")), ...[state.global_rate_limit].filter(Boolean).map(limit("all routes, ")),
+      ...r.limits.map(limit("")), ...state.global_rate_limit.map(limit("all routes, ")),
       ...(hasUser ? state.plans : []).flatMap((p) => p.limits.map(limit(`plan ${p.plan}, `))),
     ]],
     ["Upstreams", r.upstreams],

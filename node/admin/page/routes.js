@@ -13,7 +13,7 @@ const texts = (r) => [r.route, `routes[${r.index}]`, r.paths, r.hosts, r.methods
 export function routes(state) {
   const others = [
     { route: "unmatched", note: "requests without a route", ...state.unmatched },
-    state.global_rate_limit && { route: "all routes", limits: [state.global_rate_limit] },
+    state.global_rate_limit.length > 0 && { route: "all routes", limits: state.global_rate_limit },
     ...state.plans.map((p) => ({ route: `plan ${p.plan}`, limits: p.limits })),
   ].filter(Boolean).map((r) => ({ upstreams: [], backends: [], methods: [], limits: [], rps: null, ...r }));
   const shown = visible("routes", state.routes.map((r, index) => ({ ...r, index })), texts, rank);

@@ -104,32 +104,21 @@ func (c *Collector) addLimits(view *View, latest *sample, statuses map[string]St
 		unmatched.add(others, unmatched.label)
 		view.Unmatched = Unmatched{RPS: unmatched.requests, Recent: unmatched.recent}
 	}
-	view.Plans, view.Routes = []Plan{}, make([]Route, len(snapshot.Routes))
+	view.Global, view.Plans, view.Routes = newLimits(snapshot.Limits.Global), []Plan{}, make([]Route, len(snapshot.Routes))
 	for _, name := range slices.Sorted(maps.Keys(snapshot.Limits.Plans)) {
-		plan := Plan{Plan: name, Limits: []Limit{}}
-		for _, l := range snapshot.Limits.Plans[name] {
-			plan.Limits = append(plan.Limits, newLimit(l))
-		}
-		view.Plans = append(view.Plans, plan)
+		view.Plans = append(view.Plans, Plan{Plan: name, Limits: newLimits(snapshot.Limits.Plans[name])})
 	}
 	for i, r := range snapshot.Routes {
 		routeUsages[i].add(others, r.Label)
 		view.Routes[i] = newRoute(r, &snapshot.Config.Routes[i], routeUsages[i])
-		for _, l := range r.Limits.All {
-			limit := newLimit(l)
-			if l.Config == snapshot.Config.GlobalRateLimit {
-				view.Global = &limit
-				continue
-			}
-			view.Routes[i].Limits = append(view.Routes[i].Limits, limit)
-		}
+		view.Routes[i].Limits = newLimits(r.Limits.All[len(view.Global):])
 	}
 }
 
 func newRoute(r *routes.Route, c *config.Route, usage routeUsage) Route {
 	route := Route{
 		Route: r.Label, Methods: c.Methods, Auth: "none", Upstreams: upstreamHosts(c),
-		RPS: usage.requests, Errors: usage.errors, Limits: []Limit{}, Paths: c.Path, Hosts: c.Hosts, Recent: usage.recent,
+		RPS: usage.requests, Errors: usage.errors, Paths: c.Path, Hosts: c.Hosts, Recent: usage.recent,
 	}
 	if c.Respond == nil || c.Respond.Status < 400 { // otherwise, errors are its purpose
 		route.Failing = failingClass(usage.recent)
@@ -158,11 +147,15 @@ func newRoute(r *routes.Route, c *config.Route, usage routeUsage) Route {
 	return route
 }
 
-func newLimit(l *limits.Limit) Limit {
-	return Limit{
-		ID: l.ID, Name: l.Config.Name, About: l.Config.String(), KeyBy: l.Config.KeyBy.String(),
-		Rate: l.Rate, Per: cmp.Or(l.Config.Per, "second"), Burst: l.Capacity, Shadow: l.Shadow, Strict: l.Strict,
+func newLimits(list []*limits.Limit) []Limit {
+	views := make([]Limit, len(list))
+	for i, l := range list {
+		views[i] = Limit{
+			ID: l.ID, Name: l.Config.Name, About: l.Config.String(), KeyBy: l.Config.KeyBy.String(),
+			Rate: l.Rate, Per: cmp.Or(l.Config.Per, "second"), Burst: l.Capacity, Shadow: l.Shadow, Strict: l.Strict,
+		}
 	}
+	return views
 }
 
 // upstreamHosts returns host and port of each upstream of a route, with backups marked.

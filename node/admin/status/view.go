@@ -27,7 +27,7 @@ type View struct {
 	Breakers     []Breaker         `json:"breakers"`
 	Overload     []Overload        `json:"overload"`
 	Redis        Redis             `json:"redis"`
-	Global       *Limit            `json:"global_rate_limit,omitempty"`
+	Global       []Limit           `json:"global_rate_limit"`
 	Plans        []Plan            `json:"plans"`
 	Routes       []Route           `json:"routes"`
 	Unmatched    Unmatched         `json:"unmatched"`

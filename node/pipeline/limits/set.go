@@ -15,10 +15,10 @@ import (
 // Set has the compiled limits of one configuration. It does not change once the routes are added.
 type Set struct {
 	All    []*Limit            // every limit once
+	Global []*Limit            // they hold for all routes together
 	Plans  map[string][]*Limit // by the name of the plan; they hold for all routes together
 	Claims []string            // claims that a principal must keep, for bucket keys and plan selection
 
-	global             *Limit            // nil: there is none
 	planClaim          int               // index in Claims
 	byID               map[string]*Limit // the limits in All
 	addresses          *clientip.Resolver
@@ -28,7 +28,7 @@ type Set struct {
 
 // Route has the limits of one route.
 type Route struct {
-	All []*Limit // the global limit first, if there is one
+	All []*Limit // the global limits first
 
 	set   *Set
 	label string
@@ -39,12 +39,13 @@ type Route struct {
 	countsFailures         bool // a limit of the route or of a plan counts failed logins
 }
 
-// NewSet compiles the global limit and the plans. addresses decides which addresses count as one client.
+// NewSet compiles the global limits and the plans. addresses decides which addresses count as one client.
 func NewSet(cfg *config.Config, addresses *clientip.Resolver) *Set {
 	s := &Set{Claims: cfg.LimitClaims(), byID: map[string]*Limit{}, addresses: addresses, hasRedis: cfg.Redis.Enabled()}
 	s.planClaim = slices.Index(s.Claims, config.PlanClaim)
-	if cfg.GlobalRateLimit != nil {
-		s.global = newLimit("global", "global_rate_limit", cfg.GlobalRateLimit, s.Claims)
+	for i := range cfg.GlobalRateLimit {
+		path := check.Element("global_rate_limit", i, len(cfg.GlobalRateLimit))
+		s.Global = append(s.Global, newLimit("global", path, &cfg.GlobalRateLimit[i], s.Claims))
 	}
 	s.compilePlans(cfg.Plans)
 	return s
@@ -63,8 +64,8 @@ func (s *Set) AddRoute(c *config.Route, id, setting string, base *Route) *Route 
 	}
 	if base != nil {
 		r.All, r.failedAuth, r.errFailedAuth = slices.Clone(base.All), base.failedAuth, base.errFailedAuth
-	} else if s.global != nil {
-		r.All = append(r.All, s.global)
+	} else {
+		r.All = slices.Clone(s.Global)
 	}
 	for i := range c.RateLimits {
 		l := newLimit(id, check.Element(setting+".rate_limit", i, len(c.RateLimits)), &c.RateLimits[i], s.Claims)
