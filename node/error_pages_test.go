@@ -18,7 +18,7 @@ func TestCustomErrorPages(t *testing.T) {
 		t.Fatal(err)
 	}
 	n, upstream := start(t, fmt.Sprintf(`
-error_pages: {html: %q, json: '{"status": {status}, "message": "{code}: {title}", "id": "{request_id}"}'}
+error_pages: {html_file: %q, json: '{"status": {status}, "message": "{code}: {title}", "id": "{request_id}"}'}
 routes: [{path: "/app", upstream: "${UPSTREAM}"}]`, page))
 	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) { http.Error(w, "own", http.StatusNotFound) })
 	f := func(path, accept, wantType, want string) {

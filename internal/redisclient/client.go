@@ -211,10 +211,10 @@ func (c *replyChecker) check(b []byte) bool {
 // TLSConfig encrypts the connections to Redis.
 type TLSConfig struct {
 	Enabled    bool   `yaml:"enabled"`
-	CAFile     string `yaml:"ca_file"`     // PEM; empty: the certificate authorities of the system
-	CertFile   string `yaml:"cert_file"`   // PEM; empty: no client certificate
-	KeyFile    string `yaml:"key_file"`    // PEM; the private key for CertFile
-	ServerName string `yaml:"server_name"` // in the certificate of the server; empty: the host of the address
+	CAFile     string `yaml:"ca_file" is:"file"`   // PEM; empty: the certificate authorities of the system
+	CertFile   string `yaml:"cert_file" is:"file"` // PEM; empty: no client certificate
+	KeyFile    string `yaml:"key_file" is:"file"`  // PEM; the private key for CertFile
+	ServerName string `yaml:"server_name"`         // in the certificate of the server; empty: the host of the address
 }
 
 func (c TLSConfig) validate() error {

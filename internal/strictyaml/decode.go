@@ -13,6 +13,7 @@ import (
 	"io"
 	"maps"
 	"math"
+	"path/filepath"
 	"reflect"
 	"slices"
 	"strconv"
@@ -44,6 +45,8 @@ type named interface {
 type Options struct {
 	// Lookup is nil if there is no environment.
 	Lookup Lookup
+	// Dir is where relative file names start. Empty: the working directory.
+	Dir string
 	// AllowsUnset makes a value a placeholder if it needs a variable that is not set. [Document.Join] drops
 	// its problems.
 	AllowsUnset bool
@@ -340,6 +343,10 @@ func (d *decoder) decodeScalar(n *yaml.Node, dst reflect.Value, path string) {
 	if dst.Kind() == reflect.String {
 		if d.key.Is("off") && strings.EqualFold(text, "false") {
 			text = "off"
+		}
+		if d.key.Is("file") && text != "" && !filepath.IsAbs(text) {
+			text = filepath.Join(d.options.Dir, text)
+			d.written[text] = n.Value
 		}
 		if text != "" && strings.Contains(n.Value, "${") {
 			d.written[text] = n.Value

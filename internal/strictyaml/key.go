@@ -14,6 +14,7 @@ import (
 //	off          The text or section can be off. Helm and other tools for YAML 1.1 replace that word by false.
 //	single       The list usually has one element, which then has no index in paths and is shown without the list.
 //	restriction  The list allows everything if it is empty, so it must not be empty only because its variables are.
+//	file         The text names a file or a directory, see [Options.Dir].
 type Key struct {
 	Name, Parent string // such as X-Tenant and set, for request_headers.set.X-Tenant
 	Tag          reflect.StructTag

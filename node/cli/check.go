@@ -3,6 +3,7 @@ package cli
 import (
 	"fmt"
 	"os"
+	"path/filepath"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -54,7 +55,7 @@ func (a *app) checkCommand() *cobra.Command {
 // loadConfig reads and checks the configuration file as a starting node does. The error joins every problem found.
 func (a *app) loadConfig(noEnv bool) (cfg *config.Config, err error) {
 	if noEnv {
-		cfg, err = config.LoadIncomplete(a.config, nil)
+		cfg, err = config.LoadIncomplete(a.config, filepath.Dir(a.config), nil)
 	} else {
 		cfg, err = config.Load(a.config, nil)
 	}
@@ -87,7 +88,8 @@ func (a *app) diffCommand() *cobra.Command {
 	return a.command("diff OLD NEW", "Show what changes between two configurations", jsonFlag, func(paths []string) error {
 		var configs []*config.Config
 		for _, a.config = range paths { // errors name a.config
-			cfg, err := config.LoadIncomplete(a.config, os.LookupEnv)
+			// NEW is to replace OLD, so equal file names mean the same files, wherever the two are now.
+			cfg, err := config.LoadIncomplete(a.config, filepath.Dir(paths[1]), os.LookupEnv)
 			if err != nil {
 				return a.printInvalid(err)
 			}

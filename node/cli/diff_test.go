@@ -39,6 +39,9 @@ func TestDiff(t *testing.T) {
 			"routes: []", "api_keys_file: keys.yaml",
 			"+ api_keys_file: keys.yaml\nwarning: may open access: api_keys_file changes\n1 change\n",
 		},
+		"a relative file name in two folders": {
+			"server: {tls: {cert_file: a.pem, key_file: a.key}}", "server: {tls: {cert_file: a.pem, key_file: a.key}}", "0 changes\n",
+		},
 		"a missing file of keys": {"api_keys_file: missing.yaml", "api_keys_file: missing.yaml", "0 changes\n"},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -109,8 +109,8 @@ type Server struct {
 
 // Certificate names the PEM files of a certificate and its key. Changed files are reloaded automatically.
 type Certificate struct {
-	CertFile string `yaml:"cert_file"`
-	KeyFile  string `yaml:"key_file"`
+	CertFile string `yaml:"cert_file" is:"file"`
+	KeyFile  string `yaml:"key_file" is:"file"`
 }
 
 // CORS configures the CORS headers. It is off if AllowOrigins is empty.
@@ -186,34 +186,29 @@ func (c *Config) applyDefaults() {
 
 // Parse decodes and checks a configuration. The error joins all problems. [LoadContents] checks more.
 func Parse(text []byte, lookup strictyaml.Lookup) (*Config, error) {
-	return parseConfig(file.Contents{Text: text}, variables{lookup: lookup}, func(*Config) error { return nil })
-}
-
-// variables says where the values of ${NAME} come from, see [strictyaml.Options].
-type variables struct {
-	lookup      strictyaml.Lookup
-	allowsUnset bool
+	return parseConfig(file.Contents{Text: text}, decoderOptions(lookup), func(*Config) error { return nil })
 }
 
 // parseConfig calls prepare before it checks the configuration. prepare can change it, and its problems are reported
 // with the others.
-func parseConfig(contents file.Contents, vars variables, prepare func(*Config) error) (*Config, error) {
+func parseConfig(contents file.Contents, options strictyaml.Options, prepare func(*Config) error) (*Config, error) {
 	text := contents.Text
 	if len(bytes.TrimSpace(text)) == 0 {
 		// Some editors write an empty file first.
 		return nil, &check.FieldError{Text: "must hold a configuration, got an empty file"}
 	}
+	options.Dir = contents.Dir
 	cfg := Default()
-	source, err := decode(text, vars, &cfg)
+	source, err := strictyaml.Decode(text, &cfg, options)
 	if source == nil { // it is not YAML
 		return nil, err
 	}
 	inherited := cfg.inherit(source)
-	included := cfg.includeAPIKeys(contents, vars)
+	included := cfg.includeAPIKeys(contents, options)
 	cfg.applyDefaults()
 	further := prepare(&cfg)
 	found := check.Flatten(errors.Join(cfg.validate(), inherited, included, further))
-	if vars.allowsUnset { // without its environment, a configuration also lacks its certificates and keys
+	if options.AllowsUnset { // without its environment, a configuration also lacks its certificates and keys
 		found = slices.DeleteFunc(found, func(err error) bool { return errors.Is(err, os.ErrNotExist) })
 	}
 	if err := source.Join(err, errors.Join(found...)); err != nil {
@@ -227,14 +222,9 @@ func parseConfig(contents file.Contents, vars variables, prepare func(*Config) e
 	return &cfg, nil
 }
 
-// decode decodes a file into a configuration that has the defaults.
-func decode(text []byte, vars variables, cfg *Config) (*strictyaml.Document, error) {
-	return strictyaml.Decode(text, cfg, decoderOptions(vars))
-}
-
-func decoderOptions(vars variables) strictyaml.Options {
+func decoderOptions(lookup strictyaml.Lookup) strictyaml.Options {
 	return strictyaml.Options{
-		Lookup: vars.lookup, AllowsUnset: vars.allowsUnset,
+		Lookup: lookup,
 		Advice: foreignKeys(), CheckText: rejectForeignSyntax, Quote: quoteVariable,
 	}
 }

@@ -75,8 +75,8 @@ func codeInLastColumn(page, title string) (found []string) {
 func checkDocumented(code string, isDefault bool) error {
 	if !strings.Contains(code, ":") {
 		key := strings.ReplaceAll(code, ".", ": {") + ": null" + strings.Repeat("}", strings.Count(code, "."))
-		_, inRoute := decode([]byte("routes: [{"+key+"}]"), variables{}, &Config{})
-		_, atTop := decode([]byte(key), variables{}, &Config{})
+		_, _, inRoute := decode("routes: [{" + key + "}]")
+		_, _, atTop := decode(key)
 		if inRoute == nil || atTop == nil {
 			return nil
 		}

@@ -75,22 +75,27 @@ func (r *Route) validateRedirect() error {
 
 // ErrorPages replace the bodies of the gateway's own errors, see [problem.Templates].
 type ErrorPages struct {
-	HTML string `yaml:"html"` // the name of a file, or the page itself if it begins with "<"
-	JSON string `yaml:"json"`
+	HTML     string `yaml:"html"`
+	HTMLFile string `yaml:"html_file" is:"file"` // instead of HTML
+	JSON     string `yaml:"json"`
 }
 
 // Load reads and checks the templates. Each error is a [check.FieldError].
 func (e ErrorPages) Load() (problem.Templates, error) {
-	t := problem.Templates(e)
+	t := problem.Templates{HTML: e.HTML, JSON: e.JSON}
 	var errs []error
 	switch {
-	case e.HTML == "" || strings.HasPrefix(strings.TrimSpace(e.HTML), "<"):
-	case !strings.HasSuffix(e.HTML, ".html"): // so that a mistake cannot publish a private key
-		errs = append(errs, check.Errorf("error_pages.html", "must be a file named *.html, or begin with <, got %q", e.HTML))
+	case e.HTML != "" && !strings.Contains(e.HTML, "<"):
+		errs = append(errs, check.Errorf("error_pages.html", "must be HTML, got %q; for a file, write html_file", e.HTML))
+	case e.HTMLFile == "":
+	case e.HTML != "":
+		errs = append(errs, check.Errorf("error_pages.html_file", "must not be used together with html, got both"))
+	case !strings.HasSuffix(e.HTMLFile, ".html"): // so that a mistake cannot publish a private key
+		errs = append(errs, check.Errorf("error_pages.html_file", "must be a file named *.html, got %q", e.HTMLFile))
 	default:
-		page, err := os.ReadFile(e.HTML)
+		page, err := os.ReadFile(e.HTMLFile)
 		if t.HTML = string(page); err != nil {
-			errs = append(errs, check.Errorf("error_pages.html", "must be a readable file: %w", err))
+			errs = append(errs, check.Errorf("error_pages.html_file", "must be a readable file: %w", err))
 		}
 	}
 	if e.JSON != "" && !json.Valid(problem.Internal.FillJSON(e.JSON, "any-id")) {

@@ -35,8 +35,10 @@ func TestSettingsForHostsCookiesOriginsAndErrorPages(t *testing.T) {
 	}
 	f(`cors: {allow_origins: ["https://*.a.example", "http://*.localhost:3000"], allow_credentials: true}`, "<nil>")
 
-	f(`error_pages: {html: /etc/gateway/tls.key}`, "error_pages.html: must be a file named *.html")
-	f(`error_pages: {html: absent.html}`, "error_pages.html: must be a readable file")
+	f(`error_pages: {html_file: /etc/gateway/tls.key}`, "error_pages.html_file: must be a file named *.html")
+	f(`error_pages: {html_file: absent.html}`, "error_pages.html_file: must be a readable file")
+	f(`error_pages: {html: down.html}`, `error_pages.html: must be HTML, got "down.html"; for a file, write html_file`)
+	f(`error_pages: {html: "<p>", html_file: down.html}`, "error_pages.html_file: must not be used together with html")
 	f(`error_pages: {json: '{"id": {request_id}}'}`, "error_pages.json: must be JSON")
 	f(`error_pages: {html: "<h1>{title}</h1>", json: '{"status": {status}}'}`, "<nil>")
 }

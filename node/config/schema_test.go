@@ -89,7 +89,7 @@ func TestSchemaIsCurrent(t *testing.T) {
 		return "A section with " + strings.Join(slices.Compact(keys), ", ") + "."
 	}
 	schema := generateSchema(Default(), schemaOptions{
-		Options: decoderOptions(variables{}), Describe: describe,
+		Options: decoderOptions(nil), Describe: describe,
 		Shared: map[reflect.Type]string{
 			reflect.TypeFor[Route](): "routes[]", reflect.TypeFor[RateLimit](): "rate_limit", reflect.TypeFor[CORS](): "cors",
 			reflect.TypeFor[auth.Config](): "jwt", reflect.TypeFor[ForwardAuth](): "forward_auth",
@@ -184,6 +184,14 @@ func withValue(node any, path []string, value any) any {
 	return section
 }
 
+// decode decodes a file in /etc/gateway without its variables, and does not validate it.
+func decode(text string) (*Config, *strictyaml.Document, error) {
+	cfg, options := Default(), decoderOptions(nil)
+	options.AllowsUnset, options.Dir = true, "/etc/gateway"
+	source, err := strictyaml.Decode([]byte(text), &cfg, options)
+	return &cfg, source, err
+}
+
 func compileSchema(t *testing.T) *jsonschema.Schema {
 	t.Helper()
 	schema, err := jsonschema.NewCompiler().Compile("config.schema.json")
@@ -214,7 +222,7 @@ func TestSchemaAcceptsEveryExample(t *testing.T) {
 			if yaml.Unmarshal(example, &file) != nil || file["routes"] == nil {
 				continue
 			}
-			if _, err := decode(example, variables{allowsUnset: true}, new(Default())); err != nil {
+			if _, _, err := decode(string(example)); err != nil {
 				continue // it is for another product
 			}
 			count++
@@ -246,7 +254,7 @@ func TestSchemaAgreesWithTheCheck(t *testing.T) {
 	visit = func(typ reflect.Type, wrap func(any) any) {
 		for _, value := range values {
 			text, _ := json.Marshal(wrap(value))
-			_, want := decode(text, variables{allowsUnset: true}, new(Default()))
+			_, _, want := decode(string(text))
 			if got := schema.Validate(wrap(value)); (got == nil) != (want == nil) {
 				t.Errorf("%s: the schema says %v, the check %v", text, got, want)
 			}

@@ -21,7 +21,7 @@ type ServerTLS struct {
 	// ACME gets certificates automatically.
 	ACME ACME `yaml:"acme"`
 	// ClientCAFile contains the PEM CA certificates that verify client certificates. Without it, clients send none.
-	ClientCAFile string `yaml:"client_ca_file"`
+	ClientCAFile string `yaml:"client_ca_file" is:"file"`
 }
 
 // ACME configures certificates that a certificate authority issues automatically, as Let's Encrypt does.
@@ -31,9 +31,9 @@ type ACME struct {
 	// DirectoryURL is the ACME server's directory. Empty: Let's Encrypt.
 	DirectoryURL string `yaml:"directory_url"`
 	// CAFile contains certificates in PEM that verify the ACME server. Empty: the system roots.
-	CAFile string `yaml:"ca_file"`
+	CAFile string `yaml:"ca_file" is:"file"`
 	// StorageDir keeps the certificates and the key of the account on a single node. Empty: Redis keeps them.
-	StorageDir string `yaml:"storage_dir"`
+	StorageDir string `yaml:"storage_dir" is:"file"`
 }
 
 // Validate returns all problems joined. Each is a [check.FieldError].

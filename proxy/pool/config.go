@@ -128,10 +128,10 @@ func (c *HealthCheckConfig) SetDefaults() { *c = HealthCheckConfig{IntervalMS: 5
 type TLSConfig struct {
 	// CAFile contains the trusted root certificates in PEM format. They replace the system's and
 	// are read at each reload.
-	CAFile string `yaml:"ca_file"`
+	CAFile string `yaml:"ca_file" is:"file"`
 	// CertFile and KeyFile are the client certificate, see [certfile.Reloader].
-	CertFile string `yaml:"cert_file"`
-	KeyFile  string `yaml:"key_file"`
+	CertFile string `yaml:"cert_file" is:"file"`
+	KeyFile  string `yaml:"key_file" is:"file"`
 	// ServerName is the expected name in the certificate. The default is the host of the URL.
 	ServerName string `yaml:"server_name"`
 }

@@ -171,7 +171,7 @@ routes:
 func TestWithoutSecrets(t *testing.T) {
 	t.Parallel()
 	e := load(t, `admin: {token: "${ADMIN}"}
-error_pages: {html: missing.html}
+error_pages: {html_file: missing.html}
 jwt:
   - {name: own, issuer: a, user_prefix: "", secret: "${JWT}"}
   - {name: partner, issuer: b, user_prefix: "", public_key_file: missing.pem, algorithms: [RS256]}

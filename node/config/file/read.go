@@ -12,6 +12,7 @@ import (
 
 // Contents are the text of a configuration file and of its api_keys_file.
 type Contents struct {
+	Dir     string // of the configuration file; relative file names start there
 	Text    []byte
 	APIKeys []byte // nil if the file was not read
 	// APIKeysErr says why the api_keys_file could not be read. It is reported with the other errors of the
@@ -27,6 +28,7 @@ func (c Contents) Equal(other Contents) bool {
 
 // Read reads a configuration file and its api_keys_file.
 func Read(path string) (c Contents, err error) {
+	c.Dir = filepath.Dir(path)
 	if c.Text, err = os.ReadFile(path); err != nil {
 		return c, fmt.Errorf("cannot read the configuration: %w", err)
 	}
