@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"strconv"
 	"strings"
 
@@ -38,13 +39,13 @@ func (t *http1) receive(c *conn, req *Request, resp *fasthttp.Response) Result {
 	case status < fasthttp.StatusOK:
 		return Result{Outcome: Malformed, Err: fmt.Errorf("unexpected status %d", status)}
 	case resp.SkipBody, status == fasthttp.StatusNoContent, status == fasthttp.StatusNotModified:
-	case size > MaxBufferedBody, size == untilClose, size == chunked && !hasAllChunks(arrived):
+	case size > MaxBufferedBody, size == untilClose, size == chunked && !hasChunks(arrived, math.MaxInt):
 		parsed := fasthttp.AcquireResponse()
 		resp.Header.CopyTo(&parsed.Header)
 		parsed.StreamBody = true
 		_ = parsed.ReadBody(c.reader, 0) // only creates the stream
 		c.readTimeout = req.IdleTimeout
-		result.Body = &http1Body{conn: c, parsed: parsed, isChunked: size == chunked}
+		result.Body = &http1Body{conn: c, parsed: parsed}
 	default:
 		err := resp.ReadBody(c.reader, 0)
 		if err == nil && size == chunked {
@@ -76,36 +77,28 @@ func readFinalHeader(c *conn, h *fasthttp.ResponseHeader, interim InterimSender)
 	return errors.New("too many 1xx responses")
 }
 
-// hasAllChunks reports whether b contains a complete chunked body. It only decides between buffering and streaming;
-// fasthttp parses the body in both cases.
-func hasAllChunks(b []byte) bool {
-	for {
-		rest, isLast, isComplete := cutChunk(b)
-		if isLast || !isComplete {
-			return isComplete
+// hasChunks reports whether b begins with n complete chunks, or with the whole rest of a chunked body. It only decides
+// whether to read now; fasthttp parses the body. It also returns true for a malformed size, because reading then fails
+// at once.
+func hasChunks(b []byte, n int) bool {
+	for range n {
+		line, rest, ok := bytes.Cut(b, []byte("\r\n"))
+		if !ok {
+			return false
 		}
-		b = rest
+		digits, _, _ := bytes.Cut(line, []byte(";"))
+		size, err := strconv.ParseUint(string(bytes.TrimRight(digits, " \t")), 16, 24)
+		switch {
+		case err != nil:
+			return !errors.Is(err, strconv.ErrRange) // a chunk of 16 MiB is in no buffer
+		case size == 0:
+			return bytes.HasPrefix(rest, []byte("\r\n")) || bytes.Contains(rest, []byte("\r\n\r\n"))
+		case len(rest) < int(size)+2:
+			return false
+		}
+		b = rest[size+2:]
 	}
-}
-
-// cutChunk removes the first chunk of b. isComplete means that it can be read without waiting. The last chunk includes
-// the trailers. A malformed size counts as a complete last chunk, because reading then fails at once.
-func cutChunk(b []byte) (rest []byte, isLast, isComplete bool) {
-	line, rest, ok := bytes.Cut(b, []byte("\r\n"))
-	if !ok {
-		return nil, false, false
-	}
-	digits, _, _ := bytes.Cut(line, []byte(";"))
-	size, err := strconv.ParseUint(string(bytes.TrimRight(digits, " \t")), 16, 24)
-	switch {
-	case err != nil:
-		return nil, true, !errors.Is(err, strconv.ErrRange) // a chunk of 16 MiB is in no buffer
-	case size == 0:
-		return nil, true, bytes.HasPrefix(rest, []byte("\r\n")) || bytes.Contains(rest, []byte("\r\n\r\n"))
-	case len(rest) < int(size)+2:
-		return nil, false, false
-	}
-	return rest[size+2:], false, true
+	return true
 }
 
 // parseFailure classifies an error that occurred after the first byte of the response.
@@ -124,26 +117,21 @@ func parseFailure(err error) Result {
 
 // http1Body reads the rest of a response from its connection.
 type http1Body struct {
-	conn      *conn
-	parsed    *fasthttp.Response // its body stream decodes the framing
-	isChunked bool
-	ended     bool
+	conn   *conn
+	parsed *fasthttp.Response // its body stream decodes the framing
+	ended  bool
 }
 
 // Read returns all chunks that have arrived, while fasthttp returns one at a time. Otherwise, each row of an export would
 // be compressed and sent on its own.
-func (b *http1Body) Read(p []byte) (int, error) {
-	body, r := b.parsed.BodyStream(), b.conn.reader
-	n, err := body.Read(p)
-	for err == nil && n < len(p) && b.isChunked {
+func (b *http1Body) Read(p []byte) (n int, err error) {
+	for hasMore := true; hasMore; {
+		var read int
+		read, err = b.parsed.BodyStream().Read(p[n:])
+		n += read
 		// A short read has ended a chunk or emptied the buffer, so what is buffered begins with a size.
-		arrived, _ := r.Peek(r.Buffered()) // does not block
-		if _, isLast, isComplete := cutChunk(arrived); isLast || !isComplete {
-			break
-		}
-		var more int
-		more, err = body.Read(p[n:])
-		n += more
+		arrived, _ := b.conn.reader.Peek(b.conn.reader.Buffered()) // does not block
+		hasMore = err == nil && n < len(p) && b.parsed.Header.ContentLength() == chunked && hasChunks(arrived, 1)
 	}
 	b.ended = b.ended || errors.Is(err, io.EOF)
 	return n, err
