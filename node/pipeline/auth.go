@@ -30,7 +30,7 @@ func (req *request) authenticate() error {
 		credentials.Certificate = req.conn.ClientCertificate()
 	}
 	if !req.route.Access.Auth.Optional {
-		credentials.Parameter = []byte(req.keyParameter())
+		credentials.Parameter = []byte(req.sent.keyParameter)
 	}
 	if err := req.limits.CheckLockout(limits.Internal, func() bool { return req.route.Access.Auth.IsKnown(credentials) }); err != nil {
 		return err
@@ -72,9 +72,7 @@ func (req *request) readCredentials() (c auth.Credentials, err error) {
 		}
 		addKey(key)
 	}
-	if req.sent.queryKey != "" {
-		addKey([]byte(req.sent.queryKey))
-	}
+	addKey([]byte(req.sent.queryKey))
 	// A password or token sent along with an API key may be meant for the upstream. Supabase clients send both.
 	verifier := req.snapshot.Verifier
 	if req.acceptsBasic() {
@@ -114,21 +112,14 @@ func (req *request) takeQueryKey() {
 	if name == "" || req.Query == "" {
 		return
 	}
+	req.sent.keyParameter = reqvalue.Parameter(req.Query, name)
 	for value := range reqvalue.Readings(req.Query, name) {
 		if req.snapshot.Verifier.IsAPIKey([]byte(value)) {
-			req.sent.queryKey = value
+			req.sent.keyParameter, req.sent.queryKey = value, value
 			req.Query, _ = reqvalue.WithoutParameter(req.Query, name)
 			return
 		}
 	}
-}
-
-// keyParameter returns the value of the parameter for API keys, whether or not it is a key of the gateway.
-func (req *request) keyParameter() string {
-	if name := req.snapshot.Config.APIKeyAuth.Query; name != "" {
-		return cmp.Or(req.sent.queryKey, reqvalue.Parameter(req.Query, name))
-	}
-	return ""
 }
 
 // queryWithKey returns the query, including the API key if the receiver may see it.
@@ -140,7 +131,7 @@ func (req *request) queryWithKey(mayKnowKey bool) string {
 }
 
 // APIKeys implements [limits.Values].
-func (req *request) APIKeys() []byte { return req.joinKeys(req.keyParameter()) }
+func (req *request) APIKeys() []byte { return req.joinKeys(req.sent.keyParameter) }
 
 // joinKeys joins a key from the query and the values of the headers for API keys.
 func (req *request) joinKeys(queryKey string) (keys []byte) {

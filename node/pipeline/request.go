@@ -75,10 +75,11 @@ type held struct {
 // sent holds the request header values that are needed at the end. They are copied first, because
 // middleware can change the header.
 type sent struct {
-	isHTTP10 bool
-	grpc     grpc.Format // what the client claims; see request.grpc
-	origin   string      // for CORS
-	queryKey string      // see [request.takeQueryKey]
+	isHTTP10     bool
+	grpc         grpc.Format // what the client claims; see request.grpc
+	origin       string      // for CORS
+	keyParameter string      // value of the parameter in api_key_auth.query
+	queryKey     string      // keyParameter if it is a key of the gateway, see [request.takeQueryKey]
 }
 
 // outcome is what the access log and the metrics say about the result of a request.

@@ -74,7 +74,7 @@ func (req *request) readValue(name reqvalue.Name) string {
 		return req.principal.Claim(slices.Index(req.snapshot.Limits.Claims, name.Field))
 	case reqvalue.Query:
 		if name.Field == req.snapshot.Config.APIKeyAuth.Query {
-			return req.keyParameter()
+			return req.sent.keyParameter
 		}
 		return reqvalue.Parameter(req.Query, name.Field)
 	case reqvalue.Cookie:
