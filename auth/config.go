@@ -79,15 +79,11 @@ func (c Config) HasPublicKeys() bool { return c.PublicKeyFile != "" || c.JWKSURL
 // verifiesTokens reports whether any keys are configured.
 func (c Config) verifiesTokens() bool { return len(c.Secret) > 0 || c.HasPublicKeys() }
 
-// AlgorithmsOfKeys returns the default of Algorithms. It can list all that use public keys, because each key only
-// verifies the algorithms of its own type.
+// AlgorithmsOfKeys returns the default of Algorithms with public keys: all of theirs, because each key only verifies
+// those of its own type, and HS256 if there is a secret too.
 func (c Config) AlgorithmsOfKeys() []string {
-	return slices.DeleteFunc(keys.Algorithms(), func(name string) bool {
-		if keys.IsAsymmetric(name) {
-			return !c.HasPublicKeys()
-		}
-		return name != "HS256" || len(c.Secret) == 0 && c.HasPublicKeys() // the others need longer secrets
-	})
+	isUnused := func(name string) bool { return keys.IsHMAC(name) && (name != "HS256" || len(c.Secret) == 0) }
+	return slices.DeleteFunc(keys.Algorithms(), isUnused)
 }
 
 func (c Config) problems() []error {

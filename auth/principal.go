@@ -33,8 +33,7 @@ type Principal struct {
 
 func (p Principal) meets(i int) bool { return i < len(p.requirementsMet) && p.requirementsMet[i] }
 
-// Claim returns the value of the claim Options.Claims[i]. A list is joined as in a forwarded header, and an object is "".
-// It does not allocate.
+// Claim returns the value of the claim Options.Claims[i] as a forwarded header has it, or "". It does not allocate.
 func (p Principal) Claim(i int) string {
 	if i < 0 || i >= len(p.claimValues) {
 		return ""
@@ -86,12 +85,7 @@ func (v *Verifier) principalOf(claims map[string]any, settings *issuer, issuerNa
 		p.allClaims, _ = json.Marshal(claims) // they were decoded from JSON, or are strings
 	}
 	for _, name := range v.claimNames {
-		claim := findClaim(claims, name)
-		text, isScalar := scalarText(claim)
-		if !isScalar {
-			text = forwardedText(claim)
-		}
-		p.claimValues = append(p.claimValues, text)
+		p.claimValues = append(p.claimValues, forwardedText(findClaim(claims, name)))
 	}
 	for _, r := range v.requirements {
 		p.requirementsMet = append(p.requirementsMet, r.isMetBy(claims, issuerName))

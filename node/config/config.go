@@ -158,9 +158,9 @@ func Default() Config {
 
 // applyDefaults sets defaults that depend on other settings: the algorithms of an issuer, and the key of a limit.
 func (c *Config) applyDefaults() {
-	for i := range c.JWT {
-		if !c.source.IsSet(c.JWT.Path(i, "algorithms")) {
-			c.JWT[i].Algorithms = c.JWT[i].AlgorithmsOfKeys()
+	for i, entry := range c.JWT {
+		if entry.HasPublicKeys() && !c.source.IsSet(c.JWT.Path(i, "algorithms")) {
+			c.JWT[i].Algorithms = entry.AlgorithmsOfKeys()
 		}
 	}
 	setKey := func(limits RateLimits, scope string) {
