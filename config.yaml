@@ -1,6 +1,7 @@
 # A configuration to start from. docs/reference/configuration.md lists all keys. The gateway reloads this file when it
 # changes, and keeps the old configuration if the new one is invalid. To validate it: gateway check config.yaml
-# ${NAME:-default} reads an environment variable. The defaults suit a single machine; Docker Compose sets its own values.
+# ${NAME:-default} reads an environment variable. The defaults suit a single machine; Docker Compose sets its own values,
+# and passes yours on if .env has the line GATEWAY_ENV_FILE=.env.
 
 routes:
   - path: "/api/users/*"                                 # /api/users and everything below

@@ -1,6 +1,6 @@
 # The full stack. Start it with `docker compose up --build`, and add `--scale gateway=3` for a cluster.
 # Only the ports 8080 and 8081 (gRPC) are reachable from other machines. ${NAME:-…} can be set in the environment or in the file
-# .env. The defaults are for development.
+# .env. The defaults are for development. docs/operate/compose.md shows how to add your own service.
 # No service runs as root or can write to its image, and all have resource limits.
 
 x-common: &common
@@ -88,9 +88,16 @@ services:
     mem_limit: 512m
     cpus: ${GATEWAY_CPUS:-1.0}  # for each gateway
     stop_grace_period: 140s # longer than server.drain_timeout_ms
+    extra_hosts: ["host.docker.internal:host-gateway"]  # for upstreams on the Docker host
+    # With the line GATEWAY_ENV_FILE=.env in .env, config.yaml can use all variables of that file.
+    env_file: ["${GATEWAY_ENV_FILE:-deploy/empty.env}"]
     environment:
-      GATEWAY_ENV: ${GATEWAY_ENV:-development}
+      # nginx needs these addresses, whatever env_file says. There, ADMIN_PORT means the port on the Docker host.
+      GATEWAY_HOST: 0.0.0.0
+      PORT: "8080"
       ADMIN_HOST: 0.0.0.0
+      ADMIN_PORT: "9901"
+      GATEWAY_ENV: ${GATEWAY_ENV:-development}
       ADMIN_TOKEN: ${ADMIN_TOKEN:-open-the-cluster-page}
       REDIS_ADDR: ${REDIS_ADDR:-redis:6379}
       CLUSTER_BIND: 0.0.0.0:7946
@@ -183,14 +190,14 @@ services:
       - ./deploy/grafana/dashboards:/etc/grafana/dashboards:ro
       - grafana-data:/var/lib/grafana
 
-  # `docker compose --profile load run --rm k6`, and `… k6 run /tests/load/cluster.js`.
+  # `docker compose --profile load run --rm k6`, and `… k6 run /tests/load/cluster.js`, against the running stack.
+  # It has no depends_on, because Compose 2 would then scale the gateways back to one.
   k6:
     <<: *common
     image: grafana/k6:1.0.0
     profiles: [load]
     restart: "no"
     command: ["run", "/tests/load.js"]
-    depends_on: {nginx: {condition: service_healthy}}
     user: "12345:12345"
     tmpfs: ["/tmp"]
     mem_limit: 1g

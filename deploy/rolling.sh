@@ -3,7 +3,7 @@
 # Each new gateway is healthy before an old one drains, so no request is lost.
 set -eu
 cd "$(dirname "$0")/.."
-compose=${COMPOSE:-docker compose}
+compose=${COMPOSE:-$(docker compose version >/dev/null 2>&1 && echo docker compose || echo docker-compose)}
 timeout=${HEALTH_TIMEOUT:-60} # seconds until a new gateway must be healthy
 
 # shellcheck disable=SC2086 # a command and its arguments

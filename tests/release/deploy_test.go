@@ -50,7 +50,7 @@ func TestRollingRestartKeepsHealthyGateways(t *testing.T) {
 	}
 }
 
-// Docker Compose sets every variable of config.yaml that makes sense there, or passes it on.
+// Docker Compose sets every variable of config.yaml, or passes it on.
 func TestComposePassesVariablesOn(t *testing.T) {
 	t.Parallel()
 	config, err := os.ReadFile("../../config.yaml")
@@ -69,9 +69,8 @@ func TestComposePassesVariablesOn(t *testing.T) {
 	if err := yaml.Unmarshal(raw, &compose); err != nil {
 		t.Fatal(err)
 	}
-	fixed := []string{"GATEWAY_HOST", "PORT", "ADMIN_PORT", "NAME"}
 	for _, match := range regexp.MustCompile(`\$\{([A-Z_]+):-`).FindAllStringSubmatch(string(config), -1) {
-		if _, ok := compose.Services["gateway"].Environment[match[1]]; !ok && !slices.Contains(fixed, match[1]) {
+		if _, ok := compose.Services["gateway"].Environment[match[1]]; !ok && match[1] != "NAME" { // NAME is in a comment
 			t.Errorf("docker-compose.yml does not pass %s on to the gateway", match[1])
 		}
 	}

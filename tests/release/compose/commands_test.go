@@ -13,18 +13,19 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
-// documented returns the first command in a page of the documentation that starts with these words.
+// documented returns the first command in a page of the documentation that starts with these words, without
+// its comment.
 func documented(t *testing.T, page, start string) string {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join("../../..", page))
 	if err != nil {
 		t.Fatal(err)
 	}
-	match := regexp.MustCompile("(?m)(?:^|`)(" + start + "[^`\n]*)").FindSubmatch(text)
+	match := regexp.MustCompile("(?m)(?:^|`)(" + start + "[^`#\n]*)").FindSubmatch(text)
 	if match == nil {
 		t.Fatalf("%s has no command that starts with %q", page, start)
 	}
-	return string(match[1])
+	return strings.TrimSpace(string(match[1]))
 }
 
 // testCommands runs the commands of the documentation that no other test of the stack runs.

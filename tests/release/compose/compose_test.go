@@ -46,6 +46,7 @@ func TestComposeStack(t *testing.T) {
 	t.Run("gateway with a new address", s.testNewAddress)
 	t.Run("killed gateway", s.testKill)
 	t.Run("scaling and rolling restarts lose no request", s.testScaling)
+	t.Run("own service", s.testOwnService)
 	t.Run("every panel of the dashboard shows data", s.testDashboard) // the last one, because it stops Redis
 }
 

@@ -73,18 +73,15 @@ func newStack(t *testing.T, name string, number int) *stack {
 // scale starts or stops gateways until there are n.
 func (s *stack) scale(n int) {
 	s.t.Helper()
-	command := documented(s.t, "docs/operate/compose.md", "docker compose up -d")
+	command := documented(s.t, "docs/operate/compose.md", "docker compose up -d --scale")
 	s.run(regexp.MustCompile(`gateway=\d+`).ReplaceAllString(command, fmt.Sprintf("gateway=%d", n)))
 }
 
 // run runs a command of the documentation with the installed version of Docker Compose, and returns what it prints.
-// `up` starts in the background, and without the services whose images are large.
+// `up` for the whole stack leaves out the services whose images are large.
 func (s *stack) run(command string) string {
 	s.t.Helper()
-	if strings.HasPrefix(command, "docker compose up") {
-		if !strings.Contains(command, " -d") {
-			command += " -d"
-		}
+	if strings.HasPrefix(command, "docker compose up") && strings.Contains(command, " --scale ") {
 		command += " redis users-service public-service gateway nginx prometheus"
 	}
 	cmd := exec.Command("sh", "-c", strings.Replace(command, "docker compose", strings.Join(composeCommand(), " "), 1))
@@ -122,8 +119,7 @@ func (s *stack) copyFiles() {
 // update.
 func (s *stack) replace(file string, pairs ...string) {
 	s.t.Helper()
-	path := filepath.Join(s.dir, file)
-	raw, err := os.ReadFile(path)
+	raw, err := os.ReadFile(filepath.Join(s.dir, file))
 	if err != nil {
 		s.t.Fatal(err)
 	}
@@ -134,7 +130,12 @@ func (s *stack) replace(file string, pairs ...string) {
 		}
 		text = strings.ReplaceAll(text, pairs[i], pairs[i+1])
 	}
-	// Containers must never read half a file.
+	s.write(file, text)
+}
+
+// write replaces a file at once, because containers must never read half of it.
+func (s *stack) write(file, text string) {
+	s.t.Helper()
 	next := filepath.Join(s.dir, ".next")
 	if err := os.WriteFile(next, []byte(text), 0o600); err != nil {
 		s.t.Fatal(err)
@@ -142,7 +143,7 @@ func (s *stack) replace(file string, pairs ...string) {
 	if err := os.Chmod(next, 0o644); err != nil {
 		s.t.Fatal(err)
 	}
-	if err := os.Rename(next, path); err != nil {
+	if err := os.Rename(next, filepath.Join(s.dir, file)); err != nil {
 		s.t.Fatal(err)
 	}
 }
