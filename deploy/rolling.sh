@@ -56,7 +56,8 @@ fi
 count=$(echo "$old" | wc -l)
 project=$(echo "$old" | head -n 1 | xargs docker inspect --format '{{index .Config.Labels "com.docker.compose.project"}}')
 for id in $old; do
-    compose up -d --no-deps --no-recreate --scale gateway=$((count + 1)) gateway
+    # With --no-deps, Compose 2 would record another configuration, and the next `up` would recreate all gateways at once.
+    compose up -d --no-recreate --scale gateway=$((count + 1)) gateway
     wait_until_healthy
     docker stop -t 140 "$id" >/dev/null # drains; the same time as stop_grace_period
     docker rm "$id" >/dev/null
