@@ -128,6 +128,7 @@ func TestCombinationsOfValues(t *testing.T) {
 	ports := []choice{
 		{"plain", ``},
 		{"other ports", `{service: {type: NodePort, port: 8000}, config: {server: {port: 3000}, admin: {port: 3001}}}`},
+		{"certificate in the load balancer", `{trustedProxies: [10.0.0.0/8], config: {server: {http_port: 8081}}}`},
 		{"certificate", tlsValues(t)},
 		{"ACME", `{service: {type: LoadBalancer}, config: {server: {port: 8443, http_port: 8080, tls: {acme: {domains: [a.example.com]}}}}}`},
 	}
@@ -140,7 +141,7 @@ func TestCombinationsOfValues(t *testing.T) {
 	others := []choice{
 		{"platform", platformValues},
 		{"monitored", `{podMonitor: {enabled: true}, autoscaling: {enabled: true}, trustedProxies: ["fd00::/8"]}`},
-		{"one node", `{replicas: 1, networkPolicy: {enabled: false}, config: {jwt: [{name: a, jwks_url: "https://a.example.com/keys", issuer: a, algorithms: [RS256]}]}}`},
+		{"one node", `{replicas: 1, networkPolicy: {enabled: false}, config: {jwt: [{name: a, jwks_url: "https://a.example.com/keys", issuer: a}]}}`},
 		{"off", `config: {log: {access: off}, server: {builtin: {metrics: off}}, routes: [{path: /a, upstream: "http://a", cache: off}]}`},
 	}
 	for i, port := range ports {
