@@ -6,7 +6,6 @@ import (
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // holdRequest sends a request to which the upstream responds only after release is called. It returns
@@ -31,45 +30,35 @@ func holdRequest(t *testing.T, n *harness.Node, upstream *harness.Upstream, path
 // Requests above max_in_flight are not charged to any rate limit. Built-in endpoints are not counted.
 func TestMaxInFlight(t *testing.T) {
 	t.Parallel()
-	f := func(scope, server, route string) {
-		t.Helper()
-		t.Run(testutil.CaseName(scope), func(t *testing.T) {
-			t.Helper()
-			n, upstream := start(t, `routes: [{path: "/slow", upstream: "${UPSTREAM}", rate_limit: {rate: 1, per: day, burst: 2, key_by: ip}, `+route+`}]`, server)
-			release := holdRequest(t, n, upstream, "/slow")
-			for range 3 {
-				resp := n.Get("/slow")
-				if resp.Header.Get("Retry-After") != "1" || resp.Header.Get("X-Ratelimit-Limit") != "" {
-					t.Errorf("%s: the 503 has the headers %v", scope, resp.Header)
-				}
-				resp.CheckProblem(t, 503, "overloaded")
-			}
-			if got := n.Get("/health").Status; got != 200 {
-				t.Errorf("%s: /health has status %d", scope, got)
-			}
-			if got := release().Status; got != 200 {
-				t.Errorf("%s: status %d for the first request", scope, got)
-			}
-			if got := n.Get("/slow").Status; got != 200 {
-				t.Errorf("%s: status %d for the last request", scope, got)
-			}
-			if got := n.Metrics().Sum("gateway_inflight_rejected_total", `scope="`+scope+`"`); got != 3 {
-				t.Errorf("%s: %g rejected requests are counted, want 3", scope, got)
-			}
-		})
+	n, upstream := start(t, `routes: [{path: "/slow", upstream: "${UPSTREAM}", rate_limit: {rate: 1, per: day, burst: 2, key_by: ip}}]`, "max_in_flight: 1")
+	release := holdRequest(t, n, upstream, "/slow")
+	for range 3 {
+		resp := n.Get("/slow")
+		if resp.Header.Get("Retry-After") != "1" || resp.Header.Get("X-Ratelimit-Limit") != "" {
+			t.Errorf("the 503 has the headers %v", resp.Header)
+		}
+		resp.CheckProblem(t, 503, "overloaded")
 	}
-	f("node", "max_in_flight: 1", "")
-	f("route", "", "max_in_flight: 1")
+	if got := n.Get("/health").Status; got != 200 {
+		t.Errorf("/health has status %d", got)
+	}
+	if got := release().Status; got != 200 {
+		t.Errorf("status %d for the first request", got)
+	}
+	if got := n.Get("/slow").Status; got != 200 {
+		t.Errorf("status %d for the last request", got)
+	}
+	if got := n.Metrics().Sum("gateway_inflight_rejected_total"); got != 3 {
+		t.Errorf("%g rejected requests are counted, want 3", got)
+	}
 }
 
 func TestInFlightCountSurvivesReload(t *testing.T) {
 	t.Parallel()
-	routes := func(limit string) string {
-		return `routes: [{path: "/slow", upstream: "${UPSTREAM}", max_in_flight: ` + limit + `}]`
-	}
-	n, upstream := start(t, routes("2"))
+	const routes = `routes: [{path: "/slow", upstream: "${UPSTREAM}"}]`
+	n, upstream := start(t, routes, "max_in_flight: 2")
 	defer holdRequest(t, n, upstream, "/slow")()
-	reload(t, n, configFile(routes("1")))
+	reload(t, n, configFile(routes, "max_in_flight: 1"))
 	n.Get("/slow").CheckProblem(t, 503, "overloaded")
 }
 

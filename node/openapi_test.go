@@ -102,7 +102,7 @@ func (c *openAPIChecker) validate(resp harness.Response, request *openapi3filter
 
 const errorRoutes = `
 routes:
-  - {path: "/open/:id/*", upstream: "${UPSTREAM}", methods: [GET, POST], max_in_flight: 1, rate_limit: {rps: 100}}
+  - {path: "/open/:id/*", upstream: "${UPSTREAM}", methods: [GET, POST], rate_limit: {rps: 100}}
   - {path: "/open/:id/admin", upstream: "${UPSTREAM}"}
   - {path: "/slow", upstream: "${UPSTREAM}", timeout_ms: 50}
   - {path: "/users/*", upstream: "${UPSTREAM}", auth_required: true, require: {scope: admin}}
@@ -153,7 +153,9 @@ func TestErrorResponsesMatchOpenAPI(t *testing.T) {
 	get("/single/x", 429)
 	release()
 	release = holdRequest(t, n, upstream, "/open/1/x")
+	reload(t, n, configFile(errorRoutes, "max_in_flight: 1"))
 	get("/open/1/x", 503)
+	reload(t, n, configFile(errorRoutes))
 	release()
 	upstream.Fail("delay_ms=600000")
 	get("/slow", 504)

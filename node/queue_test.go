@@ -12,7 +12,7 @@ import (
 
 const waitingRoutes = `
 routes:
-  - {path: "/day", upstream: "${UPSTREAM}", max_in_flight: 1, rate_limit: [{key_by: "header:X-Caller", rate: 200, per: day, burst: 1, wait_ms: 600000}]}
+  - {path: "/day", upstream: "${UPSTREAM}", rate_limit: [{key_by: "header:X-Caller", rate: 200, per: day, burst: 1, wait_ms: 600000}]}
 `
 
 // isWaiting returns a condition for the number of requests that wait.
@@ -32,7 +32,7 @@ func enqueue(t *testing.T, n *harness.Node) net.Conn {
 	return client
 }
 
-// A queued request does not count toward max_in_flight of its route. If its client disconnects, it leaves the queue.
+// A queued request does not delay other callers. If its client disconnects, it leaves the queue.
 // Requests that would wait longer than wait_ms are rejected at once.
 func TestQueueOfOneCaller(t *testing.T) {
 	t.Parallel()

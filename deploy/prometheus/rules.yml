@@ -118,7 +118,7 @@ groups:
         for: 30s
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} rejects requests above max_in_flight ({{ $labels.scope }})"
+          summary: "{{ $labels.instance }} rejects requests above max_in_flight"
 
       - alert: GatewayConfigDrift
         expr: max(gateway_cluster_config_versions) > 1

@@ -253,18 +253,18 @@ tests:
   - name: GatewayOverloaded fires
     interval: 15s
     input_series:
-      - {series: 'gateway_inflight_rejected_total{instance="a", scope="node"}', values: '0+1x20'}
+      - {series: 'gateway_inflight_rejected_total{instance="a"}', values: '0+1x20'}
     alert_rule_test:
       - eval_time: 2m
         alertname: GatewayOverloaded
         exp_alerts:
-          - exp_labels: {severity: "warning", instance: "a", scope: "node"}
+          - exp_labels: {severity: "warning", instance: "a"}
             exp_annotations:
-              summary: "a rejects requests above max_in_flight (node)"
+              summary: "a rejects requests above max_in_flight"
   - name: GatewayOverloaded keeps quiet
     interval: 15s
     input_series:
-      - {series: 'gateway_inflight_rejected_total{instance="a", scope="node"}', values: '5x20'}
+      - {series: 'gateway_inflight_rejected_total{instance="a"}', values: '5x20'}
     alert_rule_test:
       - {eval_time: 2m, alertname: GatewayOverloaded, exp_alerts: []}
   - name: GatewayConfigDrift fires

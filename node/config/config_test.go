@@ -177,7 +177,6 @@ routes: [{path: "/a", upstream: "http://a", auth_required: true}, {path: "/a", u
 	f(`routes: [{path: "/a/:x", upstream: "http://a", rewrite: "/b/:y"}]`, `routes[0].rewrite: must name parameters of path only, not :y`)
 	f(`routes: [{path: "/a", upstream: "http://a", rewrite: "/b", strip_prefix: "/a"}]`, `routes[0].rewrite: must not be used together with strip_prefix, got both`)
 	f(`routes: [{path: "/a", upstream: "http://a", cors: {allow_origins: [x]}}]`, `routes[0].cors.allow_origins[0]: must be * or scheme`)
-	f(`routes: [{path: "/a", upstream: "http://a", max_in_flight: -1}]`, `routes[0].max_in_flight: must be between 0 and 1000000, got -1`)
 	f(`routes: [{path: "/a", upstream: "http://a", max_body_bytes: some}]`, `routes[0].max_body_bytes: must be `)
 	f(`routes: [{path: "/a", upstream: "http://a", response_headers: {set: {Content-Length: "1"}}}]`, `routes[0].response_headers.set.Content-Length: must not be a field`)
 	f(`routes: [{path: "/a", upstream: "http://a", request_headers: {set: {X: "s\necret"}}}]`, `routes[0].request_headers.set.X: must be text without line breaks`)

@@ -33,8 +33,7 @@ type Route struct {
 
 	Rewrite         string                `yaml:"rewrite" is:"template url sent placeholder"` // template of the path and query that the upstream receives
 	CORS            *CORS                 `yaml:"cors" is:"base"`                             // replaces the global section
-	MaxInFlight     int                   `yaml:"max_in_flight"`
-	MaxBodyBytes    BodyLimit             `yaml:"max_body_bytes"` // 0: server.body_limit_bytes
+	MaxBodyBytes    BodyLimit             `yaml:"max_body_bytes"`                             // 0: server.body_limit_bytes
 	ResponseHeaders rewrite.ResponseRules `yaml:"response_headers" is:"placeholder"`
 
 	// AllowAmbiguousPath allows paths that some servers would resolve to another route.
@@ -162,7 +161,6 @@ func (r *Route) validPaths() []string {
 func (r *Route) validateRequestRules() error {
 	errs := []error{
 		r.ResponseHeaders.Validate("response_headers"),
-		check.Between("max_in_flight", r.MaxInFlight, 0, 1_000_000),
 		r.MaxBodyBytes.validate("max_body_bytes", 0),
 		check.OneOf("trailing_slash", cmp.Or(r.TrailingSlash, "keep"), "keep", "remove"),
 	}

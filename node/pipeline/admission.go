@@ -30,29 +30,22 @@ func (req *request) checkAdmission() error {
 	if bodySize(&req.ctx.Request) > req.route.MaxBodySize(req.grpc()) {
 		return req.route.ErrBodyTooLarge
 	}
-	if err := req.acquireNodeInflight(); err != nil || req.dryRun != nil {
-		return err
-	}
-	return req.acquireRouteInflight()
+	return req.acquireInflight()
 }
 
 // inflightLimits count the requests in progress on the node.
 type inflightLimits struct {
 	node     *budget.Budget
 	queued   budget.Counter // the subset of node that is queued by a limit
-	rejected *prometheus.CounterVec
+	rejected prometheus.Counter
 }
 
 func newInflightLimits(registry prometheus.Registerer) *inflightLimits {
-	l := &inflightLimits{
+	return &inflightLimits{
 		node: budget.New("max_in_flight_per_client", budget.Limit{}, registry),
-		rejected: metric.CounterVec(registry, "gateway_inflight_rejected_total",
-			"Requests rejected because max_in_flight of the node or of the route was reached.", "scope"),
+		rejected: metric.Counter(registry, "gateway_inflight_rejected_total",
+			"Requests rejected because server.max_in_flight was reached."),
 	}
-	for _, scope := range []string{"node", "route"} {
-		l.rejected.WithLabelValues(scope) // exported as 0 from the start
-	}
-	return l
 }
 
 // capacity returns how many requests the node can have in progress: server.max_in_flight, unless the file descriptors
@@ -79,10 +72,10 @@ func inflightLimit(c *config.Server) budget.Limit {
 // requests that can start.
 func maxQueued(c *config.Server) int { return capacity(c) / 2 }
 
-// acquireNodeInflight counts the request once on the node, until it ends. This is the one limit on a client's requests
+// acquireInflight counts the request once on the node, until it ends. This is the one limit on a client's requests
 // in progress, wherever they then wait: in a queue, for the cache, or as a WebSocket.
-func (req *request) acquireNodeInflight() error {
-	if req.dryRun != nil || req.held.node {
+func (req *request) acquireInflight() error {
+	if req.dryRun != nil || req.held.inflight {
 		return nil
 	}
 	limits := req.pipeline.inflight
@@ -90,32 +83,15 @@ func (req *request) acquireNodeInflight() error {
 	case errors.Is(err, budget.ErrPerClient):
 		return problem.TooManyConnections.Because("%s is %d", setting.Path("server.max_in_flight_per_client"), limits.node.Limit().PerClient)
 	case err != nil:
-		limits.rejected.WithLabelValues("node").Inc()
+		limits.rejected.Inc()
 		return problem.Overloaded.Because("%w", explainCapacity(&req.snapshot.Config.Server))
 	}
-	req.held.node = true
+	req.held.inflight = true
 	return nil
-}
-
-func (req *request) acquireRouteInflight() error {
-	if !req.route.InFlight.TryAcquire(req.route.Config.MaxInFlight) {
-		req.pipeline.inflight.rejected.WithLabelValues("route").Inc()
-		return problem.Overloaded.Because("%s is %d", req.route.Setting("max_in_flight"), req.route.Config.MaxInFlight)
-	}
-	req.held.route = true
-	return nil
-}
-
-func (req *request) releaseRouteInflight() {
-	if req.held.route {
-		req.held.route = false
-		req.route.InFlight.Release()
-	}
 }
 
 func (req *request) releaseInflight() {
-	req.releaseRouteInflight()
-	if req.held.node {
+	if req.held.inflight {
 		req.pipeline.inflight.node.Release(req.limitAddr, 1)
 	}
 }

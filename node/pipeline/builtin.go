@@ -120,10 +120,10 @@ func (req *request) respondBuiltin(endpoint builtin) error {
 	}
 	isProbe := req.Path == "/health" || req.Path == "/ready"
 	if !isProbe {
-		if err := req.acquireNodeInflight(); err != nil {
+		if err := req.acquireInflight(); err != nil {
 			return err
 		}
-		req.held.node = false // a client that does not read keeps the response in progress
+		req.held.inflight = false // a client that does not read keeps the response in progress
 		budget, client := req.pipeline.inflight.node, req.limitAddr
 		req.afterSend(func() { budget.Release(client, 1) })
 	}
@@ -159,8 +159,6 @@ func (req *request) authorizeReader(d *routes.Document) (denied bool, err error)
 	if err := req.checkAdmission(); err != nil {
 		return false, err
 	}
-	req.releaseRouteInflight() // readers who wait for a slow document must not use up max_in_flight of the route
-
 	if d.Route.Access.Middleware != nil { // it may enforce access, or cache the document as a response of the route
 		return false, problem.Forbidden.Because("%s keeps its document on the admin port", d.Route.Setting("middleware"))
 	}

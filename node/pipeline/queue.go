@@ -11,8 +11,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/problem"
 )
 
-// Wait implements [limits.Queue]. It waits until an admitted request can start. Meanwhile, the request does not count
-// for max_in_flight of its route, which protects the upstream.
+// Wait implements [limits.Queue]. It waits until an admitted request can start.
 func (req *request) Wait(waiter limiter.Waiter) error {
 	p, c := req.pipeline, &req.snapshot.Config.Server
 	if most := maxQueued(c); most == 0 || !p.inflight.queued.TryAcquire(most) {
@@ -21,7 +20,6 @@ func (req *request) Wait(waiter limiter.Waiter) error {
 	}
 	defer p.inflight.queued.Release()
 	defer req.conn.WatchWhileQueued()()
-	req.releaseRouteInflight()
 
 	start := p.options.Now()
 	err := waiter.Wait(req.context)
@@ -37,7 +35,7 @@ func (req *request) Wait(waiter limiter.Waiter) error {
 	case err != nil:
 		return fmt.Errorf("%w while the request was queued", context.Canceled)
 	}
-	return req.acquireRouteInflight()
+	return nil
 }
 
 // passGate queues the request while the upstream is overloaded, until it gets a permit.

@@ -68,8 +68,8 @@ type request struct {
 
 // held is what a request has taken from the budgets of the node, until it ends.
 type held struct {
-	node, route bool // counted towards the max_in_flight of each
-	memory      int  // bytes of server.max_buffered_bytes
+	inflight bool // counted towards server.max_in_flight
+	memory   int  // bytes of server.max_buffered_bytes
 }
 
 // sent holds the request header values that are needed at the end. They are copied first, because

@@ -52,30 +52,6 @@ func TestRequestOfDisconnectedClientIsNotSent(t *testing.T) {
 	})
 }
 
-// If the route is busy when a request leaves the queue, the client gets an error, and its tokens are refunded.
-func TestBusyRouteAfterWaitChargesNothing(t *testing.T) {
-	t.Parallel()
-	inBubble(t, func(_ http.ResponseWriter, r *http.Request) {
-		if r.Header.Get("X-Caller") == "bob" {
-			<-r.Context().Done()
-		}
-	}, func(b *bubble) {
-		g := b.start(`
-routes:
-  - path: /x
-    upstream: "${UPSTREAM}"
-    max_in_flight: 1
-    rate_limit: [{key_by: "header:X-Caller", rps: 1, wait_ms: 60000}, {key_by: "header:X-Caller", quota: 1000, per: day, name: daily}]`)
-		g.get("/x", "X-Caller", "ann")
-		_, queued := g.dial(get + "X-Caller: ann\r\n\r\n")
-		g.dial(get + "X-Caller: bob\r\n\r\n")
-		g.readResponse(queued, 503)
-		if got := g.used("daily", "ann"); got != 1 {
-			b.Errorf("%d tokens are used after one response", got)
-		}
-	})
-}
-
 // withRedis gives all gateways that start later one Redis.
 func (b *bubble) withRedis() *fakeredis.Server {
 	server := fakeredis.New(b)

@@ -233,7 +233,7 @@ func TestAdminEndpointChangesNothing(t *testing.T) {
 	gateway := harness.Start(t, harness.Config{
 		More: fmt.Sprintf("api_keys: [{name: ci, hash: %q}]", keyHash),
 		Routes: []string{fmt.Sprintf(`name: a, path: /a, upstream: %q, timeout_ms: 60000,
-    auth_required: true, max_in_flight: 1,
+    auth_required: true,
     rate_limit: [{key_by: global, rate: 1, per: day}, {rate: 3, per: day, cost_from: "status:401"}]`, upstream.URL)},
 	}.YAML())
 	state := func() (text string) {

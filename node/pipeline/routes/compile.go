@@ -3,7 +3,6 @@ package routes
 import (
 	"cmp"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -16,7 +15,6 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
 	"github.com/go-api-gateway-pro/gateway/auth/keys"
 	"github.com/go-api-gateway-pro/gateway/auth/revocation"
-	"github.com/go-api-gateway-pro/gateway/internal/budget"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/internal/setting"
 	"github.com/go-api-gateway-pro/gateway/node/config"
@@ -54,16 +52,12 @@ type Compiler struct {
 	decisions    *auth.Decisions
 	cacheMetrics cacheMetrics
 	translating  sync.Mutex // so that the OpenAPI documents of many routes do not take CPU and memory at once
-
-	mu       sync.Mutex
-	inFlight map[string]*budget.Counter // by route ID
 }
 
 // NewCompiler returns a Compiler and registers its metrics.
 func NewCompiler(o Options, handlers *middleware.Registry) *Compiler {
 	return &Compiler{
 		options: o, middleware: handlers, decisions: auth.NewDecisions(o.Registry), cacheMetrics: newCacheMetrics(o.Registry, o.Cache),
-		inFlight: map[string]*budget.Counter{},
 	}
 }
 
@@ -158,10 +152,6 @@ func (c *Compiler) compileRoute(s *Snapshot, cfg *config.Route, key string) (r *
 		r.Cache = c.cacheMetrics.newCache(cfg, id+" "+r.Label, s.Config.Server.MaxCacheBytes) // purges use the label
 		r.Cache.Values = r.sentValues(s.Config.APIKeyAuth)
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	r.InFlight = cmp.Or(c.inFlight[id], &budget.Counter{})
-	c.inFlight[id] = r.InFlight
 	return r, nil
 }
 
@@ -184,12 +174,12 @@ func routeID(r *config.Route) string {
 // routes. The request metrics with one of otherLabels stay. Requests in progress on older snapshots can finish.
 func (c *Compiler) Retain(s *Snapshot, otherLabels []string) {
 	var upstreams []*proxy.Forwarder
-	labels, counters := map[string]bool{}, map[*budget.Counter]bool{}
+	labels := map[string]bool{}
 	for _, label := range otherLabels {
 		labels[label] = true
 	}
 	for _, r := range s.Routes {
-		labels[r.Label], counters[r.InFlight] = true, true
+		labels[r.Label] = true
 		if r.Upstream != nil {
 			upstreams = append(upstreams, r.Upstream)
 		}
@@ -203,7 +193,4 @@ func (c *Compiler) Retain(s *Snapshot, otherLabels []string) {
 		c.cacheMetrics.requests.DeletePartialMatch(prometheus.Labels{"route": removed})
 		c.cacheMetrics.staleIfError.DeleteLabelValues(removed)
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	maps.DeleteFunc(c.inFlight, func(_ string, counter *budget.Counter) bool { return !counters[counter] })
 }

@@ -5,7 +5,6 @@ import (
 	"math"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/internal/budget"
 	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/gate"
@@ -26,7 +25,6 @@ type Route struct {
 
 	Access          Access
 	Limits          *limits.Route
-	InFlight        *budget.Counter  // for max_in_flight
 	CORS            *CORS            // its own rules, or else the global ones
 	Cache           *Cache           // nil: none
 	Upstream        *proxy.Forwarder // nil: the gateway responds itself
