@@ -25,7 +25,7 @@ func TestDisconnectingDoesNotAvoidTheCost(t *testing.T) {
 			n, upstream := start(t, `routes:
   - {path: "/1", upstream: "${UPSTREAM}", rate_limit: [{name: one, quota: 1000, per: month, key_by: "header:X-Team", cost: 10, cost_from: "json:usage.total_tokens"}]}
   - {path: "/2", upstream: "${HTTP2_UPSTREAM}", rate_limit: [{name: two, quota: 1000, per: month, key_by: "header:X-Team", cost: 10, cost_from: "json:usage.total_tokens"}]}
-`, fmt.Sprint("write_timeout_ms: ", writeTimeoutMS), "body_limit_bytes: 100000")
+`, fmt.Sprint("write_timeout_ms: ", writeTimeoutMS))
 			left := make(chan struct{})
 			upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
 				w.Header().Set("Content-Type", "text/event-stream")

@@ -35,7 +35,7 @@ routes:
   - path: "/*"
     upstream: "${UPSTREAM}"
     rate_limit: [{key_by: global, concurrency: 1, wait_ms: 600000}, {key_by: ip, quota: 1000, per: month}]
-`, "body_limit_bytes: 2000000")
+`)
 	for _, size := range []int{10_000, 200_000, 1_000_000} {
 		release := holdRequest(t, n, upstream, "/first")
 		path := fmt.Sprint("/left-", size)
@@ -59,7 +59,7 @@ func TestQueuedUploadArrivesCompletely(t *testing.T) {
 	t.Parallel()
 	for _, memory := range []int{1 << 20, 256 << 20} { // too little for the body, and enough
 		n, upstream := start(t, `routes: [{path: "/*", upstream: "${UPSTREAM}", rate_limit: {key_by: ip, concurrency: 1, wait_ms: 600000}}]`,
-			"body_limit_bytes: 2000000", fmt.Sprint("max_buffered_bytes: ", memory))
+			fmt.Sprint("max_buffered_bytes: ", memory))
 		release := holdRequest(t, n, upstream, "/first")
 		body, done := strings.Repeat("0123456789", 99_999), make(chan harness.Response)
 		go func() { done <- harness.Request(t, "POST", n.URL("/a"), body) }()

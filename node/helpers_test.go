@@ -82,7 +82,7 @@ func run(tb testing.TB, config string, log io.Writer) (gateway *node.Node, stop 
 func configFile(sections string, server ...string) string {
 	keys := strings.Join(server, ", ")
 	for _, key := range []string{
-		"drain_delay_ms: 0", "body_limit_bytes: 1000", "max_header_bytes: 2048",
+		"drain_delay_ms: 0", "max_header_bytes: 2048",
 		"builtin: {metrics: admin}",                         // see harness.Node.MetricsPage
 		"read_timeout_ms: 60000", "write_timeout_ms: 60000", // so that a busy machine does not reach them
 	} {
@@ -95,6 +95,9 @@ func configFile(sections string, server ...string) string {
 	}
 	return "server: {host: 127.0.0.1, port: 0, " + keys + "}\nadmin: {port: 0}\n" + harness.QuotasAtNoon(sections)
 }
+
+// bodyLimit returns a section that limits the request bodies of all routes.
+func bodyLimit(bytes int) string { return fmt.Sprintf("defaults: {max_body_bytes: %d}\n", bytes) }
 
 // reload replaces the configuration file with a valid one, and returns once it is in effect.
 func reload(tb testing.TB, n *harness.Node, config string) {

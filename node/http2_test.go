@@ -145,7 +145,7 @@ func TestHTTP2StreamsCountAsConnections(t *testing.T) {
 // it.
 func TestHTTP2RefusedUploadDoesNotEndConnection(t *testing.T) {
 	t.Parallel()
-	n, upstream := start(t, `routes: [{path: "/1", upstream: "${UPSTREAM}"}, {path: "/2", upstream: "${HTTP2_UPSTREAM}"}]`, "body_limit_bytes: 1000000")
+	n, upstream := start(t, `routes: [{path: "/1", upstream: "${UPSTREAM}"}, {path: "/2", upstream: "${HTTP2_UPSTREAM}"}]`)
 	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusForbidden) })
 	c := http2Client(t, nil)
 	for _, path := range []string{"/1", "/2"} {

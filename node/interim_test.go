@@ -174,7 +174,7 @@ func TestInterimResponsesAreNotSentInsideOthers(t *testing.T) {
 // A client can need the 1xx response for the rest of its upload.
 func TestInterimResponseDuringUpload(t *testing.T) {
 	t.Parallel()
-	n, upstream := start(t, interimRoutes, "body_limit_bytes: 1000000")
+	n, upstream := start(t, interimRoutes)
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(http.StatusEarlyHints)
 		_, _ = io.Copy(io.Discard, r.Body)

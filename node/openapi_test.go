@@ -101,6 +101,7 @@ func (c *openAPIChecker) validate(resp harness.Response, request *openapi3filter
 }
 
 const errorRoutes = `
+defaults: {max_body_bytes: 1000}
 routes:
   - {path: "/open/:id/*", upstream: "${UPSTREAM}", methods: [GET, POST], rate_limit: {rps: 100}}
   - {path: "/open/:id/admin", upstream: "${UPSTREAM}"}

@@ -241,7 +241,7 @@ func boundCases() []refusalCase {
 			name: "in flight for the client", problem: problem.TooManyConnections, server: "max_in_flight_per_client: 1", route: toUpstream, provoke: beside(gets(1)),
 			want: "server.max_in_flight_per_client is 1; if the client is a load balancer, add it to server.trusted_proxies",
 		},
-		{name: "body", problem: problem.BodyTooLarge, route: toUpstream, provoke: raw("POST", "Content-Length: 100000\r\n\r\n"), want: "server.body_limit_bytes is 1000"},
+		{name: "body", problem: problem.BodyTooLarge, sections: bodyLimit(1000), route: toUpstream, provoke: raw("POST", "Content-Length: 100000\r\n\r\n"), want: "routes[1].max_body_bytes is 1000"},
 		{name: "body in chunks", problem: problem.BodyTooLarge, route: toUpstream + "max_body_bytes: 9", provoke: raw("POST", chunk(10)), want: "routes[1].max_body_bytes is 9"},
 		{name: "message", problem: problem.BodyTooLarge, route: toHTTP2 + "max_body_bytes: 3", provoke: calls(1, "four"), want: "routes[1].max_body_bytes is 3"},
 		{

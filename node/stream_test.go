@@ -56,7 +56,7 @@ func (b *measuredBody) Read(p []byte) (int, error) {
 
 // It is not parallel, because it measures the heap, which client, node and upstream share.
 func TestLargeBodiesUseConstantMemory(t *testing.T) {
-	n, upstream := start(t, streamRoutes, "body_limit_bytes: 1073741824")
+	n, upstream := start(t, bodyLimit(1073741824)+streamRoutes)
 	f := func(what string, upload, declared bool) {
 		t.Helper()
 		t.Run(what, func(t *testing.T) {
@@ -111,7 +111,7 @@ func TestLargeBodiesUseConstantMemory(t *testing.T) {
 
 // A declared length of 4 MiB must not reserve 4 MiB. It is not parallel, because it measures the heap.
 func TestDeclaredLengthReservesNoMemory(t *testing.T) {
-	n, upstream := start(t, streamRoutes, "body_limit_bytes: 4194304")
+	n, upstream := start(t, streamRoutes)
 	upstream.Handle(func(_ http.ResponseWriter, r *http.Request) { _, _ = io.Copy(io.Discard, r.Body) })
 	const clients = 150
 	before := liveHeap()
@@ -128,7 +128,7 @@ func TestDeclaredLengthReservesNoMemory(t *testing.T) {
 
 func TestRequestIsRejectedBeforeItsBodyIsReceived(t *testing.T) {
 	t.Parallel()
-	n, upstream := start(t, streamRoutes, "body_limit_bytes: 100000000")
+	n, upstream := start(t, bodyLimit(100000000)+streamRoutes)
 	f := func(status int, path string) {
 		t.Helper()
 		t.Run(testutil.CaseName(path), func(t *testing.T) {
@@ -149,7 +149,7 @@ func TestRequestIsRejectedBeforeItsBodyIsReceived(t *testing.T) {
 
 func TestBodyTooLarge(t *testing.T) {
 	t.Parallel()
-	n, upstream := start(t, streamRoutes, "body_limit_bytes: 20000")
+	n, upstream := start(t, bodyLimit(20000)+streamRoutes)
 	upstream.Handle(func(_ http.ResponseWriter, r *http.Request) {
 		if _, err := io.Copy(io.Discard, r.Body); err == nil {
 			t.Error("the upstream received a whole body")
@@ -177,7 +177,7 @@ routes:
   - {path: "/other", upstream: "${UPSTREAM}", auth_required: false}
 `
 	}
-	n, _ := start(t, routes("20000"), "body_limit_bytes: 1000")
+	n, _ := start(t, bodyLimit(1000)+routes("20000"))
 	f := func(path string, size, want int) {
 		t.Helper()
 		t.Run(testutil.CaseName(path, size), func(t *testing.T) {
@@ -190,7 +190,7 @@ routes:
 	f("/upload", 20_000, 200)
 	f("/upload", 20_001, 413)
 	f("/other", 1001, 413)
-	reload(t, n, configFile(routes("unlimited"), "body_limit_bytes: 1000"))
+	reload(t, n, configFile(bodyLimit(1000)+routes("unlimited")))
 	f("/upload", 2_000_000, 200)
 	f("/other", 1001, 413)
 }
@@ -205,8 +205,7 @@ func TestOnlyRequestsWithSmallBodiesAreRetried(t *testing.T) {
 		t.Helper()
 		t.Run(testutil.CaseName(path, body), func(t *testing.T) {
 			t.Helper()
-			n, upstream := start(t, `routes: [{path: "/open/*", upstream: "${UPSTREAM}", retry: {attempts: 3, backoff_ms: 0, max_body_bytes: 0}}]`,
-				"body_limit_bytes: 1000000")
+			n, upstream := start(t, `routes: [{path: "/open/*", upstream: "${UPSTREAM}", retry: {attempts: 3, backoff_ms: 0, max_body_bytes: 0}}]`)
 			upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
 				_, _ = io.Copy(io.Discard, r.Body)
 				w.WriteHeader(503)
@@ -366,7 +365,7 @@ func TestClientDisconnectAbortsTheUpstreamRequest(t *testing.T) {
 
 func TestExpectContinue(t *testing.T) {
 	t.Parallel()
-	n, upstream := start(t, streamRoutes, "body_limit_bytes: 100000")
+	n, upstream := start(t, bodyLimit(100000)+streamRoutes)
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
 		got, err := io.ReadAll(r.Body)
 		fmt.Fprintf(w, "%d %v %s", len(got), err, r.Header.Get("Expect"))
@@ -408,7 +407,7 @@ func TestExpectContinue(t *testing.T) {
 
 func TestUpstreamRespondsBeforeItHasReadTheBody(t *testing.T) {
 	t.Parallel()
-	n, upstream := start(t, streamRoutes, "body_limit_bytes: 1000000000")
+	n, upstream := start(t, bodyLimit(1000000000)+streamRoutes)
 	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Connection", "close")
 		w.WriteHeader(http.StatusForbidden)
@@ -428,7 +427,7 @@ func TestUpstreamRespondsBeforeItHasReadTheBody(t *testing.T) {
 func TestUploadContinuesAfterInterimResponse(t *testing.T) {
 	t.Parallel()
 	const size = 400_000
-	n, upstream := start(t, streamRoutes, "body_limit_bytes: 1000000000")
+	n, upstream := start(t, bodyLimit(1000000000)+streamRoutes)
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/open/hints" {
 			w.WriteHeader(http.StatusEarlyHints)
@@ -458,7 +457,7 @@ func TestUploadContinuesAfterInterimResponse(t *testing.T) {
 // The client gets the response even if it pauses in the middle of its upload.
 func TestUpstreamRespondsDuringPauseOfUpload(t *testing.T) {
 	t.Parallel()
-	n, upstream := start(t, streamRoutes, "body_limit_bytes: 1000000000, read_timeout_ms: 600000")
+	n, upstream := start(t, bodyLimit(1000000000)+streamRoutes, "read_timeout_ms: 600000")
 	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Connection", "close")
 		w.WriteHeader(http.StatusForbidden)
@@ -473,7 +472,7 @@ func TestUpstreamRespondsDuringPauseOfUpload(t *testing.T) {
 // the client could lose the response.
 func TestRejectedUploadDoesNotResetTheConnection(t *testing.T) {
 	t.Parallel()
-	n, _ := start(t, streamRoutes, "body_limit_bytes: 1000000")
+	n, _ := start(t, streamRoutes)
 	f := func(path string, declared, sent, status int) {
 		t.Helper()
 		t.Run(testutil.CaseName(path, sent), func(t *testing.T) {
@@ -507,8 +506,8 @@ routes:
   - {path: "/limited", upstream: "${UPSTREAM}", auth_required: false, rate_limit: {rate: 1, per: day, key_by: ip}}
   - {path: "/dead", upstream: "http://127.0.0.1:1", auth_required: false}
 `
-	plain, _ := start(t, routes, "body_limit_bytes: 50000000")
-	secure, _ := start(t, routes, fmt.Sprintf("body_limit_bytes: 50000000, tls: {cert_file: %q, key_file: %q}", filepath.Join(dir, "node.crt"), filepath.Join(dir, "node.key")))
+	plain, _ := start(t, bodyLimit(50000000)+routes)
+	secure, _ := start(t, bodyLimit(50000000)+routes, fmt.Sprintf("tls: {cert_file: %q, key_file: %q}", filepath.Join(dir, "node.crt"), filepath.Join(dir, "node.key")))
 	body := make([]byte, 20<<20)
 	for _, useTLS := range []bool{false, true} {
 		for _, c := range []struct {
@@ -560,7 +559,7 @@ func TestResponseTrailersAreForwarded(t *testing.T) {
 // The trailer of a large body comes when the upstream has already received most of it. It never receives the end.
 func TestTrailerOfStreamedBodyIsRejected(t *testing.T) {
 	t.Parallel()
-	n, upstream := start(t, streamRoutes, "body_limit_bytes: 1000000")
+	n, upstream := start(t, streamRoutes)
 	upstream.Handle(func(_ http.ResponseWriter, r *http.Request) {
 		if _, err := io.Copy(io.Discard, r.Body); err == nil {
 			t.Error("the upstream has received the complete request")

@@ -3,9 +3,8 @@ server:
   port: 443
   http_port: 80
   tls: {cert_file: /etc/gateway/tls/cert.pem, key_file: /etc/gateway/tls/key.pem}
-  body_limit_bytes: 524288000
   builtin: {metrics: admin, docs: admin, openapi: admin}
-defaults: {preserve_host: true}
+defaults: {preserve_host: true, max_body_bytes: 524288000}
 routes:
   - {path: "/*", upstream: "http://web:5000"}
   - {path: "/identity/*", upstream: "http://identity:5000"}

@@ -1,11 +1,11 @@
 # Budibase, behind a load balancer that terminates TLS: redirects that keep the path, two limits, and an error page.
 server:
   port: 10000
-  body_limit_bytes: 52428800
   builtin: {metrics: admin, docs: admin, openapi: admin}
 error_pages:
   html: "<!doctype html><title>Budibase</title><h1>{title}</h1><p>Please try again. Request {request_id}</p>"
 defaults:
+  max_body_bytes: 52428800
   preserve_host: true
   compress: true
   response_headers: {set: {X-Frame-Options: SAMEORIGIN, X-Content-Type-Options: nosniff}}

@@ -1,9 +1,8 @@
 # Huly, behind a load balancer that terminates TLS. Its WebSockets have a JWT as their path.
 server:
   port: 8080
-  body_limit_bytes: 104857600
   builtin: {metrics: admin, docs: admin, openapi: admin}
-defaults: {preserve_host: true}
+defaults: {preserve_host: true, max_body_bytes: 104857600}
 routes:
   - {path: "/*", upstream: "http://front:8080"}
   - {name: sessions, path: "/eyJ*/*", upstream: "http://transactor:3333"}

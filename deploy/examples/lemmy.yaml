@@ -1,9 +1,8 @@
 # Lemmy: one URL is a page for browsers, and an ActivityPub document for other servers.
 server:
   port: 8536
-  body_limit_bytes: 20971520
   builtin: {metrics: admin, docs: admin, openapi: admin}
-defaults: {preserve_host: true}
+defaults: {preserve_host: true, max_body_bytes: 20971520}
 routes:
   - {name: pages, path: "/*", methods: [GET], trailing_slash: remove, upstream: "http://ui:1234"}
   - {name: activities, path: "/*", methods: [GET], headers: {Accept: "*activity+json*"}, upstream: "http://lemmy:8536"}

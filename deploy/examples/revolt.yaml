@@ -4,9 +4,8 @@ server:
   http_port: 80
   tls:
     acme: {domains: [chat.example.com], storage_dir: /var/lib/gateway}
-  body_limit_bytes: 20971520
   builtin: {metrics: admin, docs: admin, openapi: admin}
-defaults: {preserve_host: true, prefix_redirects: true}
+defaults: {preserve_host: true, prefix_redirects: true, max_body_bytes: 20971520}
 routes:
   - {path: "/*", upstream: "http://web:5000"}
   - {path: "/api/*", strip_prefix: /api, upstream: "http://api:14702"}

@@ -60,7 +60,7 @@ FILE:4:3: error: log.colour: unknown key, allowed: access, access_sample_ratio, 
 
 func TestCheckReportsBadVariables(t *testing.T) {
 	t.Parallel()
-	expectErrors(t, "server:\n  port: ${LETTERS}\n  host: \"x-${TEST_UNSET}\"\n  body_limit_bytes: 5${LETTERS:-}\nredis: {db: 1${OPEN}\n", `
+	expectErrors(t, "server:\n  port: ${LETTERS}\n  host: \"x-${TEST_UNSET}\"\n  max_header_bytes: 5${LETTERS:-}\nredis: {db: 1${OPEN}\n", `
 FILE:5:1: error: cannot parse YAML: did not find expected ',' or '}' in the section that begins here
     5 | redis: …
       | ^

@@ -78,18 +78,17 @@ type Config struct {
 
 // Server configures the data port. Most settings need a restart, see [RestartRequired].
 type Server struct {
-	Host             string    `yaml:"host" is:"runtime"`
-	Port             int       `yaml:"port" is:"runtime"` // 0 picks a free one
-	ReadTimeoutMS    int       `yaml:"read_timeout_ms" is:"runtime"`
-	WriteTimeoutMS   int       `yaml:"write_timeout_ms" is:"runtime"`
-	IdleTimeoutMS    int       `yaml:"idle_timeout_ms" is:"runtime"`
-	DrainDelayMS     int       `yaml:"drain_delay_ms" is:"runtime reloadable"`   // how long the port stays open after /ready began to fail
-	DrainTimeoutMS   int       `yaml:"drain_timeout_ms" is:"runtime reloadable"` // for the whole shutdown, including the delay
-	BodyLimitBytes   BodyLimit `yaml:"body_limit_bytes"`
-	MaxInFlight      int       `yaml:"max_in_flight" is:"reloadable"` // requests at once; 0: as file descriptors allow
-	MaxBufferedBytes int       `yaml:"max_buffered_bytes"`            // memory for request bodies: retries, queues, middleware
-	MaxCacheBytes    int       `yaml:"max_cache_bytes"`               // memory for stored responses of all routes; 0: no cache
-	MaxHeaderBytes   int       `yaml:"max_header_bytes"`
+	Host             string `yaml:"host" is:"runtime"`
+	Port             int    `yaml:"port" is:"runtime"` // 0 picks a free one
+	ReadTimeoutMS    int    `yaml:"read_timeout_ms" is:"runtime"`
+	WriteTimeoutMS   int    `yaml:"write_timeout_ms" is:"runtime"`
+	IdleTimeoutMS    int    `yaml:"idle_timeout_ms" is:"runtime"`
+	DrainDelayMS     int    `yaml:"drain_delay_ms" is:"runtime reloadable"`   // how long the port stays open after /ready began to fail
+	DrainTimeoutMS   int    `yaml:"drain_timeout_ms" is:"runtime reloadable"` // for the whole shutdown, including the delay
+	MaxInFlight      int    `yaml:"max_in_flight" is:"reloadable"`            // requests at once; 0: as file descriptors allow
+	MaxBufferedBytes int    `yaml:"max_buffered_bytes"`                       // memory for request bodies: retries, queues, middleware
+	MaxCacheBytes    int    `yaml:"max_cache_bytes"`                          // memory for stored responses of all routes; 0: no cache
+	MaxHeaderBytes   int    `yaml:"max_header_bytes"`
 	// MaxInFlightPerClient limits the requests in progress of one client address. 0: a quarter of MaxInFlight, or of
 	// the requests that the file descriptors allow if that is less, or if MaxInFlight is 0.
 	MaxInFlightPerClient int `yaml:"max_in_flight_per_client" is:"reloadable"`
@@ -141,7 +140,8 @@ func Default() Config {
 			Host: "0.0.0.0", Port: 8080, HTTPRedirect: true,
 			ReadTimeoutMS: 5000, WriteTimeoutMS: 5000, IdleTimeoutMS: 75_000,
 			DrainDelayMS: 2000, DrainTimeoutMS: 130_000,
-			BodyLimitBytes: 4 << 20, MaxHeaderBytes: 16 << 10, MaxConnectionsPerClient: 1024, MaxInFlight: 10_000, MaxBufferedBytes: 256 << 20, MaxCacheBytes: 256 << 20,
+			MaxHeaderBytes: 16 << 10, MaxConnectionsPerClient: 1024, MaxInFlight: 10_000,
+			MaxBufferedBytes: 256 << 20, MaxCacheBytes: 256 << 20,
 			IPv6Prefix: clientip.DefaultIPv6Prefix,
 			Builtin:    Builtin{Health: "data", Ready: "data", Metrics: "data", Docs: "data", OpenAPI: "data"},
 		},

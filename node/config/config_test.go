@@ -138,7 +138,7 @@ func TestInvalidConfigs(t *testing.T) {
 	}
 	f("sever: {port: 1}", "sever: unknown key, did you mean server?")
 	f("server: {prot: 1}", "server.prot: unknown key, did you mean port? (line 1)")
-	f("server: {colour: 1}", "server.colour: unknown key, allowed: body_limit_bytes,")
+	f("server: {colour: 1}", "server.colour: unknown key, allowed: builtin,")
 	f("server: {port: eighty}", `server.port: must be a whole number, got "eighty" (line 1)`)
 	f("server: {port: 70000}", "server.port: must be between 0 and 65535, got 70000 (line 1)")
 	f("server: [1]", "server: must be a section of keys, got a list")

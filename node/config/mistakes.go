@@ -113,17 +113,9 @@ func isUnnamedQuota(l RateLimit) bool { return l.Quota > 0 && l.Name == "" }
 // mistakeWarnings names settings that probably do not do what their author expects.
 func (c *Config) mistakeWarnings() (warnings []string) {
 	warn := func(format string, args ...any) { warnings = append(warnings, fmt.Sprintf(format, args...)) }
-	const zeroBody = "%s.max_body_bytes is 0, which means server.body_limit_bytes. For no limit, write unlimited."
-	hasDefaultLimit := c.source.IsSet("defaults.max_body_bytes") // then 0 is how a route returns to the server's limit
-	if hasDefaultLimit && c.Defaults.MaxBodyBytes == 0 {
-		warn(zeroBody, "defaults")
-	}
 	routes, _ := router.New(c.Matches()) // the configuration is valid
 	for i := range c.Routes {
 		r, key := &c.Routes[i], fmt.Sprintf("routes[%d]", i)
-		if !hasDefaultLimit && c.source.IsSet(key+".max_body_bytes") && r.MaxBodyBytes == 0 {
-			warn(zeroBody, key)
-		}
 		if slices.Contains(r.Hosts, "_") {
 			warn("%s.hosts has _, which matches only a host of that name. For all hosts, omit hosts.", key)
 		}

@@ -33,7 +33,7 @@ type Route struct {
 
 	Rewrite         string                `yaml:"rewrite" is:"template url sent placeholder"` // template of the path and query that the upstream receives
 	CORS            *CORS                 `yaml:"cors" is:"base"`                             // replaces the global section
-	MaxBodyBytes    BodyLimit             `yaml:"max_body_bytes"`                             // 0: server.body_limit_bytes
+	MaxBodyBytes    BodyLimit             `yaml:"max_body_bytes"`
 	ResponseHeaders rewrite.ResponseRules `yaml:"response_headers" is:"placeholder"`
 
 	// AllowAmbiguousPath allows paths that some servers would resolve to another route.
@@ -67,7 +67,9 @@ type Route struct {
 }
 
 // SetDefaults sets the defaults of a new element.
-func (r *Route) SetDefaults() { r.UpstreamConfig = proxy.DefaultUpstreamConfig() }
+func (r *Route) SetDefaults() {
+	r.MaxBodyBytes, r.UpstreamConfig = 4<<20, proxy.DefaultUpstreamConfig()
+}
 
 // Label returns the name of a valid route in metrics, traces and logs. By default, that is its first host, if it has
 // one, and its first path.
@@ -161,7 +163,7 @@ func (r *Route) validPaths() []string {
 func (r *Route) validateRequestRules() error {
 	errs := []error{
 		r.ResponseHeaders.Validate("response_headers"),
-		r.MaxBodyBytes.validate("max_body_bytes", 0),
+		r.MaxBodyBytes.validate("max_body_bytes"),
 		check.OneOf("trailing_slash", cmp.Or(r.TrailingSlash, "keep"), "keep", "remove"),
 	}
 	if r.CORS != nil {
@@ -189,9 +191,9 @@ const unlimitedBody = 1 << 60 // bytes
 // NamedValue lets the configuration contain the word unlimited.
 func (BodyLimit) NamedValue() (name string, value int64) { return "unlimited", unlimitedBody }
 
-func (l BodyLimit) validate(path string, least BodyLimit) error {
-	return check.If(l < least || l > unlimitedBody,
-		path, "must be a number of bytes from %d, or unlimited, got %d", int(least), int(l))
+func (l BodyLimit) validate(path string) error {
+	return check.If(l < 1 || l > unlimitedBody,
+		path, "must be a number of bytes from 1, or unlimited, got %d", int(l))
 }
 
 // String returns the limit for documentation.

@@ -116,7 +116,6 @@ func (s Server) Validate() error {
 		check.Between("idle_timeout_ms", s.IdleTimeoutMS, 1, 3_600_000),
 		check.Between("drain_delay_ms", s.DrainDelayMS, 0, 600_000),
 		check.Between("drain_timeout_ms", s.DrainTimeoutMS, 1, 3_600_000),
-		s.BodyLimitBytes.validate("body_limit_bytes", 1),
 		check.Between("max_in_flight", s.MaxInFlight, 0, 1_000_000),
 		check.Between("max_in_flight_per_client", s.MaxInFlightPerClient, 0, 1_000_000),
 		check.Between("max_buffered_bytes", s.MaxBufferedBytes, 1<<20, 1<<40),

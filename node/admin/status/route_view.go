@@ -63,7 +63,7 @@ func (c *Collector) RouteDetail(index int, withSettings bool) (RouteDetail, bool
 	}
 	if withSettings {
 		route := *r.Config
-		route.ForwardAuth, route.MaxBodyBytes = cmp.Or(route.ForwardAuth, snapshot.Config.ForwardAuth), config.BodyLimit(r.MaxBodyBytes)
+		route.ForwardAuth = cmp.Or(route.ForwardAuth, snapshot.Config.ForwardAuth)
 		if len(snapshot.Config.CORS.AllowOrigins) > 0 {
 			route.CORS = cmp.Or(route.CORS, &snapshot.Config.CORS)
 		}

@@ -5,7 +5,6 @@
 package openapi
 
 import (
-	"cmp"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -125,7 +124,7 @@ func Overview(cfg *config.Config, routes []*config.Route, title, version string)
 			op.Summary, shown = "Accepts other methods too", []string{"get"}
 		}
 		for _, method := range shown {
-			op.RequestBody = body(cfg, e.route, method)
+			op.RequestBody = body(e.route, method)
 			paths.add(e.template, method, op)
 		}
 	}
@@ -249,12 +248,12 @@ func servers(hosts []string) []server {
 }
 
 // body describes the request body, for methods that usually have one.
-func body(cfg *config.Config, r *config.Route, method string) *requestBody {
+func body(r *config.Route, method string) *requestBody {
 	if !slices.Contains([]string{"post", "put", "patch"}, method) {
 		return nil
 	}
 	return &requestBody{
-		Description: "Forwarded unchanged; " + cmp.Or(r.MaxBodyBytes, cfg.Server.BodyLimitBytes).String(),
+		Description: "Forwarded unchanged; " + r.MaxBodyBytes.String(),
 		Content: map[string]content{
 			"application/json":         {Schema: map[string]any{}},
 			"application/octet-stream": {Schema: map[string]any{"type": "string", "format": "binary"}},

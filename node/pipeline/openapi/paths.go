@@ -71,7 +71,7 @@ func (p *pathsBuilder) addRoutes(cfg *config.Config) error {
 	for _, e := range entries {
 		op := routeOperation(cfg, e.route)
 		for _, method := range methods(e.route) {
-			op.RequestBody = body(cfg, e.route, method)
+			op.RequestBody = body(e.route, method)
 			p.add(e.template, method, op)
 		}
 	}

@@ -1,7 +1,6 @@
 package routes
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -16,7 +15,6 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth/keys"
 	"github.com/go-api-gateway-pro/gateway/auth/revocation"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
-	"github.com/go-api-gateway-pro/gateway/internal/setting"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/gate"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
@@ -113,18 +111,13 @@ func (c *Compiler) compileRoute(s *Snapshot, cfg *config.Route, key string) (r *
 	r = &Route{
 		Config: cfg, Key: key, Label: cfg.Label(), Metrics: c.options.Requests.Route(cfg.Label()),
 		CORS: s.CORS, ResponseHeaders: rewrite.Compile(cfg.ResponseHeaders.Rules),
-		MaxBodyBytes: int(cmp.Or(cfg.MaxBodyBytes, s.Config.Server.BodyLimitBytes)),
-		patterns:     router.NewPatterns(cfg.Path), readsQuery: len(cfg.Query) > 0 || strings.Contains(cfg.Rewrite, "?"),
+		patterns: router.NewPatterns(cfg.Path), readsQuery: len(cfg.Query) > 0 || strings.Contains(cfg.Rewrite, "?"),
 		RequiredValues: cfg.IdentityInRewrite(),
 	}
 	if !cfg.IsVariant() {
 		r.Limits = s.Limits.AddRoute(cfg, id, key, nil)
 	}
-	if cfg.MaxBodyBytes != 0 {
-		r.ErrBodyTooLarge = problem.BodyTooLarge.Because("%s is %d", r.Setting("max_body_bytes"), r.MaxBodyBytes)
-	} else {
-		r.ErrBodyTooLarge = problem.BodyTooLarge.Because("%s is %d", setting.Path("server.body_limit_bytes"), r.MaxBodyBytes)
-	}
+	r.ErrBodyTooLarge = problem.BodyTooLarge.Because("%s is %d", r.Setting("max_body_bytes"), cfg.MaxBodyBytes)
 	if cfg.Rewrite != "" {
 		if r.Rewrite, err = router.NewPerPath(cfg.Path, cfg.Rewrite, router.NewTarget); err != nil {
 			return nil, err

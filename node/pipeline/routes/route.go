@@ -38,8 +38,7 @@ type Route struct {
 	Params   *router.PerPath[router.Params]    // nil without middleware
 	Response *Response                         // nil: none
 
-	MaxBodyBytes    int   // per body, or per gRPC message; see [Route.MaxBodySize]
-	ErrBodyTooLarge error // names the setting behind MaxBodyBytes
+	ErrBodyTooLarge error // names max_body_bytes and its value
 
 	patterns   *router.PerPath[string]
 	variants   []*Route          // the most specific first
@@ -59,11 +58,11 @@ func (r *Route) ServesGRPC() bool {
 func (r *Route) MaxBodySize(format grpc.Format) int {
 	switch {
 	case format == "" || !r.ServesGRPC():
-		return r.MaxBodyBytes
+		return int(r.Config.MaxBodyBytes)
 	case format == grpc.Native: // can have any number of messages, whereas browsers send one
 		return math.MaxInt // grpc.MessageLimit limits each message
 	case format == grpc.WebText:
-		return base64.StdEncoding.EncodedLen(grpc.PrefixSize + r.MaxBodyBytes)
+		return base64.StdEncoding.EncodedLen(grpc.PrefixSize + int(r.Config.MaxBodyBytes))
 	}
-	return grpc.PrefixSize + r.MaxBodyBytes
+	return grpc.PrefixSize + int(r.Config.MaxBodyBytes)
 }

@@ -177,8 +177,8 @@ const noAccessLog = `log: {access: "off"}`
 // startBareGateway starts a gateway that only forwards.
 func startBareGateway(env *benchenv.Env, cert *benchenv.Certificate, upstream string) []proxy {
 	return []proxy{{name: nameBare, Proxy: env.StartGateway("", harness.Config{
-		Server: "body_limit_bytes: 16777216" + tlsSetting(cert), More: noAccessLog,
-		Routes: []string{fmt.Sprintf(`path: "/route/0/*", upstream: %q`, upstream)},
+		Server: "drain_delay_ms: 0" + tlsSetting(cert), More: noAccessLog,
+		Routes: []string{fmt.Sprintf(`path: "/route/0/*", upstream: %q, max_body_bytes: 16777216`, upstream)},
 	})}}
 }
 

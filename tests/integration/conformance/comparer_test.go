@@ -63,10 +63,10 @@ type route struct {
 // the section server.
 func startGateway(t *testing.T, upstream string, moreServer ...string) *harness.Node {
 	t.Helper()
-	server := []string{"drain_delay_ms: 0", "body_limit_bytes: 16777216", "max_header_bytes: 32768", "read_timeout_ms: 600000", "write_timeout_ms: 600000"}
+	server := []string{"drain_delay_ms: 0", "max_header_bytes: 32768", "read_timeout_ms: 600000", "write_timeout_ms: 600000"}
 	return harness.Start(t, harness.Config{
 		Server: strings.Join(append(server, moreServer...), ", "),
-		More:   `log: {access: "off"}`,
+		More:   "log: {access: off}\ndefaults: {max_body_bytes: 16777216}",
 		Routes: []string{
 			`path: "/*", upstream: "` + upstream + `", breaker: {failures: 1000}`,
 			`path: "/*", upstream: "` + upstream + `", breaker: {failures: 1000}, methods: [TRACE]`,

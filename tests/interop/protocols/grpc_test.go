@@ -73,7 +73,7 @@ func TestGRPCInterop(t *testing.T) {
 		return []string{fmt.Sprintf(`path: "/*", upstream: %q, upstream_tls: {ca_file: %q}`, upstream, certFile)}
 	}
 	gateway := harness.Start(t, harness.Config{
-		Routes: route("h2c://" + clear), Server: "drain_delay_ms: 0, body_limit_bytes: 272000", // for each message; the largest is a little smaller
+		Routes: route("h2c://" + clear), More: "defaults: {max_body_bytes: 272000}", // for each message; the largest is a little smaller
 	}.YAML())
 	secureGateway := harness.Start(t, harness.Config{
 		Routes: route("h2://" + secure), Server: fmt.Sprintf("drain_delay_ms: 0, tls: {cert_file: %q, key_file: %q}", certFile, keyFile),

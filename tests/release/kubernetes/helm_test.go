@@ -106,7 +106,7 @@ func TestChartMergesConfig(t *testing.T) {
 		"volumes": []any{map[string]any{"name": "ca", "secret": map[string]any{"secretName": "redis-ca"}}},
 		"config": map[string]any{
 			"redis":  map[string]any{"username": "gateway", "tls": map[string]any{"enabled": true}},
-			"server": map[string]any{"drain_timeout_ms": 90000, "body_limit_bytes": 1.048576e+08},
+			"server": map[string]any{"drain_timeout_ms": 90000, "max_cache_bytes": 1.048576e+08},
 			"log":    map[string]any{"access": false}, // how Helm reads `access: off`
 		},
 	})
