@@ -20,7 +20,7 @@ type Access struct {
 	AuthOptional bool              `yaml:"auth_optional" excludes:"auth_required"` // allows missing credentials, but not invalid ones
 	Require      *auth.Requirement `yaml:"require"`
 	Issuers      []string          `yaml:"issuers" is:"restriction"`    // accepted jwt entries, and api_keys; empty: all
-	ForwardAuth  *ForwardAuth      `yaml:"forward_auth"`                // nil: the top-level forward_auth
+	ForwardAuth  *ForwardAuth      `yaml:"forward_auth" is:"global"`    // nil: the top-level forward_auth
 	Allow        []string          `yaml:"allow" is:"restriction"`      // CIDRs; empty: all clients
 	Deny         []string          `yaml:"deny"`                        // CIDRs; wins over Allow
 	Middleware   []string          `yaml:"middleware" is:"restriction"` // names of middleware in this binary, in running order

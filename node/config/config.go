@@ -17,6 +17,7 @@
 //	runtime*      A dry run does not read it, so its variables need not be set.
 //	placeholder*  A dry run can use a placeholder if its variables are not set.
 //	identity      It tells routes apart, so it has no default.
+//	global        It replaces the top-level section of the same name, so it has no default.
 //	base          A variant takes it from its base route, not from the defaults.
 //
 // The tag "excludes" lists the keys that a route cannot use together with this one. If the route sets either key of such

@@ -26,8 +26,12 @@ func (c *Config) validateDefaults() error {
 	}
 	errs := []error{c.Defaults.ResponseHeaders.Validate("response_headers")} // they also apply without a route
 	for _, key := range c.Defaults.keys() {
-		if key.Is("identity") && c.source.IsSet("defaults."+key.Name) {
+		switch {
+		case !c.source.IsSet("defaults." + key.Name):
+		case key.Is("identity"):
 			errs = append(errs, check.Errorf(key.Name, "must be in a route, because it tells routes apart"))
+		case key.Is("global"):
+			errs = append(errs, check.Errorf(key.Name, "must be at the top level, where it applies to all routes"))
 		}
 	}
 	return errors.Join(errs...)
@@ -51,9 +55,6 @@ func (c *Config) allowKeyHeaders() {
 		}
 	}
 	add(&c.CORS, "cors")
-	if c.Defaults != nil {
-		add(c.Defaults.CORS, "defaults.cors")
-	}
 	for i := range c.Routes {
 		add(c.Routes[i].CORS, fmt.Sprintf("routes[%d].cors", i))
 	}
@@ -72,7 +73,7 @@ func (c *Config) inheritDefaults(r *Route, path string) {
 		}
 	}
 	for _, key := range r.keys() {
-		if key.Is("identity") || key.Is("base") && r.IsVariant() {
+		if key.Is("identity") || key.Is("global") || key.Is("base") && r.IsVariant() {
 			skipped = append(skipped, key.Name)
 		}
 		for other := range strings.FieldsSeq(key.Tag.Get("excludes")) {
@@ -108,7 +109,7 @@ func (c *Config) mergeSection(own, defaults fields, path, origin string) {
 			c.source.Inherit(path, origin)
 		case isHeaderRules(section):
 			c.mergeHeaderRules(section, fieldsOf(value), path, origin)
-		case slices.ContainsFunc(slices.Collect(maps.Keys(section)), hasKey): // {} takes no defaults, as in cors: {}
+		case slices.ContainsFunc(slices.Collect(maps.Keys(section)), hasKey): // {} takes no defaults, as in retry: {}
 			c.mergeSection(section, fieldsOf(value), path, origin)
 		}
 	}

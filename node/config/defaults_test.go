@@ -40,7 +40,7 @@ func TestDefaults(t *testing.T) {
 	// Sections are merged, without changing the defaults for the next route.
 	f(`retry: {attempts: 2, backoff_ms: 5}`, up+`retry: {backoff_ms: 7}`, up+`retry: {attempts: 2, backoff_ms: 7}`)
 	f(up+`cache: {ttl_s: 5}`, `cache: {vary: [X]}}, {path: /b`, up+`cache: {ttl_s: 5, vary: [X]}}, {path: /b, `+up+`cache: {ttl_s: 5}`)
-	f(`cors: {allow_origins: ["*"]}`, up+`cors: {}`, up+`cors: {}`)
+	f(`retry: {attempts: 2}`, up+`retry: {}`, up)
 	f(`cache: {ttl_s: 5}, health_check: {path: /h}`, up+`cache: off, health_check: false`, up)
 
 	// Defaults that conflict with the route are ignored.
@@ -53,8 +53,8 @@ func TestDefaults(t *testing.T) {
 	f(strict, up+`auth_optional: false`, up+strict)
 
 	// The access rules of a base route win over the defaults.
-	f(up+`allow: [10.0.0.0/8], cors: {}`, `allow: [10.1.0.0/16]`+next+`query: {a: b}`,
-		up+`allow: [10.1.0.0/16], cors: {}`+next+up+`query: {a: b}, allow: [10.1.0.0/16]`)
+	f(up+`allow: [10.0.0.0/8]`, `allow: [10.1.0.0/16]`+next+`query: {a: b}`,
+		up+`allow: [10.1.0.0/16]`+next+up+`query: {a: b}, allow: [10.1.0.0/16]`)
 }
 
 func TestErrorsInDefaultsHaveTheirLine(t *testing.T) {

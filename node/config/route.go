@@ -32,7 +32,7 @@ type Route struct {
 	RateLimits RateLimits `yaml:"rate_limit" is:"single base limit"`
 
 	Rewrite         string                `yaml:"rewrite" is:"template url sent placeholder"` // template of the path and query that the upstream receives
-	CORS            *CORS                 `yaml:"cors" is:"base"`                             // replaces the global section
+	CORS            *CORS                 `yaml:"cors" is:"global"`                           // replaces the global section
 	MaxBodyBytes    BodyLimit             `yaml:"max_body_bytes"`
 	ResponseHeaders rewrite.ResponseRules `yaml:"response_headers" is:"placeholder"`
 
