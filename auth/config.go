@@ -11,7 +11,6 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth/keys"
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/header"
-	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
@@ -52,10 +51,6 @@ type Config struct {
 	// ForwardClaims maps claims to headers for the upstream. Client headers with these names must be removed, see
 	// [Issuers.ClaimHeaders].
 	ForwardClaims map[string]string `yaml:"forward_claims"`
-	// Cookie is the name of a cookie that can contain the token. If empty, cookies are ignored.
-	Cookie string `yaml:"cookie"`
-	// ForwardToken forwards the token to the upstream.
-	ForwardToken bool `yaml:"forward_token"`
 }
 
 // DefaultConfig returns the defaults. They contain no secret.
@@ -66,7 +61,6 @@ func DefaultConfig() Config {
 		LeewayS:       30,
 		UserClaim:     "sub",
 		ForwardClaims: map[string]string{"sub": defaultUserHeader},
-		ForwardToken:  true,
 	}
 }
 
@@ -137,9 +131,6 @@ func (c Config) keyProblems() []error {
 	}
 	if c.Name == APIKeyIssuer || c.Name == certificateIssuer {
 		problems = append(problems, check.Errorf("name", "must not be %s or %s, which are reserved, got %q", APIKeyIssuer, certificateIssuer, c.Name))
-	}
-	if c.Cookie != "" && !httptoken.IsValid(c.Cookie) {
-		problems = append(problems, check.Errorf("cookie", "must be a cookie name, got %q", c.Cookie))
 	}
 	return problems
 }

@@ -54,7 +54,6 @@ func TestConfigValidate(t *testing.T) {
 	f(url("https:///keys"), mustURL)
 	f(url("https://user:planted@id.example/keys"), mustURL)
 	f(url("https://id.example/%zz"), mustURL)
-	f(func(c *Config) { c.Cookie = "a=b" }, `cookie: must be a cookie name, got "a=b"`)
 	f(func(c *Config) { c.LeewayS = -1 }, "leeway_s: must be between 0 and 300, got -1")
 	f(func(c *Config) { c.LeewayS = 301 }, "leeway_s: must be between 0 and 300, got 301")
 	f(func(c *Config) { c.UserClaim = "" }, `user_claim: must name a claim, got ""`)

@@ -165,11 +165,10 @@ func (l Issuers) Validate() error {
 	return errors.Join(problems...)
 }
 
-// uniqueProblems checks the settings that must be unique per entry, and the settings that must be equal because they
-// are needed before the issuer is known.
+// uniqueProblems checks the settings that must be unique per entry.
 func (l Issuers) uniqueProblems(i int) []error {
 	var problems []error
-	c, first := l[i], l[0]
+	c := l[i]
 	for _, field := range []struct{ name, value string }{{"name", c.Name}, {"issuer", c.Issuer}} {
 		others := slices.ContainsFunc(l[:i], func(other Config) bool {
 			return field.name == "name" && other.Name == field.value || field.name == "issuer" && other.Issuer == field.value
@@ -178,21 +177,8 @@ func (l Issuers) uniqueProblems(i int) []error {
 			problems = append(problems, check.Errorf(l.Path(i, field.name), "must be unique and not empty, got %q", field.value))
 		}
 	}
-	if c.Cookie != first.Cookie {
-		problems = append(problems, check.Errorf(l.Path(i, "cookie"), "must be the same as in jwt[0] (%q), got %q", first.Cookie, c.Cookie))
-	}
-	if c.ForwardToken != first.ForwardToken {
-		problems = append(problems, check.Errorf(l.Path(i, "forward_token"), "must be the same as in jwt[0] (%t), got %t",
-			first.ForwardToken, c.ForwardToken))
-	}
 	return problems
 }
-
-// Cookie is the name of the cookie that can contain a token, or "".
-func (l Issuers) Cookie() string { return l[0].Cookie }
-
-// ForwardToken reports whether upstreams receive the token.
-func (l Issuers) ForwardToken() bool { return l[0].ForwardToken }
 
 // VerifiesTokens reports whether any keys are configured.
 func (l Issuers) VerifiesTokens() bool { return slices.ContainsFunc(l, Config.verifiesTokens) }

@@ -70,8 +70,6 @@ func TestIssuersValidate(t *testing.T) {
 	f(func(i Issuers) { i[1].Name = "staff" }, `jwt[1].name: must be unique and not empty, got "staff"`)
 	f(func(i Issuers) { i[0].Name = "" }, `jwt[0].name: must be unique and not empty, got ""`)
 	f(func(i Issuers) { i[1].Issuer = i[0].Issuer }, `jwt[1].issuer: must be unique and not empty, got "https://staff.example"`)
-	f(func(i Issuers) { i[1].Cookie = "session" }, `jwt[1].cookie: must be the same as in jwt[0] (""), got "session"`)
-	f(func(i Issuers) { i[1].ForwardToken = false }, `jwt[1].forward_token: must be the same as in jwt[0] (true), got false`)
 	f(func(i Issuers) { i[1].Name = APIKeyIssuer }, "jwt[1].name: must not be api_keys or client_certificates")
 	f(func(i Issuers) { i[1].LeewayS = -1 }, "jwt[1].leeway_s: must be between 0 and 300, got -1")
 	if err := (Issuers{}).Validate(); err == nil {

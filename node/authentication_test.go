@@ -21,7 +21,9 @@ func keyHash(key string) string {
 
 // credentialRoutes accepts tokens in a header or a cookie, and the API key "the-key".
 var credentialRoutes = `
-jwt: {secret: "` + harness.Secret + `", cookie: session, forward_claims: {sub: X-User-ID, tenant: X-Tenant}, forward_token: false}
+jwt: {secret: "` + harness.Secret + `", forward_claims: {sub: X-User-ID, tenant: X-Tenant}}
+jwt_cookie: session
+forward_jwt: false
 api_keys: [{name: billing, hash: "` + keyHash("the-key") + `", scope: "orders:read", claims: {tenant: acme}}]
 routes:
   - {path: "/users/*", upstream: "${UPSTREAM}", auth_required: true}
@@ -90,7 +92,7 @@ func TestCredentials(t *testing.T) {
 	}
 }
 
-// With forward_token: false the upstream receives the claims and no credentials. It never receives an
+// With forward_jwt: false the upstream receives the claims and no credentials. It never receives an
 // API key.
 func TestCredentialsAreNotForwarded(t *testing.T) {
 	t.Parallel()
@@ -115,7 +117,7 @@ func TestCredentialsAreNotForwarded(t *testing.T) {
 	f("/maybe/1", "; ; ", "X-API-Key", "the-key", "Authorization", "Basic YTpi")
 	f("/open/1", "Basic YTpi; session=x; ", "Authorization", "Basic YTpi", "Cookie", "session=x", "X-API-Key", "the-key")
 
-	reload(t, n, configFile(strings.Replace(credentialRoutes, "forward_token: false", "forward_token: true", 1)))
+	reload(t, n, configFile(strings.Replace(credentialRoutes, "forward_jwt: false", "forward_jwt: true", 1)))
 	f("/users/1", "Bearer "+good+"; ; ", "Authorization", "Bearer "+good)
 	f("/users/1", "; session="+good+"; ", "Cookie", "session="+good)
 	f("/users/1", "; ; ", "X-API-Key", "the-key")

@@ -50,9 +50,10 @@ func userToken(t *testing.T, issuer, user, tenant string) string {
 func TestCacheVariesByUser(t *testing.T) {
 	t.Parallel()
 	service := startAuthService(t, func(w http.ResponseWriter, r *http.Request) { w.Header().Set("X-Shop", r.Header.Get("Cookie")) })
-	const issuer = `cookie: token, forward_claims: {sub: X-User-ID, tenant: X-Tenant}, secret: "` + harness.Secret + `"`
+	const issuer = `forward_claims: {sub: X-User-ID, tenant: X-Tenant}, secret: "` + harness.Secret + `"`
 	n := startWithMiddleware(t, `
 jwt: [{name: staff, user_prefix: "", issuer: staff, `+issuer+`}, {name: partners, user_prefix: "", issuer: partners, `+issuer+`}]
+jwt_cookie: token
 api_keys: [{name: ann, hash: "`+keyHash("key-of-ann-key-of-ann")+`"}, {name: bob, hash: "`+keyHash("key-of-bob-key-of-bob")+`"}]
 routes:
   - {path: "/service", upstream: "${UPSTREAM}", cache: {}, forward_auth: {url: "`+service+`", timeout_ms: 60000, upstream_headers: [X-Shop]}}
@@ -116,7 +117,9 @@ routes:
 func TestMiddlewareHidesNoCookies(t *testing.T) {
 	t.Parallel()
 	n := startWithMiddleware(t, `
-jwt: {secret: "`+harness.Secret+`", cookie: token, forward_token: false}
+jwt: {secret: "`+harness.Secret+`"}
+jwt_cookie: token
+forward_jwt: false
 routes:
   - {path: "/pass", upstream: "${UPSTREAM}", auth_optional: true, cache: {}, middleware: [pass]}
   - {path: "/read", upstream: "${UPSTREAM}", auth_optional: true, cache: {}, middleware: [read]}

@@ -53,6 +53,8 @@ type Config struct {
 	Log             telemetry.LogConfig   `yaml:"log" is:"local runtime"`
 	Otel            telemetry.TraceConfig `yaml:"otel" is:"local runtime"`
 	JWT             auth.Issuers          `yaml:"jwt" is:"single grant"`
+	JWTCookie       string                `yaml:"jwt_cookie"`  // the name of a cookie that can carry the JWT
+	ForwardJWT      bool                  `yaml:"forward_jwt"` // upstreams receive the JWT
 	APIKeys         []auth.APIKey         `yaml:"api_keys" is:"grant"`
 	APIKeysFile     string                `yaml:"api_keys_file" is:"grant"` // its keys are in APIKeys
 	APIKeyAuth      auth.KeyAuth          `yaml:"api_key_auth"`
@@ -153,6 +155,7 @@ func Default() Config {
 		JWT:     auth.Issuers{auth.DefaultConfig()},
 		CORS:    cors,
 
+		ForwardJWT: true,
 		APIKeyAuth: auth.KeyAuth{Headers: []string{auth.APIKeyHeader}},
 	}
 }

@@ -141,6 +141,7 @@ func TestInvalidConfigs(t *testing.T) {
 	f("server: {colour: 1}", "server.colour: unknown key, allowed: builtin,")
 	f("server: {port: eighty}", `server.port: must be a whole number, got "eighty" (line 1)`)
 	f("server: {port: 70000}", "server.port: must be between 0 and 65535, got 70000 (line 1)")
+	f("jwt_cookie: a=b", `jwt_cookie: must be a cookie name, got "a=b"`)
 	f("server: [1]", "server: must be a section of keys, got a list")
 	f("server: {host: example.com}", `server.host: must be an IP address or localhost, got "example.com"`)
 	f("server: {trusted_proxies: [10.0.0.0/33]}", "server.trusted_proxies[0]: ")

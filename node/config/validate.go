@@ -32,6 +32,7 @@ func (c *Config) validate() error {
 		callersErr,
 		c.JWT.Validate(),
 		auth.ValidateAPIKeys(c.APIKeys),
+		check.If(c.JWTCookie != "" && !httptoken.IsValid(c.JWTCookie), "jwt_cookie", "must be a cookie name, got %q", c.JWTCookie),
 		check.Section("api_key_auth", c.APIKeyAuth.Validate()),
 		check.Section("cors", c.CORS.Validate()),
 		c.ErrorPages.validate(),

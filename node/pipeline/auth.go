@@ -87,7 +87,7 @@ func (req *request) readCredentials() (c auth.Credentials, err error) {
 		}
 	}
 	cookies := 0
-	if name := cfg.JWT.Cookie(); name != "" {
+	if name := cfg.JWTCookie; name != "" {
 		c.Cookie, cookies = firstCookie(h, name)
 	}
 	if isAmbiguous || cookies > 1 || c.AreAmbiguous() {

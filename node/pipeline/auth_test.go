@@ -11,7 +11,8 @@ import (
 // It is not parallel, because allocations are counted for the whole process.
 func TestReadingCredentialsDoesNotAllocate(t *testing.T) {
 	p, _ := newTestPipeline(t, `
-jwt: {secret: a-secret-that-only-the-tests-use-0123456, cookie: session}
+jwt: {secret: a-secret-that-only-the-tests-use-0123456}
+jwt_cookie: session
 routes: [{path: /, auth_required: true, respond: {}}]`)
 	req := &request{snapshot: p.Snapshot(), route: p.Snapshot().Routes[0], ctx: &fasthttp.RequestCtx{}}
 	h := &req.ctx.Request.Header

@@ -71,8 +71,7 @@ func (req *request) SendInterim(h *fasthttp.ResponseHeader) {
 
 // fillExchange lists what the upstream is to receive. For the cache, request and response are copies.
 func (req *request) fillExchange(ex *proxy.Exchange, request *fasthttp.Request, response *fasthttp.Response) {
-	jwt := req.snapshot.Config.JWT
-	removesToken := req.route.Access.Auth.Verifier != nil && !jwt.ForwardToken()
+	removesToken := req.route.Access.Auth.Verifier != nil && !req.snapshot.Config.ForwardJWT
 	target := req.route.Rewrite.For(req.Path)
 	*ex = proxy.Exchange{
 		Request:    request,
@@ -93,7 +92,7 @@ func (req *request) fillExchange(ex *proxy.Exchange, request *fasthttp.Request, 
 		HashKey:    req.Value(req.route.Upstream.HashBy),
 	}
 	if removesToken {
-		ex.RemoveCookie = jwt.Cookie()
+		ex.RemoveCookie = req.snapshot.Config.JWTCookie
 	}
 	if req.destination != "" {
 		ex.Destination = req.route.Rewrite.For(req.destination).Path(req.destination)

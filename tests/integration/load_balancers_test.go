@@ -75,7 +75,8 @@ func startBalancedNodes(t *testing.T) *balancedNodes {
 		Replace(documentedExample(t, "operate/load-balancer.md", "Configure the gateway", "yaml"))
 	for i := range 3 {
 		b.nodes = append(b.nodes, harness.Start(t, fmt.Sprintf(`%sadmin: {port: 0}
-jwt: {secret: %q, cookie: session}
+jwt: {secret: %q}
+jwt_cookie: session
 api_keys:
 %sroutes:
   - {path: "/*", upstream: %q, response_headers: {set: {X-Node: "%d"}}}

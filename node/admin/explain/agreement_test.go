@@ -37,7 +37,8 @@ func (d dice) config(upstream *harness.Upstream) string {
 	text := fmt.Sprintf(`server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0, max_header_bytes: 2048,
   read_timeout_ms: 60000, write_timeout_ms: 60000, trusted_proxies: [%s]}
 admin: {port: 0}
-jwt: {secret: %q, forward_token: %s, forward_claims: {sub: X-User-ID, team: X-Team}}
+jwt: {secret: %q, forward_claims: {sub: X-User-ID, team: X-Team}}
+forward_jwt: %s
 api_keys: [{name: ci, hash: %q, scope: read}]
 api_key_auth: {query: k, forward: %s}
 cors: {allow_origins: [%s]}
