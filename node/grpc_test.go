@@ -32,7 +32,7 @@ func TestGRPCStatusOfProblems(t *testing.T) {
 	upstream.Handle(func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
 	n := harness.Start(t, configFile(`
 routes:
-  - {path: "/slow", upstream: "h2c://`+upstream.Addr+`"}
+  - {path: "/slow", max_body_bytes: 1000, upstream: "h2c://`+upstream.Addr+`"}
   - {path: "/dead", upstream: "h2c://127.0.0.1:1"}
   - {path: "/users", upstream: "h2c://127.0.0.1:1", auth_required: true}
   - {path: "/staff", upstream: "h2c://127.0.0.1:1", deny: ["0.0.0.0/0"]}

@@ -22,7 +22,7 @@ routes:
 // rejectedRequests returns a function that checks that the gateway rejects a request and sends nothing to the upstream.
 func rejectedRequests(t *testing.T) func(what string, status int, code, request string) {
 	t.Helper()
-	n, upstream := start(t, streamRoutes)
+	n, upstream := start(t, bodyLimit(1000)+streamRoutes)
 	return func(what string, status int, code, request string) {
 		t.Helper()
 		t.Run(testutil.CaseName(what), func(t *testing.T) {

@@ -472,7 +472,7 @@ func TestUpstreamRespondsDuringPauseOfUpload(t *testing.T) {
 // the client could lose the response.
 func TestRejectedUploadDoesNotResetTheConnection(t *testing.T) {
 	t.Parallel()
-	n, _ := start(t, streamRoutes)
+	n, _ := start(t, bodyLimit(1000000)+streamRoutes)
 	f := func(path string, declared, sent, status int) {
 		t.Helper()
 		t.Run(testutil.CaseName(path, sent), func(t *testing.T) {
