@@ -29,10 +29,10 @@ func (d delegate) NotifyPingComplete(n *memberlist.Node, roundTrip time.Duration
 	before, known := d.p.table.setClockOffset(n.Name, offset)
 	switch {
 	case known && before == 0 && offset != 0:
-		d.p.limitedLog.Warn().Str("member", n.Name).Int64("offset_s", int64(offset/time.Second)).
-			Msg("member clock is skewed")
+		d.p.limitedLog.Warn().Str("peer", n.Name).Int64("offset_s", int64(offset/time.Second)).
+			Msg("node clock is skewed")
 	case before != 0 && offset == 0:
-		d.p.limitedLog.Info().Str("member", n.Name).Msg("member clock is back in sync")
+		d.p.limitedLog.Info().Str("peer", n.Name).Msg("node clock is back in sync")
 	}
 }
 

@@ -83,7 +83,7 @@ func (p *Peer) startJoining() bool {
 	return true
 }
 
-// joiner contacts nodes that are not members yet.
+// joiner contacts nodes that are not in the cluster yet.
 type joiner struct {
 	p         *Peer
 	peers     []string // host:port
@@ -141,7 +141,7 @@ func (j *joiner) sleep(d time.Duration) bool {
 	}
 }
 
-// joinOnce contacts all peers, and later only the peers that are not members. It returns false if one of
+// joinOnce contacts all peers, and later only the peers that are not in the cluster. It returns false if one of
 // them cannot be joined.
 func (j *joiner) joinOnce(ctx context.Context) (complete bool) {
 	var attempts sync.WaitGroup

@@ -117,12 +117,12 @@ func TestLogTellsCrashFromLeave(t *testing.T) {
 			p.table.record(generation, node("after-"+name))
 			waitForLine(t, logs, "after-"+name)
 			for _, level := range want {
-				message := map[string]string{"info": "member left", "warn": "member lost"}[level]
-				if logs.Line(`"member":"`+name, `"level":"`+level, message) == "" {
+				message := map[string]string{"info": "node left", "warn": "node lost"}[level]
+				if logs.Line(`"peer":"`+name, `"level":"`+level, message) == "" {
 					t.Errorf("%s: the log has no %q at level %s:\n%s", name, message, level, logs)
 				}
 			}
-			if got := logs.Count(`"member":"`+name, `"member l`); got != len(want) {
+			if got := logs.Count(`"peer":"`+name, `"node l`); got != len(want) {
 				t.Errorf("%s: got %d lines, want %d:\n%s", name, got, len(want), logs)
 			}
 		})

@@ -97,9 +97,9 @@ type change struct {
 type memberEvent string
 
 const (
-	memberJoined memberEvent = "member joined"
-	memberLeft   memberEvent = "member left" // graceful shutdown
-	memberLost   memberEvent = "member lost" // crashed, stalled or unreachable
+	memberJoined memberEvent = "node joined"
+	memberLeft   memberEvent = "node left" // graceful shutdown
+	memberLost   memberEvent = "node lost" // crashed, stalled or unreachable
 )
 
 func newMemberTable(self Member, now func() time.Time) *memberTable {
@@ -222,7 +222,7 @@ func (t *memberTable) markLeaving(name string) {
 		t.addLeftLocked(l.addr)
 		if !l.wasDraining {
 			t.departed++
-			t.emitChangeLocked(Member{Name: name, Address: l.addr}, memberLeft) // corrects "member lost"
+			t.emitChangeLocked(Member{Name: name, Address: l.addr}, memberLeft) // corrects "node lost"
 		}
 	}
 	if e, seen := t.known[name]; seen {
@@ -413,8 +413,8 @@ func (p *Peer) logChanges() {
 			if c.event == memberLost {
 				level = zerolog.WarnLevel
 			}
-			p.log.WithLevel(level).Str("member", c.member.Name).Str("address", c.member.Address).
-				Str("version", c.member.Version).Int("members", c.size).Msg(string(c.event))
+			p.log.WithLevel(level).Str("peer", c.member.Name).Str("address", c.member.Address).
+				Str("version", c.member.Version).Int("nodes", c.size).Msg(string(c.event))
 		}
 	}
 }

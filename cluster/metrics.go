@@ -17,7 +17,7 @@ type metrics struct {
 
 func newMetrics(reg prometheus.Registerer) *metrics {
 	messages := metric.CounterVec(reg, "gateway_cluster_messages_total",
-		"Messages about shared state that were sent to or received from a member.", "direction")
+		"Messages about shared state that were sent to or received from a node.", "direction")
 	m := &metrics{
 		sent:     messages.WithLabelValues("out"),
 		received: messages.WithLabelValues("in"),
@@ -36,12 +36,12 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 
 // registerGauges comes last, because a scrape reads the whole Peer.
 func (p *Peer) registerGauges(reg prometheus.Registerer) {
-	metric.GaugeFunc(reg, "gateway_cluster_members", "Live members of the cluster, including this node.",
+	metric.GaugeFunc(reg, "gateway_cluster_nodes", "Live nodes of the cluster, including this node.",
 		func() float64 { return float64(p.Size()) })
-	metric.GaugeFunc(reg, "gateway_cluster_members_lost", "Members that stopped responding within the last hour without leaving.",
+	metric.GaugeFunc(reg, "gateway_cluster_nodes_lost", "Nodes that stopped responding within the last hour without leaving.",
 		func() float64 { return float64(len(p.table.lostAddrs())) })
 	metric.GaugeFunc(reg, "gateway_cluster_clock_offset_seconds",
-		"Largest difference between the clocks of this node and a member; 0 if it is at most 5 seconds.",
+		"Largest difference between the clocks of this node and a node; 0 if it is at most 5 seconds.",
 		func() float64 { return p.table.largestClockOffset().Seconds() })
 	metric.GaugeFunc(reg, "gateway_cluster_health_score", "1 while this node processes gossip too slowly or its probes fail; 0 is healthy.",
 		func() float64 { return float64(p.HealthScore()) })

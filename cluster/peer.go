@@ -250,6 +250,6 @@ func (p *Peer) waitForWorkers(ctx context.Context) error {
 	case <-done:
 		return nil
 	case <-ctx.Done():
-		return fmt.Errorf("cannot finish the calls to members: %w", ctx.Err())
+		return fmt.Errorf("cannot finish the calls to nodes: %w", ctx.Err())
 	}
 }

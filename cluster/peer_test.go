@@ -552,14 +552,14 @@ func TestMetrics(t *testing.T) {
 	send([]byte("hello"))
 	testutil.Eventually(t, "a message is counted", func() bool { return count(t, b.metrics.sent) == 1 })
 	want := map[string]int{
-		"gateway_cluster_members":              1,
+		"gateway_cluster_nodes":                1,
 		"gateway_cluster_clock_offset_seconds": 1,
 		"gateway_cluster_health_score":         1,
 		"gateway_cluster_messages_total":       2,
 		"gateway_cluster_rejected_total":       5,
 		"gateway_cluster_dropped_total":        1,
 		"gateway_cluster_join_failures_total":  1,
-		"gateway_cluster_members_lost":         1,
+		"gateway_cluster_nodes_lost":           1,
 	}
 	families, err := reg.Gather()
 	if err != nil {
@@ -568,7 +568,7 @@ func TestMetrics(t *testing.T) {
 	got := make(map[string]int)
 	for _, f := range families {
 		got[f.GetName()] = len(f.GetMetric())
-		if f.GetName() == "gateway_cluster_members" && f.GetMetric()[0].GetGauge().GetValue() != 2 {
+		if f.GetName() == "gateway_cluster_nodes" && f.GetMetric()[0].GetGauge().GetValue() != 2 {
 			t.Errorf("got %v, want 2 members", f)
 		}
 	}

@@ -27,7 +27,7 @@ type watcher struct {
 func (w *watcher) RedisDown(cause error) {
 	w.reconciling.Store(true)
 	w.metrics.toLocal.Inc()
-	w.log.Warn().Str("reason", w.health.Reason()).Err(cause).Int("members", w.view().Members).
+	w.log.Warn().Str("reason", w.health.Reason()).Err(cause).Int("nodes", w.view().Members).
 		Msg("limiter: redis unavailable, using local limits")
 	w.reportMode()
 }

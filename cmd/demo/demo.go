@@ -179,7 +179,7 @@ func (d *demo) waitForCluster(ctx context.Context) error {
 func (d *demo) checkView(ctx context.Context, m *member) error {
 	v, err := d.fetchView(ctx, m)
 	if err == nil && (len(v.Members) != len(d.running()) || !hasAllConfigs(v)) {
-		return fmt.Errorf("node %d knows %d members, or not all of their configurations", m.number, len(v.Members))
+		return fmt.Errorf("node %d knows %d nodes, or not all of their configurations", m.number, len(v.Members))
 	}
 	return err
 }

@@ -210,7 +210,7 @@ func TestDemo(t *testing.T) {
 
 	d.enter("kill 2", "node 2 was killed: the load balancer skips it, 2 left")
 	testutil.Eventually(t, "the demo prints that node 2 has left", func() bool { // it may be too fast to be seen draining
-		return d.output.Line("member ", "node 2: left the cluster") != "" || d.output.Line("member ", "node 2: failed") != ""
+		return d.output.Line("node ", "node 2: left the cluster") != "" || d.output.Line("node ", "node 2: failed") != ""
 	})
 	d.expectNodes("1", "3")
 	joined := d.output.Count("node 2: joined the cluster")
@@ -257,7 +257,7 @@ func TestRepeatedEvents(t *testing.T) {
 	t.Parallel()
 	var out testutil.Buffer
 	p := eventPrinter{demo: &demo{out: &out}, printed: map[string]printedEvent{}}
-	joined := status.Event{Kind: "member", Severity: "ok", Subject: "node 3", Text: "joined the cluster"}
+	joined := status.Event{Kind: "node", Severity: "ok", Subject: "node 3", Text: "joined the cluster"}
 	report := func(node int, after time.Duration, want int) {
 		t.Helper()
 		e := joined
@@ -291,8 +291,8 @@ func TestConfigChangesAreReported(t *testing.T) {
 	own, original := d.read(ownFile), d.read(d.config)
 	allNodes := []string{"node 1", "node 2", "node 3"}
 	change(ownFile, lower(own), "loaded configuration", "node 2")
-	d.waitFor("config ", "cluster: members run 2 different configurations")
-	change(ownFile, own, "all members run the same configuration", "cluster")
+	d.waitFor("config ", "cluster: nodes run 2 different configurations")
+	change(ownFile, own, "all nodes run the same configuration", "cluster")
 	change(d.config, lower(original), "loaded configuration", allNodes...)
 	change(d.config, strings.Replace(original, "rps: 200", "rps: 0", 1), "rejected a changed file", allNodes...)
 	d.waitFor(".rps: must be at least 1, got 0 (line ")

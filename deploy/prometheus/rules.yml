@@ -51,7 +51,7 @@ groups:
 
       # The address of a crashed container disappears, so it cannot be scraped. Only the other nodes notice.
       - alert: GatewayFailed
-        expr: max(gateway_cluster_members_lost - min_over_time(gateway_cluster_members_lost[5m])) > 0
+        expr: max(gateway_cluster_nodes_lost - min_over_time(gateway_cluster_nodes_lost[5m])) > 0
         for: 10s
         labels: {severity: critical}
         annotations:
@@ -64,7 +64,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} uses local limits, because Redis is slow or unavailable"
-          description: Each member enforces its share of every limit. With uneven traffic, the cluster admits less than the limit. The reason field in the log says why.
+          description: Each node enforces its share of every limit. With uneven traffic, the cluster admits less than the limit. The reason field in the log says why.
 
       - alert: GatewayBreakerOpen
         expr: max by (backend) (gateway_breaker_state) >= 2
@@ -125,7 +125,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "the members run {{ $value }} different configurations"
+          summary: "the nodes run {{ $value }} different configurations"
 
       - alert: GatewayReloadFailed
         expr: gateway_config_last_reload_success == 0
@@ -134,11 +134,11 @@ groups:
           summary: "{{ $labels.instance }} rejected its changed configuration and keeps the current one"
 
       - alert: GatewayPartitioned
-        expr: min(gateway_cluster_members) != max(gateway_cluster_members)
+        expr: min(gateway_cluster_nodes) != max(gateway_cluster_nodes)
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: the members report different cluster sizes
+          summary: the nodes report different cluster sizes
           description: The network between them may be partitioned. Without Redis, the cluster then admits more than the limits.
 
       - alert: GatewayPeerRejected

@@ -83,8 +83,8 @@ tests:
   - name: GatewayFailed fires
     interval: 15s
     input_series:
-      - {series: 'gateway_cluster_members_lost{instance="a"}', values: '0x8 1x40'}
-      - {series: 'gateway_cluster_members_lost{instance="b"}', values: '0x48'}
+      - {series: 'gateway_cluster_nodes_lost{instance="a"}', values: '0x8 1x40'}
+      - {series: 'gateway_cluster_nodes_lost{instance="b"}', values: '0x48'}
     alert_rule_test:
       - eval_time: 3m
         alertname: GatewayFailed
@@ -96,8 +96,8 @@ tests:
   - name: GatewayFailed keeps quiet while the cluster shrinks
     interval: 15s
     input_series:
-      - {series: 'gateway_cluster_members_lost{instance="a"}', values: '1x40'}
-      - {series: 'gateway_cluster_members{instance="a"}', values: '5x8 3x40'}
+      - {series: 'gateway_cluster_nodes_lost{instance="a"}', values: '1x40'}
+      - {series: 'gateway_cluster_nodes{instance="a"}', values: '5x8 3x40'}
     alert_rule_test:
       - {eval_time: 3m, alertname: GatewayFailed, exp_alerts: []}
   - name: GatewayRedisLost fires
@@ -111,7 +111,7 @@ tests:
           - exp_labels: {severity: "warning", instance: "a"}
             exp_annotations:
               summary: "a uses local limits, because Redis is slow or unavailable"
-              description: "Each member enforces its share of every limit. With uneven traffic, the cluster admits less than the limit. The reason field in the log says why."
+              description: "Each node enforces its share of every limit. With uneven traffic, the cluster admits less than the limit. The reason field in the log says why."
   - name: GatewayRedisLost keeps quiet
     interval: 15s
     input_series:
@@ -277,7 +277,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: "warning"}
             exp_annotations:
-              summary: "the members run 2 different configurations"
+              summary: "the nodes run 2 different configurations"
   - name: GatewayConfigDrift keeps quiet
     interval: 15s
     input_series:
@@ -304,21 +304,21 @@ tests:
   - name: GatewayPartitioned fires
     interval: 15s
     input_series:
-      - {series: 'gateway_cluster_members{instance="a"}', values: '3 2x20'}
-      - {series: 'gateway_cluster_members{instance="b"}', values: '3 1x20'}
+      - {series: 'gateway_cluster_nodes{instance="a"}', values: '3 2x20'}
+      - {series: 'gateway_cluster_nodes{instance="b"}', values: '3 1x20'}
     alert_rule_test:
       - eval_time: 2m
         alertname: GatewayPartitioned
         exp_alerts:
           - exp_labels: {severity: "warning"}
             exp_annotations:
-              summary: "the members report different cluster sizes"
+              summary: "the nodes report different cluster sizes"
               description: "The network between them may be partitioned. Without Redis, the cluster then admits more than the limits."
   - name: GatewayPartitioned keeps quiet
     interval: 15s
     input_series:
-      - {series: 'gateway_cluster_members{instance="a"}', values: '3x20'}
-      - {series: 'gateway_cluster_members{instance="b"}', values: '3x20'}
+      - {series: 'gateway_cluster_nodes{instance="a"}', values: '3x20'}
+      - {series: 'gateway_cluster_nodes{instance="b"}', values: '3x20'}
     alert_rule_test:
       - {eval_time: 2m, alertname: GatewayPartitioned, exp_alerts: []}
   - name: GatewayPeerRejected fires

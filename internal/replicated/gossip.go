@@ -227,7 +227,7 @@ func (g *Group) Refresh(ctx context.Context) error {
 	pullCtx, cancel := context.WithTimeout(ctx, commitTimeout)
 	defer cancel()
 	if incomplete := g.awaitPulls(pullCtx); g.options.Store == nil && (len(others) == 0 || len(incomplete) > 0) {
-		return errors.New("not all members have answered")
+		return errors.New("not all nodes have answered")
 	}
 	return g.Reconcile(ctx)
 }

@@ -87,7 +87,7 @@ func (s *Server) addKey(w http.ResponseWriter, r *http.Request) {
 }
 
 var (
-	errNotDurable = errors.New("the key cannot be stored in Redis or, without Redis, on another member; the log of this node has the cause")
+	errNotDurable = errors.New("the key cannot be stored in Redis or, without Redis, on another node; the log of this node has the cause")
 	errNotCurrent = errors.New("this node may have missed changes, and cannot fetch them")
 )
 

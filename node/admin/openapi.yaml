@@ -9,7 +9,7 @@ info:
     A node without any admin token needs no login, and refuses all changes with 403.
 
     A change responds with 200 or 201 only if it is durable. After a 202 it is in effect but may be lost: repeat it.
-    `unconfirmed` lists the live members that have not confirmed it yet.
+    `unconfirmed` lists the live nodes that have not confirmed it yet.
 
     Every error has the schema `Errors`, including the 404 and 405 for an unknown path or method.
 servers:
@@ -22,8 +22,8 @@ paths:
     get:
       operationId: getCluster
       tags: [Cluster]
-      summary: Show problems, members, breakers, routes, limits and recent changes
-      description: Rates cover the last second. Waits up to a second for the statistics of other members.
+      summary: Show problems, nodes, breakers, routes, limits and recent changes
+      description: Rates cover the last second. Waits up to a second for the statistics of other nodes.
       x-role: viewer
       responses:
         "200":
@@ -53,7 +53,7 @@ paths:
     get:
       operationId: listRefusals
       tags: [Cluster]
-      summary: List the latest refused requests of all members, with their causes
+      summary: List the latest refused requests of all nodes, with their causes
       description: A sample of up to 100 entries, at most five for each route and code. Waits as `GET /cluster` does.
       x-role: viewer
       responses:

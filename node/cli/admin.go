@@ -101,7 +101,7 @@ func (a *app) change(method, path string, body any, done string) error {
 		return err
 	}
 	if len(result.Unconfirmed) > 0 {
-		fmt.Fprintln(a.stderr, "warning: these members have not confirmed the change, and will receive it once they are reachable:",
+		fmt.Fprintln(a.stderr, "warning: these nodes have not confirmed the change, and will receive it once they are reachable:",
 			strings.Join(result.Unconfirmed, ", "))
 	}
 	if !result.Durable {

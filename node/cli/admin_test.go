@@ -183,15 +183,15 @@ func TestStatusNamesWhatIsDegraded(t *testing.T) {
 		fmt.Sprintf(`path: /a, upstream: %q, health_check: {path: /health, interval_ms: 500, timeout_ms: 500}`, upstream.URL),
 	}})
 	o := operator{nodes[0], t}
-	o.await("status", 0, `^ok: 2 members, 1 route\n`)
+	o.await("status", 0, `^ok: 2 nodes, 1 route\n`)
 	nodes[1].Kill()
 	upstream.Stop()
 	redis.Stop()
 	o.Replace("routes: 5")
-	o.await("status", 1, `^degraded:\n  member \S+ is lost.*\n.* has no Redis.*\n.* has rejected .*\n`+
+	o.await("status", 1, `^degraded:\n  node \S+ is lost.*\n.* has no Redis.*\n.* has rejected .*\n`+
 		`  backend \S+ fails its health check: .*refused\n`)
-	o.await("status --json", 1, `"problems": \[\s+\{\s+"kind": "member"`)
-	o.await("events", 0, ` member +\S+ `)
+	o.await("status --json", 1, `"problems": \[\s+\{\s+"kind": "node"`)
+	o.await("events", 0, ` node +\S+ `)
 }
 
 func TestRefusalsOfAnotherMember(t *testing.T) {

@@ -184,7 +184,7 @@ func TestProxy(t *testing.T) {
 	if upstream.Count() != 2 {
 		t.Errorf("the upstream got %d requests, want 2", upstream.Count())
 	}
-	expect(t, nil, 0, `^ok: 1 member, 1 route\n`, "status", "--admin", serving.Admin)
+	expect(t, nil, 0, `^ok: 1 node, 1 route\n`, "status", "--admin", serving.Admin)
 	expect(t, nil, 1, `403`, "keys", "add", "a", "--admin", serving.Admin)
 }
 

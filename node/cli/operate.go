@@ -108,7 +108,7 @@ func listBreakers(view *status.View) (_ any, rows []string) {
 
 func (a *app) cacheCommand() *cobra.Command {
 	var selection cache.Purge
-	purge := a.command("purge", "Remove stored responses on all members", apiFlags, func([]string) error {
+	purge := a.command("purge", "Remove stored responses on all nodes", apiFlags, func([]string) error {
 		return a.change(http.MethodPost, "/cache/purge", selection, "purged "+selection.String())
 	})
 	purge.Flags().StringVar(&selection.Path, "path", "", "responses for a `PATH` such as /items/*")

@@ -14,7 +14,7 @@ import (
 )
 
 func (a *app) statusCommand() *cobra.Command {
-	return a.command("status", "Show the members; fail if anything is degraded", apiFlags, func([]string) error {
+	return a.command("status", "Show the nodes; fail if anything is degraded", apiFlags, func([]string) error {
 		var problems []status.Problem
 		err := show(a, "/cluster", func(view status.View) []string {
 			problems = view.Problems
@@ -28,14 +28,14 @@ func (a *app) statusCommand() *cobra.Command {
 }
 
 func describeStatus(view *status.View) []string {
-	lines := []string{"ok: " + pluralize(len(view.Members), "member") + ", " + pluralize(len(view.Routes), "route")}
+	lines := []string{"ok: " + pluralize(len(view.Members), "node") + ", " + pluralize(len(view.Routes), "route")}
 	if len(view.Problems) > 0 {
 		lines[0] = "degraded:"
 	}
 	for _, p := range view.Problems {
 		lines = append(lines, "  "+sanitize(strings.TrimSuffix(p.Text+": "+p.Cause, ": ")))
 	}
-	lines = append(lines, "", "MEMBER\tADDRESS\tVERSION\tLIMITS\tCONFIG\tREQUESTS/S\t5XX/S")
+	lines = append(lines, "", "NODE\tADDRESS\tVERSION\tLIMITS\tCONFIG\tREQUESTS/S\t5XX/S")
 	for _, m := range view.Members {
 		lines = append(lines, row(m.Name, m.Address, m.Version, m.Mode, m.Config.Hash, orEmpty(m.RPS), orEmpty(m.Errors)))
 	}
@@ -67,7 +67,7 @@ func (a *app) listCommand(use, short, header string, list func(*status.View) (an
 }
 
 func (a *app) refusalsCommand() *cobra.Command {
-	return a.command("refusals", "List the latest refused requests of all members", apiFlags, func([]string) error {
+	return a.command("refusals", "List the latest refused requests of all nodes", apiFlags, func([]string) error {
 		return show(a, "/refusals", func(refusals []refusal.Refusal) []string {
 			rows := []string{"TIME\tCOUNT\tSTATUS\tREQUEST\tCALLER\tSETTING\tCAUSE"}
 			for _, r := range refusals {

@@ -362,7 +362,7 @@ func TestNodeThatStopsWhileItStartsServesNothing(t *testing.T) {
 	defer conn.Close()
 	fmt.Fprint(conn, "GET /a HTTP/1.1\r\nHost: a\r\n\r\n")
 	n.Stop()
-	if response, _ := io.ReadAll(conn); len(response) > 0 && n.Log.Line("no other member has answered") == "" {
+	if response, _ := io.ReadAll(conn); len(response) > 0 && n.Log.Line("no other node has answered") == "" {
 		t.Errorf("got %s", response)
 	}
 }

@@ -144,7 +144,7 @@ func TestPeersReserveShareForNodeWithoutRedis(t *testing.T) {
 		t.Helper()
 		for _, n := range peers {
 			testutil.Eventually(t, fmt.Sprintf("%s uses Redis and reserves %v shares", n.Addr, shares), func() bool {
-				return n.Metrics().Sum("gateway_limiter_members_without_redis") == shares && n.Ready().Limits == "redis"
+				return n.Metrics().Sum("gateway_limiter_nodes_without_redis") == shares && n.Ready().Limits == "redis"
 			})
 		}
 	}

@@ -50,10 +50,10 @@ func TestClusterShowsConfigOfEachNode(t *testing.T) {
 
 	edit(t, nodes[1], `path: "/*"`, `path: "/changed"`)
 	waitForConfigs(2)
-	waitForLog("members run different configurations")
+	waitForLog("nodes run different configurations")
 	edit(t, nodes[1], `path: "/changed"`, `path: "/*"`)
 	waitForConfigs(1)
-	waitForLog("all members run the same configuration")
+	waitForLog("all nodes run the same configuration")
 
 	version := nodes[1].Cluster().Own().Config.Version
 	edit(t, nodes[1], `path: "/*"`, `path: [broken`)
@@ -133,7 +133,7 @@ func TestGossipKeyIsReplacedByReload(t *testing.T) {
 	nodes = nodes[:2]
 	harness.WaitForMembers(t, nodes)
 	for _, n := range nodes {
-		testutil.Eventually(t, "the metric counts two members", func() bool { return n.Metrics().Sum("gateway_cluster_members") == 2 })
+		testutil.Eventually(t, "the metric counts two members", func() bool { return n.Metrics().Sum("gateway_cluster_nodes") == 2 })
 		if rejected := n.Metrics().Sum("gateway_cluster_rejected_total", `reason="key"`); rejected != 0 {
 			t.Errorf("%s rejected %v messages because of their key", n.Addr, rejected)
 		}

@@ -68,7 +68,7 @@ func TestChangeThreeMachines(t *testing.T) {
 	}
 
 	deploy(file(`path: /a, respond: {}`), `may open access: GET /a loses auth_required .*\n1 change\n`, 200, 200, 200)
-	testutil.Eventually(t, "all nodes agree", func() bool { return prints(status, `^ok: 3 members`) })
+	testutil.Eventually(t, "all nodes agree", func() bool { return prints(status, `^ok: 3 nodes`) })
 
 	deploy(file(`path: /a, respond: {}, colour: red`), `unknown key`, 200, 200, 200)
 	testutil.Eventually(t, "the first node is named", func() bool { return prints(status, nodes[0].Cluster().Self+` has rejected`) })

@@ -136,7 +136,7 @@ func TestWrongClockIsReported(t *testing.T) {
 			if got := observer.Members()[1].ClockOffset; got != step.want {
 				t.Errorf("clock off by %s: got %s, want %s", step.offset, got, step.want)
 			}
-			if got := strings.Count(logs.String(), "member clock is skewed"); got != step.warnings {
+			if got := strings.Count(logs.String(), "node clock is skewed"); got != step.warnings {
 				t.Errorf("clock off by %s: got %d warnings so far, want %d", step.offset, got, step.warnings)
 			}
 			families, _ := registry.Gather()

@@ -128,8 +128,8 @@ func TestKilledNodeIsRemovedFromCluster(t *testing.T) {
 	nodes := harness.StartProcesses(t, 2, harness.Config{Routes: []string{fmt.Sprintf(`path: "/free/*", upstream: %q`, upstream.URL)}})
 	nodes[1].Kill()
 	harness.WaitForMembers(t, nodes[:1])
-	testutil.Eventually(t, "gateway_cluster_members is 1", func() bool {
-		return nodes[0].Metrics().Sum("gateway_cluster_members") == 1
+	testutil.Eventually(t, "gateway_cluster_nodes is 1", func() bool {
+		return nodes[0].Metrics().Sum("gateway_cluster_nodes") == 1
 	})
 	if got := nodes[0].Get("/free/x").Status; got != http.StatusOK {
 		t.Errorf("the other node returned status %d, want 200", got)

@@ -44,7 +44,7 @@ const actions = {
     ],
   },
   addKey: {
-    title: "Create an API key", about: "The key works on all members at once.", once: true,
+    title: "Create an API key", about: "The key works on all nodes at once.", once: true,
     fields: [keyName, { name: "scope", label: "Scope", placeholder: "orders:read" }, claims, { name: "expires", label: "Expires (00:00 UTC)", type: "date" }],
     buttons: [["Create", "admin", (v) => change("POST", "keys", {
       name: v.name, scope: v.scope, claims: pairs(v.claims, "="), expires_at: v.expires ? `${v.expires}T00:00:00Z` : undefined,
@@ -56,12 +56,12 @@ const actions = {
     buttons: [["Rotate", "admin", (v) => change("POST", `${keyPath(v)}/rotate`, { overlap_s: Number(v.overlap) }, showKey)]],
   },
   deleteKey: {
-    title: "Delete an API key", about: "All members refuse the key at once. This cannot be undone.",
+    title: "Delete an API key", about: "All nodes refuse the key at once. This cannot be undone.",
     fields: [keyName],
     buttons: [["Delete", "admin", (v) => change("DELETE", keyPath(v), undefined, () => `Deleted ${v.name}.`)]],
   },
   revoke: {
-    title: "Revoke tokens", about: "All members refuse one token, or all tokens issued to a user so far.",
+    title: "Revoke tokens", about: "All nodes refuse one token, or all tokens issued to a user so far.",
     fields: [{ name: "by", label: "Select by", options: { user: "user", jti: "token ID (jti)" } }, { name: "value", label: "User or token ID", required: "" }],
     buttons: [
       ["Revoke", "operator", (v) => change("POST", "auth/revocations", revocation(v), () => `Revoked ${v.value}.`)],
@@ -69,7 +69,7 @@ const actions = {
     ],
   },
   purge: {
-    title: "Purge the cache", about: "Removes stored responses on all members.",
+    title: "Purge the cache", about: "Removes stored responses on all nodes.",
     fields: [
       { name: "by", label: "Select by", options: { path: "path", route: "route", tag: "tag", all: "nothing: purge everything" } },
       { name: "value", label: "Path, route or tag", placeholder: "/items/*" },

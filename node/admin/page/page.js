@@ -4,7 +4,7 @@ import { between, clock, count, duration, measure, plural } from "./format.js";
 import { actionButtons } from "./actions.js";
 import { changes, keys } from "./administration.js";
 import { redraw } from "./lists.js";
-import { members } from "./members.js";
+import { nodes } from "./nodes.js";
 import { overload } from "./overload.js";
 import { problems } from "./problems.js";
 import { refusals } from "./refusals.js";
@@ -19,13 +19,13 @@ const sum = (list, of) => list.reduce((total, x) => total + of(x), 0);
 function figures(state) {
   const configs = new Set(state.members.map((m) => m.config.hash).filter(Boolean)).size;
   const open = state.breakers.filter((b) => b.state === "open" || b.state === "half_open" || (b.by?.length && !b.override)).length;
-  const local = state.redis.configured && state.redis.members_local > 0;
+  const local = state.redis.configured && state.redis.local_nodes > 0;
   const failed = sum(state.members, (m) => m.errors_5xx);
   const silent = state.members.filter((m) => m.uptime_s === null).length;
   const live = state.members.length;
-  const known = live + state.lost_members.length;
+  const known = live + state.lost_nodes.length;
   return [
-    ["Members", `${live}${known > live ? ` of ${known}` : ""}${silent > 0 ? `, ${silent} without status` : ""}`, known > live || silent > 0],
+    ["Nodes", `${live}${known > live ? ` of ${known}` : ""}${silent > 0 ? `, ${silent} without status` : ""}`, known > live || silent > 0],
     ["Requests/s", count(sum(state.members, (m) => m.rps)), false],
     ["Worst p99", `${measure(Math.max(0, ...state.members.map((m) => m.p99_ms)))} ms`, false],
     ["4xx/s", count(sum(state.members, (m) => m.responses_4xx)), false],
@@ -46,7 +46,7 @@ function certificates(state) {
 
 function limitsBy(redis) {
   if (!redis.configured) return "local (no Redis configured)";
-  return redis.members_local > 0 ? `local limits on ${redis.members_local}` : "Redis";
+  return redis.local_nodes > 0 ? `local limits on ${redis.local_nodes}` : "Redis";
 }
 
 function summary(state) {
@@ -80,7 +80,7 @@ function events(state) {
 
 function title(state) {
   const n = state.problems.length;
-  document.title = `${n > 0 ? `▲ ${plural(n, "problem")} · ` : ""}Gateway cluster, ${plural(state.members.length, "member")}`;
+  document.title = `${n > 0 ? `▲ ${plural(n, "problem")} · ` : ""}Gateway cluster, ${plural(state.members.length, "node")}`;
 }
 
 let latest = null; // the arguments of draw
@@ -99,7 +99,7 @@ function draw(state, me) {
   problems(state);
   warnings(state);
   summary(state);
-  members(state);
+  nodes(state);
   overload(state);
   upstreams(state, me);
   routes(state);

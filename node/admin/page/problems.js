@@ -4,14 +4,14 @@ import { count, plural } from "./format.js";
 import { redraw, setFilter } from "./lists.js";
 import { openRoute } from "./route.js";
 
-const sections = { member: "members", redis: "members", config: "members", backend: "breakers", breaker: "breakers", overload: "overload" };
+const sections = { node: "nodes", redis: "nodes", config: "nodes", backend: "breakers", breaker: "breakers", overload: "overload" };
 const expanded = new Set(); // kinds
 
 export function problems(state) {
   const all = state.problems;
   attribute(byId("health"), "class", all.length > 0 ? "health error" : "health ok");
   text(byId("health-title"), all.length > 0 ? `▲ ${plural(all.length, "problem")}`
-    : `● No problems: ${plural(state.members.length, "member")}, ${plural(state.routes.length, "route")}`);
+    : `● No problems: ${plural(state.members.length, "node")}, ${plural(state.routes.length, "route")}`);
   each(byId("problems"), rows(all), (p) => `${p.kind} ${p.subject} ${p.position}`, row, (li, p) => {
     const [, subject, cause, more] = li.children;
     text(subject, p.text[0].toUpperCase() + p.text.slice(1));

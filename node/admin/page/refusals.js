@@ -1,4 +1,4 @@
-// The latest requests that the members have refused.
+// The latest requests that the nodes have refused.
 import { openAction } from "./actions.js";
 import { button, byId, cellOf, each, el, text } from "./dom.js";
 import { ago, count } from "./format.js";

@@ -55,10 +55,10 @@ function describeLimit(l) {
 
 export function redisUse(state) {
   const { redis } = state;
-  const local = redis.members_local;
+  const local = redis.local_nodes;
   const summary = !redis.configured
     ? "● No Redis is configured, so each node limits on its own."
-    : local === 0 ? "● All members use Redis." : `▲ ${local} of ${state.members.length} members use local limits.`;
+    : local === 0 ? "● All nodes use Redis." : `▲ ${local} of ${state.members.length} nodes use local limits.`;
   text(byId("redis"), summary);
   attribute(byId("redis"), "class", redis.configured && local > 0 ? "redis warn" : "redis");
 }

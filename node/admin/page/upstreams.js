@@ -67,7 +67,7 @@ function row(b) {
 function fill(parts, b, state, writable) {
   badge(parts.state, ...(states[b.state] ?? ["info", "–", ""]));
   badge(parts.health, ...(healths[b.health] ?? healths.unknown));
-  const names = (list) => (list.length >= state.members.length ? "all members" : list.length > 2 ? `${list.length} members` : list.join(", "));
+  const names = (list) => (list.length >= state.members.length ? "all nodes" : list.length > 2 ? `${list.length} nodes` : list.join(", "));
   text(parts.routes, b.routes.length > 1 ? `${b.routes[0]} and ${count(b.routes.length - 1)} more` : b.routes[0] ?? "");
   text(parts.downOn, b.down_on ? `on ${names(b.down_on)}` : "");
   text(parts.error, b.last_error ?? "");
@@ -93,7 +93,7 @@ async function override(backend, mode) {
     const result = mode === "auto" ? "is no longer overridden" : `is forced ${mode} for ${duration(seconds)}`;
     const { unconfirmed } = await call("POST", "cluster/breakers", body);
     if (unconfirmed) showMessage("error", `▲ ${backend} ${result}, but ${unconfirmed.join(", ")} did not confirm it yet`);
-    else showMessage("ok", `● ${backend} ${result} on all members`);
+    else showMessage("ok", `● ${backend} ${result} on all nodes`);
   } catch (error) {
     showMessage("error", `▲ ${backend} was not changed: ${error.message}`);
   }

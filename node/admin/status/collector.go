@@ -61,7 +61,7 @@ func New(o Options) *Collector {
 	return &Collector{
 		options: o, started: o.Now(), statuses: newStatuses(o.Cluster, o.Now), usage: &usageMeter{}, history: &history{},
 		configVersions: metric.Gauge(o.Registry, "gateway_cluster_config_versions",
-			"Number of different configurations that live members run; more than 1 is drift."),
+			"Number of different configurations that live nodes run; more than 1 is drift."),
 	}
 }
 
@@ -124,8 +124,8 @@ func (c *Collector) checkDrift(members map[string]cluster.Member) {
 	}
 	c.drifted = drifted
 	if drifted {
-		c.options.Log.Warn().Int("versions", len(byHash)).Any("members", byHash).Msg("members run different configurations")
+		c.options.Log.Warn().Int("versions", len(byHash)).Any("nodes", byHash).Msg("nodes run different configurations")
 		return
 	}
-	c.options.Log.Info().Msg("all members run the same configuration")
+	c.options.Log.Info().Msg("all nodes run the same configuration")
 }

@@ -15,7 +15,7 @@ import (
 // Event is something that changed in the cluster, as seen by this node.
 type Event struct {
 	At       time.Time `json:"at"`
-	Kind     string    `json:"kind"` // member, redis, config, breaker or cache
+	Kind     string    `json:"kind"` // node, redis, config, breaker or cache
 	Severity string    `json:"severity"`
 	Subject  string    `json:"subject"`
 	Text     string    `json:"text"`
@@ -78,19 +78,19 @@ func diffMembers(before, after map[string]cluster.Member, emit emitFunc) {
 			continue
 		}
 		if before[name].Draining {
-			emit("member", severityInfo, name, "left the cluster")
+			emit("node", severityInfo, name, "left the cluster")
 		} else {
-			emit("member", severityError, name, "failed")
+			emit("node", severityError, name, "failed")
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(after)) {
 		now := after[name]
 		was, known := before[name]
 		if !known {
-			emit("member", severityOK, name, "joined the cluster%s", withPrefix(" at ", now.Address))
+			emit("node", severityOK, name, "joined the cluster%s", withPrefix(" at ", now.Address))
 		}
 		if now.Draining && !was.Draining {
-			emit("member", severityInfo, name, "is draining")
+			emit("node", severityInfo, name, "is draining")
 		}
 		switch {
 		case !known || was.WithoutRedis == now.WithoutRedis:
@@ -117,9 +117,9 @@ func diffConfigs(before, after map[string]cluster.Member, emit emitFunc) {
 	}
 	switch was, now := countConfigs(before), countConfigs(after); {
 	case now > 1 && was < 2:
-		emit("config", severityError, "cluster", "members run %d different configurations", now)
+		emit("config", severityError, "cluster", "nodes run %d different configurations", now)
 	case now == 1 && was > 1:
-		emit("config", severityOK, "cluster", "all members run the same configuration")
+		emit("config", severityOK, "cluster", "all nodes run the same configuration")
 	}
 }
 

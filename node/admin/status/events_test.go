@@ -42,13 +42,13 @@ func TestEvents(t *testing.T) {
 	until := time.Date(2030, 1, 2, 3, 4, 5, 0, time.UTC)
 
 	f("nothing", func(*clusterState) {})
-	f("a new member", func(s *clusterState) { s.members["c"] = cluster.Member{Address: "10.0.0.3:7946"} }, "member ok: c joined the cluster at 10.0.0.3:7946")
-	f("a failed member", func(s *clusterState) { delete(s.members, "b") }, "member error: b failed")
-	f("a drain", func(s *clusterState) { m := s.members["b"]; m.Draining = true; s.members["b"] = m }, "member info: b is draining")
+	f("a new member", func(s *clusterState) { s.members["c"] = cluster.Member{Address: "10.0.0.3:7946"} }, "node ok: c joined the cluster at 10.0.0.3:7946")
+	f("a failed member", func(s *clusterState) { delete(s.members, "b") }, "node error: b failed")
+	f("a drain", func(s *clusterState) { m := s.members["b"]; m.Draining = true; s.members["b"] = m }, "node info: b is draining")
 	f("a member without Redis", func(s *clusterState) { m := s.members["b"]; m.WithoutRedis = true; s.members["b"] = m }, "redis error: b Redis unavailable, using local limits")
 	f("a member of an earlier release", func(s *clusterState) { s.members["b"] = cluster.Member{} })
 	f("another configuration", func(s *clusterState) { s.members["b"] = running("h2345678abc") },
-		"config info: b loaded configuration h2345678", "config error: cluster members run 2 different configurations")
+		"config info: b loaded configuration h2345678", "config error: cluster nodes run 2 different configurations")
 	f("an invalid file", func(s *clusterState) { m := s.members["a"]; m.Rejected = true; s.members["a"] = m }, "config error: a rejected a changed file, keeping the current configuration")
 	f("an open breaker", func(s *clusterState) { s.breakers["up:80"] = Breaker{State: "open", By: []string{"a", "b"}} },
 		"breaker error: up:80 breaker opened, by a, b")
@@ -84,7 +84,7 @@ func TestEventsOfRecovery(t *testing.T) {
 	}
 	want := []string{
 		"c left the cluster", "a Redis available again", "b loaded configuration h1",
-		"cluster all members run the same configuration",
+		"cluster all nodes run the same configuration",
 		"up:80 breaker closed", "up:80 no longer forced open", "gone:80 no longer in use, its breaker was open",
 	}
 	if !slices.Equal(got, want) {

@@ -14,8 +14,8 @@ import (
 
 // Problem is something that is degraded now. The page and gateway status show the same list.
 type Problem struct {
-	Kind    string `json:"kind"`              // member, redis, config, backend, breaker, overload, route or certificate
-	Subject string `json:"subject,omitempty"` // the name of the member, backend, upstream, route or domain
+	Kind    string `json:"kind"`              // node, redis, config, backend, breaker, overload, route or certificate
+	Subject string `json:"subject,omitempty"` // the name of the node, backend, upstream, route or domain
 	Text    string `json:"text"`
 	Cause   string `json:"cause,omitempty"`
 }
@@ -36,17 +36,17 @@ func findProblems(view *View, known int) []Problem {
 
 func memberProblems(view *View, known int) (problems []Problem) {
 	for _, m := range view.Lost {
-		text := "member " + m.Name + " is lost"
-		problems = append(problems, Problem{"member", m.Name, text, m.Address + " does not answer"})
+		text := "node " + m.Name + " is lost"
+		problems = append(problems, Problem{"node", m.Name, text, m.Address + " does not answer"})
 	}
 	if len(view.Members)+len(view.Lost) < known {
-		text := fmt.Sprintf("only %d of %d members can be reached", len(view.Members), known)
-		problems = append(problems, Problem{"member", "", text, "cluster.join has addresses that are not members"})
+		text := fmt.Sprintf("only %d of %d nodes can be reached", len(view.Members), known)
+		problems = append(problems, Problem{"node", "", text, "cluster.join has addresses that are not in the cluster"})
 	}
 	for _, m := range view.Members {
 		addIf := func(isTrue bool, kind, text, cause string) {
 			if isTrue {
-				problems = append(problems, Problem{kind, m.Name, "member " + m.Name + " " + text, cause})
+				problems = append(problems, Problem{kind, m.Name, "node " + m.Name + " " + text, cause})
 			}
 		}
 		addIf(view.Redis.Configured && m.Mode == limiter.ModeLocal,

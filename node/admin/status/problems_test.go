@@ -31,7 +31,7 @@ func TestFindProblems(t *testing.T) {
 		})
 	}
 	f(View{Members: []Member{{Name: "a", Mode: limiter.ModeLocal}}}, "") // Redis is not configured
-	f(View{Members: []Member{{Name: "a", Drifted: true}}}, "member a runs a different configuration from the majority")
+	f(View{Members: []Member{{Name: "a", Drifted: true}}}, "node a runs a different configuration from the majority")
 	f(View{Breakers: []Breaker{{Backend: "a", State: "suspect"}, {Backend: "b", State: "half_open"}}},
 		"the breaker of b is open")
 	f(View{Breakers: []Breaker{{Backend: "a", State: "closed", By: []string{"two"}}}}, "the breaker of a is open on two")

@@ -22,7 +22,7 @@ type View struct {
 	Problems     []Problem         `json:"problems"` // what is degraded now
 	Warnings     []string          `json:"warnings"` // what must change before production
 	Members      []Member          `json:"members"`
-	Lost         []LostMember      `json:"lost_members"`
+	Lost         []LostMember      `json:"lost_nodes"`
 	Backends     []Backend         `json:"backends"`
 	Breakers     []Breaker         `json:"breakers"`
 	Overload     []Overload        `json:"overload"`
@@ -78,7 +78,7 @@ type LostMember struct {
 // Redis says where rate limits are decided.
 type Redis struct {
 	Configured   bool `json:"configured"`
-	LocalMembers int  `json:"members_local"` // members that use local limits
+	LocalMembers int  `json:"local_nodes"` // members that use local limits
 }
 
 // Breaker is the circuit breaker of one backend on this node, and who opened it in the cluster.

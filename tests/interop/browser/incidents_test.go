@@ -82,7 +82,7 @@ func TestIncidentsAreOnTheFirstScreen(t *testing.T) {
 	c, services := startShop(t)
 	p := openPage(t, "http://"+c.nodes[0].Admin+"/")
 	p.logIn()
-	p.findOnFirstScreen("No problems: 3 members, 120 routes", "")
+	p.findOnFirstScreen("No problems: 3 nodes, 120 routes", "")
 	p.waitFor("the unmatched requests", has(`[data-route="unmatched"] [data-label="4xx"]`, "100 %"))
 	if *screenshots != "" {
 		time.Sleep(40 * time.Second) // the charts show a minute
@@ -104,7 +104,7 @@ func TestIncidentsAreOnTheFirstScreen(t *testing.T) {
 	lost := c.nodes[2].Cluster().Self
 	c.nodes[2].Kill()
 	p.findOnFirstScreen(lost+" is lost", "")
-	p.waitFor("a red member", has("#members .down", lost))
+	p.waitFor("a red member", has("#nodes .down", lost))
 	p.screenshots("incidents") // docs/images/cluster-page.png
 
 	p.click(`#problems [data-kind="route"] button`)

@@ -19,7 +19,7 @@ func TestClusterPage(t *testing.T) {
 	c := startCluster(t)
 	p := openPage(t, "http://"+c.nodes[0].Admin+"/")
 	p.logIn()
-	p.waitFor("three members", `document.querySelectorAll("#members tr").length === 3`)
+	p.waitFor("three members", `document.querySelectorAll("#nodes tr").length === 3`)
 	p.waitFor("that it is connected", has("#link", "live"))
 	p.waitFor("that limits are in Redis", has("#summary", "Redis"))
 
@@ -49,7 +49,7 @@ func (p *page) logIn() {
 	p.waitFor("that the token is wrong", has("main", "not the admin token")+` && document.activeElement?.id === "token"`)
 	p.takeProblems() // the browser logs the 401
 	p.press(adminToken + kb.Enter)
-	p.waitFor("the cluster", `document.querySelector("#members")`)
+	p.waitFor("the cluster", `document.querySelector("#nodes")`)
 }
 
 // breakerRow selects the row of the upstream that fails.
@@ -108,7 +108,7 @@ func (c *cluster) restartRedis(p *page) {
 	}
 	p.waitFor("the nodes without Redis", has("#summary", "local limits on 3")+" && "+has("#redis", "3 of 3")+" && "+has("#events", "Redis unavailable"))
 	c.redis.Start()
-	p.waitFor("that all nodes use Redis again", has("#redis", "All members use Redis")+" && "+has("#events", "Redis available again"))
+	p.waitFor("that all nodes use Redis again", has("#redis", "All nodes use Redis")+" && "+has("#events", "Redis available again"))
 }
 
 func (c *cluster) killNode(p *page) {

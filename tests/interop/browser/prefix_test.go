@@ -38,14 +38,14 @@ func TestPageBehindLoadBalancer(t *testing.T) {
 
 	p := openPage(t, balancer.URL+"/admin/")
 	p.logIn()
-	p.waitFor("three members", `document.querySelectorAll("#members tr").length === 3`)
+	p.waitFor("three members", `document.querySelectorAll("#nodes tr").length === 3`)
 	for range 3 { // at each node
 		mode := eval[string](p, `document.querySelector('#breakers [aria-pressed="false"]').dataset.mode`)
 		p.run("override", chromedp.Click(`#breakers [data-mode="`+mode+`"]`))
 		p.waitFor("the result", `document.querySelector("#message").className === "message ok"`)
 		p.waitFor("the override", `document.querySelector('#breakers [data-mode="`+mode+`"]').ariaPressed === "true"`)
 		p.run("reload", chromedp.Reload())
-		p.waitFor("three members", `document.querySelectorAll("#members tr").length === 3`)
+		p.waitFor("three members", `document.querySelectorAll("#nodes tr").length === 3`)
 	}
 	p.expectNoProblems()
 	for i := range requests {

@@ -40,7 +40,7 @@ func (s *stack) testNewAddress(t *testing.T) {
 	docker(t, "network", "disconnect", network, gateways[0])
 	docker(t, "network", "connect", "--alias", "gateway", "--ip", address, network, gateways[0])
 	connected := time.Now()
-	joined := regexp.MustCompile(`"address":"` + address + `:.*"member joined"`)
+	joined := regexp.MustCompile(`"address":"` + address + `:.*"node joined"`)
 	testutil.Eventually(t, "it joins the others with the new address", func() bool {
 		return joined.MatchString(docker(t, "logs", gateways[1])) && joined.MatchString(docker(t, "logs", gateways[2]))
 	})

@@ -1,9 +1,9 @@
-// The table of members.
+// The table of nodes.
 import { attribute, badge, byId, cell, cellOf, draw, each, el, sparkline, text } from "./dom.js";
 import { ago, count, duration, measure } from "./format.js";
 
-export function members(state) {
-  each(byId("members"), [...state.lost_members, ...state.members], (m) => `${m.name} ${m.since}`, (m) => (m.since ? lostRow(m) : row(m)),
+export function nodes(state) {
+  each(byId("nodes"), [...state.lost_nodes, ...state.members], (m) => `${m.name} ${m.since}`, (m) => (m.since ? lostRow(m) : row(m)),
     (tr, m) => (m.since ? text(tr.lastElementChild, `stopped answering ${ago(m.since, state.now)}`) : fill(tr.parts, m, state)));
 }
 
