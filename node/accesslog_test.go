@@ -18,7 +18,7 @@ import (
 )
 
 // accessFields are documented, in this order.
-const accessFields = "time level request_id trace_id method route path status duration_ms upstream tries limit limit_source client_ip user host user_agent bytes_in bytes_out"
+const accessFields = "time level request_id trace_id method route path status duration_ms upstream tries limit limit_source client_ip user host user_agent bytes_in bytes_out upstream_ms queue_ms"
 
 // parseLine returns the keys of a log line in their order, and its values.
 func parseLine(t *testing.T, line string) (keys []string, values map[string]any) {
@@ -104,6 +104,9 @@ func TestAccessLogDurationIsInMilliseconds(t *testing.T) {
 	took := float64(time.Since(began).Microseconds()) / 1000
 	if got := values["duration_ms"].(float64); got < 30 || got > took {
 		t.Errorf("%g ms, want 30 to %g", got, took)
+	}
+	if got := values["upstream_ms"].(float64); got < 30 || got > values["duration_ms"].(float64) || values["queue_ms"] != 0.0 {
+		t.Errorf("got %v, want upstream_ms from 30 to duration_ms, and no queue_ms", values)
 	}
 }
 

@@ -48,7 +48,9 @@ func TestQueueOfOneCaller(t *testing.T) {
 	}
 	_ = client.Close()
 	testutil.Eventually(t, "no request waits", isWaiting(n, 0))
-	waitForLog(t, n, `"status":499`, `"limit_wait_ms":`)
+	if _, values := parseLine(t, waitForLog(t, n, `"status":499`)); values["queue_ms"] == 0.0 || values["upstream_ms"] != 0.0 {
+		t.Errorf("got %v, want queue_ms and no upstream_ms", values)
+	}
 	_ = enqueue(t, n).Close() // the queue has room again
 	if got := upstream.Count(); got != 2 {
 		t.Errorf("the upstream got %d requests, want 2", got)

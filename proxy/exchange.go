@@ -154,6 +154,9 @@ type Result struct {
 	Status int
 	// Tries is the number of attempts. A pooled connection that turned out to be closed does not count.
 	Tries int
+	// Took is the time of all attempts, each from connecting to the response header, or to the end of a body that is
+	// not streamed. Waited is the time in the queue for a free connection. Neither includes the backoff.
+	Took, Waited time.Duration
 	// WasSent reports whether an upstream may have received the request.
 	WasSent bool
 	// HasUpstreamFailed reports that the last attempt got no response because the upstream is down, broken or too slow.

@@ -66,6 +66,7 @@ type forwardCall struct {
 	routeHeader *fasthttp.RequestHeader
 
 	result     Result
+	sentAfter  time.Duration    // from began until the last attempt had left the queue for connections
 	last       transport.Result // result of the last attempt
 	candidates *candidateSet    // from which the last attempt was selected
 	current    *candidate       // backend of the last attempt
@@ -102,6 +103,7 @@ func (f *forwardCall) attempt(c *candidate, ticket pool.Ticket) (addressChanged 
 	if f.result.Tries == 0 {
 		c.upstream.Retries.Deposit(f.config.Retry.BudgetRatio)
 	} else {
+		f.sentAfter = time.Since(f.began)
 		c.upstream.Metrics.Retries.Inc()
 		// A client whose requests fail everywhere must not take the idle backup away from others.
 		ticket.IgnoreFailure = c.upstream.isBackup
@@ -135,7 +137,10 @@ func (f *forwardCall) send(c *candidate) {
 	ex, client := f.ex, f.ex.Client.LimitAddr
 	var timeLeft time.Duration
 	f.out.Deadline, timeLeft = f.tryDeadline()
-	if err := c.Conns.Acquire(f.ctx, client, timeLeft); err != nil {
+	waited, err := c.Conns.Acquire(f.ctx, client, timeLeft)
+	f.result.Waited += waited
+	f.sentAfter += waited
+	if err != nil {
 		f.last = transport.Result{Outcome: transport.NoFreeConn, Err: err}
 		if errors.Is(err, budget.ErrPerClient) {
 			f.last.Outcome = transport.ClientLimited

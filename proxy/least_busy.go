@@ -59,9 +59,14 @@ func (f *Forwarder) twoChoices(candidates []*candidate) int {
 	return first
 }
 
-// recordAttempt tells the circuit breaker and p2c how the last attempt has ended.
+// recordAttempt tells the circuit breaker and p2c how the last attempt has ended, and records its duration.
 func (f *forwardCall) recordAttempt(c *candidate, ticket pool.Ticket) {
-	isCounted := c.Done(ticket, &f.last, time.Since(f.began))
+	elapsed := time.Since(f.began)
+	f.result.Took += elapsed - f.sentAfter
+	if f.last.Outcome.WasSent() { // a backend that refuses connections is not fast
+		c.RecordLatency(elapsed - f.sentAfter)
+	}
+	isCounted := c.Done(ticket, &f.last, elapsed)
 	if len(f.candidates.all) == 1 || !isCounted && f.last.Outcome != transport.Answered {
 		return // there is no choice, or the attempt says nothing about the backend
 	}

@@ -84,7 +84,7 @@ func TestP2CSpreadsLoadEvenly(t *testing.T) {
 	t.Parallel()
 	f, candidates := &Forwarder{rand: rand.New(rand.NewPCG(1, 2)).Float64}, candidatesOf(8)
 	for range 800 {
-		_ = candidates[f.twoChoices(candidates)].Conns.Acquire(t.Context(), netip.Addr{}, 0) // the limit is not reached
+		_, _ = candidates[f.twoChoices(candidates)].Conns.Acquire(t.Context(), netip.Addr{}, 0) // the limit is not reached
 	}
 	for i, c := range candidates {
 		if got := c.Conns.InUse(); got < 90 || got > 110 {
@@ -96,7 +96,7 @@ func TestP2CSpreadsLoadEvenly(t *testing.T) {
 func TestP2CAvoidsTheBusyBackend(t *testing.T) {
 	t.Parallel()
 	f, candidates := &Forwarder{rand: rand.New(rand.NewPCG(1, 2)).Float64}, candidatesOf(3)
-	_ = candidates[0].Conns.Acquire(t.Context(), netip.Addr{}, 0) // the limit is not reached
+	_, _ = candidates[0].Conns.Acquire(t.Context(), netip.Addr{}, 0) // the limit is not reached
 	near(t, "one of two", shares(2, 1000, func(int) int { return f.twoChoices(candidates[:2]) }), 0, 100)
 	near(t, "one of three", shares(3, 20_000, func(int) int { return f.twoChoices(candidates) }), 0)
 }

@@ -125,6 +125,18 @@ type rotation struct {
 // Name returns the name of the first upstream, see [pool.Pool.Name].
 func (f *Forwarder) Name() string { return f.upstreams[0].Name }
 
+// Names returns the names of all upstreams.
+func (f *Forwarder) Names() (primaries, backups []string) {
+	for _, u := range f.upstreams {
+		if u.isBackup {
+			backups = append(backups, u.Name)
+		} else {
+			primaries = append(primaries, u.Name)
+		}
+	}
+	return primaries, backups
+}
+
 // IsOpen reports whether the breakers of all addresses are open, so that only probes are sent.
 func (f *Forwarder) IsOpen() bool {
 	all := f.loadCandidates().all

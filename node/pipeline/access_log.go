@@ -32,7 +32,7 @@ func (req *request) writeAccessLog(took time.Duration) {
 	}
 	in, out := req.bodySizes()
 	var traceID [32]byte
-	var clientIP, duration [64]byte
+	var clientIP, duration [64]byte // the line copies them, so one buffer serves all durations
 	line := req.pipeline.options.AccessLog.Line(req.start.Add(took)).
 		Str("request_id", req.id).
 		Bytes("trace_id", req.span.AppendTraceID(traceID[:0])).
@@ -50,11 +50,9 @@ func (req *request) writeAccessLog(took time.Duration) {
 		Str("host", telemetry.Sanitize(req.Host)).
 		Bytes("user_agent", telemetry.Sanitize(req.ctx.Request.Header.UserAgent())).
 		Int64("bytes_in", in).
-		Int64("bytes_out", out)
-	if req.outcome.waited > 0 {
-		var waited [64]byte
-		line = line.RawJSON("limit_wait_ms", appendMillis(waited[:0], req.outcome.waited))
-	}
+		Int64("bytes_out", out).
+		RawJSON("upstream_ms", appendMillis(duration[:0], req.outcome.upstream.Took)).
+		RawJSON("queue_ms", appendMillis(duration[:0], req.outcome.waited+req.outcome.upstream.Waited))
 	if req.outcome.cache != "" {
 		line = line.Str("cache", string(req.outcome.cache))
 	}

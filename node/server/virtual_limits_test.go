@@ -26,8 +26,31 @@ func TestRequestsWaitInAQueue(t *testing.T) {
 		}
 		all.Wait()
 		for _, ms := range []string{"50", "100", "150", "200"} {
-			g.expectLog(`"limit_wait_ms":` + ms)
+			g.expectLog(`"queue_ms":` + ms)
 		}
+	})
+}
+
+// The log tells the time of the upstream from the wait for a connection, and from the backoff between two tries.
+func TestAccessLogSaysWhereTheTimeWent(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(w http.ResponseWriter, r *http.Request) {
+		time.Sleep(300 * time.Millisecond)
+		if r.URL.Path == "/fails" {
+			w.WriteHeader(http.StatusBadGateway)
+		}
+	}, func(b *bubble) {
+		g := b.start(`routes:
+  - {path: "/*", upstream: "${UPSTREAM}", connections: {max: 1, max_per_client: 2, wait_ms: 1000}, retry: {attempts: 1, backoff_ms: 100}}`)
+		var all sync.WaitGroup
+		for range 2 {
+			all.Go(func() { g.get("/x") })
+		}
+		all.Wait()
+		g.expectLog(`"duration_ms":300,`, `"upstream_ms":300,"queue_ms":0}`)
+		g.expectLog(`"duration_ms":600,`, `"upstream_ms":300,"queue_ms":300}`)
+		g.get("/fails")
+		g.expectLog(`"tries":2`, `"upstream_ms":600,"queue_ms":0}`)
 	})
 }
 
@@ -45,7 +68,7 @@ func TestRequestOfDisconnectedClientIsNotSent(t *testing.T) {
 		time.Sleep(199 * time.Millisecond)
 		b.must(client.Close())
 		time.Sleep(time.Second)
-		g.expectLog(`"status":499`, `"limit_wait_ms":200`)
+		g.expectLog(`"status":499`, `"queue_ms":200`)
 		if got := b.received.Load(); got != 1 {
 			b.Errorf("the upstream got %d requests, want only the first one", got)
 		}

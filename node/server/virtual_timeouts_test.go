@@ -191,7 +191,7 @@ func TestSlowUploadAfterAQueueHasNoTimeout(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		go func() { _, _ = io.WriteString(conn, "x") }()
 		g.readResponse(r, 200)
-		g.expectLog(`"method":"POST"`, `"limit_wait_ms":`)
+		g.expectLog(`"method":"POST"`, `"queue_ms":500}`)
 	})
 }
 

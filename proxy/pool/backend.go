@@ -37,6 +37,8 @@ type Backend struct {
 	busyUntil    atomic.Int64 // Unix time in nanoseconds until which the last success shows that the backend works
 	wasConnected atomic.Bool  // a connection has been opened
 	lastFailure  atomic.Pointer[failure]
+	requests     atomic.Uint64 // attempts that were sent
+	micros       atomic.Uint64 // the sum of their durations
 
 	hasPassed      atomic.Bool  // a health check has succeeded
 	unhealthy      atomic.Bool  // the result of health checks

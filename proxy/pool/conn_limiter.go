@@ -58,22 +58,23 @@ func (c *ConnLimiter) InUse() int { return int(c.inUse.Load()) }
 func (c *ConnLimiter) IsFull() bool { return c.InUse() >= c.Config().Max }
 
 // Acquire reserves a connection for a client. It waits for a free one for at most timeLeft and connections.wait_ms. If
-// it returns nil, the caller must call Release. If the client has its share, the error is [budget.ErrPerClient].
-func (c *ConnLimiter) Acquire(ctx context.Context, client netip.Addr, timeLeft time.Duration) error {
+// err is nil, the caller must call Release. If the client has its share, err is [budget.ErrPerClient].
+func (c *ConnLimiter) Acquire(ctx context.Context, client netip.Addr, timeLeft time.Duration) (waited time.Duration, err error) {
 	if err := c.clients.Acquire(client, 1); err != nil {
-		return err
+		return 0, err
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if !c.IsFull() {
 		c.inUse.Add(1)
-		return nil
+		return 0, nil
 	}
-	err := c.waitLocked(ctx, min(timeLeft, time.Duration(c.Config().WaitMS)*time.Millisecond))
+	start := time.Now()
+	err = c.waitLocked(ctx, min(timeLeft, time.Duration(c.Config().WaitMS)*time.Millisecond))
 	if err != nil {
 		c.clients.Release(client, 1)
 	}
-	return err
+	return time.Since(start), err
 }
 
 // waitLocked joins the queue. It unlocks mu while it waits.

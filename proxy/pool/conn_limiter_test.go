@@ -16,21 +16,21 @@ func TestConnLimiterServesInOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := NewConnLimiter(limitOf(2), nil)
 		for range 2 {
-			if err := g.Acquire(t.Context(), netip.Addr{}, 0); err != nil {
+			if _, err := g.Acquire(t.Context(), netip.Addr{}, 0); err != nil {
 				t.Fatal(err)
 			}
 		}
 		var order []int
 		for i := range 2 {
 			go func() {
-				if err := g.Acquire(t.Context(), netip.Addr{}, time.Hour); err != nil {
+				if _, err := g.Acquire(t.Context(), netip.Addr{}, time.Hour); err != nil {
 					t.Error(err)
 				}
 				order = append(order, i)
 			}()
 			synctest.Wait()
 		}
-		if err := g.Acquire(t.Context(), netip.Addr{}, time.Hour); !errors.Is(err, errQueueFull) {
+		if _, err := g.Acquire(t.Context(), netip.Addr{}, time.Hour); !errors.Is(err, errQueueFull) {
 			t.Errorf("got %v, want the queue to be full", err)
 		}
 		g.Release(netip.Addr{})
@@ -54,7 +54,8 @@ func TestConnLimiterWaitEnds(t *testing.T) {
 		expectTimeout := func(ctx context.Context, wait, want time.Duration) {
 			t.Helper()
 			start := time.Now()
-			if err := g.Acquire(ctx, netip.Addr{}, wait); !errors.Is(err, errAcquireTimeout) || time.Since(start) != want {
+			waited, err := g.Acquire(ctx, netip.Addr{}, wait)
+			if !errors.Is(err, errAcquireTimeout) || time.Since(start) != want || waited != want {
 				t.Errorf("got %v after %v", err, time.Since(start))
 			}
 			if n := len(g.waiters); n != 0 {
@@ -67,7 +68,7 @@ func TestConnLimiterWaitEnds(t *testing.T) {
 		defer cancel()
 		expectTimeout(ctx, time.Hour, time.Second)
 		g.configure(limitOf(2))
-		if err := g.Acquire(t.Context(), netip.Addr{}, 0); err != nil {
+		if _, err := g.Acquire(t.Context(), netip.Addr{}, 0); err != nil {
 			t.Errorf("got %v after the limit grew", err)
 		}
 	})
@@ -79,7 +80,10 @@ func TestHigherConnLimitServesWaiters(t *testing.T) {
 		g := NewConnLimiter(limitOf(1), nil)
 		g.inUse.Add(1)
 		in := false
-		go func() { in = g.Acquire(t.Context(), netip.Addr{}, time.Hour) == nil }()
+		go func() {
+			_, err := g.Acquire(t.Context(), netip.Addr{}, time.Hour)
+			in = err == nil
+		}()
 		synctest.Wait()
 		g.configure(limitOf(2))
 		synctest.Wait()
@@ -98,7 +102,7 @@ func TestConnLimiterUnderContention(t *testing.T) {
 		go func() {
 			defer func() { done <- struct{}{} }()
 			for range 2000 {
-				if err := g.Acquire(context.Background(), netip.Addr{}, time.Minute); err != nil {
+				if _, err := g.Acquire(context.Background(), netip.Addr{}, time.Minute); err != nil {
 					t.Error(err)
 					return
 				}
@@ -121,7 +125,7 @@ func BenchmarkConnLimiter(b *testing.B) {
 	g := NewConnLimiter(limitOf(100), nil)
 	b.ReportAllocs()
 	for b.Loop() {
-		if err := g.Acquire(context.Background(), netip.Addr{}, time.Second); err != nil {
+		if _, err := g.Acquire(context.Background(), netip.Addr{}, time.Second); err != nil {
 			b.Fatal(err)
 		}
 		g.Release(netip.Addr{})

@@ -24,12 +24,22 @@ func (h Health) IsDown() bool { return h == Unreachable || h == Unhealthy || h =
 // evidenceTTL is how long the result of a request says something about the health of a backend.
 const evidenceTTL = time.Minute
 
-// BackendStatus is the health of a backend.
+// BackendStatus is the health and the load of a backend.
 type BackendStatus struct {
 	Backend     string    `json:"backend"`
+	Upstream    string    `json:"upstream"` // see [Pool.Name]
 	Health      Health    `json:"health"`
 	LastError   string    `json:"last_error,omitempty"` // from a request, a health check or a DNS lookup
 	LastErrorAt time.Time `json:"last_error_at,omitzero"`
+
+	// Requests counts the attempts that this node has sent so far, and Micros is the sum of their durations.
+	Requests, Micros uint64 `json:"-"`
+}
+
+// RecordLatency counts an attempt that was sent, for [Manager.Statuses].
+func (b *Backend) RecordLatency(took time.Duration) {
+	b.micros.Add(uint64(took.Microseconds()))
+	b.requests.Add(1)
 }
 
 // failure is a failed request or health check.
@@ -51,18 +61,21 @@ func (m *Manager) Statuses() []BackendStatus {
 		p.mu.Lock()
 		backends := *p.Backends()
 		if len(backends) == 0 && p.dns.err != nil {
-			all = append(all, BackendStatus{p.Name, Unresolved, p.dns.err.Error(), p.dns.endedAt.UTC()})
+			all = append(all, BackendStatus{
+				Backend: p.Name, Upstream: p.Name, Health: Unresolved, LastError: p.dns.err.Error(), LastErrorAt: p.dns.endedAt.UTC(),
+			})
 		}
 		for _, b := range backends {
-			all = append(all, b.status(p.stopChecks != nil))
+			all = append(all, b.status(p.Name, p.stopChecks != nil))
 		}
 		p.mu.Unlock()
 	}
 	return all
 }
 
-func (b *Backend) status(isChecked bool) BackendStatus {
-	s, last, since := BackendStatus{Backend: b.Name, Health: Unknown}, b.lastFailure.Load(), b.now().Add(-evidenceTTL)
+func (b *Backend) status(upstream string, isChecked bool) BackendStatus {
+	s := BackendStatus{Backend: b.Name, Upstream: upstream, Health: Unknown, Requests: b.requests.Load(), Micros: b.micros.Load()}
+	last, since := b.lastFailure.Load(), b.now().Add(-evidenceTTL)
 	if last != nil {
 		s.LastError, s.LastErrorAt = last.err.Error(), last.at.UTC()
 		if op, ok := errors.AsType[*net.OpError](last.err); ok && op.Op == "dial" {
