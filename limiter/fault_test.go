@@ -256,13 +256,13 @@ func TestCauseIsLoggedOnce(t *testing.T) {
 		if line := logged.Line("limiter: redis unavailable"); !strings.Contains(line, `"reason":"error"`) || !strings.Contains(line, "WRONGPASS") || !strings.Contains(line, "redis.password") {
 			t.Errorf("the log does not hold the cause:\n%s", logged.String())
 		}
-		if got := l.Reason(); got != redisclient.ReasonError {
-			t.Errorf("the reason is %q, want %q", got, redisclient.ReasonError)
+		if got := l.Failure(); !strings.Contains(got, "WRONGPASS") || !strings.Contains(got, "redis.password") {
+			t.Errorf("the failure is %q, want the error and the advice", got)
 		}
 		s.SetError("")
 		wait(time.Second)
-		if l.Mode() != ModeRedis || l.Reason() != "" {
-			t.Errorf("the mode is %s because of %q, want that the limiter uses Redis again", l.Mode(), l.Reason())
+		if l.Mode() != ModeRedis || l.Failure() != "" {
+			t.Errorf("the mode is %s because of %q, want that the limiter uses Redis again", l.Mode(), l.Failure())
 		}
 		if text := logged.String(); strings.Count(text, "WRONGPASS") != 1 || strings.Contains(text, "wrong-password") {
 			t.Errorf("the log holds:\n%s", text)

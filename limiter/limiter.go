@@ -134,13 +134,13 @@ func (l *Limiter) Mode() string {
 	return ModeLocal
 }
 
-// Reason returns why Redis does not decide, as [redisclient.Health.Reason] does. It is "" if it does or is
+// Failure returns why Redis does not decide, as [redisclient.Health.Failure] does. It is "" if it does or is
 // not configured.
-func (l *Limiter) Reason() string {
+func (l *Limiter) Failure() string {
 	if l.Mode() == ModeRedis {
 		return ""
 	}
-	return l.health.Reason()
+	return l.health.Failure()
 }
 
 func (l *Limiter) reportMode() {

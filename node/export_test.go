@@ -24,3 +24,6 @@ func (n *Node) BlockMetrics() (reached <-chan struct{}, release func()) {
 	}))
 	return waiting, func() { close(released) }
 }
+
+// ReloadErrors returns what the cluster page says about the last reload.
+func (n *Node) ReloadErrors() []string { return n.reloader.status().Errors }

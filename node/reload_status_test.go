@@ -7,6 +7,7 @@ import (
 	"encoding/pem"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 )
 
@@ -26,6 +27,18 @@ func TestInvalidConfigIsReported(t *testing.T) {
 		t.Errorf("a missing file returns %v, %+v", err, n.reloader.status())
 	}
 	if err := n.edit(firstConfig); err != nil || n.reloader.status().Result != "ok" {
+		t.Errorf("the old file returns %v, %+v", err, n.reloader.status())
+	}
+}
+
+func TestShownErrorsAreBounded(t *testing.T) {
+	t.Parallel()
+	n := newOfflineNode(t)
+	_ = n.edit("routes:\n" + strings.Repeat("  - {path: /a, upstream: 'http://a', timeout_ms: soon}\n", 3000))
+	if got := n.reloader.status().Errors; len(got) != maxShownErrors+1 || !strings.HasSuffix(got[maxShownErrors], "more in the log") {
+		t.Errorf("got %.500q, want the first errors and the number of the others", got)
+	}
+	if err := n.edit(firstConfig); err != nil || n.reloader.status().Errors != nil {
 		t.Errorf("the old file returns %v, %+v", err, n.reloader.status())
 	}
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // planted is part of every secret in the next test, and of nothing else.
@@ -90,6 +91,9 @@ routes:
 		{"upstream: \"http://127.0.0.1:1\"", "upstream: \"http://user:" + planted + "@127.0.0.1:1\""},
 		{planted + "-gossip-key", planted},
 		{redis.Addr().String(), "redis://:" + planted + "@redis:6379"},
+		{"auth_required: true", `request_headers: {set: {Authorization: "Bearer ` + planted + `\n"}}`},
+		{"upstream: \"http://127.0.0.1:1\"", "upstream: \"ftp://127.0.0.1:1/hooks/" + planted + "0123456789?key=" + planted + "\""},
+		{"password: ", "pasword: "},
 		{"\nroutes:", "\nforward_auth: {url: \"http://gateway:" + planted + "@auth\"}\nroutes:"},
 	} {
 		before := n.Metrics().Sum("gateway_config_reload_failures_total")
@@ -100,7 +104,11 @@ routes:
 		}
 		_, err := config.Load(n.File, func(string) (string, bool) { return "", false })
 		fmt.Fprintln(&output, err)
+		output.WriteString(strings.Join(n.Gateway.ReloadErrors(), "\n"))
 	}
+	testutil.Eventually(t, "the cluster page has the errors", func() bool {
+		return strings.Contains(send(n.Admin, "GET", "/cluster", nil, "Authorization", "Bearer "+adminToken).Body, "forward_auth.url")
+	})
 	n.Stop()
 
 	output.WriteString(n.Log.String())

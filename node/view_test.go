@@ -1,6 +1,7 @@
 package node_test
 
 import (
+	"fmt"
 	"slices"
 	"sync"
 	"testing"
@@ -58,6 +59,43 @@ routes:
 	}
 }
 
+// The page links routes to backends by these names.
+func TestClusterEndpointNamesUpstreams(t *testing.T) {
+	t.Parallel()
+	n, _ := start(t, `routes:
+  - {path: /a, upstreams: [{url: "https://127.0.0.1:2", backup: true}, {url: "http://127.0.0.1:1/v1"}]}
+  - {path: /b, respond: {}}`)
+	var state struct {
+		Routes   []struct{ Upstreams, Backups []string }
+		Backends []struct{ Upstream string }
+	}
+	n.AdminRequest("GET", "/cluster", "").JSON(t, &state)
+	const want = "{[{[127.0.0.1:1] [https://127.0.0.1:2]} {[] []}] [{127.0.0.1:1} {https://127.0.0.1:2}]}"
+	if got := fmt.Sprint(state); got != want || state.Routes[1].Upstreams == nil {
+		t.Errorf("got %s, want %s without a null for upstreams", got, want)
+	}
+}
+
+// Only the other node gets requests.
+func TestClusterEndpointShowsLatency(t *testing.T) {
+	t.Parallel()
+	upstream := harness.StartUpstream(t)
+	nodes := harness.StartCluster(t, 2, harness.Config{Routes: []string{`path: /slow, upstream: "` + upstream.URL + `"`}})
+	nodes[1].Get("/slow?delay_ms=50")
+	var state struct {
+		Routes, Backends []struct {
+			MeanMS float64 `json:"mean_ms"`
+		}
+	}
+	testutil.Eventually(t, "the route and the backend have a latency", func() bool {
+		nodes[0].AdminRequest("GET", "/cluster", "").JSON(t, &state)
+		return state.Routes[0].MeanMS > 0 && state.Backends[0].MeanMS > 0
+	})
+	if route, backend := state.Routes[0].MeanMS, state.Backends[0].MeanMS; backend < 50 || route < backend {
+		t.Errorf("the route takes %g ms and its backend %g, want at least 50 for the backend, and more for the route", route, backend)
+	}
+}
+
 // keepRequesting sends requests until the test ends. The page shows only the last second, which would be empty
 // between two slow polls.
 func keepRequesting(t *testing.T, url string) {
@@ -73,7 +111,7 @@ func TestClusterEndpointHasNoNullLists(t *testing.T) {
 	n, _ := start(t, `routes: [{path: /a, upstream: "${UPSTREAM}"}]`)
 	var state map[string]any
 	n.AdminRequest("GET", "/cluster", "").JSON(t, &state)
-	for _, list := range []string{"warnings", "members", "breakers", "events", "certificates", "routes"} {
+	for _, list := range []string{"problems", "notes", "warnings", "members", "breakers", "events", "certificates", "routes"} {
 		if _, isList := state[list].([]any); !isList {
 			t.Errorf("%s is %v, want a list", list, state[list])
 		}

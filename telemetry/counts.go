@@ -2,6 +2,7 @@ package telemetry
 
 import (
 	"maps"
+	"math"
 	"net/http"
 	"slices"
 	"time"
@@ -17,6 +18,7 @@ type Counts struct {
 	Requests     uint64
 	ClientErrors uint64 // responses with 4xx
 	Errors       uint64 // responses with 5xx
+	Micros       uint64 // the sum of their durations
 }
 
 // reading is the state of the metrics of a route at the last [Requests.Sample].
@@ -39,15 +41,17 @@ func (r *Requests) Sample() (byRoute map[string]Counts, p99 time.Duration) {
 	for _, route := range routes {
 		now, duration := route.counts()
 		before := route.sampled.counts
-		if now == before {
+		if now.Requests == before.Requests {
 			continue // reading a histogram allocates, and most of thousands of routes are idle
-		}
-		byRoute[route.label] = Counts{
-			now.Requests - before.Requests, now.ClientErrors - before.ClientErrors, now.Errors - before.Errors,
 		}
 		var m dto.Metric
 		_ = duration.Write(&m) // fails only if a label is invalid
 		histogram := m.GetHistogram()
+		now.Micros = uint64(math.Round(histogram.GetSampleSum() * 1e6))
+		byRoute[route.label] = Counts{
+			now.Requests - before.Requests, now.ClientErrors - before.ClientErrors, now.Errors - before.Errors,
+			now.Micros - before.Micros,
+		}
 		for i := range buckets {
 			count := histogram.GetBucket()[i].GetCumulativeCount()
 			buckets[i] += count - route.sampled.buckets[i]

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"strings"
 	"syscall"
 	"time"
 
@@ -46,7 +47,8 @@ type Client struct {
 	// SetupTimeout is for calls that no request waits for. It allows for a new connection with its handshakes.
 	SetupTimeout time.Duration
 
-	mode string // see [Config.Mode]
+	mode  string // see [Config.Mode]
+	addrs string // for messages
 }
 
 // DialFunc opens a connection.
@@ -69,7 +71,7 @@ func New(cfg Config, dial DialFunc) (*Client, error) {
 	}
 	return &Client{
 		UniversalClient: client, Prefix: cfg.KeyPrefix + ":", Timeout: cfg.timeout(),
-		SetupTimeout: setupRoundTrips * cfg.dialTimeout(), mode: cfg.Mode,
+		SetupTimeout: setupRoundTrips * cfg.dialTimeout(), mode: cfg.Mode, addrs: strings.Join(cfg.addresses(), ", "),
 	}, nil
 }
 

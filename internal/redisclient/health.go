@@ -1,11 +1,13 @@
 package redisclient
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -34,7 +36,7 @@ const (
 	peerInterval  = 100 * time.Millisecond // between checks of the other nodes during an outage
 )
 
-// Reasons why Redis is down. The log, the cluster page and its documentation use these words.
+// Reasons why Redis is down. The log and its documentation use these words.
 const (
 	ReasonTimeout    = "timeout"    // it replies too late, or not at all
 	ReasonConnection = "connection" // it refuses or breaks connections
@@ -108,6 +110,7 @@ type failures struct {
 	backoff  time.Duration // upper bound of the next backoff
 	closedAt int64
 	reason   string // why the last outage began
+	cause    error  // the latest error of that outage
 	advice   string // already logged for this outage
 }
 
@@ -154,6 +157,20 @@ func (h *Health) Reason() string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.failures.reason
+}
+
+// Failure returns the address of Redis and the latest error of the last outage, or "" if there was none.
+func (h *Health) Failure() string {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.failures.cause == nil {
+		return ""
+	}
+	text := h.withAdvice(h.failures.cause).Error()
+	if strings.Contains(text, h.client.addrs) { // as in an error of package net
+		return text
+	}
+	return h.client.addrs + ": " + text
 }
 
 // Await lets a request wait for its reply. It returns [ErrLate] after the timeout, or the error of ctx.
@@ -224,7 +241,7 @@ func (h *Health) opensAfter(err error) bool {
 	if now-f.closedAt > int64(maxBackoff) {
 		f.backoff = minBackoff // Redis was available for some time
 	}
-	f.inRow, f.reason, f.advice = 0, reason, h.client.Advice(err)
+	f.inRow, f.reason, f.cause, f.advice = 0, reason, err, h.client.Advice(err)
 	h.openedAt.Store(now)
 	h.state.Store(open)
 	return true
@@ -287,6 +304,7 @@ func (h *Health) Recover(ctx context.Context) bool {
 	h.mu.Lock()
 	// An outage can turn out to need an operator, for example to correct a password or a certificate.
 	f, advice := &h.failures, h.client.Advice(err)
+	f.cause = cmp.Or(err, f.cause)
 	isNews := err != nil && ctx.Err() == nil && (f.reason == ReasonTimeout && !IsTimeout(err) || advice != "" && advice != f.advice)
 	if isNews {
 		f.reason, f.advice = reasonOf(err), advice

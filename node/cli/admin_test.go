@@ -188,7 +188,8 @@ func TestStatusNamesWhatIsDegraded(t *testing.T) {
 	upstream.Stop()
 	redis.Stop()
 	o.Replace("routes: 5")
-	o.await("status", 1, `^degraded:\n  node \S+ is lost.*\n.* has no Redis.*\n.* has rejected .*\n`+
+	o.await("status", 1, `^degraded:\n  node \S+ is lost.*\n  no Redis on node \S+, .*`+redis.Addr+`.*refused\n`+
+		`  the reload has failed on node \S+: .*routes: must be a list.*\n`+
 		`  backend \S+ fails its health check: .*refused\n`)
 	o.await("status --json", 1, `"problems": \[\s+\{\s+"kind": "node"`)
 	o.await("events", 0, ` node +\S+ `)
@@ -206,7 +207,7 @@ func TestRefusalsOfAnotherMember(t *testing.T) {
 	o := operator{nodes[0], t}
 	o.await("refusals", 0,
 		`CAUSE\n\S+ +6 +401 +GET \S+/a/\*\*\* +127.0.0.1 +routes\[0\].auth_required +no credentials.*\n$`)
-	o.await("status", 1, `^degraded:\n  route /a/\* answers 6 of 6 requests with 4xx: 401 no credentials.*\n\n`)
+	o.await("status", 0, `^ok: 2 nodes, 2 routes\nnote: route /a/\* answers 6 of 6 requests with 4xx: 401 no credentials.*\n\n`)
 	o.run("get /routes/0", 0, `"auth_required": true`)
 	o.run("get /routes/2", 1, `404 Not Found: index: `)
 }

@@ -33,7 +33,10 @@ func describeStatus(view *status.View) []string {
 		lines[0] = "degraded:"
 	}
 	for _, p := range view.Problems {
-		lines = append(lines, "  "+sanitize(strings.TrimSuffix(p.Text+": "+p.Cause, ": ")))
+		lines = append(lines, "  "+describeProblem(p))
+	}
+	for _, p := range view.Notes {
+		lines = append(lines, "note: "+describeProblem(p))
 	}
 	lines = append(lines, "", "NODE\tADDRESS\tVERSION\tLIMITS\tCONFIG\tREQUESTS/S\t5XX/S")
 	for _, m := range view.Members {
@@ -43,6 +46,15 @@ func describeStatus(view *status.View) []string {
 		lines = append(lines, "warning: "+warning)
 	}
 	return lines
+}
+
+// describeProblem indents the further lines of a cause.
+func describeProblem(p status.Problem) string {
+	lines := strings.Split(strings.TrimSuffix(p.Text+": "+p.Cause, ": "), "\n")
+	for i, line := range lines {
+		lines[i] = sanitize(line)
+	}
+	return strings.Join(lines, "\n    ")
 }
 
 // orEmpty returns the cell of a table for an optional value.

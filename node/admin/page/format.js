@@ -9,6 +9,9 @@ export const count = (n) => (n === null ? "–" : whole.format(n));
 /** A measured value with three digits. */
 export const measure = (n) => (n === null ? "–" : n >= 100 ? whole.format(n) : fine.format(n));
 
+/** A latency in milliseconds, with its unit. */
+export const latency = (ms) => (ms >= 1000 ? `${fine.format(ms / 1000)} s` : ms < 0.1 ? "< 0.1 ms" : `${ms.toFixed(ms < 10 ? 1 : 0)} ms`);
+
 /** A ratio from 0 to 1. */
 export const percent = (ratio) => `${whole.format(ratio * 100)} %`;
 

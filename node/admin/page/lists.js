@@ -18,14 +18,18 @@ export function setFilter(value) {
 
 /**
  * Returns the items to show, and updates the line below the list. texts(item) is what the filter searches.
- * rank(item) sorts the items, and is negative for those with a problem.
+ * rank(item) sorts the items, and is negative for those with a problem. Items for which isNotable is true are always shown.
  */
-export function visible(id, items, texts, rank = () => 0) {
+export function visible(id, items, texts, rank = () => 0, isNotable = () => false) {
   const words = byId("filter").value.toLowerCase().split(/\s+/).filter(Boolean);
   const matches = (item) => words.every((word) => texts(item).join(" ").toLowerCase().includes(word));
   const found = items.filter(matches).sort((a, b) => rank(a) - rank(b));
   const problems = found.filter((item) => rank(item) < 0).length;
-  const shown = found.slice(0, Math.max(collapsedRows, Math.min(problems, maxProblemRows)) + (extraRows.get(id) ?? 0));
+  const first = new Set(found.filter((item, i) => isNotable(item) || i < Math.min(problems, maxProblemRows)));
+  const size = Math.max(collapsedRows, first.size) + (extraRows.get(id) ?? 0);
+  const chosen = new Set([...first, ...found.filter((item) => !first.has(item))].slice(0, size));
+  const shown = found.filter((item) => chosen.has(item));
+  const hiddenProblems = found.filter((item) => rank(item) < 0 && !chosen.has(item)).length;
   const rest = found.length - shown.length;
 
   const footer = byId(`${id}-more`);
@@ -33,7 +37,7 @@ export function visible(id, items, texts, rank = () => 0) {
   footer.hidden = shown.length === items.length && items.length > 0 && !extraRows.has(id);
   text(label, items.length === 0 ? "None." : [
     words.length > 0 && `${count(found.length)} of ${count(items.length)} match the filter.`,
-    rest > 0 && `${count(rest)} more${problems > shown.length ? `, ${count(problems - shown.length)} with problems` : footer.dataset.rest ?? ""}.`,
+    rest > 0 && `${count(rest)} more${hiddenProblems > 0 ? `, ${count(hiddenProblems)} with problems` : footer.dataset.rest ?? ""}.`,
   ].filter(Boolean).join(" "));
   text(more, rest > step ? `Show ${step} more` : "Show all");
   more.hidden = rest === 0;

@@ -1,6 +1,6 @@
 // The table of nodes.
 import { attribute, badge, byId, cell, cellOf, draw, each, el, sparkline, text } from "./dom.js";
-import { ago, count, duration, measure } from "./format.js";
+import { ago, count, duration, latency } from "./format.js";
 
 export function nodes(state) {
   each(byId("nodes"), [...state.lost_nodes, ...state.members], (m) => `${m.name} ${m.since}`, (m) => (m.since ? lostRow(m) : row(m)),
@@ -27,7 +27,7 @@ function row(m) {
     cellOf("State", "", parts.state, parts.health),
     cellOf("Configuration", "config", parts.config, parts.drift),
     cellOf("Requests/s", "number lined", parts.rpsLine, parts.rps),
-    cellOf("p99 ms", "number lined", parts.p99Line, parts.p99),
+    cellOf("p99", "number lined", parts.p99Line, parts.p99),
     parts.refused, parts.failed, parts.up);
   tr.parts = parts;
   return tr;
@@ -43,7 +43,7 @@ function fill(parts, m, state) {
   drift(parts.drift, m);
   text(parts.rps, count(m.rps));
   draw(parts.rpsLine, m.history.rps ?? []);
-  text(parts.p99, measure(m.p99_ms));
+  text(parts.p99, m.p99_ms ? latency(m.p99_ms) : "–");
   draw(parts.p99Line, m.history.p99_ms ?? []);
   text(parts.refused, count(m.responses_4xx));
   text(parts.failed, count(m.errors_5xx));
@@ -54,13 +54,13 @@ function fill(parts, m, state) {
 function mode(node, m, state) {
   if (m.uptime_s === null) badge(node, "error", "✕", "no status");
   else if (m.draining) badge(node, "warn", "◐", "draining");
-  else if (m.mode === "local" && state.redis.configured) badge(node, "warn", "▲", m.redis_failure ? `without Redis: ${m.redis_failure}` : "without Redis");
+  else if (m.mode === "local" && state.redis.configured) badge(node, "warn", "▲", "without Redis");
   else badge(node, "ok", "●", m.mode === "local" ? "local limits" : "with Redis");
 }
 
 function drift(node, m) {
-  if (m.drifted) badge(node, "error", "≠", "drift");
-  else if (m.config.result === "rejected") badge(node, "warn", "▲", "reload failed");
+  if (m.config.result === "rejected") badge(node, "error", "▲", "reload failed");
+  else if (m.drifted) badge(node, "error", "≠", "drift");
   else {
     attribute(node, "class", null);
     text(node, "");

@@ -1,6 +1,6 @@
 // The cluster page. Each state that arrives updates the whole page.
 import { attribute, byId, each, el, text } from "./dom.js";
-import { between, clock, count, duration, measure, plural } from "./format.js";
+import { between, clock, count, duration, latency, plural } from "./format.js";
 import { actionButtons } from "./actions.js";
 import { changes, keys } from "./administration.js";
 import { redraw } from "./lists.js";
@@ -9,7 +9,7 @@ import { overload } from "./overload.js";
 import { problems } from "./problems.js";
 import { refusals } from "./refusals.js";
 import { route } from "./route.js";
-import { redisUse, routes } from "./routes.js";
+import { routes } from "./routes.js";
 import { listen } from "./stream.js";
 import { linkBackends, upstreams } from "./upstreams.js";
 
@@ -22,12 +22,13 @@ function figures(state) {
   const local = state.redis.configured && state.redis.local_nodes > 0;
   const failed = sum(state.members, (m) => m.errors_5xx);
   const silent = state.members.filter((m) => m.uptime_s === null).length;
+  const p99 = Math.max(...state.members.map((m) => m.p99_ms));
   const live = state.members.length;
   const known = live + state.lost_nodes.length;
   return [
     ["Nodes", `${live}${known > live ? ` of ${known}` : ""}${silent > 0 ? `, ${silent} without status` : ""}`, known > live || silent > 0],
     ["Requests/s", count(sum(state.members, (m) => m.rps)), false],
-    ["Worst p99", `${measure(Math.max(0, ...state.members.map((m) => m.p99_ms)))} ms`, false],
+    ["Worst p99", p99 > 0 ? latency(p99) : "–", false],
     ["4xx/s", count(sum(state.members, (m) => m.responses_4xx)), false],
     ["5xx/s", count(failed), failed > 0],
     ["Open breakers", count(open), open > 0],
@@ -101,13 +102,12 @@ function draw(state, me) {
   summary(state);
   nodes(state);
   overload(state);
-  upstreams(state, me);
   routes(state);
+  upstreams(state, me);
   route(state);
   refusals(state);
   keys(state);
   changes(state);
-  redisUse(state);
   events(state);
   actionButtons(state, me);
 }

@@ -1,6 +1,6 @@
 // The latest requests that the nodes have refused.
 import { openAction } from "./actions.js";
-import { button, byId, cellOf, each, el, text } from "./dom.js";
+import { button, byId, each, el, text } from "./dom.js";
 import { ago, count } from "./format.js";
 import { visible } from "./lists.js";
 
@@ -11,10 +11,9 @@ const key = (r) => JSON.stringify([r.route, r.code, r.cause, r.client_ip, r.user
 export function refusals(state) {
   const age = (r) => Math.max(Date.parse(state.now) - Date.parse(r.at), 5000);
   const sorted = [...state.refusals].sort((a, b) => key(a).localeCompare(key(b)));
-  each(byId("refusals"), visible("refusals", sorted, texts, age), key, row, (tr, r) => {
-    const { parts } = tr;
-    text(parts.at, ago(r.at, state.now));
-    text(parts.count, r.count > 1 ? `${count(r.count)} times` : "");
+  each(byId("refusals"), visible("refusals", sorted, texts, age), key, row, (li, r) => {
+    const { parts } = li;
+    text(parts.at, [r.count > 1 && `${count(r.count)} times`, ago(r.at, state.now), r.user, r.client_ip].filter(Boolean).join(" · "));
     text(parts.request, `${r.method} ${r.path}`);
     parts.request.title = `${r.host}, request ${r.request_id} on ${r.node}`;
     parts.explain.onclick = () => openAction("explain", {
@@ -24,14 +23,12 @@ export function refusals(state) {
 }
 
 function row(r) {
-  const parts = { at: el("span"), count: el("small"), request: el("span"), explain: button("Explain") };
+  const parts = { at: el("small"), request: el("span"), explain: button("Explain") };
   const canLookUp = r.limit && !r.limit_key?.includes("hidden:");
-  const tr = el("tr", { role: "row" },
-    cellOf("", "when", parts.at, " ", parts.count),
-    cellOf("", "", el("b", { class: r.status >= 500 ? "status error" : "status warn" }, String(r.status)), " ", parts.request,
-      el("small", {}, [r.route, r.user, r.client_ip].filter(Boolean).join(" · "))),
-    cellOf("", "", r.cause, el("small", {}, el("code", {}, r.setting ?? ""))),
-    cellOf("", "row-actions", canLookUp ? button("Look up", () => openAction("caller", { limit: r.limit, key: r.limit_key }, true)) : parts.explain));
-  tr.parts = parts;
-  return tr;
+  const li = el("li", {},
+    el("p", {}, el("b", { class: r.status >= 500 ? "status error" : "status warn" }, String(r.status)), " ", parts.request, parts.at),
+    canLookUp ? button("Look up", () => openAction("caller", { limit: r.limit, key: r.limit_key }, true)) : parts.explain,
+    el("p", {}, r.cause, el("small", {}, el("code", {}, r.setting ?? ""))));
+  li.parts = parts;
+  return li;
 }

@@ -2,9 +2,9 @@
 import { openAction } from "./actions.js";
 import { call } from "./api.js";
 import { attribute, byId, each, el, text } from "./dom.js";
-import { ago, allowance, count, measure } from "./format.js";
+import { ago, allowance, count, latency, measure, plural } from "./format.js";
 import { redraw } from "./lists.js";
-import { healthOf } from "./upstreams.js";
+import { healthOf, upstreamNames } from "./upstreams.js";
 
 const refreshInterval = 5000; // ms; one point of the chart
 let shown = null; // the index and the label of the route, and when its details were requested
@@ -41,14 +41,16 @@ function facts(r, state) {
   const hasUser = r.auth !== "none" || r.access?.some((key) => key === "forward_auth" || key === "middleware");
   return [
     ["Problem", state.problems.filter((p) => p.kind === "route" && p.subject === r.route).flatMap((p) => [p.text, p.cause])],
+    ["Note", state.notes.filter((p) => p.subject === r.route).flatMap((p) => [p.text, p.cause])],
+    ["Latency", r.mean_ms ? [`${latency(r.mean_ms)}, the mean of the last ${plural(r.recent.requests, "request")}`] : []],
     ["Matches", [`${r.methods.join(", ") || "any method"} · ${r.hosts?.join(", ") ?? "any host"} · ${r.paths.join(", ")}`]],
     ["Access", [access(r).join(", ") || "public"]],
     ["Limits", [
       ...r.limits.map(limit("")), ...state.global_rate_limit.map(limit("all routes, ")),
       ...(hasUser ? state.plans : []).flatMap((p) => p.limits.map(limit(`plan ${p.plan}, `))),
     ]],
-    ["Upstreams", r.upstreams],
-    ["Backends", r.backends.map((b) => `${b.backend}: ${healthOf(b)}`)],
+    ["Upstreams", upstreamNames(r)],
+    ["Backends", r.backends.map((b) => `${b.backend}: ${healthOf(b)}${b.mean_ms ? `, ${latency(b.mean_ms)}` : ""}`)],
     ["Refusals", state.refusals.filter((x) => x.route === r.route).slice(0, 5).map((x) => `${count(x.count)} × ${x.status} ${x.cause} (${ago(x.at, state.now)})`)],
   ];
 }

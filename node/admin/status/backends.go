@@ -9,11 +9,12 @@ import (
 	"github.com/go-api-gateway-pro/gateway/telemetry"
 )
 
-// Backend has the worst health and the latest error that any member reports.
+// Backend has the worst health and the latest error that any member reports, and the load from all of them.
 type Backend struct {
 	pool.BackendStatus
 
 	DownOn []string `json:"down_on,omitempty"` // the members for which it does not work
+	Load
 }
 
 // severityOf orders the values of [pool.Health].
@@ -33,7 +34,7 @@ func mergeBackends(own []pool.BackendStatus, self string, statuses map[string]St
 		for _, report := range reports[member] {
 			b, isKnown := byName[report.Backend]
 			if !isKnown || severityOf(report) > severityOf(b.BackendStatus) {
-				b.Backend, b.Health = report.Backend, report.Health
+				b.Backend, b.Upstream, b.Health = report.Backend, report.Upstream, report.Health
 			}
 			if report.LastErrorAt.After(b.LastErrorAt) {
 				b.LastError, b.LastErrorAt = telemetry.Sanitize(report.LastError), report.LastErrorAt

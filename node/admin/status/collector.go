@@ -26,6 +26,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/server/acme"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
+	"github.com/go-api-gateway-pro/gateway/telemetry"
 )
 
 // Options are the parts of the node that the collector reads.
@@ -84,7 +85,8 @@ func (c *Collector) Run(ctx context.Context, changed func()) {
 
 // update records the last second of this node, and what has changed in the cluster.
 func (c *Collector) update() {
-	o, s, loaded := &c.options, c.usage.sample(&c.options), c.options.Config()
+	o, backends := &c.options, c.options.Backends.Statuses()
+	s, loaded := c.usage.sample(o, backends), o.Config()
 	members, refusals := len(o.Cluster.Names()), o.Pipeline.Refusals.Latest(o.Cluster.Name())
 	c.statuses.publish(Status{
 		Stats: Stats{
@@ -95,11 +97,11 @@ func (c *Collector) update() {
 			Errors:       new(s.total.Errors),
 			ClientErrors: new(s.total.ClientErrors),
 
-			RedisFailure: o.Limiter.Reason(),
+			RedisFailure: telemetry.Sanitize(o.Limiter.Failure()),
 		},
-		Config:   ConfigStatus{Version: loaded.Version, LoadedAt: loaded.LoadedAt}, // the rest is in [cluster.Meta]
-		Usage:    s.busiest(members),
-		Backends: highest(o.Backends.Statuses(), room(maxSharedBackends, members), severityOf),
+		Config:   ConfigStatus{Version: loaded.Version, LoadedAt: loaded.LoadedAt, Errors: loaded.Errors}, // the rest is in [cluster.Meta]
+		Usage:    s.share(members),
+		Backends: highest(backends, room(maxSharedBackends, members), severityOf),
 		Refusals: refusals[:min(len(refusals), room(refusal.MaxListed, members))],
 		Overload: o.Protection.Limited(),
 	})

@@ -3,6 +3,7 @@ package status
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -12,12 +13,13 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 )
 
-// Problem is something that is degraded now. The page and gateway status show the same list.
+// Problem is something that is degraded now. The page and gateway status show the same list. One cause is one problem,
+// however many nodes and routes it affects.
 type Problem struct {
 	Kind    string `json:"kind"`              // node, redis, config, backend, breaker, overload, route or certificate
-	Subject string `json:"subject,omitempty"` // the name of the node, backend, upstream, route or domain
+	Subject string `json:"subject,omitempty"` // the name of the node, backend, upstream, route or domain; empty for several nodes
 	Text    string `json:"text"`
-	Cause   string `json:"cause,omitempty"`
+	Cause   string `json:"cause,omitempty"` // can have several lines
 }
 
 // minRouteErrors is the minimum number of recent errors for a route to count as failing. One error is not an incident.
@@ -25,7 +27,8 @@ const minRouteErrors = 5
 
 // findProblems returns what is degraded now, causes before their effects. known is [cluster.Peer.Known].
 func findProblems(view *View, known int) []Problem {
-	problems := slices.Concat(memberProblems(view, known), upstreamProblems(view), routeProblems(view))
+	ofUpstreams := upstreamProblems(view)
+	problems := slices.Concat(memberProblems(view, known), ofUpstreams, routeProblems(view, "5xx", ofUpstreams))
 	for _, c := range view.Certificates {
 		if c.Expires.Before(view.Now) {
 			problems = append(problems, Problem{"certificate", c.Domain, "there is no valid certificate for " + c.Domain, ""})
@@ -43,17 +46,32 @@ func memberProblems(view *View, known int) (problems []Problem) {
 		text := fmt.Sprintf("only %d of %d nodes can be reached", len(view.Members), known)
 		problems = append(problems, Problem{"node", "", text, "cluster.join has addresses that are not in the cluster"})
 	}
+	var local, drifted []string
+	redisFailure, rejected := "", map[string][]string{} // by their errors
 	for _, m := range view.Members {
-		addIf := func(isTrue bool, kind, text, cause string) {
-			if isTrue {
-				problems = append(problems, Problem{kind, m.Name, "node " + m.Name + " " + text, cause})
-			}
+		if view.Redis.Configured && m.Mode == limiter.ModeLocal {
+			local, redisFailure = append(local, m.Name), cmp.Or(redisFailure, m.RedisFailure)
 		}
-		addIf(view.Redis.Configured && m.Mode == limiter.ModeLocal,
-			"redis", "has no Redis, and uses local limits", withPrefix("kind of failure: ", m.RedisFailure))
-		addIf(m.Drifted, "config", "runs a different configuration from the majority", "")
-		addIf(m.Config.Result == ResultRejected, "config", "has rejected its configuration file", "its log has the errors")
+		if m.Config.Result == ResultRejected { // which explains its drift
+			cause := strings.Join(m.Config.Errors, "\n")
+			rejected[cause] = append(rejected[cause], m.Name)
+		} else if m.Drifted {
+			drifted = append(drifted, m.Name)
+		}
 	}
+	add := func(kind, format, cause string, names []string) {
+		switch {
+		case len(names) == 1:
+			problems = append(problems, Problem{kind, names[0], fmt.Sprintf(format, "node "+names[0]), cause})
+		case len(names) > 1:
+			problems = append(problems, Problem{kind, "", fmt.Sprintf(format, fmt.Sprint(len(names), " nodes")), cause})
+		}
+	}
+	add("redis", "no Redis on %s, so limits are local", redisFailure, local)
+	for _, cause := range slices.Sorted(maps.Keys(rejected)) {
+		add("config", "the reload has failed on %s", cause, rejected[cause])
+	}
+	add("config", "the configuration of %s differs from the majority", "", drifted)
 	return problems
 }
 
@@ -97,7 +115,7 @@ func upstreamProblems(view *View) (problems []Problem) {
 }
 
 // failingClass returns 5xx or 4xx if a route with these recent responses fails, and otherwise "". Clients cause some
-// 4xx all the time, so these only count if hardly any request succeeds.
+// 4xx all the time, so these are only worth a note if hardly any request succeeds.
 func failingClass(r Responses) string {
 	switch failed := r.Errors + r.ClientErrors; {
 	case r.Errors >= minRouteErrors && 2*r.Errors >= r.Requests:
@@ -108,20 +126,32 @@ func failingClass(r Responses) string {
 	return ""
 }
 
-// routeProblems lists the routes with 5xx first.
-func routeProblems(view *View) (problems []Problem) {
-	failing := slices.DeleteFunc(slices.Clone(view.Routes), func(r Route) bool { return r.Failing == "" })
-	slices.SortStableFunc(failing, func(a, b Route) int {
-		return cmp.Or(cmp.Compare(b.Failing, a.Failing), cmp.Compare(a.Route, b.Route))
-	})
-	for _, r := range failing {
+// routeProblems lists the routes that fail with a class of statuses, unless the problems of their upstreams say why.
+func routeProblems(view *View, class string, ofUpstreams []Problem) []Problem {
+	hasProblem, hasWorkingBackend := map[string]bool{}, map[string]bool{}
+	for _, p := range ofUpstreams {
+		hasProblem[p.Subject] = true
+	}
+	for _, b := range view.Backends {
+		hasWorkingBackend[b.Upstream] = hasWorkingBackend[b.Upstream] || !hasProblem[b.Backend] && !hasProblem[b.Upstream]
+	}
+	works := func(upstream string) bool {
+		works, isKnown := hasWorkingBackend[upstream]
+		return works || !isKnown
+	}
+	problems := []Problem{} // an empty list in JSON, not null
+	for _, r := range view.Routes {
+		if r.Failing != class || len(r.Upstreams) > 0 && !slices.ContainsFunc(slices.Concat(r.Upstreams, r.Backups), works) {
+			continue
+		}
 		failed := r.Recent.Errors
-		if r.Failing == "4xx" {
+		if class == "4xx" {
 			failed = r.Recent.ClientErrors
 		}
-		text := fmt.Sprintf("route %s answers %d of %d requests with %s", r.Route, failed, r.Recent.Requests, r.Failing)
+		text := fmt.Sprintf("route %s answers %d of %d requests with %s", r.Route, failed, r.Recent.Requests, class)
 		problems = append(problems, Problem{"route", r.Route, text, likelyCause(view, &r)})
 	}
+	slices.SortStableFunc(problems, func(a, b Problem) int { return cmp.Compare(a.Subject, b.Subject) })
 	return slices.Compact(problems) // routes with the same label share their counters
 }
 

@@ -25,13 +25,25 @@ func TestFindProblems(t *testing.T) {
 			for _, p := range findProblems(&view, 0) {
 				texts = append(texts, p.Text+withPrefix(": ", p.Cause))
 			}
+			for _, p := range routeProblems(&view, "4xx", nil) {
+				texts = append(texts, "note: "+p.Text+withPrefix(": ", p.Cause))
+			}
 			if got := strings.Join(texts, "; "); got != want {
 				t.Errorf("got %q, want %q", got, want)
 			}
 		})
 	}
 	f(View{Members: []Member{{Name: "a", Mode: limiter.ModeLocal}}}, "") // Redis is not configured
-	f(View{Members: []Member{{Name: "a", Drifted: true}}}, "node a runs a different configuration from the majority")
+	f(View{Members: []Member{{Name: "a", Drifted: true}}}, "the configuration of node a differs from the majority")
+	f(View{Redis: Redis{Configured: true}, Members: []Member{
+		{Name: "a", Mode: limiter.ModeLocal}, // its status has not arrived
+		{Name: "b", Mode: limiter.ModeLocal, Stats: Stats{RedisFailure: "redis:6379: EOF"}}, {Name: "c", Mode: limiter.ModeRedis},
+	}}, "no Redis on 2 nodes, so limits are local: redis:6379: EOF")
+	rejected := func(name string, errs ...string) Member {
+		return Member{Name: name, Drifted: true, Config: ConfigStatus{Result: ResultRejected, Errors: errs}}
+	}
+	f(View{Members: []Member{rejected("a", "x", "y"), rejected("b", "z"), rejected("c", "x", "y")}},
+		"the reload has failed on 2 nodes: x\ny; the reload has failed on node b: z")
 	f(View{Breakers: []Breaker{{Backend: "a", State: "suspect"}, {Backend: "b", State: "half_open"}}},
 		"the breaker of b is open")
 	f(View{Breakers: []Breaker{{Backend: "a", State: "closed", By: []string{"two"}}}}, "the breaker of a is open on two")
@@ -44,13 +56,25 @@ func TestFindProblems(t *testing.T) {
 	})
 	f(View{Backends: backends, Breakers: []Breaker{{Backend: "b", State: "open"}}}, "backend b cannot be reached: EOF")
 
-	route, kind := Route{Route: "/a", Recent: Responses{10, 9, 1}, Failing: "4xx"}, refusal.Kind{Route: "/a"}
+	// A route whose backends are all down is an effect. With a working backend, it has a problem of its own.
+	failing := func(label string, upstreams ...string) Route {
+		return Route{Route: label, Upstreams: upstreams, Load: Load{Recent: Responses{10, 0, 10, 0}}, Failing: "5xx"}
+	}
+	f(View{
+		Routes: []Route{failing("/dead", "a"), failing("/half", "a", "b")},
+		Backends: []Backend{
+			{BackendStatus: pool.BackendStatus{Backend: "a/1", Upstream: "a", Health: pool.Unreachable}},
+			{BackendStatus: pool.BackendStatus{Backend: "b/1", Upstream: "b", Health: pool.Healthy}},
+		},
+	}, "backend a/1 cannot be reached; route /half answers 10 of 10 requests with 5xx: no refusal is listed; look at the upstream a, b")
+
+	route, kind := Route{Route: "/a", Load: Load{Recent: Responses{10, 9, 1, 0}}, Failing: "4xx"}, refusal.Kind{Route: "/a"}
 	f(View{Routes: []Route{route, {Route: "/b"}, route}, Refusals: []refusal.Refusal{
 		{Kind: kind, At: now, Status: 403, Cause: "rare", Count: 1},
 		{Kind: kind, At: now, Status: 401, Cause: "expired", Count: 8},
 		{Kind: kind, At: now, Status: 502, Cause: "another class", Count: 50},
 		{Kind: kind, At: now.Add(-time.Hour), Status: 429, Cause: "old", Count: 50},
-	}}, "route /a answers 9 of 10 requests with 4xx: 401 expired")
+	}}, "note: route /a answers 9 of 10 requests with 4xx: 401 expired")
 	f(View{Certificates: []acme.Expiry{{Domain: "a", Expires: now.Add(time.Hour)}, {Domain: "b", Expires: now.Add(-time.Hour)}}},
 		"there is no valid certificate for b")
 }
@@ -58,7 +82,7 @@ func TestFindProblems(t *testing.T) {
 func TestFailingClass(t *testing.T) {
 	t.Parallel()
 	for recent, want := range map[Responses]string{
-		{4, 0, 4}: "", {11, 0, 5}: "", {10, 0, 5}: "5xx", {4, 4, 0}: "", {10, 8, 0}: "", {10, 9, 0}: "4xx", {10, 6, 4}: "4xx",
+		{4, 0, 4, 0}: "", {11, 0, 5, 0}: "", {10, 0, 5, 0}: "5xx", {4, 4, 0, 0}: "", {10, 8, 0, 0}: "", {10, 9, 0, 0}: "4xx", {10, 6, 4, 0}: "4xx",
 	} {
 		t.Run(testutil.CaseName(recent), func(t *testing.T) {
 			if got := failingClass(recent); got != want {

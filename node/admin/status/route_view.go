@@ -3,39 +3,39 @@ package status
 import (
 	"cmp"
 	"maps"
-	"net/url"
 	"reflect"
 	"slices"
 
 	"github.com/go-api-gateway-pro/gateway/node/config"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
-	"github.com/go-api-gateway-pro/gateway/proxy"
 )
 
 // Route is a route with its limits and what the cluster did on it in the last second.
 type Route struct {
 	Route     string   `json:"route"`
-	Methods   []string `json:"methods"` // empty: all except TRACE and CONNECT
-	Auth      string   `json:"auth"`    // required, optional or none
-	Upstreams []string `json:"upstreams"`
+	Methods   []string `json:"methods"`   // empty: all except TRACE and CONNECT
+	Auth      string   `json:"auth"`      // required, optional or none
+	Upstreams []string `json:"upstreams"` // as [Backend] names them
+	Backups   []string `json:"backups,omitempty"`
 	Paths     []string `json:"paths"`
 	Hosts     []string `json:"hosts,omitempty"`
 	Access    []string `json:"access,omitempty"` // the keys of its other access rules, such as allow
-	RPS       uint64   `json:"rps"`
 	Errors    uint64   `json:"errors_5xx"`
 	Limits    []Limit  `json:"limits"`
 
-	Recent  Responses `json:"recent,omitzero"`   // the last 5 seconds; up to a minute on a quiet route
-	Failing string    `json:"failing,omitempty"` // 4xx or 5xx if too many recent responses have such a status
+	Load
+	Failing string `json:"failing,omitempty"` // 4xx or 5xx if too many recent responses have such a status
 
 	CacheHitRatio *float64 `json:"cache_hit_ratio,omitempty"` // 0 to 1; nil: no cache
 }
 
-// Unmatched counts the requests that have no route, as [Route] does.
-type Unmatched struct {
+// Load is the traffic of a route or a backend in the whole cluster. The statuses of a backend are not counted.
+type Load struct {
 	RPS    uint64    `json:"rps"`
-	Recent Responses `json:"recent"`
+	Recent Responses `json:"recent,omitzero"`   // the last 5 seconds; up to a minute if there are few requests
+	MeanMS float64   `json:"mean_ms,omitempty"` // the mean latency of the recent requests
 }
 
 // RouteDetail is the response of GET /routes/INDEX.
@@ -91,34 +91,37 @@ type Limit struct {
 	Strict bool   `json:"strict,omitempty"`
 }
 
-// addLimits adds all routes, plans and limits. latest is nil before the first sample, and it is ignored if it belongs
-// to an earlier configuration.
-func (c *Collector) addLimits(view *View, latest *sample, statuses map[string]Status) {
+// addRoutes adds all routes, plans and limits, and the load of the backends. latest is nil before the first sample, and
+// its routes are ignored if it belongs to an earlier configuration.
+func (c *Collector) addRoutes(view *View, latest *sample, statuses map[string]Status) {
 	snapshot, others := c.options.Pipeline.Snapshot(), newReports(statuses, c.options.Cluster.Name())
 	routeUsages := make([]routeUsage, len(snapshot.Routes))
 	if latest != nil && latest.snapshot == snapshot {
 		copy(routeUsages, latest.routes)
 	}
 	if latest != nil {
-		unmatched := latest.unmatched
-		unmatched.add(others, unmatched.label)
-		view.Unmatched = Unmatched{RPS: unmatched.requests, Recent: unmatched.recent}
+		view.Unmatched = others.addTo(latest.unmatched, pipeline.LabelUnmatched).load()
+		for i, b := range view.Backends {
+			view.Backends[i].Load = others.addTo(latest.backends[b.Backend], backendPrefix+b.Backend).load()
+		}
 	}
 	view.Global, view.Plans, view.Routes = newLimits(snapshot.Limits.Global), []Plan{}, make([]Route, len(snapshot.Routes))
 	for _, name := range slices.Sorted(maps.Keys(snapshot.Limits.Plans)) {
 		view.Plans = append(view.Plans, Plan{Plan: name, Limits: newLimits(snapshot.Limits.Plans[name])})
 	}
 	for i, r := range snapshot.Routes {
-		routeUsages[i].add(others, r.Label)
-		view.Routes[i] = newRoute(r, &snapshot.Config.Routes[i], routeUsages[i])
+		view.Routes[i] = newRoute(r, &snapshot.Config.Routes[i], others.addTo(routeUsages[i], r.Label))
 		view.Routes[i].Limits = newLimits(r.Limits.All[len(view.Global):])
 	}
 }
 
 func newRoute(r *routes.Route, c *config.Route, usage routeUsage) Route {
 	route := Route{
-		Route: r.Label, Methods: c.Methods, Auth: "none", Upstreams: upstreamHosts(c),
-		RPS: usage.requests, Errors: usage.errors, Paths: c.Path, Hosts: c.Hosts, Recent: usage.recent,
+		Route: r.Label, Methods: c.Methods, Auth: "none", Upstreams: []string{},
+		Load: usage.load(), Errors: usage.errors, Paths: c.Path, Hosts: c.Hosts,
+	}
+	if r.Upstream != nil {
+		route.Upstreams, route.Backups = r.Upstream.Names()
 	}
 	if c.Respond == nil || c.Respond.Status < 400 { // otherwise, errors are its purpose
 		route.Failing = failingClass(usage.recent)
@@ -156,23 +159,4 @@ func newLimits(list []*limits.Limit) []Limit {
 		}
 	}
 	return views
-}
-
-// upstreamHosts returns host and port of each upstream of a route, with backups marked.
-func upstreamHosts(c *config.Route) []string {
-	upstreams, hosts := c.Upstreams, []string{}
-	if c.URL != "" {
-		upstreams = []proxy.WeightedURL{{URL: c.URL}}
-	}
-	for _, upstream := range upstreams {
-		host := upstream.URL
-		if u, err := url.Parse(host); err == nil {
-			host = u.Host
-		}
-		if upstream.Backup {
-			host += " (backup)"
-		}
-		hosts = append(hosts, host)
-	}
-	return hosts
 }

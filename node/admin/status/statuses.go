@@ -43,7 +43,7 @@ type Stats struct {
 	Errors       *uint64  `json:"errors_5xx"`
 	ClientErrors *uint64  `json:"responses_4xx"`
 
-	// RedisFailure is why the member uses local limits: timeout, connection or error. Otherwise, it is empty.
+	// RedisFailure is the address of Redis and its latest error, while the member uses local limits.
 	RedisFailure string `json:"redis_failure,omitempty"`
 }
 
@@ -52,7 +52,8 @@ type ConfigStatus struct {
 	Version  *int       `json:"version"` // counts the configurations since the node started
 	Hash     string     `json:"hash"`
 	LoadedAt *time.Time `json:"loaded_at"`
-	Result   string     `json:"result"` // result of the last reload: ok or rejected
+	Result   string     `json:"result"`           // result of the last reload: ok or rejected
+	Errors   []string   `json:"errors,omitempty"` // of a rejected file: the first few, without secrets
 }
 
 // The results of a reload.

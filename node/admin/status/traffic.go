@@ -15,28 +15,35 @@ const (
 	minRecentRequests = 20
 )
 
-// Responses counts the requests of a route in some period.
+// Responses counts the requests of a route or a backend in some period.
 type Responses struct {
 	Requests     uint64 `json:"requests"`
 	ClientErrors uint64 `json:"responses_4xx"`
 	Errors       uint64 `json:"errors_5xx"`
+	Micros       uint64 `json:"-"` // the sum of their durations
 }
 
 func (r *Responses) add(other Responses) {
 	r.Requests += other.Requests
 	r.ClientErrors += other.ClientErrors
 	r.Errors += other.Errors
+	r.Micros += other.Micros
 }
 
-// traffic has the seconds in which a route had requests on this node, newest last. Its elements never change.
+// meanMS returns the mean latency, or 0 without requests. Unlike a percentile, it is exact however wide the buckets of
+// the histogram are, and one number is enough to merge it over seconds and nodes.
+func (r Responses) meanMS() float64 { return float64(r.Micros/max(r.Requests, 1)) / 1000 }
+
+// traffic has the seconds in which a route or a backend had requests on this node, newest last. Its elements never change.
 type traffic []busySecond
 
 type busySecond struct {
 	second, requests, clientErrors, errors uint32 // second counts the samples of the node
+	micros                                 uint64
 }
 
 func (s busySecond) responses() Responses {
-	return Responses{uint64(s.requests), uint64(s.clientErrors), uint64(s.errors)}
+	return Responses{uint64(s.requests), uint64(s.clientErrors), uint64(s.errors), s.micros}
 }
 
 // next returns the traffic after one more second.
@@ -47,7 +54,7 @@ func (t traffic) next(second uint32, r Responses) traffic {
 	if r.Requests == 0 {
 		return t
 	}
-	return append(t, busySecond{second, uint32(r.Requests), uint32(r.ClientErrors), uint32(r.Errors)})
+	return append(t, busySecond{second, uint32(r.Requests), uint32(r.ClientErrors), uint32(r.Errors), r.Micros})
 }
 
 func (t traffic) recent(second uint32) (sum Responses) {

@@ -3,6 +3,7 @@ package status
 import (
 	"encoding/json"
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
@@ -10,17 +11,24 @@ import (
 )
 
 // While a collector is open, each member sends its status every second.
-func TestUsageInLargeClusterIsSmallAndHasFailingRoutes(t *testing.T) {
+func TestUsageInLargeClusterIsSmallAndHasFailingAndSlowRoutes(t *testing.T) {
 	t.Parallel()
-	s := &sample{}
-	for i := range 2000 {
+	s := &sample{backends: map[string]routeUsage{}}
+	for i := range 3000 {
 		name := fmt.Sprintf("/a/rather/long/path/%d/*", i)
-		s.routes = append(s.routes, routeUsage{label: name, requests: 9999, recent: Responses{49999, 999, 999}})
+		s.routes = append(s.routes, routeUsage{label: name, requests: 9999, recent: Responses{49999, 999, 999, 999_999_999}})
+		s.backends[name] = routeUsage{label: backendPrefix + name, requests: 9999, recent: Responses{49999, 0, 0, 999_999_999}}
 	}
-	s.routes = append(s.routes, routeUsage{label: "/quiet", recent: Responses{5, 5, 0}})
-	got := s.busiest(100)
+	slow := routeUsage{label: "slow", recent: Responses{1, 0, 0, 2_000_000}}
+	s.routes, s.backends["slow"] = append(s.routes, routeUsage{label: "/quiet", recent: Responses{5, 5, 0, 0}}, slow), slow
+	got := s.share(100)
 	if text, err := json.Marshal(got); err != nil || len(text) > 2500 || got.Routes[0][0] != nameHash("/quiet") {
 		t.Errorf("got %d bytes, want at most 2500 that begin with the failing route (%v): %s", len(text), err, text)
+	}
+	for _, list := range [][]sharedRoute{got.Routes, got.Backends} {
+		if !slices.ContainsFunc(list, func(r sharedRoute) bool { return r[0] == nameHash("slow") }) {
+			t.Errorf("the slowest one is missing in %v", list)
+		}
 	}
 }
 
@@ -38,14 +46,14 @@ func TestTraffic(t *testing.T) {
 			t.Errorf("second %d: got %v, want %v", second, got, wantRecent)
 		}
 	}
-	advance(400, Responses{100, 0, 0}, Responses{500, 0, 0})
-	advance(5, Responses{100, 0, 100}, Responses{500, 0, 500})
+	advance(400, Responses{100, 0, 0, 0}, Responses{500, 0, 0, 0})
+	advance(5, Responses{100, 0, 100, 0}, Responses{500, 0, 500, 0})
 	chart := history.chart(second)
-	if len(history) != 300 || chart[0] != (Responses{500, 0, 0}) || chart[59] != (Responses{500, 0, 500}) {
+	if len(history) != 300 || chart[0] != (Responses{500, 0, 0, 0}) || chart[59] != (Responses{500, 0, 500, 0}) {
 		t.Errorf("%d seconds are kept, and the chart is %v", len(history), chart)
 	}
-	advance(30, Responses{1, 1, 0}, Responses{20, 20, 0})
-	advance(59, Responses{}, Responses{1, 1, 0})
+	advance(30, Responses{1, 1, 0, 0}, Responses{20, 20, 0, 0})
+	advance(59, Responses{}, Responses{1, 1, 0, 0})
 	advance(1, Responses{}, Responses{})
 }
 
@@ -74,12 +82,12 @@ func TestUsageOfAllMembersIsAdded(t *testing.T) {
 	statuses := map[string]Status{
 		"self": {Usage: usage{Routes: []sharedRoute{{nameHash("/a"), 1000, 1000, 1000}}}},
 		"other": {Usage: usage{
-			Routes: []sharedRoute{{nameHash("/a"), 7, 2, 4}, {nameHash("/removed"), 1, 1, 1}},
+			Routes: []sharedRoute{{nameHash("/a"), 7, 2, 4, 30, 0, 0, 50_000}, {nameHash("/removed"), 1, 1, 1}},
 		}},
 	}
-	route := routeUsage{requests: 3, errors: 1, fromCache: 1}
-	route.add(newReports(statuses, "self"), "/a")
-	if route != (routeUsage{requests: 10, errors: 3, fromCache: 5}) {
+	route := routeUsage{requests: 3, errors: 1, fromCache: 1, recent: Responses{10, 0, 0, 250_000}}
+	route = newReports(statuses, "self").addTo(route, "/a")
+	if route != (routeUsage{requests: 10, errors: 3, fromCache: 5, recent: Responses{40, 0, 0, 300_000}}) || route.load().MeanMS != 7.5 {
 		t.Errorf("the route has %+v", route)
 	}
 }

@@ -20,6 +20,7 @@ type View struct {
 	Self         string            `json:"self"`
 	Now          time.Time         `json:"now"`      // the clock of all times below
 	Problems     []Problem         `json:"problems"` // what is degraded now
+	Notes        []Problem         `json:"notes"`    // what clients do wrong; it does not degrade the cluster
 	Warnings     []string          `json:"warnings"` // what must change before production
 	Members      []Member          `json:"members"`
 	Lost         []LostMember      `json:"lost_nodes"`
@@ -30,8 +31,8 @@ type View struct {
 	Global       []Limit           `json:"global_rate_limit"`
 	Plans        []Plan            `json:"plans"`
 	Routes       []Route           `json:"routes"`
-	Unmatched    Unmatched         `json:"unmatched"`
-	Refusals     []refusal.Refusal `json:"refusals"` // newest first
+	Unmatched    Load              `json:"unmatched"` // requests without a route
+	Refusals     []refusal.Refusal `json:"refusals"`  // newest first
 	Certificates []acme.Expiry     `json:"certificates"`
 	Events       []Event           `json:"events"`  // newest first
 	Changes      []audit.Event     `json:"changes"` // by administrators, newest first
@@ -155,8 +156,8 @@ func (c *Collector) View() View {
 		}
 		view.Breakers = append(view.Breakers, row)
 	}
-	c.addLimits(&view, latest, statuses)
-	view.Problems = findProblems(&view, o.Cluster.Known())
+	c.addRoutes(&view, latest, statuses)
+	view.Problems, view.Notes = findProblems(&view, o.Cluster.Known()), routeProblems(&view, "4xx", nil)
 	return view
 }
 
@@ -171,7 +172,7 @@ func newMember(m cluster.Member, s Status) Member {
 		row.Mode = limiter.ModeLocal
 	}
 	if m.Rejected {
-		row.Config.Result = ResultRejected
+		row.Config.Result, row.Config.Errors = ResultRejected, s.Config.Errors
 	}
 	return row
 }

@@ -3,14 +3,11 @@ package status
 import (
 	"encoding/json"
 	"fmt"
-	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/cluster"
-	"github.com/go-api-gateway-pro/gateway/node/config"
-	"github.com/go-api-gateway-pro/gateway/proxy"
 	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
@@ -41,22 +38,6 @@ func TestMajorityHash(t *testing.T) {
 	f("a", "a", "b")
 	f("b", "b", "a")
 	f("c", "", "", "c")
-}
-
-func TestUpstreamsOfRoute(t *testing.T) {
-	t.Parallel()
-	f := func(c proxy.UpstreamConfig, want ...string) {
-		t.Helper()
-		t.Run(testutil.CaseName(want), func(t *testing.T) {
-			t.Helper()
-			if got := upstreamHosts(&config.Route{UpstreamConfig: c}); got == nil || !slices.Equal(got, want) {
-				t.Errorf("got %q, want %q", got, want)
-			}
-		})
-	}
-	f(proxy.UpstreamConfig{}) // the gateway responds itself
-	f(proxy.UpstreamConfig{URL: "http://users:8080/v1"}, "users:8080")
-	f(proxy.UpstreamConfig{Upstreams: []proxy.WeightedURL{{URL: "http://eu:8080"}, {URL: "http://us:8080", Backup: true}}}, "eu:8080", "us:8080 (backup)")
 }
 
 func TestMemberShowsClockOffset(t *testing.T) {

@@ -70,7 +70,7 @@ func TestForms(t *testing.T) {
 	expect(429, "/quota/1", ann)
 	p.click("#filter")
 	p.press("429 /quota/") // the filter also searches request IDs, which can contain any number
-	p.waitFor("the setting", has("#refusals tr:only-child code", "routes[1].rate_limit"))
+	p.waitFor("the setting", has("#refusals li:only-child code", "routes[1].rate_limit"))
 	p.click("#refusals button")
 	p.waitFor("the used quota", has("#result", "1 of 1 used"))
 	p.click(".submit button:nth-child(2)")

@@ -68,7 +68,7 @@ func TestPageBehindSingleSignOn(t *testing.T) {
 	bob.waitFor("his name", has("#self", "bob@example.com (operator)"))
 	bob.waitFor("no button to log out", `document.querySelector("#logout").hidden`)
 	bob.run("open a breaker", chromedp.Click(`#breakers button[data-mode="open"]`, chromedp.ByQuery))
-	bob.waitFor("the result", has("#message", "is forced open"))
+	bob.waitFor("the result", has("#message", "is blocked"))
 	eve := openAs("eve@example.com")
 	eve.waitFor("the change", has("#changes", "bob@example.com"))
 	eve.waitFor("disabled buttons", `[...document.querySelectorAll("#breakers button")].every((b) => b.disabled)`)

@@ -43,6 +43,7 @@ func startShop(t *testing.T) (*cluster, map[string]*harness.Upstream) {
 	c.nodes = harness.StartProcesses(t, 3,
 		harness.Config{Token: adminToken, Redis: c.redis.Addr, Global: "rps: 5000", Routes: routes})
 	harness.WaitForRedis(t, c.nodes...)
+	c.send(15, "", "/catalog/7")
 	c.send(30, "",
 		"/catalog/7", "/accounts/1", "/search/a", "/cart/1", "/billing/1", "/v2/catalog/7", "/users/1", "/wp-login.php")
 	return c, services
@@ -84,6 +85,14 @@ func TestIncidentsAreOnTheFirstScreen(t *testing.T) {
 	p.logIn()
 	p.findOnFirstScreen("No problems: 3 nodes, 120 routes", "")
 	p.waitFor("the unmatched requests", has(`[data-route="unmatched"] [data-label="4xx"]`, "100 %"))
+	c.send(3, "", "/partner/stock/7?delay_ms=2000") // among the quietest, and near the end of the file
+	slowRow := func(table, name string) string {
+		row := table + " tr:first-child"
+		return fmt.Sprintf(`%s && / s$/.test(document.querySelector("%s .mean").innerText)`, has(row, name), row)
+	}
+	p.waitFor("the slow route first", slowRow("#routes", "/partner/stock/*"))
+	p.waitFor("the slow backend first", slowRow("#breakers", services["stock"].Addr))
+	p.waitFor("the busiest route", has(`[data-route="/catalog/*"] .mean`, "s"))
 	if *screenshots != "" {
 		time.Sleep(40 * time.Second) // the charts show a minute
 	}
@@ -94,20 +103,21 @@ func TestIncidentsAreOnTheFirstScreen(t *testing.T) {
 	c.nodes[0].AdminRequest("POST", "/keys/shop/rotate", `{"overlap_s": 0}`)
 	c.send(5, added.Key, "/partner/orders/7")
 	p.findOnFirstScreen("Route /partner/orders/* answers", "the API key shop was rotated")
-	p.waitFor("the failing route first", has("#routes tr.down:first-of-type", "/partner/orders/*"))
+	p.waitFor("the failing route first", has("#routes tr:first-of-type", "/partner/orders/*"))
+	p.findOnFirstScreen("No problems", "") // the client is at fault
 
 	services["payments"].Stop()
 	p.findOnFirstScreen(services["payments"].Addr+" fails its health check", "connection refused")
 	p.waitFor("a red backend", has("#breakers .down:first-child", "connection refused"))
-	p.waitFor("its routes, which have no requests", has(`[data-route="/payments/*"]`, "backend down"))
+	p.waitFor("its idle routes in its row only", has("#breakers .down", "/payments/* and 5 more")+" && !"+has("#routes", "/payments/*"))
 
 	lost := c.nodes[2].Cluster().Self
 	c.nodes[2].Kill()
 	p.findOnFirstScreen(lost+" is lost", "")
-	p.waitFor("a red member", has("#nodes .down", lost))
+	p.waitFor("a red node", has("#nodes .down", lost))
 	p.screenshots("incidents") // docs/images/cluster-page.png
 
-	p.click(`#problems [data-kind="route"] button`)
+	p.click(`#problems [data-kind="note"] button`)
 	p.waitFor("what applies to the route", has("#route-facts", "with token, allow, require")+" && "+
 		has("#route-facts", "all routes")+" && "+has("#route-settings", `allow: ["127.0.0.0/8"]`))
 	p.waitFor("4xx in the chart", `document.querySelector("#route-chart").children[1].getBBox().height > 0`)
@@ -117,9 +127,9 @@ func TestIncidentsAreOnTheFirstScreen(t *testing.T) {
 	c.openBreaker()
 	p.findOnFirstScreen("breaker of "+c.users.Addr+" is open", "status 503")
 	c.changeConfig()
-	p.findOnFirstScreen("runs a different configuration", "")
+	p.findOnFirstScreen("differs from the majority", "")
 	c.redis.Stop()
-	p.findOnFirstScreen("has no Redis", "")
+	p.findOnFirstScreen("No Redis on 2 nodes", c.redis.Addr)
 
 	for range 20 {
 		c.nodes[0].Get("/reports/1")
@@ -129,7 +139,8 @@ func TestIncidentsAreOnTheFirstScreen(t *testing.T) {
 	defer services["reports"].Stop()
 	p.findOnFirstScreen(services["reports"].Addr, "overloaded")
 	p.waitFor("the limit", has("#overload", services["reports"].Addr))
-	p.findOnFirstScreen("requests with 5xx", "503") // routes are last in the list
+	p.waitFor("the route behind the open breaker, but not as another problem",
+		has("#routes .down", "/users/*")+" && !"+has("#problems", "/users/*"))
 	p.screenshots("all-incidents")
 	p.expectNoProblems()
 }

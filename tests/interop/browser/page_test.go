@@ -84,7 +84,7 @@ func (c *cluster) overrideBreakerByKeyboard(p *page) {
 		c.t.Error("the button has lost the focus after an update")
 	}
 	p.press(kb.Enter)
-	p.waitFor("the result", has("#message", "is forced closed"))
+	p.waitFor("the result", has("#message", "is forced to take requests"))
 	testutil.Eventually(c.t, "all nodes know the override", func() bool {
 		return !slices.ContainsFunc(c.nodes, func(n *harness.Node) bool {
 			override := n.Cluster().Breaker(c.users.Addr).Override
@@ -106,9 +106,9 @@ func (c *cluster) restartRedis(p *page) {
 			return n.Ready().Limits == "local"
 		})
 	}
-	p.waitFor("the nodes without Redis", has("#summary", "local limits on 3")+" && "+has("#redis", "3 of 3")+" && "+has("#events", "Redis unavailable"))
+	p.waitFor("the nodes without Redis", has("#summary", "local limits on 3")+" && "+has("#problems", "No Redis on 3 nodes")+" && "+has("#events", "Redis unavailable"))
 	c.redis.Start()
-	p.waitFor("that all nodes use Redis again", has("#redis", "All nodes use Redis")+" && "+has("#events", "Redis available again"))
+	p.waitFor("that all nodes use Redis again", "!"+has("#problems", "No Redis")+" && "+has("#events", "Redis available again"))
 }
 
 func (c *cluster) killNode(p *page) {
