@@ -92,7 +92,7 @@ routes:
 		{planted + "-gossip-key", planted},
 		{redis.Addr().String(), "redis://:" + planted + "@redis:6379"},
 		{"auth_required: true", `request_headers: {set: {Authorization: "Bearer ` + planted + `\n"}}`},
-		{"upstream: \"http://127.0.0.1:1\"", "upstream: \"ftp://127.0.0.1:1/hooks/" + planted + "0123456789?key=" + planted + "\""},
+		{"upstream: \"http://127.0.0.1:1\"", "upstream: \"ftp://127.0.0.1:1/hooks/" + planted + "0123456789?key=" + planted + "0123456789\""},
 		{"password: ", "pasword: "},
 		{"\nroutes:", "\nforward_auth: {url: \"http://gateway:" + planted + "@auth\"}\nroutes:"},
 	} {

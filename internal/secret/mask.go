@@ -33,12 +33,18 @@ func InPath(path string) string {
 	return strings.Join(segments, "/")
 }
 
-// InURL masks what may be a password in a URL, which can be invalid.
+var (
+	urlOrigin = regexp.MustCompile(`^([^/]*//)?[^/?#]*`)
+	urlPart   = regexp.MustCompile(`[^/?#&=]+`)
+)
+
+// InURL masks what may be a password or a token in a URL, which can be invalid.
 func InURL(text string) string {
 	if i := strings.LastIndexByte(text, '@'); i >= 0 {
-		return Mask + text[i:]
+		text = Mask + text[i:]
 	}
-	return text
+	origin := urlOrigin.FindString(text)
+	return origin + urlPart.ReplaceAllStringFunc(text[len(origin):], InPath)
 }
 
 var urlWithPath = regexp.MustCompile(`(https?://[^/?\s"]+)[/?][^\s"]+`)

@@ -23,6 +23,7 @@ func TestInURL(t *testing.T) {
 		})
 	}
 	f("redis:6379", "redis:6379")
+	f("htps://hooks-2.example.com/v1/T0123456789abcdef?key=0123456789abcdef&a=1", "htps://hooks-2.example.com/v1/***?key=***&a=1")
 	f("redis://:planted@redis:6379", "***@redis:6379")
 	f("http://gateway:plan ted@%zz", "***@%zz")
 	f("http://a:planted@planted@b", "***@b")
