@@ -33,21 +33,21 @@ type Config struct {
 	// unknown kid, at most every 10 s.
 	JWKSURL string `yaml:"jwks_url" is:"grant placeholder"`
 	// JWKSAllowHTTP allows a JWKSURL without TLS in production, for a network that is trusted.
-	JWKSAllowHTTP bool `yaml:"jwks_allow_http"`
+	JWKSAllowHTTP bool `yaml:"jwks_allow_http" needs:"jwks_url"`
 	// Issuer is the required iss claim. If empty, it is not checked. With several entries, it selects the
 	// one for a token.
 	Issuer string `yaml:"issuer" is:"grant placeholder"`
 	// Audience must be in the aud claim. If empty, it is not checked.
-	Audience string `yaml:"audience" is:"grant placeholder"`
+	Audience string `yaml:"audience" is:"grant placeholder" needs:"secret or public_key_file or jwks_url"`
 	// Algorithms lists the accepted signature algorithms: HS256, HS384, HS512, RS256, RS384, RS512,
 	// PS256, PS384, PS512, ES256, ES384, ES512, EdDSA.
-	Algorithms []string `yaml:"algorithms"`
+	Algorithms []string `yaml:"algorithms" needs:"secret or public_key_file or jwks_url"`
 	// LeewayS is the tolerated clock difference for exp, nbf and iat in seconds, 0 to 300.
-	LeewayS int `yaml:"leeway_s"`
+	LeewayS int `yaml:"leeway_s" needs:"secret or public_key_file or jwks_url"`
 	// UserClaim is the claim that contains the user.
-	UserClaim string `yaml:"user_claim"`
+	UserClaim string `yaml:"user_claim" needs:"secret or public_key_file or jwks_url"`
 	// UserPrefix comes before the user claim and before sub, so that equal names of two issuers are different users.
-	UserPrefix string `yaml:"user_prefix" is:"grant"`
+	UserPrefix string `yaml:"user_prefix" is:"grant" needs:"secret or public_key_file or jwks_url"`
 	// ForwardClaims maps claims to headers for the upstream. Client headers with these names must be removed, see
 	// [Issuers.ClaimHeaders].
 	ForwardClaims map[string]string `yaml:"forward_claims"`

@@ -20,7 +20,7 @@ type Config struct {
 
 	// Advertise is the IP address or ip:port that other members use. The port defaults to the port of Bind. Empty: the
 	// address of Bind or, if that is 0.0.0.0, the local address from which this node reaches the Join peers.
-	Advertise string `yaml:"advertise"`
+	Advertise string `yaml:"advertise" needs:"bind"`
 
 	// Join contains the host:port of other members. A host can resolve to many addresses, including this node. Empty
 	// entries are ignored, so that the list can contain unset variables.

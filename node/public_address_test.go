@@ -11,7 +11,7 @@ import (
 
 func TestUpstreamHost(t *testing.T) {
 	t.Parallel()
-	const routes = `routes: [{path: "/*", upstream: "${UPSTREAM}", preserve_host: true, cache: {ttl_s: 600}, upstream_host: %s},
+	const routes = `routes: [{path: "/*", upstream: "${UPSTREAM}", cache: {ttl_s: 600}, upstream_host: %s},
   {path: "/h2", upstream: "${HTTP2_UPSTREAM}", upstream_host: c.example}]`
 	n, upstream := start(t, fmt.Sprintf(routes, "a.example"))
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Host) })

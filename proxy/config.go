@@ -29,35 +29,35 @@ type UpstreamConfig struct {
 	// Upstreams lists several weighted upstreams. It replaces URL.
 	Upstreams []WeightedURL `yaml:"upstreams" is:"sent" excludes:"upstream"`
 	// Balance is p2c, round_robin or hash.
-	Balance string `yaml:"balance"`
+	Balance string `yaml:"balance" needs:"upstream or upstreams"`
 	// HashBy is the key for Balance hash, see [reqvalue.Name].
-	HashBy string `yaml:"hash_by"`
+	HashBy string `yaml:"hash_by" needs:"balance: hash"`
 	// StripPrefix is removed from the request path. It matches whole segments only.
 	StripPrefix string `yaml:"strip_prefix" is:"sent"`
 	// PreserveHost forwards the client's Host header.
-	PreserveHost bool `yaml:"preserve_host" is:"sent"`
+	PreserveHost bool `yaml:"preserve_host" is:"sent" needs:"upstream or upstreams"`
 	// UpstreamHost is a fixed Host header, which wins over PreserveHost. The TLS server name still comes from the URL.
-	UpstreamHost string `yaml:"upstream_host" is:"sent" excludes:"preserve_host"`
+	UpstreamHost string `yaml:"upstream_host" is:"sent" excludes:"preserve_host" needs:"upstream or upstreams"`
 	// PrefixRedirects is for applications that do not know their prefix: all their redirects get it.
-	PrefixRedirects bool `yaml:"prefix_redirects" is:"sent"`
+	PrefixRedirects bool `yaml:"prefix_redirects" is:"sent" needs:"upstream or upstreams"`
 	// TranslateDestination gives the Destination of a WebDAV request the address of the upstream. Otherwise it keeps
 	// the public one.
-	TranslateDestination bool `yaml:"translate_destination"`
+	TranslateDestination bool `yaml:"translate_destination" needs:"upstream or upstreams"`
 	// TimeoutMS limits a request including all retries.
 	TimeoutMS int `yaml:"timeout_ms" is:"runtime"`
 	// IdleTimeoutMS limits how long streamed bodies and WebSockets may be idle. Their total duration is not limited.
-	IdleTimeoutMS int         `yaml:"idle_timeout_ms" is:"runtime"`
+	IdleTimeoutMS int         `yaml:"idle_timeout_ms" is:"runtime" needs:"upstream or upstreams"`
 	Retry         RetryConfig `yaml:"retry" is:"runtime"`
 	// Breaker, Connections and HealthCheck belong to the upstream. If several routes use it, they
 	// share these settings, and only one route has to define them.
-	Breaker        *breaker.Config              `yaml:"breaker" is:"runtime"`
-	Connections    *pool.ConnectionsConfig      `yaml:"connections" is:"runtime"`
-	HealthCheck    *pool.HealthCheckConfig      `yaml:"health_check" is:"off runtime"`
+	Breaker        *breaker.Config              `yaml:"breaker" is:"runtime" needs:"upstream or upstreams"`
+	Connections    *pool.ConnectionsConfig      `yaml:"connections" is:"runtime" needs:"upstream or upstreams"`
+	HealthCheck    *pool.HealthCheckConfig      `yaml:"health_check" is:"off runtime" needs:"upstream or upstreams"`
 	RequestHeaders rewrite.Rules[secret.String] `yaml:"request_headers" is:"sent placeholder base"`
 	// TLS applies to https and h2 URLs.
 	TLS pool.TLSConfig `yaml:"upstream_tls" is:"sent runtime"`
 	// UseHTTPSProxy connects through the proxy in HTTPS_PROXY, unless NO_PROXY excludes the upstream.
-	UseHTTPSProxy bool `yaml:"use_https_proxy"`
+	UseHTTPSProxy bool `yaml:"use_https_proxy" needs:"upstream or upstreams"`
 }
 
 // WeightedURL is one of several upstreams of a route.
@@ -90,11 +90,11 @@ type RetryConfig struct {
 	// Methods lists idempotent methods. Other requests are only retried if no byte was written to the upstream.
 	Methods []string `yaml:"methods"`
 	// Statuses lists the response statuses that cause a retry.
-	Statuses []int `yaml:"statuses"`
+	Statuses []int `yaml:"statuses" needs:"attempts"`
 	// BudgetRatio limits retries to this fraction of the requests to an upstream.
-	BudgetRatio float64 `yaml:"budget_ratio"`
+	BudgetRatio float64 `yaml:"budget_ratio" needs:"attempts"`
 	// MaxBodyBytes is the size up to which the caller keeps a request body in memory, so that it can be sent again.
-	MaxBodyBytes int `yaml:"max_body_bytes"`
+	MaxBodyBytes int `yaml:"max_body_bytes" needs:"attempts"`
 }
 
 const (

@@ -33,7 +33,7 @@ type LogConfig struct {
 	Access string `yaml:"access" is:"off"`
 	// AccessSampleRatio is the fraction of successful requests (status below 400) to log, 0 to 1. Errors
 	// are always logged.
-	AccessSampleRatio float64 `yaml:"access_sample_ratio"`
+	AccessSampleRatio float64 `yaml:"access_sample_ratio" needs:"access: all"`
 	// SkipProbes leaves successful health checks and scrapes of metrics out of the access log.
 	SkipProbes bool `yaml:"skip_probes"`
 }

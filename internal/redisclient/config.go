@@ -21,23 +21,23 @@ type Config struct {
 	// ignored. Without an address, each node has its own buckets.
 	Addrs []string `yaml:"addrs"`
 	// Mode says what the addresses are: standalone, sentinel or cluster.
-	Mode string `yaml:"mode"`
+	Mode string `yaml:"mode" needs:"url or addrs"`
 	// MasterName is the name of the master for the sentinels.
 	MasterName string `yaml:"master_name"`
 	// Username and Password are sent to Redis if Password is not empty.
-	Username string        `yaml:"username"`
-	Password secret.String `yaml:"password"`
+	Username string        `yaml:"username" needs:"url or addrs"`
+	Password secret.String `yaml:"password" needs:"url or addrs"`
 	// SentinelUsername and SentinelPassword are sent to the sentinels if SentinelPassword is not empty.
-	SentinelUsername string        `yaml:"sentinel_username"`
-	SentinelPassword secret.String `yaml:"sentinel_password"`
+	SentinelUsername string        `yaml:"sentinel_username" needs:"mode: sentinel"`
+	SentinelPassword secret.String `yaml:"sentinel_password" needs:"mode: sentinel"`
 	// TLS encrypts the connections.
-	TLS TLSConfig `yaml:"tls"`
+	TLS TLSConfig `yaml:"tls" needs:"url or addrs"`
 	// DB is the database number. It must be 0 for a Redis Cluster.
-	DB int `yaml:"db"`
+	DB int `yaml:"db" needs:"url or addrs"`
 	// TimeoutMS is how long a request waits for Redis.
-	TimeoutMS int `yaml:"timeout_ms"`
+	TimeoutMS int `yaml:"timeout_ms" needs:"url or addrs"`
 	// KeyPrefix is the beginning of all keys, before a colon. It separates clusters that share one Redis.
-	KeyPrefix string `yaml:"key_prefix"`
+	KeyPrefix string `yaml:"key_prefix" needs:"url or addrs"`
 	// OnRevocationsMissing says what happens to valid tokens while a node that has just started has not loaded the
 	// revocations: closed answers 503, open accepts them.
 	OnRevocationsMissing string `yaml:"on_revocations_missing"`

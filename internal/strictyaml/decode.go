@@ -147,7 +147,7 @@ func (d *decoder) decodeValue(n *yaml.Node, dst reflect.Value, path string) {
 		return
 	}
 	isNull := n.Kind == yaml.ScalarNode && n.Tag == "!!null"
-	d.positions[path] = Position{Line: n.Line, Column: n.Column, IsEmpty: isNull}
+	d.positions[path] = Position{Line: n.Line, Column: n.Column, IsEmpty: isNull, HasVariable: hasVariable(n)}
 	// A scalar where a map of secrets is expected.
 	isTextForSecrets := n.Kind == yaml.ScalarNode && dst.Kind() == reflect.Map && isSecret(dst.Type().Elem())
 	if isSecret(dst.Type()) || isTextForSecrets || strings.Contains(n.Value, "://") && strings.Contains(n.Value, "@") {
@@ -169,6 +169,10 @@ func (d *decoder) decodeValue(n *yaml.Node, dst reflect.Value, path string) {
 	default:
 		d.decodeScalar(n, dst, path)
 	}
+}
+
+func hasVariable(n *yaml.Node) bool {
+	return strings.Contains(n.Value, "${") || n.Kind == yaml.SequenceNode && slices.ContainsFunc(n.Content, hasVariable)
 }
 
 // decodeField decodes one value of the section or map at a path.
@@ -355,7 +359,7 @@ func (d *decoder) decodeScalar(n *yaml.Node, dst reflect.Value, path string) {
 		return
 	}
 	if text == "" && n.Value != "" { // a number or boolean that expands to nothing keeps its default
-		d.positions[path] = Position{Line: n.Line, Column: n.Column, IsEmpty: true}
+		d.positions[path] = Position{Line: n.Line, Column: n.Column, IsEmpty: true, HasVariable: true}
 		return
 	}
 	if number, ok := dst.Interface().(named); ok {
@@ -384,7 +388,7 @@ func (d *decoder) markIfUnknown(n *yaml.Node, path string) bool {
 	_, err := expand(n.Value, d.lookup)
 	isUnknown := errors.Is(err, errNoDefault)
 	if isUnknown {
-		d.positions[path] = Position{Line: n.Line, Column: n.Column, IsUnknown: true, Key: d.key}
+		d.positions[path] = Position{Line: n.Line, Column: n.Column, HasVariable: true, IsUnknown: true, Key: d.key}
 	}
 	return isUnknown
 }

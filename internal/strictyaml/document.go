@@ -19,6 +19,7 @@ import (
 type Position struct {
 	Line, Column int
 	IsEmpty      bool // the value keeps its default
+	HasVariable  bool // the value, or an element of the list, depends on the environment
 	IsUnknown    bool // the value is a placeholder, see [Options.AllowsUnset]
 	Key          Key  // only of a placeholder
 }

@@ -29,7 +29,7 @@ type Access struct {
 	MiddlewareSettings map[string]strictyaml.Deferred `yaml:"middleware_settings" is:"runtime"`
 
 	// ResourceMetadata is the URL at which OAuth clients learn where to log in (RFC 9728), or "".
-	ResourceMetadata string `yaml:"resource_metadata"`
+	ResourceMetadata string `yaml:"resource_metadata" needs:"auth_required or auth_optional or middleware"`
 }
 
 // Authenticates reports whether the route checks credentials.

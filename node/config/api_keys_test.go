@@ -54,13 +54,13 @@ func TestAPIKeysFile(t *testing.T) {
 	write(t, "section.yaml", "routes: []\n")
 	load := func(t *testing.T, text string) (*Config, error) { return Load(write(t, "config.yaml", text), env()) }
 
-	cfg, err := load(t, "api_keys_file: keys.yaml # of partners\njwt: {leeway_s: 1}\n")
+	cfg, err := load(t, "api_keys_file: keys.yaml # of partners\njwt: {secret: a, leeway_s: 1}\n")
 	if err != nil || len(cfg.APIKeys) != 2 || cfg.APIKeys[1].Name != "two" || cfg.JWT[0].LeewayS != 1 {
 		t.Fatalf("got %+v and error %v, want two keys", cfg, err)
 	}
 	before := cfg.Hash()
 	write(t, "keys.yaml", "")
-	if cfg, err = load(t, "api_keys_file: keys.yaml\njwt: {leeway_s: 1}\n"); err != nil || cfg.Hash() != before || len(cfg.APIKeys) != 0 {
+	if cfg, err = load(t, "api_keys_file: keys.yaml\njwt: {secret: a, leeway_s: 1}\n"); err != nil || cfg.Hash() != before || len(cfg.APIKeys) != 0 {
 		t.Errorf("after the keys were removed: another hash, keys, or error %v", err)
 	}
 	f := func(text, want string) {

@@ -18,10 +18,12 @@
 //	placeholder*  A dry run can use a placeholder if its variables are not set.
 //	identity      It tells routes apart, so it has no default.
 //	global        It replaces the top-level section of the same name, so it has no default.
+//	defaults      It has defaults for other sections, which need not fit each of them.
 //	base          A variant takes it from its base route, not from the defaults.
 //
 // The tag "excludes" lists the keys that a route cannot use together with this one. If the route sets either key of such
-// a pair, it gets no default for the other.
+// a pair, it gets no default for the other. The tag "needs" names the keys without which this one would be ignored, see
+// [strictyaml.Document.Ignored].
 package config
 
 import (
@@ -66,7 +68,7 @@ type Config struct {
 	// for all others.
 	Plans map[string]RateLimits `yaml:"plans" is:"single limit"`
 	// Defaults has the keys for routes that do not set them. Routes already contains them.
-	Defaults *Route  `yaml:"defaults"`
+	Defaults *Route  `yaml:"defaults" is:"defaults"`
 	Routes   []Route `yaml:"routes"`
 
 	hash   string
@@ -99,14 +101,14 @@ type Server struct {
 	// does not apply to trusted proxies. 0 means no limit.
 	MaxConnectionsPerClient int       `yaml:"max_connections_per_client"`
 	TrustedProxies          []string  `yaml:"trusted_proxies" is:"reloadable"`
-	ProxyProtocol           bool      `yaml:"proxy_protocol" is:"reloadable"` // trusted proxies may send a PROXY protocol header
-	IPv6Prefix              int       `yaml:"ipv6_prefix" is:"reloadable"`    // bits of an IPv6 network that counts as one client
+	ProxyProtocol           bool      `yaml:"proxy_protocol" is:"reloadable" needs:"trusted_proxies"` // trusted proxies may send a PROXY protocol header
+	IPv6Prefix              int       `yaml:"ipv6_prefix" is:"reloadable"`                            // bits of an IPv6 network that counts as one client
 	TLS                     ServerTLS `yaml:"tls" is:"runtime"`
 	Builtin                 Builtin   `yaml:"builtin"`
 	// HTTPPort is a port without TLS beside Port. 0: none.
 	HTTPPort int `yaml:"http_port"`
 	// HTTPRedirect makes HTTPPort redirect to https. Otherwise it serves the routes.
-	HTTPRedirect bool `yaml:"http_redirect"`
+	HTTPRedirect bool `yaml:"http_redirect" needs:"http_port"`
 }
 
 // Certificate names the PEM files of a certificate and its key. Changed files are reloaded automatically.
@@ -217,6 +219,9 @@ func parseConfig(contents file.Contents, options strictyaml.Options, prepare fun
 	}
 	if err := source.Join(err, errors.Join(found...)); err != nil {
 		return nil, err
+	}
+	if err := cfg.rejectIgnoredKeys(); err != nil { // last, because an invalid key makes others seem ignored
+		return nil, source.Join(nil, err)
 	}
 	cfg.routeWarnings = sync.OnceValue(func() []string {
 		return slices.Concat(cfg.valueWarnings(), cfg.builtinWarnings(), cfg.mistakeWarnings(),

@@ -473,7 +473,7 @@ func TestGossipKeysNeedNoRestart(t *testing.T) {
 
 func TestRedactedHidesSecrets(t *testing.T) {
 	t.Parallel()
-	cfg, err := Parse([]byte("jwt: {secret: planted-secret}\nadmin: {token: planted-secret-token}\nredis: {password: planted-secret}\n"+
+	cfg, err := Parse([]byte("jwt: {secret: planted-secret}\nadmin: {token: planted-secret-token}\nredis: {addrs: [a:1], password: planted-secret}\n"+
 		"cluster: {secret_key: [planted-secret-key, planted-second-key]}\n"+
 		"api_keys: [{name: one, hash: \"sha256:"+strings.Repeat("b1a57ed0", 8)+"\"}]"), env())
 	if err != nil {

@@ -30,11 +30,11 @@ type ForwardAuth struct {
 	// UserHeader is the header of the answer with the name of the user. Empty: the service does not name the user.
 	UserHeader string `yaml:"user_header"`
 	// Claims maps claims of the user to headers of the answer.
-	Claims map[string]string `yaml:"claims"`
+	Claims map[string]string `yaml:"claims" needs:"user_header"`
 	// TTLS is how many seconds an answer is cached. 0: the service is asked about each request.
 	TTLS int `yaml:"ttl_s" is:"runtime"`
 	// StaleIfErrorS is how many seconds longer an answer stays valid while the service does not respond.
-	StaleIfErrorS int `yaml:"stale_if_error_s" is:"runtime"`
+	StaleIfErrorS int `yaml:"stale_if_error_s" is:"runtime" needs:"ttl_s"`
 }
 
 // SetDefaults sets the defaults of a new section.
@@ -59,16 +59,11 @@ func (c *ForwardAuth) Validate() error {
 	}
 	if c.UserHeader != "" {
 		problems = append(problems, checkHeaderNames("user_header", []string{c.UserHeader}))
-	} else if len(c.Claims) > 0 {
-		problems = append(problems, check.Errorf("user_header", "must be set together with claims, got none"))
 	}
 	for _, claim := range slices.Sorted(maps.Keys(c.Claims)) {
 		if claim == "" || !httptoken.IsValid(c.Claims[claim]) {
 			problems = append(problems, check.Errorf("claims."+claim, "must map a claim to a header, got %q", c.Claims[claim]))
 		}
-	}
-	if c.StaleIfErrorS > 0 && c.TTLS == 0 {
-		problems = append(problems, check.Errorf("stale_if_error_s", "must be 0 unless ttl_s is set, got %d", c.StaleIfErrorS))
 	}
 	return errors.Join(problems...)
 }

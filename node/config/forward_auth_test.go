@@ -31,9 +31,7 @@ func TestInvalidForwardAuth(t *testing.T) {
 	f(`url: must have a canonical path, got "http://a/b/../c"`, func(c *ForwardAuth) { c.URL = "http://a/b/../c" })
 	f("timeout_ms: must be between 1 and 60000, got 0", func(c *ForwardAuth) { c.TimeoutMS = 0 })
 	f("ttl_s: must be between", func(c *ForwardAuth) { c.TTLS = -1 })
-	f("stale_if_error_s: must be 0 unless ttl_s is set, got 5", func(c *ForwardAuth) { c.StaleIfErrorS = 5 })
 	f(`request_headers[0]: must be the name of a header, got "a b"`, func(c *ForwardAuth) { c.RequestHeaders = []string{"a b"} })
 	f("upstream_headers[1]: ", func(c *ForwardAuth) { c.UpstreamHeaders = []string{"Authorization", "Content-Length"} })
-	f("user_header: must be set together with claims, got none", func(c *ForwardAuth) { c.Claims = map[string]string{"tenant": "X-Tenant"} })
 	f("claims.tenant: must map a claim to a header", func(c *ForwardAuth) { c.UserHeader, c.Claims = "X-User", map[string]string{"tenant": ""} })
 }

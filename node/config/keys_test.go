@@ -43,6 +43,12 @@ func TestTagsUseTheDocumentedProperties(t *testing.T) {
 						t.Errorf("%s of %s excludes %q, want two keys of a route", f.Name, typ, other)
 					}
 				}
+				for need := range strings.SplitSeq(f.Tag.Get("needs"), " or ") {
+					other, _, _ := strings.Cut(need, ": ")
+					if need != "" && !strictyaml.FieldsOf(reflect.Zero(typ))[other].IsValid() {
+						t.Errorf("%s of %s needs %q, want a key of the same section", f.Name, typ, other)
+					}
+				}
 				visit(f.Value.Type())
 			}
 		default:

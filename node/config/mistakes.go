@@ -14,6 +14,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
 	"github.com/go-api-gateway-pro/gateway/proxy"
+	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
@@ -86,6 +87,10 @@ func rejectForeignUpstream(text string) error {
 		return errors.New("must not contain an nginx variable; write a fixed address, or ${NAME} for an environment " +
 			"variable. Path and query are added, and rewrite changes them")
 	}
+	if pathParameter.MatchString(text) {
+		return errors.New("must not contain :id or /*, which would be sent literally; " +
+			`end it after the host, and write the path as rewrite: "/users/:id"`)
+	}
 	return nil
 }
 
@@ -106,6 +111,29 @@ func (c *Config) validateStripPrefix(i int) error {
 		return check.Errorf(key, "must be whole segments at the beginning of %s, got %q; write rewrite for other changes", paths[0], r.StripPrefix)
 	}
 	return nil
+}
+
+// rejectIgnoredKeys reports the keys that have no effect because of other keys. The tag "needs" covers most of them.
+func (c *Config) rejectIgnoredKeys() error {
+	errs := []error{c.source.Ignored("", reflect.ValueOf(c))}
+	mayUseTLS := func(u proxy.WeightedURL) bool {
+		return strings.HasPrefix(u.URL, "https:") || strings.HasPrefix(u.URL, "h2:") || c.source.AsWritten(u.URL) != u.URL
+	}
+	for i := range c.Routes {
+		r, path := &c.Routes[i], fmt.Sprintf("routes[%d].", i)
+		reject := func(key string, isIgnored bool, reason string) {
+			errs = append(errs, check.If(isIgnored && c.source.IsSet(path+key), path+key, "has no effect %s", reason))
+		}
+		sendsNothing := len(r.upstreamURLs()) == 0 && (r.IsVariant() || len(c.variantsOf(i)) == 1) // variants inherit rules
+		reject("request_headers", sendsNothing, "without an upstream; for the client, write response_headers")
+		reject("rewrite", sendsNothing, "without an upstream; for the client, write redirect")
+		hasTLS := mayUseTLS(proxy.WeightedURL{URL: r.URL}) || slices.ContainsFunc(r.Upstreams, mayUseTLS)
+		reject("upstream_tls", r.TLS != pool.TLSConfig{} && !hasTLS, "unless the upstream begins with https:// or h2://")
+		reject("preserve_host", r.PreserveHost && r.UpstreamHost != "", "beside upstream_host; delete one of them")
+		isEmpty := !c.source.IsSet(path+"deny[0]") && !c.source.Position(path+"deny").HasVariable
+		reject("deny", isEmpty && len(r.Deny) > 0, "if it is empty, because it adds to defaults.deny; move that to the routes that need it")
+	}
+	return errors.Join(errs...)
 }
 
 func isUnnamedQuota(l RateLimit) bool { return l.Quota > 0 && l.Name == "" }

@@ -34,6 +34,9 @@ func TestMistakesAreErrors(t *testing.T) {
 	f(`upstream: "http://$backend"`, "upstream: must not contain an nginx variable")
 	f(`upstream: "http://a/v2/$1"`, "upstream: must not contain an nginx variable")
 	file(t, `routes: [{path: /a, upstreams: [{url: "http://a/$uri"}]}]`, "url: must not contain an nginx variable")
+	f(`upstream: "http://app/users/:id"`, `upstream: must not contain :id or /*, which would be sent literally; end it after the host, and write the path as rewrite`)
+	f(`upstream: "http://app/users/*"`, "must not contain :id or /*")
+	f(`upstream: "http://app/v1/models/gemini:generate"`, "")
 	f(`upstream: "http://a/odata/$metadata"`, "")
 	f(`upstream: "http://unix:/run/app.sock"`, "must not be a Unix socket")
 	f(`request_headers: {set: {Host: $host}}`, "write preserve_host: true")
@@ -88,6 +91,66 @@ routes: [{path: /a, respond: {}, auth_required: true`+route+`}]`, want)
 	variants("", `headers: {A: "1"}`, `query: {a: "1"}`, `headers: {A: "1"}, query: {a: "1"}`)
 	variants(tie, `headers: {A: "a*"}`, `headers: {a: "*b"}`)
 	variants("", `headers: {A: "a*"}`, `headers: {A: "b*"}`, `headers: {A: a}`, `headers: {A: b}`, `headers: {A: "*"}`)
+}
+
+func TestIgnoredKeysAreErrors(t *testing.T) {
+	t.Parallel()
+	f := func(text, want string) {
+		t.Helper()
+		_, err := Parse([]byte(text), env("EMPTY", "", "ZERO", "0", "URL", "http://a"))
+		if want == "" && err != nil || want != "" && (len(check.Flatten(err)) != 1 || !strings.Contains(fmt.Sprint(err), want)) {
+			t.Errorf("%s: got %v, want %q", text, err, want)
+		}
+	}
+	route := func(keys string) string { return `routes: [{path: /a, upstream: "http://a", ` + keys + "}]" }
+	respond := func(keys string) string { return `routes: [{path: /a, respond: {}, ` + keys + "}]" }
+
+	f(route(`hash_by: "cookie:session"`), "routes[0].hash_by: has no effect without balance: hash; write that, or delete this key (line 1)")
+	f(route(`hash_by: ip, balance: round_robin`), "has no effect without balance: hash")
+	f(route(`hash_by: ip, balance: hash`), "")
+	f(route(`retry: {statuses: [429]}`), "retry.statuses: has no effect without attempts")
+	f(route(`retry: {attempts: 0, budget_ratio: 1}`), "retry.budget_ratio: has no effect without attempts")
+	f(route(`retry: {attempts: x, statuses: [429]}`), "retry.attempts: must be a whole number")
+	f(route(`breaker: {window_ms: 1000}`), "breaker.window_ms: has no effect without failure_ratio")
+	f(route(`upstream_tls: {server_name: a}`), "upstream_tls: has no effect unless the upstream begins with https://")
+	f(route(`preserve_host: true, upstream_host: b`), "preserve_host: has no effect beside upstream_host")
+	f(route(`resource_metadata: "https://a/b"`), "resource_metadata: has no effect without auth_required")
+	f(route(`forward_auth: {url: "http://b", stale_if_error_s: 5}`), "forward_auth.stale_if_error_s: has no effect without ttl_s")
+	f(`forward_auth: {url: "http://b", claims: {a: X-A}}`, "forward_auth.claims: has no effect without user_header")
+	f("defaults: {deny: [10.0.0.1]}\n"+route(`deny: []`), "routes[0].deny: has no effect if it is empty")
+	for _, keys := range []string{
+		"cache: {}", "overload: {}", "breaker: {}", "health_check: {path: /}", "balance: hash", "preserve_host: true", "stream_requests: true",
+	} {
+		f(respond(keys), "has no effect without upstream or upstreams")
+	}
+	f(respond(`request_headers: {set: {A: b}}`), "for the client, write response_headers")
+	f(respond(`rewrite: /b`), "for the client, write redirect")
+	f(`routes: [{path: /a, redirect: /b, compress: true}]`, "compress: has no effect")
+	f(`server: {http_redirect: true}`, "server.http_redirect: has no effect without http_port")
+	f(`server: {proxy_protocol: true}`, "server.proxy_protocol: has no effect without trusted_proxies")
+	f(`server: {tls: {acme: {email: a@example.com}}}`, "server.tls.acme.email: has no effect without domains")
+	f(`redis: {password: a}`, "redis.password: has no effect without url or addrs")
+	f(`redis: {addrs: [a:1], sentinel_password: a}`, "has no effect without mode: sentinel")
+	f(`cluster: {advertise: "10.0.0.1:7946"}`, "cluster.advertise: has no effect without bind")
+	f(`log: {access: errors, access_sample_ratio: 0.1}`, "log.access_sample_ratio: has no effect without access: all")
+	f(`jwt: {audience: a}`, "jwt.audience: has no effect without secret or public_key_file or jwks_url")
+	f(`jwt: [{name: a, issuer: a, secret: a, user_prefix: ""}, {name: b, issuer: b, secret: b, user_prefix: b, jwks_allow_http: true}]`,
+		"jwt[1].jwks_allow_http: has no effect without jwks_url")
+
+	// Defaults need not fit every route, and they can supply what a key needs.
+	f("defaults: {hash_by: user, cache: {}, upstream_tls: {server_name: a}}\n"+respond(`name: a`), "")
+	f("defaults: {retry: {attempts: 1}}\n"+route(`retry: {statuses: [429]}`), "")
+	// The environment can switch things off.
+	f(`redis: {addrs: ["${EMPTY}"], password: a, timeout_ms: 20}`, "")
+	f(`jwt: {secret: "${EMPTY}", audience: a}`, "")
+	f(route(`retry: {attempts: "${EMPTY}", statuses: [429]}`), "")
+	f(`defaults: {retry: {attempts: "${ZERO}"}}`+"\n"+route(`retry: {statuses: [429]}`), "")
+	f(`routes: [{path: /a, upstream: "${URL}", upstream_tls: {server_name: a}}]`, "")
+	// So can the file, and variants use the rules of their base route.
+	f(respond(`cache: off, preserve_host: false`), "")
+	f(`routes: [{path: /a, respond: {}, request_headers: {set: {A: b}}}, {path: /a, query: {a: b}, upstream: "http://a"}]`, "")
+	// The keys of the first configuration files stay valid in all combinations.
+	f(respond(`strip_prefix: /a, timeout_ms: 5, retry: {attempts: 0, backoff_ms: 5}`)+"\njwt: {issuer: a}\notel: {service_name: a}", "")
 }
 
 func TestMistakesAreWarnings(t *testing.T) {

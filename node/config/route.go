@@ -40,10 +40,10 @@ type Route struct {
 	AllowAmbiguousPath bool `yaml:"allow_ambiguous_path" is:"grant base"`
 
 	// Cache stores responses of the upstream. nil: none.
-	Cache *Cache `yaml:"cache" is:"off runtime"`
+	Cache *Cache `yaml:"cache" is:"off runtime" needs:"upstream or upstreams"`
 
 	// Overload protects the upstream from more requests than it can handle. nil: only if another route has it.
-	Overload *Overload `yaml:"overload" is:"off runtime"`
+	Overload *Overload `yaml:"overload" is:"off runtime" needs:"upstream or upstreams"`
 
 	// Respond is the response of a route without an upstream.
 	Respond *Respond `yaml:"respond" excludes:"upstream upstreams openapi"`
@@ -55,13 +55,13 @@ type Route struct {
 	TrailingSlash string `yaml:"trailing_slash"`
 
 	// Compress compresses text responses for clients that accept gzip or zstd.
-	Compress bool `yaml:"compress"`
+	Compress bool `yaml:"compress" needs:"upstream or upstreams or respond"`
 
 	// OpenAPI is the path and query of the OpenAPI document on the upstream, for /docs. Empty: none.
 	OpenAPI string `yaml:"openapi" is:"runtime base"`
 
 	// StreamRequests forwards request bodies without buffering, however slow they are.
-	StreamRequests bool `yaml:"stream_requests"`
+	StreamRequests bool `yaml:"stream_requests" needs:"upstream or upstreams"`
 
 	proxy.UpstreamConfig `yaml:",inline"`
 }

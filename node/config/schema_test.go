@@ -113,8 +113,11 @@ func TestSchemaIsCurrent(t *testing.T) {
 // Setting a key to its documented default changes nothing. Defaults in prose, such as "system roots", are skipped.
 func TestDocumentedDefaults(t *testing.T) {
 	t.Parallel()
-	// This file has all optional sections, with only their required keys.
+	// This file has all optional sections, with only their required keys. The empty variables allow the keys that
+	// depend on them.
 	const base = `
+server: {http_port: "${NONE:-}"}
+redis: {addrs: ["${NONE:-}"]}
 jwt: {secret: a}
 forward_auth: {url: "http://a"}
 routes:
@@ -122,7 +125,8 @@ routes:
     upstreams: [{url: "http://a"}]
     rate_limit: {rate: 1}
     health_check: {path: /}
-    breaker: {}
+    retry: {attempts: "${NONE:-}"}
+    breaker: {failure_ratio: "${NONE:-}"}
     connections: {}
     overload: {}
 `
@@ -145,6 +149,8 @@ routes:
 				text = "routes: [{path: /, respond: {}}]"
 			} else if strings.HasPrefix(key, "routes.redirect.") {
 				text = "routes: [{path: /, redirect: {to: /a}}]"
+			} else if key == "routes.hash_by" {
+				text += "    balance: hash"
 			}
 			var file, value any
 			err := errors.Join(yaml.Unmarshal([]byte(text), &file), yaml.Unmarshal([]byte(strings.Trim(match[1], "`")), &value))

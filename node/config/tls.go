@@ -26,14 +26,14 @@ type ServerTLS struct {
 
 // ACME configures certificates that a certificate authority issues automatically, as Let's Encrypt does.
 type ACME struct {
-	Domains []string `yaml:"domains"` // each gets a certificate of its own
-	Email   string   `yaml:"email"`   // for notices from the certificate authority
+	Domains []string `yaml:"domains"`               // each gets a certificate of its own
+	Email   string   `yaml:"email" needs:"domains"` // for notices from the certificate authority
 	// DirectoryURL is the ACME server's directory. Empty: Let's Encrypt.
-	DirectoryURL string `yaml:"directory_url"`
+	DirectoryURL string `yaml:"directory_url" needs:"domains"`
 	// CAFile contains certificates in PEM that verify the ACME server. Empty: the system roots.
-	CAFile string `yaml:"ca_file" is:"file"`
+	CAFile string `yaml:"ca_file" is:"file" needs:"domains"`
 	// StorageDir keeps the certificates and the key of the account on a single node. Empty: Redis keeps them.
-	StorageDir string `yaml:"storage_dir" is:"file"`
+	StorageDir string `yaml:"storage_dir" is:"file" needs:"domains"`
 }
 
 // Validate returns all problems joined. Each is a [check.FieldError].
@@ -45,9 +45,6 @@ func (c ACME) Validate() error {
 			problems = append(problems, check.Errorf(fmt.Sprintf("domains[%d]", i), "must be a domain in lower case such as api.example.com, without wildcards, got %q",
 				domain))
 		}
-	}
-	if len(c.Domains) == 0 && (c.Email != "" || c.DirectoryURL != "" || c.CAFile != "" || c.StorageDir != "") {
-		problems = append(problems, check.Errorf("domains", "must name a domain if another key is set, got none"))
 	}
 	if u, err := url.Parse(c.DirectoryURL); c.DirectoryURL != "" && (err != nil || u.Scheme != "https" || u.Host == "") {
 		problems = append(problems, check.Errorf("directory_url", "must be an https URL, got %q", secret.InURL(c.DirectoryURL)))

@@ -134,8 +134,6 @@ func (s Server) Validate() error {
 			"http_port", "needs tls.cert_file or tls.acme, or trusted_proxies for a load balancer with the certificate, got %d", s.HTTPPort),
 		check.If(s.HTTPPort != 0 && s.HTTPPort == s.Port,
 			"http_port", "must differ from port, got %d", s.HTTPPort),
-		check.If(s.ProxyProtocol && len(s.TrustedProxies) == 0,
-			"proxy_protocol", "must be false unless trusted_proxies are set, got true"),
 	}
 	_, err := clientip.NewResolver(s.TrustedProxies, s.IPv6Prefix)
 	return errors.Join(append(errs, err, s.TLS.Validate())...)

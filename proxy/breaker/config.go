@@ -15,7 +15,7 @@ type Config struct {
 	// least Failures of them have failed. 0 disables it.
 	FailureRatio float64 `yaml:"failure_ratio"`
 	// WindowMS is the length of the window for FailureRatio.
-	WindowMS int `yaml:"window_ms"`
+	WindowMS int `yaml:"window_ms" needs:"failure_ratio"`
 	// OpenMS is how long the breaker stays open before a probe is sent.
 	OpenMS int `yaml:"open_ms"`
 }
