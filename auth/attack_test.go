@@ -202,7 +202,7 @@ func TestBadTokens(t *testing.T) {
 	at := newClock()
 	now := at.Now().Unix()
 	c := testConfig()
-	c.Audience = "shop"
+	c.Audience = []string{"shop"}
 	v := newTestVerifier(t, c, at)
 	f := func(what, token string) {
 		t.Helper()

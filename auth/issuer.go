@@ -57,8 +57,8 @@ func parserOptions(c Config, leeway time.Duration, now func() time.Time) []jwt.P
 	if c.Issuer != "" {
 		options = append(options, jwt.WithIssuer(c.Issuer))
 	}
-	if c.Audience != "" {
-		options = append(options, jwt.WithAudience(c.Audience))
+	if len(c.Audience) > 0 {
+		options = append(options, jwt.WithAudience(c.Audience...))
 	}
 	return options
 }

@@ -126,16 +126,21 @@ func TestRequirements(t *testing.T) {
 	f(read, jwt.MapClaims{"scopes": "orders:read"}, ErrForbidden)
 	f(Requirement{Scope: "a b"}, jwt.MapClaims{"scope": "b a"}, nil)
 	f(Requirement{Scope: "a b"}, jwt.MapClaims{"scope": "b"}, ErrForbidden)
-	acme := Requirement{Claims: map[string]string{"tenant": "acme"}}
+	staff := Requirement{Claims: map[string][]string{"roles": {"admin", "editor"}}}
+	f(staff, jwt.MapClaims{"roles": "editor"}, nil)
+	f(staff, jwt.MapClaims{"roles": []string{"user", "admin"}}, nil)
+	f(staff, jwt.MapClaims{"roles": []string{"user"}}, ErrForbidden)
+	f(staff, jwt.MapClaims{"roles": "admin,editor"}, ErrForbidden)
+	acme := Requirement{Claims: map[string][]string{"tenant": {"acme"}}}
 	f(acme, jwt.MapClaims{"tenant": "acme"}, nil)
 	f(acme, jwt.MapClaims{"tenant": []string{"other", "acme"}}, nil)
 	f(acme, jwt.MapClaims{"tenant": "acme "}, ErrForbidden)
 	f(acme, jwt.MapClaims{"tenant": "Acme"}, ErrForbidden)
 	f(acme, jwt.MapClaims{"Tenant": "acme"}, ErrForbidden)
 	f(acme, jwt.MapClaims{"tenant": map[string]any{"acme": true}}, ErrForbidden)
-	f(Requirement{Claims: map[string]string{"level": "3", "vip": "true"}}, jwt.MapClaims{"level": 3, "vip": true}, nil)
-	f(Requirement{Scope: "a", Claims: map[string]string{"tenant": "acme"}}, jwt.MapClaims{"scope": "a"}, ErrForbidden)
-	f(Requirement{Scope: "a", Claims: map[string]string{"tenant": "acme"}}, jwt.MapClaims{"scope": "a", "tenant": "acme"}, nil)
+	f(Requirement{Claims: map[string][]string{"level": {"3"}, "vip": {"true"}}}, jwt.MapClaims{"level": 3, "vip": true}, nil)
+	f(Requirement{Scope: "a", Claims: map[string][]string{"tenant": {"acme"}}}, jwt.MapClaims{"scope": "a"}, ErrForbidden)
+	f(Requirement{Scope: "a", Claims: map[string][]string{"tenant": {"acme"}}}, jwt.MapClaims{"scope": "a", "tenant": "acme"}, nil)
 }
 
 func TestAPIKeysHaveScopesAndClaims(t *testing.T) {
@@ -147,7 +152,7 @@ func TestAPIKeysHaveScopesAndClaims(t *testing.T) {
 			{Name: "one", Hash: hashOf("key-one"), Scope: "a b", Claims: map[string]string{"tenant": "acme"}},
 			{Name: "two", Hash: hashOf("key-two")},
 		},
-		Requirements: []Requirement{{Scope: "b", Claims: map[string]string{"tenant": "acme"}}},
+		Requirements: []Requirement{{Scope: "b", Claims: map[string][]string{"tenant": {"acme"}}}},
 	})
 	if err != nil {
 		t.Fatal(err)

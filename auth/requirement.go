@@ -14,8 +14,8 @@ import (
 type Requirement struct {
 	// Scope lists required scopes, separated by spaces. Each must be in the scope or scp claim.
 	Scope string `yaml:"scope"`
-	// Claims maps claims to required values. If a claim is a list, it must contain the value.
-	Claims map[string]string `yaml:"claims"`
+	// Claims maps claims to accepted values. Each claim must equal one of its values, or be a list that contains one.
+	Claims map[string][]string `yaml:"claims" is:"single"`
 	// Issuers lists the names of accepted issuers, see [Issuers.Names]. Empty: all. It is configured on the route.
 	Issuers []string `yaml:"-"`
 }
@@ -27,12 +27,15 @@ func (r Requirement) Validate() error {
 		problems = append(problems, check.Errorf("scope", "must name a scope unless claims does, got nothing"))
 	}
 	for _, claim := range slices.Sorted(maps.Keys(r.Claims)) {
-		if claim == "" || r.Claims[claim] == "" {
-			problems = append(problems, check.Errorf("claims."+claim, "must name a claim and its value, got %q", r.Claims[claim]))
+		if claim == "" || !hasValues(r.Claims[claim]) {
+			problems = append(problems, check.Errorf("claims."+claim, "must name a claim and one or more values, got %q", r.Claims[claim]))
 		}
 	}
 	return errors.Join(problems...)
 }
+
+// hasValues reports whether a list of accepted values has at least one, and no empty one.
+func hasValues(accepted []string) bool { return len(accepted) > 0 && !slices.Contains(accepted, "") }
 
 func (r Requirement) isMetBy(claims map[string]any, issuer string) bool {
 	if len(r.Issuers) > 0 && !slices.Contains(r.Issuers, issuer) {
@@ -44,8 +47,8 @@ func (r Requirement) isMetBy(claims map[string]any, issuer string) bool {
 			return false
 		}
 	}
-	for claim, want := range r.Claims {
-		if !claimContains(findClaim(claims, claim), want) {
+	for claim, accepted := range r.Claims {
+		if !claimContains(findClaim(claims, claim), accepted) {
 			return false
 		}
 	}
@@ -68,15 +71,15 @@ func Scopes(claims map[string]any) (scopes []string) {
 	return scopes
 }
 
-// claimContains reports whether a claim equals the value or is a list that contains it.
-func claimContains(claim any, want string) bool {
+// claimContains reports whether a claim equals an accepted value or is a list that contains one.
+func claimContains(claim any, accepted []string) bool {
 	list, isList := claim.([]any)
 	if !isList {
 		list = []any{claim}
 	}
 	return slices.ContainsFunc(list, func(element any) bool {
 		text, ok := scalarText(element)
-		return ok && text == want
+		return ok && slices.Contains(accepted, text)
 	})
 }
 

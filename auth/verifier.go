@@ -276,8 +276,8 @@ func SignToken(issuers Issuers, subject string, ttl time.Duration, now time.Time
 	if c.Issuer != "" {
 		claims["iss"] = c.Issuer
 	}
-	if c.Audience != "" {
-		claims["aud"] = c.Audience
+	if len(c.Audience) > 0 {
+		claims["aud"] = c.Audience[0]
 	}
 	for name, value := range more {
 		claims[name] = value

@@ -126,7 +126,7 @@ func TestVerifyRejectsInvalidTokens(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Helper()
 			c := testConfig()
-			c.Audience = "shop"
+			c.Audience = []string{"shop"}
 			v := newTestVerifier(t, c, at)
 			for range 2 { // the second time the token must not be in the cache
 				if p, err := verify(v, token); !errors.Is(err, ErrInvalid) || p.User != "" {
@@ -199,7 +199,7 @@ func TestVerifyAudience(t *testing.T) {
 		t.Run(testutil.CaseName(configured, aud), func(t *testing.T) {
 			t.Helper()
 			c := testConfig()
-			c.Audience = configured
+			c.Audience = slices.Collect(strings.FieldsSeq(configured))
 			token := sign(t, jwt.SigningMethodHS256, []byte(testSecret), claimsAt(at, jwt.MapClaims{"aud": aud}))
 			if _, err := verify(newTestVerifier(t, c, at), token); (err == nil) != ok {
 				t.Errorf("configured %q, token %v: got %v", configured, aud, err)
@@ -210,6 +210,10 @@ func TestVerifyAudience(t *testing.T) {
 	f("", "bank", true)
 	f("shop", "shop", true)
 	f("shop", []string{"bank", "shop"}, true)
+	f("web mobile", "mobile", true)
+	f("web mobile", []string{"bank", "web"}, true)
+	f("web mobile", "bank", false)
+	f("web mobile", nil, false)
 	f("shop", nil, false)
 	f("shop", []string{"bank"}, false)
 }
@@ -340,7 +344,7 @@ func TestSignToken(t *testing.T) {
 	t.Parallel()
 	at := newClock()
 	c := testConfig()
-	c.Audience, c.UserClaim = "shop", "uid"
+	c.Audience, c.UserClaim = []string{"shop", "app"}, "uid"
 	token, err := SignToken(Issuers{c}, "alice", time.Minute, at.Now(), nil)
 	if err != nil {
 		t.Fatal(err)

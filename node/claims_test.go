@@ -16,6 +16,7 @@ server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}
 admin: {port: 0}
 jwt:
   secret: %s
+  audience: [web, mobile]
   user_claim: account.id
   user_prefix: "kc:"
   forward_claims: {account.id: X-User-ID, realm_access.roles: X-Roles, "https://example.com/tier": X-Tier}
@@ -24,7 +25,7 @@ defaults: {auth_required: true}
 routes:
   - path: /admin
     upstream: "${UPSTREAM}"
-    require: {claims: {realm_access.roles: admin}}
+    require: {claims: {realm_access.roles: [editor, admin]}}
     request_headers: {set: {X-Values: "{user} {claim:account.id} {claim:realm_access.roles}"}}
   - path: /limited
     upstream: "${UPSTREAM}"
@@ -34,7 +35,7 @@ routes:
 	token := func(org string, roles ...string) string {
 		return tokenWith(t, object{
 			"account": object{"id": 7}, "realm_access": object{"roles": roles}, "https://example.com/tier": "gold",
-			"org": object{"id": org, "daily": 2},
+			"org": object{"id": org, "daily": 2}, "aud": "mobile",
 		})
 	}
 	for authorization, want := range map[string]string{

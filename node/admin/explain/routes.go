@@ -111,7 +111,7 @@ func (e *Explainer) accessRules(route *routes.Route) (rules []string) {
 	if c.Require != nil {
 		add(c.Require.Scope != "", "require.scope", c.Require.Scope)
 		for _, name := range slices.Sorted(maps.Keys(c.Require.Claims)) {
-			add(true, "require.claims."+name, c.Require.Claims[name])
+			add(true, "require.claims."+name, strings.Join(c.Require.Claims[name], " or "))
 		}
 	}
 	if route.Access.AuthService != nil {
