@@ -82,7 +82,7 @@ func TestResultOfFailure(t *testing.T) {
 	const addr = "127.0.0.1:1" // nothing listens there
 	ex := newExchange(t, get("/"))
 	res, err := newTestProxy(t, pool.Options{}).Forwarder("", configFor("http://"+addr)).Forward(t.Context(), ex)
-	if !errors.Is(err, ErrUpstream) || res != (Result{Upstream: addr, Tries: 1, HasUpstreamFailed: true}) {
+	if !errors.Is(err, ErrUpstream) || res != (Result{Upstream: addr, Tries: 1, Took: res.Took, HasUpstreamFailed: true}) {
 		t.Errorf("got %+v, %v", res, err)
 	}
 }

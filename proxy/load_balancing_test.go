@@ -189,7 +189,7 @@ func TestConnectionBecomesFreeDuringSelection(t *testing.T) {
 	u.config.Connections = &pool.ConnectionsConfig{Max: 1}
 	b.Retain([]*Forwarder{b.Forwarder("", u.config)})
 	busy := u.loadCandidates().all[0].Conns
-	if err := busy.Acquire(t.Context(), netip.Addr{}, 0); err != nil {
+	if _, err := busy.Acquire(t.Context(), netip.Addr{}, 0); err != nil {
 		t.Fatal(err)
 	}
 	release = sync.OnceFunc(func() { busy.Release(netip.Addr{}) })

@@ -71,7 +71,7 @@ func TestChangeThreeMachines(t *testing.T) {
 	testutil.Eventually(t, "all nodes agree", func() bool { return prints(status, `^ok: 3 nodes`) })
 
 	deploy(file(`path: /a, respond: {}, colour: red`), `unknown key`, 200, 200, 200)
-	testutil.Eventually(t, "the first node is named", func() bool { return prints(status, nodes[0].Cluster().Self+` has rejected`) })
+	testutil.Eventually(t, "the first node is named", func() bool { return prints(status, `reload has failed on node `+nodes[0].Cluster().Self) })
 	if second := readFile(t, nodes[1].File); strings.Contains(second, "colour") {
 		t.Error("the loop has gone on after a rejection")
 	}
