@@ -38,9 +38,9 @@ func describeStatus(view *status.View) []string {
 	for _, p := range view.Notes {
 		lines = append(lines, "note: "+describeProblem(p))
 	}
-	lines = append(lines, "", "NODE\tADDRESS\tVERSION\tLIMITS\tCONFIG\tREQUESTS/S\t5XX/S")
+	lines = append(lines, "", "NODE\tADDRESS\tVERSION\tLIMITS\tCONFIG\tRELOAD\tREQUESTS/S\t5XX/S")
 	for _, m := range view.Members {
-		lines = append(lines, row(m.Name, m.Address, m.Version, m.Mode, m.Config.Hash, orEmpty(m.RPS), orEmpty(m.Errors)))
+		lines = append(lines, row(m.Name, m.Address, m.Version, m.Mode, m.Config.Hash, m.Config.Result, orEmpty(m.RPS), orEmpty(m.Errors)))
 	}
 	for _, warning := range view.Warnings {
 		lines = append(lines, "warning: "+warning)
