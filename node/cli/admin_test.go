@@ -189,7 +189,7 @@ func TestStatusNamesWhatIsDegraded(t *testing.T) {
 	redis.Stop()
 	o.Replace("routes: 5")
 	o.await("status", 1, `^degraded:\n  node \S+ is lost.*\n  no Redis on node \S+, .*`+redis.Addr+`.*refused\n`+
-		`  the reload has failed on node \S+: .*routes: must be a list.*\n`+
+		`  the reload has failed on node \S+: routes\S*: must be .* \(line 1\)\n`+
 		`  backend \S+ fails its health check: .*refused\n\nNODE .*\n.* rejected `)
 	o.await("status --json", 1, `"problems": \[\s+\{\s+"kind": "node"`)
 	o.await("events", 0, ` node +\S+ `)
