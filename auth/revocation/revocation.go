@@ -189,8 +189,7 @@ func (v Revocation) validate(now time.Time) error {
 	case v.Until.After(now.Add(maxTime)):
 		return check.Errorf("exp", "must be at most a year from now, got %s", v.Until.UTC().Format(time.RFC3339))
 	case strings.HasPrefix(v.User, APIKeyUser):
-		return check.Errorf("user", "must not be an API key, which is refused after DELETE /keys/NAME or after its removal from the configuration, got %q",
-			v.User)
+		return check.Errorf("user", "must not be an API key, got %q; delete the key instead", v.User)
 	}
 	return nil
 }

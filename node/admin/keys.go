@@ -216,9 +216,9 @@ func (s *Server) checkPlan(plan string) error {
 func rejectKey(w http.ResponseWriter, name string, err error) {
 	switch {
 	case errors.Is(err, apikeys.ErrExists):
-		writeError(w, http.StatusConflict, check.Errorf("name", "must differ from the names that GET /keys lists, got %q", name))
+		writeError(w, http.StatusConflict, fmt.Errorf("API key %q already exists", name))
 	case errors.Is(err, apikeys.ErrNotFound):
-		writeError(w, http.StatusNotFound, check.Errorf("name", "must be one that GET /keys lists, got %q", name))
+		writeError(w, http.StatusNotFound, fmt.Errorf("no API key %q", name))
 	case errors.Is(err, apikeys.ErrTooMany), errors.Is(err, apikeys.ErrInConfig), errors.Is(err, apikeys.ErrExpired):
 		writeError(w, http.StatusConflict, err)
 	case errors.Is(err, apikeys.ErrNotLoaded), errors.Is(err, errNotDurable), errors.Is(err, errNotCurrent):

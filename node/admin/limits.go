@@ -31,7 +31,7 @@ func (s *Server) limit(w http.ResponseWriter, r *http.Request) {
 	name, key := r.PathValue("name"), r.URL.Query().Get("key")
 	limit, variesByCaller := s.opts.FindLimit(name)
 	if limit == nil {
-		writeError(w, http.StatusNotFound, fmt.Errorf("the limit must be a name or id from gateway limits list or GET /cluster, got %q", name))
+		writeError(w, http.StatusNotFound, fmt.Errorf("no limit %q; see gateway limits list", name))
 		return
 	}
 	if key == "" && limit.Scope != limiter.ScopeGlobal {

@@ -47,7 +47,7 @@ func (s *Server) override(w http.ResponseWriter, r *http.Request) {
 	o := Override{request.Backend, request.State, time.Duration(request.ForS) * time.Second}
 	switch was, change, err := s.opts.Override(o); {
 	case errors.Is(err, breaker.ErrUnknownBackend):
-		writeError(w, http.StatusNotFound, check.Errorf("backend", "must be one that GET /cluster lists, got %q", o.Backend))
+		writeError(w, http.StatusNotFound, fmt.Errorf("no backend %q; see gateway breakers list", o.Backend))
 	case err != nil:
 		writeError(w, http.StatusConflict, err)
 	default:

@@ -72,7 +72,7 @@ func TestOverride(t *testing.T) {
 	post(`{"backend": "a:80", "state": "open", "for_s": 86401}`, 400, "between 1 and 86400, got 86401")
 	post(`{"backend": "a:80", "state": "open", "for_s": 1.5}`, 400, `"field":"for_s"`)
 	post(`{"backend": "a:80", "state": "open", "for_s": 1, "for": 2}`, 400, `unknown field \"for\"`)
-	post(`{"backend": "unknown", "state": "open", "for_s": 1}`, 404, "must be one that GET /cluster lists")
+	post(`{"backend": "unknown", "state": "open", "for_s": 1}`, 404, "no backend")
 	post(`{"backend": "full", "state": "open", "for_s": 1}`, 409, "too many")
 	post(`{"backend": "`+strings.Repeat("a", maxRequestBytes)+`"}`, 400, "at most 4096 bytes")
 	if len(got) != 4 {

@@ -55,7 +55,7 @@ func (a *app) call(method, path string, body, result any) (json.RawMessage, erro
 	text, err := io.ReadAll(io.LimitReader(resp.Body, maxResponse))
 	// A proxy can respond instead of the node: with an error in JSON, or with a login page and the status 200.
 	if err == nil && (resp.StatusCode/100 != 2 || result != nil && resp.Header.Get("Content-Type") != "application/json") {
-		return nil, fmt.Errorf("%s responded with %s: %s", a.admin, resp.Status, reasonIn(text))
+		return nil, a.explainRefusal(resp, text)
 	}
 	if err == nil && result != nil {
 		err = json.Unmarshal(text, result)
@@ -66,17 +66,28 @@ func (a *app) call(method, path string, body, result any) (json.RawMessage, erro
 	return text, nil
 }
 
-// reasonIn returns the errors in a response of the admin port as one line. Any other body is from a proxy.
-func reasonIn(body []byte) string {
+// flagsOfFields has the flags for the fields of the admin API that have another name.
+var flagsOfFields = map[string]string{
+	"expires_at": "--expires", "for_s": "--for (in seconds)", "overlap_s": "--overlap (in seconds)", "return": "--tokens",
+}
+
+// explainRefusal returns the errors in a response of the admin port, in the terms of the command line. Any other body
+// is from a proxy.
+func (a *app) explainRefusal(resp *http.Response, body []byte) error {
 	var problem struct{ Errors []check.FieldError }
-	if json.Unmarshal(body, &problem) != nil || len(problem.Errors) == 0 {
-		return strings.TrimSpace(string(body))
+	switch {
+	case json.Unmarshal(body, &problem) != nil || len(problem.Errors) == 0 || problem.Errors[0].Text == "":
+		return fmt.Errorf("%s responded with %s: %s", a.admin, resp.Status, bytes.TrimSpace(body))
+	case resp.StatusCode == http.StatusUnauthorized && os.Getenv("ADMIN_TOKEN") == "":
+		return fmt.Errorf("%s needs an admin token; set ADMIN_TOKEN", a.admin)
+	case resp.StatusCode == http.StatusUnauthorized:
+		return fmt.Errorf("%s does not accept the token in ADMIN_TOKEN", a.admin)
 	}
-	var reasons []string
+	var errs []error
 	for _, e := range problem.Errors {
-		reasons = append(reasons, e.Error())
+		errs = append(errs, check.Errorf(cmp.Or(flagsOfFields[e.Path], e.Path), "%s", e.Text))
 	}
-	return strings.Join(reasons, "; ")
+	return errors.Join(errs...)
 }
 
 // show prints the response to a GET: as it is with --json, and otherwise the lines that format returns.

@@ -61,7 +61,8 @@ func TestKeys(t *testing.T) {
 	o := startOperator(t, `path: /a, auth_required: true, require: {scope: write}, respond: {}`)
 	first := o.run("keys add shop --scope read --claim team=a --claim tier=b --expires 2099-01-31", 0, `^\S+\n$`)
 	o.expectStatus(403, first)
-	o.run("keys add shop", 1, `409 Conflict: name: `)
+	o.run("keys add shop", 1, `^error: API key "shop" already exists\n$`)
+	o.run("keys update shop --expires 2000-01-01", 1, `^error: --expires: must be in the future`)
 	o.run("keys update shop --scope read --scope write --claim team=", 0, `^updated shop\n$`)
 	o.run("keys list", 0, `\nshop +admin +\S+ +2099-01-31T00:00:00Z +tier=b +read write\n`)
 	o.run("keys update shop --expires never", 0, `^updated shop\n$`)
@@ -73,7 +74,7 @@ func TestKeys(t *testing.T) {
 	o.expectStatus(401, second)
 	o.run("keys delete shop", 0, `^deleted shop\n$`)
 	o.expectStatus(401, third)
-	o.run("keys delete shop", 1, `404`)
+	o.run("keys delete shop", 1, `^error: no API key "shop"\n$`)
 	o.run("audit", 0, `delete_key +shop`)
 }
 
@@ -97,6 +98,7 @@ func TestLimits(t *testing.T) {
 	o.run("limits reset slow ann", 0, `\nslow +ann +0 +3 +3 `)
 	o.run("limits reset slow ann", 0, `\nslow +ann +0 +3 +3 `)
 	o.expectStatus(200, token)
+	o.run("limits show fast ann", 1, `^error: no limit "fast"; see gateway limits list\n$`)
 	o.run("limits show slow", 1, `key: must be`)
 }
 
@@ -113,6 +115,8 @@ func TestBreakers(t *testing.T) {
 	t.Parallel()
 	upstream := harness.StartUpstream(t)
 	o := startOperator(t, fmt.Sprintf(`path: /a, upstream: %q`, upstream.URL))
+	o.run("breakers open nope:1", 1, `^error: no backend "nope:1"; see gateway breakers list\n$`)
+	o.run("breakers open "+upstream.Addr+" --for 0s", 1, `^error: --for \(in seconds\): must be between 1 and `)
 	o.run("breakers open "+upstream.Addr+" --for 1h", 0, ` is open\n`)
 	o.expectStatus(503, "")
 	o.run("breakers list", 0, upstream.Addr+` +open .*Z\n`)
@@ -164,7 +168,7 @@ func TestReports(t *testing.T) {
 	o.run("whoami", 0, `\n\S+ +admin\n`)
 	o.run("config", 0, `path: /a\n`)
 	o.run("get /debug/pprof/goroutine?debug=1", 0, `^goroutine profile`)
-	o.run("get /missing", 1, `404`)
+	o.run("get /missing", 1, `(?i)not found`)
 	for _, command := range []string{
 		"status", "events", "audit", "config", "whoami", "keys list", "limits list", "breakers list", "revocations list",
 		"refusals", "version", "keys generate a", "admins generate a", "token a --config " + o.File,
@@ -173,7 +177,8 @@ func TestReports(t *testing.T) {
 			t.Errorf("%s: got %s, want JSON", command, out)
 		}
 	}
-	expect(t, nil, 1, `401`, "status", "--admin", o.Admin)
+	expect(t, nil, 1, `needs an admin token; set ADMIN_TOKEN`, "status", "--admin", o.Admin)
+	expect(t, []string{"ADMIN_TOKEN=wrong"}, 1, `does not accept the token in ADMIN_TOKEN`, "status", "--admin", o.Admin)
 }
 
 func TestStatusNamesWhatIsDegraded(t *testing.T) {
@@ -209,5 +214,5 @@ func TestRefusalsOfAnotherMember(t *testing.T) {
 		`CAUSE\n\S+ +6 +401 +GET \S+/a/\*\*\* +127.0.0.1 +routes\[0\].auth_required +no credentials.*\n$`)
 	o.await("status", 0, `^ok: 2 nodes, 2 routes\nnote: route /a/\* answers 6 of 6 requests with 4xx: 401 no credentials.*\n\n`)
 	o.run("get /routes/0", 0, `"auth_required": true`)
-	o.run("get /routes/2", 1, `404 Not Found: index: `)
+	o.run("get /routes/2", 1, `^error: index: `)
 }

@@ -185,7 +185,7 @@ func TestProxy(t *testing.T) {
 		t.Errorf("the upstream got %d requests, want 2", upstream.Count())
 	}
 	expect(t, nil, 0, `^ok: 1 node, 1 route\n`, "status", "--admin", serving.Admin)
-	expect(t, nil, 1, `403`, "keys", "add", "a", "--admin", serving.Admin)
+	expect(t, nil, 1, `read-only without admin.token`, "keys", "add", "a", "--admin", serving.Admin)
 }
 
 // runOnTerminal returns what the gateway prints to a terminal.
