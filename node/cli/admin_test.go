@@ -65,6 +65,7 @@ func TestKeys(t *testing.T) {
 	o.run("keys update shop --expires 2000-01-01", 1, `^error: --expires: must be in the future`)
 	o.run("keys update shop --scope read --scope write --claim team=", 0, `^updated shop\n$`)
 	o.run("keys list", 0, `\nshop +admin +\S+ +2099-01-31T00:00:00Z +tier=b +read write\n`)
+	o.run("keys update shop --expires 30d", 0, `^updated shop\n$`)
 	o.run("keys update shop --expires never", 0, `^updated shop\n$`)
 	o.run("keys list", 0, `\nshop +admin +\S+ +- +tier=b +read write\n`)
 	second := o.run("keys rotate shop", 0, `^\S+\n$`)

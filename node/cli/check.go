@@ -28,8 +28,7 @@ type checkError struct {
 
 func (a *app) checkCommand() *cobra.Command {
 	var isStrict, noEnv bool
-	cmd := a.command("check FILE", "Show all errors and warnings of a configuration", jsonFlag, func(args []string) error {
-		a.config = args[0]
+	cmd := a.command("check [FILE]", "Show all errors and warnings of a configuration", configFlag|jsonFlag, func([]string) error {
 		cfg, err := a.loadConfig(noEnv)
 		if err != nil {
 			return a.printInvalid(err)

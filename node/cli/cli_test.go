@@ -61,6 +61,7 @@ func TestVersion(t *testing.T) {
 	if out.Code != 0 || line == nil || line[1] != runtime.Version() {
 		t.Errorf("got exit code %d and %q, want 0 and a line with version, commit and %s", out.Code, out.Stdout, runtime.Version())
 	}
+	expect(t, nil, 0, "^"+regexp.QuoteMeta(out.Stdout)+"$", "--version")
 }
 
 func TestExitCodes(t *testing.T) {
@@ -81,6 +82,8 @@ func TestExitCodes(t *testing.T) {
 		})
 	}
 	f(0, "check", valid)
+	f(0, "check", "--config", valid)
+	f(0, "check", "-c", valid)
 	f(1, "check", invalid)
 	f(1, "check", invalid+".missing")
 	f(1, "-config", invalid)
@@ -105,6 +108,7 @@ func TestExitCodes(t *testing.T) {
 	f(2, "keys", "add", "a", "--claim", "pro")
 	f(2, "keys", "generate", "a", "--scope", "orders") // the key would not have it
 	f(2, "token", "alice", "--ttl", "0s")
+	f(2, "token", "alice", "--ttl", "999999d")
 	f(2, "cache", "purge")
 	f(2, "revoke", "--user", "a", "--jti", "b")
 	f(2, "proxy")
@@ -112,10 +116,22 @@ func TestExitCodes(t *testing.T) {
 	f(2, "proxy", "--to", "http://a", "--rate", "5")
 	f(2, "--nope")
 	f(2, "-healthcheck")
-	f(2, "check")
+	f(1, "check") // there is no config.yaml
+	f(2, "check", valid, "--config", valid)
 	f(2, "argument")
 	f(2, "") // a script with an unset variable must not start a node
 	f(2, "check", valid, "argument")
+}
+
+func TestFileAsArgumentOrFlag(t *testing.T) {
+	t.Parallel()
+	invalid := writeConfig(t, "routes: 5\n")
+	for _, command := range []string{"run", "check"} {
+		for _, form := range [][]string{{invalid}, {"--config", invalid}, {"-c", invalid}} {
+			expect(t, nil, 1, `gateway.yaml:1:9: error: routes`, append([]string{command}, form...)...)
+		}
+	}
+	expect(t, nil, 1, `missing.yaml`, "healthcheck", "missing.yaml")
 }
 
 // Otherwise, Docker would replace all nodes after a typo, and the new ones could not start.
@@ -149,11 +165,11 @@ func TestToken(t *testing.T) {
 	}
 	issue(403, "--scope", "read", "--claim", "team=a,b")
 	issue(403, "--scope", "read", "--scope", "write")
-	token := issue(200, "--scope", "read", "--scope", "write", "--claim", "team=a,b", "--ttl", "90m")
+	token := issue(200, "--scope", "read", "--scope", "write", "--claim", "team=a,b", "--ttl", "30d")
 	var claims struct{ Iat, Exp int64 }
 	payload, _ := base64.RawURLEncoding.DecodeString(strings.Split(token, ".")[1])
-	if err := json.Unmarshal(payload, &claims); err != nil || claims.Exp-claims.Iat != 90*60 {
-		t.Errorf("got %s and %v, want a lifetime of 90 minutes", payload, err)
+	if err := json.Unmarshal(payload, &claims); err != nil || claims.Exp-claims.Iat != 30*24*3600 {
+		t.Errorf("got %s and %v, want a lifetime of 30 days", payload, err)
 	}
 }
 

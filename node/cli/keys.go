@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"net/url"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -18,11 +19,11 @@ import (
 )
 
 func (a *app) keysCommand() *cobra.Command {
-	var overlap time.Duration
+	overlap := time.Hour
 	rotate := a.command("rotate NAME", "Replace the secret of a key and print the new one", apiFlags, func(args []string) error {
 		return a.change(http.MethodPost, keyPath(args[0])+"/rotate", map[string]any{"overlap_s": overlap / time.Second}, "")
 	})
-	rotate.Flags().DurationVar(&overlap, "overlap", time.Hour, "how long the old secret stays valid")
+	rotate.Flags().Var((*durationFlag)(&overlap), "overlap", "how long the old secret stays valid")
 	return group("keys", "Manage API keys", a.addKeyCommand(),
 		a.command("list", "List all keys, without their secrets", apiFlags, a.listKeys),
 		a.updateKeyCommand(), rotate,
@@ -42,7 +43,7 @@ func (a *app) addKeyCommand() *cobra.Command {
 		key.Name, key.Scope = args[0], strings.Join(scopes, " ")
 		return a.change(http.MethodPost, "/keys", key, "")
 	})
-	cmd.Example = "  gateway keys add shop --scope orders:read --claim plan=pro --expires 720h"
+	cmd.Example = "  gateway keys add shop --scope orders:read --claim plan=pro --expires 30d"
 	addAccessFlags(cmd, &scopes, key.Claims)
 	addExpiresFlag(cmd, &key.ExpiresAt)
 	return cmd
@@ -132,8 +133,31 @@ func (c claimsFlag) Set(pair string) error {
 	return nil
 }
 
+// durationFlag is a duration that can also be a number of days, such as 30d.
+type durationFlag time.Duration
+
+func (d *durationFlag) String() string { return time.Duration(*d).String() }
+
+// Type returns the name of the value in the help.
+func (*durationFlag) Type() string { return "DURATION" }
+
+// Set parses a duration.
+func (d *durationFlag) Set(text string) error {
+	value, err := time.ParseDuration(text)
+	if number, isDays := strings.CutSuffix(text, "d"); isDays {
+		var days uint64
+		days, err = strconv.ParseUint(number, 10, 16) // with more bits, the duration could overflow
+		value = time.Duration(days) * 24 * time.Hour
+	}
+	if err != nil {
+		return errors.New("must be a duration such as 90s, 1h30m or 30d")
+	}
+	*d = durationFlag(value)
+	return nil
+}
+
 func addExpiresFlag(cmd *cobra.Command, expires *time.Time) {
-	cmd.Flags().Func("expires", "`WHEN`: such as 720h, 2030-01-31 or never", func(text string) (err error) {
+	cmd.Flags().Func("expires", "`WHEN`: such as 30d, 2030-01-31 or never", func(text string) (err error) {
 		*expires, err = parseExpiry(text)
 		return err
 	})
@@ -144,13 +168,13 @@ func parseExpiry(text string) (time.Time, error) {
 	if text == "never" {
 		return time.Time{}, nil
 	}
-	if d, err := time.ParseDuration(text); err == nil {
-		return time.Now().Add(d).Truncate(time.Second), nil
+	if d := durationFlag(0); d.Set(text) == nil {
+		return time.Now().Add(time.Duration(d)).Truncate(time.Second), nil
 	}
 	for _, layout := range []string{time.DateOnly, time.RFC3339} {
 		if t, err := time.Parse(layout, text); err == nil {
 			return t, nil
 		}
 	}
-	return time.Time{}, errors.New("must be a duration such as 720h, a date such as 2030-01-31, a time such as 2030-01-31T12:00:00Z, or never")
+	return time.Time{}, errors.New("must be a duration such as 30d, a date such as 2030-01-31, a time such as 2030-01-31T12:00:00Z, or never")
 }

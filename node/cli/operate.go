@@ -77,13 +77,13 @@ func listLimits(view *status.View) (_ any, rows []string) {
 
 func (a *app) breakersCommand() *cobra.Command {
 	override := func(name, state, short string) *cobra.Command {
-		var hold time.Duration
+		hold := 5 * time.Minute
 		cmd := a.command(name+" BACKEND", short, apiFlags, func(args []string) error {
 			body := map[string]any{"backend": args[0], "state": state, "for_s": hold / time.Second}
 			return a.change(http.MethodPost, "/cluster/breakers", body, args[0]+" is "+state)
 		})
 		if state != "auto" {
-			cmd.Flags().DurationVar(&hold, "for", 5*time.Minute, "how long the override lasts")
+			cmd.Flags().Var((*durationFlag)(&hold), "for", "how long the override lasts")
 		}
 		return cmd
 	}

@@ -24,10 +24,10 @@ import (
 )
 
 func (a *app) runCommand() *cobra.Command {
-	return a.command("run", "Run a node until SIGINT or SIGTERM", configFlag, func([]string) error { return a.serveFile() })
+	return a.command("run [FILE]", "Run a node until SIGINT or SIGTERM", configFlag, a.serveFile)
 }
 
-func (a *app) serveFile() error { return a.serve(node.Options{Path: a.config}) }
+func (a *app) serveFile([]string) error { return a.serve(node.Options{Path: a.config}) }
 
 // proxyConfig leaves all paths to the upstream. The admin port is a free one, so that several proxies can run.
 const proxyConfig = `server:
@@ -113,7 +113,7 @@ func (a *app) serve(options node.Options) error {
 }
 
 func (a *app) healthcheckCommand() *cobra.Command {
-	return a.command("healthcheck", "Check that the node on this machine responds", configFlag, func([]string) error {
+	return a.command("healthcheck [FILE]", "Check that the node on this machine responds", configFlag, func([]string) error {
 		return checkHealth(a.config)
 	})
 }

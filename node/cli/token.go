@@ -38,7 +38,7 @@ func (t Token) Sign(path string, lookup strictyaml.Lookup) (string, error) {
 }
 
 func (a *app) tokenCommand() *cobra.Command {
-	token := Token{Claims: claimsFlag{}}
+	token := Token{TTL: 24 * time.Hour, Claims: claimsFlag{}}
 	var scopes []string
 	cmd := a.command("token USER", "Sign a JWT for development", configFlag|jsonFlag, func(args []string) error {
 		if token.TTL <= 0 {
@@ -55,7 +55,7 @@ func (a *app) tokenCommand() *cobra.Command {
 	})
 	cmd.Example = "  gateway token ann --scope orders:read --claim plan=pro --ttl 1h"
 	addAccessFlags(cmd, &scopes, token.Claims)
-	cmd.Flags().DurationVar(&token.TTL, "ttl", 24*time.Hour, "how long the token is valid")
+	cmd.Flags().Var((*durationFlag)(&token.TTL), "ttl", "how long the token is valid")
 	cmd.Flags().StringVar(&token.Issuer, "issuer", "", "the `NAME` of the jwt entry to sign with")
 	return cmd
 }
