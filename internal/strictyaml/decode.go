@@ -369,7 +369,7 @@ func (d *decoder) decodeScalar(n *yaml.Node, dst reflect.Value, path string) {
 		}
 	}
 	if !setParsed(dst, text) {
-		d.fail(n, path, "must be %s, got %q", want, text)
+		d.fail(n, path, "must be %s, got %q%s", want, text, suggestNumber(d.key.Name, text))
 	}
 }
 

@@ -140,6 +140,8 @@ func TestAmbiguousYAML(t *testing.T) {
 	f("server: {port: .nan}", `server.port: must be a whole number, got ".nan" (line 1)`)
 	f("server: {ratio: .nan}", `server.ratio: must be a number, got ".nan" (line 1)`)
 	f(`server: {port: ""}`, `server.port: must be a whole number, got "" (line 1)`)
+	f(route("timeout_ms: 30s"), `routes[0].timeout_ms: must be a whole number, got "30s"; write 30000 (line 1)`)
+	f(route("timeout_ms: 1us"), `routes[0].timeout_ms: must be a whole number, got "1us" (line 1)`)
 	f(route("stream: maybe"), `routes[0].stream: must be true or false, got "maybe" (line 1)`)
 
 	f("x-a: &a\n  stream: true\n  colour: 1\n"+route("<<: *a"),

@@ -1,6 +1,10 @@
 package strictyaml
 
-import "strings"
+import (
+	"fmt"
+	"strings"
+	"time"
+)
 
 // maxSuggestLength bounds the length of a misspelled key, because comparing keys takes quadratic time.
 const maxSuggestLength = 64
@@ -50,4 +54,13 @@ func editDistance(a, b string) int {
 		}
 	}
 	return rows[len(a)][len(b)]
+}
+
+// suggestNumber returns advice for a duration such as 30s, if the key ends in the unit that it expects.
+func suggestNumber(key, text string) string {
+	unit, unitErr := time.ParseDuration("1" + key[strings.LastIndex(key, "_")+1:])
+	if duration, err := time.ParseDuration(text); err == nil && unitErr == nil && duration%unit == 0 {
+		return fmt.Sprintf("; write %d", duration/unit)
+	}
+	return ""
 }
