@@ -8,7 +8,8 @@ info:
     The extension `x-role` of an operation is the lowest role that may call it: `viewer`, `operator` or `admin`.
     A node without any admin token needs no login, and refuses all changes with 403.
 
-    A change responds with 200 or 201 only if it is durable. After a 202 it is in effect but may be lost: repeat it.
+    A change responds with 200 or 201 only if it is durable. After a 202 it is in effect but may be lost: repeat it,
+    unless `alone` says that this is a single node without Redis.
     `unconfirmed` lists the live nodes that have not confirmed it yet.
 
     Every error has the schema `Errors`, including the 404 and 405 for an unknown path or method.

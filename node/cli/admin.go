@@ -118,7 +118,7 @@ func (a *app) change(method, path string, body any, done string) error {
 	if !result.Durable {
 		fmt.Fprintln(a.stderr, "warning: the change is in effect, but not durable: it is lost if the nodes that have it restart")
 	}
-	if err := a.print(response, cmp.Or(result.Key, done)); err != nil || result.Durable {
+	if err := a.print(response, cmp.Or(result.Key, done)); err != nil || result.Durable || result.IsAlone {
 		return err
 	}
 	return exitError{code: exitPartial}

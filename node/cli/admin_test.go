@@ -79,11 +79,23 @@ func TestKeys(t *testing.T) {
 	o.run("audit", 0, `delete_key +shop`)
 }
 
-func TestChangeThatIsNotDurable(t *testing.T) {
+// Repeating the command would not help, and a script with set -e would stop.
+func TestChangeOnSingleNodeOnlyWarns(t *testing.T) {
 	t.Parallel()
 	o := operator{harness.Start(t, harness.Config{Token: adminToken, Routes: []string{`path: /a, auth_required: true, respond: {}`}}.YAML()), t}
-	o.expectStatus(200, o.run("keys add shop", 3, `not durable`))
-	o.run("keys delete shop --json", 3, `"durable": false`)
+	o.expectStatus(200, o.run("keys add shop", 0, `warning: .*not durable`))
+	o.run("keys delete shop --json", 0, `"durable": false`)
+	o.run("revoke --user ann", 0, `warning: .*not durable`)
+	o.run("cache purge --all", 0, `warning: .*not durable`)
+}
+
+func TestChangeThatIsNotDurable(t *testing.T) {
+	t.Parallel()
+	redis := harness.StartRedis(t)
+	o := operator{harness.Start(t, harness.Config{Token: adminToken, Redis: redis.Addr}.YAML()), t}
+	harness.WaitForRedis(t, o.Node)
+	redis.Stop()
+	o.run("revoke --user ann", 3, `warning: .*not durable`)
 }
 
 func TestLimits(t *testing.T) {
