@@ -197,15 +197,23 @@ func (p *Peer) HealthScore() int {
 // short, it returns an error and closes the sockets anyway; the other members then detect a failed node.
 // Further calls return the first result.
 func (p *Peer) Leave(ctx context.Context) error {
-	p.leaveOnce.Do(func() { p.leaveErr = p.shutdown(ctx) })
+	p.leaveOnce.Do(func() { p.leaveErr = p.shutdown(ctx, true) })
 	return p.leaveErr
 }
 
-func (p *Peer) shutdown(ctx context.Context) error {
+// Crash is like [Peer.Leave], but announces nothing, so that the others detect a failed node.
+func (p *Peer) Crash() error {
+	p.leaveOnce.Do(func() { p.leaveErr = p.shutdown(context.Background(), false) })
+	return p.leaveErr
+}
+
+func (p *Peer) shutdown(ctx context.Context, announces bool) error {
 	p.lifecycleMu.Lock()
 	p.left = true
 	p.lifecycleMu.Unlock()
-	p.Send(p.Names(), leaveTopic, []byte(p.Name()))
+	if announces {
+		p.Send(p.Names(), leaveTopic, []byte(p.Name()))
+	}
 	p.stop()
 	p.rebindMu.Lock() // waits for an address change in progress
 	defer p.rebindMu.Unlock()
@@ -215,7 +223,11 @@ func (p *Peer) shutdown(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, leaveTimeout)
 	defer cancel()
-	errs := []error{p.broadcastLeave(ctx, s), p.waitForWorkers(ctx)}
+	var errs []error
+	if announces {
+		errs = append(errs, p.broadcastLeave(ctx, s))
+	}
+	errs = append(errs, p.waitForWorkers(ctx))
 	if err := s.list.Shutdown(); err != nil {
 		errs = append(errs, fmt.Errorf("cannot close gossip: %w", err))
 	}

@@ -68,7 +68,7 @@ func (d *demo) printAddresses(w io.Writer) {
 		page = "/login"
 	}
 	for _, m := range d.members {
-		row(fmt.Sprintf("node %d", m.number), "http://"+m.addrs.data, "cluster page "+d.style.Link("http://"+m.addrs.admin+page))
+		row(fmt.Sprintf("node-%d", m.number), "http://"+m.addrs.data, "cluster page "+d.style.Link("http://"+m.addrs.admin+page))
 	}
 	row("users", d.users.url, "an upstream")
 	row("public", d.public.url, "another")

@@ -7,6 +7,8 @@ import (
 	"io"
 	"strconv"
 	"strings"
+
+	"github.com/go-api-gateway-pro/gateway/node"
 )
 
 // runCommands executes the lines of in until ctx ends or one of them is quit. It continues after the end of in, so that
@@ -101,8 +103,8 @@ func (d *demo) kill(object string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	err = m.kill()
-	return fmt.Sprintf("node %d was killed: the load balancer skips it, %d left", m.number, len(d.running())), err
+	err = m.stop(node.ErrCrash)
+	return fmt.Sprintf("node-%d was killed: the load balancer skips it, %d left", m.number, len(d.running())), err
 }
 
 func (d *demo) restartNode(ctx context.Context, object string) (string, error) {
@@ -114,7 +116,7 @@ func (d *demo) restartNode(ctx context.Context, object string) (string, error) {
 		return "", err
 	}
 	err = d.waitForCluster(ctx)
-	return fmt.Sprintf("node %d is running again on http://%s, the cluster has %d nodes", m.number, m.addrs.data, len(d.running())), err
+	return fmt.Sprintf("node-%d is running again on http://%s, the cluster has %d nodes", m.number, m.addrs.data, len(d.running())), err
 }
 
 // setFailing makes an upstream respond with errors, or ends that. Both end its flood.

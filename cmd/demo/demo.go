@@ -143,14 +143,14 @@ func (d *demo) startNode(m *member) error {
 	opts := node.Options{
 		Path: d.files.path(m.number), Lookup: d.environment(m), Log: d.log, Version: "demo", Middleware: gateway.Middleware{"greet": greet},
 	}
-	return m.start(opts, func(err error) { d.printf("%s node %d by itself: %v", d.style.Bad("stopped"), m.number, err) })
+	return m.start(opts, func(err error) { d.printf("%s node-%d by itself: %v", d.style.Bad("stopped"), m.number, err) })
 }
 
 // stopNodes stops all nodes at the same time.
 func (d *demo) stopNodes() {
 	var all sync.WaitGroup
 	for _, m := range d.members {
-		all.Go(func() { _ = m.kill() }) // it may have stopped already
+		all.Go(func() { _ = m.stop(nil) }) // it may have stopped already
 	}
 	all.Wait()
 	d.client.CloseIdleConnections()
@@ -179,7 +179,7 @@ func (d *demo) waitForCluster(ctx context.Context) error {
 func (d *demo) checkView(ctx context.Context, m *member) error {
 	v, err := d.fetchView(ctx, m)
 	if err == nil && (len(v.Members) != len(d.running()) || !hasAllConfigs(v)) {
-		return fmt.Errorf("node %d knows %d nodes, or not all of their configurations", m.number, len(v.Members))
+		return fmt.Errorf("node-%d knows %d nodes, or not all of their configurations", m.number, len(v.Members))
 	}
 	return err
 }

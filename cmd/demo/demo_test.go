@@ -208,16 +208,14 @@ func TestDemo(t *testing.T) {
 	d.waitFor("redis ", "node", "Redis available again")
 	d.expectNodes("1", "2", "3")
 
-	d.enter("kill 2", "node 2 was killed: the load balancer skips it, 2 left")
-	testutil.Eventually(t, "the demo prints that node 2 has left", func() bool { // it may be too fast to be seen draining
-		return d.output.Line("node ", "node 2: left the cluster") != "" || d.output.Line("node ", "node 2: failed") != ""
-	})
+	d.enter("kill 2", "node-2 was killed: the load balancer skips it, 2 left")
+	testutil.Eventually(t, "the demo prints that node-2 has failed", func() bool { return d.output.Count("node-2: failed") > 0 })
+	if line := d.output.Line("node-2: is draining"); line != "" {
+		t.Errorf("got %s, want a crash without notice", line)
+	}
 	d.expectNodes("1", "3")
-	joined := d.output.Count("node 2: joined the cluster")
 	d.enter("start 2", "the cluster has 3")
-	testutil.Eventually(t, "the demo prints that node 2 has joined again", func() bool {
-		return d.output.Count("node 2: joined the cluster") > joined
-	})
+	d.waitFor("node-2.2: joined the cluster")
 	d.expectNodes("1", "2", "3")
 
 	// waitForStatus sends requests until the demo has reported an event and the gateway responds with this status.
@@ -256,13 +254,13 @@ func TestDemo(t *testing.T) {
 func TestRepeatedEvents(t *testing.T) {
 	t.Parallel()
 	var out testutil.Buffer
-	p := eventPrinter{demo: &demo{out: &out}, printed: map[string]printedEvent{}}
-	joined := status.Event{Kind: "node", Severity: "ok", Subject: "node 3", Text: "joined the cluster"}
+	p := eventPrinter{demo: &demo{out: &out, users: &upstream{url: "http://a:1"}, public: &upstream{url: "http://b:1"}}, printed: map[string]printedEvent{}}
+	joined := status.Event{Kind: "node", Severity: "ok", Subject: "node-3", Text: "joined the cluster"}
 	report := func(node int, after time.Duration, want int) {
 		t.Helper()
 		e := joined
 		e.At = time.Unix(1000, 0).Add(after)
-		if p.print(e, node); out.Count("node 3: joined the cluster") != want {
+		if p.print(e, node); out.Count("node-3: joined the cluster") != want {
 			t.Errorf("node %d, after %v: got\n%swant %d lines", node, after, out.String(), want)
 		}
 	}
@@ -289,8 +287,8 @@ func TestConfigChangesAreReported(t *testing.T) {
 	lower := func(text string) string { return strings.Replace(text, "rps: 200", "rps: 20", 1) }
 	ownFile := filepath.Join(d.dir, "node-2.yaml")
 	own, original := d.read(ownFile), d.read(d.config)
-	allNodes := []string{"node 1", "node 2", "node 3"}
-	change(ownFile, lower(own), "loaded configuration", "node 2")
+	allNodes := []string{"node-1", "node-2", "node-3"}
+	change(ownFile, lower(own), "loaded configuration", "node-2")
 	d.waitFor("config ", "cluster: nodes run 2 different configurations")
 	change(ownFile, own, "all nodes run the same configuration", "cluster")
 	change(d.config, lower(original), "loaded configuration", allNodes...)
@@ -313,7 +311,7 @@ func TestBannerAndInvalidCommands(t *testing.T) {
 
 	d.enter("dance", `unknown command "dance"`)
 	d.enter("kill 9", `must be from 1 to 3, got "9"`)
-	d.enter("start 1", "node 1 is already running")
+	d.enter("start 1", "node-1 is already running")
 	d.enter("redis", `must be stop or start, got ""`)
 	d.enter("redis start", "redis is already running")
 	d.enter("fail us", `must be users or public, got "us"`)

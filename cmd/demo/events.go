@@ -21,7 +21,7 @@ func (d *demo) printEvents(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	done := make(chan struct{})
 	d.onClose(func() { cancel(); <-done })
-	printer := eventPrinter{demo: d, last: time.Now(), printed: map[string]printedEvent{}, names: map[string]string{}}
+	printer := eventPrinter{demo: d, last: time.Now(), printed: map[string]printedEvent{}}
 	go func() {
 		defer close(done)
 		for deadline.Sleep(ctx, pollInterval) {
@@ -38,7 +38,6 @@ type eventPrinter struct {
 	demo    *demo
 	last    time.Time // time of the newest printed event
 	printed map[string]printedEvent
-	names   map[string]string // what to print instead of the names of nodes and the addresses of upstreams
 }
 
 // printedEvent is when a line was printed last, and the node that reported it.
@@ -60,7 +59,6 @@ func (p *eventPrinter) poll(ctx context.Context) {
 	if err != nil {
 		return // the node starts or stops
 	}
-	p.rememberNames(v)
 	last := p.last                                // several events can have the same time
 	for _, e := range slices.Backward(v.Events) { // the newest is first
 		if e.At.After(last) {
@@ -71,7 +69,7 @@ func (p *eventPrinter) poll(ctx context.Context) {
 }
 
 func (p *eventPrinter) print(e status.Event, node int) {
-	line := p.replaceNames(e.Subject + ": " + e.Text)
+	line := p.demo.nameUpstreams(e.Subject + ": " + e.Text)
 	before := p.printed[line]
 	if node != before.node && e.At.Sub(before.at) < repeatAfter {
 		return
@@ -92,24 +90,10 @@ func (p *eventPrinter) print(e status.Event, node int) {
 	}
 }
 
-// rememberNames learns which node has which name. The number of a node stays the same when it is started again.
-func (p *eventPrinter) rememberNames(v status.View) {
-	for _, member := range v.Members {
-		for i, addrs := range p.demo.addrs.nodes {
-			if addrs.gossip == member.Address {
-				p.names[member.Name] = fmt.Sprintf("node %d", i+1)
-			}
-		}
-	}
-	for _, u := range []*upstream{p.demo.users, p.demo.public} {
-		p.names[strings.TrimPrefix(u.url, "http://")] = "upstream " + u.name
-	}
-}
-
-// replaceNames replaces the names of nodes with their numbers, and the addresses of upstreams by their names.
-func (p *eventPrinter) replaceNames(text string) string {
-	for name, replacement := range p.names {
-		text = strings.ReplaceAll(text, name, replacement)
+// nameUpstreams replaces the addresses of upstreams with their names.
+func (d *demo) nameUpstreams(text string) string {
+	for _, u := range []*upstream{d.users, d.public} {
+		text = strings.ReplaceAll(text, strings.TrimPrefix(u.url, "http://"), "upstream "+u.name)
 	}
 	return text
 }

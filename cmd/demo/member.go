@@ -15,31 +15,36 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/admin/status"
 )
 
-// member is one node of the demo, which may be stopped. It always uses the same ports. start and kill must not be
+// member is one node of the demo, which may be stopped. It always uses the same ports. start and stop must not be
 // called concurrently.
 type member struct {
 	number int
 	addrs  nodeAddresses
+	starts int
 
-	mu    sync.Mutex
-	stop  context.CancelFunc // nil: it never ran
-	ended chan struct{}      // closed when Run has returned
+	mu     sync.Mutex
+	cancel context.CancelCauseFunc // nil: it never ran
+	ended  chan struct{}           // closed when Run has returned
 }
 
 // start starts the node. It calls failed if the node stops by itself.
 func (m *member) start(opts node.Options, failed func(error)) error {
 	if m.running() {
-		return fmt.Errorf("node %d is already running", m.number)
+		return fmt.Errorf("node-%d is already running", m.number)
+	}
+	opts.Name = fmt.Sprintf("node-%d", m.number)
+	if m.starts++; m.starts > 1 { // the cluster must not mistake it for the node that has failed
+		opts.Name += fmt.Sprintf(".%d", m.starts)
 	}
 	n, err := node.New(opts)
 	if err != nil {
-		return fmt.Errorf("cannot start node %d: %w", m.number, err)
+		return fmt.Errorf("cannot start node-%d: %w", m.number, err)
 	}
-	ctx, cancel := context.WithCancel(context.Background())
+	ctx, cancel := context.WithCancelCause(context.Background())
 	ended := make(chan struct{})
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.stop, m.ended = cancel, ended
+	m.cancel, m.ended = cancel, ended
 	go func() {
 		defer close(ended)
 		if err := n.Run(ctx); ctx.Err() == nil {
@@ -64,12 +69,12 @@ func (m *member) running() bool {
 	}
 }
 
-// kill stops the node and waits until it has stopped.
-func (m *member) kill() error {
+// stop stops the node and waits until it has stopped. The cause is nil or [node.ErrCrash].
+func (m *member) stop(cause error) error {
 	if !m.running() {
-		return fmt.Errorf("node %d is not running", m.number)
+		return fmt.Errorf("node-%d is not running", m.number)
 	}
-	m.stop()
+	m.cancel(cause)
 	<-m.ended
 	return nil
 }
@@ -134,18 +139,18 @@ func (d *demo) fetchView(ctx context.Context, m *member) (status.View, error) {
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+m.addrs.admin+"/cluster", nil)
 	if err != nil {
-		return status.View{}, fmt.Errorf("cannot reach node %d: %w", m.number, err)
+		return status.View{}, fmt.Errorf("cannot reach node-%d: %w", m.number, err)
 	}
 	token, _ := d.env("ADMIN_TOKEN") // without a token, everyone has read access
 	req.Header.Set("Authorization", "Bearer "+token)
 	resp, err := d.client.Do(req)
 	if err != nil {
-		return status.View{}, fmt.Errorf("cannot reach node %d: %w", m.number, err)
+		return status.View{}, fmt.Errorf("cannot reach node-%d: %w", m.number, err)
 	}
 	defer resp.Body.Close()
 	var v status.View
 	if err := json.NewDecoder(io.LimitReader(resp.Body, maxView)).Decode(&v); err != nil {
-		return status.View{}, fmt.Errorf("cannot read the response of node %d: %w", m.number, err)
+		return status.View{}, fmt.Errorf("cannot read the response of node-%d: %w", m.number, err)
 	}
 	return v, nil
 }

@@ -11,7 +11,7 @@ func (d *demo) status(ctx context.Context) string {
 	var out strings.Builder
 	fmt.Fprintf(&out, "gateway   http://%s", d.addrs.gateway)
 	for _, m := range d.members {
-		fmt.Fprintf(&out, "\n  node %d    http://%s  %s", m.number, m.addrs.data, d.describe(ctx, m))
+		fmt.Fprintf(&out, "\n  node-%d    http://%s  %s", m.number, m.addrs.data, d.describe(ctx, m))
 	}
 	fmt.Fprintf(&out, "\n  redis     %-21s  %s", d.redis.addr, pick(d.redis.up, "up", "stopped"))
 	for _, u := range []*upstream{d.users, d.public} {

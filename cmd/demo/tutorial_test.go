@@ -39,7 +39,7 @@ func TestTutorial(t *testing.T) {
 		t.Fatalf("the tutorial has %d blocks of commands, but this test knows %d", len(blocks), len(steps))
 	}
 	d := startDemo(t, "", "open_ms: 5000", "open_ms: 3600000") // the breaker stays open however long the commands take
-	adapt := strings.NewReplacer("http://127.0.0.1:8080", d.gateway, "http://127.0.0.1:8081", d.find(`node 1 +(http://\S+)`),
+	adapt := strings.NewReplacer("http://127.0.0.1:8080", d.gateway, "http://127.0.0.1:8081", d.find(`node-1 +(http://\S+)`),
 		"[1-1000]", "[1-300]", " bin/demo/", " "+d.dir+"/")
 	exports := "" // from earlier blocks: the reader runs all of them in one terminal
 	for i, block := range blocks {
