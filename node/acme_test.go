@@ -184,10 +184,10 @@ func testACME(t *testing.T, port, httpPort int, check func() error) {
 		return fmt.Sprintf(`drain_delay_ms: 0, tls: {acme: {domains: [%s], email: ops@example.com, directory_url: "%s/directory", ca_file: %q}}, http_port: %d`,
 			domain, authority.URL, authority.caFile, httpPort)
 	}
-	config := harness.Config{Port: port, Server: server(httpPort), Redis: harness.StartRedis(t).Addr, Routes: []string{`path: "/a", respond: {status: 200}`}}
+	config := harness.Config{Port: port, AdminPort: testutil.Ports(t, 1)[0], Server: server(httpPort), Redis: harness.StartRedis(t).Addr, Routes: []string{`path: "/a", respond: {status: 200}`}}
 	authority.expectCertificate(t, harness.Start(t, config.YAML()))
 	authority.Close()
-	config.Port, config.Server = 0, server(0)
+	config.Port, config.AdminPort, config.Server = 0, 0, server(0)
 	authority.expectCertificate(t, harness.Start(t, config.YAML()))
 }
 

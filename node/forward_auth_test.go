@@ -49,7 +49,7 @@ forward_auth: {url: "%s/check?a=b", timeout_ms: 60000, upstream_headers: [X-User
 plans: {default: [{rps: 5}], pro: [{name: pro, rps: 50}]}
 routes:
   - {path: "/private/*", upstream: "${UPSTREAM}", rate_limit: {rps: 10, key_by: user}}
-  - {path: "/open/*", upstream: "${UPSTREAM}", forward_auth: {url: off}}
+  - {path: "/open/*", upstream: "${UPSTREAM}", forward_auth: off}
 `
 
 func TestForwardAuth(t *testing.T) {

@@ -40,7 +40,7 @@ func TestFailedStartReleasesEverything(t *testing.T) {
 			}
 		})
 	}
-	f("server: {host: 127.0.0.1, port: "+port+"}\nadmin: {port: 0}", "cannot listen on server.host, server.port")
+	f("server: {host: 127.0.0.1, port: "+port+"}\nadmin: off", "cannot listen on server.host, server.port")
 	f("server: {host: 127.0.0.1, port: 0}\nadmin: {port: "+port+"}", "cannot listen on admin.host, admin.port")
 	f(`cluster: {bind: "127.0.0.1:`+port+`"}`, "cannot start gossip")
 }

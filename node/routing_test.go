@@ -153,7 +153,7 @@ cors: {allow_origins: ["https://app.example"]}
 routes:
   - {path: "/own", upstream: "${UPSTREAM}", methods: [GET], cors: {allow_origins: ["*"], allow_methods: [GET]}}
   - {path: "/own", upstream: "${UPSTREAM}", methods: [PUT], cors: {allow_origins: ["https://admin.example"], max_age_s: 5}}
-  - {path: "/off", upstream: "${UPSTREAM}", cors: {}}
+  - {path: "/off", upstream: "${UPSTREAM}", cors: off}
   - {path: "/shared", upstream: "${UPSTREAM}"}
 `)
 	upstream.Handle(allowOwnOrigin)

@@ -105,7 +105,7 @@ func TestCookieOrBearerToken(t *testing.T) {
 defaults: {upstream: "${UPSTREAM}"}
 routes:
   - {path: /a, forward_auth: {url: "`+url+`", timeout_ms: 60000}}
-  - {path: /a, headers: {Authorization: "Bearer *"}, auth_required: true, forward_auth: {url: "off"}}
+  - {path: /a, headers: {Authorization: "Bearer *"}, auth_required: true, forward_auth: off}
 `)
 	for _, c := range []struct {
 		header, value string

@@ -27,7 +27,7 @@ type UpstreamConfig struct {
 	// path of every request.
 	URL string `yaml:"upstream" is:"url sent placeholder"`
 	// Upstreams lists several weighted upstreams. It replaces URL.
-	Upstreams []WeightedURL `yaml:"upstreams" is:"sent" excludes:"upstream"`
+	Upstreams []WeightedURL `yaml:"upstreams" is:"off sent" excludes:"upstream" required:"url"`
 	// Balance is p2c, round_robin or hash.
 	Balance string `yaml:"balance" needs:"upstream or upstreams"`
 	// HashBy is the key for Balance hash, see [reqvalue.Name].
@@ -47,15 +47,15 @@ type UpstreamConfig struct {
 	TimeoutMS int `yaml:"timeout_ms" is:"runtime"`
 	// IdleTimeoutMS limits how long streamed bodies and WebSockets may be idle. Their total duration is not limited.
 	IdleTimeoutMS int         `yaml:"idle_timeout_ms" is:"runtime" needs:"upstream or upstreams"`
-	Retry         RetryConfig `yaml:"retry" is:"runtime"`
+	Retry         RetryConfig `yaml:"retry" is:"off runtime" required:"attempts"`
 	// Breaker, Connections and HealthCheck belong to the upstream. If several routes use it, they
 	// share these settings, and only one route has to define them.
 	Breaker        *breaker.Config              `yaml:"breaker" is:"runtime" needs:"upstream or upstreams"`
 	Connections    *pool.ConnectionsConfig      `yaml:"connections" is:"runtime" needs:"upstream or upstreams"`
-	HealthCheck    *pool.HealthCheckConfig      `yaml:"health_check" is:"off runtime" needs:"upstream or upstreams"`
-	RequestHeaders rewrite.Rules[secret.String] `yaml:"request_headers" is:"sent placeholder base"`
+	HealthCheck    *pool.HealthCheckConfig      `yaml:"health_check" is:"off runtime" needs:"upstream or upstreams" required:"path"`
+	RequestHeaders rewrite.Rules[secret.String] `yaml:"request_headers" is:"off sent placeholder base" required:"rules"`
 	// TLS applies to https and h2 URLs.
-	TLS pool.TLSConfig `yaml:"upstream_tls" is:"sent runtime"`
+	TLS pool.TLSConfig `yaml:"upstream_tls" is:"sent runtime" required:"ca_file, cert_file or server_name"`
 	// UseHTTPSProxy connects through the proxy in HTTPS_PROXY, unless NO_PROXY excludes the upstream.
 	UseHTTPSProxy bool `yaml:"use_https_proxy" needs:"upstream or upstreams"`
 }
@@ -69,7 +69,7 @@ type WeightedURL struct {
 	// Backup means that the upstream only gets requests while no other one of the route is available.
 	Backup bool `yaml:"backup"`
 	// RequestHeaders apply after the rules of the route, and only to requests for this upstream.
-	RequestHeaders rewrite.Rules[secret.String] `yaml:"request_headers" is:"placeholder"`
+	RequestHeaders rewrite.Rules[secret.String] `yaml:"request_headers" is:"off placeholder" required:"rules" required:"rules"`
 }
 
 func (w WeightedURL) weight() int { return *cmp.Or(w.Weight, new(1)) }

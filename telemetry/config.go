@@ -93,6 +93,8 @@ type TraceConfig struct {
 	SampleRatio *float64 `yaml:"sample_ratio"`
 	// TrustedCallers are the addresses and networks of clients whose sampling decision is kept.
 	TrustedCallers []string `yaml:"trusted_callers"`
+	// IsOff keeps tracing off, whatever the variables say.
+	IsOff bool `yaml:"-"`
 }
 
 // Validate returns all problems joined.

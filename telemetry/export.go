@@ -17,7 +17,7 @@ import (
 // isEnabled reports whether the file or a standard variable names a collector. Unlike an SDK, the gateway does not try
 // localhost without one.
 func (c TraceConfig) isEnabled() bool {
-	if variable("OTEL_SDK_DISABLED") == "true" || variable("OTEL_TRACES_EXPORTER") == "none" {
+	if c.IsOff || variable("OTEL_SDK_DISABLED") == "true" || variable("OTEL_TRACES_EXPORTER") == "none" {
 		return false
 	}
 	return c.Endpoint+variable("OTEL_EXPORTER_OTLP_ENDPOINT")+variable("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT") != ""

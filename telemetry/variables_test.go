@@ -117,3 +117,10 @@ func TestEndpointVariableIsReadLikeTheKey(t *testing.T) {
 		t.Errorf("got %v, want %s", err, want)
 	}
 }
+
+func TestOffWinsOverTheEndpointVariable(t *testing.T) {
+	t.Setenv("OTEL_EXPORTER_OTLP_ENDPOINT", "http://127.0.0.1:4318")
+	if !(TraceConfig{}).isEnabled() || (TraceConfig{IsOff: true}).isEnabled() {
+		t.Error("the variable must enable tracing, unless the file says otel: off")
+	}
+}

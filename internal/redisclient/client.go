@@ -219,6 +219,9 @@ type TLSConfig struct {
 	ServerName string `yaml:"server_name"`         // in the certificate of the server; empty: the host of the address
 }
 
+// Shorthand lets the configuration contain tls: true.
+func (TLSConfig) Shorthand() string { return "enabled" }
+
 func (c TLSConfig) validate() error {
 	if c != (TLSConfig{}) && !c.Enabled {
 		return check.Errorf("tls.enabled", "must be true when another key of tls is set, got false")

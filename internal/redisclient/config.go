@@ -31,7 +31,7 @@ type Config struct {
 	SentinelUsername string        `yaml:"sentinel_username" needs:"mode: sentinel"`
 	SentinelPassword secret.String `yaml:"sentinel_password" needs:"mode: sentinel"`
 	// TLS encrypts the connections.
-	TLS TLSConfig `yaml:"tls" needs:"url or addrs"`
+	TLS TLSConfig `yaml:"tls" is:"off" needs:"url or addrs"`
 	// DB is the database number. It must be 0 for a Redis Cluster.
 	DB int `yaml:"db" needs:"url or addrs"`
 	// TimeoutMS is how long a request waits for Redis.

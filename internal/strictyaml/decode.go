@@ -157,6 +157,9 @@ func (d *decoder) decodeValue(n *yaml.Node, dst reflect.Value, path string) {
 	if isNull {
 		return // an empty section or value keeps its default
 	}
+	if n.Kind == yaml.ScalarNode && path != "" && d.decodeSwitch(n, dst, path) {
+		return
+	}
 	switch dst.Kind() {
 	case reflect.Pointer:
 		d.decodePointer(n, dst, path)
@@ -183,10 +186,33 @@ func (d *decoder) decodeField(n *yaml.Node, f Field, path string) {
 	d.key = parent
 }
 
-func (d *decoder) decodePointer(n *yaml.Node, dst reflect.Value, path string) {
-	if (n.Value == "off" || strings.EqualFold(n.Value, "false")) && d.key.Is("off") {
-		return
+// decodeSwitch handles off and true in the place of a section, or of a list of sections, and reports whether it did.
+// A section that is off keeps its default value, and [Document.IsOff] tells the two apart. true is the same as {}.
+func (d *decoder) decodeSwitch(n *yaml.Node, dst reflect.Value, path string) bool {
+	if !hasKeys(dst.Type()) || dst.Kind() == reflect.Map && !d.key.Is("off") {
+		return false
 	}
+	hasShorthand := dst.Type().Implements(reflect.TypeFor[shorthand]())
+	text, _ := expand(n.Value, d.lookup) // if that fails, the text is no section either
+	isOn, isSwitch := parseBool(text)
+	switch required := d.key.Tag.Get("required"); {
+	case !hasShorthand && d.markIfUnknown(n, path):
+		d.guessed = append(d.guessed, path)
+	case !isSwitch || isOn && required == "" && hasShorthand:
+		return false
+	case isOn && required == "":
+		d.decodeValue(&yaml.Node{Kind: yaml.MappingNode, Line: n.Line, Column: n.Column}, dst, path)
+	case isOn:
+		d.fail(n, path, "must be a section with %s, got %q", required, text)
+	case d.key.Is("off"):
+		d.positions[path] = Position{Line: n.Line, Column: n.Column, IsOff: true}
+	default:
+		d.fail(n, path, "cannot be off, got %q; omit it for its defaults", text)
+	}
+	return true
+}
+
+func (d *decoder) decodePointer(n *yaml.Node, dst reflect.Value, path string) {
 	fresh := newValue(dst.Type().Elem())
 	d.decodeValue(n, fresh.Elem(), path)
 	if !d.positions[path].IsEmpty { // a variable that expands to nothing does not mean 0 or false
@@ -430,16 +456,20 @@ func setParsed(dst reflect.Value, text string) bool {
 		}
 		dst.SetFloat(v)
 	case reflect.Bool:
-		text = strings.ToLower(text) // Jinja2 writes True
-		isTrue := slices.Contains([]string{"true", "yes", "on"}, text)
-		if !isTrue && !slices.Contains([]string{"false", "no", "off"}, text) { // as in YAML 1.1
-			return false
-		}
-		dst.SetBool(isTrue)
+		v, ok := parseBool(text)
+		dst.SetBool(v)
+		return ok
 	default:
 		panic(fmt.Sprintf("BUG: config field of kind %s", dst.Kind()))
 	}
 	return true
+}
+
+// parseBool accepts the words of YAML 1.1 in any case, because Jinja2 writes True.
+func parseBool(text string) (value, ok bool) {
+	words := map[string]bool{"true": true, "yes": true, "on": true, "false": false, "no": false, "off": false}
+	value, ok = words[strings.ToLower(text)]
+	return value, ok
 }
 
 // parseInt also accepts a whole number such as 1e+06, which is how Helm writes a million.

@@ -14,7 +14,7 @@ import (
 )
 
 // Change is a value that differs between two files. Secrets are ***, and text from a variable is shown as it was
-// written, so Old and New can be equal. A value that is missing is "", and a section that exists is {}.
+// written, so Old and New can be equal. A value that is missing is "", and a section is {} or off.
 type Change struct {
 	Key string `json:"key"` // such as routes[/shop/*].timeout_ms
 	Old string `json:"old"`
@@ -33,7 +33,7 @@ type identified interface {
 // section that was added or removed, it lists the values that are not defaults.
 func Diff(before, after any, beforeSource, afterSource *Document) []Change {
 	d := differ{before: beforeSource, after: afterSource, changes: []Change{}}
-	d.compare("", Key{}, reflect.ValueOf(before), reflect.ValueOf(after))
+	d.compare("", Key{}, Field{Value: reflect.ValueOf(before)}, Field{Value: reflect.ValueOf(after)})
 	return d.changes
 }
 
@@ -43,9 +43,13 @@ type differ struct {
 }
 
 // compare adds the changes at and below a path. A missing value is the zero [reflect.Value] or a nil pointer.
-func (d *differ) compare(path string, key Key, a, b reflect.Value) {
-	a, b = reflect.Indirect(a), reflect.Indirect(b)
-	if !a.IsValid() && !b.IsValid() {
+func (d *differ) compare(path string, key Key, before, after Field) {
+	a, oldWord := d.before.valueOrOff(before)
+	b, newWord := d.after.valueOrOff(after)
+	if v := cmp.Or(a, b); !v.IsValid() || oldWord != newWord && v.Kind() != reflect.Struct && v.Len() == 0 {
+		if oldWord != newWord {
+			d.changes = append(d.changes, Change{path, oldWord, newWord, key})
+		}
 		return
 	}
 	typ := cmp.Or(a, b).Type()
@@ -62,28 +66,41 @@ func (d *differ) compare(path string, key Key, a, b reflect.Value) {
 		d.changes = append(d.changes, Change{path, "{}", "{}", key})
 		defaults := newValue(typ).Elem()
 		a, b = cmp.Or(a, defaults), cmp.Or(b, defaults)
+		if key.path = "?"; isAdded { // the defaults are in no file, so nothing in them is off
+			before.Key = key
+		} else {
+			after.Key = key
+		}
 	}
 	isShared := map[string]bool{}
 	d.before.findSharedNames(a, isShared)
 	d.after.findSharedNames(b, isShared)
-	old, current := d.before.children(path, key, a, isShared), d.after.children(path, key, b, isShared)
+	old, current := d.before.children(path, before.Key, a, isShared), d.after.children(path, after.Key, b, isShared)
 	all := maps.Clone(old)
 	maps.Copy(all, current)
 	for _, at := range slices.Sorted(maps.Keys(all)) {
-		d.compare(at, all[at].Key, old[at].Value, current[at].Value)
+		d.compare(at, all[at].Key, old[at], current[at])
 	}
 	for i := first; i < len(d.changes); i++ { // the defaults only stood in for the missing section
 		if isAdded {
-			d.changes[i].Old = ""
+			d.changes[i].Old, oldWord = oldWord, ""
 		} else if isRemoved {
-			d.changes[i].New = ""
+			d.changes[i].New, newWord = newWord, ""
 		}
 	}
 }
 
+// valueOrOff returns the value of a field, or a missing value and the word off.
+func (d *Document) valueOrOff(f Field) (v reflect.Value, word string) {
+	if d.IsOff(f.path) {
+		return reflect.Value{}, "off"
+	}
+	return reflect.Indirect(f.Value), ""
+}
+
 // hasKeys reports whether a type is a section, or a list of sections.
 func hasKeys(t reflect.Type) bool {
-	if t.Kind() == reflect.Slice {
+	if t.Kind() == reflect.Slice || t.Kind() == reflect.Pointer {
 		return hasKeys(t.Elem())
 	}
 	return t.Kind() == reflect.Map || t.Kind() == reflect.Struct && t != reflect.TypeFor[Deferred]()
@@ -107,7 +124,7 @@ func (d *Document) children(path string, key Key, v reflect.Value, isShared map[
 			if isShared[name] {
 				name = long
 			}
-			values[path+"["+name+"]"] = Field{key, v.Index(i)}
+			values[path+"["+name+"]"] = Field{key, v}.index(i)
 		}
 	}
 	return values

@@ -20,6 +20,7 @@ type Position struct {
 	Line, Column int
 	IsEmpty      bool // the value keeps its default
 	HasVariable  bool // the value, or an element of the list, depends on the environment
+	IsOff        bool // the value is a section that is switched off
 	IsUnknown    bool // the value is a placeholder, see [Options.AllowsUnset]
 	Key          Key  // only of a placeholder
 }
@@ -57,20 +58,22 @@ func (d *Document) Derive(text, first, second string) string {
 	return text
 }
 
-// Show returns a decoded value as maps, lists and scalars, without secrets. Texts have their variables instead of their
-// values. A secret is *** unless it only names a variable.
-func (d *Document) Show(v reflect.Value) any { return d.show(Field{Value: v}) }
+// Show returns the decoded value at a path as maps, lists and scalars, without secrets. Texts have their variables
+// instead of their values. A secret is *** unless it only names a variable.
+func (d *Document) Show(v reflect.Value, path string) any { return d.show(Field{Key{path: path}, v}) }
 
 func (d *Document) show(f Field) any {
 	switch v := reflect.Indirect(f.Value); {
+	case d.IsOff(f.path):
+		return "off"
 	case !v.IsValid():
 		return nil
 	case v.Kind() == reflect.Slice && v.Len() == 1 && f.Is("single"):
-		return d.show(Field{f.Key, v.Index(0)})
+		return d.show(f.index(0))
 	case v.Kind() == reflect.Slice:
 		list := make([]any, v.Len())
 		for i := range list {
-			list[i] = d.show(Field{f.Key, v.Index(i)})
+			list[i] = d.show(f.index(i))
 		}
 		return list
 	case hasKeys(v.Type()):
@@ -94,6 +97,9 @@ func (d *Document) IsSet(path string) bool {
 	p, known := d.Positions[path]
 	return known && !p.IsEmpty
 }
+
+// IsOff reports whether the section at a path is switched off, there or where it is inherited from.
+func (d *Document) IsOff(path string) bool { return d.Position(path).IsOff }
 
 // Inherit records that the value at a path was copied from origin. Its problems get the position of the original.
 // [Document.IsSet] does not change.

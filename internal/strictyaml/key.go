@@ -15,10 +15,13 @@ import (
 //	single       The list usually has one element, which then has no index in paths and is shown without the list.
 //	restriction  The list allows everything if it is empty, so it must not be empty only because its variables are.
 //	file         The text names a file or a directory, see [Options.Dir].
+//
+// The tag "required" names what a section needs, if it cannot be switched on with true.
 type Key struct {
 	Name, Parent string // such as X-Tenant and set, for request_headers.set.X-Tenant
 	Tag          reflect.StructTag
 
+	path  string // in the file
 	outer string // the properties of all sections around the key
 }
 
@@ -31,7 +34,7 @@ func (k Key) IsIn(property string) bool { return k.Is(property) || has(k.outer, 
 func has(list, word string) bool { return strings.Contains(" "+list+" ", " "+word+" ") }
 
 // entry returns a key of the map at k.
-func (k Key) entry(name string) Key { return Key{name, k.Name, k.Tag, k.outer} }
+func (k Key) entry(name string) Key { return Key{name, k.Name, k.Tag, join(k.path, name), k.outer} }
 
 // element returns the path of an element of the list at k.
 func (k Key) element(path string, i, length int) string {
@@ -49,7 +52,7 @@ func (k Key) Fields(v reflect.Value) (fields []Field) {
 		case options == "inline":
 			fields = append(fields, k.Fields(value)...)
 		case name != "" && name != "-":
-			fields = append(fields, Field{Key{name, k.Name, field.Tag, outer}, value})
+			fields = append(fields, Field{Key{name, k.Name, field.Tag, join(k.path, name), outer}, value})
 		}
 	}
 	return fields
@@ -59,6 +62,12 @@ func (k Key) Fields(v reflect.Value) (fields []Field) {
 type Field struct {
 	Key
 	Value reflect.Value
+}
+
+// index returns an element of a list.
+func (f Field) index(i int) Field {
+	f.path, f.Value = f.element(f.path, i, f.Value.Len()), f.Value.Index(i)
+	return f
 }
 
 // ValuesIn returns the values in a section that are in a key with a property, by their paths. It does not hide secrets.

@@ -200,8 +200,16 @@ func TestProxy(t *testing.T) {
 	if upstream.Count() != 2 {
 		t.Errorf("the upstream got %d requests, want 2", upstream.Count())
 	}
-	expect(t, nil, 0, `^ok: 1 node, 1 route\n`, "status", "--admin", serving.Admin)
-	expect(t, nil, 1, `read-only without admin.token`, "keys", "add", "a", "--admin", serving.Admin)
+	if serving.Admin != "off" {
+		t.Errorf("the admin port is %s, want off", serving.Admin)
+	}
+}
+
+func TestAdminPortWithoutATokenIsReadOnly(t *testing.T) {
+	t.Parallel()
+	n := harness.Start(t, "server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}\nadmin: {port: 0}\nroutes: {path: /, respond: true}")
+	expect(t, nil, 0, `^ok: 1 node, 1 route\n`, "status", "--admin", n.Admin)
+	expect(t, nil, 1, `read-only without admin.token`, "keys", "add", "a", "--admin", n.Admin)
 }
 
 // runOnTerminal returns what the gateway prints to a terminal.

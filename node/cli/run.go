@@ -29,13 +29,13 @@ func (a *app) runCommand() *cobra.Command {
 
 func (a *app) serveFile([]string) error { return a.serve(node.Options{Path: a.config}) }
 
-// proxyConfig leaves all paths to the upstream. The admin port is a free one, so that several proxies can run.
+// proxyConfig leaves all paths to the upstream. It has no admin port, so that several proxies can run.
 const proxyConfig = `server:
   host: %q
   port: %d
   drain_delay_ms: 0
-  builtin: {health: admin, ready: admin, metrics: admin, docs: admin, openapi: admin}
-admin: {port: 0}
+  builtin: off
+admin: off
 routes: [{path: "/*", upstream: %q%s}]
 `
 

@@ -18,12 +18,12 @@ import (
 type Access struct {
 	AuthRequired bool              `yaml:"auth_required"`
 	AuthOptional bool              `yaml:"auth_optional" excludes:"auth_required"` // allows missing credentials, but not invalid ones
-	Require      *auth.Requirement `yaml:"require"`
-	Issuers      []string          `yaml:"issuers" is:"restriction"`    // accepted jwt entries, and api_keys; empty: all
-	ForwardAuth  *ForwardAuth      `yaml:"forward_auth" is:"global"`    // nil: the top-level forward_auth
-	Allow        []string          `yaml:"allow" is:"restriction"`      // CIDRs; empty: all clients
-	Deny         []string          `yaml:"deny"`                        // CIDRs; wins over Allow
-	Middleware   []string          `yaml:"middleware" is:"restriction"` // names of middleware in this binary, in running order
+	Require      *auth.Requirement `yaml:"require" is:"off" required:"scope or claims"`
+	Issuers      []string          `yaml:"issuers" is:"restriction"`                    // accepted jwt entries, and api_keys; empty: all
+	ForwardAuth  *ForwardAuth      `yaml:"forward_auth" is:"off global" required:"url"` // its own or the top-level section; nil: none
+	Allow        []string          `yaml:"allow" is:"restriction"`                      // CIDRs; empty: all clients
+	Deny         []string          `yaml:"deny"`                                        // CIDRs; wins over Allow
+	Middleware   []string          `yaml:"middleware" is:"restriction"`                 // names of middleware in this binary, in running order
 
 	// MiddlewareSettings are keyed by middleware name. Each middleware defines the type of its settings.
 	MiddlewareSettings map[string]strictyaml.Deferred `yaml:"middleware_settings" is:"runtime"`
@@ -36,12 +36,8 @@ type Access struct {
 func (a *Access) Authenticates() bool { return a.AuthRequired || a.AuthOptional }
 
 // authService returns the URL of the route's authorization service, or "" if there is none.
-func (c *Config) authService(r *Route) string {
-	service := cmp.Or(r.ForwardAuth, c.ForwardAuth)
-	if service == nil || service.URL == ForwardAuthOff {
-		return ""
-	}
-	return service.URL
+func (r *Route) authService() string {
+	return cmp.Or(r.ForwardAuth, &ForwardAuth{}).URL
 }
 
 // quotableURL matches absolute URLs that need no escaping in a quoted string of a header.
@@ -70,10 +66,7 @@ func (a *Access) validateAccess() error {
 // IdentityHeaders returns the headers that tell upstreams who the user is. Clients must not be able to send them, on
 // any route. If nothing can name a user, there are none: another proxy may be doing that.
 func (c *Config) IdentityHeaders() []string {
-	canNameUser := func(r Route) bool {
-		service := cmp.Or(r.ForwardAuth, c.ForwardAuth)
-		return r.Authenticates() || len(r.Middleware) > 0 || service != nil && service.URL != ForwardAuthOff
-	}
+	canNameUser := func(r Route) bool { return r.Authenticates() || len(r.Middleware) > 0 || r.ForwardAuth != nil }
 	if !slices.ContainsFunc(c.Routes, canNameUser) {
 		return nil
 	}

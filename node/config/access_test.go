@@ -26,7 +26,7 @@ routes:
 const (
 	elsewhere = `upstream: "http://b", `
 	session   = `forward_auth: {url: "http://login"}, `
-	noSession = `forward_auth: {url: "off"}, `
+	noSession = `forward_auth: off, `
 	staff     = `auth_required: true, issuers: [staff], `
 )
 
@@ -62,8 +62,8 @@ func TestVariantMeetsTheAccessRulesOfItsBase(t *testing.T) {
 	f(networks, elsewhere+`allow: ["10.1.0.0/16"], deny: ["10.1.0.1"]`, Access{Allow: []string{"10.1.0.0/16"}, Deny: []string{"10.0.0.1", "10.1.0.1"}})
 	f(`allow: ["10.0.0.0/8"]`, `allow: `, Access{Allow: []string{"10.0.0.0/8"}})
 	f(`middleware: [a, b]`, elsewhere+`middleware: [c, a]`, Access{Middleware: []string{"a", "b", "c"}})
-	f(noSession, ``, Access{ForwardAuth: service("off")})
-	f(``, noSession, Access{ForwardAuth: service("off")})
+	f(noSession, ``, Access{})
+	f(``, noSession, Access{})
 	f(`auth_optional: true`, ``, Access{AuthOptional: true})
 	f(`auth_optional: true`, elsewhere+`auth_required: true`, Access{AuthRequired: true})
 	f(`respond: {status: 403}`, `auth_required: true`, Access{AuthRequired: true})
@@ -77,7 +77,7 @@ func TestVariantMeetsTheAccessRulesOfItsBase(t *testing.T) {
 		Access{AuthRequired: true, Require: &auth.Requirement{Scope: "a b", Claims: map[string][]string{"c": {"d"}}}, Issuers: []string{"staff"}})
 
 	// Another kind of authentication.
-	f(session, noSession+scope, Access{AuthRequired: true, Require: all.Require, Issuers: all.Issuers, ForwardAuth: service("off")})
+	f(session, noSession+scope, Access{AuthRequired: true, Require: all.Require, Issuers: all.Issuers})
 	f(staff, session+`auth_required: false`, Access{ForwardAuth: service("http://login")})
 	f(scope, `issuers: [api_keys]`, Access{AuthRequired: true, Require: all.Require, Issuers: []string{"api_keys"}})
 }
@@ -133,6 +133,9 @@ func TestVariantCannotWeakenItsBaseNorProtectItsUpstream(t *testing.T) {
 	f(`middleware: [a]`, `middleware: []`, "middleware"+weakens)
 	f(`middleware: [a], middleware_settings: {a: {key: 1}}`, `middleware_settings: {a: {key: 2}}`, "middleware_settings"+weakens)
 	f(`rate_limit: {rps: 1}`, `rate_limit: []`, "rate_limit"+weakens)
+	f(`rate_limit: {rps: 1}`, `rate_limit: off`, "rate_limit"+weakens)
+	f(`auth_required: true, issuers: staff, require: {scope: a}`, `require: off`, "require"+weakens)
+	f(`request_headers: {remove: X-Role}`, `request_headers: off`, "request_headers"+weakens)
 	f(`request_headers: {set: {X-Role: user}}`, `request_headers: {set: {x_role: admin}}`, "request_headers"+weakens)
 	f(`request_headers: {set: {X-Role: user}}`, `request_headers: {add: {X-Role: admin}}`, "request_headers"+weakens)
 	f(`request_headers: {add: {X-Role: user}}`, `request_headers: {remove: ["X-*"]}`, "request_headers"+weakens)

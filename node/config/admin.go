@@ -39,6 +39,16 @@ func (a Admin) Validate() error {
 	return errors.Join(errs...)
 }
 
+// validateAdminPort rejects a port 0 that was probably meant as off. Tests use it, beside a free data port.
+func (c *Config) validateAdminPort() error {
+	paths := strings.Join(c.Server.Builtin.AdminPaths(), ", ")
+	return errors.Join(
+		check.If(c.source.IsOff("admin") && paths != "", "admin", "cannot be off, because server.builtin puts %s there", paths),
+		check.If(c.Admin.Port == 0 && c.Server.Port != 0,
+			"admin.port", "must not be 0 unless server.port is 0 too; for no admin port, write admin: off"),
+	)
+}
+
 // Role says what a user of the admin port may do. Each role includes the lower roles.
 type Role string
 
@@ -67,7 +77,7 @@ const (
 // AdminAccess is the part of the admin section that says who may use the admin port. It can change without a restart.
 type AdminAccess struct {
 	Token  secret.String `yaml:"token" is:"reloadable"` // has the role admin
-	Tokens []Account     `yaml:"tokens" is:"reloadable"`
+	Tokens []Account     `yaml:"tokens" is:"off reloadable" required:"name and role"`
 	// UserHeader contains the name of a user that a single sign-on proxy has verified.
 	UserHeader string `yaml:"user_header" is:"reloadable"`
 	// TrustedProxies may send UserHeader and X-Forwarded-For. The data port's proxies are not trusted here: they are

@@ -49,27 +49,27 @@ import (
 // Config is a configuration file. The sections that are not local should be equal on all nodes.
 type Config struct {
 	Server          Server                `yaml:"server" is:"local"`
-	Admin           Admin                 `yaml:"admin" is:"local runtime"`
-	Redis           redisclient.Config    `yaml:"redis" is:"local runtime"`
-	Cluster         cluster.Config        `yaml:"cluster" is:"local runtime"`
+	Admin           Admin                 `yaml:"admin" is:"off local runtime"`
+	Redis           redisclient.Config    `yaml:"redis" is:"off local runtime" required:"url or addrs"`
+	Cluster         cluster.Config        `yaml:"cluster" is:"off local runtime" required:"bind"`
 	Log             telemetry.LogConfig   `yaml:"log" is:"local runtime"`
-	Otel            telemetry.TraceConfig `yaml:"otel" is:"local runtime"`
-	JWT             auth.Issuers          `yaml:"jwt" is:"single grant"`
+	Otel            telemetry.TraceConfig `yaml:"otel" is:"off local runtime" required:"endpoint"`
+	JWT             auth.Issuers          `yaml:"jwt" is:"off single grant" required:"secret, public_key_file or jwks_url"`
 	JWTCookie       string                `yaml:"jwt_cookie"`  // the name of a cookie that can carry the JWT
 	ForwardJWT      bool                  `yaml:"forward_jwt"` // upstreams receive the JWT
-	APIKeys         []auth.APIKey         `yaml:"api_keys" is:"grant"`
+	APIKeys         []auth.APIKey         `yaml:"api_keys" is:"off grant" required:"name and hash"`
 	APIKeysFile     string                `yaml:"api_keys_file" is:"grant"` // its keys are in APIKeys
 	APIKeyAuth      auth.KeyAuth          `yaml:"api_key_auth"`
-	CORS            CORS                  `yaml:"cors"`
-	ErrorPages      ErrorPages            `yaml:"error_pages" is:"runtime"`
-	ForwardAuth     *ForwardAuth          `yaml:"forward_auth"` // default for routes without their own
-	GlobalRateLimit RateLimits            `yaml:"global_rate_limit" is:"single limit"`
+	CORS            CORS                  `yaml:"cors" is:"off" required:"allow_origins"`
+	ErrorPages      ErrorPages            `yaml:"error_pages" is:"off runtime" required:"html, html_file or json"`
+	ForwardAuth     *ForwardAuth          `yaml:"forward_auth" is:"off" required:"url"` // default for routes without their own
+	GlobalRateLimit RateLimits            `yaml:"global_rate_limit" is:"off single limit" required:"rps or another limit"`
 	// Plans are limits for all routes together. The claim "plan" of a user selects one, and "default" is
 	// for all others.
-	Plans map[string]RateLimits `yaml:"plans" is:"single limit"`
+	Plans map[string]RateLimits `yaml:"plans" is:"off single limit" required:"limits"`
 	// Defaults has the keys for routes that do not set them. Routes already contains them.
-	Defaults *Route  `yaml:"defaults" is:"defaults"`
-	Routes   []Route `yaml:"routes"`
+	Defaults *Route  `yaml:"defaults" is:"off defaults" required:"keys of a route"`
+	Routes   []Route `yaml:"routes" required:"path"`
 
 	hash   string
 	source *strictyaml.Document
@@ -103,8 +103,8 @@ type Server struct {
 	TrustedProxies          []string  `yaml:"trusted_proxies" is:"reloadable"`
 	ProxyProtocol           bool      `yaml:"proxy_protocol" is:"reloadable" needs:"trusted_proxies"` // trusted proxies may send a PROXY protocol header
 	IPv6Prefix              int       `yaml:"ipv6_prefix" is:"reloadable"`                            // bits of an IPv6 network that counts as one client
-	TLS                     ServerTLS `yaml:"tls" is:"runtime"`
-	Builtin                 Builtin   `yaml:"builtin"`
+	TLS                     ServerTLS `yaml:"tls" is:"off runtime" required:"cert_file or acme"`
+	Builtin                 Builtin   `yaml:"builtin" is:"off"`
 	// HTTPPort is a port without TLS beside Port. 0: none.
 	HTTPPort int `yaml:"http_port"`
 	// HTTPRedirect makes HTTPPort redirect to https. Otherwise it serves the routes.
@@ -164,6 +164,10 @@ func Default() Config {
 
 // applyDefaults sets defaults that depend on other settings: the algorithms of an issuer, and the key of a limit.
 func (c *Config) applyDefaults() {
+	c.Otel.IsOff = c.source.IsOff("otel")
+	if c.source.IsOff("server.builtin") {
+		c.Server.Builtin = Builtin{"off", "off", "off", "off", "off"}
+	}
 	for i, entry := range c.JWT {
 		if entry.HasPublicKeys() && !c.source.IsSet(c.JWT.Path(i, "algorithms")) {
 			c.JWT[i].Algorithms = entry.AlgorithmsOfKeys()
@@ -251,4 +255,6 @@ func (c *Config) Source() *strictyaml.Document { return c.source }
 func (c *Config) Hash() string { return c.hash }
 
 // Redacted returns the configuration without secrets, see [strictyaml.Document.Show].
-func (c *Config) Redacted() map[string]any { return c.source.Show(reflect.ValueOf(c)).(map[string]any) }
+func (c *Config) Redacted() map[string]any {
+	return c.source.Show(reflect.ValueOf(c), "").(map[string]any)
+}

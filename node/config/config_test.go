@@ -99,12 +99,12 @@ func TestOldestConfigIsStillValid(t *testing.T) {
 // Helm and other tools for YAML 1.1 replace off by false.
 func TestOffCanBeFalse(t *testing.T) {
 	t.Parallel()
-	cfg, err := Parse([]byte("server: {builtin: {docs: false}}\nlog: {access: False}\nforward_auth: {url: false}"), env())
+	cfg, err := Parse([]byte("server: {builtin: {docs: false}}\nlog: {access: False}\nforward_auth: false"), env())
 	if err != nil {
 		t.Fatal(err)
 	}
-	if cfg.Server.Builtin.Docs != "off" || cfg.Log.Access != "off" || cfg.ForwardAuth.URL != ForwardAuthOff {
-		t.Errorf("got %q, %q and %q, want off", cfg.Server.Builtin.Docs, cfg.Log.Access, cfg.ForwardAuth.URL)
+	if cfg.Server.Builtin.Docs != "off" || cfg.Log.Access != "off" || cfg.ForwardAuth != nil {
+		t.Errorf("got %q, %q and %v, want off", cfg.Server.Builtin.Docs, cfg.Log.Access, cfg.ForwardAuth)
 	}
 }
 

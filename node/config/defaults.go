@@ -41,8 +41,18 @@ func (c *Config) validateDefaults() error {
 func (c *Config) inherit(source *strictyaml.Document) error {
 	c.source = source
 	c.allowKeyHeaders()
-	for i := 0; i < len(c.Routes) && c.Defaults != nil; i++ {
-		c.inheritDefaults(&c.Routes[i], fmt.Sprintf("routes[%d]", i))
+	for i := range c.Routes {
+		r, path := &c.Routes[i], fmt.Sprintf("routes[%d]", i)
+		if source.IsOff(path + ".cors") {
+			r.CORS = &CORS{} // nil would be the top-level section
+		}
+		if !source.IsSet(path+".forward_auth") && !r.IsVariant() {
+			r.ForwardAuth = c.ForwardAuth
+			source.Inherit(path+".forward_auth", "forward_auth")
+		}
+		if c.Defaults != nil {
+			c.inheritDefaults(r, path)
+		}
 	}
 	return c.inheritBases()
 }
@@ -107,6 +117,7 @@ func (c *Config) mergeSection(own, defaults fields, path, origin string) {
 		case !c.source.IsSet(path):
 			own[key].Set(value)
 			c.source.Inherit(path, origin)
+		case c.source.IsOff(path):
 		case isHeaderRules(section):
 			c.mergeHeaderRules(section, fieldsOf(value), path, origin)
 		case slices.ContainsFunc(slices.Collect(maps.Keys(section)), hasKey): // {} takes no defaults, as in retry: {}

@@ -41,7 +41,7 @@ func TestDefaults(t *testing.T) {
 	f(`retry: {attempts: 2, backoff_ms: 5}`, up+`retry: {backoff_ms: 7}`, up+`retry: {attempts: 2, backoff_ms: 7}`)
 	f(up+`cache: {ttl_s: 5}`, `cache: {vary: [X]}}, {path: /b`, up+`cache: {ttl_s: 5, vary: [X]}}, {path: /b, `+up+`cache: {ttl_s: 5}`)
 	f(`retry: {attempts: 2}`, up+`retry: {}`, up)
-	f(`cache: {ttl_s: 5}, health_check: {path: /h}`, up+`cache: off, health_check: false`, up)
+	f(`cache: {ttl_s: 5}, health_check: {path: /h}`, up+`cache: off, health_check: false`, up+`cache: off, health_check: off`)
 
 	// Defaults that conflict with the route are ignored.
 	f(up, `respond: {}`, `respond: {}`)

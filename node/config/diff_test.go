@@ -26,13 +26,15 @@ func diffOf(t *testing.T, before, after string) Difference {
 func TestDiffChanges(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct{ before, after, want string }{
-		"order":   {`[{path: /a, methods: [GET]}, {path: /a, methods: [PUT]}]`, `[{path: /a, methods: [PUT]}, {path: /a, methods: [GET]}]`, ``},
-		"value":   {`[{path: /a}]`, `[{path: /a, timeout_ms: 9}]`, `routes[/a].timeout_ms|120000|9;`},
-		"list":    {`[{name: a, path: /a}]`, `[{name: a, path: [/a, /b]}]`, `routes[a].path|/a|/a, /b;`},
-		"section": {`[{path: /a, cache: {}}]`, `[{path: /a}]`, `routes[/a].cache|{}|;`},
-		"route":   {`[{path: /b}]`, `[{path: /a}, {path: /b}]`, `routes[/a]||{};routes[/a].path||/a;routes[/a].upstream||http://app;`},
-		"secret":  {`[]`, "[]\njwt: {secret: second}", `jwt[0].secret|***|***;`},
-		"header":  {`[{path: /a}]`, `[{path: /a, request_headers: {set: {X-Key: k}}}]`, `routes[/a].request_headers.set.X-Key||***;`},
+		"order":                    {`[{path: /a, methods: [GET]}, {path: /a, methods: [PUT]}]`, `[{path: /a, methods: [PUT]}, {path: /a, methods: [GET]}]`, ``},
+		"value":                    {`[{path: /a}]`, `[{path: /a, timeout_ms: 9}]`, `routes[/a].timeout_ms|120000|9;`},
+		"list":                     {`[{name: a, path: /a}]`, `[{name: a, path: [/a, /b]}]`, `routes[a].path|/a|/a, /b;`},
+		"off instead of nothing":   {`[{path: /a}]`, `[{path: /a, overload: off}]`, `routes[/a].overload||off;`},
+		"off instead of a section": {`[{path: /a, cache: true}]`, `[{path: /a, cache: off}]`, `routes[/a].cache|{}|off;`},
+		"section":                  {`[{path: /a, cache: {}}]`, `[{path: /a}]`, `routes[/a].cache|{}|;`},
+		"route":                    {`[{path: /b}]`, `[{path: /a}, {path: /b}]`, `routes[/a]||{};routes[/a].path||/a;routes[/a].upstream||http://app;`},
+		"secret":                   {`[]`, "[]\njwt: {secret: second}", `jwt[0].secret|***|***;`},
+		"header":                   {`[{path: /a}]`, `[{path: /a, request_headers: {set: {X-Key: k}}}]`, `routes[/a].request_headers.set.X-Key||***;`},
 		"settings": {
 			`[{path: /a, middleware: [m], middleware_settings: {m: {key: a}}}]`,
 			`[{path: /a, middleware: [m], middleware_settings: {m: {key: b}}}]`, `routes[/a].middleware_settings.m|***|***;`,

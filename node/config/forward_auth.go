@@ -15,12 +15,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
 
-// ForwardAuthOff is the URL of a route that does not use the service of the other routes.
-const ForwardAuthOff = "off"
-
 // ForwardAuth configures an authorization service.
 type ForwardAuth struct {
-	URL       string `yaml:"url" is:"off placeholder"`
+	URL       string `yaml:"url" is:"placeholder"`
 	TimeoutMS int    `yaml:"timeout_ms" is:"runtime"` // for the whole response
 	// RequestHeaders are the headers of the client that the service receives, besides X-Forwarded-* and the
 	// verified claims.
@@ -44,7 +41,7 @@ func (c *ForwardAuth) SetDefaults() {
 
 // Validate returns all problems joined. Each is a [check.FieldError].
 func (c *ForwardAuth) Validate() error {
-	if c == nil || c.URL == ForwardAuthOff {
+	if c == nil {
 		return nil
 	}
 	problems := []error{
@@ -81,7 +78,7 @@ func (c *ForwardAuth) IdentityHeaders() []string {
 func checkServiceURL(text string) error {
 	u, err := url.Parse(text)
 	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" || u.User != nil || u.Fragment != "" {
-		return check.Errorf("url", "must be an http or https URL without user and fragment, or off, got %q", secret.InURL(text))
+		return check.Errorf("url", "must be an http or https URL without user and fragment, got %q", secret.InURL(text))
 	}
 	if path := u.EscapedPath(); path != "" && !router.IsPlainPath(path) {
 		return check.Errorf("url", "must have a canonical path, got %q", secret.InURL(text))

@@ -24,9 +24,8 @@ func TestInvalidForwardAuth(t *testing.T) {
 		})
 	}
 	f("", func(*ForwardAuth) {})
-	f("", func(c *ForwardAuth) { *c = ForwardAuth{URL: ForwardAuthOff} })
 	f("", func(c *ForwardAuth) { c.UserHeader, c.Claims = "X-User", map[string]string{"tenant": "X-Tenant"} })
-	f(`url: must be an http or https URL without user and fragment, or off, got "ftp://a"`, func(c *ForwardAuth) { c.URL = "ftp://a" })
+	f(`url: must be an http or https URL without user and fragment, got "ftp://a"`, func(c *ForwardAuth) { c.URL = "ftp://a" })
 	f("url: must be", func(c *ForwardAuth) { c.URL = "http://user@a" })
 	f(`url: must have a canonical path, got "http://a/b/../c"`, func(c *ForwardAuth) { c.URL = "http://a/b/../c" })
 	f("timeout_ms: must be between 1 and 60000, got 0", func(c *ForwardAuth) { c.TimeoutMS = 0 })

@@ -120,7 +120,7 @@ func TestWarnings(t *testing.T) {
 	f(service+"\n"+public+"}]", "")
 	f(public+", middleware: [names_the_user]}]", "")
 	f(public+", "+service+"}]", "")
-	f(service+"\n"+public+", forward_auth: {url: 'off'}}]", warning)
+	f(service+"\n"+public+", forward_auth: off}]", warning)
 	f("redis: {addrs: []}\nroutes: [{path: /a, name: a, upstream: 'http://a', rate_limit: {quota: 5, per: day}}]", "routes[0].rate_limit: the quota resets")
 	f("routes: [{path: '/health', upstream: 'http://a'}]", "routes[0] replaces /health of the gateway")
 	f("server: {builtin: {ready: admin}}\nadmin: {host: 127.0.0.1}", "server.builtin.ready is admin, but other machines cannot reach the admin port")

@@ -28,6 +28,9 @@ func RestartRequired(running, next *Config) []string {
 	}
 	nextSections := next.localSections()
 	for i, section := range running.localSections() {
+		if running.source.IsOff(section.Name) != next.source.IsOff(section.Name) {
+			changed = append(changed, section.Name)
+		}
 		values := strictyaml.FieldsOf(nextSections[i].Value)
 		for _, f := range section.Fields(section.Value) {
 			if !f.Is("reloadable") && !reflect.DeepEqual(f.Value.Interface(), values[f.Name].Interface()) {

@@ -29,12 +29,12 @@ type Route struct {
 
 	Access `yaml:",inline"`
 
-	RateLimits RateLimits `yaml:"rate_limit" is:"single base limit"`
+	RateLimits RateLimits `yaml:"rate_limit" is:"off single base limit" required:"rps or another limit"`
 
-	Rewrite         string                `yaml:"rewrite" is:"template url sent placeholder"` // template of the path and query that the upstream receives
-	CORS            *CORS                 `yaml:"cors" is:"global"`                           // replaces the global section
+	Rewrite         string                `yaml:"rewrite" is:"template url sent placeholder"`    // template of the path and query that the upstream receives
+	CORS            *CORS                 `yaml:"cors" is:"off global" required:"allow_origins"` // replaces the global section
 	MaxBodyBytes    BodyLimit             `yaml:"max_body_bytes"`
-	ResponseHeaders rewrite.ResponseRules `yaml:"response_headers" is:"placeholder"`
+	ResponseHeaders rewrite.ResponseRules `yaml:"response_headers" is:"off placeholder" required:"rules"`
 
 	// AllowAmbiguousPath allows paths that some servers would resolve to another route.
 	AllowAmbiguousPath bool `yaml:"allow_ambiguous_path" is:"grant base"`
@@ -46,10 +46,10 @@ type Route struct {
 	Overload *Overload `yaml:"overload" is:"off runtime" needs:"upstream or upstreams"`
 
 	// Respond is the response of a route without an upstream.
-	Respond *Respond `yaml:"respond" excludes:"upstream upstreams openapi"`
+	Respond *Respond `yaml:"respond" is:"off" excludes:"upstream upstreams openapi"`
 
 	// Redirect sends clients to another URL, instead of an upstream.
-	Redirect *Redirect `yaml:"redirect" excludes:"upstream upstreams openapi respond rewrite strip_prefix"`
+	Redirect *Redirect `yaml:"redirect" is:"off" excludes:"upstream upstreams openapi respond rewrite strip_prefix" required:"to"`
 
 	// TrailingSlash is remove to redirect /a/ to /a. Empty or keep: the path is forwarded as it is.
 	TrailingSlash string `yaml:"trailing_slash"`
@@ -213,12 +213,6 @@ type Overload struct {
 	WaitMS int `yaml:"wait_ms"`
 	// Shadow only reports. It belongs to the upstream.
 	Shadow bool `yaml:"shadow" is:"grant"`
-}
-
-// HasOverloadOff reports whether a route or its defaults say overload: off, rather than nothing.
-func (c *Config) HasOverloadOff(route int) bool {
-	isSet := c.source.IsSet(fmt.Sprintf("routes[%d].overload", route)) || c.source.IsSet("defaults.overload")
-	return isSet && c.Routes[route].Overload == nil
 }
 
 // SetDefaults is called before the section is decoded.

@@ -104,6 +104,9 @@ func TestEveryKeyFollowsTheRules(t *testing.T) {
 	for _, k := range keys {
 		t.Run(k.String(), func(t *testing.T) {
 			t.Parallel()
+			if hasKeys(k.typ) && (k.typ.Kind() != reflect.Map || k.Name == "plans") { // other maps have names, not keys
+				checkSectionRule(t, k)
+			}
 			switch k.typ.Kind() {
 			case reflect.Slice:
 				checkListRule(t, k)
@@ -112,6 +115,37 @@ func TestEveryKeyFollowsTheRules(t *testing.T) {
 			default:
 			}
 		})
+	}
+}
+
+func checkSectionRule(t *testing.T, k anyKey) {
+	t.Helper()
+	needed := []string{"server", "log", "api_key_auth", "routes", "routes.breaker", "routes.connections", "routes.upstream_tls"}
+	for _, off := range []any{"off", false, "${UNSET:-off}"} {
+		_, shown, err := k.decode(off)
+		if slices.Contains(needed, k.String()) && !strings.Contains(fmt.Sprint(err), "cannot be off") ||
+			!slices.Contains(needed, k.String()) && (err != nil || shown != "off") {
+			t.Errorf("%v is shown as %v, %v", off, shown, err)
+		}
+	}
+
+	on, _, err := k.decode(true)
+	empty, _, _ := k.decode(map[string]any{})
+	withDefaults := []string{
+		"server", "server.builtin", "admin", "log", "api_key_auth",
+		"routes.cache", "routes.overload", "routes.respond", "routes.breaker", "routes.connections",
+	}
+	switch {
+	case k.String() == "redis.tls":
+		if err != nil || !on.FieldByName("Enabled").Bool() {
+			t.Errorf("true gives %v, %v", on, err)
+		}
+	case slices.Contains(withDefaults, k.String()):
+		if err != nil || !reflect.DeepEqual(on.Interface(), empty.Interface()) {
+			t.Errorf("true gives %v, %v, want %v", on, err, empty)
+		}
+	case !strings.Contains(fmt.Sprint(err), "must be a section with "):
+		t.Errorf("true gives %v, want an error that names the required key", err)
 	}
 }
 
@@ -169,5 +203,53 @@ func TestFileNamesStartAtTheFolderOfTheConfiguration(t *testing.T) {
 	}
 	if pages, err := cfg.ErrorPages.Load(); pages.HTML != "<p>down" {
 		t.Errorf("got the page %q, %v", pages.HTML, err)
+	}
+}
+
+func TestOffDropsWhatARouteWouldInherit(t *testing.T) {
+	t.Parallel()
+	const inherited = `
+jwt: {secret: s}
+cors: {allow_origins: "*"}
+forward_auth: {url: "http://login"}
+defaults: {upstream: "http://a", auth_required: true, require: {scope: a}, rate_limit: {rps: 1}, retry: {attempts: 1},
+  cache: true, overload: true, health_check: {path: /}, request_headers: {remove: A}, response_headers: {remove: A}}
+routes:
+  - {path: /on}
+  - {path: /off, cors: off, forward_auth: off, require: off, rate_limit: off, retry: off, cache: off, overload: off,
+     health_check: off, request_headers: off, response_headers: off}`
+	cfg, err := Parse([]byte(inherited), env())
+	if err != nil {
+		t.Fatal(err)
+	}
+	for i, want := range []bool{true, false} {
+		r := cfg.Routes[i]
+		has := []bool{
+			r.CORS == nil || len(r.CORS.AllowOrigins) > 0, r.ForwardAuth != nil, r.Require != nil, len(r.RateLimits) > 0,
+			r.Retry.Attempts > 0, r.Cache != nil, r.Overload != nil, r.HealthCheck != nil,
+			len(r.RequestHeaders.Remove) > 0, len(r.ResponseHeaders.Remove) > 0,
+		}
+		if slices.Contains(has, !want) {
+			t.Errorf("%s has %v, want all %t", r.Path[0], has, want)
+		}
+	}
+	shown, _ := json.Marshal(cfg.Redacted())
+	if _, _, err := decode(string(shown)); err != nil {
+		t.Errorf("GET /config is not in the language of the file: %v", err)
+	}
+}
+
+func TestSectionsThatAreNeededCannotBeOff(t *testing.T) {
+	t.Parallel()
+	for text, want := range map[string]string{
+		"{admin: off, jwt: off, redis: off, cluster: off, otel: off, server: {builtin: off}}": "<nil>",
+		"{admin: off, server: {builtin: {metrics: admin}}}":                                   "admin: cannot be off, because server.builtin puts /metrics there",
+		"admin: {port: 0}": "write admin: off",
+		"{jwt: off, routes: {path: /, respond: true, auth_required: true}}": "jwt.secret: must be set",
+		"{redis: off, server: {tls: {acme: {domains: a.example}}}}":         "needs redis.addrs",
+	} {
+		if _, err := Parse([]byte(text), env()); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("%s: got %v, want %s", text, err, want)
+		}
 	}
 }

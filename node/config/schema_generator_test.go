@@ -29,10 +29,13 @@ func generateSchema(defaults any, options schemaOptions) map[string]any {
 		return schema{"type": []string{typ, "string", "null"}, "pattern": `\$\{|^(` + quoted + `)$`}
 	}
 	definitions := schema{
-		"text":    schema{"type": []string{"string", "number", "boolean", "null"}},
-		"integer": scalar("integer", `[-+]?\d+`),
-		"number":  scalar("number", `[-+]?[\d.]+`),
-		"boolean": scalar("boolean", "true|True|false|False|yes|no|on|off"),
+		"text":     schema{"type": []string{"string", "number", "boolean", "null"}},
+		"variable": schema{"type": "string", "pattern": `\$\{`},
+		"on":       schema{"enum": []any{true, "true", "on"}},
+		"off":      schema{"enum": []any{"off", false, "false"}},
+		"integer":  scalar("integer", `[-+]?\d+`),
+		"number":   scalar("number", `[-+]?[\d.]+`),
+		"boolean":  scalar("boolean", "true|True|false|False|yes|no|on|off"),
 	}
 	for typ, path := range options.Shared {
 		definitions[definitionName(path)] = options.section(newValue(typ).Elem(), path)
@@ -52,21 +55,40 @@ func refTo(path string) schema { return schema{"$ref": "#/$defs/" + definitionNa
 func anyOf(alternatives ...schema) schema { return schema{"anyOf": alternatives} }
 
 // value has the cases of decodeValue in package strictyaml.
-func (o *schemaOptions) value(v reflect.Value, path string) schema {
+func (o *schemaOptions) value(v reflect.Value, key strictyaml.Key, path string) schema {
+	if v.Kind() == reflect.Pointer {
+		v = newValue(v.Type().Elem()).Elem()
+	}
+	alternatives := []schema{o.plainValue(v, key, path)}
+	if v.Kind() == reflect.Struct && hasKeys(v.Type()) || v.Kind() == reflect.Map && key.Is("off") {
+		alternatives = append(alternatives, refTo("variable"))
+		if key.Is("off") {
+			alternatives = append(alternatives, refTo("off"))
+		}
+		if key.Tag.Get("required") == "" {
+			alternatives = append(alternatives, refTo("on"))
+		}
+	}
+	if len(alternatives) == 1 {
+		return alternatives[0]
+	}
+	return anyOf(alternatives...)
+}
+
+// plainValue is value without the words that can replace it.
+func (o *schemaOptions) plainValue(v reflect.Value, key strictyaml.Key, path string) schema {
 	typ := v.Type()
 	switch v.Kind() {
-	case reflect.Pointer:
-		return o.value(newValue(typ.Elem()).Elem(), path)
 	case reflect.Struct:
 		if shared, ok := o.Shared[typ]; ok {
 			return refTo(shared)
 		}
 		return o.section(v, path)
 	case reflect.Slice:
-		element := o.value(newValue(typ.Elem()).Elem(), path+"[]")
+		element := o.value(newValue(typ.Elem()).Elem(), key, path+"[]")
 		return anyOf(element, schema{"type": "array", "items": element})
 	case reflect.Map:
-		element := o.value(newValue(typ.Elem()).Elem(), path+".*")
+		element := o.value(newValue(typ.Elem()).Elem(), key, path+".*")
 		return schema{"type": []string{"object", "null"}, "additionalProperties": element}
 	case reflect.String:
 		return refTo("text")
@@ -90,10 +112,7 @@ func (o *schemaOptions) section(v reflect.Value, path string) schema {
 	properties := map[string]schema{}
 	for _, f := range (strictyaml.Key{}).Fields(v) {
 		key, field := f.Name, f.Value
-		property := o.value(field, joinPath(path, key))
-		if field.Kind() == reflect.Pointer && f.Is("off") {
-			property = anyOf(property, schema{"enum": []any{"off", false}})
-		}
+		property := o.value(field, f.Key, joinPath(path, key))
 		property["description"] = o.Describe(joinPath(path, key))
 		// Other zero values can stand for a default that is computed later.
 		if field.Kind() == reflect.Bool || !field.IsZero() && !hasKeys(reflect.Indirect(field).Type()) {
@@ -103,7 +122,8 @@ func (o *schemaOptions) section(v reflect.Value, path string) schema {
 	}
 	section := schema{"type": []string{"object", "null"}, "properties": properties, "additionalProperties": false}
 	if short, ok := v.Interface().(interface{ Shorthand() string }); ok {
-		return anyOf(properties[short.Shorthand()], section)
+		value := schema{"allOf": []schema{properties[short.Shorthand()], {"not": refTo("on")}}}
+		return anyOf(value, section)
 	}
 	return section
 }

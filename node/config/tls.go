@@ -17,9 +17,9 @@ type ServerTLS struct {
 	Certificate `yaml:",inline"`
 
 	// Certificates are used for clients that ask for one of their host names. All others get the first certificate.
-	Certificates []Certificate `yaml:"certificates"`
+	Certificates []Certificate `yaml:"certificates" is:"off" required:"cert_file and key_file"`
 	// ACME gets certificates automatically.
-	ACME ACME `yaml:"acme"`
+	ACME ACME `yaml:"acme" is:"off" required:"domains"`
 	// ClientCAFile contains the PEM CA certificates that verify client certificates. Without it, clients send none.
 	ClientCAFile string `yaml:"client_ca_file" is:"file"`
 }

@@ -55,7 +55,7 @@ func (c *Config) validateTogether() error {
 			"unless public_key_file, jwks_url, api_keys or server.tls.client_ca_file is set, or the route has issuers: [api_keys]"))
 	}
 	allowed := c.JWT.Names()
-	errs = append(errs, c.validateACME())
+	errs = append(errs, c.validateACME(), c.validateAdminPort())
 	for i, entry := range c.JWT {
 		if key := c.JWT.Path(i, "issuer"); entry.HasPublicKeys() && !c.source.IsSet(key) {
 			errs = append(errs, check.Errorf(key, `must be written with jwks_url or public_key_file, got none; `+

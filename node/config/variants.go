@@ -193,8 +193,7 @@ func (c *Config) inheritBase(i, b int) (contradictions []string) {
 		check("auth_required", base.AuthRequired && !r.AuthRequired)
 		check("auth_optional", base.AuthOptional && !r.Authenticates())
 		check("issuers", len(base.Issuers) > 0 && (len(r.Issuers) == 0 || len(without(r.Issuers, base.Issuers)) > 0))
-		check("forward_auth", c.authService(&base) != "" &&
-			!reflect.DeepEqual(cmp.Or(r.ForwardAuth, c.ForwardAuth), cmp.Or(base.ForwardAuth, c.ForwardAuth)))
+		check("forward_auth", base.ForwardAuth != nil && !reflect.DeepEqual(r.ForwardAuth, base.ForwardAuth))
 	}
 	check("allow", len(base.Allow) > 0 && !isWithin(r.Allow, base.Allow))
 	check("deny", len(base.Deny) > 0 && len(r.Deny) == 0)
@@ -206,13 +205,14 @@ func (c *Config) inheritBase(i, b int) (contradictions []string) {
 		r.Require = new(*cmp.Or(r.Require, base.Require))
 		scopes := union(strings.Fields(base.Require.Scope), strings.Fields(r.Require.Scope))
 		r.Require.Scope = c.source.Derive(strings.Join(scopes, " "), base.Require.Scope, r.Require.Scope)
-		check("require", !addEntries(&r.Require.Claims, base.Require.Claims))
+		check("require", c.source.IsOff(path+"require") || !addEntries(&r.Require.Claims, base.Require.Claims))
 	}
 	if len(r.upstreamURLs()) > 0 {
 		if !c.source.IsSet(path + "request_headers") {
 			c.source.Inherit(path+"request_headers", fmt.Sprintf("routes[%d].request_headers", b))
 		}
-		check("request_headers", !r.RequestHeaders.Inherit(base.RequestHeaders))
+		isOff := c.source.IsOff(path+"request_headers") && !reflect.ValueOf(base.RequestHeaders).IsZero()
+		check("request_headers", isOff || !r.RequestHeaders.Inherit(base.RequestHeaders))
 		rewrite, ok := router.InheritParameters(r.Rewrite, base.Rewrite)
 		r.Rewrite = c.source.Derive(rewrite, base.Rewrite, r.Rewrite)
 		check("rewrite", !ok)
@@ -223,7 +223,7 @@ func (c *Config) inheritBase(i, b int) (contradictions []string) {
 // replacesAuthentication reports whether a variant requires another kind of authentication instead of the kind that its
 // base requires. The kinds are forward_auth, JWTs, API keys and client certificates.
 func (c *Config) replacesAuthentication(r, base *Route) bool {
-	if asks, baseAsks := c.authService(r) != "", c.authService(base) != ""; asks != baseAsks {
+	if asks, baseAsks := r.authService() != "", base.authService() != ""; asks != baseAsks {
 		return r.AuthRequired == baseAsks && base.AuthRequired == asks
 	}
 	hasJWT := func(issuers []string) bool {

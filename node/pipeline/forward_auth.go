@@ -79,9 +79,9 @@ func (req *request) deny(answer *fasthttp.Response) error {
 
 // authServiceSettings returns the settings of the route's authorization service, for the access log.
 func (req *request) authServiceSettings() (section setting.Path, url string, timeoutMS int) {
-	c, section := req.snapshot.Config.ForwardAuth, "forward_auth"
-	if own := req.route.Config.ForwardAuth; own != nil {
-		c, section = own, req.route.Setting("forward_auth")
+	c, section := req.route.Config.ForwardAuth, "forward_auth"
+	if c != req.snapshot.Config.ForwardAuth {
+		section = req.route.Setting("forward_auth")
 	}
 	url, _, _ = strings.Cut(c.URL, "?") // a query can contain a secret
 	return section, url, c.TimeoutMS

@@ -30,7 +30,7 @@ func TestMiddlewareGuide(t *testing.T) {
 	dir, ports := t.TempDir(), testutil.Ports(t, 2)
 	gateway, upstream := testutil.Loopback(ports[0]), testutil.Loopback(ports[1])
 	adapt := strings.NewReplacer("=../gateway", "="+clone, "127.0.0.1:8080", gateway, "127.0.0.1:9001", upstream,
-		"routes:", fmt.Sprintf("server: {host: 127.0.0.1, port: %d}\nadmin: {port: 0}\nroutes:", ports[0])).Replace
+		"routes:", fmt.Sprintf("server: {host: 127.0.0.1, port: %d}\nadmin: off\nroutes:", ports[0])).Replace
 	for _, s := range parseSteps(read(t, guide)) {
 		if err := os.WriteFile(filepath.Join(dir, s.file), []byte(adapt(s.text)), 0o600); err != nil {
 			t.Fatal(err)

@@ -17,7 +17,7 @@ const Secret = "a-secret-that-only-the-tests-use-0123456"
 // Config is the configuration of a node. Empty fields have a default that suits tests.
 type Config struct {
 	Port         int      // of the data port; 0: a free one
-	AdminPort    int      // 0: a free one
+	AdminPort    int      // 0: a free one, if Port is 0 too
 	Server       string   // more keys of the server section, as in `drain_delay_ms: 0`
 	Token        string   // of the admin port; empty: the port is read-only
 	Secret       string   // signs JWTs; empty: Secret

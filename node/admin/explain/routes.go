@@ -1,7 +1,6 @@
 package explain
 
 import (
-	"cmp"
 	"fmt"
 	"maps"
 	"net/http"
@@ -115,8 +114,8 @@ func (e *Explainer) accessRules(route *routes.Route) (rules []string) {
 		}
 	}
 	if route.Access.AuthService != nil {
-		service, _ := url.Parse(cmp.Or(c.ForwardAuth, e.snapshot.Config.ForwardAuth).URL) // it has compiled
-		add(true, "forward_auth", service.Host)                                           // the rest can be secret
+		service, _ := url.Parse(c.ForwardAuth.URL) // it has compiled
+		add(true, "forward_auth", service.Host)    // the rest can be secret
 	}
 	add(len(c.Middleware) > 0, "middleware", list(c.Middleware))
 	return rules

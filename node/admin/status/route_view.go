@@ -63,11 +63,10 @@ func (c *Collector) RouteDetail(index int, withSettings bool) (RouteDetail, bool
 	}
 	if withSettings {
 		route := *r.Config
-		route.ForwardAuth = cmp.Or(route.ForwardAuth, snapshot.Config.ForwardAuth)
 		if len(snapshot.Config.CORS.AllowOrigins) > 0 {
 			route.CORS = cmp.Or(route.CORS, &snapshot.Config.CORS)
 		}
-		detail.Settings = snapshot.Config.Source().Show(reflect.ValueOf(route))
+		detail.Settings = snapshot.Config.Source().Show(reflect.ValueOf(route), r.Key)
 	}
 	return detail, true
 }

@@ -54,7 +54,7 @@ func (s *Set) Compile(cfg *config.Config, forwarders []*proxy.Forwarder, address
 
 	routes := make([]*Route, len(forwarders))
 	for i, f := range forwarders {
-		if f == nil || protected[f.Name()].upstream == nil || cfg.HasOverloadOff(i) {
+		if f == nil || protected[f.Name()].upstream == nil || cfg.Source().IsOff(fmt.Sprintf("routes[%d].overload", i)) {
 			continue
 		}
 		r, route := protected[f.Name()], &cfg.Routes[i]

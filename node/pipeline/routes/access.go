@@ -13,7 +13,6 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
 	"github.com/go-api-gateway-pro/gateway/internal/setting"
-	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/forwardauth"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/middleware"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
@@ -80,7 +79,7 @@ func (c *Compiler) compileAccess(s *Snapshot) (err error) {
 		if r.Config.Authenticates() {
 			r.Access.Auth.Verifier, r.Access.Auth.Optional = s.Verifier, r.Config.AuthOptional
 		}
-		if service := cmp.Or(r.Config.ForwardAuth, cfg.ForwardAuth); service != nil && service.URL != config.ForwardAuthOff {
+		if service := r.Config.ForwardAuth; service != nil {
 			r.Access.AuthService = services.get(*service, func() (created *forwardauth.Service) {
 				created, err = forwardauth.New(*service, o.Backends, s.Verifier.Identify, o.Now)
 				return created

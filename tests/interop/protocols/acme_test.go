@@ -111,7 +111,7 @@ func startACMECluster(t *testing.T, overHTTP bool, lifetime time.Duration) *acme
 	config := harness.Config{Redis: c.redis.Addr, Bind: "127.0.0.1:0", Routes: []string{`path: "/a", respond: {status: 200}`}}
 	c.start = func(port, httpPort int) {
 		t.Helper()
-		config.Port = port
+		config.Port, config.AdminPort = port, testutil.Ports(t, 1)[0]
 		config.Server = fmt.Sprintf("drain_delay_ms: 0, tls: {acme: {domains: [%s], directory_url: %q, ca_file: %q}}, http_port: %d",
 			domain, pebble.URL+wfe.DirectoryPath, caFile, httpPort)
 		c.nodes = append(c.nodes, harness.Start(t, config.YAML()))
