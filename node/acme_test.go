@@ -181,8 +181,8 @@ func testACME(t *testing.T, port, httpPort int, check func() error) {
 	t.Helper()
 	authority := startACMEServer(t, check)
 	server := func(httpPort int) string {
-		return fmt.Sprintf(`drain_delay_ms: 0, tls: {acme: {domains: [%s], email: ops@example.com, directory_url: "%s/directory", ca_file: %q}}, http_port: %d`,
-			domain, authority.URL, authority.caFile, httpPort)
+		return fmt.Sprintf(`drain_delay_ms: 0, tls: {acme: {domains: [%s], email: ops@example.com, directory_url: "%s/directory", ca_file: %q}}, http_port: %s`,
+			domain, authority.URL, authority.caFile, portOrNone(httpPort))
 	}
 	config := harness.Config{Port: port, AdminPort: testutil.Ports(t, 1)[0], Server: server(httpPort), Redis: harness.StartRedis(t).Addr, Routes: []string{`path: "/a", respond: {status: 200}`}}
 	authority.expectCertificate(t, harness.Start(t, config.YAML()))
@@ -250,4 +250,12 @@ func requestDomain(method, addr, path string) (resp *http.Response, body string,
 	defer resp.Body.Close()
 	text, err := io.ReadAll(resp.Body)
 	return resp, string(text), err
+}
+
+// portOrNone returns a port for a configuration, and null for 0.
+func portOrNone(port int) string {
+	if port == 0 {
+		return "null"
+	}
+	return fmt.Sprint(port)
 }

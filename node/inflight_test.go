@@ -75,6 +75,32 @@ func TestNoFreeUpstreamConnectionReturns503(t *testing.T) {
 
 // Behind a load balancer, nothing else limits a client. Requests without a forwarded address are only subject to the
 // node's limit.
+// Clients behind a NAT share an address. Each limit and timeout on the way must cope with the word.
+func TestUnlimited(t *testing.T) {
+	t.Parallel()
+	n, upstream := start(t, `routes: [{path: "/slow", upstream: "${UPSTREAM}", timeout_ms: unlimited, idle_timeout_ms: unlimited,
+  max_body_bytes: unlimited, retry: {attempts: 1, try_timeout_ms: unlimited}, connections: {max: unlimited, max_per_client: unlimited}}]`,
+		"max_in_flight: 4, max_in_flight_per_client: unlimited, max_connections_per_client: unlimited",
+		"read_timeout_ms: unlimited, write_timeout_ms: unlimited, idle_timeout_ms: unlimited")
+	for range 3 {
+		defer holdRequest(t, n, upstream, "/slow")()
+	}
+	if got := n.Get("/slow").Status; got != 200 {
+		t.Errorf("the fourth request of a client: status %d, want 200", got)
+	}
+}
+
+// A try that is short because the configuration says so counts against the backend, however long timeout_ms is.
+func TestShortTryTimeoutOpensTheBreaker(t *testing.T) {
+	t.Parallel()
+	n, upstream := start(t, `routes: [{path: /a, upstream: "${UPSTREAM}", timeout_ms: unlimited, retry: {try_timeout_ms: 20},
+  breaker: {failures: 1, open_ms: 600000}}]`)
+	upstream.Handle(func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
+	if first, second := n.Get("/a").Status, n.Get("/a").Status; first != 504 || second != 503 {
+		t.Errorf("got %d and %d, want 504 and 503", first, second)
+	}
+}
+
 func TestMaxInFlightPerClient(t *testing.T) {
 	t.Parallel()
 	n, upstream := start(t, `routes: [{path: "/slow", upstream: "${UPSTREAM}", auth_required: false}]`, "max_in_flight: 4", `trusted_proxies: ["127.0.0.1/32"]`)

@@ -115,7 +115,7 @@ func TestInvalidFileChangesNothing(t *testing.T) {
 		})
 	}
 	f("routes: [", "cannot parse YAML")
-	f(configFile("routes:\n  - {path: /v1, upstream: \"http://a\", rate_limit: {rps: 0}}"), "routes[0].rate_limit.rps: must be at least 1, got 0 (line 5)")
+	f(configFile("routes:\n  - {path: /v1, upstream: \"http://a\", rate_limit: {rps: 0}}"), "routes[0].rate_limit.rps: must be above 0, got 0; for no limit, write off instead of the section (line 5)")
 	f("redis: {min_nodes: 2}\n"+routeAt("/v1"), "redis.min_nodes: cannot change while the process runs")
 }
 

@@ -44,9 +44,9 @@ type UpstreamConfig struct {
 	// the public one.
 	TranslateDestination bool `yaml:"translate_destination" needs:"upstream or upstreams"`
 	// TimeoutMS limits a request including all retries.
-	TimeoutMS int `yaml:"timeout_ms" is:"runtime"`
+	TimeoutMS int `yaml:"timeout_ms" is:"unlimited runtime"`
 	// IdleTimeoutMS limits how long streamed bodies and WebSockets may be idle. Their total duration is not limited.
-	IdleTimeoutMS int         `yaml:"idle_timeout_ms" is:"runtime" needs:"upstream or upstreams"`
+	IdleTimeoutMS int         `yaml:"idle_timeout_ms" is:"unlimited runtime" needs:"upstream or upstreams"`
 	Retry         RetryConfig `yaml:"retry" is:"off runtime" required:"attempts"`
 	// Breaker, Connections and HealthCheck belong to the upstream. If several routes use it, they
 	// share these settings, and only one route has to define them.
@@ -86,7 +86,7 @@ type RetryConfig struct {
 	BackoffMS int `yaml:"backoff_ms"`
 	// TryTimeoutMS limits one attempt. At 0, an attempt may use half of the remaining time if
 	// another backend can be tried afterwards, otherwise all of it.
-	TryTimeoutMS int `yaml:"try_timeout_ms"`
+	TryTimeoutMS int `yaml:"try_timeout_ms" is:"unlimited"`
 	// Methods lists idempotent methods. Other requests are only retried if no byte was written to the upstream.
 	Methods []string `yaml:"methods"`
 	// Statuses lists the response statuses that cause a retry.
@@ -131,8 +131,8 @@ func (c UpstreamConfig) Validate() error {
 		checkHost("upstream_host", c.UpstreamHost),
 		checkHost("health_check.host", health.Host),
 		rewrite.ValidateHeaders("health_check.headers", health.Headers),
-		check.Between("timeout_ms", c.TimeoutMS, 1, maxTimeoutMS),
-		check.Between("idle_timeout_ms", c.IdleTimeoutMS, 1, 24*maxTimeoutMS),
+		check.Limit("timeout_ms", c.TimeoutMS, maxTimeoutMS),
+		check.Limit("idle_timeout_ms", c.IdleTimeoutMS, 24*maxTimeoutMS),
 		c.Retry.validate(),
 		c.poolConfig(upstreamURL{}).Validate(),
 		c.RequestHeaders.Validate("request_headers"),
@@ -233,7 +233,7 @@ func (c RetryConfig) validate() error {
 	errs := []error{
 		check.Between("retry.attempts", c.Attempts, 0, maxAttempts),
 		check.Between("retry.backoff_ms", c.BackoffMS, 0, maxBackoffMS),
-		check.Between("retry.try_timeout_ms", c.TryTimeoutMS, 0, maxTimeoutMS),
+		check.Limit("retry.try_timeout_ms", cmp.Or(c.TryTimeoutMS, 1), maxTimeoutMS),
 		check.Between("retry.budget_ratio", c.BudgetRatio, 0, 1),
 		check.Between("retry.max_body_bytes", c.MaxBodyBytes, 0, 1<<30),
 	}

@@ -17,8 +17,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
 
-// minTimeFraction is the part of timeout_ms that an attempt must have had before its timeout counts as a failure of the
-// upstream: a tenth.
+// minTimeFraction is the part of timeout_ms, or of a shorter retry.try_timeout_ms, that an attempt must have had before
+// its timeout counts as a failure of the upstream: a tenth.
 const minTimeFraction = 10
 
 // Forward sends ex.Request and fills ex.Response. A response with an error status is not an error: if no retry is left,
@@ -207,7 +207,8 @@ func (f *forwardCall) excuse(timeLeft time.Duration) {
 	if last.Status == fasthttp.StatusBadGateway && f.ex.Destination != "" {
 		last.Inconclusive = true // the server thinks that Destination names another server (RFC 4918 section 9.8.5)
 	}
-	if last.Outcome == transport.TimedOut && timeLeft < f.timeout/minTimeFraction {
+	tryTimeout := cmp.Or(time.Duration(f.config.Retry.TryTimeoutMS)*time.Millisecond, f.timeout)
+	if last.Outcome == transport.TimedOut && timeLeft < min(f.timeout, tryTimeout)/minTimeFraction {
 		last.Inconclusive = true
 	}
 }

@@ -293,7 +293,7 @@ func TestConfigChangesAreReported(t *testing.T) {
 	change(ownFile, own, "all nodes run the same configuration", "cluster")
 	change(d.config, lower(original), "loaded configuration", allNodes...)
 	change(d.config, strings.Replace(original, "rps: 200", "rps: 0", 1), "rejected a changed file", allNodes...)
-	d.waitFor(".rps: must be at least 1, got 0 (line ")
+	d.waitFor(".rps: must be above 0, got 0; for no limit, write off instead of the section (line ")
 }
 
 func TestBannerAndInvalidCommands(t *testing.T) {

@@ -66,6 +66,20 @@ func Between[T int | float64](path string, got, low, high T) error {
 	return If(!isBetween, path, "must be between %v and %v, got %v", low, high, got)
 }
 
+// Unlimited returns the number that stands for the word unlimited in a key. It is beyond any real amount, so code needs
+// no special case for it, and small enough to add to: in milliseconds it is 34 years, which fit into a time.Duration.
+func Unlimited(key string) int {
+	if strings.HasSuffix(key, "_ms") {
+		return 1 << 40
+	}
+	return 1 << 60
+}
+
+// Limit accepts a number from 1 to high, or [Unlimited].
+func Limit(path string, got, high int) error {
+	return If(got < 1 || got > high && got != Unlimited(path), path, "must be between 1 and %d, or unlimited, got %d", high, got)
+}
+
 // OneOf accepts the allowed values.
 func OneOf(path, got string, allowed ...string) error {
 	return If(!slices.Contains(allowed, got), path, "must be one of %s, got %q", strings.Join(allowed, ", "), got)

@@ -36,11 +36,6 @@ type defaulter interface{ SetDefaults() }
 // shorthand is implemented by sections that can be written as the value of one of their keys.
 type shorthand interface{ Shorthand() (key string) }
 
-// named is implemented by numbers that can be a name instead.
-type named interface {
-	NamedValue() (name string, value int64)
-}
-
 // Options configure the decoder.
 type Options struct {
 	// Lookup is nil if there is no environment.
@@ -205,7 +200,7 @@ func (d *decoder) decodeSwitch(n *yaml.Node, dst reflect.Value, path string) boo
 	case isOn:
 		d.fail(n, path, "must be a section with %s, got %q", required, text)
 	case d.key.Is("off"):
-		d.positions[path] = Position{Line: n.Line, Column: n.Column, IsOff: true}
+		d.positions[path] = Position{Line: n.Line, Column: n.Column, HasVariable: hasVariable(n), IsOff: true}
 	default:
 		d.fail(n, path, "cannot be off, got %q; omit it for its defaults", text)
 	}
@@ -388,14 +383,14 @@ func (d *decoder) decodeScalar(n *yaml.Node, dst reflect.Value, path string) {
 		d.positions[path] = Position{Line: n.Line, Column: n.Column, IsEmpty: true, HasVariable: true}
 		return
 	}
-	if number, ok := dst.Interface().(named); ok {
-		if name, value := number.NamedValue(); text == name {
-			dst.SetInt(value)
-			return
-		}
-	}
-	if !setParsed(dst, text) {
+	switch {
+	case text == "unlimited" && d.key.Is("unlimited"):
+		dst.SetInt(int64(check.Unlimited(d.key.Name)))
+	case !setParsed(dst, text):
 		d.fail(n, path, "must be %s, got %q%s", want, text, suggestNumber(d.key.Name, text))
+	case dst.IsZero() && d.key.insteadOfZero() != "":
+		d.fail(n, path, "must be above 0, got 0; %s", d.key.insteadOfZero())
+		setParsed(dst, "1") // so that later checks do not report the number as missing
 	}
 }
 

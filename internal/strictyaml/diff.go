@@ -54,8 +54,8 @@ func (d *differ) compare(path string, key Key, before, after Field) {
 	}
 	typ := cmp.Or(a, b).Type()
 	if !hasKeys(typ) {
-		old, oldShown := d.before.format(a)
-		current, currentShown := d.after.format(b)
+		old, oldShown := d.before.format(key, a)
+		current, currentShown := d.after.format(key, b)
 		if old != current {
 			d.changes = append(d.changes, Change{path, oldShown, currentShown, key})
 		}
@@ -151,7 +151,7 @@ func (d *Document) identity(list reflect.Value, i int) (short, long string) {
 }
 
 // format returns a value without keys as a text for comparisons, and as a text that may be shown.
-func (d *Document) format(v reflect.Value) (exact, shown string) {
+func (d *Document) format(key Key, v reflect.Value) (exact, shown string) {
 	switch v.Kind() {
 	case reflect.Invalid:
 		return "", ""
@@ -170,10 +170,11 @@ func (d *Document) format(v reflect.Value) (exact, shown string) {
 	case reflect.Slice:
 		exacts, texts := make([]string, v.Len()), make([]string, v.Len())
 		for i := range v.Len() {
-			exacts[i], texts[i] = d.format(v.Index(i))
+			exacts[i], texts[i] = d.format(key, v.Index(i))
 		}
 		return fmt.Sprintf("%q", exacts), strings.Join(texts, ", ")
 	default:
-		return fmt.Sprint(v), fmt.Sprint(v)
+		text := fmt.Sprint(cmp.Or[any](key.number(v), ""))
+		return text, text
 	}
 }

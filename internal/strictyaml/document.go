@@ -85,10 +85,10 @@ func (d *Document) show(f Field) any {
 	case v.Kind() == reflect.String && reference.MatchString(d.written[v.String()]):
 		return d.written[v.String()]
 	case v.Kind() == reflect.String, v.Kind() == reflect.Struct:
-		_, shown := d.format(v)
+		_, shown := d.format(f.Key, v)
 		return shown
 	default:
-		return v.Interface()
+		return f.number(v)
 	}
 }
 

@@ -14,6 +14,9 @@ import (
 //	off          The text or section can be off. Helm and other tools for YAML 1.1 replace that word by false.
 //	single       The list usually has one element, which then has no index in paths and is shown without the list.
 //	restriction  The list allows everything if it is empty, so it must not be empty only because its variables are.
+//	unlimited    The number can be unlimited, see [check.Unlimited]. It cannot be 0.
+//	automatic    The number is 0 only if it is omitted.
+//	amount       The number is what its section allows, so the section can be off, but the number cannot be 0.
 //	file         The text names a file or a directory, see [Options.Dir].
 //
 // The tag "required" names what a section needs, if it cannot be switched on with true.
@@ -32,6 +35,30 @@ func (k Key) Is(property string) bool { return has(k.Tag.Get("is"), property) }
 func (k Key) IsIn(property string) bool { return k.Is(property) || has(k.outer, property) }
 
 func has(list, word string) bool { return strings.Contains(" "+list+" ", " "+word+" ") }
+
+// insteadOfZero says what somebody who writes 0 probably means. It returns "" if 0 means zero.
+func (k Key) insteadOfZero() string {
+	switch {
+	case k.Is("unlimited"):
+		return "for no limit, write unlimited"
+	case k.Is("amount"):
+		return "for no limit, write off instead of the section"
+	case k.Is("automatic"):
+		return "for the default, omit it"
+	}
+	return ""
+}
+
+// number returns a number or boolean as a file would have it, and nil if the file would omit it.
+func (k Key) number(v reflect.Value) any {
+	switch {
+	case v.IsZero() && k.insteadOfZero() != "":
+		return nil
+	case k.Is("unlimited") && v.Int() == int64(check.Unlimited(k.Name)):
+		return "unlimited"
+	}
+	return v.Interface()
+}
 
 // entry returns a key of the map at k.
 func (k Key) entry(name string) Key { return Key{name, k.Name, k.Tag, join(k.path, name), k.outer} }
@@ -82,7 +109,7 @@ func ValuesIn(section any, property string) map[string]string {
 				visit(path, child)
 			}
 		} else if f.IsIn(property) {
-			values[path], _ = d.format(v)
+			values[path], _ = d.format(f.Key, v)
 		}
 	}
 	visit("", Field{Value: reflect.ValueOf(section)})

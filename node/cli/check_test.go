@@ -35,7 +35,7 @@ FILE:2:11: error: routes[0].path: must be a canonical path such as /api/users, /
 FILE:3:15: error: routes[0].upstream: must be an http, https, h2c or h2 URL with a host, got "no-url"
     3 |     upstream: no-url
       |               ^
-FILE:4:23: error: routes[0].rate_limit.rps: must be at least 1, got 0
+FILE:4:23: error: routes[0].rate_limit.rps: must be above 0, got 0; for no limit, write off instead of the section
     4 |     rate_limit: {rps: 0}
       |                       ^
 3 errors

@@ -18,7 +18,7 @@ type Cache struct {
 	// StaleIfErrorS is how long a stale response may be served when the upstream fails (RFC 5861), unless the upstream
 	// forbids it. It has no default, and does not apply to responses without a positive lifetime.
 	StaleIfErrorS int `yaml:"stale_if_error_s"`
-	MaxBodyBytes  int `yaml:"max_body_bytes"` // larger responses are not stored; 0: see [Cache.BodyLimit]
+	MaxBodyBytes  int `yaml:"max_body_bytes" is:"automatic"` // larger responses are not stored; 0: see [Cache.BodyLimit]
 	// Vary lists request headers that change the response, for upstreams that do not send Vary.
 	Vary []string `yaml:"vary" is:"sent"`
 }

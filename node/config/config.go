@@ -85,28 +85,28 @@ type Config struct {
 type Server struct {
 	Host             string `yaml:"host" is:"runtime"`
 	Port             int    `yaml:"port" is:"runtime"` // 0 picks a free one
-	ReadTimeoutMS    int    `yaml:"read_timeout_ms" is:"runtime"`
-	WriteTimeoutMS   int    `yaml:"write_timeout_ms" is:"runtime"`
-	IdleTimeoutMS    int    `yaml:"idle_timeout_ms" is:"runtime"`
+	ReadTimeoutMS    int    `yaml:"read_timeout_ms" is:"unlimited runtime"`
+	WriteTimeoutMS   int    `yaml:"write_timeout_ms" is:"unlimited runtime"`
+	IdleTimeoutMS    int    `yaml:"idle_timeout_ms" is:"unlimited runtime"`
 	DrainDelayMS     int    `yaml:"drain_delay_ms" is:"runtime reloadable"`   // how long the port stays open after /ready began to fail
 	DrainTimeoutMS   int    `yaml:"drain_timeout_ms" is:"runtime reloadable"` // for the whole shutdown, including the delay
-	MaxInFlight      int    `yaml:"max_in_flight" is:"reloadable"`            // requests at once; 0: as file descriptors allow
+	MaxInFlight      int    `yaml:"max_in_flight" is:"unlimited reloadable"`  // requests at once
 	MaxBufferedBytes int    `yaml:"max_buffered_bytes"`                       // memory for request bodies: retries, queues, middleware
 	MaxCacheBytes    int    `yaml:"max_cache_bytes"`                          // memory for stored responses of all routes; 0: no cache
 	MaxHeaderBytes   int    `yaml:"max_header_bytes"`
 	// MaxInFlightPerClient limits the requests in progress of one client address. 0: a quarter of MaxInFlight, or of
-	// the requests that the file descriptors allow if that is less, or if MaxInFlight is 0.
-	MaxInFlightPerClient int `yaml:"max_in_flight_per_client" is:"reloadable"`
+	// the requests that the file descriptors allow if that is less.
+	MaxInFlightPerClient int `yaml:"max_in_flight_per_client" is:"unlimited reloadable"`
 	// MaxConnectionsPerClient limits the connections of one IPv4 address or one IPv6 network of IPv6Prefix bits. It
-	// does not apply to trusted proxies. 0 means no limit.
-	MaxConnectionsPerClient int       `yaml:"max_connections_per_client"`
+	// does not apply to trusted proxies.
+	MaxConnectionsPerClient int       `yaml:"max_connections_per_client" is:"unlimited"`
 	TrustedProxies          []string  `yaml:"trusted_proxies" is:"reloadable"`
 	ProxyProtocol           bool      `yaml:"proxy_protocol" is:"reloadable" needs:"trusted_proxies"` // trusted proxies may send a PROXY protocol header
 	IPv6Prefix              int       `yaml:"ipv6_prefix" is:"reloadable"`                            // bits of an IPv6 network that counts as one client
 	TLS                     ServerTLS `yaml:"tls" is:"off runtime" required:"cert_file or acme"`
 	Builtin                 Builtin   `yaml:"builtin" is:"off"`
 	// HTTPPort is a port without TLS beside Port. 0: none.
-	HTTPPort int `yaml:"http_port"`
+	HTTPPort int `yaml:"http_port" is:"automatic"`
 	// HTTPRedirect makes HTTPPort redirect to https. Otherwise it serves the routes.
 	HTTPRedirect bool `yaml:"http_redirect" needs:"http_port"`
 }

@@ -148,7 +148,7 @@ func TestInvalidConfigs(t *testing.T) {
 	f("server: {drain_delay_ms: 130000}", "server.drain_delay_ms: must be less than drain_timeout_ms (130000), got 130000")
 	f("server: {builtin: {docs: maybe}}", `server.builtin.docs: must be one of data, admin, off, got "maybe"`)
 	f("server: {port: 1, port: 2}", "server.port: must appear once")
-	f("server: {max_in_flight: -1}", "server.max_in_flight: must be between 0 and 1000000, got -1")
+	f("server: {max_in_flight: -1}", "server.max_in_flight: must be between 1 and 1000000, or unlimited, got -1")
 	f("routes: 5", `routes[0]: must be a section of keys, got "5"`)
 	f("server: {tls: {cert_file: a}}", `server.tls.cert_file: must be set together with tls.key_file, got "a" and ""`)
 	f("server: {tls: {cert_file: /absent, key_file: /absent}}", "server.tls.cert_file: cannot use the certificate in /absent")

@@ -60,7 +60,7 @@ func TestDefaults(t *testing.T) {
 func TestErrorsInDefaultsHaveTheirLine(t *testing.T) {
 	t.Parallel()
 	const text = `defaults:
-  timeout_ms: 0
+  timeout_ms: -5
   retry: {attempts: 99}
   allow: [here]
   name: all

@@ -31,6 +31,7 @@ func TestDiffChanges(t *testing.T) {
 		"list":                     {`[{name: a, path: /a}]`, `[{name: a, path: [/a, /b]}]`, `routes[a].path|/a|/a, /b;`},
 		"off instead of nothing":   {`[{path: /a}]`, `[{path: /a, overload: off}]`, `routes[/a].overload||off;`},
 		"off instead of a section": {`[{path: /a, cache: true}]`, `[{path: /a, cache: off}]`, `routes[/a].cache|{}|off;`},
+		"unlimited":                {`[{path: /a, timeout_ms: 5}]`, `[{path: /a, timeout_ms: unlimited}]`, `routes[/a].timeout_ms|5|unlimited;`},
 		"section":                  {`[{path: /a, cache: {}}]`, `[{path: /a}]`, `routes[/a].cache|{}|;`},
 		"route":                    {`[{path: /b}]`, `[{path: /a}, {path: /b}]`, `routes[/a]||{};routes[/a].path||/a;routes[/a].upstream||http://app;`},
 		"secret":                   {`[]`, "[]\njwt: {secret: second}", `jwt[0].secret|***|***;`},

@@ -39,14 +39,14 @@ const DefaultPlan = "default"
 //   - Concurrency is the number of requests that can be in progress at the same time.
 type RateLimit struct {
 	KeyBy       KeyBy  `yaml:"key_by" is:"single"`
-	RPS         int    `yaml:"rps" is:"placeholder"`
-	Rate        int    `yaml:"rate" is:"placeholder"`
-	Quota       int    `yaml:"quota" is:"placeholder"`
-	Concurrency int    `yaml:"concurrency" is:"placeholder"`
-	Per         string `yaml:"per"`                    // second (default), minute, hour or day; for a quota day, week or month
-	TimeZone    string `yaml:"time_zone"`              // where the days of a quota begin, such as Europe/Berlin; empty: UTC
-	Burst       int    `yaml:"burst" is:"placeholder"` // 0: the same as RPS or Rate
-	Cost        int    `yaml:"cost"`                   // tokens for each request; 0: 1
+	RPS         int    `yaml:"rps" is:"amount placeholder"`
+	Rate        int    `yaml:"rate" is:"amount placeholder"`
+	Quota       int    `yaml:"quota" is:"amount placeholder"`
+	Concurrency int    `yaml:"concurrency" is:"amount placeholder"`
+	Per         string `yaml:"per"`                              // second (default), minute, hour or day; for a quota day, week or month
+	TimeZone    string `yaml:"time_zone"`                        // where the days of a quota begin, such as Europe/Berlin; empty: UTC
+	Burst       int    `yaml:"burst" is:"automatic placeholder"` // 0: the same as RPS or Rate
+	Cost        int    `yaml:"cost" is:"automatic"`              // tokens for each request; 0: 1
 	// CostFrom says where a response contains the real cost: llm_tokens, json:PATH, header:NAME, bytes or ms. Cost is
 	// reserved until then. With status:401,403, only requests that fail with one of these codes cost something.
 	CostFrom string `yaml:"cost_from"`

@@ -33,7 +33,7 @@ type Route struct {
 
 	Rewrite         string                `yaml:"rewrite" is:"template url sent placeholder"`    // template of the path and query that the upstream receives
 	CORS            *CORS                 `yaml:"cors" is:"off global" required:"allow_origins"` // replaces the global section
-	MaxBodyBytes    BodyLimit             `yaml:"max_body_bytes"`
+	MaxBodyBytes    int                   `yaml:"max_body_bytes" is:"unlimited"`
 	ResponseHeaders rewrite.ResponseRules `yaml:"response_headers" is:"off placeholder" required:"rules"`
 
 	// AllowAmbiguousPath allows paths that some servers would resolve to another route.
@@ -163,7 +163,7 @@ func (r *Route) validPaths() []string {
 func (r *Route) validateRequestRules() error {
 	errs := []error{
 		r.ResponseHeaders.Validate("response_headers"),
-		r.MaxBodyBytes.validate("max_body_bytes"),
+		check.Limit("max_body_bytes", r.MaxBodyBytes, 1<<50),
 		check.OneOf("trailing_slash", cmp.Or(r.TrailingSlash, "keep"), "keep", "remove"),
 	}
 	if r.CORS != nil {
@@ -183,34 +183,13 @@ func (r *Route) validateRequestRules() error {
 	return errors.Join(errs...)
 }
 
-// BodyLimit is the size of a request body in bytes, or unlimited.
-type BodyLimit int
-
-const unlimitedBody = 1 << 60 // bytes
-
-// NamedValue lets the configuration contain the word unlimited.
-func (BodyLimit) NamedValue() (name string, value int64) { return "unlimited", unlimitedBody }
-
-func (l BodyLimit) validate(path string) error {
-	return check.If(l < 1 || l > unlimitedBody,
-		path, "must be a number of bytes from 1, or unlimited, got %d", int(l))
-}
-
-// String returns the limit for documentation.
-func (l BodyLimit) String() string {
-	if l >= unlimitedBody {
-		return "any number of bytes"
-	}
-	return fmt.Sprintf("at most %d bytes", int(l))
-}
-
 // Overload turns on overload protection for the upstream of a route. The other routes of that upstream then pass the
 // same gate, with the defaults if they have no section of their own, unless it is off.
 type Overload struct {
 	FairBy   string `yaml:"fair_by"`  // who counts as one caller, see [reqvalue.Name]; without this value, the address
 	Priority string `yaml:"priority"` // high, normal or low
 	// WaitMS is how long a request can wait for an overloaded upstream. 0: until its timeout_ms.
-	WaitMS int `yaml:"wait_ms"`
+	WaitMS int `yaml:"wait_ms" is:"automatic"`
 	// Shadow only reports. It belongs to the upstream.
 	Shadow bool `yaml:"shadow" is:"grant"`
 }

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
 	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
@@ -110,6 +111,8 @@ func TestEveryKeyFollowsTheRules(t *testing.T) {
 			switch k.typ.Kind() {
 			case reflect.Slice:
 				checkListRule(t, k)
+			case reflect.Int, reflect.Float64:
+				checkNumberRule(t, k)
 			case reflect.String:
 				checkFileRule(t, k)
 			default:
@@ -146,6 +149,45 @@ func checkSectionRule(t *testing.T, k anyKey) {
 		}
 	case !strings.Contains(fmt.Sprint(err), "must be a section with "):
 		t.Errorf("true gives %v, want an error that names the required key", err)
+	}
+}
+
+// checkNumberRule validates whole files, because each range is checked by the package that uses the number.
+func checkNumberRule(t *testing.T, k anyKey) {
+	t.Helper()
+	problem := func(value any) (text string) {
+		_, err := Parse([]byte(k.file(value)), env())
+		for _, e := range check.Fields(err) {
+			if strings.ReplaceAll(e.Path, "[0]", "") == k.String() {
+				text += e.Text
+			}
+		}
+		return text
+	}
+	meansZero := []string{
+		"server.port", "server.drain_delay_ms", "server.max_cache_bytes", "redis.db", "log.access_sample_ratio",
+		"otel.sample_ratio", "jwt.leeway_s", "cors.max_age_s", "ttl_s", "stale_if_error_s", "block_s", "upstreams.weight",
+		"limit.wait_ms", "plans.default.wait_ms", "connections.wait_ms",
+		"retry.attempts", "retry.backoff_ms", "retry.budget_ratio", "retry.max_body_bytes",
+	}
+	canBeUnlimited := slices.Contains([]string{
+		"server.read_timeout_ms", "server.write_timeout_ms", "server.idle_timeout_ms", "server.max_in_flight",
+		"server.max_in_flight_per_client", "server.max_connections_per_client", "routes.max_body_bytes", "routes.timeout_ms",
+		"routes.idle_timeout_ms", "routes.retry.try_timeout_ms", "routes.connections.max", "routes.connections.max_per_client",
+	}, k.String())
+
+	isZero := slices.ContainsFunc(meansZero, func(end string) bool { return strings.HasSuffix(k.String(), end) })
+	if got := problem(0); (got == "") != isZero || canBeUnlimited != strings.Contains(got, "write unlimited") {
+		t.Errorf("0 gives the error %q", got)
+	}
+	if got := problem("unlimited"); (got == "") != canBeUnlimited {
+		t.Errorf("unlimited gives the error %q", got)
+	}
+	if _, shown, _ := k.decode("unlimited"); canBeUnlimited && shown != "unlimited" {
+		t.Errorf("unlimited is shown as %v", shown)
+	}
+	if _, shown, _ := k.decode(nil); !isZero && fmt.Sprint(shown) == "0" {
+		t.Error("an omitted number is shown as 0, which a file must not have")
 	}
 }
 

@@ -60,6 +60,12 @@ func (o *schemaOptions) value(v reflect.Value, key strictyaml.Key, path string) 
 		v = newValue(v.Type().Elem()).Elem()
 	}
 	alternatives := []schema{o.plainValue(v, key, path)}
+	if key.Is("unlimited") || key.Is("automatic") || key.Is("amount") {
+		alternatives[0]["not"] = schema{"const": 0}
+	}
+	if key.Is("unlimited") {
+		alternatives = append(alternatives, schema{"const": "unlimited"})
+	}
 	if v.Kind() == reflect.Struct && hasKeys(v.Type()) || v.Kind() == reflect.Map && key.Is("off") {
 		alternatives = append(alternatives, refTo("variable"))
 		if key.Is("off") {
@@ -97,10 +103,6 @@ func (o *schemaOptions) plainValue(v reflect.Value, key strictyaml.Key, path str
 	case reflect.Float64:
 		return refTo("number")
 	default:
-		if number, ok := v.Interface().(interface{ NamedValue() (string, int64) }); ok {
-			name, _ := number.NamedValue()
-			return anyOf(refTo("integer"), schema{"const": name})
-		}
 		return refTo("integer")
 	}
 }

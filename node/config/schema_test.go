@@ -248,7 +248,7 @@ func TestSchemaAgreesWithTheCheck(t *testing.T) {
 	t.Parallel()
 	schema := compileSchema(t)
 	values := []any{
-		nil, 7, 1.5, true, false, "7", "word", "off", "unlimited", "${VARIABLE}",
+		nil, 0, 7, 1.5, true, false, "7", "word", "off", "unlimited", "${VARIABLE}",
 		[]any{},
 		[]any{"word"},
 		[]any{[]any{1}},

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"crypto/x509"
 	"errors"
 	"fmt"
@@ -112,17 +113,17 @@ func (s Server) Validate() error {
 		ipOrLocalhost("host", s.Host),
 		check.Between("port", s.Port, 0, 65535),
 		check.Between("http_port", s.HTTPPort, 0, 65535),
-		check.Between("read_timeout_ms", s.ReadTimeoutMS, 1, 3_600_000),
-		check.Between("write_timeout_ms", s.WriteTimeoutMS, 1, 3_600_000),
-		check.Between("idle_timeout_ms", s.IdleTimeoutMS, 1, 3_600_000),
+		check.Limit("read_timeout_ms", s.ReadTimeoutMS, 3_600_000),
+		check.Limit("write_timeout_ms", s.WriteTimeoutMS, 3_600_000),
+		check.Limit("idle_timeout_ms", s.IdleTimeoutMS, 3_600_000),
 		check.Between("drain_delay_ms", s.DrainDelayMS, 0, 600_000),
 		check.Between("drain_timeout_ms", s.DrainTimeoutMS, 1, 3_600_000),
-		check.Between("max_in_flight", s.MaxInFlight, 0, 1_000_000),
-		check.Between("max_in_flight_per_client", s.MaxInFlightPerClient, 0, 1_000_000),
+		check.Limit("max_in_flight", s.MaxInFlight, 1_000_000),
+		check.Limit("max_in_flight_per_client", cmp.Or(s.MaxInFlightPerClient, 1), 1_000_000),
 		check.Between("max_buffered_bytes", s.MaxBufferedBytes, 1<<20, 1<<40),
 		check.Between("max_cache_bytes", s.MaxCacheBytes, 0, 1<<40),
 		check.Between("max_header_bytes", s.MaxHeaderBytes, 1<<10, 1<<20),
-		check.Between("max_connections_per_client", s.MaxConnectionsPerClient, 0, 1<<20),
+		check.Limit("max_connections_per_client", s.MaxConnectionsPerClient, 1<<20),
 		check.OneOf("builtin.health", s.Builtin.Health, "data", "admin", "off"),
 		check.OneOf("builtin.ready", s.Builtin.Ready, "data", "admin", "off"),
 		check.OneOf("builtin.metrics", s.Builtin.Metrics, "data", "admin", "off"),

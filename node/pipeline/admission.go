@@ -51,7 +51,7 @@ func newInflightLimits(registry prometheus.Registerer) *inflightLimits {
 // capacity returns how many requests the node can have in progress: server.max_in_flight, unless the file descriptors
 // run out first. Further connections wait to be accepted, so only the streams of HTTP/2 can exceed the descriptors.
 func capacity(c *config.Server) int {
-	return min(cmp.Or(c.MaxInFlight, math.MaxInt), cmp.Or(server.MaxClientConns(), math.MaxInt))
+	return min(c.MaxInFlight, cmp.Or(server.MaxClientConns(), math.MaxInt))
 }
 
 // explainCapacity names what bounds [capacity].

@@ -63,7 +63,7 @@ func (req *request) prepareBody() error {
 	size, format := bodySize(r), req.grpc()
 	messages, isGRPCStream := grpc.MessageLimit{}, format == grpc.Native
 	if isGRPCStream {
-		messages.MaxBytes = int(req.route.Config.MaxBodyBytes)
+		messages.MaxBytes = req.route.Config.MaxBodyBytes
 	}
 	if !r.IsBodyStream() {
 		if !messages.Accept(r.Body()) {

@@ -2,6 +2,7 @@ package server
 
 import (
 	"errors"
+	"math"
 	"net"
 	"syscall"
 	"time"
@@ -22,7 +23,7 @@ func limitSendBuffers(port *net.TCPListener) {
 // kernel stores the end of a response for minutes after the connection was closed.
 func setAckTimeout(conn *net.TCPConn, timeout time.Duration) {
 	control(conn, func(fd int) {
-		_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(timeout.Milliseconds()))
+		_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(min(timeout.Milliseconds(), math.MaxInt32)))
 	})
 }
 

@@ -13,7 +13,7 @@ type Config struct {
 	Failures int `yaml:"failures"`
 	// FailureRatio also opens the breaker, once this share of the requests in the window and at
 	// least Failures of them have failed. 0 disables it.
-	FailureRatio float64 `yaml:"failure_ratio"`
+	FailureRatio float64 `yaml:"failure_ratio" is:"automatic"`
 	// WindowMS is the length of the window for FailureRatio.
 	WindowMS int `yaml:"window_ms" needs:"failure_ratio"`
 	// OpenMS is how long the breaker stays open before a probe is sent.

@@ -1,6 +1,7 @@
 package pool
 
 import (
+	"cmp"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -77,8 +78,8 @@ func (c Config) Validate() error {
 	}
 	if limits := c.Connections; limits != nil {
 		errs = append(errs,
-			check.Between("connections.max", limits.Max, 1, maxConnections),
-			check.Between("connections.max_per_client", limits.MaxPerClient, 0, maxConnections),
+			check.Limit("connections.max", limits.Max, maxConnections),
+			check.Limit("connections.max_per_client", cmp.Or(limits.MaxPerClient, 1), maxConnections),
 			check.Between("connections.wait_ms", limits.WaitMS, 0, maxDurationMS))
 	}
 	if health := c.HealthCheck; health != nil {
@@ -97,9 +98,9 @@ func (c Config) Validate() error {
 // ConnectionsConfig limits the connections to each address of an upstream.
 type ConnectionsConfig struct {
 	// Max is the maximum number of connections, and so of concurrent requests.
-	Max int `yaml:"max"`
+	Max int `yaml:"max" is:"unlimited"`
 	// MaxPerClient is the maximum for one client address. 0 is a quarter of Max.
-	MaxPerClient int `yaml:"max_per_client"`
+	MaxPerClient int `yaml:"max_per_client" is:"unlimited"`
 	// WaitMS is how long a request waits for a free connection. At most Max requests wait. At 0, requests do not wait.
 	WaitMS int `yaml:"wait_ms"`
 }

@@ -1,6 +1,6 @@
 # config.yaml without limits, for PROFILE=throughput of the load test. Authentication, retries, circuit
 # breakers, traces and the access log of errors are on.
-server: {host: "127.0.0.1", port: 8080, max_connections_per_client: 0}
+server: {host: "127.0.0.1", port: 8080, max_connections_per_client: unlimited}
 log: {access: errors}
 jwt: {secret: "${JWT_SECRET:-change-me-in-production}"}
 routes:

@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 )
 
@@ -252,8 +253,12 @@ func body(r *config.Route, method string) *requestBody {
 	if !slices.Contains([]string{"post", "put", "patch"}, method) {
 		return nil
 	}
+	description := "Forwarded unchanged"
+	if r.MaxBodyBytes != check.Unlimited("max_body_bytes") {
+		description += fmt.Sprintf("; at most %d bytes", r.MaxBodyBytes)
+	}
 	return &requestBody{
-		Description: "Forwarded unchanged; " + r.MaxBodyBytes.String(),
+		Description: description,
 		Content: map[string]content{
 			"application/json":         {Schema: map[string]any{}},
 			"application/octet-stream": {Schema: map[string]any{"type": "string", "format": "binary"}},

@@ -58,11 +58,11 @@ func (r *Route) ServesGRPC() bool {
 func (r *Route) MaxBodySize(format grpc.Format) int {
 	switch {
 	case format == "" || !r.ServesGRPC():
-		return int(r.Config.MaxBodyBytes)
+		return r.Config.MaxBodyBytes
 	case format == grpc.Native: // can have any number of messages, whereas browsers send one
 		return math.MaxInt // grpc.MessageLimit limits each message
 	case format == grpc.WebText:
-		return base64.StdEncoding.EncodedLen(grpc.PrefixSize + int(r.Config.MaxBodyBytes))
+		return base64.StdEncoding.EncodedLen(grpc.PrefixSize + r.Config.MaxBodyBytes)
 	}
-	return grpc.PrefixSize + int(r.Config.MaxBodyBytes)
+	return grpc.PrefixSize + r.Config.MaxBodyBytes
 }

@@ -37,7 +37,7 @@ func (e *Env) StartCluster(size int, binary string, c harness.Config) (nodes []*
 func (e *Env) EverythingOn(routes, userLimit int) harness.Config {
 	const plenty = "rps: 100000, burst: 100000"
 	c := harness.Config{
-		Server: "max_connections_per_client: 0", Redis: e.Redis.Addr, Global: plenty,
+		Server: "max_connections_per_client: unlimited", Redis: e.Redis.Addr, Global: plenty,
 		More: `otel: {endpoint: "127.0.0.1:1", sample_ratio: 0.01}
 cors: {allow_origins: ["https://app.example"]}`,
 	}

@@ -79,7 +79,7 @@ func startCluster(tb testing.TB) *cluster {
 	}
 	defer log.Close()
 	common := harness.Config{
-		Server: `trusted_proxies: ["127.0.0.1"], max_connections_per_client: 0, drain_delay_ms: 0`,
+		Server: `trusted_proxies: ["127.0.0.1"], max_connections_per_client: unlimited, drain_delay_ms: 0`,
 		Redis:  redis.Addr, RedisTimeout: 50, Global: "rps: 100000",
 		Routes: []string{
 			`path: "/users/*", auth_required: true, rate_limit: {rps: 100, burst: 150, key_by: user}, ` + pool,

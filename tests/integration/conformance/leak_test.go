@@ -201,7 +201,7 @@ func TestIdleConnectionsAreCheap(t *testing.T) {
 	const limit = 12 << 10
 	upstream := httptest.NewServer(http.HandlerFunc(faultyUpstream))
 	defer upstream.Close()
-	gateway := startGateway(t, upstream.URL, "idle_timeout_ms: 3600000", "max_connections_per_client: 0")
+	gateway := startGateway(t, upstream.URL, "idle_timeout_ms: 3600000", "max_connections_per_client: unlimited")
 	memory := func() int {
 		for range 3 { // each collection halves the unused part of a stack
 			runtime.GC()

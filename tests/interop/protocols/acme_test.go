@@ -112,8 +112,8 @@ func startACMECluster(t *testing.T, overHTTP bool, lifetime time.Duration) *acme
 	c.start = func(port, httpPort int) {
 		t.Helper()
 		config.Port, config.AdminPort = port, testutil.Ports(t, 1)[0]
-		config.Server = fmt.Sprintf("drain_delay_ms: 0, tls: {acme: {domains: [%s], directory_url: %q, ca_file: %q}}, http_port: %d",
-			domain, pebble.URL+wfe.DirectoryPath, caFile, httpPort)
+		config.Server = fmt.Sprintf("drain_delay_ms: 0, tls: {acme: {domains: [%s], directory_url: %q, ca_file: %q}}, http_port: %s",
+			domain, pebble.URL+wfe.DirectoryPath, caFile, portOrNone(httpPort))
 		c.nodes = append(c.nodes, harness.Start(t, config.YAML()))
 		config.Join = c.nodes[0].Cluster().Own().Address
 	}
@@ -189,4 +189,12 @@ func TestCertificatesAreRenewed(t *testing.T) {
 	c := startACMECluster(t, true, 20*time.Second)
 	first := c.waitForSerial(t, "")
 	c.waitForSerial(t, first)
+}
+
+// portOrNone returns a port for a configuration, and null for 0.
+func portOrNone(port int) string {
+	if port == 0 {
+		return "null"
+	}
+	return fmt.Sprint(port)
 }
