@@ -121,6 +121,17 @@ envFrom: [{secretRef: {name: shop}}]
 config: {routes: [{path: "/*", upstream: "${SHOP_URL}"}]}
 `
 
+// Helm turns off into false, which the gateway must accept too.
+const offValues = `
+config:
+  log: {access: off}
+  server: {builtin: {metrics: off}, max_in_flight_per_client: unlimited}
+  otel: off
+  jwt: off
+  cors: off
+  routes: [{path: /a, upstream: "http://a", cache: off, rate_limit: off}]
+`
+
 // Each way to receive requests works with each kind of Redis. The other values and the address family take turns.
 func TestCombinationsOfValues(t *testing.T) {
 	t.Parallel()
@@ -142,7 +153,7 @@ func TestCombinationsOfValues(t *testing.T) {
 		{"platform", platformValues},
 		{"monitored", `{podMonitor: {enabled: true}, autoscaling: {enabled: true}, trustedProxies: ["fd00::/8"]}`},
 		{"one node", `{replicas: 1, networkPolicy: {enabled: false}, config: {jwt: [{name: a, jwks_url: "https://a.example.com/keys", issuer: a}]}}`},
-		{"off", `config: {log: {access: off}, server: {builtin: {metrics: off}}, routes: [{path: /a, upstream: "http://a", cache: off}]}`},
+		{"off", offValues},
 	}
 	for i, port := range ports {
 		for j, store := range stores {
