@@ -60,7 +60,7 @@ func TestUpstreamConfigValidate(t *testing.T) {
 	f(`hash_by: must be one of ip, user, scheme, host, uri, header:NAME, claim:NAME, query:NAME, cookie:NAME, got "header:"`, func(c *UpstreamConfig) { c.HashBy = "header:" })
 	f(`hash_by: must be one of ip, user, scheme, host, uri, header:NAME, claim:NAME, query:NAME, cookie:NAME, got "cookie"`, func(c *UpstreamConfig) { c.HashBy = "cookie" })
 	f("strip_prefix: must be", func(c *UpstreamConfig) { c.StripPrefix = "api" })
-	f("timeout_ms: must be between 1 and 3600000, got 0", func(c *UpstreamConfig) { c.TimeoutMS = 0 })
+	f("timeout_ms: must be between 1 and 3600000, or unlimited, got 0", func(c *UpstreamConfig) { c.TimeoutMS = 0 })
 	f("retry.attempts: must be between 0 and 10, got -1", func(c *UpstreamConfig) { c.Retry.Attempts = -1 })
 	f("idle_timeout_ms: ", func(c *UpstreamConfig) { c.IdleTimeoutMS = 0 })
 	f("retry.backoff_ms: ", func(c *UpstreamConfig) { c.Retry.BackoffMS = -1 })
@@ -68,7 +68,7 @@ func TestUpstreamConfigValidate(t *testing.T) {
 	f(`retry.methods[1]: must be a method such as GET`, func(c *UpstreamConfig) { c.Retry.Methods = []string{"GET", "get"} })
 	f("retry.statuses[0]: must be between 400 and 599, got 200", func(c *UpstreamConfig) { c.Retry.Statuses = []int{200} })
 	f("retry.budget_ratio: must be between 0 and 1, got 2", func(c *UpstreamConfig) { c.Retry.BudgetRatio = 2 })
-	f("connections.max: must be between 1 and 100000, got 0", func(c *UpstreamConfig) { c.Connections = &pool.ConnectionsConfig{} })
+	f("connections.max: must be between 1 and 100000, or unlimited, got 0", func(c *UpstreamConfig) { c.Connections = &pool.ConnectionsConfig{} })
 	f("connections.wait_ms: ", func(c *UpstreamConfig) { c.Connections = &pool.ConnectionsConfig{Max: 1, WaitMS: -1} })
 	check := func(path string, interval, timeout int) func(*UpstreamConfig) {
 		return func(c *UpstreamConfig) {

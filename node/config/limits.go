@@ -33,7 +33,7 @@ func (c *Config) LimitClaims() []string {
 func (c *Config) validatePlans() error {
 	var errs []error
 	if _, ok := c.Plans[DefaultPlan]; !ok && len(c.Plans) > 0 {
-		errs = append(errs, check.Errorf("plans."+DefaultPlan, "must be set for users without a plan; [] allows everything"))
+		errs = append(errs, check.Errorf("plans."+DefaultPlan, "must be set for users without a plan; off allows everything"))
 	}
 	for name, limits := range c.Plans {
 		errs = append(errs, check.Section("plans", limits.validate(name)))
