@@ -10,7 +10,7 @@ export const count = (n) => (n === null ? "–" : whole.format(n));
 export const measure = (n) => (n === null ? "–" : n >= 100 ? whole.format(n) : fine.format(n));
 
 /** A latency in milliseconds, with its unit. */
-export const latency = (ms) => (ms >= 1000 ? `${fine.format(ms / 1000)} s` : ms < 0.1 ? "< 0.1 ms" : `${ms.toFixed(ms < 10 ? 1 : 0)} ms`);
+export const latency = (ms) => (ms >= 1000 ? `${(ms / 1000).toFixed(ms < 10000 ? 2 : 0)} s` : ms < 0.1 ? "< 0.1 ms" : `${ms.toFixed(ms < 10 ? 1 : 0)} ms`);
 
 /** A ratio from 0 to 1. */
 export const percent = (ratio) => `${whole.format(ratio * 100)} %`;

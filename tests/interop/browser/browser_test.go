@@ -194,7 +194,7 @@ func (p *page) screenshots(name string) {
 	if *screenshots != "" {
 		p.resize("light", 390, 844)
 		p.screenshot(name + "-phone")
-		p.resize("light", 1400, 1200)
+		p.resize("light", 1400, 1270)
 		p.screenshot(name)
 	}
 }
