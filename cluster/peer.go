@@ -197,21 +197,15 @@ func (p *Peer) HealthScore() int {
 // short, it returns an error and closes the sockets anyway; the other members then detect a failed node.
 // Further calls return the first result.
 func (p *Peer) Leave(ctx context.Context) error {
-	p.leaveOnce.Do(func() { p.leaveErr = p.shutdown(ctx, true) })
+	p.leaveOnce.Do(func() { p.leaveErr = p.shutdown(ctx) })
 	return p.leaveErr
 }
 
-// Crash is like [Peer.Leave], but announces nothing, so that the others detect a failed node.
-func (p *Peer) Crash() error {
-	p.leaveOnce.Do(func() { p.leaveErr = p.shutdown(context.Background(), false) })
-	return p.leaveErr
-}
-
-func (p *Peer) shutdown(ctx context.Context, announces bool) error {
+func (p *Peer) shutdown(ctx context.Context) error {
 	p.lifecycleMu.Lock()
 	p.left = true
 	p.lifecycleMu.Unlock()
-	if announces {
+	if ctx.Err() == nil {
 		p.Send(p.Names(), leaveTopic, []byte(p.Name()))
 	}
 	p.stop()
@@ -223,11 +217,7 @@ func (p *Peer) shutdown(ctx context.Context, announces bool) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, leaveTimeout)
 	defer cancel()
-	var errs []error
-	if announces {
-		errs = append(errs, p.broadcastLeave(ctx, s))
-	}
-	errs = append(errs, p.waitForWorkers(ctx))
+	errs := []error{p.broadcastLeave(ctx, s), p.waitForWorkers(ctx)}
 	if err := s.list.Shutdown(); err != nil {
 		errs = append(errs, fmt.Errorf("cannot close gossip: %w", err))
 	}
