@@ -143,12 +143,10 @@ func (*durationFlag) Type() string { return "DURATION" }
 
 // Set parses a duration.
 func (d *durationFlag) Set(text string) error {
-	value, err := time.ParseDuration(text)
-	if number, isDays := strings.CutSuffix(text, "d"); isDays {
-		var days uint64
-		days, err = strconv.ParseUint(number, 10, 16) // with more bits, the duration could overflow
-		value = time.Duration(days) * 24 * time.Hour
+	if days, err := strconv.ParseInt(strings.TrimSuffix(text, "d"), 10, 32); err == nil && strings.HasSuffix(text, "d") {
+		text = fmt.Sprintf("%dh", 24*days)
 	}
+	value, err := time.ParseDuration(text)
 	if err != nil {
 		return errors.New("must be a duration such as 90s, 1h30m or 30d")
 	}
