@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -36,7 +37,7 @@ func (req *request) checkAdmission() error {
 // inflightLimits count the requests in progress on the node.
 type inflightLimits struct {
 	node     *budget.Budget
-	queued   budget.Counter // the subset of node that is queued by a limit
+	queued   atomic.Int64 // the subset of node that is queued by a limit
 	rejected prometheus.Counter
 }
 

@@ -14,11 +14,12 @@ import (
 // Wait implements [limits.Queue]. It waits until an admitted request can start.
 func (req *request) Wait(waiter limiter.Waiter) error {
 	p, c := req.pipeline, &req.snapshot.Config.Server
-	if most := maxQueued(c); most == 0 || !p.inflight.queued.TryAcquire(most) {
+	if most := maxQueued(c); p.inflight.queued.Add(1) > int64(most) {
+		p.inflight.queued.Add(-1)
 		waiter.Leave()
 		return problem.Overloaded.Because("too many requests are queued; %d can wait, because %w", most, explainCapacity(c))
 	}
-	defer p.inflight.queued.Release()
+	defer p.inflight.queued.Add(-1)
 	defer req.conn.WatchWhileQueued()()
 
 	start := p.options.Now()
