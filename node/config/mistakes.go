@@ -115,7 +115,7 @@ func (c *Config) validateStripPrefix(i int) error {
 
 // rejectIgnoredKeys reports the keys that have no effect because of other keys. The tag "needs" covers most of them.
 func (c *Config) rejectIgnoredKeys() error {
-	errs := []error{c.source.Ignored("", reflect.ValueOf(c))}
+	errs := []error{c.source.Ignored("", reflect.ValueOf(c)), c.requireOrigins("cors", &c.CORS)}
 	mayUseTLS := func(u proxy.WeightedURL) bool {
 		return strings.HasPrefix(u.URL, "https:") || strings.HasPrefix(u.URL, "h2:") || c.source.AsWritten(u.URL) != u.URL
 	}
@@ -124,6 +124,7 @@ func (c *Config) rejectIgnoredKeys() error {
 		reject := func(key string, isIgnored bool, reason string) {
 			errs = append(errs, check.If(isIgnored && c.source.IsSet(path+key), path+key, "has no effect %s", reason))
 		}
+		errs = append(errs, c.requireOrigins(path+"cors", r.CORS))
 		sendsNothing := len(r.upstreamURLs()) == 0 && (r.IsVariant() || len(c.variantsOf(i)) == 1) // variants inherit rules
 		reject("request_headers", sendsNothing, "without an upstream; for the client, write response_headers")
 		reject("rewrite", sendsNothing, "without an upstream; for the client, write redirect")
@@ -134,6 +135,12 @@ func (c *Config) rejectIgnoredKeys() error {
 		reject("deny", isEmpty && len(r.Deny) > 0, "if it is empty, because it adds to defaults.deny; move that to the routes that need it")
 	}
 	return errors.Join(errs...)
+}
+
+func (c *Config) requireOrigins(path string, cors *CORS) error {
+	isOn := c.source.IsSet(path) && !c.source.IsOff(path) && !c.source.Position(path+".allow_origins").HasVariable
+	return check.If(isOn && cors != nil && len(cors.AllowOrigins) == 0, path, "has no effect without allow_origins; "+
+		"write them in each cors section, or write cors: off")
 }
 
 func isUnnamedQuota(l RateLimit) bool { return l.Quota > 0 && l.Name == "" }

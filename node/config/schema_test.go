@@ -118,6 +118,7 @@ func TestDocumentedDefaults(t *testing.T) {
 	const base = `
 server: {http_port: "${NONE:-}"}
 redis: {addrs: ["${NONE:-}"]}
+cors: {allow_origins: "https://a.example"}
 jwt: {secret: a}
 forward_auth: {url: "http://a"}
 routes:
