@@ -101,7 +101,7 @@ func listBreakers(view *status.View) (_ any, rows []string) {
 		if b.Override != nil {
 			until = b.Override.Until
 		}
-		rows = append(rows, row(b.Backend, b.State, orEmpty(b.Since), strings.Join(b.By, ","), until))
+		rows = append(rows, row(b.Backend, b.State, b.Since, strings.Join(b.By, ","), until))
 	}
 	return view.Breakers, rows
 }

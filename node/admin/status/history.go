@@ -1,6 +1,7 @@
 package status
 
 import (
+	"cmp"
 	"slices"
 	"sync"
 	"time"
@@ -61,14 +62,11 @@ func (h *history) recordEvents(state clusterState, now time.Time) {
 	h.state = state
 }
 
-// snapshot returns the latest sample, the series, and the events with the newest first.
+// snapshot returns the latest sample or an empty one, the series, and the events with the newest first.
 func (h *history) snapshot() (*sample, map[string]series, []Event) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	events := slices.Clone(h.events)
+	events := cloneNonNil(h.events)
 	slices.Reverse(events)
-	if events == nil {
-		events = []Event{} // an empty list in JSON, not null
-	}
-	return h.latest, h.members, events
+	return cmp.Or(h.latest, &sample{}), h.members, events
 }

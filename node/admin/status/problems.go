@@ -34,7 +34,7 @@ func findProblems(view *View, known int) []Problem {
 			problems = append(problems, Problem{"certificate", c.Domain, "there is no valid certificate for " + c.Domain, ""})
 		}
 	}
-	return append([]Problem{}, problems...) // an empty list in JSON, not null
+	return cloneNonNil(problems)
 }
 
 func memberProblems(view *View, known int) (problems []Problem) {
@@ -128,17 +128,15 @@ func failingClass(r Responses) string {
 
 // routeProblems lists the routes that fail with a class of statuses, unless the problems of their upstreams say why.
 func routeProblems(view *View, class string, ofUpstreams []Problem) []Problem {
-	hasProblem, hasWorkingBackend := map[string]bool{}, map[string]bool{}
+	hasProblem, isDown := map[string]bool{}, map[string]bool{}
 	for _, p := range ofUpstreams {
 		hasProblem[p.Subject] = true
 	}
 	for _, b := range view.Backends {
-		hasWorkingBackend[b.Upstream] = hasWorkingBackend[b.Upstream] || !hasProblem[b.Backend] && !hasProblem[b.Upstream]
+		othersAreDown, hasOthers := isDown[b.Upstream]
+		isDown[b.Upstream] = (othersAreDown || !hasOthers) && (hasProblem[b.Backend] || hasProblem[b.Upstream])
 	}
-	works := func(upstream string) bool {
-		works, isKnown := hasWorkingBackend[upstream]
-		return works || !isKnown
-	}
+	works := func(upstream string) bool { return !isDown[upstream] }
 	problems := []Problem{} // an empty list in JSON, not null
 	for _, r := range view.Routes {
 		if r.Failing != class || len(r.Upstreams) > 0 && !slices.ContainsFunc(slices.Concat(r.Upstreams, r.Backups), works) {

@@ -55,7 +55,6 @@ func (c *Collector) RouteDetail(index int, withSettings bool) (RouteDetail, bool
 		return RouteDetail{}, false
 	}
 	latest, _, _ := c.history.snapshot()
-	latest = cmp.Or(latest, &sample{})
 	r := snapshot.Routes[index]
 	detail := RouteDetail{
 		Route: r.Label, Node: c.options.Cluster.Name(),
@@ -90,19 +89,17 @@ type Limit struct {
 	Strict bool   `json:"strict,omitempty"`
 }
 
-// addRoutes adds all routes, plans and limits, and the load of the backends. latest is nil before the first sample, and
-// its routes are ignored if it belongs to an earlier configuration.
+// addRoutes adds all routes, plans and limits, and the load of the backends. The routes of latest are ignored if it
+// belongs to an earlier configuration.
 func (c *Collector) addRoutes(view *View, latest *sample, statuses map[string]Status) {
 	snapshot, others := c.options.Pipeline.Snapshot(), newReports(statuses, c.options.Cluster.Name())
 	routeUsages := make([]routeUsage, len(snapshot.Routes))
-	if latest != nil && latest.snapshot == snapshot {
+	if latest.snapshot == snapshot {
 		copy(routeUsages, latest.routes)
 	}
-	if latest != nil {
-		view.Unmatched = others.addTo(latest.unmatched, pipeline.LabelUnmatched).load()
-		for i, b := range view.Backends {
-			view.Backends[i].Load = others.addTo(latest.backends[b.Backend], backendPrefix+b.Backend).load()
-		}
+	view.Unmatched = others.addTo(latest.unmatched, pipeline.LabelUnmatched).load()
+	for i, b := range view.Backends {
+		view.Backends[i].Load = others.addTo(latest.backends[b.Backend], backendPrefix+b.Backend).load()
 	}
 	view.Global, view.Plans, view.Routes = newLimits(snapshot.Limits.Global), []Plan{}, make([]Route, len(snapshot.Routes))
 	for _, name := range slices.Sorted(maps.Keys(snapshot.Limits.Plans)) {
@@ -116,7 +113,7 @@ func (c *Collector) addRoutes(view *View, latest *sample, statuses map[string]St
 
 func newRoute(r *routes.Route, c *config.Route, usage routeUsage) Route {
 	route := Route{
-		Route: r.Label, Methods: c.Methods, Auth: "none", Upstreams: []string{},
+		Route: r.Label, Methods: cloneNonNil(c.Methods), Auth: "none", Upstreams: []string{},
 		Load: usage.load(), Errors: usage.errors, Paths: c.Path, Hosts: c.Hosts,
 	}
 	if r.Upstream != nil {
@@ -142,9 +139,6 @@ func newRoute(r *routes.Route, c *config.Route, usage routeUsage) Route {
 	}
 	if r.Cache != nil {
 		route.CacheHitRatio = new(min(float64(usage.fromCache)/float64(max(usage.requests, 1)), 1))
-	}
-	if route.Methods == nil {
-		route.Methods = []string{} // an empty list in JSON, not null
 	}
 	return route
 }

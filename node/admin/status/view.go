@@ -84,12 +84,12 @@ type Redis struct {
 
 // Breaker is the circuit breaker of one backend on this node, and who opened it in the cluster.
 type Breaker struct {
-	Backend   string     `json:"backend"`
-	State     string     `json:"state"`
-	By        []string   `json:"by"`
-	Since     *time.Time `json:"since,omitempty"`
-	NextProbe *time.Time `json:"next_probe,omitempty"`
-	Override  *Override  `json:"override,omitempty"`
+	Backend   string    `json:"backend"`
+	State     string    `json:"state"`
+	By        []string  `json:"by"`
+	Since     time.Time `json:"since,omitzero"`
+	NextProbe time.Time `json:"next_probe,omitzero"`
+	Override  *Override `json:"override,omitempty"`
 }
 
 // Override is a state that an operator has set.
@@ -130,7 +130,7 @@ func (c *Collector) View() View {
 	cfg, statuses, members := o.Pipeline.Snapshot().Config, c.statuses.current(), o.Cluster.Members()
 	latest, histories, events := c.history.snapshot()
 	view := View{
-		Self: o.Cluster.Name(), Now: o.Now().UTC(), Warnings: append([]string{}, cfg.Warnings()...),
+		Self: o.Cluster.Name(), Now: o.Now().UTC(), Warnings: cloneNonNil(cfg.Warnings()),
 		Members: []Member{}, Breakers: []Breaker{}, Overload: sumOverloads(statuses), Events: events,
 		Certificates: o.Certificates(), Changes: o.Changes(), Keys: newKeys(o.Keys(maxShownKeys)),
 		Redis: Redis{Configured: cfg.Redis.Enabled()},
@@ -151,8 +151,8 @@ func (c *Collector) View() View {
 	}
 	for _, b := range o.Backends.Breakers() {
 		row := newBreaker(b)
-		if since, wasOpen := cmp.Or(latest, &sample{}).openSince[b.Backend]; wasOpen && row.isOpen() {
-			row.Since = &since
+		if since, wasOpen := latest.openSince[b.Backend]; wasOpen && row.isOpen() {
+			row.Since = since
 		}
 		view.Breakers = append(view.Breakers, row)
 	}
@@ -201,19 +201,12 @@ func majorityHash(members []cluster.Member, statuses map[string]Status) string {
 }
 
 func newBreaker(b breaker.Status) Breaker {
-	out := Breaker{Backend: b.Backend, State: b.State, By: b.By, Since: timeOrNil(b.Since), NextProbe: timeOrNil(b.NextProbe)}
-	if out.By == nil {
-		out.By = []string{} // an empty list in JSON, not null
-	}
+	out := Breaker{Backend: b.Backend, State: b.State, By: cloneNonNil(b.By), Since: b.Since, NextProbe: b.NextProbe}
 	if b.Override != breaker.Auto {
 		out.Override = &Override{State: b.Override.String(), By: b.OverrideBy, Until: b.OverrideUntil}
 	}
 	return out
 }
 
-func timeOrNil(t time.Time) *time.Time {
-	if t.IsZero() {
-		return nil
-	}
-	return &t
-}
+// cloneNonNil returns a copy of a list that is [] in JSON if it is empty, and not null.
+func cloneNonNil[T any](list []T) []T { return append([]T{}, list...) }
