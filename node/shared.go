@@ -76,4 +76,6 @@ func (n *Node) useStoreKeys(keys cluster.Keys) error {
 func (s *sharedState) isLoaded() bool { return s.revocations.IsLoaded() && s.apiKeys.IsLoaded() }
 
 // isAlone reports whether the node is standalone by design, with nowhere to replicate a change to.
-func (n *Node) isAlone() bool { return n.shared.store == nil && n.cluster.Expected() == 1 }
+func (n *Node) isAlone() bool {
+	return n.shared.store == nil && n.cluster.Expected() == 1 && len(n.cluster.Failed()) == 0
+}

@@ -177,6 +177,18 @@ func TestKeyChangesOfASingleNodeWithoutRedisAreNotDurable(t *testing.T) {
 	change("DELETE", "/keys/a", "")
 }
 
+// The first node of a cluster needs no cluster.join. The node that it has lost may only be cut off, and still accept the key.
+func TestNodeThatHasLostItsPeerIsNotAlone(t *testing.T) {
+	t.Parallel()
+	nodes := harness.StartProcesses(t, 2, harness.Config{Token: adminToken})
+	addKey(t, nodes[0], `{"name": "shop"}`)
+	nodes[1].Kill()
+	harness.WaitForMembers(t, nodes[:1])
+	if resp := nodes[0].AdminRequest("DELETE", "/keys/shop", ""); resp.Status != 202 || strings.Contains(resp.Body, `"alone"`) {
+		t.Errorf("got %d %s, want 202 without alone", resp.Status, resp.Body)
+	}
+}
+
 // Each kind of change is one line in the log of every node, and one row of its page.
 func TestEveryChangeIsRecordedOnAllNodes(t *testing.T) {
 	t.Parallel()
