@@ -150,16 +150,16 @@ func TestKeyErrors(t *testing.T) {
 		})
 	}
 	f("POST", "/keys", `{}`, 400, `"field":"name"`)
-	f("POST", "/keys", `{"name": "file"}`, 409, "must differ")
+	f("POST", "/keys", `{"name": "file"}`, 409, "already exists")
 	f("POST", "/keys", `{"name": "a", "scopes": "b"}`, 400, `unknown field \"scopes\"`)
 	f("POST", "/keys", `{"name": "a", "claims": {"rpm": 60}}`, 400, `"field":"claims`)
 	f("POST", "/keys", `{"name": "a", "expires_at": "2001-01-01T00:00:00Z"}`, 400, "must be in the future")
 	f("DELETE", "/keys/file", "", 409, "in the configuration")
-	f("DELETE", "/keys/a", "", 404, "GET /keys")
+	f("DELETE", "/keys/a", "", 404, "no API key")
 	f("PATCH", "/keys/file", `{"scope": "a"}`, 409, "in the configuration")
 	f("PATCH", "/keys/a", `{"name": "b"}`, 400, `unknown field \"name\"`)
 	f("POST", "/keys/a/rotate", `{}`, 400, "must be from 0 to 31622400, got null")
-	f("POST", "/keys/a/rotate", `{"overlap_s": 1}`, 404, "GET /keys")
+	f("POST", "/keys/a/rotate", `{"overlap_s": 1}`, 404, "no API key")
 	f("GET", "/keys?limit=0", "", 400, "must be from 1 to 1000")
 }
 
