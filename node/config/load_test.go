@@ -65,6 +65,8 @@ func TestDefaultsOfAnIssuerFollowFromItsKeys(t *testing.T) {
 	const needsIssuer = "jwt.issuer: must be written with jwks_url or public_key_file, got none"
 	f("{"+jwks+", algorithms: [RS256]}", needsIssuer)
 	f("[{public_key_file: key.pem}]", needsIssuer)
+	f(`{issuer: "${ISSUER:-}", `+jwks+"}", needsIssuer)
+	f(`{issuer: "${ISSUER:-}", jwks_url: "${JWKS_URL:-}", secret: a}`, "[HS256]")
 	f("{secret: a}", "[HS256]")
 	f(`{issuer: "", `+jwks+"}", "["+public)
 	f("{issuer: a, public_key_file: key.pem}", "["+public)
