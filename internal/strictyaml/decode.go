@@ -67,6 +67,9 @@ type decoder struct {
 }
 
 func newDecoder(options Options) *decoder {
+	if options.Lookup == nil {
+		options.Lookup = func(string) (string, bool) { return "", false }
+	}
 	return &decoder{
 		options: options, positions: map[string]Position{}, replaced: map[string][]*yaml.Node{},
 		written: map[string]string{},
@@ -188,7 +191,7 @@ func (d *decoder) decodeSwitch(n *yaml.Node, dst reflect.Value, path string) boo
 		return false
 	}
 	hasShorthand := dst.Type().Implements(reflect.TypeFor[shorthand]())
-	text, _ := expand(n.Value, d.lookup) // if that fails, the text is no section either
+	text, _ := expand(n.Value, d.options.Lookup) // if that fails, the text is no section either
 	isOn, isSwitch := parseBool(text)
 	switch required := d.key.Tag.Get("required"); {
 	case !hasShorthand && d.markIfUnknown(n, path):
@@ -233,10 +236,8 @@ func (d *decoder) decodeStruct(n *yaml.Node, dst reflect.Value, path string) {
 		return
 	}
 	seen := map[string]bool{}
-	content := d.withMergedKeys(n, path)
-	for i := 0; i+1 < len(content); i += 2 {
-		key, val := content[i], content[i+1]
-		name := key.Value
+	for _, e := range d.entries(n, path, map[*yaml.Node]bool{}) {
+		key, val, name := e.key, e.value, e.key.Value
 		keyPath := join(path, name)
 		field, known := fields[name]
 		switch {
@@ -297,7 +298,7 @@ func (d *decoder) expandElement(n *yaml.Node, typ reflect.Type) []*yaml.Node {
 	if typ.Kind() == reflect.Struct || n.Kind != yaml.ScalarNode || !strings.Contains(n.Value, "${") {
 		return []*yaml.Node{n}
 	}
-	text, err := expand(n.Value, d.lookup)
+	text, err := expand(n.Value, d.options.Lookup)
 	if err == nil && text == "" {
 		return nil
 	}
@@ -321,13 +322,12 @@ func (d *decoder) decodeMap(n *yaml.Node, dst reflect.Value, path string) {
 		return
 	}
 	out := reflect.MakeMap(dst.Type())
-	content := d.withMergedKeys(n, path)
-	for i := 0; i+1 < len(content); i += 2 {
-		key := content[i].Value
+	for _, e := range d.entries(n, path, map[*yaml.Node]bool{}) {
+		key := e.key.Value
 		elem := newValue(dst.Type().Elem())
-		d.decodeField(content[i+1], Field{d.key.entry(key), elem.Elem()}, path)
+		d.decodeField(e.value, Field{d.key.entry(key), elem.Elem()}, path)
 		if out.MapIndex(reflect.ValueOf(key)).IsValid() {
-			d.fail(content[i], join(path, key), "must appear once, got a duplicate")
+			d.fail(e.key, join(path, key), "must appear once, got a duplicate")
 		}
 		out.SetMapIndex(reflect.ValueOf(key), elem.Elem())
 	}
@@ -355,7 +355,7 @@ func (d *decoder) decodeScalar(n *yaml.Node, dst reflect.Value, path string) {
 		return
 	}
 	text, err := expand(n.Value, func(name string) (string, bool) {
-		value, isSet := d.lookup(name)
+		value, isSet := d.options.Lookup(name)
 		if d.options.Quote != nil {
 			value = d.options.Quote(d.key, value)
 		}
@@ -394,19 +394,12 @@ func (d *decoder) decodeScalar(n *yaml.Node, dst reflect.Value, path string) {
 	}
 }
 
-func (d *decoder) lookup(name string) (string, bool) {
-	if d.options.Lookup == nil {
-		return "", false
-	}
-	return d.options.Lookup(name)
-}
-
 // markIfUnknown reports whether a value becomes a placeholder, and records that in its position.
 func (d *decoder) markIfUnknown(n *yaml.Node, path string) bool {
 	if !d.options.AllowsUnset {
 		return false
 	}
-	_, err := expand(n.Value, d.lookup)
+	_, err := expand(n.Value, d.options.Lookup)
 	isUnknown := errors.Is(err, errNoDefault)
 	if isUnknown {
 		d.positions[path] = Position{Line: n.Line, Column: n.Column, HasVariable: true, IsUnknown: true, Key: d.key}

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"unicode/utf8"
 
 	"go.yaml.in/yaml/v3"
 
@@ -177,13 +178,13 @@ func (d *Document) redact(n *yaml.Node) {
 	d.redactLong(n, first, start)
 }
 
+// quotedText matches a value whose closing quote is on the same line. In single quotes, two of them are an escape.
+var quotedText = regexp.MustCompile(`^("(?:\\.|[^"\\])*"|'(?:''|[^'])*')(?:[^']|$)`)
+
 // redactLong replaces a value that is quoted or has several lines. It may replace more than the value, but never less.
 func (d *Document) redactLong(n *yaml.Node, first []rune, start int) {
-	quote := '"'
-	if n.Style&yaml.SingleQuotedStyle != 0 {
-		quote = '\''
-	}
-	if end := closingQuote(first, start, quote); end > 0 {
+	if m := quotedText.FindStringSubmatch(string(first[start:])); m != nil {
+		end := start + utf8.RuneCountInString(m[1]) - 1
 		d.lines[n.Line-1] = string(first[:start+1]) + strings.Repeat("*", end-start-1) + string(first[end:])
 		return
 	}
@@ -196,24 +197,6 @@ func (d *Document) redactLong(n *yaml.Node, first []rune, start int) {
 		}
 		d.lines[i] = secret.Mask
 	}
-}
-
-// closingQuote returns the position of the closing quote, and 0 if it is not on this line.
-func closingQuote(line []rune, start int, quote rune) int {
-	if start >= len(line) || line[start] != quote {
-		return 0
-	}
-	for i := start + 1; i < len(line); i++ {
-		switch {
-		case line[i] == '\\' && quote == '"':
-			i++
-		case line[i] == quote && quote == '\'' && i+1 < len(line) && line[i+1] == quote:
-			i++
-		case line[i] == quote:
-			return i
-		}
-	}
-	return 0
 }
 
 // Join returns the errors of the decoder and the errors that later checks have found, with their positions. Each value

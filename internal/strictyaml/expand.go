@@ -3,6 +3,7 @@ package strictyaml
 import (
 	"errors"
 	"fmt"
+	"regexp"
 	"strings"
 )
 
@@ -49,10 +50,12 @@ func expand(text string, lookup Lookup) (string, error) {
 	}
 }
 
+var variableName = regexp.MustCompile(`^[A-Za-z_]\w*$`)
+
 // evaluate returns the value of the expression between ${ and }.
 func evaluate(expr string, lookup Lookup) (string, error) {
 	name, fallback, hasFallback := strings.Cut(expr, ":-")
-	if !isVariableName(name) {
+	if !variableName.MatchString(name) {
 		return "", errors.New("must name a variable as ${NAME} or ${NAME:-default}, or write $${ for a literal ${")
 	}
 	value, set := lookup(name)
@@ -63,17 +66,6 @@ func evaluate(expr string, lookup Lookup) (string, error) {
 		return "", fmt.Errorf("environment variable %s is not set and ${%s} %w", name, name, errNoDefault)
 	}
 	return value, nil
-}
-
-func isVariableName(s string) bool {
-	for i, r := range s {
-		letter := r == '_' || 'a' <= r && r <= 'z' || 'A' <= r && r <= 'Z'
-		digit := '0' <= r && r <= '9'
-		if !letter && (i == 0 || !digit) {
-			return false
-		}
-	}
-	return s != ""
 }
 
 // isVariable reports whether a text is one variable such as ${NAME:-default}, and nothing else.

@@ -1,15 +1,17 @@
 package strictyaml
 
-import "go.yaml.in/yaml/v3"
+import (
+	"slices"
 
-// withMergedKeys returns the keys and values of a section, including what merge keys such as `<<: *defaults` add. The
-// section's own keys win, and then the first merged section.
-func (d *decoder) withMergedKeys(n *yaml.Node, path string) []*yaml.Node {
-	return d.mergeKeys(n, path, map[*yaml.Node]bool{})
-}
+	"go.yaml.in/yaml/v3"
+)
 
-// mergeKeys is withMergedKeys without the sections in done, because a section can contain itself.
-func (d *decoder) mergeKeys(n *yaml.Node, path string, done map[*yaml.Node]bool) []*yaml.Node {
+// entry is a key of a section and its value.
+type entry struct{ key, value *yaml.Node }
+
+// entries returns the entries of a section, including what merge keys such as `<<: *defaults` add. The section's own
+// keys win, and then the first merged section. It skips the sections in done, because a section can contain itself.
+func (d *decoder) entries(n *yaml.Node, path string, done map[*yaml.Node]bool) (all []entry) {
 	for n.Kind == yaml.AliasNode {
 		n = n.Alias
 	}
@@ -21,13 +23,12 @@ func (d *decoder) mergeKeys(n *yaml.Node, path string, done map[*yaml.Node]bool)
 		d.fail(n, join(path, "<<"), "must be a section of keys, or a list of them, got %s", TypeOf(n))
 		return nil
 	}
-	var content, others []*yaml.Node
-	for i := 0; i+1 < len(n.Content); i += 2 {
-		key, value := n.Content[i], n.Content[i+1]
-		switch {
+	var others []*yaml.Node
+	for pair := range slices.Chunk(n.Content, 2) {
+		switch key, value := pair[0], pair[1]; {
 		case key.Tag != "!!merge" || path == "":
 			// A file must show which sections it has, because some belong to the node.
-			content = append(content, key, value)
+			all = append(all, entry{key, value})
 		case value.Kind == yaml.SequenceNode:
 			others = append(others, value.Content...)
 		default:
@@ -35,24 +36,17 @@ func (d *decoder) mergeKeys(n *yaml.Node, path string, done map[*yaml.Node]bool)
 		}
 	}
 	for _, other := range others {
-		content = append(content, d.withoutKeysOf(content, d.mergeKeys(other, path, done), path)...)
-	}
-	return content
-}
-
-// withoutKeysOf returns the keys and values of added whose keys are not in content.
-func (d *decoder) withoutKeysOf(content, added []*yaml.Node, path string) []*yaml.Node {
-	known := map[string]bool{}
-	for i := 0; i < len(content); i += 2 {
-		known[content[i].Value] = true
-	}
-	var others []*yaml.Node
-	for i := 0; i < len(added); i += 2 {
-		if key := added[i].Value; known[key] {
-			d.replaced[join(path, key)] = append(d.replaced[join(path, key)], added[i+1])
-		} else {
-			others = append(others, added[i], added[i+1])
+		known := map[string]bool{}
+		for _, e := range all {
+			known[e.key.Value] = true
+		}
+		for _, e := range d.entries(other, path, done) {
+			if at := join(path, e.key.Value); known[e.key.Value] {
+				d.replaced[at] = append(d.replaced[at], e.value)
+			} else {
+				all = append(all, e)
+			}
 		}
 	}
-	return others
+	return all
 }

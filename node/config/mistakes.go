@@ -115,7 +115,7 @@ func (c *Config) validateStripPrefix(i int) error {
 
 // rejectIgnoredKeys reports the keys that have no effect because of other keys. The tag "needs" covers most of them.
 func (c *Config) rejectIgnoredKeys() error {
-	errs := []error{c.source.Ignored("", reflect.ValueOf(c)), c.requireOrigins("cors", &c.CORS)}
+	errs := []error{c.source.Ignored(c), c.requireOrigins("cors", &c.CORS)}
 	mayUseTLS := func(u proxy.WeightedURL) bool {
 		return strings.HasPrefix(u.URL, "https:") || strings.HasPrefix(u.URL, "h2:") || c.source.AsWritten(u.URL) != u.URL
 	}
