@@ -156,28 +156,18 @@ func (l Issuers) Validate() error {
 		return check.Errorf("jwt", "must have an entry, got an empty list")
 	}
 	var problems []error
+	seen := map[[2]string]bool{}
+	requireUnique := func(i int, key, value string) {
+		problems = append(problems, check.If(len(l) > 1 && (value == "" || seen[[2]string{key, value}]),
+			l.Path(i, key), "must be unique and not empty, got %q", value))
+		seen[[2]string{key, value}] = true
+	}
 	for i, c := range l {
 		problems = append(problems, check.Section(check.Element("jwt", i, len(l)), errors.Join(c.problems()...)))
-		if len(l) > 1 {
-			problems = append(problems, l.uniqueProblems(i)...)
-		}
+		requireUnique(i, "name", c.Name)
+		requireUnique(i, "issuer", c.Issuer)
 	}
 	return errors.Join(problems...)
-}
-
-// uniqueProblems checks the settings that must be unique per entry.
-func (l Issuers) uniqueProblems(i int) []error {
-	var problems []error
-	c := l[i]
-	for _, field := range []struct{ name, value string }{{"name", c.Name}, {"issuer", c.Issuer}} {
-		others := slices.ContainsFunc(l[:i], func(other Config) bool {
-			return field.name == "name" && other.Name == field.value || field.name == "issuer" && other.Issuer == field.value
-		})
-		if field.value == "" || others {
-			problems = append(problems, check.Errorf(l.Path(i, field.name), "must be unique and not empty, got %q", field.value))
-		}
-	}
-	return problems
 }
 
 // VerifiesTokens reports whether any keys are configured.

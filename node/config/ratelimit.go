@@ -1,8 +1,10 @@
 package config
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"reflect"
 	"regexp"
 	"slices"
 	"strconv"
@@ -15,6 +17,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
 	"github.com/go-api-gateway-pro/gateway/internal/meter"
 	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
+	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 )
 
@@ -92,16 +95,13 @@ func (k KeyBy) Scope() string {
 // not depend on it.
 func (l *RateLimit) Limit(owner string) limiter.Limit {
 	limit := limiter.Limit{
-		ID: owner, Name: l.Name, Scope: l.KeyBy.Scope(), CostFrom: l.CostFrom,
+		ID: owner, Name: cmp.Or(l.Name, l.defaultName()), Scope: l.KeyBy.Scope(), CostFrom: l.CostFrom,
 		Strict: l.Strict, Shadow: l.Shadow, OnRedisDown: l.OnRedisDown, Wait: time.Duration(l.WaitMS) * time.Millisecond,
 	}
 	if suffix := l.idSuffix(); l.Name != "" {
 		limit.ID = suffix
 	} else if suffix != "" {
 		limit.ID += "|" + suffix
-	}
-	if limit.Name == "" {
-		limit.Name = l.defaultName()
 	}
 	switch {
 	case l.Quota != 0:
@@ -110,14 +110,8 @@ func (l *RateLimit) Limit(owner string) limiter.Limit {
 	case l.Concurrency != 0:
 		limit.Kind, limit.Capacity = limiter.Concurrency, l.Concurrency
 	default:
-		limit.Rate, limit.Period = l.RPS, l.period()
-		if limit.Rate == 0 {
-			limit.Rate = l.Rate
-		}
-		limit.Capacity = l.Burst
-		if limit.Capacity == 0 {
-			limit.Capacity = max(limit.Rate, 1)
-		}
+		limit.Rate, limit.Period = cmp.Or(l.RPS, l.Rate), l.period()
+		limit.Capacity = cmp.Or(l.Burst, max(limit.Rate, 1))
 	}
 	return limit
 }
@@ -166,24 +160,10 @@ func (l *RateLimit) Settings() string {
 		keyBy = "[" + keyBy + "]"
 	}
 	text := "{key_by: " + keyBy
-	for _, s := range []struct {
-		key   string
-		value any
-	}{
-		{"rps", l.RPS},
-		{"rate", l.Rate},
-		{"quota", l.Quota},
-		{"concurrency", l.Concurrency},
-		{"per", l.Per},
-		{"burst", l.Burst},
-		{"cost", l.Cost},
-		{"cost_from", l.CostFrom},
-		{"block_s", l.BlockS},
-		{"number_from", l.NumberFrom},
-		{"wait_ms", l.WaitMS},
-	} {
-		if s.value != 0 && s.value != "" {
-			text += fmt.Sprintf(", %s: %v", s.key, s.value)
+	values := strictyaml.FieldsOf(reflect.ValueOf(*l))
+	for key := range strings.FieldsSeq("rps rate quota concurrency per burst cost cost_from block_s number_from wait_ms") {
+		if !values[key].IsZero() {
+			text += fmt.Sprintf(", %s: %v", key, values[key])
 		}
 	}
 	return text + "}"
@@ -215,12 +195,7 @@ func (l *RateLimit) variant() string {
 	return l.Per
 }
 
-func (l *RateLimit) unit() string {
-	if l.Per == "" {
-		return "second"
-	}
-	return l.Per
-}
+func (l *RateLimit) unit() string { return cmp.Or(l.Per, "second") }
 
 func (l *RateLimit) period() time.Duration {
 	switch l.Per {

@@ -104,8 +104,3 @@ func (e ErrorPages) Load() (problem.Templates, error) {
 	}
 	return t, errors.Join(errs...)
 }
-
-func (e ErrorPages) validate() error {
-	_, err := e.Load()
-	return err
-}

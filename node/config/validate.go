@@ -23,6 +23,7 @@ import (
 // validate returns all problems. Each is a [check.FieldError].
 func (c *Config) validate() error {
 	_, callersErr := clientip.ParseNetworks("otel.trusted_callers", c.Otel.TrustedCallers)
+	_, pagesErr := c.ErrorPages.Load()
 	errs := []error{
 		check.Section("server", c.Server.Validate()),
 		check.Section("admin", c.Admin.Validate()),
@@ -36,7 +37,7 @@ func (c *Config) validate() error {
 		check.If(c.JWTCookie != "" && !httptoken.IsValid(c.JWTCookie), "jwt_cookie", "must be a cookie name, got %q", c.JWTCookie),
 		check.Section("api_key_auth", c.APIKeyAuth.Validate()),
 		check.Section("cors", c.CORS.Validate()),
-		c.ErrorPages.validate(),
+		pagesErr,
 		check.Section("forward_auth", c.ForwardAuth.Validate()),
 		c.GlobalRateLimit.validate("global_rate_limit"),
 		c.validatePlans(),
