@@ -243,6 +243,7 @@ func (d *decoder) decodeStruct(n *yaml.Node, dst reflect.Value, path string) {
 		switch {
 		case seen[name]:
 			d.fail(key, keyPath, "must appear once, got a duplicate")
+			d.secrets = append(d.secrets, val) // it is not decoded, and may be a secret
 		case path == "" && IsExtension(key.Value):
 			d.secrets = append(d.secrets, val) // it may contain secrets
 			if err := val.Decode(new(any)); err != nil {

@@ -187,4 +187,7 @@ func TestSourceLinesHideSecrets(t *testing.T) {
 	f("{x-a: {b: planted}, server: 5}")
 	f("{server: {host: \"http://me:planted@example.com\", port: x}}")
 	f("{kyes: planted}")
+	f("keys: []\nkeys: planted")
+	f(`{keys: ["é\" planted", 'é'' planted'], server: 5}`)
+	f("{server: 5, keys: 'a'' planted\n  b'}")
 }
