@@ -123,9 +123,11 @@ func DefaultUpstreamConfig() UpstreamConfig {
 // Validate returns all problems joined. Each is a [check.FieldError].
 func (c UpstreamConfig) Validate() error {
 	health := cmp.Or(c.HealthCheck, &pool.HealthCheckConfig{})
+	_, isValue := reqvalue.ParseName(c.HashBy)
 	return errors.Join(
 		c.checkURLs(),
-		checkBalance(c.Balance, c.HashBy),
+		check.OneOf("balance", c.Balance, balanceP2C, balanceRoundRobin, balanceHash),
+		check.If(!isValue, "hash_by", "must be one of %s, got %q", reqvalue.Allowed, c.HashBy),
 		check.If(c.StripPrefix != "" && !router.IsPlainPath(c.StripPrefix),
 			"strip_prefix", "must be a canonical path such as /api/users, got %q", c.StripPrefix),
 		checkHost("upstream_host", c.UpstreamHost),
@@ -244,14 +246,6 @@ func (c RetryConfig) validate() error {
 		errs = append(errs, check.Between(fmt.Sprintf("retry.statuses[%d]", i), status, 400, 599))
 	}
 	return errors.Join(errs...)
-}
-
-func checkBalance(balance, hashBy string) error {
-	if err := check.OneOf("balance", balance, balanceP2C, balanceRoundRobin, balanceHash); err != nil {
-		return err
-	}
-	_, isValue := reqvalue.ParseName(hashBy)
-	return check.If(!isValue, "hash_by", "must be one of %s, got %q", reqvalue.Allowed, hashBy)
 }
 
 // upstreamURL is a parsed URL of the configuration.

@@ -100,8 +100,8 @@ func TestUpstreamConfigValidate(t *testing.T) {
 func TestUpstreamConfigReportsAllProblems(t *testing.T) {
 	t.Parallel()
 	err := UpstreamConfig{URL: "http://u:secret@x", Breaker: &breaker.Config{}}.Validate()
-	if err == nil || strings.Count(err.Error(), "\n") != 6 {
-		t.Errorf("got %v, want seven problems", err)
+	if err == nil || strings.Count(err.Error(), "\n") != 7 {
+		t.Errorf("got %v, want eight problems", err)
 	}
 	if err != nil && strings.Contains(err.Error(), "secret") {
 		t.Errorf("the error shows the password: %v", err)

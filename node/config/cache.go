@@ -3,10 +3,8 @@ package config
 import (
 	"cmp"
 	"errors"
-	"fmt"
 
 	"github.com/go-api-gateway-pro/gateway/internal/check"
-	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
 )
 
@@ -41,14 +39,10 @@ func (c *Cache) validateSize(cacheBytes int) error {
 
 // Validate returns all errors of the section.
 func (c *Cache) Validate() error {
-	errs := []error{
+	return errors.Join(
 		check.Between("ttl_s", c.TTLS, 0, maxStaleS),
 		check.Between("stale_if_error_s", c.StaleIfErrorS, 0, maxStaleS),
 		check.Between("max_body_bytes", c.MaxBodyBytes, 0, 1<<30),
-	}
-	for i, name := range c.Vary {
-		errs = append(errs, check.If(!httptoken.IsValid(name),
-			fmt.Sprintf("vary[%d]", i), "must be the name of a header, got %q", name))
-	}
-	return errors.Join(errs...)
+		checkHeaderNames("vary", c.Vary),
+	)
 }

@@ -48,14 +48,13 @@ func (c *ForwardAuth) Validate() error {
 		checkServiceURL(c.URL), check.Between("timeout_ms", c.TimeoutMS, 1, 60_000),
 		check.Between("ttl_s", c.TTLS, 0, 3600), check.Between("stale_if_error_s", c.StaleIfErrorS, 0, 86_400),
 		checkHeaderNames("request_headers", c.RequestHeaders), checkHeaderNames("upstream_headers", c.UpstreamHeaders),
+		check.If(c.UserHeader != "" && !httptoken.IsValid(c.UserHeader),
+			"user_header", "must be the name of a header, got %q", c.UserHeader),
 	}
 	for i, name := range c.UpstreamHeaders {
 		if problem := auth.HeaderProblem(name); problem != "" && !strings.EqualFold(name, "Authorization") {
 			problems = append(problems, check.Errorf(fmt.Sprintf("upstream_headers[%d]", i), "%s, got %q", problem, name))
 		}
-	}
-	if c.UserHeader != "" {
-		problems = append(problems, checkHeaderNames("user_header", []string{c.UserHeader}))
 	}
 	for _, claim := range slices.Sorted(maps.Keys(c.Claims)) {
 		if claim == "" || !httptoken.IsValid(c.Claims[claim]) {
@@ -87,10 +86,10 @@ func checkServiceURL(text string) error {
 }
 
 func checkHeaderNames(field string, names []string) error {
+	var errs []error
 	for i, name := range names {
-		if !httptoken.IsValid(name) {
-			return check.Errorf(fmt.Sprintf("%s[%d]", field, i), "must be the name of a header, got %q", name)
-		}
+		errs = append(errs, check.If(!httptoken.IsValid(name),
+			fmt.Sprintf("%s[%d]", field, i), "must be the name of a header, got %q", name))
 	}
-	return nil
+	return errors.Join(errs...)
 }

@@ -31,6 +31,7 @@ func TestInvalidForwardAuth(t *testing.T) {
 	f("timeout_ms: must be between 1 and 60000, got 0", func(c *ForwardAuth) { c.TimeoutMS = 0 })
 	f("ttl_s: must be between", func(c *ForwardAuth) { c.TTLS = -1 })
 	f(`request_headers[0]: must be the name of a header, got "a b"`, func(c *ForwardAuth) { c.RequestHeaders = []string{"a b"} })
+	f(`user_header: must be the name of a header, got "a b"`, func(c *ForwardAuth) { c.UserHeader = "a b" })
 	f("upstream_headers[1]: ", func(c *ForwardAuth) { c.UpstreamHeaders = []string{"Authorization", "Content-Length"} })
 	f("claims.tenant: must map a claim to a header", func(c *ForwardAuth) { c.UserHeader, c.Claims = "X-User", map[string]string{"tenant": ""} })
 }
