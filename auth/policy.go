@@ -13,7 +13,7 @@ type Credentials struct {
 	Authorization []byte // value of the Authorization header, which can contain a token or an API key
 	APIKey        []byte // from one of the places in [KeyAuth]
 	KeyName       []byte // the name that APIKey must have, from Basic authentication; nil: any
-	Cookie        []byte // value of the cookie named in Config.Cookie
+	Cookie        []byte // value of the cookie named in jwt_cookie
 	Certificate   []byte // client certificate that the TLS handshake has verified, in DER
 	// Parameter is the value of KeyAuth.Query. It may be meant for the upstream, so it only counts if there is nothing else.
 	Parameter []byte

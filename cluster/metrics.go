@@ -41,7 +41,7 @@ func (p *Peer) registerGauges(reg prometheus.Registerer) {
 	metric.GaugeFunc(reg, "gateway_cluster_nodes_lost", "Nodes that stopped responding within the last hour without leaving.",
 		func() float64 { return float64(len(p.table.lostAddrs())) })
 	metric.GaugeFunc(reg, "gateway_cluster_clock_offset_seconds",
-		"Largest difference between the clocks of this node and a node; 0 if it is at most 5 seconds.",
+		"Largest difference between the clocks of this node and another; 0 if it is at most 5 seconds.",
 		func() float64 { return p.table.largestClockOffset().Seconds() })
 	metric.GaugeFunc(reg, "gateway_cluster_health_score", "1 while this node processes gossip too slowly or its probes fail; 0 is healthy.",
 		func() float64 { return float64(p.HealthScore()) })

@@ -69,7 +69,7 @@ type WeightedURL struct {
 	// Backup means that the upstream only gets requests while no other one of the route is available.
 	Backup bool `yaml:"backup"`
 	// RequestHeaders apply after the rules of the route, and only to requests for this upstream.
-	RequestHeaders rewrite.Rules[secret.String] `yaml:"request_headers" is:"off placeholder" required:"rules" required:"rules"`
+	RequestHeaders rewrite.Rules[secret.String] `yaml:"request_headers" is:"off placeholder" required:"rules"`
 }
 
 func (w WeightedURL) weight() int { return *cmp.Or(w.Weight, new(1)) }
