@@ -12,7 +12,8 @@ import (
 type schemaOptions struct {
 	strictyaml.Options
 
-	// Shared has a path for each section that occurs in several places. The schema describes it once, at that path.
+	// Shared has a path for each section that occurs in several places or in a list, which also accepts a single value.
+	// The schema describes it once, at that path.
 	Shared map[reflect.Type]string
 	// Describe returns the description of the key at a path.
 	Describe func(path string) string
@@ -48,7 +49,7 @@ func generateSchema(defaults any, options schemaOptions) map[string]any {
 	return root
 }
 
-func definitionName(path string) string { return strings.TrimSuffix(path, "[]") }
+func definitionName(path string) string { return strings.ReplaceAll(path, "[]", "") }
 
 func refTo(path string) schema { return schema{"$ref": "#/$defs/" + definitionName(path)} }
 

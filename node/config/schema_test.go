@@ -19,6 +19,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
+	"github.com/go-api-gateway-pro/gateway/proxy"
 )
 
 var updateSchema = flag.Bool("update-schema", false, "write config.schema.json")
@@ -93,6 +94,9 @@ func TestSchemaIsCurrent(t *testing.T) {
 		Shared: map[reflect.Type]string{
 			reflect.TypeFor[Route](): "routes[]", reflect.TypeFor[RateLimit](): "rate_limit", reflect.TypeFor[CORS](): "cors",
 			reflect.TypeFor[auth.Config](): "jwt", reflect.TypeFor[ForwardAuth](): "forward_auth",
+			reflect.TypeFor[auth.APIKey](): "api_keys[]", reflect.TypeFor[Account](): "admin.tokens[]",
+			reflect.TypeFor[Certificate]():       "server.tls.certificates[]",
+			reflect.TypeFor[proxy.WeightedURL](): "routes[].upstreams[]",
 		},
 	})
 	for key := range unused {
