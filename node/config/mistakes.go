@@ -115,7 +115,11 @@ func (c *Config) validateStripPrefix(i int) error {
 
 // rejectIgnoredKeys reports the keys that have no effect because of other keys. The tag "needs" covers most of them.
 func (c *Config) rejectIgnoredKeys() error {
-	errs := []error{c.source.Ignored(c), c.requireOrigins("cors", &c.CORS)}
+	hasJWT := c.source.IsSet("jwt") && !c.source.IsOff("jwt") || c.source.Position("jwt").HasVariable
+	errs := []error{
+		c.source.Ignored(c), c.requireOrigins("cors", &c.CORS),
+		check.If(c.JWTCookie != "" && !hasJWT, "jwt_cookie", "has no effect without jwt; write that, or delete this key"),
+	}
 	mayUseTLS := func(u proxy.WeightedURL) bool {
 		return strings.HasPrefix(u.URL, "https:") || strings.HasPrefix(u.URL, "h2:") || c.source.AsWritten(u.URL) != u.URL
 	}

@@ -109,6 +109,8 @@ func TestIgnoredKeysAreErrors(t *testing.T) {
 	f(route(`hash_by: ip, balance: round_robin`), "has no effect without balance: hash")
 	f(route(`hash_by: ip, balance: hash`), "")
 	f("cors: {allow_origins: '*'}\n"+route(`cors: {max_age_s: 5}`), "routes[0].cors: has no effect without allow_origins")
+	f(`jwt_cookie: session`, "jwt_cookie: has no effect without jwt")
+	f("jwt_cookie: session\njwt: {secret: '${EMPTY}'}", "")
 	f(route(`cors: {}`), "or write cors: off")
 	f(`cors: {allow_origins: [], allow_credentials: true}`, "cors: has no effect without allow_origins")
 	f("cors: {allow_origins: '${EMPTY}', max_age_s: 5}\n"+route(`cors: off`), "")
