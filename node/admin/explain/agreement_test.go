@@ -41,11 +41,11 @@ jwt: {secret: %q, forward_claims: {sub: X-User-ID, team: X-Team}}
 forward_jwt: %s
 api_keys: [{name: ci, hash: %q, scope: read}]
 api_key_auth: {query: k, forward: %s}
-cors: {allow_origins: [%s]}
+cors: %s
 defaults: {timeout_ms: 60000}
 routes:
 `, d.one("", "127.0.0.1"), harness.Secret, d.one("true", "false"), keyHash, d.one("true", "false"),
-		d.one("", `"https://app.test"`))
+		d.one("off", `{allow_origins: "https://app.test"}`))
 	var match []string
 	for range 14 {
 		keys := d.some(1, "headers: {X-Beta: yes}|query: {v: '2'}") // a variant of the route before
