@@ -36,9 +36,12 @@ const (
 	codingZstd = "zstd"
 )
 
+// gzipInParts names the encoders for gzip streams of unknown length, which can arrive row by row.
+const gzipInParts = "gzip in parts"
+
 // Compressor has the encoders of a node. It is safe for concurrent use.
 type Compressor struct {
-	encoders map[string]*sync.Pool // by coding
+	encoders map[string]*sync.Pool // by coding, and for gzipInParts
 	streams  budget.Budget
 	skipped  prometheus.Counter
 }
@@ -46,7 +49,9 @@ type Compressor struct {
 // New returns a Compressor. It allocates encoders when they are first needed.
 func New(r prometheus.Registerer) *Compressor {
 	c := &Compressor{
-		encoders: map[string]*sync.Pool{codingGzip: {New: newGzipEncoder}, codingZstd: {New: newZstdEncoder}},
+		encoders: map[string]*sync.Pool{
+			codingGzip: {New: newGzipEncoder}, gzipInParts: {New: newGzipInPartsEncoder}, codingZstd: {New: newZstdEncoder},
+		},
 		skipped: metric.Counter(r, "gateway_compression_skipped_total",
 			"Streamed responses that were sent uncompressed because too many encoders were in use."),
 	}

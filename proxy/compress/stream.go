@@ -26,9 +26,15 @@ type encoder struct {
 	out bytes.Buffer
 }
 
-// newGzipEncoder returns an encoder of level 7. Below that, a flush after less than 128 bytes discards the dictionary, so
-// that rows which arrive one by one grow instead of shrinking.
 func newGzipEncoder() any {
+	e := &encoder{in: make([]byte, blockSize)}
+	e.writer = gzip.NewWriter(&e.out)
+	return e
+}
+
+// newGzipInPartsEncoder returns a slower encoder. Below level 7, a flush after less than 128 bytes discards the
+// dictionary, so that short rows grow instead of shrinking.
+func newGzipInPartsEncoder() any {
 	e := &encoder{in: make([]byte, blockSize)}
 	e.writer, _ = gzip.NewWriterLevel(&e.out, 7) // fails only for invalid levels
 	return e
@@ -54,18 +60,19 @@ func (e *encoder) write(part []byte, isLast bool) {
 	}
 }
 
-func (c *Compressor) release(coding string, e *encoder) {
+func (c *Compressor) release(kind string, e *encoder) {
 	if e.out.Reset(); e.out.Cap() > 4*blockSize {
 		e.out = bytes.Buffer{} // it has held a large body of a middleware
 	}
 	e.writer.Reset(&e.out)
-	c.encoders[coding].Put(e)
+	c.encoders[kind].Put(e)
 }
 
 // stream is a compressed body. It reads from its source only as fast as the client receives.
 type stream struct {
 	compressor *Compressor
 	request    Request
+	kind       string            // of the encoder, see Compressor.encoders
 	encoder    *encoder          // nil after Close
 	source     fasthttp.Response // owns the uncompressed stream
 	missing    int               // bytes that the source has announced and not yet sent; negative: unknown
@@ -74,7 +81,11 @@ type stream struct {
 
 // wrapStream replaces the body stream of resp, which has size bytes, by a compressed one.
 func (c *Compressor) wrapStream(r Request, resp *fasthttp.Response, size int) {
-	s := &stream{compressor: c, request: r, encoder: c.encoders[r.coding].Get().(*encoder), missing: size}
+	kind := r.coding
+	if kind == codingGzip && size < 0 {
+		kind = gzipInParts
+	}
+	s := &stream{compressor: c, request: r, kind: kind, encoder: c.encoders[kind].Get().(*encoder), missing: size}
 	// SetBodyStream closes the previous stream, and fasthttp has no method to take it out. So the whole response moves.
 	swap(resp, &s.source)
 	s.source.Header.CopyTo(&resp.Header)
@@ -113,7 +124,7 @@ func (s *stream) WriteTo(w io.Writer) (int64, error) { return buffers.Copy(w, s)
 // Close closes the source and releases the encoder. A second call does nothing.
 func (s *stream) Close() error {
 	if s.encoder != nil {
-		s.compressor.release(s.request.coding, s.encoder)
+		s.compressor.release(s.kind, s.encoder)
 		s.compressor.streams.Release(s.request.client, 1)
 		s.encoder = nil
 	}
