@@ -66,11 +66,6 @@ func (a *app) call(method, path string, body, result any) (json.RawMessage, erro
 	return text, nil
 }
 
-// flagsOfFields has the flags for the fields of the admin API that have another name.
-var flagsOfFields = map[string]string{
-	"expires_at": "--expires", "for_s": "--for (in seconds)", "overlap_s": "--overlap (in seconds)", "return": "--tokens",
-}
-
 // explainRefusal returns the errors in a response of the admin port, in the terms of the command line. Any other body
 // is from a proxy.
 func (a *app) explainRefusal(resp *http.Response, body []byte) error {
@@ -82,6 +77,9 @@ func (a *app) explainRefusal(resp *http.Response, body []byte) error {
 		return fmt.Errorf("%s needs an admin token; set ADMIN_TOKEN", a.admin)
 	case resp.StatusCode == http.StatusUnauthorized:
 		return fmt.Errorf("%s does not accept the token in ADMIN_TOKEN", a.admin)
+	}
+	flagsOfFields := map[string]string{
+		"expires_at": "--expires", "for_s": "--for (in seconds)", "overlap_s": "--overlap (in seconds)", "return": "--tokens",
 	}
 	var errs []error
 	for _, e := range problem.Errors {

@@ -74,9 +74,11 @@ func TestWhatIsCompressed(t *testing.T) {
 			}
 		})
 	}
-	for _, name := range []string{"text/css", "Application/JSON ; charset=utf-8", "image/svg+xml", "application/problem+json",
+	for _, name := range []string{
+		"text/css", "Application/JSON ; charset=utf-8", "image/svg+xml", "application/problem+json",
 		"application/wasm", "font/ttf", "font/otf", "application/yaml", "application/x-yaml", "application/openapi+yaml", "application/jsonl",
-		"application/x-ndjson", "application/x-javascript"} {
+		"application/x-ndjson", "application/x-javascript",
+	} {
 		f(true, 200, minSize, name)
 	}
 	for _, name := range []string{"image/png", "font/woff2", "application/epub+zip", "text/event-stream; charset=utf-8", "application/grpc+json", "application/grpc-web-text"} {
