@@ -15,7 +15,7 @@ type Requirement struct {
 	// Scope lists required scopes, separated by spaces. Each must be in the scope or scp claim.
 	Scope string `yaml:"scope"`
 	// Claims maps claims to accepted values. Each claim must equal one of its values, or be a list that contains one.
-	Claims map[string][]string `yaml:"claims" is:"single"`
+	Claims map[string][]string `yaml:"claims" is:"single commas"`
 	// Issuers lists the names of accepted issuers, see [Issuers.Names]. Empty: all. It is configured on the route.
 	Issuers []string `yaml:"-"`
 }

@@ -303,7 +303,7 @@ func (d *decoder) expandElement(n *yaml.Node, typ reflect.Type) []*yaml.Node {
 	if err == nil && text == "" {
 		return nil
 	}
-	if err != nil || !isVariable(n.Value) || isSecret(typ) {
+	if err != nil || !isVariable(n.Value) || isSecret(typ) || d.key.Is("commas") {
 		return []*yaml.Node{n}
 	}
 	var parts []*yaml.Node

@@ -170,3 +170,17 @@ func TestInheritedErrorHasItsPosition(t *testing.T) {
 		t.Errorf("got %d errors, want one for each route", got)
 	}
 }
+
+// Split at its commas, the name of an LDAP group would admit everybody whose claim is one of its parts.
+func TestVariableInRequiredClaimIsOneValue(t *testing.T) {
+	t.Parallel()
+	const group = "cn=admins,dc=example"
+	cfg, err := Parse([]byte(`{jwt: {secret: a}, routes: [{path: /a, respond: {}, auth_required: true, require: {claims: {group: "${DN}"}}}]}`),
+		env("DN", group))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := cfg.Routes[0].Require.Claims["group"]; len(got) != 1 || got[0] != group {
+		t.Errorf("got %q, want only %q", got, group)
+	}
+}
