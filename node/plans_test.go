@@ -230,7 +230,7 @@ func TestOperatorCanRefundTokens(t *testing.T) {
 			}
 		})
 	}
-	f(404, `got \"other\"`, "/limits/other?key=ann", `{"return": 3}`)
+	f(404, `no limit \"other\"`, "/limits/other?key=ann", `{"return": 3}`)
 	f(400, "must be the user, address or value", "/limits/"+id, `{"return": 3}`)
 	f(400, "must be between 1 and 100000000000, got 0", "/limits/"+id+"?key=ann", `{"return": 0}`)
 	f(400, "must be one JSON object", "/limits/"+id+"?key=ann", `{"retrun": 5}`)

@@ -288,7 +288,8 @@ func TestReceipts(t *testing.T) {
 				if c.redis != nil {
 					c.redis.err = redisErr
 				}
-				if got := fmt.Sprint(c.commit(0, c.set(0, "a", "1"))); got != want {
+				receipt := c.commit(0, c.set(0, "a", "1"))
+				if got := fmt.Sprintf("{%t %v}", receipt.Durable, receipt.Unconfirmed); got != want {
 					t.Errorf("%s: got %s, want %s", what, got, want)
 				}
 				c.expect(what, 0, "a:1")

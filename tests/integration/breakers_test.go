@@ -163,7 +163,7 @@ func TestBreakerOverrideHoldsForCluster(t *testing.T) {
 	}
 	override(nodes[1], fmt.Sprintf(`{"backend": %q, "state": "auto"}`, upstream.Addr), http.StatusOK)
 	waitForStatus(http.StatusOK)
-	if text := override(nodes[0], `{"backend": "unknown:80", "state": "open", "for_s": 1}`, http.StatusNotFound); !strings.Contains(text, `"field":"backend"`) {
-		t.Errorf("got %s, want the field backend in it", text)
+	if text := override(nodes[0], `{"backend": "unknown:80", "state": "open", "for_s": 1}`, http.StatusNotFound); !strings.Contains(text, `no backend \"unknown:80\"`) {
+		t.Errorf("got %s, want the name of the backend in it", text)
 	}
 }
