@@ -7,6 +7,7 @@ is_starting() {
   local ports=1
   kill -0 "$1" 2>/dev/null || return 1
   if grep -qsx gateway "/proc/$1/comm"; then ports=2; fi # for clients and for administrators
+  if grep -qsx 'admin: off' -- "$(tr '\0' '\n' <"/proc/$1/cmdline" | tail -n 1)"; then ports=1; fi
   (($(ss -Hltnp | grep -c "pid=$1,") < ports))
 }
 

@@ -69,14 +69,13 @@ func TestGRPCInterop(t *testing.T) {
 		t.Fatal(err)
 	}
 	clear, secure := startServer(t), startServer(t, grpc.Creds(creds))
-	route := func(upstream string) []string {
-		return []string{fmt.Sprintf(`path: "/*", upstream: %q, upstream_tls: {ca_file: %q}`, upstream, certFile)}
-	}
 	gateway := harness.Start(t, harness.Config{
-		Routes: route("h2c://" + clear), More: "defaults: {max_body_bytes: 272000}", // for each message; the largest is a little smaller
+		Routes: []string{fmt.Sprintf(`path: "/*", upstream: "h2c://%s"`, clear)},
+		More:   "defaults: {max_body_bytes: 272000}", // for each message; the largest is a little smaller
 	}.YAML())
 	secureGateway := harness.Start(t, harness.Config{
-		Routes: route("h2://" + secure), Server: fmt.Sprintf("drain_delay_ms: 0, tls: {cert_file: %q, key_file: %q}", certFile, keyFile),
+		Routes: []string{fmt.Sprintf(`path: "/*", upstream: "h2://%s", upstream_tls: {ca_file: %q}`, secure, certFile)},
+		Server: fmt.Sprintf("drain_delay_ms: 0, tls: {cert_file: %q, key_file: %q}", certFile, keyFile),
 	}.YAML())
 	for name, conn := range map[string]*grpc.ClientConn{
 		"direct": connect(t, clear, false), "clear text": connect(t, gateway.Addr, false), "TLS": connect(t, secureGateway.Addr, true),
