@@ -32,7 +32,7 @@ func TestGatewayConfigIsValid(t *testing.T) {
 		t.Helper()
 		t.Run(testutil.CaseName(routes, userLimit), func(t *testing.T) {
 			c := e.EverythingOn(routes, userLimit)
-			c.Port, c.NoClusterKey = 1000, true
+			c.Port, c.AdminPort, c.NoClusterKey = 1000, 1001, true
 			cfg, err := config.Parse([]byte(c.YAML()), os.LookupEnv)
 			if err != nil {
 				t.Fatal(err)
