@@ -73,8 +73,8 @@ func (c Config) HasPublicKeys() bool { return c.PublicKeyFile != "" || c.JWKSURL
 // verifiesTokens reports whether any keys are configured.
 func (c Config) verifiesTokens() bool { return len(c.Secret) > 0 || c.HasPublicKeys() }
 
-// AlgorithmsOfKeys returns the default of Algorithms with public keys: all of theirs, because each key only verifies
-// those of its own type, and HS256 if there is a secret too.
+// AlgorithmsOfKeys returns the default of Algorithms if there are public keys: all asymmetric algorithms, and HS256 if
+// there is also a secret. That is safe, because a key only verifies the algorithms of its own type.
 func (c Config) AlgorithmsOfKeys() []string {
 	isUnused := func(name string) bool { return keys.IsHMAC(name) && (name != "HS256" || len(c.Secret) == 0) }
 	return slices.DeleteFunc(keys.Algorithms(), isUnused)

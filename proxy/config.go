@@ -36,7 +36,7 @@ type UpstreamConfig struct {
 	StripPrefix string `yaml:"strip_prefix" is:"sent"`
 	// PreserveHost forwards the client's Host header.
 	PreserveHost bool `yaml:"preserve_host" is:"sent" needs:"upstream or upstreams"`
-	// UpstreamHost is a fixed Host header, which wins over PreserveHost. The TLS server name still comes from the URL.
+	// UpstreamHost is a fixed Host header, instead of PreserveHost. The TLS server name still comes from the URL.
 	UpstreamHost string `yaml:"upstream_host" is:"sent" excludes:"preserve_host" needs:"upstream or upstreams"`
 	// PrefixRedirects is for applications that do not know their prefix: all their redirects get it.
 	PrefixRedirects bool `yaml:"prefix_redirects" is:"sent" needs:"upstream or upstreams"`

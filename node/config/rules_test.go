@@ -23,7 +23,7 @@ type anyKey struct {
 	steps []any
 }
 
-// allKeys returns every key below a parent. The keys of defaults are left out, because they are those of a route.
+// allKeys returns every key below a parent. The keys of defaults are left out, because they repeat the keys of a route.
 func allKeys(parent anyKey) (keys []anyKey) {
 	add := func(key strictyaml.Key, typ reflect.Type) {
 		if typ.Kind() == reflect.Pointer {

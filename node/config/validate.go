@@ -59,7 +59,7 @@ func (c *Config) validateTogether() error {
 	allowed := c.JWT.Names()
 	errs = append(errs, c.validateACME(), c.validateAdminPort())
 	for i, entry := range c.JWT {
-		// A provider can sign for all its tenants with the same keys, so an empty variable must not end the check of iss.
+		// A provider can sign for all its tenants with the same keys, so an empty variable must not disable the iss check.
 		key := c.JWT.Path(i, "issuer")
 		if entry.HasPublicKeys() && (!c.source.IsSet(key) || entry.Issuer == "" && c.source.Position(key).HasVariable) {
 			errs = append(errs, check.Errorf(key, `must be written with jwks_url or public_key_file, got none; `+
