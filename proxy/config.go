@@ -42,7 +42,7 @@ type UpstreamConfig struct {
 	PrefixRedirects bool `yaml:"prefix_redirects" is:"sent" needs:"upstream or upstreams"`
 	// TranslateDestination gives the Destination of a WebDAV request the address of the upstream. Otherwise it keeps
 	// the public one.
-	TranslateDestination bool `yaml:"translate_destination" needs:"upstream or upstreams"`
+	TranslateDestination bool `yaml:"translate_destination" is:"on" needs:"upstream or upstreams"`
 	// TimeoutMS limits a request including all retries.
 	TimeoutMS int `yaml:"timeout_ms" is:"unlimited runtime"`
 	// IdleTimeoutMS limits how long streamed bodies and WebSockets may be idle. Their total duration is not limited.

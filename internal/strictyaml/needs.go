@@ -11,8 +11,8 @@ import (
 
 // Ignored returns an error for each key that is written in the decoded struct, but has no effect. The struct tag
 // "needs" names what a key depends on in its section, as in `needs:"attempts"`, `needs:"balance: hash"` or
-// `needs:"url or addrs"`. A key that is off or empty needs nothing. Neither does an inherited one, or one
-// in a section with the property "defaults".
+// `needs:"url or addrs"`. A key that is off or empty needs nothing, unless it has the property "on", which means on by
+// default. An inherited key needs nothing either, nor does a key in a section with the property "defaults".
 func (d *Document) Ignored(decoded any) error {
 	return d.ignored(Field{Value: reflect.ValueOf(decoded)})
 }
@@ -34,7 +34,7 @@ func (d *Document) ignored(section Field) error {
 		}
 		for _, f := range fields {
 			switch needs := f.Tag.Get("needs"); {
-			case !d.IsSet(f.path) || !isOn(f.Value) || f.Is("defaults"):
+			case !d.IsSet(f.path) || !isOn(f.Value) && !f.Is("on") || f.Is("defaults"):
 			case needs != "" && !slices.ContainsFunc(strings.Split(needs, " or "), isMet):
 				errs = append(errs, check.Errorf(f.path, "has no effect without %s; write that, or delete this key", needs))
 			default:

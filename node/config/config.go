@@ -19,6 +19,7 @@
 //	identity      It tells routes apart, so it has no default.
 //	global        It replaces the top-level section of the same name, so it has no default.
 //	defaults      It has defaults for other sections, which need not fit each of them.
+//	on            It is on by default, so false is a setting that must have an effect.
 //	base          A variant takes it from its base route, not from the defaults.
 //
 // The tag "excludes" lists the keys that a route cannot use together with this one. If the route sets either key of such
@@ -108,7 +109,7 @@ type Server struct {
 	// HTTPPort is a port without TLS beside Port. 0: none.
 	HTTPPort int `yaml:"http_port" is:"automatic"`
 	// HTTPRedirect makes HTTPPort redirect to https. Otherwise it serves the routes.
-	HTTPRedirect bool `yaml:"http_redirect" needs:"http_port"`
+	HTTPRedirect bool `yaml:"http_redirect" is:"on" needs:"http_port"`
 }
 
 // Certificate names the PEM files of a certificate and its key. Changed files are reloaded automatically.
