@@ -346,7 +346,7 @@ func (t *memberTable) failedLocked() []Member {
 			failed[l.addr] = Member{Name: name, Address: l.addr, Since: l.at}
 		}
 	}
-	return slices.SortedStableFunc(maps.Values(failed), func(a, b Member) int { return cmp.Compare(a.Name, b.Name) })
+	return slices.SortedFunc(maps.Values(failed), func(a, b Member) int { return cmp.Compare(a.Name, b.Name) })
 }
 
 // publishLocked stores a new snapshot. If several members have the same address, it contains only the one that started
@@ -378,7 +378,7 @@ func (t *memberTable) publishLocked() {
 		}
 	}
 	snapshot.expected = max(serving, 1+countOthers(t.joinAddrs, leaving))
-	slices.SortStableFunc(snapshot.members, func(a, b Member) int { return cmp.Compare(a.Name, b.Name) })
+	slices.SortFunc(snapshot.members, func(a, b Member) int { return cmp.Compare(a.Name, b.Name) })
 	for _, m := range snapshot.members {
 		snapshot.names = append(snapshot.names, m.Name)
 	}

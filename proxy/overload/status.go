@@ -74,7 +74,7 @@ func (g *Gate) HeaviestCallers(n int) []CallerStatus {
 		all = append(all, CallerStatus{Name: c.name, Running: c.running, Waiting: c.requests.Len()})
 	}
 	g.mu.Unlock()
-	slices.SortStableFunc(all, func(a, b CallerStatus) int {
+	slices.SortFunc(all, func(a, b CallerStatus) int {
 		return cmp.Or(cmp.Compare(b.Running+b.Waiting, a.Running+a.Waiting), cmp.Compare(a.Name, b.Name))
 	})
 	return all[:min(n, len(all))]

@@ -35,8 +35,7 @@ func releaseBinary(t *testing.T) string {
 }
 
 // The imports do not show what makes a binary large: code that uses reflection keeps the linker from
-// removing unused methods. For example, text/template adds 12 MB. Generic code is compiled for each type:
-// slices.SortFunc takes up to 30 KB for a large struct, slices.SortStableFunc a third of that.
+// removing unused methods. For example, text/template adds 12 MB.
 func TestBinaryIsSmall(t *testing.T) {
 	const limit = 27_000_000
 	info, err := os.Stat(releaseBinary(t))

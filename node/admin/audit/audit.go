@@ -100,6 +100,6 @@ func (l *Log) Recent() []Event {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	recent := slices.AppendSeq([]Event{}, maps.Values(l.events))
-	slices.SortStableFunc(recent, func(a, b Event) int { return cmp.Or(b.At.Compare(a.At), strings.Compare(a.ID, b.ID)) })
+	slices.SortFunc(recent, func(a, b Event) int { return cmp.Or(b.At.Compare(a.At), strings.Compare(a.ID, b.ID)) })
 	return recent
 }

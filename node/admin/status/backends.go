@@ -46,6 +46,6 @@ func mergeBackends(own []pool.BackendStatus, self string, statuses map[string]St
 		}
 	}
 	all := slices.AppendSeq([]Backend{}, maps.Values(byName))
-	slices.SortStableFunc(all, func(a, b Backend) int { return cmp.Compare(a.Backend, b.Backend) })
+	slices.SortFunc(all, func(a, b Backend) int { return cmp.Compare(a.Backend, b.Backend) })
 	return all
 }

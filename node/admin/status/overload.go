@@ -37,7 +37,7 @@ func sumOverloads(statuses map[string]Status) []Overload {
 	for i := range rows {
 		rows[i].Callers = heaviest(rows[i].Callers)
 	}
-	slices.SortStableFunc(rows, func(a, b Overload) int { return cmp.Compare(a.Upstream, b.Upstream) })
+	slices.SortFunc(rows, func(a, b Overload) int { return cmp.Compare(a.Upstream, b.Upstream) })
 	return rows
 }
 
@@ -49,7 +49,7 @@ func heaviest(callers []overload.CallerStatus) []overload.CallerStatus {
 		sums[c.Name] = c
 	}
 	all := slices.AppendSeq([]overload.CallerStatus{}, maps.Values(sums))
-	slices.SortStableFunc(all, func(a, b overload.CallerStatus) int {
+	slices.SortFunc(all, func(a, b overload.CallerStatus) int {
 		return cmp.Or(cmp.Compare(b.Running+b.Waiting, a.Running+a.Waiting), cmp.Compare(a.Name, b.Name))
 	})
 	return all[:min(maxShownCallers, len(all))]

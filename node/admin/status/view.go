@@ -50,7 +50,7 @@ const maxShownKeys = 50
 
 func newKeys(recent []apikeys.Listed, total int) Keys {
 	// Sorted by name, so that rows stay in place.
-	slices.SortStableFunc(recent, func(a, b apikeys.Listed) int { return cmp.Compare(a.Name, b.Name) })
+	slices.SortFunc(recent, func(a, b apikeys.Listed) int { return cmp.Compare(a.Name, b.Name) })
 	return Keys{Total: total, Recent: recent}
 }
 

@@ -205,6 +205,6 @@ func (s *Set) Limited() (all []Status) {
 			all = append(all, Status{u.name, status, u.Gate.HeaviestCallers(shownCallers)})
 		}
 	}
-	slices.SortStableFunc(all, func(a, b Status) int { return cmp.Compare(a.Upstream, b.Upstream) })
+	slices.SortFunc(all, func(a, b Status) int { return cmp.Compare(a.Upstream, b.Upstream) })
 	return all
 }
