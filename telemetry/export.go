@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"net/url"
 	"os"
 	"strings"
 
@@ -60,14 +59,7 @@ func newExporter(c TraceConfig, log zerolog.Logger) (sdktrace.SpanExporter, erro
 // logSDKProblems sends the warnings of OpenTelemetry to the log. By default, it prints them to standard error together
 // with their input, which can be the key in OTEL_EXPORTER_OTLP_HEADERS.
 func logSDKProblems(log zerolog.Logger) {
-	// The SDK cannot parse IP:port in OTEL_EXPORTER_OTLP_ENDPOINT, but newExporter reads that variable for it. So a
-	// warning about a URL matters only if the other variable is invalid.
-	_, urlErr := url.Parse(variable("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT"))
-	warn := func(_, text string) {
-		if urlErr != nil || !strings.Contains(text, `"parse url"`) {
-			log.Warn().Str("error", text).Msg("OpenTelemetry reports a problem")
-		}
-	}
+	warn := func(_, text string) { log.Warn().Str("error", text).Msg("OpenTelemetry reports a problem") }
 	otel.SetLogger(funcr.New(warn, funcr.Options{Verbosity: 1, RenderArgsHook: func([]any) []any { return nil }}))
 	otel.SetErrorHandler(otel.ErrorHandlerFunc(func(err error) { warn("", err.Error()) }))
 }

@@ -106,7 +106,7 @@ func TestEndpointVariableIsReadLikeTheKey(t *testing.T) {
 			c := newCollector(t)
 			endpoint := strings.Replace(form, "PORT", c.URL[strings.LastIndex(c.URL, ":")+1:], 1)
 			log := traceWithVariables(t, TraceConfig{SampleRatio: new(1.0)}, nil, "OTEL_EXPORTER_OTLP_ENDPOINT="+endpoint)
-			if len(c.spans()) != 1 || c.path != "/v1/traces" || log != "" {
+			if len(c.spans()) != 1 || c.path != "/v1/traces" {
 				t.Errorf("got %d spans at %s, and the log %s", len(c.spans()), c.path, log)
 			}
 		})
@@ -115,14 +115,6 @@ func TestEndpointVariableIsReadLikeTheKey(t *testing.T) {
 	_, err := NewTracing(TraceConfig{}, Service{}, zerolog.Nop(), prometheus.NewRegistry())
 	if want := `OTEL_EXPORTER_OTLP_ENDPOINT must be host:port or an http(s) URL, got "collector"`; err == nil || err.Error() != want {
 		t.Errorf("got %v, want %s", err, want)
-	}
-}
-
-func TestInvalidTracesEndpointIsReported(t *testing.T) {
-	c := TraceConfig{Endpoint: newCollector(t).URL}
-	log := traceWithVariables(t, c, nil, "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT=127.0.0.1:4318")
-	if !strings.Contains(log, "parse url") {
-		t.Errorf("got the log %s, want a warning that the variable is not a URL", log)
 	}
 }
 
