@@ -157,7 +157,7 @@ func (n names) addErrors(t *testing.T) {
 	}
 }
 
-// addMetrics adds the metrics of running nodes with their types and labels, except for those of Go and the process.
+// addMetrics adds the metrics of running nodes with their types and labels, except for the Go and process metrics.
 func (n names) addMetrics(t *testing.T, g gateway) {
 	t.Helper()
 	cert, key := testutil.WriteCertificate(t, t.TempDir(), "example.com")

@@ -25,7 +25,7 @@ const token = "the-token-of-the-container-benchmark"
 type container struct {
 	tb             testing.TB
 	id, url, admin string
-	client         *http.Client // for probes. Its connections are older than the load, like those of a load balancer
+	client         *http.Client // for probes. Its connections are older than the load, like a load balancer's
 }
 
 func startContainer(tb testing.TB, env *benchenv.Env, upstream string, isTLS bool) *container {
