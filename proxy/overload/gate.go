@@ -21,6 +21,9 @@ const (
 
 	// maxExempt is how many requests can run beyond the limit of an unconfirmed alarm.
 	maxExempt = 12
+
+	// earlyRatio is how many times lower than the limit of an alarm the concurrency was when an early request started.
+	earlyRatio = 3
 )
 
 // Priority orders the queue. A request only starts while no request with a higher priority waits on its node.
@@ -54,6 +57,7 @@ type Request struct {
 	Timeout time.Duration
 
 	arrived, started  time.Duration
+	ahead             int     // requests that were running when it started without a limit
 	experiment        int     // to whose cohort the request belongs; 0: none
 	caller            *caller // nil: the request has started without a limit
 	decide            func(admitted bool)
@@ -86,6 +90,7 @@ type Gate struct {
 	order     Order // its Limit is 0 exactly while there is no limit
 	orderEnds time.Duration
 	cohort    Cohort
+	early     Cohort // see [Report]
 	usage     usage
 	leftUntil time.Duration // until then, it counts that a waiting client has left
 	totals    Totals
@@ -106,7 +111,7 @@ func (g *Gate) Pass(now time.Duration, r *Request) bool {
 	if g.isLimited.Load() {
 		return false
 	}
-	r.started = now
+	r.started, r.ahead = now, g.running.count()
 	g.running.add(now)
 	return true
 }
@@ -179,6 +184,9 @@ func (g *Gate) Release(now time.Duration, r *Request, outcome Outcome) {
 	if r.experiment != 0 && r.experiment == g.order.Experiment {
 		g.cohort.add(result)
 	}
+	if g.order.Suspected && r.caller == nil && outcome == Answered && r.ahead < g.order.Limit/earlyRatio {
+		g.early.add(result)
+	}
 	g.running.remove(r.started)
 	if r.caller != nil {
 		g.queue.release(r)
@@ -231,7 +239,7 @@ func (g *Gate) tick(now time.Duration) *Report {
 		return nil
 	}
 	return &Report{
-		Experiment: g.order.Experiment, Limit: g.order.Limit, Cohort: g.cohort,
+		Experiment: g.order.Experiment, Limit: g.order.Limit, Cohort: g.cohort, Early: g.early,
 		Running: running, Demand: demand, Callers: float64(len(g.queue.callers)),
 		Duration: d.duration.mean, Spread: d.spread(),
 	}
@@ -275,6 +283,9 @@ func (g *Gate) presentLimit() int { return cmp.Or(g.order.Limit, g.running.count
 func (g *Gate) apply(now time.Duration, o Order) {
 	if o.Experiment != g.order.Experiment {
 		g.cohort = Cohort{}
+	}
+	if !o.Suspected {
+		g.early = Cohort{}
 	}
 	g.order, g.orderEnds = o, now+orderLease
 	g.isLimited.Store(o.Limit > 0)

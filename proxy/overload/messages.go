@@ -19,6 +19,8 @@ type Report struct {
 	Experiment int    `json:"experiment"` // from the latest order; 0: the gate raised the alarm itself
 	Limit      int    `json:"limit"`
 	Cohort     Cohort `json:"cohort"`
+	// Early has the requests that started at a low concurrency before the alarm, and have ended since. See [earlyRatio].
+	Early Cohort `json:"early"`
 
 	Running float64 `json:"running"` // mean number of requests since the last report
 	Demand  float64 `json:"demand"`  // as Running, but including the waiting requests
@@ -76,9 +78,10 @@ const maxNumber = 1e12
 func (m *Message) validate() error {
 	var numbers []float64
 	if r := m.Report; r != nil {
-		c := r.Cohort
-		numbers = append(numbers, float64(r.Experiment), float64(r.Limit), r.Running, r.Demand, r.Callers, r.Duration,
-			r.Spread, c.Started, c.Ended, c.Samples, c.Lost, c.Latency, math.Abs(c.Excess), c.ExcessSquared)
+		numbers = append(numbers, float64(r.Experiment), float64(r.Limit), r.Running, r.Demand, r.Callers, r.Duration, r.Spread)
+		for _, c := range []Cohort{r.Cohort, r.Early} {
+			numbers = append(numbers, c.Started, c.Ended, c.Samples, c.Lost, c.Latency, math.Abs(c.Excess), c.ExcessSquared)
+		}
 	}
 	if o := m.Order; o != nil {
 		numbers = append(numbers, float64(o.Experiment), float64(o.Limit), float64(o.ClusterLimit))

@@ -187,7 +187,11 @@ func laterScenarios() []scenario {
 			s.timeout, s.length = 40, 120
 			s.work = mixture(lognormal(0.04, 0.3), lognormal(20, 0.1), 0.2)
 		}),
-		roomy().with("healthy, 10 times slower, and impatient clients", 90, 90, func(s *scenario) {
+		api().with("requests share the CPU, and two thirds of it go away", 80, 80, func(s *scenario) {
+			s.workers, s.length, s.load, s.lightLoad, s.heavyWarmLoad, s.usableLoad = unlimited, 20, 0.8, 0.15, 0.65, 1./3
+			s.speed = func(n int, t float64) float64 { return min(1, choose(t > 0, 8./3, 8)/float64(n)) }
+		}),
+		roomy().with("healthy, 10 times slower, and impatient clients", 99, 99, func(s *scenario) {
 			s.timeout, s.length = 1, 20
 			s.speed = func(_ int, t float64) float64 { return choose(t > 0, 0.1, 1) }
 		}),
@@ -265,6 +269,21 @@ func TestSlowRequestsBlockNoOthers(t *testing.T) {
 					}
 				}
 			})
+		}
+	}
+}
+
+// A healthy upstream gets 300 requests/s. Its latency rises from 40 to 400 ms, and clients give up after a second. A
+// step down would cost 3 % of the requests.
+func TestSlowerUpstreamKeepsItsGoodput(t *testing.T) {
+	s := roomy()
+	s.warm, s.length, s.timeout, s.lightLoad, s.heavyWarmLoad = 5, 20, 1, 0.15, 0.35
+	s.speed = func(_ int, t float64) float64 { return choose(t > 0, 0.1, 1) }
+	unprotected := s
+	unprotected.shadow = true
+	for seed := range max(*seeds, 20) {
+		if got, want := simulate(s, seed+1), simulate(unprotected, seed+1); got.useful < want.useful-0.5 {
+			t.Errorf("seed %d: got %.1f %% useful work, and %.1f %% without protection", seed+1, got.useful, want.useful)
 		}
 	}
 }

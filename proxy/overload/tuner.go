@@ -112,6 +112,7 @@ func (t *tuner) keepsLimits() bool { return t.state == alarmed || t.state == tak
 func (t *tuner) measure(now time.Duration) {
 	var sum Report
 	for _, m := range t.members {
+		sum.Early.add(m.Early)
 		sum.Limit += m.Limit
 		sum.Running += m.Running
 		sum.Demand += m.Demand
@@ -168,6 +169,8 @@ func (t *tuner) act(now time.Duration, a action) {
 		t.lower(now, min(max(factor, 0.25), stepFactor))
 	case stepUp:
 		t.begin(now, raising, t.limit/stepFactor)
+	case leapUp:
+		t.begin(now, raising, t.limit/(stepFactor*stepFactor))
 	case stepBack:
 		t.begin(now, raising, min(t.limit/stepFactor, t.higherLimit))
 	case adopt:

@@ -59,7 +59,7 @@ func scenarios() []scenario {
 		attacked(3, slowEvents, served...),
 		{
 			name: "healthy, but 10 times slower; 300/s sent", rate: 300, seconds: 20, isRoomy: true, slowdown: 10,
-			setups: limited, checks: []check{noRejection(), minSuccess(95)},
+			setups: limited, checks: []check{noRejection(), minSuccess(99)},
 		},
 		{
 			name: "the capacity falls to 67/s; 160/s sent", rate: 160, lightRate: 30, seconds: 20, slowdown: 3,
