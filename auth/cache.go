@@ -9,8 +9,9 @@ import (
 
 const (
 	cacheShards = 16
-	// Each shard holds two generations: at most 4096 entries and 2 MiB of tokens and their claims.
-	generationEntries = 2048
+	// Each shard holds two generations: at most 2048 entries and 2 MiB of tokens and their claims. An entry takes
+	// about 300 bytes beyond those.
+	generationEntries = 1024
 	generationBytes   = 1 << 20
 )
 
