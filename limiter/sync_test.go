@@ -235,6 +235,28 @@ func TestLimitIsReducedWhileOthersLackRedis(t *testing.T) {
 	})
 }
 
+// A caller uses one of three nodes in an outage. Two thirds of the burst are left afterwards, but the limit is reduced
+// while other nodes lack Redis. So what the caller gets at once depends on the order in which the nodes return.
+func TestBurstAfterAnOutageDependsOnTheOtherNodes(t *testing.T) {
+	t.Parallel()
+	for stillAbsent, want := range map[int]int{0: 200, 1: 133, 2: 66} {
+		synctest.Test(t, func(t *testing.T) {
+			l := newWithoutProber(t, NewFakeRedis(t), func(o *Options) {
+				o.Size = func() int { return 3 }
+				o.MembersWithoutRedis = func() int { return stillAbsent }
+			})
+			b := Bucket{Limit: perSecond("r", ScopeUser, 1, 300), Key: "ann"}
+			b.Limit.Strict = true
+			end := outage(l)
+			during := admitted(t, l, 400, b)
+			end()
+			if after := admitted(t, l, 400, b); during != 100 || after != want {
+				t.Errorf("%d nodes still without Redis: admitted %d and then %d, want 100 and %d", stillAbsent, during, after, want)
+			}
+		})
+	}
+}
+
 // After an outage, a report and a request can be in flight together. The report is charged whichever reply comes first.
 func TestUnsyncedUsageSurvivesOverlappingCalls(t *testing.T) {
 	t.Parallel()
