@@ -97,14 +97,16 @@ func (d *detector) spread() float64 {
 // noise returns how far the level strays by chance.
 func (d *detector) noise() float64 { return math.Sqrt(d.variance.mean) / 2 }
 
+// hasNormalResponses reports whether there were responses since the last tick, and their latency has not doubled.
+func (d *detector) hasNormalResponses() bool { return d.recent.n > 0 && d.recent.mean < math.Ln2 }
+
 // isAlarming reports whether the upstream may be overloaded. meanAge is the mean age of the running
 // requests, in seconds.
 func (d *detector) isAlarming(running int, meanAge float64) bool {
 	hasDoubled := d.recent.n > 0 && d.latency.mean > minLatency && d.level.mean > d.baseline+math.Ln2+d.noise()
 
 	// An upstream that shares its CPU between all requests finishes none of them, so there are no samples.
-	hasNoNormalResponse := d.recent.n == 0 || d.recent.mean >= math.Ln2
-	isStalled := hasNoNormalResponse && d.duration.n >= shortWindow && meanAge > minLatency+stallFactor*(d.duration.mean+d.spread())
+	isStalled := !d.hasNormalResponses() && d.duration.n >= shortWindow && meanAge > minLatency+stallFactor*(d.duration.mean+d.spread())
 
 	// Responses show the queue as it was when they began. In a sudden flood, it is far longer by the time they double.
 	isFlooded := float64(running) >= minRunning+floodFactor*d.running.mean && d.latency.mean > minLatency &&

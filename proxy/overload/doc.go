@@ -21,6 +21,9 @@
 // them. The table in rules.go says what follows from each result. Requests are only rejected after two experiments have
 // shown a queue. The baseline merely raises the alarm and chooses the size of steps.
 //
+// One false alarm needs no experiment. If the traffic is as usual, and requests are slow although few were running when
+// they started, the upstream itself has become slower. Then the limit of the alarm grows with their latency.
+//
 // The queue serves the highest priority first, and then the caller with the fewest running requests. So expensive
 // requests need no setting. When waits get long, it changes to newest first (adaptive LIFO; Maurer, "Fail at Scale").
 //

@@ -10,12 +10,11 @@ const minDeadline = 10 * time.Second
 
 // experiment is the measurement of the latency at one limit.
 type experiment struct {
-	Cohort        // summed over the cluster
-	early  Cohort // see [Report]
+	Cohort // summed over the cluster
 
-	phase    phase
-	since    time.Duration // when the phase began
-	hasQueue bool          // requests waited during the latest tick
+	phase       phase
+	since       time.Duration // when the phase began
+	isExplained bool          // during the latest tick; see [Report]
 
 	// These add up the ticks of the phase collecting.
 	ticks, running float64
@@ -36,7 +35,7 @@ const (
 // advance takes the experiment through its phases. sum is the report of the whole cluster, and size is how many
 // requests the cohort needs.
 func (x *experiment) advance(now time.Duration, sum Report, size float64) {
-	x.Cohort, x.early, x.hasQueue = sum.Cohort, sum.Early, sum.Demand > sum.Running
+	x.Cohort, x.isExplained = sum.Cohort, int(sum.Demand) <= withHeadroom(int(sum.Explained))
 	elapsed, limit, next := now-x.since, float64(sum.Limit), x.phase
 	hasReports := elapsed > TickInterval*3/2 // the gates have got the order for this phase, and answered it
 	switch x.phase {
@@ -74,15 +73,6 @@ func (x *experiment) advance(now time.Duration, sum Report, size float64) {
 
 func (x *experiment) concurrency() float64 { return x.running / x.ticks }
 func (x *experiment) isSaturated() bool    { return x.saturatedTicks > x.ticks/2 }
-
-// wasSlowAnyway reports whether the early requests were as slow as the cohort, although far fewer were ahead of them.
-// After a sudden change, about limit/earlyRatio of them outlast the alarm. Half of that is required, because after a
-// slow change only the longest do. Lost requests, or very different latencies, prove nothing.
-func (x *experiment) wasSlowAnyway(limit float64) bool {
-	const maxVariance, maxDifference = 0.25, 0.3 // of logarithms
-	return x.early.Samples >= max(limit/earlyRatio/2, 4) && x.Lost == 0 &&
-		max(x.variance(), x.early.variance()) < maxVariance && math.Abs(x.meanExcess()-x.early.meanExcess()) < maxDifference
-}
 
 // nextSize returns how many requests the next cohort needs, so that the standard error of its latency is 8 %.
 func (x *experiment) nextSize() float64 {

@@ -22,8 +22,8 @@ const (
 	// maxExempt is how many requests can run beyond the limit of an unconfirmed alarm.
 	maxExempt = 12
 
-	// earlyRatio is how many times lower than the limit of an alarm the concurrency was when an early request started.
-	earlyRatio = 3
+	// sparePermits are added to the limit of an alarm, because small numbers of requests vary most.
+	sparePermits = 4
 )
 
 // Priority orders the queue. A request only starts while no request with a higher priority waits on its node.
@@ -57,7 +57,7 @@ type Request struct {
 	Timeout time.Duration
 
 	arrived, started  time.Duration
-	ahead             int     // requests that were running when it started without a limit
+	isEarly           bool    // see [earlyRequests]
 	experiment        int     // to whose cohort the request belongs; 0: none
 	caller            *caller // nil: the request has started without a limit
 	decide            func(admitted bool)
@@ -80,6 +80,7 @@ type Settings struct {
 type Gate struct {
 	isLimited            atomic.Bool
 	running              inFlight
+	early                earlyRequests // mu guards what is not atomic
 	latencies, durations sampleRing
 	lost                 atomic.Int64 // requests without a limit, since the last sample
 
@@ -90,7 +91,6 @@ type Gate struct {
 	order     Order // its Limit is 0 exactly while there is no limit
 	orderEnds time.Duration
 	cohort    Cohort
-	early     Cohort // see [Report]
 	usage     usage
 	leftUntil time.Duration // until then, it counts that a waiting client has left
 	totals    Totals
@@ -111,7 +111,10 @@ func (g *Gate) Pass(now time.Duration, r *Request) bool {
 	if g.isLimited.Load() {
 		return false
 	}
-	r.started, r.ahead = now, g.running.count()
+	r.started, r.isEarly = now, int64(g.running.count()) <= g.early.maxAhead.Load()
+	if r.isEarly {
+		g.early.running.add(now)
+	}
 	g.running.add(now)
 	return true
 }
@@ -158,6 +161,9 @@ func (g *Gate) KeepsAbandoned() bool {
 func (g *Gate) Release(now time.Duration, r *Request, outcome Outcome) {
 	latency := now - r.started
 	g.durations.put(r.Class, latency)
+	if r.isEarly {
+		g.early.running.remove(r.started)
+	}
 	if r.caller == nil && !g.isLimited.Load() {
 		// Nobody knows how long a lost request would have taken. If there are many, the running ones are old.
 		if outcome == Answered {
@@ -183,9 +189,6 @@ func (g *Gate) Release(now time.Duration, r *Request, outcome Outcome) {
 	}
 	if r.experiment != 0 && r.experiment == g.order.Experiment {
 		g.cohort.add(result)
-	}
-	if g.order.Suspected && r.caller == nil && outcome == Answered && r.ahead < g.order.Limit/earlyRatio {
-		g.early.add(result)
 	}
 	g.running.remove(r.started)
 	if r.caller != nil {
@@ -226,6 +229,11 @@ func (g *Gate) tick(now time.Duration) *Report {
 		// the capacity.
 		g.order.Limit, g.order.ClusterLimit = int(float64(g.order.Limit)/(stepFactor*stepFactor)), 0
 	}
+	g.early.measure(now, d.hasNormalResponses())
+	explained := g.early.explainedDemand()
+	if g.order.Suspected && !g.settings.Shadow {
+		g.order.Limit = max(g.order.Limit, int(explained)+sparePermits)
+	}
 	g.expire(now)
 	g.dispatch(now)
 
@@ -233,14 +241,15 @@ func (g *Gate) tick(now time.Duration) *Report {
 	isTuned := g.order.Limit > 0 && !g.settings.Shadow
 	if !isTuned {
 		d.learn(now)
+		g.early.learn(g.running.count(), d.duration.mean)
 		d.running.add(float64(g.running.count()), 2*shortWindow)
 	}
 	if d.recent = (average{}); !isTuned {
 		return nil
 	}
 	return &Report{
-		Experiment: g.order.Experiment, Limit: g.order.Limit, Cohort: g.cohort, Early: g.early,
-		Running: running, Demand: demand, Callers: float64(len(g.queue.callers)),
+		Experiment: g.order.Experiment, Limit: g.order.Limit, Cohort: g.cohort,
+		Running: running, Demand: demand, Explained: explained, Callers: float64(len(g.queue.callers)),
 		Duration: d.duration.mean, Spread: d.spread(),
 	}
 }
@@ -278,14 +287,14 @@ func (g *Gate) obey(now time.Duration, o Order) {
 }
 
 // presentLimit returns the limit, or else one that keeps the concurrency about where it is.
-func (g *Gate) presentLimit() int { return cmp.Or(g.order.Limit, g.running.count()*5/4+4) }
+func (g *Gate) presentLimit() int { return cmp.Or(g.order.Limit, withHeadroom(g.running.count())) }
+
+// withHeadroom returns how far a number of requests can rise by chance.
+func withHeadroom(requests int) int { return requests*5/4 + sparePermits }
 
 func (g *Gate) apply(now time.Duration, o Order) {
 	if o.Experiment != g.order.Experiment {
 		g.cohort = Cohort{}
-	}
-	if !o.Suspected {
-		g.early = Cohort{}
 	}
 	g.order, g.orderEnds = o, now+orderLease
 	g.isLimited.Store(o.Limit > 0)

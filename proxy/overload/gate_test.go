@@ -171,7 +171,7 @@ func TestInvalidMessagesAreRefused(t *testing.T) {
 		"negative limit": {Order: &Order{Experiment: 1, Limit: -1}},
 		"NaN":            {Report: &Report{Running: math.NaN()}},
 		"infinity":       {Report: &Report{Cohort: Cohort{Excess: math.Inf(-1)}}},
-		"early requests": {Report: &Report{Early: Cohort{Samples: -1}}},
+		"early requests": {Report: &Report{Explained: -1}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if NewController("a", "api").Receive(0, m) == nil {

@@ -19,12 +19,11 @@ type Report struct {
 	Experiment int    `json:"experiment"` // from the latest order; 0: the gate raised the alarm itself
 	Limit      int    `json:"limit"`
 	Cohort     Cohort `json:"cohort"`
-	// Early has the requests that started at a low concurrency before the alarm, and have ended since. See [earlyRatio].
-	Early Cohort `json:"early"`
 
-	Running float64 `json:"running"` // mean number of requests since the last report
-	Demand  float64 `json:"demand"`  // as Running, but including the waiting requests
-	Callers float64 `json:"callers"` // with running or waiting requests
+	Running   float64 `json:"running"`   // mean number of requests since the last report
+	Demand    float64 `json:"demand"`    // as Running, but including the waiting requests
+	Explained float64 `json:"explained"` // the Demand that a slower upstream explains; see [earlyRequests]
+	Callers   float64 `json:"callers"`   // with running or waiting requests
 
 	Duration float64 `json:"duration"` // mean time for which a request holds its permit, in seconds
 	Spread   float64 `json:"spread"`   // variance of that time divided by its mean, in seconds
@@ -78,10 +77,9 @@ const maxNumber = 1e12
 func (m *Message) validate() error {
 	var numbers []float64
 	if r := m.Report; r != nil {
-		numbers = append(numbers, float64(r.Experiment), float64(r.Limit), r.Running, r.Demand, r.Callers, r.Duration, r.Spread)
-		for _, c := range []Cohort{r.Cohort, r.Early} {
-			numbers = append(numbers, c.Started, c.Ended, c.Samples, c.Lost, c.Latency, math.Abs(c.Excess), c.ExcessSquared)
-		}
+		c := r.Cohort
+		numbers = append(numbers, float64(r.Experiment), float64(r.Limit), r.Running, r.Demand, r.Explained, r.Callers, r.Duration,
+			r.Spread, c.Started, c.Ended, c.Samples, c.Lost, c.Latency, math.Abs(c.Excess), c.ExcessSquared)
 	}
 	if o := m.Order; o != nil {
 		numbers = append(numbers, float64(o.Experiment), float64(o.Limit), float64(o.ClusterLimit))

@@ -29,10 +29,9 @@ const (
 	mostlyLost                   // more than half of the requests were lost, and the upstream is slow
 	partlyLost                   // more than a tenth were lost
 	saturated                    // requests waited at the gates most of the time
-	queued                       // requests waited there at the end
+	explained                    // the usual traffic accounts for the demand, at the latency of the early requests
 	slow                         // the latency is well above the baseline
-	slowAnyway                   // requests that started at a much lower concurrency were as slow
-	verySlow                     // the latency is almost three times the baseline
+	verySlow                     // it is almost three times the baseline
 	fast                         // it is below minLatency
 	canLower                     // the upstream is not fast, and each node can keep one permit
 	elastic                      // the latency has followed the limit, so requests wait inside the upstream
@@ -54,7 +53,6 @@ const (
 	stepDown               // by stepFactor
 	leapDown               // by more, the further the latency is above the baseline
 	stepUp                 // by stepFactor
-	leapUp                 // by two steps
 	stepBack               // up, but not beyond the limit before the last step down
 	adopt                  // keep the limit of the earlier coordinator, and trust its proof
 	rest                   // keep the limit for some experiments
@@ -77,10 +75,7 @@ var rules = []rule{
 	// A normal latency proves nothing here: it comes from the limit, and lifting that would flood the upstream.
 	{takingOver, saturated, adopt},
 
-	// The upstream is probably slower, not overloaded, and a lower limit would make clients give up. A higher one tests
-	// that, because a shared CPU also makes the early requests slow.
-	{alarmed, slow | slowAnyway | queued, leapUp},
-
+	{alarmed, slow | explained, rebase}, // a false alarm: the upstream is slower, but keeps up
 	{alarmed | takingOver, slow | canLower | saturated, leapDown},
 	{alarmed | takingOver, slow | canLower, stepDown},
 	{alarmed | takingOver, slow | saturated, rest},
@@ -140,9 +135,8 @@ func (t *tuner) facts(now time.Duration) facts {
 		mostlyLost: x.Lost > x.Samples/2 && excess >= slowExcess,
 		partlyLost: x.Lost > x.Samples/10,
 		saturated:  x.isSaturated(),
-		queued:     x.hasQueue,
 		slow:       excess >= slowExcess,
-		slowAnyway: x.wasSlowAnyway(t.limit),
+		explained:  x.isExplained,
 		verySlow:   excess > 1,
 		fast:       latency <= minLatency,
 		canLower:   latency > minLatency && x.concurrency()*stepFactor >= float64(len(t.members)),

@@ -187,13 +187,20 @@ func laterScenarios() []scenario {
 			s.timeout, s.length = 40, 120
 			s.work = mixture(lognormal(0.04, 0.3), lognormal(20, 0.1), 0.2)
 		}),
-		api().with("requests share the CPU, and two thirds of it go away", 80, 80, func(s *scenario) {
+		// For half a second, this looks like a healthy upstream that has become slower. What is admitted meanwhile takes
+		// the upstream several seconds. The mean of 50 seeds is 70 %.
+		api().with("requests share the CPU, and two thirds of it go away", 50, 50, func(s *scenario) {
 			s.workers, s.length, s.load, s.lightLoad, s.heavyWarmLoad, s.usableLoad = unlimited, 20, 0.8, 0.15, 0.65, 1./3
 			s.speed = func(n int, t float64) float64 { return min(1, choose(t > 0, 8./3, 8)/float64(n)) }
 		}),
 		roomy().with("healthy, 10 times slower, and impatient clients", 99, 99, func(s *scenario) {
 			s.timeout, s.length = 1, 20
 			s.speed = func(_ int, t float64) float64 { return choose(t > 0, 0.1, 1) }
+		}),
+		// This looks like a slight overload, and only an experiment can tell them apart.
+		roomy().with("the same, but it slows down over 5 s", 93, 93, func(s *scenario) {
+			s.timeout, s.length = 1, 20
+			s.speed = func(_ int, t float64) float64 { return 1 / (1 + 9*min(max(t/5, 0), 1)) }
 		}),
 	}
 }
@@ -273,17 +280,28 @@ func TestSlowRequestsBlockNoOthers(t *testing.T) {
 	}
 }
 
-// A healthy upstream gets 300 requests/s. Its latency rises from 40 to 400 ms, and clients give up after a second. A
-// step down would cost 3 % of the requests.
-func TestSlowerUpstreamKeepsItsGoodput(t *testing.T) {
-	s := roomy()
-	s.warm, s.length, s.timeout, s.lightLoad, s.heavyWarmLoad = 5, 20, 1, 0.15, 0.35
-	s.speed = func(_ int, t float64) float64 { return choose(t > 0, 0.1, 1) }
-	unprotected := s
-	unprotected.shadow = true
-	for seed := range max(*seeds, 20) {
-		if got, want := simulate(s, seed+1), simulate(unprotected, seed+1); got.useful < want.useful-0.5 {
-			t.Errorf("seed %d: got %.1f %% useful work, and %.1f %% without protection", seed+1, got.useful, want.useful)
+// The latency of a healthy upstream jumps from 40 ms to 160 or 400 ms, and clients give up after a second. Both runs
+// have the same requests, so a single additional timeout is the fault of the gates. About 1 of 300 seeds fails, and
+// more at lower rates, because too few requests are early.
+func TestSlowerUpstreamLosesNoRequest(t *testing.T) {
+	for _, nodes := range []int{1, 3} {
+		for _, rate := range []float64{60, 300} {
+			for _, slowdown := range []float64{4, 10} {
+				t.Run(testutil.CaseName(nodes, rate, slowdown), func(t *testing.T) {
+					t.Parallel()
+					s := roomy()
+					s.nodes, s.capacity, s.warm, s.length, s.timeout, s.isPaired = nodes, 2*rate, 5, 10, 1, true
+					s.speed = func(_ int, t float64) float64 { return choose(t > 0, 1/slowdown, 1) }
+					unprotected := s
+					unprotected.shadow = true
+					for seed := range max(*seeds, 20) {
+						got, want := simulate(s, seed+1), simulate(unprotected, seed+1)
+						if got.timeouts > want.timeouts || got.rejected > 0 {
+							t.Errorf("seed %d: got %+v, and %d timeouts without protection", seed+1, got, want.timeouts)
+						}
+					}
+				})
+			}
 		}
 	}
 }

@@ -50,6 +50,7 @@ type scenario struct {
 	killAt     float64 // the coordinator fails, which the others notice 5 s later
 	splitAt    float64 // from then on, each node is alone
 	shadow     bool
+	isPaired   bool    // a seed gives the same requests with and without shadow
 	isHealthy  bool    // the upstream can do all the work
 	usableLoad float64 // the mean load that could succeed, if that is below the capacity
 
@@ -136,9 +137,10 @@ func (s *simulator) after(delay float64, do func()) { heap.Push(&s.agenda, event
 func (s *simulator) clock() time.Duration           { return seconds(s.now) }
 
 func (s *simulator) startNodes() {
+	r := choose(s.isPaired, rand.New(rand.NewPCG(1, 2)), s.rand)
 	s.network = testutil.Network{
-		Rand:  s.rand,
-		Delay: func(_, _ string) time.Duration { return seconds(cmp.Or(s.delay, 0.005) * (0.2 + 0.8*s.rand.Float64())) },
+		Rand:  r,
+		Delay: func(_, _ string) time.Duration { return seconds(cmp.Or(s.delay, 0.005) * (0.2 + 0.8*r.Float64())) },
 		After: func(delay time.Duration, do func()) { s.after(delay.Seconds(), do) },
 	}
 	s.network.SetLoss(s.loss)

@@ -112,10 +112,10 @@ func (t *tuner) keepsLimits() bool { return t.state == alarmed || t.state == tak
 func (t *tuner) measure(now time.Duration) {
 	var sum Report
 	for _, m := range t.members {
-		sum.Early.add(m.Early)
 		sum.Limit += m.Limit
 		sum.Running += m.Running
 		sum.Demand += m.Demand
+		sum.Explained += m.Explained
 		sum.Duration += m.Duration / float64(len(t.members))
 		sum.Spread += m.Spread / float64(len(t.members))
 		if m.Experiment == t.number {
@@ -169,8 +169,6 @@ func (t *tuner) act(now time.Duration, a action) {
 		t.lower(now, min(max(factor, 0.25), stepFactor))
 	case stepUp:
 		t.begin(now, raising, t.limit/stepFactor)
-	case leapUp:
-		t.begin(now, raising, t.limit/(stepFactor*stepFactor))
 	case stepBack:
 		t.begin(now, raising, min(t.limit/stepFactor, t.higherLimit))
 	case adopt:
