@@ -59,10 +59,11 @@ func scenarios() []scenario {
 		attacked(3, slowEvents, served...),
 		{
 			name: "healthy, but 10 times slower; 300/s sent", rate: 300, seconds: 20, isRoomy: true, slowdown: 10,
-			setups: limited, checks: []check{noRejection(), minSuccess(99)},
+			setups: limited, checks: []check{noRejection(), minSuccess(99.8)},
 		},
 		{
-			name: "the capacity falls to 67/s; 160/s sent", rate: 160, lightRate: 30, seconds: 20, slowdown: 3,
+			// Experiments with these slow requests take a second each, so a run of 20 s would vary too much.
+			name: "the capacity falls to 67/s; 160/s sent", rate: 160, lightRate: 30, seconds: 60, slowdown: 3,
 			setups: limited, checks: []check{minGoodput(60), minLight(95)},
 		},
 		{

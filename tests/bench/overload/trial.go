@@ -135,9 +135,9 @@ func (t *trial) run(ctx context.Context) {
 // send sends requests at random times, however many are in progress (an open loop). The responses are complete when
 // t.requests is done.
 func (t *trial) send(ctx context.Context, rate float64, length time.Duration) []*response {
-	times := make([]time.Duration, int(rate*length.Seconds()))
+	times, random := make([]time.Duration, int(rate*length.Seconds())), rand.New(rand.NewPCG(seed, 0))
 	for i := range times {
-		times[i] = rand.N(length)
+		times[i] = time.Duration(random.Int64N(int64(length)))
 	}
 	slices.Sort(times)
 
@@ -148,7 +148,7 @@ func (t *trial) send(ctx context.Context, rate float64, length time.Duration) []
 			break
 		}
 		r, users := &response{due: due}, t.heavy
-		if r.isLight = rand.Float64() < cmp.Or(t.lightRate, 90)/rate; r.isLight {
+		if r.isLight = random.Float64() < cmp.Or(t.lightRate, 90)/rate; r.isLight {
 			users = t.light
 		}
 		responses = append(responses, r)
