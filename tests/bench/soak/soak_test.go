@@ -53,7 +53,10 @@ func BenchmarkSoak(b *testing.B) {
 	experiment.Publish("# Soak\n\n" + experiment.Conditions + "\n" + r.String())
 }
 
-const size = 3 // nodes
+const (
+	size       = 3        // nodes
+	maxClients = 64 << 10 // whose rate limits a node keeps in memory
+)
 
 // cluster is nodes that share two upstreams. The upstream of the streams never restarts: the gateway
 // cannot retry a broken stream.
@@ -218,10 +221,16 @@ func soak(tb testing.TB) *run {
 	for i, n := range c.nodes {
 		r.nodes[i].before = takeSample(n, began)
 	}
-	// A burst of addresses fills the per-client tables of the nodes.
-	warmUp, cancel := context.WithTimeout(tb.Context(), *duration/60)
-	defer cancel()
-	harness.Load{URLs: r.loads[1].URLs, Rate: 20_000, MaxInFlight: 16, Prepare: func(i int, req *http.Request) { fromNewAddress(i+1<<23, req) }}.Run(warmUp)
+	// A burst of addresses fills the per-client tables of the nodes, which would otherwise grow for a quarter of an hour.
+	// It has a count instead of a duration, so that a busy machine fills them too.
+	addresses := size * maxClients
+	if *duration < minDuration {
+		addresses = 100
+	}
+	harness.Load{
+		URLs: r.loads[1].URLs, Count: addresses, Rate: 20_000, MaxInFlight: 16,
+		Prepare: func(i int, req *http.Request) { fromNewAddress(i+1<<23, req) },
+	}.Run(tb.Context())
 
 	ctx, cancel := context.WithTimeout(tb.Context(), *duration)
 	defer cancel()
