@@ -94,11 +94,11 @@ func admittedOfExact(least, most float64) bound {
 	}}
 }
 
-// anyWindow finds the window w with the most admissions beyond R·w. That is at most the burst. Requests
-// that the machine delays arrive together, and an admitted request may be delayed in the gateway and in
-// the upstream. So what R allows in twice the worst delay of a timer does not count.
-func anyWindow() bound {
-	return bound{"max over w of (admitted − R·w) / B", -inf, 1, func(r *run) (float64, string) {
+// anyWindow finds the window w with the most admissions beyond R·w. That is at most the burst, and a
+// quarter more around an outage. Requests that the machine delays arrive together, and an admitted request may be
+// delayed in the gateway and in the upstream. So what R allows in twice the worst delay of a timer does not count.
+func anyWindow(most float64) bound {
+	return bound{"max over w of (admitted − R·w) / B", -inf, most, func(r *run) (float64, string) {
 		worst := r.timers.worst.Seconds()
 		excess := excessOfAnyWindow(r.admitted, r.rate())*float64(r.limit().tokens()) - 2*worst*float64(r.limit().rate)
 		value, text := ratio(max(0, excess) / float64(r.limit().burst))

@@ -84,14 +84,14 @@ func healthyRedis() []scenario {
 	strict, global, byIP := sharedBucket(), sharedBucket(), sharedBucket()
 	strict.strict, global.global, byIP.keyBy = true, true, "ip"
 	small := limit{keyBy: "ip", rate: 10, burst: 10}
-	leases := []bound{admitted(1, .985, 1.001), anyWindow(), scriptsPerSecond(85), serverErrors()}
+	leases := []bound{admitted(1, .985, 1.001), anyWindow(1), scriptsPerSecond(85), serverErrors()}
 	return []scenario{
 		{name: "leases, even", loads: overload(sharedBucket()), duration: 8 * second, events: afterBurst(), bounds: leases},
 		{name: "leases, skewed", loads: skewedOverload(sharedBucket()), duration: 8 * second, events: afterBurst(), bounds: leases},
 		{name: "leases, global limit", loads: overload(global), duration: 4 * second, events: afterBurst(), bounds: []bound{admitted(1, .985, 1.001), scriptsPerSecond(85)}},
 		{name: "leases, one client address", loads: overload(byIP), duration: 4 * second, events: afterBurst(), bounds: []bound{admitted(1, .985, 1.001), scriptsPerSecond(85)}},
-		{name: "strict, even", loads: overload(strict), duration: 5 * second, bounds: []bound{admitted(1, .99, 1.001), anyWindow(), shown(scriptsPerRequest(1))}},
-		{name: "strict, skewed", loads: skewedOverload(strict), duration: 5 * second, bounds: []bound{admitted(1, .99, 1.001), anyWindow(), shown(scriptsPerRequest(1))}},
+		{name: "strict, even", loads: overload(strict), duration: 5 * second, bounds: []bound{admitted(1, .99, 1.001), anyWindow(1), shown(scriptsPerRequest(1))}},
+		{name: "strict, skewed", loads: skewedOverload(strict), duration: 5 * second, bounds: []bound{admitted(1, .99, 1.001), anyWindow(1), shown(scriptsPerRequest(1))}},
 		{name: "new client addresses only", loads: []load{{limit: small, rate: 1000}}, duration: 4 * second, bounds: []bound{scriptsPerRequest(1.001), serverErrors()}},
 		{name: "sixty client addresses", loads: []load{{limit: small, rate: 1800, clients: 60}}, duration: 4 * second, bounds: []bound{admitted(1, .96, 1.001), busiestClient(1)}},
 		{
@@ -116,17 +116,19 @@ func healthyRedis() []scenario {
 // for a little longer than that.
 func redisOutages() []scenario {
 	const down, up = 3 * second, 13 * second
-	outage := func(name string, loads []load, least float64, stop, start func(*cluster)) scenario {
+	outage := func(name string, loads []load, least float64, stop, start func(*cluster), afterwards ...bound) scenario {
 		return scenario{
 			name: name, loads: loads, duration: 20 * second,
 			events: []event{{down, redisDown, stop}, {down, "", waitForLocalLimits}, {down, limitsLocally, nil}, {up, redisUp, start}},
-			bounds: []bound{admittedBetween(redisDown, redisUp, least, 1.02), serverErrors(), slowChecks(redisDown, redisUp), excessWhenDown(.05), excessWhenUp(.4)},
+			bounds: append([]bound{admittedBetween(redisDown, redisUp, least, 1.02), serverErrors(), slowChecks(redisDown, redisUp), excessWhenDown(.05)}, afterwards...),
 		}
 	}
 	return []scenario{
-		outage("Redis killed, even", overload(sharedBucket()), .95, killRedis, startRedis),
-		outage("Redis killed, skewed", skewedOverload(sharedBucket()), .80, killRedis, startRedis),
-		outage("Redis paused, then it works off a backlog", overload(sharedBucket()), .95, pauseRedis, resumeRedis),
+		outage("Redis killed, even", overload(sharedBucket()), .95, killRedis, startRedis, excessWhenUp(.4)),
+		// The cluster stays below the rate in this outage, so an exact bucket would be full at its end. The busy node's
+		// share is charged; how much of the other two thirds is left depends on the order in which the nodes return.
+		outage("Redis killed, skewed", skewedOverload(sharedBucket()), .80, killRedis, startRedis, excessWhenUp(.7), anyWindow(1.25)),
+		outage("Redis paused, then it works off a backlog", overload(sharedBucket()), .95, pauseRedis, resumeRedis, excessWhenUp(.4)),
 		{
 			name: "start during an outage", loads: overload(sharedBucket()), duration: 6 * second, noRedis: true,
 			bounds: []bound{admitted(1, .95, 1.02), serverErrors()},

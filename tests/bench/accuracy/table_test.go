@@ -172,9 +172,9 @@ func TestVerdicts(t *testing.T) {
 	f(noBound, fiveSeconds(admissions(9000), shown(admitted(1, 0, 0))))
 	f(invalid, fiveSeconds(nil, bound{metric: "x", measure: func(*run) (float64, string) { return math.NaN(), "" }}))
 
-	f(holds, fiveSeconds(every(0, 0, 1000), anyWindow()))
-	f(missed, fiveSeconds(every(0, 0, 1002), anyWindow()))
-	f(missed, fiveSeconds(append(every(0, time.Millisecond, 3000), every(4*time.Second, 0, 1002)...), anyWindow()))
+	f(holds, fiveSeconds(every(0, 0, 1000), anyWindow(1)))
+	f(missed, fiveSeconds(every(0, 0, 1002), anyWindow(1)))
+	f(missed, fiveSeconds(append(every(0, time.Millisecond, 3000), every(4*time.Second, 0, 1002)...), anyWindow(1)))
 
 	busy := fiveSeconds(admissions(6007), admitted(1, .985, 1.001))
 	busy.timers.late = .02
