@@ -11,6 +11,9 @@ const (
 	maxUsualTicks = 600 // a minute, as for the baseline
 )
 
+// maxSlowdown keeps an upstream that hangs from getting all requests that arrive meanwhile.
+const maxSlowdown = 10
+
 // earlyRequests are those that started at about the usual concurrency. They met no queue inside the upstream, so if
 // they take long, the upstream itself has become slower. By Little's law, the usual traffic then needs as many times
 // more permits, and a limit below that would make clients wait for a healthy upstream.
@@ -25,6 +28,9 @@ type earlyRequests struct {
 
 // learn adds a tick without a limit. duration is the mean time for which a request holds its permit, in seconds.
 func (e *earlyRequests) learn(running int, duration float64) {
+	if duration == 0 { // no request has ended yet
+		return
+	}
 	e.usualRunning.add(float64(running), maxUsualTicks)
 	e.usualDuration.add(duration, maxUsualTicks)
 	e.maxAhead.Store(int64(2*e.usualRunning.mean) + 1)
@@ -37,11 +43,11 @@ func (e *earlyRequests) measure(now time.Duration, hasNormalResponses bool) {
 	}
 	age, usual := e.running.meanAge(now), e.usualDuration.mean
 	switch {
-	case e.usualRunning.n < minUsualTicks || usual == 0:
+	case e.usualRunning.n < minUsualTicks:
 	case age > (now-e.normalAt+TickInterval).Seconds()+2*usual: // they were slow before the others, so they are expensive
 		e.slowdown = 0
 	case int64(e.running.count()) > e.maxAhead.Load()/3: // later, only the longest are left
-		e.slowdown = max(e.slowdown, age/usual)
+		e.slowdown = min(max(e.slowdown, age/usual), maxSlowdown)
 	}
 }
 

@@ -193,6 +193,16 @@ func laterScenarios() []scenario {
 			s.workers, s.length, s.load, s.lightLoad, s.heavyWarmLoad, s.usableLoad = unlimited, 20, 0.8, 0.15, 0.65, 1./3
 			s.speed = func(n int, t float64) float64 { return min(1, choose(t > 0, 8./3, 8)/float64(n)) }
 		}),
+		api().with("an upstream that thrashes pauses for 3 s", 85, 85, func(s *scenario) {
+			s.workers, s.length, s.timeout, s.load, s.heavyWarmLoad, s.usableLoad = unlimited, 40, 5, 0.7, 0.25, 0.7
+			s.speed = func(n int, t float64) float64 {
+				return choose(0 < t && t < 3, 0.001, min(1, 8/float64(n))/(1+max(float64(n)-8, 0)/200))
+			}
+		}),
+		api().with("a pause of 8 s, and then 1.1 times the load", 80, 95, func(s *scenario) {
+			s.length, s.timeout, s.load, s.heavyWarmLoad = 90, 10, 1.1, 0.35
+			s.speed = func(_ int, t float64) float64 { return choose(0 < t && t < 8, 0.001, 1) }
+		}),
 		roomy().with("healthy, 10 times slower, and impatient clients", 99, 99, func(s *scenario) {
 			s.timeout, s.length = 1, 20
 			s.speed = func(_ int, t float64) float64 { return choose(t > 0, 0.1, 1) }
