@@ -24,9 +24,6 @@ const (
 	capacity = float64(workers * time.Second / meanWork) // requests per second
 )
 
-// seed gives all trials of a run the same requests, so that chance does not decide which setup looks better.
-var seed = rand.Uint64()
-
 // backend has an unbounded queue, and also does the work of requests whose clients have left. It only keeps a timetable
 // of its workers, so a busy machine does not lower its capacity.
 type backend struct {
@@ -72,7 +69,7 @@ func (b *backend) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	const sigma = 0.3 // of a log-normal distribution
-	deviation := rand.New(rand.NewPCG(seed, uint64(number))).NormFloat64()
+	deviation := rand.New(rand.NewPCG(*seed, uint64(number))).NormFloat64()
 	work := time.Duration(float64(b.work.Load()) * math.Exp(sigma*deviation-sigma*sigma/2))
 	harness.Sleep(r.Context(), time.Until(b.schedule(time.Now(), work)))
 }

@@ -13,6 +13,7 @@ import (
 	"cmp"
 	"flag"
 	"fmt"
+	"math/rand/v2"
 	"regexp"
 	"slices"
 	"sync"
@@ -39,6 +40,7 @@ var (
 	binary   = flag.String("binary", "", "`file` of the gateway to measure; empty: build it")
 	verbose  = flag.Bool("v", false, "print the successes and failures of each second")
 	write    = flag.Bool("write", false, "replace the tables in "+resultsFile)
+	seed     = flag.Uint64("seed", rand.Uint64N(1e6), "`number` that chooses the requests, which are the same for all proxies")
 	note     = flag.String("note", "", "`text` about the conditions, for the results")
 )
 
@@ -60,7 +62,7 @@ func main() {
 		if *binary == "" {
 			*binary = env.Build("./cmd/gateway")
 		}
-		text := run.Conditions
+		text := run.Conditions + fmt.Sprintf("The requests are those of `-seed %d`.\n", *seed)
 		if *note != "" {
 			text += *note + "\n"
 		}

@@ -135,7 +135,7 @@ func (t *trial) run(ctx context.Context) {
 // send sends requests at random times, however many are in progress (an open loop). The responses are complete when
 // t.requests is done.
 func (t *trial) send(ctx context.Context, rate float64, length time.Duration) []*response {
-	times, random := make([]time.Duration, int(rate*length.Seconds())), rand.New(rand.NewPCG(seed, 0))
+	times, random := make([]time.Duration, int(rate*length.Seconds())), rand.New(rand.NewPCG(*seed, 0))
 	for i := range times {
 		times[i] = time.Duration(random.Int64N(int64(length)))
 	}
@@ -152,8 +152,9 @@ func (t *trial) send(ctx context.Context, rate float64, length time.Duration) []
 			users = t.light
 		}
 		responses = append(responses, r)
+		head := users[random.IntN(len(users))]
 		t.requests.Go(func() {
-			head, sent := users[rand.IntN(len(users))], time.Now()
+			sent := time.Now()
 			status, err := t.clients[i%nodes].get(head, sent.Add(patience))
 			if err != nil { // as a load balancer does
 				status, _ = t.clients[(i+1+rand.IntN(nodes-1))%nodes].get(head, sent.Add(patience))
