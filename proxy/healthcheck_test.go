@@ -319,7 +319,8 @@ func TestReloadChangesHealthChecks(t *testing.T) {
 
 		b.Retain([]*Forwarder{u})
 		time.Sleep(time.Second)
-		b.Retain(nil) // no route uses the upstream, so its checks end
+		synctest.Wait() // a check is due at this moment
+		b.Retain(nil)   // no route uses the upstream, so its checks end
 		asked = len(w.heads(backendA))
 		time.Sleep(10 * time.Second)
 		synctest.Wait()
