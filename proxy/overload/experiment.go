@@ -15,6 +15,7 @@ type experiment struct {
 	phase       phase
 	since       time.Duration // when the phase began
 	isExplained bool          // during the latest tick; see [Report]
+	isFlooded   bool          // during the latest tick, the demand was more than twice the limit
 
 	// These add up the ticks of the phase collecting.
 	ticks, running float64
@@ -37,6 +38,7 @@ const (
 func (x *experiment) advance(now time.Duration, sum Report, size float64) {
 	x.Cohort, x.isExplained = sum.Cohort, int(sum.Demand) <= withHeadroom(int(sum.Explained))
 	elapsed, limit, next := now-x.since, float64(sum.Limit), x.phase
+	x.isFlooded = sum.Demand > 2*limit
 	hasReports := elapsed > TickInterval*3/2 // the gates have got the order for this phase, and answered it
 	switch x.phase {
 	case settling:

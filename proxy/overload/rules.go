@@ -30,6 +30,7 @@ const (
 	partlyLost                   // more than a tenth were lost
 	saturated                    // requests waited at the gates most of the time
 	explained                    // the usual traffic accounts for the demand, at the latency of the early requests
+	noFlood                      // the limit before this one had room for at least half of the demand
 	slow                         // the latency is well above the baseline
 	verySlow                     // it is almost three times the baseline
 	fast                         // it is below minLatency
@@ -85,7 +86,8 @@ var rules = []rule{
 	// The upstream may still work on requests that were abandoned before the alarm, which hides the effect of the step.
 	// A latency at which clients give up must not become the baseline: there would never be an alarm again.
 	{probing, slow | partlyLost | canLower, leapDown},
-	{probing, slow | inelastic, rebase}, // the upstream is slower, but not because of the load
+	// A short pause of the upstream hides the effect too, so one step is not enough to let a flood in.
+	{probing, slow | inelastic | noFlood, rebase}, // the upstream is slower, but not because of the load
 	{probing | lowering, drained, stepBack},
 	{probing | lowering, elastic | canLower, leapDown},
 	{probing | lowering, fast, stepBack},
@@ -137,6 +139,7 @@ func (t *tuner) facts(now time.Duration) facts {
 		saturated:  x.isSaturated(),
 		slow:       excess >= slowExcess,
 		explained:  x.isExplained,
+		noFlood:    !t.previous.isFlooded,
 		verySlow:   excess > 1,
 		fast:       latency <= minLatency,
 		canLower:   latency > minLatency && x.concurrency()*stepFactor >= float64(len(t.members)),

@@ -170,8 +170,8 @@ func laterScenarios() []scenario {
 		}),
 		api().with("a third of the requests fails at once", 85, 99, func(s *scenario) { s.errors = 1. / 3 }),
 		// The result depends heavily on the seed: other traffic takes the capacity that a lower limit frees, which
-		// hides its effect. 40 seeds give 43 to 98 %.
-		api().with("half of the capacity goes to traffic past the gateway", 40, 40, func(s *scenario) {
+		// hides its effect. 40 seeds give 80 % on average, and at least 52.
+		api().with("half of the capacity goes to traffic past the gateway", 50, 45, func(s *scenario) {
 			s.bypass, s.usableLoad, s.lightLoad = 0.5, 0.5, 0.2
 		}),
 		api().with("protection is turned on after the collapse", 70, 75, func(s *scenario) { s.warm, s.queued = 0, 400 }),
@@ -188,8 +188,8 @@ func laterScenarios() []scenario {
 			s.work = mixture(lognormal(0.04, 0.3), lognormal(20, 0.1), 0.2)
 		}),
 		// For half a second, this looks like a healthy upstream that has become slower. What is admitted meanwhile takes
-		// the upstream several seconds. The mean of 50 seeds is 70 %.
-		api().with("requests share the CPU, and two thirds of it go away", 50, 50, func(s *scenario) {
+		// the upstream several seconds. 50 seeds give 77 % on average, and at least 70.
+		api().with("requests share the CPU, and two thirds of it go away", 65, 65, func(s *scenario) {
 			s.workers, s.length, s.load, s.lightLoad, s.heavyWarmLoad, s.usableLoad = unlimited, 20, 0.8, 0.15, 0.65, 1./3
 			s.speed = func(n int, t float64) float64 { return min(1, choose(t > 0, 8./3, 8)/float64(n)) }
 		}),
@@ -348,6 +348,20 @@ func TestFloodFromManyCallersSparesHighPriority(t *testing.T) {
 	for seed := range max(*seeds, 40) {
 		if r := simulate(s, seed+1); r.light < 99 {
 			t.Errorf("seed %d: %.1f %% of the requests with high priority succeed", seed+1, r.light)
+		}
+	}
+}
+
+// A pause, as for garbage collection, raises the latency just when a lower limit should reduce it.
+func TestPauseDuringTheFirstExperimentLetsNoFloodIn(t *testing.T) {
+	for _, from := range []float64{1, 1.5, 2} {
+		s := api()
+		s.warm, s.length = 5, 20
+		s.speed = func(_ int, t float64) float64 { return choose(from < t && t < from+0.3, 0.001, 1) }
+		for seed := range max(*seeds, 10) {
+			if r := simulate(s, seed+1); r.useful < 85 {
+				t.Errorf("pause after %g s, seed %d: got %.0f %% useful work, want at least 85", from, seed+1, r.useful)
+			}
 		}
 	}
 }
