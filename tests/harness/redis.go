@@ -134,13 +134,23 @@ func (r *Redis) startEmbedded() {
 	testutil.Eventually(r.tb, "the port of the embedded Redis is free", func() bool {
 		return r.embedded.StartAddr(r.Addr) == nil
 	})
-	r.embedded.Server().SetPreHook(func(_ *server.Peer, command string, _ ...string) bool {
-		r.paused.RLock()
-		defer r.paused.RUnlock()
-		if strings.HasPrefix(strings.ToLower(command), "eval") {
-			r.scripts.Add(1)
+	// Redis runs the scripts that arrive during a pause in their order. Here each connection has a goroutine, so they
+	// take turns: a channel serves its senders first in, first out.
+	embedded, turn := r.embedded.Server(), make(chan struct{}, 1)
+	var hasTurn atomic.Pointer[server.Peer]
+	embedded.SetPreHook(func(peer *server.Peer, command string, args ...string) (isHandled bool) {
+		if !strings.HasPrefix(strings.ToLower(command), "eval") || hasTurn.Load() == peer {
+			r.paused.RLock()
+			defer r.paused.RUnlock()
+			return false
 		}
-		return false // not handled here
+		turn <- struct{}{}
+		hasTurn.Store(peer)
+		r.scripts.Add(1)
+		embedded.Dispatch(peer, append([]string{command}, args...)) // calls this hook again
+		hasTurn.Store(nil)
+		<-turn
+		return true
 	})
 }
 
