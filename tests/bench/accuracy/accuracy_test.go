@@ -21,7 +21,7 @@ import (
 
 var (
 	resultsFile = flag.String("results", "", "file to write the table to")
-	attempts    = flag.Int("attempts", 4, "how often to measure a scenario while the machine is too busy for valid results")
+	attempts    = flag.Int("attempts", 12, "how often to measure a scenario while the machine is too busy for valid results")
 )
 
 func TestMain(m *testing.M) {

@@ -62,7 +62,7 @@ func main() {
 		if *binary == "" {
 			*binary = env.Build("./cmd/gateway")
 		}
-		text := run.Conditions + fmt.Sprintf("The requests are those of `-seed %d`.\n", *seed)
+		text := run.Conditions + fmt.Sprintf("The requests were generated with `-seed %d`.\n", *seed)
 		if *note != "" {
 			text += *note + "\n"
 		}
