@@ -224,9 +224,9 @@ func (g *Gate) tick(now time.Duration) *Report {
 		g.apply(now, Order{Limit: g.presentLimit(), Suspected: true})
 	case hasLimit && now > g.orderEnds:
 		g.apply(now, Order{})
-	case g.order.ClusterLimit > 0 && now > g.orderEnds-orderLease+orderOverdue:
+	case g.order.ClusterLimit > 0 && !g.order.Suspected && now > g.orderEnds-orderLease+orderOverdue:
 		// The coordinator may have failed. One step up replaces its share, and one ends an experiment below
-		// the capacity.
+		// the capacity. The limit of an alarm is above the capacity already.
 		g.order.Limit, g.order.ClusterLimit = int(float64(g.order.Limit)/(stepFactor*stepFactor)), 0
 	}
 	g.early.measure(now, d.hasNormalResponses())

@@ -210,3 +210,14 @@ func TestMeanDurationFallsSoonAfterAnOverload(t *testing.T) {
 		t.Errorf("got %v, want at most 80ms", g.MeanDuration())
 	}
 }
+
+// In a sudden flood, a node can be too busy to read its orders. A higher limit would then lengthen the upstream's queue.
+func TestOverdueOrderRaisesOnlyALimitThatTheTunerChose(t *testing.T) {
+	for isSuspected, want := range map[bool]int{false: 27, true: 10} {
+		var g Gate
+		g.obey(0, Order{Experiment: 1, Limit: 10, ClusterLimit: 30, Suspected: isSuspected})
+		if got := g.tick(orderOverdue + TickInterval).Limit; got != want {
+			t.Errorf("suspected: %t: got a limit of %d, want %d", isSuspected, got, want)
+		}
+	}
+}
