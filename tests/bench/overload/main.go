@@ -36,7 +36,7 @@ const (
 var (
 	quick    = flag.Bool("quick", false, "run briefly, to check that the benchmark works")
 	only     = flag.String("only", "", "run the trials whose \"scenario: proxy\" matches this `expression`")
-	parallel = flag.Int("parallel", 6, "`number` of trials that run at once")
+	parallel = flag.Int("parallel", 3, "`number` of trials that run at once; more can saturate the core that all proxies share")
 	binary   = flag.String("binary", "", "`file` of the gateway to measure; empty: build it")
 	verbose  = flag.Bool("v", false, "print the successes and failures of each second")
 	write    = flag.Bool("write", false, "replace the tables in "+resultsFile)
