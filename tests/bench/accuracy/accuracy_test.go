@@ -145,15 +145,15 @@ func path(n int) string { return fmt.Sprintf("/%d/", n) }
 
 // run is what was observed while a scenario ran. Times count from its start.
 type run struct {
-	scenario  scenario
-	cluster   *cluster
-	start     time.Time
-	moments   map[string]moment
-	results   []harness.Results // of each load
-	clients   [][]time.Duration // when requests of the first load reached the upstream, for each client
-	admitted  []time.Duration   // the same, for all clients together
-	timers    timers
-	redisRuns bool // without interruption
+	scenario   scenario
+	cluster    *cluster
+	start      time.Time
+	moments    map[string]moment
+	results    []harness.Results // of each load
+	clients    [][]time.Duration // when requests of the first load reached the upstream, for each client
+	admitted   []time.Duration   // the same, for all clients together
+	lateTimers float64           // see watchTimers
+	redisRuns  bool              // without interruption
 }
 
 // moment is the state of the nodes at one time of a run.
@@ -186,7 +186,7 @@ func measure(tb testing.TB, s scenario) *run {
 		}
 	}
 	loads.Wait()
-	r.timers = stopTimers()
+	r.lateTimers = stopTimers()
 	if r.results[0].Count(http.StatusOK) == 0 {
 		tb.Fatalf("none of %d requests succeeded; the last result: %+v", len(r.results[0]), r.results[0][len(r.results[0])-1])
 	}

@@ -1,6 +1,7 @@
 package accuracy
 
 import (
+	"cmp"
 	"slices"
 	"testing"
 	"time"
@@ -69,6 +70,24 @@ func excessOfAnyWindow(times []time.Duration, rate float64) float64 {
 		}
 		level++
 		most = max(most, level)
+	}
+	return most
+}
+
+// span is an event whose time is only known to lie between two others.
+type span struct{ from, to time.Duration }
+
+// excessOfSpans returns the largest excess over the rate of the spans that lie entirely in one window.
+func excessOfSpans(spans []span, rate float64) (most float64) {
+	spans = slices.SortedFunc(slices.Values(spans), func(a, b span) int { return cmp.Compare(a.to, b.to) })
+	for _, first := range spans {
+		count := 0.0
+		for _, last := range spans {
+			if last.from >= first.from {
+				count++
+				most = max(most, count-rate*(last.to-first.from).Seconds())
+			}
+		}
 	}
 	return most
 }

@@ -3,6 +3,7 @@ package accuracy
 import (
 	"fmt"
 	"math"
+	"net/http"
 	"regexp"
 	"strconv"
 	"time"
@@ -95,14 +96,17 @@ func admittedOfExact(least, most float64) bound {
 }
 
 // anyWindow finds the window w with the most admissions beyond R·w. That is at most the burst, and a
-// quarter more around an outage. Requests that the machine delays arrive together, and an admitted request may be
-// delayed in the gateway and in the upstream. So what R allows in twice the worst delay of a timer does not count.
+// quarter more around an outage. A request counts if it was sent and answered within the window, so that it was certainly
+// admitted in it. Arrivals at the upstream would not do: those that the machine has delayed come together.
 func anyWindow(most float64) bound {
 	return bound{"max over w of (admitted − R·w) / B", -inf, most, func(r *run) (float64, string) {
-		worst := r.timers.worst.Seconds()
-		excess := excessOfAnyWindow(r.admitted, r.rate())*float64(r.limit().tokens()) - 2*worst*float64(r.limit().rate)
-		value, text := ratio(max(0, excess) / float64(r.limit().burst))
-		return value, fmt.Sprintf("%s (timers: %.0f ms late at worst)", text, 1000*worst)
+		var requests []span
+		for _, result := range r.results[0] {
+			if sent := result.Sent.Sub(r.start); result.Status == http.StatusOK {
+				requests = append(requests, span{sent, sent + result.Took})
+			}
+		}
+		return ratio(excessOfSpans(requests, r.rate()) * float64(r.limit().tokens()) / float64(r.limit().burst))
 	}}
 }
 
@@ -150,13 +154,13 @@ func serverErrors() bound {
 func slowChecks(from, to string) bound {
 	name := fmt.Sprintf("checks over %s, %s to %s, %%", redisTimeout+schedulerDelay, from, to)
 	return bound{name, -inf, .1, func(r *run) (float64, string) {
-		if late := r.timers.late; late > maxLateTimers {
+		if late := r.lateTimers; late > maxLateTimers {
 			return math.NaN(), fmt.Sprintf("%.2f %% of timers as late", 100*late)
 		}
 		const metric = "gateway_limiter_check_duration_seconds"
 		checks := r.sum(from, to, metric+"_count")
 		late := 100 * (1 - r.sum(from, to, metric+"_bucket", `le="0.052"`)/checks)
-		timers := 100 * r.timers.late
+		timers := 100 * r.lateTimers
 		return late - 2*timers, fmt.Sprintf("%.3f of %.0f (timers: %.3f)", late, checks, timers)
 	}}
 }

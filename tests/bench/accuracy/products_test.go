@@ -34,7 +34,7 @@ type product struct {
 type products struct {
 	*cluster
 	product product
-	timers  func() timers
+	timers  func() float64
 	rows    []row
 }
 
@@ -56,7 +56,7 @@ func measureProduct(tb testing.TB, e product) []row {
 	harness.WaitForRedis(tb, c.nodes...)
 	p := &products{cluster: c, product: e, timers: watchTimers()}
 	e.run(p)
-	if late := p.timers().late; late > maxLateTimers {
+	if late := p.timers(); late > maxLateTimers {
 		for i := range p.rows {
 			if p.rows[i].verdict == missed {
 				p.rows[i].verdict = invalid

@@ -72,7 +72,7 @@ func (r *run) verdict(b bound, value float64) string {
 		return invalid
 	case value >= b.least && value <= b.most:
 		return holds
-	case r.timers.late > maxLateTimers:
+	case r.lateTimers > maxLateTimers:
 		return invalid
 	default:
 		return missed
@@ -172,12 +172,22 @@ func TestVerdicts(t *testing.T) {
 	f(noBound, fiveSeconds(admissions(9000), shown(admitted(1, 0, 0))))
 	f(invalid, fiveSeconds(nil, bound{metric: "x", measure: func(*run) (float64, string) { return math.NaN(), "" }}))
 
-	f(holds, fiveSeconds(every(0, 0, 1000), anyWindow(1)))
-	f(missed, fiveSeconds(every(0, 0, 1002), anyWindow(1)))
-	f(missed, fiveSeconds(append(every(0, time.Millisecond, 3000), every(4*time.Second, 0, 1002)...), anyWindow(1)))
+	answered := func(times []time.Duration, took time.Duration) *run {
+		r := fiveSeconds(times, anyWindow(1))
+		r.results[0] = nil
+		for _, at := range times {
+			r.results[0] = append(r.results[0], harness.Result{Sent: r.start.Add(at - took), Took: took, Status: 200})
+		}
+		return r
+	}
+	f(holds, answered(every(0, 0, 1000), 0))
+	f(missed, answered(every(0, 0, 1001), 0))
+	f(missed, answered(append(every(0, time.Millisecond, 3000), every(4*time.Second, 0, 1002)...), 0))
+	f(holds, answered(every(second, 0, 1010), 10*time.Millisecond))
+	f(missed, answered(every(second, 0, 1011), 10*time.Millisecond))
 
 	busy := fiveSeconds(admissions(6007), admitted(1, .985, 1.001))
-	busy.timers.late = .02
+	busy.lateTimers = .02
 	f(invalid, busy)
 	busy.admitted = admissions(6000)
 	f(holds, busy)
@@ -214,11 +224,11 @@ func TestSlowChecksNeedTimersOnTime(t *testing.T) {
 		const name = "gateway_limiter_check_duration_seconds"
 		return harness.ParseMetrics(fmt.Sprintf("%s_bucket{le=\"0.052\"} %d\n%s_count{} %d\n", name, inTime, name, all))
 	}
-	f := func(want string, delays timers) {
+	f := func(want string, late float64) {
 		t.Helper()
 		t.Run(want, func(t *testing.T) {
 			r := fiveSeconds(nil, slowChecks(begin, end))
-			r.timers = delays
+			r.lateTimers = late
 			r.moments = map[string]moment{
 				begin: {nodes: []harness.Samples{nil, nil}},
 				end:   {nodes: []harness.Samples{histogram(600, 600), histogram(400, 395)}},
@@ -228,9 +238,9 @@ func TestSlowChecksNeedTimersOnTime(t *testing.T) {
 			}
 		})
 	}
-	f(missed, timers{})
-	f(holds, timers{late: .0025})
-	f(invalid, timers{late: .02})
+	f(missed, 0)
+	f(holds, .0025)
+	f(invalid, .02)
 }
 
 // The return of Redis can only be judged if every node took part in it.

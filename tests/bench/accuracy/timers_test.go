@@ -10,35 +10,25 @@ const (
 	maxLateTimers  = 0.01                  // with more, the machine is too busy to judge the gateway
 )
 
-// timers is how late the timers of this process were during a run. It shows how busy the machine was,
-// including other processes.
-type timers struct {
-	late  float64       // ratio of timers that were more than schedulerDelay late
-	worst time.Duration // delay of a timer
-}
-
-// watchTimers measures until the returned function is called.
-func watchTimers() (stop func() timers) {
-	ended, result := make(chan struct{}), make(chan timers)
+// watchTimers measures until the returned function is called. That returns the ratio of timers that were more than
+// schedulerDelay late, which shows how busy the machine was, including other processes.
+func watchTimers() (stop func() float64) {
+	ended, result := make(chan struct{}), make(chan float64)
 	go func() {
-		var t timers
-		late := 0.0
-		for all := 1.0; ; all++ {
+		for late, all := 0.0, 0.0; ; all++ {
 			start := time.Now()
 			select {
 			case <-ended:
-				result <- t
+				result <- late / max(all, 1)
 				return
 			case <-time.After(redisTimeout):
 			}
-			delay := time.Since(start) - redisTimeout
-			if delay > schedulerDelay {
+			if time.Since(start) > redisTimeout+schedulerDelay {
 				late++
 			}
-			t.late, t.worst = late/all, max(t.worst, delay)
 		}
 	}()
-	return func() timers {
+	return func() float64 {
 		close(ended)
 		return <-result
 	}
