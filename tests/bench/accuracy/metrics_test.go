@@ -150,18 +150,19 @@ func serverErrors() bound {
 
 // slowChecks is the ratio of limit checks that take longer than the Redis timeout and 2 ms for the
 // scheduler. Twice the ratio of timers that are as late does not count: a check passes the scheduler
-// twice.
+// twice. A busy machine gets no such allowance, which would hide too much.
 func slowChecks(from, to string) bound {
 	name := fmt.Sprintf("checks over %s, %s to %s, %%", redisTimeout+schedulerDelay, from, to)
 	return bound{name, -inf, .1, func(r *run) (float64, string) {
-		if late := r.lateTimers; late > maxLateTimers {
-			return math.NaN(), fmt.Sprintf("%.2f %% of timers as late", 100*late)
-		}
 		const metric = "gateway_limiter_check_duration_seconds"
 		checks := r.sum(from, to, metric+"_count")
 		late := 100 * (1 - r.sum(from, to, metric+"_bucket", `le="0.052"`)/checks)
 		timers := 100 * r.lateTimers
-		return late - 2*timers, fmt.Sprintf("%.3f of %.0f (timers: %.3f)", late, checks, timers)
+		text := fmt.Sprintf("%.3f of %.0f (timers: %.3f)", late, checks, timers)
+		if r.lateTimers > maxLateTimers {
+			return late, text
+		}
+		return late - 2*timers, text
 	}}
 }
 

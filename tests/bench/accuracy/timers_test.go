@@ -12,18 +12,20 @@ const (
 
 // watchTimers measures until the returned function is called. That returns the ratio of timers that were more than
 // schedulerDelay late, which shows how busy the machine was, including other processes.
+//
+// A timer ends every millisecond. With fewer, a short stall could delay many requests and no timer.
 func watchTimers() (stop func() float64) {
 	ended, result := make(chan struct{}), make(chan float64)
 	go func() {
-		for late, all := 0.0, 0.0; ; all++ {
-			start := time.Now()
+		var late, all float64
+		for due := time.Now(); ; due = due.Add(time.Millisecond) {
 			select {
 			case <-ended:
 				result <- late / max(all, 1)
 				return
-			case <-time.After(redisTimeout):
+			case <-time.After(time.Until(due)):
 			}
-			if time.Since(start) > redisTimeout+schedulerDelay {
+			if all++; time.Since(due) > schedulerDelay {
 				late++
 			}
 		}
