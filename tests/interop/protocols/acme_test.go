@@ -6,6 +6,7 @@ import (
 	"io"
 	"log"
 	"net"
+	"net/http"
 	"net/http/httptest"
 	"os"
 	"strings"
@@ -25,11 +26,24 @@ import (
 
 const domain = "api.example.com"
 
-// startPebble starts Let's Encrypt's small ACME server. It sends challenges to two ports of this machine.
-func startPebble(t *testing.T, httpPort, tlsPort int, lifetime time.Duration) (server *httptest.Server, caFile string) {
+// pebbleServer is Let's Encrypt's small ACME server.
+type pebbleServer struct {
+	*httptest.Server
+	caFile    string
+	store     *db.MemoryStore
+	validator *va.VAImpl
+	handler   atomic.Value // an http.Handler
+}
+
+var silent = log.New(io.Discard, "", 0)
+
+// startPebble starts a server that sends challenges to two ports of this machine.
+func startPebble(t *testing.T, httpPort, tlsPort int, lifetime time.Duration) *pebbleServer {
 	t.Helper()
+	// By default, Pebble sleeps, rejects nonces and skips challenges at random.
 	_ = os.Setenv("PEBBLE_VA_NOSLEEP", "1")
-	silent := log.New(io.Discard, "", 0)
+	_ = os.Setenv("PEBBLE_WFE_NONCEREJECT", "0")
+	_ = os.Setenv("PEBBLE_AUTHZREUSE", "0")
 	dnsAddr := testutil.Loopback(testutil.Ports(t, 1)[0])
 	dns, err := challtestsrv.New(challtestsrv.Config{DNSAddrs: []string{dnsAddr}, Log: silent})
 	if err != nil {
@@ -40,20 +54,32 @@ func startPebble(t *testing.T, httpPort, tlsPort int, lifetime time.Duration) (s
 	go dns.Run()
 	t.Cleanup(dns.Shutdown)
 
-	store := db.NewMemoryStore()
-	authority := ca.New(silent, store, "", "ecdsa", 0, 1, map[string]ca.Profile{"default": {ValidityPeriod: uint64(lifetime.Seconds())}})
-	frontend := wfe.New(silent, store, va.New(silent, httpPort, tlsPort, false, dnsAddr, store), authority, []string{"pebble"}, false, false, 1, 1)
 	certFile, keyFile := testutil.WriteCertificate(t, t.TempDir(), "pebble")
 	pair, err := tls.LoadX509KeyPair(certFile, keyFile)
 	if err != nil {
 		t.Fatal(err)
 	}
-	server = httptest.NewUnstartedServer(frontend.Handler())
-	server.TLS = &tls.Config{Certificates: []tls.Certificate{pair}}
-	server.Config.ErrorLog = silent
-	server.StartTLS()
-	t.Cleanup(server.Close)
-	return server, certFile
+	p := &pebbleServer{caFile: certFile, store: db.NewMemoryStore()}
+	p.validator = va.New(silent, httpPort, tlsPort, false, dnsAddr, p.store)
+	p.setLifetime(lifetime)
+	p.Server = httptest.NewUnstartedServer(p)
+	p.TLS = &tls.Config{Certificates: []tls.Certificate{pair}}
+	p.Config.ErrorLog = silent
+	p.StartTLS()
+	t.Cleanup(p.Close)
+	return p
+}
+
+// setLifetime sets how long the next certificates are valid. Accounts and orders are kept, but not nonces, so a
+// client has to repeat its next request.
+func (p *pebbleServer) setLifetime(lifetime time.Duration) {
+	authority := ca.New(silent, p.store, "", "ecdsa", 0, 1, map[string]ca.Profile{"default": {ValidityPeriod: uint64(lifetime.Seconds())}})
+	frontend := wfe.New(silent, p.store, p.validator, authority, []string{"pebble"}, false, false, 1, 1)
+	p.handler.Store(frontend.Handler())
+}
+
+func (p *pebbleServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	p.handler.Load().(http.Handler).ServeHTTP(w, r)
 }
 
 // balance forwards the connections on a port to the addresses in turn.
@@ -91,7 +117,7 @@ func balance(t *testing.T, port int, addrs []string) {
 // acmeCluster is three nodes that get certificates from Pebble.
 type acmeCluster struct {
 	nodes  []*harness.Node
-	pebble *httptest.Server
+	pebble *pebbleServer
 	redis  *harness.Redis
 	start  func(port, httpPort int) // starts another node
 }
@@ -106,14 +132,14 @@ func startACMECluster(t *testing.T, overHTTP bool, lifetime time.Duration) *acme
 	} else {
 		balance(t, ports[7], tlsAddrs)
 	}
-	pebble, caFile := startPebble(t, ports[6], ports[7], lifetime)
+	pebble := startPebble(t, ports[6], ports[7], lifetime)
 	c := &acmeCluster{pebble: pebble, redis: harness.StartRedis(t)}
 	config := harness.Config{Redis: c.redis.Addr, Bind: "127.0.0.1:0", Routes: []string{`path: "/a", respond: {status: 200}`}}
 	c.start = func(port, httpPort int) {
 		t.Helper()
 		config.Port, config.AdminPort = port, testutil.Ports(t, 1)[0]
 		config.Server = fmt.Sprintf("drain_delay_ms: 0, tls: {acme: {domains: [%s], directory_url: %q, ca_file: %q}}, http_port: %s",
-			domain, pebble.URL+wfe.DirectoryPath, caFile, portOrNone(httpPort))
+			domain, pebble.URL+wfe.DirectoryPath, pebble.caFile, portOrNone(httpPort))
 		c.nodes = append(c.nodes, harness.Start(t, config.YAML()))
 		config.Join = c.nodes[0].Cluster().Own().Address
 	}
@@ -186,8 +212,11 @@ func TestCertificatesFromACME(t *testing.T) {
 // All nodes use the next certificate without a restart. The challenges arrive over HTTP.
 func TestCertificatesAreRenewed(t *testing.T) {
 	t.Parallel()
-	c := startACMECluster(t, true, 20*time.Second)
+	// Nodes check their certificates every ten seconds. This one is due at the first check, so that all nodes have the
+	// next one after the second, even if the order is slow. The next one is not renewed again.
+	c := startACMECluster(t, true, 12*time.Second)
 	first := c.waitForSerial(t, "")
+	c.pebble.setLifetime(24 * time.Hour)
 	c.waitForSerial(t, first)
 }
 
