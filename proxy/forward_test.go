@@ -115,7 +115,7 @@ func twoBackends(t *testing.T, first, second string, o pool.Options) *Proxy {
 func TestRetryGoesToTheOtherBackend(t *testing.T) {
 	t.Parallel()
 	good, bad := startTestServer(t, always(ok)), startTestServer(t, always(status(503)))
-	b := twoBackends(t, good.addr, bad.addr, pool.Options{})
+	b := twoBackends(t, bad.addr, good.addr, pool.Options{Rand: func() float64 { return 0 }}) // p2c always chooses the bad one
 	u := b.Forwarder("", configFor("http://users", attempts(1), func(c *UpstreamConfig) { c.Breaker.Failures = 100 }))
 	for range 10 {
 		ex := newExchange(t, get("/"))
@@ -123,8 +123,8 @@ func TestRetryGoesToTheOtherBackend(t *testing.T) {
 			t.Fatalf("got %d", ex.Response.StatusCode())
 		}
 	}
-	if len(bad.received()) == 0 || len(good.received()) != 10 {
-		t.Errorf("bad got %d, good %d", len(bad.received()), len(good.received()))
+	if len(bad.received()) != 10 || len(good.received()) != 10 {
+		t.Errorf("bad got %d requests and good got %d, want 10 each", len(bad.received()), len(good.received()))
 	}
 }
 

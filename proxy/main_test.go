@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"math/rand/v2"
 	"net"
 	"net/netip"
 	"os"
@@ -187,13 +188,24 @@ const testTimeout = testutil.Timeout
 func newTestProxy(t *testing.T, o pool.Options) *Proxy {
 	t.Helper()
 	o.DialTimeout, o.MaxIdle = testTimeout, testTimeout
-	p := New(o, nil)
+	p := newProxy(o)
 	t.Cleanup(p.Close)
 	return p
 }
 
-// newProxy returns a proxy with the default timeouts. The caller closes it.
-func newProxy(o pool.Options) *Proxy { return New(o, nil) }
+// newProxy returns a proxy with the default timeouts, and the same random numbers in every run. The caller closes it.
+func newProxy(o pool.Options) *Proxy {
+	if o.Rand == nil {
+		var mu sync.Mutex
+		source := rand.New(rand.NewPCG(1, 2))
+		o.Rand = func() float64 {
+			mu.Lock()
+			defer mu.Unlock()
+			return source.Float64()
+		}
+	}
+	return New(o, nil)
+}
 
 func isTimeout(err error) bool {
 	var t interface{ Timeout() bool }
