@@ -43,7 +43,7 @@ func TestSetAddrs(t *testing.T) {
 // Whatever networks the machine has, the advertised address is one of them and not 0.0.0.0.
 func TestReachable(t *testing.T) {
 	t.Parallel()
-	for _, peers := range [][]string{nil, {"", "127.0.0.1:1", "no-such-host.invalid:1"}, {"192.0.2.1:7946"}} {
+	for _, peers := range [][]string{nil, {"", "127.0.0.1:1", unknownHost + ":1"}, {"192.0.2.1:7946"}} {
 		t.Run(testutil.CaseName(peers), func(t *testing.T) {
 			if ip := detectAddr(peers); !ip.IsValid() || ip.IsUnspecified() {
 				t.Errorf("%q: got %v", peers, ip)

@@ -36,6 +36,9 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction("github.com/hashicorp/memberlist.(*Memberlist).probeNode"))
 }
 
+// unknownHost has an empty label, so its lookup fails without a DNS query, which could outlive the test.
+const unknownHost = "no..such.host"
+
 // fastGossip speeds up gossip. The TCP timeout is longer than in production, so that connections survive on a busy
 // machine.
 func fastGossip(conf *memberlist.Config) {
@@ -412,7 +415,7 @@ func TestPeersWithWrongKeyOrLabelAreRejected(t *testing.T) {
 
 func TestJoinEndsWithContext(t *testing.T) {
 	t.Parallel()
-	p := start(t, options("one", "127.0.0.1:1", "", "no-such-host.invalid:7946"))
+	p := start(t, options("one", "127.0.0.1:1", "", unknownHost+":7946"))
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	p.Join(ctx) // must not wait
@@ -477,7 +480,7 @@ func TestExpectedSizeWithoutOtherMembers(t *testing.T) {
 	}
 	f(3, func(string) []string { return []string{"127.0.0.1:1", "127.0.0.1:2"} })
 	f(3, func(self string) []string { return []string{self, "127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:2"} })
-	f(2, func(string) []string { return []string{"127.0.0.1:1", "no-such-host.invalid:7946"} })
+	f(2, func(string) []string { return []string{"127.0.0.1:1", unknownHost + ":7946"} })
 	f(1, func(self string) []string { return []string{self} })
 	f(1, func(string) []string { return nil })
 }
