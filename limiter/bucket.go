@@ -29,6 +29,7 @@ type redisState struct {
 	tat            bucketTime // when the bucket is full
 	refunded       debt       // the refund counter, which resets when its key expires
 	pending        tokens     // what the calls in progress ask for
+	expected       bucketTime // an estimate of tat after these calls, see [item.expectedTAT]
 	uncertainSince instant    // when a call failed that Redis may have executed, see [bucket.assume]; 0: none
 	isStale        bool       // Redis has lost data since the last reply
 	reply          lastReply  // leases, refunds and failed calls change the fields above, but not this one
@@ -87,6 +88,13 @@ func (it *item) availableAt(n tokens) bucketTime {
 	return it.bucket.redis.tat.add(n.toDebt(it.interval) - it.burstOffset)
 }
 
+// expectedTAT returns the TAT after the calls in progress. Replies can overtake each other, so the newest reply may
+// include some of these calls. Adding all of them to its TAT would count those twice, so that sum is only an upper bound.
+func (it *item) expectedTAT() bucketTime {
+	r := &it.bucket.redis
+	return min(max(r.expected, r.tat), r.tat.add(r.pending.toDebt(it.interval)))
+}
+
 // knownShortfall is the deny cache. It returns what the item lacks according to the last reply, since other nodes can
 // only have taken more. If there is no recent reply, or if there may be enough tokens, it returns 0.
 func (it *item) knownShortfall(now instant) debt {
@@ -94,7 +102,7 @@ func (it *item) knownShortfall(now instant) debt {
 	if last.at == 0 || now.sub(last.at) >= denyCacheTime || last.burstOffset != it.limit.burstOffset() {
 		return 0
 	}
-	until := it.availableAt(it.cost).add(b.redis.pending.toDebt(it.interval) - it.maxDelay)
+	until := it.expectedTAT().add(it.cost.toDebt(it.interval) - it.burstOffset - it.maxDelay)
 	if it.wasEmptyAndBusy() {
 		// If all nodes asked for every single token, each would cost a call.
 		until = max(until, b.limit.clock(last.at).add(it.emptyBackoff()))

@@ -1,10 +1,12 @@
 package limiter
 
 import (
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
 	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
@@ -52,6 +54,92 @@ func TestRememberedDenialsMatchRedis(t *testing.T) {
 			t.Errorf("only %d denials were remembered", believed)
 		}
 	})
+}
+
+// Calls use several connections, so a reply can include the tokens of calls whose replies are still on their way.
+func TestDenyCacheCountsOvertakenCallsOnce(t *testing.T) {
+	t.Parallel()
+	for _, limit := range []*Limit{perSecond("rate", ScopeUser, 1, 4), quota("quota", 4, Day)} {
+		t.Run(limit.ID, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c, b := newTestNode(t), Bucket{Limit: limit, Key: "ann"}
+				limit.Strict = true
+				passed := admitted(t, c.limiter, 1, b)
+				release := c.HoldReplies()
+				overtaken := make(chan int)
+				go func() { overtaken <- admitted(t, c.limiter, 1, b) }()
+				synctest.Wait()
+				c.Replies(nil)
+				passed += admitted(t, c.limiter, 3, b)
+				release()
+				if passed += <-overtaken; passed != 4 {
+					t.Errorf("admitted %d of 5 requests, want the 4 that the limit allows", passed)
+				}
+			})
+		})
+	}
+}
+
+// While calls for the last tokens are in progress, further requests cause none.
+func TestDenyCacheCountsCallsInProgress(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c, b := newTestNode(t), Bucket{Limit: perSecond("r", ScopeUser, 200, 10), Key: "ann"}
+		b.Limit.Strict = true
+		admitted(t, c.limiter, 10, b)
+		c.Replies(func(reply []byte) ([]byte, bool) {
+			time.Sleep(15 * time.Millisecond)
+			return reply, true
+		})
+		before := c.calls()
+		var all sync.WaitGroup
+		for range 5000 {
+			all.Go(func() { admitted(t, c.limiter, 1, b) })
+			wait(200 * time.Microsecond)
+		}
+		all.Wait()
+		if calls := c.calls() - before; calls < 190 || calls > 210 {
+			t.Errorf("5000 requests cost %v calls, want one for each of the 200 tokens", calls)
+		}
+	})
+}
+
+// A Redis that misses the timeout gets no calls for tokens that the calls in progress may have taken.
+func TestDenyCacheCountsAllCallsAfterALateReply(t *testing.T) {
+	fakeredis.WithFaults(t, func(t *testing.T) {
+		c, b := newTestNode(t), Bucket{Limit: perSecond("r", ScopeUser, 1, 6), Key: "ann"}
+		b.Limit.Strict = true
+		admitted(t, newTest(t, c.Use), 4, b)
+		timeout := c.limiter.redis.Timeout
+		c.Replies(func(reply []byte) ([]byte, bool) {
+			time.Sleep(timeout + timeout/4)
+			return reply, true
+		})
+		var all sync.WaitGroup
+		defer all.Wait()
+		all.Go(func() { admitted(t, c.limiter, 1, b) })
+		wait(timeout / 2)
+		all.Go(func() { admitted(t, c.limiter, 1, b) })
+		wait(timeout) // the first reply says that one token is left, and the second call has taken it
+		if d := c.limiter.Check(t.Context(), []Bucket{b}, nil); d.Source != SourceDeny {
+			t.Errorf("got %+v, want a denial without a call", d)
+		}
+	})
+}
+
+func TestExpectedTAT(t *testing.T) {
+	t.Parallel()
+	f := func(name string, known redisState, want bucketTime) {
+		t.Helper()
+		it := item{bucket: &bucket{redis: known}, interval: 10}
+		if got := it.expectedTAT(); got != want {
+			t.Errorf("%s: got %d, want %d", name, got, want)
+		}
+	}
+	f("the reply includes one of two calls", redisState{tat: 100, pending: 2, expected: 110}, 110)
+	f("other nodes have taken tokens", redisState{tat: 200, pending: 2, expected: 110}, 200)
+	f("tokens were refunded", redisState{tat: 50, pending: 2, expected: 110}, 70)
+	f("the calls have ended without tokens", redisState{tat: 100, expected: 120}, 100)
 }
 
 // The deny cache applies to any cost, but not to a changed limit.

@@ -64,6 +64,7 @@ func (a *scriptArgs) MarshalBinary() ([]byte, error) { return json.Marshal(a) }
 // startCall notes that a call for this item is in progress, and fills in its arguments. The store must be locked.
 func (it *item) startCall(need, want tokens, v view) {
 	b, l := it.bucket, it.limit
+	b.redis.expected = it.expectedTAT().add(want.toDebt(it.interval))
 	b.redis.pending += want
 	it.args = scriptArgs{
 		Limit: limitArgs{

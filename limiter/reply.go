@@ -90,6 +90,10 @@ func (s *store) updateBucketsLocked(q *query, r *reply, v view) {
 			b.local.unsynced += it.args.Known.Unsynced
 			b.local.tat = max(b.local.tat, b.redis.tat.add(b.local.unsynced.times(b.nodes(v))))
 		}
+		if q.state.Load() == decidedLocally {
+			// The request has stopped waiting, so Redis may be overloaded. Counting calls twice sends it fewer new ones.
+			b.redis.expected = b.redis.tat.add(b.redis.pending.toDebt(it.interval))
+		}
 	}
 }
 

@@ -157,7 +157,7 @@ func TestFilesPerPackage(t *testing.T) {
 
 // maxProductionLines keeps the gateway small enough to read. Raise it only by what a feature is worth, and only after
 // you have looked for code to delete. Code that moves to tests/ lowers it.
-const maxProductionLines = 59_914
+const maxProductionLines = 59_927
 
 // It counts as `git ls-files '*.go' | grep -v _test.go | grep -v '^tests/' | xargs cat | wc -l` does.
 func TestProductionLines(t *testing.T) {
