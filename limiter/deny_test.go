@@ -1,6 +1,7 @@
 package limiter
 
 import (
+	"bytes"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -80,6 +81,17 @@ func TestDenyCacheCountsOvertakenCallsOnce(t *testing.T) {
 	}
 }
 
+// delayScripts delays the replies to calls for one bucket, which have five values. It does not delay handshakes,
+// because the scheduler decides which call gets a new connection.
+func delayScripts(d time.Duration) fakeredis.Fault {
+	return func(reply []byte) ([]byte, bool) {
+		if bytes.HasPrefix(reply, []byte("*5\r\n:")) {
+			time.Sleep(d)
+		}
+		return reply, true
+	}
+}
+
 // While calls for the last tokens are in progress, further requests cause none.
 func TestDenyCacheCountsCallsInProgress(t *testing.T) {
 	t.Parallel()
@@ -87,10 +99,7 @@ func TestDenyCacheCountsCallsInProgress(t *testing.T) {
 		c, b := newTestNode(t), Bucket{Limit: perSecond("r", ScopeUser, 200, 10), Key: "ann"}
 		b.Limit.Strict = true
 		admitted(t, c.limiter, 10, b)
-		c.Replies(func(reply []byte) ([]byte, bool) {
-			time.Sleep(15 * time.Millisecond)
-			return reply, true
-		})
+		c.Replies(delayScripts(15 * time.Millisecond))
 		before := c.calls()
 		var all sync.WaitGroup
 		for range 5000 {
@@ -111,10 +120,7 @@ func TestDenyCacheCountsAllCallsAfterALateReply(t *testing.T) {
 		b.Limit.Strict = true
 		admitted(t, newTest(t, c.Use), 4, b)
 		timeout := c.limiter.redis.Timeout
-		c.Replies(func(reply []byte) ([]byte, bool) {
-			time.Sleep(timeout + timeout/4)
-			return reply, true
-		})
+		c.Replies(delayScripts(timeout + timeout/4))
 		var all sync.WaitGroup
 		defer all.Wait()
 		all.Go(func() { admitted(t, c.limiter, 1, b) })
