@@ -39,6 +39,7 @@ type setup struct {
 // upstream twice, and the cluster must recover within recoveryTimeout.
 type guarantee struct {
 	failed       int           // requests at most
+	onlyPosts    bool          // of those, none may be a GET
 	onlyInFlight bool          // any number may fail, but only of those in flight when the fault begins
 	stall        time.Duration // the slowest response
 	admitted     float64       // at most, of what the rate limit allows
@@ -182,7 +183,10 @@ func upstreamFaults() []fault {
 	}
 	delay := "delay_ms=" + strconv.Itoa(int(responseTime.Milliseconds()))
 	halfClosed := failing("half-closes connections after responses", "half_close=after&"+delay, 0)
-	halfClosed.guarantee, halfClosed.tookEffect = unnoticed(), nil // the responses are complete
+	// The responses are complete, but a connection can be reused just before the upstream's FIN arrives
+	// (RFC 9112, section 9.3.1). Then a GET is sent again, and a POST fails.
+	halfClosed.guarantee = guarantee{failed: posts, onlyPosts: true, stall: second, admitted: 1.02, fullBuckets: 1}
+	halfClosed.tookEffect = nil
 	return []fault{
 		{
 			name: "upstream refuses connections", duration: 6 * second, tookEffect: breakerOpens,

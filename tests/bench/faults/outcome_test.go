@@ -26,6 +26,7 @@ type outcome struct {
 	requests, succeeded int
 	failed              int           // no response, or neither a 2xx nor a 429
 	failedLater         int           // of them, those that were not in flight when the fault began
+	failedGets          int           // of them, the GETs
 	lost                int           // a success that no upstream has seen, or the response to another request
 	duplicated          int           // POSTs that an upstream has seen twice
 	beyondLimit         int           // requests of all users beyond what the guarantee allows
@@ -56,6 +57,9 @@ func evaluate(requests []request, began, injected time.Time, g guarantee) outcom
 			}
 			if r.Sent.After(injected) || responded.Before(began) {
 				o.failedLater++
+			}
+			if r.method == http.MethodGet {
+				o.failedGets++
 			}
 		}
 		if r.Status/100 == 2 {
@@ -89,6 +93,7 @@ func (g guarantee) violations(o outcome) []string {
 	}
 	add(!g.onlyInFlight && o.failed > g.failed, "%d failed, first %s", o.failed, o.firstFailure)
 	add(g.onlyInFlight && o.failedLater > 0, "%d failed that were not in flight", o.failedLater)
+	add(g.onlyPosts && o.failedGets > 0, "%d GETs failed", o.failedGets)
 	add(o.lost > 0, "%d lost", o.lost)
 	add(o.duplicated > 0, "%d duplicated", o.duplicated)
 	add(o.beyondLimit > 0, "%d admitted beyond the limit", o.beyondLimit)
@@ -100,6 +105,8 @@ func (g guarantee) String() string {
 	failed := fmt.Sprintf("≤ %d failed", g.failed)
 	if g.onlyInFlight {
 		failed = "failed: only those in flight"
+	} else if g.onlyPosts {
+		failed += ", only POSTs"
 	} else if g.failed == 0 {
 		failed = "0 failed"
 	}
@@ -179,7 +186,8 @@ func TestEvaluateCountsProblems(t *testing.T) {
 			requests := hundred(start)
 			change(&requests[i])
 			got := evaluate(requests, start.Add(500*time.Millisecond), start.Add(510*time.Millisecond), guarantee{fullBuckets: 2, admitted: 1})
-			if got.failed != want.failed || got.failedLater != want.failedLater || got.lost != want.lost || got.duplicated != want.duplicated || got.beyondLimit != 0 {
+			if got.failed != want.failed || got.failedLater != want.failedLater || got.failedGets != want.failedGets ||
+				got.lost != want.lost || got.duplicated != want.duplicated || got.beyondLimit != 0 {
 				t.Errorf("got %+v, want %+v", got, want)
 			}
 		})
@@ -190,6 +198,7 @@ func TestEvaluateCountsProblems(t *testing.T) {
 	f("a POST that arrives twice", 7, func(r *request) { r.arrivals = 2 }, outcome{duplicated: 1})
 	f("a GET that arrives twice", 7, func(r *request) { r.method, r.arrivals = http.MethodGet, 2 }, outcome{})
 	f("a failure in flight", 50, func(r *request) { r.Status = 502 }, outcome{failed: 1})
+	f("a failed GET", 50, func(r *request) { r.method, r.Status = http.MethodGet, 502 }, outcome{failed: 1, failedGets: 1})
 	f("a failure before the fault", 9, func(r *request) { r.Status = 502 }, outcome{failed: 1, failedLater: 1})
 	f("no response after the fault", 99, func(r *request) { r.Status = 0 }, outcome{failed: 1, failedLater: 1})
 	f("a 401", 5, func(r *request) { r.Status = 401 }, outcome{failed: 1, failedLater: 1})
@@ -226,6 +235,8 @@ func TestViolations(t *testing.T) {
 	f(guarantee{}, outcome{requests: 9, stall: second}, "")
 	f(guarantee{failed: 3}, outcome{failed: 3, failedLater: 3}, "")
 	f(guarantee{failed: 3}, outcome{failed: 4}, "4 failed")
+	f(guarantee{failed: 3, onlyPosts: true}, outcome{failed: 2}, "")
+	f(guarantee{failed: 3, onlyPosts: true}, outcome{failed: 2, failedGets: 1}, "1 GETs failed")
 	f(guarantee{onlyInFlight: true}, outcome{failed: 9}, "")
 	f(guarantee{onlyInFlight: true}, outcome{failed: 9, failedLater: 2}, "2 failed that were not in flight")
 	f(guarantee{}, outcome{lost: 1}, "1 lost")
