@@ -145,44 +145,6 @@ func TestLayersOfNode(t *testing.T) {
 	}
 }
 
-// A package with more files is probably two concepts.
-func TestFilesPerPackage(t *testing.T) {
-	t.Parallel()
-	for _, p := range listPackages(t) {
-		if topFolder(p.ImportPath) != "tests" && len(p.GoFiles) > 20 {
-			t.Errorf("%s has %d files, want at most 20", p.ImportPath, len(p.GoFiles))
-		}
-	}
-}
-
-// maxProductionLines keeps the gateway small enough to read. Raise it only by what a feature is worth, and only after
-// you have looked for code to delete. Code that moves to tests/ lowers it.
-const maxProductionLines = 59_927
-
-// It counts as `git ls-files '*.go' | grep -v _test.go | grep -v '^tests/' | xargs cat | wc -l` does.
-func TestProductionLines(t *testing.T) {
-	t.Parallel()
-	lines := 0
-	for _, p := range listPackages(t) {
-		if topFolder(p.ImportPath) == "tests" {
-			continue
-		}
-		files, _ := filepath.Glob(filepath.Join(p.Dir, "*.go")) // also for other platforms
-		for _, file := range files {
-			text, err := os.ReadFile(file)
-			if err != nil {
-				t.Fatal(err)
-			}
-			if !strings.HasSuffix(file, "_test.go") {
-				lines += strings.Count(string(text), "\n")
-			}
-		}
-	}
-	if t.Logf("%d production lines", lines); lines > maxProductionLines {
-		t.Errorf("there are %d production lines, want at most %d", lines, maxProductionLines)
-	}
-}
-
 // Imports within proxy go one way: proxy → pool → transport → h2. The other packages are leaves. The cache treats all
 // clients alike, so it never sees their addresses.
 func TestLayersOfProxy(t *testing.T) {

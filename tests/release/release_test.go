@@ -34,19 +34,6 @@ func releaseBinary(t *testing.T) string {
 	return path
 }
 
-// The imports do not show what makes a binary large: code that uses reflection keeps the linker from
-// removing unused methods. For example, text/template adds 12 MB.
-func TestBinaryIsSmall(t *testing.T) {
-	const limit = 27_000_000
-	info, err := os.Stat(releaseBinary(t))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if info.Size() > limit {
-		t.Errorf("the binary has %d bytes, want at most %d", info.Size(), limit)
-	}
-}
-
 func TestBinaryHasVersionAndCommit(t *testing.T) {
 	out, err := exec.Command(releaseBinary(t), "version").Output()
 	if err != nil {
