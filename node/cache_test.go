@@ -61,7 +61,7 @@ func TestCacheRespondsDuringAProbe(t *testing.T) {
 	upstream.Handle(fallbackPage("the page"))
 	n.Get("/page")
 	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusBadGateway) })
-	n.Get("/other")
+	n.Get("/page")
 	waitForLog(t, n, "breaker changed", `"state":"open"`) // polling for a 503 could miss open_ms every time
 	var isProbing atomic.Bool
 	upstream.Handle(func(_ http.ResponseWriter, r *http.Request) {

@@ -40,7 +40,8 @@ func sentTo(t *testing.T, u *Forwarder) string {
 // return gradually.
 func TestBackupReplacesUpstreamThatFails(t *testing.T) {
 	t.Parallel()
-	f := func(failure int) {
+	// secondsToNotice is how long the last success keeps the breaker closed.
+	f := func(failure, secondsToNotice int) {
 		t.Helper()
 		t.Run(testutil.CaseName(failure), func(t *testing.T) {
 			t.Helper()
@@ -64,6 +65,11 @@ func TestBackupReplacesUpstreamThatFails(t *testing.T) {
 					t.Errorf("at first the backup gets %d %%, and the upstream is called %s", got, u.Name())
 				}
 				w.set(backendA, failure)
+				for range secondsToNotice {
+					if got := share(); got != 100 {
+						t.Errorf("retries take %d %% of the requests to the backup, want all", got)
+					}
+				}
 				before := len(w.heads(backendA))
 				if got := share(); got != 100 {
 					t.Errorf("the backup gets %d %% of the requests, want all", got)
@@ -83,8 +89,8 @@ func TestBackupReplacesUpstreamThatFails(t *testing.T) {
 			})
 		})
 	}
-	f(503)
-	f(0) // refuses connections
+	f(503, 5)
+	f(0, 0) // refuses connections
 }
 
 // Many requests can be in progress when all addresses of an upstream die. When its retry budget is used up, the backup

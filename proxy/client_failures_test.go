@@ -422,6 +422,7 @@ func TestSlowResponsesDoNotOpenBreaker(t *testing.T) {
 			waitForReport(client, func() { forward(t, u, newExchange(t, get("/"))) })
 		}
 		checkBreaker(t, b, "closed")
+		time.Sleep(5 * time.Second) // the last success expires
 		for client := range byte(5) {
 			waitForReport(client, func() {})
 		}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
@@ -66,14 +67,20 @@ func (f *forwardCall) recordAttempt(c *candidate, ticket pool.Ticket) {
 	if f.last.Outcome.WasSent() { // a backend that refuses connections is not fast
 		c.RecordLatency(elapsed - f.sentAfter)
 	}
-	isCounted := c.Done(ticket, &f.last, elapsed)
-	if len(f.candidates.all) == 1 || !isCounted && f.last.Outcome != transport.Answered {
+
+	isError := f.last.Outcome != transport.Answered || f.last.Status >= fasthttp.StatusInternalServerError
+	ticket.IsOutlier = isError && f.othersServeAll(c)
+
+	result := c.Done(ticket, &f.last, elapsed)
+	hasFailed := result == breaker.Failure || result == breaker.PartialFailure
+	if len(f.candidates.all) == 1 || (!hasFailed && f.last.Outcome != transport.Answered) {
 		return // there is no choice, or the attempt says nothing about the backend
 	}
-	c.hasSucceeded.Store(!isCounted && f.last.Status < fasthttp.StatusBadRequest)
+
+	c.hasSucceeded.Store(!hasFailed && f.last.Status < fasthttp.StatusBadRequest)
 	switch streak := c.streak.Load(); {
-	case isCounted: // the breaker needs several failures in a row to open, and then tells the other nodes
-	case f.last.Status < fasthttp.StatusInternalServerError:
+	case result == breaker.Failure: // the breaker needs several failures in a row to open, and then tells the other nodes
+	case !isError:
 		c.streak.Store(nil)
 	case streak == nil:
 		c.streak.Store(&errorStreak{})
@@ -81,4 +88,24 @@ func (f *forwardCall) recordAttempt(c *candidate, ticket pool.Ticket) {
 		wait := min(max(2*streak.avoidTime, minAvoidTime), maxAvoidTime)
 		c.streak.Store(&errorStreak{wait, f.now().Add(wait)})
 	}
+}
+
+// othersServeAll reports whether the route spreads its requests evenly over c and other backends, and none of the others
+// has failures. A request that provokes failures would reach them too.
+func (f *forwardCall) othersServeAll(c *candidate) bool {
+	if f.config.Balance == balanceHash || f.hasWeights || c.upstream.isBackup {
+		return false
+	}
+
+	hasOthers := false
+	for _, other := range f.candidates.all {
+		if other == c || other.upstream.isBackup {
+			continue
+		}
+		if !other.ServesAll() {
+			return false
+		}
+		hasOthers = true
+	}
+	return hasOthers
 }

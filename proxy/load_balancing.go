@@ -55,6 +55,17 @@ func (f *forwardCall) pick() (*candidate, pool.Ticket, error) {
 			candidates = slices.Delete(candidates, start, end)
 		}
 	}
+
+	// Before a client is turned away because of the failures of others, it gets a trial. A retry has had its chance.
+	for i, c := range set.all {
+		if f.result.Tries > 0 || ranks[i] == rankUnhealthy {
+			continue
+		}
+		if ticket, ok := c.AdmitTrial(f.poolRequest()); ok {
+			return c, ticket, nil
+		}
+	}
+
 	wait := time.Duration(math.MaxInt64)
 	for _, c := range set.all {
 		wait = min(wait, c.Breaker.RetryAt().Sub(f.now()))
@@ -67,12 +78,22 @@ func (f *forwardCall) pick() (*candidate, pool.Ticket, error) {
 func (f *forwardCall) pickAdmitted(candidates []*candidate, turn uint32) (*candidate, pool.Ticket) {
 	for len(candidates) > 0 {
 		i := f.balance(candidates, turn)
-		if ticket, ok := candidates[i].Admit(f.ex.Client.LimitAddr, f.isUpload); ok {
+		if ticket, ok := candidates[i].Admit(f.poolRequest()); ok {
 			return candidates[i], ticket
 		}
 		candidates = slices.Delete(candidates, i, i+1)
 	}
 	return nil, pool.Ticket{}
+}
+
+// poolRequest describes the request for the circuit breakers.
+func (f *forwardCall) poolRequest() pool.Request {
+	ex := f.ex
+	return pool.Request{
+		Client:   ex.Client.LimitAddr,
+		Target:   xxhash.Sum64(ex.Request.Header.Method()) ^ xxhash.Sum64String(ex.Path) ^ xxhash.Sum64String(ex.Query),
+		IsUpload: f.isUpload,
+	}
 }
 
 // rank orders the candidates for the next attempt, best first.

@@ -128,7 +128,7 @@ func (d *demo) setFailing(name string, failing bool) (string, error) {
 		switch {
 		case u.name != name:
 		case failing:
-			return "upstream " + name + " responds with 503: a few requests to it open its breaker", u.fail()
+			return "upstream " + name + " responds with 503: after five seconds, a few requests open its breaker", u.fail()
 		default:
 			return "upstream " + name + " works again: after about five seconds, the next request closes its breaker", u.heal()
 		}

@@ -13,6 +13,7 @@ const (
 	Neutral Result = iota // nothing, for example because the client disconnected
 	Success
 	Failure
+	PartialFailure // a failure of a backend that serves other requests; it only counts toward [Config.FailureRatio]
 )
 
 // Ticket identifies an admitted request. It is returned by [Breaker.Admit] and passed to
@@ -20,7 +21,11 @@ const (
 type Ticket struct {
 	epoch uint64
 	probe bool
+	trial bool
 }
+
+// IsTrial reports whether [Breaker.AdmitTrial] has let the request pass an open breaker.
+func (t Ticket) IsTrial() bool { return t.trial }
 
 // Breaker is the circuit breaker of one backend. While it is closed and nothing fails, requests
 // only use atomic loads and take no lock.
@@ -67,6 +72,9 @@ func (e *epochs) advance(ignoreOlder bool) {
 // Configure replaces the settings. They apply from the next result on.
 func (b *Breaker) Configure(c Config) { b.settings.Store(&c) }
 
+// OpenFor returns how long the breaker stays open before a probe is sent.
+func (b *Breaker) OpenFor() time.Duration { return b.settings.Load().openFor() }
+
 // AdmitsAll reports whether the breaker is closed and nothing fails. It takes no lock.
 func (b *Breaker) AdmitsAll() bool { return b.lockFreeUntil.Load() == 0 }
 
@@ -77,6 +85,20 @@ func (b *Breaker) Admit() (Ticket, bool) { return b.admit(false) }
 // AdmitUpload is Admit for a request whose body is still arriving, which can take any time. If it
 // becomes the probe, the next other request replaces it.
 func (b *Breaker) AdmitUpload() (Ticket, bool) { return b.admit(true) }
+
+// AdmitTrial admits a request that Admit has rejected, for a caller who doubts that the backend would fail it. If the
+// breaker is open, the request is a trial: a success closes the breaker, and a failure changes nothing.
+//
+// It returns false if the operator decides when the backend is cut off: by an override, a health check or a ratio.
+func (b *Breaker) AdmitTrial() (Ticket, bool) {
+	b.group.mu.Lock()
+	defer b.group.mu.Unlock()
+
+	if b.forced != nil || b.opening.byHealthCheck || b.settings.Load().FailureRatio > 0 {
+		return Ticket{}, false
+	}
+	return Ticket{epoch: b.epochs.current.Load(), trial: b.state >= HalfOpen}, true
+}
 
 func (b *Breaker) admit(upload bool) (Ticket, bool) {
 	t := Ticket{epoch: b.epochs.current.Load()}
@@ -133,6 +155,10 @@ func (b *Breaker) Done(t Ticket, r Result) {
 	if r == Neutral && !t.probe {
 		return
 	}
+	if r != Success && t.trial {
+		return
+	}
+
 	b.group.mu.Lock()
 	defer b.group.mu.Unlock()
 	now := b.group.options.Now()
@@ -140,12 +166,14 @@ func (b *Breaker) Done(t Ticket, r Result) {
 		return
 	}
 	switch {
-	case b.state == HalfOpen:
+	case b.state == HalfOpen, t.trial:
 		b.finishProbeLocked(r, now)
 	case r == Success:
 		b.onSuccessLocked(t, now)
 	case r == Failure:
 		b.onFailureLocked(t, now)
+	case r == PartialFailure:
+		b.onPartialFailureLocked(now)
 	}
 	b.updateFastPathLocked(now)
 }

@@ -32,7 +32,8 @@
 //     time. Overrides are entries of a replicated map, so the last one wins. Unlike reports,
 //     they end by the clock of each node, because they are also kept while no node runs.
 //
-// Requests cancelled by the client do not count.
+// Requests cancelled by the client do not count. The caller knows which failures a client may have
+// provoked, see [PartialFailure] and [Breaker.AdmitTrial].
 //
 // # Reports
 //

@@ -28,11 +28,18 @@ func (o *observations) fail(c *Config, at time.Duration) Cause {
 	if o.failures >= c.Failures {
 		return CauseFailures
 	}
-	if c.FailureRatio > 0 {
-		total, failed := o.window.add(at, c.windowLength(), true)
-		if failed >= c.Failures && float64(failed) >= c.FailureRatio*float64(total) {
-			return CauseRatio
-		}
+	return o.failInWindow(c, at)
+}
+
+// failInWindow counts a failure toward the ratio. It returns why the breaker must open, or "".
+func (o *observations) failInWindow(c *Config, at time.Duration) Cause {
+	if c.FailureRatio == 0 {
+		return ""
+	}
+
+	total, failed := o.window.add(at, c.windowLength(), true)
+	if failed >= c.Failures && float64(failed) >= c.FailureRatio*float64(total) {
+		return CauseRatio
 	}
 	return ""
 }
@@ -77,6 +84,14 @@ func (b *Breaker) onFailureLocked(t Ticket, now time.Time) {
 		b.publishLocked(reportFailing, now)
 	}
 	b.openIfMajorityLocked("", now)
+}
+
+// onPartialFailureLocked handles a [PartialFailure] while the breaker is closed or suspect.
+func (b *Breaker) onPartialFailureLocked(now time.Time) {
+	cause := b.observed.failInWindow(b.settings.Load(), now.Sub(b.group.start))
+	if cause != "" {
+		b.openLocked(cause, "", now)
+	}
 }
 
 const windowSlots = 10

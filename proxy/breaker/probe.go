@@ -111,7 +111,7 @@ func (b *Breaker) finishProbeLocked(r Result, now time.Time) {
 	case Success:
 		b.closeLocked(CauseProbe, "", now)
 		b.publishLocked(reportSuccess, now)
-	case Failure:
+	case Failure, PartialFailure:
 		b.observed.sawSuccess.Store(false)
 		if b.probe.alone {
 			b.opening.locally = true

@@ -33,9 +33,10 @@ type Backend struct {
 	Conns   *ConnLimiter
 
 	now          func() time.Time
-	clients      clientResults
-	busyUntil    atomic.Int64 // Unix time in nanoseconds until which the last success shows that the backend works
-	wasConnected atomic.Bool  // a connection has been opened
+	evidence     evidence
+	successes    atomic.Uint64 // attempts that have succeeded
+	busyUntil    atomic.Int64  // Unix time in nanoseconds until which the last success shows that the backend works
+	wasConnected atomic.Bool   // a connection has been opened
 	lastFailure  atomic.Pointer[failure]
 	requests     atomic.Uint64 // attempts that were sent
 	micros       atomic.Uint64 // the sum of their durations
@@ -73,6 +74,7 @@ func (p *Pool) newBackendLocked(ip netip.Addr) *Backend {
 				Str("cause", string(c.Cause)).Str("by", c.By).Msg("breaker changed")
 		},
 	})
+	b.evidence.openFor = b.Breaker.OpenFor
 	if p.stopChecks != nil {
 		p.setHealthyLocked(b, true) // until a check fails
 	}
@@ -83,53 +85,108 @@ func (p *Pool) newBackendLocked(ip netip.Addr) *Backend {
 type Ticket struct {
 	// IgnoreFailure keeps a failure from counting, unless no connection could be opened.
 	IgnoreFailure bool
+	// IsOutlier means that other backends get the same kind of requests and serve all of them. Then a failure is the
+	// fault of this backend, and counts at once.
+	IsOutlier bool
 
 	breaker   breaker.Ticket
-	client    netip.Addr
+	request   Request
 	successes uint64 // the backend's success count before the attempt
 }
 
-// Admit asks the circuit breaker whether a client may send a request. isUpload means that the attempt can take any
-// time.
-func (b *Backend) Admit(client netip.Addr, isUpload bool) (t Ticket, ok bool) {
-	if !b.Breaker.AdmitsAll() && b.clients.mustYield(client, b.now()) {
-		return t, false
+// Admit asks the circuit breaker whether a request may be sent.
+func (b *Backend) Admit(r Request) (t Ticket, ok bool) {
+	if b.Breaker.IsOpen() && b.evidence.mustYieldProbe(r.Client, b.now()) {
+		return Ticket{}, false
 	}
-	t = Ticket{client: client, successes: b.clients.successes.Load()}
-	if isUpload {
+
+	t = Ticket{request: r, successes: b.successes.Load()}
+	if r.IsUpload {
 		t.breaker, ok = b.Breaker.AdmitUpload()
 	} else {
 		t.breaker, ok = b.Breaker.Admit()
 	}
 	if !ok {
-		b.clients.reject(client, b.now())
+		b.evidence.addRejection(r.Client, b.now())
 	}
 	return t, ok
 }
 
-// Done tells the circuit breaker how an attempt has ended. took is the duration of the whole request so far. It
-// reports whether the breaker has counted a failure.
-func (b *Backend) Done(t Ticket, r *transport.Result, took time.Duration) bool {
+// AdmitTrial is the last resort for a request that no backend has admitted. It admits the request if the backend accepts
+// connections and has only failed other clients, who may have provoked their failures.
+func (b *Backend) AdmitTrial(r Request) (t Ticket, ok bool) {
+	last := b.lastFailure.Load()
+	if last == nil || last.isDial || b.evidence.hasFailed(r.Client, b.now()) {
+		return Ticket{}, false
+	}
+
+	t = Ticket{request: r, successes: b.successes.Load()}
+	t.breaker, ok = b.Breaker.AdmitTrial()
+	if ok && t.breaker.IsTrial() {
+		// The client counts as failed until its trial succeeds, or all its requests would wait for a frozen backend.
+		ok = b.evidence.addFailedClient(r.Client, b.now())
+	}
+	return t, ok
+}
+
+// Done tells the circuit breaker how an attempt has ended, and returns how the attempt was counted. took is the duration
+// of the whole request so far.
+func (b *Backend) Done(t Ticket, r *transport.Result, took time.Duration) breaker.Result {
 	now := b.now()
+
 	result := b.classify(t, r, now)
-	if result == breaker.Success {
-		b.busyUntil.Store(now.Add(min(max(2*took, minBusyTime), maxBusyTime)).UnixNano())
+	switch result {
+	case breaker.Success:
+		b.onSuccess(t, took, now)
+	case breaker.Failure:
+		result = b.onFailure(t, r, now)
 	}
-	if result == breaker.Failure {
-		err := r.Err
-		if err == nil {
-			err = fmt.Errorf("responded with status %d", r.Status)
-		}
-		b.recordFailure(err, r.Outcome == transport.DialFailed)
-	}
-	if r.Outcome != transport.DialFailed { // which no client can cause
-		if result == breaker.Failure && t.IgnoreFailure {
-			result = breaker.Neutral
-		}
-		result = b.clients.add(t.client, result, now)
-	}
+
 	b.Breaker.Done(t.breaker, result)
-	return result == breaker.Failure
+	return result
+}
+
+func (b *Backend) onSuccess(t Ticket, took time.Duration, now time.Time) {
+	busyTime := min(max(2*took, minBusyTime), maxBusyTime)
+	b.busyUntil.Store(now.Add(busyTime).UnixNano())
+	b.successes.Add(1)
+
+	b.evidence.addSuccess(t.request, now)
+	if t.breaker.IsTrial() {
+		b.evidence.removeFailedClient(t.request.Client)
+	}
+}
+
+// onFailure records a failure, and returns how it counts for the breaker.
+func (b *Backend) onFailure(t Ticket, r *transport.Result, now time.Time) breaker.Result {
+	err := r.Err
+	if err == nil {
+		err = fmt.Errorf("responded with status %d", r.Status)
+	}
+	isDial := r.Outcome == transport.DialFailed
+	b.recordFailure(err, isDial)
+
+	if isDial {
+		return breaker.Failure
+	}
+	if t.IgnoreFailure {
+		return breaker.Neutral
+	}
+
+	b.evidence.addFailedClient(t.request.Client, now)
+	if !t.IsOutlier && b.evidence.servesOthers(t.request, now) {
+		return breaker.PartialFailure
+	}
+	return breaker.Failure
+}
+
+// ServesAll reports whether the backend has recently served a request, and has failed none in that time.
+func (b *Backend) ServesAll() bool {
+	now := b.now()
+	if last := b.lastFailure.Load(); last != nil && now.Sub(last.at) < successTTL {
+		return false
+	}
+	return b.evidence.servesOthers(Request{}, now)
 }
 
 // classify decides what an attempt says about the backend.
@@ -164,7 +221,7 @@ func (b *Backend) classify(t Ticket, r *transport.Result, now time.Time) breaker
 		return failureUnless(errors.Is(r.Err, syscall.EMFILE) || errors.Is(r.Err, syscall.ENFILE) ||
 			errors.Is(r.Err, syscall.EADDRNOTAVAIL) && b.wasConnected.Load())
 	case transport.TimedOut:
-		return failureUnless(b.clients.successes.Load() > t.successes) // only this request takes long
+		return failureUnless(b.successes.Load() > t.successes) // only this request takes long
 	case transport.FailedBeforeWrite, transport.FailedBeforeResponse:
 		return failureUnless(r.StaleConn)
 	case transport.Malformed:

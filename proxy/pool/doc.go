@@ -1,5 +1,5 @@
 // Package pool keeps what a node knows about its upstreams: their addresses, health, circuit breakers, connections and
-// retry budgets. It hands out backends and is told how attempts have ended, but it knows no request.
+// retry budgets. It hands out backends and is told how attempts have ended, but it reads no request.
 //
 // The [Manager] has one [Pool] for each scheme, host and port in the configuration; Envoy calls these cluster manager
 // and cluster. A pool has one [Backend] for each IP address. An [Upstream] is a pool as one route uses it.
@@ -13,8 +13,8 @@
 //  3. Address families: if a name has both, IPv6 is only used if no IPv4 address accepts connections.
 //  4. Health: two consecutive checks with the same result change the health of a backend. If all backends are
 //     unhealthy, the checks are more likely wrong than the backends, and they are ignored (panic mode in Envoy).
-//  5. Breakers: a failure counts only if it says something about the backend, see [Backend.Done]. The nodes of a
-//     cluster share their breakers, see package breaker.
+//  5. Breakers: a failure counts only if it says something about the backend. One that serves other requests stays in
+//     use, see evidence.go. The nodes of a cluster share their breakers, see package breaker.
 //  6. Limits: each backend has a limit of connections with a queue, and one client gets only a share of them.
 //
 // # Trade-offs

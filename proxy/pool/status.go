@@ -51,7 +51,7 @@ type failure struct {
 }
 
 func (b *Backend) recordFailure(err error, isDial bool) {
-	b.lastFailure.Store(&failure{err: err, at: b.now(), isDial: isDial, successes: b.clients.successes.Load()})
+	b.lastFailure.Store(&failure{err: err, at: b.now(), isDial: isDial, successes: b.successes.Load()})
 }
 
 // Statuses returns the health of all backends, in any order.
@@ -82,7 +82,7 @@ func (b *Backend) status(upstream string, isChecked bool) BackendStatus {
 			s.LastError = op.Error() // the errors around it only repeat the address
 		}
 	}
-	hasJustFailed := last != nil && last.at.After(since) && last.successes == b.clients.successes.Load()
+	hasJustFailed := last != nil && last.at.After(since) && last.successes == b.successes.Load()
 	switch {
 	case !b.IsHealthy():
 		s.Health = Unhealthy
