@@ -50,7 +50,7 @@ type UpstreamConfig struct {
 	Retry         RetryConfig `yaml:"retry" is:"off runtime" required:"attempts"`
 	// Breaker, Connections and HealthCheck belong to the upstream. If several routes use it, they
 	// share these settings, and only one route has to define them.
-	Breaker        *breaker.Config              `yaml:"breaker" is:"runtime" needs:"upstream or upstreams"`
+	Breaker        *breaker.Config              `yaml:"breaker" is:"off runtime" needs:"upstream or upstreams"`
 	Connections    *pool.ConnectionsConfig      `yaml:"connections" is:"runtime" needs:"upstream or upstreams"`
 	HealthCheck    *pool.HealthCheckConfig      `yaml:"health_check" is:"off runtime" needs:"upstream or upstreams" required:"path"`
 	RequestHeaders rewrite.Rules[secret.String] `yaml:"request_headers" is:"off sent placeholder base" required:"rules"`

@@ -255,3 +255,16 @@ func TestOnlyTheFaultyOneOfSeveralBackendsIsCutOff(t *testing.T) {
 		})
 	}
 }
+
+func TestBreakerThatIsOffIgnoresPeers(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newBreakerCluster(t, 3)
+		c.routes[0] = c.nodes[0].Forwarder("", configFor(c.backend.url, func(c *UpstreamConfig) { c.Breaker.IsOff = true }))
+		c.nodes[0].Retain(c.routes[:1])
+
+		c.run(time.Second, traffic{clientsIn(1, 1), "/broken", 100})
+		checkBreaker(t, c.nodes[0], "closed")
+		checkBreaker(t, c.nodes[1], "open")
+	})
+}

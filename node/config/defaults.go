@@ -12,6 +12,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
+	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 )
 
 // fields are the values of a section by their keys.
@@ -53,6 +54,10 @@ func (c *Config) inherit(source *strictyaml.Document) error {
 		}
 		if c.Defaults != nil {
 			c.inheritDefaults(r, path, keys)
+		}
+		if source.IsOff(path + ".breaker") {
+			r.Breaker = new(breaker.DefaultConfig()) // nil would be a breaker with the default settings
+			r.Breaker.IsOff = true
 		}
 		c.byScope[r.Scope()] = append(c.byScope[r.Scope()], i)
 	}

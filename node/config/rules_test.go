@@ -123,7 +123,7 @@ func TestEveryKeyFollowsTheRules(t *testing.T) {
 
 func checkSectionRule(t *testing.T, k anyKey) {
 	t.Helper()
-	needed := []string{"server", "log", "api_key_auth", "routes", "routes.breaker", "routes.connections", "routes.upstream_tls"}
+	needed := []string{"server", "log", "api_key_auth", "routes", "routes.connections", "routes.upstream_tls"}
 	for _, off := range []any{"off", false, "${UNSET:-off}"} {
 		_, shown, err := k.decode(off)
 		if slices.Contains(needed, k.String()) && !strings.Contains(fmt.Sprint(err), "cannot be off") ||

@@ -69,8 +69,30 @@ func (e *epochs) advance(ignoreOlder bool) {
 	}
 }
 
-// Configure replaces the settings. They apply from the next result on.
-func (b *Breaker) Configure(c Config) { b.settings.Store(&c) }
+// Configure replaces the settings. They apply from the next result on, but a breaker that is switched off closes at once.
+func (b *Breaker) Configure(c Config) {
+	b.group.mu.Lock()
+	defer b.group.mu.Unlock()
+
+	b.settings.Store(&c)
+	if !c.IsOff || b.forced != nil {
+		return
+	}
+
+	now := b.group.options.Now()
+	b.resetLocked()
+	b.slowStart = slowStart{}
+	if b.state != Closed {
+		b.setStateLocked(Closed, CauseSwitchedOff, "", now)
+	}
+	b.publishLocked(reportNone, now)
+	b.updateFastPathLocked(now)
+}
+
+// isManualLocked reports whether the breaker ignores results, health checks and the reports of peers.
+func (b *Breaker) isManualLocked() bool {
+	return b.forced != nil || b.settings.Load().IsOff
+}
 
 // OpenFor returns how long the breaker stays open before a probe is sent.
 func (b *Breaker) OpenFor() time.Duration { return b.settings.Load().openFor() }
@@ -162,7 +184,7 @@ func (b *Breaker) Done(t Ticket, r Result) {
 	b.group.mu.Lock()
 	defer b.group.mu.Unlock()
 	now := b.group.options.Now()
-	if b.isReleased() || b.forced != nil || t.epoch < b.epochs.minResult {
+	if b.isReleased() || b.isManualLocked() || t.epoch < b.epochs.minResult {
 		return
 	}
 	switch {
@@ -185,7 +207,7 @@ func (b *Breaker) SetHealthy(healthy bool) {
 	g := b.group
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if b.isReleased() || b.forced != nil {
+	if b.isReleased() || b.isManualLocked() {
 		return
 	}
 	now := g.options.Now()
@@ -207,7 +229,7 @@ func (b *Breaker) updateFastPathLocked(now time.Time) {
 	switch {
 	case b.forced != nil && b.forced.Mode == ForceOpen:
 		at = b.forced.Expires
-	case b.forced != nil || b.canSkipLockLocked(now):
+	case b.isManualLocked() || b.canSkipLockLocked(now):
 		b.lockFreeUntil.Store(0)
 		return
 	case b.state == Open:

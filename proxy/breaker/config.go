@@ -18,6 +18,8 @@ type Config struct {
 	WindowMS int `yaml:"window_ms" needs:"failure_ratio"`
 	// OpenMS is how long the breaker stays open before a probe is sent.
 	OpenMS int `yaml:"open_ms"`
+	// IsOff means that only an override can open the breaker. The file says so with "breaker: off".
+	IsOff bool `yaml:"-"`
 }
 
 const (

@@ -54,7 +54,7 @@ func (b *Breaker) replayReportsLocked(now time.Time) {
 }
 
 func (b *Breaker) onPeerReportLocked(peer string, r *peerReport, now time.Time) {
-	if b.forced != nil || !slices.Contains(b.group.options.Members(), peer) {
+	if b.isManualLocked() || !slices.Contains(b.group.options.Members(), peer) {
 		return
 	}
 	r.probeAt = earlier(r.probeAt, now.Add(b.settings.Load().openFor()))

@@ -36,6 +36,7 @@ const (
 	CauseReportsGone   Cause = "withdrawn"     // no peer reports the backend as open any more
 	CauseOverride      Cause = "override"      // an operator set an override
 	CauseOverrideEnded Cause = "override_ended"
+	CauseSwitchedOff   Cause = "switched_off" // a reload has set breaker: off
 )
 
 // Change is one transition of a breaker on this node.

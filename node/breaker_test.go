@@ -1,0 +1,33 @@
+package node_test
+
+import "testing"
+
+func TestBreakerCanBeSwitchedOff(t *testing.T) {
+	t.Parallel()
+	const on = `routes: [{path: "/*", upstream: "${UPSTREAM}", breaker: {failures: 1, open_ms: 3600000}}]`
+	for name, off := range map[string]string{
+		"in the route":     `routes: [{path: "/*", upstream: "${UPSTREAM}", breaker: off}]`,
+		"in another route": `routes: [{path: "/*", upstream: "${UPSTREAM}"}, {path: /a, upstream: "${UPSTREAM}", breaker: off}]`,
+		"in the defaults":  "defaults: {breaker: off}\n" + `routes: [{path: "/*", upstream: "${UPSTREAM}"}, {path: /a, redirect: /}]`,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			n, upstream := start(t, on)
+			upstream.Stop()
+			opens := func() {
+				t.Helper()
+				n.Get("/").CheckProblem(t, 502, "upstream-failed")
+				n.Get("/").CheckProblem(t, 503, "circuit-open")
+			}
+			opens()
+
+			reload(t, n, configFile(off))
+			for range 10 {
+				n.Get("/").CheckProblem(t, 502, "upstream-failed")
+			}
+
+			reload(t, n, configFile(on))
+			opens()
+		})
+	}
+}
