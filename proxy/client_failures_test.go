@@ -429,3 +429,51 @@ func TestSlowResponsesDoNotOpenBreaker(t *testing.T) {
 		checkBreaker(t, b, "open")
 	})
 }
+
+// Django on gunicorn sends a body after the header of a response to HEAD. The reset frees the local port at once, so a
+// flood of such requests cannot use up the ports.
+func TestConnectionIsResetIfABodyMayFollow(t *testing.T) {
+	t.Parallel()
+	f := func(method, response string) {
+		t.Run(testutil.CaseName(method, response), func(t *testing.T) {
+			port, err := net.Listen("tcp", "127.0.0.1:0")
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer port.Close()
+
+			serve := func() error {
+				conn, err := port.Accept()
+				if err != nil {
+					return err
+				}
+				defer conn.Close()
+
+				reader := bufio.NewReader(conn)
+				if _, err := readHead(reader); err != nil {
+					return err
+				}
+				if _, err := io.WriteString(conn, response); err != nil {
+					return err
+				}
+				_, err = reader.ReadByte()
+				return err
+			}
+			closedWith := make(chan error, 1)
+			go func() { closedWith <- serve() }()
+
+			p := newProxy(pool.Options{DialTimeout: testTimeout})
+			forward(t, p.Forwarder("", configFor("http://"+port.Addr().String())), newExchange(t, request(method, "/")))
+			p.Close() // closes a pooled connection without a reset
+
+			if err := <-closedWith; !errors.Is(err, syscall.ECONNRESET) {
+				t.Errorf("the upstream got %v, want a reset", err)
+			}
+		})
+	}
+	f("HEAD", "HTTP/1.1 200 OK\r\nContent-Length: 40\r\n\r\n")
+	f("HEAD", "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
+	f("HEAD", "HTTP/1.1 200 OK\r\n\r\n")
+	f("GET", "HTTP/1.1 204 No Content\r\nContent-Length: 40\r\n\r\n")
+	f("GET", "HTTP/1.1 304 Not Modified\r\nContent-Length: 40\r\n\r\n")
+}

@@ -228,7 +228,7 @@ func TestInvalidPartsOfResponseHeaderAreDropped(t *testing.T) {
 
 func TestResponsesWithoutBody(t *testing.T) {
 	t.Parallel()
-	f := func(method, response string, status, length int) {
+	f := func(method, response string, status, length, connections int) {
 		t.Helper()
 		t.Run(testutil.CaseName(method, response), func(t *testing.T) {
 			t.Helper()
@@ -241,14 +241,15 @@ func TestResponsesWithoutBody(t *testing.T) {
 					t.Errorf("%s: got %d, length %d, body %q", method, ex.Response.StatusCode(), ex.Response.Header.ContentLength(), ex.Response.Body())
 				}
 			}
-			if up.connections() != 1 {
-				t.Errorf("%s %d: %d connections, want 1", method, status, up.connections())
+			if up.connections() != connections {
+				t.Errorf("%s %d: %d connections, want %d", method, status, up.connections(), connections)
 			}
 		})
 	}
-	f("HEAD", "HTTP/1.1 200 OK\r\nContent-Length: 42\r\n\r\n", 200, 42)
-	f("GET", "HTTP/1.1 304 Not Modified\r\nContent-Length: 42\r\n\r\n", 304, 42)
-	f("GET", "HTTP/1.1 204 No Content\r\n\r\n", 204, -2) // none
+	f("HEAD", "HTTP/1.1 200 OK\r\nContent-Length: 42\r\n\r\n", 200, 42, 2)
+	f("GET", "HTTP/1.1 304 Not Modified\r\nContent-Length: 42\r\n\r\n", 304, 42, 2)
+	f("GET", "HTTP/1.1 304 Not Modified\r\n\r\n", 304, -2, 1)
+	f("GET", "HTTP/1.1 204 No Content\r\n\r\n", 204, -2, 1) // none
 }
 
 func TestTarget(t *testing.T) {

@@ -121,8 +121,8 @@ func TestBytesOnIdleConnectionAreNotTheNextResponse(t *testing.T) {
 	const forged = "HTTP/1.1 200 OK\r\nX-Forged: yes\r\nContent-Length: 0\r\n\r\n"
 	const bye = "HTTP/1.1 408 Request Timeout\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"
 	for _, secure := range []bool{false, true} {
-		f(secure, "HEAD", "HTTP/1.1 200 OK\r\nContent-Length: 53\r\n\r\n", forged)
-		f(secure, "GET", "HTTP/1.1 304 Not Modified\r\nContent-Length: 53\r\n\r\n", forged)
+		f(secure, "GET", ok, forged)
+		f(secure, "GET", "HTTP/1.1 304 Not Modified\r\n\r\n", forged)
 		f(secure, "GET", ok, bye)
 	}
 }
