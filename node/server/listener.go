@@ -126,7 +126,7 @@ func (l *listener) newConn(socket *net.TCPConn, tlsConfig *tls.Config) net.Conn 
 	if addr, ok := socket.RemoteAddr().(*net.TCPAddr); ok {
 		conn.ip = addr.AddrPort().Addr().Unmap()
 	}
-	conn.timed = timedSocket{Conn: rawsock.Wrap(socket), tcp: socket, openedAt: time.Now(), timeout: l.writeTimeout, progress: sendProgress}
+	conn.timed = timedSocket{Conn: rawsock.Wrap(socket), tcp: socket, openedAt: time.Now(), timeout: l.writeTimeout, progress: receivedBytes}
 	conn.Conn = &conn.timed
 	if !l.count(conn) {
 		l.reject(socket, tlsConfig != nil)

@@ -27,28 +27,23 @@ func setAckTimeout(conn *net.TCPConn, timeout time.Duration) {
 	})
 }
 
-// sendProgress returns how many bytes the client has received in all, and for how long it has received nothing.
-func sendProgress(conn *net.TCPConn) (received uint64, pause time.Duration) {
+// receivedBytes returns how many bytes the client has received in all.
+func receivedBytes(conn *net.TCPConn) (received uint64) {
 	control(conn, func(fd int) {
 		if info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
-			received, pause = progressOf(info)
+			received = progressOf(info)
 		}
 	})
-	return received, pause
+	return received
 }
 
 // progressOf also counts the packets behind a lost one (SACK). On a slow link with a long queue, the retransmission
 // needs seconds, and Bytes_acked does not advance meanwhile. See TestProgressOnLinkWithLongQueue.
-func progressOf(info *unix.TCPInfo) (received uint64, pause time.Duration) {
+func progressOf(info *unix.TCPInfo) uint64 {
 	behindLoss := uint64(info.Sacked) * uint64(info.Snd_mss)
 	// Tiny packets must not count as full ones.
 	unacked := max(info.Bytes_sent-info.Bytes_retrans, info.Bytes_acked) - info.Bytes_acked
-	// A client that does not read still responds to probes.
-	pauseMS := info.Last_data_sent
-	if info.Unacked > 0 {
-		pauseMS = info.Last_ack_recv // the queue still delivers what was sent seconds ago
-	}
-	return info.Bytes_acked + min(behindLoss, unacked), time.Duration(pauseMS) * time.Millisecond
+	return info.Bytes_acked + min(behindLoss, unacked)
 }
 
 // hasUnsent reports whether the kernel stores bytes that it has not sent yet.

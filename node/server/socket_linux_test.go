@@ -54,36 +54,34 @@ func TestKernelReportsProgress(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer accepted.Close()
-	if _, err := accepted.Write(make([]byte, minProgress)); err != nil {
+	const size = 16 << 10
+	if _, err := accepted.Write(make([]byte, size)); err != nil {
 		t.Fatal(err)
 	}
 	s := &unwrap(accepted).timed
-	testutil.Eventually(t, "the client has acknowledged the bytes, and a pause has begun", func() bool {
-		received, pause := s.progress(s.tcp)
-		return received == minProgress && pause > 0
-	})
+	testutil.Eventually(t, "the client has acknowledged the bytes", func() bool { return s.progress(s.tcp) == size })
 }
 
 // The numbers come from a link with 40 kbit/s and a queue of 6 seconds. Its downloads broke off at the first lost
 // packet.
 func TestProgressOnLinkWithLongQueue(t *testing.T) {
 	t.Parallel()
-	f := func(name string, info unix.TCPInfo, want uint64, wantPause time.Duration) {
+	f := func(name string, info unix.TCPInfo, want uint64) {
 		t.Helper()
 		t.Run(name, func(t *testing.T) {
 			t.Helper()
-			info.Bytes_acked, info.Snd_mss, info.Last_data_sent, info.Last_ack_recv = 40_000, 1448, 3000, 200
-			if got, pause := progressOf(&info); got != want || pause != wantPause {
-				t.Errorf("got %d bytes and a pause of %s, want %d and %s", got, pause, want, wantPause)
+			info.Bytes_acked = 40_000
+			info.Snd_mss = 1448
+			if got := progressOf(&info); got != want {
+				t.Errorf("got %d bytes, want %d", got, want)
 			}
 		})
 	}
-	const lastAck = 200 * time.Millisecond
-	f("packets in the queue", unix.TCPInfo{Bytes_sent: 86_000, Unacked: 32}, 40_000, lastAck)
-	f("packets behind a lost one", unix.TCPInfo{Bytes_sent: 112_000, Bytes_retrans: 20_000, Unacked: 36, Sacked: 17}, 40_000+17*1448, lastAck)
-	f("packets of one byte", unix.TCPInfo{Bytes_sent: 40_040, Bytes_retrans: 4, Unacked: 36, Sacked: 17}, 40_036, lastAck)
-	f("the client only responds to probes", unix.TCPInfo{Bytes_sent: 40_000}, 40_000, 3*time.Second)
-	f("Linux before 4.19 has no Bytes_sent", unix.TCPInfo{Unacked: 36, Sacked: 17}, 40_000, lastAck)
+	f("packets in the queue", unix.TCPInfo{Bytes_sent: 86_000, Unacked: 32}, 40_000)
+	f("packets behind a lost one", unix.TCPInfo{Bytes_sent: 112_000, Bytes_retrans: 20_000, Unacked: 36, Sacked: 17}, 40_000+17*1448)
+	f("packets of one byte", unix.TCPInfo{Bytes_sent: 40_040, Bytes_retrans: 4, Unacked: 36, Sacked: 17}, 40_036)
+	f("the client only responds to probes", unix.TCPInfo{Bytes_sent: 40_000}, 40_000)
+	f("Linux before 4.19 has no Bytes_sent", unix.TCPInfo{Unacked: 36, Sacked: 17}, 40_000)
 }
 
 // The kernel drops a closed connection after the timeout of setAckTimeout, even if a client with a small window keeps

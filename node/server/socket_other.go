@@ -11,8 +11,8 @@ func limitSendBuffers(*net.TCPListener) {}
 
 func setAckTimeout(*net.TCPConn, time.Duration) {}
 
-// sendProgress returns nothing, so on this system each write must end within the timeout.
-func sendProgress(*net.TCPConn) (received uint64, pause time.Duration) { return 0, 0 }
+// receivedBytes returns 0, so on this system each write must finish within the timeout.
+func receivedBytes(*net.TCPConn) uint64 { return 0 }
 
 func hasUnsent(*net.TCPConn) bool { return false }
 

@@ -5,28 +5,31 @@ import (
 	"os"
 	"sync/atomic"
 	"time"
-)
 
-// minProgress is how many bytes a client must receive within the write timeout. With 5 seconds that is 26 kbit/s, less
-// than GPRS has.
-const minProgress = 16 << 10
+	"github.com/go-api-gateway-pro/gateway/internal/minrate"
+)
 
 // timedSocket is a client's socket with the write timeout. It lies below TLS, because TLS cannot continue after a
 // timeout.
 //
 // The kernel only wakes a blocked write when half of maxUnsent was sent. At 100 kbit/s that takes 10 seconds, although
-// the client receives all the time. So after a timeout, the socket asks the kernel what the client has received.
+// the client receives all the time. So after a timeout, the socket asks the kernel what the client has received, and
+// package minrate decides whether the write goes on.
 type timedSocket struct {
 	net.Conn
 
 	tcp      *net.TCPConn
 	openedAt time.Time
 	timeout  time.Duration
-	progress func(*net.TCPConn) (received uint64, pause time.Duration) // see sendProgress
+	progress func(*net.TCPConn) uint64 // see receivedBytes
 
 	deadline      atomic.Int64 // write deadline, in nanoseconds after openedAt; 0: it was not set by setTimeout
 	isInterrupted atomic.Bool  // by SetDeadline or by the timeout
-	received      uint64       // bytes, at the last timeout
+	waitLength    atomic.Int64 // nanoseconds from the last call of setTimeout to its deadline
+
+	// Only the goroutine that writes uses these fields.
+	credit   minrate.Credit
+	received uint64 // bytes that have earned credit
 }
 
 // SetDeadline implements [net.Conn]. A deadline in the past interrupts a WebSocket, so the write timeout must not
@@ -58,6 +61,7 @@ func (s *timedSocket) renewTimeout() error {
 func (s *timedSocket) setTimeout(timeout time.Duration) error {
 	deadline := time.Now().Add(timeout)
 	s.deadline.Store(int64(deadline.Sub(s.openedAt)))
+	s.waitLength.Store(int64(timeout))
 	err := s.Conn.SetWriteDeadline(deadline)
 	if s.isInterrupted.Load() { // checked after the deadline was set, because SetDeadline can run at the same time
 		return os.ErrDeadlineExceeded
@@ -92,17 +96,22 @@ func (s *timedSocket) writeRaw(try func(socket uintptr) bool) error {
 
 // extendTimeout reports whether a write that has failed can continue.
 //
-// Example: the timeout is 5 s. The client has received 40 KiB since the last timeout, but nothing for 2 s. The write
-// can wait for 3 more.
+// Example: the timeout is 5 s, and passes for the first time. The client has received 40 KiB, so the write can wait for
+// 12.5 s more.
 func (s *timedSocket) extendTimeout(err error) bool {
 	if !isTimeout(err) || s.deadline.Load() == 0 {
 		return false
 	}
-	received, pause := s.progress(s.tcp)
-	if received < s.received+minProgress || pause >= s.timeout {
+
+	received := max(s.progress(s.tcp), s.received) // the estimate of selectively acknowledged bytes can shrink
+	s.credit.Earn(int64(received - s.received))
+	s.credit.Spend(time.Duration(s.waitLength.Load()), s.timeout)
+	s.received = received
+
+	wait := s.credit.NextWait(s.timeout)
+	if wait == 0 {
 		s.isInterrupted.Store(true)
 		return false
 	}
-	s.received = received
-	return s.setTimeout(s.timeout-pause) == nil
+	return s.setTimeout(wait) == nil
 }

@@ -23,9 +23,9 @@ func slowClient(t *testing.T, bytesPerSecond int, stopAfter time.Duration) *time
 			}
 		}
 	}()
-	return &timedSocket{Conn: server, openedAt: start, timeout: 5 * time.Second, progress: func(*net.TCPConn) (uint64, time.Duration) {
+	return &timedSocket{Conn: server, openedAt: start, timeout: 5 * time.Second, progress: func(*net.TCPConn) uint64 {
 		active := min(time.Since(start), stopAfter)
-		return uint64(bytesPerSecond) * uint64(active/time.Second), time.Since(start) - active
+		return uint64(bytesPerSecond) * uint64(active/time.Second)
 	}}
 }
 
@@ -40,7 +40,7 @@ func TestWriteWaitsWhileTheClientReceives(t *testing.T) {
 				s, start := slowClient(t, bytesPerSecond, stopAfter), time.Now()
 				s.setTimeout(s.timeout)
 				n, err := s.Write(make([]byte, size))
-				if took := time.Since(start); n != wantBytes || isTimeout(err) != (n < size) || took != wantTime {
+				if took := time.Since(start).Round(100 * time.Millisecond); n != wantBytes || isTimeout(err) != (n < size) || took != wantTime {
 					t.Errorf("wrote %d bytes in %s (error %v), want %d in %s", n, took, err, wantBytes, wantTime)
 				}
 				time.Sleep(stopAfter) // until the client ends
@@ -49,8 +49,23 @@ func TestWriteWaitsWhileTheClientReceives(t *testing.T) {
 	}
 	f("40 kbit/s", 5000, 20*time.Second, size, 19500*time.Millisecond)
 	f("nothing", 5000, 0, 0, 5*time.Second)
-	f("it stops after 9 seconds", 5000, 9*time.Second, 45_000, 14*time.Second)
-	f("a few bytes to keep the connection", 100, 5*time.Second, 500, 5*time.Second)
+	f("it stops after 9 seconds", 5000, 9*time.Second, 45_000, 18700*time.Millisecond) // 5 s, and 5 s per 16 KiB
+	f("a few bytes to keep the connection", 100, 5*time.Second, 500, 5200*time.Millisecond)
+}
+
+// curl --limit-rate reads megabytes at once, and then pauses.
+func TestReceivedBytesEarnABoundedPause(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := slowClient(t, 1<<20, time.Second)
+		start := time.Now()
+		s.setTimeout(s.timeout)
+
+		_, err := s.Write(make([]byte, 2<<20))
+		if took := time.Since(start); !isTimeout(err) || took != time.Minute {
+			t.Errorf("got %v after %s, want a timeout after a minute", err, took)
+		}
+	})
 }
 
 // The end of a WebSocket interrupts its writes.

@@ -159,7 +159,7 @@ func (c *serverConn) openStream(id uint32) error {
 		stream: c.newStream(id), serverConn: c, ctx: ctx, guard: c.guardOf(&ctx.Request.Header),
 		isTooLarge: fields.isTooLarge(), expectsContinue: fields.expectsContinue,
 	}
-	s.owner, s.Client, s.pausesTimeout = s, s.guard.addr, true
+	s.owner, s.Client, s.isResponse = s, s.guard.addr, true
 	s.length, s.remaining, s.bodyEnded = fields.length, fields.length, c.in.block.endStream
 	c.mu.Lock()
 	defer c.mu.Unlock()

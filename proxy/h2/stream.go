@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/buffers"
+	"github.com/go-api-gateway-pro/gateway/internal/minrate"
 )
 
 // resetError means that the peer has reset the stream.
@@ -33,10 +34,11 @@ type stream struct {
 	// Wake-up channels of capacity 1. After a receive, check the state again under conn.mu.
 	readable, writable chan struct{}
 
-	// pausesTimeout means that the send timeout does not run while other streams are sending. That suits responses: on
-	// a slow link, the last of 100 downloads waits for many seconds, although the client reads all the time.
-	pausesTimeout bool
-	waitsForRoom  bool // it is in conn.waiting; only the goroutine that sends uses this
+	// Only the goroutine that sends uses these fields.
+	isResponse   bool           // it sends to a client, not to an upstream
+	credit       minrate.Credit // of that client
+	sentByOthers int64          // body bytes of the other streams on the connection, at the end of the last wait
+	waitsForRoom bool           // it is in conn.waiting
 
 	// conn.mu guards the fields below.
 	receivedBody
@@ -63,6 +65,7 @@ func (c *conn) newStream(id uint32) stream {
 	return stream{
 		conn: c, id: id, receivedBody: receivedBody{remaining: -1, window: streamWindow},
 		readable: make(chan struct{}, 1), writable: make(chan struct{}, 1),
+		sentByOthers: c.sentBytes.Load(),
 	}
 }
 
@@ -105,41 +108,91 @@ func (s *stream) sendFrom(body io.Reader, length int, timeout time.Duration, cod
 	}
 }
 
-// send sends a part of the body. It waits for flow control and for room in the output, and resets the stream after
-// timeout without progress.
+// send sends a part of the body. It waits for flow control and for room in the output, and resets the stream if the
+// peer is too slow.
 func (s *stream) send(data []byte, isLast bool, timeout time.Duration) error {
+	if s.isResponse {
+		return s.sendToClient(data, isLast, timeout)
+	}
+	return s.sendToUpstream(data, isLast, timeout)
+}
+
+// sendToClient waits as long as the client has credit, see package minrate.
+func (s *stream) sendToClient(data []byte, isLast bool, timeout time.Duration) error {
+	for {
+		rest, err := s.appendData(data, isLast)
+		if err != nil {
+			return err
+		}
+		s.credit.Earn(int64(len(data) - len(rest)))
+		data = rest
+
+		switch {
+		case len(data) == 0:
+			return nil
+		case s.waitsForRoom:
+			<-s.writable // the socket enforces the minimum rate
+		case s.credit.NextWait(timeout) > 0:
+			s.waitForWindow(timeout)
+		default:
+			return s.timeOut()
+		}
+	}
+}
+
+// waitForWindow waits for a WINDOW_UPDATE, at the expense of the client's credit.
+func (s *stream) waitForWindow(timeout time.Duration) {
 	c := s.conn
-	var deadline time.Time // zero: the next wait starts the timeout
-	var sentBefore int64   // c.sentBytes when the timeout started
+	c.mu.Lock()
+	hasOwnWindow := s.sendWindow > 0
+	c.mu.Unlock()
+
+	start := time.Now()
+	waitUntil(s.writable, start.Add(s.credit.NextWait(timeout)))
+	s.credit.Spend(time.Since(start), timeout)
+
+	// On a slow link, the last of 100 downloads waits for many seconds although the client reads all the time. So a stream
+	// that only lacks the window of the connection also earns credit for the bytes of the other streams.
+	sentByOthers := c.sentBytes.Load() - s.sentSize
+	if hasOwnWindow {
+		s.credit.Earn(sentByOthers - s.sentByOthers)
+	}
+	s.sentByOthers = sentByOthers
+}
+
+// sendToUpstream waits until the upstream has accepted nothing for the timeout.
+func (s *stream) sendToUpstream(data []byte, isLast bool, timeout time.Duration) error {
+	var deadline time.Time
 	for {
 		rest, err := s.appendData(data, isLast)
 		if err != nil || len(rest) == 0 {
 			return err
 		}
 		if deadline.IsZero() || len(rest) < len(data) {
-			data, deadline, sentBefore = rest, time.Now().Add(timeout), c.sentBytes.Load()
+			deadline = time.Now().Add(timeout)
 		}
-		if s.pausesTimeout && s.waitsForRoom {
-			<-s.writable // this needs no timeout, because each write to the peer has one
-			continue
+		data = rest
+
+		if !waitUntil(s.writable, deadline) {
+			return s.timeOut()
 		}
-		if waitUntil(s.writable, deadline) {
-			continue
-		}
-		c.mu.Lock()
-		s.endWaiting()
-		hasWindow, connHasWindow := s.sendWindow > 0, c.sendWindow > 0
-		c.mu.Unlock()
-		if s.pausesTimeout && hasWindow && c.sentBytes.Load() != sentBefore {
-			deadline = time.Time{}
-			continue
-		}
-		if err = os.ErrDeadlineExceeded; hasWindow && !connHasWindow {
-			err = ErrWindowInUse
-		}
-		c.reset(s.id, cancelled, err)
-		return err
 	}
+}
+
+// timeOut resets a stream that could not send in time, and returns the reason.
+func (s *stream) timeOut() error {
+	c := s.conn
+	err := os.ErrDeadlineExceeded
+
+	c.mu.Lock()
+	s.endWaiting()
+	if s.sendWindow > 0 && c.sendWindow <= 0 {
+		err = ErrWindowInUse
+	}
+	c.mu.Unlock()
+
+	c.reset(s.id, cancelled, err)
+	return err
 }
 
 // ErrWindowInUse means that a body could not be sent in time, because the peer has not read the bodies of other

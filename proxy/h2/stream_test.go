@@ -113,7 +113,7 @@ func TestWaitingBehindOtherStreamsIsNoTimeout(t *testing.T) {
 				errs := make([]error, downloads+1)
 				for i := range errs {
 					s := new(c.newStream(uint32(2*i + 1)))
-					s.pausesTimeout = true
+					s.isResponse = true
 					c.streams[s.id], s.sendWindow = s, int64(min(i, 1))<<30 // the first one has no window
 				}
 				for _, s := range maps.Clone(c.streams) {
@@ -138,13 +138,13 @@ func TestWaitingBehindOtherStreamsIsNoTimeout(t *testing.T) {
 func TestOtherStreamsDoNotExtendEveryWait(t *testing.T) {
 	t.Parallel()
 	const timeout = 5 * time.Second
-	f := func(name string, pausesTimeout bool, progress func(*stream)) {
+	f := func(name string, isResponse bool, progress func(*stream)) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c := newConn(&slowLink{}, testLimits, nil)
 				c.sendWindow, c.willFlush = 0, true // nothing is written
 				waiting, other := c.newStream(1), c.newStream(3)
-				waiting.sendWindow, other.sendWindow, waiting.pausesTimeout = 1, 1, pausesTimeout
+				waiting.sendWindow, other.sendWindow, waiting.isResponse = 1, 1, isResponse
 				time.AfterFunc(timeout/2, func() { progress(&other) })
 				start := time.Now()
 				if err := waiting.send([]byte("x"), false, timeout); err == nil || time.Since(start) != timeout {
@@ -311,4 +311,66 @@ func TestStreamThatTimesOutWakesTheNext(t *testing.T) {
 		}
 		time.Sleep(time.Minute)
 	})
+}
+
+// fastLink accepts all bytes at once.
+type fastLink struct{ slowLink }
+
+func (*fastLink) Write(b []byte) (int, error) { return len(b), nil }
+
+// A client must not keep a response open by granting a few bytes now and then (CVE-2019-9511), but it may pause.
+func TestResponseNeedsAMinimumRate(t *testing.T) {
+	t.Parallel()
+	const timeout = 5 * time.Second
+	windows := map[string]func(*stream) *int64{
+		"stream":     func(s *stream) *int64 { return &s.sendWindow },
+		"connection": func(s *stream) *int64 { return &s.conn.sendWindow },
+	}
+
+	// The client grants bytes ten times. A cutOffAfter of 0 means that it gets all of them.
+	f := func(name string, grant int64, every, cutOffAfter time.Duration) {
+		for owner, windowOf := range windows {
+			t.Run(name+" of the "+owner, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					c := newConn(&fastLink{}, testLimits, nil)
+					c.sendWindow = 1 << 30
+					s := new(c.newStream(1))
+					s.isResponse = true
+					s.sendWindow = 1 << 30
+					c.streams[s.id] = s
+					*windowOf(s) = 0
+
+					var client sync.WaitGroup
+					defer client.Wait()
+					client.Go(func() {
+						for range 10 {
+							c.mu.Lock()
+							*windowOf(s) += grant
+							c.wakeWriters()
+							c.mu.Unlock()
+							time.Sleep(every)
+						}
+					})
+
+					start := time.Now()
+					var err error
+					for part := 0; part < 10 && err == nil; part++ {
+						err = s.send(make([]byte, grant), false, timeout)
+					}
+
+					var failedAfter time.Duration
+					if err != nil {
+						failedAfter = time.Since(start).Round(time.Second)
+					}
+					if failedAfter != cutOffAfter {
+						t.Errorf("got %v after %s, want a failure after %s", err, failedAfter, cutOffAfter)
+					}
+				})
+			})
+		}
+	}
+	f("a trickle in the window", 1, 2*time.Second, timeout)
+	f("40 kbit per second in the window", 5000, time.Second, 0)
+	f("pauses in the window", 1<<20, 30*time.Second, 0)
+	f("a stall in the window", 1<<20, time.Hour, time.Minute)
 }

@@ -1,0 +1,46 @@
+// Package minrate decides how long a response may wait for its client. HTTP/1.1 and HTTP/2 share the rule.
+//
+// An open response holds memory and a part of max_in_flight, so keeping it open must cost bandwidth. A timeout that any
+// progress resets does not achieve that: one byte now and then is enough (CVE-2019-9511). A minimum for each timeout
+// does, but it cuts off honest clients that read in bursts, such as video players and curl --limit-rate.
+//
+// So the minimum is an average, as with MinResponseDataRate in Kestrel. A client starts with a credit of one write
+// timeout. Every 16 KiB that it receives earn another one, up to twelve. Waiting for the client spends the credit;
+// waiting for the upstream does not, so idle event streams stay open.
+//
+// With a timeout of 5 s, a client needs 26 kbit/s on average, and can pause for up to a minute. The trade-off is that a
+// client that stops reading for good is also noticed only after up to a minute.
+package minrate
+
+import "time"
+
+const (
+	bytesPerTimeout = 16 << 10
+
+	// Credit is counted in timeouts, because twelve "unlimited" timeouts do not fit into a time.Duration.
+	initialCredit = 1
+	maxCredit     = 12
+)
+
+// Credit is the time that a client may still keep its response waiting. The zero value is the credit of a new client.
+// It is not safe for concurrent use.
+type Credit struct {
+	balance float64 // timeouts earned, minus timeouts spent
+}
+
+// Earn adds credit for bytes that the client has received.
+func (c *Credit) Earn(bytes int64) {
+	c.balance = min(c.balance+float64(bytes)/bytesPerTimeout, maxCredit-initialCredit)
+}
+
+// Spend subtracts the time that a write has waited for the client.
+func (c *Credit) Spend(waited, timeout time.Duration) {
+	c.balance -= float64(waited) / float64(timeout)
+}
+
+// NextWait returns how long a write may wait before it must ask again, which is at most one timeout. It returns 0 if
+// the credit is used up.
+func (c *Credit) NextWait(timeout time.Duration) time.Duration {
+	share := min(max(initialCredit+c.balance, 0), 1)
+	return time.Duration(share * float64(timeout))
+}
