@@ -38,6 +38,7 @@ func (req *request) checkAdmission() error {
 type inflightLimits struct {
 	node     *budget.Budget
 	queued   atomic.Int64 // the subset of node that is queued by a limit
+	builtin  atomic.Int64 // the subset of node that is for built-in endpoints
 	rejected prometheus.Counter
 }
 
@@ -91,6 +92,29 @@ func (req *request) acquireInflight() error {
 		return problem.Overloaded.Because("%w", explainCapacity(req.snapshot.Config))
 	}
 	req.held.inflight = true
+	return nil
+}
+
+// admitBuiltin counts a request for a built-in endpoint until its response is sent. These endpoints have neither
+// authentication nor rate limits, so together they get only a third of the node. That is more than one client's share.
+func (req *request) admitBuiltin() error {
+	limits := req.pipeline.inflight
+	share := max(capacity(&req.snapshot.Config.Server)/3, 1)
+
+	open := limits.builtin.Add(1)
+	release := func() { limits.builtin.Add(-1) }
+	if open > int64(share) {
+		release()
+		limits.rejected.Inc()
+		return problem.Overloaded.Because("built-in endpoints get a third of the node; %w", explainCapacity(req.snapshot.Config))
+	}
+	if err := req.acquireInflight(); err != nil {
+		release()
+		return err
+	}
+
+	req.afterSend(release)
+	req.holdInflightUntilSent()
 	return nil
 }
 

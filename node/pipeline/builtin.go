@@ -120,10 +120,9 @@ func (req *request) respondBuiltin(endpoint builtin) error {
 	}
 	isProbe := req.Path == "/health" || req.Path == "/ready"
 	if !isProbe {
-		if err := req.acquireInflight(); err != nil {
+		if err := req.admitBuiltin(); err != nil {
 			return err
 		}
-		req.holdInflightUntilSent()
 	}
 	resp, err := endpoint(r)
 	if err != nil {
