@@ -213,53 +213,56 @@ func (r *Router) Match(method, host, path string) (int, error) {
 	return -1, &MethodError{Allow: allow}
 }
 
-// find searches the trees from the most specific host to the least specific.
-func (r *Router) find(host []byte, path, method string) int32 {
-	rest, more := strings.CutPrefix(path, "/")
-	if tree := r.hosts[string(host)]; tree != nil {
-		if route := tree.find(rest, more, method); route != 0 {
-			return route
-		}
-	}
-	for i := 0; i < len(host) && len(r.domains) > 0; i++ {
-		if host[i] != '.' {
-			continue
-		}
-		if tree := r.domains[string(host[i:])]; tree != nil {
-			if route := tree.find(rest, more, method); route != 0 {
-				return route
-			}
-		}
-	}
-	return r.anyHost.find(rest, more, method)
+// find returns the most specific route of the method, as its index plus 1, or 0.
+func (r *Router) find(host []byte, path, method string) (route int32) {
+	r.search(host, path, func(table *methodTable) bool {
+		route = table.route(method)
+		return route != 0
+	})
+	return route
 }
 
-// find returns the most specific route of the method, or 0. Its depth is limited by the tree, not
-// by the length of the path.
-func (n *node) find(rest string, more bool, method string) int32 {
-	if !more {
-		if route := n.exact.route(method); route != 0 {
-			return route
-		}
-		return n.catchAll.route(method)
+// search visits the patterns that match the host and the path, the most specific one first. It stops as soon as
+// isFound returns true.
+func (r *Router) search(host []byte, path string, isFound func(*methodTable) bool) {
+	rest, more := strings.CutPrefix(path, "/")
+
+	if r.hosts[string(host)].search(rest, more, isFound) {
+		return
 	}
-	segment, after, deeper := strings.Cut(rest, "/")
-	if next := n.children[segment]; next != nil {
-		if route := next.find(after, deeper, method); route != 0 {
-			return route
+	for i := 0; i < len(host) && len(r.domains) > 0; i++ {
+		if host[i] == '.' && r.domains[string(host[i:])].search(rest, more, isFound) {
+			return
 		}
+	}
+	r.anyHost.search(rest, more, isFound)
+}
+
+// search is [Router.search] for one tree, which can be nil. It reports whether isFound has returned true. Its depth is
+// limited by the tree, not by the length of the path.
+func (n *node) search(rest string, more bool, isFound func(*methodTable) bool) bool {
+	switch {
+	case n == nil:
+		return false
+	case more && n.searchChildren(rest, isFound):
+		return true
+	case !more && n.exact != nil && isFound(n.exact):
+		return true
+	}
+	return n.catchAll != nil && isFound(n.catchAll)
+}
+
+func (n *node) searchChildren(rest string, isFound func(*methodTable) bool) bool {
+	segment, after, deeper := strings.Cut(rest, "/")
+
+	if n.children[segment].search(after, deeper, isFound) {
+		return true
 	}
 	for i := range n.filtered {
-		if next := &n.filtered[i]; next.matches(segment) {
-			if route := next.node.find(after, deeper, method); route != 0 {
-				return route
-			}
+		next := &n.filtered[i]
+		if next.matches(segment) && next.node.search(after, deeper, isFound) {
+			return true
 		}
 	}
-	if n.param != nil && segment != "" {
-		if route := n.param.find(after, deeper, method); route != 0 {
-			return route
-		}
-	}
-	return n.catchAll.route(method)
+	return segment != "" && n.param.search(after, deeper, isFound)
 }
