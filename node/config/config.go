@@ -234,7 +234,7 @@ func parseConfig(contents file.Contents, options strictyaml.Options, prepare fun
 	}
 	cfg.routeWarnings = sync.OnceValue(func() []string {
 		return slices.Concat(cfg.valueWarnings(), cfg.builtinWarnings(), cfg.mistakeWarnings(),
-			cfg.hiddenRouteWarnings(), cfg.methodWarnings(), cfg.scriptWarnings())
+			cfg.hiddenRouteWarnings())
 	})
 	cfg.hash, source.Root = cfg.hashShared(source.Root), nil // the nodes are large, and no longer needed
 	return &cfg, nil

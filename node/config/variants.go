@@ -163,7 +163,7 @@ func (c *Config) inheritBases() error {
 			added = without(added, []string{"auth_required", "issuers", "require", "forward_auth"})
 		}
 		for _, j := range c.byScope[r.Scope()] {
-			if len(errs) == 0 && (j == bases[i] || c.Routes[j].IsVariant()) && r.sharesUpstream(&c.Routes[j]) {
+			if len(errs) == 0 && (j == bases[i] || c.Routes[j].IsVariant()) && r.SharesUpstream(&c.Routes[j]) {
 				for _, key := range missingKeys(c.accessRules(r), c.accessRules(&c.Routes[j])) {
 					if slices.Contains(added, key) {
 						errs = append(errs, check.Errorf(fmt.Sprintf("routes[%d].%s", i, key), "must not be stricter than in routes[%d], which has the same "+

@@ -121,6 +121,9 @@ func (req *request) limitAndForward() error {
 		req.preview()
 		return nil
 	}
+	if req.isGuardedPreflight {
+		return req.refundIfOverloaded(req.forwardGuardedPreflight())
+	}
 	if req.usesCache() {
 		// As forward; 504 if the client wants only a stored response, and there is none.
 		return req.refundIfOverloaded(req.respondThroughCache())

@@ -60,6 +60,8 @@ type request struct {
 	exchange    proxy.Exchange
 	outcome     outcome
 
+	isGuardedPreflight bool // see [request.forwardGuardedPreflight]
+
 	// What a middleware can change for the steps after it.
 	response     *fasthttp.Response // to fill in; without middleware, the response of ctx
 	deadline     time.Time          // for the upstream's response; zero: timeout_ms starts at forwarding

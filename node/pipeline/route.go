@@ -23,7 +23,11 @@ import (
 func (req *request) findRoute() error {
 	h := &req.ctx.Request.Header
 	route, err := req.snapshot.Find(req.Method, req.Host, req.Path, req.queryWithKey(true), h)
-	if err != nil {
+	if fallback := req.routeForGuardedPreflight(err); fallback != nil {
+		route = fallback
+		req.isGuardedPreflight = true
+		req.Query = ""
+	} else if err != nil {
 		return err
 	}
 	if req.MethodOverride != "" && !req.leadsTo(route, req.MethodOverride, req.Path) {
@@ -129,15 +133,11 @@ func (req *request) redirect() bool {
 
 // isPreflight reports whether the request is a CORS preflight that the gateway answers.
 func (req *request) isPreflight() bool {
-	if req.Method != fasthttp.MethodOptions {
+	method := req.preflightMethod()
+	if method == "" {
 		return false
 	}
-	h := &req.ctx.Request.Header
-	method := h.Peek("Access-Control-Request-Method")
-	if len(method) == 0 || len(h.Peek("Origin")) == 0 {
-		return false
-	}
-	if route, err := req.snapshot.Match(string(method), req.Host, req.Path); err == nil {
+	if route, err := req.snapshot.Match(method, req.Host, req.Path); err == nil {
 		req.cors = route.CORS
 	}
 	return req.cors.IsEnabled()

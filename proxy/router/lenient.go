@@ -2,97 +2,235 @@ package router
 
 import (
 	"path"
+	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
 )
 
-// LenientRouter detects paths that other servers read as the path of another route. Some of them ignore
-// path parameters (";a=b"), the case or a slash at the end, or decode escapes twice. A client could then
-// reach a protected path through an open route.
+// LenientRouter finds the routes that a request only just misses. Servers are less strict than the router. Some ignore
+// the case, a slash at the end, path parameters (";a=b") or the method, some decode escapes twice, and some run /a.php
+// for /a.php/x. A client could then reach a protected path through an open route.
 type LenientRouter struct {
-	router      *Router
-	patterns    []*PerPath[string] // of each route, as they are written
-	ignoreCase  bool
-	ignoreSlash bool
-	// isOther is true if normalizing has changed the pattern of a route. Then any path can have a second reading.
-	isOther bool
+	strict *Router
+	// tree has the patterns in lower case and without a slash at the end. Several can then be equal, so its tables are
+	// empty, and only serve as the keys of entries.
+	tree    *Router
+	entries map[*methodTable][]entry
 }
 
-// NewLenient builds a LenientRouter from valid routes. If two routes differ only in their case or in a slash at the
-// end, the upstreams evidently distinguish them, so the router does too.
+// Difference is what keeps a request from matching a route.
+type Difference uint8
+
+// The differences that servers may ignore.
+const (
+	BySpelling Difference = iota // at most the case, slashes, path parameters or escapes
+	ByMethod                     // the method, and the route has GET
+	ByPathInfo                   // what follows a file name (PATH_INFO, RFC 3875 section 4.1.5)
+)
+
+// NearMiss is a route for which a server may take a request.
+type NearMiss struct {
+	Route   int
+	Pattern string // as it is written
+	By      Difference
+
+	matcher *Router // has only Pattern
+}
+
+// Covers reports whether the pattern of m matches all paths of another pattern.
+func (m NearMiss) Covers(pattern string) bool {
+	if strings.HasSuffix(pattern, "/*") && !strings.HasSuffix(m.Pattern, "/*") {
+		return false
+	}
+	return m.matches(pattern) // a wildcard, read as text, matches only a wildcard
+}
+
+func (m NearMiss) matches(path string) bool {
+	return m.matcher.find(nil, path, "GET") != 0
+}
+
+// entry is one pattern of a route.
+type entry struct {
+	NearMiss
+
+	methods *methodTable
+}
+
+func (e entry) accepts(method string) bool { return e.methods.route(method) != 0 }
+
+// nearMiss reports whether a request whose normalized path has led to e is close enough to its route, and how it differs.
+func (e entry) nearMiss(method, path string) (NearMiss, bool) {
+	miss := e.NearMiss
+	switch {
+	case !e.accepts(method) && !e.accepts("GET"):
+		return miss, false // reading is public, and only writing is protected
+	case miss.By == ByPathInfo:
+		hasPathInfo := strings.Count(path, "/") > strings.Count(e.Pattern, "/")
+		return miss, hasPathInfo
+	case !e.accepts(method):
+		miss.By = ByMethod
+	}
+	return miss, true
+}
+
+// fileExtension matches the end of /index.php and /*.cgi, but not of /v1.0.
+var fileExtension = regexp.MustCompile(`\.[A-Za-z][^/]*$`)
+
+// NewLenient builds a LenientRouter from valid routes.
 func NewLenient(routes []Match) *LenientRouter {
-	var l *LenientRouter
-	for _, ignore := range []struct{ letterCase, slash bool }{{true, true}, {true, false}, {false, true}, {false, false}} {
-		l = &LenientRouter{ignoreCase: ignore.letterCase, ignoreSlash: ignore.slash}
-		others := make([]Match, len(routes))
-		for i, m := range routes {
-			others[i] = Match{Methods: m.Methods, Hosts: m.Hosts, IsVariant: m.IsVariant}
-			for _, pattern := range m.Paths {
-				others[i].Paths = append(others[i].Paths, l.normalize(pattern))
-			}
-			l.patterns = append(l.patterns, perPath(others[i].Paths, m.Paths))
-			l.isOther = l.isOther || !slices.Equal(others[i].Paths, m.Paths)
+	l := &LenientRouter{entries: map[*methodTable][]entry{}}
+	l.strict, _, _ = build(routes)
+	l.tree, _, _ = build(nil)
+
+	for i, route := range routes {
+		if route.IsVariant {
+			continue
 		}
-		var err error
-		if l.router, _, err = build(others); err == nil {
-			break
+		methods := &methodTable{}
+		methods.register(int32(i+1), route.Methods)
+		methods.implyHead()
+
+		for _, pattern := range route.Paths {
+			matcher, _, _ := build([]Match{{Paths: []string{pattern}}})
+			e := entry{NearMiss{Route: i, Pattern: pattern, matcher: matcher}, methods}
+			l.add(route.Hosts, pattern, e)
+
+			if fileExtension.MatchString(pattern) {
+				e.By = ByPathInfo
+				l.add(route.Hosts, pattern+"/*", e)
+			}
 		}
 	}
 	return l
 }
 
-// IsAmbiguous reports whether a server may read a canonical path as the path of another route. isSame reports whether a
-// route, which a reading matches with this pattern, is the one that was chosen, or has the same access rules.
-func (l *LenientRouter) IsAmbiguous(method, host, path string, isSame func(route int, pattern string) bool) bool {
-	differs := func(reading string) bool {
-		reading = l.normalize(reading)
-		route, err := l.router.Match(method, host, reading)
-		if err != nil {
-			return hasOtherSegments(path) // it may lead to something that no route is meant for
-		}
-		return !isSame(route, l.patterns[route].For(reading))
+func (l *LenientRouter) add(hosts []string, pattern string, e entry) {
+	parsed, _ := parsePattern(pattern) // it is valid
+	parsed = parsed.normalized()
+
+	var trees []*node
+	for _, host := range hosts {
+		trees = append(trees, l.tree.hostTree(host))
 	}
+	if len(hosts) == 0 {
+		trees = append(trees, &l.tree.anyHost)
+	}
+
+	for _, tree := range trees {
+		table := tree.methodsOf(parsed)
+		l.entries[table] = append(l.entries[table], e)
+	}
+}
+
+// IsAmbiguous reports whether a server may take a request with a canonical path for the request of a route that is not
+// harmless. isHarmless is also asked about the route that the request matches.
+func (l *LenientRouter) IsAmbiguous(method, host, path string, isHarmless func(NearMiss) bool) bool {
 	if !strings.ContainsAny(path, ";%") && !strings.Contains(path, "//") && !strings.Contains(path, "/.") {
-		return (l.isOther || l.normalize(path) != path) && differs(path)
+		return l.IsAmbiguousAsWritten(method, host, path, isHarmless)
 	}
-	if slices.ContainsFunc(readings(path), differs) {
-		return true
-	}
-	decoded := path
-	for range maxDecodings {
-		next := reqvalue.DecodeEscapes(decoded)
-		if next == decoded {
-			break
-		}
-		decoded = next
-		if slices.ContainsFunc(readings(decoded), func(reading string) bool { return differs(escapePath(reading)) }) {
-			return true
+
+	for i, decoded := range decodings(path) {
+		for _, reading := range readings(decoded) {
+			if i > 0 {
+				reading = escapePath(reading)
+			}
+			hasRoute, isHarmful := l.judge(method, host, reading, isHarmless)
+
+			// Without a route, the path may lead to something that no route is meant for.
+			if isHarmful || (!hasRoute && hasOtherSegments(path)) {
+				return true
+			}
 		}
 	}
 	return false
 }
 
+// IsAmbiguousAsWritten is IsAmbiguous for a server that neither decodes nor cleans the path.
+func (l *LenientRouter) IsAmbiguousAsWritten(method, host, path string, isHarmless func(NearMiss) bool) bool {
+	_, isHarmful := l.judge(method, host, path, isHarmless)
+	return isHarmful
+}
+
+// judge asks isHarmless about the routes that accept one reading of a path, and about the more specific routes that the
+// reading misses only by its method or by what follows a file name.
+func (l *LenientRouter) judge(method, host, reading string, isHarmless func(NearMiss) bool) (hasRoute, isHarmful bool) {
+	var stack [maxHost]byte
+	name := appendHost(stack[:0], host)
+	normalized := normalize(reading)
+
+	isMatch := func(e entry) bool { return e.By == BySpelling && e.accepts(method) }
+	isExactMatch := func(e entry) bool {
+		return isMatch(e) && e.matches(reading) && l.strict.find(name, reading, method) == int32(e.Route+1)
+	}
+
+	l.tree.search(name, normalized, func(table *methodTable) bool {
+		entries := l.entries[table]
+		hasRoute = slices.ContainsFunc(entries, isMatch)
+
+		// If there are routes for both /faq and /FAQ, each of them has its own spelling to itself.
+		if len(entries) > 1 {
+			if i := slices.IndexFunc(entries, isExactMatch); i >= 0 {
+				entries = entries[i : i+1]
+			}
+		}
+
+		for _, e := range entries {
+			if miss, ok := e.nearMiss(method, normalized); ok && !isHarmless(miss) {
+				isHarmful = true
+			}
+		}
+		return hasRoute || isHarmful
+	})
+	return hasRoute, isHarmful
+}
+
 // maxDecodings is how often a chain of servers may percent-decode a path.
 const maxDecodings = 3
 
-// SameLocation reports whether two patterns differ only in what is below the same path: /a, /a/ and /a/*. One often
-// redirects to the other.
-func SameLocation(a, b string) bool {
-	base := func(pattern string) string { return strings.TrimSuffix(strings.TrimSuffix(pattern, "/*"), "/") }
-	return base(a) == base(b)
+// decodings returns a path, followed by what each round of percent-decoding makes of it.
+func decodings(path string) []string {
+	list := []string{path}
+	for range maxDecodings {
+		decoded := reqvalue.DecodeEscapes(path)
+		if decoded == path {
+			break
+		}
+		path = decoded
+		list = append(list, decoded)
+	}
+	return list
 }
 
-// normalize removes from a path or a pattern what lenient servers ignore.
-func (l *LenientRouter) normalize(path string) string {
-	if l.ignoreCase {
-		path = lowerCase(path)
-	}
-	if l.ignoreSlash && len(path) > 1 {
+// SameLocation reports whether two patterns differ only in their case, or in what is below the same path: /a, /a/ and
+// /a/*. One often redirects to the other.
+func SameLocation(a, b string) bool {
+	base := func(pattern string) string { return strings.TrimSuffix(strings.TrimSuffix(pattern, "/*"), "/") }
+	return strings.EqualFold(base(a), base(b))
+}
+
+// normalize removes from a path what lenient servers ignore: the case, and a slash at the end.
+func normalize(path string) string {
+	if len(path) > 1 {
 		path = strings.TrimSuffix(path, "/")
 	}
-	return path
+	return lowerCase(path)
+}
+
+// normalized is [normalize] for a pattern.
+func (p pattern) normalized() pattern {
+	out := pattern{catchAll: p.catchAll}
+	for i, s := range p.segments {
+		if i > 0 && s == (segment{}) {
+			break // only a slash at the end leaves an empty segment
+		}
+		s.text = lowerCase(s.text)
+		s.prefix = lowerCase(s.prefix)
+		s.suffix = lowerCase(s.suffix)
+		out.segments = append(out.segments, s)
+	}
+	return out
 }
 
 // readings returns what servers can read in a path. Some take it as a URL, in which a host follows "//": new
@@ -114,7 +252,10 @@ func readSegments(decoded string) string {
 		segments[i], _, _ = strings.Cut(segment, ";")
 	}
 	clean := path.Clean(strings.Join(segments, "/"))
-	if strings.HasSuffix(decoded, "/") && clean != "/" {
+
+	last := segments[len(segments)-1]
+	isDirectory := last == "" || last == "." || last == ".."
+	if isDirectory && clean != "/" {
 		clean += "/"
 	}
 	return clean

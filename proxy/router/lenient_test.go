@@ -10,6 +10,10 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
+func isRoute(route int) func(NearMiss) bool {
+	return func(miss NearMiss) bool { return miss.Route == route }
+}
+
 func TestLenientRouter(t *testing.T) {
 	t.Parallel()
 	routes := []Match{{Paths: paths("/*")}, {Paths: paths("/admin/*")}, {Paths: paths("/API/:id")}, {Paths: paths("/caf%C3%A9/*")}, {Paths: paths("/only"), Methods: []string{"POST"}}, {Paths: paths("/exact")}, {Paths: paths("/slash/")}, {Paths: paths("/moved")}, {Paths: paths("/moved/*")}, {Paths: paths("/users/:id")}, {Paths: paths("/users/:id/*")}}
@@ -27,10 +31,10 @@ func TestLenientRouter(t *testing.T) {
 				t.Fatal(err)
 			}
 			got := -1
-			isAmbiguous := lenient.IsAmbiguous("GET", "", path, func(other int, pattern string) bool {
-				isSame := other == route || SameLocation(routes[route].Paths[0], pattern)
+			isAmbiguous := lenient.IsAmbiguous("GET", "", path, func(miss NearMiss) bool {
+				isSame := miss.Route == route || SameLocation(routes[route].Paths[0], miss.Pattern)
 				if !isSame {
-					got = other
+					got = miss.Route
 				}
 				return isSame
 			})
@@ -78,21 +82,20 @@ func TestLenientRouter(t *testing.T) {
 	f("/100%25", -1)
 	f("/", -1)
 
-	isNone := func(int, string) bool { return false }
 	sensitive := NewLenient([]Match{{Paths: paths("/a")}, {Paths: paths("/A")}})
-	if sensitive.IsAmbiguous("GET", "", "/A", isNone) {
+	if sensitive.IsAmbiguous("GET", "", "/A", isRoute(1)) {
 		t.Error("the case is ignored, but two routes differ only in their case")
 	}
 	sensitive = NewLenient([]Match{{Paths: paths("/a")}, {Paths: paths("/a/")}})
-	if sensitive.IsAmbiguous("GET", "", "/a/", isNone) {
+	if sensitive.IsAmbiguous("GET", "", "/a/", isRoute(1)) {
 		t.Error("the slash is ignored, but two routes differ only in it")
 	}
 	stripped := NewLenient([]Match{{Paths: paths("/shop/*")}, {Paths: paths("/shop/admin/*")}})
-	if !stripped.IsAmbiguous("GET", "", "/shop//x/admin/y", func(route int, _ string) bool { return route == 0 }) {
+	if !stripped.IsAmbiguous("GET", "", "/shop//x/admin/y", isRoute(0)) {
 		t.Error("without the prefix, a server reads x as the host")
 	}
 	one := NewLenient([]Match{{Paths: paths("/users/:id")}})
-	if !one.IsAmbiguous("GET", "", "/users/1%2Forders", isNone) {
+	if !one.IsAmbiguous("GET", "", "/users/1%2Forders", isRoute(0)) {
 		t.Error("a path can lead to something that no route is meant for")
 	}
 }
@@ -116,7 +119,7 @@ func FuzzIsAmbiguous(f *testing.F) {
 			return
 		}
 		route, err := strict.Match("GET", "", canonical)
-		if err != nil || route == 1 || lenient.IsAmbiguous("GET", "", canonical, func(other int, _ string) bool { return other == route }) {
+		if err != nil || route == 1 || lenient.IsAmbiguous("GET", "", canonical, isRoute(route)) {
 			return
 		}
 		decoded := canonical

@@ -5,9 +5,11 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net/http"
+	"net/http/httptest"
 	"reflect"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -126,7 +128,25 @@ type observation struct {
 	Headers            map[string][]string
 }
 
-func observe(t *testing.T, gateway *harness.Node, upstream *harness.Upstream, resp harness.Response) (o observation) {
+// recordingUpstream is an echo service that keeps its response bodies, because the gateway drops some of them.
+type recordingUpstream struct {
+	*harness.Upstream
+
+	bodies sync.Map // by request ID
+}
+
+func startRecordingUpstream(t *testing.T) *recordingUpstream {
+	u := &recordingUpstream{Upstream: harness.StartUpstream(t)}
+	u.Handle(func(w http.ResponseWriter, r *http.Request) {
+		echo := httptest.NewRecorder()
+		u.Server.ServeHTTP(echo, r)
+		u.bodies.Store(r.Header.Get("X-Request-Id"), echo.Body.Bytes())
+		_, _ = w.Write(echo.Body.Bytes())
+	})
+	return u
+}
+
+func observe(t *testing.T, gateway *harness.Node, upstream *recordingUpstream, resp harness.Response) (o observation) {
 	var line string
 	testutil.Eventually(t, "the log has the request", func() bool {
 		line = gateway.Log.Line(`"` + resp.Header.Get("X-Request-Id") + `"`)
@@ -137,9 +157,13 @@ func observe(t *testing.T, gateway *harness.Node, upstream *harness.Upstream, re
 	}
 	o.Status, o.Origin = resp.Status, resp.Header.Get("Access-Control-Allow-Origin")
 	o.Location = strings.ReplaceAll(resp.Header.Get("Location"), apiKey, "***")
-	var received echoserver.Answer
-	if json.Unmarshal([]byte(resp.Body), &received) != nil || received.URI == "" {
+	body, wasForwarded := upstream.bodies.LoadAndDelete(resp.Header.Get("X-Request-Id"))
+	if !wasForwarded {
 		return o
+	}
+	var received echoserver.Answer
+	if err := json.Unmarshal(body.([]byte), &received); err != nil {
+		t.Fatal(err)
 	}
 	o.URL, o.Headers = upstream.URL+strings.ReplaceAll(received.URI, apiKey, "***"), received.Headers
 	o.Headers["Host"] = []string{received.Host}
@@ -154,10 +178,10 @@ func observe(t *testing.T, gateway *harness.Node, upstream *harness.Upstream, re
 
 func TestAgreesWithARunningGateway(t *testing.T) {
 	t.Parallel()
-	upstream, statuses := harness.StartUpstream(t), map[int]int{}
+	upstream, statuses := startRecordingUpstream(t), map[int]int{}
 	for seed := range uint64(20) {
 		d := dice{rand.New(rand.NewPCG(seed, 0))}
-		text := d.config(upstream)
+		text := d.config(upstream.Upstream)
 		gateway, explainer := harness.Start(t, text), load(t, text)
 		var checks []func() // they run after the last request, so that none waits for the log
 		for i := range 150 {

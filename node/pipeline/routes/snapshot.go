@@ -64,8 +64,8 @@ func (s *Snapshot) Match(method, host, path string) (*Route, error) {
 }
 
 // Find returns the route for a request. Besides the errors of package router, it returns [problem.AmbiguousPath] if
-// another server may read the path so that the client bypasses an access rule, and [problem.BadRequest] if it may
-// ignore a parameter that matters.
+// another server may read the path so that the client bypasses an access rule, a *[GuardedMethodError] if the method
+// would bypass one, and [problem.BadRequest] if the server may ignore a parameter that matters.
 func (s *Snapshot) Find(method, host, path, query string, h *fasthttp.RequestHeader) (*Route, error) {
 	base, err := s.Match(method, host, path)
 	if err != nil {
@@ -74,25 +74,12 @@ func (s *Snapshot) Find(method, host, path, query string, h *fasthttp.RequestHea
 	if base.readsQuery && strings.Count(query, "&")+strings.Count(query, ";") >= maxParameters {
 		return nil, problem.BadRequest.Because("%s matches or rewrites the query, which may have %d parameters", setting.Path(base.Key), maxParameters)
 	}
-	route := base.selectVariant(query, h)
-	if base.Config.AllowAmbiguousPath {
-		return route, nil
+
+	variantOf := func(r *Route) *Route { return r.selectVariant(query, h) }
+	if err := s.checkNearMisses(method, host, path, base, variantOf); err != nil {
+		return nil, err
 	}
-	isHarmless := func(i int, pattern string) bool {
-		other := s.Routes[i]
-		if other == base || !router.SameLocation(base.patterns.For(path), pattern) {
-			return other == base
-		}
-		// /a often redirects to /a/. That is harmless, unless /a is protected and /a/* is not.
-		other = other.selectVariant(query, h)
-		return other.Access == Access{} || other.Access == route.Access
-	}
-	// These can have rules for paths that the router does not know, such as one for /admin, which //admin would bypass.
-	hasOwnRules := route.Access.Middleware != nil || route.Access.AuthService != nil
-	if hasOwnRules && router.HasSecondReading(path) || s.lenient.IsAmbiguous(method, host, path, isHarmless) {
-		return nil, problem.AmbiguousPath.Because("%s is false", base.Setting("allow_ambiguous_path"))
-	}
-	return route, nil
+	return variantOf(base), nil
 }
 
 // AcceptsProxyHeader reports whether a connection from this address may begin with a PROXY protocol header.

@@ -1,0 +1,55 @@
+package pipeline
+
+import (
+	"errors"
+
+	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
+	"github.com/go-api-gateway-pro/gateway/proxy"
+)
+
+// preflightMethod returns the method that a CORS preflight asks for. It returns "" for other requests.
+func (req *request) preflightMethod() string {
+	h := &req.ctx.Request.Header
+	if req.Method != fasthttp.MethodOptions || len(h.Peek("Origin")) == 0 {
+		return ""
+	}
+	return string(h.Peek("Access-Control-Request-Method"))
+}
+
+// routeForGuardedPreflight returns the route for a preflight that was refused only because a guard does not list
+// OPTIONS. For other requests and errors, it returns nil.
+func (req *request) routeForGuardedPreflight(refusal error) *routes.Route {
+	guarded, ok := errors.AsType[*routes.GuardedMethodError](refusal)
+	if !ok || req.preflightMethod() == "" {
+		return nil
+	}
+	if bodySize(&req.ctx.Request) != 0 || req.MethodOverride != "" {
+		return nil // no browser sends these
+	}
+	return guarded.Fallback
+}
+
+// forwardGuardedPreflight lets an upstream that does its own CORS answer a preflight, which never has credentials.
+// Anybody can imitate a preflight, and some applications treat every method as GET. So the client gets only the status
+// and the CORS headers, and findRoute has removed the query.
+func (req *request) forwardGuardedPreflight() error {
+	if err := req.forward(); err != nil {
+		return err
+	}
+
+	resp := req.response
+	var received fasthttp.ResponseHeader
+	resp.Header.CopyTo(&received)
+	resp.Reset()
+	req.exchange.Output = proxy.Output{} // otherwise the discarded body would count as cut short
+
+	resp.SetStatusCode(received.StatusCode())
+	for name, value := range received.All() {
+		if routes.IsCORSHeader(name) || string(name) == fasthttp.HeaderVary {
+			resp.Header.AddBytesKV(name, value)
+		}
+	}
+	return nil
+}
