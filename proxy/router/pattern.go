@@ -77,6 +77,19 @@ func parsePattern(text string) (pattern, error) {
 	return p, nil
 }
 
+// checkEscapes returns an error for an escape that a path does not need. The route /%40a would not protect /@a.
+func checkEscapes(text string) error {
+	for i := range len(text) {
+		if text[i] != '%' {
+			continue
+		}
+		if c, ok := unescape([]byte(text[i:])); ok && isPathByte(c) {
+			return fmt.Errorf("must have %c instead of %s, because upstreams treat them alike", c, text[i:i+3])
+		}
+	}
+	return nil
+}
+
 func isName(s string) bool {
 	for _, c := range []byte(s) {
 		switch {

@@ -107,6 +107,9 @@ func parsePaths(route int, paths []string) (patterns []routePattern, err error) 
 	for j, text := range paths {
 		key := check.Element(fmt.Sprintf("routes[%d].path", route), j, len(paths))
 		p, invalid := parsePattern(text)
+		if invalid == nil {
+			invalid = checkEscapes(text)
+		}
 		if invalid != nil {
 			err = errors.Join(err, check.Errorf(key, "%w, got %q", invalid, text))
 		}
