@@ -1,6 +1,7 @@
 package router
 
 import (
+	"iter"
 	"path"
 	"regexp"
 	"slices"
@@ -124,6 +125,13 @@ func (l *LenientRouter) add(hosts []string, pattern string, e entry) {
 	}
 }
 
+// A path is read in up to eight ways before any rate limit applies, and HPACK lets a client repeat a long one for a
+// single byte. So a path that needs more work than this counts as ambiguous.
+const (
+	maxSegments  = 128
+	maxBytesRead = 16 << 10 // two readings of the longest path that nginx accepts
+)
+
 // IsAmbiguous reports whether a server may take a request with a canonical path for the request of a route that is not
 // harmless. isHarmless is also asked about the route that the request matches.
 func (l *LenientRouter) IsAmbiguous(method, host, path string, isHarmless func(NearMiss) bool) bool {
@@ -131,8 +139,18 @@ func (l *LenientRouter) IsAmbiguous(method, host, path string, isHarmless func(N
 		return l.IsAmbiguousAsWritten(method, host, path, isHarmless)
 	}
 
+	bytesRead := 0
 	for i, decoded := range decodings(path) {
+		if strings.Count(decoded, "/")+strings.Count(decoded, `\`) > maxSegments {
+			return true
+		}
+
 		for _, reading := range readings(decoded) {
+			bytesRead += len(path)
+			if bytesRead > maxBytesRead {
+				return true
+			}
+
 			if i > 0 {
 				reading = escapePath(reading)
 			}
@@ -189,18 +207,21 @@ func (l *LenientRouter) judge(method, host, reading string, isHarmless func(Near
 // maxDecodings is how often a chain of servers may percent-decode a path.
 const maxDecodings = 3
 
-// decodings returns a path, followed by what each round of percent-decoding makes of it.
-func decodings(path string) []string {
-	list := []string{path}
-	for range maxDecodings {
-		decoded := reqvalue.DecodeEscapes(path)
-		if decoded == path {
-			break
+// decodings yields a path with the number 0, and then what each round of percent-decoding makes of it.
+func decodings(path string) iter.Seq2[int, string] {
+	return func(yield func(int, string) bool) {
+		for round := range maxDecodings + 1 {
+			if !yield(round, path) {
+				return
+			}
+
+			decoded := reqvalue.DecodeEscapes(path)
+			if decoded == path {
+				return
+			}
+			path = decoded
 		}
-		path = decoded
-		list = append(list, decoded)
 	}
-	return list
 }
 
 // SameLocation reports whether two patterns differ only in their case, or in what is below the same path: /a, /a/ and

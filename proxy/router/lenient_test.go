@@ -134,3 +134,47 @@ func FuzzIsAmbiguous(f *testing.F) {
 		}
 	})
 }
+
+func TestReadingsAreBounded(t *testing.T) {
+	t.Parallel()
+	lenient := NewLenient([]Match{{Paths: paths("/*")}})
+	f := func(name, path string, want bool) {
+		t.Run(name, func(t *testing.T) {
+			if got := lenient.IsAmbiguous("GET", "", path, isRoute(0)); got != want {
+				t.Errorf("ambiguous is %t, want %t", got, want)
+			}
+		})
+	}
+	f("many backslashes", "/"+strings.Repeat("%5C", 200), true)
+	f("many readings of a long path", "//%25252541/"+strings.Repeat("%7C", 1000), true)
+	f("many plain segments", strings.Repeat("/a", 4000), false)
+	f("the longest key of S3", "/bucket/"+strings.Repeat("%C3%A9", 512), false)
+	f("a URL for an image proxy", "/300x200/https%3A%2F%2Fa.example%2Fa%2520b%3F"+strings.Repeat("x", 2000), false)
+}
+
+// BenchmarkHostilePaths measures the work that a client can cause before any limit applies. HPACK repeats a path of up to
+// 4 KiB for one byte.
+func BenchmarkHostilePaths(b *testing.B) {
+	lenient := NewLenient([]Match{{Paths: paths("/api/users/*")}})
+	f := func(name, tail string) {
+		b.Run(name, func(b *testing.B) {
+			raw := []byte("/api/users/" + tail)
+			for b.Loop() {
+				canonical, err := CanonicalPath(raw)
+				if err != nil {
+					b.Fatal(err)
+				}
+				lenient.IsAmbiguous("GET", "", canonical, isRoute(0))
+			}
+		})
+	}
+	f("ordinary", "42")
+	f("long", strings.Repeat("a", 3900))
+	f("backslashes", "/%25252541"+strings.Repeat(`\`, 3900))
+	f("slashes", strings.Repeat("/", 3900))
+	f("escapes", "/%25252541/"+strings.Repeat("|", 3900))
+	f("fewer escapes", "/%25252541/"+strings.Repeat("|", 600))
+	f("single escapes", strings.Repeat("|", 3900))
+	f("invalid escapes", "/%25252541/"+strings.Repeat("%25", 1300))
+	f("dots", "a.."+strings.Repeat(`\`, 3900))
+}

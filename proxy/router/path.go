@@ -3,6 +3,7 @@ package router
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 )
 
@@ -133,15 +134,24 @@ func hasDotDot(path string) bool {
 	if !strings.Contains(path, "..") {
 		return false
 	}
-	for _, separator := range []string{"%2F", "%5C"} {
-		path = strings.ReplaceAll(path, separator, "/")
-	}
-	for segment := range strings.SplitSeq(path, "/") {
-		segment, _, _ = strings.Cut(segment, ";")
-		segment, _, _ = strings.Cut(segment, "%3B")
-		if segment == ".." {
-			return true
+
+	for _, separator := range []string{"/", "%2F", "%5C"} {
+		for rest := path; ; {
+			_, after, found := strings.Cut(rest, separator+"..")
+			if !found {
+				break
+			}
+			if endsSegment(after) {
+				return true
+			}
+			rest = after
 		}
 	}
 	return false
+}
+
+// endsSegment reports whether the name of a segment ends where this rest of a path begins, for any server.
+func endsSegment(rest string) bool {
+	isNext := func(delimiter string) bool { return strings.HasPrefix(rest, delimiter) }
+	return rest == "" || slices.ContainsFunc([]string{"/", "%2F", "%5C", ";", "%3B"}, isNext)
 }
