@@ -61,11 +61,19 @@ func (c *conn) onControl(f *frame) error {
 	return nil
 }
 
+// maxSettings limits the entries of a SETTINGS frame, because each entry can change the window of every stream.
+// net/http has the same limit.
+const maxSettings = 100
+
 // onSettings applies and acknowledges the settings of the peer. conn.mu must be held.
 func (c *conn) onSettings(f *frame) error {
 	if f.has(flagAck) && len(f.payload) > 0 || len(f.payload)%6 != 0 {
 		return connError{frameSizeError, "SETTINGS has an invalid length"}
 	}
+	if len(f.payload)/6 > maxSettings {
+		return connError{enhanceYourCalm, "SETTINGS has too many entries"}
+	}
+
 	for setting := range slices.Chunk(f.payload, 6) {
 		switch value := binary.BigEndian.Uint32(setting[2:]); binary.BigEndian.Uint16(setting) {
 		case settingTableSize:

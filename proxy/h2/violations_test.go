@@ -65,6 +65,9 @@ func TestProtocolViolations(t *testing.T) {
 
 	f("SETTINGS in a stream", end+protocol, rawFrame{frameSettings, 0, 1, ""})
 	f("SETTINGS of 3 bytes", end+frameSize, rawFrame{frameSettings, 0, 0, "abc"})
+	f("100 settings", "", rawFrame{frameSettings, 0, 0, strings.Repeat("\x00\x02\x00\x00\x00\x00", 100)})
+	f("101 settings", end+"ENHANCE_YOUR_CALM",
+		rawFrame{frameSettings, 0, 0, strings.Repeat("\x00\x02\x00\x00\x00\x00", 101)})
 	f("an acknowledgement with settings", end+frameSize, rawFrame{frameSettings, flagAck, 0, "\x00\x02\x00\x00\x00\x00"})
 	f("an acknowledgement", "", rawFrame{frameSettings, flagAck, 0, ""})
 	f("ENABLE_PUSH of 2", end+protocol, rawFrame{frameSettings, 0, 0, "\x00\x02\x00\x00\x00\x02"})
