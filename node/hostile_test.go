@@ -43,6 +43,7 @@ func TestAmbiguousRequestsAreRejected(t *testing.T) {
 	f := rejectedRequests(t)
 	f("length and encoding", 400, "bad-request", postStart+"Content-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n")
 	f("encoding and length", 400, "bad-request", postStart+"Transfer-Encoding: chunked\r\nContent-Length: 5\r\n\r\n0\r\n\r\n")
+	f("identity", 400, "bad-request", postStart+"Transfer-Encoding: identity\r\n\r\n")
 	f("length and identity", 400, "bad-request", postStart+"Content-Length: 5\r\nTransfer-Encoding: identity\r\n\r\nhello")
 	f("two lengths", 400, "bad-request", postStart+"Content-Length: 5\r\nContent-Length: 6\r\n\r\nhello")
 	f("two equal lengths", 400, "bad-request", postStart+"Content-Length: 5\r\nContent-Length: 5\r\n\r\nhello")

@@ -30,6 +30,7 @@ var (
 	errRequestLine    = fmt.Errorf("%w: the method, the target or the host is invalid", problem.BadRequest)
 	errHeaderLine     = fmt.Errorf("%w: a header line is invalid", problem.BadRequest)
 	errTwoLengths     = fmt.Errorf("%w: the request has both Content-Length and Transfer-Encoding", problem.BadRequest)
+	errNotChunked     = fmt.Errorf("%w: Transfer-Encoding is not chunked", problem.BadRequest)
 	errTooManyLines   = fmt.Errorf("%w: more than %d header lines", problem.HeadersTooLarge, maxHeaderLines)
 	errTooManyCookies = fmt.Errorf("%w: more than %d cookies", problem.HeadersTooLarge, maxCookies)
 	errTooManyOptions = fmt.Errorf("%w: more than %d options in Connection", problem.HeadersTooLarge, maxConnectionOptions)
@@ -279,7 +280,16 @@ func validateHeaderLines(raw []byte) error {
 		case len("Content-Length"):
 			hasLength = hasLength || bytes.EqualFold(name, []byte("Content-Length"))
 		case len("Transfer-Encoding"):
-			hasEncoding = hasEncoding || bytes.EqualFold(name, []byte("Transfer-Encoding"))
+			if !bytes.EqualFold(name, []byte("Transfer-Encoding")) {
+				continue
+			}
+			hasEncoding = true
+
+			// fasthttp takes "identity" for a request without a body, and would read the body as the next request.
+			coding := bytes.Trim(line[len(name)+1:], " \t")
+			if !header.Same(coding, "chunked") {
+				return errNotChunked
+			}
 		}
 	}
 	if hasLength && hasEncoding {
