@@ -38,8 +38,8 @@ func (k KeyAuth) Validate() error {
 
 // CutBasic returns the user and the password in the value of an Authorization header, or nil, nil.
 func CutBasic(authorization []byte) (user, password []byte) {
-	scheme, rest, _ := bytes.Cut(authorization, []byte(" "))
-	if !bytes.EqualFold(scheme, []byte("basic")) {
+	rest, isBasic := cutScheme(authorization, "basic")
+	if !isBasic {
 		return nil, nil
 	}
 	pair, err := base64.StdEncoding.AppendDecode(nil, bytes.TrimSpace(rest))

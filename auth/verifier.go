@@ -16,6 +16,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth/apikeys"
 	"github.com/go-api-gateway-pro/gateway/auth/keys"
 	"github.com/go-api-gateway-pro/gateway/auth/revocation"
+	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
 	"github.com/go-api-gateway-pro/gateway/internal/setting"
 )
 
@@ -253,8 +254,24 @@ func isCleanJSON(token string) bool {
 
 // cutBearer returns the token of an Authorization header. ok is false for other schemes.
 func cutBearer(authorization []byte) (token []byte, ok bool) {
-	scheme, rest, _ := bytes.Cut(bytes.TrimSpace(authorization), []byte(" "))
-	return bytes.TrimLeft(rest, " "), bytes.EqualFold(scheme, []byte("bearer"))
+	return cutScheme(authorization, "bearer")
+}
+
+// cutScheme returns what follows the scheme in an Authorization header. ok is false for other schemes.
+//
+// RFC 9110 allows only spaces after the scheme, but upstreams also split at tabs and other white space. So any byte
+// that cannot be part of a name ends the scheme. Otherwise such credentials would pass auth_optional unverified.
+func cutScheme(authorization []byte, scheme string) (credentials []byte, ok bool) {
+	value := bytes.TrimSpace(authorization)
+	if len(value) < len(scheme) || !bytes.EqualFold(value[:len(scheme)], []byte(scheme)) {
+		return nil, false
+	}
+
+	rest := value[len(scheme):]
+	if len(rest) > 0 && httptoken.IsValid(rest[:1]) {
+		return nil, false
+	}
+	return bytes.TrimLeft(rest, " \t"), true
 }
 
 // isJWT reports whether a bearer token is a JWT, which has three parts with a dot between them. Others are API keys.

@@ -76,6 +76,10 @@ func TestCredentials(t *testing.T) {
 	f("/maybe/1", 200, "")
 	f("/maybe/1", 200, "alice", "Authorization", "Bearer "+good)
 	f("/maybe/1", 401, "", "Authorization", "Bearer x.y.z")
+	f("/maybe/1", 200, "alice", "Authorization", "Bearer\t"+good)
+	f("/maybe/1", 401, "", "Authorization", "Bearer\tx.y.z")
+	f("/maybe/1", 401, "", "Authorization", "Bearer\xa0x.y.z") // white space for Python and JavaScript
+	f("/maybe/1", 200, "", "Authorization", "Bearer-Like x.y.z")
 	f("/maybe/1", 401, "", "X-API-Key", "another")
 	f("/orders/1", 403, "", "Authorization", "Bearer "+good)
 	f("/orders/1", 200, "key:billing", "X-API-Key", "the-key")
