@@ -88,6 +88,17 @@ func (c Credentials) AreAmbiguous() bool {
 	return kind == apiKey && !bytes.Equal(secret, c.APIKey)
 }
 
+// HasUnverifiedCookie reports whether the cookie has a value that [Policy.Authenticate] does not verify, because
+// another credential takes precedence.
+func (c Credentials) HasUnverifiedCookie() bool {
+	if len(c.Cookie) == 0 {
+		return false
+	}
+
+	_, verified := c.pick()
+	return !bytes.Equal(verified, c.Cookie)
+}
+
 // pick returns the first credential, in order of precedence. Cookies come last, because browsers
 // send them automatically. If the first one is invalid, no other is tried.
 func (c Credentials) pick() (credentialKind, []byte) {

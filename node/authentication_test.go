@@ -225,3 +225,28 @@ func TestOwnResponsesHaveSecurityHeaders(t *testing.T) {
 		t.Errorf("/docs allows scripts by %q", policy)
 	}
 }
+
+// An upstream may decode the JWT in the cookie without verifying it again.
+func TestOnlyAVerifiedJWTCookieIsForwarded(t *testing.T) {
+	t.Parallel()
+	n, _ := start(t, strings.Replace(credentialRoutes, "forward_jwt: false", "forward_jwt: true", 1))
+	token := harness.Token(t, "alice")
+	valid := "a=b; session=" + token
+	const forged = "a=b; session=x.y.z"
+
+	f := func(name, path, want string, headers ...string) {
+		t.Helper()
+		t.Run(name, func(t *testing.T) {
+			t.Helper()
+			cookies := received(t, n.For(t).Get(path, headers...)).Headers["Cookie"]
+			if got := strings.Join(cookies, "|"); got != want {
+				t.Errorf("the upstream received %q, want %q", got, want)
+			}
+		})
+	}
+	f("alone", "/users/1", valid, "Cookie", valid)
+	f("equal to the bearer token", "/users/1", valid, "Cookie", valid, "Authorization", "Bearer "+token)
+	f("beside a bearer token", "/users/1", "a=b", "Cookie", forged, "Authorization", "Bearer "+token)
+	f("beside an API key", "/maybe/1", "a=b", "Cookie", forged, "X-API-Key", "the-key")
+	f("without authentication", "/open/1", forged, "Cookie", forged)
+}

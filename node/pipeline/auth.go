@@ -32,6 +32,8 @@ func (req *request) authenticate() error {
 	if !req.route.Access.Auth.Optional {
 		credentials.Parameter = []byte(req.sent.keyParameter)
 	}
+	req.sent.hasUnverifiedCookie = credentials.HasUnverifiedCookie()
+
 	if err := req.limits.CheckLockout(limits.Internal, func() bool { return req.route.Access.Auth.IsKnown(credentials) }); err != nil {
 		return err
 	}

@@ -91,7 +91,7 @@ func (req *request) fillExchange(ex *proxy.Exchange, request *fasthttp.Request, 
 		Values:     reqvalue.Capture(req, req.route.Upstream.Values),
 		HashKey:    req.Value(req.route.Upstream.HashBy),
 	}
-	if removesToken {
+	if removesToken || req.sent.hasUnverifiedCookie {
 		ex.RemoveCookie = req.snapshot.Config.JWTCookie
 	}
 	if req.destination != "" {

@@ -82,6 +82,8 @@ type sent struct {
 	origin       string      // for CORS
 	keyParameter string      // value of the parameter in api_key_auth.query
 	queryKey     string      // keyParameter if it is a key of the gateway, see [request.takeQueryKey]
+
+	hasUnverifiedCookie bool // see [auth.Credentials.HasUnverifiedCookie]
 }
 
 // outcome is what the access log and the metrics say about the result of a request.
