@@ -26,6 +26,12 @@ func Problems(name string, claims map[string]string) []error {
 		problems = append(problems, check.Errorf("name", "must be 1 to 64 letters, digits and -._, got %.80q", name))
 	}
 	for _, claim := range slices.Sorted(maps.Keys(claims)) {
+		// These claims would grant scopes that a change of the field scope does not take away.
+		if claim == "scope" || claim == "scp" {
+			problems = append(problems, check.Errorf("claims."+claim,
+				"must not be a claim, got %.80q; write it as the scope of the key", claims[claim]))
+		}
+
 		if err := header.CheckValue(claims[claim]); err != nil {
 			problems = append(problems, check.Errorf("claims."+claim, "must be plain text, got one that %w", err))
 		}
