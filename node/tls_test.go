@@ -272,3 +272,47 @@ func TestReloadReadsClientCAFile(t *testing.T) {
 		t.Error("the old certificate authority is still trusted")
 	}
 }
+
+func TestOpenConnectionLosesItsUserWithItsClientCA(t *testing.T) {
+	t.Parallel()
+	for _, protocol := range []string{"HTTP/1.1", "HTTP/2.0"} {
+		t.Run(protocol, func(t *testing.T) {
+			dir := t.TempDir()
+			certFile, keyFile := testutil.WriteCertificate(t, dir, "gateway")
+			caFile, clientKeyFile := testutil.WriteCertificate(t, dir, "billing")
+			n, _ := start(t, `routes: [{path: /a, upstream: "${UPSTREAM}", auth_required: true}]`,
+				fmt.Sprintf("tls: {cert_file: %q, key_file: %q, client_ca_file: %q}", certFile, keyFile, caFile))
+
+			pair, err := tls.LoadX509KeyPair(caFile, clientKeyFile)
+			if err != nil {
+				t.Fatal(err)
+			}
+			client := &http.Client{Transport: &http.Transport{
+				ForceAttemptHTTP2: protocol == "HTTP/2.0",
+				TLSClientConfig:   &tls.Config{InsecureSkipVerify: true, Certificates: []tls.Certificate{pair}},
+			}}
+			defer client.CloseIdleConnections()
+
+			reloadAndExpect := func(when string, want int) {
+				t.Helper()
+				if err := n.Gateway.Reload(); err != nil {
+					t.Fatal(err)
+				}
+
+				resp, err := client.Head("https://" + n.Addr + "/a")
+				if err != nil {
+					t.Fatal(err)
+				}
+				defer resp.Body.Close()
+				if resp.StatusCode != want || resp.Proto != protocol {
+					t.Errorf("%s: got status %d over %s, want %d", when, resp.StatusCode, resp.Proto, want)
+				}
+			}
+			reloadAndExpect("on a new connection", 200)
+			reloadAndExpect("with the same certificate authority", 200)
+
+			testutil.WriteCertificate(t, dir, "billing") // overwrites caFile
+			reloadAndExpect("with another certificate authority", 401)
+		})
+	}
+}

@@ -27,7 +27,7 @@ func (req *request) authenticate() error {
 	}
 	// The certificate of a trusted proxy says nothing about the client behind it.
 	if req.snapshot.Config.Server.TLS.ClientCAFile != "" && !req.IsProxied {
-		credentials.Certificate = req.conn.ClientCertificate()
+		credentials.Certificate = req.conn.ClientCertificate(req.snapshot.ClientCAs)
 	}
 	if !req.route.Access.Auth.Optional {
 		credentials.Parameter = []byte(req.sent.keyParameter)

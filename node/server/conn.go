@@ -2,6 +2,7 @@ package server
 
 import (
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"io"
 	"net"
@@ -57,6 +58,8 @@ type Conn struct {
 	limitKey         netip.Addr // key for max_connections_per_client; zero: not counted
 	uncounted        netip.Addr // limitKey before StayOpen
 
+	verifiedClient atomic.Pointer[verifiedClient] // see [Conn.ClientCertificate]
+
 	readState
 	disconnect disconnectCheck
 
@@ -105,14 +108,45 @@ func (c tlsConn) ConnectionState() tls.ConnectionState {
 	return c.carrier().Conn.(*tls.Conn).ConnectionState()
 }
 
-// ClientCertificate returns the verified certificate of the client in DER, or nil.
-func (c *Conn) ClientCertificate() []byte {
-	if conn, ok := c.carrier().Conn.(*tls.Conn); ok {
-		if state := conn.ConnectionState(); len(state.VerifiedChains) > 0 {
-			return state.PeerCertificates[0].Raw
-		}
+// verifiedClient is the result of verifying the client certificate of a connection.
+type verifiedClient struct {
+	roots       *x509.CertPool
+	certificate []byte // in DER; nil: roots do not trust it
+}
+
+// ClientCertificate returns the certificate of the client in DER, or nil if it has none that roots trust.
+//
+// The result of the handshake is not enough, because a reload can remove a certificate authority while the connection
+// is open. The chain is verified once for each connection and pool of roots.
+func (c *Conn) ClientCertificate(roots *x509.CertPool) []byte {
+	carrier := c.carrier()
+	conn, isTLS := carrier.Conn.(*tls.Conn)
+	if !isTLS || roots == nil {
+		return nil
 	}
-	return nil
+	if last := carrier.verifiedClient.Load(); last != nil && last.roots == roots {
+		return last.certificate
+	}
+
+	chain := conn.ConnectionState().PeerCertificates
+	if len(chain) == 0 {
+		return nil
+	}
+	options := x509.VerifyOptions{
+		Roots:         roots,
+		Intermediates: x509.NewCertPool(),
+		KeyUsages:     []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+	}
+	for _, intermediate := range chain[1:] {
+		options.Intermediates.AddCert(intermediate)
+	}
+
+	result := &verifiedClient{roots: roots}
+	if _, err := chain[0].Verify(options); err == nil {
+		result.certificate = chain[0].Raw
+	}
+	carrier.verifiedClient.Store(result)
+	return result.certificate
 }
 
 // ConnOf returns the connection of a request.
