@@ -148,6 +148,9 @@ func (d *decoder) decodeValue(n *yaml.Node, dst reflect.Value, path string) {
 		d.secrets = append(d.secrets, n)
 	}
 	if isNull {
+		if path != "" {
+			d.Nulls = append(d.Nulls, Null{Path: path, Key: d.key})
+		}
 		return // an empty section or value keeps its default
 	}
 	if n.Kind == yaml.ScalarNode && path != "" && d.decodeSwitch(n, dst, path) {

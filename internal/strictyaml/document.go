@@ -34,11 +34,19 @@ type Document struct {
 	Replaced map[string][]*yaml.Node
 	// Guessed has the paths of the numbers and booleans that are placeholders. Unlike texts, they look like real values.
 	Guessed []string
+	// Nulls are the keys and list elements that are written without a value.
+	Nulls []Null
 
 	written map[string]string // see [Document.AsWritten]
 	lines   []string          // secrets replaced
 	origins map[string]string // see [Document.Inherit]
 	offKeys map[string]bool   // the names in the paths that are off; below the top level, inheriting keeps them
+}
+
+// Null is a key or a list element without a value. It keeps its default.
+type Null struct {
+	Path string
+	Key  Key
 }
 
 func newDocument(text []byte) *Document {

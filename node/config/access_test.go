@@ -60,7 +60,6 @@ func TestVariantMeetsTheAccessRulesOfItsBase(t *testing.T) {
 	f(networks, ``, Access{Allow: []string{"10.0.0.0/8"}, Deny: []string{"10.0.0.1"}})
 	f(networks, networks, Access{Allow: []string{"10.0.0.0/8"}, Deny: []string{"10.0.0.1"}})
 	f(networks, elsewhere+`allow: ["10.1.0.0/16"], deny: ["10.1.0.1"]`, Access{Allow: []string{"10.1.0.0/16"}, Deny: []string{"10.0.0.1", "10.1.0.1"}})
-	f(`allow: ["10.0.0.0/8"]`, `allow: `, Access{Allow: []string{"10.0.0.0/8"}})
 	f(`middleware: [a, b]`, elsewhere+`middleware: [c, a]`, Access{Middleware: []string{"a", "b", "c"}})
 	f(noSession, ``, Access{})
 	f(``, noSession, Access{})
@@ -72,7 +71,7 @@ func TestVariantMeetsTheAccessRulesOfItsBase(t *testing.T) {
 	all := Access{AuthRequired: true, Require: &auth.Requirement{Scope: "a"}, Issuers: []string{"staff"}}
 	f(scope, ``, all)
 	f(scope, scope, all)
-	f(scope, `auth_required: null, auth_optional: false`, all)
+	f(scope, `auth_optional: false`, all)
 	f(scope, elsewhere+`require: {scope: b, claims: {c: d}}`,
 		Access{AuthRequired: true, Require: &auth.Requirement{Scope: "a b", Claims: map[string][]string{"c": {"d"}}}, Issuers: []string{"staff"}})
 

@@ -14,6 +14,7 @@
 //	limit         It has rate limits, whose removal [Config.Diff] points out.
 //	local         It is a section that may differ between nodes, and that a node reads only when it starts.
 //	reloadable    It is in a local section, but can change without a restart.
+//	nullable*     It can be written without a value, because that grants nothing. So can keys in local sections.
 //	runtime*      A dry run does not read it, so its variables need not be set.
 //	placeholder*  A dry run can use a placeholder if its variables are not set.
 //	identity      It tells routes apart, so it has no default.
@@ -59,7 +60,7 @@ type Config struct {
 	JWT             auth.Issuers          `yaml:"jwt" is:"off single grant" required:"secret, public_key_file or jwks_url"`
 	JWTCookie       string                `yaml:"jwt_cookie"`  // the name of a cookie that can carry the JWT
 	ForwardJWT      bool                  `yaml:"forward_jwt"` // upstreams receive the JWT
-	APIKeys         []auth.APIKey         `yaml:"api_keys" is:"off grant" required:"name and hash"`
+	APIKeys         []auth.APIKey         `yaml:"api_keys" is:"off grant nullable" required:"name and hash"`
 	APIKeysFile     string                `yaml:"api_keys_file" is:"grant"` // its keys are in APIKeys
 	APIKeyAuth      auth.KeyAuth          `yaml:"api_key_auth"`
 	CORS            CORS                  `yaml:"cors" is:"off" required:"allow_origins"`
@@ -219,6 +220,7 @@ func parseConfig(contents file.Contents, options strictyaml.Options, prepare fun
 		return nil, err
 	}
 	inherited := cfg.inherit(source)
+	err = source.Join(err, cfg.rejectNulls()) // before the api_keys_file, which can have them
 	included := cfg.includeAPIKeys(contents, options)
 	cfg.applyDefaults()
 	further := prepare(&cfg)

@@ -271,7 +271,6 @@ func TestRateLimitSpellings(t *testing.T) {
 	f("rate_limit: [{rps: 5}]", 5)
 	f("rate_limit: [{rps: 5}, {rps: 6, key_by: user}]", 5, 6)
 	f("rate_limit: []")
-	f("rate_limit: ")
 }
 
 func TestInvalidLimits(t *testing.T) {

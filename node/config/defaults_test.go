@@ -35,7 +35,7 @@ func TestDefaults(t *testing.T) {
 	const many = up + `hosts: [h], preserve_host: true, rate_limit: {rps: 5}, cache: {}, translate_destination: false`
 	f(many, ``, many)
 	f(`preserve_host: true, timeout_ms: 5, methods: [GET]`, up+`preserve_host: false, methods: []`, up+`timeout_ms: 5, methods: []`)
-	f(`allow: [10.0.0.0/8], timeout_ms: 5`, up+`timeout_ms: "${NONE:-}", allow: `, up+`allow: [10.0.0.0/8], timeout_ms: 5`)
+	f(`allow: [10.0.0.0/8], timeout_ms: 5`, up+`timeout_ms: "${NONE:-}"`, up+`allow: [10.0.0.0/8], timeout_ms: 5`)
 
 	// Sections are merged, without changing the defaults for the next route.
 	f(`retry: {attempts: 2, backoff_ms: 5}`, up+`retry: {backoff_ms: 7}`, up+`retry: {attempts: 2, backoff_ms: 7}`)

@@ -49,6 +49,19 @@ func (c *Config) validate() error {
 	return errors.Join(append(errs, c.validateTogether())...)
 }
 
+// rejectNulls reports keys without a value, which a template leaves if its input is missing. The default of most keys
+// is to restrict nothing, so a protection would be written but have no effect.
+func (c *Config) rejectNulls() error {
+	var errs []error
+	for _, null := range c.source.Nulls {
+		grantsNothing := null.Key.IsIn("nullable") || null.Path == "routes"
+		if !grantsNothing && !null.Key.IsIn("local") {
+			errs = append(errs, check.Errorf(null.Path, "must have a value, got none; write one, or delete the key"))
+		}
+	}
+	return errors.Join(errs...)
+}
+
 // validateTogether checks settings that depend on several sections. It keeps the router for the warnings.
 func (c *Config) validateTogether() error {
 	var errs []error

@@ -142,9 +142,9 @@ func TestMiddlewareSettingsAreChecked(t *testing.T) {
 	f("greet", "greet: {text: s3cret, times: often}", at+`greet.times: must be a whole number, got "often" (line 6)`)
 	f("greet", "greet:\n      text: s3cret\n      times: 0", at+"greet.times: must be at least 1, got 0 (line 8)")
 	f("greet", "greet: {small: 1}", at+"greet: cannot be read into *gateway_test.greeting: BUG: config field of kind uint8 (line 6)")
-	f("greet", "", at+"greet: needs a text (line 5)")
+	f("greet", "{}", at+"greet: needs a text (line 6)")
 	f("tenant", "greet: {text: a}", at+"greet: must name a middleware of the route, which has [tenant] (line 6)")
 	f("tenant", "tenant: {a: [s3cret]}", at+"tenant: must name a middleware in this binary that takes settings; see docs/guides/middleware.md (line 6)")
-	f("unwrapped", "", "routes[0].middleware[0]: the program must register unwrapped as a fiber.Handler or with gateway.WithSettings, "+
+	f("unwrapped", "{}", "routes[0].middleware[0]: the program must register unwrapped as a fiber.Handler or with gateway.WithSettings, "+
 		"got func(fiber.Ctx, gateway_test.greeting) error (line 4)")
 }
