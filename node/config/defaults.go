@@ -111,6 +111,28 @@ func (c *Config) inheritDefaults(r *Route, path string, keys []strictyaml.Field)
 	}
 	c.mergeSection(own, defaults, path, "defaults")
 	r.Deny = union(r.Deny, c.Defaults.Deny)
+
+	if r.Require != nil && c.Defaults.Require != nil {
+		mergeEntries(c.source, r.Require.Claims, c.Defaults.Require.Claims, path, "require.claims")
+	}
+	if !r.IsVariant() { // a variant gets these entries from its base
+		mergeEntries(c.source, r.MiddlewareSettings, c.Defaults.MiddlewareSettings, path, "middleware_settings")
+	}
+}
+
+// mergeEntries adds the default entries that a map of a route lacks, so that adding a restriction does not drop
+// another. Like an empty section, an empty map takes no defaults.
+func mergeEntries[V any](source *strictyaml.Document, own, defaults map[string]V, routePath, key string) {
+	if len(own) == 0 {
+		return
+	}
+
+	for name, value := range defaults {
+		if _, exists := own[name]; !exists {
+			own[name] = value
+			source.Inherit(routePath+"."+key+"."+name, "defaults."+key+"."+name)
+		}
+	}
 }
 
 // mergeSection copies the values that the file sets at origin, but not at path.

@@ -43,6 +43,14 @@ func TestDefaults(t *testing.T) {
 	f(`retry: {attempts: 2}`, up+`retry: {}`, up)
 	f(`cache: {ttl_s: 5}, health_check: {path: /h}`, up+`cache: off, health_check: false`, up+`cache: off, health_check: off`)
 
+	// Claims and the settings of middleware are merged by name.
+	const require = up + `auth_required: true, require: `
+	f(require+`{claims: {tenant: a}}`, `require: {claims: {role: b}}`, require+`{claims: {tenant: a, role: b}}`)
+	f(require+`{claims: {tenant: a}}`, `require: {claims: {tenant: b}}`, require+`{claims: {tenant: b}}`)
+	f(require+`{claims: {tenant: a}}`, `require: {scope: b, claims: {}}`, require+`{scope: b, claims: {}}`)
+	const settings = up + `middleware: [a, b], middleware_settings: `
+	f(settings+`{a: 1}`, `middleware_settings: {b: 2}`, settings+`{a: 1, b: 2}`)
+
 	// Defaults that conflict with the route are ignored.
 	f(up, `respond: {}`, `respond: {}`)
 	f(up, `upstreams: [{url: "http://b"}]`, `upstreams: [{url: "http://b"}]`)

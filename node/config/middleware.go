@@ -53,7 +53,7 @@ func (c *Config) DecodeMiddlewareSettings(known KnownMiddleware) ([][]any, error
 		for _, name := range slices.Sorted(maps.Keys(r.MiddlewareSettings)) {
 			if settings, _ := known.NewSettings(name); settings == nil {
 				fail(section+"."+name, "must name a middleware in this binary that takes settings; see docs/guides/middleware.md")
-			} else if c.source.IsSet(section) && !slices.Contains(r.Middleware, name) { // ignores inherited settings
+			} else if c.source.IsSet(section+"."+name) && !slices.Contains(r.Middleware, name) { // ignores inherited settings
 				fail(section+"."+name, "must name a middleware of the route, which has %v", r.Middleware)
 			}
 		}
