@@ -337,10 +337,8 @@ func (d *decoder) decodeScalar(n *yaml.Node, dst reflect.Value, path string) {
 		d.fail(n, path, "must be %s, got %s", want, TypeOf(n))
 		return
 	}
-	if d.options.CheckText != nil {
-		if err := d.options.CheckText(d.key, n.Value); err != nil {
-			d.fail(n, path, "%v", err)
-		}
+	if err := d.checkText(n.Value, dst.Type()); err != nil {
+		d.fail(n, path, "%v", err)
 	}
 	if d.markIfUnknown(n, path) {
 		setPlaceholder(dst, n.Value)
@@ -392,6 +390,22 @@ func (d *decoder) decodeScalar(n *yaml.Node, dst reflect.Value, path string) {
 		d.fail(n, path, "must be above 0, got 0; %s", d.key.insteadOfZero())
 		setParsed(dst, "1") // so that later checks do not report the number as missing
 	}
+}
+
+// checkText checks a value as it is written, before its variables are expanded.
+func (d *decoder) checkText(text string, typ reflect.Type) error {
+	if d.options.CheckText != nil {
+		if err := d.options.CheckText(d.key, text); err != nil {
+			return err
+		}
+	}
+
+	// The name of the variable, which anybody can guess, would become the secret.
+	if isSecret(typ) && foreignVariable.MatchString(text) {
+		return errors.New("must name a variable as ${NAME}, got $NAME or $(NAME), which is not expanded; " +
+			"if the $ is part of the value, pass the value in a variable")
+	}
+	return nil
 }
 
 // markIfUnknown reports whether a value becomes a placeholder, and records that in its position.

@@ -52,12 +52,19 @@ func expand(text string, lookup Lookup) (string, error) {
 
 var variableName = regexp.MustCompile(`^[A-Za-z_]\w*$`)
 
+// foreignVariable matches a word that a shell or Kubernetes would expand, but [expand] does not: $NAME or $(NAME).
+var foreignVariable = regexp.MustCompile(`(^|[^A-Za-z0-9$])\$+\(?[A-Za-z_]`)
+
 // evaluate returns the value of the expression between ${ and }.
 func evaluate(expr string, lookup Lookup) (string, error) {
 	name, fallback, hasFallback := strings.Cut(expr, ":-")
 	if !variableName.MatchString(name) {
 		return "", errors.New("must name a variable as ${NAME} or ${NAME:-default}, or write $${ for a literal ${")
 	}
+	if strings.Contains(fallback, "${") {
+		return "", errors.New("must not nest variables, got one in a default; write ${NAME} or ${NAME:-text}")
+	}
+
 	value, set := lookup(name)
 	switch {
 	case hasFallback && value == "":

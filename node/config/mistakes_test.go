@@ -28,7 +28,7 @@ func TestMistakesAreErrors(t *testing.T) {
 	}
 	f(`request_headers: {set: {X-Real-IP: $remote_addr}}`, "request_headers.set.X-Real-IP: must not contain the nginx variable $remote_addr")
 	f(`response_headers: {add: {A: "x $http_x_user"}}`, "$http_x_user; write a request value from the table in docs/reference/request-values.md")
-	f(`request_headers: {set: {A: "$2y$10$price", B: "${LITERAL}", C: $hostile}}`, "")
+	f(`request_headers: {set: {A: "$2y$10$price", B: "${LITERAL}"}}, response_headers: {set: {C: $hostile}}`, "")
 	file(t, `routes: [{path: "/old/*", redirect: "https://example.com/v2$request_uri"}]`, "the nginx variable $request_uri;")
 	f(`upstream: "http://a$request_uri"`, "upstream: must not contain an nginx variable")
 	f(`upstream: "http://$backend"`, "upstream: must not contain an nginx variable")

@@ -44,3 +44,18 @@ func TestKeyWithoutAValue(t *testing.T) {
 	expectError(t, "redis: {password: }", "")
 	expectError(t, "api_keys:", "")
 }
+
+// The name of the variable would be the secret.
+func TestVariableThatWouldNotBeExpanded(t *testing.T) {
+	t.Parallel()
+	const want = ": must name a variable as ${NAME}"
+	expectError(t, `admin: {token: "$PLANTED_ADMIN_TOKEN"}`, "admin.token"+want)
+	expectError(t, `admin: {token: "$(PLANTED_ADMIN_TOKEN)"}`, "admin.token"+want)
+	expectError(t, `jwt: {secret: [a, "${KEY:-$PLANTED}"]}`, "jwt.secret[1]"+want)
+	expectError(t, `redis: {url: "redis://:$PLANTED@redis"}`, "redis.url"+want)
+	expectError(t, routeWith(`request_headers: {set: {Authorization: "Bearer $PLANTED"}}`), "Authorization"+want)
+	expectError(t, `admin: {token: "${NEW:-${PLANTED_ADMIN_TOKEN}}"}`, "admin.token: must not nest variables")
+	expectError(t, `jwt: {secret: "${KEY:-${OLD}}"}`, "jwt.secret: must not nest variables")
+
+	expectError(t, `jwt: {secret: ["${DOLLAR}", "pa$sword", "pa$$word", "$2y$10$hash"]}`, "")
+}
