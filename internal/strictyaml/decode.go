@@ -405,6 +405,10 @@ func (d *decoder) checkText(text string, typ reflect.Type) error {
 		return errors.New("must name a variable as ${NAME}, got $NAME or $(NAME), which is not expanded; " +
 			"if the $ is part of the value, pass the value in a variable")
 	}
+
+	if d.key.Is("pattern") {
+		return rejectEmptyVariables(text, d.options.Lookup)
+	}
 	return nil
 }
 

@@ -79,3 +79,18 @@ func evaluate(expr string, lookup Lookup) (string, error) {
 func isVariable(text string) bool {
 	return strings.HasPrefix(text, "${") && strings.IndexByte(text, '}') == len(text)-1
 }
+
+// plainVariable matches ${NAME}, and the escape $${ so that it is skipped.
+var plainVariable = regexp.MustCompile(`\$\$\{|\$\{(\w+)\}`)
+
+// rejectEmptyVariables returns an error if a variable without a default is set, but empty.
+func rejectEmptyVariables(text string, lookup Lookup) error {
+	for _, match := range plainVariable.FindAllStringSubmatch(text, -1) {
+		name := match[1]
+		if value, isSet := lookup(name); isSet && value == "" {
+			return fmt.Errorf("must not contain an empty variable, got ${%s}; "+
+				"give it a value, or write ${%s:-} if it may be empty", name, name)
+		}
+	}
+	return nil
+}

@@ -16,6 +16,7 @@ import (
 //	off          The text or section can be off. Helm and other tools for YAML 1.1 replace that word by false.
 //	single       The list usually has one element, which then has no index in paths and is shown without the list.
 //	restriction  The key allows everything if it is empty, so it must not be empty only because its variables are.
+//	pattern      The text means something else if a part is missing, so ${NAME} in it must not be empty.
 //	commas       The elements of the list can contain commas, so the value of a variable is one element.
 //	unlimited    The number can be unlimited, see [check.Unlimited]. It cannot be 0.
 //	automatic    The number is 0 only if it is omitted.

@@ -24,15 +24,15 @@ type Route struct {
 	Hosts   []string `yaml:"hosts" is:"restriction"`    // empty: all hosts
 	// Headers and Query make the route a variant: it replaces the same route without them, for requests that have all
 	// of these headers and parameters. See [router.Condition].
-	Headers map[string]string `yaml:"headers" is:"placeholder identity"`
-	Query   map[string]string `yaml:"query" is:"identity"`
+	Headers map[string]string `yaml:"headers" is:"placeholder identity pattern"`
+	Query   map[string]string `yaml:"query" is:"identity pattern"`
 
 	Access `yaml:",inline"`
 
 	RateLimits RateLimits `yaml:"rate_limit" is:"off single base limit" required:"rps or another limit"`
 
-	Rewrite         string                `yaml:"rewrite" is:"template url sent placeholder"`    // template of the path and query that the upstream receives
-	CORS            *CORS                 `yaml:"cors" is:"off global" required:"allow_origins"` // replaces the global section
+	Rewrite         string                `yaml:"rewrite" is:"template url sent placeholder pattern"` // template of the path and query that the upstream receives
+	CORS            *CORS                 `yaml:"cors" is:"off global" required:"allow_origins"`      // replaces the global section
 	MaxBodyBytes    int                   `yaml:"max_body_bytes" is:"unlimited"`
 	ResponseHeaders rewrite.ResponseRules `yaml:"response_headers" is:"off placeholder" required:"rules"`
 

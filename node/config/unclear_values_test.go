@@ -59,3 +59,14 @@ func TestVariableThatWouldNotBeExpanded(t *testing.T) {
 
 	expectError(t, `jwt: {secret: ["${DOLLAR}", "pa$sword", "pa$$word", "$2y$10$hash"]}`, "")
 }
+
+func TestEmptyVariableThatChangesTheMeaning(t *testing.T) {
+	t.Parallel()
+	const want = ": must not contain an empty variable, got ${EMPTY}"
+	expectError(t, routeWith(`rewrite: "?tenant=${EMPTY}"`), "rewrite"+want)
+	expectError(t, routeWith(`rewrite: "/tenants/${EMPTY}?key=${KEY}"`), "rewrite"+want)
+	expectError(t, routeWith(`headers: {Cookie: "*bypass=${EMPTY}*"}`), "headers.Cookie"+want)
+	expectError(t, routeWith(`query: {key: "${EMPTY}*"}`), "query.key"+want)
+
+	expectError(t, routeWith(`rewrite: "${EMPTY:-}/b?key=${KEY}&debug="`), "")
+}
