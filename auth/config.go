@@ -37,8 +37,8 @@ type Config struct {
 	// Issuer is the required iss claim. If empty, it is not checked. With several entries, it selects the
 	// one for a token.
 	Issuer string `yaml:"issuer" is:"grant placeholder"`
-	// Audience lists values of which one must be in the aud claim. If nil, the claim is not checked.
-	Audience []string `yaml:"audience" is:"single grant placeholder" needs:"secret or public_key_file or jwks_url"`
+	// Audience lists values of which one must be in the aud claim. If empty, the claim is not checked.
+	Audience []string `yaml:"audience" is:"single restriction grant placeholder" needs:"secret or public_key_file or jwks_url"`
 	// Algorithms lists the accepted signature algorithms: HS256, HS384, HS512, RS256, RS384, RS512,
 	// PS256, PS384, PS512, ES256, ES384, ES512, EdDSA.
 	Algorithms []string `yaml:"algorithms" needs:"secret or public_key_file or jwks_url"`
@@ -83,8 +83,8 @@ func (c Config) AlgorithmsOfKeys() []string {
 func (c Config) problems() []error {
 	problems := append(c.algorithmProblems(), c.keyProblems()...)
 	problems = append(problems, check.Between("leeway_s", c.LeewayS, 0, 300),
-		check.If(c.Audience != nil && !hasValues(c.Audience),
-			"audience", "must be one or more values, got %q; leave it out to accept any", c.Audience))
+		check.If(slices.Contains(c.Audience, ""),
+			"audience", "must be one or more values, got %q; write [] to accept any", c.Audience))
 	if c.UserClaim == "" {
 		problems = append(problems, check.Errorf("user_claim", `must name a claim, got ""`))
 	}

@@ -204,9 +204,9 @@ routes: [{path: "/a", upstream: "http://a", auth_required: true}, {path: "/a", u
 	f(known+`auth_required: true, require: {claims: {team: ""}}}]`, `routes[0].require.claims.team: must name a claim and one or more values, got []`)
 	f(known+`auth_required: true, require: {claims: {team: []}}}]`, `routes[0].require.claims.team: must name a claim and one or more values, got []`)
 	f(known+`auth_required: true, require: {claims: {team: }}}]`, `routes[0].require.claims.team: must `)
-	for _, empty := range []string{`[]`, `""`, `[""]`, `"${UNSET:-}"`} {
-		f("jwt: {secret: a, audience: "+empty+"}", "jwt.audience: must be one or more values, got [")
-	}
+	f(`jwt: {secret: a, audience: ""}`, "jwt.audience: must have an element")
+	f(`jwt: {secret: a, audience: "${NONE:-}"}`, "jwt.audience: must have an element")
+	f(`jwt: {secret: a, audience: [a, ""]}`, "jwt.audience: must be one or more values, got [")
 	f(known+"auth_required: true, require: {scope: b, role: a}}]", "routes[0].require.role: unknown key, allowed: claims, scope")
 	f("api_keys: [{name: a, hash: planted}]", "api_keys[0].hash: must be sha256: and 64 hexadecimal digits (printf %s KEY | sha256sum) (line 1)")
 	f("server: {ipv6_prefix: 20}", "server.ipv6_prefix: must be between 32 and 128, got 20")

@@ -118,6 +118,10 @@ func TestWarnings(t *testing.T) {
 		warning = "routes[0] has a limit for each user, but no authentication"
 	)
 	f("jwt: {secret: [a-secret-of-more-than-thirty-two-bytes, short]}", "jwt.secret[1] is weak")
+	const provider = "jwt: {issuer: a, jwks_url: 'https://a/keys'"
+	f(provider+"}", "jwt.audience is missing")
+	f(provider+", audience: shop}", "")
+	f(provider+", audience: []}", "")
 	f(public+"}]", warning)
 	f(service+"\n"+public+"}]", "")
 	f(public+", middleware: [names_the_user]}]", "")
