@@ -126,7 +126,7 @@ func TestSecretsInConditionsStaySecret(t *testing.T) {
 		`path: /a, headers: {X-Origin-Verify: "${SECRET}"}, query: {key: "k-${SECRET}"}, respond: {body: "Hello ${SECRET}"},
 		  response_headers: {set: {X-Seen: "${SECRET}"}}, rate_limit: {rate: 1, per: day}`,
 		`path: /b, upstream: "http://127.0.0.1:1/${SECRET}", request_headers: {set: {A: "${OTHER}", B: "${UNSET:-` + planted + `-default}", C: ` + planted + `-literal}}`,
-		`path: /c, upstream: "http://a", rewrite: "${QUERY}", auth_required: true, require: {scope: "${SECRET} b"}`,
+		`path: /c, respond: {}, rewrite: "${QUERY}", auth_required: true, require: {scope: "${SECRET} b"}`,
 		`path: /c, upstream: "http://b", rewrite: "?beta=1", query: {beta: "1"}, require: {scope: c}`,
 		`path: /c, upstream: "http://c", query: {beta: "2"}`,
 	}}

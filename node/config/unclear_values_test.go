@@ -70,3 +70,60 @@ func TestEmptyVariableThatChangesTheMeaning(t *testing.T) {
 
 	expectError(t, routeWith(`rewrite: "${EMPTY:-}/b?key=${KEY}&debug="`), "")
 }
+
+func TestVariantDoesNotSendACredentialToAnotherUpstream(t *testing.T) {
+	t.Parallel()
+	f := func(base, variant, want string) {
+		t.Helper()
+		expectError(t, routeWith(base+`}, {path: /a, headers: {X-Beta: "1"}, `+variant), want)
+	}
+	const (
+		bearer = `request_headers: {set: {Authorization: Bearer PLANTED}}`
+		remove = `request_headers: {remove: Authorization}`
+		query  = `rewrite: "?code=${KEY}"`
+		same   = `upstream: "http://a/v2", `
+		leaks  = "routes[1].request_headers: must say whether its other upstream gets "
+	)
+	f(bearer, elsewhere, leaks+"Authorization")
+	f(bearer, elsewhere+`request_headers: {set: {X-Api-Key: b}}`, leaks+"Authorization")
+	f(bearer, `upstreams: [{url: "http://a"}, {url: "http://b"}]`, leaks+"Authorization")
+	f(`request_headers: {add: {X-Account: "${KEY}"}}`, elsewhere, leaks+"X-Account")
+	f(query, elsewhere, "routes[1].rewrite: must say whether its other upstream gets code")
+
+	f(bearer, same, "")
+	f(bearer, `upstreams: [{url: "http://a"}, {url: "http://b", `+remove+`}]`, "")
+	f(`request_headers: {set: {X-Role: guest, X-User: "{user}"}}, rewrite: "?tenant=a&key="`, elsewhere, "")
+
+	// For the upstream of the base, the value is a rule that clients must not avoid.
+	f(bearer, same+remove, "must not switch off")
+	f(query, same+`rewrite: "?code="`, "must not switch off")
+}
+
+func TestVariantRepeatsReplacesOrRemovesACredential(t *testing.T) {
+	t.Parallel()
+	f := func(name, variant, wantHeader, wantRewrite string) {
+		t.Helper()
+		t.Run(name, func(t *testing.T) {
+			t.Helper()
+			const base = `request_headers: {set: {X-Key: a, X-Role: guest}}, rewrite: "?tenant=t&key=a"`
+			cfg, err := parseVariant(base, elsewhere+variant)
+			if err != nil {
+				t.Fatal(err)
+			}
+
+			headers := cfg.Routes[0].RequestHeaders.Set
+			if got := string(headers["X-Key"]); got != wantHeader {
+				t.Errorf("got X-Key %q, want %q", got, wantHeader)
+			}
+			if got := cfg.Routes[0].Rewrite; got != wantRewrite {
+				t.Errorf("got rewrite %q, want %q", got, wantRewrite)
+			}
+			if headers["X-Role"] != "guest" || cfg.Routes[1].RequestHeaders.Set["X-Key"] != "a" {
+				t.Error("another rule was lost")
+			}
+		})
+	}
+	f("repeat", `request_headers: {set: {X-Key: a}}, rewrite: "?key=a"`, "a", "?tenant=t&key=a")
+	f("replace", `request_headers: {set: {X-Key: b}}, rewrite: "?key=b"`, "b", "?tenant=t&key=b")
+	f("remove", `request_headers: {remove: X-Key}, rewrite: "?key="`, "", "?tenant=t&key=")
+}

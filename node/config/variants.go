@@ -150,7 +150,11 @@ func (c *Config) inheritBases() error {
 	for i := range c.Routes {
 		if c.Routes[i].IsVariant() && c.BaseOf(i) >= 0 {
 			bases[i] = c.BaseOf(i)
-			for _, key := range c.inheritBase(i, bases[i]) {
+			contradictions, err := c.inheritBase(i, bases[i])
+			if err != nil {
+				errs = append(errs, check.Section(fmt.Sprintf("routes[%d]", i), err))
+			}
+			for _, key := range contradictions {
 				errs = append(errs, check.Errorf(fmt.Sprintf("routes[%d].%s", i, key), "must not switch off or change what routes[%d] requires, "+
 					"because clients choose the variant; leave it out, or make it stricter", bases[i]))
 			}
@@ -178,7 +182,8 @@ func (c *Config) inheritBases() error {
 }
 
 // inheritBase adds the rules of route b to variant i. It returns the keys with which the variant contradicts them.
-func (c *Config) inheritBase(i, b int) (contradictions []string) {
+// The error names credentials that the variant must not inherit.
+func (c *Config) inheritBase(i, b int) (contradictions []string, err error) {
 	r, base, path := &c.Routes[i], c.Routes[b], fmt.Sprintf("routes[%d].", i)
 	if c.source.IsSet(path+"auth_required") && r.AuthRequired {
 		base.AuthOptional = false // a route cannot have both
@@ -218,16 +223,20 @@ func (c *Config) inheritBase(i, b int) (contradictions []string) {
 		check("require", c.source.IsOff(path+"require") || !addEntries(&r.Require.Claims, base.Require.Claims))
 	}
 	if len(r.upstreamURLs()) > 0 {
+		baseHeaders, headersErr := c.inheritableHeaders(i, b)
+		baseRewrite, rewriteErr := c.inheritableRewrite(i, b)
+		err = errors.Join(headersErr, rewriteErr)
+
 		if !c.source.IsSet(path + "request_headers") {
 			c.source.Inherit(path+"request_headers", fmt.Sprintf("routes[%d].request_headers", b))
 		}
 		isOff := c.source.IsOff(path+"request_headers") && !reflect.ValueOf(base.RequestHeaders).IsZero()
-		check("request_headers", isOff || !r.RequestHeaders.Inherit(base.RequestHeaders))
-		rewrite, ok := router.InheritParameters(r.Rewrite, base.Rewrite)
+		check("request_headers", isOff || !r.RequestHeaders.Inherit(baseHeaders))
+		rewrite, ok := router.InheritParameters(r.Rewrite, baseRewrite)
 		r.Rewrite = c.source.Derive(rewrite, base.Rewrite, r.Rewrite)
 		check("rewrite", !ok)
 	}
-	return contradictions
+	return contradictions, err
 }
 
 // replacesAuthentication reports whether a variant requires another kind of authentication instead of the kind that its

@@ -1,0 +1,125 @@
+package config
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/internal/header"
+	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
+	"github.com/go-api-gateway-pro/gateway/internal/secret"
+	"github.com/go-api-gateway-pro/gateway/proxy"
+	"github.com/go-api-gateway-pro/gateway/proxy/rewrite"
+)
+
+// A variant inherits the headers and parameters that its base sets, because they can be restrictions. But they can also
+// be credentials, which are meant for the upstream of the base alone. Only the author of the file knows which, so a
+// variant with another upstream must repeat, replace or remove each value that may be a credential.
+
+const undecidedCredential = "must say whether its other upstream gets %s of routes[%d], which may be a credential; " +
+	"repeat it, set another value, or write %s"
+
+// mayBeCredential reports whether the value of a header or parameter comes from the environment, or is fixed and has
+// the name of a credential.
+func mayBeCredential(name, value string, hasVariable bool) bool {
+	isFixed := value != "" && len(reqvalue.Compile(value, reqvalue.InURLPart).Names()) == 0
+	return hasVariable || (isFixed && header.IsCredential(name))
+}
+
+// otherUpstreams returns the upstreams of a variant that its base does not have. If the base has no upstream, its
+// rules are written for its variants, and the result is empty.
+func (r *Route) otherUpstreams(base *Route) (others []proxy.WeightedURL) {
+	if len(base.upstreamURLs()) == 0 {
+		return nil
+	}
+
+	for _, upstream := range append([]proxy.WeightedURL{{URL: r.URL}}, r.Upstreams...) {
+		alone := Route{UpstreamConfig: proxy.UpstreamConfig{URL: upstream.URL}}
+		if upstream.URL != "" && !alone.SharesUpstream(base) {
+			others = append(others, upstream)
+		}
+	}
+	return others
+}
+
+// inheritableHeaders returns the request_headers of route b without the credentials that variant i replaces or removes.
+// The error names the credentials that the variant would send to another upstream without saying so.
+func (c *Config) inheritableHeaders(i, b int) (rewrite.Rules[secret.String], error) {
+	variant := &c.Routes[i]
+	base := &c.Routes[b]
+	others := variant.otherUpstreams(base)
+	if len(others) == 0 {
+		return base.RequestHeaders, nil
+	}
+
+	var errs []error
+	filter := func(key string, inherited, own map[string]secret.String) map[string]secret.String {
+		kept := maps.Clone(inherited)
+		for _, name := range slices.Sorted(maps.Keys(inherited)) {
+			path := fmt.Sprintf("routes[%d].request_headers.%s.%s", b, key, name)
+			isRepeated := own[name] == inherited[name]
+			if isRepeated || !mayBeCredential(name, string(inherited[name]), c.source.Position(path).HasVariable) {
+				continue
+			}
+
+			receives := func(upstream proxy.WeightedURL) bool { return !replacesHeader(upstream.RequestHeaders, name) }
+			switch {
+			case replacesHeader(variant.RequestHeaders, name):
+				if !variant.SharesUpstream(base) {
+					delete(kept, name)
+				}
+			case !c.source.IsSet(path): // a default is meant for all upstreams
+			case slices.ContainsFunc(others, receives):
+				errs = append(errs, check.Errorf("request_headers", undecidedCredential, name, b, "remove: ["+name+"]"))
+			}
+		}
+		return kept
+	}
+
+	rules := base.RequestHeaders
+	rules.Set = filter("set", rules.Set, variant.RequestHeaders.Set)
+	rules.Add = filter("add", rules.Add, variant.RequestHeaders.Add)
+	return rules, errors.Join(errs...)
+}
+
+func replacesHeader(rules rewrite.Rules[secret.String], name string) bool {
+	compiled := rewrite.Compile(rules)
+	return compiled.Replaces([]byte(name))
+}
+
+// inheritableRewrite is [Config.inheritableHeaders] for the parameters in rewrite.
+func (c *Config) inheritableRewrite(i, b int) (string, error) {
+	variant := &c.Routes[i]
+	base := &c.Routes[b]
+	_, query, hasQuery := strings.Cut(base.Rewrite, "?")
+	if !hasQuery || len(variant.otherUpstreams(base)) == 0 {
+		return base.Rewrite, nil
+	}
+	_, writtenQuery, _ := strings.Cut(c.source.AsWritten(base.Rewrite), "?")
+	_, ownQuery, _ := strings.Cut(variant.Rewrite, "?")
+
+	var kept []string
+	var errs []error
+	for pair := range strings.SplitSeq(query, "&") {
+		name, value, _ := strings.Cut(pair, "=")
+		hasVariable := !slices.Contains(strings.Split(writtenQuery, "&"), pair)
+		_, ownRules := reqvalue.WithoutParameter("?"+ownQuery, reqvalue.DecodeEscapes(name))
+
+		switch {
+		case value == "" || !mayBeCredential(name, value, hasVariable):
+		case ownRules == 0:
+			errs = append(errs, check.Errorf("rewrite", undecidedCredential, name, b, "?"+name+"= to remove it"))
+		case !variant.SharesUpstream(base):
+			continue
+		}
+		kept = append(kept, pair)
+	}
+
+	if len(kept) == 0 {
+		return "", nil
+	}
+	return "?" + strings.Join(kept, "&"), errors.Join(errs...)
+}
