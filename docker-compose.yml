@@ -24,6 +24,7 @@ services:
   nginx:
     <<: *common
     image: nginx:1.27-alpine
+    command: ["nginx", "-c", "/etc/nginx/conf.d/nginx.main", "-g", "daemon off;"]
     ports:
       - "${GATEWAY_PORT:-8080}:80"
       - "${GRPC_PORT:-8081}:81"  # gRPC
@@ -31,7 +32,6 @@ services:
     depends_on: {gateway: {condition: service_healthy}}
     stop_signal: SIGQUIT  # finishes requests in progress
     user: "101:101"
-    mem_limit: 256m
     tmpfs: ["/tmp", "/run:uid=101,gid=101", "/var/cache/nginx:uid=101,gid=101", "/var/lib/nginx:uid=101,gid=101"]
     volumes: ["./deploy/nginx:/etc/nginx/conf.d:ro"]  # the directory, so that a reload sees a replaced file
     # The gateways trust X-Forwarded-For only from this address (TRUSTED_PROXIES below). Clients on this machine

@@ -14,8 +14,8 @@ import (
 )
 
 // startComposeNginx runs deploy/nginx/default.conf with these server directives for the gateways. It returns the
-// addresses for HTTP, gRPC and the admin port.
-func startComposeNginx(t *testing.T, servers string) []string {
+// addresses for HTTP, gRPC and the admin port. changes are pairs of old and new text.
+func startComposeNginx(t *testing.T, servers string, changes ...string) []string {
 	t.Helper()
 	harness.Require(t, "nginx of Docker Compose", "nginx")
 	file, err := os.ReadFile("../../deploy/nginx/default.conf")
@@ -30,6 +30,7 @@ func startComposeNginx(t *testing.T, servers string) []string {
 	addrs := testutil.Addresses(testutil.Ports(t, 3))
 	config := strings.NewReplacer("listen 80 ", "listen "+addrs[0]+" ", "listen 81 http2 ", "listen "+addrs[1]+" ", "listen 9901;", "listen "+addrs[2]+";",
 		" gateway:8080;", " gateway;", " gateway:9901;", " gateway;").Replace(string(file))
+	config = strings.NewReplacer(changes...).Replace(config)
 	startProxy(t, addrs[2], nginxConfig(config+"upstream gateway { "+servers+" }\n"), "nginx", nginxArgs()...)
 	return addrs
 }

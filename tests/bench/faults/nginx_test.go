@@ -55,6 +55,7 @@ func (n *nginx) write(nodes []harness.Config) {
 	text := strings.ReplaceAll(string(file), "/etc/nginx/conf.d", dir)
 	for _, change := range [][2]string{
 		{"resolver 127.0.0.11 valid=1s ipv6=off;", ""},
+		{"limit_conn clients 1024;", ""}, // all load comes from one address
 		{"listen 80 default_server", "listen " + n.addr},
 		{"listen 9901;", "listen " + testutil.Loopback(testutil.Ports(n.tb, 1)[0]) + ";"},
 		{"listen 81 ", "listen " + testutil.Loopback(testutil.Ports(n.tb, 1)[0]) + " "},

@@ -1,0 +1,91 @@
+package integration
+
+import (
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"runtime"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+)
+
+// The gateway does not count the connections of a trusted proxy, so the proxies in deploy/ must limit each client.
+func TestProxiesLimitUnfinishedRequestsPerClient(t *testing.T) {
+	t.Parallel()
+	if runtime.GOOS != "linux" {
+		harness.NotRun(t, "limits per client in nginx and HAProxy", "only one loopback address")
+	}
+
+	t.Run("nginx", func(t *testing.T) {
+		checkLimitOfTwoRequests(t, func(gateway string) string {
+			return startComposeNginx(t, "server "+gateway+";", "limit_conn clients 1024;", "limit_conn clients 2;")[0]
+		})
+	})
+
+	t.Run("haproxy", func(t *testing.T) {
+		harness.Require(t, "limits per client in HAProxy", "haproxy")
+		file, err := os.ReadFile("../../deploy/machines/haproxy.cfg")
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		checkLimitOfTwoRequests(t, func(gateway string) string {
+			addr := testutil.Loopback(testutil.Ports(t, 1)[0])
+			config, _, _ := strings.Cut(string(file), "server gateway-1")
+			config = strings.NewReplacer(
+				"user haproxy", "nbthread 1",
+				"group haproxy", "maxconn 100",
+				"bind :80", "bind "+addr,
+				"bind :443", "#",
+				"http-request redirect", "#",
+				"sc1_conn_cur gt 1024", "sc1_conn_cur gt 2",
+			).Replace(config)
+
+			startProxy(t, addr, config+"server gateway "+gateway+" no-check\n", "haproxy", "-db", "-f", "config")
+			return addr
+		})
+	})
+}
+
+// checkLimitOfTwoRequests starts a proxy with start, which returns the address of the proxy.
+func checkLimitOfTwoRequests(t *testing.T, start func(gateway string) string) {
+	t.Helper()
+	var arrived atomic.Int32
+	gateway := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		arrived.Add(1)
+		_, _ = io.Copy(io.Discard, r.Body)
+	}))
+	t.Cleanup(gateway.Close)
+	addr := start(gateway.Listener.Addr().String())
+
+	attacker := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}}
+	for range 2 {
+		conn, err := attacker.DialContext(t.Context(), "tcp", addr)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = conn.Close() })
+		_, _ = io.WriteString(conn, "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\nx")
+	}
+	testutil.Eventually(t, "both requests reach the gateway", func() bool { return arrived.Load() == 2 })
+
+	client := http.Client{Transport: &http.Transport{DialContext: attacker.DialContext, DisableKeepAlives: true}}
+	resp, err := client.Get("http://" + addr)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode != http.StatusTooManyRequests {
+		t.Errorf("the third request got status %d, want 429", resp.StatusCode)
+	}
+
+	if got := harness.Request(t, "GET", "http://"+addr, "").Status; got != http.StatusOK {
+		t.Errorf("another client got status %d, want 200", got)
+	}
+}
