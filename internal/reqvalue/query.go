@@ -1,10 +1,10 @@
 package reqvalue
 
 import (
+	"encoding/hex"
 	"iter"
 	"net/url"
 	"slices"
-	"strconv"
 	"strings"
 	"unicode"
 	"unicode/utf8"
@@ -128,8 +128,9 @@ func DecodeEscapes(text string) string {
 	for i := 0; i < len(text); i, n = i+1, n+1 {
 		decoded[n] = text[i]
 		if text[i] == '%' && i+2 < len(text) {
-			if c, err := strconv.ParseUint(text[i+1:i+3], 16, 8); err == nil {
-				decoded[n], i = byte(c), i+2
+			// Unlike strconv, package hex allocates no error for an invalid escape, of which a client can send thousands.
+			if _, err := hex.Decode(decoded[n:n+1], decoded[i+1:i+3]); err == nil {
+				i += 2
 			}
 		}
 	}
