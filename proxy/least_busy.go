@@ -91,7 +91,7 @@ func (f *forwardCall) recordAttempt(c *candidate, ticket pool.Ticket) {
 }
 
 // othersServeAll reports whether the route spreads its requests evenly over c and other backends, and none of the others
-// has failures. A request that provokes failures would reach them too.
+// has failures. A request that provokes failures would reach them too, unless they are down.
 func (f *forwardCall) othersServeAll(c *candidate) bool {
 	if f.config.Balance == balanceHash || f.hasWeights || c.upstream.isBackup {
 		return false
@@ -99,7 +99,7 @@ func (f *forwardCall) othersServeAll(c *candidate) bool {
 
 	hasOthers := false
 	for _, other := range f.candidates.all {
-		if other == c || other.upstream.isBackup {
+		if other == c || other.upstream.isBackup || !other.IsUp() {
 			continue
 		}
 		if !other.ServesAll() {

@@ -57,12 +57,11 @@ func (f *forwardCall) pick() (*candidate, pool.Ticket, error) {
 	}
 
 	// Before a client is turned away because of the failures of others, it gets a trial. A retry has had its chance.
-	for i, c := range set.all {
-		if f.result.Tries > 0 || ranks[i] == rankUnhealthy {
-			continue
-		}
-		if ticket, ok := c.AdmitTrial(f.poolRequest()); ok {
-			return c, ticket, nil
+	if f.result.Tries == 0 {
+		for _, c := range set.all {
+			if ticket, ok := c.AdmitTrial(f.poolRequest()); ok {
+				return c, ticket, nil
+			}
 		}
 	}
 

@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"net/netip"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -30,6 +31,8 @@ func newBreakerCluster(t *testing.T, size int, change ...func(*UpstreamConfig)) 
 	c := &breakerCluster{t: t, random: rand.New(rand.NewPCG(1, 2))}
 	c.backend = newMemoryBackend(func(_ int, head string) string {
 		switch {
+		case strings.HasPrefix(head, "GET /slow"):
+			time.Sleep(time.Second)
 		case strings.HasPrefix(head, "GET /drop"):
 			return ""
 		case strings.HasPrefix(head, "GET /broken"):
@@ -153,7 +156,7 @@ func TestBrokenEndpointDoesNotOpenBreaker(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c := newBreakerCluster(t, 1)
-				c.send(clients[0], "/")
+				c.send(clients[0], "/") // see TestClientsOfABrokenEndpointReachTheOthers for the opposite order
 
 				shares := c.run(30*time.Second, traffic{clients, "/broken", 22}, traffic{clients, "/", 2})
 				if shares[502] != 1 {
@@ -176,15 +179,16 @@ func TestBackendThatFailsForEverybodyOpensAllBreakers(t *testing.T) {
 		for _, node := range c.nodes {
 			checkBreaker(t, node, "open")
 		}
-		if shares := c.run(time.Minute, users); shares[503] < 0.95 {
-			t.Errorf("during the outage, the users got %v, want the breaker to reject 95 %%", shares)
+		// Each node gives each user one trial in 10 s, which makes 6 % of the requests.
+		if shares := c.run(time.Minute, users); shares[503] < 0.93 {
+			t.Errorf("during the outage, the users got %v, want the breaker to reject 93 %%", shares)
 		}
 
 		// Now strangers compete for the probes.
 		c.isDown.Store(false)
 		users.rate = 2
 		strangers := traffic{clientsIn(2, 200), "/broken", 100}
-		c.run(30*time.Second, users, strangers)
+		c.run(10*time.Second, users, strangers)
 		if shares := c.run(10*time.Second, users, strangers); shares[200] != 1 {
 			t.Errorf("after the outage, the users got %v, want only 200", shares)
 		}
@@ -266,5 +270,129 @@ func TestBreakerThatIsOffIgnoresPeers(t *testing.T) {
 		c.run(time.Second, traffic{clientsIn(1, 1), "/broken", 100})
 		checkBreaker(t, c.nodes[0], "closed")
 		checkBreaker(t, c.nodes[1], "open")
+	})
+}
+
+func TestClientsOfABrokenEndpointReachTheOthers(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newBreakerCluster(t, 3)
+		office := clientsIn(1, 1)
+		broken := traffic{office, "/broken", 22}
+		c.run(3*time.Second, broken)
+
+		if shares := c.run(time.Minute, traffic{office, "/", 2}, broken); shares[200] != 1 {
+			t.Errorf("got %v, want only 200", shares)
+		}
+	})
+}
+
+func TestStrangersOnOtherNodesDoNotCutOffUsers(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newBreakerCluster(t, 3)
+		all := c.routes
+
+		for range 300 {
+			c.routes = all[2:]
+			if got := c.send(clientsIn(1, 1)[0], "/"); got != 200 {
+				t.Fatalf("the user got %d", got)
+			}
+
+			c.routes = all[:2]
+			c.run(100*time.Millisecond, traffic{clientsIn(2, 3), "/broken", 22})
+		}
+	})
+}
+
+func TestStrangerDoesNotProlongAShortOutage(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newBreakerCluster(t, 1)
+		users := traffic{clientsIn(1, 3), "/", 2}
+		stranger := traffic{clientsIn(2, 1), "/broken", 100}
+		c.run(time.Second, users, stranger)
+
+		c.isDown.Store(true)
+		c.run(6*time.Second, users, stranger)
+		c.isDown.Store(false)
+		c.run(5*time.Second, users, stranger)
+
+		if shares := c.run(10*time.Second, users, stranger); shares[200] != 1 {
+			t.Errorf("the users got %v, want only 200", shares)
+		}
+	})
+}
+
+// A browser sends several requests at once, but a frozen backend must not hold many.
+func TestConcurrentTrials(t *testing.T) {
+	t.Parallel()
+	f := func(clients, requestsEach int, want int32) {
+		t.Run(fmt.Sprint(clients, " clients with ", requestsEach), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c := newBreakerCluster(t, 1)
+				c.run(time.Second, traffic{clientsIn(2, 1), "/broken", 100})
+
+				var served atomic.Int32
+				var running sync.WaitGroup
+				for _, client := range clientsIn(1, clients) {
+					for range requestsEach {
+						ex := newExchange(t, get("/slow"))
+						ex.Client.LimitAddr = client
+						running.Go(func() {
+							if _, err := c.routes[0].Forward(t.Context(), ex); err == nil {
+								served.Add(1)
+							}
+						})
+					}
+				}
+				running.Wait()
+
+				if served.Load() != want {
+					t.Errorf("%d requests were served, want %d", served.Load(), want)
+				}
+			})
+		})
+	}
+	f(1, 6, 6)
+	f(1, 100, 16)
+	f(100, 1, 64)
+}
+
+func TestOneClientCannotReachTheFailureRatio(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newBreakerCluster(t, 1, func(c *UpstreamConfig) { c.Breaker.FailureRatio = 0.5 })
+		users := traffic{clientsIn(1, 5), "/", 10}
+		c.run(time.Second, users)
+
+		if shares := c.run(20*time.Second, users, traffic{clientsIn(2, 1), "/broken", 100}); shares[200] != 1 {
+			t.Errorf("the users got %v, want only 200", shares)
+		}
+	})
+}
+
+func TestSecondFaultyBackendIsCutOffAtOnce(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const dead = "192.0.2.99:80"
+		network := newFakeNetwork(backendA, backendB)
+		p := newProxy(pool.Options{Dial: network.dial})
+		defer end(p)
+		upstreams := several(WeightedURL{URL: "http://" + backendA}, WeightedURL{URL: "http://" + backendB}, WeightedURL{URL: "http://" + dead})
+		route := p.Forwarder("", configFor("", upstreams, func(c *UpstreamConfig) { c.Balance = balanceRoundRobin }))
+		send := func() {
+			for range 60 {
+				_, _ = route.Forward(t.Context(), newExchange(t, get("/")))
+			}
+		}
+		send()
+
+		network.set(backendA, 502)
+		before := len(network.heads(backendA))
+		send()
+		if got := len(network.heads(backendA)) - before; got != 5 {
+			t.Errorf("the faulty backend got %d requests, want 5", got)
+		}
 	})
 }

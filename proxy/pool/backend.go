@@ -12,6 +12,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/internal/budget"
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
@@ -34,6 +35,7 @@ type Backend struct {
 
 	now          func() time.Time
 	evidence     evidence
+	trials       budget.Budget // in progress
 	successes    atomic.Uint64 // attempts that have succeeded
 	busyUntil    atomic.Int64  // Unix time in nanoseconds until which the last success shows that the backend works
 	wasConnected atomic.Bool   // a connection has been opened
@@ -75,6 +77,7 @@ func (p *Pool) newBackendLocked(ip netip.Addr) *Backend {
 		},
 	})
 	b.evidence.openFor = b.Breaker.OpenFor
+	b.trials.SetLimit(budget.Quarter(maxTrials))
 	if p.stopChecks != nil {
 		p.setHealthyLocked(b, true) // until a check fails
 	}
@@ -96,7 +99,7 @@ type Ticket struct {
 
 // Admit asks the circuit breaker whether a request may be sent.
 func (b *Backend) Admit(r Request) (t Ticket, ok bool) {
-	if b.Breaker.IsOpen() && b.evidence.mustYieldProbe(r.Client, b.now()) {
+	if b.Breaker.IsOpen() && b.evidence.mustYieldProbe(r, b.now()) {
 		return Ticket{}, false
 	}
 
@@ -107,24 +110,22 @@ func (b *Backend) Admit(r Request) (t Ticket, ok bool) {
 		t.breaker, ok = b.Breaker.Admit()
 	}
 	if !ok {
-		b.evidence.addRejection(r.Client, b.now())
+		b.evidence.addRejection(r, b.now())
 	}
 	return t, ok
 }
 
 // AdmitTrial is the last resort for a request that no backend has admitted. It admits the request if the backend accepts
-// connections and has only failed other clients, who may have provoked their failures.
+// connections and has only failed other requests, which may have provoked their failures.
 func (b *Backend) AdmitTrial(r Request) (t Ticket, ok bool) {
-	last := b.lastFailure.Load()
-	if last == nil || last.isDial || b.evidence.hasFailed(r.Client, b.now()) {
+	if !b.IsUp() || b.evidence.hasFailed(r, b.now()) {
 		return Ticket{}, false
 	}
 
 	t = Ticket{request: r, successes: b.successes.Load()}
 	t.breaker, ok = b.Breaker.AdmitTrial()
 	if ok && t.breaker.IsTrial() {
-		// The client counts as failed until its trial succeeds, or all its requests would wait for a frozen backend.
-		ok = b.evidence.addFailedClient(r.Client, b.now())
+		ok = b.trials.Acquire(r.Client, 1) == nil
 	}
 	return t, ok
 }
@@ -143,6 +144,9 @@ func (b *Backend) Done(t Ticket, r *transport.Result, took time.Duration) breake
 	}
 
 	b.Breaker.Done(t.breaker, result)
+	if t.breaker.IsTrial() {
+		b.trials.Release(t.request.Client, 1)
+	}
 	return result
 }
 
@@ -152,9 +156,6 @@ func (b *Backend) onSuccess(t Ticket, took time.Duration, now time.Time) {
 	b.successes.Add(1)
 
 	b.evidence.addSuccess(t.request, now)
-	if t.breaker.IsTrial() {
-		b.evidence.removeFailedClient(t.request.Client)
-	}
 }
 
 // onFailure records a failure, and returns how it counts for the breaker.
@@ -173,11 +174,25 @@ func (b *Backend) onFailure(t Ticket, r *transport.Result, now time.Time) breake
 		return breaker.Neutral
 	}
 
-	b.evidence.addFailedClient(t.request.Client, now)
-	if !t.IsOutlier && b.evidence.servesOthers(t.request, now) {
-		return breaker.PartialFailure
+	result := b.evidence.addFailure(t.request, now)
+	if t.IsOutlier {
+		return breaker.Failure
 	}
-	return breaker.Failure
+	return result
+}
+
+// IsUp reports whether the backend passes its health checks, and has accepted a connection for the latest attempt of this
+// node. Clients can influence neither. It is false before the first attempt.
+func (b *Backend) IsUp() bool {
+	if !b.IsHealthy() {
+		return false
+	}
+
+	last := b.lastFailure.Load()
+	if last == nil {
+		return b.successes.Load() > 0
+	}
+	return !last.isDial || b.successes.Load() > last.successes
 }
 
 // ServesAll reports whether the backend has recently served a request, and has failed none in that time.
@@ -186,7 +201,7 @@ func (b *Backend) ServesAll() bool {
 	if last := b.lastFailure.Load(); last != nil && now.Sub(last.at) < successTTL {
 		return false
 	}
-	return b.evidence.servesOthers(Request{}, now)
+	return b.evidence.isServing(now)
 }
 
 // classify decides what an attempt says about the backend.

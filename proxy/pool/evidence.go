@@ -4,6 +4,8 @@ import (
 	"net/netip"
 	"sync"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 )
 
 const (
@@ -11,12 +13,17 @@ const (
 	// quiet service. It is also the time that it takes to notice a backend that accepts connections but serves nobody.
 	successTTL = 5 * time.Second
 
-	// failedClientsTTL is how often the set of failed clients is cleared, unless open_ms is longer. maxFailedClients is
-	// its capacity. Together they bound the trials that a dead backend receives.
-	failedClientsTTL = 30 * time.Second
+	// failureTTL is how often the failures of clients expire, unless open_ms is longer. If strangers take all probes after
+	// an outage, it is the longest time until users get a trial.
+	failureTTL = 10 * time.Second
+
+	// maxFailedClients is how many clients stand for everybody.
 	maxFailedClients = 1024
 
-	// probeReservation is how long the next probe is reserved for a client that the backend has not failed.
+	// maxTrials is how many trials can be in progress, and so how many requests a frozen backend can hold.
+	maxTrials = 64
+
+	// probeReservation is how long the next probe is reserved for a request that the backend has not failed.
 	probeReservation = 10 * time.Second
 )
 
@@ -38,11 +45,11 @@ func (r Request) repeats(other Request) bool {
 // evidence records whom a backend has served and whom it has failed.
 //
 // Almost every application has requests that it drops or answers with 502, and anybody can send them. So the rule is
-// that a failure says nothing about other clients:
+// that a failure says nothing about other clients or other URLs:
 //
-//   - While the backend serves others, failures do not open its breaker. See servesOthers.
-//   - If nobody else was there, they do open it. But a client that comes later is only turned away once the backend
-//     has failed that client too. See [Backend.AdmitTrial] and mustYieldProbe.
+//   - While the backend serves others, failures do not open its breaker. See addFailure.
+//   - If nobody else was there, they do open it. But a request that comes later is only turned away once the backend
+//     has failed that request too. See [Backend.AdmitTrial] and mustYieldProbe.
 //
 // The rule does not apply to failures that no request can provoke: connection errors, and failures that only one of
 // several equal backends has (see [Ticket.IsOutlier]).
@@ -55,9 +62,17 @@ type evidence struct {
 	lastServedAt  time.Time
 	otherServedAt time.Time // the latest success of a request other than lastServed
 
-	failedClients map[netip.Addr]bool // all unknown clients share the invalid address
-	clearedAt     time.Time           // when failedClients was last cleared
-	reservedUntil time.Time           // until then, failed clients send no probes
+	failures         map[netip.Addr]clientFailure // since each client's last success; unknown clients share one entry
+	failuresExpire   time.Time                    // all at once
+	lastFailedClient netip.Addr
+	reservedUntil    time.Time // until then, requests that have failed send no probes
+}
+
+// clientFailure is what a backend has failed to serve to one client.
+type clientFailure struct {
+	target uint64 // see [Request.Target]
+	// isGeneral means that a second URL has failed too, so the cause is more than one broken endpoint.
+	isGeneral bool
 }
 
 func (e *evidence) addSuccess(r Request, now time.Time) {
@@ -69,72 +84,83 @@ func (e *evidence) addSuccess(r Request, now time.Time) {
 	}
 	e.lastServed = r
 	e.lastServedAt = now
+
+	delete(e.failures, r.Client)
 	e.reservedUntil = time.Time{}
 }
 
-// servesOthers reports whether the backend has recently served another client or another URL.
-func (e *evidence) servesOthers(r Request, now time.Time) bool {
+// addFailure records a failure that the client may have provoked, and returns how it counts for the breaker.
+func (e *evidence) addFailure(r Request, now time.Time) breaker.Result {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 
-	servedAt := e.lastServedAt
+	if !e.hasFailedLocked(r, now) {
+		_, hasOtherFailure := e.failures[r.Client]
+		e.failures[r.Client] = clientFailure{target: r.Target, isGeneral: hasOtherFailure}
+		e.reservedUntil = time.Time{}
+	}
+
+	failsAlone := r.Client.IsValid() && r.Client == e.lastFailedClient && r.Client != e.lastServed.Client
+	e.lastFailedClient = r.Client
+
+	othersServedAt := e.lastServedAt
 	if r.repeats(e.lastServed) {
-		servedAt = e.otherServedAt
+		othersServedAt = e.otherServedAt
 	}
-	return now.Sub(servedAt) < successTTL
-}
 
-// addFailedClient reports whether it has added the client. It does not if the client is known, or if the set is full.
-func (e *evidence) addFailedClient(client netip.Addr, now time.Time) bool {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-
-	if e.hasFailedLocked(client, now) {
-		return false
+	switch {
+	case now.Sub(othersServedAt) >= successTTL:
+		return breaker.Failure
+	case failsAlone:
+		return breaker.Neutral // one client's series of failures counts only once toward failure_ratio
 	}
-	e.failedClients[client] = true
-	e.reservedUntil = time.Time{}
-	return true
+	return breaker.PartialFailure
 }
 
-func (e *evidence) removeFailedClient(client netip.Addr) {
+// isServing reports whether the backend has recently served any request.
+func (e *evidence) isServing(now time.Time) bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 
-	delete(e.failedClients, client)
+	return now.Sub(e.lastServedAt) < successTTL
 }
 
-// hasFailed reports whether the backend has recently failed this client, or so many that they stand for everybody.
-func (e *evidence) hasFailed(client netip.Addr, now time.Time) bool {
+// hasFailed reports whether the backend has recently failed this request, its client in general, or everybody.
+func (e *evidence) hasFailed(r Request, now time.Time) bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 
-	return e.hasFailedLocked(client, now)
+	return e.hasFailedLocked(r, now)
 }
 
-func (e *evidence) hasFailedLocked(client netip.Addr, now time.Time) bool {
-	if now.Sub(e.clearedAt) >= max(failedClientsTTL, e.openFor()) {
-		e.failedClients = map[netip.Addr]bool{}
-		e.clearedAt = now
+func (e *evidence) hasFailedLocked(r Request, now time.Time) bool {
+	if !now.Before(e.failuresExpire) {
+		e.failures = map[netip.Addr]clientFailure{}
+		e.failuresExpire = now.Add(max(failureTTL, e.openFor()))
 	}
-	return e.failedClients[client] || len(e.failedClients) >= maxFailedClients
+
+	failure, isKnown := e.failures[r.Client]
+	if !isKnown {
+		return len(e.failures) >= maxFailedClients
+	}
+	return failure.isGeneral || failure.target == r.Target
 }
 
-// addRejection records that the breaker has rejected a client.
-func (e *evidence) addRejection(client netip.Addr, now time.Time) {
+// addRejection records that the breaker has rejected a request.
+func (e *evidence) addRejection(r Request, now time.Time) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 
-	if !e.hasFailedLocked(client, now) {
+	if !e.hasFailedLocked(r, now) {
 		e.reservedUntil = now.Add(probeReservation)
 	}
 }
 
-// mustYieldProbe reports whether another client should send the next probe. Otherwise, a client with many failing
+// mustYieldProbe reports whether another request should be the next probe. Otherwise, a client with many failing
 // requests would send all probes, and keep the other clients on the backup.
-func (e *evidence) mustYieldProbe(client netip.Addr, now time.Time) bool {
+func (e *evidence) mustYieldProbe(r Request, now time.Time) bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 
-	return now.Before(e.reservedUntil) && e.hasFailedLocked(client, now)
+	return now.Before(e.reservedUntil) && e.hasFailedLocked(r, now)
 }
