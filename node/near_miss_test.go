@@ -1,6 +1,7 @@
 package node_test
 
 import (
+	"fmt"
 	"net/http"
 	"strings"
 	"testing"
@@ -41,6 +42,9 @@ func TestGuardCoversItsNearMisses(t *testing.T) {
 	f("a pair with routes below it",
 		`{path: /faq/*}, {path: /faq/new}, {path: /FAQ/*, redirect: /faq/*}`,
 		statuses{"GET /FAQ/new": 308, "GET /faq/new": 200})
+	f("a pair with neighbors",
+		`{path: "/u/:id"}, {path: "/u/:id/"}, {path: /u/me}, {path: /u/root, auth_required: true}`,
+		statuses{"GET /u/me/": 200, "GET /u/root/": 400})
 	f("a pair with a guard",
 		`{path: /ab/*}, {path: /AB/*, auth_required: true}`,
 		statuses{"GET /ab/x": 200, "GET /AB/x": 401, "GET /Ab/x": 400, "GET /ab/%252e%252e/AB/x": 400})
@@ -96,6 +100,10 @@ func TestGuardCoversItsNearMisses(t *testing.T) {
 		`{path: /a/x, methods: [GET], auth_required: true}, {path: /a/*, auth_required: true, require: {scope: s}},
 		{path: /b/x, methods: [GET], auth_required: true, require: {scope: s}}, {path: /b/*, auth_required: true}`,
 		statuses{"POST /a/x": 401, "POST /b/x": 405})
+	f("a broader route with more or other scopes",
+		`{path: [/a/x, /b/x], methods: [GET], auth_required: true, require: {scope: admin}},
+		{path: /a/*, auth_required: true, require: {scope: admin write}}, {path: /b/*, auth_required: true, require: {scope: user}}`,
+		statuses{"POST /a/x": 401, "POST /b/x": 405})
 	f("another upstream",
 		`{path: /a.php, methods: [GET], auth_required: true, upstream: "http://127.0.0.1:1"}`,
 		statuses{"POST /a.php": 200, "GET /a.php/y": 200})
@@ -107,20 +115,24 @@ func TestPreflightForAGuardedPathRevealsOnlyCORS(t *testing.T) {
 	n, upstream := start(t, `routes:
   - {path: /*, upstream: "${UPSTREAM}"}
   - {path: /admin/*, upstream: "${UPSTREAM}", methods: [GET, PUT], auth_required: true}
+  - {path: /office/*, upstream: "${UPSTREAM}", methods: [GET, PUT], allow: [10.0.0.0/8]}
+  - {path: /hidden/*, methods: [GET, PUT], respond: {status: 404}}
   - {path: /own/*, upstream: "${UPSTREAM}", methods: [GET, PUT], auth_required: true, cors: {allow_origins: ["*"]}}`)
 	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.RawQuery != "" {
-			t.Errorf("the upstream got the query %q", r.URL.RawQuery)
+		if r.URL.RawQuery != "" || strings.Contains(fmt.Sprint(r.Header), "password") || r.Header.Get("Origin") == "" {
+			t.Errorf("the upstream got %s with %v", r.URL, r.Header)
 		}
 		w.Header().Set("Access-Control-Allow-Origin", "https://app.example")
 		w.Header().Set("Set-Cookie", "session=secret")
 		_, _ = w.Write([]byte(strings.Repeat("secret", 100_000)))
 	})
-	preflight := func(path, body string) harness.Response {
-		return harness.Request(t, "OPTIONS", n.URL(path), body, "Origin", "https://app.example", "Access-Control-Request-Method", "PUT")
+	preflight := func(method, path, body string) harness.Response {
+		return harness.Request(t, "OPTIONS", n.URL(path), body,
+			"Origin", "https://app.example", "Access-Control-Request-Method", method,
+			"Authorization", "Basic password", "Cookie", "a=password", "X-Code", "password")
 	}
 
-	got := preflight("/admin/x?delete=1", "")
+	got := preflight("PUT", "/admin/x?delete=1", "")
 	if got.Status != 200 || got.Header.Get("Access-Control-Allow-Origin") != "https://app.example" {
 		t.Errorf("got %d and %v, want the CORS headers of the upstream", got.Status, got.Header)
 	}
@@ -128,12 +140,19 @@ func TestPreflightForAGuardedPathRevealsOnlyCORS(t *testing.T) {
 		t.Errorf("got %d bytes and %v, want no content", len(got.Body), got.Header)
 	}
 
-	got = preflight("/admin/x", "delete=1")
+	got = preflight("PUT", "/admin/x", "delete=1")
 	if got.Status != 405 || got.Header.Get("Allow") != "GET, PUT" {
 		t.Errorf("with a body: got %d and %v, want a 405", got.Status, got.Header)
 	}
 
-	if got := preflight("/own/x", "").Status; got != 204 {
+	for _, request := range []string{"FOO /admin/x", "FOO /own/x", "PUT /ADMIN/x", "PUT /office/x", "PUT /hidden/x"} {
+		method, path, _ := strings.Cut(request, " ")
+		if got := preflight(method, path, "").Status; got != 405 {
+			t.Errorf("for %s: got %d, want 405", request, got)
+		}
+	}
+
+	if got := preflight("PUT", "/own/x", "").Status; got != 204 {
 		t.Errorf("with a cors section: got %d, want 204", got)
 	}
 }

@@ -22,7 +22,7 @@ func (req *request) forward() (err error) {
 	}
 	exchange := &req.exchange
 	req.fillExchange(exchange, &req.ctx.Request, req.response)
-	if req.acceptsInterim() {
+	if req.acceptsInterim() && !req.isGuardedPreflight {
 		exchange.Interim = req
 	}
 	exchange.Deadline = req.deadline

@@ -1,10 +1,12 @@
 package pipeline
 
 import (
+	"bytes"
 	"errors"
 
 	"github.com/valyala/fasthttp"
 
+	"github.com/go-api-gateway-pro/gateway/internal/header"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
 	"github.com/go-api-gateway-pro/gateway/proxy"
 )
@@ -28,12 +30,37 @@ func (req *request) routeForGuardedPreflight(refusal error) *routes.Route {
 	if bodySize(&req.ctx.Request) != 0 || req.MethodOverride != "" {
 		return nil // no browser sends these
 	}
+
+	guard := guarded.Guard
+	upstreamDoesCORS := guard.Upstream != nil && !guard.CORS.IsEnabled()
+	if !upstreamDoesCORS || guard.CheckAddress(req.Client.IP) != nil {
+		return nil
+	}
+
+	// The request that the preflight announces must have a route, or there is nothing to ask the upstream.
+	_, err := req.snapshot.Find(req.preflightMethod(), req.Host, req.Path, req.Query, &req.ctx.Request.Header)
+	if err != nil {
+		return nil
+	}
 	return guarded.Fallback
+}
+
+// stripGuardedPreflight removes all that an upstream does not need to answer a preflight. Otherwise, a client could pass
+// parameters to the guarded handler, or try passwords despite a lockout.
+func (req *request) stripGuardedPreflight() {
+	req.isGuardedPreflight = true
+	req.Query = ""
+	req.sent.queryKey = ""
+
+	header.Delete(&req.ctx.Request.Header, func(name, _ []byte, class header.Class) bool {
+		isCORS := string(name) == fasthttp.HeaderOrigin || bytes.HasPrefix(name, []byte("Access-Control-Request-"))
+		return !isCORS && !class.Has(header.Framing|header.HopByHop|header.Forwarding|header.Correlation)
+	})
 }
 
 // forwardGuardedPreflight lets an upstream that does its own CORS answer a preflight, which never has credentials.
 // Anybody can imitate a preflight, and some applications treat every method as GET. So the client gets only the status
-// and the CORS headers, and findRoute has removed the query.
+// and the CORS headers.
 func (req *request) forwardGuardedPreflight() error {
 	if err := req.forward(); err != nil {
 		return err

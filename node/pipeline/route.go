@@ -25,8 +25,7 @@ func (req *request) findRoute() error {
 	route, err := req.snapshot.Find(req.Method, req.Host, req.Path, req.queryWithKey(true), h)
 	if fallback := req.routeForGuardedPreflight(err); fallback != nil {
 		route = fallback
-		req.isGuardedPreflight = true
-		req.Query = ""
+		req.stripGuardedPreflight()
 	} else if err != nil {
 		return err
 	}

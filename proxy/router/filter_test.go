@@ -116,7 +116,7 @@ func TestLenientRouterKnowsSegmentPatterns(t *testing.T) {
 		t.Run(testutil.CaseName(path), func(t *testing.T) {
 			want := cases[path]
 			route, _ := strict.Match("GET", "", path)
-			if got := lenient.IsAmbiguous("GET", "", path, isRoute(route)); got != want {
+			if got := isAmbiguous(lenient, path, isRoute(route)); got != want {
 				t.Errorf("%s: ambiguous is %t, want %t", path, got, want)
 			}
 		})

@@ -1,6 +1,7 @@
 package router
 
 import (
+	"errors"
 	"iter"
 	"path"
 	"regexp"
@@ -19,6 +20,7 @@ type LenientRouter struct {
 	// empty, and only serve as the keys of entries.
 	tree    *Router
 	entries map[*methodTable][]entry
+	twins   map[int]bool // see HasTwin
 }
 
 // Difference is what keeps a request from matching a route.
@@ -81,7 +83,7 @@ var fileExtension = regexp.MustCompile(`\.[A-Za-z][^/]*$`)
 
 // NewLenient builds a LenientRouter from valid routes.
 func NewLenient(routes []Match) *LenientRouter {
-	l := &LenientRouter{entries: map[*methodTable][]entry{}}
+	l := &LenientRouter{entries: map[*methodTable][]entry{}, twins: map[int]bool{}}
 	l.strict, _, _ = build(routes)
 	l.tree, _, _ = build(nil)
 
@@ -121,9 +123,18 @@ func (l *LenientRouter) add(hosts []string, pattern string, e entry) {
 
 	for _, tree := range trees {
 		table := tree.methodsOf(parsed)
+		for _, other := range l.entries[table] {
+			if other.Pattern != e.Pattern && normalize(other.Pattern) == normalize(e.Pattern) {
+				l.twins[other.Route] = true
+				l.twins[e.Route] = true
+			}
+		}
 		l.entries[table] = append(l.entries[table], e)
 	}
 }
+
+// HasTwin reports whether a pattern of a route differs from another pattern only in case, or in a slash at the end.
+func (l *LenientRouter) HasTwin(route int) bool { return l.twins[route] }
 
 // A path is read in up to eight ways before any rate limit applies, and HPACK lets a client repeat a long one for a
 // single byte. So a path that needs more work than this counts as ambiguous.
@@ -132,48 +143,52 @@ const (
 	maxBytesRead = 16 << 10 // two readings of the longest path that nginx accepts
 )
 
-// IsAmbiguous reports whether a server may take a request with a canonical path for the request of a route that is not
-// harmless. isHarmless is also asked about the route that the request matches.
-func (l *LenientRouter) IsAmbiguous(method, host, path string, isHarmless func(NearMiss) bool) bool {
+// ErrAmbiguous means that a server may read a path in a way that the routes do not allow for.
+var ErrAmbiguous = errors.New("ambiguous path")
+
+// Check calls check for each route for which a server may take a request with a canonical path, including the route that
+// it matches. It returns the first error of check, or [ErrAmbiguous].
+func (l *LenientRouter) Check(method, host, path string, check func(NearMiss) error) error {
 	if !strings.ContainsAny(path, ";%") && !strings.Contains(path, "//") && !strings.Contains(path, "/.") {
-		return l.IsAmbiguousAsWritten(method, host, path, isHarmless)
+		return l.CheckAsWritten(method, host, path, check)
 	}
 
 	bytesRead := 0
 	for i, decoded := range decodings(path) {
 		if strings.Count(decoded, "/")+strings.Count(decoded, `\`) > maxSegments {
-			return true
+			return ErrAmbiguous
 		}
 
 		for _, reading := range readings(decoded) {
 			bytesRead += len(path)
 			if bytesRead > maxBytesRead {
-				return true
+				return ErrAmbiguous
 			}
 
 			if i > 0 {
 				reading = escapePath(reading)
 			}
-			hasRoute, isHarmful := l.judge(method, host, reading, isHarmless)
-
-			// Without a route, the path may lead to something that no route is meant for.
-			if isHarmful || (!hasRoute && hasOtherSegments(path)) {
-				return true
+			hasRoute, err := l.checkReading(method, host, reading, check)
+			if err != nil {
+				return err
+			}
+			if !hasRoute && hasOtherSegments(path) {
+				return ErrAmbiguous // it may lead to something that no route is meant for
 			}
 		}
 	}
-	return false
+	return nil
 }
 
-// IsAmbiguousAsWritten is IsAmbiguous for a server that neither decodes nor cleans the path.
-func (l *LenientRouter) IsAmbiguousAsWritten(method, host, path string, isHarmless func(NearMiss) bool) bool {
-	_, isHarmful := l.judge(method, host, path, isHarmless)
-	return isHarmful
+// CheckAsWritten is Check for a server that neither decodes nor cleans the path.
+func (l *LenientRouter) CheckAsWritten(method, host, path string, check func(NearMiss) error) error {
+	_, err := l.checkReading(method, host, path, check)
+	return err
 }
 
-// judge asks isHarmless about the routes that accept one reading of a path, and about the more specific routes that the
+// checkReading calls check for the routes that accept one reading of a path, and for the more specific routes that the
 // reading misses only by its method or by what follows a file name.
-func (l *LenientRouter) judge(method, host, reading string, isHarmless func(NearMiss) bool) (hasRoute, isHarmful bool) {
+func (l *LenientRouter) checkReading(method, host, reading string, check func(NearMiss) error) (hasRoute bool, err error) {
 	var stack [maxHost]byte
 	name := appendHost(stack[:0], host)
 	normalized := normalize(reading)
@@ -195,13 +210,13 @@ func (l *LenientRouter) judge(method, host, reading string, isHarmless func(Near
 		}
 
 		for _, e := range entries {
-			if miss, ok := e.nearMiss(method, normalized); ok && !isHarmless(miss) {
-				isHarmful = true
+			if miss, ok := e.nearMiss(method, normalized); ok && err == nil {
+				err = check(miss)
 			}
 		}
-		return hasRoute || isHarmful
+		return hasRoute || err != nil
 	})
-	return hasRoute, isHarmful
+	return hasRoute, err
 }
 
 // maxDecodings is how often a chain of servers may percent-decode a path.

@@ -10,6 +10,16 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
+func isAmbiguous(l *LenientRouter, path string, isHarmless func(NearMiss) bool) bool {
+	err := l.Check("GET", "", path, func(miss NearMiss) error {
+		if isHarmless(miss) {
+			return nil
+		}
+		return ErrAmbiguous
+	})
+	return err != nil
+}
+
 func isRoute(route int) func(NearMiss) bool {
 	return func(miss NearMiss) bool { return miss.Route == route }
 }
@@ -31,15 +41,15 @@ func TestLenientRouter(t *testing.T) {
 				t.Fatal(err)
 			}
 			got := -1
-			isAmbiguous := lenient.IsAmbiguous("GET", "", path, func(miss NearMiss) bool {
+			refused := isAmbiguous(lenient, path, func(miss NearMiss) bool {
 				isSame := miss.Route == route || SameLocation(routes[route].Paths[0], miss.Pattern)
 				if !isSame {
 					got = miss.Route
 				}
 				return isSame
 			})
-			if got != want || isAmbiguous != (want >= 0) {
-				t.Errorf("%s: got route %d and ambiguous %v, want %d", path, got, isAmbiguous, want)
+			if got != want || refused != (want >= 0) {
+				t.Errorf("%s: got route %d and ambiguous %v, want %d", path, got, refused, want)
 			}
 		})
 	}
@@ -83,19 +93,19 @@ func TestLenientRouter(t *testing.T) {
 	f("/", -1)
 
 	sensitive := NewLenient([]Match{{Paths: paths("/a")}, {Paths: paths("/A")}})
-	if sensitive.IsAmbiguous("GET", "", "/A", isRoute(1)) {
+	if isAmbiguous(sensitive, "/A", isRoute(1)) {
 		t.Error("the case is ignored, but two routes differ only in their case")
 	}
 	sensitive = NewLenient([]Match{{Paths: paths("/a")}, {Paths: paths("/a/")}})
-	if sensitive.IsAmbiguous("GET", "", "/a/", isRoute(1)) {
+	if isAmbiguous(sensitive, "/a/", isRoute(1)) {
 		t.Error("the slash is ignored, but two routes differ only in it")
 	}
 	stripped := NewLenient([]Match{{Paths: paths("/shop/*")}, {Paths: paths("/shop/admin/*")}})
-	if !stripped.IsAmbiguous("GET", "", "/shop//x/admin/y", isRoute(0)) {
+	if !isAmbiguous(stripped, "/shop//x/admin/y", isRoute(0)) {
 		t.Error("without the prefix, a server reads x as the host")
 	}
 	one := NewLenient([]Match{{Paths: paths("/users/:id")}})
-	if !one.IsAmbiguous("GET", "", "/users/1%2Forders", isRoute(0)) {
+	if !isAmbiguous(one, "/users/1%2Forders", isRoute(0)) {
 		t.Error("a path can lead to something that no route is meant for")
 	}
 }
@@ -119,7 +129,7 @@ func FuzzIsAmbiguous(f *testing.F) {
 			return
 		}
 		route, err := strict.Match("GET", "", canonical)
-		if err != nil || route == 1 || lenient.IsAmbiguous("GET", "", canonical, isRoute(route)) {
+		if err != nil || route == 1 || isAmbiguous(lenient, canonical, isRoute(route)) {
 			return
 		}
 		decoded := canonical
@@ -140,7 +150,7 @@ func TestReadingsAreBounded(t *testing.T) {
 	lenient := NewLenient([]Match{{Paths: paths("/*")}})
 	f := func(name, path string, want bool) {
 		t.Run(name, func(t *testing.T) {
-			if got := lenient.IsAmbiguous("GET", "", path, isRoute(0)); got != want {
+			if got := isAmbiguous(lenient, path, isRoute(0)); got != want {
 				t.Errorf("ambiguous is %t, want %t", got, want)
 			}
 		})
@@ -164,7 +174,7 @@ func BenchmarkHostilePaths(b *testing.B) {
 				if err != nil {
 					b.Fatal(err)
 				}
-				lenient.IsAmbiguous("GET", "", canonical, isRoute(0))
+				isAmbiguous(lenient, canonical, isRoute(0))
 			}
 		})
 	}

@@ -84,7 +84,7 @@ func checkEscapes(text string) error {
 			continue
 		}
 		if c, ok := unescape([]byte(text[i:])); ok && isPathByte(c) {
-			return fmt.Errorf("must have %c instead of %s, because upstreams treat them alike", c, text[i:i+3])
+			return fmt.Errorf("must not escape %c as %s, because upstreams treat both alike", c, text[i:i+3])
 		}
 	}
 	return nil

@@ -210,7 +210,7 @@ func TestRouterErrors(t *testing.T) {
 	f(`routes[1].path: must differ from the path of routes[0] for the same method (GET), got "/u/*/x"`, path("/u/:id/x"), path("/u/*/x"))
 	f(`routes[1].path: must differ from the path of routes[0] for the same method (GET) and host (A.b), got "/a"`,
 		Match{Paths: paths("/a"), Hosts: []string{"x", "a.B"}}, Match{Paths: paths("/a"), Methods: get, Hosts: []string{"A.b"}})
-	f(`routes[0].path: must have @ instead of %40, because upstreams treat them alike, got "/%40a"`, path("/%40a"))
+	f(`routes[0].path: must not escape @ as %40, because upstreams treat both alike, got "/%40a"`, path("/%40a"))
 	f(`routes[0].path: must be a canonical path`, path("api"))
 	f(`routes[0].path: must be a canonical path`, path("/a//b"))
 	f(`routes[0].path: must be a canonical path`, path("/a//*"))

@@ -88,6 +88,7 @@ func (c *Compiler) Compile(cfg *config.Config) (s *Snapshot, err error) {
 		if err != nil {
 			return nil, err
 		}
+		route.hasTwin = s.lenient.HasTwin(i)
 		s.Routes, forwarders = append(s.Routes, route), append(forwarders, route.Upstream)
 		s.MaxBodyBytes = max(s.MaxBodyBytes, route.MaxBodySize(grpc.WebText))
 		s.HasCache = s.HasCache || route.Cache != nil

@@ -2,8 +2,10 @@ package routes
 
 import (
 	"cmp"
+	"errors"
 	"reflect"
 	"slices"
+	"strings"
 
 	"github.com/valyala/fasthttp"
 
@@ -17,8 +19,8 @@ import (
 type GuardedMethodError struct {
 	// Fallback is the broader route that would have forwarded the request.
 	Fallback *Route
-
-	guard *Route
+	// Guard is the route that does not list the method.
+	Guard *Route
 }
 
 func (e *GuardedMethodError) Error() string { return e.Unwrap().Error() }
@@ -26,7 +28,7 @@ func (e *GuardedMethodError) Error() string { return e.Unwrap().Error() }
 // Unwrap returns the reason, which names the setting.
 func (e *GuardedMethodError) Unwrap() error {
 	return setting.Errorf("%w; add the method to %s, or write a route for this path and method",
-		&router.MethodError{Allow: e.guard.Config.Methods}, e.guard.Setting("methods"))
+		&router.MethodError{Allow: e.Guard.Config.Methods}, e.Guard.Setting("methods"))
 }
 
 // checkNearMisses returns an error if the upstream may take a request for another route's, so that it would avoid the
@@ -41,10 +43,9 @@ func (s *Snapshot) checkNearMisses(method, host, path string, base *Route, varia
 		return base.errAmbiguousPath()
 	}
 
-	var methodErr error
-	isHarmless := func(miss router.NearMiss) bool {
+	check := func(miss router.NearMiss) error {
 		if s.Routes[miss.Route] == base || route.Redirect != nil {
-			return true
+			return nil
 		}
 		other := variantOf(s.Routes[miss.Route])
 		pattern := base.patterns.For(path)
@@ -53,26 +54,32 @@ func (s *Snapshot) checkNearMisses(method, host, path string, base *Route, varia
 		case miss.By == router.ByMethod:
 			// A guard with hosts comes even before a route without hosts that is written for this path and method.
 			isIntended := slices.Contains(base.Config.Methods, method) && miss.Covers(pattern)
-			if methodErr == nil && !isIntended && route.avoidsGuard(other) {
-				methodErr = &GuardedMethodError{Fallback: route, guard: other}
+			if !isIntended && route.avoidsGuard(other) {
+				return &GuardedMethodError{Fallback: route, Guard: other}
 			}
-			return true
 		case isLenient:
-			return true
 		case miss.By == router.ByPathInfo:
-			return !route.avoidsGuard(other)
+			if route.avoidsGuard(other) {
+				return router.ErrAmbiguous
+			}
 		default:
-			// /a often redirects to /a/. That is harmless if /a/* has all the rules of /a.
-			return router.SameLocation(pattern, miss.Pattern) && route.hasAllRules(other)
+			// /a often redirects to /a/, and the upstream of both /b/* and /B/* evidently distinguishes them.
+			isExpected := router.SameLocation(pattern, miss.Pattern) || (base.hasTwin && !router.HasSecondReading(path))
+			if !isExpected || !route.hasAllRules(other) {
+				return router.ErrAmbiguous
+			}
 		}
+		return nil
 	}
 
 	if isLenient {
-		s.lenient.IsAmbiguousAsWritten(method, host, path, isHarmless)
-	} else if s.lenient.IsAmbiguous(method, host, path, isHarmless) {
+		return s.lenient.CheckAsWritten(method, host, path, check)
+	}
+	err := s.lenient.Check(method, host, path, check)
+	if errors.Is(err, router.ErrAmbiguous) {
 		return base.errAmbiguousPath()
 	}
-	return methodErr
+	return err
 }
 
 func (r *Route) errAmbiguousPath() error {
@@ -87,14 +94,14 @@ func (r *Route) avoidsGuard(guard *Route) bool {
 	}
 
 	isLockout := func(l *limits.Limit) bool { return len(l.Config.FailureCodes()) > 0 }
-	lacksRules := !r.Access.includes(guard.Access) || slices.ContainsFunc(r.missingLimits(guard), isLockout)
+	lacksRules := !r.hasAccessRules(guard) || slices.ContainsFunc(r.missingLimits(guard), isLockout)
 	return lacksRules && r.Config.SharesUpstream(guard.Config)
 }
 
 // hasAllRules reports whether r is at least as strict as another route, also in its rate limits.
 func (r *Route) hasAllRules(other *Route) bool {
 	avoidsLimit := len(r.missingLimits(other)) > 0 && r.Config.SharesUpstream(other.Config)
-	return r.Access.includes(other.Access) && !r.avoidsGuard(other) && !avoidsLimit
+	return r.hasAccessRules(other) && !r.avoidsGuard(other) && !avoidsLimit
 }
 
 // missingLimits returns the limits that another route enforces, and for which r has none with the same settings.
@@ -108,17 +115,47 @@ func (r *Route) missingLimits(other *Route) (missing []*limits.Limit) {
 	return missing
 }
 
-// includes reports whether a has each rule that other has.
-func (a Access) includes(other Access) bool {
-	// Where other has no rule, any rule will do. The rest must be equal, and so must a field that is added later.
-	if other.Auth.Verifier == nil || other.Auth.Optional {
-		other.Auth.Verifier = a.Auth.Verifier
-		other.Auth.Optional = a.Auth.Optional
-	}
-	other.Auth.Require = cmp.Or(other.Auth.Require, a.Auth.Require)
-	other.AuthService = cmp.Or(other.AuthService, a.AuthService)
-	other.Middleware = cmp.Or(other.Middleware, a.Middleware)
-	other.addresses = cmp.Or(other.addresses, a.addresses)
+// hasAccessRules reports whether r has each access rule of another route.
+func (r *Route) hasAccessRules(other *Route) bool {
+	own := r.Access
+	needed := other.Access
 
-	return a == other
+	// Where the other route has no rule, any rule will do. The rest must be equal, and so must a field that is added later.
+	if needed.Auth.Verifier == nil || needed.Auth.Optional {
+		needed.Auth.Verifier = own.Auth.Verifier
+		needed.Auth.Optional = own.Auth.Optional
+	}
+	if r.hasRequirements(other) {
+		needed.Auth.Require = own.Auth.Require
+	}
+	needed.AuthService = cmp.Or(needed.AuthService, own.AuthService)
+	needed.Middleware = cmp.Or(needed.Middleware, own.Middleware)
+	needed.addresses = cmp.Or(needed.addresses, own.addresses)
+
+	return own == needed
+}
+
+// hasRequirements reports whether r demands the issuers, claims and scopes that another route demands, and maybe more.
+func (r *Route) hasRequirements(other *Route) bool {
+	if len(other.Config.Issuers) > 0 && !slices.Equal(r.Config.Issuers, other.Config.Issuers) {
+		return false
+	}
+
+	own := r.Config.Require
+	needed := other.Config.Require
+	if own == nil || needed == nil {
+		return needed == nil
+	}
+
+	for claim, values := range needed.Claims {
+		if !slices.Equal(own.Claims[claim], values) {
+			return false
+		}
+	}
+	for scope := range strings.FieldsSeq(needed.Scope) {
+		if !slices.Contains(strings.Fields(own.Scope), scope) {
+			return false
+		}
+	}
+	return true
 }

@@ -43,6 +43,7 @@ type Route struct {
 	patterns   *router.PerPath[string]
 	variants   []*Route          // the most specific first
 	conditions router.Conditions // of a variant
+	hasTwin    bool              // see [router.LenientRouter.HasTwin]
 	readsQuery bool              // it or a variant matches or rewrites the query
 }
 
