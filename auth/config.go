@@ -36,7 +36,7 @@ type Config struct {
 	JWKSAllowHTTP bool `yaml:"jwks_allow_http" needs:"jwks_url"`
 	// Issuer is the required iss claim. If empty, it is not checked. With several entries, it selects the
 	// one for a token.
-	Issuer string `yaml:"issuer" is:"grant placeholder"`
+	Issuer string `yaml:"issuer" is:"grant placeholder pattern"`
 	// Audience lists values of which one must be in the aud claim. If empty, the claim is not checked.
 	Audience []string `yaml:"audience" is:"single restriction grant placeholder" needs:"secret or public_key_file or jwks_url"`
 	// Algorithms lists the accepted signature algorithms: HS256, HS384, HS512, RS256, RS384, RS512,

@@ -252,10 +252,10 @@ func requestDomain(method, addr, path string) (resp *http.Response, body string,
 	return resp, string(text), err
 }
 
-// portOrNone returns a port for a configuration, and null for 0.
+// portOrNone returns a port for a configuration, and an empty variable for 0.
 func portOrNone(port int) string {
 	if port == 0 {
-		return "null"
+		return `"${NO_PORT:-}"`
 	}
 	return fmt.Sprint(port)
 }

@@ -14,7 +14,7 @@
 //	limit         It has rate limits, whose removal [Config.Diff] points out.
 //	local         It is a section that may differ between nodes, and that a node reads only when it starts.
 //	reloadable    It is in a local section, but can change without a restart.
-//	nullable*     It can be written without a value, because that grants nothing. So can keys in local sections.
+//	nullable*     It can be written without a value, because that grants nothing. So can a whole local section.
 //	runtime*      A dry run does not read it, so its variables need not be set.
 //	placeholder*  A dry run can use a placeholder if its variables are not set.
 //	identity      It tells routes apart, so it has no default.

@@ -61,7 +61,24 @@ func (c *Config) inherit(source *strictyaml.Document) error {
 		}
 		c.byScope[r.Scope()] = append(c.byScope[r.Scope()], i)
 	}
+	c.inheritDefaultClaims()
 	return c.inheritBases()
+}
+
+// inheritDefaultClaims adds the claims of defaults.require to the routes that have claims of their own.
+func (c *Config) inheritDefaultClaims() {
+	if c.Defaults == nil || c.Defaults.Require == nil {
+		return
+	}
+
+	for i := range c.Routes {
+		r := &c.Routes[i]
+		base := c.BaseOf(i)
+		takesClaimsOfBase := r.IsVariant() && base >= 0 && c.Routes[base].Require != nil
+		if r.Require != nil && !takesClaimsOfBase {
+			mergeEntries(c.source, r.Require.Claims, c.Defaults.Require.Claims, fmt.Sprintf("routes[%d]", i), "require.claims")
+		}
+	}
 }
 
 // allowKeyHeaders adds the headers that carry API keys to each cors section that has the default allow_headers.
@@ -112,9 +129,6 @@ func (c *Config) inheritDefaults(r *Route, path string, keys []strictyaml.Field)
 	c.mergeSection(own, defaults, path, "defaults")
 	r.Deny = union(r.Deny, c.Defaults.Deny)
 
-	if r.Require != nil && c.Defaults.Require != nil {
-		mergeEntries(c.source, r.Require.Claims, c.Defaults.Require.Claims, path, "require.claims")
-	}
 	if !r.IsVariant() { // a variant gets these entries from its base
 		mergeEntries(c.source, r.MiddlewareSettings, c.Defaults.MiddlewareSettings, path, "middleware_settings")
 	}

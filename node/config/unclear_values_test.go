@@ -37,11 +37,14 @@ func TestKeyWithoutAValue(t *testing.T) {
 	expectError(t, routeWith("cache: {vary: ~}"), "cache.vary"+want)
 	expectError(t, "defaults: {auth_required: null}", "defaults.auth_required"+want)
 	expectError(t, "jwt: {secret: a, audience: }", "jwt.audience"+want)
+	expectError(t, "server: {tls: }", "server.tls"+want)
+	expectError(t, "server: {builtin: {metrics: }}", "server.builtin.metrics"+want)
+	expectError(t, `jwt: {secret: a, issuer: "${EMPTY}"}`, "jwt.issuer: must not contain an empty variable")
 	expectError(t, "forward_auth:", "forward_auth"+want)
 
 	expectError(t, routeWith("allow: [], forward_auth: off"), "")
 	expectError(t, "routes:", "")
-	expectError(t, "redis: {password: }", "")
+	expectError(t, "server:", "")
 	expectError(t, "api_keys:", "")
 }
 
@@ -126,4 +129,13 @@ func TestVariantRepeatsReplacesOrRemovesACredential(t *testing.T) {
 	f("repeat", `request_headers: {set: {X-Key: a}}, rewrite: "?key=a"`, "a", "?tenant=t&key=a")
 	f("replace", `request_headers: {set: {X-Key: b}}, rewrite: "?key=b"`, "b", "?tenant=t&key=b")
 	f("remove", `request_headers: {remove: X-Key}, rewrite: "?key="`, "", "?tenant=t&key=")
+}
+
+func TestVariantFollowsItsBaseInsteadOfADefaultClaim(t *testing.T) {
+	t.Parallel()
+	expectError(t, `jwt: {secret: a}
+defaults: {auth_required: true, require: {claims: {tenant: a}}}
+routes:
+  - {path: /a, upstream: "http://a", require: {claims: {tenant: b}}}
+  - {path: /a, upstream: "http://b", require: {claims: {role: c}}, headers: {X-Beta: "1"}}`, "")
 }

@@ -54,8 +54,9 @@ func (c *Config) validate() error {
 func (c *Config) rejectNulls() error {
 	var errs []error
 	for _, null := range c.source.Nulls {
-		grantsNothing := null.Key.IsIn("nullable") || null.Path == "routes"
-		if !grantsNothing && !null.Key.IsIn("local") {
+		// A whole section such as server: is empty if all its lines are commented out.
+		isEmptySection := null.Key.Is("local") || null.Path == "routes"
+		if !isEmptySection && !null.Key.IsIn("nullable") {
 			errs = append(errs, check.Errorf(null.Path, "must have a value, got none; write one, or delete the key"))
 		}
 	}

@@ -220,10 +220,10 @@ func TestCertificatesAreRenewed(t *testing.T) {
 	c.waitForSerial(t, first)
 }
 
-// portOrNone returns a port for a configuration, and null for 0.
+// portOrNone returns a port for a configuration, and an empty variable for 0.
 func portOrNone(port int) string {
 	if port == 0 {
-		return "null"
+		return `"${NO_PORT:-}"`
 	}
 	return fmt.Sprint(port)
 }
