@@ -396,3 +396,26 @@ func TestSecondFaultyBackendIsCutOffAtOnce(t *testing.T) {
 		}
 	})
 }
+
+func TestOnlyBackendGetsASlowStartAfterARestart(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		network := newFakeNetwork()
+		p := newProxy(pool.Options{Dial: network.dial})
+		defer end(p)
+		route := p.Forwarder("", configFor("http://"+backendA))
+		send := func() {
+			for range 100 {
+				_, _ = route.Forward(t.Context(), newExchange(t, get("/")))
+			}
+		}
+		send()
+
+		network.set(backendA, 200)
+		time.Sleep(5 * time.Second)
+		send()
+		if got := len(network.heads(backendA)); got < 10 || got > 15 {
+			t.Errorf("the backend got %d of 100 requests, want about a tenth", got)
+		}
+	})
+}

@@ -124,10 +124,17 @@ func (b *Backend) AdmitTrial(r Request) (t Ticket, ok bool) {
 
 	t = Ticket{request: r, successes: b.successes.Load()}
 	t.breaker, ok = b.Breaker.AdmitTrial()
-	if ok && t.breaker.IsTrial() {
-		ok = b.trials.Acquire(r.Client, 1) == nil
+	if !ok {
+		return Ticket{}, false
 	}
-	return t, ok
+	if t.breaker.IsTrial() {
+		return t, b.trials.Acquire(r.Client, 1) == nil
+	}
+
+	// The breaker is in its slow start. A backend needs that after a restart, but not after provoked failures.
+	last := b.lastFailure.Load()
+	hasRestarted := last != nil && last.isDial
+	return t, !hasRestarted
 }
 
 // Done tells the circuit breaker how an attempt has ended, and returns how the attempt was counted. took is the duration
