@@ -23,12 +23,12 @@ type breakerCluster struct {
 	isDown  atomic.Bool
 	nodes   []*Proxy
 	routes  []*Forwarder
-	gossip  [][]byte // not delivered yet
+	gossip  chan []byte // not delivered yet
 	random  *rand.Rand
 }
 
 func newBreakerCluster(t *testing.T, size int, change ...func(*UpstreamConfig)) *breakerCluster {
-	c := &breakerCluster{t: t, random: rand.New(rand.NewPCG(1, 2))}
+	c := &breakerCluster{t: t, gossip: make(chan []byte, 1000), random: rand.New(rand.NewPCG(1, 2))}
 	c.backend = newMemoryBackend(func(_ int, head string) string {
 		switch {
 		case strings.HasPrefix(head, "GET /slow"):
@@ -46,7 +46,7 @@ func newBreakerCluster(t *testing.T, size int, change ...func(*UpstreamConfig)) 
 	names := []string{"a", "b", "c"}[:size]
 	for _, name := range names {
 		node := newProxy(pool.Options{Dial: c.backend.dial, Self: name, Members: func() []string { return names }})
-		node.SetBroadcast(func(message []byte) { c.gossip = append(c.gossip, message) })
+		node.SetBroadcast(func(message []byte) { c.gossip <- message })
 		t.Cleanup(func() { end(node) })
 
 		c.nodes = append(c.nodes, node)
@@ -61,9 +61,10 @@ func (c *breakerCluster) send(client netip.Addr, path string) int {
 	ex.Client.LimitAddr = client
 	result, err := c.routes[c.random.IntN(len(c.routes))].Forward(c.t.Context(), ex)
 
-	for ; len(c.gossip) > 0; c.gossip = c.gossip[1:] {
+	for len(c.gossip) > 0 {
+		message := <-c.gossip
 		for _, node := range c.nodes {
-			if err := node.Merge(c.gossip[0]); err != nil {
+			if err := node.Merge(message); err != nil {
 				c.t.Fatal(err)
 			}
 		}
