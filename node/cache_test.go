@@ -530,7 +530,7 @@ func TestLargestCachedBodyIsHonouredOrRejected(t *testing.T) {
 	if got := upstream.Count(); got != 1 {
 		t.Errorf("the upstream got %d requests, want 1", got)
 	}
-	_, err := config.Parse([]byte(route), func(string) (string, bool) { return upstream.URL, true })
+	_, err := config.Parse([]byte(route), func(name string) (string, bool) { return upstream.URL, name == "UPSTREAM" })
 	if want := "routes[0].cache.max_body_bytes: must be at most 8388608"; err == nil || !strings.Contains(err.Error(), want) {
 		t.Errorf("with the default max_cache_bytes: got %v, want %s", err, want)
 	}

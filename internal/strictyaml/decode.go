@@ -189,7 +189,7 @@ func (d *decoder) decodeSwitch(n *yaml.Node, dst reflect.Value, path string) boo
 		return false
 	}
 	hasShorthand := dst.Type().Implements(reflect.TypeFor[shorthand]())
-	text, _ := expand(n.Value, d.options.Lookup) // if that fails, the text is no section either
+	text, _ := expand(n.Value, d.options.Lookup.Read) // if that fails, the text is no section either
 	isOn, isSwitch := parseBool(text)
 	switch required := d.key.Tag.Get("required"); {
 	case !hasShorthand && d.markIfUnknown(n, path):
@@ -295,7 +295,7 @@ func (d *decoder) expandElement(n *yaml.Node, typ reflect.Type) []*yaml.Node {
 	if typ.Kind() == reflect.Struct || n.Kind != yaml.ScalarNode || !strings.Contains(n.Value, "${") {
 		return []*yaml.Node{n}
 	}
-	text, err := expand(n.Value, d.options.Lookup)
+	text, err := expand(n.Value, d.options.Lookup.Read)
 	if err == nil && text == "" {
 		return nil
 	}
@@ -349,12 +349,12 @@ func (d *decoder) decodeScalar(n *yaml.Node, dst reflect.Value, path string) {
 		}
 		return
 	}
-	text, err := expand(n.Value, func(name string) (string, bool) {
-		value, isSet := d.options.Lookup(name)
+	text, err := expand(n.Value, func(name string) (string, bool, error) {
+		value, isSet, err := d.options.Lookup.Read(name)
 		if d.options.Quote != nil {
 			value = d.options.Quote(d.key, value)
 		}
-		return value, isSet
+		return value, isSet, err
 	})
 	if err != nil {
 		d.failExpansion(n, path, err)
@@ -417,7 +417,7 @@ func (d *decoder) markIfUnknown(n *yaml.Node, path string) bool {
 	if !d.options.AllowsUnset {
 		return false
 	}
-	_, err := expand(n.Value, d.options.Lookup)
+	_, err := expand(n.Value, d.options.Lookup.Read)
 	isUnknown := errors.Is(err, errNoDefault)
 	if isUnknown {
 		d.Positions[path] = Position{Line: n.Line, Column: n.Column, HasVariable: true, IsUnknown: true, Key: new(d.key)}

@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// Lookup returns the value of an environment variable.
-type Lookup func(name string) (string, bool)
+// readVariable is [Lookup.Read], or a function that changes its result.
+type readVariable func(name string) (value string, isSet bool, err error)
 
 // expandError is a variable that cannot be expanded. Its text does not quote the value, which may be a secret.
 type expandError struct {
@@ -23,7 +23,7 @@ var errNoDefault = errors.New("gives no default")
 
 // expand replaces ${NAME} and ${NAME:-default} with environment variables. As in a shell, the default is used if NAME
 // is unset or empty. $${ is a literal ${. The error is an [expandError].
-func expand(text string, lookup Lookup) (string, error) {
+func expand(text string, read readVariable) (string, error) {
 	var out strings.Builder
 	for rest := text; ; {
 		start := strings.Index(rest, "${")
@@ -41,7 +41,7 @@ func expand(text string, lookup Lookup) (string, error) {
 		if !closed {
 			return "", &expandError{offset, errors.New("must close ${ with }, or write $${ for a literal ${")}
 		}
-		value, err := evaluate(expr, lookup)
+		value, err := evaluate(expr, read)
 		if err != nil {
 			return "", &expandError{offset, err}
 		}
@@ -56,7 +56,7 @@ var variableName = regexp.MustCompile(`^[A-Za-z_]\w*$`)
 var foreignVariable = regexp.MustCompile(`(^|[^A-Za-z0-9$])\$+\(?[A-Za-z_]`)
 
 // evaluate returns the value of the expression between ${ and }.
-func evaluate(expr string, lookup Lookup) (string, error) {
+func evaluate(expr string, read readVariable) (string, error) {
 	name, fallback, hasFallback := strings.Cut(expr, ":-")
 	if !variableName.MatchString(name) {
 		return "", errors.New("must name a variable as ${NAME} or ${NAME:-default}, or write $${ for a literal ${")
@@ -65,8 +65,10 @@ func evaluate(expr string, lookup Lookup) (string, error) {
 		return "", errors.New("must not nest variables, got one in a default; write ${NAME} or ${NAME:-text}")
 	}
 
-	value, set := lookup(name)
+	value, set, err := read(name)
 	switch {
+	case err != nil:
+		return "", err
 	case hasFallback && value == "":
 		return fallback, nil
 	case !set:
@@ -87,7 +89,8 @@ var plainVariable = regexp.MustCompile(`\$\$\{|\$\{(\w+)\}`)
 func rejectEmptyVariables(text string, lookup Lookup) error {
 	for _, match := range plainVariable.FindAllStringSubmatch(text, -1) {
 		name := match[1]
-		if value, isSet := lookup(name); isSet && value == "" {
+		value, isSet, _ := lookup.Read(name) // expand reports the error
+		if isSet && value == "" {
 			return fmt.Errorf("must not contain an empty variable, got ${%s}; "+
 				"give it a value, or write ${%s:-} if it may be empty", name, name)
 		}

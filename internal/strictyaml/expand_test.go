@@ -12,7 +12,7 @@ func TestExpand(t *testing.T) {
 		t.Helper()
 		t.Run(testutil.CaseName(text), func(t *testing.T) {
 			t.Helper()
-			got, err := expand(text, env("A", "1", "B", ""))
+			got, err := expand(text, env("A", "1", "B", "").Read)
 			if err != nil || got != want {
 				t.Errorf("expand(%q) = %q, %v, want %q", text, got, err, want)
 			}

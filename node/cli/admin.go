@@ -15,6 +15,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
+	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
 )
 
 const (
@@ -42,7 +43,13 @@ func (a *app) call(method, path string, body, result any) (json.RawMessage, erro
 	if err != nil || req.URL.Host == "" || req.URL.Scheme != "http" && req.URL.Scheme != "https" {
 		return nil, usageError("--admin: must be HOST:PORT or an http or https URL, got %q", a.admin)
 	}
-	req.Header.Set("Authorization", "Bearer "+os.Getenv("ADMIN_TOKEN"))
+
+	token, _, err := strictyaml.Lookup(os.LookupEnv).Read("ADMIN_TOKEN")
+	if err != nil {
+		return nil, err
+	}
+	req.Header.Set("Authorization", "Bearer "+token)
+
 	// After a redirect, such as a proxy sends for https, a POST would become a GET and seem to succeed.
 	noRedirect := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 	resp, err := (&http.Client{Timeout: adminTimeout, CheckRedirect: noRedirect}).Do(req)
@@ -55,7 +62,7 @@ func (a *app) call(method, path string, body, result any) (json.RawMessage, erro
 	text, err := io.ReadAll(io.LimitReader(resp.Body, maxResponse))
 	// A proxy can respond instead of the node: with an error in JSON, or with a login page and the status 200.
 	if err == nil && (resp.StatusCode/100 != 2 || result != nil && resp.Header.Get("Content-Type") != "application/json") {
-		return nil, a.explainRefusal(resp, text)
+		return nil, a.explainRefusal(resp, text, token)
 	}
 	if err == nil && result != nil {
 		err = json.Unmarshal(text, result)
@@ -68,12 +75,12 @@ func (a *app) call(method, path string, body, result any) (json.RawMessage, erro
 
 // explainRefusal returns the errors in a response of the admin port, in the terms of the command line. Any other body
 // is from a proxy.
-func (a *app) explainRefusal(resp *http.Response, body []byte) error {
+func (a *app) explainRefusal(resp *http.Response, body []byte, token string) error {
 	var problem struct{ Errors []check.FieldError }
 	switch {
 	case json.Unmarshal(body, &problem) != nil || len(problem.Errors) == 0 || problem.Errors[0].Text == "":
 		return fmt.Errorf("%s responded with %s: %s", a.admin, resp.Status, bytes.TrimSpace(body))
-	case resp.StatusCode == http.StatusUnauthorized && os.Getenv("ADMIN_TOKEN") == "":
+	case resp.StatusCode == http.StatusUnauthorized && token == "":
 		return fmt.Errorf("%s needs an admin token; set ADMIN_TOKEN", a.admin)
 	case resp.StatusCode == http.StatusUnauthorized:
 		return fmt.Errorf("%s does not accept the token in ADMIN_TOKEN", a.admin)

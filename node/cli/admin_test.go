@@ -192,6 +192,7 @@ func TestReports(t *testing.T) {
 		}
 	}
 	expect(t, nil, 1, `needs an admin token; set ADMIN_TOKEN`, "status", "--admin", o.Admin)
+	expect(t, []string{"ADMIN_TOKEN_FILE=/missing"}, 1, `ADMIN_TOKEN_FILE must name a readable file`, "status")
 	expect(t, []string{"ADMIN_TOKEN=wrong"}, 1, `does not accept the token in ADMIN_TOKEN`, "status", "--admin", o.Admin)
 }
 

@@ -14,7 +14,7 @@ func diffOf(t *testing.T, before, after string) Difference {
 		if !strings.Contains(text, "jwt:") {
 			text += "\njwt: {secret: first}"
 		}
-		cfg, err := Parse([]byte(text), func(string) (string, bool) { return "hunter2", true })
+		cfg, err := Parse([]byte(text), env("KEY", "hunter2"))
 		if err != nil {
 			t.Fatal(err)
 		}
