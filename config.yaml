@@ -26,26 +26,7 @@ jwt:
   secret: ["${JWT_SECRET:-change-me-in-production}", "${JWT_SECOND_SECRET:-}"]   # the second one is for rotation
   issuer: "api-gateway"
 
-# The sections below belong to this node. Most changes to them need a restart.
+log: {skip_probes: true}
 
-server:
-  host: "${GATEWAY_HOST:-0.0.0.0}"
-  port: ${PORT:-8080}
-  trusted_proxies: ["${TRUSTED_PROXIES:-}"]              # load balancers that may send X-Forwarded-For
-  drain_delay_ms: ${DRAIN_DELAY_MS:-2000}                # at shutdown, /ready fails for this long before the port closes
-admin:
-  host: "${ADMIN_HOST:-127.0.0.1}"
-  port: ${ADMIN_PORT:-9901}
-  allowed_hosts: ["${ADMIN_HOSTS:-}"]                    # DNS names under which browsers open the cluster page
-  token: "${ADMIN_TOKEN:-}"                              # empty: read-only, and only on loopback
-redis:
-  addrs: ["${REDIS_ADDR:-}"]                             # empty: rate limits are counted in memory
-  password: "${REDIS_PASSWORD:-}"
-  timeout_ms: 50                                         # if Redis takes longer, local limits decide
-  min_nodes: "${MIN_NODES:-1}"                           # without Redis, limits are divided by at least this many nodes
-cluster:
-  bind: "${CLUSTER_BIND:-}"                              # empty: a single node
-  join: ["${CLUSTER_JOIN:-}"]
-  secret_key: "${CLUSTER_SECRET_KEY:-}"
-log: {level: "${LOG_LEVEL:-info}", access: "${LOG_ACCESS:-all}", skip_probes: true}
-otel: {endpoint: "${OTEL_ENDPOINT:-}", sample_ratio: "${OTEL_SAMPLE_RATIO:-}"}
+# Ports, Redis, the cluster, trusted proxies and the admin token come from environment variables, which Docker Compose
+# sets: see docs/reference/environment.md. Without them, this is a single node on port 8080.

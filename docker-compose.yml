@@ -91,6 +91,7 @@ services:
     extra_hosts: ["host.docker.internal:host-gateway"]  # for upstreams on the Docker host
     # With the line GATEWAY_ENV_FILE=.env in .env, config.yaml can use all variables of that file.
     env_file: ["${GATEWAY_ENV_FILE:-deploy/empty.env}"]
+    # Most of these are the defaults of keys that config.yaml omits, see docs/reference/environment.md.
     environment:
       # nginx needs these addresses, whatever env_file says. There, ADMIN_PORT means the port on the Docker host.
       GATEWAY_HOST: 0.0.0.0
@@ -109,7 +110,7 @@ services:
       OTEL_SAMPLE_RATIO: ${OTEL_SAMPLE_RATIO:-1}
       USERS_UPSTREAM: ${USERS_UPSTREAM:-http://users-service:8080}
       PUBLIC_UPSTREAM: ${PUBLIC_UPSTREAM:-http://public-service:8080}
-      # Without a value, config.yaml has the default.
+      # These are passed on only if you set them.
       ADMIN_HOSTS:
       DRAIN_DELAY_MS:
       JWT_SECOND_SECRET:

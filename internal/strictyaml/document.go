@@ -24,6 +24,9 @@ type Position struct {
 	IsOff        bool // the value is a section that is switched off
 	IsUnknown    bool // the value is a placeholder, see [Options.AllowsUnset]
 	Key          *Key // only of a placeholder
+
+	// Variable is the origin of a value that is not in the file and so has no line, see [Document.DecodeDefault].
+	Variable string
 }
 
 // Document is the text of a file and the positions of its values.
@@ -151,7 +154,7 @@ func (d *Document) Unknown() (paths []string) {
 
 // position returns where a value is written. A missing value has the position of its section.
 func (d *Document) position(path string) (p Position, isInherited bool) {
-	for at := path; at != "" && p.Line == 0; at = parentPath(at) {
+	for at := path; at != "" && p.Line == 0 && p.Variable == ""; at = parentPath(at) {
 		if origin, ok := d.origins[at]; ok {
 			p, _ = d.position(origin + path[len(at):])
 			return p, true
@@ -233,6 +236,9 @@ func (d *Document) Locate(err error) error {
 		if e.Line == 0 {
 			at := d.Position(e.Path)
 			e.Line, e.Column = at.Line, at.Column
+			if at.Variable != "" {
+				e.Text += " (from the environment variable " + at.Variable + ")"
+			}
 		}
 		if e.Line > 0 && e.Line <= len(d.lines) {
 			e.Source = strings.TrimRight(d.lines[e.Line-1], "\r")

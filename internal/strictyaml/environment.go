@@ -1,9 +1,15 @@
 package strictyaml
 
 import (
+	"errors"
 	"fmt"
 	"os"
+	"reflect"
 	"strings"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 )
 
 // Lookup returns the value of an environment variable, as [os.LookupEnv] does.
@@ -35,4 +41,34 @@ func (lookup Lookup) Read(name string) (value string, isSet bool, err error) {
 		return "", false, fmt.Errorf("%s must name a file with a value, got the empty file %s", fileVariable, path)
 	}
 	return value, true, nil
+}
+
+// DecodeDefault makes an environment variable the default of the key at path, whose value dst points to. It leaves dst
+// unchanged if the key is written, if its section is off, or if the variable is unset or empty.
+//
+// [Document.IsSet] stays false for the key, and [Document.Locate] names the variable in its errors.
+func (d *Document) DecodeDefault(path, variable string, dst any, options Options) error {
+	section := d.Position(parentPath(path))
+	if _, isWritten := d.Positions[path]; isWritten || section.IsOff {
+		return nil
+	}
+
+	decoder := newDecoder(newDocument(nil), options)
+	value, isSet, err := decoder.options.Lookup.Read(variable)
+	if err != nil {
+		return check.Section(path, err)
+	}
+
+	if !isSet || value == "" {
+		if options.AllowsUnset {
+			// The real environment may have the variable, so the keys that need this one may have an effect.
+			d.Positions[path] = Position{Line: section.Line, Column: section.Column, IsEmpty: true, HasVariable: true}
+		}
+		return nil
+	}
+
+	d.Positions[path] = Position{IsEmpty: true, HasVariable: true, Variable: variable}
+	node := &yaml.Node{Kind: yaml.ScalarNode, Value: "${" + variable + "}"}
+	decoder.decodeValue(node, reflect.ValueOf(dst).Elem(), path)
+	return errors.Join(decoder.errs...)
 }

@@ -30,13 +30,16 @@ func (a *app) runCommand() *cobra.Command {
 
 func (a *app) serveFile([]string) error { return a.serve(node.Options{Path: a.config}) }
 
-// proxyConfig leaves all paths to the upstream. It has no admin port, so that several proxies can run.
+// proxyConfig leaves all paths to the upstream. It has no admin port and joins no cluster, whatever the environment
+// says, so that several proxies can run.
 const proxyConfig = `server:
   host: %q
   port: %d
   drain_delay_ms: 0
   builtin: off
 admin: off
+redis: off
+cluster: off
 routes: [{path: "/*", upstream: %q%s}]
 `
 

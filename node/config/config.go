@@ -221,6 +221,7 @@ func parseConfig(contents file.Contents, options strictyaml.Options, prepare fun
 	}
 	inherited := cfg.inherit(source)
 	err = source.Join(err, cfg.rejectNulls()) // before the api_keys_file, which can have them
+	err = errors.Join(err, cfg.applyEnvironment(options))
 	included := cfg.includeAPIKeys(contents, options)
 	cfg.applyDefaults()
 	further := prepare(&cfg)

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-func writeSecret(t *testing.T, contents string) string {
+func writeTempFile(t *testing.T, contents string) string {
 	t.Helper()
 
 	path := filepath.Join(t.TempDir(), "secret")
@@ -25,10 +25,10 @@ func TestVariableIsReadFromFile(t *testing.T) {
 	const text = `jwt: {secret: ["${KEY:-a-default}"], issuer: "${KEY}"}`
 
 	for name, variables := range map[string][]string{
-		"no line break":   {"KEY_FILE", writeSecret(t, value)},
-		"line break":      {"KEY_FILE", writeSecret(t, value+"\n")},
-		"Windows":         {"KEY_FILE", writeSecret(t, value+"\r\n")},
-		"empty variable":  {"KEY_FILE", writeSecret(t, value), "KEY", ""},
+		"no line break":   {"KEY_FILE", writeTempFile(t, value)},
+		"line break":      {"KEY_FILE", writeTempFile(t, value+"\n")},
+		"Windows":         {"KEY_FILE", writeTempFile(t, value+"\r\n")},
+		"empty variable":  {"KEY_FILE", writeTempFile(t, value), "KEY", ""},
 		"empty file name": {"KEY_FILE", "", "KEY", value},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -51,9 +51,9 @@ func TestUnusableFileOfVariableIsAnError(t *testing.T) {
 	t.Parallel()
 
 	for want, variables := range map[string][]string{
-		"only one of KEY and KEY_FILE may have a value": {"KEY_FILE", writeSecret(t, "hidden"), "KEY", "hidden"},
+		"only one of KEY and KEY_FILE may have a value": {"KEY_FILE", writeTempFile(t, "hidden"), "KEY", "hidden"},
 		"KEY_FILE must name a readable file":            {"KEY_FILE", "/does/not/exist"},
-		"KEY_FILE must name a file with a value":        {"KEY_FILE", writeSecret(t, "\n")},
+		"KEY_FILE must name a file with a value":        {"KEY_FILE", writeTempFile(t, "\n")},
 	} {
 		t.Run(want, func(t *testing.T) {
 			_, err := Parse([]byte(`jwt: {secret: ["${KEY:-a-default}"]}`), env(variables...))

@@ -205,6 +205,7 @@ func (n names) addFromSource(t *testing.T) {
 		{"error", "node/pipeline/middleware/*.go", `Code: +"([\w-]+)"`},
 		{"exit-code", "node/cli/*.go", `\bexit[A-Z]\w+ += (\d+)`},
 		{"variable", "node/*/*.go", variable},
+		{"variable", "node/config/environment.go", `variable: "([A-Z_]+)"`},
 		{"variable", "internal/term/*.go", `"(NO_COLOR)"`},
 		{"variable", "telemetry/*.go", variable},
 	} {

@@ -170,7 +170,7 @@ func balance(t *testing.T, nodes []*harness.Node) string {
 
 // longTimeouts changes config.yaml so that a busy machine causes no errors.
 var longTimeouts = strings.NewReplacer(
-	"timeout_ms: 50 ", "timeout_ms: 1000 ",
+	"\nlog:", "\nredis: {timeout_ms: 1000}\nlog:",
 	"\n    timeout_ms: 5000", "\n    timeout_ms: 600000",
 	"\n    timeout_ms: 3000", "\n    timeout_ms: 600000\n    retry: {attempts: 5}",
 )

@@ -183,7 +183,7 @@ func (s *stack) adaptConfig() {
 	s.replace("config.yaml",
 		`{rps: 100, burst: 150, key_by: "user"}`, `{rps: 5000, key_by: "user"}`,
 		`{rps: 200, burst: 250, key_by: "ip"}`, fmt.Sprintf(`{rate: 1, per: "hour", burst: %d, key_by: "ip", strict: true}`, burst),
-		"timeout_ms: 50 ", "timeout_ms: 1000 ",
+		"\nlog:", "\nredis: {timeout_ms: 1000}\nlog:",
 		// Connecting to the upstream has a separate timeout, which may still expire.
 		"retry: {attempts: 3,", "breaker: {failures: 1000}\n    retry: {attempts: 10, budget_ratio: 1,",
 		"timeout_ms: 5000\n", "timeout_ms: 60000\n",

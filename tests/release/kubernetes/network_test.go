@@ -48,13 +48,9 @@ func TestSelectorsMatchPods(t *testing.T) {
 	}
 }
 
-// The pod's ports match its configuration, and the defaults of the shipped config.yaml.
+// The pod's ports match its configuration, and the defaults of the gateway.
 func TestPortsMatchConfiguration(t *testing.T) {
 	t.Parallel()
-	shipped, err := os.ReadFile("../../../config.yaml")
-	if err != nil {
-		t.Fatal(err)
-	}
 	o := build(t)
 	_, c := o.pod(t)
 	cfg := o.config(t)
@@ -70,11 +66,8 @@ func TestPortsMatchConfiguration(t *testing.T) {
 	if !slices.Equal(got, want) {
 		t.Errorf("the container's ports are %q, the configuration's %q", got, want)
 	}
-	for name, n := range map[string]int64{"PORT": cfg.Server.Port, "ADMIN_PORT": cfg.Admin.Port} {
-		found := regexp.MustCompile(`\$\{` + name + `:-(\d+)\}`).FindSubmatch(shipped)
-		if found == nil || string(found[1]) != port(n) {
-			t.Errorf("%s of the shipped config.yaml is %q, here %d", name, found, n)
-		}
+	if cfg.Server.Port != 8080 || cfg.Admin.Port != 9901 {
+		t.Errorf("got the ports %d and %d, want 8080 and 9901", cfg.Server.Port, cfg.Admin.Port)
 	}
 	if want := "gateway-gossip:" + gossip; !slices.Equal(cfg.Cluster.Join, []string{want}) {
 		t.Errorf("cluster.join is %q, want the headless Service %s", cfg.Cluster.Join, want)

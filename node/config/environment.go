@@ -1,0 +1,76 @@
+package config
+
+import (
+	"errors"
+
+	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
+)
+
+// environmentDefault is a key whose default comes from an environment variable.
+type environmentDefault struct {
+	key      string
+	variable string
+	field    any // points to the value of the key
+
+	// isReplaced is true if the file decides the same thing with another key.
+	isReplaced bool
+}
+
+// environmentDefaults lists the settings that connect a node to its deployment. Docker Compose sets their variables, so
+// a file that has only routes still gives a cluster. All of them are in local sections.
+func (c *Config) environmentDefaults() []environmentDefault {
+	hasRedisURL := c.Redis.URL != ""
+	isSingleNode := c.source.IsSet("cluster.bind") && c.Cluster.Bind == ""
+
+	// Beside named administrators, ADMIN_TOKEN is probably somebody's own token for the command line, or the public
+	// default of Docker Compose. Neither may get the role admin.
+	hasAdministrators := c.source.IsSet("admin.tokens")
+
+	return []environmentDefault{
+		{key: "server.host", variable: "GATEWAY_HOST", field: &c.Server.Host},
+		{key: "server.port", variable: "PORT", field: &c.Server.Port},
+		{key: "server.trusted_proxies", variable: "TRUSTED_PROXIES", field: &c.Server.TrustedProxies},
+		{key: "server.drain_delay_ms", variable: "DRAIN_DELAY_MS", field: &c.Server.DrainDelayMS},
+
+		{key: "admin.host", variable: "ADMIN_HOST", field: &c.Admin.Host},
+		{key: "admin.port", variable: "ADMIN_PORT", field: &c.Admin.Port},
+		{key: "admin.allowed_hosts", variable: "ADMIN_HOSTS", field: &c.Admin.AllowedHosts},
+		{key: "admin.token", variable: "ADMIN_TOKEN", field: &c.Admin.Token, isReplaced: hasAdministrators},
+
+		{key: "redis.addrs", variable: "REDIS_ADDR", field: &c.Redis.Addrs, isReplaced: hasRedisURL},
+		{key: "redis.password", variable: "REDIS_PASSWORD", field: &c.Redis.Password, isReplaced: hasRedisURL},
+		{key: "redis.min_nodes", variable: "MIN_NODES", field: &c.Redis.MinNodes},
+
+		{key: "cluster.bind", variable: "CLUSTER_BIND", field: &c.Cluster.Bind},
+		{key: "cluster.join", variable: "CLUSTER_JOIN", field: &c.Cluster.Join, isReplaced: isSingleNode},
+		{key: "cluster.secret_key", variable: "CLUSTER_SECRET_KEY", field: &c.Cluster.SecretKey},
+
+		{key: "log.level", variable: "LOG_LEVEL", field: &c.Log.Level},
+		{key: "log.access", variable: "LOG_ACCESS", field: &c.Log.Access},
+
+		{key: "otel.endpoint", variable: "OTEL_ENDPOINT", field: &c.Otel.Endpoint},
+		{key: "otel.sample_ratio", variable: "OTEL_SAMPLE_RATIO", field: &c.Otel.SampleRatio},
+	}
+}
+
+// applyEnvironment gives omitted keys the values of their variables. The error joins all problems.
+func (c *Config) applyEnvironment(options strictyaml.Options) error {
+	var errs []error
+	for _, setting := range c.environmentDefaults() {
+		if !setting.isReplaced {
+			errs = append(errs, c.source.DecodeDefault(setting.key, setting.variable, setting.field, options))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// FromEnvironment maps each omitted key whose value came from the environment to the name of its variable.
+func (c *Config) FromEnvironment() map[string]string {
+	variables := map[string]string{}
+	for _, setting := range c.environmentDefaults() {
+		if variable := c.source.Position(setting.key).Variable; variable != "" {
+			variables[setting.key] = variable
+		}
+	}
+	return variables
+}
