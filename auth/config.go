@@ -167,6 +167,8 @@ func (c Config) weakSecretReason(key secret.String) string {
 		return ""
 	case key == DevSecret:
 		return "is the public default"
+	case key.GuessableReason() != "":
+		return key.GuessableReason()
 	case len(key) < shortest:
 		return fmt.Sprintf("is shorter than %d bytes (%d)", shortest, len(key))
 	}

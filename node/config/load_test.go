@@ -45,6 +45,39 @@ func TestWeakSecretIsRejectedInProduction(t *testing.T) {
 	f("jwt: {issuer: api-gateway, public_key_file: /does/not/exist, algorithms: [RS256]}", "", "jwt.public_key_file: ")
 }
 
+func TestGuessableSecretIsRejectedInProduction(t *testing.T) {
+	t.Parallel()
+
+	files := map[string]string{
+		"jwt.secret":         "jwt: {secret: %q}",
+		"admin.token":        "admin: {token: %q}",
+		"cluster.secret_key": "cluster: {secret_key: [a-key-that-is-long-enough, %q]}",
+		"redis.password":     "redis: {addrs: 'redis:6379', password: %q}",
+	}
+	reasons := map[string]string{
+		"your-secret-key-change-in-production":   "is a placeholder",
+		"YOUR_SECRET_CHANGE_THIS_IN_PRODUCTION":  "is a placeholder",
+		"file:///run/secrets/gateway_jwt_secret": "is the path of a file",
+		"/run/secrets/admin_token":               "is the path of a file",
+	}
+	for key, format := range files {
+		for value, reason := range reasons {
+			t.Run(testutil.CaseName(key, value), func(t *testing.T) {
+				text := fmt.Appendf(nil, format, value)
+				if _, err := loadText(text, env()); err != nil {
+					t.Errorf("in development: %v", err)
+				}
+
+				_, err := loadText(text, env("GATEWAY_ENV", "production"))
+				want := key + ": must be strong when GATEWAY_ENV=production: " + reason
+				if !strings.HasPrefix(fmt.Sprint(err), want) {
+					t.Errorf("got %v, want %s", err, want)
+				}
+			})
+		}
+	}
+}
+
 func TestDefaultsOfAnIssuerFollowFromItsKeys(t *testing.T) {
 	t.Parallel()
 	f := func(jwt, want string) {
