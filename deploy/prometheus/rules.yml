@@ -133,13 +133,17 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} rejected its changed configuration and keeps the current one"
 
+      # Separate nodes and equal halves agree on the size of the cluster, so compare it with the nodes that are scraped.
+      # Clusters that share a Prometheus must differ in the label cluster or namespace.
       - alert: GatewayPartitioned
-        expr: min(gateway_cluster_nodes) != max(gateway_cluster_nodes)
+        expr: |
+          min by (cluster, namespace) (gateway_cluster_nodes) < count by (cluster, namespace) (gateway_cluster_nodes)
+            or min by (cluster, namespace) (gateway_cluster_nodes) < max by (cluster, namespace) (gateway_cluster_nodes)
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: the nodes report different cluster sizes
-          description: The network between them may be partitioned. Without Redis, the cluster then admits more than the limits.
+          summary: some nodes do not know each other
+          description: Check cluster.join and the network between them. Without Redis, they can admit more than the limits.
 
       - alert: GatewayPeerRejected
         expr: sum by (instance, reason) (increase(gateway_cluster_rejected_total[5m])) > 0

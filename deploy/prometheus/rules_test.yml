@@ -309,11 +309,43 @@ tests:
     alert_rule_test:
       - eval_time: 2m
         alertname: GatewayPartitioned
-        exp_alerts:
+        exp_alerts: &partitioned
           - exp_labels: {severity: "warning"}
             exp_annotations:
-              summary: "the nodes report different cluster sizes"
-              description: "The network between them may be partitioned. Without Redis, the cluster then admits more than the limits."
+              summary: "some nodes do not know each other"
+              description: "Check cluster.join and the network between them. Without Redis, they can admit more than the limits."
+  - name: GatewayPartitioned fires for nodes that are all alone
+    interval: 15s
+    input_series:
+      - {series: 'gateway_cluster_nodes{instance="a"}', values: '1x20'}
+      - {series: 'gateway_cluster_nodes{instance="b"}', values: '1x20'}
+      - {series: 'gateway_cluster_nodes{instance="c"}', values: '1x20'}
+    alert_rule_test:
+      - {eval_time: 2m, alertname: GatewayPartitioned, exp_alerts: *partitioned}
+  - name: GatewayPartitioned fires for equal halves
+    interval: 15s
+    input_series:
+      - {series: 'gateway_cluster_nodes{instance="a"}', values: '2x20'}
+      - {series: 'gateway_cluster_nodes{instance="b"}', values: '2x20'}
+      - {series: 'gateway_cluster_nodes{instance="c"}', values: '2x20'}
+      - {series: 'gateway_cluster_nodes{instance="d"}', values: '2x20'}
+    alert_rule_test:
+      - {eval_time: 2m, alertname: GatewayPartitioned, exp_alerts: *partitioned}
+  - name: GatewayPartitioned fires if one node has lost a node that is not scraped
+    interval: 15s
+    input_series:
+      - {series: 'gateway_cluster_nodes{instance="a"}', values: '3x20'}
+      - {series: 'gateway_cluster_nodes{instance="b"}', values: '2x20'}
+    alert_rule_test:
+      - {eval_time: 2m, alertname: GatewayPartitioned, exp_alerts: *partitioned}
+  - name: GatewayPartitioned keeps quiet for separate clusters
+    interval: 15s
+    input_series:
+      - {series: 'gateway_cluster_nodes{instance="a", namespace="shop"}', values: '2x20'}
+      - {series: 'gateway_cluster_nodes{instance="b", namespace="shop"}', values: '2x20'}
+      - {series: 'gateway_cluster_nodes{instance="c", namespace="staging"}', values: '1x20'}
+    alert_rule_test:
+      - {eval_time: 2m, alertname: GatewayPartitioned, exp_alerts: []}
   - name: GatewayPartitioned keeps quiet
     interval: 15s
     input_series:
