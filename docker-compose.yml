@@ -30,6 +30,7 @@ services:
       - "${GRPC_PORT:-8081}:81"  # gRPC
       - "127.0.0.1:${ADMIN_PORT:-9901}:9901"  # the cluster page
     depends_on: {gateway: {condition: service_healthy}}
+    mem_limit: 1280m  # for worker_connections in nginx.main
     stop_signal: SIGQUIT  # finishes requests in progress
     user: "101:101"
     tmpfs: ["/tmp", "/run:uid=101,gid=101", "/var/cache/nginx:uid=101,gid=101", "/var/lib/nginx:uid=101,gid=101"]

@@ -34,6 +34,7 @@ func TestLoadBalancersChooseNodeByUser(t *testing.T) {
 				replace = append(replace, fmt.Sprintf("10.0.0.1%d:8080", i+1), n.Addr)
 			}
 			startProxy(t, b.addr, wrap(strings.NewReplacer(replace...).Replace(config)), program, args...)
+			checkLargeHeaders(t, b.addr)
 			b.check()
 		})
 	}
@@ -79,7 +80,8 @@ jwt_cookie: session
 api_keys:
 %sroutes:
   - {path: "/*", upstream: %q, response_headers: {set: {X-Node: "%d"}}}
-`, server, harness.Secret, keys, upstream.URL, i)))
+  - {path: "/login", upstream: %q}
+`, server, harness.Secret, keys, upstream.URL, i, startLargeLogin(t))))
 	}
 	return b
 }
