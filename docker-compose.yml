@@ -37,7 +37,7 @@ services:
     volumes: ["./deploy/nginx:/etc/nginx/conf.d:ro"]  # the directory, so that a reload sees a replaced file
     # The gateways trust X-Forwarded-For only from this address (TRUSTED_PROXIES below). Clients on this machine
     # have the address of the bridge, so that must not be trusted.
-    networks: {default: {ipv4_address: 172.28.255.10}}
+    networks: {default: {ipv4_address: "${SUBNET_PREFIX:-172.28}.255.10"}}
     healthcheck:
       test: ["CMD", "wget", "-q", "-O", "/dev/null", "http://127.0.0.1/nginx-health"]
       interval: 5s
@@ -80,7 +80,7 @@ services:
   # the upstreams.
   gateway:
     <<: *common
-    image: gateway:dev  # a fixed name: if it changed, scaling would replace the running gateways
+    image: ${GATEWAY_IMAGE:-gateway:dev}  # a fixed name: if it changed, scaling would replace the running gateways
     build: {<<: *build, target: gateway}
     expose: ["8080"]
     depends_on:
@@ -100,22 +100,27 @@ services:
       ADMIN_HOST: 0.0.0.0
       ADMIN_PORT: "9901"
       GATEWAY_ENV: ${GATEWAY_ENV:-development}
+      GATEWAY_ENV_FILE: ""  # it is for Compose, and not a file with the value of GATEWAY_ENV
       ADMIN_TOKEN: ${ADMIN_TOKEN:-open-the-cluster-page}
       REDIS_ADDR: ${REDIS_ADDR:-redis:6379}
       CLUSTER_BIND: 0.0.0.0:7946
       CLUSTER_JOIN: gateway:7946
       # Create your own: head -c 32 /dev/urandom | base64
       CLUSTER_SECRET_KEY: ${CLUSTER_SECRET_KEY:-development-only-gossip-key}
-      TRUSTED_PROXIES: 172.28.255.0/24
+      TRUSTED_PROXIES: ${SUBNET_PREFIX:-172.28}.255.0/24
       OTEL_ENDPOINT: ${OTEL_ENDPOINT:-jaeger:4318}
       OTEL_SAMPLE_RATIO: ${OTEL_SAMPLE_RATIO:-1}
       USERS_UPSTREAM: ${USERS_UPSTREAM:-http://users-service:8080}
       PUBLIC_UPSTREAM: ${PUBLIC_UPSTREAM:-http://public-service:8080}
       # These are passed on only if you set them.
       ADMIN_HOSTS:
+      ADMIN_TOKEN_FILE:
+      CLUSTER_SECRET_KEY_FILE:
       DRAIN_DELAY_MS:
       JWT_SECOND_SECRET:
+      JWT_SECOND_SECRET_FILE:
       JWT_SECRET:
+      JWT_SECRET_FILE:
       LOG_ACCESS:
       LOG_LEVEL:
       MIN_NODES:
@@ -214,7 +219,7 @@ services:
 
 networks:
   default:
-    ipam: {config: [{subnet: 172.28.0.0/16}]}
+    ipam: {config: [{subnet: "${SUBNET_PREFIX:-172.28}.0.0/16"}]}  # a second project needs another prefix
 
 volumes:
   # In memory. It belongs to the user of the config service.

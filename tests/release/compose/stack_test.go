@@ -43,23 +43,30 @@ func startStack(t *testing.T) *stack {
 	t.Helper()
 	s := newStack(t, "gatewaytest", 0)
 	s.run(documented(t, "README.md", "docker compose up"))
+	s.waitForNginx()
+	return s
+}
+
+// waitForNginx waits until the stack serves requests, and sets its URLs.
+func (s *stack) waitForNginx() {
+	s.t.Helper()
 	s.URL, s.adminURL = s.published("nginx", "80"), s.published("nginx", "9901")
-	testutil.Eventually(t, "nginx forwards requests to a gateway", func() bool { return isReady(s.URL) })
+	testutil.Eventually(s.t, "nginx forwards requests to a gateway", func() bool { return isReady(s.URL) })
 	// On a busy machine, the program that publishes ports on this machine closes some connections. So the tests
 	// connect to the container, if its network is reachable from here.
 	if direct := "http://" + s.address(s.containers("nginx")[0]); isReady(direct) {
 		s.URL, s.adminURL = direct, direct+":9901"
 	}
-	return s
 }
 
 // newStack prepares a project without starting it. Projects that run at the same time need different names and numbers,
-// 0 or 1.
+// 0 to 2.
 func newStack(t *testing.T, name string, number int) *stack {
 	t.Helper()
 	s := &stack{t: t, dir: t.TempDir(), project: fmt.Sprint(name, os.Getpid()), subnet: freeSubnet(number)}
 	s.env = append(os.Environ(), "COMPOSE_PROJECT_NAME="+s.project, "ADMIN_TOKEN="+adminToken, "JWT_SECRET="+harness.Secret,
-		"VERSION="+newVersion, "HEALTH_TIMEOUT=600")
+		"VERSION="+newVersion, "HEALTH_TIMEOUT=600",
+		"SUBNET_PREFIX="+strings.TrimSuffix(s.subnet, "."), "GATEWAY_IMAGE="+s.project+"_gateway")
 	s.copyFiles()
 	s.adaptCompose()
 	s.adaptConfig()
@@ -153,8 +160,6 @@ func (s *stack) adaptCompose() {
 	s.t.Helper()
 	s.replace("docker-compose.yml",
 		`"${GATEWAY_PORT:-8080}:80"`, `"80"`, `"${GRPC_PORT:-8081}:81"`, `"81"`, "127.0.0.1:${ADMIN_PORT:-9901}:", "127.0.0.1::", "127.0.0.1:${PROMETHEUS_PORT:-9090}:", "127.0.0.1::", // free ports
-		"172.28.", s.subnet,
-		"    image: gateway:dev ", "    # ", // the default contains the name of the project
 		"context: .", "context: "+buildContext(),
 		"\n  prometheus-data:\n", "\n  prometheus-data: {driver_opts: {type: tmpfs, device: tmpfs, o: 'uid=65534'}}\n",
 		"interval: 5s", "interval: 1h", "interval: 1s", "interval: 3s", // no test waits for these health checks, except for the last
@@ -166,11 +171,11 @@ func (s *stack) adaptCompose() {
 }
 
 // freeSubnet returns the first half of the addresses of an IPv4 network that this machine does not
-// use. The numbers 0 and 1 never get the same one.
+// use. The numbers 0 to 2 never get the same one.
 func freeSubnet(number int) string {
 	inUse, _ := net.InterfaceAddrs() // none: Docker checks it too
 	for i := os.Getpid(); ; i++ {
-		subnet := fmt.Sprintf("10.%d.", 100+i%75*2+number)
+		subnet := fmt.Sprintf("10.%d.", 100+i%50*3+number)
 		if !slices.ContainsFunc(inUse, func(a net.Addr) bool { return strings.HasPrefix(a.String(), subnet) }) {
 			return subnet
 		}
