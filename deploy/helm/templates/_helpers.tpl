@@ -37,6 +37,31 @@ enableServiceLinks: false  # variables of Services must not change the configura
 {{- end }}
 {{- end }}
 
+{{- /* The fields that the containers of the gateway and of its check have in common. */}}
+{{- define "gateway.container" -}}
+image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+envFrom:
+  - secretRef: {name: {{ include "gateway.secret" . }}}
+  {{- with .Values.envFrom }}{{ toYaml . | nindent 2 }}{{ end }}
+resources: {{- toYaml .Values.resources | nindent 2 }}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+volumeMounts:
+  - {name: config, mountPath: /etc/gateway, readOnly: true}  # a subPath would not be updated
+  {{- with .Values.volumeMounts }}{{ toYaml . | nindent 2 }}{{ end }}
+{{- end }}
+
+{{- define "gateway.env" -}}
+- {name: GATEWAY_ENV, value: production}
+- {name: REDIS_ADDR, value: "{{ if .Values.redis.enabled }}{{ .Release.Name }}-redis:6379{{ else }}{{ .Values.redis.address }}{{ end }}"}
+- name: POD_IP
+  valueFrom: {fieldRef: {fieldPath: status.podIP}}
+{{- with .Values.env }}{{ toYaml . | nindent 0 }}{{ end }}
+{{- end }}
+
 {{- define "gateway.secret" -}}
 {{ .Values.existingSecret | default .Release.Name }}
 {{- end }}

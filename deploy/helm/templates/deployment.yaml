@@ -44,8 +44,7 @@ spec:
       {{- end }}
       containers:
         - name: gateway
-          image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          {{- include "gateway.container" . | nindent 10 }}
           args: ["-config", "/etc/gateway/config.yaml"]
           ports:
             - {name: http, containerPort: {{ $config.server.port }}}
@@ -54,20 +53,7 @@ spec:
             {{- end }}
             - {name: admin, containerPort: {{ $config.admin.port }}}
             - {name: gossip, containerPort: 7946}
-          env:
-            - {name: GATEWAY_ENV, value: production}
-            - {name: REDIS_ADDR, value: "{{ if .Values.redis.enabled }}{{ .Release.Name }}-redis:6379{{ else }}{{ .Values.redis.address }}{{ end }}"}
-            - name: POD_IP
-              valueFrom: {fieldRef: {fieldPath: status.podIP}}
-            {{- with .Values.env }}{{ toYaml . | nindent 12 }}{{ end }}
-          envFrom:
-            - secretRef: {name: {{ include "gateway.secret" . }}}
-            {{- with .Values.envFrom }}{{ toYaml . | nindent 12 }}{{ end }}
-          resources: {{- toYaml .Values.resources | nindent 12 }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
+          env: {{- include "gateway.env" . | nindent 12 }}
           startupProbe:
             httpGet: {path: /health, port: http, scheme: {{ $scheme }}}
             periodSeconds: 1
@@ -85,9 +71,6 @@ spec:
           lifecycle:
             # The pod serves requests until load balancers have noticed that it is terminating.
             preStop: {sleep: {seconds: 5}}
-          volumeMounts:
-            - {name: config, mountPath: /etc/gateway, readOnly: true}  # a subPath would not be updated
-            {{- with .Values.volumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:
         - name: config
           configMap: {name: {{ .Release.Name }}}
