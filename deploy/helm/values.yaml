@@ -55,6 +55,13 @@ service:
   loadBalancerSourceRanges: []
   ipFamilyPolicy: ""
 
+# The Service RELEASE-admin, with the admin port as 9901. Also add its callers to networkPolicy.metricsFrom.
+adminService:
+  enabled: false
+
+# More manifests, such as an Ingress. Their values can contain templates, such as "{{ .Release.Name }}".
+extraObjects: []
+
 # For the Prometheus Operator. It gets an admin token with the role viewer, METRICS_TOKEN in the Secret. An existingSecret needs that
 # key and METRICS_TOKEN_HASH: `gateway admins generate pod-monitor` prints both values.
 podMonitor:

@@ -41,9 +41,6 @@ enableServiceLinks: false  # variables of Services must not change the configura
 {{- define "gateway.container" -}}
 image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
 imagePullPolicy: {{ .Values.image.pullPolicy }}
-envFrom:
-  - secretRef: {name: {{ include "gateway.secret" . }}}
-  {{- with .Values.envFrom }}{{ toYaml . | nindent 2 }}{{ end }}
 resources: {{- toYaml .Values.resources | nindent 2 }}
 securityContext:
   allowPrivilegeEscalation: false
@@ -112,6 +109,13 @@ routes:
   {{- $viewer := dict "name" "pod-monitor" "role" "viewer" "hash" "${METRICS_TOKEN_HASH}" }}
   {{- $tokens := $config.admin.tokens | default list }}
   {{- $_ := set $config.admin "tokens" (append (kindIs "map" $tokens | ternary (list $tokens) $tokens) $viewer) }}
+{{- end }}
+{{- if .Values.adminService.enabled }}
+  {{- $hosts := $config.admin.allowed_hosts | default list | toStrings }}
+  {{- $name := print .Release.Name "-admin" }}
+  {{- $qualified := print $name "." .Release.Namespace }}
+  {{- $names := list $name $qualified (print $qualified ".svc") (print $qualified ".svc.cluster.local") }}
+  {{- $_ := set $config.admin "allowed_hosts" (concat $hosts $names) }}
 {{- end }}
 {{- toYaml $config }}
 {{- end }}

@@ -24,7 +24,7 @@ spec:
       labels: {{- merge (dict) .Values.podLabels (include "gateway.labels" . | fromYaml) | toYaml | nindent 8 }}
       annotations:
         # These settings cannot be reloaded, so changing them restarts the pods.
-        checksum/restart: {{ list .Values.redis.password .Values.podMonitor.enabled (include "gateway.minReplicas" .) (pick .Values.config "server" "admin" "redis" "cluster" "log" "otel") | toJson | sha256sum | trunc 8 | quote }}
+        checksum/restart: {{ list .Values.redis.password .Values.podMonitor.enabled .Values.adminService.enabled (include "gateway.minReplicas" .) (pick .Values.config "server" "admin" "redis" "cluster" "log" "otel") | toJson | sha256sum | trunc 8 | quote }}
         {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
       {{- include "gateway.podSpec" . | nindent 6 }}
@@ -54,6 +54,9 @@ spec:
             - {name: admin, containerPort: {{ $config.admin.port }}}
             - {name: gossip, containerPort: 7946}
           env: {{- include "gateway.env" . | nindent 12 }}
+          envFrom:
+            - secretRef: {name: {{ include "gateway.secret" . }}}
+            {{- with .Values.envFrom }}{{ toYaml . | nindent 12 }}{{ end }}
           startupProbe:
             httpGet: {path: /health, port: http, scheme: {{ $scheme }}}
             periodSeconds: 1

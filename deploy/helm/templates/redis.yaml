@@ -6,6 +6,7 @@ kind: PersistentVolumeClaim
 metadata:
   name: {{ .Release.Name }}-redis
   labels: {{- include "gateway.redisLabels" . | nindent 4 }}
+  annotations: {helm.sh/resource-policy: keep}  # it has the API keys of all customers
 spec:
   accessModes: [ReadWriteOnce]
   resources: {requests: {storage: {{ $volume.size | quote }}}}

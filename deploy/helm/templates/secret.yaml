@@ -5,6 +5,7 @@ kind: Secret
 metadata:
   name: {{ .Release.Name }}
   labels: {{- include "gateway.labels" . | nindent 4 }}
+  annotations: {helm.sh/resource-policy: keep}  # CLUSTER_SECRET_KEY decrypts the data in Redis and its backups
 type: Opaque
 data:
   {{- range list "JWT_SECRET" "ADMIN_TOKEN" "CLUSTER_SECRET_KEY" }}

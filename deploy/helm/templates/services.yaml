@@ -32,3 +32,15 @@ spec:
   selector: {{- include "gateway.selector" . | nindent 4 }}
   ports:
     - {name: gossip, port: 7946, targetPort: gossip}
+{{- if .Values.adminService.enabled }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name }}-admin
+  labels: {{- include "gateway.labels" . | nindent 4 }}
+spec:
+  selector: {{- include "gateway.selector" . | nindent 4 }}
+  ports:
+    - {name: admin, port: 9901, targetPort: admin, appProtocol: http}
+{{- end }}

@@ -26,6 +26,7 @@ func TestDocumentedCommandsMatchManifests(t *testing.T) {
 		`docker push registry.example.com/` + local,
 		`helm (install|upgrade) gateway deploy/helm --namespace gateway .*`,
 		`helm template gateway deploy/helm --namespace gateway .* --set existingSecret=gateway`,
+		`kubectl -n gateway logs job/gateway-check`,
 		`kubectl create namespace gateway`,
 		`kubectl -n gateway apply -f -`,
 		`kubectl -n gateway create secret generic gateway( --from-literal=\S+)+`,

@@ -23,11 +23,14 @@ func renderChart(values map[string]any) (*objects, error) {
 
 // renderChartAt is like renderChart for a directory or an archive.
 func renderChartAt(path string, values map[string]any) (*objects, error) {
+	return renderRelease(path, values, chartutil.ReleaseOptions{Name: "gateway", Namespace: "gateway", IsInstall: true})
+}
+
+func renderRelease(path string, values map[string]any, release chartutil.ReleaseOptions) (*objects, error) {
 	chart, err := loader.Load(path)
 	if err != nil {
 		return nil, err
 	}
-	release := chartutil.ReleaseOptions{Name: "gateway", Namespace: "gateway", IsInstall: true}
 	all, err := chartutil.ToRenderValues(chart, values, release, chartutil.DefaultCapabilities)
 	if err != nil {
 		return nil, err

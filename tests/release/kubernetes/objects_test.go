@@ -8,6 +8,7 @@ import (
 
 	appsv1 "k8s.io/api/apps/v1"
 	autoscalingv2 "k8s.io/api/autoscaling/v2"
+	batchv1 "k8s.io/api/batch/v1"
 	corev1 "k8s.io/api/core/v1"
 	networkingv1 "k8s.io/api/networking/v1"
 	policyv1 "k8s.io/api/policy/v1"
@@ -27,6 +28,8 @@ type objects struct {
 	policies    map[string]*networkingv1.NetworkPolicy
 	autoscalers map[string]*autoscalingv2.HorizontalPodAutoscaler
 	monitors    map[string]*podMonitor
+	jobs        map[string]*batchv1.Job
+	ingresses   map[string]*networkingv1.Ingress
 }
 
 // podMonitor belongs to the Prometheus Operator. TestPodMonitor checks its fields.
@@ -55,6 +58,10 @@ func (o *objects) add(kind, name string, text []byte) error {
 	switch kind {
 	case "apps/v1 Deployment":
 		return decode(&o.deployments, name, text)
+	case "batch/v1 Job":
+		return decode(&o.jobs, name, text)
+	case "networking.k8s.io/v1 Ingress":
+		return decode(&o.ingresses, name, text)
 	case "v1 Service":
 		return decode(&o.services, name, text)
 	case "v1 ConfigMap":

@@ -1,0 +1,77 @@
+{{- /*
+Runs gateway check before an upgrade changes anything. Running pods would reject an invalid configuration and go on, so
+the upgrade would seem to succeed, but no pod could start afterwards.
+
+Only a real upgrade renders the hook. In the output of helm template, it could run before the Secret exists.
+*/}}
+{{- if .Release.IsUpgrade }}
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ .Release.Name }}-check
+  labels: {{- include "gateway.labels" . | nindent 4 }}
+  annotations:
+    helm.sh/hook: pre-upgrade
+    helm.sh/hook-weight: "-1"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+data:
+  config.yaml: |
+    {{- include "gateway.config" . | nindent 4 }}
+---
+# Placeholders for the keys that the upgrade may add to the Secret of the chart, or empty there.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ .Release.Name }}-check-env
+  labels: {{- include "gateway.labels" . | nindent 4 }}
+  annotations:
+    helm.sh/hook: pre-upgrade
+    helm.sh/hook-weight: "-1"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+data:
+  METRICS_TOKEN_HASH: "sha256:{{ sha256sum "placeholder" }}"
+  REDIS_PASSWORD: "{{ if or .Values.redis.enabled .Values.redis.password }}placeholder{{ end }}"
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ .Release.Name }}-check
+  labels: {{- include "gateway.labels" . | nindent 4 }}
+  annotations:
+    helm.sh/hook: pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+spec:
+  backoffLimit: 0
+  ttlSecondsAfterFinished: 3600  # time to read the errors
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: gateway-check  # the Services must not select this pod
+        app.kubernetes.io/instance: {{ .Release.Name }}
+        {{- with .Values.commonLabels }}{{ toYaml . | nindent 8 }}{{ end }}
+      # The sidecar of a service mesh would keep the Job running.
+      annotations: {sidecar.istio.io/inject: "false", linkerd.io/inject: disabled}
+    spec:
+      {{- include "gateway.podSpec" . | nindent 6 }}
+      restartPolicy: Never
+      securityContext: {{- toYaml .Values.podSecurityContext | nindent 8 }}
+      {{- with (.Values.affinity).nodeAffinity }}
+      affinity: {nodeAffinity: {{ toJson . }}}
+      {{- end }}
+      containers:
+        - name: check
+          args: ["check", "/etc/gateway/config.yaml"]
+          {{- include "gateway.container" . | nindent 10 }}
+          env: {{- include "gateway.env" . | nindent 12 }}
+          envFrom:
+            - secretRef: {name: {{ include "gateway.secret" . }}}
+            {{- if not .Values.existingSecret }}
+            - configMapRef: {name: {{ .Release.Name }}-check-env}
+            {{- end }}
+            {{- with .Values.envFrom }}{{ toYaml . | nindent 12 }}{{ end }}
+      volumes:
+        - name: config
+          configMap: {name: {{ .Release.Name }}-check}
+        {{- with .Values.volumes }}{{ toYaml . | nindent 8 }}{{ end }}
+{{- end }}
