@@ -1,0 +1,83 @@
+package dns
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"net"
+	"net/netip"
+	"time"
+)
+
+// attemptDelay is how long an address may be silent before the next one is tried too (RFC 8305, section 5).
+const attemptDelay = 250 * time.Millisecond
+
+// DialFunc opens a connection.
+type DialFunc = func(ctx context.Context, network, addr string) (net.Conn, error)
+
+// Dialer returns a function that looks up the host of a host:port, and calls dial with its IP addresses.
+func (r *Resolver) Dialer(dial DialFunc) DialFunc {
+	return func(ctx context.Context, network, addr string) (net.Conn, error) {
+		host, port, err := net.SplitHostPort(addr)
+		isName := err == nil && host != "" && net.ParseIP(host) == nil
+		if !isName {
+			return dial(ctx, network, addr)
+		}
+
+		ips, err := r.Lookup(ctx, host)
+		if err != nil {
+			// This type tells callers that nothing was sent.
+			return nil, &net.OpError{Op: "dial", Net: network, Err: err}
+		}
+
+		return dialAny(ctx, ips, func(ctx context.Context, ip netip.Addr) (net.Conn, error) {
+			return dial(ctx, network, net.JoinHostPort(ip.Unmap().String(), port))
+		})
+	}
+}
+
+type dialIPFunc func(context.Context, netip.Addr) (net.Conn, error)
+
+// dialAny tries the addresses in order. It returns the first connection, or else the first error.
+func dialAny(ctx context.Context, ips []netip.Addr, dial dialIPFunc) (net.Conn, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+
+	returned := make(chan struct{})
+	defer close(returned)
+
+	conns := make(chan net.Conn)
+	errs := make(chan error, len(ips))
+	attempt := func(ip netip.Addr) {
+		conn, err := dial(ctx, ip)
+		if err != nil {
+			errs <- err
+			return
+		}
+
+		select {
+		case conns <- conn:
+		case <-returned:
+			_ = conn.Close()
+		}
+	}
+
+	var firstErr error
+	untried := ips
+	for failed := 0; failed < len(ips); {
+		if len(untried) > 0 {
+			go attempt(untried[0])
+			untried = untried[1:]
+		}
+
+		select {
+		case conn := <-conns:
+			return conn, nil
+		case err := <-errs:
+			firstErr = cmp.Or(firstErr, err)
+			failed++
+		case <-time.After(attemptDelay):
+		}
+	}
+	return nil, cmp.Or(firstErr, errors.New("no addresses found"))
+}

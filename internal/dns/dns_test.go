@@ -1,0 +1,101 @@
+package dns
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/deadline"
+)
+
+func TestResolver(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const patience = 50 * time.Millisecond
+		const timeout = 200 * time.Millisecond
+
+		answers := make(chan string, 1)
+		r := NewResolver(func(ctx context.Context, _ string) ([]netip.Addr, error) {
+			select {
+			case text := <-answers:
+				ip, err := netip.ParseAddr(text)
+				if err != nil {
+					return nil, errors.New(text)
+				}
+				return []netip.Addr{ip}, nil
+			case <-ctx.Done():
+				return nil, ctx.Err()
+			}
+		}, patience)
+
+		expect := func(want string, wantWait time.Duration) {
+			t.Helper()
+			synctest.Wait()
+			ctx, cancel := context.WithTimeout(t.Context(), timeout)
+			defer cancel()
+
+			start := time.Now()
+			got := fmt.Sprint(r.Lookup(ctx, "redis"))
+			if !strings.Contains(got, want) || time.Since(start) != wantWait {
+				t.Errorf("got %s after %s, want %s after %s", got, time.Since(start), want, wantWait)
+			}
+		}
+
+		// A late answer serves the next callers, who share one lookup.
+		expect("no answer yet", timeout)
+		answers <- "10.0.0.1"
+		expect("10.0.0.1", patience)
+		expect("10.0.0.1", 0)
+
+		// A prompt answer wins over the previous one.
+		answers <- "10.0.0.1"
+		answers <- "10.0.0.2"
+		expect("10.0.0.2", 0)
+
+		// A late error is reported too.
+		expect("10.0.0.2", patience)
+		answers <- "no such host"
+		expect("no such host", timeout)
+
+		r.Close()
+		expect("closed", 0)
+	})
+}
+
+func TestDialerTriesEveryAddress(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		r := NewResolver(func(context.Context, string) ([]netip.Addr, error) {
+			return []netip.Addr{netip.IPv6Loopback(), netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("::ffff:10.0.0.2")}, nil
+		}, time.Second)
+		defer r.Close()
+
+		dial := r.Dialer(func(ctx context.Context, _, addr string) (net.Conn, error) {
+			switch addr {
+			case "[::1]:1":
+				deadline.Sleep(ctx, time.Hour)
+			case "10.0.0.2:1":
+				return &net.TCPConn{}, nil
+			}
+			return nil, io.EOF
+		})
+
+		start := time.Now()
+		_, err := dial(t.Context(), "tcp", "redis:1")
+		if err != nil || time.Since(start) != attemptDelay {
+			t.Errorf("got %v after %s, want a connection after %s", err, time.Since(start), attemptDelay)
+		}
+
+		_, err = dial(t.Context(), "tcp", "redis:2")
+		if !errors.Is(err, io.EOF) {
+			t.Errorf("got %v, want the error of an address", err)
+		}
+	})
+}

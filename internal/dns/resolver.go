@@ -1,0 +1,131 @@
+// Package dns keeps name lookups out of short deadlines.
+//
+// A lookup that works can take long: a resolver asks its second name server only after 5 s, and repeats that for each
+// search domain. If the caller's deadline canceled the lookup, every attempt would fail in the same way. So a
+// [Resolver] finishes lookups in the background, and uses the previous answer while a new one is late, like the client
+// response timer of RFC 8767. The price is that with slow DNS, a changed address is noticed one lookup later.
+//
+// Names are never evicted, so do not use it for names that clients choose.
+package dns
+
+import (
+	"context"
+	"net"
+	"net/netip"
+	"sync"
+	"time"
+)
+
+// LookupFunc returns the addresses of a host name.
+type LookupFunc func(ctx context.Context, host string) ([]netip.Addr, error)
+
+// System asks the resolver of the machine, whose own timeouts limit the lookup.
+func System(ctx context.Context, host string) ([]netip.Addr, error) {
+	return net.DefaultResolver.LookupNetIP(ctx, "ip", host)
+}
+
+// Resolver runs at most one lookup per name at a time. It is safe for concurrent use.
+type Resolver struct {
+	lookUp   LookupFunc
+	patience time.Duration
+
+	ctx     context.Context // ends with Close
+	cancel  context.CancelFunc
+	running sync.WaitGroup
+
+	mu     sync.Mutex
+	latest map[string]*lookup // by host name
+}
+
+type answer struct {
+	addrs []netip.Addr
+	err   error
+}
+
+type lookup struct {
+	previous answer    // zero for the first lookup of a name
+	lateAt   time.Time // from then on, callers use the previous addresses
+
+	done   chan struct{}
+	answer answer // valid once done is closed
+}
+
+// NewResolver returns a resolver that must be closed. patience is how long a lookup may take before callers get the
+// addresses of the previous one.
+func NewResolver(lookUp LookupFunc, patience time.Duration) *Resolver {
+	r := &Resolver{lookUp: lookUp, patience: patience, latest: map[string]*lookup{}}
+	r.ctx, r.cancel = context.WithCancel(context.Background())
+	return r
+}
+
+// Close cancels the running lookups and waits for them.
+func (r *Resolver) Close() {
+	r.mu.Lock()
+	r.cancel()
+	r.mu.Unlock()
+
+	r.running.Wait()
+}
+
+// Prefetch starts a lookup, so that the first caller of [Resolver.Lookup] need not wait for a slow one.
+func (r *Resolver) Prefetch(host string) {
+	if net.ParseIP(host) == nil {
+		r.startOrJoin(host)
+	}
+}
+
+// Lookup returns the addresses of a host name, which the caller must not modify. If ctx ends first, the lookup
+// continues for the next caller.
+func (r *Resolver) Lookup(ctx context.Context, host string) ([]netip.Addr, error) {
+	current := r.startOrJoin(host)
+	if current == nil {
+		return nil, net.ErrClosed
+	}
+
+	var late <-chan time.Time
+	if len(current.previous.addrs) > 0 {
+		late = time.After(time.Until(current.lateAt))
+	}
+
+	select {
+	case <-current.done:
+		return current.answer.addrs, current.answer.err
+	case <-late:
+		return current.previous.addrs, nil
+	case <-ctx.Done():
+	}
+
+	// Otherwise, slow DNS would make a misspelled name look like a timeout forever.
+	if current.previous.err != nil {
+		return nil, current.previous.err
+	}
+	return nil, &net.DNSError{Name: host, Err: "no answer yet", UnwrapErr: ctx.Err(), IsTimeout: true}
+}
+
+// startOrJoin returns the running lookup of a name, or nil after Close.
+func (r *Resolver) startOrJoin(host string) *lookup {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	if r.ctx.Err() != nil {
+		return nil
+	}
+
+	var previous answer
+	if latest := r.latest[host]; latest != nil {
+		select {
+		case <-latest.done:
+			previous = latest.answer
+		default:
+			return latest
+		}
+	}
+
+	next := &lookup{previous: previous, lateAt: time.Now().Add(r.patience), done: make(chan struct{})}
+	r.latest[host] = next
+	r.running.Go(func() {
+		next.answer.addrs, next.answer.err = r.lookUp(r.ctx, host)
+		close(next.done)
+	})
+	return next
+}
