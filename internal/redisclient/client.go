@@ -19,6 +19,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/certfile"
 	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/internal/dns"
 )
 
 const (
@@ -29,6 +30,8 @@ const (
 	MaxConns = 3 * MinConns
 
 	minDialTimeout = 100 * time.Millisecond
+	// dnsPatience is how long a new connection waits for DNS before it uses the previous addresses of a name.
+	dnsPatience = 50 * time.Millisecond
 	// setupRoundTrips cover TCP, TLS 1.2, HELLO, a script that Redis does not know yet, and two to spare.
 	setupRoundTrips = 8
 	keepAlive       = 30 * time.Second
@@ -47,8 +50,9 @@ type Client struct {
 	// SetupTimeout is for calls that no request waits for. It allows for a new connection with its handshakes.
 	SetupTimeout time.Duration
 
-	mode  string // see [Config.Mode]
-	addrs string // for messages
+	mode     string // see [Config.Mode]
+	addrs    string // for messages
+	resolver *dns.Resolver
 }
 
 // DialFunc opens a connection.
@@ -57,6 +61,10 @@ type DialFunc func(ctx context.Context, network, addr string) (net.Conn, error)
 // New returns a client, or nil if the configuration has no address. It does not wait for Redis. dial can be nil. The
 // caller must call Close.
 func New(cfg Config, dial DialFunc) (*Client, error) {
+	return newClient(cfg, dial, dns.System)
+}
+
+func newClient(cfg Config, dial DialFunc, lookUp dns.LookupFunc) (*Client, error) {
 	if !cfg.Enabled() {
 		return nil, nil //nolint:nilnil // there is no Redis
 	}
@@ -65,34 +73,44 @@ func New(cfg Config, dial DialFunc) (*Client, error) {
 		return nil, err
 	}
 	logging.Disable() // it would write a line to stderr for each failed connection
-	client, err := connect(cfg, dial)
+
+	resolver := dns.NewResolver(lookUp, dnsPatience)
+	client, err := connect(cfg, dial, resolver)
 	if err != nil {
+		resolver.Close()
 		return nil, err
 	}
 	return &Client{
 		UniversalClient: client, Prefix: cfg.KeyPrefix + ":", Timeout: cfg.timeout(),
 		SetupTimeout: setupRoundTrips * cfg.dialTimeout(), mode: cfg.Mode, addrs: strings.Join(cfg.addresses(), ", "),
+		resolver: resolver,
 	}, nil
+}
+
+// Close closes all connections, and cancels running lookups.
+func (c *Client) Close() error {
+	defer c.resolver.Close()
+	return c.UniversalClient.Close()
 }
 
 // dialTimeout grows with the timeout of a call. Otherwise, no setting could make a distant or busy Redis usable.
 func (c Config) dialTimeout() time.Duration { return max(c.timeout(), minDialTimeout) }
 
-func connect(cfg Config, dial DialFunc) (redis.UniversalClient, error) {
+func connect(cfg Config, dial DialFunc, resolver *dns.Resolver) (redis.UniversalClient, error) {
 	encryption, err := cfg.TLS.config()
 	if err != nil {
 		return nil, err
 	}
 	timeout := cfg.dialTimeout() // for a connection; contexts carry the shorter timeout
 	if dial == nil {
-		dial = (&net.Dialer{Timeout: timeout, KeepAlive: keepAlive}).DialContext
+		dial = resolver.Dialer((&net.Dialer{Timeout: timeout, KeepAlive: keepAlive}).DialContext)
 	}
 	o := &redis.UniversalOptions{
 		Addrs: cfg.addresses(), MasterName: cfg.MasterName, DB: cfg.DB, Protocol: 2,
 		Username: cfg.Username, Password: string(cfg.Password),
 		SentinelUsername: cfg.SentinelUsername, SentinelPassword: string(cfg.SentinelPassword),
 		Dialer: safeDialer(dial, encryption, timeout), TLSConfig: encryption,
-		MaxRetries: -1, DialerRetries: 1, DialTimeout: 2 * timeout, // for TCP and TLS
+		MaxRetries: -1, DialerRetries: 1, DialTimeout: dnsPatience + 2*timeout, // for DNS, TCP and TLS
 		ReadTimeout: timeout, WriteTimeout: timeout, PoolTimeout: cfg.timeout(), ContextTimeoutEnabled: true,
 		PoolSize: MaxConns, MinIdleConns: MinConns,
 		PipelinePoolSize: -1, // pipelines use the prepared connections
@@ -102,7 +120,7 @@ func connect(cfg Config, dial DialFunc) (redis.UniversalClient, error) {
 	case ModeSentinel:
 		failover := o.Failover()
 		// Enough to find out twice that a sentinel hangs, to ask all of them, and to connect to the master.
-		failover.DialTimeout = 5 * timeout
+		failover.DialTimeout = 2*dnsPatience + 5*timeout
 		return redis.NewFailoverClient(failover), nil
 	case ModeCluster:
 		cluster := o.Cluster()
