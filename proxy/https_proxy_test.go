@@ -100,7 +100,7 @@ func TestWhichUpstreamsUseHTTPSProxy(t *testing.T) {
 		t.Helper()
 		t.Run(testutil.CaseName(variable, url, isAllowed), func(t *testing.T) {
 			t.Helper()
-			p := newTestProxy(t, pool.Options{Proxy: &httpproxy.Config{HTTPSProxy: variable, NoProxy: "10.0.0.0/8"}})
+			p := newTestProxy(t, pool.Options{Resolve: resolveProxy, Proxy: &httpproxy.Config{HTTPSProxy: variable, NoProxy: "10.0.0.0/8"}})
 			if got := p.Forwarder("", configFor(url, func(c *UpstreamConfig) { c.UseHTTPSProxy = isAllowed })).Name(); got != want {
 				t.Errorf("got %s, want %s", got, want)
 			}
@@ -128,7 +128,7 @@ func TestErrorsOfHTTPSProxy(t *testing.T) {
 					}()
 					return client, nil
 				}
-				p := newProxy(pool.Options{Dial: dial, Proxy: &httpproxy.Config{HTTPSProxy: variable}})
+				p := newProxy(pool.Options{Dial: dial, Resolve: resolveProxy, Proxy: &httpproxy.Config{HTTPSProxy: variable}})
 				defer end(p)
 				forwarder := p.Forwarder("", configFor("https://example.com", useHTTPSProxy, func(c *UpstreamConfig) { c.TimeoutMS = 60_000 }))
 				_, err := forwarder.Forward(t.Context(), newExchange(t, get("/")))
@@ -145,4 +145,8 @@ func TestErrorsOfHTTPSProxy(t *testing.T) {
 	for _, invalid := range []string{"socks5://me:4711@proxy", "http://me:4711%@proxy", "http://me:4711/@proxy"} {
 		f(invalid, "", "HTTPS_PROXY must be http://")
 	}
+}
+
+func resolveProxy(context.Context, string) ([]netip.Addr, error) {
+	return []netip.Addr{netip.MustParseAddr("127.0.0.1")}, nil
 }

@@ -7,13 +7,15 @@ import (
 	"net"
 	"net/netip"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/dns"
 )
 
 const (
 	// ResolveInterval is the time between the lookups of a name.
-	ResolveInterval      = 5 * time.Second
-	resolveTimeout       = 2 * time.Second
-	maxConcurrentLookups = 16
+	ResolveInterval = 5 * time.Second
+	// maxConcurrentLookups, with two queries each, stay below the 150 that dnsmasq forwards at a time.
+	maxConcurrentLookups = 64
 	// lookupBackoff limits the lookups that requests cause while a name does not resolve.
 	lookupBackoff = 500 * time.Millisecond
 )
@@ -41,9 +43,8 @@ func (p *Pool) lookUpLocked() {
 func (p *Pool) lookUp() {
 	env := p.env
 	env.lookups <- struct{}{}
-	ctx, cancel := context.WithTimeout(env.ctx, resolveTimeout)
-	ips, err := env.Resolve(ctx, p.Address.Host)
-	cancel()
+	// Only the resolver knows how long a lookup may take: it asks its second name server after 5 s.
+	ips, err := env.Resolve(env.ctx, p.Address.Host)
 	<-env.lookups
 	if err == nil && len(ips) == 0 {
 		err = errors.New("no addresses found")
@@ -65,7 +66,7 @@ func (p *Pool) lookUp() {
 // resolveHost asks the resolver of the machine. The file /etc/hosts often lacks the IPv6 address of localhost, so curl
 // and browsers add it too.
 func resolveHost(ctx context.Context, host string) ([]netip.Addr, error) {
-	ips, err := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
+	ips, err := dns.System(ctx, host)
 	if host == "localhost" && err == nil {
 		ips = append(ips, netip.IPv6Loopback())
 	}

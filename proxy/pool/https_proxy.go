@@ -13,12 +13,17 @@ import (
 	"net/http"
 	"net/url"
 	"strings"
+	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 )
 
 // maxConnectResponse limits the response header of a forward proxy, in bytes.
 const maxConnectResponse = 16 << 10
+
+// proxyDNSPatience is how long a new connection waits for DNS before it uses the previous addresses of the proxy. It
+// leaves a health check most of its second.
+const proxyDNSPatience = 250 * time.Millisecond
 
 // usesProxy reports whether HTTPS_PROXY is set, and NO_PROXY does not exclude an address. As in net/http, localhost and
 // loopback addresses are always excluded.
@@ -29,8 +34,8 @@ func (e *environment) usesProxy(a Address) bool {
 	return e.Proxy.HTTPSProxy != "" && proxy != nil
 }
 
-// dialThroughProxy opens a tunnel to host:port (RFC 9110, section 9.3.6). The proxy resolves the name.
-func (e *environment) dialThroughProxy(ctx context.Context, _, target string) (net.Conn, error) {
+// proxyURL parses HTTPS_PROXY.
+func (e *environment) proxyURL() (*url.URL, error) {
 	raw := e.Proxy.HTTPSProxy
 	if !strings.Contains(raw, "://") {
 		raw = "http://" + raw
@@ -40,8 +45,26 @@ func (e *environment) dialThroughProxy(ctx context.Context, _, target string) (n
 		return nil, fmt.Errorf("HTTPS_PROXY must be http://[user:password@]host[:port] with special characters percent-encoded, got %q",
 			secret.InURL(raw))
 	}
+	return proxy, nil
+}
+
+// prefetchProxy looks up the name of the proxy before a request needs it.
+func (e *environment) prefetchProxy() {
+	proxy, err := e.proxyURL()
+	if err == nil { // otherwise dialThroughProxy reports it
+		e.proxyDNS.Prefetch(proxy.Hostname())
+	}
+}
+
+// dialThroughProxy opens a tunnel to host:port (RFC 9110, section 9.3.6). The proxy resolves the name.
+func (e *environment) dialThroughProxy(ctx context.Context, _, target string) (net.Conn, error) {
+	proxy, err := e.proxyURL()
+	if err != nil {
+		return nil, err
+	}
+
 	addr := net.JoinHostPort(proxy.Hostname(), cmp.Or(proxy.Port(), "80"))
-	conn, err := e.Dial(ctx, "tcp", addr)
+	conn, err := e.proxyDNS.Dialer(e.Dial)(ctx, "tcp", addr)
 	if err != nil {
 		return nil, fmt.Errorf("HTTPS_PROXY %s: %w", addr, err)
 	}

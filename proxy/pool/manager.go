@@ -18,6 +18,7 @@ import (
 	"github.com/rs/zerolog"
 	"golang.org/x/net/http/httpproxy"
 
+	"github.com/go-api-gateway-pro/gateway/internal/dns"
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
@@ -48,7 +49,7 @@ type Options struct {
 	Rand func() float64
 	// Resolve looks up the addresses of a host name.
 	Resolve func(ctx context.Context, host string) ([]netip.Addr, error)
-	// Dial opens a connection to an ip:port, or to the host:port of a proxy.
+	// Dial opens a connection to an ip:port.
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
 	// Proxy has the variables HTTPS_PROXY and NO_PROXY. The default is the environment of the process.
 	Proxy *httpproxy.Config
@@ -88,6 +89,7 @@ type environment struct {
 	transport transport.Options // only the shared parts
 	lookups   chan struct{}     // limits concurrent DNS lookups
 	checks    chan struct{}     // limits concurrent health checks
+	proxyDNS  *dns.Resolver     // for the name in HTTPS_PROXY
 
 	ctx     context.Context // ends with the manager
 	spawnMu sync.Mutex      // orders spawn and the end of ctx
@@ -125,6 +127,7 @@ func NewManager(o Options) *Manager {
 		breakers: breaker.NewGroup(breaker.Options{Self: o.Self, Now: o.Now, Members: o.Members, Shared: o.Shared}),
 		lookups:  make(chan struct{}, maxConcurrentLookups),
 		checks:   make(chan struct{}, maxConcurrentChecks),
+		proxyDNS: dns.NewResolver(o.Resolve, proxyDNSPatience),
 	}
 	env.transport = transport.SharedOptions(&env.Log, o.Registerer, o.MaxWindowBytes)
 	m := &Manager{Tunnels: env.transport.Tunnels, env: env, pools: map[Address]*Pool{}}
@@ -167,6 +170,10 @@ func (m *Manager) listPools() []*Pool {
 // never blocks, because names are resolved in the background. The settings take effect with [Manager.Retain].
 func (m *Manager) Upstream(route string, c Config) *Upstream {
 	c.Address.isProxied = c.UseHTTPSProxy && m.env.usesProxy(c.Address)
+	if c.Address.isProxied {
+		m.env.prefetchProxy()
+	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.pools[c.Address] == nil {
@@ -201,6 +208,7 @@ func (m *Manager) Close() {
 	m.cancel()
 	m.env.spawnMu.Unlock()
 	m.env.spawned.Wait()
+	m.env.proxyDNS.Close()
 	m.Retain(nil)
 }
 
