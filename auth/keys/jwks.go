@@ -7,7 +7,9 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/http/httptrace"
 	"slices"
+	"time"
 
 	"github.com/MicahParks/jwkset"
 )
@@ -16,9 +18,24 @@ import (
 // hundred, and providers publish up to about ten.
 const maxKeyFileBytes = 256 << 10
 
+// fetchTimeout limits a download, without its DNS lookup.
+const fetchTimeout = 5 * time.Second
+
 // fetchJWKS returns a function that downloads the document.
 func fetchJWKS(client *http.Client, url string) func(ctx context.Context) ([]byte, error) {
 	return func(ctx context.Context) ([]byte, error) {
+		ctx, cancel := context.WithCancelCause(ctx)
+		defer cancel(nil)
+
+		timeout := time.AfterFunc(fetchTimeout, func() { cancel(context.DeadlineExceeded) })
+		defer timeout.Stop()
+
+		// The resolver has its own timeouts, and asks its second name server only after 5 s.
+		ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
+			DNSStart: func(httptrace.DNSStartInfo) { timeout.Stop() },
+			DNSDone:  func(httptrace.DNSDoneInfo) { timeout.Reset(fetchTimeout) },
+		})
+
 		req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 		if err != nil {
 			return nil, err

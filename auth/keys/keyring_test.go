@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"net/http"
+	"net/http/httptrace"
 	"os"
 	"strings"
 	"sync/atomic"
@@ -61,6 +62,7 @@ type part struct {
 	body   []byte
 	status int // 0: the connection fails
 	takes  time.Duration
+	lookup time.Duration // how long DNS takes before that
 }
 
 // newKeyServer returns a keyServer that publishes the P-256 key as "a".
@@ -88,6 +90,16 @@ func (i *keyServer) publish(keys ...map[string]any) {
 func (i *keyServer) RoundTrip(r *http.Request) (*http.Response, error) {
 	i.fetches.Add(1)
 	p := i.plays.Load()
+
+	trace := httptrace.ContextClientTrace(r.Context())
+	if trace != nil {
+		trace.DNSStart(httptrace.DNSStartInfo{})
+	}
+	time.Sleep(p.lookup)
+	if trace != nil {
+		trace.DNSDone(httptrace.DNSDoneInfo{})
+	}
+
 	select {
 	case <-time.After(p.takes):
 	case <-r.Context().Done():
@@ -401,5 +413,19 @@ func TestTokenWithoutKidIsTriedWithFewKeys(t *testing.T) {
 		synctest.Wait()
 		i.expect(v, "", auth.ErrInvalid)
 		i.expect(v, "x", nil)
+	})
+}
+
+func TestSlowDNSDoesNotUseUpTheFetchTimeout(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(_ *testing.T, i *keyServer) {
+		slow := *i.plays.Load()
+		slow.lookup = 25 * time.Second
+		slow.takes = time.Second
+		i.plays.Store(&slow)
+
+		v := i.verifier(nil)
+		time.Sleep(27 * time.Second)
+		i.expect(v, "a", nil)
 	})
 }

@@ -12,12 +12,8 @@ import (
 	"github.com/rs/zerolog"
 )
 
-const (
-	fetchTimeout = 5 * time.Second
-
-	// maxStartTime is how long a starting node waits for the keys of its issuers.
-	maxStartTime = 30 * time.Second
-)
+// maxStartTime is how long a starting node waits for the keys of its issuers.
+const maxStartTime = 30 * time.Second
 
 var (
 	// ErrUnavailable means that no public keys were loaded yet.
@@ -105,8 +101,6 @@ func (k *Source) current() (keys []key, ok bool) {
 // fetch makes one attempt to refresh the keys, and reports whether it has succeeded.
 func (k *Source) fetch(ctx context.Context) bool {
 	k.schedule.start()
-	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
-	defer cancel()
 	err := k.load(ctx)
 	k.recordResult(err)
 	k.schedule.finish(err)
