@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
+
+	"github.com/go-api-gateway-pro/gateway/internal/dns"
 )
 
 const probeTimeout = time.Second
@@ -49,7 +51,7 @@ func detectAddr(join []string) netip.Addr {
 	ctx, cancel := context.WithTimeout(context.Background(), lookupTimeout)
 	defer cancel()
 	for _, peer := range join {
-		found, err := lookup(ctx, peer)
+		found, err := lookup(ctx, peer, dns.System)
 		if err != nil {
 			continue
 		}

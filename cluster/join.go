@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"net"
 	"net/netip"
 	"slices"
 	"sync"
@@ -13,14 +12,17 @@ import (
 	"time"
 
 	"github.com/rs/zerolog"
+
+	"github.com/go-api-gateway-pro/gateway/internal/dns"
 )
 
 const (
 	rejoinInterval       = 15 * time.Second
-	retryInterval        = 5 * time.Second // while an address does not respond, as during a partition
-	initialRetryInterval = time.Second     // doubles up to rejoinInterval, because DNS may not be ready at the start
-	joinTimeout          = 5 * time.Second // for Join; the attempts continue in the background
-	lookupTimeout        = 3 * time.Second
+	retryInterval        = 5 * time.Second  // while an address does not respond, as during a partition
+	initialRetryInterval = time.Second      // doubles up to rejoinInterval, because DNS may not be ready at the start
+	joinTimeout          = 5 * time.Second  // for Join; the attempts continue in the background
+	lookupTimeout        = 3 * time.Second  // for one attempt; the lookup continues for the next one
+	dnsPatience          = 2 * time.Second  // then an attempt uses the previous addresses of a name
 	startupTime          = 30 * time.Second // peers may still be starting during this time, so failures are expected
 	maxJoining           = 8                // concurrent attempts
 )
@@ -88,6 +90,7 @@ type joiner struct {
 	p         *Peer
 	peers     []string // host:port
 	interval  time.Duration
+	resolver  *dns.Resolver
 	tried     chan struct{} // closed after the first attempt
 	synced    chan struct{} // closed when another member has sent its state, or there is none
 	setSynced func()
@@ -100,12 +103,15 @@ func newJoiner(p *Peer) *joiner {
 	j := &joiner{
 		p: p, peers: p.options.Config.Join, interval: cmp.Or(p.options.rejoin, rejoinInterval),
 		tried: make(chan struct{}), synced: make(chan struct{}), failing: make(map[string]bool),
+		resolver: dns.NewResolver(dns.System, dnsPatience),
 	}
 	j.setSynced = sync.OnceFunc(func() { close(j.synced) })
 	return j
 }
 
 func (j *joiner) run() {
+	defer j.resolver.Close()
+
 	p := j.p
 	j.joinOnce(p.ctx)
 	close(j.tried)
@@ -205,22 +211,29 @@ func (j *joiner) unjoinedPeers(peers []netip.AddrPort) []string {
 
 // resolvePeers returns the addresses behind the configured names.
 func (j *joiner) resolvePeers(ctx context.Context) (addrs []netip.AddrPort) {
-	allResolved := true
-	for _, peer := range j.peers {
-		if peer == "" {
-			continue
+	found := make([][]netip.AddrPort, len(j.peers))
+	errs := make([]error, len(j.peers))
+
+	var lookups sync.WaitGroup
+	for i, peer := range j.peers {
+		if peer != "" {
+			lookups.Go(func() { found[i], errs[i] = lookup(ctx, peer, j.resolver.Lookup) })
 		}
-		found, err := lookup(ctx, peer)
-		if ctx.Err() != nil {
-			return nil
-		}
+	}
+	lookups.Wait()
+	if ctx.Err() != nil {
+		return nil
+	}
+
+	for i, peer := range j.peers {
 		if !isAddr(peer) {
 			// Otherwise this would delete the result of the last attempt, and each failure would be logged.
-			j.recordResult(peer, err)
+			j.recordResult(peer, errs[i])
 		}
-		allResolved = allResolved && err == nil
-		addrs = append(addrs, found...)
 	}
+
+	addrs = slices.Concat(found...)
+	allResolved := cmp.Or(errs...) == nil
 	j.p.table.setJoinAddrs(j.others(addrs), allResolved)
 	return addrs
 }
@@ -271,7 +284,7 @@ func isAddr(peer string) bool {
 }
 
 // lookup returns all addresses of a host:port.
-func lookup(ctx context.Context, peer string) ([]netip.AddrPort, error) {
+func lookup(ctx context.Context, peer string, resolve dns.LookupFunc) ([]netip.AddrPort, error) {
 	host, port, err := splitPeer(peer)
 	if err != nil {
 		return nil, fmt.Errorf("cannot split %q: %w", peer, err)
@@ -281,7 +294,7 @@ func lookup(ctx context.Context, peer string) ([]netip.AddrPort, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
-	ips, err := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
+	ips, err := resolve(ctx, host)
 	if err != nil {
 		return nil, fmt.Errorf("cannot look up %q: %w", host, err)
 	}

@@ -1,0 +1,41 @@
+package cluster
+
+import (
+	"context"
+	"net/netip"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/deadline"
+	"github.com/go-api-gateway-pro/gateway/internal/dns"
+)
+
+func TestPeersAreFoundWithSlowDNS(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const delay = 5 * time.Second
+
+		p := newPeer(options("a", "b.test:1", "c.test:2", "d.test:3"))
+		p.instance.Store(&instance{})
+		p.joiner.resolver = dns.NewResolver(func(ctx context.Context, _ string) ([]netip.Addr, error) {
+			if !deadline.Sleep(ctx, delay) {
+				return nil, ctx.Err()
+			}
+			return []netip.Addr{netip.MustParseAddr("10.0.0.1")}, nil
+		}, dnsPatience)
+		defer p.joiner.resolver.Close()
+
+		start := time.Now()
+		p.joiner.resolvePeers(t.Context())
+		got := p.joiner.resolvePeers(t.Context())
+		if len(got) != 3 || time.Since(start) != delay {
+			t.Errorf("got %v after %s, want three peers after %s", got, time.Since(start), delay)
+		}
+
+		got = p.joiner.resolvePeers(t.Context())
+		if len(got) != 3 {
+			t.Errorf("a later attempt got %v, want three peers", got)
+		}
+	})
+}
