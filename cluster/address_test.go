@@ -4,6 +4,7 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -54,7 +55,7 @@ func TestReachable(t *testing.T) {
 
 func TestShouldRebind(t *testing.T) {
 	t.Parallel()
-	f := func(what, here, routes string, reached, want bool) {
+	f := func(what, here, routes string, want bool) {
 		t.Helper()
 		t.Run(what, func(t *testing.T) {
 			t.Helper()
@@ -62,16 +63,15 @@ func TestShouldRebind(t *testing.T) {
 			for _, r := range strings.Fields(routes) {
 				to = append(to, route{local: netip.MustParseAddr(r)})
 			}
-			if got := shouldRebind(netip.MustParseAddr(here), to, reached); got != want {
+			if got := shouldRebind(netip.MustParseAddr(here), to); got != want {
 				t.Errorf("got %v, want %v", got, want)
 			}
 		})
 	}
-	f("the peers are reached from here", "10.0.0.1", "10.0.0.1", false, false)
-	f("one of them is", "10.0.0.1", "10.9.0.1 10.0.0.1", false, false)
-	f("another network, no other member yet", "10.0.0.1", "10.9.0.1", false, true)
-	f("another network, but members reach it here", "10.0.0.1", "10.9.0.1", true, false)
-	f("no network at all", "10.0.0.1", "", false, false)
+	f("the peers are reached from here", "10.0.0.1", "10.0.0.1", false)
+	f("one of them is", "10.0.0.1", "10.9.0.1 10.0.0.1", false)
+	f("another network", "10.0.0.1", "10.9.0.1", true)
+	f("no network at all", "10.0.0.1", "", false)
 }
 
 func TestProbe(t *testing.T) {
@@ -137,4 +137,32 @@ func TestLocalAddrs(t *testing.T) {
 			f(everywhere, netip.AddrPortFrom(ip, 7946).String(), true)
 		}
 	}
+}
+
+// A member that has contacted this node does not prove that it can reach the advertised address.
+func TestNodeWithMembersCorrectsItsAddress(t *testing.T) {
+	t.Parallel()
+	addrs := interfaceAddrs()
+	i := slices.IndexFunc(addrs, func(ip netip.Addr) bool { return ip.Is4() && ip.IsGlobalUnicast() })
+	if i < 0 {
+		t.Skip("this machine has only the loopback network")
+	}
+	right := addrs[i]
+
+	o := options("a")
+	o.Config.Bind = "0.0.0.0:" + strconv.Itoa(testutil.Ports(t, 1)[0])
+	o.Config.SecretKey = Keys{"a key of more than thirty-two bytes"}
+	p := start(t, o)
+
+	err := p.rebind(netip.MustParseAddr("127.0.0.1"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	p.table.record(p.table.reset(), node("b"))
+
+	peer := netip.AddrPortFrom(right, uint16(p.instance.Load().port))
+	testutil.Eventually(t, "the node advertises the network of its peers", func() bool {
+		err := p.checkAdvertisedAddr(t.Context(), []netip.AddrPort{peer})
+		return err == nil && p.Addr() == peer.String()
+	})
 }

@@ -131,9 +131,15 @@ func (p *Peer) checkAdvertisedAddr(ctx context.Context, peers []netip.AddrPort) 
 	if err != nil {
 		return fmt.Errorf("cannot parse own address %q: %w", s.addr, err)
 	}
+
+	// Lost members may have advertised the wrong network themselves, so they count only if this node is cut off.
+	hasNobodyElse := len(peers) == 0 && p.Size() == 1
+	if hasNobodyElse || p.advertisedAddrGone() || p.needsRebind.Load() {
+		peers = append(p.table.lostAddrs(), peers...)
+	}
+
 	routes := routesTo(peers)
-	reached := p.Size() > 1 && !p.advertisedAddrGone()
-	if !p.needsRebind.Load() && !shouldRebind(advertised.Addr(), routes, reached) {
+	if !p.needsRebind.Load() && !shouldRebind(advertised.Addr(), routes) {
 		return nil
 	}
 	for _, r := range routes[:min(len(routes), maxRebindProbes)] {
@@ -149,11 +155,11 @@ func (p *Peer) checkAdvertisedAddr(ctx context.Context, peers []netip.AddrPort) 
 	return nil
 }
 
-// shouldRebind reports whether all routes to the peers start at an address other than the advertised one. If other
-// members already reach this node, its address is right.
-func shouldRebind(advertised netip.Addr, routes []route, reached bool) bool {
+// shouldRebind reports whether all routes to the peers start at an address other than the advertised one. Having
+// members does not prove that address right, because they may have contacted this node at its address in DNS.
+func shouldRebind(advertised netip.Addr, routes []route) bool {
 	startsThere := func(r route) bool { return r.local == advertised }
-	return !reached && len(routes) > 0 && !slices.ContainsFunc(routes, startsThere)
+	return len(routes) > 0 && !slices.ContainsFunc(routes, startsThere)
 }
 
 // rebind closes the instance and starts one with another address and the same name. memberlist does not allow a live

@@ -154,7 +154,7 @@ func (j *joiner) joinOnce(ctx context.Context) (complete bool) {
 	var failed atomic.Bool
 	permits := make(chan struct{}, maxJoining)
 	peers := j.resolvePeers(ctx)
-	if err := j.p.checkAdvertisedAddr(ctx, append(j.p.table.lostAddrs(), peers...)); err != nil {
+	if err := j.p.checkAdvertisedAddr(ctx, peers); err != nil {
 		j.p.log.Error().Err(err).Msg("cannot listen on the new address, retrying")
 	}
 	if j.p.advertisedAddrGone() {
