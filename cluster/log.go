@@ -68,10 +68,18 @@ func (w logWriter) Write(line []byte) (int, error) {
 	text = bytes.TrimPrefix(text, []byte("memberlist: "))
 	if hasOtherLabel(text) {
 		w.rejections.add(rejectedLabel, string(text))
-	} else {
+	} else if !isFalseWarning(text) {
 		w.log.WithLevel(level).Msg(string(text))
 	}
 	return len(line), nil
+}
+
+// isFalseWarning recognizes the warnings that assume memberlist's own transport. Ours uses no UDP, and always has TLS
+// outside of loopback. DisableTcpPings would silence the second warning too, but that ping on a new connection keeps a
+// member alive while its packet connection is stalled.
+func isFalseWarning(text []byte) bool {
+	return bytes.Contains(text, []byte("public address without encryption")) ||
+		bytes.Contains(text, []byte("over TCP but UDP probes failed"))
 }
 
 func hasOtherLabel(text []byte) bool {

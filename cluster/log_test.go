@@ -168,3 +168,19 @@ func TestFailedJoinIsNoWarningAtTheStart(t *testing.T) {
 func newWriter(out io.Writer, m *metrics) logWriter {
 	return newLogWriter(zerolog.New(out), newRejections(zerolog.New(out), m.rejected))
 }
+
+func TestFalseWarningsOfMemberlistAreDropped(t *testing.T) {
+	t.Parallel()
+	var out testutil.Buffer
+	w := newWriter(&out, newMetrics(nil))
+
+	for _, text := range []string{
+		"Binding to public address without encryption!",
+		"Was able to connect to b over TCP but UDP probes failed, network may be misconfigured",
+	} {
+		_, _ = io.WriteString(w, "[WARN] memberlist: "+text)
+	}
+	if out.String() != "" {
+		t.Errorf("got %s", &out)
+	}
+}
