@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"net/url"
 	"os"
 	"strings"
 
@@ -59,7 +60,16 @@ func newExporter(c TraceConfig, log zerolog.Logger) (sdktrace.SpanExporter, erro
 // logSDKProblems sends the warnings of OpenTelemetry to the log. By default, it prints them to standard error together
 // with their input, which can be the key in OTEL_EXPORTER_OTLP_HEADERS.
 func logSDKProblems(log zerolog.Logger) {
-	warn := func(_, text string) { log.Warn().Str("error", text).Msg("OpenTelemetry reports a problem") }
+	// The exporter cannot parse an ip:port in OTEL_EXPORTER_OTLP_ENDPOINT, but newExporter reads that variable itself.
+	// So only a complaint about the other URL is true.
+	_, tracesURLErr := url.Parse(variable("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT"))
+
+	warn := func(_, text string) {
+		if tracesURLErr == nil && strings.Contains(text, `"msg"="parse url"`) {
+			return
+		}
+		log.Warn().Str("error", text).Msg("OpenTelemetry reports a problem")
+	}
 	otel.SetLogger(funcr.New(warn, funcr.Options{Verbosity: 1, RenderArgsHook: func([]any) []any { return nil }}))
 	otel.SetErrorHandler(otel.ErrorHandlerFunc(func(err error) { warn("", err.Error()) }))
 }

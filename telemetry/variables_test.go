@@ -106,7 +106,7 @@ func TestEndpointVariableIsReadLikeTheKey(t *testing.T) {
 			c := newCollector(t)
 			endpoint := strings.Replace(form, "PORT", c.URL[strings.LastIndex(c.URL, ":")+1:], 1)
 			log := traceWithVariables(t, TraceConfig{SampleRatio: new(1.0)}, nil, "OTEL_EXPORTER_OTLP_ENDPOINT="+endpoint)
-			if len(c.spans()) != 1 || c.path != "/v1/traces" {
+			if len(c.spans()) != 1 || c.path != "/v1/traces" || log != "" {
 				t.Errorf("got %d spans at %s, and the log %s", len(c.spans()), c.path, log)
 			}
 		})
@@ -122,5 +122,13 @@ func TestOffWinsOverTheEndpointVariable(t *testing.T) {
 	t.Setenv("OTEL_EXPORTER_OTLP_ENDPOINT", "http://127.0.0.1:4318")
 	if !(TraceConfig{}).isEnabled() || (TraceConfig{IsOff: true}).isEnabled() {
 		t.Error("the variable must enable tracing, unless the file says otel: off")
+	}
+}
+
+func TestInvalidTracesEndpointIsReported(t *testing.T) {
+	file := TraceConfig{Endpoint: newCollector(t).URL}
+	log := traceWithVariables(t, file, nil, "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT=127.0.0.1:4318")
+	if !strings.Contains(log, "parse url") {
+		t.Errorf("got the log %q, want a warning", log)
 	}
 }
