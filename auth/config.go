@@ -1,6 +1,7 @@
 package auth
 
 import (
+	"encoding/base64"
 	"fmt"
 	"maps"
 	"net/netip"
@@ -26,6 +27,8 @@ type Config struct {
 	// Secret has the keys for the HMAC algorithms (HS256, HS384, HS512). Each of them verifies tokens, and [SignToken]
 	// uses the first.
 	Secret secret.List `yaml:"secret" is:"single grant placeholder"`
+	// SecretIsBase64 means that each key in Secret is encoded in base64 or base64url.
+	SecretIsBase64 bool `yaml:"secret_is_base64" needs:"secret"`
 	// PublicKeyFile contains PEM public keys. A line "kid: NAME" above a key sets its ID. Changes
 	// are detected within 5 s.
 	PublicKeyFile string `yaml:"public_key_file" is:"file grant placeholder"`
@@ -113,10 +116,29 @@ func (c Config) algorithmProblems() []error {
 	return problems
 }
 
+// decodeSecret returns the HMAC key for an element of Secret, or "" if it is not valid base64.
+func (c Config) decodeSecret(written secret.String) secret.String {
+	if !c.SecretIsBase64 {
+		return written
+	}
+
+	text := strings.TrimRight(string(written), "=\r\n")
+	for _, encoding := range []*base64.Encoding{base64.RawStdEncoding, base64.RawURLEncoding} {
+		key, err := encoding.DecodeString(text)
+		if err == nil {
+			return secret.String(key)
+		}
+	}
+	return ""
+}
+
 func (c Config) keyProblems() []error {
 	var problems []error
-	for i, key := range c.Secret {
+	for i, written := range c.Secret {
+		key := c.decodeSecret(written)
 		switch path := check.Element("secret", i, len(c.Secret)); {
+		case key == "" && written != "":
+			problems = append(problems, check.Errorf(path, "must be base64 or base64url, because secret_is_base64 is true"))
 		case key == "": // anyone could sign tokens with it
 			problems = append(problems, check.Errorf(path, "must not be empty in a list"))
 		case strings.Contains(string(key), "-----BEGIN "):

@@ -1,6 +1,7 @@
 package auth
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -34,7 +35,7 @@ func newIssuer(c Config, path string, sources keys.Sources, now func() time.Time
 	leeway := time.Duration(c.LeewayS) * time.Second
 	var secrets jwt.VerificationKeySet
 	for _, key := range c.Secret {
-		secrets.Keys = append(secrets.Keys, []byte(key))
+		secrets.Keys = append(secrets.Keys, []byte(c.decodeSecret(key)))
 	}
 	options := parserOptions(c, leeway, now)
 	return &issuer{
@@ -227,7 +228,9 @@ func (l Issuers) WeakSecrets() []WeakSecret {
 	var weak []WeakSecret
 	for i, c := range l {
 		for n, key := range c.Secret {
-			if reason := c.weakSecretReason(key); reason != "" {
+			// A well-known text stays weak, however long its decoded bytes are.
+			reason := cmp.Or(c.weakSecretReason(c.decodeSecret(key)), c.weakSecretReason(key))
+			if reason != "" {
 				weak = append(weak, WeakSecret{Path: check.Element(l.Path(i, "secret"), n, len(c.Secret)), Reason: reason})
 			}
 		}

@@ -300,7 +300,7 @@ func SignToken(issuers Issuers, subject string, ttl time.Duration, now time.Time
 		claims[name] = value
 	}
 	method := jwt.GetSigningMethod(c.Algorithms[slices.IndexFunc(c.Algorithms, keys.IsHMAC)])
-	signed, err := jwt.NewWithClaims(method, claims).SignedString([]byte(c.Secret[0]))
+	signed, err := jwt.NewWithClaims(method, claims).SignedString([]byte(c.decodeSecret(c.Secret[0])))
 	if err != nil {
 		return "", fmt.Errorf("cannot sign token: %w", err)
 	}

@@ -1,6 +1,7 @@
 package node_test
 
 import (
+	"encoding/base64"
 	"os"
 	"strings"
 	"testing"
@@ -72,5 +73,24 @@ func TestExampleConfigurationAcceptsASecondSecret(t *testing.T) {
 				t.Errorf("%s: got status %d, want %d", secret, got, want)
 			}
 		})
+	}
+}
+
+func TestBase64Secrets(t *testing.T) {
+	t.Parallel()
+	first := strings.Repeat("\xfb\xff", 16)
+	second := strings.Repeat("\x00\xff", 16)
+	encoded := base64.StdEncoding.EncodeToString([]byte(first))
+
+	n := harness.Start(t, configFile(`
+jwt: {secret: ["${JWT_SECRET}", "${SECOND}"], secret_is_base64: true}
+routes: [{path: /me, auth_required: true, respond: {body: ok}}]
+`), "JWT_SECRET="+encoded, "SECOND="+base64.RawURLEncoding.EncodeToString([]byte(second)))
+
+	for key, want := range map[string]int{first: 200, second: 200, encoded: 401} {
+		got := n.Get("/me", "Authorization", bearerOf(t, key)).Status
+		if got != want {
+			t.Errorf("signed with %q: got status %d, want %d", key, got, want)
+		}
 	}
 }
