@@ -29,7 +29,7 @@ type Config struct {
 	Secret secret.List `yaml:"secret" is:"single grant placeholder"`
 	// SecretIsBase64 means that each key in Secret is encoded in base64 or base64url.
 	SecretIsBase64 bool `yaml:"secret_is_base64" needs:"secret"`
-	// PublicKeyFile contains PEM public keys. A line "kid: NAME" above a key sets its ID. Changes
+	// PublicKeyFile contains PEM public keys or certificates. A line "kid: NAME" above a key sets its ID. Changes
 	// are detected within 5 s.
 	PublicKeyFile string `yaml:"public_key_file" is:"file grant placeholder"`
 	// JWKSURL is the URL of a JSON Web Key Set (RFC 7517). It is fetched every 5 min, and whenever a token has an

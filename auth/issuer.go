@@ -209,15 +209,16 @@ func (l Issuers) ClaimHeaders() []string {
 
 // CheckKeyFiles returns an error if a configured key file is invalid.
 func (l Issuers) CheckKeyFiles() error {
+	var problems []error
 	for i, c := range l {
 		if c.PublicKeyFile == "" {
 			continue
 		}
-		if err := keys.CheckFile(c.PublicKeyFile); err != nil {
-			return check.Errorf(l.Path(i, "public_key_file"), "%w", err)
+		for _, err := range check.Flatten(keys.CheckFile(c.PublicKeyFile)) {
+			problems = append(problems, check.Errorf(l.Path(i, "public_key_file"), "cannot use %s: %w", c.PublicKeyFile, err))
 		}
 	}
-	return nil
+	return errors.Join(problems...)
 }
 
 // WeakSecret is a secret that is unsafe for production. Its fields never contain the secret.

@@ -8,7 +8,9 @@ import (
 	"github.com/golang-jwt/jwt/v5"
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testkeys"
 	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
@@ -91,5 +93,20 @@ func TestIssuersShareKeySources(t *testing.T) {
 	}
 	if v.issuers[0].sources[0] != v.issuers[1].sources[0] {
 		t.Error("each entry has its own keys, but only one of them would be refreshed")
+	}
+}
+
+func TestEachProblemOfAKeyFileNamesTheSettingAndTheFile(t *testing.T) {
+	t.Parallel()
+	file := testkeys.File(t, []byte("-----BEGIN OTHER-----\n-----END OTHER-----\n"))
+
+	problems := check.Flatten(Issuers{{PublicKeyFile: file}}.CheckKeyFiles())
+	if len(problems) == 0 {
+		t.Fatal("the file was accepted")
+	}
+	for _, err := range problems {
+		if !strings.HasPrefix(err.Error(), "jwt.public_key_file: ") || !strings.Contains(err.Error(), file) {
+			t.Errorf("got %v", err)
+		}
 	}
 }

@@ -1,6 +1,7 @@
 package keys
 
 import (
+	"bytes"
 	"crypto/ecdsa"
 	"crypto/rsa"
 	"crypto/x509"
@@ -25,6 +26,8 @@ type key struct {
 	id         string // kid; an empty one matches all tokens
 	algorithms []string
 	material   any // []byte, *rsa.PublicKey, *ecdsa.PublicKey or ed25519.PublicKey
+
+	certificate *x509.Certificate // nil unless the key comes from one
 }
 
 // newKey allows a public key for all algorithms of its family, or only for the given one.
@@ -97,6 +100,8 @@ func parsePEM(text []byte) ([]key, error) {
 		}
 		keys = append(keys, k)
 	}
+
+	keys = withoutAuthorities(keys)
 	if len(keys) == 0 {
 		problems = append(problems, errors.New("must contain a public key in PEM, got none"))
 	}
@@ -115,13 +120,43 @@ func parseKeyBlock(id, text string) (key, error) {
 		material, err = x509.ParsePKIXPublicKey(block.Bytes)
 	case "RSA PUBLIC KEY":
 		material, err = x509.ParsePKCS1PublicKey(block.Bytes)
+	case "CERTIFICATE":
+		return parseCertificate(id, block.Bytes)
 	default:
-		return key{}, fmt.Errorf("must be a PUBLIC KEY, got %.40q", block.Type)
+		return key{}, fmt.Errorf("must be a PUBLIC KEY or a CERTIFICATE, got %.40q", block.Type)
 	}
 	if err != nil {
 		return key{}, errors.New("cannot be parsed as a public key")
 	}
 	return newKey(id, "", material)
+}
+
+// parseCertificate takes the public key of a certificate. The operator has chosen this key, so neither the signature
+// nor the expiry of the certificate matters.
+func parseCertificate(id string, der []byte) (key, error) {
+	certificate, err := x509.ParseCertificate(der)
+	if err != nil {
+		return key{}, fmt.Errorf("cannot be parsed as a certificate: %w", err)
+	}
+
+	k, err := newKey(id, "", certificate.PublicKey)
+	k.certificate = certificate
+	return k, err
+}
+
+// withoutAuthorities keeps only the leaf of each certificate chain. Otherwise, a certificate authority could sign
+// tokens. IsCA cannot tell them apart, because openssl sets it in every self-signed certificate.
+func withoutAuthorities(keys []key) []key {
+	authorities := map[string]bool{}
+	for _, k := range keys {
+		if c := k.certificate; c != nil && !bytes.Equal(c.RawIssuer, c.RawSubject) {
+			authorities[string(c.RawIssuer)] = true
+		}
+	}
+
+	return slices.DeleteFunc(keys, func(k key) bool {
+		return k.certificate != nil && authorities[string(k.certificate.RawSubject)]
+	})
 }
 
 // kidComment returns the kid in the last line of text, or "".

@@ -53,8 +53,8 @@ func TestParsePEMErrors(t *testing.T) {
 	f("must contain a public key in PEM, got none", []byte("not PEM"))
 	f("key 2: is incomplete PEM", good, good[:len(good)-30])
 	f("key 1: is invalid PEM", good[:len(good)-30], good)
-	f(`key 1: must be a PUBLIC KEY, got "PRIVATE KEY"`, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private}))
-	f(`key 1: must be a PUBLIC KEY, got "CERTIFICATE"`, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: private}))
+	f(`key 1: must be a PUBLIC KEY or a CERTIFICATE, got "PRIVATE KEY"`, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private}))
+	f(`key 1: cannot be parsed as a certificate`, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: private}))
 	f("key 1: cannot be parsed as a public key", pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: []byte("junk")}))
 	f("key 1: is an RSA key of 1024 bits, allowed: 2048 to 8192", testkeys.PEM(t, k.WeakRSA.Public()))
 }
