@@ -8,6 +8,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/rs/zerolog"
 	sdktrace "go.opentelemetry.io/otel/sdk/trace"
+
+	"github.com/go-api-gateway-pro/gateway/internal/certfile"
 )
 
 const (
@@ -82,6 +84,7 @@ func (s spanExporter) ExportSpans(ctx context.Context, spans []sdktrace.ReadOnly
 	s.queue.queued.Add(-int64(len(spans)))
 	if err := s.queue.exporter.ExportSpans(ctx, spans); err != nil {
 		s.queue.dropped.Add(float64(len(spans)))
+		err = certfile.WithAdvice(err, "the environment variable OTEL_EXPORTER_OTLP_CERTIFICATE")
 		s.queue.log.Warn().Str("error", Sanitize(err.Error())).Int("spans", len(spans)).Msg("trace spans dropped")
 	}
 	return nil

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/MicahParks/jwkset"
+
+	"github.com/go-api-gateway-pro/gateway/internal/certfile"
 )
 
 // maxKeyFileBytes limits key files and JWKS responses. A key with its certificate has about 2 KiB, so there can be a
@@ -43,7 +45,7 @@ func fetchJWKS(client *http.Client, url string) func(ctx context.Context) ([]byt
 		req.Header.Set("Accept", "application/jwk-set+json, application/json")
 		resp, err := client.Do(req)
 		if err != nil {
-			return nil, err
+			return nil, certfile.WithAdvice(err, certfile.SystemRoots)
 		}
 		defer resp.Body.Close()
 		if resp.StatusCode != http.StatusOK {

@@ -4,6 +4,7 @@ package certfile
 import (
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"fmt"
 	"os"
 	"sync"
@@ -25,6 +26,26 @@ func ReadRoots(file string) (*x509.CertPool, error) {
 		return nil, fmt.Errorf("must contain a PEM certificate, found none in %s", file)
 	}
 	return roots, nil
+}
+
+// SystemRoots is the setting for connections that have no ca_file. Package x509 reads it.
+const SystemRoots = "the environment variable SSL_CERT_FILE"
+
+// Advice tells an operator to use a setting if err is about an unknown certificate authority. Otherwise it returns "".
+func Advice(err error, setting string) string {
+	if !errors.As(err, &x509.UnknownAuthorityError{}) {
+		return ""
+	}
+	return "to trust a private certificate authority, name its PEM file in " + setting
+}
+
+// WithAdvice adds the [Advice] to err, if there is any.
+func WithAdvice(err error, setting string) error {
+	advice := Advice(err, setting)
+	if advice == "" {
+		return err
+	}
+	return fmt.Errorf("%w; %s", err, advice)
 }
 
 // reloadInterval limits how often the files are checked.

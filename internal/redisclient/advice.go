@@ -6,6 +6,8 @@ import (
 	"strings"
 
 	"github.com/redis/go-redis/v9"
+
+	"github.com/go-api-gateway-pro/gateway/internal/certfile"
 )
 
 // Advice says what an operator must change so that an error of a call goes away. It returns "" if the error does not
@@ -54,5 +56,5 @@ func (c *Client) Advice(err error) string {
 		return "if Redis is running, check whether it needs TLS (rediss:// or redis.tls.enabled), or whether a proxy such as " +
 			"twemproxy closes connections on commands that it lacks: then connect to Redis directly"
 	}
-	return ""
+	return certfile.Advice(err, "redis.tls.ca_file")
 }

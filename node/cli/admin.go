@@ -3,6 +3,7 @@ package cli
 import (
 	"bytes"
 	"cmp"
+	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/certfile"
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
@@ -53,6 +55,9 @@ func (a *app) call(method, path string, body, result any) (json.RawMessage, erro
 	// After a redirect, such as a proxy sends for https, a POST would become a GET and seem to succeed.
 	noRedirect := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 	resp, err := (&http.Client{Timeout: adminTimeout, CheckRedirect: noRedirect}).Do(req)
+	if untrusted, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
+		return nil, fmt.Errorf("cannot reach %s: %w", a.admin, certfile.WithAdvice(untrusted, certfile.SystemRoots))
+	}
 	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "dial" {
 		return nil, fmt.Errorf("cannot reach %s: %w", a.admin, op)
 	} else if err != nil {

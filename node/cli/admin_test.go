@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
+	"net/http/httptest"
 	"regexp"
 	"strings"
 	"testing"
@@ -230,4 +231,12 @@ func TestRefusalsOfAnotherMember(t *testing.T) {
 	o.await("status", 0, `^ok: 2 nodes, 2 routes\nnote: route /a/\* answers 6 of 6 requests with 4xx: 401 no credentials.*\n\n`)
 	o.run("get /routes/0", 0, `"auth_required": true`)
 	o.run("get /routes/2", 1, `^error: index: `)
+}
+
+func TestAdminPortWithPrivateCertificateAuthority(t *testing.T) {
+	t.Parallel()
+	private := httptest.NewTLSServer(http.NotFoundHandler())
+	defer private.Close()
+
+	expect(t, nil, 1, "cannot reach .*SSL_CERT_FILE", "status", "--admin", private.URL)
 }

@@ -8,6 +8,7 @@ import (
 	"net"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/internal/certfile"
 	"github.com/go-api-gateway-pro/gateway/internal/rawsock"
 	"github.com/go-api-gateway-pro/gateway/proxy/transport"
 )
@@ -92,6 +93,7 @@ func (p *Pool) dial(b *Backend, c *connector, timeout time.Duration) (conn, sock
 	secure := tls.Client(rawsock.Wrap(socket), c.tls)
 	if err := secure.HandshakeContext(ctx); err != nil {
 		_ = socket.Close()
+		err = certfile.WithAdvice(err, "upstream_tls.ca_file or, for forward_auth, in "+certfile.SystemRoots)
 		return nil, nil, fmt.Errorf("TLS handshake with %s failed: %w", b.Addr, err)
 	}
 	if p.Address.HTTP2 && secure.ConnectionState().NegotiatedProtocol != "h2" {

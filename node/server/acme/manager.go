@@ -20,6 +20,7 @@ import (
 
 	"github.com/rs/zerolog"
 
+	"github.com/go-api-gateway-pro/gateway/internal/certfile"
 	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 	"github.com/go-api-gateway-pro/gateway/internal/sealed"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
@@ -200,6 +201,7 @@ func (m *Manager) replace(ctx context.Context, domain string, next time.Duration
 	certificate, err := m.order(ctx, domain)
 	if err != nil {
 		if !errors.Is(err, context.Canceled) { // this node stops
+			err = certfile.WithAdvice(err, "server.tls.acme.ca_file")
 			m.options.Log.Error().Err(err).Str("domain", domain).Stringer("retry_in", next).Msg("cannot get a certificate")
 		}
 		return false
