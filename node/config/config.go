@@ -138,7 +138,11 @@ func (c *CORS) SetDefaults() {
 	*c = CORS{
 		AllowMethods: []string{"GET", "POST", "PUT", "PATCH", "DELETE", "HEAD", "OPTIONS"},
 		AllowHeaders: []string{"Authorization", "Content-Type", "X-Request-ID"},
-		MaxAgeS:      600,
+		ExposeHeaders: []string{
+			"Retry-After", "X-Should-Retry", "X-Request-ID", "RateLimit", "RateLimit-Policy",
+			"X-RateLimit-Limit", "X-RateLimit-Remaining", "X-RateLimit-Reset",
+		},
+		MaxAgeS: 600,
 	}
 }
 
