@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"errors"
+	"fmt"
 	"slices"
 	"strconv"
 
@@ -51,7 +52,13 @@ func (req *request) authenticate() error {
 	if err == nil || errors.Is(err, auth.ErrOutdated) || errors.Is(err, auth.ErrNotLoaded) {
 		return err
 	}
-	return cmp.Or(req.limits.ChargeFailedAuth(err, fasthttp.StatusUnauthorized), req.route.ExplainAuth(err))
+
+	explained := req.route.ExplainAuth(err)
+	if errors.Is(err, auth.ErrMissing) && req.preflightMethod() != "" {
+		explained = fmt.Errorf("%w, and CORS preflights have no credentials; "+
+			"write a cors section, or a public route with methods: [OPTIONS]", explained)
+	}
+	return cmp.Or(req.limits.ChargeFailedAuth(err, fasthttp.StatusUnauthorized), explained)
 }
 
 // readCredentials rejects requests with two credentials of the same kind, because the upstream might read the other

@@ -60,6 +60,14 @@ type conflict struct {
 	method string
 }
 
+// advice returns the end of the error message, or "".
+func (c *conflict) advice() string {
+	if c.method != "OPTIONS" {
+		return ""
+	}
+	return "; to give CORS preflights their own route, list the methods of both routes, with OPTIONS in only one"
+}
+
 // register adds a route for its methods, or for all others if it has none.
 func (m *methodTable) register(route int32, methods []string) *conflict {
 	if len(methods) == 0 {

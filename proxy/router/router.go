@@ -121,7 +121,8 @@ func parsePaths(route int, paths []string) (patterns []routePattern, err error) 
 func (r *Router) add(m Match, p routePattern) error {
 	if len(m.Hosts) == 0 {
 		if conflict := r.anyHost.methodsOf(p.pattern).register(int32(p.route+1), m.Methods); conflict != nil {
-			return check.Errorf(p.key, "must differ from the path of routes[%d] for the same method (%s), got %q", conflict.route-1, conflict.method, p.text)
+			return check.Errorf(p.key, "must differ from the path of routes[%d] for the same method (%s), got %q%s",
+				conflict.route-1, conflict.method, p.text, conflict.advice())
 		}
 		return nil
 	}
@@ -129,7 +130,8 @@ func (r *Router) add(m Match, p routePattern) error {
 	for _, host := range m.Hosts {
 		if conflict := r.hostTree(host).methodsOf(p.pattern).register(int32(p.route+1), m.Methods); conflict != nil {
 			problems = append(problems, check.Errorf(p.key,
-				"must differ from the path of routes[%d] for the same method (%s) and host (%s), got %q", conflict.route-1, conflict.method, host, p.text))
+				"must differ from the path of routes[%d] for the same method (%s) and host (%s), got %q%s",
+				conflict.route-1, conflict.method, host, p.text, conflict.advice()))
 		}
 	}
 	return errors.Join(problems...)

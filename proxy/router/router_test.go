@@ -337,3 +337,18 @@ func BenchmarkMatch(b *testing.B) {
 		})
 	}
 }
+
+func TestConflictOverOptionsSaysWhatToWrite(t *testing.T) {
+	t.Parallel()
+	for _, hosts := range [][]string{nil, {"example.com"}} {
+		all := Match{Paths: paths("/api/*"), Hosts: hosts}
+		options := Match{Paths: paths("/api/*"), Hosts: hosts, Methods: []string{"OPTIONS"}}
+
+		for _, routes := range [][]Match{{all, options}, {options, all}} {
+			_, err := New(routes)
+			if err == nil || !strings.Contains(err.Error(), "list the methods of both routes") {
+				t.Errorf("%v: got %v, want advice", routes, err)
+			}
+		}
+	}
+}
