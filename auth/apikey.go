@@ -149,7 +149,26 @@ func (v *Verifier) IsAPIKey(presented []byte) bool {
 	_, isConfigured := v.apiKeys[sum]
 	stored, _ := v.storedKeys.Find(sum)
 	// Until the keys are loaded, whatever looks like a generated one may be one.
-	return isConfigured || stored != nil || !v.storedKeys.IsLoaded() && len(presented) == apikeys.GeneratedLength && bytes.Equal(presented, bytes.ToUpper(presented))
+	return isConfigured || stored != nil || (!v.storedKeys.IsLoaded() && looksGenerated(presented))
+}
+
+func looksGenerated(key []byte) bool {
+	return len(key) == apikeys.GeneratedLength && bytes.Equal(key, bytes.ToUpper(key))
+}
+
+// MayContainAPIKey is a cautious [Verifier.IsAPIKey] for the value of a header. It also finds a key in a list or after
+// a scheme, and a generated key that this node's configuration does not have yet, or no longer has.
+func (v *Verifier) MayContainAPIKey(value []byte) bool {
+	const maxWords = 4 // limits the hashing that a client can cause
+
+	words := 0
+	for word := range bytes.FieldsFuncSeq(value, func(r rune) bool { return r == ',' || r == ' ' }) {
+		words++
+		if words > maxWords || looksGenerated(word) || v.IsAPIKey(word) {
+			return true
+		}
+	}
+	return v.IsAPIKey(value)
 }
 
 // IsBearerAPIKey is [Verifier.IsAPIKey] for the value of an Authorization header.

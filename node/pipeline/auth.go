@@ -160,15 +160,12 @@ func (req *request) joinKeys(queryKey string) (keys []byte) {
 
 // headersToRemove appends the names of headers that the upstream must not receive from the client. They include every
 // header with an API key of the gateway, even on routes without authentication, unless api_key_auth.forward is true.
-//
-// An unknown X-API-Key may be meant for the upstream. It is only removed if the configuration has api_keys. So POST
-// /keys cannot break such a route.
 func (req *request) headersToRemove(names []string, removesToken bool) []string {
-	s, h := req.snapshot, &req.ctx.Request.Header
+	s := req.snapshot
 	names = append(names, s.IdentityHeaders...)
 	removesKeys := !s.Config.APIKeyAuth.Forward && s.Verifier.HasAPIKeys()
 	for _, name := range s.Config.APIKeyAuth.Headers {
-		if removesKeys && (len(s.Config.APIKeys) > 0 || slices.ContainsFunc(h.PeekAll(name), s.Verifier.IsAPIKey)) {
+		if removesKeys && req.mayHaveOwnKey(name) {
 			names = append(names, name)
 		}
 	}
@@ -176,6 +173,31 @@ func (req *request) headersToRemove(names []string, removesToken bool) []string 
 		names = append(names, fasthttp.HeaderAuthorization)
 	}
 	return names
+}
+
+// mayHaveOwnKey reports whether a header for API keys may contain a key of the gateway. Other values are meant for the
+// upstream.
+func (req *request) mayHaveOwnKey(name string) bool {
+	cfg := req.snapshot.Config
+	verifier := req.snapshot.Verifier
+	h := &req.ctx.Request.Header
+
+	// The store remembers deleted keys, so the answer is exact, and POST /keys cannot break a route.
+	if len(cfg.APIKeys) == 0 {
+		return slices.ContainsFunc(h.PeekAll(name), verifier.IsAPIKey)
+	}
+
+	mayBeForUpstream := !req.route.Config.Authenticates() && len(h.Peek(name)) > 0
+	if !mayBeForUpstream || cfg.HasIgnoredAPIKeys() { // the verifier would not recognize an ignored key
+		return true
+	}
+
+	for spelling, value := range header.Fields(h) {
+		if header.Same(spelling, name) && verifier.MayContainAPIKey(value) {
+			return true
+		}
+	}
+	return false
 }
 
 // hasKeyInAuthorization reports whether the Authorization header contains an API key of the gateway.
