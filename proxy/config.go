@@ -159,6 +159,41 @@ func ValidateShared(routes []UpstreamConfig) error {
 	)
 }
 
+// FailoverWarnings names the routes that have several upstreams, but would keep using a frozen one. Clients give up
+// before the default timeout, and a canceled request does not count as a failure, because it may be a long poll.
+func FailoverWarnings(routes []UpstreamConfig) (warnings []string) {
+	// A health check belongs to the upstream, so any route can define it.
+	isChecked := map[pool.Address]bool{}
+	for _, route := range routes {
+		for _, upstream := range route.urls() {
+			parsed, err := parseURL(upstream.URL)
+			if err == nil && route.HealthCheck != nil && route.HealthCheck.Path != "" {
+				isChecked[parsed.Address] = true
+			}
+		}
+	}
+	needsCheck := func(upstream WeightedURL) bool {
+		parsed, err := parseURL(upstream.URL)
+		return err == nil && upstream.IsPrimary() && !isChecked[parsed.Address]
+	}
+
+	defaultTimeoutMS := DefaultUpstreamConfig().TimeoutMS
+	for i, route := range routes {
+		hasTryTimeout := route.Retry.TryTimeoutMS > 0 && route.Retry.TryTimeoutMS < route.TimeoutMS
+		if hasTryTimeout || route.TimeoutMS < defaultTimeoutMS {
+			continue
+		}
+
+		upstreams := route.urls()
+		if len(upstreams) > 1 && slices.ContainsFunc(upstreams, needsCheck) {
+			warnings = append(warnings, fmt.Sprintf("routes[%d] has several upstreams, but nothing notices a frozen one "+
+				"if clients give up first. Write health_check, or set retry.try_timeout_ms or timeout_ms to less than "+
+				"your clients wait.", i))
+		}
+	}
+	return warnings
+}
+
 // checkConsistent compares the section of each route with the first route that defines it.
 func checkConsistent[T any](routes []UpstreamConfig, section string, sectionOf func(UpstreamConfig) *T) error {
 	var errs []error
