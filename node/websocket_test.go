@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
@@ -138,10 +139,35 @@ func TestUpstreamDeclinesWebSocket(t *testing.T) {
 	}
 }
 
-// The drain timeout is long, so the test hangs if the gateway waits for the end of the WebSocket.
-func TestStopClosesWebSockets(t *testing.T) {
+func TestStopWaitsForWebSockets(t *testing.T) {
 	t.Parallel()
 	n, upstream := start(t, streamRoutes, "drain_timeout_ms: 600000")
+	upstream.Handle(acceptUpgrade(func(conn net.Conn, r *bufio.Reader) { _, _ = io.Copy(conn, r) }))
+	conn, r, _ := openWebSocket(t, n, "/open/x", "", "")
+
+	_, idle := dial(t, n, "GET /health HTTP/1.1\r\nHost: a\r\n\r\n")
+	_, _ = idle.ReadByte()
+
+	var stopping sync.WaitGroup
+	stopping.Go(func() { n.Stop() })
+	defer stopping.Wait()
+	defer conn.Close()
+
+	// Closing idle connections is the last step before the node waits.
+	_, _ = io.Copy(io.Discard, idle)
+
+	for range 100 {
+		_, _ = io.WriteString(conn, "x")
+		_, err := r.ReadByte()
+		if err != nil {
+			t.Fatalf("the WebSocket has ended during the drain: %v", err)
+		}
+	}
+}
+
+func TestStopClosesWebSocketsAfterTheDrainTimeout(t *testing.T) {
+	t.Parallel()
+	n, upstream := start(t, streamRoutes, "drain_timeout_ms: 1000")
 	upstreamClosed := make(chan struct{})
 	upstream.Handle(acceptUpgrade(func(_ net.Conn, r *bufio.Reader) {
 		_, _ = io.Copy(io.Discard, r)

@@ -125,6 +125,8 @@ func (req *request) startWebSocket() {
 		req.exchange.Tunnel = nil
 		return
 	}
+
+	req.conn.DelayShutdown()
 	server.Hijack(req.ctx, tunnel.Run, func() {
 		tunnel.Close()
 		req.finish()
