@@ -65,7 +65,7 @@ func TestUpgradeChecksConfiguration(t *testing.T) {
 	installed := render(t)
 
 	for values, want := range map[string]string{
-		`config: {routes: [{path: /a, upstream: "http://a", auth_requried: true}]}`: "did you mean auth_required",
+		`config: {routes: [{path: /a, upstream: "http://a", auth_requird: true}]}`: "did you mean auth_required",
 
 		withVariable: "API_URL is not set",
 		withVariable + "\nenv: [{name: API_URL, value: 'http://a'}]": "is valid",
