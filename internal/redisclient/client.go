@@ -139,6 +139,7 @@ func safeDialer(dial DialFunc, encryption *tls.Config, timeout time.Duration) Di
 		if err != nil {
 			return nil, err
 		}
+		discardUnsentOnClose(conn)
 		socket, isSocket := conn.(syscall.Conn)
 		if encryption != nil {
 			own := encryption.Clone()

@@ -7,6 +7,15 @@ import (
 	"time"
 )
 
+// discardUnsentOnClose makes Close reset a TCP connection. go-redis closes a connection when a call times out. After an
+// ordinary close, the kernel keeps retransmitting the call, so Redis would run it when a partition ends, and take
+// permits and tokens for requests that are long gone.
+func discardUnsentOnClose(conn net.Conn) {
+	if tcp, ok := conn.(*net.TCPConn); ok {
+		_ = tcp.SetLinger(0) // fails only if the connection is already broken
+	}
+}
+
 // socketConn exposes the socket of a connection, also below TLS. Before go-redis uses an idle connection, it peeks at
 // the socket, and replaces the connection if Redis has closed it or has sent something.
 type socketConn struct {
