@@ -121,7 +121,6 @@ func (f *forwardCall) attempt(c *candidate, ticket pool.Ticket) (addressChanged 
 	span := f.startSpan(c)
 	f.send(c)
 	f.result.Status, f.result.HasUpstreamFailed = f.last.Status, f.last.Outcome.IsUpstreamFailure()
-	f.result.WasSent = f.result.WasSent || f.last.Outcome.WasSent()
 	if f.last.Status == fasthttp.StatusTooManyRequests && c.upstream.hasSharedAccount {
 		f.recordAccountLimit(c)
 	}
@@ -158,9 +157,9 @@ func (f *forwardCall) send(c *candidate) {
 	}()
 
 	f.adaptTo(c.upstream)
-	f.last = c.transport.RoundTrip(f.ctx, f.out, ex.Response)
+	f.roundTrip(c)
 	if f.last.StaleConn && f.canResend() {
-		f.last = c.transport.RoundTrip(f.ctx, f.out, ex.Response)
+		f.roundTrip(c)
 	}
 	f.excuse(timeLeft)
 
@@ -188,6 +187,13 @@ func (f *forwardCall) send(c *candidate) {
 		ctx: f.ctx, ex: ex, source: body, size: size, idleTimeout: f.out.IdleTimeout, release: release,
 	}, size)
 	ex.Response.ImmediateHeaderFlush = true // the first byte of the body may take long
+}
+
+// roundTrip sets f.last. Quotas depend on WasSent, so it is noted before excuse or a second round trip replaces the
+// outcome.
+func (f *forwardCall) roundTrip(c *candidate) {
+	f.last = c.transport.RoundTrip(f.ctx, f.out, f.ex.Response)
+	f.result.WasSent = f.result.WasSent || f.last.WasSent()
 }
 
 // excuse marks a failure that the client has caused, so that it does not count against the backend. timeLeft is the

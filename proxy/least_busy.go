@@ -64,7 +64,7 @@ func (f *Forwarder) twoChoices(candidates []*candidate) int {
 func (f *forwardCall) recordAttempt(c *candidate, ticket pool.Ticket) {
 	elapsed := time.Since(f.began)
 	f.result.Took += elapsed - f.sentAfter
-	if f.last.Outcome.WasSent() { // a backend that refuses connections is not fast
+	if !f.last.Outcome.IsRefusal() { // a backend that refuses connections is not fast
 		c.RecordLatency(elapsed - f.sentAfter)
 	}
 

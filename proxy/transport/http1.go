@@ -56,7 +56,7 @@ func (t *http1) RoundTrip(ctx context.Context, req Request, resp *fasthttp.Respo
 		}
 		if err := ctx.Err(); err != nil { // AfterFunc would close the connection only after the request is written
 			t.conns.CloseConn(pooled)
-			return Result{Outcome: Aborted, Err: err}
+			return Result{Outcome: Aborted, Err: err, wroteNothing: true}
 		}
 		c := pooled.Conn().(*conn)
 		if !c.usedBefore {
@@ -70,6 +70,7 @@ func (t *http1) RoundTrip(ctx context.Context, req Request, resp *fasthttp.Respo
 		}
 		c.stopWatching = context.AfterFunc(ctx, c.abort)
 		result := t.sendAndReceive(c, &req, resp)
+		result.wroteNothing = !c.wrote
 		c.usedBefore = true
 		if result.Body == nil && result.Tunnel == nil {
 			c.finish(result.Outcome == Answered)
@@ -83,7 +84,7 @@ func (t *http1) RoundTrip(ctx context.Context, req Request, resp *fasthttp.Respo
 			return result // the upstream may have received the request, so the caller decides
 		}
 	}
-	return Result{Outcome: TimedOut, Err: fasthttp.ErrTimeout}
+	return Result{Outcome: TimedOut, Err: fasthttp.ErrTimeout, wroteNothing: true}
 }
 
 // sendAndReceive writes the request to c and reads the response.

@@ -47,7 +47,7 @@ func (t *http2) Close() {
 func (t *http2) RoundTrip(ctx context.Context, req Request, resp *fasthttp.Response) Result {
 	remaining := time.Until(req.Deadline)
 	if remaining <= 0 {
-		return Result{Outcome: TimedOut, Err: fasthttp.ErrTimeout}
+		return Result{Outcome: TimedOut, Err: fasthttp.ErrTimeout, wroteNothing: true}
 	}
 	rewrite.ResetResponse(resp)
 	resp.SkipBody = req.Header.IsHead()
@@ -60,7 +60,7 @@ func (t *http2) RoundTrip(ctx context.Context, req Request, resp *fasthttp.Respo
 	}
 	s, err := t.openStream(ctx, &req)
 	if errors.Is(err, ErrRequestTooLarge) {
-		return Result{Outcome: RequestTooLarge, Err: err}
+		return Result{Outcome: RequestTooLarge, Err: err, wroteNothing: true}
 	} else if err != nil {
 		return dialFailure(err, req.Deadline)
 	}

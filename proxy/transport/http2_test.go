@@ -139,7 +139,7 @@ func TestHTTP2RequestIsNotSentIfClientLeavesWhileConnecting(t *testing.T) {
 	transport := NewHTTP2(options)
 	defer transport.Close()
 	result := transport.RoundTrip(ctx, get("/"), new(fasthttp.Response))
-	if result.Outcome.WasSent() || !errors.Is(result.Err, context.Canceled) {
+	if result.WasSent() || !errors.Is(result.Err, context.Canceled) {
 		t.Errorf("got %+v, want a cancellation before anything is sent", result)
 	}
 }

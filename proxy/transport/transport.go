@@ -203,8 +203,8 @@ func (o Outcome) String() string {
 // a value that the upstream repeats.
 func (o Outcome) IsUpstreamFailure() bool { return DialFailed <= o && o <= Malformed || o == TimedOut }
 
-// WasSent reports whether the upstream may have received the request.
-func (o Outcome) WasSent() bool { return o < DialFailed || o > FailedBeforeWrite }
+// IsRefusal reports whether the request was denied a working connection, so that nothing was sent.
+func (o Outcome) IsRefusal() bool { return DialFailed <= o && o <= FailedBeforeWrite }
 
 // Result is the outcome of a round trip with its details.
 type Result struct {
@@ -219,12 +219,18 @@ type Result struct {
 	// Body is set if the response is streamed, and Tunnel if its status is 101.
 	Body   Body
 	Tunnel *Tunnel
+
+	// wroteNothing is for outcomes that can occur both before and after the request is written, such as TimedOut.
+	wroteNothing bool
 }
+
+// WasSent reports whether the upstream may have received the request, or a part of it.
+func (r *Result) WasSent() bool { return !r.wroteNothing && !r.Outcome.IsRefusal() }
 
 // dialFailure classifies an error that left the request without a connection.
 func dialFailure(err error, deadline time.Time) Result {
 	if time.Until(deadline) <= 0 {
-		return Result{Outcome: TimedOut, Err: err}
+		return Result{Outcome: TimedOut, Err: err, wroteNothing: true}
 	}
 	return Result{Outcome: DialFailed, Err: err}
 }
