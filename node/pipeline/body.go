@@ -209,6 +209,9 @@ func (req *request) reserveOwnBody() {
 		req.afterSend(func() { memory.Release(client, size) })
 		return
 	}
+	if req.outcome.err == nil {
+		req.outcome.hasFailed = true
+	}
 	req.respondWithError(cmp.Or(req.outcome.err, problem.Overloaded.Because(noMemory, maxBuffered, memory.Limit().Total)))
 	resp.Header.SetContentType(problem.ContentType) // instead of error_pages
 	resp.SetBodyRaw(problemOf(req.outcome.err).Body(req.id))

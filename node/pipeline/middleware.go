@@ -26,6 +26,7 @@ func (req *request) runMiddleware() (err error) {
 		return err
 	}
 	if err := req.prepareBody(); err != nil {
+		req.outcome.hasFailed = true
 		return err
 	}
 	req.limits.RemoveRepeatedKeys()

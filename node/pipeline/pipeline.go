@@ -97,7 +97,10 @@ func (req *request) respondItself() bool {
 }
 
 // limitAndForward has the steps after authentication, and after the middleware if the route has any.
-func (req *request) limitAndForward() error {
+func (req *request) limitAndForward() (err error) {
+	// A middleware can replace the error, so note it for the quotas here.
+	defer func() { req.outcome.hasFailed = err != nil }()
+
 	if err := req.checkIdentityInRewrite(); err != nil {
 		return err // 403
 	}

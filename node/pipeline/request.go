@@ -95,6 +95,8 @@ type outcome struct {
 	err      error         // the cause, which the problem response does not reveal
 	denial   error         // why the authorization service has denied it in a response of its own
 	isProbe  bool          // a successful health check or metrics scrape
+
+	hasFailed bool // see [limits.Result.HasFailed]
 }
 
 // Labels of requests without a route.
@@ -180,6 +182,7 @@ func (req *request) finish() {
 		Status: status, Header: &req.ctx.Response.Header, Err: req.errorForLimits(),
 		WasSent: req.outcome.upstream.WasSent, BytesSent: sent, Took: took, RequestBytes: received,
 		IsCutShort: req.exchange.IsCutShort, IsAbandoned: req.isAbandoned(status),
+		HasFailed: req.outcome.hasFailed,
 	})
 	req.metrics().Observe(req.Method, status, latency, req.span.Exemplar())
 	req.endSpan()

@@ -12,5 +12,7 @@
 //  5. [Reservations.Settle] commits or refunds each reservation exactly once.
 //
 // A request that one limit rejects is charged to none. Otherwise, a client that is always rejected could use up a
-// limit that it shares with others. Only what ReserveByAddress has charged to the address stays charged.
+// limit that it shares with others. Only the rates that ReserveByAddress has charged to the address stay charged.
+//
+// A quota is also refunded if the gateway fails an admitted request without having sent it.
 package limits

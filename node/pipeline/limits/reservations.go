@@ -102,7 +102,7 @@ func (r *Reservations) Reserve(ctx context.Context) error {
 	return r.reserve(ctx, r.route.All, plan)
 }
 
-// Admit notes that the request starts. From now on, it stays charged whatever happens to it.
+// Admit notes that the request starts. From now on, its rates stay charged whatever happens to it.
 func (r *Reservations) Admit() { r.phase = admitted }
 
 // RevokeAdmission undoes Admit for a request that the gateway rejects after all, so that Settle refunds it.
@@ -235,9 +235,18 @@ type Result struct {
 	Took      time.Duration
 	// IsAbandoned means that the client has ended the request before it got a status.
 	IsAbandoned bool
+	// HasFailed means that the gateway has rejected the request or could not get a response. A rejection by a middleware
+	// does not count, because that is the result of work, such as checking a password.
+	HasFailed bool
 
 	RequestBytes int64 // request body size, as received
 	IsCutShort   bool  // the end of a streamed response was not read
+}
+
+// isUnserved reports whether no upstream has received the request, and its client has only got an error. A middleware
+// can serve a fallback instead of the error.
+func (r *Result) isUnserved() bool {
+	return r.HasFailed && !r.WasSent && r.Status >= fasthttp.StatusBadRequest
 }
 
 // Settle commits or refunds each reservation, and releases all permits.
@@ -252,6 +261,9 @@ func (r *Reservations) Settle(result Result) {
 		case limit.CostFrom != "" && result.WasSent:
 			reservation.CommitCost(r.realCost(reservation, &result))
 		case limit.CostFrom != "":
+			reservation.Refund()
+		// Customers pay for quotas. Rates stay charged, because they must still slow down clients that retry.
+		case limit.Kind == limiter.Quota && result.isUnserved():
 			reservation.Refund()
 		case r.phase == admitted:
 			reservation.Commit()
