@@ -189,6 +189,7 @@ func TestRealCost(t *testing.T) {
 	f(10, "/json", 200, "text/plain", `{"usage": {"total_tokens": 42}}`)
 	f(0, "/json", 500, jsonType, `{"error": "out of memory"}`)
 	f(42, "/header", 200, jsonType, "42")
+	f(1, "/header", 200, jsonType, "0.9")
 	f(10, "/header", 200, jsonType, "-1")
 	f(5, "/bytes", 200, jsonType, "12", "345")
 	f(0, "/dead", 502, jsonType, "") // no upstream has received the request

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -49,7 +50,7 @@ func (r *Reservations) ReadCosts(resp *fasthttp.Response) (isInBody bool) {
 		switch source, name, _ := strings.Cut(c.from, ":"); source {
 		case "header":
 			n, err := strconv.ParseFloat(string(resp.Header.Peek(name)), 64)
-			c.value, c.known = int(min(n, 1<<40)), err == nil && n >= 0
+			c.value, c.known = int(min(math.Ceil(n), 1<<40)), err == nil && n >= 0
 		case config.LLMTokens:
 			name = meter.LLMTokens
 			fallthrough
