@@ -36,7 +36,7 @@ func (r *Reservations) Checks() (checks []Check) {
 			check.About += ", or the number in " + l.Config.NumberFrom
 		}
 		for _, taken := range r.list {
-			if taken.Limit.ID == l.ID || taken.Limit == &l.byIP {
+			if l.owns(taken.Limit) {
 				check.IsReached, check.Key = true, taken.Key
 			}
 		}

@@ -93,9 +93,12 @@ func (l *Limit) needsUser() bool {
 	return l.number >= 0 || slices.ContainsFunc(l.keys, func(k key) bool { return k.scope == limiter.ScopeUser || k.scope == limiter.ScopeClaim })
 }
 
+// owns reports whether a bucket with this limit belongs to l, whatever the caller's key and number are.
+func (l *Limit) owns(limit *limiter.Limit) bool { return limit.ID == l.ID || limit.ID == l.byIP.ID }
+
 // withNumber returns the limit of one caller. Its burst has the same proportion to the rate as in the configuration.
-func (l *Limit) withNumber(n int) *limiter.Limit {
-	own := l.Limit
+func withNumber(l *limiter.Limit, n int) *limiter.Limit {
+	own := *l
 	if own.Kind == limiter.TokenBucket {
 		own.Rate, own.Capacity = n, max(int(math.Round(float64(l.Capacity)*float64(n)/float64(l.Rate))), 1)
 	} else {
@@ -104,35 +107,61 @@ func (l *Limit) withNumber(n int) *limiter.Limit {
 	return &own
 }
 
-// bucket returns the bucket of a limit that the request is charged to. The parts of its key are separated by commas.
+// bucket returns the bucket of a limit that the request is charged to.
 func (r *Reservations) bucket(l *Limit) limiter.Bucket {
-	bucket := limiter.Bucket{Limit: &l.Limit, Cost: l.cost}
-	if claim := r.caller.Principal.Claim(l.number); claim != "" { // an error of Atoi would cost an allocation
-		// Atoi returns 0 for text, and the largest int for a number that is too large.
-		if number, _ := strconv.Atoi(claim); number > 0 {
-			bucket.Limit = l.withNumber(min(number, l.MaxNumber()))
-			bucket.Cost = min(l.cost, bucket.Limit.Capacity)
-		} else if !r.caller.IsDryRun {
-			r.enforcer.limiter.CountInvalidClaim()
-		}
+	limit := &l.Limit
+	bucketKey, isIncomplete := r.bucketKey(l)
+	if isIncomplete {
+		limit = &l.byIP
 	}
+
+	if number := r.callerNumber(l); number > 0 {
+		limit = withNumber(limit, number)
+	}
+	return limiter.Bucket{Limit: limit, Key: bucketKey, Cost: min(l.cost, limit.Capacity)}
+}
+
+// callerNumber returns the caller's own rate, quota or concurrency, or 0 if the configured number applies.
+func (r *Reservations) callerNumber(l *Limit) int {
+	claim := r.caller.Principal.Claim(l.number)
+	if claim == "" { // an error of Atoi would cost an allocation
+		return 0
+	}
+
+	// Atoi returns 0 for text, and the largest int for a number that is too large.
+	number, _ := strconv.Atoi(claim)
+	if number > 0 {
+		return min(number, l.MaxNumber())
+	}
+
+	if !r.caller.IsDryRun {
+		r.enforcer.limiter.CountInvalidClaim()
+	}
+	return 0
+}
+
+// bucketKey returns the caller's values for key_by, separated by commas. isIncomplete means that the client address
+// replaces a missing value.
+func (r *Reservations) bucketKey(l *Limit) (joined string, isIncomplete bool) {
 	if l.Scope == limiter.ScopeGlobal {
-		return bucket
+		return "", false
 	}
+
 	for i := range l.keys {
 		part := r.keyValue(&l.keys[i])
 		if part == "" {
-			part, bucket.Limit = r.ipKey(), &l.byIP
+			part = r.ipKey()
+			isIncomplete = true
 		}
 		if len(l.keys) > 1 && strings.ContainsAny(part, ",%") {
 			part = strings.NewReplacer(",", "%2C", "%", "%25").Replace(part)
 		}
 		if i > 0 {
-			part = bucket.Key + "," + part
+			part = joined + "," + part
 		}
-		bucket.Key = part
+		joined = part
 	}
-	return bucket
+	return joined, isIncomplete
 }
 
 // keyValue returns the caller's value for a key, or "" if it has none.

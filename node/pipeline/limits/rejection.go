@@ -21,7 +21,7 @@ type rejection struct {
 
 // reject notes the bucket for the access log, and returns the error of its limit.
 func (r *Reservations) reject(b limiter.Bucket) error {
-	owns := func(l *Limit) bool { return b.Limit.ID == l.ID || b.Limit == &l.byIP }
+	owns := func(l *Limit) bool { return l.owns(b.Limit) }
 	candidates := r.route.All
 	if !slices.ContainsFunc(candidates, owns) {
 		candidates = r.route.set.plan(r.caller.Principal)
@@ -37,7 +37,7 @@ func (r *Reservations) reject(b limiter.Bucket) error {
 		return refusal.Because("Redis is unavailable, and %s is closed", l.setting+".on_redis_down")
 	case r.Decision.Unconfirmed:
 		return refusal.Because("Redis is unavailable, and the caller has used what this node may admit without it; %w", l.describe())
-	case b.Limit != &l.Limit && b.Limit != &l.byIP: // see [Limit.withNumber]
+	case b.Limit != &l.Limit && b.Limit != &l.byIP: // see [withNumber]
 		return fmt.Errorf("%w: the claim of the caller is %d", l.errExceeded, cmp.Or(b.Limit.Rate, b.Limit.Capacity))
 	}
 	return l.errExceeded
