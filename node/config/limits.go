@@ -84,18 +84,23 @@ func (c *Config) allLimits() []limitAt {
 	return all
 }
 
-// validateNames rejects limits with the same name and different values.
+// validateNames rejects limits with the same name and different values. They share their buckets, so only
+// cost and except may differ.
 func (c *Config) validateNames() error {
 	var errs []error
 	type values struct {
 		limiter.Limit
-		keyBy string
+		keyBy      string
+		numberFrom string
+		blockS     int
 	}
 	first := map[string]values{}
 	for _, l := range c.allLimits() {
-		name, limit := l.config.Name, values{l.config.Limit(""), l.config.KeyBy.String()}
+		name := l.config.Name
+		limit := values{l.config.Limit(""), l.config.KeyBy.String(), l.config.NumberFrom, l.config.BlockS}
 		if known, ok := first[name]; name != "" && ok && !reflect.DeepEqual(known, limit) {
-			errs = append(errs, check.Errorf(l.path+".name", "must not be shared with a limit that has different settings, got %q", name))
+			errs = append(errs, check.Errorf(l.path+".name",
+				"must not be shared with a limit that has different settings, got %q; only cost and except may differ", name))
 			continue
 		}
 		first[name] = limit
