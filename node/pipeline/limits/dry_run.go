@@ -1,8 +1,6 @@
 package limits
 
 import (
-	"slices"
-
 	"github.com/go-api-gateway-pro/gateway/limiter"
 )
 
@@ -27,10 +25,7 @@ func (r *Reservations) Checks() (checks []Check) {
 	if r.route == nil {
 		return nil
 	}
-	for _, l := range slices.Concat(r.route.All, r.route.set.plan(r.caller.Principal)) {
-		if l.except.Contains(r.caller.IP) {
-			continue
-		}
+	for _, l := range r.appendApplicable(nil, r.route.All, r.route.set.plan(r.caller.Principal)) {
 		check := Check{Setting: string(l.setting), About: l.Config.String(), IsShadow: l.Shadow}
 		if l.Config.NumberFrom != "" {
 			check.About += ", or the number in " + l.Config.NumberFrom

@@ -83,7 +83,7 @@ func (r *Reservations) ChargeFailedAuth(cause error, status int) error {
 	if r.caller.IsDryRun {
 		return nil
 	}
-	if slices.ContainsFunc(r.list, func(taken limiter.Reservation) bool { return taken.Limit == r.route.failedAuth }) {
+	if indexOfLimit(r.list, r.route.failedAuth) >= 0 {
 		return nil // ReserveByAddress has charged the address
 	}
 	isCounted := false

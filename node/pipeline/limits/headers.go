@@ -62,7 +62,10 @@ func (r *Reservations) SetHeaders(h *fasthttp.ResponseHeader) {
 			}
 		}
 		for i := range r.list {
-			describe(r.list[i].Limit, r.list[i].Remaining, r.list[i].ResetAfter)
+			taken := &r.list[i]
+			if indexOfLimit(r.list[i+1:], taken.Limit) < 0 { // a plan may have added to the cost since
+				describe(taken.Limit, taken.Remaining, taken.ResetAfter)
+			}
 		}
 		for _, permit := range r.permits {
 			describe(permit.Limit, permit.Remaining, 0)

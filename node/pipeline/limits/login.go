@@ -74,7 +74,7 @@ func (r *Reservations) beginAttempts(lists ...[]*Limit) error {
 	}
 	for _, list := range lists {
 		for _, l := range list {
-			isBegun := slices.ContainsFunc(r.login.attempts, func(a attempt) bool { return a.limit == l })
+			isBegun := slices.ContainsFunc(r.login.attempts, func(a attempt) bool { return a.limit.ID == l.ID })
 			if l.failures == nil || isBegun || l.except.Contains(r.caller.IP) {
 				continue
 			}

@@ -21,12 +21,10 @@ type rejection struct {
 
 // reject notes the bucket for the access log, and returns the error of its limit.
 func (r *Reservations) reject(b limiter.Bucket) error {
-	owns := func(l *Limit) bool { return l.owns(b.Limit) }
-	candidates := r.route.All
-	if !slices.ContainsFunc(candidates, owns) {
-		candidates = r.route.set.plan(r.caller.Principal)
-	}
-	l := candidates[slices.IndexFunc(candidates, owns)]
+	var stack [8]*Limit
+	candidates := r.appendApplicable(stack[:0], r.route.All, r.route.set.plan(r.caller.Principal))
+	l := candidates[slices.IndexFunc(candidates, func(l *Limit) bool { return l.owns(b.Limit) })]
+
 	r.rejection = rejection{id: b.Limit.ID, name: b.Limit.Name, key: b.Key, keys: l.keys}
 	refusal := l.problem()
 	if r.Decision.Unconfirmed {
@@ -37,7 +35,7 @@ func (r *Reservations) reject(b limiter.Bucket) error {
 		return refusal.Because("Redis is unavailable, and %s is closed", l.setting+".on_redis_down")
 	case r.Decision.Unconfirmed:
 		return refusal.Because("Redis is unavailable, and the caller has used what this node may admit without it; %w", l.describe())
-	case b.Limit != &l.Limit && b.Limit != &l.byIP: // see [withNumber]
+	case b.Limit.Rate != l.Rate || b.Limit.Capacity != l.Capacity: // see [withNumber]
 		return fmt.Errorf("%w: the claim of the caller is %d", l.errExceeded, cmp.Or(b.Limit.Rate, b.Limit.Capacity))
 	}
 	return l.errExceeded

@@ -96,9 +96,6 @@ func (r *Reservations) Reserve(ctx context.Context) error {
 	if err := r.beginAttempts(r.route.All, plan); err != nil {
 		return err
 	}
-	if r.phase == passedByAddress {
-		return r.reserve(ctx, r.route.rest, plan)
-	}
 	return r.reserve(ctx, r.route.All, plan)
 }
 
@@ -110,16 +107,72 @@ func (r *Reservations) RevokeAdmission() { r.phase = begun }
 
 // reserve takes tokens and permits. After an error, [Reservations.Settle] refunds what the request has got so far.
 func (r *Reservations) reserve(ctx context.Context, lists ...[]*Limit) error {
-	var stack [8]limiter.Bucket
-	buckets := stack[:0]
-	for _, list := range lists {
-		for _, l := range list {
-			if l.failures == nil && !l.except.Contains(r.caller.IP) { // beginAttempts has checked the others
-				buckets = append(buckets, r.bucket(l))
-			}
+	var limitStack [8]*Limit
+	var bucketStack [8]limiter.Bucket
+	buckets := bucketStack[:0]
+	for _, l := range r.appendApplicable(limitStack[:0], lists...) {
+		paid := r.costPaidByAddress(l)
+		if l.failures != nil || l.cost <= paid { // beginAttempts checks the limits for failed logins
+			continue
+		}
+
+		bucket := r.bucket(l)
+		switch {
+		case paid > 0 && l.CostFrom != "":
+			r.raiseBaseCost(bucket) // a second reservation would be charged the real cost again
+		case bucket.Cost > paid:
+			bucket.Cost -= paid
+			buckets = append(buckets, bucket)
 		}
 	}
 	return r.charge(ctx, buckets)
+}
+
+// appendApplicable appends the limits that do not exempt the caller. Limits with the same name share a bucket, which a
+// request is charged to only once, so only the limit with the highest cost is kept.
+func (r *Reservations) appendApplicable(to []*Limit, lists ...[]*Limit) []*Limit {
+	for _, list := range lists {
+		for _, l := range list {
+			if l.except.Contains(r.caller.IP) {
+				continue
+			}
+
+			i := slices.IndexFunc(to, func(other *Limit) bool { return other.ID == l.ID })
+			if i < 0 {
+				to = append(to, l)
+			} else if l.cost > to[i].cost {
+				to[i] = l
+			}
+		}
+	}
+	return to
+}
+
+// costPaidByAddress returns what ReserveByAddress has already charged to the bucket of a limit. The plan was unknown
+// then, and can name the same limit with a higher cost.
+func (r *Reservations) costPaidByAddress(l *Limit) (paid int) {
+	if r.phase != passedByAddress {
+		return 0
+	}
+
+	for _, early := range r.route.byAddress {
+		if early.ID == l.ID && !early.except.Contains(r.caller.IP) {
+			paid = max(paid, early.cost)
+		}
+	}
+	return paid
+}
+
+// raiseBaseCost makes the estimate of an earlier reservation use the cost of b.
+func (r *Reservations) raiseBaseCost(b limiter.Bucket) {
+	if i := indexOfLimit(r.list, b.Limit); i >= 0 {
+		r.list[i].BaseCost = b.Cost
+	}
+}
+
+// indexOfLimit returns the index of the first reservation for a limit, or -1.
+func indexOfLimit(list []limiter.Reservation, limit *limiter.Limit) int {
+	return slices.IndexFunc(list, func(taken limiter.Reservation) bool { return taken.Limit.ID == limit.ID })
 }
 
 // stage is the order in which the buckets of a request are charged.

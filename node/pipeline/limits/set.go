@@ -35,11 +35,11 @@ type Route struct {
 	label string
 	// clientKeys are the keys that clients choose, of these limits and of all plans.
 	clientKeys []reqvalue.Name
-	// Each limit is in one of these lists, by the method of [Reservations] that can check it first.
-	login, byAddress, rest []*Limit
-	failedAuth             *limiter.Limit // has the rate for the failed authentications of an address
-	errFailedAuth          error
-	countsFailures         bool // a limit of the route or of a plan counts failed logins
+	// The limits of All that [Reservations.ReserveLogin] and [Reservations.ReserveByAddress] can check early.
+	login, byAddress []*Limit
+	failedAuth       *limiter.Limit // has the rate for the failed authentications of an address
+	errFailedAuth    error
+	countsFailures   bool // a limit of the route or of a plan counts failed logins
 }
 
 // NewSet compiles the global limits and the plans. addresses decides which addresses count as one client.
@@ -72,9 +72,6 @@ func (s *Set) AddRoute(c *config.Route, id, setting string, base *Route) *Route 
 	}
 	for i := range c.RateLimits {
 		l := newLimit(id, check.Element(setting+".rate_limit", i, len(c.RateLimits)), &c.RateLimits[i], s.Claims)
-		if base != nil && slices.ContainsFunc(base.All, func(other *Limit) bool { return other.ID == l.ID }) {
-			continue // the variant repeats a named limit
-		}
 		r.All = append(r.All, l)
 		if base == nil && l.Scope == limiter.ScopeIP && len(l.keys) == 1 && l.Kind == limiter.TokenBucket && l.CostFrom == "" && !l.Shadow {
 			r.failedAuth, r.errFailedAuth = &l.Limit, problem.RateLimited.Because("too many failed logins; %w", l.describe())
@@ -90,8 +87,6 @@ func (s *Set) AddRoute(c *config.Route, id, setting string, base *Route) *Route 
 			r.login = append(r.login, l)
 		case l.isByAddress() && !hasPermitQueue:
 			r.byAddress = append(r.byAddress, l)
-		default:
-			r.rest = append(r.rest, l)
 		}
 	}
 	limits := slices.Clone(r.All)
