@@ -10,8 +10,6 @@ type Bucket struct {
 	Limit *Limit // not nil, and valid
 	Key   string // user, address or value; empty for a global limit
 	Cost  int    // tokens; less than 1 counts as 1
-
-	item int // index in the query
 }
 
 // Source is what a decision is based on.

@@ -171,16 +171,6 @@ func checkDenial(t *testing.T, full [3]bool, change func(*Options)) {
 	}
 }
 
-func TestSameBucketTwiceCostsTwice(t *testing.T) {
-	t.Parallel()
-	c := newClock()
-	l := newTest(t, func(o *Options) { o.Now = c.Now })
-	b := Bucket{Limit: perSecond("r", ScopeUser, 1, 10), Key: "ann"}
-	if got := admitted(t, l, 10, b, b); got != 5 {
-		t.Errorf("admitted %d, want 5", got)
-	}
-}
-
 func TestLocalAdmitsAfterLimitChanges(t *testing.T) {
 	t.Parallel()
 	c := newClock()

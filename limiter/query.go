@@ -1,7 +1,6 @@
 package limiter
 
 import (
-	"bytes"
 	"crypto/sha256"
 	"encoding/base64"
 	"iter"
@@ -95,9 +94,9 @@ func (l *Limiter) newQuery(buckets []Bucket, now instant) *query {
 	return q
 }
 
-// add adds a bucket. If it is there already, the costs are added up.
+// add adds a bucket.
 func (q *query) add(prefix string, b *Bucket, now instant, wall time.Time) {
-	start, it := len(q.keys), item{limit: b.Limit, cost: tokens(max(b.Cost, 1))}
+	it := item{limit: b.Limit, cost: tokens(max(b.Cost, 1))}
 	if !b.Limit.Shadow {
 		it.maxDelay = debt(b.Limit.Wait)
 	}
@@ -107,15 +106,7 @@ func (q *query) add(prefix string, b *Bucket, now instant, wall time.Time) {
 		it.windowEnd = now.add(b.Limit.WindowEnd(wall).Sub(wall))
 	}
 	q.keys = append(q.keys, '}')
-	for i := range q.items {
-		if bytes.Equal(q.key(i), q.keys[start:]) {
-			q.keys = q.keys[:start]
-			q.items[i].cost += it.cost
-			b.item = i
-			return
-		}
-	}
-	it.keyEnd, b.item = len(q.keys), len(q.items)
+	it.keyEnd = len(q.keys)
 	q.items = append(q.items, it)
 }
 

@@ -36,13 +36,9 @@ type charge struct {
 
 // appendReservations appends what an admitted query has taken.
 func (q *query) appendReservations(list []Reservation, l *Limiter, buckets []Bucket) []Reservation {
-	next := 0
-	for _, b := range buckets {
-		if b.item < next {
-			continue // the same bucket again; its item has both costs
-		}
-		it := &q.items[next]
-		if next++; !it.result.allowed {
+	for i, b := range buckets {
+		it := &q.items[i]
+		if !it.result.allowed {
 			continue // a shadow limit
 		}
 		r := Reservation{
