@@ -80,6 +80,14 @@ func (r *Reservation) CommitCost(cost int, isKnown bool) {
 	}
 }
 
+// CommitEstimate is like [Reservation.CommitCost] for a cost that is only estimated. It counts as an unknown cost.
+func (r *Reservation) CommitEstimate(cost int) {
+	if r.limiter != nil {
+		r.limiter.metrics.unknownCosts.Inc()
+	}
+	r.CommitCost(cost, true)
+}
+
 // Refund returns the tokens of a request that was not served, except for those that time has refilled since. Requests
 // behind it in the queue move up.
 func (r *Reservation) Refund() {

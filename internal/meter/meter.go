@@ -29,6 +29,13 @@ const (
 const LLMTokens = "usage.total_tokens" + // OpenAI: Chat Completions, Responses, Embeddings
 	"|response.usage.total_tokens" + // OpenAI: a stream of Responses
 	"|usageMetadata.totalTokenCount" + // Gemini
+	"|usageMetadata.promptTokenCount" + // Gemini's embeddings
+	"|usage.totalTokens" + // Bedrock's Converse
+	// Cohere's Chat v2 and its stream, then Chat v1 or Embed, and a stream of v1.
+	"|usage.billed_units.input_tokens+usage.billed_units.output_tokens" +
+	"|delta.usage.billed_units.input_tokens+delta.usage.billed_units.output_tokens" +
+	"|meta.billed_units.input_tokens+meta.billed_units.image_tokens+meta.billed_units.output_tokens" +
+	"|response.meta.billed_units.input_tokens+response.meta.billed_units.output_tokens" +
 	// Anthropic has no total, and input_tokens leaves out the cached ones. A stream has the input in its first event.
 	"|usage.input_tokens+usage.cache_creation_input_tokens+usage.cache_read_input_tokens+usage.output_tokens" +
 	"|message.usage.input_tokens+message.usage.cache_creation_input_tokens+message.usage.cache_read_input_tokens" +

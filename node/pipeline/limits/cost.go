@@ -2,7 +2,6 @@ package limits
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"math"
@@ -23,7 +22,7 @@ type costMeter struct {
 	json     *meter.Meter // nil: the cost is in a header, or the body is not JSON
 	value    int          // in tokens
 	known    bool
-	isStream bool // of events: server-sent events, NDJSON or a WebSocket
+	isStream bool // of events: server-sent events, NDJSON, a WebSocket or Bedrock's binary format
 }
 
 // HasCost reports whether a limit learns the cost of the request from the response.
@@ -62,7 +61,8 @@ func (r *Reservations) ReadCosts(resp *fasthttp.Response) (isInBody bool) {
 				c.json, isInBody = meter.New(name, isEventStream), true
 			}
 			isWebSocket := resp.StatusCode() == fasthttp.StatusSwitchingProtocols
-			c.isStream = isEventStream || strings.HasSuffix(t, "ndjson") || isWebSocket
+			isBedrockStream := t == "application/vnd.amazon.eventstream"
+			c.isStream = isEventStream || strings.HasSuffix(t, "ndjson") || isWebSocket || isBedrockStream
 		}
 		r.costs = append(r.costs, c)
 	}
@@ -92,16 +92,19 @@ const (
 	maxPromptCosts = 100
 )
 
-// realCost returns what a forwarded request has cost. It is unknown if the response should contain the
-// cost, but does not.
-func (r *Reservations) realCost(taken *limiter.Reservation, result *Result) (tokens int, known bool) {
+// commitRealCost charges what a forwarded request has cost. It is unknown if the response should contain the cost, but
+// does not.
+func (r *Reservations) commitRealCost(taken *limiter.Reservation, result *Result) {
 	limit := taken.Limit
 	switch limit.CostFrom {
 	case "bytes":
-		return int(result.BytesSent), true
+		taken.CommitCost(int(result.BytesSent), true)
+		return
 	case "ms":
-		return int(result.Took.Milliseconds()), true
+		taken.CommitCost(int(result.Took.Milliseconds()), true)
+		return
 	}
+
 	var c costMeter
 	if i := slices.IndexFunc(r.costs, func(c costMeter) bool { return c.from == limit.CostFrom }); i >= 0 {
 		c = r.costs[i]
@@ -109,27 +112,38 @@ func (r *Reservations) realCost(taken *limiter.Reservation, result *Result) (tok
 	if c.json != nil {
 		c.value, c.known = c.json.Value()
 	}
+
 	hasGivenUp := errors.Is(result.Err, context.Canceled) || result.Err != nil && result.Status == fasthttp.StatusGatewayTimeout
 	if limit.CostFrom == config.LLMTokens && (result.Status < fasthttp.StatusBadRequest || hasGivenUp) {
-		return c.llmTokens(taken.BaseCost, result.RequestBytes, result.IsCutShort || hasGivenUp), true
+		tokens, isEstimate := c.llmTokens(taken.BaseCost, result.RequestBytes, result.IsCutShort || hasGivenUp)
+		if isEstimate {
+			taken.CommitEstimate(tokens)
+		} else {
+			taken.CommitCost(tokens, true)
+		}
+		return
 	}
+
 	// Upstreams report no cost with an error. If the gateway or the client has given up, the cost is unknown.
-	return c.value, c.known || result.Err == nil && result.Status >= fasthttp.StatusBadRequest
+	isUpstreamError := result.Err == nil && result.Status >= fasthttp.StatusBadRequest
+	taken.CommitCost(c.value, c.known || isUpstreamError)
 }
 
 // llmTokens returns the usage that a language model has reported, or an estimate: clients can ask for a stream without
 // usage, or leave before it. Some servers send zeros instead of no usage.
-func (c *costMeter) llmTokens(cost int, requestBytes int64, isCutShort bool) int {
+func (c *costMeter) llmTokens(cost int, requestBytes int64, isCutShort bool) (tokens int, isEstimate bool) {
 	events, hasError, hasContent := 0, false, false
 	if c.isStream && c.json != nil {
 		events, hasError, hasContent = c.json.Events()
 	}
 	switch {
 	case hasError && !hasContent:
-		return 0
+		return 0, false
 	case hasError || isCutShort || c.isStream && c.value == 0: // a broken stream may have reported only its input
 		prompt := min(int(requestBytes/bytesPerToken), maxPromptCosts*cost)
-		return max(c.value, max(cost, prompt)+events)
+		return max(c.value, max(cost, prompt)+events), true
+	case c.value == 0:
+		return cost, true
 	}
-	return cmp.Or(c.value, cost)
+	return c.value, false
 }

@@ -312,7 +312,7 @@ func (r *Reservations) Settle(result Result) {
 		reservation := &r.list[i]
 		switch limit := reservation.Limit; {
 		case limit.CostFrom != "" && result.WasSent:
-			reservation.CommitCost(r.realCost(reservation, &result))
+			r.commitRealCost(reservation, &result)
 		case limit.CostFrom != "":
 			reservation.Refund()
 		// Customers pay for quotas. Rates stay charged, because they must still slow down clients that retry.
