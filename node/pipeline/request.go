@@ -183,6 +183,8 @@ func (req *request) finish() {
 		WasSent: req.outcome.upstream.WasSent, BytesSent: sent, Took: took, RequestBytes: received,
 		IsCutShort: req.exchange.IsCutShort, IsAbandoned: req.isAbandoned(status),
 		HasFailed: req.outcome.hasFailed,
+		Method:    req.Method,
+		Query:     req.Query,
 	})
 	req.metrics().Observe(req.Method, status, latency, req.span.Exemplar())
 	req.endSpan()

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"math"
+	"net/url"
 	"slices"
 	"strconv"
 	"strings"
@@ -127,6 +128,24 @@ func (r *Reservations) commitRealCost(taken *limiter.Reservation, result *Result
 	// Upstreams report no cost with an error. If the gateway or the client has given up, the cost is unknown.
 	isUpstreamError := result.Err == nil && result.Status >= fasthttp.StatusBadRequest
 	taken.CommitCost(c.value, c.known || isUpstreamError)
+}
+
+// isRetrieval reports whether a request only reads what a provider has stored, as GET /v1/responses/ID does. The usage
+// in its response belongs to an earlier request.
+//
+// The method alone does not show that: a GET can carry a prompt in a body, a WebSocket or a query parameter.
+func (r *Reservations) isRetrieval(result *Result) bool {
+	isPlainGet := result.Method == fasthttp.MethodGet && !r.caller.HasMethodOverride
+	if !isPlainGet || result.RequestBytes > 0 || result.Status == fasthttp.StatusSwitchingProtocols {
+		return false
+	}
+
+	parameters, err := url.ParseQuery(strings.TrimPrefix(result.Query, "?"))
+	options := []string{"api-version", "include", "include[]", "include_obfuscation", "starting_after", "stream"}
+	for _, name := range options {
+		parameters.Del(name)
+	}
+	return err == nil && len(parameters) == 0
 }
 
 // llmTokens returns the usage that a language model has reported, or an estimate: clients can ask for a stream without

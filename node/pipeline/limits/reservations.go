@@ -14,6 +14,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/limiter/semaphore"
+	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/telemetry"
 )
 
@@ -292,8 +293,10 @@ type Result struct {
 	// does not count, because that is the result of work, such as checking a password.
 	HasFailed bool
 
-	RequestBytes int64 // request body size, as received
-	IsCutShort   bool  // the end of a streamed response was not read
+	Method       string
+	Query        string // empty, or begins with "?"
+	RequestBytes int64  // request body size, as received
+	IsCutShort   bool   // the end of a streamed response was not read
 }
 
 // isUnserved reports whether no upstream has received the request, and its client has only got an error. A middleware
@@ -311,6 +314,8 @@ func (r *Reservations) Settle(result Result) {
 	for i := range r.list {
 		reservation := &r.list[i]
 		switch limit := reservation.Limit; {
+		case limit.CostFrom == config.LLMTokens && r.isRetrieval(&result):
+			reservation.Refund()
 		case limit.CostFrom != "" && result.WasSent:
 			r.commitRealCost(reservation, &result)
 		case limit.CostFrom != "":
