@@ -240,7 +240,7 @@ func parseConfig(contents file.Contents, options strictyaml.Options, prepare fun
 		return nil, source.Join(nil, err)
 	}
 	cfg.routeWarnings = sync.OnceValue(func() []string {
-		return slices.Concat(cfg.valueWarnings(), cfg.builtinWarnings(), cfg.mistakeWarnings(),
+		return slices.Concat(cfg.valueWarnings(), cfg.builtinWarnings(), cfg.mistakeWarnings(), cfg.budgetWarnings(),
 			cfg.hiddenRouteWarnings())
 	})
 	cfg.hash, source.Root = cfg.hashShared(source.Root), nil // the nodes are large, and no longer needed

@@ -66,22 +66,79 @@ type limitAt struct {
 	config *RateLimit
 }
 
+// at returns the limits with their paths. path names the list.
+func (limits RateLimits) at(path string) (located []limitAt) {
+	for i := range limits {
+		located = append(located, limitAt{check.Element(path, i, len(limits)), &limits[i]})
+	}
+	return located
+}
+
+// routeLimits returns the limits that are written in a route.
+func (c *Config) routeLimits(i int) []limitAt {
+	return c.Routes[i].RateLimits.at(fmt.Sprintf("routes[%d].rate_limit", i))
+}
+
 // allLimits returns every limit.
 func (c *Config) allLimits() []limitAt {
-	var all []limitAt
-	add := func(path string, limits RateLimits) {
-		for i := range limits {
-			all = append(all, limitAt{check.Element(path, i, len(limits)), &limits[i]})
-		}
-	}
-	add("global_rate_limit", c.GlobalRateLimit)
+	all := c.GlobalRateLimit.at("global_rate_limit")
 	for _, name := range slices.Sorted(maps.Keys(c.Plans)) {
-		add("plans."+name, c.Plans[name])
+		all = append(all, c.Plans[name].at("plans."+name)...)
 	}
 	for i := range c.Routes {
-		add(fmt.Sprintf("routes[%d].rate_limit", i), c.Routes[i].RateLimits)
+		all = append(all, c.routeLimits(i)...)
 	}
 	return all
+}
+
+// limitsByCaller returns all limits that apply on a route: one list for each plan, and one for callers without a plan
+// if there can be any.
+func (c *Config) limitsByCaller(i int) (lists [][]limitAt) {
+	route := &c.Routes[i]
+	common := slices.Concat(c.GlobalRateLimit.at("global_rate_limit"), c.routeLimits(i))
+	if base := c.BaseOf(i); base >= 0 && route.IsVariant() {
+		common = append(common, c.routeLimits(base)...)
+	}
+
+	if len(c.Plans) == 0 || !route.AuthRequired {
+		lists = append(lists, common)
+	}
+	if route.Authenticates() || route.ForwardAuth != nil || len(route.Middleware) > 0 {
+		for _, name := range slices.Sorted(maps.Keys(c.Plans)) {
+			lists = append(lists, slices.Concat(common, c.Plans[name].at("plans."+name)))
+		}
+	}
+	return lists
+}
+
+// budgetWarnings names the limits with cost_from that a request can reach without a concurrency limit.
+func (c *Config) budgetWarnings() (warnings []string) {
+	limitsConcurrency := func(l limitAt) bool { return l.config.Concurrency > 0 && !l.config.Shadow }
+	warned := map[string]bool{}
+	for i := range c.Routes {
+		if len(c.Routes[i].upstreamURLs()) == 0 {
+			continue
+		}
+
+		for _, limits := range c.limitsByCaller(i) {
+			if slices.ContainsFunc(limits, limitsConcurrency) {
+				continue
+			}
+
+			for _, l := range limits {
+				isBudget := l.config.CostFrom != "" && l.config.FailureCodes() == nil && !l.config.Shadow
+				if !isBudget || warned[l.path] {
+					continue
+				}
+
+				warned[l.path] = true
+				warnings = append(warnings, fmt.Sprintf("%s: parallel requests can spend many times this limit, because "+
+					"cost_from: %s is known only when they end. Add a limit with the same key_by and, for example, "+
+					"concurrency: 4.", l.path, l.config.CostFrom))
+			}
+		}
+	}
+	return warnings
 }
 
 // validateNames rejects limits with the same name and different values. They share their buckets, so only

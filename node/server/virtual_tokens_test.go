@@ -165,3 +165,31 @@ func TestTokensOfWebSocket(t *testing.T) {
 		}
 	})
 }
+
+// Without the concurrency limit, the first wave would spend 2,000,000 tokens.
+func TestConcurrencyLimitBoundsOverspending(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(w http.ResponseWriter, _ *http.Request) {
+		time.Sleep(time.Second)
+		w.Header().Set("Content-Type", "application/json")
+		fmt.Fprint(w, `{"usage":{"total_tokens":20000}}`)
+	}, func(b *bubble) {
+		g := b.start(`routes:
+  - path: /a
+    upstream: "${UPSTREAM}"
+    rate_limit:
+      - {name: tokens, key_by: global, quota: 100000, per: month, cost: 1000, cost_from: llm_tokens}
+      - {key_by: global, concurrency: 4}`)
+
+		for range 2 {
+			for range 120 {
+				go g.send(http.MethodPost, "/a", "Hi")
+				synctest.Wait()
+			}
+			time.Sleep(time.Minute)
+		}
+		if got := g.used("tokens", ""); got != 100_000 {
+			b.Errorf("spent %d tokens, want 100000", got)
+		}
+	})
+}
