@@ -155,10 +155,19 @@ func (b *bucket) assume(amount debt, now instant) {
 // update adopts the reply to a call that was sent at this time.
 func (b *bucket) update(it *item, sent instant, answer *itemReply, v view) {
 	r, local := &b.redis, &b.local
-	if sent < r.reply.at {
+	tat, refunded := b.limit.clock(sent).add(answer.offset), answer.refunded
+	switch {
+	case b.limit.Kind == Quota:
+		// Calls overtake each other. If this node missed a charge, takeUnsynced would drop its refund, and time never
+		// makes up for that. The counters of taken and refunded tokens only grow, so the highest are the newest.
+		taken := max(tat.add(refunded), r.tat.add(r.refunded))
+		refunded = max(refunded, r.refunded)
+		tat = taken.add(-refunded)
+		sent = max(sent, r.reply.at)
+	case sent < r.reply.at:
 		return // a newer reply arrived first
 	}
-	tat, refunded := b.limit.clock(sent).add(answer.offset), answer.refunded
+
 	if sent < r.uncertainSince { // a call that has failed since may be missing in this reply
 		tat, refunded = max(tat, r.tat), max(refunded, r.refunded)
 	} else {

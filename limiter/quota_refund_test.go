@@ -1,0 +1,99 @@
+package limiter
+
+import (
+	"math/rand/v2"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
+)
+
+// leftInRedis returns how many tokens of a quota a new node finds.
+func leftInRedis(t *testing.T, s *FakeRedis, b Bucket) int {
+	t.Helper()
+	strict := *b.Limit
+	strict.Strict = true
+	b.Limit = &strict
+	return newTest(t, s.Use).Check(t.Context(), []Bucket{b}, nil).Remaining + 1
+}
+
+func TestRefundStaysInItsWindow(t *testing.T) {
+	t.Parallel()
+	for _, isStrict := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			s := NewFakeRedis(t)
+			b := Bucket{Limit: quota("q", 10_000, Day), Key: "ann"}
+			b.Limit.Strict = isStrict
+			s.StepClock(b.Limit.WindowEnd(s.Now()).Sub(s.Now()) - 5*time.Second)
+			l := newTest(t, s.Use)
+
+			admitted(t, l, 2, b)
+			yesterday := reserve(t.Context(), l, []Bucket{b})
+			wait(10 * time.Second)
+			admitted(t, l, 5, b)
+			yesterday.refund()
+			wait(2 * leaseTime)
+
+			if got := leftInRedis(t, s, b); got != 9995 {
+				t.Errorf("strict %v: %d tokens are left today, want 9995", isStrict, got)
+			}
+			s.StepClock(-time.Hour)
+			if got := leftInRedis(t, s, b); got != 9998 {
+				t.Errorf("strict %v: %d tokens were left yesterday, want 9998", isStrict, got)
+			}
+		})
+	}
+}
+
+// A node has several connections, so Redis can run its charges and refunds in any order.
+func TestQuotaRefundsSurviveReorderedCalls(t *testing.T) {
+	fakeredis.WithFaults(t, func(t *testing.T) {
+		f := func(size int, isStrict bool, servedEach int) {
+			s := NewFakeRedis(t)
+			nodes := threeNodes(t, s)[:size]
+			b := Bucket{Limit: quota("q", 10_000, Month), Key: "ann"}
+			b.Limit.Strict = isStrict
+
+			var seed atomic.Uint64
+			pause := func() {
+				time.Sleep(time.Duration(rand.New(rand.NewPCG(seed.Add(1), 1)).Int64N(int64(time.Millisecond))))
+			}
+			delay := func(data []byte) ([]byte, bool) {
+				pause()
+				return data, true
+			}
+			s.Requests(delay)
+			s.Replies(delay)
+
+			const clients, failedEach = 3, 50
+			var all sync.WaitGroup
+			for client := range clients {
+				all.Go(func() {
+					for i := range servedEach + failedEach {
+						request := reserve(t.Context(), nodes[client%size], []Bucket{b})
+						if i >= servedEach {
+							request.refund()
+						}
+						pause()
+					}
+				})
+			}
+			all.Wait()
+			s.Requests(nil)
+			s.Replies(nil)
+			wait(2 * leaseTime)
+
+			if used := 10_000 - leftInRedis(t, s, b); used != clients*servedEach {
+				t.Errorf("%d nodes, strict %v: %d tokens are used, want %d", size, isStrict, used, clients*servedEach)
+			}
+		}
+		for _, isStrict := range []bool{false, true} {
+			f(1, isStrict, 0)
+			f(3, isStrict, 0)
+			f(3, isStrict, 5)
+		}
+	})
+}
