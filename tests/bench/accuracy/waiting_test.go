@@ -2,6 +2,7 @@ package accuracy
 
 import (
 	"context"
+	"fmt"
 	"math/rand/v2"
 	"net/http"
 	"slices"
@@ -50,6 +51,8 @@ func waitingProducts() []product {
 		leavingClients("all clients leave after 3 s", 20*time.Second, .9, func(int) time.Duration {
 			return 3 * time.Second
 		}),
+		leavingClientsOfSlowUpstream("all clients leave after 1 s, slow upstream", 4000, 0),
+		leavingClientsOfSlowUpstream("the same with a wait below the timeout of the clients", 300, .9),
 		{
 			name: "a queue for 4 permits", load: "100 clients, requests of 100 ms", isQuick: true, run: permitQueue,
 			routes: []string{`path: "/a", rate_limit: [{key_by: "header:X-Caller", concurrency: 4, wait_ms: 60000}]`},
@@ -98,10 +101,27 @@ func (p *products) admittedWhileWaiting(arrivals []time.Duration, least, most fl
 // be served at least this part of the rate.
 func leavingClients(name string, duration time.Duration, least float64, patience func(i int) time.Duration) product {
 	return product{
-		name: name, load: "R=20 B=1, 60/s",
+		name: name, load: "R=20 B=1, 60/s, wait_ms 4000, upstream answers at once",
 		routes: []string{`path: "/a", rate_limit: [{key_by: "header:X-Caller", rps: 20, burst: 1, wait_ms: 4000}]`},
 		run: func(p *products) {
 			ratio := p.servedOfRate(duration, patience)
+			p.addRow("served / (R·t)", ratio, least, 1.01, "%.4f", ratio)
+		},
+	}
+}
+
+// leavingClientsOfSlowUpstream is like leavingClients, but the upstream takes 100 ms. If waitMS exceeds the clients'
+// timeout of 1 s, each request is forwarded just before its client leaves, so few responses arrive in time.
+func leavingClientsOfSlowUpstream(name string, waitMS int, least float64) product {
+	const route = `path: "/a", rate_limit: [{key_by: "header:X-Caller", rps: 20, burst: 1, wait_ms: %d}]`
+	return product{
+		name:   name,
+		load:   fmt.Sprintf("R=20 B=1, 60/s, wait_ms %d, upstream takes 100 ms", waitMS),
+		routes: []string{fmt.Sprintf(route, waitMS)},
+		run: func(p *products) {
+			p.upstream.Handle(func(http.ResponseWriter, *http.Request) { time.Sleep(100 * time.Millisecond) })
+
+			ratio := p.servedOfRate(20*time.Second, func(int) time.Duration { return time.Second })
 			p.addRow("served / (R·t)", ratio, least, 1.01, "%.4f", ratio)
 		},
 	}
