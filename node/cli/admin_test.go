@@ -227,7 +227,7 @@ func TestRefusalsOfAnotherMember(t *testing.T) {
 	}
 	o := operator{nodes[0], t}
 	o.await("refusals", 0,
-		`CAUSE\n\S+ +6 +401 +GET \S+/a/\*\*\* +127.0.0.1 +routes\[0\].auth_required +no credentials.*\n$`)
+		`CAUSE\n\S+ +[56] +401 +GET \S+/a/\*\*\* +127.0.0.1 +routes\[0\].auth_required +no credentials.*\n$`)
 	o.await("status", 0, `^ok: 2 nodes, 2 routes\nnote: route /a/\* answers 6 of 6 requests with 4xx: 401 no credentials.*\n\n`)
 	o.run("get /routes/0", 0, `"auth_required": true`)
 	o.run("get /routes/2", 1, `^error: index: `)

@@ -82,7 +82,7 @@ func (a *app) listCommand(use, short, header string, list func(*status.View) (an
 func (a *app) refusalsCommand() *cobra.Command {
 	return a.command("refusals", "List the latest refused requests of all nodes", apiFlags, func([]string) error {
 		return show(a, "/refusals", func(refusals []refusal.Refusal) []string {
-			rows := []string{"TIME\tCOUNT\tSTATUS\tREQUEST\tCALLER\tSETTING\tCAUSE"}
+			rows := []string{"TIME\tSAMPLED\tSTATUS\tREQUEST\tCALLER\tSETTING\tCAUSE"}
 			for _, r := range refusals {
 				request := r.Method + " " + r.Host + r.Path
 				rows = append(rows, row(r.At, r.Count, r.Status, request, cmp.Or(r.User, r.ClientIP), r.Setting, r.Cause))

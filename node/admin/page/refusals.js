@@ -13,7 +13,8 @@ export function refusals(state) {
   const sorted = [...state.refusals].sort((a, b) => key(a).localeCompare(key(b)));
   each(byId("refusals"), visible("refusals", sorted, texts, age), key, row, (li, r) => {
     const { parts } = li;
-    text(parts.at, [r.count > 1 && `${count(r.count)} times`, ago(r.at, state.now), r.user, r.client_ip].filter(Boolean).join(" · "));
+    const times = r.count > 1 && `at least ${count(r.count)} times`;
+    text(parts.at, [times, ago(r.at, state.now), r.user, r.client_ip].filter(Boolean).join(" · "));
     text(parts.request, `${r.method} ${r.path}`);
     parts.request.title = `${r.host}, request ${r.request_id} on ${r.node}`;
     parts.explain.onclick = () => openAction("explain", {
@@ -24,7 +25,7 @@ export function refusals(state) {
 
 function row(r) {
   const parts = { at: el("small"), request: el("span"), explain: button("Explain") };
-  const canLookUp = r.limit && !r.limit_key?.includes("hidden:");
+  const canLookUp = r.limit && !/hidden:|…$/.test(r.limit_key ?? ""); // a shortened key would find an empty bucket
   const li = el("li", {},
     el("p", {}, el("b", { class: r.status >= 500 ? "status error" : "status warn" }, String(r.status)), " ", parts.request, parts.at),
     canLookUp ? button("Look up", () => openAction("caller", { limit: r.limit, key: r.limit_key }, true)) : parts.explain,

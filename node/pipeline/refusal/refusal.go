@@ -47,8 +47,7 @@ type Refusal struct {
 	Limit    string `json:"limit,omitempty"`
 	LimitKey string `json:"limit_key,omitempty"`
 
-	// Count is how many refusals the entry stands for: earlier ones with the same caller and cause, and in a flood the
-	// refusals of its kind that were not described.
+	// Count is how many refusals with this caller and cause were sampled. In a flood, there were more.
 	Count uint64 `json:"count"`
 }
 
@@ -120,18 +119,13 @@ func (l *Log) Add(now time.Time, kind Kind, describe func() Refusal) {
 	l.kinds[kind].entries = Merge([]Refusal{r}, l.kinds[kind].entries)
 }
 
-// admit reports whether a refusal is part of the sample. Otherwise, it counts for the newest entry of its kind.
+// admit reports whether a refusal is part of the sample. The others are not counted: their callers are unknown.
 func (l *Log) admit(now time.Time, kind Kind) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	s := l.kinds[kind]
-	if (s == nil || s.described.allow(now, maxPerKind)) && l.described.allow(now, maxPerSecond) {
-		return true
-	}
-	if s != nil {
-		s.entries[0].Count++
-	}
-	return false
+
+	return (s == nil || s.described.allow(now, maxPerKind)) && l.described.allow(now, maxPerSecond)
 }
 
 // Latest returns the entries, newest first, with the name of this node.

@@ -23,7 +23,7 @@ func TestFloodIsSampledAndEvictsNoOtherKind(t *testing.T) {
 		})
 	}
 	got := l.Latest("one")
-	if described != 500 || len(got) != 6 || got[0].Count != 996 || got[5].Cause != "expired" || got[5].Node != "one" {
+	if described != 500 || len(got) != 6 || got[0].Count != 1 || got[5].Cause != "expired" || got[5].Node != "one" {
 		t.Errorf("described %d refusals in 100 seconds, and kept %+v", described, got)
 	}
 }
@@ -74,5 +74,28 @@ func BenchmarkFlood(b *testing.B) {
 		l.Add(now, Kind{"/api/users/*", "rate-limited"}, func() Refusal {
 			return Refusal{Cause: "rate-limited: routes[0].rate_limit is {rps: 5}"}
 		})
+	}
+}
+
+func TestFloodIsNotAttributedToAnotherCaller(t *testing.T) {
+	t.Parallel()
+
+	var l Log
+	refuse := func(user string, times int) {
+		for range times {
+			l.Add(start, Kind{"/a", "rate-limited"}, func() Refusal { return Refusal{Request: Request{User: user}} })
+		}
+	}
+
+	refuse("mallory", 4)
+	refuse("acme", 1)
+	refuse("mallory", 100)
+
+	counts := map[string]uint64{}
+	for _, r := range l.Latest("") {
+		counts[r.User] = r.Count
+	}
+	if counts["acme"] != 1 || counts["mallory"] != 4 {
+		t.Errorf("got %v, want 1 for acme and the 4 that were sampled for mallory", counts)
 	}
 }
