@@ -77,6 +77,13 @@ func TestNodeThatMissedARotationCallsNothingDurable(t *testing.T) {
 	if resp := missed.Get("/ready"); resp.Status != 200 {
 		t.Errorf("readiness: got %d %s, want 200", resp.Status, resp.Body)
 	}
+
+	var view struct{ Problems []struct{ Text string } }
+	missed.AdminRequest("GET", "/cluster", "").JSON(t, &view)
+	if len(view.Problems) == 0 || !strings.Contains(view.Problems[0].Text, "cluster.secret_key") {
+		t.Errorf("got the problems %+v, want the first to name cluster.secret_key", view.Problems)
+	}
+
 	missed.Stop() // it compares with Redis once more, and must not lock out the new key
 	expectStatus(t, 401, startNode(t, config, withClusterKeys(config, newClusterKey)))
 }

@@ -44,6 +44,7 @@ type Options struct {
 	Certificates func() []acme.Expiry // this node's certificates
 	Keys         func(n int) (recent []apikeys.Listed, total int)
 	Changes      func() []audit.Event // newest first
+	HasWrongKey  func() bool          // Redis has the shared state under a cluster key that this node lacks
 }
 
 // Collector collects what the cluster page shows. It is safe for concurrent use.

@@ -37,6 +37,18 @@ func findProblems(view *View, known int) []Problem {
 	return cloneNonNil(problems)
 }
 
+// withWrongKey replaces the problems of unreachable nodes with their cause: this node cannot decrypt their gossip.
+func withWrongKey(problems []Problem, self string) []Problem {
+	problems = slices.DeleteFunc(problems, func(p Problem) bool { return p.Kind == "node" })
+
+	return slices.Insert(problems, 0, Problem{
+		Kind:    "node",
+		Subject: self,
+		Text:    "node " + self + " has a wrong or outdated cluster.secret_key",
+		Cause:   "it misses all changes, and may accept deleted API keys; give it the key of the other nodes",
+	})
+}
+
 func memberProblems(view *View, known int) (problems []Problem) {
 	for _, m := range view.Lost {
 		text := "node " + m.Name + " is lost"

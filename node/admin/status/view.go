@@ -158,6 +158,10 @@ func (c *Collector) View() View {
 	}
 	c.addRoutes(&view, latest, statuses)
 	view.Problems, view.Notes = findProblems(&view, o.Cluster.Known()), routeProblems(&view, "4xx", nil)
+	if o.HasWrongKey() {
+		view.Problems = withWrongKey(view.Problems, view.Self)
+	}
+
 	return view
 }
 
