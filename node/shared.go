@@ -43,6 +43,7 @@ func (n *Node) buildSharedState(keys cluster.Keys) error {
 		Self: n.cluster.Name(), Members: n.cluster.Names, Store: s.store, Now: n.options.Now, Log: n.log,
 		Send:      func(members []string, message []byte) { n.cluster.Send(members, mapsTopic, message) },
 		HasJoined: n.cluster.HasSynced,
+		Expected:  func() int { return max(n.cluster.Known(), n.cluster.Expected()) },
 	})
 	s.revocations, s.apiKeys, s.audit = revocation.New(s.group), apikeys.New(s.group, uses), audit.New(s.group, n.cluster.Name(), n.log)
 

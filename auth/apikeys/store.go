@@ -186,8 +186,8 @@ func (k *Info) validate() error {
 	return errors.Join(problems...)
 }
 
-func (s *Store) checkExpiry(at time.Time) error {
-	if !at.IsZero() && !at.After(s.now()) {
+func checkExpiry(at, now time.Time) error {
+	if !at.IsZero() && !at.After(now) {
 		return check.Errorf("expires_at", "must be in the future, got %s", at.Format(time.RFC3339))
 	}
 	return nil
@@ -221,7 +221,7 @@ type NewSecret struct {
 // Add creates a key. The error is [ErrExists], [ErrTooMany] or [ErrNotLoaded], or it joins problems that begin with
 // the name of a field.
 func (s *Store) Add(info Info) (NewSecret, error) {
-	if err := errors.Join(info.validate(), s.checkExpiry(info.ExpiresAt)); err != nil {
+	if err := errors.Join(info.validate(), checkExpiry(info.ExpiresAt, s.now())); err != nil {
 		return NewSecret{}, err
 	}
 	s.changing.Lock()
@@ -251,6 +251,10 @@ type Patch struct {
 	ExpiresAt *time.Time         // nil: unchanged; zero: never
 
 	RemovesClaims bool // removes all claims
+
+	// ReceivedAt is the time that ExpiresAt must follow; zero: now. A patch that suspends a key with an expiry in one
+	// second stays valid while it waits for Redis or other nodes.
+	ReceivedAt time.Time
 }
 
 // Update changes a key, and keeps its secrets. The error is [ErrNotFound], [ErrInConfig] or [ErrNotLoaded], or it
@@ -263,7 +267,8 @@ func (s *Store) Update(name string, patch Patch) (was, is Info, changes []replic
 		return was, is, nil, err
 	}
 	values := Info{Name: name, Scope: *cmp.Or(patch.Scope, new("")), Claims: withoutRemoved(patch.Claims)}
-	if err := errors.Join(values.validate(), s.checkExpiry(*cmp.Or(patch.ExpiresAt, &time.Time{}))); err != nil {
+	expiryErr := checkExpiry(*cmp.Or(patch.ExpiresAt, &time.Time{}), cmp.Or(patch.ReceivedAt, s.now()))
+	if err := errors.Join(values.validate(), expiryErr); err != nil {
 		return was, is, nil, err
 	}
 	at, patches := s.nextChangeTime(keys), map[string]map[string]any{}
@@ -315,7 +320,7 @@ func (s *Store) Rotate(name string) (NewSecret, error) {
 	if err != nil {
 		return NewSecret{}, err
 	}
-	if s.checkExpiry(keys[0].ExpiresAt) != nil {
+	if checkExpiry(keys[0].ExpiresAt, s.now()) != nil {
 		return NewSecret{}, ErrExpired
 	}
 	added, rotation := NewSecret{Key: Generate(), Info: keys[0].Info}, change{At: s.nextChangeTime(keys)}

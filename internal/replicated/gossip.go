@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 
@@ -216,7 +217,7 @@ func (g *Group) CatchUp(ctx context.Context) {
 }
 
 // Refresh fetches what the live members and Redis have, so that the caller can tell a missing entry from one that has
-// not arrived yet. It fails if Redis does not answer or, without Redis, if there is no member or one does not answer.
+// not arrived yet. It fails if Redis does not answer or, without Redis, if there is no member or any node is missing.
 func (g *Group) Refresh(ctx context.Context) error {
 	others := g.others()
 	for _, member := range others {
@@ -224,12 +225,25 @@ func (g *Group) Refresh(ctx context.Context) error {
 			g.pull(m, member, cursor{wasLoaded: true})
 		}
 	}
+
 	pullCtx, cancel := context.WithTimeout(ctx, commitTimeout)
 	defer cancel()
-	if incomplete := g.awaitPulls(pullCtx); g.options.Store == nil && (len(others) == 0 || len(incomplete) > 0) {
+	incomplete := g.awaitPulls(pullCtx)
+
+	if g.options.Store != nil {
+		return g.Reconcile(ctx)
+	}
+
+	// Any two nodes can make a change durable, so even a majority may not know of it.
+	reachable := len(others) + 1
+	if g.options.Expected != nil && reachable < g.options.Expected() {
+		return fmt.Errorf("only %d of %d nodes can be reached", reachable, g.options.Expected())
+	}
+	if len(others) == 0 || len(incomplete) > 0 {
 		return errors.New("not all nodes have answered")
 	}
-	return g.Reconcile(ctx)
+
+	return nil
 }
 
 // awaitPulls waits until all pulls are complete or ctx ends, and returns the maps with pulls that are not complete.

@@ -73,6 +73,11 @@ func (s *Server) addKey(w http.ResponseWriter, r *http.Request) {
 	}
 	isDurable := false
 	added, err := s.opts.Keys.Add(info)
+	if errors.Is(err, apikeys.ErrExists) { // another node may have deleted it
+		stale := s.refresh(r)
+		added, err = s.opts.Keys.Add(info)
+		err = doubtRefusal(err, stale)
+	}
 	if err == nil {
 		isDurable, err = s.commitSecret(r, added)
 	}
@@ -86,10 +91,8 @@ func (s *Server) addKey(w http.ResponseWriter, r *http.Request) {
 	s.writeReceipt(w, http.StatusCreated, NewKey{added.Key, added.Info}, receipt)
 }
 
-var (
-	errNotDurable = errors.New("the key cannot be stored in Redis or, without Redis, on another node; the log of this node has the cause")
-	errNotCurrent = errors.New("this node may have missed changes, and cannot fetch them")
-)
+var errNotDurable = errors.New("the key cannot be stored in Redis or, without Redis, on another node; " +
+	"the log of this node has the cause")
 
 // commitSecret discards a new secret if it is not durable, so that nobody is given one that stops working. A single
 // node without Redis has no durable storage, so it keeps the secret.
@@ -121,13 +124,19 @@ func (s *Server) updateKey(w http.ResponseWriter, r *http.Request) {
 		rejectKey(w, name, err)
 		return
 	}
+
+	patch.ReceivedAt = s.opts.Now()
+	stale := s.refresh(r)
+
 	was, is, changes, err := s.opts.Keys.Update(name, patch)
 	if err != nil {
-		rejectKey(w, name, err)
+		rejectKey(w, name, doubtRefusal(err, stale))
 		return
 	}
+
 	event := audit.Event{Action: "update_key", Subject: name, Old: describeKey(was), New: describeKey(is)}
-	s.writeReceipt(w, http.StatusOK, is, s.record(r, event, changes...))
+	receipt := s.record(r, event, changes...)
+	s.writeReceipt(w, http.StatusOK, is, doubtReceipt(receipt, stale))
 }
 
 // nullable is a field of JSON whose value is nil if it is absent, and zero if it is null.
@@ -153,10 +162,13 @@ func (s *Server) rotateKey(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	name, oldUntil := r.PathValue("name"), s.opts.Now().UTC().Add(time.Duration(*request.OverlapS)*time.Second).Truncate(time.Second)
-	if err := s.opts.Shared.Reconcile(r.Context()); err != nil { // or clocks would order this and an earlier rotation
-		rejectKey(w, name, fmt.Errorf("%w: %w", errNotCurrent, err))
+
+	stale := s.refresh(r)
+	if stale != nil { // the new secret might belong to a key that was deleted
+		rejectKey(w, name, stale)
 		return
 	}
+
 	added, err := s.opts.Keys.Rotate(name)
 	if err == nil {
 		_, err = s.commitSecret(r, added)
@@ -175,26 +187,27 @@ func (s *Server) rotateKey(w http.ResponseWriter, r *http.Request) {
 
 // deleteKey responds to DELETE /keys/NAME.
 func (s *Server) deleteKey(w http.ResponseWriter, r *http.Request) {
-	name, wasLoaded := r.PathValue("name"), s.opts.Keys.IsLoaded()
+	name := r.PathValue("name")
+	stale := s.refresh(r)
+	wasLoaded := s.opts.Keys.IsLoaded()
+
 	was, changes, err := s.opts.Keys.Delete(name)
-	isUnknown := errors.Is(err, apikeys.ErrNotFound)
-	if isUnknown { // it may have been added on a node that is cut off from this one
-		if cause := s.opts.Shared.Refresh(r.Context()); cause != nil && !s.opts.IsAlone() {
-			err = fmt.Errorf("%w: %w", errNotCurrent, cause)
-		} else {
-			was, changes, err = s.opts.Keys.Delete(name)
-		}
-	}
+
 	// A deletion that was not durable can be repeated until it is.
-	if earlier, isPending := s.pendingDeletions.LoadAndDelete(name); isPending && (err == nil || isUnknown) {
-		was.Name, changes, err = name, append(changes, earlier.([]replicated.Change)...), nil
+	earlier, isPending := s.pendingDeletions.LoadAndDelete(name)
+	if isPending && (err == nil || errors.Is(err, apikeys.ErrNotFound)) {
+		was.Name = name
+		changes = append(changes, earlier.([]replicated.Change)...)
+		err = nil
 	}
 	if err != nil {
-		rejectKey(w, name, err)
+		rejectKey(w, name, doubtRefusal(err, stale))
 		return
 	}
+
 	event := audit.Event{Action: "delete_key", Subject: name, Old: describeKey(was), New: "none"}
 	receipt := s.record(r, event, changes...)
+	receipt = doubtReceipt(receipt, stale)
 	receipt.Durable = receipt.Durable && wasLoaded // otherwise, nobody has checked that it hits the key
 	if !receipt.Durable && !s.opts.IsAlone() {
 		s.pendingDeletions.Store(name, changes)

@@ -45,6 +45,8 @@ func (s *Server) override(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	o := Override{request.Backend, request.State, time.Duration(request.ForS) * time.Second}
+	stale := s.refresh(r)
+
 	switch was, change, err := s.opts.Override(o); {
 	case errors.Is(err, breaker.ErrUnknownBackend):
 		writeError(w, http.StatusNotFound, fmt.Errorf("no backend %q; see gateway breakers list", o.Backend))
@@ -53,6 +55,6 @@ func (s *Server) override(w http.ResponseWriter, r *http.Request) {
 	default:
 		event := audit.Event{Action: "override_breaker", Subject: o.Backend, Old: was, New: o.String()}
 		answer := map[string]any{"backend": o.Backend, "state": o.State, "for_s": int(o.Hold.Seconds())}
-		s.writeReceipt(w, http.StatusOK, answer, s.record(r, event, change))
+		s.writeReceipt(w, http.StatusOK, answer, doubtReceipt(s.record(r, event, change), stale))
 	}
 }

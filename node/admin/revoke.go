@@ -6,38 +6,77 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/auth/revocation"
-	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 	"github.com/go-api-gateway-pro/gateway/node/admin/audit"
 )
 
-// changeRevocations returns a handler for POST and DELETE /auth/revocations. change revokes tokens, or
-// deletes a revocation.
-func (s *Server) changeRevocations(action string, change func(revocation.Revocation) (revocation.Revocation, []replicated.Change, error)) http.HandlerFunc {
-	return func(w http.ResponseWriter, r *http.Request) {
-		var request struct {
-			TokenID string `json:"jti"`
-			User    string `json:"user"`
-			Expiry  int64  `json:"exp"` // as in the token; 0: unknown
-		}
-		if !readJSON(w, r, &request, `{"jti": "…", "exp": 1800000000} or {"user": "alice"}`) {
-			return
-		}
-		entry := revocation.Revocation{TokenID: request.TokenID, User: request.User}
-		if request.Expiry != 0 {
-			entry.Until = time.Unix(request.Expiry, 0).UTC()
-		}
-		old := s.opts.Revoked.Describe(entry)
-		entry, changed, err := change(entry)
-		switch {
-		case errors.Is(err, revocation.ErrTooMany):
-			writeError(w, http.StatusConflict, err)
-		case errors.Is(err, revocation.ErrNotRevoked):
-			writeError(w, http.StatusNotFound, err)
-		case err != nil:
-			writeError(w, http.StatusBadRequest, err)
-		default:
-			event := audit.Event{Action: action, Subject: entry.Subject(), Old: old, New: s.opts.Revoked.Describe(entry)}
-			s.writeReceipt(w, http.StatusOK, entry, s.record(r, event, changed...))
-		}
+// revoke responds to POST /auth/revocations. Revocations add up, so it need not wait for [Server.refresh].
+func (s *Server) revoke(w http.ResponseWriter, r *http.Request) {
+	entry, ok := readRevocation(w, r)
+	if !ok {
+		return
+	}
+
+	event := audit.Event{Action: "revoke", Subject: entry.Subject(), Old: s.opts.Revoked.Describe(entry)}
+	entry, changes, err := s.opts.Revoked.Revoke(entry)
+	if err != nil {
+		rejectRevocation(w, err)
+		return
+	}
+
+	event.New = s.opts.Revoked.Describe(entry)
+	receipt := s.record(r, event, changes...)
+	s.writeReceipt(w, http.StatusOK, entry, receipt)
+}
+
+// deleteRevocation responds to DELETE /auth/revocations.
+func (s *Server) deleteRevocation(w http.ResponseWriter, r *http.Request) {
+	entry, ok := readRevocation(w, r)
+	if !ok {
+		return
+	}
+
+	stale := s.refresh(r)
+
+	event := audit.Event{Action: "delete_revocation", Subject: entry.Subject(), Old: s.opts.Revoked.Describe(entry)}
+	entry, changes, err := s.opts.Revoked.Delete(entry)
+	if err != nil {
+		rejectRevocation(w, doubtRefusal(err, stale))
+		return
+	}
+
+	event.New = s.opts.Revoked.Describe(entry)
+	receipt := s.record(r, event, changes...)
+	s.writeReceipt(w, http.StatusOK, entry, doubtReceipt(receipt, stale))
+}
+
+// readRevocation decodes the body of a request. If it is invalid, readRevocation responds and returns false.
+func readRevocation(w http.ResponseWriter, r *http.Request) (revocation.Revocation, bool) {
+	var request struct {
+		TokenID string `json:"jti"`
+		User    string `json:"user"`
+		Expiry  int64  `json:"exp"` // as in the token; 0: unknown
+	}
+	if !readJSON(w, r, &request, `{"jti": "…", "exp": 1800000000} or {"user": "alice"}`) {
+		return revocation.Revocation{}, false
+	}
+
+	entry := revocation.Revocation{TokenID: request.TokenID, User: request.User}
+	if request.Expiry != 0 {
+		entry.Until = time.Unix(request.Expiry, 0).UTC()
+	}
+
+	return entry, true
+}
+
+func rejectRevocation(w http.ResponseWriter, err error) {
+	switch {
+	case errors.Is(err, revocation.ErrTooMany):
+		writeError(w, http.StatusConflict, err)
+	case errors.Is(err, revocation.ErrNotRevoked):
+		writeError(w, http.StatusNotFound, err)
+	case errors.Is(err, errNotCurrent):
+		writeError(w, http.StatusServiceUnavailable, err)
+	default:
+		writeError(w, http.StatusBadRequest, err)
 	}
 }

@@ -128,8 +128,17 @@ func (a *app) change(method, path string, body any, done string) error {
 	if !result.Durable {
 		fmt.Fprintln(a.stderr, "warning: the change is in effect, but not durable: it is lost if the nodes that have it restart")
 	}
+	a.warn(result.Warning)
+
 	if err := a.print(response, cmp.Or(result.Key, done)); err != nil || result.Durable || result.IsAlone {
 		return err
 	}
 	return exitError{code: exitPartial}
+}
+
+// warn prints the warning of a response, if there is one.
+func (a *app) warn(warning string) {
+	if warning != "" {
+		fmt.Fprintln(a.stderr, "warning:", sanitize(warning))
+	}
 }

@@ -85,6 +85,7 @@ async function change(method, path, body, describe) {
   return [
     describe(result),
     !result.durable && "▲ The change is in effect, but not durable: it is lost if the nodes that have it restart.",
+    result.warning && `▲ Warning: ${result.warning}.`,
     result.unconfirmed?.length > 0 && `▲ Not yet confirmed by ${result.unconfirmed.join(", ")}.`,
   ].filter(Boolean).join("\n\n");
 }

@@ -96,8 +96,9 @@ async function override(backend, mode) {
   showMessage("", `changing ${backend}`);
   try {
     const result = overrides[mode][2] + (mode === "auto" ? "" : ` for ${duration(seconds)}`);
-    const { unconfirmed } = await call("POST", "cluster/breakers", body);
+    const { unconfirmed, durable, alone } = await call("POST", "cluster/breakers", body);
     if (unconfirmed) showMessage("error", `▲ ${backend} ${result}, but ${unconfirmed.join(", ")} did not confirm it yet`);
+    else if (!durable && !alone) showMessage("error", `▲ ${backend} ${result}, but that is not durable; repeat it`);
     else showMessage("ok", `● ${backend} ${result} on all nodes`);
   } catch (error) {
     showMessage("error", `▲ ${backend} was not changed: ${error.message}`);
