@@ -52,11 +52,10 @@ type localState struct {
 	// was refunded since a charge. It may count a refund twice, which only makes later refunds smaller.
 	refundsSeen debt
 
-	scaledFor      int     // the number of nodes that tat assumes
-	unsynced       debt    // what the next call must charge: local admissions and corrected costs, less refunds
-	deferredRefund debt    // what an operator has refunded in an outage beyond the known usage; it waits for a reply
-	outageStart    instant // when this node began to decide a quota locally; 0: Redis has replied since
-	averageCost    tokens  // the recent average of costs that are known only at the end; 0: unknown
+	scaledFor   int     // the number of nodes that tat assumes
+	unsynced    debt    // what the next call must charge: local admissions and corrected costs, less refunds
+	outageStart instant // when this node began to decide a quota locally; 0: Redis has replied since
+	averageCost tokens  // the recent average of costs that are known only at the end; 0: unknown
 }
 
 // totalDebt returns what is missing in the bucket, as far as this node can tell.
@@ -177,7 +176,6 @@ func (b *bucket) update(it *item, sent instant, answer *itemReply, v view) {
 	r.tat, r.refunded, r.isStale = tat, refunded, false
 	r.reply = lastReply{at: sent, tat: tat, nodes: answer.nodes, interval: it.limit.interval(), burstOffset: it.limit.burstOffset()}
 	local.scaledFor, local.outageStart = b.nodes(v), 0
-	local.unsynced, local.deferredRefund = local.unsynced-local.deferredRefund, 0
 	local.tat = tat.add(local.unsynced.times(local.scaledFor))
 	if local.scaledFor > 1 && it.wasEmptyAndBusy() {
 		// Other nodes take what is refilled until the next call. If that call fails, this node must not admit these

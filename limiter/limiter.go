@@ -3,6 +3,7 @@ package limiter
 import (
 	"context"
 	"crypto/rand"
+	"errors"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -181,14 +182,32 @@ type BucketState struct {
 	ResetAfter time.Duration // as in [Decision]
 }
 
+// Errors of an operator's lookup or refund, for all kinds of limits.
+var (
+	ErrUsageUnknown      = errors.New("the usage is unknown and was not changed, because Redis is unavailable")
+	ErrRefundUnconfirmed = errors.New("the refund was not confirmed by Redis, but may still take effect; " +
+		"look up the usage before you repeat it")
+)
+
 // Refund puts n tokens back into a bucket for an operator, and returns its state afterwards. With 0 tokens, it only
-// reads the state. It waits for Redis. Without Redis, it returns what this node knows, and refunds later.
-func (l *Limiter) Refund(b Bucket, n int) BucketState {
+// reads the state. If a Redis is configured, it waits for it, and the error is [ErrUsageUnknown] or
+// [ErrRefundUnconfirmed].
+func (l *Limiter) Refund(b Bucket, n int) (BucketState, error) {
 	bucket := l.store.find(l.newQuery([]Bucket{b}, l.now()), l.now())
-	l.syncNow(bucket) // the node may not know yet how much there is to refund
+
+	isCurrent := l.syncNow(bucket) // the node may not know yet how much there is to refund
+	if !isCurrent {
+		return BucketState{}, ErrUsageUnknown
+	}
+
 	if n > 0 {
 		l.store.refundTokens(bucket, tokens(n), l.view())
-		l.syncNow(bucket)
+
+		isConfirmed := l.syncNow(bucket)
+		if !isConfirmed {
+			return BucketState{}, ErrRefundUnconfirmed
+		}
 	}
-	return l.store.state(bucket, l.now())
+
+	return l.store.state(bucket, l.now()), nil
 }

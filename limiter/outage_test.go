@@ -1,6 +1,7 @@
 package limiter
 
 import (
+	"errors"
 	"strconv"
 	"sync"
 	"testing"
@@ -129,7 +130,7 @@ func TestLostLeaseIsRefunded(t *testing.T) {
 		}
 		wait(time.Minute) // the last lease is refunded
 		// A request whose call has failed may stay uncharged. A lease has hundreds of tokens.
-		if got := newTest(t, s.Use).Refund(b, 0).Used; got < used-local || got > used+2 {
+		if got := testutil.Must(newTest(t, s.Use).Refund(b, 0)).Used; got < used-local || got > used+2 {
 			t.Errorf("%d tokens are charged for %d requests", got, used)
 		}
 	})
@@ -145,7 +146,7 @@ func TestRefundSurvivesLossOfData(t *testing.T) {
 				served, operated, other := newTest(t, s.Use), newTest(t, s.Use), newTest(t, s.Use)
 				b := Bucket{Limit: limit, Key: "ann"}
 				admitted(t, served, 30, b)
-				operated.Refund(b, 30)
+				testutil.Must(operated.Refund(b, 30))
 				wait(2 * time.Second)
 				s.FlushAll()
 				wait(2 * time.Second)
@@ -235,7 +236,7 @@ func TestTruncatedReplyKeepsTheWindow(t *testing.T) {
 }
 
 // An operator refunds tokens on a node that has no Redis, and has never seen the caller.
-func TestRefundDuringOutageReachesRedis(t *testing.T) {
+func TestRefundDuringOutageFails(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s := NewFakeRedis(t)
@@ -243,11 +244,14 @@ func TestRefundDuringOutageReachesRedis(t *testing.T) {
 		b := Bucket{Limit: quota("q", 1000, Month), Key: "ann", Cost: 900}
 		admitted(t, served, 1, b)
 		end := outage(operated)
-		operated.Refund(b, 500)
+		_, err := operated.Refund(b, 500)
+		if !errors.Is(err, ErrUsageUnknown) {
+			t.Errorf("got %v, want %v", err, ErrUsageUnknown)
+		}
 		end()
 		operated.syncDirty(t.Context()) // a second later
-		if got := served.Refund(b, 0).Used; got != 400 {
-			t.Errorf("%d tokens are used, want 400", got)
+		if got := testutil.Must(served.Refund(b, 0)).Used; got != 900 {
+			t.Errorf("%d tokens are used, want 900", got)
 		}
 	})
 }

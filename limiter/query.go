@@ -34,6 +34,8 @@ type query struct {
 	replied chan struct{} // receives a value when Redis has decided
 	timer   *time.Timer
 	args    []any // the commands of its calls
+
+	hasFailed bool // its last call has ended with an error
 }
 
 // item is the check of one bucket.

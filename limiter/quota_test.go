@@ -197,7 +197,7 @@ func TestQuotaLosesNoTokens(t *testing.T) {
 			wait(time.Millisecond)
 		}
 		wait(2 * leaseTime) // unused tokens have been refunded
-		if state := b.Refund(q, 0); state.Used != used || state.Remaining != 10_000-used {
+		if state := testutil.Must(b.Refund(q, 0)); state.Used != used || state.Remaining != 10_000-used {
 			t.Errorf("got %+v after %d requests", state, used)
 		}
 	})
@@ -217,7 +217,7 @@ func TestRefund(t *testing.T) {
 				bucket := Bucket{Limit: limit, Key: "ann"}
 				admitted(t, a, 60, bucket)
 				admitted(t, b, 40, bucket)
-				if state := a.Refund(bucket, 30); state.Used != 70 || state.Remaining != 30 {
+				if state := testutil.Must(a.Refund(bucket, 30)); state.Used != 70 || state.Remaining != 30 {
 					t.Errorf("%s: got %+v after 30 of 100 were returned", limit.ID, state)
 				}
 				wait(time.Second) // the cached denial has expired
@@ -227,7 +227,7 @@ func TestRefund(t *testing.T) {
 				if got := admitted(t, a, 50, bucket); got != 0 {
 					t.Errorf("%s: then the first node admits %d, want 0", limit.ID, got)
 				}
-				if state := a.Refund(bucket, 1000); state.Used != 0 {
+				if state := testutil.Must(a.Refund(bucket, 1000)); state.Used != 0 {
 					t.Errorf("%s: got %+v after all were returned", limit.ID, state)
 				}
 			})
@@ -245,14 +245,14 @@ func TestRedisRateAfterRefund(t *testing.T) {
 		l := newTest(t, s.Use)
 		b := Bucket{Limit: &Limit{ID: "r", Scope: ScopeUser, Rate: 100, Capacity: 100, Period: time.Hour}, Key: "ann"}
 		admitted(t, l, 60, b)
-		l.Refund(b, 30)
+		testutil.Must(l.Refund(b, 30))
 		theirs := redis_rate.NewLimiter(s.Client(t))
 		limit := redis_rate.Limit{Rate: 100, Burst: 100, Period: time.Hour}
 		got, err := theirs.AllowN(t.Context(), "test:{r:ann}", limit, 10)
 		if err != nil || got.Allowed != 10 || got.Remaining > 60 {
 			t.Errorf("they get %+v, %v; want 10 allowed, and at most 60 left", got, err)
 		}
-		if state := l.Refund(b, 0); state.Used != 40 {
+		if state := testutil.Must(l.Refund(b, 0)); state.Used != 40 {
 			t.Errorf("then we see %+v, want 40 used", state)
 		}
 	})

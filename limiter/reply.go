@@ -48,6 +48,7 @@ func (s *store) complete(q *query, r reply, v view) (needed bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.updateBucketsLocked(q, &r, v)
+	q.hasFailed = r.err != nil
 	state := q.state.Load()
 	if state == waiting && r.err == nil {
 		s.decideByReplyLocked(q, r.sent)

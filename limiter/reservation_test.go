@@ -78,7 +78,7 @@ func TestRealCostReplacesEstimate(t *testing.T) {
 					}
 					d.commit(func(string) (int, bool) { return cost, known })
 					used += charged
-					if got := l.Refund(b, 0); got.Used != used {
+					if got := testutil.Must(l.Refund(b, 0)); got.Used != used {
 						t.Errorf("%d used after a request of %d, want %d", got.Used, cost, used)
 					}
 				}

@@ -94,20 +94,25 @@ func (l *Limiter) syncDirty(ctx context.Context) {
 	}
 }
 
-// syncNow sends one bucket and waits for the reply, unless Redis is down.
-func (l *Limiter) syncNow(b *bucket) {
-	if l.health.IsAvailable() {
-		v := l.view()
-		l.store.mu.Lock()
-		q := syncQuery(v, b)
-		l.store.mu.Unlock()
-		l.send([]*query{q})
+// syncNow sends one bucket and waits for the reply. It reports false if a Redis is configured and has not replied.
+func (l *Limiter) syncNow(b *bucket) bool {
+	if !l.health.IsAvailable() {
+		return l.redis == nil
 	}
+
+	v := l.view()
+	l.store.mu.Lock()
+	q := syncQuery(v, b)
+	l.store.mu.Unlock()
+
+	l.send([]*query{q})
+
+	return !q.hasFailed
 }
 
 // isDirty reports whether the node and Redis must compare a bucket, even if no request uses it.
 func (b *bucket) isDirty() bool {
-	return b.local.unsynced != 0 || b.local.deferredRefund != 0 ||
+	return b.local.unsynced != 0 ||
 		b.redis.uncertainSince != 0 || b.redis.isStale || b.local.outageStart != 0 || b.lease.renewal.firstLost != 0
 }
 

@@ -53,7 +53,7 @@ func TestOverlappingAttemptsCountOnce(t *testing.T) {
 				l, b := oneOf(1), tenPerHour("ann")
 				_, _ = login(t, l, b, "known", 0, Succeeded)
 				parallel(t, l, 1000, always(password), takes, outcome)
-				if got := l.Refund(b, 0).Used; got != want {
+				if got := testutil.Must(l.Refund(b, 0)).Used; got != want {
 					t.Errorf("%q with outcome %d: got %d failures, want %d", password, outcome, got, want)
 				}
 			})
@@ -95,7 +95,7 @@ func TestAbandonedCredentialsCountWhenTheyAreEvicted(t *testing.T) {
 				for i := range 20 {
 					_, _ = login(t, l, b, strconv.Itoa(i), 0, Succeeded)
 				}
-				if got := l.Refund(b, 0).Used; got != want {
+				if got := testutil.Must(l.Refund(b, 0)).Used; got != want {
 					t.Errorf("left after %s: got %d failures, want %d", takes, got, want)
 				}
 			})

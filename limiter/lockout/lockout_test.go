@@ -188,10 +188,11 @@ func TestRefundForgivesFailures(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, b := oneOf(1), tenPerHour("ann")
 		parallel(t, l, 10, strconv.Itoa, 0, Failed)
-		if got := l.Refund(b, 3); got != (limiter.BucketState{Capacity: 10, Used: 7, Remaining: 3, ResetAfter: 42 * time.Minute}) {
+		got := testutil.Must(l.Refund(b, 3))
+		if got != (limiter.BucketState{Capacity: 10, Used: 7, Remaining: 3, ResetAfter: 42 * time.Minute}) {
 			t.Errorf("after a refund of 3: got %+v", got)
 		}
-		if got := l.Refund(b, 100_000_000_000); got.Remaining != 10 || got.ResetAfter > 0 {
+		if got := testutil.Must(l.Refund(b, 100_000_000_000)); got.Remaining != 10 || got.ResetAfter > 0 {
 			t.Errorf("after a refund of everything: got %+v", got)
 		}
 	})

@@ -41,11 +41,14 @@ func (c *counter) add(name string, b Bucket, failures int) (time.Duration, error
 	return debt, err
 }
 
-// lower subtracts from the debt. If that fails, the next read shows it.
-func (c *counter) lower(name string, by time.Duration) {
-	if debt, err := c.take(name, milliseconds(noBurst), -int(by.Milliseconds())-1); err == nil && debt == 0 {
-		_ = c.rate.Reset(context.Background(), name) // the script stores only debts above 0
+// lower subtracts from the debt.
+func (c *counter) lower(name string, by time.Duration) error {
+	debt, err := c.take(name, milliseconds(noBurst), -int(by.Milliseconds())-1)
+	if err != nil || debt > 0 {
+		return err
 	}
+
+	return c.rate.Reset(context.Background(), name) // the script stores only debts above 0
 }
 
 // milliseconds returns a limit whose tokens are milliseconds of debt.

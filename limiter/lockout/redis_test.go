@@ -9,6 +9,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // redisNode is one of three nodes that share a Redis.
@@ -50,7 +51,9 @@ func TestTypoDuringAFailedCallCountsOnce(t *testing.T) {
 				a.End(Failed)
 				repair(server)
 				time.Sleep(10 * refreshInterval) // the pool drops one broken connection per call
-				if own, others := n.Refund(b, 0).Used, startRedisNode(t, server).Refund(b, 0).Used; own != 1 || others != 1 {
+				own := testutil.Must(n.Refund(b, 0)).Used
+				others := testutil.Must(startRedisNode(t, server).Refund(b, 0)).Used
+				if own != 1 || others != 1 {
 					t.Errorf("the nodes know of %d and %d failures, want one", own, others)
 				}
 			})

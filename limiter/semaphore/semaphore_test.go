@@ -193,7 +193,7 @@ func TestLateReplyKeepsNoPermit(t *testing.T) {
 		d.release()
 		release()
 		wait(permitRenewal + time.Second)
-		if got := l.State(b); got.Used != 0 {
+		if got := testutil.Must(l.State(b)); got.Used != 0 {
 			t.Errorf("%d permits are taken, want none", got.Used)
 		}
 	})
@@ -327,7 +327,7 @@ func TestShadowLimit(t *testing.T) {
 		}
 		first.release()
 		first.release()
-		if synctest.Wait(); len(s.active)+len(s.pending)+len(s.dirty) > 0 || s.State(b).Used != 0 {
+		if synctest.Wait(); len(s.active)+len(s.pending)+len(s.dirty) > 0 || testutil.Must(s.State(b)).Used != 0 {
 			t.Errorf("%d semaphores, %d pending permits and %d changes are left", len(s.active), len(s.pending), len(s.dirty))
 		}
 	})
@@ -380,7 +380,7 @@ func TestReleaseWhileAnOutageEnds(t *testing.T) {
 			}
 			wait(delay)
 			held.release()
-			if wait(time.Second); other.State(b).Used != 0 {
+			if wait(time.Second); testutil.Must(other.State(b)).Used != 0 {
 				t.Fatalf("a permit that was released %s after the first probe is still in use", delay)
 			}
 		}

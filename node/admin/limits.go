@@ -39,10 +39,20 @@ func (s *Server) limit(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	bucket := limiter.Bucket{Limit: limit, Key: key}
-	state := s.opts.Refund(bucket, 0)
+	state, err := s.opts.Refund(bucket, 0)
+	if err != nil {
+		writeError(w, http.StatusServiceUnavailable, err)
+		return
+	}
+
 	if request.Return > 0 {
 		usedBefore := state.Used
-		state = s.opts.Refund(bucket, request.Return)
+		state, err = s.opts.Refund(bucket, request.Return)
+		if err != nil {
+			writeError(w, http.StatusServiceUnavailable, err)
+			return
+		}
+
 		s.record(r, audit.Event{
 			Action: "return_tokens", Subject: strings.TrimSpace(name + " " + key),
 			Old: fmt.Sprint(usedBefore, " used"), New: fmt.Sprintf("%d used, %d refunded", state.Used, request.Return),

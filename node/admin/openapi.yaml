@@ -143,6 +143,7 @@ paths:
           content: {application/json: {schema: {$ref: "#/components/schemas/Usage"}}}
         "400": {$ref: "#/components/responses/Invalid"}
         "404": {description: There is no such limit, content: *errors}
+        "503": {description: "Redis is unavailable, or the cluster has none", content: *errors}
         <<: *access
     post:
       operationId: refundTokens

@@ -268,7 +268,7 @@ func (g *gateway) refund(name, key string, tokens int) (used int) {
 	synctest.Wait()
 	all := g.pipeline.Snapshot().Limits
 	limit, _ := all.Find(name)
-	return g.limits.Refund(all, limiter.Bucket{Limit: limit, Key: key}, tokens).Used
+	return testutil.Must(g.limits.Refund(all, limiter.Bucket{Limit: limit, Key: key}, tokens)).Used
 }
 
 func (g *gateway) used(name, key string) int { return g.refund(name, key, 0) }

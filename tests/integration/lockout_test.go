@@ -2,6 +2,7 @@ package integration
 
 import (
 	"context"
+	"errors"
 	"net"
 	"slices"
 	"strconv"
@@ -84,7 +85,7 @@ func checkLockoutIsShared(t *testing.T, first, second *testLockout, key string) 
 	if d := second.login(key, lockout.Succeeded); d.Allowed || d.RetryAfter < 14*time.Minute || d.RetryAfter > 15*time.Minute {
 		t.Errorf("the other node got %+v, want a lockout of 15 minutes", d)
 	}
-	second.Refund(failuresOf(key), 2)
+	testutil.Must(second.Refund(failuresOf(key), 2))
 	// A read that overlaps with the refresh in the background does not lower the debt.
 	testutil.Eventually(t, "the first node sees the refund of 2", func() bool { return first.used(key) == 4 })
 }
@@ -110,7 +111,7 @@ func TestLockoutKeysHaveThePrefixAndExpire(t *testing.T) {
 	}
 }
 
-func (l *testLockout) used(key string) int { return l.Refund(failuresOf(key), 0).Used }
+func (l *testLockout) used(key string) int { return testutil.Must(l.Refund(failuresOf(key), 0)).Used }
 
 func TestRedisLearnsTheRealNumberOfFailuresOfAnOutage(t *testing.T) {
 	t.Parallel()
@@ -128,7 +129,7 @@ func TestRedisLearnsTheRealNumberOfFailuresOfAnOutage(t *testing.T) {
 	testutil.Eventually(t, "both nodes know of three failures", func() bool { return other.used("ann") == 3 && cutOff.used("ann") == 3 })
 }
 
-func TestRefundWithoutRedisErasesNoFailuresOfOtherNodes(t *testing.T) {
+func TestRefundWithoutRedisErasesNoFailures(t *testing.T) {
 	t.Parallel()
 	server := harness.StartRedis(t)
 	c := reliableRedisAt(server.Addr)
@@ -138,13 +139,14 @@ func TestRefundWithoutRedisErasesNoFailuresOfOtherNodes(t *testing.T) {
 	}
 	cutOff.isLocal.Store(true)
 	cutOff.login("ann", lockout.Failed)
-	if got := cutOff.Refund(failuresOf("ann"), 6); got.Used != 0 {
-		t.Errorf("the node itself got %+v", got)
+	_, err := cutOff.Refund(failuresOf("ann"), 6)
+	if !errors.Is(err, limiter.ErrUsageUnknown) {
+		t.Errorf("got %v, want %v", err, limiter.ErrUsageUnknown)
 	}
 	cutOff.isLocal.Store(false)
-	if got := []int{cutOff.used("ann"), other.used("ann")}; !slices.Equal(got, []int{5, 5}) {
-		t.Errorf("the nodes know of %v failures, want the 5 that Redis has counted", got)
-	}
+	testutil.Eventually(t, "both nodes know of six failures", func() bool {
+		return cutOff.used("ann") == 6 && other.used("ann") == 6
+	})
 }
 
 // In random order, 100 per second, the reports would take minutes.
@@ -171,7 +173,7 @@ func TestRefundSurvivesARestartOfRedis(t *testing.T) {
 	for range 6 {
 		first.login("ann", lockout.Failed)
 	}
-	second.Refund(failuresOf("ann"), 6)
+	testutil.Must(second.Refund(failuresOf("ann"), 6))
 	testutil.Eventually(t, "a node without requests learns of the refund", func() bool {
 		_, isLockedOut := first.Peek(func() lockout.Bucket { return failuresOf("ann") })
 		return !isLockedOut

@@ -103,3 +103,12 @@ func containsAll(line string, parts []string) bool {
 	}
 	return true
 }
+
+// Must returns the result of a call that is not expected to fail, and panics if it does.
+func Must[T any](value T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+
+	return value
+}

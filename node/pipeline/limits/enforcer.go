@@ -1,6 +1,7 @@
 package limits
 
 import (
+	"errors"
 	"hash/maphash"
 	"net/netip"
 	"strings"
@@ -47,9 +48,17 @@ func (e *Enforcer) Retain(s *Set) {
 	e.limiter.Retain(s.IDs())
 }
 
+var errNotShared = errors.New("the usage is unknown and was not changed, because this cluster has no Redis, " +
+	"so each node counts on its own")
+
 // Refund handles GET and POST /limits/NAME for a limit of [Set.Find], see [limiter.Limiter.Refund]. Permits cannot be
 // refunded.
-func (e *Enforcer) Refund(s *Set, b limiter.Bucket, tokens int) limiter.BucketState {
+func (e *Enforcer) Refund(s *Set, b limiter.Bucket, tokens int) (limiter.BucketState, error) {
+	redis, _ := e.limiter.Redis()
+	if redis == nil && e.limiter.Cluster().Members > 1 {
+		return limiter.BucketState{}, errNotShared
+	}
+
 	if ip, err := netip.ParseAddr(b.Key); err == nil && (b.Limit.Scope == limiter.ScopeIP || strings.HasPrefix(b.Limit.ID, "ip:")) {
 		b.Key = s.addresses.LimitKey(ip) // an IPv6 address is counted with its network
 	}
