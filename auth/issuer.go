@@ -249,3 +249,15 @@ func (l Issuers) InsecureJWKS() []string {
 	}
 	return paths
 }
+
+// UserPrefixes returns the user_prefix of each entry that verifies tokens. It can be the empty string.
+func (l Issuers) UserPrefixes() []string {
+	var prefixes []string
+	for _, c := range l {
+		if c.verifiesTokens() {
+			prefixes = append(prefixes, c.UserPrefix)
+		}
+	}
+
+	return prefixes
+}

@@ -257,6 +257,9 @@ type Patch struct {
 	ReceivedAt time.Time
 }
 
+// NewClaims returns the claims that the patch sets.
+func (p Patch) NewClaims() map[string]string { return withoutRemoved(p.Claims) }
+
 // Update changes a key, and keeps its secrets. The error is [ErrNotFound], [ErrInConfig] or [ErrNotLoaded], or it
 // names fields as for [Store.Add]. After [ErrTooMany], some fields may have changed.
 func (s *Store) Update(name string, patch Patch) (was, is Info, changes []replicated.Change, err error) {
@@ -266,7 +269,7 @@ func (s *Store) Update(name string, patch Patch) (was, is Info, changes []replic
 	if err != nil {
 		return was, is, nil, err
 	}
-	values := Info{Name: name, Scope: *cmp.Or(patch.Scope, new("")), Claims: withoutRemoved(patch.Claims)}
+	values := Info{Name: name, Scope: *cmp.Or(patch.Scope, new("")), Claims: patch.NewClaims()}
 	expiryErr := checkExpiry(*cmp.Or(patch.ExpiresAt, &time.Time{}), cmp.Or(patch.ReceivedAt, s.now()))
 	if err := errors.Join(values.validate(), expiryErr); err != nil {
 		return was, is, nil, err

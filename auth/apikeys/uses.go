@@ -77,7 +77,7 @@ func (s *Store) exchangeUses(ctx context.Context) {
 	unstored := map[string]int64{}
 	s.uses.mu.Lock()
 	for name, use := range s.uses.byName {
-		if !s.hasName(name) {
+		if !s.Has(name) {
 			delete(s.uses.byName, name)
 		} else if at := use.at.Load(); at > use.stored.Load() && len(unstored) < maxUnstored {
 			unstored[name] = at
@@ -97,13 +97,24 @@ func (s *Store) exchangeUses(ctx context.Context) {
 func (s *Store) learnUses(times map[string]int64, err error) {
 	now := s.now().Unix()
 	for name, at := range times {
-		if err == nil && 0 < at && at <= now && s.hasName(name) { // a time in the future would hide all uses until then
+		if err == nil && 0 < at && at <= now && s.Has(name) { // a time in the future would hide all uses until then
 			s.uses.record(name, at).stored.Store(at)
 		}
 	}
 }
 
-func (s *Store) hasName(name string) bool {
+// IsConfigured reports whether the configuration has a key with this name.
+func (s *Store) IsConfigured(name string) bool {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+
+	_, isConfigured := s.configured[name]
+
+	return isConfigured
+}
+
+// Has reports whether a stored or configured key has this name.
+func (s *Store) Has(name string) bool {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	_, isConfigured := s.configured[name]

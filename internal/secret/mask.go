@@ -52,10 +52,13 @@ var urlWithPath = regexp.MustCompile(`(https?://[^/?\s"]+)[/?][^\s"]+`)
 // InError masks the paths and queries of the URLs that the text of an error quotes.
 func InError(text string) string { return urlWithPath.ReplaceAllString(text, "$1/"+Mask) }
 
+// HashPrefix begins each result of [Hash].
+const HashPrefix = "hash:"
+
 // Hash returns what stands for a secret in a name that all nodes must agree on, such as the key of a bucket.
 func Hash(value string) string {
 	sum := sha256.Sum256([]byte(value))
-	return string(hex.AppendEncode(append(make([]byte, 0, 64), "hash:"...), sum[:16]))
+	return string(hex.AppendEncode(append(make([]byte, 0, 64), HashPrefix...), sum[:16]))
 }
 
 // Fingerprint returns what stands for a secret in a log. With a random seed, readers cannot test passwords against it.

@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
-	"github.com/go-api-gateway-pro/gateway/limiter"
 	"github.com/go-api-gateway-pro/gateway/node/config"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
 	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
@@ -35,7 +35,7 @@ func startTeam(t *testing.T, access func() *config.AdminAccess) *Server {
 	t.Helper()
 	return startWith(t, Options{
 		Access: access, Cluster: func() any { return nil }, Page: func() any { return map[string]int{"n": 1} },
-		FindLimit: func(string) (*limiter.Limit, bool) { return nil, false },
+		FindLimit: func(string, string) (limits.Lookup, error) { return limits.Lookup{}, limits.ErrUnknownLimit },
 	})
 }
 

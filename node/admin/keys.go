@@ -63,7 +63,7 @@ func (s *Server) addKey(w http.ResponseWriter, r *http.Request) {
 	if !readJSON(w, r, &request, `{"name": "shop", "scope": "orders:read", "claims": {"plan": "pro"}, "expires_at": "2030-01-31T00:00:00Z"}`) {
 		return
 	}
-	if err := s.checkPlan(request.Claims[planClaim]); err != nil {
+	if err := s.opts.Running().CheckClaims(request.Claims); err != nil {
 		rejectKey(w, request.Name, err)
 		return
 	}
@@ -120,7 +120,7 @@ func (s *Server) updateKey(w http.ResponseWriter, r *http.Request) {
 	if claims := request.Claims.value; claims != nil {
 		patch.Claims, patch.RemovesClaims = *claims, *claims == nil
 	}
-	if err := s.checkPlan(*cmp.Or(patch.Claims[planClaim], new(""))); err != nil {
+	if err := s.opts.Running().CheckClaims(patch.NewClaims()); err != nil {
 		rejectKey(w, name, err)
 		return
 	}
@@ -136,7 +136,7 @@ func (s *Server) updateKey(w http.ResponseWriter, r *http.Request) {
 
 	event := audit.Event{Action: "update_key", Subject: name, Old: describeKey(was), New: describeKey(is)}
 	receipt := s.record(r, event, changes...)
-	s.writeReceipt(w, http.StatusOK, is, doubtReceipt(receipt, stale))
+	s.writeKeyReceipt(w, name, is, doubtReceipt(receipt, stale))
 }
 
 // nullable is a field of JSON whose value is nil if it is absent, and zero if it is null.
@@ -182,7 +182,7 @@ func (s *Server) rotateKey(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	event := audit.Event{Action: "rotate_key", Subject: name, Old: "valid until " + oldUntil.Format(time.RFC3339), New: "a new secret"}
-	s.writeReceipt(w, http.StatusOK, NewKey{added.Key, added.Info}, s.record(r, event, changes...))
+	s.writeKeyReceipt(w, name, NewKey{added.Key, added.Info}, s.record(r, event, changes...))
 }
 
 // deleteKey responds to DELETE /keys/NAME.
@@ -212,18 +212,16 @@ func (s *Server) deleteKey(w http.ResponseWriter, r *http.Request) {
 	if !receipt.Durable && !s.opts.IsAlone() {
 		s.pendingDeletions.Store(name, changes)
 	}
-	s.writeReceipt(w, http.StatusOK, was, receipt)
+	s.writeKeyReceipt(w, name, was, receipt)
 }
 
-// planClaim is the claim that selects a plan.
-const planClaim = "plan"
-
-// checkPlan refuses a plan that the configuration does not have, because the key would silently get the default one.
-func (s *Server) checkPlan(plan string) error {
-	if plans := s.opts.Plans(); plan != "" && len(plans) > 0 {
-		return check.OneOf("claims."+planClaim, plan, plans...)
+// writeKeyReceipt responds to the change of a stored key. A reload may have added another key with its name.
+func (s *Server) writeKeyReceipt(w http.ResponseWriter, name string, body any, receipt replicated.Receipt) {
+	if receipt.Warning == "" && s.opts.Keys.IsConfigured(name) {
+		receipt.Warning = fmt.Sprintf("the configuration also has an API key %q, which is unchanged", name)
 	}
-	return nil
+
+	s.writeReceipt(w, http.StatusOK, body, receipt)
 }
 
 func rejectKey(w http.ResponseWriter, name string, err error) {

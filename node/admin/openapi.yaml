@@ -130,7 +130,7 @@ paths:
         schema: {type: string}
       - name: key
         in: query
-        description: The user, address or value that is limited. Only a global limit needs none.
+        description: The user, address or value that is limited. A global limit takes none.
         schema: {type: string}
     get:
       operationId: getUsage
@@ -479,3 +479,4 @@ components:
         used: {type: integer, format: int64}
         remaining: {type: integer, format: int64, description: Omitted together with `capacity`}
         reset_s: {type: integer, description: Seconds until the bucket is full again}
+        warning: {type: string, description: Why this unused bucket is probably not the one that was meant}

@@ -2,10 +2,15 @@ package admin
 
 import (
 	"errors"
+	"fmt"
 	"net/http"
+	"slices"
+	"strings"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/auth/revocation"
+	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/node/admin/audit"
 )
 
@@ -13,6 +18,14 @@ import (
 func (s *Server) revoke(w http.ResponseWriter, r *http.Request) {
 	entry, ok := readRevocation(w, r)
 	if !ok {
+		return
+	}
+
+	issuers := s.opts.Running().JWT
+	if lacksPrefix(entry.User, issuers) {
+		rejectRevocation(w, check.Errorf("user",
+			"must begin with one of %q, got %q; only JWTs and certificates can be revoked, not API keys",
+			append(issuers.UserPrefixes(), revocation.CertificateUser), entry.User))
 		return
 	}
 
@@ -25,7 +38,22 @@ func (s *Server) revoke(w http.ResponseWriter, r *http.Request) {
 
 	event.New = s.opts.Revoked.Describe(entry)
 	receipt := s.record(r, event, changes...)
+
+	// If this were an error, a customer could keep his JWTs from being revoked by naming a key after himself.
+	if s.opts.Keys.Has(entry.User) {
+		receipt.Warning = fmt.Sprintf("only JWTs are revoked; the API key %q still works until you delete it",
+			entry.User)
+	}
+
 	s.writeReceipt(w, http.StatusOK, entry, receipt)
+}
+
+// lacksPrefix reports whether user is a name that no JWT, client certificate or API key can have.
+func lacksPrefix(user string, issuers auth.Issuers) bool {
+	prefixes := append(issuers.UserPrefixes(), revocation.CertificateUser, revocation.APIKeyUser)
+	isPrefix := func(prefix string) bool { return strings.HasPrefix(user, prefix) }
+
+	return user != "" && !slices.ContainsFunc(prefixes, isPrefix)
 }
 
 // deleteRevocation responds to DELETE /auth/revocations.

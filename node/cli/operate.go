@@ -21,9 +21,13 @@ type bucketState struct {
 	Used                int
 	Capacity, Remaining json.Number   // empty: they depend on the plan or a claim
 	ResetS              time.Duration `json:"reset_s"`
+	Warning             string
 }
 
-func describeBucket(b bucketState) []string {
+// describeBucket returns the table of a bucket, and prints its warning.
+func (a *app) describeBucket(b bucketState) []string {
+	a.warn(b.Warning)
+
 	return []string{"LIMIT\tKEY\tUSED\tCAPACITY\tREMAINING\tRESET IN", row(b.Limit, b.Key, b.Used, b.Capacity, b.Remaining, b.ResetS*time.Second)}
 }
 
@@ -34,7 +38,13 @@ func bucketPath(args []string) string {
 
 func (a *app) limitsCommand() *cobra.Command {
 	var tokens uint
-	reset := a.command("reset NAME [KEY]", "Refund what a caller has used of a limit", apiFlags, func(args []string) error {
+	var reset *cobra.Command
+	const short = "Refund what a caller has used of a limit"
+	reset = a.command("reset NAME [KEY]", short, apiFlags, func(args []string) error {
+		if tokens == 0 && reset.Flags().Changed("tokens") {
+			return usageError("--tokens: must be positive, got 0; leave it out to refund everything")
+		}
+
 		var state bucketState
 		response, err := a.call(http.MethodGet, bucketPath(args), nil, &state)
 		if err == nil && state.Used > 0 {
@@ -43,11 +53,11 @@ func (a *app) limitsCommand() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return a.print(response, describeBucket(state)...)
+		return a.print(response, a.describeBucket(state)...)
 	})
 	reset.Flags().UintVar(&tokens, "tokens", 0, "refund only `N` tokens")
 	lookUp := a.command("show NAME [KEY]", "Show what a caller has used of a limit", apiFlags, func(args []string) error {
-		return show(a, bucketPath(args), describeBucket)
+		return show(a, bucketPath(args), a.describeBucket)
 	})
 	const arguments = `.
 

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"reflect"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/go-api-gateway-pro/gateway/internal/check"
@@ -27,6 +28,25 @@ func (c *Config) LimitClaims() []string {
 		}
 	}
 	return names
+}
+
+// CheckClaims refuses claims that limits would ignore, so that their owner would silently get the default plan or
+// number. The error is a [check.FieldError].
+func (c *Config) CheckClaims(claims map[string]string) error {
+	for _, l := range c.allLimits() {
+		name, isClaim := strings.CutPrefix(l.config.NumberFrom, limiter.ScopeClaim+":")
+		number, _ := strconv.Atoi(claims[name]) // 0 for text
+		if isClaim && claims[name] != "" && number <= 0 {
+			return check.Errorf("claims."+name, "must be a positive integer, because %s.number_from reads it, got %q",
+				l.path, claims[name])
+		}
+	}
+
+	if claims[PlanClaim] == "" || len(c.Plans) == 0 {
+		return nil
+	}
+
+	return check.OneOf("claims."+PlanClaim, claims[PlanClaim], slices.Sorted(maps.Keys(c.Plans))...)
 }
 
 // validatePlans checks the limits of all plans.

@@ -7,7 +7,8 @@ const keyPath = (v) => `keys/${encodeURIComponent(v.name)}`;
 const bucketPath = (v) => `limits/${encodeURIComponent(v.limit)}?key=${encodeURIComponent(v.key)}`;
 const describeUsage = (b) => b.capacity === undefined ? `${count(b.used)} used`
   : `${count(b.used)} of ${count(b.capacity)} used, ${count(b.remaining)} remaining`;
-const describeBucket = (b) => describeUsage(b) + (b.used > 0 ? `, reset in ${duration(b.reset_s)}` : "");
+const describeBucket = (b) => describeUsage(b) + (b.used > 0 ? `, reset in ${duration(b.reset_s)}` : "")
+  + (b.warning ? `\n\n▲ Warning: ${b.warning}.` : "");
 const showKey = (r) => `Copy the key now. It is not shown again.\n\n${r.key}`;
 const keyName = { name: "name", label: "Name", required: "" };
 const claims = { name: "claims", label: "Claims, one per line", rows: 2, placeholder: "plan=pro" };

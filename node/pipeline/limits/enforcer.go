@@ -3,8 +3,6 @@ package limits
 import (
 	"errors"
 	"hash/maphash"
-	"net/netip"
-	"strings"
 	"time"
 
 	"github.com/rs/zerolog"
@@ -51,17 +49,14 @@ func (e *Enforcer) Retain(s *Set) {
 var errNotShared = errors.New("the usage is unknown and was not changed, because this cluster has no Redis, " +
 	"so each node counts on its own")
 
-// Refund handles GET and POST /limits/NAME for a limit of [Set.Find], see [limiter.Limiter.Refund]. Permits cannot be
-// refunded.
+// Refund handles GET and POST /limits/NAME for a bucket of [Set.LookUp], see [limiter.Limiter.Refund]. Permits cannot
+// be refunded.
 func (e *Enforcer) Refund(s *Set, b limiter.Bucket, tokens int) (limiter.BucketState, error) {
 	redis, _ := e.limiter.Redis()
 	if redis == nil && e.limiter.Cluster().Members > 1 {
 		return limiter.BucketState{}, errNotShared
 	}
 
-	if ip, err := netip.ParseAddr(b.Key); err == nil && (b.Limit.Scope == limiter.ScopeIP || strings.HasPrefix(b.Limit.ID, "ip:")) {
-		b.Key = s.addresses.LimitKey(ip) // an IPv6 address is counted with its network
-	}
 	for _, l := range s.All {
 		if l.failures != nil && (b.Limit.ID == l.ID || b.Limit.ID == l.byIP.ID) {
 			return e.logins.Refund(l.failureBucket(b), tokens)

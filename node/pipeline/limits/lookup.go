@@ -1,0 +1,103 @@
+package limits
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+	"strings"
+
+	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
+	"github.com/go-api-gateway-pro/gateway/internal/secret"
+	"github.com/go-api-gateway-pro/gateway/limiter"
+)
+
+// ErrUnknownLimit is wrapped by an error of [Set.LookUp].
+var ErrUnknownLimit = errors.New("no limit")
+
+// Lookup is the bucket that an operator has named.
+type Lookup struct {
+	Bucket         limiter.Bucket
+	VariesByCaller bool   // see [Set.Find]
+	User           string // the user in the key; empty: there is none
+	// AnonymousID is set if the key has an address in place of a user or value. It is the ID of the limit that counts
+	// the requests without that user or value.
+	AnonymousID string
+}
+
+// LookUp returns the bucket for the name or ID of a limit and a key. A key that no request can have would always show
+// an unused bucket, so it is refused with a [check.FieldError]. Any other error wraps [ErrUnknownLimit].
+func (s *Set) LookUp(name, bucketKey string) (Lookup, error) {
+	limit, variesByCaller := s.Find(name)
+	if limit == nil {
+		return Lookup{}, fmt.Errorf("%w %q; see gateway limits list", ErrUnknownLimit, name)
+	}
+
+	found := Lookup{Bucket: limiter.Bucket{Limit: limit}, VariesByCaller: variesByCaller}
+	isGlobal := limit.Scope == limiter.ScopeGlobal
+	switch {
+	case isGlobal && bucketKey != "":
+		return Lookup{}, check.Errorf("key", "must be empty, because all callers share this limit, got %q", bucketKey)
+	case isGlobal:
+		return found, nil
+	case bucketKey == "":
+		return Lookup{}, check.Errorf("key", "must be the user, address or value that is limited, got nothing")
+	}
+
+	owner := s.ownerOf(limit)
+	isAnonymous := limit.ID == owner.byIP.ID
+
+	parts := []string{bucketKey}
+	if len(owner.keys) > 1 {
+		parts = strings.Split(bucketKey, ",")
+	}
+	if len(parts) != len(owner.keys) {
+		return Lookup{}, check.Errorf("key", "must have %d values, for %s, got %d",
+			len(owner.keys), strings.Join(owner.Config.KeyBy, ","), len(parts))
+	}
+
+	for i, k := range owner.keys {
+		address, isAddress := s.parseAddress(parts[i])
+		switch {
+		case isAddress && (k.Kind == reqvalue.IP || isAnonymous):
+			parts[i] = address
+		case isAddress:
+			found.AnonymousID = owner.byIP.ID
+		case k.Kind == reqvalue.IP:
+			return Lookup{}, check.Errorf("key", "must be an IP address for this limit, got %q", parts[i])
+		case k.isSecret && !strings.HasPrefix(parts[i], secret.HashPrefix):
+			return Lookup{}, check.Errorf("key", "must be %s and the first 32 digits of the SHA-256 of %s",
+				secret.HashPrefix, owner.Config.KeyBy[i])
+		case k.scope == limiter.ScopeUser:
+			found.User = parts[i]
+		}
+	}
+
+	found.Bucket.Key = strings.Join(parts, ",")
+
+	return found, nil
+}
+
+// ownerOf returns the compiled limit for a result of [Set.Find].
+func (s *Set) ownerOf(limit *limiter.Limit) *Limit {
+	for _, l := range s.All {
+		if l.byIP.ID == limit.ID {
+			return l
+		}
+	}
+
+	return s.byID[limit.ID]
+}
+
+// parseAddress returns the bucket key of an address. An IPv6 address is counted with its network, which it accepts too.
+func (s *Set) parseAddress(text string) (bucketKey string, ok bool) {
+	host, bits, isNetwork := strings.Cut(text, "/")
+	ip, err := netip.ParseAddr(host)
+	if err != nil {
+		return "", false
+	}
+
+	bucketKey = s.addresses.LimitKey(ip)
+
+	return bucketKey, !isNetwork || strings.HasSuffix(bucketKey, "/"+bits)
+}
