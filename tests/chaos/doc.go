@@ -15,7 +15,8 @@
 //
 // Some steps are races: two nodes on different sides of a partition patch different fields of one key, or both rotate
 // it. The same rules apply to each field and each secret. A rotation without overlap promises the end of all secrets
-// that were issued before it, and every rotation promises that its own secret works until then.
+// that were issued before it, and every rotation promises that its own secret works until then. In other races, one
+// node deletes the key and adds its name again. What the other node then acknowledges must hold for the new key.
 //
 // Between the steps, callers use a quota, a rate and a concurrency limit. A second checker compares each decision with
 // "Limits under faults" in limiter/DESIGN.md. A busy machine makes nodes decide alone without any fault,

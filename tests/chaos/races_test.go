@@ -24,12 +24,15 @@ const (
 	redisShared redisInRace = iota
 	redisCutOff
 	redisEmptied // between the changes, so both can be durable although neither node knows of the other
+	redisReturns // the second node reaches it again just before its change, so it has not caught up by itself
 )
 
-// racedKey is the key of a race. Its name is also the subject of its first secret.
+// racedKey is the key of a race.
 type racedKey struct {
-	name, firstSecret string
-	secrets           []string // subjects
+	name        string
+	subject     string // of its first secret; the name, until the key is replaced
+	firstSecret string
+	secrets     []string // subjects
 }
 
 type keyChange func(*machine, *racedKey)
@@ -45,7 +48,16 @@ var raceRoutes = []string{
 func (c *cluster) drawRace(random *rand.Rand) race {
 	nodes, redis := random.Perm(len(c.nodes)), redisInRace(random.IntN(3))
 	changes := []keyChange{c.narrowScope, c.changeTeam, c.removeRole, c.expire}
-	if random.IntN(2) == 0 {
+	switch random.IntN(3) {
+	case 0:
+		if redis == redisEmptied { // then nothing that the second node can reach knows the new key, see SECURITY.md
+			redis = redisReturns
+		}
+
+		second := []keyChange{c.remove, c.remove, c.narrowScope, c.replace}[random.IntN(4)]
+
+		return race{c.nodes[nodes[0]], c.nodes[nodes[1]], [2]keyChange{c.replace, second}, redis}
+	case 1:
 		changes = []keyChange{c.rotate, c.rotate, c.rotateWithOverlap}
 		if redis == redisCutOff { // a rotation needs Redis
 			redis = redisEmptied
@@ -61,12 +73,10 @@ func (c *cluster) runRace(r race) bool {
 		return false
 	}
 	key := &racedKey{name: c.newSubject("key")}
-	body := fmt.Sprintf(`{"name": %q, "scope": "read write", "claims": {"team": "a", "role": "a"}}`, key.name)
-	ok, response := c.administer(r.first, event{action: "add", subject: key.name}, "POST /keys", body)
-	if !ok {
+	isAdded := c.addRacedKey(r.first, key, key.name)
+	if !isAdded {
 		return false
 	}
-	key.firstSecret = c.watchSecret(key, key.name, response)
 	c.observe()
 
 	var others []*machine
@@ -79,7 +89,14 @@ func (c *cluster) runRace(r race) bool {
 		others = append(others, c.redis)
 	}
 	heal := c.cut(r.second, others...)
+
+	healRedis := func() {}
+	if r.redis == redisReturns {
+		healRedis = c.cut(r.second, c.redis)
+	}
 	r.changes[0](r.first, key)
+	healRedis()
+
 	if r.redis == redisEmptied && c.redis.process != nil && !c.redis.paused {
 		c.loseDisk(c.redis)
 		c.start(c.redis)
@@ -88,6 +105,29 @@ func (c *cluster) runRace(r race) bool {
 	c.observe()
 	heal()
 	return true
+}
+
+// addRacedKey adds a key under the name of key. If that is acknowledged, later changes are about the new subject.
+func (c *cluster) addRacedKey(m *machine, key *racedKey, subject string) bool {
+	body := fmt.Sprintf(`{"name": %q, "scope": "read write", "claims": {"team": "a", "role": "a"}}`, key.name)
+	ok, response := c.administer(m, event{action: "add", subject: subject}, "POST /keys", body)
+	if ok {
+		key.subject = subject
+		key.firstSecret = c.watchSecret(key, subject, response)
+	}
+
+	return ok
+}
+
+// remove promises the end of the key that was last added under the name, on whichever node.
+func (c *cluster) remove(m *machine, key *racedKey) {
+	c.administer(m, event{action: "delete", subject: key.subject}, "DELETE /keys/"+key.name, "")
+}
+
+// replace deletes the key, and adds another one with the same name.
+func (c *cluster) replace(m *machine, key *racedKey) {
+	c.remove(m, key)
+	c.addRacedKey(m, key, c.newSubject("key"))
 }
 
 // watchSecret observes the secret in a response from now on, and returns it.
@@ -112,7 +152,7 @@ func (c *cluster) removeRole(m *machine, key *racedKey) {
 
 // restrict takes away what the route of a field needs.
 func (c *cluster) restrict(m *machine, key *racedKey, field, patch string) {
-	subject := key.name + "." + field
+	subject := key.subject + "." + field
 	c.probes = append(c.probes, probe{subject, "/" + field, key.firstSecret})
 	c.administer(m, event{action: "restrict", subject: subject}, "PATCH /keys/"+key.name, patch)
 }
@@ -123,7 +163,7 @@ func (c *cluster) expire(m *machine, key *racedKey) {
 	patch := fmt.Sprintf(`{"expires_at": %q}`, at.Format(time.RFC3339Nano))
 	status, _ := c.send("PATCH", m.admin+"/keys/"+key.name, adminToken, patch)
 	time.Sleep(time.Until(at))
-	c.record(event{actor: m.name, action: "expire", subject: key.name, status: status})
+	c.record(event{actor: m.name, action: "expire", subject: key.subject, status: status})
 }
 
 // rotate promises the end of every secret that was issued before, on whichever node.
@@ -162,5 +202,20 @@ func TestChangesToOneKeyInAPartition(t *testing.T) {
 	} {
 		c.insist(g1, func(*machine) bool { return c.runRace(r) })
 		c.settle()
+	}
+}
+
+// The second node used to change the key that it knew, and to acknowledge that, while the new key kept working.
+func TestKeyIsDeletedAndAddedAgainInAPartition(t *testing.T) {
+	c := startCluster(t)
+	g1 := c.nodes[0]
+	g3 := c.nodes[2]
+
+	for _, redis := range []redisInRace{redisReturns, redisCutOff} {
+		for _, second := range []keyChange{c.remove, c.narrowScope, c.replace} {
+			r := race{g1, g3, [2]keyChange{c.replace, second}, redis}
+			c.insist(g1, func(*machine) bool { return c.runRace(r) })
+			c.settle()
+		}
 	}
 }
