@@ -23,7 +23,7 @@ func TestPeersAreFoundWithSlowDNS(t *testing.T) {
 				return nil, ctx.Err()
 			}
 			return []netip.Addr{netip.MustParseAddr("10.0.0.1")}, nil
-		}, dnsPatience)
+		}, staleDNSDelay)
 		defer p.joiner.resolver.Close()
 
 		start := time.Now()

@@ -22,7 +22,7 @@ const (
 	initialRetryInterval = time.Second      // doubles up to rejoinInterval, because DNS may not be ready at the start
 	joinTimeout          = 5 * time.Second  // for Join; the attempts continue in the background
 	lookupTimeout        = 3 * time.Second  // for one attempt; the lookup continues for the next one
-	dnsPatience          = 2 * time.Second  // then an attempt uses the previous addresses of a name
+	staleDNSDelay        = 2 * time.Second  // then an attempt uses the previous addresses of a name
 	startupTime          = 30 * time.Second // peers may still be starting during this time, so failures are expected
 	maxJoining           = 8                // concurrent attempts
 )
@@ -103,7 +103,7 @@ func newJoiner(p *Peer) *joiner {
 	j := &joiner{
 		p: p, peers: p.options.Config.Join, interval: cmp.Or(p.options.rejoin, rejoinInterval),
 		tried: make(chan struct{}), synced: make(chan struct{}), failing: make(map[string]bool),
-		resolver: dns.NewResolver(dns.System, dnsPatience),
+		resolver: dns.NewResolver(dns.System, staleDNSDelay),
 	}
 	j.setSynced = sync.OnceFunc(func() { close(j.synced) })
 	return j

@@ -101,7 +101,7 @@ func parsePEM(text []byte) ([]key, error) {
 		keys = append(keys, k)
 	}
 
-	keys = withoutAuthorities(keys)
+	keys = leavesOnly(keys)
 	if len(keys) == 0 {
 		problems = append(problems, errors.New("must contain a public key in PEM, got none"))
 	}
@@ -144,9 +144,9 @@ func parseCertificate(id string, der []byte) (key, error) {
 	return k, err
 }
 
-// withoutAuthorities keeps only the leaf of each certificate chain. Otherwise, a certificate authority could sign
+// leavesOnly keeps only the leaf of each certificate chain. Otherwise, a certificate authority could sign
 // tokens. IsCA cannot tell them apart, because openssl sets it in every self-signed certificate.
-func withoutAuthorities(keys []key) []key {
+func leavesOnly(keys []key) []key {
 	authorities := map[string]bool{}
 	for _, k := range keys {
 		if c := k.certificate; c != nil && !bytes.Equal(c.RawIssuer, c.RawSubject) {

@@ -18,7 +18,7 @@ import (
 func TestResolver(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		const patience = 50 * time.Millisecond
+		const staleDelay = 50 * time.Millisecond
 		const timeout = 200 * time.Millisecond
 
 		answers := make(chan string, 1)
@@ -33,7 +33,7 @@ func TestResolver(t *testing.T) {
 			case <-ctx.Done():
 				return nil, ctx.Err()
 			}
-		}, patience)
+		}, staleDelay)
 
 		expect := func(want string, wantWait time.Duration) {
 			t.Helper()
@@ -51,7 +51,7 @@ func TestResolver(t *testing.T) {
 		// A late answer serves the next callers, who share one lookup.
 		expect("no answer yet", timeout)
 		answers <- "10.0.0.1"
-		expect("10.0.0.1", patience)
+		expect("10.0.0.1", staleDelay)
 		expect("10.0.0.1", 0)
 
 		// A prompt answer wins over the previous one.
@@ -60,7 +60,7 @@ func TestResolver(t *testing.T) {
 		expect("10.0.0.2", 0)
 
 		// A late error is reported too.
-		expect("10.0.0.2", patience)
+		expect("10.0.0.2", staleDelay)
 		answers <- "no such host"
 		expect("no such host", timeout)
 

@@ -26,8 +26,8 @@ func System(ctx context.Context, host string) ([]netip.Addr, error) {
 
 // Resolver runs at most one lookup per name at a time. It is safe for concurrent use.
 type Resolver struct {
-	lookUp   LookupFunc
-	patience time.Duration
+	resolve    LookupFunc
+	staleDelay time.Duration
 
 	ctx     context.Context // ends with Close
 	cancel  context.CancelFunc
@@ -50,10 +50,10 @@ type lookup struct {
 	answer answer // valid once done is closed
 }
 
-// NewResolver returns a resolver that must be closed. patience is how long a lookup may take before callers get the
+// NewResolver returns a resolver that must be closed. staleDelay is how long a lookup may take before callers get the
 // addresses of the previous one.
-func NewResolver(lookUp LookupFunc, patience time.Duration) *Resolver {
-	r := &Resolver{lookUp: lookUp, patience: patience, latest: map[string]*lookup{}}
+func NewResolver(resolve LookupFunc, staleDelay time.Duration) *Resolver {
+	r := &Resolver{resolve: resolve, staleDelay: staleDelay, latest: map[string]*lookup{}}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	return r
 }
@@ -121,10 +121,10 @@ func (r *Resolver) startOrJoin(host string) *lookup {
 		}
 	}
 
-	next := &lookup{previous: previous, lateAt: time.Now().Add(r.patience), done: make(chan struct{})}
+	next := &lookup{previous: previous, lateAt: time.Now().Add(r.staleDelay), done: make(chan struct{})}
 	r.latest[host] = next
 	r.running.Go(func() {
-		next.answer.addrs, next.answer.err = r.lookUp(r.ctx, host)
+		next.answer.addrs, next.answer.err = r.resolve(r.ctx, host)
 		close(next.done)
 	})
 	return next

@@ -30,8 +30,8 @@ const (
 	MaxConns = 3 * MinConns
 
 	minDialTimeout = 100 * time.Millisecond
-	// dnsPatience is how long a new connection waits for DNS before it uses the previous addresses of a name.
-	dnsPatience = 50 * time.Millisecond
+	// staleDNSDelay is how long a new connection waits for DNS before it uses the previous addresses of a name.
+	staleDNSDelay = 50 * time.Millisecond
 	// setupRoundTrips cover TCP, TLS 1.2, HELLO, a script that Redis does not know yet, and two to spare.
 	setupRoundTrips = 8
 	keepAlive       = 30 * time.Second
@@ -74,7 +74,7 @@ func newClient(cfg Config, dial DialFunc, lookUp dns.LookupFunc) (*Client, error
 	}
 	logging.Disable() // it would write a line to stderr for each failed connection
 
-	resolver := dns.NewResolver(lookUp, dnsPatience)
+	resolver := dns.NewResolver(lookUp, staleDNSDelay)
 	client, err := connect(cfg, dial, resolver)
 	if err != nil {
 		resolver.Close()
@@ -110,7 +110,7 @@ func connect(cfg Config, dial DialFunc, resolver *dns.Resolver) (redis.Universal
 		Username: cfg.Username, Password: string(cfg.Password),
 		SentinelUsername: cfg.SentinelUsername, SentinelPassword: string(cfg.SentinelPassword),
 		Dialer: safeDialer(dial, encryption, timeout), TLSConfig: encryption,
-		MaxRetries: -1, DialerRetries: 1, DialTimeout: dnsPatience + 2*timeout, // for DNS, TCP and TLS
+		MaxRetries: -1, DialerRetries: 1, DialTimeout: staleDNSDelay + 2*timeout, // for DNS, TCP and TLS
 		ReadTimeout: timeout, WriteTimeout: timeout, PoolTimeout: cfg.timeout(), ContextTimeoutEnabled: true,
 		PoolSize: MaxConns, MinIdleConns: MinConns,
 		PipelinePoolSize: -1, // pipelines use the prepared connections
@@ -120,7 +120,7 @@ func connect(cfg Config, dial DialFunc, resolver *dns.Resolver) (redis.Universal
 	case ModeSentinel:
 		failover := o.Failover()
 		// Enough to find out twice that a sentinel hangs, to ask all of them, and to connect to the master.
-		failover.DialTimeout = 2*dnsPatience + 5*timeout
+		failover.DialTimeout = 2*staleDNSDelay + 5*timeout
 		return redis.NewFailoverClient(failover), nil
 	case ModeCluster:
 		cluster := o.Cluster()

@@ -21,9 +21,9 @@ import (
 // maxConnectResponse limits the response header of a forward proxy, in bytes.
 const maxConnectResponse = 16 << 10
 
-// proxyDNSPatience is how long a new connection waits for DNS before it uses the previous addresses of the proxy. It
+// staleDNSDelay is how long a new connection waits for DNS before it uses the previous addresses of the proxy. It
 // leaves a health check most of its second.
-const proxyDNSPatience = 250 * time.Millisecond
+const staleDNSDelay = 250 * time.Millisecond
 
 // usesProxy reports whether HTTPS_PROXY is set, and NO_PROXY does not exclude an address. As in net/http, localhost and
 // loopback addresses are always excluded.

@@ -127,7 +127,7 @@ func NewManager(o Options) *Manager {
 		breakers: breaker.NewGroup(breaker.Options{Self: o.Self, Now: o.Now, Members: o.Members, Shared: o.Shared}),
 		lookups:  make(chan struct{}, maxConcurrentLookups),
 		checks:   make(chan struct{}, maxConcurrentChecks),
-		proxyDNS: dns.NewResolver(o.Resolve, proxyDNSPatience),
+		proxyDNS: dns.NewResolver(o.Resolve, staleDNSDelay),
 	}
 	env.transport = transport.SharedOptions(&env.Log, o.Registerer, o.MaxWindowBytes)
 	m := &Manager{Tunnels: env.transport.Tunnels, env: env, pools: map[Address]*Pool{}}
