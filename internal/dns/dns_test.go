@@ -69,6 +69,30 @@ func TestResolver(t *testing.T) {
 	})
 }
 
+// The former server may still accept connections, and what is written there is lost.
+func TestSlowDNSDoesNotLeadToFormerAddress(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		movedAt := time.Now().Add(time.Minute)
+		r := NewResolver(func(ctx context.Context, _ string) ([]netip.Addr, error) {
+			deadline.Sleep(ctx, 60*time.Millisecond)
+			if time.Now().Before(movedAt) {
+				return []netip.Addr{netip.MustParseAddr("10.0.0.1")}, nil
+			}
+			return []netip.Addr{netip.MustParseAddr("10.0.0.2")}, nil
+		}, 50*time.Millisecond)
+		defer r.Close()
+
+		r.Prefetch("redis")
+		time.Sleep(time.Until(movedAt) + 6*time.Second)
+
+		got, err := r.Lookup(t.Context(), "redis")
+		if fmt.Sprint(got) != "[10.0.0.2]" {
+			t.Errorf("got %v and %v, want the new address", got, err)
+		}
+	})
+}
+
 func TestDialerTriesEveryAddress(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

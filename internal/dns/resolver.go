@@ -3,7 +3,8 @@
 // A lookup that works can take long: a resolver asks its second name server only after 5 s, and repeats that for each
 // search domain. If the caller's deadline canceled the lookup, every attempt would fail in the same way. So a
 // [Resolver] finishes lookups in the background, and uses the previous answer while a new one is late, like the client
-// response timer of RFC 8767. The price is that with slow DNS, a changed address is noticed one lookup later.
+// response timer of RFC 8767. It repeats each lookup every 5 s, so that the previous answer is as fresh as one from a
+// cache with that TTL. A connection to an older address could last for weeks.
 //
 // Names are never evicted, so do not use it for names that clients choose.
 package dns
@@ -14,7 +15,12 @@ import (
 	"net/netip"
 	"sync"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 )
+
+// refreshInterval is the time between the background lookups of a name.
+const refreshInterval = 5 * time.Second
 
 // LookupFunc returns the addresses of a host name.
 type LookupFunc func(ctx context.Context, host string) ([]netip.Addr, error)
@@ -119,6 +125,8 @@ func (r *Resolver) startOrJoin(host string) *lookup {
 		default:
 			return latest
 		}
+	} else {
+		r.running.Go(func() { r.refresh(host) })
 	}
 
 	next := &lookup{previous: previous, lateAt: time.Now().Add(r.staleDelay), done: make(chan struct{})}
@@ -128,4 +136,11 @@ func (r *Resolver) startOrJoin(host string) *lookup {
 		close(next.done)
 	})
 	return next
+}
+
+// refresh looks up a name periodically, until Close.
+func (r *Resolver) refresh(host string) {
+	for deadline.Sleep(r.ctx, refreshInterval) {
+		r.startOrJoin(host)
+	}
 }
