@@ -176,18 +176,26 @@ func (f *Forwarder) loadCandidates() *candidateSet {
 
 // waitForCandidates returns at least one backend. If necessary it waits for a DNS lookup, until the deadline. Backups
 // are used without waiting only if the lookups of all other upstreams have failed. After a start, the first lookup is
-// still running, which is no reason to use a backup.
+// still running, which is no reason to use a backup until it is overdue.
 func (f *forwardCall) waitForCandidates() (*candidateSet, error) {
 	mayResolve := func(u routeUpstream) bool { return !u.isBackup && u.LookupError() == nil }
 	set := f.loadCandidates()
 	if len(set.all) > 0 && (!set.all[0].upstream.isBackup || !slices.ContainsFunc(f.upstreams, mayResolve)) {
 		return set, nil
 	}
-	ctx, cancel := context.WithDeadline(f.ctx, f.deadline)
-	defer cancel()
+
+	hasBackup := len(set.all) > 0
 	var err error
 	for _, u := range f.upstreams {
-		if err = u.WaitResolved(ctx); err == nil {
+		end := f.deadline
+		if dueAt := u.LookupDueAt(); hasBackup && dueAt.Before(end) {
+			end = dueAt
+		}
+
+		ctx, cancel := context.WithDeadline(f.ctx, end)
+		err = u.WaitResolved(ctx)
+		cancel()
+		if err == nil {
 			break
 		}
 		err = fmt.Errorf("cannot resolve %s: %w: %w", u.Address.Host, ErrNoBackend, err)

@@ -18,6 +18,8 @@ const (
 	maxConcurrentLookups = 64
 	// lookupBackoff limits the lookups that requests cause while a name does not resolve.
 	lookupBackoff = 500 * time.Millisecond
+	// slowLookup is the age at which a running lookup is overdue, see [Pool.LookupDueAt].
+	slowLookup = 2 * time.Second
 )
 
 // dnsState is what a pool knows about its host name.
@@ -26,6 +28,7 @@ type dnsState struct {
 	addresses  []netip.Addr  // of both families
 	preferIPv6 bool          // false at first: servers often do not listen on the IPv6 addresses of their name
 	running    chan struct{} // closed when the lookup ends; nil if none is running
+	dueAt      time.Time     // when the running lookup becomes overdue
 	err        error         // result of the last lookup
 	endedAt    time.Time     // when the last lookup ended
 }
@@ -37,6 +40,7 @@ func (p *Pool) lookUpLocked() {
 	}
 	if p.env.spawn(p.lookUp) {
 		p.dns.running = make(chan struct{})
+		p.dns.dueAt = time.Now().Add(slowLookup)
 	}
 }
 
@@ -80,19 +84,34 @@ func (p *Pool) LookupError() error {
 	return p.dns.err
 }
 
-// WaitResolved returns nil as soon as the pool has a backend. All callers share one lookup, and wait for it until ctx
-// ends. If it has just failed, they get its error at once.
+// LookupDueAt returns the time after which a request that has a backup should not wait for the latest lookup. If DNS is
+// down, the resolver can take minutes to give up.
+func (p *Pool) LookupDueAt() time.Time {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.dns.dueAt
+}
+
+// WaitResolved returns nil as soon as the pool has a backend. All callers share one lookup, and wait for the first one
+// until ctx ends. After a lookup has failed, they get its error for a moment, and whenever the next one is overdue.
 func (p *Pool) WaitResolved(ctx context.Context) error {
 	var running chan struct{}
+	var overdue <-chan time.Time
+
 	p.mu.Lock()
 	if len(*p.Backends()) == 0 && time.Since(p.dns.endedAt) >= lookupBackoff {
 		p.lookUpLocked()
 		running = p.dns.running
 	}
+	if p.dns.err != nil {
+		overdue = time.After(time.Until(p.dns.dueAt))
+	}
 	p.mu.Unlock()
+
 	if running != nil {
 		select {
 		case <-running:
+		case <-overdue:
 		case <-ctx.Done():
 			return ctx.Err()
 		}

@@ -6,6 +6,7 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -14,6 +15,15 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 )
+
+func TestLocalhostHasBothFamilies(t *testing.T) {
+	t.Parallel()
+	ips, err := resolveHost(t.Context(), "localhost")
+	used, others := splitFamilies(ips, false)
+	if err != nil || len(used) == 0 || !slices.Contains(others, netip.IPv6Loopback()) {
+		t.Errorf("got %v, %v, want 127.0.0.1 and ::1", ips, err)
+	}
+}
 
 // resolveSlowly answers as late as a resolver whose first name server is silent.
 func resolveSlowly(ctx context.Context, _ string) ([]netip.Addr, error) {
@@ -32,6 +42,25 @@ func TestUpstreamWithSlowDNS(t *testing.T) {
 		err := m.Upstream("", Config{Address: Address{Host: "users", Port: 80}}).WaitResolved(t.Context())
 		if err != nil {
 			t.Error(err)
+		}
+	})
+}
+
+func TestRequestsDoNotWaitForDeadDNSAgain(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		m := NewManager(Options{Resolve: func(ctx context.Context, _ string) ([]netip.Addr, error) {
+			deadline.Sleep(ctx, 20*time.Second)
+			return nil, io.EOF
+		}})
+		defer m.Close()
+		u := m.Upstream("", Config{Address: Address{Host: "users", Port: 80}})
+		time.Sleep(21 * time.Second)
+
+		start := time.Now()
+		err := u.WaitResolved(t.Context())
+		if !errors.Is(err, io.EOF) || time.Since(start) > slowLookup {
+			t.Errorf("got %v after %s, want the last error within %s", err, time.Since(start), slowLookup)
 		}
 	})
 }
