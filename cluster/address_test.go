@@ -74,6 +74,19 @@ func TestShouldRebind(t *testing.T) {
 	f("no network at all", "10.0.0.1", "", false)
 }
 
+func TestOwnNameDoesNotConfirmWrongNetwork(t *testing.T) {
+	t.Parallel()
+
+	own := netip.MustParseAddrPort("172.18.0.4:7946")
+	routes := []route{
+		{peer: netip.MustParseAddrPort("10.0.1.2:7946"), local: netip.MustParseAddr("10.0.1.4")},
+		{peer: own, local: own.Addr()},
+	}
+	if !shouldRebind(own.Addr(), routes) {
+		t.Error("the node keeps an address from which it reaches only itself")
+	}
+}
+
 func TestProbe(t *testing.T) {
 	t.Parallel()
 	p := start(t, options("a"))
@@ -161,8 +174,13 @@ func TestNodeWithMembersCorrectsItsAddress(t *testing.T) {
 	p.table.record(p.table.reset(), node("b"))
 
 	peer := netip.AddrPortFrom(right, uint16(p.instance.Load().port))
+	err = p.checkAdvertisedAddr(t.Context(), []netip.AddrPort{peer}, false)
+	if err != nil || p.Addr() == peer.String() {
+		t.Errorf("got %s and %v, want no change while some names do not resolve", p.Addr(), err)
+	}
+
 	testutil.Eventually(t, "the node advertises the network of its peers", func() bool {
-		err := p.checkAdvertisedAddr(t.Context(), []netip.AddrPort{peer})
+		err := p.checkAdvertisedAddr(t.Context(), []netip.AddrPort{peer}, true)
 		return err == nil && p.Addr() == peer.String()
 	})
 }

@@ -28,12 +28,12 @@ func TestPeersAreFoundWithSlowDNS(t *testing.T) {
 
 		start := time.Now()
 		p.joiner.resolvePeers(t.Context())
-		got := p.joiner.resolvePeers(t.Context())
+		got, _ := p.joiner.resolvePeers(t.Context())
 		if len(got) != 3 || time.Since(start) != delay {
 			t.Errorf("got %v after %s, want three peers after %s", got, time.Since(start), delay)
 		}
 
-		got = p.joiner.resolvePeers(t.Context())
+		got, _ = p.joiner.resolvePeers(t.Context())
 		if len(got) != 3 {
 			t.Errorf("a later attempt got %v, want three peers", got)
 		}

@@ -121,8 +121,8 @@ func (p *Peer) advertisedAddrGone() bool {
 
 // checkAdvertisedAddr advertises another address if the current one is wrong. This happens when a container is attached
 // to another network, or when DNS was not ready at the start. One of the peers must respond first, because an isolated
-// machine has routes to all peers too.
-func (p *Peer) checkAdvertisedAddr(ctx context.Context, peers []netip.AddrPort) error {
+// machine has routes to all peers too. allResolved is false if peers lacks the addresses of some name.
+func (p *Peer) checkAdvertisedAddr(ctx context.Context, peers []netip.AddrPort, allResolved bool) error {
 	if !p.autoAdvertise() {
 		return nil
 	}
@@ -132,9 +132,15 @@ func (p *Peer) checkAdvertisedAddr(ctx context.Context, peers []netip.AddrPort) 
 		return fmt.Errorf("cannot parse own address %q: %w", s.addr, err)
 	}
 
+	// During a DNS outage, the remaining addresses may all be on another network than the members.
+	hasLostAddr := p.advertisedAddrGone() || p.needsRebind.Load()
+	if !allResolved && p.Size() > 1 && !hasLostAddr {
+		return nil
+	}
+
 	// Lost members may have advertised the wrong network themselves, so they count only if this node is cut off.
 	hasNobodyElse := len(peers) == 0 && p.Size() == 1
-	if hasNobodyElse || p.advertisedAddrGone() || p.needsRebind.Load() {
+	if hasNobodyElse || hasLostAddr {
 		peers = append(p.table.lostAddrs(), peers...)
 	}
 
@@ -158,6 +164,12 @@ func (p *Peer) checkAdvertisedAddr(ctx context.Context, peers []netip.AddrPort) 
 // shouldRebind reports whether all routes to the peers start at an address other than the advertised one. Having
 // members does not prove that address right, because they may have contacted this node at its address in DNS.
 func shouldRebind(advertised netip.Addr, routes []route) bool {
+	// /etc/hosts can map the node's own name to any of its networks, so that route counts only if there is no other.
+	toOthers := slices.DeleteFunc(slices.Clone(routes), func(r route) bool { return r.local == r.peer.Addr() })
+	if len(toOthers) > 0 {
+		routes = toOthers
+	}
+
 	startsThere := func(r route) bool { return r.local == advertised }
 	return len(routes) > 0 && !slices.ContainsFunc(routes, startsThere)
 }

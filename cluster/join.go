@@ -153,8 +153,8 @@ func (j *joiner) joinOnce(ctx context.Context) (complete bool) {
 	var attempts sync.WaitGroup
 	var failed atomic.Bool
 	permits := make(chan struct{}, maxJoining)
-	peers := j.resolvePeers(ctx)
-	if err := j.p.checkAdvertisedAddr(ctx, peers); err != nil {
+	peers, allResolved := j.resolvePeers(ctx)
+	if err := j.p.checkAdvertisedAddr(ctx, peers, allResolved); err != nil {
 		j.p.log.Error().Err(err).Msg("cannot listen on the new address, retrying")
 	}
 	if j.p.advertisedAddrGone() {
@@ -210,7 +210,7 @@ func (j *joiner) unjoinedPeers(peers []netip.AddrPort) []string {
 }
 
 // resolvePeers returns the addresses behind the configured names.
-func (j *joiner) resolvePeers(ctx context.Context) (addrs []netip.AddrPort) {
+func (j *joiner) resolvePeers(ctx context.Context) (addrs []netip.AddrPort, allResolved bool) {
 	found := make([][]netip.AddrPort, len(j.peers))
 	errs := make([]error, len(j.peers))
 
@@ -222,7 +222,7 @@ func (j *joiner) resolvePeers(ctx context.Context) (addrs []netip.AddrPort) {
 	}
 	lookups.Wait()
 	if ctx.Err() != nil {
-		return nil
+		return nil, false
 	}
 
 	for i, peer := range j.peers {
@@ -233,9 +233,9 @@ func (j *joiner) resolvePeers(ctx context.Context) (addrs []netip.AddrPort) {
 	}
 
 	addrs = slices.Concat(found...)
-	allResolved := cmp.Or(errs...) == nil
+	allResolved = cmp.Or(errs...) == nil
 	j.p.table.setJoinAddrs(j.others(addrs), allResolved)
-	return addrs
+	return addrs, allResolved
 }
 
 // others returns the addresses that do not belong to this node, deduplicated.
