@@ -161,8 +161,10 @@ func looksGenerated(key []byte) bool {
 func (v *Verifier) MayContainAPIKey(value []byte) bool {
 	const maxWords = 4 // limits the hashing that a client can cause
 
+	isSeparator := func(r rune) bool { return strings.ContainsRune(" \t,;\"'", r) }
+
 	words := 0
-	for word := range bytes.FieldsFuncSeq(value, func(r rune) bool { return r == ',' || r == ' ' }) {
+	for word := range bytes.FieldsFuncSeq(value, isSeparator) {
 		words++
 		if words > maxWords || looksGenerated(word) || v.IsAPIKey(word) {
 			return true

@@ -33,6 +33,8 @@ func TestPublicRouteKeepsOnlyForeignAPIKeys(t *testing.T) {
 	expect(foreign, true, "X-API-Key", foreign, "Authorization", "Bearer "+imported)
 
 	expect(imported, false, "X-API-Key", imported)
+	expect(imported, false, "X-API-Key", `"`+imported+`"`)
+	expect(imported, false, "X-API-Key", "a,\t"+imported+";")
 	expect(imported, false, "X-API-Key", "Bearer "+imported)
 	expect(imported, false, "X-API-Key", foreign+", "+imported)
 	expect(imported, false, "X-API-Key", strings.Repeat("a,", 20)+imported)
