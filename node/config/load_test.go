@@ -191,3 +191,18 @@ func TestOnRedisDownWithoutRedisIsAWarning(t *testing.T) {
 func loadText(text []byte, lookup strictyaml.Lookup) (*Config, error) {
 	return LoadContents(file.Contents{Text: text}, lookup)
 }
+
+func TestIncompleteCheckAcceptsUnknownBase64Secret(t *testing.T) {
+	t.Parallel()
+
+	for _, secrets := range []string{`"${A}"`, `["${A}", "${B}"]`} {
+		text := fmt.Appendf(nil, "jwt: {secret: %s, secret_is_base64: true}", secrets)
+		cfg, err := ParseIncomplete(file.Contents{Text: text}, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := cfg.JWT.Validate(); err != nil || len(cfg.Warnings()) > 0 {
+			t.Errorf("%s: got %v and the warnings %q", secrets, err, cfg.Warnings())
+		}
+	}
+}
