@@ -33,7 +33,8 @@ func (lookup Lookup) Read(name string) (value string, isSet bool, err error) {
 
 	contents, err := os.ReadFile(path)
 	if err != nil {
-		return "", false, fmt.Errorf("%s must name a readable file: %w", fileVariable, err)
+		// Unwrap removes the path, because somebody may have put the secret itself into the variable.
+		return "", false, fmt.Errorf("%s must name a readable file: %w", fileVariable, errors.Unwrap(err))
 	}
 
 	value = strings.TrimRight(string(contents), "\r\n")

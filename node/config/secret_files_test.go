@@ -52,7 +52,7 @@ func TestUnusableFileOfVariableIsAnError(t *testing.T) {
 
 	for want, variables := range map[string][]string{
 		"only one of KEY and KEY_FILE may have a value": {"KEY_FILE", writeTempFile(t, "hidden"), "KEY", "hidden"},
-		"KEY_FILE must name a readable file":            {"KEY_FILE", "/does/not/exist"},
+		"KEY_FILE must name a readable file":            {"KEY_FILE", "hidden"},
 		"KEY_FILE must name a file with a value":        {"KEY_FILE", writeTempFile(t, "\n")},
 	} {
 		t.Run(want, func(t *testing.T) {
