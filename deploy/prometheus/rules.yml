@@ -134,11 +134,13 @@ groups:
           summary: "{{ $labels.instance }} rejected its changed configuration and keeps the current one"
 
       # Separate nodes and equal halves agree on the size of the cluster, so compare it with the nodes that are scraped.
-      # Clusters that share a Prometheus must differ in the label cluster or namespace.
+      # Clusters that share a Prometheus must differ in one of these labels. The last one is the Helm release.
       - alert: GatewayPartitioned
         expr: |
-          min by (cluster, namespace) (gateway_cluster_nodes) < count by (cluster, namespace) (gateway_cluster_nodes)
-            or min by (cluster, namespace) (gateway_cluster_nodes) < max by (cluster, namespace) (gateway_cluster_nodes)
+          min by (job, cluster, namespace, app_kubernetes_io_instance) (gateway_cluster_nodes)
+            < count by (job, cluster, namespace, app_kubernetes_io_instance) (gateway_cluster_nodes)
+          or min by (job, cluster, namespace, app_kubernetes_io_instance) (gateway_cluster_nodes)
+            < max by (job, cluster, namespace, app_kubernetes_io_instance) (gateway_cluster_nodes)
         for: 1m
         labels: {severity: warning}
         annotations:

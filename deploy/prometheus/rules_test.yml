@@ -346,6 +346,13 @@ tests:
       - {series: 'gateway_cluster_nodes{instance="c", namespace="staging"}', values: '1x20'}
     alert_rule_test:
       - {eval_time: 2m, alertname: GatewayPartitioned, exp_alerts: []}
+  - name: GatewayPartitioned keeps quiet for a node that is scraped twice
+    interval: 15s
+    input_series:
+      - {series: 'gateway_cluster_nodes{instance="a", job="gateway"}', values: '1x20'}
+      - {series: 'gateway_cluster_nodes{instance="a", job="pods"}', values: '1x20'}
+    alert_rule_test:
+      - {eval_time: 2m, alertname: GatewayPartitioned, exp_alerts: []}
   - name: GatewayPartitioned keeps quiet
     interval: 15s
     input_series:

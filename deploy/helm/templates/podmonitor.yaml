@@ -6,6 +6,7 @@ metadata:
   labels: {{- merge (dict) .Values.podMonitor.labels (include "gateway.labels" . | fromYaml) | toYaml | nindent 4 }}
 spec:
   jobLabel: app.kubernetes.io/name  # the alerts and the dashboard need the job name gateway
+  podTargetLabels: [app.kubernetes.io/instance]  # tells releases apart in the alert GatewayPartitioned
   selector:
     matchLabels: {{- include "gateway.selector" . | nindent 6 }}
   podMetricsEndpoints:

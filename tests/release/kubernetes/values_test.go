@@ -283,6 +283,7 @@ func TestPodMonitor(t *testing.T) {
 	monitor := o.monitors["gateway"]
 	expectYAML(t, "spec", monitor.Spec, `
 jobLabel: app.kubernetes.io/name
+podTargetLabels: [app.kubernetes.io/instance]
 selector: {matchLabels: {app.kubernetes.io/name: gateway, app.kubernetes.io/instance: gateway}}
 podMetricsEndpoints: [{port: admin, path: /metrics, interval: 15s, authorization: {credentials: {name: gateway, key: METRICS_TOKEN}}}]`)
 	if monitor.Labels["release"] != "prometheus" {
