@@ -60,6 +60,7 @@ adminService:
   enabled: false
 
 # More manifests, such as an Ingress. Their values can contain templates, such as "{{ .Release.Name }}".
+# For literal braces, as in a PrometheusRule, write {{`{{ $labels.instance }}`}}.
 extraObjects: []
 
 # For the Prometheus Operator. It gets an admin token with the role viewer, METRICS_TOKEN in the Secret. An existingSecret needs that

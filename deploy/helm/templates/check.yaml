@@ -18,9 +18,9 @@ data:
   config.yaml: |
     {{- include "gateway.config" . | nindent 4 }}
 ---
-# Placeholders for the keys that the upgrade may add to the Secret of the chart, or empty there.
+# The keys that the upgrade can change in the Secret of the chart. Random values are placeholders here.
 apiVersion: v1
-kind: ConfigMap
+kind: Secret
 metadata:
   name: {{ .Release.Name }}-check-env
   labels: {{- include "gateway.labels" . | nindent 4 }}
@@ -28,9 +28,9 @@ metadata:
     helm.sh/hook: pre-upgrade
     helm.sh/hook-weight: "-1"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-data:
+stringData:
   METRICS_TOKEN_HASH: "sha256:{{ sha256sum "placeholder" }}"
-  REDIS_PASSWORD: "{{ if or .Values.redis.enabled .Values.redis.password }}placeholder{{ end }}"
+  REDIS_PASSWORD: {{ .Values.redis.password | default (ternary "placeholder" "" .Values.redis.enabled) | quote }}
 ---
 apiVersion: batch/v1
 kind: Job
@@ -43,6 +43,7 @@ metadata:
     helm.sh/hook-output-log-policy: hook-failed
 spec:
   backoffLimit: 0
+  activeDeadlineSeconds: 240  # below the timeout of Helm, in case the pod cannot start
   ttlSecondsAfterFinished: 3600  # time to read the errors
   template:
     metadata:
@@ -67,7 +68,7 @@ spec:
           envFrom:
             - secretRef: {name: {{ include "gateway.secret" . }}}
             {{- if not .Values.existingSecret }}
-            - configMapRef: {name: {{ .Release.Name }}-check-env}
+            - secretRef: {name: {{ .Release.Name }}-check-env}
             {{- end }}
             {{- with .Values.envFrom }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:

@@ -35,10 +35,10 @@ func runHook(t *testing.T, installed, upgrade *objects) (string, error) {
 
 	variables := map[string]string{}
 	for _, source := range container.EnvFrom {
-		if source.SecretRef != nil {
+		if source.SecretRef.Name == "gateway" {
 			maps.Copy(variables, installed.secret())
 		} else {
-			maps.Copy(variables, upgrade.configs[source.ConfigMapRef.Name].Data)
+			maps.Copy(variables, upgrade.secrets[source.SecretRef.Name].StringData)
 		}
 	}
 	maps.Copy(variables, environment(container))
@@ -71,6 +71,7 @@ func TestUpgradeChecksConfiguration(t *testing.T) {
 		withVariable + "\nenv: [{name: API_URL, value: 'http://a'}]": "is valid",
 
 		// These change the Secret.
+		`redis: {password: change-me-in-production}`:                         "redis.password: must be strong",
 		`podMonitor: {enabled: true}`:                                        "is valid",
 		`{redis: {enabled: false}, config: {redis: {url: "redis://other"}}}`: "is valid",
 	} {
@@ -89,9 +90,8 @@ func TestCheckIsAHookThatGetsNoRequests(t *testing.T) {
 	o := renderUpgrade(t, "adminService: {enabled: true}")
 	job := o.jobs["gateway-check"]
 	expectYAML(t, "the hook of the Job", job.Annotations["helm.sh/hook"], "pre-upgrade")
-	for _, name := range []string{"gateway-check", "gateway-check-env"} {
-		expectYAML(t, "the hook of "+name, o.configs[name].Annotations["helm.sh/hook"], "pre-upgrade")
-	}
+	expectYAML(t, "the hook of its ConfigMap", o.configs["gateway-check"].Annotations["helm.sh/hook"], "pre-upgrade")
+	expectYAML(t, "the hook of its Secret", o.secrets["gateway-check-env"].Annotations["helm.sh/hook"], "pre-upgrade")
 
 	for name, service := range o.services {
 		if labels.SelectorFromSet(service.Spec.Selector).Matches(labels.Set(job.Spec.Template.Labels)) {
