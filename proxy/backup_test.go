@@ -271,6 +271,31 @@ func TestBackupReplacesUnknownName(t *testing.T) {
 	f(errors.New("no such host"), backendB)
 }
 
+func TestBackupIsUsedWhileDNSIsSilent(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		silent := func(ctx context.Context, _ string) ([]netip.Addr, error) {
+			<-ctx.Done()
+			return nil, ctx.Err()
+		}
+		b := newProxy(pool.Options{Dial: newFakeNetwork(backendB).dial, Resolve: silent})
+		defer end(b)
+
+		upstreams := several(WeightedURL{URL: "http://eu"}, WeightedURL{URL: "http://" + backendB, Backup: true})
+		u := b.Forwarder("", withBackup(upstreams))
+
+		start := time.Now()
+		for range 3 {
+			if got := sentTo(t, u); got != backendB {
+				t.Errorf("a request went to %s, want the backup", got)
+			}
+		}
+		if waited := time.Since(start); waited != 2*time.Second {
+			t.Errorf("the requests waited for %s, want 2s in total", waited)
+		}
+	})
+}
+
 // A request that has failed goes to the other upstreams before the backups. Balance hash selects one of the backups by
 // the key.
 func TestOrderOfBackups(t *testing.T) {
