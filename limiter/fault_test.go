@@ -61,7 +61,8 @@ func TestFaults(t *testing.T) {
 
 func checkFault(t *testing.T, dial redisclient.DialFunc) {
 	t.Helper()
-	t.Cleanup(func() { time.Sleep(fakeredis.RedialInterval) })
+	// After Close, go-redis finishes its current dial, and then sleeps once more.
+	t.Cleanup(func() { time.Sleep(2 * fakeredis.RedialInterval) })
 	l := newTest(t, func(o *Options) {
 		o.Redis = fakeredis.NewClient("", dial)
 		t.Cleanup(func() { o.Redis.Close() })
