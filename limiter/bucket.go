@@ -22,6 +22,8 @@ type bucket struct {
 	redis redisState // what Redis has charged
 	local localState // what this node has changed since
 	lease lease      // what Redis has charged, but this node has not used yet
+
+	receipts receipts // only of a quota
 }
 
 // redisState is the bucket in Redis, as far as this node knows.
@@ -133,18 +135,29 @@ func (b *bucket) addUnsynced(amount debt, v view) {
 // a burst of 10, 4 tokens used without Redis, 1 refilled since: 3.
 func (b *bucket) takeUnsynced(v view) debt {
 	b.rescale(v)
-	used, refundable := b.localDebt(v.now)/debt(b.local.scaledFor), b.redisDebt(v.now)
-	amount := max(min(b.local.unsynced, used), -refundable)
+	amount := b.local.unsynced
 	b.local.unsynced = 0
-	if amount < 0 && b.limit.Kind == Quota {
+
+	if b.limit.Kind != Quota {
+		used := b.localDebt(v.now) / debt(b.local.scaledFor)
+		return max(min(amount, used), -b.redisDebt(v.now))
+	}
+
+	if amount < 0 {
 		// Other nodes can get the refunded tokens, even if this node gets no reply.
 		b.local.tat = max(b.local.tat, b.redis.tat)
 	}
 	return amount
 }
 
-// assume notes a change that Redis may or may not have received. The next call sends the absolute level instead of the
-// delta, so it is idempotent.
+// restoreUnsynced undoes takeUnsynced after a call without effect. The reply to another one may have come meanwhile.
+func (b *bucket) restoreUnsynced(amount debt, v view) {
+	b.local.unsynced += amount
+	b.local.tat = max(b.local.tat, b.redis.tat.add(b.local.unsynced.times(b.nodes(v))))
+}
+
+// assume notes a change of a rate that Redis may or may not have received. The next call sends the absolute level
+// instead of the delta, so it is idempotent.
 func (b *bucket) assume(amount debt, now instant) {
 	b.redis.tat = max(b.redis.tat, b.limit.clock(now)).add(amount)
 	b.redis.refunded += max(-amount, 0)
@@ -157,8 +170,7 @@ func (b *bucket) update(it *item, sent instant, answer *itemReply, v view) {
 	tat, refunded := b.limit.clock(sent).add(answer.offset), answer.refunded
 	switch {
 	case b.limit.Kind == Quota:
-		// Calls overtake each other. If this node missed a charge, takeUnsynced would drop its refund, and time never
-		// makes up for that. The counters of taken and refunded tokens only grow, so the highest are the newest.
+		// Calls overtake each other. The counters of taken and refunded tokens only grow, so the highest are the newest.
 		taken := max(tat.add(refunded), r.tat.add(r.refunded))
 		refunded = max(refunded, r.refunded)
 		tat = taken.add(-refunded)

@@ -1,5 +1,5 @@
 -- GCRA for all buckets of one request: it takes the tokens from all of them, or from none. The functions of leases.lua
--- come before this text. Package limiter explains the terms.
+-- and receipts.lua come before this text. Package limiter explains the terms.
 --
 -- A bucket is stored as redis_rate does it: as its theoretical arrival time (TAT), in seconds since 2017. A missing key
 -- is a full bucket. Refunds are a second number that counts against the first. Both only grow, so after Redis has lost
@@ -36,6 +36,7 @@ local function read_bucket(i)
     position = known.Position, -- queue position of the refunded request
 
     lease = args.Lease and read_lease(args.Lease), -- nil: the node does not renew its lease
+    receipt = args.Receipt, -- nil: this is a rate
     taken = too_few,
   }
 end
@@ -45,16 +46,22 @@ local function load(b)
   local stored = redis.call("MGET", b.key, b.refunded_key, b.lease_key) -- unlike GET, it accepts keys of any type
   b.stored_tat, b.stored_refunded = parse(stored[1], math.huge), parse(stored[2], max_refunded) or 0
   b.clock, b.refunded = b.quota_ttl > 0 and 0 or now, max(b.stored_refunded, b.known_refunded)
-  local full, refund = b.clock + b.refunded, max(-b.unsynced, 0) -- the TAT of a full bucket
+  local full = b.clock + b.refunded -- the TAT of a full bucket
   b.tat = max(b.stored_tat or 0, b.clock + b.known_offset + b.known_refunded, full)
-  if b.quota_ttl > 0 then
-    refund = refund + lost_quota_lease(b, stored[3])
+
+  local rolled_back = 0
+  if b.receipt then
+    rolled_back = roll_back(b)
   elseif stored[3] or b.lease then
     b.tat = max(b.tat, load_rate_leases(b, stored[3]) + b.refunded)
   end
-  b.tat = min(b.tat + max(b.unsynced, 0), full + b.max_offset) -- a limit can be lowered, and a clock be set back
-  refund = min(refund, b.tat - full)
+
+  local charge = max(b.unsynced - rolled_back, 0)
+  b.tat = min(b.tat + charge, full + b.max_offset) -- a limit can be lowered, and a clock be set back
+  local refund = min(max(rolled_back - b.unsynced, 0), b.tat - full)
   b.refunded = b.refunded + refund
+  b.synced = charge - refund + rolled_back -- unsynced, unless that would have refunded more than was used
+
   if refund > 0 and b.tat - full > b.burst_offset + tolerance then
     -- Requests are queued, and the ones behind the refunded one move up. Without permission to publish,
     -- they wait longer.
@@ -75,12 +82,22 @@ local function store(b)
     end
   end
   store_lease(b, max(b.taken - b.need, 0) * b.interval)
+  if b.receipt then
+    store_receipt(b, b.synced + max(b.taken, 0) * b.interval)
+  end
   return offset
 end
 
-local buckets, rejected = {}, false
+local buckets = {}
 for i = 1, #KEYS / 3 do
-  local b = read_bucket(i)
+  buckets[i] = read_bucket(i)
+  if buckets[i].receipt and is_rolled_back(buckets[i]) then
+    return {} -- nobody waits for the reply
+  end
+end
+
+local rejected = false
+for _, b in ipairs(buckets) do
   load(b)
   local left = b.burst_offset - (b.tat - b.refunded - b.clock) + tolerance
   if b.need * b.interval <= left + b.max_delay then -- a queued request overdraws the bucket
@@ -88,7 +105,6 @@ for i = 1, #KEYS / 3 do
   elseif b.need > 0 and not b.is_shadow then
     rejected = true
   end
-  buckets[i] = b
 end
 
 local result = {unix_micros, 0, 0, 0, 0}

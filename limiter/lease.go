@@ -39,11 +39,9 @@ type lease struct {
 	idleTimeout time.Duration // the limit's idle timeout at the last renewal; 0: never renewed
 }
 
-// renewalState lets Redis match a renewal with the earlier ones, even if their replies were lost.
+// renewalState lets Redis match a renewal with the previous one.
 type renewalState struct {
 	isRunning bool       // a call is renewing the lease
-	lastID    int64      // the ID of the last renewal that was started
-	firstLost int64      // the ID of the first renewal that Redis may have executed since the last reply; 0: none
 	repliedAt unixMicros // when Redis executed the last renewal that has a reply
 }
 
@@ -87,8 +85,7 @@ func (it *item) startRenewal(want tokens, now instant) leaseArgs {
 	if r.isRunning {
 		return leaseArgs{}
 	}
-	r.lastID = max(r.lastID+1, int64(now)) // the time keeps it growing if the bucket is evicted and recreated
-	args := leaseArgs{ID: r.lastID, FirstLost: r.firstLost, RenewedAt: r.repliedAt, Leased: l.counted, Unused: b.leasedDebt()}
+	args := leaseArgs{IsRenewal: true, RenewedAt: r.repliedAt, Leased: l.counted, Unused: b.leasedDebt()}
 	args.Missing = min(max(b.redisDebt(now), args.Unused), args.Leased)
 	if want > 0 && b.limit.Kind == TokenBucket && b.limit.Scope != ScopeGlobal && b.limit.canLease() {
 		args.Extra = l.next(it.cost)
@@ -98,27 +95,27 @@ func (it *item) startRenewal(want tokens, now instant) leaseArgs {
 }
 
 // endRenewal notes the result of a call. If its reply is lost, Redis may have leased tokens that nobody uses. For a
-// rate, they stop counting within 40 seconds. For a quota, the next renewal has them refunded.
+// rate, they stop counting within 40 seconds. For a quota, the next call rolls them back.
 func (it *item) endRenewal(sent instant, answer *itemReply) {
 	l, args := &it.bucket.lease, &it.args
-	if args.Lease.ID == 0 {
+	if !args.Lease.IsRenewal {
 		return
 	}
 	l.renewal.isRunning = false
-	switch {
-	case answer.err == nil:
-		before := l.idleTimeout
-		l.idleTimeout = args.Limit.IdleTimeout
-		if before == 0 || l.isIdle(sent, before) {
-			l.activeSince = max(l.activeSince, sent)
-		} else if before != l.idleTimeout {
-			l.awaitRecount(sent) // after a reload, Redis counts in periods of another length
-		}
-		l.counted = args.Lease.Unused + max(it.taken-args.Request.Need, 0).toDebt(it.interval)
-		l.expiresAt, l.renewal.repliedAt, l.renewal.firstLost = sent.add(leaseTime), answer.at, 0
-	case it.isUncertain && l.renewal.firstLost == 0:
-		l.renewal.firstLost = args.Lease.ID
+	if answer.err != nil {
+		return
 	}
+
+	before := l.idleTimeout
+	l.idleTimeout = args.Limit.IdleTimeout
+	if before == 0 || l.isIdle(sent, before) {
+		l.activeSince = max(l.activeSince, sent)
+	} else if before != l.idleTimeout {
+		l.awaitRecount(sent) // after a reload, Redis counts in periods of another length
+	}
+	l.counted = args.Lease.Unused + max(it.taken-args.Request.Need, 0).toDebt(it.interval)
+	l.expiresAt = sent.add(leaseTime)
+	l.renewal.repliedAt = answer.at
 }
 
 // addToLease adds tokens that no request has used, as far as Redis counts them for the lease. It returns how many are

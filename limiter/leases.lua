@@ -1,17 +1,15 @@
--- How Redis accounts for leases: tokens that nodes take before they need them. gcra.lua follows this text.
+-- How Redis accounts for leases: tokens that nodes take before they need them. This text begins the script.
 --
 -- Leased tokens of a rate are charged at once, but a node may use them when the bucket is full again. So each call
 -- finds at least as many tokens missing as are leased. Redis only knows their sum, for this period and the one before.
 --
--- Leased tokens of a quota never come back by themselves. So each node has a receipt for its last lease, by which the
--- lease is refunded if the reply was lost.
+-- Leased tokens of a quota are simply charged, and the node refunds what it has not used.
 local max, min, floor, ceil, second = math.max, math.min, math.floor, math.ceil, 1000000000
 local time, epoch = redis.call("TIME"), 1483228800 -- 1 January 2017, as in redis_rate
 local unix_micros = time[1] * 1000000 + time[2]
 local now = unix_micros / 1000000 - epoch
 local lease_seconds = 20 -- a lease counts until the end of the next period of this length, so longer than it is used
 local period = floor(now / lease_seconds)
-local receipt_seconds = 3600
 
 -- Returns a stored number, or nil if this script cannot have written it. Otherwise, a value that somebody else has
 -- stored could make every call fail, or turn off a limit forever.
@@ -25,8 +23,6 @@ end
 -- Reads the arguments that describe the lease of the calling node.
 local function read_lease(lease)
   return {
-    id = lease.ID, -- renewal ID; increases with each renewal
-    first_lost = lease.FirstLost, -- the node has had no reply to a renewal since this id; 0: none is missing
     renewed_in = floor((lease.RenewedAt / 1000000 - epoch) / lease_seconds), -- period of the last renewal
     leased = lease.Leased / second, -- what the lease had then
     unused = lease.Unused / second, -- what is left of it
@@ -102,16 +98,6 @@ local function spare_tokens(b, left)
   return min(b.lease.extra, floor(((left - stays * b.burst_offset) / b.interval - b.need) / 2))
 end
 
--- Returns what Redis has leased of a quota without the node's knowledge.
-local function lost_quota_lease(b, receipt)
-  local id, leased = string.match(receipt or "", "^(%d+) (%d+)$")
-  if id and b.lease and b.lease.first_lost > 0 and tonumber(id) >= b.lease.first_lost then
-    redis.call("DEL", b.lease_key)
-    return (parse(leased, 1e18) or 0) / second
-  end
-  return 0
-end
-
 -- Notes what this call has leased.
 local function store_lease(b, leased)
   local l = b.leases
@@ -122,7 +108,5 @@ local function store_lease(b, leased)
     if record ~= l.record then -- often a node leases as many tokens as before
       redis.call("SET", b.lease_key, record, "EX", ceil(lease_seconds + b.idle_timeout + l.leased + l.old_leased))
     end
-  elseif b.lease and leased > 0 then
-    redis.call("SET", b.lease_key, string.format("%s %.0f", b.lease.id, leased * second), "EX", receipt_seconds)
   end
 end

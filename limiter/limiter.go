@@ -101,7 +101,7 @@ func New(o Options) *Limiter {
 func newLimiter(o Options) *Limiter {
 	l := &Limiter{
 		log: o.Log, size: newClusterSize(o), metrics: newMetrics(o.Registerer),
-		redis: o.Redis, script: redisclient.NewScript(leasesScript + gcraScript),
+		redis: o.Redis, script: redisclient.NewScript(leasesScript + receiptsScript + gcraScript),
 	}
 	l.clock, l.onMode = o.Now, o.OnMode
 	if l.clock == nil {

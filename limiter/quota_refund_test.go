@@ -97,3 +97,69 @@ func TestQuotaRefundsSurviveReorderedCalls(t *testing.T) {
 		}
 	})
 }
+
+// Whether Redis runs a call that has timed out, and when, must not change the bill.
+func TestQuotaIsExactAfterCallsTimeOut(t *testing.T) {
+	fakeredis.WithFaults(t, func(t *testing.T) {
+		var seed atomic.Uint64
+		delay := func(data []byte) ([]byte, bool) {
+			time.Sleep(time.Duration(rand.New(rand.NewPCG(seed.Add(1), 1)).Int64N(int64(300 * time.Millisecond))))
+			return data, true
+		}
+		faults := map[string]func(*FakeRedis){
+			"lost calls":   func(s *FakeRedis) { s.Requests(fakeredis.Lose) },
+			"lost replies": func(s *FakeRedis) { s.Replies(fakeredis.Lose) },
+			"late calls":   func(s *FakeRedis) { s.Requests(delay) },
+			"late replies": func(s *FakeRedis) { s.Replies(delay) },
+		}
+
+		for name, begin := range faults {
+			for _, isStrict := range []bool{false, true} {
+				s := NewFakeRedis(t)
+				b := Bucket{Limit: quota("q", 10_000, Month), Key: "ann"}
+				b.Limit.Strict = isStrict
+				nodes := threeNodes(t, s)
+
+				time.AfterFunc(50*time.Millisecond, func() {
+					begin(s)
+					time.Sleep(250 * time.Millisecond)
+					s.Requests(nil)
+					s.Replies(nil)
+				})
+				served := serveEveryOther(t, nodes, b)
+				wait(2 * leaseTime)
+
+				if used := 10_000 - leftInRedis(t, s, b); used != served {
+					t.Errorf("%s, strict %v: %d tokens are used, want %d", name, isStrict, used, served)
+				}
+			}
+		}
+	})
+}
+
+// serveEveryOther sends requests from parallel clients, refunds half of them, and returns how many were served.
+func serveEveryOther(t *testing.T, nodes []*Limiter, b Bucket) int {
+	t.Helper()
+
+	var served atomic.Int64
+	var clients sync.WaitGroup
+	for client := range 9 {
+		clients.Go(func() {
+			for i := range 16 {
+				var reserved []Reservation
+				decision := nodes[client%len(nodes)].Check(t.Context(), []Bucket{b}, &reserved)
+				time.Sleep(time.Duration(10+client) * time.Millisecond)
+
+				switch {
+				case !decision.Allowed:
+				case i%2 == 0:
+					served.Add(1)
+				default:
+					reserved[0].Refund()
+				}
+			}
+		})
+	}
+	clients.Wait()
+	return int(served.Load())
+}

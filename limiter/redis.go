@@ -13,10 +13,12 @@ import (
 // quotaKept is how long Redis keeps a quota after the end of its day, week or month.
 const quotaKept = 24 * time.Hour
 
-// The two parts of the script.
+// The parts of the script.
 var (
 	//go:embed leases.lua
 	leasesScript string
+	//go:embed receipts.lua
+	receiptsScript string
 	//go:embed gcra.lua
 	gcraScript string
 )
@@ -27,7 +29,8 @@ type scriptArgs struct {
 	Limit   limitArgs
 	Request requestArgs
 	Known   knownArgs
-	Lease   leaseArgs `json:",omitzero"` // the zero value: the call does not renew the lease
+	Lease   leaseArgs   `json:",omitzero"` // the zero value: the call does not renew the lease
+	Receipt receiptArgs `json:",omitzero"` // only for quotas
 }
 
 type limitArgs struct {
@@ -50,8 +53,7 @@ type knownArgs struct {
 }
 
 type leaseArgs struct {
-	ID             int64      `json:",string"` // grows with each renewal; a Lua number would round it
-	FirstLost      int64      // see [renewalState]
+	IsRenewal      bool       // always true, so that the first renewal is not the zero value
 	RenewedAt      unixMicros // when Redis executed the last renewal
 	Leased, Unused debt       // what the lease had then, and what is left of it
 	Missing        debt       // what is left, or was used and is not refilled yet
@@ -76,6 +78,7 @@ func (it *item) startCall(need, want tokens, v view) {
 	}
 	if l.Kind == Quota {
 		it.args.Limit.QuotaTTL = max(b.windowEnd.sub(v.now), 0) + quotaKept
+		it.args.Receipt = b.receipts.startCall(v.now)
 	}
 }
 

@@ -229,7 +229,7 @@ func TestAlmostFullBucketIsStored(t *testing.T) {
 			Limit: limitArgs{Interval: second, BurstOffset: second, MaxOffset: second, IdleTimeout: leaseTime},
 			Known: knownArgs{Refunded: refunded},
 		}
-		if err := s.Client(t).Eval(t.Context(), leasesScript+gcraScript, []string{"rate:a", "{rate:a}:returned", "{rate:a}:leases"}, args).Err(); err != nil {
+		if err := s.Client(t).Eval(t.Context(), leasesScript+receiptsScript+gcraScript, []string{"rate:a", "{rate:a}:returned", "{rate:a}:leases"}, args).Err(); err != nil {
 			t.Error(err)
 		}
 	})

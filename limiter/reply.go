@@ -83,13 +83,16 @@ func (s *store) updateBucketsLocked(q *query, r *reply, v view) {
 			if q.state.Load() == waiting && it.taken > 0 && it.limit.Wait > 0 {
 				it.ticket = ticketOf(it, answer, v.now)
 			}
+			b.receipts.confirm(it.args.Receipt)
 			b.update(it, r.sent, answer, v)
 			s.metrics.reconciled.Add(float64(max(it.args.Known.Unsynced, 0) / it.limit.interval()))
+		case it.limit.Kind == Quota:
+			b.receipts.fail(it.args.Receipt, it.isUncertain)
+			b.restoreUnsynced(it.args.Known.Unsynced, v)
 		case it.isUncertain:
 			b.assume(it.args.Known.Unsynced, v.now)
-		default: // Redis has not executed the call, and the reply to another one may have come meanwhile
-			b.local.unsynced += it.args.Known.Unsynced
-			b.local.tat = max(b.local.tat, b.redis.tat.add(b.local.unsynced.times(b.nodes(v))))
+		default:
+			b.restoreUnsynced(it.args.Known.Unsynced, v)
 		}
 		if q.state.Load() == decidedLocally {
 			// The request has stopped waiting, so Redis may be overloaded. Counting calls twice sends it fewer new ones.
@@ -102,6 +105,7 @@ func (s *store) updateBucketsLocked(q *query, r *reply, v view) {
 func (it *item) reconcile(q *query, now instant) {
 	switch {
 	case !q.allowed || !it.result.allowed:
+	case it.limit.Kind == Quota: // it is already unsynced, so whatever Redis has taken is a surplus
 	case it.taken > 0: // Redis has charged the request
 		it.taken = max(it.taken-it.cost, 0)
 	case it.isUncertain: // it may have

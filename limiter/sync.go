@@ -113,7 +113,7 @@ func (l *Limiter) syncNow(b *bucket) bool {
 // isDirty reports whether the node and Redis must compare a bucket, even if no request uses it.
 func (b *bucket) isDirty() bool {
 	return b.local.unsynced != 0 ||
-		b.redis.uncertainSince != 0 || b.redis.isStale || b.local.outageStart != 0 || b.lease.renewal.firstLost != 0
+		b.redis.uncertainSince != 0 || b.redis.isStale || b.local.outageStart != 0 || len(b.receipts.lost) > 0
 }
 
 // noteDirtyLocked must follow each change of a bucket.

@@ -308,7 +308,7 @@ func TestUnsyncedUsageSurvivesOverlappingCalls(t *testing.T) {
 // In a Redis Cluster, one server can fail while the others respond. Only what it has not charged is unsynced usage.
 func TestUnsyncedUsageOfOneServer(t *testing.T) {
 	t.Parallel()
-	f := func(err error, wantDebt, wantKnown int) {
+	f := func(err error, wantRollbacks int) {
 		t.Helper()
 		t.Run(testutil.CaseName(err), func(t *testing.T) {
 			t.Helper()
@@ -327,12 +327,13 @@ func TestUnsyncedUsageOfOneServer(t *testing.T) {
 				if !q.allowed || ann.local.unsynced != 0 || ann.redis.tat.sub(0) != tokenTime {
 					t.Errorf("%v: allowed %t; ann has a debt of %d and %d used, want none and one token", err, q.allowed, ann.local.unsynced, ann.redis.tat)
 				}
-				if bob.local.unsynced != tokenTime.times(wantDebt) || bob.redis.tat.sub(0) != tokenTime.times(wantKnown) {
-					t.Errorf("%v: bob has a debt of %d and %d used, want %d and %d tokens", err, bob.local.unsynced, bob.redis.tat, wantDebt, wantKnown)
+				if bob.local.unsynced != tokenTime || len(bob.receipts.lost) != wantRollbacks {
+					t.Errorf("%v: bob has a debt of %d and the rollbacks %v, want one token and %d",
+						err, bob.local.unsynced, bob.receipts.lost, wantRollbacks)
 				}
 			})
 		})
 	}
-	f(&net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}, 1, 0)
-	f(&net.OpError{Op: "read", Err: syscall.ECONNRESET}, 0, 1) // it may have been charged
+	f(&net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}, 0)
+	f(&net.OpError{Op: "read", Err: syscall.ECONNRESET}, 1) // it may have been charged
 }

@@ -71,7 +71,7 @@ func TestLimiterScript(t *testing.T) {
 	t.Parallel()
 	t.Run("Redis", func(t *testing.T) {
 		t.Parallel()
-		compareScript(t, runInRedis(t, harness.StartRedis(t), "leases.lua", "gcra.lua"))
+		compareScript(t, runInRedis(t, harness.StartRedis(t), "leases.lua", "receipts.lua", "gcra.lua"))
 	})
 	// Some Redis-compatible servers have a newer Lua.
 	t.Run("Lua 5.4", func(t *testing.T) {
@@ -103,7 +103,7 @@ func runInRedis(t *testing.T, redis *harness.Redis, files ...string) scriptRunne
 func runInLua(t *testing.T) scriptRunner {
 	t.Helper()
 	script := filepath.Join(t.TempDir(), "script.lua")
-	if err := os.WriteFile(script, []byte(readScript(t, "leases.lua", "gcra.lua")), 0o600); err != nil {
+	if err := os.WriteFile(script, []byte(readScript(t, "leases.lua", "receipts.lua", "gcra.lua")), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	cmd := exec.CommandContext(t.Context(), "lua5.4", "testdata/redis.lua", script)
@@ -192,7 +192,7 @@ func compareScript(t *testing.T, run scriptRunner) {
 						"Unsynced": interval * int64(it.debt), "Position": "0",
 					},
 					argGroup{
-						"ID": fmt.Sprint(1 + step), "FirstLost": 0, "RenewedAt": b.renewedAt, "Leased": interval * int64(b.leased),
+						"RenewedAt": b.renewedAt, "Leased": interval * int64(b.leased),
 						"Unused": 0, "Missing": interval * int64(min(b.leased, b.used)), "Extra": it.extra,
 					}))
 			}
@@ -241,14 +241,14 @@ func expectedResult(buckets []scriptBucket, items []scriptItem, burst int) (take
 func TestLimiterScriptAfterManipulation(t *testing.T) {
 	t.Parallel()
 	server := harness.StartRedis(t)
-	run := runInRedis(t, server, "leases.lua", "gcra.lua")
+	run := runInRedis(t, server, "leases.lua", "receipts.lua", "gcra.lua")
 	keys := []string{"rate:bucket", "rate:bucket:refunded", "rate:bucket:leases"}
 	interval := int64(tokenInterval)
 	args := []any{scriptArg(t,
 		argGroup{"Interval": interval, "BurstOffset": interval, "MaxOffset": interval, "IdleTimeout": 20 * time.Second, "QuotaTTL": 0},
 		argGroup{"Need": 1, "Want": 1, "MaxDelay": 0},
 		argGroup{"Offset": 0, "Refunded": 0, "Unsynced": 0, "Position": "0"},
-		argGroup{"ID": "1", "FirstLost": 0, "RenewedAt": 0, "Leased": 0, "Unused": 0, "Missing": 0, "Extra": 0})}
+		argGroup{"RenewedAt": 0, "Leased": 0, "Unused": 0, "Missing": 0, "Extra": 0})}
 	for _, key := range keys {
 		// The Lua of the embedded Redis reads an exponent only after a decimal point, and cannot read "inf".
 		for _, value := range []string{"", "x", "nan", "inf", "-inf", "1.0e300", "1.0e18", "-1.0e300", "1 1 1 1 1", "9e99 1 1 1 1"} {
@@ -271,6 +271,52 @@ func TestLimiterScriptAfterManipulation(t *testing.T) {
 				}
 			})
 		}
+	}
+}
+
+func TestLimiterScriptRollsBackCalls(t *testing.T) {
+	t.Parallel()
+
+	server := harness.StartRedis(t)
+	run := runInRedis(t, server, "leases.lua", "receipts.lua", "gcra.lua")
+	keys := []string{"quota", "quota:refunded", "quota:receipts"}
+	server.Client.Set(t.Context(), keys[2], "written by somebody else", 0)
+
+	const ignored = -1
+	for _, call := range []struct {
+		about          string
+		receipt        string
+		take, unsynced int
+		wantUsed       int64
+	}{
+		{"a charge", `"ID": 1, "KeepFrom": 1`, 10, 0, 10},
+		{"a lease whose reply is lost", `"ID": 2, "KeepFrom": 2`, 4, 0, 14},
+		{"its rollback", `"ID": 3, "KeepFrom": 2, "RollBack": [2]`, 0, 1, 11},
+		{"that reply is lost too", `"ID": 4, "KeepFrom": 2, "RollBack": [2, 3]`, 0, 1, 11},
+		{"a refund", `"ID": 5, "KeepFrom": 5`, 0, -3, 8},
+		{"the refund again", `"ID": 6, "KeepFrom": 5, "RollBack": [5]`, 0, -3, 8},
+		{"a rollback that overtakes its call", `"ID": 8, "KeepFrom": 7, "RollBack": [7]`, 0, 0, 8},
+		{"another call", `"ID": 9, "KeepFrom": 9`, 1, 0, 9},
+		{"the overtaken call", `"ID": 7, "KeepFrom": 7`, 5, 0, ignored},
+		{"much later", `"ID": 90000000, "KeepFrom": 90000000`, 1, 0, 10},
+	} {
+		result := run(t, keys, []any{fmt.Sprintf(`{
+			"Limit": {"Interval": 1e6, "BurstOffset": 1e9, "MaxOffset": 1e9, "IdleTimeout": 2e10, "QuotaTTL": 1e13},
+			"Request": {"Need": 0, "Want": %d, "MaxDelay": 0},
+			"Known": {"Offset": 0, "Refunded": 0, "Unsynced": %de6, "Position": "0"},
+			"Receipt": {%s}}`, call.take, call.unsynced, call.receipt)})
+
+		used := int64(ignored)
+		if len(result) > 0 {
+			used = result[2] / 1000
+		}
+		if used != call.wantUsed {
+			t.Errorf("%s: %d tokens are used, want %d", call.about, used, call.wantUsed)
+		}
+	}
+
+	if kept := server.Client.ZCard(t.Context(), keys[2]).Val(); kept != 1 {
+		t.Errorf("Redis keeps %d receipts and tombstones, want only the last receipt", kept)
 	}
 }
 
