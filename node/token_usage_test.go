@@ -85,3 +85,22 @@ func TestStoredResponseIsNotChargedAgain(t *testing.T) {
 	f("prompt after a semicolon", "GET", "?stream=true;prompt=Hi", "", 2527)
 	f("method override", "GET", "", "", 2527, "X-HTTP-Method-Override", "POST")
 }
+
+func TestResultOfBackgroundJobIsCharged(t *testing.T) {
+	t.Parallel()
+
+	for body, want := range map[string]int{
+		`{"background": true, "usage": {"total_tokens": 2527}}`:                 2527,
+		`{"response": {"background": true, "usage": {"total_tokens": 2527}}}`:   2527,
+		`{"background": true, "status": "queued", "usage": null}`:               0,
+		`{"background": false, "store": true, "usage": {"total_tokens": 2527}}`: 0,
+	} {
+		t.Run(body, func(t *testing.T) {
+			t.Parallel()
+
+			n := startBudget(t, "application/json", body)
+			n.Get("/a")
+			expectTokens(t, n, want, 0)
+		})
+	}
+}

@@ -55,6 +55,7 @@ type field struct {
 	children map[string]*field
 	value    float64 // the largest number so far
 	found    bool
+	isTrue   bool // the value true was found
 }
 
 // container is an open object or array.
@@ -68,6 +69,8 @@ type Meter struct {
 	root   field
 	sums   [][]*field // the alternatives
 	events bool       // the documents are in the data lines of an event stream
+
+	background []*field // see [Meter.IsBackground]
 
 	nesting []container
 	next    *field // field for the value after the last key; nil: no path leads there
@@ -109,19 +112,31 @@ func New(expression string, events bool) *Meter {
 	for alternative := range strings.SplitSeq(expression, "|") {
 		var sum []*field
 		for path := range strings.SplitSeq(alternative, "+") {
-			f := &m.root
-			for key := range strings.SplitSeq(path, ".") {
-				if f.children == nil {
-					f.children = map[string]*field{}
-				}
-				f.children[key] = cmp.Or(f.children[key], &field{})
-				f = f.children[key]
-			}
-			sum = append(sum, f)
+			sum = append(sum, m.field(path))
 		}
 		m.sums = append(m.sums, sum)
 	}
+
+	m.background = []*field{m.field("background"), m.field("response.background")}
 	return m
+}
+
+// field returns the field at a path such as usage.total_tokens, and adds it if it is new.
+func (m *Meter) field(path string) *field {
+	f := &m.root
+	for key := range strings.SplitSeq(path, ".") {
+		if f.children == nil {
+			f.children = map[string]*field{}
+		}
+		f.children[key] = cmp.Or(f.children[key], &field{})
+		f = f.children[key]
+	}
+	return f
+}
+
+// IsBackground reports whether a document was a response that OpenAI has generated in its background mode.
+func (m *Meter) IsBackground() bool {
+	return slices.ContainsFunc(m.background, func(f *field) bool { return f.isTrue })
 }
 
 // Value returns the result, rounded up. In a sum, a missing number is 0. ok is false if all numbers are missing.
@@ -242,6 +257,9 @@ func (m *Meter) readToken(c byte) {
 		m.state, m.text = inNumber, append(m.text[:0], c)
 	case m.state == beforeValue && (c == 't' || c == 'f' || c == 'n'):
 		m.state = inLiteral
+		if c == 't' && m.next != nil {
+			m.next.isTrue = true
+		}
 	default:
 		m.broken = true
 	}

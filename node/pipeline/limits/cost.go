@@ -140,6 +140,16 @@ func (r *Reservations) isRetrieval(result *Result) bool {
 		return false
 	}
 
+	// The request that starts a background job ends before its usage is known, so reading the result pays for it.
+	for _, c := range r.costs {
+		if c.from != config.LLMTokens || c.json == nil || !c.json.IsBackground() {
+			continue
+		}
+		if tokens, _ := c.json.Value(); tokens > 0 || result.IsCutShort {
+			return false
+		}
+	}
+
 	parameters, err := url.ParseQuery(strings.TrimPrefix(result.Query, "?"))
 	options := []string{"api-version", "include", "include[]", "include_obfuscation", "starting_after", "stream"}
 	for _, name := range options {
