@@ -53,10 +53,18 @@ type scriptItem struct {
 // argGroup is a group of scriptArgs in limiter/redis.go.
 type argGroup map[string]any
 
-// scriptArg returns the argument of the script for one bucket.
+// scriptArg returns the argument of the script for one bucket. A quota has a receipt instead of the lease.
 func scriptArg(t *testing.T, limit, request, known, lease argGroup) string {
 	t.Helper()
-	text, err := json.Marshal(map[string]argGroup{"Limit": limit, "Request": request, "Known": known, "Lease": lease})
+
+	groups := map[string]argGroup{"Limit": limit, "Request": request, "Known": known}
+	if quotaTTL, _ := limit["QuotaTTL"].(time.Duration); quotaTTL > 0 {
+		groups["Receipt"] = argGroup{"ID": 1, "KeepFrom": 1}
+	} else {
+		groups["Lease"] = lease
+	}
+
+	text, err := json.Marshal(groups)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -10,17 +10,8 @@ local commands = {
   EXPIRE = function() end,
   PUBLISH = function() return 0 end,
   ZREMRANGEBYSCORE = function() return 0 end,
-  ZADD = function(key, _, member)
-    data[key] = data[key] or {}
-    data[key][member] = true
-  end,
-  ZCOUNT = function(key)
-    local count = 0
-    for _ in pairs(data[key] or {}) do
-      count = count + 1
-    end
-    return count
-  end,
+  ZADD = function() return 1 end,
+  ZSCORE = function() return false end,
 }
 
 redis = {call = function(command, ...) return commands[command](...) end}
