@@ -156,6 +156,12 @@ func (b *bucket) restoreUnsynced(amount debt, v view) {
 	b.local.tat = max(b.local.tat, b.redis.tat.add(b.local.unsynced.times(b.nodes(v))))
 }
 
+// cancelUnsynced takes back a local admission of a quota, because a late reply shows that Redis has charged it.
+func (b *bucket) cancelUnsynced(amount debt) {
+	b.local.unsynced -= amount
+	b.local.tat = b.redis.tat.add(max(b.local.unsynced, 0).times(b.local.scaledFor))
+}
+
 // assume notes a change of a rate that Redis may or may not have received. The next call sends the absolute level
 // instead of the delta, so it is idempotent.
 func (b *bucket) assume(amount debt, now instant) {

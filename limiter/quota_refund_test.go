@@ -163,3 +163,28 @@ func serveEveryOther(t *testing.T, nodes []*Limiter, b Bucket) int {
 	clients.Wait()
 	return int(served.Load())
 }
+
+// strictQuota returns a bucket of 100 tokens without leases.
+func strictQuota() Bucket {
+	limit := quota("q", 100, Month)
+	limit.Strict = true
+	return Bucket{Limit: limit, Key: "ann"}
+}
+
+// A request that was admitted locally and then charged by its late call counts once, not once more for each node.
+func TestLateReplyLeavesNoLocalDebt(t *testing.T) {
+	fakeredis.WithFaults(t, func(t *testing.T) {
+		s := NewFakeRedis(t)
+		node := threeNodes(t, s)[0]
+		b := strictQuota()
+
+		for i := range 3 {
+			release := s.HoldReplies()
+			if admitted(t, node, 1, b) != 1 {
+				t.Errorf("request %d was rejected", i+1)
+			}
+			release()
+			synctest.Wait()
+		}
+	})
+}

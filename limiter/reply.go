@@ -105,7 +105,11 @@ func (s *store) updateBucketsLocked(q *query, r *reply, v view) {
 func (it *item) reconcile(q *query, now instant) {
 	switch {
 	case !q.allowed || !it.result.allowed:
-	case it.limit.Kind == Quota: // it is already unsynced, so whatever Redis has taken is a surplus
+	case it.limit.Kind == Quota: // the request is already unsynced
+		if it.taken > 0 {
+			it.taken -= it.cost
+			it.bucket.cancelUnsynced(it.limit.debtOf(it.cost))
+		}
 	case it.taken > 0: // Redis has charged the request
 		it.taken = max(it.taken-it.cost, 0)
 	case it.isUncertain: // it may have
