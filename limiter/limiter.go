@@ -201,9 +201,7 @@ func (l *Limiter) Refund(b Bucket, n int) (BucketState, error) {
 	}
 
 	if n > 0 {
-		l.store.refundTokens(bucket, tokens(n), l.view())
-
-		isConfirmed := l.syncNow(bucket)
+		isConfirmed := l.refundOnce(bucket, tokens(n))
 		if !isConfirmed {
 			return BucketState{}, ErrRefundUnconfirmed
 		}

@@ -35,7 +35,8 @@ type query struct {
 	timer   *time.Timer
 	args    []any // the commands of its calls
 
-	hasFailed bool // its last call has ended with an error
+	hasFailed    bool // its last call has ended with an error
+	isAtMostOnce bool // see [Limiter.refundOnce]
 }
 
 // item is the check of one bucket.

@@ -1,6 +1,7 @@
 package limiter
 
 import (
+	"errors"
 	"math/rand/v2"
 	"sync"
 	"sync/atomic"
@@ -186,5 +187,39 @@ func TestLateReplyLeavesNoLocalDebt(t *testing.T) {
 			release()
 			synctest.Wait()
 		}
+	})
+}
+
+// The operator is told to look up the usage and repeat the refund, so the node must neither repeat nor undo it.
+func TestUnconfirmedRefundRunsAtMostOnce(t *testing.T) {
+	fakeredis.WithFaults(t, func(t *testing.T) {
+		f := func(lost string, setFault func(*fakeredis.Server, fakeredis.Fault), wantUsed int) {
+			s := NewFakeRedis(t)
+			node := newTest(t, s.Use)
+			b := strictQuota()
+			admitted(t, node, 50, b)
+
+			var messages atomic.Int64
+			setFault(s.Server, func(data []byte) ([]byte, bool) {
+				if messages.Add(1) == 1 { // the lookup
+					return data, true
+				}
+				return nil, true
+			})
+			_, err := node.Refund(b, 20)
+			if !errors.Is(err, ErrRefundUnconfirmed) {
+				t.Errorf("lost %s: got the error %v, want ErrRefundUnconfirmed", lost, err)
+			}
+
+			setFault(s.Server, nil)
+			wait(2 * leaseTime)
+			admitted(t, node, 1, b)
+
+			if used := 100 - leftInRedis(t, s, b); used != wantUsed {
+				t.Errorf("lost %s: %d tokens are used, want %d", lost, used, wantUsed)
+			}
+		}
+		f("call", (*fakeredis.Server).Requests, 51)
+		f("reply", (*fakeredis.Server).Replies, 31)
 	})
 }

@@ -53,9 +53,9 @@ func (r *receipts) confirm(call receiptArgs) {
 }
 
 // fail leaves the rollbacks of a failed call to the next one. Repeating a rollback has no effect.
-func (r *receipts) fail(call receiptArgs, mayHaveRun bool) {
+func (r *receipts) fail(call receiptArgs, needsRollback bool) {
 	r.lost = append(r.lost, call.RollBack...)
-	if mayHaveRun {
+	if needsRollback {
 		r.lost = append(r.lost, call.ID)
 	} else {
 		r.release(call.ID)

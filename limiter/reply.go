@@ -86,6 +86,8 @@ func (s *store) updateBucketsLocked(q *query, r *reply, v view) {
 			b.receipts.confirm(it.args.Receipt)
 			b.update(it, r.sent, answer, v)
 			s.metrics.reconciled.Add(float64(max(it.args.Known.Unsynced, 0) / it.limit.interval()))
+		case q.isAtMostOnce:
+			b.receipts.fail(it.args.Receipt, false)
 		case it.limit.Kind == Quota:
 			b.receipts.fail(it.args.Receipt, it.isUncertain)
 			b.restoreUnsynced(it.args.Known.Unsynced, v)

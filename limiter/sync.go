@@ -110,6 +110,38 @@ func (l *Limiter) syncNow(b *bucket) bool {
 	return !q.hasFailed
 }
 
+// refundOnce refunds tokens for an operator, and reports whether that is confirmed. A failed call is neither repeated
+// nor rolled back: by then, the operator may have looked up the usage on another node, and acted on it.
+func (l *Limiter) refundOnce(b *bucket, n tokens) bool {
+	v := l.view()
+	if l.redis == nil {
+		l.store.refundTokens(b, n, v)
+		return true
+	}
+
+	q := l.store.refundQuery(b, n, v)
+	l.send([]*query{q})
+
+	return !q.hasFailed
+}
+
+// refundQuery returns the query of [Limiter.refundOnce].
+func (s *store) refundQuery(b *bucket, n tokens, v view) *query {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	// What is unsynced must survive a failure, so it is left to the next call.
+	unsynced := b.local.unsynced
+	b.local.unsynced = 0
+	q := syncQuery(v, b)
+	b.local.unsynced = unsynced
+
+	q.isAtMostOnce = true
+	q.items[0].args.Known.Unsynced = -min(b.limit.debtOf(n), b.totalDebt(v.now))
+
+	return q
+}
+
 // isDirty reports whether the node and Redis must compare a bucket, even if no request uses it.
 func (b *bucket) isDirty() bool {
 	return b.local.unsynced != 0 ||
