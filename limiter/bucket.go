@@ -31,6 +31,7 @@ type redisState struct {
 	tat            bucketTime // when the bucket is full
 	refunded       debt       // the refund counter, which resets when its key expires
 	pending        tokens     // what the calls in progress ask for
+	pendingCharge  debt       // the unsynced charges that these calls carry
 	expected       bucketTime // an estimate of tat after these calls, see [item.expectedTAT]
 	uncertainSince instant    // when a call failed that Redis may have executed, see [bucket.assume]; 0: none
 	isStale        bool       // Redis has lost data since the last reply
@@ -136,6 +137,11 @@ func (b *bucket) addUnsynced(amount debt, v view) {
 func (b *bucket) takeUnsynced(v view) debt {
 	b.rescale(v)
 	amount := b.local.unsynced
+
+	// Redis refunds no more than is used, so a refund would be lost if it overtook its charge.
+	if b.limit.Kind == Quota && amount < 0 && b.redis.pendingCharge > 0 {
+		return 0
+	}
 	b.local.unsynced = 0
 
 	if b.limit.Kind != Quota {

@@ -223,3 +223,26 @@ func TestUnconfirmedRefundRunsAtMostOnce(t *testing.T) {
 		f("reply", (*fakeredis.Server).Replies, 31)
 	})
 }
+
+// Redis refunds no more than is used, so a refund that overtook its charge would be lost.
+func TestRefundWaitsForItsCharge(t *testing.T) {
+	fakeredis.WithFaults(t, func(t *testing.T) {
+		s := NewFakeRedis(t)
+		node := newTest(t, s.Use)
+		b := strictQuota()
+
+		s.SetError("LOADING")
+		request := reserve(t.Context(), node, []Bucket{b})
+		s.SetError("")
+
+		delayedCharge := node.store.takeDirty(node.view())
+		request.refund()
+		synctest.Wait()
+		node.send([]*query{delayedCharge})
+		wait(2 * leaseTime)
+
+		if left := leftInRedis(t, s, b); !request.Allowed || left != 100 {
+			t.Errorf("admitted: %v, %d tokens are left; want true and 100", request.Allowed, left)
+		}
+	})
+}

@@ -76,6 +76,8 @@ func (it *item) startCall(need, want tokens, v view) {
 		Known:   knownArgs{Offset: b.redis.tat.sub(l.clock(v.now)) - rounding, Refunded: b.knownRefunds(v.now), Unsynced: b.takeUnsynced(v)},
 		Lease:   it.startRenewal(want, v.now),
 	}
+	b.redis.pendingCharge += max(it.args.Known.Unsynced, 0)
+
 	if l.Kind == Quota {
 		it.args.Limit.QuotaTTL = max(b.windowEnd.sub(v.now), 0) + quotaKept
 		it.args.Receipt = b.receipts.startCall(v.now)

@@ -76,6 +76,7 @@ func (s *store) updateBucketsLocked(q *query, r *reply, v view) {
 		b, answer := it.bucket, &replies[0]
 		replies = replies[1:]
 		b.redis.pending -= it.args.Request.Want
+		b.redis.pendingCharge -= max(it.args.Known.Unsynced, 0)
 		it.taken, it.isUncertain = answer.taken, answer.err != nil && !redisclient.WasNotExecuted(answer.err)
 		it.endRenewal(r.sent, answer)
 		switch {
