@@ -72,6 +72,11 @@ end
 
 -- Charges the tokens taken, and returns the time until the bucket is full.
 local function store(b)
+  -- The receipt comes first. If an ACL forbids it, the script ends here, and the node will send the charge again.
+  if b.receipt then
+    store_receipt(b, b.synced + max(b.taken, 0) * b.interval)
+  end
+
   b.tat = b.tat + max(b.taken, 0) * b.interval
   local offset = b.tat - b.refunded - b.clock
   if (offset > 0 or b.refunded > 0) and (b.tat ~= b.stored_tat or b.refunded ~= b.stored_refunded) then
@@ -82,9 +87,6 @@ local function store(b)
     end
   end
   store_lease(b, max(b.taken - b.need, 0) * b.interval)
-  if b.receipt then
-    store_receipt(b, b.synced + max(b.taken, 0) * b.interval)
-  end
   return offset
 end
 

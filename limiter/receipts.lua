@@ -4,7 +4,7 @@
 -- and the amount in microseconds of debt. A call that was rolled back has the tombstone "ID" instead, because it may
 -- still be on its way.
 local receipt_seconds = 3600
-local tombstone_micros = 60000000 -- added to the score, so that a tombstone is deleted a minute later than a receipt
+local tombstone_micros = 60000000 -- added to the score, so that a tombstone is kept for a minute after the rollback
 
 local function integer(number)
   return string.format("%.0f", number)
@@ -28,7 +28,7 @@ local function roll_back(b)
   local charged = 0
   for _, number in ipairs(b.receipt.RollBack or {}) do
     local id = integer(number)
-    redis.call("ZADD", b.lease_key, integer(number + tombstone_micros), id)
+    redis.call("ZADD", b.lease_key, integer(b.receipt.ID + tombstone_micros), id)
 
     for _, member in ipairs(redis.call("ZRANGE", b.lease_key, id, id, "BYSCORE")) do
       local amount = string.match(member, " (%-?%d+)$")

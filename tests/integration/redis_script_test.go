@@ -306,7 +306,10 @@ func TestLimiterScriptRollsBackCalls(t *testing.T) {
 		{"a rollback that overtakes its call", `"ID": 8, "KeepFrom": 7, "RollBack": [7]`, 0, 0, 8},
 		{"another call", `"ID": 9, "KeepFrom": 9`, 1, 0, 9},
 		{"the overtaken call", `"ID": 7, "KeepFrom": 7`, 5, 0, ignored},
-		{"much later", `"ID": 90000000, "KeepFrom": 90000000`, 1, 0, 10},
+		{"a rollback after a long outage", `"ID": 9e7, "KeepFrom": 10, "RollBack": [10]`, 0, 0, 9},
+		{"a second later", `"ID": 9.1e7, "KeepFrom": 9.1e7`, 1, 0, 10},
+		{"the call from before the outage", `"ID": 10, "KeepFrom": 10`, 5, 0, ignored},
+		{"much later", `"ID": 2e8, "KeepFrom": 2e8`, 1, 0, 11},
 	} {
 		result := run(t, keys, []any{fmt.Sprintf(`{
 			"Limit": {"Interval": 1e6, "BurstOffset": 1e9, "MaxOffset": 1e9, "IdleTimeout": 2e10, "QuotaTTL": 1e13},
@@ -325,6 +328,31 @@ func TestLimiterScriptRollsBackCalls(t *testing.T) {
 
 	if kept := server.Client.ZCard(t.Context(), keys[2]).Val(); kept != 1 {
 		t.Errorf("Redis keeps %d receipts and tombstones, want only the last receipt", kept)
+	}
+}
+
+// A node repeats the charges of a call that ends with an error, so such a call must not have charged anything.
+func TestLimiterScriptChargesNothingWithoutReceipt(t *testing.T) {
+	t.Parallel()
+	harness.Require(t, "rights in Redis", "redis-server")
+
+	client := harness.StartRedis(t).Client
+	err := client.Do(t.Context(), "ACL", "SETUSER", "default", "-zadd").Err()
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	script := readScript(t, "leases.lua", "receipts.lua", "gcra.lua")
+	arg := scriptArg(t,
+		argGroup{"Interval": 1e6, "BurstOffset": 1e9, "MaxOffset": 1e9, "IdleTimeout": 2e10, "QuotaTTL": time.Hour},
+		argGroup{"Need": 1, "Want": 1, "MaxDelay": 0},
+		argGroup{"Offset": 0, "Refunded": 0, "Unsynced": 0, "Position": "0"},
+		nil)
+	err = client.Eval(t.Context(), script, []string{"quota", "quota:refunded", "quota:receipts"}, arg).Err()
+
+	charged := client.Get(t.Context(), "quota").Val()
+	if err == nil || charged != "" {
+		t.Errorf("got the error %v and the charge %q, want an error and no charge", err, charged)
 	}
 }
 
