@@ -160,6 +160,12 @@ func (l *Limiter) Retain(ids map[string]bool) { l.store.retain(ids) }
 func (l *Limiter) Close() {
 	l.stop()
 	l.running.Wait()
+
+	// These calls can carry refunds. Dropping them makes their buckets dirty again.
+	for _, q := range l.batcher.TakePending() {
+		l.drop(q)
+	}
+
 	if l.health.IsAvailable() {
 		l.syncDirty(context.Background())
 		v := l.view()

@@ -246,3 +246,35 @@ func TestRefundWaitsForItsCharge(t *testing.T) {
 		}
 	})
 }
+
+// A node stops while all its connections to Redis are busy, and more refunds wait for one.
+func TestRefundsSurviveClose(t *testing.T) {
+	fakeredis.WithFaults(t, func(t *testing.T) {
+		// A worker that is free chooses at random between stopping and the next batch, so all stop in 1 of 16 rounds.
+		for range 100 {
+			s := NewFakeRedis(t)
+			node := newTest(t, s.Use)
+			b := strictQuota()
+
+			var reservations []Reservation
+			for range 8 {
+				node.Check(t.Context(), []Bucket{b}, &reservations)
+			}
+
+			s.Replies(func(data []byte) ([]byte, bool) {
+				time.Sleep(20 * time.Millisecond)
+				return data, true
+			})
+			for i := range reservations {
+				reservations[i].Refund()
+				synctest.Wait()
+			}
+			node.Close()
+			s.Replies(nil)
+
+			if left := leftInRedis(t, s, b); left != 100 {
+				t.Fatalf("%d tokens are left, want 100", left)
+			}
+		}
+	})
+}

@@ -49,6 +49,17 @@ func (b *Batcher[T]) Add(call T) bool {
 	return true
 }
 
+// TakePending removes and returns the calls that no worker has collected. Use it after [Batcher.Run] has returned.
+func (b *Batcher[T]) TakePending() []T {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+
+	pending := b.pending
+	b.pending = nil
+
+	return pending
+}
+
 func (b *Batcher[T]) wakeLocked() {
 	if !b.collecting {
 		b.collecting = true
