@@ -44,6 +44,7 @@ func (n *Node) buildSharedState(keys cluster.Keys) error {
 		Send:      func(members []string, message []byte) { n.cluster.Send(members, mapsTopic, message) },
 		HasJoined: n.cluster.HasSynced,
 		Expected:  func() int { return max(n.cluster.Known(), n.cluster.Expected()) },
+		Lost:      n.lostNodes,
 	})
 	s.revocations, s.apiKeys, s.audit = revocation.New(s.group), apikeys.New(s.group, uses), audit.New(s.group, n.cluster.Name(), n.log)
 
@@ -79,4 +80,13 @@ func (s *sharedState) isLoaded() bool { return s.revocations.IsLoaded() && s.api
 // isAlone reports whether the node is standalone by design, with nowhere to replicate a change to.
 func (n *Node) isAlone() bool {
 	return n.shared.store == nil && n.cluster.Expected() == 1 && len(n.cluster.Failed()) == 0
+}
+
+// lostNodes returns the names of the nodes that have failed recently without leaving.
+func (n *Node) lostNodes() (names []string) {
+	for _, member := range n.cluster.Failed() {
+		names = append(names, member.Name)
+	}
+
+	return names
 }

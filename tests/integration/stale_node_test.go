@@ -171,6 +171,13 @@ func TestKeyChangeInSplitWithoutRedis(t *testing.T) {
 	}
 	expectAdmin(t, stale, "DELETE /auth/revocations", `{"jti": "stolen"}`, 503)
 
+	// This half makes a revocation durable, but the other half still accepts the token.
+	var receipt struct{ Unconfirmed []string }
+	stale.AdminRequest("POST", "/auth/revocations", `{"jti": "leaked"}`).JSON(t, &receipt)
+	if len(receipt.Unconfirmed) != 2 {
+		t.Errorf("got the unconfirmed nodes %v, want the two that are lost", receipt.Unconfirmed)
+	}
+
 	for _, heal := range heals {
 		heal()
 	}
