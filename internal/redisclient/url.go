@@ -63,3 +63,13 @@ func (c Config) expandURL() (Config, error) {
 
 var errMalformedURL = check.Errorf("url", "must be redis://user:password@host:port/db, or rediss:// for TLS, where only the "+
 	"host is required; percent-encode special characters in the password, such as %%2F for /")
+
+// URLPassword returns the password in [Config.URL], or "" if there is none.
+func (c Config) URLPassword() secret.String {
+	expanded, err := c.expandURL()
+	if c.URL == "" || err != nil { // Validate reports the error
+		return ""
+	}
+
+	return expanded.Password
+}

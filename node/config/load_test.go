@@ -45,6 +45,18 @@ func TestWeakSecretIsRejectedInProduction(t *testing.T) {
 	f("jwt: {issuer: api-gateway, public_key_file: /does/not/exist, algorithms: [RS256]}", "", "jwt.public_key_file: ")
 }
 
+func TestPlaceholderInRedisURLIsRejectedInProduction(t *testing.T) {
+	t.Parallel()
+
+	text := []byte("redis: {url: 'redis://:your-secret-key-change-in-production@redis:6379'}")
+	_, err := loadText(text, env("GATEWAY_ENV", "production"))
+
+	const want = "redis.url: must be strong when GATEWAY_ENV=production: is a placeholder"
+	if !strings.HasPrefix(fmt.Sprint(err), want) {
+		t.Errorf("got %v, want %s", err, want)
+	}
+}
+
 func TestGuessableSecretIsRejectedInProduction(t *testing.T) {
 	t.Parallel()
 
