@@ -140,7 +140,8 @@ func (r *Reservations) isRetrieval(result *Result) bool {
 		return false
 	}
 
-	// The request that starts a background job ends before its usage is known, so reading the result pays for it.
+	// The request that starts a background job can end before its usage is known, so reading the result pays for it.
+	// Otherwise, any client could get its tokens for free. No node knows whether a job was paid for already.
 	for _, c := range r.costs {
 		if c.from != config.LLMTokens || c.json == nil || !c.json.IsBackground() {
 			continue
