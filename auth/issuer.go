@@ -64,6 +64,12 @@ func parserOptions(c Config, leeway time.Duration, now func() time.Time) []jwt.P
 	return options
 }
 
+// IsJWT reports whether text has the form of a JWT, whoever has issued it.
+func IsJWT(text string) bool {
+	_, _, err := jwt.NewParser().ParseUnverified(text, jwt.MapClaims{})
+	return err == nil
+}
+
 // issuerOf returns the issuer that the token names. The token is not verified yet.
 func (v *Verifier) issuerOf(token string) (*issuer, error) {
 	if len(v.issuers) == 1 {

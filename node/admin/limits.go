@@ -58,6 +58,13 @@ func (s *Server) limit(w http.ResponseWriter, r *http.Request) {
 		usage["warning"] = warning
 	}
 
+	// Another capacity than the configured one shows that this node knows the caller's rate.
+	mayBeScaled := found.HasOwnRates && state.Capacity == found.Bucket.Limit.Capacity
+	if state.Used > 0 && mayBeScaled {
+		usage["warning"] = fmt.Sprintf("the numbers are shares of the configured burst of %d; "+
+			"if number_from gives this caller another one, each stands for more or fewer requests", state.Capacity)
+	}
+
 	if request.Return > 0 {
 		tokens := min(request.Return, state.Used)
 		event := audit.Event{
@@ -77,6 +84,9 @@ func (s *Server) limit(w http.ResponseWriter, r *http.Request) {
 		}
 
 		event.New = fmt.Sprintf("%d used, %d refunded", state.Used, tokens)
+		if mayBeScaled {
+			event.New += fmt.Sprintf(", as shares of %d", state.Capacity)
+		}
 		s.record(r, event)
 	}
 

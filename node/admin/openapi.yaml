@@ -10,7 +10,7 @@ info:
 
     A change responds with 200 or 201 only if it is durable. After a 202 it is in effect but may be lost: repeat it,
     unless `alone` says that this is a single node without Redis.
-    `unconfirmed` lists the live nodes that have not confirmed it yet.
+    `unconfirmed` lists the nodes that have not confirmed it yet, including those that were lost recently.
 
     Every error has the schema `Errors`, including the 404 and 405 for an unknown path or method.
 servers:
@@ -479,4 +479,4 @@ components:
         used: {type: integer, format: int64}
         remaining: {type: integer, format: int64, description: Omitted together with `capacity`}
         reset_s: {type: integer, description: Seconds until the bucket is full again}
-        warning: {type: string, description: Why this unused bucket is probably not the one that was meant}
+        warning: {type: string, description: Why the bucket or its numbers may not be what was meant}

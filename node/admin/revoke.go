@@ -21,6 +21,12 @@ func (s *Server) revoke(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 
+	err := errors.Join(s.checkNotCredential("jti", entry.TokenID), s.checkNotCredential("user", entry.User))
+	if err != nil {
+		rejectRevocation(w, err)
+		return
+	}
+
 	issuers := s.opts.Running().JWT
 	if lacksPrefix(entry.User, issuers) {
 		rejectRevocation(w, check.Errorf("user",
@@ -46,6 +52,21 @@ func (s *Server) revoke(w http.ResponseWriter, r *http.Request) {
 	}
 
 	s.writeReceipt(w, http.StatusOK, entry, receipt)
+}
+
+// checkNotCredential refuses a leaked credential that was pasted instead of its name. It would stay valid, and every
+// viewer could read it in the list of revocations.
+func (s *Server) checkNotCredential(field, value string) error {
+	credential := strings.TrimPrefix(strings.TrimSpace(value), "Bearer ")
+
+	switch {
+	case auth.IsJWT(credential):
+		return check.Errorf(field, "must be the value of a claim, got a whole JWT")
+	case s.opts.IsAPIKey(credential):
+		return check.Errorf(field, "must be the value of a claim, got an API key; delete the key by its name instead")
+	}
+
+	return nil
 }
 
 // lacksPrefix reports whether user is a name that no JWT, client certificate or API key can have.

@@ -1,6 +1,8 @@
 package cli_test
 
 import (
+	"crypto/sha256"
+	"fmt"
 	"strings"
 	"testing"
 
@@ -93,4 +95,46 @@ func TestChangeOfKeyThatIsAlsoConfiguredWarns(t *testing.T) {
 	for _, command := range []string{"keys update shop --scope read", "keys rotate shop", "keys delete shop"} {
 		o.run(command, 0, `warning: the configuration also has`)
 	}
+}
+
+// In an incident, it is easy to paste the leaked credential instead of its name.
+func TestCredentialIsNotRevokedAsAName(t *testing.T) {
+	t.Parallel()
+
+	const (
+		key = "an-imported-key-of-a-customer"
+		jwt = "eyJhbGciOiJIUzI1NiJ9.eyJqdGkiOiJqMSJ9.c2lnbmF0dXJl" // {"jti":"j1"}
+	)
+	config := harness.Config{
+		Token:  adminToken,
+		Routes: []string{`path: /a, auth_required: true, respond: {}`},
+		More:   fmt.Sprintf(`api_keys: [{name: shop, hash: "sha256:%x"}]`, sha256.Sum256([]byte(key))),
+	}
+	o := operator{harness.Start(t, config.YAML()), t}
+
+	for _, flag := range []string{"--jti", "--user"} {
+		o.run("revoke "+flag+" "+jwt, 1, `got a whole JWT\n$`)
+		o.run("revoke "+flag+" "+key, 1, `got an API key; delete the key by its name instead\n$`)
+	}
+	o.run("revocations list --json", 0, `^\[\]\n$`)
+}
+
+func TestRateOfUnknownCallerIsMarkedAsScaled(t *testing.T) {
+	t.Parallel()
+
+	o := startOperator(t, `path: /a, auth_required: true, respond: {}, `+
+		`rate_limit: {name: r, key_by: user, rate: 10, per: day, cost: 5, strict: true, number_from: "claim:n"}`)
+	o.Token = adminToken
+
+	useKey := func(body string) {
+		var created struct{ Key string }
+		o.AdminRequest("POST", "/keys", body).JSON(t, &created)
+		o.Get("/a", "X-API-Key", created.Key)
+	}
+	useKey(`{"name": "known", "claims": {"n": "100"}}`)
+	useKey(`{"name": "unclear"}`) // looks like a caller that only another node has served
+
+	o.run("limits show r key:known", 0, `^LIMIT`)
+	o.run("limits reset r key:unclear --tokens 2", 0, `warning: .*shares of the configured burst of 10`)
+	o.run("audit", 0, ` 3 used, 2 refunded, as shares of 10`)
 }

@@ -23,6 +23,9 @@ type Lookup struct {
 	// AnonymousID is set if the key has an address in place of a user or value. It is the ID of the limit that counts
 	// the requests without that user or value.
 	AnonymousID string
+	// HasOwnRates means that a claim sets the rate of each caller. Redis stores the used share of a rate, so only a node
+	// that has served the caller can convert it to tokens.
+	HasOwnRates bool
 }
 
 // LookUp returns the bucket for the name or ID of a limit and a key. A key that no request can have would always show
@@ -34,6 +37,9 @@ func (s *Set) LookUp(name, bucketKey string) (Lookup, error) {
 	}
 
 	found := Lookup{Bucket: limiter.Bucket{Limit: limit}, VariesByCaller: variesByCaller}
+	owner := s.ownerOf(limit)
+	found.HasOwnRates = limit.Kind == limiter.TokenBucket && owner.Config.NumberFrom != ""
+
 	isGlobal := limit.Scope == limiter.ScopeGlobal
 	switch {
 	case isGlobal && bucketKey != "":
@@ -44,7 +50,6 @@ func (s *Set) LookUp(name, bucketKey string) (Lookup, error) {
 		return Lookup{}, check.Errorf("key", "must be the user, address or value that is limited, got nothing")
 	}
 
-	owner := s.ownerOf(limit)
 	isAnonymous := limit.ID == owner.byIP.ID
 
 	parts := []string{bucketKey}
