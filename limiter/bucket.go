@@ -138,6 +138,10 @@ func (b *bucket) takeUnsynced(v view) debt {
 	b.rescale(v)
 	amount := b.local.unsynced
 
+	if b.receipts.isBacklogged() {
+		return 0
+	}
+
 	// Redis refunds no more than is used, so a refund would be lost if it overtook its charge.
 	if b.limit.Kind == Quota && amount < 0 && b.redis.pendingCharge > 0 {
 		return 0

@@ -25,7 +25,7 @@
 //     of nodes that use the bucket. Of a quota, it admits only a little, since others may have used it up (local.go).
 //  6. What a node has admitted locally is unsynced usage, which its next call charges. Each call also says how full the
 //     bucket is as far as the node knows, so a Redis that has lost data gives nobody a second burst (sync.go).
-//  7. If a call for a quota fails, the next one rolls it back, so every token is counted once (receipts.go).
+//  7. If a call for a quota fails, the next one rolls it back, so that a timeout does not change the usage (receipts.go).
 //
 // Example for rule 2: Ann may send 100 requests per second, and 100 at once.
 //

@@ -3,6 +3,7 @@ package limiter
 import (
 	"errors"
 	"math/rand/v2"
+	"os"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -275,6 +276,57 @@ func TestRefundsSurviveClose(t *testing.T) {
 			if left := leftInRedis(t, s, b); left != 100 {
 				t.Fatalf("%d tokens are left, want 100", left)
 			}
+		}
+	})
+}
+
+// Redis runs every call, but the node gets no reply to far more of them than it wants to remember. The calls bypass the
+// circuit breaker, which probes would keep closed.
+func TestQuotaStaysExactWhileRepliesAreLost(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := NewFakeRedis(t)
+		node := newTest(t, s.Use)
+		b := strictQuota()
+		b.Limit.Capacity = 1_000_000
+
+		loseReply := func(q *query) {
+			node.redis.Run(t.Context(), node.script, node.appendCalls(t.Context(), nil, q))
+
+			var lost reply
+			lost.add(q.calledItems(), nil, os.ErrDeadlineExceeded)
+			node.store.complete(q, lost, node.view())
+		}
+
+		// All calls of a wave start before the first one fails.
+		requests := 0
+		sendWave := func(size int) {
+			var calls []*query
+			for range size {
+				q := node.newQuery([]Bucket{b}, node.now())
+				if isDecided, _ := node.store.decideWithoutCall(q, node.view()); !isDecided {
+					calls = append(calls, q)
+				}
+			}
+			for _, q := range calls {
+				loseReply(q)
+			}
+			requests += size
+		}
+
+		sendWave(maxLostCalls + 10)
+		sendWave(5)
+		for range 3 {
+			loseReply(node.store.takeDirty(node.view()))
+		}
+		wait(2 * leaseTime)
+
+		if got := node.Check(t.Context(), []Bucket{b}, nil).Source; got != SourceRedis {
+			t.Errorf("afterwards, the source is %v, want Redis", got)
+		}
+		requests++
+
+		if used := b.Limit.Capacity - leftInRedis(t, s, b); used != requests {
+			t.Errorf("%d tokens are used for %d requests", used, requests)
 		}
 	})
 }

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// maxLostCalls bounds the calls that a bucket remembers for a rollback. Redis may count further ones twice.
+// maxLostCalls is the number of unconfirmed rollbacks at which a bucket is backlogged, see [receipts.isBacklogged].
 const maxLostCalls = 1024
 
 // callID identifies a call for one quota of one node. It is about the time of the call, in microseconds on the node's
@@ -27,7 +27,14 @@ type receipts struct {
 	last   callID
 	needed []callID // the calls that are running, or whose rollback is not confirmed, in ascending order
 	lost   []callID // the calls that the next one must roll back
+
+	unconfirmed int // counts the calls in lost, and those that running calls roll back
 }
+
+// isBacklogged reports whether calls must not charge or refund until Redis has confirmed the rollbacks. The node decides
+// locally meanwhile. That bounds the lists without forgetting a call, whose charge would then be sent again with every
+// further one. See TestQuotaStaysExactWhileRepliesAreLost.
+func (r *receipts) isBacklogged() bool { return r.unconfirmed >= maxLostCalls }
 
 // receiptArgs is the part of [scriptArgs] for receipts.lua.
 type receiptArgs struct {
@@ -50,6 +57,7 @@ func (r *receipts) startCall(now instant) receiptArgs {
 func (r *receipts) confirm(call receiptArgs) {
 	r.release(call.ID)
 	r.release(call.RollBack...)
+	r.unconfirmed -= len(call.RollBack)
 }
 
 // fail leaves the rollbacks of a failed call to the next one. Repeating a rollback has no effect.
@@ -57,13 +65,9 @@ func (r *receipts) fail(call receiptArgs, needsRollback bool) {
 	r.lost = append(r.lost, call.RollBack...)
 	if needsRollback {
 		r.lost = append(r.lost, call.ID)
+		r.unconfirmed++
 	} else {
 		r.release(call.ID)
-	}
-
-	if len(r.lost) > maxLostCalls {
-		r.release(r.lost[maxLostCalls:]...)
-		r.lost = r.lost[:maxLostCalls]
 	}
 }
 

@@ -90,7 +90,8 @@ func (s *store) updateBucketsLocked(q *query, r *reply, v view) {
 		case q.isAtMostOnce:
 			b.receipts.fail(it.args.Receipt, false)
 		case it.limit.Kind == Quota:
-			b.receipts.fail(it.args.Receipt, it.isUncertain)
+			changesUsage := it.args.Request.Want > 0 || it.args.Known.Unsynced != 0
+			b.receipts.fail(it.args.Receipt, it.isUncertain && changesUsage)
 			b.restoreUnsynced(it.args.Known.Unsynced, v)
 		case it.isUncertain:
 			b.assume(it.args.Known.Unsynced, v.now)
