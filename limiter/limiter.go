@@ -12,6 +12,7 @@ import (
 	"github.com/redis/go-redis/v9"
 	"github.com/rs/zerolog"
 
+	"github.com/go-api-gateway-pro/gateway/internal/deadline"
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 )
 
@@ -173,10 +174,29 @@ func (l *Limiter) Close() {
 			b.expireLease(v)
 			b.refundLease(v)
 		})
-		ctx, cancel := context.WithTimeout(context.Background(), leaseRefundTime)
-		defer cancel()
-		l.syncDirty(ctx)
+		l.syncLastTime()
 		l.health.Close()
+	}
+}
+
+// syncLastTime repeats failed calls for up to leaseRefundTime. What a quota misses now stays on the customer's bill.
+func (l *Limiter) syncLastTime() {
+	const retryPause = 50 * time.Millisecond
+
+	ctx, cancel := context.WithTimeout(context.Background(), leaseRefundTime)
+	defer cancel()
+
+	for {
+		l.syncDirty(ctx)
+
+		left := l.store.dirtyCount()
+		if left == 0 {
+			return
+		}
+		if !l.health.IsAvailable() || !deadline.Sleep(ctx, retryPause) {
+			l.log.Warn().Int("buckets", left).Msg("limiter: stopping before redis has all usage and refunds")
+			return
+		}
 	}
 }
 

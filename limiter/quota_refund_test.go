@@ -330,3 +330,27 @@ func TestQuotaStaysExactWhileRepliesAreLost(t *testing.T) {
 		}
 	})
 }
+
+func TestLeaseIsRefundedAtShutdownAfterAFailedCall(t *testing.T) {
+	fakeredis.WithFaults(t, func(t *testing.T) {
+		s := NewFakeRedis(t)
+		node := newTest(t, s.Use)
+		b := Bucket{Limit: quota("q", 1_000_000, Month), Key: "ann"}
+		served := admitted(t, node, 100, b)
+		synctest.Wait()
+
+		var messages atomic.Int64
+		s.Requests(func(data []byte) ([]byte, bool) {
+			if messages.Add(1) == 1 {
+				return nil, false
+			}
+			return data, true
+		})
+		node.Close()
+		s.Requests(nil)
+
+		if used := b.Limit.Capacity - leftInRedis(t, s, b); used != served {
+			t.Errorf("%d tokens are used for %d requests", used, served)
+		}
+	})
+}
