@@ -25,10 +25,10 @@ server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0, drain_timeout_ms: 4000}
 admin: {port: 0}
 routes: [{path: /slow, respond: {}, middleware: [slow]}]`),
 			Log: &log, Lookup: func(string) (string, bool) { return "", false },
-			Middleware: middleware.Handlers{"slow": func(fiber.Ctx) error {
+			Middleware: middleware.NewSet(middleware.Handlers{"slow": func(fiber.Ctx) error {
 				time.Sleep(abortedAfter + 100*time.Millisecond)
 				return nil
-			}},
+			}}),
 		})
 		if err != nil {
 			t.Fatal(err)

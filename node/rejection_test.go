@@ -317,13 +317,13 @@ func (c refusalCase) run(t *testing.T) {
 	upstream, now := harness.StartUpstream(t), time.Now()
 	text := configFile(c.sections+"\nroutes: [{path: '/*', methods: [GET], respond: {body: other}}, {path: /x, "+c.route+"}]", c.server)
 	text = strings.NewReplacer("${UPSTREAM}", upstream.URL, "${HTTP2_UPSTREAM}", "h2c://"+upstream.Addr).Replace(text)
-	options := node.Options{Lookup: func(string) (string, bool) { return "", false }, Middleware: middleware.Handlers{
+	options := node.Options{Lookup: func(string) (string, bool) { return "", false }, Middleware: middleware.NewSet(middleware.Handlers{
 		"reads": func(c fiber.Ctx) error { return c.Send(c.Body()) },
 		"hangs": func(c fiber.Ctx) error {
 			<-c.Context().Done()
 			return c.Context().Err()
 		},
-	}}
+	})}
 	if strings.HasPrefix(c.limit, "failed_auth") { // freeze the clock, so that a per-second limit does not refill
 		options.Now = func() time.Time { return now }
 	}

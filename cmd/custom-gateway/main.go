@@ -5,9 +5,9 @@ package main
 import "github.com/go-api-gateway-pro/gateway/node/gateway"
 
 func main() {
-	gateway.Main(gateway.Middleware{
-		"github": gateway.WithSettings(github),
-		"slack":  gateway.WithSettings(slack),
-		"stripe": gateway.WithSettings(stripe),
-	})
+	gateway.Main(nil,
+		gateway.WithSettings("github", github),
+		gateway.WithSettings("slack", slack),
+		gateway.WithSettings("stripe", stripe),
+	)
 }

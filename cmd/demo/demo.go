@@ -16,7 +16,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/echoserver"
 	"github.com/go-api-gateway-pro/gateway/internal/term"
 	"github.com/go-api-gateway-pro/gateway/node"
-	"github.com/go-api-gateway-pro/gateway/node/gateway"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/middleware"
 )
 
 const (
@@ -141,7 +141,8 @@ func (d *demo) startNodes(ctx context.Context) error {
 
 func (d *demo) startNode(m *member) error {
 	opts := node.Options{
-		Path: d.files.path(m.number), Lookup: d.environment(m), Log: d.log, Version: "demo", Middleware: gateway.Middleware{"greet": greet},
+		Path: d.files.path(m.number), Lookup: d.environment(m), Log: d.log, Version: "demo",
+		Middleware: middleware.NewSet(middleware.Handlers{"greet": greet}),
 	}
 	return m.start(opts, func(err error) { d.printf("%s node-%d by itself: %v", d.style.Bad("stopped"), m.number, err) })
 }

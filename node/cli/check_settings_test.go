@@ -26,7 +26,7 @@ func (s *signatureSettings) Validate() error {
 
 func TestCheckOfMiddlewareSettingsWithoutEnvironment(t *testing.T) {
 	t.Parallel()
-	handler := middleware.WithSettings[signatureSettings](func(c fiber.Ctx, _ signatureSettings) error { return c.Next() })
+	handler := middleware.WithSettings("sign", func(c fiber.Ctx, _ signatureSettings) error { return c.Next() })
 	for secret, want := range map[string]int{"${SECRET}": 0, "wrong": 1} {
 		t.Run(testutil.CaseName(secret), func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "config.yaml")
@@ -35,7 +35,7 @@ func TestCheckOfMiddlewareSettingsWithoutEnvironment(t *testing.T) {
 				t.Fatal(err)
 			}
 			var out strings.Builder
-			if got := Run([]string{"check", path, "--no-env"}, &out, &out, Program{Middleware: middleware.Handlers{"sign": handler}}); got != want {
+			if got := Run([]string{"check", path, "--no-env"}, &out, &out, Program{Middleware: middleware.NewSet(nil, handler)}); got != want {
 				t.Errorf("%s: got exit code %d, want %d: %s", secret, got, want, &out)
 			}
 		})

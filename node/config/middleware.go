@@ -15,9 +15,8 @@ import (
 // KnownMiddleware is the middleware in this binary.
 type KnownMiddleware interface {
 	Names() []string
-	// NewSettings returns a pointer to empty settings for a middleware, or nil if it takes none. It fails if the
-	// program has registered something that is not a handler.
-	NewSettings(name string) (any, error)
+	// NewSettings returns a pointer to empty settings for a middleware, or nil if it takes none.
+	NewSettings(name string) any
 }
 
 // CheckMiddleware checks that this binary has all middleware that routes name, and that it accepts their settings.
@@ -38,20 +37,18 @@ func (c *Config) DecodeMiddlewareSettings(known KnownMiddleware) ([][]any, error
 		r, section := &c.Routes[i], fmt.Sprintf("routes[%d].middleware_settings", i)
 		for j, name := range r.Middleware {
 			at := fmt.Sprintf("routes[%d].middleware[%d]", i, j)
-			settings, err := known.NewSettings(name)
+			settings := known.NewSettings(name)
 			switch {
 			case !slices.Contains(names, name):
 				fail(at, "must be a middleware in this binary (%s), got %q; see docs/guides/middleware.md",
 					cmp.Or(strings.Join(names, ", "), "it has none"), name)
-			case err != nil:
-				fail(at, "%v", err)
 			case settings != nil:
 				errs = append(errs, decodeSettings(r.MiddlewareSettings[name], settings, section+"."+name))
 			}
 			all[i] = append(all[i], settings)
 		}
 		for _, name := range slices.Sorted(maps.Keys(r.MiddlewareSettings)) {
-			if settings, _ := known.NewSettings(name); settings == nil {
+			if known.NewSettings(name) == nil {
 				fail(section+"."+name, "must name a middleware in this binary that takes settings; see docs/guides/middleware.md")
 			} else if c.source.IsSet(section+"."+name) && !slices.Contains(r.Middleware, name) { // ignores inherited settings
 				fail(section+"."+name, "must name a middleware of the route, which has %v", r.Middleware)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/node"
 	"github.com/go-api-gateway-pro/gateway/node/gateway"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/middleware"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
@@ -35,7 +36,7 @@ redis: {addrs: ["`+redis.Addr+`"], timeout_ms: 1000}
 routes: [{path: /a, upstream: "`+upstream.URL+`", middleware: [guard], rate_limit: {key_by: ip, concurrency: 5}}]
 `, node.Options{
 		Now:        clock.Now,
-		Middleware: gateway.Middleware{"guard": guard},
+		Middleware: middleware.NewSet(gateway.Middleware{"guard": guard}),
 	})
 	harness.WaitForRedis(t, n)
 	for range 150 {
@@ -54,7 +55,7 @@ server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}
 admin: {port: 0}
 global_rate_limit: {rate: 1, per: day, burst: 10}
 routes: [{path: /a, respond: {}, middleware: [guard], rate_limit: {key_by: "header:X-Partner", rate: 1, per: day, burst: 2}}]
-`, node.Options{Now: func() time.Time { return start }, Middleware: gateway.Middleware{"guard": guard}})
+`, node.Options{Now: func() time.Time { return start }, Middleware: middleware.NewSet(gateway.Middleware{"guard": guard})})
 	for range 15 {
 		n.Get("/a")                                                  // rejected by the middleware
 		n.Get("/a", "X-Signature", "right", "X-Partner", "too-many") // and mostly by the limit of the partner

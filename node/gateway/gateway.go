@@ -23,20 +23,35 @@ var version, commit string
 // Middleware maps names to handlers. A route lists the middleware that it needs, in the order in which they run:
 //
 //	middleware: [tenant]
-//
-// A handler is a [fiber.Handler], or the result of [WithSettings].
-type Middleware = map[string]any
+type Middleware = map[string]fiber.Handler
 
-// WithSettings returns a handler for [Middleware] that gets the middleware_settings of each route. T is a struct with
-// yaml tags. *T can have the methods SetDefaults() and Validate() error, which run when the configuration is checked.
-// Requests share the settings, so the handler must not change their maps and slices.
-func WithSettings[T any](handler func(c fiber.Ctx, settings T) error) any {
-	return middleware.WithSettings[T](handler)
+// Configurable is a middleware that takes settings from its route. Create one with [WithSettings].
+type Configurable struct {
+	definition middleware.Definition
 }
 
-// Main is the whole program: it has all flags and commands of the gateway, and does not return.
-func Main(m Middleware) {
-	program := cli.Program{Version: cmp.Or(version, versionOf(debug.ReadBuildInfo())), Commit: commit, Middleware: m}
+// WithSettings names a handler that gets the middleware_settings of each route. T is a struct with yaml tags. *T can
+// have the methods SetDefaults() and Validate() error, which run when the configuration is checked. Requests share the
+// settings, so the handler must not change their maps and slices.
+func WithSettings[T any](name string, handler func(c fiber.Ctx, settings T) error) Configurable {
+	return Configurable{middleware.WithSettings(name, handler)}
+}
+
+// Main is the whole program: it has all flags and commands of the gateway, and does not return. m can be nil. Main
+// panics if two middleware have the same name.
+//
+//	gateway.Main(gateway.Middleware{"tenant": tenant}, gateway.WithSettings("stripe", stripe))
+func Main(m Middleware, configurable ...Configurable) {
+	var withSettings []middleware.Definition
+	for _, c := range configurable {
+		withSettings = append(withSettings, c.definition)
+	}
+
+	program := cli.Program{
+		Version:    cmp.Or(version, versionOf(debug.ReadBuildInfo())),
+		Commit:     commit,
+		Middleware: middleware.NewSet(m, withSettings...),
+	}
 	os.Exit(cli.Run(os.Args[1:], os.Stdout, os.Stderr, program))
 }
 

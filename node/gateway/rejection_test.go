@@ -11,6 +11,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/node"
 	"github.com/go-api-gateway-pro/gateway/node/gateway"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/middleware"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
@@ -125,10 +126,10 @@ admin: {port: 0}
 routes:
   - {path: /limited, respond: {}, middleware: [guard], rate_limit: {key_by: ip, rate: 1, per: day, burst: 3}}
   - {path: /unlimited, respond: {}, middleware: [guard]}
-`, node.Options{Now: func() time.Time { return start }, Middleware: gateway.Middleware{"guard": func(fiber.Ctx) error {
+`, node.Options{Now: func() time.Time { return start }, Middleware: middleware.NewSet(gateway.Middleware{"guard": func(fiber.Ctx) error {
 		calls++
 		return fiber.ErrUnauthorized
-	}}})
+	}})})
 	for _, test := range []struct {
 		path        string
 		want, calls int

@@ -10,10 +10,11 @@ import (
 
 	"github.com/gofiber/fiber/v3"
 
+	"github.com/go-api-gateway-pro/gateway/node"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/node/config/file"
 	"github.com/go-api-gateway-pro/gateway/node/gateway"
-	pipeline "github.com/go-api-gateway-pro/gateway/node/pipeline/middleware"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/middleware"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
@@ -78,9 +79,9 @@ func (g *greeting) Validate() error {
 	return nil
 }
 
-func greeters() gateway.Middleware {
+func greeters() middleware.Set {
 	greet := func(c fiber.Ctx, g greeting) error { return c.SendString(strings.Repeat(g.Text, g.Times)) }
-	return gateway.Middleware{"greet": gateway.WithSettings(greet), "tenant": tenant, "unwrapped": greet}
+	return middleware.NewSet(gateway.Middleware{"tenant": tenant}, middleware.WithSettings("greet", greet))
 }
 
 func TestMiddlewareSettings(t *testing.T) {
@@ -93,7 +94,10 @@ routes:
   - {path: /own, middleware_settings: {greet: {text: "${TEXT}", times: 2}}}
   - {path: /own, headers: {X-Variant: "1"}}
 `
-	n := harness.StartWithMiddleware(t, text, greeters(), "TEXT=hi")
+	n := harness.StartWithOptions(t, text, node.Options{
+		Middleware: greeters(),
+		Lookup:     func(name string) (string, bool) { return "hi", name == "TEXT" },
+	})
 	expect := func(path, want string, headers ...string) {
 		t.Helper()
 		if got := n.Get(path, headers...).Body; got != want {
@@ -128,7 +132,7 @@ func TestMiddlewareSettingsAreChecked(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if err = cfg.CheckMiddleware(pipeline.Handlers(greeters())); err == nil || err.Error() != want {
+			if err = cfg.CheckMiddleware(greeters()); err == nil || err.Error() != want {
 				t.Fatalf("got %v, want %s", err, want)
 			}
 			shown, _ := json.Marshal([]any{cfg.Redacted(), err.(interface{ Unwrap() []error }).Unwrap()})
@@ -145,6 +149,16 @@ func TestMiddlewareSettingsAreChecked(t *testing.T) {
 	f("greet", "{}", at+"greet: needs a text (line 6)")
 	f("tenant", "greet: {text: a}", at+"greet: must name a middleware of the route, which has [tenant] (line 6)")
 	f("tenant", "tenant: {a: [s3cret]}", at+"tenant: must name a middleware in this binary that takes settings; see docs/guides/middleware.md (line 6)")
-	f("unwrapped", "{}", "routes[0].middleware[0]: the program must register unwrapped as a fiber.Handler or with gateway.WithSettings, "+
-		"got func(fiber.Ctx, gateway_test.greeting) error (line 4)")
+}
+
+func TestNameCannotBeRegisteredTwice(t *testing.T) {
+	t.Parallel()
+	defer func() {
+		if got, want := recover(), `the middleware "tenant" is registered twice`; got != want {
+			t.Errorf("got the panic %v, want %s", got, want)
+		}
+	}()
+
+	other := func(fiber.Ctx, greeting) error { return nil }
+	middleware.NewSet(gateway.Middleware{"tenant": tenant}, middleware.WithSettings("tenant", other))
 }

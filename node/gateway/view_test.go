@@ -12,6 +12,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/node"
 	"github.com/go-api-gateway-pro/gateway/node/gateway"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/middleware"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
@@ -134,7 +135,7 @@ func TestLockoutAppliesOnlyToItsRoute(t *testing.T) {
 server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}
 admin: {port: 0}
 routes: [{path: /guarded, respond: {}, middleware: [guard]}, {path: /other, respond: {}, middleware: [next]}]
-`, node.Options{Now: func() time.Time { return now }, Middleware: gateway.Middleware{"guard": guard, "next": next}})
+`, node.Options{Now: func() time.Time { return now }, Middleware: middleware.NewSet(gateway.Middleware{"guard": guard, "next": next})})
 	for range 150 {
 		n.Get("/guarded")
 	}

@@ -31,7 +31,7 @@ type Options struct {
 	AccessLog  telemetry.AccessLog
 	Tracing    *telemetry.Tracing
 	Limits     *limits.Enforcer
-	Middleware middleware.Handlers
+	Middleware middleware.Set
 	// Started is closed when the node has caught up with the cluster. Until then it is not ready.
 	Started <-chan struct{}
 	// Store has the shared state in Redis. It is nil without Redis or cluster.secret_key.

@@ -144,7 +144,7 @@ func (g *gateway) buildPipeline(cfg *config.Config, registry *prometheus.Registr
 			Now: time.Now, Requests: telemetry.NewRequests(registry), Backends: backends, Keys: jwtKeys, Registry: registry,
 			Cache: responses, Protection: gate.New(alone{}, log, registry),
 		},
-		Log: log, AccessLog: telemetry.NewAccessLog(&g.log, cfg.Log), Tracing: tracing, Limits: g.limits, Middleware: g.middleware,
+		Log: log, AccessLog: telemetry.NewAccessLog(&g.log, cfg.Log), Tracing: tracing, Limits: g.limits, Middleware: middleware.NewSet(g.middleware),
 	}, cfg)
 	snapshot, err := g.pipeline.Compile(cfg)
 	g.must(err)

@@ -49,9 +49,9 @@ func StartWithClock(tb testing.TB, config string, now func() time.Time) *Node {
 }
 
 // StartWithMiddleware is like [Start], with middleware that routes can name.
-func StartWithMiddleware(tb testing.TB, config string, middleware middleware.Handlers, env ...string) *Node {
+func StartWithMiddleware(tb testing.TB, config string, handlers middleware.Handlers, env ...string) *Node {
 	tb.Helper()
-	return StartWithOptions(tb, config, node.Options{Lookup: lookup(env), Middleware: middleware})
+	return StartWithOptions(tb, config, node.Options{Lookup: lookup(env), Middleware: middleware.NewSet(handlers)})
 }
 
 // StartWithOptions is like [Start] with further options.

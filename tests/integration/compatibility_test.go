@@ -165,7 +165,7 @@ func (n names) addMetrics(t *testing.T, g gateway) {
 server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0, tls: {cert_file: %q, key_file: %q}, builtin: {metrics: admin}}
 admin: {port: 0}
 routes: [{path: /a, respond: {}, middleware: [next]}]
-`, cert, key), map[string]any{"next": func(c fiber.Ctx) error { return c.Next() }})
+`, cert, key), map[string]fiber.Handler{"next": func(c fiber.Ctx) error { return c.Next() }})
 	for _, page := range []string{g.metricsPage(t), other.AdminRequest("GET", "/metrics", "").Body} {
 		textParser := expfmt.NewTextParser(model.UTF8Validation)
 		families, err := textParser.TextToMetricFamilies(strings.NewReader(page))

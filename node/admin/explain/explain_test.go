@@ -33,7 +33,7 @@ func tryLoad(t *testing.T, text string) (*explain.Explainer, error) {
 		value, isSet := map[string]string{"SET": "SECRETenv"}[name]
 		return value, isSet
 	}
-	return explain.Load(path, lookup, middleware.Handlers{"deny": func(fiber.Ctx) error { return fiber.ErrForbidden }})
+	return explain.Load(path, lookup, middleware.NewSet(middleware.Handlers{"deny": func(fiber.Ctx) error { return fiber.ErrForbidden }}))
 }
 
 func load(t *testing.T, text string) *explain.Explainer {

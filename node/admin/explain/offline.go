@@ -29,7 +29,7 @@ import (
 
 // Load returns an Explainer for a configuration file. It opens no port and no connection, and needs no secrets. With a
 // nil lookup, no variable is set.
-func Load(path string, lookup strictyaml.Lookup, handlers middleware.Handlers) (*Explainer, error) {
+func Load(path string, lookup strictyaml.Lookup, handlers middleware.Set) (*Explainer, error) {
 	contents, err := file.Read(path)
 	if err != nil {
 		return nil, err

@@ -8,47 +8,72 @@ import (
 	"github.com/gofiber/fiber/v3"
 )
 
-// Handlers are the middleware that users have compiled into their gateway, by the names that routes use. Each is a
-// [fiber.Handler] or a [WithSettings].
-type Handlers map[string]any
+// Handlers are middleware without settings, by the names that routes use.
+type Handlers = map[string]fiber.Handler
 
-// WithSettings is a handler that gets the settings of the route.
-type WithSettings[T any] func(fiber.Ctx, T) error
-
-// configurable is a [WithSettings] of any type.
-type configurable interface {
-	newSettings() any
-	bind(settings any) fiber.Handler
+// Definition is a named middleware, from which each route gets its handler.
+type Definition struct {
+	name        string
+	newSettings func() any // returns a pointer to empty settings, or nil if the middleware takes none
+	bind        func(settings any) fiber.Handler
 }
 
-func (WithSettings[T]) newSettings() any { return new(T) }
-
-func (handler WithSettings[T]) bind(settings any) fiber.Handler {
-	return func(c fiber.Ctx) error { return handler(c, *settings.(*T)) }
-}
-
-// Names returns the names in alphabetical order. It skips nil handlers.
-func (m Handlers) Names() []string {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(m)), func(name string) bool {
-		handler, isPlain := m[name].(fiber.Handler)
-		return m[name] == nil || isPlain && handler == nil
-	})
-}
-
-// NewSettings returns a pointer to empty settings for a middleware, or nil if it takes none.
-func (m Handlers) NewSettings(name string) (any, error) {
-	switch handler := m[name].(type) {
-	case fiber.Handler:
-		return nil, nil
-	case configurable:
-		return handler.newSettings(), nil
+// WithSettings defines a middleware that gets the settings of the route.
+func WithSettings[T any](name string, handler func(fiber.Ctx, T) error) Definition {
+	return Definition{
+		name:        name,
+		newSettings: func() any { return new(T) },
+		bind: func(settings any) fiber.Handler {
+			own := settings.(*T)
+			return func(c fiber.Ctx) error { return handler(c, *own) }
+		},
 	}
-	return nil, fmt.Errorf("the program must register %s as a fiber.Handler or with gateway.WithSettings, got %T", name, m[name])
 }
 
-func (m Handlers) bind(name string, settings any) fiber.Handler {
-	if handler, ok := m[name].(configurable); ok {
-		return handler.bind(settings)
+func withoutSettings(name string, handler fiber.Handler) Definition {
+	return Definition{
+		name:        name,
+		newSettings: func() any { return nil },
+		bind:        func(any) fiber.Handler { return handler },
 	}
-	return m[name].(fiber.Handler)
 }
+
+// Set is all middleware that users have compiled into their gateway. The zero value is empty.
+type Set struct {
+	byName map[string]Definition
+}
+
+// NewSet skips nil handlers, so that the check of a configuration reports them as missing. It panics if a name is used
+// twice, because a route could not say which middleware guards it.
+func NewSet(handlers Handlers, withSettings ...Definition) Set {
+	byName := map[string]Definition{}
+	for name, handler := range handlers {
+		if handler != nil {
+			byName[name] = withoutSettings(name, handler)
+		}
+	}
+
+	for _, definition := range withSettings {
+		if _, exists := byName[definition.name]; exists {
+			panic(fmt.Sprintf("the middleware %q is registered twice", definition.name))
+		}
+		byName[definition.name] = definition
+	}
+
+	return Set{byName}
+}
+
+// Names returns the names in alphabetical order.
+func (s Set) Names() []string { return slices.Sorted(maps.Keys(s.byName)) }
+
+// NewSettings returns a pointer to empty settings for a middleware, or nil if it takes none or does not exist.
+func (s Set) NewSettings(name string) any {
+	definition, exists := s.byName[name]
+	if !exists {
+		return nil
+	}
+
+	return definition.newSettings()
+}
+
+func (s Set) bind(name string, settings any) fiber.Handler { return s.byName[name].bind(settings) }

@@ -25,7 +25,7 @@ import (
 
 // Options configure a [Registry].
 type Options struct {
-	Handlers   Handlers
+	Handlers   Set
 	Now        func() time.Time
 	Log        zerolog.Logger // for panics
 	Registerer prometheus.Registerer
@@ -49,7 +49,7 @@ func NewRegistry(o Options) *Registry {
 // Chain runs the middleware of a route, one after the other. It is safe for concurrent use.
 type Chain struct {
 	Names    []string
-	Settings []any // for each name, see [Handlers.NewSettings]
+	Settings []any // for each name, see [Set.NewSettings]
 
 	registry *Registry
 	handler  fasthttp.RequestHandler

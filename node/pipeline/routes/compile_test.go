@@ -70,10 +70,10 @@ func newTestCompiler(t *testing.T) *Compiler {
 		backends.Close()
 		jwtKeys.Close()
 	})
-	handlers := middleware.Handlers{
-		"tenant": func(c fiber.Ctx) error { return c.Next() },
-		"key":    middleware.WithSettings[map[string]secret.String](func(c fiber.Ctx, _ map[string]secret.String) error { return c.Next() }),
-	}
+	handlers := middleware.NewSet(
+		middleware.Handlers{"tenant": func(c fiber.Ctx) error { return c.Next() }},
+		middleware.WithSettings("key", func(c fiber.Ctx, _ map[string]secret.String) error { return c.Next() }),
+	)
 	return NewCompiler(
 		Options{Now: time.Now, Registry: registry, Requests: telemetry.NewRequests(registry), Backends: backends, Keys: jwtKeys},
 		middleware.NewRegistry(middleware.Options{Handlers: handlers, Registerer: registry}))
