@@ -162,3 +162,32 @@ func TestNameCannotBeRegisteredTwice(t *testing.T) {
 	other := func(fiber.Ctx, greeting) error { return nil }
 	middleware.NewSet(gateway.Middleware{"tenant": tenant}, middleware.WithSettings("tenant", other))
 }
+
+func TestUnknownMethodOnRouteWithMiddleware(t *testing.T) {
+	t.Parallel()
+
+	n := harness.StartWithMiddleware(t, localPorts+`
+routes:
+  - {path: /guarded, respond: {body: served}, middleware: [next]}
+  - {path: /both, respond: {body: served}, methods: [GET], middleware: [next]}
+  - {path: /both, respond: {body: served}, methods: [BAN], middleware: [], allow: [127.0.0.1]}
+`, gateway.Middleware{"next": func(c fiber.Ctx) error { return c.Next() }})
+
+	f := func(method, path string, status int, want string) {
+		t.Helper()
+
+		resp := harness.Request(t, method, n.URL(path), "")
+		if resp.Status != status || !strings.Contains(resp.Body, want) {
+			t.Errorf("%s %s: got %d %s, want %d with %s", method, path, resp.Status, resp.Body, status, want)
+		}
+	}
+
+	f("BAN", "/guarded", 405, `"code":"method-not-allowed"`)
+	f("PROPFIND", "/guarded", 200, "served")
+	f("BAN", "/both", 200, "served")
+
+	allowed := harness.Request(t, "BAN", n.URL("/guarded"), "").Header.Get("Allow")
+	if !strings.HasPrefix(allowed, "GET, HEAD, POST") || strings.Contains(allowed, "TRACE") {
+		t.Errorf("got Allow: %s, want the methods that the route serves", allowed)
+	}
+}

@@ -8,10 +8,32 @@ import (
 	"math"
 
 	"github.com/go-api-gateway-pro/gateway/internal/deadline"
+	"github.com/go-api-gateway-pro/gateway/internal/setting"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/middleware"
 	"github.com/go-api-gateway-pro/gateway/node/problem"
+	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
+
+// checkMethodForMiddleware rejects a method that middleware cannot see. The status is not 501, because any scanner could
+// then make a route look broken.
+func (req *request) checkMethodForMiddleware() error {
+	for method := range middleware.Methods() {
+		if method == req.Method {
+			return nil
+		}
+	}
+
+	var allowed []string
+	for method := range middleware.Methods() {
+		if _, err := req.snapshot.Match(method, req.Host, req.Path); err == nil {
+			allowed = append(allowed, method)
+		}
+	}
+
+	return setting.Errorf("%s supports only the methods that Fiber knows: %w",
+		req.route.Setting("middleware"), &router.MethodError{Allow: allowed})
+}
 
 // runMiddleware runs the middleware of the route. The last one continues with [request.Next].
 //

@@ -78,8 +78,13 @@ func (req *request) process() error {
 	if denied, err := req.askAuthService(); denied || err != nil {
 		return err // the status of the service; 503 if it does not respond
 	}
-	if req.route.Access.Middleware != nil && !req.assumes("the middleware passes the request on unchanged") {
-		return req.runMiddleware() // whatever the middleware responds; the last one continues with the next step
+	if req.route.Access.Middleware != nil {
+		if err := req.checkMethodForMiddleware(); err != nil {
+			return err // 405
+		}
+		if !req.assumes("the middleware passes the request on unchanged") {
+			return req.runMiddleware() // whatever the middleware responds; the last one continues with the next step
+		}
 	}
 	return req.limitAndForward()
 }

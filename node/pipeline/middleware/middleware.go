@@ -11,6 +11,7 @@ package middleware
 
 import (
 	"errors"
+	"iter"
 	"strings"
 	"time"
 
@@ -55,9 +56,12 @@ type Chain struct {
 	handler  fasthttp.RequestHandler
 }
 
-// methods lists the methods of HTTP, WebDAV and CalDAV. Fiber rejects others.
+// methods lists the methods of HTTP, and the common ones of WebDAV and CalDAV.
 const methods = "GET HEAD POST PUT PATCH DELETE OPTIONS TRACE CONNECT QUERY COPY MOVE LOCK UNLOCK MKCOL PROPFIND PROPPATCH " +
 	"SEARCH REPORT MKCALENDAR ACL BIND UNBIND REBIND LINK UNLINK ORDERPATCH VERSION-CONTROL CHECKIN CHECKOUT UNCHECKOUT MERGE PURGE"
+
+// Methods returns the methods for which a [Chain] can run. Fiber answers any other with a bare 501.
+func Methods() iter.Seq[string] { return strings.SplitSeq(methods, " ") }
 
 // Chain returns the chain of these handlers, which must all exist, with their decoded settings.
 func (r *Registry) Chain(names []string, settings []any) *Chain {
