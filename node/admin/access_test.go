@@ -5,15 +5,14 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"net/http/httptest"
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
 	"github.com/go-api-gateway-pro/gateway/node/config"
-	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
 	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
@@ -31,33 +30,16 @@ func team() *config.AdminAccess {
 	}}
 }
 
-func startTeam(t *testing.T, access func() *config.AdminAccess) *Server {
+func startTeam(t *testing.T, access func() *config.AdminAccess) *testPort {
 	t.Helper()
-	return startWith(t, Options{
-		Access: access, Cluster: func() any { return nil }, Page: func() any { return map[string]int{"n": 1} },
-		FindLimit: func(string, string) (limits.Lookup, error) { return limits.Lookup{}, limits.ErrUnknownLimit },
-	})
-}
-
-// sendFrom sends a request from an address; headers are "Name: value".
-func sendFrom(s *Server, from, request, body string, headers ...string) *httptest.ResponseRecorder {
-	method, path, _ := strings.Cut(request, " ")
-	req := httptest.NewRequest(method, "http://127.0.0.1:9901"+path, strings.NewReader(body))
-	req.RemoteAddr = from + ":1"
-	for _, h := range headers {
-		name, value, _ := strings.Cut(h, ": ")
-		req.Header.Add(name, value)
-	}
-	w := httptest.NewRecorder()
-	s.http.Handler.ServeHTTP(w, req)
-	return w
+	return startWith(t, Options{Access: access})
 }
 
 func TestRoles(t *testing.T) {
 	t.Parallel()
 	access := team()
 	s := startTeam(t, func() *config.AdminAccess { return access })
-	tooLarge := strings.Repeat("x", 2<<20) // so nothing is changed
+	tooLarge := strings.Repeat("x", maxRequestBytes+1) // so nothing is changed
 	needs := map[config.Role][]string{
 		config.RoleViewer: {"GET /", "GET /whoami", "GET /cluster", "GET /keys", "GET /limits/a", "GET /auth/revocations", "HEAD /events", "POST /route"},
 		config.RoleOperator: {
@@ -70,7 +52,7 @@ func TestRoles(t *testing.T) {
 	for i, needed := range order {
 		for _, request := range needs[needed] {
 			for j, role := range order {
-				got := sendFrom(s, "192.0.2.9", request, tooLarge, "Authorization: Bearer "+string(role)).Code
+				got := s.send(request, tooLarge, "Authorization: Bearer "+string(role)).Code
 				if (got == http.StatusForbidden) != (j < i) || got == http.StatusUnauthorized {
 					t.Errorf("%s as %s: got status %d, but it needs the role %s", request, role, got, needed)
 				}
@@ -86,7 +68,7 @@ func TestSingleSignOn(t *testing.T) {
 	const proxy, ann = "192.0.2.1", "X-Email: ann@example.com"
 	expect := func(want int, from, request string, headers ...string) {
 		t.Helper()
-		if got := sendFrom(s, from, request, `{"user": "eve"}`, headers...); got.Code != want {
+		if got := s.sendFrom(from, request, `{"user": "eve"}`, headers...); got.Code != want {
 			t.Errorf("%s from %s with %q: got %d %s, want %d", request, from, headers, got.Code, got.Body, want)
 		}
 	}
@@ -104,7 +86,7 @@ func TestSingleSignOn(t *testing.T) {
 	expect(202, proxy, "POST /auth/revocations", ann, ownOrigin, "X-Forwarded-For: 10.0.0.1, 203.0.113.7")
 	expect(202, "192.0.2.9", "DELETE /auth/revocations", "Authorization: Bearer operator", ann, "X-Forwarded-For: 10.0.0.1")
 	var got []string
-	for _, c := range s.opts.Audit.Recent() {
+	for _, c := range s.options.Audit.Recent() {
 		got = append(got, c.Who+" "+c.Address)
 	}
 	if want := "[otto 192.0.2.9 ann@example.com 203.0.113.7]"; fmt.Sprint(got) != want {
@@ -137,22 +119,21 @@ func TestSessionFollowsItsAccount(t *testing.T) {
 	var access atomic.Pointer[config.AdminAccess]
 	access.Store(team())
 	s := startTeam(t, access.Load)
-	login := sendFrom(s, "192.0.2.9", "POST /login", "token=operator", ownOrigin, "Content-Type: application/x-www-form-urlencoded")
-	cookie := "Cookie: " + sessionCookie + "=" + login.Result().Cookies()[0].Value
+	cookie := s.logIn("operator")
 	expect := func(want string) {
 		t.Helper()
-		if got := sendFrom(s, "192.0.2.9", "GET /whoami", "", cookie).Body.String(); !strings.Contains(got, want) {
+		if got := s.send("GET /whoami", "", cookie).Body; !strings.Contains(got, want) {
 			t.Errorf("got %s, want %s", got, want)
 		}
 	}
 	expect(`"role": "operator"`)
-	page := listen(t, s, cookie)
+	page := s.listen(cookie)
 	if _, ok := page.next(); !ok {
 		t.Fatal("the page gets no state")
 	}
 	access.Store(&config.AdminAccess{Tokens: []config.Account{{Name: "otto", Hash: hashOf("next"), Role: config.RoleAdmin}, {Name: "otto", Hash: hashOf("operator"), Role: config.RoleViewer}}})
 	expect(`"role": "viewer"`)
-	s.Publish()
+	s.server.Publish()
 	if _, ok := page.next(); ok {
 		t.Error("the page continues with the old role")
 	}
@@ -165,9 +146,9 @@ func TestViewerCannotUseUpTheEventStreams(t *testing.T) {
 	access := team()
 	s := startTeam(t, func() *config.AdminAccess { return access })
 	for range maxSubscribers {
-		listen(t, s, "Authorization: Bearer viewer")
+		s.listen("Authorization: Bearer viewer")
 	}
-	listen(t, s, "Authorization: Bearer operator")
+	s.listen("Authorization: Bearer operator")
 }
 
 func TestAccessErrors(t *testing.T) {
@@ -197,25 +178,42 @@ func TestAccessErrors(t *testing.T) {
 	f(func(a *config.AdminAccess) { a.Tokens = a.Tokens[:3] }, "tokens: must have a name and a role without a hash")
 }
 
-// onRead is a body that calls a function when it is read.
-type onRead func()
-
-func (f onRead) Read([]byte) (int, error) { f(); return 0, io.EOF }
-
 // Otherwise, an administrator could open a request, and finish it days after the removal of the token.
 func TestRemovedUserCannotFinishARequest(t *testing.T) {
 	t.Parallel()
+
+	for _, request := range []string{"POST /keys", "POST /auth/revocations"} {
+		synctest.Test(t, func(t *testing.T) {
+			var access atomic.Pointer[config.AdminAccess]
+			access.Store(team())
+			s := startTeam(t, access.Load)
+
+			body := map[string]string{"POST /keys": `{"name": "late"}`, "POST /auth/revocations": `{"jti": "1"}`}[request]
+			conn := s.begin(someClient, request, "", bearer("admin"), fmt.Sprint("Content-Length: ", len(body)))
+			synctest.Wait()
+
+			access.Store(&config.AdminAccess{Tokens: team().Tokens[:1]})
+			_, _ = io.WriteString(conn, body)
+
+			got := s.receive(conn, request)
+			if changes := s.options.Audit.Recent(); got.Code != http.StatusBadRequest || len(changes) > 0 {
+				t.Errorf("%s: got status %d and the changes %v, want a refusal", request, got.Code, changes)
+			}
+			time.Sleep(time.Second) // until the wrong token no longer delays others
+		})
+	}
+}
+
+// A proxy replaces the header of the user, but may pass trailers on.
+func TestTrailerCannotNameAUser(t *testing.T) {
+	t.Parallel()
+
 	access := team()
 	s := startTeam(t, func() *config.AdminAccess { return access })
-	for _, path := range []string{"/keys", "/cluster/breakers"} {
-		access = team()
-		removeAdmin := onRead(func() { access = &config.AdminAccess{Tokens: team().Tokens[:1]} })
-		req := httptest.NewRequest(http.MethodPost, "http://127.0.0.1"+path, io.MultiReader(removeAdmin, strings.NewReader(`{"name": "late"}`)))
-		req.Header.Set("Authorization", "Bearer admin")
-		w := httptest.NewRecorder()
-		s.http.Handler.ServeHTTP(w, req)
-		if keys, _ := s.opts.Keys.Recent(1); w.Code != http.StatusBadRequest || len(keys) > 0 {
-			t.Fatalf("%s: got status %d and the keys %v, want 400 and none", path, w.Code, keys)
-		}
+	const body = "f\r\n{\"name\": \"eve\"}\r\n0\r\nX-Email: ann@example.com\r\n\r\n"
+
+	got := s.sendFrom("192.0.2.1", "POST /keys", body, "Transfer-Encoding: chunked", "Trailer: X-Email", ownOrigin)
+	if got.Code != http.StatusUnauthorized {
+		t.Errorf("got %d %s, want 401", got.Code, got.Body)
 	}
 }

@@ -43,9 +43,8 @@ type authenticator struct {
 }
 
 func newAuthenticator(opts Options) *authenticator {
-	name, _, _ := net.SplitHostPort(opts.Addr)
 	return &authenticator{
-		names: append([]string{name}, opts.AllowedHosts...), access: opts.Access, throttle: newLoginThrottle(), now: opts.Now,
+		names: opts.AllowedHosts, access: opts.Access, throttle: newLoginThrottle(), now: opts.Now,
 		// An attacker who guesses tokens must not fill the log.
 		log: opts.Log.Sample(&zerolog.BurstSampler{Burst: 5, Period: time.Second}),
 	}

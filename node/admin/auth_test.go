@@ -1,101 +1,42 @@
 package admin
 
 import (
-	"io"
 	"net/http"
-	"net/http/httptest"
 	"net/url"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"github.com/rs/zerolog"
-
 	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
-
-// testPort is a protected handler whose clock the test sets. The handler responds with "inside".
-type testPort struct {
-	http.Handler
-	auth  *authenticator
-	clock *testutil.Clock
-	logs  testutil.Buffer
-}
-
-func newTestPort(token string) *testPort {
-	d := &testPort{clock: testutil.NewClock(time.Unix(1_700_000_000, 0))}
-	d.auth = newAuthenticator(Options{Addr: "gateway.internal:9901", AllowedHosts: []string{"gateway.example"}, Access: withToken(token), Log: zerolog.New(&d.logs), Now: d.clock.Now})
-	mux := http.NewServeMux()
-	mux.HandleFunc("GET /login", page("login.html"))
-	mux.HandleFunc("GET "+pagePath+"{file}", pageFile)
-	mux.HandleFunc("POST /login", d.auth.login)
-	mux.HandleFunc("POST /logout", d.auth.logout)
-	mux.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write([]byte("inside")) })
-	d.Handler = d.auth.requireAuth(mux)
-	return d
-}
-
-// send makes a request to 127.0.0.1:9901; headers are "Name: value".
-func (d *testPort) send(method, path, form string, headers ...string) *http.Response {
-	req := httptest.NewRequest(method, "http://127.0.0.1:9901"+path, strings.NewReader(form))
-	if form != "" {
-		req.Header.Set("Content-Type", "application/x-www-form-urlencoded")
-	}
-	for _, h := range headers {
-		name, value, _ := strings.Cut(h, ": ")
-		req.Header.Set(name, value)
-		if name == "Host" {
-			req.Host = value
-		}
-	}
-	w := httptest.NewRecorder()
-	d.ServeHTTP(w, req)
-	return w.Result()
-}
-
-const (
-	ownOrigin  = "Origin: http://127.0.0.1:9901"
-	otherToken = "another-token-for-the-test"
-)
-
-// logIn returns the Cookie header of a new session.
-func (d *testPort) logIn(t *testing.T) string {
-	t.Helper()
-	resp := d.send("POST", "/login", url.Values{"token": {adminToken}}.Encode(), ownOrigin)
-	cookies := resp.Cookies()
-	if resp.StatusCode != http.StatusSeeOther || len(cookies) != 1 {
-		t.Fatalf("login answers %d with cookies %v", resp.StatusCode, cookies)
-	}
-	return "Cookie: " + sessionCookie + "=" + cookies[0].Value
-}
 
 // Any page that the operator has open could otherwise slow the node down.
 func TestOtherWebsitesCannotStartProfiles(t *testing.T) {
 	t.Parallel()
-	d := newTestPort("")
+	d := start(t, "")
 	for site, want := range map[string]int{"cross-site": 403, "same-site": 403, "same-origin": 200, "none": 200} {
 		t.Run(site, func(t *testing.T) {
-			if got := d.send("GET", "/debug/pprof/profile", "", "Sec-Fetch-Site: "+site).StatusCode; got != want {
+			if got := d.send("GET /debug/pprof/cmdline", "", "Sec-Fetch-Site: "+site).Code; got != want {
 				t.Errorf("Sec-Fetch-Site: %s: got status %d, want %d", site, got, want)
 			}
 		})
 	}
-	if got := d.send("GET", "/debug/pprof/profile", "").StatusCode; got != 200 {
+	if got := d.send("GET /debug/pprof/cmdline", "").Code; got != 200 {
 		t.Errorf("not a browser: got status %d, want 200", got)
 	}
 }
 
 func TestLogin(t *testing.T) {
 	t.Parallel()
-	d := newTestPort(adminToken)
+	d := start(t, adminToken)
 	f := func(want int, token, origin string) {
 		t.Helper()
 		t.Run(testutil.CaseName(token, origin), func(t *testing.T) {
 			t.Helper()
-			resp := d.send("POST", "/login", url.Values{"token": {token}}.Encode(), origin)
-			if resp.StatusCode != want || (len(resp.Cookies()) == 1) != (want == http.StatusSeeOther) {
-				t.Errorf("token %.8q, %s: %d with cookies %v, want %d", token, origin, resp.StatusCode, resp.Cookies(), want)
+			resp := d.send("POST /login", url.Values{"token": {token}}.Encode(), formType, origin)
+			if resp.Code != want || (len(resp.Cookies) == 1) != (want == http.StatusSeeOther) {
+				t.Errorf("token %.8q, %s: %d with cookies %v, want %d", token, origin, resp.Code, resp.Cookies, want)
 			}
 		})
 	}
@@ -107,57 +48,64 @@ func TestLogin(t *testing.T) {
 	f(403, adminToken, "Origin: https://evil.example")
 	f(403, adminToken, "Origin: null")
 	f(403, adminToken, "X-No-Origin: 1")
+	if got := d.send("POST /login?token="+adminToken, "", ownOrigin, formType); got.Code != 401 {
+		t.Errorf("a token in the URL, which proxies log: got status %d, want 401", got.Code)
+	}
 	if strings.Contains(d.logs.String(), adminToken) || strings.Contains(d.logs.String(), otherToken) {
 		t.Errorf("the log holds a token: %s", d.logs.String())
 	}
 
-	cookie := d.send("POST", "/login", url.Values{"token": {adminToken}}.Encode(), ownOrigin).Cookies()[0]
+	cookie := d.send("POST /login", url.Values{"token": {adminToken}}.Encode(), formType, ownOrigin).Cookies[0]
 	if !cookie.HttpOnly || cookie.SameSite != http.SameSiteStrictMode || cookie.Path != "" || cookie.Secure || strings.Contains(cookie.Value, adminToken) {
 		t.Errorf("cookie is %v", cookie)
 	}
-	tls := d.send("POST", "/login", url.Values{"token": {adminToken}}.Encode(), "Host: gateway.internal", "Origin: https://gateway.internal")
-	if c := tls.Cookies(); len(c) != 1 || !c[0].Secure {
+	tls := d.send("POST /login", url.Values{"token": {adminToken}}.Encode(), formType, "Host: gateway.internal", "Origin: https://gateway.internal")
+	if c := tls.Cookies; len(c) != 1 || !c[0].Secure {
 		t.Errorf("behind TLS the cookie is %v", c)
 	}
 }
 
 func TestSession(t *testing.T) {
 	t.Parallel()
-	d := newTestPort(adminToken)
-	cookie := d.logIn(t)
-	expect := func(want int, method string, headers ...string) {
+	synctest.Test(t, testSession)
+}
+
+func testSession(t *testing.T) {
+	d := start(t, adminToken)
+	cookie := d.logIn(adminToken)
+	expect := func(want int, request string, headers ...string) {
 		t.Helper()
-		if resp := d.send(method, "/cluster", "", headers...); resp.StatusCode != want {
-			t.Errorf("%s %q: %d, want %d", method, headers, resp.StatusCode, want)
+		if resp := d.send(request, "", headers...); resp.Code != want {
+			t.Errorf("%s %q: %d, want %d", request, headers, resp.Code, want)
 		}
 	}
-	expect(200, "GET", cookie)
-	expect(200, "POST", cookie, ownOrigin)
-	expect(403, "POST", cookie) // browsers always send an Origin with a POST
-	expect(403, "POST", cookie, "Origin: https://evil.example")
-	expect(403, "POST", cookie, "Origin: http://127.0.0.1:9902")
-	expect(403, "POST", cookie, "Origin: null")
-	expect(403, "DELETE", cookie, "Origin: http://localhost:9901")
-	expect(200, "POST", cookie, "Authorization: Bearer "+adminToken)
-	expect(401, "GET", cookie, "Authorization: Bearer wrong") // the cookie is ignored
-	expect(401, "GET", cookie+"x")
-	expect(401, "GET", "Cookie: "+sessionCookie+"="+adminToken)
-	expect(401, "GET", "Cookie: "+sessionCookie+"=")
+	expect(200, "GET /cluster", cookie)
+	expect(303, "POST /logout", cookie, ownOrigin)
+	expect(403, "POST /logout", cookie) // browsers always send an Origin with a POST
+	expect(403, "POST /logout", cookie, "Origin: https://evil.example")
+	expect(403, "POST /logout", cookie, "Origin: http://127.0.0.1:9902")
+	expect(403, "POST /logout", cookie, "Origin: null")
+	expect(403, "DELETE /keys/a", cookie, "Origin: http://localhost:9901")
+	expect(303, "POST /logout", cookie, "Authorization: Bearer "+adminToken)
+	expect(401, "GET /cluster", cookie, "Authorization: Bearer wrong") // the cookie is ignored
+	expect(401, "GET /cluster", cookie+"x")
+	expect(401, "GET /cluster", "Cookie: "+sessionCookie+"="+adminToken)
+	expect(401, "GET /cluster", "Cookie: "+sessionCookie+"=")
 	d.clock.Advance(sessionTTL - time.Second)
-	expect(200, "GET", cookie)
+	expect(200, "GET /cluster", cookie)
 	d.clock.Advance(time.Second)
-	expect(401, "GET", cookie)
+	expect(401, "GET /cluster", cookie)
 
 	d.clock.Advance(-time.Minute)
-	expect(200, "GET", cookie)
-	if resp := newTestPort(adminToken).send("GET", "/cluster", "", cookie); resp.StatusCode != 200 {
-		t.Errorf("a session of another node with the same token: %d", resp.StatusCode)
+	expect(200, "GET /cluster", cookie)
+	if resp := start(t, adminToken).send("GET /cluster", "", cookie); resp.Code != 200 {
+		t.Errorf("a session of another node with the same token: %d", resp.Code)
 	}
-	if resp := newTestPort(otherToken).send("GET", "/cluster", "", cookie); resp.StatusCode != 401 {
-		t.Errorf("a session of a node with another token: %d", resp.StatusCode)
+	if resp := start(t, otherToken).send("GET /cluster", "", cookie); resp.Code != 401 {
+		t.Errorf("a session of a node with another token: %d", resp.Code)
 	}
-	out := d.send("POST", "/logout", "", d.logIn(t), ownOrigin)
-	if c := out.Cookies(); len(c) != 1 || c[0].MaxAge >= 0 || c[0].Value != "" {
+	out := d.send("POST /logout", "", d.logIn(adminToken), ownOrigin)
+	if c := out.Cookies; len(c) != 1 || c[0].MaxAge >= 0 || c[0].Value != "" {
 		t.Errorf("logout sets %v", c)
 	}
 }
@@ -165,14 +113,14 @@ func TestSession(t *testing.T) {
 // All redirects are relative, because a proxy may serve the port under a prefix.
 func TestBrowsersAreRedirectedToTheLogin(t *testing.T) {
 	t.Parallel()
-	d := newTestPort(adminToken)
+	d := start(t, adminToken)
 	f := func(path, want string) {
 		t.Helper()
 		t.Run(testutil.CaseName(path), func(t *testing.T) {
 			t.Helper()
-			resp := d.send("GET", path, "", "Accept: text/html,*/*;q=0.8")
-			if resp.StatusCode != 303 || resp.Header.Get("Location") != want {
-				t.Errorf("%s: got %d to %q, want %q", path, resp.StatusCode, resp.Header.Get("Location"), want)
+			resp := d.send("GET "+path, "", "Accept: text/html,*/*;q=0.8")
+			if resp.Code != 303 || resp.Header.Get("Location") != want {
+				t.Errorf("%s: got %d to %q, want %q", path, resp.Code, resp.Header.Get("Location"), want)
 			}
 		})
 	}
@@ -180,27 +128,27 @@ func TestBrowsersAreRedirectedToTheLogin(t *testing.T) {
 	f("/cluster", "login")
 	f("/debug/pprof/", "../../login")
 	f("//evil.example/", "../../login")
-	if to := d.send("POST", "/login", url.Values{"token": {adminToken}}.Encode(), ownOrigin).Header.Get("Location"); to != "./" {
+	if to := d.send("POST /login", url.Values{"token": {adminToken}}.Encode(), formType, ownOrigin).Header.Get("Location"); to != "./" {
 		t.Errorf("the login redirects to %q", to)
 	}
-	if to := d.send("POST", "/logout", "", d.logIn(t), ownOrigin).Header.Get("Location"); to != "login" {
+	if to := d.send("POST /logout", "", d.logIn(adminToken), ownOrigin).Header.Get("Location"); to != "login" {
 		t.Errorf("the logout redirects to %q", to)
 	}
-	wrong := d.send("POST", "/login", "token=x", ownOrigin)
-	if body, _ := io.ReadAll(wrong.Body); !strings.Contains(string(body), "not the admin token") {
-		t.Errorf("the response to a wrong token is %q", body)
+	wrong := d.send("POST /login", "token=x", formType, ownOrigin)
+	if !strings.Contains(wrong.Body, "not the admin token") {
+		t.Errorf("the response to a wrong token is %q", wrong.Body)
 	}
 }
 
 func TestHostIsChecked(t *testing.T) {
 	t.Parallel()
-	d := newTestPort("")
+	d := start(t, "")
 	f := func(host string, want int) {
 		t.Helper()
 		t.Run(testutil.CaseName(host), func(t *testing.T) {
 			t.Helper()
-			if resp := d.send("GET", "/cluster", "", "Host: "+host); resp.StatusCode != want {
-				t.Errorf("%q: %d, want %d", host, resp.StatusCode, want)
+			if resp := d.send("GET /cluster", "", "Host: "+host); resp.Code != want {
+				t.Errorf("%q: %d, want %d", host, resp.Code, want)
 			}
 		})
 	}
@@ -220,11 +168,11 @@ func TestHostIsChecked(t *testing.T) {
 
 func TestReadOnlyWithoutToken(t *testing.T) {
 	t.Parallel()
-	d := newTestPort("")
+	d := start(t, "")
 	for path, want := range map[string]int{"/cluster": 403, "/login": 403, "/logout": 403} {
 		t.Run(testutil.CaseName(path), func(t *testing.T) {
-			if resp := d.send("POST", path, "token=", ownOrigin, "Authorization: Bearer "); resp.StatusCode != want {
-				t.Errorf("POST %s: %d, want %d", path, resp.StatusCode, want)
+			if resp := d.send("POST "+path, "token=", ownOrigin, "Authorization: Bearer "); resp.Code != want {
+				t.Errorf("POST %s: %d, want %d", path, resp.Code, want)
 			}
 		})
 	}
@@ -232,16 +180,18 @@ func TestReadOnlyWithoutToken(t *testing.T) {
 
 func TestEveryResponseHasSecurityHeaders(t *testing.T) {
 	t.Parallel()
-	d := newTestPort(adminToken)
-	for _, resp := range []*http.Response{
-		d.send("GET", "/login", ""), d.send("GET", "/cluster", ""), d.send("GET", "/cluster", "", "Authorization: Bearer "+adminToken),
-		d.send("GET", "/", "", "Host: evil.example"), d.send("POST", "/login", "token=x", ownOrigin),
+	d := start(t, adminToken)
+	for _, resp := range []response{
+		d.send("GET /login", ""), d.send("GET /cluster", ""), d.send("GET /cluster", "", "Authorization: Bearer "+adminToken),
+		d.send("GET /nothing", "", bearer(adminToken)), d.send("HEAD /events", "", bearer(adminToken)),
+		d.send("GET /debug/pprof/", "", bearer(adminToken)), d.send("BAN /", ""),
+		d.send("GET /", "", "Host: evil.example"), d.send("POST /login", "token=x", formType, ownOrigin),
 	} {
 		for name, want := range map[string]string{
 			"X-Content-Type-Options": "nosniff", "Cache-Control": "no-store", "X-Frame-Options": "DENY", "Content-Security-Policy": contentSecurityPolicy,
 		} {
-			if got := resp.Header.Get(name); got != want {
-				t.Errorf("%d: %s is %q, want %q", resp.StatusCode, name, got, want)
+			if got := strings.Join(resp.Header.Values(name), ", "); got != want {
+				t.Errorf("%d: %s is %q, want %q", resp.Code, name, got, want)
 			}
 		}
 	}
@@ -253,10 +203,10 @@ func TestEveryResponseHasSecurityHeaders(t *testing.T) {
 // Somebody who tries many tokens must not fill the log.
 func TestFailedLoginsAreLoggedAtALimitedRate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := newTestPort(adminToken)
+		d := start(t, adminToken)
 		for second := 1; second <= 3; second++ {
 			for range 10 {
-				d.send("GET", "/cluster", "", "Authorization: Bearer "+otherToken)
+				d.send("GET /cluster", "", "Authorization: Bearer "+otherToken)
 			}
 			if got, want := strings.Count(d.logs.String(), "wrong admin token"), 5*second; got != want {
 				t.Errorf("%d lines after %d s, want %d", got, second, want)

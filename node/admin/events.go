@@ -6,6 +6,8 @@ import (
 	"net/http"
 	"sync"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/node/admin/status"
 )
 
 const (
@@ -18,7 +20,7 @@ const (
 // broadcaster sends the state of the cluster to all open pages. It renders each state once, and only if a page is open.
 // It is safe for concurrent use.
 type broadcaster struct {
-	render func() any
+	render func() status.View
 	done   chan struct{} // closed when the port closes
 
 	mu          sync.Mutex     // guards the fields below
@@ -27,7 +29,7 @@ type broadcaster struct {
 	changed     chan struct{}  // closed when message is outdated
 }
 
-func newBroadcaster(render func() any) *broadcaster {
+func newBroadcaster(render func() status.View) *broadcaster {
 	return &broadcaster{render: render, done: make(chan struct{}), changed: make(chan struct{}), subscribers: map[string]int{}}
 }
 

@@ -2,9 +2,9 @@ package admin
 
 import (
 	"bufio"
-	"context"
 	"encoding/json"
 	"io"
+	"net"
 	"net/http"
 	"strings"
 	"sync/atomic"
@@ -12,134 +12,135 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/rs/zerolog"
-
-	"github.com/go-api-gateway-pro/gateway/tests/harness/pipes"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/node/admin/status"
 )
 
-// get returns a response and its body. An empty token is not sent.
-func get(t *testing.T, s *Server, path, token string) (*http.Response, string) {
-	t.Helper()
-	resp := request(t.Context(), t, s, path, "Authorization: Bearer "+token)
-	defer resp.Body.Close()
-	body, err := io.ReadAll(resp.Body)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return resp, string(body)
-}
-
-func request(ctx context.Context, t *testing.T, s *Server, path, header string) *http.Response {
-	t.Helper()
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+s.Addr()+path, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if name, value, _ := strings.Cut(header, ": "); value != "" && value != "Bearer " {
-		req.Header.Set(name, value)
-	}
-	resp, err := testutil.Client.Do(req)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return resp
-}
-
-// listener is a client of /events.
-type listener struct {
+// openPage is a client of /events.
+type openPage struct {
 	t     *testing.T
+	conn  net.Conn
 	lines *bufio.Scanner
-	leave context.CancelFunc
 }
 
-func listen(t *testing.T, s *Server, header string) *listener {
-	t.Helper()
-	ctx, cancel := context.WithCancel(t.Context())
-	resp := request(ctx, t, s, "/events", header)
-	t.Cleanup(func() { cancel(); _ = resp.Body.Close() })
+func (p *testPort) listen(headers ...string) *openPage {
+	p.t.Helper()
+
+	conn := p.begin(someClient, "GET /events", "", headers...)
+	resp := p.receiveHeader(conn, "GET /events")
 	if resp.StatusCode != http.StatusOK || resp.Header.Get("Content-Type") != "text/event-stream" {
-		t.Fatalf("events answer %d %q", resp.StatusCode, resp.Header.Get("Content-Type"))
+		p.t.Fatalf("events answer %d %q", resp.StatusCode, resp.Header.Get("Content-Type"))
 	}
-	return &listener{t: t, lines: bufio.NewScanner(resp.Body), leave: cancel}
+
+	return &openPage{t: p.t, conn: conn, lines: bufio.NewScanner(resp.Body)}
 }
 
-// next returns the count in the next state.
-func (l *listener) next() (n int, ok bool) {
-	l.t.Helper()
-	for l.lines.Scan() {
-		if data, isData := strings.CutPrefix(l.lines.Text(), "data: "); isData {
-			var state struct{ N int }
-			if err := json.Unmarshal([]byte(data), &state); err != nil {
-				l.t.Fatalf("cannot decode %q: %v", data, err)
-			}
-			return state.N, true
+// next returns the number of keys in the next state.
+func (o *openPage) next() (n int, ok bool) {
+	o.t.Helper()
+
+	for o.lines.Scan() {
+		data, isData := strings.CutPrefix(o.lines.Text(), "data: ")
+		if !isData {
+			continue
 		}
+
+		var state struct{ Keys struct{ Total int } }
+		if err := json.Unmarshal([]byte(data), &state); err != nil {
+			o.t.Fatalf("cannot decode %q: %v", data, err)
+		}
+		return state.Keys.Total, true
 	}
+
 	return 0, false
 }
 
-// counting starts a server whose state is the number of times that it was composed.
-func counting(t *testing.T, token string) (*Server, *atomic.Int64) {
-	composed := new(atomic.Int64)
-	return startWith(t, Options{Access: withToken(token), Page: func() any { return map[string]int64{"n": composed.Add(1)} }}), composed
+// startCounting starts a port whose state has the number of times that it was rendered as its number of keys.
+func startCounting(t *testing.T) (*testPort, *atomic.Int64) {
+	rendered := new(atomic.Int64)
+	render := func() status.View { return status.View{Keys: status.Keys{Total: int(rendered.Add(1))}} }
+
+	return startWith(t, Options{Page: render}), rendered
 }
 
-// A state is composed once for all clients, and not at all without clients.
+// A state is rendered once for all clients, and not at all without clients.
 func TestEvents(t *testing.T) {
 	t.Parallel()
-	s, composed := counting(t, "")
-	s.Publish()
-	if composed.Load() != 0 {
-		t.Error("a state is composed without clients")
+
+	p, rendered := startCounting(t)
+	p.server.Publish()
+	p.send("HEAD /events", "")
+	if rendered.Load() != 0 {
+		t.Error("a state is rendered without clients")
 	}
-	a, b := listen(t, s, ""), listen(t, s, "")
+
+	a, b := p.listen(), p.listen()
 	for want := 1; want < 5; want++ {
 		na, _ := a.next()
 		nb, _ := b.next()
 		if na != want || nb != want {
 			t.Fatalf("states %d and %d, want %d", na, nb, want)
 		}
-		s.Publish()
+		p.server.Publish()
 	}
 }
 
 func TestNumberOfEventStreamsIsLimited(t *testing.T) {
 	t.Parallel()
-	s, _ := counting(t, "")
-	all := make([]*listener, maxSubscribers)
-	for i := range all {
-		all[i] = listen(t, s, "")
-		if n, ok := all[i].next(); !ok || n != 1 {
-			t.Fatalf("listener %d gets %d", i, n)
+	synctest.Test(t, func(t *testing.T) {
+		p, _ := startCounting(t)
+		all := make([]*openPage, maxSubscribers)
+		for i := range all {
+			all[i] = p.listen()
+			if n, ok := all[i].next(); !ok || n != 1 {
+				t.Fatalf("page %d gets %d", i, n)
+			}
 		}
-	}
-	resp, body := get(t, s, "/events", "")
-	if resp.StatusCode != http.StatusServiceUnavailable || resp.Header.Get("Retry-After") == "" || !strings.Contains(body, "too many") {
-		t.Errorf("one more: %d %q", resp.StatusCode, body)
-	}
-	all[0].leave()
-	testutil.Eventually(t, "another client can take the place of one that has gone", func() bool {
-		resp := request(t.Context(), t, s, "/events", "")
-		_ = resp.Body.Close()
-		return resp.StatusCode == http.StatusOK
+
+		resp := p.send("GET /events", "")
+		if resp.Code != 503 || resp.Header.Get("Retry-After") == "" || !strings.Contains(resp.Body, "too many") {
+			t.Errorf("one more: %d %q", resp.Code, resp.Body)
+		}
+
+		_ = all[0].conn.Close()
+		synctest.Wait()
+		p.listen() // replaces the client that has disconnected
+	})
+}
+
+func TestStreamLastsWhileItIsRead(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		p, _ := startCounting(t)
+		page := p.listen()
+		for second := range 200 {
+			if _, ok := page.next(); !ok {
+				t.Fatalf("the stream ends after %d s", second)
+			}
+			time.Sleep(time.Second)
+			p.server.Publish()
+		}
+
+		for range 15 {
+			time.Sleep(time.Second)
+			p.server.Publish()
+		}
+		if _, err := page.conn.Read(make([]byte, 1)); err != io.EOF {
+			t.Errorf("a client that has not read for 15 s gets %v, want EOF", err)
+		}
 	})
 }
 
 func TestCloseEndsStreamsWithoutReset(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s, listener := newServer(t, Options{Page: func() any { return "state" }}), pipes.Listen()
-		go s.http.Serve(listener)
-		resp, err := (&http.Client{Transport: &http.Transport{DialContext: listener.Dial}}).Get("http://localhost/events")
-		if err != nil || resp.StatusCode != http.StatusOK {
-			t.Fatalf("got %v and %v, want status 200", resp, err)
-		}
-		defer resp.Body.Close()
+		p := start(t, "")
+		page := p.listen()
+		page.next()
+
 		closed := make(chan error, 1)
-		go func() { closed <- s.Close(t.Context()) }()
-		if _, err := io.ReadAll(resp.Body); err != nil {
-			t.Errorf("the stream ends with %v", err)
+		go func() { closed <- p.server.Close(t.Context()) }()
+		if _, ok := page.next(); ok || page.lines.Err() != nil {
+			t.Errorf("the stream ends with %v", page.lines.Err())
 		}
 		if err := <-closed; err != nil {
 			t.Errorf("Close returns %v", err)
@@ -149,20 +150,16 @@ func TestCloseEndsStreamsWithoutReset(t *testing.T) {
 
 func TestStreamEndsWithItsSession(t *testing.T) {
 	t.Parallel()
-	clock := testutil.NewClock(time.Unix(1_700_000_000, 0))
-	s, err := New(Options{Addr: "127.0.0.1:0", Access: withToken(adminToken), Log: zerolog.Nop(), Now: clock.Now, Page: func() any { return map[string]int{"n": 1} }})
-	if err != nil {
-		t.Fatal(err)
-	}
-	s.Serve()
-	defer s.Close(context.Background())
-	l := listen(t, s, "Cookie: "+sessionCookie+"="+s.auth.accounts().withToken(adminToken).newSession(adminToken, clock.Now()))
-	if _, ok := l.next(); !ok {
+
+	p := start(t, adminToken)
+	page := p.listen(p.logIn(adminToken))
+	if _, ok := page.next(); !ok {
 		t.Fatal("no state in an open session")
 	}
-	clock.Advance(sessionTTL)
-	s.Publish()
-	if _, ok := l.next(); ok {
+
+	p.clock.Advance(sessionTTL)
+	p.server.Publish()
+	if _, ok := page.next(); ok {
 		t.Error("a state after the end of the session")
 	}
 }

@@ -2,8 +2,8 @@ package admin
 
 import (
 	"encoding/json"
+	"net"
 	"net/http"
-	"net/http/httptest"
 	"os"
 	"regexp"
 	"strings"
@@ -13,75 +13,67 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/node/admin/status"
 	"github.com/go-api-gateway-pro/gateway/node/config"
 )
-
-// stalledClient reads nothing, so a write only ends at its deadline.
-type stalledClient struct {
-	*httptest.ResponseRecorder
-
-	deadline time.Time
-}
-
-func (c *stalledClient) SetWriteDeadline(t time.Time) error { c.deadline = t; return nil }
-
-func (c *stalledClient) Write([]byte) (int, error) {
-	if c.deadline.IsZero() {
-		c.deadline = time.Now().Add(24 * time.Hour)
-	}
-	time.Sleep(time.Until(c.deadline))
-	return 0, http.ErrHandlerTimeout
-}
 
 // A viewer once made a node use 780 MB by requesting 120 lists of 10,000 keys without reading them.
 func TestSlowReaderKeepsFewResponsesInMemory(t *testing.T) {
 	t.Parallel()
-	access := team()
-	var rendered atomic.Int32
-	s := startWith(t, Options{Access: func() *config.AdminAccess { return access }, Cluster: func() any { return rendered.Add(1) }})
 	synctest.Test(t, func(t *testing.T) {
-		s.auth.throttle = newLoginThrottle() // its channels must belong to this bubble
-		get := func(token string) {
-			req := httptest.NewRequest(http.MethodGet, "http://127.0.0.1/cluster", nil)
-			req.Header.Set("Authorization", "Bearer "+token)
-			s.http.Handler.ServeHTTP(&stalledClient{ResponseRecorder: httptest.NewRecorder()}, req)
-		}
+		access := team()
+		var rendered atomic.Int32
+		s := startWith(t, Options{
+			Access:  func() *config.AdminAccess { return access },
+			Cluster: func() status.View { rendered.Add(1); return largeView() },
+		})
+		request := func(token string) net.Conn { return s.begin(someClient, "GET /cluster", "", bearer(token)) }
 		expect := func(when string, want int32) {
-			if synctest.Wait(); rendered.Load() != want {
+			synctest.Wait()
+			if rendered.Load() != want {
 				t.Errorf("%s: got %d responses, want %d", when, rendered.Load(), want)
 			}
 		}
+
 		for range 8 {
-			go get("viewer")
+			request("viewer")
 		}
 		expect("for one user", 4)
-		go get("admin")
+
+		impatient := request("viewer")
+		synctest.Wait()
+		_ = impatient.Close() // gets no response
+
+		request("admin")
 		expect("with another user", 5)
+
 		time.Sleep(time.Minute)
 		expect("after the timeout", 9)
-		time.Sleep(48 * time.Hour) // until all have ended
+
+		time.Sleep(time.Minute)
+		expect("at the end", 9)
 	})
 }
+
+// largeView does not fit into the write buffer of a connection.
+func largeView() status.View { return status.View{Self: strings.Repeat("x", 64<<10)} }
 
 // A client can make its requests wait for many minutes, by not reading the responses before them.
 func TestRemovedUserGetsNoResponseThatHasWaited(t *testing.T) {
 	t.Parallel()
-	var access atomic.Pointer[config.AdminAccess]
-	access.Store(team())
-	s := startWith(t, Options{Access: access.Load, Cluster: func() any { return nil }})
 	synctest.Test(t, func(t *testing.T) {
-		s.auth.throttle = newLoginThrottle() // its channels must belong to this bubble
+		var access atomic.Pointer[config.AdminAccess]
+		access.Store(team())
+		s := startWith(t, Options{Access: access.Load, Cluster: largeView})
 		for range maxResponses {
-			req := httptest.NewRequest(http.MethodGet, "http://127.0.0.1/cluster", nil)
-			req.Header.Set("Authorization", "Bearer operator")
-			go s.http.Handler.ServeHTTP(&stalledClient{ResponseRecorder: httptest.NewRecorder()}, req)
+			s.begin(someClient, "GET /cluster", "", bearer("operator"))
 		}
 		synctest.Wait()
+
 		time.AfterFunc(time.Second, func() { access.Store(&config.AdminAccess{Tokens: team().Tokens[:1]}) })
-		if got := sendFrom(s, "192.0.2.9", "GET /config", "", "Authorization: Bearer operator"); got.Code != http.StatusUnauthorized {
+		if got := s.send("GET /config", "", bearer("operator")); got.Code != http.StatusUnauthorized {
 			t.Errorf("got %d %s, want 401", got.Code, got.Body)
 		}
-		time.Sleep(time.Minute) // until all have ended
 	})
 }
 
@@ -92,17 +84,17 @@ func TestEveryErrorHasTheSameForm(t *testing.T) {
 	s := startWith(t, Options{Access: func() *config.AdminAccess { return access }, Builtin: map[string]http.HandlerFunc{
 		"/docs": func(w http.ResponseWriter, _ *http.Request) { http.Error(w, "broken", http.StatusBadGateway) },
 	}})
-	f := func(s *Server, request, body string, status int, headers ...string) {
+	f := func(s *testPort, request, body string, status int, headers ...string) {
 		t.Helper()
-		got := sendFrom(s, "192.0.2.9", request, body, headers...)
+		got := s.send(request, body, headers...)
 		var problem struct {
 			Status int
 			Errors []check.FieldError
 		}
-		err := json.Unmarshal(got.Body.Bytes(), &problem)
-		if err != nil || got.Code != status || got.Header().Get("Content-Type") != "application/problem+json" ||
+		err := json.Unmarshal([]byte(got.Body), &problem)
+		if err != nil || got.Code != status || got.Header.Get("Content-Type") != "application/problem+json" ||
 			problem.Status != status || len(problem.Errors) == 0 || problem.Errors[0].Text == "" {
-			t.Errorf("%s: got %d %v %s, want %d and a list of errors", request, got.Code, got.Header(), got.Body, status)
+			t.Errorf("%s: got %d %v %s, want %d and a list of errors", request, got.Code, got.Header, got.Body, status)
 		}
 	}
 	const asViewer, asAdmin = "Authorization: Bearer viewer", "Authorization: Bearer admin"

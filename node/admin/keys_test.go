@@ -2,13 +2,14 @@ package admin
 
 import (
 	"net/http"
-	"net/http/httptest"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/rs/zerolog"
+
 	"github.com/go-api-gateway-pro/gateway/auth/apikeys"
+	"github.com/go-api-gateway-pro/gateway/auth/revocation"
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 	"github.com/go-api-gateway-pro/gateway/node/admin/audit"
 )
@@ -18,11 +19,9 @@ func TestNullRemovesAllClaims(t *testing.T) {
 	s := start(t, "token")
 	send := func(method, path, body string, wantClaims int) {
 		t.Helper()
-		req, w := httptest.NewRequest(method, "http://127.0.0.1"+path, strings.NewReader(body)), httptest.NewRecorder()
-		req.Header.Set("Authorization", "Bearer token")
-		s.http.Handler.ServeHTTP(w, req)
-		if keys, _ := s.opts.Keys.Recent(1); w.Code != http.StatusAccepted || len(keys[0].Claims) != wantClaims {
-			t.Errorf("%s: got %d and %+v, want %d claims", body, w.Code, keys, wantClaims)
+		got := s.send(method+" "+path, body, bearer("token"))
+		if keys, _ := s.options.Keys.Recent(1); got.Code != http.StatusAccepted || len(keys[0].Claims) != wantClaims {
+			t.Errorf("%s: got %d and %+v, want %d claims", body, got.Code, keys, wantClaims)
 		}
 	}
 	send("POST", "/keys", `{"name": "shop", "claims": {"plan": "pro", "team": "a"}}`, 2)
@@ -45,8 +44,6 @@ func TestDeletionAsksTheMembersForAnUnknownKey(t *testing.T) {
 		"the node is cut off": {[]string{"a"}, "shop", http.StatusServiceUnavailable},
 	} {
 		t.Run(what, func(t *testing.T) {
-			s := newServer(t, Options{Access: withToken("token")})
-			s.Serve()
 			synctest.Test(t, func(t *testing.T) {
 				groups := map[string]*replicated.Group{}
 				for _, name := range []string{"a", "b"} {
@@ -62,13 +59,12 @@ func TestDeletionAsksTheMembersForAnUnknownKey(t *testing.T) {
 				if _, err := apikeys.New(groups["b"], nil).Add(apikeys.Info{Name: "shop"}); err != nil {
 					t.Fatal(err)
 				}
-				s.opts.Shared, s.opts.Keys = groups["a"], apikeys.New(groups["a"], nil)
-				s.opts.Audit, _ = audit.New(groups["a"], "a", s.opts.Log), audit.New(groups["b"], "b", s.opts.Log)
-				s.opts.IsAlone = func() bool { return false }
-				req, w := httptest.NewRequest("DELETE", "http://127.0.0.1/keys/"+c.name, nil), httptest.NewRecorder()
-				req.Header.Set("Authorization", "Bearer token")
-				if s.http.Handler.ServeHTTP(w, req); w.Code != c.wantCode {
-					t.Errorf("got %d %s, want %d", w.Code, w.Body, c.wantCode)
+				audit.New(groups["b"], "b", zerolog.Nop())
+				revocation.New(groups["b"])
+
+				s := startWith(t, Options{Access: withToken("token"), Shared: groups["a"]})
+				if got := s.send("DELETE /keys/"+c.name, "", bearer("token")); got.Code != c.wantCode {
+					t.Errorf("got %d %s, want %d", got.Code, got.Body, c.wantCode)
 				}
 			})
 		})

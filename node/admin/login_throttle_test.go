@@ -3,10 +3,7 @@ package admin
 import (
 	"fmt"
 	"net/http"
-	"net/http/httptest"
 	"net/netip"
-	"net/url"
-	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -19,13 +16,13 @@ import (
 func TestFailedLoginsAreThrottled(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		d := newTestPort(adminToken)
-		const attacker, attempts = "203.0.113.1:1", 100
+		d := start(t, adminToken)
+		const attacker, attempts = "203.0.113.1", 100
 		other := attacker
 		for i := 2; d.lockFor(other) == d.lockFor(attacker); i++ { // some addresses share a lock
-			other = fmt.Sprintf("203.0.113.%d:1", i)
+			other = fmt.Sprintf("203.0.113.%d", i)
 		}
-		start := time.Now()
+		began := time.Now()
 		var guessing sync.WaitGroup
 		for range attempts {
 			guessing.Go(func() {
@@ -45,25 +42,19 @@ func TestFailedLoginsAreThrottled(t *testing.T) {
 		expect("the operator", other, 0)
 		expect("the operator with the address of the attacker", attacker, attempts*failureDelay)
 		guessing.Wait()
-		if got := time.Since(start); got < (attempts-1)*failureDelay {
+		if got := time.Since(began); got < (attempts-1)*failureDelay {
 			t.Errorf("%d tokens are checked within %v", attempts, got)
 		}
 	})
 }
 
-func (d *testPort) lockFor(from string) chan struct{} {
-	return d.auth.throttle.lockFor(clientAddr(from))
+func (p *testPort) lockFor(from string) chan struct{} {
+	return p.server.auth.throttle.lockFor(netip.MustParseAddr(from))
 }
 
 // login sends a token from an address and returns the status.
-func (d *testPort) login(from, token string) int {
-	req := httptest.NewRequest(http.MethodPost, "http://127.0.0.1:9901/login", strings.NewReader(url.Values{"token": {token}}.Encode()))
-	req.Header.Set("Content-Type", "application/x-www-form-urlencoded")
-	req.Header.Set("Origin", "http://127.0.0.1:9901")
-	req.RemoteAddr = from
-	w := httptest.NewRecorder()
-	d.ServeHTTP(w, req)
-	return w.Code
+func (p *testPort) login(from, token string) int {
+	return p.sendFrom(from, "POST /login", "token="+token, ownOrigin, formType).Code
 }
 
 func TestClientAddr(t *testing.T) {

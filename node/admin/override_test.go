@@ -3,7 +3,6 @@ package admin
 import (
 	"errors"
 	"fmt"
-	"io"
 	"net/http"
 	"strings"
 	"testing"
@@ -11,7 +10,6 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 func TestOverride(t *testing.T) {
@@ -34,26 +32,17 @@ func TestOverride(t *testing.T) {
 	})
 	post := func(body string, status int, want ...string) {
 		t.Helper()
-		req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, "http://"+s.Addr()+"/cluster/breakers", strings.NewReader(body))
-		if err != nil {
-			t.Fatal(err)
-		}
-		req.Header.Set("Authorization", "Bearer "+adminToken)
-		resp, err := testutil.Client.Do(req)
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer resp.Body.Close()
-		text, _ := io.ReadAll(resp.Body)
-		if resp.StatusCode != status {
-			t.Errorf("%s: %d %s, want %d", body, resp.StatusCode, text, status)
+		resp := s.send("POST /cluster/breakers", body, bearer(adminToken))
+		text := resp.Body
+		if resp.Code != status {
+			t.Errorf("%s: %d %s, want %d", body, resp.Code, text, status)
 		}
 		for _, w := range want {
-			if !strings.Contains(string(text), w) {
+			if !strings.Contains(text, w) {
 				t.Errorf("%s: %s, want %s in it", body, text, w)
 			}
 		}
-		if n := strings.Count(string(text), `"field"`); status == http.StatusBadRequest && n != len(want) {
+		if n := strings.Count(text, `"field"`); status == http.StatusBadRequest && n != len(want) {
 			t.Errorf("%s: %d faults, want %d: %s", body, n, len(want), text)
 		}
 	}

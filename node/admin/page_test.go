@@ -19,11 +19,11 @@ func TestPages(t *testing.T) {
 	t.Parallel()
 	reference := regexp.MustCompile(`(?:href|src|action)="([^"]*)"`)
 	imported := regexp.MustCompile(`from "\./([^"]*)"`)
-	d := newTestPort(adminToken)
+	d := start(t, adminToken)
 	there := func(from, file string) {
 		t.Helper()
-		if resp := d.send("GET", pagePath+file, ""); resp.StatusCode != 200 || resp.Header.Get("Content-Type") != contentTypes[path.Ext(file)] {
-			t.Errorf("%s loads %s, which returns %d %q", from, file, resp.StatusCode, resp.Header.Get("Content-Type"))
+		if resp := d.send("GET "+pagePath+file, ""); resp.Code != 200 || resp.Header.Get("Content-Type") != contentTypes[path.Ext(file)] {
+			t.Errorf("%s loads %s, which returns %d %q", from, file, resp.Code, resp.Header.Get("Content-Type"))
 		}
 	}
 	files, err := fs.Glob(pageFiles, "page/*")
@@ -53,28 +53,28 @@ func TestPages(t *testing.T) {
 		}
 	}
 	for _, hidden := range []string{"page.html", "login.html", "nothing.js", "..%2Fauth.go", ""} {
-		if resp := d.send("GET", pagePath+hidden, ""); resp.StatusCode == 200 && resp.Header.Get("Content-Type") == contentTypes[".html"] {
-			t.Errorf("%s%s is a file of the page: %d", pagePath, hidden, resp.StatusCode)
+		if resp := d.send("GET "+pagePath+hidden, ""); resp.Code == 200 && resp.Header.Get("Content-Type") == contentTypes[".html"] {
+			t.Errorf("%s%s is a file of the page: %d", pagePath, hidden, resp.Code)
 		}
 	}
 }
 
 func TestPageRequiresTheToken(t *testing.T) {
 	t.Parallel()
-	f := func(s *Server, want int, contains string) {
+	f := func(s *testPort, want int, contains string) {
 		t.Helper()
 		t.Run(testutil.CaseName(contains), func(t *testing.T) {
 			t.Helper()
-			resp, body := get(t, s, "/", "")
-			if resp.StatusCode != want || !strings.Contains(body, contains) {
-				t.Errorf("%d %.80q, want %d with %q", resp.StatusCode, body, want, contains)
+			resp := s.send("GET /", "")
+			if resp.Code != want || !strings.Contains(resp.Body, contains) {
+				t.Errorf("%d %.80q, want %d with %q", resp.Code, resp.Body, want, contains)
 			}
 		})
 	}
 	f(start(t, ""), 200, "<h1>Gateway cluster</h1>")
 	f(start(t, adminToken), 401, "admin token required")
-	if resp, _ := get(t, start(t, adminToken), "/events", ""); resp.StatusCode != http.StatusUnauthorized {
-		t.Errorf("events without a token: %d", resp.StatusCode)
+	if resp := start(t, adminToken).send("GET /events", ""); resp.Code != http.StatusUnauthorized {
+		t.Errorf("events without a token: %d", resp.Code)
 	}
 }
 
@@ -89,7 +89,7 @@ func TestViewerGetsNoSettingsOfRoutes(t *testing.T) {
 	})
 	for role, want := range map[string]string{"viewer": `"settings": false`, "operator": `"settings": true`} {
 		t.Run(role, func(t *testing.T) {
-			if got := sendFrom(s, "192.0.2.9", "GET /routes/0", "", "Authorization: Bearer "+role).Body.String(); !strings.Contains(got, want) {
+			if got := s.send("GET /routes/0", "", "Authorization: Bearer "+role).Body; !strings.Contains(got, want) {
 				t.Errorf("%s gets the settings: %q, want %q", role, got, want)
 			}
 		})

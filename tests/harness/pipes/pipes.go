@@ -4,6 +4,7 @@ package pipes
 import (
 	"context"
 	"net"
+	"net/netip"
 	"sync"
 )
 
@@ -20,6 +21,25 @@ func Listen() *Listener { return &Listener{conns: make(chan net.Conn), closed: m
 // Dial connects to the listener, whatever the address is.
 func (l *Listener) Dial(context.Context, string, string) (net.Conn, error) {
 	client, server := net.Pipe()
+	return l.connect(client, server)
+}
+
+// DialFrom connects to the listener, which sees a client with this ip:port.
+func (l *Listener) DialFrom(addr netip.AddrPort) (net.Conn, error) {
+	client, server := net.Pipe()
+	return l.connect(client, addressedConn{server, net.TCPAddrFromAddrPort(addr)})
+}
+
+type addressedConn struct {
+	net.Conn
+
+	remote net.Addr
+}
+
+// RemoteAddr implements [net.Conn].
+func (c addressedConn) RemoteAddr() net.Addr { return c.remote }
+
+func (l *Listener) connect(client, server net.Conn) (net.Conn, error) {
 	select {
 	case l.conns <- server:
 		return client, nil

@@ -1,0 +1,211 @@
+package admin
+
+import (
+	"bufio"
+	"context"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/netip"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/rs/zerolog"
+	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/auth"
+	"github.com/go-api-gateway-pro/gateway/auth/apikeys"
+	"github.com/go-api-gateway-pro/gateway/auth/revocation"
+	"github.com/go-api-gateway-pro/gateway/internal/replicated"
+	"github.com/go-api-gateway-pro/gateway/internal/secret"
+	"github.com/go-api-gateway-pro/gateway/node/admin/audit"
+	"github.com/go-api-gateway-pro/gateway/node/admin/status"
+	"github.com/go-api-gateway-pro/gateway/node/config"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/limits"
+	"github.com/go-api-gateway-pro/gateway/node/pipeline/refusal"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/pipes"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+)
+
+func TestMain(m *testing.M) {
+	new(fasthttp.ResponseHeader).Header() // starts the goroutine that updates the Date header outside of any bubble
+	os.Exit(m.Run())
+}
+
+const (
+	adminToken = "a-token-for-the-test"
+	otherToken = "another-token-for-the-test"
+	ownOrigin  = "Origin: http://127.0.0.1:9901"
+	formType   = "Content-Type: application/x-www-form-urlencoded"
+	someClient = "192.0.2.9"
+)
+
+func withToken(token string) func() *config.AdminAccess {
+	access := &config.AdminAccess{Token: secret.String(token)}
+	return func() *config.AdminAccess { return access }
+}
+
+// testPort is an admin port that tests reach by HTTP over in-memory connections. So a client can have any address, a
+// client that does not read blocks the server at once, and a test can run in virtual time.
+type testPort struct {
+	t       *testing.T
+	server  *Server
+	network *pipes.Listener
+	options Options
+	clock   *testutil.Clock
+	logs    testutil.Buffer
+}
+
+func start(t *testing.T, token string) *testPort {
+	t.Helper()
+	return startWith(t, Options{Access: withToken(token)})
+}
+
+// startWith serves a port until the test ends. It fills in the options that are missing.
+func startWith(t *testing.T, o Options) *testPort {
+	t.Helper()
+
+	p := &testPort{t: t, network: pipes.Listen(), clock: testutil.NewRunningClock()}
+	o.Listener = p.network
+	o.AllowedHosts = []string{"gateway.internal", "gateway.example"}
+	o.Log = zerolog.New(&p.logs)
+	o.Now = p.clock.Now
+	p.options = withDefaults(o)
+
+	p.server = New(p.options)
+	p.server.Serve()
+	t.Cleanup(func() {
+		if err := p.server.Close(context.Background()); err != nil {
+			t.Error(err)
+		}
+	})
+
+	return p
+}
+
+func withDefaults(o Options) Options {
+	started := make(chan struct{})
+	close(started)
+	o.Started = started
+
+	o.Config = func() map[string]any { return map[string]any{"routes": 2} }
+	o.Refusals = func() []refusal.Refusal { return nil }
+	o.IsAPIKey = func(string) bool { return false }
+	o.Running = func() *config.Config { return &config.Config{JWT: auth.Issuers{{Secret: secret.List{"secret"}}}} }
+
+	if o.Access == nil {
+		o.Access = withToken("")
+	}
+	if o.Cluster == nil {
+		o.Cluster = func() status.View { return status.View{Self: "me"} }
+	}
+	if o.Page == nil {
+		o.Page = func() status.View { return status.View{Self: "me"} }
+	}
+	if o.FindLimit == nil {
+		o.FindLimit = func(string, string) (limits.Lookup, error) { return limits.Lookup{}, limits.ErrUnknownLimit }
+	}
+	if o.RouteDetail == nil {
+		o.RouteDetail = func(int, bool) (status.RouteDetail, bool) { return status.RouteDetail{}, false }
+	}
+
+	o.IsAlone = func() bool { return false }
+	if o.Shared == nil {
+		o.Shared = replicated.NewGroup(replicated.Options{Now: o.Now})
+		o.IsAlone = func() bool { return true }
+	}
+	o.Keys = apikeys.New(o.Shared, nil)
+	o.Audit = audit.New(o.Shared, "me", o.Log)
+	o.Revoked = revocation.New(o.Shared)
+
+	return o
+}
+
+// connect opens a connection from an IP address until the test ends.
+func (p *testPort) connect(from string) net.Conn {
+	conn, err := p.network.DialFrom(netip.AddrPortFrom(netip.MustParseAddr(from), 4711))
+	if err != nil {
+		p.t.Fatal(err)
+	}
+	p.t.Cleanup(func() { _ = conn.Close() })
+
+	return conn
+}
+
+// format returns the bytes of a request such as "GET /keys". Headers are "Name: value".
+func format(request, body string, headers ...string) string {
+	lines := strings.Join(append([]string{request + " HTTP/1.1"}, headers...), "\r\n")
+	if !strings.Contains(lines, "\nHost:") {
+		lines += "\r\nHost: 127.0.0.1:9901"
+	}
+	if body != "" && !strings.Contains(lines, "\nTransfer-Encoding:") {
+		lines += fmt.Sprint("\r\nContent-Length: ", len(body))
+	}
+
+	return lines + "\r\n\r\n" + body
+}
+
+// begin sends a request on a new connection, and does not read the response.
+func (p *testPort) begin(from, request, body string, headers ...string) net.Conn {
+	conn := p.connect(from)
+	go func() { _, _ = io.WriteString(conn, format(request, body, headers...)) }() // the response may come first
+
+	return conn
+}
+
+// receiveHeader reads the response to a request up to its body.
+func (p *testPort) receiveHeader(conn net.Conn, request string) *http.Response {
+	method, _, _ := strings.Cut(request, " ")
+	resp, err := http.ReadResponse(bufio.NewReader(conn), &http.Request{Method: method})
+	if err != nil {
+		p.t.Errorf("%s: %v", request, err)
+		return &http.Response{Body: http.NoBody}
+	}
+
+	return resp
+}
+
+// response has been read completely.
+type response struct {
+	Code    int
+	Header  http.Header
+	Cookies []*http.Cookie
+	Body    string
+}
+
+// receive reads the response to a request, and closes the connection.
+func (p *testPort) receive(conn net.Conn, request string) response {
+	defer conn.Close()
+
+	resp := p.receiveHeader(conn, request)
+	body, err := io.ReadAll(resp.Body)
+	if err != nil {
+		p.t.Errorf("%s: %v", request, err)
+	}
+
+	return response{Code: resp.StatusCode, Header: resp.Header, Cookies: resp.Cookies(), Body: string(body)}
+}
+
+func (p *testPort) sendFrom(from, request, body string, headers ...string) response {
+	return p.receive(p.begin(from, request, body, headers...), request)
+}
+
+func (p *testPort) send(request, body string, headers ...string) response {
+	return p.sendFrom(someClient, request, body, headers...)
+}
+
+// logIn returns the Cookie header of a new session.
+func (p *testPort) logIn(token string) string {
+	p.t.Helper()
+
+	resp := p.send("POST /login", "token="+token, ownOrigin, formType)
+	if resp.Code != http.StatusSeeOther || len(resp.Cookies) != 1 {
+		p.t.Fatalf("the login answers %d with the cookies %v", resp.Code, resp.Cookies)
+	}
+
+	return "Cookie: " + sessionCookie + "=" + resp.Cookies[0].Value
+}
+
+func bearer(token string) string { return "Authorization: Bearer " + token }
