@@ -187,7 +187,7 @@ func TestLayersOfThePipeline(t *testing.T) {
 func TestOneOwnerPerLibrary(t *testing.T) {
 	t.Parallel()
 	owners := map[string][]string{
-		"github.com/gofiber/fiber":                                {"node/pipeline/middleware", "node/gateway", "cmd/demo", "cmd/custom-gateway"}, // the commands are examples
+		"github.com/gofiber/fiber":                                {"node/admin", "node/pipeline", "node/gateway", "cmd"}, // commands register middleware
 		"github.com/valyala/fasthttp":                             {"proxy", "node", "internal/header"},
 		"github.com/hashicorp/memberlist":                         {"cluster"},
 		"github.com/redis/go-redis":                               {"internal/redisclient", "limiter"}, // the limiter runs its script

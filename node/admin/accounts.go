@@ -2,8 +2,9 @@ package admin
 
 import (
 	"crypto/sha256"
-	"net/http"
 	"net/netip"
+
+	"github.com/gofiber/fiber/v3"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/auth/clientip"
@@ -81,31 +82,26 @@ func (a *accounts) withToken(token string) *tokenAccount {
 
 // namedByProxy returns the user that a trusted proxy names, if there is one. Accounts with a token do not count here.
 // Otherwise, somebody who can choose a user name at the identity provider could impersonate a script's account.
-func (a *accounts) namedByProxy(r *http.Request) (u user, found bool) {
-	names := r.Header.Values(a.UserHeader)
-	if len(names) == 0 || !a.proxies.IsTrustedProxy(peerAddr(r)) {
+func (a *accounts) namedByProxy(sent credentials) (u user, found bool) {
+	names := sent.header.PeekAll(a.UserHeader)
+	if len(names) == 0 || !a.proxies.IsTrustedProxy(sent.conn.peer.Addr()) {
 		return user{}, false
 	}
-	if len(names) > 1 || !config.IsAccountName(names[0]) { // the proxy may have kept a value that the client sent
+
+	name := string(names[0])
+	if len(names) > 1 || !config.IsAccountName(name) { // the proxy may have kept a value that the client sent
 		return user{}, true
 	}
-	role, isListed := a.roles[names[0]]
+
+	role, isListed := a.roles[name]
 	if !isListed {
 		role = a.roles[config.Everybody]
 	}
-	return user{Name: names[0], Role: role, Method: authProxy}, true
+
+	return user{Name: name, Role: role, Method: authProxy}, true
 }
 
 // clientIP returns the address of a client behind the trusted proxies.
-func (a *accounts) clientIP(r *http.Request) netip.Addr {
-	var lines [][]byte
-	for _, line := range r.Header.Values("X-Forwarded-For") {
-		lines = append(lines, []byte(line))
-	}
-	return a.proxies.ClientIP(peerAddr(r), lines)
-}
-
-func peerAddr(r *http.Request) netip.Addr {
-	peer, _ := netip.ParseAddrPort(r.RemoteAddr) // package net has written it
-	return peer.Addr()
+func (a *accounts) clientIP(sent credentials) netip.Addr {
+	return a.proxies.ClientIP(sent.conn.peer.Addr(), sent.header.PeekAll(fiber.HeaderXForwardedFor))
 }

@@ -44,7 +44,7 @@ func TestLogin(t *testing.T) {
 	f(401, "", ownOrigin)
 	f(401, otherToken, ownOrigin)
 	f(401, adminToken+"x", ownOrigin)
-	f(401, adminToken+strings.Repeat("x", maxLoginBytes), ownOrigin)
+	f(401, adminToken+strings.Repeat("x", maxBodyBytes), ownOrigin)
 	f(403, adminToken, "Origin: https://evil.example")
 	f(403, adminToken, "Origin: null")
 	f(403, adminToken, "X-No-Origin: 1")

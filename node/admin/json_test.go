@@ -4,13 +4,13 @@ import (
 	"encoding/json"
 	"net"
 	"net/http"
-	"os"
-	"regexp"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/gofiber/fiber/v3"
 
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/node/admin/status"
@@ -77,12 +77,11 @@ func TestRemovedUserGetsNoResponseThatHasWaited(t *testing.T) {
 	})
 }
 
-// The source is read because a ServeMux cannot list its patterns.
 func TestEveryErrorHasTheSameForm(t *testing.T) {
 	t.Parallel()
 	access := team()
-	s := startWith(t, Options{Access: func() *config.AdminAccess { return access }, Builtin: map[string]http.HandlerFunc{
-		"/docs": func(w http.ResponseWriter, _ *http.Request) { http.Error(w, "broken", http.StatusBadGateway) },
+	s := startWith(t, Options{Access: func() *config.AdminAccess { return access }, Builtin: map[string]fiber.Handler{
+		"/metrics": func(fiber.Ctx) error { return fiber.ErrBadGateway },
 	}})
 	f := func(s *testPort, request, body string, status int, headers ...string) {
 		t.Helper()
@@ -98,20 +97,19 @@ func TestEveryErrorHasTheSameForm(t *testing.T) {
 		}
 	}
 	const asViewer, asAdmin = "Authorization: Bearer viewer", "Authorization: Bearer admin"
-	source, err := os.ReadFile("admin.go")
-	endpoints := regexp.MustCompile(`handle\(config\.Role(\w+), "([A-Z]+) (/\S*)"`).FindAllStringSubmatch(string(source), -1)
-	if err != nil || len(endpoints) == 0 {
-		t.Fatalf("found no endpoints: %v", err)
-	}
-	for _, endpoint := range endpoints {
-		role, method, path := endpoint[1], endpoint[2], strings.TrimSuffix(endpoint[3], "{$}")
-		request := method + " " + path
+	for pattern, role := range neededRoles {
+		if role == public {
+			continue
+		}
+
+		request := exampleOf(pattern)
+		method, path, _ := strings.Cut(request, " ")
 		f(s, request, "", http.StatusUnauthorized)
 		f(s, "PUT "+path, "", http.StatusMethodNotAllowed, asAdmin)
-		if role != "Viewer" {
+		if role != config.RoleViewer {
 			f(s, request, "", http.StatusForbidden, asViewer)
 		}
-		if method != http.MethodGet && path != "/logout" && request != "DELETE /keys/{name}" {
+		if method != http.MethodGet && path != "/logout" && pattern != "DELETE /keys/:name" {
 			f(s, request, "{", http.StatusBadRequest, asAdmin)
 		}
 	}
@@ -119,7 +117,7 @@ func TestEveryErrorHasTheSameForm(t *testing.T) {
 		f(s, "GET "+path, "", http.StatusNotFound, asAdmin)
 	}
 	f(s, "GET /debug/pprof/trace?seconds=61", "", http.StatusBadRequest, asAdmin)
-	f(s, "GET /docs", "", http.StatusBadGateway, asAdmin)
+	f(s, "GET /metrics", "", http.StatusBadGateway, asAdmin)
 	f(s, "POST /login", "", http.StatusForbidden)
 	f(start(t, ""), "POST /keys", "{}", http.StatusForbidden)
 }

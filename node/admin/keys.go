@@ -1,14 +1,14 @@
 package admin
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"net/http"
 	"strconv"
 	"time"
+
+	"github.com/gofiber/fiber/v3"
 
 	"github.com/go-api-gateway-pro/gateway/auth/apikeys"
 	"github.com/go-api-gateway-pro/gateway/internal/check"
@@ -30,6 +30,18 @@ type NewKey struct {
 	apikeys.Info
 }
 
+// newKeyResponse adds the receipt to a [NewKey].
+type newKeyResponse struct {
+	NewKey
+	replicated.Receipt
+}
+
+// keyResponse is the response of PATCH and DELETE /keys/NAME.
+type keyResponse struct {
+	apikeys.Info
+	replicated.Receipt
+}
+
 // KeyPage is the response of GET /keys.
 type KeyPage struct {
 	Keys []apikeys.Listed `json:"keys"`
@@ -44,51 +56,50 @@ const (
 )
 
 // listKeys responds to GET /keys?after=NAME&limit=N.
-func (s *Server) listKeys(w http.ResponseWriter, r *http.Request) {
-	query := r.URL.Query()
-	limit, err := strconv.Atoi(cmp.Or(query.Get("limit"), strconv.Itoa(maxKeysPerPage)))
+func (s *Server) listKeys(c fiber.Ctx) error {
+	text := c.Query("limit", strconv.Itoa(maxKeysPerPage))
+	limit, err := strconv.Atoi(text)
 	if err != nil || limit < 1 || limit > maxKeysPerPage {
-		writeError(w, http.StatusBadRequest, check.Errorf("limit", "must be from 1 to %d, got %.20q", maxKeysPerPage, query.Get("limit")))
-		return
+		return withStatus(fiber.StatusBadRequest,
+			check.Errorf("limit", "must be from 1 to %d, got %.20q", maxKeysPerPage, text))
 	}
-	s.serveJSON(func() any {
-		keys, next := s.opts.Keys.List(r.Context(), query.Get("after"), limit)
-		return KeyPage{keys, next}
-	})(w, r)
+
+	keys, next := s.opts.Keys.List(c.Context(), c.Query("after"), limit)
+
+	return sendJSON(c, fiber.StatusOK, KeyPage{keys, next})
 }
 
 // addKey responds to POST /keys.
-func (s *Server) addKey(w http.ResponseWriter, r *http.Request) {
+func (s *Server) addKey(c fiber.Ctx) error {
 	var request KeyRequest
-	if !readJSON(w, r, &request, `{"name": "shop", "scope": "orders:read", "claims": {"plan": "pro"}, "expires_at": "2030-01-31T00:00:00Z"}`) {
-		return
+	if err := readJSON(c, &request, `{"name": "shop", "scope": "orders:read", "claims": {"plan": "pro"}, "expires_at": "2030-01-31T00:00:00Z"}`); err != nil {
+		return err
 	}
 	if err := s.opts.Running().CheckClaims(request.Claims); err != nil {
-		rejectKey(w, request.Name, err)
-		return
+		return rejectKey(request.Name, err)
 	}
 	info := apikeys.Info{
 		Name: request.Name, Scope: request.Scope, Claims: request.Claims, ExpiresAt: request.ExpiresAt.UTC(),
-		CreatedAt: s.opts.Now().UTC().Truncate(time.Second), CreatedBy: userOf(r).Name,
+		CreatedAt: s.opts.Now().UTC().Truncate(time.Second), CreatedBy: userOf(c).Name,
 	}
 	isDurable := false
 	added, err := s.opts.Keys.Add(info)
 	if errors.Is(err, apikeys.ErrExists) { // another node may have deleted it
-		stale := s.refresh(r)
+		stale := s.refresh(c)
 		added, err = s.opts.Keys.Add(info)
 		err = doubtRefusal(err, stale)
 	}
 	if err == nil {
-		isDurable, err = s.commitSecret(r, added)
+		isDurable, err = s.commitSecret(c, added)
 	}
 	if err != nil {
-		rejectKey(w, info.Name, err)
-		return
+		return rejectKey(info.Name, err)
 	}
 	event := audit.Event{Action: "add_key", Subject: info.Name, Old: "none", New: describeKey(info)}
-	receipt := s.record(r, event, added.Changes...)
+	receipt := s.record(c, event, added.Changes...)
 	receipt.Durable = isDurable // durability of the key, regardless of the audit event
-	s.writeReceipt(w, http.StatusCreated, NewKey{added.Key, added.Info}, receipt)
+
+	return sendJSON(c, statusOf(receipt, fiber.StatusCreated), newKeyResponse{NewKey{added.Key, added.Info}, receipt})
 }
 
 var errNotDurable = errors.New("the key cannot be stored in Redis or, without Redis, on another node; " +
@@ -96,8 +107,8 @@ var errNotDurable = errors.New("the key cannot be stored in Redis or, without Re
 
 // commitSecret discards a new secret if it is not durable, so that nobody is given one that stops working. A single
 // node without Redis has no durable storage, so it keeps the secret.
-func (s *Server) commitSecret(r *http.Request, added apikeys.NewSecret) (isDurable bool, err error) {
-	isDurable = s.opts.Shared.Commit(context.WithoutCancel(r.Context()), added.Changes...).Durable
+func (s *Server) commitSecret(c fiber.Ctx, added apikeys.NewSecret) (isDurable bool, err error) {
+	isDurable = s.opts.Shared.Commit(context.WithoutCancel(c.Context()), added.Changes...).Durable
 	if isDurable || s.opts.IsAlone() {
 		return isDurable, nil
 	}
@@ -107,36 +118,42 @@ func (s *Server) commitSecret(r *http.Request, added apikeys.NewSecret) (isDurab
 
 // updateKey responds to PATCH /keys/NAME. The body is a JSON merge patch (RFC 7396): null removes a claim, all claims
 // or the expiry.
-func (s *Server) updateKey(w http.ResponseWriter, r *http.Request) {
+func (s *Server) updateKey(c fiber.Ctx) error {
+	name, err := pathParam(c, "name")
+	if err != nil {
+		return err
+	}
+
 	var request struct {
 		Scope     nullable[string]             `json:"scope"`
 		Claims    nullable[map[string]*string] `json:"claims"`
 		ExpiresAt nullable[time.Time]          `json:"expires_at"`
 	}
-	if !readJSON(w, r, &request, `{"scope": "orders:read", "claims": {"plan": "pro", "team": null}, "expires_at": "2030-01-31T00:00:00Z"}`) {
-		return
+	if err := readJSON(c, &request, `{"scope": "orders:read", "claims": {"plan": "pro", "team": null}, "expires_at": "2030-01-31T00:00:00Z"}`); err != nil {
+		return err
 	}
-	name, patch := r.PathValue("name"), apikeys.Patch{Scope: request.Scope.value, ExpiresAt: request.ExpiresAt.value}
+
+	patch := apikeys.Patch{Scope: request.Scope.value, ExpiresAt: request.ExpiresAt.value}
 	if claims := request.Claims.value; claims != nil {
 		patch.Claims, patch.RemovesClaims = *claims, *claims == nil
 	}
 	if err := s.opts.Running().CheckClaims(patch.NewClaims()); err != nil {
-		rejectKey(w, name, err)
-		return
+		return rejectKey(name, err)
 	}
 
 	patch.ReceivedAt = s.opts.Now()
-	stale := s.refresh(r)
+	stale := s.refresh(c)
 
 	was, is, changes, err := s.opts.Keys.Update(name, patch)
 	if err != nil {
-		rejectKey(w, name, doubtRefusal(err, stale))
-		return
+		return rejectKey(name, doubtRefusal(err, stale))
 	}
 
 	event := audit.Event{Action: "update_key", Subject: name, Old: describeKey(was), New: describeKey(is)}
-	receipt := s.record(r, event, changes...)
-	s.writeKeyReceipt(w, name, is, doubtReceipt(receipt, stale))
+	receipt := s.record(c, event, changes...)
+	receipt = s.warnIfConfigured(name, doubtReceipt(receipt, stale))
+
+	return sendJSON(c, statusOf(receipt, fiber.StatusOK), keyResponse{is, receipt})
 }
 
 // nullable is a field of JSON whose value is nil if it is absent, and zero if it is null.
@@ -149,46 +166,54 @@ func (n *nullable[T]) UnmarshalJSON(text []byte) error {
 }
 
 // rotateKey responds to POST /keys/NAME/rotate. The old secrets only get their expiry once the new one is durable.
-func (s *Server) rotateKey(w http.ResponseWriter, r *http.Request) {
+func (s *Server) rotateKey(c fiber.Ctx) error {
+	name, err := pathParam(c, "name")
+	if err != nil {
+		return err
+	}
+
 	var request struct {
 		OverlapS *int64 `json:"overlap_s"`
 	}
-	if !readJSON(w, r, &request, `{"overlap_s": 3600}`) {
-		return
+	if err := readJSON(c, &request, `{"overlap_s": 3600}`); err != nil {
+		return err
 	}
 	if most := int64(maxOverlap.Seconds()); request.OverlapS == nil || *request.OverlapS < 0 || *request.OverlapS > most {
 		got, _ := json.Marshal(request.OverlapS)
-		writeError(w, http.StatusBadRequest, check.Errorf("overlap_s", "must be from 0 to %d, got %s", most, got))
-		return
+		return withStatus(fiber.StatusBadRequest, check.Errorf("overlap_s", "must be from 0 to %d, got %s", most, got))
 	}
-	name, oldUntil := r.PathValue("name"), s.opts.Now().UTC().Add(time.Duration(*request.OverlapS)*time.Second).Truncate(time.Second)
+	oldUntil := s.opts.Now().UTC().Add(time.Duration(*request.OverlapS) * time.Second).Truncate(time.Second)
 
-	stale := s.refresh(r)
+	stale := s.refresh(c)
 	if stale != nil { // the new secret might belong to a key that was deleted
-		rejectKey(w, name, stale)
-		return
+		return rejectKey(name, stale)
 	}
 
 	added, err := s.opts.Keys.Rotate(name)
 	if err == nil {
-		_, err = s.commitSecret(r, added)
+		_, err = s.commitSecret(c, added)
 	}
 	var changes []replicated.Change
 	if err == nil {
 		changes, err = added.EndOthers(oldUntil)
 	}
 	if err != nil {
-		rejectKey(w, name, err)
-		return
+		return rejectKey(name, err)
 	}
 	event := audit.Event{Action: "rotate_key", Subject: name, Old: "valid until " + oldUntil.Format(time.RFC3339), New: "a new secret"}
-	s.writeKeyReceipt(w, name, NewKey{added.Key, added.Info}, s.record(r, event, changes...))
+	receipt := s.warnIfConfigured(name, s.record(c, event, changes...))
+
+	return sendJSON(c, statusOf(receipt, fiber.StatusOK), newKeyResponse{NewKey{added.Key, added.Info}, receipt})
 }
 
 // deleteKey responds to DELETE /keys/NAME.
-func (s *Server) deleteKey(w http.ResponseWriter, r *http.Request) {
-	name := r.PathValue("name")
-	stale := s.refresh(r)
+func (s *Server) deleteKey(c fiber.Ctx) error {
+	name, err := pathParam(c, "name")
+	if err != nil {
+		return err
+	}
+
+	stale := s.refresh(c)
 	wasLoaded := s.opts.Keys.IsLoaded()
 
 	was, changes, err := s.opts.Keys.Delete(name)
@@ -201,41 +226,43 @@ func (s *Server) deleteKey(w http.ResponseWriter, r *http.Request) {
 		err = nil
 	}
 	if err != nil {
-		rejectKey(w, name, doubtRefusal(err, stale))
-		return
+		return rejectKey(name, doubtRefusal(err, stale))
 	}
 
 	event := audit.Event{Action: "delete_key", Subject: name, Old: describeKey(was), New: "none"}
-	receipt := s.record(r, event, changes...)
+	receipt := s.record(c, event, changes...)
 	receipt = doubtReceipt(receipt, stale)
 	receipt.Durable = receipt.Durable && wasLoaded // otherwise, nobody has checked that it hits the key
 	if !receipt.Durable && !s.opts.IsAlone() {
 		s.pendingDeletions.Store(name, changes)
 	}
-	s.writeKeyReceipt(w, name, was, receipt)
+	receipt = s.warnIfConfigured(name, receipt)
+
+	return sendJSON(c, statusOf(receipt, fiber.StatusOK), keyResponse{was, receipt})
 }
 
-// writeKeyReceipt responds to the change of a stored key. A reload may have added another key with its name.
-func (s *Server) writeKeyReceipt(w http.ResponseWriter, name string, body any, receipt replicated.Receipt) {
+// warnIfConfigured warns if a reload has added a key with the name of the stored key that was changed.
+func (s *Server) warnIfConfigured(name string, receipt replicated.Receipt) replicated.Receipt {
 	if receipt.Warning == "" && s.opts.Keys.IsConfigured(name) {
 		receipt.Warning = fmt.Sprintf("the configuration also has an API key %q, which is unchanged", name)
 	}
 
-	s.writeReceipt(w, http.StatusOK, body, receipt)
+	return receipt
 }
 
-func rejectKey(w http.ResponseWriter, name string, err error) {
+// rejectKey gives an error about a key its status.
+func rejectKey(name string, err error) error {
 	switch {
 	case errors.Is(err, apikeys.ErrExists):
-		writeError(w, http.StatusConflict, fmt.Errorf("API key %q already exists", name))
+		return withStatus(fiber.StatusConflict, fmt.Errorf("API key %q already exists", name))
 	case errors.Is(err, apikeys.ErrNotFound):
-		writeError(w, http.StatusNotFound, fmt.Errorf("no API key %q", name))
+		return withStatus(fiber.StatusNotFound, fmt.Errorf("no API key %q", name))
 	case errors.Is(err, apikeys.ErrTooMany), errors.Is(err, apikeys.ErrInConfig), errors.Is(err, apikeys.ErrExpired):
-		writeError(w, http.StatusConflict, err)
+		return withStatus(fiber.StatusConflict, err)
 	case errors.Is(err, apikeys.ErrNotLoaded), errors.Is(err, errNotDurable), errors.Is(err, errNotCurrent):
-		writeError(w, http.StatusServiceUnavailable, err)
+		return withStatus(fiber.StatusServiceUnavailable, err)
 	default:
-		writeError(w, http.StatusBadRequest, err)
+		return withStatus(fiber.StatusBadRequest, err)
 	}
 }
 

@@ -4,8 +4,9 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"net/http"
 	"strings"
+
+	"github.com/gofiber/fiber/v3"
 
 	"github.com/go-api-gateway-pro/gateway/auth/revocation"
 	"github.com/go-api-gateway-pro/gateway/internal/check"
@@ -17,51 +18,63 @@ import (
 // maxRefund is the largest number of tokens that can be refunded at once. It equals the largest quota.
 const maxRefund = 100_000_000_000
 
+// usageResponse is the response of GET and POST /limits/NAME.
+type usageResponse struct {
+	Capacity  *int   `json:"capacity,omitempty"` // nil if it depends on the caller
+	Key       string `json:"key"`
+	Limit     string `json:"limit"`
+	Remaining *int   `json:"remaining,omitempty"`
+	ResetS    int    `json:"reset_s"`
+	Used      int    `json:"used"`
+	Warning   string `json:"warning,omitempty"`
+}
+
 // limit responds to GET /limits/NAME?key=KEY. POST refunds tokens first.
-func (s *Server) limit(w http.ResponseWriter, r *http.Request) {
+func (s *Server) limit(c fiber.Ctx) error {
 	var request struct {
 		Return int `json:"return"`
 	}
-	if r.Method == http.MethodPost {
-		if !readJSON(w, r, &request, `{"return": 500}`) {
-			return
+	if c.Method() == fiber.MethodPost {
+		if err := readJSON(c, &request, `{"return": 500}`); err != nil {
+			return err
 		}
 		if err := check.Between("return", request.Return, 1, maxRefund); err != nil {
-			writeError(w, http.StatusBadRequest, err)
-			return
+			return withStatus(fiber.StatusBadRequest, err)
 		}
 	}
-	name, key := r.PathValue("name"), r.URL.Query().Get("key")
+
+	name, err := pathParam(c, "name")
+	if err != nil {
+		return err
+	}
+
+	key := c.Query("key")
 	found, err := s.opts.FindLimit(name, key)
 	switch {
 	case errors.Is(err, limits.ErrUnknownLimit):
-		writeError(w, http.StatusNotFound, err)
-		return
+		return withStatus(fiber.StatusNotFound, err)
 	case err != nil:
-		writeError(w, http.StatusBadRequest, err)
-		return
+		return withStatus(fiber.StatusBadRequest, err)
 	case request.Return > 0 && found.Bucket.Limit.Kind == limiter.Concurrency:
-		writeError(w, http.StatusBadRequest,
+		return withStatus(fiber.StatusBadRequest,
 			fmt.Errorf("%q counts requests in progress, which cannot be refunded", name))
-		return
 	}
 
 	state, err := s.opts.Refund(found.Bucket, 0)
 	if err != nil {
-		writeError(w, http.StatusServiceUnavailable, err)
-		return
+		return withStatus(fiber.StatusServiceUnavailable, err)
 	}
 
-	usage := map[string]any{"limit": name, "key": key}
+	usage := usageResponse{Limit: name, Key: key}
 	warning := s.explainUnused(found)
 	if state.Used == 0 && warning != "" {
-		usage["warning"] = warning
+		usage.Warning = warning
 	}
 
 	// Another capacity than the configured one shows that this node knows the caller's rate.
 	mayBeScaled := found.HasOwnRates && state.Capacity == found.Bucket.Limit.Capacity
 	if state.Used > 0 && mayBeScaled {
-		usage["warning"] = fmt.Sprintf("the numbers are shares of the configured burst of %d; "+
+		usage.Warning = fmt.Sprintf("the numbers are shares of the configured burst of %d; "+
 			"if number_from gives this caller another one, each stands for more or fewer requests", state.Capacity)
 	}
 
@@ -76,28 +89,27 @@ func (s *Server) limit(w http.ResponseWriter, r *http.Request) {
 		state, err = s.opts.Refund(found.Bucket, tokens)
 		if errors.Is(err, limiter.ErrRefundUnconfirmed) {
 			event.New = fmt.Sprintf("unknown, a refund of %d was not confirmed", tokens)
-			s.record(r, event)
+			s.record(c, event)
 		}
 		if err != nil {
-			writeError(w, http.StatusServiceUnavailable, err)
-			return
+			return withStatus(fiber.StatusServiceUnavailable, err)
 		}
 
 		event.New = fmt.Sprintf("%d used, %d refunded", state.Used, tokens)
 		if mayBeScaled {
 			event.New += fmt.Sprintf(", as shares of %d", state.Capacity)
 		}
-		s.record(r, event)
+		s.record(c, event)
 	}
 
-	usage["used"] = state.Used
-	usage["reset_s"] = int(math.Ceil(state.ResetAfter.Seconds()))
+	usage.Used = state.Used
+	usage.ResetS = int(math.Ceil(state.ResetAfter.Seconds()))
 	if !found.VariesByCaller { // only the caller's token has the plan and the claims
-		usage["capacity"] = state.Capacity
-		usage["remaining"] = state.Remaining
+		usage.Capacity = &state.Capacity
+		usage.Remaining = &state.Remaining
 	}
 
-	s.writeJSON(w, http.StatusOK, usage)
+	return sendJSON(c, fiber.StatusOK, usage)
 }
 
 // explainUnused says why an unused bucket is probably not the one that was meant, or returns "". That is no error,

@@ -2,7 +2,6 @@ package admin
 
 import (
 	"hash/maphash"
-	"net/http"
 	"net/netip"
 	"time"
 
@@ -34,11 +33,11 @@ func (t *loginThrottle) lockFor(client netip.Addr) chan struct{} {
 }
 
 // checkToken returns the account of a token, or nil.
-func (a *authenticator) checkToken(r *http.Request, given string) *tokenAccount {
-	lock := a.throttle.lockFor(clientAddr(r.RemoteAddr))
+func (a *authenticator) checkToken(from *conn, given string) *tokenAccount {
+	lock := a.throttle.lockFor(clientAddr(from.peer.Addr()))
 	select {
 	case lock <- struct{}{}:
-	case <-r.Context().Done(): // the client has disconnected
+	case <-from.ctx.Done(): // the client has disconnected
 		return nil
 	}
 	if account := a.accounts().withToken(given); account != nil {
@@ -46,14 +45,13 @@ func (a *authenticator) checkToken(r *http.Request, given string) *tokenAccount 
 		return account
 	}
 	time.AfterFunc(failureDelay, func() { <-lock }) // even if the client does not wait for the response
-	a.log.Warn().Str("peer", r.RemoteAddr).Msg("wrong admin token")
+	a.log.Warn().Stringer("peer", from.peer).Msg("wrong admin token")
 	return nil
 }
 
 // clientAddr returns the address under which a client is counted. The addresses of an IPv6 network count as one.
-func clientAddr(remote string) netip.Addr {
-	client, _ := netip.ParseAddrPort(remote) // package net has written it
-	addr := client.Addr().Unmap()
+func clientAddr(peer netip.Addr) netip.Addr {
+	addr := peer.Unmap()
 	if network, err := addr.Prefix(clientip.DefaultIPv6Prefix); err == nil {
 		return network.Addr()
 	}

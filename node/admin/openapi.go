@@ -4,21 +4,24 @@ import (
 	"cmp"
 	_ "embed"
 	"encoding/json"
+
+	"github.com/gofiber/fiber/v3"
 )
 
 // document is the OpenAPI 3.0 document of the port. Operations and requests are written by hand in openapi.yaml.
 // `make schema` adds the schemas of responses, which it generates from the Go types that the handlers encode.
 //
-// A new endpoint needs its operation in openapi.yaml, its type in responseTypes, and a request in
-// TestResponsesMatchTheDocument.
+// A new endpoint needs its operation in openapi.yaml, its role in neededRoles, its type in responseTypes, and a request
+// in TestResponsesMatchTheDocument.
 //
 //go:embed openapi.json
 var document []byte
 
-// openAPI returns the document with the version of the gateway.
-func (s *Server) openAPI() any {
+// openAPI responds with the document, which gets the version of the gateway.
+func (s *Server) openAPI(c fiber.Ctx) error {
 	var doc map[string]any
 	_ = json.Unmarshal(document, &doc) // it was generated
 	doc["info"].(map[string]any)["version"] = cmp.Or(s.opts.Version, "dev")
-	return doc
+
+	return sendJSON(c, fiber.StatusOK, doc)
 }

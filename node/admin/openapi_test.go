@@ -10,7 +10,7 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// The source is read because a ServeMux cannot list its patterns. TestResponsesMatchTheDocument checks requests and
+// TestEveryRouteWithEveryRole compares neededRoles with the routes. TestResponsesMatchTheDocument checks requests and
 // responses.
 func TestEveryEndpointIsInTheOpenAPIDocument(t *testing.T) {
 	t.Parallel()
@@ -34,10 +34,10 @@ func TestEveryEndpointIsInTheOpenAPIDocument(t *testing.T) {
 			}
 		}
 	}
-	notAPI := regexp.MustCompile(` /(login|logout|\{\$\}|debug/pprof/.*)$`)
-	registers := regexp.MustCompile(`\((?:config\.Role(\w+), )?"([A-Z]+ /\S*)"`)
-	for _, match := range registers.FindAllStringSubmatch(read("admin.go"), -1) {
-		role, pattern := strings.ToLower(match[1]), match[2]
+	notAPI := regexp.MustCompile(` /(|login|logout|metrics|page/.*|debug/pprof/.*)$`)
+	for route, needed := range neededRoles {
+		role := string(needed)
+		pattern := regexp.MustCompile(`:(\w+)`).ReplaceAllString(route, "{$1}")
 		if roles[pattern] != role && !notAPI.MatchString(pattern) {
 			t.Errorf("%s must have %s with x-role: %s, got %v", file, pattern, role, roles[pattern])
 		}
@@ -48,7 +48,7 @@ func TestEveryEndpointIsInTheOpenAPIDocument(t *testing.T) {
 	}
 
 	sources, _ := filepath.Glob("*.go")
-	readsParameter := regexp.MustCompile(`[qQ]uery(?:\(\))?\.Get\("(\w+)"`)
+	readsParameter := regexp.MustCompile(`c\.Query\("(\w+)"`)
 	for _, source := range sources {
 		for _, match := range readsParameter.FindAllStringSubmatch(read(source), -1) {
 			if !regexp.MustCompile(`name: ` + match[1] + `,?\s+in: query`).MatchString(read(file)) {

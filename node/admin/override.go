@@ -3,10 +3,12 @@ package admin
 import (
 	"errors"
 	"fmt"
-	"net/http"
 	"time"
 
+	"github.com/gofiber/fiber/v3"
+
 	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 	"github.com/go-api-gateway-pro/gateway/node/admin/audit"
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
 )
@@ -25,36 +27,48 @@ func (o Override) String() string {
 	return fmt.Sprintf("%s for %d s", o.State, int(o.Hold.Seconds()))
 }
 
+// overrideRequest is the body of POST /cluster/breakers.
+type overrideRequest struct {
+	Backend string `json:"backend"`
+	ForS    int    `json:"for_s"`
+	State   string `json:"state"`
+}
+
+// overrideResponse is the response of POST /cluster/breakers.
+type overrideResponse struct {
+	overrideRequest
+	replicated.Receipt
+}
+
 // override responds to POST /cluster/breakers.
-func (s *Server) override(w http.ResponseWriter, r *http.Request) {
-	var request struct {
-		Backend string `json:"backend"`
-		State   string `json:"state"`
-		ForS    int    `json:"for_s"`
+func (s *Server) override(c fiber.Ctx) error {
+	var request overrideRequest
+	if err := readJSON(c, &request, `{"backend": "users:8080", "state": "open", "for_s": 60}`); err != nil {
+		return err
 	}
-	if !readJSON(w, r, &request, `{"backend": "users:8080", "state": "open", "for_s": 60}`) {
-		return
-	}
+
 	mode, err := breaker.ParseMode(request.State)
 	err = check.Section("state", err)
 	if mode != breaker.Auto {
 		err = errors.Join(err, check.Between("for_s", request.ForS, 1, int(breaker.MaxOverride/time.Second)))
 	}
 	if err != nil {
-		writeError(w, http.StatusBadRequest, err)
-		return
+		return withStatus(fiber.StatusBadRequest, err)
 	}
-	o := Override{request.Backend, request.State, time.Duration(request.ForS) * time.Second}
-	stale := s.refresh(r)
 
-	switch was, change, err := s.opts.Override(o); {
-	case errors.Is(err, breaker.ErrUnknownBackend):
-		writeError(w, http.StatusNotFound, fmt.Errorf("no backend %q; see gateway breakers list", o.Backend))
-	case err != nil:
-		writeError(w, http.StatusConflict, err)
-	default:
-		event := audit.Event{Action: "override_breaker", Subject: o.Backend, Old: was, New: o.String()}
-		answer := map[string]any{"backend": o.Backend, "state": o.State, "for_s": int(o.Hold.Seconds())}
-		s.writeReceipt(w, http.StatusOK, answer, doubtReceipt(s.record(r, event, change), stale))
+	stale := s.refresh(c)
+
+	o := Override{request.Backend, request.State, time.Duration(request.ForS) * time.Second}
+	was, change, err := s.opts.Override(o)
+	if errors.Is(err, breaker.ErrUnknownBackend) {
+		return withStatus(fiber.StatusNotFound, fmt.Errorf("no backend %q; see gateway breakers list", o.Backend))
 	}
+	if err != nil {
+		return withStatus(fiber.StatusConflict, err)
+	}
+
+	event := audit.Event{Action: "override_breaker", Subject: o.Backend, Old: was, New: o.String()}
+	receipt := doubtReceipt(s.record(c, event, change), stale)
+
+	return sendJSON(c, statusOf(receipt, fiber.StatusOK), overrideResponse{request, receipt})
 }

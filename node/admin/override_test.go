@@ -63,7 +63,7 @@ func TestOverride(t *testing.T) {
 	post(`{"backend": "a:80", "state": "open", "for_s": 1, "for": 2}`, 400, `unknown field \"for\"`)
 	post(`{"backend": "unknown", "state": "open", "for_s": 1}`, 404, "no backend")
 	post(`{"backend": "full", "state": "open", "for_s": 1}`, 409, "too many")
-	post(`{"backend": "`+strings.Repeat("a", maxRequestBytes)+`"}`, 400, "at most 4096 bytes")
+	post(`{"backend": "`+strings.Repeat("a", maxBodyBytes)+`"}`, 400, "at most 4096 bytes")
 	if len(got) != 4 {
 		t.Errorf("%d overrides passed on, want 4", len(got))
 	}

@@ -3,9 +3,10 @@ package admin
 import (
 	"bytes"
 	"embed"
-	"net/http"
 	"path"
 	"strconv"
+
+	"github.com/gofiber/fiber/v3"
 
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 	"github.com/go-api-gateway-pro/gateway/node/config"
@@ -41,35 +42,43 @@ func loginFailedPage() []byte {
 }
 
 // page responds with one of the pages.
-func page(name string) http.HandlerFunc {
+func page(name string) fiber.Handler {
 	body := readPage(name)
-	return func(w http.ResponseWriter, _ *http.Request) {
-		w.Header().Set("Content-Type", contentTypes[".html"])
-		_, _ = w.Write(body) // fails only if the client has disconnected
+	return func(c fiber.Ctx) error {
+		c.Set(fiber.HeaderContentType, contentTypes[".html"])
+		return c.Send(body)
 	}
 }
 
-// pageFile responds to GET /page/{file}.
-func pageFile(w http.ResponseWriter, r *http.Request) {
-	name := r.PathValue("file")
+// pageFile responds to GET /page/FILE. Fiber's static middleware would also serve the pages themselves, and keep a
+// second copy of each file in its cache.
+func pageFile(c fiber.Ctx) error {
+	name := c.Params("file")
 	body, err := pageFiles.ReadFile("page/" + name)
 	kind := contentTypes[path.Ext(name)]
 	if err != nil || kind == "" || path.Ext(name) == ".html" {
-		http.NotFound(w, r)
-		return
+		return fiber.ErrNotFound
 	}
-	w.Header().Set("Content-Type", kind)
-	_, _ = w.Write(body) // fails only if the client has disconnected
+
+	c.Set(fiber.HeaderContentType, kind)
+
+	return c.Send(body)
 }
 
-// routeDetail responds to GET /routes/{index}. The settings need the same role as GET /config.
-func (s *Server) routeDetail(w http.ResponseWriter, r *http.Request) {
-	if index, err := strconv.Atoi(r.PathValue("index")); err == nil {
-		if detail, found := s.opts.RouteDetail(index, userOf(r).Role.Includes(config.RoleOperator)); found {
-			s.writeJSON(w, http.StatusOK, detail)
-			return
+// routeDetail responds to GET /routes/INDEX. The settings need the same role as GET /config.
+func (s *Server) routeDetail(c fiber.Ctx) error {
+	text, err := pathParam(c, "index")
+	if err != nil {
+		return err
+	}
+
+	withSettings := userOf(c).Role.Includes(config.RoleOperator)
+	if index, err := strconv.Atoi(text); err == nil {
+		if detail, found := s.opts.RouteDetail(index, withSettings); found {
+			return sendJSON(c, fiber.StatusOK, detail)
 		}
 	}
-	err := check.Errorf("index", "must be the position of a route in GET /cluster, from 0, got %.20q", r.PathValue("index"))
-	writeError(w, http.StatusNotFound, err)
+
+	return withStatus(fiber.StatusNotFound,
+		check.Errorf("index", "must be the position of a route in GET /cluster, from 0, got %.20q", text))
 }

@@ -3,47 +3,52 @@ package admin
 import (
 	"errors"
 	"fmt"
-	"net/http"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/gofiber/fiber/v3"
+
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/auth/revocation"
 	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 	"github.com/go-api-gateway-pro/gateway/node/admin/audit"
 )
 
+// revocationResponse is the response of POST and DELETE /auth/revocations.
+type revocationResponse struct {
+	revocation.Revocation
+	replicated.Receipt
+}
+
 // revoke responds to POST /auth/revocations. Revocations add up, so it need not wait for [Server.refresh].
-func (s *Server) revoke(w http.ResponseWriter, r *http.Request) {
-	entry, ok := readRevocation(w, r)
-	if !ok {
-		return
+func (s *Server) revoke(c fiber.Ctx) error {
+	entry, err := readRevocation(c)
+	if err != nil {
+		return err
 	}
 
-	err := errors.Join(s.checkNotCredential("jti", entry.TokenID), s.checkNotCredential("user", entry.User))
+	err = errors.Join(s.checkNotCredential("jti", entry.TokenID), s.checkNotCredential("user", entry.User))
 	if err != nil {
-		rejectRevocation(w, err)
-		return
+		return rejectRevocation(err)
 	}
 
 	issuers := s.opts.Running().JWT
 	if lacksPrefix(entry.User, issuers) {
-		rejectRevocation(w, check.Errorf("user",
+		return rejectRevocation(check.Errorf("user",
 			"must begin with one of %q, got %q; only JWTs and certificates can be revoked, not API keys",
 			append(issuers.UserPrefixes(), revocation.CertificateUser), entry.User))
-		return
 	}
 
 	event := audit.Event{Action: "revoke", Subject: entry.Subject(), Old: s.opts.Revoked.Describe(entry)}
 	entry, changes, err := s.opts.Revoked.Revoke(entry)
 	if err != nil {
-		rejectRevocation(w, err)
-		return
+		return rejectRevocation(err)
 	}
 
 	event.New = s.opts.Revoked.Describe(entry)
-	receipt := s.record(r, event, changes...)
+	receipt := s.record(c, event, changes...)
 
 	// If this were an error, a customer could keep his JWTs from being revoked by naming a key after himself.
 	if s.opts.Keys.Has(entry.User) {
@@ -51,7 +56,7 @@ func (s *Server) revoke(w http.ResponseWriter, r *http.Request) {
 			entry.User)
 	}
 
-	s.writeReceipt(w, http.StatusOK, entry, receipt)
+	return sendJSON(c, statusOf(receipt, fiber.StatusOK), revocationResponse{entry, receipt})
 }
 
 // checkNotCredential refuses a leaked credential that was pasted instead of its name. It would stay valid, and every
@@ -78,35 +83,35 @@ func lacksPrefix(user string, issuers auth.Issuers) bool {
 }
 
 // deleteRevocation responds to DELETE /auth/revocations.
-func (s *Server) deleteRevocation(w http.ResponseWriter, r *http.Request) {
-	entry, ok := readRevocation(w, r)
-	if !ok {
-		return
+func (s *Server) deleteRevocation(c fiber.Ctx) error {
+	entry, err := readRevocation(c)
+	if err != nil {
+		return err
 	}
 
-	stale := s.refresh(r)
+	stale := s.refresh(c)
 
 	event := audit.Event{Action: "delete_revocation", Subject: entry.Subject(), Old: s.opts.Revoked.Describe(entry)}
 	entry, changes, err := s.opts.Revoked.Delete(entry)
 	if err != nil {
-		rejectRevocation(w, doubtRefusal(err, stale))
-		return
+		return rejectRevocation(doubtRefusal(err, stale))
 	}
 
 	event.New = s.opts.Revoked.Describe(entry)
-	receipt := s.record(r, event, changes...)
-	s.writeReceipt(w, http.StatusOK, entry, doubtReceipt(receipt, stale))
+	receipt := doubtReceipt(s.record(c, event, changes...), stale)
+
+	return sendJSON(c, statusOf(receipt, fiber.StatusOK), revocationResponse{entry, receipt})
 }
 
-// readRevocation decodes the body of a request. If it is invalid, readRevocation responds and returns false.
-func readRevocation(w http.ResponseWriter, r *http.Request) (revocation.Revocation, bool) {
+// readRevocation decodes the body of a request.
+func readRevocation(c fiber.Ctx) (revocation.Revocation, error) {
 	var request struct {
 		TokenID string `json:"jti"`
 		User    string `json:"user"`
 		Expiry  int64  `json:"exp"` // as in the token; 0: unknown
 	}
-	if !readJSON(w, r, &request, `{"jti": "…", "exp": 1800000000} or {"user": "alice"}`) {
-		return revocation.Revocation{}, false
+	if err := readJSON(c, &request, `{"jti": "…", "exp": 1800000000} or {"user": "alice"}`); err != nil {
+		return revocation.Revocation{}, err
 	}
 
 	entry := revocation.Revocation{TokenID: request.TokenID, User: request.User}
@@ -114,18 +119,19 @@ func readRevocation(w http.ResponseWriter, r *http.Request) (revocation.Revocati
 		entry.Until = time.Unix(request.Expiry, 0).UTC()
 	}
 
-	return entry, true
+	return entry, nil
 }
 
-func rejectRevocation(w http.ResponseWriter, err error) {
+// rejectRevocation gives an error about a revocation its status.
+func rejectRevocation(err error) error {
 	switch {
 	case errors.Is(err, revocation.ErrTooMany):
-		writeError(w, http.StatusConflict, err)
+		return withStatus(fiber.StatusConflict, err)
 	case errors.Is(err, revocation.ErrNotRevoked):
-		writeError(w, http.StatusNotFound, err)
+		return withStatus(fiber.StatusNotFound, err)
 	case errors.Is(err, errNotCurrent):
-		writeError(w, http.StatusServiceUnavailable, err)
+		return withStatus(fiber.StatusServiceUnavailable, err)
 	default:
-		writeError(w, http.StatusBadRequest, err)
+		return withStatus(fiber.StatusBadRequest, err)
 	}
 }

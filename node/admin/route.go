@@ -1,7 +1,7 @@
 package admin
 
 import (
-	"net/http"
+	"github.com/gofiber/fiber/v3"
 
 	"github.com/go-api-gateway-pro/gateway/node/admin/explain"
 )
@@ -16,19 +16,18 @@ type RouteRequest struct {
 }
 
 // explainRoute responds to POST /route. It changes nothing. It is not a GET, because the request can have credentials.
-func (s *Server) explainRoute(w http.ResponseWriter, r *http.Request) {
-	in := RouteRequest{Method: http.MethodGet}
-	if !readJSON(w, r, &in, `{"method": "GET", "url": "https://example.com/a"}`) {
-		return
+func (s *Server) explainRoute(c fiber.Ctx) error {
+	in := RouteRequest{Method: fiber.MethodGet}
+	if err := readJSON(c, &in, `{"method": "GET", "url": "https://example.com/a"}`); err != nil {
+		return err
 	}
 	result, err := explain.Running(s.opts.Pipeline).Explain(explain.Request{
 		Method: in.Method, URL: in.URL, Headers: explain.HeaderLines(in.Headers), IP: in.IP, Claims: in.Claims,
 	})
 	if err != nil {
-		writeError(w, http.StatusBadRequest, err)
-		return
+		return withStatus(fiber.StatusBadRequest, err)
 	}
-	s.writeJSON(w, http.StatusOK, struct {
+	return sendJSON(c, fiber.StatusOK, struct {
 		*explain.Result
 		Text string `json:"text"`
 	}{result, result.Text()})

@@ -22,7 +22,7 @@ func TestBuiltinEndpointsLeaveRoomForRoutes(t *testing.T) {
 	var unread []*request
 	for range 20 {
 		req := newRequest()
-		err := req.respondBuiltin(req.findBuiltin())
+		err := req.respondBuiltin()
 		if err == nil {
 			unread = append(unread, req)
 		} else if !errors.Is(err, problem.Overloaded) {
@@ -40,7 +40,7 @@ func TestBuiltinEndpointsLeaveRoomForRoutes(t *testing.T) {
 
 	unread[0].ctx.ResetUserValues() // as the server does when the response is sent
 	req := newRequest()
-	if err := req.respondBuiltin(req.findBuiltin()); err != nil {
+	if err := req.respondBuiltin(); err != nil {
 		t.Errorf("after a response was sent: %v", err)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/valyala/fasthttp"
 
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/routes"
 )
@@ -24,10 +25,11 @@ func TestMetricsAreCollectedOnceAtATime(t *testing.T) {
 		running.Add(-1)
 		return 0
 	}))
+	app := newBuiltinApp(p.builtinHandlers([]string{"/metrics"}))
 	var requests sync.WaitGroup
 	for range 4 {
 		requests.Go(func() {
-			if _, err := p.metrics(builtinRequest{isAdmin: true}); err != nil {
+			if _, err := app.get("/metrics", new(fasthttp.RequestHeader), &builtinCall{isAdmin: true}); err != nil {
 				t.Error(err)
 			}
 		})

@@ -5,13 +5,18 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/gofiber/fiber/v3"
+
 	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 func TestPanicInAStepReturns500(t *testing.T) {
 	t.Parallel()
 	p, logs := newTestPipeline(t, "routes: []")
-	p.builtins["/panic"] = func(builtinRequest) (builtinResponse, error) { panic("inside knowledge") }
+	p.builtins = newBuiltinApp(map[string]fiber.Handler{
+		"/health": health,
+		"/panic":  func(fiber.Ctx) error { panic("inside knowledge") },
+	})
 	url := serve(t, p)
 	expect := func(path string, status int, want string) {
 		t.Helper()

@@ -2,8 +2,6 @@ package pipeline
 
 import (
 	"context"
-	"maps"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -47,8 +45,8 @@ type Pipeline struct {
 	options    Options
 	started    time.Time
 	compiler   *routes.Compiler
-	builtins   map[string]builtin // by path
-	bodyMemory *budget.Budget     // for bodies that are read before they are forwarded
+	builtins   builtinApp
+	bodyMemory *budget.Budget // for bodies that are read before they are forwarded
 	inflight   *inflightLimits
 	compressor *compress.Compressor
 
@@ -69,7 +67,7 @@ func New(o Options, cfg *config.Config) *Pipeline {
 	}
 	p.trustedCallers, _ = clientip.ParseNetworks("", cfg.Otel.TrustedCallers) // checked with the configuration
 	p.compressor = compress.New(o.Registry, cfg.Server.MaxBufferedBytes/2)
-	p.builtins = p.selectBuiltins(cfg.Server.Builtin.DataPaths())
+	p.builtins = newBuiltinApp(p.builtinHandlers(cfg.Server.Builtin.DataPaths()))
 	metric.BoolFunc(o.Registry, "gateway_draining", "1 while the node is draining: it only finishes requests in progress.", p.IsDraining)
 	return p
 }
@@ -90,7 +88,7 @@ func (p *Pipeline) Requests() *telemetry.Requests { return p.options.Requests }
 func (p *Pipeline) Use(s *routes.Snapshot) {
 	p.snapshot.Store(s)
 	p.inflight.node.SetLimit(inflightLimit(&s.Config.Server))
-	p.compiler.Retain(s, slices.AppendSeq([]string{LabelUnmatched, labelPreflight, labelHTTPPort}, maps.Keys(p.builtins)))
+	p.compiler.Retain(s, append([]string{LabelUnmatched, labelPreflight, labelHTTPPort}, p.builtins.paths...))
 	p.options.Limits.Retain(s.Limits)
 	// A full gate evicts a request of its heaviest caller, but a full node rejects any new request. So the
 	// gate fills first, also before max_in_flight_per_client, and leaves room for other queues.

@@ -60,8 +60,8 @@ func (req *request) process() error {
 	if responded, err := req.respondOnHTTPPort(); responded {
 		return err // 308; 200 or 404 for an ACME challenge
 	}
-	if builtin := req.findBuiltin(); builtin != nil {
-		return req.respondBuiltin(builtin) // 200, 405, 429, 503
+	if req.isForBuiltin() {
+		return req.respondBuiltin() // 200, 405, 429, 503
 	}
 	if err := req.findRoute(); err != nil {
 		return err // 400, 404, 405

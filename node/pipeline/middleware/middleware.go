@@ -1,5 +1,5 @@
-// Package middleware runs the Fiber handlers that users compile into their gateway. It is the only package of the data
-// path that knows Fiber.
+// Package middleware runs the Fiber handlers that users compile into their gateway. Only they bring Fiber into the
+// path of a proxied request.
 //
 // [Chain.Run] gives the handlers a copy of the request. When the last one calls c.Next, their changes to the headers,
 // the body and the user are applied to the real request, and [Gateway.Next] takes it through the remaining steps. The

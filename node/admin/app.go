@@ -1,0 +1,213 @@
+package admin
+
+import (
+	"errors"
+	"net/url"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/gofiber/fiber/v3"
+	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/auth"
+	"github.com/go-api-gateway-pro/gateway/internal/check"
+	"github.com/go-api-gateway-pro/gateway/internal/panics"
+	"github.com/go-api-gateway-pro/gateway/node/config"
+	"github.com/go-api-gateway-pro/gateway/node/server"
+)
+
+const (
+	// maxHeaderBytes leaves room for the cookies of a single sign-on proxy.
+	maxHeaderBytes = 20 << 10
+	// maxReceivedBytes bounds a body, which fasthttp reads before anybody is authenticated. Handlers accept only
+	// [maxBodyBytes], but up to this size a stranger gets a 401 rather than a broken connection.
+	maxReceivedBytes = 64 << 10
+
+	// requestTimeout keeps slow headers and bodies from occupying all connections.
+	requestTimeout = 5 * time.Second
+	// responseTimeout is how long a client may take to read a response.
+	responseTimeout = 45 * time.Second
+	idleTimeout     = time.Minute
+)
+
+// newApp returns the Fiber app with all endpoints. [document] describes them, and says how to add one.
+func (s *Server) newApp() *fiber.App {
+	app := fiber.New(fiber.Config{
+		// A proxy in front may have rules by path, so each endpoint has only one spelling.
+		CaseSensitive: true,
+		StrictRouting: true,
+		// Names from requests are kept in keys and in the audit log, so they must not point into reused buffers.
+		Immutable: true,
+
+		ReadBufferSize:               maxHeaderBytes,
+		BodyLimit:                    maxReceivedBytes,
+		DisablePreParseMultipartForm: true,
+		ReduceMemoryUsage:            true, // idle connections keep no buffers
+		ReadTimeout:                  requestTimeout,
+		WriteTimeout:                 responseTimeout,
+		IdleTimeout:                  idleTimeout,
+
+		DisableDefaultContentType: true,
+		ErrorHandler:              s.handleError,
+	})
+
+	app.Use(secureHeaders, s.recoverPanic, trackRequest, rejectTrailers, s.auth.checkHost, s.auth.requireUser)
+
+	// Each route names its role. A group would apply it to a prefix, and so to the routes of other roles.
+	viewer := s.auth.requireRole(config.RoleViewer)
+	operator := s.auth.requireRole(config.RoleOperator)
+	admin := s.auth.requireRole(config.RoleAdmin)
+
+	app.Get(pagePath+":file", pageFile)
+	app.Get("/login", page("login.html"))
+	app.Post("/login", s.auth.login)
+
+	app.Post("/logout", viewer, logout)
+	app.Get("/whoami", viewer, whoami)
+	app.Get("/api/openapi.json", viewer, s.limitResponses, s.openAPI)
+	app.Get("/", viewer, page("page.html"))
+	app.Get("/events", viewer, s.events)
+	app.Get("/cluster", viewer, s.limitResponses, serveJSON(s.opts.Cluster))
+	app.Get("/refusals", viewer, s.limitResponses, serveJSON(s.opts.Refusals))
+	app.Get("/routes/:index", viewer, s.routeDetail)
+	app.Get("/limits/:name", viewer, s.limit)
+	app.Get("/auth/revocations", viewer, s.afterStart, s.ifLoaded, s.limitResponses, serveJSON(s.opts.Revoked.All))
+	app.Post("/route", viewer, s.explainRoute)
+	app.Get("/keys", viewer, s.afterStart, s.ifLoaded, s.limitResponses, s.listKeys)
+	for path, handler := range s.opts.Builtin {
+		app.Get(path, viewer, handler)
+	}
+
+	app.Get("/config", operator, s.limitResponses, serveJSON(s.opts.Config)) // its URLs can contain tokens
+	app.Post("/cluster/breakers", operator, s.override)
+	app.Post("/limits/:name", operator, s.limit)
+	app.Post("/cache/purge", operator, s.purge)
+	app.Post("/auth/revocations", operator, s.afterStart, s.revoke)
+	app.Delete("/auth/revocations", operator, s.afterStart, s.ifLoaded, s.deleteRevocation)
+	app.Get("/debug/pprof/*", operator, rejectOtherSites, profile)
+
+	app.Post("/keys", admin, s.afterStart, s.ifLoaded, s.addKey)
+	app.Patch("/keys/:name", admin, s.afterStart, s.ifLoaded, s.updateKey)
+	app.Post("/keys/:name/rotate", admin, s.afterStart, s.ifLoaded, s.rotateKey)
+	app.Delete("/keys/:name", admin, s.afterStart, s.deleteKey)
+
+	return app
+}
+
+// serverOf returns the server of an app, changed so that every request passes the middleware, and every error the
+// error handler.
+func serverOf(app *fiber.App) *fasthttp.Server {
+	handler := app.Handler()
+	engine := app.Server()
+
+	engine.Handler = func(ctx *fasthttp.RequestCtx) {
+		header := &ctx.Request.Header
+
+		// Fiber answers an unknown method with a bare 501. No route has TRACE either.
+		if !slices.Contains(fiber.DefaultMethods, string(header.Method())) {
+			header.SetMethod(fiber.MethodTrace)
+		}
+		// Fiber decodes this cookie before any middleware runs.
+		header.DelCookie(fiber.FlashCookieName)
+
+		handler(ctx)
+	}
+
+	// Fiber's own handler runs the middleware on the unreadable request, and quotes it, with its token, in the response.
+	engine.ErrorHandler = func(ctx *fasthttp.RequestCtx, err error) {
+		c := app.AcquireCtx(ctx)
+		defer app.ReleaseCtx(c)
+
+		setSecurityHeaders(c)
+		_ = app.ErrorHandler(c, explainUnreadable(err)) // it never fails
+	}
+
+	return engine
+}
+
+// explainUnreadable returns the error for a request that fasthttp could not read.
+func explainUnreadable(err error) error {
+	_, isHeaderTooLarge := errors.AsType[*fasthttp.ErrSmallBuffer](err)
+
+	switch {
+	case isHeaderTooLarge:
+		return fiber.ErrRequestHeaderFieldsTooLarge
+	case errors.Is(err, fasthttp.ErrBodyTooLarge):
+		return errBodyTooLarge
+	case errors.Is(err, os.ErrDeadlineExceeded), errors.Is(err, fasthttp.ErrTimeout):
+		return fiber.ErrRequestTimeout
+	}
+
+	return fiber.ErrBadRequest
+}
+
+// recoverPanic keeps a panic in a handler from stopping the node.
+func (s *Server) recoverPanic(c fiber.Ctx) error { return panics.Catch(&s.opts.Log, "", c.Next) }
+
+// rejectTrailers keeps a client from naming a user in a trailer, which a single sign-on proxy may pass on. fasthttp
+// returns trailers as if they were headers. See TestTrailerCannotNameAUser.
+func rejectTrailers(c fiber.Ctx) error {
+	if server.HasTrailers(&c.Request().Header) {
+		return fiber.NewError(fiber.StatusBadRequest, "trailers are not supported")
+	}
+
+	return c.Next()
+}
+
+// maxStartTime is longer than a node waits for Redis and for other members.
+const maxStartTime = 15 * time.Second
+
+// afterStart delays a request that arrives while the node starts, because it would see no keys and no members.
+func (s *Server) afterStart(c fiber.Ctx) error {
+	select {
+	case <-s.opts.Started:
+		return c.Next()
+	case <-time.After(maxStartTime):
+		return fiber.NewError(fiber.StatusServiceUnavailable, "the node is starting")
+	}
+}
+
+// ifLoaded answers 503 while the keys and revocations are not loaded, because they would look empty.
+func (s *Server) ifLoaded(c fiber.Ctx) error {
+	if !s.opts.Keys.IsLoaded() || !s.opts.Revoked.IsLoaded() {
+		return withStatus(fiber.StatusServiceUnavailable, auth.ErrNotLoaded)
+	}
+
+	return c.Next()
+}
+
+// maxResponses is how many lists one user receives at the same time. Each can keep megabytes in memory until it has
+// been read.
+const maxResponses = 4
+
+// limitResponses delays a request while its user receives too many other lists.
+func (s *Server) limitResponses(c fiber.Ctx) error {
+	stored, _ := s.responses.LoadOrStore(userOf(c), make(chan struct{}, maxResponses))
+	permits := stored.(chan struct{})
+
+	select {
+	case permits <- struct{}{}:
+		connOf(c).afterResponse(func() { <-permits })
+	case <-c.Context().Done():
+		return fiber.ErrServiceUnavailable // the client has disconnected
+	}
+
+	// The wait can take minutes, see TestRemovedUserGetsNoResponseThatHasWaited.
+	if s.auth.authenticate(credentialsOf(c)) != userOf(c) {
+		return fiber.NewError(fiber.StatusUnauthorized, "the session has ended")
+	}
+
+	return c.Next()
+}
+
+// pathParam returns a parameter of the route, percent-decoded. Fiber's UnescapePath decodes before routing, which would
+// split the name of a limit such as %2Fapi%2F*|user.
+func pathParam(c fiber.Ctx, name string) (string, error) {
+	value, err := url.PathUnescape(c.Params(name))
+	if err != nil {
+		return "", withStatus(fiber.StatusBadRequest, check.Section(name, err))
+	}
+
+	return value, nil
+}

@@ -1,0 +1,57 @@
+package admin
+
+import (
+	"encoding/json"
+	"errors"
+
+	"github.com/gofiber/fiber/v3"
+
+	"github.com/go-api-gateway-pro/gateway/internal/check"
+)
+
+// statusError is like a [fiber.Error], but keeps its cause, which can join several errors that name their fields.
+type statusError struct {
+	status int
+	cause  error
+}
+
+// withStatus returns an error whose text clients may see.
+func withStatus(status int, cause error) error { return &statusError{status, cause} }
+
+// Error implements the error interface.
+func (e *statusError) Error() string { return e.cause.Error() }
+
+// errorResponse is the body of every error of the port.
+type errorResponse struct {
+	Errors []*check.FieldError `json:"errors"`
+	Status int                 `json:"status"`
+}
+
+// handleError is the error handler of the app. Clients see the text of a [statusError] or a [fiber.Error]. Any other
+// error is only logged.
+func (s *Server) handleError(c fiber.Ctx, err error) error {
+	own, isOwn := errors.AsType[*statusError](err)
+	fromFiber, isFromFiber := errors.AsType[*fiber.Error](err)
+
+	var response errorResponse
+	switch {
+	case isOwn:
+		response = errorResponse{check.Fields(own.cause), own.status}
+	case errors.Is(err, fiber.ErrNotFound):
+		response = errorResponse{check.Fields(errors.New("404 page not found")), fiber.StatusNotFound}
+	case isFromFiber:
+		response = errorResponse{check.Fields(fromFiber), fromFiber.Code}
+	default:
+		s.opts.Log.Error().Err(err).Str("endpoint", endpointOf(c)).Msg("admin request failed")
+		response = errorResponse{check.Fields(errors.New("internal error")), fiber.StatusInternalServerError}
+	}
+
+	c.Status(response.Status)
+	c.Set(fiber.HeaderContentType, "application/problem+json")
+	c.Response().ResetBody()
+
+	return json.NewEncoder(c).Encode(response)
+}
+
+// endpointOf returns the method and the pattern of the route, for the log.
+func endpointOf(c fiber.Ctx) string { return c.Method() + " " + c.Route().Path }

@@ -1,0 +1,209 @@
+package admin
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"net"
+	"net/netip"
+	"os"
+	"sync"
+	"time"
+
+	"github.com/gofiber/fiber/v3"
+	"github.com/rs/zerolog"
+	"github.com/valyala/fasthttp"
+
+	"github.com/go-api-gateway-pro/gateway/internal/budget"
+	"github.com/go-api-gateway-pro/gateway/internal/deadline"
+)
+
+const (
+	// maxConns keeps clients of this port from using up the file descriptors of the process.
+	maxConns = 256
+	// maxConnsPerClient keeps one address from using up the connections of the others.
+	maxConnsPerClient = maxConns / 2
+
+	// acceptPause is the time between two attempts to accept a connection after an error.
+	acceptPause = 500 * time.Millisecond
+	// shutdownGrace is how long requests in progress may continue when the port closes. A profile that takes a minute
+	// must not delay the exit of the process.
+	shutdownGrace = 500 * time.Millisecond
+)
+
+// port passes connections to the server of a Fiber app. It replaces [fiber.App.Listener], which stops for good when the
+// process runs out of file descriptors, and whose shutdown cannot abort a request.
+type port struct {
+	listener net.Listener
+	server   *fasthttp.Server
+	conns    *budget.Budget
+	log      zerolog.Logger
+
+	closing      context.Context // canceled when close is called
+	startClosing context.CancelFunc
+	running      sync.WaitGroup // the goroutines that accept and serve connections
+}
+
+func newPort(server *fasthttp.Server, opts Options) *port {
+	server.ConnState = func(c net.Conn, state fasthttp.ConnState) {
+		if state == fasthttp.StateIdle || state == fasthttp.StateClosed {
+			c.(*conn).finishRequest()
+		}
+	}
+
+	limit := budget.Limit{Total: maxConns, PerClient: maxConnsPerClient}
+	p := &port{
+		listener: opts.Listener,
+		server:   server,
+		conns:    budget.New("admin_connections", limit, opts.Registerer),
+		log:      opts.Log,
+	}
+	p.closing, p.startClosing = context.WithCancel(context.Background())
+
+	return p
+}
+
+// accept serves connections until the port closes.
+func (p *port) accept() {
+	for {
+		socket, err := p.listener.Accept()
+		if errors.Is(err, net.ErrClosed) {
+			return
+		}
+		if err != nil {
+			p.log.Error().Err(err).Msg("admin port cannot accept a connection")
+			deadline.Sleep(p.closing, acceptPause)
+			continue
+		}
+
+		c := newConn(socket)
+		client := clientAddr(c.peer.Addr())
+		if p.conns.Acquire(client, 1) != nil {
+			_ = c.Close()
+			continue
+		}
+
+		p.running.Go(func() {
+			defer p.conns.Release(client, 1)
+
+			stop := context.AfterFunc(p.closing, c.closeWhenIdle)
+			defer stop()
+
+			_ = p.server.ServeConn(c) // only the client can cause an error, and it gets a response
+		})
+	}
+}
+
+// close returns when all connections are closed, but after shutdownGrace at the latest.
+func (p *port) close(ctx context.Context) error {
+	p.startClosing()
+	err := p.listener.Close()
+	if errors.Is(err, net.ErrClosed) {
+		err = nil
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, shutdownGrace)
+	defer cancel()
+
+	go func() {
+		p.running.Wait()
+		cancel()
+	}()
+	<-ctx.Done()
+
+	return err
+}
+
+// conn is the connection of a client. It tells handlers two things that fasthttp does not: that the client has
+// disconnected, and that a response has been sent.
+type conn struct {
+	net.Conn
+
+	peer   netip.AddrPort
+	reader *bufio.Reader // keeps the bytes of the next request that watchDisconnect has read
+
+	ctx    context.Context // canceled when either side closes the connection
+	cancel context.CancelFunc
+
+	busy     chan struct{} // a lock that is held from beginRequest until the response has been sent
+	cleanups []func()      // see afterResponse
+}
+
+func newConn(socket net.Conn) *conn {
+	c := &conn{Conn: socket, reader: bufio.NewReader(socket), busy: make(chan struct{}, 1)}
+	c.peer, _ = netip.ParseAddrPort(socket.RemoteAddr().String()) // package net has written it
+	c.ctx, c.cancel = context.WithCancel(context.Background())
+
+	return c
+}
+
+func connOf(c fiber.Ctx) *conn { return c.RequestCtx().Conn().(*conn) }
+
+// Read implements [net.Conn].
+func (c *conn) Read(to []byte) (int, error) { return c.reader.Read(to) }
+
+// Close implements [net.Conn].
+func (c *conn) Close() error {
+	c.cancel()
+	return c.Conn.Close()
+}
+
+// trackRequest is the middleware that makes a disconnect cancel [fiber.Ctx.Context], and a shutdown wait for the
+// response.
+func trackRequest(c fiber.Ctx) error {
+	conn := connOf(c)
+	conn.beginRequest()
+	c.SetContext(conn.ctx)
+
+	return c.Next()
+}
+
+func (c *conn) beginRequest() {
+	c.busy <- struct{}{}
+	stopWatching := c.watchDisconnect()
+
+	c.afterResponse(func() {
+		stopWatching()
+		<-c.busy
+	})
+}
+
+// watchDisconnect reads in the background, as net/http does. That is safe until the response has been sent, because
+// fasthttp has already read the whole request. Deadlines fail only if the connection is closed, and then the read fails.
+func (c *conn) watchDisconnect() (stop func()) {
+	_ = c.SetReadDeadline(time.Time{})
+
+	var reading sync.WaitGroup
+	reading.Go(func() {
+		_, err := c.reader.Peek(1)
+		if err != nil && !errors.Is(err, os.ErrDeadlineExceeded) {
+			c.cancel()
+		}
+	})
+
+	return func() {
+		_ = c.SetReadDeadline(time.Now()) // fasthttp sets a new deadline before it reads
+		reading.Wait()
+	}
+}
+
+// afterResponse runs cleanup once the response has been sent, or cannot be sent. Only handlers may call it.
+func (c *conn) afterResponse(cleanup func()) { c.cleanups = append(c.cleanups, cleanup) }
+
+func (c *conn) finishRequest() {
+	for _, cleanup := range c.cleanups {
+		cleanup()
+	}
+	c.cleanups = nil
+}
+
+// closeWhenIdle closes the connection after the response in progress, but after shutdownGrace at the latest.
+func (c *conn) closeWhenIdle() {
+	select {
+	case c.busy <- struct{}{}:
+		defer func() { <-c.busy }()
+	case <-time.After(shutdownGrace):
+	}
+
+	_ = c.Close()
+}

@@ -1,0 +1,100 @@
+package admin
+
+import (
+	"fmt"
+	"net/http"
+	"net/http/pprof"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/gofiber/fiber/v3"
+	"github.com/gofiber/fiber/v3/middleware/adaptor"
+)
+
+// maxProfileTime bounds profiles and traces, because they slow the node down.
+const maxProfileTime = time.Minute
+
+// rejectOtherSites keeps web pages from starting a profile. A link or an image would be enough, and without an admin
+// token no login protects the port.
+func rejectOtherSites(c fiber.Ctx) error {
+	if isFromOtherSite(c) {
+		return fiber.NewError(fiber.StatusForbidden, "cross-site requests for profiles are not allowed")
+	}
+
+	return c.Next()
+}
+
+// profile responds to GET /debug/pprof/*. Fiber's pprof middleware does not fit: it keeps a whole trace in memory,
+// continues after the client has disconnected, and redirects to absolute paths.
+func profile(c fiber.Ctx) error {
+	if !strings.HasPrefix(c.Path(), "/debug/pprof/") {
+		return redirect(c, "debug/pprof/") // the links of the index are relative
+	}
+
+	handler := profileHandler(c.Params("*"))
+	ctx := c.Context()
+	serve := adaptor.HTTPHandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		// The limit is checked here, so that it reads the query exactly as package pprof does.
+		seconds, _ := strconv.ParseFloat(r.FormValue("seconds"), 64)
+		if seconds > maxProfileTime.Seconds() {
+			text := fmt.Sprintf("seconds must be at most %g, got %g", maxProfileTime.Seconds(), seconds)
+			http.Error(w, text, http.StatusBadRequest)
+			return
+		}
+
+		handler(&streamingWriter{ResponseWriter: w}, r.WithContext(ctx))
+	})
+
+	if err := c.RequestCtx().SetWriteDeadline(time.Now().Add(maxProfileTime + responseTimeout)); err != nil {
+		return fiber.ErrServiceUnavailable // the client has disconnected
+	}
+	if err := serve(c); err != nil {
+		return err
+	}
+
+	if status := c.Response().StatusCode(); status >= fiber.StatusBadRequest {
+		return fiber.NewError(status, strings.TrimSpace(string(c.Response().Body())))
+	}
+
+	return nil
+}
+
+func profileHandler(name string) http.HandlerFunc {
+	switch name {
+	case "cmdline":
+		return pprof.Cmdline
+	case "profile":
+		return pprof.Profile
+	case "symbol":
+		return pprof.Symbol
+	case "trace":
+		return pprof.Trace
+	}
+
+	return pprof.Index // also serves heap, goroutine and the other named profiles
+}
+
+// streamingWriter flushes each write, because the adaptor buffers a response until then. It leaves an error in the
+// buffer, so that it can go to the error handler.
+type streamingWriter struct {
+	http.ResponseWriter
+
+	hasFailed bool
+}
+
+// WriteHeader implements [http.ResponseWriter].
+func (w *streamingWriter) WriteHeader(status int) {
+	w.hasFailed = status >= http.StatusBadRequest
+	w.ResponseWriter.WriteHeader(status)
+}
+
+// Write implements [http.ResponseWriter].
+func (w *streamingWriter) Write(data []byte) (int, error) {
+	n, err := w.ResponseWriter.Write(data)
+	if err != nil || w.hasFailed {
+		return n, err
+	}
+
+	return n, http.NewResponseController(w.ResponseWriter).Flush()
+}

@@ -1,0 +1,141 @@
+package admin
+
+import (
+	"maps"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/gofiber/fiber/v3"
+
+	"github.com/go-api-gateway-pro/gateway/node/config"
+)
+
+const public config.Role = "public"
+
+// neededRoles is the access policy of the port. A new route fails the tests until it is listed here.
+var neededRoles = map[string]config.Role{
+	"GET /page/:file": public,
+	"GET /login":      public,
+	"POST /login":     public,
+
+	"POST /logout":          config.RoleViewer,
+	"GET /whoami":           config.RoleViewer,
+	"GET /api/openapi.json": config.RoleViewer,
+	"GET /":                 config.RoleViewer,
+	"GET /events":           config.RoleViewer,
+	"GET /cluster":          config.RoleViewer,
+	"GET /refusals":         config.RoleViewer,
+	"GET /routes/:index":    config.RoleViewer,
+	"GET /limits/:name":     config.RoleViewer,
+	"GET /auth/revocations": config.RoleViewer,
+	"POST /route":           config.RoleViewer,
+	"GET /keys":             config.RoleViewer,
+	"GET /metrics":          config.RoleViewer, // stands for the built-in endpoints
+
+	"GET /config":              config.RoleOperator,
+	"POST /cluster/breakers":   config.RoleOperator,
+	"POST /limits/:name":       config.RoleOperator,
+	"POST /cache/purge":        config.RoleOperator,
+	"POST /auth/revocations":   config.RoleOperator,
+	"DELETE /auth/revocations": config.RoleOperator,
+	"GET /debug/pprof/*":       config.RoleOperator,
+
+	"POST /keys":              config.RoleAdmin,
+	"PATCH /keys/:name":       config.RoleAdmin,
+	"POST /keys/:name/rotate": config.RoleAdmin,
+	"DELETE /keys/:name":      config.RoleAdmin,
+}
+
+// startAllRoutes starts a port for the [team], with one built-in endpoint.
+func startAllRoutes(t *testing.T) *testPort {
+	t.Helper()
+
+	access := team()
+	metrics := func(c fiber.Ctx) error { return c.SendString("up 1") }
+
+	return startWith(t, Options{
+		Access:  func() *config.AdminAccess { return access },
+		Builtin: map[string]fiber.Handler{"/metrics": metrics},
+	})
+}
+
+// exampleOf fills in the parameters of a route.
+func exampleOf(pattern string) string {
+	return strings.NewReplacer(":file", "page.css", ":index", "0", ":name", "a", "*", "cmdline").Replace(pattern)
+}
+
+func TestEveryRouteWithEveryRole(t *testing.T) {
+	t.Parallel()
+
+	p := startAllRoutes(t)
+	order := []config.Role{config.RoleViewer, config.RoleOperator, config.RoleAdmin}
+
+	unregistered := maps.Clone(neededRoles)
+	for _, route := range p.server.app.GetRoutes(true) {
+		pattern := strings.Replace(route.Method, "HEAD", "GET", 1) + " " + route.Path
+		delete(unregistered, pattern)
+
+		needed, isListed := neededRoles[pattern]
+		if !isListed {
+			t.Errorf("neededRoles lacks %s", pattern)
+			continue
+		}
+
+		// The body is invalid, so nothing changes. Only the login accepts it.
+		request := route.Method + " " + exampleOf(route.Path)
+		expect := func(who string, refusal int, headers ...string) {
+			conn := p.begin("192.0.2.1", request, "token=viewer", append(headers, ownOrigin, formType)...)
+			defer conn.Close()
+
+			got := p.receiveHeader(conn, request).StatusCode
+			isRefused := got == http.StatusUnauthorized || got == http.StatusForbidden
+			if (isRefused && got != refusal) || (!isRefused && refusal != 0) || got == 405 || got >= 500 {
+				t.Errorf("%s by %s: got status %d, but it needs the role %s", request, who, got, needed)
+			}
+		}
+
+		if needed == public {
+			expect("a stranger", 0)
+			continue
+		}
+
+		expect("a stranger", http.StatusUnauthorized)
+		expect("a user without a role", http.StatusForbidden, "X-Email: eve@example.com")
+		for rank, role := range order {
+			refusal := 0
+			if rank < slices.Index(order, needed) {
+				refusal = http.StatusForbidden
+			}
+			expect("the token of "+string(role), refusal, bearer(string(role)))
+			expect("the session of "+string(role), refusal, p.logIn(string(role)))
+		}
+	}
+
+	for pattern := range unregistered {
+		t.Errorf("%s is not registered", pattern)
+	}
+}
+
+// Whatever the router makes of these paths, neither a stranger nor a viewer may get the configuration or a profile.
+func TestOtherSpellingsDoNotAvoidARole(t *testing.T) {
+	t.Parallel()
+
+	p := startAllRoutes(t)
+
+	for _, path := range []string{"/config", "/debug/pprof/cmdline"} {
+		for _, target := range []string{
+			strings.ToUpper(path), path + "/", "/" + path, path + ";a", path + "#a", path + "%00", "/%2F" + path[1:],
+			"/." + path, "/login/.." + path, "/page/.." + path, "/page/%2e%2e" + path, "/page/..%2F" + path[1:],
+			path + "/../login", path + "?/login", "http://127.0.0.1" + path, "*",
+		} {
+			for _, header := range []string{"X-Nobody: 1", bearer("viewer")} {
+				got := p.send("GET "+target, "", header, "X-HTTP-Method-Override: POST")
+				if got.Code < 400 || got.Code >= 500 {
+					t.Errorf("%s with %s: got %d %.80s", target, header, got.Code, got.Body)
+				}
+			}
+		}
+	}
+}
