@@ -54,6 +54,34 @@ func TestMiddlewareGuide(t *testing.T) {
 	runScript(t, dir, fmt.Sprintf("cp -r %q example && go list -deps -test ./example", clone+"/cmd/custom-gateway"))
 }
 
+// The two files of the guide are laid over this repository, which stays unchanged.
+func TestMiddlewareInsideTheRepository(t *testing.T) {
+	t.Parallel()
+
+	_, section, _ := strings.Cut(read(t, "docs/guides/middleware.md"), "## Add one inside this repository")
+	sources := captures("(?s)```go\n(.*?)```", section)
+	if len(sources) != 2 {
+		t.Fatalf("got %d Go files, want 2", len(sources))
+	}
+
+	dir := t.TempDir()
+	clone := testutil.Must(filepath.Abs("../.."))
+	files := map[string]string{
+		"stamp.go": sources[0],
+		"main.go":  sources[1],
+		"overlay.json": fmt.Sprintf(`{"Replace": {"cmd/gateway/middleware/stamp.go": %q, "cmd/gateway/main.go": %q}}`,
+			dir+"/stamp.go", dir+"/main.go"),
+		"config.yaml": "defaults: {middleware: [stamp]}\nroutes: [{path: /a, respond: {}}]",
+	}
+	for name, text := range files {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	runScript(t, clone, fmt.Sprintf("go run -overlay %q ./cmd/gateway check %q", dir+"/overlay.json", dir+"/config.yaml"))
+}
+
 // runScript returns the output of commands that must succeed. Their background jobs run until the test ends.
 func runScript(t *testing.T, dir, script string) string {
 	t.Helper()
