@@ -43,16 +43,18 @@ func (s *Server) newApp() *fiber.App {
 		ReadBufferSize:               maxHeaderBytes,
 		BodyLimit:                    maxReceivedBytes,
 		DisablePreParseMultipartForm: true,
-		ReduceMemoryUsage:            true, // idle connections keep no buffers
 		ReadTimeout:                  requestTimeout,
 		WriteTimeout:                 responseTimeout,
 		IdleTimeout:                  idleTimeout,
+
+		// Idle connections keep no buffers, and each response is flushed before [conn.afterResponse] calls it sent.
+		ReduceMemoryUsage: true,
 
 		DisableDefaultContentType: true,
 		ErrorHandler:              s.handleError,
 	})
 
-	app.Use(secureHeaders, s.recoverPanic, trackRequest, rejectTrailers, s.auth.checkHost, s.auth.requireUser)
+	app.Use(secureHeaders, s.recoverPanic, cancelOnDisconnect, rejectTrailers, s.auth.checkHost, s.auth.requireUser)
 
 	// Each route names its role. A group would apply it to a prefix, and so to the routes of other roles.
 	viewer := s.auth.requireRole(config.RoleViewer)

@@ -62,16 +62,8 @@ type credentials struct {
 	header *fasthttp.RequestHeader
 }
 
-// credentialsOf returns credentials that are valid until the handler returns.
+// credentialsOf returns credentials that are valid until the response has been sent.
 func credentialsOf(c fiber.Ctx) credentials { return credentials{connOf(c), &c.Request().Header} }
-
-// clone returns credentials that stay valid after the handler has returned.
-func (c credentials) clone() credentials {
-	header := new(fasthttp.RequestHeader)
-	c.header.CopyTo(header)
-
-	return credentials{c.conn, header}
-}
 
 // userKey is the key of the [user] in the locals of a request.
 type userKey struct{}

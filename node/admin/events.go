@@ -2,11 +2,12 @@ package admin
 
 import (
 	"encoding/json"
+	"io"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/gofiber/fiber/v3"
-	"github.com/gofiber/fiber/v3/middleware/sse"
 
 	"github.com/go-api-gateway-pro/gateway/internal/panics"
 	"github.com/go-api-gateway-pro/gateway/node/admin/status"
@@ -26,7 +27,7 @@ type broadcaster struct {
 
 	mu          sync.Mutex     // guards the fields below
 	subscribers map[string]int // by name
-	message     string         // JSON; empty: not rendered yet
+	message     []byte         // nil: not rendered yet
 	changed     chan struct{}  // closed when message is outdated
 }
 
@@ -38,21 +39,21 @@ func newBroadcaster(render func() status.View) *broadcaster {
 func (b *broadcaster) publish() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.message = ""
+	b.message = nil
 	close(b.changed)
 	b.changed = make(chan struct{})
 }
 
-// current returns the state as JSON, and a channel that is closed when it is outdated.
-func (b *broadcaster) current() (message string, changed <-chan struct{}, err error) {
+// current returns the state as one event, and a channel that is closed when it is outdated.
+func (b *broadcaster) current() (message []byte, changed <-chan struct{}, err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.message == "" {
+	if b.message == nil {
 		state, err := json.Marshal(b.render())
 		if err != nil {
-			return "", nil, err
+			return nil, nil, err
 		}
-		b.message = string(state)
+		b.message = slices.Concat([]byte("data: "), state, []byte("\n\n"))
 	}
 	return b.message, b.changed, nil
 }
@@ -88,46 +89,64 @@ func (s *Server) events(c fiber.Ctx) error {
 	}
 	connOf(c).afterResponse(func() { s.broadcaster.unsubscribe(u.Name) })
 
-	if c.Method() == fiber.MethodHead {
-		c.Set(fiber.HeaderContentType, fiber.MIMETextEventStream)
-		return nil
-	}
+	c.Set(fiber.HeaderContentType, fiber.MIMETextEventStream)
+	c.Set("X-Accel-Buffering", "no") // otherwise nginx buffers the events
 
-	// The stream runs in another goroutine, and fasthttp reuses the request as soon as a write fails.
-	sent := credentialsOf(c).clone()
-	stream := func(_ fiber.Ctx, stream *sse.Stream) error {
-		return panics.Catch(&s.opts.Log, "", func() error { return s.sendStates(stream, u, sent) })
-	}
-
-	return sse.New(sse.Config{Handler: stream, DisableHeartbeat: true})(c) // there is a state every second
+	return c.SendStream(&eventStream{server: s, user: u, sent: credentialsOf(c)})
 }
 
-// sendStates sends the whole state after each change. It returns when the client disconnects or is too slow, when its
-// session expires or its role changes, and when the port closes.
-func (s *Server) sendStates(stream *sse.Stream, u user, sent credentials) error {
-	for s.auth.authenticate(sent) == u {
-		message, changed, err := s.broadcaster.current()
-		if err != nil {
-			s.opts.Log.Error().Err(err).Msg("cannot encode the state of the cluster")
-			return err
-		}
+// eventStream is the body of GET /events: the whole state after each change. It ends when the client disconnects or is
+// too slow, when its session expires or its role changes, and when the port closes.
+//
+// All streams read the same bytes. Fiber's sse middleware keeps several copies of the state for each client that does
+// not read, see TestUnreadStreamsShareTheState.
+type eventStream struct {
+	server *Server
+	user   user
+	sent   credentials
 
-		// This replaces the deadline for the whole response.
-		if err := sent.conn.SetWriteDeadline(time.Now().Add(sendTimeout)); err != nil {
-			return err
-		}
-		if err := stream.Event(sse.Event{Data: message}); err != nil {
-			return err
-		}
+	unread  []byte          // the rest of the current event
+	changed <-chan struct{} // nil before the first event
+}
 
-		select {
-		case <-changed:
-		case <-s.port.closing.Done():
-			return nil
-		case <-stream.Context().Done():
-			return nil
+// Read implements [io.Reader].
+func (e *eventStream) Read(to []byte) (int, error) {
+	if len(e.unread) == 0 {
+		if err := panics.Catch(&e.server.opts.Log, "", e.nextEvent); err != nil {
+			return 0, err
 		}
 	}
 
-	return nil
+	n := copy(to, e.unread)
+	e.unread = e.unread[n:]
+
+	return n, nil
+}
+
+// nextEvent waits for a new state. It returns [io.EOF] at the end of the stream.
+func (e *eventStream) nextEvent() (err error) {
+	s := e.server
+
+	if e.changed != nil {
+		select {
+		case <-e.changed:
+		case <-s.port.closing.Done():
+			return io.EOF
+		case <-e.sent.conn.ctx.Done():
+			return io.EOF
+		}
+	}
+
+	isSameUser := s.auth.authenticate(e.sent) == e.user
+	e.sent.conn.allowWriteFor(sendTimeout)
+	if !isSameUser {
+		return io.EOF
+	}
+
+	e.unread, e.changed, err = s.broadcaster.current()
+	if err != nil {
+		s.opts.Log.Error().Err(err).Msg("cannot encode the state of the cluster")
+	}
+
+	return err
 }

@@ -6,6 +6,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"runtime"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -120,14 +121,49 @@ func TestStreamLastsWhileItIsRead(t *testing.T) {
 			p.server.Publish()
 		}
 
-		for range 15 {
+		for range 6 {
 			time.Sleep(time.Second)
 			p.server.Publish()
 		}
+		time.Sleep(time.Millisecond)
 		if _, err := page.conn.Read(make([]byte, 1)); err != io.EOF {
-			t.Errorf("a client that has not read for 15 s gets %v, want EOF", err)
+			t.Errorf("a client that has not read for 6 s gets %v, want EOF", err)
 		}
 	})
+}
+
+// A viewer once made a node use seven times the size of the state for each stream that was not read.
+func TestUnreadStreamsShareTheState(t *testing.T) {
+	const stateBytes = 1 << 20
+
+	synctest.Test(t, func(t *testing.T) {
+		state := status.View{Self: strings.Repeat("x", stateBytes)}
+		p := startWith(t, Options{Page: func() status.View { return state }})
+		before := liveHeap()
+
+		for range maxSubscribers {
+			p.listen()
+		}
+		for range 4 {
+			synctest.Wait()
+			p.server.Publish()
+		}
+		synctest.Wait()
+
+		if copies := (liveHeap() - before) / stateBytes; copies >= maxSubscribers/2 {
+			t.Errorf("%d streams hold %d times the size of the state", maxSubscribers, copies)
+		}
+	})
+}
+
+// liveHeap is only meaningful in a test that does not run in parallel.
+func liveHeap() int64 {
+	runtime.GC()
+
+	var stats runtime.MemStats
+	runtime.ReadMemStats(&stats)
+
+	return int64(stats.HeapAlloc)
 }
 
 func TestCloseEndsStreamsWithoutReset(t *testing.T) {

@@ -16,6 +16,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/budget"
 	"github.com/go-api-gateway-pro/gateway/internal/deadline"
+	"github.com/go-api-gateway-pro/gateway/internal/panics"
 )
 
 const (
@@ -46,7 +47,10 @@ type port struct {
 
 func newPort(server *fasthttp.Server, opts Options) *port {
 	server.ConnState = func(c net.Conn, state fasthttp.ConnState) {
-		if state == fasthttp.StateIdle || state == fasthttp.StateClosed {
+		switch state {
+		case fasthttp.StateActive:
+			c.(*conn).beginRequest()
+		case fasthttp.StateIdle:
 			c.(*conn).finishRequest()
 		}
 	}
@@ -85,16 +89,23 @@ func (p *port) accept() {
 
 		p.running.Go(func() {
 			defer p.conns.Release(client, 1)
-
-			stop := context.AfterFunc(p.closing, c.closeWhenIdle)
-			defer stop()
-
-			_ = p.server.ServeConn(c) // only the client can cause an error, and it gets a response
+			p.serve(c)
 		})
 	}
 }
 
-// close returns when all connections are closed, but after shutdownGrace at the latest.
+func (p *port) serve(c *conn) {
+	stop := context.AfterFunc(p.closing, c.closeWhenIdle)
+	defer stop()
+
+	// Only the client can cause an error, and it gets a response. A panic in the parser must not stop the node.
+	_ = panics.Catch(&p.log, "", func() error { return p.server.ServeConn(c) })
+
+	_ = c.Close()
+	c.finishRequest()
+}
+
+// close closes all connections within shutdownGrace. It waits for that unless ctx is canceled.
 func (p *port) close(ctx context.Context) error {
 	p.startClosing()
 	err := p.listener.Close()
@@ -125,7 +136,7 @@ type conn struct {
 	ctx    context.Context // canceled when either side closes the connection
 	cancel context.CancelFunc
 
-	busy     chan struct{} // a lock that is held from beginRequest until the response has been sent
+	busy     chan struct{} // a lock that is held from the first byte of a request until its response has been sent
 	cleanups []func()      // see afterResponse
 }
 
@@ -148,30 +159,36 @@ func (c *conn) Close() error {
 	return c.Conn.Close()
 }
 
-// trackRequest is the middleware that makes a disconnect cancel [fiber.Ctx.Context], and a shutdown wait for the
-// response.
-func trackRequest(c fiber.Ctx) error {
+// cancelOnDisconnect is the middleware that makes a disconnect cancel [fiber.Ctx.Context].
+func cancelOnDisconnect(c fiber.Ctx) error {
 	conn := connOf(c)
-	conn.beginRequest()
+	if conn.ctx.Err() != nil {
+		// A pipelined request must not rotate a key if nobody can receive the new secret.
+		return fiber.ErrServiceUnavailable
+	}
+
+	conn.afterResponse(conn.watchDisconnect())
 	c.SetContext(conn.ctx)
 
 	return c.Next()
 }
 
+// beginRequest is called when the first byte of a request has arrived.
 func (c *conn) beginRequest() {
 	c.busy <- struct{}{}
-	stopWatching := c.watchDisconnect()
+	c.afterResponse(func() { <-c.busy })
 
-	c.afterResponse(func() {
-		stopWatching()
-		<-c.busy
-	})
+	// fasthttp would send 100 Continue and its own errors with the deadline of the previous response.
+	c.allowWriteFor(responseTimeout)
 }
 
-// watchDisconnect reads in the background, as net/http does. That is safe until the response has been sent, because
-// fasthttp has already read the whole request. Deadlines fail only if the connection is closed, and then the read fails.
+// allowWriteFor replaces the write deadline. That fails only on a closed connection, where the write fails too.
+func (c *conn) allowWriteFor(timeout time.Duration) { _ = c.SetWriteDeadline(time.Now().Add(timeout)) }
+
+// watchDisconnect reads in the background, as net/http does, until the client disconnects or sends its next request.
+// That is safe until the response has been sent, because fasthttp has already read the whole request.
 func (c *conn) watchDisconnect() (stop func()) {
-	_ = c.SetReadDeadline(time.Time{})
+	_ = c.SetReadDeadline(time.Time{}) // on a closed connection, the read fails too
 
 	var reading sync.WaitGroup
 	reading.Go(func() {
@@ -187,7 +204,8 @@ func (c *conn) watchDisconnect() (stop func()) {
 	}
 }
 
-// afterResponse runs cleanup once the response has been sent, or cannot be sent. Only handlers may call it.
+// afterResponse runs cleanup once the response has been sent, or cannot be sent. Only the goroutine that serves the
+// connection may call it.
 func (c *conn) afterResponse(cleanup func()) { c.cleanups = append(c.cleanups, cleanup) }
 
 func (c *conn) finishRequest() {

@@ -6,14 +6,13 @@ import (
 	"net/http/pprof"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/gofiber/fiber/v3"
 	"github.com/gofiber/fiber/v3/middleware/adaptor"
 )
 
-// maxProfileTime bounds profiles and traces, because they slow the node down.
-const maxProfileTime = time.Minute
+// maxProfileSeconds bounds profiles and traces, because they slow the node down.
+const maxProfileSeconds = 60
 
 // rejectOtherSites keeps web pages from starting a profile. A link or an image would be enough, and without an admin
 // token no login protects the port.
@@ -32,23 +31,15 @@ func profile(c fiber.Ctx) error {
 		return redirect(c, "debug/pprof/") // the links of the index are relative
 	}
 
-	handler := profileHandler(c.Params("*"))
-	ctx := c.Context()
-	serve := adaptor.HTTPHandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		// The limit is checked here, so that it reads the query exactly as package pprof does.
-		seconds, _ := strconv.ParseFloat(r.FormValue("seconds"), 64)
-		if seconds > maxProfileTime.Seconds() {
-			text := fmt.Sprintf("seconds must be at most %g, got %g", maxProfileTime.Seconds(), seconds)
-			http.Error(w, text, http.StatusBadRequest)
-			return
-		}
-
-		handler(&streamingWriter{ResponseWriter: w}, r.WithContext(ctx))
-	})
-
-	if err := c.RequestCtx().SetWriteDeadline(time.Now().Add(maxProfileTime + responseTimeout)); err != nil {
-		return fiber.ErrServiceUnavailable // the client has disconnected
+	name, err := pathParam(c, "*")
+	if err != nil {
+		return err
 	}
+
+	conn := connOf(c)
+	serve := adaptor.HTTPHandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		profileHandler(name)(&streamingWriter{ResponseWriter: w, conn: conn}, r.WithContext(conn.ctx))
+	})
 	if err := serve(c); err != nil {
 		return err
 	}
@@ -65,14 +56,28 @@ func profileHandler(name string) http.HandlerFunc {
 	case "cmdline":
 		return pprof.Cmdline
 	case "profile":
-		return pprof.Profile
+		return limitSeconds(pprof.Profile)
 	case "symbol":
 		return pprof.Symbol
 	case "trace":
-		return pprof.Trace
+		return limitSeconds(pprof.Trace)
 	}
 
 	return pprof.Index // also serves heap, goroutine and the other named profiles
+}
+
+// limitSeconds is no Fiber middleware, so that it reads the query exactly as package pprof does.
+func limitSeconds(next http.HandlerFunc) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		seconds, _ := strconv.ParseFloat(r.FormValue("seconds"), 64)
+		if seconds > maxProfileSeconds {
+			text := fmt.Sprintf("seconds must be at most %d, got %g", maxProfileSeconds, seconds)
+			http.Error(w, text, http.StatusBadRequest)
+			return
+		}
+
+		next(w, r)
+	}
 }
 
 // streamingWriter flushes each write, because the adaptor buffers a response until then. It leaves an error in the
@@ -80,6 +85,7 @@ func profileHandler(name string) http.HandlerFunc {
 type streamingWriter struct {
 	http.ResponseWriter
 
+	conn      *conn
 	hasFailed bool
 }
 
@@ -91,6 +97,8 @@ func (w *streamingWriter) WriteHeader(status int) {
 
 // Write implements [http.ResponseWriter].
 func (w *streamingWriter) Write(data []byte) (int, error) {
+	w.conn.allowWriteFor(responseTimeout) // a trace can take longer than that in all
+
 	n, err := w.ResponseWriter.Write(data)
 	if err != nil || w.hasFailed {
 		return n, err
