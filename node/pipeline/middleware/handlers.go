@@ -14,12 +14,16 @@ type Handlers = map[string]fiber.Handler
 // Definition is a named middleware, from which each route gets its handler.
 type Definition struct {
 	name        string
-	newSettings func() any // returns a pointer to empty settings, or nil if the middleware takes none
-	bind        func(settings any) fiber.Handler
+	newSettings func() any                       // returns a pointer to empty settings, or nil if the middleware takes none
+	bind        func(settings any) fiber.Handler // nil if the handler is nil
 }
 
 // WithSettings defines a middleware that gets the settings of the route.
 func WithSettings[T any](name string, handler func(fiber.Ctx, T) error) Definition {
+	if handler == nil {
+		return Definition{name: name}
+	}
+
 	return Definition{
 		name:        name,
 		newSettings: func() any { return new(T) },
@@ -54,6 +58,9 @@ func NewSet(handlers Handlers, withSettings ...Definition) Set {
 	}
 
 	for _, definition := range withSettings {
+		if definition.bind == nil {
+			continue
+		}
 		if _, exists := byName[definition.name]; exists {
 			panic(fmt.Sprintf("the middleware %q is registered twice", definition.name))
 		}
