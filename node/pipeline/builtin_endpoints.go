@@ -76,12 +76,16 @@ func (p *Pipeline) AdminHandlers() map[string]fiber.Handler {
 			fiber.Locals(c, builtinCallKey{}, call)
 
 			err := handler(c)
-			if err != nil {
-				p.options.Log.Error().Err(err).Str("path", path).Msg("built-in endpoint failed")
-				return fiber.NewError(problemOf(err).Status, problemOf(err).Title)
+			if err == nil {
+				return nil
 			}
 
-			return nil
+			visible := problemOf(err)
+			if visible.Status >= fiber.StatusInternalServerError {
+				p.options.Log.Error().Err(err).Str("path", path).Msg("built-in endpoint failed")
+			}
+
+			return fiber.NewError(visible.Status, visible.Title)
 		}
 	}
 
