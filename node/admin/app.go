@@ -5,6 +5,7 @@ import (
 	"net/url"
 	"os"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/gofiber/fiber/v3"
@@ -54,7 +55,7 @@ func (s *Server) newApp() *fiber.App {
 		ErrorHandler:              s.handleError,
 	})
 
-	app.Use(secureHeaders, s.recoverPanic, cancelOnDisconnect, rejectTrailers, s.auth.checkHost, s.auth.requireUser)
+	app.Use(secureHeaders, s.recoverPanic, cancelOnDisconnect, rejectAmbiguous, s.auth.checkHost, s.auth.requireUser)
 
 	// Each route names its role. A group would apply it to a prefix, and so to the routes of other roles.
 	viewer := s.auth.requireRole(config.RoleViewer)
@@ -147,11 +148,19 @@ func explainUnreadable(err error) error {
 // recoverPanic keeps a panic in a handler from stopping the node.
 func (s *Server) recoverPanic(c fiber.Ctx) error { return panics.Catch(&s.opts.Log, "", c.Next) }
 
-// rejectTrailers keeps a client from naming a user in a trailer, which a single sign-on proxy may pass on. fasthttp
-// returns trailers as if they were headers. See TestTrailerCannotNameAUser.
-func rejectTrailers(c fiber.Ctx) error {
-	if server.HasTrailers(&c.Request().Header) {
-		return fiber.NewError(fiber.StatusBadRequest, "trailers are not supported")
+// rejectAmbiguous is the middleware that rejects requests that a proxy in front may have read differently.
+func rejectAmbiguous(c fiber.Ctx) error {
+	// This is the check of the data port. Here it also keeps a client from naming a user in a trailer, which fasthttp
+	// returns as if it were a header. See TestTrailerCannotNameAUser.
+	if err := server.Validate(&c.Request().Header); err != nil {
+		c.Response().SetConnectionClose() // the next bytes may be a body
+		return withStatus(fiber.StatusBadRequest, err)
+	}
+
+	// fasthttp reads //a/keys?:// as the path /keys.
+	sentPath, _, _ := strings.Cut(c.OriginalURL(), "?")
+	if sentPath != c.Path() {
+		return fiber.NewError(fiber.StatusBadRequest, "the request target must be a path with an optional query")
 	}
 
 	return c.Next()

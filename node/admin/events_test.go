@@ -3,6 +3,7 @@ package admin
 import (
 	"bufio"
 	"encoding/json"
+	"errors"
 	"io"
 	"net"
 	"net/http"
@@ -126,7 +127,7 @@ func TestStreamLastsWhileItIsRead(t *testing.T) {
 			p.server.Publish()
 		}
 		time.Sleep(time.Millisecond)
-		if _, err := page.conn.Read(make([]byte, 1)); err != io.EOF {
+		if _, err := page.conn.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
 			t.Errorf("a client that has not read for 6 s gets %v, want EOF", err)
 		}
 	})

@@ -65,7 +65,7 @@ func unreadRequest(conn *Conn) Request {
 // cannot be used again.
 func readRequest(ctx *fasthttp.RequestCtx, proxies *clientip.Resolver) (Request, error) {
 	conn, h := ConnOf(ctx), &ctx.Request.Header
-	if err := validate(h); err != nil {
+	if err := Validate(h); err != nil {
 		return unreadRequest(conn), err
 	}
 	r := Request{Method: methodName(h.Method()), Host: string(h.Host()), HasProxyHeader: len(h.Peek("X-Forwarded-For")) > 0}
@@ -96,9 +96,9 @@ func readRequest(ctx *fasthttp.RequestCtx, proxies *clientip.Resolver) (Request,
 	return r, err
 }
 
-// validate rejects requests that fasthttp accepts but that another server may read differently, and headers with too
+// Validate rejects requests that fasthttp accepts but that another server may read differently, and headers with too
 // many parts.
-func validate(h *fasthttp.RequestHeader) error {
+func Validate(h *fasthttp.RequestHeader) error {
 	switch protocol := string(h.Protocol()); {
 	case protocol != "HTTP/1.1" && protocol != "HTTP/1.0":
 		return problem.HTTPVersion

@@ -159,7 +159,7 @@ func (s *Server) configure(o Options) {
 	}
 	// A client that sends "Expect: 100-continue" waits before it sends the body (RFC 9110 section 10.1.1).
 	h.ExpectHandler = func(ctx *fasthttp.RequestCtx) int {
-		if validate(&ctx.Request.Header) == nil && ctx.Request.Header.ContentLength() <= o.MaxBodyBytes() {
+		if Validate(&ctx.Request.Header) == nil && ctx.Request.Header.ContentLength() <= o.MaxBodyBytes() {
 			return fasthttp.StatusContinue
 		}
 		h.Handler(ctx)
