@@ -72,7 +72,10 @@ func (s *Server) listKeys(c fiber.Ctx) error {
 // addKey responds to POST /keys.
 func (s *Server) addKey(c fiber.Ctx) error {
 	var request KeyRequest
-	if err := readJSON(c, &request, `{"name": "shop", "scope": "orders:read", "claims": {"plan": "pro"}, "expires_at": "2030-01-31T00:00:00Z"}`); err != nil {
+
+	const example = `{"name": "shop", "scope": "orders:read", "claims": {"plan": "pro"}, ` +
+		`"expires_at": "2030-01-31T00:00:00Z"}`
+	if err := readJSON(c, &request, example); err != nil {
 		return err
 	}
 	if err := s.opts.Running().CheckClaims(request.Claims); err != nil {
@@ -129,7 +132,10 @@ func (s *Server) updateKey(c fiber.Ctx) error {
 		Claims    nullable[map[string]*string] `json:"claims"`
 		ExpiresAt nullable[time.Time]          `json:"expires_at"`
 	}
-	if err := readJSON(c, &request, `{"scope": "orders:read", "claims": {"plan": "pro", "team": null}, "expires_at": "2030-01-31T00:00:00Z"}`); err != nil {
+
+	const example = `{"scope": "orders:read", "claims": {"plan": "pro", "team": null}, ` +
+		`"expires_at": "2030-01-31T00:00:00Z"}`
+	if err := readJSON(c, &request, example); err != nil {
 		return err
 	}
 
