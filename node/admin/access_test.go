@@ -178,6 +178,26 @@ func TestRemovedUserCannotFinishARequest(t *testing.T) {
 	}
 }
 
+func TestRemovedUserCannotActAfterTheStart(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var access atomic.Pointer[config.AdminAccess]
+		access.Store(team())
+		started := make(chan struct{})
+		s := startWith(t, Options{Access: access.Load, Started: started})
+
+		conn := s.begin(someClient, "POST /keys", `{"name": "late"}`, bearer("admin"))
+		synctest.Wait()
+
+		access.Store(&config.AdminAccess{Tokens: team().Tokens[:1]})
+		close(started)
+
+		if got := s.receive(conn, "POST /keys"); got.Code != http.StatusUnauthorized {
+			t.Errorf("got %d %s, want 401", got.Code, got.Body)
+		}
+	})
+}
+
 // A proxy replaces the header of the user, but may pass trailers on.
 func TestTrailerCannotNameAUser(t *testing.T) {
 	t.Parallel()

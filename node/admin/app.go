@@ -173,7 +173,7 @@ const maxStartTime = 15 * time.Second
 func (s *Server) afterStart(c fiber.Ctx) error {
 	select {
 	case <-s.opts.Started:
-		return c.Next()
+		return s.auth.requireSameUser(c)
 	case <-time.After(maxStartTime):
 		return fiber.NewError(fiber.StatusServiceUnavailable, "the node is starting")
 	}
@@ -204,12 +204,7 @@ func (s *Server) limitResponses(c fiber.Ctx) error {
 		return fiber.ErrServiceUnavailable // the client has disconnected
 	}
 
-	// The wait can take minutes, see TestRemovedUserGetsNoResponseThatHasWaited.
-	if s.auth.authenticate(credentialsOf(c)) != userOf(c) {
-		return fiber.NewError(fiber.StatusUnauthorized, "the session has ended")
-	}
-
-	return c.Next()
+	return s.auth.requireSameUser(c) // the wait can take minutes
 }
 
 // pathParam returns a parameter of the route, percent-decoded. Fiber's UnescapePath decodes before routing, which would

@@ -144,6 +144,15 @@ func (a *authenticator) requireUser(c fiber.Ctx) error {
 	return c.Next()
 }
 
+// requireSameUser continues a request that has waited, unless its user has lost the account or the role meanwhile.
+func (a *authenticator) requireSameUser(c fiber.Ctx) error {
+	if a.authenticate(credentialsOf(c)) != userOf(c) {
+		return fiber.NewError(fiber.StatusUnauthorized, "the session has ended")
+	}
+
+	return c.Next()
+}
+
 // requireRole returns the middleware that rejects users with a lower role.
 func (a *authenticator) requireRole(role config.Role) fiber.Handler {
 	return func(c fiber.Ctx) error {

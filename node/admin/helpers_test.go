@@ -86,9 +86,11 @@ func startWith(t *testing.T, o Options) *testPort {
 }
 
 func withDefaults(o Options) Options {
-	started := make(chan struct{})
-	close(started)
-	o.Started = started
+	if o.Started == nil {
+		started := make(chan struct{})
+		close(started)
+		o.Started = started
+	}
 
 	o.Config = func() map[string]any { return map[string]any{"routes": 2} }
 	o.Refusals = func() []refusal.Refusal { return nil }
