@@ -177,6 +177,10 @@ func (l *Limiter) Close() {
 		l.syncLastTime()
 		l.health.Close()
 	}
+
+	if left := l.store.dirtyCount(); l.redis != nil && left > 0 {
+		l.log.Warn().Int("buckets", left).Msg("limiter: stopping before redis has all usage and refunds")
+	}
 }
 
 // syncLastTime repeats failed calls for up to leaseRefundTime. What a quota misses now stays on the customer's bill.
@@ -189,12 +193,10 @@ func (l *Limiter) syncLastTime() {
 	for {
 		l.syncDirty(ctx)
 
-		left := l.store.dirtyCount()
-		if left == 0 {
+		if l.store.dirtyCount() == 0 || !l.health.IsAvailable() {
 			return
 		}
-		if !l.health.IsAvailable() || !deadline.Sleep(ctx, retryPause) {
-			l.log.Warn().Int("buckets", left).Msg("limiter: stopping before redis has all usage and refunds")
+		if !deadline.Sleep(ctx, retryPause) {
 			return
 		}
 	}

@@ -10,7 +10,10 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/rs/zerolog"
+
 	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
+	"github.com/go-api-gateway-pro/gateway/tests/testutil"
 )
 
 // leftInRedis returns how many tokens of a quota a new node finds.
@@ -351,6 +354,29 @@ func TestLeaseIsRefundedAtShutdownAfterAFailedCall(t *testing.T) {
 
 		if used := b.Limit.Capacity - leftInRedis(t, s, b); used != served {
 			t.Errorf("%d tokens are used for %d requests", used, served)
+		}
+	})
+}
+
+func TestStopWithoutRedisWarnsOfLostUsage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := NewFakeRedis(t)
+		var logs testutil.Buffer
+		node := newTest(t, func(o *Options) {
+			s.Use(o)
+			o.Log = zerolog.New(&logs)
+		})
+
+		s.SetError("LOADING")
+		admitted(t, node, 1, strictQuota())
+		wait(leaseTime)
+		if node.Mode() != ModeLocal {
+			t.Fatal("the node has not noticed the outage")
+		}
+		node.Close()
+
+		if logs.Count("stopping before redis has all usage") != 1 {
+			t.Errorf("the log lacks the warning: %s", logs.String())
 		}
 	})
 }
