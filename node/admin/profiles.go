@@ -66,7 +66,7 @@ func profileHandler(name string) http.HandlerFunc {
 	return pprof.Index // also serves heap, goroutine and the other named profiles
 }
 
-// limitSeconds is no Fiber middleware, so that it reads the query exactly as package pprof does.
+// limitSeconds is not a Fiber middleware, so that it reads the query exactly as package pprof does.
 func limitSeconds(next http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		seconds, _ := strconv.ParseFloat(r.FormValue("seconds"), 64)
