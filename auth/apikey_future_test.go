@@ -7,7 +7,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/auth/apikeys"
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
-	"github.com/go-api-gateway-pro/gateway/tests/replicatedtest"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/replicatedtest"
 )
 
 func TestKeyWithAnUnknownRestrictionIsRefused(t *testing.T) {

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/auth/apikeys"
-	"github.com/go-api-gateway-pro/gateway/tests/replicatedtest"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/replicatedtest"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // partition is two nodes that both have the key "shop", and exchange nothing more until heal is called.

@@ -11,8 +11,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth/revocation"
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
-	"github.com/go-api-gateway-pro/gateway/tests/replicatedtest"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/replicatedtest"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 func policyWithStore(tb testing.TB, at *testutil.Clock, store *apikeys.Store, configured ...APIKey) Policy {

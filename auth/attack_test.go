@@ -14,7 +14,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/auth/keys"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testkeys"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // everyWay returns a verifier that allows every algorithm and has a key for each.

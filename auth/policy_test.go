@@ -16,8 +16,8 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/auth/revocation"
 	"github.com/go-api-gateway-pro/gateway/internal/secret"
-	"github.com/go-api-gateway-pro/gateway/tests/replicatedtest"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/replicatedtest"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 func hashOf(key string) secret.String {

@@ -10,7 +10,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/go-api-gateway-pro/gateway/internal/wire"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // Each connection costs a TLS handshake. The peers reach each other only through recorders, which count connections.

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // Requests to an empty bucket cost one Redis call per refilled token, however many there are.

@@ -16,7 +16,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 func writes(l *Limiter) float64 { return promtest.ToFloat64(l.metrics.writes) }

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 func ofThree(o *Options) { o.Size = func() int { return 3 } }

@@ -9,7 +9,7 @@ import (
 
 	"github.com/go-redis/redis_rate/v10"
 
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 func quota(id string, tokens int, window string) *Limit {

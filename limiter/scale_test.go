@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/limiter"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // nodes is set by `go run ./tests/bench/scale -only simulation`.

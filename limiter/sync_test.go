@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // outage makes the limiter decide locally until end is called. Then Redis is available again.

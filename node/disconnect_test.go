@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // Otherwise, the request would count for max_in_flight for five more minutes.

@@ -18,7 +18,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/echoserver"
 	"github.com/go-api-gateway-pro/gateway/node"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // timeout only ends tests that would hang.

@@ -9,7 +9,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/node/cli"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 const (

@@ -12,7 +12,7 @@ import (
 	"github.com/pires/go-proxyproto"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // proxyHeader is what a TCP load balancer sends before the bytes of a client.

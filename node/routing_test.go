@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 func TestHostsHaveTheirOwnRoutesAndLimits(t *testing.T) {

@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // chunkedResponse is a response for which the test acts as both the upstream and the client.

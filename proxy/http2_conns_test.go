@@ -14,7 +14,7 @@ import (
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // requestOf returns a request of a client. Its body is a stream if it is larger than maxFrame.

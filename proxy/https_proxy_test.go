@@ -18,7 +18,7 @@ import (
 	"golang.org/x/net/http/httpproxy"
 
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 func useHTTPSProxy(c *UpstreamConfig) { c.UseHTTPSProxy = true }

@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // balancingScenario sends requests at random times through real forwarders, in virtual time.

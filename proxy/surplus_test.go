@@ -13,7 +13,7 @@ import (
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // startSurplusUpstream starts an upstream that sends one response on its first connection. When the test

@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/tests/replicatedtest"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/replicatedtest"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 func newClock() *testutil.Clock { return testutil.NewClock(time.Unix(1_700_000_000, 0)) }

@@ -9,8 +9,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/auth"
 	"github.com/go-api-gateway-pro/gateway/auth/keys"
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/replicatedtest"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testkeys"
-	"github.com/go-api-gateway-pro/gateway/tests/replicatedtest"
 )
 
 // withNodes runs a test with a fake clock. Each node has a keyServer of its own, and no configuration yet.

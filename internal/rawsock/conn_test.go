@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // large exceeds the socket buffers, so a write of this size blocks.

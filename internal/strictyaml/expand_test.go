@@ -3,7 +3,7 @@ package strictyaml
 import (
 	"testing"
 
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 func TestExpand(t *testing.T) {

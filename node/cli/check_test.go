@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // expectErrors fails the test unless `gateway check` prints exactly want. FILE in want is the path of the file.

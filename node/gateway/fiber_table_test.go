@@ -28,7 +28,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/node/gateway"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // Fiber's middleware streams or buffers bodies as docs/reference/middleware.md says. The bodies exceed the memory for

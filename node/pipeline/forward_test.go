@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // A slow client must not leave the upstream less time to respond. Its timeouts would then open the circuit breaker.

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/auth"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // loginTest is a gateway with a frozen clock. Its clients have the same address.

@@ -35,7 +35,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/pool"
 	"github.com/go-api-gateway-pro/gateway/telemetry"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/pipes"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // The tests in the files virtual_*_test.go run the whole path of a request in virtual time: server, pipeline, limits,

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
-	"github.com/go-api-gateway-pro/gateway/tests/replicatedtest"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/replicatedtest"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 const backend = "users:80/10.0.0.1:80"

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/wire"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // listener returns a group that only receives messages.

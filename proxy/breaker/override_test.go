@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // An isolated node still has an override that was replaced. It must not restore it after the new one has expired.

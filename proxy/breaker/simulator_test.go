@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // simulation simulates whole clusters. Its clock jumps from event to event, so an hour takes a moment. The seed

@@ -14,8 +14,8 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
-	"github.com/go-api-gateway-pro/gateway/tests/replicatedtest"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/replicatedtest"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // testCluster has gateways whose messages arrive only when the test delivers them.

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/proxy/cache"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // The response to the attacker has no Vary, and a longer lifetime than the stored response.

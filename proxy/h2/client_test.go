@@ -20,7 +20,7 @@ import (
 	"golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
 
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // connect connects a client to a server of Go's standard library.

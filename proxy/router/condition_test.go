@@ -3,7 +3,7 @@ package router
 import (
 	"testing"
 
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 func TestConditionMatches(t *testing.T) {

@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/internal/reqvalue"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // hostWithPort is a request whose only value is its host.

@@ -13,7 +13,7 @@ import (
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/node/cli"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // runAsGateway is the variable that makes a test binary run as the gateway.

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/echoserver"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // Upstream is an echo service. Package echoserver describes how to make it fail. It can also be stopped

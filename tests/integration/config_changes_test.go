@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // machineCommands stand for ssh and systemctl. A machine is the directory of a node, and the variable gw1 has the first.

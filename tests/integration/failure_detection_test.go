@@ -13,7 +13,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/cluster"
 	"github.com/go-api-gateway-pro/gateway/proxy/breaker"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // settledPeers returns n peers that have seen each other for a while, in the order of their addresses.

@@ -14,7 +14,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/echoserver"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // nginx and HAProxy send each user to the same node with the configurations of docs/operate/load-balancer.md.

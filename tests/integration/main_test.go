@@ -10,7 +10,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 func TestMain(m *testing.M) { harness.Main(leakCheck{m}) }

@@ -13,7 +13,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/cluster/transport"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // This file has its own encoder and constants, so that a change of the gateway's formats does not change the tests.

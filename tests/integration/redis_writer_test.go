@@ -11,7 +11,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // Somebody who could write to Redis for a moment has replaced every value. Afterwards, the nodes use Redis again,

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // All nodes refuse a revoked token, including nodes that join later. If the revocation is deleted, all accept the token

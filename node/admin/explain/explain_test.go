@@ -15,7 +15,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/node/admin/explain"
 	"github.com/go-api-gateway-pro/gateway/node/pipeline/middleware"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 const apiKey = "the-key-of-the-tests"

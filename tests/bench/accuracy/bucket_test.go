@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // bucket is an exact token bucket. It shares no code with the limiter, for which it is the reference.

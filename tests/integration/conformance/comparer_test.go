@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // comparer sends requests to an upstream, directly and through a gateway. It does so over HTTP/1.1 and over HTTP/2.

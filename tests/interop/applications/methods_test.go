@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // itemsApp is a Django project in one file. Its view deletes on DELETE, and leaves authentication to the gateway.

@@ -21,7 +21,7 @@ import (
 	"github.com/letsencrypt/pebble/v2/wfe"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 const domain = "api.example.com"

@@ -23,7 +23,7 @@ import (
 	"google.golang.org/genai"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // usage is what each response of the provider costs: 49,000 tokens of input and 1,000 of output.

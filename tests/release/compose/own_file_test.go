@@ -9,7 +9,7 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/internal/echoserver"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // limitedRoute answers 503 if Redis is too slow on a busy machine, so a local decision cannot change the count.

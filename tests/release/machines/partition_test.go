@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // A master that is cut off must stop writing, or it and its successor would each admit the whole of every limit. A real

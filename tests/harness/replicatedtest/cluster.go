@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/replicated"
-	"github.com/go-api-gateway-pro/gateway/tests/testutil"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 // Cluster is replicated groups on a simulated network, whose messages arrive when the test delivers them. Its groups
