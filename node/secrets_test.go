@@ -10,10 +10,11 @@ import (
 
 	"github.com/go-api-gateway-pro/gateway/node/config"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// planted is part of every secret in the next test, and of nothing else.
+// planted is part of every secret in this file, and of nothing else.
 const planted = "PLANTED"
 
 // No response, error or log line contains a secret from the configuration or from a request.
@@ -34,7 +35,7 @@ redis: {addrs: ["` + redis.Addr().String() + `"], username: u, password: ` + pla
 cluster: {bind: "127.0.0.1:0", secret_key: ` + planted + `-gossip-key}
 jwt: {secret: "` + secret + `", issuer: api-gateway, jwks_url: "http://127.0.0.1:1/keys"}
 jwt_cookie: session
-api_keys: [{name: billing, hash: "` + keyHash(planted+"-api-key") + `"}]
+api_keys: [{name: billing, hash: "` + nodetest.KeyHash(planted+"-api-key") + `"}]
 routes:
   - {path: "/users/*", upstream: "http://127.0.0.1:1", auth_required: true}
 `
@@ -75,7 +76,7 @@ routes:
 	send(n.Admin, "POST", "/login", url.Values{"token": {adminToken}}, "Origin", "http://"+n.Admin)
 
 	// An invalid API key causes a warning in the log.
-	n.Replace(strings.Replace(text, keyHash(planted+"-api-key"), planted+"-api-key", 1))
+	n.Replace(strings.Replace(text, nodetest.KeyHash(planted+"-api-key"), planted+"-api-key", 1))
 	if err := n.Gateway.Reload(); err != nil {
 		t.Errorf("one invalid API key prevents a reload: %v", err)
 	}
@@ -114,7 +115,7 @@ routes:
 	output.WriteString(n.Log.String())
 	signature := good[strings.LastIndexByte(good, '.')+1:]
 	for line := range strings.Lines(output.String()) {
-		for _, secret := range []string{planted, signature, strings.TrimPrefix(keyHash(planted+"-api-key"), "sha256:")} {
+		for _, secret := range []string{planted, signature, strings.TrimPrefix(nodetest.KeyHash(planted+"-api-key"), "sha256:")} {
 			if strings.Contains(line, secret) {
 				t.Errorf("a secret is in the output: %.300s", line)
 			}

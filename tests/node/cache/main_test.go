@@ -1,0 +1,10 @@
+// Package cache tests the cache.
+package cache
+
+import (
+	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
+)
+
+func TestMain(m *testing.M) { nodetest.Main(m) }

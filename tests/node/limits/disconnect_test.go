@@ -1,0 +1,73 @@
+package limits
+
+import (
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
+)
+
+// Otherwise, the request would count for max_in_flight for five more minutes.
+func TestDisconnectEndsTheBackoff(t *testing.T) {
+	t.Parallel()
+	n, upstream := nodetest.Start(t, `routes: [{path: "/*", upstream: "${UPSTREAM}", timeout_ms: 600000, retry: {attempts: 1}}]`)
+	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Retry-After", "300")
+		w.WriteHeader(http.StatusServiceUnavailable)
+	})
+	client, _ := nodetest.Dial(t, n, "GET /a HTTP/1.1\r\nHost: a\r\n\r\n")
+	testutil.Eventually(t, "the upstream has responded", func() bool { return n.Metrics().Sum("gateway_upstream_requests_total") == 1 })
+	_ = client.Close()
+	nodetest.WaitForLog(t, n, `"status":499`, `"tries":1`)
+}
+
+// The client's FIN is stuck behind the body, which nobody reads while the request is in the queue.
+func TestQueuedUploadOfDisconnectedClientIsNotForwarded(t *testing.T) {
+	t.Parallel()
+	n, upstream := nodetest.Start(t, `
+routes:
+  - path: "/*"
+    upstream: "${UPSTREAM}"
+    rate_limit: [{key_by: global, concurrency: 1, wait_ms: 600000}, {key_by: ip, quota: 1000, per: month}]
+`)
+	for _, size := range []int{10_000, 200_000, 1_000_000} {
+		release := nodetest.HoldRequest(t, n, upstream, "/first")
+		path := fmt.Sprint("/left-", size)
+		client, _ := nodetest.Dial(t, n, fmt.Sprintf("POST %s HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\nx", path, size))
+		testutil.Eventually(t, "the request waits", nodetest.IsWaiting(n, 1))
+		_ = client.(*net.TCPConn).SetWriteBuffer(2 * size)
+		_ = client.SetWriteDeadline(time.Now().Add(time.Second)) // where the kernel allows no such buffer, the body stays incomplete
+		_, _ = io.WriteString(client, strings.Repeat("x", size-1))
+		_ = client.Close()
+		release()
+		if line := nodetest.WaitForLog(t, n, `"path":"`+path+`"`); !strings.Contains(line, `"status":499`) || upstream.CountPath(path) > 0 {
+			t.Errorf("%d bytes: the upstream got %d requests, and the log has %s", size, upstream.CountPath(path), line)
+		}
+	}
+	if got := n.Get("/last").Header.Get("X-Ratelimit-Remaining"); got != "996" {
+		t.Errorf("%s requests are left, want 996, because those that were not forwarded cost nothing", got)
+	}
+}
+
+func TestQueuedUploadArrivesCompletely(t *testing.T) {
+	t.Parallel()
+	for _, memory := range []int{1 << 20, 256 << 20} { // too little for the body, and enough
+		n, upstream := nodetest.Start(t, `routes: [{path: "/*", upstream: "${UPSTREAM}", rate_limit: {key_by: ip, concurrency: 1, wait_ms: 600000}}]`,
+			fmt.Sprint("max_buffered_bytes: ", memory))
+		release := nodetest.HoldRequest(t, n, upstream, "/first")
+		body, done := strings.Repeat("0123456789", 99_999), make(chan harness.Response)
+		go func() { done <- harness.Request(t, "POST", n.URL("/a"), body) }()
+		testutil.Eventually(t, "the request waits", nodetest.IsWaiting(n, 1))
+		release()
+		if got := nodetest.Received(t, <-done); got.Body != body {
+			t.Errorf("the upstream got %d bytes, want the %d that were sent", got.BodyBytes, len(body))
+		}
+	}
+}

@@ -1,0 +1,175 @@
+package limits
+
+import (
+	"fmt"
+	"net"
+	"sync"
+	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
+)
+
+const waitingRoutes = `
+routes:
+  - {path: "/day", upstream: "${UPSTREAM}", rate_limit: [{key_by: "header:X-Caller", rate: 200, per: day, burst: 1, wait_ms: 600000}]}
+`
+
+// enqueue sends a request as ann, and returns once it is queued. Closing the connection ends it.
+func enqueue(t *testing.T, n *harness.Node) net.Conn {
+	t.Helper()
+	client, err := net.Dial("tcp", n.Addr)
+	if err != nil {
+		t.Fatal(err)
+	}
+	fmt.Fprint(client, "GET /day HTTP/1.1\r\nHost: a\r\nX-Caller: ann\r\n\r\n")
+	testutil.Eventually(t, "a request waits", nodetest.IsWaiting(n, 1))
+	return client
+}
+
+// A queued request does not delay other callers. If its client disconnects, it leaves the queue.
+// Requests that would wait longer than wait_ms are rejected at once.
+func TestQueueOfOneCaller(t *testing.T) {
+	t.Parallel()
+	n, upstream := nodetest.Start(t, waitingRoutes)
+	n.Get("/day", "X-Caller", "ann") // the next tokens come after 432 and 864 seconds
+	client := enqueue(t, n)
+	resp := n.Get("/day", "X-Caller", "ann")
+	if resp.CheckProblem(t, 429, "rate-limited"); resp.Header.Get("Retry-After") == "" {
+		t.Errorf("the 429 has no Retry-After: %v", resp.Header)
+	}
+	if got := n.Get("/day", "X-Caller", "bob").Status; got != 200 {
+		t.Errorf("another caller got status %d while one waits, want 200", got)
+	}
+	_ = client.Close()
+	testutil.Eventually(t, "no request waits", nodetest.IsWaiting(n, 0))
+	if _, values := nodetest.ParseLogLine(t, nodetest.WaitForLog(t, n, `"status":499`)); values["queue_ms"] == 0.0 || values["upstream_ms"] != 0.0 {
+		t.Errorf("got %v, want queue_ms and no upstream_ms", values)
+	}
+	_ = enqueue(t, n).Close() // the queue has room again
+	if got := upstream.Count(); got != 2 {
+		t.Errorf("the upstream got %d requests, want 2", got)
+	}
+}
+
+// A request that is queued is not in progress, so it takes no permit of a concurrency limit.
+func TestWaitingRequestHasNoPermit(t *testing.T) {
+	t.Parallel()
+	n, upstream := nodetest.Start(t, `
+routes:
+  - path: "/day"
+    upstream: "${UPSTREAM}"
+    rate_limit: [{key_by: global, concurrency: 1}, {key_by: "header:X-Caller", rate: 200, per: day, burst: 2, wait_ms: 600000}]
+`)
+	n.Get("/day", "X-Caller", "ann")
+	n.Get("/day", "X-Caller", "ann")
+	defer enqueue(t, n).Close()
+	if got := n.Get("/day", "X-Caller", "bob").Status; got != 200 {
+		t.Errorf("got status %d while another caller waits, want 200", got)
+	}
+	release := nodetest.HoldRequest(t, n, upstream, "/day")
+	n.Get("/day", "X-Caller", "bob").CheckProblem(t, 429, "concurrency-exceeded")
+	if got := release().Status; got != 200 {
+		t.Errorf("got status %d", got)
+	}
+	if got := n.Get("/day", "X-Caller", "bob").Status; got != 200 { // the token of the rejected request was refunded
+		t.Errorf("got status %d after a request that was rejected, want 200", got)
+	}
+}
+
+// A node that stops rejects at once what it cannot serve in time.
+func TestStopEndsWaits(t *testing.T) {
+	t.Parallel()
+	n, _ := nodetest.Start(t, waitingRoutes, "drain_timeout_ms: 300000")
+	n.Get("/day", "X-Caller", "ann")
+	rejected := make(chan harness.Response)
+	go func() { rejected <- n.Get("/day", "X-Caller", "ann") }()
+	testutil.Eventually(t, "a request waits", nodetest.IsWaiting(n, 1))
+	stopped := make(chan struct{})
+	go func() { defer close(stopped); n.Stop() }()
+	resp := <-rejected
+	resp.CheckProblem(t, 503, "overloaded")
+	<-stopped
+}
+
+// Requests that are queued for a user's own limit take no permit that others can use, although the limit of the plan
+// comes after the route's.
+func TestQueueOfOneUserTakesNoSharedPermits(t *testing.T) {
+	t.Parallel()
+	f := func(shared string) {
+		t.Helper()
+		t.Run(testutil.CaseName(shared), func(t *testing.T) {
+			t.Helper()
+			n, upstream := nodetest.Start(t, `
+plans: {default: [{concurrency: 1, wait_ms: 60000}]}
+routes: [{path: "/gpu", upstream: "${UPSTREAM}", auth_required: true, rate_limit: {key_by: global, concurrency: 2`+shared+`}}]
+`)
+			ann, bob := "Bearer "+harness.Token(t, "ann"), "Bearer "+harness.Token(t, "bob")
+			release := nodetest.HoldRequest(t, n, upstream, "/gpu", "Authorization", ann)
+			upstream.Handle(nil)
+			second := make(chan harness.Response)
+			go func() { second <- n.Get("/gpu", "Authorization", ann) }()
+			testutil.Eventually(t, "a request waits", nodetest.IsWaiting(n, 1))
+			if got := n.Get("/gpu", "Authorization", bob).Status; got != 200 {
+				t.Errorf("another user got status %d, want 200", got)
+			}
+			release()
+			if got := (<-second).Status; got != 200 {
+				t.Errorf("the request that has waited got status %d, want 200", got)
+			}
+		})
+	}
+	f("")
+	f(", wait_ms: 500")
+}
+
+// Two routes that name their limits in a different order do not deadlock.
+func TestQueuesInAnotherOrder(t *testing.T) {
+	t.Parallel()
+	const gpu, db = "{name: gpu, key_by: global, concurrency: 1, wait_ms: 30000}", "{name: db, key_by: global, concurrency: 1, wait_ms: 30000}"
+	n, upstream := nodetest.Start(t, `
+routes:
+  - {path: "/gpu", upstream: "${UPSTREAM}", rate_limit: [`+gpu+`]}
+  - {path: "/db", upstream: "${UPSTREAM}", rate_limit: [`+db+`]}
+  - {path: "/one", upstream: "${UPSTREAM}", rate_limit: [`+gpu+`, `+db+`]}
+  - {path: "/other", upstream: "${UPSTREAM}", rate_limit: [`+db+`, `+gpu+`]}
+`)
+	releaseGPU, releaseDB := nodetest.HoldRequest(t, n, upstream, "/gpu"), nodetest.HoldRequest(t, n, upstream, "/db")
+	var all sync.WaitGroup
+	for i, path := range []string{"/one", "/other"} {
+		all.Go(func() {
+			if got := n.Get(path).Status; got != 200 {
+				t.Errorf("%s: got status %d, want 200", path, got)
+			}
+		})
+		testutil.Eventually(t, "a request waits", nodetest.IsWaiting(n, float64(i+1)))
+	}
+	releaseGPU()
+	releaseDB()
+	all.Wait()
+}
+
+// Requests that need a permit wait until others end, but not for longer than the limit allows.
+func TestRequestsWaitForPermits(t *testing.T) {
+	t.Parallel()
+	n, upstream := nodetest.Start(t, `
+routes:
+  - {path: "/gpu", upstream: "${UPSTREAM}", rate_limit: [{key_by: ip, concurrency: 1, wait_ms: 60000, name: gpu}]}
+  - {path: "/hurry", upstream: "${UPSTREAM}", rate_limit: [{key_by: ip, concurrency: 1, wait_ms: 50}]}
+`)
+	release := nodetest.HoldRequest(t, n, upstream, "/gpu")
+	second := make(chan harness.Response)
+	go func() { second <- n.Get("/gpu") }()
+	testutil.Eventually(t, "a request waits", nodetest.IsWaiting(n, 1))
+	release()
+	if got := <-second; got.Status != 200 {
+		t.Errorf("got status %d and %s, want 200 after a wait", got.Status, got.Body)
+	}
+	defer nodetest.HoldRequest(t, n, upstream, "/hurry")()
+	got := n.Get("/hurry")
+	got.CheckProblem(t, 429, "concurrency-exceeded")
+	if retry := got.Header.Get("Retry-After"); retry != "1" {
+		t.Errorf("Retry-After is %q, want 1", retry)
+	}
+}

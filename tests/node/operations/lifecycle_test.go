@@ -1,0 +1,139 @@
+package operations
+
+import (
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/node"
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
+)
+
+// TestMain fails if a goroutine of the three nodes is left.
+func TestFailedStartReleasesEverything(t *testing.T) {
+	t.Parallel()
+	occupied, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer occupied.Close()
+	_, port, _ := net.SplitHostPort(occupied.Addr().String())
+	f := func(text, want string) {
+		t.Helper()
+		t.Run(testutil.CaseName(want), func(t *testing.T) {
+			t.Helper()
+			path := filepath.Join(t.TempDir(), "config.yaml")
+			if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+				t.Fatal(err)
+			}
+			_, err := node.New(node.Options{Path: path, Log: io.Discard, Lookup: func(string) (string, bool) { return "", false }})
+			if err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("New returns %v, want %q", err, want)
+			}
+		})
+	}
+	f("server: {host: 127.0.0.1, port: "+port+"}\nadmin: off", "cannot listen on server.host, server.port")
+	f("server: {host: 127.0.0.1, port: 0}\nadmin: {port: "+port+"}", "cannot listen on admin.host, admin.port")
+	f(`cluster: {bind: "127.0.0.1:`+port+`"}`, "cannot start gossip")
+}
+
+// For drain_delay_ms the port stays open, /ready says that the node stops, and each response closes
+// its connection.
+func TestDrainingNodeServesRequests(t *testing.T) {
+	t.Parallel()
+	upstream := harness.StartUpstream(t)
+	n := harness.StartProcess(t, nodetest.ConfigFile(`routes: [{path: "/x", upstream: "`+upstream.URL+`"}]`, "drain_delay_ms: 600000, drain_timeout_ms: 700000"))
+	defer n.Kill()
+	var clients sync.WaitGroup
+	for range 4 {
+		clients.Go(func() {
+			client := http.Client{Timeout: testutil.Timeout, Transport: &http.Transport{}}
+			defer client.CloseIdleConnections()
+			for closed := 0; closed < 3; {
+				resp, err := client.Get(n.URL("/x"))
+				if err != nil {
+					t.Errorf("a request is lost: %v", err)
+					return
+				}
+				_, _ = io.Copy(io.Discard, resp.Body)
+				_ = resp.Body.Close()
+				if resp.StatusCode != http.StatusOK {
+					t.Errorf("status %d", resp.StatusCode)
+				}
+				if resp.Close {
+					closed++
+				}
+			}
+		})
+	}
+	testutil.Eventually(t, "the clients send requests", func() bool { return upstream.Count() > 20 })
+	n.Signal(syscall.SIGTERM)
+	testutil.Eventually(t, "/ready has status 503", func() bool { return n.Get("/ready").Status == http.StatusServiceUnavailable })
+	clients.Wait()
+}
+
+func TestStopWaitsForRequestsInFlight(t *testing.T) {
+	t.Parallel()
+	n, upstream := nodetest.Start(t, nodetest.BasicRoutes, "drain_timeout_ms: 600000")
+	release := nodetest.HoldRequest(t, n, upstream, "/open/x")
+	stopped := make(chan struct{})
+	go func() {
+		defer close(stopped)
+		n.Stop()
+	}()
+	nodetest.WaitForLog(t, n, `"message":"stopping"`)
+	if got := release().Status; got != 200 {
+		t.Errorf("status %d", got)
+	}
+	<-stopped
+}
+
+// nginx forwards requests with HTTP/1.0 by default. It would take the end of the connection for the end of the body.
+func TestStopWaitsForStreamsToHTTP10Clients(t *testing.T) {
+	t.Parallel()
+	n, upstream := nodetest.Start(t, nodetest.StreamRoutes, "drain_timeout_ms: 600000")
+	stopped := make(chan struct{})
+	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
+		nodetest.SendEvent(w, "first")
+		select {
+		case <-stopped:
+		case <-time.After(time.Second): // a node that does not wait stops sooner
+		}
+		nodetest.SendEvent(w, "last")
+	})
+	_, r := nodetest.Dial(t, n, "GET /open/x HTTP/1.0\r\nHost: a\r\n\r\n")
+	resp, err := http.ReadResponse(r, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	n.Stop()
+	close(stopped)
+	if body, err := io.ReadAll(resp.Body); string(body) != "firstlast" || err != nil {
+		t.Errorf("got %q, %v", body, err)
+	}
+}
+
+// The collector accepts connections but never responds.
+func TestStopWithHangingTraceCollector(t *testing.T) {
+	t.Parallel()
+	collector, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer collector.Close()
+	n, _ := nodetest.Start(t, "otel: {endpoint: \""+collector.Addr().String()+"\", sample_ratio: 1}\n"+nodetest.BasicRoutes, "drain_timeout_ms: 600000")
+	n.Get("/open/x")
+	n.Stop()
+	if n.Log.Line("failed to flush traces on shutdown") == "" && n.Log.Line("trace spans dropped") == "" {
+		t.Error("the log does not say that spans are lost")
+	}
+}

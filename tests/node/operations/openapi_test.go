@@ -1,0 +1,218 @@
+package operations
+
+import (
+	"bytes"
+	"fmt"
+	"io"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/getkin/kin-openapi/openapi3"
+	"github.com/getkin/kin-openapi/openapi3filter"
+	"github.com/getkin/kin-openapi/routers"
+	"github.com/getkin/kin-openapi/routers/gorillamux"
+
+	"github.com/go-api-gateway-pro/gateway/node/problem"
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
+)
+
+// openAPIChecker compares responses of a node with its own /openapi.json.
+type openAPIChecker struct {
+	t      *testing.T
+	doc    *openapi3.T
+	router routers.Router
+	seen   map[string]bool // codes of error responses
+}
+
+func newOpenAPIChecker(t *testing.T, n *harness.Node) *openAPIChecker {
+	t.Helper()
+	doc, err := openapi3.NewLoader().LoadFromData([]byte(n.Get("/openapi.json").Body))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := doc.Validate(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	router, err := gorillamux.NewRouter(doc)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return &openAPIChecker{t: t, doc: doc, router: router, seen: map[string]bool{}}
+}
+
+// check compares the response to a request for a documented path.
+func (c *openAPIChecker) check(resp harness.Response, method, path string, status int) {
+	c.t.Helper()
+	if resp.Status != status {
+		c.t.Errorf("%s %s: status %d, want %d: %s", method, path, resp.Status, status, resp.Body)
+		return
+	}
+	req, err := http.NewRequestWithContext(c.t.Context(), method, path, nil)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	route, parameters, err := c.router.FindRoute(req)
+	if err != nil {
+		c.t.Errorf("%s %s is not documented: %v", method, path, err)
+		return
+	}
+	if status >= 400 && route.Operation.Responses.Status(status) == nil { // others are the upstream's
+		c.t.Errorf("%s %s: status %d is not documented", method, path, status)
+	}
+	c.validate(resp, &openapi3filter.RequestValidationInput{Request: req, PathParams: parameters, Route: route})
+}
+
+// checkShared compares the response to a request for an undocumented path. The document has a shared
+// response for each status.
+func (c *openAPIChecker) checkShared(resp harness.Response, status int) {
+	c.t.Helper()
+	documented := c.doc.Components.Responses[fmt.Sprintf("Problem%d", status)]
+	if resp.Status != status || documented == nil {
+		c.t.Errorf("status %d %s, want %d; documented: %t", resp.Status, resp.Body, status, documented != nil)
+		return
+	}
+	op := openapi3.NewOperation()
+	op.Responses = openapi3.NewResponses(openapi3.WithStatus(status, documented))
+	req, err := http.NewRequestWithContext(c.t.Context(), http.MethodGet, "/", nil)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	c.validate(resp, &openapi3filter.RequestValidationInput{
+		Request: req, Route: &routers.Route{Spec: c.doc, Operation: op, Method: http.MethodGet, PathItem: &openapi3.PathItem{Get: op}},
+	})
+}
+
+func (c *openAPIChecker) validate(resp harness.Response, request *openapi3filter.RequestValidationInput) {
+	c.t.Helper()
+	err := openapi3filter.ValidateResponse(c.t.Context(), &openapi3filter.ResponseValidationInput{
+		RequestValidationInput: request, Status: resp.Status, Header: resp.Header,
+		Body: io.NopCloser(bytes.NewReader([]byte(resp.Body))), Options: &openapi3filter.Options{IncludeResponseStatus: true},
+	})
+	if err != nil {
+		c.t.Errorf("%s %s: %d %s differs from the document: %v", request.Request.Method, request.Request.URL, resp.Status, resp.Body, err)
+	}
+	for _, e := range problem.All() {
+		if strings.Contains(resp.Body, `"code":"`+e.Code+`"`) {
+			c.seen[e.Code] = true
+		}
+	}
+}
+
+const errorRoutes = `
+defaults: {max_body_bytes: 1000}
+routes:
+  - {path: "/open/:id/*", upstream: "${UPSTREAM}", methods: [GET, POST], rate_limit: {rps: 100}}
+  - {path: "/open/:id/admin", upstream: "${UPSTREAM}"}
+  - {path: "/slow", upstream: "${UPSTREAM}", timeout_ms: 50}
+  - {path: "/users/*", upstream: "${UPSTREAM}", auth_required: true, require: {scope: admin}}
+  - {path: "/far", upstream: "${UPSTREAM}", deny: ["127.0.0.0/8"]}
+  - {path: "/few", upstream: "${UPSTREAM}", rate_limit: {rate: 1, per: day}}
+  - {path: "/daily", upstream: "${UPSTREAM}", rate_limit: [{quota: 1, per: day}]}
+  - {path: "/single/*", upstream: "${UPSTREAM}", rate_limit: [{concurrency: 1}]}
+  - {path: "/stored", upstream: "${UPSTREAM}", cache: {}}
+  - {path: "/dead", upstream: "http://127.0.0.1:1", breaker: {failures: 3, open_ms: 600000}}
+`
+
+func TestErrorResponsesMatchOpenAPI(t *testing.T) {
+	t.Parallel()
+	n, upstream := nodetest.Start(t, errorRoutes)
+	c := newOpenAPIChecker(t, n)
+	get := func(path string, status int, headers ...string) {
+		t.Helper()
+		c.check(n.Get(path, headers...), "GET", path, status)
+	}
+	good := "Bearer " + harness.Token(t, "alice")
+	get("/users/%2e%2e", 400)
+	get("/open/1/ADMIN", 400)
+	c.check(harness.RequestRaw(t, n.Addr, "GET /open/1/x HTTP/1.1\r\nHost: a\r\nHost: b\r\n\r\n"), "GET", "/open/1/x", 400)
+	c.check(harness.RequestRaw(t, n.Addr, "GET /open/1/x HTTP/1.1\r\nHost: a\r\nTrailer: X-A\r\n\r\n"), "GET", "/open/1/x", 400)
+	c.check(harness.Request(t, "MOVE", n.URL("/far"), "", "Destination", "/few"), "GET", "/far", 400)
+	get("/users/1", 401)
+	get("/users/1", 401, "Authorization", "Bearer x")
+	get("/users/1", 400, "Authorization", good, "Authorization", "Bearer another")
+	get("/users/1", 403, "Authorization", good)
+	get("/far", 403)
+	c.checkShared(n.Get("/nowhere"), 404)
+	c.checkShared(harness.Request(t, "DELETE", n.URL("/open/1/x"), ""), 405)
+	c.checkShared(harness.Request(t, "DELETE", n.URL("/health"), ""), 405)
+	c.check(harness.RequestRaw(t, n.Addr, "POST /open/1/x HTTP/1.1\r\nHost: a\r\nContent-Length: 1001\r\n\r\n"+strings.Repeat("x", 1001)), "POST", "/open/1/x", 413)
+	c.check(harness.RequestRaw(t, n.Addr, "GET /open/1/x HTTP/1.1\r\nHost: a\r\nX-Big: "+strings.Repeat("x", 4096)+"\r\n\r\n"), "GET", "/open/1/x", 431)
+	c.checkShared(harness.RequestRaw(t, n.Addr, "GET /open/1/x HTTP/1.2\r\nHost: a\r\n\r\n"), 505)
+	c.checkShared(harness.RequestRaw(t, n.Addr, "GET /open/1/x HTTP/2.0\r\nHost: a\r\n\r\n"), 505)
+	for range 3 {
+		get("/dead", 502)
+	}
+	get("/dead", 503)
+	n.Get("/few")
+	get("/few", 429)
+	n.Get("/daily")
+	get("/daily", 429)
+	get("/stored", 504, "Cache-Control", "only-if-cached")
+	release := nodetest.HoldRequest(t, n, upstream, "/single/x")
+	get("/single/x", 429)
+	release()
+	release = nodetest.HoldRequest(t, n, upstream, "/open/1/x")
+	nodetest.Reload(t, n, nodetest.ConfigFile(errorRoutes, "max_in_flight: 1"))
+	get("/open/1/x", 503)
+	nodetest.Reload(t, n, nodetest.ConfigFile(errorRoutes))
+	release()
+	upstream.Fail("delay_ms=600000")
+	get("/slow", 504)
+
+	for _, e := range problem.All() {
+		// These need a slow or faulty client, a key server or another service that is down, many connections,
+		// middleware or a bug.
+		others := []string{"request-timeout", "client-closed-request", "keys-unavailable", "auth-unavailable", "quota-unavailable", "too-many-connections", "internal", "no-upstream", "encoded-body"}
+		if !c.seen[e.Code] && !slices.Contains(others, e.Code) {
+			t.Errorf("%d %s did not occur", e.Status, e.Code)
+		}
+	}
+}
+
+// All error responses are documented, even the rare ones, and nothing else is.
+func TestEveryErrorResponseIsInOpenAPI(t *testing.T) {
+	t.Parallel()
+	n, _ := nodetest.Start(t, errorRoutes)
+	c := newOpenAPIChecker(t, n)
+	exists := map[string]bool{}
+	for _, e := range problem.All() {
+		if e == problem.ClientClosedRequest {
+			continue // only in logs and metrics
+		}
+		exists[fmt.Sprint(e.Status, e.Code)] = true
+		header := http.Header{"Content-Type": {"application/problem+json"}, "X-Request-Id": {"id"}, "Allow": {"GET"}, "Www-Authenticate": {"Bearer"}}
+		c.checkShared(harness.Response{Status: e.Status, Header: header, Body: string(e.Body("id"))}, e.Status)
+	}
+	for name, r := range c.doc.Components.Responses {
+		var status int
+		if _, err := fmt.Sscanf(name, "Problem%d", &status); err != nil {
+			continue
+		}
+		for _, code := range r.Value.Content["application/problem+json"].Schema.Value.AllOf[1].Value.Properties["code"].Value.Enum {
+			if !exists[fmt.Sprint(status, code)] {
+				t.Errorf("%d %s is documented, but does not exist", status, code)
+			}
+		}
+	}
+}
+
+// It is not parallel, because body decoders are global.
+func TestBuiltinEndpointsMatchOpenAPI(t *testing.T) {
+	n, _ := nodetest.Start(t, errorRoutes, nodetest.PublicMetrics)
+	c := newOpenAPIChecker(t, n)
+	openapi3filter.RegisterBodyDecoder("text/html", openapi3filter.FileBodyDecoder)
+	defer openapi3filter.UnregisterBodyDecoder("text/html")
+	for _, path := range []string{"/health", "/ready", "/metrics", "/docs", "/openapi.json", "/few"} {
+		c.check(n.Get(path), "GET", path, 200)
+	}
+	resp := n.Get("/few")
+	c.check(resp, "GET", "/few", 429)
+	for _, name := range []string{"Retry-After", "RateLimit", "RateLimit-Policy", "X-RateLimit-Limit", "X-RateLimit-Remaining", "X-RateLimit-Reset"} {
+		if resp.Header.Get(name) == "" {
+			t.Errorf("a 429 does not have %s, which is documented", name)
+		}
+	}
+}

@@ -1,0 +1,205 @@
+package operations
+
+import (
+	"errors"
+	"io"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
+)
+
+// routeAt is a configuration with one route.
+func routeAt(path string) string {
+	return nodetest.ConfigFile(`routes: [{path: "` + path + `", upstream: "${UPSTREAM}"}]`)
+}
+
+func waitForRoute(t *testing.T, n *harness.Node, path string) {
+	t.Helper()
+	testutil.Eventually(t, path+" is in effect", func() bool { return n.Get(path).Status == 200 })
+}
+
+// startAt starts a node with one route.
+func startAt(t *testing.T, path string) (*harness.Node, *harness.Upstream) {
+	t.Helper()
+	upstream := harness.StartUpstream(t)
+	return harness.Start(t, routeAt(path), "UPSTREAM="+upstream.URL), upstream
+}
+
+func TestChangedFileIsReloaded(t *testing.T) {
+	t.Parallel()
+	n, _ := startAt(t, "/v1")
+	if got := n.Get("/v2").Status; got != 404 {
+		t.Fatalf("/v2 has status %d before it is configured", got)
+	}
+	n.Replace(routeAt("/v2"))
+	waitForRoute(t, n, "/v2")
+	if got := n.Get("/v1").Status; got != 404 {
+		t.Errorf("/v1 has status %d after it was removed", got)
+	}
+	testutil.Eventually(t, "the reload is in the metrics", func() bool {
+		metrics := n.Metrics()
+		return metrics.Sum("gateway_config_info", `version="2"`) == 1 &&
+			metrics.Sum("gateway_config_last_reload_success") == 1
+	})
+}
+
+// Another program writes to the same directory all the time.
+func TestChangedFileIsReloadedInABusyDirectory(t *testing.T) {
+	t.Parallel()
+	n, _ := startAt(t, "/v1")
+	var stop atomic.Bool
+	var writer sync.WaitGroup
+	writer.Go(func() {
+		for !stop.Load() {
+			_ = os.WriteFile(filepath.Join(filepath.Dir(n.File), "busy.log"), []byte("line"), 0o600)
+			time.Sleep(10 * time.Millisecond) // shorter than the pause that a reload waits for
+		}
+	})
+	defer writer.Wait()
+	defer stop.Store(true)
+	n.Replace(routeAt("/v2"))
+	waitForRoute(t, n, "/v2")
+}
+
+// replaceWithLink replaces the configuration file with a symbolic link.
+func replaceWithLink(t *testing.T, n *harness.Node, target string) {
+	t.Helper()
+	link := n.File + ".link"
+	if err := errors.Join(os.Symlink(target, link), os.Rename(link, n.File)); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// Kubernetes replaces a directory behind a symbolic link.
+func TestFileBehindASymlinkIsReloaded(t *testing.T) {
+	t.Parallel()
+	n, _ := startAt(t, "/v1")
+	target := filepath.Join(filepath.Dir(n.File), "target")
+	write := func(path string) {
+		t.Helper()
+		if err := os.WriteFile(target, []byte(routeAt(path)), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	write("/v2")
+	replaceWithLink(t, n, target)
+	waitForRoute(t, n, "/v2")
+	write("/v3")
+	waitForRoute(t, n, "/v3")
+}
+
+func TestInvalidFileChangesNothing(t *testing.T) {
+	t.Parallel()
+	n, _ := startAt(t, "/v1")
+	f := func(text, want string) {
+		t.Helper()
+		t.Run(testutil.CaseName(text), func(t *testing.T) {
+			t.Helper()
+			n.For(t).Replace(text)
+			nodetest.WaitForLog(t, n.For(t), want)
+			testutil.Eventually(t, "the failure is in the metrics", func() bool {
+				metrics := n.For(t).Metrics()
+				return metrics.Has("gateway_config_last_reload_success") && metrics.Sum("gateway_config_last_reload_success") == 0
+			})
+			if n.For(t).Metrics().Sum("gateway_config_info", `version="1"`) != 1 || n.For(t).Get("/v1").Status != 200 {
+				t.Errorf("%q changed something", text)
+			}
+		})
+	}
+	f("routes: [", "cannot parse YAML")
+	f(nodetest.ConfigFile("routes:\n  - {path: /v1, upstream: \"http://a\", rate_limit: {rps: 0}}"), "routes[0].rate_limit.rps: must be above 0, got 0; for no limit, write off instead of the section (line 5)")
+	f("redis: {min_nodes: 2}\n"+routeAt("/v1"), "redis.min_nodes: cannot change while the process runs")
+}
+
+func TestReloadKeepsRateLimits(t *testing.T) {
+	t.Parallel()
+	const routes = `
+routes:
+  - {path: /limited, upstream: "${UPSTREAM}", rate_limit: {rate: 1, per: day, burst: 2, key_by: ip}}
+`
+	n, _ := nodetest.Start(t, routes)
+	for range 2 {
+		n.Get("/limited")
+	}
+	nodetest.Reload(t, n, nodetest.ConfigFile(routes+"  - {path: /other, upstream: \"${UPSTREAM}\"}\n"))
+	if got := n.Get("/other").Status; got != 200 {
+		t.Errorf("/other has status %d", got)
+	}
+	if got := n.Get("/limited").Status; got != 429 {
+		t.Errorf("status %d: the reload reset the limit", got)
+	}
+}
+
+// Clients send requests while the file changes ten times. The fifth version is invalid.
+func TestReloadUnderLoadLosesNoRequest(t *testing.T) {
+	t.Parallel()
+	n, upstream := startAt(t, "/v1")
+	var sent atomic.Int64
+	var stop atomic.Bool
+	var clients sync.WaitGroup
+	for range 4 {
+		clients.Go(func() {
+			client := http.Client{Timeout: testutil.Timeout, Transport: &http.Transport{}}
+			defer client.CloseIdleConnections()
+			for !stop.Load() {
+				resp, err := client.Get(n.URL("/v1"))
+				if err != nil {
+					t.Errorf("a request is lost: %v", err)
+					return
+				}
+				_, _ = io.Copy(io.Discard, resp.Body)
+				_ = resp.Body.Close()
+				if resp.StatusCode != http.StatusOK {
+					t.Errorf("status %d", resp.StatusCode)
+				}
+				sent.Add(1)
+			}
+		})
+	}
+	for i := range 10 {
+		want := sent.Load() + 20
+		testutil.Eventually(t, "the clients send requests", func() bool { return sent.Load() >= want || t.Failed() })
+		if i == 5 {
+			n.Replace("routes: [invalid")
+			_ = n.Gateway.Reload() // nil if the node has read the file by itself
+			continue
+		}
+		nodetest.Reload(t, n, routeAt("/v1")+"# "+strings.Repeat("x", i+1))
+	}
+	stop.Store(true)
+	clients.Wait()
+	if got := int64(upstream.Count()); got != sent.Load() {
+		t.Errorf("the upstream received %d of %d requests", got, sent.Load())
+	}
+	if n.Metrics().Sum("gateway_config_info", `version="10"`) != 1 {
+		t.Error("want version 10: the first, and nine valid changes")
+	}
+}
+
+func TestReloadLogsTheDifference(t *testing.T) {
+	t.Parallel()
+	file := func(secret, keys string) string {
+		return nodetest.ConfigFile("jwt: {secret: " + secret + "}\n" + `routes: [{path: /a, respond: {}, ` + keys + `}]`)
+	}
+	n := harness.Start(t, file("hunter1", "auth_required: true"))
+	n.Replace(file("hunter2", "auth_required: false"))
+	for _, want := range []string{
+		`"warning":"GET /a loses auth_required (route /a)"`,
+		`"key":"jwt[0].secret","old":"***","new":"***"`,
+		`"key":"routes[/a].auth_required","old":"true","new":"false"`,
+	} {
+		testutil.Eventually(t, "the log has "+want, func() bool { return n.Log.Count(`"version":2`, want) == 1 })
+	}
+	if strings.Contains(n.Log.String(), "hunter") {
+		t.Errorf("the log has a secret:\n%s", n.Log)
+	}
+}

@@ -1,0 +1,89 @@
+package routing
+
+import (
+	"fmt"
+	"net/http"
+	"slices"
+	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness/nodetest"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
+)
+
+func TestUpstreamHost(t *testing.T) {
+	t.Parallel()
+	const routes = `routes: [{path: "/*", upstream: "${UPSTREAM}", cache: {ttl_s: 600}, upstream_host: %s},
+  {path: "/h2", upstream: "${HTTP2_UPSTREAM}", upstream_host: c.example}]`
+	n, upstream := nodetest.Start(t, fmt.Sprintf(routes, "a.example"))
+	upstream.Handle(func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Host) })
+	expect := func(path, want string) {
+		t.Helper()
+		if got := n.Get(path).Body; got != want {
+			t.Errorf("%s: the upstream received the host %s, want %s", path, got, want)
+		}
+	}
+	expect("/a", "a.example")
+	expect("/h2", "c.example")
+	nodetest.Reload(t, n, nodetest.ConfigFile(fmt.Sprintf(routes, "b.example")))
+	expect("/a", "b.example") // not the stored response of the other host
+}
+
+func TestPrefixRedirects(t *testing.T) {
+	t.Parallel()
+	n, upstream := nodetest.Start(t, `routes:
+  - {path: "/shop/*", strip_prefix: /shop, upstream: "${UPSTREAM}", prefix_redirects: true, preserve_host: true}
+  - {path: "/*", upstream: "${UPSTREAM}/v1", prefix_redirects: true}`)
+	upstream.Handle(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Location", r.Header.Get("X-To"))
+		w.WriteHeader(http.StatusFound)
+	})
+	f := func(path, location, want string) {
+		t.Helper()
+		t.Run(testutil.CaseName(path, want), func(t *testing.T) {
+			t.Helper()
+			if got := n.For(t).Get(path, "X-To", location).Header.Get("Location"); got != want {
+				t.Errorf("%s: got %s, want %s", location, got, want)
+			}
+		})
+	}
+	f("/shop/a", "/login?next=/a", "/shop/login?next=/a")
+	f("/shop/a", "/", "/shop/")
+	f("/shop/a", "/shop/login", "/shop/login")
+	f("/shop/a", n.URL("/login"), "/shop/login")
+	f("/shop/a", "login", "login")
+	f("/shop/a", "//cdn.example/x", "//cdn.example/x")
+	f("/shop/a", "https://id.example/x", "https://id.example/x")
+	f("/a", "/v1/login", "/login")
+	f("/a", "/v1//evil.example", "/v1//evil.example")
+	f("/a", `/v1/\evil.example`, `/v1/\evil.example`)
+}
+
+func TestCookieAttributes(t *testing.T) {
+	t.Parallel()
+	n, upstream := nodetest.Start(t, `routes: [{path: "/*", upstream: "${UPSTREAM}", response_headers: {cookies: [Secure, SameSite=Lax]}}]`)
+	upstream.Handle(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header()["Set-Cookie"] = []string{"a=1;", "a=2; secure; Path=/b; samesite=None", "Secure=1; HttpOnly"}
+	})
+	want := []string{"a=1; Secure; SameSite=Lax", "a=2; Path=/b; Secure; SameSite=Lax", "Secure=1; HttpOnly; Secure; SameSite=Lax"}
+	if got := n.Get("/a").Header["Set-Cookie"]; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestWildcardOrigins(t *testing.T) {
+	t.Parallel()
+	n, _ := nodetest.Start(t, `cors: {allow_origins: ["https://*.example.com", "http://*.localhost:3000"], allow_credentials: true}`)
+	for origin, want := range map[string]bool{
+		"https://a.example.com": true, "https://pr-7.a.example.com": true, "http://a.localhost:3000": true,
+		"https://example.com": false, "https://.example.com": false, "https://aexample.com": false, "http://a.example.com": false,
+		"https://a.example.com:8443": false, "https://a.example.com.evil.test": false, "https://evil.test/.example.com": false,
+		"https://*.example.com": false, "http://a.localhost": false, "null": false,
+	} {
+		t.Run(testutil.CaseName(origin, want), func(t *testing.T) {
+			h := n.For(t).Get("/health", "Origin", origin).Header
+			if got := h.Get("Access-Control-Allow-Origin"); want && got != origin || !want && got != "" || h.Get("Vary") != "Origin" {
+				t.Errorf("%s: got %v", origin, h)
+			}
+		})
+	}
+}
