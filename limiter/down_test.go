@@ -87,6 +87,30 @@ func TestShadowLimitDeniesNothing(t *testing.T) {
 	})
 }
 
+// A shadow limit shows what the real one would do, and a real limit charges nothing for the requests that it rejects.
+func TestShadowLimitIsNotChargedForWhatItWouldReject(t *testing.T) {
+	t.Parallel()
+	check := func(t *testing.T, l *Limiter) {
+		t.Helper()
+		const burst = 3
+		shadow := perSecond("shadow", ScopeIP, 1, burst)
+		shadow.Shadow = true
+		bucket := Bucket{Limit: shadow, Key: "::1"}
+		admitted(t, l, 10*burst, bucket)
+
+		time.Sleep(burst * time.Second) // refills the bucket
+		for i := range burst {
+			if d := l.Check(t.Context(), []Bucket{bucket}, nil); d.Shadow != nil {
+				t.Errorf("request %d after the refill: got %+v, want no rejection by the shadow limit", i, d)
+			}
+		}
+	}
+	synctest.Test(t, func(t *testing.T) {
+		check(t, newTest(t, NewFakeRedis(t).Use))
+		check(t, newTest(t, nil))
+	})
+}
+
 // If the load balancer always sends a user to the same node, that node allows the whole limit during an outage. Other
 // users get only its share.
 func TestNodeEnforcesLimitOfItsUsersWithoutRedis(t *testing.T) {

@@ -468,6 +468,36 @@ func TestAMapUnderAnotherKeyIsNotEmpty(t *testing.T) {
 	})
 }
 
+// The old key is lost, so the operator deletes the record of owners, and a node with the new key takes over. A node that
+// was fenced off with that new key must notice this without a restart.
+func TestNodeWithAWrongKeyAdoptsANewOwner(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newTestCluster(t, 2, true, MapOptions{Capacity: 10})
+		c.network.DropIf(func(_, _ string) bool { return true })
+		if err := c.reconcile(0); err != nil {
+			t.Fatal(err)
+		}
+
+		c.keys = []secret.String{"new"}
+		c.restart(1)
+		if err := c.reconcile(1); !errors.Is(err, errWrongKey) {
+			t.Fatalf("got %v, want the node with the new key to be fenced off", err)
+		}
+
+		c.redis.flush()
+		c.restart(0)
+		if err := c.reconcile(0); err != nil {
+			t.Fatal(err)
+		}
+		c.commit(0, c.set(0, "a", "1"))
+
+		if err := c.reconcile(1); err != nil {
+			t.Fatalf("got %v, although the node has the key of the new owner", err)
+		}
+		c.expect("after the new owner has stored an entry", 1, "a:1")
+	})
+}
+
 // Node 0 misses some steps of a rotation that node 1 completes. What it calls durable must be readable with the new key.
 func TestANodeThatMissesARotation(t *testing.T) {
 	t.Parallel()

@@ -70,6 +70,36 @@ func TestStaleResponsesEndWhenTheUpstreamResponds(t *testing.T) {
 	})
 }
 
+// Otherwise, one client that exceeds its own limits could make the cache serve stale responses to everybody.
+func TestErrorOfAClientDoesNotMarkTheUpstreamAsFailing(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		version := "old"
+		g := newGateway(1<<20, func(r *fasthttp.Request, resp *fasthttp.Response) error {
+			if len(r.Header.Peek("X-Busy")) > 0 {
+				time.Sleep(10 * time.Second) // waits for a connection
+				return errOfClient
+			}
+			resp.Header.Set("Cache-Control", "max-age=1, stale-if-error=3600")
+			resp.SetBodyString(version)
+			return nil
+		})
+		defer g.cache.Close()
+		sendAndWait(t, g, "GET")
+		time.Sleep(2 * time.Second)
+		version = "new"
+
+		busy := connect(g, "X-Busy", "1")
+		if <-busy.done; !errors.Is(busy.err, errOfClient) {
+			t.Fatalf("the busy client got %v, want its own error", busy.err)
+		}
+
+		if outcome, resp := sendAndWait(t, g, "GET"); string(resp.Body()) != "new" {
+			t.Errorf("the next client got %q (%s), want the new response", resp.Body(), outcome)
+		}
+	})
+}
+
 // The users cannot be served the response that is stored for anonymous visitors.
 func TestUsersWithErrorsAreCollapsedOnce(t *testing.T) {
 	t.Parallel()

@@ -125,6 +125,28 @@ func TestBodies(t *testing.T) {
 	all.Wait()
 }
 
+// If grpc-status were in the header too, a gRPC client could take the call for finished.
+func TestTrailersAreNotSentAsHeaders(t *testing.T) {
+	t.Parallel()
+	s := start(t, func(ctx *fasthttp.RequestCtx) {
+		_ = ctx.Response.Header.SetTrailer("X-Sum")
+		ctx.Response.Header.Set("X-Sum", "4") // known before the header is sent
+		ctx.Response.SetBodyStream(strings.NewReader("body"), -1)
+	})
+	resp, err := client(t).Get(s.url)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer resp.Body.Close()
+	if _, err := io.ReadAll(resp.Body); err != nil {
+		t.Fatal(err)
+	}
+
+	if resp.Header.Get("X-Sum") != "" || resp.Trailer.Get("X-Sum") != "4" {
+		t.Errorf("got the header %v and the trailers %v, want X-Sum only in the trailers", resp.Header, resp.Trailer)
+	}
+}
+
 func TestResponses(t *testing.T) {
 	t.Parallel()
 	s, c := start(t, func(ctx *fasthttp.RequestCtx) {
