@@ -18,9 +18,9 @@ const (
 	pullTimeout     = 2 * time.Minute  // until an image is downloaded
 )
 
-// ComposeImage returns the name of an image with the tag that a Compose file gives it, or "" if the file has none.
-func ComposeImage(file, name string) string {
-	text, _ := os.ReadFile(file) // a missing file has no images
+// ComposeImage returns the name of an image with the tag that docker-compose.yml gives it, or "" if the file has none.
+func ComposeImage(name string) string {
+	text, _ := os.ReadFile(Path("docker-compose.yml")) // a missing file has no images
 	return strings.TrimPrefix(regexp.MustCompile(`image: `+name+`:\S+`).FindString(string(text)), "image: ")
 }
 

@@ -1,3 +1,5 @@
+//go:build containers
+
 package harness
 
 import (
@@ -9,10 +11,8 @@ import (
 // Machines without a connection to a registry skip the tests instead of failing or hanging.
 func TestUnavailableImageIsReported(t *testing.T) {
 	t.Parallel()
-	present := ComposeImage("../../docker-compose.yml", "redis")
-	if reason := MissingForContainers(present); reason != "" {
-		NotRun(t, "container tests", reason)
-	}
+	RequireContainers(t)
+	present := ComposeImage("redis")
 	silent, err := net.Listen("tcp", "127.0.0.1:0") // accepts connections and never responds
 	if err != nil {
 		t.Fatal(err)

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"runtime"
 	"strings"
 	"testing"
 )
@@ -36,23 +37,29 @@ func redisProgram() string {
 	return "redis-server"
 }
 
-// NotRun skips a test that this machine cannot run, and says why. `make test` prints these lines at
-// its end. With CI=true the test fails instead: CI must run everything.
+// RequireRealRedis skips a test if [StartRedis] would start an embedded server, which lacks many commands.
+func RequireRealRedis(tb testing.TB, part string) {
+	tb.Helper()
+	if !UsesContainers {
+		Require(tb, part, "redis-server")
+	}
+}
+
+// RequireLinux skips a test on other systems, also in CI. feature names what they lack.
+func RequireLinux(tb testing.TB, feature string) {
+	tb.Helper()
+	if runtime.GOOS != "linux" {
+		tb.Skip("NOT RUN: only Linux has " + feature)
+	}
+}
+
+// NotRun skips a test that this machine cannot run, and says why. `make test` lists the skipped tests at its end. With
+// CI=true the test fails instead: CI must run everything.
 func NotRun(tb testing.TB, part, reason string) {
 	tb.Helper()
 	line := fmt.Sprintf("NOT RUN: %s (%s)", part, reason)
 	if os.Getenv("CI") == "true" {
 		tb.Fatal(line)
-	}
-	if path := os.Getenv("NOT_RUN_FILE"); path != "" {
-		file, err := os.OpenFile(path, os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o600)
-		if err == nil {
-			_, err = fmt.Fprintln(file, line)
-			_ = file.Close()
-		}
-		if err != nil {
-			tb.Fatalf("cannot report %q: %v", line, err)
-		}
 	}
 	tb.Skip(line)
 }

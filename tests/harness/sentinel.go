@@ -25,14 +25,14 @@ func (r *Redis) StartSentinels() []string {
 	var all []*Redis
 	var addrs []string
 	for _, own := range testutil.Ports(r.tb, sentinels) {
-		sentinel := newRedis(r.tb, own)
 		file := filepath.Join(r.tb.TempDir(), "sentinel.conf")
 		config := fmt.Sprintf("bind 127.0.0.1\nport %d\nsentinel monitor main %s %s %d\n", own, host, port, sentinels/2+1) +
 			"sentinel down-after-milliseconds main 1000\nsentinel failover-timeout main 2000\n"
 		if err := os.WriteFile(file, []byte(config), 0o600); err != nil {
 			r.tb.Fatal(err)
 		}
-		sentinel.args = []string{file, "--sentinel"}
+		sentinel := newRedis(r.tb, own)
+		sentinel.server = &redisProcess{redis: sentinel, args: []string{file, "--sentinel"}}
 		sentinel.Start()
 		all, addrs = append(all, sentinel), append(addrs, sentinel.Addr)
 	}

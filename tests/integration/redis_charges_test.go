@@ -35,7 +35,7 @@ func TestFlushedRedisAllowsNoMoreRequests(t *testing.T) {
 // The limiter logs once that Redis may delete buckets, not after each outage.
 func TestEvictionPolicyIsLoggedOnce(t *testing.T) {
 	t.Parallel()
-	harness.Require(t, "Redis that evicts keys", "redis-server")
+	harness.RequireRealRedis(t, "Redis that evicts keys")
 	const warning = "limiter: redis may evict buckets"
 	redis := harness.StartRedis(t)
 	l := startLimiterWithRedis(t, redis.Addr, longTimeout)

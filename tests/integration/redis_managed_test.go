@@ -207,7 +207,7 @@ func TestStandaloneModeNeverReturnsToARedisCluster(t *testing.T) {
 // Redis takes a TLS handshake for an unfinished command, and waits. The embedded one closes the connection instead.
 func TestLogSaysThatRedisHasNoTLS(t *testing.T) {
 	t.Parallel()
-	harness.Require(t, "Redis without TLS", "redis-server")
+	harness.RequireRealRedis(t, "Redis without TLS")
 	c := harness.Config{
 		Routes: []string{`path: /a, name: a, respond: {status: 200}, rate_limit: {key_by: ip, quota: 5, per: month}`},
 		More:   fmt.Sprintf(`redis: {url: "rediss://%s"}`, harness.StartRedis(t).Addr),

@@ -25,7 +25,7 @@ func TestRateLimitSurvivesRedisOutage(t *testing.T) {
 	})
 	t.Run("OutOfMemory", func(t *testing.T) {
 		t.Parallel()
-		harness.Require(t, "Redis out of memory", "redis-server")
+		harness.RequireRealRedis(t, "Redis out of memory")
 		redis := harness.StartRedis(t)
 		checkGatewayOutage(t, redis, longTimeout,
 			func() { setRedis(t, redis, "maxmemory", "1") }, func() { setRedis(t, redis, "maxmemory", "0") })

@@ -54,7 +54,7 @@ func addRedisUser(t *testing.T, server *harness.Redis, rights string) {
 // Everything that uses Redis works with the documented ACL rules, and needs all of them.
 func TestDocumentedRedisRights(t *testing.T) {
 	t.Parallel()
-	harness.Require(t, "rights in Redis", "redis-server")
+	harness.RequireRealRedis(t, "rights in Redis")
 	redis := harness.StartRedis(t)
 	rights := documentedRights(t, rightsOfGateway)
 	addRedisUser(t, redis, rights)

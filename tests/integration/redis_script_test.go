@@ -262,7 +262,7 @@ func TestLimiterScriptAfterManipulation(t *testing.T) {
 		for _, value := range []string{"", "x", "nan", "inf", "-inf", "1.0e300", "1.0e18", "-1.0e300", "1 1 1 1 1", "9e99 1 1 1 1"} {
 			t.Run(testutil.CaseName(key, value), func(t *testing.T) {
 				if value == "inf" {
-					harness.Require(t, "infinite numbers in Redis", "redis-server")
+					harness.RequireRealRedis(t, "infinite numbers in Redis")
 				}
 				run(t, nil, nil)
 				if value == "" {
@@ -334,7 +334,7 @@ func TestLimiterScriptRollsBackCalls(t *testing.T) {
 // A node repeats the charges of a call that ends with an error, so such a call must not have charged anything.
 func TestLimiterScriptChargesNothingWithoutReceipt(t *testing.T) {
 	t.Parallel()
-	harness.Require(t, "rights in Redis", "redis-server")
+	harness.RequireRealRedis(t, "rights in Redis")
 
 	client := harness.StartRedis(t).Client
 	err := client.Do(t.Context(), "ACL", "SETUSER", "default", "-zadd").Err()

@@ -25,6 +25,9 @@ func (c leakCheck) Run() int {
 	if code := c.tests.Run(); code != 0 {
 		return code
 	}
+	if harness.UsesContainers {
+		return 0 // testcontainers keeps its connections to Docker
+	}
 
 	// fasthttp keeps the date for the whole process. Its other goroutines return some seconds after the server.
 	fasthttp := []goleak.Option{

@@ -48,7 +48,7 @@ var missing = sync.OnceValue(func() string {
 	return ""
 })
 
-func image(name string) string { return harness.ComposeImage("../../../docker-compose.yml", name) }
+func image(name string) string { return harness.ComposeImage(name) }
 
 // requireDocker skips the test if this machine cannot run containers.
 func requireDocker(t *testing.T) {

@@ -1,0 +1,75 @@
+package harness
+
+import (
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"github.com/alicebob/miniredis/v2"
+	"github.com/alicebob/miniredis/v2/server"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
+)
+
+// embeddedRedis runs miniredis in the test process.
+type embeddedRedis struct {
+	redis    *Redis
+	server   *miniredis.Miniredis
+	scripts  atomic.Int64 // counts the scripts that it has run
+	paused   sync.RWMutex // is locked for writing while it is paused
+	isPaused bool
+}
+
+func startEmbeddedRedis(tb testing.TB) *Redis {
+	tb.Helper()
+	r := newRedis(tb, testutil.Ports(tb, 1)[0])
+	r.server = &embeddedRedis{redis: r, server: miniredis.NewMiniRedis()}
+	r.Start()
+	return r
+}
+
+func (e *embeddedRedis) start() {
+	e.redis.tb.Helper()
+	e.server.FlushAll()
+	testutil.Eventually(e.redis.tb, "the port of the embedded Redis is free", func() bool {
+		return e.server.StartAddr(e.redis.Addr) == nil
+	})
+
+	// Redis runs the scripts that arrive during a pause in their order. Here each connection has a goroutine, so they
+	// take turns: a channel serves its senders first in, first out.
+	embedded := e.server.Server()
+	turn := make(chan struct{}, 1)
+	var hasTurn atomic.Pointer[server.Peer]
+	embedded.SetPreHook(func(peer *server.Peer, command string, args ...string) (isHandled bool) {
+		if !strings.HasPrefix(strings.ToLower(command), "eval") || hasTurn.Load() == peer {
+			e.paused.RLock()
+			defer e.paused.RUnlock()
+			return false
+		}
+		turn <- struct{}{}
+		hasTurn.Store(peer)
+		e.scripts.Add(1)
+		embedded.Dispatch(peer, append([]string{command}, args...)) // calls this hook again
+		hasTurn.Store(nil)
+		<-turn
+		return true
+	})
+}
+
+func (e *embeddedRedis) stop() {
+	e.resume() // or Close would wait for the paused requests
+	e.server.Close()
+}
+
+func (e *embeddedRedis) pause() {
+	e.paused.Lock()
+	e.isPaused = true
+}
+
+func (e *embeddedRedis) resume() {
+	if e.isPaused {
+		e.isPaused = false
+		e.paused.Unlock()
+	}
+}

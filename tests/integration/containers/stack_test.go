@@ -1,0 +1,151 @@
+//go:build containers
+
+package containers
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/testcontainers/testcontainers-go"
+	"github.com/testcontainers/testcontainers-go/network"
+	"github.com/testcontainers/testcontainers-go/wait"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
+)
+
+const (
+	adminToken = "a-token-that-only-this-test-uses-0123"
+	configPath = "/etc/gateway/config.yaml"
+)
+
+// stack is three gateways behind nginx, with Redis and an upstream, on a network of their own.
+type stack struct {
+	t       *testing.T
+	network *testcontainers.DockerNetwork
+
+	nginx      string // is the URL of the load balancer
+	upstreamIP string // is the upstream's address in the network
+	redis      testcontainers.Container
+	gateways   []testcontainers.Container
+	nodes      []*harness.Node // are the same gateways, for requests that bypass nginx
+}
+
+// startStack returns when the gateways have formed a cluster and use Redis.
+func startStack(t *testing.T, config string) *stack {
+	t.Helper()
+	harness.RequireContainers(t)
+	gatewayImage := buildImage(t, "gateway")
+	echoImage := buildImage(t, "echo")
+
+	private, err := network.New(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	testcontainers.CleanupNetwork(t, private)
+
+	s := &stack{t: t, network: private}
+	s.startRedis()
+	s.startUpstream(echoImage)
+	for range 3 {
+		s.startGateway(gatewayImage, config)
+	}
+	harness.WaitForMembers(t, s.nodes)
+	harness.WaitForRedis(t, s.nodes...)
+	s.startNginx()
+	return s
+}
+
+// buildImage builds a stage of the Dockerfile. The image is kept, so that the next run finds its layers.
+func buildImage(t *testing.T, stage string) string {
+	t.Helper()
+	image := "gateway-integration-test:" + stage
+	harness.Docker(t, "build", "-f", harness.Path("deploy/Dockerfile"), "--target", stage, "-t", image,
+		"--build-arg", "GOPROXY", "--build-arg", "GO_IMAGE", harness.Path("."))
+	return image
+}
+
+// start runs a container that the others reach under a name.
+func (s *stack) start(name, image string, options ...testcontainers.ContainerCustomizer) testcontainers.Container {
+	s.t.Helper()
+	return harness.StartContainer(s.t, image, append(options, network.WithNetwork([]string{name}, s.network))...)
+}
+
+func (s *stack) startRedis() {
+	s.t.Helper()
+	s.redis = s.start("redis", harness.ComposeImage("redis"),
+		testcontainers.WithCmd("redis-server", "--protected-mode", "no"),
+		harness.WithPort("6379/tcp", testutil.Ports(s.t, 1)[0]),
+		testcontainers.WithWaitStrategy(wait.ForLog("Ready to accept connections")))
+}
+
+func (s *stack) startUpstream(image string) {
+	s.t.Helper()
+	upstream := s.start("upstream", image,
+		harness.WithPort("8080/tcp", testutil.Ports(s.t, 1)[0]),
+		testcontainers.WithWaitStrategy(wait.ForHTTP("/health").WithPort("8080/tcp")))
+
+	ip, err := upstream.ContainerIP(s.t.Context())
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	s.upstreamIP = ip
+}
+
+// startGateway wires a gateway with the variables that docker-compose.yml uses.
+func (s *stack) startGateway(image, config string) {
+	s.t.Helper()
+	ports := testutil.Ports(s.t, 2)
+	gateway := s.start("gateway", image,
+		testcontainers.WithEnv(map[string]string{
+			"ADMIN_HOST":         "0.0.0.0",
+			"ADMIN_TOKEN":        adminToken,
+			"REDIS_ADDR":         "redis:6379",
+			"CLUSTER_BIND":       "0.0.0.0:7946",
+			"CLUSTER_JOIN":       "gateway:7946",
+			"CLUSTER_SECRET_KEY": "a-gossip-key-that-only-this-test-uses",
+		}),
+		testcontainers.WithFiles(testcontainers.ContainerFile{
+			Reader:            strings.NewReader(config),
+			ContainerFilePath: configPath,
+			FileMode:          0o644,
+		}),
+		harness.WithPort("8080/tcp", ports[0]),
+		harness.WithPort("9901/tcp", ports[1]),
+		testcontainers.WithWaitStrategy(wait.ForHTTP("/ready").WithPort("8080/tcp")))
+
+	node := &harness.Node{Addr: testutil.Loopback(ports[0]), Admin: testutil.Loopback(ports[1]), Token: adminToken}
+	s.gateways = append(s.gateways, gateway)
+	s.nodes = append(s.nodes, node.For(s.t))
+}
+
+// startNginx uses the configuration that docker-compose.yml mounts.
+func (s *stack) startNginx() {
+	s.t.Helper()
+	var files []testcontainers.ContainerFile
+	for _, name := range []string{"nginx.main", "default.conf", "remove-headers.inc"} {
+		files = append(files, testcontainers.ContainerFile{
+			HostFilePath:      harness.Path("deploy/nginx/" + name),
+			ContainerFilePath: "/etc/nginx/conf.d/" + name,
+			FileMode:          0o644,
+		})
+	}
+
+	port := testutil.Ports(s.t, 1)[0]
+	s.start("nginx", harness.ComposeImage("nginx"),
+		testcontainers.WithCmd("nginx", "-c", "/etc/nginx/conf.d/nginx.main", "-g", "daemon off;"),
+		testcontainers.WithFiles(files...),
+		harness.WithPort("80/tcp", port),
+		testcontainers.WithWaitStrategy(wait.ForHTTP("/nginx-health").WithPort("80/tcp")))
+	s.nginx = "http://" + testutil.Loopback(port)
+}
+
+// send sends requests through nginx, one after the other, and counts the responses by status.
+func (s *stack) send(t *testing.T, requests int, path string) map[int]int {
+	t.Helper()
+	statuses := map[int]int{}
+	for range requests {
+		statuses[harness.Request(t, "GET", s.nginx+path, "").Status]++
+	}
+	return statuses
+}
