@@ -56,7 +56,7 @@ jobs:
         run: sudo apt-get update -qq && sudo apt-get install -y -qq nginx-light haproxy lua5.4
       - run: tests/run.sh ./limiter ./tests/integration
         env: {FULL: "1"}
-      - run: tests/run.sh -run TestUpgradeAndBack ./tests/release
+      - run: tests/run.sh -run TestUpgradeAndBack ./tests/system/release
 
   fuzz:
     if: github.event_name == 'schedule'

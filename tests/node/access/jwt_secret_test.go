@@ -62,7 +62,7 @@ func TestJWTSecretChangesWithoutRejectedUsers(t *testing.T) {
 // With Docker Compose, both secrets come from .env.
 func TestExampleConfigurationAcceptsASecondSecret(t *testing.T) {
 	t.Parallel()
-	example, err := os.ReadFile("../../../config.yaml")
+	example, err := os.ReadFile(harness.Path("config.yaml"))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -154,7 +154,7 @@ func TestClientsCannotMakeTokensCheap(t *testing.T) {
 
 func TestMCPClientFindsItsLogin(t *testing.T) {
 	t.Parallel()
-	guide, err := os.ReadFile("../../../docs/guides/language-models.md")
+	guide, err := os.ReadFile(harness.Path("docs/guides/language-models.md"))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -33,7 +33,7 @@ const (
 	serial = 7 // of its certificate
 )
 
-// acmeServer issues one certificate (RFC 8555). It checks the challenge, but no signatures. tests/interop/protocols
+// acmeServer issues one certificate (RFC 8555). It checks the challenge, but no signatures. tests/system/interop/protocols
 // uses a real certificate authority.
 type acmeServer struct {
 	*httptest.Server

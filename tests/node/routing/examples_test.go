@@ -121,14 +121,14 @@ func exampleCases() map[string][]exampleCase {
 func TestExamples(t *testing.T) {
 	t.Parallel()
 	cases := exampleCases()
-	files, _ := filepath.Glob("../../../deploy/examples/*.yaml")
+	files, _ := filepath.Glob(harness.Path("deploy/examples/*.yaml"))
 	if len(files) != len(cases) {
 		t.Fatalf("there are %d examples, and cases for %d", len(files), len(cases))
 	}
 	for name, cases := range cases {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			text, err := os.ReadFile("../../../deploy/examples/" + name + ".yaml")
+			text, err := os.ReadFile(harness.Path("deploy/examples/" + name + ".yaml"))
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -1,0 +1,36 @@
+package applications
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+)
+
+func registry() application {
+	return application{
+		name: "Container registry", programs: []string{"docker-registry", "skopeo"},
+		start: func(t *testing.T, addr string) {
+			dir := t.TempDir()
+			config := filepath.Join(dir, "config.yml")
+			writeFile(t, config, "version: 0.1\nstorage: {filesystem: {rootdirectory: "+dir+"}}\nhttp: {addr: "+addr+"}\n")
+			start(t, dir, "docker-registry", "serve", config)
+		},
+		use: func(t *testing.T, url, session string) {
+			dir := t.TempDir()
+			program := filepath.Join(dir, "program")
+			largeFile(t, program)
+			// The script creates an image with any file as its program.
+			image := run(t, harness.Path("."), "deploy/release-image.sh", program, "amd64", "1.0", "commit")
+			writeFile(t, filepath.Join(dir, "image.tar"), image)
+			remote := "docker://" + strings.TrimPrefix(url, "http://") + "/team/" + session + ":1.0"
+			run(t, dir, "skopeo", "--insecure-policy", "copy", "--dest-tls-verify=false", "docker-archive:image.tar", remote)
+			run(t, dir, "skopeo", "--insecure-policy", "copy", "--src-tls-verify=false", remote, "dir:copy") // checks all hashes
+			if _, err := os.Stat(filepath.Join(dir, "copy", "manifest.json")); err != nil {
+				t.Error(err)
+			}
+		},
+	}
+}

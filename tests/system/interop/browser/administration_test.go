@@ -1,0 +1,80 @@
+package browser
+
+import (
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/chromedp/chromedp"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
+)
+
+// addKey adds an API key and uses it.
+func (c *cluster) addKey() {
+	c.t.Helper()
+	var added struct{ Key string }
+	c.nodes[0].AdminRequest("POST", "/keys", `{"name": "shop", "scope": "orders:read", "claims": {"team": "<b>pro</b>"}}`).JSON(c.t, &added)
+	c.nodes[0].Get("/search", "X-API-Key", added.Key)
+}
+
+func TestPageListsKeysAndChanges(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t)
+	p := openPage(t, "http://"+c.nodes[0].Admin+"/")
+	p.logIn()
+	c.addKey()
+	p.waitFor("the claim as text", has("#keys", "team=<b>pro</b>"))
+	p.waitFor("the last use", has("#keys", " ago"))
+	c.nodes[2].AdminRequest("DELETE", "/keys/shop", "")
+	p.waitFor("the change on another node", has("#changes tr", "delete key"))
+	p.waitFor("who has made it", has("#changes tr", "admin.token\nfrom 127.0.0.1"))
+	p.waitFor("no keys", `document.querySelector("#keys-section").hidden`)
+	p.expectNoProblems()
+}
+
+// The node has the section admin of docs/operate/administrators.md. The proxy sends what oauth2-proxy sends after a
+// login.
+func TestPageBehindSingleSignOn(t *testing.T) {
+	t.Parallel()
+	requireBrowser(t)
+	guide, err := os.ReadFile(harness.Path("docs/operate/administrators.md"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	section := regexp.MustCompile("(?s)```yaml\nadmin:\n(.*?)```").FindSubmatch(guide)[1]
+	section = regexp.MustCompile(`10\.0\.0\.\d+`).ReplaceAll(section, []byte("127.0.0.1"))
+	upstream := harness.StartUpstream(t)
+	text := harness.Config{Routes: []string{`path: "/a", upstream: "` + upstream.URL + `"`}}.YAML()
+	n := harness.Start(t, strings.Replace(text, regexp.MustCompile(`admin: .*`).FindString(text), "admin:\n  port: 0\n"+string(section), 1))
+	n.Get("/a")
+	openAs := func(email string) *page {
+		forward := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: n.Admin})
+		forward.Transport = testutil.Client.Transport
+		proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			r.Header.Set("X-Forwarded-Email", email)
+			forward.ServeHTTP(w, r)
+		}))
+		t.Cleanup(proxy.Close)
+		return openPage(t, proxy.URL+"/")
+	}
+	bob := openAs("bob@example.com")
+	bob.waitFor("his name", has("#self", "bob@example.com (operator)"))
+	bob.waitFor("no button to log out", `document.querySelector("#logout").hidden`)
+	bob.run("open a breaker", chromedp.Click(`#breakers button[data-mode="open"]`, chromedp.ByQuery))
+	bob.waitFor("the result", has("#message", "is blocked"))
+	eve := openAs("eve@example.com")
+	eve.waitFor("the change", has("#changes", "bob@example.com"))
+	eve.waitFor("disabled buttons", `[...document.querySelectorAll("#breakers button")].every((b) => b.disabled)`)
+	eve.waitFor("the reason", has("#read-only", "role operator"))
+	bob.waitFor("the forms of an operator", hasActions("explain,caller,revoke,purge"))
+	eve.waitFor("the forms of a viewer", hasActions("explain,caller"))
+	bob.expectNoProblems()
+	eve.expectNoProblems()
+}

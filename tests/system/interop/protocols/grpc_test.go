@@ -1,0 +1,203 @@
+// Package protocols tests the gateway with third-party test suites and SDKs. It is a separate module, because the
+// gateway needs none of their libraries.
+package protocols
+
+import (
+	"context"
+	"crypto/tls"
+	"fmt"
+	"net"
+	"os/exec"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/genproto/googleapis/rpc/errdetails"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/health"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+	grpcinterop "google.golang.org/grpc/interop"
+	testpb "google.golang.org/grpc/interop/grpc_testing"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
+)
+
+func TestMain(m *testing.M) { harness.Main(m) }
+
+// startServer starts the gRPC server of the interoperability tests, with the standard health service.
+func startServer(t *testing.T, options ...grpc.ServerOption) string {
+	t.Helper()
+	port, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	server := grpc.NewServer(options...)
+	testpb.RegisterTestServiceServer(server, grpcinterop.NewTestServer())
+	healthpb.RegisterHealthServer(server, health.NewServer())
+	go func() { _ = server.Serve(port) }()
+	t.Cleanup(server.Stop)
+	return port.Addr().String()
+}
+
+func connect(t *testing.T, addr string, secure bool) *grpc.ClientConn {
+	t.Helper()
+	creds := insecure.NewCredentials()
+	if secure {
+		creds = credentials.NewTLS(&tls.Config{InsecureSkipVerify: true}) //nolint:gosec // a test
+	}
+	conn, err := grpc.NewClient(addr, grpc.WithTransportCredentials(creds))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = conn.Close() })
+	return conn
+}
+
+// The cases of grpc-go pass through the gateway as they do without it. A case that fails ends the process.
+func TestGRPCInterop(t *testing.T) {
+	t.Parallel()
+	certFile, keyFile := testutil.WriteCertificate(t, t.TempDir(), "server")
+	creds, err := credentials.NewServerTLSFromFile(certFile, keyFile)
+	if err != nil {
+		t.Fatal(err)
+	}
+	clear, secure := startServer(t), startServer(t, grpc.Creds(creds))
+	gateway := harness.Start(t, harness.Config{
+		Routes: []string{fmt.Sprintf(`path: "/*", upstream: "h2c://%s"`, clear)},
+		More:   "defaults: {max_body_bytes: 272000}", // for each message; the largest is a little smaller
+	}.YAML())
+	secureGateway := harness.Start(t, harness.Config{
+		Routes: []string{fmt.Sprintf(`path: "/*", upstream: "h2://%s", upstream_tls: {ca_file: %q}`, secure, certFile)},
+		Server: fmt.Sprintf("drain_delay_ms: 0, tls: {cert_file: %q, key_file: %q}", certFile, keyFile),
+	}.YAML())
+	for name, conn := range map[string]*grpc.ClientConn{
+		"direct": connect(t, clear, false), "clear text": connect(t, gateway.Addr, false), "TLS": connect(t, secureGateway.Addr, true),
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			runCases(t, conn)
+		})
+	}
+}
+
+func runCases(t *testing.T, conn *grpc.ClientConn) {
+	t.Helper()
+	client, ctx := testpb.NewTestServiceClient(conn), t.Context()
+	for name, run := range map[string]func(context.Context, testpb.TestServiceClient, ...grpc.CallOption){
+		"empty_unary": grpcinterop.DoEmptyUnaryCall, "large_unary": grpcinterop.DoLargeUnaryCall,
+		"client_streaming": grpcinterop.DoClientStreaming, "server_streaming": grpcinterop.DoServerStreaming,
+		"ping_pong": grpcinterop.DoPingPong, "empty_stream": grpcinterop.DoEmptyStream,
+		"timeout_on_sleeping_server": grpcinterop.DoTimeoutOnSleepingServer,
+		"cancel_after_begin":         grpcinterop.DoCancelAfterBegin, "cancel_after_first_response": grpcinterop.DoCancelAfterFirstResponse,
+		"custom_metadata": grpcinterop.DoCustomMetadata, "status_code_and_message": grpcinterop.DoStatusCodeAndMessage,
+		"special_status_message": grpcinterop.DoSpecialStatusMessage,
+	} {
+		t.Run(name, func(t *testing.T) { run(ctx, client) })
+	}
+	t.Run("unimplemented_service", func(*testing.T) {
+		grpcinterop.DoUnimplementedService(ctx, testpb.NewUnimplementedServiceClient(conn))
+	})
+	t.Run("unimplemented_method", func(*testing.T) { grpcinterop.DoUnimplementedMethod(ctx, conn) })
+	t.Run("health", func(t *testing.T) {
+		resp, err := healthpb.NewHealthClient(conn).Check(ctx, &healthpb.HealthCheckRequest{})
+		if err != nil || resp.GetStatus() != healthpb.HealthCheckResponse_SERVING {
+			t.Errorf("got %v, %v", resp, err)
+		}
+	})
+}
+
+// The gateway's own errors are statuses that gRPC clients understand. Logs and metrics have the matching HTTP status.
+func TestGRPCErrors(t *testing.T) {
+	t.Parallel()
+	upstream := startServer(t)
+	gateway := harness.Start(t, harness.Config{Routes: []string{
+		`path: "/grpc.testing.TestService/EmptyCall", upstream: "h2c://` + upstream + `", rate_limit: {rate: 1, per: day, burst: 2, key_by: ip}`,
+		`path: "/grpc.testing.TestService/UnaryCall", upstream: "h2c://` + upstream + `", auth_required: true`,
+		`path: "/grpc.testing.TestService/StreamingOutputCall", upstream: "h2c://127.0.0.1:1", breaker: {failures: 1}`,
+		`path: "/grpc.testing.TestService/FullDuplexCall", upstream: "h2c://` + upstream + `", timeout_ms: 100`,
+	}, More: "log: {access: all}"}.YAML())
+	client, ctx := testpb.NewTestServiceClient(connect(t, gateway.Addr, false)), t.Context()
+	expect := func(want codes.Code, httpStatus int, err error) *status.Status {
+		t.Helper()
+		got := status.Convert(err)
+		if got.Code() != want {
+			t.Errorf("got %v, want %v", err, want)
+		}
+		testutil.Eventually(t, fmt.Sprintf("the access log has the status %d", httpStatus), func() bool {
+			return strings.Contains(gateway.Log.String(), fmt.Sprintf(`"status":%d`, httpStatus))
+		})
+		return got
+	}
+	for range 2 {
+		_, err := client.EmptyCall(ctx, &testpb.Empty{})
+		expect(codes.OK, 200, err)
+	}
+	_, err := client.EmptyCall(ctx, &testpb.Empty{})
+	limited := expect(codes.ResourceExhausted, 429, err)
+	if len(limited.Details()) != 1 {
+		t.Fatalf("got the details %v, want the time to wait", limited.Details())
+	}
+	if info, ok := limited.Details()[0].(*errdetails.RetryInfo); !ok || info.GetRetryDelay().AsDuration() < time.Minute {
+		t.Errorf("got the details %v, want the time to wait", limited.Details())
+	}
+	_, err = client.UnaryCall(ctx, &testpb.SimpleRequest{})
+	expect(codes.Unauthenticated, 401, err)
+	_, err = client.UnaryCall(metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+harness.Token(t, "ann")), &testpb.SimpleRequest{})
+	expect(codes.OK, 200, err)
+	for _, httpStatus := range []int{502, 503} { // then the breaker is open
+		stream, err := client.StreamingOutputCall(ctx, &testpb.StreamingOutputCallRequest{})
+		if err == nil {
+			_, err = stream.Recv()
+		}
+		expect(codes.Unavailable, httpStatus, err)
+	}
+	stream, err := client.FullDuplexCall(ctx) // the server waits for a message
+	if err == nil {
+		_, err = stream.Recv()
+	}
+	expect(codes.DeadlineExceeded, 504, err)
+}
+
+// The test upstream sends each message back.
+func TestEcho(t *testing.T) {
+	t.Parallel()
+	upstream := harness.StartUpstream(t)
+	gateway := harness.Start(t, harness.Config{Routes: []string{`path: "/*", upstream: "h2c://` + upstream.Addr + `"`}}.YAML())
+	reply := &wrapperspb.StringValue{}
+	err := connect(t, gateway.Addr, false).Invoke(t.Context(), "/echo.Echo/Call", wrapperspb.String("hello"), reply)
+	if err != nil || reply.GetValue() != "hello" {
+		t.Errorf("got %q, %v, want the message", reply.GetValue(), err)
+	}
+	for _, command := range harness.CommandBlocks(t, harness.Path("docs/guides/grpc.md"), "") {
+		command = strings.NewReplacer("127.0.0.1:8080", gateway.Addr, "grpcurl", "go tool grpcurl",
+			"cmd/echo", harness.Path("cmd/echo")).Replace(command)
+		if out, err := exec.Command("sh", "-c", command).CombinedOutput(); err != nil || !strings.Contains(string(out), "hello") {
+			t.Errorf("%s: %v\n%s", command, err, out)
+		}
+	}
+}
+
+// The breaker counts an upstream's gRPC status like the matching HTTP status.
+func TestGRPCStatusOpensBreaker(t *testing.T) {
+	t.Parallel()
+	upstream := startServer(t, grpc.UnaryInterceptor(func(context.Context, any, *grpc.UnaryServerInfo, grpc.UnaryHandler) (any, error) {
+		return nil, status.Error(codes.Unavailable, "of the upstream")
+	}))
+	gateway := harness.Start(t, harness.Config{Routes: []string{`path: "/*", upstream: "h2c://` + upstream + `", breaker: {failures: 3}`}}.YAML())
+	client := testpb.NewTestServiceClient(connect(t, gateway.Addr, false))
+	var messages []string
+	for range 4 {
+		_, err := client.EmptyCall(t.Context(), &testpb.Empty{})
+		messages = append(messages, status.Convert(err).Message())
+	}
+	if messages[2] != "of the upstream" || !strings.Contains(messages[3], "circuit breaker open") {
+		t.Errorf("got %q, want that the breaker is open after three failures", messages)
+	}
+}

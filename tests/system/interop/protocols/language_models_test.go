@@ -1,0 +1,196 @@
+package protocols
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"regexp"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/anthropics/anthropic-sdk-go/v2"
+	anthropicoption "github.com/anthropics/anthropic-sdk-go/v2/option"
+	"github.com/openai/openai-go/v3"
+	"github.com/openai/openai-go/v3/option"
+	"github.com/openai/openai-go/v3/responses"
+	"google.golang.org/genai"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
+)
+
+// usage is what each response of the provider costs: 49,000 tokens of input and 1,000 of output.
+const usage = 50_000
+
+var prompt = strings.Repeat("word ", 40_000) // 200 KB
+
+// provider responds as the API references of OpenAI, Anthropic and Gemini describe.
+func provider(w http.ResponseWriter, r *http.Request) {
+	raw, _ := io.ReadAll(r.Body)
+	body, headers := string(raw), fmt.Sprint(r.Header)
+	if !strings.Contains(body, prompt) || !strings.Contains(headers, "key-of-backup") || strings.Count(headers, "key-of") != 1 {
+		http.Error(w, "wrong prompt or keys: "+headers, http.StatusBadRequest)
+		return
+	}
+	var whole string
+	var events []string
+	switch r.URL.Path {
+	case "/v1/chat/completions":
+		const counts = `"usage":{"prompt_tokens":49000,"completion_tokens":1000,"total_tokens":50000}`
+		whole = `{"object":"chat.completion","choices":[{"message":{"role":"assistant","content":"Hi"}}],` + counts + `}`
+		events = []string{`data: {"object":"chat.completion.chunk","choices":[{"delta":{"content":"Hi"}}],"usage":null}`}
+		if strings.Contains(body, `"include_usage":true`) {
+			events = append(events, `data: {"object":"chat.completion.chunk","choices":[],`+counts+`}`)
+		}
+		events = append(events, "data: [DONE]")
+	case "/v1/responses":
+		whole = `{"object":"response","output":[],"usage":{"input_tokens":49000,"output_tokens":1000,"total_tokens":50000}}`
+		events = []string{
+			"event: response.created\n" + `data: {"type":"response.created","response":{"usage":null}}`,
+			"event: response.completed\n" + `data: {"type":"response.completed","response":` + whole + `}`,
+		}
+	case "/v1/messages":
+		const message = `{"type":"message","role":"assistant","content":[],"usage":{"input_tokens":4000,` +
+			`"cache_creation_input_tokens":5000,"cache_read_input_tokens":40000,"output_tokens":%d}}`
+		whole = fmt.Sprintf(message, 1000)
+		events = []string{
+			"event: message_start\n" + `data: {"type":"message_start","message":` + fmt.Sprintf(message, 1) + `}`,
+			"event: message_delta\n" + `data: {"type":"message_delta","delta":{},"usage":{"output_tokens":1000}}`,
+			"event: message_stop\n" + `data: {"type":"message_stop"}`,
+		}
+	default:
+		const chunk = `{"candidates":[{"content":{"parts":[{"text":"Hi"}]}}],"usageMetadata":{"totalTokenCount":%d}}`
+		whole = fmt.Sprintf(chunk, usage)
+		events = []string{"data: " + fmt.Sprintf(chunk, 49_001), "data: " + whole}
+	}
+	if !strings.Contains(body, `"stream":true`) && r.URL.Query().Get("alt") != "sse" {
+		w.Header().Set("Content-Type", "application/json")
+		_, _ = io.WriteString(w, whole)
+		return
+	}
+	w.Header().Set("Content-Type", "text/event-stream")
+	for _, event := range events {
+		_, _ = io.WriteString(w, event+"\n\n")
+		_ = http.NewResponseController(w).Flush()
+	}
+}
+
+// startGuide runs the first example of the guide with a primary that fails, and with the API key of one user.
+func startGuide(t *testing.T, replacements ...string) *harness.Node {
+	t.Helper()
+	guide, err := os.ReadFile(harness.Path("docs/guides/language-models.md"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	var failures atomic.Int32
+	primary := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		_, _ = io.Copy(io.Discard, r.Body)
+		w.WriteHeader([]int{429, 503}[failures.Add(1)%2])
+	}))
+	backup := httptest.NewServer(http.HandlerFunc(provider))
+	t.Cleanup(primary.Close)
+	t.Cleanup(backup.Close)
+	replacements = append(replacements, "https://api.openai.com", primary.URL, "https://llm.example.com", backup.URL)
+	example := regexp.MustCompile("(?s)```yaml.*?\n(.*?)```").FindStringSubmatch(string(guide))[1]
+	config := strings.NewReplacer(replacements...).Replace(example) + fmt.Sprintf(`
+server: {host: 127.0.0.1, port: 0, drain_delay_ms: 0}
+admin: {port: 0}
+api_key_auth: {headers: [X-API-Key, X-Goog-Api-Key]}
+api_keys: [{name: ann, hash: "sha256:%x"}]
+`, sha256.Sum256([]byte("key-of-ann")))
+	return harness.Start(t, config, "JWT_SECRET=a-secret-with-more-than-32-characters", "PRIMARY_KEY=key-of-primary", "BACKUP_KEY=key-of-backup")
+}
+
+// checkUsed waits until a call has been charged.
+func checkUsed(t *testing.T, n *harness.Node, err error, least, most int) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+	testutil.Eventually(t, fmt.Sprintf("%d to %d tokens are used", least, most), func() bool {
+		var state struct{ Used int }
+		n.AdminRequest("GET", "/limits/tokens?key=key:ann", "").JSON(t, &state)
+		return least <= state.Used && state.Used <= most
+	})
+}
+
+func drain(stream interface {
+	Next() bool
+	Err() error
+},
+) error {
+	for stream.Next() {
+		continue
+	}
+	return stream.Err()
+}
+
+func TestOpenAISDK(t *testing.T) {
+	t.Parallel()
+	n, ctx := startGuide(t), t.Context()
+	client := openai.NewClient(option.WithBaseURL(n.URL("/v1")), option.WithAPIKey("key-of-ann"), option.WithMaxRetries(0))
+	chat := openai.ChatCompletionNewParams{Model: "m", Messages: []openai.ChatCompletionMessageParamUnion{openai.UserMessage(prompt)}}
+	withUsage := chat
+	withUsage.StreamOptions.IncludeUsage = openai.Bool(true)
+	input := responses.ResponseNewParams{Model: "m", Input: responses.ResponseNewParamsInputUnion{OfString: openai.String(prompt)}}
+	calls := []func() error{
+		func() error { _, err := client.Chat.Completions.New(ctx, chat); return err },
+		func() error { return drain(client.Chat.Completions.NewStreaming(ctx, withUsage)) },
+		func() error { _, err := client.Responses.New(ctx, input); return err },
+		func() error { return drain(client.Responses.NewStreaming(ctx, input)) },
+	}
+	for i := range 19 {
+		checkUsed(t, n, calls[i%len(calls)](), (i+1)*usage, (i+1)*usage)
+	}
+	// The last request hides its usage, and the estimate uses up the budget.
+	checkUsed(t, n, drain(client.Chat.Completions.NewStreaming(ctx, chat)), 1_000_000, 1_000_100)
+	err := calls[0]()
+	if refusal, ok := errors.AsType[*openai.Error](err); !ok || refusal.StatusCode != http.StatusTooManyRequests {
+		t.Errorf("got %v, want a 429", err)
+	}
+}
+
+func TestAnthropicSDK(t *testing.T) {
+	t.Parallel()
+	n := startGuide(t, "/v1/*", "/v1/messages", `Authorization: "Bearer `, `X-Api-Key: "`, "1000000", "100000")
+	client := anthropic.NewClient(
+		anthropicoption.WithBaseURL(n.URL("")), anthropicoption.WithAPIKey("key-of-ann"), anthropicoption.WithMaxRetries(0))
+	message := anthropic.MessageNewParams{
+		Model: "m", MaxTokens: 1000, Messages: []anthropic.MessageParam{anthropic.NewUserMessage(anthropic.NewTextBlock(prompt))},
+	}
+	_, err := client.Messages.New(t.Context(), message)
+	checkUsed(t, n, err, usage, usage)
+	checkUsed(t, n, drain(client.Messages.NewStreaming(t.Context(), message)), 2*usage, 2*usage)
+
+	// With its default of two retries, the SDK must not sleep until the budget resets.
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	_, err = client.Messages.New(ctx, message, anthropicoption.WithMaxRetries(2))
+	if refusal, ok := errors.AsType[*anthropic.Error](err); !ok || refusal.StatusCode != http.StatusTooManyRequests {
+		t.Errorf("got %v, want a 429", err)
+	}
+}
+
+func TestGeminiSDK(t *testing.T) {
+	t.Parallel()
+	n := startGuide(t, `"/v1/*"`, `["/v1/models/*", "/v1beta/*"]`, `Authorization: "Bearer `, `X-Goog-Api-Key: "`)
+	client, err := genai.NewClient(t.Context(), &genai.ClientConfig{
+		APIKey: "key-of-ann", Backend: genai.BackendGeminiAPI, HTTPOptions: genai.HTTPOptions{BaseURL: n.URL("")},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, err = client.Models.GenerateContent(t.Context(), "m", genai.Text(prompt), nil)
+	checkUsed(t, n, err, usage, usage)
+	for _, failed := range client.Models.GenerateContentStream(t.Context(), "m", genai.Text(prompt), nil) {
+		err = errors.Join(err, failed)
+	}
+	checkUsed(t, n, err, 2*usage, 2*usage)
+}

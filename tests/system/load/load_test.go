@@ -1,0 +1,240 @@
+// Package load tests the k6 scripts, with a stand-in for k6 that runs on Node.js.
+package load
+
+import (
+	"errors"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
+)
+
+var (
+	steady  = harness.Path("tests/load.js")
+	cluster = harness.Path("tests/load/cluster.js")
+)
+
+// noLatencyLimit is set where responses may take long, because the machine may be busy.
+const noLatencyLimit = "P99_MS=600000"
+
+var missedThreshold = regexp.MustCompile(`(?m)^✗ (.*?[<>=]+)`)
+
+// runScript returns the thresholds that the script misses, without their values, and its output. No test
+// sends more requests than a script may have in flight, so that a busy machine offers the whole load.
+func runScript(t *testing.T, script, gateway string, env ...string) (missed []string, output string) {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), "node", "k6stub.mjs", script)
+	cmd.Env = append([]string{"PATH=" + os.Getenv("PATH"), "GATEWAY=" + gateway}, env...)
+	out, err := cmd.CombinedOutput()
+	for _, match := range missedThreshold.FindAllStringSubmatch(string(out), -1) {
+		missed = append(missed, match[1])
+	}
+	want := 0
+	if len(missed) > 0 {
+		want = 99 // as k6
+	}
+	var exit *exec.ExitError
+	if err != nil && !errors.As(err, &exit) || cmd.ProcessState.ExitCode() != want {
+		t.Errorf("%s %v ended with %v, want exit code %d:\n%s", script, env, err, want, out)
+	}
+	return missed, string(out)
+}
+
+// target is a fake gateway. Its limits count time in requests, not in seconds: the script offers three
+// times the limit, so every third request adds a token.
+type target struct {
+	status     int           // 0: 200
+	failEvery  int           // every n-th request gets a 503; 0: none
+	delay      time.Duration // of each response
+	limit      float64       // admits this many times the limit; 0: everything
+	retryAfter string
+
+	mu       sync.Mutex
+	requests int
+	seen     map[bool]int // number of requests, with and without a token
+	admitted map[bool]int
+}
+
+func (g *target) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	time.Sleep(g.delay)
+	w.Header().Set("Location", "/elsewhere") // for redirects
+	w.Header().Set("Retry-After", g.retryAfter)
+	w.WriteHeader(g.respond(r.Header.Get("Authorization") != ""))
+}
+
+func (g *target) respond(user bool) int {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.requests++
+	g.seen[user]++
+	if g.failEvery > 0 && g.requests%g.failEvery == 0 {
+		return http.StatusServiceUnavailable
+	}
+	if g.limit > 0 {
+		burst := map[bool]float64{true: 30, false: 50}[user] // USER_BURST and IP_BURST
+		if float64(g.admitted[user]+1) > g.limit*(burst+float64(g.seen[user])/3) {
+			return http.StatusTooManyRequests
+		}
+		g.admitted[user]++
+	}
+	return max(g.status, http.StatusOK)
+}
+
+// Each threshold passes if the gateway behaves, and fails if it does not.
+func TestThresholds(t *testing.T) {
+	t.Parallel()
+	harness.Require(t, "k6 scripts", "node")
+	short := []string{"DURATION=300ms", "SHARE=0.5", noLatencyLimit}
+	throughput := append([]string{"PROFILE=throughput"}, short...)
+	flood := []string{"SECONDS=1", "USER_RPS=50", "USER_BURST=30", "IP_RPS=100", "IP_BURST=50"}
+	var running sync.WaitGroup
+	defer running.Wait()
+	permits := make(chan struct{}, 4) // more scripts would only wait for the processor
+	f := func(name, script string, env []string, g *target, want ...string) {
+		running.Go(func() { // the scripts mostly wait, and t.Parallel would run only one per core
+			t.Run(testutil.CaseName(filepath.Base(script), name), func(t *testing.T) {
+				permits <- struct{}{}
+				defer func() { <-permits }()
+				g.seen, g.admitted = map[bool]int{}, map[bool]int{}
+				server := httptest.NewServer(g)
+				defer server.Close()
+				missed, output := runScript(t, script, server.URL, env...)
+				isMissed := func(threshold string) bool { return slices.Contains(missed, threshold) }
+				if len(want) == 0 && len(missed) > 0 || slices.ContainsFunc(want, func(w string) bool { return !isMissed(w) }) {
+					t.Errorf("missed %q, want %q\n%s", missed, want, output)
+				}
+			})
+		})
+	}
+	const (
+		errorRate = "http_req_failed rate<"
+		latency   = "http_req_duration p(99)<"
+		dropped   = "dropped_iterations count<"
+	)
+	f("all is well", steady, short, &target{})
+	f("2 % errors", steady, short, &target{failEvery: 50}, errorRate)
+	f("redirects", steady, short, &target{status: http.StatusFound}, errorRate)
+	f("refusals", steady, short, &target{status: http.StatusTooManyRequests}, errorRate)
+	f("slow responses", steady, []string{"DURATION=300ms", "SHARE=0.1", "P99_MS=20"}, &target{delay: 60 * time.Millisecond}, latency)
+	f("more load than k6 can offer", steady, []string{"DURATION=5ms", "SHARE=1000", noLatencyLimit}, &target{}, dropped)
+
+	f("throughput", steady, throughput, &target{})
+	f("throughput with errors", steady, throughput, &target{failEvery: 1}, errorRate)
+	f("throughput with slow responses", steady, []string{"PROFILE=throughput", "DURATION=300ms", "P99_MS=20"}, &target{delay: 60 * time.Millisecond}, latency)
+
+	tooMany := []string{"admitted{scope:user} count<=", "admitted{scope:ip} count<="}
+	tooFew := []string{"admitted{scope:user} count>=", "admitted{scope:ip} count>="}
+	f("exactly the limit", cluster, flood, &target{limit: 1, retryAfter: "1"})
+	f("no limit", cluster, flood, &target{}, tooMany...)
+	f("10 % too many", cluster, flood, &target{limit: 1.1, retryAfter: "1"}, tooMany...)
+	f("20 % too few", cluster, flood, &target{limit: 0.8, retryAfter: "1"}, tooFew...)
+	f("2 % errors", cluster, flood, &target{limit: 1, retryAfter: "1", failEvery: 50}, errorRate)
+	f("no Retry-After", cluster, flood, &target{limit: 1}, "checks rate==")
+	f("Retry-After is not a number", cluster, flood, &target{limit: 1, retryAfter: "soon"}, "checks rate==")
+	f("more load than k6 can offer", cluster, []string{"SECONDS=0.01", "USER_RPS=100000", "IP_RPS=100000"}, &target{}, dropped)
+}
+
+func TestUnknownProfileIsAnError(t *testing.T) {
+	t.Parallel()
+	harness.Require(t, "k6 scripts", "node")
+	cmd := exec.CommandContext(t.Context(), "node", "k6stub.mjs", steady)
+	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "PROFILE=fast"}
+	if out, err := cmd.CombinedOutput(); err == nil || !strings.Contains(string(out), "PROFILE: must be steady or throughput, got fast") {
+		t.Errorf("got %v:\n%s", err, out)
+	}
+}
+
+// balance distributes requests to the nodes in turn and returns its URL.
+func balance(t *testing.T, nodes []*harness.Node) string {
+	t.Helper()
+	var next atomic.Int64
+	server := httptest.NewServer(&httputil.ReverseProxy{Transport: testutil.Client.Transport, Rewrite: func(r *httputil.ProxyRequest) {
+		r.SetURL(&url.URL{Scheme: "http", Host: nodes[int(next.Add(1))%len(nodes)].Addr})
+	}})
+	t.Cleanup(server.Close)
+	return server.URL
+}
+
+// longTimeouts changes config.yaml so that a busy machine causes no errors.
+var longTimeouts = strings.NewReplacer(
+	"\nlog:", "\nredis: {timeout_ms: 1000}\nlog:",
+	"\n    timeout_ms: 5000", "\n    timeout_ms: 600000",
+	"\n    timeout_ms: 3000", "\n    timeout_ms: 600000\n    retry: {attempts: 5}",
+)
+
+func TestSteadyLoadPassesOnTheShippedConfig(t *testing.T) {
+	t.Parallel()
+	harness.Require(t, "k6 scripts", "node")
+	text, err := os.ReadFile(harness.Path("config.yaml"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	config := longTimeouts.Replace(string(text))
+	redis, upstream := harness.StartRedis(t), harness.StartUpstream(t)
+	var nodes []*harness.Node
+	join := ""
+	for range 3 {
+		nodes = append(nodes, harness.Start(t, config, "GATEWAY_HOST=127.0.0.1", "PORT=0", "ADMIN_PORT=0", "DRAIN_DELAY_MS=0", "REDIS_ADDR="+redis.Addr,
+			"CLUSTER_BIND=127.0.0.1:0", "CLUSTER_JOIN="+join, "USERS_UPSTREAM="+upstream.URL, "PUBLIC_UPSTREAM="+upstream.URL))
+		join = nodes[0].Cluster().Own().Address
+	}
+	harness.WaitForMembers(t, nodes)
+	gateway := balance(t, nodes)
+	env := []string{"DURATION=300ms", "SHARE=0.1", noLatencyLimit} // fewer requests than the limits allow at once
+	if missed, output := runScript(t, steady, gateway, env...); len(missed) > 0 {
+		t.Errorf("missed %q:\n%s", missed, output)
+	}
+	missed, output := runScript(t, steady, gateway, append(env, "JWT_SECRET=another")...)
+	if !slices.Equal(missed, []string{"http_req_failed rate<"}) {
+		t.Errorf("with tokens that the gateway rejects: missed %q:\n%s", missed, output)
+	}
+}
+
+// The script offers 30 requests to a limit of 20 that does not refill. Nodes that share the limit admit
+// 20 requests. Nodes that do not share it admit all. The limit is strict, because a node that gets its ten requests at
+// once, after a stall of the machine, would lease tokens that no later request uses.
+func TestClusterLoadFindsNodesThatDoNotShareLimits(t *testing.T) {
+	t.Parallel()
+	harness.Require(t, "k6 scripts", "node")
+	env := []string{"JWT_SECRET=" + harness.Secret, "SECONDS=1", "USER_RPS=10", "USER_BURST=10", "IP_RPS=10", "IP_BURST=10"}
+	upstream := harness.StartUpstream(t)
+	config := harness.Config{Routes: []string{
+		`path: "/api/users/*", upstream: "` + upstream.URL + `", auth_required: true, rate_limit: [{rate: 1, per: day, burst: 20, key_by: user, strict: true}], retry: {attempts: 5}`,
+		`path: "/api/public/*", upstream: "` + upstream.URL + `", rate_limit: [{rate: 1, per: day, burst: 20, key_by: ip, strict: true}], retry: {attempts: 5}`,
+	}}
+	var alone []*harness.Node
+	for range 3 {
+		alone = append(alone, harness.Start(t, config.YAML()))
+	}
+	missed, output := runScript(t, cluster, balance(t, alone), env...)
+	if !slices.Contains(missed, "admitted{scope:user} count<=") || !slices.Contains(missed, "admitted{scope:ip} count<=") {
+		t.Errorf("nodes that do not share limits: missed %q:\n%s", missed, output)
+	}
+	testutil.Eventually(t, "Redis replies to everything in time", func() bool {
+		config.Redis = harness.StartRedis(t).Addr
+		nodes := harness.StartCluster(t, 3, config)
+		harness.WaitForRedis(t, nodes...)
+		missed, output = runScript(t, cluster, balance(t, nodes), env...)
+		late := 0.0
+		for _, n := range nodes {
+			late += n.Metrics().LateChecks()
+		}
+		return len(missed) == 0 || late == 0
+	})
+	if len(missed) > 0 {
+		t.Errorf("nodes that share limits: missed %q:\n%s", missed, output)
+	}
+}

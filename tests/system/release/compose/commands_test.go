@@ -1,0 +1,71 @@
+package compose
+
+import (
+	"encoding/json"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
+)
+
+// documented returns the first command in a page of the documentation that starts with these words, without
+// its comment.
+func documented(t *testing.T, page, start string) string {
+	t.Helper()
+	text, err := os.ReadFile(harness.Path(page))
+	if err != nil {
+		t.Fatal(err)
+	}
+	match := regexp.MustCompile("(?m)(?:^|`)(" + start + "[^`#\n]*)").FindSubmatch(text)
+	if match == nil {
+		t.Fatalf("%s has no command that starts with %q", page, start)
+	}
+	return strings.TrimSpace(string(match[1]))
+}
+
+// testCommands runs the commands of the documentation that no other test of the stack runs.
+func (s *stack) testCommands(t *testing.T) {
+	const page = "docs/operate/compose.md"
+	t.Run("create a token", func(t *testing.T) {
+		command := documented(t, page, "docker compose exec")
+		token := strings.TrimSpace(s.run(strings.Replace(command, " exec ", " exec -T ", 1))) // there is no terminal
+		resp := harness.Request(t, "GET", s.URL+"/api/users/x", "", "Authorization", "Bearer "+token)
+		if resp.Status != 200 || !strings.Contains(resp.Body, `"X-User-Id":["alice"]`) {
+			t.Errorf("with the token %q: got status %d, want 200 and the user alice: %s", token, resp.Status, resp.Body)
+		}
+	})
+	t.Run("show the cluster", func(t *testing.T) {
+		harness.Require(t, "commands of the operations guide", "curl")
+		for _, block := range harness.CommandBlocks(t, harness.Path(page), "Check the cluster") {
+			command := strings.ReplaceAll(block, "http://127.0.0.1:9901", s.adminURL)
+			testutil.Eventually(t, "the documented command prints three members", func() bool {
+				var cluster harness.Cluster
+				return json.Unmarshal([]byte(s.run(command)), &cluster) == nil && len(cluster.Members) == 3
+			})
+		}
+	})
+	// The image of k6 is large, so this test only checks that the service exists.
+	t.Run("run a load test", func(t *testing.T) {
+		options, service, _ := strings.Cut(documented(t, page, "docker compose --profile"), " run --rm ")
+		if services := strings.Fields(s.run(options + " config --services")); !slices.Contains(services, service) {
+			t.Errorf("the services are %q, want also %q", services, service)
+		}
+	})
+}
+
+// testNginxReload replaces the configuration of nginx, as editors do.
+func (s *stack) testNginxReload(t *testing.T) {
+	s.replace("deploy/nginx/default.conf", `return 200 "ok\n"`, `return 200 "reloaded"`)
+	s.run(strings.Replace(documented(t, "docs/operate/compose.md", "docker compose exec nginx"), " exec ", " exec -T ", 1))
+	testutil.Eventually(t, "nginx uses the new file", func() bool {
+		return s.exec("nginx", "wget -qO- http://127.0.0.1/nginx-health || true") == "reloaded"
+	})
+	// Old workers close their idle connections, and the next tests must not have one of these.
+	testutil.Eventually(t, "the old workers have ended", func() bool {
+		return !strings.Contains(s.exec("nginx", "ps"), "shutting down")
+	})
+}

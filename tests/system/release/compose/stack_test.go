@@ -1,0 +1,282 @@
+package compose
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
+)
+
+const (
+	adminToken = "a-token-for-the-admin-port"
+	burst      = 30  // of the limit of /api/public/*, which does not refill during a test
+	newVersion = "2" // of the gateway that `make rolling` builds
+)
+
+// stack is a running Docker Compose project with three gateways. Its files are copies of the shipped
+// ones in a directory of the test.
+type stack struct {
+	URL      string // of nginx
+	adminURL string // of the admin port behind nginx
+
+	t             *testing.T
+	dir           string
+	project       string
+	subnet        string // the first half of the addresses
+	env           []string
+	prometheusURL string // empty until it is needed
+}
+
+// startStack starts three gateways and the services that they need.
+func startStack(t *testing.T) *stack {
+	t.Helper()
+	s := newStack(t, "gatewaytest", 0)
+	s.run(documented(t, "README.md", "docker compose up"))
+	s.waitForNginx()
+	return s
+}
+
+// waitForNginx waits until the stack serves requests, and sets its URLs.
+func (s *stack) waitForNginx() {
+	s.t.Helper()
+	s.URL, s.adminURL = s.published("nginx", "80"), s.published("nginx", "9901")
+	testutil.Eventually(s.t, "nginx forwards requests to a gateway", func() bool { return isReady(s.URL) })
+	// On a busy machine, the program that publishes ports on this machine closes some connections. So the tests
+	// connect to the container, if its network is reachable from here.
+	if direct := "http://" + s.address(s.containers("nginx")[0]); isReady(direct) {
+		s.URL, s.adminURL = direct, direct+":9901"
+	}
+}
+
+// newStack prepares a project without starting it. Projects that run at the same time need different names and numbers,
+// 0 to 2.
+func newStack(t *testing.T, name string, number int) *stack {
+	t.Helper()
+	s := &stack{t: t, dir: t.TempDir(), project: fmt.Sprint(name, os.Getpid()), subnet: freeSubnet(number)}
+	s.env = append(os.Environ(), "COMPOSE_PROJECT_NAME="+s.project, "ADMIN_TOKEN="+adminToken, "JWT_SECRET="+harness.Secret,
+		"VERSION="+newVersion, "HEALTH_TIMEOUT=600",
+		"SUBNET_PREFIX="+strings.TrimSuffix(s.subnet, "."), "GATEWAY_IMAGE="+s.project+"_gateway")
+	s.copyFiles()
+	s.adaptCompose()
+	s.adaptConfig()
+	if err := prepareBuild(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(s.stop)
+	return s
+}
+
+// scale starts or stops gateways until there are n.
+func (s *stack) scale(n int) {
+	s.t.Helper()
+	command := documented(s.t, "docs/operate/compose.md", "docker compose up -d --scale")
+	s.run(regexp.MustCompile(`gateway=\d+`).ReplaceAllString(command, fmt.Sprintf("gateway=%d", n)))
+}
+
+// run runs a command of the documentation with the installed version of Docker Compose, and returns what it prints.
+// `up` for the whole stack leaves out the services whose images are large.
+func (s *stack) run(command string) string {
+	s.t.Helper()
+	if strings.HasPrefix(command, "docker compose up") && strings.Contains(command, " --scale ") {
+		command += " redis users-service public-service gateway nginx prometheus"
+	}
+	cmd := exec.Command("sh", "-c", strings.Replace(command, "docker compose", strings.Join(composeCommand(), " "), 1))
+	cmd.Dir, cmd.Env = s.dir, s.env
+	var log strings.Builder
+	cmd.Stderr = &log
+	out, err := cmd.Output()
+	if err != nil {
+		s.t.Fatalf("%s: %v\n%s%s", command, err, out, log.String())
+	}
+	return string(out)
+}
+
+func isReady(url string) bool {
+	client := http.Client{Timeout: 10 * time.Second}
+	resp, err := client.Get(url + "/ready")
+	if err != nil {
+		return false
+	}
+	defer resp.Body.Close()
+	return resp.StatusCode == 200
+}
+
+// copyFiles copies what a deployment needs. Users in containers can read the copies, whatever the
+// umask is.
+func (s *stack) copyFiles() {
+	s.t.Helper()
+	cmd := exec.Command("sh", "-c", `cp -R Makefile docker-compose.yml config.yaml deploy "$0" && chmod -R a+rX "$0"`, s.dir)
+	cmd.Dir = harness.Path(".")
+	if out, err := cmd.CombinedOutput(); err != nil {
+		s.t.Fatalf("cannot copy the files of the deployment: %v\n%s", err, out)
+	}
+}
+
+// replace replaces strings in a copied file. Each must occur: otherwise the original has changed, and the test needs an
+// update.
+func (s *stack) replace(file string, pairs ...string) {
+	s.t.Helper()
+	raw, err := os.ReadFile(filepath.Join(s.dir, file))
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	text := string(raw)
+	for i := 0; i < len(pairs); i += 2 {
+		if !strings.Contains(text, pairs[i]) {
+			s.t.Fatalf("%s does not contain %q, which this test replaces", file, pairs[i])
+		}
+		text = strings.ReplaceAll(text, pairs[i], pairs[i+1])
+	}
+	s.write(file, text)
+}
+
+// write replaces a file at once, because containers must never read half of it.
+func (s *stack) write(file, text string) {
+	s.t.Helper()
+	next := filepath.Join(s.dir, ".next")
+	if err := os.WriteFile(next, []byte(text), 0o600); err != nil {
+		s.t.Fatal(err)
+	}
+	if err := os.Chmod(next, 0o644); err != nil {
+		s.t.Fatal(err)
+	}
+	if err := os.Rename(next, filepath.Join(s.dir, file)); err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+// adaptCompose lets the stack run beside a real one and on a busy machine.
+func (s *stack) adaptCompose() {
+	s.t.Helper()
+	s.replace("docker-compose.yml",
+		`"${GATEWAY_PORT:-8080}:80"`, `"80"`, `"${GRPC_PORT:-8081}:81"`, `"81"`, "127.0.0.1:${ADMIN_PORT:-9901}:", "127.0.0.1::", "127.0.0.1:${PROMETHEUS_PORT:-9090}:", "127.0.0.1::", // free ports
+		"context: .", "context: "+buildContext(),
+		"\n  prometheus-data:\n", "\n  prometheus-data: {driver_opts: {type: tmpfs, device: tmpfs, o: 'uid=65534'}}\n",
+		"interval: 5s", "interval: 1h", "interval: 1s", "interval: 3s", // no test waits for these health checks, except for the last
+		"retries: 10", "retries: 1000")
+	s.replace("deploy/nginx/default.conf", "proxy_connect_timeout 100ms", "proxy_connect_timeout 2s",
+		"proxy_next_upstream_timeout 5s", "proxy_next_upstream_timeout 60s",
+		"grpc_connect_timeout 100ms", "grpc_connect_timeout 2s", "grpc_next_upstream_timeout 5s", "grpc_next_upstream_timeout 60s")
+	s.replace("deploy/prometheus/prometheus.yml", "interval: 5s", "interval: 1s")
+}
+
+// freeSubnet returns the first half of the addresses of an IPv4 network that this machine does not
+// use. The numbers 0 to 2 never get the same one.
+func freeSubnet(number int) string {
+	inUse, _ := net.InterfaceAddrs() // none: Docker checks it too
+	for i := os.Getpid(); ; i++ {
+		subnet := fmt.Sprintf("10.%d.", 100+i%50*3+number)
+		if !slices.ContainsFunc(inUse, func(a net.Addr) bool { return strings.HasPrefix(a.String(), subnet) }) {
+			return subnet
+		}
+	}
+}
+
+// adaptConfig sets rate limits that do not depend on time, and timeouts that are long enough for a busy machine.
+func (s *stack) adaptConfig() {
+	s.t.Helper()
+	s.replace("config.yaml",
+		`{rps: 100, burst: 150, key_by: "user"}`, `{rps: 5000, key_by: "user"}`,
+		`{rps: 200, burst: 250, key_by: "ip"}`, fmt.Sprintf(`{rate: 1, per: "hour", burst: %d, key_by: "ip", strict: true}`, burst),
+		"\nlog:", "\nredis: {timeout_ms: 1000}\nlog:",
+		// Connecting to the upstream has a separate timeout, which may still expire.
+		"retry: {attempts: 3,", "breaker: {failures: 1000}\n    retry: {attempts: 10, budget_ratio: 1,",
+		"timeout_ms: 5000\n", "timeout_ms: 60000\n",
+		// The cache and the failing routes are for the panels of the dashboard.
+		"timeout_ms: 3000\n", `timeout_ms: 60000
+    cache: {stale_if_error_s: 3600}
+  - {path: "/echo.Echo/*", upstream: "h2c://users-service:8080", timeout_ms: 60000, retry: {attempts: 10, budget_ratio: 1}, breaker: {failures: 1000}}
+  - {path: "/flaky/*", upstream: "${PUBLIC_UPSTREAM:-http://127.0.0.1:9002}", retry: {attempts: 1, backoff_ms: 1}, breaker: {failures: 1000}}
+  - {path: "/dead", upstream: "http://127.0.0.1:1", breaker: {failures: 2, open_ms: 1000}}
+`)
+}
+
+// compose runs a command of Docker Compose that must succeed.
+func (s *stack) compose(args ...string) string {
+	s.t.Helper()
+	command := append(slices.Clone(composeCommand()), args...)
+	cmd := exec.Command(command[0], command[1:]...)
+	cmd.Dir, cmd.Env = s.dir, s.env
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		s.t.Fatalf("%s: %v\n%s", strings.Join(command, " "), err, out)
+	}
+	return string(out)
+}
+
+// stop removes everything that the stack has created. It prints the logs if the test has failed.
+func (s *stack) stop() {
+	if s.t.Failed() {
+		s.t.Logf("containers:\n%s\nlogs:\n%s", docker(s.t, "ps", "-a", "--filter", s.label()), s.compose("logs", "--no-color", "--tail", "20"))
+	}
+	s.compose("down", "-v", "--remove-orphans", "-t", "0")
+	images := docker(s.t, "images", "--format", "{{.Repository}}", "--filter", "reference="+s.project+"*")
+	// The layers stay for an hour, as the cache of the next build. The command fails if there are no images.
+	_ = exec.Command("docker", append([]string{"rmi", "--no-prune"}, strings.Fields(images)...)...).Run()
+	docker(s.t, "image", "prune", "--force", "--filter", "label="+testLabel, "--filter", "until=1h")
+}
+
+func (s *stack) label() string { return "label=com.docker.compose.project=" + s.project }
+
+// containers returns the ids of the running containers of a service, or of all services for "".
+func (s *stack) containers(service string) []string {
+	s.t.Helper()
+	args := []string{"ps", "-q", "--no-trunc", "--filter", s.label()}
+	if service != "" {
+		args = append(args, "--filter", "label=com.docker.compose.service="+service)
+	}
+	return strings.Fields(docker(s.t, args...))
+}
+
+// cluster returns the cluster as one of the gateways sees it.
+func (s *stack) cluster(t *testing.T) (cluster harness.Cluster) {
+	t.Helper()
+	harness.Request(t, "GET", s.adminURL+"/cluster", "", "Authorization", "Bearer "+adminToken).JSON(t, &cluster)
+	return cluster
+}
+
+// address returns the address of a container.
+func (s *stack) address(container string) string {
+	s.t.Helper()
+	return docker(s.t, "inspect", "--format", "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}", container)
+}
+
+// exec runs a shell script in the container of a service.
+func (s *stack) exec(service, script string) string {
+	s.t.Helper()
+	return docker(s.t, "exec", s.containers(service)[0], "sh", "-c", script)
+}
+
+// published returns the URL of a service's port on this machine.
+func (s *stack) published(service, port string) string {
+	s.t.Helper()
+	addresses := strings.Fields(docker(s.t, "port", s.containers(service)[0], port+"/tcp"))
+	_, published, err := net.SplitHostPort(addresses[0])
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	return "http://" + net.JoinHostPort("127.0.0.1", published)
+}
+
+// during sends requests until work is done, and returns their results.
+func during(t *testing.T, load harness.Load, work func()) harness.Results {
+	t.Helper()
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	results := make(chan harness.Results, 1)
+	go func() { results <- load.Run(ctx) }()
+	work()
+	stop()
+	return <-results
+}

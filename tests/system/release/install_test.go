@@ -1,0 +1,183 @@
+package release
+
+import (
+	"archive/zip"
+	"bytes"
+	"errors"
+	"io/fs"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
+)
+
+// newestVersion returns the first version in the changelog, or 1.0.0 before the first release.
+func newestVersion(t *testing.T) string {
+	t.Helper()
+	match := regexp.MustCompile(`(?m)^## (\d+\.\d+\.\d+\S*)`).FindStringSubmatch(read(t, "CHANGELOG.md"))
+	if match == nil {
+		return "1.0.0"
+	}
+	return match[1]
+}
+
+// installLine returns the command in a section of the installation guide.
+func installLine(t *testing.T, section string) string {
+	t.Helper()
+	blocks := harness.CommandBlocks(t, harness.Path("deploy/RELEASING.md"), section)
+	if len(blocks) != 1 || strings.Count(blocks[0], "\n") != 1 {
+		t.Fatalf("the section %q has the commands %q, want one line", section, blocks)
+	}
+	return blocks[0]
+}
+
+// shell runs commands as a step of a workflow does, and returns what they print.
+func shell(t *testing.T, dir, commands string, env ...string) (string, error) {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), "bash", "-e", "-c", commands)
+	cmd.Dir, cmd.Env = dir, append(os.Environ(), env...)
+	out, err := cmd.CombinedOutput()
+	return string(out), err
+}
+
+func mustShell(t *testing.T, dir, commands string, env ...string) string {
+	t.Helper()
+	out, err := shell(t, dir, commands, env...)
+	if err != nil {
+		t.Fatalf("%s: %v\n%s", commands, err, out)
+	}
+	return out
+}
+
+func TestVersionsAgree(t *testing.T) {
+	t.Parallel()
+	want := newestVersion(t)
+	const inGuides = `(?:gateway[-:]|@v|/v|VERSION=)(\d+\.\d+\.\d+(?:-rc\.\d+)?)`
+	for file, pattern := range map[string]string{
+		"Makefile":                   `(?m)^VERSION .* echo ([^)]+)\)`,
+		"deploy/helm/Chart.yaml":     `(?m)^(?:version|appVersion): (.+)`,
+		"deploy/RELEASING.md":        inGuides,
+		"docs/operate/kubernetes.md": inGuides,
+	} {
+		t.Run(testutil.CaseName(file), func(t *testing.T) {
+			matches := regexp.MustCompile(pattern).FindAllStringSubmatch(read(t, file), -1)
+			if len(matches) == 0 {
+				t.Errorf("%s names no version", file)
+			}
+			for _, match := range matches {
+				if match[1] != want {
+					t.Errorf("%s has %q, want the version %s of CHANGELOG.md", file, match[0], want)
+				}
+			}
+		})
+	}
+}
+
+// `go install` rejects some modules that `go build` accepts, such as one with a replace directive.
+func TestInstallWithGo(t *testing.T) {
+	t.Parallel()
+	harness.RequireRelease(t)
+	harness.Require(t, "installation with Go", "bash", "git")
+	version, dir := newestVersion(t), t.TempDir()
+	writeModuleProxy(t, filepath.Join(dir, "proxy"), "v"+version)
+	env := strings.Fields(mustShell(t, harness.Path("."), "go env GOMODCACHE GOPROXY"))
+	// With the flags of `make build`, all libraries are compiled already. The rest compiles faster without
+	// optimization.
+	flags := "-modcacherw -trimpath -tags=nethttpomithttp2,grpcnotrace -ldflags=-w '-gcflags=" + module + "/...=-N -l'"
+	// The module cache is a new one, so that this tree is never mistaken for a real release on the machine.
+	mustShell(t, dir, installLine(t, "With Go"), "GOBIN="+dir, "GOMODCACHE="+filepath.Join(dir, "modules"), "GOFLAGS="+flags, "CGO_ENABLED=0",
+		"GOPROXY=file://"+dir+"/proxy,file://"+env[0]+"/cache/download,"+env[1], "GOSUMDB=off", "GONOPROXY=none")
+	checkInstalled(t, filepath.Join(dir, "gateway"), version, harness.Path("config.yaml"))
+}
+
+// writeModuleProxy writes this tree as a version of the module, in the layout of a module proxy.
+func writeModuleProxy(t *testing.T, dir, version string) {
+	t.Helper()
+	files := strings.Split(strings.Trim(mustShell(t, harness.Path("."), "git ls-files -z --cached --others --exclude-standard"), "\x00"), "\x00")
+	for _, file := range slices.Clone(files) {
+		if other, ok := strings.CutSuffix(file, "/go.mod"); ok { // another module
+			files = slices.DeleteFunc(files, func(f string) bool { return strings.HasPrefix(f, other+"/") })
+		}
+	}
+	var archive bytes.Buffer
+	w := zip.NewWriter(&archive)
+	for _, file := range files {
+		content, err := os.ReadFile(harness.Path(file))
+		if errors.Is(err, fs.ErrNotExist) {
+			continue // deleted, but not committed yet
+		}
+		entry, createErr := w.CreateHeader(&zip.FileHeader{Name: module + "@" + version + "/" + file})
+		if err = errors.Join(err, createErr); err != nil {
+			t.Fatal(err)
+		}
+		entry.Write(content)
+	}
+	dir = filepath.Join(dir, module, "@v")
+	write := func(name, text string) error { return os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600) }
+	if err := errors.Join(
+		w.Close(), os.MkdirAll(dir, 0o700), write("list", version+"\n"), write(version+".info", `{"Version": "`+version+`"}`),
+		write(version+".mod", read(t, "go.mod")), write(version+".zip", archive.String()),
+	); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// checkInstalled checks that a program has this version and accepts a configuration.
+func checkInstalled(t *testing.T, program, version, config string) {
+	t.Helper()
+	if got := mustShell(t, ".", `"$PROGRAM" version`, "PROGRAM="+program); !strings.HasPrefix(got, "gateway "+version+" (") {
+		t.Errorf("got %q, want the version %s", got, version)
+	}
+	mustShell(t, ".", `"$PROGRAM" check "$CONFIG"`, "PROGRAM="+program, "CONFIG="+config)
+}
+
+// A local server has the files of `make release` at the addresses that they have on GitHub.
+func TestInstallArchive(t *testing.T) {
+	t.Parallel()
+	harness.RequireRelease(t)
+	harness.Require(t, "installation of an archive", "bash", "curl", "sha256sum", "tar")
+	match := regexp.MustCompile(`gateway-(\S+)-linux-amd64`).FindStringSubmatch(read(t, "dist/SHA256SUMS"))
+	if match == nil {
+		t.Fatal("dist/SHA256SUMS has no archive for linux/amd64")
+	}
+	name, version := match[0], match[1] // between two releases, the version also names the commit
+	serve := func(suffix string) *strings.Replacer {
+		files := http.NewServeMux()
+		files.HandleFunc(strings.TrimPrefix(module, "github.com")+"/releases/download/v"+version+"/{file}", func(w http.ResponseWriter, r *http.Request) {
+			content, err := os.ReadFile(filepath.Join(harness.Path("dist"), r.PathValue("file")))
+			if err != nil {
+				http.NotFound(w, r)
+				return
+			}
+			if strings.HasSuffix(r.URL.Path, ".tar.gz") {
+				content = append(content, suffix...)
+			}
+			w.Write(content)
+		})
+		server := httptest.NewServer(files)
+		t.Cleanup(server.Close)
+		return strings.NewReplacer("https://github.com", server.URL, newestVersion(t), version)
+	}
+	line, local, dir := installLine(t, "As an archive"), serve(""), t.TempDir()
+	mustShell(t, dir, local.Replace(line))
+	checkInstalled(t, filepath.Join(dir, name, "gateway"), version, filepath.Join(dir, name, "config.yaml"))
+	mustShell(t, filepath.Join(dir, name), "ls config.schema.json deploy/systemd/gateway.service deploy/machines/config.yaml "+
+		"deploy/nginx/remove-headers.inc")
+
+	chart := local.Replace(strings.Fields(installLine(t, "In Kubernetes"))[3])
+	mustShell(t, dir, "curl -fO "+chart+" && sha256sum -c --ignore-missing SHA256SUMS | grep 'tgz: OK'")
+
+	dir = t.TempDir()
+	out, err := shell(t, dir, serve("\x00").Replace(line)) // tar accepts this byte, so only the checksum can find it
+	if _, statErr := os.Stat(filepath.Join(dir, name)); err == nil || statErr == nil {
+		t.Errorf("a changed archive was accepted:\n%s", out)
+	}
+}

@@ -1,0 +1,301 @@
+package release
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
+)
+
+var upgradeGuide = harness.Path("docs/operate/upgrades.md")
+
+const (
+	upgradeToken = "a-token-for-the-admin-port"
+	smallLimit   = 4 // requests of a user on /bucket and /quota
+)
+
+// Three nodes of the last release are replaced one by one by the current build, and back, as the guide says. No request
+// is sent twice, and none may fail. After each step, the nodes are one cluster with the same limits, revocations,
+// breakers and configuration.
+func TestUpgradeAndBack(t *testing.T) {
+	t.Parallel()
+	harness.Require(t, "upgrade from the last release", "redis-server", "bash", "curl")
+	old := buildLastRelease(t)
+	c := startUpgradeCluster(t, old)
+	c.admin(c.nodes[0], "/cluster/breakers", fmt.Sprintf(`{"backend": %q, "state": "open", "for_s": 3600}`, c.stopped.Addr))
+	c.checkSharedState(c.nodes[0])
+
+	ctx, cancel := context.WithCancel(t.Context())
+	load := harness.Load{Method: "POST", URLs: []string{c.front + "/load"}, Rate: 200, Token: harness.Token(t, "load")}
+	var results harness.Results
+	var running sync.WaitGroup
+	running.Go(func() { results = load.Run(ctx) })
+	stopLoad := func() { cancel(); running.Wait() }
+	defer stopLoad()
+	for _, to := range []struct{ program, version string }{{os.Args[0], newVersion}, {old, oldVersion}} {
+		for i := range c.nodes {
+			c.replace(i, to.program, to.version)
+			c.checkSharedState(c.nodes[i])
+		}
+	}
+	stopLoad()
+
+	t.Logf("%d requests in %s", len(results), results.Duration())
+	if ok := results.Count(200); ok != len(results) || c.upstream.Count() != ok {
+		t.Errorf("of %d requests, the upstream received %d, and %d got a 200. Failed: %v", len(results), c.upstream.Count(), ok, results.Failed())
+	}
+	var quota struct{ Used int }
+	c.nodes[0].AdminRequest("GET", "/limits/load?key=load", "").JSON(t, &quota)
+	if quota.Used != len(results) && !c.wasRedisLate() {
+		t.Errorf("the quota has counted %d of %d requests", quota.Used, len(results))
+	}
+	checkUnknownKeyIsNamed(t, old)
+}
+
+// checkUnknownKeyIsNamed checks what the guide says about the keys of a later version.
+func checkUnknownKeyIsNamed(t *testing.T, program string) {
+	t.Helper()
+	file := filepath.Join(t.TempDir(), "config.yaml")
+	if err := os.WriteFile(file, []byte("routes: [{path: /a, respond: {}}]\nadmin: {later_key: 1}\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	out, err := exec.Command(program, "check", file).CombinedOutput()
+	if err == nil || !strings.Contains(string(out), "config.yaml:2") || !strings.Contains(string(out), "later_key") {
+		t.Errorf("got %v and %q, want an error with the key and its line", err, out)
+	}
+}
+
+// upgradeCluster is three nodes behind a load balancer that never retries a request.
+type upgradeCluster struct {
+	t        *testing.T
+	nodes    []*harness.Node
+	versions []string // of the nodes
+	steps    int      // calls of checkSharedState
+	late     bool     // see wasRedisLate
+
+	upstream *harness.Upstream // receives the load
+	slow     *harness.Upstream // holds a request while its node stops
+	stopped  *harness.Upstream // its breaker is held open
+
+	front   string       // URL of the load balancer
+	mu      sync.RWMutex // each request of the load balancer holds it for reading
+	targets []string     // addresses that the load balancer uses
+}
+
+func startUpgradeCluster(t *testing.T, program string) *upgradeCluster {
+	t.Helper()
+	c := &upgradeCluster{t: t, upstream: harness.StartUpstream(t), slow: harness.StartUpstream(t), stopped: harness.StartUpstream(t)}
+	gossip := testutil.Addresses(testutil.Ports(t, 3))
+	config := harness.Config{
+		Redis: harness.StartRedis(t).Addr, Token: upgradeToken, Join: "${PEER_0:-},${PEER_1:-}",
+		Routes: []string{
+			fmt.Sprintf(`path: /load, upstream: %q, auth_required: true, timeout_ms: 60000,
+				rate_limit: {name: load, key_by: user, quota: 1000000, per: day, strict: true}`, c.upstream.URL),
+			fmt.Sprintf(`path: /bucket, respond: {}, auth_required: true, rate_limit: {key_by: user, rate: 1, per: day, burst: %d}`, smallLimit),
+			fmt.Sprintf(`path: /quota, respond: {}, auth_required: true, rate_limit: {key_by: user, quota: %d, per: day}`, smallLimit),
+			fmt.Sprintf(`path: /slow, upstream: %q, timeout_ms: 60000`, c.slow.URL),
+			fmt.Sprintf(`path: /stopped, upstream: %q`, c.stopped.URL),
+			`path: /step, auth_required: true, respond: {}`,
+		},
+	}
+	for _, config.Bind = range gossip {
+		file := filepath.Join(t.TempDir(), "config.yaml")
+		if err := os.WriteFile(file, []byte(config.YAML()), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		c.nodes, c.versions = append(c.nodes, c.start(program, file, c.nodes)), append(c.versions, oldVersion)
+	}
+	harness.WaitForMembers(t, c.nodes)
+	harness.WaitForRedis(t, c.nodes...)
+	c.balance(c.nodes)
+	c.startLoadBalancer()
+	return c
+}
+
+// start starts a node that joins these peers. With the address of a peer that does not run yet, it would wait ten
+// seconds.
+func (c *upgradeCluster) start(program, file string, peers []*harness.Node) *harness.Node {
+	c.t.Helper()
+	var env []string
+	for i, peer := range peers {
+		env = append(env, fmt.Sprintf("PEER_%d=%s", i, peer.Cluster().Own().Address))
+	}
+	n := harness.StartProgram(c.t, program, file, env...)
+	n.Token = upgradeToken
+	return n
+}
+
+func (c *upgradeCluster) startLoadBalancer() {
+	var requests atomic.Int64
+	transport := &http.Transport{}
+	proxy := &httputil.ReverseProxy{Transport: transport, Rewrite: func(r *httputil.ProxyRequest) {
+		r.Out.URL.Scheme, r.Out.URL.Host = "http", c.targets[int(requests.Add(1))%len(c.targets)]
+	}}
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		c.mu.RLock()
+		defer c.mu.RUnlock()
+		proxy.ServeHTTP(w, r)
+	}))
+	c.t.Cleanup(transport.CloseIdleConnections)
+	c.t.Cleanup(server.Close)
+	c.front = server.URL
+}
+
+// balance lets the load balancer use these nodes. A real one learns them from /ready, within drain_delay_ms.
+func (c *upgradeCluster) balance(nodes []*harness.Node) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.targets = nil
+	for _, n := range nodes {
+		c.targets = append(c.targets, n.Addr)
+	}
+}
+
+// replace stops node i, and starts another program with its file and its gossip address.
+func (c *upgradeCluster) replace(i int, program, version string) {
+	t := c.t
+	t.Helper()
+	blocks := harness.CommandBlocks(t, upgradeGuide, "")
+	if len(blocks) != 2 {
+		t.Fatalf("the guide has %d blocks of commands, want one before and one after the restart", len(blocks))
+	}
+	c.follow(blocks[0], program, c.nodes[i])
+	others := slices.Delete(slices.Clone(c.nodes), i, i+1)
+	c.balance(others)
+	c.wasRedisLate() // the node's metrics are lost when it stops
+	c.stopDuringRequest(c.nodes[i])
+	harness.WaitForMembers(t, others)
+
+	n := c.start(program, c.nodes[i].File, others)
+	c.nodes[i], c.versions[i] = n, version
+	harness.WaitForMembers(t, c.nodes)
+	out := c.follow(blocks[1], program, n)
+	want := strings.Count(strings.Join(c.versions, " "), oldVersion)
+	if strings.Count(out, `"`+oldVersion+`"`) != want || strings.Count(out, `"`+newVersion+`"`) != len(c.nodes)-want {
+		t.Errorf("the commands of the guide print\n%s\nwant the versions %q", out, c.versions)
+	}
+	harness.WaitForRedis(t, n)
+	c.balance(c.nodes)
+	testutil.Eventually(t, "the new node serves the load", func() bool { return strings.Count(n.Log.String(), `"route":"/load"`) >= 10 })
+}
+
+// follow runs commands of the guide for a node, and returns their output.
+func (c *upgradeCluster) follow(commands, program string, n *harness.Node) string {
+	c.t.Helper()
+	adapt := strings.NewReplacer("./gateway check", program+" check",
+		"/etc/gateway/config.yaml", n.File, "127.0.0.1:8080", n.Addr, "127.0.0.1:9901", n.Admin)
+	cmd := exec.CommandContext(c.t.Context(), "bash", "-e", "-c", adapt.Replace(commands))
+	cmd.Env = harness.Command([]string{"ADMIN_TOKEN=" + upgradeToken}).Env
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		c.t.Fatalf("%s: %v\n%s", commands, err, out)
+	}
+	return string(out)
+}
+
+// stopDuringRequest stops a node that has a request in progress. The node must finish it.
+func (c *upgradeCluster) stopDuringRequest(n *harness.Node) {
+	t := c.t
+	t.Helper()
+	held, release := context.WithCancel(t.Context())
+	defer release()
+	c.slow.Handle(func(http.ResponseWriter, *http.Request) { <-held.Done() })
+	before, result := c.slow.Count(), make(chan harness.Results, 1)
+	go func() {
+		result <- harness.Load{Method: "POST", URLs: []string{n.URL("/slow")}, Count: 1, Rate: 1}.Run(t.Context())
+	}()
+	testutil.Eventually(t, "the upstream holds a request", func() bool { return c.slow.Count() > before })
+	n.Signal(syscall.SIGTERM)
+	testutil.Eventually(t, "the node has closed its port", func() bool {
+		conn, err := net.Dial("tcp", n.Addr)
+		if err == nil {
+			conn.Close()
+		}
+		return err != nil
+	})
+	release()
+	if got, code := (<-result)[0], n.ExitCode(); got.Status != 200 || code != 0 {
+		t.Errorf("the node has ended with exit code %d, and its last request with %+v", code, got)
+	}
+}
+
+// checkSharedState changes what the nodes share through one of them. All nodes must follow, and keep what earlier steps
+// have done.
+func (c *upgradeCluster) checkSharedState(via *harness.Node) {
+	t := c.t
+	t.Helper()
+	c.steps++
+	c.admin(via, "/auth/revocations", fmt.Sprintf(`{"jti": "stolen-%d"}`, c.steps))
+	for _, n := range c.nodes {
+		at := fmt.Sprintf("with %q, %s ", c.versions, n.Addr)
+		for i := range c.steps {
+			jti := "stolen-" + strconv.Itoa(i+1)
+			testutil.Eventually(t, at+"rejects "+jti, func() bool { return n.Get("/step", authorization(t, "ann", jti)...).Status == 401 })
+		}
+		testutil.Eventually(t, at+"has the open breaker", func() bool { return n.Cluster().Breaker(c.stopped.Addr).State == "open" })
+		testutil.Eventually(t, at+"sees one configuration", func() bool { return n.Metrics().Sum("gateway_cluster_config_versions") == 1 })
+		if got := n.Metrics().Sum("gateway_cluster_rejected_total"); got != 0 {
+			t.Errorf("%shas rejected %v messages of other nodes", at, got)
+		}
+	}
+	for _, path := range []string{"/bucket", "/quota"} {
+		if got := c.admitted(path, "user-"+strconv.Itoa(c.steps)); got != smallLimit && !c.wasRedisLate() {
+			t.Errorf("with %q, %s admits %d requests of a new user, want %d", c.versions, path, got, smallLimit)
+		}
+		if got := c.admitted(path, "user-1"); got != 0 && !c.wasRedisLate() {
+			t.Errorf("with %q, %s admits %d requests of a user who has used the limit up", c.versions, path, got)
+		}
+	}
+}
+
+// wasRedisLate reports whether the machine has been too busy for exact numbers. Errors from Redis do not count as late.
+func (c *upgradeCluster) wasRedisLate() bool {
+	for _, n := range c.nodes {
+		if !c.late && n.Metrics().Sum("gateway_limiter_redis_calls_total", `outcome="timeout"`) > 0 {
+			c.late = true
+			c.t.Log("a reply of Redis took more than a second, so the limits are not checked any more")
+		}
+	}
+	return c.late
+}
+
+// admitted sends as many requests to each node as the limit has, and returns how many all nodes admit.
+func (c *upgradeCluster) admitted(path, user string) (count int) {
+	c.t.Helper()
+	for i := range smallLimit * len(c.nodes) {
+		if c.nodes[i%len(c.nodes)].Get(path, authorization(c.t, user, "valid")...).Status == 200 {
+			count++
+		}
+	}
+	return count
+}
+
+func (c *upgradeCluster) admin(n *harness.Node, path, body string) {
+	c.t.Helper()
+	if resp := n.AdminRequest("POST", path, body); resp.Status != 200 {
+		c.t.Fatalf("with %q, POST %s: got %d %s", c.versions, path, resp.Status, resp.Body)
+	}
+}
+
+// authorization returns the header with a token.
+func authorization(t *testing.T, user, jti string) []string {
+	t.Helper()
+	claims := map[string]any{"iss": "api-gateway", "sub": user, "jti": jti, "exp": time.Now().Add(time.Hour).Unix()}
+	return []string{"Authorization", "Bearer " + harness.SignToken(t, "HS256", harness.Secret, claims)}
+}
