@@ -1,4 +1,5 @@
-// Package tests enforces the import rules, and checks ARCHITECTURE.md against the code.
+// Package tests checks the layout of the repository, and ARCHITECTURE.md against the code. The import rules are in
+// .golangci.yml.
 package tests
 
 import (
@@ -24,9 +25,6 @@ const module = "github.com/go-api-gateway-pro/gateway"
 type goPackage struct {
 	ImportPath, Dir string
 	GoFiles         []string // without tests
-	Imports         []string // of GoFiles
-
-	TestImports, XTestImports []string
 }
 
 // listPackages returns the packages of this module. The go command runs only once.
@@ -44,7 +42,7 @@ func listPackages(t *testing.T) []goPackage {
 
 var listOnce = sync.OnceValues(func() (packages []goPackage, err error) {
 	// With the profile of cmd/gateway, go list would print every package twice.
-	cmd := exec.Command("go", "list", "-buildvcs=false", "-pgo=off", "-json=ImportPath,Dir,GoFiles,Imports,TestImports,XTestImports", "./...")
+	cmd := exec.Command("go", "list", "-buildvcs=false", "-pgo=off", "-json=ImportPath,Dir,GoFiles", "./...")
 	cmd.Dir = ".."
 	out, err := cmd.Output()
 	if err != nil {
@@ -69,167 +67,6 @@ func topFolder(importPath string) string {
 	}
 	folder, _, _ := strings.Cut(rest, "/")
 	return folder
-}
-
-// The import graph is a star: cmd imports node, node imports the five components, and these do not
-// import each other. All of them may import internal, which imports nothing else of this module.
-func TestImportStar(t *testing.T) {
-	t.Parallel()
-	allowed := map[string][]string{
-		"cmd":       {"cmd", "node", "internal"},
-		"node":      {"node", "cluster", "limiter", "proxy", "auth", "telemetry", "internal"},
-		"cluster":   {"cluster", "internal"},
-		"limiter":   {"limiter", "internal"},
-		"proxy":     {"proxy", "internal"},
-		"auth":      {"auth", "internal"},
-		"telemetry": {"telemetry", "internal"},
-		"internal":  {"internal"},
-		"tests":     {"tests", "node", "proxy", "internal"}, // a benchmark asks proxy/overload which node to kill
-	}
-	for _, p := range listPackages(t) {
-		from := topFolder(p.ImportPath)
-		if allowed[from] == nil {
-			t.Errorf("%s is in a folder that this test does not know", p.ImportPath)
-		}
-		for _, imported := range p.Imports {
-			if to := topFolder(imported); to != "" && !slices.Contains(allowed[from], to) {
-				t.Errorf("%s must not import %s", p.ImportPath, imported)
-			}
-		}
-		if !slices.Contains([]string{"cluster", "limiter", "proxy", "auth", "telemetry"}, from) {
-			continue
-		}
-		for _, imported := range slices.Concat(p.TestImports, p.XTestImports) {
-			if to := topFolder(imported); to != "" && to != "tests" && !slices.Contains(allowed[from], to) {
-				t.Errorf("the tests of %s must not import %s", p.ImportPath, imported)
-			}
-		}
-	}
-}
-
-// The limiter only deals with keys and costs, so that every protocol can use it.
-func TestLimiterDoesNotImportHTTP(t *testing.T) {
-	t.Parallel()
-	for _, p := range listPackages(t) {
-		for _, imported := range p.Imports {
-			if topFolder(p.ImportPath) == "limiter" && strings.HasPrefix(imported, "net/http") {
-				t.Errorf("%s must not import %s", p.ImportPath, imported)
-			}
-		}
-	}
-}
-
-// Within node, imports go one way: gateway → cli → node → admin → pipeline → {server, config} → problem. A subpackage
-// belongs to the layer of its folder. The table of errors imports only package setting from this module, so every
-// package may use it.
-func TestLayersOfNode(t *testing.T) {
-	t.Parallel()
-	heights := map[string]int{"gateway": 7, "cli": 6, "": 5, "admin": 4, "pipeline": 3, "server": 2, "config": 2, "problem": 1}
-	layerOf := func(importPath string) string {
-		return strings.Split(strings.TrimPrefix(importPath, module)+"/", "/")[2]
-	}
-	for _, p := range listPackages(t) {
-		if topFolder(p.ImportPath) != "node" {
-			continue
-		}
-		from := layerOf(p.ImportPath)
-		if heights[from] == 0 {
-			t.Errorf("%s is in no layer", p.ImportPath)
-		}
-		for _, imported := range p.Imports {
-			goesUp := topFolder(imported) == "node" && layerOf(imported) != from && heights[layerOf(imported)] >= heights[from]
-			if goesUp || from == "problem" && topFolder(imported) != "" && imported != module+"/internal/setting" {
-				t.Errorf("%s must not import %s", p.ImportPath, imported)
-			}
-		}
-	}
-}
-
-// Imports within proxy go one way: proxy → pool → transport → h2. The other packages are leaves. The cache treats all
-// clients alike, so it never sees their addresses.
-func TestLayersOfProxy(t *testing.T) {
-	t.Parallel()
-	allowed := map[string][]string{
-		"proxy":           {"proxy/pool", "proxy/transport", "proxy/breaker", "proxy/grpc", "proxy/rewrite", "proxy/router"},
-		"proxy/pool":      {"proxy/transport", "proxy/breaker", "proxy/grpc", "proxy/router"},
-		"proxy/transport": {"proxy/h2", "proxy/grpc", "proxy/rewrite"},
-	}
-	for _, p := range listPackages(t) {
-		name := strings.TrimPrefix(p.ImportPath, module+"/")
-		for _, imported := range p.Imports {
-			isWithinProxy := topFolder(p.ImportPath) == "proxy" && topFolder(imported) == "proxy"
-			if isWithinProxy && !slices.Contains(allowed[name], strings.TrimPrefix(imported, module+"/")) ||
-				name == "proxy/cache" && imported == "net/netip" {
-				t.Errorf("%s must not import %s", name, imported)
-			}
-		}
-	}
-}
-
-// The pipeline knows its parts, and they do not know it. Nor do they know each other, except that routes refer to their
-// parts, and that the gate names callers as limits do.
-func TestLayersOfThePipeline(t *testing.T) {
-	t.Parallel()
-	const pipeline = module + "/node/pipeline"
-	for _, p := range listPackages(t) {
-		for _, imported := range p.Imports {
-			isAllowed := p.ImportPath == pipeline+"/routes" && imported != pipeline ||
-				p.ImportPath == pipeline+"/gate" && imported == pipeline+"/limits"
-			if strings.HasPrefix(p.ImportPath, pipeline+"/") && strings.HasPrefix(imported, pipeline) && !isAllowed {
-				t.Errorf("%s must not import %s", p.ImportPath, imported)
-			}
-		}
-	}
-}
-
-// Only one package or component uses each large library, so that its pitfalls are handled in one place. Tests and
-// benchmarks may use all of them: they need clients and servers that share no code with the gateway.
-func TestOneOwnerPerLibrary(t *testing.T) {
-	t.Parallel()
-	owners := map[string][]string{
-		"github.com/gofiber/fiber":                                {"node/admin", "node/pipeline", "node/gateway", "cmd"}, // commands register middleware
-		"github.com/valyala/fasthttp":                             {"proxy", "node", "internal/header"},
-		"github.com/hashicorp/memberlist":                         {"cluster"},
-		"github.com/redis/go-redis":                               {"internal/redisclient", "limiter"}, // the limiter runs its script
-		"github.com/go-redis/redis_rate":                          {"limiter"},
-		"github.com/golang-jwt/jwt":                               {"auth"},
-		"github.com/MicahParks/jwkset":                            {"auth"},
-		"go.opentelemetry.io":                                     {"telemetry", "proxy"},
-		"go.yaml.in/yaml":                                         {"node", "internal"},
-		"github.com/alicebob/miniredis":                           {"cmd"},
-		"github.com/testcontainers":                               {},
-		"github.com/spf13/cobra":                                  {"node/cli"},
-		"text/template":                                           {},
-		"html/template":                                           {},
-		"google.golang.org/grpc":                                  {},
-		"github.com/prometheus/client_golang/prometheus/promhttp": {"telemetry"},
-	}
-	for _, p := range listPackages(t) {
-		if topFolder(p.ImportPath) == "tests" {
-			continue
-		}
-		isIn := func(folder string) bool { return strings.HasPrefix(p.ImportPath+"/", module+"/"+folder+"/") }
-		for _, imported := range p.Imports {
-			for library, folders := range owners {
-				if (imported == library || strings.HasPrefix(imported, library+"/")) && !slices.ContainsFunc(folders, isIn) {
-					t.Errorf("%s must not import %s, which belongs to %v", p.ImportPath, imported, folders)
-				}
-			}
-		}
-	}
-}
-
-// OpenTelemetry belongs to telemetry. proxy may use only the API for spans and their attributes.
-func TestProxyUsesTheTraceAPIOnly(t *testing.T) {
-	t.Parallel()
-	api := []string{"go.opentelemetry.io/otel/trace", "go.opentelemetry.io/otel/attribute", "go.opentelemetry.io/otel/codes", "go.opentelemetry.io/otel/trace/noop"}
-	for _, p := range listPackages(t) {
-		for _, imported := range p.Imports {
-			if topFolder(p.ImportPath) == "proxy" && strings.HasPrefix(imported, "go.opentelemetry.io/") && !slices.Contains(api, imported) {
-				t.Errorf("%s must not import %s", p.ImportPath, imported)
-			}
-		}
-	}
 }
 
 // The binary links neither test-only packages nor gRPC's debug pages.
@@ -316,7 +153,7 @@ func TestArchitectureNamesRealTests(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	bench, err := os.ReadFile("bench/README.md")
+	bench, err := os.ReadFile("system/bench/README.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,62 +1,92 @@
+# The Makefile defines the checks. .ci/run runs the same targets on one machine.
 name: ci
 on:
   push: {branches: [main]}
   pull_request:
   schedule: [{cron: "17 3 * * 1"}]
+  workflow_call:  # a release waits for these jobs
 
 permissions: {contents: read}
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
+  group: ci-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: true
 
 jobs:
-  check:
-    runs-on: ubuntu-latest
+  newcomer:
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [ubuntu-latest, macos-latest]
+    runs-on: ${{ matrix.os }}
     timeout-minutes: 30
-    env: {TESTCONTAINERS_RYUK_DISABLED: "true", CGO_ENABLED: "0"}
     steps:
       - uses: actions/checkout@d23441a48e516b6c34aea4fa41551a30e30af803 # v6.1.0
-        with: {fetch-depth: 0}
       - uses: actions/setup-go@924ae3a1cded613372ab5595356fb5720e22ba16 # v6.5.0
         with: {go-version: "1.26", check-latest: true}  # go.mod would select 1.26.0
       - run: .ci/newcomer
-      - uses: actions/setup-node@249970729cb0ef3589644e2896645e5dc5ba9c38 # v6.5.0
-        with: {node-version: "24"}
-      - name: Install the programs that tests start
-        run: sudo apt-get update -qq && sudo apt-get install -y -qq redis-server nginx-light haproxy lua5.4 shellcheck wrk nghttp2-client apache2 subversion libapache2-mod-svn cadaver docker-registry skopeo python3-django jupyter-notebook prometheus prometheus-alertmanager gettext-base openssl jq
-      - run: make lint
-      - name: Allow tests to create networks
-        run: sudo sysctl -q kernel.apparmor_restrict_unprivileged_userns=0
-      - run: make test FULL=1
-      - run: make test-race
-      - run: make test-docs
-      - run: make test-release
-      - run: make test-chaos
-      - run: make test-interop
-      - run: make bench-short
-      - run: make vuln
 
-  redis:
-    runs-on: ubuntu-latest
-    timeout-minutes: 15
+  make:
     strategy:
+      fail-fast: false
       matrix:
-        include:
-          - {image: "redis:8", server: redis-server}
-          - {image: "valkey/valkey:9", server: valkey-server}
+        target:
+          - lint
+          - vet-darwin
+          - vuln
+          - test FULL=1
+          - test-race
+          - test-integration
+          - test-docs
+          - test-release
+          - test-interop
+          - test-chaos
+          - bench-short
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
     steps:
       - uses: actions/checkout@d23441a48e516b6c34aea4fa41551a30e30af803 # v6.1.0
         with: {fetch-depth: 0}  # the upgrade test builds the last release
       - uses: actions/setup-go@924ae3a1cded613372ab5595356fb5720e22ba16 # v6.5.0
         with: {go-version: "1.26", check-latest: true}  # go.mod would select 1.26.0
-      - name: Copy the server out of its image
-        run: sudo docker cp "$(docker create ${{ matrix.image }}):/usr/local/bin/${{ matrix.server }}" /usr/local/bin/
-      - name: Install the other programs that these tests start
-        run: sudo apt-get update -qq && sudo apt-get install -y -qq nginx-light haproxy lua5.4
-      - run: tests/run.sh ./limiter ./tests/integration
-        env: {FULL: "1"}
-      - run: tests/run.sh -run TestUpgradeAndBack ./tests/system/release
+      - uses: actions/setup-node@249970729cb0ef3589644e2896645e5dc5ba9c38 # v6.5.0
+        with: {node-version: "24"}
+      - run: sudo .ci/install
+      - name: Allow tests to create networks
+        run: sudo sysctl -q kernel.apparmor_restrict_unprivileged_userns=0
+      - run: make ${{ matrix.target }}
+
+  # The commands of the README, with the real k6 from its image.
+  k6:
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@d23441a48e516b6c34aea4fa41551a30e30af803 # v6.1.0
+      - run: docker compose up --build -d --scale gateway=3
+      - run: make load-cluster
+      - if: failure()
+        run: docker compose logs --tail 100
+
+  redis:
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - {image: "redis:8", server: redis-server}
+          - {image: "valkey/valkey:9", server: valkey-server}
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@d23441a48e516b6c34aea4fa41551a30e30af803 # v6.1.0
+        with: {fetch-depth: 0}  # the upgrade test builds the last release
+      - uses: actions/setup-go@924ae3a1cded613372ab5595356fb5720e22ba16 # v6.5.0
+        with: {go-version: "1.26", check-latest: true}  # go.mod would select 1.26.0
+      - run: sudo .ci/install
+      - name: Replace Ubuntu's Redis with the server of the image
+        run: |
+          sudo rm /usr/bin/redis-server
+          sudo docker cp "$(docker create ${{ matrix.image }}):/usr/local/bin/${{ matrix.server }}" /usr/local/bin/
+      - run: make test-redis
 
   fuzz:
     if: github.event_name == 'schedule'

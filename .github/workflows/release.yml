@@ -2,10 +2,15 @@ name: release
 on:
   push: {tags: ["v*"]}
 
-permissions: {contents: write, packages: write}
+permissions: {contents: read}
 
 jobs:
+  ci:
+    uses: ./.github/workflows/ci.yml
+
   release:
+    needs: ci
+    permissions: {contents: write, packages: write}
     runs-on: ubuntu-latest
     timeout-minutes: 30
     steps:

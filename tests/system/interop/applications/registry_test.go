@@ -5,13 +5,11 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-
-	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
 func registry() application {
 	return application{
-		name: "Container registry", programs: []string{"docker-registry", "skopeo"},
+		name: "Container registry", programs: []string{"docker-registry", "skopeo", "tar"},
 		start: func(t *testing.T, addr string) {
 			dir := t.TempDir()
 			config := filepath.Join(dir, "config.yml")
@@ -20,13 +18,10 @@ func registry() application {
 		},
 		use: func(t *testing.T, url, session string) {
 			dir := t.TempDir()
-			program := filepath.Join(dir, "program")
-			largeFile(t, program)
-			// The script creates an image with any file as its program.
-			image := run(t, harness.Path("."), "deploy/release-image.sh", program, "amd64", "1.0", "commit")
-			writeFile(t, filepath.Join(dir, "image.tar"), image)
+			largeFile(t, filepath.Join(dir, "program"))
+			run(t, dir, "tar", "-cf", "layer.tar", "program")
 			remote := "docker://" + strings.TrimPrefix(url, "http://") + "/team/" + session + ":1.0"
-			run(t, dir, "skopeo", "--insecure-policy", "copy", "--dest-tls-verify=false", "docker-archive:image.tar", remote)
+			run(t, dir, "skopeo", "--insecure-policy", "copy", "--dest-tls-verify=false", "tarball:layer.tar", remote)
 			run(t, dir, "skopeo", "--insecure-policy", "copy", "--src-tls-verify=false", remote, "dir:copy") // checks all hashes
 			if _, err := os.Stat(filepath.Join(dir, "copy", "manifest.json")); err != nil {
 				t.Error(err)

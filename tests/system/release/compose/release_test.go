@@ -20,7 +20,6 @@ import (
 func TestRelease(t *testing.T) {
 	harness.RequireRelease(t)
 	t.Parallel()
-	requireDocker(t)
 	dist := harness.Path("dist")
 	check := exec.Command("sha256sum", "--check", "--strict", "SHA256SUMS")
 	check.Dir = dist
@@ -40,13 +39,6 @@ func TestRelease(t *testing.T) {
 	if err != nil || !strings.Contains(string(out), "routes:") {
 		t.Errorf("the archive has no config.yaml: %v", err)
 	}
-	match := regexp.MustCompile(`Loaded image: (\S+)`).FindStringSubmatch(docker(t, "load", "-i", onlyFile(t, dist, "*-image-amd64.tar.gz")))
-	if match == nil {
-		t.Fatal("docker loads no image")
-	}
-	t.Cleanup(func() { docker(t, "rmi", match[1]) })
-	testImage(t, match[1])
-	testInstallLine(t, match[1])
 }
 
 // testInstallLine runs the Docker command of the installation guide, with this image instead of the published one.
@@ -94,6 +86,7 @@ func TestDockerfile(t *testing.T) {
 		t.Cleanup(func() { docker(t, "rmi", tag) })
 		if target == "gateway" {
 			testImage(t, tag)
+			testInstallLine(t, tag)
 		}
 	}
 }
