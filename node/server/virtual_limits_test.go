@@ -3,12 +3,12 @@ package server_test
 import (
 	"fmt"
 	"net/http"
-	"runtime"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/go-api-gateway-pro/gateway/internal/redisclient"
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/fakeredis"
 )
 
@@ -58,9 +58,7 @@ func TestAccessLogSaysWhereTheTimeWent(t *testing.T) {
 // again.
 func TestRequestOfDisconnectedClientIsNotSent(t *testing.T) {
 	t.Parallel()
-	if runtime.GOOS != "linux" {
-		t.Skip("only Linux reports that a client has left")
-	}
+	harness.RequireDisconnectDetection(t)
 	inBubble(t, nil, func(b *bubble) {
 		g := b.start(`routes: [{path: /x, upstream: "${UPSTREAM}", rate_limit: {key_by: ip, rps: 5, burst: 1, wait_ms: 60000}}]`)
 		g.get("/x")

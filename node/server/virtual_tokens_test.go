@@ -9,6 +9,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
 const tokenBudget = `routes:
@@ -128,6 +130,7 @@ func TestTokensAfterRetry(t *testing.T) {
 
 func TestTokensOfCancelledPrompt(t *testing.T) {
 	t.Parallel()
+	harness.RequireDisconnectDetection(t)
 	inBubble(t, func(_ http.ResponseWriter, r *http.Request) {
 		_, _ = io.Copy(io.Discard, r.Body)
 		<-r.Context().Done()

@@ -4,7 +4,6 @@ import (
 	"bufio"
 	"net"
 	"os"
-	"runtime"
 	"testing"
 	"time"
 
@@ -119,9 +118,7 @@ func TestRelayCloseBreaksOpenConnections(t *testing.T) {
 
 // An isolated node neither sends nor receives. The others still reach each other, and existing connections are closed.
 func TestGossipIsolatesNodesAndCutsLinks(t *testing.T) {
-	if runtime.GOOS != "linux" {
-		NotRun(t, "isolated nodes", "only one loopback address")
-	}
+	RequireLinux(t, "several loopback addresses")
 	g := StartGossip(t, testutil.Ports(t, 3))
 	for _, addr := range g.Binds {
 		serveEcho(t, addr)

@@ -53,6 +53,12 @@ func RequireLinux(tb testing.TB, feature string) {
 	}
 }
 
+// RequireDisconnectDetection skips a test in which the gateway must notice that a waiting HTTP/1.1 client has left.
+func RequireDisconnectDetection(tb testing.TB) {
+	tb.Helper()
+	RequireLinux(tb, "the detection of clients that disconnect while they wait")
+}
+
 // NotRun skips a test that this machine cannot run, and says why. `make test` lists the skipped tests at its end. With
 // CI=true the test fails instead: CI must run everything.
 func NotRun(tb testing.TB, part, reason string) {

@@ -3,7 +3,6 @@ package integration
 import (
 	"fmt"
 	"net/http"
-	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -160,9 +159,7 @@ func TestPeersReserveShareForNodeWithoutRedis(t *testing.T) {
 // A node that reaches neither Redis nor the others still serves requests, and enforces its share of the limit.
 func TestIsolatedNodeEnforcesItsShare(t *testing.T) {
 	t.Parallel()
-	if runtime.GOOS != "linux" {
-		harness.NotRun(t, "isolated nodes", "only one loopback address")
-	}
+	harness.RequireLinux(t, "several loopback addresses")
 	const last = 2
 	redis, upstream := harness.StartRedis(t), harness.StartUpstream(t)
 	relay, gossip := harness.StartRelay(t, redis.Addr), harness.StartGossip(t, testutil.Ports(t, last+1))

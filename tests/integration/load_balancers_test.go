@@ -7,7 +7,6 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -20,9 +19,7 @@ import (
 // nginx and HAProxy send each user to the same node with the configurations of docs/operate/load-balancer.md.
 func TestLoadBalancersChooseNodeByUser(t *testing.T) {
 	t.Parallel()
-	if runtime.GOOS != "linux" {
-		harness.NotRun(t, "load balancers that choose the node by user", "only one loopback address")
-	}
+	harness.RequireLinux(t, "several loopback addresses")
 	f := func(program, heading string, wrap func(string) string, args ...string) {
 		t.Run(program, func(t *testing.T) {
 			t.Parallel()

@@ -6,7 +6,6 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
-	"runtime"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -18,9 +17,7 @@ import (
 // The gateway does not count the connections of a trusted proxy, so the proxies in deploy/ must limit each client.
 func TestProxiesLimitUnfinishedRequestsPerClient(t *testing.T) {
 	t.Parallel()
-	if runtime.GOOS != "linux" {
-		harness.NotRun(t, "limits per client in nginx and HAProxy", "only one loopback address")
-	}
+	harness.RequireLinux(t, "several loopback addresses")
 
 	t.Run("nginx", func(t *testing.T) {
 		checkLimitOfTwoRequests(t, func(gateway string) string {

@@ -1,7 +1,6 @@
 package integration
 
 import (
-	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -127,9 +126,7 @@ func TestKeyChangeInSplitWithoutRedis(t *testing.T) {
 	if testing.Short() {
 		t.Skip("waits for the failure detection")
 	}
-	if runtime.GOOS != "linux" {
-		harness.NotRun(t, "isolated nodes", "only one loopback address")
-	}
+	harness.RequireLinux(t, "several loopback addresses")
 
 	network := harness.StartTopology(t, 4, harness.Config{
 		Token:  "a-token-for-the-admin-port",

@@ -340,6 +340,7 @@ func handleUntilAborted(upstream *harness.Upstream) (received, aborted chan stru
 
 func TestClientDisconnectAbortsTheUpstreamRequest(t *testing.T) {
 	t.Parallel()
+	harness.RequireDisconnectDetection(t)
 	n, upstream := nodetest.Start(t, nodetest.StreamRoutes)
 	received, aborted := handleUntilAborted(upstream)
 	conn, _ := nodetest.Dial(t, n, "GET /open/x HTTP/1.1\r\nHost: a\r\nX-Request-ID: aborted\r\n\r\n")
