@@ -119,29 +119,30 @@ type table struct {
 }
 
 func (t *table) String() string {
-	var b strings.Builder
-	add := func(format string, args ...any) { fmt.Fprintf(&b, format+"\n", args...) }
 	count := map[string]int{}
 	for _, r := range t.rows {
 		count[r.verdict]++
 	}
-	add("# Accuracy\n\n%sNodes, Redis, upstream and load share the cores.\n", t.conditions)
-	add("Three nodes and one Redis. Admissions are counted at the upstream. R is the rate in tokens per second, B the burst, T the duration of the load. " +
+
+	var report results.Report
+	report.AddParagraph("# Accuracy")
+	report.AddParagraph("%sNodes, Redis, upstream and load share the cores.", t.conditions)
+	report.AddParagraph("Three nodes and one Redis. Admissions are counted at the upstream. " +
+		"R is the rate in tokens per second, B the burst, T the duration of the load. " +
 		"A metric marked – has no bounds. A result outside its bounds is INVALID if the machine was too busy, " +
-		"so that more than 1 %% of its timers were late: run it again on a quiet one.\n")
-	add("%d checks hold, %d missed, %d invalid.\n", count[holds], count[missed], count[invalid])
-	add("| scenario | load | T | metric | bounds | observed | verdict |")
-	add("|---|---|---|---|---|---|---|")
-	last := ""
-	for _, r := range t.rows {
-		name, load, duration := r.scenario, r.load, r.duration
-		if name == last {
-			name, load, duration = "", "", ""
+		"so that more than 1 %% of its timers were late: run it again on a quiet one.")
+	report.AddParagraph("%d checks hold, %d missed, %d invalid.", count[holds], count[missed], count[invalid])
+
+	report.BeginTable("scenario", "load", "T", "metric", "bounds", "observed", "verdict")
+	for i, r := range t.rows {
+		// Only the first row of a scenario describes it.
+		if i > 0 && t.rows[i-1].scenario == r.scenario {
+			report.AddRow("", "", "", r.metric, r.bounds, r.observed, r.verdict)
+		} else {
+			report.AddRow(r.scenario, r.load, r.duration, r.metric, r.bounds, r.observed, r.verdict)
 		}
-		last = r.scenario
-		add("| %s | %s | %s | %s | %s | %s | %s |", name, load, duration, r.metric, r.bounds, r.observed, r.verdict)
 	}
-	return b.String()
+	return report.String()
 }
 
 // fiveSeconds is a run of 5 s in which these requests were admitted, of 1,000 sent per second.

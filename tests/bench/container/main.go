@@ -13,6 +13,7 @@ import (
 	"flag"
 	"fmt"
 	"net/http"
+	"os"
 	"testing"
 	"time"
 
@@ -50,9 +51,11 @@ func main() {
 		if *binary == "" {
 			*binary = env.Build("./cmd/gateway")
 		}
-		text := "| Clients | Allocated per stream | Uploads, streams: tried | accepted | Peak memory | " +
-			"CPU per request: usual | refused | answered | Longest wait |\n|---|---|---|---|---|---|---|---|---|\n"
-		fmt.Print(text)
+
+		report := &results.Report{Progress: os.Stdout}
+		report.AddParagraph("%s", run.Conditions)
+		report.BeginTable("Clients", "Allocated per stream", "Uploads, streams: tried", "accepted", "Peak memory",
+			"CPU per request: usual", "refused", "answered", "Longest wait")
 		for _, p := range []protocol{
 			{"HTTP/1.1", false, false, 1},
 			{"HTTP/1.1 with TLS", true, false, 1},
@@ -60,12 +63,10 @@ func main() {
 			{"HTTP/2 with TLS, 50 streams per connection", true, true, 50},
 		} {
 			if *only == "" || *only == p.name {
-				row := measure(tb, env, p)
-				text += row
-				fmt.Print(row)
+				report.AddRow(measure(tb, env, p)...)
 			}
 		}
-		run.PublishSections(map[string]string{"container": run.Conditions + "\n" + text})
+		run.PublishSections(map[string]string{"container": report.String()})
 	})
 }
 
@@ -77,8 +78,8 @@ func size(n int) int {
 	return n
 }
 
-// measure runs the experiment for one protocol, and returns its row of the table.
-func measure(tb testing.TB, env *benchenv.Env, p protocol) string {
+// measure runs the experiment for one protocol, and returns the cells of its row.
+func measure(tb testing.TB, env *benchenv.Env, p protocol) []string {
 	upstream := startUpstream(tb)
 	defer upstream.Close()
 	g := startContainer(tb, env, upstream.Listener.Addr().String(), p.isTLS)
@@ -113,6 +114,15 @@ func measure(tb testing.TB, env *benchenv.Env, p protocol) string {
 	if !*quick && (max(refused, answered) > mostCPU*usual || wait > mostWait) {
 		tb.Errorf("%s: other requests need too much CPU time or wait too long", p.name)
 	}
-	return fmt.Sprintf("| %s | %.0f KiB | %d, %d | %d, %d | %.0f MiB | %.0f µs | %.0f µs | %.0f µs | %d ms |\n", p.name, perStream/(1<<10),
-		uploads, streams, c.uploads.Load(), accepted, g.peak()/(1<<20), usual, refused, answered, wait.Milliseconds())
+	return []string{
+		p.name,
+		fmt.Sprintf("%.0f KiB", perStream/(1<<10)),
+		fmt.Sprintf("%d, %d", uploads, streams),
+		fmt.Sprintf("%d, %d", c.uploads.Load(), accepted),
+		fmt.Sprintf("%.0f MiB", g.peak()/(1<<20)),
+		fmt.Sprintf("%.0f µs", usual),
+		fmt.Sprintf("%.0f µs", refused),
+		fmt.Sprintf("%.0f µs", answered),
+		fmt.Sprintf("%d ms", wait.Milliseconds()),
+	}
 }

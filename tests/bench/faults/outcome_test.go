@@ -3,10 +3,12 @@ package faults
 import (
 	"fmt"
 	"net/http"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/tests/bench/results"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
@@ -142,28 +144,47 @@ type table struct {
 }
 
 func (t *table) String() string {
-	var b strings.Builder
-	add := func(format string, args ...any) { fmt.Fprintf(&b, format+"\n", args...) }
 	missed := 0
 	for _, r := range t.rows {
-		missed += min(1, len(r.problems))
+		if len(r.problems) > 0 {
+			missed++
+		}
 	}
-	add("# Faults\n\n%sNodes, Redis, nginx, upstreams and load share the cores.\n", t.conditions)
-	add("Three gateways behind nginx, one Redis, three upstreams. The load is %d requests per second unless an operation needs more. A sixth are POSTs. "+
-		"A third is sent by two users at twice the rate of their limit, R = %d per second and B = %d.\n", defaultRate, userRate, userBurst)
-	add("Besides the guarantee of each line, no request may be lost (a 2xx that no upstream has seen), no POST may reach an upstream twice, " +
-		"and the cluster must recover within " + recoveryTimeout.String() + ": every node sees all others, uses Redis, has closed all breakers and runs the same configuration. " +
-		"Failed requests have no response, or one that is neither a 2xx nor a 429. Admitted is the busier user's part of what the limit allows. " +
-		"A guarantee that does not hold is INVALID if the machine could not send the load in time: run it again on a quiet one.\n")
-	add("%d guarantees hold, %d missed.\n", len(t.rows)-missed, missed)
-	add("| fault | guarantee | requests | failed | lost | duplicated | admitted / allowed | slowest response | recovered after | verdict |")
-	add("|---|---|---|---|---|---|---|---|---|---|")
+
+	var report results.Report
+	report.AddParagraph("# Faults")
+	report.AddParagraph("%sNodes, Redis, nginx, upstreams and load share the cores.", t.conditions)
+	report.AddParagraph("Three gateways behind nginx, one Redis, three upstreams. "+
+		"The load is %d requests per second unless an operation needs more. A sixth are POSTs. "+
+		"A third is sent by two users at twice the rate of their limit, R = %d per second and B = %d.",
+		defaultRate, userRate, userBurst)
+	report.AddParagraph("Besides the guarantee of each line, no request may be lost (a 2xx that no upstream has seen), "+
+		"no POST may reach an upstream twice, and the cluster must recover within %s: "+
+		"every node sees all others, uses Redis, has closed all breakers and runs the same configuration. "+
+		"Failed requests have no response, or one that is neither a 2xx nor a 429. "+
+		"Admitted is the busier user's part of what the limit allows. "+
+		"A guarantee that does not hold is INVALID if the machine could not send the load in time: "+
+		"run it again on a quiet one.",
+		recoveryTimeout)
+	report.AddParagraph("%d guarantees hold, %d missed.", len(t.rows)-missed, missed)
+
+	report.BeginTable("fault", "guarantee", "requests", "failed", "lost", "duplicated", "admitted / allowed",
+		"slowest response", "recovered after", "verdict")
 	for _, r := range t.rows {
-		o := r.outcome
-		add("| %s | %s | %d | %d | %d | %d | %.3f | %s | %.1f s | %s |", r.fault.name, r.fault.guarantee, o.requests, o.failed, o.lost, o.duplicated,
-			o.admitted, o.stall.Round(time.Millisecond), r.recovery.Seconds(), strings.ReplaceAll(r.verdict(), "|", `\|`))
+		report.AddRow(
+			r.fault.name,
+			r.fault.guarantee.String(),
+			strconv.Itoa(r.outcome.requests),
+			strconv.Itoa(r.outcome.failed),
+			strconv.Itoa(r.outcome.lost),
+			strconv.Itoa(r.outcome.duplicated),
+			fmt.Sprintf("%.3f", r.outcome.admitted),
+			r.outcome.stall.Round(time.Millisecond).String(),
+			fmt.Sprintf("%.1f s", r.recovery.Seconds()),
+			r.verdict(),
+		)
 	}
-	return b.String()
+	return report.String()
 }
 
 // hundred returns 100 successful requests of one user, one each 10 ms, which take 5 ms.

@@ -12,8 +12,8 @@ package main
 import (
 	"cmp"
 	"flag"
-	"fmt"
 	"math/rand/v2"
+	"os"
 	"regexp"
 	"slices"
 	"sync"
@@ -62,10 +62,7 @@ func main() {
 		if *binary == "" {
 			*binary = env.Build("./cmd/gateway")
 		}
-		text := run.Conditions + fmt.Sprintf("The requests were generated with `-seed %d`.\n", *seed)
-		if *note != "" {
-			text += *note + "\n"
-		}
+
 		for round, left := 0, runningOrder(trials); round < maxRounds; round++ {
 			for batch := range slices.Chunk(left, *parallel) {
 				runBatch(tb, env, batch)
@@ -73,15 +70,18 @@ func main() {
 			left = slices.DeleteFunc(left, func(t *trial) bool { return *quick || t.stats.lag <= maxLag })
 		}
 
-		text += tables(trials)
-		fmt.Print(text)
+		report := &results.Report{Progress: os.Stdout}
+		writeConditions(report, run, trials)
+		writeOverloadTable(report, trials)
+		writeBalancingTable(report, trials)
+
 		for _, t := range trials {
 			t.record(tb)
 			if verdict, isMet := t.verdict(); !isMet && !*quick {
 				tb.Errorf("%s: %s", t, verdict)
 			}
 		}
-		run.PublishSections(map[string]string{"overload": text})
+		run.PublishSections(map[string]string{"overload": report.String()})
 	})
 }
 

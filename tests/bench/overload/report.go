@@ -7,6 +7,7 @@ import (
 	"math"
 	"net/http"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -97,26 +98,83 @@ func (t *trial) verdict() (text string, isMet bool) {
 	return strings.Join(texts, ", "), isMet
 }
 
-func tables(trials []*trial) string {
-	overloads := "| scenario | proxy | goodput | light callers | p99 | rejected | timeouts | afterwards | checks |\n" +
-		"|---|---|--:|--:|--:|--:|--:|--:|---|\n"
-	balancing := "| scenario | proxy | share of that backend | p99 | timeouts | checks |\n|---|---|--:|--:|--:|---|\n"
-	for i, t := range trials {
-		f, name := t.stats, t.name
-		if i > 0 && trials[i-1].name == name {
-			name = ""
-		}
-		if verdict, _ := t.verdict(); t.isBalanced {
-			balancing += fmt.Sprintf("| %s | %s | %.1f %% | %.0f ms | %d | %s |\n",
-				name, t.setup.name, f.share, f.p99, f.timeouts, verdict)
-		} else {
-			overloads += fmt.Sprintf("| %s | %s | %.0f/s | %.1f %% | %.0f ms | %d | %d | %.0f %% | %s |\n",
-				name, t.setup.name, f.goodput, f.light, f.p99, f.rejected, f.timeouts, f.afterwards, verdict)
-		}
+// writeConditions adds the paragraph that says how the trials ran.
+func writeConditions(report *results.Report, run results.Run, trials []*trial) {
+	text := run.Conditions
+	text += fmt.Sprintf("The requests were generated with `-seed %d`.\n", *seed)
+	if *note != "" {
+		text += *note + "\n"
 	}
-	lag := results.SpreadOf(trials, func(t *trial) float64 { return t.stats.lag }).Format("%.0f")
-	return fmt.Sprintf("%d trials ran at once. Requests were sent %s ms late (p99; median and range of the trials).\n\n",
-		*parallel, lag) + overloads + "\n" + balancing
+
+	lag := results.SpreadOf(trials, func(t *trial) float64 { return t.stats.lag })
+	report.AddParagraph("%s%d trials ran at once. Requests were sent %s ms late (p99; median and range of the trials).",
+		text, *parallel, lag.Format("%.0f"))
+}
+
+// writeOverloadTable adds the trials that have one backend.
+func writeOverloadTable(report *results.Report, trials []*trial) {
+	report.BeginTable(
+		"scenario",
+		"proxy",
+		results.AlignRight("goodput"),
+		results.AlignRight("light callers"),
+		results.AlignRight("p99"),
+		results.AlignRight("rejected"),
+		results.AlignRight("timeouts"),
+		results.AlignRight("afterwards"),
+		"checks",
+	)
+	for i, t := range trials {
+		if t.isBalanced {
+			continue
+		}
+		verdict, _ := t.verdict()
+		report.AddRow(
+			scenarioCell(trials, i),
+			t.setup.name,
+			fmt.Sprintf("%.0f/s", t.stats.goodput),
+			fmt.Sprintf("%.1f %%", t.stats.light),
+			fmt.Sprintf("%.0f ms", t.stats.p99),
+			strconv.Itoa(t.stats.rejected),
+			strconv.Itoa(t.stats.timeouts),
+			fmt.Sprintf("%.0f %%", t.stats.afterwards),
+			verdict,
+		)
+	}
+}
+
+// writeBalancingTable adds the trials that have several backends.
+func writeBalancingTable(report *results.Report, trials []*trial) {
+	report.BeginTable(
+		"scenario",
+		"proxy",
+		results.AlignRight("share of that backend"),
+		results.AlignRight("p99"),
+		results.AlignRight("timeouts"),
+		"checks",
+	)
+	for i, t := range trials {
+		if !t.isBalanced {
+			continue
+		}
+		verdict, _ := t.verdict()
+		report.AddRow(
+			scenarioCell(trials, i),
+			t.setup.name,
+			fmt.Sprintf("%.1f %%", t.stats.share),
+			fmt.Sprintf("%.0f ms", t.stats.p99),
+			strconv.Itoa(t.stats.timeouts),
+			verdict,
+		)
+	}
+}
+
+// scenarioCell returns the first cell in the row of trial i. Only the first row of a scenario names it.
+func scenarioCell(trials []*trial, i int) string {
+	if i > 0 && trials[i-1].name == trials[i].name {
+		return ""
+	}
+	return trials[i].name
 }
 
 // timeline shows in which second of a trial the requests have failed.

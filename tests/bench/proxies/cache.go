@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"strconv"
 	"strings"
 	"sync"
@@ -47,8 +48,12 @@ func newCacheBench(tb testing.TB, env *benchenv.Env) *cacheBench {
 func measureCache(tb testing.TB, env *benchenv.Env) {
 	b := newCacheBench(tb, env)
 	run := results.Begin(tb, "", "go run ./tests/bench/proxies -cache")
-	fmt.Print(run.Conditions, "\n", results.Header("", "measured"))
-	row := func(name string, value float64) { fmt.Print(results.Row(name, results.Number(value))) }
+
+	report := &results.Report{Progress: os.Stdout}
+	report.AddParagraph("%s", run.Conditions)
+	report.BeginTable("", "measured")
+	row := func(name string, value float64) { report.AddRow(name, results.Number(value)) }
+
 	row("slowest of 20 purges on three nodes, ms", b.purge())
 	for _, mib := range []int{64, defaultCacheMiB} {
 		withURLs, withBodies := b.memory(mib, nil, duration(), stallStream)

@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"strconv"
 	"strings"
 	"testing"
@@ -41,8 +42,10 @@ func measureCompression(tb testing.TB, env *benchenv.Env) {
 	}
 	defer stopAll(append(levels, gateway))
 
-	fmt.Print(results.Begin(tb, "", "go run ./tests/bench/proxies -compress", "nginx").Conditions,
-		"\n| JSON | coding | bytes | µs | gzip level of nginx | bytes | µs | CPU relative to nginx |\n|---|---|---|---|---|---|---|---|\n")
+	run := results.Begin(tb, "", "go run ./tests/bench/proxies -compress", "nginx")
+	report := &results.Report{Progress: os.Stdout}
+	report.AddParagraph("%s", run.Conditions)
+	report.BeginTable("JSON", "coding", "bytes", "µs", "gzip level of nginx", "bytes", "µs", "CPU relative to nginx")
 	for _, size := range []int{4 << 10, 32 << 10, 1 << 20} {
 		for _, coding := range []string{"gzip", "zstd"} {
 			ours := compressedLoad{gateway, coding, size}
@@ -58,8 +61,16 @@ func measureCompression(tb testing.TB, env *benchenv.Env) {
 				a, b := ours.cpu(tb), theirs.cpu(tb)
 				ourCPU, theirCPU, ratios = append(ourCPU, a), append(theirCPU, b), append(ratios, a/b)
 			}
-			fmt.Printf("| %d KiB | %s | %d | %.0f | %s | %d | %.0f | %s |\n", size>>10, coding, output, results.Quartiles(ourCPU).Median,
-				theirs.name, theirs.get(tb), results.Quartiles(theirCPU).Median, results.Quartiles(ratios).Format("%.2f"))
+			report.AddRow(
+				fmt.Sprintf("%d KiB", size>>10),
+				coding,
+				fmt.Sprint(output),
+				fmt.Sprintf("%.0f", results.Quartiles(ourCPU).Median),
+				theirs.name,
+				fmt.Sprint(theirs.get(tb)),
+				fmt.Sprintf("%.0f", results.Quartiles(theirCPU).Median),
+				results.Quartiles(ratios).Format("%.2f"),
+			)
 		}
 	}
 }

@@ -107,15 +107,19 @@ func compareProxies(tb testing.TB, env *benchenv.Env) {
 	run := results.Begin(tb, file, command, "nginx", "haproxy", "caddy", "traefik", "redis-server", "h2load")
 	sections := map[string]string{}
 	for _, g := range groups {
-		text, scenarios := run.Conditions, g.start(tb, env)
+		report := &results.Report{Progress: os.Stdout}
+		report.AddParagraph("%s", run.Conditions)
+
+		scenarios := g.start(tb, env)
 		for _, s := range scenarios {
-			text += "\n" + s.table(s.run(tb))
+			s.writeTable(report, s.run(tb))
 		}
 		for _, s := range scenarios {
 			stopAll(s.proxies)
 		}
-		fmt.Println(text)
-		sections[g.name] = text
+
+		sections[g.name] = report.String()
+		fmt.Println() // separates the groups
 	}
 	run.PublishSections(sections)
 }
@@ -143,8 +147,9 @@ func compareWithNginx(tb testing.TB, env *benchenv.Env) {
 
 // printRequests prints the tables for minimal requests at full load, and for requests from browsers.
 func printRequests(tb testing.TB, proxies []proxy, rounds int) {
+	report := &results.Report{Progress: os.Stdout}
 	for _, s := range append([]scenario{fullLoad(tb, proxies, rounds)}, browserScenarios(tb, proxies)...) {
-		fmt.Println(s.table(s.run(tb)))
+		s.writeTable(report, s.run(tb))
 	}
 }
 

@@ -8,6 +8,8 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+
+	"github.com/go-api-gateway-pro/gateway/tests/bench/results"
 )
 
 func TestBrowserRequestIsAsPublished(t *testing.T) {
@@ -24,7 +26,9 @@ func TestBrowserRequestIsAsPublished(t *testing.T) {
 func TestRatiosAreTakenWithinARound(t *testing.T) {
 	t.Parallel()
 	s := scenario{metrics: []string{"CPU"}, proxies: []proxy{{name: "a"}, {name: "b"}}}
-	got := s.table(map[cell][]float64{{"a", "CPU"}: {10, 10, 30, 10, 10}, {"b", "CPU"}: {50, 20, 90, 40, 10}})
+	var report results.Report
+	s.writeTable(&report, map[cell][]float64{{"a", "CPU"}: {10, 10, 30, 10, 10}, {"b", "CPU"}: {50, 20, 90, 40, 10}})
+	got := report.String()
 	if want := "| b | 40 (20–50) | 3.000 (2.000–4.000) |"; !strings.Contains(got, want) {
 		t.Errorf("the table lacks %q:\n%s", want, got)
 	}

@@ -31,22 +31,24 @@ func (s scenario) run(tb testing.TB) map[cell][]float64 {
 	return values
 }
 
-// table returns the medians and quartiles in Markdown. The first metric is also compared with the baseline. That ratio
-// is taken within each round, because the speed of the machine changes between rounds.
-func (s scenario) table(values map[cell][]float64) string {
+// writeTable adds the medians and quartiles to a report. The first metric is also compared with the baseline. That
+// ratio is taken within each round, because the speed of the machine changes between rounds.
+func (s scenario) writeTable(report *results.Report, values map[cell][]float64) {
 	baseline := s.proxies[0].name
-	text := results.Header(append([]string{s.name, s.metrics[0], "relative to " + baseline}, s.metrics[1:]...)...)
+	report.BeginTable(append([]string{s.name, s.metrics[0], "relative to " + baseline}, s.metrics[1:]...)...)
 	for _, p := range s.proxies {
 		row := []string{p.name}
 		for _, metric := range s.metrics {
 			q := results.Quartiles(values[cell{p.name, metric}])
 			row = append(row, results.Number(q.Median)+" ("+results.Number(q.Low)+"–"+results.Number(q.High)+")")
 		}
+
 		var ratios []float64
 		for round, value := range values[cell{p.name, s.metrics[0]}] {
 			ratios = append(ratios, value/values[cell{baseline, s.metrics[0]}][round])
 		}
-		text += results.Row(slices.Insert(row, 2, results.Quartiles(ratios).Format("%.3f"))...)
+		row = slices.Insert(row, 2, results.Quartiles(ratios).Format("%.3f"))
+
+		report.AddRow(row...)
 	}
-	return text
 }

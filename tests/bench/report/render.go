@@ -147,23 +147,33 @@ func (r *report) summary() string {
 		others = append(others, r.withVersion(proxy)+": "+r.number(fullLoad, proxy, cpu))
 	}
 	const restart = "rolling restart"
-	return results.Header("Benchmark", "Result") +
-		results.Row("One core, plain proxy", speed(plain)) +
-		results.Row("One core, one user, with JWT, three rate limits, access log and "+r.traces(), speed(everythingOn)) +
-		results.Row("CPU per request, plain proxy", r.number(fullLoad, plain, cpu)+" µs ("+strings.Join(others, ", ")+")") +
-		results.Row("CPU per request with these features, 5,000 users and a browser's headers, at "+
-			r.number(constantRate, throughput)+" requests/s",
-			fmt.Sprintf("%s µs (%s as a plain proxy: %s)",
-				r.number(manyUsers, everythingOn, cpu), r.withVersion("nginx"), r.number(manyUsers, "nginx", cpu))) +
-		results.Row("Three nodes share a limit of "+r.number(healthy+"even", "limit")+" requests/s, evenly loaded",
-			r.admitted("even")+" of the limit admitted; "+r.admittedInOutage("even")+" with Redis down") +
-		results.Row("Rolling restart under load",
-			r.number(restart, "failed or lost")+" of "+r.number(restart, "requests")+" requests failed") +
-		results.Row(
-			fmt.Sprintf("%s requests/s to an upstream that can serve %s",
-				r.number(tripleLoad, protected, "sent"), r.number(tripleLoad, protected, "capacity")),
-			fmt.Sprintf("%.0f requests/s succeed with overload protection, %.0f without",
-				r.median(tripleLoad, protected, "goodput"), r.median(tripleLoad, unprotected, "goodput")))
+
+	var out results.Report
+	out.BeginTable("Benchmark", "Result")
+	out.AddRow("One core, plain proxy", speed(plain))
+	out.AddRow("One core, one user, with JWT, three rate limits, access log and "+r.traces(), speed(everythingOn))
+	out.AddRow("CPU per request, plain proxy", r.number(fullLoad, plain, cpu)+" µs ("+strings.Join(others, ", ")+")")
+	out.AddRow(
+		fmt.Sprintf("CPU per request with these features, 5,000 users and a browser's headers, at %s requests/s",
+			r.number(constantRate, throughput)),
+		fmt.Sprintf("%s µs (%s as a plain proxy: %s)",
+			r.number(manyUsers, everythingOn, cpu), r.withVersion("nginx"), r.number(manyUsers, "nginx", cpu)),
+	)
+	out.AddRow(
+		"Three nodes share a limit of "+r.number(healthy+"even", "limit")+" requests/s, evenly loaded",
+		r.admitted("even")+" of the limit admitted; "+r.admittedInOutage("even")+" with Redis down",
+	)
+	out.AddRow(
+		"Rolling restart under load",
+		r.number(restart, "failed or lost")+" of "+r.number(restart, "requests")+" requests failed",
+	)
+	out.AddRow(
+		fmt.Sprintf("%s requests/s to an upstream that can serve %s",
+			r.number(tripleLoad, protected, "sent"), r.number(tripleLoad, protected, "capacity")),
+		fmt.Sprintf("%.0f requests/s succeed with overload protection, %.0f without",
+			r.median(tripleLoad, protected, "goodput"), r.median(tripleLoad, unprotected, "goodput")),
+	)
+	return out.String()
 }
 
 func (r *report) traces() string {
@@ -188,28 +198,43 @@ func (r *report) conditions() string {
 }
 
 func (r *report) requests() string {
+	var out results.Report
+	out.AddParagraph("These requests have minimal headers. With everything on, there is one user, whose JWT is cached, "+
+		"and %s\nwithout a collector.", r.traces())
+
 	atRate := " at " + r.number(constantRate, throughput) + "/s, ms"
-	text := "These requests have minimal headers. With everything on, there is one user, whose JWT is cached, and " +
-		r.traces() + "\nwithout a collector.\n\n"
-	text += results.Header("Proxy", "Requests/s", cpu, "p99 at full load, ms", "p50"+atRate, "p99"+atRate, "Memory, MiB")
+	out.BeginTable("Proxy", "Requests/s", cpu, "p99 at full load, ms", "p50"+atRate, "p99"+atRate, "Memory, MiB")
 	for _, p := range r.measured(proxies) {
-		text += results.Row(r.withVersion(p), r.number(fullLoad, p, throughput), r.number(fullLoad, p, cpu),
+		out.AddRow(
+			r.withVersion(p),
+			r.number(fullLoad, p, throughput),
+			r.number(fullLoad, p, cpu),
 			r.number(fullLoad, p, p99),
-			r.number(constantRate, p, "p50, ms"), r.number(constantRate, p, p99), r.number(fullLoad, p, "memory, MiB"))
+			r.number(constantRate, p, "p50, ms"),
+			r.number(constantRate, p, p99),
+			r.number(fullLoad, p, "memory, MiB"),
+		)
 	}
-	return text
+	return out.String()
 }
 
 func (r *report) browsers() string {
-	text := "A browser sends 15 headers, including a JWT and 8 cookies, and gets 8 more response headers. One user\n" +
-		"sends as fast as possible; 5,000 users send " + r.number(constantRate, throughput) + " requests/s together.\n\n"
-	text += results.Header("Proxy, with a browser's headers", "One user: requests/s", "One user: "+cpu,
+	var out results.Report
+	out.AddParagraph("A browser sends 15 headers, including a JWT and 8 cookies, and gets 8 more response headers. "+
+		"One user\nsends as fast as possible; 5,000 users send %s requests/s together.", r.number(constantRate, throughput))
+
+	out.BeginTable("Proxy, with a browser's headers", "One user: requests/s", "One user: "+cpu,
 		"5,000 users: "+cpu, "5,000 users: "+p99)
 	for _, p := range []string{"nginx", plain, everythingOn} {
-		text += results.Row(r.withVersion(p), r.number(browser, p, throughput), r.number(browser, p, cpu),
-			r.number(manyUsers, p, cpu), r.number(manyUsers, p, p99))
+		out.AddRow(
+			r.withVersion(p),
+			r.number(browser, p, throughput),
+			r.number(browser, p, cpu),
+			r.number(manyUsers, p, cpu),
+			r.number(manyUsers, p, p99),
+		)
 	}
-	return text
+	return out.String()
 }
 
 func (r *report) proxiesPlot() string {
@@ -229,26 +254,30 @@ func (r *report) proxiesPlot() string {
 
 func (r *report) workloads() string {
 	columns := r.measured([]string{plain, "nginx", "haproxy", "Caddy", "Traefik", "nginx, large buffers"})
-	row := func(scenario, metric string, measured []string) string {
-		cells := make([]string, 1+len(columns))
-		cells[0] = scenario + ": " + metric
-		for i, proxy := range measured {
-			cells[1+i] = r.number(scenario, proxy, metric)
-		}
-		return results.Row(cells...)
-	}
 	header := []string{"Workload"}
 	for _, proxy := range columns {
 		header = append(header, r.withVersion(proxy))
 	}
-	return results.Header(header...) +
-		row("HTTP/2 over TLS, 1 KiB", cpu, columns[:len(columns)-1]) +
-		row("HTTP/2 over TLS, 256 KiB", cpu, columns) +
-		row("gRPC", cpu, columns[:2]) +
-		row("cache hit, 1 KiB", cpu, columns[:2]) +
-		row("server-sent events", "CPU per event, µs", columns) +
-		row("download without TLS", "CPU per GiB, ms", columns) +
-		row("HTTP/2 upload of 8 MiB, 50 ms round trip", "time, ms", columns)
+
+	var out results.Report
+	out.BeginTable(header...)
+	addRow := func(scenario, metric string, measured []string) {
+		cells := make([]string, len(header))
+		cells[0] = scenario + ": " + metric
+		for i, proxy := range measured {
+			cells[1+i] = r.number(scenario, proxy, metric)
+		}
+		out.AddRow(cells...)
+	}
+
+	addRow("HTTP/2 over TLS, 1 KiB", cpu, columns[:len(columns)-1])
+	addRow("HTTP/2 over TLS, 256 KiB", cpu, columns)
+	addRow("gRPC", cpu, columns[:2])
+	addRow("cache hit, 1 KiB", cpu, columns[:2])
+	addRow("server-sent events", "CPU per event, µs", columns)
+	addRow("download without TLS", "CPU per GiB, ms", columns)
+	addRow("HTTP/2 upload of 8 MiB, 50 ms round trip", "time, ms", columns)
+	return out.String()
 }
 
 func (r *report) admitted(load string) string {
@@ -260,16 +289,18 @@ func (r *report) admittedInOutage(load string) string {
 }
 
 func (r *report) accuracy() string {
-	text := fmt.Sprintf("The limit is %s requests/s with a burst of %s. Clients send %s requests/s.\n\n",
+	var out results.Report
+	out.AddParagraph("The limit is %s requests/s with a burst of %s. Clients send %s requests/s.",
 		r.number(outage+"even", "limit"), r.number(outage+"even", "burst"), r.number(outage+"even", "sent"))
-	text += results.Header("Load", "Share of the limit admitted", "With Redis down",
+
+	out.BeginTable("Load", "Share of the limit admitted", "With Redis down",
 		"Excess requests in the worst second after Redis returns", "5xx responses")
 	for _, load := range []string{"even", "skewed"} {
 		excess := r.median(outage+load, "1 s excess when Redis returns / B") * r.median(outage+load, "burst")
-		text += results.Row(load, r.admitted(load), r.admittedInOutage(load), results.Number(excess),
-			results.Number(r.median(healthy+load, "5xx")+r.median(outage+load, "5xx")))
+		serverErrors := r.median(healthy+load, "5xx") + r.median(outage+load, "5xx")
+		out.AddRow(load, r.admitted(load), r.admittedInOutage(load), results.Number(excess), results.Number(serverErrors))
 	}
-	return text
+	return out.String()
 }
 
 func (r *report) accuracyPlot() string {
@@ -292,24 +323,26 @@ func (r *report) accuracyPlot() string {
 }
 
 func (r *report) faults() string {
-	text := results.Header("Event", "Requests", "Failed or lost", "Slowest response, ms")
+	var out results.Report
+	out.BeginTable("Event", "Requests", "Failed or lost", "Slowest response, ms")
 	for _, f := range []string{"rolling restart", "forty reloads", "node killed"} {
-		text += results.Row(f, r.number(f, "requests"), r.number(f, "failed or lost"), r.number(f, "slowest, ms"))
+		out.AddRow(f, r.number(f, "requests"), r.number(f, "failed or lost"), r.number(f, "slowest, ms"))
 	}
-	return text
+	return out.String()
 }
 
 func (r *report) overload() string {
 	scenarios := []string{tripleLoad, "the capacity falls to 67/s; 160/s sent", "healthy, but 10 times slower; 300/s sent"}
-	text := results.Header(append([]string{"Goodput (success rate of light callers)"}, scenarios...)...)
+	var out results.Report
+	out.BeginTable(append([]string{"Goodput (success rate of light callers)"}, scenarios...)...)
 	for _, setup := range overloadSetups {
 		row := []string{r.withVersion(setup.name)}
 		for _, s := range scenarios {
 			row = append(row, fmt.Sprintf("%.0f/s (%.1f%%)", r.median(s, setup.name, "goodput"), r.median(s, setup.name, "light")))
 		}
-		text += results.Row(row...)
+		out.AddRow(row...)
 	}
-	return text
+	return out.String()
 }
 
 func (r *report) overloadPlot() string {

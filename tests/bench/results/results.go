@@ -1,4 +1,7 @@
 // Package results carries measurements from the experiments in tests/bench to the documents that show them.
+//
+// An experiment calls [Begin], writes its paragraphs and tables with a [Report], and publishes the report with
+// [Run.Publish] or [Run.PublishSections]. It passes the measurements for the benchmarks page to [Record].
 package results
 
 import (
@@ -80,14 +83,6 @@ func Number(value float64) string {
 	}
 	return digits
 }
-
-// Header returns the head of a Markdown table.
-func Header(cells ...string) string {
-	return Row(cells...) + strings.Repeat("|---", len(cells)) + "|\n"
-}
-
-// Row returns a row of a Markdown table.
-func Row(cells ...string) string { return "| " + strings.Join(cells, " | ") + " |\n" }
 
 // Replace replaces the text between the lines <!-- name --> and <!-- /name --> of a document.
 func Replace(document, name, text string) (string, error) {

@@ -32,14 +32,16 @@ type cost struct {
 	scrape   time.Duration // time until the metrics page has arrived
 }
 
-func measureRoutes(tb testing.TB, env *benchenv.Env) (text string, failed []string) {
-	text, _, _ = measureSizes(tb, env, "Routes", []int{10, 100, 1000, 10_000}, func(s *size, n int) { s.routes = n })
-	return text, nil
+func measureRoutes(tb testing.TB, env *benchenv.Env, report *results.Report) (failed []string) {
+	report.AddParagraph("**Routes**")
+	measureSizes(tb, env, report, []int{10, 100, 1000, 10_000}, func(s *size, n int) { s.routes = n })
+	return nil
 }
 
-func measureUsers(tb testing.TB, env *benchenv.Env) (text string, failed []string) {
-	text, few, many := measureSizes(tb, env, "Users, each with a JWT and a limit", []int{10, 1000, 100_000, 1_000_000}, func(s *size, n int) { s.users = n })
-	return text, checkUsers(few, many)
+func measureUsers(tb testing.TB, env *benchenv.Env, report *results.Report) (failed []string) {
+	report.AddParagraph("**Users, each with a JWT and a limit**")
+	few, many := measureSizes(tb, env, report, []int{10, 1000, 100_000, 1_000_000}, func(s *size, n int) { s.users = n })
+	return checkUsers(few, many)
 }
 
 func checkUsers(few, many cost) (failed []string) {
@@ -49,16 +51,18 @@ func checkUsers(few, many cost) (failed []string) {
 	return failed
 }
 
-func measureIdle(tb testing.TB, env *benchenv.Env) (text string, failed []string) {
-	text, _, _ = measureSizes(tb, env, "Idle client connections", []int{0, 100, 1000, 9000}, func(s *size, n int) { s.idle = n })
-	return text, nil
+func measureIdle(tb testing.TB, env *benchenv.Env, report *results.Report) (failed []string) {
+	report.AddParagraph("**Idle client connections**")
+	measureSizes(tb, env, report, []int{0, 100, 1000, 9000}, func(s *size, n int) { s.idle = n })
+	return nil
 }
 
-// measureSizes returns a table with a row for each number, and the costs in its first and last row.
-func measureSizes(tb testing.TB, env *benchenv.Env, title string, numbers []int, set func(s *size, n int)) (text string, first, last cost) {
-	text = "**" + title + "**\n\n" +
-		"| | CPU per request | Redis scripts per request | CPU of Redis per request | p50 | p99 | memory of a node | metrics page |\n" +
-		"|---|---|---|---|---|---|---|---|\n"
+// measureSizes adds a table with a row for each number, and returns the costs in its first and last row.
+func measureSizes(
+	tb testing.TB, env *benchenv.Env, report *results.Report, numbers []int, set func(s *size, n int),
+) (first, last cost) {
+	report.BeginTable("", "CPU per request", "Redis scripts per request", "CPU of Redis per request", "p50", "p99",
+		"memory of a node", "metrics page")
 	for i, n := range numbers {
 		if *quick && n > quickLimit {
 			break
@@ -69,10 +73,9 @@ func measureSizes(tb testing.TB, env *benchenv.Env, title string, numbers []int,
 		if i == 0 {
 			first = last
 		}
-		text += last.row(grouped(n))
-		tb.Logf("%s: %s", title, grouped(n))
+		report.AddRow(last.row(grouped(n))...)
 	}
-	return text, first, last
+	return first, last
 }
 
 // measureSize measures a new cluster.
@@ -145,9 +148,18 @@ func (c *cluster) openIdle() net.Conn {
 	return conn
 }
 
-func (o cost) row(name string) string {
-	return fmt.Sprintf("| %s | %.1f µs | %.2f | %.1f µs | %.1f ms | %.1f ms | %.0f MiB | %s KiB in %.1f ms |\n", name, o.cpu, o.scripts, o.redisCPU,
-		benchenv.Milliseconds(o.P50), benchenv.Milliseconds(o.P99), o.mib, grouped(o.page/1024), benchenv.Milliseconds(o.scrape))
+// row returns the cells of a row of [measureSizes].
+func (o cost) row(name string) []string {
+	return []string{
+		name,
+		fmt.Sprintf("%.1f µs", o.cpu),
+		fmt.Sprintf("%.2f", o.scripts),
+		fmt.Sprintf("%.1f µs", o.redisCPU),
+		fmt.Sprintf("%.1f ms", benchenv.Milliseconds(o.P50)),
+		fmt.Sprintf("%.1f ms", benchenv.Milliseconds(o.P99)),
+		fmt.Sprintf("%.0f MiB", o.mib),
+		fmt.Sprintf("%s KiB in %.1f ms", grouped(o.page/1024), benchenv.Milliseconds(o.scrape)),
+	}
 }
 
 // grouped formats a count with thousands separators.

@@ -17,7 +17,7 @@ package main
 
 import (
 	"flag"
-	"fmt"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -37,8 +37,8 @@ var (
 // table is one part of the output.
 type table struct {
 	name string
-	// measure returns the table in Markdown and the checks that failed.
-	measure func(tb testing.TB, env *benchenv.Env) (text string, failed []string)
+	// measure adds the table to the report, and returns the checks that failed.
+	measure func(tb testing.TB, env *benchenv.Env, report *results.Report) (failed []string)
 }
 
 func tables() []table {
@@ -73,23 +73,21 @@ func main() {
 		}
 		run := results.Begin(tb, *write, "make bench-scale", "redis-server")
 		env := benchenv.Start(tb)
-		text := run.Conditions + fmt.Sprintf(
-			"%s requests/s for %g s. Unless a table says otherwise: "+
-				"1 node, %d routes, %d users, traces of %g%% of the requests.\n",
-			grouped(defaultRate), *seconds, defaultRoutes, defaultUsers, 100*benchenv.TraceRatio)
-		fmt.Print(text)
+
+		report := &results.Report{Progress: os.Stdout}
+		report.AddParagraph("%s%s requests/s for %g s. Unless a table says otherwise: "+
+			"1 node, %d routes, %d users, traces of %g%% of the requests.",
+			run.Conditions, grouped(defaultRate), *seconds, defaultRoutes, defaultUsers, 100*benchenv.TraceRatio)
 		for _, t := range tables() {
 			if *only != "" && *only != t.name {
 				continue
 			}
-			part, failed := t.measure(tb, env)
-			text += "\n" + part
-			fmt.Print("\n" + part)
+			failed := t.measure(tb, env, report)
 			if len(failed) > 0 && !*quick {
 				tb.Errorf("failed: %s", strings.Join(failed, "; "))
 			}
 		}
-		run.PublishSections(map[string]string{"scale": text})
+		run.PublishSections(map[string]string{"scale": report.String()})
 	})
 }
 

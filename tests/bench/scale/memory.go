@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/tests/bench/benchenv"
+	"github.com/go-api-gateway-pro/gateway/tests/bench/results"
 )
 
 const (
@@ -23,10 +24,12 @@ type sample struct {
 }
 
 // measureMemory sends requests to one node as fast as it responds, and reads its memory in between.
-func measureMemory(tb testing.TB, env *benchenv.Env) (text string, failed []string) {
+func measureMemory(tb testing.TB, env *benchenv.Env, report *results.Report) (failed []string) {
 	c := startCluster(tb, env, size{nodes: 1, routes: defaultRoutes, users: memoryUsers})
 	defer c.stop()
-	text = "**Memory over time**, at full speed\n\n| requests | memory |\n|---|---|\n"
+
+	report.AddParagraph("**Memory over time**, at full speed")
+	report.BeginTable("requests", "memory")
 	var samples []sample
 	for range memorySamples {
 		load := c.load()
@@ -34,9 +37,9 @@ func measureMemory(tb testing.TB, env *benchenv.Env) (text string, failed []stri
 		load.Run(tb)
 		s := sample{c.next, c.mib()}
 		samples = append(samples, s)
-		text += fmt.Sprintf("| %s | %.1f MiB |\n", grouped(s.requests), s.mib)
+		report.AddRow(grouped(s.requests), fmt.Sprintf("%.1f MiB", s.mib))
 	}
-	return text, checkGrowth(samples)
+	return checkGrowth(samples)
 }
 
 // checkGrowth compares the peak memory of both halves.

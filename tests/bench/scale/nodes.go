@@ -6,10 +6,11 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"regexp"
-	"strings"
+	"strconv"
 	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/tests/bench/benchenv"
+	"github.com/go-api-gateway-pro/gateway/tests/bench/results"
 )
 
 const (
@@ -21,11 +22,15 @@ const (
 
 // measureNodes measures clusters whose users stay far below their limits. There is no global limit, because its scripts
 // depend on the time, and not on the requests: up to 30 per second on each node.
-func measureNodes(tb testing.TB, env *benchenv.Env) (text string, failed []string) {
-	text = fmt.Sprintf("**Nodes of a cluster**: the cost of a request if the load balancer uses round robin, or chooses the node by user. %d users send\n"+
-		"%s requests/s together. Each may send %d.\n\n", calmUsers, grouped(calmRate), calmLimit) +
-		"| | Redis scripts: round robin | by user | CPU of Redis: round robin | by user | CPU of all nodes: round robin | by user |\n" +
-		"|---|---|---|---|---|---|---|\n"
+func measureNodes(tb testing.TB, env *benchenv.Env, report *results.Report) (failed []string) {
+	report.AddParagraph("**Nodes of a cluster**: the cost of a request if the load balancer uses round robin, "+
+		"or chooses the node by user. %d users send\n%s requests/s together. Each may send %d.",
+		calmUsers, grouped(calmRate), calmLimit)
+	report.BeginTable("",
+		"Redis scripts: round robin", "by user",
+		"CPU of Redis: round robin", "by user",
+		"CPU of all nodes: round robin", "by user")
+
 	var three, thirty cost
 	for _, nodes := range []int{1, 3, 10, 30} {
 		if *quick && nodes > 3 {
@@ -36,15 +41,23 @@ func measureNodes(tb testing.TB, env *benchenv.Env) (text string, failed []strin
 		roundRobin := measureSize(tb, env, s)
 		s.chooseUser = func(node int) int { return node + nodes*rand.IntN(calmUsers/nodes) }
 		byUser := measureSize(tb, env, s)
-		text += fmt.Sprintf("| %d | %.2f | %.2f | %.1f µs | %.1f µs | %.0f µs | %.0f µs |\n", nodes,
-			roundRobin.scripts, byUser.scripts, roundRobin.redisCPU, byUser.redisCPU, roundRobin.cpu, byUser.cpu)
-		tb.Logf("nodes: %d", nodes)
+
+		report.AddRow(
+			strconv.Itoa(nodes),
+			fmt.Sprintf("%.2f", roundRobin.scripts),
+			fmt.Sprintf("%.2f", byUser.scripts),
+			fmt.Sprintf("%.1f µs", roundRobin.redisCPU),
+			fmt.Sprintf("%.1f µs", byUser.redisCPU),
+			fmt.Sprintf("%.0f µs", roundRobin.cpu),
+			fmt.Sprintf("%.0f µs", byUser.cpu),
+		)
+
 		if nodes <= 3 {
 			three = byUser
 		}
 		thirty = byUser
 	}
-	return text, checkNodes(three, thirty)
+	return checkNodes(three, thirty)
 }
 
 func checkNodes(three, thirty cost) (failed []string) {
@@ -55,13 +68,20 @@ func checkNodes(three, thirty cost) (failed []string) {
 }
 
 // measureSimulation runs a test of the limiter with up to 300 nodes, because only tests can have virtual time.
-func measureSimulation(_ testing.TB, env *benchenv.Env) (text string, failed []string) {
+func measureSimulation(_ testing.TB, env *benchenv.Env, report *results.Report) (failed []string) {
 	nodes := "1,3,10,30,100,300"
 	if *quick {
 		nodes = "3"
 	}
 	out := env.Go("test", "./limiter", "-vet=off", "-run", "^TestCalmUsersNeedFewScripts$", "-v", "-args", "-nodes", nodes)
-	rows := regexp.MustCompile(`\| \d.*\|`).FindAllString(out, -1)
-	return "**Nodes, simulated** with the real limiter: Redis scripts per request\n\n| | round robin | by user |\n|---|---|---|\n" +
-		strings.Join(rows, "\n") + "\n", nil
+
+	report.AddParagraph("**Nodes, simulated** with the real limiter: Redis scripts per request")
+	report.BeginTable("", "round robin", "by user")
+	for _, match := range simulatedRow.FindAllStringSubmatch(out, -1) {
+		report.AddRow(match[1:]...)
+	}
+	return nil
 }
+
+// simulatedRow matches what the test logs for each number of nodes.
+var simulatedRow = regexp.MustCompile(`\| (\d+) \| (\S+) \| (\S+) \|`)

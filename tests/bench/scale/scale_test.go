@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/tests/bench/results"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
@@ -27,13 +28,19 @@ func TestRowHasTheColumnsOfTheTable(t *testing.T) {
 	t.Parallel()
 	o := cost{cpu: 91.26, scripts: 0.0412, redisCPU: 3, mib: 30.7, page: 2_000_000, scrape: 12 * time.Millisecond}
 	o.P50, o.P99 = 200*time.Microsecond, 3*time.Millisecond
-	want := "| 10,000 | 91.3 µs | 0.04 | 3.0 µs | 0.2 ms | 3.0 ms | 31 MiB | 1,953 KiB in 12.0 ms |\n"
-	if got := o.row(grouped(10_000)); got != want {
-		t.Errorf("got %q, want %q", got, want)
+
+	var report results.Report
+	measureSizes(t, nil, &report, nil, nil) // without numbers, it only adds the header
+	report.AddRow(o.row(grouped(10_000))...)
+
+	lines := strings.Split(report.String(), "\n")
+	header := lines[0]
+	row := lines[2]
+	if want := "| 10,000 | 91.3 µs | 0.04 | 3.0 µs | 0.2 ms | 3.0 ms | 31 MiB | 1,953 KiB in 12.0 ms |"; row != want {
+		t.Errorf("got %q, want %q", row, want)
 	}
-	head, _, _ := measureSizes(t, nil, "", nil, nil)
-	if lines := strings.Split(head, "\n"); strings.Count(want, "|") != strings.Count(lines[2], "|") {
-		t.Errorf("the row has other columns than %q", head)
+	if strings.Count(row, "|") != strings.Count(header, "|") {
+		t.Errorf("the row has other columns than %q", header)
 	}
 }
 

@@ -4,9 +4,11 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/tests/bench/results"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
@@ -38,44 +40,71 @@ func (r *run) problems() []string {
 	return all
 }
 
-// String returns the report in Markdown.
-func (r *run) String() string {
-	var b strings.Builder
-	add := func(format string, args ...any) { fmt.Fprintf(&b, format+"\n", args...) }
-	add("Three nodes, one Redis and three upstreams under a steady load, in which users and client addresses keep changing. Meanwhile:\n"+
-		"%d reloads of every node, %d restarts of an upstream, %d WebSockets.\n", r.cluster.reloads, r.restarts, r.sockets)
-	add("| requests | sent | status 200 | median | 99th percentile |\n|---|---|---|---|---|")
+// writeReport adds the requests, the resources and the verdict of the run to a report.
+func (r *run) writeReport(report *results.Report) {
+	report.AddParagraph("Three nodes, one Redis and three upstreams under a steady load, "+
+		"in which users and client addresses keep changing. Meanwhile:\n"+
+		"%d reloads of every node, %d restarts of an upstream, %d WebSockets.",
+		r.cluster.reloads, r.restarts, r.sockets)
+	report.BeginTable("requests", "sent", "status 200", "median", "99th percentile")
 	for _, l := range r.loads {
-		add("| %s | %d | %d | %.2f ms | %.2f ms |", l.name, len(l.results), l.results.Count(http.StatusOK), percentile(l.results, .5), percentile(l.results, .99))
+		report.AddRow(
+			l.name,
+			strconv.Itoa(len(l.results)),
+			strconv.Itoa(l.results.Count(http.StatusOK)),
+			fmt.Sprintf("%.2f ms", percentile(l.results, .5)),
+			fmt.Sprintf("%.2f ms", percentile(l.results, .99)),
+		)
 	}
-	add("\nA resource grew if its lower quartile in the last fifth of the run is more than %.0f %% above that of the second fifth, and\n"+
-		"more than %g MiB of resident memory, %g MiB of heap or %g goroutines or file descriptors. It also grew if more than %g goroutines\n"+
-		"or file descriptors remain after the load than there were before it. The nodes warm up in the first fifth. %d samples of each node.\n",
-		100*maxGrowth, resources[0].slack, resources[1].slack, resources[2].slack, resources[2].atRest, len(r.nodes[0].samples))
-	add("| node | resource | before | second fifth | last fifth | after | slope per hour | verdict |\n|---|---|---|---|---|---|---|---|")
+
+	report.AddParagraph("A resource grew if its lower quartile in the last fifth of the run "+
+		"is more than %.0f %% above that of the second fifth, and\n"+
+		"more than %g MiB of resident memory, %g MiB of heap or %g goroutines or file descriptors. "+
+		"It also grew if more than %g goroutines\n"+
+		"or file descriptors remain after the load than there were before it. "+
+		"The nodes warm up in the first fifth. %d samples of each node.",
+		100*maxGrowth, resources[0].slack, resources[1].slack, resources[2].slack, resources[2].atRest,
+		len(r.nodes[0].samples))
+	report.BeginTable("node", "resource", "before", "second fifth", "last fifth", "after", "slope per hour", "verdict")
 	for i := range r.nodes {
 		for _, res := range resources {
 			g := r.nodes[i].growth(res)
-			verdict := map[bool]string{true: "holds", false: "MISSED"}[g.holds()]
-			if *duration < minDuration {
-				verdict = "– (too short)"
-			}
-			add("| %d | %s | %.1f | %.1f | %.1f | %.1f | %+.2f | %s |", i+1, g.name, g.before, g.warm, g.end, g.after, g.perHour, verdict)
+			report.AddRow(
+				strconv.Itoa(i+1),
+				g.name,
+				fmt.Sprintf("%.1f", g.before),
+				fmt.Sprintf("%.1f", g.warm),
+				fmt.Sprintf("%.1f", g.end),
+				fmt.Sprintf("%.1f", g.after),
+				fmt.Sprintf("%+.2f", g.perHour),
+				g.verdict(),
+			)
 		}
 	}
+
 	if problems := r.problems(); len(problems) > 0 {
-		add("\nMissed: %s.", strings.Join(problems, "; "))
+		report.AddParagraph("Missed: %s.", strings.Join(problems, "; "))
 	} else {
-		add("\nEverything holds.")
+		report.AddParagraph("Everything holds.")
 	}
-	return b.String()
+}
+
+func (g growth) verdict() string {
+	switch {
+	case *duration < minDuration:
+		return "– (too short)"
+	case g.holds():
+		return "holds"
+	default:
+		return "MISSED"
+	}
 }
 
 // percentile returns a latency quantile in ms. part is between 0 and 1.
-func percentile(results harness.Results, part float64) float64 {
-	if len(results) == 0 {
+func percentile(requests harness.Results, part float64) float64 {
+	if len(requests) == 0 {
 		return 0
 	}
-	sorted := slices.SortedFunc(slices.Values(results), func(a, b harness.Result) int { return int(a.Took - b.Took) })
+	sorted := slices.SortedFunc(slices.Values(requests), func(a, b harness.Result) int { return int(a.Took - b.Took) })
 	return float64(sorted[int(part*float64(len(sorted)-1))].Took) / float64(time.Millisecond)
 }

@@ -41,7 +41,12 @@ func BenchmarkSoak(b *testing.B) {
 	command := fmt.Sprintf("make bench-soak DURATION=%s RATE=%d", *duration, *rate)
 	experiment := results.Begin(b, *resultsFile, command, "redis-server")
 	r := soak(b)
-	fmt.Println(r) // b.Log would truncate it
+
+	report := &results.Report{Progress: os.Stdout} // b.Log would truncate it
+	report.AddParagraph("# Soak")
+	report.AddParagraph("%s", experiment.Conditions)
+	r.writeReport(report)
+
 	for _, l := range r.loads {
 		if l.results.Count(http.StatusOK) == 0 {
 			b.Fatalf("%s: none of %d requests succeeded", l.name, len(l.results))
@@ -50,7 +55,7 @@ func BenchmarkSoak(b *testing.B) {
 	if !testing.Short() && len(r.problems()) > 0 {
 		b.Fail()
 	}
-	experiment.Publish("# Soak\n\n" + experiment.Conditions + "\n" + r.String())
+	experiment.Publish(report.String())
 }
 
 const (
