@@ -15,6 +15,7 @@ import (
 
 	"github.com/redis/go-redis/v9/logging"
 
+	"github.com/go-api-gateway-pro/gateway/tests/bench/benchenv"
 	"github.com/go-api-gateway-pro/gateway/tests/bench/results"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
@@ -75,37 +76,21 @@ func (t *table) add(b *testing.B, name string, measure func(*testing.B) []row) {
 // size is the number of nodes.
 const size = 3
 
-// cluster is what a scenario runs on.
-type cluster struct {
-	*harness.Topology
-
-	tb       testing.TB
-	redis    *harness.Redis
-	masters  []*harness.Redis // of a Redis Cluster, beginning with redis; none: a single Redis
-	upstream *harness.Upstream
-	addrs    []string        // of the nodes
-	nodes    []*harness.Node // none if the scenario measures another design
-}
-
-// newCluster starts Redis and an upstream.
-func newCluster(tb testing.TB) *cluster {
+// startCluster starts what a scenario runs on, and returns the addresses for its load. The cluster has no nodes if the
+// scenario measures another design.
+func startCluster(tb testing.TB, s scenario) (c *benchenv.Cluster, addrs []string) {
 	tb.Helper()
-	return &cluster{tb: tb, redis: harness.StartRedis(tb), upstream: harness.StartUpstream(tb)}
-}
-
-func startCluster(tb testing.TB, s scenario) *cluster {
-	tb.Helper()
-	c := newCluster(tb)
+	c = benchenv.NewCluster(tb, 1)
 	if s.noRedis {
-		c.redis.Stop()
+		c.Redis.Stop()
 	}
 	if s.design != nil {
-		startDesign(c, s)
-		return c
+		return c, startDesign(c, s)
 	}
+
 	var config harness.Config
 	for n, l := range s.loads {
-		route := fmt.Sprintf(`path: "%s*", upstream: %q`, path(n), c.upstream.URL)
+		route := fmt.Sprintf(`path: "%s*", upstream: %q`, path(n), c.Upstreams[0].URL)
 		if l.limit.global {
 			config.Global = l.limit.config()
 		} else {
@@ -113,31 +98,32 @@ func startCluster(tb testing.TB, s scenario) *cluster {
 		}
 		config.Routes = append(config.Routes, route)
 	}
-	c.startNodes(config, s.relayRedis)
-	harness.WaitForMembers(tb, c.nodes)
+
+	startNodes(c, config, s.relayRedis)
 	if !s.noRedis {
-		harness.WaitForRedis(tb, c.nodes...)
+		c.WaitForRedis()
 	}
-	return c
+	return c, c.Addrs()
 }
 
-// startNodes starts all nodes with the same routes and limits.
-func (c *cluster) startNodes(config harness.Config, relayRedis bool) {
-	c.tb.Helper()
-	config.Server, config.More = `trusted_proxies: ["127.0.0.1"], drain_delay_ms: 0`, "log: {access: \"off\"}\n"+config.More
-	config.Redis, config.RedisTimeout = c.redis.Addr, int(redisTimeout.Milliseconds())
-	c.Topology = harness.StartTopology(c.tb, size, config)
+// startNodes starts all nodes with the same routes and limits. It returns when each sees all others.
+func startNodes(c *benchenv.Cluster, config harness.Config, relayRedis bool) {
+	c.TB.Helper()
+	config.Server = `trusted_proxies: ["127.0.0.1"], drain_delay_ms: 0`
+	config.More = "log: {access: \"off\"}\n" + config.More
+	config.Redis = c.Redis.Addr
+	config.RedisTimeout = int(redisTimeout.Milliseconds())
+
+	c.ConfigureWithRelays(size, config)
 	if relayRedis {
-		c.RelayRedis(c.tb, c.redis.Addr)
+		c.RelayRedis(c.TB, c.Redis.Addr)
 	}
-	for i, config := range c.Configs {
-		if i == 0 {
-			config.Join = "" // or it would wait ten seconds for the nodes that start after it
-		}
-		n := harness.StartProcess(c.tb, config.YAML())
-		n.Token = config.Token
-		c.nodes, c.addrs = append(c.nodes, n), append(c.addrs, n.Addr)
-	}
+
+	// The first node would wait ten seconds for the nodes that start after it. So it only joins them when it restarts.
+	peers := c.Configs[0].Join
+	c.Configs[0].Join = ""
+	c.Start(size)
+	c.Configs[0].Join = peers
 }
 
 // path is the beginning of the paths that load n requests.
@@ -146,7 +132,7 @@ func path(n int) string { return fmt.Sprintf("/%d/", n) }
 // run is what was observed while a scenario ran. Times count from its start.
 type run struct {
 	scenario   scenario
-	cluster    *cluster
+	cluster    *benchenv.Cluster
 	start      time.Time
 	moments    map[string]moment
 	results    []harness.Results // of each load
@@ -166,7 +152,7 @@ type moment struct {
 // measure starts a cluster and runs the scenario on it.
 func measure(tb testing.TB, s scenario) *run {
 	tb.Helper()
-	c := startCluster(tb, s)
+	c, addrs := startCluster(tb, s)
 	r := &run{scenario: s, cluster: c, moments: map[string]moment{}, results: make([]harness.Results, len(s.loads))}
 	r.redisRuns = !s.noRedis && !slices.ContainsFunc(s.events, func(e event) bool { return e.name == redisDown })
 	r.start = time.Now()
@@ -176,7 +162,7 @@ func measure(tb testing.TB, s scenario) *run {
 	var loads sync.WaitGroup
 	defer loads.Wait()
 	for i, l := range s.loads {
-		loads.Go(func() { r.results[i] = l.requests(i, c.addrs, s.duration).Run(tb.Context()) })
+		loads.Go(func() { r.results[i] = l.requests(i, addrs, s.duration).Run(tb.Context()) })
 	}
 	for _, e := range s.events {
 		time.Sleep(time.Until(r.start.Add(e.at)))
@@ -201,7 +187,7 @@ func measure(tb testing.TB, s scenario) *run {
 func (r *run) recordArrivals() func() [][]time.Duration {
 	var mu sync.Mutex
 	paths := map[string][]time.Duration{}
-	r.cluster.upstream.Handle(func(_ http.ResponseWriter, req *http.Request) {
+	r.cluster.Upstreams[0].Handle(func(_ http.ResponseWriter, req *http.Request) {
 		if strings.HasPrefix(req.URL.Path, path(0)) {
 			mu.Lock()
 			defer mu.Unlock()
@@ -221,11 +207,11 @@ func (r *run) record(name string) {
 		return
 	}
 	var m moment
-	for _, n := range r.cluster.nodes {
+	for _, n := range r.cluster.Nodes {
 		m.nodes = append(m.nodes, n.Metrics())
 	}
 	if r.redisRuns {
-		m.scripts = r.cluster.redis.Scripts()
+		m.scripts = r.cluster.Redis.Scripts()
 	}
 	m.at = time.Since(r.start)
 	r.moments[name] = m

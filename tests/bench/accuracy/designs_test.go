@@ -15,6 +15,8 @@ import (
 	"github.com/go-redis/redis_rate/v10"
 	"github.com/redis/go-redis/v9"
 	"github.com/redis/go-redis/v9/maintnotifications"
+
+	"github.com/go-api-gateway-pro/gateway/tests/bench/benchenv"
 )
 
 // design is another way to limit the requests of a cluster. It returns the limiter of one node.
@@ -24,15 +26,15 @@ type design func(tb testing.TB, redisAddr string, l limit) limiter
 // concurrently.
 type limiter func(path string) (status int)
 
-// startDesign runs reverse proxies that only limit and forward, in place of the gateways.
-func startDesign(c *cluster, s scenario) {
-	c.tb.Helper()
-	upstream, err := url.Parse(c.upstream.URL)
+// startDesign runs reverse proxies that only limit and forward, in place of the gateways. It returns their addresses.
+func startDesign(c *benchenv.Cluster, s scenario) (addrs []string) {
+	c.TB.Helper()
+	upstream, err := url.Parse(c.Upstreams[0].URL)
 	if err != nil {
-		c.tb.Fatal(err)
+		c.TB.Fatal(err)
 	}
 	for range size {
-		limit := s.design(c.tb, c.redis.Addr, s.loads[0].limit)
+		limit := s.design(c.TB, c.Redis.Addr, s.loads[0].limit)
 		proxy := httputil.NewSingleHostReverseProxy(upstream)
 		proxy.Transport = &http.Transport{MaxIdleConnsPerHost: 64 * size}
 		proxy.ErrorLog = log.New(io.Discard, "", 0)
@@ -43,9 +45,10 @@ func startDesign(c *cluster, s scenario) {
 			}
 			proxy.ServeHTTP(w, r)
 		}))
-		c.tb.Cleanup(server.Close)
-		c.addrs = append(c.addrs, server.Listener.Addr().String())
+		c.TB.Cleanup(server.Close)
+		addrs = append(addrs, server.Listener.Addr().String())
 	}
+	return addrs
 }
 
 // newClient uses the defaults of the library, or the gateway's timeout and no retries.

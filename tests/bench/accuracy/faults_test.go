@@ -31,7 +31,7 @@ func (p *products) send(requests int, path, caller string, nodes ...int) (admitt
 func (p *products) holdStreams(requests int, path, caller string, node int) (admitted int) {
 	for range requests {
 		if resp := p.open(node, path, caller); resp != nil {
-			p.tb.Cleanup(func() { _ = resp.Body.Close() })
+			p.TB.Cleanup(func() { _ = resp.Body.Close() })
 			if resp.StatusCode == http.StatusOK {
 				admitted++
 			}
@@ -49,7 +49,7 @@ func (p *products) count(name string, value, least, most int) {
 func (p *products) rejection(path, caller, code string, least, most float64) {
 	resp := p.open(0, path, caller)
 	if resp == nil {
-		p.tb.Fatal("the node does not respond")
+		p.TB.Fatal("the node does not respond")
 	}
 	defer resp.Body.Close()
 	var problem struct{ Code string }
@@ -64,9 +64,9 @@ func (p *products) rejection(path, caller, code string, least, most float64) {
 
 // loseRedis kills Redis, and returns when all nodes have noticed it.
 func (p *products) loseRedis(path string) {
-	p.redis.Stop()
+	p.Redis.Stop()
 	p.send(10*size, path, "somebody else", 0, 1, 2)
-	waitForLocalLimits(p.cluster)
+	waitForLocalLimits(p.Cluster)
 }
 
 // outageProducts measure what callers get while no node reaches Redis.
@@ -79,9 +79,9 @@ func outageProducts() []product {
 			run: func(p *products) {
 				p.count("admitted before", p.send(quota+30, "/quota", "ann", 0), quota, quota)
 				for i := range size {
-					restartNode(i)(p.cluster)
+					p.RestartNode(i)
 				}
-				harness.WaitForMembers(p.tb, p.nodes)
+				harness.WaitForMembers(p.TB, p.Nodes)
 				p.loseRedis("/quota")
 				p.count("admitted without Redis", p.send(quota, "/quota", "ann", 0, 1, 2), size, allowance)
 				p.rejection("/quota", "ann", "quota-unavailable", 5, 5)
@@ -107,14 +107,14 @@ func outageProducts() []product {
 			name: "a quota is used up on another node, then Redis is killed twice", load: "600 per month", routes: []string{monthly},
 			run: func(p *products) {
 				used := p.send(2, "/quota", "ann", 0, 1) + p.send(quota, "/quota", "ann", 2)
-				if err := p.redis.Client.Save(p.tb.Context()).Err(); err != nil {
-					p.tb.Fatal(err)
+				if err := p.Redis.Client.Save(p.TB.Context()).Err(); err != nil {
+					p.TB.Fatal(err)
 				}
 				p.loseRedis("/quota")
 				used += p.send(quota, "/quota", "ann", 0, 1, 2)
 				p.count("admitted beyond the quota", used-quota, 0, allowance)
-				p.redis.Start()
-				harness.WaitForRedis(p.tb, p.nodes...)
+				p.Redis.Start()
+				p.WaitForRedis()
 				p.loseRedis("/quota")
 				p.count("admitted in the second outage", p.send(quota, "/quota", "ann", 0, 1, 2), 0, 0)
 			},
@@ -186,8 +186,8 @@ func dataLossProducts() []product {
 						return admitted
 					}
 					each(20, 0)
-					if master.Client.DBSize(p.tb.Context()).Val() < 3 || master.Client.FlushAll(p.tb.Context()).Err() != nil {
-						p.tb.Fatal("the master has no buckets to lose")
+					if master.Client.DBSize(p.TB.Context()).Val() < 3 || master.Client.FlushAll(p.TB.Context()).Err() != nil {
+						p.TB.Fatal("the master has no buckets to lose")
 					}
 					time.Sleep(timeToRestore)
 					p.count(fmt.Sprintf("admitted by another node, master %d", i+1), each(5, 1), 0, 0)
@@ -198,11 +198,11 @@ func dataLossProducts() []product {
 			name: "an operator refunds a quota, then FLUSHALL", load: "20 per month", routes: []string{small}, isQuick: true,
 			run: func(p *products) {
 				p.send(30, "/quota", "ann", 0, 1)
-				if resp := p.nodes[2].AdminRequest("POST", "/limits/quota?key=ann", `{"return": 20}`); resp.Status != http.StatusOK {
-					p.tb.Fatalf("cannot refund: %s", resp.Body)
+				if resp := p.Nodes[2].AdminRequest("POST", "/limits/quota?key=ann", `{"return": 20}`); resp.Status != http.StatusOK {
+					p.TB.Fatalf("cannot refund: %s", resp.Body)
 				}
 				time.Sleep(timeToRestore)
-				flushRedis(p.cluster)
+				p.FlushRedis()
 				time.Sleep(timeToRestore)
 				p.count("admitted afterwards", p.send(30, "/quota", "ann", 0, 1), 20, 20)
 			},
@@ -214,10 +214,10 @@ func dataLossProducts() []product {
 				end, _ := p.stream()
 				defer close(end)
 				p.count("admitted before", p.holdStreams(5, "/permits", "ann", 0), 4, 4)
-				flushRedis(p.cluster)
+				p.FlushRedis()
 				p.count("admitted at once by the same node", p.holdStreams(4, "/permits", "ann", 0), 0, 0)
 				p.holdStreams(4, "/permits", "bob", 0)
-				flushRedis(p.cluster)
+				p.FlushRedis()
 				time.Sleep(1500 * time.Millisecond)
 				p.count("admitted by another node after 1.5 s", p.holdStreams(4, "/permits", "bob", 1), 0, 0)
 			},
@@ -237,7 +237,7 @@ func lostLeases(p *products) {
 		p.RedisRelays[0].SetFault(harness.MidReply, 1)
 		admitted += p.send(200, "/quota", strconv.Itoa(i), 0) // more than the lease
 		p.RedisRelays[0].SetFault(harness.NoFault, 0)
-		harness.WaitForRedis(p.tb, p.nodes[0])
+		harness.WaitForRedis(p.TB, p.Nodes[0])
 	}
 	for range 9 { // longer than any lease
 		time.Sleep(5 * time.Second)
@@ -245,11 +245,11 @@ func lostLeases(p *products) {
 			admitted += p.send(1, "/quota", strconv.Itoa(i), 0)
 		}
 	}
-	p.nodes[0].Stop() // it refunds the leases that it knows
+	p.Nodes[0].Stop() // it refunds the leases that it knows
 	charged := 0
 	for i := range callers {
 		var usage struct{ Used int }
-		p.nodes[1].AdminRequest("GET", "/limits/quota?key="+strconv.Itoa(i), "").JSON(p.tb, &usage)
+		p.Nodes[1].AdminRequest("GET", "/limits/quota?key="+strconv.Itoa(i), "").JSON(p.TB, &usage)
 		charged += usage.Used
 	}
 	p.addRow("charged / admitted", float64(charged)/float64(admitted), .99, 1.01, "%d of %d", charged, admitted)

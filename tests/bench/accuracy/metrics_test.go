@@ -206,7 +206,7 @@ func failedCalls() bound {
 // evictedKeys verifies that Redis evicted keys.
 func evictedKeys() bound {
 	return bound{"keys evicted (the fault took effect)", 1, inf, func(r *run) (float64, string) {
-		match := regexp.MustCompile(`evicted_keys:(\d+)`).FindStringSubmatch(r.cluster.redis.Info("stats"))
+		match := regexp.MustCompile(`evicted_keys:(\d+)`).FindStringSubmatch(r.cluster.Redis.Info("stats"))
 		n, _ := strconv.Atoi(match[1]) // digits
 		return number(float64(n))
 	}}

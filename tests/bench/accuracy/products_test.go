@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/tests/bench/benchenv"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
@@ -32,7 +33,12 @@ type product struct {
 
 // products are the nodes of one experiment, and its metrics.
 type products struct {
-	*cluster
+	*benchenv.Cluster
+
+	addrs    []string // of the nodes
+	upstream *harness.Upstream
+	masters  []*harness.Redis // of a Redis Cluster, beginning with Redis; none: a single Redis
+
 	product product
 	timers  func() float64
 	rows    []row
@@ -40,21 +46,25 @@ type products struct {
 
 func measureProduct(tb testing.TB, e product) []row {
 	tb.Helper()
-	c := newCluster(tb)
-	routes := make([]string, len(e.routes))
-	for i, route := range e.routes {
-		routes[i] = fmt.Sprintf("upstream: %q, %s", c.upstream.URL, route)
+	c := benchenv.NewCluster(tb, 1)
+	p := &products{Cluster: c, upstream: c.Upstreams[0], product: e}
+
+	config := harness.Config{More: e.plans, Token: "a-token-for-the-admin-port"}
+	for _, route := range e.routes {
+		config.Routes = append(config.Routes, fmt.Sprintf("upstream: %q, %s", p.upstream.URL, route))
 	}
-	config := harness.Config{Routes: routes, More: e.plans, Token: "a-token-for-the-admin-port"}
 	if e.masters > 0 {
-		c.redis.Stop()
-		c.masters = harness.StartRedisCluster(tb, e.masters)
-		c.redis, config.RedisMore = c.masters[0], "mode: cluster"
+		c.Redis.Stop()
+		p.masters = harness.StartRedisCluster(tb, e.masters)
+		c.Redis = p.masters[0]
+		config.RedisMore = "mode: cluster"
 	}
-	c.startNodes(config, e.relays)
-	harness.WaitForMembers(tb, c.nodes)
-	harness.WaitForRedis(tb, c.nodes...)
-	p := &products{cluster: c, product: e, timers: watchTimers()}
+
+	startNodes(c, config, e.relays)
+	c.WaitForRedis()
+	p.addrs = c.Addrs()
+
+	p.timers = watchTimers()
 	e.run(p)
 	if late := p.timers(); late > maxLateTimers {
 		for i := range p.rows {
@@ -150,15 +160,15 @@ func quotaProducts() []product {
 			name: "quota, " + name, load: "10,000 per month, 1500/s", routes: []string{route},
 			run: func(p *products) {
 				passed := p.offer(quotaLoad, time.Second, "ann", 0, 1, 2)
-				if err := p.redis.Client.Save(context.Background()).Err(); err != nil { // an old copy
-					p.tb.Fatal(err)
+				if err := p.Redis.Client.Save(context.Background()).Err(); err != nil { // an old copy
+					p.TB.Fatal(err)
 				}
 				passed += p.offer(quotaLoad, 2*time.Second, "ann", 0, 1, 2)
 				var losing sync.WaitGroup
 				losing.Go(func() { time.Sleep(300 * time.Millisecond); lose(p) })
 				passed += p.offer(quotaLoad, 6*time.Second, "ann", 0, 1, 2)
 				losing.Wait()
-				harness.WaitForRedis(p.tb, p.nodes...) // until then, nodes admit only a little
+				p.WaitForRedis() // until then, nodes admit only a little
 				passed += p.offer(quotaLoad, 4*time.Second, "ann", 0, 1, 2)
 				p.addRow("admitted / quota", float64(passed)/quotaSize, .97, 1.01, "%d", passed)
 
@@ -171,17 +181,17 @@ func quotaProducts() []product {
 		}
 	}
 	return []product{
-		lossOf("FLUSHALL", func(p *products) { flushRedis(p.cluster) }),
-		lossOf("Redis restarts from an old copy", func(p *products) { p.redis.Stop(); p.redis.Start() }),
+		lossOf("FLUSHALL", func(p *products) { p.FlushRedis() }),
+		lossOf("Redis restarts from an old copy", func(p *products) { p.Redis.Stop(); p.Redis.Start() }),
 		lossOf("Redis restarts without data", func(p *products) {
-			if err := p.redis.Client.FlushAll(context.Background()).Err(); err != nil {
-				p.tb.Fatal(err)
+			if err := p.Redis.Client.FlushAll(context.Background()).Err(); err != nil {
+				p.TB.Fatal(err)
 			}
-			if err := p.redis.Client.Save(context.Background()).Err(); err != nil {
-				p.tb.Fatal(err)
+			if err := p.Redis.Client.Save(context.Background()).Err(); err != nil {
+				p.TB.Fatal(err)
 			}
-			p.redis.Stop()
-			p.redis.Start()
+			p.Redis.Stop()
+			p.Redis.Start()
 		}),
 		{
 			name: "quota, one node cut off from Redis", load: "10,000 per month, 1500/s", routes: []string{route}, relays: true,
@@ -199,7 +209,7 @@ func quotaProducts() []product {
 			plans: "plans: {default: [{quota: 30, per: day}], pro: [{quota: 100, per: day}]}",
 			run: func(p *products) {
 				count := func(plan string) (passed int) {
-					token := harness.SignToken(p.tb, "HS256", harness.Secret, map[string]any{
+					token := harness.SignToken(p.TB, "HS256", harness.Secret, map[string]any{
 						"iss": "api-gateway", "sub": "ann", "exp": time.Now().Add(time.Hour).Unix(), "plan": plan,
 					})
 					for i := range 150 {
@@ -322,8 +332,8 @@ func parallelProducts() []product {
 			run: func(p *products) {
 				most := greedy(p)
 				p.addRow("most at once at the upstream", float64(most), 4, 4, "%d", most)
-				p.redis.Stop()
-				waitForLocalLimits(p.cluster)
+				p.Redis.Stop()
+				waitForLocalLimits(p.Cluster)
 				most = greedy(p)
 				p.addRow("the same without Redis", float64(most), 3, 4, "%d", most)
 			},
@@ -347,9 +357,9 @@ func parallelProducts() []product {
 				end, _ := p.stream()
 				defer close(end)
 				if open := hold(p, 2, 2, 2, 2); len(open) != 4 {
-					p.tb.Fatalf("only %d streams are open", len(open))
+					p.TB.Fatalf("only %d streams are open", len(open))
 				}
-				p.nodes[2].Kill()
+				p.Nodes[2].Kill()
 				start := time.Now()
 				var open []*http.Response
 				for len(open) < 4 && time.Since(start) < time.Minute {
@@ -369,7 +379,7 @@ func parallelProducts() []product {
 				end, _ := p.stream()
 				defer close(end)
 				if open := hold(p, 0, 0, 0, 0); len(open) != 4 {
-					p.tb.Fatalf("only %d streams are open", len(open))
+					p.TB.Fatalf("only %d streams are open", len(open))
 				}
 				worst := time.Duration(0)
 				for range 20 {
@@ -389,12 +399,12 @@ func parallelProducts() []product {
 				defer close(end)
 				for range 4 {
 					if resp := p.open(0, "/quota", "ann"); resp == nil || resp.StatusCode != http.StatusOK {
-						p.tb.Fatal("a stream cannot be opened")
+						p.TB.Fatal("a stream cannot be opened")
 					}
 				}
-				before := p.redis.Scripts()
+				before := p.Redis.Scripts()
 				passed := p.offer(600, 5*time.Second, "ann", 0, 1, 2)
-				perRequest := float64(p.redis.Scripts()-before) / 3000
+				perRequest := float64(p.Redis.Scripts()-before) / 3000
 				p.addRow("admitted", float64(passed), 0, 0, "%d", passed)
 				p.addRow("scripts per request", perRequest, 0, .6, "%.2f", perRequest)
 			},
@@ -409,7 +419,7 @@ func provenProducts() []product {
 			out, err := exec.Command("go", "test", "-count=1", "-pgo=off", "-v", "-run", "^"+test+"$", "../../../"+dir).CombinedOutput()
 			passed := strings.Count(string(out), "\n--- PASS: Test") // without subtests, which are indented
 			if err != nil {
-				p.tb.Logf("%s", out)
+				p.TB.Logf("%s", out)
 				passed = 0
 			}
 			p.addRow("passed tests", float64(passed), 1, inf, "%d", passed)

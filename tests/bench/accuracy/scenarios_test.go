@@ -8,6 +8,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/tests/bench/benchenv"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
@@ -34,9 +35,9 @@ type scenario struct {
 
 // event is something that happens to the cluster under load.
 type event struct {
-	at   time.Duration  // since the start of the load
-	name string         // names the moment before the event, for metrics; may be empty
-	do   func(*cluster) // nil: only the moment matters
+	at   time.Duration           // since the start of the load
+	name string                  // names the moment before the event, for metrics; may be empty
+	do   func(*benchenv.Cluster) // nil: only the moment matters
 }
 
 // Moments of a run.
@@ -116,7 +117,7 @@ func healthyRedis() []scenario {
 // for a little longer than that.
 func redisOutages() []scenario {
 	const down, up = 3 * second, 13 * second
-	outage := func(name string, loads []load, least float64, stop, start func(*cluster), afterwards ...bound) scenario {
+	outage := func(name string, loads []load, least float64, stop, start func(*benchenv.Cluster), afterwards ...bound) scenario {
 		return scenario{
 			name: name, loads: loads, duration: 20 * second,
 			events: []event{{down, redisDown, stop}, {down, "", waitForLocalLimits}, {down, limitsLocally, nil}, {up, redisUp, start}},
@@ -144,7 +145,7 @@ func redisOutages() []scenario {
 
 // Redis responds, but late or incompletely.
 func slowRedis() []scenario {
-	faulty := func(name string, do func(*cluster), more ...bound) scenario {
+	faulty := func(name string, do func(*benchenv.Cluster), more ...bound) scenario {
 		return scenario{
 			name: name, loads: overload(sharedBucket()), duration: 5 * second, relayRedis: true,
 			events: []event{{second, faultBegins, do}},
@@ -157,7 +158,7 @@ func slowRedis() []scenario {
 		faulty("45 % of Redis replies late", redisFault(harness.Slow, .45), failedCalls()),
 		faulty("Redis replies cut in the middle", redisFault(harness.MidReply, .5), failedCalls()),
 		faulty("Redis does not reply", redisFault(harness.Hang, 1), failedCalls()),
-		faulty("Redis refuses connections", func(c *cluster) {
+		faulty("Redis refuses connections", func(c *benchenv.Cluster) {
 			for _, relay := range c.RedisRelays {
 				relay.Close()
 			}
@@ -167,7 +168,7 @@ func slowRedis() []scenario {
 
 // Redis loses the buckets or cannot write them.
 func lostState() []scenario {
-	faulty := func(name string, do func(*cluster), bounds ...bound) scenario {
+	faulty := func(name string, do func(*benchenv.Cluster), bounds ...bound) scenario {
 		return scenario{
 			name: name, loads: overload(sharedBucket()), duration: 6 * second,
 			events: []event{{2 * second, faultBegins, do}}, bounds: append(bounds, serverErrors()),
@@ -177,25 +178,25 @@ func lostState() []scenario {
 		faulty("FLUSHALL under load", flushRedis, admitted(1, .95, 1.05)),
 		// Redis knows the age of keys in seconds only, so it may evict a bucket that is in use.
 		faulty("eviction (allkeys-lru)", fillRedis, admitted(1, .95, 1.05), evictedKeys()),
-		faulty("out of memory (noeviction)", func(c *cluster) { c.redis.Configure("maxmemory-policy", "noeviction", "maxmemory", "1") }, admitted(1, .95, 1.02)),
+		faulty("out of memory (noeviction)", func(c *benchenv.Cluster) { c.Redis.Configure("maxmemory-policy", "noeviction", "maxmemory", "1") }, admitted(1, .95, 1.02)),
 	}
 }
 
 // One of three nodes is cut off. It may still use the tokens that it has leased: 2 % more than the rate.
 func partitions() []scenario {
-	isolated := func(name string, do func(*cluster), most float64) scenario {
+	isolated := func(name string, do func(*benchenv.Cluster), most float64) scenario {
 		return scenario{
 			name: name, loads: overload(sharedBucket()), duration: 9 * second, relayRedis: true,
 			events: []event{{2 * second, faultBegins, do}}, bounds: []bound{admittedBetween(faultBegins, end, .95, most), serverErrors()},
 		}
 	}
-	fromRedis := func(c *cluster) { c.RedisRelays[size-1].SetFault(harness.Hang, 1) }
-	fromPeers := func(c *cluster) { c.Gossip.Isolate(size - 1) }
+	fromRedis := func(c *benchenv.Cluster) { c.RedisRelays[size-1].SetFault(harness.Hang, 1) }
+	fromPeers := func(c *benchenv.Cluster) { c.Gossip.Isolate(size - 1) }
 	return []scenario{
 		isolated("one node cut off from Redis", fromRedis, 1.02),
 		isolated("one node cut off from its peers", fromPeers, 1.02),
 		// The others cannot know that this node admits its share too.
-		isolated("one node cut off from both", func(c *cluster) { fromPeers(c); fromRedis(c) }, 1+1./size+.02),
+		isolated("one node cut off from both", func(c *benchenv.Cluster) { fromPeers(c); fromRedis(c) }, 1+1./size+.02),
 	}
 }
 
@@ -210,7 +211,7 @@ func otherDesigns() []scenario {
 	healthy := func(name string, d design) scenario {
 		return measured(name, d, 4*second, afterBurst(), admitted(1, 0, 0), scriptsPerSecond(0), serverErrors(), slowestResponse())
 	}
-	outage := func(name string, d design, stop, start func(*cluster)) scenario {
+	outage := func(name string, d design, stop, start func(*benchenv.Cluster)) scenario {
 		return measured(name, d, 8*second, []event{{2 * second, redisDown, stop}, {2 * second, limitsLocally, nil}, {6 * second, redisUp, start}},
 			admittedBetween(redisDown, redisUp, 0, 0), serverErrors(), slowestResponse(), excessWhenDown(0), excessWhenUp(0))
 	}
@@ -225,44 +226,35 @@ func otherDesigns() []scenario {
 
 var inf = math.Inf(1)
 
-func killRedis(c *cluster)   { c.redis.Stop() }
-func startRedis(c *cluster)  { c.redis.Start() }
-func pauseRedis(c *cluster)  { c.redis.Signal(syscall.SIGSTOP) }
-func resumeRedis(c *cluster) { c.redis.Signal(syscall.SIGCONT) }
+func flushRedis(c *benchenv.Cluster)  { c.FlushRedis() }
+func killRedis(c *benchenv.Cluster)   { c.Redis.Stop() }
+func startRedis(c *benchenv.Cluster)  { c.Redis.Start() }
+func pauseRedis(c *benchenv.Cluster)  { c.Redis.Signal(syscall.SIGSTOP) }
+func resumeRedis(c *benchenv.Cluster) { c.Redis.Signal(syscall.SIGCONT) }
 
-func waitForLocalLimits(c *cluster) { harness.WaitForLocalLimits(c.tb, c.nodes...) }
+func waitForLocalLimits(c *benchenv.Cluster) { harness.WaitForLocalLimits(c.TB, c.Nodes...) }
 
-func restartNode(i int) func(*cluster) {
-	return func(c *cluster) {
-		c.nodes[i].Stop()
-		c.nodes[i] = harness.StartProcess(c.tb, c.Configs[i].YAML())
-		c.nodes[i].Token = c.Configs[i].Token
-	}
+func restartNode(i int) func(*benchenv.Cluster) {
+	return func(c *benchenv.Cluster) { c.RestartNode(i) }
 }
 
 // redisFault affects this ratio of the replies to every node.
-func redisFault(fault harness.Fault, ratio float64) func(*cluster) {
-	return func(c *cluster) { c.SetRedisFault(fault, ratio) }
+func redisFault(fault harness.Fault, ratio float64) func(*benchenv.Cluster) {
+	return func(c *benchenv.Cluster) { c.SetRedisFault(fault, ratio) }
 }
 
 // fillRedis writes 16 MB into a Redis that may use 8, so that it evicts keys.
-func fillRedis(c *cluster) {
-	c.redis.Configure("maxmemory-policy", "allkeys-lru", "maxmemory", "8mb")
+func fillRedis(c *benchenv.Cluster) {
+	c.Redis.Configure("maxmemory-policy", "allkeys-lru", "maxmemory", "8mb")
 	value := strings.Repeat("x", 4096)
 	for batch := range 256 {
-		pipe := c.redis.Client.Pipeline()
+		pipe := c.Redis.Client.Pipeline()
 		for i := range 16 {
-			pipe.Set(c.tb.Context(), fmt.Sprintf("filler:%d:%d", batch, i), value, 0)
+			pipe.Set(c.TB.Context(), fmt.Sprintf("filler:%d:%d", batch, i), value, 0)
 		}
-		if _, err := pipe.Exec(c.tb.Context()); err != nil {
-			c.tb.Fatalf("cannot fill Redis: %v", err)
+		if _, err := pipe.Exec(c.TB.Context()); err != nil {
+			c.TB.Fatalf("cannot fill Redis: %v", err)
 		}
 		time.Sleep(10 * time.Millisecond) // Redis also has to respond to the nodes
-	}
-}
-
-func flushRedis(c *cluster) {
-	if err := c.redis.Client.FlushAll(c.tb.Context()).Err(); err != nil {
-		c.tb.Fatalf("cannot flush Redis: %v", err)
 	}
 }

@@ -29,9 +29,9 @@ func waitingProducts() []product {
 			run: func(p *products) {
 				arrivals := p.sendAll(40, 16*time.Second, func() {
 					time.Sleep(3 * time.Second)
-					p.redis.Stop()
+					p.Redis.Stop()
 					time.Sleep(5 * time.Second)
-					p.redis.Start()
+					p.Redis.Start()
 				})
 				p.admittedWhileWaiting(arrivals, .95, 1.05)
 			},
@@ -203,10 +203,10 @@ func permitQueueOfKilledNode(p *products) {
 		})
 	}
 	time.Sleep(2 * time.Second)
-	p.nodes[2].Kill()
+	p.Nodes[2].Kill()
 	all.Wait()
 	p.addRow("longest pause, s", longest.Seconds(), 0, 5, "%.1f", longest.Seconds())
 	time.Sleep(15 * time.Second)
-	keys := p.redis.Client.Keys(context.Background(), "*:requests*").Val()
+	keys := p.Redis.Client.Keys(context.Background(), "*:requests*").Val()
 	p.addRow("keys of the limit in Redis after 15 s", float64(len(keys)), 0, 0, "%d", len(keys))
 }

@@ -5,6 +5,7 @@ package benchenv
 import (
 	"fmt"
 	"path/filepath"
+	"testing"
 
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
@@ -12,24 +13,49 @@ import (
 // StartGateway starts a gateway to measure. If binary is empty, it is built from this working tree.
 func (e *Env) StartGateway(binary string, c harness.Config) *Proxy {
 	e.tb.Helper()
+	return proxyOf(e.tb, e.launch(binary, c.WithFreePorts(e.tb)))
+}
+
+// StartCluster is like [Env.StartGateway] for several nodes. It returns when each node sees all others. All clusters of
+// an environment share its Redis.
+func (e *Env) StartCluster(size int, binary string, c harness.Config) *Cluster {
+	e.tb.Helper()
+	cluster := &Cluster{
+		TB:    e.tb,
+		Redis: e.Redis,
+		Launch: func(_ int, config harness.Config) *harness.Node {
+			return e.launch(binary, config)
+		},
+	}
+	cluster.Configure(size, c)
+	cluster.Start(size)
+	return cluster
+}
+
+// launch runs a gateway on the core of the proxies. Its configuration must have ports.
+func (e *Env) launch(binary string, c harness.Config) *harness.Node {
+	e.tb.Helper()
 	if binary == "" {
 		binary = e.Build("./cmd/gateway")
 	}
-	c = c.WithFreePorts(e.tb)
 	c.NoClusterKey = true
+
 	n := harness.StartCommand(e.tb, e.pin(proxyCore, binary), filepath.Join(e.dir, fmt.Sprint(c.Port, ".yaml")), c)
 	e.tb.Cleanup(n.Kill) // a graceful shutdown takes seconds
-	return &Proxy{Process: n.Process, Addr: n.Addr, Node: n, tb: e.tb}
+	return n
 }
 
-// StartCluster is like [Env.StartGateway] for several nodes. It returns when each node sees all others.
-func (e *Env) StartCluster(size int, binary string, c harness.Config) (nodes []*Proxy) {
-	e.tb.Helper()
-	harness.StartClusterWith(e.tb, size, c, func(c harness.Config) *harness.Node {
-		nodes = append(nodes, e.StartGateway(binary, c))
-		return nodes[len(nodes)-1].Node
-	})
-	return nodes
+// Proxies returns the nodes as processes whose CPU time and memory can be read.
+func (c *Cluster) Proxies() []*Proxy {
+	var proxies []*Proxy
+	for _, n := range c.Nodes {
+		proxies = append(proxies, proxyOf(c.TB, n))
+	}
+	return proxies
+}
+
+func proxyOf(tb testing.TB, n *harness.Node) *Proxy {
+	return &Proxy{Process: n.Process, Addr: n.Addr, Node: n, tb: tb}
 }
 
 // TraceRatio is the share of the requests that [Env.EverythingOn] traces. There is no collector.

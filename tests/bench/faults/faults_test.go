@@ -7,6 +7,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/tests/bench/benchenv"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 )
 
@@ -15,10 +16,10 @@ const second = time.Second
 // fault is something that happens to a cluster under load.
 type fault struct {
 	name       string
-	inject     func(*cluster)
-	tookEffect func(*cluster) bool // nil: it always does
+	inject     func(*testbed)
+	tookEffect func(*testbed) bool // nil: it always does
 	duration   time.Duration       // from inject to undo
-	undo       func(*cluster)      // nil: the fault ends by itself
+	undo       func(*testbed)      // nil: the fault ends by itself
 	guarantee  guarantee
 
 	rate  int   // requests per second; 0: defaultRate
@@ -74,19 +75,19 @@ func shortFaults() []fault {
 }
 
 func redisFaults() []fault {
-	setFault := func(f harness.Fault, ratio float64) func(*cluster) {
-		return func(c *cluster) { c.SetRedisFault(f, ratio) }
+	setFault := func(f harness.Fault, ratio float64) func(*testbed) {
+		return func(t *testbed) { t.SetRedisFault(f, ratio) }
 	}
 	return []fault{
 		{
 			name: "redis killed", duration: 6 * second, guarantee: unnoticedWithLostData(), tookEffect: allLimitLocally,
-			inject: func(c *cluster) { c.redis.Stop() },
-			undo:   func(c *cluster) { c.redis.Start() },
+			inject: func(t *testbed) { t.Redis.Stop() },
+			undo:   func(t *testbed) { t.Redis.Start() },
 		},
 		{
 			name: "redis paused", duration: 6 * second, guarantee: unnoticed(), tookEffect: allLimitLocally,
-			inject: func(c *cluster) { c.redis.Signal(syscall.SIGSTOP) },
-			undo:   func(c *cluster) { c.redis.Signal(syscall.SIGCONT) },
+			inject: func(t *testbed) { t.Redis.Signal(syscall.SIGSTOP) },
+			undo:   func(t *testbed) { t.Redis.Signal(syscall.SIGCONT) },
 		},
 		{
 			name: "redis slow", duration: 6 * second, guarantee: unnoticedWithLateRedis(), tookEffect: allLimitLocally,
@@ -95,18 +96,18 @@ func redisFaults() []fault {
 		},
 		{
 			name: "redis refuses connections", duration: 6 * second, guarantee: unnoticed(), tookEffect: allLimitLocally,
-			inject: func(c *cluster) { forEach(c.RedisRelays, (*harness.Relay).Close) },
-			undo:   func(c *cluster) { forEach(c.RedisRelays, (*harness.Relay).Open) },
+			inject: func(t *testbed) { forEach(t.RedisRelays, (*harness.Relay).Close) },
+			undo:   func(t *testbed) { forEach(t.RedisRelays, (*harness.Relay).Open) },
 		},
 		{
 			name: "redis out of memory", duration: 6 * second, guarantee: unnoticed(), tookEffect: allLimitLocally,
-			inject: func(c *cluster) { c.redis.Configure("maxmemory-policy", "noeviction", "maxmemory", "1") },
-			undo:   func(c *cluster) { c.redis.Configure("maxmemory", "0") },
+			inject: func(t *testbed) { t.Redis.Configure("maxmemory-policy", "noeviction", "maxmemory", "1") },
+			undo:   func(t *testbed) { t.Redis.Configure("maxmemory", "0") },
 		},
 		{
 			// The fault ends when the sentinels have made the replica the master.
 			name: "redis fails over", needs: setup{sentinels: true}, guarantee: unnoticed(), tookEffect: allLimitLocally,
-			inject: func(c *cluster) { c.redis.Stop() },
+			inject: func(t *testbed) { t.Redis.Stop() },
 		},
 	}
 }
@@ -115,47 +116,47 @@ func nodeFaults() []fault {
 	return []fault{
 		{
 			name: "node killed", duration: 6 * second, guarantee: guarantee{onlyInFlight: true, stall: second, admitted: 1.02, fullBuckets: 1},
-			inject: func(c *cluster) { c.nodes[last].Kill() },
-			undo:   func(c *cluster) { c.start(last) },
+			inject: func(t *testbed) { t.Nodes[last].Kill() },
+			undo:   func(t *testbed) { t.StartNode(last) },
 		},
 		{
 			// nginx must not retry requests that the node has received. They wait, and get a 504 if
 			// their timeout is over when the node resumes.
 			name: "node paused for 10 s", duration: 10 * second, guarantee: guarantee{onlyInFlight: true, stall: 12 * second, admitted: 1.1, fullBuckets: 1},
-			inject: func(c *cluster) { c.nodes[last].Signal(syscall.SIGSTOP) },
-			undo:   func(c *cluster) { c.nodes[last].Signal(syscall.SIGCONT) },
+			inject: func(t *testbed) { t.Nodes[last].Signal(syscall.SIGSTOP) },
+			undo:   func(t *testbed) { t.Nodes[last].Signal(syscall.SIGCONT) },
 		},
 		{
 			// New connections wait behind the slow requests, of which the node serves 64 at a time.
 			name: "node out of file descriptors", needs: setup{fewDescriptors: true}, duration: 8 * second,
 			guarantee:  guarantee{stall: 7 * second, admitted: 1.02, fullBuckets: 1},
-			inject:     (*cluster).exhaustDescriptors,
-			tookEffect: func(c *cluster) bool { _, responds := c.status(last); return !responds },
-			undo:       func(c *cluster) { c.slowRequests.Wait() },
+			inject:     (*testbed).exhaustDescriptors,
+			tookEffect: func(t *testbed) bool { _, responds := t.Status(last); return !responds },
+			undo:       func(t *testbed) { t.slowRequests.Wait() },
 		},
 		{
 			name: "disk full under a node's log", needs: setup{fullLogDisk: true}, duration: 6 * second, guarantee: unnoticed(),
-			inject:     func(*cluster) {}, // the disk is full from the start
-			tookEffect: func(c *cluster) bool { return c.nodes[last].Metrics().Sum("gateway_log_dropped_total") > 0 },
+			inject:     func(*testbed) {}, // the disk is full from the start
+			tookEffect: func(t *testbed) bool { return t.Nodes[last].Metrics().Sum("gateway_log_dropped_total") > 0 },
 		},
 	}
 }
 
 func partitions() []fault {
-	fromRedis := func(c *cluster) { c.RedisRelays[last].SetFault(harness.Hang, 1) }
-	fromPeers := func(c *cluster) { c.Gossip.Isolate(last) }
-	reconnect := func(c *cluster) {
-		c.Gossip.Isolate(harness.NoNode)
-		c.RedisRelays[last].SetFault(harness.NoFault, 0)
+	fromRedis := func(t *testbed) { t.RedisRelays[last].SetFault(harness.Hang, 1) }
+	fromPeers := func(t *testbed) { t.Gossip.Isolate(last) }
+	reconnect := func(t *testbed) {
+		t.Gossip.Isolate(harness.NoNode)
+		t.RedisRelays[last].SetFault(harness.NoFault, 0)
 	}
-	isAlone := func(c *cluster) bool { s, ok := c.status(last); return ok && s.members == 1 }
+	isAlone := func(t *testbed) bool { s, ok := t.Status(last); return ok && s.Members == 1 }
 	return []fault{
 		{name: "node cut off from redis", duration: 8 * second, guarantee: unnoticed(), inject: fromRedis, tookEffect: oneLimitsLocally, undo: reconnect},
 		{name: "node cut off from its peers", duration: 15 * second, guarantee: unnoticed(), inject: fromPeers, tookEffect: isAlone, undo: reconnect},
 		{
 			// The others cannot know that this node admits its share too.
 			name: "node cut off from both", duration: 15 * second, guarantee: guarantee{stall: second, admitted: 1 + 1./size + .02, fullBuckets: 1},
-			inject: func(c *cluster) { fromRedis(c); fromPeers(c) }, tookEffect: isAlone, undo: reconnect,
+			inject: func(t *testbed) { fromRedis(t); fromPeers(t) }, tookEffect: isAlone, undo: reconnect,
 		},
 	}
 }
@@ -177,8 +178,8 @@ func upstreamFaults() []fault {
 		return fault{
 			name: "upstream " + name, duration: 6 * second, tookEffect: breakerOpens,
 			guarantee: guarantee{failed: opening + more, stall: stall, admitted: 1.02, fullBuckets: 1},
-			inject:    func(c *cluster) { c.upstreams[0].Fail(how) },
-			undo:      func(c *cluster) { c.upstreams[0].Heal() },
+			inject:    func(t *testbed) { t.Upstreams[0].Fail(how) },
+			undo:      func(t *testbed) { t.Upstreams[0].Heal() },
 		}
 	}
 	delay := "delay_ms=" + strconv.Itoa(int(responseTime.Milliseconds()))
@@ -191,8 +192,8 @@ func upstreamFaults() []fault {
 		{
 			name: "upstream refuses connections", duration: 6 * second, tookEffect: breakerOpens,
 			guarantee: guarantee{onlyInFlight: true, stall: stall, admitted: 1.02, fullBuckets: 1},
-			inject:    func(c *cluster) { c.upstreams[0].Stop() },
-			undo:      func(c *cluster) { c.upstreams[0].Start() },
+			inject:    func(t *testbed) { t.Upstreams[0].Stop() },
+			undo:      func(t *testbed) { t.Upstreams[0].Start() },
 		},
 		failing("resets connections in the middle of responses", "reset=mid&"+delay, inFlight),
 		failing("sends malformed responses", "malformed=1&"+delay, posts),
@@ -201,11 +202,11 @@ func upstreamFaults() []fault {
 		halfClosed,
 		{
 			name: "upstream restarts each second", guarantee: guarantee{failed: restarts * posts, stall: stall, admitted: 1.02, fullBuckets: 1},
-			inject: func(c *cluster) {
+			inject: func(t *testbed) {
 				for range restarts {
-					c.upstreams[0].Stop()
+					t.Upstreams[0].Stop()
 					time.Sleep(second / 2)
-					c.upstreams[0].Start()
+					t.Upstreams[0].Start()
 					time.Sleep(second / 2)
 				}
 			},
@@ -215,32 +216,32 @@ func upstreamFaults() []fault {
 
 // otherFaults affect components outside the request path.
 func otherFaults() []fault {
-	losesTraces := func(c *cluster) bool { return c.nodes[last].Metrics().Sum("gateway_trace_spans_dropped_total") > 0 }
-	isRejected := func(c *cluster) bool { return c.nodes[last].Log.Line("config reload failed") != "" }
-	restore := func(c *cluster) { c.nodes[last].Replace(c.Configs[last].YAML()) }
+	losesTraces := func(t *testbed) bool { return t.Nodes[last].Metrics().Sum("gateway_trace_spans_dropped_total") > 0 }
+	isRejected := func(t *testbed) bool { return t.Nodes[last].Log.Line("config reload failed") != "" }
+	restore := func(t *testbed) { t.Nodes[last].Replace(t.Configs[last].YAML()) }
 	return []fault{
 		{
 			name: "trace collector refuses connections", needs: setup{traceCollector: true}, duration: 8 * second, guarantee: unnoticed(),
-			inject: func(c *cluster) { c.collector.Close() }, tookEffect: losesTraces, undo: func(c *cluster) { c.collector.Open() },
+			inject: func(t *testbed) { t.collector.Close() }, tookEffect: losesTraces, undo: func(t *testbed) { t.collector.Open() },
 		},
 		{
 			name: "trace collector does not respond", needs: setup{traceCollector: true}, duration: 8 * second, guarantee: unnoticed(),
-			inject: func(c *cluster) { c.collector.SetFault(harness.Hang, 1) }, tookEffect: losesTraces, undo: func(c *cluster) { c.collector.SetFault(harness.NoFault, 0) },
+			inject: func(t *testbed) { t.collector.SetFault(harness.Hang, 1) }, tookEffect: losesTraces, undo: func(t *testbed) { t.collector.SetFault(harness.NoFault, 0) },
 		},
 		{
 			name: "configuration invalid", duration: 4 * second, guarantee: unnoticed(), tookEffect: isRejected, undo: restore,
-			inject: func(c *cluster) { c.nodes[last].Replace("routes: [nonsense\n") },
+			inject: func(t *testbed) { t.Nodes[last].Replace("routes: [nonsense\n") },
 		},
 		{
 			name: "configuration half-written", duration: 4 * second, guarantee: unnoticed(), tookEffect: isRejected,
-			inject: func(c *cluster) { text := c.changedConfig(last, 1); c.write(c.nodes[last].File, text[:len(text)/2]) },
-			undo:   func(c *cluster) { c.write(c.nodes[last].File, c.Configs[last].YAML()) },
+			inject: func(t *testbed) { text := t.changedConfig(last, 1); t.write(t.Nodes[last].File, text[:len(text)/2]) },
+			undo:   func(t *testbed) { t.write(t.Nodes[last].File, t.Configs[last].YAML()) },
 		},
 		{
 			name: "configuration replaced by a symbolic link", duration: 4 * second, guarantee: unnoticed(),
-			inject:     func(c *cluster) { c.link("..v1", c.Configs[last].YAML()); c.link("..v2", c.changedConfig(last, 1)) },
-			tookEffect: func(c *cluster) bool { return c.countNodes(func(s status) bool { return s.configs == 2 }) > 0 },
-			undo:       func(c *cluster) { c.link("..v3", c.Configs[last].YAML()) },
+			inject:     func(t *testbed) { t.link("..v1", t.Configs[last].YAML()); t.link("..v2", t.changedConfig(last, 1)) },
+			tookEffect: func(t *testbed) bool { return t.CountNodes(func(s benchenv.Status) bool { return s.Configs == 2 }) > 0 },
+			undo:       func(t *testbed) { t.link("..v3", t.Configs[last].YAML()) },
 		},
 	}
 }
@@ -250,19 +251,19 @@ func clockFaults() []fault {
 		return fault{
 			// A bucket is full again when the clock jumps ahead.
 			name: name, needs: setup{redisClock: true}, duration: 5 * second, guarantee: unnoticedWithLostData(),
-			inject: func(c *cluster) { c.redisClock.set(c.tb, change) },
-			tookEffect: func(c *cluster) bool {
-				now, err := c.redis.Client.Time(context.Background()).Result()
+			inject: func(t *testbed) { t.redisClock.set(t.TB, change) },
+			tookEffect: func(t *testbed) bool {
+				now, err := t.Redis.Client.Time(context.Background()).Result()
 				return err == nil && time.Until(now).Round(time.Minute) == change
 			},
-			undo: func(c *cluster) { c.redisClock.set(c.tb, 0) },
+			undo: func(t *testbed) { t.redisClock.set(t.TB, 0) },
 		}
 	}
 	node := func(name string, change time.Duration) fault {
 		return fault{
 			name: name, needs: setup{nodeClock: true}, duration: 5 * second, guarantee: unnoticed(),
-			inject: func(c *cluster) { c.nodeClock.Store(int64(change)) },
-			undo:   func(c *cluster) { c.nodeClock.Store(0) },
+			inject: func(t *testbed) { t.nodeClock.Store(int64(change)) },
+			undo:   func(t *testbed) { t.nodeClock.Store(0) },
 		}
 	}
 	return []fault{
@@ -275,45 +276,44 @@ func clockFaults() []fault {
 func operations() []fault {
 	const rate, reloads = 1000, 40 // 20,000 requests in 20 s
 	return []fault{
-		{name: "rolling restart", rate: rate, duration: 20 * second, guarantee: unnoticed(), inject: func(c *cluster) {
+		{name: "rolling restart", rate: rate, duration: 20 * second, guarantee: unnoticed(), inject: func(t *testbed) {
 			for i := range size {
-				c.nodes[i].Stop()
-				c.start(i)
-				c.waitUntilHealthy()
+				t.RestartNode(i)
+				t.WaitUntilHealthy()
 			}
 		}},
 		{
 			name: "forty reloads", rate: rate, duration: 20 * second, guarantee: unnoticed(),
-			inject: func(c *cluster) {
+			inject: func(t *testbed) {
 				for version := range reloads {
 					for i := range size {
-						c.nodes[i].Replace(c.changedConfig(i, version+1))
+						t.Nodes[i].Replace(t.changedConfig(i, version+1))
 					}
 					time.Sleep(second / 2)
 				}
 			},
-			undo: func(c *cluster) {
+			undo: func(t *testbed) {
 				for i := range size {
-					c.nodes[i].Replace(c.Configs[i].YAML())
+					t.Nodes[i].Replace(t.Configs[i].YAML())
 				}
 			},
 		},
-		{name: "scale from 3 to 5 to 2", duration: 10 * second, guarantee: unnoticed(), inject: func(c *cluster) {
+		{name: "scale from 3 to 5 to 2", duration: 10 * second, guarantee: unnoticed(), inject: func(t *testbed) {
 			for i := size; i < maxSize; i++ {
-				c.start(i)
+				t.StartNode(i)
 			}
-			c.nginx.setNodes(c.Configs)
-			c.waitUntilHealthy()
+			t.Balancer.SetNodes(t.Addrs())
+			t.WaitUntilHealthy()
 			time.Sleep(3 * second)
-			leaving := c.nodes[2:]
-			c.nodes = c.nodes[:2]
+			leaving := t.Nodes[2:]
+			t.Nodes = t.Nodes[:2]
 			for _, n := range leaving {
 				n.Signal(syscall.SIGTERM)
 			}
 			for _, n := range leaving {
 				n.ExitCode()
 			}
-			c.nginx.setNodes(c.Configs[:2])
+			t.Balancer.SetNodes(t.Addrs())
 		}},
 	}
 }
@@ -324,9 +324,9 @@ func forEach[T any](all []T, do func(T)) {
 	}
 }
 
-func allLimitLocally(c *cluster) bool  { return c.countNodes(limitsLocally) == len(c.nodes) }
-func oneLimitsLocally(c *cluster) bool { return c.countNodes(limitsLocally) > 0 }
-func limitsLocally(s status) bool      { return s.limits == "local" }
-func breakerOpens(c *cluster) bool {
-	return c.countNodes(func(s status) bool { return s.openBreakers > 0 }) > 0
+func allLimitLocally(t *testbed) bool      { return t.CountNodes(limitsLocally) == len(t.Nodes) }
+func oneLimitsLocally(t *testbed) bool     { return t.CountNodes(limitsLocally) > 0 }
+func limitsLocally(s benchenv.Status) bool { return s.Limits == "local" }
+func breakerOpens(t *testbed) bool {
+	return t.CountNodes(func(s benchenv.Status) bool { return s.OpenBreakers > 0 }) > 0
 }

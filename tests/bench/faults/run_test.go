@@ -77,31 +77,31 @@ type result struct {
 // measure injects a fault into a new cluster under load.
 func measure(tb testing.TB, f fault) result {
 	tb.Helper()
-	c := startCluster(tb, f.needs)
+	t := startTestbed(tb, f.needs)
 	ctx, stop := context.WithCancel(tb.Context())
 	var requests []request
 	var load sync.WaitGroup
-	load.Go(func() { requests = c.sendLoad(ctx, f.rate) })
+	load.Go(func() { requests = t.sendLoad(ctx, f.rate) })
 	defer load.Wait()
 	defer stop()
 	r := result{fault: f}
 
 	time.Sleep(loadBefore)
 	began := time.Now()
-	f.inject(c)
+	f.inject(t)
 	injected := time.Now().Add(signalTime)
-	if f.tookEffect != nil && !harness.Poll(effectTimeout, pollInterval, func() bool { return f.tookEffect(c) }) {
+	if f.tookEffect != nil && !harness.Poll(effectTimeout, pollInterval, func() bool { return f.tookEffect(t) }) {
 		r.problems = append(r.problems, "the fault took no effect")
 	}
 	time.Sleep(time.Until(began.Add(f.duration)))
 	if f.undo != nil {
-		f.undo(c)
+		f.undo(t)
 	}
 	ended := time.Now()
-	if failure := c.slowFailure.Load(); failure != nil {
+	if failure := t.slowFailure.Load(); failure != nil {
 		r.problems = append(r.problems, *failure)
 	}
-	if !harness.Poll(recoveryTimeout, pollInterval, c.isHealthy) {
+	if !harness.Poll(recoveryTimeout, pollInterval, t.IsHealthy) {
 		r.problems = append(r.problems, "not healthy after "+recoveryTimeout.String())
 	}
 	r.recovery = time.Since(ended)
@@ -120,12 +120,12 @@ func measure(tb testing.TB, f fault) result {
 
 // sendLoad sends requests to nginx until the context ends. A third is sent by two users, at twice the
 // rate that their limit allows. A sixth are POSTs.
-func (c *cluster) sendLoad(ctx context.Context, rate int) []request {
+func (t *testbed) sendLoad(ctx context.Context, rate int) []request {
 	rate = cmp.Or(*loadRate, rate, defaultRate)
-	tokens := map[string]string{"ann": harness.Token(c.tb, "ann"), "bob": harness.Token(c.tb, "bob")}
+	tokens := map[string]string{"ann": harness.Token(t.TB, "ann"), "bob": harness.Token(t.TB, "bob")}
 	var wrong sync.Map // indexes of requests that got the response to another one
 	responses := harness.Load{
-		URLs: []string{"http://" + c.nginx.addr}, Rate: rate, MaxInFlight: 8000,
+		URLs: []string{"http://" + t.Balancer.Addr}, Rate: rate, MaxInFlight: 8000,
 		NewConnections: true, // the client would retry when a keep-alive connection breaks
 		Prepare: func(i int, req *http.Request) {
 			r := newRequest(i)
@@ -151,7 +151,7 @@ func (c *cluster) sendLoad(ctx context.Context, rate int) []request {
 		requests[i] = newRequest(i)
 		requests[i].Result = result
 		_, requests[i].wrongResponse = wrong.Load(i)
-		for _, upstream := range c.upstreams {
+		for _, upstream := range t.Upstreams {
 			requests[i].arrivals += upstream.CountID(requests[i].id)
 		}
 	}

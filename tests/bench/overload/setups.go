@@ -49,7 +49,9 @@ defaults: {auth_required: true, upstreams: [{url: "http://` + strings.Join(backe
 		if usesRedis { // which all trials share
 			config.Redis, config.RedisMore = env.Redis.Addr, fmt.Sprint("key_prefix: t", testutil.Ports(tb, 1)[0])
 		}
-		proxies, names := env.StartCluster(nodes, *binary, config), make([]string, nodes)
+		proxies := env.StartCluster(nodes, *binary, config).Proxies()
+
+		names := make([]string, nodes)
 		for i, p := range proxies {
 			if names[i] = p.Node.Cluster().Self; names[i] == "" {
 				tb.Fatalf("/cluster on %s does not name the node", p.Node.Admin)

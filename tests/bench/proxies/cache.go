@@ -115,23 +115,23 @@ func (b *cacheBench) hitScenarios() []scenario {
 
 // purge returns the longest time in milliseconds until a response was purged from all nodes.
 func (b *cacheBench) purge() (slowest float64) {
-	nodes := b.env.StartCluster(3, "", b.config(defaultCacheMiB, time.Minute, nil))
-	isHit := func(n *benchenv.Proxy) bool {
-		return strings.Contains(n.Node.Get("/page").Header.Get("Cache-Status"), "hit")
+	cluster := b.env.StartCluster(3, "", b.config(defaultCacheMiB, time.Minute, nil))
+	defer cluster.Kill()
+
+	isHit := func(n *harness.Node) bool {
+		return strings.Contains(n.Get("/page").Header.Get("Cache-Status"), "hit")
 	}
 	for range roundsOr(20) {
-		for _, n := range nodes {
+		for _, n := range cluster.Nodes {
 			testutil.Eventually(b.tb, "the response is stored", func() bool { return isHit(n) })
 		}
+
 		start := time.Now()
-		nodes[0].Node.AdminRequest("POST", "/cache/purge", `{"path": "/page"}`)
-		for _, n := range nodes {
+		cluster.Nodes[0].AdminRequest("POST", "/cache/purge", `{"path": "/page"}`)
+		for _, n := range cluster.Nodes {
 			testutil.Eventually(b.tb, "the response is purged", func() bool { return !isHit(n) })
 		}
 		slowest = max(slowest, benchenv.Milliseconds(time.Since(start)))
-	}
-	for _, n := range nodes {
-		n.Kill()
 	}
 	return slowest
 }

@@ -80,53 +80,53 @@ func measureSizes(
 
 // measureSize measures a new cluster.
 func measureSize(tb testing.TB, env *benchenv.Env, s size) cost {
-	c := startCluster(tb, env, s)
-	defer c.stop()
+	w := startWorkload(tb, env, s)
+	defer w.cluster.Kill()
 	for range s.idle {
-		defer c.openIdle().Close()
+		defer w.openIdle().Close()
 	}
-	c.warmUp()
+	w.warmUp()
 	var costs []cost
 	for range 3 { // a disturbance rarely affects two of them
-		costs = append(costs, c.measure())
+		costs = append(costs, w.measure())
 	}
 	median := func(metric func(cost) float64) float64 { return results.SpreadOf(costs, metric).Median }
 	middle := cost{
 		cpu:      median(func(o cost) float64 { return o.cpu }),
 		scripts:  median(func(o cost) float64 { return o.scripts }),
 		redisCPU: median(func(o cost) float64 { return o.redisCPU }),
-		mib:      c.mib(),
+		mib:      w.mib(),
 	}
 	middle.P50 = time.Duration(median(func(o cost) float64 { return float64(o.P50) }))
 	middle.P99 = time.Duration(median(func(o cost) float64 { return float64(o.P99) }))
 	start := time.Now()
-	middle.page = len(c.nodes[0].Node.MetricsPage().Body)
+	middle.page = len(w.cluster.Nodes[0].MetricsPage().Body)
 	middle.scrape = time.Since(start)
 	return middle
 }
 
 // measure sends requests at a constant rate.
-func (c *cluster) measure() cost {
-	load := c.load()
-	load.Rate, load.Duration = c.size.rate, duration()/3
-	cpu, redisCPU, scripts := c.cpu(), c.redisCPU(), c.env.Redis.Scripts()
-	o := cost{Latency: load.Run(c.tb)}
+func (w *workload) measure() cost {
+	load := w.load()
+	load.Rate, load.Duration = w.size.rate, duration()/3
+	cpu, redisCPU, scripts := w.cpu(), w.redisCPU(), w.cluster.Redis.Scripts()
+	o := cost{Latency: load.Run(w.cluster.TB)}
 	requests := float64(o.Requests)
-	o.cpu = float64((c.cpu() - cpu).Microseconds()) / requests
-	o.redisCPU = (c.redisCPU() - redisCPU) * 1e6 / requests
-	o.scripts = float64(c.env.Redis.Scripts()-scripts) / requests
+	o.cpu = float64((w.cpu() - cpu).Microseconds()) / requests
+	o.redisCPU = (w.redisCPU() - redisCPU) * 1e6 / requests
+	o.scripts = float64(w.cluster.Redis.Scripts()-scripts) / requests
 	return o
 }
 
 // redisCPU returns the processor time that Redis has used, in seconds.
-func (c *cluster) redisCPU() (seconds float64) {
-	info := c.env.Redis.Info("cpu")
+func (w *workload) redisCPU() (seconds float64) {
+	info := w.cluster.Redis.Info("cpu")
 	for _, key := range []string{"used_cpu_sys:", "used_cpu_user:"} {
 		_, rest, _ := strings.Cut(info, key)
 		value, _, _ := strings.Cut(rest, "\r\n")
 		part, err := strconv.ParseFloat(value, 64)
 		if err != nil {
-			c.tb.Fatal(err)
+			w.cluster.TB.Fatal(err)
 		}
 		seconds += part
 	}
@@ -134,15 +134,15 @@ func (c *cluster) redisCPU() (seconds float64) {
 }
 
 // openIdle opens a connection to the first node and uses it once.
-func (c *cluster) openIdle() net.Conn {
-	conn, err := net.Dial("tcp", c.nodes[0].Addr)
+func (w *workload) openIdle() net.Conn {
+	conn, err := net.Dial("tcp", w.cluster.Nodes[0].Addr)
 	if err != nil {
-		c.tb.Fatalf("cannot open an idle connection: %v", err)
+		w.cluster.TB.Fatalf("cannot open an idle connection: %v", err)
 	}
-	_, _ = conn.Write(c.load().Request(0)) // a failure also fails the response
+	_, _ = conn.Write(w.load().Request(0)) // a failure also fails the response
 	resp, err := http.ReadResponse(bufio.NewReader(conn), nil)
 	if err != nil || resp.StatusCode != http.StatusOK {
-		c.tb.Fatalf("no response on an idle connection: %v, %v", resp, err)
+		w.cluster.TB.Fatalf("no response on an idle connection: %v, %v", resp, err)
 	}
 	_ = resp.Body.Close()
 	return conn

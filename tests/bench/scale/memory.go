@@ -25,17 +25,17 @@ type sample struct {
 
 // measureMemory sends requests to one node as fast as it responds, and reads its memory in between.
 func measureMemory(tb testing.TB, env *benchenv.Env, report *results.Report) (failed []string) {
-	c := startCluster(tb, env, size{nodes: 1, routes: defaultRoutes, users: memoryUsers})
-	defer c.stop()
+	w := startWorkload(tb, env, size{nodes: 1, routes: defaultRoutes, users: memoryUsers})
+	defer w.cluster.Kill()
 
 	report.AddParagraph("**Memory over time**, at full speed")
 	report.BeginTable("requests", "memory")
 	var samples []sample
 	for range memorySamples {
-		load := c.load()
+		load := w.load()
 		load.Duration = duration()
 		load.Run(tb)
-		s := sample{c.next, c.mib()}
+		s := sample{w.next, w.mib()}
 		samples = append(samples, s)
 		report.AddRow(grouped(s.requests), fmt.Sprintf("%.1f MiB", s.mib))
 	}

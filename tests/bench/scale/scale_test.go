@@ -7,18 +7,19 @@ import (
 	"testing"
 	"time"
 
+	"github.com/go-api-gateway-pro/gateway/tests/bench/benchenv"
 	"github.com/go-api-gateway-pro/gateway/tests/bench/results"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
 func TestRoutesAndUsersAreUsedRoundRobin(t *testing.T) {
 	t.Parallel()
-	c := &cluster{size: size{routes: 10, users: 3}, tokens: []string{"a", "b", "c"}}
-	first := string(c.load().Request(0))
+	w := &workload{cluster: &benchenv.Cluster{}, size: size{routes: 10, users: 3}, tokens: []string{"a", "b", "c"}}
+	first := string(w.load().Request(0))
 	if want := "GET /route/0/x HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer a\r\n\r\n"; first != want {
 		t.Errorf("got %q, want %q", first, want)
 	}
-	next := string(c.load().Request(0)) // another load continues
+	next := string(w.load().Request(0)) // another load continues
 	if !strings.Contains(next, "/route/1/") || !strings.Contains(next, "Bearer b") {
 		t.Errorf("second request: %q", next)
 	}

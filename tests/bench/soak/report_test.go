@@ -18,7 +18,7 @@ const minDuration = 30 * time.Second
 // problems says what failed and what grew.
 func (r *run) problems() []string {
 	all := slices.Clone(r.socketErrors)
-	if n := r.cluster.shortStreams.Load(); n > 0 {
+	if n := r.shortStreams.Load(); n > 0 {
 		all = append(all, fmt.Sprintf("%d event streams were incomplete", n))
 	}
 	for _, l := range r.loads {
@@ -45,7 +45,7 @@ func (r *run) writeReport(report *results.Report) {
 	report.AddParagraph("Three nodes, one Redis and three upstreams under a steady load, "+
 		"in which users and client addresses keep changing. Meanwhile:\n"+
 		"%d reloads of every node, %d restarts of an upstream, %d WebSockets.",
-		r.cluster.reloads, r.restarts, r.sockets)
+		r.reloads, r.restarts, r.sockets)
 	report.BeginTable("requests", "sent", "status 200", "median", "99th percentile")
 	for _, l := range r.loads {
 		report.AddRow(

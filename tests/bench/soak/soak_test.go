@@ -17,6 +17,7 @@ import (
 
 	"github.com/redis/go-redis/v9/logging"
 
+	"github.com/go-api-gateway-pro/gateway/tests/bench/benchenv"
 	"github.com/go-api-gateway-pro/gateway/tests/bench/results"
 	"github.com/go-api-gateway-pro/gateway/tests/harness"
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
@@ -63,65 +64,55 @@ const (
 	maxClients = 64 << 10 // whose rate limits a node keeps in memory
 )
 
-// cluster is nodes that share two upstreams. The upstream of the streams never restarts: the gateway
-// cannot retry a broken stream.
-type cluster struct {
-	tb        testing.TB
-	nodes     []*harness.Node
-	configs   []harness.Config
-	upstreams []*harness.Upstream
-	reloads   int
-
-	shortStreams atomic.Int32 // event streams that did not have all events
-}
-
-func startCluster(tb testing.TB) *cluster {
+// startCluster starts nodes with three upstreams. Two of them share the requests and restart in turn. The third serves
+// the streams and never restarts, because the gateway cannot retry a broken stream.
+func startCluster(tb testing.TB) *benchenv.Cluster {
 	tb.Helper()
-	c := &cluster{tb: tb, upstreams: []*harness.Upstream{harness.StartUpstream(tb), harness.StartUpstream(tb)}}
-	pool := fmt.Sprintf(`upstreams: [{url: %q}, {url: %q}], retry: {attempts: 3, backoff_ms: 20}, breaker: {open_ms: 500}`, c.upstreams[0].URL, c.upstreams[1].URL)
-	redis, streams := harness.StartRedis(tb), harness.StartUpstream(tb)
-	log, err := os.OpenFile(os.DevNull, os.O_WRONLY, 0) // an access log of half an hour is large
-	if err != nil {
-		tb.Fatal(err)
+	c := benchenv.NewCluster(tb, 3)
+	c.Launch = func(_ int, config harness.Config) *harness.Node {
+		return benchenv.LaunchWithLog(tb, config, os.DevNull) // an access log of half an hour is large
 	}
-	defer log.Close()
-	common := harness.Config{
-		Server: `trusted_proxies: ["127.0.0.1"], max_connections_per_client: unlimited, drain_delay_ms: 0`,
-		Redis:  redis.Addr, RedisTimeout: 50, Global: "rps: 100000",
+
+	pool := fmt.Sprintf(`upstreams: [{url: %q}, {url: %q}], retry: {attempts: 3, backoff_ms: 20}, breaker: {open_ms: 500}`,
+		c.Upstreams[0].URL, c.Upstreams[1].URL)
+	c.Configure(size, harness.Config{
+		Server:       `trusted_proxies: ["127.0.0.1"], max_connections_per_client: unlimited, drain_delay_ms: 0`,
+		Redis:        c.Redis.Addr,
+		RedisTimeout: 50,
+		Global:       "rps: 100000",
 		Routes: []string{
 			`path: "/users/*", auth_required: true, rate_limit: {rps: 100, burst: 150, key_by: user}, ` + pool,
 			`path: "/public/*", rate_limit: {rps: 200, burst: 250, key_by: ip}, ` + pool,
-			`path: "/streams/*", strip_prefix: "/streams", stream_requests: true, upstream: "` + streams.URL + `"`,
+			`path: "/streams/*", strip_prefix: "/streams", stream_requests: true, upstream: "` + c.Upstreams[2].URL + `"`,
 		},
-	}
-	c.nodes = harness.StartClusterWith(tb, size, common, func(config harness.Config) *harness.Node {
-		config = config.WithFreePorts(tb)
-		c.configs = append(c.configs, config)
-		return harness.StartProcessWithLog(tb, config, log)
 	})
-	harness.WaitForRedis(tb, c.nodes...)
+
+	c.Start(size)
+	c.WaitForRedis()
 	return c
 }
 
 // reload gives all nodes another configuration and waits until they use it.
-func (c *cluster) reload() {
-	c.tb.Helper()
-	c.reloads++
-	version := fmt.Sprintf(`version="%d"`, c.reloads+1) // each node counts its configurations from 1
-	for i, n := range c.nodes {
-		next := c.configs[i]
-		next.Routes = append(slices.Clone(next.Routes), fmt.Sprintf(`path: "/%d", upstream: %q`, c.reloads, c.upstreams[0].URL))
+func (r *run) reload() {
+	c := r.cluster
+	c.TB.Helper()
+	r.reloads++
+
+	version := fmt.Sprintf(`version="%d"`, r.reloads+1) // each node counts its configurations from 1
+	for i, n := range c.Nodes {
+		next := c.Configs[i]
+		next.Routes = append(slices.Clone(next.Routes), fmt.Sprintf(`path: "/%d", upstream: %q`, r.reloads, c.Upstreams[0].URL))
 		n.Replace(next.YAML())
-		testutil.Eventually(c.tb, n.Addr+" uses the next configuration", func() bool {
+		testutil.Eventually(c.TB, n.Addr+" uses the next configuration", func() bool {
 			return n.Metrics().Sum("gateway_config_info", version) == 1
 		})
 	}
 }
 
-// restartUpstreams stops one upstream after the other for a second, until the context ends.
-func (c *cluster) restartUpstreams(ctx context.Context, interval time.Duration) (restarts int) {
+// restartInTurn stops one upstream after the other for a second, until the context ends.
+func restartInTurn(ctx context.Context, upstreams []*harness.Upstream, interval time.Duration) (restarts int) {
 	for ; harness.Sleep(ctx, interval); restarts++ {
-		upstream := c.upstreams[restarts%len(c.upstreams)]
+		upstream := upstreams[restarts%len(upstreams)]
 		upstream.Stop()
 		time.Sleep(time.Second)
 		upstream.Start()
@@ -136,11 +127,11 @@ type load struct {
 	results harness.Results
 }
 
-// loads returns requests of users, requests without authentication, and one request per second on a
+// newLoads returns requests of users, requests without authentication, and one request per second on a
 // new connection and one for an event stream.
-func (c *cluster) loads() []*load {
+func (r *run) newLoads() []*load {
 	urls := func(path string) (urls []string) {
-		for _, n := range c.nodes {
+		for _, n := range r.cluster.Nodes {
 			urls = append(urls, n.URL(path))
 		}
 		return urls
@@ -148,14 +139,14 @@ func (c *cluster) loads() []*load {
 	return []*load{
 		{name: "users", Load: harness.Load{URLs: urls("/users/1"), Rate: *rate * 2 / 3, Prepare: func(i int, req *http.Request) {
 			user := i/(50*20)*50 + i%50 // 50 users send 20 requests each, then the next 50 do
-			req.Header.Set("Authorization", "Bearer "+harness.Token(c.tb, fmt.Sprintf("user-%d", user)))
+			req.Header.Set("Authorization", "Bearer "+harness.Token(r.cluster.TB, fmt.Sprintf("user-%d", user)))
 			fromNewAddress(i, req)
 		}}},
 		{name: "addresses", Load: harness.Load{URLs: urls("/public/items"), Rate: *rate / 3, Prepare: fromNewAddress}},
 		{name: "new connections", Load: harness.Load{URLs: urls("/public/visit"), Rate: 1, NewConnections: true}},
 		{name: "event streams", Load: harness.Load{URLs: urls("/streams/events?sse=5&every_ms=100"), Rate: 1, NewConnections: true, OnResponse: func(_ int, _ *http.Response, body string) {
 			if strings.Count(body, "data:") != 5 {
-				c.shortStreams.Add(1)
+				r.shortStreams.Add(1)
 			}
 		}}},
 	}
@@ -167,13 +158,13 @@ func fromNewAddress(i int, req *http.Request) {
 
 // useWebSockets opens a WebSocket each second until the context ends, sends a message, receives it back
 // and closes the connection. It returns how often that succeeded, and what failed.
-func (c *cluster) useWebSockets(ctx context.Context) (succeeded int, failed []string) {
+func useWebSockets(ctx context.Context, nodes []*harness.Node) (succeeded int, failed []string) {
 	const (
 		hello    = "\x81\x85\x00\x00\x00\x00hello\x88\x80\x00\x00\x00\x00" // a text frame and a close frame, masked with zeros
 		response = "\x81\x05hello\x88\x00"
 	)
 	for i := 0; harness.Sleep(ctx, time.Second); i++ {
-		got, err := converse(c.nodes[i%len(c.nodes)].URL("/streams/ws"), hello)
+		got, err := converse(nodes[i%len(nodes)].URL("/streams/ws"), hello)
 		if got == response {
 			succeeded++
 		} else {
@@ -210,20 +201,26 @@ func converse(url, text string) (string, error) {
 
 // run is what was observed.
 type run struct {
-	cluster           *cluster
-	loads             []*load
-	nodes             []observed
-	restarts, sockets int
-	socketErrors      []string
+	cluster *benchenv.Cluster
+	loads   []*load
+	nodes   []observed
+
+	reloads      int // of every node
+	restarts     int // of an upstream
+	sockets      int // WebSockets that worked
+	socketErrors []string
+	shortStreams atomic.Int32 // event streams that did not have all events
 }
 
 // soak runs the cluster under load.
 func soak(tb testing.TB) *run {
 	tb.Helper()
 	c := startCluster(tb)
-	r := &run{cluster: c, loads: c.loads(), nodes: make([]observed, len(c.nodes))}
+	r := &run{cluster: c, nodes: make([]observed, len(c.Nodes))}
+	r.loads = r.newLoads()
+
 	began := time.Now()
-	for i, n := range c.nodes {
+	for i, n := range c.Nodes {
 		r.nodes[i].before = takeSample(n, began)
 	}
 	// A burst of addresses fills the per-client tables of the nodes, which would otherwise grow for a quarter of an hour.
@@ -243,20 +240,20 @@ func soak(tb testing.TB) *run {
 	for _, l := range r.loads {
 		running.Go(func() { l.results = l.Run(ctx) })
 	}
-	running.Go(func() { r.restarts = c.restartUpstreams(ctx, min(3*time.Minute, *duration/3)) })
-	running.Go(func() { r.sockets, r.socketErrors = c.useWebSockets(ctx) })
+	running.Go(func() { r.restarts = restartInTurn(ctx, c.Upstreams[:2], min(3*time.Minute, *duration/3)) })
+	running.Go(func() { r.sockets, r.socketErrors = useWebSockets(ctx, c.Nodes) })
 	nextReload := began
 	for harness.Sleep(ctx, min(10*time.Second, *duration/30)) {
-		for i, n := range c.nodes {
+		for i, n := range c.Nodes {
 			r.nodes[i].samples = append(r.nodes[i].samples, takeSample(n, began))
 		}
 		if time.Now().After(nextReload) {
-			c.reload()
+			r.reload()
 			nextReload = time.Now().Add(min(time.Minute, *duration/5))
 		}
 	}
 	running.Wait()
-	for i, n := range c.nodes {
+	for i, n := range c.Nodes {
 		r.nodes[i].waitForRest(n, began)
 	}
 	return r

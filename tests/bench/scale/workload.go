@@ -32,83 +32,73 @@ const (
 	statusTime = 12 * time.Second
 )
 
-// cluster is the nodes of a measurement, and the requests to them.
-type cluster struct {
-	tb     testing.TB
-	env    *benchenv.Env
-	size   size
-	nodes  []*benchenv.Proxy
-	tokens []string // one for each user
-	next   int      // number of the next request
+// workload is the requests of a measurement, and the cluster that serves them.
+type workload struct {
+	cluster *benchenv.Cluster
+	size    size
+	tokens  []string // one for each user
+	next    int      // number of the next request
 }
 
-// startCluster returns when all nodes see each other and use Redis.
-func startCluster(tb testing.TB, env *benchenv.Env, s size) *cluster {
-	c := &cluster{tb: tb, env: env, size: s}
+// startWorkload starts a new cluster. It returns when all nodes see each other and use Redis.
+func startWorkload(tb testing.TB, env *benchenv.Env, s size) *workload {
 	if err := env.Redis.Client.FlushAll(tb.Context()).Err(); err != nil {
 		tb.Fatal(err)
 	}
+
+	w := &workload{size: s}
 	for i := range s.users {
-		c.tokens = append(c.tokens, harness.Token(tb, fmt.Sprintf("user-%d", i)))
+		w.tokens = append(w.tokens, harness.Token(tb, fmt.Sprintf("user-%d", i)))
 	}
-	c.nodes = env.StartCluster(s.nodes, "", env.EverythingOn(s.routes, s.userLimit))
-	for _, n := range c.nodes {
-		harness.WaitForRedis(tb, n.Node)
-		n.Node.Metrics() // the measured memory includes a scrape
+
+	w.cluster = env.StartCluster(s.nodes, "", env.EverythingOn(s.routes, s.userLimit))
+	w.cluster.WaitForRedis()
+	for _, n := range w.cluster.Nodes {
+		n.Metrics() // the measured memory includes a scrape
 	}
 	if s.nodes > 1 && !*quick {
 		time.Sleep(statusTime)
 	}
-	return c
-}
-
-func (c *cluster) stop() {
-	for _, n := range c.nodes {
-		n.Kill()
-	}
+	return w
 }
 
 // load returns a load on all nodes. It cycles through routes and users, and continues where the last load ended.
-func (c *cluster) load() benchenv.Load {
-	var addrs []string
-	for _, n := range c.nodes {
-		addrs = append(addrs, n.Addr)
-	}
+func (w *workload) load() benchenv.Load {
 	var request []byte
-	return benchenv.Load{Addrs: addrs, Request: func(node int) []byte {
-		user := c.next % c.size.users
-		if c.size.chooseUser != nil {
-			user = c.size.chooseUser(node)
+	return benchenv.Load{Addrs: w.cluster.Addrs(), Request: func(node int) []byte {
+		user := w.next % w.size.users
+		if w.size.chooseUser != nil {
+			user = w.size.chooseUser(node)
 		}
 		request = fmt.Appendf(request[:0], "GET /route/%d/x HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer %s\r\n\r\n",
-			c.next%c.size.routes, c.tokens[user])
-		c.next++
+			w.next%w.size.routes, w.tokens[user])
+		w.next++
 		return request
 	}}
 }
 
 // warmUp sends at least one request for each user and each route, at full speed.
-func (c *cluster) warmUp() {
-	load := c.load()
-	load.Requests = max(c.size.users, c.size.routes)
+func (w *workload) warmUp() {
+	load := w.load()
+	load.Requests = max(w.size.users, w.size.routes)
 	if !*quick {
 		load.Requests = max(load.Requests, warmUpRequests)
 	}
-	load.Run(c.tb)
+	load.Run(w.cluster.TB)
 }
 
 // cpu returns the processor time that all nodes have used.
-func (c *cluster) cpu() (sum time.Duration) {
-	for _, n := range c.nodes {
+func (w *workload) cpu() (sum time.Duration) {
+	for _, n := range w.cluster.Proxies() {
 		sum += n.CPU()
 	}
 	return sum
 }
 
 // mib returns the mean memory of a node.
-func (c *cluster) mib() (mean float64) {
-	for _, n := range c.nodes {
-		mean += n.MiB() / float64(len(c.nodes))
+func (w *workload) mib() (mean float64) {
+	for _, n := range w.cluster.Proxies() {
+		mean += n.MiB() / float64(len(w.cluster.Nodes))
 	}
 	return mean
 }
