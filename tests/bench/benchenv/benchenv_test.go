@@ -25,6 +25,27 @@ func TestProcessUsage(t *testing.T) {
 	}
 }
 
+// Only the full-length benchmarks restart and add nodes.
+func TestClusterRestartsAndAddsNodes(t *testing.T) {
+	t.Parallel()
+	c := NewCluster(t, 1)
+	c.Configure(3, harness.Config{
+		Redis:  c.Redis.Addr,
+		Routes: []string{`path: "/", upstream: "` + c.Upstreams[0].URL + `"`},
+	})
+	c.Start(2)
+	before := c.Addrs()
+
+	c.RestartNode(1)
+	c.StartNode(2)
+	c.WaitUntilHealthy()
+
+	after := c.Addrs()
+	if len(after) != 3 || after[1] != before[1] {
+		t.Errorf("got nodes %v after %v, want one more and the same addresses", after, before)
+	}
+}
+
 func TestGatewayConfigIsValid(t *testing.T) {
 	t.Parallel()
 	e := &Env{Upstream: "127.0.0.1:1003", Redis: &harness.Redis{Addr: "127.0.0.1:1002"}}
