@@ -13,7 +13,7 @@ import (
 	"github.com/go-api-gateway-pro/gateway/tests/harness/testutil"
 )
 
-// nodes is set by `go run ./tests/bench/scale -only simulation`.
+// nodes is set by `go run -C tests/system ./bench/scale -only simulation`.
 var nodes = flag.String("nodes", "3,10", "numbers of nodes for TestCalmUsersNeedFewScripts")
 
 // Users that stay far below their limit need few scripts. If the load balancer sends each one to the same node, the

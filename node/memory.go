@@ -9,7 +9,7 @@ import (
 )
 
 // The memory budget, see docs/operate/tuning.md. The sizes are allocated bytes, which the garbage collector counts, and
-// not resident ones. tests/bench/container measures them.
+// not resident ones. tests/system/bench/container measures them.
 const (
 	baseBytes    = 48 << 20  // a node without requests, with its queue of log lines and its rate limit buckets
 	requestBytes = 100 << 10 // an event stream needs up to 72 KiB, and large headers need more

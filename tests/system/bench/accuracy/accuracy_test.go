@@ -1,0 +1,264 @@
+package accuracy
+
+import (
+	"cmp"
+	"flag"
+	"fmt"
+	"maps"
+	"net/http"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/redis/go-redis/v9/logging"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/system/bench/benchenv"
+	"github.com/go-api-gateway-pro/gateway/tests/system/bench/results"
+)
+
+var (
+	resultsFile = flag.String("results", "", "file to write the table to")
+	attempts    = flag.Int("attempts", 12, "how often to measure a scenario while the machine is too busy for valid results")
+)
+
+func TestMain(m *testing.M) {
+	logging.Disable() // it would report every failed connection to Redis, and Redis fails on purpose
+	harness.Main(m)
+}
+
+func BenchmarkAccuracy(b *testing.B) {
+	harness.Require(b, "accuracy of rate limits", "redis-server")
+	list := scenarios()
+	if testing.Short() {
+		list = shortScenarios()
+	}
+	experiment := results.Begin(b, *resultsFile, "make bench-accuracy", "redis-server")
+	t := table{conditions: experiment.Conditions}
+	for _, s := range list {
+		t.add(b, s.name, func(b *testing.B) []row {
+			r := measure(b, s)
+			r.report(b)
+			return r.rows()
+		})
+	}
+	for _, p := range slices.Concat(quotaProducts(), costProducts(), parallelProducts(), waitingProducts(), outageProducts(), dataLossProducts(), provenProducts()) {
+		if !testing.Short() || p.isQuick {
+			t.add(b, p.name, func(b *testing.B) []row { return measureProduct(b, p) })
+		}
+	}
+	experiment.Publish(t.String())
+}
+
+// add measures a scenario and adds its metrics.
+func (t *table) add(b *testing.B, name string, measure func(*testing.B) []row) {
+	var rows []row
+	for i := range *attempts {
+		b.Run(name, func(b *testing.B) { rows = measure(b) })
+		isInvalid := slices.ContainsFunc(rows, func(r row) bool { return r.verdict == invalid })
+		if !isInvalid || testing.Short() || i == *attempts-1 {
+			break
+		}
+		b.Logf("%s: the machine was too busy, measuring again", name)
+	}
+	t.rows = append(t.rows, rows...)
+	for _, row := range rows {
+		b.Log(row)
+		if row.failed() && !testing.Short() {
+			b.Fail()
+		}
+	}
+}
+
+// size is the number of nodes.
+const size = 3
+
+// startCluster starts what a scenario runs on, and returns the addresses for its load. The cluster has no nodes if the
+// scenario measures another design.
+func startCluster(tb testing.TB, s scenario) (c *benchenv.Cluster, addrs []string) {
+	tb.Helper()
+	c = benchenv.NewCluster(tb, 1)
+	if s.noRedis {
+		c.Redis.Stop()
+	}
+	if s.design != nil {
+		return c, startDesign(c, s)
+	}
+
+	var config harness.Config
+	for n, l := range s.loads {
+		route := fmt.Sprintf(`path: "%s*", upstream: %q`, path(n), c.Upstreams[0].URL)
+		if l.limit.global {
+			config.Global = l.limit.config()
+		} else {
+			route += ", rate_limit: {" + l.limit.config() + "}"
+		}
+		config.Routes = append(config.Routes, route)
+	}
+
+	startNodes(c, config, s.relayRedis)
+	if !s.noRedis {
+		c.WaitForRedis()
+	}
+	return c, c.Addrs()
+}
+
+// startNodes starts all nodes with the same routes and limits. It returns when each sees all others.
+func startNodes(c *benchenv.Cluster, config harness.Config, relayRedis bool) {
+	c.TB.Helper()
+	config.Server = `trusted_proxies: ["127.0.0.1"], drain_delay_ms: 0`
+	config.More = "log: {access: \"off\"}\n" + config.More
+	config.Redis = c.Redis.Addr
+	config.RedisTimeout = int(redisTimeout.Milliseconds())
+
+	c.ConfigureWithRelays(size, config)
+	if relayRedis {
+		c.RelayRedis(c.TB, c.Redis.Addr)
+	}
+
+	// The first node would wait ten seconds for the nodes that start after it. So it only joins them when it restarts.
+	peers := c.Configs[0].Join
+	c.Configs[0].Join = ""
+	c.Start(size)
+	c.Configs[0].Join = peers
+}
+
+// path is the beginning of the paths that load n requests.
+func path(n int) string { return fmt.Sprintf("/%d/", n) }
+
+// run is what was observed while a scenario ran. Times count from its start.
+type run struct {
+	scenario   scenario
+	cluster    *benchenv.Cluster
+	start      time.Time
+	moments    map[string]moment
+	results    []harness.Results // of each load
+	clients    [][]time.Duration // when requests of the first load reached the upstream, for each client
+	admitted   []time.Duration   // the same, for all clients together
+	lateTimers float64           // see watchTimers
+	redisRuns  bool              // without interruption
+}
+
+// moment is the state of the nodes at one time of a run.
+type moment struct {
+	at      time.Duration
+	scripts int // that Redis has run
+	nodes   []harness.Samples
+}
+
+// measure starts a cluster and runs the scenario on it.
+func measure(tb testing.TB, s scenario) *run {
+	tb.Helper()
+	c, addrs := startCluster(tb, s)
+	r := &run{scenario: s, cluster: c, moments: map[string]moment{}, results: make([]harness.Results, len(s.loads))}
+	r.redisRuns = !s.noRedis && !slices.ContainsFunc(s.events, func(e event) bool { return e.name == redisDown })
+	r.start = time.Now()
+	arrivals := r.recordArrivals()
+	r.record(begin)
+	stopTimers := watchTimers()
+	var loads sync.WaitGroup
+	defer loads.Wait()
+	for i, l := range s.loads {
+		loads.Go(func() { r.results[i] = l.requests(i, addrs, s.duration).Run(tb.Context()) })
+	}
+	for _, e := range s.events {
+		time.Sleep(time.Until(r.start.Add(e.at)))
+		r.record(e.name)
+		if e.do != nil {
+			e.do(c)
+		}
+	}
+	loads.Wait()
+	r.lateTimers = stopTimers()
+	if r.results[0].Count(http.StatusOK) == 0 {
+		tb.Fatalf("none of %d requests succeeded; the last result: %+v", len(r.results[0]), r.results[0][len(r.results[0])-1])
+	}
+	r.record(end)
+	r.clients = arrivals()
+	r.admitted = slices.Sorted(slices.Values(slices.Concat(r.clients...)))
+	return r
+}
+
+// recordArrivals notes when requests of the first load reach the upstream, and returns a function
+// that returns these times for each client.
+func (r *run) recordArrivals() func() [][]time.Duration {
+	var mu sync.Mutex
+	paths := map[string][]time.Duration{}
+	r.cluster.Upstreams[0].Handle(func(_ http.ResponseWriter, req *http.Request) {
+		if strings.HasPrefix(req.URL.Path, path(0)) {
+			mu.Lock()
+			defer mu.Unlock()
+			paths[req.URL.Path] = append(paths[req.URL.Path], time.Since(r.start))
+		}
+	})
+	return func() [][]time.Duration {
+		mu.Lock()
+		defer mu.Unlock()
+		return slices.Collect(maps.Values(paths))
+	}
+}
+
+// record notes the state of the nodes under a name, so that metrics can refer to it.
+func (r *run) record(name string) {
+	if name == "" {
+		return
+	}
+	var m moment
+	for _, n := range r.cluster.Nodes {
+		m.nodes = append(m.nodes, n.Metrics())
+	}
+	if r.redisRuns {
+		m.scripts = r.cluster.Redis.Scripts()
+	}
+	m.at = time.Since(r.start)
+	r.moments[name] = m
+}
+
+// load is a steady stream of requests.
+type load struct {
+	limit   limit
+	rate    int  // requests per second
+	clients int  // client addresses that are used in turn; 0: a new one for each request
+	skewed  bool // the nodes receive 80, 15 and 5 % of the requests
+}
+
+// requests returns load n of a scenario.
+func (l load) requests(n int, nodes []string, duration time.Duration) harness.Load {
+	shares := []int{1, 1, 1}
+	if l.skewed {
+		shares = []int{16, 3, 1}
+	}
+	var urls []string
+	for i, addr := range nodes {
+		urls = append(urls, slices.Repeat([]string{"http://" + addr}, shares[i])...)
+	}
+	return harness.Load{
+		URLs: urls, Rate: l.rate, Count: int(float64(l.rate) * duration.Seconds()),
+		MaxInFlight: 64 * size, RandomGaps: true, Failover: true,
+		Prepare: func(i int, req *http.Request) {
+			client := i % cmp.Or(l.clients, i+1)
+			req.URL.Path = path(n) + fmt.Sprint(client)
+			req.Header.Set("X-Forwarded-For", netip.AddrFrom4([4]byte{10, byte(client >> 16), byte(client >> 8), byte(client)}).String())
+		},
+	}
+}
+
+// limit is the rate limit of one load.
+type limit struct {
+	keyBy       string
+	rate, burst int
+	per         string // of the rate; empty: second
+	cost        int    // of each request; 0: 1
+	strict      bool
+	global      bool // it is the global limit, not a route's limit
+}
+
+func (l limit) config() string {
+	return fmt.Sprintf("key_by: %s, rate: %d, per: %s, burst: %d, cost: %d, strict: %t", l.keyBy, l.rate, cmp.Or(l.per, "second"), l.burst, l.tokens(), l.strict)
+}
+
+// tokens is how many tokens a request takes.
+func (l limit) tokens() int { return cmp.Or(l.cost, 1) }

@@ -1,0 +1,192 @@
+package faults
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+	"unsafe"
+
+	"github.com/go-api-gateway-pro/gateway/tests/harness"
+	"github.com/go-api-gateway-pro/gateway/tests/system/bench/benchenv"
+)
+
+const (
+	size    = 3 // nodes
+	last    = 2 // index of the node that faults affect
+	maxSize = 5 // nodes after scaling out
+
+	userRate  = 40 // requests per second that the limited route allows each user
+	userBurst = 60
+
+	fewDescriptors = 256 // the limit of the last node, see [setup]
+)
+
+// testbed is what a fault is injected into: a cluster behind a load balancer, and what some faults need besides. The
+// nodes reach Redis and each other through relays. Two upstreams serve the route /free, the third serves /limited.
+type testbed struct {
+	*benchenv.Cluster // with configurations for maxSize nodes
+
+	needs     setup
+	collector *harness.Relay // to a trace collector; nil: there is none
+
+	redisClock *redisClock
+	nodeClock  atomic.Int64 // clock offset of the last node, in ns
+
+	slowRequests sync.WaitGroup         // that use up the file descriptors of the last node
+	slowFailure  atomic.Pointer[string] // nil: none of them has failed
+}
+
+// startTestbed returns when the cluster is healthy.
+func startTestbed(tb testing.TB, needs setup) *testbed {
+	tb.Helper()
+	t := &testbed{Cluster: benchenv.NewCluster(tb, 3), needs: needs}
+	t.Launch = t.launch
+
+	if needs.redisClock {
+		t.redisClock = newRedisClock(tb)
+		t.Redis.Stop()
+		t.Redis.Env = t.redisClock.env()
+		t.Redis.Start()
+	}
+	if needs.traceCollector {
+		t.collector = harness.StartRelay(tb, harness.StartUpstream(tb).Addr)
+	}
+
+	t.ConfigureWithRelays(maxSize, t.commonConfig())
+	for i := range t.Configs {
+		t.Configs[i].Join = strings.Join(t.Gossip.Addrs[:size], ",") // the other nodes rarely run
+	}
+	if !needs.sentinels {
+		t.RelayRedis(tb, t.Redis.Addr)
+	}
+
+	t.Start(size)
+	t.StartBalancer()
+	t.WaitUntilHealthy()
+	return t
+}
+
+// commonConfig returns what all nodes have in common. It starts the servers that only this configuration refers to.
+func (t *testbed) commonConfig() harness.Config {
+	common := harness.Config{
+		Server:       `trusted_proxies: ["127.0.0.1"]`,
+		More:         `log: {access: errors}`,
+		RedisTimeout: 50,
+		Routes: []string{
+			fmt.Sprintf(`path: "/free/*", upstreams: [{url: %q}, {url: %q}], timeout_ms: 1000, retry: {attempts: 2, backoff_ms: 10}, breaker: {open_ms: 1000}`,
+				t.Upstreams[0].URL, t.Upstreams[1].URL),
+			fmt.Sprintf(`path: "/limited/*", upstream: %q, auth_required: true, rate_limit: {key_by: user, rps: %d, burst: %d}`,
+				t.Upstreams[2].URL, userRate, userBurst),
+		},
+	}
+	if t.needs.fullLogDisk {
+		common.More = `log: {access: all}`
+	}
+	if t.needs.fewDescriptors {
+		common.Server += ", max_in_flight_per_client: 10000" // the load stands for many clients, but has one address
+		common.Routes = append(common.Routes, fmt.Sprintf(`path: "/slow", upstream: %q`, harness.StartUpstream(t.TB).URL))
+	}
+	if t.needs.sentinels {
+		sentinels := strings.Join(t.Redis.StartSentinels(), ", ")
+		common.More += fmt.Sprintf("\nredis: {mode: sentinel, master_name: main, addrs: [%s]}", sentinels)
+	}
+	if t.collector != nil {
+		common.Otel = t.collector.Addr
+	}
+	return common
+}
+
+// launch runs node i. Some faults need a last node that differs from the others.
+func (t *testbed) launch(i int, config harness.Config) *harness.Node {
+	t.TB.Helper()
+	switch {
+	case i == last && t.needs.fullLogDisk:
+		return benchenv.LaunchWithLog(t.TB, config, "/dev/full")
+	case i == last && t.needs.fewDescriptors:
+		gateway := harness.Command(nil)
+		cmd := exec.Command("prlimit", fmt.Sprint("--nofile=", fewDescriptors), gateway.Path)
+		cmd.Env = gateway.Env
+		return harness.StartCommand(t.TB, cmd, filepath.Join(t.TB.TempDir(), "config.yaml"), config)
+	case i == last && t.needs.nodeClock:
+		return harness.StartWithClock(t.TB, config.YAML(), func() time.Time {
+			return changeWallClock(time.Now(), time.Duration(t.nodeClock.Load()))
+		})
+	default:
+		return harness.StartProcess(t.TB, config.YAML())
+	}
+}
+
+// changeWallClock returns what [time.Now] would return if somebody had set the clock of the machine by
+// whole seconds: only the wall clock changes, not the monotonic clock. No method of time.Time does
+// that. The first word of a time.Time has 30 bits of nanoseconds and then the seconds of the wall clock.
+func changeWallClock(now time.Time, by time.Duration) time.Time {
+	*(*uint64)(unsafe.Pointer(&now)) += uint64(int64(by/time.Second)) << 30
+	return now
+}
+
+func TestChangeWallClock(t *testing.T) {
+	for _, by := range []time.Duration{time.Hour, -time.Hour, 0} {
+		before := time.Now()
+		after := changeWallClock(before, by)
+		if got := after.Round(0).Sub(before.Round(0)); got != by {
+			t.Errorf("the wall clock changed by %s, want %s", got, by)
+		}
+		if got := after.Sub(before); got != 0 {
+			t.Errorf("the monotonic clock changed by %s", got)
+		}
+	}
+}
+
+// changedConfig returns the configuration of node i with another timeout for odd versions.
+func (t *testbed) changedConfig(i, version int) string {
+	return strings.Replace(t.Configs[i].YAML(), "timeout_ms: 1000", fmt.Sprintf("timeout_ms: %d", 1000+version%2), 1)
+}
+
+func (t *testbed) write(path, text string) {
+	t.TB.Helper()
+	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+		t.TB.Fatal(err)
+	}
+}
+
+// link replaces the configuration of the last node as Kubernetes does with a ConfigMap: the file is a
+// link into a directory that is a link too, and only the latter is replaced.
+func (t *testbed) link(version, config string) {
+	t.TB.Helper()
+	dir, file := filepath.Split(t.Nodes[last].File)
+	if err := os.MkdirAll(filepath.Join(dir, version), 0o700); err != nil {
+		t.TB.Fatal(err)
+	}
+	t.write(filepath.Join(dir, version, file), config)
+	for _, link := range [][2]string{{version, "..data"}, {"..data/" + file, file}} {
+		path := filepath.Join(dir, link[1])
+		if err := os.Symlink(link[0], path+".next"); err != nil {
+			t.TB.Fatal(err)
+		}
+		if err := os.Rename(path+".next", path); err != nil {
+			t.TB.Fatal(err)
+		}
+	}
+}
+
+// exhaustDescriptors sends more slow requests to the last node than it has file descriptors for, since each needs two.
+// All of them must succeed.
+func (t *testbed) exhaustDescriptors() {
+	client := harness.Client{Timeout: recoveryTimeout, Transport: &http.Transport{DisableKeepAlives: true}}
+	url := t.Nodes[last].URL("/slow?delay_ms=2000")
+	for range fewDescriptors * 5 / 8 {
+		t.slowRequests.Go(func() {
+			if resp, err := client.Send(context.Background(), http.MethodGet, url, ""); resp.Status != http.StatusOK {
+				t.slowFailure.Store(new(fmt.Sprintf("a slow request failed: status %d, error %v", resp.Status, err)))
+			}
+		})
+	}
+}
