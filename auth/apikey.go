@@ -64,9 +64,11 @@ func ValidateAPIKeys(keys []APIKey) error {
 func ValidAPIKeys(keys []APIKey) ([]APIKey, error) {
 	var valid []APIKey
 	var problems []error
-	names, hashes := map[string]bool{}, map[string]bool{}
+	names := map[string]bool{}
+	hashes := map[string]bool{}
 	for i, k := range keys {
-		before, path := len(problems), fmt.Sprintf("api_keys[%d]", i)
+		before := len(problems)
+		path := fmt.Sprintf("api_keys[%d]", i)
 		if err := errors.Join(k.problems()...); err != nil {
 			problems = append(problems, check.Section(path, err))
 		}
@@ -77,7 +79,8 @@ func ValidAPIKeys(keys []APIKey) ([]APIKey, error) {
 		if hashes[hash] {
 			problems = append(problems, check.Errorf(path+".hash", "must be unique, got the same key again"))
 		}
-		if names[k.Name], hashes[hash] = true, true; len(problems) == before {
+		names[k.Name], hashes[hash] = true, true
+		if len(problems) == before {
 			valid = append(valid, k)
 		}
 	}
@@ -181,7 +184,8 @@ func (v *Verifier) IsBearerAPIKey(authorization []byte) bool {
 
 // verifyAPIKey returns the principal of a key. Only the first use of a key allocates.
 func (v *Verifier) verifyAPIKey(presented []byte) (p Principal, err error) {
-	sum, now := sha256.Sum256(presented), v.now()
+	sum := sha256.Sum256(presented)
+	now := v.now()
 	p, isConfigured := v.apiKeys[sum]
 	if !isConfigured {
 		p, err = v.verifyStoredKey(sum, now)
@@ -213,7 +217,11 @@ func (v *Verifier) verifyStoredKey(sum [sha256.Size]byte, now time.Time) (Princi
 	}
 	p, err := v.principalOfKey(APIKey{Name: k.Name, Scope: k.Scope, Claims: k.Claims})
 	if err == nil {
-		v.keyCache.put(string(sum[:]), cachedToken{principal: p, keyGeneration: k.Generation, validUntil: now.Add(24 * time.Hour)})
+		v.keyCache.put(string(sum[:]), cachedToken{
+			principal:     p,
+			keyGeneration: k.Generation,
+			validUntil:    now.Add(24 * time.Hour),
+		})
 	}
 	return p, err
 }

@@ -74,7 +74,7 @@ func (c *tokenCache) get(token []byte, keyGeneration uint64, now time.Time) (Pri
 		return Principal{}, errNotCached
 	}
 	isExpired := !now.Before(entry.validUntil)
-	if now.Before(entry.validFrom) || entry.principal.User == "" && !isExpired { // the clock was set back
+	if now.Before(entry.validFrom) || (entry.principal.User == "" && !isExpired) { // the clock was set back
 		return Principal{}, errNotCached
 	}
 	if !isCurrent {
@@ -96,7 +96,8 @@ func (c *tokenCache) put(token string, entry cachedToken) {
 func (s *cacheShard) find(hash uint64) (entry *cachedToken, isCurrent bool) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	if entry, isCurrent = s.current[hash]; isCurrent {
+	entry, isCurrent = s.current[hash]
+	if isCurrent {
 		return entry, true
 	}
 	return s.previous[hash], false

@@ -147,7 +147,7 @@ func (c Config) keyProblems() []error {
 	}
 	if c.JWKSURL != "" {
 		u, err := url.Parse(c.JWKSURL)
-		if err != nil || u.Scheme != "https" && u.Scheme != "http" || u.Host == "" || u.User != nil || u.Fragment != "" {
+		if err != nil || (u.Scheme != "https" && u.Scheme != "http") || u.Host == "" || u.User != nil || u.Fragment != "" {
 			problems = append(problems, check.Errorf("jwks_url", "must be an https URL without user and password"))
 		}
 	}

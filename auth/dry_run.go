@@ -44,7 +44,8 @@ func (d *DryRun) Authorization() string {
 // Policy returns the copy of a policy that the dry run uses. The policy must have a verifier.
 func (d *DryRun) Policy(p Policy) Policy {
 	v := *p.Verifier
-	v.dryRun, v.decisions = d, nil
+	v.dryRun = d
+	v.decisions = nil
 	p.Verifier = &v
 	return p
 }
@@ -73,7 +74,8 @@ func (d *DryRun) assumeToken(v *Verifier) (Principal, error) {
 	if i < 0 {
 		return Principal{}, fmt.Errorf("%w: the issuer %.80q is not configured", ErrInvalid, name)
 	}
-	issuer, user := v.issuers[i], cmp.Or(d.Claims["sub"], "someone")
+	issuer := v.issuers[i]
+	user := cmp.Or(d.Claims["sub"], "someone")
 	claims := jwt.MapClaims{"iss": issuer.iss, "sub": user, issuer.userClaim: user}
 	for name, value := range d.Claims {
 		claims[name] = value

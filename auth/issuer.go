@@ -39,9 +39,17 @@ func newIssuer(c Config, path string, sources keys.Sources, now func() time.Time
 	}
 	options := parserOptions(c, leeway, now)
 	return &issuer{
-		name: c.Name, iss: c.Issuer, secrets: secrets, sources: sources, userClaim: c.UserClaim, forwardedClaims: sortedForwardedClaims(c.ForwardClaims),
-		leeway: leeway, parser: jwt.NewParser(options...), validator: jwt.NewValidator(options...),
-		userPrefix: c.UserPrefix, settings: newIssuerSettings(c, path),
+		name:            c.Name,
+		iss:             c.Issuer,
+		secrets:         secrets,
+		sources:         sources,
+		userClaim:       c.UserClaim,
+		forwardedClaims: sortedForwardedClaims(c.ForwardClaims),
+		leeway:          leeway,
+		parser:          jwt.NewParser(options...),
+		validator:       jwt.NewValidator(options...),
+		userPrefix:      c.UserPrefix,
+		settings:        newIssuerSettings(c, path),
 	}
 }
 
@@ -94,7 +102,8 @@ func (v *Verifier) issuerOf(token string) (*issuer, error) {
 // parse verifies a token. If no public key verifies its signature, the issuer may have a new one, possibly under a
 // reused kid. So it refreshes the keys and tries again.
 func (i *issuer) parse(token string) (*jwt.Token, error) {
-	generation, needsPublicKey := i.sources.Generation(), false
+	generation := i.sources.Generation()
+	needsPublicKey := false
 	keysFor := func(token *jwt.Token) (any, error) {
 		needsPublicKey = keys.IsAsymmetric(token.Method.Alg())
 		return i.keysFor(token)

@@ -37,9 +37,13 @@ func newIssuerSettings(c Config, path string) issuerSettings {
 		secrets = "has 1 key"
 	}
 	return issuerSettings{
-		accepted: c.Algorithms, algorithms: describe("algorithms", "is ["+strings.Join(c.Algorithms, ", ")+"]"),
-		secrets: describe("secret", secrets), publicKeys: publicKeys, issuer: describe("issuer", "is "+c.Issuer),
-		audience: describe("audience", "is "+strings.Join(c.Audience, " or ")), leeway: describe("leeway_s", fmt.Sprint("is ", c.LeewayS)),
+		accepted:   c.Algorithms,
+		algorithms: describe("algorithms", "is ["+strings.Join(c.Algorithms, ", ")+"]"),
+		secrets:    describe("secret", secrets),
+		publicKeys: publicKeys,
+		issuer:     describe("issuer", "is "+c.Issuer),
+		audience:   describe("audience", "is "+strings.Join(c.Audience, " or ")),
+		leeway:     describe("leeway_s", fmt.Sprint("is ", c.LeewayS)),
 	}
 }
 

@@ -41,7 +41,8 @@ func (p Policy) Authenticate(c Credentials) (Principal, error) {
 	}
 	principal, err := p.Verifier.authenticate(kind, secret)
 	if err == nil && c.KeyName != nil && principal.User != revocation.APIKeyUser+string(c.KeyName) {
-		principal, err = Principal{}, errUnknownKey
+		principal = Principal{}
+		err = errUnknownKey
 	}
 	if err == nil && p.Require > 0 && !principal.meets(p.Require-1) {
 		err = ErrForbidden

@@ -18,7 +18,8 @@ const probeTimeout = time.Second
 // first private one, which may belong to the wrong network.
 func setAddrs(conf *memberlist.Config, c Config) error {
 	if c.Bind == "" { // Options.Transport is used
-		conf.BindAddr, conf.BindPort = "", 0
+		conf.BindAddr = ""
+		conf.BindPort = 0
 		return nil
 	}
 	bind, err := parseAddr(c.Bind)
@@ -26,7 +27,8 @@ func setAddrs(conf *memberlist.Config, c Config) error {
 		return fmt.Errorf("cannot parse bind address %q: %w", c.Bind, err)
 	}
 	conf.BindAddr, conf.BindPort = bind.Addr().String(), int(bind.Port())
-	conf.AdvertiseAddr, conf.AdvertisePort = conf.BindAddr, conf.BindPort
+	conf.AdvertiseAddr = conf.BindAddr
+	conf.AdvertisePort = conf.BindPort
 	if c.Advertise != "" {
 		advertise, err := parseAdvertise(c.Advertise)
 		if err != nil {

@@ -41,7 +41,8 @@ func (t *memberTable) setClockOffset(name string, offset time.Duration) (before 
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	e, known := t.known[name]
-	if before = e.member.ClockOffset; known && before != offset {
+	before = e.member.ClockOffset
+	if known && before != offset {
 		e.member.ClockOffset = offset
 		t.known[name] = e
 		t.publishLocked()

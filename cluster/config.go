@@ -86,7 +86,7 @@ func (c Config) checkJoin() error {
 }
 
 func (c Config) checkLabel() error {
-	if c.Bind != "" && c.Label == "" || len(c.Label) > maxLabel {
+	if (c.Bind != "" && c.Label == "") || len(c.Label) > maxLabel {
 		return check.Errorf("label", "must be 1 to %d bytes, got %d", maxLabel, len(c.Label))
 	}
 	return nil

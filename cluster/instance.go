@@ -76,7 +76,11 @@ func (p *Peer) startInstance(conf *memberlist.Config) error {
 	own, _ := conf.Transport.(*transport.Transport)
 	addr := list.LocalNode().FullAddress().Addr
 	p.instance.Store(&instance{
-		list: list, transport: own, addr: addr, port: conf.BindPort, local: newLocalAddrs(conf.BindAddr, conf.BindPort, addr),
+		list:      list,
+		transport: own,
+		addr:      addr,
+		port:      conf.BindPort,
+		local:     newLocalAddrs(conf.BindAddr, conf.BindPort, addr),
 	})
 	p.needsRebind.Store(false)
 	p.publishMeta() // it may have changed since Create
@@ -88,12 +92,22 @@ func (p *Peer) memberlistConfig() *memberlist.Config {
 	o := p.options
 	conf := memberlist.DefaultLANConfig()
 	d := delegate{p: p, generation: p.table.reset()}
-	conf.Name, conf.Label = o.Name, o.Config.Label
-	conf.Transport, conf.Delegate, conf.Events, conf.Ping = o.Transport, d, d, d
-	conf.TCPTimeout, conf.PushPullInterval, conf.GossipInterval = tcpTimeout, antiEntropyInterval, gossipInterval
-	conf.ProbeInterval, conf.ProbeTimeout, conf.AwarenessMaxMultiplier = probeInterval, pingTimeout, maxProbeSlowdown
-	conf.SuspicionMult, conf.SuspicionMaxTimeoutMult = suspicionProbes, 1
-	conf.GossipNodes, conf.RetransmitMult = gossipFanout, gossipFanout
+	conf.Name = o.Name
+	conf.Label = o.Config.Label
+	conf.Transport = o.Transport
+	conf.Delegate = d
+	conf.Events = d
+	conf.Ping = d
+	conf.TCPTimeout = tcpTimeout
+	conf.PushPullInterval = antiEntropyInterval
+	conf.GossipInterval = gossipInterval
+	conf.ProbeInterval = probeInterval
+	conf.ProbeTimeout = pingTimeout
+	conf.AwarenessMaxMultiplier = maxProbeSlowdown
+	conf.SuspicionMult = suspicionProbes
+	conf.SuspicionMaxTimeoutMult = 1
+	conf.GossipNodes = gossipFanout
+	conf.RetransmitMult = gossipFanout
 	conf.DeadNodeReclaimTime = nameReclaimTime
 	conf.EnableCompression = false // messages are small, so it would cost more than it saves
 	conf.Logger = log.New(newLogWriter(o.Log, p.rejections), "", 0)
@@ -186,8 +200,10 @@ func (p *Peer) rebind(to netip.Addr) error {
 	p.log.Warn().Str("from", old.addr).Stringer("to", to).Msg("own address changed, rejoining the cluster")
 	p.closeInstance(old)
 	conf := p.memberlistConfig()
-	conf.BindAddr, conf.BindPort = old.local.bind.Addr().String(), old.port
-	conf.AdvertiseAddr, conf.AdvertisePort = to.String(), old.port
+	conf.BindAddr = old.local.bind.Addr().String()
+	conf.BindPort = old.port
+	conf.AdvertiseAddr = to.String()
+	conf.AdvertisePort = old.port
 	return p.startInstance(conf)
 }
 

@@ -101,8 +101,12 @@ type joiner struct {
 
 func newJoiner(p *Peer) *joiner {
 	j := &joiner{
-		p: p, peers: p.options.Config.Join, interval: cmp.Or(p.options.rejoin, rejoinInterval),
-		tried: make(chan struct{}), synced: make(chan struct{}), failing: make(map[string]bool),
+		p:        p,
+		peers:    p.options.Config.Join,
+		interval: cmp.Or(p.options.rejoin, rejoinInterval),
+		tried:    make(chan struct{}),
+		synced:   make(chan struct{}),
+		failing:  make(map[string]bool),
 		resolver: dns.NewResolver(dns.System, staleDNSDelay),
 	}
 	j.setSynced = sync.OnceFunc(func() { close(j.synced) })

@@ -141,18 +141,23 @@ func (t *memberTable) recordMeta(name string, m wireMeta) {
 
 func (t *memberTable) recordLocked(n *memberlist.Node, m wireMeta) {
 	old, seen := t.known[n.Name]
-	if old.member.Self || old.started == m.Started && old.revision > m.Revision {
+	if old.member.Self || (old.started == m.Started && old.revision > m.Revision) {
 		m.Meta, m.Revision = old.member.Meta, old.revision // it has changed since
 	}
-	e := entry{started: m.Started, revision: m.Revision, leaving: old.leaving, member: Member{
-		Name:        n.Name,
-		Address:     net.JoinHostPort(n.Addr.String(), strconv.Itoa(int(n.Port))),
-		Version:     m.Version,
-		Self:        old.member.Self,
-		Since:       old.member.Since,
-		ClockOffset: old.member.ClockOffset,
-		Meta:        m.Meta,
-	}}
+	e := entry{
+		started:  m.Started,
+		revision: m.Revision,
+		leaving:  old.leaving,
+		member: Member{
+			Name:        n.Name,
+			Address:     net.JoinHostPort(n.Addr.String(), strconv.Itoa(int(n.Port))),
+			Version:     m.Version,
+			Self:        old.member.Self,
+			Since:       old.member.Since,
+			ClockOffset: old.member.ClockOffset,
+			Meta:        m.Meta,
+		},
+	}
 	if !seen {
 		e.member.Since = t.now()
 	} else if !old.isDeparting() && e.isDeparting() {
@@ -321,7 +326,8 @@ func (p *Peer) Known() int { return p.table.countKnown(p.started) }
 func (t *memberTable) countKnown(started time.Time) int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	snapshot, since := t.current.Load(), t.now().Add(-failedTTL)
+	snapshot := t.current.Load()
+	since := t.now().Add(-failedTTL)
 	known := len(snapshot.members) + len(t.failedLocked())
 	if started.After(since) {
 		return max(known, snapshot.expected)
@@ -338,7 +344,8 @@ func (p *Peer) Failed() []Member {
 }
 
 func (t *memberTable) failedLocked() []Member {
-	snapshot, since := t.current.Load(), t.now().Add(-failedTTL)
+	snapshot := t.current.Load()
+	since := t.now().Add(-failedTTL)
 	failed := map[string]Member{} // by address, because a node has a new name after each restart
 	for name, l := range t.lost {
 		isMissed := l.at.After(since) && !l.wasDraining && !snapshot.addrs[l.addr] && !t.left[l.addr]
@@ -357,7 +364,8 @@ func (t *memberTable) publishLocked() {
 		newest[e.member.Address] = max(newest[e.member.Address], e.started)
 	}
 	snapshot := &memberSnapshot{departed: t.departed, addrs: make(map[string]bool, len(t.known))}
-	serving, leaving := 1, maps.Clone(t.left)
+	serving := 1
+	leaving := maps.Clone(t.left)
 	for _, e := range t.known {
 		if !e.member.Self && e.started < newest[e.member.Address] {
 			continue

@@ -41,7 +41,11 @@ func (p *Peer) publishMeta() {
 func (p *Peer) ownMeta() wireMeta {
 	meta, revision := p.table.ownMeta()
 	return wireMeta{
-		Started: p.started.UnixNano(), Version: p.options.Version, Protocol: protocolLevel, Revision: revision, Meta: meta,
+		Started:  p.started.UnixNano(),
+		Version:  p.options.Version,
+		Protocol: protocolLevel,
+		Revision: revision,
+		Meta:     meta,
 	}
 }
 

@@ -100,7 +100,8 @@ func (it *item) expectedTAT() bucketTime {
 // knownShortfall is the deny cache. It returns what the item lacks according to the last reply, since other nodes can
 // only have taken more. If there is no recent reply, or if there may be enough tokens, it returns 0.
 func (it *item) knownShortfall(now instant) debt {
-	b, last := it.bucket, &it.bucket.redis.reply
+	b := it.bucket
+	last := &it.bucket.redis.reply
 	if last.at == 0 || now.sub(last.at) >= denyCacheTime || last.burstOffset != it.limit.burstOffset() {
 		return 0
 	}
@@ -182,8 +183,10 @@ func (b *bucket) assume(amount debt, now instant) {
 
 // update adopts the reply to a call that was sent at this time.
 func (b *bucket) update(it *item, sent instant, answer *itemReply, v view) {
-	r, local := &b.redis, &b.local
-	tat, refunded := b.limit.clock(sent).add(answer.offset), answer.refunded
+	r := &b.redis
+	local := &b.local
+	tat := b.limit.clock(sent).add(answer.offset)
+	refunded := answer.refunded
 	switch {
 	case b.limit.Kind == Quota:
 		// Calls overtake each other. The counters of taken and refunded tokens only grow, so the highest are the newest.
@@ -201,9 +204,18 @@ func (b *bucket) update(it *item, sent instant, answer *itemReply, v view) {
 		r.uncertainSince = 0
 	}
 	local.refundsSeen += max(refunded-r.refunded, 0)
-	r.tat, r.refunded, r.isStale = tat, refunded, false
-	r.reply = lastReply{at: sent, tat: tat, nodes: answer.nodes, interval: it.limit.interval(), burstOffset: it.limit.burstOffset()}
-	local.scaledFor, local.outageStart = b.nodes(v), 0
+	r.tat = tat
+	r.refunded = refunded
+	r.isStale = false
+	r.reply = lastReply{
+		at:          sent,
+		tat:         tat,
+		nodes:       answer.nodes,
+		interval:    it.limit.interval(),
+		burstOffset: it.limit.burstOffset(),
+	}
+	local.scaledFor = b.nodes(v)
+	local.outageStart = 0
 	local.tat = tat.add(local.unsynced.times(local.scaledFor))
 	if local.scaledFor > 1 && it.wasEmptyAndBusy() {
 		// Other nodes take what is refilled until the next call. If that call fails, this node must not admit these
@@ -224,7 +236,11 @@ func (it *item) expectedCost(v view) tokens {
 func (it *item) admission(now instant) result {
 	b := it.bucket
 	used := max(b.redisDebt(now)-b.lease.tokens.toDebt(it.interval), 0)
-	return result{allowed: true, resetAfter: b.timeToRefill(used, now), remaining: (it.burstOffset - used).toTokens(it.interval)}
+	return result{
+		allowed:    true,
+		resetAfter: b.timeToRefill(used, now),
+		remaining:  (it.burstOffset - used).toTokens(it.interval),
+	}
 }
 
 // rejection describes the bucket to a client who lacks some tokens.

@@ -87,7 +87,8 @@ func (q *query) decision() Decision {
 			}
 		case q.rejects(it) && (d.Limit == nil || it.result.retryAfter > d.RetryAfter):
 			d.describe(it)
-			d.RetryAfter, d.Unconfirmed = it.result.retryAfter, it.result.unconfirmed
+			d.RetryAfter = it.result.retryAfter
+			d.Unconfirmed = it.result.unconfirmed
 		}
 	}
 	return d
@@ -98,7 +99,9 @@ func (d *Decision) Join(earlier *Decision) {
 	d.Took += earlier.Took
 	d.Shadow, d.Source = cmp.Or(d.Shadow, earlier.Shadow), cmp.Or(d.Source, earlier.Source)
 	if d.Allowed && earlier.Limit != nil && (d.Limit == nil || partLeft(earlier.Remaining, earlier.Limit) < partLeft(d.Remaining, d.Limit)) {
-		d.Limit, d.Remaining, d.ResetAfter = earlier.Limit, earlier.Remaining, earlier.ResetAfter
+		d.Limit = earlier.Limit
+		d.Remaining = earlier.Remaining
+		d.ResetAfter = earlier.ResetAfter
 	}
 }
 

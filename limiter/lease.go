@@ -81,7 +81,9 @@ func (q *query) restoreLeases() {
 
 // startRenewal returns the arguments with which a call takes a lease, or renews it.
 func (it *item) startRenewal(want tokens, now instant) leaseArgs {
-	b, l, r := it.bucket, &it.bucket.lease, &it.bucket.lease.renewal
+	b := it.bucket
+	l := &it.bucket.lease
+	r := &it.bucket.lease.renewal
 	if r.isRunning {
 		return leaseArgs{}
 	}
@@ -97,7 +99,8 @@ func (it *item) startRenewal(want tokens, now instant) leaseArgs {
 // endRenewal notes the result of a call. If its reply is lost, Redis may have leased tokens that nobody uses. For a
 // rate, they stop counting within 40 seconds. For a quota, the next call rolls them back.
 func (it *item) endRenewal(sent instant, answer *itemReply) {
-	l, args := &it.bucket.lease, &it.args
+	l := &it.bucket.lease
+	args := &it.args
 	if !args.Lease.IsRenewal {
 		return
 	}
@@ -158,10 +161,11 @@ func (b *bucket) expireLease(v view) {
 // unless they are busy. All nodes together never hold more than a quarter of the burst.
 func (b *bucket) leaseSize(limit *Limit, cost tokens, nodes int) tokens {
 	demand := b.lease.demand.estimate()
-	if !limit.canLease() || limit.Kind == TokenBucket && limit.Scope != ScopeGlobal && demand < busyDemand {
+	if !limit.canLease() || (limit.Kind == TokenBucket && limit.Scope != ScopeGlobal && demand < busyDemand) {
 		return 0
 	}
-	size, most := tokens(math.Ceil(demand)), min(tokens(limit.Capacity/(4*nodes)), tokens(debt(busyTime)/limit.interval()))
+	size := tokens(math.Ceil(demand))
+	most := min(tokens(limit.Capacity/(4*nodes)), tokens(debt(busyTime)/limit.interval()))
 	if limit.Kind == Quota {
 		// No node may lease the last tokens of a quota. And if Redis loses its data, leases may be lost too.
 		left := tokens(max(limit.burstOffset()-b.redis.tat.sub(quotaClock), 0) / tokenTime)
@@ -175,7 +179,9 @@ func (b *bucket) leaseSize(limit *Limit, cost tokens, nodes int) tokens {
 
 // renewEarly adds the item to a background query if its lease should be renewed before it ends. renewal can be nil.
 func (it *item) renewEarly(renewal *query, v view) *query {
-	b, l, last := it.bucket, &it.bucket.lease, &it.bucket.redis.reply
+	b := it.bucket
+	l := &it.bucket.lease
+	last := &it.bucket.redis.reply
 	// The next requests of a busy bucket must not wait for Redis.
 	runsOut := it.leaseSize > 0 && l.counted >= it.interval.times(earlyLease) && 8*l.tokens.toDebt(it.interval) <= l.counted &&
 		it.availableAt(it.leaseSize) <= b.limit.clock(v.now)
@@ -183,8 +189,8 @@ func (it *item) renewEarly(renewal *query, v view) *query {
 	// the number has settled, and a node that is not idle. A large lease would cause no call in time.
 	settledAt := l.settledAt(last.nodes)
 	keepsShare := last.nodes > 0 && last.nodes < v.Members &&
-		(l.expiresAt.sub(v.now) <= keepAliveTime || last.at < settledAt && settledAt <= v.now)
-	if l.renewal.isRunning || !runsOut && !keepsShare {
+		(l.expiresAt.sub(v.now) <= keepAliveTime || (last.at < settledAt && settledAt <= v.now))
+	if l.renewal.isRunning || (!runsOut && !keepsShare) {
 		return renewal
 	}
 	if renewal == nil {
@@ -192,7 +198,8 @@ func (it *item) renewEarly(renewal *query, v view) *query {
 		renewal.state.Store(inBackground)
 	}
 	call := item{limit: it.limit, bucket: b, cost: it.cost, leaseSize: it.leaseSize, decidedBy: byRedis}
-	call.interval, call.burstOffset = it.interval, it.burstOffset
+	call.interval = it.interval
+	call.burstOffset = it.burstOffset
 	call.startCall(0, it.leaseSize, v)
 	renewal.items = append(renewal.items, call)
 	return renewal
@@ -220,7 +227,8 @@ func (d *demand) add(n tokens, now instant) {
 		if passed > 1 {
 			d.average = float32(math.Ldexp(float64(d.average), -int(min(passed-1, 64))))
 		}
-		d.period, d.current = period, 0
+		d.period = period
+		d.current = 0
 	}
 	d.current += float32(n)
 }

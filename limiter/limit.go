@@ -153,7 +153,8 @@ func (l *Limit) WindowEnd(now time.Time) time.Time {
 	case Week:
 		day += (int(time.Sunday-now.Weekday()) + 7) % 7 // the next Sunday, or today
 	case Month:
-		month, day = month+1, 0
+		month = month + 1
+		day = 0
 	}
 	end := time.Date(year, month, day+1, 0, 0, 0, 0, l.location())
 	if end.Hour() == 23 { // daylight saving time skips midnight

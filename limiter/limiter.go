@@ -101,10 +101,14 @@ func New(o Options) *Limiter {
 // newLimiter returns a limiter that does nothing in the background.
 func newLimiter(o Options) *Limiter {
 	l := &Limiter{
-		log: o.Log, size: newClusterSize(o), metrics: newMetrics(o.Registerer),
-		redis: o.Redis, script: redisclient.NewScript(leasesScript + receiptsScript + gcraScript),
+		log:     o.Log,
+		size:    newClusterSize(o),
+		metrics: newMetrics(o.Registerer),
+		redis:   o.Redis,
+		script:  redisclient.NewScript(leasesScript + receiptsScript + gcraScript),
 	}
-	l.clock, l.onMode = o.Now, o.OnMode
+	l.clock = o.Now
+	l.onMode = o.OnMode
 	if l.clock == nil {
 		l.clock = time.Now
 	}
@@ -119,7 +123,10 @@ func newLimiter(o Options) *Limiter {
 	l.ctx, l.stop = context.WithCancel(context.Background())
 	l.batcher = redisclient.NewBatcher(l.send)
 	l.health = redisclient.NewHealth(o.Redis, redisclient.HealthOptions{
-		Now: func() int64 { return int64(l.now()) }, Rand: o.Rand, MembersWithoutRedis: o.MembersWithoutRedis, Log: o.Log,
+		Now:                 func() int64 { return int64(l.now()) },
+		Rand:                o.Rand,
+		MembersWithoutRedis: o.MembersWithoutRedis,
+		Log:                 o.Log,
 	})
 	l.health.Watch(&watcher{Limiter: l})
 	return l

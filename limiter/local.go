@@ -26,14 +26,16 @@ const (
 // decideLocallyLocked decides a query without Redis. It charges each request once for each node that uses the bucket,
 // as if all had admitted one. The caller must note what is unsynced.
 func (s *store) decideLocallyLocked(q *query, v view) {
-	q.allowed, q.source = true, SourceOpen
+	q.allowed = true
+	q.source = SourceOpen
 	for i := range q.items {
 		it := &q.items[i]
 		it.result = it.localResult(v)
 		q.allowed = q.allowed && (it.result.allowed || it.limit.Shadow)
 	}
 	for i := range q.items {
-		it, b := &q.items[i], q.items[i].bucket
+		it := &q.items[i]
+		b := q.items[i].bucket
 		switch {
 		case !q.allowed && !it.result.allowed && it.limit.OnRedisDown == DownClosed:
 			q.source = SourceClosed
@@ -57,7 +59,8 @@ func (it *item) noteUnsynced(q *query) {
 
 // localResult is GCRA for the share of this node. It takes no tokens.
 func (it *item) localResult(v view) result {
-	b, limit := it.bucket, it.limit
+	b := it.bucket
+	limit := it.limit
 	interval, burstOffset := limit.share(1, b.nodes(v), it.cost)
 	b.rescale(v)
 	// The limit may have been lowered.
@@ -73,12 +76,17 @@ func (it *item) localResult(v view) result {
 	r := result{remaining: (burstOffset - before).toTokens(interval), resetAfter: b.timeToRefill(before, v.now)}
 	switch delay := after - burstOffset; {
 	case limit.OnRedisDown == DownClosed:
-		r.remaining, r.retryAfter = 0, DefaultRetry
+		r.remaining = 0
+		r.retryAfter = DefaultRetry
 	case limit.OnRedisDown == DownOpen || delay <= it.maxDelay:
 		if delay > 0 && limit.OnRedisDown != DownOpen {
 			it.ticket = ticket{startsAt: v.now.add(time.Duration(delay))}
 		}
-		return result{allowed: true, remaining: (burstOffset - after).toTokens(interval), resetAfter: b.timeToRefill(after, v.now)}
+		return result{
+			allowed:    true,
+			remaining:  (burstOffset - after).toTokens(interval),
+			resetAfter: b.timeToRefill(after, v.now),
+		}
 	default:
 		r.retryAfter = b.timeToRefill(delay-it.maxDelay, v.now)
 	}
@@ -117,7 +125,8 @@ func (b *bucket) quotaWithoutRedis(oneRequestEach debt, now instant) debt {
 // several nodes. B trusts such a count only after it has been active for more than an idle timeout, see
 // [lease.settledAt]. So B was already active at the time of A's reply, and A has counted B too.
 func (b *bucket) nodes(v view) int {
-	r, l := &b.redis.reply, &b.lease
+	r := &b.redis.reply
+	l := &b.lease
 	if r.nodes == 0 || r.nodes >= v.Members || r.at < l.settledAt(r.nodes) ||
 		l.isIdle(v.outageStart, min(l.idleTimeout, b.limit.idleTimeout())) { // a reload may have shortened it
 		return v.Members
@@ -158,7 +167,8 @@ func (l *Limit) idleTimeout() time.Duration {
 
 // rescale corrects the local TAT after the number of nodes has changed.
 func (b *bucket) rescale(v view) {
-	local, nodes := &b.local, b.nodes(v)
+	local := &b.local
+	nodes := b.nodes(v)
 	if old := b.localDebt(v.now); local.scaledFor != 0 && local.scaledFor != nodes {
 		local.tat = local.tat.add(old.scale(float64(nodes)/float64(local.scaledFor)) - old)
 	}

@@ -88,8 +88,12 @@ func (l *Limiter) newQuery(buckets []Bucket, now instant) *query {
 	q := l.queries.Get().(*query)
 	clear(q.items)
 	clear(q.args)
-	q.items, q.keys, q.args = q.items[:0], q.keys[:0], q.args[:0]
-	q.allowed, q.isQueued, q.source = false, false, SourceNone
+	q.items = q.items[:0]
+	q.keys = q.keys[:0]
+	q.args = q.args[:0]
+	q.allowed = false
+	q.isQueued = false
+	q.source = SourceNone
 	q.state.Store(waiting)
 	for i := range buckets {
 		q.add(l.prefix, &buckets[i], now, l.wallTime(now))

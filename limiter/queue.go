@@ -68,7 +68,8 @@ type waiter struct {
 
 // Wait implements [Waiter].
 func (w *waiter) Wait(ctx context.Context) (err error) {
-	l, q := w.limiter, w.query
+	l := w.limiter
+	q := w.query
 	l.listening.Do(l.listen)
 	defer l.CountWait()(&err)
 	for {
@@ -151,7 +152,8 @@ func (s *store) dequeueLocked(q *query) {
 	for i := range q.items {
 		key := q.items[i].bucket.key()
 		queue := slices.DeleteFunc(s.queues[key], func(entry queued) bool { return entry.query == q })
-		if s.queues[key] = queue; len(queue) == 0 {
+		s.queues[key] = queue
+		if len(queue) == 0 {
 			delete(s.queues, key)
 		}
 	}
@@ -191,7 +193,8 @@ func (s *store) receiveRefund(message string, now instant) {
 	if n < 3 || len(fields) < 4 || amount <= 0 || amount > refunded+1 || refunded > maxRefunded {
 		return // not published by the script
 	}
-	amount, refunded = amount*microsecond, refunded*microsecond
+	amount = amount * microsecond
+	refunded = refunded * microsecond
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.moveUpLocked(fields[3], amount, now, func(t ticket) bool { return t.position > leaver && t.refunded < refunded })

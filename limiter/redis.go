@@ -65,16 +65,25 @@ func (a *scriptArgs) MarshalBinary() ([]byte, error) { return json.Marshal(a) }
 
 // startCall notes that a call for this item is in progress, and fills in its arguments. The store must be locked.
 func (it *item) startCall(need, want tokens, v view) {
-	b, l := it.bucket, it.limit
+	b := it.bucket
+	l := it.limit
 	b.redis.expected = it.expectedTAT().add(want.toDebt(it.interval))
 	b.redis.pending += want
 	it.args = scriptArgs{
 		Limit: limitArgs{
-			Interval: it.interval, BurstOffset: it.burstOffset, MaxOffset: l.maxOffset(), IdleTimeout: l.idleTimeout(), IsShadow: l.Shadow,
+			Interval:    it.interval,
+			BurstOffset: it.burstOffset,
+			MaxOffset:   l.maxOffset(),
+			IdleTimeout: l.idleTimeout(),
+			IsShadow:    l.Shadow,
 		},
 		Request: requestArgs{Need: need, Want: want, MaxDelay: it.maxDelay},
-		Known:   knownArgs{Offset: b.redis.tat.sub(l.clock(v.now)) - rounding, Refunded: b.knownRefunds(v.now), Unsynced: b.takeUnsynced(v)},
-		Lease:   it.startRenewal(want, v.now),
+		Known: knownArgs{
+			Offset:   b.redis.tat.sub(l.clock(v.now)) - rounding,
+			Refunded: b.knownRefunds(v.now),
+			Unsynced: b.takeUnsynced(v),
+		},
+		Lease: it.startRenewal(want, v.now),
 	}
 	b.redis.pendingCharge += max(it.args.Known.Unsynced, 0)
 

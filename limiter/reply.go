@@ -73,7 +73,8 @@ func (s *store) complete(q *query, r reply, v view) (needed bool) {
 func (s *store) updateBucketsLocked(q *query, r *reply, v view) {
 	replies := r.items
 	for it := range q.called() {
-		b, answer := it.bucket, &replies[0]
+		b := it.bucket
+		answer := &replies[0]
 		replies = replies[1:]
 		b.redis.pending -= it.args.Request.Want
 		b.redis.pendingCharge -= max(it.args.Known.Unsynced, 0)
@@ -125,7 +126,8 @@ func (it *item) reconcile(q *query, now instant) {
 
 // decideByReplyLocked decides a query by the reply of Redis.
 func (s *store) decideByReplyLocked(q *query, sent instant) {
-	q.allowed, q.source = true, SourceRedis
+	q.allowed = true
+	q.source = SourceRedis
 	for it := range q.called() {
 		q.allowed = q.allowed && (it.taken != 0 || it.limit.Shadow)
 	}
@@ -149,7 +151,8 @@ func (s *store) decideByReplyLocked(q *query, sent instant) {
 // leaseSurplusLocked adds the tokens that Redis has taken, and that the request has not used, to the lease. Tokens that
 // Redis does not count as leased are refunded by the next call.
 func (s *store) leaseSurplusLocked(it *item) {
-	b, left := it.bucket, max(it.taken, 0)
+	b := it.bucket
+	left := max(it.taken, 0)
 	if left > 0 && it.limit.canLease() {
 		left = b.addToLease(it.taken)
 		s.metrics.leaseGranted.Add(float64(it.taken - left))

@@ -42,9 +42,15 @@ func (q *query) appendReservations(list []Reservation, l *Limiter, buckets []Buc
 			continue // a shadow limit
 		}
 		r := Reservation{
-			BaseCost: b.Cost,
-			Limit:    it.limit, Key: b.Key, Remaining: int(it.result.remaining), ResetAfter: it.result.resetAfter,
-			limiter: l, bucket: it.bucket, cost: it.cost, charge: it.charge,
+			BaseCost:   b.Cost,
+			Limit:      it.limit,
+			Key:        b.Key,
+			Remaining:  int(it.result.remaining),
+			ResetAfter: it.result.resetAfter,
+			limiter:    l,
+			bucket:     it.bucket,
+			cost:       it.cost,
+			charge:     it.charge,
 		}
 		if !q.source.Fallback() {
 			r.charge.nodes = 1
@@ -121,7 +127,8 @@ func (s *store) refund(r *Reservation, v view) (call *query) {
 	b := r.bucket
 	interval := min(r.Limit.interval(), b.limit.interval()) // a reload may have changed the limit
 	amount := r.refundable(r.cost.toDebt(interval), v.now)
-	if b.expireLease(v); !v.Local && r.Limit.canLease() && v.now < b.lease.expiresAt {
+	b.expireLease(v)
+	if !v.Local && r.Limit.canLease() && v.now < b.lease.expiresAt {
 		// The next requests can use these tokens without a call. Otherwise a client that is always rejected
 		// would cause one each time. A lease has whole tokens, and 99 % of one is enough, because a little
 		// of it is always refilled.

@@ -42,7 +42,8 @@ func (w *watcher) Prepare(ctx context.Context) error {
 	probe.items = []item{{limit: limit, bucket: w.store.newBucket([]byte(w.prefix+"{probe}"), limit), decidedBy: byRedis}}
 	probe.items[0].args.Limit = limitArgs{Interval: 1, BurstOffset: 1, MaxOffset: 1, IsShadow: true}
 	probe.items[0].args.Request = requestArgs{Need: 1, Want: 1}
-	calls, sent := w.appendCalls(ctx, nil, probe), w.now()
+	calls := w.appendCalls(ctx, nil, probe)
+	sent := w.now()
 	w.redis.Run(ctx, w.script, calls)
 	values, err := calls[0].Result()
 	if err != nil {
@@ -169,10 +170,12 @@ func (s *store) takeDirty(v view) *query {
 	seen := 0
 	for b := range s.dirty {
 		delete(s.dirty, b)
-		if b.inDirtyList = false; b.isDirty() { // a request may have synced it
+		b.inDirtyList = false
+		if b.isDirty() { // a request may have synced it
 			some = append(some, b)
 		}
-		if seen++; seen == bucketsPerSync {
+		seen++
+		if seen == bucketsPerSync {
 			break
 		}
 	}

@@ -32,7 +32,8 @@ func (l *Limiter) view() view { return l.viewAt(l.now()) }
 
 func (l *Limiter) viewAt(now instant) view {
 	v := view{now: now, outageStart: now, hasRedis: l.redis != nil, isStalled: l.health.IsStalled(int64(now))}
-	if v.Local = !l.health.IsAvailable(); v.Local {
+	v.Local = !l.health.IsAvailable()
+	if v.Local {
 		v.outageStart = instant(l.health.DownSince())
 	}
 	v.Members = l.size.get(now, v.Local && v.hasRedis)
@@ -80,7 +81,12 @@ type sizeAt struct {
 }
 
 func newClusterSize(o Options) *clusterSize {
-	c := &clusterSize{members: o.Size, departed: o.Departed, membersWithoutRedis: o.MembersWithoutRedis, minimum: max(o.MinNodes, 1)}
+	c := &clusterSize{
+		members:             o.Size,
+		departed:            o.Departed,
+		membersWithoutRedis: o.MembersWithoutRedis,
+		minimum:             max(o.MinNodes, 1),
+	}
 	c.refreshLocked(0, false)
 	return c
 }

@@ -55,7 +55,8 @@ func (n *Node) logMemoryBudget(s *routes.Snapshot) {
 	if err := n.options.MemoryLimitErr; err != nil {
 		n.log.Warn().Err(err).Msg("cannot derive GOMEMLIMIT from the cgroup")
 	}
-	limit, c := n.options.MemoryLimit, &s.Config.Server
+	limit := n.options.MemoryLimit
+	c := &s.Config.Server
 	if limit == 0 {
 		return
 	}

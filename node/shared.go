@@ -37,10 +37,15 @@ func (n *Node) buildSharedState(keys cluster.Keys) error {
 			return err
 		}
 		s.store = replicated.NewStore(redisclient.Hashes{Client: n.redis}, &s.keyring)
-		s.keys, uses = keys, redisclient.Times{Client: n.redis, Name: "api_keys"}
+		s.keys = keys
+		uses = redisclient.Times{Client: n.redis, Name: "api_keys"}
 	}
 	s.group = replicated.NewGroup(replicated.Options{
-		Self: n.cluster.Name(), Members: n.cluster.Names, Store: s.store, Now: n.options.Now, Log: n.log,
+		Self:      n.cluster.Name(),
+		Members:   n.cluster.Names,
+		Store:     s.store,
+		Now:       n.options.Now,
+		Log:       n.log,
 		Send:      func(members []string, message []byte) { n.cluster.Send(members, mapsTopic, message) },
 		HasJoined: n.cluster.HasSynced,
 		Expected:  func() int { return max(n.cluster.Known(), n.cluster.Expected()) },

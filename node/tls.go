@@ -28,7 +28,11 @@ func (n *Node) serverTLS(cfg config.ServerTLS) (*tls.Config, error) {
 	if len(files) == 0 && n.certificates == nil {
 		return nil, nil //nolint:nilnil // no TLS
 	}
-	out := &tls.Config{MinVersion: tls.VersionTLS12, NextProtos: []string{"h2", "http/1.1"}, GetCertificate: n.selectCertificate}
+	out := &tls.Config{
+		MinVersion:     tls.VersionTLS12,
+		NextProtos:     []string{"h2", "http/1.1"},
+		GetCertificate: n.selectCertificate,
+	}
 	if n.certificates != nil {
 		out.NextProtos = append(out.NextProtos, acme.ChallengeProtocol)
 	}
@@ -95,22 +99,30 @@ func (n *Node) newCertificateManager() (*acme.Manager, error) {
 	}
 	c := cfg.Server.TLS.ACME
 	o := acme.Options{
-		Domains: c.Domains, Email: c.Email, DirectoryURL: c.DirectoryURL, CAFile: c.CAFile,
-		HasHTTPPort: cfg.Server.HTTPPort != 0, Log: n.log,
+		Domains:      c.Domains,
+		Email:        c.Email,
+		DirectoryURL: c.DirectoryURL,
+		CAFile:       c.CAFile,
+		HasHTTPPort:  cfg.Server.HTTPPort != 0,
+		Log:          n.log,
 	}
 	if c.StorageDir != "" {
 		directory, key, err := acme.OpenDirectory(c.StorageDir)
 		if err != nil {
 			return nil, check.Section("storage_dir", err)
 		}
-		o.Values, o.Locks, o.Key = directory, directory, key
+		o.Values = directory
+		o.Locks = directory
+		o.Key = key
 		return acme.New(o)
 	}
 	if n.shared.store == nil {
 		return nil, errors.New("both Redis and cluster.secret_key are required")
 	}
 	values := redisclient.Values{Client: n.redis}
-	o.Values, o.Locks, o.Key = sealed.Store{Values: values, Keyring: &n.shared.keyring}, values, cfg.Cluster.SecretKey[0]
+	o.Values = sealed.Store{Values: values, Keyring: &n.shared.keyring}
+	o.Locks = values
+	o.Key = cfg.Cluster.SecretKey[0]
 	return acme.New(o)
 }
 

@@ -111,11 +111,15 @@ func DefaultUpstreamConfig() UpstreamConfig {
 		Balance:              balanceP2C,
 		HashBy:               reqvalue.IP,
 		TranslateDestination: true,
-		TimeoutMS:            120_000, IdleTimeoutMS: 300_000,
+		TimeoutMS:            120_000,
+		IdleTimeoutMS:        300_000,
 		Retry: RetryConfig{
-			Attempts: 0, BackoffMS: 100, BudgetRatio: 0.2, MaxBodyBytes: 4 << 20,
-			Methods:  []string{"GET", "HEAD", "OPTIONS", "TRACE", "PUT", "DELETE"},
-			Statuses: []int{fasthttp.StatusBadGateway, fasthttp.StatusServiceUnavailable, fasthttp.StatusGatewayTimeout},
+			Attempts:     0,
+			BackoffMS:    100,
+			BudgetRatio:  0.2,
+			MaxBodyBytes: 4 << 20,
+			Methods:      []string{"GET", "HEAD", "OPTIONS", "TRACE", "PUT", "DELETE"},
+			Statuses:     []int{fasthttp.StatusBadGateway, fasthttp.StatusServiceUnavailable, fasthttp.StatusGatewayTimeout},
 		},
 	}
 }
@@ -144,8 +148,12 @@ func (c UpstreamConfig) Validate() error {
 // poolConfig returns the settings for one upstream of the route.
 func (c UpstreamConfig) poolConfig(url upstreamURL) pool.Config {
 	return pool.Config{
-		Address: url.Address, UseHTTPSProxy: c.UseHTTPSProxy,
-		TLS: c.TLS, Breaker: c.Breaker, Connections: c.Connections, HealthCheck: c.HealthCheck,
+		Address:       url.Address,
+		UseHTTPSProxy: c.UseHTTPSProxy,
+		TLS:           c.TLS,
+		Breaker:       c.Breaker,
+		Connections:   c.Connections,
+		HealthCheck:   c.HealthCheck,
 	}
 }
 
@@ -300,8 +308,10 @@ func parseURL(raw string) (upstreamURL, error) {
 		return upstreamURL{}, fmt.Errorf("must have no user, query or fragment, got %q", secret.InURL(raw))
 	}
 	a := pool.Address{
-		TLS: u.Scheme == "https" || u.Scheme == "h2", HTTP2: strings.HasPrefix(u.Scheme, "h2"),
-		Host: strings.ToLower(u.Hostname()), Port: 80,
+		TLS:   u.Scheme == "https" || u.Scheme == "h2",
+		HTTP2: strings.HasPrefix(u.Scheme, "h2"),
+		Host:  strings.ToLower(u.Hostname()),
+		Port:  80,
 	}
 	if text := u.Port(); text != "" {
 		port, err := strconv.ParseUint(text, 10, 16)

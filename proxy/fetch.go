@@ -17,14 +17,22 @@ import (
 // circuit breaker, because it says little about the requests of clients.
 func (f *Forwarder) Fetch(ctx context.Context, host string, target *url.URL, maxBytes int) ([]byte, error) {
 	own := &Forwarder{
-		config: f.config, upstreams: slices.Clone(f.upstreams), hasBackups: f.hasBackups, timeout: f.timeout,
-		hasWeights: f.hasWeights, headers: f.headers, now: f.now, rand: f.rand, ignoresFailures: true,
+		config:          f.config,
+		upstreams:       slices.Clone(f.upstreams),
+		hasBackups:      f.hasBackups,
+		timeout:         f.timeout,
+		hasWeights:      f.hasWeights,
+		headers:         f.headers,
+		now:             f.now,
+		rand:            f.rand,
+		ignoresFailures: true,
 	}
 	own.config.StripPrefix = ""
 	own.turns.Store(f.turns.Load())
 	own.cachedCandidates.Store(&candidateSet{})
 	for i := range own.upstreams {
-		own.upstreams[i].url.base, own.upstreams[i].rotation = "", &rotation{}
+		own.upstreams[i].url.base = ""
+		own.upstreams[i].rotation = &rotation{}
 	}
 	resp := &fasthttp.Response{}
 	ex := &Exchange{Request: &fasthttp.Request{}, Response: resp, Host: host, Path: target.EscapedPath()}

@@ -35,8 +35,12 @@ func (f *Forwarder) Forward(ctx context.Context, ex *Exchange) (Result, error) {
 	}
 	call.retryable = !call.isUpload && slices.Contains(f.config.Retry.Methods, string(ex.Request.Header.Method()))
 	call.out = transport.Request{
-		Request: fasthttp.AcquireRequest(), IdleTimeout: time.Duration(f.config.IdleTimeoutMS) * time.Millisecond,
-		Client: ex.Client.LimitAddr, ID: ex.RequestID, Upgrade: ex.Upgrade, Interim: ex.Interim,
+		Request:     fasthttp.AcquireRequest(),
+		IdleTimeout: time.Duration(f.config.IdleTimeoutMS) * time.Millisecond,
+		Client:      ex.Client.LimitAddr,
+		ID:          ex.RequestID,
+		Upgrade:     ex.Upgrade,
+		Interim:     ex.Interim,
 	}
 	defer fasthttp.ReleaseRequest(call.out.Request)
 	f.rewriteRequest(ex, &call.out)
@@ -112,7 +116,8 @@ func (f *forwardCall) attempt(c *candidate, ticket pool.Ticket) (addressChanged 
 	ticket.IgnoreFailure = ticket.IgnoreFailure || f.ignoresFailures
 	f.current, f.tried[f.result.Tries%len(f.tried)] = c, c.Backend
 	f.result.Tries++
-	f.result.Upstream, f.result.IsBackup = c.Addr, c.upstream.isBackup
+	f.result.Upstream = c.Addr
+	f.result.IsBackup = c.upstream.isBackup
 	f.last = transport.Result{Outcome: transport.Aborted} // in case of a panic
 	defer f.recordAttempt(c, ticket)
 
@@ -167,7 +172,8 @@ func (f *forwardCall) send(c *candidate) {
 	if f.isTranslated && c.upstream.Address.HTTP2 && f.last.Outcome == transport.Answered {
 		body = translateGRPCWebResponse(ex.GRPC, ex.Response, body)
 	}
-	if ex.Tunnel = f.last.Tunnel; body == nil && ex.Tunnel == nil {
+	ex.Tunnel = f.last.Tunnel
+	if body == nil && ex.Tunnel == nil {
 		return
 	}
 	// WebSockets and event streams stay open without work for the backend, so they no longer count as connections to
@@ -175,7 +181,8 @@ func (f *forwardCall) send(c *candidate) {
 	// such as the output of a language model.
 	staysOpen := ex.Tunnel != nil || bytes.HasPrefix(ex.Response.Header.ContentType(), []byte("text/event-stream"))
 	release := func() {}
-	if isHandedOver = !staysOpen || !f.out.Header.IsGet() || ex.OnBody != nil; isHandedOver {
+	isHandedOver = !staysOpen || !f.out.Header.IsGet() || ex.OnBody != nil
+	if isHandedOver {
 		release = func() { c.Conns.Release(client) }
 	}
 	if ex.Tunnel != nil {
@@ -184,7 +191,12 @@ func (f *forwardCall) send(c *candidate) {
 	}
 	size := max(ex.Response.Header.ContentLength(), -1)
 	ex.Response.SetBodyStream(&responseBody{
-		ctx: f.ctx, ex: ex, source: body, size: size, idleTimeout: f.out.IdleTimeout, release: release,
+		ctx:         f.ctx,
+		ex:          ex,
+		source:      body,
+		size:        size,
+		idleTimeout: f.out.IdleTimeout,
+		release:     release,
 	}, size)
 	ex.Response.ImmediateHeaderFlush = true // the first byte of the body may take long
 }

@@ -15,11 +15,13 @@ import (
 
 // translateGRPCWebRequest turns a gRPC-Web request into a gRPC request, unless an earlier attempt has done so.
 func (f *forwardCall) translateGRPCWebRequest() {
-	format, out := f.ex.GRPC, &f.out
+	format := f.ex.GRPC
+	out := &f.out
 	if format == "" || format == grpc.Native || f.isTranslated {
 		return
 	}
-	f.isTranslated, out.AlwaysStream = true, true
+	f.isTranslated = true
+	out.AlwaysStream = true
 	out.Header.SetContentType(string(grpc.Native) + strings.TrimPrefix(string(out.Header.ContentType()), string(format)))
 	if format != grpc.WebText {
 		return

@@ -18,7 +18,8 @@ import (
 // between attempts is set later: the target, Host and Destination (setURL), the trace headers (startSpan), the
 // Content-Type and body of gRPC-Web (translateGRPCWebRequest), and the rules of one upstream (applyUpstreamRules).
 func (f *Forwarder) rewriteRequest(ex *Exchange, out *transport.Request) {
-	in, h := ex.Request, &out.Header
+	in := ex.Request
+	h := &out.Header
 	h.SetMethodBytes(in.Header.Method())
 	h.SetNoDefaultContentType(true)
 	header.Copy(h, &in.Header, func(name []byte, class header.Class) bool {
@@ -26,7 +27,8 @@ func (f *Forwarder) rewriteRequest(ex *Exchange, out *transport.Request) {
 	})
 	if ex.RemoveCookie != "" {
 		others := header.WithoutCookie(header.Cookies(h), ex.RemoveCookie)
-		if header.Del(h, fasthttp.HeaderCookie); len(others) > 0 {
+		header.Del(h, fasthttp.HeaderCookie)
+		if len(others) > 0 {
 			header.Add(h, []byte(fasthttp.HeaderCookie), others)
 		}
 	}
@@ -92,8 +94,8 @@ func (f *forwardCall) undoUpstreamRules() {
 
 // replaces reports whether the gateway sets or removes a header, or a confusable one such as X_Role for X-Role.
 func (ex *Exchange) replaces(name []byte) bool {
-	return ex.RequestID != "" && header.Same(name, "X-Request-Id") ||
-		ex.Trace.IsValid() && ex.Injector == nil && (header.Same(name, "Traceparent") || header.Same(name, "Tracestate")) ||
+	return (ex.RequestID != "" && header.Same(name, "X-Request-Id")) ||
+		(ex.Trace.IsValid() && ex.Injector == nil && (header.Same(name, "Traceparent") || header.Same(name, "Tracestate"))) ||
 		header.IsOneOf(name, ex.Remove) || slices.ContainsFunc(ex.Headers, func(f Header) bool { return header.Same(name, f.Name) })
 }
 
@@ -122,7 +124,11 @@ func (f *forwardCall) rewriteResponse() {
 	}
 	if hasAddress := rewrite.CleanResponse(ex.Response); hasAddress {
 		path, _, _ := bytes.Cut(f.out.Header.RequestURI(), []byte("?"))
-		public := rewrite.URL{Scheme: ex.Client.Scheme, Host: ex.Client.Host, Path: ex.Client.Prefix + cmp.Or(ex.PublicPath, ex.Path)}
+		public := rewrite.URL{
+			Scheme: ex.Client.Scheme,
+			Host:   ex.Client.Host,
+			Path:   ex.Client.Prefix + cmp.Or(ex.PublicPath, ex.Path),
+		}
 		sent := rewrite.URL{Scheme: from.Scheme(), Host: string(f.out.Header.Host()), Path: string(path)}
 		rewrite.Redirects(h, public, sent, from.authority, f.config.PrefixRedirects)
 	}

@@ -19,7 +19,8 @@ func (c UpstreamConfig) healthCheckFor(w WeightedURL, url upstreamURL, hosts []s
 	if c.HealthCheck == nil {
 		return nil
 	}
-	check, host := *c.HealthCheck, url.authority
+	check := *c.HealthCheck
+	host := url.authority
 	if i := slices.IndexFunc(hosts, func(h string) bool { return !strings.Contains(h, "*") }); i >= 0 && c.PreserveHost {
 		host = hosts[i]
 	}

@@ -43,7 +43,8 @@ func (f *Forwarder) twoChoices(candidates []*candidate) int {
 	first, offset := random(), random() // the offset breaks ties
 	succeeding := make([]load, 0, 16)
 	for i := range candidates {
-		if i = (i + offset) % len(candidates); candidates[i].hasSucceeded.Load() {
+		i = (i + offset) % len(candidates)
+		if candidates[i].hasSucceeded.Load() {
 			succeeding = append(succeeding, load{i, candidates[i].Conns.InUse()})
 		}
 	}

@@ -272,12 +272,15 @@ func (u *routeUpstream) idAndWeight() (uint64, int) { return xxhash.Sum64String(
 func rendezvous[T hashTarget](targets []T, key uint64) (best T) {
 	var pair [16]byte
 	binary.LittleEndian.PutUint64(pair[:8], key)
-	bestHash, bestWeight := uint64(0), 0
+	bestHash := uint64(0)
+	bestWeight := 0
 	for i, target := range targets {
 		id, weight := target.idAndWeight()
 		binary.LittleEndian.PutUint64(pair[8:], id)
 		if hashed := xxhash.Sum64(pair[:]); i == 0 || hasHigherScore(hashed, weight, bestHash, bestWeight) {
-			best, bestHash, bestWeight = target, hashed, weight
+			best = target
+			bestHash = hashed
+			bestWeight = weight
 		}
 	}
 	return best

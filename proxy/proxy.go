@@ -31,8 +31,12 @@ func New(o pool.Options, tracer trace.Tracer) *Proxy {
 // patterns that it matches. Forwarder never blocks. [Proxy.Retain] must be called afterwards.
 func (p *Proxy) Forwarder(route string, c UpstreamConfig, hosts ...string) *Forwarder {
 	f := &Forwarder{
-		config: c, headers: rewrite.Compile(c.RequestHeaders), timeout: time.Duration(c.TimeoutMS) * time.Millisecond,
-		now: p.options.Now, rand: p.options.Rand, tracer: p.tracer,
+		config:  c,
+		headers: rewrite.Compile(c.RequestHeaders),
+		timeout: time.Duration(c.TimeoutMS) * time.Millisecond,
+		now:     p.options.Now,
+		rand:    p.options.Rand,
+		tracer:  p.tracer,
 	}
 	f.Values = f.headers.Values()
 	if c.Balance == balanceHash && c.HashBy != reqvalue.IP {
@@ -53,7 +57,13 @@ func (p *Proxy) Forwarder(route string, c UpstreamConfig, hosts ...string) *Forw
 		url, _ := parseURL(w.URL) // an invalid URL has no host, so every request fails with ErrNoBackend
 		settings := c.poolConfig(url)
 		settings.HealthCheck = c.healthCheckFor(w, url, hosts)
-		u := routeUpstream{Upstream: p.Upstream(route, settings), url: url, weight: w.weight(), isBackup: w.Backup, rotation: &rotation{}}
+		u := routeUpstream{
+			Upstream: p.Upstream(route, settings),
+			url:      url,
+			weight:   w.weight(),
+			isBackup: w.Backup,
+			rotation: &rotation{},
+		}
 		u.headers, u.hasSharedAccount = rewrite.Compile(w.RequestHeaders), setsCredential(routeRules, w.RequestHeaders)
 		f.Values = append(f.Values, u.headers.Values()...)
 		if w.Backup {

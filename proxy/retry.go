@@ -30,7 +30,7 @@ const (
 func (f *forwardCall) canResend() bool {
 	h := &f.out.Header
 	mayRepeat := f.retryable && (h.IsGet() || h.IsHead() || h.IsOptions() || f.config.Retry.Attempts > 0)
-	return f.ctx.Err() == nil && (mayRepeat || f.last.Outcome == transport.FailedBeforeWrite && !f.isUpload)
+	return f.ctx.Err() == nil && (mayRepeat || (f.last.Outcome == transport.FailedBeforeWrite && !f.isUpload))
 }
 
 // canRetry reports whether an attempt is left and the request can safely be sent again.

@@ -19,7 +19,8 @@ import (
 // startSpan starts the client span of one attempt and sets traceparent and tracestate (W3C Trace Context). If the
 // request is not traced it returns nil, but still forwards the parent's trace context.
 func (f *forwardCall) startSpan(c *candidate) (span trace.Span) {
-	h, ids := &f.out.Header, f.ex.Trace
+	h := &f.out.Header
+	ids := f.ex.Trace
 	if f.tracer != nil && trace.SpanFromContext(f.ctx).IsRecording() {
 		_, span = f.tracer.Start(f.ctx, string(h.Method()),
 			trace.WithSpanKind(trace.SpanKindClient), trace.WithAttributes(f.attributes(c)...))
@@ -47,7 +48,8 @@ const traceparentLen = len("00-00000000000000000000000000000000-0000000000000000
 
 // appendTraceparent takes half the time of the OpenTelemetry propagator, and it runs for every request.
 func appendTraceparent(b []byte, ids trace.SpanContext) []byte {
-	id, span := ids.TraceID(), ids.SpanID()
+	id := ids.TraceID()
+	span := ids.SpanID()
 	flags := ids.TraceFlags() & (trace.FlagsSampled | trace.FlagsRandom)
 	b = hex.AppendEncode(append(b, "00-"...), id[:])
 	b = hex.AppendEncode(append(b, '-'), span[:])

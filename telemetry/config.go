@@ -135,7 +135,7 @@ func (c TraceConfig) url() (string, error) {
 	if err != nil {
 		return "", errors.New("must be host:port or an http(s) URL, got one that cannot be parsed")
 	}
-	if u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" || u.RawQuery != "" || u.Fragment != "" {
+	if (u.Scheme != "http" && u.Scheme != "https") || u.Hostname() == "" || u.RawQuery != "" || u.Fragment != "" {
 		return "", fmt.Errorf("must be host:port or an http(s) URL without a query, got %q", secret.InURL(c.Endpoint))
 	}
 	u.Path = strings.TrimSuffix(strings.TrimRight(u.Path, "/"), tracesPath) + tracesPath

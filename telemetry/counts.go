@@ -72,7 +72,8 @@ func (route *Route) counts() (c Counts, duration prometheus.Histogram) {
 				continue
 			}
 			n := metric.Value(s.total)
-			c.Requests, duration = c.Requests+n, s.duration
+			c.Requests = c.Requests + n
+			duration = s.duration
 			switch class {
 			case classIndex(http.StatusBadRequest):
 				c.ClientErrors += n
@@ -90,13 +91,16 @@ func quantile(q float64, cumulative []uint64, total uint64) float64 {
 	if total == 0 {
 		return 0
 	}
-	rank, lower, below := q*float64(total), 0.0, 0.0
+	rank := q * float64(total)
+	lower := 0.0
+	below := 0.0
 	for i, upper := range durationBuckets {
 		count := float64(cumulative[i])
 		if count >= rank {
 			return lower + (upper-lower)*(rank-below)/(count-below)
 		}
-		lower, below = upper, count
+		lower = upper
+		below = count
 	}
 	return lower
 }

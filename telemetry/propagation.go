@@ -19,15 +19,20 @@ type RequestHeader interface {
 // has faster code. Baggage needs no propagator, because the gateway forwards that header like any other.
 func newPropagator(log zerolog.Logger) propagation.TextMapPropagator {
 	var list []propagation.TextMapPropagator
-	hasW3C, hasB3, isSet := false, false, false
+	hasW3C := false
+	hasB3 := false
+	isSet := false
 	for name := range strings.SplitSeq(variable("OTEL_PROPAGATORS"), ",") {
 		switch name = strings.TrimSpace(name); name {
 		case "tracecontext":
-			list, hasW3C = append(list, propagation.TraceContext{}), true
+			list = append(list, propagation.TraceContext{})
+			hasW3C = true
 		case "b3":
-			list, hasB3 = append(list, b3Propagator{b3.New(b3.WithInjectEncoding(b3.B3SingleHeader))}), true
+			list = append(list, b3Propagator{b3.New(b3.WithInjectEncoding(b3.B3SingleHeader))})
+			hasB3 = true
 		case "b3multi":
-			list, hasB3 = append(list, b3Propagator{b3.New(b3.WithInjectEncoding(b3.B3MultipleHeader))}), true
+			list = append(list, b3Propagator{b3.New(b3.WithInjectEncoding(b3.B3MultipleHeader))})
+			hasB3 = true
 		case "baggage", "none":
 			isSet = true
 		case "":

@@ -115,7 +115,8 @@ func (r *Requests) Retain(labels map[string]bool) (deleted []string) {
 // Observe counts a finished request. If traceID is not empty, it is attached to the duration as an
 // exemplar. Without it, Observe does not allocate after the first request.
 func (route *Route) Observe(method string, status int, d time.Duration, traceID string) {
-	m, c := methodIndex(method), classIndex(status)
+	m := methodIndex(method)
+	c := classIndex(status)
 	s := route.series[m][c].Load()
 	if s == nil {
 		s = route.createSeries(m, c)

@@ -16,7 +16,8 @@ func Sanitize[T string | []byte](text T) T {
 	}
 	end := ""
 	if len(text) > maxSanitizedBytes {
-		text, end = text[:maxSanitizedBytes], "…"
+		text = text[:maxSanitizedBytes]
+		end = "…"
 	}
 	return T(strings.Map(func(r rune) rune {
 		if unicode.IsPrint(r) {

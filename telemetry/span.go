@@ -83,7 +83,7 @@ func (s Span) Exemplar() string {
 // Step adds a child span for a finished part of the request if it took at least [MinStepDuration]
 // or failed. errorType is a short, stable identifier.
 func (s Span) Step(name string, start, end time.Time, errorType string) {
-	if !s.Recorded() || errorType == "" && end.Sub(start) < MinStepDuration {
+	if !s.Recorded() || (errorType == "" && end.Sub(start) < MinStepDuration) {
 		return
 	}
 	_, step := s.tracer.Start(s.ctx, name, trace.WithTimestamp(start))

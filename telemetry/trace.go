@@ -60,8 +60,10 @@ func NewTracing(c TraceConfig, service Service, log zerolog.Logger, reg promethe
 		return nil, err
 	}
 	t := &Tracing{
-		propagator: newPropagator(log), sampleRatio: defaultSampleRatio, rand: rand.Float64,
-		spans: newSpanQueue(exporter, log, dropped),
+		propagator:  newPropagator(log),
+		sampleRatio: defaultSampleRatio,
+		rand:        rand.Float64,
+		spans:       newSpanQueue(exporter, log, dropped),
 	}
 	if c.SampleRatio != nil {
 		t.sampleRatio = *c.SampleRatio

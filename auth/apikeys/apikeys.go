@@ -43,7 +43,7 @@ func Problems(name string, claims map[string]string) []error {
 func isName(s string) bool {
 	const others = "-._"
 	for _, r := range s {
-		alnum := r >= '0' && r <= '9' || r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z'
+		alnum := (r >= '0' && r <= '9') || (r >= 'a' && r <= 'z') || (r >= 'A' && r <= 'Z')
 		if !alnum && !strings.ContainsRune(others, r) {
 			return false
 		}

@@ -106,9 +106,13 @@ type Store struct {
 // New returns an empty store. With uses, the nodes share when each key was last used; see [Store.Run].
 func New(group *replicated.Group, uses UseStore) *Store {
 	s := &Store{
-		now: group.Now, uses: keyUses{store: uses, byName: map[string]*keyUse{}},
-		keys: map[secretHash]*Key{}, secrets: map[secretHash]secretHash{}, names: map[string][]*Key{},
-		changes: map[secretHash][]change{}, deletedAt: map[string]time.Time{},
+		now:       group.Now,
+		uses:      keyUses{store: uses, byName: map[string]*keyUse{}},
+		keys:      map[secretHash]*Key{},
+		secrets:   map[secretHash]secretHash{},
+		names:     map[string][]*Key{},
+		changes:   map[secretHash][]change{},
+		deletedAt: map[string]time.Time{},
 	}
 	s.shared = group.NewMap(replicated.MapOptions{Name: "api_keys", Capacity: maxKeyEntries, OnChange: s.index})
 	return s
@@ -116,21 +120,24 @@ func New(group *replicated.Group, uses UseStore) *Store {
 
 func (s *Store) index(e replicated.Entry) {
 	const nameStart = len(keyEntry) + sha256.Size
-	if len(e.Key) < nameStart || len(e.Key) > nameStart && e.Key[:1] != changeEntry {
+	if len(e.Key) < nameStart || (len(e.Key) > nameStart && e.Key[:1] != changeEntry) {
 		return
 	}
-	kind, hash := e.Key[:1], secretHash([]byte(e.Key[1:nameStart]))
+	kind := e.Key[:1]
+	hash := secretHash([]byte(e.Key[1:nameStart]))
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.hasKeys.Store(true)
 	switch kind {
 	case changeEntry:
 		name := e.Key[nameStart:]
-		if s.changes[hash] = withChange(s.changes[hash], name, e.Value); len(s.changes[hash]) == 0 {
+		s.changes[hash] = withChange(s.changes[hash], name, e.Value)
+		if len(s.changes[hash]) == 0 {
 			delete(s.changes, hash)
 		}
 		if secret, ok := strings.CutPrefix(name, secretPrefix); ok && len(secret) == sha256.Size {
-			if delete(s.secrets, secretHash([]byte(secret))); len(e.Value) > 0 {
+			delete(s.secrets, secretHash([]byte(secret)))
+			if len(e.Value) > 0 {
 				s.secrets[secretHash([]byte(secret))] = hash
 			}
 		}
@@ -140,7 +147,8 @@ func (s *Store) index(e replicated.Entry) {
 	case keyEntry:
 		s.removeLocked(hash)
 		k := Key{id: hash, entry: e.Value}
-		if k.isUnreadable = json.Unmarshal(e.Value, &k) != nil; k.IsDeleted || isName(k.Name) {
+		k.isUnreadable = json.Unmarshal(e.Value, &k) != nil
+		if k.IsDeleted || isName(k.Name) {
 			s.addLocked(k)
 		}
 	case deletionEntry:
@@ -163,7 +171,8 @@ func (s *Store) addLocked(k Key) {
 	}
 	s.generation++
 	k.Generation = s.generation
-	if s.keys[k.id] = &k; !k.IsDeleted {
+	s.keys[k.id] = &k
+	if !k.IsDeleted {
 		s.names[k.Name] = append(s.names[k.Name], &k)
 	}
 }
@@ -171,7 +180,8 @@ func (s *Store) addLocked(k Key) {
 func (s *Store) removeLocked(id secretHash) {
 	if old := s.keys[id]; old != nil {
 		delete(s.keys, id)
-		if s.names[old.Name] = slices.DeleteFunc(s.names[old.Name], func(k *Key) bool { return k == old }); len(s.names[old.Name]) == 0 {
+		s.names[old.Name] = slices.DeleteFunc(s.names[old.Name], func(k *Key) bool { return k == old })
+		if len(s.names[old.Name]) == 0 {
 			delete(s.names, old.Name)
 		}
 	}
@@ -274,7 +284,8 @@ func (s *Store) Update(name string, patch Patch) (was, is Info, changes []replic
 	if err := errors.Join(values.validate(), expiryErr); err != nil {
 		return was, is, nil, err
 	}
-	at, patches := s.nextChangeTime(keys), map[string]map[string]any{}
+	at := s.nextChangeTime(keys)
+	patches := map[string]map[string]any{}
 	if patch.Scope != nil {
 		patches["scope"] = map[string]any{"at": at, "scope": patch.Scope}
 	}
@@ -326,12 +337,14 @@ func (s *Store) Rotate(name string) (NewSecret, error) {
 	if checkExpiry(keys[0].ExpiresAt, s.now()) != nil {
 		return NewSecret{}, ErrExpired
 	}
-	added, rotation := NewSecret{Key: Generate(), Info: keys[0].Info}, change{At: s.nextChangeTime(keys)}
+	added := NewSecret{Key: Generate(), Info: keys[0].Info}
+	rotation := change{At: s.nextChangeTime(keys)}
 	entry := rotationKey(keys[0].id, added.Key)
 	added.Changes, err = s.set(write{key: entry, value: rotation})
 	added.Discard = func() replicated.Change { return s.shared.SetFinal(entry, nil, s.now().Add(tombstoneTime)) }
 	added.EndOthers = func(at time.Time) ([]replicated.Change, error) {
-		if rotation.OthersUntil = at; !at.After(s.now()) {
+		rotation.OthersUntil = at
+		if !at.After(s.now()) {
 			rotation.OthersUntil = time.Unix(0, 0).UTC() // in the past even for a node whose clock is behind
 		}
 		writes := []write{{key: entry, value: rotation}}
@@ -440,7 +453,7 @@ func (k *Key) isListed(now time.Time) bool {
 }
 
 // IsEmpty reports whether there is no key and never was one. s can be nil.
-func (s *Store) IsEmpty() bool { return s == nil || !s.hasKeys.Load() && s.IsLoaded() }
+func (s *Store) IsEmpty() bool { return s == nil || (!s.hasKeys.Load() && s.IsLoaded()) }
 
 // Find returns the key of a secret, even if it was deleted, or nil. until is when the secret expires; zero: with the
 // key. s can be nil.

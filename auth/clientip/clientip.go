@@ -92,7 +92,7 @@ func parseForwarded(entry string) (netip.Addr, bool) {
 	host := entry
 	if strings.HasPrefix(entry, "[") {
 		inner, after, closed := strings.Cut(entry[1:], "]")
-		if !closed || after != "" && !isPort(after) {
+		if !closed || (after != "" && !isPort(after)) {
 			return netip.Addr{}, false
 		}
 		host = inner

@@ -96,7 +96,8 @@ func (k *Keyring) replaceSources(sources Sources) {
 		}
 	}
 	if k.startedAt.IsZero() {
-		k.startedAt, k.first = time.Now(), sources
+		k.startedAt = time.Now()
+		k.first = sources
 	}
 	used := map[string]bool{}
 	for _, s := range sources {
@@ -154,7 +155,11 @@ func (k *Keyring) Open(file, jwksURL string, opened Sources) (Sources, error) {
 	}
 	if jwksURL != "" {
 		sources = append(sources, k.findOrCreateSource(opened, kindJWKS, jwksURL, func() *Source {
-			return &Source{read: fetchJWKS(k.client, jwksURL), parse: parseJWKS, schedule: newRefreshSchedule(jwksRefresh, jwksInterval)}
+			return &Source{
+				read:     fetchJWKS(k.client, jwksURL),
+				parse:    parseJWKS,
+				schedule: newRefreshSchedule(jwksRefresh, jwksInterval),
+			}
 		}))
 	}
 	return sources, nil
@@ -171,7 +176,8 @@ func (k *Keyring) findOrCreateSource(opened Sources, kind, location string, crea
 		return s
 	}
 	s := create()
-	s.name, s.kind = name, kind
+	s.name = name
+	s.kind = kind
 	s.metrics = k.metrics.source(kind)
 	s.log = k.log.With().Str("source", name).Logger()
 	return s
@@ -204,7 +210,10 @@ func CheckFile(path string) error {
 func newJWKSClient() *http.Client {
 	return &http.Client{
 		Transport: &http.Transport{
-			Proxy: http.ProxyFromEnvironment, DisableKeepAlives: true, DisableCompression: true, MaxResponseHeaderBytes: 64 << 10,
+			Proxy:                  http.ProxyFromEnvironment,
+			DisableKeepAlives:      true,
+			DisableCompression:     true,
+			MaxResponseHeaderBytes: 64 << 10,
 		},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}

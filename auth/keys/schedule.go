@@ -29,7 +29,12 @@ type refreshSchedule struct {
 }
 
 func newRefreshSchedule(refresh, interval time.Duration) *refreshSchedule {
-	return &refreshSchedule{refresh: refresh, interval: interval, requested: make(chan struct{}, 1), done: make(chan struct{})}
+	return &refreshSchedule{
+		refresh:   refresh,
+		interval:  interval,
+		requested: make(chan struct{}, 1),
+		done:      make(chan struct{}),
+	}
 }
 
 // waitUntilDue waits for the next attempt. It returns false if ctx ended.
@@ -76,13 +81,15 @@ func (s *refreshSchedule) isAllowedLocked() bool {
 func (s *refreshSchedule) start() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.lastAttempt, s.running = time.Now(), true
+	s.lastAttempt = time.Now()
+	s.running = true
 }
 
 func (s *refreshSchedule) finish(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.running, s.failed = false, err != nil
+	s.running = false
+	s.failed = err != nil
 	close(s.done)
 	s.done = make(chan struct{})
 }
@@ -91,7 +98,8 @@ func (s *refreshSchedule) finish(err error) {
 // if the minimum interval has not passed.
 func (s *refreshSchedule) requestAndWait() {
 	s.mu.Lock()
-	done, canRefresh := s.done, s.running || s.isAllowedLocked()
+	done := s.done
+	canRefresh := s.running || s.isAllowedLocked()
 	s.mu.Unlock()
 	if !canRefresh {
 		return

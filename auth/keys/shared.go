@@ -69,7 +69,8 @@ func (k *Keyring) share(s *Source, hasFetched bool) {
 		return
 	}
 	if isNewer || hasFetched { // otherwise, this node may have missed a rotation, and only renews the document
-		d.Text, d.FetchedAt = set.text, set.fetchedAt
+		d.Text = set.text
+		d.FetchedAt = set.fetchedAt
 	}
 	d.Expires = time.Now().Add(documentTTL)
 	value, _ := json.Marshal(d) // cannot fail

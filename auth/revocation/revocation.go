@@ -97,7 +97,8 @@ func (l *List) index(e replicated.Entry) {
 	if json.Unmarshal(e.Value, &v) == nil { // and not a tombstone
 		list = append(list, v)
 	}
-	if l.entries[of] = list; len(list) == 0 {
+	l.entries[of] = list
+	if len(list) == 0 {
 		delete(l.entries, of)
 	}
 	l.count.Store(int32(len(l.entries)))
@@ -172,7 +173,8 @@ func (l *List) find(v Revocation) (found Revocation, isRevoked bool) {
 func (l *List) combine(list []Revocation) (all Revocation, isRevoked bool) {
 	for _, v := range list {
 		if v.Until.After(l.now()) {
-			all, isRevoked = Revocation{v.TokenID, v.User, later(v.Before, all.Before), later(v.Until, all.Until)}, true
+			all = Revocation{v.TokenID, v.User, later(v.Before, all.Before), later(v.Until, all.Until)}
+			isRevoked = true
 		}
 	}
 	return all, isRevoked

@@ -58,8 +58,12 @@ func tlsConfig(k Keys) (*tls.Config, error) {
 		accepted.AddCert(own.Leaf)
 	}
 	return &tls.Config{
-		MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{own}, ServerName: certName,
-		RootCAs: accepted, ClientCAs: accepted, ClientAuth: tls.RequireAndVerifyClientCert,
+		MinVersion:             tls.VersionTLS13,
+		Certificates:           []tls.Certificate{own},
+		ServerName:             certName,
+		RootCAs:                accepted,
+		ClientCAs:              accepted,
+		ClientAuth:             tls.RequireAndVerifyClientCert,
 		SessionTicketsDisabled: true, // a member must prove each time that it has the key
 	}, nil
 }
@@ -83,11 +87,14 @@ func certificate(key secret.String) (tls.Certificate, error) {
 	}
 	private := ed25519.NewKeyFromSeed(seed)
 	template := &x509.Certificate{
-		SerialNumber: big.NewInt(1), DNSNames: []string{certName},
-		NotBefore: time.Unix(0, 0), NotAfter: time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC),
-		KeyUsage:    x509.KeyUsageDigitalSignature | x509.KeyUsageCertSign,
-		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth},
-		IsCA:        true, BasicConstraintsValid: true, // self-signed
+		SerialNumber:          big.NewInt(1),
+		DNSNames:              []string{certName},
+		NotBefore:             time.Unix(0, 0),
+		NotAfter:              time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC),
+		KeyUsage:              x509.KeyUsageDigitalSignature | x509.KeyUsageCertSign,
+		ExtKeyUsage:           []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth},
+		IsCA:                  true,
+		BasicConstraintsValid: true, // self-signed
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, private.Public(), private)
 	if err != nil {

@@ -97,7 +97,8 @@ func (s *packetSender) send(frame []byte) {
 		}
 		return
 	}
-	s.conn, s.conf = conn, conf
+	s.conn = conn
+	s.conf = conf
 	s.t.sending.Go(func() { // notices when the other side closes the connection
 		_, _ = io.Copy(io.Discard, conn)
 		_ = conn.Close()

@@ -71,8 +71,14 @@ func Listen(conf *memberlist.Config, keys *Keyring, onReject RejectFunc, onDrop 
 		conf.AdvertisePort = conf.BindPort
 	}
 	t := &Transport{
-		port: port, keys: keys, timeout: conf.TCPTimeout, onReject: onReject, onDrop: onDrop,
-		packets: make(chan *memberlist.Packet), streams: make(chan net.Conn), senders: make(map[string]*packetSender),
+		port:     port,
+		keys:     keys,
+		timeout:  conf.TCPTimeout,
+		onReject: onReject,
+		onDrop:   onDrop,
+		packets:  make(chan *memberlist.Packet),
+		streams:  make(chan net.Conn),
+		senders:  make(map[string]*packetSender),
 	}
 	t.ctx, t.cancel = context.WithCancel(context.Background())
 	t.running.Go(t.accept)
@@ -248,7 +254,8 @@ func (t *Transport) handshake(conn net.Conn, conf *tls.Config) (_ net.Conn, kind
 	if _, err := conn.Read(first); err != nil {
 		return nil, 0, err
 	}
-	if kind = first[0]; kind != packetConn && kind != streamConn {
+	kind = first[0]
+	if kind != packetConn && kind != streamConn {
 		return nil, 0, errors.New("not gossip, a version with a different gossip protocol, or encrypted although this node has no cluster.secret_key")
 	}
 	return conn, kind, conn.SetDeadline(time.Time{})

@@ -49,7 +49,13 @@ type demo struct {
 // start starts all parts in the order in which they depend on each other. It waits until all nodes know each other.
 // After an error, it stops everything again.
 func start(ctx context.Context, opts options, t terminal) (*demo, error) {
-	d := &demo{opts: opts, env: t.lookupEnv, out: t.out, style: term.NewStyle(t.out, t.lookupEnv), files: files{original: opts.config, dir: opts.dir}}
+	d := &demo{
+		opts:  opts,
+		env:   t.lookupEnv,
+		out:   t.out,
+		style: term.NewStyle(t.out, t.lookupEnv),
+		files: files{original: opts.config, dir: opts.dir},
+	}
 	d.endFlood = func() {}
 	if err := d.startParts(ctx, t.err); err != nil {
 		d.close()
@@ -94,7 +100,8 @@ func (d *demo) startParts(ctx context.Context, stderr io.Writer) (err error) {
 
 func (d *demo) openLog(stderr io.Writer) error {
 	if d.opts.verbose {
-		d.log, d.logName = stderr, "here, on standard error"
+		d.log = stderr
+		d.logName = "here, on standard error"
 		return nil
 	}
 	f, err := os.Create(filepath.Join(d.opts.dir, "demo.log"))
@@ -141,7 +148,10 @@ func (d *demo) startNodes(ctx context.Context) error {
 
 func (d *demo) startNode(m *member) error {
 	opts := node.Options{
-		Path: d.files.path(m.number), Lookup: d.environment(m), Log: d.log, Version: "demo",
+		Path:       d.files.path(m.number),
+		Lookup:     d.environment(m),
+		Log:        d.log,
+		Version:    "demo",
 		Middleware: middleware.NewSet(middleware.Handlers{"greet": greet}),
 	}
 	return m.start(opts, func(err error) { d.printf("%s node-%d by itself: %v", d.style.Bad("stopped"), m.number, err) })

@@ -28,14 +28,17 @@ func (d *demo) flood(ctx context.Context, name string) (string, error) {
 		return "", fmt.Errorf("upstream: must be users, got %q", name)
 	}
 	d.endFlood()
-	bob, mallory := &floodCaller{name: "bob"}, &floodCaller{name: "mallory"}
+	bob := &floodCaller{name: "bob"}
+	mallory := &floodCaller{name: "mallory"}
 	client := &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: floodClients}}
 	for _, c := range []*floodCaller{bob, mallory} {
 		token, err := cli.Token{User: c.name, TTL: 24 * time.Hour}.Sign(d.opts.config, d.environment(d.members[0]))
 		if err != nil {
 			return "", fmt.Errorf("cannot create a token: %w", err)
 		}
-		c.client, c.url, c.token = client, "http://"+d.addrs.gateway+"/api/users/1", token
+		c.client = client
+		c.url = "http://" + d.addrs.gateway + "/api/users/1"
+		c.token = token
 	}
 
 	ctx, cancel := context.WithCancel(ctx)
@@ -84,7 +87,8 @@ type floodCaller struct {
 }
 
 func (c *floodCaller) send(ctx context.Context) {
-	start, isServed := time.Now(), false
+	start := time.Now()
+	isServed := false
 	if r, err := http.NewRequestWithContext(ctx, http.MethodGet, c.url, nil); err == nil {
 		r.Header.Set("Authorization", "Bearer "+c.token)
 		if resp, err := c.client.Do(r); err == nil {
@@ -113,6 +117,8 @@ func (c *floodCaller) report() string {
 	if c.failed > 0 {
 		text += fmt.Sprintf(", %d rejected", c.failed)
 	}
-	c.served, c.failed, c.took = 0, 0, 0
+	c.served = 0
+	c.failed = 0
+	c.took = 0
 	return text
 }

@@ -31,7 +31,10 @@ func serve(addr string, handler http.Handler, errorLog io.Writer) (*httpServer, 
 		return nil, fmt.Errorf("cannot listen on %s: %w", addr, err)
 	}
 	h := &httpServer{server: &http.Server{
-		Handler: handler, ReadHeaderTimeout: headerTimeout, ErrorLog: log.New(errorLog, "", log.LstdFlags), Protocols: echoserver.Protocols(),
+		Handler:           handler,
+		ReadHeaderTimeout: headerTimeout,
+		ErrorLog:          log.New(errorLog, "", log.LstdFlags),
+		Protocols:         echoserver.Protocols(),
 	}}
 	h.serving.Go(func() { _ = h.server.Serve(ln) }) // until close
 	return h, nil

@@ -25,18 +25,22 @@ type loadBalancer struct {
 }
 
 func newLoadBalancer(nodes []string) *loadBalancer {
-	return &loadBalancer{nodes: nodes, transport: &http.Transport{
-		MaxIdleConnsPerHost: 64,
-		IdleConnTimeout:     30 * time.Second,
-		DisableCompression:  true, // encodings are between client and gateway
-	}}
+	return &loadBalancer{
+		nodes: nodes,
+		transport: &http.Transport{
+			MaxIdleConnsPerHost: 64,
+			IdleConnTimeout:     30 * time.Second,
+			DisableCompression:  true, // encodings are between client and gateway
+		},
+	}
 }
 
 // handler forwards requests unchanged, except for the X-Forwarded headers. The client's values are removed.
 func (l *loadBalancer) handler(errorLog io.Writer) http.Handler {
 	return &httputil.ReverseProxy{
 		Rewrite: func(r *httputil.ProxyRequest) {
-			r.Out.URL.Scheme, r.Out.URL.RawQuery = "http", r.In.URL.RawQuery
+			r.Out.URL.Scheme = "http"
+			r.Out.URL.RawQuery = r.In.URL.RawQuery
 			r.Out.Host = r.In.Host
 			r.SetXForwarded()
 		},

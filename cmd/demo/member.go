@@ -33,7 +33,8 @@ func (m *member) start(opts node.Options, failed func(error)) error {
 		return fmt.Errorf("node-%d is already running", m.number)
 	}
 	opts.Name = fmt.Sprintf("node-%d", m.number)
-	if m.starts++; m.starts > 1 { // the cluster must not mistake it for the node that has failed
+	m.starts++
+	if m.starts > 1 { // the cluster must not mistake it for the node that has failed
 		opts.Name += fmt.Sprintf(".%d", m.starts)
 	}
 	n, err := node.New(opts)
@@ -44,7 +45,8 @@ func (m *member) start(opts node.Options, failed func(error)) error {
 	ended := make(chan struct{})
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.cancel, m.ended = cancel, ended
+	m.cancel = cancel
+	m.ended = ended
 	go func() {
 		defer close(ended)
 		if err := n.Run(ctx); ctx.Err() == nil {

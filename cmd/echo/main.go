@@ -93,7 +93,11 @@ func parse(args []string, out io.Writer) (options, error) {
 
 // serve serves until ctx ends, and then waits for requests in progress.
 func serve(ctx context.Context, ln net.Listener, name string) error {
-	server := &http.Server{Handler: echoserver.New(name), ReadHeaderTimeout: headerTimeout, Protocols: echoserver.Protocols()}
+	server := &http.Server{
+		Handler:           echoserver.New(name),
+		ReadHeaderTimeout: headerTimeout,
+		Protocols:         echoserver.Protocols(),
+	}
 	failed := make(chan error, 1)
 	go func() { failed <- server.Serve(ln) }()
 	select {
@@ -116,7 +120,7 @@ func checkHealth(ctx context.Context, addr string) error {
 	if err != nil {
 		return fmt.Errorf("cannot check %q: must be host:port: %w", addr, err)
 	}
-	if ip := net.ParseIP(host); host == "" || ip != nil && ip.IsUnspecified() {
+	if ip := net.ParseIP(host); host == "" || (ip != nil && ip.IsUnspecified()) {
 		host = "127.0.0.1"
 	}
 	ctx, cancel := context.WithTimeout(ctx, healthTimeout)

@@ -40,7 +40,8 @@ type Budget struct {
 // nothing is exported.
 func New(name string, limit Limit, r prometheus.Registerer) *Budget {
 	rejected := prometheus.NewCounterVec(prometheus.CounterOpts{
-		Name: "gateway_client_limit_rejected_total", Help: "Connections, requests and bodies rejected because their client has used up its share.",
+		Name: "gateway_client_limit_rejected_total",
+		Help: "Connections, requests and bodies rejected because their client has used up its share.",
 	}, []string{"limit"})
 	if r != nil {
 		if exists, ok := errors.AsType[prometheus.AlreadyRegisteredError](r.Register(rejected)); ok {

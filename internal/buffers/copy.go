@@ -24,7 +24,8 @@ func Copy(dst io.Writer, src io.Reader) (written int64, err error) {
 		n, readErr := src.Read(*buffer)
 		if n > 0 {
 			sent, err := dst.Write((*buffer)[:n])
-			if written += int64(sent); err != nil {
+			written += int64(sent)
+			if err != nil {
 				return written, err
 			}
 		}

@@ -77,7 +77,7 @@ func Unlimited(key string) int {
 
 // Limit accepts a number from 1 to high, or [Unlimited].
 func Limit(path string, got, high int) error {
-	return If(got < 1 || got > high && got != Unlimited(path), path, "must be between 1 and %d, or unlimited, got %d", high, got)
+	return If(got < 1 || (got > high && got != Unlimited(path)), path, "must be between 1 and %d, or unlimited, got %d", high, got)
 }
 
 // OneOf accepts the allowed values.

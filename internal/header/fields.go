@@ -19,7 +19,8 @@ func Fields(h *fasthttp.RequestHeader) iter.Seq2[[]byte, []byte] {
 }
 
 func eachField(h *fasthttp.RequestHeader, yield func(name, value []byte) bool) {
-	fields, hasCookies := h, len(h.PeekAll(fasthttp.HeaderCookie)) > 0
+	fields := h
+	hasCookies := len(h.PeekAll(fasthttp.HeaderCookie)) > 0
 	if hasCookies {
 		scratch := fasthttp.AcquireRequest()
 		defer fasthttp.ReleaseRequest(scratch)

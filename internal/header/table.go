@@ -190,7 +190,7 @@ func IsOneOf(name []byte, list []string) bool {
 func MatchesOneOf(name []byte, patterns []string) bool {
 	return slices.ContainsFunc(patterns, func(pattern string) bool {
 		prefix, isPrefix := strings.CutSuffix(pattern, "*")
-		return Same(name, prefix) || isPrefix && len(name) > len(prefix) && Same(name[:len(prefix)], prefix)
+		return Same(name, prefix) || (isPrefix && len(name) > len(prefix) && Same(name[:len(prefix)], prefix))
 	})
 }
 

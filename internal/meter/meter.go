@@ -147,7 +147,8 @@ func (m *Meter) Value() (n int, ok bool) {
 	for _, sum := range m.sums {
 		total := 0.0
 		for _, f := range sum {
-			total, ok = total+f.value, ok || f.found
+			total = total + f.value
+			ok = ok || f.found
 		}
 		largest = max(largest, total)
 	}
@@ -164,7 +165,7 @@ func (m *Meter) Events() (n int, hasError, hasContent bool) {
 func (m *Meter) endEvent() {
 	isError := errorEvent.Match(m.head)
 	m.hasError = m.hasError || isError
-	m.hasContent = m.hasContent || !isError && !emptyEvent.Match(m.head)
+	m.hasContent = m.hasContent || (!isError && !emptyEvent.Match(m.head))
 	m.head = m.head[:0]
 }
 
@@ -198,7 +199,10 @@ func (m *Meter) readEvent(c byte) {
 }
 
 func (m *Meter) reset() {
-	m.nesting, m.next, m.state, m.broken = m.nesting[:0], nil, beforeValue, false
+	m.nesting = m.nesting[:0]
+	m.next = nil
+	m.state = beforeValue
+	m.broken = false
 }
 
 // read reads a byte of a document.
@@ -214,7 +218,7 @@ func (m *Meter) read(c byte) {
 		m.readString(c)
 		return
 	case inNumber:
-		if c >= '0' && c <= '9' || strings.IndexByte("+-.eE", c) >= 0 {
+		if (c >= '0' && c <= '9') || strings.IndexByte("+-.eE", c) >= 0 {
 			m.append(c)
 			return
 		}
@@ -238,7 +242,8 @@ func (m *Meter) readToken(c byte) {
 	}
 	switch {
 	case m.state == beforeKey && c == '"':
-		m.state, m.text = inKey, m.text[:0]
+		m.state = inKey
+		m.text = m.text[:0]
 	case m.state == afterKey && c == ':':
 		m.state = beforeValue
 	case m.state == beforeValue && (c == '{' || c == '['):
@@ -253,7 +258,7 @@ func (m *Meter) readToken(c byte) {
 		}
 	case m.state == beforeValue && c == '"':
 		m.state = inString
-	case m.state == beforeValue && (c == '-' || c >= '0' && c <= '9'):
+	case m.state == beforeValue && (c == '-' || (c >= '0' && c <= '9')):
 		m.state, m.text = inNumber, append(m.text[:0], c)
 	case m.state == beforeValue && (c == 't' || c == 'f' || c == 'n'):
 		m.state = inLiteral
@@ -295,10 +300,11 @@ func (m *Meter) open(c byte) {
 		m.broken = true
 		return
 	}
-	if len(m.nesting) == 0 || len(m.nesting) == 1 && m.top() == '[' {
+	if len(m.nesting) == 0 || (len(m.nesting) == 1 && m.top() == '[') {
 		m.next = &m.root
 	}
-	m.nesting, m.next = append(m.nesting, container{c, m.next}), nil
+	m.nesting = append(m.nesting, container{c, m.next})
+	m.next = nil
 	m.state = beforeValue
 	if c == '{' {
 		m.state = beforeKey
@@ -306,7 +312,8 @@ func (m *Meter) open(c byte) {
 }
 
 func (m *Meter) close() {
-	m.nesting, m.next = m.nesting[:len(m.nesting)-1], nil
+	m.nesting = m.nesting[:len(m.nesting)-1]
+	m.next = nil
 	m.state = afterValue
 	if len(m.nesting) == 0 {
 		m.documents++
@@ -345,6 +352,7 @@ func (m *Meter) endNumber() {
 		return
 	}
 	if n, err := strconv.ParseFloat(string(m.text), 64); err == nil && n >= m.next.value {
-		m.next.value, m.next.found = n, true
+		m.next.value = n
+		m.next.found = true
 	}
 }

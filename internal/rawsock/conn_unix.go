@@ -80,7 +80,9 @@ func (c *conn) opError(op string, err error) error {
 func (o *operation) run(repeat func(func(fd uintptr) bool) error, b []byte) (int, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.buffer, o.done, o.err = b, 0, nil
+	o.buffer = b
+	o.done = 0
+	o.err = nil
 	if err := repeat(o.try); err != nil {
 		o.err = err
 	}
@@ -90,7 +92,8 @@ func (o *operation) run(repeat func(func(fd uintptr) bool) error, b []byte) (int
 
 func (o *operation) tryRead(fd uintptr) bool {
 	for {
-		if o.done, o.err = Read(fd, o.buffer); o.err != syscall.EINTR { //nolint:errorlint // not wrapped
+		o.done, o.err = Read(fd, o.buffer)
+		if o.err != syscall.EINTR { //nolint:errorlint // not wrapped
 			return o.err != syscall.EAGAIN //nolint:errorlint // not wrapped
 		}
 	}

@@ -81,9 +81,13 @@ func newClient(cfg Config, dial DialFunc, lookUp dns.LookupFunc) (*Client, error
 		return nil, err
 	}
 	return &Client{
-		UniversalClient: client, Prefix: cfg.KeyPrefix + ":", Timeout: cfg.timeout(),
-		SetupTimeout: setupRoundTrips * cfg.dialTimeout(), mode: cfg.Mode, addrs: strings.Join(cfg.addresses(), ", "),
-		resolver: resolver,
+		UniversalClient: client,
+		Prefix:          cfg.KeyPrefix + ":",
+		Timeout:         cfg.timeout(),
+		SetupTimeout:    setupRoundTrips * cfg.dialTimeout(),
+		mode:            cfg.Mode,
+		addrs:           strings.Join(cfg.addresses(), ", "),
+		resolver:        resolver,
 	}, nil
 }
 
@@ -106,15 +110,28 @@ func connect(cfg Config, dial DialFunc, resolver *dns.Resolver) (redis.Universal
 		dial = resolver.Dialer((&net.Dialer{Timeout: timeout, KeepAlive: keepAlive}).DialContext)
 	}
 	o := &redis.UniversalOptions{
-		Addrs: cfg.addresses(), MasterName: cfg.MasterName, DB: cfg.DB, Protocol: 2,
-		Username: cfg.Username, Password: string(cfg.Password),
-		SentinelUsername: cfg.SentinelUsername, SentinelPassword: string(cfg.SentinelPassword),
-		Dialer: safeDialer(dial, encryption, timeout), TLSConfig: encryption,
-		MaxRetries: -1, DialerRetries: 1, DialTimeout: staleDNSDelay + 2*timeout, // for DNS, TCP and TLS
-		ReadTimeout: timeout, WriteTimeout: timeout, PoolTimeout: cfg.timeout(), ContextTimeoutEnabled: true,
-		PoolSize: MaxConns, MinIdleConns: MinConns,
-		PipelinePoolSize: -1, // pipelines use the prepared connections
-		DisableIdentity:  true, MaintNotificationsConfig: &maintnotifications.Config{Mode: maintnotifications.ModeDisabled},
+		Addrs:                    cfg.addresses(),
+		MasterName:               cfg.MasterName,
+		DB:                       cfg.DB,
+		Protocol:                 2,
+		Username:                 cfg.Username,
+		Password:                 string(cfg.Password),
+		SentinelUsername:         cfg.SentinelUsername,
+		SentinelPassword:         string(cfg.SentinelPassword),
+		Dialer:                   safeDialer(dial, encryption, timeout),
+		TLSConfig:                encryption,
+		MaxRetries:               -1,
+		DialerRetries:            1,
+		DialTimeout:              staleDNSDelay + 2*timeout, // for DNS, TCP and TLS
+		ReadTimeout:              timeout,
+		WriteTimeout:             timeout,
+		PoolTimeout:              cfg.timeout(),
+		ContextTimeoutEnabled:    true,
+		PoolSize:                 MaxConns,
+		MinIdleConns:             MinConns,
+		PipelinePoolSize:         -1, // pipelines use the prepared connections
+		DisableIdentity:          true,
+		MaintNotificationsConfig: &maintnotifications.Config{Mode: maintnotifications.ModeDisabled},
 	}
 	switch cfg.Mode {
 	case ModeSentinel:
@@ -126,7 +143,8 @@ func connect(cfg Config, dial DialFunc, resolver *dns.Resolver) (redis.Universal
 		cluster := o.Cluster()
 		cluster.MaxRedirects = 3 // a server that redirects a call has not executed it
 		cluster.ClusterStateReloadInterval = clusterReload
-		cluster.MinRetryBackoff, cluster.MaxRetryBackoff = time.Millisecond, 2*time.Millisecond
+		cluster.MinRetryBackoff = time.Millisecond
+		cluster.MaxRetryBackoff = 2 * time.Millisecond
 		return redis.NewClusterClient(cluster), nil
 	}
 	return redis.NewClient(o.Simple()), nil
@@ -210,7 +228,8 @@ func (c *replyChecker) check(b []byte) bool {
 		b = b[1:]
 		switch {
 		case c.kind == 0:
-			c.kind, c.length = next, 0
+			c.kind = next
+			c.length = 0
 		case next == '\n':
 			if c.kind == '$' && c.length >= 0 {
 				c.skip = c.length + len("\r\n")
@@ -221,7 +240,7 @@ func (c *replyChecker) check(b []byte) bool {
 			c.length = -maxBytes // -1 is a missing value
 		case '0' <= next && next <= '9':
 			c.length = 10*c.length + int(next-'0')
-			if c.length > maxBytes || c.kind == '*' && c.length > maxElements {
+			if c.length > maxBytes || (c.kind == '*' && c.length > maxElements) {
 				return false
 			}
 		}

@@ -83,7 +83,9 @@ func (c Config) Validate() error {
 	}
 	errs := []error{c.validateMode()}
 	for i, addr := range c.Addrs {
-		path, shown, isURL := fmt.Sprintf("addrs[%d]", i), secret.InURL(addr), strings.Contains(addr, "://")
+		path := fmt.Sprintf("addrs[%d]", i)
+		shown := secret.InURL(addr)
+		isURL := strings.Contains(addr, "://")
 		errs = append(errs,
 			check.If(isURL, path, "must be host:port, got %q; use the key url for a URL", shown),
 			check.If(!isURL && addr != "" && !validAddr(addr),

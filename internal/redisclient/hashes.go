@@ -89,7 +89,8 @@ func (h Hashes) Scan(ctx context.Context, hash string, each func(Field)) error {
 		case redis.HasErrorPrefix(err, "WRONGTYPE"):
 			return nil // Write replaces it
 		case os.IsTimeout(err) && ctx.Err() == nil && timeouts < maxTimeouts:
-			count, timeouts = max(count/4, 1), timeouts+1
+			count = max(count/4, 1)
+			timeouts = timeouts + 1
 			continue
 		case err != nil:
 			return err

@@ -125,7 +125,8 @@ func NewHealth(client *Client, o HealthOptions) *Health {
 	h := &Health{HealthOptions: o, client: client, opened: make(chan struct{}, 1), failures: failures{backoff: minBackoff}}
 	if client != nil {
 		p := &prober{client: client, node: strconv.FormatUint(rand.Uint64(), 36), counts: map[string]int64{}}
-		h.timeout, h.probe = int64(client.Timeout), p.probe
+		h.timeout = int64(client.Timeout)
+		h.probe = p.probe
 	}
 	return h
 }
@@ -228,7 +229,8 @@ func (h *Health) opensAfter(err error) bool {
 		f.inRow = 0
 		return false
 	}
-	now, reason := h.Now(), reasonOf(err)
+	now := h.Now()
+	reason := reasonOf(err)
 	if reason != ReasonTimeout {
 		f.inRow++
 	} else if f.lastLate == 0 || now-f.lastLate >= h.timeout {
@@ -303,11 +305,13 @@ func (h *Health) Recover(ctx context.Context) bool {
 
 	h.mu.Lock()
 	// An outage can turn out to need an operator, for example to correct a password or a certificate.
-	f, advice := &h.failures, h.client.Advice(err)
+	f := &h.failures
+	advice := h.client.Advice(err)
 	f.cause = cmp.Or(err, f.cause)
-	isNews := err != nil && ctx.Err() == nil && (f.reason == ReasonTimeout && !IsTimeout(err) || advice != "" && advice != f.advice)
+	isNews := err != nil && ctx.Err() == nil && ((f.reason == ReasonTimeout && !IsTimeout(err)) || (advice != "" && advice != f.advice))
 	if isNews {
-		f.reason, f.advice = reasonOf(err), advice
+		f.reason = reasonOf(err)
+		f.advice = advice
 	} else if err == nil {
 		f.closedAt = h.Now()
 	}

@@ -154,7 +154,7 @@ func IsTimeout(err error) bool {
 func WasNotExecuted(err error) bool {
 	var network *net.OpError
 	return errors.Is(err, ErrNotSent) || errors.Is(err, redis.ErrPoolTimeout) || isReply(err) ||
-		errors.As(err, &network) && network.Op == "dial"
+		(errors.As(err, &network) && network.Op == "dial")
 }
 
 // isReply reports whether Redis itself has sent the error.

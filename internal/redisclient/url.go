@@ -20,7 +20,7 @@ func (c Config) expandURL() (Config, error) {
 		return c, nil
 	}
 	u, err := url.Parse(string(c.URL))
-	if err != nil || u.Scheme != "redis" && u.Scheme != "rediss" {
+	if err != nil || (u.Scheme != "redis" && u.Scheme != "rediss") {
 		return c, errMalformedURL
 	}
 	addr := net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), defaultPort))

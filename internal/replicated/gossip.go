@@ -77,9 +77,11 @@ func (g *Group) Merge(message []byte) error {
 	r := wire.Open(message)
 	switch kind, from := r.Uvarint(), string(r.Bytes()); kind {
 	case kindChanges:
-		id, hasAll := r.Uvarint(), true
+		id := r.Uvarint()
+		hasAll := true
 		for r.More() {
-			m, e := g.findMap(r.Bytes()), decodeEntry(r.Element())
+			m := g.findMap(r.Bytes())
+			e := decodeEntry(r.Element())
 			hasAll = m != nil && e != nil && m.merge(e) && hasAll
 		}
 		if id != 0 && hasAll && r.Err() == nil {
@@ -89,7 +91,8 @@ func (g *Group) Merge(message []byte) error {
 		g.confirm(r.Uvarint(), from)
 	case kindDigests:
 		for r.More() {
-			m, theirs := g.findMap(r.Bytes()), readDigests(r)
+			m := g.findMap(r.Bytes())
+			theirs := readDigests(r)
 			if m != nil && r.Err() == nil && (theirs != m.currentDigests() || !m.IsLoaded()) {
 				g.pull(m, from, cursor{wasLoaded: true})
 			}
@@ -108,7 +111,8 @@ func (g *Group) Merge(message []byte) error {
 
 // pull asks a member for the page at a cursor, of the ranges in which its map differs.
 func (g *Group) pull(m *Map, from string, at cursor) {
-	key, now := pullKey{m, from}, time.Now()
+	key := pullKey{m, from}
+	now := time.Now()
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if p := g.pulls[key]; p.isLong() && at == (cursor{wasLoaded: true}) {
@@ -142,11 +146,12 @@ func (g *Group) resumePulls() (incomplete map[*Map]bool) {
 	defer g.mu.Unlock()
 	for key, p := range g.pulls {
 		silence := now.Sub(p.progressAt)
-		if silence > pullTimeout || silence > 3*pageTimeout && !slices.Contains(members, key.from) {
+		if silence > pullTimeout || (silence > 3*pageTimeout && !slices.Contains(members, key.from)) {
 			delete(g.pulls, key)
 			continue
 		}
-		if incomplete[key.m] = true; now.Sub(p.askedAt) >= pageTimeout {
+		incomplete[key.m] = true
+		if now.Sub(p.askedAt) >= pageTimeout {
 			g.askLocked(key, p, now)
 		}
 	}
@@ -175,7 +180,8 @@ page:
 			if len(entries) > 0 && len(entries)+e.size() > pageSize {
 				break page
 			}
-			entries, at.after = wire.AppendBytes(entries, e.encode()), e.Key
+			entries = wire.AppendBytes(entries, e.encode())
+			at.after = e.Key
 		}
 	}
 	return append(appendCursor(wire.AppendBytes(g.newMessage(kindPage), m.options.Name), at), entries...)

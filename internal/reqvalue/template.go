@@ -34,11 +34,14 @@ func Quote(text string) string {
 
 // Compile parses a text for a place.
 func Compile(text string, place Place) Template {
-	t, before, start := Template{place: place}, "", 0
+	t := Template{place: place}
+	before := ""
+	start := 0
 	for _, at := range word.FindAllStringIndex(text, -1) {
 		if name, ok := ParseName(text[at[0]+1 : at[1]-1]); ok {
 			literal := strings.ReplaceAll(text[start:at[0]], quotedBrace, "{")
-			before, start = before+literal, at[1]
+			before = before + literal
+			start = at[1]
 			quotes := strings.Count(strings.NewReplacer(`\\`, "", `\"`, "").Replace(before), `"`)
 			t.parts = append(t.parts, part{literal, name, before, quotes%2 == 1})
 		}

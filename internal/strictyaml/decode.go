@@ -78,7 +78,8 @@ func Decode(text []byte, dst any, options Options) (*Document, error) {
 		return nil, err
 	}
 	d := newDecoder(newDocument(text), options)
-	if d.Root = root; root != nil {
+	d.Root = root
+	if root != nil {
 		d.decodeValue(root, reflect.ValueOf(dst).Elem(), "")
 	}
 	for _, n := range d.secrets {
@@ -100,7 +101,11 @@ func Parse(text []byte) (*yaml.Node, error) {
 	var second yaml.Node
 	switch err := dec.Decode(&second); {
 	case err == nil:
-		return nil, &check.FieldError{Line: second.Line, Column: second.Column, Text: "must hold one YAML document, got several"}
+		return nil, &check.FieldError{
+			Line:   second.Line,
+			Column: second.Column,
+			Text:   "must hold one YAML document, got several",
+		}
 	case !errors.Is(err, io.EOF):
 		return nil, syntaxProblem(text, err)
 	}
@@ -108,7 +113,12 @@ func Parse(text []byte) (*yaml.Node, error) {
 }
 
 func (d *decoder) fail(n *yaml.Node, path, format string, args ...any) {
-	d.errs = append(d.errs, &check.FieldError{Line: n.Line, Column: n.Column, Path: path, Text: fmt.Sprintf(format, args...)})
+	d.errs = append(d.errs, &check.FieldError{
+		Line:   n.Line,
+		Column: n.Column,
+		Path:   path,
+		Text:   fmt.Sprintf(format, args...),
+	})
 }
 
 // failExpansion reports a variable that cannot be expanded. The position points to the variable if it is on the first
@@ -133,7 +143,8 @@ func (d *decoder) decodeValue(n *yaml.Node, dst reflect.Value, path string) {
 	for n.Kind == yaml.AliasNode {
 		n = n.Alias
 	}
-	if d.nodes++; d.nodes > maxNodes {
+	d.nodes++
+	if d.nodes > maxNodes {
 		if d.nodes == maxNodes+1 {
 			d.fail(n, path, "must hold at most %d values after its aliases are expanded", maxNodes)
 		}
@@ -143,7 +154,7 @@ func (d *decoder) decodeValue(n *yaml.Node, dst reflect.Value, path string) {
 	d.Positions[path] = Position{Line: n.Line, Column: n.Column, IsEmpty: isNull, HasVariable: hasVariable(n)}
 	// A scalar where a map of secrets is expected.
 	isTextForSecrets := n.Kind == yaml.ScalarNode && dst.Kind() == reflect.Map && isSecret(dst.Type().Elem())
-	if isSecret(dst.Type()) || isTextForSecrets || strings.Contains(n.Value, "://") && strings.Contains(n.Value, "@") {
+	if isSecret(dst.Type()) || isTextForSecrets || (strings.Contains(n.Value, "://") && strings.Contains(n.Value, "@")) {
 		// A URL can contain a password.
 		d.secrets = append(d.secrets, n)
 	}
@@ -171,7 +182,7 @@ func (d *decoder) decodeValue(n *yaml.Node, dst reflect.Value, path string) {
 }
 
 func hasVariable(n *yaml.Node) bool {
-	return strings.Contains(n.Value, "${") || n.Kind == yaml.SequenceNode && slices.ContainsFunc(n.Content, hasVariable)
+	return strings.Contains(n.Value, "${") || (n.Kind == yaml.SequenceNode && slices.ContainsFunc(n.Content, hasVariable))
 }
 
 // decodeField decodes one value of the section or map at a path.
@@ -185,7 +196,7 @@ func (d *decoder) decodeField(n *yaml.Node, f Field, path string) {
 // decodeSwitch handles off and true in the place of a section, or of a list of sections, and reports whether it did.
 // A section that is off keeps its default value, and [Document.IsOff] tells the two apart. true is the same as {}.
 func (d *decoder) decodeSwitch(n *yaml.Node, dst reflect.Value, path string) bool {
-	if !hasKeys(dst.Type()) || dst.Kind() == reflect.Map && !d.key.Is("off") {
+	if !hasKeys(dst.Type()) || (dst.Kind() == reflect.Map && !d.key.Is("off")) {
 		return false
 	}
 	hasShorthand := dst.Type().Implements(reflect.TypeFor[shorthand]())
@@ -194,7 +205,7 @@ func (d *decoder) decodeSwitch(n *yaml.Node, dst reflect.Value, path string) boo
 	switch required := d.key.Tag.Get("required"); {
 	case !hasShorthand && d.markIfUnknown(n, path):
 		d.Guessed = append(d.Guessed, path)
-	case !isSwitch || isOn && required == "" && hasShorthand:
+	case !isSwitch || (isOn && required == "" && hasShorthand):
 		return false
 	case isOn && required == "":
 		d.decodeValue(&yaml.Node{Kind: yaml.MappingNode, Line: n.Line, Column: n.Column}, dst, path)
@@ -269,7 +280,8 @@ func (d *decoder) failUnknownKey(key *yaml.Node, path string, allowed []string) 
 
 // decodeList also accepts a single value, as a list of one.
 func (d *decoder) decodeList(n *yaml.Node, dst reflect.Value, path string) {
-	items, typ := n.Content, dst.Type().Elem()
+	items := n.Content
+	typ := dst.Type().Elem()
 	if n.Kind != yaml.SequenceNode {
 		items = []*yaml.Node{n}
 	}
@@ -496,7 +508,7 @@ func IsExtension(key string) bool { return strings.HasPrefix(key, "x-") }
 
 // isSecret reports whether values of a type are secrets, or lists of them.
 func isSecret(t reflect.Type) bool {
-	return t == reflect.TypeFor[secret.String]() || t.Kind() == reflect.Slice && isSecret(t.Elem())
+	return t == reflect.TypeFor[secret.String]() || (t.Kind() == reflect.Slice && isSecret(t.Elem()))
 }
 
 func expectedType(k reflect.Kind) string {

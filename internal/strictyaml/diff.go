@@ -46,7 +46,7 @@ type differ struct {
 func (d *differ) compare(path string, key Key, before, after Field) {
 	a, oldWord := d.before.valueOrOff(before)
 	b, newWord := d.after.valueOrOff(after)
-	if v := cmp.Or(a, b); !v.IsValid() || oldWord != newWord && v.Kind() != reflect.Struct && v.Len() == 0 {
+	if v := cmp.Or(a, b); !v.IsValid() || (oldWord != newWord && v.Kind() != reflect.Struct && v.Len() == 0) {
 		if oldWord != newWord {
 			d.changes = append(d.changes, Change{path, oldWord, newWord, key})
 		}
@@ -61,12 +61,15 @@ func (d *differ) compare(path string, key Key, before, after Field) {
 		}
 		return
 	}
-	isAdded, isRemoved, first := !a.IsValid(), !b.IsValid(), len(d.changes)
+	isAdded := !a.IsValid()
+	isRemoved := !b.IsValid()
+	first := len(d.changes)
 	if isAdded || isRemoved {
 		d.changes = append(d.changes, Change{path, "{}", "{}", key})
 		defaults := newValue(typ).Elem()
 		a, b = cmp.Or(a, defaults), cmp.Or(b, defaults)
-		if key.path = "?"; isAdded { // the defaults are in no file, so nothing in them is off
+		key.path = "?"
+		if isAdded { // the defaults are in no file, so nothing in them is off
 			before.Key = key
 		} else {
 			after.Key = key
@@ -76,7 +79,9 @@ func (d *differ) compare(path string, key Key, before, after Field) {
 		return path == "" || d.before.offKeys[k.Name] || d.after.offKeys[k.Name] ||
 			!reflect.DeepEqual(a.FieldByIndex(k.at).Interface(), b.FieldByIndex(k.at).Interface())
 	}
-	isShared, old, current := map[string]bool{}, map[string]Field{}, map[string]Field{}
+	isShared := map[string]bool{}
+	old := map[string]Field{}
+	current := map[string]Field{}
 	d.before.findSharedNames(a, isShared)
 	d.after.findSharedNames(b, isShared)
 	d.before.eachChild(path, Field{before.Key, a}, isShared, mayDiffer, func(at string, f Field) { old[at] = f })
@@ -88,9 +93,11 @@ func (d *differ) compare(path string, key Key, before, after Field) {
 	}
 	for i := first; i < len(d.changes); i++ { // the defaults only stood in for the missing section
 		if isAdded {
-			d.changes[i].Old, oldWord = oldWord, ""
+			d.changes[i].Old = oldWord
+			oldWord = ""
 		} else if isRemoved {
-			d.changes[i].New, newWord = newWord, ""
+			d.changes[i].New = newWord
+			newWord = ""
 		}
 	}
 }
@@ -108,7 +115,7 @@ func hasKeys(t reflect.Type) bool {
 	if t.Kind() == reflect.Slice || t.Kind() == reflect.Pointer {
 		return hasKeys(t.Elem())
 	}
-	return t.Kind() == reflect.Map || t.Kind() == reflect.Struct && t != reflect.TypeFor[Deferred]()
+	return t.Kind() == reflect.Map || (t.Kind() == reflect.Struct && t != reflect.TypeFor[Deferred]())
 }
 
 // eachChild calls do with the values in a section or list, and their paths. want selects the fields of a struct.
@@ -169,7 +176,8 @@ func (d *Document) format(key Key, v reflect.Value) (exact, shown string) {
 		text, _ := yaml.Marshal(value)
 		return string(text), secret.Mask
 	case reflect.Slice:
-		exacts, texts := make([]string, v.Len()), make([]string, v.Len())
+		exacts := make([]string, v.Len())
+		texts := make([]string, v.Len())
 		for i := range v.Len() {
 			exacts[i], texts[i] = d.format(key, v.Index(i))
 		}

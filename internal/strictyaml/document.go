@@ -54,8 +54,12 @@ type Null struct {
 
 func newDocument(text []byte) *Document {
 	return &Document{
-		Positions: map[string]Position{}, Replaced: map[string][]*yaml.Node{}, written: map[string]string{},
-		lines: strings.Split(string(text), "\n"), origins: map[string]string{}, offKeys: map[string]bool{},
+		Positions: map[string]Position{},
+		Replaced:  map[string][]*yaml.Node{},
+		written:   map[string]string{},
+		lines:     strings.Split(string(text), "\n"),
+		origins:   map[string]string{},
+		offKeys:   map[string]bool{},
 	}
 }
 
@@ -129,7 +133,8 @@ func (d *Document) Include(root *yaml.Node, dst any, path, origin string, option
 }
 
 func moveTo(n *yaml.Node, p Position) {
-	n.Line, n.Column = p.Line, p.Column
+	n.Line = p.Line
+	n.Column = p.Column
 	for _, child := range n.Content {
 		moveTo(child, p)
 	}
@@ -211,7 +216,8 @@ func (d *Document) redactLong(n *yaml.Node, first []rune, start int) {
 // Join returns the errors of the decoder and the errors that later checks have found, with their positions. Each value
 // is reported once: what could not be decoded has the wrong value in later checks.
 func (d *Document) Join(notDecoded, found error) error {
-	failed, errs := map[string]bool{}, []error{notDecoded}
+	failed := map[string]bool{}
+	errs := []error{notDecoded}
 	for _, e := range check.Fields(notDecoded) {
 		failed[e.Path] = true
 	}
@@ -235,7 +241,8 @@ func (d *Document) Locate(err error) error {
 	for _, e := range check.Fields(err) {
 		if e.Line == 0 {
 			at := d.Position(e.Path)
-			e.Line, e.Column = at.Line, at.Column
+			e.Line = at.Line
+			e.Column = at.Column
 			if at.Variable != "" {
 				e.Text += " (from the environment variable " + at.Variable + ")"
 			}
@@ -260,7 +267,8 @@ var (
 // syntaxProblem returns the problem for an error of the YAML library, which has no columns. The line is quoted up to
 // its colon, because the value may be a secret.
 func syntaxProblem(text []byte, err error) error {
-	line, message := 1, err.Error()
+	line := 1
+	message := err.Error()
 	if m := syntaxLine.FindStringSubmatch(message); m != nil {
 		message = m[2]
 		if n, err := strconv.Atoi(m[1]); err == nil {

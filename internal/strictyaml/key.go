@@ -134,7 +134,8 @@ func (f Field) index(i int) Field {
 
 // ValuesIn returns the values in keys with a property, by their paths. It omits zero fields, but not secrets.
 func ValuesIn(section any, property string) map[string]string {
-	values, d := map[string]string{}, new(Document)
+	values := map[string]string{}
+	d := new(Document)
 	var visit func(path string, f Field)
 	visit = func(path string, f Field) {
 		if v := reflect.Indirect(f.Value); v.IsValid() && hasKeys(v.Type()) {

@@ -29,7 +29,7 @@ func (d *Document) ignored(section Field) error {
 			name, want, hasValue := strings.Cut(need, ": ")
 			other := section.field(value, name)
 			// One file can serve several environments, so a variable can switch a key off without an error.
-			return d.Position(other.path).HasVariable || isOn(other.Value) && (!hasValue || other.Value.String() == want)
+			return d.Position(other.path).HasVariable || (isOn(other.Value) && (!hasValue || other.Value.String() == want))
 		}
 		isInUse := func(k *Key) bool { return isOn(value.FieldByIndex(k.at)) || k.Is("on") }
 		section.eachField(value, isInUse, func(f Field) {

@@ -15,7 +15,8 @@ func suggest(typed string, candidates []string) string {
 	if len(typed) > maxSuggestLength {
 		return ""
 	}
-	best, bestDistance := "", 1+max(1, len(typed)/3)
+	best := ""
+	bestDistance := 1 + max(1, len(typed)/3)
 	for _, c := range candidates {
 		distance := editDistance(typed, c)
 		if strings.HasPrefix(c, typed+"_") {
@@ -23,7 +24,8 @@ func suggest(typed string, candidates []string) string {
 		}
 		switch {
 		case distance < bestDistance:
-			best, bestDistance = c, distance
+			best = c
+			bestDistance = distance
 		case distance == bestDistance && best != "":
 			best += " or " + c
 		}

@@ -35,7 +35,8 @@ func (l *Lockout) sync(c *caller, failures int) bool {
 		l.addUnsentLocked(c, failures)
 		return false
 	}
-	b, version := c.bucket, c.version
+	b := c.bucket
+	version := c.version
 	c.readAt = l.now()
 	failures += min(l.unsent[c], int((c.debt(c.readAt)+b.interval()-1)/b.interval())) // the others have expired
 	delete(l.unsent, c)
@@ -54,7 +55,8 @@ func (l *Lockout) sync(c *caller, failures int) bool {
 }
 
 func (l *Lockout) addUnsentLocked(c *caller, failures int) {
-	if l.unsent[c] += failures; l.unsent[c] <= 0 || l.redis == nil {
+	l.unsent[c] += failures
+	if l.unsent[c] <= 0 || l.redis == nil {
 		delete(l.unsent, c)
 	}
 }
@@ -67,7 +69,9 @@ func (l *Lockout) countFailure(c *caller) {
 	// Each of the other nodes may be counting a failure too. This estimate is never sent to Redis.
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	b, members, now := c.bucket, l.view().Members, l.now()
+	b := c.bucket
+	members := l.view().Members
+	now := l.now()
 	debt := c.debt(now)
 	if debt < b.maxDebt() {
 		debt += time.Duration(members) * b.interval()
@@ -103,7 +107,8 @@ func (l *Lockout) refresh(callers iter.Seq[*caller]) bool {
 				replies.Add(1)
 			}
 		})
-		if n++; n == maxRefreshes {
+		n++
+		if n == maxRefreshes {
 			break
 		}
 	}

@@ -53,7 +53,8 @@ type Permit struct {
 // Acquire waits for Redis no longer than the configured timeout for each of at most two calls. Then this node decides
 // locally. The deadline of ctx bounds the time in the queue.
 func (s *Set) Acquire(ctx context.Context, b limiter.Bucket) (*Permit, limiter.Decision) {
-	start, limit := time.Now(), b.Limit
+	start := time.Now()
+	limit := b.Limit
 	var maxWait time.Duration
 	if hasQueue(limit) {
 		maxWait = limit.Wait
@@ -75,26 +76,35 @@ func (s *Set) Acquire(ctx context.Context, b limiter.Bucket) (*Permit, limiter.D
 		d.Shadow = limit
 		return nil, d
 	case first == released:
-		d.Allowed, d.Limit, d.RetryAfter = false, limit, limiter.DefaultRetry
+		d.Allowed = false
+		d.Limit = limit
+		d.RetryAfter = limiter.DefaultRetry
 		return nil, d
 	case first == queued:
 		d.Waiter = p
 	}
 	if !limit.Shadow && limit.Scope != limiter.ScopeGlobal { // clients must not learn how much others use
-		d.Limit, d.Remaining = limit, p.Remaining
+		d.Limit = limit
+		d.Remaining = p.Remaining
 	}
 	return p, d
 }
 
 // try makes one attempt, and returns the state in which it has left the permit.
 func (s *Set) try(ctx context.Context, b limiter.Bucket, maxWait time.Duration, isLast bool) (*Permit, state) {
-	key, v, now := s.keyOf(b), s.limiter.Cluster(), time.Now()
+	key := s.keyOf(b)
+	v := s.limiter.Cluster()
+	now := time.Now()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	sem := s.enterLocked(key, b.Limit)
 	s.lastName++
 	p := &Permit{
-		Limit: b.Limit, set: s, semaphore: sem, name: s.node + ":" + strconv.FormatUint(s.lastName, 36), giveUpAt: now.Add(maxWait),
+		Limit:     b.Limit,
+		set:       s,
+		semaphore: sem,
+		name:      s.node + ":" + strconv.FormatUint(s.lastName, 36),
+		giveUpAt:  now.Add(maxWait),
 	}
 	s.pending[p.name] = p
 	room := sem.queueRoom(maxWait)
@@ -140,7 +150,8 @@ func (s *Set) decideLocallyLocked(p *Permit, queueRoom int, v limiter.ClusterVie
 	if v.Local {
 		s.grantLocallyLocked(sem, v) // the share may have grown
 	}
-	v.Local, p.source = true, limiter.SourceLocal
+	v.Local = true
+	p.source = limiter.SourceLocal
 	switch {
 	case sem.limit.OnRedisDown == limiter.DownClosed:
 		p.source = limiter.SourceClosed
@@ -189,7 +200,9 @@ func (p *Permit) Leave() { p.Release() }
 
 // Release returns the permit, or takes its request out of the queue. Only the first call counts.
 func (p *Permit) Release() {
-	s, sem, v := p.set, p.semaphore, p.set.limiter.Cluster()
+	s := p.set
+	sem := p.semaphore
+	v := p.set.limiter.Cluster()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch took := max(time.Since(p.since), 1); {

@@ -103,7 +103,8 @@ func (s *Set) exchange(ctx context.Context, calls []*call) {
 			err = fmt.Errorf("the script returned %d values, want %d", len(values), want)
 		}
 		s.limiter.CountCall(err)
-		if c.err = err; err == nil {
+		c.err = err
+		if err == nil {
 			s.health.Replied()
 			c.lost, c.inUse, c.waiting, c.answers = int(values[0]), int(values[1]), int(values[2]), values[3:]
 		}
@@ -134,7 +135,8 @@ func (s *Set) sendAcquires(calls []*call) {
 func (s *Set) applyAcquire(c *call) (wasWaiting bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	p, sem := c.acquired[0], c.semaphore
+	p := c.acquired[0]
+	sem := c.semaphore
 	wasWaiting = p.state == asking
 	s.noteReplyLocked(c)
 	switch {
@@ -152,7 +154,8 @@ func (s *Set) applyAcquire(c *call) (wasWaiting bool) {
 		p.source = limiter.SourceRedis
 		p.enqueue()
 	default:
-		p.source, p.inRedis = limiter.SourceRedis, false
+		p.source = limiter.SourceRedis
+		p.inRedis = false
 		s.releaseLocked(p)
 		if c.remembersRejection {
 			sem.fullUntil = time.Now().Add(denyCacheTime)
@@ -165,7 +168,8 @@ func (s *Set) noteReplyLocked(c *call) {
 	if c.err != nil {
 		return
 	}
-	c.semaphore.waiting, c.semaphore.failedSyncs = c.waiting, 0
+	c.semaphore.waiting = c.waiting
+	c.semaphore.failedSyncs = 0
 	if c.lost > 0 {
 		s.renewLocked(c.semaphore)
 	}
@@ -235,7 +239,8 @@ func (s *Set) renewAll(selects func(*semaphore) bool) {
 // run sends releases and renewals until the Set is closed.
 func (s *Set) run() {
 	s.redis.Load(s.ctx, s.script, 1)
-	short, long := time.NewTicker(queueRenewal), time.NewTicker(permitRenewal)
+	short := time.NewTicker(queueRenewal)
+	long := time.NewTicker(permitRenewal)
 	defer short.Stop()
 	defer long.Stop()
 	for {
@@ -302,7 +307,8 @@ func (s *Set) takeChanges(semaphores []*semaphore, mayGrant bool) (calls []*call
 }
 
 func (s *Set) applySync(c *call) {
-	sem, v := c.semaphore, s.limiter.Cluster()
+	sem := c.semaphore
+	v := s.limiter.Cluster()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.noteReplyLocked(c)
@@ -312,7 +318,8 @@ func (s *Set) applySync(c *call) {
 				s.sendReleaseLocked(p)
 			}
 		}
-		if sem.failedSyncs++; sem.failedSyncs >= failuresToGrant {
+		sem.failedSyncs++
+		if sem.failedSyncs >= failuresToGrant {
 			s.grantLocallyLocked(sem, v)
 		}
 		if sem.requests > 0 {

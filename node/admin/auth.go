@@ -48,7 +48,8 @@ func newAuthenticator(opts Options) *authenticator {
 
 // accounts returns the accounts of the running configuration.
 func (a *authenticator) accounts() *accounts {
-	access, compiled := a.access(), a.compiled.Load()
+	access := a.access()
+	compiled := a.compiled.Load()
 	if compiled == nil || compiled.AdminAccess != access {
 		compiled = compileAccounts(access)
 		a.compiled.Store(compiled)

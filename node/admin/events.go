@@ -72,7 +72,8 @@ func (b *broadcaster) subscribe(name string) bool {
 func (b *broadcaster) unsubscribe(name string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.subscribers[name]--; b.subscribers[name] == 0 {
+	b.subscribers[name]--
+	if b.subscribers[name] == 0 {
 		delete(b.subscribers, name)
 	}
 }

@@ -82,8 +82,12 @@ func (s *Server) addKey(c fiber.Ctx) error {
 		return rejectKey(request.Name, err)
 	}
 	info := apikeys.Info{
-		Name: request.Name, Scope: request.Scope, Claims: request.Claims, ExpiresAt: request.ExpiresAt.UTC(),
-		CreatedAt: s.opts.Now().UTC().Truncate(time.Second), CreatedBy: userOf(c).Name,
+		Name:      request.Name,
+		Scope:     request.Scope,
+		Claims:    request.Claims,
+		ExpiresAt: request.ExpiresAt.UTC(),
+		CreatedAt: s.opts.Now().UTC().Truncate(time.Second),
+		CreatedBy: userOf(c).Name,
 	}
 	isDurable := false
 	added, err := s.opts.Keys.Add(info)
@@ -206,7 +210,12 @@ func (s *Server) rotateKey(c fiber.Ctx) error {
 	if err != nil {
 		return rejectKey(name, err)
 	}
-	event := audit.Event{Action: "rotate_key", Subject: name, Old: "valid until " + oldUntil.Format(time.RFC3339), New: "a new secret"}
+	event := audit.Event{
+		Action:  "rotate_key",
+		Subject: name,
+		Old:     "valid until " + oldUntil.Format(time.RFC3339),
+		New:     "a new secret",
+	}
 	receipt := s.warnIfConfigured(name, s.record(c, event, changes...))
 
 	return sendJSON(c, statusOf(receipt, fiber.StatusOK), newKeyResponse{NewKey{added.Key, added.Info}, receipt})

@@ -22,7 +22,11 @@ func (s *Server) explainRoute(c fiber.Ctx) error {
 		return err
 	}
 	result, err := explain.Running(s.opts.Pipeline).Explain(explain.Request{
-		Method: in.Method, URL: in.URL, Headers: explain.HeaderLines(in.Headers), IP: in.IP, Claims: in.Claims,
+		Method:  in.Method,
+		URL:     in.URL,
+		Headers: explain.HeaderLines(in.Headers),
+		IP:      in.IP,
+		Claims:  in.Claims,
 	})
 	if err != nil {
 		return withStatus(fiber.StatusBadRequest, err)

@@ -69,7 +69,8 @@ func (a *accounts) withSession(cookie string, now time.Time) *tokenAccount {
 		if err != nil || len(content) < 8 {
 			continue // the name can have several tokens
 		}
-		endAt, token := time.Unix(int64(binary.BigEndian.Uint64(content)), 0), string(content[8:])
+		endAt := time.Unix(int64(binary.BigEndian.Uint64(content)), 0)
+		token := string(content[8:])
 		if now.Before(endAt) && a.withToken(token) == account {
 			return account
 		}

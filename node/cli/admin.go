@@ -42,7 +42,7 @@ func (a *app) call(method, path string, body, result any) (json.RawMessage, erro
 		base = "http://" + base
 	}
 	req, err := http.NewRequest(method, base+path, bytes.NewReader(content))
-	if err != nil || req.URL.Host == "" || req.URL.Scheme != "http" && req.URL.Scheme != "https" {
+	if err != nil || req.URL.Host == "" || (req.URL.Scheme != "http" && req.URL.Scheme != "https") {
 		return nil, usageError("--admin: must be HOST:PORT or an http or https URL, got %q", a.admin)
 	}
 
@@ -66,7 +66,7 @@ func (a *app) call(method, path string, body, result any) (json.RawMessage, erro
 	defer resp.Body.Close()
 	text, err := io.ReadAll(io.LimitReader(resp.Body, maxResponse))
 	// A proxy can respond instead of the node: with an error in JSON, or with a login page and the status 200.
-	if err == nil && (resp.StatusCode/100 != 2 || result != nil && resp.Header.Get("Content-Type") != "application/json") {
+	if err == nil && (resp.StatusCode/100 != 2 || (result != nil && resp.Header.Get("Content-Type") != "application/json")) {
 		return nil, a.explainRefusal(resp, text, token)
 	}
 	if err == nil && result != nil {
@@ -91,7 +91,10 @@ func (a *app) explainRefusal(resp *http.Response, body []byte, token string) err
 		return fmt.Errorf("%s does not accept the token in ADMIN_TOKEN", a.admin)
 	}
 	flagsOfFields := map[string]string{
-		"expires_at": "--expires", "for_s": "--for (in seconds)", "overlap_s": "--overlap (in seconds)", "return": "--tokens",
+		"expires_at": "--expires",
+		"for_s":      "--for (in seconds)",
+		"overlap_s":  "--overlap (in seconds)",
+		"return":     "--tokens",
 	}
 	var errs []error
 	for _, e := range problem.Errors {

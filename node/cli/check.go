@@ -33,7 +33,12 @@ func (a *app) checkCommand() *cobra.Command {
 		if err != nil {
 			return a.printInvalid(err)
 		}
-		result := checkResult{Valid: true, Errors: []checkError{}, Warnings: append([]string{}, cfg.Warnings()...), Notes: append([]string{}, cfg.Notes()...)}
+		result := checkResult{
+			Valid:    true,
+			Errors:   []checkError{},
+			Warnings: append([]string{}, cfg.Warnings()...),
+			Notes:    append([]string{}, cfg.Notes()...),
+		}
 		lines := []string{fmt.Sprintf("%s is valid: %s", a.config, pluralize(len(cfg.Routes), "route"))}
 		for _, warning := range result.Warnings {
 			lines = append(lines, "warning: "+warning)

@@ -57,7 +57,8 @@ func (a *app) updateKeyCommand() *cobra.Command {
 	cmd = a.command("update NAME", "Change the scopes, claims or expiry of a key", apiFlags, func(args []string) error {
 		claimsPatch := map[string]any{} // in a merge patch, null removes a value
 		for name, value := range claims {
-			if claimsPatch[name] = value; value == "" {
+			claimsPatch[name] = value
+			if value == "" {
 				claimsPatch[name] = nil
 			}
 		}
@@ -84,7 +85,9 @@ func (a *app) listKeys([]string) error {
 		if _, err := a.call(http.MethodGet, "/keys?after="+url.QueryEscape(after), nil, &page); err != nil {
 			return err
 		}
-		keys, after, isLast = append(keys, page.Keys...), page.Next, page.Next == ""
+		keys = append(keys, page.Keys...)
+		after = page.Next
+		isLast = page.Next == ""
 	}
 	lines := []string{"NAME\tSOURCE\tLAST USED\tEXPIRES\tCLAIMS\tSCOPE"}
 	for _, k := range keys {
@@ -98,7 +101,8 @@ func (a *app) generateKey(args []string) error {
 	if err := auth.ValidateAPIKeys([]auth.APIKey{entry}); err != nil {
 		return exitError{exitUsage, err}
 	}
-	name, hash := entry.Name, string(entry.Hash)
+	name := entry.Name
+	hash := string(entry.Hash)
 	return a.print(map[string]string{"key": key, "name": name, "hash": hash},
 		"key, shown only once:", key, "line for api_keys or api_keys_file:", fmt.Sprintf("- {name: %q, hash: %q}", name, hash))
 }

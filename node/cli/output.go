@@ -103,7 +103,7 @@ func sanitize(line string) string {
 		switch {
 		case r == '\t':
 			return ' '
-		case r < ' ' || 0x7f <= r && r < 0xa0:
+		case r < ' ' || (0x7f <= r && r < 0xa0):
 			return '�'
 		}
 		return r

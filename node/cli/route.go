@@ -19,7 +19,8 @@ func (a *app) routeCommand() *cobra.Command {
 	const short = "Explain what the gateway would do with a request"
 	var cmd *cobra.Command
 	cmd = a.command("route METHOD URL", short, configFlag|apiFlags, func(args []string) error {
-		request.Method, request.URL = args[0], args[1]
+		request.Method = args[0]
+		request.URL = args[1]
 		if cmd.Flags().Changed("admin") {
 			return a.explainOnNode(request)
 		}
@@ -39,7 +40,8 @@ func (a *app) routeCommand() *cobra.Command {
 	cmd.Flags().Var(claimsFlag(request.Claims), "claim", "a claim of a valid token; can be repeated")
 	cmd.Flags().BoolVar(&noEnv, "no-env", false, "ignore all environment variables")
 	flag := cmd.Flags().Lookup("admin")
-	flag.Usage, flag.DefValue = "ask the node at `HOST:PORT` instead of a file", ""
+	flag.Usage = "ask the node at `HOST:PORT` instead of a file"
+	flag.DefValue = ""
 	cmd.MarkFlagsMutuallyExclusive("admin", "config")
 	cmd.MarkFlagsMutuallyExclusive("admin", "no-env")
 	return cmd

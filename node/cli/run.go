@@ -92,7 +92,8 @@ func (a *app) serve(options node.Options) error {
 	// Unless GOMEMLIMIT is set, the garbage collector keeps to 90 % of the memory limit of the cgroup. Without a
 	// cgroup, there is no limit.
 	limit, err := memlimit.Set()
-	if options.MemoryLimitErr = err; limit < math.MaxInt {
+	options.MemoryLimitErr = err
+	if limit < math.MaxInt {
 		options.MemoryLimit = int(limit)
 	}
 	options.Version, options.Commit, options.Middleware = a.program.Version, a.program.commit(), a.program.Middleware
@@ -135,7 +136,8 @@ func checkHealth(path string) error {
 	if ip := net.ParseIP(host); ip != nil && ip.IsUnspecified() {
 		host = "127.0.0.1"
 	}
-	client, scheme := http.Client{Timeout: 3 * time.Second}, "http://"
+	client := http.Client{Timeout: 3 * time.Second}
+	scheme := "http://"
 	if server.TLS.IsEnabled() {
 		scheme = "https://"
 		// The request stays on this machine, and no certificate is for its address.

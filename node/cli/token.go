@@ -44,7 +44,8 @@ func (a *app) tokenCommand() *cobra.Command {
 		if token.TTL <= 0 {
 			return usageError("--ttl: must be positive, got %s", token.TTL)
 		}
-		if token.User = args[0]; len(scopes) > 0 {
+		token.User = args[0]
+		if len(scopes) > 0 {
 			token.Claims["scope"] = strings.Join(scopes, " ")
 		}
 		signed, err := token.Sign(a.config, nil)
@@ -64,7 +65,8 @@ func (a *app) adminsCommand() *cobra.Command {
 	var role string
 	generate := a.command("generate NAME", "Print a new admin token and its line for admin.tokens", jsonFlag, func(args []string) error {
 		token, entry := auth.NewAPIKey(args[0])
-		name, hash := entry.Name, string(entry.Hash)
+		name := entry.Name
+		hash := string(entry.Hash)
 		if err := (config.Account{Name: name, Hash: entry.Hash, Role: config.Role(role)}).Validate(); err != nil {
 			return exitError{exitUsage, err}
 		}

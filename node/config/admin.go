@@ -29,7 +29,7 @@ type Admin struct {
 func (a Admin) Validate() error {
 	errs := []error{ipOrHostName("host", a.Host), check.Between("port", a.Port, 0, 65535), a.AdminAccess.Validate()}
 	addr, err := netip.ParseAddr(a.Host)
-	loopback := a.Host == "localhost" || err == nil && addr.IsLoopback()
+	loopback := a.Host == "localhost" || (err == nil && addr.IsLoopback())
 	if !a.NeedsLogin() && !loopback {
 		errs = append(errs, check.Errorf("token", "must be set when host is not loopback, got none with host %q, and no tokens", a.Host))
 	}
@@ -103,7 +103,8 @@ func (a *AdminAccess) Validate() error {
 	if a.Token != "" && len(a.Token) < 16 {
 		errs = append(errs, check.Errorf("token", "must have at least 16 characters, got %d", len(a.Token)))
 	}
-	hashes, users := map[[sha256.Size]byte]bool{sha256.Sum256([]byte(a.Token)): true}, map[string]bool{}
+	hashes := map[[sha256.Size]byte]bool{sha256.Sum256([]byte(a.Token)): true}
+	users := map[string]bool{}
 	for i, account := range a.Tokens {
 		path := fmt.Sprintf("tokens[%d]", i)
 		errs = append(errs, check.Section(path, account.Validate()))

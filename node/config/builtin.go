@@ -38,7 +38,7 @@ func (b Builtin) paths(port string) []string {
 // is so if the route is for exactly this path. A route with hosts also does it, except for /ready: load balancers ask
 // for that with any host.
 func (r *Route) ReplacesBuiltin(path string) bool {
-	return r.namesPath(path) || len(r.Hosts) > 0 && path != "/ready"
+	return r.namesPath(path) || (len(r.Hosts) > 0 && path != "/ready")
 }
 
 func (r *Route) namesPath(path string) bool {

@@ -152,13 +152,21 @@ func Default() Config {
 	cors.SetDefaults()
 	return Config{
 		Server: Server{
-			Host: "0.0.0.0", Port: 8080, HTTPRedirect: true,
-			ReadTimeoutMS: 5000, WriteTimeoutMS: 5000, IdleTimeoutMS: 75_000,
-			DrainDelayMS: 2000, DrainTimeoutMS: 130_000,
-			MaxHeaderBytes: 16 << 10, MaxConnectionsPerClient: 1024, MaxInFlight: 10_000,
-			MaxBufferedBytes: 256 << 20, MaxCacheBytes: 256 << 20,
-			IPv6Prefix: clientip.DefaultIPv6Prefix,
-			Builtin:    Builtin{Health: "data", Ready: "data", Metrics: "data", Docs: "data", OpenAPI: "data"},
+			Host:                    "0.0.0.0",
+			Port:                    8080,
+			HTTPRedirect:            true,
+			ReadTimeoutMS:           5000,
+			WriteTimeoutMS:          5000,
+			IdleTimeoutMS:           75_000,
+			DrainDelayMS:            2000,
+			DrainTimeoutMS:          130_000,
+			MaxHeaderBytes:          16 << 10,
+			MaxConnectionsPerClient: 1024,
+			MaxInFlight:             10_000,
+			MaxBufferedBytes:        256 << 20,
+			MaxCacheBytes:           256 << 20,
+			IPv6Prefix:              clientip.DefaultIPv6Prefix,
+			Builtin:                 Builtin{Health: "data", Ready: "data", Metrics: "data", Docs: "data", OpenAPI: "data"},
 		},
 		Admin:   Admin{Host: "127.0.0.1", Port: 9901},
 		Redis:   redisclient.DefaultConfig(),
@@ -249,8 +257,10 @@ func parseConfig(contents file.Contents, options strictyaml.Options, prepare fun
 
 func decoderOptions(lookup strictyaml.Lookup) strictyaml.Options {
 	return strictyaml.Options{
-		Lookup: lookup,
-		Advice: foreignKeys(), CheckText: rejectForeignSyntax, Quote: quoteVariable,
+		Lookup:    lookup,
+		Advice:    foreignKeys(),
+		CheckText: rejectForeignSyntax,
+		Quote:     quoteVariable,
 	}
 }
 

@@ -40,11 +40,13 @@ func (c *Config) validateDefaults() error {
 
 // inherit completes the routes with the defaults, and then the variants with the rules of their base routes.
 func (c *Config) inherit(source *strictyaml.Document) error {
-	c.source, c.byScope = source, map[string][]int{}
+	c.source = source
+	c.byScope = map[string][]int{}
 	c.allowKeyHeaders()
 	keys := new(Route).keys()
 	for i := range c.Routes {
-		r, path := &c.Routes[i], fmt.Sprintf("routes[%d]", i)
+		r := &c.Routes[i]
+		path := fmt.Sprintf("routes[%d]", i)
 		if source.IsOff(path + ".cors") {
 			r.CORS = &CORS{} // nil would be the top-level section
 		}
@@ -96,7 +98,8 @@ func (c *Config) allowKeyHeaders() {
 
 // inheritDefaults gives a route the defaults that fit it. It works on keys, so a new key of a route needs no code here.
 func (c *Config) inheritDefaults(r *Route, path string, keys []strictyaml.Field) {
-	own, defaults := strictyaml.FieldsOf(reflect.ValueOf(r)), strictyaml.FieldsOf(reflect.ValueOf(c.Defaults))
+	own := strictyaml.FieldsOf(reflect.ValueOf(r))
+	defaults := strictyaml.FieldsOf(reflect.ValueOf(c.Defaults))
 	isSet := func(key string) bool { return c.source.IsSet(path + "." + key) }
 	var skipped []string
 	exclude := func(a, b string) {
@@ -107,7 +110,7 @@ func (c *Config) inheritDefaults(r *Route, path string, keys []strictyaml.Field)
 		}
 	}
 	for _, key := range keys {
-		if key.Is("identity") || key.Is("global") || key.Is("base") && r.IsVariant() {
+		if key.Is("identity") || key.Is("global") || (key.Is("base") && r.IsVariant()) {
 			skipped = append(skipped, key.Name)
 		}
 		for other := range strings.FieldsSeq(key.Tag.Get("excludes")) {
@@ -117,7 +120,7 @@ func (c *Config) inheritDefaults(r *Route, path string, keys []strictyaml.Field)
 	if strings.HasPrefix(cmp.Or(r.Rewrite, c.Defaults.Rewrite), "/") { // it does not only change the query
 		exclude("rewrite", "strip_prefix")
 	}
-	if isSet("auth_required") && !r.AuthRequired || r.AuthOptional {
+	if (isSet("auth_required") && !r.AuthRequired) || r.AuthOptional {
 		skipped = append(skipped, "require")
 		if !r.AuthOptional && !c.Defaults.AuthOptional {
 			skipped = append(skipped, "issuers")
@@ -152,7 +155,8 @@ func mergeEntries[V any](source *strictyaml.Document, own, defaults map[string]V
 // mergeSection copies the values that the file sets at origin, but not at path.
 func (c *Config) mergeSection(own, defaults fields, path, origin string) {
 	for key, value := range defaults {
-		path, origin := path+"."+key, origin+"."+key
+		path := path + "." + key
+		origin := origin + "." + key
 		section := strictyaml.FieldsOf(own[key])
 		hasKey := func(key string) bool { return c.source.IsSet(path + "." + key) }
 		switch {

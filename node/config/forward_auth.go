@@ -76,7 +76,7 @@ func (c *ForwardAuth) IdentityHeaders() []string {
 
 func checkServiceURL(text string) error {
 	u, err := url.Parse(text)
-	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" || u.User != nil || u.Fragment != "" {
+	if err != nil || (u.Scheme != "http" && u.Scheme != "https") || u.Hostname() == "" || u.User != nil || u.Fragment != "" {
 		return check.Errorf("url", "must be an http or https URL without user and fragment, got %q", secret.InURL(text))
 	}
 	if path := u.EscapedPath(); path != "" && !router.IsPlainPath(path) {

@@ -69,7 +69,8 @@ func (limits RateLimits) validate(path string) error {
 	}
 	seen := map[string]bool{}
 	for i := range limits {
-		l, itemPath := &limits[i], check.Element(path, i, len(limits))
+		l := &limits[i]
+		itemPath := check.Element(path, i, len(limits))
 		errs = append(errs, check.Section(itemPath, l.Validate()))
 		if seen[l.idSuffix()] {
 			errs = append(errs, check.Errorf(itemPath+".key_by", "must differ from the other limits here, or its per or name must, got %q again",

@@ -28,13 +28,15 @@ func (c *Config) CheckMiddleware(known KnownMiddleware) error {
 // DecodeMiddlewareSettings returns the settings of each middleware of each route, as [KnownMiddleware.NewSettings] has
 // created them.
 func (c *Config) DecodeMiddlewareSettings(known KnownMiddleware) ([][]any, error) {
-	all, names := make([][]any, len(c.Routes)), known.Names()
+	all := make([][]any, len(c.Routes))
+	names := known.Names()
 	var errs []error
 	fail := func(path, format string, args ...any) {
 		errs = append(errs, check.Errorf(path, format, args...))
 	}
 	for i := range c.Routes {
-		r, section := &c.Routes[i], fmt.Sprintf("routes[%d].middleware_settings", i)
+		r := &c.Routes[i]
+		section := fmt.Sprintf("routes[%d].middleware_settings", i)
 		for j, name := range r.Middleware {
 			at := fmt.Sprintf("routes[%d].middleware[%d]", i, j)
 			settings := known.NewSettings(name)

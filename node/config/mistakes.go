@@ -26,9 +26,17 @@ func foreignKeys() map[string]string {
 	const files = "the gateway serves no files, use a file server as upstream; see docs/migrate/nginx.md"
 	const compress = "write compress: true in a route or in defaults"
 	return map[string]string{
-		"root": files, "alias": files, "try_files": files, "file_server": files, "static": files,
-		"gzip": compress, "encode": compress, "compression": compress,
-		"proxy_pass": "write upstream", "reverse_proxy": "write upstream", "paths": "write path, which can be a list",
+		"root":          files,
+		"alias":         files,
+		"try_files":     files,
+		"file_server":   files,
+		"static":        files,
+		"gzip":          compress,
+		"encode":        compress,
+		"compression":   compress,
+		"proxy_pass":    "write upstream",
+		"reverse_proxy": "write upstream",
+		"paths":         "write path, which can be a list",
 	}
 }
 
@@ -96,7 +104,8 @@ func rejectForeignUpstream(text string) error {
 
 // validateStripPrefix rejects a prefix that no request on the route has. One in defaults need not fit every route.
 func (c *Config) validateStripPrefix(i int) error {
-	r, key := &c.Routes[i], fmt.Sprintf("routes[%d].strip_prefix", i)
+	r := &c.Routes[i]
+	key := fmt.Sprintf("routes[%d].strip_prefix", i)
 	if strings.Contains(r.StripPrefix, "/:") || strings.Contains(r.StripPrefix, "*") {
 		return check.Errorf(key, "must be literal text without :id or *, got %q; "+
 			`write rewrite: "/*" to keep only what /* matches`, r.StripPrefix)
@@ -115,7 +124,7 @@ func (c *Config) validateStripPrefix(i int) error {
 
 // rejectIgnoredKeys reports the keys that have no effect because of other keys. The tag "needs" covers most of them.
 func (c *Config) rejectIgnoredKeys() error {
-	hasJWT := c.source.IsSet("jwt") && !c.source.IsOff("jwt") || c.source.Position("jwt").HasVariable
+	hasJWT := (c.source.IsSet("jwt") && !c.source.IsOff("jwt")) || c.source.Position("jwt").HasVariable
 	errs := []error{
 		c.source.Ignored(c), c.requireOrigins("cors", &c.CORS),
 		check.If(c.JWTCookie != "" && !hasJWT, "jwt_cookie", "has no effect without jwt; write that, or delete this key"),
@@ -124,7 +133,8 @@ func (c *Config) rejectIgnoredKeys() error {
 		return strings.HasPrefix(u.URL, "https:") || strings.HasPrefix(u.URL, "h2:") || c.source.AsWritten(u.URL) != u.URL
 	}
 	for i := range c.Routes {
-		r, path := &c.Routes[i], fmt.Sprintf("routes[%d].", i)
+		r := &c.Routes[i]
+		path := fmt.Sprintf("routes[%d].", i)
 		reject := func(key string, isIgnored bool, reason string) {
 			errs = append(errs, check.If(isIgnored && c.source.IsSet(path+key), path+key, "has no effect %s", reason))
 		}
@@ -153,7 +163,8 @@ func isUnnamedQuota(l RateLimit) bool { return l.Quota > 0 && l.Name == "" }
 func (c *Config) mistakeWarnings() (warnings []string) {
 	warn := func(format string, args ...any) { warnings = append(warnings, fmt.Sprintf(format, args...)) }
 	for i := range c.Routes {
-		r, key := &c.Routes[i], fmt.Sprintf("routes[%d]", i)
+		r := &c.Routes[i]
+		key := fmt.Sprintf("routes[%d]", i)
 		if slices.Contains(r.Hosts, "_") {
 			warn("%s.hosts has _, which matches only a host of that name. For all hosts, omit hosts.", key)
 		}
@@ -197,7 +208,8 @@ func (c *Config) lostRules(r *Route, path, section string) (lost []string) {
 		var anchor rewrite.Rules[string]
 		_ = node.Decode(&anchor) // an invalid part is not a rule
 		own := ruleNames(strictyaml.FieldsOf(strictyaml.FieldsOf(reflect.ValueOf(r))[section]), "set", "add", "remove")
-		set, add := slices.Sorted(maps.Keys(anchor.Set)), slices.Sorted(maps.Keys(anchor.Add))
+		set := slices.Sorted(maps.Keys(anchor.Set))
+		add := slices.Sorted(maps.Keys(anchor.Add))
 		for _, name := range slices.Concat(anchor.Remove, set, add) {
 			if len(own) > 0 && !slices.Contains(own, strings.ToLower(name)) {
 				lost = append(lost, name)

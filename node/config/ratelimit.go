@@ -95,8 +95,14 @@ func (k KeyBy) Scope() string {
 // not depend on it.
 func (l *RateLimit) Limit(owner string) limiter.Limit {
 	limit := limiter.Limit{
-		ID: owner, Name: cmp.Or(l.Name, l.defaultName()), Scope: l.KeyBy.Scope(), CostFrom: l.CostFrom,
-		Strict: l.Strict, Shadow: l.Shadow, OnRedisDown: l.OnRedisDown, Wait: time.Duration(l.WaitMS) * time.Millisecond,
+		ID:          owner,
+		Name:        cmp.Or(l.Name, l.defaultName()),
+		Scope:       l.KeyBy.Scope(),
+		CostFrom:    l.CostFrom,
+		Strict:      l.Strict,
+		Shadow:      l.Shadow,
+		OnRedisDown: l.OnRedisDown,
+		Wait:        time.Duration(l.WaitMS) * time.Millisecond,
 	}
 	if suffix := l.idSuffix(); l.Name != "" {
 		limit.ID = suffix
@@ -105,10 +111,13 @@ func (l *RateLimit) Limit(owner string) limiter.Limit {
 	}
 	switch {
 	case l.Quota != 0:
-		limit.Kind, limit.Capacity, limit.Window = limiter.Quota, l.Quota, l.Per
+		limit.Kind = limiter.Quota
+		limit.Capacity = l.Quota
+		limit.Window = l.Per
 		limit.TimeZone, _ = location(l.TimeZone)
 	case l.Concurrency != 0:
-		limit.Kind, limit.Capacity = limiter.Concurrency, l.Concurrency
+		limit.Kind = limiter.Concurrency
+		limit.Capacity = l.Concurrency
 	default:
 		limit.Rate, limit.Period = cmp.Or(l.RPS, l.Rate), l.period()
 		limit.Capacity = cmp.Or(l.Burst, max(limit.Rate, 1))
@@ -129,7 +138,8 @@ func (l *RateLimit) Tokens() int { return max(l.Cost, 1) }
 
 // String describes the limit, as in "60 requests per minute for each user".
 func (l *RateLimit) String() string {
-	limit, what := l.Limit(""), "requests"
+	limit := l.Limit("")
+	what := "requests"
 	if l.CostFrom != "" {
 		what = "tokens"
 	}
@@ -289,7 +299,8 @@ func (l *RateLimit) validateCost() error {
 	case "status":
 		valid = len(l.FailureCodes()) > 0
 	}
-	isRate, countsFailures := l.Quota == 0 && l.Concurrency == 0, l.FailureCodes() != nil
+	isRate := l.Quota == 0 && l.Concurrency == 0
+	countsFailures := l.FailureCodes() != nil
 	return errors.Join(
 		check.If(l.CostFrom == LLMTokens && l.Cost == 0, "cost", "must be set with llm_tokens, such as 2000, because "+
 			"it bounds the estimate for a response without usage, got none"),

@@ -94,7 +94,8 @@ func (e ErrorPages) Load() (problem.Templates, error) {
 		errs = append(errs, check.Errorf("error_pages.html_file", "must be a file named *.html, got %q", e.HTMLFile))
 	default:
 		page, err := os.ReadFile(e.HTMLFile)
-		if t.HTML = string(page); err != nil {
+		t.HTML = string(page)
+		if err != nil {
 			errs = append(errs, check.Errorf("error_pages.html_file", "must be a readable file: %w", err))
 		}
 	}

@@ -129,7 +129,9 @@ func (r *Route) validateOpenAPI() error {
 func (c *Config) validateRouteNames() error {
 	var errs []error
 	users := map[string]string{
-		"unmatched": "requests without a route", "preflight": "CORS preflights", "http_port": "redirects to https",
+		"unmatched": "requests without a route",
+		"preflight": "CORS preflights",
+		"http_port": "redirects to https",
 	}
 	for i, r := range c.Routes {
 		key := fmt.Sprintf("routes[%d]", i)

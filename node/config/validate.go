@@ -75,7 +75,7 @@ func (c *Config) validateTogether() error {
 	for i, entry := range c.JWT {
 		// A provider can sign for all its tenants with the same keys, so an empty variable must not disable the iss check.
 		key := c.JWT.Path(i, "issuer")
-		if entry.HasPublicKeys() && (!c.source.IsSet(key) || entry.Issuer == "" && c.source.Position(key).HasVariable) {
+		if entry.HasPublicKeys() && (!c.source.IsSet(key) || (entry.Issuer == "" && c.source.Position(key).HasVariable)) {
 			errs = append(errs, check.Errorf(key, `must be written with jwks_url or public_key_file, got none; `+
 				`copy the claim iss of a token, or write "" to accept any`))
 		}
@@ -229,7 +229,7 @@ func isOrigin(s string) bool {
 		s = scheme + "://any." + domain
 	}
 	u, err := url.Parse(s)
-	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" || s != u.Scheme+"://"+u.Host {
+	if err != nil || (u.Scheme != "http" && u.Scheme != "https") || u.Hostname() == "" || s != u.Scheme+"://"+u.Host {
 		return false
 	}
 	defaultPort := map[string]string{"http": "80", "https": "443"}[u.Scheme]

@@ -95,7 +95,9 @@ func (r *Route) validateConditions() error {
 
 // validateVariant checks a variant against the route that it replaces, and against the other variants of that route.
 func (c *Config) validateVariant(i int) error {
-	r, base, key := &c.Routes[i], c.BaseOf(i), "headers"
+	r := &c.Routes[i]
+	base := c.BaseOf(i)
+	key := "headers"
 	if len(r.Headers) == 0 {
 		key = "query"
 	}
@@ -161,7 +163,8 @@ func (c *Config) inheritBases() error {
 		}
 	}
 	for _, i := range slices.Sorted(maps.Keys(bases)) {
-		r, base := &c.Routes[i], &c.Routes[bases[i]]
+		r := &c.Routes[i]
+		base := &c.Routes[bases[i]]
 		added := missingKeys(c.accessRules(r), c.accessRules(base))
 		if c.replacesAuthentication(r, base) {
 			added = without(added, []string{"auth_required", "issuers", "require", "forward_auth"})
@@ -184,14 +187,16 @@ func (c *Config) inheritBases() error {
 // inheritBase adds the rules of route b to variant i. It returns the keys with which the variant contradicts them.
 // The error names credentials that the variant must not inherit.
 func (c *Config) inheritBase(i, b int) (contradictions []string, err error) {
-	r, base, path := &c.Routes[i], c.Routes[b], fmt.Sprintf("routes[%d].", i)
+	r := &c.Routes[i]
+	base := c.Routes[b]
+	path := fmt.Sprintf("routes[%d].", i)
 	if c.source.IsSet(path+"auth_required") && r.AuthRequired {
 		base.AuthOptional = false // a route cannot have both
 	} else if c.source.IsSet(path+"auth_required") && base.AuthRequired {
 		base.Issuers = nil // the variant has another kind of authentication
 	}
 	inherited := strictyaml.FieldsOf(reflect.ValueOf(base.Access))
-	hasOwnAuth := c.source.IsSet(path+"auth_required") && r.AuthRequired || c.source.IsSet(path+"auth_optional") && r.AuthOptional
+	hasOwnAuth := (c.source.IsSet(path+"auth_required") && r.AuthRequired) || (c.source.IsSet(path+"auth_optional") && r.AuthOptional)
 	for key, rule := range strictyaml.FieldsOf(reflect.ValueOf(&r.Access)) {
 		keepsDefault := hasOwnAuth && inherited[key].IsZero() // a public base has not taken defaults.require
 		if !c.source.IsSet(path+key) && !keepsDefault {

@@ -20,14 +20,15 @@ var errShutdown = errors.New("response is incomplete: the node has stopped, see 
 
 // writeAccessLog writes one line, if the configuration asks for it. The documentation promises the order of the fields.
 func (req *request) writeAccessLog(took time.Duration) {
-	status, settings := req.status(), &req.snapshot.Config.Log
-	if !settings.LogsAccess(status, rand.Float64) || req.outcome.isProbe && settings.SkipProbes {
+	status := req.status()
+	settings := &req.snapshot.Config.Log
+	if !settings.LogsAccess(status, rand.Float64) || (req.outcome.isProbe && settings.SkipProbes) {
 		return
 	}
 	rateLimit := &req.limits.Decision
 	limitName, limitKey := req.limits.RejectedBy()
 	limit := "allowed"
-	if rateLimit.Source != limiter.SourceNone && !rateLimit.Allowed || limitName != "" {
+	if (rateLimit.Source != limiter.SourceNone && !rateLimit.Allowed) || limitName != "" {
 		limit = "denied"
 	}
 	in, out := req.bodySizes()
@@ -77,7 +78,8 @@ func (req *request) recordRefusal(took time.Duration) {
 	if err == nil || req.status() == problem.ClientClosedRequest.Status {
 		return
 	}
-	kind, p := refusal.Kind{Route: req.label, Code: "denied"}, problemOf(err)
+	kind := refusal.Kind{Route: req.label, Code: "denied"}
+	p := problemOf(err)
 	if req.outcome.denial == nil {
 		kind.Code = p.Code
 	}
@@ -88,11 +90,18 @@ func (req *request) recordRefusal(took time.Duration) {
 		}
 		_, limitKey := req.limits.RejectedBy()
 		return refusal.Refusal{
-			Status: req.status(), Cause: err.Error(), Limit: req.limits.RejectedByID(), LimitKey: limitKey,
-			Setting: setting.Of(err, p.Setting, routeKey),
+			Status:   req.status(),
+			Cause:    err.Error(),
+			Limit:    req.limits.RejectedByID(),
+			LimitKey: limitKey,
+			Setting:  setting.Of(err, p.Setting, routeKey),
 			Request: refusal.Request{
-				ID: req.id, Method: req.Method, Host: req.Host, Path: req.Path,
-				ClientIP: req.Client.IP.String(), User: req.principal.User,
+				ID:       req.id,
+				Method:   req.Method,
+				Host:     req.Host,
+				Path:     req.Path,
+				ClientIP: req.Client.IP.String(),
+				User:     req.principal.User,
 			},
 		}
 	})
@@ -133,7 +142,8 @@ func (req *request) bodySizes() (in, out int64) {
 func appendMillis(b []byte, d time.Duration) []byte {
 	micros := d.Microseconds()
 	b = strconv.AppendInt(b, micros/1000, 10)
-	if micros %= 1000; micros <= 0 {
+	micros %= 1000
+	if micros <= 0 {
 		return b
 	}
 	b = append(b, '.', '0'+byte(micros/100), '0'+byte(micros/10%10), '0'+byte(micros%10))

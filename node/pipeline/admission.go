@@ -123,7 +123,8 @@ func (req *request) admitBuiltin() error {
 func (req *request) holdInflightUntilSent() {
 	if req.held.inflight {
 		req.held.inflight = false
-		node, client := req.pipeline.inflight.node, req.limitAddr
+		node := req.pipeline.inflight.node
+		client := req.limitAddr
 		req.afterSend(func() { node.Release(client, 1) })
 	}
 }

@@ -64,14 +64,15 @@ func (req *request) authenticate() error {
 // readCredentials rejects requests with two credentials of the same kind, because the upstream might read the other
 // one.
 func (req *request) readCredentials() (c auth.Credentials, err error) {
-	h, cfg := &req.ctx.Request.Header, req.snapshot.Config
+	h := &req.ctx.Request.Header
+	cfg := req.snapshot.Config
 	if c.Authorization, err = onlyValue(h.PeekAll(fasthttp.HeaderAuthorization)); err != nil {
 		return auth.Credentials{}, err
 	}
 	isAmbiguous := false
 	addKey := func(key []byte) {
 		if len(key) > 0 {
-			c.APIKey, isAmbiguous = key, isAmbiguous || c.APIKey != nil && !bytes.Equal(key, c.APIKey)
+			c.APIKey, isAmbiguous = key, isAmbiguous || (c.APIKey != nil && !bytes.Equal(key, c.APIKey))
 		}
 	}
 	for _, name := range cfg.APIKeyAuth.Headers {
@@ -124,7 +125,8 @@ func (req *request) takeQueryKey() {
 	req.sent.keyParameter = reqvalue.Parameter(req.Query, name)
 	for value := range reqvalue.Readings(req.Query, name) {
 		if req.snapshot.Verifier.IsAPIKey([]byte(value)) {
-			req.sent.keyParameter, req.sent.queryKey = value, value
+			req.sent.keyParameter = value
+			req.sent.queryKey = value
 			req.Query, _ = reqvalue.WithoutParameter(req.Query, name)
 			return
 		}
@@ -169,7 +171,7 @@ func (req *request) headersToRemove(names []string, removesToken bool) []string 
 			names = append(names, name)
 		}
 	}
-	if removesToken || removesKeys && req.hasKeyInAuthorization() {
+	if removesToken || (removesKeys && req.hasKeyInAuthorization()) {
 		names = append(names, fasthttp.HeaderAuthorization)
 	}
 	return names
@@ -202,7 +204,8 @@ func (req *request) mayHaveOwnKey(name string) bool {
 
 // hasKeyInAuthorization reports whether the Authorization header contains an API key of the gateway.
 func (req *request) hasKeyInAuthorization() bool {
-	v, h := req.snapshot.Verifier, &req.ctx.Request.Header
+	v := req.snapshot.Verifier
+	h := &req.ctx.Request.Header
 	return v.HasAPIKeys() && slices.ContainsFunc(h.PeekAll(fasthttp.HeaderAuthorization), func(value []byte) bool {
 		if req.snapshot.Config.APIKeyAuth.Basic || req.principal.Issuer == auth.APIKeyIssuer {
 			return v.HasAPIKey(value)
@@ -226,7 +229,8 @@ func onlyValue(values [][]byte) ([]byte, error) {
 func firstCookie(h *fasthttp.RequestHeader, name string) (first []byte, count int) {
 	for pair := range bytes.SplitSeq(header.Cookies(h), []byte(";")) {
 		if value, ok := header.CookieValue(pair, name); ok {
-			if count++; count == 1 {
+			count++
+			if count == 1 {
 				first = value
 			}
 		}

@@ -60,8 +60,10 @@ func (req *request) prepareBody() error {
 	if server.IsBodyWithheld(r) {
 		return req.route.ErrBodyTooLarge // for the configuration that was in use when the request arrived
 	}
-	size, format := bodySize(r), req.grpc()
-	messages, isGRPCStream := grpc.MessageLimit{}, format == grpc.Native
+	size := bodySize(r)
+	format := req.grpc()
+	messages := grpc.MessageLimit{}
+	isGRPCStream := format == grpc.Native
 	if isGRPCStream {
 		messages.MaxBytes = req.route.Config.MaxBodyBytes
 	}
@@ -73,15 +75,24 @@ func (req *request) prepareBody() error {
 	}
 	body := &req.body
 	*body = requestBody{
-		isPrepared: true, source: r.BodyStream(), header: &r.Header, conn: req.conn, route: req.route, server: &req.snapshot.Config.Server,
-		size: size, maxBytes: int64(req.route.MaxBodySize(format)), messages: messages, buffered: body.buffered[:0],
+		isPrepared:  true,
+		source:      r.BodyStream(),
+		header:      &r.Header,
+		conn:        req.conn,
+		route:       req.route,
+		server:      &req.snapshot.Config.Server,
+		size:        size,
+		maxBytes:    int64(req.route.MaxBodySize(format)),
+		messages:    messages,
+		buffered:    body.buffered[:0],
 		idleTimeout: time.Duration(req.snapshot.Config.Server.ReadTimeoutMS) * time.Millisecond,
 	}
 	streams := req.route.Config.StreamRequests || isGRPCStream
 	if streams {
-		body.idleTimeout, body.noMinRate = time.Duration(req.route.Config.IdleTimeoutMS)*time.Millisecond, true
+		body.idleTimeout = time.Duration(req.route.Config.IdleTimeoutMS) * time.Millisecond
+		body.noMinRate = true
 	}
-	if size < 0 && !streams || 0 <= size && size <= maxReplayableBody {
+	if (size < 0 && !streams) || (0 <= size && size <= maxReplayableBody) {
 		body.buffered = slices.Grow(body.buffered, maxReplayableBody)
 		complete, err := body.readAhead(maxReplayableBody, nil)
 		if err != nil {
@@ -100,7 +111,9 @@ func (req *request) prepareBody() error {
 // keepBodyForRetries reads a larger body completely if the route may retry the request. If the body is too large, or
 // there is no memory for it, it stays a stream and is sent once.
 func (req *request) keepBodyForRetries() error {
-	r, body, retry := &req.ctx.Request, &req.body, &req.route.Config.Retry
+	r := &req.ctx.Request
+	body := &req.body
+	retry := &req.route.Config.Retry
 	if !r.IsBodyStream() || retry.Attempts == 0 || !slices.Contains(retry.Methods, req.Method) {
 		return nil
 	}
@@ -171,7 +184,8 @@ func (b *requestBody) readAhead(limit int, reserve func(bytes int) error) (compl
 			if err := reserve(grown - b.reserved); err != nil {
 				return false, err
 			}
-			b.buffered, b.reserved = append(make([]byte, 0, grown), b.buffered...), grown
+			b.buffered = append(make([]byte, 0, grown), b.buffered...)
+			b.reserved = grown
 		}
 		n, err := b.readClient(b.buffered[len(b.buffered):min(cap(b.buffered), limit)])
 		b.buffered = b.buffered[:len(b.buffered)+n]
@@ -199,9 +213,11 @@ func (req *request) ReserveMemory(bytes int) error {
 // reserveOwnBody takes the memory for a large response that the gateway has built, until it is sent. If there is none,
 // the client gets a short error instead.
 func (req *request) reserveOwnBody() {
-	resp, memory, client := &req.ctx.Response, req.pipeline.bodyMemory, req.limitAddr
+	resp := &req.ctx.Response
+	memory := req.pipeline.bodyMemory
+	client := req.limitAddr
 	isOwn := req.outcome.err != nil || req.outcome.denial != nil || req.label == "/openapi.json" ||
-		req.route != nil && req.route.Response != nil
+		(req.route != nil && req.route.Response != nil)
 	if !isOwn || resp.IsBodyStream() || len(resp.Body()) <= server.MaxBufferedBody {
 		return
 	}
@@ -245,7 +261,8 @@ var errStopped = errors.New("the response is complete")
 
 // Stop ends a Read in progress, and all later ones. Any goroutine can call it.
 func (b *requestBody) Stop() {
-	if b.stopped.Store(true); b.conn != nil {
+	b.stopped.Store(true)
+	if b.conn != nil {
 		_ = b.conn.Conn.SetReadDeadline(time.Unix(1, 0))
 	}
 }

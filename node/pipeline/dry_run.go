@@ -49,7 +49,8 @@ func (p *Pipeline) DryRun(s *routes.Snapshot, simulated server.Simulated, creden
 
 	run.Route, run.Label, run.Status, run.User = req.route, req.label, req.status(), req.principal.User
 	run.Limits = req.limits.Checks()
-	if run.Err = req.outcome.err; run.Err != nil {
+	run.Err = req.outcome.err
+	if run.Err != nil {
 		run.Code = problemOf(run.Err).Code
 	}
 	if run.auth.SkippedSignature {

@@ -62,7 +62,8 @@ func problemOf(err error) *problem.Problem {
 
 // respondWithError replaces the response with a problem.
 func (req *request) respondWithError(err error) {
-	p, resp := problemOf(err), &req.ctx.Response
+	p := problemOf(err)
+	resp := &req.ctx.Response
 	if p == problem.TooManyConnections {
 		err = problem.WithProxyHint(err)
 	}

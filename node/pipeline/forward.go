@@ -59,7 +59,7 @@ func askForPlainBody(exchange *proxy.Exchange) {
 func (req *request) acceptsInterim() bool {
 	h := &req.ctx.Request.Header
 	understands := len(h.Peek("Sec-Fetch-Mode")) > 0 && !req.HasProxyHeader
-	return req.conn.IsHTTP2() || understands && !req.sent.isHTTP10 && !req.IsProxied
+	return req.conn.IsHTTP2() || (understands && !req.sent.isHTTP10 && !req.IsProxied)
 }
 
 // SendInterim implements [transport.InterimSender]. Middleware does not see 1xx responses.
@@ -136,7 +136,8 @@ func (req *request) startWebSocket() {
 // streamToHTTP10 sends a body of unknown length to a client that does not support chunked encoding. The end of the
 // connection is the end of the body.
 func (req *request) streamToHTTP10() {
-	resp, conn := &req.ctx.Response, req.conn
+	resp := &req.ctx.Response
+	conn := req.conn
 	resp.Header.Del("Transfer-Encoding")
 	resp.Header.SetContentLength(-2) // fasthttp: until the connection closes
 	req.ctx.HijackSetNoResponse(true)

@@ -33,8 +33,12 @@ func (req *request) askAuthService() (denied bool, err error) {
 		remove = req.headersToRemove(nil, true)
 	}
 	question := forwardauth.Question{
-		Header: &req.ctx.Request.Header, Method: req.Method, URI: req.Path + req.Query, Client: req.proxyClient(),
-		Identity: req.principal.Headers, Remove: remove,
+		Header:   &req.ctx.Request.Header,
+		Method:   req.Method,
+		URI:      req.Path + req.Query,
+		Client:   req.proxyClient(),
+		Identity: req.principal.Headers,
+		Remove:   remove,
 		OnStart: func(exchange *proxy.Exchange) {
 			exchange.RequestID, exchange.Trace = req.id, req.pipeline.options.Tracing.Propagated(req.span)
 			exchange.Injector = req.pipeline.options.Tracing.Injector()

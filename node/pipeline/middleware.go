@@ -53,9 +53,19 @@ func (req *request) runMiddleware() (err error) {
 	}
 	req.limits.RemoveRepeatedKeys()
 	req.middleware, err = req.route.Access.Middleware.Run(middleware.Request{
-		Request: req.Request, HTTP: req.ctx, Context: req.context, Cancel: req.cancel, Timeout: req.route.Timeout(),
-		ID: req.id, Span: req.span, Principal: req.principal, IdentityHeaders: req.snapshot.IdentityHeaders,
-		HasCache: req.route.Cache != nil, RouteName: req.route.Label, Params: req.route.Params.For(req.Path), Gateway: req,
+		Request:         req.Request,
+		HTTP:            req.ctx,
+		Context:         req.context,
+		Cancel:          req.cancel,
+		Timeout:         req.route.Timeout(),
+		ID:              req.id,
+		Span:            req.span,
+		Principal:       req.principal,
+		IdentityHeaders: req.snapshot.IdentityHeaders,
+		HasCache:        req.route.Cache != nil,
+		RouteName:       req.route.Label,
+		Params:          req.route.Params.For(req.Path),
+		Gateway:         req,
 	})
 	req.exchange.Response = &req.ctx.Response // gets the trailers of a streamed body from now on
 	if status := req.middleware.AuthFailure; status != 0 {
@@ -76,10 +86,15 @@ func (req *request) Next(ctx context.Context, h *middleware.Handoff) (err error)
 		}
 	}
 	own := req.context
-	req.context, req.response, req.deadline, req.cacheVariant = deadline.Inherit(own, ctx), h.Response, h.Deadline, h.Changes
+	req.context = deadline.Inherit(own, ctx)
+	req.response = h.Response
+	req.deadline = h.Deadline
+	req.cacheVariant = h.Changes
 	defer func() {
-		req.context, req.response = own, &req.ctx.Response
-		req.exchange.Response, h.Deadline = h.Copy, req.deadline
+		req.context = own
+		req.response = &req.ctx.Response
+		req.exchange.Response = h.Copy
+		h.Deadline = req.deadline
 	}()
 	return req.limitAndForward()
 }

@@ -60,10 +60,19 @@ type Pipeline struct {
 
 // New returns a pipeline. It needs a configuration before it can handle requests: see [Pipeline.Use].
 func New(o Options, cfg *config.Config) *Pipeline {
-	handlers := middleware.NewRegistry(middleware.Options{Handlers: o.Middleware, Now: o.Now, Log: o.Log, Registerer: o.Registry, ProblemOf: problemOf})
+	handlers := middleware.NewRegistry(middleware.Options{
+		Handlers:   o.Middleware,
+		Now:        o.Now,
+		Log:        o.Log,
+		Registerer: o.Registry,
+		ProblemOf:  problemOf,
+	})
 	p := &Pipeline{
-		options: o, started: o.Now(), compiler: routes.NewCompiler(o.Options, handlers),
-		inflight: newInflightLimits(o.Registry), bodyMemory: budget.New("max_buffered_bytes", budget.Quarter(cfg.Server.MaxBufferedBytes), o.Registry),
+		options:    o,
+		started:    o.Now(),
+		compiler:   routes.NewCompiler(o.Options, handlers),
+		inflight:   newInflightLimits(o.Registry),
+		bodyMemory: budget.New("max_buffered_bytes", budget.Quarter(cfg.Server.MaxBufferedBytes), o.Registry),
 	}
 	p.trustedCallers, _ = clientip.ParseNetworks("", cfg.Otel.TrustedCallers) // checked with the configuration
 	p.compressor = compress.New(o.Registry, cfg.Server.MaxBufferedBytes/2)

@@ -13,7 +13,8 @@ import (
 
 // Wait implements [limits.Queue]. It waits until an admitted request can start.
 func (req *request) Wait(waiter limiter.Waiter) error {
-	p, c := req.pipeline, req.snapshot.Config
+	p := req.pipeline
+	c := req.snapshot.Config
 	if most := maxQueued(&c.Server); p.inflight.queued.Add(1) > int64(most) {
 		p.inflight.queued.Add(-1)
 		waiter.Leave()

@@ -111,9 +111,10 @@ var requestPool = sync.Pool{New: func() any { return new(request) }}
 
 // newRequest starts the context, the trace and the metrics of a request.
 func (p *Pipeline) newRequest(ctx *fasthttp.RequestCtx, r server.Request) *request {
-	req, h := requestPool.Get().(*request), &ctx.Request.Header
+	req := requestPool.Get().(*request)
+	h := &ctx.Request.Header
 	req.begin(p, p.Snapshot(), ctx, r)
-	trusted := r.IsProxied && req.snapshot.Proxies.IsTrustedProxy(r.Client.IP) || p.trustedCallers.Contains(r.Client.IP)
+	trusted := (r.IsProxied && req.snapshot.Proxies.IsTrustedProxy(r.Client.IP)) || p.trustedCallers.Contains(r.Client.IP)
 	req.span = p.options.Tracing.Start(h, trusted)
 	req.context, req.cancel = context.WithCancel(req.span.Context())
 	req.conn.CancelOnDisconnect(req.cancel, req.start)
@@ -124,12 +125,15 @@ func (p *Pipeline) newRequest(ctx *fasthttp.RequestCtx, r server.Request) *reque
 // begin initializes the request. It has no other side effects.
 func (req *request) begin(p *Pipeline, s *routes.Snapshot, ctx *fasthttp.RequestCtx, r server.Request) {
 	h := &ctx.Request.Header
-	req.Request, req.pipeline, req.snapshot = r, p, s
+	req.Request = r
+	req.pipeline = p
+	req.snapshot = s
 	req.ctx, req.response, req.conn = ctx, &ctx.Response, server.ConnOf(ctx)
 	req.id, req.start = requestID(h.Peek("X-Request-Id")), p.options.Now()
 	req.sent = sent{isHTTP10: !h.IsHTTP11(), grpc: grpc.RequestFormat(h, req.conn.IsHTTP2()), origin: originOf(h)}
 	req.takeQueryKey()
-	req.label, req.cors = LabelUnmatched, req.snapshot.CORS
+	req.label = LabelUnmatched
+	req.cors = req.snapshot.CORS
 	req.limitAddr = req.snapshot.Proxies.LimitAddr(req.Client.IP)
 }
 
@@ -154,7 +158,11 @@ func (req *request) finishAfterLastByte() {
 		req.conn.StayOpen()
 	}
 	if req.grpc() == "" { // the gRPC status can arrive in the trailers
-		req.limits.SettleLogin(limits.Result{Status: req.status(), Header: &req.ctx.Response.Header, Err: req.errorForLimits()})
+		req.limits.SettleLogin(limits.Result{
+			Status: req.status(),
+			Header: &req.ctx.Response.Header,
+			Err:    req.errorForLimits(),
+		})
 	}
 	req.ctx.SetUserValue(requestKey{}, req)
 }
@@ -175,16 +183,23 @@ func (req *request) Close() error {
 func (req *request) finish() {
 	p := req.pipeline
 	req.conn.EndRequest(req.isBodyUnread())
-	took, status := p.options.Now().Sub(req.start), req.status()
+	took := p.options.Now().Sub(req.start)
+	status := req.status()
 	latency := cmp.Or(req.outcome.latency, took) - req.outcome.waited // configured queueing does not count as latency
 	received, sent := req.bodySizes()
 	req.limits.Settle(limits.Result{
-		Status: status, Header: &req.ctx.Response.Header, Err: req.errorForLimits(),
-		WasSent: req.outcome.upstream.WasSent, BytesSent: sent, Took: took, RequestBytes: received,
-		IsCutShort: req.exchange.IsCutShort, IsAbandoned: req.isAbandoned(status),
-		HasFailed: req.outcome.hasFailed,
-		Method:    req.Method,
-		Query:     req.Query,
+		Status:       status,
+		Header:       &req.ctx.Response.Header,
+		Err:          req.errorForLimits(),
+		WasSent:      req.outcome.upstream.WasSent,
+		BytesSent:    sent,
+		Took:         took,
+		RequestBytes: received,
+		IsCutShort:   req.exchange.IsCutShort,
+		IsAbandoned:  req.isAbandoned(status),
+		HasFailed:    req.outcome.hasFailed,
+		Method:       req.Method,
+		Query:        req.Query,
 	})
 	req.metrics().Observe(req.Method, status, latency, req.span.Exemplar())
 	req.endSpan()
@@ -198,15 +213,16 @@ func (req *request) finish() {
 // isAbandoned reports whether the request got no status, although the upstream is not to blame. Clients have many ways to
 // cause that, and an attacker can tell a wrong password from the delay.
 func (req *request) isAbandoned(status int) bool {
-	upstream, err := &req.outcome.upstream, req.outcome.err
-	if upstream.WasSent && upstream.Status == 0 && !upstream.HasUpstreamFailed || errors.Is(err, context.Canceled) {
+	upstream := &req.outcome.upstream
+	err := req.outcome.err
+	if (upstream.WasSent && upstream.Status == 0 && !upstream.HasUpstreamFailed) || errors.Is(err, context.Canceled) {
 		return true
 	}
 	// A gRPC client sets a deadline, which the upstream may notice first. And its status comes after the response header.
 	deadline, hasDeadline := req.context.Deadline()
-	hasEnded := req.context.Err() != nil || hasDeadline && !time.Now().Before(deadline)
-	hasNoStatus := err != nil || req.exchange.IsCutShort && req.exchange.BytesSent == 0
-	return req.grpc() != "" && (hasEnded && hasNoStatus || hasDeadline && err == nil && status == fasthttp.StatusGatewayTimeout)
+	hasEnded := req.context.Err() != nil || (hasDeadline && !time.Now().Before(deadline))
+	hasNoStatus := err != nil || (req.exchange.IsCutShort && req.exchange.BytesSent == 0)
+	return req.grpc() != "" && ((hasEnded && hasNoStatus) || (hasDeadline && err == nil && status == fasthttp.StatusGatewayTimeout))
 }
 
 func (req *request) release() {
@@ -215,13 +231,19 @@ func (req *request) release() {
 	req.releaseInflight()
 	req.middleware.Release()
 	req.releaseMemory()
-	headers, remove, buffered := req.exchange.Headers, req.exchange.Remove, req.body.buffered
+	headers := req.exchange.Headers
+	remove := req.exchange.Remove
+	buffered := req.body.buffered
 	if req.body.isShared || cap(buffered) > maxReplayableBody {
 		buffered = nil
 	}
 	clear(headers)
 	req.limits.Reset()
-	*req = request{exchange: proxy.Exchange{Headers: headers[:0], Remove: remove[:0]}, limits: req.limits, body: requestBody{buffered: buffered[:0]}}
+	*req = request{
+		exchange: proxy.Exchange{Headers: headers[:0], Remove: remove[:0]},
+		limits:   req.limits,
+		body:     requestBody{buffered: buffered[:0]},
+	}
 	requestPool.Put(req)
 }
 
@@ -238,9 +260,13 @@ func (req *request) endSpan() {
 		return
 	}
 	end := telemetry.SpanEnd{
-		Method: req.Method, Path: req.Path, Scheme: req.Client.Scheme, Host: req.Host,
-		Client: req.Client.IP.String(), UserAgent: string(req.ctx.Request.Header.UserAgent()),
-		Status: req.status(),
+		Method:    req.Method,
+		Path:      req.Path,
+		Scheme:    req.Client.Scheme,
+		Host:      req.Host,
+		Client:    req.Client.IP.String(),
+		UserAgent: string(req.ctx.Request.Header.UserAgent()),
+		Status:    req.status(),
 	}
 	if req.label != LabelUnmatched && req.label != labelPreflight && req.label != labelHTTPPort {
 		end.Route = req.label

@@ -53,8 +53,14 @@ func (req *request) useRoute(route *routes.Route) {
 		req.compression = compress.ReadRequest(h, req.limitAddr)
 	}
 	req.limits.Begin(req.pipeline.options.Limits, route.Limits, limits.Caller{
-		IP: req.Client.IP, Header: h, Principal: &req.principal, HasMethodOverride: req.MethodOverride != "", Span: &req.span, Queue: req,
-		Values: req, IsDryRun: req.dryRun != nil,
+		IP:                req.Client.IP,
+		Header:            h,
+		Principal:         &req.principal,
+		HasMethodOverride: req.MethodOverride != "",
+		Span:              &req.span,
+		Queue:             req,
+		Values:            req,
+		IsDryRun:          req.dryRun != nil,
 	})
 }
 
@@ -89,7 +95,7 @@ func (req *request) readDestination(route *routes.Route) error {
 	}
 	host, _ := header.SplitHost(target.Host) // many proxies leave the port out of Host
 	publicHost, _ := header.SplitHost(req.Client.Host)
-	if host != "" && !strings.EqualFold(host, publicHost) || !req.leadsTo(route, req.Method, path) {
+	if (host != "" && !strings.EqualFold(host, publicHost)) || !req.leadsTo(route, req.Method, path) {
 		return problem.BadDestination.Because("the Destination header must name the same host, and a path of %s", setting.Path(route.Key))
 	}
 	req.destination = path
@@ -99,7 +105,8 @@ func (req *request) readDestination(route *routes.Route) error {
 // redirect responds with a redirect if the route has one, or if a trailing slash must be added or removed. It reports
 // whether it has responded.
 func (req *request) redirect() bool {
-	resp, route := req.response, req.route
+	resp := req.response
+	route := req.route
 	if to := route.Redirect.For(req.Path); to != nil {
 		query := req.queryWithKey(!to.LeavesHost || req.snapshot.Config.APIKeyAuth.Forward)
 		resp.SetStatusCode(route.Config.Redirect.Status)
@@ -111,7 +118,8 @@ func (req *request) redirect() bool {
 	switch prefix := strings.TrimSuffix(route.Config.StripPrefix, "/"); {
 	case req.Path == prefix: // at /rabbit, a browser would resolve the relative URL app.js to /app.js
 		isPage := req.Method == fasthttp.MethodGet && problem.PrefersHTML(string(req.ctx.Request.Header.Peek("Accept")))
-		if path = prefix + "/"; !isPage || !req.leadsTo(route, req.Method, path) {
+		path = prefix + "/"
+		if !isPage || !req.leadsTo(route, req.Method, path) {
 			return false
 		}
 		resp.Header.Set(fasthttp.HeaderVary, "Accept")

@@ -86,7 +86,8 @@ func (req *request) readValue(name reqvalue.Name) string {
 
 // LimitKey implements [limits.Values].
 func (req *request) LimitKey(name reqvalue.Name) (value string, isAPIKey bool) {
-	h, keyAuth := &req.ctx.Request.Header, &req.snapshot.Config.APIKeyAuth
+	h := &req.ctx.Request.Header
+	keyAuth := &req.snapshot.Config.APIKeyAuth
 	value = req.readValue(name)
 	switch name.Kind {
 	case reqvalue.Host: // as the router reads it

@@ -247,7 +247,8 @@ func (c *Conn) ReadBody(body io.Reader, h *fasthttp.RequestHeader, p []byte) (in
 	}
 	c.readingBody = h
 	n, err := body.Read(p)
-	if c.readingBody = nil; err != nil && hasParsedTrailers(h) {
+	c.readingBody = nil
+	if err != nil && hasParsedTrailers(h) {
 		return 0, problem.Trailers
 	}
 	return n, err
@@ -343,7 +344,7 @@ func (c *Conn) linger() {
 	start := time.Now()
 	last := start // when data arrived
 	for now := start; now.Sub(start) < lingerTime && now.Sub(last) < lingerPause; now = time.Now() {
-		if c.listener.isFull() || c.listener.stopping.Load() && now.Sub(start) >= time.Second {
+		if c.listener.isFull() || (c.listener.stopping.Load() && now.Sub(start) >= time.Second) {
 			return
 		}
 		_ = c.socket.SetReadDeadline(now.Add(time.Second))

@@ -79,7 +79,7 @@ func (c *Conn) WatchWhileQueued() (stop func()) {
 func (c *Conn) HasDisconnected() bool {
 	c.disconnect.mu.Lock()
 	defer c.disconnect.mu.Unlock()
-	return c.disconnect.aborted || !c.IsHTTP2() && peerClosed(c.socket)
+	return c.disconnect.aborted || (!c.IsHTTP2() && peerClosed(c.socket))
 }
 
 // IsClosedByShutdown reports whether [Server.Shutdown] has closed the connection while it was in use.

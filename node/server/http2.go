@@ -20,7 +20,8 @@ const http2Start = "PRI"
 func (c *Conn) readStart(b []byte, n int) (int, error) {
 	for n < min(len(http2Start), len(b)) && string(b[:n]) == http2Start[:n] {
 		more, err := c.Conn.Read(b[n:])
-		if n += more; err != nil {
+		n += more
+		if err != nil {
 			return n, err
 		}
 	}

@@ -126,7 +126,13 @@ func (l *listener) newConn(socket *net.TCPConn, tlsConfig *tls.Config) net.Conn 
 	if addr, ok := socket.RemoteAddr().(*net.TCPAddr); ok {
 		conn.ip = addr.AddrPort().Addr().Unmap()
 	}
-	conn.timed = timedSocket{Conn: rawsock.Wrap(socket), tcp: socket, openedAt: time.Now(), timeout: l.writeTimeout, progress: receivedBytes}
+	conn.timed = timedSocket{
+		Conn:     rawsock.Wrap(socket),
+		tcp:      socket,
+		openedAt: time.Now(),
+		timeout:  l.writeTimeout,
+		progress: receivedBytes,
+	}
 	conn.Conn = &conn.timed
 	if !l.count(conn) {
 		l.reject(socket, tlsConfig != nil)
@@ -170,7 +176,9 @@ func (l *listener) count(conn *Conn) bool {
 func (l *listener) uncount(conn *Conn) (key netip.Addr) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if key, conn.limitKey = conn.limitKey, (netip.Addr{}); key.IsValid() {
+	key = conn.limitKey
+	conn.limitKey = (netip.Addr{})
+	if key.IsValid() {
 		l.limits.perClient.Release(key, 1)
 	}
 	return key
@@ -246,7 +254,8 @@ func (l *listener) evictIdleConn() bool {
 		if oldest == nil || conn.idleDeadline.Before(oldest.idleDeadline) {
 			oldest = conn
 		}
-		if compared++; compared == evictionSample {
+		compared++
+		if compared == evictionSample {
 			break
 		}
 	}
@@ -290,7 +299,8 @@ func (l *listener) park(conn *Conn) bool {
 // unpark waits for the first byte of the next request, and gives the connection back to fasthttp.
 func (l *listener) unpark(conn *Conn) {
 	n, err := conn.Conn.Read(conn.firstByte[:])
-	conn.peeked, conn.idle = conn.firstByte[:n], false
+	conn.peeked = conn.firstByte[:n]
+	conn.idle = false
 	l.mu.Lock()
 	delete(l.parked, conn)
 	l.mu.Unlock()

@@ -64,11 +64,16 @@ func unreadRequest(conn *Conn) Request {
 // After [router.ErrBadPath], the result is complete and has the path as it was sent. After other errors, the connection
 // cannot be used again.
 func readRequest(ctx *fasthttp.RequestCtx, proxies *clientip.Resolver) (Request, error) {
-	conn, h := ConnOf(ctx), &ctx.Request.Header
+	conn := ConnOf(ctx)
+	h := &ctx.Request.Header
 	if err := Validate(h); err != nil {
 		return unreadRequest(conn), err
 	}
-	r := Request{Method: methodName(h.Method()), Host: string(h.Host()), HasProxyHeader: len(h.Peek("X-Forwarded-For")) > 0}
+	r := Request{
+		Method:         methodName(h.Method()),
+		Host:           string(h.Host()),
+		HasProxyHeader: len(h.Peek("X-Forwarded-For")) > 0,
+	}
 	path, query, isValid := splitTarget(h)
 	if !isValid {
 		return unreadRequest(conn), errRequestLine
@@ -77,7 +82,8 @@ func readRequest(ctx *fasthttp.RequestCtx, proxies *clientip.Resolver) (Request,
 	if ctx.IsTLS() {
 		r.Client.Scheme = "https"
 	}
-	if r.Client.IP, r.IsProxied = findClient(conn, h, proxies); r.IsProxied {
+	r.Client.IP, r.IsProxied = findClient(conn, h, proxies)
+	if r.IsProxied {
 		readForwarded(h, &r.Client)
 	}
 	if r.Client.Port == "" {
@@ -249,7 +255,7 @@ func methodName(method []byte) string {
 // not allowed, because fasthttp would turn it into an Authorization header.
 func isValidHost(host []byte) bool {
 	for _, b := range host {
-		isAlphanumeric := '0' <= b && b <= '9' || 'a' <= b|0x20 && b|0x20 <= 'z'
+		isAlphanumeric := ('0' <= b && b <= '9') || ('a' <= b|0x20 && b|0x20 <= 'z')
 		if !isAlphanumeric && strings.IndexByte("-._~%!$&'()*+;=:[]", b) < 0 {
 			return false
 		}
@@ -261,7 +267,8 @@ func isValidHost(host []byte) bool {
 // line before (RFC 9112 section 5.2), names that are not tokens, and requests that have both Content-Length and
 // Transfer-Encoding (section 6.3).
 func validateHeaderLines(raw []byte) error {
-	hasLength, hasEncoding := false, false
+	hasLength := false
+	hasEncoding := false
 	for len(raw) > 0 {
 		end := bytes.IndexByte(raw, '\n')
 		if end < 1 || raw[end-1] != '\r' {

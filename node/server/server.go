@@ -88,12 +88,25 @@ type Server struct {
 // Listen opens the ports.
 func Listen(o Options) (*Server, error) {
 	noLog := zerolog.Nop() // its messages quote requests, which may contain secrets
-	server := &fasthttp.Server{Logger: &noLog, NoDefaultServerHeader: true, NoDefaultContentType: true, DisablePreParseMultipartForm: true}
+	server := &fasthttp.Server{
+		Logger:                       &noLog,
+		NoDefaultServerHeader:        true,
+		NoDefaultContentType:         true,
+		DisablePreParseMultipartForm: true,
+	}
 	s := &Server{http: server, handler: o.Handler, stopped: make(chan struct{}), log: o.Log}
-	s.http2 = &h2.Server{Handler: s.serveStream, MaxStreams: o.MaxConns, Log: o.Log, Limits: h2.Limits{
-		MaxHeaderBytes: o.MaxHeaderBytes, ReadTimeout: o.ReadTimeout, WriteTimeout: o.WriteTimeout, IdleTimeout: o.IdleTimeout,
-		Windows: h2.NewWindows(o.MaxWindowBytes),
-	}}
+	s.http2 = &h2.Server{
+		Handler:    s.serveStream,
+		MaxStreams: o.MaxConns,
+		Log:        o.Log,
+		Limits: h2.Limits{
+			MaxHeaderBytes: o.MaxHeaderBytes,
+			ReadTimeout:    o.ReadTimeout,
+			WriteTimeout:   o.WriteTimeout,
+			IdleTimeout:    o.IdleTimeout,
+			Windows:        h2.NewWindows(o.MaxWindowBytes),
+		},
+	}
 	s.http2.ClientOf = func(conn net.Conn, h *fasthttp.RequestHeader) netip.Addr {
 		ip, isProxied := findClient(conn.(http2Conn).Conn, h, o.Proxies())
 		if !isProxied {
@@ -103,16 +116,21 @@ func Listen(o Options) (*Server, error) {
 	}
 	allowedByFDs := cmp.Or(MaxClientConns(), math.MaxInt)
 	s.listener = &listener{
-		log: o.Log, readTimeout: o.ReadTimeout, writeTimeout: o.WriteTimeout,
+		log:          o.Log,
+		readTimeout:  o.ReadTimeout,
+		writeTimeout: o.WriteTimeout,
 		limits: connLimits{
-			total: func() int { return min(o.MaxConns(), allowedByFDs) }, addr: o.LimitAddr,
+			total:     func() int { return min(o.MaxConns(), allowedByFDs) },
+			addr:      o.LimitAddr,
 			perClient: budget.New("max_connections_per_client", budget.Limit{PerClient: o.MaxConnsPerClient}, o.Registerer),
 		},
 		acceptsProxyHeader: o.AcceptsProxyHeader,
 		rejects:            rejects{sem: make(chan struct{}, maxRejecting), log: o.Log.Sample(&zerolog.BurstSampler{Burst: 1, Period: time.Second})},
 		serveConn:          func(conn net.Conn) { _ = server.ServeConn(conn) }, // errors go to ErrorHandler
-		serveHTTP2:         s.serveHTTP2, closeIdleHTTP2: s.http2.CloseIdle,
-		open: map[*Conn]struct{}{}, parked: map[*Conn]struct{}{},
+		serveHTTP2:         s.serveHTTP2,
+		closeIdleHTTP2:     s.http2.CloseIdle,
+		open:               map[*Conn]struct{}{},
+		parked:             map[*Conn]struct{}{},
 	}
 	err := s.listener.listen(o.Addr, o.TLS)
 	if err == nil && o.PlainAddr != "" {
@@ -132,10 +150,13 @@ func Listen(o Options) (*Server, error) {
 func (s *Server) configure(o Options) {
 	fasthttp.SetBodySizePoolLimit(maxPooledBody, maxPooledBody)
 	h := s.http
-	h.ReadTimeout, h.IdleTimeout = o.ReadTimeout, o.IdleTimeout
+	h.ReadTimeout = o.ReadTimeout
+	h.IdleTimeout = o.IdleTimeout
 	// A response with a body of 16 KiB is sent with one system call. With two, it needs 13 % more CPU.
-	h.ReadBufferSize, h.WriteBufferSize = o.MaxHeaderBytes, 20<<10
-	h.StreamRequestBody, h.MaxRequestBodySize = true, MaxBufferedBody
+	h.ReadBufferSize = o.MaxHeaderBytes
+	h.WriteBufferSize = 20 << 10
+	h.StreamRequestBody = true
+	h.MaxRequestBodySize = MaxBufferedBody
 	h.HeaderReceived = func(header *fasthttp.RequestHeader) fasthttp.RequestConfig {
 		return limitReadAhead(header, o.MaxBodyBytes())
 	}

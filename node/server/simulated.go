@@ -19,7 +19,8 @@ type Simulated struct {
 
 // Read reads the request as a server on this port does. It returns the arguments of [Options.Handler].
 func (s Simulated) Read(port, maxHeaderBytes int, proxies *clientip.Resolver) (*fasthttp.RequestCtx, Request, error) {
-	ctx, conn := &fasthttp.RequestCtx{}, &Conn{ip: s.Peer, listener: &listener{mainPort: port}}
+	ctx := &fasthttp.RequestCtx{}
+	conn := &Conn{ip: s.Peer, listener: &listener{mainPort: port}}
 	if s.IsTLS {
 		ctx.Init2(tlsConn{conn}, nil, true)
 	} else {

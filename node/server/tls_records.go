@@ -62,6 +62,7 @@ func (r *recordBatcher) Write(record []byte) (int, error) {
 func (r *recordBatcher) flush() error {
 	_, err := r.Conn.Write((*r.batch)[:r.size])
 	recordBatches.Put(r.batch)
-	r.batch, r.size = nil, 0
+	r.batch = nil
+	r.size = 0
 	return err
 }

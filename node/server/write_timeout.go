@@ -73,7 +73,8 @@ func (s *timedSocket) setTimeout(timeout time.Duration) error {
 func (s *timedSocket) Write(b []byte) (written int, err error) {
 	for {
 		n, err := s.Conn.Write(b[written:])
-		if written += n; err == nil || !s.extendTimeout(err) {
+		written += n
+		if err == nil || !s.extendTimeout(err) {
 			return written, err
 		}
 	}

@@ -216,7 +216,8 @@ func (b *Breaker) SetHealthy(healthy bool) {
 		b.openLocked(CauseHealth, "", now)
 		b.opening.byHealthCheck = true
 	case !healthy && b.state == Open && !b.opening.locally:
-		b.opening.locally, b.opening.byHealthCheck = true, true
+		b.opening.locally = true
+		b.opening.byHealthCheck = true
 	case healthy && b.state == Open && b.opening.byHealthCheck:
 		b.closeLocked(CauseHealth, "", now)
 		b.publishLocked(reportSuccess, now)

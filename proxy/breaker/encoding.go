@@ -71,7 +71,8 @@ func readEntry(r *wire.Reader, now time.Time) (e entry, isKnown bool) {
 func readReport(r *wire.Reader, now time.Time) *peerReport {
 	out := &peerReport{version: r.Uvarint(), kind: reportKind(min(r.Uvarint(), uint64(reportKindCount)))}
 	flags := r.Uvarint()
-	out.firsthand, out.probesAlone = flags&flagFirsthand != 0, flags&flagProbesAlone != 0
+	out.firsthand = flags&flagFirsthand != 0
+	out.probesAlone = flags&flagProbesAlone != 0
 	out.incidentID, out.attempt = r.Uvarint(), r.Uvarint()
 	out.since = now.Add(-readDuration(r, math.MaxInt64))
 	out.probeAt = now.Add(readDuration(r, maxOpenMS*time.Millisecond))

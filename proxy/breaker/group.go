@@ -129,7 +129,8 @@ func (b *Breaker) Release() (last bool) {
 	if b.isReleased() {
 		return false
 	}
-	if b.backend.refs--; b.backend.refs > 0 {
+	b.backend.refs--
+	if b.backend.refs > 0 {
 		return false
 	}
 	b.publishLocked(reportNone, g.options.Now())

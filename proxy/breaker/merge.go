@@ -64,7 +64,9 @@ func (g *Group) mergeLocked(e entry, now time.Time) bool {
 	case old == nil:
 		g.reportCount++
 	case e.report.supersedes(old):
-		e.report.handledIncident, e.report.refuted, e.report.lastSuspicion = old.handledIncident, old.refuted, old.lastSuspicion
+		e.report.handledIncident = old.handledIncident
+		e.report.refuted = old.refuted
+		e.report.lastSuspicion = old.lastSuspicion
 	default:
 		if e.report.compare(old) == 0 && e.report.expires.Before(old.expires) {
 			old.expires = e.report.expires // old copies must not extend the life of a report

@@ -57,7 +57,8 @@ func (b *Breaker) onSuccessLocked(t Ticket, now time.Time) {
 	cleared := false
 	if t.epoch >= b.epochs.minRefute {
 		b.backend.refuteReports()
-		if cleared = b.state == Suspect; cleared {
+		cleared = b.state == Suspect
+		if cleared {
 			b.setStateLocked(Closed, CauseSuccess, "", now)
 		}
 	}
@@ -113,7 +114,9 @@ func (w *window) add(at, length time.Duration, failed bool) (total, failures int
 	defer w.mu.Unlock()
 	current := &w.slots[number%windowSlots]
 	if current.number != number {
-		current.number, current.total, current.failed = number, 0, 0
+		current.number = number
+		current.total = 0
+		current.failed = 0
 	}
 	current.total++
 	if failed {
@@ -132,6 +135,7 @@ func (w *window) clear() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for i := range w.slots {
-		w.slots[i].total, w.slots[i].failed = 0, 0
+		w.slots[i].total = 0
+		w.slots[i].failed = 0
 	}
 }

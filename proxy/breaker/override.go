@@ -104,7 +104,8 @@ func (b *Breaker) applyOverrideLocked(now time.Time) {
 	if inForce == b.forced {
 		return
 	}
-	to, cause := Closed, CauseOverride
+	to := Closed
+	cause := CauseOverride
 	b.slowStart = slowStart{}
 	switch {
 	case inForce == nil:
@@ -113,7 +114,8 @@ func (b *Breaker) applyOverrideLocked(now time.Time) {
 			b.slowStart = newSlowStart(now, now.Sub(b.opening.at), b.settings.Load().openFor())
 		}
 	case inForce.Mode == ForceOpen:
-		to, b.opening.at = Open, now
+		to = Open
+		b.opening.at = now
 	}
 	b.forced = inForce
 	b.resetLocked()

@@ -22,7 +22,8 @@ type sentReport struct {
 // publishLocked updates this node's report and sends it to all peers. While reports are suppressed, a negative report
 // is retracted instead.
 func (b *Breaker) publishLocked(kind reportKind, now time.Time) {
-	g, s := b.group, b.backend
+	g := b.group
+	s := b.backend
 	if kind.isNegative() && g.isSuppressedLocked(now) {
 		kind = reportNone
 	}
@@ -35,9 +36,15 @@ func (b *Breaker) publishLocked(kind reportKind, now time.Time) {
 		g.reportCount++ // maxReports does not apply to this node's own reports
 	}
 	r := &peerReport{
-		version: g.nextVersionLocked(), kind: kind, firsthand: b.sent.firsthand || kind == reportFailing,
-		probesAlone: b.probe.alone, incidentID: b.sent.incidentID, attempt: b.probe.next.attempt,
-		since: b.since, probeAt: b.probe.next.at, expires: now.Add(reportTTL),
+		version:     g.nextVersionLocked(),
+		kind:        kind,
+		firsthand:   b.sent.firsthand || kind == reportFailing,
+		probesAlone: b.probe.alone,
+		incidentID:  b.sent.incidentID,
+		attempt:     b.probe.next.attempt,
+		since:       b.since,
+		probeAt:     b.probe.next.at,
+		expires:     now.Add(reportTTL),
 	}
 	s.reports[g.options.Self] = r
 	g.sendLocked(appendReport([]byte{wire.Version}, s.name, g.options.Self, r, now))
@@ -62,7 +69,8 @@ func (b *Breaker) onPeerReportLocked(peer string, r *peerReport, now time.Time) 
 	case r.kind == reportSuccess:
 		b.onPeerSuccessLocked(peer, now)
 	case r.kind.isNegative() && r.incidentID != r.handledIncident:
-		r.handledIncident, r.refuted = r.incidentID, false
+		r.handledIncident = r.incidentID
+		r.refuted = false
 		b.onPeerFailureLocked(peer, r, now)
 	case b.state == Suspect && b.backend.reportingPeer(now) == "":
 		b.setStateLocked(Closed, CauseReportsGone, peer, now)
@@ -78,7 +86,8 @@ func (b *Breaker) onPeerFailureLocked(peer string, r *peerReport, now time.Time)
 	if b.state >= HalfOpen {
 		return
 	}
-	if b.openIfMajorityLocked(peer, now); b.state >= HalfOpen {
+	b.openIfMajorityLocked(peer, now)
+	if b.state >= HalfOpen {
 		return
 	}
 	if r.kind.isOpen() && b.state == Closed && (r.lastSuspicion.IsZero() || now.Sub(r.lastSuspicion) >= resuspectAfter) {
@@ -98,7 +107,8 @@ func (b *Breaker) onPeerSuccessLocked(peer string, now time.Time) {
 		b.closeLocked(CausePeerSuccess, peer, now)
 		b.publishLocked(reportNone, now)
 	case b.state >= HalfOpen && !b.probe.alone:
-		b.probe.alone, b.probe.next.at = true, now
+		b.probe.alone = true
+		b.probe.next.at = now
 		b.publishLocked(reportOpen, now)
 	case b.state == Suspect && b.backend.reportingPeer(now) == "":
 		b.setStateLocked(Closed, CauseReportsGone, peer, now)

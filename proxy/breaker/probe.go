@@ -66,7 +66,7 @@ func (b *Breaker) clusterProbeScheduleLocked(now time.Time) probeSchedule {
 		if !r.kind.isOpen() || r.probesAlone || r.refuted {
 			continue
 		}
-		if out.at.IsZero() || r.attempt > out.attempt || r.attempt == out.attempt && r.probeAt.Before(out.at) {
+		if out.at.IsZero() || r.attempt > out.attempt || (r.attempt == out.attempt && r.probeAt.Before(out.at)) {
 			out = probeSchedule{r.probeAt, r.attempt}
 		}
 	}
@@ -95,7 +95,9 @@ func (b *Breaker) ownProbeTimeLocked(now time.Time) time.Time {
 func (b *Breaker) startProbeLocked(upload bool, now time.Time) {
 	attempt := nextAttempt(b.clusterProbeScheduleLocked(now).attempt)
 	b.probe.next = probeSchedule{at: now.Add(b.probe.interval), attempt: attempt}
-	b.probe.running, b.probe.isUpload, b.probe.deadline = true, upload, b.probe.next.at
+	b.probe.running = true
+	b.probe.isUpload = upload
+	b.probe.deadline = b.probe.next.at
 	if b.state != HalfOpen {
 		b.setStateLocked(HalfOpen, CauseProbe, "", now)
 	} else {
@@ -127,7 +129,8 @@ func (b *Breaker) finishProbeLocked(r Result, now time.Time) {
 // the same order without coordination, and another order for every attempt. If a member leaves,
 // only the members behind it move.
 func probeOrder(self, backend string, attempt uint64, members []string) int {
-	own, position := score(self, backend, attempt), 0
+	own := score(self, backend, attempt)
+	position := 0
 	for _, m := range members {
 		if m == self {
 			continue

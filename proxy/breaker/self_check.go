@@ -39,7 +39,8 @@ func (g *Group) looksIsolatedLocked(now time.Time) bool {
 	if g.contradictedAt.IsZero() || now.Sub(g.contradictedAt) > suppressFor {
 		return false
 	}
-	failing, severalFail := "", false
+	failing := ""
+	severalFail := false
 	for _, s := range g.backends {
 		b := s.breaker
 		if b == nil || b.forced != nil {
@@ -49,7 +50,7 @@ func (g *Group) looksIsolatedLocked(now time.Time) bool {
 			return false
 		}
 		if b.failsLocallyLocked() {
-			severalFail = severalFail || failing != "" && failing != b.upstream
+			severalFail = severalFail || (failing != "" && failing != b.upstream)
 			failing = b.upstream
 		}
 	}
@@ -57,7 +58,7 @@ func (g *Group) looksIsolatedLocked(now time.Time) bool {
 }
 
 func (b *Breaker) failsLocallyLocked() bool {
-	return b.observed.isFailing() || b.state >= HalfOpen && b.opening.locally
+	return b.observed.isFailing() || (b.state >= HalfOpen && b.opening.locally)
 }
 
 // contradictedLocked records that a peer reported success for the backend of b.

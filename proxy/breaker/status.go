@@ -90,18 +90,24 @@ func (g *Group) statusLocked(s *backendState, now time.Time) Status {
 	for _, m := range g.options.Members() {
 		if s.isHeldOpenBy(m, now) {
 			out.By = append(out.By, m)
-			out.State, out.Since, out.NextProbe = Open.String(), s.reports[m].since, s.reports[m].probeAt
+			out.State = Open.String()
+			out.Since = s.reports[m].since
+			out.NextProbe = s.reports[m].probeAt
 		}
 	}
 	slices.Sort(out.By)
 	if b := s.breaker; b != nil {
-		out.State, out.Since, out.NextProbe = b.state.String(), b.since, time.Time{}
+		out.State = b.state.String()
+		out.Since = b.since
+		out.NextProbe = time.Time{}
 		if b.state == Open {
 			out.NextProbe = b.clusterProbeScheduleLocked(now).at
 		}
 	}
 	if o := s.override; o.isInForce(now) {
-		out.Override, out.OverrideBy, out.OverrideUntil = o.Mode, o.Issuer, o.Expires
+		out.Override = o.Mode
+		out.OverrideBy = o.Issuer
+		out.OverrideUntil = o.Expires
 		if o.Mode == ForceOpen {
 			out.NextProbe = o.Expires
 		}
@@ -125,7 +131,7 @@ func (b *Breaker) IsOpen() bool {
 	if o := b.backend.override; o.isInForce(now) {
 		return o.Mode == ForceOpen
 	}
-	return b.state == HalfOpen || b.state == Open && now.Sub(b.clusterProbeScheduleLocked(now).at) < maxProbeDelay
+	return b.state == HalfOpen || (b.state == Open && now.Sub(b.clusterProbeScheduleLocked(now).at) < maxProbeDelay)
 }
 
 // RetryAt returns when the breaker admits the next request. It is zero unless the breaker is open.

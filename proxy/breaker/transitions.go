@@ -28,14 +28,17 @@ func (b *Breaker) closeLocked(cause Cause, peer string, now time.Time) {
 }
 
 func (b *Breaker) resetLocked() {
-	b.opening.locally, b.opening.byHealthCheck = false, false
-	b.probe.alone, b.probe.running = false, false
+	b.opening.locally = false
+	b.opening.byHealthCheck = false
+	b.probe.alone = false
+	b.probe.running = false
 	b.observed.reset()
 }
 
 func (b *Breaker) setStateLocked(to State, cause Cause, peer string, now time.Time) {
 	from := b.state
-	b.state, b.since = to, now
+	b.state = to
+	b.since = now
 	b.epochs.advance(to >= HalfOpen || from >= HalfOpen)
 	b.epochs.minConfirm = b.epochs.minRefute
 	b.notify(Change{From: from, To: to, Cause: cause, By: peer})

@@ -36,7 +36,12 @@ type streamedBody struct {
 }
 
 func newStreamedBody(f *fetch, onClose func()) *streamedBody {
-	b := &streamedBody{source: f.response.BodyStream(), from: &f.response.Header, abort: f.fetcher.Cancel, onClose: onClose}
+	b := &streamedBody{
+		source:  f.response.BodyStream(),
+		from:    &f.response.Header,
+		abort:   f.fetcher.Cancel,
+		onClose: onClose,
+	}
 	b.grown.L = &b.mu
 	return b
 }
@@ -50,7 +55,8 @@ func (b *streamedBody) receive(fits func(received int) bool) ([]byte, error) {
 		data = data[:len(data)+n]
 		isTooLarge := err == nil && !fits(len(data))
 		b.mu.Lock()
-		b.data, b.isDirect = data, isTooLarge
+		b.data = data
+		b.isDirect = isTooLarge
 		isClosed := b.isClosed
 		b.grown.Broadcast()
 		b.mu.Unlock()
@@ -192,7 +198,8 @@ func (b *streamedBody) copyTrailers() {
 // Close implements [io.Closer]. It is called by the leader, even if it has not read the body.
 func (b *streamedBody) Close() error {
 	b.mu.Lock()
-	isFirst, isDirect := !b.isClosed, b.isDirect
+	isFirst := !b.isClosed
+	isDirect := b.isDirect
 	b.isClosed = true
 	b.mu.Unlock()
 	if !isFirst {

@@ -45,7 +45,8 @@ func (c *Cache) Merge(message []byte) error {
 		return errors.Join(c.invalidations.losses.mergeVector(r.Element()), c.purges.losses.mergeVector(r.Element()), r.Err())
 	case kindInvalidations:
 		const size = len(urlID{})
-		at, list := position{r.Uvarint(), r.Uvarint()}, r.Bytes()
+		at := position{r.Uvarint(), r.Uvarint()}
+		list := r.Bytes()
 		if len(list)%size != 0 || len(list) > maxInvalidations*size {
 			return fmt.Errorf("invalidations must be up to %d IDs of %d bytes, got %d bytes", maxInvalidations, size, len(list))
 		}
@@ -79,7 +80,8 @@ func (c *Cache) invalidateEverywhere(id urlID) {
 	if l.queued[id] || len(l.queued) < maxInvalidations {
 		l.queued[id] = true
 	} else {
-		l.dropped, l.hasOverflowed = l.dropped+1, true
+		l.dropped = l.dropped + 1
+		l.hasOverflowed = true
 	}
 	if l.timer == nil {
 		l.timer = time.AfterFunc(invalidationPause, c.sendInvalidations)
@@ -98,8 +100,11 @@ func (c *Cache) sendInvalidations() {
 	if l.hasOverflowed {
 		l.losses.next() // the dropped URLs are a message that never arrives
 	}
-	batch, at := l.queued, l.losses.next()
-	l.queued, l.hasOverflowed, l.timer = map[urlID]bool{}, false, nil
+	batch := l.queued
+	at := l.losses.next()
+	l.queued = map[urlID]bool{}
+	l.hasOverflowed = false
+	l.timer = nil
 	c.mu.Unlock()
 	var list []byte
 	for id := range batch {

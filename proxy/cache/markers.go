@@ -41,7 +41,8 @@ func (c *Cache) mark(req *requestInfo, change func(*resource)) {
 	defer c.mu.Unlock()
 	old := cmp.Or(c.responses.peek(req.markerID()), &resource{path: req.path})
 	next := *old
-	if change(&next); next.markers != old.markers || len(next.variants) != len(old.variants) {
+	change(&next)
+	if next.markers != old.markers || len(next.variants) != len(old.variants) {
 		c.responses.set(req.markerID(), &next)
 	}
 }
@@ -58,7 +59,8 @@ func (c *Cache) markUncacheable(f *fetch, reason string) {
 		if isError(f.status) {
 			return
 		}
-		r.markers.hitForPassUntil, r.markers.hitForPassReason = time.Now().Add(hitForPassTime), reason
+		r.markers.hitForPassUntil = time.Now().Add(hitForPassTime)
+		r.markers.hitForPassReason = reason
 		hasOtherStatus := old != nil && f.status != fasthttp.StatusNotModified && f.header.StatusCode() != old.status
 		// These reasons do not show that the content has changed. For example, many applications set a session cookie
 		// for each visitor who has none.
@@ -72,7 +74,9 @@ func (c *Cache) markUncacheable(f *fetch, reason string) {
 
 // markIfCacheable ends hit-for-pass if the forwarded response is worth storing. Otherwise it returns the reason.
 func (c *Cache) markIfCacheable(m *miss) (reason string) {
-	req, h, now := m.req, &m.resp.Header, time.Now()
+	req := m.req
+	h := &m.resp.Header
+	now := time.Now()
 	// Without a length, even JSON can be an endless stream, as for the watches of Kubernetes.
 	mayBeEndless := h.ContentLength() < 0 && !bytes.HasPrefix(h.ContentType(), []byte("text/html"))
 	switch e, reason := newEntry(&req.info, &req.HTTP.Header, h, now, now); {

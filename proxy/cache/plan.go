@@ -55,9 +55,11 @@ func (c *Cache) Fetch(ctx context.Context, req *Request, resp *fasthttp.Response
 	m := &miss{req: req, resp: resp}
 	for waits := 0; ; waits++ {
 		p := c.plan(req, m.mustNotWait || waits == maxWaits)
-		m.plannedAt, m.forwarded = p.now, "uri-miss"
+		m.plannedAt = p.now
+		m.forwarded = "uri-miss"
 		if p.entry != nil {
-			m.staleVariant, m.forwarded = p.entry.variant, "stale"
+			m.staleVariant = p.entry.variant
+			m.forwarded = "stale"
 		}
 		switch p.step {
 		case serveFresh:
@@ -72,8 +74,11 @@ func (c *Cache) Fetch(ctx context.Context, req *Request, resp *fasthttp.Response
 			return Result{Outcome: Miss, Err: ErrNotStored, forwarded: "request"}
 		case pass, hitForPass:
 			return Result{
-				Outcome: Miss, MustForward: true, Detail: p.detail, forwarded: m.forwarded,
-				pass: passState{p.now, m.staleVariant, p.step == hitForPass},
+				Outcome:     Miss,
+				MustForward: true,
+				Detail:      p.detail,
+				forwarded:   m.forwarded,
+				pass:        passState{p.now, m.staleVariant, p.step == hitForPass},
 			}
 		case startFetch:
 			c.start(p.fetch, req)
@@ -105,35 +110,43 @@ func (c *Cache) plan(req *Request, mustNotWait bool) plan {
 	if r := c.responses.get(req.info.markerID()); r != nil {
 		markers = r.markers
 	}
-	now, lockHolder, passReason := time.Now(), c.locks[lockKey], req.passReason(e, &client)
+	now := time.Now()
+	lockHolder := c.locks[lockKey]
+	passReason := req.passReason(e, &client)
 	isFailing := req.IsUpstreamFailing || now.Before(markers.failingUntil) ||
-		lockHolder != nil && (lockHolder.purpose == probe || now.Sub(lockHolder.sentAt) > req.MaxWait)
+		(lockHolder != nil && (lockHolder.purpose == probe || now.Sub(lockHolder.sentAt) > req.MaxWait))
 	p := plan{now: now, entry: e}
 	switch {
 	case e != nil && !c.canSend(e.body):
-		p.step, p.detail = pass, reasonMemory
+		p.step = pass
+		p.detail = reasonMemory
 
 	// A stored response can be served. One fetch at a time revalidates a stale one in the background.
 	case e != nil && e.isFresh(now):
 		p.step = serveFresh
 	case e != nil && isFailing && (e.canServeWhileRevalidating(now) || e.canServeOnError(now)):
-		p.step, p.detail = serveStale, detailStaleIfError
+		p.step = serveStale
+		p.detail = detailStaleIfError
 		if lockHolder == nil {
 			p.fetch = c.newFetch(probe, req, p, lockKey)
 		}
 	case e != nil && e.canServeWhileRevalidating(now) && !markers.isOutdated:
-		p.step, p.detail = serveStale, detailRevalidating
+		p.step = serveStale
+		p.detail = detailRevalidating
 		if lockHolder == nil {
 			p.fetch = c.newFetch(revalidate, req, p, lockKey)
 		}
 
 	// The request is not collapsed, because it cannot fill the cache, or because it needs a response of its own.
 	case passReason != "":
-		p.step, p.detail = pass, passReason
+		p.step = pass
+		p.detail = passReason
 	case now.Before(markers.hitForPassUntil) && !now.Before(markers.cacheableUntil):
-		p.step, p.detail = hitForPass, markers.hitForPassReason
+		p.step = hitForPass
+		p.detail = markers.hitForPassReason
 	case e.isRecentFallback(now) && !now.Before(markers.cacheableUntil):
-		p.step, p.detail = hitForPass, reasonNoLifetime
+		p.step = hitForPass
+		p.detail = reasonNoLifetime
 	case markers.hitForMiss, e != nil && e.lifetime == 0, mustNotWait:
 		p.step, p.fetch = startFetch, c.newFetch(fill, req, p, "")
 
@@ -141,7 +154,8 @@ func (c *Cache) plan(req *Request, mustNotWait bool) plan {
 	case lockHolder == nil:
 		p.step, p.fetch = startFetch, c.newFetch(fill, req, p, lockKey)
 	default:
-		p.step, p.fetch = waitForFetch, lockHolder
+		p.step = waitForFetch
+		p.fetch = lockHolder
 		lockHolder.clients++
 	}
 	if p.step == pass && client.onlyIfCached {
@@ -162,7 +176,8 @@ func (r *Request) selectVariant(stored *resource) (e *entry, lockKey string) {
 
 // respondLeader responds to the request that has started a fetch.
 func (c *Cache) respondLeader(ctx context.Context, m *miss, f *fetch) Result {
-	req, resp := m.req, m.resp
+	req := m.req
+	resp := m.resp
 	if !f.interim.passTo(ctx, req.Interim, f.ready) {
 		c.abandon(f)
 		c.markDisconnect(m)
@@ -174,7 +189,8 @@ func (c *Cache) respondLeader(ctx context.Context, m *miss, f *fetch) Result {
 			return result
 		}
 	}
-	isStored, isStreamed := f.err == nil && f.reason == "", f.body != nil
+	isStored := f.err == nil && f.reason == ""
+	isStreamed := f.body != nil
 	isConditional := hasHeader(req.HTTP, "Range") || hasHeader(req.HTTP, conditions()...)
 	switch {
 	case f.err != nil:
@@ -203,12 +219,20 @@ func (c *Cache) respondLeader(ctx context.Context, m *miss, f *fetch) Result {
 			answerWholeRange(resp)
 		}
 	}
-	return Result{Outcome: Miss, Err: f.err, Detail: f.reason, forwarded: m.forwarded, status: f.status, isStored: isStored}
+	return Result{
+		Outcome:   Miss,
+		Err:       f.err,
+		Detail:    f.reason,
+		forwarded: m.forwarded,
+		status:    f.status,
+		isStored:  isStored,
+	}
 }
 
 // respondWaiter responds to a collapsed request. isFinal is false if the request needs a new plan.
 func (c *Cache) respondWaiter(ctx context.Context, m *miss, p plan) (result Result, isFinal bool) {
-	req, f := m.req, p.fetch
+	req := m.req
+	f := p.fetch
 	defer c.leave(f)
 	select {
 	case <-f.done:
@@ -260,7 +284,8 @@ func (c *Cache) hasFailed(f *fetch) bool {
 // serveStaleOnError responds with the stale response, if it may be served on errors (RFC 5861 section 4). status is the
 // upstream's, or 0 if it has not responded.
 func (c *Cache) serveStaleOnError(m *miss, status int) (Result, bool) {
-	stale, now := c.findStale(m), time.Now()
+	stale := c.findStale(m)
+	now := time.Now()
 	if stale == nil || !stale.canServeOnError(now) {
 		return Result{}, false
 	}
@@ -276,7 +301,7 @@ func (c *Cache) serveStaleOnError(m *miss, status int) (Result, bool) {
 // response was purged in the meantime, or if there is no memory to send it.
 func (c *Cache) findStale(m *miss) *entry {
 	e := c.responses.peek(m.req.info.id).variant(m.staleVariant)
-	if e == nil || m.req.info.hasCredentials && !e.isPublic || !c.canSend(e.body) {
+	if e == nil || (m.req.info.hasCredentials && !e.isPublic) || !c.canSend(e.body) {
 		return nil
 	}
 	return e

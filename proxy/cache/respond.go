@@ -19,7 +19,8 @@ func (c *Cache) respond(e *entry, req *Request, resp *fasthttp.Response, now tim
 		var text [20]byte
 		resp.Header.SetCanonical([]byte("Age"), strconv.AppendInt(text[:0], age, 10))
 	}
-	h, stored := &req.HTTP.Header, e.body
+	h := &req.HTTP.Header
+	stored := e.body
 	data := stored.data
 	switch from, to, hasRange := parseRange(h.Peek("Range"), len(data)); {
 	case e.status != fasthttp.StatusOK:
@@ -62,7 +63,7 @@ func (e *entry) isNotModified(h *fasthttp.RequestHeader) bool {
 		for _, line := range lines {
 			for tag := range bytes.SplitSeq(line, []byte(",")) {
 				tag = bytes.TrimSpace(tag)
-				if string(tag) == "*" || len(e.etag) > 0 && bytes.Equal(withoutWeak(tag), withoutWeak(e.etag)) {
+				if string(tag) == "*" || (len(e.etag) > 0 && bytes.Equal(withoutWeak(tag), withoutWeak(e.etag))) {
 					return true
 				}
 			}

@@ -56,7 +56,8 @@ type lossDetector struct {
 func (d *lossDetector) next() position {
 	s := d.senders[d.self]
 	if s == nil || time.Since(s.sentAt) > senderTTL { // the other nodes are about to drop the sender
-		d.self, s = rand.Uint64(), &sender{received: map[uint64]bool{}}
+		d.self = rand.Uint64()
+		s = &sender{received: map[uint64]bool{}}
 		d.senders[d.self] = s
 	}
 	s.highest++
@@ -95,7 +96,8 @@ func (d *lossDetector) expect(s *sender, sequence uint64, sentAt time.Time) {
 	if sequence <= s.highest {
 		return
 	}
-	s.highest, s.sentAt = sequence, sentAt
+	s.highest = sequence
+	s.sentAt = sentAt
 	time.AfterFunc(reorderTime, func() {
 		d.mu.Lock()
 		defer d.mu.Unlock()
@@ -125,7 +127,9 @@ func (d *lossDetector) appendVector(out []byte) []byte {
 // mergeVector expects the messages that another node knows of.
 func (d *lossDetector) mergeVector(r *wire.Reader) error {
 	for r.More() {
-		id, highest, ageMS := r.Uvarint(), r.Uvarint(), min(r.Uvarint(), uint64(senderTTL.Milliseconds()))
+		id := r.Uvarint()
+		highest := r.Uvarint()
+		ageMS := min(r.Uvarint(), uint64(senderTTL.Milliseconds()))
 		if r.Err() == nil {
 			d.expect(d.findSender(id), highest, time.Now().Add(-time.Duration(ageMS)*time.Millisecond))
 		}

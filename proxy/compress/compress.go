@@ -50,7 +50,9 @@ type Compressor struct {
 func New(r prometheus.Registerer, maxBytes int) *Compressor {
 	c := &Compressor{
 		encoders: map[string]*sync.Pool{
-			codingGzip: {New: newGzipEncoder}, gzipInParts: {New: newGzipInPartsEncoder}, codingZstd: {New: newZstdEncoder},
+			codingGzip:  {New: newGzipEncoder},
+			gzipInParts: {New: newGzipInPartsEncoder},
+			codingZstd:  {New: newZstdEncoder},
 		},
 		skipped: metric.Counter(r, "gateway_compression_skipped_total",
 			"Streamed responses that were sent uncompressed because too many encoders were in use."),
@@ -94,7 +96,7 @@ func (c *Compressor) Compress(r Request, resp *fasthttp.Response) {
 	if !resp.IsBodyStream() && !r.isHead {
 		size = len(resp.Body())
 	}
-	if 0 <= size && size < minSize || !isSuitable(h) {
+	if (0 <= size && size < minSize) || !isSuitable(h) {
 		return
 	}
 	addVary(h)
@@ -132,10 +134,12 @@ func negotiate(accepted string) (best string) {
 		}
 		switch coding = strings.TrimSpace(coding); {
 		case coding == "identity" && weight > bestWeight:
-			best, bestWeight = "", weight
+			best = ""
+			bestWeight = weight
 		case coding != codingGzip && coding != codingZstd:
 		case weight > bestWeight, weight > 0 && weight == bestWeight && best != codingZstd:
-			best, bestWeight = coding, weight
+			best = coding
+			bestWeight = weight
 		}
 	}
 	return best

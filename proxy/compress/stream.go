@@ -61,7 +61,8 @@ func (e *encoder) write(part []byte, isLast bool) {
 }
 
 func (c *Compressor) release(kind string, e *encoder) {
-	if e.out.Reset(); e.out.Cap() > 4*blockSize {
+	e.out.Reset()
+	if e.out.Cap() > 4*blockSize {
 		e.out = bytes.Buffer{} // it has held a large body of a middleware
 	}
 	e.writer.Reset(&e.out)
@@ -105,7 +106,8 @@ func (s *stream) Read(p []byte) (int, error) {
 		}
 		var n int
 		n, s.err = s.source.BodyStream().Read(e.in)
-		if s.missing -= n; errors.Is(s.err, io.EOF) && s.missing > 0 {
+		s.missing -= n
+		if errors.Is(s.err, io.EOF) && s.missing > 0 {
 			s.err = io.ErrUnexpectedEOF
 		}
 		if isLast := errors.Is(s.err, io.EOF); isLast || n > 0 {

@@ -61,7 +61,12 @@ func ParseTimeout(value []byte) time.Duration {
 		return 0
 	}
 	units := map[byte]time.Duration{
-		'H': time.Hour, 'M': time.Minute, 'S': time.Second, 'm': time.Millisecond, 'u': time.Microsecond, 'n': time.Nanosecond,
+		'H': time.Hour,
+		'M': time.Minute,
+		'S': time.Second,
+		'm': time.Millisecond,
+		'u': time.Microsecond,
+		'n': time.Nanosecond,
 	}
 	number, err := strconv.ParseUint(string(value[:len(value)-1]), 10, 32)
 	if err != nil {

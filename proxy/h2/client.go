@@ -142,7 +142,8 @@ func (c *Client) Open(req *fasthttp.Request, scheme string, timeout time.Duratio
 	}
 	c.lastLocalStream += 1 + c.lastLocalStream%2 // odd numbers
 	s := &ClientStream{stream: c.newStream(c.lastLocalStream), client: c, isHead: req.Header.IsHead()}
-	s.owner, s.sentAll = s, bodySize == 0
+	s.owner = s
+	s.sentAll = bodySize == 0
 	c.addStream(&s.stream)
 	if len(c.streams) == 1 {
 		_ = c.net.SetReadDeadline(time.Time{}) // it was idle
@@ -261,8 +262,11 @@ func (c *Client) onHeaderBlock(id uint32) error {
 	if c.streams[id] == nil {
 		return nil
 	}
-	s, r, endStream := c.streams[id].owner.(*ClientStream), &c.fields, c.in.block.endStream
-	isInterim, isTrailer := 100 <= r.status && r.status < 200, s.final.status != 0
+	s := c.streams[id].owner.(*ClientStream)
+	r := &c.fields
+	endStream := c.in.block.endStream
+	isInterim := 100 <= r.status && r.status < 200
+	isTrailer := s.final.status != 0
 	switch {
 	case r.size > r.maxSize:
 		s.err = ErrHeaderTooLarge
@@ -270,7 +274,8 @@ func (c *Client) onHeaderBlock(id uint32) error {
 	case r.malformed, isTrailer != (r.status == 0), isInterim && endStream, isTrailer && !endStream:
 		return streamError{id, protocolError}
 	case isInterim:
-		if s.interimCount++; s.interimCount > maxInterim {
+		s.interimCount++
+		if s.interimCount > maxInterim {
 			return streamError{id, enhanceYourCalm}
 		}
 		if len(s.interim) < maxUnreadInterim {
@@ -281,7 +286,8 @@ func (c *Client) onHeaderBlock(id uint32) error {
 	case endStream && r.length > 0 && !s.isHead && r.status != fasthttp.StatusNoContent && r.status != fasthttp.StatusNotModified:
 		return streamError{id, protocolError} // the declared body is missing (RFC 9113 section 8.1.1)
 	default:
-		s.final, s.length = r.responseHeader, r.length
+		s.final = r.responseHeader
+		s.length = r.length
 		if !endStream {
 			s.remaining = r.length
 		}

@@ -57,17 +57,22 @@ func (s *ClientStream) SetHeaderDeadline(t time.Time) {
 func (s *ClientStream) ReadNextHeader(h *fasthttp.ResponseHeader) error {
 	for {
 		s.conn.mu.Lock()
-		next, length, err, deadline := s.final, int(s.length), s.err, s.headerDeadline
+		next := s.final
+		length := int(s.length)
+		err := s.err
+		deadline := s.headerDeadline
 		isInterim := len(s.interim) > 0
 		if isInterim {
-			next, s.interim = s.interim[0], s.interim[1:]
+			next = s.interim[0]
+			s.interim = s.interim[1:]
 		} else if length < 0 && s.bodyEnded && !s.isHead && len(s.trailers) == 0 {
 			length = s.body.Len()
 		}
 		s.conn.mu.Unlock()
 		switch {
 		case next.status != 0:
-			if next.copyTo(h); !isInterim {
+			next.copyTo(h)
+			if !isInterim {
 				h.SetContentLength(length)
 			}
 			return nil
@@ -139,7 +144,8 @@ type responseFields struct {
 
 // add receives each field from the HPACK decoder.
 func (r *responseFields) add(f hpack.HeaderField) {
-	if r.size += int(f.Size()); r.malformed || r.size > r.maxSize {
+	r.size += int(f.Size())
+	if r.malformed || r.size > r.maxSize {
 		return
 	}
 	var err error

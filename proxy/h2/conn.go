@@ -67,9 +67,12 @@ type headerBlock struct {
 // newConn returns a connection that passes each decoded header field to onField.
 func newConn(nc net.Conn, limits Limits, onField func(hpack.HeaderField)) *conn {
 	c := &conn{
-		limits: limits, net: nc, streams: map[uint32]*stream{}, sendWindow: defaultWindow,
-		in:   frameReader{Reader: bufio.NewReaderSize(nc, 4<<10), decoder: hpack.NewDecoder(tableSize, onField)},
-		peer: settings{maxStreams: maxStreams, initialWindow: defaultWindow},
+		limits:     limits,
+		net:        nc,
+		streams:    map[uint32]*stream{},
+		sendWindow: defaultWindow,
+		in:         frameReader{Reader: bufio.NewReaderSize(nc, 4<<10), decoder: hpack.NewDecoder(tableSize, onField)},
+		peer:       settings{maxStreams: maxStreams, initialWindow: defaultWindow},
 	}
 	c.in.decoder.SetMaxStringLength(2 * c.maxBlock()) // more than a block can contain, because onField limits the size
 	c.encoder = hpack.NewEncoder(&c.encoded)
@@ -167,7 +170,8 @@ func (c *conn) decodeHeaders(f *frame) error {
 	if f.kind == frameHeaders {
 		in.block = headerBlock{stream: f.stream, endStream: f.has(flagEndStream)}
 	}
-	if in.block.size += len(f.payload); in.block.size > c.maxBlock() {
+	in.block.size += len(f.payload)
+	if in.block.size > c.maxBlock() {
 		return connError{enhanceYourCalm, "a header block is too large"}
 	}
 	_, err := in.decoder.Write(f.payload)
@@ -203,7 +207,8 @@ func (c *conn) onData(f *frame) (*stream, error) {
 		return nil, connError{protocolError, "DATA before HEADERS"}
 	}
 	// The connection window is refilled before the data is read. Otherwise, one slow stream would block the others.
-	if c.received += size; c.received >= connWindow/4 {
+	c.received += size
+	if c.received >= connWindow/4 {
 		c.appendWindowUpdate(0, c.received)
 		c.received = 0
 	}
@@ -219,7 +224,8 @@ func (c *conn) onReset(f *frame) (*stream, error) {
 		return nil, connError{frameSizeError, "RST_STREAM must have 4 bytes"}
 	}
 	c.mu.Lock()
-	s, wasOpened := c.streams[f.stream], c.wasOpened(f.stream)
+	s := c.streams[f.stream]
+	wasOpened := c.wasOpened(f.stream)
 	delete(c.streams, f.stream)
 	c.mu.Unlock()
 	switch code := errorCode(binary.BigEndian.Uint32(f.payload)); {
@@ -272,7 +278,8 @@ func (c *conn) terminate(err, cause error) {
 		c.appendGoAway(c.lastPeerStream, noError, "")
 	}
 	streams := c.streams
-	c.streams, c.ending = map[uint32]*stream{}, true
+	c.streams = map[uint32]*stream{}
+	c.ending = true
 	c.mu.Unlock()
 	for _, s := range streams {
 		s.abort(cause)
@@ -281,7 +288,8 @@ func (c *conn) terminate(err, cause error) {
 	c.mu.Lock()
 	c.err = net.ErrClosed
 	returnOutput(c.buffers.queued)
-	c.output, c.buffers.queued = nil, nil
+	c.output = nil
+	c.buffers.queued = nil
 	c.mu.Unlock()
 	_ = c.net.Close()
 }

@@ -67,7 +67,7 @@ const maxSettings = 100
 
 // onSettings applies and acknowledges the settings of the peer. conn.mu must be held.
 func (c *conn) onSettings(f *frame) error {
-	if f.has(flagAck) && len(f.payload) > 0 || len(f.payload)%6 != 0 {
+	if (f.has(flagAck) && len(f.payload) > 0) || len(f.payload)%6 != 0 {
 		return connError{frameSizeError, "SETTINGS has an invalid length"}
 	}
 	if len(f.payload)/6 > maxSettings {
@@ -89,7 +89,8 @@ func (c *conn) onSettings(f *frame) error {
 				return connError{flowControlError, "INITIAL_WINDOW_SIZE is too large"}
 			}
 			for _, s := range c.streams {
-				if s.sendWindow += int64(value) - c.peer.initialWindow; s.sendWindow > maxWindow {
+				s.sendWindow += int64(value) - c.peer.initialWindow
+				if s.sendWindow > maxWindow {
 					return connError{flowControlError, "a window is too large"}
 				}
 				wake(s.writable)
@@ -118,7 +119,8 @@ func (c *conn) onWindowUpdate(f *frame) error {
 	case f.stream == 0 && n == 0:
 		return connError{protocolError, "WINDOW_UPDATE must not be 0"}
 	case f.stream == 0:
-		if c.sendWindow += n; c.sendWindow > maxWindow {
+		c.sendWindow += n
+		if c.sendWindow > maxWindow {
 			return connError{flowControlError, "a window is too large"}
 		}
 		c.wakeWriters()
@@ -128,7 +130,8 @@ func (c *conn) onWindowUpdate(f *frame) error {
 	case n == 0:
 		return streamError{f.stream, protocolError}
 	default:
-		if s.sendWindow += n; s.sendWindow > maxWindow {
+		s.sendWindow += n
+		if s.sendWindow > maxWindow {
 			return streamError{f.stream, flowControlError}
 		}
 		wake(s.writable)

@@ -50,7 +50,8 @@ type floodGuard struct {
 func (g *floodGuard) add(n float64) error {
 	now := time.Now()
 	left := max(g.glitches-now.Sub(g.updatedAt).Seconds()*glitchesPerSecond, 0)
-	g.glitches, g.updatedAt = min(left+n, maxGlitches+glitchesPerSecond), now
+	g.glitches = min(left+n, maxGlitches+glitchesPerSecond)
+	g.updatedAt = now
 	if g.glitches > maxGlitches {
 		return connError{enhanceYourCalm, "frame flood detected"}
 	}
@@ -59,7 +60,7 @@ func (g *floodGuard) add(n float64) error {
 
 // isBlocked reports whether the next request of the client must be rejected.
 func (g *floodGuard) isBlocked() bool {
-	return g.running >= maxStreams || g.glitches > maxGlitches && g.add(0) != nil
+	return g.running >= maxStreams || (g.glitches > maxGlitches && g.add(0) != nil)
 }
 
 // addControlGlitches counts a frame that [conn.onControl] has accepted.

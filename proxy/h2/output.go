@@ -95,7 +95,8 @@ func lowerCase(name []byte) string { return string(bytes.ToLower(name)) }
 func (c *conn) appendBlock(stream uint32, endStream bool) {
 	block := c.encoded.Bytes()
 	defer c.encoded.Reset()
-	kind, flags := frameHeaders, uint8(0)
+	kind := frameHeaders
+	flags := uint8(0)
 	if endStream {
 		flags = flagEndStream
 	}
@@ -109,7 +110,8 @@ func (c *conn) appendBlock(stream uint32, endStream bool) {
 		if len(block) == 0 {
 			return
 		}
-		kind, flags = frameContinuation, 0
+		kind = frameContinuation
+		flags = 0
 	}
 }
 
@@ -172,9 +174,12 @@ func (c *conn) writeOutput() {
 	if len(c.output) == 0 || c.err != nil {
 		return
 	}
-	frames, b := c.output, &c.buffers
-	c.output, b.spare = b.spare[:0], nil
-	b.writing, b.queued = b.queued, nil
+	frames := c.output
+	b := &c.buffers
+	c.output = b.spare[:0]
+	b.spare = nil
+	b.writing = b.queued
+	b.queued = nil
 	c.offerRoom()
 	c.mu.Unlock()
 	_, err := c.net.Write(frames)

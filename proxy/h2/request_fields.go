@@ -67,7 +67,7 @@ func (r *requestFields) add(f hpack.HeaderField) {
 		return
 	case "content-length":
 		length, err := strconv.ParseInt(f.Value, 10, 62)
-		r.malformed = r.malformed || err != nil || length < 0 || f.Value[0] == '+' || r.length >= 0 && r.length != length
+		r.malformed = r.malformed || err != nil || length < 0 || f.Value[0] == '+' || (r.length >= 0 && r.length != length)
 		r.length = length
 		return
 	case "cookie": // clients may split it
@@ -149,12 +149,12 @@ func isFieldName(name string) bool {
 // isFieldValue accepts what HTTP/1.1 can transport unchanged.
 func isFieldValue(value string) bool {
 	for i := range len(value) {
-		if b := value[i]; b < ' ' && b != '\t' || b == 0x7f {
+		if b := value[i]; (b < ' ' && b != '\t') || b == 0x7f {
 			return false
 		}
 	}
 	isSpace := func(b byte) bool { return b == ' ' || b == '\t' }
-	return value == "" || !isSpace(value[0]) && !isSpace(value[len(value)-1])
+	return value == "" || (!isSpace(value[0]) && !isSpace(value[len(value)-1]))
 }
 
 // isTarget accepts a path or host without white space, which would end it in HTTP/1.1.

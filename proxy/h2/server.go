@@ -99,15 +99,18 @@ func (s *Server) CloseIdle(deadline time.Time) bool {
 	compared := 0
 	for c := range s.conns {
 		c.mu.Lock()
-		idleUntil, isEnding := c.idleUntil, c.ending
+		idleUntil := c.idleUntil
+		isEnding := c.ending
 		c.mu.Unlock()
 		if idleUntil.IsZero() || isEnding {
 			continue
 		}
 		if deadline.IsZero() || idleUntil.Before(deadline) {
-			oldest, deadline = c, idleUntil
+			oldest = c
+			deadline = idleUntil
 		}
-		if compared++; compared == idleSample {
+		compared++
+		if compared == idleSample {
 			break
 		}
 	}

@@ -150,22 +150,29 @@ func (c *serverConn) beginBlock(f *frame) error {
 
 // openStream accepts or refuses the request whose header was just decoded. startHandlers runs its handler.
 func (c *serverConn) openStream(id uint32) error {
-	fields, ctx := &c.fields, c.request
+	fields := &c.fields
+	ctx := c.request
 	c.request = nil // an idle connection must not keep it in memory
 	if c.in.block.endStream && fields.length > 0 {
 		return streamError{id, protocolError}
 	}
 	s := &Stream{
-		stream: c.newStream(id), serverConn: c, ctx: ctx, guard: c.guardOf(&ctx.Request.Header),
-		isTooLarge: fields.isTooLarge(), expectsContinue: fields.expectsContinue,
+		stream:          c.newStream(id),
+		serverConn:      c,
+		ctx:             ctx,
+		guard:           c.guardOf(&ctx.Request.Header),
+		isTooLarge:      fields.isTooLarge(),
+		expectsContinue: fields.expectsContinue,
 	}
-	s.owner, s.Client, s.isResponse = s, s.guard.addr, true
+	s.owner = s
+	s.Client = s.guard.addr
+	s.isResponse = true
 	s.length, s.remaining, s.bodyEnded = fields.length, fields.length, c.in.block.endStream
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	s.isBlocked = s.guard.isBlocked()
 	isFull := c.server.MaxStreams != nil && int(c.server.streams.Load()) >= c.server.MaxStreams()
-	if c.ending || isFull || len(c.streams) >= maxStreams || s.isBlocked && c.proxied == nil {
+	if c.ending || isFull || len(c.streams) >= maxStreams || (s.isBlocked && c.proxied == nil) {
 		return streamError{id, refusedStream}
 	}
 	c.addStream(&s.stream)

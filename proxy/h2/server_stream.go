@@ -72,7 +72,8 @@ var contextPool = sync.Pool{New: func() any { return new(fasthttp.RequestCtx) }}
 
 // run runs the handler and sends the response.
 func (s *Stream) run() {
-	c, ctx := s.serverConn, s.ctx
+	c := s.serverConn
+	ctx := s.ctx
 	if !s.begin(&ctx.Request) {
 		s.end()
 		return
@@ -150,15 +151,16 @@ func (s *Stream) SendInterim(h *fasthttp.ResponseHeader) {
 
 // respond sends the response.
 func (s *Stream) respond(resp *fasthttp.Response, isHead bool) error {
-	c, status := s.serverConn, resp.StatusCode()
+	c := s.serverConn
+	status := resp.StatusCode()
 	hasBody := !isHead && !resp.SkipBody && status != fasthttp.StatusNoContent && status != fasthttp.StatusNotModified
-	if !resp.IsBodyStream() && (hasBody || isHead && len(resp.Body()) > 0) {
+	if !resp.IsBodyStream() && (hasBody || (isHead && len(resp.Body()) > 0)) {
 		resp.Header.SetContentLength(len(resp.Body()))
 	}
 	if status == fasthttp.StatusNotModified {
 		resp.Header.Del(fasthttp.HeaderContentLength) // it is allowed, but Go's client then expects a body
 	}
-	isEmpty := !hasBody || !resp.IsBodyStream() && len(resp.Body()) == 0
+	isEmpty := !hasBody || (!resp.IsBodyStream() && len(resp.Body()) == 0)
 	if err := s.lockForHeader(); err != nil {
 		return err
 	}
@@ -233,7 +235,8 @@ func (s *Stream) end() {
 // encodeResponse encodes the header block of a response.
 func (c *serverConn) encodeResponse(h *fasthttp.ResponseHeader) {
 	c.encodeField(":status", strconv.Itoa(h.StatusCode()))
-	hasDate, trailers := false, h.PeekTrailerKeys()
+	hasDate := false
+	trailers := h.PeekTrailerKeys()
 	for name, value := range h.All() {
 		field := lowerCase(name)
 		hasDate = hasDate || field == "date"

@@ -63,8 +63,11 @@ type receivedBody struct {
 
 func (c *conn) newStream(id uint32) stream {
 	return stream{
-		conn: c, id: id, receivedBody: receivedBody{remaining: -1, window: streamWindow},
-		readable: make(chan struct{}, 1), writable: make(chan struct{}, 1),
+		conn:         c,
+		id:           id,
+		receivedBody: receivedBody{remaining: -1, window: streamWindow},
+		readable:     make(chan struct{}, 1),
+		writable:     make(chan struct{}, 1),
 		sentByOthers: c.sentBytes.Load(),
 	}
 }
@@ -246,10 +249,12 @@ func (s *stream) appendFrames(data []byte, isLast bool) (rest []byte, isFull boo
 		c.sendWindow -= n
 		flags := uint8(0)
 		if isLast && int(n) == len(data) {
-			flags, s.sentAll = flagEndStream, true
+			flags = flagEndStream
+			s.sentAll = true
 		}
 		c.output = append(appendFrameHeader(c.output, int(n), frameData, flags, s.id), data[:n]...)
-		if data = data[n:]; len(data) == 0 {
+		data = data[n:]
+		if len(data) == 0 {
 			return nil, false
 		}
 	}
@@ -323,7 +328,8 @@ func (s *stream) receive(f *frame, size int) error {
 		return streamError{s.id, flowControlError}
 	}
 	if s.remaining >= 0 {
-		if s.remaining -= int64(len(f.payload)); s.remaining < 0 {
+		s.remaining -= int64(len(f.payload))
+		if s.remaining < 0 {
 			return streamError{s.id, protocolError}
 		}
 	}
@@ -363,10 +369,12 @@ func (s *stream) Read(p []byte) (int, error) {
 			if s.body.Len() == 0 && (s.window == streamWindow || s.bodyEnded || s.remaining == 0) {
 				s.body = bytes.Buffer{} // the stream can stay open for minutes. Only a grown window has a budget
 			}
-			if s.consumed += n; s.consumed >= s.window/2 && !s.bodyEnded && s.err == nil {
+			s.consumed += n
+			if s.consumed >= s.window/2 && !s.bodyEnded && s.err == nil {
 				s.growWindow()
 				c.appendWindowUpdate(s.id, s.consumed)
-				s.consumed, s.wasEmptied = 0, false
+				s.consumed = 0
+				s.wasEmptied = false
 				c.flushSoon()
 			}
 			return n, nil

@@ -30,7 +30,8 @@ func NewController(self, upstream string) *Controller {
 func (c *Controller) Tick(now time.Duration, members []string) []Message {
 	var messages []Message
 	send := func(m Message) {
-		if m.From = c.self; m.To == c.self {
+		m.From = c.self
+		if m.To == c.self {
 			c.deliver(now, m)
 		} else {
 			messages = append(messages, m)

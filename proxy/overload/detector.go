@@ -57,7 +57,8 @@ type detector struct {
 // request was than is usual for its class.
 func (d *detector) observe(class uint8, latency float64) (excess float64) {
 	x := math.Log(latency + 0.001) // differences below a millisecond are noise
-	if d.samples++; d.level.n == 0 {
+	d.samples++
+	if d.level.n == 0 {
 		d.level.mean = x
 	}
 	offset := &d.classes[class]
@@ -112,7 +113,7 @@ func (d *detector) isAlarming(running int, meanAge float64) bool {
 	isFlooded := float64(running) >= minRunning+floodFactor*d.running.mean && d.latency.mean > minLatency &&
 		d.recent.n >= floodSamples && d.recent.mean > floodExcess+d.noise()
 
-	return hasDoubled && running > 1 || isFlooded || isStalled && running >= minRunning
+	return (hasDoubled && running > 1) || isFlooded || (isStalled && running >= minRunning)
 }
 
 // learn moves the baseline towards the recent samples. It is the mean of a minute, or of 100 samples if they take

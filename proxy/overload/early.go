@@ -39,9 +39,11 @@ func (e *earlyRequests) learn(running int, duration float64) {
 // measure updates the slowdown. It takes ages instead of latencies, because a stalled upstream gives no samples.
 func (e *earlyRequests) measure(now time.Duration, hasNormalResponses bool) {
 	if hasNormalResponses {
-		e.normalAt, e.slowdown = now, 0
+		e.normalAt = now
+		e.slowdown = 0
 	}
-	age, usual := e.running.meanAge(now), e.usualDuration.mean
+	age := e.running.meanAge(now)
+	usual := e.usualDuration.mean
 	switch {
 	case e.usualRunning.n < minUsualTicks:
 	case age > (now-e.normalAt+TickInterval).Seconds()+2*usual: // they were slow before the others, so they are expensive

@@ -37,7 +37,9 @@ const (
 // requests the cohort needs.
 func (x *experiment) advance(now time.Duration, sum Report, size float64) {
 	x.Cohort, x.isExplained = sum.Cohort, int(sum.Demand) <= withHeadroom(int(sum.Explained))
-	elapsed, limit, next := now-x.since, float64(sum.Limit), x.phase
+	elapsed := now - x.since
+	limit := float64(sum.Limit)
+	next := x.phase
 	x.isFlooded = sum.Demand > 2*limit
 	hasReports := elapsed > TickInterval*3/2 // the gates have got the order for this phase, and answered it
 	switch x.phase {
@@ -53,7 +55,7 @@ func (x *experiment) advance(now time.Duration, sum Report, size float64) {
 			x.saturatedTicks++
 		}
 		// If durations vary, a short cohort would see the upstream before its long requests have piled up.
-		if x.Started >= size && hasReports && elapsed >= seconds(sum.Spread) || x.Started >= 8*size {
+		if (x.Started >= size && hasReports && elapsed >= seconds(sum.Spread)) || x.Started >= 8*size {
 			next = awaiting
 		} else if sum.Demand < limit/4 && elapsed > 5*time.Second+seconds(sum.Duration) {
 			next = abandoned
@@ -69,7 +71,8 @@ func (x *experiment) advance(now time.Duration, sum Report, size float64) {
 		next = overdue
 	}
 	if next != x.phase {
-		x.phase, x.since = next, now
+		x.phase = next
+		x.since = now
 	}
 }
 

@@ -126,7 +126,8 @@ func (g *Gate) Enqueue(now time.Duration, r *Request, decide func(admitted bool)
 	if !g.hasRoom() {
 		g.totals.Queued++
 	}
-	r.arrived, r.decide = now, decide
+	r.arrived = now
+	r.decide = decide
 	g.queue.push(r)
 	g.dispatch(now)
 	if g.queue.len() > g.settings.MaxQueued {
@@ -179,7 +180,7 @@ func (g *Gate) Release(now time.Duration, r *Request, outcome Outcome) {
 	defer g.mu.Unlock()
 	result := Cohort{Ended: 1}
 	// A client that hangs up early says nothing about the upstream.
-	if seconds := latency.Seconds(); outcome == Answered || outcome == Lost && seconds >= g.detector.latency.mean/2 {
+	if seconds := latency.Seconds(); outcome == Answered || (outcome == Lost && seconds >= g.detector.latency.mean/2) {
 		excess := g.detector.observe(r.Class, seconds)
 		result = Cohort{Ended: 1, Samples: 1, Latency: seconds, Excess: excess, ExcessSquared: excess * excess}
 		// If the client has spent most of its patience at the gate, a lower limit would only lose more requests.
@@ -227,7 +228,8 @@ func (g *Gate) tick(now time.Duration) *Report {
 	case g.order.ClusterLimit > 0 && !g.order.Suspected && now > g.orderEnds-orderLease+orderOverdue:
 		// The coordinator may have failed. One step up replaces its share, and one ends an experiment below
 		// the capacity. The limit of an alarm is above the capacity already.
-		g.order.Limit, g.order.ClusterLimit = int(float64(g.order.Limit)/(stepFactor*stepFactor)), 0
+		g.order.Limit = int(float64(g.order.Limit) / (stepFactor * stepFactor))
+		g.order.ClusterLimit = 0
 	}
 	g.early.measure(now, d.hasNormalResponses())
 	explained := g.early.explainedDemand()
@@ -244,13 +246,20 @@ func (g *Gate) tick(now time.Duration) *Report {
 		g.early.learn(g.running.count(), d.duration.mean)
 		d.running.add(float64(g.running.count()), 2*shortWindow)
 	}
-	if d.recent = (average{}); !isTuned {
+	d.recent = (average{})
+	if !isTuned {
 		return nil
 	}
 	return &Report{
-		Experiment: g.order.Experiment, Limit: g.order.Limit, Cohort: g.cohort,
-		Running: running, Demand: demand, Explained: explained, Callers: float64(len(g.queue.callers)),
-		Duration: d.duration.mean, Spread: d.spread(),
+		Experiment: g.order.Experiment,
+		Limit:      g.order.Limit,
+		Cohort:     g.cohort,
+		Running:    running,
+		Demand:     demand,
+		Explained:  explained,
+		Callers:    float64(len(g.queue.callers)),
+		Duration:   d.duration.mean,
+		Spread:     d.spread(),
 	}
 }
 
@@ -261,9 +270,10 @@ func (g *Gate) expire(now time.Duration) {
 	for e := g.queue.requests.Front(); e != nil; {
 		r := e.Value.(*Request)
 		e = e.Next()
-		waited, maxWait := now-r.arrived, cmp.Or(r.MaxWait, r.Timeout)
-		newestFirst = newestFirst || g.order.Reject && waited > maxWait/2
-		if g.order.Reject && waited > maxWait || waited > r.Timeout {
+		waited := now - r.arrived
+		maxWait := cmp.Or(r.MaxWait, r.Timeout)
+		newestFirst = newestFirst || (g.order.Reject && waited > maxWait/2)
+		if (g.order.Reject && waited > maxWait) || waited > r.Timeout {
 			g.reject(r)
 		}
 	}
@@ -296,7 +306,8 @@ func (g *Gate) apply(now time.Duration, o Order) {
 	if o.Experiment != g.order.Experiment {
 		g.cohort = Cohort{}
 	}
-	g.order, g.orderEnds = o, now+orderLease
+	g.order = o
+	g.orderEnds = now + orderLease
 	g.isLimited.Store(o.Limit > 0)
 	g.dispatch(now)
 }
@@ -352,7 +363,8 @@ func (u *usage) advance(now time.Duration, running, waiting int) {
 
 func (u *usage) meansAndReset() (running, demand float64) {
 	span := max(u.span, 1e-9)
-	running, demand = u.running/span, u.demand/span
+	running = u.running / span
+	demand = u.demand / span
 	*u = usage{at: u.at}
 	return running, demand
 }

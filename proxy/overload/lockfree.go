@@ -43,7 +43,8 @@ func (r *sampleRing) put(class uint8, d time.Duration) {
 // drain yields the class and the seconds of each new sample, oldest first. Only one goroutine may call it at a time.
 func (r *sampleRing) drain() iter.Seq2[uint8, float64] {
 	return func(yield func(uint8, float64) bool) {
-		size, end := uint64(len(r.slots)), r.written.Load()
+		size := uint64(len(r.slots))
+		end := r.written.Load()
 		for r.read = end - min(end-r.read, size); r.read < end; r.read++ {
 			if s := r.slots[r.read%size].Swap(0); s != 0 && !yield(uint8(s>>1), float64(s>>9)/1e6) {
 				return

@@ -68,7 +68,8 @@ func (q *fairQueue) remove(r *Request) {
 	}
 	q.requests.Remove(r.inQueue)
 	c.requests.Remove(r.inCaller)
-	r.inQueue, r.inCaller = nil, nil
+	r.inQueue = nil
+	r.inCaller = nil
 	q.update(c)
 }
 

@@ -123,7 +123,9 @@ func (t *tuner) facts(now time.Duration) facts {
 	if x.Samples < 4 {
 		return onlyErrors
 	}
-	e, excess, latency := x.elasticity(&t.previous), x.meanExcess(), x.meanLatency()
+	e := x.elasticity(&t.previous)
+	excess := x.meanExcess()
+	latency := x.meanLatency()
 
 	// A step down needs stronger evidence, because a wrong one costs throughput.
 	elasticFrom := 0.8

@@ -45,8 +45,12 @@ func (g *Gate) Status() Status {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	s := Status{
-		Mode: Measuring, Limit: g.order.Limit, ClusterLimit: g.order.ClusterLimit,
-		Running: g.running.count(), Waiting: g.queue.len(), Totals: g.totals,
+		Mode:         Measuring,
+		Limit:        g.order.Limit,
+		ClusterLimit: g.order.ClusterLimit,
+		Running:      g.running.count(),
+		Waiting:      g.queue.len(),
+		Totals:       g.totals,
 	}
 	switch {
 	case g.order.Limit == 0:

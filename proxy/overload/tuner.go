@@ -57,7 +57,8 @@ func (t *tuner) receive(now time.Duration, name string, r Report) {
 		i, t.members = len(t.members), append(t.members, &member{name: name, demand: r.Demand, callers: r.Callers})
 	}
 	m := t.members[i]
-	m.Report, m.heardAt = r, now
+	m.Report = r
+	m.heardAt = now
 	m.demand += (r.Demand - m.demand) / 3
 	m.callers += (r.Callers - m.callers) / 10
 
@@ -98,8 +99,12 @@ func (t *tuner) tick(now time.Duration, live []string) map[string]Order {
 	}
 	for _, name := range live { // including members without an alarm, or they would take what the others give up
 		orders[name] = Order{
-			Experiment: t.number, Limit: shares[name], ClusterLimit: int(math.Round(t.limit)),
-			Collect: t.current.phase == collecting, Suspected: t.state == alarmed, Reject: t.proofs >= neededProofs,
+			Experiment:   t.number,
+			Limit:        shares[name],
+			ClusterLimit: int(math.Round(t.limit)),
+			Collect:      t.current.phase == collecting,
+			Suspected:    t.state == alarmed,
+			Reject:       t.proofs >= neededProofs,
 		}
 	}
 	return orders
@@ -135,7 +140,8 @@ func (t *tuner) measure(now time.Duration) {
 	case phase == overdue, phase == abandoned, isFalseAlarm:
 		t.state = idle
 	case phase == finished:
-		f, x := t.facts(now), t.current
+		f := t.facts(now)
+		x := t.current
 		t.weighEvidence(now, f)
 		t.act(now, decide(t.state, f))
 		t.previous = x
@@ -148,7 +154,7 @@ func (t *tuner) weighEvidence(now time.Duration, f facts) {
 	if f.has(saturated) {
 		t.saturatedAt = now
 	}
-	if f.has(saturated|elastic) && t.previous.isSaturated() || f.has(saturated|mostlyLost) {
+	if (f.has(saturated|elastic) && t.previous.isSaturated()) || f.has(saturated|mostlyLost) {
 		t.proofs = min(t.proofs+1, 2*neededProofs)
 	} else if t.state == raising || !f.has(saturated) {
 		t.proofs = max(t.proofs-1, 0)
@@ -158,7 +164,8 @@ func (t *tuner) weighEvidence(now time.Duration, f facts) {
 func (t *tuner) act(now time.Duration, a action) {
 	switch a {
 	case lift, rebase:
-		t.state, t.mustRebase = idle, a == rebase
+		t.state = idle
+		t.mustRebase = a == rebase
 	case cut:
 		t.lower(now, 0.25)
 	case stepDown:
@@ -219,7 +226,9 @@ func (t *tuner) shares() map[string]int {
 		needs += need(m)
 		weights += weight(m)
 	}
-	left, surplus, shares := t.limit, max(t.limit/needs, 1), map[string]int{}
+	left := t.limit
+	surplus := max(t.limit/needs, 1)
+	shares := map[string]int{}
 	for _, m := range t.members {
 		share := max(math.Round(min(need(m)*surplus, left*weight(m)/weights)), 1)
 		shares[m.name] = int(share)

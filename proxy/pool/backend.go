@@ -51,13 +51,17 @@ type Backend struct {
 }
 
 func (p *Pool) newBackendLocked(ip netip.Addr) *Backend {
-	env, host := p.env, p.Address.Host
+	env := p.env
+	host := p.Address.Host
 	if ip.IsValid() {
 		host = ip.String()
 	}
 	b := &Backend{
-		Addr: p.Address.hostPort(host), Name: p.Name, ID: xxhash.Sum64String(p.Address.name(host)),
-		Conns: NewConnLimiter(p.settings.connections, env.Registerer), now: env.Now,
+		Addr:  p.Address.hostPort(host),
+		Name:  p.Name,
+		ID:    xxhash.Sum64String(p.Address.name(host)),
+		Conns: NewConnLimiter(p.settings.connections, env.Registerer),
+		now:   env.Now,
 	}
 	if !p.dns.isStatic {
 		b.Name += "/" + b.Addr
@@ -68,7 +72,9 @@ func (p *Pool) newBackendLocked(ip netip.Addr) *Backend {
 		transitions[s] = env.metrics.transitions.WithLabelValues(b.Name, breaker.State(s).String())
 	}
 	b.Breaker = env.breakers.Add(breaker.Backend{
-		Name: b.Name, Upstream: p.Name, Config: p.settings.breaker,
+		Name:     b.Name,
+		Upstream: p.Name,
+		Config:   p.settings.breaker,
 		Notify: func(c breaker.Change) {
 			state.Set(float64(c.To))
 			transitions[c.To].Inc()
@@ -241,7 +247,7 @@ func (b *Backend) classify(t Ticket, r *transport.Result, now time.Time) breaker
 		// One client can use up the file descriptors or ports of this computer. But if there was never a connection, a
 		// missing port can also mean that the address cannot be reached.
 		return failureUnless(errors.Is(r.Err, syscall.EMFILE) || errors.Is(r.Err, syscall.ENFILE) ||
-			errors.Is(r.Err, syscall.EADDRNOTAVAIL) && b.wasConnected.Load())
+			(errors.Is(r.Err, syscall.EADDRNOTAVAIL) && b.wasConnected.Load()))
 	case transport.TimedOut:
 		return failureUnless(b.successes.Load() > t.successes) // only this request takes long
 	case transport.FailedBeforeWrite, transport.FailedBeforeResponse:

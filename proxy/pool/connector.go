@@ -43,7 +43,8 @@ func (p *Pool) newConnector(settings TLSConfig) *connector {
 	if c.err != nil {
 		log.Error().Err(c.err).Msg("cannot configure upstream TLS")
 	}
-	c.tls.ServerName, c.tls.NextProtos = cmp.Or(settings.ServerName, p.Address.Host), []string{"http/1.1"}
+	c.tls.ServerName = cmp.Or(settings.ServerName, p.Address.Host)
+	c.tls.NextProtos = []string{"http/1.1"}
 	if p.Address.HTTP2 {
 		c.tls.NextProtos = []string{"h2"}
 	}

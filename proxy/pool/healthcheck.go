@@ -76,7 +76,8 @@ func (p *Pool) restartChecksLocked(h healthCheck) {
 // runChecks checks all backends at once, and then at regular intervals until ctx ends. The intervals are random, so that
 // the nodes of a cluster do not check at the same time. A new address does not wait for the next interval.
 func (p *Pool) runChecks(ctx context.Context, h healthCheck) {
-	interval, regular := float64(time.Duration(h.IntervalMS)*time.Millisecond), time.After(0)
+	interval := float64(time.Duration(h.IntervalMS) * time.Millisecond)
+	regular := time.After(0)
 	for {
 		onlyNew := false
 		select {
@@ -101,7 +102,8 @@ func (p *Pool) runChecks(ctx context.Context, h healthCheck) {
 			case <-ctx.Done():
 			}
 		}
-		if checks.Wait(); !onlyNew {
+		checks.Wait()
+		if !onlyNew {
 			regular = time.After(time.Duration((0.9 + 0.2*p.env.Rand()) * interval))
 		}
 	}
@@ -167,13 +169,17 @@ func (p *Pool) recordCheck(ctx context.Context, b *Backend, err error) {
 	if ctx.Err() != nil {
 		return
 	}
-	passed, counter, level := err == nil, p.Metrics.checksPassed, zerolog.InfoLevel
+	passed := err == nil
+	counter := p.Metrics.checksPassed
+	level := zerolog.InfoLevel
 	if !passed {
-		counter, level = p.Metrics.checksFailed, zerolog.WarnLevel
+		counter = p.Metrics.checksFailed
+		level = zerolog.WarnLevel
 		b.recordFailure(err, false)
 	}
 	counter.Inc()
-	if b.checkStreak++; passed == b.IsHealthy() {
+	b.checkStreak++
+	if passed == b.IsHealthy() {
 		b.checkStreak = 0
 	} else if b.checkStreak >= healthThreshold || !b.HasPassed() {
 		if passed {

@@ -41,7 +41,7 @@ func (e *environment) proxyURL() (*url.URL, error) {
 		raw = "http://" + raw
 	}
 	proxy, err := url.Parse(raw) // its error would quote the password
-	if err != nil || proxy.Scheme != "http" || proxy.Hostname() == "" || proxy.User == nil && strings.Contains(raw, "@") {
+	if err != nil || proxy.Scheme != "http" || proxy.Hostname() == "" || (proxy.User == nil && strings.Contains(raw, "@")) {
 		return nil, fmt.Errorf("HTTPS_PROXY must be http://[user:password@]host[:port] with special characters percent-encoded, got %q",
 			secret.InURL(raw))
 	}

@@ -141,7 +141,8 @@ func NewManager(o Options) *Manager {
 }
 
 func (m *Manager) run() {
-	lookups, breakers := time.NewTicker(ResolveInterval), time.NewTicker(breakerTickInterval)
+	lookups := time.NewTicker(ResolveInterval)
+	breakers := time.NewTicker(breakerTickInterval)
 	defer lookups.Stop()
 	defer breakers.Stop()
 	for {

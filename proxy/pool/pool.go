@@ -67,9 +67,16 @@ type Upstream struct {
 func newPool(env *environment, c Config) *Pool {
 	name := c.Address.name(c.Address.Host)
 	p := &Pool{
-		Address: c.Address, Name: name, Metrics: env.metrics.forPool(name), Retries: &RetryBudget{origin: env.Now()},
-		env: env, settings: defaultSettings(), newBackends: make(chan struct{}, 1),
-		all: map[netip.Addr]*Backend{}, connectors: map[connectorKey]*connector{}, accounts: map[string]*AccountLimit{},
+		Address:     c.Address,
+		Name:        name,
+		Metrics:     env.metrics.forPool(name),
+		Retries:     &RetryBudget{origin: env.Now()},
+		env:         env,
+		settings:    defaultSettings(),
+		newBackends: make(chan struct{}, 1),
+		all:         map[netip.Addr]*Backend{},
+		connectors:  map[connectorKey]*connector{},
+		accounts:    map[string]*AccountLimit{},
 	}
 	if c.Breaker != nil {
 		p.settings.breaker = *c.Breaker
@@ -162,7 +169,8 @@ func (p *Pool) closeBackendLocked(b *Backend) {
 // configure merges the settings of all routes that use the pool, and drops what belongs to none of them.
 func (p *Pool) configure(users []*Upstream) {
 	s := defaultSettings()
-	connectors, accounts := map[*connector]bool{}, map[*AccountLimit]bool{}
+	connectors := map[*connector]bool{}
+	accounts := map[*AccountLimit]bool{}
 	for _, u := range users {
 		s.breaker = *cmp.Or(u.config.Breaker, &s.breaker)
 		s.connections = *cmp.Or(u.config.Connections, &s.connections)

@@ -62,7 +62,11 @@ func (m *Manager) Statuses() []BackendStatus {
 		backends := *p.Backends()
 		if len(backends) == 0 && p.dns.err != nil {
 			all = append(all, BackendStatus{
-				Backend: p.Name, Upstream: p.Name, Health: Unresolved, LastError: p.dns.err.Error(), LastErrorAt: p.dns.endedAt.UTC(),
+				Backend:     p.Name,
+				Upstream:    p.Name,
+				Health:      Unresolved,
+				LastError:   p.dns.err.Error(),
+				LastErrorAt: p.dns.endedAt.UTC(),
 			})
 		}
 		for _, b := range backends {
@@ -74,8 +78,15 @@ func (m *Manager) Statuses() []BackendStatus {
 }
 
 func (b *Backend) status(upstream string, isChecked bool) BackendStatus {
-	s := BackendStatus{Backend: b.Name, Upstream: upstream, Health: Unknown, Requests: b.requests.Load(), Micros: b.micros.Load()}
-	last, since := b.lastFailure.Load(), b.now().Add(-evidenceTTL)
+	s := BackendStatus{
+		Backend:  b.Name,
+		Upstream: upstream,
+		Health:   Unknown,
+		Requests: b.requests.Load(),
+		Micros:   b.micros.Load(),
+	}
+	last := b.lastFailure.Load()
+	since := b.now().Add(-evidenceTTL)
 	if last != nil {
 		s.LastError, s.LastErrorAt = last.err.Error(), last.at.UTC()
 		if op, ok := errors.AsType[*net.OpError](last.err); ok && op.Op == "dial" {

@@ -28,8 +28,10 @@ func ResetResponse(r *fasthttp.Response) {
 var headerWithoutDate = sync.OnceValue(func() *fasthttp.ResponseHeader { //nolint:gochecknoglobals // a constant
 	header := &fasthttp.ResponseHeader{}
 	server := fasthttp.Server{
-		NoDefaultDate: true, NoDefaultContentType: true, NoDefaultServerHeader: true,
-		Handler: func(ctx *fasthttp.RequestCtx) { ctx.Response.Header.CopyTo(header) },
+		NoDefaultDate:         true,
+		NoDefaultContentType:  true,
+		NoDefaultServerHeader: true,
+		Handler:               func(ctx *fasthttp.RequestCtx) { ctx.Response.Header.CopyTo(header) },
 	}
 	_ = server.ServeConn(&memoryConn{request: strings.NewReader("GET / HTTP/1.1\r\nHost: localhost\r\n\r\n")})
 	return header

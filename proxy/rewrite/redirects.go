@@ -39,8 +39,15 @@ type URL struct{ Scheme, Host, Path string }
 // upstream at address has received. With prefixAll, a URL without a host or with the public host gets the removed prefix
 // too.
 func Redirects(response *fasthttp.ResponseHeader, public, sent URL, address string, prefixAll bool) {
-	t := redirectRewriter{scheme: sent.Scheme, host: sent.Host, path: sent.Path, publicHost: public.Host, clientPath: public.Path}
-	t.address, t.prefixAll = address, prefixAll
+	t := redirectRewriter{
+		scheme:     sent.Scheme,
+		host:       sent.Host,
+		path:       sent.Path,
+		publicHost: public.Host,
+		clientPath: public.Path,
+	}
+	t.address = address
+	t.prefixAll = prefixAll
 	t.publicBase, t.base = differentBases(t.clientPath, t.path)
 	t.translateHeader(response, "Location", 0)
 	t.translateHeader(response, "Content-Location", 0)
@@ -146,11 +153,13 @@ func (t *redirectRewriter) publicPath(path string, hadOwnHost bool) string {
 func differentBases(public, received string) (publicBase, base string) {
 	public, received = strings.TrimSuffix(public, "/"), strings.TrimSuffix(received, "/")
 	for {
-		i, j := strings.LastIndexByte(public, '/'), strings.LastIndexByte(received, '/')
+		i := strings.LastIndexByte(public, '/')
+		j := strings.LastIndexByte(received, '/')
 		if i < 0 || j < 0 || public[i:] != received[j:] {
 			return public, received
 		}
-		public, received = public[:i], received[:j]
+		public = public[:i]
+		received = received[:j]
 	}
 }
 

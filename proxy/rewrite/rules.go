@@ -91,11 +91,11 @@ func checkRuleName(name string) error {
 
 func isControlled(name string) bool {
 	class := header.ClassOf(name)
-	return class.Has(header.Framing) || class.Has(header.HopByHop) && !class.Has(header.Credential) || header.Same(name, "Date")
+	return class.Has(header.Framing) || (class.Has(header.HopByHop) && !class.Has(header.Credential)) || header.Same(name, "Date")
 }
 
 func checkRuleValue(value string) error {
-	bad := func(r rune) bool { return r < ' ' && r != '\t' || r == 0x7f }
+	bad := func(r rune) bool { return (r < ' ' && r != '\t') || r == 0x7f }
 	if value == "" || strings.TrimSpace(value) != value || strings.ContainsFunc(value, bad) {
 		return errors.New("must be text without line breaks or surrounding spaces")
 	}

@@ -54,7 +54,8 @@ func (c Conditions) Compare(other Conditions) int {
 	count := func(list Conditions) (text, stars int) {
 		for _, condition := range list {
 			n := strings.Count(condition.Value, "*")
-			text, stars = text+len(condition.Value)-n, stars+n
+			text = text + len(condition.Value) - n
+			stars = stars + n
 		}
 		return text, stars
 	}
@@ -67,7 +68,8 @@ func (c Conditions) Compare(other Conditions) int {
 func (c Conditions) Excludes(other Conditions) bool {
 	for _, a := range c {
 		for _, b := range other {
-			x, y := strings.Trim(a.Value, "*"), strings.Trim(b.Value, "*")
+			x := strings.Trim(a.Value, "*")
+			y := strings.Trim(b.Value, "*")
 			matchesBoth := func(value string) bool { return a.Matches([]byte(value)) && b.Matches([]byte(value)) }
 			isSameField := a.IsQuery == b.IsQuery && strings.EqualFold(a.Name, b.Name)
 			if isSameField && !slices.ContainsFunc([]string{x, y, x + y, y + x}, matchesBoth) {

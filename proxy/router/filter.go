@@ -44,7 +44,7 @@ func (n *node) filteredNode(f filter) *node {
 }
 
 func (s segment) matches(text string) bool {
-	return s.wild && s.filter.matches(text) || !s.wild && s.text == text
+	return (s.wild && s.filter.matches(text)) || (!s.wild && s.text == text)
 }
 
 // commonPath returns a path that both patterns match, or false if there is none.
@@ -115,7 +115,8 @@ func findTies(routes []Match, patterns []routePattern) (problems []error) {
 	}
 	for i, p := range patterns {
 		for _, q := range patterns[:i] {
-			a, b := routes[p.route], routes[q.route]
+			a := routes[p.route]
+			b := routes[q.route]
 			sameHost := len(a.Hosts)+len(b.Hosts) == 0 || share(a.Hosts, b.Hosts)
 			sameMethod := len(a.Methods) == 0 || len(b.Methods) == 0 || share(a.Methods, b.Methods)
 			if p.route == q.route || !sameHost || !sameMethod || !p.tiesWith(q.pattern) {

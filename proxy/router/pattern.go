@@ -56,14 +56,16 @@ func parsePattern(text string) (pattern, error) {
 			if !isName(s.text) || p.paramIndex(s.text) >= 0 {
 				return pattern{}, errParameter
 			}
-			s.wild, element = true, "x"
+			s.wild = true
+			element = "x"
 		} else if regexpSyntax.MatchString(element) {
 			return pattern{}, errRegexp
 		} else if prefix, suffix, hasStar := strings.Cut(element, "*"); hasStar {
 			if strings.Contains(suffix, "*") {
 				return pattern{}, errStars
 			}
-			s, element = segment{wild: true, filter: filter{prefix: prefix, suffix: suffix}}, prefix+"x"+suffix
+			s = segment{wild: true, filter: filter{prefix: prefix, suffix: suffix}}
+			element = prefix + "x" + suffix
 		}
 		p.segments = append(p.segments, s)
 		plain += "/" + element
@@ -71,7 +73,7 @@ func parsePattern(text string) (pattern, error) {
 	if plain == "" && text == "/*" {
 		plain = "/"
 	}
-	if !IsPlainPath(plain) || catchAll && strings.HasSuffix(path, "/") {
+	if !IsPlainPath(plain) || (catchAll && strings.HasSuffix(path, "/")) {
 		return pattern{}, errNotCanonical
 	}
 	return p, nil
@@ -127,7 +129,7 @@ func ParseTemplate(text string) (Template, error) {
 		element := s.text
 		if s.wild {
 			name := s.text
-			for n := 1; name == "" || s.text == "" && p.paramIndex(name) >= 0 || slices.Contains(t.Parameters, name); n++ {
+			for n := 1; name == "" || (s.text == "" && p.paramIndex(name) >= 0) || slices.Contains(t.Parameters, name); n++ {
 				name = fmt.Sprintf("part%d", n)
 			}
 			t.Parameters = append(t.Parameters, name)

@@ -138,9 +138,11 @@ func (r *Router) add(m Match, p routePattern) error {
 }
 
 func (r *Router) hostTree(host string) *node {
-	name, trees := strings.ToLower(host), r.hosts
+	name := strings.ToLower(host)
+	trees := r.hosts
 	if domain, ok := strings.CutPrefix(name, "*"); ok {
-		name, trees = domain, r.domains
+		name = domain
+		trees = r.domains
 	}
 	if trees[name] == nil {
 		trees[name] = &node{}

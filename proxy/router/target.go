@@ -139,10 +139,13 @@ func NewRedirect(routePath, template string) (*Redirect, error) {
 			"must be a path or an http(s) URL with only {scheme} and {host} before the path, got %q", template)
 	}
 	r := &Redirect{
-		Values:     reqvalue.Compile(template, reqvalue.InURL).Names(),
-		LeavesHost: match[1] != "" && !sameHost.MatchString(match[1]),
-		origin:     reqvalue.Compile(match[1], reqvalue.InURL), segments: map[int]reqvalue.Template{},
-		appendsPath: match[3] != "", dropsPort: !strings.HasSuffix(match[1], "{host}"), fragment: match[5],
+		Values:      reqvalue.Compile(template, reqvalue.InURL).Names(),
+		LeavesHost:  match[1] != "" && !sameHost.MatchString(match[1]),
+		origin:      reqvalue.Compile(match[1], reqvalue.InURL),
+		segments:    map[int]reqvalue.Template{},
+		appendsPath: match[3] != "",
+		dropsPort:   !strings.HasSuffix(match[1], "{host}"),
+		fragment:    match[5],
 	}
 	segments := strings.Split(cmp.Or(match[2], "/"), "/")
 	for i, text := range segments {

@@ -84,7 +84,8 @@ func (c *conn) finish(isComplete bool) {
 	if c.reader != nil {
 		releaseReader(c.reader)
 	}
-	c.reader, c.readTimeout = nil, 0
+	c.reader = nil
+	c.readTimeout = 0
 	c.release(reuse)
 }
 

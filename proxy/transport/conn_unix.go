@@ -32,7 +32,7 @@ func (c *conn) initPoller() {
 
 // isIdle reports whether the connection is open and has no unread input. It neither blocks nor consumes data.
 func (c *conn) isIdle() bool {
-	return c.poll.raw == nil || c.poll.raw.Read(c.poll.peek) == nil && c.poll.wasIdle
+	return c.poll.raw == nil || (c.poll.raw.Read(c.poll.peek) == nil && c.poll.wasIdle)
 }
 
 func hasNoInput(fd uintptr) bool {

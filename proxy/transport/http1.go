@@ -27,19 +27,22 @@ type http1 struct {
 
 // NewHTTP1 returns a transport for HTTP/1.1.
 func NewHTTP1(o Options) Transport {
-	return &http1{options: o, conns: &fasthttp.HostClient{
-		Addr: o.Addr,
-		DialTimeout: func(_ string, remaining time.Duration) (net.Conn, error) {
-			c, socket, err := o.Dial(min(remaining, o.DialTimeout))
-			if err != nil {
-				return nil, err
-			}
-			return newConn(c, socket), nil
+	return &http1{
+		options: o,
+		conns: &fasthttp.HostClient{
+			Addr: o.Addr,
+			DialTimeout: func(_ string, remaining time.Duration) (net.Conn, error) {
+				c, socket, err := o.Dial(min(remaining, o.DialTimeout))
+				if err != nil {
+					return nil, err
+				}
+				return newConn(c, socket), nil
+			},
+			MaxConns:            math.MaxInt32, // the caller limits them
+			MaxIdleConnDuration: o.MaxIdle,
+			ConnPoolStrategy:    fasthttp.LIFO,
 		},
-		MaxConns:            math.MaxInt32, // the caller limits them
-		MaxIdleConnDuration: o.MaxIdle,
-		ConnPoolStrategy:    fasthttp.LIFO,
-	}}
+	}
 }
 
 func (t *http1) IdleConns() int { return t.conns.IdleConnsCount() }
@@ -76,7 +79,7 @@ func (t *http1) RoundTrip(ctx context.Context, req Request, resp *fasthttp.Respo
 			c.finish(result.Outcome == Answered)
 		}
 		wasNotIdle := errors.Is(result.Err, errNotIdle)
-		if !wasNotIdle && !result.StaleConn || ctx.Err() != nil {
+		if (!wasNotIdle && !result.StaleConn) || ctx.Err() != nil {
 			return result
 		}
 		t.conns.CloseIdleConnections() // the pool is last in, first out, so the others have been idle even longer
@@ -130,7 +133,8 @@ func (t *http1) sendAndReceive(c *conn, req *Request, resp *fasthttp.Response) R
 // request before it has received everything. After an error, mayHaveResponse reports whether that may have happened.
 // The idle timeout limits a stream, not the deadline, so the deadline is extended by its duration.
 func (t *http1) upload(c *conn, req Request) (mayHaveResponse bool, err error) {
-	began, isStream := time.Now(), req.IsBodyStream()
+	began := time.Now()
+	isStream := req.IsBodyStream()
 	if err := c.SetReadDeadline(time.Time{}); err != nil {
 		return false, err
 	}
@@ -164,7 +168,7 @@ func (t *http1) upload(c *conn, req Request) (mayHaveResponse bool, err error) {
 		deadline = deadline.Add(time.Since(began))
 	}
 	wait := deadline
-	if _, isClient := errors.AsType[*BodyError](err); isClient || isTimeout(err) || err != nil && !c.wrote {
+	if _, isClient := errors.AsType[*BodyError](err); isClient || isTimeout(err) || (err != nil && !c.wrote) {
 		wait = longAgo // there will be no response
 	}
 	_ = c.SetReadDeadline(wait)

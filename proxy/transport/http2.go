@@ -56,7 +56,8 @@ func (t *http2) RoundTrip(ctx context.Context, req Request, resp *fasthttp.Respo
 		streamed := new(fasthttp.Request) // the caller keeps its request for retries
 		req.Header.CopyTo(&streamed.Header)
 		streamed.SetBodyStream(bytes.NewReader(req.Body()), len(req.Body()))
-		req.Request, req.StopBody = streamed, func() {}
+		req.Request = streamed
+		req.StopBody = func() {}
 	}
 	s, err := t.openStream(ctx, &req)
 	if errors.Is(err, ErrRequestTooLarge) {
@@ -104,7 +105,8 @@ func (s *http2Stream) receive(req *Request, resp *fasthttp.Response) Result {
 		}
 		passInterim(req.Interim, h)
 	}
-	status, size := h.StatusCode(), h.ContentLength()
+	status := h.StatusCode()
+	size := h.ContentLength()
 	result := Result{Outcome: Answered, Status: cmp.Or(grpc.HTTPStatus(h), status)}
 	switch {
 	case size == 0, resp.SkipBody, status == fasthttp.StatusNoContent, status == fasthttp.StatusNotModified:
@@ -136,8 +138,10 @@ func (s *http2Stream) failure(err error) Result {
 		return Result{Outcome: TimedOut, Inconclusive: isUpload && !isClosed(s.upload.done), Err: err}
 	}
 	return Result{
-		Outcome: FailedBeforeResponse, StaleConn: errors.Is(err, h2.ErrConnectionEnded) && s.IsReused(),
-		Inconclusive: isUpload || errors.Is(err, h2.ErrRejected), Err: err,
+		Outcome:      FailedBeforeResponse,
+		StaleConn:    errors.Is(err, h2.ErrConnectionEnded) && s.IsReused(),
+		Inconclusive: isUpload || errors.Is(err, h2.ErrRejected),
+		Err:          err,
 	}
 }
 

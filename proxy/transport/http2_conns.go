@@ -43,7 +43,7 @@ func (c *http2Conn) join(client netip.Addr, isUpload bool) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	n := c.requests[client]
-	isAlone := len(c.requests) == 0 || len(c.requests) == 1 && n > 0
+	isAlone := len(c.requests) == 0 || (len(c.requests) == 1 && n > 0)
 	needsOwn := isUpload || n >= maxStreamsPerClient
 	if !isAlone && (c.isPrivate || needsOwn) {
 		return false
@@ -57,7 +57,8 @@ func (c *http2Conn) join(client netip.Addr, isUpload bool) bool {
 func (c *http2Conn) leave(client netip.Addr) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.requests[client]--; c.requests[client] == 0 {
+	c.requests[client]--
+	if c.requests[client] == 0 {
 		delete(c.requests, client)
 	}
 	c.isPrivate = c.isPrivate && len(c.requests) > 0
@@ -70,7 +71,8 @@ func (c *http2Conn) hasEnded() bool {
 
 // openStream sends a request on a connection that has room for it, or on a new one.
 func (t *http2) openStream(ctx context.Context, req *Request) (*http2Stream, error) {
-	isUpload, isSingleUse := req.IsBodyStream(), req.Header.ConnectionClose() || hasConnectionAuth(&req.Header)
+	isUpload := req.IsBodyStream()
+	isSingleUse := req.Header.ConnectionClose() || hasConnectionAuth(&req.Header)
 	for {
 		list := t.conns.Load()
 		for _, c := range *list {
@@ -150,8 +152,11 @@ func (t *http2) connect(c *http2Conn, single *Request) {
 		resetOnClose(socket)
 	}
 	c.client = h2.NewClient(nc, h2.Limits{
-		MaxHeaderBytes: MaxResponseHeader, ReadTimeout: stallTimeout, WriteTimeout: stallTimeout,
-		IdleTimeout: t.options.MaxIdle, Windows: t.options.windows,
+		MaxHeaderBytes: MaxResponseHeader,
+		ReadTimeout:    stallTimeout,
+		WriteTimeout:   stallTimeout,
+		IdleTimeout:    t.options.MaxIdle,
+		Windows:        t.options.windows,
 	})
 	if err := c.client.WaitForSettings(timeout()); err != nil {
 		c.err = fmt.Errorf("cannot start HTTP/2 with %s: %w", t.options.Addr, err)

@@ -83,7 +83,11 @@ type Options struct {
 // The log receives panics, and r can be nil. For maxWindowBytes, see [h2.NewWindows].
 func SharedOptions(log *zerolog.Logger, r prometheus.Registerer, maxWindowBytes int) Options {
 	active := metric.Gauge(r, "gateway_websockets_active", "Active WebSocket connections.")
-	return Options{Tunnels: &Tunnels{active: active, running: map[*Tunnel]struct{}{}}, windows: h2.NewWindows(maxWindowBytes), log: log}
+	return Options{
+		Tunnels: &Tunnels{active: active, running: map[*Tunnel]struct{}{}},
+		windows: h2.NewWindows(maxWindowBytes),
+		log:     log,
+	}
 }
 
 // Request is a message for the upstream, with the settings of its round trip.
@@ -201,7 +205,9 @@ func (o Outcome) String() string {
 
 // IsUpstreamFailure reports whether the upstream is down, broken or too slow. A client can cause HeaderTooLarge, with
 // a value that the upstream repeats.
-func (o Outcome) IsUpstreamFailure() bool { return DialFailed <= o && o <= Malformed || o == TimedOut }
+func (o Outcome) IsUpstreamFailure() bool {
+	return (DialFailed <= o && o <= Malformed) || o == TimedOut
+}
 
 // IsRefusal reports whether the request was denied a working connection, so that nothing was sent.
 func (o Outcome) IsRefusal() bool { return DialFailed <= o && o <= FailedBeforeWrite }

@@ -53,7 +53,13 @@ type Log struct {
 
 // New returns an empty log. self is the name of this node. It writes a line for each change regardless of log.level.
 func New(group *replicated.Group, self string, log zerolog.Logger) *Log {
-	l := &Log{self: self, now: group.Now, log: log.Level(zerolog.WarnLevel), startedAt: group.Now(), events: map[string]Event{}}
+	l := &Log{
+		self:      self,
+		now:       group.Now,
+		log:       log.Level(zerolog.WarnLevel),
+		startedAt: group.Now(),
+		events:    map[string]Event{},
+	}
 	l.shared = group.NewMap(replicated.MapOptions{Name: "audit", Capacity: maxEvents, KeepNewest: true, OnChange: l.index})
 	return l
 }

@@ -141,8 +141,14 @@ func (e *Explainer) Explain(r Request) (*Result, error) {
 	run := e.pipeline.DryRun(e.snapshot, simulated, credentials)
 	m := newMask(e.snapshot, run.Route, r)
 	result := &Result{
-		Route: run.Label, Status: run.Status, Code: run.Code, ClientIP: run.Request.Client.IP.String(), User: run.User,
-		OtherRoutes: e.otherRoutes(run), ResponseHeaders: map[string][]string{}, mask: m,
+		Route:           run.Label,
+		Status:          run.Status,
+		Code:            run.Code,
+		ClientIP:        run.Request.Client.IP.String(),
+		User:            run.User,
+		OtherRoutes:     e.otherRoutes(run),
+		ResponseHeaders: map[string][]string{},
+		mask:            m,
 	}
 	if run.Err != nil {
 		result.Reason = m.text(run.Err.Error())

@@ -117,7 +117,7 @@ func (m *mask) addURL(text string) {
 }
 
 func (m *mask) isCredential(name string) bool {
-	return header.IsCredential(name) && !header.IsOneOf([]byte(name), m.snapshot.IdentityHeaders) ||
+	return (header.IsCredential(name) && !header.IsOneOf([]byte(name), m.snapshot.IdentityHeaders)) ||
 		header.IsOneOf([]byte(name), m.snapshot.Config.APIKeyAuth.Headers)
 }
 

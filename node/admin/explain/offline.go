@@ -42,7 +42,8 @@ func Load(path string, lookup strictyaml.Lookup, handlers middleware.Set) (*Expl
 	if e.assumed, err = replaceMissing(cfg); err != nil {
 		return nil, err
 	}
-	log, registry := zerolog.Nop(), prometheus.NewRegistry()
+	log := zerolog.Nop()
+	registry := prometheus.NewRegistry()
 	noDNS := func(context.Context, string) ([]netip.Addr, error) { return nil, errors.ErrUnsupported }
 	backends := proxy.New(pool.Options{Log: log, Registerer: registry, Resolve: noDNS}, nil)
 	defer backends.Close()
@@ -50,10 +51,15 @@ func Load(path string, lookup strictyaml.Lookup, handlers middleware.Set) (*Expl
 	defer jwtKeys.Close()
 	e.pipeline = pipeline.New(pipeline.Options{
 		Options: routes.Options{
-			Now: time.Now, Registry: registry, Requests: telemetry.NewRequests(registry),
-			Backends: backends, Keys: jwtKeys,
+			Now:      time.Now,
+			Registry: registry,
+			Requests: telemetry.NewRequests(registry),
+			Backends: backends,
+			Keys:     jwtKeys,
 		},
-		Log: log, Tracing: &telemetry.Tracing{}, Middleware: handlers,
+		Log:        log,
+		Tracing:    &telemetry.Tracing{},
+		Middleware: handlers,
 	}, cfg)
 	// The snapshot is never put into use, which would start health checks and fetch keys.
 	if e.snapshot, err = e.pipeline.Compile(cfg); err != nil {

@@ -27,7 +27,7 @@ type OtherRoute struct {
 // otherRoutes asks the router about each route on its own. Routes of other hosts only matter if no route was found.
 func (e *Explainer) otherRoutes(run *pipeline.DryRun) (others []OtherRoute) {
 	req := run.Request
-	if req.Path == "" || run.Route == nil && run.Status == http.StatusBadRequest {
+	if req.Path == "" || (run.Route == nil && run.Status == http.StatusBadRequest) {
 		return nil // the path cannot be trusted
 	}
 	matches := func(method string, m router.Match) bool { return firstWins(method, req.Host, req.Path, m) }
@@ -72,7 +72,8 @@ func whyHidden(hidden *config.Route, run *pipeline.DryRun) string {
 	if run.Route == nil {
 		return "the gateway answers this request before it looks for a route"
 	}
-	winner, req := run.Route.Config, run.Request
+	winner := run.Route.Config
+	req := run.Request
 	// A route with several hosts or paths competes with its best one.
 	beats := func(own, others []string, match func(string) router.Match) bool {
 		return slices.ContainsFunc(own, func(a string) bool {

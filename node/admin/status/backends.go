@@ -25,7 +25,8 @@ func severityOf(b pool.BackendStatus) uint64 {
 
 // mergeBackends adds the reports of the other members to the backends of this node, and sorts them by name.
 func mergeBackends(own []pool.BackendStatus, self string, statuses map[string]Status) []Backend {
-	reports, byName := map[string][]pool.BackendStatus{}, map[string]Backend{}
+	reports := map[string][]pool.BackendStatus{}
+	byName := map[string]Backend{}
 	for member, status := range statuses {
 		reports[member] = status.Backends
 	}
@@ -34,10 +35,13 @@ func mergeBackends(own []pool.BackendStatus, self string, statuses map[string]St
 		for _, report := range reports[member] {
 			b, isKnown := byName[report.Backend]
 			if !isKnown || severityOf(report) > severityOf(b.BackendStatus) {
-				b.Backend, b.Upstream, b.Health = report.Backend, report.Upstream, report.Health
+				b.Backend = report.Backend
+				b.Upstream = report.Upstream
+				b.Health = report.Health
 			}
 			if report.LastErrorAt.After(b.LastErrorAt) {
-				b.LastError, b.LastErrorAt = telemetry.Sanitize(report.LastError), report.LastErrorAt
+				b.LastError = telemetry.Sanitize(report.LastError)
+				b.LastErrorAt = report.LastErrorAt
 			}
 			if report.Health.IsDown() {
 				b.DownOn = append(b.DownOn, member)

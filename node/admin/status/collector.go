@@ -61,7 +61,11 @@ type Collector struct {
 // New returns a collector that is empty until [Collector.Run]. It must be called before the node joins its cluster.
 func New(o Options) *Collector {
 	return &Collector{
-		options: o, started: o.Now(), statuses: newStatuses(o.Cluster, o.Now), usage: &usageMeter{}, history: &history{},
+		options:  o,
+		started:  o.Now(),
+		statuses: newStatuses(o.Cluster, o.Now),
+		usage:    &usageMeter{},
+		history:  &history{},
 		configVersions: metric.Gauge(o.Registry, "gateway_cluster_config_versions",
 			"Number of different configurations that live nodes run; more than 1 is drift."),
 	}
@@ -86,9 +90,12 @@ func (c *Collector) Run(ctx context.Context, changed func()) {
 
 // update records the last second of this node, and what has changed in the cluster.
 func (c *Collector) update() {
-	o, backends := &c.options, c.options.Backends.Statuses()
-	s, loaded := c.usage.sample(o, backends), o.Config()
-	members, refusals := len(o.Cluster.Names()), o.Pipeline.Refusals.Latest(o.Cluster.Name())
+	o := &c.options
+	backends := c.options.Backends.Statuses()
+	s := c.usage.sample(o, backends)
+	loaded := o.Config()
+	members := len(o.Cluster.Names())
+	refusals := o.Pipeline.Refusals.Latest(o.Cluster.Name())
 	c.statuses.publish(Status{
 		Stats: Stats{
 			UptimeS:      new(int64(o.Now().Sub(c.started).Seconds())),

@@ -37,7 +37,11 @@ type clusterState struct {
 
 func (c *Collector) clusterState() clusterState {
 	o := &c.options
-	s := clusterState{members: map[string]cluster.Member{}, breakers: map[string]Breaker{}, purges: map[string]cache.KnownPurge{}}
+	s := clusterState{
+		members:  map[string]cluster.Member{},
+		breakers: map[string]Breaker{},
+		purges:   map[string]cache.KnownPurge{},
+	}
 	for _, m := range o.Cluster.Members() {
 		s.members[m.Name] = m
 	}
@@ -104,7 +108,8 @@ func diffMembers(before, after map[string]cluster.Member, emit emitFunc) {
 
 func diffConfigs(before, after map[string]cluster.Member, emit emitFunc) {
 	for _, name := range slices.Sorted(maps.Keys(after)) {
-		was, now := before[name], after[name]
+		was := before[name]
+		now := after[name]
 		if was.ConfigHash == "" || now.ConfigHash == "" {
 			continue
 		}
@@ -135,7 +140,8 @@ func countConfigs(members map[string]cluster.Member) int {
 
 func diffBreakers(before, after map[string]Breaker, emit emitFunc) {
 	for _, backend := range slices.Sorted(maps.Keys(after)) {
-		was, now := before[backend], after[backend]
+		was := before[backend]
+		now := after[backend]
 		switch {
 		case now.isOpen() && !was.isOpen():
 			emit("breaker", severityError, backend, "breaker opened%s", withPrefix(", by ", strings.Join(now.By, ", ")))

@@ -30,7 +30,9 @@ func sumOverloads(statuses map[string]Status) []Overload {
 				i, rows = len(rows), append(rows, Overload{Upstream: s.Upstream, Mode: s.Mode})
 			}
 			row := &rows[i]
-			row.Limit, row.Running, row.Waiting = row.Limit+s.Limit, row.Running+s.Running, row.Waiting+s.Waiting
+			row.Limit = row.Limit + s.Limit
+			row.Running = row.Running + s.Running
+			row.Waiting = row.Waiting + s.Waiting
 			row.Callers = append(row.Callers, s.Callers...)
 		}
 	}
@@ -45,7 +47,8 @@ func sumOverloads(statuses map[string]Status) []Overload {
 func heaviest(callers []overload.CallerStatus) []overload.CallerStatus {
 	sums := map[string]overload.CallerStatus{}
 	for _, c := range callers {
-		c.Running, c.Waiting = c.Running+sums[c.Name].Running, c.Waiting+sums[c.Name].Waiting
+		c.Running = c.Running + sums[c.Name].Running
+		c.Waiting = c.Waiting + sums[c.Name].Waiting
 		sums[c.Name] = c
 	}
 	all := slices.AppendSeq([]overload.CallerStatus{}, maps.Values(sums))

@@ -89,7 +89,9 @@ func memberProblems(view *View, known int) (problems []Problem) {
 
 func upstreamProblems(view *View) (problems []Problem) {
 	texts := map[pool.Health]string{
-		pool.Unhealthy: "fails its health check", pool.Unreachable: "cannot be reached", pool.Unresolved: "has no address",
+		pool.Unhealthy:   "fails its health check",
+		pool.Unreachable: "cannot be reached",
+		pool.Unresolved:  "has no address",
 	}
 	backends := map[string]Backend{}
 	for _, b := range view.Backends {
@@ -100,9 +102,11 @@ func upstreamProblems(view *View) (problems []Problem) {
 		}
 	}
 	for _, b := range view.Breakers {
-		backend, isOpenElsewhere := backends[b.Backend], !b.isOpen() && len(b.By) > 0 && b.Override == nil
+		backend := backends[b.Backend]
+		isOpenElsewhere := !b.isOpen() && len(b.By) > 0 && b.Override == nil
 		if (b.isOpen() || isOpenElsewhere) && !backend.Health.IsDown() { // one problem for each backend
-			text, cause := "the breaker of "+b.Backend+" is open", backend.LastError
+			text := "the breaker of " + b.Backend + " is open"
+			cause := backend.LastError
 			if isOpenElsewhere {
 				text += " on " + strings.Join(b.By, ", ")
 			}
@@ -140,7 +144,8 @@ func failingClass(r Responses) string {
 
 // routeProblems lists the routes that fail with a class of statuses, unless the problems of their upstreams say why.
 func routeProblems(view *View, class string, ofUpstreams []Problem) []Problem {
-	hasProblem, isDown := map[string]bool{}, map[string]bool{}
+	hasProblem := map[string]bool{}
+	isDown := map[string]bool{}
 	for _, p := range ofUpstreams {
 		hasProblem[p.Subject] = true
 	}
@@ -151,7 +156,7 @@ func routeProblems(view *View, class string, ofUpstreams []Problem) []Problem {
 	works := func(upstream string) bool { return !isDown[upstream] }
 	problems := []Problem{} // an empty list in JSON, not null
 	for _, r := range view.Routes {
-		if r.Failing != class || len(r.Upstreams) > 0 && !slices.ContainsFunc(slices.Concat(r.Upstreams, r.Backups), works) {
+		if r.Failing != class || (len(r.Upstreams) > 0 && !slices.ContainsFunc(slices.Concat(r.Upstreams, r.Backups), works)) {
 			continue
 		}
 		failed := r.Recent.Errors
@@ -172,7 +177,8 @@ func likelyCause(view *View, route *Route) string {
 	for _, r := range view.Refusals {
 		isRecent := view.Now.Sub(r.At) <= maxRecentSeconds*time.Second
 		if r.Route == route.Route && isRecent && r.Count > count && fmt.Sprintf("%dxx", r.Status/100) == route.Failing {
-			cause, count = fmt.Sprint(r.Status, " ", r.Cause), r.Count
+			cause = fmt.Sprint(r.Status, " ", r.Cause)
+			count = r.Count
 		}
 	}
 	return cause

@@ -57,8 +57,10 @@ func (c *Collector) RouteDetail(index int, withSettings bool) (RouteDetail, bool
 	latest, _, _ := c.history.snapshot()
 	r := snapshot.Routes[index]
 	detail := RouteDetail{
-		Route: r.Label, Node: c.options.Cluster.Name(),
-		StepS: chartStep, History: latest.traffic[r.Label].chart(latest.second),
+		Route:   r.Label,
+		Node:    c.options.Cluster.Name(),
+		StepS:   chartStep,
+		History: latest.traffic[r.Label].chart(latest.second),
 	}
 	if withSettings {
 		route := *r.Config
@@ -92,7 +94,8 @@ type Limit struct {
 // addRoutes adds all routes, plans and limits, and the load of the backends. The routes of latest are ignored if it
 // belongs to an earlier configuration.
 func (c *Collector) addRoutes(view *View, latest *sample, statuses map[string]Status) {
-	snapshot, others := c.options.Pipeline.Snapshot(), newReports(statuses, c.options.Cluster.Name())
+	snapshot := c.options.Pipeline.Snapshot()
+	others := newReports(statuses, c.options.Cluster.Name())
 	routeUsages := make([]routeUsage, len(snapshot.Routes))
 	if latest.snapshot == snapshot {
 		copy(routeUsages, latest.routes)
@@ -113,8 +116,14 @@ func (c *Collector) addRoutes(view *View, latest *sample, statuses map[string]St
 
 func newRoute(r *routes.Route, c *config.Route, usage routeUsage) Route {
 	route := Route{
-		Route: r.Label, Methods: cloneNonNil(c.Methods), Auth: "none", Upstreams: []string{},
-		Load: usage.load(), Errors: usage.errors, Paths: c.Path, Hosts: c.Hosts,
+		Route:     r.Label,
+		Methods:   cloneNonNil(c.Methods),
+		Auth:      "none",
+		Upstreams: []string{},
+		Load:      usage.load(),
+		Errors:    usage.errors,
+		Paths:     c.Path,
+		Hosts:     c.Hosts,
 	}
 	if r.Upstream != nil {
 		route.Upstreams, route.Backups = r.Upstream.Names()
@@ -123,8 +132,11 @@ func newRoute(r *routes.Route, c *config.Route, usage routeUsage) Route {
 		route.Failing = failingClass(usage.recent)
 	}
 	for key, isSet := range map[string]bool{
-		"allow": len(c.Allow) > 0, "deny": len(c.Deny) > 0, "require": c.Require != nil,
-		"forward_auth": r.Access.AuthService != nil, "middleware": len(c.Middleware) > 0,
+		"allow":        len(c.Allow) > 0,
+		"deny":         len(c.Deny) > 0,
+		"require":      c.Require != nil,
+		"forward_auth": r.Access.AuthService != nil,
+		"middleware":   len(c.Middleware) > 0,
 	} {
 		if isSet {
 			route.Access = append(route.Access, key)
@@ -147,8 +159,15 @@ func newLimits(list []*limits.Limit) []Limit {
 	views := make([]Limit, len(list))
 	for i, l := range list {
 		views[i] = Limit{
-			ID: l.ID, Name: l.Config.Name, About: l.Config.String(), KeyBy: l.Config.KeyBy.String(),
-			Rate: l.Rate, Per: cmp.Or(l.Config.Per, "second"), Burst: l.Capacity, Shadow: l.Shadow, Strict: l.Strict,
+			ID:     l.ID,
+			Name:   l.Config.Name,
+			About:  l.Config.String(),
+			KeyBy:  l.Config.KeyBy.String(),
+			Rate:   l.Rate,
+			Per:    cmp.Or(l.Config.Per, "second"),
+			Burst:  l.Capacity,
+			Shadow: l.Shadow,
+			Strict: l.Strict,
 		}
 	}
 	return views

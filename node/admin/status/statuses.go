@@ -99,7 +99,13 @@ type message struct {
 
 // newStatuses must be called before the peer joins its cluster.
 func newStatuses(p peer, now func() time.Time) *statuses {
-	s := &statuses{peer: p, now: now, received: map[string]received{}, watchers: map[string]time.Time{}, added: make(chan struct{})}
+	s := &statuses{
+		peer:     p,
+		now:      now,
+		received: map[string]received{},
+		watchers: map[string]time.Time{},
+		added:    make(chan struct{}),
+	}
 	p.Handle(statusTopic, s.receive)
 	return s
 }
@@ -180,7 +186,8 @@ func (s *statuses) ask() (complete bool) {
 	for _, m := range members {
 		interval := askInterval
 		if !s.isCurrentLocked(m.Name) {
-			interval, complete = statusInterval, false
+			interval = statusInterval
+			complete = false
 		}
 		askedAt[m.Name] = s.askedAt[m.Name]
 		if !m.Self && now.Sub(askedAt[m.Name]) >= interval {

@@ -60,7 +60,7 @@ func (t traffic) next(second uint32, r Responses) traffic {
 func (t traffic) recent(second uint32) (sum Responses) {
 	for _, s := range slices.Backward(t) {
 		age := second - s.second
-		if age >= maxRecentSeconds || age >= minRecentSeconds && sum.Requests >= minRecentRequests {
+		if age >= maxRecentSeconds || (age >= minRecentSeconds && sum.Requests >= minRecentRequests) {
 			break
 		}
 		sum.add(s.responses())

@@ -100,7 +100,8 @@ func (m *usageMeter) sample(o *Options, backends []pool.BackendStatus) *sample {
 		label := backendPrefix + b.Backend
 		s.backends[b.Backend] = count(label, Responses{Requests: m.delta(label, b.Requests), Micros: m.delta(label+" micros", b.Micros)})
 	}
-	m.second, m.traffic = s.second, s.traffic
+	m.second = s.second
+	m.traffic = s.traffic
 	m.openSince = openSince(m.openSince, o.Backends.Breakers())
 	s.openSince = m.openSince
 	return s

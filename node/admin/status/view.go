@@ -127,15 +127,25 @@ func (c *Collector) mergeRefusals(statuses map[string]Status) []refusal.Refusal 
 func (c *Collector) View() View {
 	o := &c.options
 	c.statuses.ask()
-	cfg, statuses, members := o.Pipeline.Snapshot().Config, c.statuses.current(), o.Cluster.Members()
+	cfg := o.Pipeline.Snapshot().Config
+	statuses := c.statuses.current()
+	members := o.Cluster.Members()
 	latest, histories, events := c.history.snapshot()
 	view := View{
-		Self: o.Cluster.Name(), Now: o.Now().UTC(), Warnings: cloneNonNil(cfg.Warnings()),
-		Members: []Member{}, Breakers: []Breaker{}, Overload: sumOverloads(statuses), Events: events,
-		Certificates: o.Certificates(), Changes: o.Changes(), Keys: newKeys(o.Keys(maxShownKeys)),
-		Redis: Redis{Configured: cfg.Redis.Enabled()},
-		Lost:  []LostMember{}, Refusals: c.mergeRefusals(statuses),
-		Backends: mergeBackends(o.Backends.Statuses(), o.Cluster.Name(), statuses),
+		Self:         o.Cluster.Name(),
+		Now:          o.Now().UTC(),
+		Warnings:     cloneNonNil(cfg.Warnings()),
+		Members:      []Member{},
+		Breakers:     []Breaker{},
+		Overload:     sumOverloads(statuses),
+		Events:       events,
+		Certificates: o.Certificates(),
+		Changes:      o.Changes(),
+		Keys:         newKeys(o.Keys(maxShownKeys)),
+		Redis:        Redis{Configured: cfg.Redis.Enabled()},
+		Lost:         []LostMember{},
+		Refusals:     c.mergeRefusals(statuses),
+		Backends:     mergeBackends(o.Backends.Statuses(), o.Cluster.Name(), statuses),
 	}
 	for _, m := range o.Cluster.Failed() {
 		view.Lost = append(view.Lost, LostMember{Name: m.Name, Address: m.Address, Since: m.Since.UTC()})
@@ -143,7 +153,8 @@ func (c *Collector) View() View {
 	majority := majorityHash(members, statuses)
 	for _, m := range members {
 		row := newMember(m, statuses[m.Name])
-		row.Drifted, row.History = m.ConfigHash != "" && m.ConfigHash != majority, histories[m.Name]
+		row.Drifted = m.ConfigHash != "" && m.ConfigHash != majority
+		row.History = histories[m.Name]
 		view.Members = append(view.Members, row)
 		if m.WithoutRedis {
 			view.Redis.LocalMembers++
@@ -168,15 +179,26 @@ func (c *Collector) View() View {
 // newMember returns a member whose status is empty if it has not arrived.
 func newMember(m cluster.Member, s Status) Member {
 	row := Member{
-		Name: m.Name, Address: m.Address, Version: m.Version, Mode: limiter.ModeRedis, Draining: m.Draining, Stats: s.Stats,
-		Config:       ConfigStatus{Version: s.Config.Version, Hash: m.ConfigHash, LoadedAt: s.Config.LoadedAt, Result: ResultOK},
+		Name:     m.Name,
+		Address:  m.Address,
+		Version:  m.Version,
+		Mode:     limiter.ModeRedis,
+		Draining: m.Draining,
+		Stats:    s.Stats,
+		Config: ConfigStatus{
+			Version:  s.Config.Version,
+			Hash:     m.ConfigHash,
+			LoadedAt: s.Config.LoadedAt,
+			Result:   ResultOK,
+		},
 		ClockOffsetS: int64(m.ClockOffset / time.Second),
 	}
 	if m.WithoutRedis {
 		row.Mode = limiter.ModeLocal
 	}
 	if m.Rejected {
-		row.Config.Result, row.Config.Errors = ResultRejected, s.Config.Errors
+		row.Config.Result = ResultRejected
+		row.Config.Errors = s.Config.Errors
 	}
 	return row
 }
@@ -184,9 +206,11 @@ func newMember(m cluster.Member, s Status) Member {
 // majorityHash returns the hash of the configuration that most members run. If two are equally common, it is the one
 // that was loaded first, as far as the statuses say.
 func majorityHash(members []cluster.Member, statuses map[string]Status) string {
-	count, loadedAt := map[string]int{}, map[string]time.Time{}
+	count := map[string]int{}
+	loadedAt := map[string]time.Time{}
 	for _, m := range members {
-		hash, at := m.ConfigHash, statuses[m.Name].Config.LoadedAt
+		hash := m.ConfigHash
+		at := statuses[m.Name].Config.LoadedAt
 		if hash == "" {
 			continue
 		}
@@ -197,7 +221,7 @@ func majorityHash(members []cluster.Member, statuses map[string]Status) string {
 	}
 	majority := ""
 	for _, hash := range slices.Sorted(maps.Keys(count)) {
-		if count[hash] > count[majority] || count[hash] == count[majority] && loadedAt[hash].Before(loadedAt[majority]) {
+		if count[hash] > count[majority] || (count[hash] == count[majority] && loadedAt[hash].Before(loadedAt[majority])) {
 			majority = hash
 		}
 	}

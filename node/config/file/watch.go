@@ -24,7 +24,9 @@ const (
 // behind the symbolic links of a ConfigMap. Size and time would not do: Nix gives all files the same time.
 func Watch(ctx context.Context, path string, changed func()) {
 	var last Contents
-	keysPath, changedAt, isReported := "", time.Now(), false
+	keysPath := ""
+	changedAt := time.Now()
+	isReported := false
 	for isRunning := true; isRunning; isRunning = deadline.Sleep(ctx, pollInterval) {
 		var now Contents // a text is nil while its file cannot be read; changed reads it again, and reports the error
 		if now.Text, _ = os.ReadFile(path); !bytes.Equal(now.Text, last.Text) {

@@ -58,8 +58,10 @@ type remembered struct {
 
 func newCache(c config.ForwardAuth) *cache {
 	return &cache{
-		fresh: time.Duration(c.TTLS) * time.Second, stale: time.Duration(c.StaleIfErrorS) * time.Second,
-		grace: time.Duration(c.TimeoutMS) * time.Millisecond, current: map[key]*remembered{},
+		fresh:   time.Duration(c.TTLS) * time.Second,
+		stale:   time.Duration(c.StaleIfErrorS) * time.Second,
+		grace:   time.Duration(c.TimeoutMS) * time.Millisecond,
+		current: map[key]*remembered{},
 	}
 }
 
@@ -123,7 +125,8 @@ func (c *cache) giveUp(k key, now time.Time, failed bool) bool {
 	if r == nil {
 		return false
 	}
-	r.isRevalidating, r.failed = false, failed
+	r.isRevalidating = false
+	r.failed = failed
 	return now.Sub(r.since) < c.fresh+c.stale
 }
 

@@ -53,7 +53,13 @@ func New(c config.ForwardAuth, backends *proxy.Proxy, identify Identify, now fun
 	}
 	to := proxy.DefaultUpstreamConfig()
 	to.URL, to.TimeoutMS, to.IdleTimeoutMS = u.Scheme+"://"+u.Host, c.TimeoutMS, c.TimeoutMS
-	s := &Service{config: c, upstream: backends.Forwarder("forward_auth", to), path: u.EscapedPath(), identify: identify, now: now}
+	s := &Service{
+		config:   c,
+		upstream: backends.Forwarder("forward_auth", to),
+		path:     u.EscapedPath(),
+		identify: identify,
+		now:      now,
+	}
 	if s.path == "" {
 		s.path = "/"
 	}
@@ -135,8 +141,13 @@ func (s *Service) Recall(q Question) (answer Answer, ok bool) {
 func (s *Service) send(ctx context.Context, request *fasthttp.Request, q *Question) (Answer, error) {
 	response := &fasthttp.Response{}
 	exchange := &proxy.Exchange{
-		Request: request, Response: response, Path: s.path, Query: s.query, Client: q.Client, Remove: q.Remove,
-		Headers: []proxy.Header{{Name: "X-Forwarded-Method", Value: q.Method}, {Name: "X-Forwarded-Uri", Value: q.URI}},
+		Request:  request,
+		Response: response,
+		Path:     s.path,
+		Query:    s.query,
+		Client:   q.Client,
+		Remove:   q.Remove,
+		Headers:  []proxy.Header{{Name: "X-Forwarded-Method", Value: q.Method}, {Name: "X-Forwarded-Uri", Value: q.URI}},
 	}
 	for _, h := range q.Identity {
 		exchange.Headers = append(exchange.Headers, proxy.Header(h))

@@ -68,7 +68,10 @@ type message struct {
 // New returns a Set without upstreams. It must be called before the node joins its cluster.
 func New(peer Peer, log zerolog.Logger, registry prometheus.Registerer) *Set {
 	s := &Set{
-		peer: peer, log: log, started: time.Now(), ticker: time.NewTicker(overload.TickInterval),
+		peer:    peer,
+		log:     log,
+		started: time.Now(),
+		ticker:  time.NewTicker(overload.TickInterval),
 		limit: metric.GaugeVec(registry, "gateway_overload_limit",
 			"Concurrent requests that this node allows for an overloaded upstream; 0: no limit.", "upstream"),
 		waiting: metric.GaugeVec(registry, "gateway_overload_waiting",

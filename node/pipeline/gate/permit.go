@@ -58,7 +58,8 @@ func (p *Permit) Acquire(queue limits.Queue) error {
 	}
 	now := r.set.now()
 	if r.upstream.Gate.Pass(now, &p.request) {
-		p.isHeld, p.started = true, now
+		p.isHeld = true
+		p.started = now
 		return nil
 	}
 	decision := make(chan bool, 1)
@@ -131,7 +132,8 @@ func (p *Permit) Forward(ctx context.Context, f *proxy.Forwarder, ex *proxy.Exch
 	if !p.isHeld {
 		return f.Forward(ctx, ex)
 	}
-	gate, set := &p.route.upstream.Gate, p.route.set
+	gate := &p.route.upstream.Gate
+	set := p.route.set
 	if p.IsUnderLimit() && gate.KeepsAbandoned() {
 		var reattach func()
 		ex.Wanted = ctx
@@ -140,11 +142,13 @@ func (p *Permit) Forward(ctx context.Context, f *proxy.Forwarder, ex *proxy.Exch
 	}
 	upload := p.watchUpload(ex.Request)
 	result, err := f.Forward(ctx, ex)
-	if p.stopTimer(); !p.isHeld {
+	p.stopTimer()
+	if !p.isHeld {
 		return result, err
 	}
 
-	now, outcome := set.now(), outcomeOf(result, err)
+	now := set.now()
+	outcome := outcomeOf(result, err)
 	if outcome == overload.Answered && ex.Wanted != nil && ex.Wanted.Err() != nil {
 		outcome = overload.Lost // the response has come too late for its client
 	}

@@ -57,18 +57,21 @@ func (s *Set) Compile(cfg *config.Config, forwarders []*proxy.Forwarder, address
 		if f == nil || protected[f.Name()].upstream == nil || cfg.Source().IsOff(fmt.Sprintf("routes[%d].overload", i)) {
 			continue
 		}
-		r, route := protected[f.Name()], &cfg.Routes[i]
-		c, keys := cmp.Or(route.Overload, &defaults), &cfg.APIKeyAuth
+		r := protected[f.Name()]
+		route := &cfg.Routes[i]
+		c := cmp.Or(route.Overload, &defaults)
+		keys := &cfg.APIKeyAuth
 		if c.FairBy != reqvalue.IP {
 			r.fairBy, _ = reqvalue.ParseName(c.FairBy)
 		}
 		field := r.fairBy.Field
-		r.isSecret = limits.IsSecret(r.fairBy) || r.fairBy.Kind == reqvalue.Query && field == keys.Query ||
-			r.fairBy.Kind == reqvalue.Header && header.IsOneOf([]byte(field), keys.Headers)
+		r.isSecret = limits.IsSecret(r.fairBy) || (r.fairBy.Kind == reqvalue.Query && field == keys.Query) ||
+			(r.fairBy.Kind == reqvalue.Header && header.IsOneOf([]byte(field), keys.Headers))
 		r.forwarder, r.addresses, r.hash = f, addresses, xxhash.Sum64String(route.Label())
 		r.template = overload.Request{
-			Priority: priorities[c.Priority], MaxWait: time.Duration(c.WaitMS) * time.Millisecond,
-			Timeout: time.Duration(route.TimeoutMS) * time.Millisecond,
+			Priority: priorities[c.Priority],
+			MaxWait:  time.Duration(c.WaitMS) * time.Millisecond,
+			Timeout:  time.Duration(route.TimeoutMS) * time.Millisecond,
 		}
 		cause := setting.Path(fmt.Sprintf("routes[%d].overload", i))
 		if c.WaitMS > 0 {

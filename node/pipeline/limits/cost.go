@@ -50,16 +50,19 @@ func (r *Reservations) ReadCosts(resp *fasthttp.Response) (isInBody bool) {
 		switch source, name, _ := strings.Cut(c.from, ":"); source {
 		case "header":
 			n, err := strconv.ParseFloat(string(resp.Header.Peek(name)), 64)
-			c.value, c.known = int(min(math.Ceil(n), 1<<40)), err == nil && n >= 0
+			c.value = int(min(math.Ceil(n), 1<<40))
+			c.known = err == nil && n >= 0
 		case config.LLMTokens:
 			name = meter.LLMTokens
 			fallthrough
 		case "json":
 			// Other types could contain what a client or a model has written.
 			t := mediaType(resp)
-			isEventStream, isJSON := t == "text/event-stream", strings.HasSuffix(t, "json")
+			isEventStream := t == "text/event-stream"
+			isJSON := strings.HasSuffix(t, "json")
 			if (isEventStream || isJSON) && len(resp.Header.ContentEncoding()) == 0 {
-				c.json, isInBody = meter.New(name, isEventStream), true
+				c.json = meter.New(name, isEventStream)
+				isInBody = true
 			}
 			isWebSocket := resp.StatusCode() == fasthttp.StatusSwitchingProtocols
 			isBedrockStream := t == "application/vnd.amazon.eventstream"
@@ -114,7 +117,7 @@ func (r *Reservations) commitRealCost(taken *limiter.Reservation, result *Result
 		c.value, c.known = c.json.Value()
 	}
 
-	hasGivenUp := errors.Is(result.Err, context.Canceled) || result.Err != nil && result.Status == fasthttp.StatusGatewayTimeout
+	hasGivenUp := errors.Is(result.Err, context.Canceled) || (result.Err != nil && result.Status == fasthttp.StatusGatewayTimeout)
 	if limit.CostFrom == config.LLMTokens && (result.Status < fasthttp.StatusBadRequest || hasGivenUp) {
 		tokens, isEstimate := c.llmTokens(taken.BaseCost, result.RequestBytes, result.IsCutShort || hasGivenUp)
 		if isEstimate {
@@ -162,14 +165,16 @@ func (r *Reservations) isRetrieval(result *Result) bool {
 // llmTokens returns the usage that a language model has reported, or an estimate: clients can ask for a stream without
 // usage, or leave before it. Some servers send zeros instead of no usage.
 func (c *costMeter) llmTokens(cost int, requestBytes int64, isCutShort bool) (tokens int, isEstimate bool) {
-	events, hasError, hasContent := 0, false, false
+	events := 0
+	hasError := false
+	hasContent := false
 	if c.isStream && c.json != nil {
 		events, hasError, hasContent = c.json.Events()
 	}
 	switch {
 	case hasError && !hasContent:
 		return 0, false
-	case hasError || isCutShort || c.isStream && c.value == 0: // a broken stream may have reported only its input
+	case hasError || isCutShort || (c.isStream && c.value == 0): // a broken stream may have reported only its input
 		prompt := min(int(requestBytes/bytesPerToken), maxPromptCosts*cost)
 		return max(c.value, max(cost, prompt)+events), true
 	case c.value == 0:

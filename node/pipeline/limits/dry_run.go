@@ -32,7 +32,8 @@ func (r *Reservations) Checks() (checks []Check) {
 		}
 		for _, taken := range r.list {
 			if l.owns(taken.Limit) {
-				check.IsReached, check.Key = true, taken.Key
+				check.IsReached = true
+				check.Key = taken.Key
 			}
 		}
 		checks = append(checks, check)

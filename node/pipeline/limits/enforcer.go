@@ -32,9 +32,14 @@ func NewEnforcer(l *limiter.Limiter, log zerolog.Logger, now func() time.Time) *
 	shared := lockout.Options{Redis: redis, Health: health, Metrics: l, Cluster: l.Cluster, Now: now}
 	local := lockout.Options{Now: now}
 	return &Enforcer{
-		limiter: l, semaphores: semaphore.New(l, log), logins: lockout.New(shared),
-		failedAuth: lockout.New(local), floods: lockout.New(local), floodLimit: builtInLimit(floodRPS),
-		now: now, seed: maphash.MakeSeed(),
+		limiter:    l,
+		semaphores: semaphore.New(l, log),
+		logins:     lockout.New(shared),
+		failedAuth: lockout.New(local),
+		floods:     lockout.New(local),
+		floodLimit: builtInLimit(floodRPS),
+		now:        now,
+		seed:       maphash.MakeSeed(),
 	}
 }
 

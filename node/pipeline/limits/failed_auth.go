@@ -35,7 +35,14 @@ var (
 )
 
 func builtInLimit(rps int) *limiter.Limit {
-	return &limiter.Limit{ID: failedAuthID, Name: limiter.ScopeIP, Scope: limiter.ScopeIP, Rate: rps, Capacity: rps, Period: time.Second}
+	return &limiter.Limit{
+		ID:       failedAuthID,
+		Name:     limiter.ScopeIP,
+		Scope:    limiter.ScopeIP,
+		Rate:     rps,
+		Capacity: rps,
+		Period:   time.Second,
+	}
 }
 
 // Verifier is the component that checks credentials. A lockout applies to one of them, so that failures at one

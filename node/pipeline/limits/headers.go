@@ -49,7 +49,8 @@ func (r *Reservations) SetHeaders(h *fasthttp.ResponseHeader) {
 	}
 	reset := resetSeconds(d.Limit, d.Remaining, d.ResetAfter, d.RetryAfter)
 	var policyBuffer, stateBuffer [128]byte
-	policy, state := policyBuffer[:0], stateBuffer[:0]
+	policy := policyBuffer[:0]
+	state := stateBuffer[:0]
 	describe := func(l *limiter.Limit, remaining int, resetAfter time.Duration) {
 		if l.Scope != limiter.ScopeGlobal && !l.Shadow {
 			policy, state = appendPolicy(policy, l), appendState(state, l, remaining, resetSeconds(l, remaining, resetAfter, 0))

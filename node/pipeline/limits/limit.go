@@ -55,7 +55,14 @@ type Values interface {
 
 // newLimit compiles a limit. owner is the ID of its route or plan. claims lists the claims that a principal keeps.
 func newLimit(owner, path string, c *config.RateLimit, claims []string) *Limit {
-	l := &Limit{Limit: c.Limit(owner), Config: c, cost: c.Tokens(), number: -1, failures: c.FailureCodes(), setting: setting.Path(path)}
+	l := &Limit{
+		Limit:    c.Limit(owner),
+		Config:   c,
+		cost:     c.Tokens(),
+		number:   -1,
+		failures: c.FailureCodes(),
+		setting:  setting.Path(path),
+	}
 	if _, claim, found := strings.Cut(c.NumberFrom, ":"); found {
 		l.number = slices.Index(claims, claim)
 	}
@@ -187,7 +194,7 @@ func (r *Reservations) RemoveRepeatedKeys() {
 // IsSecret reports whether a request value can contain credentials. It does not know where API keys are.
 func IsSecret(name reqvalue.Name) bool {
 	return name.Kind == reqvalue.Cookie || name.Kind == reqvalue.URI ||
-		name.Kind != reqvalue.Claim && header.IsCredential(name.Field)
+		(name.Kind != reqvalue.Claim && header.IsCredential(name.Field))
 }
 
 func (r *Reservations) ipKey() string { return r.route.set.addresses.LimitKey(r.caller.IP) }

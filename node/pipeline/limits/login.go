@@ -43,8 +43,8 @@ func readLogin(c *Caller, logins *lockout.Lockout) (l login) {
 	inHeader := len(keys) > 0 || // a key in the query counts as one in a header
 		slices.ContainsFunc(h.PeekAll(fasthttp.HeaderAuthorization), func(value []byte) bool { return len(value) > 0 })
 	hasBody := h.ContentLength() > 0 || h.ContentLength() == -1 // chunked
-	isForm := h.IsPost() || c.HasMethodOverride || hasBody && (h.IsGet() || h.IsHead())
-	l.CanFail = inHeader || isForm || hasBody || !h.IsGet() && !h.IsHead() && !h.IsOptions()
+	isForm := h.IsPost() || c.HasMethodOverride || (hasBody && (h.IsGet() || h.IsHead()))
+	l.CanFail = inHeader || isForm || hasBody || (!h.IsGet() && !h.IsHead() && !h.IsOptions())
 	l.awaitsChallenge = !inHeader && !isForm
 	if !inHeader || isForm || hasBody {
 		return l // no fingerprint, because a password in the body would ride on the credentials in the header
@@ -87,7 +87,8 @@ func (r *Reservations) beginAttempts(lists ...[]*Limit) error {
 }
 
 func (r *Reservations) beginAttempt(l *Limit) error {
-	e, bucket := r.enforcer, r.bucket(l)
+	e := r.enforcer
+	bucket := r.bucket(l)
 	if r.caller.IsDryRun {
 		r.pretend(bucket)
 		return nil
@@ -117,7 +118,12 @@ func (r *Reservations) beginAttempt(l *Limit) error {
 
 // failureBucket returns a bucket of the limit as package lockout needs it.
 func (l *Limit) failureBucket(b limiter.Bucket) lockout.Bucket {
-	return lockout.Bucket{Limit: b.Limit, Key: b.Key, Block: time.Duration(l.Config.BlockS) * time.Second, Configured: &l.Limit}
+	return lockout.Bucket{
+		Limit:      b.Limit,
+		Key:        b.Key,
+		Block:      time.Duration(l.Config.BlockS) * time.Second,
+		Configured: &l.Limit,
+	}
 }
 
 // recordLockoutDecision counts a decision of package lockout in the metrics, and merges it into r.Decision. A shadow

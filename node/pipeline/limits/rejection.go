@@ -61,7 +61,8 @@ func (r *Reservations) RejectedBy() (name, bucketKey string) {
 	if !slices.ContainsFunc(keys, func(k key) bool { return k.scope == limiter.ScopeHeader }) {
 		return r.rejection.name, r.rejection.key
 	}
-	parts, address := strings.SplitN(r.rejection.key, ",", len(keys)), r.ipKey()
+	parts := strings.SplitN(r.rejection.key, ",", len(keys))
+	address := r.ipKey()
 	for i, part := range parts {
 		if keys[i].scope == limiter.ScopeHeader && part != address { // the address replaces a missing header
 			parts[i] = secret.Fingerprint(r.enforcer.seed, part)

@@ -67,7 +67,9 @@ const (
 
 // Begin must be called before anything is reserved, while the header is as the client has sent it.
 func (r *Reservations) Begin(e *Enforcer, route *Route, caller Caller) {
-	r.enforcer, r.route, r.caller = e, route, caller
+	r.enforcer = e
+	r.route = route
+	r.caller = caller
 	if route.countsFailures && !caller.IsDryRun {
 		r.login = readLogin(&caller, e.logins)
 	}
@@ -259,7 +261,11 @@ func (r *Reservations) enforce(decision limiter.Decision, buckets []limiter.Buck
 	err := r.caller.Queue.Wait(decision.Waiter)
 	if errors.Is(err, limiter.ErrTooLong) { // for a permit; the wait for tokens is known in advance
 		d := &r.Decision
-		d.Allowed, d.Limit, d.Remaining, d.ResetAfter, d.RetryAfter = false, buckets[0].Limit, 0, 0, limiter.DefaultRetry
+		d.Allowed = false
+		d.Limit = buckets[0].Limit
+		d.Remaining = 0
+		d.ResetAfter = 0
+		d.RetryAfter = limiter.DefaultRetry
 		return r.reject(buckets[0])
 	}
 	return err
@@ -268,7 +274,8 @@ func (r *Reservations) enforce(decision limiter.Decision, buckets []limiter.Buck
 // traceCheck adds a check that has just ended to the trace.
 func (r *Reservations) traceCheck(d *limiter.Decision) {
 	if span := r.caller.Span; span.Recorded() {
-		end, errorType := r.enforcer.now(), ""
+		end := r.enforcer.now()
+		errorType := ""
 		if r.route.set.hasRedis && d.Source.Fallback() {
 			errorType = "redis_down"
 		}

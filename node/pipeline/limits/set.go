@@ -62,11 +62,16 @@ func (s *Set) AddRoute(c *config.Route, id, setting string, base *Route) *Route 
 		id = "route:" + c.Name
 	}
 	r := &Route{
-		set: s, label: c.Label(), countsFailures: s.planCountsFailures,
-		failedAuth: builtInLimit(failedAuthRPS), errFailedAuth: errFailedAuth,
+		set:            s,
+		label:          c.Label(),
+		countsFailures: s.planCountsFailures,
+		failedAuth:     builtInLimit(failedAuthRPS),
+		errFailedAuth:  errFailedAuth,
 	}
 	if base != nil {
-		r.All, r.failedAuth, r.errFailedAuth = slices.Clone(base.All), base.failedAuth, base.errFailedAuth
+		r.All = slices.Clone(base.All)
+		r.failedAuth = base.failedAuth
+		r.errFailedAuth = base.errFailedAuth
 	} else {
 		r.All = slices.Clone(s.Global)
 	}
@@ -110,8 +115,9 @@ func (s *Set) compilePlans(plans map[string]config.RateLimits) {
 	for _, name := range slices.Sorted(maps.Keys(plans)) {
 		s.Plans[name] = []*Limit{}
 		for i := range plans[name] {
-			c, owner := &plans[name][i], "plan"
-			if scope := c.KeyBy.Scope(); c.Quota == 0 && c.Concurrency == 0 || scope != limiter.ScopeUser && scope != limiter.ScopeClaim {
+			c := &plans[name][i]
+			owner := "plan"
+			if scope := c.KeyBy.Scope(); (c.Quota == 0 && c.Concurrency == 0) || (scope != limiter.ScopeUser && scope != limiter.ScopeClaim) {
 				owner += ":" + name
 			}
 			l := newLimit(owner, check.Element("plans."+name, i, len(plans[name])), c, s.Claims)

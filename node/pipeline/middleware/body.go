@@ -83,7 +83,7 @@ func (b *clientBody) readError() error {
 
 func isEncoded(h *fasthttp.RequestHeader) bool {
 	lines := h.PeekAll(fasthttp.HeaderContentEncoding)
-	return len(lines) > 1 || len(lines) == 1 && len(lines[0]) > 0 && !bytes.EqualFold(lines[0], []byte("identity"))
+	return len(lines) > 1 || (len(lines) == 1 && len(lines[0]) > 0 && !bytes.EqualFold(lines[0], []byte("identity")))
 }
 
 // errIncompleteResponse hides the cause from handlers, because some store the text and send it to later clients.

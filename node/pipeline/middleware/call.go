@@ -114,7 +114,12 @@ func callOf(c fiber.Ctx) *Call {
 // Run takes a request through the chain, and writes the response to [Request.HTTP] unless it returns an error. That is
 // an [*Error], an error of the [Gateway], or a timeout. Call [Call.Release] when the response has been sent.
 func (chain *Chain) Run(req Request) (*Call, error) {
-	call := &Call{registry: chain.registry, req: req, ctx: new(fasthttp.RequestCtx), timeLimit: newTimeLimit(req.Timeout, req.Cancel)}
+	call := &Call{
+		registry:  chain.registry,
+		req:       req,
+		ctx:       new(fasthttp.RequestCtx),
+		timeLimit: newTimeLimit(req.Timeout, req.Cancel),
+	}
 	call.copyRequest()
 	err := call.catchPanic(func() error { chain.handler(call.ctx); return nil })
 	if call.isAbandoned() { // the handler may be waiting for the client or the upstream, and holds the lock
@@ -141,7 +146,8 @@ func (call *Call) copyRequest() {
 	call.ctx.SetRemoteAddr(net.TCPAddrFromAddrPort(netip.AddrPortFrom(req.Client.IP, 0)))
 	call.ctx.SetUserValue(callKey{}, call)
 
-	from, to := &req.HTTP.Request, &call.ctx.Request
+	from := &req.HTTP.Request
+	to := &call.ctx.Request
 	req.writeHeader(&to.Header)
 	req.writeURI(&call.uri)
 	to.SetURI(&call.uri)
@@ -150,7 +156,7 @@ func (call *Call) copyRequest() {
 	if !from.IsBodyStream() {
 		call.requestBody.data = bytes.Clone(from.Body()) // the next request on the connection uses the same memory
 	}
-	if size := len(call.requestBody.data); from.IsBodyStream() || size > 0 && isEncoded(&to.Header) {
+	if size := len(call.requestBody.data); from.IsBodyStream() || (size > 0 && isEncoded(&to.Header)) {
 		to.SetBodyStream(&call.requestBody, from.Header.ContentLength())
 	} else if size > 0 {
 		to.SetBodyRaw(call.requestBody.data)
@@ -250,8 +256,11 @@ func (call *Call) forward(c fiber.Ctx) error {
 // applyChanges copies the header and the body back to the real request.
 func (call *Call) applyChanges() error {
 	req := &call.req
-	from, to := &call.ctx.Request, &req.HTTP.Request
-	cookies, size, protocol := cookiesToForward(&to.Header, &from.Header), to.Header.ContentLength(), string(to.Header.Protocol())
+	from := &call.ctx.Request
+	to := &req.HTTP.Request
+	cookies := cookiesToForward(&to.Header, &from.Header)
+	size := to.Header.ContentLength()
+	protocol := string(to.Header.Protocol())
 	to.Header.Reset()
 	to.Header.SetMethod(req.Method)
 	to.Header.SetHost(req.Host)

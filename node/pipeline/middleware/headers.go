@@ -43,7 +43,8 @@ func parseAllCookies(h *fasthttp.RequestHeader) {
 // cookiesToForward returns the cookies as the client has sent them, unless a middleware has changed them. fasthttp
 // would write them differently, for example without quotes.
 func cookiesToForward(original, afterMiddleware *fasthttp.RequestHeader) []byte {
-	sent, now := bytes.Clone(header.Cookies(original)), header.Cookies(afterMiddleware)
+	sent := bytes.Clone(header.Cookies(original))
+	now := header.Cookies(afterMiddleware)
 	if len(sent) == 0 || bytes.Equal(sent, now) {
 		return now
 	}
@@ -60,7 +61,8 @@ func cookiesToForward(original, afterMiddleware *fasthttp.RequestHeader) []byte 
 // single lines would let a client pass off one of its own as the change of a middleware, see
 // TestCacheKeyHasChangesOfMiddleware.
 func changedFields(original, afterMiddleware *fasthttp.RequestHeader) string {
-	before, after := linesByName(original), linesByName(afterMiddleware)
+	before := linesByName(original)
+	after := linesByName(afterMiddleware)
 	var changed []string
 	for name, lines := range after {
 		if !bytes.Equal(lines, before[name]) {
@@ -121,7 +123,7 @@ func setHeaders(h *fasthttp.ResponseHeader, own []field) {
 func (call *Call) SetErrorHeaders(h *fasthttp.ResponseHeader) {
 	setHeaders(h, slices.DeleteFunc(call.headers, func(own field) bool {
 		canReplace := isListHeader(own.name) || own.name == "Www-Authenticate"
-		return header.ClassOf(own.name).Has(header.Freshness) || !canReplace && len(h.Peek(own.name)) > 0
+		return header.ClassOf(own.name).Has(header.Freshness) || (!canReplace && len(h.Peek(own.name)) > 0)
 	}))
 }
 

@@ -67,7 +67,9 @@ func Methods() iter.Seq[string] { return strings.SplitSeq(methods, " ") }
 func (r *Registry) Chain(names []string, settings []any) *Chain {
 	newCtx := func(app *fiber.App) fiber.CustomCtx { return &fiberCtx{DefaultCtx: fiber.NewDefaultCtx(app)} }
 	app := fiber.NewWithCustomCtx(newCtx, fiber.Config{
-		CaseSensitive: true, StrictRouting: true, RequestMethods: strings.Fields(methods),
+		CaseSensitive:  true,
+		StrictRouting:  true,
+		RequestMethods: strings.Fields(methods),
 		ErrorHandler: func(c fiber.Ctx, err error) error {
 			callOf(c).err = err
 			return nil
@@ -89,7 +91,8 @@ func (r *Registry) Chain(names []string, settings []any) *Chain {
 func (r *Registry) measure(name string, handler fiber.Handler) fiber.Handler {
 	duration := r.duration.WithLabelValues(name)
 	return func(c fiber.Ctx) error {
-		call, start := callOf(c), r.Now()
+		call := callOf(c)
+		start := r.Now()
 		err := handler(c)
 		end := r.Now()
 		inner := call.inner.Swap(int64(end.Sub(start)))

@@ -13,7 +13,8 @@ import (
 
 // showResponse lets the middleware see the response of the upstream, with the headers that it has set before.
 func (call *Call) showResponse() {
-	from, to := &call.response, &call.ctx.Response
+	from := &call.response
+	to := &call.ctx.Response
 	copyHead(from, to)
 	if from.IsBodyStream() {
 		body := &call.responseBody
@@ -34,7 +35,8 @@ func (call *Call) respond() error {
 	if call.isAbandoned() {
 		return errAbandoned
 	}
-	from, to := &call.ctx.Response, &call.req.HTTP.Response
+	from := &call.ctx.Response
+	to := &call.req.HTTP.Response
 	if call.progress != forwarded {
 		call.headers = keptHeaders(&from.Header)
 	}
@@ -60,13 +62,14 @@ func (call *Call) respond() error {
 
 // result returns the error with which the chain has ended. It also sets AuthFailure.
 func (call *Call) result() error {
-	ctx, failure := call.req.Context, cmp.Or(call.failure.Load(), &Error{err: call.err})
+	ctx := call.req.Context
+	failure := cmp.Or(call.failure.Load(), &Error{err: call.err})
 	// The middleware may have seen an incomplete body.
 	err := cmp.Or(call.requestBody.err, call.responseBody.err, call.err)
 	_, isOfGateway := errors.AsType[*gatewayError](err)
 	isCancelled := ctx.Err() != nil && errors.Is(err, ctx.Err())
 	switch {
-	case call.timeLimit.isUp.Load() && (isCancelled || err == nil && call.ctx.Response.IsBodyStream()):
+	case call.timeLimit.isUp.Load() && (isCancelled || (err == nil && call.ctx.Response.IsBodyStream())):
 		return problem.UpstreamTimeout.Because("%s is %d and counts the time of middleware %s", setting.OfRoute("timeout_ms"), call.req.Timeout.Milliseconds(), failure.name)
 	case isOfGateway, isCancelled, call.requestBody.err != nil, call.responseBody.err != nil:
 		return err

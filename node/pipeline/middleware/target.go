@@ -29,7 +29,8 @@ func (req *Request) writeURI(uri *fasthttp.URI) {
 // checkTarget returns an error if a middleware has changed the method, the host, the path or the query. Fiber and
 // fasthttp have two copies of each, and a handler can change either one.
 func (call *Call) checkTarget(c fiber.Ctx) error {
-	req, h := &call.req, &c.Request().Header
+	req := &call.req
+	h := &c.Request().Header
 	if c.Method() != req.Method || string(h.Method()) != req.Method {
 		return errMethodChanged
 	}

@@ -58,15 +58,19 @@ func responseName(status int, limited bool) string {
 }
 
 func (e errorResponse) response(limited bool) response {
-	return response{Description: strings.Join(e.titles, " "), Headers: headerRefs(limited, e.headers()...), Content: map[string]content{
-		problem.ContentType: {Schema: map[string]any{"allOf": []any{
-			ref("schemas", "Problem"),
-			map[string]any{"properties": map[string]any{
-				"status": map[string]any{"enum": []int{e.status}},
-				"code":   map[string]any{"enum": e.codes},
-			}},
-		}}},
-	}}
+	return response{
+		Description: strings.Join(e.titles, " "),
+		Headers:     headerRefs(limited, e.headers()...),
+		Content: map[string]content{
+			problem.ContentType: {Schema: map[string]any{"allOf": []any{
+				ref("schemas", "Problem"),
+				map[string]any{"properties": map[string]any{
+					"status": map[string]any{"enum": []int{e.status}},
+					"code":   map[string]any{"enum": e.codes},
+				}},
+			}}},
+		},
+	}
 }
 
 // headerRefs refers to the headers of a response: X-Request-ID, the given extra headers, and the rate limit headers.

@@ -66,7 +66,8 @@ type yamlConverter struct{ tokens, bytes int }
 
 func (c *yamlConverter) convert(node *yaml.Node, depth int) (value any, err error) {
 	c.tokens++
-	if c.bytes += len(node.Value); c.tokens > maxTokens || c.bytes > MaxBytes || depth > maxDepth {
+	c.bytes += len(node.Value)
+	if c.tokens > maxTokens || c.bytes > MaxBytes || depth > maxDepth {
 		return nil, errTooComplex
 	}
 	children := make([]any, len(node.Content))

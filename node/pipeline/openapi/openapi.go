@@ -77,7 +77,8 @@ func Document(cfg *config.Config, version string) ([]byte, error) {
 	doc := document{
 		OpenAPI: "3.0.3",
 		Info: info{
-			Title: "API gateway", Version: version,
+			Title:       "API gateway",
+			Version:     version,
 			Description: "The routes of this gateway, generated from its running configuration. Routes that allow GET also allow HEAD.",
 		},
 		Servers:    []server{{URL: "/"}},
@@ -102,9 +103,10 @@ func Document(cfg *config.Config, version string) ([]byte, error) {
 // all that a route matches: each path has the methods that the route names, or else only GET.
 func Overview(cfg *config.Config, routes []*config.Route, title, version string) ([]byte, error) {
 	doc := document{
-		OpenAPI: "3.0.3",
-		Info:    info{Title: title, Version: version, Description: "These routes name no OpenAPI document."},
-		Servers: servers(routes[0].Hosts), Paths: map[string]map[string]operation{},
+		OpenAPI:    "3.0.3",
+		Info:       info{Title: title, Version: version, Description: "These routes name no OpenAPI document."},
+		Servers:    servers(routes[0].Hosts),
+		Paths:      map[string]map[string]operation{},
 		Components: newComponents(cfg.APIKeyAuth),
 	}
 	if doc.Servers == nil {
@@ -119,10 +121,12 @@ func Overview(cfg *config.Config, routes []*config.Route, title, version string)
 		if e.rank-hasHost(e.route) == rankWildcardRoot {
 			continue
 		}
-		op, shown := routeOperation(cfg, e.route), methods(e.route)
+		op := routeOperation(cfg, e.route)
+		shown := methods(e.route)
 		op.Servers = nil
 		if len(e.route.Methods) == 0 {
-			op.Summary, shown = "Accepts other methods too", []string{"get"}
+			op.Summary = "Accepts other methods too"
+			shown = []string{"get"}
 		}
 		for _, method := range shown {
 			op.RequestBody = body(e.route, method)
@@ -135,14 +139,22 @@ func Overview(cfg *config.Config, routes []*config.Route, title, version string)
 // builtin describes a built-in endpoint. Built-in endpoints have no rate limits and no authentication.
 func builtin(path string) operation {
 	respond := func(text, mediaType string, schema map[string]any) response {
-		return response{Description: text, Headers: headerRefs(false), Content: map[string]content{mediaType: {Schema: schema}}}
+		return response{
+			Description: text,
+			Headers:     headerRefs(false),
+			Content:     map[string]content{mediaType: {Schema: schema}},
+		}
 	}
 	text := map[string]any{"type": "string"}
 	status := func(states ...string) map[string]any {
-		return map[string]any{"type": "object", "required": []string{"status"}, "properties": map[string]any{
-			"status": map[string]any{"type": "string", "enum": states},
-			"limits": map[string]any{"type": "string", "enum": []string{"redis", "local"}},
-		}}
+		return map[string]any{
+			"type":     "object",
+			"required": []string{"status"},
+			"properties": map[string]any{
+				"status": map[string]any{"type": "string", "enum": states},
+				"limits": map[string]any{"type": "string", "enum": []string{"redis", "local"}},
+			},
+		}
 	}
 	op := operation{Summary: "Built-in endpoint " + path, Tags: []string{"gateway"}, Responses: map[string]any{}}
 	switch path {

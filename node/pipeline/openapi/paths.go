@@ -117,8 +117,11 @@ func parameters(template string) []parameter {
 	var out []parameter
 	for _, match := range parameterName.FindAllStringSubmatch(template, -1) {
 		p := parameter{
-			Name: match[1], In: "path", Required: true,
-			Description: "One segment of the path", Schema: map[string]string{"type": "string"},
+			Name:        match[1],
+			In:          "path",
+			Required:    true,
+			Description: "One segment of the path",
+			Schema:      map[string]string{"type": "string"},
 		}
 		if strings.HasSuffix(p.Name, "path") && strings.HasSuffix(template, "/"+match[0]) {
 			p.Description = "The rest of the path; may contain slashes"

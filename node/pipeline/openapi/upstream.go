@@ -85,11 +85,14 @@ func (u *Upstream) Translate(text []byte) ([]byte, error) {
 
 // translatePaths adds the operations that the route serves, and their tags.
 func (u *Upstream) translatePaths(doc, source object) error {
-	base, items := u.serverPath(source), as[object](source["paths"])
+	base := u.serverPath(source)
+	items := as[object](source["paths"])
 	if len(base)*len(items) > MaxBytes {
 		return errTooComplex
 	}
-	paths, moved, usedTags := map[string]object{}, map[string]string{}, map[string]bool{}
+	paths := map[string]object{}
+	moved := map[string]string{}
+	usedTags := map[string]bool{}
 	for _, path := range slices.Sorted(maps.Keys(items)) {
 		item := as[object](items[path])
 		for _, method := range []string{"get", "put", "post", "delete", "options", "head", "patch", "trace"} {
@@ -181,7 +184,8 @@ func (u *Upstream) publicPath(method, path string) string {
 func reverseRewrite(pattern, target, path string) string {
 	from, _ := router.ParseTemplate(pattern) // both are checked with the configuration
 	to, _ := router.ParseTemplate(target)
-	segments, fixed := strings.Split(path, "/"), strings.Split(strings.TrimSuffix(to.Path, "/"), "/")
+	segments := strings.Split(path, "/")
+	fixed := strings.Split(strings.TrimSuffix(to.Path, "/"), "/")
 	if len(segments) < len(fixed) {
 		return ""
 	}
@@ -219,7 +223,8 @@ func declareParameters(item object, public, original string, isSwagger bool) {
 // securitySchemes returns the schemes of the gateway if the route authenticates, and otherwise the upstream's. OAuth
 // and OpenID Connect become bearer tokens, because their flows send passwords to URLs in the document.
 func (u *Upstream) securitySchemes(original any, isSwagger bool) object {
-	bearer, basic := object{"type": "http", "scheme": "bearer"}, object{"type": "http", "scheme": "basic"}
+	bearer := object{"type": "http", "scheme": "bearer"}
+	basic := object{"type": "http", "scheme": "basic"}
 	if isSwagger {
 		bearer = object{"type": "apiKey", "in": "header", "name": "Authorization", "description": "`Bearer TOKEN`"}
 		basic = object{"type": "basic"}
@@ -257,7 +262,8 @@ func moveRefs(source object, moved map[string]string) error {
 		path, rest, _ := strings.Cut(strings.TrimPrefix(address, "#/paths/"), "/")
 		path, _ = url.PathUnescape(path)
 		public := moved[unescape.Replace(path)]
-		if size += len(public); public != "" && size <= MaxBytes {
+		size += len(public)
+		if public != "" && size <= MaxBytes {
 			owner[key] = "#/paths/" + url.PathEscape(escape.Replace(public)) + "/" + rest
 		}
 	})

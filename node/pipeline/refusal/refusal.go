@@ -146,7 +146,8 @@ func (l *Log) Latest(node string) []Refusal {
 func Merge(lists ...[]Refusal) []Refusal {
 	all := slices.Concat(lists...)
 	slices.SortStableFunc(all, func(a, b Refusal) int { return b.At.Compare(a.At) })
-	merged, indexes := []Refusal{}, map[Kind][]int{}
+	merged := []Refusal{}
+	indexes := map[Kind][]int{}
 	for _, r := range all {
 		ofKind := indexes[r.Kind]
 		if i := slices.IndexFunc(ofKind, func(i int) bool { return r.repeats(&merged[i]) }); i >= 0 {

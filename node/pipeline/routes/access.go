@@ -51,7 +51,8 @@ func (r *Route) CheckAddress(ip netip.Addr) error {
 
 // compileAccess compiles the verifier, and the access rules of all routes.
 func (c *Compiler) compileAccess(s *Snapshot) (err error) {
-	cfg, o := s.Config, &c.options
+	cfg := s.Config
+	o := &c.options
 	var requirements []auth.Requirement
 	for _, r := range s.Routes {
 		if r.Config.Require != nil || len(r.Config.Issuers) > 0 {
@@ -61,8 +62,15 @@ func (c *Compiler) compileAccess(s *Snapshot) (err error) {
 		}
 	}
 	s.Verifier, err = auth.NewVerifier(cfg.JWT, auth.Options{
-		Now: o.Now, Keys: o.Keys, Revocations: o.Revocations, APIKeys: cfg.APIKeys, StoredKeys: o.APIKeys,
-		Claims: s.Limits.Claims, Requirements: requirements, Decisions: c.decisions, FailsOpen: cfg.Redis.OnRevocationsMissing == "open",
+		Now:            o.Now,
+		Keys:           o.Keys,
+		Revocations:    o.Revocations,
+		APIKeys:        cfg.APIKeys,
+		StoredKeys:     o.APIKeys,
+		Claims:         s.Limits.Claims,
+		Requirements:   requirements,
+		Decisions:      c.decisions,
+		FailsOpen:      cfg.Redis.OnRevocationsMissing == "open",
 		KeepsAllClaims: slices.ContainsFunc(s.Routes, func(r *Route) bool { return len(r.Config.Middleware) > 0 }),
 	})
 	if err != nil {
@@ -73,11 +81,13 @@ func (c *Compiler) compileAccess(s *Snapshot) (err error) {
 		return err
 	}
 
-	services, addresses := shared[*forwardauth.Service]{}, shared[*addressRules]{}
+	services := shared[*forwardauth.Service]{}
+	addresses := shared[*addressRules]{}
 	var chains []*middleware.Chain
 	for i, r := range s.Routes {
 		if r.Config.Authenticates() {
-			r.Access.Auth.Verifier, r.Access.Auth.Optional = s.Verifier, r.Config.AuthOptional
+			r.Access.Auth.Verifier = s.Verifier
+			r.Access.Auth.Optional = r.Config.AuthOptional
 		}
 		if service := r.Config.ForwardAuth; service != nil {
 			r.Access.AuthService = services.get(*service, func() (created *forwardauth.Service) {

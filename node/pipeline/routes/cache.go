@@ -34,10 +34,15 @@ func (m *cacheMetrics) newCache(r *config.Route, routeID string, cacheBytes int)
 	// A hash, because request headers can contain secrets.
 	id := sha256.Sum256(fmt.Appendf(nil, "%q %q", routeID, strictyaml.ValuesIn(r, "sent")))
 	c := &Cache{
-		ID: string(id[:]), Requests: map[cache.Outcome]prometheus.Counter{}, StaleIfError: m.staleIfError.WithLabelValues(r.Label()),
+		ID:           string(id[:]),
+		Requests:     map[cache.Outcome]prometheus.Counter{},
+		StaleIfError: m.staleIfError.WithLabelValues(r.Label()),
 		Policy: &cache.Policy{
-			Route: r.Label(), TTL: time.Duration(r.Cache.TTLS) * time.Second, StaleIfError: time.Duration(r.Cache.StaleIfErrorS) * time.Second,
-			MaxBody: r.Cache.BodyLimit(cacheBytes), Vary: r.Cache.Vary,
+			Route:        r.Label(),
+			TTL:          time.Duration(r.Cache.TTLS) * time.Second,
+			StaleIfError: time.Duration(r.Cache.StaleIfErrorS) * time.Second,
+			MaxBody:      r.Cache.BodyLimit(cacheBytes),
+			Vary:         r.Cache.Vary,
 		},
 	}
 	for _, outcome := range []cache.Outcome{cache.Hit, cache.Stale, cache.Miss, cache.Collapsed, cache.Bypass} {

@@ -55,15 +55,21 @@ type Compiler struct {
 // NewCompiler returns a Compiler and registers its metrics.
 func NewCompiler(o Options, handlers *middleware.Registry) *Compiler {
 	return &Compiler{
-		options: o, middleware: handlers, decisions: auth.NewDecisions(o.Registry), cacheMetrics: newCacheMetrics(o.Registry, o.Cache),
+		options:      o,
+		middleware:   handlers,
+		decisions:    auth.NewDecisions(o.Registry),
+		cacheMetrics: newCacheMetrics(o.Registry, o.Cache),
 	}
 }
 
 // Compile compiles a valid configuration. It changes nothing that is in use.
 func (c *Compiler) Compile(cfg *config.Config) (s *Snapshot, err error) {
 	s = &Snapshot{
-		Config: cfg, CORS: NewCORS(cfg.CORS), IdentityHeaders: cfg.IdentityHeaders(), lenient: router.NewLenient(cfg.Matches()),
-		OpenAPI: sync.OnceValues(func() ([]byte, error) { return openapi.Document(cfg, c.options.Version) }),
+		Config:          cfg,
+		CORS:            NewCORS(cfg.CORS),
+		IdentityHeaders: cfg.IdentityHeaders(),
+		lenient:         router.NewLenient(cfg.Matches()),
+		OpenAPI:         sync.OnceValues(func() ([]byte, error) { return openapi.Document(cfg, c.options.Version) }),
 	}
 	s.Documents = sync.OnceValue(func() []*Document { return c.listDocuments(s) })
 	if s.router, err = router.New(cfg.Matches()); err != nil {
@@ -110,10 +116,15 @@ func (c *Compiler) Compile(cfg *config.Config) (s *Snapshot, err error) {
 func (c *Compiler) compileRoute(s *Snapshot, cfg *config.Route, key string) (r *Route, err error) {
 	id := routeID(cfg)
 	r = &Route{
-		Config: cfg, Key: key, Label: cfg.Label(), Metrics: c.options.Requests.Route(cfg.Label()),
-		CORS: s.CORS, ResponseHeaders: rewrite.Compile(cfg.ResponseHeaders.Rules),
-		patterns: router.NewPatterns(cfg.Path), readsQuery: len(cfg.Query) > 0 || strings.Contains(cfg.Rewrite, "?"),
-		RequiredValues: cfg.IdentityInRewrite(),
+		Config:          cfg,
+		Key:             key,
+		Label:           cfg.Label(),
+		Metrics:         c.options.Requests.Route(cfg.Label()),
+		CORS:            s.CORS,
+		ResponseHeaders: rewrite.Compile(cfg.ResponseHeaders.Rules),
+		patterns:        router.NewPatterns(cfg.Path),
+		readsQuery:      len(cfg.Query) > 0 || strings.Contains(cfg.Rewrite, "?"),
+		RequiredValues:  cfg.IdentityInRewrite(),
 	}
 	if !cfg.IsVariant() {
 		r.Limits = s.Limits.AddRoute(cfg, id, key, nil)

@@ -47,7 +47,8 @@ func (s *Snapshot) FindDocument(name string) *Document {
 
 // listDocuments returns the documents of upstreams in the order of their routes, and then the overviews.
 func (c *Compiler) listDocuments(s *Snapshot) (list []*Document) {
-	labels, byHosts := map[string]int{}, map[string][]*config.Route{}
+	labels := map[string]int{}
+	byHosts := map[string][]*config.Route{}
 	for _, r := range s.Routes {
 		if r.Config.IsVariant() {
 			continue // the entry of its base route describes it
@@ -58,13 +59,15 @@ func (c *Compiler) listDocuments(s *Snapshot) (list []*Document) {
 			continue
 		}
 		d := c.upstreamDocument(s, r)
-		if labels[r.Label]++; labels[r.Label] > 1 {
+		labels[r.Label]++
+		if labels[r.Label] > 1 {
 			d.Name += fmt.Sprintf(" (%d)", labels[r.Label])
 		}
 		list = append(list, d)
 	}
 	for _, hosts := range slices.Sorted(maps.Keys(byHosts)) {
-		name, routes := "Routes on "+cmp.Or(hosts, "all hosts"), byHosts[hosts]
+		name := "Routes on " + cmp.Or(hosts, "all hosts")
+		routes := byHosts[hosts]
 		load := func() ([]byte, error) { return openapi.Overview(s.Config, routes, name, c.options.Version) }
 		list = append(list, &Document{Name: name, Hosts: routes[0].Hosts, Load: sync.OnceValues(load)})
 	}
@@ -72,7 +75,8 @@ func (c *Compiler) listDocuments(s *Snapshot) (list []*Document) {
 }
 
 func (c *Compiler) upstreamDocument(s *Snapshot, r *Route) *Document {
-	host, base := openapi.ExampleHost(r.Config), r.Upstream.BasePath()
+	host := openapi.ExampleHost(r.Config)
+	base := r.Upstream.BasePath()
 	target, _ := url.Parse(r.Config.OpenAPI) // checked with the configuration
 	upstream := &openapi.Upstream{Config: s.Config, Route: r.Config, BasePath: base}
 	upstream.Forward = func(method, path string) string {
@@ -98,8 +102,11 @@ func (c *Compiler) upstreamDocument(s *Snapshot, r *Route) *Document {
 		return body, nil
 	}
 	return &Document{
-		Name: r.Label, Hosts: r.Config.Hosts, Route: r, Path: upstream.DocumentPath(),
-		Load: cached(load, c.options.Now),
+		Name:  r.Label,
+		Hosts: r.Config.Hosts,
+		Route: r,
+		Path:  upstream.DocumentPath(),
+		Load:  cached(load, c.options.Now),
 	}
 }
 

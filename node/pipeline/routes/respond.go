@@ -33,8 +33,9 @@ func newResponse(c *config.Route) *Response {
 		}
 	}
 	r := &Response{
-		status: c.Respond.Status, headers: rewrite.Compile(rewrite.Rules[string]{Set: c.Respond.Headers}),
-		body: reqvalue.Compile(c.Respond.Body, reqvalue.InBody(cmp.Or(contentType, plainText))),
+		status:  c.Respond.Status,
+		headers: rewrite.Compile(rewrite.Rules[string]{Set: c.Respond.Headers}),
+		body:    reqvalue.Compile(c.Respond.Body, reqvalue.InBody(cmp.Or(contentType, plainText))),
 	}
 	r.values, r.isTyped = append(r.headers.Values(), r.body.Names()...), len(r.body.Names()) > 0
 	return r

@@ -12,9 +12,11 @@ func (s *Snapshot) linkVariants() {
 	for i, route := range s.Routes {
 		if route.Config.IsVariant() {
 			base := s.Routes[s.Config.BaseOf(i)]
-			route.conditions, route.CORS = route.Config.Conditions(), base.CORS
+			route.conditions = route.Config.Conditions()
+			route.CORS = base.CORS
 			route.Limits = s.Limits.AddRoute(route.Config, routeID(route.Config), route.Key, base.Limits)
-			base.variants, base.readsQuery = append(base.variants, route), base.readsQuery || route.readsQuery
+			base.variants = append(base.variants, route)
+			base.readsQuery = base.readsQuery || route.readsQuery
 		}
 	}
 	for _, base := range s.Routes {
@@ -38,7 +40,7 @@ func (r *Route) selectVariant(query string, h *fasthttp.RequestHeader) *Route {
 // MeetsConditions reports whether a request has the headers and query parameters that the route asks for.
 func (r *Route) MeetsConditions(query string, h *fasthttp.RequestHeader) bool {
 	for _, c := range r.conditions {
-		if c.IsQuery && !c.MatchesQuery(query) || !c.IsQuery && !slices.ContainsFunc(h.PeekAll(c.Name), c.Matches) {
+		if (c.IsQuery && !c.MatchesQuery(query)) || (!c.IsQuery && !slices.ContainsFunc(h.PeekAll(c.Name), c.Matches)) {
 			return false
 		}
 	}

@@ -66,7 +66,7 @@ func (d *Directory) Put(_ context.Context, name string, value []byte) error {
 func (d *Directory) Lock(_ context.Context, name string, duration time.Duration) (bool, error) {
 	expiry := time.Now().Add(duration)
 	old, isHeld := d.locks.LoadOrStore(name, expiry)
-	return !isHeld || !time.Now().Before(old.(time.Time)) && d.locks.CompareAndSwap(name, old, expiry), nil
+	return !isHeld || (!time.Now().Before(old.(time.Time)) && d.locks.CompareAndSwap(name, old, expiry)), nil
 }
 
 // Unlock implements [Locks].

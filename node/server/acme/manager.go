@@ -74,7 +74,9 @@ type Options struct {
 // New returns a manager. It orders nothing before [Manager.Run].
 func New(o Options) (*Manager, error) {
 	m := &Manager{
-		options: o, store: &store{values: o.Values, locks: o.Locks, authority: o.DirectoryURL}, certificates: map[string]*tls.Certificate{},
+		options:      o,
+		store:        &store{values: o.Values, locks: o.Locks, authority: o.DirectoryURL},
+		certificates: map[string]*tls.Certificate{},
 	}
 	m.order = func(ctx context.Context, domain string) (*tls.Certificate, error) {
 		return m.authority.Load().order(ctx, domain)
@@ -161,7 +163,8 @@ func (m *Manager) compareWithStore(ctx context.Context, domain string) bool {
 	if err != nil {
 		return false
 	}
-	stored, own := decode(text), m.Certificate(domain)
+	stored := decode(text)
+	own := m.Certificate(domain)
 	switch {
 	case isNewer(stored, own):
 		m.use(domain, stored)
