@@ -16,13 +16,16 @@ import (
 )
 
 const (
-	// APIKeyHeader is the default header for API keys, see [KeyAuth].
+	// APIKeyHeader is the default header for API keys. See [KeyAuth].
 	APIKeyHeader = "X-API-Key"
 
 	// APIKeyIssuer stands for all API keys in a route's issuers setting.
 	APIKeyIssuer = "api_keys"
 
 	hashPrefix = "sha256:"
+
+	// keyCacheTTL is how long the principal of a stored key stays in the cache.
+	keyCacheTTL = 24 * time.Hour
 )
 
 // APIKey configures an API key, an alternative to tokens.
@@ -45,7 +48,7 @@ func NewAPIKey(name string) (key string, entry APIKey) {
 	return key, APIKey{Name: name, Hash: secret.String(hashPrefix + hex.EncodeToString(sum[:]))}
 }
 
-// DescribeAPIKeys returns keys without their hashes.
+// DescribeAPIKeys returns the name, scope and claims of each key, but not its hash.
 func DescribeAPIKeys(keys []APIKey) (infos []apikeys.Info) {
 	for _, k := range keys {
 		infos = append(infos, apikeys.Info{Name: k.Name, Scope: k.Scope, Claims: k.Claims})
@@ -60,18 +63,20 @@ func ValidateAPIKeys(keys []APIKey) error {
 	return err
 }
 
-// ValidAPIKeys returns the keys without a problem, and the error of [ValidateAPIKeys] for the others.
+// ValidAPIKeys returns the keys that are valid. The error describes the invalid ones, as in [ValidateAPIKeys].
 func ValidAPIKeys(keys []APIKey) ([]APIKey, error) {
 	var valid []APIKey
 	var problems []error
 	names := map[string]bool{}
 	hashes := map[string]bool{}
+
 	for i, k := range keys {
-		before := len(problems)
+		problemsBefore := len(problems)
 		path := fmt.Sprintf("api_keys[%d]", i)
 		if err := errors.Join(k.problems()...); err != nil {
 			problems = append(problems, check.Section(path, err))
 		}
+
 		hash := strings.ToLower(string(k.Hash))
 		if names[k.Name] {
 			problems = append(problems, check.Errorf(path+".name", "must be unique, got %q again", k.Name))
@@ -79,11 +84,14 @@ func ValidAPIKeys(keys []APIKey) ([]APIKey, error) {
 		if hashes[hash] {
 			problems = append(problems, check.Errorf(path+".hash", "must be unique, got the same key again"))
 		}
-		names[k.Name], hashes[hash] = true, true
-		if len(problems) == before {
+		names[k.Name] = true
+		hashes[hash] = true
+
+		if len(problems) == problemsBefore {
 			valid = append(valid, k)
 		}
 	}
+
 	return valid, errors.Join(problems...)
 }
 
@@ -97,25 +105,29 @@ func (k APIKey) problems() []error {
 
 func (k APIKey) sum() ([sha256.Size]byte, error) { return ParseHash(k.Hash) }
 
-// ParseHash parses the hash of an API key or an admin token.
+// ParseHash parses the hash of an API key or an admin token: "sha256:" followed by 64 hexadecimal digits. The error is
+// a [check.FieldError] for the field "hash".
 func ParseHash(hash secret.String) (sum [sha256.Size]byte, err error) {
 	digits, found := strings.CutPrefix(string(hash), hashPrefix)
 	raw, err := hex.DecodeString(digits)
 	if !found || err != nil || len(raw) != len(sum) {
 		return sum, check.Errorf("hash", "must be sha256: and 64 hexadecimal digits (printf %%s KEY | sha256sum)")
 	}
-	if sum = [sha256.Size]byte(raw); sum == sha256.Sum256(nil) { // KEY was not set
+
+	sum = [sha256.Size]byte(raw)
+	if sum == sha256.Sum256(nil) { // the shell variable with the key was not set
 		return sum, check.Errorf("hash", "must be the hash of a key, got the hash of an empty string")
 	}
 	return sum, nil
 }
 
-// claims returns the equivalent claims of a token.
+// claims returns the claims that an equivalent token would have.
 func (k APIKey) claims(userClaim string) map[string]any {
 	claims := map[string]any{"sub": revocation.APIKeyUser + k.Name, "scope": k.Scope}
 	for name, value := range k.Claims {
 		claims[name] = value
 	}
+
 	claims[userClaim] = revocation.APIKeyUser + k.Name // Claims must not override the user.
 	return claims
 }
@@ -131,7 +143,9 @@ func (v *Verifier) newAPIKeys(keys []APIKey) (apiKeyring, error) {
 		if err != nil {
 			return nil, fmt.Errorf("api key %q: %w", k.Name, err)
 		}
-		if ring[sum], err = v.principalOfKey(k); err != nil {
+
+		ring[sum], err = v.principalOfKey(k)
+		if err != nil {
 			return nil, fmt.Errorf("api key %q: %w", k.Name, err)
 		}
 	}
@@ -143,18 +157,21 @@ func (v *Verifier) principalOfKey(k APIKey) (Principal, error) {
 	return v.principalOf(k.claims(first.userClaim), first, APIKeyIssuer)
 }
 
-// HasAPIKeys reports whether there is any API key.
+// HasAPIKeys reports whether there may be an API key, either in the configuration or in the store.
 func (v *Verifier) HasAPIKeys() bool { return len(v.apiKeys) > 0 || !v.storedKeys.IsEmpty() }
 
-// IsAPIKey reports whether this is an API key of the gateway, even one that has expired. Other servers must not see it.
+// IsAPIKey reports whether presented is one of the gateway's API keys, even one that has expired. Other servers must
+// not see such a value.
 func (v *Verifier) IsAPIKey(presented []byte) bool {
 	sum := sha256.Sum256(presented)
 	_, isConfigured := v.apiKeys[sum]
 	stored, _ := v.storedKeys.Find(sum)
-	// Until the keys are loaded, whatever looks like a generated one may be one.
+
+	// Until the stored keys are loaded, anything that looks like a generated key may be one.
 	return isConfigured || stored != nil || (!v.storedKeys.IsLoaded() && looksGenerated(presented))
 }
 
+// looksGenerated reports whether key has the length and the case of a secret from [apikeys.Generate].
 func looksGenerated(key []byte) bool {
 	return len(key) == apikeys.GeneratedLength && bytes.Equal(key, bytes.ToUpper(key))
 }
@@ -173,6 +190,7 @@ func (v *Verifier) MayContainAPIKey(value []byte) bool {
 			return true
 		}
 	}
+
 	return v.IsAPIKey(value)
 }
 
@@ -182,22 +200,26 @@ func (v *Verifier) IsBearerAPIKey(authorization []byte) bool {
 	return ok && !isJWT(token) && v.IsAPIKey(token)
 }
 
-// verifyAPIKey returns the principal of a key. Only the first use of a key allocates.
+// verifyAPIKey returns the principal of a configured or stored key, and records the use. Only the first use of a key
+// allocates.
 func (v *Verifier) verifyAPIKey(presented []byte) (p Principal, err error) {
 	sum := sha256.Sum256(presented)
 	now := v.now()
+
 	p, isConfigured := v.apiKeys[sum]
 	if !isConfigured {
 		p, err = v.verifyStoredKey(sum, now)
 	}
+
 	if err == nil && v.storedKeys != nil && v.dryRun == nil {
 		v.storedKeys.RecordUse(strings.TrimPrefix(p.User, revocation.APIKeyUser), now)
 	}
 	return p, err
 }
 
+// verifyStoredKey returns the principal of a key that was added through the admin port. sum is the hash of its secret.
 func (v *Verifier) verifyStoredKey(sum [sha256.Size]byte, now time.Time) (Principal, error) {
-	k, until := v.storedKeys.Find(sum)
+	k, secretExpiry := v.storedKeys.Find(sum)
 	switch {
 	case !v.storedKeys.IsLoaded(): // a key that has arrived may still be missing its rotation
 		return Principal{}, ErrNotLoaded
@@ -207,20 +229,22 @@ func (v *Verifier) verifyStoredKey(sum [sha256.Size]byte, now time.Time) (Princi
 		return Principal{}, fmt.Errorf("%w: the API key %s was deleted", ErrOutdated, k.Name)
 	case !k.ExpiresAt.IsZero() && !now.Before(k.ExpiresAt):
 		return Principal{}, fmt.Errorf("%w: the API key %s has expired", ErrOutdated, k.Name)
-	case !until.IsZero() && !now.Before(until):
+	case !secretExpiry.IsZero() && !now.Before(secretExpiry):
 		return Principal{}, fmt.Errorf("%w: the API key %s was rotated", ErrOutdated, k.Name)
 	case k.IsUnsupported:
 		return Principal{}, fmt.Errorf("%w: the API key %s needs a later release of the gateway", ErrOutdated, k.Name)
 	}
+
 	if p, err := v.keyCache.get(sum[:], k.Generation, now); err == nil {
 		return p, nil
 	}
+
 	p, err := v.principalOfKey(APIKey{Name: k.Name, Scope: k.Scope, Claims: k.Claims})
 	if err == nil {
 		v.keyCache.put(string(sum[:]), cachedToken{
 			principal:     p,
 			keyGeneration: k.Generation,
-			validUntil:    now.Add(24 * time.Hour),
+			validUntil:    now.Add(keyCacheTTL),
 		})
 	}
 	return p, err

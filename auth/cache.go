@@ -9,8 +9,9 @@ import (
 
 const (
 	cacheShards = 16
-	// Each shard holds two generations: at most 2048 entries and 2 MiB of tokens and their claims. An entry takes
-	// about 300 bytes beyond those.
+
+	// Each shard holds two generations, so it has at most 2048 entries and 2 MiB of tokens and claims. An entry
+	// needs about 300 bytes in addition to that text.
 	generationEntries = 1024
 	generationBytes   = 1 << 20
 )
@@ -18,10 +19,12 @@ const (
 // errNotCached means that a token must be verified.
 var errNotCached = errors.New("not cached")
 
-// tokenCache caches tokens with a valid signature, even if they have expired. Other tokens are not
-// cached, so they cannot evict these. When the current generation is full, it becomes the previous
-// one, which is dropped. This is less precise than LRU, but hits in the current generation need no
-// write lock.
+// tokenCache caches tokens with a valid signature, even if they have expired. Tokens without a valid signature are not
+// cached, so they cannot evict the others.
+//
+// Each shard has a current and a previous generation of entries. When the current generation is full, it replaces the
+// previous one. A hit in the previous generation copies the entry to the current one. This is less precise than LRU,
+// but hits in the current generation need no write lock.
 type tokenCache struct {
 	seed   maphash.Seed
 	shards [cacheShards]cacheShard
@@ -34,11 +37,11 @@ type cacheShard struct {
 	currentBytes int // total size of the entries in current
 }
 
-// cachedToken must not be modified after it was added.
+// cachedToken is an entry of a tokenCache. It must not be modified after it was added.
 type cachedToken struct {
 	token         string
-	principal     Principal // empty: the token had expired before it was verified
-	keyGeneration uint64    // keys that verified it
+	principal     Principal // empty if the token had expired before it was verified
+	keyGeneration uint64    // generation of the keys that verified the token
 	validFrom     time.Time
 	validUntil    time.Time
 }
@@ -69,14 +72,19 @@ func (c *tokenCache) get(token []byte, keyGeneration uint64, now time.Time) (Pri
 	hash := maphash.Bytes(c.seed, token)
 	s := &c.shards[hash%cacheShards]
 	entry, isCurrent := s.find(hash)
+
 	// Different tokens can have the same hash.
 	if entry == nil || entry.token != string(token) || entry.keyGeneration != keyGeneration {
 		return Principal{}, errNotCached
 	}
+
 	isExpired := !now.Before(entry.validUntil)
-	if now.Before(entry.validFrom) || (entry.principal.User == "" && !isExpired) { // the clock was set back
+
+	wasExpired := entry.principal.User == ""
+	if now.Before(entry.validFrom) || (wasExpired && !isExpired) { // the clock was set back
 		return Principal{}, errNotCached
 	}
+
 	if !isCurrent {
 		s.insert(hash, entry)
 	}
@@ -96,6 +104,7 @@ func (c *tokenCache) put(token string, entry cachedToken) {
 func (s *cacheShard) find(hash uint64) (entry *cachedToken, isCurrent bool) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
+
 	entry, isCurrent = s.current[hash]
 	if isCurrent {
 		return entry, true
@@ -108,8 +117,10 @@ func (s *cacheShard) insert(hash uint64, entry *cachedToken) {
 	if size > generationBytes {
 		return
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if old, exists := s.current[hash]; exists {
 		s.currentBytes -= old.size()
 	} else if len(s.current) >= generationEntries {
@@ -118,11 +129,14 @@ func (s *cacheShard) insert(hash uint64, entry *cachedToken) {
 	if s.currentBytes+size > generationBytes {
 		s.rotateLocked()
 	}
+
 	s.current[hash] = entry
 	s.currentBytes += size
 }
 
 // rotateLocked starts a new generation.
 func (s *cacheShard) rotateLocked() {
-	s.previous, s.current, s.currentBytes = s.current, map[uint64]*cachedToken{}, 0
+	s.previous = s.current
+	s.current = map[uint64]*cachedToken{}
+	s.currentBytes = 0
 }

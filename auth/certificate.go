@@ -13,18 +13,21 @@ import (
 const certificateIssuer = "client_certificates"
 
 // errReservedUser means that an external source names a user with a prefix that is reserved for the gateway.
-var errReservedUser = fmt.Errorf("%w: user has the prefix %q or %q, which are for API keys and client certificates", ErrInvalid, revocation.APIKeyUser, revocation.CertificateUser)
+var errReservedUser = fmt.Errorf("%w: user has the prefix %q or %q, which are for API keys and client certificates",
+	ErrInvalid, revocation.APIKeyUser, revocation.CertificateUser)
 
 func isReservedUser(user string) bool {
 	return strings.HasPrefix(user, revocation.APIKeyUser) || strings.HasPrefix(user, revocation.CertificateUser)
 }
 
-// verifyCertificate returns the principal of a client certificate. The TLS handshake has verified it, maybe long ago.
+// verifyCertificate returns the principal of a client certificate in DER. The TLS handshake has verified the
+// certificate, but possibly long ago, so its validity period is checked again.
 func (v *Verifier) verifyCertificate(raw []byte) (Principal, error) {
 	now := v.now()
 	if p, err := v.certificates.get(raw, 0, now); !errors.Is(err, errNotCached) {
 		return p, err
 	}
+
 	cert, err := x509.ParseCertificate(raw)
 	if err != nil {
 		return Principal{}, fmt.Errorf("%w: %w", ErrInvalid, err)
@@ -32,10 +35,12 @@ func (v *Verifier) verifyCertificate(raw []byte) (Principal, error) {
 	if now.Before(cert.NotBefore) || now.After(cert.NotAfter) {
 		return Principal{}, fmt.Errorf("%w: the client certificate has expired", ErrInvalid)
 	}
+
 	name := certificateName(cert)
 	if name == "" {
 		return Principal{}, fmt.Errorf("%w: the client certificate has no name", ErrInvalid)
 	}
+
 	settings := v.issuers[0] // its forward_claims and user_claim apply to certificates too
 	claims := map[string]any{"sub": revocation.CertificateUser + name, "subject": cert.Subject.String()}
 	claims[settings.userClaim] = revocation.CertificateUser + name
@@ -44,6 +49,7 @@ func (v *Verifier) verifyCertificate(raw []byte) (Principal, error) {
 		return Principal{}, err
 	}
 	p.issuedAt = cert.NotBefore
+
 	v.certificates.put(string(raw), cachedToken{principal: p, validFrom: cert.NotBefore, validUntil: cert.NotAfter})
 	return p, nil
 }

@@ -25,7 +25,7 @@ type Config struct {
 	// Name identifies the entry in a route's issuers setting. It is only needed if there are several.
 	Name string `yaml:"name"`
 	// Secret has the keys for the HMAC algorithms (HS256, HS384, HS512). Each of them verifies tokens, and [SignToken]
-	// uses the first.
+	// signs with the first.
 	Secret secret.List `yaml:"secret" is:"single grant placeholder"`
 	// SecretIsBase64 means that each key in Secret is encoded in base64 or base64url.
 	SecretIsBase64 bool `yaml:"secret_is_base64" needs:"secret"`
@@ -37,10 +37,10 @@ type Config struct {
 	JWKSURL string `yaml:"jwks_url" is:"grant placeholder"`
 	// JWKSAllowHTTP allows a JWKSURL without TLS in production, for a network that is trusted.
 	JWKSAllowHTTP bool `yaml:"jwks_allow_http" needs:"jwks_url"`
-	// Issuer is the required iss claim. If empty, it is not checked. With several entries, it selects the
-	// one for a token.
+	// Issuer is the required iss claim. If it is empty, the claim is not checked. If jwt has several entries, a token
+	// is verified by the entry whose Issuer it names.
 	Issuer string `yaml:"issuer" is:"grant placeholder pattern"`
-	// Audience lists values of which one must be in the aud claim. If empty, the claim is not checked.
+	// Audience lists the accepted values of the aud claim. If it is empty, the claim is not checked.
 	Audience []string `yaml:"audience" is:"single restriction grant placeholder" needs:"secret or public_key_file or jwks_url"`
 	// Algorithms lists the accepted signature algorithms: HS256, HS384, HS512, RS256, RS384, RS512,
 	// PS256, PS384, PS512, ES256, ES384, ES512, EdDSA.
@@ -49,7 +49,7 @@ type Config struct {
 	LeewayS int `yaml:"leeway_s" needs:"secret or public_key_file or jwks_url"`
 	// UserClaim is the claim that contains the user.
 	UserClaim string `yaml:"user_claim" needs:"secret or public_key_file or jwks_url"`
-	// UserPrefix comes before the user claim and before sub, so that equal names of two issuers are different users.
+	// UserPrefix is prepended to the user claim and to sub, so that equal names from two issuers are different users.
 	UserPrefix string `yaml:"user_prefix" is:"grant" needs:"secret or public_key_file or jwks_url"`
 	// ForwardClaims maps claims to headers for the upstream. Client headers with these names must be removed, see
 	// [Issuers.ClaimHeaders].
@@ -76,8 +76,8 @@ func (c Config) HasPublicKeys() bool { return c.PublicKeyFile != "" || c.JWKSURL
 // verifiesTokens reports whether any keys are configured.
 func (c Config) verifiesTokens() bool { return len(c.Secret) > 0 || c.HasPublicKeys() }
 
-// AlgorithmsOfKeys returns the default of Algorithms if there are public keys: all asymmetric algorithms, and HS256 if
-// there is also a secret. That is safe, because a key only verifies the algorithms of its own type.
+// AlgorithmsOfKeys returns the default for Algorithms when there are public keys: all asymmetric algorithms, and HS256
+// if there is also a secret. That is safe, because a key only verifies the algorithms of its own type.
 func (c Config) AlgorithmsOfKeys() []string {
 	isUnused := func(name string) bool { return keys.IsHMAC(name) && (name != "HS256" || len(c.Secret) == 0) }
 	return slices.DeleteFunc(keys.Algorithms(), isUnused)
@@ -85,23 +85,29 @@ func (c Config) AlgorithmsOfKeys() []string {
 
 func (c Config) problems() []error {
 	problems := append(c.algorithmProblems(), c.keyProblems()...)
-	problems = append(problems, check.Between("leeway_s", c.LeewayS, 0, 300),
+	problems = append(problems,
+		check.Between("leeway_s", c.LeewayS, 0, 300),
 		check.If(slices.Contains(c.Audience, ""),
-			"audience", "must be one or more values, got %q; write [] to accept any", c.Audience))
+			"audience", "must be one or more values, got %q; write [] to accept any", c.Audience),
+	)
+
 	if c.UserClaim == "" {
 		problems = append(problems, check.Errorf("user_claim", `must name a claim, got ""`))
 	}
 	if header.CheckValue(c.UserPrefix) != nil || isReservedUser(c.UserPrefix) {
-		problems = append(problems, check.Errorf("user_prefix", "must be text for a header that does not begin with key: or cert:, got %q",
-			c.UserPrefix))
+		problems = append(problems, check.Errorf("user_prefix",
+			"must be text for a header that does not begin with key: or cert:, got %q", c.UserPrefix))
 	}
+
 	return append(problems, c.forwardProblems()...)
 }
 
 func (c Config) algorithmProblems() []error {
 	if len(c.Algorithms) == 0 {
-		return []error{check.Errorf("algorithms", "must list at least one, allowed: %s, got none", strings.Join(keys.Algorithms(), ", "))}
+		return []error{check.Errorf("algorithms", "must list at least one, allowed: %s, got none",
+			strings.Join(keys.Algorithms(), ", "))}
 	}
+
 	var problems []error
 	for i, name := range c.Algorithms {
 		if !slices.Contains(keys.Algorithms(), name) {
@@ -109,6 +115,7 @@ func (c Config) algorithmProblems() []error {
 				strings.Join(keys.Algorithms(), ", "), name))
 		}
 	}
+
 	if c.HasPublicKeys() && len(problems) == 0 && !slices.ContainsFunc(c.Algorithms, keys.IsAsymmetric) {
 		problems = append(problems, check.Errorf("algorithms", "must list one for public keys, such as RS256, got %s",
 			strings.Join(c.Algorithms, ", ")))
@@ -136,7 +143,8 @@ func (c Config) keyProblems() []error {
 	var problems []error
 	for i, written := range c.Secret {
 		key := c.decodeSecret(written)
-		switch path := check.Element("secret", i, len(c.Secret)); {
+		path := check.Element("secret", i, len(c.Secret))
+		switch {
 		case key == "" && written != "":
 			problems = append(problems, check.Errorf(path, "must be base64 or base64url, because secret_is_base64 is true"))
 		case key == "": // anyone could sign tokens with it
@@ -145,21 +153,25 @@ func (c Config) keyProblems() []error {
 			problems = append(problems, check.Errorf(path, "must not be a PEM key, which belongs in public_key_file"))
 		}
 	}
+
 	if c.JWKSURL != "" {
 		u, err := url.Parse(c.JWKSURL)
-		if err != nil || (u.Scheme != "https" && u.Scheme != "http") || u.Host == "" || u.User != nil || u.Fragment != "" {
+		isHTTP := err == nil && (u.Scheme == "https" || u.Scheme == "http")
+		if !isHTTP || u.Host == "" || u.User != nil || u.Fragment != "" {
 			problems = append(problems, check.Errorf("jwks_url", "must be an https URL without user and password"))
 		}
 	}
+
 	if c.Name == APIKeyIssuer || c.Name == certificateIssuer {
-		problems = append(problems, check.Errorf("name", "must not be %s or %s, which are reserved, got %q", APIKeyIssuer, certificateIssuer, c.Name))
+		problems = append(problems, check.Errorf("name", "must not be %s or %s, which are reserved, got %q",
+			APIKeyIssuer, certificateIssuer, c.Name))
 	}
 	return problems
 }
 
 func (c Config) forwardProblems() []error {
 	var problems []error
-	usedBy := map[string]string{}
+	usedBy := map[string]string{} // the field that uses each header, by lower-case name
 	for _, claim := range slices.Sorted(maps.Keys(c.ForwardClaims)) {
 		header := c.ForwardClaims[claim]
 		field := "forward_claims." + claim
@@ -170,9 +182,11 @@ func (c Config) forwardProblems() []error {
 		if problem := HeaderProblem(header); problem != "" {
 			problems = append(problems, check.Errorf(field, "%s, got %q", problem, header))
 		}
+
 		key := strings.ToLower(header)
 		if first, used := usedBy[key]; used {
-			problems = append(problems, check.Errorf(field, "must be a distinct header, got %q, which %s uses", header, first))
+			problems = append(problems, check.Errorf(field,
+				"must be a distinct header, got %q, which %s uses", header, first))
 			continue
 		}
 		usedBy[key] = "forward_claims." + claim
@@ -204,6 +218,8 @@ func (c Config) hasInsecureJWKS() bool {
 	if err != nil || u.Scheme != "http" || c.JWKSAllowHTTP {
 		return false
 	}
+
 	addr, err := netip.ParseAddr(u.Hostname())
-	return u.Hostname() != "localhost" && (err != nil || !addr.IsLoopback())
+	isLoopback := u.Hostname() == "localhost" || (err == nil && addr.IsLoopback())
+	return !isLoopback
 }

@@ -19,21 +19,21 @@ const (
 	standInKey   = "dry-run-key"
 )
 
-// DryRun authenticates one request without counting it, and without recording the use of an API key.
+// DryRun authenticates one request without counting it in the metrics, and without recording the use of an API key.
 type DryRun struct {
-	// Claims stand for a valid token, or for an API key if sub is "key:NAME". iss selects the issuer; by default it is
-	// the first one. The request must have the header that [DryRun.Authorization] returns.
+	// Claims stand for a valid token, or for an API key if sub is "key:NAME". The iss claim selects the issuer, and
+	// defaults to the first one. The request must have the header that [DryRun.Authorization] returns.
 	Claims map[string]string
 	// IsOffline means that no JWKS is fetched. Signatures that need one are assumed to be valid.
 	IsOffline bool
-	// SkippedSignature is set if that has happened.
+	// SkippedSignature is set once a signature has been assumed to be valid because of IsOffline.
 	SkippedSignature bool
 }
 
 // IsForAPIKey reports whether the claims stand for an API key.
 func (d *DryRun) IsForAPIKey() bool { return strings.HasPrefix(d.Claims["sub"], revocation.APIKeyUser) }
 
-// Authorization returns the value of the header that stands for the claims.
+// Authorization returns the value of the Authorization header that stands for the claims.
 func (d *DryRun) Authorization() string {
 	if d.IsForAPIKey() {
 		return "Bearer " + standInKey
@@ -50,11 +50,13 @@ func (d *DryRun) Policy(p Policy) Policy {
 	return p
 }
 
-// verify replaces [Verifier.verify]. What it assumes must never get into the cache, which real requests share.
+// verify is the dry run's version of [Verifier.verify]. A principal that is only assumed must never get into the
+// cache, because real requests share it.
 func (d *DryRun) verify(v *Verifier, token string) (Principal, error) {
 	if token == standInToken {
 		return d.assumeToken(v)
 	}
+
 	if issuer, err := v.issuerOf(token); err == nil && d.IsOffline {
 		parsed, err := issuer.parser.Parse(token, issuer.keysFor)
 		if errors.Is(err, keys.ErrUnavailable) {
@@ -65,27 +67,32 @@ func (d *DryRun) verify(v *Verifier, token string) (Principal, error) {
 			return v.principalOfToken(parsed.Claims.(jwt.MapClaims), issuer)
 		}
 	}
+
 	return v.verify(token, v.sources.Generation())
 }
 
+// assumeToken returns the principal that a valid token with the claims d.Claims would have.
 func (d *DryRun) assumeToken(v *Verifier) (Principal, error) {
 	name := d.Claims["iss"]
 	i := slices.IndexFunc(v.issuers, func(i *issuer) bool { return name == "" || i.iss == "" || i.iss == name })
 	if i < 0 {
 		return Principal{}, fmt.Errorf("%w: the issuer %.80q is not configured", ErrInvalid, name)
 	}
+
 	issuer := v.issuers[i]
 	user := cmp.Or(d.Claims["sub"], "someone")
 	claims := jwt.MapClaims{"iss": issuer.iss, "sub": user, issuer.userClaim: user}
 	for name, value := range d.Claims {
 		claims[name] = value
 	}
+
 	p, err := v.principalOfToken(claims, issuer)
 	p.issuedAt = v.now()
 	return p, err
 }
 
-// assumeKey returns the key of the configuration that the claims name, or else a key with these claims.
+// assumeKey returns the principal of the configured API key that the sub claim names. If there is no such key, it
+// assumes one with the claims d.Claims.
 func (d *DryRun) assumeKey(v *Verifier) (Principal, error) {
 	user := d.Claims["sub"]
 	for _, p := range v.apiKeys {
@@ -93,5 +100,6 @@ func (d *DryRun) assumeKey(v *Verifier) (Principal, error) {
 			return p, nil
 		}
 	}
+
 	return v.principalOfKey(APIKey{Name: strings.TrimPrefix(user, revocation.APIKeyUser), Claims: d.Claims})
 }

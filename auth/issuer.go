@@ -15,10 +15,10 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 )
 
-// issuer verifies the tokens of one entry of jwt.
+// issuer verifies tokens for one entry of the jwt setting.
 type issuer struct {
 	name            string                 // see Config.Name
-	iss             string                 // required iss claim; empty: any
+	iss             string                 // required iss claim, or "" to accept any
 	secrets         jwt.VerificationKeySet // for HMAC algorithms; can be empty
 	sources         keys.Sources
 	userClaim       string
@@ -30,13 +30,15 @@ type issuer struct {
 	settings        issuerSettings
 }
 
-// newIssuer returns the issuer of an entry. path is the beginning of its keys in the configuration, such as "jwt[1].".
+// newIssuer returns the issuer for an entry of the jwt setting. path is the prefix of the entry's configuration keys,
+// such as "jwt[1].".
 func newIssuer(c Config, path string, sources keys.Sources, now func() time.Time) *issuer {
 	leeway := time.Duration(c.LeewayS) * time.Second
 	var secrets jwt.VerificationKeySet
 	for _, key := range c.Secret {
 		secrets.Keys = append(secrets.Keys, []byte(c.decodeSecret(key)))
 	}
+
 	options := parserOptions(c, leeway, now)
 	return &issuer{
 		name:            c.Name,
@@ -63,6 +65,7 @@ func parserOptions(c Config, leeway time.Duration, now func() time.Time) []jwt.P
 		jwt.WithJSONNumber(), // keeps the precision of 64-bit IDs
 		jwt.WithTimeFunc(now),
 	}
+
 	if c.Issuer != "" {
 		options = append(options, jwt.WithIssuer(c.Issuer))
 	}
@@ -83,6 +86,7 @@ func (v *Verifier) issuerOf(token string) (*issuer, error) {
 	if len(v.issuers) == 1 {
 		return v.issuers[0], nil
 	}
+
 	claims := jwt.MapClaims{}
 	if _, _, err := jwt.NewParser().ParseUnverified(token, claims); err != nil {
 		return nil, err
@@ -91,6 +95,7 @@ func (v *Verifier) issuerOf(token string) (*issuer, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	for _, i := range v.issuers {
 		if i.iss == name {
 			return i, nil
@@ -99,8 +104,8 @@ func (v *Verifier) issuerOf(token string) (*issuer, error) {
 	return nil, fmt.Errorf("the issuer %.80q is not configured", name)
 }
 
-// parse verifies a token. If no public key verifies its signature, the issuer may have a new one, possibly under a
-// reused kid. So it refreshes the keys and tries again.
+// parse verifies a token. If no public key verifies its signature, the issuer may have published a new key, possibly
+// under a reused kid. In that case parse refreshes the keys, and tries again if they have changed.
 func (i *issuer) parse(token string) (*jwt.Token, error) {
 	generation := i.sources.Generation()
 	needsPublicKey := false
@@ -108,16 +113,22 @@ func (i *issuer) parse(token string) (*jwt.Token, error) {
 		needsPublicKey = keys.IsAsymmetric(token.Method.Alg())
 		return i.keysFor(token)
 	}
+
 	parsed, err := i.parser.Parse(token, keysFor)
-	isUnverified := errors.Is(err, keys.ErrNoKey) || errors.Is(err, ErrUnavailable) || errors.Is(err, jwt.ErrTokenSignatureInvalid)
-	if !needsPublicKey || !isUnverified {
+	if !needsPublicKey || !isUnverified(err) {
 		return parsed, err
 	}
+
 	i.sources.Refresh()
 	if i.sources.Generation() == generation {
 		return parsed, err
 	}
 	return i.parser.Parse(token, keysFor)
+}
+
+// isUnverified reports whether an error from the parser means that no key has verified the signature.
+func isUnverified(err error) bool {
+	return errors.Is(err, keys.ErrNoKey) || errors.Is(err, ErrUnavailable) || errors.Is(err, jwt.ErrTokenSignatureInvalid)
 }
 
 // keysFor returns the keys that match the algorithm and kid of a token.
@@ -127,16 +138,19 @@ func (i *issuer) keysFor(token *jwt.Token) (any, error) {
 	if _, given := token.Header["kid"]; given && !isText {
 		return nil, errors.New("kid is not a string")
 	}
+
 	if !keys.IsAsymmetric(algorithm) {
 		if len(i.secrets.Keys) == 0 {
 			return nil, keys.ErrNoKey
 		}
 		return i.secrets, nil
 	}
+
 	found, err := i.sources.Find(algorithm, id)
 	if err != nil {
 		return nil, err
 	}
+
 	set := jwt.VerificationKeySet{Keys: make([]jwt.VerificationKey, len(found))}
 	for n, key := range found {
 		set.Keys[n] = key
@@ -146,21 +160,24 @@ func (i *issuer) keysFor(token *jwt.Token) (any, error) {
 
 // validity returns the period in which the claims are valid, including leeway.
 func (i *issuer) validity(claims jwt.MapClaims) (from, until time.Time) {
+	// The period begins at nbf or iat, whichever is later.
 	for _, claim := range []func() (*jwt.NumericDate, error){claims.GetNotBefore, claims.GetIssuedAt} {
-		if date, err := claim(); err == nil && date != nil && date.Add(-i.leeway).After(from) {
+		date, err := claim()
+		if err == nil && date != nil && date.Add(-i.leeway).After(from) {
 			from = date.Add(-i.leeway)
 		}
 	}
+
 	if exp, err := claims.GetExpirationTime(); err == nil && exp != nil {
 		until = exp.Add(i.leeway)
 	}
 	return from, until
 }
 
-// Issuers are the entries of jwt. The iss claim of a token selects the one that verifies it.
+// Issuers are the entries of the jwt setting. The iss claim of a token selects the entry that verifies it.
 type Issuers []Config
 
-// Path returns the path of a field of an entry in the configuration.
+// Path returns the configuration path of a field in entry i, such as "jwt[1].issuer".
 func (l Issuers) Path(i int, field string) string {
 	return check.Element("jwt", i, len(l)) + "." + field
 }
@@ -171,13 +188,16 @@ func (l Issuers) Validate() error {
 	if len(l) == 0 {
 		return check.Errorf("jwt", "must have an entry, got an empty list")
 	}
+
 	var problems []error
-	seen := map[[2]string]bool{}
+	type keyValue struct{ key, value string }
+	seen := map[keyValue]bool{}
 	requireUnique := func(i int, key, value string) {
-		problems = append(problems, check.If(len(l) > 1 && (value == "" || seen[[2]string{key, value}]),
-			l.Path(i, key), "must be unique and not empty, got %q", value))
-		seen[[2]string{key, value}] = true
+		isAmbiguous := len(l) > 1 && (value == "" || seen[keyValue{key, value}])
+		problems = append(problems, check.If(isAmbiguous, l.Path(i, key), "must be unique and not empty, got %q", value))
+		seen[keyValue{key, value}] = true
 	}
+
 	for i, c := range l {
 		problems = append(problems, check.Section(check.Element("jwt", i, len(l)), errors.Join(c.problems()...)))
 		requireUnique(i, "name", c.Name)
@@ -208,11 +228,13 @@ const defaultUserHeader = "X-User-ID"
 func (l Issuers) ClaimHeaders() []string {
 	var names []string
 	for _, c := range l {
-		// Whoever adds a claim and forgets to repeat the default still has upstreams that trust its header.
+		// An operator who adds a claim may forget to repeat the default. Upstreams still trust the default header,
+		// so clients must not be able to send it.
 		claims := maps.Clone(c.ForwardClaims)
 		if len(claims) > 0 && claims["sub"] == "" {
 			claims["sub"] = defaultUserHeader
 		}
+
 		for _, f := range sortedForwardedClaims(claims) {
 			if !slices.ContainsFunc(names, func(name string) bool { return strings.EqualFold(name, f.header) }) {
 				names = append(names, f.header)
@@ -230,24 +252,27 @@ func (l Issuers) CheckKeyFiles() error {
 			continue
 		}
 		for _, err := range check.Flatten(keys.CheckFile(c.PublicKeyFile)) {
-			problems = append(problems, check.Errorf(l.Path(i, "public_key_file"), "cannot use %s: %w", c.PublicKeyFile, err))
+			problems = append(problems,
+				check.Errorf(l.Path(i, "public_key_file"), "cannot use %s: %w", c.PublicKeyFile, err))
 		}
 	}
 	return errors.Join(problems...)
 }
 
-// WeakSecret is a secret that is unsafe for production. Its fields never contain the secret.
+// WeakSecret describes a secret that is unsafe for production. Its fields never contain the secret.
 type WeakSecret struct{ Path, Reason string }
 
-// WeakSecrets checks every secret of every entry, because each one verifies tokens.
+// WeakSecrets returns the secrets that are unsafe for production. It checks every secret of every entry, because each
+// one verifies tokens.
 func (l Issuers) WeakSecrets() []WeakSecret {
 	var weak []WeakSecret
 	for i, c := range l {
 		for n, key := range c.Secret {
-			// A well-known text stays weak, however long its decoded bytes are.
+			// Check the secret as written too: a well-known text stays weak, however long its decoded bytes are.
 			reason := cmp.Or(c.weakSecretReason(c.decodeSecret(key)), c.weakSecretReason(key))
 			if reason != "" {
-				weak = append(weak, WeakSecret{Path: check.Element(l.Path(i, "secret"), n, len(c.Secret)), Reason: reason})
+				path := check.Element(l.Path(i, "secret"), n, len(c.Secret))
+				weak = append(weak, WeakSecret{Path: path, Reason: reason})
 			}
 		}
 	}
@@ -265,7 +290,7 @@ func (l Issuers) InsecureJWKS() []string {
 	return paths
 }
 
-// UserPrefixes returns the user_prefix of each entry that verifies tokens. It can be the empty string.
+// UserPrefixes returns the user_prefix of each entry that verifies tokens, including empty prefixes.
 func (l Issuers) UserPrefixes() []string {
 	var prefixes []string
 	for _, c := range l {

@@ -12,16 +12,17 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/setting"
 )
 
-// issuerSettings describe the settings of an issuer for the access log, each as in "jwt.audience is shop".
-// They contain no secret.
+// issuerSettings describe the settings of an issuer, so that the access log can say why a token was rejected. Each
+// description is an error with a text such as "jwt.audience is shop". None contains a secret.
 type issuerSettings struct {
-	accepted []string // algorithms
+	accepted []string // the accepted algorithms
 
 	algorithms, secrets, publicKeys, issuer, audience, leeway error
 }
 
 func newIssuerSettings(c Config, path string) issuerSettings {
 	describe := func(key, value string) error { return setting.Errorf("%s %s", setting.Path(path+key), value) }
+
 	url, _, _ := strings.Cut(c.JWKSURL, "?") // a query can contain a secret
 	publicKeys := describe("public_key_file", "and jwks_url are not set")
 	switch {
@@ -32,10 +33,12 @@ func newIssuerSettings(c Config, path string) issuerSettings {
 	case url != "":
 		publicKeys = describe("jwks_url", "is "+url)
 	}
+
 	secrets := fmt.Sprintf("has %d keys", len(c.Secret))
 	if len(c.Secret) == 1 {
 		secrets = "has 1 key"
 	}
+
 	return issuerSettings{
 		accepted:   c.Algorithms,
 		algorithms: describe("algorithms", "is ["+strings.Join(c.Algorithms, ", ")+"]"),
@@ -47,18 +50,17 @@ func newIssuerSettings(c Config, path string) issuerSettings {
 	}
 }
 
-// explain adds the setting that made the parser reject a token, if there is one.
+// explain adds to err the setting that made the parser reject a token, if there is one.
 func (s *issuerSettings) explain(token *jwt.Token, err error) error {
 	var cause error
-	isUnverified := errors.Is(err, jwt.ErrTokenSignatureInvalid) || errors.Is(err, keys.ErrNoKey) || errors.Is(err, ErrUnavailable)
 	switch {
 	case token.Method == nil: // the token is malformed
 		return err
 	case !slices.Contains(s.accepted, token.Method.Alg()):
 		cause = s.algorithms
-	case isUnverified && keys.IsAsymmetric(token.Method.Alg()):
+	case isUnverified(err) && keys.IsAsymmetric(token.Method.Alg()):
 		cause = s.publicKeys
-	case isUnverified:
+	case isUnverified(err):
 		cause = s.secrets
 	case errors.Is(err, jwt.ErrTokenInvalidIssuer), lacksClaim(err, "iss"):
 		cause = s.issuer
@@ -72,7 +74,8 @@ func (s *issuerSettings) explain(token *jwt.Token, err error) error {
 	return fmt.Errorf("%w; %w", err, cause)
 }
 
-// lacksClaim matches the error message, because the library has one error for all missing claims.
+// lacksClaim reports whether err says that a required claim is missing. It has to match the message, because the
+// library has one error for all missing claims.
 func lacksClaim(err error, claim string) bool {
 	return errors.Is(err, jwt.ErrTokenRequiredClaimMissing) && strings.Contains(err.Error(), claim+" claim is required")
 }

@@ -13,12 +13,14 @@ import (
 
 // KeyAuth says where requests carry API keys. A key always works as a bearer token too.
 type KeyAuth struct {
+	// Headers are the names of the headers that can carry a key.
 	Headers []string `yaml:"headers" is:"placeholder"`
-	// Query is the name of a query parameter, or "". Browsers cannot set headers for a WebSocket.
+	// Query is the name of a query parameter that can carry a key, or "". It exists because browsers cannot set
+	// headers for a WebSocket.
 	Query string `yaml:"query"`
 	// Forward lets upstreams receive the key.
 	Forward bool `yaml:"forward"`
-	// Basic accepts the name of a key and the key as user and password (RFC 7617).
+	// Basic accepts Basic authentication (RFC 7617), with the key's name as the user and the key as the password.
 	Basic bool `yaml:"basic"`
 }
 
@@ -30,18 +32,21 @@ func (k KeyAuth) Validate() error {
 			problems = append(problems, check.Errorf(fmt.Sprintf("headers[%d]", i), "%s, got %q", problem, name))
 		}
 	}
+
 	if k.Query != "" && !httptoken.IsValid(k.Query) {
 		problems = append(problems, check.Errorf("query", "must be the name of a parameter such as apikey, got %q", k.Query))
 	}
 	return errors.Join(problems...)
 }
 
-// CutBasic returns the user and the password in the value of an Authorization header, or nil, nil.
+// CutBasic returns the user and the password in the value of an Authorization header. It returns nil, nil unless the
+// value holds well-formed Basic credentials.
 func CutBasic(authorization []byte) (user, password []byte) {
 	rest, isBasic := cutScheme(authorization, "basic")
 	if !isBasic {
 		return nil, nil
 	}
+
 	pair, err := base64.StdEncoding.AppendDecode(nil, bytes.TrimSpace(rest))
 	user, password, found := bytes.Cut(pair, []byte(":"))
 	if err != nil || !found {

@@ -13,6 +13,7 @@ type Decisions [credentialKinds][results]prometheus.Counter
 func NewDecisions(reg prometheus.Registerer) *Decisions {
 	all := metric.CounterVec(reg, "gateway_auth_decisions_total",
 		"Authentication decisions, by type of credential and result.", "credential", "result")
+
 	var d Decisions
 	for kind := range credentialKinds {
 		for result := range results {

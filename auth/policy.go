@@ -11,11 +11,12 @@ import (
 // not kept.
 type Credentials struct {
 	Authorization []byte // value of the Authorization header, which can contain a token or an API key
-	APIKey        []byte // from one of the places in [KeyAuth]
-	KeyName       []byte // the name that APIKey must have, from Basic authentication; nil: any
+	APIKey        []byte // from one of the places that [KeyAuth] names
+	KeyName       []byte // the name that APIKey must have, from Basic authentication; nil accepts any name
 	Cookie        []byte // value of the cookie named in jwt_cookie
 	Certificate   []byte // client certificate that the TLS handshake has verified, in DER
-	// Parameter is the value of KeyAuth.Query. It may be meant for the upstream, so it only counts if there is nothing else.
+	// Parameter is the value of the query parameter KeyAuth.Query. It may be meant for the upstream, so it only counts
+	// if the request has no other credential.
 	Parameter []byte
 }
 
@@ -24,7 +25,7 @@ type Policy struct {
 	Verifier *Verifier
 	// Optional allows requests without credentials. Invalid credentials are still rejected.
 	Optional bool
-	// Require is the index of a requirement in Options.Requirements, plus 1. 0 means none.
+	// Require is the index of a requirement in Options.Requirements, plus 1. Zero means no requirement.
 	Require int
 }
 
@@ -35,18 +36,22 @@ func (p Policy) Authenticate(c Credentials) (Principal, error) {
 	if p.Verifier == nil {
 		return Principal{}, nil
 	}
+
 	kind, secret := c.pick()
 	if kind == credentialNone && p.Optional {
 		return Principal{}, nil
 	}
+
 	principal, err := p.Verifier.authenticate(kind, secret)
 	if err == nil && c.KeyName != nil && principal.User != revocation.APIKeyUser+string(c.KeyName) {
+		// Basic authentication has named a different key than its password belongs to.
 		principal = Principal{}
 		err = errUnknownKey
 	}
 	if err == nil && p.Require > 0 && !principal.meets(p.Require-1) {
 		err = ErrForbidden
 	}
+
 	if counters := p.Verifier.decisions; counters != nil {
 		counters[kind][resultOf(err)].Inc()
 	}
@@ -59,6 +64,7 @@ func (p Policy) IsKnown(c Credentials) bool {
 	if kind != bearerToken && kind != cookieToken {
 		return true
 	}
+
 	_, err := p.Verifier.cache.get(secret, p.Verifier.sources.Generation(), p.Verifier.now())
 	return !errors.Is(err, errNotCached)
 }
@@ -72,7 +78,7 @@ const (
 	cookieToken
 	clientCertificate
 
-	credentialKinds
+	credentialKinds // the number of kinds
 )
 
 // String returns the value of the metric label.
@@ -100,8 +106,8 @@ func (c Credentials) HasUnverifiedCookie() bool {
 	return !bytes.Equal(verified, c.Cookie)
 }
 
-// pick returns the first credential, in order of precedence. Cookies come last, because browsers
-// send them automatically. If the first one is invalid, no other is tried.
+// pick returns the first credential, in order of precedence. Cookies come after the headers and the certificate,
+// because browsers send them automatically. If the chosen credential is invalid, no other is tried.
 func (c Credentials) pick() (credentialKind, []byte) {
 	if token, ok := cutBearer(c.Authorization); ok {
 		if isJWT(token) {
@@ -124,6 +130,7 @@ func (c Credentials) pick() (credentialKind, []byte) {
 	return credentialNone, nil
 }
 
+// result is the outcome of an authentication, as the metrics count it.
 type result int
 
 const (
@@ -133,7 +140,7 @@ const (
 	resultForbidden
 	resultUnavailable
 
-	results
+	results // the number of results
 )
 
 // String returns the value of the metric label.

@@ -17,7 +17,7 @@ import (
 // Principal is an authenticated user. It is cached and shared between requests, so it must not be
 // modified. Its strings remain valid after the request.
 type Principal struct {
-	// User is the value of the user claim, after the prefix of its issuer. It is never empty.
+	// User is the value of the user claim, with the issuer's user_prefix before it. It is never empty.
 	User string
 	// Issuer is the name of the issuer.
 	Issuer string
@@ -33,7 +33,8 @@ type Principal struct {
 
 func (p Principal) meets(i int) bool { return i < len(p.requirementsMet) && p.requirementsMet[i] }
 
-// Claim returns the value of the claim Options.Claims[i] as a forwarded header has it, or "". It does not allocate.
+// Claim returns the value of the claim Options.Claims[i], formatted as for a forwarded header, or "" if there is none.
+// It does not allocate.
 func (p Principal) Claim(i int) string {
 	if i < 0 || i >= len(p.claimValues) {
 		return ""
@@ -45,7 +46,7 @@ func (p Principal) Claim(i int) string {
 func (p Principal) Claims() (claims map[string]any) {
 	decoder := json.NewDecoder(bytes.NewReader(p.allClaims))
 	decoder.UseNumber()
-	_ = decoder.Decode(&claims) // fails only if there are none
+	_ = decoder.Decode(&claims) // fails only if the claims were not kept
 	return claims
 }
 
@@ -61,7 +62,7 @@ type forwardedClaim struct {
 	header string
 }
 
-// sortedForwardedClaims sorts by claim, to keep the order of the headers stable.
+// sortedForwardedClaims turns forward_claims into a list. It sorts by claim, to keep the order of the headers stable.
 func sortedForwardedClaims(claims map[string]string) []forwardedClaim {
 	list := make([]forwardedClaim, 0, len(claims))
 	for _, claim := range slices.Sorted(maps.Keys(claims)) {
@@ -70,8 +71,8 @@ func sortedForwardedClaims(claims map[string]string) []forwardedClaim {
 	return list
 }
 
-// principalOf creates a Principal from verified claims. The settings contain the claim with the user and the claims to
-// forward. Routes can require the issuer by its name.
+// principalOf creates a Principal from verified claims. settings says which claim names the user and which claims are
+// forwarded. issuerName is the name by which routes can require the issuer.
 func (v *Verifier) principalOf(claims map[string]any, settings *issuer, issuerName string) (Principal, error) {
 	user, err := claimText(findClaim(claims, settings.userClaim))
 	if err != nil {
@@ -80,6 +81,7 @@ func (v *Verifier) principalOf(claims map[string]any, settings *issuer, issuerNa
 	if user == "" {
 		return Principal{}, fmt.Errorf("%w: claim %q is missing or names no user", ErrInvalid, settings.userClaim)
 	}
+
 	p := Principal{User: user, Issuer: issuerName}
 	if v.keepsClaims {
 		p.allClaims, _ = json.Marshal(claims) // they were decoded from JSON, or are strings
@@ -90,6 +92,7 @@ func (v *Verifier) principalOf(claims map[string]any, settings *issuer, issuerNa
 	for _, r := range v.requirements {
 		p.requirementsMet = append(p.requirementsMet, r.isMetBy(claims, issuerName))
 	}
+
 	for _, f := range settings.forwardedClaims {
 		if value := forwardedText(findClaim(claims, f.claim)); value != "" {
 			p.Headers = append(p.Headers, Header{Name: f.header, Value: value})
@@ -98,13 +101,15 @@ func (v *Verifier) principalOf(claims map[string]any, settings *issuer, issuerNa
 	return p, nil
 }
 
-// findClaim returns the claim that a name in the configuration means, or nil. The exact name comes first, as in Auth0's
-// https://example.com/roles. Otherwise the name is a path, as in Keycloak's realm_access.roles. The parts of a path can
-// contain dots too.
+// findClaim returns the claim that a name in the configuration refers to, or nil. A claim with exactly this name takes
+// precedence, such as Auth0's https://example.com/roles. Otherwise the name is a path into nested objects, such as
+// Keycloak's realm_access.roles. The parts of a path can contain dots too.
 func findClaim(claims map[string]any, name string) any {
 	if claim, exists := claims[name]; exists {
 		return claim
 	}
+
+	// Try each dot as the separator, from right to left.
 	for i := strings.LastIndexByte(name, '.'); i >= 0; i = strings.LastIndexByte(name[:i], '.') {
 		if object, isObject := claims[name[:i]].(map[string]any); isObject {
 			if claim := findClaim(object, name[i+1:]); claim != nil {
@@ -124,6 +129,7 @@ func forwardedText(claim any) string {
 			return err != nil
 		})
 	}
+
 	text, err := claimText(claim)
 	if err != nil {
 		return ""
@@ -131,19 +137,22 @@ func forwardedText(claim any) string {
 	return text
 }
 
-// claimText converts a claim to text. Objects and null become "".
+// claimText converts a claim to text, and joins the elements of a list with commas. Objects and null become "". It
+// returns an error if the text is not safe in a header.
 func claimText(claim any) (string, error) {
 	list, isList := claim.([]any)
 	if !isList {
 		text, _ := scalarText(claim)
 		return text, header.CheckValue(text)
 	}
+
 	parts := make([]string, 0, len(list))
 	for _, element := range list {
 		text, ok := scalarText(element)
 		if !ok {
 			return "", nil
 		}
+
 		// An element with a comma would look like two: ["a,admin"] and ["a","admin"].
 		if strings.Contains(text, ",") {
 			return "", errComma
@@ -151,6 +160,7 @@ func claimText(claim any) (string, error) {
 		if err := header.CheckValue(text); err != nil {
 			return "", err
 		}
+
 		parts = append(parts, text)
 	}
 	return strings.Join(parts, ","), nil
@@ -175,12 +185,14 @@ func (v *Verifier) Identify(user string, claims map[string]string) (Principal, e
 	if isReservedUser(user) {
 		return Principal{}, errReservedUser
 	}
+
 	settings := v.issuers[0]
 	all := map[string]any{"sub": user}
 	for name, value := range claims {
 		all[name] = value
 	}
 	all[settings.userClaim] = user
+
 	return v.principalOf(all, settings, "")
 }
 

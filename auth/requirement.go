@@ -16,7 +16,8 @@ type Requirement struct {
 	Scope string `yaml:"scope" is:"restriction"`
 	// Claims maps claims to accepted values. Each claim must equal one of its values, or be a list that contains one.
 	Claims map[string][]string `yaml:"claims" is:"single commas"`
-	// Issuers lists the names of accepted issuers, see [Issuers.Names]. Empty: all. It is configured on the route.
+	// Issuers lists the names of the accepted issuers; see [Issuers.Names]. If it is empty, all are accepted. It comes
+	// from the route's issuers setting.
 	Issuers []string `yaml:"-"`
 }
 
@@ -28,7 +29,8 @@ func (r Requirement) Validate() error {
 	}
 	for _, claim := range slices.Sorted(maps.Keys(r.Claims)) {
 		if claim == "" || !hasValues(r.Claims[claim]) {
-			problems = append(problems, check.Errorf("claims."+claim, "must name a claim and one or more values, got %q", r.Claims[claim]))
+			problems = append(problems, check.Errorf("claims."+claim,
+				"must name a claim and one or more values, got %q", r.Claims[claim]))
 		}
 	}
 	return errors.Join(problems...)
@@ -41,12 +43,14 @@ func (r Requirement) isMetBy(claims map[string]any, issuer string) bool {
 	if len(r.Issuers) > 0 && !slices.Contains(r.Issuers, issuer) {
 		return false
 	}
+
 	scopes := Scopes(claims)
 	for _, scope := range strings.Fields(r.Scope) {
 		if !slices.Contains(scopes, scope) {
 			return false
 		}
 	}
+
 	for claim, accepted := range r.Claims {
 		if !claimContains(findClaim(claims, claim), accepted) {
 			return false
@@ -61,6 +65,7 @@ func Scopes(claims map[string]any) (scopes []string) {
 	for _, claim := range []any{claims["scope"], claims["scp"]} {
 		text, _ := claim.(string)
 		scopes = append(scopes, strings.Fields(text)...)
+
 		list, _ := claim.([]any)
 		for _, element := range list {
 			if scope, ok := scalarText(element); ok {
@@ -83,8 +88,8 @@ func claimContains(claim any, accepted []string) bool {
 	})
 }
 
-// InternRequirement adds a requirement to the list unless it is already there. It returns its index
-// plus 1, see [Policy.Require].
+// InternRequirement adds a requirement to the list unless it is already there. It returns the list and the
+// requirement's index plus 1, which is the value for [Policy.Require].
 func InternRequirement(list []Requirement, r Requirement) ([]Requirement, int) {
 	for i := range list {
 		if reflect.DeepEqual(list[i], r) {

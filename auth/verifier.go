@@ -32,7 +32,7 @@ var (
 	ErrForbidden = errors.New("user lacks a required scope or claim")
 	// ErrUnavailable means that no public keys were loaded yet.
 	ErrUnavailable = keys.ErrUnavailable
-	// ErrNotLoaded means that the node has not yet loaded the API keys and revocations from Redis or a member.
+	// ErrNotLoaded means that the node has not yet loaded the API keys and revocations from Redis or another node.
 	ErrNotLoaded = apikeys.ErrNotLoaded
 
 	errUnknownKey = fmt.Errorf("%w: neither a JWT nor a known API key", ErrInvalid)
@@ -50,13 +50,13 @@ type Options struct {
 	Now func() time.Time
 	// Keys provides the public keys.
 	Keys *keys.Keyring
-	// Revocations are the tokens to refuse. nil: none.
+	// Revocations lists the tokens to reject. It can be nil.
 	Revocations *revocation.List
 	// FailsOpen accepts valid tokens while the revocations are not loaded.
 	FailsOpen bool
 	// APIKeys are accepted in addition to tokens.
 	APIKeys []APIKey
-	// StoredKeys are accepted too. nil: none.
+	// StoredKeys has the API keys that were added through the admin port. It can be nil.
 	StoredKeys *apikeys.Store
 	// Claims lists the claims that are available through [Principal.Claim].
 	Claims []string
@@ -64,7 +64,7 @@ type Options struct {
 	KeepsAllClaims bool
 	// Requirements lists the requirements of all routes, see [Policy.Require].
 	Requirements []Requirement
-	// Decisions counts the results. nil: they are not counted.
+	// Decisions counts the results. If it is nil, they are not counted.
 	Decisions *Decisions
 }
 
@@ -94,6 +94,7 @@ func NewVerifier(issuers Issuers, opts Options) (*Verifier, error) {
 	if err := issuers.Validate(); err != nil {
 		return nil, fmt.Errorf("cannot verify tokens: %w", err)
 	}
+
 	v := &Verifier{
 		claimNames:   slices.Clone(opts.Claims),
 		keepsClaims:  opts.KeepsAllClaims,
@@ -107,6 +108,7 @@ func NewVerifier(issuers Issuers, opts Options) (*Verifier, error) {
 		failsOpen:    opts.FailsOpen,
 		decisions:    opts.Decisions,
 	}
+
 	for i, c := range issuers {
 		sources, err := opts.Keys.Open(c.PublicKeyFile, c.JWKSURL, v.sources)
 		if err != nil {
@@ -115,8 +117,10 @@ func NewVerifier(issuers Issuers, opts Options) (*Verifier, error) {
 		v.issuers = append(v.issuers, newIssuer(c, issuers.Path(i, ""), sources, opts.Now))
 		v.sources = append(v.sources, sources...)
 	}
+
 	var err error
-	if v.apiKeys, err = v.newAPIKeys(opts.APIKeys); err != nil {
+	v.apiKeys, err = v.newAPIKeys(opts.APIKeys)
+	if err != nil {
 		return nil, fmt.Errorf("cannot verify API keys: %w", err)
 	}
 	return v, nil
@@ -125,6 +129,8 @@ func NewVerifier(issuers Issuers, opts Options) (*Verifier, error) {
 // KeySources returns where the public keys come from.
 func (v *Verifier) KeySources() keys.Sources { return v.sources }
 
+// authenticate verifies one credential. Tokens and certificates must also not be revoked. API keys cannot be revoked,
+// only deleted.
 func (v *Verifier) authenticate(kind credentialKind, secret []byte) (Principal, error) {
 	var p Principal
 	var err error
@@ -141,6 +147,7 @@ func (v *Verifier) authenticate(kind credentialKind, secret []byte) (Principal, 
 	default:
 		p, err = v.verifyToken(secret)
 	}
+
 	switch {
 	case err != nil:
 		return Principal{}, err
@@ -152,17 +159,18 @@ func (v *Verifier) authenticate(kind credentialKind, secret []byte) (Principal, 
 	return p, nil
 }
 
-// verifyToken returns the result from the cache if possible.
+// verifyToken returns the principal of a token, from the cache if possible.
 func (v *Verifier) verifyToken(token []byte) (Principal, error) {
 	keyGeneration := v.sources.Generation()
 	p, err := v.cache.get(token, keyGeneration, v.now())
-	if errors.Is(err, errNotCached) {
-		if v.dryRun != nil {
-			return v.dryRun.verify(v, string(token))
-		}
-		return v.verify(string(token), keyGeneration)
+	if !errors.Is(err, errNotCached) {
+		return p, err
 	}
-	return p, err
+
+	if v.dryRun != nil {
+		return v.dryRun.verify(v, string(token))
+	}
+	return v.verify(string(token), keyGeneration)
 }
 
 // verify verifies a token and caches it.
@@ -171,12 +179,15 @@ func (v *Verifier) verify(token string, keyGeneration uint64) (Principal, error)
 	if err != nil {
 		return Principal{}, fmt.Errorf("%w: %w", ErrInvalid, err)
 	}
+
 	parsed, err := issuer.parse(token)
 	if parsed == nil {
 		return Principal{}, fmt.Errorf("%w: %w", ErrInvalid, err)
 	}
 	claims, _ := parsed.Claims.(jwt.MapClaims)
+
 	if errors.Is(err, ErrUnavailable) {
+		// A token from another issuer is invalid, whether or not the keys are available.
 		if name, _ := claims.GetIssuer(); issuer.iss != "" && issuer.iss != name {
 			return Principal{}, fmt.Errorf("%w: the issuer %.80q is not configured", ErrInvalid, name)
 		}
@@ -190,6 +201,7 @@ func (v *Verifier) verify(token string, keyGeneration uint64) (Principal, error)
 	if err != nil {
 		return Principal{}, fmt.Errorf("%w: %w", ErrInvalid, issuer.settings.explain(parsed, err))
 	}
+
 	// RFC 7515 requires rejecting tokens with unknown critical extensions. None are supported.
 	if _, critical := parsed.Header["crit"]; critical {
 		return Principal{}, fmt.Errorf("%w: unsupported critical extension (crit)", ErrInvalid)
@@ -197,28 +209,35 @@ func (v *Verifier) verify(token string, keyGeneration uint64) (Principal, error)
 	if !isCleanJSON(token) {
 		return Principal{}, fmt.Errorf("%w: claims are not a valid JSON object in UTF-8", ErrInvalid)
 	}
+
 	p, err := v.principalOfToken(claims, issuer)
 	if err != nil {
 		return Principal{}, err
 	}
+
 	from, until := issuer.validity(claims)
 	v.cache.put(token, cachedToken{principal: p, keyGeneration: keyGeneration, validFrom: from, validUntil: until})
 	return p, nil
 }
 
-// principalOfToken creates a Principal from the claims of a verified token. As in Kubernetes, the user gets the prefix of
-// the issuer. So does sub, which upstreams receive by default, and a claim that takes its header.
+// principalOfToken creates a Principal from the claims of a verified token.
+//
+// As in Kubernetes, the issuer's prefix is prepended to the user. It is also prepended to sub, which upstreams receive
+// in X-User-ID by default, and to any other claim that is forwarded in that header.
 func (v *Verifier) principalOfToken(claims jwt.MapClaims, from *issuer) (Principal, error) {
-	names := []string{from.userClaim, "sub"}
+	userClaims := []string{from.userClaim, "sub"}
 	for _, f := range from.forwardedClaims {
 		if strings.EqualFold(f.header, defaultUserHeader) {
-			names = append(names, f.claim)
+			userClaims = append(userClaims, f.claim)
 		}
 	}
-	slices.Sort(names)
-	for _, claim := range slices.Compact(names) {
+	slices.Sort(userClaims)
+
+	for _, claim := range slices.Compact(userClaims) {
 		name := forwardedText(findClaim(claims, claim))
 		user := from.userPrefix + name
+
+		// An issuer with the prefix "a:" must not be able to name the users of an issuer with the prefix "a:b:".
 		hasLongerPrefix := func(i *issuer) bool {
 			return len(i.userPrefix) > len(from.userPrefix) && strings.HasPrefix(user, i.userPrefix)
 		}
@@ -228,13 +247,15 @@ func (v *Verifier) principalOfToken(claims jwt.MapClaims, from *issuer) (Princip
 		case slices.ContainsFunc(v.issuers, hasLongerPrefix):
 			return Principal{}, fmt.Errorf("%w: the user has the user_prefix of another entry of jwt", ErrInvalid)
 		case name != "" && from.userPrefix != "":
-			claims[claim] = user // an exact name hides a nested claim
+			claims[claim] = user // also works for a nested claim, because findClaim prefers the exact name
 		}
 	}
+
 	p, err := v.principalOf(claims, from, from.name)
 	if err != nil {
 		return Principal{}, err
 	}
+
 	p.tokenID, _ = claims["jti"].(string)
 	if issued, err := claims.GetIssuedAt(); err == nil && issued != nil {
 		p.issuedAt = issued.Time
@@ -242,9 +263,9 @@ func (v *Verifier) principalOfToken(claims jwt.MapClaims, from *issuer) (Princip
 	return p, nil
 }
 
-// isCleanJSON rejects claims that the JWT library accepts: text after the JSON object, and invalid
-// UTF-8. Invalid bytes would all become the same replacement character, so different users could be
-// mixed up.
+// isCleanJSON reports whether the token's claims are free of two flaws that the JWT library accepts: text after the
+// JSON object, and invalid UTF-8. Invalid bytes would all become the same replacement character, so different users
+// could be mixed up.
 func isCleanJSON(token string) bool {
 	_, rest, _ := strings.Cut(token, ".")
 	payload, _, _ := strings.Cut(rest, ".")
@@ -260,7 +281,7 @@ func cutBearer(authorization []byte) (token []byte, ok bool) {
 // cutScheme returns what follows the scheme in an Authorization header. ok is false for other schemes.
 //
 // RFC 9110 allows only spaces after the scheme, but upstreams also split at tabs and other white space. So any byte
-// that cannot be part of a name ends the scheme. Otherwise such credentials would pass auth_optional unverified.
+// that cannot be part of a name terminates the scheme. Otherwise such credentials would pass auth_optional unverified.
 func cutScheme(authorization []byte, scheme string) (credentials []byte, ok bool) {
 	value := bytes.TrimSpace(authorization)
 	if len(value) < len(scheme) || !bytes.EqualFold(value[:len(scheme)], []byte(scheme)) {
@@ -274,20 +295,24 @@ func cutScheme(authorization []byte, scheme string) (credentials []byte, ok bool
 	return bytes.TrimLeft(rest, " \t"), true
 }
 
-// isJWT reports whether a bearer token is a JWT, which has three parts with a dot between them. Others are API keys.
+// isJWT reports whether a bearer token has the three dot-separated parts of a JWT. Other bearer tokens are API keys.
 func isJWT(token []byte) bool { return bytes.Count(token, []byte(".")) == 2 }
 
-// SignToken creates a token for development with the first issuer that has a secret and an HMAC algorithm. more has
-// further claims, which replace standard claims of the same name.
+// SignToken creates a token for development. It signs with the first issuer that has a secret and an HMAC algorithm.
+// more has further claims, which replace standard claims of the same name.
 func SignToken(issuers Issuers, subject string, ttl time.Duration, now time.Time, more map[string]string) (string, error) {
-	entry := slices.IndexFunc(issuers, func(c Config) bool { return len(c.Secret) > 0 && slices.ContainsFunc(c.Algorithms, keys.IsHMAC) })
+	canSign := func(c Config) bool { return len(c.Secret) > 0 && slices.ContainsFunc(c.Algorithms, keys.IsHMAC) }
+	entry := slices.IndexFunc(issuers, canSign)
 	if entry < 0 {
 		return "", errors.New("cannot sign token: jwt.secret and an HMAC algorithm such as HS256 are required")
 	}
 	c := issuers[entry]
+
 	if subject == "" || ttl <= 0 {
-		return "", fmt.Errorf("cannot sign token: a subject and a positive lifetime are required, got %q and %s", subject, ttl)
+		return "", fmt.Errorf("cannot sign token: a subject and a positive lifetime are required, got %q and %s",
+			subject, ttl)
 	}
+
 	claims := jwt.MapClaims{"sub": subject, "iat": now.Unix(), "exp": now.Add(ttl).Unix()}
 	claims[c.UserClaim] = subject
 	if c.Issuer != "" {
@@ -299,6 +324,7 @@ func SignToken(issuers Issuers, subject string, ttl time.Duration, now time.Time
 	for name, value := range more {
 		claims[name] = value
 	}
+
 	method := jwt.GetSigningMethod(c.Algorithms[slices.IndexFunc(c.Algorithms, keys.IsHMAC)])
 	signed, err := jwt.NewWithClaims(method, claims).SignedString([]byte(c.decodeSecret(c.Secret[0])))
 	if err != nil {
