@@ -13,8 +13,11 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/header"
 )
 
-// GeneratedLength is the length of a secret from [Generate], in characters of base32.
+// GeneratedLength is the length of a secret from [Generate], in base32 characters.
 const GeneratedLength = 52
+
+// maxNameLength is the length limit for a key's name, in bytes.
+const maxNameLength = 64
 
 // Generate returns a secret of 256 random bits.
 func Generate() string { return rand.Text() + rand.Text() }
@@ -25,8 +28,9 @@ func Problems(name string, claims map[string]string) []error {
 	if !isName(name) {
 		problems = append(problems, check.Errorf("name", "must be 1 to 64 letters, digits and -._, got %.80q", name))
 	}
+
 	for _, claim := range slices.Sorted(maps.Keys(claims)) {
-		// These claims would grant scopes that a change of the field scope does not take away.
+		// These claims would grant scopes that remain when an administrator changes the key's scope field.
 		if claim == "scope" || claim == "scp" {
 			problems = append(problems, check.Errorf("claims."+claim,
 				"must not be a claim, got %.80q; write it as the scope of the key", claims[claim]))
@@ -39,7 +43,7 @@ func Problems(name string, claims map[string]string) []error {
 	return problems
 }
 
-// isName allows only characters that are safe in logs and headers.
+// isName reports whether s is a valid name for a key. It allows only characters that are safe in logs and headers.
 func isName(s string) bool {
 	const others = "-._"
 	for _, r := range s {
@@ -48,5 +52,7 @@ func isName(s string) bool {
 			return false
 		}
 	}
-	return strings.Trim(s, ".") != "" && len(s) <= 64 // DELETE /keys/.. cannot be sent
+
+	// A name must not consist only of dots, because a request such as DELETE /keys/.. cannot be sent.
+	return strings.Trim(s, ".") != "" && len(s) <= maxNameLength
 }

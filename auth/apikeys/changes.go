@@ -7,35 +7,43 @@ import (
 	"time"
 )
 
-// change is a rotation, or a JSON merge patch of one field, such as {"at": 1, "claims": {"plan": null}}. Each has its
-// own entry, so concurrent changes only replace each other if they set the same field.
+// change is a rotation, or a JSON merge patch of one field, such as {"at": 1, "claims": {"plan": null}}. Each change
+// has its own entry in the replicated map, so concurrent changes only replace each other if they set the same field.
 type change struct {
-	At int64 `json:"at"` // Unix microseconds; later than every change of the key that the writer has seen
-	// OthersUntil is when a rotation ends all earlier secrets at the latest, even those that its writer did not know.
+	// At orders the changes of a key. It is in Unix microseconds, and later than every change that the writer has seen.
+	At int64 `json:"at"`
+	// OthersUntil is set in a rotation. It is the latest time at which all earlier secrets expire, including secrets
+	// that the writer did not know about.
 	OthersUntil time.Time `json:"others_until,omitzero"`
-	// Requires is where later releases must put restrictions, because other unknown fields are ignored.
+	// Requires is where later releases must put new restrictions, because this release ignores other unknown fields.
+	// A key with any such restriction is rejected.
 	Requires map[string]*any `json:"requires,omitempty"`
 
 	name  string // "scope", "claims", "claims.NAME", or secretPrefix and the hash of the new secret
 	value json.RawMessage
 }
 
-// withChange returns a copy of changes in which one is replaced, or removed if value is empty. All nodes sort alike.
+// withChange returns a copy of changes in which the named change has a new value, or is removed if value is empty. The
+// result is sorted, in the same order on all nodes.
 func withChange(changes []change, name string, value []byte) []change {
 	changes = slices.DeleteFunc(slices.Clone(changes), func(c change) bool { return c.name == name })
-	if c := (change{name: name, value: value}); len(value) > 0 {
+
+	if len(value) > 0 {
+		c := change{name: name, value: value}
 		if json.Unmarshal(value, &c) != nil {
-			c.OthersUntil = time.Time{} // so that applyChanges gets the same error, and refuses the key
+			c.OthersUntil = time.Time{} // so that applyChanges gets the same error, and marks the key as unsupported
 		}
 		changes = append(changes, c)
 	}
+
 	slices.SortFunc(changes, func(a, b change) int {
 		return cmp.Or(cmp.Compare(a.At, b.At), cmp.Compare(a.name, b.name))
 	})
 	return changes
 }
 
-// applyChanges sets the scope and the claims from the key's own entry and its sorted changes.
+// applyChanges sets the scope and the claims from the key's own entry and its sorted changes. It marks the key as
+// unsupported if this release cannot fully understand them.
 func (k *Key) applyChanges(changes []change) {
 	var fields struct {
 		change
@@ -43,14 +51,21 @@ func (k *Key) applyChanges(changes []change) {
 		Scope  string             `json:"scope"`
 		Claims map[string]*string `json:"claims"`
 	}
-	k.changes, k.IsUnsupported = changes, json.Unmarshal(k.entry, &fields) != nil || k.isUnreadable
+
+	k.changes = changes
+	k.IsUnsupported = json.Unmarshal(k.entry, &fields) != nil || k.isUnreadable
+
+	// Each change is a merge patch, so decoding it into the same struct applies it.
 	for _, c := range changes {
-		isPlainRotation := !c.OthersUntil.IsZero() && c.Requires == nil // a key can have thousands
+		// Rotations set no field and a key can have thousands, so they are not decoded again.
+		isPlainRotation := !c.OthersUntil.IsZero() && c.Requires == nil
 		if !isPlainRotation && json.Unmarshal(c.value, &fields) != nil {
 			k.IsUnsupported = true
 		}
 	}
-	k.Scope, k.Claims = fields.Scope, withoutRemoved(fields.Claims)
+
+	k.Scope = fields.Scope
+	k.Claims = withoutRemoved(fields.Claims)
 	k.IsUnsupported = k.IsUnsupported || len(withoutRemoved(fields.Requires)) > 0 || k.validate() != nil
 }
 

@@ -27,12 +27,17 @@ const (
 	tombstoneTime = 400 * 24 * time.Hour
 	// expiredTime is how long a key is still listed after it has expired.
 	expiredTime = 30 * 24 * time.Hour
-
-	// The map has three kinds of entries. Each prefix is followed by a hash: the ID of a key, or the hash of a
-	// nameDeletion. The name of a change follows the ID.
-	keyEntry, changeEntry, deletionEntry = "k", "c", "d"
-	secretPrefix                         = "secret."
 )
+
+// The key of an entry in the replicated map is one of these prefixes, followed by a hash.
+const (
+	keyEntry      = "k" // followed by the ID of an API key
+	changeEntry   = "c" // followed by the ID of an API key, and the name of the change
+	deletionEntry = "d" // followed by the hash of a nameDeletion
+)
+
+// secretPrefix begins the name of a change that is a rotation. The hash of the new secret follows.
+const secretPrefix = "secret."
 
 // Errors of a [Store].
 var (
@@ -61,27 +66,29 @@ type Key struct {
 	Info
 
 	IsDeleted  bool   `json:"deleted,omitempty"`
-	Generation uint64 `json:"-"` // differs after each change, for the cache of principals
-	// IsUnsupported means that a later release has restricted or changed the key in a way that this one does not know.
+	Generation uint64 `json:"-"` // differs after each change, which invalidates cached principals
+	// IsUnsupported means that a later release has restricted or changed the key in a way that this release does not
+	// understand.
 	IsUnsupported bool `json:"-"`
 
 	id      secretHash // hash of its first secret
-	entry   []byte     // the key as it was created, but with its current expiry, which the entry must outlast
+	entry   []byte     // JSON of the key as it was created, but with its current expiry, which the map entry must outlast
 	changes []change   // sorted
 
 	isUnreadable bool // a later release has changed the form of a field in entry
 }
 
-// nameDeletion is a tombstone for all keys with a name that were created up to a given time. A node that
-// has not loaded the keys writes it, because it does not know their IDs. Its entry never expires, because
-// the entries of these keys stay.
+// nameDeletion is a tombstone for all keys with a name that were created up to a given time. A node writes it if it
+// has to delete a key before it has loaded the keys, because it does not know their IDs then. The tombstone never
+// expires, because the entries of the deleted keys stay in the map.
 type nameDeletion struct {
 	Name string    `json:"name"`
 	At   time.Time `json:"at"`
 }
 
-// Store has the API keys that administrators add while the cluster runs. It is an index of a replicated map, and safe
-// for concurrent use. Its changes are in effect on this node at once; the caller commits them.
+// Store holds the API keys that administrators add while the cluster runs. It is an index of a replicated map, and safe
+// for concurrent use. A change takes effect on this node at once. The methods return it as [replicated.Change] values,
+// which the caller must commit.
 //
 // A deletion is final, and each change has an entry of its own. So a node that was cut off cannot bring back
 // a key, a secret or a field that it did not set. If two nodes add the same name at the same moment, both keys are
@@ -90,7 +97,7 @@ type Store struct {
 	now      func() time.Time
 	shared   *replicated.Map
 	uses     keyUses
-	hasKeys  atomic.Bool // saves the lock while there are none
+	hasKeys  atomic.Bool // lets Find skip the lock until the map has had an entry
 	changing sync.Mutex  // held while a change reads and writes the map
 
 	mu         sync.RWMutex              // guards the fields below
@@ -103,7 +110,8 @@ type Store struct {
 	generation uint64
 }
 
-// New returns an empty store. With uses, the nodes share when each key was last used; see [Store.Run].
+// New returns an empty store. If uses is not nil, the nodes share through it when each key was last used; see
+// [Store.Run].
 func New(group *replicated.Group, uses UseStore) *Store {
 	s := &Store{
 		now:       group.Now,
@@ -118,16 +126,22 @@ func New(group *replicated.Group, uses UseStore) *Store {
 	return s
 }
 
+// index updates the store's maps when an entry of the replicated map changes.
 func (s *Store) index(e replicated.Entry) {
 	const nameStart = len(keyEntry) + sha256.Size
-	if len(e.Key) < nameStart || (len(e.Key) > nameStart && e.Key[:1] != changeEntry) {
+	if len(e.Key) < nameStart {
 		return
 	}
 	kind := e.Key[:1]
+	if len(e.Key) > nameStart && kind != changeEntry { // only changes have a name after the hash
+		return
+	}
 	hash := secretHash([]byte(e.Key[1:nameStart]))
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.hasKeys.Store(true)
+
 	switch kind {
 	case changeEntry:
 		name := e.Key[nameStart:]
@@ -135,14 +149,16 @@ func (s *Store) index(e replicated.Entry) {
 		if len(s.changes[hash]) == 0 {
 			delete(s.changes, hash)
 		}
+
 		if secret, ok := strings.CutPrefix(name, secretPrefix); ok && len(secret) == sha256.Size {
 			delete(s.secrets, secretHash([]byte(secret)))
 			if len(e.Value) > 0 {
 				s.secrets[secretHash([]byte(secret))] = hash
 			}
 		}
+
 		if k := s.keys[hash]; k != nil {
-			s.addLocked(*k)
+			s.addLocked(*k) // applies the changes again
 		}
 	case keyEntry:
 		s.removeLocked(hash)
@@ -156,19 +172,21 @@ func (s *Store) index(e replicated.Entry) {
 		if json.Unmarshal(e.Value, &deletion) == nil && deletion.At.After(s.deletedAt[deletion.Name]) {
 			s.deletedAt[deletion.Name] = deletion.At
 			for _, k := range slices.Clone(s.names[deletion.Name]) {
-				s.addLocked(*k)
+				s.addLocked(*k) // marks the key as deleted unless it is newer
 			}
 		}
 	}
 }
 
-// addLocked adds or replaces a key, with its changes applied.
+// addLocked adds or replaces a key, after applying its changes and any nameDeletion.
 func (s *Store) addLocked(k Key) {
 	s.removeLocked(k.id)
+
 	k.applyChanges(s.changes[k.id])
 	if at, ok := s.deletedAt[k.Name]; ok && !k.CreatedAt.After(at) {
 		k.IsDeleted = true
 	}
+
 	s.generation++
 	k.Generation = s.generation
 	s.keys[k.id] = &k
@@ -178,12 +196,15 @@ func (s *Store) addLocked(k Key) {
 }
 
 func (s *Store) removeLocked(id secretHash) {
-	if old := s.keys[id]; old != nil {
-		delete(s.keys, id)
-		s.names[old.Name] = slices.DeleteFunc(s.names[old.Name], func(k *Key) bool { return k == old })
-		if len(s.names[old.Name]) == 0 {
-			delete(s.names, old.Name)
-		}
+	old := s.keys[id]
+	if old == nil {
+		return
+	}
+
+	delete(s.keys, id)
+	s.names[old.Name] = slices.DeleteFunc(s.names[old.Name], func(k *Key) bool { return k == old })
+	if len(s.names[old.Name]) == 0 {
+		delete(s.names, old.Name)
 	}
 }
 
@@ -212,78 +233,90 @@ func (s *Store) SetConfigured(keys []Info) {
 	for _, k := range keys {
 		configured[k.Name] = k
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.configured = configured
 }
 
-// NewSecret is a secret that has not been disclosed yet.
+// NewSecret is a secret that has been created, but not yet shown to the administrator.
 type NewSecret struct {
-	Key     string // only its hash is kept
-	Info    Info
-	Changes []replicated.Change
+	Key     string              // the secret itself; the store keeps only its hash
+	Info    Info                // the key that the secret belongs to
+	Changes []replicated.Change // for the caller to commit
 	// Discard invalidates the secret, for example because it could not be stored.
 	Discard func() replicated.Change
-	// EndOthers makes the earlier secrets of a rotated key expire at this time at the latest.
+	// EndOthers makes the earlier secrets of a rotated key expire no later than at. Only [Store.Rotate] sets it.
 	EndOthers func(at time.Time) ([]replicated.Change, error)
 }
 
-// Add creates a key. The error is [ErrExists], [ErrTooMany] or [ErrNotLoaded], or it joins problems that begin with
-// the name of a field.
+// Add creates a key. The error is [ErrExists], [ErrTooMany] or [ErrNotLoaded], or it joins one [check.FieldError] for
+// each invalid field.
 func (s *Store) Add(info Info) (NewSecret, error) {
 	if err := errors.Join(info.validate(), checkExpiry(info.ExpiresAt, s.now())); err != nil {
 		return NewSecret{}, err
 	}
+
 	s.changing.Lock()
 	defer s.changing.Unlock()
-	switch _, err := s.named(info.Name); {
+
+	_, err := s.named(info.Name)
+	switch {
 	case errors.Is(err, ErrNotLoaded):
 		return NewSecret{}, err
 	case !errors.Is(err, ErrNotFound):
 		return NewSecret{}, ErrExists
 	}
+
+	// If the name was deleted by a node whose clock is ahead, the new key must still be newer than the deletion.
 	s.mu.RLock()
-	if at, ok := s.deletedAt[info.Name]; ok && !info.CreatedAt.After(at) { // the clock of the deleting node was ahead
+	if at, ok := s.deletedAt[info.Name]; ok && !info.CreatedAt.After(at) {
 		info.CreatedAt = at.Truncate(time.Second).Add(time.Second)
 	}
 	s.mu.RUnlock()
+
 	key := Generate()
 	id := sha256.Sum256([]byte(key))
-	changes, err := s.set(write{entryKey(keyEntry, id), info, info.ExpiresAt})
+	changes, err := s.set(write{key: entryKey(keyEntry, id), value: info, expiresAt: info.ExpiresAt})
 	discard := func() replicated.Change { return s.deleteKey(id, info.Name) }
 	return NewSecret{Key: key, Info: info, Changes: changes, Discard: discard}, err
 }
 
-// Patch changes a key, as a JSON merge patch does (RFC 7396).
+// Patch changes a key, as a JSON merge patch does (RFC 7396). A nil field leaves that part of the key unchanged.
 type Patch struct {
-	Scope     *string            // nil: unchanged
-	Claims    map[string]*string // nil removes a claim; others stay
-	ExpiresAt *time.Time         // nil: unchanged; zero: never
+	Scope     *string
+	Claims    map[string]*string // a nil value removes the claim; claims that are not listed stay
+	ExpiresAt *time.Time         // the zero time means that the key never expires
 
 	RemovesClaims bool // removes all claims
 
-	// ReceivedAt is the time that ExpiresAt must follow; zero: now. A patch that suspends a key with an expiry in one
-	// second stays valid while it waits for Redis or other nodes.
+	// ReceivedAt is the time that ExpiresAt must be later than. The zero time means now. It lets an administrator
+	// suspend a key with an expiry one second ahead, even if the patch has to wait longer for Redis or other nodes.
 	ReceivedAt time.Time
 }
 
 // NewClaims returns the claims that the patch sets.
 func (p Patch) NewClaims() map[string]string { return withoutRemoved(p.Claims) }
 
-// Update changes a key, and keeps its secrets. The error is [ErrNotFound], [ErrInConfig] or [ErrNotLoaded], or it
-// names fields as for [Store.Add]. After [ErrTooMany], some fields may have changed.
+// Update changes a key, and keeps its secrets. It returns the key before and after the change. The error is
+// [ErrNotFound], [ErrInConfig], [ErrNotLoaded] or [ErrTooMany], or it names invalid fields as in [Store.Add]. After
+// ErrTooMany, some fields may have changed.
 func (s *Store) Update(name string, patch Patch) (was, is Info, changes []replicated.Change, err error) {
 	s.changing.Lock()
 	defer s.changing.Unlock()
+
 	keys, err := s.named(name)
 	if err != nil {
 		return was, is, nil, err
 	}
+
 	values := Info{Name: name, Scope: *cmp.Or(patch.Scope, new("")), Claims: patch.NewClaims()}
 	expiryErr := checkExpiry(*cmp.Or(patch.ExpiresAt, &time.Time{}), cmp.Or(patch.ReceivedAt, s.now()))
 	if err := errors.Join(values.validate(), expiryErr); err != nil {
 		return was, is, nil, err
 	}
+
+	// Each field becomes a change of its own.
 	at := s.nextChangeTime(keys)
 	patches := map[string]map[string]any{}
 	if patch.Scope != nil {
@@ -295,20 +328,25 @@ func (s *Store) Update(name string, patch Patch) (was, is Info, changes []replic
 	for claim, value := range patch.Claims {
 		patches["claims."+claim] = map[string]any{"at": at, "claims": map[string]any{claim: value}}
 	}
+
 	var writes []write
 	for _, k := range keys {
 		for field, value := range patches {
 			writes = append(writes, write{key: entryKey(changeEntry, k.id) + field, value: value})
 		}
+
 		if patch.ExpiresAt != nil {
-			fields := map[string]any{} // so that the fields of later releases stay
+			// The expiry is part of the key's own entry. Decode that into a map, to keep the fields of later releases.
+			fields := map[string]any{}
 			decoder := json.NewDecoder(bytes.NewReader(k.entry))
 			decoder.UseNumber()
 			_ = decoder.Decode(&fields)
+
 			fields["expires_at"] = patch.ExpiresAt
-			writes = append(writes, write{entryKey(keyEntry, k.id), fields, *patch.ExpiresAt})
+			writes = append(writes, write{key: entryKey(keyEntry, k.id), value: fields, expiresAt: *patch.ExpiresAt})
 		}
 	}
+
 	changes, err = s.set(writes...)
 	updated, _ := s.Find(keys[0].id)
 	return keys[0].Info, cmp.Or(updated, keys[0]).Info, changes, err
@@ -325,11 +363,12 @@ func (s *Store) nextChangeTime(keys []*Key) int64 {
 	return at
 }
 
-// Rotate adds a secret to a key. The others stay valid until [NewSecret.EndOthers] is called. The error is
+// Rotate adds a secret to a key. Its earlier secrets stay valid until [NewSecret.EndOthers] is called. The error is
 // [ErrNotFound], [ErrInConfig], [ErrExpired], [ErrTooMany] or [ErrNotLoaded].
 func (s *Store) Rotate(name string) (NewSecret, error) {
 	s.changing.Lock()
 	defer s.changing.Unlock()
+
 	keys, err := s.named(name)
 	if err != nil {
 		return NewSecret{}, err
@@ -337,31 +376,42 @@ func (s *Store) Rotate(name string) (NewSecret, error) {
 	if checkExpiry(keys[0].ExpiresAt, s.now()) != nil {
 		return NewSecret{}, ErrExpired
 	}
+
 	added := NewSecret{Key: Generate(), Info: keys[0].Info}
 	rotation := change{At: s.nextChangeTime(keys)}
 	entry := rotationKey(keys[0].id, added.Key)
 	added.Changes, err = s.set(write{key: entry, value: rotation})
+
 	added.Discard = func() replicated.Change { return s.shared.SetFinal(entry, nil, s.now().Add(tombstoneTime)) }
 	added.EndOthers = func(at time.Time) ([]replicated.Change, error) {
 		rotation.OthersUntil = at
 		if !at.After(s.now()) {
 			rotation.OthersUntil = time.Unix(0, 0).UTC() // in the past even for a node whose clock is behind
 		}
+
 		writes := []write{{key: entry, value: rotation}}
-		for _, k := range keys[1:] { // they are rotated to a secret that nobody gets
+
+		// Other keys with the same name are rotated to a secret that nobody gets.
+		for _, k := range keys[1:] {
 			writes = append(writes, write{key: rotationKey(k.id, Generate()), value: rotation})
 		}
+
+		// The entry of the previous rotation can now expire, because this rotation invalidates all that it did.
 		for _, c := range slices.Backward(keys[0].changes) {
-			if !c.OthersUntil.IsZero() { // the previous rotation can expire, because this one ends the same secrets
-				writes = append(writes, write{entryKey(changeEntry, keys[0].id) + c.name, c.value, at})
+			if !c.OthersUntil.IsZero() {
+				previous := entryKey(changeEntry, keys[0].id) + c.name
+				writes = append(writes, write{key: previous, value: c.value, expiresAt: at})
 				break
 			}
 		}
+
 		return s.set(writes...)
 	}
+
 	return added, err
 }
 
+// rotationKey returns the map key for the rotation that adds a secret to the API key with this ID.
 func rotationKey(id secretHash, secret string) string {
 	return entryKey(changeEntry, id) + entryKey(secretPrefix, sha256.Sum256([]byte(secret)))
 }
@@ -371,20 +421,25 @@ func rotationKey(id secretHash, secret string) string {
 func (s *Store) Delete(name string) (was Info, changes []replicated.Change, err error) {
 	s.changing.Lock()
 	defer s.changing.Unlock()
+
 	keys, err := s.named(name)
-	if errors.Is(err, ErrNotLoaded) && !isName(name) {
+	switch {
+	case errors.Is(err, ErrNotLoaded) && !isName(name):
 		return was, nil, ErrNotFound
-	} else if errors.Is(err, ErrNotLoaded) {
-		deletion := nameDeletion{name, s.now().UTC()}
+	case errors.Is(err, ErrNotLoaded):
+		deletion := nameDeletion{Name: name, At: s.now().UTC()}
 		key := entryKey(deletionEntry, sha256.Sum256(fmt.Append(nil, deletion)))
 		changes, err = s.set(write{key: key, value: deletion})
 		return Info{Name: name}, changes, err
-	} else if err != nil {
+	case err != nil:
 		return was, nil, err
 	}
+
 	for _, k := range keys {
 		changes = append(changes, s.deleteKey(k.id, name))
-		for _, c := range k.changes { // they have ended with the key; this only lets their entries expire
+
+		// The changes have no effect without the key. Writing them again only lets their entries expire.
+		for _, c := range k.changes {
 			key := entryKey(changeEntry, k.id) + c.name
 			changes = append(changes, s.shared.SetFinal(key, c.value, s.now().Add(tombstoneTime)))
 		}
@@ -399,11 +454,13 @@ func (s *Store) deleteKey(id secretHash, name string) replicated.Change {
 
 func entryKey(kind string, hash secretHash) string { return kind + string(hash[:]) }
 
-// write is an entry to be set.
+// write is an entry to be set in the replicated map.
 type write struct {
 	key   string
-	value any
-	ends  time.Time // the entry is kept for tombstoneTime after this; zero: for ever
+	value any // encoded as JSON
+	// expiresAt is when the key or secret expires. The entry is kept for tombstoneTime after that, or forever if
+	// expiresAt is zero.
+	expiresAt time.Time
 }
 
 // set writes entries in the given order, until one fails.
@@ -413,13 +470,17 @@ func (s *Store) set(writes ...write) (changes []replicated.Change, err error) {
 		if err != nil {
 			return nil, err
 		}
-		if !w.ends.IsZero() {
-			w.ends = w.ends.Add(tombstoneTime)
+
+		keepUntil := w.expiresAt
+		if !keepUntil.IsZero() {
+			keepUntil = keepUntil.Add(tombstoneTime)
 		}
-		change, err := s.shared.Set(w.key, text, w.ends)
+
+		change, err := s.shared.Set(w.key, text, keepUntil)
 		if errors.Is(err, replicated.ErrFull) {
 			return nil, ErrTooMany
-		} else if err != nil {
+		}
+		if err != nil {
 			return nil, err
 		}
 		changes = append(changes, change)
@@ -427,10 +488,12 @@ func (s *Store) set(writes ...write) (changes []replicated.Change, err error) {
 	return changes, nil
 }
 
-// named returns the keys with a name; usually there is one.
+// named returns the stored keys with a name; usually there is one. If there is none, the error is [ErrInConfig],
+// [ErrNotLoaded] or [ErrNotFound].
 func (s *Store) named(name string) ([]*Key, error) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
+
 	keys := s.namedLocked(name, s.now())
 	_, isConfigured := s.configured[name]
 	switch {
@@ -448,6 +511,7 @@ func (s *Store) namedLocked(name string, now time.Time) []*Key {
 	return slices.DeleteFunc(slices.Clone(s.names[name]), func(k *Key) bool { return !k.isListed(now) })
 }
 
+// isListed reports whether the key is unexpired, or has expired so recently that it is still listed.
 func (k *Key) isListed(now time.Time) bool {
 	return k.ExpiresAt.IsZero() || now.Sub(k.ExpiresAt) <= expiredTime
 }
@@ -455,19 +519,25 @@ func (k *Key) isListed(now time.Time) bool {
 // IsEmpty reports whether there is no key and never was one. s can be nil.
 func (s *Store) IsEmpty() bool { return s == nil || (!s.hasKeys.Load() && s.IsLoaded()) }
 
-// Find returns the key of a secret, even if it was deleted, or nil. until is when the secret expires; zero: with the
-// key. s can be nil.
+// Find returns the key whose secret has this hash, even if the key was deleted, or nil. until is when a rotation makes
+// the secret expire. It is zero if the secret is valid as long as the key. s can be nil.
 func (s *Store) Find(hash [sha256.Size]byte) (k *Key, until time.Time) {
 	if s.IsEmpty() {
 		return nil, until
 	}
+
 	s.mu.RLock()
 	defer s.mu.RUnlock()
+
+	// The hash of a key's first secret is its ID.
 	id := cmp.Or(s.secrets[hash], hash)
+
+	// Find the earliest expiry among the rotations after the one that added this secret.
 	for _, c := range slices.Backward(s.changes[id]) {
 		if strings.TrimPrefix(c.name, secretPrefix) == string(hash[:]) {
-			break // only later rotations end a secret
-		} else if !c.OthersUntil.IsZero() && (until.IsZero() || c.OthersUntil.Before(until)) {
+			break
+		}
+		if !c.OthersUntil.IsZero() && (until.IsZero() || c.OthersUntil.Before(until)) {
 			until = c.OthersUntil
 		}
 	}

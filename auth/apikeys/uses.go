@@ -16,14 +16,16 @@ import (
 const (
 	// useInterval is the time between two exchanges with the [UseStore].
 	useInterval = 5 * time.Second
-	// maxUnstored is how many uses a node stores each time. The rest wait for the next exchange.
+	// exchangeTimeout limits one exchange.
+	exchangeTimeout = time.Second
+	// maxUnstored is how many uses a node stores in one exchange. The rest wait for the next one.
 	maxUnstored = 5000
-	// latestUses is how many uses a node fetches each time, for [Store.Recent].
+	// latestUses is how many uses a node fetches in one exchange, for [Store.Recent].
 	latestUses = 200
 )
 
-// UseStore keeps the last use of each key on any node, in Unix seconds by name. redisclient.Times describes the
-// methods. Uses change too often for the replicated map.
+// UseStore keeps the time when each key was last used on any node, in Unix seconds by name. These times change too
+// often for the replicated map. See redisclient.Times for what the methods do.
 type UseStore interface {
 	Record(ctx context.Context, times map[string]int64) error
 	Get(ctx context.Context, names []string) (map[string]int64, error)
@@ -32,7 +34,7 @@ type UseStore interface {
 
 // keyUses has the last uses that this node knows.
 type keyUses struct {
-	store UseStore // nil: each node knows only its own
+	store UseStore // if nil, each node knows only its own uses
 
 	mu     sync.RWMutex // guards byName
 	byName map[string]*keyUse
@@ -51,28 +53,36 @@ func (u *keyUses) record(name string, at int64) *keyUse {
 	u.mu.RLock()
 	use := u.byName[name]
 	u.mu.RUnlock()
+
 	if use == nil {
 		u.mu.Lock()
 		use = cmp.Or(u.byName[name], new(keyUse))
 		u.byName[name] = use
 		u.mu.Unlock()
 	}
+
+	// Raise use.at, unless another request sets a later time first.
 	for known := use.at.Load(); known < at && !use.at.CompareAndSwap(known, at); {
 		known = use.at.Load()
 	}
 	return use
 }
 
-// Run exchanges the last uses with the other nodes, until ctx ends. What cannot be stored is tried again.
+// Run exchanges the last uses with the other nodes until ctx is canceled. Uses that cannot be stored are tried again in
+// the next exchange. Without a [UseStore], Run returns at once.
 func (s *Store) Run(ctx context.Context) {
 	for s.uses.store != nil && ctx.Err() == nil {
-		deadline.Sleep(ctx, useInterval) // if ctx ends, the last uses are still stored
-		exchangeCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
+		// A canceled ctx cuts the sleep short, but one more exchange follows, so that the last uses are stored.
+		deadline.Sleep(ctx, useInterval)
+
+		exchangeCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), exchangeTimeout)
 		s.exchangeUses(exchangeCtx)
 		cancel()
 	}
 }
 
+// exchangeUses sends this node's new uses to the UseStore, and fetches the latest uses of all nodes. It also drops the
+// uses of keys that no longer exist.
 func (s *Store) exchangeUses(ctx context.Context) {
 	unstored := map[string]int64{}
 	s.uses.mu.Lock()
@@ -84,20 +94,29 @@ func (s *Store) exchangeUses(ctx context.Context) {
 		}
 	}
 	s.uses.mu.Unlock()
+
 	s.mu.RLock()
 	hasKeys := len(s.names)+len(s.configured) > 0
 	s.mu.RUnlock()
-	if hasKeys && s.uses.store.Record(ctx, unstored) == nil {
-		s.learnUses(unstored, nil)
-		s.learnUses(s.uses.store.Latest(ctx, latestUses))
+
+	if !hasKeys {
+		return
 	}
+
+	if err := s.uses.store.Record(ctx, unstored); err != nil {
+		return
+	}
+	s.learnUses(unstored, nil)
+	s.learnUses(s.uses.store.Latest(ctx, latestUses))
 }
 
-// learnUses notes times that the store has.
+// learnUses records times that the UseStore has. It takes the results of a UseStore method, and ignores the times if
+// err is not nil.
 func (s *Store) learnUses(times map[string]int64, err error) {
 	now := s.now().Unix()
 	for name, at := range times {
-		if err == nil && 0 < at && at <= now && s.Has(name) { // a time in the future would hide all uses until then
+		isPlausible := 0 < at && at <= now // a time in the future would hide all uses until then
+		if err == nil && isPlausible && s.Has(name) {
 			s.uses.record(name, at).stored.Store(at)
 		}
 	}
@@ -109,7 +128,6 @@ func (s *Store) IsConfigured(name string) bool {
 	defer s.mu.RUnlock()
 
 	_, isConfigured := s.configured[name]
-
 	return isConfigured
 }
 
@@ -117,6 +135,7 @@ func (s *Store) IsConfigured(name string) bool {
 func (s *Store) Has(name string) bool {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
+
 	_, isConfigured := s.configured[name]
 	return isConfigured || len(s.names[name]) > 0
 }
@@ -132,9 +151,12 @@ type Listed struct {
 // each calls f for all keys that are not deleted, including configured keys. f must not use the store.
 func (s *Store) each(f func(Listed)) {
 	now := s.now()
+
 	s.mu.RLock()
-	stored, configured := slices.Collect(maps.Values(s.keys)), s.configured // it is replaced, never modified
+	stored := slices.Collect(maps.Values(s.keys))
+	configured := s.configured // safe to read without the lock, because it is replaced and never modified
 	s.mu.RUnlock()
+
 	for _, k := range stored {
 		if !k.IsDeleted && k.isListed(now) {
 			f(s.withLastUse(Listed{Info: k.Info, Source: "admin"}))
@@ -148,8 +170,10 @@ func (s *Store) each(f func(Listed)) {
 func (s *Store) withLastUse(k Listed) Listed {
 	s.uses.mu.RLock()
 	defer s.uses.mu.RUnlock()
+
 	// Ignore uses of an earlier key with this name.
-	if use := s.uses.byName[k.Name]; use != nil && use.at.Load() >= max(k.CreatedAt.Unix(), 1) {
+	use := s.uses.byName[k.Name]
+	if use != nil && use.at.Load() >= max(k.CreatedAt.Unix(), 1) {
 		k.LastUsedAt = time.Unix(use.at.Load(), 0).UTC()
 	}
 	return k
@@ -162,6 +186,7 @@ func (s *Store) first(n int, passes func(*Listed) bool, order func(a, b Listed) 
 		if !passes(&k) {
 			return
 		}
+
 		total++
 		if i, _ := slices.BinarySearchFunc(keys, k, order); i < n {
 			keys = slices.Insert(keys[:min(len(keys), n-1)], i, k)
@@ -170,20 +195,25 @@ func (s *Store) first(n int, passes func(*Listed) bool, order func(a, b Listed) 
 	return keys, total
 }
 
-// List returns up to limit keys whose names sort after a name, which can be empty. next is the value of after for the
-// following page, or "" on the last one.
+// List returns one page of keys: up to limit keys whose names sort after the name after, which is "" for the first page.
+// next is the value of after for the following page, or "" on the last one.
 func (s *Store) List(ctx context.Context, after string, limit int) (keys []Listed, next string) {
-	keys, total := s.first(limit, func(k *Listed) bool { return k.Name > after }, func(a, b Listed) int {
+	isAfter := func(k *Listed) bool { return k.Name > after }
+	byName := func(a, b Listed) int {
 		return cmp.Or(strings.Compare(a.Name, b.Name), a.CreatedAt.Compare(b.CreatedAt))
-	})
+	}
+	keys, total := s.first(limit, isAfter, byName)
 	if total > len(keys) {
 		next = keys[len(keys)-1].Name
 	}
+
+	// Other nodes may have seen later uses.
 	if s.uses.store != nil && len(keys) > 0 {
 		names := make([]string, len(keys))
 		for i := range keys {
 			names[i] = keys[i].Name
 		}
+
 		s.learnUses(s.uses.store.Get(ctx, names))
 		for i := range keys {
 			keys[i] = s.withLastUse(keys[i])
@@ -194,7 +224,10 @@ func (s *Store) List(ctx context.Context, after string, limit int) (keys []Liste
 
 // Recent returns the n keys that were last used or added, and the number of all keys.
 func (s *Store) Recent(n int) (keys []Listed, total int) {
-	return s.first(n, func(*Listed) bool { return true }, func(a, b Listed) int {
-		return cmp.Or(cmp.Or(b.LastUsedAt, b.CreatedAt).Compare(cmp.Or(a.LastUsedAt, a.CreatedAt)), strings.Compare(a.Name, b.Name))
-	})
+	latestFirst := func(a, b Listed) int {
+		activeA := cmp.Or(a.LastUsedAt, a.CreatedAt)
+		activeB := cmp.Or(b.LastUsedAt, b.CreatedAt)
+		return cmp.Or(activeB.Compare(activeA), strings.Compare(a.Name, b.Name))
+	}
+	return s.first(n, func(*Listed) bool { return true }, latestFirst)
 }
