@@ -25,8 +25,8 @@ type Resolver struct {
 }
 
 // NewResolver creates a resolver. Trusted proxies are CIDRs or single addresses. IPv6
-// clients are limited by prefixes of the given length, 32 to 128. The error joins all problems.
-// Each starts with "trusted_proxies[i]: " or "ipv6_prefix: ".
+// clients are rate limited by network, and prefix is the length of that network's prefix, 32 to 128 bits. The error
+// joins all problems. Each starts with "trusted_proxies[i]: " or "ipv6_prefix: ".
 func NewResolver(trusted []string, prefix int) (*Resolver, error) {
 	networks, err := ParseNetworks("trusted_proxies", trusted)
 	if err := errors.Join(check.Between("ipv6_prefix", prefix, 32, 128), err); err != nil {
@@ -41,10 +41,12 @@ func parsePrefix(text string) (netip.Prefix, bool) {
 		addr = addr.Unmap()
 		return netip.PrefixFrom(addr, addr.BitLen()), addr.Zone() == ""
 	}
+
 	prefix, err := netip.ParsePrefix(text)
 	if err != nil {
 		return netip.Prefix{}, false
 	}
+
 	if prefix.Addr().Is4In6() {
 		if prefix.Bits() < mappedBits {
 			return netip.Prefix{}, false
@@ -55,8 +57,8 @@ func parsePrefix(text string) (netip.Prefix, bool) {
 }
 
 // IsTrustedProxy reports whether an address belongs to a trusted proxy.
-func (c *Resolver) IsTrustedProxy(addr netip.Addr) bool {
-	return c.trusted.Contains(normalizeAddr(addr))
+func (r *Resolver) IsTrustedProxy(addr netip.Addr) bool {
+	return r.trusted.Contains(normalizeAddr(addr))
 }
 
 // ClientIP returns the client address without zone. IPv4-mapped addresses are returned as IPv4.
@@ -64,19 +66,21 @@ func (c *Resolver) IsTrustedProxy(addr netip.Addr) bool {
 // forwardedFor has the X-Forwarded-For lines of the request. The addresses are read from right to
 // left, and the first one that is not a trusted proxy is the client. If an entry is invalid, the
 // address to its right is used.
-func (c *Resolver) ClientIP(peer netip.Addr, forwardedFor [][]byte) netip.Addr {
+func (r *Resolver) ClientIP(peer netip.Addr, forwardedFor [][]byte) netip.Addr {
 	client := normalizeAddr(peer)
 	for _, line := range slices.Backward(forwardedFor) {
 		for rest := string(line); rest != ""; {
-			if !c.trusted.Contains(client) {
+			if !r.trusted.Contains(client) {
 				return client
 			}
+
 			comma := strings.LastIndexByte(rest, ',')
 			entry := strings.Trim(rest[comma+1:], " \t")
 			rest = rest[:max(comma, 0)]
 			if entry == "" {
 				continue
 			}
+
 			addr, ok := parseForwarded(entry)
 			if !ok {
 				return client
@@ -97,19 +101,21 @@ func parseForwarded(entry string) (netip.Addr, bool) {
 		}
 		host = inner
 	} else if colon := strings.IndexByte(entry, ':'); colon >= 0 && colon == strings.LastIndexByte(entry, ':') {
+		// A single colon separates a port. An IPv6 address has at least two.
 		if !isPort(entry[colon:]) {
 			return netip.Addr{}, false
 		}
 		host = entry[:colon]
 	}
-	// Zones of other hosts are meaningless. netip would also intern the string that the client
-	// chose.
+
+	// Drop the zone, which has no meaning on this host. netip would also intern it, and the client has chosen it.
 	host, _, _ = strings.Cut(host, "%")
+
 	addr, err := netip.ParseAddr(host)
 	return addr.Unmap(), err == nil
 }
 
-// isPort matches ":" followed by one to five digits.
+// isPort reports whether s is ":" followed by one to five digits.
 func isPort(s string) bool {
 	if len(s) < 2 || len(s) > 6 || s[0] != ':' {
 		return false
@@ -129,7 +135,7 @@ func normalizeAddr(addr netip.Addr) netip.Addr {
 
 // LimitKey returns the key for rate limits per IP address. IPv6 addresses are reduced to their
 // prefix, because a client can use all addresses in it. Invalid addresses share one key.
-func (c *Resolver) LimitKey(addr netip.Addr) string {
+func (r *Resolver) LimitKey(addr netip.Addr) string {
 	addr = normalizeAddr(addr)
 	if !addr.IsValid() {
 		return "unknown"
@@ -137,26 +143,26 @@ func (c *Resolver) LimitKey(addr netip.Addr) string {
 	if addr.Is4() {
 		return addr.String()
 	}
-	return c.network(addr).String()
+	return r.network(addr).String()
 }
 
 // LimitAddr returns the address under which the connections of a client are counted. IPv6 addresses are
 // reduced to their prefix. The result is invalid for trusted proxies, which may have any number of
 // connections, because they serve many clients.
-func (c *Resolver) LimitAddr(addr netip.Addr) netip.Addr {
+func (r *Resolver) LimitAddr(addr netip.Addr) netip.Addr {
 	addr = normalizeAddr(addr)
-	if c.IsTrustedProxy(addr) {
+	if r.IsTrustedProxy(addr) {
 		return netip.Addr{}
 	}
 	if addr.Is4() {
 		return addr
 	}
-	return c.network(addr).Addr()
+	return r.network(addr).Addr()
 }
 
 // network returns the IPv6 network that counts as one client.
-func (c *Resolver) network(addr netip.Addr) netip.Prefix {
-	return netip.PrefixFrom(addr, c.prefix).Masked()
+func (r *Resolver) network(addr netip.Addr) netip.Prefix {
+	return netip.PrefixFrom(addr, r.prefix).Masked()
 }
 
 // Networks is a list of IP ranges. It is immutable and safe for concurrent use.
@@ -165,17 +171,18 @@ type Networks []netip.Prefix
 // ParseNetworks parses CIDRs and single addresses. The error joins all problems. Each starts with
 // "NAME[i]: ".
 func ParseNetworks(name string, list []string) (Networks, error) {
-	var out Networks
+	var networks Networks
 	var problems []error
 	for i, text := range list {
 		prefix, ok := parsePrefix(text)
 		if !ok {
-			problems = append(problems, check.Errorf(fmt.Sprintf("%s[%d]", name, i), "must be an address or a CIDR such as 10.0.0.0/8, got %q", text))
+			problems = append(problems, check.Errorf(fmt.Sprintf("%s[%d]", name, i),
+				"must be an address or a CIDR such as 10.0.0.0/8, got %q", text))
 			continue
 		}
-		out = append(out, prefix)
+		networks = append(networks, prefix)
 	}
-	return out, errors.Join(problems...)
+	return networks, errors.Join(problems...)
 }
 
 // Contains reports whether an address returned by [Resolver.ClientIP] is in one of the
