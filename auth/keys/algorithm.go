@@ -50,7 +50,7 @@ func Algorithms() []string {
 	return all
 }
 
-// familyOf returns familyNone for unsupported algorithms.
+// familyOf returns the family of an algorithm, or familyNone if it is not supported.
 func familyOf(algorithm string) family {
 	for f := familyHMAC; f <= familyEd25519; f++ {
 		if slices.Contains(f.algorithms(), algorithm) {
@@ -66,7 +66,7 @@ func IsAsymmetric(algorithm string) bool { return familyOf(algorithm) > familyHM
 // IsHMAC reports whether an algorithm needs a secret.
 func IsHMAC(algorithm string) bool { return familyOf(algorithm) == familyHMAC }
 
-// familyOfKey returns familyNone for unsupported keys.
+// familyOfKey returns the family of a public key, or familyNone if it is not supported.
 func familyOfKey(material any) family {
 	switch k := material.(type) {
 	case *rsa.PublicKey:

@@ -20,10 +20,10 @@ import (
 // hundred, and providers publish up to about ten.
 const maxKeyFileBytes = 256 << 10
 
-// fetchTimeout limits a download, without its DNS lookup.
+// fetchTimeout limits a download. The time for the DNS lookup does not count.
 const fetchTimeout = 5 * time.Second
 
-// fetchJWKS returns a function that downloads the document.
+// fetchJWKS returns a function that downloads the JSON Web Key Set at url.
 func fetchJWKS(client *http.Client, url string) func(ctx context.Context) ([]byte, error) {
 	return func(ctx context.Context) ([]byte, error) {
 		ctx, cancel := context.WithCancelCause(ctx)
@@ -32,7 +32,8 @@ func fetchJWKS(client *http.Client, url string) func(ctx context.Context) ([]byt
 		timeout := time.AfterFunc(fetchTimeout, func() { cancel(context.DeadlineExceeded) })
 		defer timeout.Stop()
 
-		// The resolver has its own timeouts, and asks its second name server only after 5 s.
+		// Pause the timeout during the lookup. The resolver has its own timeouts, and asks its second name server only
+		// after 5 s.
 		ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
 			DNSStart: func(httptrace.DNSStartInfo) { timeout.Stop() },
 			DNSDone:  func(httptrace.DNSDoneInfo) { timeout.Reset(fetchTimeout) },
@@ -43,11 +44,13 @@ func fetchJWKS(client *http.Client, url string) func(ctx context.Context) ([]byt
 			return nil, err
 		}
 		req.Header.Set("Accept", "application/jwk-set+json, application/json")
+
 		resp, err := client.Do(req)
 		if err != nil {
 			return nil, certfile.WithAdvice(err, certfile.SystemRoots)
 		}
 		defer resp.Body.Close()
+
 		if resp.StatusCode != http.StatusOK {
 			return nil, fmt.Errorf("%s returned status %d", req.URL.Host, resp.StatusCode)
 		}
@@ -55,6 +58,7 @@ func fetchJWKS(client *http.Client, url string) func(ctx context.Context) ([]byt
 	}
 }
 
+// readLimited reads all of r. It returns an error that wraps errInvalidKeys if r has more than maxKeyFileBytes.
 func readLimited(r io.Reader) ([]byte, error) {
 	text, err := io.ReadAll(io.LimitReader(r, maxKeyFileBytes+1))
 	if err == nil && len(text) > maxKeyFileBytes {
@@ -64,7 +68,7 @@ func readLimited(r io.Reader) ([]byte, error) {
 }
 
 // parseJWKS parses a JSON Web Key Set (RFC 7517). It skips keys for other purposes. A weak, private or incomplete key
-// does not affect the others (section 5). The error says why keys are missing.
+// does not affect the others (section 5), so parseJWKS can return both keys and an error that says why some are missing.
 func parseJWKS(text []byte) ([]key, error) {
 	var set struct {
 		Keys []json.RawMessage `json:"keys"`
@@ -72,18 +76,20 @@ func parseJWKS(text []byte) ([]key, error) {
 	if err := json.Unmarshal(text, &set); err != nil {
 		return nil, errors.New("is not a JSON Web Key Set")
 	}
+
 	var keys []key
 	var problems []error
 	for i, text := range set.Keys {
 		k, err := parseJWK(text)
 		switch {
-		case errors.Is(err, errOtherPurpose):
+		case errors.Is(err, errOtherPurpose): // skipped silently
 		case err != nil:
 			problems = append(problems, fmt.Errorf("key %d: %w", i+1, err))
 		default:
 			keys = append(keys, k)
 		}
 	}
+
 	if len(keys) == 0 {
 		problems = append(problems, errors.New("must contain a signing key, got none"))
 	}
@@ -101,6 +107,7 @@ func isForSignatures(k jwkset.JWKMarshal) bool {
 	if algorithm := jwkAlgorithm(k); algorithm != "" && familyOf(algorithm) == familyNone {
 		return false
 	}
+
 	switch k.KTY {
 	case jwkset.KtyRSA:
 		return true
@@ -126,13 +133,14 @@ func parseJWK(text []byte) (key, error) {
 	if !isForSignatures(k) {
 		return key{}, errOtherPurpose
 	}
+
 	// Only the key itself is used. Certificates and URLs in the JWK are ignored.
 	bare := jwkset.JWKMarshal{KTY: k.KTY, CRV: k.CRV, X: k.X, Y: k.Y, N: k.N, E: k.E}
-	read, err := jwkset.NewJWKFromMarshal(bare, jwkset.JWKMarshalOptions{}, jwkset.JWKValidateOptions{})
+	jwk, err := jwkset.NewJWKFromMarshal(bare, jwkset.JWKMarshalOptions{}, jwkset.JWKValidateOptions{})
 	if err != nil {
 		return key{}, fmt.Errorf("cannot be parsed: %w", err)
 	}
-	return newKey(k.KID, jwkAlgorithm(k), read.Key())
+	return newKey(k.KID, jwkAlgorithm(k), jwk.Key())
 }
 
 // jwkAlgorithm returns the algorithm of a key. RFC 9864 renamed EdDSA to Ed25519.

@@ -16,8 +16,8 @@ const (
 	minRSABits = 2048 // NIST SP 800-131A forbids shorter ones
 	maxRSABits = 8192 // verification cost grows quadratically
 
-	// maxTriedKeys is how many keys are tried for a token. Several match if it has no kid, which OpenID Connect Core,
-	// section 10.1, allows with a single key only, or if they have the same kid.
+	// maxTriedKeys is how many keys are tried for a token. Several keys match if they share a kid, or if the token has
+	// no kid. OpenID Connect Core, section 10.1, allows the latter only if there is a single key.
 	maxTriedKeys = 8
 )
 
@@ -27,14 +27,16 @@ type key struct {
 	algorithms []string
 	material   any // []byte, *rsa.PublicKey, *ecdsa.PublicKey or ed25519.PublicKey
 
-	certificate *x509.Certificate // nil unless the key comes from one
+	certificate *x509.Certificate // nil unless the key comes from a certificate
 }
 
-// newKey allows a public key for all algorithms of its family, or only for the given one.
+// newKey checks a public key, and allows it for one algorithm. If algorithm is "", it allows all algorithms of the
+// key's family.
 func newKey(id, algorithm string, material any) (key, error) {
 	if err := checkStrength(material); err != nil {
 		return key{}, err
 	}
+
 	allowed := familyOfKey(material).algorithms()
 	if algorithm != "" {
 		if !slices.Contains(allowed, algorithm) {
@@ -60,6 +62,7 @@ func checkStrength(material any) error {
 			return errors.New("is not a point on its curve")
 		}
 	}
+
 	if familyOfKey(material) == familyNone {
 		return fmt.Errorf("has an unsupported type (%T)", material)
 	}
@@ -70,8 +73,8 @@ func checkStrength(material any) error {
 func candidates(keys []key, algorithm, id string) []any {
 	var found []any
 	for _, k := range keys {
-		named := id == "" || k.id == "" || k.id == id
-		if named && slices.Contains(k.algorithms, algorithm) {
+		matchesID := id == "" || k.id == "" || k.id == id
+		if matchesID && slices.Contains(k.algorithms, algorithm) {
 			found = append(found, k.material)
 		}
 	}
@@ -84,16 +87,19 @@ const (
 )
 
 // parsePEM parses public keys. A line "kid: NAME" directly above a key sets its ID. A key without ID matches every kid.
-// An invalid key does not affect the others. The error says why keys are missing.
+// An invalid key does not affect the others, so parsePEM can return both keys and an error that says why some are
+// missing.
 func parsePEM(text []byte) ([]key, error) {
 	parts := strings.Split(string(text), pemBegin)
 	if last := len(parts) - 1; last > 0 && !strings.Contains(parts[last], pemEnd) {
 		return nil, fmt.Errorf("key %d: is incomplete PEM", last) // somebody may still be writing the file
 	}
+
 	var keys []key
 	var problems []error
 	for i, part := range parts[1:] {
-		k, err := parseKeyBlock(kidComment(parts[i]), pemBegin+part)
+		textBefore := parts[i]
+		k, err := parseKeyBlock(kidComment(textBefore), pemBegin+part)
 		if err != nil {
 			problems = append(problems, fmt.Errorf("key %d: %w", i+1, err))
 			continue
@@ -113,6 +119,7 @@ func parseKeyBlock(id, text string) (key, error) {
 	if block == nil {
 		return key{}, errors.New("is invalid PEM")
 	}
+
 	var material any
 	var err error
 	switch block.Type {
@@ -145,7 +152,7 @@ func parseCertificate(id string, der []byte) (key, error) {
 }
 
 // leavesOnly keeps only the leaf of each certificate chain. Otherwise, a certificate authority could sign
-// tokens. IsCA cannot tell them apart, because openssl sets it in every self-signed certificate.
+// tokens. IsCA cannot tell a leaf from an authority, because openssl sets it in every self-signed certificate.
 func leavesOnly(keys []key) []key {
 	authorities := map[string]bool{}
 	for _, k := range keys {

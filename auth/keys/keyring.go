@@ -1,8 +1,8 @@
 // Package keys holds the public keys that verify tokens. They come from files and JWKS endpoints.
 //
 // A [Keyring] refreshes them in the background. It outlives reloads, so that keys stay available while their endpoint
-// is down. A request only waits for a refresh if its key is unknown, at most 1 s. The interval between refreshes is
-// limited, whatever clients send. If a source is unavailable or returns invalid keys, the last valid keys stay in use.
+// is down. A request only waits for a refresh if its key is unknown, and for at most 1 s. Refreshes keep a minimum
+// interval, whatever clients send. If a source is unavailable or returns invalid keys, the last valid keys stay in use.
 // Without any keys, all tokens are rejected.
 package keys
 
@@ -30,8 +30,10 @@ type Keyring struct {
 	close   context.CancelFunc
 	running sync.WaitGroup
 
-	shared    *replicated.Group
-	documents *replicated.Map // by the name of the source; it calls onDocument, so mu must not be held when it is used
+	shared *replicated.Group
+	// documents has the JWKS documents that the nodes share, by source name. It calls onDocument, so it must not be
+	// used while mu is held.
+	documents *replicated.Map
 
 	mu        sync.Mutex         // guards the fields below
 	sources   map[string]*Source // by kind and location, as in "file /keys.pem"
@@ -52,7 +54,7 @@ type Options struct {
 	Client     *http.Client
 	Log        zerolog.Logger
 	Registerer prometheus.Registerer
-	// Shared gets the map of JWKS documents. Without it, keys stay on this node.
+	// Shared is the group through which nodes share JWKS documents. If it is nil, keys stay on this node.
 	Shared *replicated.Group
 }
 
@@ -64,8 +66,14 @@ func New(opts Options) *Keyring {
 	if opts.Shared == nil {
 		opts.Shared = replicated.NewGroup(replicated.Options{Now: time.Now})
 	}
-	k := &Keyring{client: opts.Client, log: opts.Log, metrics: newMetrics(opts.Registerer), sources: map[string]*Source{}}
-	k.shared = opts.Shared
+
+	k := &Keyring{
+		client:  opts.Client,
+		log:     opts.Log,
+		metrics: newMetrics(opts.Registerer),
+		sources: map[string]*Source{},
+		shared:  opts.Shared,
+	}
 	k.documents = k.shared.NewMap(replicated.MapOptions{Name: "jwks", Capacity: maxDocuments, OnChange: k.onDocument})
 	k.ctx, k.close = context.WithCancel(context.Background())
 	return k
@@ -81,7 +89,9 @@ func (k *Keyring) Close() {
 // put into use.
 func (k *Keyring) Retain(sources Sources) {
 	k.replaceSources(sources)
-	for _, s := range sources { // their documents may have arrived before they were in use
+
+	// Shared documents may have arrived before their sources were in use.
+	for _, s := range sources {
 		k.onDocument(replicated.Entry{Key: s.name, Value: k.documents.Get(s.name)})
 	}
 }
@@ -89,62 +99,78 @@ func (k *Keyring) Retain(sources Sources) {
 func (k *Keyring) replaceSources(sources Sources) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
+
 	for name, s := range k.sources {
 		if !slices.Contains(sources, s) {
 			s.stop()
 			delete(k.sources, name)
 		}
 	}
+
 	if k.startedAt.IsZero() {
 		k.startedAt = time.Now()
 		k.first = sources
 	}
-	used := map[string]bool{}
+
+	usedKinds := map[string]bool{}
 	for _, s := range sources {
-		used[s.kind] = true
+		usedKinds[s.kind] = true
 		if k.sources[s.name] == nil {
 			k.startLocked(s)
 		}
 	}
+
 	for _, kind := range []string{kindFile, kindJWKS} {
-		if !used[kind] {
+		if !usedKinds[kind] {
 			k.metrics.deleteSource(kind)
 		}
 	}
 }
 
-// IsReady reports whether a starting node has the keys of all issuers. After 30 s it does not wait any longer, because
-// the other issuers do not need the missing keys. Issuers that a reload adds do not count, because all nodes add them
-// at the same time.
+// IsReady reports whether a starting node has the keys of all issuers. After 30 s it reports true in any case, because
+// the node can serve the other issuers without the missing keys. Issuers that a reload adds do not count, because all
+// nodes add them at the same time.
 func (k *Keyring) IsReady() bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	return time.Since(k.startedAt) >= maxStartTime || !slices.ContainsFunc(k.first, func(s *Source) bool {
+
+	isPending := func(s *Source) bool {
 		_, loaded := s.current()
 		return !loaded && k.sources[s.name] == s
-	})
+	}
+	return time.Since(k.startedAt) >= maxStartTime || !slices.ContainsFunc(k.first, isPending)
 }
 
+// startLocked registers a source, and starts the goroutine that refreshes it.
 func (k *Keyring) startLocked(s *Source) {
 	var ctx context.Context
 	ctx, s.stop = context.WithCancel(k.ctx)
 	s.startedAt = time.Now()
 	k.sources[s.name] = s
+
 	k.running.Go(func() {
 		for s.schedule.waitUntilDue(ctx) {
-			k.share(s, s.fetch(ctx))
+			hasFetched := s.fetch(ctx)
+			k.share(s, hasFetched)
 		}
 	})
 }
 
-// Open returns the sources for a key file and a JWKS endpoint; "" is none. It reuses the sources that the same
-// configuration has opened before, and creates missing ones. New sources are not refreshed until Retain is called. The
-// file must be valid, but the endpoint may be unavailable.
+// Open returns the sources for a key file and a JWKS endpoint, either of which can be "". The file must be valid, but
+// the endpoint may be unavailable.
+//
+// Open reuses a source if it is in use, or if it is in opened, which lists what the same configuration has opened
+// before. New sources are not refreshed until [Keyring.Retain] is called.
 func (k *Keyring) Open(file, jwksURL string, opened Sources) (Sources, error) {
 	var sources Sources
+
 	if file != "" {
 		s := k.findOrCreateSource(opened, kindFile, file, func() *Source {
-			return &Source{read: readFile(file), parse: parsePEM, schedule: newRefreshSchedule(fileInterval, fileInterval)}
+			return &Source{
+				read:     readFile(file),
+				parse:    parsePEM,
+				schedule: newRefreshSchedule(fileInterval, fileInterval),
+			}
 		})
 		if _, ok := s.current(); !ok {
 			if err := s.load(k.ctx); err != nil {
@@ -153,6 +179,7 @@ func (k *Keyring) Open(file, jwksURL string, opened Sources) (Sources, error) {
 		}
 		sources = append(sources, s)
 	}
+
 	if jwksURL != "" {
 		sources = append(sources, k.findOrCreateSource(opened, kindJWKS, jwksURL, func() *Source {
 			return &Source{
@@ -162,12 +189,14 @@ func (k *Keyring) Open(file, jwksURL string, opened Sources) (Sources, error) {
 			}
 		}))
 	}
+
 	return sources, nil
 }
 
 func (k *Keyring) findOrCreateSource(opened Sources, kind, location string, create func() *Source) *Source {
 	k.mu.Lock()
 	defer k.mu.Unlock()
+
 	name := kind + " " + location
 	if i := slices.IndexFunc(opened, func(s *Source) bool { return s.name == name }); i >= 0 {
 		return opened[i]
@@ -175,6 +204,7 @@ func (k *Keyring) findOrCreateSource(opened Sources, kind, location string, crea
 	if s := k.sources[name]; s != nil {
 		return s
 	}
+
 	s := create()
 	s.name = name
 	s.kind = kind

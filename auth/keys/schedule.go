@@ -19,13 +19,13 @@ const (
 type refreshSchedule struct {
 	refresh   time.Duration // after a success
 	interval  time.Duration // after a failure, and the minimum between attempts
-	requested chan struct{} // capacity 1
+	requested chan struct{} // asks for an early attempt; capacity 1
 
 	mu          sync.Mutex
 	lastAttempt time.Time     // start time; zero before the first one
 	running     bool          // an attempt is running
 	failed      bool          // the last attempt failed
-	done        chan struct{} // closed at the end of the running or next attempt
+	done        chan struct{} // closed when the running attempt finishes, or the next one if none is running
 }
 
 func newRefreshSchedule(refresh, interval time.Duration) *refreshSchedule {
@@ -37,10 +37,11 @@ func newRefreshSchedule(refresh, interval time.Duration) *refreshSchedule {
 	}
 }
 
-// waitUntilDue waits for the next attempt. It returns false if ctx ended.
+// waitUntilDue waits until the next attempt is due. It returns false if ctx is canceled first.
 func (s *refreshSchedule) waitUntilDue(ctx context.Context) bool {
 	timer := time.NewTimer(s.untilNext())
 	defer timer.Stop()
+
 	for {
 		select {
 		case <-ctx.Done():
@@ -55,9 +56,11 @@ func (s *refreshSchedule) waitUntilDue(ctx context.Context) bool {
 	}
 }
 
+// untilNext returns how long to wait for the next regular attempt.
 func (s *refreshSchedule) untilNext() time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	switch {
 	case s.lastAttempt.IsZero():
 		return 0
@@ -78,6 +81,7 @@ func (s *refreshSchedule) isAllowedLocked() bool {
 	return s.lastAttempt.IsZero() || time.Since(s.lastAttempt) >= s.interval
 }
 
+// start records that an attempt begins.
 func (s *refreshSchedule) start() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -85,9 +89,11 @@ func (s *refreshSchedule) start() {
 	s.running = true
 }
 
+// finish records the result of an attempt, and wakes up the requests that wait for it.
 func (s *refreshSchedule) finish(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.running = false
 	s.failed = err != nil
 	close(s.done)
@@ -104,10 +110,12 @@ func (s *refreshSchedule) requestAndWait() {
 	if !canRefresh {
 		return
 	}
+
 	select {
 	case s.requested <- struct{}{}:
 	default: // already requested
 	}
+
 	timer := time.NewTimer(maxKeyWait)
 	defer timer.Stop()
 	select {

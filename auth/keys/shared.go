@@ -18,15 +18,16 @@ const (
 )
 
 // document is the response of a JWKS endpoint, as a value of the replicated map. A node that starts while the endpoint
-// is down uses it until it can fetch the keys itself. Members of the cluster trust each other, but the keys must pass
-// the checks for a response.
+// is down uses it until it can fetch the keys itself. Members of the cluster trust each other, but shared keys must
+// still pass the same checks as fetched ones.
 type document struct {
 	Text      []byte    `json:"text"`
 	FetchedAt time.Time `json:"fetched_at"` // when the node first got this text
 	Expires   time.Time `json:"expires"`
 }
 
-// decodeDocument returns the zero value for a document that is missing, invalid or expired.
+// decodeDocument decodes a value of the replicated map. It returns the zero document if the value is missing, invalid
+// or expired.
 func decodeDocument(value []byte) (d document) {
 	if json.Unmarshal(value, &d) != nil || !time.Now().Before(d.Expires) {
 		return document{}
@@ -39,40 +40,48 @@ func (k *Keyring) onDocument(e replicated.Entry) {
 	k.mu.Lock()
 	s := k.sources[e.Key]
 	k.mu.Unlock()
+
 	if s != nil && s.kind == kindJWKS {
 		s.useShared(decodeDocument(e.Value))
 	}
 }
 
-// useShared uses the keys of another node, unless this node has fetched some itself or has newer ones.
-func (k *Source) useShared(d document) {
-	k.replacing.Lock()
-	defer k.replacing.Unlock()
-	if set := k.set.Load(); set != nil && (!set.isShared || !d.FetchedAt.After(set.fetchedAt)) {
+// useShared uses the keys that another node has fetched, unless this node has fetched keys itself or has newer ones.
+func (s *Source) useShared(d document) {
+	s.replacing.Lock()
+	defer s.replacing.Unlock()
+
+	if set := s.set.Load(); set != nil && (!set.isShared || !d.FetchedAt.After(set.fetchedAt)) {
 		return
 	}
-	if keys, _ := k.parse(d.Text); len(keys) > 0 {
-		k.replaceLocked(&keySet{keys: keys, text: d.Text, fetchedAt: d.FetchedAt, isShared: true})
+
+	if keys, _ := s.parse(d.Text); len(keys) > 0 {
+		s.replaceLocked(&keySet{keys: keys, text: d.Text, fetchedAt: d.FetchedAt, isShared: true})
 	}
 }
 
-// share runs after each attempt to fetch the keys. It writes to the replicated map only if this node has a newer text,
-// or if the shared document is due for renewal.
+// share publishes the document of a JWKS source to the other nodes. It runs after each attempt to fetch the keys, and
+// hasFetched says whether the attempt succeeded. It writes to the replicated map only if this node has a newer text, or
+// if the shared document is due for renewal.
 func (k *Keyring) share(s *Source, hasFetched bool) {
 	set := s.set.Load()
 	if set == nil || s.kind != kindJWKS {
 		return
 	}
+
 	d := decodeDocument(k.documents.Get(s.name))
 	isNewer := set.fetchedAt.After(d.FetchedAt) && !bytes.Equal(set.text, d.Text)
 	if !isNewer && time.Until(d.Expires) > documentTTL/2 {
 		return
 	}
-	if isNewer || hasFetched { // otherwise, this node may have missed a rotation, and only renews the document
+
+	// After a failed fetch, this node may have missed a rotation. Unless its text is newer, it only extends the expiry.
+	if isNewer || hasFetched {
 		d.Text = set.text
 		d.FetchedAt = set.fetchedAt
 	}
 	d.Expires = time.Now().Add(documentTTL)
+
 	value, _ := json.Marshal(d) // cannot fail
 	change, err := k.documents.Set(s.name, value, d.Expires)
 	if err != nil {

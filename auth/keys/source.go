@@ -37,24 +37,26 @@ func (s Sources) Generation() uint64 {
 	return sum
 }
 
-// Refresh asks for new keys, and waits for them at most 1 s. It does nothing if that was tried just before.
+// Refresh asks each source for new keys, and waits at most 1 s for each. It skips sources that have just been read.
 func (s Sources) Refresh() {
 	for _, source := range s {
 		source.schedule.requestAndWait()
 	}
 }
 
-// Find returns the keys that match the algorithm and kid of a token.
+// Find returns the keys that match the algorithm and kid of a token. If there are none, the error is [ErrNoKey], or
+// [ErrUnavailable] if a source has not loaded its keys yet. Find also fails if too many keys match.
 func (s Sources) Find(algorithm, id string) ([]any, error) {
 	var found []any
-	complete := true
+	allLoaded := true
 	for _, source := range s {
 		keys, loaded := source.current()
-		complete = complete && loaded
+		allLoaded = allLoaded && loaded
 		found = append(found, candidates(keys, algorithm, id)...)
 	}
+
 	switch {
-	case len(found) == 0 && !complete:
+	case len(found) == 0 && !allLoaded:
 		return nil, ErrUnavailable
 	case len(found) == 0:
 		return nil, ErrNoKey
@@ -91,64 +93,68 @@ type keySet struct {
 }
 
 // current returns the keys in use. ok is false if none were loaded yet.
-func (k *Source) current() (keys []key, ok bool) {
-	if set := k.set.Load(); set != nil {
+func (s *Source) current() (keys []key, ok bool) {
+	if set := s.set.Load(); set != nil {
 		return set.keys, true
 	}
 	return nil, false
 }
 
 // fetch makes one attempt to refresh the keys, and reports whether it has succeeded.
-func (k *Source) fetch(ctx context.Context) bool {
-	k.schedule.start()
-	err := k.load(ctx)
-	k.recordResult(err)
-	k.schedule.finish(err)
+func (s *Source) fetch(ctx context.Context) bool {
+	s.schedule.start()
+	err := s.load(ctx)
+	s.recordResult(err)
+	s.schedule.finish(err)
 	return err == nil
 }
 
 // load reads the keys and replaces them if they have changed.
-func (k *Source) load(ctx context.Context) error {
-	text, err := k.read(ctx)
+func (s *Source) load(ctx context.Context) error {
+	text, err := s.read(ctx)
 	if err != nil {
 		return err
 	}
-	if set := k.set.Load(); set != nil && !set.isShared && bytes.Equal(text, set.text) {
+	if set := s.set.Load(); set != nil && !set.isShared && bytes.Equal(text, set.text) {
 		return nil
 	}
-	keys, err := k.parse(text)
+
+	keys, err := s.parse(text)
 	if len(keys) == 0 {
 		return errors.Join(errInvalidKeys, err)
 	}
 	if err != nil {
-		k.log.Warn().Err(err).Msg("ignoring invalid JWT keys, using the others")
+		s.log.Warn().Err(err).Msg("ignoring invalid JWT keys, using the others")
 	}
-	k.replacing.Lock()
-	defer k.replacing.Unlock()
-	k.replaceLocked(&keySet{keys: keys, text: text, fetchedAt: time.Now()})
+
+	s.replacing.Lock()
+	defer s.replacing.Unlock()
+	s.replaceLocked(&keySet{keys: keys, text: text, fetchedAt: time.Now()})
 	return nil
 }
 
-func (k *Source) replaceLocked(set *keySet) {
-	k.set.Store(set)
-	k.generation.Add(1)
-	k.metrics.keys.Set(float64(len(set.keys)))
-	k.log.Info().Int("keys", len(set.keys)).Bool("from_other_node", set.isShared).Msg("JWT keys loaded")
+func (s *Source) replaceLocked(set *keySet) {
+	s.set.Store(set)
+	s.generation.Add(1)
+	s.metrics.keys.Set(float64(len(set.keys)))
+	s.log.Info().Int("keys", len(set.keys)).Bool("from_other_node", set.isShared).Msg("JWT keys loaded")
 }
 
-func (k *Source) recordResult(err error) {
+// recordResult counts an attempt in the metrics, and logs it if it failed.
+func (s *Source) recordResult(err error) {
 	switch {
 	case err == nil:
-		k.metrics.recordSuccess()
+		s.metrics.recordSuccess()
 		return
 	case errors.Is(err, errInvalidKeys):
-		k.metrics.invalid.Inc()
+		s.metrics.invalid.Inc()
 	default:
-		k.metrics.failed.Inc()
+		s.metrics.failed.Inc()
 	}
-	if _, loaded := k.current(); !loaded && time.Since(k.startedAt) >= maxStartTime {
-		k.log.Error().Err(err).Msg("cannot load JWT keys, tokens of this issuer get a 503")
+
+	if _, loaded := s.current(); !loaded && time.Since(s.startedAt) >= maxStartTime {
+		s.log.Error().Err(err).Msg("cannot load JWT keys, tokens of this issuer get a 503")
 		return
 	}
-	k.log.Warn().Err(err).Msg("failed to refresh JWT keys, keeping cached keys")
+	s.log.Warn().Err(err).Msg("failed to refresh JWT keys, keeping cached keys")
 }
