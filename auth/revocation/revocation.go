@@ -1,4 +1,5 @@
-// Package revocation refuses tokens and client certificates before they expire. All nodes know the same revocations.
+// Package revocation keeps the list of tokens and client certificates that must be rejected before they expire. The
+// list is replicated, so all nodes know the same revocations.
 package revocation
 
 import (
@@ -19,7 +20,7 @@ import (
 const (
 	maxEntries = 100_000
 
-	// margin is how much longer than its token a revocation is kept: for leeway_s, and for clock skew.
+	// margin is how long a revocation is kept after its token has expired. It covers leeway_s and clock skew.
 	margin = 10 * time.Minute
 
 	maxNameLength = 512                  // bytes of a token ID or a user
@@ -27,7 +28,7 @@ const (
 	defaultTime   = 30 * 24 * time.Hour  // if the expiry of the tokens is unknown
 )
 
-// Prefixes of users who have no token. Tokens with such a user are rejected.
+// These prefixes mark users who authenticate without a token. A token that names such a user is rejected.
 const (
 	APIKeyUser      = "key:"
 	CertificateUser = "cert:"
@@ -39,16 +40,16 @@ var (
 	ErrNotRevoked = errors.New("no such token or user is revoked")
 )
 
-// Revocation refuses one token, or all tokens of a user that were issued before a time. Operators can delete it, and
+// Revocation rejects one token, or all tokens of a user that were issued before a time. Operators can delete it, and
 // revoke again. The last writer wins.
 type Revocation struct {
 	TokenID string    `json:"jti,omitempty"`
 	User    string    `json:"user,omitempty"`
 	Before  time.Time `json:"before"` // when this was decided; tokens of User that were issued later are accepted
-	Until   time.Time `json:"until"`  // when the tokens have expired, and this entry with them
+	Until   time.Time `json:"until"`  // when the tokens will have expired; the revocation expires then too
 }
 
-// Subject names the token or the user.
+// Subject returns what is revoked, as "user NAME" or "jti ID".
 func (v Revocation) Subject() string {
 	if v.User != "" {
 		return "user " + v.User
@@ -56,23 +57,22 @@ func (v Revocation) Subject() string {
 	return "jti " + v.TokenID
 }
 
-// key is the key in the replicated map. It includes Until, so that a node which does not know a long revocation cannot
-// replace it by a short one.
+// key returns the key in the replicated map. It includes Until, so that a node that does not know about a long
+// revocation cannot replace it with a short one.
 func (v Revocation) key() string { return fmt.Sprint(v.Until.Unix(), " ", v.Subject()) }
 
-// List has the tokens that are refused before they expire. It is an index of a replicated map, and safe for
-// concurrent use.
+// List holds the revocations. It is an index of a replicated map, and safe for concurrent use.
 type List struct {
 	now      func() time.Time
 	shared   *replicated.Map
-	changing sync.Mutex // held while an operator's decision reads and writes the map
+	changing sync.Mutex // held while Revoke or Delete reads and writes the map
 
 	count   atomic.Int32 // number of entries; avoids the lock while there are none
 	mu      sync.RWMutex // guards entries
 	entries map[subject][]Revocation
 }
 
-// subject has one of the fields of a [Revocation].
+// subject is what a [Revocation] applies to. Exactly one field is set.
 type subject struct{ tokenID, user string }
 
 // New returns an empty list.
@@ -82,49 +82,64 @@ func New(group *replicated.Group) *List {
 	return l
 }
 
+// index updates l.entries when an entry of the replicated map changes.
 func (l *List) index(e replicated.Entry) {
-	_, name, _ := strings.Cut(e.Key, " ")
-	var of subject
+	_, name, _ := strings.Cut(e.Key, " ") // see Revocation.key
+	var subj subject
 	if user, isUser := strings.CutPrefix(name, "user "); isUser {
-		of.user = user
-	} else if of.tokenID = strings.TrimPrefix(name, "jti "); of.tokenID == "" {
-		return
+		subj.user = user
+	} else {
+		subj.tokenID = strings.TrimPrefix(name, "jti ")
+		if subj.tokenID == "" {
+			return
+		}
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	list := slices.DeleteFunc(l.entries[of], func(v Revocation) bool { return v.key() == e.Key })
+
+	list := slices.DeleteFunc(l.entries[subj], func(v Revocation) bool { return v.key() == e.Key })
 	var v Revocation
-	if json.Unmarshal(e.Value, &v) == nil { // and not a tombstone
+	if json.Unmarshal(e.Value, &v) == nil { // fails for a tombstone, which has no value
 		list = append(list, v)
 	}
-	l.entries[of] = list
+
+	l.entries[subj] = list
 	if len(list) == 0 {
-		delete(l.entries, of)
+		delete(l.entries, subj)
 	}
 	l.count.Store(int32(len(l.entries)))
 }
 
-// IsLoaded reports whether the list has what was revoked before this node started. l can be nil.
+// IsLoaded reports whether the list has the revocations from before this node started. l can be nil.
 func (l *List) IsLoaded() bool { return l == nil || l.shared.IsLoaded() }
 
-// Revoke refuses a token, or all tokens that a user has now. If Until is zero, it holds for 30 days, and for client
-// certificates 366 days. It never shortens an earlier revocation. The result has the times that apply. The error says
-// which field is wrong, or is [ErrTooMany].
+// Revoke revokes a token, or all tokens that a user has now. If v.Until is zero, the revocation lasts 30 days, or 366
+// days for a client certificate. Revoke never shortens an earlier revocation.
+//
+// It returns the revocation with the times that apply, and the changes for the caller to commit. The error is
+// [ErrTooMany], or it says which field is wrong.
 func (l *List) Revoke(v Revocation) (Revocation, []replicated.Change, error) {
-	now := l.now().UTC().Truncate(time.Second) // as in tokens, so that the user can log in again at once
+	// Tokens have iat in whole seconds. Without the truncation, a token from a new login in this second would be revoked.
+	now := l.now().UTC().Truncate(time.Second)
 	if v.Until.IsZero() {
 		v.Until = now.Add(defaultTime)
 		if strings.HasPrefix(v.User, CertificateUser) {
 			v.Until = now.Add(maxTime)
 		}
 	}
+
 	if err := v.validate(now); err != nil {
 		return Revocation{}, nil, err
 	}
+
 	l.changing.Lock()
 	defer l.changing.Unlock()
+
 	old, _ := l.find(v)
-	v.Before, v.Until = later(now, old.Before), later(v.Until.Add(margin), old.Until)
+	v.Before = later(now, old.Before)
+	v.Until = later(v.Until.Add(margin), old.Until)
+
 	value, _ := json.Marshal(v) // validate has checked the times
 	change, err := l.shared.Set(v.key(), value, v.Until)
 	if err != nil {
@@ -133,22 +148,25 @@ func (l *List) Revoke(v Revocation) (Revocation, []replicated.Change, error) {
 	return v, []replicated.Change{change}, nil
 }
 
-// Delete accepts the tokens of a revocation again, and returns that revocation. Only TokenID and User are used. The
-// error is [ErrNotRevoked].
+// Delete lifts the revocation of v's token or user, and returns that revocation. The other fields of v are ignored.
+// The error is [ErrNotRevoked].
 func (l *List) Delete(v Revocation) (Revocation, []replicated.Change, error) {
 	l.changing.Lock()
 	defer l.changing.Unlock()
+
 	old, isRevoked := l.find(v)
 	if !isRevoked {
 		return Revocation{}, nil, ErrNotRevoked
 	}
+
 	l.mu.RLock()
 	all := slices.Clone(l.entries[subject{v.TokenID, v.User}])
 	l.mu.RUnlock()
+
 	var changes []replicated.Change
 	for _, v := range all {
-		if change, err := l.shared.Set(v.key(), nil, v.Until); err == nil {
-			// It fails only if the entry has just expired.
+		change, err := l.shared.Set(v.key(), nil, v.Until)
+		if err == nil { // Set fails only if the entry has just expired
 			changes = append(changes, change)
 		}
 	}
@@ -163,25 +181,32 @@ func (l *List) Describe(v Revocation) string {
 	return "accepted"
 }
 
-// find returns the revocation that is in effect for the token or user of v. Of several, the latest times count.
+// find returns the revocation that is in effect for the token or user of v.
 func (l *List) find(v Revocation) (found Revocation, isRevoked bool) {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	return l.combine(l.entries[subject{v.TokenID, v.User}])
 }
 
-func (l *List) combine(list []Revocation) (all Revocation, isRevoked bool) {
+// combine merges the unexpired revocations of one subject into one, which has the latest Before and the latest Until.
+func (l *List) combine(list []Revocation) (merged Revocation, isRevoked bool) {
 	for _, v := range list {
 		if v.Until.After(l.now()) {
-			all = Revocation{v.TokenID, v.User, later(v.Before, all.Before), later(v.Until, all.Until)}
+			merged = Revocation{
+				TokenID: v.TokenID,
+				User:    v.User,
+				Before:  later(v.Before, merged.Before),
+				Until:   later(v.Until, merged.Until),
+			}
 			isRevoked = true
 		}
 	}
-	return all, isRevoked
+	return merged, isRevoked
 }
 
 func (v Revocation) validate(now time.Time) error {
-	switch length := len(v.TokenID + v.User); {
+	length := len(v.TokenID + v.User)
+	switch {
 	case (v.TokenID == "") == (v.User == ""):
 		return check.Errorf("jti", "exactly one of jti and user must be set")
 	case length > maxNameLength:
@@ -199,6 +224,7 @@ func (v Revocation) validate(now time.Time) error {
 // All returns the revocations in effect, sorted by user and token.
 func (l *List) All() []Revocation {
 	all := []Revocation{}
+
 	l.mu.RLock()
 	for _, list := range l.entries {
 		if v, isRevoked := l.combine(list); isRevoked {
@@ -206,22 +232,26 @@ func (l *List) All() []Revocation {
 		}
 	}
 	l.mu.RUnlock()
+
 	slices.SortFunc(all, func(a, b Revocation) int {
 		return cmp.Or(cmp.Compare(a.User, b.User), cmp.Compare(a.TokenID, b.TokenID))
 	})
 	return all
 }
 
-// IsRevoked reports whether a token of a user is revoked. A token without iat counts as an old one. l can be nil.
+// IsRevoked reports whether a user's token is revoked. A token without iat counts as issued before every revocation.
+// l can be nil.
 func (l *List) IsRevoked(user, tokenID string, issuedAt time.Time) bool {
 	if l == nil || l.count.Load() == 0 {
 		return false
 	}
+
 	if _, isRevoked := l.find(Revocation{TokenID: tokenID}); isRevoked {
 		return true
 	}
-	all, isRevoked := l.find(Revocation{User: user})
-	return isRevoked && issuedAt.Before(all.Before)
+
+	ofUser, isRevoked := l.find(Revocation{User: user})
+	return isRevoked && issuedAt.Before(ofUser.Before)
 }
 
 func later(a, b time.Time) time.Time {
