@@ -19,13 +19,13 @@ var (
 	ErrPerClient = errors.New("the limit for one client is reached")
 )
 
-// Limit is in the unit of its budget. 0 means no limit.
+// Limit is the limit of a budget, in the budget's unit. In both fields, 0 means no limit.
 type Limit struct{ Total, PerClient int }
 
 // Quarter returns a limit of which each client can use a quarter.
 func Quarter(total int) Limit { return Limit{Total: total, PerClient: max(total/4, 1)} }
 
-// Budget is safe for concurrent use. The zero value has no limit and no metric.
+// Budget counts the units that clients hold. It is safe for concurrent use. The zero value has no limit and no metric.
 type Budget struct {
 	rejected prometheus.Counter
 
@@ -35,19 +35,22 @@ type Budget struct {
 	byClient map[netip.Addr]int // only clients that hold something
 }
 
-// New returns a budget. Its name, usually a setting's name, is the label "limit" of
-// gateway_client_limit_rejected_total, which counts [ErrPerClient]. Budgets can share a name. With a nil registerer,
-// nothing is exported.
+// New returns a budget that counts each [ErrPerClient] in gateway_client_limit_rejected_total. name is the value of the
+// label "limit", usually the name of a setting. Budgets can share a name. With a nil registerer, nothing is exported.
 func New(name string, limit Limit, r prometheus.Registerer) *Budget {
 	rejected := prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "gateway_client_limit_rejected_total",
 		Help: "Connections, requests and bodies rejected because their client has used up its share.",
 	}, []string{"limit"})
+
+	// All budgets share one metric, so only the first registers it.
 	if r != nil {
-		if exists, ok := errors.AsType[prometheus.AlreadyRegisteredError](r.Register(rejected)); ok {
+		err := r.Register(rejected)
+		if exists, ok := errors.AsType[prometheus.AlreadyRegisteredError](err); ok {
 			rejected = exists.ExistingCollector.(*prometheus.CounterVec)
 		}
 	}
+
 	return &Budget{limit: limit, rejected: rejected.WithLabelValues(name)}
 }
 
@@ -69,6 +72,7 @@ func (b *Budget) SetLimit(limit Limit) {
 func (b *Budget) Acquire(client netip.Addr, n int) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	if b.limit.Total > 0 && b.used+n > b.limit.Total {
 		return ErrTotal
 	}
@@ -78,18 +82,19 @@ func (b *Budget) Acquire(client netip.Addr, n int) error {
 		}
 		return ErrPerClient
 	}
+
 	b.add(client, n)
 	return nil
 }
 
-// Force takes n units whatever the limit is, for something that the client already has.
+// Force takes n units even if that exceeds the limit. It is for something that the client already has.
 func (b *Budget) Force(client netip.Addr, n int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.add(client, n)
 }
 
-// Release returns what a client has taken, or a part of it.
+// Release returns n units that a client has taken. A client can return what it holds in several parts.
 func (b *Budget) Release(client netip.Addr, n int) { b.Force(client, -n) }
 
 // Used returns how many units all clients hold.
@@ -99,8 +104,10 @@ func (b *Budget) Used() int {
 	return b.used
 }
 
+// add changes what a client holds by n units. b.mu must be held.
 func (b *Budget) add(client netip.Addr, n int) {
 	b.used += n
+
 	if b.byClient == nil {
 		b.byClient = map[netip.Addr]int{}
 	}
