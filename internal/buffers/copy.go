@@ -13,13 +13,15 @@ var (
 	largeCopyBuffers  = Pool{Size: 64 << 10, Max: 64} // 4 MiB
 )
 
-// Copy copies src to dst, and passes each part on at once. Unlike [io.Copy], it only calls Read and Write.
+// Copy copies src to dst, and writes each chunk as soon as it has read it. Unlike [io.Copy], it only calls Read and
+// Write.
 //
-// The size of each part selects the buffer for the next one, so thousands of event streams or slow downloads need
+// The size of each chunk selects the buffer for the next one, so thousands of event streams or slow downloads need
 // little memory. A copy keeps its buffer while it waits for src or dst.
 func Copy(dst io.Writer, src io.Reader) (written int64, err error) {
 	pool, buffer := copyBufferAfter(0)
 	defer func() { pool.Put(buffer) }()
+
 	for {
 		n, readErr := src.Read(*buffer)
 		if n > 0 {
@@ -29,17 +31,21 @@ func Copy(dst io.Writer, src io.Reader) (written int64, err error) {
 				return written, err
 			}
 		}
+
 		if errors.Is(readErr, io.EOF) {
 			return written, nil
-		} else if readErr != nil {
+		}
+		if readErr != nil {
 			return written, readErr
 		}
+
 		pool.Put(buffer)
 		pool, buffer = copyBufferAfter(n)
 	}
 }
 
-// copyBufferAfter returns the smallest buffer that a part of n bytes fills less than half, or the largest that is free.
+// copyBufferAfter returns the buffer to use after a chunk of n bytes, and its pool. That is the smallest buffer that
+// the chunk would fill less than half, or else the largest one that is available.
 func copyBufferAfter(n int) (*Pool, *[]byte) {
 	if n < smallCopyBuffers.Size/2 {
 		return &smallCopyBuffers, smallCopyBuffers.Get()

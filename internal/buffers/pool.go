@@ -1,4 +1,4 @@
-// Package buffers has pools of buffers with a bounded size, and the loop that copies bodies.
+// Package buffers provides bounded pools of buffers, and the loop that copies bodies.
 package buffers
 
 import (
@@ -6,11 +6,11 @@ import (
 	"sync/atomic"
 )
 
-// Pool holds optional buffers, which only improve performance. Their number is limited, because clients that do not
-// read keep theirs.
+// Pool holds optional buffers, which only improve performance. The number in use is limited, because a client that does
+// not read its response keeps its buffer.
 type Pool struct {
 	Size int   // bytes per buffer
-	Max  int32 // buffers in use
+	Max  int32 // how many buffers can be in use at once
 
 	inUse atomic.Int32
 	pool  sync.Pool
@@ -22,13 +22,14 @@ func (b *Pool) Get() *[]byte {
 		b.inUse.Add(-1)
 		return nil
 	}
+
 	if buffer, ok := b.pool.Get().(*[]byte); ok {
 		return buffer
 	}
 	return new(make([]byte, b.Size))
 }
 
-// Put returns a buffer from Get.
+// Put returns a buffer from [Pool.Get] to the pool.
 func (b *Pool) Put(buffer *[]byte) {
 	b.pool.Put(buffer)
 	b.inUse.Add(-1)
