@@ -11,16 +11,18 @@ import (
 	"time"
 )
 
-// ReadRoots reads trusted root certificates. Without a file name it returns nil, which in [tls.Config] means the roots
-// of the system.
+// ReadRoots reads trusted root certificates. Without a file name it returns nil, which in [tls.Config] means the
+// system's roots.
 func ReadRoots(file string) (*x509.CertPool, error) {
 	if file == "" {
 		return nil, nil //nolint:nilnil // see above
 	}
+
 	text, err := os.ReadFile(file)
 	if err != nil {
 		return nil, fmt.Errorf("cannot read root certificates: %w", err)
 	}
+
 	roots := x509.NewCertPool()
 	if !roots.AppendCertsFromPEM(text) {
 		return nil, fmt.Errorf("must contain a PEM certificate, found none in %s", file)
@@ -28,10 +30,10 @@ func ReadRoots(file string) (*x509.CertPool, error) {
 	return roots, nil
 }
 
-// SystemRoots is the setting for connections that have no ca_file. Package x509 reads it.
+// SystemRoots is the setting to pass to [Advice] for connections that have no ca_file. Package x509 reads this variable.
 const SystemRoots = "the environment variable SSL_CERT_FILE"
 
-// Advice tells an operator to use a setting if err is about an unknown certificate authority. Otherwise it returns "".
+// Advice returns a hint to use the named setting if err is about an unknown certificate authority, and "" otherwise.
 func Advice(err error, setting string) string {
 	if !errors.As(err, &x509.UnknownAuthorityError{}) {
 		return ""
@@ -75,17 +77,21 @@ func NewReloader(certFile, keyFile string, onReload func(error)) (*Reloader, err
 	if onReload == nil {
 		onReload = func(error) {}
 	}
+
 	c := &Reloader{certFile: certFile, keyFile: keyFile, onReload: onReload}
-	c.lastState, c.lastCheck = c.fileStates(), time.Now()
+	c.lastState = c.fileStates()
+	c.lastCheck = time.Now()
+
 	var err error
 	c.current, err = c.load()
 	return c, err
 }
 
-// Certificate returns the current certificate.
+// Certificate returns the current certificate. At most once a second, it checks whether the files have changed.
 func (c *Reloader) Certificate() *tls.Certificate {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if now := time.Now(); now.Sub(c.lastCheck) >= reloadInterval {
 		c.lastCheck = now
 		c.refreshLocked()
@@ -99,6 +105,7 @@ func (c *Reloader) refreshLocked() {
 		return
 	}
 	c.lastState = states
+
 	next, err := c.load()
 	if err == nil {
 		c.current = next
@@ -109,7 +116,7 @@ func (c *Reloader) refreshLocked() {
 func (c *Reloader) fileStates() (states [2]fileState) {
 	for i, name := range [...]string{c.certFile, c.keyFile} {
 		if info, err := os.Stat(name); err == nil {
-			states[i] = fileState{info.ModTime(), info.Size()}
+			states[i] = fileState{changed: info.ModTime(), size: info.Size()}
 		}
 	}
 	return states
