@@ -1,4 +1,5 @@
-// Package check has checks that the settings of several packages need. Its errors are of the type [FieldError].
+// Package check provides the validation helpers that the settings of several packages need. Its errors are of type
+// [FieldError].
 package check
 
 import (
@@ -10,10 +11,11 @@ import (
 
 // FieldError is an invalid value in a configuration or in a request to the admin API.
 type FieldError struct {
-	Path string `json:"field"` // such as routes[3].rate_limit.rps; empty: the error is not about one field
+	Path string `json:"field"` // such as routes[3].rate_limit.rps; empty if the error is not about one field
 	Text string `json:"error"` // what is allowed, and what was found
 
-	// Line and Column are the position in a file. They start at 1, and columns count characters. 0: unknown.
+	// Line and Column are the position in a file, or 0 if that is unknown. They start at 1, and columns count
+	// characters.
 	Line, Column int    `json:"-"`
 	Source       string `json:"-"` // the text of that line, with secrets masked
 
@@ -34,13 +36,14 @@ func (e *FieldError) Error() string {
 	return e.Message()
 }
 
-// Message is Error without the line.
+// Message returns the text of [FieldError.Error] without the line number.
 func (e *FieldError) Message() string { return strings.TrimPrefix(e.Path+": ", ": ") + e.Text }
 
 // Unwrap returns the cause, such as a missing file.
 func (e *FieldError) Unwrap() error { return e.cause }
 
-// Fields returns a copy of each error that is joined in err. Errors of other types have no path.
+// Fields returns a copy of each error that is joined in err. An error of another type becomes a [FieldError] without a
+// path.
 func Fields(err error) (fields []*FieldError) {
 	for _, e := range Flatten(err) {
 		field := FieldError{Text: e.Error(), cause: e}
@@ -52,7 +55,7 @@ func Fields(err error) (fields []*FieldError) {
 	return fields
 }
 
-// If returns a [FieldError] if a value is invalid, and otherwise nil.
+// If returns a [FieldError] if isInvalid is true, and nil otherwise.
 func If(isInvalid bool, path, format string, args ...any) error {
 	if !isInvalid {
 		return nil
@@ -60,14 +63,15 @@ func If(isInvalid bool, path, format string, args ...any) error {
 	return Errorf(path, format, args...)
 }
 
-// Between accepts a number from low to high, but not NaN.
+// Between returns an error unless got is from low to high, inclusive. NaN is an error.
 func Between[T int | float64](path string, got, low, high T) error {
 	isBetween := low <= got && got <= high
 	return If(!isBetween, path, "must be between %v and %v, got %v", low, high, got)
 }
 
-// Unlimited returns the number that stands for the word unlimited in a key. It is beyond any real amount, so code needs
-// no special case for it, and small enough to add to: in milliseconds it is 34 years, which fit into a time.Duration.
+// Unlimited returns the number that stands for the word "unlimited" in a key. It is beyond any real amount, so code
+// needs no special case for it. It is also small enough to add to. For a key in milliseconds it is 34 years, which fit
+// into a time.Duration.
 func Unlimited(key string) int {
 	if strings.HasSuffix(key, "_ms") {
 		return 1 << 40
@@ -75,17 +79,18 @@ func Unlimited(key string) int {
 	return 1 << 60
 }
 
-// Limit accepts a number from 1 to high, or [Unlimited].
+// Limit returns an error unless got is from 1 to high, or [Unlimited].
 func Limit(path string, got, high int) error {
-	return If(got < 1 || (got > high && got != Unlimited(path)), path, "must be between 1 and %d, or unlimited, got %d", high, got)
+	isInvalid := got < 1 || (got > high && got != Unlimited(path))
+	return If(isInvalid, path, "must be between 1 and %d, or unlimited, got %d", high, got)
 }
 
-// OneOf accepts the allowed values.
+// OneOf returns an error unless got is one of the allowed values.
 func OneOf(path, got string, allowed ...string) error {
 	return If(!slices.Contains(allowed, got), path, "must be one of %s, got %q", strings.Join(allowed, ", "), got)
 }
 
-// Section puts each joined error below a path. An error without a path of its own gets this one.
+// Section prepends path to the path of each error that is joined in err. An error without a path gets path itself.
 func Section(path string, err error) error {
 	var errs []error
 	for _, e := range Fields(err) {
@@ -98,7 +103,8 @@ func Section(path string, err error) error {
 	return errors.Join(errs...)
 }
 
-// Element returns the path of an element of a list that can be written as its only element. Then it has no index.
+// Element returns the path of element i, for a list that can also be written as a single value. If the list has only
+// one element, the path has no index.
 func Element(path string, i, length int) string {
 	if length == 1 {
 		return path
@@ -111,13 +117,15 @@ func Flatten(err error) []error {
 	if err == nil {
 		return nil
 	}
+
 	var joined interface{ Unwrap() []error }
 	if !errors.As(err, &joined) {
 		return []error{err}
 	}
-	var out []error
+
+	var errs []error
 	for _, e := range joined.Unwrap() {
-		out = append(out, Flatten(e)...)
+		errs = append(errs, Flatten(e)...)
 	}
-	return out
+	return errs
 }
