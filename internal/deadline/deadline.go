@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// Sleep waits for d, and returns false if ctx ends first.
+// Sleep waits for d. It returns false if ctx is done first.
 func Sleep(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-ctx.Done():
@@ -16,8 +16,9 @@ func Sleep(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// Inherit returns a context that ends with ctx only, but reports the deadline of other if that is earlier. It is for
-// work that plans by the deadline of a request, and must not be interrupted when the request is cancelled.
+// Inherit returns a context that is canceled only when ctx is, but that reports the deadline of other if that is
+// earlier. It does not enforce that deadline. It is for work that plans by a request's deadline, but must not be
+// interrupted when the request is canceled.
 func Inherit(ctx, other context.Context) context.Context { return inherited{ctx, other} }
 
 type inherited struct {
