@@ -38,7 +38,8 @@ func (r *Resolver) Dialer(dial DialFunc) DialFunc {
 
 type dialIPFunc func(context.Context, netip.Addr) (net.Conn, error)
 
-// dialAny tries the addresses in order. It returns the first connection, or else the first error.
+// dialAny tries the addresses in order. It starts the next attempt when one fails, or after attemptDelay. It returns
+// the first connection, or else the first error.
 func dialAny(ctx context.Context, ips []netip.Addr, dial dialIPFunc) (net.Conn, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

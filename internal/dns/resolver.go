@@ -1,10 +1,12 @@
 // Package dns keeps name lookups out of short deadlines.
 //
-// A lookup that works can take long: a resolver asks its second name server only after 5 s, and repeats that for each
-// search domain. If the caller's deadline canceled the lookup, every attempt would fail in the same way. So a
+// A successful lookup can take a long time: a resolver asks its second name server only after 5 s, and repeats that for
+// each search domain. If the caller's deadline canceled the lookup, every attempt would fail in the same way. So a
 // [Resolver] finishes lookups in the background, and uses the previous answer while a new one is late, like the client
-// response timer of RFC 8767. It repeats each lookup every 5 s, so that the previous answer is as fresh as one from a
-// cache with that TTL. A connection to an older address could last for weeks.
+// response timer of RFC 8767.
+//
+// It repeats each lookup every 5 s, so that the previous answer is as fresh as one from a cache with that TTL. That
+// matters, because a connection to an outdated address could last for weeks.
 //
 // Names are never evicted, so do not use it for names that clients choose.
 package dns
@@ -25,7 +27,7 @@ const refreshInterval = 5 * time.Second
 // LookupFunc returns the addresses of a host name.
 type LookupFunc func(ctx context.Context, host string) ([]netip.Addr, error)
 
-// System asks the resolver of the machine, whose own timeouts limit the lookup.
+// System asks the machine's resolver, whose own timeouts limit the lookup.
 func System(ctx context.Context, host string) ([]netip.Addr, error) {
 	return net.DefaultResolver.LookupNetIP(ctx, "ip", host)
 }
@@ -35,7 +37,7 @@ type Resolver struct {
 	resolve    LookupFunc
 	staleDelay time.Duration
 
-	ctx     context.Context // ends with Close
+	ctx     context.Context // canceled by Close
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 
@@ -80,7 +82,7 @@ func (r *Resolver) Prefetch(host string) {
 	}
 }
 
-// Lookup returns the addresses of a host name, which the caller must not modify. If ctx ends first, the lookup
+// Lookup returns the addresses of a host name, which the caller must not modify. If ctx is done first, the lookup
 // continues for the next caller.
 func (r *Resolver) Lookup(ctx context.Context, host string) ([]netip.Addr, error) {
 	current := r.startOrJoin(host)
@@ -101,14 +103,14 @@ func (r *Resolver) Lookup(ctx context.Context, host string) ([]netip.Addr, error
 	case <-ctx.Done():
 	}
 
-	// Otherwise, slow DNS would make a misspelled name look like a timeout forever.
+	// Prefer the previous error. Otherwise, slow DNS would make a misspelled name look like a timeout forever.
 	if current.previous.err != nil {
 		return nil, current.previous.err
 	}
 	return nil, &net.DNSError{Name: host, Err: "no answer yet", UnwrapErr: ctx.Err(), IsTimeout: true}
 }
 
-// startOrJoin returns the running lookup of a name, or nil after Close.
+// startOrJoin returns the running lookup of a name, and starts one if there is none. After Close, it returns nil.
 func (r *Resolver) startOrJoin(host string) *lookup {
 	r.mu.Lock()
 	defer r.mu.Unlock()
