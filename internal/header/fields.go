@@ -11,10 +11,10 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/httptoken"
 )
 
-// Fields returns the fields of a request header without parsing its cookies, which come last and in one line. A name
-// and its value are only valid during their iteration.
+// Fields iterates over the fields of a request header without parsing its cookies. The cookies come last, as one field.
+// A name and its value are only valid until the next iteration.
 func Fields(h *fasthttp.RequestHeader) iter.Seq2[[]byte, []byte] {
-	// Small enough to be inlined, so loops allocate nothing.
+	// Keep this function small enough to be inlined, so that loops over it allocate nothing.
 	return func(yield func(name, value []byte) bool) { eachField(h, yield) }
 }
 
@@ -25,17 +25,20 @@ func eachField(h *fasthttp.RequestHeader, yield func(name, value []byte) bool) {
 		scratch := fasthttp.AcquireRequest()
 		defer fasthttp.ReleaseRequest(scratch)
 		h.CopyTo(&scratch.Header)
-		// All parses cookies in place. Emptying the line leaves it nothing to do; Del would reorder the fields.
+
+		// All parses cookies in place. An empty Cookie field leaves it nothing to parse. Del would reorder the fields.
 		scratch.Header.DisableSpecialHeader()
 		scratch.Header.Set(fasthttp.HeaderCookie, "")
 		scratch.Header.EnableSpecialHeader()
 		fields = &scratch.Header
 	}
+
 	for name, value := range fields.All() {
 		if string(name) != fasthttp.HeaderCookie && !yield(name, value) {
 			return
 		}
 	}
+
 	if hasCookies {
 		yield(cookieName, Cookies(h))
 	}
@@ -52,8 +55,8 @@ func Cookies(h *fasthttp.RequestHeader) []byte {
 	return bytes.Join(lines, []byte("; "))
 }
 
-// Add adds a field to a request header. Cookies stay as they are written. [Fields] must not have been
-// called for h before.
+// Add adds a field to a request header, and keeps cookies as they are written. It must not be used after [Fields] was
+// called for h.
 func Add(h *fasthttp.RequestHeader, name, value []byte) {
 	if Same(name, fasthttp.HeaderCookie) {
 		h.DisableSpecialHeader()
@@ -66,7 +69,8 @@ func Add(h *fasthttp.RequestHeader, name, value []byte) {
 // invalid name, and fields for which skip returns true.
 func Copy(to, from *fasthttp.RequestHeader, skip func(name []byte, class Class) bool) {
 	for name, value := range Fields(from) {
-		if class := ClassOf(name); !class.Has(Framing) && httptoken.IsValid(name) && !skip(name, class) {
+		class := ClassOf(name)
+		if !class.Has(Framing) && httptoken.IsValid(name) && !skip(name, class) {
 			Add(to, name, value)
 		}
 	}
@@ -83,27 +87,34 @@ func Delete(h *fasthttp.RequestHeader, match func(name, value []byte, class Clas
 	Del(h, names...)
 }
 
-// Del removes all fields with these names. fasthttp's Del moves the last field into the gap, but the order of fields
-// with the same name is significant (RFC 9110 section 5.3). So these fields are added again.
+// Del removes all fields with these names.
+//
+// fasthttp's Del moves the last field into the gap, but the order of fields with the same name is significant (RFC 9110
+// section 5.3). So Del takes out all repeated fields first, and afterwards adds them again in their order.
 func Del(h *fasthttp.RequestHeader, names ...string) {
 	if len(names) == 0 {
 		return
 	}
-	var repeated [][2]string
+
+	type field struct{ name, value string }
+	var repeated []field
 	for name, value := range Fields(h) {
 		if len(h.PeekAll(string(name))) > 1 && !ClassOf(name).Has(HopByHop|Framing) {
-			repeated = append(repeated, [2]string{string(name), string(value)})
+			repeated = append(repeated, field{name: string(name), value: string(value)})
 		}
 	}
-	for _, field := range repeated {
-		h.Del(field[0])
+
+	for _, f := range repeated {
+		h.Del(f.name)
 	}
 	for _, name := range names {
 		h.Del(name)
 	}
-	for _, field := range repeated {
-		if !slices.ContainsFunc(names, func(name string) bool { return strings.EqualFold(name, field[0]) }) {
-			Add(h, []byte(field[0]), []byte(field[1]))
+
+	for _, f := range repeated {
+		isDeleted := slices.ContainsFunc(names, func(name string) bool { return strings.EqualFold(name, f.name) })
+		if !isDeleted {
+			Add(h, []byte(f.name), []byte(f.value))
 		}
 	}
 }

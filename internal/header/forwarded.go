@@ -7,12 +7,12 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// Forwarded is what the headers of the class [Forwarding] tell an application: who the client is, and which URL it has
-// used. Behind a trusted proxy, that can differ from the request URL.
+// Forwarded is what the [Forwarding] headers tell an application: who the client is, and which URL it has used. Behind a
+// trusted proxy, that can differ from the request URL.
 type Forwarded struct {
 	IP    netip.Addr // client address
 	Peer  netip.Addr // remote address of the connection, which can be a proxy
-	Chain string     // X-Forwarded-For of a trusted proxy
+	Chain string     // the X-Forwarded-For that a trusted proxy has sent
 
 	Scheme string // http or https
 	Host   string // can have a port
@@ -27,12 +27,14 @@ func (f *Forwarded) Set(h *fasthttp.RequestHeader) {
 			h.SetCanonical([]byte(name), value)
 		}
 	}
+
 	var stack [128]byte
 	chain := append(stack[:0], f.Chain...)
 	if len(chain) > 0 {
 		chain = append(chain, ", "...)
 	}
 	set("X-Forwarded-For", f.Peer.WithZone("").AppendTo(chain))
+
 	set("X-Forwarded-Proto", []byte(f.Scheme))
 	set("X-Forwarded-Host", []byte(f.Host))
 	set("X-Forwarded-Port", []byte(f.Port))
@@ -40,7 +42,8 @@ func (f *Forwarded) Set(h *fasthttp.RequestHeader) {
 	set("X-Real-Ip", f.IP.AppendTo(stack[:0]))
 }
 
-// Authority returns Host, and Port if a proxy has only named it in X-Forwarded-Port.
+// Authority returns Host. It appends Port if Host has no port and Port is neither 80 nor 443, which happens when a proxy
+// names the port only in X-Forwarded-Port.
 func (f *Forwarded) Authority() string {
 	if _, port := SplitHost(f.Host); port != "" || f.Port == "80" || f.Port == "443" {
 		return f.Host

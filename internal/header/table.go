@@ -1,5 +1,5 @@
-// Package header has the one table of the header names that mean something to the gateway, and the functions that read
-// and copy request headers without damaging them.
+// Package header has the single table of the header names that mean something to the gateway, and the functions that
+// read and copy request headers without damaging them.
 //
 // # Aliases
 //
@@ -9,7 +9,7 @@
 // # Cookies
 //
 // Iterating over a request header makes fasthttp parse its cookies in place. That drops those it considers malformed,
-// such as JSON, and needs 80 bytes for each. Use [Fields] instead of All, and [Add] instead of Add.
+// such as JSON, and needs 80 bytes for each. Use this package's [Fields] and [Add] instead of fasthttp's All and Add.
 package header
 
 import (
@@ -40,7 +40,7 @@ const (
 	CGIVariable
 	// Representation headers say how to read the body. A middleware that checks it must read it as the upstream does.
 	Representation
-	// Credential headers are the standard ones. [IsCredential] recognizes many more.
+	// Credential headers are the standard headers for credentials. [IsCredential] recognizes many more.
 	Credential
 	// Correlation headers identify one request or trace.
 	Correlation
@@ -51,8 +51,8 @@ const (
 // Has reports whether c has at least one of the classes in other.
 func (c Class) Has(other Class) bool { return c&other != 0 }
 
-// table has the names in normalized form. After a change of the URL overrides, a test names the configurations of nginx
-// and HAProxy that must remove them.
+// table maps normalized names to their classes. If you change the URL overrides, a test will name the nginx and HAProxy
+// configurations that must remove them too.
 var table = map[string]Class{ //nolint:gochecknoglobals // a constant table
 	"connection":          HopByHop | NotInHTTP2,
 	"keep-alive":          HopByHop | NotInHTTP2,
@@ -130,14 +130,17 @@ var table = map[string]Class{ //nolint:gochecknoglobals // a constant table
 
 // credentialParts occur in names such as X-Auth, Private-Token, X-Remote-User and Ssl-Client-Subject-Dn.
 var credentialParts = []string{ //nolint:gochecknoglobals // a constant table
-	"auth", "cert", "cookie", "jwt", "key", "passw", "secret", "session", "signature", "ssl-client", "token", "-user", "user-id",
+	"auth", "cert", "cookie", "jwt", "key", "passw", "secret", "session", "signature", "ssl-client", "token",
+	"-user", "user-id",
 }
 
 // ClassOf returns the classes of a name, or of the name that it is an alias of. Most names have none.
 func ClassOf[T string | []byte](name T) Class {
 	var stack [64]byte
 	normalized := AppendNormalized(stack[:0], name)
-	switch class := table[string(normalized)]; {
+	class := table[string(normalized)]
+
+	switch {
 	case class != 0:
 		return class
 	case bytes.HasPrefix(normalized, []byte("x-forwarded-")):
@@ -155,7 +158,10 @@ func IsCredential[T string | []byte](name T) bool {
 	if bytes.HasPrefix(normalized, []byte("sec-")) {
 		return false // browsers send Sec-Fetch-User with each click on a link
 	}
-	return slices.ContainsFunc(credentialParts, func(part string) bool { return bytes.Contains(normalized, []byte(part)) })
+
+	return slices.ContainsFunc(credentialParts, func(part string) bool {
+		return bytes.Contains(normalized, []byte(part))
+	})
 }
 
 // MayBeAlias reports whether a name has characters other than letters, digits and hyphens.
@@ -168,7 +174,7 @@ func MayBeAlias[T string | []byte](name T) bool {
 	return false
 }
 
-// Same reports whether a server can take two names for the same header.
+// Same reports whether some server may treat two names as the same header.
 func Same[T string | []byte](a T, b string) bool {
 	if len(a) != len(b) {
 		return false
@@ -181,7 +187,7 @@ func Same[T string | []byte](a T, b string) bool {
 	return true
 }
 
-// IsOneOf reports whether a server can take a name for one in the list.
+// IsOneOf reports whether a name is the [Same] as one in the list.
 func IsOneOf(name []byte, list []string) bool {
 	return slices.ContainsFunc(list, func(other string) bool { return Same(name, other) })
 }
@@ -203,7 +209,7 @@ func AppendNormalized[T string | []byte](b []byte, name T) []byte {
 }
 
 func normalize(c byte) byte {
-	if lower := c | 0x20; 'a' <= lower && lower <= 'z' {
+	if lower := c | 0x20; 'a' <= lower && lower <= 'z' { // in ASCII, this bit turns upper case into lower case
 		return lower
 	}
 	if '0' <= c && c <= '9' {

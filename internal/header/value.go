@@ -11,8 +11,8 @@ var (
 	errSpaces  = errors.New("begins or ends with a space")
 )
 
-// CheckValue rejects values that would change on the way to the upstream. Control characters could
-// end the header, and surrounding spaces are removed, so " root" would become "root".
+// CheckValue returns an error for a value that would change on the way to the upstream. Control characters could
+// terminate the header, and surrounding spaces are removed, so " root" would become "root".
 func CheckValue(text string) error {
 	if strings.ContainsFunc(text, unicode.IsControl) {
 		return errControl
