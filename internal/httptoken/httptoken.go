@@ -22,6 +22,7 @@ func IsMethod[T string | []byte](s T) bool {
 	return IsValid(s)
 }
 
+// allowed says which bytes can be part of a token.
 var allowed = func() (table [256]bool) { //nolint:gochecknoglobals // a constant table
 	for _, c := range []byte("!#$%&'*+-.^_`|~0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ") {
 		table[c] = true
