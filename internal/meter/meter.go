@@ -4,9 +4,10 @@
 // It reads the structure of the document and needs little memory, however long the response is. Text inside strings is
 // skipped, so what a model writes cannot set its own price.
 //
-// An expression has paths such as usage.total_tokens, sums of paths with +, and alternatives with |. In a stream of
-// documents, each path has its largest number, because usage is cumulative. Of the alternatives, the largest one
-// counts, because clients choose the form of the response.
+// An expression consists of paths such as usage.total_tokens. Paths can be added with +, and sums can be joined as
+// alternatives with |. For example, in+out|total is the larger of in+out and total. The largest alternative counts,
+// because clients choose the form of the response. In a stream of documents, each path has the largest number that
+// occurs, because usage is cumulative.
 package meter
 
 import (
@@ -23,6 +24,8 @@ const (
 	maxDepth  = 1000 // of nested objects and arrays; encoding/json has a similar limit
 	maxKeyLen = 256  // longer keys match no path
 	headLen   = 512  // bytes of an event that errorEvent and emptyEvent need
+
+	maxValue = math.MaxInt32 * 1024 // largest result of an expression
 )
 
 // LLMTokens is the expression for all input and output tokens in the responses of language models.
@@ -41,8 +44,8 @@ const LLMTokens = "usage.total_tokens" + // OpenAI: Chat Completions, Responses,
 	"|message.usage.input_tokens+message.usage.cache_creation_input_tokens+message.usage.cache_read_input_tokens" +
 	"+usage.output_tokens"
 
-// How the events of language models begin if they have no content, without white space. All other events count as
-// content, so that an unknown format is never free.
+// These expressions match the beginning of language model events that have no content, after white space is removed.
+// All other events count as content, so that an unknown format is never free.
 var (
 	errorEvent = regexp.MustCompile(`^\{("error":[{"]|"type":"(error|response\.failed)")`)
 	emptyEvent = regexp.MustCompile(`^($|\[DONE]|\{"type":"(ping|message_start|content_block_start|` +
@@ -54,14 +57,14 @@ var (
 type field struct {
 	children map[string]*field
 	value    float64 // the largest number so far
-	found    bool
-	isTrue   bool // the value true was found
+	found    bool    // a number was found
+	isTrue   bool    // the value true was found
 }
 
 // container is an open object or array.
 type container struct {
 	kind  byte   // { or [
-	field *field // nil: no path leads through it
+	field *field // nil if no path leads through the container
 }
 
 // Meter evaluates an expression. Documents can follow each other, as in NDJSON, or be the elements of one array.
@@ -73,20 +76,21 @@ type Meter struct {
 	background []*field // see [Meter.IsBackground]
 
 	nesting []container
-	next    *field // field for the value after the last key; nil: no path leads there
+	next    *field // field for the value after the last key; nil if no path leads there
 	state   state
 	text    []byte // the current key or number
 	escaped bool   // the last byte of a string was a backslash
 	broken  bool   // the document is not JSON
 
-	line []byte // the beginning of the current line of an event stream, up to the length of its field name
+	line []byte // the first len(dataField) bytes of the current line in an event stream
 
-	head                 []byte // the beginning of the current event, without white space
-	documents            int    // complete objects and arrays
-	hasError, hasContent bool   // some event was an error, or had content
+	head       []byte // the beginning of the current event, without white space
+	documents  int    // complete top-level objects and arrays
+	hasError   bool   // some event was an error
+	hasContent bool   // some event had content
 }
 
-// state is what comes next in a document.
+// state says where in a document the parser is.
 type state uint8
 
 const (
@@ -100,7 +104,7 @@ const (
 	afterValue
 )
 
-// IsValid reports whether text is an expression. It has no empty keys, and no spaces around them.
+// IsValid reports whether text is a valid expression: no key is empty, or has spaces around it.
 func IsValid(text string) bool {
 	keys := strings.Split(strings.NewReplacer("|", ".", "+", ".").Replace(text), ".")
 	return !slices.ContainsFunc(keys, func(key string) bool { return key == "" || key != strings.TrimSpace(key) })
@@ -134,7 +138,7 @@ func (m *Meter) field(path string) *field {
 	return f
 }
 
-// IsBackground reports whether a document was a response that OpenAI has generated in its background mode.
+// IsBackground reports whether any document was a response that OpenAI generated in its background mode.
 func (m *Meter) IsBackground() bool {
 	return slices.ContainsFunc(m.background, func(f *field) bool { return f.isTrue })
 }
@@ -143,25 +147,28 @@ func (m *Meter) IsBackground() bool {
 // Numbers below zero count as missing.
 func (m *Meter) Value() (n int, ok bool) {
 	m.endNumber()
+
 	largest := 0.0
 	for _, sum := range m.sums {
 		total := 0.0
 		for _, f := range sum {
-			total = total + f.value
+			total += f.value
 			ok = ok || f.found
 		}
 		largest = max(largest, total)
 	}
-	return int(min(math.Ceil(largest), math.MaxInt32*1024)), ok
+
+	return int(min(math.Ceil(largest), maxValue)), ok
 }
 
-// Events describes a stream that has ended: how many of its events were JSON, whether one was the error of a language
-// model, and whether one had content.
+// Events describes a stream after its last byte was written. It returns how many events were JSON, whether any was an
+// error from a language model, and whether any had content.
 func (m *Meter) Events() (n int, hasError, hasContent bool) {
 	m.endEvent()
 	return m.documents, m.hasError, m.hasContent
 }
 
+// endEvent classifies the current event by its beginning, and prepares for the next one.
 func (m *Meter) endEvent() {
 	isError := errorEvent.Match(m.head)
 	m.hasError = m.hasError || isError
@@ -198,6 +205,7 @@ func (m *Meter) readEvent(c byte) {
 	}
 }
 
+// reset makes the parser expect a new document.
 func (m *Meter) reset() {
 	m.nesting = m.nesting[:0]
 	m.next = nil
@@ -213,6 +221,8 @@ func (m *Meter) read(c byte) {
 	if m.broken {
 		return
 	}
+
+	// Continue a string, number or literal. The byte after a number or literal belongs to the next token.
 	switch m.state {
 	case inKey, inString:
 		m.readString(c)
@@ -229,6 +239,7 @@ func (m *Meter) read(c byte) {
 		}
 		m.state = afterValue
 	}
+
 	if c == ' ' || c == '\t' || c == '\n' || c == '\r' {
 		return
 	}
@@ -240,6 +251,7 @@ func (m *Meter) readToken(c byte) {
 	if len(m.nesting) == 0 && m.state == afterValue {
 		m.state = beforeValue // the next document
 	}
+
 	switch {
 	case m.state == beforeKey && c == '"':
 		m.state = inKey
@@ -259,7 +271,8 @@ func (m *Meter) readToken(c byte) {
 	case m.state == beforeValue && c == '"':
 		m.state = inString
 	case m.state == beforeValue && (c == '-' || (c >= '0' && c <= '9')):
-		m.state, m.text = inNumber, append(m.text[:0], c)
+		m.state = inNumber
+		m.text = append(m.text[:0], c)
 	case m.state == beforeValue && (c == 't' || c == 'f' || c == 'n'):
 		m.state = inLiteral
 		if c == 't' && m.next != nil {
@@ -270,6 +283,7 @@ func (m *Meter) readToken(c byte) {
 	}
 }
 
+// readString reads a byte of a key or a string value. Only keys are kept.
 func (m *Meter) readString(c byte) {
 	switch {
 	case m.escaped:
@@ -280,9 +294,11 @@ func (m *Meter) readString(c byte) {
 		m.state = afterValue
 		return
 	case c == '"':
-		m.state, m.next = afterKey, m.findKey()
+		m.state = afterKey
+		m.next = m.findKey()
 		return
 	}
+
 	if m.state == inKey {
 		m.append(c)
 	}
@@ -294,16 +310,20 @@ func (m *Meter) append(c byte) {
 	}
 }
 
-// open begins an object or array. Paths begin in a document, and lead only through objects.
+// open begins an object or array. Paths start at a document, which can also be an element of a top-level array. From
+// there they lead only through objects.
 func (m *Meter) open(c byte) {
 	if len(m.nesting) >= maxDepth {
 		m.broken = true
 		return
 	}
-	if len(m.nesting) == 0 || (len(m.nesting) == 1 && m.top() == '[') {
+
+	isDocument := len(m.nesting) == 0 || (len(m.nesting) == 1 && m.top() == '[')
+	if isDocument {
 		m.next = &m.root
 	}
-	m.nesting = append(m.nesting, container{c, m.next})
+
+	m.nesting = append(m.nesting, container{kind: c, field: m.next})
 	m.next = nil
 	m.state = beforeValue
 	if c == '{' {
@@ -315,12 +335,14 @@ func (m *Meter) close() {
 	m.nesting = m.nesting[:len(m.nesting)-1]
 	m.next = nil
 	m.state = afterValue
+
 	if len(m.nesting) == 0 {
 		m.documents++
 		m.endEvent()
 	}
 }
 
+// top returns the kind of the innermost open container, or 0 if there is none.
 func (m *Meter) top() byte {
 	if len(m.nesting) == 0 {
 		return 0
@@ -334,24 +356,31 @@ func (m *Meter) findKey() *field {
 	if object == nil {
 		return nil
 	}
+
 	if !slices.Contains(m.text, '\\') {
 		return object.children[string(m.text)]
 	}
+
+	// The key has escapes. If they are invalid, key stays empty, and no path has an empty key.
 	var key string
-	_ = json.Unmarshal([]byte(`"`+string(m.text)+`"`), &key) // no path has an empty key
+	_ = json.Unmarshal([]byte(`"`+string(m.text)+`"`), &key)
 	return object.children[key]
 }
 
-// endNumber compares a number with the largest one so far, if it is at a path.
+// endNumber completes the current number, if there is one. If a path leads to it and it is the largest so far, it
+// becomes the value of that path.
 func (m *Meter) endNumber() {
 	if m.state != inNumber {
 		return
 	}
 	m.state = afterValue
+
 	if m.next == nil {
 		return
 	}
-	if n, err := strconv.ParseFloat(string(m.text), 64); err == nil && n >= m.next.value {
+
+	n, err := strconv.ParseFloat(string(m.text), 64)
+	if err == nil && n >= m.next.value {
 		m.next.value = n
 		m.next.found = true
 	}
