@@ -39,7 +39,9 @@ func Histogram(r prometheus.Registerer, name, help string, buckets []float64) pr
 }
 
 // HistogramVec creates histograms that differ in the values of their labels.
-func HistogramVec(r prometheus.Registerer, name, help string, buckets []float64, labels ...string) *prometheus.HistogramVec {
+func HistogramVec(
+	r prometheus.Registerer, name, help string, buckets []float64, labels ...string,
+) *prometheus.HistogramVec {
 	return promauto.With(r).NewHistogramVec(prometheus.HistogramOpts{Name: name, Help: help, Buckets: buckets}, labels)
 }
 
