@@ -1,8 +1,8 @@
 // Package minrate decides how long a response may wait for its client. HTTP/1.1 and HTTP/2 share the rule.
 //
 // An open response holds memory and a part of max_in_flight, so keeping it open must cost bandwidth. A timeout that any
-// progress resets does not achieve that: one byte now and then is enough (CVE-2019-9511). A minimum for each timeout
-// does, but it cuts off honest clients that read in bursts, such as video players and curl --limit-rate.
+// progress resets does not achieve that: one byte now and then is enough (CVE-2019-9511). A minimum number of bytes per
+// timeout does, but it cuts off honest clients that read in bursts, such as video players and curl --limit-rate.
 //
 // So the minimum is an average, as with MinResponseDataRate in Kestrel. A client starts with a credit of one write
 // timeout. Every 16 KiB that it receives earn another one, up to twelve. Waiting for the client spends the credit;
@@ -38,8 +38,8 @@ func (c *Credit) Spend(waited, timeout time.Duration) {
 	c.balance -= float64(waited) / float64(timeout)
 }
 
-// NextWait returns how long a write may wait before it must ask again, which is at most one timeout. It returns 0 if
-// the credit is used up.
+// NextWait returns how long a write may wait before it must call NextWait again, which is at most one timeout. It
+// returns 0 if the credit is used up.
 func (c *Credit) NextWait(timeout time.Duration) time.Duration {
 	share := min(max(initialCredit+c.balance, 0), 1)
 	return time.Duration(share * float64(timeout))
