@@ -1,5 +1,5 @@
 // Package panics turns a panic into a log line and an error. Every goroutine that runs code for a request uses it,
-// because a panic that nobody recovers ends the process, and with it the requests of all other clients.
+// because a panic that nobody recovers crashes the process, and with it the requests of all other clients.
 package panics
 
 import (
@@ -16,9 +16,14 @@ var ErrPanic = errors.New("panic")
 func Catch(log *zerolog.Logger, requestID string, f func() error) (err error) {
 	defer func() {
 		if cause := recover(); cause != nil {
-			log.Error().Str("request_id", requestID).Any("panic", cause).Bytes("stack", debug.Stack()).Msg("panic in request handler")
+			log.Error().
+				Str("request_id", requestID).
+				Any("panic", cause).
+				Bytes("stack", debug.Stack()).
+				Msg("panic in request handler")
 			err = ErrPanic
 		}
 	}()
+
 	return f()
 }
