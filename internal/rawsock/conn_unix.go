@@ -11,7 +11,7 @@ import (
 	"syscall"
 )
 
-// conn is a TCP connection. It has the same behaviour and the same errors as [net.TCPConn].
+// conn is a TCP connection. It has the same behavior and the same errors as [net.TCPConn].
 type conn struct {
 	*net.TCPConn
 
@@ -22,9 +22,9 @@ type conn struct {
 // operation is a Read or a Write in progress. It is a part of the connection, so that it needs no allocation.
 type operation struct {
 	mu     sync.Mutex
-	try    func(fd uintptr) bool // false: wait until the socket is ready, and try again
+	try    func(fd uintptr) bool // returns false to wait until the socket is ready, and then be called again
 	buffer []byte
-	done   int   // bytes
+	done   int   // bytes transferred so far
 	err    error // from the system call
 }
 
@@ -38,8 +38,10 @@ func Wrap(c net.Conn) net.Conn {
 	if err != nil {
 		return c
 	}
+
 	wrapped := &conn{TCPConn: socket, raw: raw}
-	wrapped.read.try, wrapped.write.try = wrapped.read.tryRead, wrapped.write.tryWrite
+	wrapped.read.try = wrapped.read.tryRead
+	wrapped.write.try = wrapped.write.tryWrite
 	return wrapped
 }
 
@@ -48,6 +50,7 @@ func (c *conn) Read(b []byte) (int, error) {
 	if len(b) == 0 {
 		return c.TCPConn.Read(b)
 	}
+
 	n, err := c.read.run(c.raw.Read, b)
 	switch {
 	case err != nil:
@@ -69,27 +72,39 @@ func (c *conn) Write(b []byte) (int, error) {
 
 // opError returns the error that package net would return.
 func (c *conn) opError(op string, err error) error {
-	if waiting, ok := err.(*net.OpError); ok { //nolint:errorlint // a timeout or a closed connection, directly from package net
-		waiting.Op = op
-		return waiting
+	// A timeout or a closed connection is reported by package net itself, while it waits for the socket.
+	if netErr, ok := err.(*net.OpError); ok { //nolint:errorlint // comes directly from package net
+		netErr.Op = op
+		return netErr
 	}
-	return &net.OpError{Op: op, Net: "tcp", Source: c.LocalAddr(), Addr: c.RemoteAddr(), Err: os.NewSyscallError(op, err)}
+
+	return &net.OpError{
+		Op:     op,
+		Net:    "tcp",
+		Source: c.LocalAddr(),
+		Addr:   c.RemoteAddr(),
+		Err:    os.NewSyscallError(op, err),
+	}
 }
 
 // run runs the operation. repeat is the method of [syscall.RawConn] that calls try until it returns true.
 func (o *operation) run(repeat func(func(fd uintptr) bool) error, b []byte) (int, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+
 	o.buffer = b
 	o.done = 0
 	o.err = nil
+
 	if err := repeat(o.try); err != nil {
 		o.err = err
 	}
+
 	o.buffer = nil // an idle connection must not keep it in memory
 	return o.done, o.err
 }
 
+// tryRead reads once. It returns false if there is nothing to read yet.
 func (o *operation) tryRead(fd uintptr) bool {
 	for {
 		o.done, o.err = Read(fd, o.buffer)
@@ -99,12 +114,14 @@ func (o *operation) tryRead(fd uintptr) bool {
 	}
 }
 
+// tryWrite writes the rest of the buffer. It returns false if the socket is full.
 func (o *operation) tryWrite(fd uintptr) bool {
 	for o.done < len(o.buffer) {
-		switch n, err := Write(fd, o.buffer[o.done:]); {
+		n, err := Write(fd, o.buffer[o.done:])
+		switch {
 		case err == nil:
 			o.done += n
-		case errors.Is(err, syscall.EINTR):
+		case errors.Is(err, syscall.EINTR): // try again at once
 		case errors.Is(err, syscall.EAGAIN):
 			return false
 		default:

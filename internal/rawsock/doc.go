@@ -7,9 +7,11 @@
 // A gateway at partial load is idle between two requests, so nearly every request wakes the monitor thread. That costs
 // CPU time, and is not needed: Go's sockets are non-blocking, so their calls return at once. This package uses
 // [syscall.RawSyscall6] for them, which does not wake the monitor thread. Waiting, deadlines and Close are still
-// handled by package net. A raw call must never block, because that would stop other goroutines and the garbage
-// collector. And the monitor thread must still run now and then, see limitMonitorSleep.
+// handled by package net.
 //
-// Raw calls are only used on Linux, on amd64 and arm64. Builds with the race detector use ordinary calls too: only
-// these let it know that a write to a socket happens before the read at the other end.
+// This has two costs. A raw call must never block, because that would stop other goroutines and the garbage collector.
+// And the monitor thread must still run now and then; see limitMonitorSleep.
+//
+// Raw calls are only used on Linux, on amd64 and arm64. Builds with the race detector use ordinary calls, because only
+// ordinary calls tell it that a write to a socket happens before the read at the other end.
 package rawsock
