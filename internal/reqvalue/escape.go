@@ -16,12 +16,12 @@ type Place uint8
 // The places. [InHeader] and [InBody] return the others.
 const (
 	InURLPart Place = iota // a path segment or a query parameter; this escaping is safe everywhere
-	InURL
+	InURL                  // a whole URL
 	inHeader
 	inCookie
 	inText
 	inJSON
-	inMarkup
+	inMarkup // HTML or XML
 )
 
 // InHeader returns the place for the value of a header.
@@ -37,7 +37,8 @@ func InHeader(name string) Place {
 
 // InBody returns the place for a body with this Content-Type.
 func InBody(contentType string) Place {
-	switch mediaType, _, err := mime.ParseMediaType(contentType); {
+	mediaType, _, err := mime.ParseMediaType(contentType)
+	switch {
 	case err != nil:
 		return InURLPart
 	case mediaType == "text/plain":
@@ -50,6 +51,7 @@ func InBody(contentType string) Place {
 	return InURLPart
 }
 
+// escape escapes the value for a part of a template. The place decides how, and so does the text before the value.
 func (place Place) escape(p part, value string) string {
 	switch {
 	case place == inText:
@@ -76,7 +78,7 @@ func (place Place) escape(p part, value string) string {
 	return percentEncode(value, "")
 }
 
-// isURLSyntax reports whether the value is a part of a URL as it is.
+// isURLSyntax reports whether the value already has the syntax of a URL part, and so must not be escaped in a URL.
 func (n Name) isURLSyntax() bool { return n.Kind == Scheme || n.Kind == Host || n.Kind == URI }
 
 // percentEncode encodes control characters and the delimiters.
@@ -92,7 +94,7 @@ func percentEncode(value, delimiters string) string {
 	return string(out)
 }
 
-// beforePath matches the scheme and the host of a URL, or what a client could read as these.
+// beforePath matches the scheme and the host of a URL, or what a client could take for them.
 var beforePath = regexp.MustCompile(`^([^/?#]*//)?[^/?#]*`)
 
 // CheckURL returns an error if a value lets clients choose the site to which a URL leads.

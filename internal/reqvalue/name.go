@@ -1,8 +1,8 @@
-// Package reqvalue has the values of a request that the configuration can name, such as ip and header:X-Tenant. A
-// [Name] alone is a key, as in key_by and hash_by. In a template it is written in braces, see [Template].
+// Package reqvalue defines request values: the parts of a request that the configuration can name, such as ip and
+// header:X-Tenant. A [Name] on its own is a key, as in key_by and hash_by. In a [Template], it is written in braces.
 //
-// There are no conditions and no functions; use middleware for that. The package parses and escapes. Package pipeline
-// is the [Source] that reads a request.
+// There are no conditions and no functions; use middleware for those. This package only parses names and escapes
+// values. Package pipeline implements the [Source] that reads them from a request.
 package reqvalue
 
 import (
@@ -27,6 +27,9 @@ const (
 // Allowed lists all names, for error messages.
 const Allowed = "ip, user, scheme, host, uri, header:NAME, claim:NAME, query:NAME, cookie:NAME"
 
+// maxFieldLength limits the name of a claim or a query parameter, in bytes.
+const maxFieldLength = 128
+
 // Name names a value of a request. The zero Name has no value in any request.
 type Name struct {
 	Kind  string
@@ -42,15 +45,16 @@ func ParseName(text string) (name Name, ok bool) {
 	case Header, Cookie:
 		ok = httptoken.IsValid(field)
 	case Claim, Query:
-		ok = field != "" && len(field) <= 128
+		ok = field != "" && len(field) <= maxFieldLength
 	}
+
 	if !ok {
 		return Name{}, false
 	}
-	return Name{kind, field}, true
+	return Name{Kind: kind, Field: field}, true
 }
 
-// String returns the name as the configuration has it.
+// String returns the name as it is written in the configuration.
 func (n Name) String() string { return strings.TrimSuffix(n.Kind+":"+n.Field, ":") }
 
 // IsInURL reports whether all requests for one URL have the same value.
@@ -72,6 +76,7 @@ func Capture(from Source, names []Name) Values {
 	if len(names) == 0 {
 		return nil
 	}
+
 	values := make(Values, len(names))
 	for _, name := range names {
 		values[name] = from.Value(name)

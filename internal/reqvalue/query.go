@@ -15,21 +15,24 @@ import (
 // Parameter returns the decoded value of the first parameter with this name.
 func Parameter(query, name string) string {
 	for pair := range strings.SplitSeq(strings.TrimPrefix(query, "?"), "&") {
-		if key, value, _ := strings.Cut(pair, "="); unescape(key) == name {
+		key, value, _ := strings.Cut(pair, "=")
+		if unescape(key) == name {
 			return unescape(value)
 		}
 	}
 	return ""
 }
 
-// Readings returns each value that some server can read for a parameter: also under an alias of its name, and after a
-// semicolon, at which older libraries split too.
+// Readings returns each value that some server may read for a parameter. That includes values under an alias of its
+// name, and values after a semicolon, which older libraries treat like "&". For example, the readings of id in
+// "?ID=1&a=2;id=3" are 1 and 3.
 func Readings(query, name string) iter.Seq[string] {
 	return func(yield func(value string) bool) {
-		read := func(pair string) (goesOn bool) {
+		read := func(pair string) (more bool) {
 			key, value, _ := strings.Cut(pair, "=")
 			return !canReadAs(unescape(key), name) || yield(unescape(value))
 		}
+
 		for pair := range strings.SplitSeq(strings.TrimPrefix(query, "?"), "&") {
 			if !read(pair) {
 				return
@@ -43,12 +46,15 @@ func Readings(query, name string) iter.Seq[string] {
 	}
 }
 
-// canReadAs reports whether some server may take a decoded key for a name. Servers differ in the case and the
-// punctuation that they ignore, so only letters and digits count. Brackets select a part of a parameter: id[x] is id.
+// canReadAs reports whether some server may read a decoded key as the named parameter. Servers differ in whether they
+// ignore case and punctuation, so only letters and digits count. Brackets select a part of a parameter, so the key
+// id[x] counts as id.
 func canReadAs(key, name string) bool {
-	if root, _, isNested := strings.Cut(name, "["); isNested && isPartOf(key, root) {
+	root, _, isNested := strings.Cut(name, "[")
+	if isNested && isPartOf(key, root) {
 		// In PHP, a key for the whole array replaces it, and one that is nested too deeply deletes it.
-		if whole, _, _ := strings.Cut(key, "\x00"); isPartOf(name, whole) || strings.Count(key, "[") > maxNesting {
+		whole, _, _ := strings.Cut(key, "\x00")
+		if isPartOf(name, whole) || strings.Count(key, "[") > maxNesting {
 			return true
 		}
 	}
@@ -57,13 +63,15 @@ func canReadAs(key, name string) bool {
 
 const maxNesting = 32 // half of PHP's max_input_nesting_level
 
-// isPartOf reports whether a key has the letters and digits of a name, and no others before a bracket or a NUL.
+// isPartOf reports whether a key refers to the named parameter or to a part of it. The key must have exactly the letters
+// and digits of the name, ignoring case. After them, a bracket or a NUL can be followed by anything.
 func isPartOf(key, name string) bool {
-	rest := strings.Map(foldLetter, name)
+	rest := strings.Map(foldLetter, name) // the letters and digits that the key still has to match
 	for i, r := range key {
 		if rest == "" && i > 0 && (r == '[' || r == ']' || r == 0) {
 			return true
 		}
+
 		if letter := foldLetter(r); letter >= 0 {
 			if !strings.HasPrefix(rest, string(letter)) {
 				return false
@@ -94,10 +102,11 @@ func WithoutParameter(query, name string) (rest string, removed int) {
 	if len(kept) == len(pairs) {
 		return query, 0
 	}
+
 	return WithPair("", strings.Join(kept, "&")), len(pairs) - len(kept)
 }
 
-// WithParameter appends a parameter, unless its value is missing.
+// WithParameter appends a parameter, unless its value is empty.
 func WithParameter(query, name, value string) string {
 	if value == "" {
 		return query
@@ -123,13 +132,15 @@ func DecodeEscapes(text string) string {
 	if !strings.Contains(text, "%") {
 		return text
 	}
+
 	decoded := []byte(text)
-	n := 0
+	n := 0 // bytes decoded so far; they never overtake the input at i
 	for i := 0; i < len(text); i, n = i+1, n+1 {
 		decoded[n] = text[i]
 		if text[i] == '%' && i+2 < len(text) {
 			// Unlike strconv, package hex allocates no error for an invalid escape, of which a client can send thousands.
-			if _, err := hex.Decode(decoded[n:n+1], decoded[i+1:i+3]); err == nil {
+			_, err := hex.Decode(decoded[n:n+1], decoded[i+1:i+3])
+			if err == nil {
 				i += 2
 			}
 		}

@@ -21,7 +21,8 @@ type part struct {
 	isQuoted bool   // it is between double quotes
 }
 
-// word matches what looks like a name in braces. After a dollar sign it is literal, because the file had "$${".
+// word matches what looks like a name in braces. It includes a dollar sign before the brace. Such a word stays literal,
+// because it can only come from the escape "$${" in the file.
 var word = regexp.MustCompile(`\$?\{[A-Za-z][\w.-]*(:[^{}\s"]*)?\}`)
 
 // quotedBrace stands for a literal "{". Unicode reserves this noncharacter for internal use.
@@ -32,20 +33,27 @@ func Quote(text string) string {
 	return word.ReplaceAllStringFunc(text, func(w string) string { return strings.Replace(w, "{", quotedBrace, 1) })
 }
 
-// Compile parses a text for a place.
+// Compile parses a template. place says where the result will be used, which decides how values are escaped.
 func Compile(text string, place Place) Template {
 	t := Template{place: place}
 	before := ""
 	start := 0
+
 	for _, at := range word.FindAllStringIndex(text, -1) {
-		if name, ok := ParseName(text[at[0]+1 : at[1]-1]); ok {
-			literal := strings.ReplaceAll(text[start:at[0]], quotedBrace, "{")
-			before = before + literal
-			start = at[1]
-			quotes := strings.Count(strings.NewReplacer(`\\`, "", `\"`, "").Replace(before), `"`)
-			t.parts = append(t.parts, part{literal, name, before, quotes%2 == 1})
+		name, ok := ParseName(text[at[0]+1 : at[1]-1])
+		if !ok {
+			continue // the word becomes part of the next literal
 		}
+
+		literal := strings.ReplaceAll(text[start:at[0]], quotedBrace, "{")
+		before += literal
+		start = at[1]
+
+		// The value is in quotes if an odd number of unescaped quotes comes before it.
+		quotes := strings.Count(strings.NewReplacer(`\\`, "", `\"`, "").Replace(before), `"`)
+		t.parts = append(t.parts, part{literal: literal, name: name, before: before, isQuoted: quotes%2 == 1})
 	}
+
 	t.end = strings.ReplaceAll(text[start:], quotedBrace, "{")
 	return t
 }
@@ -60,7 +68,7 @@ func Unknown(text string) (words []string) {
 	return words
 }
 
-// Names returns the values in the text.
+// Names returns the names of the values in the template.
 func (t Template) Names() (names []Name) {
 	for _, p := range t.parts {
 		names = append(names, p.name)
@@ -73,6 +81,7 @@ func (t Template) Expand(from Source) (text string, isComplete bool) {
 	if len(t.parts) == 0 {
 		return t.end, true
 	}
+
 	var out strings.Builder
 	isComplete = true
 	for _, p := range t.parts {
@@ -82,6 +91,8 @@ func (t Template) Expand(from Source) (text string, isComplete bool) {
 		out.WriteString(t.place.escape(p, value))
 	}
 	out.WriteString(t.end)
+
+	// A value must not turn a path into a URL with a host.
 	if t.place == InURL && !strings.HasPrefix(t.parts[0].literal, "//") {
 		return WithoutHost(out.String()), isComplete
 	}
