@@ -17,7 +17,7 @@ import (
 // of [Keyring.Use].
 type Keyring struct{ keys atomic.Pointer[[]Key] }
 
-// Key is what is derived from one key of the cluster.
+// Key holds the keys that are derived from one element of cluster.secret_key.
 type Key struct {
 	cipher.AEAD        // AES-256-GCM. Seal and Open take no nonce.
 	Fingerprint string // identifies the key without revealing it
@@ -30,21 +30,25 @@ func (r *Keyring) Use(secrets []secret.String) error {
 	if len(secrets) == 0 {
 		return errors.New("there is no key to encrypt values with")
 	}
+
 	keys := make([]Key, len(secrets))
 	for i, s := range secrets {
-		key := &keys[i]
 		valueKey, errValues := hkdf.Key(sha256.New, []byte(s), nil, "values in Redis", 32)
 		nameKey, errNames := hkdf.Key(sha256.New, []byte(s), nil, "names in Redis", sha256.Size)
 		block, err := aes.NewCipher(valueKey)
 		if err := errors.Join(errValues, errNames, err); err != nil {
 			return err
 		}
-		if key.AEAD, err = cipher.NewGCMWithRandomNonce(block); err != nil {
+
+		key := &keys[i]
+		key.AEAD, err = cipher.NewGCMWithRandomNonce(block)
+		if err != nil {
 			return err
 		}
 		key.nameKey = nameKey
 		key.Fingerprint = key.Hide("")[:8]
 	}
+
 	r.keys.Store(&keys)
 	return nil
 }
@@ -52,7 +56,7 @@ func (r *Keyring) Use(secrets []secret.String) error {
 // Keys returns the current keys. The first one encrypts, and all can decrypt.
 func (r *Keyring) Keys() []Key { return *r.keys.Load() }
 
-// Hide returns what stands for a name in Redis.
+// Hide returns a keyed hash of a name, so that Redis need not store the name itself.
 func (k Key) Hide(name string) string {
 	mac := hmac.New(sha256.New, k.nameKey)
 	mac.Write([]byte(name))

@@ -10,7 +10,7 @@ import (
 // ErrUnreadable means that a value was not written with any of the keys.
 var ErrUnreadable = errors.New("the value was not written with a key of this cluster")
 
-// Values keep bytes by name. Get returns nil if there are none.
+// Values store bytes by name. Get returns nil if the name has no value.
 type Values interface {
 	Get(ctx context.Context, name string) ([]byte, error)
 	Put(ctx context.Context, name string, value []byte) error
@@ -22,18 +22,20 @@ type Store struct {
 	Keyring *Keyring
 }
 
-// Get returns a value, nil if there is none, or [ErrUnreadable]. If an older key has encrypted it, Get writes it again
-// with the first one.
+// Get returns a decrypted value, or nil if there is none. If no key decrypts it, the error is [ErrUnreadable]. If it was
+// encrypted with an older key, Get writes it again with the first key.
 func (s Store) Get(ctx context.Context, name string) ([]byte, error) {
 	sealed, err := s.Values.Get(ctx, name)
 	if err != nil || sealed == nil {
 		return nil, err
 	}
+
 	for i, key := range s.Keyring.Keys() {
 		value, err := key.Open(nil, nil, sealed, []byte(name))
 		if err != nil {
 			continue
 		}
+
 		if i > 0 {
 			err = s.Put(ctx, name, value)
 		}
@@ -44,5 +46,6 @@ func (s Store) Get(ctx context.Context, name string) ([]byte, error) {
 
 // Put encrypts and writes a value.
 func (s Store) Put(ctx context.Context, name string, value []byte) error {
-	return s.Values.Put(ctx, name, s.Keyring.Keys()[0].Seal(nil, nil, value, []byte(name)))
+	sealed := s.Keyring.Keys()[0].Seal(nil, nil, value, []byte(name))
+	return s.Values.Put(ctx, name, sealed)
 }
