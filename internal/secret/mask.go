@@ -16,7 +16,7 @@ const Mask = "***"
 // minTokenLength is the length from which a part of a URL may be a token, as in the URL of a webhook.
 const minTokenLength = 16
 
-// LooksLikeToken reports whether a path segment or a parameter is long, and consists of more than lower-case words.
+// LooksLikeToken reports whether a path segment or a parameter is long, and has a digit or an upper-case letter.
 func LooksLikeToken(part string) bool {
 	return len(part) >= minTokenLength &&
 		strings.ContainsFunc(part, func(r rune) bool { return unicode.IsDigit(r) || unicode.IsUpper(r) })
@@ -38,30 +38,33 @@ var (
 	urlPart   = regexp.MustCompile(`[^/?#&=]+`)
 )
 
-// InURL masks what may be a password or a token in a URL, which can be invalid.
+// InURL masks what may be a password or a token in a URL. The URL need not be valid.
 func InURL(text string) string {
 	if i := strings.LastIndexByte(text, '@'); i >= 0 {
 		text = Mask + text[i:]
 	}
+
 	origin := urlOrigin.FindString(text)
 	return origin + urlPart.ReplaceAllStringFunc(text[len(origin):], InPath)
 }
 
 var urlWithPath = regexp.MustCompile(`(https?://[^/?\s"]+)[/?][^\s"]+`)
 
-// InError masks the paths and queries of the URLs that the text of an error quotes.
+// InError masks the path and query of each URL in the text of an error.
 func InError(text string) string { return urlWithPath.ReplaceAllString(text, "$1/"+Mask) }
 
 // HashPrefix begins each result of [Hash].
 const HashPrefix = "hash:"
 
-// Hash returns what stands for a secret in a name that all nodes must agree on, such as the key of a bucket.
+// Hash returns a stand-in for a secret that is equal on all nodes, for names such as the key of a bucket.
 func Hash(value string) string {
 	sum := sha256.Sum256([]byte(value))
-	return string(hex.AppendEncode(append(make([]byte, 0, 64), HashPrefix...), sum[:16]))
+	prefix := append(make([]byte, 0, 64), HashPrefix...)
+	return string(hex.AppendEncode(prefix, sum[:16]))
 }
 
-// Fingerprint returns what stands for a secret in a log. With a random seed, readers cannot test passwords against it.
+// Fingerprint returns a stand-in for a secret in a log. If the seed is random, readers of the log cannot test passwords
+// against it.
 func Fingerprint(seed maphash.Seed, value string) string {
 	return "hidden:" + strconv.FormatUint(maphash.String(seed, value)>>32, 16)
 }

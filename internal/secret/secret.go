@@ -8,6 +8,7 @@ import "strings"
 // string.
 type String string
 
+// String returns [Mask], or "" if the secret is empty.
 func (s String) String() string {
 	if s == "" {
 		return ""
@@ -15,10 +16,10 @@ func (s String) String() string {
 	return Mask
 }
 
-// GoString is used by %#v.
+// GoString masks the secret for %#v.
 func (s String) GoString() string { return s.String() }
 
-// MarshalText is used by JSON and YAML.
+// MarshalText masks the secret in JSON and YAML.
 func (s String) MarshalText() ([]byte, error) { return []byte(s.String()), nil }
 
 // GuessableReason says why anybody can guess the secret, however long it is, or returns "". The result is a phrase
@@ -35,5 +36,5 @@ func (s String) GuessableReason() string {
 	return ""
 }
 
-// List is a secret that can be rotated without downtime. The first one is used, and all are accepted.
+// List is a secret that can be rotated without downtime. The first element is used, and all are accepted.
 type List []String
