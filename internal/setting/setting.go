@@ -1,5 +1,5 @@
-// Package setting lets the error of a request carry the key of the configuration that has caused it. GET /refusals
-// shows that key, so rewording an error does not change the admin API.
+// Package setting lets a request's error carry the configuration key that caused it. GET /refusals shows that key, so
+// rewording an error does not change the admin API.
 package setting
 
 import (
@@ -7,7 +7,7 @@ import (
 	"fmt"
 )
 
-// Name is a [Path] or an [OfRoute].
+// Name names a setting. It is a [Path] or an [OfRoute].
 type Name interface {
 	// In returns the full path for a request on a route such as routes[2]. route is empty if the request has none.
 	In(route string) string
@@ -48,11 +48,13 @@ func Errorf(format string, args ...any) error {
 	return err
 }
 
-// Of returns the full path of the setting that an error carries, or else of the fallback, which can be nil.
+// Of returns the full path of the setting that err carries. If err carries none, Of returns the path of fallback, or ""
+// if fallback is nil. route is passed to [Name.In].
 func Of(err error, fallback Name, route string) string {
 	if caused, ok := errors.AsType[causedError](err); ok {
 		return caused.In(route)
-	} else if fallback != nil {
+	}
+	if fallback != nil {
 		return fallback.In(route)
 	}
 	return ""
