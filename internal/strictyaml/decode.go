@@ -1,8 +1,11 @@
 // Package strictyaml decodes hand-written YAML files into structs with defaults.
 //
 // Unknown keys are errors, and all errors are reported at once, with path and line. ${NAME} and ${NAME:-default} are
-// replaced in any value after parsing, so secrets can stay in the environment. Values of the type [secret.String] never
+// replaced in any value after parsing, so secrets can stay in the environment. Values of type [secret.String] never
 // appear in errors.
+//
+// A path names a value in the file, as in routes[3].rate_limit.rps. A section is a YAML mapping that is decoded into a
+// struct. Struct tags give keys further properties; see [Key].
 package strictyaml
 
 import (
@@ -33,21 +36,22 @@ const maxNodes = 1_000_000
 // defaulter is implemented by list elements and optional sections with defaults.
 type defaulter interface{ SetDefaults() }
 
-// shorthand is implemented by sections that can be written as the value of one of their keys.
+// shorthand is implemented by sections that can be written as the value of one of their keys. For example,
+// "redirect: /new" stands for "redirect: {to: /new}".
 type shorthand interface{ Shorthand() (key string) }
 
 // Options configure the decoder.
 type Options struct {
-	// Lookup is nil if there is no environment.
+	// Lookup reads environment variables. If it is nil, no variable is set.
 	Lookup Lookup
-	// Dir is where relative file names start. Empty: the working directory.
+	// Dir is the directory against which relative file names are resolved. The default is the working directory.
 	Dir string
-	// AllowsUnset makes a value a placeholder if it needs a variable that is not set. [Document.Join] drops
-	// its problems.
+	// AllowsUnset turns a value into a placeholder if it needs a variable that is not set. [Document.Join] drops the
+	// problems of such a value.
 	AllowsUnset bool
-	// Quote returns the text that stands for the value of a variable in a key. It can be nil.
+	// Quote, if set, escapes the value of a variable before it is inserted into the text of a key.
 	Quote func(key Key, value string) string
-	// Advice says what to write instead of an unknown key.
+	// Advice maps unknown keys to advice on what to write instead.
 	Advice map[string]string
 	// CheckText, if set, can reject the text of a key as it is written, before its variables are expanded.
 	CheckText func(key Key, text string) error
@@ -57,9 +61,9 @@ type Options struct {
 type decoder struct {
 	*Document
 	options Options
-	secrets []*yaml.Node // must not be quoted in errors
-	nodes   int          // decoded so far
-	key     Key          // of the value that is being decoded
+	secrets []*yaml.Node // values that must not be quoted in errors
+	nodes   int          // number of nodes decoded so far
+	key     Key          // key of the value that is being decoded
 	errs    []error
 }
 
@@ -77,29 +81,37 @@ func Decode(text []byte, dst any, options Options) (*Document, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	d := newDecoder(newDocument(text), options)
 	d.Root = root
 	if root != nil {
 		d.decodeValue(root, reflect.ValueOf(dst).Elem(), "")
 	}
+
 	for _, n := range d.secrets {
 		d.redact(n)
 	}
+
 	return d.Document, errors.Join(d.errs...)
 }
 
-// Parse returns the root node of the document, and nil if the text is empty.
+// Parse returns the root node of the only document in text, or nil if the text is empty. The error is a
+// [check.FieldError].
 func Parse(text []byte) (*yaml.Node, error) {
-	var doc yaml.Node
 	dec := yaml.NewDecoder(bytes.NewReader(text))
-	switch err := dec.Decode(&doc); {
+
+	var doc yaml.Node
+	err := dec.Decode(&doc)
+	switch {
 	case errors.Is(err, io.EOF): // only comments and white space
 		return nil, nil
 	case err != nil:
 		return nil, syntaxProblem(text, err)
 	}
+
 	var second yaml.Node
-	switch err := dec.Decode(&second); {
+	err = dec.Decode(&second)
+	switch {
 	case err == nil:
 		return nil, &check.FieldError{
 			Line:   second.Line,
@@ -109,6 +121,7 @@ func Parse(text []byte) (*yaml.Node, error) {
 	case !errors.Is(err, io.EOF):
 		return nil, syntaxProblem(text, err)
 	}
+
 	return doc.Content[0], nil
 }
 
@@ -125,16 +138,20 @@ func (d *decoder) fail(n *yaml.Node, path, format string, args ...any) {
 // line of the value, and otherwise to the value.
 func (d *decoder) failExpansion(n *yaml.Node, path string, err error) {
 	variable := *n
-	before := ""
+	before := "" // the text before the variable
 	if e, ok := errors.AsType[*expandError](err); ok {
 		before = n.Value[:e.offset]
 	}
-	if !strings.Contains(before, "\n") && n.Style&(yaml.LiteralStyle|yaml.FoldedStyle) == 0 {
+
+	isBlock := n.Style&(yaml.LiteralStyle|yaml.FoldedStyle) != 0
+	isQuoted := n.Style&(yaml.SingleQuotedStyle|yaml.DoubleQuotedStyle) != 0
+	if !strings.Contains(before, "\n") && !isBlock {
 		variable.Column += utf8.RuneCountInString(before)
-		if n.Style&(yaml.SingleQuotedStyle|yaml.DoubleQuotedStyle) != 0 {
+		if isQuoted {
 			variable.Column++
 		}
 	}
+
 	d.fail(&variable, path, "%v", err)
 }
 
@@ -143,30 +160,35 @@ func (d *decoder) decodeValue(n *yaml.Node, dst reflect.Value, path string) {
 	for n.Kind == yaml.AliasNode {
 		n = n.Alias
 	}
+
 	d.nodes++
 	if d.nodes > maxNodes {
-		if d.nodes == maxNodes+1 {
+		if d.nodes == maxNodes+1 { // report it only once
 			d.fail(n, path, "must hold at most %d values after its aliases are expanded", maxNodes)
 		}
 		return
 	}
+
 	isNull := n.Kind == yaml.ScalarNode && n.Tag == "!!null"
 	d.Positions[path] = Position{Line: n.Line, Column: n.Column, IsEmpty: isNull, HasVariable: hasVariable(n)}
-	// A scalar where a map of secrets is expected.
-	isTextForSecrets := n.Kind == yaml.ScalarNode && dst.Kind() == reflect.Map && isSecret(dst.Type().Elem())
-	if isSecret(dst.Type()) || isTextForSecrets || (strings.Contains(n.Value, "://") && strings.Contains(n.Value, "@")) {
-		// A URL can contain a password.
+
+	isTextForSecretMap := n.Kind == yaml.ScalarNode && dst.Kind() == reflect.Map && isSecret(dst.Type().Elem())
+	mayBeURLWithPassword := strings.Contains(n.Value, "://") && strings.Contains(n.Value, "@")
+	if isSecret(dst.Type()) || isTextForSecretMap || mayBeURLWithPassword {
 		d.secrets = append(d.secrets, n)
 	}
+
 	if isNull {
 		if path != "" {
 			d.Nulls = append(d.Nulls, Null{Path: path, Key: d.key})
 		}
 		return // an empty section or value keeps its default
 	}
+
 	if n.Kind == yaml.ScalarNode && path != "" && d.decodeSwitch(n, dst, path) {
 		return
 	}
+
 	switch dst.Kind() {
 	case reflect.Pointer:
 		d.decodePointer(n, dst, path)
@@ -181,8 +203,12 @@ func (d *decoder) decodeValue(n *yaml.Node, dst reflect.Value, path string) {
 	}
 }
 
+// hasVariable reports whether a scalar, or an element of a list, refers to an environment variable.
 func hasVariable(n *yaml.Node) bool {
-	return strings.Contains(n.Value, "${") || (n.Kind == yaml.SequenceNode && slices.ContainsFunc(n.Content, hasVariable))
+	if strings.Contains(n.Value, "${") {
+		return true
+	}
+	return n.Kind == yaml.SequenceNode && slices.ContainsFunc(n.Content, hasVariable)
 }
 
 // decodeField decodes one value of the section or map at a path.
@@ -193,16 +219,22 @@ func (d *decoder) decodeField(n *yaml.Node, f Field, path string) {
 	d.key = parent
 }
 
-// decodeSwitch handles off and true in the place of a section, or of a list of sections, and reports whether it did.
-// A section that is off keeps its default value, and [Document.IsOff] tells the two apart. true is the same as {}.
+// decodeSwitch handles a scalar such as "off" or "true" that is written instead of a section or a list of sections. It
+// reports whether it has handled the node.
+//
+// "true" is the same as {}. A section that is off keeps its default value, so only [Document.IsOff] can tell it from
+// one that is omitted.
 func (d *decoder) decodeSwitch(n *yaml.Node, dst reflect.Value, path string) bool {
 	if !hasKeys(dst.Type()) || (dst.Kind() == reflect.Map && !d.key.Is("off")) {
 		return false
 	}
+
 	hasShorthand := dst.Type().Implements(reflect.TypeFor[shorthand]())
-	text, _ := expand(n.Value, d.options.Lookup.Read) // if that fails, the text is no section either
+	text, _ := expand(n.Value, d.options.Lookup.Read) // after an error, text is empty, which is not a switch
 	isOn, isSwitch := parseBool(text)
-	switch required := d.key.Tag.Get("required"); {
+	required := d.key.Tag.Get("required")
+
+	switch {
 	case !hasShorthand && d.markIfUnknown(n, path):
 		d.Guessed = append(d.Guessed, path)
 	case !isSwitch || (isOn && required == "" && hasShorthand):
@@ -243,11 +275,16 @@ func (d *decoder) decodeStruct(n *yaml.Node, dst reflect.Value, path string) {
 		d.fail(n, path, "must be a section of keys, got %s", TypeOf(n))
 		return
 	}
+
 	seen := map[string]bool{}
 	for _, e := range d.entries(n, path, map[*yaml.Node]bool{}) {
-		key, val, name := e.key, e.value, e.key.Value
+		key := e.key
+		val := e.value
+		name := key.Value
 		keyPath := join(path, name)
-		switch field := d.key.field(dst, name); {
+		field := d.key.field(dst, name)
+
+		switch {
 		case seen[name]:
 			d.fail(key, keyPath, "must appear once, got a duplicate")
 			d.secrets = append(d.secrets, val) // it is not decoded, and may be a secret
@@ -278,22 +315,28 @@ func (d *decoder) failUnknownKey(key *yaml.Node, path string, allowed []string) 
 	d.fail(key, path, "unknown key, allowed: %s", strings.Join(allowed, ", "))
 }
 
-// decodeList also accepts a single value, as a list of one.
+// decodeList decodes a list. It also accepts a single value, as a list of one.
 func (d *decoder) decodeList(n *yaml.Node, dst reflect.Value, path string) {
-	items := n.Content
 	typ := dst.Type().Elem()
+	items := n.Content
 	if n.Kind != yaml.SequenceNode {
 		items = []*yaml.Node{n}
 	}
+
 	var elements []*yaml.Node
-	if n.Kind != yaml.ScalarNode || n.Value != "" || typ.Kind() == reflect.Struct { // a template can leave ""
+	// A template can leave "" where a list of scalars belongs. That is an empty list.
+	isEmptyText := n.Kind == yaml.ScalarNode && n.Value == ""
+	if !isEmptyText || typ.Kind() == reflect.Struct {
 		for _, item := range items {
 			elements = append(elements, d.expandElement(item, typ)...)
 		}
 	}
+
 	if d.key.Is("restriction") && len(items) > 0 && len(elements) == 0 {
-		d.fail(n, path, "must have an element, got only values that expand to nothing; an empty list would allow everything")
+		d.fail(n, path,
+			"must have an element, got only values that expand to nothing; an empty list would allow everything")
 	}
+
 	dst.Set(reflect.MakeSlice(dst.Type(), len(elements), len(elements)))
 	for i, element := range elements {
 		dst.Index(i).Set(newValue(typ).Elem())
@@ -302,11 +345,12 @@ func (d *decoder) decodeList(n *yaml.Node, dst reflect.Value, path string) {
 }
 
 // expandElement returns the elements that one element of a list stands for: none if its variables are empty, and
-// several if it is a variable whose value has commas. Secrets can contain commas.
+// several if it is a single variable whose value has commas. Secrets are never split, because they can contain commas.
 func (d *decoder) expandElement(n *yaml.Node, typ reflect.Type) []*yaml.Node {
 	if typ.Kind() == reflect.Struct || n.Kind != yaml.ScalarNode || !strings.Contains(n.Value, "${") {
 		return []*yaml.Node{n}
 	}
+
 	text, err := expand(n.Value, d.options.Lookup.Read)
 	if err == nil && text == "" {
 		return nil
@@ -314,9 +358,11 @@ func (d *decoder) expandElement(n *yaml.Node, typ reflect.Type) []*yaml.Node {
 	if err != nil || !isVariable(n.Value) || isSecret(typ) || d.key.Is("commas") {
 		return []*yaml.Node{n}
 	}
+
 	var parts []*yaml.Node
 	for part := range strings.SplitSeq(text, ",") {
-		if part = strings.TrimSpace(part); part != "" {
+		part = strings.TrimSpace(part)
+		if part != "" {
 			element := *n
 			element.Value = strings.ReplaceAll(part, "${", "$${") // it is already expanded
 			parts = append(parts, &element)
@@ -330,11 +376,12 @@ func (d *decoder) decodeMap(n *yaml.Node, dst reflect.Value, path string) {
 		d.fail(n, path, "must be a section of keys, got %s", TypeOf(n))
 		return
 	}
+
 	out := reflect.MakeMap(dst.Type())
 	for _, e := range d.entries(n, path, map[*yaml.Node]bool{}) {
 		key := e.key.Value
 		elem := newValue(dst.Type().Elem())
-		d.decodeField(e.value, Field{d.key.entry(key), elem.Elem()}, path)
+		d.decodeField(e.value, Field{Key: d.key.entry(key), Value: elem.Elem()}, path)
 		if out.MapIndex(reflect.ValueOf(key)).IsValid() {
 			d.fail(e.key, join(path, key), "must appear once, got a duplicate")
 		}
@@ -343,6 +390,7 @@ func (d *decoder) decodeMap(n *yaml.Node, dst reflect.Value, path string) {
 	dst.Set(out)
 }
 
+// decodeScalar expands the variables in a text, number or boolean, and stores the result in dst.
 func (d *decoder) decodeScalar(n *yaml.Node, dst reflect.Value, path string) {
 	want := expectedType(dst.Kind())
 	if n.Kind != yaml.ScalarNode {
@@ -352,6 +400,7 @@ func (d *decoder) decodeScalar(n *yaml.Node, dst reflect.Value, path string) {
 	if err := d.checkText(n.Value, dst.Type()); err != nil {
 		d.fail(n, path, "%v", err)
 	}
+
 	if d.markIfUnknown(n, path) {
 		setPlaceholder(dst, n.Value)
 		if dst.Kind() == reflect.String {
@@ -361,6 +410,7 @@ func (d *decoder) decodeScalar(n *yaml.Node, dst reflect.Value, path string) {
 		}
 		return
 	}
+
 	text, err := expand(n.Value, func(name string) (string, bool, error) {
 		value, isSet, err := d.options.Lookup.Read(name)
 		if d.options.Quote != nil {
@@ -372,9 +422,11 @@ func (d *decoder) decodeScalar(n *yaml.Node, dst reflect.Value, path string) {
 		d.failExpansion(n, path, err)
 		return
 	}
+
 	if text == "" && n.Value != "" && d.key.Is("restriction") {
 		d.fail(n, path, "must have a value, got only variables that expand to nothing; that would allow everything")
 	}
+
 	if dst.Kind() == reflect.String {
 		if d.key.Is("off") && strings.EqualFold(text, "false") {
 			text = "off"
@@ -386,9 +438,11 @@ func (d *decoder) decodeScalar(n *yaml.Node, dst reflect.Value, path string) {
 		if text != "" && strings.Contains(n.Value, "${") {
 			d.written[text] = n.Value
 		}
+
 		dst.SetString(text)
 		return
 	}
+
 	if text == "" && n.Value != "" { // a number or boolean that expands to nothing keeps its default
 		d.Positions[path] = Position{Line: n.Line, Column: n.Column, IsEmpty: true, HasVariable: true}
 		return
@@ -429,6 +483,7 @@ func (d *decoder) markIfUnknown(n *yaml.Node, path string) bool {
 	if !d.options.AllowsUnset {
 		return false
 	}
+
 	_, err := expand(n.Value, d.options.Lookup.Read)
 	isUnknown := errors.Is(err, errNoDefault)
 	if isUnknown {
@@ -437,15 +492,18 @@ func (d *decoder) markIfUnknown(n *yaml.Node, path string) bool {
 	return isUnknown
 }
 
-// Placeholder returns what stands for a text whose variable is not set, see [Options.AllowsUnset].
+// Placeholder returns the stand-in for a text whose variable is not set. See [Options.AllowsUnset].
 func Placeholder(written string) string {
 	hash := sha256.Sum256([]byte(written))
 	return fmt.Sprintf("https://%x.invalid", hash[:28])
 }
 
-// setPlaceholder sets a value that depends on the environment, so that other checks do not find it missing. A text is
-// both a URL and a strong secret, and equal only if it was written in the same way. A number keeps its default; without
-// one, it is large enough for the values that it usually bounds, such as the cost of a request.
+// setPlaceholder sets a stand-in for a value that depends on the environment, so that other checks do not find it
+// missing.
+//
+// The stand-in for a text is both a URL and a strong secret. Two of them are equal only if the texts were written in
+// the same way. A number keeps its default. If it has none, it gets a value that is large enough for what it usually
+// bounds, such as the cost of a request.
 func setPlaceholder(dst reflect.Value, written string) {
 	switch {
 	case dst.Kind() == reflect.String:
@@ -483,27 +541,30 @@ func setParsed(dst reflect.Value, text string) bool {
 	return true
 }
 
-// parseBool accepts the words of YAML 1.1 in any case, because Jinja2 writes True.
+// parseBool parses a boolean. It accepts the words of YAML 1.1 in upper or lower case, because Jinja2 writes True.
 func parseBool(text string) (value, ok bool) {
 	words := map[string]bool{"true": true, "yes": true, "on": true, "false": false, "no": false, "off": false}
 	value, ok = words[strings.ToLower(text)]
 	return value, ok
 }
 
-// parseInt also accepts a whole number such as 1e+06, which is how Helm writes a million.
+// parseInt parses an integer. It also accepts a whole number such as 1e+06, which is how Helm writes a million.
 func parseInt(text string) (int64, error) {
 	v, err := strconv.ParseInt(text, 10, 64)
 	if err == nil {
 		return v, nil
 	}
+
+	const maxExactFloat = 1 << 53 // a float64 cannot represent all integers beyond this
 	f, floatErr := strconv.ParseFloat(text, 64)
-	if floatErr != nil || f != math.Trunc(f) || math.Abs(f) > 1<<53 {
+	if floatErr != nil || f != math.Trunc(f) || math.Abs(f) > maxExactFloat {
 		return 0, err
 	}
 	return int64(f), nil
 }
 
-// IsExtension reports whether a top-level key only has values that others use through aliases, as in Compose files.
+// IsExtension reports whether a top-level key is an extension, as in Compose files. An extension only holds values that
+// other keys use through aliases.
 func IsExtension(key string) bool { return strings.HasPrefix(key, "x-") }
 
 // isSecret reports whether values of a type are secrets, or lists of them.
@@ -545,11 +606,14 @@ func newValue(t reflect.Type) reflect.Value {
 	return v
 }
 
-// FieldsOf returns the fields of a struct or a pointer to one by their YAML keys, and nil for all other values.
+// FieldsOf returns the fields of a struct by their YAML keys. v can also point to a struct. For any other value, the
+// result is nil.
 func FieldsOf(v reflect.Value) map[string]reflect.Value {
-	if v = reflect.Indirect(v); v.Kind() != reflect.Struct {
+	v = reflect.Indirect(v)
+	if v.Kind() != reflect.Struct {
 		return nil
 	}
+
 	fields := make(map[string]reflect.Value, len(keysOf(v.Type())))
 	for _, key := range keysOf(v.Type()) {
 		fields[key.Name] = v.FieldByIndex(key.at)

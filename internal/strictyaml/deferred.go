@@ -17,11 +17,11 @@ type Deferred struct {
 	allowsUnset bool
 }
 
-// MarshalText is used by JSON and YAML.
+// MarshalText masks the value in JSON and YAML.
 func (Deferred) MarshalText() ([]byte, error) { return []byte(secret.Mask), nil }
 
-// Decode decodes the value into what dst points to, after calling its SetDefaults if it has one. The
-// problems begin with path.
+// Decode decodes the value into what dst points to, after calling dst's SetDefaults method if it has one. The path of
+// each problem begins with path.
 func (v Deferred) Decode(dst any, path string) error {
 	if value, ok := dst.(defaulter); ok {
 		value.SetDefaults()
@@ -29,6 +29,7 @@ func (v Deferred) Decode(dst any, path string) error {
 	if v.node == nil {
 		return nil
 	}
+
 	d := newDecoder(newDocument(nil), Options{Lookup: v.lookup, AllowsUnset: v.allowsUnset})
 	d.decodeValue(v.node, reflect.ValueOf(dst).Elem(), path)
 	return errors.Join(d.errs...)
@@ -36,7 +37,8 @@ func (v Deferred) Decode(dst any, path string) error {
 
 // deferValue keeps a node for later. It also visits the nodes in it, which records their positions and counts them.
 func (d *decoder) deferValue(n *yaml.Node, dst *Deferred, path string) {
-	*dst = Deferred{n, d.options.Lookup, d.options.AllowsUnset}
+	*dst = Deferred{node: n, lookup: d.options.Lookup, allowsUnset: d.options.AllowsUnset}
+
 	switch n.Kind {
 	case yaml.MappingNode:
 		d.decodeValue(n, reflect.ValueOf(new(map[string]Deferred)).Elem(), path)

@@ -23,8 +23,8 @@ type Change struct {
 	Of Key `json:"-"` // the properties of Key
 }
 
-// identified is implemented by list elements that [Diff] recognizes at another index. It uses the long name if several
-// elements share the short one. Other elements are recognized by their key "name".
+// identified is implemented by list elements that [Diff] can recognize when they move to another index. Diff uses the
+// long name if several elements share the short one. Other elements are recognized by their "name" key.
 type identified interface {
 	Identity(source *Document) (short, long string)
 }
@@ -46,52 +46,71 @@ type differ struct {
 func (d *differ) compare(path string, key Key, before, after Field) {
 	a, oldWord := d.before.valueOrOff(before)
 	b, newWord := d.after.valueOrOff(after)
-	if v := cmp.Or(a, b); !v.IsValid() || (oldWord != newWord && v.Kind() != reflect.Struct && v.Len() == 0) {
-		if oldWord != newWord {
-			d.changes = append(d.changes, Change{path, oldWord, newWord, key})
+	either := cmp.Or(a, b)
+
+	// If there is nothing to compare, the only possible change is that the key was switched off or on.
+	isSwitched := oldWord != newWord
+	if !either.IsValid() || (isSwitched && either.Kind() != reflect.Struct && either.Len() == 0) {
+		if isSwitched {
+			d.changes = append(d.changes, Change{Key: path, Old: oldWord, New: newWord, Of: key})
 		}
 		return
 	}
-	typ := cmp.Or(a, b).Type()
+
+	// A value without keys is compared as text.
+	typ := either.Type()
 	if !hasKeys(typ) {
 		old, oldShown := d.before.format(key, a)
 		current, currentShown := d.after.format(key, b)
 		if old != current {
-			d.changes = append(d.changes, Change{path, oldShown, currentShown, key})
+			d.changes = append(d.changes, Change{Key: path, Old: oldShown, New: currentShown, Of: key})
 		}
 		return
 	}
+
+	// A section that exists on only one side is compared with its defaults.
 	isAdded := !a.IsValid()
 	isRemoved := !b.IsValid()
-	first := len(d.changes)
+	firstChange := len(d.changes)
 	if isAdded || isRemoved {
-		d.changes = append(d.changes, Change{path, "{}", "{}", key})
+		d.changes = append(d.changes, Change{Key: path, Old: "{}", New: "{}", Of: key})
 		defaults := newValue(typ).Elem()
-		a, b = cmp.Or(a, defaults), cmp.Or(b, defaults)
+		a = cmp.Or(a, defaults)
+		b = cmp.Or(b, defaults)
+
+		// The defaults are in no file, so nothing in them is off. Give them a path that no file has.
 		key.path = "?"
-		if isAdded { // the defaults are in no file, so nothing in them is off
+		if isAdded {
 			before.Key = key
 		} else {
 			after.Key = key
 		}
 	}
-	mayDiffer := func(k *Key) bool { // the value of a section does not show whether it is off
+
+	// Equal fields are skipped, unless they may be off: the value of a section does not show that.
+	mayDiffer := func(k *Key) bool {
 		return path == "" || d.before.offKeys[k.Name] || d.after.offKeys[k.Name] ||
 			!reflect.DeepEqual(a.FieldByIndex(k.at).Interface(), b.FieldByIndex(k.at).Interface())
 	}
+
 	isShared := map[string]bool{}
-	old := map[string]Field{}
-	current := map[string]Field{}
 	d.before.findSharedNames(a, isShared)
 	d.after.findSharedNames(b, isShared)
+
+	old := map[string]Field{}
+	current := map[string]Field{}
 	d.before.eachChild(path, Field{before.Key, a}, isShared, mayDiffer, func(at string, f Field) { old[at] = f })
 	d.after.eachChild(path, Field{after.Key, b}, isShared, mayDiffer, func(at string, f Field) { current[at] = f })
+
 	all := maps.Clone(old)
 	maps.Copy(all, current)
 	for _, at := range slices.Sorted(maps.Keys(all)) {
 		d.compare(at, all[at].Key, old[at], current[at])
 	}
-	for i := first; i < len(d.changes); i++ { // the defaults only stood in for the missing section
+
+	// The defaults only stood in for the missing section, so do not show them. The section's own change comes first,
+	// and is the only one that can show "off".
+	for i := firstChange; i < len(d.changes); i++ {
 		if isAdded {
 			d.changes[i].Old = oldWord
 			oldWord = ""
@@ -102,7 +121,7 @@ func (d *differ) compare(path string, key Key, before, after Field) {
 	}
 }
 
-// valueOrOff returns the value of a field, or a missing value and the word off.
+// valueOrOff returns the value of a field and "". If the field is off, it returns the zero [reflect.Value] and "off".
 func (d *Document) valueOrOff(f Field) (v reflect.Value, word string) {
 	if d.IsOff(f.path) {
 		return reflect.Value{}, "off"
@@ -118,7 +137,8 @@ func hasKeys(t reflect.Type) bool {
 	return t.Kind() == reflect.Map || (t.Kind() == reflect.Struct && t != reflect.TypeFor[Deferred]())
 }
 
-// eachChild calls do with the values in a section or list, and their paths. want selects the fields of a struct.
+// eachChild calls do with the path and the value of each child of a section, map or list at the path at. want selects
+// the fields of a struct, and can be nil. List elements whose short name is in shared get their long name.
 func (d *Document) eachChild(at string, f Field, shared map[string]bool, want func(*Key) bool, do func(string, Field)) {
 	switch v := f.Value; v.Kind() {
 	case reflect.Struct:
@@ -138,19 +158,26 @@ func (d *Document) eachChild(at string, f Field, shared map[string]bool, want fu
 	}
 }
 
-// findSharedNames marks the short names that several elements have, if v is a list.
+// findSharedNames marks in isShared the short names that several elements of v have. It does nothing unless v is a list.
 func (d *Document) findSharedNames(v reflect.Value, isShared map[string]bool) {
+	if v.Kind() != reflect.Slice {
+		return
+	}
+
 	seen := map[string]bool{}
-	for i := 0; v.Kind() == reflect.Slice && i < v.Len(); i++ {
+	for i := range v.Len() {
 		short, _ := d.identity(v, i)
-		isShared[short], seen[short] = isShared[short] || seen[short], true
+		isShared[short] = isShared[short] || seen[short]
+		seen[short] = true
 	}
 }
 
+// identity returns the names of a list element. See [identified]. An element without a name is named by its index.
 func (d *Document) identity(list reflect.Value, i int) (short, long string) {
 	if element, ok := list.Index(i).Addr().Interface().(identified); ok {
 		return element.Identity(d)
 	}
+
 	short = fmt.Sprint(i)
 	if name := (Key{}).field(list.Index(i), "name").Value; name.IsValid() {
 		short = cmp.Or(d.AsWritten(name.String()), short)
@@ -158,7 +185,7 @@ func (d *Document) identity(list reflect.Value, i int) (short, long string) {
 	return short, fmt.Sprint(short, " #", i)
 }
 
-// format returns a value without keys as a text for comparisons, and as a text that may be shown.
+// format formats a value without keys twice: exactly, for comparisons, and without secrets, for display.
 func (d *Document) format(key Key, v reflect.Value) (exact, shown string) {
 	switch v.Kind() {
 	case reflect.Invalid:
@@ -169,7 +196,8 @@ func (d *Document) format(key Key, v reflect.Value) (exact, shown string) {
 		}
 		return v.String(), d.AsWritten(v.String())
 	case reflect.Struct:
-		var value any // without comments and aliases
+		// Decoding and encoding the node again removes comments and aliases.
+		var value any
 		if deferred, _ := reflect.TypeAssert[Deferred](v); deferred.node != nil {
 			_ = deferred.node.Decode(&value) // the decoder has visited it
 		}

@@ -22,10 +22,11 @@ type Position struct {
 	IsEmpty      bool // the value keeps its default
 	HasVariable  bool // the value, or an element of the list, depends on the environment
 	IsOff        bool // the value is a section that is switched off
-	IsUnknown    bool // the value is a placeholder, see [Options.AllowsUnset]
-	Key          *Key // only of a placeholder
+	IsUnknown    bool // the value is a placeholder; see [Options.AllowsUnset]
+	Key          *Key // set only for a placeholder
 
-	// Variable is the origin of a value that is not in the file and so has no line, see [Document.DecodeDefault].
+	// Variable names the environment variable that the value came from, if the value is not in the file and so has no
+	// line. See [Document.DecodeDefault].
 	Variable string
 }
 
@@ -33,17 +34,20 @@ type Position struct {
 type Document struct {
 	Root      *yaml.Node          // nil if the text is empty
 	Positions map[string]Position // by path
-	// Replaced has the values that merge keys would have added at a path, if the section did not have its own.
+	// Replaced has, by path, the values that merge keys (<<) would have added if the section did not have its own.
 	Replaced map[string][]*yaml.Node
 	// Guessed has the paths of the numbers and booleans that are placeholders. Unlike texts, they look like real values.
 	Guessed []string
 	// Nulls are the keys and list elements that are written without a value.
 	Nulls []Null
 
-	written map[string]string // see [Document.AsWritten]
-	lines   []string          // secrets replaced
-	origins map[string]string // see [Document.Inherit]
-	offKeys map[string]bool   // the names in the paths that are off; below the top level, inheriting keeps them
+	written map[string]string // texts as they were written, by decoded text; see [Document.AsWritten]
+	lines   []string          // the lines of the file, with secrets masked
+	origins map[string]string // where inherited values came from, by path; see [Document.Inherit]
+
+	// offKeys has each name that occurs in the path of a section that is off. It has names rather than paths, because
+	// an inherited section gets a new path, but keeps the names below the top level.
+	offKeys map[string]bool
 }
 
 // Null is a key or a list element without a value. It keeps its default.
@@ -66,8 +70,8 @@ func newDocument(text []byte) *Document {
 // AsWritten returns a decoded text with its variables instead of their values, which may be secrets.
 func (d *Document) AsWritten(text string) string { return cmp.Or(d.written[text], text) }
 
-// Derive returns a text that was assembled from two decoded ones. If they have variables, [Document.AsWritten] shows
-// both instead of it, with a + between them.
+// Derive records that text was assembled from two decoded texts, and returns it. If either of the two has variables,
+// [Document.AsWritten] then shows both as they were written, joined by " + ", instead of text.
 func (d *Document) Derive(text, first, second string) string {
 	if d.written[text] == "" && d.written[first]+d.written[second] != "" {
 		d.written[text] = d.AsWritten(first) + " + " + d.AsWritten(second)
@@ -80,7 +84,8 @@ func (d *Document) Derive(text, first, second string) string {
 func (d *Document) Show(v reflect.Value, path string) any { return d.show(Field{Key{path: path}, v}) }
 
 func (d *Document) show(f Field) any {
-	switch v := reflect.Indirect(f.Value); {
+	v := reflect.Indirect(f.Value)
+	switch {
 	case d.IsOff(f.path):
 		return "off"
 	case !v.IsValid():
@@ -120,18 +125,20 @@ func (d *Document) IsOff(path string) bool { return d.Position(path).IsOff }
 // [Document.IsSet] does not change.
 func (d *Document) Inherit(path, origin string) { d.origins[path] = origin }
 
-// Include decodes the root of another file, which may be nil, into what dst points to, as if it stood at path. The
-// value at origin names that file. All values and problems get its position.
+// Include decodes the root of another file, which may be nil, into what dst points to, as if it stood at path. origin
+// is the path of the key that names that file. All included values and their problems get the position of that key.
 func (d *Document) Include(root *yaml.Node, dst any, path, origin string, options Options) error {
 	if root == nil {
 		return nil
 	}
+
 	moveTo(root, d.Positions[origin])
 	decoder := newDecoder(d, options)
 	decoder.decodeValue(root, reflect.ValueOf(dst).Elem(), path)
 	return errors.Join(decoder.errs...)
 }
 
+// moveTo sets the position of a node and all its descendants.
 func moveTo(n *yaml.Node, p Position) {
 	n.Line = p.Line
 	n.Column = p.Column
@@ -157,7 +164,8 @@ func (d *Document) Unknown() (paths []string) {
 	return paths
 }
 
-// position returns where a value is written. A missing value has the position of its section.
+// position returns where a value is written, and whether it was inherited. A missing value has the position of its
+// section.
 func (d *Document) position(path string) (p Position, isInherited bool) {
 	for at := path; at != "" && p.Line == 0 && p.Variable == ""; at = parentPath(at) {
 		if origin, ok := d.origins[at]; ok {
@@ -172,7 +180,7 @@ func (d *Document) position(path string) (p Position, isInherited bool) {
 // reference matches a value that only names a variable. The name is not secret.
 var reference = regexp.MustCompile(`^\$\{\w+(:-)?\}$`)
 
-// redact replaces the text of a node with asterisks.
+// redact replaces the text of a node and its descendants in d.lines with asterisks.
 func (d *Document) redact(n *yaml.Node) {
 	for _, child := range n.Content {
 		d.redact(child)
@@ -180,28 +188,37 @@ func (d *Document) redact(n *yaml.Node) {
 	if n.Kind != yaml.ScalarNode || n.Line < 1 || n.Line > len(d.lines) || reference.MatchString(n.Value) {
 		return
 	}
-	first := []rune(d.lines[n.Line-1])
-	start := min(n.Column-1, len(first))
-	if quoted := n.Style&(yaml.SingleQuotedStyle|yaml.DoubleQuotedStyle) != 0; !quoted && n.Style&(yaml.LiteralStyle|yaml.FoldedStyle) == 0 {
+
+	line := []rune(d.lines[n.Line-1])
+	start := min(n.Column-1, len(line))
+
+	// A plain value that fits on its line is replaced character by character.
+	const notPlain = yaml.SingleQuotedStyle | yaml.DoubleQuotedStyle | yaml.LiteralStyle | yaml.FoldedStyle
+	if n.Style&notPlain == 0 {
 		value := []rune(n.Value)
-		if end := start + len(value); end <= len(first) && string(first[start:end]) == n.Value {
-			d.lines[n.Line-1] = string(first[:start]) + strings.Repeat("*", len(value)) + string(first[end:])
+		end := start + len(value)
+		if end <= len(line) && string(line[start:end]) == n.Value {
+			d.lines[n.Line-1] = string(line[:start]) + strings.Repeat("*", len(value)) + string(line[end:])
 			return
 		}
 	}
-	d.redactLong(n, first, start)
+
+	d.redactLong(n, line, start)
 }
 
 // quotedText matches a value whose closing quote is on the same line. In single quotes, two of them are an escape.
 var quotedText = regexp.MustCompile(`^("(?:\\.|[^"\\])*"|'(?:''|[^'])*')(?:[^']|$)`)
 
 // redactLong replaces a value that is quoted or has several lines. It may replace more than the value, but never less.
+// first is the line on which the value begins, and start is the value's index in it.
 func (d *Document) redactLong(n *yaml.Node, first []rune, start int) {
 	if m := quotedText.FindStringSubmatch(string(first[start:])); m != nil {
 		end := start + utf8.RuneCountInString(m[1]) - 1
 		d.lines[n.Line-1] = string(first[:start+1]) + strings.Repeat("*", end-start-1) + string(first[end:])
 		return
 	}
+
+	// Mask the rest of this line, and the following lines as long as they are empty or indented further.
 	d.lines[n.Line-1] = string(first[:start]) + secret.Mask
 	indent := len(string(first)) - len(strings.TrimLeft(string(first), " "))
 	for i := n.Line; i < len(d.lines); i++ {
@@ -213,21 +230,28 @@ func (d *Document) redactLong(n *yaml.Node, first []rune, start int) {
 	}
 }
 
-// Join returns the errors of the decoder and the errors that later checks have found, with their positions. Each value
-// is reported once: what could not be decoded has the wrong value in later checks.
+// Join returns the decoder's errors (notDecoded) and the errors that later checks have found, with their positions.
+//
+// Each mistake is reported once. So Join drops a later error if its value or the enclosing section could not be decoded,
+// because the check then saw the wrong value. It also drops errors about placeholders, and repetitions of an error for
+// a value that several sections inherit.
 func (d *Document) Join(notDecoded, found error) error {
-	failed := map[string]bool{}
 	errs := []error{notDecoded}
+
+	failed := map[string]bool{}
 	for _, e := range check.Fields(notDecoded) {
 		failed[e.Path] = true
 	}
+
 	reported := map[check.FieldError]bool{}
 	for _, e := range check.Fields(found) {
 		at, isInherited := d.position(e.Path)
 		original := check.FieldError{Line: at.Line, Column: at.Column, Text: e.Text}
 		isRepeated := isInherited && reported[original]
 		reported[original] = true
-		if !isRepeated && !at.IsUnknown && !failed[e.Path] && !failed[parentPath(e.Path)] {
+
+		wasDecoded := !failed[e.Path] && !failed[parentPath(e.Path)]
+		if !isRepeated && !at.IsUnknown && wasDecoded {
 			errs = append(errs, e)
 		}
 	}
@@ -247,6 +271,7 @@ func (d *Document) Locate(err error) error {
 				e.Text += " (from the environment variable " + at.Variable + ")"
 			}
 		}
+
 		if e.Line > 0 && e.Line <= len(d.lines) {
 			e.Source = strings.TrimRight(d.lines[e.Line-1], "\r")
 		}
@@ -264,11 +289,12 @@ var (
 	parserError = regexp.MustCompile(`^did not find expected (<|node content|'-' indicator|key|',' or)`)
 )
 
-// syntaxProblem returns the problem for an error of the YAML library, which has no columns. The line is quoted up to
-// its colon, because the value may be a secret.
+// syntaxProblem converts an error from the YAML library, which has no columns, into a [check.FieldError]. The line is
+// quoted only up to its colon, because the value may be a secret.
 func syntaxProblem(text []byte, err error) error {
 	line := 1
 	message := err.Error()
+
 	if m := syntaxLine.FindStringSubmatch(message); m != nil {
 		message = m[2]
 		if n, err := strconv.Atoi(m[1]); err == nil {
@@ -278,15 +304,18 @@ func syntaxProblem(text []byte, err error) error {
 			line++
 		}
 	}
+
 	if parserError.MatchString(message) {
 		message += " in the section that begins here"
 	}
+
 	lines := strings.Split(string(text), "\n")
 	line = min(line, len(lines))
 	source := strings.TrimRight(lines[line-1], "\r")
 	if key, _, found := strings.Cut(source, ":"); found {
-		source = key + ": …" // the value can be a secret
+		source = key + ": …"
 	}
+
 	column := len(source) - len(strings.TrimLeft(source, " ")) + 1
 	return &check.FieldError{Text: "cannot parse YAML: " + message, Line: line, Column: column, Source: source}
 }

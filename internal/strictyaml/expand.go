@@ -31,20 +31,24 @@ func expand(text string, read readVariable) (string, error) {
 			out.WriteString(rest)
 			return out.String(), nil
 		}
+
+		// $${ is an escape.
 		if start > 0 && rest[start-1] == '$' {
 			out.WriteString(rest[:start-1] + "${")
 			rest = rest[start+2:]
 			continue
 		}
+
 		offset := len(text) - len(rest) + start
 		expr, after, closed := strings.Cut(rest[start+2:], "}")
 		if !closed {
-			return "", &expandError{offset, errors.New("must close ${ with }, or write $${ for a literal ${")}
+			return "", &expandError{offset: offset, err: errors.New("must close ${ with }, or write $${ for a literal ${")}
 		}
 		value, err := evaluate(expr, read)
 		if err != nil {
-			return "", &expandError{offset, err}
+			return "", &expandError{offset: offset, err: err}
 		}
+
 		out.WriteString(rest[:start] + value)
 		rest = after
 	}
@@ -65,13 +69,13 @@ func evaluate(expr string, read readVariable) (string, error) {
 		return "", errors.New("must not nest variables, got one in a default; write ${NAME} or ${NAME:-text}")
 	}
 
-	value, set, err := read(name)
+	value, isSet, err := read(name)
 	switch {
 	case err != nil:
 		return "", err
 	case hasFallback && value == "":
 		return fallback, nil
-	case !set:
+	case !isSet:
 		return "", fmt.Errorf("environment variable %s is not set and ${%s} %w", name, name, errNoDefault)
 	}
 	return value, nil

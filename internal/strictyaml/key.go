@@ -28,8 +28,8 @@ type Key struct {
 	Name, Parent string // such as X-Tenant and set, for request_headers.set.X-Tenant
 	Tag          reflect.StructTag
 
-	path  string   // in the file
-	at    []int    // the index of the struct field, only from [keysOf]
+	path  string   // the path in the file
+	at    []int    // the index of the struct field; set only by [keysOf]
 	is    []string // the properties in Tag
 	outer []string // the properties of all sections around the key
 }
@@ -40,7 +40,7 @@ func (k Key) Is(property string) bool { return slices.Contains(k.is, property) }
 // IsIn reports whether the key or a section around it has a property.
 func (k Key) IsIn(property string) bool { return k.Is(property) || slices.Contains(k.outer, property) }
 
-// insteadOfZero says what somebody who writes 0 probably means. It returns "" if 0 means zero.
+// insteadOfZero returns advice for somebody who writes 0 where that is not allowed. It returns "" if 0 is allowed.
 func (k Key) insteadOfZero() string {
 	switch {
 	case k.Is("unlimited"):
@@ -64,9 +64,16 @@ func (k Key) number(v reflect.Value) any {
 	return v.Interface()
 }
 
-// entry returns a key of the map at k.
+// entry returns the key of the named entry in the map at k. It has the properties of k.
 func (k Key) entry(name string) Key {
-	return Key{name, k.Name, k.Tag, join(k.path, name), nil, k.is, k.outer}
+	return Key{
+		Name:   name,
+		Parent: k.Name,
+		Tag:    k.Tag,
+		path:   join(k.path, name),
+		is:     k.is,
+		outer:  k.outer,
+	}
 }
 
 // element returns the path of an element of the list at k.
@@ -77,6 +84,7 @@ func (k Key) element(path string, i, length int) string {
 	return fmt.Sprintf("%s[%d]", path, i)
 }
 
+// keysByType caches the results of keysOf.
 var keysByType sync.Map //nolint:gochecknoglobals // types do not change
 
 // keysOf returns the keys of a struct type, without their place in a file.
@@ -84,16 +92,21 @@ func keysOf(t reflect.Type) (keys []*Key) {
 	if known, ok := keysByType.Load(t); ok {
 		return known.([]*Key)
 	}
+
 	for field := range t.Fields() {
-		switch name, options, _ := strings.Cut(field.Tag.Get("yaml"), ","); {
+		name, options, _ := strings.Cut(field.Tag.Get("yaml"), ",")
+		switch {
 		case options == "inline":
 			for _, key := range keysOf(field.Type) {
-				keys = append(keys, &Key{Name: key.Name, Tag: key.Tag, at: slices.Concat(field.Index, key.at), is: key.is})
+				at := slices.Concat(field.Index, key.at)
+				keys = append(keys, &Key{Name: key.Name, Tag: key.Tag, at: at, is: key.is})
 			}
 		case name != "" && name != "-":
-			keys = append(keys, &Key{Name: name, Tag: field.Tag, at: field.Index, is: strings.Fields(field.Tag.Get("is"))})
+			properties := strings.Fields(field.Tag.Get("is"))
+			keys = append(keys, &Key{Name: name, Tag: field.Tag, at: field.Index, is: properties})
 		}
 	}
+
 	keysByType.Store(t, keys)
 	return keys
 }
@@ -110,13 +123,24 @@ func (k Key) field(v reflect.Value, name string) (found Field) {
 	return found
 }
 
-// eachField calls do with the wanted [Key.Fields], or all if want is nil. Most keys of a route are not in use.
+// eachField calls do with each of the [Key.Fields] that want selects, or with all if want is nil. Selecting saves work,
+// because most keys of a route are not in use.
 func (k Key) eachField(v reflect.Value, want func(*Key) bool, do func(Field)) {
 	outer := slices.Concat(k.outer, k.is)
 	for _, key := range keysOf(v.Type()) {
-		if want == nil || want(key) {
-			do(Field{Key{key.Name, k.Name, key.Tag, join(k.path, key.Name), nil, key.is, outer}, v.FieldByIndex(key.at)})
+		if want != nil && !want(key) {
+			continue
 		}
+
+		child := Key{
+			Name:   key.Name,
+			Parent: k.Name,
+			Tag:    key.Tag,
+			path:   join(k.path, key.Name),
+			is:     key.is,
+			outer:  outer,
+		}
+		do(Field{Key: child, Value: v.FieldByIndex(key.at)})
 	}
 }
 
@@ -128,17 +152,21 @@ type Field struct {
 
 // index returns an element of a list.
 func (f Field) index(i int) Field {
-	f.path, f.Value = f.element(f.path, i, f.Value.Len()), f.Value.Index(i)
+	f.path = f.element(f.path, i, f.Value.Len())
+	f.Value = f.Value.Index(i)
 	return f
 }
 
-// ValuesIn returns the values in keys with a property, by their paths. It omits zero fields, but not secrets.
+// ValuesIn returns the values of the keys that have a property, by their paths. It omits zero fields. Secrets are
+// included, and not masked.
 func ValuesIn(section any, property string) map[string]string {
 	values := map[string]string{}
 	d := new(Document)
+
 	var visit func(path string, f Field)
 	visit = func(path string, f Field) {
-		if v := reflect.Indirect(f.Value); v.IsValid() && hasKeys(v.Type()) {
+		v := reflect.Indirect(f.Value)
+		if v.IsValid() && hasKeys(v.Type()) {
 			isShared := map[string]bool{}
 			d.findSharedNames(v, isShared)
 			isInUse := func(k *Key) bool { return !v.FieldByIndex(k.at).IsZero() }
@@ -147,6 +175,7 @@ func ValuesIn(section any, property string) map[string]string {
 			values[path], _ = d.format(f.Key, v)
 		}
 	}
+
 	visit("", Field{Value: reflect.ValueOf(section)})
 	return values
 }

@@ -10,11 +10,13 @@ import (
 type entry struct{ key, value *yaml.Node }
 
 // entries returns the entries of a section, including what merge keys such as `<<: *defaults` add. The section's own
-// keys win, and then the first merged section. It skips the sections in done, because a section can contain itself.
+// keys take precedence, and earlier merged sections take precedence over later ones. It skips the sections in done,
+// because a section can contain itself.
 func (d *decoder) entries(n *yaml.Node, path string, done map[*yaml.Node]bool) (all []entry) {
 	for n.Kind == yaml.AliasNode {
 		n = n.Alias
 	}
+
 	if done[n] {
 		return nil
 	}
@@ -23,25 +25,32 @@ func (d *decoder) entries(n *yaml.Node, path string, done map[*yaml.Node]bool) (
 		d.fail(n, join(path, "<<"), "must be a section of keys, or a list of them, got %s", TypeOf(n))
 		return nil
 	}
-	var others []*yaml.Node
+
+	var merged []*yaml.Node
 	for pair := range slices.Chunk(n.Content, 2) {
-		switch key, value := pair[0], pair[1]; {
+		key := pair[0]
+		value := pair[1]
+		switch {
 		case key.Tag != "!!merge" || path == "":
-			// A file must show which sections it has, because some belong to the node.
+			// Merge keys do not work at the top level. A file must show which sections it has, because some of them
+			// are local to a node.
 			all = append(all, entry{key, value})
 		case value.Kind == yaml.SequenceNode:
-			others = append(others, value.Content...)
+			merged = append(merged, value.Content...)
 		default:
-			others = append(others, value)
+			merged = append(merged, value)
 		}
 	}
-	for _, other := range others {
+
+	for _, other := range merged {
 		known := map[string]bool{}
 		for _, e := range all {
 			known[e.key.Value] = true
 		}
+
 		for _, e := range d.entries(other, path, done) {
-			if at := join(path, e.key.Value); known[e.key.Value] {
+			if known[e.key.Value] {
+				at := join(path, e.key.Value)
 				d.Replaced[at] = append(d.Replaced[at], e.value)
 			} else {
 				all = append(all, e)

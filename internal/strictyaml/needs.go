@@ -9,17 +9,20 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/check"
 )
 
-// Ignored returns an error for each key that is written in the decoded struct, but has no effect. The struct tag
-// "needs" names what a key depends on in its section, as in `needs:"attempts"`, `needs:"balance: hash"` or
-// `needs:"url or addrs"`. A key that is off or empty needs nothing, unless it has the property "on", which means on by
-// default. An inherited key needs nothing either, nor does a key in a section with the property "defaults".
+// Ignored returns an error for each key that is written in the file, but has no effect in the decoded struct.
+//
+// The struct tag "needs" names the keys in the same section that a key depends on, as in `needs:"attempts"`,
+// `needs:"balance: hash"` or `needs:"url or addrs"`. A key that is off or empty needs nothing, unless it has the
+// property "on", which means that it is on by default. An inherited key needs nothing either, nor does a key in a
+// section with the property "defaults".
 func (d *Document) Ignored(decoded any) error {
 	return d.ignored(Field{Value: reflect.ValueOf(decoded)})
 }
 
 func (d *Document) ignored(section Field) error {
 	var errs []error
-	switch value := reflect.Indirect(section.Value); value.Kind() {
+	value := reflect.Indirect(section.Value)
+	switch value.Kind() {
 	case reflect.Slice:
 		for i := range value.Len() {
 			errs = append(errs, d.ignored(section.index(i)))
@@ -29,12 +32,18 @@ func (d *Document) ignored(section Field) error {
 			name, want, hasValue := strings.Cut(need, ": ")
 			other := section.field(value, name)
 			// One file can serve several environments, so a variable can switch a key off without an error.
-			return d.Position(other.path).HasVariable || (isOn(other.Value) && (!hasValue || other.Value.String() == want))
+			if d.Position(other.path).HasVariable {
+				return true
+			}
+			return isOn(other.Value) && (!hasValue || other.Value.String() == want)
 		}
 		isInUse := func(k *Key) bool { return isOn(value.FieldByIndex(k.at)) || k.Is("on") }
+
 		section.eachField(value, isInUse, func(f Field) {
-			switch needs := f.Tag.Get("needs"); {
+			needs := f.Tag.Get("needs")
+			switch {
 			case !d.IsSet(f.path) || f.Is("defaults"):
+				// The key needs nothing.
 			case needs != "" && !slices.ContainsFunc(strings.Split(needs, " or "), isMet):
 				errs = append(errs, check.Errorf(f.path, "has no effect without %s; write that, or delete this key", needs))
 			default:
@@ -45,4 +54,5 @@ func (d *Document) ignored(section Field) error {
 	return errors.Join(errs...)
 }
 
+// isOn reports whether a value is neither zero nor an empty list.
 func isOn(v reflect.Value) bool { return !v.IsZero() && (v.Kind() != reflect.Slice || v.Len() > 0) }
