@@ -9,7 +9,7 @@ import (
 	"github.com/mattn/go-isatty"
 )
 
-// Style colors text. The zero value does not.
+// Style colors text. The zero value leaves text unchanged.
 type Style struct{ colored bool }
 
 // NewStyle returns the style for output to w. It only uses colors if w is a terminal, NO_COLOR is
@@ -22,6 +22,7 @@ func NewStyle(w io.Writer, lookupEnv func(name string) (string, bool)) Style {
 	if value, _ := lookupEnv("NO_COLOR"); value != "" {
 		return Style{}
 	}
+
 	kind, _ := lookupEnv("TERM")
 	return Style{colored: kind != "dumb"}
 }
