@@ -1,8 +1,8 @@
 // Package wire reads and writes the binary messages of gossip.
 //
 // A message begins with its version. The nodes of a cluster can run different releases, so a later version only adds to
-// the format: fields at the end of an element, and elements of new kinds. Readers ignore what they do not know. What
-// cannot be expressed like this needs a new key of shared state.
+// the format: fields at the end of an element, and elements of new kinds. Readers ignore what they do not know. A change
+// that cannot be made in this way needs a new key in the shared state.
 package wire
 
 import (
@@ -21,7 +21,7 @@ type Reader struct {
 	err  error
 }
 
-// Open returns a reader of what follows the version.
+// Open returns a reader for what follows the version in a message. If the version is missing, the reader has an error.
 func Open(message []byte) *Reader {
 	r := &Reader{rest: message}
 	if r.Uvarint() < Version {
@@ -39,7 +39,7 @@ func (r *Reader) Rest() []byte { return r.rest }
 // Err returns the first error.
 func (r *Reader) Err() error { return r.err }
 
-// Fail records an error, unless there was one before.
+// Fail records an error, unless there was one before, and discards the rest of the message.
 func (r *Reader) Fail(err error) {
 	if r.err == nil {
 		r.err = err
@@ -54,6 +54,7 @@ func (r *Reader) Uvarint() uint64 {
 		r.Fail(errTruncated)
 		return 0
 	}
+
 	r.rest = r.rest[n:]
 	return v
 }
@@ -65,15 +66,16 @@ func (r *Reader) Bytes() []byte {
 		r.Fail(errTruncated)
 		return nil
 	}
+
 	data := r.rest[:n:n]
 	r.rest = r.rest[n:]
 	return data
 }
 
-// Element returns a reader of an element: some values that were written together with [AppendBytes].
+// Element returns a reader for the next element, which is a group of values that one call of [AppendBytes] has written.
 func (r *Reader) Element() *Reader { return &Reader{rest: r.Bytes(), err: r.err} }
 
-// AppendBytes appends the length of data, and data.
+// AppendBytes appends the length of data as a uvarint, followed by data.
 func AppendBytes[T string | []byte](out []byte, data T) []byte {
 	return append(binary.AppendUvarint(out, uint64(len(data))), data...)
 }
