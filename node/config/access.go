@@ -13,17 +13,26 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
 )
 
-// Access has the rules that decide who may use a route. A variant also has the rules of its base route, see
+// Access has the rules that decide who may use a route. A variant also has the rules of its base route; see
 // [Config.inheritBases].
 type Access struct {
-	AuthRequired bool              `yaml:"auth_required" is:"restriction"`
-	AuthOptional bool              `yaml:"auth_optional" excludes:"auth_required"` // allows missing credentials, but not invalid ones
-	Require      *auth.Requirement `yaml:"require" is:"off" required:"scope or claims"`
-	Issuers      []string          `yaml:"issuers" is:"restriction"`                    // accepted jwt entries, and api_keys; empty: all
-	ForwardAuth  *ForwardAuth      `yaml:"forward_auth" is:"off global" required:"url"` // its own or the top-level section; nil: none
-	Allow        []string          `yaml:"allow" is:"restriction"`                      // CIDRs; empty: all clients
-	Deny         []string          `yaml:"deny"`                                        // CIDRs; wins over Allow
-	Middleware   []string          `yaml:"middleware" is:"restriction"`                 // names of middleware in this binary, in running order
+	AuthRequired bool `yaml:"auth_required" is:"restriction"`
+	// AuthOptional allows missing credentials, but not invalid ones.
+	AuthOptional bool `yaml:"auth_optional" excludes:"auth_required"`
+	// Require lists the scopes and claims that the user must have. It can be nil.
+	Require *auth.Requirement `yaml:"require" is:"off" required:"scope or claims"`
+	// Issuers names the accepted entries of jwt, and can include api_keys. If it is empty, all are accepted.
+	Issuers []string `yaml:"issuers" is:"restriction"`
+	// ForwardAuth is the route's own section or the top-level one. It is nil if there is no authorization service.
+	ForwardAuth *ForwardAuth `yaml:"forward_auth" is:"off global" required:"url"`
+
+	// Allow lists the CIDRs of the clients that may use the route. If it is empty, all clients may.
+	Allow []string `yaml:"allow" is:"restriction"`
+	// Deny lists the CIDRs of the clients that may not use the route. It takes precedence over Allow.
+	Deny []string `yaml:"deny"`
+
+	// Middleware names middleware in this binary, in the order in which it runs.
+	Middleware []string `yaml:"middleware" is:"restriction"`
 
 	// MiddlewareSettings are keyed by middleware name. Each middleware defines the type of its settings.
 	MiddlewareSettings map[string]strictyaml.Deferred `yaml:"middleware_settings" is:"runtime"`
@@ -44,10 +53,13 @@ func (r *Route) authService() string {
 var quotableURL = regexp.MustCompile(`^https?://[\w.:\[\]-]+(/[\w.~:/?@!$&'()*+,;=%-]*)?$`)
 
 func (a *Access) validateAccess() error {
-	_, allow := clientip.ParseNetworks("allow", a.Allow)
-	_, deny := clientip.ParseNetworks("deny", a.Deny)
+	_, allowErr := clientip.ParseNetworks("allow", a.Allow)
+	_, denyErr := clientip.ParseNetworks("deny", a.Deny)
+
 	errs := []error{
-		allow, deny, check.Section("forward_auth", a.ForwardAuth.Validate()),
+		allowErr,
+		denyErr,
+		check.Section("forward_auth", a.ForwardAuth.Validate()),
 		check.If(a.AuthRequired && a.AuthOptional, "auth_optional", "must be false if auth_required is true, got true"),
 		check.If(len(a.Issuers) > 0 && !a.Authenticates(),
 			"issuers", "needs auth_required: true or auth_optional: true, got a route that checks no credentials"),
@@ -57,6 +69,7 @@ func (a *Access) validateAccess() error {
 		check.If(a.Require != nil && !a.AuthRequired,
 			"require", "needs auth_required: true, got a route that allows unauthenticated requests"),
 	}
+
 	if a.Require != nil {
 		errs = append(errs, check.Section("require", a.Require.Validate()))
 	}
@@ -64,12 +77,13 @@ func (a *Access) validateAccess() error {
 }
 
 // IdentityHeaders returns the headers that tell upstreams who the user is. Clients must not be able to send them, on
-// any route. If nothing can name a user, there are none: another proxy may be doing that.
+// any route. If no route can identify a user, the result is empty, because another proxy may be setting these headers.
 func (c *Config) IdentityHeaders() []string {
 	canNameUser := func(r Route) bool { return r.Authenticates() || len(r.Middleware) > 0 || r.ForwardAuth != nil }
 	if !slices.ContainsFunc(c.Routes, canNameUser) {
 		return nil
 	}
+
 	names := c.JWT.ClaimHeaders()
 	if c.ForwardAuth != nil {
 		names = append(names, c.ForwardAuth.IdentityHeaders()...)
@@ -79,6 +93,7 @@ func (c *Config) IdentityHeaders() []string {
 			names = append(names, service.IdentityHeaders()...)
 		}
 	}
+
 	for i, name := range names {
 		names[i] = textproto.CanonicalMIMEHeaderKey(name)
 	}

@@ -19,8 +19,8 @@ import (
 // Admin configures the admin port. Without a token it must listen on loopback.
 type Admin struct {
 	Host         string   `yaml:"host"`          // an IP address, or a host name
-	Port         int      `yaml:"port"`          // 0 picks a free one
-	AllowedHosts []string `yaml:"allowed_hosts"` // more names allowed in the Host header, such as a proxy's
+	Port         int      `yaml:"port"`          // 0 picks a free port
+	AllowedHosts []string `yaml:"allowed_hosts"` // further names allowed in the Host header, such as a proxy's
 
 	AdminAccess `yaml:",inline"`
 }
@@ -28,22 +28,28 @@ type Admin struct {
 // Validate returns all errors of the section.
 func (a Admin) Validate() error {
 	errs := []error{ipOrHostName("host", a.Host), check.Between("port", a.Port, 0, 65535), a.AdminAccess.Validate()}
+
 	addr, err := netip.ParseAddr(a.Host)
-	loopback := a.Host == "localhost" || (err == nil && addr.IsLoopback())
-	if !a.NeedsLogin() && !loopback {
-		errs = append(errs, check.Errorf("token", "must be set when host is not loopback, got none with host %q, and no tokens", a.Host))
+	isLoopback := a.Host == "localhost" || (err == nil && addr.IsLoopback())
+	if !a.NeedsLogin() && !isLoopback {
+		errs = append(errs, check.Errorf("token",
+			"must be set when host is not loopback, got none with host %q, and no tokens", a.Host))
 	}
+
 	for i, name := range a.AllowedHosts {
 		errs = append(errs, ipOrHostName(fmt.Sprintf("allowed_hosts[%d]", i), name))
 	}
 	return errors.Join(errs...)
 }
 
-// validateAdminPort rejects a port 0 that was probably meant as off. Tests use it, beside a free data port.
+// validateAdminPort checks the admin section against the server section. The admin port cannot be off if it has to
+// serve built-in endpoints. Port 0 is rejected because it was probably meant as "off", unless the data port is 0 too,
+// as it is in tests.
 func (c *Config) validateAdminPort() error {
 	paths := strings.Join(c.Server.Builtin.AdminPaths(), ", ")
 	return errors.Join(
-		check.If(c.source.IsOff("admin") && paths != "", "admin", "cannot be off, because server.builtin puts %s there", paths),
+		check.If(c.source.IsOff("admin") && paths != "",
+			"admin", "cannot be off, because server.builtin puts %s there", paths),
 		check.If(c.Admin.Port == 0 && c.Server.Port != 0,
 			"admin.port", "must not be 0 unless server.port is 0 too; for no admin port, write admin: off"),
 	)
@@ -66,9 +72,10 @@ func (r Role) Includes(other Role) bool {
 }
 
 const (
-	// SharedTokenName is the name of everybody who has admin.token.
+	// SharedTokenName is the account name of everybody who logs in with admin.token.
 	SharedTokenName = "admin.token"
-	// Everybody is the wildcard entry for all other users that a proxy names.
+	// Everybody is the name of the wildcard account. It applies to all users that a proxy names and that have no
+	// account of their own.
 	Everybody = "*"
 	// maxNameLength is the maximum length of an email address.
 	maxNameLength = 254
@@ -93,7 +100,7 @@ type Account struct {
 	Role Role          `yaml:"role"`
 }
 
-// NeedsLogin reports whether clients must authenticate. Otherwise, the port is read-only.
+// NeedsLogin reports whether clients must authenticate. If they need not, the port is read-only.
 func (a *AdminAccess) NeedsLogin() bool { return a.Token != "" || len(a.Tokens) > 0 }
 
 // Validate returns all errors. They contain no hashes, because someone may have entered the token itself.
@@ -103,21 +110,26 @@ func (a *AdminAccess) Validate() error {
 	if a.Token != "" && len(a.Token) < 16 {
 		errs = append(errs, check.Errorf("token", "must have at least 16 characters, got %d", len(a.Token)))
 	}
+
 	hashes := map[[sha256.Size]byte]bool{sha256.Sum256([]byte(a.Token)): true}
 	users := map[string]bool{}
 	for i, account := range a.Tokens {
 		path := fmt.Sprintf("tokens[%d]", i)
 		errs = append(errs, check.Section(path, account.Validate()))
+
 		sum, err := auth.ParseHash(account.Hash)
 		switch {
 		case account.Hash == "" && a.UserHeader == "":
-			errs = append(errs, check.Errorf(path+".hash", "must be set unless user_header is; gateway admins generate NAME creates one"))
+			errs = append(errs, check.Errorf(path+".hash",
+				"must be set unless user_header is; gateway admins generate NAME creates one"))
 		case account.Hash == "" && users[account.Name]:
-			errs = append(errs, check.Errorf(path+".name", "must be unique among the entries without a hash, got %q again", account.Name))
+			errs = append(errs, check.Errorf(path+".name",
+				"must be unique among the entries without a hash, got %q again", account.Name))
 		case account.Hash == "":
 			users[account.Name] = true
 		case err == nil && hashes[sum]:
-			errs = append(errs, check.Errorf(path+".hash", "must be unique and differ from admin.token, got the same token again"))
+			errs = append(errs, check.Errorf(path+".hash",
+				"must be unique and differ from admin.token, got the same token again"))
 		default:
 			hashes[sum] = true
 		}
@@ -132,7 +144,8 @@ func (a *AdminAccess) validateUserHeader() error {
 	case len(a.TrustedProxies) == 0:
 		return check.Errorf("trusted_proxies", "must have the address of the proxy that sends user_header, got none")
 	case !slices.ContainsFunc(a.Tokens, func(account Account) bool { return account.Hash == "" }):
-		return check.Errorf("tokens", "must have a name and a role without a hash for the users that user_header names, got none")
+		return check.Errorf("tokens",
+			"must have a name and a role without a hash for the users that user_header names, got none")
 	case !httptoken.IsValid(a.UserHeader):
 		return check.Errorf("user_header", "must be the name of a header, got %q", a.UserHeader)
 	}
@@ -143,7 +156,8 @@ func (a *AdminAccess) validateUserHeader() error {
 func (a Account) Validate() error {
 	errs := []error{check.OneOf("role", string(a.Role), string(RoleViewer), string(RoleOperator), string(RoleAdmin))}
 	if !IsAccountName(a.Name) {
-		errs = append(errs, check.Errorf("name", "must be 1 to %d printable characters, and not %s, got %.300q", maxNameLength, SharedTokenName, a.Name))
+		errs = append(errs, check.Errorf("name", "must be 1 to %d printable characters, and not %s, got %.300q",
+			maxNameLength, SharedTokenName, a.Name))
 	}
 	if a.Name == Everybody && a.Hash != "" {
 		errs = append(errs, check.Errorf("name", `must not be "*" for a token`))

@@ -23,24 +23,31 @@ func (b Builtin) DataPaths() []string { return b.paths("data") }
 func (b Builtin) AdminPaths() []string { return b.paths("admin") }
 
 func (b Builtin) paths(port string) []string {
-	var out []string
-	for _, e := range []struct{ path, on string }{
-		{"/health", b.Health}, {"/ready", b.Ready}, {"/metrics", b.Metrics}, {"/docs", b.Docs}, {"/openapi.json", b.OpenAPI},
-	} {
-		if e.on == port {
-			out = append(out, e.path)
+	endpoints := []struct{ path, port string }{
+		{"/health", b.Health},
+		{"/ready", b.Ready},
+		{"/metrics", b.Metrics},
+		{"/docs", b.Docs},
+		{"/openapi.json", b.OpenAPI},
+	}
+
+	var paths []string
+	for _, endpoint := range endpoints {
+		if endpoint.port == port {
+			paths = append(paths, endpoint.path)
 		}
 	}
-	return out
+	return paths
 }
 
-// ReplacesBuiltin reports whether the application of the route responds to a built-in path that the route matches. That
-// is so if the route is for exactly this path. A route with hosts also does it, except for /ready: load balancers ask
-// for that with any host.
+// ReplacesBuiltin reports whether the route, rather than the gateway, serves a built-in path that the route matches.
+// It does if it is for exactly this path. It also does if it has hosts, except for /ready, which load balancers request
+// with any host.
 func (r *Route) ReplacesBuiltin(path string) bool {
 	return r.namesPath(path) || (len(r.Hosts) > 0 && path != "/ready")
 }
 
+// namesPath reports whether one of the route's patterns begins with the first segment of a built-in path.
 func (r *Route) namesPath(path string) bool {
 	root := "/" + strings.SplitN(path, "/", 3)[1] // /docs has files below it
 	return slices.ContainsFunc(r.Path, func(own string) bool { return own == root || strings.HasPrefix(own, root+"/") })
@@ -58,7 +65,7 @@ func (c *Config) Notes() (notes []string) {
 	return notes
 }
 
-// builtinWarnings names the built-in endpoints that load balancers cannot use.
+// builtinWarnings warns of built-in endpoints that load balancers cannot use.
 func (c *Config) builtinWarnings() []string {
 	var warnings []string
 	for i := range c.Routes {
@@ -69,19 +76,23 @@ func (c *Config) builtinWarnings() []string {
 			}
 		}
 	}
+
 	ip, _ := netip.ParseAddr(c.Admin.Host)
 	if c.Server.Builtin.Ready == "admin" && (ip.IsLoopback() || c.Admin.Host == "localhost") {
-		warnings = append(warnings, fmt.Sprintf("server.builtin.ready is admin, but other machines cannot reach the admin port: admin.host is %s.", c.Admin.Host))
+		warnings = append(warnings, fmt.Sprintf(
+			"server.builtin.ready is admin, but other machines cannot reach the admin port: admin.host is %s.",
+			c.Admin.Host))
 	}
 	return warnings
 }
 
-// hiddenPaths returns the built-in paths that match a route, but do not reach its application.
+// hiddenPaths returns the built-in paths that match a route, but that the gateway serves itself.
 func (c *Config) hiddenPaths() (hidden []string) {
 	for _, path := range c.Server.Builtin.DataPaths() {
 		for _, host := range c.hosts() {
 			i, err := c.router.Match("GET", host, path)
-			if c.routerErr == nil && err == nil && !c.Routes[i].ReplacesBuiltin(path) && !slices.Contains(hidden, path) {
+			isHidden := c.routerErr == nil && err == nil && !c.Routes[i].ReplacesBuiltin(path)
+			if isHidden && !slices.Contains(hidden, path) {
 				hidden = append(hidden, path)
 			}
 		}
@@ -89,7 +100,7 @@ func (c *Config) hiddenPaths() (hidden []string) {
 	return hidden
 }
 
-// hosts returns the hosts of all routes, and "" for every other one.
+// hosts returns the sorted hosts of all routes, and "", which stands for any other host.
 func (c *Config) hosts() []string {
 	hosts := []string{""}
 	for i := range c.Routes {

@@ -10,13 +10,14 @@ import (
 
 // Cache configures the cache of a route. The upstream decides with Cache-Control what is stored, and for how long.
 type Cache struct {
-	// TTLS is the lifetime of responses that have none, in seconds. It has no default, and does not apply to requests
-	// with credentials.
+	// TTLS is the lifetime in seconds of responses that do not state one. It has no default, and does not apply to
+	// requests with credentials.
 	TTLS int `yaml:"ttl_s"`
 	// StaleIfErrorS is how long a stale response may be served when the upstream fails (RFC 5861), unless the upstream
 	// forbids it. It has no default, and does not apply to responses without a positive lifetime.
 	StaleIfErrorS int `yaml:"stale_if_error_s"`
-	MaxBodyBytes  int `yaml:"max_body_bytes" is:"automatic"` // larger responses are not stored; 0: see [Cache.BodyLimit]
+	// MaxBodyBytes is the size of the largest body that is stored. If it is 0, [Cache.BodyLimit] chooses one.
+	MaxBodyBytes int `yaml:"max_body_bytes" is:"automatic"`
 	// Vary lists request headers that change the response, for upstreams that do not send Vary.
 	Vary []string `yaml:"vary" is:"sent"`
 }
@@ -29,10 +30,12 @@ func (c *Cache) BodyLimit(cacheBytes int) int {
 	return cmp.Or(c.MaxBodyBytes, min(4<<20, cache.MaxBody(cacheBytes)))
 }
 
-// validateSize returns an error if the cache of the node is too small for max_body_bytes.
+// validateSize returns an error if the node's cache is too small for max_body_bytes. c can be nil.
 func (c *Cache) validateSize(cacheBytes int) error {
-	if most := cache.MaxBody(cacheBytes); c != nil && cacheBytes > 0 && c.MaxBodyBytes > most {
-		return check.Errorf("cache.max_body_bytes", "must be at most %d, which is 1/32 of server.max_cache_bytes, got %d", most, c.MaxBodyBytes)
+	maxBody := cache.MaxBody(cacheBytes)
+	if c != nil && cacheBytes > 0 && c.MaxBodyBytes > maxBody {
+		return check.Errorf("cache.max_body_bytes",
+			"must be at most %d, which is 1/32 of server.max_cache_bytes, got %d", maxBody, c.MaxBodyBytes)
 	}
 	return nil
 }

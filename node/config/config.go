@@ -1,15 +1,15 @@
-// Package config is the configuration: its sections, defaults and checks.
+// Package config defines the gateway's configuration file: its sections, their defaults and their validation.
 //
 // Each section belongs to the package that uses it, with its defaults and checks. This package combines them.
 //
 // # Properties of keys
 //
-// The struct tag "is" lists the properties of a key, besides those that the decoder knows, see [strictyaml.Key]. A *
-// marks the ones that nested keys inherit.
+// The struct tag "is" lists the properties of a key. The decoder knows some of them; see [strictyaml.Key]. This package
+// adds the following ones. A * marks those that nested keys inherit.
 //
 //	template      It can contain request values such as {ip}, so the values of variables are quoted.
 //	header, url   It has header values, or a URL or a part of one. The syntax of other proxies is an error there.
-//	sent*         It decides what the upstream receives or responds, so a change empties the cache of the route.
+//	sent*         It decides what the upstream receives or responds, so a change empties the route's cache.
 //	grant         A change can admit more requests, which [Config.Diff] points out.
 //	limit         It has rate limits, whose removal [Config.Diff] points out.
 //	local         It is a section that may differ between nodes, and that a node reads only when it starts.
@@ -23,9 +23,9 @@
 //	on            It is on by default, so false is a setting that must have an effect.
 //	base          A variant takes it from its base route, not from the defaults.
 //
-// The tag "excludes" lists the keys that a route cannot use together with this one. If the route sets either key of such
-// a pair, it gets no default for the other. The tag "needs" names the keys without which this one would be ignored, see
-// [strictyaml.Document.Ignored].
+// The tag "excludes" lists the keys that a route cannot use together with this one. If the route sets either key of
+// such a pair, it gets no default for the other. The tag "needs" names the keys without which this one would be
+// ignored; see [strictyaml.Document.Ignored].
 package config
 
 import (
@@ -59,7 +59,7 @@ type Config struct {
 	Otel            telemetry.TraceConfig `yaml:"otel" is:"off local runtime" required:"endpoint"`
 	JWT             auth.Issuers          `yaml:"jwt" is:"off single grant" required:"secret, public_key_file or jwks_url"`
 	JWTCookie       string                `yaml:"jwt_cookie"`  // the name of a cookie that can carry the JWT
-	ForwardJWT      bool                  `yaml:"forward_jwt"` // upstreams receive the JWT
+	ForwardJWT      bool                  `yaml:"forward_jwt"` // whether upstreams receive the JWT
 	APIKeys         []auth.APIKey         `yaml:"api_keys" is:"off grant nullable" required:"name and hash"`
 	APIKeysFile     string                `yaml:"api_keys_file" is:"grant"` // its keys are in APIKeys
 	APIKeyAuth      auth.KeyAuth          `yaml:"api_key_auth"`
@@ -67,10 +67,10 @@ type Config struct {
 	ErrorPages      ErrorPages            `yaml:"error_pages" is:"off runtime" required:"html, html_file or json"`
 	ForwardAuth     *ForwardAuth          `yaml:"forward_auth" is:"off" required:"url"` // default for routes without their own
 	GlobalRateLimit RateLimits            `yaml:"global_rate_limit" is:"off single limit" required:"rps or another limit"`
-	// Plans are limits for all routes together. The claim "plan" of a user selects one, and "default" is
-	// for all others.
+	// Plans are named sets of limits that apply to all routes together. A user's "plan" claim selects one. The plan
+	// "default" is for all other users.
 	Plans map[string]RateLimits `yaml:"plans" is:"off single limit" required:"limits"`
-	// Defaults has the keys for routes that do not set them. Routes already contains them.
+	// Defaults has values for the keys that routes do not set. They have already been copied into Routes.
 	Defaults *Route  `yaml:"defaults" is:"off defaults" required:"keys of a route"`
 	Routes   []Route `yaml:"routes" required:"path"`
 
@@ -80,38 +80,51 @@ type Config struct {
 	router    *router.Router
 	routerErr error // only placeholders can cause one in a valid configuration
 
-	ignoredAPIKeys []error // see LoadContents
-	isProduction   bool    // GATEWAY_ENV says so
+	ignoredAPIKeys []error // why LoadContents has left out API keys
+	isProduction   bool    // GATEWAY_ENV is "production"
 
-	// routeWarnings runs once, because it tries many requests and the cluster page asks every second.
+	// routeWarnings computes its result only once, because it tries many requests and the cluster page asks for the
+	// warnings every second.
 	routeWarnings func() []string
 }
 
-// Server configures the data port. Most settings need a restart, see [RestartRequired].
+// Server configures the data port. Most settings need a restart; see [RestartRequired].
 type Server struct {
-	Host             string `yaml:"host" is:"runtime"`
-	Port             int    `yaml:"port" is:"runtime"` // 0 picks a free one
-	ReadTimeoutMS    int    `yaml:"read_timeout_ms" is:"unlimited runtime"`
-	WriteTimeoutMS   int    `yaml:"write_timeout_ms" is:"unlimited runtime"`
-	IdleTimeoutMS    int    `yaml:"idle_timeout_ms" is:"unlimited runtime"`
-	DrainDelayMS     int    `yaml:"drain_delay_ms" is:"runtime reloadable"`   // how long the port stays open after /ready began to fail
-	DrainTimeoutMS   int    `yaml:"drain_timeout_ms" is:"runtime reloadable"` // for the whole shutdown, including the delay
-	MaxInFlight      int    `yaml:"max_in_flight" is:"unlimited reloadable"`  // requests at once
-	MaxBufferedBytes int    `yaml:"max_buffered_bytes"`                       // memory for request bodies: retries, queues, middleware
-	MaxCacheBytes    int    `yaml:"max_cache_bytes"`                          // memory for stored responses of all routes; 0: no cache
-	MaxHeaderBytes   int    `yaml:"max_header_bytes"`
-	// MaxInFlightPerClient limits the requests in progress of one client address. 0: a quarter of MaxInFlight, or of
-	// the requests that the file descriptors allow if that is less.
+	Host           string `yaml:"host" is:"runtime"`
+	Port           int    `yaml:"port" is:"runtime"` // 0 picks a free port
+	ReadTimeoutMS  int    `yaml:"read_timeout_ms" is:"unlimited runtime"`
+	WriteTimeoutMS int    `yaml:"write_timeout_ms" is:"unlimited runtime"`
+	IdleTimeoutMS  int    `yaml:"idle_timeout_ms" is:"unlimited runtime"`
+
+	// DrainDelayMS is how long the port stays open during a shutdown, after /ready has begun to fail.
+	DrainDelayMS int `yaml:"drain_delay_ms" is:"runtime reloadable"`
+	// DrainTimeoutMS limits the whole shutdown, including the delay.
+	DrainTimeoutMS int `yaml:"drain_timeout_ms" is:"runtime reloadable"`
+
+	// MaxInFlight limits the requests that are in progress at the same time.
+	MaxInFlight int `yaml:"max_in_flight" is:"unlimited reloadable"`
+	// MaxBufferedBytes limits the memory for request bodies that are buffered for retries, queues or middleware.
+	MaxBufferedBytes int `yaml:"max_buffered_bytes"`
+	// MaxCacheBytes limits the memory for the stored responses of all routes. Zero turns the cache off.
+	MaxCacheBytes  int `yaml:"max_cache_bytes"`
+	MaxHeaderBytes int `yaml:"max_header_bytes"`
+	// MaxInFlightPerClient limits the requests in progress from one client address. Zero means a quarter of
+	// MaxInFlight, or a quarter of the requests that the file descriptors allow if that is less.
 	MaxInFlightPerClient int `yaml:"max_in_flight_per_client" is:"unlimited reloadable"`
-	// MaxConnectionsPerClient limits the connections of one IPv4 address or one IPv6 network of IPv6Prefix bits. It
+	// MaxConnectionsPerClient limits the connections from one IPv4 address or one IPv6 network of IPv6Prefix bits. It
 	// does not apply to trusted proxies.
-	MaxConnectionsPerClient int       `yaml:"max_connections_per_client" is:"unlimited"`
-	TrustedProxies          []string  `yaml:"trusted_proxies" is:"reloadable"`
-	ProxyProtocol           bool      `yaml:"proxy_protocol" is:"reloadable" needs:"trusted_proxies"` // trusted proxies may send a PROXY protocol header
-	IPv6Prefix              int       `yaml:"ipv6_prefix" is:"reloadable"`                            // bits of an IPv6 network that counts as one client
-	TLS                     ServerTLS `yaml:"tls" is:"off runtime" required:"cert_file or acme"`
-	Builtin                 Builtin   `yaml:"builtin" is:"off"`
-	// HTTPPort is a port without TLS beside Port. 0: none.
+	MaxConnectionsPerClient int `yaml:"max_connections_per_client" is:"unlimited"`
+
+	TrustedProxies []string `yaml:"trusted_proxies" is:"reloadable"`
+	// ProxyProtocol lets trusted proxies send a PROXY protocol header.
+	ProxyProtocol bool `yaml:"proxy_protocol" is:"reloadable" needs:"trusted_proxies"`
+	// IPv6Prefix is the prefix length, in bits, of an IPv6 network that counts as one client.
+	IPv6Prefix int `yaml:"ipv6_prefix" is:"reloadable"`
+
+	TLS     ServerTLS `yaml:"tls" is:"off runtime" required:"cert_file or acme"`
+	Builtin Builtin   `yaml:"builtin" is:"off"`
+
+	// HTTPPort is a second port, without TLS. Zero means that there is none.
 	HTTPPort int `yaml:"http_port" is:"automatic"`
 	// HTTPRedirect makes HTTPPort redirect to https. Otherwise it serves the routes.
 	HTTPRedirect bool `yaml:"http_redirect" is:"on" needs:"http_port"`
@@ -150,6 +163,7 @@ func (c *CORS) SetDefaults() {
 func Default() Config {
 	var cors CORS
 	cors.SetDefaults()
+
 	return Config{
 		Server: Server{
 			Host:                    "0.0.0.0",
@@ -170,7 +184,7 @@ func Default() Config {
 		},
 		Admin:   Admin{Host: "127.0.0.1", Port: 9901},
 		Redis:   redisclient.DefaultConfig(),
-		Cluster: cluster.Config{Label: cluster.DefaultConfig().Label}, // no bind: a cluster of one
+		Cluster: cluster.Config{Label: cluster.DefaultConfig().Label}, // without bind, the node is a cluster of one
 		Log:     telemetry.DefaultLogConfig(),
 		JWT:     auth.Issuers{auth.DefaultConfig()},
 		CORS:    cors,
@@ -180,17 +194,19 @@ func Default() Config {
 	}
 }
 
-// applyDefaults sets defaults that depend on other settings: the algorithms of an issuer, and the key of a limit.
+// applyDefaults sets the defaults that depend on other settings, such as an issuer's algorithms and a limit's key_by.
 func (c *Config) applyDefaults() {
 	c.Otel.IsOff = c.source.IsOff("otel")
 	if c.source.IsOff("server.builtin") {
-		c.Server.Builtin = Builtin{"off", "off", "off", "off", "off"}
+		c.Server.Builtin = Builtin{Health: "off", Ready: "off", Metrics: "off", Docs: "off", OpenAPI: "off"}
 	}
+
 	for i, entry := range c.JWT {
 		if entry.HasPublicKeys() && !c.source.IsSet(c.JWT.Path(i, "algorithms")) {
 			c.JWT[i].Algorithms = entry.AlgorithmsOfKeys()
 		}
 	}
+
 	setKey := func(limits RateLimits, scope string) {
 		for i := range limits {
 			if len(limits[i].KeyBy) == 0 {
@@ -205,53 +221,64 @@ func (c *Config) applyDefaults() {
 	for i := range c.Routes {
 		setKey(c.Routes[i].RateLimits, limiter.ScopeIP)
 	}
+
+	// Clients see the names of global limits in RateLimit-Policy, next to the names of the route's limits.
 	for i, l := range c.GlobalRateLimit {
 		if l.Name == "" && l.KeyBy.Scope() != limiter.ScopeGlobal {
-			c.GlobalRateLimit[i].Name = "global-" + l.defaultName() // clients see it in RateLimit-Policy, beside a route's limits
+			c.GlobalRateLimit[i].Name = "global-" + l.defaultName()
 		}
 	}
 }
 
-// Parse decodes and checks a configuration. The error joins all problems. [LoadContents] checks more.
+// Parse decodes and checks a configuration. The error joins all problems. Unlike [LoadContents], it checks neither the
+// JWT key files nor the strength of secrets.
 func Parse(text []byte, lookup strictyaml.Lookup) (*Config, error) {
 	return parseConfig(file.Contents{Text: text}, decoderOptions(lookup), func(*Config) error { return nil })
 }
 
-// parseConfig calls prepare before it checks the configuration. prepare can change it, and its problems are reported
-// with the others.
+// parseConfig decodes, completes and checks a configuration. It calls prepare just before the checks. prepare may change
+// the configuration, and the problems that it returns are reported with the others.
 func parseConfig(contents file.Contents, options strictyaml.Options, prepare func(*Config) error) (*Config, error) {
 	text := contents.Text
 	if len(bytes.TrimSpace(text)) == 0 {
 		// Some editors write an empty file first.
 		return nil, &check.FieldError{Text: "must hold a configuration, got an empty file"}
 	}
+
 	options.Dir = contents.Dir
 	cfg := Default()
 	source, err := strictyaml.Decode(text, &cfg, options)
 	if source == nil { // it is not YAML
 		return nil, err
 	}
-	inherited := cfg.inherit(source)
-	err = source.Join(err, cfg.rejectNulls()) // before the api_keys_file, which can have them
+
+	// Complete the configuration. Errors are collected, so that the user sees all of them at once.
+	inheritErr := cfg.inherit(source)
+	err = source.Join(err, cfg.rejectNulls()) // before the api_keys_file is included, which may have nulls
 	err = errors.Join(err, cfg.applyEnvironment(options))
-	included := cfg.includeAPIKeys(contents, options)
+	includeErr := cfg.includeAPIKeys(contents, options)
 	cfg.applyDefaults()
-	further := prepare(&cfg)
-	found := check.Flatten(errors.Join(cfg.validate(), inherited, included, further))
+	prepareErr := prepare(&cfg)
+
+	found := check.Flatten(errors.Join(cfg.validate(), inheritErr, includeErr, prepareErr))
 	if options.AllowsUnset { // without its environment, a configuration also lacks its certificates and keys
 		found = slices.DeleteFunc(found, func(err error) bool { return errors.Is(err, os.ErrNotExist) })
 	}
 	if err := source.Join(err, errors.Join(found...)); err != nil {
 		return nil, err
 	}
-	if err := cfg.rejectIgnoredKeys(); err != nil { // last, because an invalid key makes others seem ignored
+
+	// This check comes last, because an invalid key makes other keys seem ignored.
+	if err := cfg.rejectIgnoredKeys(); err != nil {
 		return nil, source.Join(nil, err)
 	}
+
 	cfg.routeWarnings = sync.OnceValue(func() []string {
 		return slices.Concat(cfg.valueWarnings(), cfg.builtinWarnings(), cfg.mistakeWarnings(), cfg.budgetWarnings(),
 			cfg.hiddenRouteWarnings())
 	})
-	cfg.hash, source.Root = cfg.hashShared(source.Root), nil // the nodes are large, and no longer needed
+	cfg.hash = cfg.hashShared(source.Root)
+	source.Root = nil // the YAML nodes are large, and no longer needed
 	return &cfg, nil
 }
 
@@ -276,7 +303,7 @@ func (c *Config) Source() *strictyaml.Document { return c.source }
 // variables, or on the keys in an api_keys_file.
 func (c *Config) Hash() string { return c.hash }
 
-// Redacted returns the configuration without secrets, see [strictyaml.Document.Show].
+// Redacted returns the configuration without secrets. See [strictyaml.Document.Show].
 func (c *Config) Redacted() map[string]any {
 	return c.source.Show(reflect.ValueOf(c), "").(map[string]any)
 }

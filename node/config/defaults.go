@@ -25,7 +25,9 @@ func (c *Config) validateDefaults() error {
 	if c.Defaults == nil {
 		return nil
 	}
-	errs := []error{c.Defaults.ResponseHeaders.Validate("response_headers")} // they also apply without a route
+
+	// The default response headers also apply to requests without a route, so they must be valid on their own.
+	errs := []error{c.Defaults.ResponseHeaders.Validate("response_headers")}
 	for _, key := range c.Defaults.keys() {
 		switch {
 		case !c.source.IsSet("defaults." + key.Name):
@@ -43,13 +45,16 @@ func (c *Config) inherit(source *strictyaml.Document) error {
 	c.source = source
 	c.byScope = map[string][]int{}
 	c.allowKeyHeaders()
+
 	keys := new(Route).keys()
 	for i := range c.Routes {
 		r := &c.Routes[i]
 		path := fmt.Sprintf("routes[%d]", i)
+
 		if source.IsOff(path + ".cors") {
-			r.CORS = &CORS{} // nil would be the top-level section
+			r.CORS = &CORS{} // nil would select the top-level section
 		}
+
 		if !source.IsSet(path+".forward_auth") && !r.IsVariant() {
 			r.ForwardAuth = c.ForwardAuth
 			source.Inherit(path+".forward_auth", "forward_auth")
@@ -57,12 +62,15 @@ func (c *Config) inherit(source *strictyaml.Document) error {
 		if c.Defaults != nil {
 			c.inheritDefaults(r, path, keys)
 		}
+
 		if source.IsOff(path + ".breaker") {
-			r.Breaker = new(breaker.DefaultConfig()) // nil would be a breaker with the default settings
+			r.Breaker = new(breaker.DefaultConfig()) // nil would select the default settings
 			r.Breaker.IsOff = true
 		}
+
 		c.byScope[r.Scope()] = append(c.byScope[r.Scope()], i)
 	}
+
 	c.inheritDefaultClaims()
 	return c.inheritBases()
 }
@@ -78,7 +86,8 @@ func (c *Config) inheritDefaultClaims() {
 		base := c.BaseOf(i)
 		takesClaimsOfBase := r.IsVariant() && base >= 0 && c.Routes[base].Require != nil
 		if r.Require != nil && !takesClaimsOfBase {
-			mergeEntries(c.source, r.Require.Claims, c.Defaults.Require.Claims, fmt.Sprintf("routes[%d]", i), "require.claims")
+			path := fmt.Sprintf("routes[%d]", i)
+			mergeEntries(c.source, r.Require.Claims, c.Defaults.Require.Claims, path, "require.claims")
 		}
 	}
 }
@@ -90,18 +99,23 @@ func (c *Config) allowKeyHeaders() {
 			cors.AllowHeaders = slices.Concat(cors.AllowHeaders, c.APIKeyAuth.Headers)
 		}
 	}
+
 	add(&c.CORS, "cors")
 	for i := range c.Routes {
 		add(c.Routes[i].CORS, fmt.Sprintf("routes[%d].cors", i))
 	}
 }
 
-// inheritDefaults gives a route the defaults that fit it. It works on keys, so a new key of a route needs no code here.
+// inheritDefaults gives the route at path the defaults that fit it. keys are the keys that a route can have. They are
+// found by reflection, so a new key needs no code here.
 func (c *Config) inheritDefaults(r *Route, path string, keys []strictyaml.Field) {
 	own := strictyaml.FieldsOf(reflect.ValueOf(r))
 	defaults := strictyaml.FieldsOf(reflect.ValueOf(c.Defaults))
 	isSet := func(key string) bool { return c.source.IsSet(path + "." + key) }
+
+	// skipped collects the keys whose defaults the route does not get.
 	var skipped []string
+	// If the route uses one of two keys that exclude each other, it gets no default for the other.
 	exclude := func(a, b string) {
 		if isSet(a) && !own[a].IsZero() && !isSet(b) {
 			skipped = append(skipped, b)
@@ -109,6 +123,7 @@ func (c *Config) inheritDefaults(r *Route, path string, keys []strictyaml.Field)
 			skipped = append(skipped, a)
 		}
 	}
+
 	for _, key := range keys {
 		if key.Is("identity") || key.Is("global") || (key.Is("base") && r.IsVariant()) {
 			skipped = append(skipped, key.Name)
@@ -117,15 +132,22 @@ func (c *Config) inheritDefaults(r *Route, path string, keys []strictyaml.Field)
 			exclude(key.Name, other)
 		}
 	}
-	if strings.HasPrefix(cmp.Or(r.Rewrite, c.Defaults.Rewrite), "/") { // it does not only change the query
+
+	// A rewrite that only changes the query can be combined with strip_prefix.
+	rewritesPath := strings.HasPrefix(cmp.Or(r.Rewrite, c.Defaults.Rewrite), "/")
+	if rewritesPath {
 		exclude("rewrite", "strip_prefix")
 	}
-	if (isSet("auth_required") && !r.AuthRequired) || r.AuthOptional {
+
+	// require needs auth_required, and issuers needs auth_required or auth_optional.
+	allowsAnonymous := (isSet("auth_required") && !r.AuthRequired) || r.AuthOptional
+	if allowsAnonymous {
 		skipped = append(skipped, "require")
 		if !r.AuthOptional && !c.Defaults.AuthOptional {
 			skipped = append(skipped, "issuers")
 		}
 	}
+
 	for _, key := range skipped {
 		delete(defaults, key)
 	}
@@ -152,22 +174,27 @@ func mergeEntries[V any](source *strictyaml.Document, own, defaults map[string]V
 	}
 }
 
-// mergeSection copies the values that the file sets at origin, but not at path.
+// mergeSection copies into own the values that the file sets below origin, but not below path. It descends into
+// sections that both have.
 func (c *Config) mergeSection(own, defaults fields, path, origin string) {
 	for key, value := range defaults {
 		path := path + "." + key
 		origin := origin + "." + key
 		section := strictyaml.FieldsOf(own[key])
 		hasKey := func(key string) bool { return c.source.IsSet(path + "." + key) }
+
 		switch {
 		case !c.source.IsSet(origin):
+			// There is no default.
 		case !c.source.IsSet(path):
 			own[key].Set(value)
 			c.source.Inherit(path, origin)
 		case c.source.IsOff(path):
+			// The route has switched the section off.
 		case isHeaderRules(section):
 			c.mergeHeaderRules(section, strictyaml.FieldsOf(value), path, origin)
-		case slices.ContainsFunc(slices.Collect(maps.Keys(section)), hasKey): // {} takes no defaults, as in retry: {}
+		case slices.ContainsFunc(slices.Collect(maps.Keys(section)), hasKey):
+			// Only a section with keys of its own is merged. An empty one, as in retry: {}, takes no defaults.
 			c.mergeSection(section, strictyaml.FieldsOf(value), path, origin)
 		}
 	}
@@ -175,11 +202,13 @@ func (c *Config) mergeSection(own, defaults fields, path, origin string) {
 
 // mergeHeaderRules adds the default rules to a route's own. The result acts as if the defaults were applied first.
 func (c *Config) mergeHeaderRules(own, defaults fields, path, origin string) {
+	// Merge the maps set and add, except for the headers that the route sets or removes itself.
 	overridden := ruleNames(own, "set", "remove")
 	for _, key := range []string{"set", "add"} {
 		if own[key].IsNil() {
 			own[key].Set(reflect.MakeMap(own[key].Type()))
 		}
+
 		isFree := func(name string) bool { return !own[key].MapIndex(reflect.ValueOf(name)).IsValid() }
 		for name, value := range defaults[key].Seq2() {
 			// If the route and the defaults both add X-Tag, both values must be sent. A map has one value for each
@@ -193,6 +222,8 @@ func (c *Config) mergeHeaderRules(own, defaults fields, path, origin string) {
 		}
 		delete(defaults, key)
 	}
+
+	// Append the default lists, such as remove, to the route's lists.
 	for key, list := range defaults {
 		if list.Kind() != reflect.Slice {
 			continue
@@ -204,6 +235,8 @@ func (c *Config) mergeHeaderRules(own, defaults fields, path, origin string) {
 		}
 		delete(defaults, key)
 	}
+
+	// The remaining keys are ordinary settings.
 	c.mergeSection(own, defaults, path, origin)
 }
 
@@ -211,7 +244,7 @@ func isHeaderRules(section fields) bool {
 	return section["set"].IsValid() && section["remove"].IsValid()
 }
 
-// ruleNames returns the names of the headers under some keys of header rules, in lower case.
+// ruleNames returns the header names that the rules list under the given keys, in lower case.
 func ruleNames(rules fields, keys ...string) (names []string) {
 	for _, key := range keys {
 		for name, element := range rules[key].Seq2() {

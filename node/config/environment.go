@@ -17,12 +17,12 @@ type environmentDefault struct {
 }
 
 // environmentDefaults lists the settings that connect a node to its deployment. Docker Compose sets their variables, so
-// a file that has only routes still gives a cluster. All of them are in local sections.
+// that even a file with nothing but routes results in a cluster. All of them are in local sections.
 func (c *Config) environmentDefaults() []environmentDefault {
 	hasRedisURL := c.Redis.URL != ""
 	isSingleNode := c.source.IsSet("cluster.bind") && c.Cluster.Bind == ""
 
-	// Beside named administrators, ADMIN_TOKEN is probably somebody's own token for the command line, or the public
+	// If the file names administrators, ADMIN_TOKEN is probably somebody's own token for the command line, or the public
 	// default of Docker Compose. Neither may get the role admin.
 	hasAdministrators := c.source.IsSet("admin.tokens")
 

@@ -19,16 +19,15 @@ import (
 type ForwardAuth struct {
 	URL       string `yaml:"url" is:"placeholder"`
 	TimeoutMS int    `yaml:"timeout_ms" is:"runtime"` // for the whole response
-	// RequestHeaders are the headers of the client that the service receives, besides X-Forwarded-* and the
-	// verified claims.
+	// RequestHeaders are the client's headers that the service receives, besides X-Forwarded-* and the verified claims.
 	RequestHeaders []string `yaml:"request_headers" is:"placeholder"`
-	// UpstreamHeaders are the headers of the answer that the upstream receives. Clients cannot send them.
+	// UpstreamHeaders are the headers in the service's answer that the upstream receives. Clients cannot send them.
 	UpstreamHeaders []string `yaml:"upstream_headers" is:"placeholder"`
-	// UserHeader is the header of the answer with the name of the user. Empty: the service does not name the user.
+	// UserHeader is the header in the answer that names the user. If it is empty, the service does not name the user.
 	UserHeader string `yaml:"user_header"`
-	// Claims maps claims of the user to headers of the answer.
+	// Claims maps each claim of the user to the header in the answer that carries it.
 	Claims map[string]string `yaml:"claims" needs:"user_header"`
-	// TTLS is how many seconds an answer is cached. 0: the service is asked about each request.
+	// TTLS is how many seconds an answer is cached. If it is 0, the service is asked about each request.
 	TTLS int `yaml:"ttl_s" is:"runtime"`
 	// StaleIfErrorS is how many seconds longer an answer stays valid while the service does not respond.
 	StaleIfErrorS int `yaml:"stale_if_error_s" is:"runtime" needs:"ttl_s"`
@@ -39,26 +38,34 @@ func (c *ForwardAuth) SetDefaults() {
 	*c = ForwardAuth{TimeoutMS: 1000, RequestHeaders: []string{"Accept", "Authorization", "Cookie", "User-Agent"}}
 }
 
-// Validate returns all problems joined. Each is a [check.FieldError].
+// Validate returns all problems joined. Each is a [check.FieldError]. c can be nil.
 func (c *ForwardAuth) Validate() error {
 	if c == nil {
 		return nil
 	}
+
 	problems := []error{
-		checkServiceURL(c.URL), check.Between("timeout_ms", c.TimeoutMS, 1, 60_000),
-		check.Between("ttl_s", c.TTLS, 0, 3600), check.Between("stale_if_error_s", c.StaleIfErrorS, 0, 86_400),
-		checkHeaderNames("request_headers", c.RequestHeaders), checkHeaderNames("upstream_headers", c.UpstreamHeaders),
+		checkServiceURL(c.URL),
+		check.Between("timeout_ms", c.TimeoutMS, 1, 60_000),
+		check.Between("ttl_s", c.TTLS, 0, 3600),
+		check.Between("stale_if_error_s", c.StaleIfErrorS, 0, 86_400),
+		checkHeaderNames("request_headers", c.RequestHeaders),
+		checkHeaderNames("upstream_headers", c.UpstreamHeaders),
 		check.If(c.UserHeader != "" && !httptoken.IsValid(c.UserHeader),
 			"user_header", "must be the name of a header, got %q", c.UserHeader),
 	}
+
 	for i, name := range c.UpstreamHeaders {
 		if problem := auth.HeaderProblem(name); problem != "" && !strings.EqualFold(name, "Authorization") {
-			problems = append(problems, check.Errorf(fmt.Sprintf("upstream_headers[%d]", i), "%s, got %q", problem, name))
+			problems = append(problems,
+				check.Errorf(fmt.Sprintf("upstream_headers[%d]", i), "%s, got %q", problem, name))
 		}
 	}
+
 	for _, claim := range slices.Sorted(maps.Keys(c.Claims)) {
 		if claim == "" || !httptoken.IsValid(c.Claims[claim]) {
-			problems = append(problems, check.Errorf("claims."+claim, "must map a claim to a header, got %q", c.Claims[claim]))
+			problems = append(problems,
+				check.Errorf("claims."+claim, "must map a claim to a header, got %q", c.Claims[claim]))
 		}
 	}
 	return errors.Join(problems...)
@@ -76,7 +83,8 @@ func (c *ForwardAuth) IdentityHeaders() []string {
 
 func checkServiceURL(text string) error {
 	u, err := url.Parse(text)
-	if err != nil || (u.Scheme != "http" && u.Scheme != "https") || u.Hostname() == "" || u.User != nil || u.Fragment != "" {
+	isHTTP := err == nil && (u.Scheme == "http" || u.Scheme == "https")
+	if !isHTTP || u.Hostname() == "" || u.User != nil || u.Fragment != "" {
 		return check.Errorf("url", "must be an http or https URL without user and fragment, got %q", secret.InURL(text))
 	}
 	if path := u.EscapedPath(); path != "" && !router.IsPlainPath(path) {

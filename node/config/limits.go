@@ -13,16 +13,18 @@ import (
 	"github.com/go-api-gateway-pro/gateway/limiter"
 )
 
-// LimitClaims returns the names of the claims that limits and other request values use, and the one that
+// LimitClaims returns the names of the claims that are used by limits and as request values, including the claim that
 // selects a plan.
 func (c *Config) LimitClaims() []string {
 	names := c.valueClaims()
 	if len(c.Plans) > 0 {
 		names = append(names, PlanClaim)
 	}
+
 	for _, l := range c.allLimits() {
 		for _, key := range append(slices.Clone(l.config.KeyBy), l.config.NumberFrom) {
-			if name, isClaim := strings.CutPrefix(key, limiter.ScopeClaim+":"); isClaim && !slices.Contains(names, name) {
+			name, isClaim := strings.CutPrefix(key, limiter.ScopeClaim+":")
+			if isClaim && !slices.Contains(names, name) {
 				names = append(names, name)
 			}
 		}
@@ -30,12 +32,12 @@ func (c *Config) LimitClaims() []string {
 	return names
 }
 
-// CheckClaims refuses claims that limits would ignore, so that their owner would silently get the default plan or
-// number. The error is a [check.FieldError].
+// CheckClaims rejects claim values that limits would ignore, such as an unknown plan. Otherwise their owner would
+// silently get the default plan or the default number. The error is a [check.FieldError].
 func (c *Config) CheckClaims(claims map[string]string) error {
 	for _, l := range c.allLimits() {
 		name, isClaim := strings.CutPrefix(l.config.NumberFrom, limiter.ScopeClaim+":")
-		number, _ := strconv.Atoi(claims[name]) // 0 for text
+		number, _ := strconv.Atoi(claims[name]) // 0 if the claim is not a number
 		if isClaim && claims[name] != "" && number <= 0 {
 			return check.Errorf("claims."+name, "must be a positive integer, because %s.number_from reads it, got %q",
 				l.path, claims[name])
@@ -53,7 +55,8 @@ func (c *Config) CheckClaims(claims map[string]string) error {
 func (c *Config) validatePlans() error {
 	var errs []error
 	if _, ok := c.Plans[DefaultPlan]; !ok && len(c.Plans) > 0 {
-		errs = append(errs, check.Errorf("plans."+DefaultPlan, "must be set for users without a plan; off allows everything"))
+		errs = append(errs,
+			check.Errorf("plans."+DefaultPlan, "must be set for users without a plan; off allows everything"))
 	}
 	for name, limits := range c.Plans {
 		errs = append(errs, check.Section("plans", limits.validate(name)))
@@ -67,14 +70,16 @@ func (limits RateLimits) validate(path string) error {
 	if n := len(limits); n > MaxLimits {
 		errs = append(errs, check.Errorf(path, "must have at most %d elements, got %d", MaxLimits, n))
 	}
+
 	seen := map[string]bool{}
 	for i := range limits {
 		l := &limits[i]
 		itemPath := check.Element(path, i, len(limits))
 		errs = append(errs, check.Section(itemPath, l.Validate()))
+
 		if seen[l.idSuffix()] {
-			errs = append(errs, check.Errorf(itemPath+".key_by", "must differ from the other limits here, or its per or name must, got %q again",
-				l.KeyBy.String()))
+			errs = append(errs, check.Errorf(itemPath+".key_by",
+				"must differ from the other limits here, or its per or name must, got %q again", l.KeyBy.String()))
 		}
 		seen[l.idSuffix()] = true
 	}
@@ -90,7 +95,7 @@ type limitAt struct {
 // at returns the limits with their paths. path names the list.
 func (limits RateLimits) at(path string) (located []limitAt) {
 	for i := range limits {
-		located = append(located, limitAt{check.Element(path, i, len(limits)), &limits[i]})
+		located = append(located, limitAt{path: check.Element(path, i, len(limits)), config: &limits[i]})
 	}
 	return located
 }
@@ -112,8 +117,8 @@ func (c *Config) allLimits() []limitAt {
 	return all
 }
 
-// limitsByCaller returns all limits that apply on a route: one list for each plan, and one for callers without a plan
-// if there can be any.
+// limitsByCaller returns the limits that apply on route i, for each kind of caller: one list for each plan, and one for
+// callers without a plan if there can be any.
 func (c *Config) limitsByCaller(i int) (lists [][]limitAt) {
 	route := &c.Routes[i]
 	common := slices.Concat(c.GlobalRateLimit.at("global_rate_limit"), c.routeLimits(i))
@@ -124,7 +129,8 @@ func (c *Config) limitsByCaller(i int) (lists [][]limitAt) {
 	if len(c.Plans) == 0 || !route.AuthRequired {
 		lists = append(lists, common)
 	}
-	if route.Authenticates() || route.ForwardAuth != nil || len(route.Middleware) > 0 {
+	canNameUser := route.Authenticates() || route.ForwardAuth != nil || len(route.Middleware) > 0
+	if canNameUser {
 		for _, name := range slices.Sorted(maps.Keys(c.Plans)) {
 			lists = append(lists, slices.Concat(common, c.Plans[name].at("plans."+name)))
 		}
@@ -132,7 +138,7 @@ func (c *Config) limitsByCaller(i int) (lists [][]limitAt) {
 	return lists
 }
 
-// budgetWarnings names the limits with cost_from that a request can reach without a concurrency limit.
+// budgetWarnings warns of limits with cost_from that a request can reach without passing a concurrency limit.
 func (c *Config) budgetWarnings() (warnings []string) {
 	limitsConcurrency := func(l limitAt) bool { return l.config.Concurrency > 0 && !l.config.Shadow }
 	warned := map[string]bool{}
@@ -165,17 +171,26 @@ func (c *Config) budgetWarnings() (warnings []string) {
 // validateNames rejects limits with the same name and different values. They share their buckets, so only
 // cost and except may differ.
 func (c *Config) validateNames() error {
-	var errs []error
-	type values struct {
+	// settings is what must be equal in limits with the same name.
+	type settings struct {
 		limiter.Limit
 		keyBy      string
 		numberFrom string
 		blockS     int
 	}
-	first := map[string]values{}
+
+	var errs []error
+
+	first := map[string]settings{}
 	for _, l := range c.allLimits() {
 		name := l.config.Name
-		limit := values{l.config.Limit(""), l.config.KeyBy.String(), l.config.NumberFrom, l.config.BlockS}
+		limit := settings{
+			Limit:      l.config.Limit(""),
+			keyBy:      l.config.KeyBy.String(),
+			numberFrom: l.config.NumberFrom,
+			blockS:     l.config.BlockS,
+		}
+
 		if known, ok := first[name]; name != "" && ok && !reflect.DeepEqual(known, limit) {
 			errs = append(errs, check.Errorf(l.path+".name",
 				"must not be shared with a limit that has different settings, got %q; only cost and except may differ", name))

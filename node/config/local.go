@@ -23,21 +23,26 @@ func (c *Config) localSections() []strictyaml.Field {
 // RestartRequired returns the changed settings that need a restart, in alphabetical order.
 func RestartRequired(running, next *Config) []string {
 	changed := []string{}
+
+	// Keys can be rotated while the node runs, but encryption cannot be switched on or off.
 	if (len(running.Cluster.SecretKey) == 0) != (len(next.Cluster.SecretKey) == 0) {
-		changed = append(changed, "cluster.secret_key") // keys can be rotated, but encryption cannot be switched on or off
+		changed = append(changed, "cluster.secret_key")
 	}
+
 	nextSections := next.localSections()
 	for i, section := range running.localSections() {
 		if running.source.IsOff(section.Name) != next.source.IsOff(section.Name) {
 			changed = append(changed, section.Name)
 		}
-		values := strictyaml.FieldsOf(nextSections[i].Value)
+
+		nextValues := strictyaml.FieldsOf(nextSections[i].Value)
 		for _, f := range section.Fields(section.Value) {
-			if !f.Is("reloadable") && !reflect.DeepEqual(f.Value.Interface(), values[f.Name].Interface()) {
+			if !f.Is("reloadable") && !reflect.DeepEqual(f.Value.Interface(), nextValues[f.Name].Interface()) {
 				changed = append(changed, section.Name+"."+f.Name)
 			}
 		}
 	}
+
 	slices.Sort(changed)
 	return changed
 }
@@ -48,12 +53,14 @@ func (c *Config) hashShared(root *yaml.Node) string {
 	if root != nil && root.Decode(&doc) != nil {
 		return "" // cannot happen for a text that was decoded before
 	}
+
 	for _, section := range c.localSections() {
 		delete(doc, section.Name)
 	}
 	maps.DeleteFunc(doc, func(section string, value any) bool {
 		return value == nil || strictyaml.IsExtension(section) // an empty section is the same as a missing one
 	})
+
 	canonical, err := json.Marshal(stringKeys(doc)) // sorts keys
 	if err != nil {
 		return ""

@@ -19,24 +19,27 @@ type KnownMiddleware interface {
 	NewSettings(name string) any
 }
 
-// CheckMiddleware checks that this binary has all middleware that routes name, and that it accepts their settings.
+// CheckMiddleware checks that this binary has every middleware that the routes name, and that each accepts its settings.
 func (c *Config) CheckMiddleware(known KnownMiddleware) error {
 	_, err := c.DecodeMiddlewareSettings(known)
 	return err
 }
 
-// DecodeMiddlewareSettings returns the settings of each middleware of each route, as [KnownMiddleware.NewSettings] has
-// created them.
+// DecodeMiddlewareSettings returns the settings of each middleware, indexed first by route and then by position in
+// Route.Middleware. Each value comes from [KnownMiddleware.NewSettings], and is nil if the middleware takes no settings.
 func (c *Config) DecodeMiddlewareSettings(known KnownMiddleware) ([][]any, error) {
 	all := make([][]any, len(c.Routes))
 	names := known.Names()
+
 	var errs []error
 	fail := func(path, format string, args ...any) {
 		errs = append(errs, check.Errorf(path, format, args...))
 	}
+
 	for i := range c.Routes {
 		r := &c.Routes[i]
 		section := fmt.Sprintf("routes[%d].middleware_settings", i)
+
 		for j, name := range r.Middleware {
 			at := fmt.Sprintf("routes[%d].middleware[%d]", i, j)
 			settings := known.NewSettings(name)
@@ -49,37 +52,45 @@ func (c *Config) DecodeMiddlewareSettings(known KnownMiddleware) ([][]any, error
 			}
 			all[i] = append(all[i], settings)
 		}
+
 		for _, name := range slices.Sorted(maps.Keys(r.MiddlewareSettings)) {
+			at := section + "." + name
 			if known.NewSettings(name) == nil {
-				fail(section+"."+name, "must name a middleware in this binary that takes settings; see docs/guides/middleware.md")
-			} else if c.source.IsSet(section+"."+name) && !slices.Contains(r.Middleware, name) { // ignores inherited settings
-				fail(section+"."+name, "must name a middleware of the route, which has %v", r.Middleware)
+				fail(at, "must name a middleware in this binary that takes settings; see docs/guides/middleware.md")
+			} else if c.source.IsSet(at) && !slices.Contains(r.Middleware, name) { // inherited settings may be unused
+				fail(at, "must name a middleware of the route, which has %v", r.Middleware)
 			}
 		}
 	}
 	return all, c.source.Join(nil, errors.Join(errs...))
 }
 
-// decodeSettings decodes and validates the settings of one middleware. Their type is not ours, and a panic because of
-// it must not end a node that reloads its configuration.
+// decodeSettings decodes and validates the settings of one middleware. The middleware's author defines their type, so
+// this can panic. The panic becomes an error, because it must not crash a node that reloads its configuration.
 func decodeSettings(text strictyaml.Deferred, settings any, path string) (err error) {
 	defer func() {
 		if cause := recover(); cause != nil {
 			err = check.Errorf(path, "cannot be read into %T: %v", settings, cause)
 		}
 	}()
+
 	if err := text.Decode(settings, path); err != nil {
 		return err
 	}
+
+	validator, ok := settings.(interface{ Validate() error })
+	if !ok {
+		return nil
+	}
+
 	var errs []error
-	if own, ok := settings.(interface{ Validate() error }); ok {
-		for _, err := range check.Flatten(own.Validate()) {
-			// Middleware cannot import package check, so its errors name a key as in "times: must be at least 1".
-			if key, text, hasKey := strings.Cut(err.Error(), ": "); hasKey && !strings.Contains(key, " ") {
-				err = &check.FieldError{Path: key, Text: text}
-			}
-			errs = append(errs, check.Section(path, err))
+	for _, err := range check.Flatten(validator.Validate()) {
+		// Middleware cannot import package check, so its errors name a key as in "times: must be at least 1".
+		key, message, hasKey := strings.Cut(err.Error(), ": ")
+		if hasKey && !strings.Contains(key, " ") {
+			err = &check.FieldError{Path: key, Text: message}
 		}
+		errs = append(errs, check.Section(path, err))
 	}
 	return errors.Join(errs...)
 }

@@ -19,9 +19,9 @@ import (
 	"github.com/go-api-gateway-pro/gateway/proxy/router"
 )
 
-// This file finds settings that have a valid syntax, but not the effect that they have in other proxies.
+// This file finds settings that are syntactically valid, but do not have the effect that they have in other proxies.
 
-// foreignKeys says what to write instead of the keys of other proxies.
+// foreignKeys maps the keys of other proxies to advice on what to write instead.
 func foreignKeys() map[string]string {
 	const files = "the gateway serves no files, use a file server as upstream; see docs/migrate/nginx.md"
 	const compress = "write compress: true in a route or in defaults"
@@ -50,9 +50,10 @@ var (
 		`proxy_host|proxy_add_x_forwarded_for|(http|arg|cookie)_[a-z0-9_]+)\b`)
 )
 
-// rejectForeignSyntax rejects text that would be sent literally. It does not quote the text, which may be a secret.
+// rejectForeignSyntax rejects text that another proxy would expand, but that the gateway would send literally. The error
+// does not quote the text, which may be a secret.
 func rejectForeignSyntax(key strictyaml.Key, text string) error {
-	header := ""
+	header := "" // stays empty if the text is a URL
 	switch {
 	case key.Is("header"):
 		header = strings.ToLower(key.Name)
@@ -61,6 +62,7 @@ func rejectForeignSyntax(key strictyaml.Key, text string) error {
 	case !key.Is("template"):
 		return rejectForeignUpstream(text)
 	}
+
 	isRequest := key.IsIn("sent")
 	isLocation := !isRequest && header == "location"
 	switch {
@@ -89,12 +91,14 @@ func rejectForeignUpstream(text string) error {
 	if strings.HasPrefix(address, "unix:/") {
 		return errors.New("must not be a Unix socket; let the application listen on a port of 127.0.0.1")
 	}
+
 	host, _, _ := strings.Cut(address, "/")
-	if strings.Count(host, "$") > strings.Count(host, "${") || captureGroup.MatchString(text) ||
-		nginxVariable.MatchString(text) {
+	hasForeignVariable := strings.Count(host, "$") > strings.Count(host, "${")
+	if hasForeignVariable || captureGroup.MatchString(text) || nginxVariable.MatchString(text) {
 		return errors.New("must not contain an nginx variable; write a fixed address, or ${NAME} for an environment " +
 			"variable. Path and query are added, and rewrite changes them")
 	}
+
 	if pathParameter.MatchString(text) {
 		return errors.New("must not contain :id or /*, which would be sent literally; " +
 			`end it after the host, and write the path as rewrite: "/users/:id"`)
@@ -102,7 +106,8 @@ func rejectForeignUpstream(text string) error {
 	return nil
 }
 
-// validateStripPrefix rejects a prefix that no request on the route has. One in defaults need not fit every route.
+// validateStripPrefix rejects a strip_prefix that no request on route i can begin with. A prefix from the defaults need
+// not fit every route.
 func (c *Config) validateStripPrefix(i int) error {
 	r := &c.Routes[i]
 	key := fmt.Sprintf("routes[%d].strip_prefix", i)
@@ -110,6 +115,7 @@ func (c *Config) validateStripPrefix(i int) error {
 		return check.Errorf(key, "must be literal text without :id or *, got %q; "+
 			`write rewrite: "/*" to keep only what /* matches`, r.StripPrefix)
 	}
+
 	canMatch := func(path string) bool {
 		_, exists := router.CommonPath(path, strings.TrimSuffix(r.StripPrefix, "/")+"/*")
 		return exists
@@ -117,7 +123,8 @@ func (c *Config) validateStripPrefix(i int) error {
 	paths := r.validPaths()
 	isOwn := c.source.IsSet(key) && router.IsPlainPath(r.StripPrefix)
 	if isOwn && len(paths) > 0 && !slices.ContainsFunc(paths, canMatch) {
-		return check.Errorf(key, "must be whole segments at the beginning of %s, got %q; write rewrite for other changes", paths[0], r.StripPrefix)
+		return check.Errorf(key, "must be whole segments at the beginning of %s, got %q; write rewrite for other changes",
+			paths[0], r.StripPrefix)
 	}
 	return nil
 }
@@ -126,11 +133,14 @@ func (c *Config) validateStripPrefix(i int) error {
 func (c *Config) rejectIgnoredKeys() error {
 	hasJWT := (c.source.IsSet("jwt") && !c.source.IsOff("jwt")) || c.source.Position("jwt").HasVariable
 	errs := []error{
-		c.source.Ignored(c), c.requireOrigins("cors", &c.CORS),
+		c.source.Ignored(c),
+		c.requireOrigins("cors", &c.CORS),
 		check.If(c.JWTCookie != "" && !hasJWT, "jwt_cookie", "has no effect without jwt; write that, or delete this key"),
 	}
+
 	mayUseTLS := func(u proxy.WeightedURL) bool {
-		return strings.HasPrefix(u.URL, "https:") || strings.HasPrefix(u.URL, "h2:") || c.source.AsWritten(u.URL) != u.URL
+		hasVariable := c.source.AsWritten(u.URL) != u.URL
+		return strings.HasPrefix(u.URL, "https:") || strings.HasPrefix(u.URL, "h2:") || hasVariable
 	}
 	for i := range c.Routes {
 		r := &c.Routes[i]
@@ -138,15 +148,21 @@ func (c *Config) rejectIgnoredKeys() error {
 		reject := func(key string, isIgnored bool, reason string) {
 			errs = append(errs, check.If(isIgnored && c.source.IsSet(path+key), path+key, "has no effect %s", reason))
 		}
+
 		errs = append(errs, c.requireOrigins(path+"cors", r.CORS))
-		sendsNothing := len(r.upstreamURLs()) == 0 && (r.IsVariant() || len(c.variantsOf(i)) == 1) // variants inherit rules
+
+		// A base route without an upstream may still have rules for its variants to inherit.
+		sendsNothing := len(r.upstreamURLs()) == 0 && (r.IsVariant() || len(c.variantsOf(i)) == 1)
 		reject("request_headers", sendsNothing, "without an upstream; for the client, write response_headers")
 		reject("rewrite", sendsNothing, "without an upstream; for the client, write redirect")
+
 		hasTLS := mayUseTLS(proxy.WeightedURL{URL: r.URL}) || slices.ContainsFunc(r.Upstreams, mayUseTLS)
 		reject("upstream_tls", r.TLS != pool.TLSConfig{} && !hasTLS, "unless the upstream begins with https:// or h2://")
 		reject("preserve_host", r.PreserveHost && r.UpstreamHost != "", "beside upstream_host; delete one of them")
+
 		isEmpty := !c.source.IsSet(path+"deny[0]") && !c.source.Position(path+"deny").HasVariable
-		reject("deny", isEmpty && len(r.Deny) > 0, "if it is empty, because it adds to defaults.deny; move that to the routes that need it")
+		reject("deny", isEmpty && len(r.Deny) > 0,
+			"if it is empty, because it adds to defaults.deny; move that to the routes that need it")
 	}
 	return errors.Join(errs...)
 }
@@ -159,26 +175,30 @@ func (c *Config) requireOrigins(path string, cors *CORS) error {
 
 func isUnnamedQuota(l RateLimit) bool { return l.Quota > 0 && l.Name == "" }
 
-// mistakeWarnings names settings that probably do not do what their author expects.
+// mistakeWarnings warns of settings that probably do not do what their author expects.
 func (c *Config) mistakeWarnings() (warnings []string) {
 	warn := func(format string, args ...any) { warnings = append(warnings, fmt.Sprintf(format, args...)) }
 	for i := range c.Routes {
 		r := &c.Routes[i]
 		key := fmt.Sprintf("routes[%d]", i)
+
 		if slices.Contains(r.Hosts, "_") {
 			warn("%s.hosts has _, which matches only a host of that name. For all hosts, omit hosts.", key)
 		}
+
 		if j := slices.IndexFunc(r.RateLimits, isUnnamedQuota); j >= 0 && r.Name == "" {
 			warn("%s: the quota resets when the paths, methods, hosts or conditions of the route change. "+
 				"Give the route or the limit a name, which resets it once.",
 				check.Element(key+".rate_limit", j, len(r.RateLimits)))
 		}
+
 		for _, section := range []string{"request_headers", "response_headers"} {
 			if lost := c.lostRules(r, key, section); len(lost) > 0 {
 				warn("%s.%s replaces the rules of an anchor for %s. "+
 					"Repeat them, or move them to defaults, where header rules add up.", key, section, strings.Join(lost, ", "))
 			}
 		}
+
 		upstreams := r.upstreamURLs()
 		if len(upstreams) == 0 {
 			continue
@@ -189,10 +209,12 @@ func (c *Config) mistakeWarnings() (warnings []string) {
 				warn("%s sends %s to %s%[2]s, because the path of the upstream is added. "+
 					"Remove %[3]s from the upstream.", key, path, base)
 			}
+
 			below, _ := router.CommonPath(path+"*", "/*")
-			isPrefix := strings.HasSuffix(path, "/") && (path != "/" || len(c.Routes) == 1) && len(r.Methods) == 0
-			if isPrefix && !slices.Contains(r.Path, strings.TrimSuffix(path, "/")) {
-				if _, err := c.router.Match("GET", cmp.Or(r.Hosts...), below); errors.Is(err, router.ErrNoRoute) {
+			looksLikePrefix := strings.HasSuffix(path, "/") && (path != "/" || len(c.Routes) == 1) && len(r.Methods) == 0
+			if looksLikePrefix && !slices.Contains(r.Path, strings.TrimSuffix(path, "/")) {
+				_, err := c.router.Match("GET", cmp.Or(r.Hosts...), below)
+				if errors.Is(err, router.ErrNoRoute) {
 					warn("%s matches only %s, and paths below it get a 404. For all of them, write %[2]s*.", key, path)
 				}
 			}
@@ -201,13 +223,17 @@ func (c *Config) mistakeWarnings() (warnings []string) {
 	return warnings
 }
 
-// lostRules returns the headers for which an anchor has rules that are not in effect, because `<<` does not merge the
-// keys inside a section. A route with an empty section evidently wants none.
+// lostRules returns the headers for which a YAML anchor has rules that are not in effect. That happens if the route has
+// its own section, because `<<` does not merge the keys inside a section. If the route's section is empty, it evidently
+// wants no rules, and nothing is reported.
 func (c *Config) lostRules(r *Route, path, section string) (lost []string) {
 	for _, node := range c.source.Replaced[path+"."+section] {
 		var anchor rewrite.Rules[string]
 		_ = node.Decode(&anchor) // an invalid part is not a rule
-		own := ruleNames(strictyaml.FieldsOf(strictyaml.FieldsOf(reflect.ValueOf(r))[section]), "set", "add", "remove")
+
+		ownRules := strictyaml.FieldsOf(reflect.ValueOf(r))[section]
+		own := ruleNames(strictyaml.FieldsOf(ownRules), "set", "add", "remove")
+
 		set := slices.Sorted(maps.Keys(anchor.Set))
 		add := slices.Sorted(maps.Keys(anchor.Add))
 		for _, name := range slices.Concat(anchor.Remove, set, add) {
@@ -219,7 +245,7 @@ func (c *Config) lostRules(r *Route, path, section string) (lost []string) {
 	return lost
 }
 
-// upstreamURLs returns upstream or upstreams.
+// upstreamURLs returns the valid URLs in the route's upstream and upstreams settings.
 func (r *Route) upstreamURLs() (urls []*url.URL) {
 	for _, upstream := range append([]proxy.WeightedURL{{URL: r.URL}}, r.Upstreams...) {
 		if u, err := url.Parse(upstream.URL); err == nil && u.Host != "" {

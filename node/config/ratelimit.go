@@ -41,22 +41,31 @@ const DefaultPlan = "default"
 //   - A quota allows Quota tokens in each calendar day, week or month.
 //   - Concurrency is the number of requests that can be in progress at the same time.
 type RateLimit struct {
-	KeyBy       KeyBy  `yaml:"key_by" is:"single"`
-	RPS         int    `yaml:"rps" is:"amount placeholder"`
-	Rate        int    `yaml:"rate" is:"amount placeholder"`
-	Quota       int    `yaml:"quota" is:"amount placeholder"`
-	Concurrency int    `yaml:"concurrency" is:"amount placeholder"`
-	Per         string `yaml:"per"`                              // second (default), minute, hour or day; for a quota day, week or month
-	TimeZone    string `yaml:"time_zone"`                        // where the days of a quota begin, such as Europe/Berlin; empty: UTC
-	Burst       int    `yaml:"burst" is:"automatic placeholder"` // 0: the same as RPS or Rate
-	Cost        int    `yaml:"cost" is:"automatic"`              // tokens for each request; 0: 1
+	KeyBy       KeyBy `yaml:"key_by" is:"single"`
+	RPS         int   `yaml:"rps" is:"amount placeholder"`
+	Rate        int   `yaml:"rate" is:"amount placeholder"`
+	Quota       int   `yaml:"quota" is:"amount placeholder"`
+	Concurrency int   `yaml:"concurrency" is:"amount placeholder"`
+
+	// Per is the period. For a rate, it is second (the default), minute, hour or day. For a quota, it is day, week or
+	// month.
+	Per string `yaml:"per"`
+	// TimeZone says where the days of a quota begin, such as Europe/Berlin. The default is UTC.
+	TimeZone string `yaml:"time_zone"`
+	// Burst is the capacity of the token bucket. If it is 0, the capacity equals RPS or Rate.
+	Burst int `yaml:"burst" is:"automatic placeholder"`
+
+	// Cost is the number of tokens that each request takes. The default is 1.
+	Cost int `yaml:"cost" is:"automatic"`
 	// CostFrom says where a response contains the real cost: llm_tokens, json:PATH, header:NAME, bytes or ms. Cost is
-	// reserved until then. With status:401,403, only requests that fail with one of these codes cost something.
+	// reserved until the response arrives. With status:401,403, only requests that fail with one of these codes cost
+	// something.
 	CostFrom string `yaml:"cost_from"`
-	// BlockS is the lockout in seconds after Burst failed requests. Needs cost_from: status:CODES.
+	// BlockS is how many seconds a client is locked out after Burst failed requests. It needs cost_from: status:CODES.
 	BlockS int `yaml:"block_s"`
-	// NumberFrom is a claim, as claim:NAME, that holds this caller's own limit. It replaces RPS, Rate, Quota or
-	// Concurrency.
+
+	// NumberFrom names a claim, as claim:NAME, that holds the caller's own limit. Its value replaces RPS, Rate, Quota
+	// or Concurrency.
 	NumberFrom string `yaml:"number_from"`
 	// Except are the networks or addresses of clients to which the limit does not apply.
 	Except []string `yaml:"except" is:"grant"`
@@ -72,8 +81,8 @@ type RateLimit struct {
 // RateLimits are the limits of a route, of a plan, or of all routes together.
 type RateLimits []RateLimit
 
-// KeyBy selects the bucket key: global, or a [reqvalue.Name]. With several, each combination has a bucket. The default
-// is ip, global for global_rate_limit, and user in a plan.
+// KeyBy selects the bucket key. Each element is "global" or a [reqvalue.Name]. With several elements, each combination
+// of their values has a bucket. The default is ip in a route, global in global_rate_limit, and user in a plan.
 type KeyBy []string
 
 // String returns the keys as in "user+header:X-Tool".
@@ -84,15 +93,17 @@ func (k KeyBy) Scope() string {
 	if len(k) == 0 {
 		return ""
 	}
-	switch scope, _, _ := strings.Cut(k[0], ":"); scope {
+
+	scope, _, _ := strings.Cut(k[0], ":")
+	switch scope {
 	case limiter.ScopeGlobal, limiter.ScopeUser, limiter.ScopeIP, limiter.ScopeClaim:
 		return scope
 	}
 	return limiter.ScopeHeader
 }
 
-// Limit returns the limit for package limiter. owner is the ID of its route or plan; limits with a name do
-// not depend on it.
+// Limit returns the limit in the form that package limiter uses. owner is the ID of its route or plan. It is ignored if
+// the limit has a name.
 func (l *RateLimit) Limit(owner string) limiter.Limit {
 	limit := limiter.Limit{
 		ID:          owner,
@@ -104,11 +115,14 @@ func (l *RateLimit) Limit(owner string) limiter.Limit {
 		OnRedisDown: l.OnRedisDown,
 		Wait:        time.Duration(l.WaitMS) * time.Millisecond,
 	}
-	if suffix := l.idSuffix(); l.Name != "" {
+
+	suffix := l.idSuffix()
+	if l.Name != "" {
 		limit.ID = suffix
 	} else if suffix != "" {
 		limit.ID += "|" + suffix
 	}
+
 	switch {
 	case l.Quota != 0:
 		limit.Kind = limiter.Quota
@@ -119,7 +133,8 @@ func (l *RateLimit) Limit(owner string) limiter.Limit {
 		limit.Kind = limiter.Concurrency
 		limit.Capacity = l.Concurrency
 	default:
-		limit.Rate, limit.Period = cmp.Or(l.RPS, l.Rate), l.period()
+		limit.Rate = cmp.Or(l.RPS, l.Rate)
+		limit.Period = l.period()
 		limit.Capacity = cmp.Or(l.Burst, max(limit.Rate, 1))
 	}
 	return limit
@@ -139,6 +154,7 @@ func (l *RateLimit) Tokens() int { return max(l.Cost, 1) }
 // String describes the limit, as in "60 requests per minute for each user".
 func (l *RateLimit) String() string {
 	limit := l.Limit("")
+
 	what := "requests"
 	if l.CostFrom != "" {
 		what = "tokens"
@@ -146,21 +162,23 @@ func (l *RateLimit) String() string {
 	if l.FailureCodes() != nil {
 		what = "failed requests"
 	}
+
 	keys := slices.Clone(l.KeyBy)
 	if i := slices.Index(keys, limiter.ScopeIP); i >= 0 {
 		keys[i] = "IP address"
 	}
-	each := " for each " + strings.Join(keys, " and ")
+	forEach := " for each " + strings.Join(keys, " and ")
 	if limit.Scope == limiter.ScopeGlobal {
-		each = ""
+		forEach = ""
 	}
+
 	switch limit.Kind {
 	case limiter.Quota:
-		return fmt.Sprintf("%d %s in each calendar %s%s", limit.Capacity, what, l.Per, each)
+		return fmt.Sprintf("%d %s in each calendar %s%s", limit.Capacity, what, l.Per, forEach)
 	case limiter.Concurrency:
-		return fmt.Sprintf("%d concurrent requests%s", limit.Capacity, each)
+		return fmt.Sprintf("%d concurrent requests%s", limit.Capacity, forEach)
 	}
-	return fmt.Sprintf("%d %s per %s%s, burst %d", limit.Rate, what, l.unit(), each, limit.Capacity)
+	return fmt.Sprintf("%d %s per %s%s, burst %d", limit.Rate, what, l.unit(), forEach, limit.Capacity)
 }
 
 // Settings returns the keys that decide when the limit rejects a request, as in "{key_by: user, rps: 100, burst: 150}".
@@ -169,6 +187,7 @@ func (l *RateLimit) Settings() string {
 	if len(l.KeyBy) > 1 {
 		keyBy = "[" + keyBy + "]"
 	}
+
 	text := "{key_by: " + keyBy
 	values := strictyaml.FieldsOf(reflect.ValueOf(*l))
 	for key := range strings.FieldsSeq("rps rate quota concurrency per burst cost cost_from block_s number_from wait_ms") {
@@ -237,12 +256,15 @@ func (l *RateLimit) Validate() error {
 		check.If(l.Name != "" && !limitName.MatchString(l.Name),
 			"name", "must be up to 64 letters, digits, dots, dashes or underscores, got %q", l.Name),
 	}
+
 	for _, key := range l.KeyBy {
 		if _, ok := reqvalue.ParseName(key); !ok && l.KeyBy.String() != limiter.ScopeGlobal {
-			return errors.Join(append(errs, check.Errorf("key_by",
-				"must be one of global, %s, or a list without global, got %q", reqvalue.Allowed, l.KeyBy.String()))...)
+			errs = append(errs, check.Errorf("key_by",
+				"must be one of global, %s, or a list without global, got %q", reqvalue.Allowed, l.KeyBy.String()))
+			return errors.Join(errs...)
 		}
 	}
+
 	limit := l.Limit("limit")
 	for _, err := range check.Fields(limit.Validate()) {
 		if err.Path == "rps" && l.Rate != 0 {
@@ -250,6 +272,7 @@ func (l *RateLimit) Validate() error {
 		}
 		errs = append(errs, err)
 	}
+
 	if l.Cost != 0 && limit.Capacity > 0 {
 		errs = append(errs, limit.ValidateCost(l.Cost))
 	}
@@ -266,9 +289,12 @@ func (l *RateLimit) validateKind() error {
 	rejectRate := func(key string, value int) error {
 		return check.If(!isRate && value != 0, key, "must not be used together with %s, got %d", kind, value)
 	}
+
 	_, zoneErr := location(l.TimeZone)
 	return errors.Join(
-		rejectRate("rps", l.RPS), rejectRate("rate", l.Rate), rejectRate("burst", l.Burst),
+		rejectRate("rps", l.RPS),
+		rejectRate("rate", l.Rate),
+		rejectRate("burst", l.Burst),
 		check.If(isRate && l.RPS != 0 && l.Rate != 0, "rate", "must not be used together with rps, got both"),
 		check.If(isRate && l.Per != "" && l.Rate == 0, "per", "needs rate or quota, got %q without them", l.Per),
 		check.If(isRate && !slices.Contains([]string{"", "second", "minute", "hour", "day"}, l.Per),
@@ -285,7 +311,7 @@ func (l *RateLimit) validateKind() error {
 // LLMTokens is the value of cost_from for the usage that language models report.
 const LLMTokens = "llm_tokens"
 
-// validateCost checks where the real cost comes from, and the keys of a limit that counts failures.
+// validateCost checks cost_from, and the keys that go with a limit that counts failures.
 func (l *RateLimit) validateCost() error {
 	from, name, _ := strings.Cut(l.CostFrom, ":")
 	valid := false
@@ -299,6 +325,7 @@ func (l *RateLimit) validateCost() error {
 	case "status":
 		valid = len(l.FailureCodes()) > 0
 	}
+
 	isRate := l.Quota == 0 && l.Concurrency == 0
 	countsFailures := l.FailureCodes() != nil
 	return errors.Join(

@@ -21,7 +21,7 @@ type Respond struct {
 	Headers map[string]string `yaml:"headers" is:"template header placeholder"`
 }
 
-// SetDefaults sets the defaults of a new element.
+// SetDefaults sets the defaults of a new section.
 func (r *Respond) SetDefaults() { r.Status = http.StatusOK }
 
 // validateRespond checks a route without an upstream.
@@ -31,13 +31,17 @@ func (r *Route) validateRespond() error {
 		rewrite.ValidateHeaders("respond.headers", r.Respond.Headers),
 		r.validateWithoutUpstream("respond"),
 	}
-	if s := r.Respond.Status; r.Respond.Body != "" && (s == http.StatusNoContent || s == http.StatusNotModified) {
-		errs = append(errs, check.Errorf("respond.body", "must be empty if the status is %d, got %q", s, r.Respond.Body))
+
+	status := r.Respond.Status
+	if r.Respond.Body != "" && (status == http.StatusNoContent || status == http.StatusNotModified) {
+		errs = append(errs,
+			check.Errorf("respond.body", "must be empty if the status is %d, got %q", status, r.Respond.Body))
 	}
 	return errors.Join(errs...)
 }
 
-// validateWithoutUpstream rejects the settings that need an upstream. key is the setting that replaces it.
+// validateWithoutUpstream rejects the settings that need an upstream. key is the setting that the route has instead of
+// an upstream: respond or redirect.
 func (r *Route) validateWithoutUpstream(key string) error {
 	var errs []error
 	if r.URL != "" || len(r.Upstreams) > 0 {
@@ -45,7 +49,8 @@ func (r *Route) validateWithoutUpstream(key string) error {
 	}
 	for _, l := range r.RateLimits {
 		if l.Concurrency != 0 || l.CostFrom != "" {
-			errs = append(errs, check.Errorf(key, "must not be used with limits on the response of an upstream, got a limit of %s", l.String()))
+			errs = append(errs, check.Errorf(key,
+				"must not be used with limits on the response of an upstream, got a limit of %s", l.String()))
 		}
 	}
 	return errors.Join(errs...)
@@ -66,14 +71,16 @@ func (Redirect) Shorthand() string { return "to" }
 func (r *Route) validateRedirect() error {
 	_, err := router.NewPerPath(r.validPaths(), r.Redirect.To, router.NewRedirect)
 	return errors.Join(
-		err, r.validateWithoutUpstream("redirect"),
+		err,
+		r.validateWithoutUpstream("redirect"),
 		check.If(!slices.Contains([]int{301, 302, 303, 307, 308}, r.Redirect.Status),
 			"redirect.status", "must be 301, 302, 303, 307 or 308, got %d", r.Redirect.Status),
-		check.If(r.Respond != nil || r.Rewrite != "", "redirect", "must not be used together with respond or rewrite, got both"),
+		check.If(r.Respond != nil || r.Rewrite != "",
+			"redirect", "must not be used together with respond or rewrite, got both"),
 	)
 }
 
-// ErrorPages replace the bodies of the gateway's own errors, see [problem.Templates].
+// ErrorPages replace the bodies of the gateway's own errors. See [problem.Templates].
 type ErrorPages struct {
 	HTML     string `yaml:"html"`
 	HTMLFile string `yaml:"html_file" is:"file"` // instead of HTML
@@ -82,26 +89,29 @@ type ErrorPages struct {
 
 // Load reads and checks the templates. Each error is a [check.FieldError].
 func (e ErrorPages) Load() (problem.Templates, error) {
-	t := problem.Templates{HTML: e.HTML, JSON: e.JSON}
+	templates := problem.Templates{HTML: e.HTML, JSON: e.JSON}
 	var errs []error
+
 	switch {
 	case e.HTML != "" && !strings.Contains(e.HTML, "<"):
 		errs = append(errs, check.Errorf("error_pages.html", "must be HTML, got %q; for a file, write html_file", e.HTML))
 	case e.HTMLFile == "":
+		// There is no file to read.
 	case e.HTML != "":
 		errs = append(errs, check.Errorf("error_pages.html_file", "must not be used together with html, got both"))
 	case !strings.HasSuffix(e.HTMLFile, ".html"): // so that a mistake cannot publish a private key
 		errs = append(errs, check.Errorf("error_pages.html_file", "must be a file named *.html, got %q", e.HTMLFile))
 	default:
 		page, err := os.ReadFile(e.HTMLFile)
-		t.HTML = string(page)
+		templates.HTML = string(page)
 		if err != nil {
 			errs = append(errs, check.Errorf("error_pages.html_file", "must be a readable file: %w", err))
 		}
 	}
+
 	if e.JSON != "" && !json.Valid(problem.Internal.FillJSON(e.JSON, "any-id")) {
 		errs = append(errs, check.Errorf("error_pages.json", "must be JSON, "+
 			"with {code}, {title} and {request_id} inside quotes, got %q", e.JSON))
 	}
-	return t, errors.Join(errs...)
+	return templates, errors.Join(errs...)
 }

@@ -18,12 +18,16 @@ import (
 
 // Route configures the requests for one or more paths.
 type Route struct {
-	Name    string   `yaml:"name" is:"identity"`        // in logs, metrics and the IDs of limits; empty: see [Route.Label]
-	Path    []string `yaml:"path" is:"single identity"` // patterns, see [router.Match]
-	Methods []string `yaml:"methods" is:"restriction"`  // empty: all but TRACE and CONNECT
-	Hosts   []string `yaml:"hosts" is:"restriction"`    // empty: all hosts
-	// Headers and Query make the route a variant: it replaces the same route without them, for requests that have all
-	// of these headers and parameters. See [router.Condition].
+	// Name identifies the route in logs, metrics and the IDs of limits. For the default, see [Route.Label].
+	Name string `yaml:"name" is:"identity"`
+	// Path lists the path patterns. See [router.Match].
+	Path []string `yaml:"path" is:"single identity"`
+	// Methods lists the accepted methods. If it is empty, all but TRACE and CONNECT are accepted.
+	Methods []string `yaml:"methods" is:"restriction"`
+	// Hosts lists the accepted hosts. If it is empty, all are accepted.
+	Hosts []string `yaml:"hosts" is:"restriction"`
+	// Headers and Query make the route a variant. For requests that have all of these headers and parameters, a variant
+	// replaces its base route, which has the same paths, methods and hosts but no conditions. See [router.Condition].
 	Headers map[string]string `yaml:"headers" is:"placeholder identity pattern"`
 	Query   map[string]string `yaml:"query" is:"identity pattern"`
 
@@ -31,18 +35,23 @@ type Route struct {
 
 	RateLimits RateLimits `yaml:"rate_limit" is:"off single base limit" required:"rps or another limit"`
 
-	Rewrite         string                `yaml:"rewrite" is:"template url sent placeholder pattern"` // template of the path and query that the upstream receives
-	CORS            *CORS                 `yaml:"cors" is:"off global" required:"allow_origins"`      // replaces the global section
+	// Rewrite is a template for the path and query that the upstream receives.
+	Rewrite string `yaml:"rewrite" is:"template url sent placeholder pattern"`
+
+	// CORS replaces the top-level cors section, unless it is nil.
+	CORS *CORS `yaml:"cors" is:"off global" required:"allow_origins"`
+
 	MaxBodyBytes    int                   `yaml:"max_body_bytes" is:"unlimited"`
 	ResponseHeaders rewrite.ResponseRules `yaml:"response_headers" is:"off placeholder" required:"rules"`
 
 	// AllowAmbiguousPath allows paths that some servers would resolve to another route.
 	AllowAmbiguousPath bool `yaml:"allow_ambiguous_path" is:"grant base"`
 
-	// Cache stores responses of the upstream. nil: none.
+	// Cache stores responses from the upstream. If it is nil, nothing is stored.
 	Cache *Cache `yaml:"cache" is:"off runtime" needs:"upstream or upstreams"`
 
-	// Overload protects the upstream from more requests than it can handle. nil: only if another route has it.
+	// Overload protects the upstream from more requests than it can handle. If it is nil, the route has overload
+	// protection only if another route with the same upstream turns it on.
 	Overload *Overload `yaml:"overload" is:"off runtime" needs:"upstream or upstreams"`
 
 	// Respond is the response of a route without an upstream.
@@ -51,13 +60,13 @@ type Route struct {
 	// Redirect sends clients to another URL, instead of an upstream.
 	Redirect *Redirect `yaml:"redirect" is:"off" excludes:"upstream upstreams openapi respond rewrite strip_prefix" required:"to"`
 
-	// TrailingSlash is remove to redirect /a/ to /a. Empty or keep: the path is forwarded as it is.
+	// TrailingSlash can be "remove", which redirects /a/ to /a. With "keep" or "", the path is forwarded as it is.
 	TrailingSlash string `yaml:"trailing_slash"`
 
 	// Compress compresses text responses for clients that accept gzip or zstd.
 	Compress bool `yaml:"compress" needs:"upstream or upstreams or respond"`
 
-	// OpenAPI is the path and query of the OpenAPI document on the upstream, for /docs. Empty: none.
+	// OpenAPI is the path and query of the upstream's OpenAPI document, for /docs. It is empty if there is none.
 	OpenAPI string `yaml:"openapi" is:"runtime base"`
 
 	// StreamRequests forwards request bodies without buffering, however slow they are.
@@ -68,7 +77,8 @@ type Route struct {
 
 // SetDefaults sets the defaults of a new element.
 func (r *Route) SetDefaults() {
-	r.MaxBodyBytes, r.UpstreamConfig = 4<<20, proxy.DefaultUpstreamConfig()
+	r.MaxBodyBytes = 4 << 20
+	r.UpstreamConfig = proxy.DefaultUpstreamConfig()
 }
 
 // Label returns the name of a valid route in metrics, traces and logs. By default, that is its first host, if it has
@@ -83,7 +93,8 @@ func (r *Route) Label() string {
 	return r.Path[0]
 }
 
-// Identity names the route in the difference between two configurations, see [strictyaml.Diff].
+// Identity names the route in the difference between two configurations. The long name also has the methods. See
+// [strictyaml.Diff].
 func (r *Route) Identity(source *strictyaml.Document) (short, long string) {
 	short = source.AsWritten(r.Name)
 	if short == "" {
@@ -112,7 +123,9 @@ func (r *Route) Validate() error {
 
 func (r *Route) validateOpenAPI() error {
 	path, query, _ := strings.Cut(r.OpenAPI, "?")
-	switch _, err := url.Parse(r.OpenAPI); {
+
+	_, err := url.Parse(r.OpenAPI)
+	switch {
 	case r.OpenAPI == "":
 		return nil
 	case err != nil || !router.IsPlainPath(path) || strings.ContainsAny(query, " #"):
@@ -120,7 +133,8 @@ func (r *Route) validateOpenAPI() error {
 	case r.Respond != nil || r.Redirect != nil:
 		return check.Errorf("openapi", "must be in a route with an upstream, got respond or redirect")
 	case r.IsVariant():
-		return check.Errorf("openapi", "must be in the route without headers and query, got it in a route that matches on them")
+		return check.Errorf("openapi",
+			"must be in the route without headers and query, got it in a route that matches on them")
 	}
 	return nil
 }
@@ -128,27 +142,31 @@ func (r *Route) validateOpenAPI() error {
 // validateRouteNames checks that each name identifies one route in logs and metrics.
 func (c *Config) validateRouteNames() error {
 	var errs []error
-	users := map[string]string{
+	usedBy := map[string]string{ // begins with the names that the gateway itself uses
 		"unmatched": "requests without a route",
 		"preflight": "CORS preflights",
 		"http_port": "redirects to https",
 	}
+
 	for i, r := range c.Routes {
 		key := fmt.Sprintf("routes[%d]", i)
 		switch {
 		case r.Name == "":
 		case !limitName.MatchString(r.Name):
-			errs = append(errs, check.Errorf(key+".name", "must be up to 64 letters, digits, dots, dashes or underscores, got %q", r.Name))
-		case users[r.Name] != "":
-			errs = append(errs, check.Errorf(key+".name", "must differ from the name of %s, got %q", users[r.Name], r.Name))
+			errs = append(errs, check.Errorf(key+".name",
+				"must be up to 64 letters, digits, dots, dashes or underscores, got %q", r.Name))
+		case usedBy[r.Name] != "":
+			errs = append(errs, check.Errorf(key+".name",
+				"must differ from the name of %s, got %q", usedBy[r.Name], r.Name))
 		default:
-			users[r.Name] = key
+			usedBy[r.Name] = key
 		}
 	}
 	return errors.Join(errs...)
 }
 
-// validPaths leaves out the paths that the router reports, so that they cause no further errors.
+// validPaths returns the route's paths without the invalid ones. The router reports those, and they should not cause
+// further errors.
 func (r *Route) validPaths() []string {
 	return slices.DeleteFunc(slices.Clone(r.Path), func(path string) bool {
 		_, err := router.ParseTemplate(path)
@@ -180,19 +198,25 @@ func (r *Route) validateRequestRules() error {
 	return errors.Join(errs...)
 }
 
-// Overload turns on overload protection for the upstream of a route. The other routes of that upstream then pass the
-// same gate, with the defaults if they have no section of their own, unless it is off.
+// Overload turns on overload protection for a route's upstream. It then also applies to the other routes with that
+// upstream, unless they switch it off. If they have no section of their own, they use the defaults.
 type Overload struct {
-	FairBy   string `yaml:"fair_by"`  // who counts as one caller, see [reqvalue.Name]; without this value, the address
-	Priority string `yaml:"priority"` // high, normal or low
-	// WaitMS is how long a request can wait for an overloaded upstream. 0: until its timeout_ms.
+	// FairBy is the request value that identifies a caller; see [reqvalue.Name]. If a request lacks that value, the
+	// client's address is used.
+	FairBy string `yaml:"fair_by"`
+	// Priority is high, normal or low.
+	Priority string `yaml:"priority"`
+	// WaitMS is how long a request can wait for an overloaded upstream. If it is 0, it can wait until its timeout_ms.
 	WaitMS int `yaml:"wait_ms" is:"automatic"`
-	// Shadow only reports. It belongs to the upstream.
+	// Shadow only reports what overload protection would do. It must be equal in all routes with the same upstream.
 	Shadow bool `yaml:"shadow" is:"grant"`
 }
 
-// SetDefaults is called before the section is decoded.
-func (o *Overload) SetDefaults() { o.FairBy, o.Priority = reqvalue.User, "normal" }
+// SetDefaults sets the defaults of a new section.
+func (o *Overload) SetDefaults() {
+	o.FairBy = reqvalue.User
+	o.Priority = "normal"
+}
 
 // Validate returns all errors of the section.
 func (o *Overload) Validate() error {
@@ -204,21 +228,24 @@ func (o *Overload) Validate() error {
 	)
 }
 
-// validateShadows reports routes that disagree about whether their upstream is protected or only watched.
+// validateShadows reports routes that have the same upstream, but disagree about overload.shadow.
 func (c *Config) validateShadows() error {
 	var errs []error
-	first := map[string]int{}
+	first := map[string]int{} // the first route with an overload section, by upstream host
 	for i := range c.Routes {
 		r := &c.Routes[i]
 		address := r.URL
 		if primary := slices.IndexFunc(r.Upstreams, proxy.WeightedURL.IsPrimary); primary >= 0 {
 			address = r.Upstreams[primary].URL
 		}
+
 		server, err := url.Parse(address)
 		if r.Overload == nil || address == "" || err != nil {
 			continue
 		}
-		if other, ok := first[server.Host]; !ok {
+
+		other, ok := first[server.Host]
+		if !ok {
 			first[server.Host] = i
 		} else if c.Routes[other].Overload.Shadow != r.Overload.Shadow {
 			errs = append(errs, check.Errorf(fmt.Sprintf("routes[%d].overload.shadow", i), "must be %t as in routes[%d], "+

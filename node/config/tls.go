@@ -28,11 +28,11 @@ type ServerTLS struct {
 type ACME struct {
 	Domains []string `yaml:"domains"`               // each gets a certificate of its own
 	Email   string   `yaml:"email" needs:"domains"` // for notices from the certificate authority
-	// DirectoryURL is the ACME server's directory. Empty: Let's Encrypt.
+	// DirectoryURL is the ACME server's directory. The default is Let's Encrypt.
 	DirectoryURL string `yaml:"directory_url" needs:"domains"`
-	// CAFile contains certificates in PEM that verify the ACME server. Empty: the system roots.
+	// CAFile contains PEM certificates that verify the ACME server. By default, the system roots are used.
 	CAFile string `yaml:"ca_file" is:"file" needs:"domains"`
-	// StorageDir keeps the certificates and the key of the account on a single node. Empty: Redis keeps them.
+	// StorageDir is where a single node keeps the certificates and the account key. If it is empty, Redis keeps them.
 	StorageDir string `yaml:"storage_dir" is:"file" needs:"domains"`
 }
 
@@ -40,19 +40,24 @@ type ACME struct {
 func (c ACME) Validate() error {
 	var problems []error
 	for i, domain := range c.Domains {
-		name := strings.Trim(domain, "abcdefghijklmnopqrstuvwxyz0123456789-.")
-		if name != "" || !strings.Contains(strings.Trim(domain, "."), ".") || net.ParseIP(domain) != nil {
-			problems = append(problems, check.Errorf(fmt.Sprintf("domains[%d]", i), "must be a domain in lower case such as api.example.com, without wildcards, got %q",
-				domain))
+		hasOtherCharacters := strings.Trim(domain, "abcdefghijklmnopqrstuvwxyz0123456789-.") != ""
+		hasSeveralLabels := strings.Contains(strings.Trim(domain, "."), ".")
+		if hasOtherCharacters || !hasSeveralLabels || net.ParseIP(domain) != nil {
+			problems = append(problems, check.Errorf(fmt.Sprintf("domains[%d]", i),
+				"must be a domain in lower case such as api.example.com, without wildcards, got %q", domain))
 		}
 	}
-	if u, err := url.Parse(c.DirectoryURL); c.DirectoryURL != "" && (err != nil || u.Scheme != "https" || u.Host == "") {
-		problems = append(problems, check.Errorf("directory_url", "must be an https URL, got %q", secret.InURL(c.DirectoryURL)))
+
+	u, err := url.Parse(c.DirectoryURL)
+	isHTTPS := err == nil && u.Scheme == "https" && u.Host != ""
+	if c.DirectoryURL != "" && !isHTTPS {
+		problems = append(problems,
+			check.Errorf("directory_url", "must be an https URL, got %q", secret.InURL(c.DirectoryURL)))
 	}
 	return errors.Join(problems...)
 }
 
-// IsHTTPChallenge reports whether a request without TLS is for the challenges of one of the domains.
+// IsHTTPChallenge reports whether a request without TLS is an HTTP-01 challenge for one of the domains.
 func (c ACME) IsHTTPChallenge(domain, path string) bool {
 	return strings.HasPrefix(path, "/.well-known/acme-challenge/") && slices.Contains(c.Domains, domain)
 }
@@ -63,9 +68,11 @@ func (c *Config) validateACME() error {
 	if len(acme.Domains) == 0 {
 		return nil
 	}
+
 	const path = "server.tls.acme"
 	if acme.StorageDir != "" {
-		return check.If(slices.ContainsFunc(c.Cluster.Join, func(addr string) bool { return addr != "" }),
+		joinsOthers := slices.ContainsFunc(c.Cluster.Join, func(addr string) bool { return addr != "" })
+		return check.If(joinsOthers,
 			path+".storage_dir", "must be empty if cluster.join is set, because nodes share certificates through Redis")
 	}
 	return errors.Join(

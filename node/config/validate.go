@@ -24,6 +24,7 @@ import (
 func (c *Config) validate() error {
 	_, callersErr := clientip.ParseNetworks("otel.trusted_callers", c.Otel.TrustedCallers)
 	_, pagesErr := c.ErrorPages.Load()
+
 	errs := []error{
 		check.Section("server", c.Server.Validate()),
 		check.Section("admin", c.Admin.Validate()),
@@ -34,7 +35,8 @@ func (c *Config) validate() error {
 		callersErr,
 		c.JWT.Validate(),
 		auth.ValidateAPIKeys(c.APIKeys),
-		check.If(c.JWTCookie != "" && !httptoken.IsValid(c.JWTCookie), "jwt_cookie", "must be a cookie name, got %q", c.JWTCookie),
+		check.If(c.JWTCookie != "" && !httptoken.IsValid(c.JWTCookie),
+			"jwt_cookie", "must be a cookie name, got %q", c.JWTCookie),
 		check.Section("api_key_auth", c.APIKeyAuth.Validate()),
 		check.Section("cors", c.CORS.Validate()),
 		pagesErr,
@@ -43,14 +45,15 @@ func (c *Config) validate() error {
 		c.validatePlans(),
 		check.Section("defaults", c.validateDefaults()),
 	}
+
 	for i := range c.Routes {
 		errs = append(errs, check.Section(fmt.Sprintf("routes[%d]", i), c.Routes[i].Validate()))
 	}
 	return errors.Join(append(errs, c.validateTogether())...)
 }
 
-// rejectNulls reports keys without a value, which a template leaves if its input is missing. The default of most keys
-// is to restrict nothing, so a protection would be written but have no effect.
+// rejectNulls reports keys without a value, which a template leaves behind if its input is missing. Most keys restrict
+// nothing by default, so the file would seem to have a restriction that is not in effect.
 func (c *Config) rejectNulls() error {
 	var errs []error
 	for _, null := range c.source.Nulls {
@@ -66,44 +69,57 @@ func (c *Config) rejectNulls() error {
 // validateTogether checks settings that depend on several sections. It keeps the router for the warnings.
 func (c *Config) validateTogether() error {
 	var errs []error
-	if c.needsCredentials() && !c.JWT.VerifiesTokens() && len(c.APIKeys) == 0 && c.Server.TLS.ClientCAFile == "" {
+	canVerify := c.JWT.VerifiesTokens() || len(c.APIKeys) > 0 || c.Server.TLS.ClientCAFile != ""
+	if c.needsCredentials() && !canVerify {
 		errs = append(errs, check.Errorf("jwt.secret", "must be set when a route has auth_required or auth_optional, "+
 			"unless public_key_file, jwks_url, api_keys or server.tls.client_ca_file is set, or the route has issuers: [api_keys]"))
 	}
-	allowed := c.JWT.Names()
 	errs = append(errs, c.validateACME(), c.validateAdminPort())
+
 	for i, entry := range c.JWT {
-		// A provider can sign for all its tenants with the same keys, so an empty variable must not disable the iss check.
+		// A provider can sign for all its tenants with the same keys, so an empty variable must not disable the check
+		// of the iss claim.
 		key := c.JWT.Path(i, "issuer")
-		if entry.HasPublicKeys() && (!c.source.IsSet(key) || (entry.Issuer == "" && c.source.Position(key).HasVariable)) {
+		lacksIssuer := !c.source.IsSet(key) || (entry.Issuer == "" && c.source.Position(key).HasVariable)
+		if entry.HasPublicKeys() && lacksIssuer {
 			errs = append(errs, check.Errorf(key, `must be written with jwks_url or public_key_file, got none; `+
 				`copy the claim iss of a token, or write "" to accept any`))
 		}
+
 		if key := fmt.Sprintf("jwt[%d].user_prefix", i); len(c.JWT) > 1 && !c.source.IsSet(key) {
 			errs = append(errs, check.Errorf(key, `must be written if jwt has several entries, such as "%s:", got none; `+
 				"it may be empty, and entries with the same prefix have the same users", entry.Name))
 		}
 	}
+
+	issuerNames := c.JWT.Names()
 	for i, r := range c.Routes {
-		errs = append(errs, check.Section(fmt.Sprintf("routes[%d]", i), r.Cache.validateSize(c.Server.MaxCacheBytes)))
+		path := fmt.Sprintf("routes[%d]", i)
+		errs = append(errs, check.Section(path, r.Cache.validateSize(c.Server.MaxCacheBytes)))
 		errs = append(errs, c.validateStripPrefix(i))
+
 		for j, name := range r.Issuers {
-			errs = append(errs, check.OneOf(fmt.Sprintf("routes[%d].issuers[%d]", i, j), name, allowed...))
+			errs = append(errs, check.OneOf(fmt.Sprintf("routes[%d].issuers[%d]", i, j), name, issuerNames...))
 		}
 		if len(c.JWT) > 1 && r.Require != nil && len(r.Issuers) == 0 {
-			errs = append(errs, check.Errorf(fmt.Sprintf("routes[%d].issuers", i), "must name the entries of jwt whose tokens can meet require, "+
-				"got none; allowed: %s", strings.Join(allowed, ", ")))
+			errs = append(errs, check.Errorf(fmt.Sprintf("routes[%d].issuers", i),
+				"must name the entries of jwt whose tokens can meet require, "+
+					"got none; allowed: %s", strings.Join(issuerNames, ", ")))
 		}
+
 		if r.IsVariant() {
-			errs = append(errs, check.Section(fmt.Sprintf("routes[%d]", i), c.validateVariant(i)))
+			errs = append(errs, check.Section(path, c.validateVariant(i)))
 		}
 	}
+
 	errs = append(errs, c.validateNames(), c.validateRouteNames())
+
 	upstreams := make([]proxy.UpstreamConfig, len(c.Routes))
 	for i, r := range c.Routes {
 		upstreams[i] = r.UpstreamConfig
 	}
 	errs = append(errs, proxy.ValidateShared(upstreams), c.validateShadows())
+
 	c.router, c.routerErr = router.New(c.Matches())
 	return errors.Join(append(errs, c.routerErr)...)
 }
@@ -111,17 +127,18 @@ func (c *Config) validateTogether() error {
 // needsCredentials reports whether the configuration must say how to verify clients.
 func (c *Config) needsCredentials() bool {
 	return slices.ContainsFunc(c.Routes, func(r Route) bool {
-		return r.Authenticates() && !slices.Equal(r.Issuers, []string{auth.APIKeyIssuer}) // keys can be added later
+		// A route that only accepts API keys needs none in the file, because they can be added while the node runs.
+		return r.Authenticates() && !slices.Equal(r.Issuers, []string{auth.APIKeyIssuer})
 	})
 }
 
 // Matches returns the paths, methods and hosts of all routes for the router.
 func (c *Config) Matches() []router.Match {
-	out := make([]router.Match, len(c.Routes))
+	matches := make([]router.Match, len(c.Routes))
 	for i, r := range c.Routes {
-		out[i] = router.Match{Paths: r.Path, Methods: r.Methods, Hosts: r.Hosts, IsVariant: r.IsVariant()}
+		matches[i] = router.Match{Paths: r.Path, Methods: r.Methods, Hosts: r.Hosts, IsVariant: r.IsVariant()}
 	}
-	return out
+	return matches
 }
 
 // Validate returns all errors of the section.
@@ -148,11 +165,13 @@ func (s Server) Validate() error {
 		check.OneOf("builtin.openapi", s.Builtin.OpenAPI, "data", "admin", "off"),
 		check.If(s.DrainDelayMS >= s.DrainTimeoutMS,
 			"drain_delay_ms", "must be less than drain_timeout_ms (%d), got %d", s.DrainTimeoutMS, s.DrainDelayMS),
-		check.If(s.HTTPPort != 0 && !s.TLS.IsEnabled() && len(s.TrustedProxies) == 0,
-			"http_port", "needs tls.cert_file or tls.acme, or trusted_proxies for a load balancer with the certificate, got %d", s.HTTPPort),
+		check.If(s.HTTPPort != 0 && !s.TLS.IsEnabled() && len(s.TrustedProxies) == 0, "http_port",
+			"needs tls.cert_file or tls.acme, or trusted_proxies for a load balancer with the certificate, got %d",
+			s.HTTPPort),
 		check.If(s.HTTPPort != 0 && s.HTTPPort == s.Port,
 			"http_port", "must differ from port, got %d", s.HTTPPort),
 	}
+
 	_, err := clientip.NewResolver(s.TrustedProxies, s.IPv6Prefix)
 	return errors.Join(append(errs, err, s.TLS.Validate())...)
 }
@@ -165,8 +184,10 @@ func (t ServerTLS) Validate() error {
 	}
 	errs = append(errs, check.If(!t.IsEnabled() && (len(t.Certificates) > 0 || t.ClientCAFile != ""),
 		"tls.certificates, tls.client_ca_file", "need tls.cert_file and tls.key_file, or tls.acme"))
+
 	_, err := t.ClientCAs()
-	return errors.Join(append(errs, check.Section("tls.acme", t.ACME.Validate()), check.Section("tls.client_ca_file", err))...)
+	errs = append(errs, check.Section("tls.acme", t.ACME.Validate()), check.Section("tls.client_ca_file", err))
+	return errors.Join(errs...)
 }
 
 // IsEnabled reports whether the data port uses TLS.
@@ -174,7 +195,8 @@ func (t ServerTLS) IsEnabled() bool { return t.CertFile != "" || len(t.ACME.Doma
 
 func (c Certificate) validate(path string) error {
 	if (c.CertFile == "") != (c.KeyFile == "") {
-		return check.Errorf(path+"cert_file", "must be set together with %skey_file, got %q and %q", path, c.CertFile, c.KeyFile)
+		return check.Errorf(path+"cert_file", "must be set together with %skey_file, got %q and %q",
+			path, c.CertFile, c.KeyFile)
 	}
 	if c.CertFile == "" {
 		return nil
@@ -189,51 +211,67 @@ func (t ServerTLS) ClientCAs() (*x509.CertPool, error) { return certfile.ReadRoo
 // Validate returns all errors of the section.
 func (c CORS) Validate() error {
 	errs := []error{check.Between("max_age_s", c.MaxAgeS, 0, 86_400)}
-	for i, o := range c.AllowOrigins {
-		if !isOrigin(o) {
-			errs = append(errs, check.Errorf(fmt.Sprintf("allow_origins[%d]", i), "must be * or scheme://host[:port] as browsers write it, got %q; "+
-				"for all subdomains, write https://*.example.com", o))
+
+	for i, origin := range c.AllowOrigins {
+		if !isOrigin(origin) {
+			errs = append(errs, check.Errorf(fmt.Sprintf("allow_origins[%d]", i),
+				"must be * or scheme://host[:port] as browsers write it, got %q; "+
+					"for all subdomains, write https://*.example.com", origin))
 		}
 	}
+
 	if c.AllowCredentials && slices.Contains(c.AllowOrigins, "*") {
 		errs = append(errs, check.Errorf("allow_credentials", `must be false while allow_origins has "*", got true; `+
 			"list the origins, such as https://*.example.com"))
 	}
-	for _, list := range []struct {
+
+	lists := []struct {
 		name   string
 		values []string
-	}{{"allow_methods", c.AllowMethods}, {"allow_headers", c.AllowHeaders}, {"expose_headers", c.ExposeHeaders}} {
-		for i, v := range list.values {
+	}{
+		{"allow_methods", c.AllowMethods},
+		{"allow_headers", c.AllowHeaders},
+		{"expose_headers", c.ExposeHeaders},
+	}
+	for _, list := range lists {
+		for i, value := range list.values {
+			path := fmt.Sprintf("%s[%d]", list.name, i)
 			switch {
-			case !httptoken.IsValid(v):
-				errs = append(errs, check.Errorf(fmt.Sprintf("%s[%d]", list.name, i), "must be an HTTP token, got %q", v))
-			case v == "*" && c.AllowCredentials:
-				errs = append(errs, check.Errorf(fmt.Sprintf("%s[%d]", list.name, i), `must be a name when allow_credentials is true, because browsers then take "*" literally`))
+			case !httptoken.IsValid(value):
+				errs = append(errs, check.Errorf(path, "must be an HTTP token, got %q", value))
+			case value == "*" && c.AllowCredentials:
+				errs = append(errs, check.Errorf(path,
+					`must be a name when allow_credentials is true, because browsers then take "*" literally`))
 			}
 		}
 	}
 	return errors.Join(errs...)
 }
 
-// isOrigin accepts an origin as browsers write it: in lower case and without the default port. Others would
-// never match.
+// isOrigin reports whether s is "*" or an origin as browsers write it: in lower case and without the default port. Any
+// other spelling would never match. The host may begin with the wildcard "*.".
 func isOrigin(s string) bool {
 	if s == "*" {
 		return true
 	}
+
 	if scheme, domain, hasWildcard := strings.Cut(s, "://*."); hasWildcard {
 		name, _ := header.SplitHost(domain)
 		if !strings.Contains(strings.Trim(name, "."), ".") && name != "localhost" {
 			return false // anybody can have a name below *.com
 		}
-		s = scheme + "://any." + domain
+		s = scheme + "://any." + domain // check the rest as for one subdomain
 	}
+
 	u, err := url.Parse(s)
-	if err != nil || (u.Scheme != "http" && u.Scheme != "https") || u.Hostname() == "" || s != u.Scheme+"://"+u.Host {
+	isHTTP := err == nil && (u.Scheme == "http" || u.Scheme == "https")
+	if !isHTTP || u.Hostname() == "" || s != u.Scheme+"://"+u.Host {
 		return false
 	}
+
 	defaultPort := map[string]string{"http": "80", "https": "443"}[u.Scheme]
-	return s == strings.ToLower(s) && !strings.ContainsAny(s, "*@") && u.Port() != defaultPort && !strings.HasSuffix(s, ":")
+	hasNeedlessPort := u.Port() == defaultPort || strings.HasSuffix(s, ":")
+	return s == strings.ToLower(s) && !strings.ContainsAny(s, "*@") && !hasNeedlessPort
 }
 
 func ipOrLocalhost(path, v string) error {

@@ -9,7 +9,8 @@ import (
 	"github.com/go-api-gateway-pro/gateway/internal/strictyaml"
 )
 
-// quoteVariable keeps the value of an environment variable literal. It can be a password with braces.
+// quoteVariable escapes the value of an environment variable in a template. Otherwise the braces in a password could be
+// taken for a request value.
 func quoteVariable(key strictyaml.Key, value string) string {
 	if key.Is("template") {
 		return reqvalue.Quote(value)
@@ -22,7 +23,8 @@ func (r *Route) templates() map[string]string { return strictyaml.ValuesIn(r, "t
 
 // IdentityInRewrite returns the user and the claims that rewrite passes to the upstream.
 func (r *Route) IdentityInRewrite() []reqvalue.Name {
-	return slices.DeleteFunc(reqvalue.Compile(r.Rewrite, reqvalue.InURLPart).Names(), func(name reqvalue.Name) bool {
+	names := reqvalue.Compile(r.Rewrite, reqvalue.InURLPart).Names()
+	return slices.DeleteFunc(names, func(name reqvalue.Name) bool {
 		return name.Kind != reqvalue.User && name.Kind != reqvalue.Claim
 	})
 }
@@ -39,12 +41,14 @@ func (c *Config) valueClaims() (claims []string) {
 		for _, text := range c.Routes[i].templates() {
 			names = append(names, reqvalue.Compile(text, reqvalue.InURLPart).Names()...)
 		}
+
 		for _, name := range names {
 			if name.Kind == reqvalue.Claim {
 				claims = append(claims, name.Field)
 			}
 		}
 	}
+
 	slices.Sort(claims)
 	return slices.Compact(claims)
 }
@@ -52,13 +56,14 @@ func (c *Config) valueClaims() (claims []string) {
 // embeddedCode matches the parts of a page in which braces such as p{margin:0} are intended.
 var embeddedCode = regexp.MustCompile(`(?is)<(style|script)\b.*?</(style|script)>`)
 
-// valueWarnings names the words in braces that are not request values.
+// valueWarnings warns of words in braces that are not request values.
 func (c *Config) valueWarnings() (warnings []string) {
 	for i := range c.Routes {
 		for path, text := range c.Routes[i].templates() {
 			for _, word := range reqvalue.Unknown(embeddedCode.ReplaceAllString(text, "")) {
 				warnings = append(warnings, fmt.Sprintf(
-					"routes[%d].%s has %s, which is sent as it is. The request values are %s.", i, path, word, reqvalue.Allowed))
+					"routes[%d].%s has %s, which is sent as it is. The request values are %s.",
+					i, path, word, reqvalue.Allowed))
 			}
 		}
 	}

@@ -22,8 +22,8 @@ import (
 const undecidedCredential = "must say whether its other upstream gets %s of routes[%d], which may be a credential; " +
 	"repeat it, set another value, or write %s"
 
-// mayBeCredential reports whether the value of a header or parameter comes from the environment, or is fixed and has
-// the name of a credential.
+// mayBeCredential reports whether a header or parameter may carry a credential. It may if its value comes from the
+// environment, or if its value is fixed and its name is typical for credentials.
 func mayBeCredential(name, value string, hasVariable bool) bool {
 	isFixed := value != "" && len(reqvalue.Compile(value, reqvalue.InURLPart).Names()) == 0
 	return hasVariable || (isFixed && header.IsCredential(name))
@@ -45,8 +45,8 @@ func (r *Route) otherUpstreams(base *Route) (others []proxy.WeightedURL) {
 	return others
 }
 
-// inheritableHeaders returns the request_headers of route b without the credentials that variant i replaces or removes.
-// The error names the credentials that the variant would send to another upstream without saying so.
+// inheritableHeaders returns the request_headers of base route b without the credentials that variant i replaces or
+// removes. The error names the credentials that the variant would send to another upstream without saying so.
 func (c *Config) inheritableHeaders(i, b int) (rewrite.Rules[secret.String], error) {
 	variant := &c.Routes[i]
 	base := &c.Routes[b]
@@ -71,7 +71,8 @@ func (c *Config) inheritableHeaders(i, b int) (rewrite.Rules[secret.String], err
 				if !variant.SharesUpstream(base) {
 					delete(kept, name)
 				}
-			case !c.source.IsSet(path): // a default is meant for all upstreams
+			case !c.source.IsSet(path):
+				// The header comes from the defaults, which are meant for all upstreams.
 			case slices.ContainsFunc(others, receives):
 				errs = append(errs, check.Errorf("request_headers", undecidedCredential, name, b, "remove: ["+name+"]"))
 			}
@@ -98,6 +99,7 @@ func (c *Config) inheritableRewrite(i, b int) (string, error) {
 	if !hasQuery || len(variant.otherUpstreams(base)) == 0 {
 		return base.Rewrite, nil
 	}
+
 	_, writtenQuery, _ := strings.Cut(c.source.AsWritten(base.Rewrite), "?")
 	_, ownQuery, _ := strings.Cut(variant.Rewrite, "?")
 
@@ -110,10 +112,11 @@ func (c *Config) inheritableRewrite(i, b int) (string, error) {
 
 		switch {
 		case value == "" || !mayBeCredential(name, value, hasVariable):
+			// The parameter is inherited.
 		case ownRules == 0:
 			errs = append(errs, check.Errorf("rewrite", undecidedCredential, name, b, "?"+name+"= to remove it"))
 		case !variant.SharesUpstream(base):
-			continue
+			continue // the variant replaces or removes the credential
 		}
 		kept = append(kept, pair)
 	}
