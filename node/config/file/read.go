@@ -1,4 +1,4 @@
-// Package file reads and watches configuration files. What they contain is up to package config.
+// Package file reads and watches configuration files. Package config interprets their contents.
 package file
 
 import (
@@ -12,7 +12,7 @@ import (
 
 // Contents are the text of a configuration file and of its api_keys_file.
 type Contents struct {
-	Dir     string // of the configuration file; relative file names start there
+	Dir     string // directory of the configuration file, against which relative file names are resolved
 	Text    []byte
 	APIKeys []byte // nil if the file was not read
 	// APIKeysErr says why the api_keys_file could not be read. It is reported with the other errors of the
@@ -20,31 +20,37 @@ type Contents struct {
 	APIKeysErr error
 }
 
-// Equal reports whether both files have the same text, and could be read.
+// Equal reports whether c and other have the same texts. It is false if either could not read its api_keys_file.
 func (c Contents) Equal(other Contents) bool {
 	return bytes.Equal(c.Text, other.Text) && bytes.Equal(c.APIKeys, other.APIKeys) &&
 		c.APIKeysErr == nil && other.APIKeysErr == nil
 }
 
-// Read reads a configuration file and its api_keys_file.
+// Read reads a configuration file and its api_keys_file. A failure to read the latter is stored in
+// [Contents.APIKeysErr] instead of being returned.
 func Read(path string) (c Contents, err error) {
 	c.Dir = filepath.Dir(path)
-	if c.Text, err = os.ReadFile(path); err != nil {
+	c.Text, err = os.ReadFile(path)
+	if err != nil {
 		return c, fmt.Errorf("cannot read the configuration: %w", err)
 	}
+
 	if keysPath := APIKeysPath(path, c.Text); keysPath != "" {
 		c.APIKeys, c.APIKeysErr = os.ReadFile(keysPath)
 	}
 	return c, nil
 }
 
-// APIKeysPath returns the path of the api_keys_file that the text of the configuration at path names, or "". Package
-// config reports a text that is invalid.
+// APIKeysPath returns the path of the api_keys_file for the configuration file at path, whose contents are text. It
+// returns "" if there is no such file, or if text is invalid, which package config reports.
 func APIKeysPath(path string, text []byte) string {
 	var names struct {
 		File string `yaml:"api_keys_file"`
 	}
-	if !bytes.Contains(text, []byte("api_keys_file")) || yaml.Unmarshal(text, &names) != nil || names.File == "" {
+	if !bytes.Contains(text, []byte("api_keys_file")) {
+		return ""
+	}
+	if yaml.Unmarshal(text, &names) != nil || names.File == "" {
 		return ""
 	}
 	return filepath.Join(filepath.Dir(path), filepath.Base(names.File))

@@ -12,28 +12,36 @@ import (
 
 const (
 	pollInterval = 500 * time.Millisecond
-	// stableTime is how long the files must stay the same before a change is reported. Half a file can be valid, for
-	// example without the line that protects a route.
+	// stableTime is how long the files must stay the same before a change is reported. A file that is only half written
+	// can be valid, and yet lack the line that protects a route.
 	stableTime = time.Second
 )
 
-// Watch calls changed after each change of a configuration file or its api_keys_file, until ctx ends. It also calls it
-// once at the start, because the files may have changed since they were read.
+// Watch calls changed after each change of a configuration file or its api_keys_file, until ctx is canceled. It also
+// calls changed once at the start, because the files may have changed since they were read.
 //
 // It polls the contents. That works on every file system, and for a file that is edited, replaced, mounted alone or
-// behind the symbolic links of a ConfigMap. Size and time would not do: Nix gives all files the same time.
+// behind the symbolic links of a ConfigMap. Comparing size and modification time would not be enough, because Nix gives
+// all files the same time.
 func Watch(ctx context.Context, path string, changed func()) {
 	var last Contents
 	keysPath := ""
 	changedAt := time.Now()
 	isReported := false
+
 	for isRunning := true; isRunning; isRunning = deadline.Sleep(ctx, pollInterval) {
-		var now Contents // a text is nil while its file cannot be read; changed reads it again, and reports the error
-		if now.Text, _ = os.ReadFile(path); !bytes.Equal(now.Text, last.Text) {
-			keysPath = APIKeysPath(path, now.Text) // not in each round, because it parses the text
+		// Read errors are ignored here and leave the text nil. changed reads the file again, and reports the error.
+		var current Contents
+		current.Text, _ = os.ReadFile(path)
+		if !bytes.Equal(current.Text, last.Text) {
+			keysPath = APIKeysPath(path, current.Text) // only after a change, because it parses the text
 		}
-		if now.APIKeys, _ = os.ReadFile(keysPath); !reflect.DeepEqual(now, last) {
-			last, changedAt, isReported = now, time.Now(), false
+		current.APIKeys, _ = os.ReadFile(keysPath)
+
+		if !reflect.DeepEqual(current, last) {
+			last = current
+			changedAt = time.Now()
+			isReported = false
 		} else if !isReported && time.Since(changedAt) >= stableTime {
 			isReported = true
 			changed()
