@@ -79,7 +79,6 @@ func (c *tokenCache) get(token []byte, keyGeneration uint64, now time.Time) (Pri
 	}
 
 	isExpired := !now.Before(entry.validUntil)
-
 	wasExpired := entry.principal.User == ""
 	if now.Before(entry.validFrom) || (wasExpired && !isExpired) { // the clock was set back
 		return Principal{}, errNotCached

@@ -396,7 +396,8 @@ func (s *Store) Rotate(name string) (NewSecret, error) {
 			writes = append(writes, write{key: rotationKey(k.id, Generate()), value: rotation})
 		}
 
-		// The entry of the previous rotation can now expire, because this rotation invalidates all that it did.
+		// Let the entry of the previous rotation expire. It is no longer needed to invalidate older secrets, because
+		// this rotation invalidates them too.
 		for _, c := range slices.Backward(keys[0].changes) {
 			if !c.OthersUntil.IsZero() {
 				previous := entryKey(changeEntry, keys[0].id) + c.name

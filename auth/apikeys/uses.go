@@ -195,8 +195,8 @@ func (s *Store) first(n int, passes func(*Listed) bool, order func(a, b Listed) 
 	return keys, total
 }
 
-// List returns one page of keys: up to limit keys whose names sort after the name after, which is "" for the first page.
-// next is the value of after for the following page, or "" on the last one.
+// List returns a page of up to limit keys, sorted by name. The page has only names that are greater than after. Pass ""
+// for the first page, and the result next for each following one. next is "" on the last page.
 func (s *Store) List(ctx context.Context, after string, limit int) (keys []Listed, next string) {
 	isAfter := func(k *Listed) bool { return k.Name > after }
 	byName := func(a, b Listed) int {

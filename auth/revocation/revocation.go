@@ -120,7 +120,8 @@ func (l *List) IsLoaded() bool { return l == nil || l.shared.IsLoaded() }
 // It returns the revocation with the times that apply, and the changes for the caller to commit. The error is
 // [ErrTooMany], or it says which field is wrong.
 func (l *List) Revoke(v Revocation) (Revocation, []replicated.Change, error) {
-	// Tokens have iat in whole seconds. Without the truncation, a token from a new login in this second would be revoked.
+	// Tokens have iat in whole seconds. Without the truncation, a token from a new login in this second would be
+	// revoked too.
 	now := l.now().UTC().Truncate(time.Second)
 	if v.Until.IsZero() {
 		v.Until = now.Add(defaultTime)
