@@ -21,8 +21,8 @@ type part struct {
 	isQuoted bool   // it is between double quotes
 }
 
-// word matches what looks like a name in braces. It includes a dollar sign before the brace. Such a word stays literal,
-// because it can only come from the escape "$${" in the file.
+// word matches what looks like a name in braces, and a dollar sign before it if there is one. A word with a dollar sign
+// stays literal, because it comes from the escape "$${" in the file.
 var word = regexp.MustCompile(`\$?\{[A-Za-z][\w.-]*(:[^{}\s"]*)?\}`)
 
 // quotedBrace stands for a literal "{". Unicode reserves this noncharacter for internal use.
