@@ -115,6 +115,7 @@ func (c *Config) inheritDefaults(r *Route, path string, keys []strictyaml.Field)
 
 	// skipped collects the keys whose defaults the route does not get.
 	var skipped []string
+
 	// If the route uses one of two keys that exclude each other, it gets no default for the other.
 	exclude := func(a, b string) {
 		if isSet(a) && !own[a].IsZero() && !isSet(b) {

@@ -180,7 +180,6 @@ func (c *Config) validateNames() error {
 	}
 
 	var errs []error
-
 	first := map[string]settings{}
 	for _, l := range c.allLimits() {
 		name := l.config.Name

@@ -121,8 +121,8 @@ func (c *Config) validateVariant(i int) error {
 	)
 }
 
-// findTie returns an error if a request can match both variant i and an earlier variant, and neither they nor a third
-// variant is more specific.
+// findTie returns an error if a request can match both variant i and an earlier variant that is equally specific,
+// unless a more specific third variant would get that request.
 func (c *Config) findTie(i int) error {
 	variants := map[int]router.Conditions{}
 	for _, j := range c.byScope[c.Routes[i].Scope()] {
