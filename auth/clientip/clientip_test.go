@@ -20,55 +20,78 @@ func newTestAddresses(tb testing.TB, trusted ...string) *Resolver {
 func TestClientIP(t *testing.T) {
 	t.Parallel()
 	a := newTestAddresses(t, "10.0.0.0/8", "192.0.2.1", "fd00::/8", "fe80::/10", "::ffff:172.16.0.0/108")
-	f := func(peer, want string, lines ...string) {
+
+	type testCase struct {
+		peer         string
+		forwardedFor []string // the lines of X-Forwarded-For
+		want         string
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(peer, lines, want), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.peer, tc.forwardedFor, tc.want), func(t *testing.T) {
 			t.Helper()
 			var header [][]byte
-			for _, line := range lines {
+			for _, line := range tc.forwardedFor {
 				header = append(header, []byte(line))
 			}
-			if got := a.ClientIP(netip.MustParseAddr(peer), header); got.String() != want {
-				t.Errorf("got %s, want %s", got, want)
+			if got := a.ClientIP(netip.MustParseAddr(tc.peer), header); got.String() != tc.want {
+				t.Errorf("got %s, want %s", got, tc.want)
 			}
 		})
 	}
-	f("8.8.8.8", "8.8.8.8")
-	f("8.8.8.8", "8.8.8.8", "1.1.1.1") // not a trusted proxy: its header is ignored
-	f("10.0.0.1", "10.0.0.1")
-	f("10.0.0.1", "10.0.0.1", "")
-	f("10.0.0.1", "1.1.1.1", "1.1.1.1")
-	f("10.0.0.1", "1.1.1.1", "9.9.9.9, 1.1.1.1") // a forged entry to the left of the real one
-	f("10.0.0.1", "1.1.1.1", "9.9.9.9,1.1.1.1, 10.0.0.2 ,192.0.2.1")
-	f("10.0.0.1", "10.0.0.3", "10.0.0.3, 10.0.0.2") // all trusted: the leftmost address
-	f("10.0.0.1", "10.0.0.2", "1.1.1.1, junk, 10.0.0.2")
-	f("10.0.0.1", "10.0.0.1", "1.1.1.1, unknown")
-	f("10.0.0.1", "10.0.0.1", "1.1.1.1, 1.2.3")
-	f("10.0.0.1", "1.1.1.1", "1.1.1.1, , 10.0.0.2,")
-	f("10.0.0.1", "1.1.1.1", "9.9.9.9", "1.1.1.1")
-	f("10.0.0.1", "1.1.1.1", "1.1.1.1", "10.0.0.2")
-	f("10.0.0.1", "1.1.1.1", "9.9.9.9, 1.1.1.1, 10.0.0.3", "", "10.0.0.2")
-	f("10.0.0.1", "10.0.0.2", "1.1.1.1, junk", "10.0.0.2")
-	f("10.0.0.1", "10.0.0.1", "1.1.1.1", "junk")
-	f("10.0.0.1", "10.0.0.4", "1.1.1.1, junk, 10.0.0.4", "10.0.0.2")
-	f("10.0.0.1", "1.1.1.1", "1.1.1.1:4711")
-	f("10.0.0.1", "10.0.0.1", "1.1.1.1:")
-	f("10.0.0.1", "10.0.0.1", "1.1.1.1:http")
-	f("10.0.0.1", "2001:db8::1", "2001:db8::1")
-	f("10.0.0.1", "2001:db8::1", "[2001:db8::1]")
-	f("10.0.0.1", "2001:db8::1", "[2001:db8::1]:443")
-	f("10.0.0.1", "10.0.0.1", "[2001:db8::1")
-	f("10.0.0.1", "10.0.0.1", "[2001:db8::1]443")
-	f("10.0.0.1", "10.0.0.1", "[]")
-	f("10.0.0.1", "2001:db8::1", "2001:db8::1%eth0")
-	f("10.0.0.1", "1.1.1.1", "::ffff:1.1.1.1")
-	f("10.0.0.1", "1.1.1.1", "1.1.1.1, ::ffff:10.0.0.2") // a trusted address in its IPv6 form
-	f("::ffff:10.0.0.1", "1.1.1.1", "1.1.1.1")
-	f("::ffff:8.8.8.8", "8.8.8.8", "1.1.1.1")
-	f("fe80::1%eth0", "1.1.1.1", "1.1.1.1")
-	f("172.31.0.1", "1.1.1.1", "1.1.1.1")
-	f("172.32.0.1", "172.32.0.1", "1.1.1.1")
-	f("192.0.2.2", "192.0.2.2", "1.1.1.1")
+
+	f(testCase{peer: "8.8.8.8", want: "8.8.8.8"})
+	f(testCase{ // not a trusted proxy: its header is ignored
+		peer:         "8.8.8.8",
+		forwardedFor: []string{"1.1.1.1"},
+		want:         "8.8.8.8",
+	})
+	f(testCase{peer: "10.0.0.1", want: "10.0.0.1"})
+	f(testCase{peer: "10.0.0.1", forwardedFor: []string{""}, want: "10.0.0.1"})
+	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"1.1.1.1"}, want: "1.1.1.1"})
+	f(testCase{ // a forged entry to the left of the real one
+		peer:         "10.0.0.1",
+		forwardedFor: []string{"9.9.9.9, 1.1.1.1"},
+		want:         "1.1.1.1",
+	})
+	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"9.9.9.9,1.1.1.1, 10.0.0.2 ,192.0.2.1"}, want: "1.1.1.1"})
+	f(testCase{ // all trusted: the leftmost address
+		peer:         "10.0.0.1",
+		forwardedFor: []string{"10.0.0.3, 10.0.0.2"},
+		want:         "10.0.0.3",
+	})
+	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"1.1.1.1, junk, 10.0.0.2"}, want: "10.0.0.2"})
+	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"1.1.1.1, unknown"}, want: "10.0.0.1"})
+	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"1.1.1.1, 1.2.3"}, want: "10.0.0.1"})
+	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"1.1.1.1, , 10.0.0.2,"}, want: "1.1.1.1"})
+	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"9.9.9.9", "1.1.1.1"}, want: "1.1.1.1"})
+	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"1.1.1.1", "10.0.0.2"}, want: "1.1.1.1"})
+	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"9.9.9.9, 1.1.1.1, 10.0.0.3", "", "10.0.0.2"}, want: "1.1.1.1"})
+	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"1.1.1.1, junk", "10.0.0.2"}, want: "10.0.0.2"})
+	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"1.1.1.1", "junk"}, want: "10.0.0.1"})
+	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"1.1.1.1, junk, 10.0.0.4", "10.0.0.2"}, want: "10.0.0.4"})
+	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"1.1.1.1:4711"}, want: "1.1.1.1"})
+	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"1.1.1.1:"}, want: "10.0.0.1"})
+	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"1.1.1.1:http"}, want: "10.0.0.1"})
+	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"2001:db8::1"}, want: "2001:db8::1"})
+	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"[2001:db8::1]"}, want: "2001:db8::1"})
+	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"[2001:db8::1]:443"}, want: "2001:db8::1"})
+	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"[2001:db8::1"}, want: "10.0.0.1"})
+	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"[2001:db8::1]443"}, want: "10.0.0.1"})
+	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"[]"}, want: "10.0.0.1"})
+	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"2001:db8::1%eth0"}, want: "2001:db8::1"})
+	f(testCase{peer: "10.0.0.1", forwardedFor: []string{"::ffff:1.1.1.1"}, want: "1.1.1.1"})
+	f(testCase{ // a trusted address in its IPv6 form
+		peer:         "10.0.0.1",
+		forwardedFor: []string{"1.1.1.1, ::ffff:10.0.0.2"},
+		want:         "1.1.1.1",
+	})
+	f(testCase{peer: "::ffff:10.0.0.1", forwardedFor: []string{"1.1.1.1"}, want: "1.1.1.1"})
+	f(testCase{peer: "::ffff:8.8.8.8", forwardedFor: []string{"1.1.1.1"}, want: "8.8.8.8"})
+	f(testCase{peer: "fe80::1%eth0", forwardedFor: []string{"1.1.1.1"}, want: "1.1.1.1"})
+	f(testCase{peer: "172.31.0.1", forwardedFor: []string{"1.1.1.1"}, want: "1.1.1.1"})
+	f(testCase{peer: "172.32.0.1", forwardedFor: []string{"1.1.1.1"}, want: "172.32.0.1"})
+	f(testCase{peer: "192.0.2.2", forwardedFor: []string{"1.1.1.1"}, want: "192.0.2.2"})
 }
 
 func TestNewResolverErrors(t *testing.T) {

@@ -38,7 +38,9 @@ func TestNetworks(t *testing.T) {
 func TestParseNetworksErrors(t *testing.T) {
 	t.Parallel()
 	_, err := ParseNetworks("deny", []string{"10.0.0.0/33", "10.0.0.1", "here"})
-	if err == nil || strings.Count(err.Error(), "\n") != 1 || !strings.HasPrefix(err.Error(), `deny[0]: must be an address or a CIDR`) || !strings.Contains(err.Error(), `deny[2]: `) {
+	if err == nil || strings.Count(err.Error(), "\n") != 1 ||
+		!strings.HasPrefix(err.Error(), `deny[0]: must be an address or a CIDR`) ||
+		!strings.Contains(err.Error(), `deny[2]: `) {
 		t.Errorf("got %v", err)
 	}
 }
