@@ -16,13 +16,18 @@ func TestParsePEM(t *testing.T) {
 	t.Parallel()
 	k := testkeys.Private()
 	text := bytes.Join([][]byte{
-		[]byte("# our keys\nkid: 2026-a\n"), testkeys.PEM(t, k.RSA.Public()), testkeys.Named("2026-b", testkeys.PEM(t, k.P256.Public())), testkeys.PEM(t, k.Ed25519.Public()),
+		[]byte("# our keys\nkid: 2026-a\n"),
+		testkeys.PEM(t, k.RSA.Public()),
+		testkeys.Named("2026-b", testkeys.PEM(t, k.P256.Public())),
+		testkeys.PEM(t, k.Ed25519.Public()),
 		pem.EncodeToMemory(&pem.Block{Type: "RSA PUBLIC KEY", Bytes: x509.MarshalPKCS1PublicKey(&k.RSA.PublicKey)}),
 	}, nil)
+
 	keys, err := parsePEM(text)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var got []string
 	for _, key := range keys {
 		got = append(got, key.id+"="+key.algorithms[0])
@@ -53,9 +58,11 @@ func TestParsePEMErrors(t *testing.T) {
 	f("must contain a public key in PEM, got none", []byte("not PEM"))
 	f("key 2: is incomplete PEM", good, good[:len(good)-30])
 	f("key 1: is invalid PEM", good[:len(good)-30], good)
-	f(`key 1: must be a PUBLIC KEY or a CERTIFICATE, got "PRIVATE KEY"`, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private}))
+	f(`key 1: must be a PUBLIC KEY or a CERTIFICATE, got "PRIVATE KEY"`,
+		pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private}))
 	f(`key 1: cannot be parsed as a certificate`, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: private}))
-	f("key 1: cannot be parsed as a public key", pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: []byte("junk")}))
+	f("key 1: cannot be parsed as a public key",
+		pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: []byte("junk")}))
 	f("key 1: is an RSA key of 1024 bits, allowed: 2048 to 8192", testkeys.PEM(t, k.WeakRSA.Public()))
 }
 
@@ -70,7 +77,8 @@ func TestInvalidKeyInFileCostsOneKey(t *testing.T) {
 		"junk":      pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: []byte("junk")}),
 	} {
 		t.Run(name, func(t *testing.T) {
-			keys, err := parsePEM(bytes.Join([][]byte{testkeys.Named("a", good), testkeys.Named("b", invalid), testkeys.Named("c", good)}, []byte("\n")))
+			blocks := [][]byte{testkeys.Named("a", good), testkeys.Named("b", invalid), testkeys.Named("c", good)}
+			keys, err := parsePEM(bytes.Join(blocks, []byte("\n")))
 			if err == nil || len(keys) != 2 || keys[0].id != "a" || keys[1].id != "c" {
 				t.Errorf("%s: got %v, %v, want the keys a and c, and an error", invalid, keys, err)
 			}
@@ -103,17 +111,27 @@ func TestParseJWKS(t *testing.T) {
 	t.Parallel()
 	k := testkeys.Private()
 	keys, err := parseJWKS(testkeys.JWKS(t,
-		testkeys.JWK(t, k.RSA.Public(), "kid", "r", "alg", "PS256"), testkeys.JWK(t, k.P256.Public(), "kid", "e"), testkeys.JWK(t, k.P384.Public()), testkeys.JWK(t, k.P521.Public(), "use", nil),
+		testkeys.JWK(t, k.RSA.Public(), "kid", "r", "alg", "PS256"),
+		testkeys.JWK(t, k.P256.Public(), "kid", "e"),
+		testkeys.JWK(t, k.P384.Public()),
+		testkeys.JWK(t, k.P521.Public(), "use", nil),
 		testkeys.JWK(t, k.Ed25519.Public(), "alg", "Ed25519", "key_ops", []string{"verify"}),
+
 		// Keys for other purposes and of unknown types are ignored.
-		testkeys.JWK(t, k.WeakRSA.Public(), "use", "enc"), testkeys.JWK(t, k.RSA.Public(), "alg", "RSA-OAEP-256"), testkeys.JWK(t, k.P256.Public(), "crv", "secp256k1"),
-		testkeys.JWK(t, k.P256.Public(), "kty", "AKP"), testkeys.JWK(t, k.P256.Public(), "key_ops", []string{"deriveKey"}),
+		testkeys.JWK(t, k.WeakRSA.Public(), "use", "enc"),
+		testkeys.JWK(t, k.RSA.Public(), "alg", "RSA-OAEP-256"),
+		testkeys.JWK(t, k.P256.Public(), "crv", "secp256k1"),
+		testkeys.JWK(t, k.P256.Public(), "kty", "AKP"),
+		testkeys.JWK(t, k.P256.Public(), "key_ops", []string{"deriveKey"}),
+
 		// Certificates in a key are ignored.
-		testkeys.JWK(t, k.OtherP256.Public(), "kid", "x", "x5u", "https://evil.example/", "x5c", []string{"junk"}, "x5t", "junk"),
+		testkeys.JWK(t, k.OtherP256.Public(), "kid", "x",
+			"x5u", "https://evil.example/", "x5c", []string{"junk"}, "x5t", "junk"),
 	))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var got []string
 	for _, key := range keys {
 		got = append(got, key.id+"="+strings.Join(key.algorithms, "+"))
@@ -146,12 +164,14 @@ func TestParseJWKSErrors(t *testing.T) {
 	f("key 2: is an RSA key of 1024 bits", testkeys.JWKS(t, good, testkeys.JWK(t, k.WeakRSA.Public())))
 	f("out of range", testkeys.JWKS(t, testkeys.JWK(t, k.RSA.Public(), "e", "AQ")))
 	f("exponent 65536", testkeys.JWKS(t, testkeys.JWK(t, k.RSA.Public(), "e", "AQAA")))
-	f("key 1: cannot be parsed", testkeys.JWKS(t, testkeys.JWK(t, k.RSA.Public(), "e", "AQAAAAAAAAAAAQ"))) // more than an int holds
+	f("key 1: cannot be parsed",
+		testkeys.JWKS(t, testkeys.JWK(t, k.RSA.Public(), "e", "AQAAAAAAAAAAAQ"))) // more than an int holds
 	f("key 1: cannot be parsed", testkeys.JWKS(t, testkeys.JWK(t, k.RSA.Public(), "n", "###")))
 	f("key 1: cannot be parsed", testkeys.JWKS(t, testkeys.JWK(t, k.P256.Public(), "y", "AAAA"))) // not on the curve
 	f("key 1: cannot be parsed", testkeys.JWKS(t, testkeys.JWK(t, k.P256.Public(), "x", nil)))
 	f("key 1: cannot be parsed", testkeys.JWKS(t, testkeys.JWK(t, k.Ed25519.Public(), "x", "AAAA")))
-	f("does not support the algorithm", testkeys.JWKS(t, testkeys.JWK(t, k.RSA.Public(), "alg", "HS256"))) // an invitation to key confusion
+	f("does not support the algorithm",
+		testkeys.JWKS(t, testkeys.JWK(t, k.RSA.Public(), "alg", "HS256"))) // an invitation to key confusion
 	f("does not support the algorithm", testkeys.JWKS(t, testkeys.JWK(t, k.P256.Public(), "alg", "ES384")))
 	f("must not be a secret or private key", testkeys.JWKS(t, good, map[string]any{"kty": "oct", "k": "c2VjcmV0"}))
 	f("must not be a secret or private key", testkeys.JWKS(t, testkeys.JWK(t, k.P256.Public(), "d", "AAAA")))
@@ -165,40 +185,53 @@ func TestKeysAreUsedForTheirAlgorithmOnly(t *testing.T) {
 		{id: "", algorithms: []string{"RS256"}, material: "any"},
 		{id: "a", algorithms: []string{"ES256"}, material: "ec"},
 	}
-	f := func(algorithm, id, want string) {
+
+	type testCase struct {
+		algorithm string
+		kid       string
+		want      string // the material of the matching keys, separated by spaces
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(algorithm, id), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.algorithm, tc.kid), func(t *testing.T) {
 			t.Helper()
 			var got []string
-			for _, m := range candidates(keys, algorithm, id) {
+			for _, m := range candidates(keys, tc.algorithm, tc.kid) {
 				got = append(got, m.(string))
 			}
-			if strings.Join(got, " ") != want {
-				t.Errorf("%s %q: got %q, want %q", algorithm, id, got, want)
+			if strings.Join(got, " ") != tc.want {
+				t.Errorf("%s %q: got %q, want %q", tc.algorithm, tc.kid, got, tc.want)
 			}
 		})
 	}
-	f("RS256", "a", "a any")
-	f("RS256", "c", "any")
-	f("RS256", "", "a b any")
-	f("ES256", "a", "ec")
-	f("ES256", "b", "")
-	f("HS256", "a", "")
+
+	f(testCase{algorithm: "RS256", kid: "a", want: "a any"})
+	f(testCase{algorithm: "RS256", kid: "c", want: "any"})
+	f(testCase{algorithm: "RS256", want: "a b any"})
+	f(testCase{algorithm: "ES256", kid: "a", want: "ec"})
+	f(testCase{algorithm: "ES256", kid: "b"})
+	f(testCase{algorithm: "HS256", kid: "a"})
 }
 
 func TestCheckKeyFile(t *testing.T) {
 	t.Parallel()
-	f := func(path string, ok bool) {
+
+	type testCase struct {
+		path      string
+		wantValid bool
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(ok), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.wantValid), func(t *testing.T) {
 			t.Helper()
-			if err := CheckFile(path); (err == nil) != ok {
-				t.Errorf("%s: got %v", path, err)
+			if err := CheckFile(tc.path); (err == nil) != tc.wantValid {
+				t.Errorf("%s: got %v", tc.path, err)
 			}
 		})
 	}
-	f(testkeys.File(t, testkeys.PEM(t, testkeys.Private().P256.Public())), true)
-	f(testkeys.File(t, []byte("junk")), false)
-	f(testkeys.File(t, bytes.Repeat([]byte(" "), maxKeyFileBytes+1)), false)
-	f(filepath.Join(t.TempDir(), "none.pem"), false)
+
+	f(testCase{path: testkeys.File(t, testkeys.PEM(t, testkeys.Private().P256.Public())), wantValid: true})
+	f(testCase{path: testkeys.File(t, []byte("junk"))})
+	f(testCase{path: testkeys.File(t, bytes.Repeat([]byte(" "), maxKeyFileBytes+1))})
+	f(testCase{path: filepath.Join(t.TempDir(), "none.pem")})
 }

@@ -39,7 +39,11 @@ func verify(v *auth.Verifier, token string) (auth.Principal, error) {
 // sign returns a token that is valid for a day.
 func sign(tb testing.TB, method jwt.SigningMethod, key any, kid, user string) string {
 	tb.Helper()
-	token := jwt.NewWithClaims(method, jwt.MapClaims{"sub": user, "iss": "api-gateway", "exp": time.Now().Add(24 * time.Hour).Unix()})
+	token := jwt.NewWithClaims(method, jwt.MapClaims{
+		"sub": user,
+		"iss": "api-gateway",
+		"exp": time.Now().Add(24 * time.Hour).Unix(),
+	})
 	token.Header["kid"] = kid
 	signed, err := token.SignedString(key)
 	if err != nil {
@@ -76,7 +80,12 @@ func newSharingKeyServer(tb testing.TB, shared *replicated.Group) *keyServer {
 	tb.Helper()
 	i := &keyServer{tb: tb, shared: shared}
 	i.publish(testkeys.JWK(tb, testkeys.Private().P256.Public(), "kid", "a"))
-	i.ring = keys.New(keys.Options{Client: &http.Client{Transport: i}, Log: zerolog.Nop(), Registerer: prometheus.NewRegistry(), Shared: shared})
+	i.ring = keys.New(keys.Options{
+		Client:     &http.Client{Transport: i},
+		Log:        zerolog.Nop(),
+		Registerer: prometheus.NewRegistry(),
+		Shared:     shared,
+	})
 	tb.Cleanup(i.ring.Close)
 	return i
 }
@@ -108,14 +117,21 @@ func (i *keyServer) RoundTrip(r *http.Request) (*http.Response, error) {
 	if p.status == 0 {
 		return nil, errors.New("connection refused")
 	}
-	return &http.Response{StatusCode: p.status, Header: http.Header{}, Body: io.NopCloser(bytes.NewReader(p.body)), Request: r}, nil
+	return &http.Response{
+		StatusCode: p.status,
+		Header:     http.Header{},
+		Body:       io.NopCloser(bytes.NewReader(p.body)),
+		Request:    r,
+	}, nil
 }
 
 // verifier returns a verifier that uses the keys of the keyServer.
 func (i *keyServer) verifier(change func(*auth.Config)) *auth.Verifier {
 	i.tb.Helper()
 	c := auth.DefaultConfig()
-	c.Secret, c.Algorithms, c.JWKSURL = secret.List{testSecret}, []string{"ES256", "HS256"}, jwksURL
+	c.Secret = secret.List{testSecret}
+	c.Algorithms = []string{"ES256", "HS256"}
+	c.JWKSURL = jwksURL
 	if change != nil {
 		change(&c)
 	}
@@ -193,8 +209,12 @@ func TestKeyRotation(t *testing.T) {
 	inBubble(t, func(t *testing.T, i *keyServer) {
 		v := i.verifier(nil)
 		i.expect(v, "a", nil)
+
 		time.Sleep(keys.JWKSInterval)
-		i.publish(testkeys.JWK(t, testkeys.Private().P256.Public(), "kid", "a"), testkeys.JWK(t, testkeys.Private().OtherP256.Public(), "kid", "b"))
+		i.publish(
+			testkeys.JWK(t, testkeys.Private().P256.Public(), "kid", "a"),
+			testkeys.JWK(t, testkeys.Private().OtherP256.Public(), "kid", "b"),
+		)
 		i.expect(v, "b", nil) // an unknown key ID causes a refresh
 		i.expect(v, "a", nil)
 		if n := i.fetches.Load(); n != 2 {
@@ -269,36 +289,49 @@ func TestTokensOfRemovedKeyAreRejected(t *testing.T) {
 func TestInvalidKeySetsAreIgnoredAndCounted(t *testing.T) {
 	t.Parallel()
 	k := testkeys.Private()
-	f := func(what, outcome string, plays part) {
+
+	type testCase struct {
+		response    part
+		wantOutcome string // the label under which the fetch is counted
+	}
+	f := func(what string, tc testCase) {
 		t.Helper()
 		t.Run(what, func(t *testing.T) {
 			t.Helper()
 			inBubble(t, func(t *testing.T, i *keyServer) {
 				v := i.verifier(nil)
 				i.expect(v, "a", nil)
-				i.plays.Store(&plays)
+				i.plays.Store(&tc.response)
 				time.Sleep(keys.JWKSRefresh + keys.FetchTimeout)
 				synctest.Wait()
-				if i.count(outcome) != 1 {
-					t.Errorf("%g %s", i.count(outcome), outcome)
+				if i.count(tc.wantOutcome) != 1 {
+					t.Errorf("%g %s", i.count(tc.wantOutcome), tc.wantOutcome)
 				}
 				i.expect(v, "a", nil)
 				i.expect(v, "b", auth.ErrInvalid)
 			})
 		})
 	}
+
 	b := testkeys.JWK(t, k.OtherP256.Public(), "kid", "b")
 	good := testkeys.JWKS(t, b)
 	answer := func(status int, body []byte) part { return part{status: status, body: body} }
 	set := func(keys ...map[string]any) part { return answer(200, testkeys.JWKS(t, keys...)) }
-	f("10 MB", "invalid", answer(200, append(good, bytes.Repeat([]byte(" "), 10<<20)...)))
-	f("HTML", "invalid", answer(200, []byte("<!doctype html><h1>Sign in</h1>")))
-	f("weak RSA key", "invalid", set(testkeys.JWK(t, k.WeakRSA.Public(), "kid", "b")))
-	f("secret", "invalid", set(map[string]any{"kty": "oct", "k": "c2VjcmV0", "kid": "b"}))
-	f("empty", "invalid", set())
-	f("status 500", "failed", answer(500, good))
-	f("redirect", "failed", answer(302, good))
-	f("never ends", "failed", part{takes: time.Hour})
+
+	f("10 MB", testCase{
+		response:    answer(200, append(good, bytes.Repeat([]byte(" "), 10<<20)...)),
+		wantOutcome: "invalid",
+	})
+	f("HTML", testCase{response: answer(200, []byte("<!doctype html><h1>Sign in</h1>")), wantOutcome: "invalid"})
+	f("weak RSA key", testCase{response: set(testkeys.JWK(t, k.WeakRSA.Public(), "kid", "b")), wantOutcome: "invalid"})
+	f("secret", testCase{
+		response:    set(map[string]any{"kty": "oct", "k": "c2VjcmV0", "kid": "b"}),
+		wantOutcome: "invalid",
+	})
+	f("empty", testCase{response: set(), wantOutcome: "invalid"})
+	f("status 500", testCase{response: answer(500, good), wantOutcome: "failed"})
+	f("redirect", testCase{response: answer(302, good), wantOutcome: "failed"})
+	f("never ends", testCase{response: part{takes: time.Hour}, wantOutcome: "failed"})
 }
 
 func TestReloadKeepsKeys(t *testing.T) {
@@ -323,7 +356,10 @@ func TestKeyFileIsReloaded(t *testing.T) {
 	inBubble(t, func(t *testing.T, i *keyServer) {
 		k := testkeys.Private()
 		path := testkeys.File(t, testkeys.Named("a", testkeys.PEM(t, k.P256.Public())))
-		v := i.verifier(func(c *auth.Config) { c.JWKSURL, c.PublicKeyFile = "", path })
+		v := i.verifier(func(c *auth.Config) {
+			c.JWKSURL = ""
+			c.PublicKeyFile = path
+		})
 		write := func(text []byte) {
 			t.Helper()
 			if err := os.WriteFile(path, text, 0o600); err != nil {
@@ -344,7 +380,8 @@ func TestKeyFileIsReloaded(t *testing.T) {
 func TestUnreadableKeyFileIsAnError(t *testing.T) {
 	t.Parallel()
 	c := auth.DefaultConfig()
-	c.Algorithms, c.PublicKeyFile = []string{"ES256"}, testkeys.File(t, []byte("junk"))
+	c.Algorithms = []string{"ES256"}
+	c.PublicKeyFile = testkeys.File(t, []byte("junk"))
 	_, err := auth.NewVerifier(auth.Issuers{c}, auth.Options{Now: time.Now, Keys: newKeyServer(t).ring})
 	if err == nil || !strings.Contains(err.Error(), "public_key_file: ") {
 		t.Errorf("got %v", err)

@@ -19,7 +19,8 @@ func withNodes(t *testing.T, n int, test func(t *testing.T, network *replicatedt
 	t.Parallel()
 	testkeys.Private()
 	synctest.Test(t, func(t *testing.T) {
-		network, nodes := new(replicatedtest.Cluster), make([]*keyServer, n)
+		network := new(replicatedtest.Cluster)
+		nodes := make([]*keyServer, n)
 		for i := range nodes {
 			nodes[i] = newSharingKeyServer(t, network.Add(time.Now))
 		}
@@ -40,7 +41,9 @@ func wait(d time.Duration) {
 // A node that starts while the endpoint is down uses the keys of another node, until it can fetch them.
 func TestKeysOfOtherNodes(t *testing.T) {
 	withNodes(t, 3, func(t *testing.T, network *replicatedtest.Cluster, nodes []*keyServer) {
-		running, starting, third := nodes[0], nodes[1], nodes[2]
+		running := nodes[0]
+		starting := nodes[1]
+		third := nodes[2]
 		running.expect(running.verifier(nil), "a", nil)
 		starting.plays.Store(&part{})
 		v := starting.verifier(nil)
@@ -96,7 +99,8 @@ func TestUnchangedDocumentIsRenewedByOneNode(t *testing.T) {
 			time.Sleep(time.Second)
 		}
 		if messages != 4 {
-			t.Errorf("36 fetches have caused %d messages, want the first document and one renewal for two nodes", messages)
+			t.Errorf("36 fetches have caused %d messages, want the first document and one renewal for two nodes",
+				messages)
 		}
 	})
 }
@@ -104,7 +108,10 @@ func TestUnchangedDocumentIsRenewedByOneNode(t *testing.T) {
 // The node that cannot reach the endpoint has missed a rotation. It renews the newer document, not its own.
 func TestDocumentIsSharedWhileANodeUsesItsEndpoint(t *testing.T) {
 	withNodes(t, 4, func(t *testing.T, network *replicatedtest.Cluster, nodes []*keyServer) {
-		behind, rotated, early, late := nodes[0], nodes[1], nodes[2], nodes[3]
+		behind := nodes[0]
+		rotated := nodes[1]
+		early := nodes[2]
+		late := nodes[3]
 		behind.verifier(nil)
 		wait(time.Second)
 		rotated.rotate()
@@ -131,10 +138,12 @@ func TestDocumentIsSharedWhileANodeUsesItsEndpoint(t *testing.T) {
 
 func TestInvalidKeysOfOtherNodesAreIgnored(t *testing.T) {
 	withNodes(t, 1, func(t *testing.T, network *replicatedtest.Cluster, nodes []*keyServer) {
-		i, other := nodes[0], network.Add(time.Now)
+		i := nodes[0]
+		other := network.Add(time.Now)
 		documents := other.NewMap(replicated.MapOptions{Name: "jwks", Capacity: 10})
 		i.plays.Store(&part{})
 		v := i.verifier(nil)
+
 		set := func(url string, value []byte) {
 			t.Helper()
 			if _, err := documents.Set("jwks "+url, value, time.Time{}); err != nil {
@@ -143,16 +152,21 @@ func TestInvalidKeysOfOtherNodesAreIgnored(t *testing.T) {
 			network.Pull(other, i.shared)
 		}
 		document := func(list ...map[string]any) []byte {
-			value, _ := json.Marshal(map[string]any{"text": testkeys.JWKS(t, list...), "expires": time.Now().Add(time.Hour)})
+			value, _ := json.Marshal(map[string]any{
+				"text":    testkeys.JWKS(t, list...),
+				"expires": time.Now().Add(time.Hour),
+			})
 			return value
 		}
 		good := testkeys.JWK(t, testkeys.Private().P256.Public(), "kid", "a")
 		weak := testkeys.JWK(t, testkeys.Private().WeakRSA.Public(), "kid", "b")
+
 		set("https://other.example", document(good))
 		for _, value := range [][]byte{[]byte("junk"), document(weak), document()} {
 			set(jwksURL, value)
 		}
 		i.expect(v, "a", auth.ErrUnavailable)
+
 		set(jwksURL, document(weak, map[string]any{"kty": "EC"}, good))
 		i.expect(v, "a", nil)
 	})
