@@ -42,22 +42,37 @@ func TestConcurrentUpdates(t *testing.T) {
 	claim := func(name string, value *string) apikeys.Patch {
 		return apikeys.Patch{Claims: map[string]*string{name: value}}
 	}
-	read, team := apikeys.Patch{Scope: new("read")}, claim("team", new("b"))
+	read := apikeys.Patch{Scope: new("read")}
+	team := claim("team", new("b"))
 	expire := apikeys.Patch{ExpiresAt: new(newClock().Now().Add(time.Hour))}
-	never, noClaims := apikeys.Patch{ExpiresAt: &time.Time{}}, apikeys.Patch{RemovesClaims: true}
+	never := apikeys.Patch{ExpiresAt: &time.Time{}}
+	noClaims := apikeys.Patch{RemovesClaims: true}
+
 	for name, c := range map[string]struct {
 		earlier, later apikeys.Patch
 		want           string // scope, claims, and whether the key expires
 	}{
-		"scope and claim":        {read, team, "read map[plan:pro team:b] false"},
-		"scope and expiry":       {read, expire, "read map[plan:pro team:a] true"},
-		"expiry and claim":       {expire, team, "read write map[plan:pro team:b] true"},
-		"two claims":             {claim("plan", new("")), team, "read write map[plan: team:b] false"},
-		"removed claim":          {claim("plan", nil), team, "read write map[team:b] false"},
-		"no claims, then one":    {noClaims, team, "read write map[team:b] false"},
-		"new claim, then none":   {claim("role", new("root")), noClaims, "read write map[] false"},
-		"one field twice":        {read, apikeys.Patch{Scope: new("")}, " map[plan:pro team:a] false"},
-		"expiry is also removed": {expire, never, "read write map[plan:pro team:a] false"},
+		"scope and claim":  {earlier: read, later: team, want: "read map[plan:pro team:b] false"},
+		"scope and expiry": {earlier: read, later: expire, want: "read map[plan:pro team:a] true"},
+		"expiry and claim": {earlier: expire, later: team, want: "read write map[plan:pro team:b] true"},
+		"two claims": {
+			earlier: claim("plan", new("")),
+			later:   team,
+			want:    "read write map[plan: team:b] false",
+		},
+		"removed claim":       {earlier: claim("plan", nil), later: team, want: "read write map[team:b] false"},
+		"no claims, then one": {earlier: noClaims, later: team, want: "read write map[team:b] false"},
+		"new claim, then none": {
+			earlier: claim("role", new("root")),
+			later:   noClaims,
+			want:    "read write map[] false",
+		},
+		"one field twice": {
+			earlier: read,
+			later:   apikeys.Patch{Scope: new("")},
+			want:    " map[plan:pro team:a] false",
+		},
+		"expiry is also removed": {earlier: expire, later: never, want: "read write map[plan:pro team:a] false"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := newPartition(t, 0)
@@ -65,6 +80,7 @@ func TestConcurrentUpdates(t *testing.T) {
 			update(t, p.a, "shop", c.earlier)
 			p.at.Advance(time.Second)
 			update(t, p.b, "shop", c.later)
+
 			for i, store := range p.heal() {
 				keys, _ := store.List(t.Context(), "", 1)
 				got := fmt.Sprintf("%s %v %v", keys[0].Scope, keys[0].Claims, !keys[0].ExpiresAt.IsZero())
@@ -92,24 +108,27 @@ func TestConcurrentRotations(t *testing.T) {
 	second := rotate(t, p.a, "shop", p.at.Now())
 	p.at.Advance(time.Second)
 	third := rotate(t, p.b, "shop", p.at.Now().Add(time.Hour))
+
 	stores := p.heal()
 	for _, store := range stores {
 		policy := policyWithStore(t, p.at, store)
-		expectKey(t, "the leaked secret", policy, p.first, "", ErrOutdated)
-		expectKey(t, "the second secret during the overlap", policy, second, "pro", nil)
+		expectKey(t, "the leaked secret", policy, p.first, keyResult{err: ErrOutdated})
+		expectKey(t, "the second secret during the overlap", policy, second, keyResult{plan: "pro"})
 	}
+
 	p.at.Advance(time.Hour)
 	for _, store := range stores {
 		policy := policyWithStore(t, p.at, store)
-		expectKey(t, "the second secret after the overlap", policy, second, "", ErrOutdated)
-		expectKey(t, "the third secret", policy, third, "pro", nil)
+		expectKey(t, "the second secret after the overlap", policy, second, keyResult{err: ErrOutdated})
+		expectKey(t, "the third secret", policy, third, keyResult{plan: "pro"})
 	}
 }
 
 func TestSimultaneousRotationsLeaveOneSecret(t *testing.T) {
 	t.Parallel()
 	p := newPartition(t, 0)
-	fromA, fromB := rotate(t, p.a, "shop", p.at.Now()), rotate(t, p.b, "shop", p.at.Now())
+	fromA := rotate(t, p.a, "shop", p.at.Now())
+	fromB := rotate(t, p.b, "shop", p.at.Now())
 	for i, store := range p.heal() {
 		policy := policyWithStore(t, p.at, store)
 		_, errA := policy.Authenticate(fromA)
@@ -124,24 +143,28 @@ func TestRotationOnAClockThatIsAhead(t *testing.T) {
 	p := newPartition(t, time.Minute)
 	second := rotate(t, p.a, "shop", p.at.Now().Add(time.Minute)) // no overlap, by the clock of a
 	p.network.Sync()
+
 	policy := policyWithStore(t, p.at, p.b)
-	expectKey(t, "the first secret", policy, p.first, "", ErrOutdated)
+	expectKey(t, "the first secret", policy, p.first, keyResult{err: ErrOutdated})
+
 	third := rotate(t, p.b, "shop", p.at.Now())
-	expectKey(t, "the second secret", policy, second, "", ErrOutdated)
-	expectKey(t, "the third secret", policy, third, "pro", nil)
+	expectKey(t, "the second secret", policy, second, keyResult{err: ErrOutdated})
+	expectKey(t, "the third secret", policy, third, keyResult{plan: "pro"})
 }
 
 func TestRotationEndsBothKeysWithOneName(t *testing.T) {
 	t.Parallel()
 	p := newPartition(t, 0)
-	fromA, fromB := addKey(t, p.a, apikeys.Info{Name: "twice"}), addKey(t, p.b, apikeys.Info{Name: "twice"})
+	fromA := addKey(t, p.a, apikeys.Info{Name: "twice"})
+	fromB := addKey(t, p.b, apikeys.Info{Name: "twice"})
 	p.network.Sync()
+
 	current := rotate(t, p.a, "twice", p.at.Now())
 	for _, store := range p.heal() {
 		policy := policyWithStore(t, p.at, store)
-		expectKey(t, "the key from a", policy, fromA, "", ErrOutdated)
-		expectKey(t, "the key from b", policy, fromB, "", ErrOutdated)
-		expectKey(t, "the new secret", policy, current, "", nil)
+		expectKey(t, "the key from a", policy, fromA, keyResult{err: ErrOutdated})
+		expectKey(t, "the key from b", policy, fromB, keyResult{err: ErrOutdated})
+		expectKey(t, "the new secret", policy, current, keyResult{err: nil})
 	}
 }
 
@@ -153,11 +176,13 @@ func TestChangesOutlastTheEntriesThatExpire(t *testing.T) {
 	update(t, p.a, "shop", apikeys.Patch{ExpiresAt: &time.Time{}})
 	second := rotate(t, p.a, "shop", p.at.Now())
 	third := rotate(t, p.a, "shop", p.at.Now())
+
 	p.at.Advance(399 * 24 * time.Hour)
-	expectKey(t, "the second secret", policyWithStore(t, p.at, p.heal()[2]), second, "", ErrOutdated)
+	expectKey(t, "the second secret", policyWithStore(t, p.at, p.heal()[2]), second, keyResult{err: ErrOutdated})
+
 	p.at.Advance(2 * 24 * time.Hour)
 	policy := policyWithStore(t, p.at, p.heal()[2])
-	expectKey(t, "the first secret", policy, p.first, "", ErrOutdated)
-	expectKey(t, "the second secret, which is forgotten", policy, second, "", errUnknownKey)
-	expectKey(t, "the third secret", policy, third, "free", nil)
+	expectKey(t, "the first secret", policy, p.first, keyResult{err: ErrOutdated})
+	expectKey(t, "the second secret, which is forgotten", policy, second, keyResult{err: errUnknownKey})
+	expectKey(t, "the third secret", policy, third, keyResult{plan: "free"})
 }

@@ -23,8 +23,14 @@ func everyWay(tb testing.TB, at *testutil.Clock, change func(*Config)) *Verifier
 	k := testkeys.Private()
 	c := testConfig()
 	c.Algorithms = keys.Algorithms()
-	c.PublicKeyFile = testkeys.File(tb, testkeys.Named("rsa", testkeys.PEM(tb, k.RSA.Public())), testkeys.Named("p256", testkeys.PEM(tb, k.P256.Public())),
-		testkeys.Named("p384", testkeys.PEM(tb, k.P384.Public())), testkeys.Named("p521", testkeys.PEM(tb, k.P521.Public())), testkeys.Named("ed", testkeys.PEM(tb, k.Ed25519.Public())))
+	c.PublicKeyFile = testkeys.File(tb,
+		testkeys.Named("rsa", testkeys.PEM(tb, k.RSA.Public())),
+		testkeys.Named("p256", testkeys.PEM(tb, k.P256.Public())),
+		testkeys.Named("p384", testkeys.PEM(tb, k.P384.Public())),
+		testkeys.Named("p521", testkeys.PEM(tb, k.P521.Public())),
+		testkeys.Named("ed", testkeys.PEM(tb, k.Ed25519.Public())),
+	)
+
 	if change != nil {
 		change(&c)
 	}
@@ -64,34 +70,42 @@ func TestEveryAlgorithmVerifies(t *testing.T) {
 	at := newClock()
 	v := everyWay(t, at, nil)
 	k := testkeys.Private()
-	f := func(algorithm string, key any, kid string) {
+
+	type testCase struct {
+		algorithm string
+		key       any
+		kid       string // if empty, the token has no kid
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(algorithm, kid), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.algorithm, tc.kid), func(t *testing.T) {
 			t.Helper()
-			header := fields{"alg": algorithm}
-			if kid != "" {
-				header["kid"] = kid
+			header := fields{"alg": tc.algorithm}
+			if tc.kid != "" {
+				header["kid"] = tc.kid
 			}
 			for range 2 { // verified, then cached
-				p, err := verify(v, forged(t, header, claimsAt(at, nil), jwt.GetSigningMethod(algorithm), key))
+				token := forged(t, header, claimsAt(at, nil), jwt.GetSigningMethod(tc.algorithm), tc.key)
+				p, err := verify(v, token)
 				if err != nil || p.User != "alice" {
-					t.Errorf("%s: got %q, %v", algorithm, p.User, err)
+					t.Errorf("%s: got %q, %v", tc.algorithm, p.User, err)
 				}
 			}
 		})
 	}
+
 	for _, algorithm := range []string{"HS256", "HS384", "HS512"} {
-		f(algorithm, []byte(testSecret), "")
-		f(algorithm, []byte(testSecret), "anything")
+		f(testCase{algorithm: algorithm, key: []byte(testSecret)})
+		f(testCase{algorithm: algorithm, key: []byte(testSecret), kid: "anything"})
 	}
 	for _, algorithm := range []string{"RS256", "RS384", "RS512", "PS256", "PS384", "PS512"} {
-		f(algorithm, k.RSA, "rsa")
-		f(algorithm, k.RSA, "")
+		f(testCase{algorithm: algorithm, key: k.RSA, kid: "rsa"})
+		f(testCase{algorithm: algorithm, key: k.RSA})
 	}
-	f("ES256", k.P256, "p256")
-	f("ES384", k.P384, "")
-	f("ES512", k.P521, "p521")
-	f("EdDSA", k.Ed25519, "ed")
+	f(testCase{algorithm: "ES256", key: k.P256, kid: "p256"})
+	f(testCase{algorithm: "ES384", key: k.P384})
+	f(testCase{algorithm: "ES512", key: k.P521, kid: "p521"})
+	f(testCase{algorithm: "EdDSA", key: k.Ed25519, kid: "ed"})
 }
 
 // These are the known attacks on JWS and JWT libraries.
@@ -100,6 +114,7 @@ func TestAttacks(t *testing.T) {
 	at := newClock()
 	k := testkeys.Private()
 	v := everyWay(t, at, nil)
+
 	f := func(attack, token string) {
 		t.Helper()
 		t.Run(testutil.CaseName(attack), func(t *testing.T) {
@@ -111,6 +126,7 @@ func TestAttacks(t *testing.T) {
 			}
 		})
 	}
+
 	admin := claimsAt(at, jwt.MapClaims{"sub": "admin"})
 	mine := func(header fields) string { // signed by the attacker's own key
 		return forged(t, header, admin, jwt.SigningMethodES256, k.OtherP256)
@@ -118,6 +134,8 @@ func TestAttacks(t *testing.T) {
 	hs256 := func(header any, key string) string {
 		return forged(t, header, admin, jwt.SigningMethodHS256, []byte(key))
 	}
+	encode := base64.RawURLEncoding.EncodeToString
+
 	good := forged(t, fields{"alg": "RS256", "kid": "rsa"}, claimsAt(at, nil), jwt.SigningMethodRS256, k.RSA)
 	parts := strings.Split(good, ".")
 	if _, err := verify(v, good); err != nil {
@@ -126,7 +144,8 @@ func TestAttacks(t *testing.T) {
 
 	for _, none := range []string{"none", "None", "NONE", "nOnE", "", " none"} {
 		f("alg "+none, forged(t, fields{"alg": none}, admin, nil, nil))
-		f("alg "+none+" over a real signature", forged(t, fields{"alg": none}, admin, jwt.SigningMethodHS256, []byte(testSecret)))
+		f("alg "+none+" over a real signature",
+			forged(t, fields{"alg": none}, admin, jwt.SigningMethodHS256, []byte(testSecret)))
 	}
 	f("no alg", forged(t, fields{"typ": "JWT"}, admin, nil, nil))
 	f("alg of a wrong type", forged(t, fields{"alg": []string{"none"}}, admin, nil, nil))
@@ -144,7 +163,8 @@ func TestAttacks(t *testing.T) {
 	f("a kid that leads to an empty file", hs256(fields{"alg": "HS256", "kid": "../../../../dev/null"}, ""))
 	f("a kid that is SQL", hs256(fields{"alg": "HS256", "kid": "x' UNION SELECT 'k' -- "}, "k"))
 	f("a kid that is a command", hs256(fields{"alg": "HS256", "kid": "|sleep 10"}, "k"))
-	f("a kid of a wrong type", forged(t, fields{"alg": "RS256", "kid": []string{"rsa"}}, admin, jwt.SigningMethodRS256, k.RSA))
+	f("a kid of a wrong type",
+		forged(t, fields{"alg": "RS256", "kid": []string{"rsa"}}, admin, jwt.SigningMethodRS256, k.RSA))
 	f("an unknown key ID", forged(t, fields{"alg": "RS256", "kid": "new"}, admin, jwt.SigningMethodRS256, k.RSA))
 	f("the kid of another key", forged(t, fields{"alg": "ES256", "kid": "rsa"}, admin, jwt.SigningMethodES256, k.P256))
 
@@ -156,20 +176,28 @@ func TestAttacks(t *testing.T) {
 
 	f("stripped signature", parts[0]+"."+parts[1]+".")
 	f("stripped signature and dot", parts[0]+"."+parts[1])
-	f("claims exchanged under the signature", parts[0]+"."+base64.RawURLEncoding.EncodeToString([]byte(`{"sub":"admin","iss":"api-gateway","exp":9999999999}`))+"."+parts[2])
-	f("header exchanged: another RSA algorithm", base64.RawURLEncoding.EncodeToString([]byte(`{"alg":"PS256","kid":"rsa"}`))+"."+parts[1]+"."+parts[2])
-	f("psychic signature: r and s zero", strings.TrimSuffix(forged(t, fields{"alg": "ES256"}, admin, nil, nil), ".")+"."+base64.RawURLEncoding.EncodeToString(make([]byte, 64)))
-	f("an ASN.1 signature", strings.TrimSuffix(forged(t, fields{"alg": "ES256"}, admin, nil, nil), ".")+"."+base64.RawURLEncoding.EncodeToString([]byte{0x30, 6, 2, 1, 1, 2, 1, 1}))
-	f("a signature of zeros", parts[0]+"."+parts[1]+"."+base64.RawURLEncoding.EncodeToString(make([]byte, 256)))
+	f("claims exchanged under the signature",
+		parts[0]+"."+encode([]byte(`{"sub":"admin","iss":"api-gateway","exp":9999999999}`))+"."+parts[2])
+	f("header exchanged: another RSA algorithm",
+		encode([]byte(`{"alg":"PS256","kid":"rsa"}`))+"."+parts[1]+"."+parts[2])
+	unsigned := strings.TrimSuffix(forged(t, fields{"alg": "ES256"}, admin, nil, nil), ".")
+	f("psychic signature: r and s zero", unsigned+"."+encode(make([]byte, 64)))
+	f("an ASN.1 signature", unsigned+"."+encode([]byte{0x30, 6, 2, 1, 1, 2, 1, 1}))
+	f("a signature of zeros", parts[0]+"."+parts[1]+"."+encode(make([]byte, 256)))
 	f("a signature cut short", good[:len(good)-4])
 	f("a signature with other spare bits", good[:len(good)-1]+string(good[len(good)-1]+1))
 
-	f("a critical extension", forged(t, fields{"alg": "RS256", "crit": []string{"exp"}}, admin, jwt.SigningMethodRS256, k.RSA))
-	f("an unencoded payload (b64)", forged(t, fields{"alg": "RS256", "b64": false, "crit": []string{"b64"}}, admin, jwt.SigningMethodRS256, k.RSA))
+	f("a critical extension",
+		forged(t, fields{"alg": "RS256", "crit": []string{"exp"}}, admin, jwt.SigningMethodRS256, k.RSA))
+	f("an unencoded payload (b64)",
+		forged(t, fields{"alg": "RS256", "b64": false, "crit": []string{"b64"}}, admin, jwt.SigningMethodRS256, k.RSA))
 	f("an encrypted token (JWE)", good+"."+parts[2]+"."+parts[2])
-	f("a JSON serialisation", `{"payload":"`+parts[1]+`","signatures":[{"protected":"`+parts[0]+`","signature":"`+parts[2]+`"}]}`)
+	f("a JSON serialisation",
+		`{"payload":"`+parts[1]+`","signatures":[{"protected":"`+parts[0]+`","signature":"`+parts[2]+`"}]}`)
 	f("a nested token", forged(t, fields{"alg": "RS256", "cty": "JWT"}, good, jwt.SigningMethodRS256, k.RSA))
-	f("the user of an API key", forged(t, fields{"alg": "RS256"}, claimsAt(at, jwt.MapClaims{"sub": "key:billing"}), jwt.SigningMethodRS256, k.RSA))
+
+	keyUser := claimsAt(at, jwt.MapClaims{"sub": "key:billing"})
+	f("the user of an API key", forged(t, fields{"alg": "RS256"}, keyUser, jwt.SigningMethodRS256, k.RSA))
 }
 
 // A token with an algorithm that is not listed is rejected, even if its key is right.
@@ -177,23 +205,31 @@ func TestAlgorithmsAreListed(t *testing.T) {
 	t.Parallel()
 	at := newClock()
 	k := testkeys.Private()
-	f := func(listed, used string, key any, ok bool) {
+
+	type testCase struct {
+		listed       string // separated by spaces
+		used         string
+		key          any
+		wantAccepted bool
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(listed, used), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.listed, tc.used), func(t *testing.T) {
 			t.Helper()
-			v := everyWay(t, at, func(c *Config) { c.Algorithms = strings.Fields(listed) })
-			token := forged(t, fields{"alg": used}, claimsAt(at, nil), jwt.GetSigningMethod(used), key)
-			if _, err := verify(v, token); (err == nil) != ok {
-				t.Errorf("%s with %s listed: got %v", used, listed, err)
+			v := everyWay(t, at, func(c *Config) { c.Algorithms = strings.Fields(tc.listed) })
+			token := forged(t, fields{"alg": tc.used}, claimsAt(at, nil), jwt.GetSigningMethod(tc.used), tc.key)
+			if _, err := verify(v, token); (err == nil) != tc.wantAccepted {
+				t.Errorf("%s with %s listed: got %v", tc.used, tc.listed, err)
 			}
 		})
 	}
-	f("RS256", "RS256", k.RSA, true)
-	f("RS256", "PS256", k.RSA, false)
-	f("RS256", "RS512", k.RSA, false)
-	f("RS256", "HS256", []byte(testSecret), false)
-	f("RS256 ES256", "ES256", k.P256, true)
-	f("RS256", "EdDSA", k.Ed25519, false)
+
+	f(testCase{listed: "RS256", used: "RS256", key: k.RSA, wantAccepted: true})
+	f(testCase{listed: "RS256", used: "PS256", key: k.RSA})
+	f(testCase{listed: "RS256", used: "RS512", key: k.RSA})
+	f(testCase{listed: "RS256", used: "HS256", key: []byte(testSecret)})
+	f(testCase{listed: "RS256 ES256", used: "ES256", key: k.P256, wantAccepted: true})
+	f(testCase{listed: "RS256", used: "EdDSA", key: k.Ed25519})
 }
 
 // The client always receives the same error. The reason is only logged.
@@ -258,8 +294,10 @@ func TestBadTokens(t *testing.T) {
 	f("claims that are a list", with(`["alice"]`))
 	f("claims that are null", with("null"))
 	f("claims that are text", with(`"alice"`))
-	f("claims with text after them", with(`{"sub":"alice","exp":9999999999,"iss":"api-gateway","aud":"shop"}{"sub":"admin"}`))
-	f("claims that are no UTF-8", with("{\"sub\":\"ali\xffce\",\"exp\":9999999999,\"iss\":\"api-gateway\",\"aud\":\"shop\"}"))
+	f("claims with text after them",
+		with(`{"sub":"alice","exp":9999999999,"iss":"api-gateway","aud":"shop"}{"sub":"admin"}`))
+	f("claims that are no UTF-8",
+		with("{\"sub\":\"ali\xffce\",\"exp\":9999999999,\"iss\":\"api-gateway\",\"aud\":\"shop\"}"))
 	f("exp as text", claim("exp", "9999999999"))
 	f("exp as a list", claim("exp", []int64{now + 60}))
 	f("exp null", claim("exp", json.RawMessage("null")))
@@ -284,22 +322,30 @@ func TestLeeway(t *testing.T) {
 	at := newClock()
 	v := newTestVerifier(t, testConfig(), at)
 	now := at.Now()
-	f := func(claim string, off time.Duration, ok bool) {
+
+	type testCase struct {
+		claim        string
+		fromNow      time.Duration
+		wantAccepted bool
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(claim, off), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.claim, tc.fromNow), func(t *testing.T) {
 			t.Helper()
-			token := sign(t, jwt.SigningMethodHS256, []byte(testSecret), claimsAt(at, jwt.MapClaims{claim: now.Add(off).Unix()}))
+			claims := claimsAt(at, jwt.MapClaims{tc.claim: now.Add(tc.fromNow).Unix()})
+			token := sign(t, jwt.SigningMethodHS256, []byte(testSecret), claims)
 			for range 2 {
-				if _, err := verify(v, token); (err == nil) != ok {
-					t.Errorf("%s %s from now: got %v", claim, off, err)
+				if _, err := verify(v, token); (err == nil) != tc.wantAccepted {
+					t.Errorf("%s %s from now: got %v", tc.claim, tc.fromNow, err)
 				}
 			}
 		})
 	}
-	f("exp", -29*time.Second, true)
-	f("exp", -30*time.Second, false)
-	f("nbf", 30*time.Second, true)
-	f("nbf", 31*time.Second, false)
-	f("iat", 30*time.Second, true)
-	f("iat", 31*time.Second, false)
+
+	f(testCase{claim: "exp", fromNow: -29 * time.Second, wantAccepted: true})
+	f(testCase{claim: "exp", fromNow: -30 * time.Second})
+	f(testCase{claim: "nbf", fromNow: 30 * time.Second, wantAccepted: true})
+	f(testCase{claim: "nbf", fromNow: 31 * time.Second})
+	f(testCase{claim: "iat", fromNow: 30 * time.Second, wantAccepted: true})
+	f(testCase{claim: "iat", fromNow: 31 * time.Second})
 }

@@ -17,7 +17,9 @@ func BenchmarkAdmit(b *testing.B) {
 		key       any
 	}{{"HS256", []byte(testSecret)}, {"RS256", k.RSA}, {"ES256", k.P256}, {"EdDSA", k.Ed25519}} {
 		v := everyWay(b, at, nil)
-		token := forged(b, fields{"alg": way.algorithm}, claimsAt(at, nil), jwt.GetSigningMethod(way.algorithm), way.key)
+		method := jwt.GetSigningMethod(way.algorithm)
+		token := forged(b, fields{"alg": way.algorithm}, claimsAt(at, nil), method, way.key)
+
 		b.Run(way.algorithm+"/remembered", func(b *testing.B) {
 			shown := Credentials{Authorization: []byte("Bearer " + token)}
 			b.ReportAllocs()

@@ -14,16 +14,22 @@ func TestCacheIsBounded(t *testing.T) {
 	for i := range 3 * cacheShards * generationEntries {
 		c.put(fmt.Sprint("token ", i), cachedToken{principal: Principal{User: "a"}, validUntil: until})
 	}
+
 	long := strings.Repeat("x", 8<<10)
 	for i := range 4096 {
-		c.put(fmt.Sprint(long, i), cachedToken{principal: Principal{User: "a", Headers: []Header{{"X-Groups", long}}, claimValues: []string{long}}, validUntil: until})
+		c.put(fmt.Sprint(long, i), cachedToken{
+			principal:  Principal{User: "a", Headers: []Header{{"X-Groups", long}}, claimValues: []string{long}},
+			validUntil: until,
+		})
 	}
 	c.put(strings.Repeat("x", generationBytes+1), cachedToken{principal: Principal{User: "a"}, validUntil: until})
+
 	for i := range c.shards {
 		s := &c.shards[i]
 		if n := len(s.current) + len(s.previous); n > 2*generationEntries {
 			t.Errorf("shard %d holds %d entries", i, n)
 		}
+
 		text := 0
 		for _, e := range s.current {
 			text += len(e.token)
@@ -35,6 +41,7 @@ func TestCacheIsBounded(t *testing.T) {
 			t.Errorf("shard %d holds %d bytes and counts %d", i, text, s.currentBytes)
 		}
 	}
+
 	if _, err := c.get([]byte(fmt.Sprint(long, 4095)), 0, time.Unix(0, 0)); err != nil {
 		t.Error("the newest entry is gone")
 	}

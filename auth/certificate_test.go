@@ -24,6 +24,7 @@ func TestClientCertificates(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	check := func(t *testing.T, what string, der []byte, want string) {
 		t.Helper()
 		for range 2 { // the second result is from the cache
@@ -33,27 +34,58 @@ func TestClientCertificates(t *testing.T) {
 			}
 		}
 	}
-	f := func(what, want string, certificate x509.Certificate) {
+
+	type testCase struct {
+		certificate x509.Certificate
+		wantUser    string // if empty, the certificate is rejected
+	}
+	f := func(what string, tc testCase) {
 		t.Helper()
 		t.Run(what, func(t *testing.T) {
 			t.Helper()
-			certificate.SerialNumber = big.NewInt(1)
-			if certificate.NotAfter.IsZero() {
-				certificate.NotBefore, certificate.NotAfter = at.Now().Add(-time.Hour), at.Now().Add(time.Hour)
+			tc.certificate.SerialNumber = big.NewInt(1)
+			if tc.certificate.NotAfter.IsZero() {
+				tc.certificate.NotBefore = at.Now().Add(-time.Hour)
+				tc.certificate.NotAfter = at.Now().Add(time.Hour)
 			}
-			der, err := x509.CreateCertificate(rand.Reader, &certificate, &certificate, key.Public(), key)
+			der, err := x509.CreateCertificate(rand.Reader, &tc.certificate, &tc.certificate, key.Public(), key)
 			if err != nil {
 				t.Fatal(err)
 			}
-			check(t, what, der, want)
+			check(t, what, der, tc.wantUser)
 		})
 	}
+
 	uri := []*url.URL{{Scheme: "spiffe", Host: "example.com", Path: "/billing"}}
-	f("a common name", "cert:billing", x509.Certificate{Subject: pkix.Name{CommonName: "billing"}, URIs: uri})
-	f("a URI", "cert:spiffe://example.com/billing", x509.Certificate{URIs: uri, DNSNames: []string{"billing.example.com"}})
-	f("a domain", "cert:billing.example.com", x509.Certificate{DNSNames: []string{"billing.example.com"}})
-	f("no name", "", x509.Certificate{})
-	f("expired", "", x509.Certificate{DNSNames: []string{"a"}, NotBefore: at.Now().Add(-2 * time.Hour), NotAfter: at.Now().Add(-time.Hour)})
-	f("not valid yet", "", x509.Certificate{DNSNames: []string{"a"}, NotBefore: at.Now().Add(time.Hour), NotAfter: at.Now().Add(2 * time.Hour)})
+	f("a common name", testCase{
+		certificate: x509.Certificate{Subject: pkix.Name{CommonName: "billing"}, URIs: uri},
+		wantUser:    "cert:billing",
+	})
+	f("a URI", testCase{
+		certificate: x509.Certificate{
+			URIs:     uri,
+			DNSNames: []string{"billing.example.com"},
+		},
+		wantUser: "cert:spiffe://example.com/billing",
+	})
+	f("a domain", testCase{
+		certificate: x509.Certificate{DNSNames: []string{"billing.example.com"}},
+		wantUser:    "cert:billing.example.com",
+	})
+	f("no name", testCase{certificate: x509.Certificate{}})
+	f("expired", testCase{
+		certificate: x509.Certificate{
+			DNSNames:  []string{"a"},
+			NotBefore: at.Now().Add(-2 * time.Hour),
+			NotAfter:  at.Now().Add(-time.Hour),
+		},
+	})
+	f("not valid yet", testCase{
+		certificate: x509.Certificate{
+			DNSNames:  []string{"a"},
+			NotBefore: at.Now().Add(time.Hour),
+			NotAfter:  at.Now().Add(2 * time.Hour),
+		},
+	})
 	check(t, "no certificate", []byte("garbage"), "")
 }

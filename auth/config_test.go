@@ -39,14 +39,22 @@ func TestConfigValidate(t *testing.T) {
 	f(func(c *Config) { c.Algorithms = []string{"RS257"} }, `algorithms[0]: must be one of `+all+`, got "RS257"`)
 	f(func(c *Config) { c.Algorithms = []string{"HS256", "none"} }, `algorithms[1]: must be one of `+all+`, got "none"`)
 	f(func(c *Config) { c.Algorithms = []string{"hs256"} }, `algorithms[0]: must be one of `+all+`, got "hs256"`)
+
 	const needsPublic = "algorithms: must list one for public keys, such as RS256, got HS256"
 	f(func(c *Config) { c.JWKSURL = "https://id.example/keys" }, needsPublic)
 	f(func(c *Config) { c.PublicKeyFile = "keys.pem" }, needsPublic)
-	f(func(c *Config) { c.Secret = secret.List{"-----BEGIN PUBLIC KEY-----"} }, "secret: must not be a PEM key, which belongs in public_key_file")
-	f(func(c *Config) { c.Secret = secret.List{testSecret, "-----BEGIN PUBLIC KEY-----"} }, "secret[1]: must not be a PEM key, which belongs in public_key_file")
+
+	f(func(c *Config) { c.Secret = secret.List{"-----BEGIN PUBLIC KEY-----"} },
+		"secret: must not be a PEM key, which belongs in public_key_file")
+	f(func(c *Config) { c.Secret = secret.List{testSecret, "-----BEGIN PUBLIC KEY-----"} },
+		"secret[1]: must not be a PEM key, which belongs in public_key_file")
 	f(func(c *Config) { c.Secret = secret.List{testSecret, ""} }, "secret[1]: must not be empty in a list")
+
 	url := func(text string) func(*Config) {
-		return func(c *Config) { c.JWKSURL, c.Algorithms = text, []string{"RS256"} }
+		return func(c *Config) {
+			c.JWKSURL = text
+			c.Algorithms = []string{"RS256"}
+		}
 	}
 	const mustURL = "jwks_url: must be an https URL without user and password"
 	f(url("ftp://id.example/keys"), mustURL)
@@ -54,9 +62,11 @@ func TestConfigValidate(t *testing.T) {
 	f(url("https:///keys"), mustURL)
 	f(url("https://user:planted@id.example/keys"), mustURL)
 	f(url("https://id.example/%zz"), mustURL)
+
 	f(func(c *Config) { c.LeewayS = -1 }, "leeway_s: must be between 0 and 300, got -1")
 	f(func(c *Config) { c.LeewayS = 301 }, "leeway_s: must be between 0 and 300, got 301")
 	f(func(c *Config) { c.UserClaim = "" }, `user_claim: must name a claim, got ""`)
+
 	f(claim("", "X-A"), `forward_claims[""]: must name a claim, got ""`)
 	f(claim("role", ""), "forward_claims.role: "+token+`""`)
 	f(claim("role", "X Role"), "forward_claims.role: "+token+`"X Role"`)
@@ -84,21 +94,40 @@ func TestConfigValidateReportsAll(t *testing.T) {
 
 func TestWeakSecretReason(t *testing.T) {
 	t.Parallel()
-	f := func(key secret.String, want string, algorithms ...string) {
+
+	type testCase struct {
+		key        secret.String
+		algorithms []string
+		want       string // empty if the secret is not weak
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(key, algorithms), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.key, tc.algorithms), func(t *testing.T) {
 			t.Helper()
-			if got := (Config{Algorithms: algorithms}).weakSecretReason(key); got != want {
-				t.Errorf("got %q, want %q", got, want)
+			if got := (Config{Algorithms: tc.algorithms}).weakSecretReason(tc.key); got != tc.want {
+				t.Errorf("got %q, want %q", got, tc.want)
 			}
 		})
 	}
-	f(DevSecret, "is the public default", "HS256")
-	f(secret.String(strings.Repeat("k", 31)), "is shorter than 32 bytes (31)", "HS256")
-	f(secret.String(strings.Repeat("k", 32)), "", "HS256")
-	f(secret.String(strings.Repeat("k", 32)), "is shorter than 48 bytes (32)", "HS256", "HS384")
-	f(secret.String(strings.Repeat("k", 48)), "is shorter than 64 bytes (48)", "HS512", "HS384")
-	f(DevSecret, "", "RS256") // not used at all
+
+	f(testCase{key: DevSecret, algorithms: []string{"HS256"}, want: "is the public default"})
+	f(testCase{
+		key:        secret.String(strings.Repeat("k", 31)),
+		algorithms: []string{"HS256"},
+		want:       "is shorter than 32 bytes (31)",
+	})
+	f(testCase{key: secret.String(strings.Repeat("k", 32)), algorithms: []string{"HS256"}})
+	f(testCase{
+		key:        secret.String(strings.Repeat("k", 32)),
+		algorithms: []string{"HS256", "HS384"},
+		want:       "is shorter than 48 bytes (32)",
+	})
+	f(testCase{
+		key:        secret.String(strings.Repeat("k", 48)),
+		algorithms: []string{"HS512", "HS384"},
+		want:       "is shorter than 64 bytes (48)",
+	})
+	f(testCase{key: DevSecret, algorithms: []string{"RS256"}}) // not used at all
 }
 
 func TestHasInsecureJWKS(t *testing.T) {

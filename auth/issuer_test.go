@@ -15,39 +15,57 @@ import (
 )
 
 func twoIssuers() Issuers {
-	staff, partners := testConfig(), testConfig()
-	staff.Name, staff.Issuer = "staff", "https://staff.example"
-	partners.Name, partners.Issuer, partners.Secret = "partners", "https://partners.example", secret.List{"another secret of more than thirty-two bytes"}
-	partners.UserClaim, partners.ForwardClaims = "company", map[string]string{"company": "X-Company", "sub": "X-User-ID"}
+	staff := testConfig()
+	partners := testConfig()
+
+	staff.Name = "staff"
+	staff.Issuer = "https://staff.example"
+
+	partners.Name = "partners"
+	partners.Issuer = "https://partners.example"
+	partners.Secret = secret.List{"another secret of more than thirty-two bytes"}
+	partners.UserClaim = "company"
+	partners.ForwardClaims = map[string]string{"company": "X-Company", "sub": "X-User-ID"}
+
 	return Issuers{staff, partners}
 }
 
 // The issuer in a token selects the entry. The keys of another entry cannot verify it.
 func TestIssuerOfTokenSelectsKeys(t *testing.T) {
 	t.Parallel()
-	at, issuers := newClock(), twoIssuers()
+	at := newClock()
+	issuers := twoIssuers()
 	v, err := NewVerifier(issuers, Options{Now: at.Now, Keys: newTestKeyring(t, nil)})
 	if err != nil {
 		t.Fatal(err)
 	}
-	f := func(issuer any, signedBy int, wantUser string) {
+
+	type testCase struct {
+		issuer   any    // the iss claim
+		signedBy int    // index in issuers
+		wantUser string // if empty, the token is rejected
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(issuer, signedBy), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.issuer, tc.signedBy), func(t *testing.T) {
 			t.Helper()
-			claims := claimsAt(at, jwt.MapClaims{"iss": issuer, "company": "acme"})
-			p, err := verify(v, sign(t, jwt.SigningMethodHS256, []byte(issuers[signedBy].Secret[0]), claims))
-			if p.User != wantUser || wantUser == "" && !errors.Is(err, ErrInvalid) {
-				t.Errorf("issuer %v, signed by %s: got user %q and error %v", issuer, issuers[signedBy].Name, p.User, err)
+			claims := claimsAt(at, jwt.MapClaims{"iss": tc.issuer, "company": "acme"})
+			p, err := verify(v, sign(t, jwt.SigningMethodHS256, []byte(issuers[tc.signedBy].Secret[0]), claims))
+			if p.User != tc.wantUser || (tc.wantUser == "" && !errors.Is(err, ErrInvalid)) {
+				t.Errorf("issuer %v, signed by %s: got user %q and error %v",
+					tc.issuer, issuers[tc.signedBy].Name, p.User, err)
 			}
 		})
 	}
-	f("https://staff.example", 0, "alice")
-	f("https://partners.example", 1, "acme")
-	f("https://staff.example", 1, "")
-	f("https://partners.example", 0, "")
-	f("https://other.example", 0, "")
-	f(nil, 0, "")
-	f(42, 0, "")
+
+	f(testCase{issuer: "https://staff.example", signedBy: 0, wantUser: "alice"})
+	f(testCase{issuer: "https://partners.example", signedBy: 1, wantUser: "acme"})
+	f(testCase{issuer: "https://staff.example", signedBy: 1})
+	f(testCase{issuer: "https://partners.example", signedBy: 0})
+	f(testCase{issuer: "https://other.example", signedBy: 0})
+	f(testCase{issuer: nil, signedBy: 0})
+	f(testCase{issuer: 42, signedBy: 0})
+
 	if diff := cmp.Diff([]string{"X-User-ID", "X-Company"}, issuers.ClaimHeaders()); diff != "" {
 		t.Errorf("headers that clients must not send (-want +got):\n%s", diff)
 	}
@@ -66,14 +84,18 @@ func TestIssuersValidate(t *testing.T) {
 			}
 		})
 	}
+
 	if err := twoIssuers().Validate(); err != nil {
 		t.Error(err)
 	}
+
 	f(func(i Issuers) { i[1].Name = "staff" }, `jwt[1].name: must be unique and not empty, got "staff"`)
 	f(func(i Issuers) { i[0].Name = "" }, `jwt[0].name: must be unique and not empty, got ""`)
-	f(func(i Issuers) { i[1].Issuer = i[0].Issuer }, `jwt[1].issuer: must be unique and not empty, got "https://staff.example"`)
+	f(func(i Issuers) { i[1].Issuer = i[0].Issuer },
+		`jwt[1].issuer: must be unique and not empty, got "https://staff.example"`)
 	f(func(i Issuers) { i[1].Name = APIKeyIssuer }, "jwt[1].name: must not be api_keys or client_certificates")
 	f(func(i Issuers) { i[1].LeewayS = -1 }, "jwt[1].leeway_s: must be between 0 and 300, got -1")
+
 	if err := (Issuers{}).Validate(); err == nil {
 		t.Error("an empty list is accepted")
 	}
@@ -85,7 +107,8 @@ func TestIssuersShareKeySources(t *testing.T) {
 	ring := newTestKeyring(t, nil)
 	issuers := twoIssuers()
 	for i := range issuers {
-		issuers[i].Algorithms, issuers[i].JWKSURL = []string{"RS256"}, "https://id.example/jwks.json"
+		issuers[i].Algorithms = []string{"RS256"}
+		issuers[i].JWKSURL = "https://id.example/jwks.json"
 	}
 	v, err := NewVerifier(issuers, Options{Now: newClock().Now, Keys: ring})
 	if err != nil {

@@ -16,7 +16,12 @@ func TestPrincipal(t *testing.T) {
 	c := testConfig()
 	c.UserClaim = "uid"
 	c.ForwardClaims = map[string]string{
-		"uid": "X-User-ID", "roles": "X-Roles", "vip": "X-VIP", "nothing": "X-Nothing", "deep": "X-Deep", "mixed": "X-Mixed",
+		"uid":     "X-User-ID",
+		"roles":   "X-Roles",
+		"vip":     "X-VIP",
+		"nothing": "X-Nothing",
+		"deep":    "X-Deep",
+		"mixed":   "X-Mixed",
 	}
 	token := sign(t, jwt.SigningMethodHS256, []byte(testSecret), claimsAt(at, jwt.MapClaims{
 		"uid": int64(9007199254740993), "roles": []any{"a", 2, true}, "vip": false,
@@ -39,10 +44,15 @@ func TestPrincipalKeepsClaims(t *testing.T) {
 	token := sign(t, jwt.SigningMethodHS256, []byte(testSecret), claimsAt(at, jwt.MapClaims{
 		"tenant": "acme", "plan": 7, "vip": true, "roles": []any{"a", "c,d", "b"}, "org": map[string]any{"id": 1},
 	}))
-	v, err := NewVerifier(Issuers{testConfig()}, Options{Now: at.Now, Keys: newTestKeyring(t, nil), Claims: []string{"tenant", "plan", "vip", "roles", "org", "none"}})
+	v, err := NewVerifier(Issuers{testConfig()}, Options{
+		Now:    at.Now,
+		Keys:   newTestKeyring(t, nil),
+		Claims: []string{"tenant", "plan", "vip", "roles", "org", "none"},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for range 2 { // verified, then cached
 		p, err := verify(v, token)
 		if err != nil {
@@ -57,6 +67,7 @@ func TestPrincipalKeepsClaims(t *testing.T) {
 			t.Errorf("%g allocations", n)
 		}
 	}
+
 	if got := (Principal{}).Claim(0) + (Principal{}).Claim(-1); got != "" {
 		t.Errorf("got claim %q of no user", got)
 	}

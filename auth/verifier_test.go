@@ -142,18 +142,23 @@ func TestVerifyRejectsInvalidTokens(t *testing.T) {
 		}
 		return sign(t, jwt.SigningMethodHS256, []byte(testSecret), change)
 	}
+
 	good := hs256(nil)
 	if _, err := verify(newTestVerifier(t, testConfig(), at), good); err != nil {
 		t.Fatalf("the valid token is rejected: %v", err)
 	}
-	f("wrong secret", sign(t, jwt.SigningMethodHS256, []byte("another secret"), claimsAt(at, jwt.MapClaims{"aud": "shop"})))
+
+	f("wrong secret",
+		sign(t, jwt.SigningMethodHS256, []byte("another secret"), claimsAt(at, jwt.MapClaims{"aud": "shop"})))
 	f("empty secret", sign(t, jwt.SigningMethodHS256, []byte(""), claimsAt(at, jwt.MapClaims{"aud": "shop"})))
 	f("HS512", sign(t, jwt.SigningMethodHS512, []byte(testSecret), claimsAt(at, jwt.MapClaims{"aud": "shop"})))
-	f("alg none", sign(t, jwt.SigningMethodNone, jwt.UnsafeAllowNoneSignatureType, claimsAt(at, jwt.MapClaims{"aud": "shop"})))
+	f("alg none",
+		sign(t, jwt.SigningMethodNone, jwt.UnsafeAllowNoneSignatureType, claimsAt(at, jwt.MapClaims{"aud": "shop"})))
 	f("no signature", good[:strings.LastIndexByte(good, '.')+1])
 	f("truncated header", good[1:])
 	f("longer signature", good+"A")
 	f("empty parts", "..")
+
 	f("expired", hs256(jwt.MapClaims{"exp": at.Now().Add(-time.Minute).Unix()}))
 	f("no exp", hs256(jwt.MapClaims{"exp": nil}))
 	f("exp is text", hs256(jwt.MapClaims{"exp": "tomorrow"}))
@@ -171,6 +176,7 @@ func TestVerifyRejectsInvalidTokens(t *testing.T) {
 	f("sub with NUL", hs256(jwt.MapClaims{"sub": "alice\x00"}))
 	f("sub with NEL", hs256(jwt.MapClaims{"sub": "alice\u0085"}))
 	f("sub with a leading space", hs256(jwt.MapClaims{"sub": " alice"}))
+
 	critical := jwt.NewWithClaims(jwt.SigningMethodHS256, claimsAt(at, jwt.MapClaims{"aud": "shop"}))
 	critical.Header["crit"] = []string{"exp"}
 	signed, err := critical.SignedString([]byte(testSecret))
@@ -194,28 +200,35 @@ func TestTokenWithManyGroups(t *testing.T) {
 func TestVerifyAudience(t *testing.T) {
 	t.Parallel()
 	at := newClock()
-	f := func(configured string, aud any, ok bool) {
+
+	type testCase struct {
+		configured   string // the accepted audiences, separated by spaces
+		aud          any    // the claim; nil leaves it out
+		wantAccepted bool
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(configured, aud), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.configured, tc.aud), func(t *testing.T) {
 			t.Helper()
 			c := testConfig()
-			c.Audience = slices.Collect(strings.FieldsSeq(configured))
-			token := sign(t, jwt.SigningMethodHS256, []byte(testSecret), claimsAt(at, jwt.MapClaims{"aud": aud}))
-			if _, err := verify(newTestVerifier(t, c, at), token); (err == nil) != ok {
-				t.Errorf("configured %q, token %v: got %v", configured, aud, err)
+			c.Audience = slices.Collect(strings.FieldsSeq(tc.configured))
+			token := sign(t, jwt.SigningMethodHS256, []byte(testSecret), claimsAt(at, jwt.MapClaims{"aud": tc.aud}))
+			if _, err := verify(newTestVerifier(t, c, at), token); (err == nil) != tc.wantAccepted {
+				t.Errorf("configured %q, token %v: got %v", tc.configured, tc.aud, err)
 			}
 		})
 	}
-	f("", nil, true)
-	f("", "bank", true)
-	f("shop", "shop", true)
-	f("shop", []string{"bank", "shop"}, true)
-	f("web mobile", "mobile", true)
-	f("web mobile", []string{"bank", "web"}, true)
-	f("web mobile", "bank", false)
-	f("web mobile", nil, false)
-	f("shop", nil, false)
-	f("shop", []string{"bank"}, false)
+
+	f(testCase{wantAccepted: true}) // no audience, neither configured nor in the token
+	f(testCase{aud: "bank", wantAccepted: true})
+	f(testCase{configured: "shop", aud: "shop", wantAccepted: true})
+	f(testCase{configured: "shop", aud: []string{"bank", "shop"}, wantAccepted: true})
+	f(testCase{configured: "web mobile", aud: "mobile", wantAccepted: true})
+	f(testCase{configured: "web mobile", aud: []string{"bank", "web"}, wantAccepted: true})
+	f(testCase{configured: "web mobile", aud: "bank"})
+	f(testCase{configured: "web mobile"})
+	f(testCase{configured: "shop"})
+	f(testCase{configured: "shop", aud: []string{"bank"}})
 }
 
 func TestVerifyWithoutSecret(t *testing.T) {
@@ -247,22 +260,28 @@ func TestCacheRechecksTime(t *testing.T) {
 	token := sign(t, jwt.SigningMethodHS256, []byte(testSecret), claimsAt(at, jwt.MapClaims{
 		"nbf": start.Unix(), "exp": start.Add(time.Minute).Unix(),
 	}))
-	f := func(after time.Duration, ok bool) {
+
+	type testCase struct {
+		after        time.Duration // since the token became valid
+		wantAccepted bool
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(after), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.after), func(t *testing.T) {
 			t.Helper()
-			at.Set(start.Add(after))
-			if _, err := verify(v, token); (err == nil) != ok {
-				t.Errorf("after %s: got %v", after, err)
+			at.Set(start.Add(tc.after))
+			if _, err := verify(v, token); (err == nil) != tc.wantAccepted {
+				t.Errorf("after %s: got %v", tc.after, err)
 			}
 		})
 	}
-	f(0, true)
-	f(89*time.Second, true) // leeway of 30 s
-	f(90*time.Second, false)
-	f(-30*time.Second, true)
-	f(-31*time.Second, false)
-	f(0, true)
+
+	f(testCase{after: 0, wantAccepted: true})
+	f(testCase{after: 89 * time.Second, wantAccepted: true}) // leeway of 30 s
+	f(testCase{after: 90 * time.Second})
+	f(testCase{after: -30 * time.Second, wantAccepted: true})
+	f(testCase{after: -31 * time.Second})
+	f(testCase{after: 0, wantAccepted: true})
 }
 
 // An expired token with a valid signature does not count as a failed attempt. Its signature is verified only once.
@@ -270,29 +289,41 @@ func TestExpiredTokensAreOutdated(t *testing.T) {
 	t.Parallel()
 	at := newClock()
 	v := newTestVerifier(t, testConfig(), at)
-	f := func(what, secret string, outdated bool) {
+
+	type testCase struct {
+		secret       string // signs the token
+		wantOutdated bool
+	}
+	f := func(what string, tc testCase) {
 		t.Helper()
 		t.Run(what, func(t *testing.T) {
 			t.Helper()
-			shown := Credentials{Authorization: []byte("Bearer " + sign(t, jwt.SigningMethodHS256, []byte(secret), claimsAt(at, jwt.MapClaims{"exp": at.Now().Add(-time.Minute).Unix()})))}
-			for _, known := range []bool{false, outdated} {
+			claims := claimsAt(at, jwt.MapClaims{"exp": at.Now().Add(-time.Minute).Unix()})
+			token := sign(t, jwt.SigningMethodHS256, []byte(tc.secret), claims)
+			shown := Credentials{Authorization: []byte("Bearer " + token)}
+
+			for _, known := range []bool{false, tc.wantOutdated} {
 				if got := (Policy{Verifier: v}).IsKnown(shown); got != known {
 					t.Errorf("known is %t, want %t", got, known)
 				}
-				if _, err := (Policy{Verifier: v}).Authenticate(shown); !errors.Is(err, ErrInvalid) || errors.Is(err, ErrOutdated) != outdated {
-					t.Errorf("got %v, want outdated: %t", err, outdated)
+				_, err := Policy{Verifier: v}.Authenticate(shown)
+				if !errors.Is(err, ErrInvalid) || errors.Is(err, ErrOutdated) != tc.wantOutdated {
+					t.Errorf("got %v, want outdated: %t", err, tc.wantOutdated)
 				}
 			}
+
 			now := at.Now()
 			at.Set(now.Add(-2 * time.Minute)) // the clock was wrong
-			if p, err := (Policy{Verifier: v}).Authenticate(shown); (err == nil) != outdated || (p.User == "alice") != outdated {
+			p, err := Policy{Verifier: v}.Authenticate(shown)
+			if (err == nil) != tc.wantOutdated || (p.User == "alice") != tc.wantOutdated {
 				t.Errorf("%s, before it expires: got %q, %v", what, p.User, err)
 			}
 			at.Set(now)
 		})
 	}
-	f("expired", testSecret, true)
-	f("expired, with a wrong signature", "another secret of more than 32 bytes", false)
+
+	f("expired", testCase{secret: testSecret, wantOutdated: true})
+	f("expired, with a wrong signature", testCase{secret: "another secret of more than 32 bytes"})
 }
 
 func TestVerifyCopiesItsInput(t *testing.T) {
@@ -320,10 +351,16 @@ func TestClaimHeaders(t *testing.T) {
 		claims map[string]string
 		want   []string
 	}{
-		"default repeated":  {map[string]string{"sub": "X-User-ID", "role": "X-Role"}, []string{"X-Role", "X-User-ID"}},
-		"default forgotten": {map[string]string{"role": "X-Role"}, []string{"X-Role", "X-User-ID"}},
-		"another header":    {map[string]string{"sub": "X-Name"}, []string{"X-Name"}},
-		"turned off":        {map[string]string{}, nil},
+		"default repeated": {
+			claims: map[string]string{"sub": "X-User-ID", "role": "X-Role"},
+			want:   []string{"X-Role", "X-User-ID"},
+		},
+		"default forgotten": {
+			claims: map[string]string{"role": "X-Role"},
+			want:   []string{"X-Role", "X-User-ID"},
+		},
+		"another header": {claims: map[string]string{"sub": "X-Name"}, want: []string{"X-Name"}},
+		"turned off":     {claims: map[string]string{}, want: nil},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if diff := cmp.Diff(c.want, Issuers{{ForwardClaims: c.claims}}.ClaimHeaders()); diff != "" {
@@ -344,7 +381,8 @@ func TestSignToken(t *testing.T) {
 	t.Parallel()
 	at := newClock()
 	c := testConfig()
-	c.Audience, c.UserClaim = []string{"shop", "app"}, "uid"
+	c.Audience = []string{"shop", "app"}
+	c.UserClaim = "uid"
 	token, err := SignToken(Issuers{c}, "alice", time.Minute, at.Now(), nil)
 	if err != nil {
 		t.Fatal(err)
@@ -391,7 +429,9 @@ func FuzzVerify(f *testing.F) {
 func TestCachedTokenDoesNotAllocate(t *testing.T) {
 	at := newClock()
 	v := newTestVerifier(t, testConfig(), at)
-	shown := Credentials{Authorization: []byte("Bearer " + sign(t, jwt.SigningMethodHS256, []byte(testSecret), claimsAt(at, nil)))}
+	token := sign(t, jwt.SigningMethodHS256, []byte(testSecret), claimsAt(at, nil))
+	shown := Credentials{Authorization: []byte("Bearer " + token)}
+
 	if n := testing.AllocsPerRun(100, func() { _, _ = Policy{Verifier: v}.Authenticate(shown) }); n > 0 {
 		t.Errorf("%g allocations per remembered token", n)
 	}
