@@ -12,7 +12,9 @@ import (
 
 func TestLimits(t *testing.T) {
 	t.Parallel()
-	alice, bob, unknown := netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("192.0.2.2"), netip.Addr{}
+	alice := netip.MustParseAddr("192.0.2.1")
+	bob := netip.MustParseAddr("192.0.2.2")
+	unknown := netip.Addr{}
 	b := New("test", Quarter(100), nil)
 	acquire := func(client netip.Addr, n int, want error) {
 		t.Helper()
@@ -46,11 +48,16 @@ func TestLimits(t *testing.T) {
 
 func TestBudgetsShareOneMetric(t *testing.T) {
 	t.Parallel()
-	registry, client := prometheus.NewRegistry(), netip.MustParseAddr("192.0.2.1")
-	first, second, other := New("a", Quarter(8), registry), New("a", Quarter(8), registry), New("b", Quarter(8), registry)
+	registry := prometheus.NewRegistry()
+	client := netip.MustParseAddr("192.0.2.1")
+	first := New("a", Quarter(8), registry)
+	second := New("a", Quarter(8), registry)
+	other := New("b", Quarter(8), registry)
+
 	_ = first.Acquire(client, 3)
 	_ = second.Acquire(client, 3)
 	_ = other.Acquire(client, 9) // above the total, which is not the client's fault
+
 	if a, b := metric.Value(first.rejected), metric.Value(other.rejected); a != 2 || b != 0 {
 		t.Errorf("counted %d and %d rejections, want 2 and 0", a, b)
 	}

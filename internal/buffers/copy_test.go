@@ -21,42 +21,58 @@ func (p *parts) Read(b []byte) (int, error) {
 		return 0, io.EOF
 	}
 	n := min(p.sizes[0], len(b))
-	p.sizes, p.buffers = p.sizes[1:], append(p.buffers, len(b)>>10)
+	p.sizes = p.sizes[1:]
+	p.buffers = append(p.buffers, len(b)>>10)
 	return n, nil
 }
 
 // The tests of Copy are not parallel, because they share its buffers.
 func TestCopyHasALargeBufferOnlyForLargeParts(t *testing.T) {
-	f := func(name string, sizes []int, wantKiB ...int) {
+	type testCase struct {
+		sizes   []int // the most bytes that each Read returns
+		wantKiB []int // the size of the buffer for each Read
+	}
+	f := func(name string, tc testCase) {
 		t.Helper()
 		t.Run(name, func(t *testing.T) {
 			t.Helper()
-			src := &parts{sizes: sizes}
-			if _, err := Copy(io.Discard, src); err != nil || !slices.Equal(src.buffers, wantKiB) {
-				t.Errorf("parts of %v bytes: got buffers of %v KiB and %v, want %v", sizes, src.buffers, err, wantKiB)
+			src := &parts{sizes: tc.sizes}
+			if _, err := Copy(io.Discard, src); err != nil || !slices.Equal(src.buffers, tc.wantKiB) {
+				t.Errorf("parts of %v bytes: got buffers of %v KiB and %v, want %v",
+					tc.sizes, src.buffers, err, tc.wantKiB)
 			}
 		})
 	}
+
 	const event, much = 100, 1 << 20
-	f("small parts", []int{event, event}, 2, 2)
-	f("large parts", []int{much, much, much, much}, 2, 16, 64, 64)
-	f("large then small", []int{much, much, 4000, event, event}, 2, 16, 64, 16, 2)
+	f("small parts", testCase{sizes: []int{event, event}, wantKiB: []int{2, 2}})
+	f("large parts", testCase{sizes: []int{much, much, much, much}, wantKiB: []int{2, 16, 64, 64}})
+	f("large then small", testCase{sizes: []int{much, much, 4000, event, event}, wantKiB: []int{2, 16, 64, 16, 2}})
+
 	for range largeCopyBuffers.Max {
 		defer largeCopyBuffers.Put(largeCopyBuffers.Get())
 	}
-	f("pool exhausted", []int{much, much, much}, 2, 16, 16)
+	f("pool exhausted", testCase{sizes: []int{much, much, much}, wantKiB: []int{2, 16, 16}})
 }
 
 func TestCopyEnds(t *testing.T) {
-	text, failure := strings.Repeat("0123456789", 20_000), errors.New("failure")
-	f := func(name string, dst io.Writer, src io.Reader, want int, wantErr error) {
+	text := strings.Repeat("0123456789", 20_000)
+	failure := errors.New("failure")
+
+	type testCase struct {
+		dst       io.Writer
+		src       io.Reader
+		wantBytes int
+		wantErr   error
+	}
+	f := func(name string, tc testCase) {
 		t.Helper()
 		t.Run(name, func(t *testing.T) {
 			t.Helper()
-			if got, err := Copy(dst, src); int(got) != want || !errors.Is(err, wantErr) {
-				t.Errorf("%s: got %d and %v, want %d and %v", name, got, err, want, wantErr)
+			if got, err := Copy(tc.dst, tc.src); int(got) != tc.wantBytes || !errors.Is(err, tc.wantErr) {
+				t.Errorf("%s: got %d and %v, want %d and %v", name, got, err, tc.wantBytes, tc.wantErr)
 			}
-			if copied, ok := dst.(*bytes.Buffer); ok && copied.String() != text {
+			if copied, ok := tc.dst.(*bytes.Buffer); ok && copied.String() != text {
 				t.Error("the copy differs")
 			}
 			if inUse := largeCopyBuffers.inUse.Load(); inUse != 0 {
@@ -64,13 +80,24 @@ func TestCopyEnds(t *testing.T) {
 			}
 		})
 	}
-	f("the last part comes with the end", &bytes.Buffer{}, iotest.DataErrReader(strings.NewReader(text)), len(text), nil)
-	f("reading fails", io.Discard, io.MultiReader(strings.NewReader(text), iotest.ErrReader(failure)), len(text), failure)
+
+	f("the last part comes with the end", testCase{
+		dst:       &bytes.Buffer{},
+		src:       iotest.DataErrReader(strings.NewReader(text)),
+		wantBytes: len(text),
+	})
+	f("reading fails", testCase{
+		dst:       io.Discard,
+		src:       io.MultiReader(strings.NewReader(text), iotest.ErrReader(failure)),
+		wantBytes: len(text),
+		wantErr:   failure,
+	})
+
 	r, w := io.Pipe()
 	defer w.Close()
 	go func() {
 		_, _ = io.CopyN(io.Discard, r, 10_000)
 		r.CloseWithError(failure)
 	}()
-	f("writing fails", w, strings.NewReader(text), 10_000, failure)
+	f("writing fails", testCase{dst: w, src: strings.NewReader(text), wantBytes: 10_000, wantErr: failure})
 }

@@ -97,7 +97,11 @@ func TestDialerTriesEveryAddress(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		r := NewResolver(func(context.Context, string) ([]netip.Addr, error) {
-			return []netip.Addr{netip.IPv6Loopback(), netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("::ffff:10.0.0.2")}, nil
+			return []netip.Addr{
+				netip.IPv6Loopback(),
+				netip.MustParseAddr("10.0.0.1"),
+				netip.MustParseAddr("::ffff:10.0.0.2"),
+			}, nil
 		}, time.Second)
 		defer r.Close()
 

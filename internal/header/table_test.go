@@ -16,8 +16,14 @@ import (
 func TestClassOf(t *testing.T) {
 	t.Parallel()
 	for name, want := range map[string]Class{
-		"X-Real-IP": Forwarding, "x_real.ip": Forwarding, "X-Forwarded-Anything": URLOverride, "CDN-Cache-Control": Freshness,
-		"X-Real-IP2": 0, "Accept": 0, "": 0, strings.Repeat("x", 1000): 0,
+		"X-Real-IP":               Forwarding,
+		"x_real.ip":               Forwarding,
+		"X-Forwarded-Anything":    URLOverride,
+		"CDN-Cache-Control":       Freshness,
+		"X-Real-IP2":              0,
+		"Accept":                  0,
+		"":                        0,
+		strings.Repeat("x", 1000): 0,
 	} {
 		t.Run(testutil.CaseName(name), func(t *testing.T) {
 			if got := ClassOf(name); got != want {
@@ -25,8 +31,9 @@ func TestClassOf(t *testing.T) {
 			}
 		})
 	}
+
 	for name, class := range table {
-		if ClassOf(name) != class || class.Has(Credential) && !IsCredential(name) {
+		if ClassOf(name) != class || (class.Has(Credential) && !IsCredential(name)) {
 			t.Errorf("%s cannot be found, or is not recognized as a credential", name)
 		}
 	}
@@ -48,10 +55,12 @@ func TestIsCredential(t *testing.T) {
 
 func TestFieldsLeavesCookiesAsTheyAre(t *testing.T) {
 	t.Parallel()
+	const request = "GET / HTTP/1.1\r\nHost: a\r\nCookie: a={\"b\":1}\r\nX: 1\r\nCookie: c\r\n\r\n"
 	var h, copied fasthttp.RequestHeader
-	if err := h.Read(bufio.NewReader(strings.NewReader("GET / HTTP/1.1\r\nHost: a\r\nCookie: a={\"b\":1}\r\nX: 1\r\nCookie: c\r\n\r\n"))); err != nil {
+	if err := h.Read(bufio.NewReader(strings.NewReader(request))); err != nil {
 		t.Fatal(err)
 	}
+
 	Copy(&copied, &h, func([]byte, Class) bool { return false })
 	for _, h := range []*fasthttp.RequestHeader{&h, &copied} {
 		if got := string(Cookies(h)); got != `a={"b":1}; c` || string(h.Peek("X")) != "1" {
@@ -86,9 +95,17 @@ func TestLoadBalancersRemoveURLOverrides(t *testing.T) {
 		}
 		return strings.ToLower(string(text))
 	}
+
 	_, list, _ := strings.Cut(read("docs/faq.md"), "remove: [")
 	list, _, _ = strings.Cut(list, "]")
 	removed := strings.Fields(strings.ReplaceAll(list, ",", " "))
+
+	nginxFiles := []struct{ path, module string }{
+		{path: "deploy/nginx/default.conf", module: "proxy"},
+		{path: "deploy/nginx/default.conf", module: "grpc"},
+		{path: "docs/operate/load-balancer.md", module: "proxy"},
+	}
+
 	for name, class := range table {
 		if !class.Has(URLOverride) {
 			continue
@@ -96,14 +113,17 @@ func TestLoadBalancersRemoveURLOverrides(t *testing.T) {
 		if MatchesOneOf([]byte(name), removed) == class.Has(Forwarding) {
 			t.Errorf("%s: docs/faq.md must remove exactly the URL overrides that the gateway does not set itself", name)
 		}
-		for _, file := range [][2]string{{"deploy/nginx/default.conf", "proxy"}, {"deploy/nginx/default.conf", "grpc"}, {"docs/operate/load-balancer.md", "proxy"}} {
-			_, location, _ := strings.Cut(read(file[0]), file[1]+"_pass ")
+
+		for _, file := range nginxFiles {
+			_, location, _ := strings.Cut(read(file.path), file.module+"_pass ")
 			location, _, _ = strings.Cut(location, "}")
-			location = strings.Replace(location, "include /etc/nginx/conf.d/remove-headers.inc;", read("deploy/nginx/remove-headers.inc"), 1)
-			if line := file[1] + "_set_header " + name + " "; strings.Count(location, line) != 1 {
-				t.Errorf("%s, with the file that it includes, must have one line %s", file[0], line)
+			location = strings.Replace(location, "include /etc/nginx/conf.d/remove-headers.inc;",
+				read("deploy/nginx/remove-headers.inc"), 1)
+			if line := file.module + "_set_header " + name + " "; strings.Count(location, line) != 1 {
+				t.Errorf("%s, with the file that it includes, must have one line %s", file.path, line)
 			}
 		}
+
 		for _, path := range []string{"deploy/machines/haproxy.cfg", "docs/operate/load-balancer.md"} {
 			var patterns []string
 			for _, rule := range regexp.MustCompile(`del-header (\S+) -m reg`).FindAllStringSubmatch(read(path), -1) {

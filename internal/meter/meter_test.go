@@ -13,63 +13,115 @@ import (
 
 func TestMeter(t *testing.T) {
 	t.Parallel()
-	f := func(path, body string, want int, found bool) {
+
+	type testCase struct {
+		path      string
+		body      string
+		want      int
+		wantFound bool
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(path, body), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.path, tc.body), func(t *testing.T) {
 			t.Helper()
-			for _, size := range []int{1, 3, len(body) + 1} {
-				m := New(path, strings.HasPrefix(body, "data:") || strings.HasPrefix(body, "event:"))
-				for rest := body; rest != ""; {
+			for _, size := range []int{1, 3, len(tc.body) + 1} {
+				m := New(tc.path, strings.HasPrefix(tc.body, "data:") || strings.HasPrefix(tc.body, "event:"))
+				for rest := tc.body; rest != ""; {
 					n := min(size, len(rest))
 					_, _ = m.Write([]byte(rest[:n]))
 					rest = rest[n:]
 				}
-				if got, ok := m.Value(); got != want || ok != found {
-					t.Errorf("%s in %s, %d bytes at a time: got %d, %v; want %d, %v", path, body, size, got, ok, want, found)
+				if got, ok := m.Value(); got != tc.want || ok != tc.wantFound {
+					t.Errorf("%s in %s, %d bytes at a time: got %d, %v; want %d, %v",
+						tc.path, tc.body, size, got, ok, tc.want, tc.wantFound)
 				}
 			}
 		})
 	}
-	f("usage.total_tokens", `{"id":"x","usage":{"prompt_tokens":3,"total_tokens":42}}`, 42, true)
-	f("usage.total_tokens", " {\n \"usage\" : { \"total_tokens\" : 42 } } ", 42, true)
-	f("total", `{"total":7}`, 7, true)
-	f("total", `{"total":7.2}`, 8, true)
-	f("total", `{"total":1e3}`, 1000, true)
-	f("total", `{"\u0074otal":5}`, 5, true)
+
+	f(testCase{
+		path:      "usage.total_tokens",
+		body:      `{"id":"x","usage":{"prompt_tokens":3,"total_tokens":42}}`,
+		want:      42,
+		wantFound: true,
+	})
+	f(testCase{
+		path:      "usage.total_tokens",
+		body:      " {\n \"usage\" : { \"total_tokens\" : 42 } } ",
+		want:      42,
+		wantFound: true,
+	})
+	f(testCase{path: "total", body: `{"total":7}`, want: 7, wantFound: true})
+	f(testCase{path: "total", body: `{"total":7.2}`, want: 8, wantFound: true})
+	f(testCase{path: "total", body: `{"total":1e3}`, want: 1000, wantFound: true})
+	f(testCase{path: "total", body: `{"\u0074otal":5}`, want: 5, wantFound: true})
 
 	// Only the exact path in the document counts, never what a model has written.
-	f("usage.total", `{"text":"\"usage\":{\"total\":1}","usage":{"total":9}}`, 9, true)
-	f("usage.total", `{"text":"{\"usage\":{\"total\":1}}"}`, 0, false)
-	f("usage.total", `{"choices":[{"usage":{"total":1}}],"arguments":{"usage":{"total":2}}}`, 0, false)
-	f("usage.total", `{"usage":[{"total":1}],"total":3}`, 0, false)
-	f("usage.total", `[[{"usage":{"total":1}}],{"a":[{"usage":{"total":1}}]}]`, 0, false)
-	f("total", `{"a":[1,2,3],"b":{"total":4}}`, 0, false)
+	f(testCase{
+		path:      "usage.total",
+		body:      `{"text":"\"usage\":{\"total\":1}","usage":{"total":9}}`,
+		want:      9,
+		wantFound: true,
+	})
+	f(testCase{path: "usage.total", body: `{"text":"{\"usage\":{\"total\":1}}"}`})
+	f(testCase{path: "usage.total", body: `{"choices":[{"usage":{"total":1}}],"arguments":{"usage":{"total":2}}}`})
+	f(testCase{path: "usage.total", body: `{"usage":[{"total":1}],"total":3}`})
+	f(testCase{path: "usage.total", body: `[[{"usage":{"total":1}}],{"a":[{"usage":{"total":1}}]}]`})
+	f(testCase{path: "total", body: `{"a":[1,2,3],"b":{"total":4}}`})
 
 	// Non-numeric values are ignored.
-	f("total", `{"total":"7"}`, 0, false)
-	f("total", `{"total":null}`, 0, false)
-	f("total", `{"total":-7}`, 0, false)
-	f("total", `{"total":[7]}`, 0, false)
-	f("total", `<html>{"total":7}</html>`, 0, false)
-	f("total", ``, 0, false)
-	f("total", `{"total":1e300}`, math.MaxInt32*1024, true)
+	f(testCase{path: "total", body: `{"total":"7"}`})
+	f(testCase{path: "total", body: `{"total":null}`})
+	f(testCase{path: "total", body: `{"total":-7}`})
+	f(testCase{path: "total", body: `{"total":[7]}`})
+	f(testCase{path: "total", body: `<html>{"total":7}</html>`})
+	f(testCase{path: "total", body: ``})
+	f(testCase{path: "total", body: `{"total":1e300}`, want: math.MaxInt32 * 1024, wantFound: true})
 
 	// In streams, the largest number counts.
-	f("eval_count", "{\"done\":false}\n{\"done\":true,\"eval_count\":12}\n", 12, true)
-	f("usage.total", "data: {\"usage\":null}\n\ndata: {\"usage\":{\"total\":12}}\n\ndata: [DONE]\n\n", 12, true)
-	f("usage.total", "event: a\r\ndata:{\"usage\":{\"total\":12}}\r\n\r\ndata: {\"usage\":{\"total\":3}}\r\n", 12, true)
-	f("usage.total", "data: {\"text\":\"data: {\\\"usage\\\":{\\\"total\\\":99}}\"}\n\n: {\"usage\":{\"total\":98}}\n", 0, false)
-	f("usage.total", "data: {\"usage\":{\"total\":12", 12, true) // the connection broke
-	f("usage.total", `[{"usage":{"total":1}}, {"usage":{"total":12}},99]`, 12, true)
+	f(testCase{
+		path:      "eval_count",
+		body:      "{\"done\":false}\n{\"done\":true,\"eval_count\":12}\n",
+		want:      12,
+		wantFound: true,
+	})
+	f(testCase{
+		path:      "usage.total",
+		body:      "data: {\"usage\":null}\n\ndata: {\"usage\":{\"total\":12}}\n\ndata: [DONE]\n\n",
+		want:      12,
+		wantFound: true,
+	})
+	f(testCase{
+		path:      "usage.total",
+		body:      "event: a\r\ndata:{\"usage\":{\"total\":12}}\r\n\r\ndata: {\"usage\":{\"total\":3}}\r\n",
+		want:      12,
+		wantFound: true,
+	})
+	f(testCase{
+		path: "usage.total",
+		body: "data: {\"text\":\"data: {\\\"usage\\\":{\\\"total\\\":99}}\"}\n\n: {\"usage\":{\"total\":98}}\n",
+	})
+	f(testCase{ // the connection broke
+		path:      "usage.total",
+		body:      "data: {\"usage\":{\"total\":12",
+		want:      12,
+		wantFound: true,
+	})
+	f(testCase{
+		path:      "usage.total",
+		body:      `[{"usage":{"total":1}}, {"usage":{"total":12}},99]`,
+		want:      12,
+		wantFound: true,
+	})
 
 	// Sums and alternatives.
-	f("u.in+u.out", `{"u":{"in":40,"out":2}}`, 42, true)
-	f("u.in+u.out", `{"u":{"in":null,"out":2}}`, 2, true)
-	f("u.in+u.out", `{"u":{"in":-40,"out":2}}`, 2, true)
-	f("u.in+u.out", `{"u":{"in":40,"out":1}} {"u":{"out":2}}`, 42, true)
-	f("a|b.c", `{"b":{"c":5}}`, 5, true)
-	f("a|b+c|d", `{"a":1,"b":2,"c":3,"d":4}`, 5, true)
-	f("a|b+c", `{"d":4}`, 0, false)
+	f(testCase{path: "u.in+u.out", body: `{"u":{"in":40,"out":2}}`, want: 42, wantFound: true})
+	f(testCase{path: "u.in+u.out", body: `{"u":{"in":null,"out":2}}`, want: 2, wantFound: true})
+	f(testCase{path: "u.in+u.out", body: `{"u":{"in":-40,"out":2}}`, want: 2, wantFound: true})
+	f(testCase{path: "u.in+u.out", body: `{"u":{"in":40,"out":1}} {"u":{"out":2}}`, want: 42, wantFound: true})
+	f(testCase{path: "a|b.c", body: `{"b":{"c":5}}`, want: 5, wantFound: true})
+	f(testCase{path: "a|b+c|d", body: `{"a":1,"b":2,"c":3,"d":4}`, want: 5, wantFound: true})
+	f(testCase{path: "a|b+c", body: `{"d":4}`})
 }
 
 // In random documents, the meter finds the same number as encoding/json.
@@ -127,7 +179,8 @@ func TestMeterMatchesEncodingJSON(t *testing.T) {
 }
 
 func BenchmarkMeter(b *testing.B) {
-	event := []byte("data: " + fmt.Sprintf(`{"id":"chatcmpl-1","choices":[{"delta":{"content":%q}}]}`, strings.Repeat("word ", 10)) + "\n\n")
+	chunk := fmt.Sprintf(`{"id":"chatcmpl-1","choices":[{"delta":{"content":%q}}]}`, strings.Repeat("word ", 10))
+	event := []byte("data: " + chunk + "\n\n")
 	m := New("usage.total_tokens", true)
 	b.SetBytes(int64(len(event)))
 	for b.Loop() {

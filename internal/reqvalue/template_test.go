@@ -16,31 +16,60 @@ func (a always) Value(Name) string { return string(a) }
 
 func TestEscaping(t *testing.T) {
 	t.Parallel()
-	f := func(place Place, text, value, want string) {
+
+	type testCase struct {
+		place Place
+		text  string
+		value string // what each name in the text stands for
+		want  string
+	}
+	f := func(tc testCase) {
 		t.Helper()
-		t.Run(testutil.CaseName(place, text, value), func(t *testing.T) {
+		t.Run(testutil.CaseName(tc.place, tc.text, tc.value), func(t *testing.T) {
 			t.Helper()
-			if got, _ := Compile(text, place).Expand(always(value)); got != want {
-				t.Errorf("%s with %q: got %s, want %s", text, value, got, want)
+			if got, _ := Compile(tc.text, tc.place).Expand(always(tc.value)); got != tc.want {
+				t.Errorf("%s with %q: got %s, want %s", tc.text, tc.value, got, tc.want)
 			}
 		})
 	}
-	header, location := InHeader("X-A"), InHeader("Location")
-	f(header, "{user}", "a\r\nb; {ip}", "a%0D%0Ab; {ip}")
-	f(header, "{user}", " root", "%20root")
-	f(header, "{{user}} {users} {ip:x} ${ip}", "a", "{a} {users} {ip:x} ${ip}")
-	f(header, `attachment; filename="{query:a}"`, `a\"; b`, `attachment; filename="a\\\"; b"`)
-	f(header, `attachment; filename={query:a}`, `a; b`, `attachment; filename=a%3B%20b`)
-	f(header, "https://a/?b={query:a}", "a&c=d", "https://a/?b=a%26c%3Dd")
-	f(InHeader("Set-Cookie"), `a="{query:a}"`, `"; Domain=b`, `a="%22%3B%20Domain=b"`)
-	f(location, "/{query:a}", `\a/b?`, "/%5Ca%2Fb%3F")
-	f(location, "{uri}", "///evil.example?a", "/evil.example?a")
-	f(location, "/{query:a}/evil.example", "", "/evil.example")
-	f(location, "//{host}/a", "b:1", "//b:1/a")
-	f(InBody("application/problem+json; charset=utf-8"), `["\"", {user}]`, "1, 2", `["\"", "1, 2"]`)
-	f(InBody("image/svg+xml"), "{user}", "<'", "&lt;&#39;")
-	f(InBody("text/javascript"), "'{user}'", "'+a", "'%27%2Ba'")
-	f(InBody("{header:Accept}"), "{user}", "<", "%3C")
+
+	header := InHeader("X-A")
+	location := InHeader("Location")
+	f(testCase{place: header, text: "{user}", value: "a\r\nb; {ip}", want: "a%0D%0Ab; {ip}"})
+	f(testCase{place: header, text: "{user}", value: " root", want: "%20root"})
+	f(testCase{place: header, text: "{{user}} {users} {ip:x} ${ip}", value: "a", want: "{a} {users} {ip:x} ${ip}"})
+	f(testCase{
+		place: header,
+		text:  `attachment; filename="{query:a}"`,
+		value: `a\"; b`,
+		want:  `attachment; filename="a\\\"; b"`,
+	})
+	f(testCase{
+		place: header,
+		text:  `attachment; filename={query:a}`,
+		value: `a; b`,
+		want:  `attachment; filename=a%3B%20b`,
+	})
+	f(testCase{place: header, text: "https://a/?b={query:a}", value: "a&c=d", want: "https://a/?b=a%26c%3Dd"})
+	f(testCase{
+		place: InHeader("Set-Cookie"),
+		text:  `a="{query:a}"`,
+		value: `"; Domain=b`,
+		want:  `a="%22%3B%20Domain=b"`,
+	})
+	f(testCase{place: location, text: "/{query:a}", value: `\a/b?`, want: "/%5Ca%2Fb%3F"})
+	f(testCase{place: location, text: "{uri}", value: "///evil.example?a", want: "/evil.example?a"})
+	f(testCase{place: location, text: "/{query:a}/evil.example", value: "", want: "/evil.example"})
+	f(testCase{place: location, text: "//{host}/a", value: "b:1", want: "//b:1/a"})
+	f(testCase{
+		place: InBody("application/problem+json; charset=utf-8"),
+		text:  `["\"", {user}]`,
+		value: "1, 2",
+		want:  `["\"", "1, 2"]`,
+	})
+	f(testCase{place: InBody("image/svg+xml"), text: "{user}", value: "<'", want: "&lt;&#39;"})
+	f(testCase{place: InBody("text/javascript"), text: "'{user}'", value: "'+a", want: "'%27%2Ba'"})
+	f(testCase{place: InBody("{header:Accept}"), text: "{user}", value: "<", want: "%3C"})
 }
 
 func FuzzJSONBody(f *testing.F) {
@@ -62,7 +91,8 @@ func FuzzJSONBody(f *testing.F) {
 func FuzzQuote(f *testing.F) {
 	f.Add("a{ip}${user}{{header:X}}{b}")
 	f.Fuzz(func(t *testing.T, text string) {
-		if got, _ := Compile(Quote(text), inText).Expand(always("x")); got != text && !strings.Contains(text, quotedBrace) {
+		got, _ := Compile(Quote(text), inText).Expand(always("x"))
+		if got != text && !strings.Contains(text, quotedBrace) {
 			t.Errorf("got %q", got)
 		}
 	})

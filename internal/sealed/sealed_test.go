@@ -30,33 +30,44 @@ func TestStore(t *testing.T) {
 		}
 		return s
 	}
-	expect := func(what, name string, s *Store, want string, wantErr error) {
+
+	type testCase struct {
+		name    string
+		store   *Store
+		want    string
+		wantErr error
+	}
+	expect := func(what string, tc testCase) {
 		t.Helper()
-		if got, err := s.Get(t.Context(), name); string(got) != want || !errors.Is(err, wantErr) {
-			t.Errorf("%s: got %q, %v, want %q, %v", what, got, err, want, wantErr)
+		if got, err := tc.store.Get(t.Context(), tc.name); string(got) != tc.want || !errors.Is(err, tc.wantErr) {
+			t.Errorf("%s: got %q, %v, want %q, %v", what, got, err, tc.want, tc.wantErr)
 		}
 	}
+
 	s := withKeys("old key")
-	expect("no value", "a", s, "", nil)
+	expect("no value", testCase{name: "a", store: s})
+
 	if err := s.Put(t.Context(), "a", []byte("private")); err != nil || bytes.Contains(m["a"], []byte("private")) {
 		t.Errorf("the store has %q, and the error is %v", m["a"], err)
 	}
-	expect("the same key", "a", s, "private", nil)
-	expect("another key", "a", withKeys("new key"), "", ErrUnreadable)
-	expect("a new key and the old one", "a", withKeys("new key", "old key"), "private", nil)
-	expect("the new key afterwards", "a", withKeys("new key"), "private", nil)
-	expect("the old key afterwards", "a", s, "", ErrUnreadable)
+	expect("the same key", testCase{name: "a", store: s, want: "private"})
+	expect("another key", testCase{name: "a", store: withKeys("new key"), wantErr: ErrUnreadable})
+	expect("a new key and the old one", testCase{name: "a", store: withKeys("new key", "old key"), want: "private"})
+	expect("the new key afterwards", testCase{name: "a", store: withKeys("new key"), want: "private"})
+	expect("the old key afterwards", testCase{name: "a", store: s, wantErr: ErrUnreadable})
+
 	if err := s.Keyring.Use([]secret.String{"new key"}); err != nil {
 		t.Fatal(err)
 	}
-	expect("after the key was replaced", "a", s, "private", nil)
+	expect("after the key was replaced", testCase{name: "a", store: s, want: "private"})
 
 	m["b"] = m["a"]
-	expect("the value of another name", "b", s, "", ErrUnreadable)
+	expect("the value of another name", testCase{name: "b", store: s, wantErr: ErrUnreadable})
 	m["a"][len(m["a"])-1]++
-	expect("a changed value", "a", s, "", ErrUnreadable)
+	expect("a changed value", testCase{name: "a", store: s, wantErr: ErrUnreadable})
 	m["a"] = []byte("x")
-	expect("a forged value", "a", s, "", ErrUnreadable)
+	expect("a forged value", testCase{name: "a", store: s, wantErr: ErrUnreadable})
+
 	if err := s.Keyring.Use(nil); err == nil {
 		t.Error("a store without keys has no error")
 	}

@@ -23,7 +23,8 @@ func TestInURL(t *testing.T) {
 		})
 	}
 	f("redis:6379", "redis:6379")
-	f("htps://hooks-2.example.com/v1/T0123456789abcdef?key=0123456789abcdef&a=1", "htps://hooks-2.example.com/v1/***?key=***&a=1")
+	f("htps://hooks-2.example.com/v1/T0123456789abcdef?key=0123456789abcdef&a=1",
+		"htps://hooks-2.example.com/v1/***?key=***&a=1")
 	f("redis://:planted@redis:6379", "***@redis:6379")
 	f("http://gateway:plan ted@%zz", "***@%zz")
 	f("http://a:planted@planted@b", "***@b")
@@ -37,6 +38,7 @@ func TestSecretIsNeverPrinted(t *testing.T) {
 		Unset    String
 	}
 	c := config{Password: "planted", Keys: []String{"planted"}}
+
 	asJSON, err := json.Marshal(c)
 	if err != nil {
 		t.Fatal(err)
@@ -45,13 +47,19 @@ func TestSecretIsNeverPrinted(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, text := range []string{
-		string(asJSON), string(asYAML), fmt.Sprint(c), fmt.Sprintf("%+v %#v", c, c), fmt.Sprintf("%s %q %x", c.Password, c.Password, c.Password),
+		string(asJSON),
+		string(asYAML),
+		fmt.Sprint(c),
+		fmt.Sprintf("%+v %#v", c, c),
+		fmt.Sprintf("%s %q %x", c.Password, c.Password, c.Password),
 	} {
 		if strings.Contains(text, "planted") || strings.Contains(text, fmt.Sprintf("%x", "planted")) {
 			t.Errorf("the secret is in %s", text)
 		}
 	}
+
 	if want := `{"Password":"***","Keys":["***"],"Unset":""}`; string(asJSON) != want {
 		t.Errorf("got %s, want %s", asJSON, want)
 	}

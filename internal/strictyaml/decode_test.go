@@ -101,7 +101,8 @@ func TestOrdinaryYAML(t *testing.T) {
 	f(`server: {port: "8081"}`, "server: {port: 8081.0}")
 
 	// Sections can share keys.
-	f("x-slow: &slow\n  timeout_ms: 60000\n  stream: true\n"+route("<<: *slow, stream: false"), route("timeout_ms: 60000, stream: false"))
+	f("x-slow: &slow\n  timeout_ms: 60000\n  stream: true\n"+route("<<: *slow, stream: false"),
+		route("timeout_ms: 60000, stream: false"))
 	f(route("stream: false, <<: {timeout_ms: 7, stream: true}"), route("timeout_ms: 7"))
 	f("x-a: &a {timeout_ms: 1}\nx-b: &b {<<: *a, timeout_ms: 2, stream: true}\n"+route("<<: [*b, *a, {allow: [a]}]"),
 		route("timeout_ms: 2, stream: true, allow: [a]"))
@@ -156,7 +157,10 @@ func TestAmbiguousYAML(t *testing.T) {
 	f("only: [{}, {stream: 5}]", `only[1].stream: must be true or false, got "5" (line 1)`)
 	f(`only: "${UNSET:-}"`, `only: must be a section of keys, got "${UNSET:-}" (line 1)`)
 	f("server: {x-a: 1}", "server.x-a: unknown key, allowed: access, host, port, proxies, ratio (line 1)")
-	f("x-a: &a {server: {port: 1}}\n<<: *a", "<<: unknown key, allowed: "+strings.Join(slices.Sorted(maps.Keys(FieldsOf(reflect.ValueOf(settings{})))), ", ")+" (line 2)")
+
+	topLevelKeys := strings.Join(slices.Sorted(maps.Keys(FieldsOf(reflect.ValueOf(settings{})))), ", ")
+	f("x-a: &a {server: {port: 1}}\n<<: *a", "<<: unknown key, allowed: "+topLevelKeys+" (line 2)")
+
 	for _, value := range []string{`"${EMPTY}"`, `["${EMPTY}"]`, `["${UNSET:-}"]`, `"${UNSET:-}"`, `""`} {
 		f(route("allow: "+value),
 			"routes[0].allow: must have an element, got only values that expand to nothing; an empty list would allow everything (line 1)")
@@ -172,7 +176,8 @@ func TestSourceLinesHideSecrets(t *testing.T) {
 			t.Helper()
 			_, document, err := decode(text, env())
 			for _, e := range check.Flatten(document.Join(err, nil)) {
-				if p, ok := errors.AsType[*check.FieldError](e); !ok || strings.Contains(p.Source, "planted") || !strings.Contains(p.Source, "***") {
+				p, ok := errors.AsType[*check.FieldError](e)
+				if !ok || strings.Contains(p.Source, "planted") || !strings.Contains(p.Source, "***") {
 					t.Errorf("%s\ngives %+v", text, e)
 				}
 			}

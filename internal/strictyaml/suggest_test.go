@@ -9,7 +9,9 @@ import (
 
 func TestSuggestedKey(t *testing.T) {
 	t.Parallel()
-	keys := []string{"auth_optional", "auth_required", "burst", "rps", "rate_limit", "rate_limits", "timeout_ms", "path"}
+	keys := []string{
+		"auth_optional", "auth_required", "burst", "rps", "rate_limit", "rate_limits", "timeout_ms", "path",
+	}
 	f := func(typed, want string) {
 		t.Helper()
 		t.Run(testutil.CaseName(typed), func(t *testing.T) {

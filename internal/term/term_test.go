@@ -16,13 +16,19 @@ func TestFilesAndBuffersGetNoColors(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer file.Close()
-	for name, s := range map[string]Style{"file": NewStyle(file, none), "buffer": NewStyle(&strings.Builder{}, none), "zero": {}} {
+
+	for name, s := range map[string]Style{
+		"file":   NewStyle(file, none),
+		"buffer": NewStyle(&strings.Builder{}, none),
+		"zero":   {},
+	} {
 		t.Run(name, func(t *testing.T) {
 			if got := s.Bad("x") + s.Good("y"); got != "xy" {
 				t.Errorf("%s: got %q, want no colors", name, got)
 			}
 		})
 	}
+
 	if got := (Style{colored: true}).Bad(""); got != "" {
 		t.Errorf("colored empty text is %q, want it empty", got)
 	}
