@@ -17,49 +17,51 @@ import (
 // streamedBody tees the body of a fetch. The cache receives it at the speed of the upstream, and the leader reads what
 // has arrived at its own speed. If the body cannot be stored, the leader reads the rest directly from the upstream.
 type streamedBody struct {
-	source  io.Reader
-	abort   func()                   // ends a Read of source
-	onClose func()                   // is called once
-	from    *fasthttp.ResponseHeader // has the trailers of the upstream after source has ended
-	size    int                      // expected body size in bytes; 0: unknown, or the body is not stored
+	source  io.Reader // the upstream's body
+	abort   func()    // interrupts a Read of source
+	onClose func()    // called once, when the leader closes the body
+	size    int       // expected length in bytes, or 0 if it is unknown or the body is not stored
 
-	mu       sync.Mutex
-	grown    sync.Cond
-	data     []byte // only grows
-	read     int    // bytes that the leader has read
-	err      error  // why data does not grow any more
-	isDirect bool   // the leader reads the rest from source, and closes it
-	isClosed bool   // by the leader
-	isGone   bool   // the leader has disconnected
+	upstreamHeader *fasthttp.ResponseHeader // has the upstream's trailers once source has returned io.EOF
+	leaderHeader   *fasthttp.ResponseHeader // receives the trailers, and is set to nil afterwards
 
-	to *fasthttp.ResponseHeader // the leader's; nil after it has got the trailers
+	mu       sync.Mutex // guards the fields below
+	grown    sync.Cond  // wakes the leader when there is more data, or when there will be no more
+	data     []byte     // the bytes received so far; only grows
+	read     int        // bytes that the leader has read
+	err      error      // why data has stopped growing
+	isDirect bool       // the leader reads the rest from source, and closes it
+	isClosed bool       // the leader has called Close
+	isGone   bool       // the leader has disconnected
 }
 
 func newStreamedBody(f *fetch, onClose func()) *streamedBody {
 	b := &streamedBody{
-		source:  f.response.BodyStream(),
-		from:    &f.response.Header,
-		abort:   f.fetcher.Cancel,
-		onClose: onClose,
+		source:         f.response.BodyStream(),
+		upstreamHeader: &f.response.Header,
+		abort:          f.fetcher.Cancel,
+		onClose:        onClose,
 	}
 	b.grown.L = &b.mu
 	return b
 }
 
-// receive reads the body to its end, and returns it. It calls fits with the bytes that have arrived. If that returns
-// false, the leader reads the rest directly.
+// receive reads the whole body and returns it. As data arrives, it calls fits with the number of bytes received so
+// far. If fits returns false, receive returns errTooLarge, and the leader reads the rest directly from the upstream.
 func (b *streamedBody) receive(fits func(received int) bool) ([]byte, error) {
 	for {
 		data := slices.Grow(b.data, bytes.MinRead) // the leader only reads what is already in data
 		n, err := b.source.Read(data[len(data):cap(data)])
 		data = data[:len(data)+n]
 		isTooLarge := err == nil && !fits(len(data))
+
 		b.mu.Lock()
 		b.data = data
 		b.isDirect = isTooLarge
 		isClosed := b.isClosed
 		b.grown.Broadcast()
 		b.mu.Unlock()
+
 		switch {
 		case errors.Is(err, io.EOF):
 			return data, b.closeSource()
@@ -81,26 +83,32 @@ var errTooLarge = errors.New("the body is too large for the cache")
 func (b *streamedBody) finish(err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	b.err = cmp.Or(err, io.EOF)
 	b.grown.Broadcast()
 }
 
-// sendTo attaches the body to the response. It ends early when the leader disconnects.
+// sendTo attaches the body to the leader's response. If ctx is canceled because the leader disconnects, reads fail.
 func (b *streamedBody) sendTo(ctx context.Context, req *Request, resp *fasthttp.Response) {
-	b.to = &resp.Header
+	b.leaderHeader = &resp.Header
+
 	stop := context.AfterFunc(ctx, b.disconnect)
 	onClose := b.onClose
 	b.onClose = func() {
 		stop()
 		onClose()
 	}
+
 	req.setBodyStream(resp, b, max(resp.Header.ContentLength(), -1))
 	resp.ImmediateHeaderFlush = true // the first byte may take long
 }
 
-// waitUntilReceived is for a leader that does not read the body. It returns early after a disconnect.
+// waitUntilReceived blocks until the cache has stopped receiving the body, or the leader disconnects. It is for a
+// leader that does not read the body.
 func (b *streamedBody) waitUntilReceived(ctx context.Context) {
-	defer context.AfterFunc(ctx, b.disconnect)()
+	stop := context.AfterFunc(ctx, b.disconnect)
+	defer stop()
+
 	for {
 		if part, _ := b.next(b.size); len(part) == 0 {
 			return
@@ -108,10 +116,11 @@ func (b *streamedBody) waitUntilReceived(ctx context.Context) {
 	}
 }
 
-// disconnect ends a Read that waits for the upstream.
+// disconnect records that the leader has disconnected, and interrupts a Read that waits for the upstream.
 func (b *streamedBody) disconnect() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	b.isGone = true
 	b.grown.Broadcast()
 	if b.isDirect {
@@ -126,19 +135,23 @@ func (b *streamedBody) Read(p []byte) (int, error) {
 	if n == 0 && err == nil {
 		n, err = b.source.Read(p)
 	}
+
 	if errors.Is(err, io.EOF) {
 		b.copyTrailers()
 	}
 	return n, err
 }
 
-// next waits for the next part that was received. It returns nothing if the leader must read directly.
+// next waits until there is received data that the leader has not read, and returns up to limit bytes of it. If it
+// returns neither data nor an error, the leader must read directly from source.
 func (b *streamedBody) next(limit int) ([]byte, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	for b.read == len(b.data) && b.err == nil && !b.isDirect && !b.isGone {
 		b.grown.Wait()
 	}
+
 	switch {
 	case b.isGone:
 		return nil, context.Canceled
@@ -153,17 +166,20 @@ func (b *streamedBody) next(limit int) ([]byte, error) {
 // SupportsBodyWriteTo makes fasthttp use WriteTo.
 func (b *streamedBody) SupportsBodyWriteTo() bool { return true }
 
-// WriteTo implements [io.WriterTo]. It sends what the cache has received. If the leader reads directly, source sends
-// the rest.
+// WriteTo implements [io.WriterTo]. It writes what the cache has received, and copies the rest from source if the
+// leader must read directly.
 func (b *streamedBody) WriteTo(w io.Writer) (written int64, err error) {
-	// ReadFrom sends small parts at once, while Write leaves them in the buffer of fasthttp. See
-	// TestCachePassesSmallPartsOn. The last byte goes through Write. So it waits until the response is stored, and the
-	// client's next request is a hit.
+	// ReadFrom sends small parts at once, while Write leaves them in fasthttp's buffer (see
+	// TestCachePassesSmallPartsOn). The last byte goes through Write on purpose: it is held back until the response is
+	// stored, so that the client's next request is a hit.
 	if client, ok := w.(io.ReaderFrom); ok && b.size > 0 {
-		if written, err = client.ReadFrom(io.LimitReader(b, int64(b.size-b.read-1))); err != nil {
+		allButLastByte := int64(b.size - b.read - 1)
+		written, err = client.ReadFrom(io.LimitReader(b, allButLastByte))
+		if err != nil {
 			return written, err
 		}
 	}
+
 	for {
 		part, err := b.next(partSize)
 		switch {
@@ -179,6 +195,7 @@ func (b *streamedBody) WriteTo(w io.Writer) (written int64, err error) {
 			}
 			return written + n, err
 		}
+
 		n, err := w.Write(part)
 		written += int64(n)
 		if err != nil {
@@ -187,11 +204,12 @@ func (b *streamedBody) WriteTo(w io.Writer) (written int64, err error) {
 	}
 }
 
-// copyTrailers is called after the end of the body, when nobody else uses the headers.
+// copyTrailers passes the upstream's trailers to the leader. It must be called only after the whole body was read, when
+// nobody else uses the headers.
 func (b *streamedBody) copyTrailers() {
-	if b.to != nil {
-		header.CopyTrailers(b.from, b.to)
-		b.to = nil
+	if b.leaderHeader != nil {
+		header.CopyTrailers(b.upstreamHeader, b.leaderHeader)
+		b.leaderHeader = nil
 	}
 }
 
@@ -202,9 +220,11 @@ func (b *streamedBody) Close() error {
 	isDirect := b.isDirect
 	b.isClosed = true
 	b.mu.Unlock()
+
 	if !isFirst {
 		return nil
 	}
+
 	var err error
 	if isDirect {
 		err = b.closeSource()

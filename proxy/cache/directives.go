@@ -11,18 +11,28 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// maxNumber is the largest number that is distinguished. For seconds, RFC 9111 section 1.2.2 recommends it. No body in
-// memory is larger.
+// maxNumber is the value at which parsed numbers are capped. RFC 9111 section 1.2.2 recommends it for seconds, and it
+// also suits byte ranges, because no body in memory is larger.
 const maxNumber = 1 << 31
 
-// directives are the Cache-Control directives that matter to a shared cache. Times are in seconds, and -1 if they are
-// absent.
+// directives are the Cache-Control directives that matter to a shared cache.
 type directives struct {
-	noStore, noCache, private, public, mustRevalidate, proxyRevalidate, mustUnderstand, onlyIfCached bool
+	noStore         bool
+	noCache         bool
+	private         bool
+	public          bool
+	mustRevalidate  bool
+	proxyRevalidate bool
+	mustUnderstand  bool
+	onlyIfCached    bool
 
-	maxAge, sharedMaxAge, staleWhileRevalidate, staleIfError int64
+	// Durations are in seconds, or -1 if the directive is absent.
+	maxAge               int64
+	sharedMaxAge         int64 // s-maxage
+	staleWhileRevalidate int64
+	staleIfError         int64
 
-	isTargeted bool // they are from CDN-Cache-Control
+	isTargeted bool // the directives come from CDN-Cache-Control
 }
 
 func noDirectives() directives {
@@ -47,16 +57,18 @@ func parseDirectives(lines [][]byte) directives {
 	return d
 }
 
+// set records one directive. name must be in lower case. Unknown names are ignored.
 func (d *directives) set(name, value string) {
 	shorten := func(current *int64) {
 		if n, _ := parseNumber(value); *current < 0 || n < *current {
 			*current = n
 		}
 	}
+
 	switch name {
 	case "no-store":
 		d.noStore = true
-	case "no-cache": // with field names it means the same, as RFC 9111 section 5.2.2.4 allows
+	case "no-cache": // a list of field names is ignored, as RFC 9111 section 5.2.2.4 allows
 		d.noCache = true
 	case "private":
 		d.private = true
@@ -81,11 +93,12 @@ func (d *directives) set(name, value string) {
 	}
 }
 
-// parseNumber accepts only digits, and returns 0 otherwise. Numbers above maxNumber become maxNumber.
+// parseNumber parses a decimal number, and caps it at maxNumber. It returns 0 and false unless text is all digits.
 func parseNumber(text string) (n int64, ok bool) {
 	if text == "" || strings.Trim(text, "0123456789") != "" {
 		return 0, false
 	}
+
 	n, err := strconv.ParseInt(text, 10, 64)
 	if err != nil || n > maxNumber {
 		return maxNumber, true
@@ -93,23 +106,28 @@ func parseNumber(text string) (n int64, ok bool) {
 	return n, true
 }
 
-// nextDirective splits off the first directive. A comma in a quoted string does not end it. There must be no space
+// nextDirective splits off the first directive. A comma in a quoted string is not a separator. There must be no space
 // around "=".
 func nextDirective(line []byte) (name, value, rest []byte) {
+	// Find the first comma outside quotes.
 	end := 0
 	for isQuoted := false; end < len(line) && (isQuoted || line[end] != ','); end++ {
 		if isQuoted && line[end] == '\\' {
-			end++
+			end++ // skip the escaped character
 		} else if line[end] == '"' {
 			isQuoted = !isQuoted
 		}
 	}
-	directive, rest := line[:min(end, len(line))], line[min(end+1, len(line)):]
+	directive := line[:min(end, len(line))]
+	rest = line[min(end+1, len(line)):]
+
 	name, value, hasValue := bytes.Cut(directive, []byte("="))
-	name, value = bytes.TrimLeft(name, " \t"), bytes.TrimRight(value, " \t")
+	name = bytes.TrimLeft(name, " \t")
+	value = bytes.TrimRight(value, " \t")
 	if !hasValue {
 		name = bytes.TrimRight(name, " \t")
 	}
+
 	if len(value) >= 2 && value[0] == '"' && value[len(value)-1] == '"' {
 		value = value[1 : len(value)-1]
 	}
@@ -124,16 +142,19 @@ func parseTargetedDirectives(lines [][]byte) (directives, bool) {
 	for i, line := range lines {
 		texts[i] = string(line)
 	}
+
 	dictionary, err := httpsfv.UnmarshalDictionary(texts)
 	if err != nil || len(dictionary.Names()) == 0 {
 		return d, false
 	}
+
 	for _, name := range dictionary.Names() {
 		member, _ := dictionary.Get(name)
 		item, isItem := member.(httpsfv.Item)
 		if !isItem {
 			return d, false
 		}
+
 		switch value := item.Value.(type) {
 		case bool:
 			if value {
@@ -153,8 +174,7 @@ func parseTargetedDirectives(lines [][]byte) (directives, bool) {
 	return d, true
 }
 
-// parseDate accepts the three formats of RFC 9110 section 5.6.7, in upper and lower case. time.Parse alone accepts
-// more.
+// parseDate parses the three date formats of RFC 9110 section 5.6.7, ignoring case. It is stricter than time.Parse.
 func parseDate(value []byte) (time.Time, bool) {
 	text := string(value)
 	if zone := len(text) - len("GMT"); zone > 0 && strings.EqualFold(text[zone:], "GMT") {
@@ -166,16 +186,18 @@ func parseDate(value []byte) (time.Time, bool) {
 		t, err := time.Parse(time.RFC850, text)
 		return t, err == nil
 	}
+
 	t, err := time.Parse(time.ANSIC, text)
 	return t, err == nil && len(text) == len(time.ANSIC)
 }
 
-// singleDate returns the date of a header that must occur once.
+// singleDate parses a date header that must occur only once. A repeated header is present, but not valid.
 func singleDate(h *fasthttp.ResponseHeader, name string) (t time.Time, isPresent, isValid bool) {
 	values := h.PeekAll(name)
 	if len(values) != 1 {
 		return t, len(values) > 0, false
 	}
+
 	t, isValid = parseDate(values[0])
 	return t, true, isValid
 }

@@ -13,14 +13,14 @@ import (
 const (
 	// invalidationPause is the time between two messages with invalidations: at most ten a second.
 	invalidationPause = 100 * time.Millisecond
-	// maxInvalidations is how many URLs fit into a message of 80 kB: 50,000 a second. Further ones are counted as
-	// dropped, and the other nodes treat them as lost.
+	// maxInvalidations is how many URLs fit into a message of 80 kB, which allows 50,000 a second. Further URLs are
+	// counted as dropped, and the other nodes treat them as lost.
 	maxInvalidations = 5000
 )
 
 // Kinds of messages.
 const (
-	kindInvalidations = iota + 1 // position, IDs of URLs
+	kindInvalidations = iota + 1 // a position, followed by URL IDs
 	kindVectors                  // version vectors for invalidations and purges, see [lossDetector.appendVector]
 )
 
@@ -32,26 +32,37 @@ func (c *Cache) SetBroadcast(broadcast func([]byte)) { c.broadcast = broadcast }
 func (c *Cache) MarshalBinary() ([]byte, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.purges.losses.appendVector(c.invalidations.losses.appendVector([]byte{wire.Version, kindVectors})), nil
+
+	state := []byte{wire.Version, kindVectors}
+	state = c.invalidations.losses.appendVector(state)
+	state = c.purges.losses.appendVector(state)
+	return state, nil
 }
 
 // Merge applies what another node has sent. It returns an error if the message is malformed or too long.
 func (c *Cache) Merge(message []byte) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	r := wire.Open(message)
 	switch r.Uvarint() {
 	case kindVectors:
-		return errors.Join(c.invalidations.losses.mergeVector(r.Element()), c.purges.losses.mergeVector(r.Element()), r.Err())
+		invalidationsErr := c.invalidations.losses.mergeVector(r.Element())
+		purgesErr := c.purges.losses.mergeVector(r.Element())
+		return errors.Join(invalidationsErr, purgesErr, r.Err())
+
 	case kindInvalidations:
 		const size = len(urlID{})
-		at := position{r.Uvarint(), r.Uvarint()}
+		at := position{Sender: r.Uvarint(), Sequence: r.Uvarint()}
 		list := r.Bytes()
 		if len(list)%size != 0 || len(list) > maxInvalidations*size {
-			return fmt.Errorf("invalidations must be up to %d IDs of %d bytes, got %d bytes", maxInvalidations, size, len(list))
+			return fmt.Errorf("invalidations must be up to %d IDs of %d bytes, got %d bytes",
+				maxInvalidations, size, len(list))
 		}
+
 		// A duplicate must not remove a response that was stored after the invalidation.
-		if r.Err() == nil && c.invalidations.losses.receive(at) {
+		isNew := r.Err() == nil && c.invalidations.losses.receive(at)
+		if isNew {
 			ids := make(map[urlID]bool, len(list)/size)
 			for id := range slices.Chunk(list, size) {
 				ids[urlID(id)] = true
@@ -66,8 +77,8 @@ func (c *Cache) Merge(message []byte) error {
 type invalidations struct {
 	queued        map[urlID]bool // for the next message
 	hasOverflowed bool           // a URL did not fit into the next message
-	dropped       int            // since the start
-	timer         *time.Timer    // sends the next message; nil: nothing is queued
+	dropped       int            // URLs that did not fit, since the cache was created
+	timer         *time.Timer    // sends the next message; nil if nothing is queued
 	losses        lossDetector
 }
 
@@ -75,46 +86,56 @@ type invalidations struct {
 func (c *Cache) invalidateEverywhere(id urlID) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	c.invalidate(map[urlID]bool{id: true})
-	l := &c.invalidations
-	if l.queued[id] || len(l.queued) < maxInvalidations {
-		l.queued[id] = true
+
+	pending := &c.invalidations
+	if pending.queued[id] || len(pending.queued) < maxInvalidations {
+		pending.queued[id] = true
 	} else {
-		l.dropped = l.dropped + 1
-		l.hasOverflowed = true
+		pending.dropped++
+		pending.hasOverflowed = true
 	}
-	if l.timer == nil {
-		l.timer = time.AfterFunc(invalidationPause, c.sendInvalidations)
+
+	if pending.timer == nil {
+		pending.timer = time.AfterFunc(invalidationPause, c.sendInvalidations)
 	}
 }
 
 // sendInvalidations sends the queued invalidations, if there are any.
 func (c *Cache) sendInvalidations() {
 	c.mu.Lock()
-	l := &c.invalidations
-	if l.timer == nil {
+	pending := &c.invalidations
+	if pending.timer == nil {
 		c.mu.Unlock()
 		return
 	}
-	l.timer.Stop()
-	if l.hasOverflowed {
-		l.losses.next() // the dropped URLs are a message that never arrives
+	pending.timer.Stop()
+
+	if pending.hasOverflowed {
+		pending.losses.next() // skip a sequence number, so that the other nodes see the dropped URLs as a lost message
 	}
-	batch := l.queued
-	at := l.losses.next()
-	l.queued = map[urlID]bool{}
-	l.hasOverflowed = false
-	l.timer = nil
+	batch := pending.queued
+	at := pending.losses.next()
+
+	pending.queued = map[urlID]bool{}
+	pending.hasOverflowed = false
+	pending.timer = nil
 	c.mu.Unlock()
+
 	var list []byte
 	for id := range batch {
 		list = append(list, id[:]...)
 	}
-	message := binary.AppendUvarint(binary.AppendUvarint([]byte{wire.Version, kindInvalidations}, at.Sender), at.Sequence)
+
+	message := []byte{wire.Version, kindInvalidations}
+	message = binary.AppendUvarint(message, at.Sender)
+	message = binary.AppendUvarint(message, at.Sequence)
 	c.broadcast(wire.AppendBytes(message, list))
 }
 
-// invalidate removes the responses to URLs, including fetches in progress (RFC 9111 section 4.4). c.mu must be held.
+// invalidate removes the stored responses for the URLs, and keeps their running fetches out of the cache (RFC 9111
+// section 4.4). c.mu must be held.
 func (c *Cache) invalidate(ids map[urlID]bool) {
 	for id := range ids {
 		c.responses.delete(id)
@@ -132,27 +153,34 @@ func (c *Cache) invalidateFetches(match func(*fetch) bool) {
 	}
 }
 
-// MarkStale marks all responses as stale. Call it if invalidations may be lost together with the nodes that
-// know of them.
+// MarkStale marks all responses as stale. Call it when nodes have disappeared that may have been the only ones to know
+// of an invalidation.
 func (c *Cache) MarkStale() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.onLostInvalidations(time.Now())
 }
 
-// onLostInvalidations marks the responses that were requested until sentAt as stale. c.mu must be held.
+// onLostInvalidations marks the responses that were requested at or before sentAt as stale. c.mu must be held.
 func (c *Cache) onLostInvalidations(sentAt time.Time) {
 	c.invalidateFetches(func(f *fetch) bool { return !f.sentAt.After(sentAt) })
+
 	marked := 0
 	c.responses.deleteFunc(func(r *resource) bool {
 		for _, e := range r.variants {
-			if !e.requestedAt.After(sentAt) && !e.isMarkedStale.Swap(true) {
+			if e.requestedAt.After(sentAt) {
+				continue
+			}
+			wasMarked := e.isMarkedStale.Swap(true)
+			if !wasMarked {
 				marked++
 			}
 		}
-		return false
+		return false // only visit the resources, and delete none
 	})
+
 	if marked > 0 {
-		c.options.Log.Warn().Int("responses", marked).Msg("may have missed invalidations of another node, marking stored responses as stale")
+		c.options.Log.Warn().Int("responses", marked).
+			Msg("may have missed invalidations of another node, marking stored responses as stale")
 	}
 }

@@ -5,35 +5,50 @@ import (
 )
 
 const (
-	// maxWhole is the largest body that is written at once. Each write has a time limit, which slow clients would miss
-	// with a larger one.
+	// maxWhole is the size of the largest body that is sent in one write, in bytes. Each write has a timeout, which
+	// slow clients would exceed with a larger body.
 	maxWhole = 64 << 10
-	// partSize is how much of a larger body is written at once.
+	// partSize is how many bytes of a larger body are sent in one write.
 	partSize = 32 << 10
 )
 
-// canSend reports whether there is room for one more pinned body. A slow client keeps a body in memory after it was
-// evicted.
+// canSend reports whether there is enough memory to send a body. A slow client keeps a body in memory even after it
+// was evicted, so the large bodies that are being sent (pinned) may take at most a quarter of MaxBytes.
 func (c *Cache) canSend(b *storedBody) bool {
-	return len(b.data) <= maxWhole || b.readers.Load() > 0 || int(c.pinned.Load())+cap(b.data) <= c.options.MaxBytes/4
+	if len(b.data) <= maxWhole || b.readers.Load() > 0 {
+		return true // the body is small, or already pinned
+	}
+	return int(c.pinned.Load())+cap(b.data) <= c.options.MaxBytes/4
 }
 
-// pin counts the memory of a large body until unpin is called, once for all its readers.
+// pin counts the memory of a large body until unpin is called. A body with several readers is counted once.
 func (c *Cache) pin(b *storedBody) {
-	if len(b.data) > maxWhole && b.readers.Add(1) == 1 {
+	if len(b.data) <= maxWhole {
+		return
+	}
+
+	readers := b.readers.Add(1)
+	if readers == 1 {
 		c.pinned.Add(int64(cap(b.data)))
 	}
 }
 
+// unpin undoes one call to pin.
 func (c *Cache) unpin(b *storedBody) {
-	if len(b.data) > maxWhole && b.readers.Add(-1) == 0 {
+	if len(b.data) <= maxWhole {
+		return
+	}
+
+	readers := b.readers.Add(-1)
+	if readers == 0 {
 		c.pinned.Add(-int64(cap(b.data)))
 	}
 }
 
-// reserve counts memory for a body that is being received. It returns false if there is too little.
+// reserve reserves memory for a body that is being received. It returns false if not enough is left.
 func (c *Cache) reserve(bytes int) bool {
-	if c.receiving.Add(int64(bytes)) > int64(c.options.MaxBytes/maxShare) {
+	total := c.receiving.Add(int64(bytes))
+	if total > int64(c.options.MaxBytes/maxShare) {
 		c.receiving.Add(-int64(bytes))
 		return false
 	}
@@ -51,6 +66,7 @@ func (b *largeBody) Read(p []byte) (int, error) {
 	if len(b.rest) == 0 {
 		return 0, io.EOF
 	}
+
 	n := copy(p, b.rest)
 	b.rest = b.rest[n:]
 	return n, nil

@@ -8,21 +8,23 @@ import (
 	"github.com/valyala/fasthttp"
 )
 
-// ErrNotStored means that the client only wants a stored response, and there is none. The status is 504.
+// ErrNotStored is the [Result.Err] if the client only accepts a stored response, and there is none. The caller should
+// respond with 504.
 var ErrNotStored = errors.New("the response is not in the cache, and the request has Cache-Control: only-if-cached")
 
-// maxWaits is how often a request waits for a cache lock, at most. Then it asks the upstream itself.
+// maxWaits is how many times a request waits for a cache lock before it asks the upstream itself.
 const maxWaits = 2
 
 // plan is what to do with a request that [Cache.Lookup] could not answer.
 type plan struct {
 	step   step
-	entry  *entry // the stored response, fresh or not; nil: none
-	fetch  *fetch // to start or to wait for; nil: none
+	entry  *entry // the stored response, fresh or stale, or nil if there is none
+	fetch  *fetch // the fetch to start or to wait for, if any
 	detail string // for Cache-Status
 	now    time.Time
 }
 
+// step is the action that a plan has chosen.
 type step int
 
 const (
@@ -41,16 +43,16 @@ type miss struct {
 	resp         *fasthttp.Response
 	plannedAt    time.Time
 	staleVariant string // variant of the stored response that the request found, see [Cache.findStale]
-	forwarded    string // the parameter fwd of Cache-Status
-	mustNotWait  bool   // for a cache lock
+	forwarded    string // the fwd parameter of Cache-Status
+	mustNotWait  bool   // the request must not wait for a cache lock again
 	failure      error  // from the last fetch that the request waited for
 }
 
-// Fetch responds to a request after [Cache.Lookup] had no result. The response comes from the upstream, possibly
-// through a collapsed request, or is stale. Fetch returns when the header of the response has arrived.
+// Fetch responds to a request for which [Cache.Lookup] had no result. The response is a stored one, or comes from the
+// upstream, possibly through a collapsed request. Fetch returns as soon as the response header has arrived.
 //
-// ctx ends when the client disconnects. It must not end before the response was sent, because the body can still be on
-// its way.
+// ctx must be canceled when the client disconnects. Otherwise, it must stay active until the response was sent, because
+// the body can still be in transit after Fetch returns.
 func (c *Cache) Fetch(ctx context.Context, req *Request, resp *fasthttp.Response) Result {
 	m := &miss{req: req, resp: resp}
 	for waits := 0; ; waits++ {
@@ -61,6 +63,7 @@ func (c *Cache) Fetch(ctx context.Context, req *Request, resp *fasthttp.Response
 			m.staleVariant = p.entry.variant
 			m.forwarded = "stale"
 		}
+
 		switch p.step {
 		case serveFresh:
 			return c.respondHit(p.entry, req, resp, p.now)
@@ -78,7 +81,11 @@ func (c *Cache) Fetch(ctx context.Context, req *Request, resp *fasthttp.Response
 				MustForward: true,
 				Detail:      p.detail,
 				forwarded:   m.forwarded,
-				pass:        passState{p.now, m.staleVariant, p.step == hitForPass},
+				pass: passState{
+					plannedAt:    p.now,
+					staleVariant: m.staleVariant,
+					isHitForPass: p.step == hitForPass,
+				},
 			}
 		case startFetch:
 			c.start(p.fetch, req)
@@ -94,18 +101,20 @@ func (c *Cache) Fetch(ctx context.Context, req *Request, resp *fasthttp.Response
 // plan decides what to do. The first case that applies wins, so a request is collapsed only if it gets to the last one:
 // no stored response can be served, the response is expected to be cacheable, and a fetch holds the cache lock.
 //
-// It looks at the stored responses and at the cache locks under one mutex. So a request that arrives just when a fetch
-// ends finds either the fetch or its response.
+// It looks at the stored responses and at the cache locks under one mutex, so a request that arrives just as a fetch
+// finishes finds either the fetch or its response.
 func (c *Cache) plan(req *Request, mustNotWait bool) plan {
-	// Long headers take time, so they are read before the mutex that all requests need.
+	// Long headers take time to parse, so do that before taking the mutex that all requests need.
 	client := parseDirectives(req.HTTP.Header.PeekAll("Cache-Control"))
 	stored := c.responses.peek(req.info.id)
 	e, lockKey := req.selectVariant(stored)
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if current := c.responses.peek(req.info.id); current != stored {
 		e, lockKey = req.selectVariant(current)
 	}
+
 	var markers markers
 	if r := c.responses.get(req.info.markerID()); r != nil {
 		markers = r.markers
@@ -113,8 +122,9 @@ func (c *Cache) plan(req *Request, mustNotWait bool) plan {
 	now := time.Now()
 	lockHolder := c.locks[lockKey]
 	passReason := req.passReason(e, &client)
-	isFailing := req.IsUpstreamFailing || now.Before(markers.failingUntil) ||
-		(lockHolder != nil && (lockHolder.purpose == probe || now.Sub(lockHolder.sentAt) > req.MaxWait))
+	isProbingOrStalled := lockHolder != nil && (lockHolder.purpose == probe || now.Sub(lockHolder.sentAt) > req.MaxWait)
+	isFailing := req.IsUpstreamFailing || now.Before(markers.failingUntil) || isProbingOrStalled
+
 	p := plan{now: now, entry: e}
 	switch {
 	case e != nil && !c.canSend(e.body):
@@ -148,29 +158,37 @@ func (c *Cache) plan(req *Request, mustNotWait bool) plan {
 		p.step = hitForPass
 		p.detail = reasonNoLifetime
 	case markers.hitForMiss, e != nil && e.lifetime == 0, mustNotWait:
-		p.step, p.fetch = startFetch, c.newFetch(fill, req, p, "")
+		p.step = startFetch
+		p.fetch = c.newFetch(fill, req, p, "")
 
 	// Request collapsing: the first request takes the cache lock, and the others wait for its response.
 	case lockHolder == nil:
-		p.step, p.fetch = startFetch, c.newFetch(fill, req, p, lockKey)
+		p.step = startFetch
+		p.fetch = c.newFetch(fill, req, p, lockKey)
 	default:
 		p.step = waitForFetch
 		p.fetch = lockHolder
 		lockHolder.clients++
 	}
+
 	if p.step == pass && client.onlyIfCached {
 		p.step = reject
 	}
 	return p
 }
 
-// selectVariant returns the stored response for a request, or nil, and the key of its cache lock. The key is equal for
-// requests that can be collapsed: it has the URL, whether there are credentials, and the headers that select a variant.
+// selectVariant returns the stored response for a request, or nil, and the key of its cache lock. Requests that can be
+// collapsed have equal keys. A key consists of the URL, whether there are credentials, and the headers that select a
+// variant.
 func (r *Request) selectVariant(stored *resource) (e *entry, lockKey string) {
-	e, vary, id := stored.find(&r.info, &r.HTTP.Header), r.Policy.Vary, r.info.markerID()
+	e = stored.find(&r.info, &r.HTTP.Header)
+
+	vary := r.Policy.Vary
 	if stored != nil && len(stored.variants) > 0 {
 		vary = stored.expectedVary(e)
 	}
+
+	id := r.info.markerID()
 	return e, string(r.info.appendVariant(id[:], vary, &r.HTTP.Header))
 }
 
@@ -178,35 +196,45 @@ func (r *Request) selectVariant(stored *resource) (e *entry, lockKey string) {
 func (c *Cache) respondLeader(ctx context.Context, m *miss, f *fetch) Result {
 	req := m.req
 	resp := m.resp
+
 	if !f.interim.passTo(ctx, req.Interim, f.ready) {
 		c.abandon(f)
 		c.markDisconnect(m)
 		return Result{Outcome: Miss, Err: context.Cause(ctx), forwarded: m.forwarded}
 	}
+
 	if c.hasFailed(f) {
 		if result, ok := c.serveStaleOnError(m, f.status); ok {
 			c.abandon(f)
 			return result
 		}
 	}
+
 	isStored := f.err == nil && f.reason == ""
 	isStreamed := f.body != nil
 	isConditional := hasHeader(req.HTTP, "Range") || hasHeader(req.HTTP, conditions()...)
 	switch {
 	case f.err != nil:
 		c.leave(f)
+
+		// The entry is complete, so it can answer the leader's conditions and ranges.
 	case f.entry != nil && !isStreamed && (f.status == fasthttp.StatusNotModified || isConditional):
 		c.respond(f.entry, req, resp, time.Now())
 		c.leave(f)
+
+		// The body is still arriving, but the header shows that the leader already has it.
 	case f.entry != nil && isStreamed && f.entry.status == fasthttp.StatusOK && f.entry.isNotModified(&req.HTTP.Header):
 		f.header.CopyTo(&resp.Header)
 		respondNotModified(resp)
-		// The 304 waits for the body, so that the download still counts for the limits of its client. A body without a
-		// length may never end.
+
+		// The 304 waits for the body, so that the download still counts against the client's limits. It does not wait
+		// for a body without a length, which may be endless.
 		if f.body.size > 0 {
 			f.body.waitUntilReceived(ctx)
 		}
 		c.abandon(f)
+
+		// Pass on the upstream's response.
 	default:
 		f.header.CopyTo(&resp.Header)
 		if isStreamed {
@@ -219,6 +247,7 @@ func (c *Cache) respondLeader(ctx context.Context, m *miss, f *fetch) Result {
 			answerWholeRange(resp)
 		}
 	}
+
 	return Result{
 		Outcome:   Miss,
 		Err:       f.err,
@@ -229,11 +258,13 @@ func (c *Cache) respondLeader(ctx context.Context, m *miss, f *fetch) Result {
 	}
 }
 
-// respondWaiter responds to a collapsed request. isFinal is false if the request needs a new plan.
+// respondWaiter waits for the fetch into which a request was collapsed, and responds with its result. isFinal is false
+// if the request needs a new plan instead.
 func (c *Cache) respondWaiter(ctx context.Context, m *miss, p plan) (result Result, isFinal bool) {
 	req := m.req
 	f := p.fetch
 	defer c.leave(f)
+
 	select {
 	case <-f.done:
 	case <-ctx.Done():
@@ -247,12 +278,15 @@ func (c *Cache) respondWaiter(ctx context.Context, m *miss, p plan) (result Resu
 		hasFailedTwice := m.failure != nil && (!isClosed(f.ready) || f.err != nil)
 		return Result{Outcome: Collapsed, Err: m.failure, forwarded: m.forwarded}, hasFailedTwice
 	}
+
 	if c.hasFailed(f) {
 		if result, ok := c.serveStaleOnError(m, f.status); ok {
 			return result, true
 		}
 	}
-	switch now := time.Now(); {
+
+	now := time.Now()
+	switch {
 	case f.stored != nil && f.stored.isFresh(now):
 		if f.stored.fits(&req.info, &req.HTTP.Header) && c.canSend(f.stored.body) {
 			c.respond(f.stored, req, m.resp, now)
@@ -267,7 +301,9 @@ func (c *Cache) respondWaiter(ctx context.Context, m *miss, p plan) (result Resu
 		default:
 			m.failure = f.err
 		}
-	case f.reason == reasonMemory, f.reason == reasonRange && !req.wantsWholeRange(), isError(f.status) && p.entry != nil:
+	case f.reason == reasonMemory,
+		f.reason == reasonRange && !req.wantsWholeRange(),
+		isError(f.status) && p.entry != nil:
 		// The leader's request may be the cause, so the waiters are collapsed again.
 	case f.stored != nil, f.reason != "":
 		m.mustNotWait = true // the next response would not be shared either
@@ -281,14 +317,15 @@ func (c *Cache) hasFailed(f *fetch) bool {
 	return (f.err != nil || f.reason != "") && c.isFailure(f.err, f.status)
 }
 
-// serveStaleOnError responds with the stale response, if it may be served on errors (RFC 5861 section 4). status is the
-// upstream's, or 0 if it has not responded.
+// serveStaleOnError responds with the stale response, if it may be served on errors (RFC 5861 section 4), and reports
+// whether it did. status is the upstream's status, or 0 if the upstream has not responded.
 func (c *Cache) serveStaleOnError(m *miss, status int) (Result, bool) {
 	stale := c.findStale(m)
 	now := time.Now()
 	if stale == nil || !stale.canServeOnError(now) {
 		return Result{}, false
 	}
+
 	c.respond(stale, m.req, m.resp, now)
 	result := Result{Outcome: Stale, Detail: detailStaleIfError, status: status, ttl: stale.ttlSeconds(now)}
 	if status != 0 {
@@ -297,8 +334,8 @@ func (c *Cache) serveStaleOnError(m *miss, status int) (Result, bool) {
 	return result, true
 }
 
-// findStale looks up again the stored response that was found before the upstream was asked. It returns nil if that
-// response was purged in the meantime, or if there is no memory to send it.
+// findStale repeats the lookup of the stored response that the request found before the upstream was asked. It returns
+// nil if that response was purged in the meantime, or if there is no memory to send it.
 func (c *Cache) findStale(m *miss) *entry {
 	e := c.responses.peek(m.req.info.id).variant(m.staleVariant)
 	if e == nil || (m.req.info.hasCredentials && !e.isPublic) || !c.canSend(e.body) {

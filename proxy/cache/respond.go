@@ -19,15 +19,17 @@ func (c *Cache) respond(e *entry, req *Request, resp *fasthttp.Response, now tim
 		var text [20]byte
 		resp.Header.SetCanonical([]byte("Age"), strconv.AppendInt(text[:0], age, 10))
 	}
+
 	h := &req.HTTP.Header
 	stored := e.body
 	data := stored.data
-	switch from, to, hasRange := parseRange(h.Peek("Range"), len(data)); {
-	case e.status != fasthttp.StatusOK:
+	from, to, hasRange := parseRange(h.Peek("Range"), len(data))
+	switch {
+	case e.status != fasthttp.StatusOK: // conditions and ranges only apply to a 200
 	case e.isNotModified(h):
 		respondNotModified(resp)
 		data = nil
-	case !hasRange, !h.IsGet(), !e.meetsIfRange(h.Peek("If-Range")):
+	case !hasRange, !h.IsGet(), !e.meetsIfRange(h.Peek("If-Range")): // send the whole body
 	case from == to:
 		setStatus(resp, fasthttp.StatusRequestedRangeNotSatisfiable)
 		resp.Header.Set("Content-Range", "bytes */"+strconv.Itoa(len(data)))
@@ -38,15 +40,17 @@ func (c *Cache) respond(e *entry, req *Request, resp *fasthttp.Response, now tim
 		resp.Header.SetContentRange(from, to-1, len(data))
 		data = data[from:to]
 	}
+
 	switch {
-	case h.IsHead():
+	case h.IsHead(): // send no body
 	case len(stored.data) <= maxWhole:
 		resp.SetBodyRaw(data)
 	case len(data) <= maxWhole:
 		resp.SetBody(data) // a copy, because a small range would keep the whole body in memory
 	default:
 		c.pin(stored)
-		req.setBodyStream(resp, &largeBody{rest: data, onClose: sync.OnceFunc(func() { c.unpin(stored) })}, len(data))
+		body := &largeBody{rest: data, onClose: sync.OnceFunc(func() { c.unpin(stored) })}
+		req.setBodyStream(resp, body, len(data))
 	}
 }
 
@@ -57,7 +61,7 @@ func respondNotModified(resp *fasthttp.Response) {
 	resp.Header.Del("Transfer-Encoding")
 }
 
-// isNotModified evaluates the conditions of a request (RFC 9110 section 13.2.2).
+// isNotModified reports whether the request's conditions call for a 304 (RFC 9110 section 13.2.2).
 func (e *entry) isNotModified(h *fasthttp.RequestHeader) bool {
 	if lines := h.PeekAll("If-None-Match"); len(lines) > 0 {
 		for _, line := range lines {
@@ -70,14 +74,15 @@ func (e *entry) isNotModified(h *fasthttp.RequestHeader) bool {
 		}
 		return false
 	}
+
 	since, isValid := parseDate(h.Peek("If-Modified-Since"))
 	return isValid && !e.modifiedAt.IsZero() && !e.modifiedAt.After(since)
 }
 
 func withoutWeak(tag []byte) []byte { return bytes.TrimPrefix(tag, []byte("W/")) }
 
-// answerWholeRange turns a 200 into the 206 for "bytes=0-". Only then does a browser let its user seek. So the cache or
-// the upstream must be able to answer the further ranges.
+// answerWholeRange turns a 200 into the 206 for "bytes=0-". A browser lets its user seek only after a 206, so call this
+// only if the cache or the upstream can answer the range requests that follow.
 func answerWholeRange(resp *fasthttp.Response) {
 	if size := resp.Header.ContentLength(); size > 0 && resp.StatusCode() == fasthttp.StatusOK {
 		setStatus(resp, fasthttp.StatusPartialContent)
@@ -85,21 +90,25 @@ func answerWholeRange(resp *fasthttp.Response) {
 	}
 }
 
-// parseRange returns the part body[from:to] that a Range header selects in a body of this size. It is empty
-// if the range lies beyond the end. isValid is false if the header must be ignored. For example, "bytes=-3"
-// selects 7 to 10 of 10 bytes.
+// parseRange returns the part body[from:to] that a Range header selects in a body of this size. For example, "bytes=-3"
+// selects body[7:10] of 10 bytes. The part is empty if the range begins beyond the body. isValid is false if the header
+// must be ignored.
 func parseRange(value []byte, size int) (from, to int, isValid bool) {
 	spec, isBytes := bytes.CutPrefix(value, []byte("bytes="))
 	if !isBytes {
 		return 0, 0, false
 	}
+
 	first, last, hasDash := strings.Cut(string(spec), "-")
 	start, hasStart := parseNumber(first)
 	end, hasEnd := parseNumber(last)
+
+	isMalformed := !hasDash || (!hasStart && first != "") || (!hasEnd && last != "") || (!hasStart && !hasEnd)
+	isReversed := hasStart && hasEnd && end < start
 	switch {
-	case !hasDash, !hasStart && first != "", !hasEnd && last != "", !hasStart && !hasEnd, hasStart && hasEnd && end < start:
+	case isMalformed, isReversed:
 		return 0, 0, false
-	case !hasStart:
+	case !hasStart: // a suffix range, in which end is the number of bytes
 		return max(size-int(end), 0), size, true
 	case !hasEnd:
 		end = maxNumber
@@ -120,7 +129,7 @@ func (e *entry) meetsIfRange(condition []byte) bool {
 	return isValid && len(e.lastModified) > 0 && date.Equal(e.modifiedAt)
 }
 
-// setStatus also replaces the stored reason phrase. Otherwise, clients would get "206 OK".
+// setStatus sets the status, and clears the stored reason phrase. Otherwise, clients would get "206 OK".
 func setStatus(resp *fasthttp.Response, status int) {
 	resp.SetStatusCode(status)
 	resp.Header.SetStatusMessage(nil)
@@ -140,7 +149,8 @@ const (
 
 // Result says what the cache has done with a request.
 type Result struct {
-	Outcome Outcome // empty: nothing yet, call [Cache.Fetch]
+	// Outcome is empty if [Cache.Lookup] had no result. The caller must then call [Cache.Fetch].
+	Outcome Outcome
 	// MustForward means that the caller must forward the request itself, and call [Cache.AfterForward].
 	MustForward bool
 	// Err is why there is no response.
@@ -172,12 +182,16 @@ func (r *Result) AddStatus(h *fasthttp.ResponseHeader) {
 	var stack [128]byte
 	b := append(stack[:0], "gateway"...)
 	if r.forwarded == "" {
-		b = strconv.AppendInt(append(b, "; hit; ttl="...), r.ttl, 10)
+		b = append(b, "; hit; ttl="...)
+		b = strconv.AppendInt(b, r.ttl, 10)
 	} else {
-		b = append(append(b, "; fwd="...), r.forwarded...)
+		b = append(b, "; fwd="...)
+		b = append(b, r.forwarded...)
 	}
+
 	if r.status != 0 {
-		b = strconv.AppendInt(append(b, "; fwd-status="...), int64(r.status), 10)
+		b = append(b, "; fwd-status="...)
+		b = strconv.AppendInt(b, int64(r.status), 10)
 	}
 	if r.isStored {
 		b = append(b, "; stored"...)
@@ -186,7 +200,9 @@ func (r *Result) AddStatus(h *fasthttp.ResponseHeader) {
 		b = append(b, "; collapsed"...)
 	}
 	if r.Detail != "" {
-		b = append(append(b, "; detail="...), r.Detail...)
+		b = append(b, "; detail="...)
+		b = append(b, r.Detail...)
 	}
+
 	h.AddBytesV("Cache-Status", b)
 }

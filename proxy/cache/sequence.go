@@ -15,40 +15,46 @@ const (
 	reorderTime = 3 * time.Second
 	// senderTTL is how long the nodes gossip the last sequence number of a sender, even one that has stopped.
 	senderTTL = 24 * time.Hour
-	// maxSenders bounds the memory against faulty members. Each message of a further sender looks like a loss.
+	// maxSenders bounds the memory that faulty members can use. Beyond it, each message from a new sender looks like a
+	// loss.
 	maxSenders = 4096
 )
 
-// position is the place of a message among the messages of its sender.
+// position identifies a message by its sender and its sequence number.
 type position struct {
 	Sender   uint64 `json:"sender"`   // random, so a node that restarts is a new sender
-	Sequence uint64 `json:"sequence"` // from 1
+	Sequence uint64 `json:"sequence"` // starts at 1
 }
 
 // sender is what this node has received from one sender.
 type sender struct {
 	highest  uint64          // the highest sequence number that is known to exist
-	sentAt   time.Time       // the latest time at which the highest can have been sent
+	sentAt   time.Time       // the latest time at which that message can have been sent
 	complete uint64          // all numbers up to this one were received or reported as lost
-	received map[uint64]bool // the numbers above complete
+	received map[uint64]bool // the numbers above complete that were received
 }
 
-// completeUpTo stops waiting for the numbers up to sequence.
+// completeUpTo stops waiting for the numbers up to sequence. It also advances complete past the received numbers that
+// follow without a gap.
 func (s *sender) completeUpTo(sequence uint64) {
-	for s.complete = max(s.complete, sequence); s.received[s.complete+1]; {
+	s.complete = max(s.complete, sequence)
+	for s.received[s.complete+1] {
 		s.complete++
 	}
 	maps.DeleteFunc(s.received, func(n uint64, _ bool) bool { return n <= s.complete })
 }
 
-// lossDetector finds lost messages by a sequence number for each sender. A gap shows in the sender's next message, or
-// in the version vector that anti-entropy carries. The vector has ages instead of times, so clocks may differ.
+// lossDetector finds lost messages by keeping a sequence number for each sender. A gap shows in the sender's next
+// message, or in the version vector that anti-entropy carries. The vector has ages instead of times, so the clocks of
+// the nodes may differ.
+//
+// For example, if messages 1, 2 and 4 arrive, the detector waits reorderTime for message 3, and then calls onLoss.
 type lossDetector struct {
 	mu *sync.Mutex // guards the fields below; it must be held for all methods, and is held for onLoss
 	// onLoss is called if messages are lost, with the latest time at which they can have been sent. A node that joins
 	// has lost all earlier messages, but has no response from before that time.
 	onLoss  func(sentAt time.Time)
-	self    uint64
+	self    uint64 // this node's sender ID
 	senders map[uint64]*sender
 }
 
@@ -60,9 +66,11 @@ func (d *lossDetector) next() position {
 		s = &sender{received: map[uint64]bool{}}
 		d.senders[d.self] = s
 	}
+
 	s.highest++
-	s.complete, s.sentAt = s.highest, time.Now()
-	return position{d.self, s.highest}
+	s.complete = s.highest
+	s.sentAt = time.Now()
+	return position{Sender: d.self, Sequence: s.highest}
 }
 
 // receive records a message. It returns false for a duplicate, and for a message that was reported as lost.
@@ -71,15 +79,19 @@ func (d *lossDetector) receive(p position) (isNew bool) {
 	if p.Sequence <= s.complete || s.received[p.Sequence] {
 		return false
 	}
+
 	s.received[p.Sequence] = true
 	s.completeUpTo(0)
+
 	d.expect(s, p.Sequence-1, time.Now())
 	if p.Sequence > s.highest {
-		s.highest, s.sentAt = p.Sequence, time.Now()
+		s.highest = p.Sequence
+		s.sentAt = time.Now()
 	}
 	return true
 }
 
+// findSender returns the state for a sender, and creates it if necessary. Beyond maxSenders, new state is not kept.
 func (d *lossDetector) findSender(id uint64) *sender {
 	s := d.senders[id]
 	if s == nil {
@@ -96,6 +108,7 @@ func (d *lossDetector) expect(s *sender, sequence uint64, sentAt time.Time) {
 	if sequence <= s.highest {
 		return
 	}
+
 	s.highest = sequence
 	s.sentAt = sentAt
 	time.AfterFunc(reorderTime, func() {
@@ -113,7 +126,8 @@ func (d *lossDetector) appendVector(out []byte) []byte {
 	var vector []byte
 	for id, s := range d.senders {
 		switch age := time.Since(s.sentAt); {
-		case age > 2*senderTTL: // later than any node sends it, or it would return as a loss
+		case age > 2*senderTTL:
+			// Wait until no node gossips this sender any more. Otherwise, it would come back and look like a loss.
 			delete(d.senders, id)
 		case age <= senderTTL:
 			for _, n := range []uint64{id, s.highest, uint64(age.Milliseconds())} {
@@ -124,14 +138,15 @@ func (d *lossDetector) appendVector(out []byte) []byte {
 	return wire.AppendBytes(out, vector)
 }
 
-// mergeVector expects the messages that another node knows of.
+// mergeVector reads another node's version vector, and starts to expect the messages that this node has not received.
 func (d *lossDetector) mergeVector(r *wire.Reader) error {
 	for r.More() {
 		id := r.Uvarint()
 		highest := r.Uvarint()
 		ageMS := min(r.Uvarint(), uint64(senderTTL.Milliseconds()))
 		if r.Err() == nil {
-			d.expect(d.findSender(id), highest, time.Now().Add(-time.Duration(ageMS)*time.Millisecond))
+			sentAt := time.Now().Add(-time.Duration(ageMS) * time.Millisecond)
+			d.expect(d.findSender(id), highest, sentAt)
 		}
 	}
 	return r.Err()
